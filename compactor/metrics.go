@@ -41,7 +41,10 @@ func newMetrics(reg prometheus.Registerer, c *Compactor) *metrics {
 			"Total number of failed scans of a tenant's blocks. A scan fails if the bucket is unavailable or the "+
 				"tenant's manifest (block list) is unreadable."),
 		jobs: vec("duramen_compactor_jobs_total",
-			"Total number of finished compaction jobs, by kind and outcome. Harmless outcomes: stale (no longer needed), moved (tenant reassigned), stopped (shutdown). Failures: conflict (two compactors on one tenant), unavailable (bucket or disk error), corrupt or repaired (corrupt input block), too_large (too many series), fault (bug or hardware error).", "kind", "outcome"),
+			"Total number of finished compaction jobs, by kind and outcome. Harmless outcomes: stale (no longer "+
+				"needed), moved (tenant reassigned), stopped (shutdown). Failures: conflict (two compactors on one "+
+				"tenant), unavailable (bucket or disk error), corrupt or repaired (corrupt input block), too_large "+
+				"(too many series), fault (bug or hardware error).", "kind", "outcome"),
 		jobSeconds: f.NewHistogramVec(prometheus.HistogramOpts{
 			Name: "duramen_compactor_job_duration_seconds",
 			Help: "Duration of compaction jobs in seconds, including failed jobs. It grows with block size and " +
@@ -49,7 +52,8 @@ func newMetrics(reg prometheus.Registerer, c *Compactor) *metrics {
 			Buckets: prometheus.ExponentialBuckets(0.1, 4, 9), // 100 ms to 109 min
 		}, []string{"kind"}),
 		samples: vec("duramen_compactor_samples_total",
-			"Total number of samples processed by compaction, by kind: input (read), output (written), duplicate (dropped as a copy from another replica) or deleted (removed by a series deletion).", "kind"),
+			"Total number of samples processed by compaction, by kind: input (read), output (written), duplicate "+
+				"(dropped as a copy from another replica) or deleted (removed by a series deletion).", "kind"),
 		conflicts: counter("duramen_compactor_conflicting_samples_total",
 			"Total number of timestamps at which compacted blocks had different values for the same series. One "+
 				"value is kept. Conflicts occur if several remote-write clients send the same series, such as a "+
@@ -130,7 +134,9 @@ func (c *Compactor) registerGauges(reg prometheus.Registerer) {
 		func(t *tenantState) int { return t.sum.PendingDeletions })
 	for _, reason := range plan.Reasons() {
 		sum("duramen_compactor_skipped_blocks",
-			"Number of blocks that compaction skips, by reason. The /compactor page shows the remedy. A sudden increase for the reason expiring (soon to be deleted by retention) indicates a shortened retention period or a wrong clock.", prometheus.Labels{"reason": string(reason)},
+			"Number of blocks that compaction skips, by reason. The /compactor page shows the remedy. A sudden "+
+				"increase for the reason expiring (soon to be deleted by retention) indicates a shortened retention "+
+				"period or a wrong clock.", prometheus.Labels{"reason": string(reason)},
 			func(t *tenantState) int { return t.sum.skipped[reason] })
 	}
 }

@@ -211,7 +211,8 @@ func (r *request) checkFuture(now time.Time) error {
 	}
 	if r.d.clustered && !r.d.clock.Confirmed(now) {
 		return errkind.New(errkind.Unavailable,
-			"sample timestamps are in the future, but the distributor's clock may be wrong; retry after it has checked its clock against other instances")
+			"sample timestamps are in the future, but the distributor's clock may be wrong; retry after it has "+
+				"checked its clock against other instances")
 	}
 	return nil
 }

@@ -84,9 +84,12 @@ func newMetrics(reg prometheus.Registerer, d *Distributor) *metrics {
 			"Total number of written series that were found in the distributor's series cache. A lower hit ratio "+
 				"means that writes cost more CPU."),
 		misses: counter("series_cache_misses_total",
-			"Total number of received series that were not in the cache that maps series to ingesters. A steady increase means series churn or a cache that is too small."),
+			"Total number of received series that were not in the cache that maps series to ingesters. A steady "+
+				"increase means series churn or a cache that is too small."),
 		stale: counter("stale_series_total",
-			"Total number of series resent with full labels because an ingester did not recognize their numeric IDs. Distributors normally send an ID instead of the labels. An ingester forgets the IDs when it reopens a TSDB."),
+			"Total number of series resent with full labels because an ingester did not recognize their numeric IDs. "+
+				"Distributors normally send an ID instead of the labels. An ingester forgets the IDs when it "+
+				"reopens a TSDB."),
 		evictions: counter("series_cache_evictions_total",
 			"Total number of inactive series evicted from the distributor's series caches. An increase means that "+
 				"the caches reached their memory limit."),

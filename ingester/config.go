@@ -101,15 +101,19 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 		"WAL compression: none, snappy or zstd. Compression reduces disk writes and uses about 30% more CPU "+
 			"per sample.")
 	bytesize.Var(f, &c.MinFreeBytes, "ingester.min-free-bytes", 64<<20,
-		"Minimum free disk space. With less free space, writes are rejected with HTTP 503, but queries and block uploads continue. 0 (recommended for a cluster) means the larger of 2 GiB and 5% of the volume.")
+		"Minimum free disk space. With less free space, writes are rejected with HTTP 503, but queries and block "+
+			"uploads continue. 0 (recommended for a cluster) means the larger of 2 GiB and 5% of the volume.")
 	duration.Var(f, &c.IdleTimeout, "ingester.idle-timeout", time.Hour,
 		"Time without writes after which a tenant is flushed to the bucket and its memory is released.")
 	duration.Var(f, &c.LocalRetentionPeriod, "ingester.local-retention-period", 12*time.Hour,
-		"Minimum time that an ingester keeps a block on local disk. Must be at least 12h, because queries read recent data from ingesters. A block is also kept until one hour after its upload.")
+		"Minimum time that an ingester keeps a block on local disk. Must be at least 12h, because queries read "+
+			"recent data from ingesters. A block is also kept until one hour after its upload.")
 	duration.Var(f, &c.ShipInterval, "ingester.ship-interval", time.Minute,
 		"Interval between checks for local blocks to upload.")
 	f.BoolVar(&c.StartTimestamps, "ingester.start-timestamps", false,
-		"Store the start timestamps of remote write 2.0 and use them in PromQL functions such as rate, like the Prometheus features st-storage and use-start-timestamps. Prometheus before 3.14 and other tools may be unable to read the resulting WAL and blocks.")
+		"Store the start timestamps of remote write 2.0 and use them in PromQL functions such as rate, like the "+
+			"Prometheus features st-storage and use-start-timestamps. Prometheus before 3.14 and other tools may be "+
+			"unable to read the resulting WAL and blocks.")
 }
 
 // Validate returns an error that lists every invalid setting and its valid values.

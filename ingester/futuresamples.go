@@ -92,8 +92,9 @@ func (t *tenantDB) resetHead(inst *tsdbInstance) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.restart(inst, inst.flushAndClose) {
-		t.ing.log.Warn("samples with far-future timestamps cause current samples to be rejected as too old, compacting the TSDB head to recover",
-			"tenant", t.id, "newest", time.UnixMilli(inst.maxTime.Load()).UTC())
+		t.ing.log.Warn(
+			"samples with far-future timestamps cause current samples to be rejected as too old, compacting the TSDB "+
+				"head to recover", "tenant", t.id, "newest", time.UnixMilli(inst.maxTime.Load()).UTC())
 	}
 }
 

@@ -211,7 +211,8 @@ func (i *Ingester) Check(context.Context) error {
 	}
 	probe := filepath.Join(i.cfg.Dir, ".check")
 	if err := os.WriteFile(probe, []byte("writable\n"), 0o666); err != nil {
-		return errkind.Wrap(errkind.Unavailable, fmt.Errorf("write a test file to the ingester's data directory: %w", err))
+		return errkind.Wrap(errkind.Unavailable,
+			fmt.Errorf("write a test file to the ingester's data directory: %w", err))
 	}
 	return nil
 }

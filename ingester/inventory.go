@@ -131,7 +131,8 @@ func inventoryTenants(dir string) (ids []string, err error) {
 	}
 	entries, err := os.ReadDir(dir)
 	if err != nil {
-		return nil, fmt.Errorf("read the directory of inventory files (lists of each tenant's WAL segments and blocks): %w", err)
+		return nil, fmt.Errorf(
+			"read the directory of inventory files (lists of each tenant's WAL segments and blocks): %w", err)
 	}
 	for _, e := range entries {
 		if id, ok := strings.CutSuffix(e.Name(), inventorySuffix); ok && tenant.ValidateID(id) == nil {
@@ -383,7 +384,8 @@ func (inst *tsdbInstance) finalRecord() (r *inventoryRecord, err error) {
 // files). The previous record stays valid, so the caller can continue.
 func (t *tenantDB) logRefreshFailure(err error) {
 	if err != nil {
-		t.ing.log.Warn("failed to update the list of local WAL segments and blocks that is used to detect data loss", "tenant", t.id, "err", err)
+		t.ing.log.Warn("failed to update the list of local WAL segments and blocks that is used to detect data loss",
+			"tenant", t.id, "err", err)
 	}
 }
 

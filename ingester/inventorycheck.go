@@ -143,7 +143,9 @@ func (t *tenantDB) rescueHead(inst *tsdbInstance) {
 		return errors.Join(os.MkdirAll(filepath.Join(t.dir, wal.DirName), 0o777), inst.flushAndClose(ctx))
 	}
 	if t.restart(inst, closeOld) {
-		t.ing.log.Error("WAL removed while in use, writing the in-memory samples to blocks and reopening the tenant's TSDB", "tenant", t.id)
+		t.ing.log.Error(
+			"WAL removed while in use, writing the in-memory samples to blocks and reopening the tenant's TSDB",
+			"tenant", t.id)
 		t.ing.metrics.reopens.Inc()
 	}
 }

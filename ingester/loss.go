@@ -73,7 +73,8 @@ func (i *Ingester) recordLossAtStart(ctx context.Context, inst *tsdbInstance) {
 	}
 	if err != nil {
 		i.log.Error(
-			"failed to record a data loss in the tenant's block manifest, will retry; until then, queries do not warn about the missing samples",
+			"failed to record a data loss in the tenant's block manifest, will retry; until then, queries do not "+
+				"warn about the missing samples",
 			"tenant", inst.tenant.id, "err", err)
 	}
 }
@@ -105,7 +106,8 @@ func (inst *tsdbInstance) checkUnrecordedLoss(mint, maxt int64) error {
 		lost, err := lostRange(&inst.report.LostWAL[i], window, head.MinTime(), head.MaxTime())
 		if err == nil && mint < lost.MaxTime && maxt >= lost.MinTime {
 			return errkind.New(errkind.Unavailable,
-				"samples of tenant %s were lost; queries of that time range fail until the ingester has stored a record of the loss in the bucket; cause of the loss: %s", inst.tenant.id, lost.Reason)
+				"samples of tenant %s were lost; queries of that time range fail until the ingester has stored a "+
+					"record of the loss in the bucket; cause of the loss: %s", inst.tenant.id, lost.Reason)
 		}
 	}
 	return nil

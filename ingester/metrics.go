@@ -45,7 +45,8 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			"Total number of samples that were permanently rejected, by reason. An increase means that clients are "+
 				"losing data.", "reason"),
 		silentDrops: counter("silent_drops_total",
-			"Total number of samples that the TSDB dropped without returning an error. The ingester detects this and retries or rejects the samples. Any increase is a bug and should be reported."),
+			"Total number of samples that the TSDB dropped without returning an error. The ingester detects this and "+
+				"retries or rejects the samples. Any increase is a bug and should be reported."),
 		exemplars: counter("ingested_exemplars_total",
 			"Total number of ingested exemplars, including duplicates of stored exemplars. When a tenant's exemplar "+
 				"storage is full, new exemplars replace the oldest."),
@@ -149,7 +150,8 @@ func newCollector(ing *Ingester) *collector {
 		age: desc("oldest_unshipped_block_age_seconds",
 			"Age in seconds of the oldest local block that is not known to be in the bucket, or 0 if there is none. "+
 				"A value above a few minutes means that uploads are failing."),
-		logs: desc("wal_bytes", "Size in bytes of the WALs and head chunk files of all open tenant TSDBs. Steady growth for more than three hours suggests that head compaction is not running."),
+		logs: desc("wal_bytes", "Size in bytes of the WALs and head chunk files of all open tenant TSDBs. Steady "+
+			"growth for more than three hours suggests that head compaction is not running."),
 		volumeFree: desc("volume_free_bytes",
 			"Free space on the ingester's volume in bytes. Writes are rejected if it falls below "+
 				"duramen_ingester_volume_min_free_bytes."),

@@ -278,7 +278,8 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 		}
 		if err := blocks.Corruption(); err != nil {
 			ing.log.Warn(
-				"corrupt record of deleted local blocks; queries will read older samples from the bucket instead of this ingester",
+				"corrupt record of deleted local blocks; queries will read older samples from the bucket instead of "+
+					"this ingester",
 				"tenant", t.id, "err", err)
 		}
 		t.blocks = blocks

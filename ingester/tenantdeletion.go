@@ -121,7 +121,8 @@ func (i *Ingester) tenantDeletionLoop(ctx context.Context) error {
 	}
 	for {
 		if err := i.readDeletionMarks(ctx); err != nil && ctx.Err() == nil {
-			i.log.Error("reading tenant deletion marks failed, keeping the last known list of deleted tenants", "err", err)
+			i.log.Error("reading tenant deletion marks failed, keeping the last known list of deleted tenants",
+				"err", err)
 		}
 		i.removeDeletedTenants()
 		i.flushDeletedTenants(ctx)

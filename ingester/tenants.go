@@ -224,7 +224,8 @@ func (s *tenantSet) readFirstUse() (int64, error) {
 		return 0, fmt.Errorf("read the file that records when the ingester directory was first used: %w", err)
 	case !errors.Is(err, fs.ErrNotExist):
 		s.ing.log.Warn(
-			"file that records when this ingester was first used is corrupt, resetting it to the current time; this only causes extra bucket reads",
+			"file that records when this ingester was first used is corrupt, resetting it to the current time; this "+
+				"only causes extra bucket reads",
 			"file", path, "err", err)
 	}
 

@@ -136,11 +136,16 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	f.IntVar(&c.MaxSamples, "querier.max-samples", 50_000_000,
 		"Maximum number of samples that one query may hold in memory. A query that exceeds it fails with HTTP 422.")
 	f.Float64Var(&c.MemoryFraction, "querier.memory-fraction", 0.3,
-		"Fraction of chunkstore.memory.limit_bytes that running queries may use for series and samples. Small queries share one half. The other half is split equally among up to querier.max_concurrent / 8 large queries. A query that needs more fails with HTTP 422. Rule queries get an additional 25%. If 0, only querier.max_samples applies.")
+		"Fraction of chunkstore.memory.limit_bytes that running queries may use for series and samples. Small "+
+			"queries share one half. The other half is split equally among up to querier.max_concurrent / 8 large "+
+			"queries. A query that needs more fails with HTTP 422. Rule queries get an additional 25%. If 0, only "+
+			"querier.max_samples applies.")
 	duration.Var(f, &c.LookbackDelta, "querier.lookback-delta", 5*time.Minute,
 		"How far back a query looks for the latest sample of a series, like Prometheus' --query.lookback-delta.")
 	f.IntVar(&c.MaxConcurrent, "querier.max-concurrent", 20,
-		"Maximum number of concurrent queries, including federation, series and label requests. Further queries are queued. At most 75% of this number can read object storage at once. Rule queries have a separate limit: 25% of this number, but at least 4.")
+		"Maximum number of concurrent queries, including federation, series and label requests. Further queries are "+
+			"queued. At most 75% of this number can read object storage at once. Rule queries have a separate limit: "+
+			"25% of this number, but at least 4.")
 	f.BoolVar(&c.EnablePromQLExperimentalFunctions, "querier.enable-promql-experimental-functions", false,
 		"Enable the experimental PromQL functions of Prometheus. They may change or be removed.")
 	f.BoolVar(&c.EnablePromQLExtendedRangeSelectors, "querier.enable-promql-extended-range-selectors", false,

@@ -110,7 +110,8 @@ func (e *Entry) UnmarshalJSON(data []byte) error {
 			"ingester's number in its zone)", w.ID, w.Ordinal, NoOrdinal, MaxOrdinal)
 	}
 	if w.Epoch > maxEpoch || w.Forgotten != nil && w.Forgotten.Epoch > maxEpoch {
-		return fmt.Errorf("invalid ring entry of %q: epoch (a number that increases with each restart) must be at most %d", w.ID, maxEpoch)
+		return fmt.Errorf("invalid ring entry of %q: epoch (a number that increases with each restart) must "+
+			"be at most %d", w.ID, maxEpoch)
 	}
 
 	var compact bytes.Buffer

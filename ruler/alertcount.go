@@ -54,7 +54,8 @@ func (e *evaluation) admitAlerts(ctx context.Context, expr string, n int) error 
 	if added > 0 && e.alerts.add(e.tenant, added) > e.alerts.limit {
 		e.alerts.add(e.tenant, -added)
 		return errkind.New(errkind.Unprocessable,
-			"alert limit exceeded: tenant would have more than %d alerts across all its rules (this rule returned %d)", e.alerts.limit, n)
+			"alert limit exceeded: tenant would have more than %d alerts across all its rules (this rule returned %d)",
+			e.alerts.limit, n)
 	}
 
 	e.task.results.alerts += added

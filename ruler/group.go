@@ -301,6 +301,6 @@ func (g *group) logSkipped(now time.Time) {
 	m, def := g.missed[len(g.missed)-1], g.definition
 	g.mu.Unlock()
 
-	g.log.Warn("rule group evaluations skipped, the group's results have a gap", "tenant", g.tenant, "namespace", def.Namespace,
-		"group", def.Name, "from", m.From, "to", m.To, "evaluations", m.Evaluations, "reason", m.Reason)
+	g.log.Warn("rule group evaluations skipped, the group's results have a gap", "tenant", g.tenant, "namespace",
+		def.Namespace, "group", def.Name, "from", m.From, "to", m.To, "evaluations", m.Evaluations, "reason", m.Reason)
 }

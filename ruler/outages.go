@@ -233,7 +233,8 @@ func (o *outageTracker) update(now time.Time, reports []writestatus.Report) (wai
 	}
 	for id, out := range newOutages {
 		o.log.Warn(
-			"tenant writes failed, so recent samples may be missing; rule evaluation is paused for the tenant to avoid wrong results",
+			"tenant writes failed, so recent samples may be missing; rule evaluation is paused for the tenant to "+
+				"avoid wrong results",
 			"tenant", id, "from", out.start)
 	}
 	return waiting

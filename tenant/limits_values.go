@@ -57,9 +57,12 @@ type Values struct {
 // RegisterFlags registers one flag for each value and sets v to the defaults.
 func (v *Values) RegisterFlags(f *flag.FlagSet) {
 	f.Float64Var(&v.IngestionRate, "limits.ingestion-rate", 0,
-		"Ingestion rate limit per tenant, in samples per second. 0 means no limit. Requests above the limit are rejected with 429 and Retry-After. Each distributor enforces an equal fraction of the limit. Samples that rules produce have a separate limit of the same size.")
+		"Ingestion rate limit per tenant, in samples per second. 0 means no limit. Requests above the limit are "+
+			"rejected with 429 and Retry-After. Each distributor enforces an equal fraction of the limit. Samples "+
+			"that rules produce have a separate limit of the same size.")
 	f.IntVar(&v.IngestionBurstSize, "limits.ingestion-burst-size", 0,
-		"Ingestion burst size per tenant, in samples. 0 means 10 seconds' worth of the ingestion rate limit. If a request exceeds the burst, later requests are rejected until the average rate is back within the limit.")
+		"Ingestion burst size per tenant, in samples. 0 means 10 seconds' worth of the ingestion rate limit. If a "+
+			"request exceeds the burst, later requests are rejected until the average rate is back within the limit.")
 	bytesize.Var(f, &v.MaxRequestBytes, "limits.max-request-bytes", 100<<20,
 		"Maximum size in bytes of a write request after decompression. Larger requests are rejected with 413 before "+
 			"they are decompressed.")
@@ -93,7 +96,8 @@ func (v *Values) RegisterFlags(f *flag.FlagSet) {
 		"Maximum number of exemplars per tenant that are kept in memory, at about 100 bytes each. 0 disables "+
 			"exemplar storage. At the limit, new exemplars replace the oldest and are not rejected.")
 	f.IntVar(&v.IngestionTenantShardSize, "limits.ingestion-tenant-shard-size", 0,
-		"Number of ingesters across all zones that store a tenant's series (shuffle sharding). 0 means all ingesters. The value is rounded up so that each zone has the same number.")
+		"Number of ingesters across all zones that store a tenant's series (shuffle sharding). 0 means all "+
+			"ingesters. The value is rounded up so that each zone has the same number.")
 	v.registerQueryFlags(f)
 	v.registerRuleFlags(f)
 }
@@ -133,16 +137,21 @@ func (v *Values) registerQueryFlags(f *flag.FlagSet) {
 		"Maximum time range that a selector in a query can cover, not counting querier.lookback_delta. 0 means no "+
 			"limit. Longer queries are rejected with 422. The limit does not apply to series and label requests.")
 	f.IntVar(&v.MaxQueuedQueries, "limits.max-queued-queries", 200,
-		"Maximum number of queued queries per tenant. Additional queries are rejected with 429 and Retry-After. Remote reads have a separate queue of the same size. 0 means no limit.")
+		"Maximum number of queued queries per tenant. Additional queries are rejected with 429 and Retry-After. "+
+			"Remote reads have a separate queue of the same size. 0 means no limit.")
 	duration.Var(f, &v.RetentionPeriod, "limits.retention-period", 0,
-		"How long to keep samples. 0 means forever. Queries do not return expired samples. The compactor deletes a fully expired block after limits.retention_grace_period. Until then, increasing the retention period makes the samples visible again.")
+		"How long to keep samples. 0 means forever. Queries do not return expired samples. The compactor deletes a "+
+			"fully expired block after limits.retention_grace_period. Until then, increasing the retention period "+
+			"makes the samples visible again.")
 	duration.Var(f, &v.RetentionGracePeriod, "limits.retention-grace-period", 72*time.Hour,
 		"Grace period before blocks beyond limits.retention_period are deleted from object storage. It allows a "+
 			"wrong retention period or clock to be corrected without data loss. 0 means no grace period. Only time "+
 			"during which a compactor is running counts. With a filesystem bucket, blocks are deleted earlier if the "+
 			"disk is nearly full.")
 	f.IntVar(&v.MaxDeletions, "limits.max-deletions", 1000,
-		"Maximum number of series deletion requests per tenant. Further requests are rejected with HTTP 422. A request counts toward the limit for 30 days, or longer if it has not been applied to all blocks. 0 means no limit.")
+		"Maximum number of series deletion requests per tenant. Further requests are rejected with HTTP 422. A "+
+			"request counts toward the limit for 30 days, or longer if it has not been applied to all blocks. 0 "+
+			"means no limit.")
 	f.Var(&v.AlertmanagerURLs, "limits.alertmanager-urls",
 		"Alertmanager URLs for a tenant's alerts, in the same format as ruler.alertmanager_urls. If empty, "+
 			"ruler.alertmanager_urls is used.")

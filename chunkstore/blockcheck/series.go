@@ -300,7 +300,8 @@ func (s *symbols) scan(t blockreader.TOC) (at int64, err error) {
 
 func (s *symbols) get(number uint64) (string, error) {
 	if number >= s.count {
-		return "", fmt.Errorf("invalid block index: symbol %d is out of range: the table has %d symbols", number, s.count)
+		return "", fmt.Errorf("invalid block index: symbol %d is out of range: the table has %d symbols",
+			number, s.count)
 	}
 	i, begins := slices.BinarySearchFunc(s.pages, number, func(p page, n uint64) int { return cmp.Compare(p.first, n) })
 	if !begins {

@@ -274,7 +274,8 @@ func (p *Pool) Acquire(ctx context.Context, tenant string, n int64) (release fun
 	if n > p.cfg.QueryBytes {
 		p.rejected.WithLabelValues("size").Inc()
 		return nil, errkind.New(errkind.Unprocessable,
-			"the query needs %d bytes of memory for chunk buffers, but the per-query limit is %d (chunkstore.memory.query_fraction): select fewer series or a shorter time range", n, p.cfg.QueryBytes)
+			"the query needs %d bytes of memory for chunk buffers, but the per-query limit is %d "+
+				"(chunkstore.memory.query_fraction): select fewer series or a shorter time range", n, p.cfg.QueryBytes)
 	}
 
 	// A deadline that has already passed was caused by something else, such as a slow bucket.
@@ -305,7 +306,9 @@ func (p *Pool) Acquire(ctx context.Context, tenant string, n int64) (release fun
 		p.rejected.WithLabelValues("timeout").Inc()
 		return nil, &errkind.Error{
 			Kind: errkind.Limited, RetryAfter: p.cfg.MaxWait,
-			Err: fmt.Errorf("timed out after %s (chunkstore.memory.max_wait) waiting for %d bytes of query memory (chunk buffers): other queries are using too much of the %d bytes available", p.cfg.MaxWait, n, p.cfg.Bytes),
+			Err: fmt.Errorf("timed out after %s (chunkstore.memory.max_wait) waiting for %d bytes of query memory "+
+				"(chunk buffers): other queries are using too much of the %d bytes available",
+				p.cfg.MaxWait, n, p.cfg.Bytes),
 		}
 	}
 }

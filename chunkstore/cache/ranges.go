@@ -239,7 +239,8 @@ func (r *Ranges) receive(ctx context.Context, obj Object, f fetch) error {
 			at += int64(n)
 		}
 		if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
-			return fmt.Errorf("%w: the bucket's response ended after %d bytes, before the end of the requested range", ErrShort, at-f.Offset)
+			return fmt.Errorf("%w: the bucket's response ended after %d bytes, before the end of the requested range",
+				ErrShort, at-f.Offset)
 		}
 		if err != nil {
 			return err

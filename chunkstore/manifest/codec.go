@@ -158,7 +158,8 @@ func (m *Manifest) validate() error {
 			"block manifest lacks a required field: tenant, version or swap ID (the unique ID of the write)")
 	}
 	if m.SourcesIn >= m.Version {
-		return fmt.Errorf("invalid block manifest: manifest version %d claims that its compaction history is stored in version %d, which is not an earlier version", m.Version, m.SourcesIn)
+		return fmt.Errorf("invalid block manifest: manifest version %d claims that its compaction history is stored "+
+			"in version %d, which is not an earlier version", m.Version, m.SourcesIn)
 	}
 
 	seen := make(map[ulid.ULID]struct{}, len(m.Blocks))
@@ -206,8 +207,8 @@ func (m *Manifest) validateDeletions() error {
 		}
 		switch {
 		case d.ID == 0 || d.ID >= m.NextDeletion:
-			return fmt.Errorf("invalid block manifest: deletion request ID %d must be positive and below the next free ID %d",
-				d.ID, m.NextDeletion)
+			return fmt.Errorf("invalid block manifest: deletion request ID %d must be positive and below the "+
+				"next free ID %d", d.ID, m.NextDeletion)
 		case i > 0 && m.Deletions[i-1].ID >= d.ID:
 			return fmt.Errorf("invalid block manifest: series deletion %d is out of order; deletion requests must be "+
 				"sorted by ID", d.ID)
@@ -221,8 +222,8 @@ func (d *TenantDeletion) validate() error {
 	case d == nil:
 		return nil
 	case d.RequestedAt <= 0 || d.GraceUntil < d.RequestedAt || d.FinishedAt != 0 && d.FinishedAt < d.RequestedAt:
-		return fmt.Errorf("invalid tenant deletion times (missing or out of order): requested at %d, grace period until %d, finished at %d",
-			d.RequestedAt, d.GraceUntil, d.FinishedAt)
+		return fmt.Errorf("invalid tenant deletion times (missing or out of order): requested at %d, grace period "+
+			"until %d, finished at %d", d.RequestedAt, d.GraceUntil, d.FinishedAt)
 	case d.Blocks < 0 || d.Bytes < 0:
 		return fmt.Errorf("invalid tenant deletion totals: %d blocks, %d bytes; neither may be negative",
 			d.Blocks, d.Bytes)

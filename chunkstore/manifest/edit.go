@@ -217,8 +217,8 @@ func (n *Annotation) apply(b *Block) (changed bool) {
 func (o *Owner) RecordLostRange(ctx context.Context, tenantID string, lost LostRange) error {
 	if lost.MinTime >= lost.MaxTime {
 		return errkind.New(errkind.Invalid,
-			"cannot record lost samples of tenant %s: time range from %d to %d is empty; the start must be before the end",
-			tenantID, lost.MinTime, lost.MaxTime)
+			"cannot record lost samples of tenant %s: time range from %d to %d is empty; the start must be "+
+				"before the end", tenantID, lost.MinTime, lost.MaxTime)
 	}
 	return o.edit(ctx, tenantID, "record lost samples", func(d *draft) error {
 		merged, kept := lost, []LostRange(nil)

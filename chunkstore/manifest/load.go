@@ -81,7 +81,8 @@ func (o *Owner) newestListed(ctx context.Context, c *tenantState) (*Manifest, Ve
 		}
 	}
 	return nil, Version{}, errkind.New(errkind.Unavailable,
-		"load the tenant's block list: gave up after %d attempts, because each time its latest version was deleted from the bucket before it could be read", listAttempts)
+		"load the tenant's block list: gave up after %d attempts, because each time its latest version was deleted "+
+			"from the bucket before it could be read", listAttempts)
 }
 
 // findNewest returns the newest version of the tenant's manifest (its list of blocks) in the
@@ -185,8 +186,8 @@ func (o *Owner) readOnce(ctx context.Context, tenantID string, version uint64) (
 	m, err := Decode(data)
 	if err == nil && (m.Tenant != tenantID || m.Version != version) {
 		err = errkind.New(errkind.Corrupt,
-			"manifest object contains version %d of tenant %s, which does not match the version and tenant in the object's name",
-			m.Version, m.Tenant)
+			"manifest object contains version %d of tenant %s, which does not match the version and tenant in the "+
+				"object's name", m.Version, m.Tenant)
 	}
 	if err != nil {
 		// Rule out a truncated download before reporting the object as corrupt.

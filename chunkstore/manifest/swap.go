@@ -175,12 +175,14 @@ func (o *Owner) create(ctx context.Context, c *tenantState, next *Manifest) (won
 		// listing.
 		c.confirmed = time.Time{}
 		return false, errkind.New(errkind.Unavailable,
-			"update the tenant's block list: a concurrent update wrote version %d of the list, which was deleted before this process could read it: %w", next.Version, putErr)
+			"update the tenant's block list: a concurrent update wrote version %d of the list, which was deleted "+
+				"before this process could read it: %w", next.Version, putErr)
 	case errors.Is(err, errAbsent):
 		return false, errkind.Transient(putErr) // The put may still complete. The next attempt then finds the version.
 	case err != nil:
 		return false, o.invalidateIfCorrupt(c,
-			fmt.Errorf("uploading the tenant's block manifest returned an error, and checking whether it was stored also failed: %w (upload error: %w)", err, putErr))
+			fmt.Errorf("uploading the tenant's block manifest returned an error, and checking whether it was stored "+
+				"also failed: %w (upload error: %w)", err, putErr))
 	case stored.SwapID == next.SwapID:
 		o.metrics.swaps.WithLabelValues(swapRecovered).Inc()
 		return true, nil

@@ -303,7 +303,8 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	return &metrics{
 		pages: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_reader_pages_total",
-			Help: "Total number of index pages (batches of series in a block) that queries scanned. Broad label matchers scan more pages.",
+			Help: "Total number of index pages (batches of series in a block) that queries scanned. Broad label " +
+				"matchers scan more pages.",
 		}),
 		series: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_reader_series_total",
@@ -316,7 +317,8 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		}),
 		refetches: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_reader_refetches_total",
-			Help: "Total number of block reads that were retried because the data was truncated or failed validation, for example after corruption in transit or in the disk cache.",
+			Help: "Total number of block reads that were retried because the data was truncated or failed " +
+				"validation, for example after corruption in transit or in the disk cache.",
 		}),
 		rejected: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_reader_rejected_queries_total",
@@ -324,7 +326,8 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		}, []string{"limit"}),
 		failures: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_reader_failures_total",
-			Help: `Total number of failed reads of block files from object storage, by type of error. The type "corrupt" means that a block is corrupt.`,
+			Help: `Total number of failed reads of block files from object storage, by type of error. The type ` +
+				`"corrupt" means that a block is corrupt.`,
 		}, []string{"kind"}),
 	}
 }

@@ -53,9 +53,9 @@ func (c *Checker) Page(number int, p *Page) error {
 	}
 	if actual.Series != e.Series || actual.Chunks != e.Chunks || actual.ChunkBytes != e.ChunkBytes ||
 		actual.MinTime != e.MinTime || actual.MaxTime != e.MaxTime {
-		return fmt.Errorf("%w: an index page has %d series and %d chunks (%d bytes, time %d to %d), but should have %d series and %d chunks (%d bytes, time %d to %d)", errInconsistent,
-			actual.Series, actual.Chunks, actual.ChunkBytes, actual.MinTime, actual.MaxTime, e.Series, e.Chunks,
-			e.ChunkBytes, e.MinTime, e.MaxTime)
+		return fmt.Errorf("%w: an index page has %d series and %d chunks (%d bytes, time %d to %d), but should have "+
+			"%d series and %d chunks (%d bytes, time %d to %d)", errInconsistent, actual.Series, actual.Chunks,
+			actual.ChunkBytes, actual.MinTime, actual.MaxTime, e.Series, e.Chunks, e.ChunkBytes, e.MinTime, e.MaxTime)
 	}
 
 	if err := c.checkSeries(number, p); err != nil {
@@ -132,13 +132,14 @@ func (c *Checker) checkLabels(number int, p *Page) error {
 			used[column.ref(s)] = true
 		}
 		if used[0] && !inRuns(l.absent, number) {
-			return fmt.Errorf("%w: an index page has series that lack label %s, but the table of contents claims that all its series have the label",
-				errInconsistent, column.name)
+			return fmt.Errorf("%w: an index page has series that lack label %s, but the table of contents claims "+
+				"that all its series have the label", errInconsistent, column.name)
 		}
 		for j, value := range column.values {
 			at, ok := v.find(value)
 			if !ok || !inRuns(v.runs[v.starts[at]:v.starts[at+1]], number) || !used[j+1] {
-				return fmt.Errorf("%w: value %q of label %s is stored in a page of the series index, but is unused by that page's series or missing from the table of contents", errInconsistent, value, column.name)
+				return fmt.Errorf("%w: value %q of label %s is stored in a page of the series index, but is unused "+
+					"by that page's series or missing from the table of contents", errInconsistent, value, column.name)
 			}
 			c.confirmed++
 		}
@@ -176,7 +177,8 @@ func (c *Checker) End() error {
 	}
 
 	if claimed != c.confirmed {
-		return fmt.Errorf("%w: the table of contents lists label values for index pages that do not contain them (%d entries, expected %d)", errInconsistent, claimed, c.confirmed)
+		return fmt.Errorf("%w: the table of contents lists label values for index pages that do not contain them (%d "+
+			"entries, expected %d)", errInconsistent, claimed, c.confirmed)
 	}
 	return nil
 }

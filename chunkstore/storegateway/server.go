@@ -65,7 +65,8 @@ type request struct {
 // twice. It returns the request's parsed label matchers.
 func (r *request) validate() ([]*labels.Matcher, error) {
 	if len(r.Blocks) == 0 {
-		return nil, errkind.New(errkind.Invalid, "store-gateway request contains no blocks; it must list at least one block to read")
+		return nil, errkind.New(errkind.Invalid,
+			"store-gateway request contains no blocks; it must list at least one block to read")
 	}
 	seen := make(map[ulid.ULID]struct{}, len(r.Blocks))
 	for _, b := range r.Blocks {

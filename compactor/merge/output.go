@@ -364,7 +364,8 @@ func (j *run) compareUploaded() error {
 			return errkind.Transient(fmt.Errorf("read %s: %w", key, err))
 		}
 		if n != s.size || sum.Sum64() != s.sum {
-			return errkind.New(errkind.Unavailable, "upload verification failed: object %s in the bucket differs from the uploaded data", key)
+			return errkind.New(errkind.Unavailable,
+				"upload verification failed: object %s in the bucket differs from the uploaded data", key)
 		}
 	}
 	return nil

@@ -186,7 +186,8 @@ func putMeta(ctx context.Context, bkt bucket.Bucket, tenant string, b *manifest.
 		return err
 	}
 	if own := back.ManifestBlock(int64(len(data))); own.Samples != b.Samples || own.Shard != b.Shard {
-		return errkind.New(errkind.Unavailable, "verification after upload failed: meta.json of block %s differs from the uploaded data", b.ULID)
+		return errkind.New(errkind.Unavailable,
+			"verification after upload failed: meta.json of block %s differs from the uploaded data", b.ULID)
 	}
 	return nil
 }

@@ -46,7 +46,8 @@ func FindParents(
 		}
 		in, err := loadParent(ctx, bkt, m, b, r.ULID)
 		if err != nil {
-			return Parents{}, fmt.Errorf("look up block %s, from which the corrupt block %s was compacted: %w", r.ULID, b.ULID, err)
+			return Parents{}, fmt.Errorf("look up block %s, from which the corrupt block %s was compacted: %w",
+				r.ULID, b.ULID, err)
 		}
 		if in != nil {
 			found.Inputs = append(found.Inputs, *in)

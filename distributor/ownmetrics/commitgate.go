@@ -73,5 +73,6 @@ func (a gatedAppender) Commit() error {
 }
 
 func (a gatedAppender) abandoned() error {
-	return errkind.New(errkind.Unavailable, "stopped waiting for the results of self-monitoring rules to be written: %w", context.Cause(a.ctx))
+	return errkind.New(errkind.Unavailable,
+		"stopped waiting for the results of self-monitoring rules to be written: %w", context.Cause(a.ctx))
 }

@@ -45,8 +45,10 @@ func newMetrics(reg prometheus.Registerer, r *Replicator) *metrics {
 	gauge := func(name, help string, value func() float64) {
 		gaugefunc.Register(reg, prometheus.GaugeOpts{Name: "duramen_replication_" + name, Help: help}, value)
 	}
-	gauge("inflight_bytes", "Memory in bytes used by writes that await a response from an ingester. Near the limit, new writes are rejected with HTTP 503.", func() float64 { return float64(r.inflight.Load()) })
-	gauge("series_cache_bytes", "Memory in bytes that the distributor uses to cache the series that it sends to ingesters. It grows with the number of active series.", func() float64 { return float64(r.caches.Bytes()) })
+	gauge("inflight_bytes", "Memory in bytes used by writes that await a response from an ingester. Near the limit, "+
+		"new writes are rejected with HTTP 503.", func() float64 { return float64(r.inflight.Load()) })
+	gauge("series_cache_bytes", "Memory in bytes that the distributor uses to cache the series that it sends to "+
+		"ingesters. It grows with the number of active series.", func() float64 { return float64(r.caches.Bytes()) })
 	gauge("series_cache_entries",
 		"Number of series whose target ingesters are cached, across all tenants. It grows with the number of "+
 			"active series.",
@@ -56,9 +58,12 @@ func newMetrics(reg prometheus.Registerer, r *Replicator) *metrics {
 		})
 	return &metrics{
 		noQuorum: counter("no_quorum_total",
-			"Total number of write batches that failed because some samples did not reach a quorum of ingesters. An increase usually means that ingesters in two zones are unavailable."),
+			"Total number of write batches that failed because some samples did not reach a quorum of ingesters. An "+
+				"increase usually means that ingesters in two zones are unavailable."),
 		late: vec("late_responses_total",
-			`Total number of ingester responses that arrived after the distributor had already answered the write request, by result. The results "failed" and "stale" mean that the ingester did not store all samples.`, "result"),
+			`Total number of ingester responses that arrived after the distributor had already answered the write `+
+				`request, by result. The results "failed" and "stale" mean that the ingester did not store `+
+				`all samples.`, "result"),
 		retries: vec("retries_total",
 			`Total number of retried writes to ingesters, by reason: "failed" (resent to reach a quorum) or "moved" `+
 				`(rerouted after a ring change). An increase means that ingesters are unavailable.`, "reason"),
@@ -66,7 +71,9 @@ func newMetrics(reg prometheus.Registerer, r *Replicator) *metrics {
 			"Total number of ingester write responses whose sample counts did not match the request. Such a response "+
 				"counts as a failure. Any increase is a bug."),
 		staleRing: counter("stale_ring_responses_total",
-			"Total number of ingester responses that were ignored because this distributor's copy of the ring was outdated and still listed a removed ingester. A steady increase means that ring updates do not reach this distributor."),
+			"Total number of ingester responses that were ignored because this distributor's copy of the ring was "+
+				"outdated and still listed a removed ingester. A steady increase means that ring updates do not "+
+				"reach this distributor."),
 		sends: vec("subrequests_total",
 			"Total number of subrequests sent, by ingester. A subrequest is the part of a write request that goes to "+
 				"one ingester.", "member"),

@@ -206,8 +206,8 @@ func (m *Membership) leave(ctx context.Context) error {
 			break
 		}
 		if err := service.Wait(ctx, leaveInterval); err != nil {
-			return fmt.Errorf("cannot leave the ring: %d tenants have samples that are not yet uploaded to the bucket: %w",
-				len(tenants), errors.Join(failure, err))
+			return fmt.Errorf("cannot leave the ring: %d tenants have samples that are not yet uploaded to "+
+				"the bucket: %w", len(tenants), errors.Join(failure, err))
 		}
 	}
 
@@ -216,7 +216,8 @@ func (m *Membership) leave(ctx context.Context) error {
 	floor := m.ingester.LeaveFloor()
 	for now := m.now().UnixMilli(); now < floor; now = m.now().UnixMilli() {
 		if err := service.Wait(ctx, time.Duration(floor-now)*time.Millisecond); err != nil {
-			return fmt.Errorf("interrupted while waiting to leave the ring; the ingester must stay until %s because it holds samples with future timestamps: %w", time.UnixMilli(floor).UTC().Format(time.RFC3339), err)
+			return fmt.Errorf("interrupted while waiting to leave the ring; the ingester must stay until %s because "+
+				"it holds samples with future timestamps: %w", time.UnixMilli(floor).UTC().Format(time.RFC3339), err)
 		}
 	}
 

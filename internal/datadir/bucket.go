@@ -35,7 +35,9 @@ func (d *Dir) BucketID(log *slog.Logger) (id string, lost bool, _ error) {
 	var b bucketFile
 	err := fsutil.ReadJSON(filepath.Join(d.path, bucketFileName), &b)
 	if errors.Is(err, fsutil.ErrCorrupt) {
-		log.Warn("local file that records the ID of the last used bucket is corrupt, accepting the configured bucket and its ID", "err", err)
+		log.Warn(
+			"local file that records the ID of the last used bucket is corrupt, accepting the configured "+
+				"bucket and its ID", "err", err)
 	} else if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return "", false, fmt.Errorf("read the local file that records which bucket this instance last used: %w", err)
 	}

@@ -99,7 +99,9 @@ func (d *Dir) CheckZoneOrdinal(zone string, ordinal int, listUnshipped func(dir 
 	if ordinal >= 0 {
 		requested = ZoneOrdinal{Zone: zone, Ordinal: ordinal}.String()
 	}
-	return fmt.Errorf("data directory %s belongs to %s and holds samples of %d tenants that may not be in the bucket (%s), but the ingester is configured as %s; to change its zone or ordinal, first start it with its previous zone and ordinal, POST /ingester/prepare-shutdown, and stop it once it has uploaded all samples", d.path,
+	return fmt.Errorf("data directory %s belongs to %s and holds samples of %d tenants that may not be in the bucket "+
+		"(%s), but the ingester is configured as %s; to change its zone or ordinal, first start it with its previous "+
+		"zone and ordinal, POST /ingester/prepare-shutdown, and stop it once it has uploaded all samples", d.path,
 		previous, len(unshipped), strings.Join(unshipped[:min(3, len(unshipped))], ", "), requested)
 }
 

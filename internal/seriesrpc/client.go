@@ -255,7 +255,8 @@ func newClientMetrics(prefix string, reg prometheus.Registerer) *clientMetrics {
 	m := &clientMetrics{
 		calls: f.NewCounterVec(prometheus.CounterOpts{
 			Name: prefix + "calls_total",
-			Help: `Total number of read calls to other instances, by outcome: "opened" (the response started), "rejected" (the server returned an error) or "unreachable" (server or network failure).`,
+			Help: `Total number of read calls to other instances, by outcome: "opened" (the response started), ` +
+				`"rejected" (the server returned an error) or "unreachable" (server or network failure).`,
 		}, []string{"outcome"}),
 		seeks: f.NewCounter(prometheus.CounterOpts{
 			Name: prefix + "seeks_total",

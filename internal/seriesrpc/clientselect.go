@@ -184,7 +184,8 @@ func (s *Set) read(target *series) ([]chunks.Meta, error) {
 			return s.chunks, nil
 		case f.reading && f.isAhead(s, target):
 		case s.sel.chunks == ChunksAtOnce || seekedFeed == f:
-			if err := f.fail(fmt.Errorf("incomplete query response: chunks of series %s were not received", target.lset)); err != nil {
+			if err := f.fail(fmt.Errorf("incomplete query response: chunks of series %s were not received",
+				target.lset)); err != nil {
 				return nil, err
 			}
 			continue // Continue with the replacement call.

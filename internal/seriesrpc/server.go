@@ -158,7 +158,8 @@ func newServerMetrics(prefix string, reg prometheus.Registerer) *serverMetrics {
 		}),
 		released: f.NewCounter(prometheus.CounterOpts{
 			Name: prefix + "released_buffers_total",
-			Help: "Total number of times that this instance dropped prefetched chunks because a querier was too slow to receive them. Dropped chunks must be fetched again.",
+			Help: "Total number of times that this instance dropped prefetched chunks because a querier was too slow " +
+				"to receive them. Dropped chunks must be fetched again.",
 		}),
 		stalled: f.NewCounter(prometheus.CounterOpts{
 			Name: prefix + "stalled_total",

@@ -47,7 +47,8 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 		"Comma-separated name=value headers to send to the trace collector, such as an API key. Flags are visible to "+
 			"other users of the machine, so prefer the configuration file or an environment variable.")
 	f.Float64Var(&c.SampleRatio, "tracing.sample-ratio", defaultSampleRatio,
-		"Fraction of requests to trace, from 0 to 1. Requests with a traceparent header follow the caller's sampling decision instead. Background tasks, such as head compactions and block uploads, are always traced.")
+		"Fraction of requests to trace, from 0 to 1. Requests with a traceparent header follow the caller's sampling "+
+			"decision instead. Background tasks, such as head compactions and block uploads, are always traced.")
 	f.StringVar(&c.ServiceName, "tracing.service-name", "duramen", "Service name reported in traces.")
 }
 

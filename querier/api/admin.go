@@ -46,8 +46,8 @@ func (a *API) deleteSeries(r *http.Request, tenantID string) (any, error) {
 	}
 	if limit := a.limits.MaxDeletions(tenantID); limit > 0 && len(m.Deletions) >= limit {
 		return nil, errkind.New(errkind.Unprocessable,
-			"too many deletion requests: tenant %s has %d deletion requests that are pending or newer than %s, and the limit is %d (max_deletions)",
-			tenantID, len(m.Deletions), manifest.RememberDeletions, limit)
+			"too many deletion requests: tenant %s has %d deletion requests that are pending or newer than %s, and "+
+				"the limit is %d (max_deletions)", tenantID, len(m.Deletions), manifest.RememberDeletions, limit)
 	}
 
 	recorded, err := a.deleter.Delete(r.Context(), tenantID, d)
@@ -86,7 +86,8 @@ func (a *API) parseDeletion(r *http.Request, now int64) (manifest.Deletion, erro
 	}
 	if len(selectors) > maxSelectors || size > maxSelectorBytes {
 		return none, errkind.New(errkind.Invalid,
-			"deletion request is too large: %d match[] parameters with %d bytes exceed the limit of %d parameters and %d bytes per deletion; split the request", len(selectors), size, maxSelectors, maxSelectorBytes)
+			"deletion request is too large: %d match[] parameters with %d bytes exceed the limit of %d parameters "+
+				"and %d bytes per deletion; split the request", len(selectors), size, maxSelectors, maxSelectorBytes)
 	}
 
 	return manifest.Deletion{

@@ -451,7 +451,8 @@ func (g *growth) add(lset labels.Labels) {
 func (g *growth) checkMatching() error {
 	if steps := g.matchSteps(); steps > maxVisits {
 		return errkind.New(errkind.Unprocessable,
-			"label_replace is too expensive: its regular expressions need at least %.0f matching steps, which exceeds the limit of %.0f; simplify them or select fewer series", steps, float64(maxVisits))
+			"label_replace is too expensive: its regular expressions need at least %.0f matching steps, which "+
+				"exceeds the limit of %.0f; simplify them or select fewer series", steps, float64(maxVisits))
 	}
 	return nil
 }

@@ -127,7 +127,9 @@ func (c *regexCost) err() error {
 			"the request's strings and regular expressions have at least %d bytes; at most %d are accepted",
 			c.bytes, maxRegexBytes)
 	case c.operators > maxRegexOperators:
-		return errkind.New(errkind.Invalid, "query is too complex: the request's strings and regular expressions have at least %d regex operators; at most %d are accepted", c.operators, maxRegexOperators)
+		return errkind.New(errkind.Invalid,
+			"query is too complex: the request's strings and regular expressions have at least %d regex operators; "+
+				"at most %d are accepted", c.operators, maxRegexOperators)
 	case c.growth > maxRegexGrowth:
 		return errkind.New(errkind.Invalid,
 			"regular expressions are too large: repetitions such as x{100} add %d compiled instructions; at most %d "+

@@ -32,15 +32,18 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	}
 	return &metrics{
 		running: gauge("running_queries",
-			"Number of running queries, including federation, series and label requests. When it reaches querier.max_concurrent, further queries wait."),
+			"Number of running queries, including federation, series and label requests. When it reaches "+
+				"querier.max_concurrent, further queries wait."),
 		large: gauge("running_large_queries",
-			"Number of running queries that were granted extra memory because they exceeded the default per-query share. At most querier.max_concurrent / 8 such queries run at a time."),
+			"Number of running queries that were granted extra memory because they exceeded the default per-query "+
+				"share. At most querier.max_concurrent / 8 such queries run at a time."),
 		reads: gauge("running_remote_reads",
 			"Number of running remote read requests. At most 10 run concurrently, and the rest wait."),
 		waiting: gauge("queued_queries",
 			"Number of queries and remote reads that are waiting for a concurrency slot."),
 		rules: gauge("running_rule_queries",
-			"Number of running queries from rule evaluations. Up to 25% of querier.max_concurrent (at least 4) can run at once; the rest wait."),
+			"Number of running queries from rule evaluations. Up to 25% of querier.max_concurrent (at least 4) can "+
+				"run at once; the rest wait."),
 		waitingRules: gauge("queued_rule_queries",
 			"Number of rule queries that are waiting for a concurrency slot. If it stays above 0, rules are "+
 				"evaluated late because they are slow or there are too few rulers."),
@@ -64,7 +67,8 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			"Total number of queries rejected because they need more memory or computation than any single query may "+
 				"use (see querier.memory_fraction)."),
 		memoryAborts: counter("memory_aborts",
-			"Total number of queries aborted with HTTP 422 to free memory. When the process nears its memory limit, it aborts the largest query."),
+			"Total number of queries aborted with HTTP 422 to free memory. When the process nears its memory limit, "+
+				"it aborts the largest query."),
 		withoutLeaves: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_querier_repeated_evaluations_total",
 			Help: "Total number of queries that fell back from the optimized evaluation " +

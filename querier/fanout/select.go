@@ -115,13 +115,16 @@ func (s *session) check(held ingesterapi.Coverage) error {
 	// disk.
 	if !slices.Contains(s.digests, held.RingDigest) {
 		return errkind.New(errkind.Unavailable,
-			"the ingester's view of the ring changed after the query was planned, so the ingester's response may lack samples")
+			"the ingester's view of the ring changed after the query was planned, so the ingester's response may "+
+				"lack samples")
 	}
 	if held.Fits(s.view, s.mint) {
 		return nil
 	}
 	return errkind.New(errkind.Unavailable,
-		"after the query started, the ingester deleted its local copy of uploaded data before %s; the query must read that data from the bucket, using version %d or later of the tenant's block list", formatTime(held.Floor), held.DeletedVersion)
+		"after the query started, the ingester deleted its local copy of uploaded data before %s; the query must "+
+			"read that data from the bucket, using version %d or later of the tenant's block list",
+		formatTime(held.Floor), held.DeletedVersion)
 }
 
 // stream is one ingester's response to a Select. Its first series has already been received, so

@@ -50,7 +50,8 @@ var (
 	errManifestBehind = errors.New(
 		"recently deleted series may be shown: could not read the newest list of deletions from the bucket")
 	errManifestUnknown = errors.New(
-		"deleted samples may be shown: could not read the list of deletions from the bucket at any time since this process started")
+		"deleted samples may be shown: could not read the list of deletions from the bucket at any time since this " +
+			"process started")
 )
 
 // manifestTracker keeps the manifests (block lists) of queried tenants up to date. It refreshes a

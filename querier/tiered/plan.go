@@ -128,7 +128,8 @@ func (q *Querier) open(ctx context.Context, tenantID string, fresh bool) (_ tier
 			return out, fmt.Errorf("close ingester querier for tenant %s: %w", tenantID, err)
 		}
 		return out, errkind.New(errkind.Unavailable,
-			"query tenant %s: the querier's block list is outdated and may lack blocks that ingesters no longer keep locally (before timestamp %d, manifest version %d); %w", tenantID, coverage.Floor,
+			"query tenant %s: the querier's block list is outdated and may lack blocks that ingesters no longer keep "+
+				"locally (before timestamp %d, manifest version %d); %w", tenantID, coverage.Floor,
 			coverage.DeletedVersion, errOutdatedPlan)
 	}
 

@@ -44,7 +44,9 @@ func (n *Node) Activate(ctx context.Context) error {
 	}
 
 	if n.isFirst(ctx) {
-		n.log.Info("this instance is the first member of the cluster, waiting for another member before becoming ACTIVE in the ring")
+		n.log.Info(
+			"this instance is the first member of the cluster, waiting for another member before becoming ACTIVE " +
+				"in the ring")
 		close(n.activationDeferred)
 		return nil
 	}

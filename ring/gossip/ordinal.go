@@ -74,7 +74,8 @@ func (n *Node) claimOrdinal(ctx context.Context) error {
 		n.mtx.Lock()
 		if !n.ownsOrdinal() && !used {
 			n.member.Ordinal = lowestFreeOrdinal(n.Ring(), n.member.Zone, n.member.ID)
-			n.log.Info("ingester took the lowest unused ordinal (its position among the ingesters of its zone)", "ordinal", n.member.Ordinal)
+			n.log.Info("ingester took the lowest unused ordinal (its position among the ingesters of its zone)",
+				"ordinal", n.member.Ordinal)
 			n.announce()
 			n.publish()
 		}

@@ -133,7 +133,8 @@ func (n *Node) learnFromOwnEntry(e *ring.Entry) {
 func (n *Node) addLossUntilNow(reason string, args ...any) {
 	n.id.addLoss(n.now().Add(tenant.MaxFutureTolerance).UnixMilli(), false)
 	n.log.Error(
-		"this ingester's disk may be missing samples; queries read the affected time range from other zones until those samples are uploaded to the bucket",
+		"this ingester's disk may be missing samples; queries read the affected time range from other zones until "+
+			"those samples are uploaded to the bucket",
 		append(args, "reason", reason, "storage", n.member.StorageID, "before",
 			time.UnixMilli(n.id.LostBefore).UTC())...)
 }
@@ -333,7 +334,8 @@ func (n *Node) clearLoss() {
 		return
 	}
 	n.log.Info(
-		"queries can use this ingester again, because ingesters in other zones have uploaded their replicas of the samples that it lost",
+		"queries can use this ingester again, because ingesters in other zones have uploaded their replicas of the "+
+			"samples that it lost",
 		"before", time.UnixMilli(before).UTC())
 	n.member.Floor = max(n.member.Floor, before)
 	n.announce()

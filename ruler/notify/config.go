@@ -31,7 +31,10 @@ type Config struct {
 // the prefix "ruler.".
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	f.Var(&c.URLs, "ruler.alertmanager-urls",
-		"Comma-separated Alertmanager URLs, such as http://alertmanager:9093. Every alert is sent to all addresses that the host names resolve to, with the tenant ID in the X-Scope-OrgID header. For basic authentication, put user:password@ before the host. limits.alertmanager_urls overrides this list per tenant.")
+		"Comma-separated Alertmanager URLs, such as http://alertmanager:9093. Every alert is sent to all addresses "+
+			"that the host names resolve to, with the tenant ID in the X-Scope-OrgID header. For basic "+
+			"authentication, put user:password@ before the host. limits.alertmanager_urls overrides this list "+
+			"per tenant.")
 	f.StringVar(&c.ClientFile, "ruler.alertmanager-client-file", "",
 		"Path of a YAML file with HTTP client settings for Alertmanagers, in the format of Prometheus' alerting "+
 			"section: basic_auth, authorization, tls_config, http_headers, proxy_url. The file is read at startup. "+

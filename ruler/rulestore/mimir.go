@@ -74,7 +74,8 @@ func eachField(data []byte, fn func(field) error) error {
 		case protowire.BytesType:
 			f.bytes, n = protowire.ConsumeBytes(data)
 		default:
-			return fmt.Errorf("rule group stored by Mimir or Cortex: protobuf field %d has unsupported wire type %d", number, kind)
+			return fmt.Errorf("rule group stored by Mimir or Cortex: protobuf field %d has unsupported wire type %d",
+				number, kind)
 		}
 		if n < 0 {
 			return protowire.ParseError(n)

@@ -109,7 +109,9 @@ func validateGroup(g *rulefmt.RuleGroup, nodes []rulefmt.RuleNode, expressions p
 	for name, value := range g.Labels {
 		if !model.UTF8Validation.IsValidLabelName(name) || name == model.MetricNameLabel ||
 			!model.LabelValue(value).IsValid() {
-			errs = append(errs, errkind.New(errkind.Invalid, "group %q: invalid label %q: %q (name and value must be valid UTF-8, and the name must not be empty or __name__)", g.Name, name, value))
+			errs = append(errs, errkind.New(errkind.Invalid,
+				"group %q: invalid label %q: %q (name and value must be valid UTF-8, and the name must not be empty "+
+					"or __name__)", g.Name, name, value))
 		}
 	}
 	for i := range g.Rules {

@@ -197,7 +197,8 @@ func decodeChunk(enc chunkenc.Encoding, data []byte) (found Samples, err error) 
 		return found, fmt.Errorf("the chunk cannot be decoded: %w", err)
 	}
 	if n := c.NumSamples(); uint64(n) != found.Count() { //nolint:gosec // not negative
-		return found, fmt.Errorf("inconsistent chunk: the chunk header specifies %d samples, but the chunk contains %d", n, found.Count())
+		return found, fmt.Errorf("inconsistent chunk: the chunk header specifies %d samples, but the chunk contains %d",
+			n, found.Count())
 	}
 	return found, nil
 }

@@ -127,7 +127,8 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 		"Allows an instance with existing data to start with a different or empty bucket. Set it to the ID of the "+
 			"previous bucket, which the startup error shows. It applies only once and is safe to leave set.")
 	f.StringVar(&c.Filesystem.Directory, "bucket.filesystem.directory", "",
-		`Directory in which the filesystem backend stores blocks. Must be on a local disk. Defaults to "bucket" inside the data directory.`)
+		`Directory in which the filesystem backend stores blocks. Must be on a local disk. Defaults to "bucket" `+
+			`inside the data directory.`)
 	c.S3.RegisterFlags(f)
 }
 

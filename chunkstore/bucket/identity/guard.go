@@ -122,7 +122,9 @@ func New(cfg Config, b bucket.Bucket, now func() time.Time, log *slog.Logger, re
 		inner: b, cfg: cfg, now: now, log: log,
 		mismatch: promauto.With(reg).NewGauge(prometheus.GaugeOpts{
 			Name: "duramen_bucket_identity_mismatch",
-			Help: "1 if the bucket is not the one that this instance used before, 0 otherwise. Typical causes are an unmounted volume, an emptied bucket or a wrong bucket name. On a mismatch, block uploads stop and queries that need the bucket fail.",
+			Help: "1 if the bucket is not the one that this instance used before, 0 otherwise. Typical causes are an " +
+				"unmounted volume, an emptied bucket or a wrong bucket name. On a mismatch, block uploads stop and " +
+				"queries that need the bucket fail.",
 		}),
 		checking: semaphore.NewWeighted(1), known: cfg.Known, fresh: cfg.Known == "", saved: cfg.Known != "",
 	}
@@ -136,7 +138,8 @@ func New(cfg Config, b bucket.Bucket, now func() time.Time, log *slog.Logger, re
 func (g *Guard) Verify(ctx context.Context) error {
 	called := g.now()
 	if err := g.checking.Acquire(ctx, 1); err != nil {
-		return fmt.Errorf("check the ID stored in bucket %s to verify that the bucket was not replaced: %w", g.Name(), err)
+		return fmt.Errorf("check the ID stored in bucket %s to verify that the bucket was not replaced: %w",
+			g.Name(), err)
 	}
 	defer g.checking.Release(1)
 
@@ -172,7 +175,8 @@ func (g *Guard) setState(s *checkResult) {
 	case s.err != nil && !wasRejected:
 		g.mismatch.Set(1)
 		g.log.Error(
-			"bucket identity mismatch: the bucket may have been replaced or emptied, because it does not have the ID that this instance expects; all reads and uploads are rejected", "bucket", g.Name(), "err", s.err)
+			"bucket identity mismatch: the bucket may have been replaced or emptied, because it does not have the ID "+
+				"that this instance expects; all reads and uploads are rejected", "bucket", g.Name(), "err", s.err)
 	case s.err == nil && wasRejected:
 		g.mismatch.Set(0)
 		g.log.Info("bucket identity matches again: the bucket has the expected ID, resuming reads and uploads",
@@ -298,7 +302,8 @@ func (g *Guard) check(ctx context.Context) (id string, mismatch, err error) {
 	if id != g.known {
 		second, err := Find(ctx, g.inner)
 		if err == nil && second != id {
-			err = fmt.Errorf("the ID stored in the bucket changed between two consecutive reads, from %s to %q", id, second)
+			err = fmt.Errorf("the ID stored in the bucket changed between two consecutive reads, from %s to %q",
+				id, second)
 		}
 		if err != nil {
 			return "", nil, err
@@ -421,7 +426,8 @@ func (g *Guard) forget() {
 	}
 	if err := g.cfg.Remember(""); err != nil {
 		g.log.Error(
-			"this process may have started with the wrong bucket: the bucket ID saved on its disk differs from the cluster's, and removing the saved ID failed",
+			"this process may have started with the wrong bucket: the bucket ID saved on its disk differs from the "+
+				"cluster's, and removing the saved ID failed",
 			"bucket", g.Name(), "err", err)
 		return
 	}
@@ -435,8 +441,8 @@ func (g *Guard) forget() {
 func (g *Guard) mismatchError(found, clusterID, by string) error {
 	const causes = "possible causes are an unmounted volume, an emptied bucket or a wrong bucket name; check %s"
 	if clusterID != "" {
-		return errkind.New(errkind.Unavailable, "%w: %s: %s, but %s uses the bucket with ID %s; "+causes, ErrMismatch, g.Name(),
-			found, by, clusterID, g.cfg.Setting)
+		return errkind.New(errkind.Unavailable, "%w: %s: %s, but %s uses the bucket with ID %s; "+causes, ErrMismatch,
+			g.Name(), found, by, clusterID, g.cfg.Setting)
 	}
 	return errkind.New(errkind.Unavailable, "%w: %s: %s, but the previously used bucket has ID %s; "+causes+
 		" and restore the previous bucket, or accept this bucket with bucket.accept_new_identity=%s",

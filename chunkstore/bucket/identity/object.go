@@ -42,8 +42,8 @@ func decode(data []byte) (string, error) {
 	var o object
 	if err := json.Unmarshal(data, &o); err != nil {
 		return "",
-			fmt.Errorf(`decode %s: %w; overwrite this object with {"id": "<bucket ID>"}. To find the ID, see the local file bucket.json on any instance that uses this bucket`,
-				Key, err)
+			fmt.Errorf(`decode %s: %w; overwrite this object with {"id": "<bucket ID>"}. To find the ID, see the `+
+				`local file bucket.json on any instance that uses this bucket`, Key, err)
 	}
 	if !validID.MatchString(o.ID) {
 		return "", fmt.Errorf("decode %s: id must consist of 1 to 64 letters, digits and dashes", Key)

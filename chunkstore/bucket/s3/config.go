@@ -129,7 +129,8 @@ func (c *Config) registerTransfer(f *flag.FlagSet) {
 		"Part size for S3 multipart uploads. Must be at least 5 MiB. Objects up to this size are uploaded in one "+
 			"request. Failed parts are retried individually, so smaller parts work better on unreliable networks.")
 	bytesize.Var(f, &c.UploadBufferBytes, "bucket.s3.upload-buffer-bytes", 64<<20,
-		"Maximum memory for buffering parts across all S3 multipart uploads. The number of concurrent part uploads is this value divided by the part size.")
+		"Maximum memory for buffering parts across all S3 multipart uploads. The number of concurrent part uploads "+
+			"is this value divided by the part size.")
 	duration.Var(f, &c.StallTimeout, "bucket.s3.stall-timeout", time.Minute,
 		"Maximum time without traffic in either direction before an S3 connection is closed. It limits the wait for "+
 			"a response, but not the duration of a transfer that makes progress.")

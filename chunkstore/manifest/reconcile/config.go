@@ -44,7 +44,9 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 			"list). A scan adds unlisted blocks, including those from Cortex, Mimir and Thanos, and deletes objects "+
 			"that are no longer needed. 0 disables scans for all tenants.")
 	duration.Var(f, &c.IdleReconcileInterval, "manifest.idle-reconcile-interval", 24*time.Hour,
-		"Maximum interval between bucket scans for an idle tenant (one without new blocks). If 0, idle tenants are scanned as often as active tenants. Use 0 if Cortex, Mimir or Thanos occasionally write blocks to the bucket.")
+		"Maximum interval between bucket scans for an idle tenant (one without new blocks). If 0, idle tenants are "+
+			"scanned as often as active tenants. Use 0 if Cortex, Mimir or Thanos occasionally write blocks to "+
+			"the bucket.")
 	duration.Var(f, &c.DeletionDelay, "manifest.deletion-delay", 2*time.Hour,
 		"Delay between the removal of a block from the tenant's manifest (block list) and the deletion of its "+
 			"objects. Values below 1h are treated as 1h. If Cortex, Mimir or Thanos read the same bucket, set it "+
@@ -52,7 +54,9 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	f.BoolVar(&c.BucketIndex, "manifest.bucket-index", true,
 		"Write bucket-index.json.gz for each tenant. Cortex and Mimir read this file to find a tenant's blocks.")
 	duration.Var(f, &c.IdleBucketIndexInterval, "manifest.idle-bucket-index-interval", 24*time.Hour,
-		"How often to rewrite the Cortex/Mimir bucket index (bucket-index.json.gz) of an idle tenant. A tenant is idle after a day without new blocks. 0 means every 20m, as for active tenants. Use 0 if Cortex or Mimir queriers read this bucket, because they reject an index older than 1h.")
+		"How often to rewrite the Cortex/Mimir bucket index (bucket-index.json.gz) of an idle tenant. A tenant is "+
+			"idle after a day without new blocks. 0 means every 20m, as for active tenants. Use 0 if Cortex or Mimir "+
+			"queriers read this bucket, because they reject an index older than 1h.")
 	duration.Var(f, &c.TenantDeletionGracePeriod, "manifest.tenant-deletion-grace-period", 24*time.Hour,
 		"Grace period during which a tenant deletion can be cancelled. During this time, the tenant's writes and "+
 			"queries are rejected and its data is kept. Changing this setting does not affect deletions that Duramen "+

@@ -50,16 +50,22 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 				`added to it. The writer label is "duramen" for blocks that Duramen uploaded, or "foreign" for `+
 				`blocks from another system.`, "writer", "duramen", "foreign"),
 		deleted: counters("duramen_reconcile_deleted_blocks_total",
-			`Total number of blocks deleted from the bucket, by type. Type "removed" counts blocks that had been removed from the tenant's block list. Type "orphan" counts blocks that were never listed, such as interrupted uploads.`, "type", deletedRemoved, deletedOrphan),
+			`Total number of blocks deleted from the bucket, by type. Type "removed" counts blocks that had been `+
+				`removed from the tenant's block list. Type "orphan" counts blocks that were never listed, such as `+
+				`interrupted uploads.`, "type", deletedRemoved, deletedOrphan),
 		excluded: f.NewGaugeVec(prometheus.GaugeOpts{
 			Name: "duramen_reconcile_excluded_blocks",
-			Help: "Number of blocks in the bucket that queries ignore because they are not in their tenant's block list, by reason. The reasons invalid_meta and uncovered_output mean that queries may miss samples. The log identifies these blocks.",
+			Help: "Number of blocks in the bucket that queries ignore because they are not in their tenant's block " +
+				"list, by reason. The reasons invalid_meta and uncovered_output mean that queries may miss samples. " +
+				"The log identifies these blocks.",
 		}, []string{"reason"}),
 		corrupt: gauge("duramen_reconcile_corrupt_blocks",
 			"Number of queryable blocks that have objects missing from the bucket. Queries that read these "+
 				"blocks fail."),
 		foreign: gauge("duramen_reconcile_foreign_deletions",
-			"Number of blocks that another system has deleted or marked for deletion, although Duramen still needs them. If the value is above 0, stop the Cortex, Mimir or Thanos compactor that is running on the bucket."),
+			"Number of blocks that another system has deleted or marked for deletion, although Duramen still needs "+
+				"them. If the value is above 0, stop the Cortex, Mimir or Thanos compactor that is running on "+
+				"the bucket."),
 		failing: gauge("duramen_reconcile_failing_tenants",
 			"Number of tenants whose last bucket scan failed. While scans fail, the tenant's manifest (block list) "+
 				"is not updated to match the bucket."),
@@ -75,7 +81,8 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			"Total number of bucket indexes written for Cortex and Mimir. By default, their queriers reject an index "+
 				"that is older than one hour."),
 		peerFailures: counter("duramen_reconcile_compatibility_file_failures_total",
-			"Total number of failed writes of the bucket indexes and block deletion marks that only Cortex, Mimir and Thanos read. Those systems see an outdated list of blocks until a retry succeeds."),
+			"Total number of failed writes of the bucket indexes and block deletion marks that only Cortex, Mimir "+
+				"and Thanos read. Those systems see an outdated list of blocks until a retry succeeds."),
 	}
 	for _, reason := range excludedReasons {
 		m.excluded.WithLabelValues(reason)

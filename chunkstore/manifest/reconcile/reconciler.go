@@ -386,8 +386,9 @@ func (r *Reconciler) logFindings(tenantID string, known map[ulid.ULID]foreignDel
 	}
 	for id, reason := range p.needsReview {
 		if withinLimit() {
-			r.log.Warn("block in the bucket not added to the tenant's manifest (block list); queries skip the block, so check the reason",
-				"tenant", tenantID, "block", id, "reason", reason)
+			r.log.Warn(
+				"block in the bucket not added to the tenant's manifest (block list); queries skip the block, so "+
+					"check the reason", "tenant", tenantID, "block", id, "reason", reason)
 		}
 	}
 }

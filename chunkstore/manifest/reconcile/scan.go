@@ -214,7 +214,8 @@ func (s *scan) report(c *manifest.Change) {
 	for action, ids := range map[string][]ulid.ULID{"replaced": c.Replace, "unlisted": c.Unlist} {
 		for _, id := range ids {
 			s.log.Info(
-				"block removed from the manifest (the tenant's block list): another system marked the block for deletion, or its objects are missing",
+				"block removed from the manifest (the tenant's block list): another system marked the block for "+
+					"deletion, or its objects are missing",
 				"tenant", s.tenant, "block", id, "action", action)
 		}
 	}

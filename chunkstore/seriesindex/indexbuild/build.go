@@ -237,7 +237,8 @@ func (m *Ensurer) upload(ctx context.Context, key string, s block.SeriesIndex) e
 
 	o, err := m.bkt.Stat(ctx, key)
 	if err == nil && o.Size != s.Bytes {
-		err = fmt.Errorf("size mismatch in the bucket: object %s has %d bytes after uploading %d bytes", key, o.Size, s.Bytes)
+		err = fmt.Errorf("size mismatch in the bucket: object %s has %d bytes after uploading %d bytes",
+			key, o.Size, s.Bytes)
 	}
 	return err
 }

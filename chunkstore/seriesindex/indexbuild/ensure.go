@@ -274,15 +274,18 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	m := &metrics{
 		ensured: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_seriesindex_lookups_total",
-			Help: `Total number of attempts to find or build a block's series index (an extra index file that queries need), by outcome: found, built, corrupt or failed.`,
+			Help: `Total number of attempts to find or build a block's series index (an extra index file that ` +
+				`queries need), by outcome: found, built, corrupt or failed.`,
 		}, []string{"outcome"}),
 		uploadFailures: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_seriesindex_upload_failures_total",
-			Help: "Total number of failed uploads to the bucket of series index files that were built for a query. Queries still work while the local disk has room for these files.",
+			Help: "Total number of failed uploads to the bucket of series index files that were built for a query. " +
+				"Queries still work while the local disk has room for these files.",
 		}),
 		kept: f.NewGauge(prometheus.GaugeOpts{
 			Name: "duramen_seriesindex_pending_upload_bytes",
-			Help: "Size in bytes of series indexes (per-block lookup files) kept on the local disk after a failed upload. Once this reaches 2 GiB, blocks that still need a series index cannot be queried.",
+			Help: "Size in bytes of series indexes (per-block lookup files) kept on the local disk after a failed " +
+				"upload. Once this reaches 2 GiB, blocks that still need a series index cannot be queried.",
 		}),
 	}
 	for _, o := range []string{"found", "built", "corrupt", "failed"} {

@@ -43,7 +43,8 @@ func (c *serverConfig) RegisterFlags(f *flag.FlagSet) {
 			"password authentication, so keep the address on a private network or require client certificates "+
 			"(server.grpc_tls.client_ca_file).")
 	duration.Var(f, &c.ShutdownDelay, "server.shutdown-delay", 0,
-		"Time to keep serving requests after SIGTERM, while /ready returns 503. To restart without failed requests, allow enough time for your load balancer to stop sending traffic, such as 10s.")
+		"Time to keep serving requests after SIGTERM, while /ready returns 503. To restart without failed requests, "+
+			"allow enough time for your load balancer to stop sending traffic, such as 10s.")
 	duration.Var(f, &c.ShutdownTimeout, "server.shutdown-timeout", 30*time.Second,
 		"Maximum time to wait for running requests during shutdown. Their connections are closed afterwards.")
 	f.StringVar(&c.WebConfigFile, "server.web-config-file", "",
@@ -57,7 +58,10 @@ func (c *serverConfig) RegisterFlags(f *flag.FlagSet) {
 			"matching host names are also exempt from the DNS rebinding protection.")
 	c.EnableAdminAPI = settings.Auto
 	f.Var(&c.EnableAdminAPI, "server.enable-admin-api",
-		`Enable the admin API, which can delete series and tenants, force the removal of an ingester, and list all tenants. "auto" enables it only if server.http_listen_address and the requested host are both loopback addresses. Set it to false behind a proxy on the same host, or the proxy's clients may be able to delete data.`)
+		`Enable the admin API, which can delete series and tenants, force the removal of an ingester, and list all `+
+			`tenants. "auto" enables it only if server.http_listen_address and the requested host are both loopback `+
+			`addresses. Set it to false behind a proxy on the same host, or the proxy's clients may be able to `+
+			`delete data.`)
 	c.GRPCTLS.RegisterFlags("server.grpc-tls", f)
 }
 
@@ -109,7 +113,9 @@ type querierConfig struct {
 func (c *querierConfig) RegisterFlags(f *flag.FlagSet) {
 	c.Config.RegisterFlags(f)
 	f.Var(settings.NewList(&c.StoreGatewayAddresses), "querier.store-gateway-addresses",
-		"Comma-separated host:port addresses of the store-gateways that read blocks for this querier. If empty, the store-gateways in the ring are used, except that a standalone querier or one that is also a store-gateway reads blocks itself.")
+		"Comma-separated host:port addresses of the store-gateways that read blocks for this querier. If empty, the "+
+			"store-gateways in the ring are used, except that a standalone querier or one that is also a "+
+			"store-gateway reads blocks itself.")
 }
 
 func (c *querierConfig) Validate() error {
@@ -164,7 +170,8 @@ type tenancyConfig struct {
 func (c *tenancyConfig) RegisterFlags(f *flag.FlagSet) {
 	c.HeaderRequired = settings.Auto
 	f.Var(&c.HeaderRequired, "tenancy.header-required",
-		`Reject requests without the X-Scope-OrgID header with status 401. If false, such requests use the tenant in tenancy.default_tenant. "auto" means true in a cluster and false on a single node.`)
+		`Reject requests without the X-Scope-OrgID header with status 401. If false, such requests use the tenant in `+
+			`tenancy.default_tenant. "auto" means true in a cluster and false on a single node.`)
 	f.StringVar(&c.DefaultTenant, "tenancy.default-tenant", tenant.Anonymous,
 		`Tenant ID of requests without the X-Scope-OrgID header. Set it to "fake" to use the bucket of a Cortex `+
 			`installation that ran without authentication.`)

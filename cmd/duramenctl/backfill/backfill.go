@@ -48,7 +48,8 @@ func (s *uploadFlags) registerFlags(f *flag.FlagSet) {
 			"sample from each block.")
 	duration.Var(f, &s.wait, "wait", time.Minute, "Maximum time to wait for the blocks to become queryable at -url.")
 	f.BoolVar(&s.dryRun, "dry-run", false, "Check the blocks and print the result without uploading them.")
-	f.IntVar(&s.show, "show", 20, "Maximum number of integrity errors to print per block. The total count includes those not printed.")
+	f.IntVar(&s.show, "show", 20,
+		"Maximum number of integrity errors to print per block. The total count includes those not printed.")
 }
 
 func (s *uploadFlags) addLabel(text string) error {

@@ -47,7 +47,8 @@ duramenctl blocks check -bucket=./data/bucket team-a 01KAH2V5X4S3P8Y4QW4Q5B6Z7C`
 			f.BoolVar(&o.Unlisted, "unlisted", false,
 				"Also check blocks that are not in their tenant's manifest (block list). A block that is still\n"+
 					"being uploaded is reported as faulty.")
-			f.IntVar(&o.Show, "show", 20, "Maximum number of integrity errors to print per block. All of them are counted.")
+			f.IntVar(&o.Show, "show", 20,
+				"Maximum number of integrity errors to print per block. All of them are counted.")
 		},
 		Run: func(ctx context.Context, env cli.Env, args []string) error {
 			tenantID, ids, err := target.ParseBlockArgs(args)
@@ -144,7 +145,8 @@ func (c *checker) run(ctx context.Context, tenantID string, ids []ulid.ULID) err
 	}
 
 	if c.bad > 0 {
-		c.problems = append(c.problems, fmt.Errorf("integrity check failed: %d of %d blocks have faults", c.bad, c.blocks))
+		c.problems = append(c.problems,
+			fmt.Errorf("integrity check failed: %d of %d blocks have faults", c.bad, c.blocks))
 	}
 	return cli.CheckFailed(errors.Join(c.problems...))
 }
@@ -327,8 +329,8 @@ func reportUncovered(ctx context.Context, b *target.Bucket, inv *blockcheck.Inve
 	duplicates := len(blockcheck.DuplicateSources(m))
 	var problems []error
 	if overdue > 0 {
-		problems = append(problems,
-			fmt.Errorf("%d blocks in the bucket have samples that queries cannot see: these samples are missing from the blocks in the tenant's manifest (its list of queryable blocks)", overdue))
+		problems = append(problems, fmt.Errorf("%d blocks in the bucket have samples that queries cannot see: these "+
+			"samples are missing from the blocks in the tenant's manifest (its list of queryable blocks)", overdue))
 	}
 
 	return b.Write(map[string]any{

@@ -204,7 +204,8 @@ func (c *copyRun) copyTenants(ctx context.Context, tenants []string) error {
 				fmt.Errorf("tenant %s has %d blocks but no manifest in %s and was not copied, because only blocks "+
 					"that a manifest lists are copied", id, p.unlisted, c.src.Name()))
 		case p.from == 0 && named:
-			missing = append(missing, fmt.Errorf("tenant %s has no manifest in %s (the manifest lists the blocks to copy)", id, c.src.Name()))
+			missing = append(missing,
+				fmt.Errorf("tenant %s has no manifest in %s (the manifest lists the blocks to copy)", id, c.src.Name()))
 		default:
 			if _, err := fmt.Fprintln(c.env.Stdout, id+": "+p.summary(c.dryRun)); err != nil {
 				return err

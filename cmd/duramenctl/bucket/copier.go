@@ -293,8 +293,9 @@ func (c *copier) checkSource(ctx context.Context, j job) error {
 	files, _ := m.Files()
 	for _, f := range files {
 		if size, ok := j.src[f.Name]; !ok || size != f.SizeBytes {
-			return c.classifyNotFound(ctx, j, fmt.Errorf("%w: source file %s has %d bytes instead of %d (the size in the block's meta.json)",
-				bucket.ErrNotFound, f.Name, size, f.SizeBytes))
+			return c.classifyNotFound(ctx, j,
+				fmt.Errorf("%w: source file %s has %d bytes instead of %d (the size in the block's meta.json)",
+					bucket.ErrNotFound, f.Name, size, f.SizeBytes))
 		}
 	}
 	return nil

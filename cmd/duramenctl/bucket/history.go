@@ -63,14 +63,15 @@ func (c *copier) checkAncestor(ctx context.Context, from, to *manifest.Manifest)
 		return fmt.Errorf("%w: the destination has manifest version %d, but the source has no manifest (block list) "+
 			"for this tenant", errDiverged, to.Version)
 	case to.Version > from.Version:
-		return fmt.Errorf("%w: the destination's manifest (version %d) is newer than the source's (version %d), so the tenant's block list cannot be copied",
-			errDiverged, to.Version, from.Version)
+		return fmt.Errorf("%w: the destination's manifest (version %d) is newer than the source's (version %d), so "+
+			"the tenant's block list cannot be copied", errDiverged, to.Version, from.Version)
 	}
 
 	same, err := c.srcManifests.ReadVersion(ctx, from.Tenant, to.Version)
 	switch {
 	case err == nil && same.SwapID != to.SwapID:
-		return fmt.Errorf("%w: version %d of the tenant's manifest (block list) differs between the source and the destination", errDiverged, to.Version)
+		return fmt.Errorf("%w: version %d of the tenant's manifest (block list) differs between the source and the "+
+			"destination", errDiverged, to.Version)
 	case err == nil:
 		return nil
 	case !errors.Is(err, bucket.ErrNotFound):
@@ -82,7 +83,8 @@ func (c *copier) checkAncestor(ctx context.Context, from, to *manifest.Manifest)
 	for _, b := range to.Blocks {
 		srcBlock, listed := from.Find(b.ULID)
 		if listed && (srcBlock.AddedVersion != b.AddedVersion || srcBlock.AddedAt != b.AddedAt) || !from.Knows(b.ULID) {
-			return fmt.Errorf("%w: version %d of the destination's block manifest lists block %s, which was not copied from the source", errDiverged, to.Version, b.ULID)
+			return fmt.Errorf("%w: version %d of the destination's block manifest lists block %s, which was not "+
+				"copied from the source", errDiverged, to.Version, b.ULID)
 		}
 	}
 	return nil

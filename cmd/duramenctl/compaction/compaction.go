@@ -219,7 +219,8 @@ compaction has been overdue for longer than -max-age, or blocks need operator ac
 		Flags: func(f *flag.FlagSet) {
 			s.registerFlags(f)
 			duration.Var(f, &maxAge, "max-age", 12*time.Hour,
-				"Maximum compaction lag. The command reports a problem if blocks have been waiting\nfor compaction for longer than this.")
+				"Maximum compaction lag. The command reports a problem if blocks have been waiting\nfor compaction "+
+					"for longer than this.")
 		},
 		Run: func(ctx context.Context, env cli.Env, args []string) error {
 			return s.withPlan(ctx, env, args, func(b *target.Bucket, m *manifest.Manifest, p *plan.Plan) error {

@@ -40,8 +40,8 @@ var runFlagNames = []string{
 func (r *runFlags) register(f *flag.FlagSet) {
 	r.set = f
 	f.Uint64Var(&r.cfg.Seed, "seed", 1, "Seed for the generated label values and sample values.")
-	f.IntVar(&r.tenants, "tenants", 1,
-		"Number of tenants to simulate. If more than 1, the tenant IDs are NAME-0, NAME-1 and so on,\nwhere NAME is the value of -tenant, or \"load\" by default.")
+	f.IntVar(&r.tenants, "tenants", 1, "Number of tenants to simulate. If more than 1, the tenant IDs are NAME-0, "+
+		"NAME-1 and so on,\nwhere NAME is the value of -tenant, or \"load\" by default.")
 	f.IntVar(&r.cfg.Series, "series", 10_000, "Number of active series per tenant. Must be a multiple of "+
 		strconv.Itoa(seriesgen.SeriesPerPod)+", the number of series per pod.")
 	f.StringVar(&r.from, "from", "-10m",
@@ -58,7 +58,8 @@ func (r *runFlags) register(f *flag.FlagSet) {
 		" series of each pod as native histograms: with integer and float\ncounts, and with exponential and "+
 		"custom buckets.")
 	f.Float64Var(&r.cfg.Churn, "churn", 0,
-		"Fraction of the simulated pods that are replaced by new ones (with new series) in each simulated hour, such as 0.3.")
+		"Fraction of the simulated pods that are replaced by new ones (with new series) in each simulated hour, "+
+			"such as 0.3.")
 	f.IntVar(&r.cfg.PerRequest, "samples-per-request", 2000, "Number of samples per request.")
 	f.StringVar(&r.protocol, "protocol", "both", "Remote write version: 1, 2, or both to alternate between them.")
 }
@@ -127,7 +128,8 @@ func (r *runFlags) setTimes(cfg *loadplan.Config, now time.Time) error {
 			return cli.Usagef("-from and -samples are mutually exclusive")
 		}
 		if r.samples < 0 || perScrape <= 0 || (r.samples-1)/perScrape >= int64(1<<62)/int64(cfg.Interval) {
-			return cli.Usagef("-samples: %d is out of range for %d series: both numbers must be positive, and -samples must not overflow the time range", r.samples, perScrape)
+			return cli.Usagef("-samples: %d is out of range for %d series: both numbers must be positive, and "+
+				"-samples must not overflow the time range", r.samples, perScrape)
 		}
 		cfg.Scrapes = int((r.samples-1)/perScrape + 1)
 		cfg.Start = to.Add(-time.Duration(cfg.Scrapes) * cfg.Interval).UnixMilli()

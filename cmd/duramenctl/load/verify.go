@@ -35,7 +35,8 @@ func (s *verifyFlags) registerFlags(f *flag.FlagSet) {
 	f.StringVar(&s.prefix, "prefix", "/prometheus",
 		"Path prefix of the query API, before /api/v1/. Use an empty prefix for Prometheus.")
 	f.StringVar(&s.ledger, "ledger", "",
-		"File in which \"duramenctl load\" recorded the outcome of each request. If unset, every\ngenerated sample must exist, and you must pass the same flags as to \"duramenctl load\",\nwith absolute times.")
+		"File in which \"duramenctl load\" recorded the outcome of each request. If unset, every\ngenerated sample "+
+			"must exist, and you must pass the same flags as to \"duramenctl load\",\nwith absolute times.")
 	f.StringVar(&s.via, "via", "both",
 		`API used to read the samples back: "query", "remote-read" or "both".`)
 	f.IntVar(&s.read.Connections, "connections", 2, "Number of concurrent read requests.")
@@ -44,7 +45,8 @@ func (s *verifyFlags) registerFlags(f *flag.FlagSet) {
 	duration.Var(f, &s.read.Margin, "margin", time.Hour,
 		"Extra time range to search for unexpected samples, before and after the generated samples.")
 	f.IntVar(&s.show, "show", 20,
-		"Maximum number of sample mismatches to print. When checking the blocks of TENANT, the\nmaximum number of errors to print per block.")
+		"Maximum number of sample mismatches to print. When checking the blocks of TENANT, the\nmaximum number of "+
+			"errors to print per block.")
 	s.blocks.RegisterFlags(f)
 	f.BoolVar(&s.blocks.Shallow, "shallow", false,
 		"When checking the blocks of TENANT, compare only its block list, meta.json files and object\nsizes. Do not "+

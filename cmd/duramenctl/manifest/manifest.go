@@ -52,7 +52,8 @@ func readVersion(
 	wanted := number
 	if number == 0 {
 		if len(versions) == 0 {
-			return nil, nil, cli.CheckFailed(fmt.Errorf("no block list found: tenant %s has no manifest in %s", tenantID, b.Name()))
+			return nil, nil, cli.CheckFailed(fmt.Errorf("no block list found: tenant %s has no manifest in %s",
+				tenantID, b.Name()))
 		}
 		wanted = versions[len(versions)-1].Number
 	}
@@ -71,8 +72,8 @@ func readVersion(
 		if older.Version == 0 {
 			err = fmt.Errorf("%w; no other version of the tenant's block manifest is readable", err)
 		} else {
-			err = fmt.Errorf("%w; the latest readable version is %d (view that version of the tenant's block manifest instead)",
-				err, older.Version)
+			err = fmt.Errorf("%w; the latest readable version is %d (view that version of the tenant's block "+
+				"manifest instead)", err, older.Version)
 		}
 	}
 	return nil, versions, cli.CheckFailed(err)
@@ -94,7 +95,8 @@ duramenctl manifest show -config=duramen.yaml -version=7 -format=json team-a`,
 		Flags: func(f *flag.FlagSet) {
 			s.RegisterFlags(f)
 			duration.Var(f, &grace, "retention-grace-period", tenant.DefaultValues().RetentionGracePeriod,
-				"Time for which blocks are kept after they exceed the retention period. Set it to the tenant's\nlimits.retention_grace_period, so that the printed removal times are correct.")
+				"Time for which blocks are kept after they exceed the retention period. Set it to the tenant's\n"+
+					"limits.retention_grace_period, so that the printed removal times are correct.")
 			f.Uint64Var(&number, "version", 0,
 				"Version of the tenant's manifest (block list) to show. 0 means the latest version.")
 		},

@@ -32,7 +32,9 @@ duramenctl manifest rebuild -bucket=./data/bucket -accept-lost-tombstones team-a
 		Flags: func(f *flag.FlagSet) {
 			s.RegisterFlags(f)
 			f.BoolVar(&o.AcceptLostTombstones, "accept-lost-tombstones", false,
-				"Write the rebuilt manifest (block list) instead of only showing it. Deleted series can\nreappear, because deletion requests made after the last readable manifest version are lost.\nQueries also stop warning about data that was lost after that version.")
+				"Write the rebuilt manifest (block list) instead of only showing it. Deleted series can\nreappear, "+
+					"because deletion requests made after the last readable manifest version are lost.\nQueries also "+
+					"stop warning about data that was lost after that version.")
 			f.BoolVar(&o.Force, "force", false,
 				"Rebuild the tenant's manifest (block list) even if its latest version is readable.")
 		},

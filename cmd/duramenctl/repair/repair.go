@@ -98,7 +98,8 @@ func (c *command) run(ctx context.Context, ids []ulid.ULID) error {
 		return err
 	}
 	if m.Version == 0 {
-		return fmt.Errorf("tenant %s has no manifest in %s (the manifest lists the tenant's blocks), so there is nothing to repair", c.tenant, c.Name())
+		return fmt.Errorf("tenant %s has no manifest in %s (the manifest lists the tenant's blocks), so there is "+
+			"nothing to repair", c.tenant, c.Name())
 	}
 
 	named := len(ids) > 0

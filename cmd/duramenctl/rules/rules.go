@@ -136,7 +136,8 @@ type loader struct {
 func (l *loader) registerFlags(f *flag.FlagSet) {
 	l.server.RegisterFlags(f)
 	f.BoolVar(&l.prune, "prune", false,
-		"Delete rule groups on the server that are not in the given files. Only namespaces that appear in the files are affected.")
+		"Delete rule groups on the server that are not in the given files. Only namespaces that appear in the files "+
+			"are affected.")
 	f.BoolVar(&l.pruneAll, "prune-all", false, "Delete the groups that are not in the files, in all namespaces.")
 }
 
