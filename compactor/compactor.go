@@ -93,9 +93,9 @@ type Compactor struct {
 	freedUntil time.Time
 }
 
-// New returns a compactor that is not yet running. All components of this process must update
-// manifests (the tenants' block lists) through the given manifest.Owner, because it notifies the
-// compactor of new blocks.
+// New returns a compactor that is not yet running. The compactor learns of new blocks from the
+// given manifest.Owner. All components of this process must therefore use that Owner to update the
+// tenants' block lists.
 func New(
 	cfg Config, bkt bucket.Bucket, manifests *manifest.Owner, limits Limits, cluster Cluster, now func() time.Time,
 	log *slog.Logger, reg prometheus.Registerer,

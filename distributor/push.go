@@ -270,9 +270,10 @@ func (r *request) pushBatch(
 	return nil
 }
 
-// cacheRefs caches the series references that an ingester returned in res. A series reference is a
-// numeric ID that replaces the labels in later pushes. cacheRefs also records which metadata was
-// pushed. The callback argument maps a series' index in the batch b to its index in the request.
+// cacheRefs caches the numeric series IDs that an ingester returned in res, so that later writes
+// can send the IDs instead of the labels. It also records which metric metadata the ingester has
+// received. The "series" callback maps an index in b.Series to the index of that series in the
+// request.
 func (r *request) cacheRefs(b *ingesterapi.Batch, res *ingesterapi.PushResult, series func(int) int) {
 	r.tenant.restarts.Store(res.Restarts)
 	if len(r.uncached)+r.newMetadata == 0 && b == &r.Batch {

@@ -16,9 +16,9 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
-// parseLabels decodes the labels of one series or exemplar from the part s of the request. The
-// labels are neither sorted nor validated. Their strings point into the request body, and the slice
-// is valid until the next call.
+// parseLabels decodes the labels of one series or exemplar. The argument s locates them in the
+// request body. The labels are neither sorted nor validated. Their strings point into the request
+// body, and the returned slice is valid until the next call.
 func (r *request) parseLabels(s remotewrite.Span) (ls []labels.Label, err error) {
 	if r.format == format2 {
 		ls, err = remotewrite.AppendLabels2(r.labels[:0], &r.Request, s)

@@ -294,19 +294,18 @@ type sample struct {
 // sampleLookup checks whether individual samples are already stored in a TSDB, so that the samples
 // of a retried write are recognized as duplicates. It sees only committed samples. The caller must
 // therefore commit first, and must hold appendMu until it has acted on the results.
-//
-// A retried request causes about 2,000 lookups. For speed, a series in the head is read directly by
-// its reference (2 µs per sample) instead of through a querier (30 µs). Prometheus does not protect
-// such reads from head truncation. sampleLookup therefore keeps a regular querier open, for which
-// any later truncation waits. It uses that querier for samples in blocks, and for all samples if a
-// head compaction was already running.
 type sampleLookup struct {
+	// tracked reads the samples in blocks, and all samples if direct is false. It also protects
+	// direct reads from head truncation, because any later truncation waits until this querier is
+	// closed.
 	tracked storage.Querier
 	direct  bool // true if the head may be read by reference, because no head compaction was running
 	orNewer bool // true if newer samples of the series also count as a match
-	index   tsdb.IndexReader
-	chunks  tsdb.ChunkReader
-	blocks  []*tsdb.Block
+	// index and chunks read a series in the head directly by its reference, which takes 2 µs per
+	// sample instead of 30 µs through a querier. A retried request causes about 2,000 lookups.
+	index  tsdb.IndexReader
+	chunks tsdb.ChunkReader
+	blocks []*tsdb.Block
 
 	metas   []chunks.Meta
 	builder labels.ScratchBuilder

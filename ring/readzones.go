@@ -27,11 +27,12 @@ type Zone struct {
 	TailLossFrom int64
 }
 
-// ReadZones returns the ingester zones that queries must consider for samples that are not yet in
-// the bucket. The zones are sorted by name.
+// ReadZones returns the zones whose ingesters a query can read for recent samples. The zones are
+// sorted by name.
 //
-// If an ingester has lost samples, its zone is marked as having incomplete data. The mark remains
-// after that ingester leaves the ring, because the lost samples were never uploaded.
+// If an ingester has lost samples, Zone.CompleteFrom gives the time from which its zone has all
+// samples. This applies even after that ingester has left the ring, because it never uploaded the
+// lost samples to the bucket.
 func (r *Ring) ReadZones() []Zone {
 	var zones []Zone
 	add := func(m *Member) {
@@ -129,9 +130,9 @@ func (r *Ring) lossCleared(lost *Member) bool {
 }
 
 // LossCleared reports whether the samples that ingester m lost are available again, because the
-// ingesters in other zones have uploaded their copies to the bucket. If so, m can stop reporting
-// the loss in its LostBefore field. Queries resume reading from m's zone without waiting for that
-// update.
+// ingesters in other zones have uploaded their copies to the bucket. If so, m can clear the
+// LostBefore field of its ring entry, which announces the loss. Queries make the same check, so
+// they use m's zone again even before the field is cleared.
 func (r *Ring) LossCleared(m Member) bool { return m.LostBefore > 0 && r.lossCleared(&m) }
 
 // Floor returns the time, in Unix milliseconds, before which queries must read samples from the

@@ -300,13 +300,11 @@ func (o *outageTracker) setProgress(progress map[string]time.Time) {
 	o.progress = progress
 }
 
-// watchWrites polls the distributors to detect outages in which samples cannot be ingested. It runs
-// until ctx is canceled.
-//
-// Rule evaluations are postponed during an outage. As long as any may be postponed, watchWrites
-// also fetches the write status of each tenant and the time up to which each rule group has been
-// evaluated.
+// watchWrites polls the distributors to detect outages in which samples cannot be ingested, so that
+// rule evaluations can be postponed. It runs until ctx is canceled.
 func (r *Ruler) watchWrites(ctx context.Context) error {
+	// waiting is true as long as any evaluation may be postponed. Each poll then also fetches the
+	// write status of each tenant, and the time up to which each rule group has been evaluated.
 	for waiting := false; ; {
 		var reports []writestatus.Report
 		if !r.outages.skipPoll() {
@@ -338,9 +336,9 @@ func (r *Ruler) watchWrites(ctx context.Context) error {
 	}
 }
 
-// progressBeforeStart estimates when writes last worked before this process started. Rule
-// evaluation pauses while writes fail, so the estimate is the time up to which rules had been
-// evaluated.
+// progressBeforeStart estimates the last time before this process started at which samples could be
+// ingested. Rule evaluation pauses while ingestion is down, so the time up to which rules were
+// evaluated serves as the estimate.
 //
 // It returns the zero time for a new installation, so that the first start is not mistaken for the
 // end of an outage.

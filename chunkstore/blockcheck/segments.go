@@ -184,11 +184,11 @@ const (
 	maxTime = 1<<63 - 1
 )
 
-// checkChunk verifies one chunk in a chunk file and returns the offset at which it ends. The offset
-// is 0 if the chunk is corrupt and its length cannot be trusted.
+// checkChunk verifies one chunk in a chunk file and returns the offset at which the chunk ends. It
+// returns 0 if corruption makes the chunk's length unreliable.
 //
-// The series callback names the chunk's series in fault reports. It is nil if no series refers to
-// the chunk. The samples of such a chunk are checked but not counted.
+// The "series" callback returns the name of the chunk's series, for fault reports. Pass nil for a
+// chunk that belongs to no series. The samples of such a chunk are checked but not counted.
 func (s *segmentWalk) checkChunk(
 	f *blockreader.File, m blockreader.Chunk, series func() string,
 ) (end int64, err error) {

@@ -51,9 +51,9 @@ func (o *Owner) CancelDeletion(ctx context.Context, tenantID string, id uint64) 
 	})
 }
 
-// addRemainders handles the cancellation of a series deletion request that has already erased some
-// samples from blocks. Ingesters may still have copies of these samples, which must not reappear in
-// queries. It therefore adds a new deletion request for each erased time range.
+// addRemainders keeps already erased samples deleted when a series deletion request is cancelled.
+// It adds a new deletion request for each time range that was already erased from blocks.
+// Otherwise, copies of these samples that ingesters still hold would reappear in queries.
 func (d *draft) addRemainders(cancelled *Deletion) {
 	for _, erased := range cancelled.Erased {
 		d.next.Deletions = append(d.next.Deletions, Deletion{

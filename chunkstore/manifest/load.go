@@ -358,8 +358,8 @@ func (o *Owner) pollStateFor(tenantID string) *pollState {
 }
 
 // MarkCompared records that a scan has compared the tenant's blocks in the bucket with its manifest
-// (its list of blocks). Afterwards, FindUnlistedBlock reports nothing for this tenant, because the
-// blocks that are still unlisted were left out on purpose.
+// (its list of blocks). Any block that is missing from the manifest after such a scan was left out
+// on purpose. FindUnlistedBlock therefore stops reporting missing blocks for this tenant.
 func (o *Owner) MarkCompared(tenantID string) {
 	o.mu.Lock()
 	defer o.mu.Unlock()

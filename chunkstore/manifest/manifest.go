@@ -265,9 +265,9 @@ func (m *Manifest) Knows(id ulid.ULID) bool {
 	return known
 }
 
-// blockStatus reports whether a block was already added to the tenant's list of blocks. This
-// includes a block that has since been compacted into a listed block, or is recorded as removed. If
-// known is true, status is the result that Owner.Add must return for the block.
+// blockStatus looks up whether a block was already added to the tenant's list of blocks. The result
+// "known" is true if the block is in the list, was compacted into a block in the list, or is
+// recorded as removed. In that case, "status" is the response to an attempt to add the block again.
 func (m *Manifest) blockStatus(id ulid.ULID) (status AddResult, known bool) {
 	if b, ok := m.Find(id); ok {
 		return AddResult{Version: b.AddedVersion}, true

@@ -346,8 +346,8 @@ func (b *blockSelection) spanBytes() int64 {
 }
 
 // cursor gives a query access to its matching series in one block. The block's index stores series
-// in batches, called pages. If a page did not fit in memory when the series were selected, the
-// cursor reads it again.
+// in batches, called pages. Pages normally stay in memory after the series were selected. The
+// cursor rereads any page that did not fit.
 type cursor struct {
 	b *blockSelection
 	// loaded holds the decoded pages for b.picked[from:from+len(loaded)].

@@ -97,9 +97,9 @@ func (m *merger) walk(ctx context.Context, fn func(same []*input) error) error {
 	}
 }
 
-// appendSmallest returns the input blocks that contain the next series to merge. That series is the
-// first in label order among the current series of all inputs. The result is built in the slice
-// named "same", which the caller passes in empty.
+// appendSmallest finds the next series to merge, and returns the input blocks that contain it. Each
+// input is positioned at one series, and the first of these in label order is merged next. The
+// "same" argument must be an empty slice, whose memory is reused for the result.
 func appendSmallest(inputs, same []*input) []*input {
 	for _, in := range inputs {
 		if in.done {
@@ -267,12 +267,12 @@ func (m *merger) untouched(p *inputChunk) bool {
 // the output. The hint is relative to the preceding chunk. It stays valid if the chunk has the same
 // predecessor in the output as in one of the input blocks.
 //
-// p holds the identical copies of the chunk from the input blocks. Their positions are recorded for
-// the next call.
+// The slice p has one element for each input block that contains the chunk.
 func (m *merger) follows(p []inputChunk) (follows bool) {
 	for i := range p {
 		in := p[i].in
 		follows = follows || in.lastGroup == m.group-1 && in.lastOrder == p[i].order-1 && p[i].order > 0
+		// Record the chunk's position, so that the next call can recognize its successor.
 		in.lastGroup, in.lastOrder = m.group, p[i].order
 	}
 	return follows

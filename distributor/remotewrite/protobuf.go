@@ -126,9 +126,9 @@ func readField(b []byte, i int, declared []int) (f field, next int, err error) {
 	return f, to, err
 }
 
-// readMessage reads the protobuf field at b[i], and returns its number and the byte range of its
-// value. It is a faster variant of readField for messages that have only length-delimited fields.
-// It is on the hot path.
+// readMessage reads the protobuf field that starts at b[i]. It returns the field number, and the
+// position of the value as b[from:to]. It is a faster variant of readField for the hot path, for
+// messages that have only length-delimited fields.
 func readMessage(b []byte, i int, declared []int) (number int32, from, to int, err error) {
 	if n := int(b[i] >> 3); b[i] < 0x80 && b[i]&7 == wireBytes && n > 0 && n <= len(declared) &&
 		declared[n-1] == wireBytes {

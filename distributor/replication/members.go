@@ -175,9 +175,9 @@ func (t *seriesCache) placementFor(v *snapshot, shard int) *placement {
 	return next
 }
 
-// placeEntry recomputes which ingesters store the cached series e after a ring change, using the
-// new mapping p. If an ingester still stores the series, the series ID that it assigned stays
-// cached. The caller must hold the cache's write lock.
+// placeEntry updates the list of ingesters that store the cached series e after a ring change. p is
+// the new assignment of series to ingesters. Each ingester that stays in the list keeps its cached
+// numeric ID for the series. The caller must hold the cache's write lock.
 func (t *seriesCache) placeEntry(e *entry, replicas []replica, p *placement) error {
 	if e.placementEpoch == p.epoch {
 		return nil

@@ -12,8 +12,8 @@ import (
 )
 
 // UnseenMinutes is how long a series or a tenant stays cached after its last write, unless the
-// caches reach their memory limit first. A series that is written again later must be sent to the
-// ingester with its labels once.
+// caches reach their memory limit first. After a series is evicted, its next write must send the
+// full labels to the ingester instead of a cached numeric ID.
 const UnseenMinutes = 30
 
 // Cache is the interface of a per-tenant cache whose memory this package limits. An implementation

@@ -277,9 +277,9 @@ func newRecordReader(f io.ReaderAt, pos, size int64) *wlog.Reader {
 		bufio.NewReaderSize(io.NewSectionReader(f, pos, size-pos), 4*logPageSize), bytes.NewReader(padding)))
 }
 
-// skipFragment returns the offset at which the WAL record fragment at pos ends, and whether the
-// fragment is padding. If it is padding or has an invalid length, the result is the start of the
-// next WAL page.
+// skipFragment reads the header of the WAL record fragment at offset pos. The result "end" is the
+// offset after the fragment, and "padding" is true if the fragment only fills the rest of a WAL
+// page. For padding or an invalid length, "end" is the start of the next page.
 func skipFragment(f io.ReaderAt, pos int64) (end int64, padding bool, err error) {
 	var header [logHeaderSize]byte
 	if _, err := f.ReadAt(header[:], pos); err != nil && !errors.Is(err, io.EOF) {

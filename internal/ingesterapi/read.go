@@ -73,11 +73,9 @@ type CommitCounts struct {
 // time ranges have changed. A late sample therefore invalidates its whole interval.
 func StoredInterval(t int64) int64 { return t >> storedBits }
 
-// StoredFrom returns the start time of the interval with the given number, in milliseconds since
-// the Unix epoch. StoredInterval is the inverse.
-//
-// Ingesters divide time into numbered intervals of equal length and count the writes to each.
-// Queriers use the counts to detect outdated cached results.
+// StoredFrom converts an interval number to the interval's start time, in milliseconds since the
+// Unix epoch. It is the inverse of StoredInterval. Ingesters count writes per fixed-length interval
+// of time, so that queriers can detect outdated cached results.
 func StoredFrom(interval int64) int64 { return interval << storedBits }
 
 const storedBits = 18

@@ -96,8 +96,8 @@ func New(now func() time.Time) *Queries {
 }
 
 // Begin adds a query to the list of running queries. The caller must call the returned function
-// exactly once, when the query has finished. Until then, the time of the calling goroutine counts
-// as work for the query.
+// exactly once, when the query has finished. The time between the two calls is added to the query's
+// cost.
 //
 // The returned context carries a readcost.Cost, which accumulates the query's running time and
 // resource usage. If the query is aborted with Queries.Stop, the context is canceled with the cause

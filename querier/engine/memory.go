@@ -170,9 +170,10 @@ func (u *memoryUse) holdRow(lset labels.Labels, bytes int64) error {
 	return u.spend(seriesBytes + int64(lset.ByteSize()) + bytes)
 }
 
-// HoldStrings counts the result of a label name or value query against the query's memory limit.
-// The recent argument holds the strings from ingesters, and the store argument those from blocks.
-// If they would exceed the limit, HoldStrings counts nothing and returns a memoryLimitError.
+// HoldStrings counts the result of a query for label names or values against the query's memory
+// limit. The "recent" argument holds the strings from ingesters, and "store" holds the strings from
+// blocks. If they would exceed the limit, HoldStrings counts nothing and returns a
+// memoryLimitError.
 func (u *memoryUse) HoldStrings(recent, store []string) error {
 	needs := u.bytes
 	for _, list := range [][]string{recent, store} {

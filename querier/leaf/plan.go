@@ -102,10 +102,9 @@ func NewPlan(s *parser.EvalStmt, subqueryStep int64) *Plan {
 // for times that do not fit into int64 nanoseconds.
 func millis(t time.Time) int64 { return t.UnixNano() / int64(time.Millisecond) }
 
-// Leaf returns the PromQL subexpression that a placeholder selector stands for, given the
-// selector's matchers. NewPlan puts such placeholders into a query wherever this package, rather
-// than Prometheus' engine, computes the result. Leaf returns nil for an ordinary selector, or if p
-// is nil.
+// Leaf returns the PromQL subexpression that NewPlan replaced with a placeholder selector, so that
+// this package can evaluate it instead of Prometheus' engine. The argument holds the selector's
+// matchers. Leaf returns nil if the selector is not a placeholder, or if p is nil.
 func (p *Plan) Leaf(matchers []*labels.Matcher) *Leaf {
 	if p == nil || len(matchers) != 1 {
 		return nil

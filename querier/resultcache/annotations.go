@@ -60,9 +60,9 @@ func (d TimedAnnotation) AddTo(annos *annotations.Annotations, upTo int64, s Ste
 	annos.Merge(alone)
 }
 
-// NeedsFirstStep reports whether one query step must be evaluated again so that the PromQL
-// annotation d shows the correct number of occurrences. That step is the first one that raised d.
-// The "existing" argument holds the annotations from the query's other time ranges.
+// NeedsFirstStep reports whether the first query step that raised the PromQL annotation d must be
+// evaluated again. This corrects the count of occurrences in d when a result is assembled from
+// several time ranges. The "existing" argument holds the annotations of the other ranges.
 func (d TimedAnnotation) NeedsFirstStep(s Steps, existing []TimedAnnotation) bool {
 	// Prometheus' engine counts the first affected step of an evaluation only half. That needs
 	// correcting if an annotation from another time range starts earlier.

@@ -79,13 +79,12 @@ func (u *Usage) Add(v Usage) {
 // samples.
 const maxMergeGap = int64(time.Hour / time.Millisecond)
 
-// Outdated returns the sub-ranges of a range query that must be evaluated because this cached
-// result lacks them or their samples have changed. It also returns the cached PromQL annotations
-// that are still valid. The argument s holds the query's steps, and the "now" argument describes
-// the currently stored data.
+// Outdated returns the sub-ranges of a range query that this cached result cannot serve, because it
+// lacks them or their samples have changed. The sub-ranges are sorted and aligned with the cached
+// steps. The second result holds the cached PromQL annotations that are still valid.
 //
-// The sub-ranges are sorted and aligned with the cached steps. There is a gap between any two,
-// unless they come from splitting one long range (see SplitsLongRanges).
+// The argument s holds the query's steps, and the "now" argument describes the currently stored
+// data.
 func (a *Result) Outdated(s Steps, now Content) (runs []Steps, valid []TimedAnnotation) {
 	add := func(mint, maxt int64) {
 		if run := s.within(mint, maxt); run.Start <= run.End {
@@ -117,6 +116,8 @@ func (a *Result) Outdated(s Steps, now Content) (runs []Steps, valid []TimedAnno
 		}
 	}
 
+	// At this point there is a gap between any two sub-ranges. Only splitting a long one produces
+	// adjacent sub-ranges (see SplitsLongRanges).
 	var parts []Steps
 	for _, run := range runs {
 		for n := int64(3); n > 1 && a.SplitsLongRanges(s) && run.End-run.Start > n*s.minSplitLength(); n-- {

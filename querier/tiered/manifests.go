@@ -263,9 +263,9 @@ func (v *manifestTracker) behindWarning(tenantID string) error {
 	return nil
 }
 
-// failing reports whether reloading the tenant's manifest from the bucket is currently failing.
-// That is the case if a reload failed within the last refreshBackoff, or if the current reload has
-// taken longer than refreshWait.
+// failing reports whether attempts to reload the tenant's list of blocks from the bucket are
+// failing. That is the case if the last failure is at most refreshBackoff old, or if the current
+// attempt has been running for longer than refreshWait.
 func (k manifestState) failing(now time.Time) bool {
 	return !k.failed.IsZero() && now.Sub(k.failed) <= refreshBackoff ||
 		!k.refreshStart.IsZero() && now.Sub(k.refreshStart) > refreshWait

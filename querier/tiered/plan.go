@@ -242,8 +242,8 @@ func (s *Storage) RetentionStart(tenantID string) int64 {
 }
 
 // checkLength returns an error if a selector's time range exceeds the tenant's maximum query
-// length. It adds lookback to the limit, because PromQL extends every selector by that much. mint
-// and maxt are the range of the querier in milliseconds. hints may be nil, or narrow the range.
+// length. The range is [mint, maxt] in milliseconds, narrowed by hints if hints is not nil. The
+// lookback delta is added to the limit, because PromQL extends every selector by that much.
 func checkLength(
 	limits Limits, tenantID string, lookback time.Duration, mint, maxt int64, hints *storage.SelectHints,
 ) error {

@@ -110,8 +110,8 @@ func (d *delegate) LocalState(bool) []byte {
 func (d *delegate) MergeRemoteState(state []byte, _ bool) { d.n.receive(state) }
 
 // receive handles a gossip message from another member. It merges the message's ring entries into
-// the local ring. If the message reports a new version of a tenant's manifest (its list of blocks),
-// receive passes that report on.
+// the local ring. If the message announces that a tenant's list of blocks has a new version,
+// receive forwards the announcement to other members and calls n.onManifest.
 func (n *Node) receive(msg []byte) {
 	m, ok := n.decode(msg)
 	if !ok {
@@ -145,7 +145,7 @@ func (n *Node) receive(msg []byte) {
 
 // broadcast queues a ring entry for gossip, replacing any queued entry of the same instance.
 // isChange must be false for a plain heartbeat and true for any other update. In a large cluster,
-// such updates are sent before heartbeats.
+// entries with isChange set are sent first.
 func (n *Node) broadcast(e ring.Entry, isChange bool) {
 	msg := n.encode(message{Entries: []receivedEntry{{Entry: e}}})
 	if len(msg) > maxPacketBytes-len(n.cfg.ClusterLabel)-packetOverhead {

@@ -139,9 +139,9 @@ type Node struct {
 	last              struct{ beat, save, forget, publish time.Time }
 }
 
-// New validates the configuration and returns a Node. The node does no I/O, and its ring is empty,
-// until its Service is started. The node stores its state files in dir. now is time.Now except in
-// tests.
+// New validates the configuration and returns a Node that stores its state files in dir. Until the
+// node's Service is started, the node does no I/O and its ring is empty. The "now" argument is
+// time.Now, except in tests.
 func New(cfg Config, rings ring.Config, self Instance, dir string, now func() time.Time, log *slog.Logger,
 	reg prometheus.Registerer,
 ) (*Node, error) {
@@ -287,9 +287,10 @@ func (n *Node) Isolated() bool {
 	return hasPeers
 }
 
-// staleHeartbeatAge is the time without a heartbeat after which an ingester is contacted over gRPC,
-// in case only gossip fails to reach it. It must be well below 30 minutes, the earliest time at
-// which an unreachable ingester is removed from the ring automatically.
+// staleHeartbeatAge is how long an ingester's heartbeats may be missing before it is contacted
+// directly over gRPC. The ingester may be healthy even though gossip does not reach it. The value
+// must be well below 30 minutes, after which an unreachable ingester may be removed from the ring
+// automatically.
 const staleHeartbeatAge = 5 * time.Minute
 
 // StaleIngesters returns the writable ingesters whose last heartbeat arrived more than 5 minutes

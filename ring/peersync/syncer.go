@@ -47,11 +47,11 @@ func (s *Syncer) Run(ctx context.Context, misdirected, stale <-chan struct{}) er
 // Ring returns the current snapshot of the ring.
 func (s *Syncer) Ring() *ring.Ring { return s.node.Ring() }
 
-// syncInterval is the time between checks for stale gRPC connections. A connection is stale if its
-// ring member has left or restarted. The check also runs after each ring change.
+// syncInterval is the time between checks for gRPC connections to ring members that have left or
+// restarted. The check also runs after each ring change.
 //
-// A failed write can trigger an exchange of ring state with another member. syncInterval also
-// limits how often that happens.
+// syncInterval also limits how often failed writes can make this process exchange ring state with
+// another member.
 const syncInterval = time.Second
 
 // syncConnections closes the connections to instances that have left the ring, until ctx is done.

@@ -32,9 +32,10 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// ErrMeterAll means that a rule has too many alerts to expand their annotation templates without
-// resource limits. Simple templates normally run without such limits. The caller must reload the
-// rule group with Options.MeterAll set, and repeat the evaluation.
+// ErrMeterAll means that a rule's annotation templates must be expanded with resource limits.
+// Simple templates normally run without limits, but this rule has so many alerts that they could
+// use too much memory. The caller must reload the rule group with Options.MeterAll set, and repeat
+// the evaluation.
 var ErrMeterAll = errors.New("alert annotations may use too much memory and must be expanded with resource limits")
 
 // Options configures the template expansion for one rule group. The function fields are called at
@@ -187,8 +188,8 @@ type outputs struct {
 // wrapper expands the rule's expensive templates for all alerts, within resource limits.
 //
 // The wrapper fails with errkind.Unprocessable if the rule has too many alerts. It also fails if a
-// query in a label template has a retryable error, because an error message in a label would create
-// a different alert.
+// label template runs a query that returns a retryable error. Otherwise the error text would become
+// the label's value, which would create a different alert.
 //
 // The wrapper is not safe for concurrent use. Call Query once for each concurrent evaluation.
 func (g *Guard) Query(next rules.QueryFunc) rules.QueryFunc {

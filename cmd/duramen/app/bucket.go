@@ -59,9 +59,9 @@ func (a *App) writesManifests() bool {
 // probeTimeout is how long startup waits for an unresponsive bucket.
 const probeTimeout = 10 * time.Second
 
-// probeBucket verifies the bucket during startup. It fails only if the bucket lacks conditional
-// writes, is not the bucket that this process expects, or ctx is done. Any other error is logged,
-// and the process starts anyway.
+// probeBucket verifies the bucket during startup. It returns an error if the bucket does not
+// support conditional writes, if it is the wrong bucket, or if ctx is done. Other errors are only
+// logged, so that the process can start during a bucket outage.
 func (a *App) probeBucket(ctx context.Context) error {
 	probe, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()

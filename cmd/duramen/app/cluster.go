@@ -120,9 +120,10 @@ func buildMembership(a *App) (*service.Service, error) {
 	}), nil
 }
 
-// buildIngesterMembership builds the service that publishes in the ring the time up to which the
-// ingester has uploaded its samples. The service also handles prepare-shutdown requests. It starts
-// after the ingester is ACTIVE in the ring, and it stops before all other services.
+// buildIngesterMembership builds the service that publishes the ingester's upload progress in the
+// ring, so that other members know which samples are in the bucket. The service also handles
+// prepare-shutdown requests. It starts after the ingester is ACTIVE in the ring, and it stops
+// before all other services.
 func buildIngesterMembership(a *App) (*service.Service, error) {
 	a.membership = membership.New(a.dataDir.Path(), a.ingester, a.ring,
 		func() error { return a.dataDir.SetZoneOrdinal(nil) }, time.Now, a.logger("membership"))
