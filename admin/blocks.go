@@ -76,10 +76,10 @@ func (a *API) inventory(r *http.Request) (*Inventory, error) {
 	return &Inventory{Inventory: compactor.NewInventory(known, from, to), Missing: missing}, nil
 }
 
-// collectBlockState asks the ingesters which of a tenant's data they have not uploaded yet, and the
-// compactors for the tenant's compaction status. It also returns the instances that did not
-// respond. Unreachable compactors are omitted if the one compactor responsible for the tenant did
-// respond.
+// collectBlockState asks the ingesters which of a tenant's data they have not uploaded yet, and
+// asks the compactors for the tenant's compaction status. It returns the combined responses, and
+// the unreachable instances whose information is missing. Only one compactor is responsible for the
+// tenant, so if that compactor responds, no compactor is reported as unreachable.
 func (a *API) collectBlockState(ctx context.Context, id string) (compactor.InventoryInput, []memberrpc.Unreachable) {
 	cluster, params := a.proc.Cluster, url.Values{"tenant": {id}}
 	known := compactor.InventoryInput{DeletionDelay: a.proc.DeletionDelay, Limits: plan.Limits{

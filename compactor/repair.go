@@ -120,8 +120,8 @@ var errRepaired = errors.New("compaction job must be planned again because a cor
 // restoreJobs returns a repair job for each block that has files missing from the bucket, oldest
 // block first. Other kinds of corruption are repaired later, when a compaction encounters them.
 //
-// If a block lacks only meta.json, restoreJobs rewrites that file immediately. Otherwise the block
-// could appear to have been deleted by another system.
+// If a block lacks only meta.json, restoreJobs recreates that file immediately, because a block
+// without meta.json could appear to have been deleted by another system.
 func (c *Compactor) restoreJobs(
 	ctx context.Context, t *tenantState, m *manifest.Manifest, excluded map[ulid.ULID]string,
 ) (jobs []plan.Job, failed error) {

@@ -92,11 +92,11 @@ func (c *Compactor) markExpired(
 	return c.known(m), nil
 }
 
-// expiry computes how long each block has been past the retention period. It returns the new values
-// for the blocks' ExpiredFor fields, and whether these values must be saved now.
+// expiry computes how long each block has been past the retention period. The "retained" argument
+// is the oldest timestamp to keep, and "elapsed" is the time since the durations were last saved.
 //
-// The "retained" argument is the oldest timestamp to keep, and "elapsed" is the time since the
-// values were last saved.
+// The "notes" result holds the new duration (ExpiredFor) of each block for which it changed. The
+// "due" result is true if the caller must save these durations now.
 func expiry(
 	m *manifest.Manifest, retained int64, elapsed, grace time.Duration,
 ) (notes []manifest.Annotation, due bool) {

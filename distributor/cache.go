@@ -78,9 +78,10 @@ func (c *cache) runlock() {
 	}
 }
 
-// prefetch loads the hash table entry for the series key k into the CPU cache, ahead of a call of
-// find. Prefetching a group of keys overlaps their memory latency, whereas consecutive calls of
-// find wait for each load in turn. The caller must hold the read locks (see rlock).
+// prefetch loads the hash table entry for the series key k into the CPU cache, to speed up a later
+// call to c.find. If several keys are prefetched in a row, the CPU loads their entries in parallel.
+// The result only keeps the compiler from removing the load. The caller must hold the read locks
+// (see rlock).
 func (c *cache) prefetch(k key) uint64 {
 	s := c.shards[k.shard()].entries
 	if len(s) == 0 {

@@ -49,10 +49,11 @@ func (t *tenantDB) refreshShippedUpTo() int64 {
 	return t.shippedUpTo.Load()
 }
 
-// oldestUnshipped returns the lowest timestamp that is not known to be in the bucket. It reads the
-// head before the blocks. A concurrent head compaction adds its block before it truncates the head,
-// so no sample is missed.
+// oldestUnshipped returns the timestamp of the tenant's oldest data that is not known to be in the
+// bucket.
 func (inst *tsdbInstance) oldestUnshipped() int64 {
+	// Read the head before the blocks. A concurrent head compaction adds its block before it
+	// truncates the head, so this order misses no sample.
 	oldest := inst.oldestInMemory()
 	for _, b := range inst.blocks.Unshipped(inst.db.Blocks()) {
 		oldest = min(oldest, b.MinTime())

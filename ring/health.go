@@ -251,13 +251,12 @@ func (v *healthEvaluator) checkRoles() {
 	}
 }
 
-// locationsOf finds the locations in which a role, such as querier, is available, in order to
-// detect single points of failure. A location is a zone, or a single instance that has no zone. The
-// returned map has one entry per location, and the value is true for a zone that also has
-// ingesters.
+// locationsOf finds where a role, such as querier, is available, in order to detect single points
+// of failure. It adds unavailable instances to v.otherProblems.
 //
-// The boolean result reports whether any ring member has the role. Unavailable instances are added
-// to v.otherProblems.
+// The "known" result is true if any ring member has the role. The "places" result has one key for
+// each zone with an available instance, and one for each available instance without a zone. The
+// value is true for a zone that also has ingesters.
 func (v *healthEvaluator) locationsOf(role Role) (known bool, places map[string]bool) {
 	// Each key is worded as the start of a health message, such as "zone a has".
 	places = map[string]bool{}

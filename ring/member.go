@@ -103,9 +103,10 @@ type Member struct {
 	Reachable bool `json:"-"`
 }
 
-// heartbeatLag returns extra time, in milliseconds, to add to the heartbeat timeout when estimating
-// when an unreachable member stopped running. In a large cluster, gossip can lose heartbeats, so
-// the result is three heartbeat intervals. In a small cluster, it is 0.
+// heartbeatLag returns how long m may have kept running after its last known heartbeat, in addition
+// to the heartbeat timeout. The result is in milliseconds. It is three heartbeat intervals in a
+// large cluster, where gossip can lose heartbeats. It is 0 in a small cluster, where m.Interval is
+// not set.
 func (m *Member) heartbeatLag() int64 { return 3 * m.Interval }
 
 // Has reports whether the member runs the given role.

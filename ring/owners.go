@@ -79,9 +79,10 @@ func topZones(order []int, zones []zone, rf int, partition uint64) []int {
 
 // computeReplicaTable computes which ingesters store each partition (hash bucket) of series. The
 // result is one flat slice of indexes into Ring.Ingesters: the replicas of partition 0, then of
-// partition 1, and so on. Zones whose ingesters have the same ordinals, the usual case, share one
-// computation.
+// partition 1, and so on.
 func (l *layout) computeReplicaTable() []int32 {
+	// Zones whose ingesters have the same ordinals assign partitions in the same way. That is the
+	// usual case, so compute the assignment only once for them.
 	owners := make([][]uint16, len(l.zones))
 	sameOrdinal := func(a, b zoneMember) bool { return a.ordinal == b.ordinal }
 	for i := range l.zones {

@@ -79,7 +79,8 @@ type hold struct {
 }
 
 // check decides whether a rule evaluation must be postponed because a write outage may have delayed
-// its input samples. The evaluation is scheduled for evalTime and queries samples at queryTime.
+// its input samples. It returns the reason to wait, or the zero value if the evaluation may run.
+// The evaluation is scheduled for evalTime and queries samples at queryTime.
 //
 // The inputs callback must return the keys of the other rule groups that the rule depends on. It is
 // called without o.mu held.

@@ -34,14 +34,14 @@ func (c weightedZones) each(fn func(u ingester.TenantUsage, weight float64)) {
 	}
 }
 
-// selectZones chooses the availability zones whose ingester reports are summed to compute tenant
-// usage. It returns two sets of zones.
+// selectZones chooses the availability zones from whose ingester reports tenant usage is computed.
 //
-// The first set is for the present usage. It holds the zones in which every ingester responded. If
-// there is no such zone, it holds all zones with a response.
+// The "current" result is used for the present usage. It holds the zones in which every ingester
+// responded or, if there are none, all zones with a response.
 //
-// The second set is for the past series count, from which growth is computed. It omits zones with a
-// recently started ingester, whose missing history would look like growth.
+// The "earlier" result is used for the past series count, from which growth is computed. It is the
+// same set without the zones that have a shorter history, for example after an ingester restart.
+// Their missing history would look like growth.
 func selectZones(r *ring.Ring, reports map[string]Report) (current, earlier weightedZones) {
 	if r == nil {
 		for _, report := range reports {

@@ -180,9 +180,10 @@ func (b *wrapper) begin(ctx context.Context, op operation, keys ...string) (cont
 	return ctx, c, nil
 }
 
-// end records the metrics of a bucket operation, ends its trace span, and returns err. As an
-// exception, it replaces ErrNotFound with a more specific error if the whole bucket was emptied or
-// replaced. The Admit function detects that case.
+// end records the metrics of a bucket operation, ends its trace span, and returns err.
+//
+// If err is ErrNotFound, end first checks whether the whole bucket was emptied or replaced. If that
+// check fails, end returns the check's error instead and records nothing.
 func (b *wrapper) end(ctx context.Context, c call, err error) error {
 	if b.admit != nil && errors.Is(err, ErrNotFound) {
 		if admitErr := b.admit(ctx, MaxAdmissionAgeMissing); admitErr != nil {

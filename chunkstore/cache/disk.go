@@ -248,9 +248,10 @@ func (d *Disk) run(ctx context.Context, maxBytes, free int64) {
 	}
 }
 
-// load registers the files that are already in the cache directory, using their modification times
-// as the LRU order. It deletes files in obsolete formats, and evicts the oldest files if the total
-// size exceeds maxBytes. If ctx is canceled, load stops deleting files and the cache starts empty.
+// load initializes the disk cache from the files that are already in its directory, using their
+// modification times as the LRU order. It deletes files in obsolete formats, and evicts the oldest
+// files if the total size exceeds maxBytes. If ctx is canceled, load stops early and the cache
+// starts empty.
 func (d *Disk) load(ctx context.Context, maxBytes, free int64) {
 	d.writeMu.Lock()
 	defer d.writeMu.Unlock()

@@ -22,12 +22,12 @@ type Interval struct {
 }
 
 // CancelDeletion cancels a request to delete series. The samples become visible again, unless a
-// compactor has already erased them from the blocks.
+// compactor has already erased them from the blocks. Erased samples stay hidden: CancelDeletion
+// creates new deletion requests that cover the ingesters' copies of them. An attempt to cancel one
+// of these new requests fails with an errkind.Unprocessable error.
 //
-// It returns an errkind.NotFound error if the request never existed. It succeeds if the request
-// existed but has since been removed. It returns an errkind.Unprocessable error for a request that
-// an earlier cancellation created to keep erased samples hidden. Other errors are the same as for
-// the Add method.
+// CancelDeletion returns an errkind.NotFound error if the ID never existed, and nil if the request
+// was already removed. Other errors are the same as for [Owner.Add].
 func (o *Owner) CancelDeletion(ctx context.Context, tenantID string, id uint64) error {
 	return o.edit(ctx, tenantID, fmt.Sprintf("cancel deletion %d", id), func(d *draft) error {
 		found := d.next.findDeletion(id)

@@ -291,8 +291,8 @@ func (m *Manifest) withoutSources() *Manifest {
 }
 
 // LacksSources reports whether any block in m has an empty Sources field. That field normally lists
-// the original, uncompacted blocks that the block's data came from. It can be empty if m was
-// returned by Owner.NewestReadable.
+// the original, uncompacted blocks that the block's data came from. It can be empty in a manifest
+// that Owner.NewestReadable has recovered after corruption.
 func (m *Manifest) LacksSources() bool {
 	return slices.ContainsFunc(m.Blocks, func(b Block) bool { return len(b.Sources) == 0 })
 }

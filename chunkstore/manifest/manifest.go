@@ -28,9 +28,8 @@ import (
 
 // Prefixes of Block.Writer, which identify the Duramen component that wrote a block.
 //
-// The prefix helps to recognize the output of an unfinished compaction. A compaction finishes when
-// Owner.Swap replaces its inputs with its output in the tenant's manifest (its list of blocks). If
-// a compactor wrote a block that no manifest lists, that compaction has not finished.
+// The prefix helps to recognize the output of an unfinished compaction: a block that was written by
+// a compactor but is not in the tenant's manifest (its list of blocks).
 const (
 	IngesterWriter  = "ingester/"
 	CompactorWriter = "compactor/"

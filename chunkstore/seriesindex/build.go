@@ -19,13 +19,12 @@ type IndexReader interface {
 	Series(ref storage.SeriesRef, b *labels.ScratchBuilder, chks *[]chunks.Meta) error
 }
 
-// Build derives the series index of a block from the block's TSDB index and writes it to w. It is
-// used for blocks that were written by another program or that predate the series index. See
-// NewBuilder for mint and maxt, and Builder.Finish for segments and the results.
+// Build converts a block's TSDB index into a series index (Duramen's additional index for reads
+// from object storage) and writes it to w. It is used for blocks that have no usable series index,
+// such as blocks written by another program.
 //
-// The TSDB index does not record chunk lengths, so Build assumes that a chunk ends where the next
-// chunk in its file starts, or at the end of the file. This takes two passes over the series and
-// eight bytes of memory per chunk.
+// See NewBuilder for mint and maxt. The segments argument holds the size of each chunk file. Build
+// returns the sizes of the whole series index and of its table of contents. All sizes are in bytes.
 func Build(
 	ctx context.Context, w io.Writer, ix IndexReader, mint, maxt int64, segments []int64,
 ) (size, directory int64, err error) {
@@ -34,6 +33,9 @@ func Build(
 		return 0, 0, err
 	}
 
+	// The TSDB index does not record chunk lengths, so assume that a chunk ends where the next
+	// chunk in its file starts, or at the end of the file. This takes two passes over the series
+	// and eight bytes of memory per chunk.
 	starts := make([][]uint32, len(segments))
 	err = forEachSeries(ctx, ix, func(lset labels.Labels, metas []chunks.Meta) error {
 		for _, m := range metas {

@@ -60,11 +60,12 @@ func Decode2(r *Request) error {
 	return nil
 }
 
-// decodeSeries2 decodes the remote write 2.0 TimeSeries message in b[i:]. The label references of a
-// series can be spread over several fields. To keep them contiguous in r.Refs, the references of
-// exemplars are collected separately and appended last.
+// decodeSeries2 decodes the remote write 2.0 TimeSeries message in b[i:] and adds the series to r.
 func decodeSeries2(r *Request, b []byte, i int) error {
 	lset, exemplars := Span{From: uint32(len(r.Refs))}, len(r.Exemplars)
+	// The label references of a series can be spread over several protobuf fields. To keep them
+	// contiguous in r.Refs, collect the label references of exemplars separately and append them
+	// last.
 	var exemplarRefs []uint32
 	var meta SeriesMetadata
 	for i < len(b) {

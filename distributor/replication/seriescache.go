@@ -122,9 +122,9 @@ func (t *seriesCache) find(h handle) (*entry, []replica) {
 	return e, s.replicasOf(entryIndex, t.rf)
 }
 
-// prefetch reads the data for the series with handle h, only to load that memory into the CPU
-// cache. This speeds up a later call to seriesCache.find. If many series are prefetched in a row,
-// the CPU loads them in parallel.
+// prefetch loads the entry of the series h into the CPU cache, to speed up a later call to
+// seriesCache.find. If several series are prefetched in a row, the CPU loads their entries in
+// parallel. The result only keeps the compiler from removing the loads.
 func (t *seriesCache) prefetch(h handle) uint32 {
 	entryIndex := h.entryIndex()
 	if at := int(entryIndex / slabSize); at < len(t.slabs) && t.slabs[at] != nil {

@@ -80,8 +80,8 @@ func (l *tracker) reset() {
 // batch b. The response must report an outcome for every sample of b. This function is on the hot
 // path.
 //
-// The items argument holds indexes into l.items: one for each series of b, followed by one for each
-// metadata entry.
+// The items argument maps each entry of b (series first, then metadata) to the index of its quorum
+// state in l.items.
 func (l *tracker) recordResponse(items []int32, b *ingesterapi.Batch, res *ingesterapi.PushResult) {
 	for n := range res.Rejected {
 		l.recordRejection(items[res.Rejected[n].Series], b, &res.Rejected[n])
@@ -128,9 +128,10 @@ func (l *tracker) markStale(it *item) {
 	l.settle(it)
 }
 
-// resendSkipping marks a series for resending if it has not reached a write quorum and one of its
-// replicas was skipped as unhealthy. That replica may have recovered and could complete the quorum.
-// The distributor resends marked series with their full labels.
+// resendSkipping gives series that missed their write quorum another attempt, if one of their
+// ingesters was skipped as unhealthy. That ingester may have recovered and could complete the
+// quorum. resendSkipping only marks these series. The distributor then resends them with their full
+// labels.
 func (l *tracker) resendSkipping() {
 	for i := range l.items {
 		if it := &l.items[i]; it.skipsReplica && !it.decided {

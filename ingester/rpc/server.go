@@ -231,9 +231,9 @@ func (p *serverStream) receive() error {
 	}
 }
 
-// check returns an error if a received batch of samples must be rejected, because its header is
-// malformed, its tenant ID is invalid, or the ingester is not writable. err is the result of
-// decoding the header.
+// check validates a received batch of samples. It returns an error if the batch's header is
+// malformed, its tenant ID is invalid, or the ingester does not accept writes. The caller passes
+// any error from decoding the header as err.
 func (p *serverStream) check(section *queuedSection, err error) error {
 	if err != nil {
 		return err

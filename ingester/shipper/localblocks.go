@@ -276,9 +276,9 @@ func (l *LocalBlocks) updateListings(m *manifest.Manifest, blocks []*tsdb.Block)
 	l.listed = listed
 }
 
-// SetQuarantined records which local blocks of the tenant are corrupt. The Lost method reports each
-// of them as lost data, unless Ship has found that the block was already uploaded. In that case,
-// queries read the block's time range from the bucket.
+// SetQuarantined records which local blocks of the tenant are corrupt. Such a block counts as lost
+// data (see Lost) until Ship finds that it was uploaded earlier. Queries then read the block's time
+// range from the bucket.
 func (l *LocalBlocks) SetQuarantined(blocks []recovery.QuarantinedBlock) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -120,9 +120,10 @@ func (f *blockFiles) symbol(n uint64) string {
 	return unsafe.String(unsafe.SliceData(b[used:]), int(length))
 }
 
-// readEntry reads the record at offset off in a TSDB index or chunk file, verifies its checksum,
-// and returns its data. A record consists of a length field, the data and a checksum. The prefix
-// argument is the number of bytes at the start of the data that the length field excludes.
+// readEntry returns the data of the record at offset off in a TSDB index or chunk file, after
+// verifying its checksum. A record consists of a length field, the data and a checksum. The data
+// may start with bytes that the length field does not count, such as a chunk's encoding byte. The
+// prefix argument is the number of these bytes.
 func readEntry(file []byte, off, prefix uint64) ([]byte, error) {
 	if off >= uint64(len(file)) {
 		return nil, blockreader.ErrEnd

@@ -122,9 +122,9 @@ func (l *runSeries) Iterator(reuse chunks.Iterator) chunks.Iterator {
 	return encode(l, math.MinInt64, math.MaxInt64, reuse)
 }
 
-// Cost estimates how expensive the series is to read. It returns the number of input series that
-// must be merged, and the bytes of chunk data held in memory. The number of inputs is always 1,
-// because this series is already merged.
+// Cost estimates how expensive the series is to read. The "sources" result is the number of input
+// series to merge. It is always 1, because this series is already merged. The "held" result is the
+// number of bytes of chunk data in memory.
 func (l *runSeries) Cost() (sources, held int) {
 	for i := range l.runs {
 		held += l.runs[i].ChunkBytes()

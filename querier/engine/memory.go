@@ -195,9 +195,10 @@ func (u *memoryUse) Checkpoint() (restore func()) {
 	return func() { u.series, u.bytes = series, bytes }
 }
 
-// LimitLabelHints caps the number of label names or values that the storage returns, so that the
-// list cannot be far larger than the query's remaining memory. An oversized list still fails the
-// query instead of being truncated silently. hints may be nil.
+// LimitLabelHints returns hints that limit how many label names or values the storage returns,
+// based on the query's remaining memory. The limit allows one entry more than can fit. An oversized
+// list therefore fails the query's memory check instead of being truncated silently. The hints
+// argument may be nil.
 func (u *memoryUse) LimitLabelHints(hints *storage.LabelHints) *storage.LabelHints {
 	if u.maxBytes == 0 {
 		return hints

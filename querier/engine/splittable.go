@@ -58,9 +58,10 @@ func isSplittable(text string, e parser.Expr) bool {
 	return selects && splittable
 }
 
-// hasMergeableAnnotations reports whether the PromQL annotations from histogram_quantile can be
-// combined if a range query for e is split by time. This requires that e calls histogram_quantile
-// exactly once, and not within a subquery or a step-invariant expression.
+// hasMergeableAnnotations reports whether a range query for e can be split by time and still return
+// the correct PromQL annotations (warnings and infos) for histogram_quantile. The annotations of
+// the parts can be combined only if e calls histogram_quantile exactly once, and not within a
+// subquery or a step-invariant expression.
 func hasMergeableAnnotations(e parser.Expr) bool {
 	const name = "histogram_quantile"
 	calls := strings.Count(e.String(), name)

@@ -35,8 +35,8 @@ type missing struct{ zone, why string }
 // A zone that may have lost samples in the query's time range is left out. This is safe, because
 // every acknowledged sample is also in another zone or in the bucket.
 //
-// The tailLoss argument makes an exception for a zone that lost only the unsynced end of its WAL in
-// a crash. Such a zone is ordered last, and a query that reads from it gets a warning.
+// If tailLoss is true, a zone that lost only the unsynced end of its WAL in a crash is ordered last
+// instead of being left out. A query that reads from such a zone gets a warning.
 func (f *Fanout) orderZones(r *ring.Ring, mint int64, tailLoss bool, preferred []string, rotation uint64) candidates {
 	zones, maxUnavailable := r.ReadZones(), r.MaxUnavailableZones()
 	c := candidates{need: len(zones) - maxUnavailable}

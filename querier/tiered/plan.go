@@ -20,10 +20,12 @@ import (
 	"github.com/duramendb/duramen/internal/tracing"
 )
 
-// recentRange is how far back queries read from ingesters alone, without blocks. Ingesters keep 12
-// hours of samples, which leaves a margin of one hour for deleting local blocks without affecting
-// running queries. To keep cached results valid, a cacheable query may read up to 30 minutes
-// further back from ingesters.
+// recentRange is the age up to which queries read samples only from ingesters, and not from the
+// bucket. Ingesters keep samples for 12 hours. The extra hour lets them delete local blocks without
+// affecting running queries.
+//
+// For a cacheable query, the boundary is rounded down to a multiple of 30 minutes, because each
+// move of the boundary invalidates cached results.
 const recentRange = 11 * time.Hour
 
 // plan describes which part of a query's time range is read from blocks and which part from

@@ -88,11 +88,12 @@ func eachField(data []byte, fn func(field) error) error {
 	return nil
 }
 
-// decodeMimirGroup decodes a RuleGroupDesc protobuf message written by Cortex or Mimir. The two
-// systems use the field numbers from 10 on differently. The wire type distinguishes them, except
-// for field 11, which has the same meaning in both.
+// decodeMimirGroup decodes a rule group that Cortex or Mimir stored as a RuleGroupDesc protobuf
+// message. It returns an error if the group uses an option that Duramen does not support.
 func decodeMimirGroup(data []byte) (g Group, _ error) {
 	var unsupported []error
+	// Cortex and Mimir use the field numbers from 10 on differently. The wire type shows which
+	// meaning applies. Field 11 has the same meaning in both systems.
 	err := eachField(data, func(f field) (err error) {
 		isBytes := f.bytes != nil
 		switch {

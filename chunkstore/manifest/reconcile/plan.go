@@ -207,14 +207,15 @@ func (c coverage) covers(b *manifest.Block) bool {
 	})
 }
 
-// replaced reports whether other blocks, which are recorded in c, have made block b redundant. They
-// must contain the data of every source block that b was compacted from. If Mimir or another system
-// split a source block into shards, one of the shards is enough.
+// replaced reports whether block b is redundant, because the blocks recorded in c contain the data
+// of every source block that b was compacted from. If Mimir or another system split a source block
+// into shards, the source counts as contained as soon as c has one of its shards.
 func (c coverage) replaced(b *manifest.Block) bool { return len(b.Sources) > 0 && c.HoldsAll(b) }
 
-// adopt decides which of the given blocks to add to the tenant's manifest (its list of blocks). It
-// returns the blocks to add, and then the redundant blocks, whose data is already accounted for. As
-// side effects, adopt updates c with the blocks to add and sorts its argument in place.
+// adopt splits the given blocks into two lists. The "adopted" blocks should be added to the
+// tenant's manifest (its list of blocks). The "covered" blocks are redundant, because their data is
+// already accounted for. adopt also records the adopted blocks in c, and sorts its argument in
+// place.
 func (c coverage) adopt(blocks []manifest.Block) (adopted, covered []manifest.Block) {
 	// Among blocks with the same data, prefer more source blocks, then a higher compaction level,
 	// then the newer block.

@@ -49,12 +49,11 @@ func (r *Reconciler) scanDeletedTenant(
 	return false, err
 }
 
-// resolveMark handles a tenant that has a deletion marker file in the bucket although Duramen is
-// not currently deleting the tenant. It returns the tenant's up-to-date manifest (its list of
-// blocks).
+// resolveMark handles an unexpected marker file in the bucket that requests the deletion of a
+// tenant. If Cortex or Mimir wrote the marker, resolveMark schedules the deletion. If Duramen wrote
+// it, the marker is left over from a canceled or finished deletion, and nothing is scheduled.
 //
-// A marker written by Cortex or Mimir starts a new tenant deletion. A marker written by Duramen is
-// only a leftover of a canceled or finished deletion.
+// It returns the tenant's up-to-date manifest (its list of blocks).
 func (r *Reconciler) resolveMark(
 	ctx context.Context, tenantID string, m *manifest.Manifest, mark tenantdeletion.Mark,
 ) (*manifest.Manifest, error) {

@@ -120,9 +120,9 @@ const maxRestarts = 3
 // bucket. The destination is consistent at all times. After an error or a crash, another call
 // resumes the copy and skips existing objects.
 //
-// Problems with individual blocks are returned as one joined error, with an errIncomplete or
-// errDiffers for each block. Any error other than a contentError means that a bucket operation
-// failed or ctx is done.
+// A problem with the stored data is reported as a contentError. If several blocks are incomplete or
+// differ between the buckets, their errors are joined. Any other error means that a bucket
+// operation failed or ctx is done.
 func (c *copier) copyTenant(ctx context.Context, tenantID string) (p plan, err error) {
 	for range maxRestarts {
 		if p, err = c.copyOnce(ctx, tenantID); !errors.Is(err, errSourceChanged) {
