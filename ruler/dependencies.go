@@ -84,11 +84,12 @@ func (p producer) mayMatch(name string, selector []*labels.Matcher) bool {
 	return true
 }
 
-// inputRules finds the rules whose output series expr reads, and returns their positions in the
-// rule group. p must contain the rules of a single group.
+// inputRules returns the positions, within the rule group, of the rules that the expression expr
+// depends on. An expression depends on a rule if it reads that rule's output. p must contain the
+// rules of a single group.
 //
-// If there are more than maxInputs such rules, the second result is true. The caller must then
-// assume that expr depends on every rule.
+// If there are more than maxInputs such rules, inputRules returns nil and true. The caller must
+// then assume that expr depends on every rule.
 func (p producers) inputRules(expr parser.Expr) (indexes []int32, all bool) {
 	for rule := range p.readBy(expr) {
 		if i := int32(rule.ruleIndex); !slices.Contains(indexes, i) {

@@ -185,9 +185,9 @@ func (o *outageTracker) assumeConfirmed(t time.Time) {
 	}
 }
 
-// setIdle suspends (true) or resumes (false) the polling that detects write outages on the
-// distributors. An outage postpones rule evaluations, so polling may be suspended only if no tenant
-// has rules that could be postponed.
+// setIdle suspends the polling of distributors for write outages, or resumes it if idle is false.
+// The ruler polls in order to postpone rule evaluations during an outage. Polling may therefore be
+// suspended only if no tenant has rules that could be postponed.
 func (o *outageTracker) setIdle(idle bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -76,12 +76,12 @@ func (e *evaluation) restore(ctx context.Context, rule *rules.AlertingRule) (pro
 	return e.evaluate(ctx, e.evalTime)
 }
 
-// findKeptAlerts recovers, after a restart, the alerts that must still fire because of
-// keep_firing_for. The wanted argument holds the label sets to search for. The result is keyed by
-// label set. The rule must already have been evaluated at e.evalTime.
+// findKeptAlerts recovers the alerts that must keep firing after a restart because of
+// keep_firing_for. It searches for the label sets in the wanted argument, and returns the alerts
+// that it finds, keyed by label set.
 //
-// The search evaluates the rule at past timestamps, which changes the state of the rule's alerts.
-// The caller must correct that state afterwards.
+// The rule must already have been evaluated at e.evalTime. The search evaluates it again at earlier
+// times, which changes the state of its alerts. The caller must correct that state afterwards.
 func (e *evaluation) findKeptAlerts(
 	ctx context.Context, rule *rules.AlertingRule, wanted map[string]bool,
 ) (map[string]rules.Alert, error) {

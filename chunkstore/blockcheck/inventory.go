@@ -168,8 +168,9 @@ func (inv *Inventory) Uncovered(ctx context.Context, bkt bucket.Bucket, tenantID
 }
 
 // covered returns the blocks that may be absent from the tenant's manifest (its list of blocks)
-// without indicating data loss. The first result holds the uncompacted blocks whose samples are
-// contained in a block on that list. The second holds the blocks that were deleted on purpose.
+// without indicating data loss:
+//   - covered: the original blocks whose samples are contained in a listed block.
+//   - dropped: the blocks that were deleted on purpose.
 func (inv *Inventory) covered() (covered manifest.Coverage, dropped map[ulid.ULID]struct{}) {
 	covered, dropped = manifest.Coverage{}, map[ulid.ULID]struct{}{}
 	for i := range inv.Manifest.Blocks {

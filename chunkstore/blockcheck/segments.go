@@ -148,9 +148,9 @@ func (s *segmentWalk) finishAll() error {
 	return err
 }
 
-// checkUnreferenced checks a gap in the current chunk file: the bytes from s.pos up to the given
-// offset, which no series refers to. It reports a fault for bytes that do not form a chunk. It also
-// reports valid chunks in the gap, unless the block's index is unreadable.
+// checkUnreferenced reports a fault for a gap in the current chunk file, that is, for bytes that no
+// series refers to. The gap extends from s.pos to the given offset. If the block's index is
+// unreadable, gaps are expected, so only bytes that do not form a chunk are reported.
 func (s *segmentWalk) checkUnreferenced(to int64) error {
 	from, n := s.pos, 0
 	s.pos = max(s.pos, min(to, s.f.Size))

@@ -319,9 +319,11 @@ func (k *blockIndex) knows(id ulid.ULID) bool {
 	return listed || removed || k.coverage.Holds(id, "")
 }
 
-// Coverage records which original (level 1) blocks have been compacted into, or are part of, a set
-// of blocks. Compaction can split a block's series into shards, so the map lists the shards that
-// are present for each original block. The shard "" means that all series are present.
+// Coverage records which original blocks a set of blocks contains. An original block is one that
+// was not produced by compaction (level 1).
+//
+// The map key is the ID of an original block. Compaction can split a block's series into shards, so
+// the value lists the shards that are present. The shard "" stands for the whole block.
 type Coverage map[ulid.ULID][]string
 
 // Add records in c that block b contains the samples of its source blocks. The source blocks
@@ -332,20 +334,18 @@ func (c Coverage) Add(b *Block) {
 	}
 }
 
-// Holds reports whether the data of the given source block is present in one of the blocks that the
-// Coverage tracks. A source block is an original, uncompacted block. Compaction may split its
-// series into shards, and Holds looks only for the given shard. An unsplit block contains every
-// shard.
+// Holds reports whether the blocks recorded in c contain the given shard (a subset of the series)
+// of source, an original, uncompacted block. If they contain the whole source block, Holds returns
+// true for every shard. An empty shard argument requires the whole block.
 func (c Coverage) Holds(source ulid.ULID, shard string) bool {
 	return slices.Contains(c[source], "") || slices.Contains(c[source], shard)
 }
 
-// HoldsPart reports whether c covers data from the given source block. If Mimir or another system
-// split that block into shards, the shard argument selects the shard to look for.
-//
-// If the shard argument is empty, any one shard is enough, whereas Holds would require the whole
-// block. HoldsPart cannot check that all shards are covered, because their total number is unknown.
+// HoldsPart reports whether the blocks recorded in c contain data from source, an original,
+// uncompacted block. Systems such as Mimir split a block's series into shards. If the shard
+// argument is set, that shard must be present. If it is empty, any one shard is enough.
 func (c Coverage) HoldsPart(source ulid.ULID, shard string) bool {
+	// The total number of shards is unknown, so it is impossible to check that all are present.
 	return c.Holds(source, shard) || shard == "" && len(c[source]) > 0
 }
 

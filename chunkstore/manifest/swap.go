@@ -192,10 +192,13 @@ func (o *Owner) create(ctx context.Context, c *tenantState, next *Manifest) (won
 	return false, nil
 }
 
-// verifyHistory checks that the edits that this process has just written appear in the newest
-// version of the tenant's manifest (its list of blocks). If they do not, it returns nil results,
-// and the caller must apply the edits again. The argument d holds the version just written, and
-// "first" holds each edit's result from that write.
+// verifyHistory checks that edits just written to the tenant's manifest (its list of blocks) are
+// part of its newest version. The argument d holds the written version, and "first" holds the
+// outcome of each edit in that write.
+//
+// It returns the final outcome of each edit (results) and the manifest versions in the bucket
+// (entries). If the edits were lost, all return values are nil, and the caller must apply them
+// again.
 func (o *Owner) verifyHistory(
 	ctx context.Context, c *tenantState, d *draft, edits []edit, first []error,
 ) (results []error, entries []Version, _ error) {

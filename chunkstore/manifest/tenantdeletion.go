@@ -31,12 +31,13 @@ func (m *Manifest) PredatesTenantDeletion(b *Block) bool {
 
 // MarkTenantDeleted records a request to delete the tenant and returns the stored request. From
 // then on, queries for the tenant must be rejected. UndeleteTenant can cancel the request during
-// the grace period. If the tenant is already being deleted, the times of the earlier request are
-// kept.
+// the grace period. If the tenant is already being deleted, the earlier request stays unchanged.
 //
-// MarkTenantDeleted returns an errkind.Unavailable error while the local clock appears to be wrong,
-// because correcting a slow clock could end the grace period at once. See Add for the other errors.
+// It returns an errkind.Unavailable error while the local clock appears to be wrong. See Add for
+// the other errors.
 func (o *Owner) MarkTenantDeleted(ctx context.Context, tenantID string, grace time.Duration) (TenantDeletion, error) {
+	// A deadline computed from a slow clock could expire as soon as the clock is corrected, which
+	// would leave no grace period.
 	if o.clockCheck != nil {
 		if err := o.clockCheck(o.now()); err != nil {
 			return TenantDeletion{}, errkind.Wrap(errkind.Unavailable,

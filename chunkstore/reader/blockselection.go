@@ -125,9 +125,8 @@ func (b *blockSelection) estimateMemory() (pages, chunks int64) {
 func chunkMemory(bytes, chunks int64) int64 { return bytes + bytes/8 + chunks*refBytes }
 
 // pick finds the series of one block that match the query, and stores them in b. It reads only the
-// parts of the block's index that may contain matches (see findCandidates). The "fits" argument
-// reports whether the whole query fits in the memory reserved for it. Only then may pick prefetch
-// chunks.
+// parts of the block's index that may contain matches. It may also start to prefetch chunks if the
+// "fits" argument is true, which means that enough memory is reserved for the whole query.
 func (b *blockSelection) pick(ctx context.Context, fits bool) error {
 	for rest := b.candidates; len(rest) > 0; {
 		n := b.pages.batch(rest, b.sel.batch)

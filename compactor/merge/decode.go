@@ -207,9 +207,9 @@ func appendMerged(dst, a, b []timedValue) []timedValue {
 	return append(append(dst, a...), b...)
 }
 
-// sources decodes overlapping chunks of one series and returns one storage.Series per input block,
-// without deleted samples. If blocks disagree on a sample's value, the majority wins later in the
-// merge. Combining each block's chunks here gives each block exactly one vote.
+// sources decodes overlapping chunks of one series, without deleted samples, and returns one
+// storage.Series per input block. Grouping by block matters because the merge resolves conflicting
+// sample values by majority vote, and each block must get exactly one vote.
 func (m *merger) sources(p []inputChunk) (series []storage.Series) {
 	for len(p) > 0 {
 		n, in := 0, p[0].in

@@ -31,10 +31,10 @@ import (
 // the block was replaced.
 const DefaultKeep = 45 * 24 * time.Hour
 
-// Estimated memory use of a repair, in bytes per item. symbolBytes is the overhead per label name
-// or value, excluding its text. seriesBytes and chunkBytes apply per series and chunk, but only if
-// the TSDB index is corrupt. The series are then read from the block's second index, the series
-// index, and sorted in memory.
+// These constants estimate the memory that a block repair needs, in bytes. symbolBytes is the
+// overhead of each label name or value, excluding its text. seriesBytes and chunkBytes are the cost
+// of each series and chunk. They apply only if the TSDB index is corrupt, because all series must
+// then be recovered from duramen.idx and sorted in memory.
 const (
 	symbolBytes = 100
 	seriesBytes = 200

@@ -307,9 +307,9 @@ func (b *salvager) fromSeriesIndex(yield func(series, error) bool) {
 	}
 }
 
-// chunk reads and validates one chunk of the block that is being repaired. The ok result is false
-// if the chunk is missing or corrupt. The bytes of the returned record are valid until the next
-// call.
+// chunk reads and validates one chunk of the block that is being repaired. It returns the raw chunk
+// (r), which is valid until the next call, and a summary of its samples (found). If the chunk is
+// missing or corrupt, ok is false and err is nil.
 func (b *salvager) chunk(c blockreader.Chunk) (r blockreader.Record, found blockreader.Samples, ok bool, err error) {
 	if b.segments == nil {
 		var files []*blockreader.File

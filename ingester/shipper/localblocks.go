@@ -176,11 +176,11 @@ func (g listing) oldEnough(now time.Time) bool {
 	return now.Sub(g.seen) >= minListedDuration && (g.at.IsZero() || now.Sub(g.at) >= minListedDuration)
 }
 
-// write saves next, the record of which blocks were deleted from the local disk. It updates the
-// copy in memory first, and then the file.
+// write updates the record of which blocks were deleted from the local disk, first in memory and
+// then in a file.
 //
-// After an error, the file may hold the old or the new record, but memory holds the new record.
-// This is safe, because the new record only makes queries read more from the bucket.
+// If writing the file fails, the new record still takes effect in memory. This is safe, because it
+// only makes queries read more data from the bucket instead of from this ingester.
 func (l *LocalBlocks) write(next State) error {
 	l.state = next
 	return fsutil.WriteJSON(l.path, next)

@@ -1,11 +1,14 @@
-// Package gaugefunc provides gauges whose value is computed during a scrape. It replaces the
-// GaugeFunc of the Prometheus client library, which can deadlock if its function takes a lock.
+// Package gaugefunc provides gauges whose value is computed by a callback during a scrape. It
+// replaces the GaugeFunc of the Prometheus client library, which can deadlock if its callback takes
+// a lock.
 //
-// During a scrape, collectors send their metrics over a bounded channel to one goroutine, and a
-// metric vector holds its read lock while it sends. The library calls the function of a GaugeFunc
-// in the receiving goroutine. If the function waits for a lock whose holder adds a label value to
-// the vector, none of the three can proceed. The gauges of this package call their function in the
-// collector's goroutine, so the channel is always drained.
+// The library runs the callback in the goroutine that receives metrics from all collectors. The
+// deadlock is this cycle:
+//   - The callback waits for an application lock, so no more metrics are received.
+//   - The holder of that lock waits for a metric vector's lock, to add a label value.
+//   - The vector holds its own lock while it waits to send its metrics.
+//
+// This package runs the callback in the collector's goroutine instead, so receiving never stops.
 package gaugefunc
 
 import "github.com/prometheus/client_golang/prometheus"

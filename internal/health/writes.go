@@ -124,8 +124,10 @@ func (t *WriteTracker) recordSuccess(tenant string) {
 }
 
 // Check is the health check of the write path. It returns an error if a write has been running for
-// 30 seconds or if writes keep failing. It must be called periodically, because it detects a
-// stalled write by comparing with earlier calls. Detection can take two additional calls.
+// 30 seconds or if writes keep failing.
+//
+// Check must be called periodically, because it detects a stalled write by comparing with earlier
+// calls. A stall may therefore be reported up to two calls late.
 func (t *WriteTracker) Check() error {
 	now := time.Now()
 	t.mu.Lock()

@@ -80,10 +80,12 @@ func StoredFrom(interval int64) int64 { return interval << storedBits }
 
 const storedBits = 18
 
-// Fits reports whether a query will see all samples from mint on. A query reads older samples from
-// a fixed list of blocks in the bucket, and newer samples from ingesters. Fits returns false if the
-// ingester has already deleted samples that the query does not read from blocks. The query must
-// then be retried with a newer list of blocks, and must read blocks up to a later time.
+// Fits reports whether an ingester still has all samples that a query starting at mint needs from
+// it. A query reads older samples from a fixed list of blocks (the pinned argument), and newer
+// samples from ingesters.
+//
+// If Fits returns false, the result could have a gap. The query must then be retried with a newer
+// list of blocks, and must read more of its time range from blocks.
 func (h Coverage) Fits(pinned PinnedManifest, mint int64) bool {
 	if mint >= pinned.Cut {
 		return h.Floor <= mint

@@ -256,9 +256,9 @@ func (it *iterator) unanimous() bool {
 	return true
 }
 
-// elect picks the current sample if several sources, such as replicas, have a sample at the same
-// timestamp. See [Series] for the rules that select the winning value. Afterwards, the first source
-// in the group field holds that value.
+// elect chooses one sample when several sources, such as replicas, have a sample at the current
+// timestamp. It moves the winning source to it.group[0] and returns the sample's type. See [Series]
+// for the rules that select the winner.
 func (it *iterator) elect() chunkenc.ValueType {
 	for _, src := range it.group {
 		src.load()

@@ -140,9 +140,9 @@ func (w *seriesWriter) run(ctx context.Context) error {
 	}
 }
 
-// wait blocks until the current response message has been sent to the client. If no message is
-// being sent (sent == nil), it waits for the client's next command instead. If the client is slow,
-// wait frees the memory of prefetched chunks.
+// wait blocks until the channel "sent" signals that the current response message has been sent. If
+// that channel is nil, it blocks until the client sends its next command. If the client is slow,
+// wait frees the memory of prefetched chunks in the meantime.
 func (w *seriesWriter) wait(ctx context.Context, sent <-chan error) error {
 	server := w.call.server
 	var yieldAfter, stalledAfter <-chan time.Time

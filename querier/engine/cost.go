@@ -87,8 +87,8 @@ func estimateCost(s *parser.EvalStmt, subqueryStep time.Duration) *cost {
 // walk estimates the cost of evaluating the expression e at the timestamps in g, and adds it to c.
 // It returns the labels that functions such as label_replace create within e.
 //
-// The "held" argument is the number of evaluation steps that the Prometheus engine keeps in memory
-// for e and its enclosing expressions.
+// The "held" argument is the number of evaluation steps that the enclosing query and subqueries
+// already keep in memory. A subquery in e adds its own steps to that number.
 func (c *cost) walk(e parser.Expr, g grid, held int64) (created createdLabels) {
 	switch n := e.(type) {
 	case *parser.StepInvariantExpr:

@@ -223,9 +223,9 @@ func (n *partialEvaluation) close() {
 	}
 }
 
-// extractTimedAnnotations removes the PromQL annotations that mention timestamps from the given
-// set, and returns them. If a query is evaluated in parts, these annotations must be merged across
-// the parts. The second result is false if that is not possible.
+// extractTimedAnnotations removes and returns the PromQL warnings and infos whose text contains
+// timestamps. The boolean result is true if they can be merged with the annotations from other time
+// ranges of the same query, which is necessary to evaluate the query in parts.
 func (r *cachedQuery) extractTimedAnnotations(warnings annotations.Annotations) ([]resultcache.TimedAnnotation, bool) {
 	dated, ok := resultcache.ExtractTimedAnnotations(warnings)
 	return dated, ok && (r.mergeableAnnotations || len(dated) == 0)

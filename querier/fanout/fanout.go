@@ -188,8 +188,8 @@ func (f *Fanout) StableChunkQuerier(
 }
 
 // open selects a quorum of ingesters for a query. It returns a querier over these ingesters, and a
-// summary of the samples that they hold. Calls with the same nonzero rotation argument try the
-// zones in the same order.
+// summary of the samples that they hold. To make repeated queries prefer the same zones, pass the
+// same nonzero value as the rotation argument.
 func (f *Fanout) open(
 	ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64, rotation uint64,
 ) (

@@ -126,9 +126,9 @@ func (e *evaluator) newest(row []float64) (values int, err error) {
 	return values, nil
 }
 
-// slide evaluates a range function for one series with this package's optimized sliding-window
-// implementation. It stores one value per query step in the slice row, and returns the number of
-// steps with a value.
+// slide evaluates a range function, such as rate, for one series by sliding a window over its
+// samples. It fills the row argument with one result per query step, and returns the number of
+// steps that have a result.
 func (e *evaluator) slide(row []float64, lset labels.Labels, annos *annotations.Annotations) (values int, err error) {
 	l := e.leaf
 	e.kernel.reset()

@@ -70,10 +70,9 @@ func (d TimedAnnotation) NeedsFirstStep(s Steps, existing []TimedAnnotation) boo
 		func(o TimedAnnotation) bool { return o.Mint < d.Mint })
 }
 
-// stillValid reports whether a cached PromQL annotation (a warning or info message) still applies
-// when a range query is repeated. The s argument is the query's new time range. The runs argument
-// lists the parts of that range that are being reevaluated. An annotation that overlaps one of
-// these parts is not valid.
+// stillValid reports whether a cached PromQL annotation (a warning or info message) can be reused
+// when a range query is repeated over the time range s. It cannot be reused if it overlaps one of
+// the sub-ranges in "runs", because those are being evaluated again.
 func (d TimedAnnotation) stillValid(s Steps, runs []Steps) bool {
 	// The annotation must lie within the query range. It must also end before the last countedSteps
 	// steps, because these steps determine the count in its text.

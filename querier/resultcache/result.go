@@ -130,9 +130,10 @@ func (a *Result) Outdated(s Steps, now Content) (runs []Steps, valid []TimedAnno
 	return parts, valid
 }
 
-// SplitsLongRanges reports whether each uncached time range of a query should be evaluated in up to
-// three pieces, to improve later cache hits. It returns true for a long query whose cached result
-// has PromQL annotations (warnings or infos) that mention a time range.
+// SplitsLongRanges reports whether the uncached time ranges of the query s should each be evaluated
+// in up to three pieces. This applies to a long query whose cached result has PromQL warnings or
+// infos about a time range. Splitting makes it more likely that later queries can reuse those
+// messages.
 func (a *Result) SplitsLongRanges(s Steps) bool {
 	// Such an annotation is reusable only while the query covers its whole time range. After a
 	// split, the annotation of the middle piece stays reusable when the query moves forward in
@@ -168,10 +169,11 @@ type Piece struct {
 	Matrix promql.Matrix
 }
 
-// Join combines a cached query result with freshly evaluated sub-ranges (the pieces argument) into
-// one matrix that covers all steps of s. The sub-ranges must be in time order. Steps outside them
-// are taken from the cached result. The returned matrix shares only labels and histograms with its
-// inputs.
+// Join builds the result of a range query over s from cached and newly evaluated data. The pieces
+// argument holds the newly evaluated sub-ranges, and must be in time order. All other steps come
+// from the cached result.
+//
+// The returned matrix has its own sample slices, but shares labels and histograms with the inputs.
 func (a *Result) Join(s Steps, pieces []Piece) promql.Matrix {
 	var all []Piece // in time order
 	for _, p := range pieces {

@@ -65,9 +65,9 @@ type Querier struct {
 
 // NewQuerier returns a querier for samples in [mint, maxt], in milliseconds since the Unix epoch.
 //
-// Set cacheable if the result may be cached. The querier then returns sorted series. To keep cached
-// results valid for longer, it also moves the time boundary between blocks and ingesters less
-// often, and prefers the same replicas for each query.
+// Pass cacheable as true if the result may be cached. The querier then returns sorted series. It
+// also tries to read from the same sources as earlier queries (the same replicas, and the same
+// split between blocks and ingesters), so that cached results stay valid for longer.
 func (s *Storage) NewQuerier(mint, maxt int64, accountant Accountant, cacheable bool) *Querier {
 	return &Querier{storage: s, mint: mint, maxt: maxt, accountant: accountant, cacheable: cacheable}
 }

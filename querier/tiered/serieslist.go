@@ -55,9 +55,9 @@ func (q *Querier) listIndexed(
 	return found, set.Warnings(), set.Err()
 }
 
-// maxDeletionSelectors bounds the work of hiding deleted series from a series API response.
-// Normally, each selector of a series deletion request needs one extra Select call. If there are
-// more selectors than this limit, a single call reads the samples of all matching series instead.
+// maxDeletionSelectors limits the extra Select calls that are made to hide deleted series from a
+// series API response. Up to this limit, each selector in a series deletion request gets its own
+// call. Above it, a single call reads the samples of all matching series instead.
 const maxDeletionSelectors = 8
 
 // withoutDeleted filters out the series whose samples in the queried time range have all been

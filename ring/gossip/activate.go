@@ -64,9 +64,9 @@ func (n *Node) isFirst(ctx context.Context) bool {
 	return first && n.size() < 2 && n.expectsPeers(ctx)
 }
 
-// activateLater sets the first member of a new cluster to ACTIVE in the ring once a second member
-// has joined. Activate leaves this step to activateLater so that it does not have to wait. On all
-// other members, activateLater does nothing. It stops waiting when ctx ends.
+// activateLater waits until a second member has joined a new cluster, and then sets this member to
+// ACTIVE in the ring. It runs in the background so that starting the first member does not block.
+// On all other members, it does nothing. It stops waiting when ctx ends.
 func (n *Node) activateLater(ctx context.Context) {
 	select {
 	case <-n.activationDeferred:
@@ -329,12 +329,12 @@ func (n *Node) unreachedQuorum(informed map[string]string) string {
 	return ""
 }
 
-// countWitnessZones counts the zones that have learned of this new ingester. It also returns the
-// count that is required before this ingester may accept writes.
+// countWitnessZones measures whether enough of the cluster knows this new ingester for it to accept
+// writes. The "met" result is the number of zones in which an ingester knows it, and "need" is the
+// required number.
 //
-// The "informed" argument lists the members that have received this ingester's ring entry. A zone
-// counts if one of its ingesters is in that list. If establishedOnly is true, other new ingesters
-// are ignored. The caller must hold n.mtx.
+// The "informed" argument lists the members that have received this ingester's ring entry. If
+// establishedOnly is true, other new ingesters do not count. The caller must hold n.mtx.
 func (n *Node) countWitnessZones(informed []string, establishedOnly bool) (met, need int) {
 	r := n.Ring()
 	zones, witnessed := map[string]bool{}, map[string]bool{}

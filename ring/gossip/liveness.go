@@ -30,10 +30,11 @@ func (n *Node) stretchedInterval() time.Duration {
 	return 0
 }
 
-// beatInterval returns how long this member waits before it sends its next heartbeat. If the member
-// has advertised a longer interval than the configured one, the advertised interval applies,
-// because other members rely on it. The caller must hold n.mtx.
+// beatInterval returns how long this member waits between heartbeats. That is the configured
+// interval, or the interval published in the member's ring entry if that is longer. The caller must
+// hold n.mtx.
 func (n *Node) beatInterval() time.Duration {
+	// Other members rely on the published interval.
 	return max(n.cfg.HeartbeatInterval, time.Duration(n.member.Interval)*time.Millisecond)
 }
 

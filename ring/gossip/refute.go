@@ -341,10 +341,10 @@ func (n *Node) clearLoss() {
 	n.announce()
 }
 
-// ReportLoss notifies the cluster that this ingester may have lost samples, for example because of
-// WAL corruption. The argument is a time in Unix milliseconds, and all lost samples are older.
-// Queries read that time range from the other zones until these zones have uploaded it to the
-// bucket. The report persists across restarts.
+// ReportLoss notifies the cluster that this ingester may have lost samples older than the given
+// time (in Unix milliseconds), for example because of WAL corruption. Queries then read those
+// samples from the replicas in other zones, until the replicas have uploaded them to the bucket.
+// The report persists across restarts.
 func (n *Node) ReportLoss(before int64) error {
 	n.mtx.Lock()
 	defer n.mtx.Unlock()

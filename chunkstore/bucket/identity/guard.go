@@ -335,9 +335,9 @@ func (g *Guard) clusterID() (id, by string) {
 // create stores a new random ID in the bucket, so that the bucket can be recognized later, and
 // returns the ID. It does nothing unless Config.Create is set.
 //
-// If the write fails, create logs the failure and returns "" and no error. The bucket is used
-// without an ID until a later attempt succeeds. The failure is returned only if the "replacing"
-// argument is true, which means that the operator is switching buckets.
+// If the operator is switching buckets (the "replacing" argument), a failed write is returned as an
+// error. Otherwise create logs a warning and returns "", and the bucket is used without an ID until
+// a later attempt succeeds.
 func (g *Guard) create(ctx context.Context, replacing bool) (string, error) {
 	if !g.cfg.Create {
 		return "", nil
@@ -450,7 +450,7 @@ func (g *Guard) mismatchError(found, clusterID, by string) error {
 		g.known, g.cfg.Setting, g.known)
 }
 
-// State reports whether the bucket was the expected one when it was last checked. It does not
+// State returns the result of the last check that the bucket is the expected one. It does not
 // contact the bucket. The id result is the unique ID stored in the bucket, or "" if there is none
 // or no check has completed. The mismatch result is non-nil if the bucket failed the check.
 func (g *Guard) State() (id string, mismatch error) {

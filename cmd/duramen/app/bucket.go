@@ -128,12 +128,10 @@ func (a *App) clusterBucket() (id, by string) {
 	return firstIngesterBucket(a.ring.Ring(), a.instanceID)
 }
 
-// firstIngesterBucket returns the bucket ID of the live ingester that joined the ring first, and
-// that ingester's name. If ingesters are configured with different buckets, this bucket counts as
-// the correct one.
-//
-// The argument self is the ID of this instance. If this instance joined first, both results are
-// empty.
+// firstIngesterBucket determines the correct bucket if ingesters are configured with different
+// ones. The live ingester that joined the ring first decides. The function returns that ingester's
+// bucket ID (id) and its name (by). Both are empty if that ingester is this instance, whose ID is
+// passed as self.
 func firstIngesterBucket(snapshot *ring.Ring, self string) (id, by string) {
 	var first ring.Member
 	for _, m := range snapshot.Members(ring.RoleIngester) {
