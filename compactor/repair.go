@@ -175,12 +175,10 @@ func (c *Compactor) restoreMeta(ctx context.Context, t *tenantState, b *manifest
 	return nil
 }
 
-// restore starts the repair of a compacted block whose files are missing from the bucket. The block
-// can be rebuilt only while the blocks that it was compacted from still exist. The repair is
-// urgent, because those source blocks are eventually deleted.
-//
-// restore does not rebuild the block itself. If the source blocks exist, it returns a
-// merge.CorruptInput error, which tells the caller to do so.
+// restore checks whether a block whose files are missing from the bucket can be rebuilt from the
+// blocks that it was compacted from. If so, it returns a merge.CorruptInput error, which makes the
+// caller rebuild the block. The repair is urgent, because those source blocks are eventually
+// deleted.
 func (c *Compactor) restore(ctx context.Context, m *manifest.Manifest, job *plan.Job) error {
 	b, listed := m.Find(job.Blocks[0])
 	if !listed {

@@ -35,13 +35,13 @@ func (g *floodGuard) add(bytes, samples int, now time.Time) {
 	g.samples += int64(samples)
 }
 
-// estimate guesses the number of samples in a request that the rate limit has rejected. This avoids
-// decoding the request only to count its discarded samples. The bytes argument is the compressed
-// size of the request, or -1 if unknown.
+// estimate guesses the number of samples in a rate-limited request from its compressed size in
+// bytes (-1 if unknown). This avoids decoding a flood of rejected requests only to count their
+// samples.
 //
-// The guess is made only after countedBytesPerSecond bytes of the tenant's rejected requests have
-// been decoded in the current second. Until then, the second result is false, and the caller must
-// decode the request and count the samples.
+// The exceeded result is true if a guess was made. It is false until countedBytesPerSecond bytes of
+// the tenant's rejected requests have been decoded in the current second. If it is false, the
+// caller must decode the request and count the samples.
 func (g *floodGuard) estimate(bytes int64, now time.Time) (samples int, exceeded bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()

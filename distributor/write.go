@@ -83,11 +83,12 @@ func (d *Distributor) Write(
 	return d.writeAs(ctx, tenantID, format, false, fill)
 }
 
-// WriteRuleResults is like Write, but for the results of a rule evaluation. Results are only stored
-// in timestamp order (see ingesterapi.Batch.InOrderOnly), so writing a result again has no effect.
+// WriteRuleResults is like Write, but for the results of a rule evaluation. A result is stored only
+// if it is newer than all samples of its series (see ingesterapi.Batch.InOrderOnly), so writing it
+// again has no effect.
 //
-// Rule results have a separate rate limiter with the same rate as other writes. A tenant that
-// exceeds its ingestion rate therefore does not lose its alerts.
+// Rule results count against their own copy of the tenant's ingestion rate limit. A tenant whose
+// other writes exceed the limit therefore does not lose its alerts.
 func (d *Distributor) WriteRuleResults(
 	ctx context.Context, tenantID string, fill func(*remotewrite.Request) error,
 ) (WriteResult, error) {

@@ -28,11 +28,9 @@ const farFutureQuietPeriod = 2 * time.Minute
 // isFarFuture reports whether the timestamp t is more than maxClockSkew after now.
 func isFarFuture(t int64, now time.Time) bool { return t > now.Add(maxClockSkew).UnixMilli() }
 
-// flushEnd returns the timestamp up to which a flush writes the TSDB head to blocks. This is
-// normally the newest sample's timestamp or the current time, whichever is earlier. The flush stops
-// at the current time because more samples will arrive for later timestamps.
-//
-// If the newest sample is far in the future, the whole head is flushed instead. That sample would
+// flushEnd returns the timestamp up to which a flush writes the TSDB head to blocks. Samples
+// slightly in the future stay in the head, because more samples will still arrive for that time. In
+// all other cases, the whole head is flushed. That includes samples far in the future, which would
 // otherwise stay in memory for a long time.
 func (inst *tsdbInstance) flushEnd(now time.Time) int64 {
 	if highest := inst.maxTime.Load(); isFarFuture(highest, now) || highest < now.UnixMilli() {

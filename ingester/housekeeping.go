@@ -101,9 +101,9 @@ func (i *Ingester) compactIfDue(ctx context.Context, inst *tsdbInstance) {
 	}
 }
 
-// idle reports whether the tenant has received no writes for Config.IdleTimeout. Opening the TSDB
-// also restarts the timeout. Otherwise, dashboard queries would repeatedly reopen a TSDB that is
-// then closed as idle.
+// idle reports whether Config.IdleTimeout has passed since the tenant's last write, or since its
+// TSDB was opened if that is later. Counting from the opening prevents a tenant that is only
+// queried from having its TSDB closed again right after each query reopens it.
 func (i *Ingester) idle(inst *tsdbInstance, now time.Time) bool {
 	// Use the absolute difference, because the clock may have been set back.
 	return now.Sub(time.UnixMilli(inst.lastAppend.Load())).Abs() >= i.cfg.IdleTimeout

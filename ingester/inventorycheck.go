@@ -15,10 +15,9 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// matchesInventory reports whether the tenant's directory still contains all blocks that are
-// expected there, and no WAL is expected. The expected files are listed in a stored record, the
-// inventory. If the result is true, no data was lost, and the tenant's TSDB need not be opened at
-// startup.
+// matchesInventory reports whether the tenant's files can be verified at startup without opening
+// its TSDB. It consults the inventory, a stored list of the files that the tenant's directory
+// should contain. The result is true if all listed blocks exist and the list includes no WAL.
 func (t *tenantDB) matchesInventory() bool {
 	r, err := t.inventory.read()
 	return err == nil && len(r.Logs) == 0 && fsutil.Exists(t.dir) && !slices.ContainsFunc(r.Blocks, t.lacksBlock)
@@ -117,8 +116,8 @@ func (t *tenantDB) findLosses(r *inventoryRecord, logID string) (losses []wal.Co
 	return losses, nil
 }
 
-// hasShrunkSegment reports whether a segment file in the given WAL directory is now smaller than it
-// was when r was recorded. Missing segments are ignored, because a checkpoint may have replaced
+// hasShrunkSegment reports whether a segment file in the given WAL directory is smaller than the
+// size recorded for it in r. Missing segments are ignored, because a checkpoint may have replaced
 // them. The WAL repair code checks for missing segments separately.
 func (t *tenantDB) hasShrunkSegment(r *inventoryRecord, log string) bool {
 	for path, size := range r.Segments {

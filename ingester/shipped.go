@@ -131,9 +131,9 @@ func (i *Ingester) FlushAll(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// LeaveFloor returns a millisecond timestamp that is later than this ingester's samples and not
-// before the current time. Once the ingester has left the ring, queries must read the samples
-// before that timestamp from the bucket.
+// LeaveFloor returns the time before which queries must read from the bucket once this ingester has
+// left the ring. It is just after the ingester's newest sample, or the current time if that is
+// later, in Unix milliseconds. Samples far in the future are normally ignored.
 func (i *Ingester) LeaveFloor() int64 {
 	now := i.now()
 	end, trusted := now.UnixMilli(), i.cfg.ClockCheck.Trusts(now)

@@ -40,9 +40,9 @@ func (r *Ring) Forget(id string, now time.Time) (t Tombstone, reasons []string) 
 	return t, r.forgetBlockers(&m, now)
 }
 
-// shippingMargin returns a safety margin for deciding whether an ingester's samples are in the
-// bucket. It is needed because samples can be out of order or in the future. The samples accepted
-// before time t are all in the bucket once uploads have covered the time up to t plus this margin.
+// shippingMargin returns how far a sample's timestamp can differ from the time at which an ingester
+// accepts it. Samples can be out of order or in the future. To be sure that all samples accepted
+// before time t are in the bucket, uploads must therefore have reached t plus this margin.
 func (r *Ring) shippingMargin() time.Duration {
 	return max(r.cfg.OutOfOrderTimeWindow, tenant.MaxFutureTolerance)
 }

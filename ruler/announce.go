@@ -60,10 +60,10 @@ type progressFile struct {
 	Held          []progressHold `json:"held,omitempty"`
 }
 
-// takeoverStart returns the time from which this ruler must evaluate a rule group that it takes
-// over from another ruler. All earlier evaluations are known to be complete. peersUpTo is the time
-// up to which all other rulers have evaluated their rules. The result is the zero time if this
-// ruler does not know up to which time it has evaluated its own rules.
+// takeoverStart returns the time at which this ruler resumes a rule group that it takes over from
+// another ruler. That is the time up to which all rulers have evaluated their rules, or zero if
+// this ruler's own progress is unknown. peersUpTo is the corresponding time for the other rulers
+// only.
 func (a *announcedProgress) takeoverStart(peersUpTo time.Time) time.Time {
 	// Without its own progress, this ruler cannot rely on that of its peers. It may have lost its
 	// disk, and may itself have been the group's previous owner.

@@ -25,8 +25,9 @@ const outageTolerance = time.Hour
 // the rule's first evaluation. It repeats that evaluation with the restored state and returns the
 // resulting samples.
 //
-// Unlike Prometheus' rules.Group.RestoreForState, restore returns retryable storage errors, keeps
-// subsecond precision, and restores alerts that are active only because of keep_firing_for.
+// Unlike Prometheus' rules.Group.RestoreForState, it returns an error on a temporary storage
+// failure, so that the caller can retry. It also preserves subsecond precision, and restores alerts
+// that are active only because of keep_firing_for.
 func (e *evaluation) restore(ctx context.Context, rule *rules.AlertingRule) (promql.Vector, error) {
 	if rule.ActiveAlertsCount() == 0 && rule.KeepFiringFor() == 0 {
 		rule.SetRestored(true)

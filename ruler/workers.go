@@ -18,8 +18,8 @@ const (
 )
 
 // start evaluates the rule group in the background until the group is stopped or deleted, and then
-// calls the done callback once. Canceling ctx does not stop a group that is waiting for its next
-// evaluation.
+// calls the done callback once. Use the stop method to stop the group. Canceling ctx is not enough,
+// because no goroutine watches ctx between evaluations.
 func (g *group) start(ctx context.Context, done func()) {
 	g.mu.Lock()
 	defer g.mu.Unlock()

@@ -184,10 +184,9 @@ func (inv *Inventory) covered() (covered manifest.Coverage, dropped map[ulid.ULI
 	return covered, dropped
 }
 
-// DuplicateSources returns the sorted ULIDs of the level 1 blocks whose data is stored more than
-// once, because several blocks of the same shard in the manifest contain it. Duplicates do not
-// affect query results, because queries deduplicate samples. They only use extra space until the
-// blocks are compacted.
+// DuplicateSources finds data that is stored more than once. It returns the sorted ULIDs of the
+// original (level 1) blocks whose data is contained in several blocks of the same shard in m.
+// Duplicates only waste space until they are compacted, because queries deduplicate samples.
 func DuplicateSources(m *manifest.Manifest) []ulid.ULID {
 	type part struct {
 		source ulid.ULID

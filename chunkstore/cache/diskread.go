@@ -125,9 +125,9 @@ func (r *diskReader) closePart() {
 	r.part, r.file, r.extents, r.hit, r.checked = nil, nil, nil, false, nil
 }
 
-// fill copies bytes from the cached byte range x into dst, after verifying the checksum of x.
-// Copying starts at the offset off. Like x.offset, it is relative to the start of the object part
-// that the cache file covers.
+// fill verifies the checksum of the cached byte range x and copies its bytes into dst, starting at
+// offset off. Each cache file holds one part of a bucket object, and both off and x.offset are
+// relative to the start of that part.
 func (r *diskReader) fill(x *extent, off int64, dst []byte) error {
 	if len(dst) == int(x.length) {
 		return r.readExtent(x, dst)

@@ -108,9 +108,10 @@ func (o *Owner) canProbe(c *tenantState) bool {
 	return c.current.Load() != nil && !c.confirmed.IsZero() && age >= 0 && age <= maxCachedAge
 }
 
-// follow updates the cached copy of a tenant's manifest (its list of blocks). It reads the versions
-// after m one by one, and returns the newest. The cached copy is then marked as up to date as of
-// the given time, which must be the start of the lookup.
+// follow returns the newest version of a tenant's manifest (its list of blocks), and caches it. It
+// finds that version by reading the versions after m one by one. The "began" argument must be the
+// time at which the lookup started, because the cached copy is marked as up to date as of that
+// time.
 func (o *Owner) follow(ctx context.Context, c *tenantState, m *Manifest, began time.Time) (*Manifest, error) {
 	c.current.Store(m)
 	for {
@@ -265,9 +266,9 @@ var errFound = errors.New("found")
 // has blocks in the bucket. Queries would miss such blocks. They exist if another product wrote
 // them, or if the manifest was lost.
 //
-// It returns the ID of one block that was uploaded at least a minute ago, or the zero ULID if there
-// is none. Once MarkCompared has been called for the tenant, it returns the zero ULID without
-// listing the bucket. A bucket failure is an errkind.Unavailable error.
+// It returns the ID of one such block, or the zero ULID if there is none. A bucket failure is an
+// errkind.Unavailable error. After [Owner.MarkCompared], it finds nothing, because any blocks that
+// are still unlisted were left out on purpose.
 func (o *Owner) FindUnlistedBlock(ctx context.Context, tenantID string) (ulid.ULID, error) {
 	if err := tenant.ValidateID(tenantID); err != nil {
 		return ulid.ULID{}, err
@@ -294,6 +295,7 @@ func (o *Owner) FindUnlistedBlock(ctx context.Context, tenantID string) (ulid.UL
 		case err != nil:
 			return err
 		case o.now().Sub(meta.LastModified) < maxAddDelay:
+			// The block was just uploaded and may be about to be added to the manifest.
 			return nil
 		}
 		found = id

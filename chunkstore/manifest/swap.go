@@ -252,9 +252,9 @@ func forked(entries []Version, version uint64) bool {
 	return i >= 0 && i+keepVersions < len(entries) && entries[i+1].Written.Before(entries[i].Written)
 }
 
-// deleteFork deletes a version of a tenant's manifest (its list of blocks) that was written after
-// higher versions already existed. A failed delete is harmless, because readers use only the
-// highest version.
+// deleteFork deletes an outdated version of a tenant's manifest (its list of blocks). This process
+// wrote that version without knowing that higher versions already existed. A failed delete is
+// harmless, because readers use only the highest version.
 func (o *Owner) deleteFork(ctx context.Context, tenantID string, forked, newest *Manifest) {
 	o.metrics.swaps.WithLabelValues(swapOutdated).Inc()
 	err := o.bkt.Delete(ctx, Key(tenantID, forked.Version))

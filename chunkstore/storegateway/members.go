@@ -51,9 +51,9 @@ func (s StaticMembers) StoreGateways() []Member {
 // query. In exchange, about 10% of the blocks go to a store-gateway that has not cached them.
 const loadFactor = 1.25
 
-// preference returns the member indexes in the order in which they should be tried for a block. It
-// uses rendezvous hashing, so adding or removing a member changes the first choice only for that
-// member's blocks.
+// preference returns the order in which to try the store-gateways for a block, as indexes into the
+// members slice. It uses rendezvous hashing, so adding or removing a store-gateway moves only the
+// blocks for which that store-gateway is the first choice.
 func preference(members []Member, block ulid.ULID) []int {
 	scores := make([]uint64, len(members))
 	order := make([]int, len(members))

@@ -78,9 +78,9 @@ func (m *merger) mergeSamples(p []inputChunk) error {
 	return nil
 }
 
-// encodeMerged merges the samples of the given chunks and encodes them as new chunks. A failure is
-// returned as an OutputMismatch error, which does not blame the input blocks, because their chunks
-// have already been decoded successfully.
+// encodeMerged merges the samples of the given chunks and encodes them as new chunks. The input
+// chunks have already been decoded successfully, so a failure does not mean that an input block is
+// corrupt. Any failure is therefore returned as an OutputMismatch error.
 func (m *merger) encodeMerged(p []inputChunk, floats chunkenc.Encoding) (metas []chunks.Meta, err error) {
 	defer func() {
 		if e := recover(); e != nil {

@@ -374,10 +374,9 @@ func saturatingAdd(a, b int64) int64 {
 
 func (s span) contains(mint, maxt int64) bool { return s.mint <= mint && maxt <= s.maxt }
 
-// complete reports whether all blocks that ingesters will upload for the time range s should have
-// arrived. First, the window for late samples must have passed since the end of s. After that, the
-// range is complete once all ingesters have reported uploading it, or after a further wait of
-// shipGrace.
+// complete reports whether the compactor can stop waiting for ingesters to upload blocks for the
+// time range s. It always waits until the window for late samples has passed after the end of s. It
+// then waits until all ingesters have reported uploading the range, but for at most shipGrace.
 func (p *planner) complete(s span, window time.Duration) bool {
 	over := saturatingAdd(s.maxt, window.Milliseconds())
 	return p.now >= over && (p.limits.ShippedUpTo >= s.maxt || p.now >= saturatingAdd(over, shipGrace.Milliseconds()))

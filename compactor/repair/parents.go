@@ -176,9 +176,9 @@ func (j *job) merge(ctx context.Context, id ulid.ULID, parents []manifest.Block)
 	}, nil)
 }
 
-// reportParents updates the repair report after lost samples were restored from the parent blocks,
-// from which the corrupt block was compacted. It adds the restored samples and reduces the reported
-// loss.
+// reportParents updates the repair report after lost samples were restored from the corrupt block's
+// parents (the blocks that it was compacted from). It records the number of restored samples and
+// reduces the reported loss.
 func (j *job) reportParents(parents []manifest.Block, made *manifest.Block, whole bool) {
 	r, expected := j.report, j.expected.Samples
 	r.Restored = made.Samples - r.Recovered.Samples

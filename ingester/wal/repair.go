@@ -29,19 +29,17 @@ const (
 	rewriteSegmentSize = 1 << 40
 )
 
-// repair fixes the logs so that Prometheus can replay them. It truncates torn tails, rewrites
-// segments without their corrupt ranges, and creates empty files for missing segments. It keeps
-// every readable record, whereas Prometheus deletes all records after the first unreadable one. If
-// the process crashes before the repair is durable, the next open repeats it.
+// repair fixes a tenant's write-ahead logs so that Prometheus can replay them. It removes
+// incomplete and corrupt records, and creates empty files for missing segments. It keeps every
+// readable record, whereas Prometheus deletes all records after the first unreadable one. If the
+// process crashes before the repair is durable, the next open repeats it.
 //
-// A torn tail is normally truncated in place, which works on a full disk. If keepBackup is set, the
-// segment is rewritten instead, because truncation would also change the hard link in the backup.
-//
-// If syncFailed is set, repair also rewrites the newest two segments of each log. After a failed
-// sync, these files look complete while their pages are cached. The disk may not have the data, and
-// no later sync would report that.
+// If keepBackup is set, no segment is modified in place, because the backup consists of hard links.
+// If syncFailed is set, the newest two segments of each log are rewritten even if they look intact.
 func (t *tenantLogs) repair(keepBackup, syncFailed bool) error {
 	for i, s := range t.segments {
+		// After a failed sync, a file looks complete while its pages are cached. The disk may not
+		// have the data, and no later sync would report that.
 		forceRewrite := syncFailed && !s.missing && (i+2 >= len(t.segments) || t.segments[i+2].log != s.log)
 		var err error
 		switch {
@@ -49,6 +47,8 @@ func (t *tenantLogs) repair(keepBackup, syncFailed bool) error {
 		case s.missing:
 			err = os.WriteFile(s.path, nil, 0o666)
 		case len(s.corrupt) == 1 && s.corrupt[0].tail && !forceRewrite && !keepBackup:
+			// Only the end of the segment is torn. Truncating it in place works even on a full
+			// disk.
 			err = os.Truncate(s.path, s.corrupt[0].off)
 		default:
 			err = t.rewrite(s.path)

@@ -59,7 +59,8 @@ func (r *Run) Iterator(reuse chunkenc.Iterator) chunkenc.Iterator {
 
 // ChunkSeries merges several copies of one series, such as replicas, into one. It is a
 // storage.VerticalChunkSeriesMergeFunc. If the copies have different values at a timestamp, the
-// most common value wins. Unlike in Prometheus, identical chunks are counted once per copy.
+// value held by the most copies wins. Each copy has a vote, even if its chunk is identical to that
+// of another copy.
 //
 // Overlapping chunks that differ are decoded, merged and encoded again. Callers that need only
 // samples can avoid the encoding by using [Samples] or a [Lister].
@@ -299,9 +300,9 @@ func (m merger) run() Run {
 	return r
 }
 
-// identicalRun checks whether the overlapping chunks that are about to be merged are all copies of
-// one chunk, at most one copy per source. If so, no merging is needed, and it returns that chunk
-// and true. A single Run that overlaps nothing is returned in the same way.
+// identicalRun checks whether the chunks that are about to be merged can be used without merging.
+// That is the case if only one source contributes a Run, or if every contributing source has one
+// copy of the same chunk. If so, it returns that Run and true.
 func (m merger) identicalRun() (r Run, same bool) {
 	found := false
 	for _, s := range m {

@@ -141,9 +141,9 @@ func (p *slot) memoryLimit() int64 {
 	}
 }
 
-// exchange moves a query to a different concurrency limit. It releases the query's current slot
-// first, and then waits for a new slot. The slow argument marks a query that reads object storage.
-// The large argument marks a query that needs the higher memory limit.
+// exchange releases the query's concurrency slot and then waits for a slot of a different kind. The
+// "slow" argument requests a slot for a query that reads object storage. The "large" argument
+// requests a slot with the higher memory limit.
 func (p *slot) exchange(ctx context.Context, slow, large bool) (err error) {
 	p.release()
 	pool := p.lane.queries

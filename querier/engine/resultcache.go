@@ -198,9 +198,9 @@ func (n *partialEvaluation) add(ctx context.Context, run resultcache.Steps) bool
 	return err == nil
 }
 
-// evaluate runs one part of a range query, from start to end. It returns PromQL annotations that
-// mention timestamps separately, so that the caller can merge them with the annotations of other
-// parts. The result is nil if the evaluation fails or the annotations cannot be merged.
+// evaluate runs the part of a range query from start to end. The second result holds the PromQL
+// annotations that refer to specific steps, which the caller must merge with those of the other
+// parts. Both results are nil if the evaluation fails or its annotations cannot be merged.
 func (n *partialEvaluation) evaluate(
 	ctx context.Context, start, end int64,
 ) (*promql.Result, []resultcache.TimedAnnotation) {

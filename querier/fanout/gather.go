@@ -67,8 +67,9 @@ type gathered[T any] struct {
 }
 
 // gatherWithRetry sends a request to the ingesters of a quorum of zones, and retries for up to
-// Fanout.QuorumWait if too few zones respond. As a last resort, it also uses zones in which a
-// crashed ingester lost the samples that it had not yet synced to disk.
+// Fanout.QuorumWait if too few zones respond. A zone normally does not count if one of its
+// ingesters lost unsynced samples in a crash. Such a zone is used only if there is no quorum
+// without it.
 func gatherWithRetry[T any](ctx context.Context, f *Fanout, q request[T]) (gathered[T], error) {
 	until, backoff := time.Now().Add(f.QuorumWait), minBackoff
 	for {

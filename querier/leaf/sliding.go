@@ -110,10 +110,12 @@ func (x total) value(w *window, points []promql.FPoint, _, _ int64) (float64, bo
 	return sum + compensation, true
 }
 
-// kahanAdd adds f to a compensated sum. It is a branch-free equivalent of kahansum.Inc: the
-// rounding error of an addition is exactly representable, so both methods compute the same value.
-// If an operand is infinite or close to overflow, the returned compensation is NaN.
+// kahanAdd adds f to a sum using Kahan summation, which tracks the rounding error in a separate
+// compensation term. It is a branch-free version of kahansum.Inc. The results are identical, except
+// that newCompensation is NaN if an operand is infinite or close to overflow.
 func kahanAdd(f, sum, compensation float64) (newSum, newCompensation float64) {
+	// The rounding error of an addition is exactly representable, so this method and kahansum.Inc
+	// compute the same value.
 	newSum = sum + f
 	rounded := newSum - sum
 	return newSum, compensation + ((sum - (newSum - rounded)) + (f - rounded))

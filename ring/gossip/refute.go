@@ -284,10 +284,9 @@ func instanceOf(name string) string {
 	return name
 }
 
-// noteReplaced detects that another ingester has restarted with a new disk and has not reported the
-// loss of its samples. The arguments are that ingester's previous and new ring entries. The
-// previous entry is queued to be sent to the ingester, so that it learns of the loss and reports
-// it. The caller must hold n.mtx.
+// noteReplaced compares the previous and new ring entries of another ingester. If the ingester has
+// restarted with a new disk and does not know that it lost samples, noteReplaced queues a
+// notification for it. The caller must hold n.mtx.
 func (n *Node) noteReplaced(old, e *ring.Entry) {
 	a, b := &old.Member, &e.Member
 	if old.Forgotten == nil && e.Forgotten == nil && e.ID() != n.instance.ID && a.StorageID != b.StorageID &&
@@ -297,9 +296,10 @@ func (n *Node) noteReplaced(old, e *ring.Entry) {
 	}
 }
 
-// sendReplaced notifies ingesters of their data loss after they have restarted with a new disk. The
-// notification is the ingester's ring entry from before the disk was replaced. This member may hold
-// the last copy of that entry, so sendReplaced uses TCP and retries failed deliveries.
+// sendReplaced notifies each ingester that restarted with a new disk that it has lost samples. It
+// does so by sending the ingester its own earlier ring entry, which identifies the old disk. This
+// member may hold the last copy of that entry, so sendReplaced uses TCP and retries failed
+// deliveries.
 func (n *Node) sendReplaced() {
 	n.mtx.Lock()
 	waiting := n.replaced

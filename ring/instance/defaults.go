@@ -39,11 +39,11 @@ func ID(configured, hostname, grpcListenAddress, storageID string) (string, erro
 }
 
 // AdvertisedAddress returns the host:port at which other members reach a listener of this process.
-// The first argument is the operator's setting, which is a host, a host:port or empty. The parts
-// that it omits are taken from the listen address and the actual port.
+// The "configured" argument is the operator's setting: a host, a host:port or empty. The host
+// defaults to that of the listen address, and the port defaults to the "port" argument.
 //
-// The returned host is empty if the setting is empty and listen is a wildcard address. The caller
-// must then use the host that is advertised for gossip.
+// If no host is configured and the listen address is a wildcard, the returned host is empty. The
+// caller must then use the host that is advertised for gossip.
 func AdvertisedAddress(configured, listen, port string) string {
 	if _, _, err := net.SplitHostPort(configured); err == nil {
 		return configured

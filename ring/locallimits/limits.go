@@ -38,8 +38,8 @@ const placementTolerance = 1.1
 // unlimited.
 //
 // It scales the cluster-wide limit by the fraction of the tenant's series that the ring places on
-// this ingester. If that fraction is below 1, it adds 10%. Series are not spread perfectly evenly,
-// and the tenant should reach its cluster-wide limit before a single ingester rejects series.
+// this ingester. Unless the ingester holds all series, it adds 10% of headroom. Without that, an
+// uneven spread of series could cause rejections before the tenant reaches its cluster-wide limit.
 func (l Ingester) MaxSeries(tenantID string) int {
 	limit := l.Limits.MaxSeries(tenantID)
 	if limit == 0 {

@@ -62,9 +62,9 @@ type Guard struct {
 	rules   map[ruleKey]*ruleTemplates
 }
 
-// ruleKey identifies an alerting rule by its name and labels. Prometheus passes both in the context
-// of the rule's query. Keys need not be unique: evaluating one rule expands the templates of all
-// rules with the same key.
+// ruleKey identifies an alerting rule by its name and labels, which Prometheus passes in the
+// context of the rule's query. Rules with the same key cannot be told apart, so evaluating one of
+// them expands the templates of all of them.
 type ruleKey struct {
 	name   string
 	labels uint64 // hash of the rule's labels

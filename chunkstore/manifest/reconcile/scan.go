@@ -171,9 +171,9 @@ func (s *scan) makePlan(ctx context.Context, in *planInput) (*plan, error) {
 	return p, nil
 }
 
-// confirmGone verifies that the deleted blocks in c.Forget are really gone from the bucket, before
-// all records of them are dropped. It takes a block out of c.Forget if its meta.json still exists.
-// For the other blocks, it deletes leftover marker files under <tenant>/markers/.
+// confirmGone checks c.Forget, the list of deleted blocks whose records are about to be dropped. A
+// block whose meta.json is still in the bucket is taken off the list, so that its record is kept.
+// For the other blocks, confirmGone deletes leftover marker files under <tenant>/markers/.
 func (s *scan) confirmGone(ctx context.Context, c *manifest.Change) error {
 	var forget []ulid.ULID
 	for _, id := range c.Forget {

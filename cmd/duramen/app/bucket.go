@@ -14,16 +14,14 @@ import (
 	"github.com/duramendb/duramen/ring"
 )
 
-// buildBucket opens the object storage bucket.
+// buildBucket opens the object storage bucket. An ingester or compactor refuses to start if the
+// bucket:
+//   - is not the one that was used before, or
+//   - does not support conditional writes, unless bucket.single_writer is set. Updates of a
+//     tenant's manifest (its list of blocks) depend on such writes.
 //
-// On an ingester or compactor, it runs two checks, and startup fails if either fails. The bucket
-// must be the same one that was used before. It must also support conditional writes, unless
-// bucket.single_writer is set. Updates of a tenant's manifest (its list of blocks) depend on such
-// writes.
-//
-// An unavailable or full bucket does not prevent startup, because ingestion and queries of recent
-// data do not need it. In that case, the first check is repeated before the first bucket operation,
-// and the second before the first manifest update.
+// If the bucket is unavailable or full, these checks are postponed and startup continues, because
+// ingestion and queries of recent data do not need the bucket.
 func buildBucket(a *App) (_ *service.Service, err error) {
 	identityCfg, err := a.bucketIdentity()
 	if err != nil {
@@ -45,6 +43,8 @@ func buildBucket(a *App) (_ *service.Service, err error) {
 	a.guardedBucket = identity.New(identityCfg, a.bucket, time.Now, a.logger("bucket"), a.reg)
 	phases := service.Phases{Running: a.guardedBucket.Run}
 	if a.writesManifests() { // Other roles do not wait for the bucket.
+		// If postponed, the identity check runs before the first bucket operation, and the check
+		// for conditional writes runs before the first manifest update.
 		phases.Starting = a.probeBucket
 	}
 	return service.NewService("bucket", phases), nil

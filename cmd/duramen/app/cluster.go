@@ -196,7 +196,8 @@ func (g ringGateways) StoreGateways() []storegateway.Member {
 
 // bootID returns the kernel's boot ID, which changes at every reboot. A changed ID at the next
 // start shows that the host went down, so the ingester may have lost the unsynced end of its WAL.
-// bootID returns "" if the ID is unavailable, or if the WAL is synced on every commit.
+// If the WAL is synced on every commit, that cannot happen, and bootID returns "". It also returns
+// "" if the ID is unavailable.
 func (a *App) bootID() string {
 	if a.cfg.Ingester.WALSync == ingester.SyncCommit {
 		return ""
