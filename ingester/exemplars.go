@@ -23,12 +23,8 @@ const (
 	dropDisabled      = "disabled"
 )
 
-// storeExemplars appends the exemplars of the batch. All samples of the batch must be committed.
-//
-// Remote-write clients send exemplars in separate entries without samples, but AppenderV2 accepts
-// an exemplar only together with an accepted sample. storeExemplars therefore uses the older
-// Appender, which looks up the series and never creates it. That also ensures that the WAL has the
-// series record before the exemplar.
+// storeExemplars appends the exemplars of a write request to the TSDB. The caller must commit the
+// request's samples first.
 func (p *pusher) storeExemplars() error {
 	if len(p.b.Exemplars) == 0 {
 		return nil
@@ -45,6 +41,9 @@ func (p *pusher) storeExemplars() error {
 	}
 
 	before := p.instance.counters.DroppedExemplars()
+	// Use the older Appender, because AppenderV2 accepts an exemplar only together with an accepted
+	// sample, and remote-write clients send exemplars separately. Appender looks up the series and
+	// never creates it, which also ensures that the WAL has the series record before the exemplar.
 	app := p.instance.db.Appender(context.Background())
 	floats, histograms, exemplars, accepted := 0, 0, 0, 0
 	for i := range p.b.Series {

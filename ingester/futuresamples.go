@@ -114,9 +114,9 @@ func (inst *tsdbInstance) flushAndClose(ctx context.Context) error {
 }
 
 // markOutOfOrder marks every block in dir that ends after the given timestamp as an out-of-order
-// block. This lets the TSDB accept in-order samples from that timestamp on. Prometheus requires
-// in-order samples to be newer than all of its blocks, but leaves out-of-order blocks out of this
-// check.
+// block. Prometheus rejects in-order samples that are older than the end of its newest block, but
+// ignores out-of-order blocks in this check. After the marking, blocks with future timestamps
+// therefore no longer cause current samples to be rejected.
 func markOutOfOrder(dir string, from int64) error {
 	blocks, err := recovery.BlockDirs(dir)
 	if err != nil {

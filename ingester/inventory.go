@@ -355,9 +355,9 @@ func (inst *tsdbInstance) recordLogs() (err error) {
 	return err
 }
 
-// recordFlush records that the tenant's WAL is no longer needed, provided that a flush has moved
-// all samples into blocks. An operator can then delete the WAL, even after a crash, and the
-// ingester does not report the missing files as data loss.
+// recordFlush records that the tenant's WAL is no longer needed, so that an operator can delete the
+// WAL without the ingester reporting data loss. The record survives a crash. recordFlush does
+// nothing unless all samples have been flushed to blocks.
 func (inst *tsdbInstance) recordFlush() {
 	inst.appendMu.Lock()
 	defer inst.appendMu.Unlock()

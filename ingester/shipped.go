@@ -114,9 +114,11 @@ func (i *Ingester) Unshipped() (tenants []string, pushes int) {
 	return tenants, pushes
 }
 
-// FlushAll writes the samples of all tenants to blocks and uploads them to the bucket. Samples
-// slightly in the future stay in the head, so Unshipped still lists their tenants. If one tenant
-// fails, FlushAll continues with the next, and returns all errors joined.
+// FlushAll writes the in-memory samples of all tenants to blocks and uploads them to the bucket. If
+// one tenant fails, FlushAll continues with the next, and returns all errors joined.
+//
+// Samples with timestamps slightly in the future are not flushed. A tenant can therefore still have
+// data to upload (see Unshipped) after a successful call.
 func (i *Ingester) FlushAll(ctx context.Context) error {
 	var errs []error
 	tenants, _ := i.Unshipped()

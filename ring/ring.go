@@ -163,9 +163,9 @@ func (r *Ring) Owner(role Role, key string) (Member, bool) {
 // its slot. The slice must not be modified.
 func (r *Ring) Ingesters() []Member { return r.layout.ingesters }
 
-// Placement returns the mapping from a tenant's series to ingesters. shardSize is the number of
-// ingesters in the tenant's shuffle shard, divided among as many zones as there are replicas. A
-// shardSize of 0 uses all ingesters.
+// Placement returns the mapping from a tenant's series to ingesters. shardSize is the total number
+// of ingesters in the tenant's shuffle shard, or 0 to use all ingesters. With a replication factor
+// of N, the shard is spread over N zones.
 func (r *Ring) Placement(tenant string, shardSize int) *Placement {
 	return r.layout.placement(tenant, shardSize)
 }

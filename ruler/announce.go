@@ -204,9 +204,9 @@ func (g *group) lag(now time.Time) (_ time.Duration, held bool) {
 	return max(0, now.Sub(g.schedule.first(g.done))), g.hold.reason != ""
 }
 
-// upTo returns the time before which all evaluations of the rule group are finished, meaning that
-// their results were stored or dropped. It ignores rules that keep failing. The result is capped at
-// limit.
+// upTo returns how far the rule group has been evaluated: every evaluation before the returned time
+// has had its results stored or dropped. Rules that keep failing do not hold this time back. The
+// returned time is never later than the "limit" argument.
 func (g *group) upTo(limit time.Time) time.Time {
 	g.mu.Lock()
 	defer g.mu.Unlock()

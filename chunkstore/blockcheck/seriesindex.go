@@ -111,9 +111,11 @@ func (c *checker) checkSeriesIndex(indexValid bool) error {
 	return nil
 }
 
-// checkPages verifies the pages (compressed batches of series) of a block's series index. It
-// returns a checksum per metric, for comparison with the TSDB index. The end argument is the file
-// offset at which the last page must end. ok is false if any page is unreadable.
+// checkPages verifies the pages (compressed batches of series) of a block's series index. The pages
+// must fill file f up to the offset "end".
+//
+// The sums result has one checksum per metric, for comparison with the TSDB index. ok is false if a
+// page is corrupt or misplaced. err is set only if reading f fails.
 func (c *checker) checkPages(
 	f *blockreader.File, d *seriesindex.Directory, dec *seriesindex.Decoder, end int64,
 ) (sums seriesSums, ok bool, err error) {

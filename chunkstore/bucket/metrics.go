@@ -141,9 +141,8 @@ func (t *tenantMetrics) touch(id string, now time.Time) string {
 	return use.id
 }
 
-// ensure enables per-tenant bucket metrics for the tenant that owns the object accessed by
-// operation c. It also stores the tenant's ID in c.tenant. It is called after a put or a successful
-// get.
+// ensure starts recording per-tenant metrics for the tenant whose object the bucket operation c
+// accesses, and sets c.tenant to that tenant's ID. It is called after a put or a successful get.
 func (t *tenantMetrics) ensure(c *call) {
 	id, _ := classify(c.key)
 	if c.tenant != "" || id == "" {

@@ -202,8 +202,8 @@ func (m *Memory[K, V]) Purge() {
 }
 
 // join looks up key, and lets concurrent callers share the work of loading a missing value. On a
-// cache hit, it returns the value and l is nil. On a miss, l represents the pending load of the
-// value. The first caller to miss gets own == true and must perform that load.
+// cache hit, v is the value and l is nil. On a miss, l is the pending load. The "own" result is
+// true if this call created l, in which case the caller must load the value.
 func (m *Memory[K, V]) join(key K) (v V, l *load[V], own bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

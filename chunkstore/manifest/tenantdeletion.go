@@ -20,10 +20,9 @@ func (m *Manifest) tenantDeletionFinished() bool {
 	return m.TenantDeletion != nil && m.TenantDeletion.FinishedAt != 0
 }
 
-// PredatesTenantDeletion reports whether block b is left over from a deleted tenant. It
-// distinguishes such blocks from those of a new tenant that reuses the ID. A block is left over if
-// it was created before the deletion finished and has no samples later than the deletion's grace
-// period.
+// PredatesTenantDeletion reports whether block b is left over from a deleted tenant, as opposed to
+// belonging to a new tenant with the same ID. A leftover block was created before the deletion
+// finished, and its time range ends no later than the deletion's grace period.
 func (m *Manifest) PredatesTenantDeletion(b *Block) bool {
 	return m.tenantDeletionFinished() &&
 		ulid.Time(b.ULID.Time()).UnixMilli() < m.TenantDeletion.FinishedAt && b.MaxTime <= m.TenantDeletion.GraceUntil

@@ -244,10 +244,12 @@ func (b *Builder) write(p []byte) error {
 	return nil
 }
 
-// Finish completes the index by writing the remaining series and the table of contents. segments
-// holds the size in bytes of each of the block's chunk files, ordered by file number. Finish
-// returns the sizes in bytes of the whole index and of its table of contents. The Builder cannot be
-// used afterwards.
+// Finish completes the index by writing the remaining series and the table of contents. The Builder
+// cannot be used afterwards.
+//
+// The "segments" argument lists the sizes of the block's chunk files, ordered by file number. The
+// "size" result is the size of the whole index, and "directory" is the size of its table of
+// contents. All sizes are in bytes.
 func (b *Builder) Finish(segments []int64) (size, directory int64, err error) {
 	if b.err != nil {
 		return 0, 0, b.err

@@ -85,9 +85,9 @@ func newSet(deletions []manifest.Deletion, selectors []selector) *Set {
 // One selector is indexed under at most this many values.
 const maxValues = 1000
 
-// requiredLabel returns a label name and a list of distinct values, such that every series that
-// satisfies the matchers has one of these values. It prefers the metric name. It returns no values
-// if no matcher restricts a label in this way.
+// requiredLabel finds a label that the matchers restrict to a fixed list of values, and returns its
+// name and the distinct values. For job=~"a|b", these are "job" and [a b]. If there are several
+// such labels, it prefers the metric name. If there is none, values is empty.
 func requiredLabel(matchers []*labels.Matcher) (name string, values []string) {
 	for _, m := range matchers {
 		var allowed []string

@@ -115,8 +115,9 @@ func estimateIndex(inputs []*manifest.Block, replicas int) int64 {
 // planRewrites adds jobs that rewrite single blocks to remove deleted samples. It skips blocks that
 // are about to be compacted, because compaction removes these samples too.
 //
-// A rewrite can safely be delayed, because queries hide deleted samples immediately. The delay lets
-// one rewrite apply several deletion requests, and a recent block is compacted soon anyway.
+// A block is not necessarily rewritten right after a deletion request (see rewriteDue). Waiting
+// lets one rewrite apply several requests. It is safe because queries hide deleted samples
+// immediately.
 func (p *planner) planRewrites() {
 	if len(p.manifest.Deletions) == 0 {
 		return

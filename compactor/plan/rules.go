@@ -132,10 +132,9 @@ func (p *planner) lateWork(s span, blocks []*manifest.Block, base *manifest.Bloc
 	return overlapWork(s, late, base)
 }
 
-// settledAt returns the time until which compaction should wait for more blocks that are uploaded
-// late. The wait ends once no block has arrived for a while; the quiet argument gives that period
-// in milliseconds. The wait never lasts longer than lateMaxWait, counted from the first late block.
-// settledAt returns math.MinInt64 if there is no need to wait.
+// settledAt returns the time until which compaction should wait, in case more late blocks are
+// uploaded. That time is "quiet" milliseconds after the most recent late block arrived, but at most
+// lateMaxWait after the first one arrived. It returns math.MinInt64 if there is no need to wait.
 func (p *planner) settledAt(blocks []*manifest.Block, after, quiet int64) int64 {
 	first, newest := int64(math.MaxInt64), int64(math.MinInt64)
 	for _, b := range blocks {

@@ -63,9 +63,9 @@ func (p *push) subrequestFor(number uint32) *subrequest {
 	return s
 }
 
-// add copies the samples of one series from batch b into this request to an ingester. The series is
-// identified by ref, a numeric ID that replaces its labels, or by its labels if ref is 0. This is a
-// hot path.
+// add copies the samples of one series from batch b into s, a request to one ingester. If ref is
+// nonzero, the request identifies the series by that numeric ID. Otherwise it carries the series'
+// labels. This is a hot path.
 func (s *subrequest) add(i int32, it *item, b *ingesterapi.Batch, ref uint64) {
 	lset := labels.EmptyLabels()
 	// The item locates the series' samples in b, and i is the item's index in the quorum tracker.

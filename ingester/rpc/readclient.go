@@ -82,9 +82,9 @@ func fetch[T any](ctx context.Context, r *Reader, method, tenantID string, reque
 	return v, held, nil
 }
 
-// Plan asks the ingester for the start of the time range for which it still has the tenant's
-// samples. It reads no series. A querier uses the result to check that the bucket and the ingester
-// together cover the time range of a query.
+// Plan asks the ingester how far back its local samples of the tenant reach, without reading any
+// series. A querier uses the result to check that the bucket and the ingester together cover the
+// time range of a query.
 func (r *Reader) Plan(ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64) (
 	ingesterapi.Coverage, error,
 ) {
@@ -98,15 +98,15 @@ func (r *Reader) Plan(ctx context.Context, tenantID string, pinned ingesterapi.P
 	return call.Held, nil
 }
 
-// Select reads the series that match all matchers from a remote ingester. The ingester may omit
-// samples that the querier reads from the bucket. The argument named "pinned" identifies these
-// samples.
+// Select reads the series that match all matchers from a remote ingester. The "pinned" argument
+// tells the ingester which data the querier reads from the bucket, so that the ingester can omit
+// it.
 //
 // The hints argument is optional and may narrow the time range. If hints.Func is "series", no
 // chunks are returned.
 //
-// The ingester delays the tenant's head compactions while it streams the series. Labels are copied,
-// but chunks point into the received gRPC messages.
+// The ingester delays the tenant's head compactions while it streams the series. The returned
+// labels are copies, but the returned chunks share memory with the received gRPC messages.
 func (r *Reader) Select(
 	ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64,
 	hints *storage.SelectHints,

@@ -31,10 +31,12 @@ type Opener struct {
 	opening *tsdbQuerier // the querier that Open is building; nil for other callers of the TSDB
 }
 
-// OpenBlock is a Prometheus TSDB hook (a tsdb.BlockChunkQuerierFunc) that lets this package read
-// local blocks directly. While Opener.Open is running, OpenBlock registers block b for direct
-// reading and gives Prometheus an empty querier. At other times, and always for the head, OpenBlock
-// returns Prometheus' standard querier.
+// OpenBlock is the hook that the Prometheus TSDB calls to get a querier for block b (a
+// tsdb.BlockChunkQuerierFunc). It normally returns Prometheus' standard querier.
+//
+// During a call to Opener.Open, this package reads on-disk blocks itself. OpenBlock then records b
+// for that purpose and returns an empty querier, so that the block is not read twice. The head
+// always gets the standard querier.
 func (o *Opener) OpenBlock(b tsdb.BlockReader, mint, maxt int64) (storage.ChunkQuerier, error) {
 	q, err := tsdb.NewBlockChunkQuerier(b, mint, maxt)
 	block, ok := b.(*tsdb.Block)

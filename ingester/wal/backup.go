@@ -70,11 +70,9 @@ func linkTree(from, to string) error {
 	})
 }
 
-// loadBackups returns the corruption that earlier WAL repairs found. It reads the report that each
-// repair saved in dir together with a backup of the WAL.
-//
-// A backup without a report is left over from an interrupted attempt to open the TSDB. Such a
-// backup is deleted, unless it shows that data was lost.
+// loadBackups returns the corruption that earlier WAL repairs found. Each repair leaves a backup of
+// the WAL in dir, with a report that loadBackups reads. As a side effect, it deletes backups that
+// have no report, unless they contain segments that the WAL has lost.
 func loadBackups(dir string) (out []Corruption, err error) {
 	entries, err := os.ReadDir(dir)
 	if err != nil {

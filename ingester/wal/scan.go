@@ -82,9 +82,9 @@ func scanLogs(ctx context.Context, dir string, deep bool) (*tenantLogs, error) {
 	return t, t.scan(ctx, wlog.WblDirName, -1, deep)
 }
 
-// scan checks the segment files of one WAL directory for corruption, and records one result per
-// file in t.segments. The "first" argument is the number of the first segment to check, or -1 to
-// start at the oldest one.
+// scan checks the segment files of the WAL directory t.dir/log for corruption, and records one
+// result per file in t.segments. It skips segments numbered lower than the "first" argument,
+// because a checkpoint has replaced them. Pass -1 to check all segments.
 func (t *tenantLogs) scan(ctx context.Context, log string, first int, deep bool) error {
 	dir := filepath.Join(t.dir, log)
 	numbers, err := SegmentNumbers(dir)

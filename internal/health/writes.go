@@ -73,9 +73,9 @@ func (t *WriteTracker) Begin() Write {
 	return Write{t, generation, time.Now()}
 }
 
-// Pause stops tracking a write request without recording a success or failure. Call it before
-// waiting for the client, for example, so that the health check does not report the write as
-// stalled.
+// Pause stops tracking a write request without recording a success or failure. Call it before a
+// wait that is not the server's fault, such as waiting for the client. Otherwise the health check
+// could report the write as stalled.
 func (w Write) Pause() { w.tracker.inFlight[w.generation].Add(-1) }
 
 // End records whether a write request succeeded, for use by the write health check. Errors that the

@@ -228,9 +228,9 @@ func (r *PushResult) Check(b *Batch) error {
 	return nil
 }
 
-// check validates f, an ingester's report of rejected samples, against the batch b that was sent.
-// It returns false if a sample does not belong to the reported series or was already rejected. The
-// map seen tracks the rejected samples across calls.
+// check reports whether f, an ingester's report of rejected samples, is consistent with the batch b
+// that was sent. Each sample in f must belong to the series that f names, and must not be reported
+// twice. To detect repeats across calls, check adds the samples to the "seen" map.
 func (f *Rejection) check(b *Batch, stale []int, seen map[int32]struct{}) bool {
 	if f.Series < 0 || f.Series >= len(b.Series) || len(f.Samples) != f.Floats+f.Histograms {
 		return false

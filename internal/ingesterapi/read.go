@@ -52,16 +52,15 @@ type Coverage struct {
 	Stored []CommitCounts
 }
 
-// CommitCounts lets a querier detect whether cached query results are still valid. It divides the
-// time axis into fixed intervals, and counts an ingester's TSDB commits that added samples to each
-// interval. If the count of an interval is unchanged, so are its samples. The From field identifies
-// the first interval for which the TSDB returns samples.
+// CommitCounts lets a querier detect whether cached query results are still valid. It divides time
+// into fixed intervals. For each interval, it counts the commits to an ingester's TSDB that added
+// samples with timestamps in that interval. An unchanged count means that no samples were added.
 type CommitCounts struct {
 	// Life is the TSDB's epoch, a random number that changes at every start.
 	Life uint64
-	// From is the number of the first interval, as returned by StoredInterval. Counts has one
-	// element per interval from there on, and wraps around if there are more intervals than
-	// elements.
+	// From is the number of the first interval for which the TSDB returns samples (see
+	// StoredInterval). Counts has one element per interval from there on, and wraps around if there
+	// are more intervals than elements.
 	From   int64
 	Counts []uint32
 }

@@ -326,8 +326,8 @@ func (m merger) identicalRun() (r Run, same bool) {
 }
 
 // appendDecoders wraps the chunks of one source, such as a replica, in a storage.Series and appends
-// that series to dst. If sources disagree about a sample's value, the merge later picks the most
-// common value. Wrapping a source's chunks together ensures that the source is counted only once.
+// that series to dst. Each series in dst gets one vote if sources disagree about a sample's value,
+// so the chunks of one source are kept together.
 func appendDecoders(dst []storage.Series, taken []Run) []storage.Series {
 	for start := 0; start < len(taken); {
 		end := start + 1

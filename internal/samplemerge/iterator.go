@@ -441,8 +441,9 @@ func (it *iterator) AtST() int64 {
 func (it *iterator) Err() error { return it.err }
 
 // electStartTimestamp chooses the start timestamp of a sample that several inputs, such as
-// replicas, have supplied. Each input that has the winning sample value votes for its own start
-// timestamp. In a tie, the latest start timestamp wins.
+// replicas, have supplied. The sample's value has already been chosen, and only inputs that
+// supplied that value are considered. Their most common start timestamp wins, or the latest in a
+// tie.
 func electStartTimestamp(group []*source, won uint64) (best int64) {
 	bestVotes := 0
 	for _, src := range group {

@@ -74,13 +74,12 @@ func (s *Select) Close() {
 	}
 }
 
-// Open starts a gRPC call that streams series from a server into s. The "sets" argument lists the
-// indexes of the series sets that this call fills. Open may be called concurrently for different
-// sets.
+// Open starts a gRPC call that streams series from a server into some of the series sets of s. The
+// "sets" argument lists their indexes. Open may be called concurrently for different sets.
 //
-// If the call fails after Open has returned, the goroutine that reads the series invokes onFailure.
-// The callback must either open replacement calls or return an error, which makes all of s fail. If
-// onFailure is nil, any failed call makes all of s fail.
+// If the stream fails after Open has returned, the goroutine that reads the series invokes
+// onFailure. The callback must either call Open again to replace the stream, or return an error. If
+// it returns an error, or if onFailure is nil, all series sets of s fail.
 func (s *Select) Open(
 	ctx context.Context, c *Client, address, method string, request any, sets []int, onFailure func(error) error,
 ) (Opened, error) {

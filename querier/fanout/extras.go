@@ -14,8 +14,9 @@ import (
 )
 
 // gatherCurrent requests data that has no time range, such as metric metadata, from the ingesters
-// in a quorum of zones. op names the operation in errors. Set the lightweight argument if the
-// request is normally fast. If such a request is slow, it is also sent to another zone.
+// in a quorum of zones. op names the operation in errors. The "lightweight" argument marks a
+// request that should be fast, and enables hedging: if a zone responds slowly, the request is also
+// sent to another zone.
 func gatherCurrent[T any](
 	ctx context.Context, f *Fanout, tenantID, op string, lightweight bool,
 	call func(context.Context, member) (T, error),

@@ -350,12 +350,12 @@ func (f *Fanout) Check(context.Context) error {
 	return errkind.New(errkind.Unavailable, "no quorum of ingesters for queries: %s", strings.Join(problems, "; "))
 }
 
-// departures returns a hash that changes whenever the samples of an ingester can no longer be read
-// from that ingester, but only from the bucket. After a change, queries must reload the tenant's
-// manifest (its list of blocks) to find these samples.
+// departures returns a hash of the ingesters that no longer serve samples that they once held.
+// These ingesters have left the ring, were removed from it, or have lost data that other zones have
+// since uploaded.
 //
-// The hash changes if an ingester leaves the ring or is removed from it. It also changes if an
-// ingester has lost data and other zones have uploaded their copies.
+// Such samples are now only in the bucket. When the hash changes, queries must therefore reload the
+// tenant's manifest (its list of blocks) to find them.
 func departures(r *ring.Ring) (sum uint64) {
 	// The ring keeps these entries for longer than queries depend on them. The hash includes the
 	// timestamp as well as the ID, because an instance may rejoin and leave again.

@@ -17,12 +17,12 @@ type TimedAnnotation struct {
 	annotation error // never modified
 }
 
-// countedSteps is the number of final query steps that must be evaluated for a cached result to get
-// the same annotations as an uncached result.
+// countedSteps is the number of steps at the end of a range query that must be evaluated, rather
+// than read from the cache, to get the same annotations as an uncached query.
 //
 // This works around a Prometheus bug. The monotonicity annotation of histogram_quantile includes a
-// sample count, which the engine wrongly doubles at every step. The count overflows its 64 bits, so
-// only the last 64 steps affect it.
+// sample count, which the engine wrongly doubles at every step. After 64 doublings, a step's
+// contribution has overflowed out of the 64-bit count, so only the last 64 steps matter.
 //
 // If the bug is fixed, countedSteps and NeedsFirstStep become unnecessary, and AddTo only has to
 // merge annotations.

@@ -30,8 +30,8 @@ const maxIntervals = 4096
 
 // Content returns fingerprints of the data that the query reads, one per time range. The result
 // cache compares fingerprints to find the query steps that it must evaluate again. Times outside
-// the retention period have no fingerprint. Content returns nil if the time range read from
-// ingesters is too long (see maxIntervals).
+// the retention period have no fingerprint. Content returns nil if the data read from ingesters
+// would need more than maxIntervals fingerprints.
 func (q *Querier) Content() resultcache.Content {
 	from, parts := max(q.mint, q.tiers.retentionStart), []resultcache.Part(nil)
 	add := func(mint, maxt int64, id uint64) {

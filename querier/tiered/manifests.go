@@ -54,10 +54,10 @@ var (
 			"process started")
 )
 
-// manifestTracker keeps the manifests (block lists) of queried tenants up to date. It refreshes a
-// manifest every pollInterval, and when another process reports a newer version. Without the
-// background loop (see manifestTracker.run), queries perform the periodic refresh. It is safe for
-// concurrent use.
+// manifestTracker keeps the manifests (block lists) of queried tenants up to date. A background
+// loop refreshes each manifest every pollInterval, and when another process reports a newer
+// version. If that loop is not running, a query refreshes an outdated manifest itself. The tracker
+// is safe for concurrent use.
 //
 // A tenant that has no manifest is not polled, so that queries for arbitrary tenant IDs cause no
 // background requests.
@@ -180,11 +180,11 @@ func (v *manifestTracker) deletions(m *manifest.Manifest, mint, maxt int64) (*to
 
 // pin returns the tenant's manifest (its list of blocks) for a query to use. It returns the cached
 // manifest if that is recent and no newer version is known. Otherwise it reloads the manifest from
-// the bucket. If the reload fails, pin falls back to a cached manifest that is at most
-// maxManifestAge old, or else returns the error.
+// the bucket. If the reload fails, pin can fall back to a cached manifest that is at most
+// maxManifestAge old.
 //
-// The "since" argument is a logical timestamp. A manifest that was cached before that point is
-// always reloaded, with no fallback.
+// The "since" argument lets the caller force a reload: a manifest cached before that value of the
+// tracker's sequence counter is never used, not even as a fallback.
 func (v *manifestTracker) pin(ctx context.Context, tenantID string, since sequence) (*manifest.Manifest, error) {
 	now := v.now()
 	k := v.recordQuery(tenantID, now)

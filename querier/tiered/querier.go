@@ -250,12 +250,12 @@ const (
 	storeTier
 )
 
-// readBoth queries the ingesters and the blocks in object storage concurrently, by calling the read
-// callback for each. It returns both results. Ingesters are read on the calling goroutine, because
-// no other goroutine may use their querier.
+// readBoth calls the "read" callback concurrently for the ingesters and for the blocks in object
+// storage. The "recent" result comes from the ingesters, and "store" from the blocks. Ingesters are
+// read on the calling goroutine, because no other goroutine may use their querier.
 //
-// A panic while reading blocks does not crash the process. The "failed" callback receives it as an
-// error, and provides the result for the blocks.
+// If reading the blocks panics, readBoth converts the panic to an error and returns failed(err) as
+// the "store" result.
 func readBoth[A any](
 	ctx context.Context, t tiers, read func(tier, storage.ChunkQuerier) A, failed func(error) A,
 ) (recent, store A) {

@@ -306,11 +306,11 @@ func (n *Node) introduce(ctx context.Context) error {
 	}
 }
 
-// unreachedQuorum checks whether the news that this ingester has joined the ring has reached enough
-// zones. Until it has, a query could overlook this ingester. The result is "" on success, and
-// otherwise a message for operators.
+// unreachedQuorum checks whether enough zones know that this ingester has joined the ring. Until
+// they do, a query could overlook this ingester. It returns "" if enough zones know, and otherwise
+// a message for operators.
 //
-// The informed argument maps the address of each ring member that has received the news to its ID.
+// The "informed" argument holds the IDs of the ring members that know, keyed by address.
 func (n *Node) unreachedQuorum(informed map[string]string) string {
 	n.mtx.Lock()
 	defer n.mtx.Unlock()

@@ -89,9 +89,9 @@ func (n *Node) checkProblems(now time.Time) {
 	}
 }
 
-// replicationFactorProblem describes a live member whose replication factor differs from this
-// member's, or returns "". With different factors, a query could skip the only zones that stored an
-// acknowledged write. The caller must hold n.mtx.
+// replicationFactorProblem returns an error message if a live ring member has a different
+// replication factor than this member, and "" otherwise. With different factors, a query could skip
+// the only zones that stored an acknowledged write. The caller must hold n.mtx.
 func (n *Node) replicationFactorProblem(now time.Time) string {
 	r := n.Ring()
 	for _, e := range r.Entries() {
@@ -106,9 +106,9 @@ func (n *Node) replicationFactorProblem(now time.Time) string {
 	return ""
 }
 
-// zonesProblem describes a zone configuration that does not suit the replication factor, or returns
-// "". With two zones and three replicas, for example, the failure of either zone stops writes. It
-// also reports a ring in which only some ingesters have a zone, or that has no ingesters.
+// zonesProblem returns an error message if the ingesters' zones are misconfigured, and ""
+// otherwise. It detects three problems: there are no ingesters, only some ingesters have a zone, or
+// there are fewer zones than the replication factor.
 func zonesProblem(r *ring.Ring) string {
 	zones, without := map[string]bool{}, ""
 	for _, m := range r.Ingesters() {

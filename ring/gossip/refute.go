@@ -139,10 +139,10 @@ func (n *Node) addLossUntilNow(reason string, args ...any) {
 			time.UnixMilli(n.id.LostBefore).UTC())...)
 }
 
-// maxRollbacks limits how often a process takes back its ring entry after the cluster reports a
-// newer version of it. The first few times, the process assumes that its own disk was restored from
-// a snapshot. After that, it assumes that another process has the same instance ID. Without the
-// limit, two such processes would overwrite each other's entry forever.
+// maxRollbacks limits how often a process overwrites its ring entry after finding that the cluster
+// has a newer version of that entry. This has two possible causes: the process's disk was restored
+// from a snapshot, or another process has the same instance ID. Beyond the limit, the process
+// assumes a duplicate ID. Otherwise the two processes would overwrite each other's entry forever.
 const maxRollbacks = 3
 
 // detectRollback reports whether the local disk was restored from an older snapshot. If so, it

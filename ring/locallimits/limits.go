@@ -75,8 +75,9 @@ func (l Ingester) Epoch(tenantID string) uint64 {
 }
 
 // Distributor provides the tenant limits that one distributor enforces. The cluster-wide ingestion
-// rate limit is divided among the distributors. Scaling the distributors does not change the
-// version number of the limits (Epoch), so caches that depend on the limits stay valid.
+// rate limit is divided among the distributors. A change in the number of distributors does not
+// count as a new version of the limits (see Epoch), so it does not invalidate caches that depend on
+// them.
 type Distributor struct {
 	*tenant.Limits
 

@@ -72,9 +72,9 @@ func (a *costBudget) meter(name string, f any) any {
 	return reflect.MakeFunc(reflect.FuncOf(in, out, t.IsVariadic()), metered).Interface()
 }
 
-// check enforces the resource limits of alert templates on a value that a method call in a template
-// returned. It deducts the cost of the value from the budget, and returns the value unchanged. It
-// returns an error if a limit is exceeded.
+// check is applied to the result of a method call in an alert template. It charges the value
+// against the template's resource budget and returns the value unchanged. It returns an error if a
+// limit is exceeded.
 func (a *costBudget) check(value any) (any, error) {
 	return value, a.chargeResult(reflect.ValueOf(value))
 }

@@ -40,9 +40,9 @@ type program struct {
 	forbiddenMethod string // a disallowed method that the template calls, if any
 }
 
-// analyze decides whether an alert template must be expanded under resource limits. For such a
-// template, it returns the compiled program. For a provably cheap template, it returns nil and an
-// upper bound for the output size. A template with a syntax error counts as cheap, so that
+// analyze decides whether an alert template could be expensive and must therefore be expanded under
+// resource limits. If so, it returns the compiled program and 0. Otherwise it returns nil and an
+// upper bound for the output size. It also returns nil for a template with a syntax error, so that
 // Prometheus' own code reports the error.
 func analyze(alert, text string, funcs texttemplate.FuncMap) (*program, int) {
 	if len(text) > maxText || !strings.Contains(text, "{{") {

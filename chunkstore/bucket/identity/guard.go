@@ -434,10 +434,12 @@ func (g *Guard) forget() {
 	g.known, g.saved = "", false
 }
 
-// mismatchError returns the error for a bucket whose stored unique ID is not the expected one. The
-// "found" argument describes the stored ID. The expected ID is clusterID, as reported by the ring
-// member named in the "by" argument. If clusterID is empty, the expected ID is the one that this
-// process used before.
+// mismatchError returns the error for a bucket whose stored ID is not the expected one. The "found"
+// argument describes the stored ID.
+//
+// If the expected ID comes from another ring member, clusterID is that ID and "by" names the
+// member. If clusterID is empty, the expected ID is that of the bucket that this process used
+// before.
 func (g *Guard) mismatchError(found, clusterID, by string) error {
 	const causes = "possible causes are an unmounted volume, an emptied bucket or a wrong bucket name; check %s"
 	if clusterID != "" {
