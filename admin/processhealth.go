@@ -91,9 +91,9 @@ func (h *ProcessHealth) failure(names ...string) string {
 	return ""
 }
 
-// healthyTTL and failingTTL are how long the results of the health checks are cached if all checks
-// pass and if one fails. The cache is needed because every open Cluster page polls all members, and
-// a check may access the bucket.
+// The results of the health checks are cached for healthyTTL if all checks pass, and for failingTTL
+// otherwise. The cache is needed because the web UI's Cluster page polls all members, and a check
+// may access the bucket.
 const healthyTTL, failingTTL = 5 * time.Second, time.Second
 
 // checkCache caches the results of the last run of all health checks.

@@ -89,9 +89,10 @@ type ProblemSource interface {
 	ForeignDeletions(tenantID string) map[ulid.ULID]string
 }
 
-// SetProblemSource sets the source of reports about problems in the bucket. The compactor then
-// repairs blocks with missing objects, and pauses a tenant's compaction while another system
-// deletes its blocks. SetProblemSource must be called before the service starts.
+// SetProblemSource sets the component that reports problems with blocks in the bucket. The
+// compactor uses the reports to repair blocks with missing objects, and to pause a tenant's
+// compaction while another system is deleting the tenant's blocks. SetProblemSource must be called
+// before the service starts.
 func (c *Compactor) SetProblemSource(d ProblemSource) { c.problemSource = d }
 
 const (

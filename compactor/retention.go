@@ -124,9 +124,9 @@ func expiry(
 }
 
 // makeRoom selects expired blocks to delete ahead of schedule because the bucket's disk is nearly
-// full. Normally, a block is kept for a grace period after its retention ends. makeRoom picks the
-// longest-expired blocks first, until enough bytes would be freed. The missing argument is the
-// number of bytes needed.
+// full. The "early" argument lists the candidates, which are past retention but would normally be
+// kept for a grace period. The "missing" argument is the number of bytes to free. The
+// longest-expired blocks are selected first.
 func (c *Compactor) makeRoom(m *manifest.Manifest, early []*manifest.Block, missing int64) []*manifest.Block {
 	now := c.now()
 	c.mu.Lock()

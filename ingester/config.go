@@ -225,10 +225,8 @@ func (g *seriesLimiter) PostCreation(labels.Labels) {}
 func (g *seriesLimiter) PostDeletion(map[chunks.HeadSeriesRef]labels.Labels) {}
 
 // applyLimits reconfigures the TSDB if the tenant's limits have changed. It also allocates the
-// exemplar storage when the first exemplar arrives. The caller must hold appendMu.
-//
-// During a head compaction, the change is deferred to a later push, because Prometheus replaces its
-// out-of-order WAL without a lock.
+// exemplar storage when the first exemplar arrives. During a head compaction, it does nothing, and
+// a later push applies the change. The caller must hold appendMu.
 func (inst *tsdbInstance) applyLimits(hasExemplars bool) error {
 	limits := inst.tenant.ing.limits
 	epoch := limits.Epoch(inst.tenant.id)
@@ -237,6 +235,8 @@ func (inst *tsdbInstance) applyLimits(hasExemplars bool) error {
 		return nil
 	}
 
+	// Reconfiguring must not overlap with a head compaction, because Prometheus replaces its
+	// out-of-order WAL without a lock.
 	select {
 	case inst.compactLock <- struct{}{}:
 		defer func() { <-inst.compactLock }()

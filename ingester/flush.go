@@ -156,9 +156,9 @@ func (i *Ingester) ship(ctx context.Context, inst *tsdbInstance) error {
 		i.recordPendingLoss(ctx, inst))
 }
 
-// needsCompaction reports whether the head spans more than three hours. Its oldest two-hour range
-// is then compacted. The extra hour lets delayed samples be appended in order, which is faster than
-// the out-of-order path.
+// needsCompaction reports whether the head spans more than three hours, in which case its oldest
+// two-hour range should be compacted. Keeping the extra hour in the head lets delayed samples be
+// appended in order, which is faster than out-of-order ingestion.
 func (inst *tsdbInstance) needsCompaction() bool {
 	h := inst.db.Head()
 	mint, maxt := h.MinTime(), h.MaxTime()

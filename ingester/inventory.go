@@ -389,11 +389,11 @@ func (t *tenantDB) logRefreshFailure(err error) {
 	}
 }
 
-// prepareInventoryRefresh starts updating the lists of files that each open tenant must have on
-// disk, which are used to detect data loss. Each call handles up to maxRefreshes tenants. The
-// caller must sync the returned directories, and then call the returned function to save the lists.
+// prepareInventoryRefresh starts updating the inventories of up to maxRefreshes open tenants. An
+// inventory lists the files that a tenant must have on disk, so that data loss can be detected. The
+// caller must sync the directories in dirs, and then call write to save the inventories.
 //
-// Only the goroutine of the wal.Syncer may call it, as its Observe callback.
+// Only the goroutine of the wal.Syncer may call this method, as its Observe callback.
 func (s *tenantSet) prepareInventoryRefresh() (dirs []string, write func()) {
 	if len(s.toRefresh) == 0 {
 		s.toRefresh = slices.DeleteFunc(s.all(), func(t *tenantDB) bool { return t.currentState() != tenantOpen })

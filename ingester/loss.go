@@ -28,11 +28,12 @@ const lossRecordedFile = "recorded"
 // samples to its manifest (its list of blocks in the bucket).
 const recordLossTimeout = 5 * time.Second
 
-// reportLoss reports which time range lost samples because of WAL corruption or missing files. It
-// runs when the TSDB is opened, before the tenant's data can be queried.
+// reportLoss reports that a tenant lost samples because of WAL corruption or missing files. It runs
+// when the TSDB is opened, before the tenant's data can be queried.
 //
-// In a cluster, it calls Config.ReportLoss, so that queries read that range from other zones.
-// Without replication, the range is recorded later in the tenant's manifest (its list of blocks).
+// In a cluster, it calls Config.ReportLoss, so that queries read the affected time range from other
+// zones. Without replication, the range is recorded later in the bucket, so that queries over it
+// return a warning.
 func (inst *tsdbInstance) reportLoss() error {
 	cfg := &inst.tenant.ing.cfg
 	var before int64

@@ -35,12 +35,12 @@ type oooSample struct {
 // Commit.
 const maxOOORounds = 3
 
-// handleOOO stores the out-of-order samples of a write. It runs after the in-order samples are
-// committed. A duplicate of a stored sample counts as a success. A sample is rejected if a
-// different value is stored at its timestamp.
+// handleOOO stores the samples of a write that the TSDB could not append in order. It runs after
+// the in-order samples are committed. A duplicate of a stored sample counts as a success. A sample
+// is rejected if a different value is stored at its timestamp.
 //
-// If the batch has InOrderOnly set, handleOOO stores a sample only if it is the newest of its
-// series.
+// If the batch has InOrderOnly set, handleOOO stores only samples that are too old for the head but
+// still the newest of their series.
 func (p *pusher) handleOOO() error {
 	// With InOrderOnly, a sample is not stored if its series has a sample at the same or a later
 	// time. It counts as a success if it equals the stored sample or is a stale marker, and is
@@ -124,9 +124,9 @@ func (p *pusher) resolveOOORefs(retry []oooSample) ([]oooSample, error) {
 }
 
 // markCollected asks the client to resend a series with its labels. This is needed if the client
-// sent only the numeric ID of a series that the TSDB head has since garbage collected. If some
-// samples of the series were already processed, markCollected returns an error that fails the whole
-// push.
+// sent only the numeric ID of a series that the TSDB head has since garbage collected. A resend
+// covers all samples of the series, so if some were already processed, markCollected instead
+// returns an error that fails the whole push.
 func (p *pusher) markCollected(series int) error {
 	handled := p.b.Series[series].FloatsEnd + p.b.Series[series].HistogramsEnd
 	if series > 0 {

@@ -205,12 +205,11 @@ func (s *tenantSet) stop() error {
 const firstUseFileName = "born.json"
 
 // readFirstUse returns the time at which the ingester's data directory was first used, in
-// milliseconds since the Unix epoch. The time is stored in a file, which is set to the current time
-// if it is missing or corrupt.
+// milliseconds since the Unix epoch. Queries must read older samples from the bucket, even for a
+// tenant with no local data, because the ingester may have accepted them on a previous disk.
 //
-// The ingester may have accepted earlier samples on a previous disk. Queries must therefore read
-// those samples from the bucket, even for a tenant that has no data on this disk. Resetting the
-// time is safe, and only causes extra bucket reads.
+// If the file that stores the time is missing or corrupt, readFirstUse stores the current time.
+// This is safe, and only causes extra bucket reads.
 func (s *tenantSet) readFirstUse() (int64, error) {
 	var state struct {
 		BornMs int64 `json:"born_ms"`

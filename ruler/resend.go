@@ -72,8 +72,8 @@ func (r *Ruler) handleLateGroups(now time.Time) {
 }
 
 // lateSince returns the time at which the rule group's evaluation became overdue, and the reason.
-// It returns the zero time if the delay is shorter than lateAlertDelay. After a write outage, the
-// group may wait for delayed samples, and that wait does not count as a delay.
+// It returns the zero time if the group is less than lateAlertDelay behind. Time spent deliberately
+// waiting for delayed samples after a write outage is not counted.
 func (g *group) lateSince(now time.Time) (since time.Time, reason string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()

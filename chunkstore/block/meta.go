@@ -299,9 +299,9 @@ var (
 	cortexShardRE = regexp.MustCompile(`^partition ([0-9]+) of ([0-9]+)$`)
 )
 
-// setShard records in meta.json which subset of series the block holds, if a compactor split the
-// data by series. A shard such as "1_of_4" is stored as Mimir's shard label, and "partition 1 of 4"
-// as Cortex's partition info.
+// setShard records in meta.json which shard (subset of the series) the block holds. The format of
+// the shard argument determines where it is stored: "1_of_4" in Mimir's shard label, and "partition
+// 1 of 4" in Cortex's partition info. An empty string means that the block is not sharded.
 func (m *Meta) setShard(shard string) error {
 	if shard == "" {
 		return nil

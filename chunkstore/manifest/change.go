@@ -323,11 +323,10 @@ func (e *changeEdit) write(d *draft, gone []Block) {
 	}
 }
 
-// recordRemoved notes the removal of a block in d.next, the next version of the tenant's manifest
-// (its list of blocks). It also updates the lookup table k. If the removal is already noted, the
-// existing record is kept, but its Dropped flag is set if r.Dropped is true.
-//
-// The caller must have cloned d.next.Removed.
+// recordRemoved records the removal of a block in d.next, the next version of the tenant's manifest
+// (its list of blocks), and in the lookup table k. A block is recorded only once, but a later call
+// can add that its samples were deleted too (r.Dropped). The caller must have cloned
+// d.next.Removed.
 func (d *draft) recordRemoved(r RemovedBlock, k *blockIndex) {
 	wasDropped, remembered := k.removed[r.ULID]
 	if !remembered {

@@ -203,9 +203,10 @@ func (o *Owner) readOnce(ctx context.Context, tenantID string, version uint64) (
 	return m, nil
 }
 
-// readSources returns an earlier version of the manifest m (a tenant's list of blocks), from which
-// the caller can copy the Block.Sources fields that m omits. It returns the cached version if that
-// has the fields. Otherwise, it reads version number sourcesIn from the bucket.
+// readSources returns an earlier version of the manifest m (a tenant's list of blocks). To save
+// space, m omits the Block.Sources fields that version sourcesIn already has, so the caller must
+// copy them from the result. readSources uses a cached version if possible, and otherwise reads
+// version sourcesIn from the bucket.
 func (o *Owner) readSources(ctx context.Context, m *Manifest, sourcesIn uint64) (*Manifest, error) {
 	if known := o.Known(m.Tenant); known != nil && sourcesIn <= known.Version && known.Version < m.Version {
 		return known, nil
@@ -320,9 +321,9 @@ const (
 	pollDivisor = 12
 )
 
-// PollInterval returns how long to wait before checking a tenant's list of blocks for changes
-// again. Tenants that change rarely are checked less often. The interval is a twelfth of the time
-// since the last change. The busy argument is its minimum, and the idle argument is its maximum.
+// PollInterval returns how long to wait until the next check of a tenant's list of blocks. The
+// interval is a twelfth of the time since the list last changed, so inactive tenants are checked
+// less often. The busy argument is the minimum interval, and the idle argument is the maximum.
 func PollInterval(sinceChange, busy, idle time.Duration) time.Duration {
 	return max(busy, min(sinceChange/pollDivisor, idle))
 }

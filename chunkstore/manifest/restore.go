@@ -19,8 +19,7 @@ var ErrReadable = errors.New("the tenant's block list is not corrupt: the newest
 // version. If the current version is not corrupt, Restore returns ErrReadable unless the force
 // argument is true. If another writer updates the manifest concurrently, Restore fails.
 //
-// Each block in m records when and in which manifest version it was added. Restore keeps this
-// information if the recorded version is set and is not higher than the new version.
+// A block whose AddedVersion is unset or higher than the new version is recorded as newly added.
 func (o *Owner) Restore(ctx context.Context, tenantID string, m Manifest, force bool) (*Manifest, error) {
 	c, err := o.acquire(tenantID)
 	if err != nil {

@@ -101,8 +101,9 @@ const ringPoll = 20 * time.Millisecond
 // waitForRing waits for a newer ring than the one that the push was routed with. It returns false
 // if the deadline passes or ctx ends first.
 //
-// In a rolling restart, one ingester stops as soon as another is back. Gossip can deliver these two
-// events in the opposite order, so the local ring may briefly have too few zones.
+// Waiting helps during a rolling restart. Gossip may report that the next ingester has stopped
+// before it reports that the previous ingester is back, so the local ring briefly has too few
+// zones.
 func (p *push) waitForRing(ctx context.Context) bool {
 	p.r.signalStaleRing()
 	tick := time.NewTicker(ringPoll)

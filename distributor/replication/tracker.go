@@ -302,10 +302,10 @@ type rejectionKey struct {
 	reason ingesterapi.Reason
 }
 
-// fillResultBySample counts each sample of one series in res as either stored or rejected,
-// according to a quorum of replicas. It is the slow path of fillResult, used if a replica rejected
-// some of the samples. Responses that arrive later cannot invalidate a sample that was counted as
-// stored.
+// fillResultBySample decides for each sample of one series whether a quorum of replicas stored or
+// rejected it, and adds the outcome to res. It is the slow path of fillResult, used if a replica
+// rejected some of the samples. A sample that is counted as stored stays stored, whatever the
+// remaining replicas respond.
 //
 // The indexes argument maps a series and a rejection reason to a position in res.Rejected.
 func (l *tracker) fillResultBySample(

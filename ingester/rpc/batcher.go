@@ -88,10 +88,10 @@ func (s *queuedSection) complete(r *ingesterapi.PushResult, err error) {
 	s.done(r, err)
 }
 
-// batcher combines the batches of samples (sections) that arrive for a tenant while an append for
-// that tenant is running. The combined batch needs only one lock acquisition, one commit and one
-// WAL record. Tenants are served concurrently. Batches that forbid out-of-order samples have their
-// own queue.
+// batcher reduces the cost of concurrent writes. While an append for a tenant is running, it queues
+// the tenant's further batches of samples, and then appends them together with one lock
+// acquisition, one commit and one WAL record. Tenants are served concurrently. Batches that forbid
+// out-of-order samples are queued separately.
 type batcher struct {
 	pusher    Pusher
 	log       *slog.Logger

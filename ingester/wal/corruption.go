@@ -33,12 +33,12 @@ type Corruption struct {
 	Backup string `json:"aside,omitempty"`
 }
 
-// WritePeriod estimates the period in which a corrupt WAL segment was written. It uses the file
-// modification times in the backup copy of the WAL. The period runs from the last write to the
-// previous segment until the last write to the corrupt segment.
+// WritePeriod estimates when a corrupt WAL segment was written, from the file modification times in
+// the WAL's backup. It returns the modification time of the previous segment as begin, and that of
+// the corrupt segment as end.
 //
-// If the corrupt segment is missing, the period ends when the backup was made. If there is no
-// previous segment, both returned times are equal.
+// If the corrupt segment is missing, end is the time of the backup. If there is no previous
+// segment, begin equals end.
 func (d *Corruption) WritePeriod() (begin, end time.Time, err error) {
 	backup, err := os.Stat(d.Backup)
 	if err != nil {

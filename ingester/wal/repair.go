@@ -122,31 +122,35 @@ func (t *tenantLogs) reserveRefs(inHeadChunks uint64) error {
 // These chunks are redundant, because the logs hold the same samples until they are in a block.
 const HeadChunksDirName = "chunks_head"
 
-// checkHeadChunks removes all head chunk files unless Prometheus can use them safely. The replay
-// then recreates them. It returns the highest series reference in the remaining files.
+// checkHeadChunks removes all head chunk files if a chunk is unreadable or the head has
+// out-of-order samples. Prometheus could lose samples in these cases, so WAL replay must recreate
+// the files. checkHeadChunks returns the highest series reference in the files, or 0 if they were
+// removed.
 //
-// The files are removed if any chunk is unreadable, which a crash can cause. Replay skips all
-// samples of a series up to its newest chunk, so a missing earlier chunk would leave a gap.
-//
-// The files are also removed if any chunk holds out-of-order samples, or if the WBL is not empty.
-// Otherwise Prometheus could hide these samples from queries, and drop them at the next compaction,
-// in three ways:
-//   - The WBL marks a chunk as written while the chunk is still buffered. After a crash, replay
-//     writes other chunks at that position. After a second crash, replay trusts the stale marker.
-//   - A series that left the head and returned has two references in the log. After a replay, it
-//     continues under the first reference. In the next replay, the record of the second reference
-//     replaces its out-of-order chunks, although the markers in the WBL declare them present.
-//   - After all earlier files are gone, file numbers restart at 1. New chunks then count as already
-//     compacted, because their numbers are below the numbers of the last out-of-order compaction.
-//
-// If keepBackup is set, the removed files stay in the backup, because they may hold samples that a
-// corrupt log has lost.
+// If keepBackup is set, the removed files stay in the backup directory, because they may hold
+// samples that a corrupt WAL has lost.
 func checkHeadChunks(tenantDir, backup string, keepBackup bool) (highestSeries uint64, err error) {
 	dir := filepath.Join(tenantDir, HeadChunksDirName)
 	wblSize, err := fileutil.DirSize(filepath.Join(tenantDir, wlog.WblDirName))
 	if err != nil {
 		return 0, err
 	}
+	// The files must be removed if any chunk is unreadable, which a crash can cause. Replay skips
+	// all samples of a series up to its newest chunk, so a missing earlier chunk would leave a gap.
+	//
+	// They must also be removed if any chunk holds out-of-order samples, or if the out-of-order WAL
+	// (WBL) is not empty. Otherwise Prometheus could hide these samples from queries, and drop them
+	// at the next compaction, in three ways:
+	//   - The WBL marks a chunk as written while the chunk is still buffered. After a crash, replay
+	//     writes other chunks at that position. After a second crash, replay trusts the stale
+	//     marker.
+	//   - A series that left the head and returned has two references in the log. After a replay,
+	//     it continues under the first reference. In the next replay, the record of the second
+	//     reference replaces its out-of-order chunks, although the markers in the WBL declare them
+	//     present.
+	//   - After all earlier files are gone, file numbers restart at 1. New chunks then count as
+	//     already compacted, because their numbers are below the numbers of the last out-of-order
+	//     compaction.
 	if wblSize == 0 {
 		highestSeries, err = readHeadChunks(dir)
 		if err == nil {

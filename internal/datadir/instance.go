@@ -106,8 +106,8 @@ func (d *Dir) CheckZoneOrdinal(zone string, ordinal int, listUnshipped func(dir 
 }
 
 // SetZoneOrdinal durably records the ingester's position in the ring: its zone and its number
-// within that zone. Pass nil once all samples are in the bucket. An ingester in any position may
-// then reuse the data directory.
+// within that zone. The record ties the data directory to that position. Once all samples are in
+// the bucket, pass nil to let an ingester in any position reuse the directory.
 func (d *Dir) SetZoneOrdinal(p *ZoneOrdinal) error {
 	next := d.instance
 	next.ZoneOrdinal = p

@@ -35,8 +35,8 @@ var (
 // gRPC calls. A single goroutine must read and close it. That goroutine also receives the
 // responses, so gRPC flow control keeps the servers from sending far ahead of the reader.
 //
-// A failed call can be replaced by calls to other servers, which start again from the first series.
-// The client verifies that they repeat the series that it has already received.
+// A failed call can be replaced by calls to other servers. These servers start again from the first
+// series, and the client verifies that the repeated series match the series received earlier.
 type Select struct {
 	chunks ChunkMode
 	sets   []*Set

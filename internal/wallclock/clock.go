@@ -216,8 +216,8 @@ func (h History) trust(now Reading) History {
 }
 
 // Observation is the time reported by an external clock, such as that of a cluster member or of
-// object storage. It is used to detect local clock skew. Reading.Up is the uptime of this process
-// when the report arrived.
+// object storage. It is used to detect local clock skew. The embedded Reading pairs the reported
+// time with the uptime of this process when the report arrived.
 type Observation struct {
 	Name string
 	Reading

@@ -17,8 +17,8 @@ import (
 const defaultCardinalityLimit, maxCardinalityLimit = 20, 500
 
 // maxValuesPerLabel is the maximum number of values per label that an ingester returns for a
-// cardinality request. If a label has more values, their number across all ingesters is an estimate
-// with a standard error of 0.3%.
+// cardinality request. Above this limit, the label's distinct values cannot be counted exactly, so
+// the count is an estimate with a standard error of 0.3%.
 const maxValuesPerLabel = 100_000
 
 // cardinality runs a request to the Mimir-compatible cardinality API. It parses the request, waits

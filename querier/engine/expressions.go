@@ -20,10 +20,10 @@ import (
 // The limit keeps the cost below about a second, and is far above the size of real queries.
 const MaxOperators = 2000
 
-// These limits apply to all regular expressions of a request together. The PromQL parser compiles
-// regular expressions before any other limit applies. For example, "(a.){1000}" becomes thousands
-// of instructions of about 40 bytes, and each may run for every character of every label value. Go
-// limits one regular expression to 128 MB, but a 10 MB request could contain thousands.
+// These constants limit the total size of the regular expressions in a request, because the PromQL
+// parser compiles them before any other limit applies. Even a short expression can be expensive:
+// "(a.){1000}" compiles to thousands of instructions. Go's own limit of 128 MB is not enough,
+// because it applies per expression, and a request could contain thousands of expressions.
 const (
 	// maxRegexBytes limits the total length of the regular expressions. Each character becomes
 	// about one instruction, and a million instructions cost 1 to 2 seconds and 40 MB. A dashboard

@@ -28,9 +28,9 @@ type TimedAnnotation struct {
 // merge annotations.
 const countedSteps = 64
 
-// ExtractTimedAnnotations finds the PromQL annotations whose message includes the time range in
-// which they occurred. It removes them from annos and returns them. The ok result is false if such
-// a time range cannot be read.
+// ExtractTimedAnnotations removes from annos, and returns, the PromQL annotations that carry a time
+// range. Currently, only the annotation about forced monotonicity in histogram_quantile has such a
+// range. The ok result is false if a time range cannot be read.
 func ExtractTimedAnnotations(annos annotations.Annotations) (timed []TimedAnnotation, ok bool) {
 	for text, anno := range annos {
 		if !errors.Is(anno, annotations.HistogramQuantileForcedMonotonicityInfo) {

@@ -25,11 +25,11 @@ import (
 )
 
 // Recent provides a query with recent samples from the ingesters. Older samples come from blocks in
-// the bucket, and the view argument describes how the query is divided between the two. The
-// returned querier must provide:
+// the bucket. The view argument of ChunkQuerier describes how the query is divided between the two.
+// The returned querier must provide:
 //   - every sample at or after the timestamp view.Cut, and
-//   - every older sample that is not in the blocks that the query reads. These are the blocks in
-//     version view.Version of the tenant's manifest (its list of blocks).
+//   - every older sample that is not in the blocks listed in version view.Version of the tenant's
+//     manifest (its list of blocks).
 //
 // Extra samples are harmless, because duplicates are removed later. The returned Coverage reports
 // whether the ingesters still hold all required samples. A single goroutine uses and closes the

@@ -27,8 +27,8 @@ const (
 // joined the cluster and, if it is an ingester, has claimed a position in the ring. While Activate
 // blocks, NotActive returns the reason. Activate fails if ctx ends or a disk write fails.
 //
-// The first ingester of a new cluster does not wait. It becomes ACTIVE in the background once a
-// second member appears.
+// The first ingester of a new cluster cannot form a quorum alone. In that case, Activate returns
+// early, and the ingester becomes ACTIVE in the background once a second member appears.
 func (n *Node) Activate(ctx context.Context) error {
 	select {
 	case <-n.joined:

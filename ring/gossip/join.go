@@ -164,9 +164,9 @@ func (n *Node) joinAll(ctx context.Context, addresses []string, onResult func(ad
 	_ = group.Wait() // the functions return nil
 }
 
-// joinList resolves the configured join list. It returns the addresses and the names whose lookup
-// failed. Names that do not exist in DNS, such as pods that are not created yet, are in neither
-// result.
+// joinList resolves the configured names of the members to join, and returns their addresses. The
+// unresolved result lists the names whose DNS lookup failed. A name that does not exist, such as
+// that of a pod that is not created yet, is skipped and does not count as a failure.
 func (n *Node) joinList(ctx context.Context) (addresses, unresolved []string) {
 	for _, name := range n.cfg.Join {
 		resolved, err := resolveAll(ctx, name)

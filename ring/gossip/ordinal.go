@@ -49,10 +49,7 @@ func lowestFreeOrdinal(r *ring.Ring, zone, self string) int {
 
 // claimOrdinal picks a free ordinal for this ingester and gossips it. The ordinal is the ingester's
 // number within its zone, and determines which series it stores. claimOrdinal does nothing if the
-// instance ID already ends in a number.
-//
-// If two ingesters pick the same ordinal, the ingester with lower priority picks again, unless it
-// has been ACTIVE before.
+// instance ID ends in a number, which then serves as the ordinal.
 func (n *Node) claimOrdinal(ctx context.Context) error {
 	if !n.claimsOrdinal {
 		return nil
@@ -72,6 +69,8 @@ func (n *Node) claimOrdinal(ctx context.Context) error {
 	n.mtx.Unlock()
 	for {
 		n.mtx.Lock()
+		// If two ingesters pick the same ordinal, the ingester with lower priority picks again,
+		// unless it has been ACTIVE before.
 		if !n.ownsOrdinal() && !used {
 			n.member.Ordinal = lowestFreeOrdinal(n.Ring(), n.member.Zone, n.member.ID)
 			n.log.Info("ingester took the lowest unused ordinal (its position among the ingesters of its zone)",

@@ -189,13 +189,13 @@ func (s *Store) write(ctx context.Context, old *Set, groups []Group) (*Set, erro
 	return next, nil
 }
 
-// isFollowed checks that an update of a tenant's rules was not lost to concurrent updates. It
-// reports whether the next stored version of the rules builds on the version that this process has
-// just written. If not, it deletes this process's version.
-//
-// An update can be lost if the process pauses for a long time before writing. Meanwhile, another
-// process may have used the same version number, written newer versions and deleted the old one.
+// isFollowed checks that this process's update of a tenant's rules was not lost to concurrent
+// updates. It returns true if the next stored version of the rules builds on the version that this
+// process has just written. Otherwise, it deletes the lost version and returns false.
 func (s *Store) isFollowed(ctx context.Context, set *Set) (bool, error) {
+	// An update can be lost if this process pauses for a long time before it writes version N.
+	// Meanwhile, another process may write its own version N, write newer versions, and delete
+	// version N again. The late write then succeeds, but no newer version includes it.
 	successor, err := s.readObject(ctx, set.Tenant, set.Version+1)
 	if err == nil && successor.After == set.writeID {
 		return true, nil

@@ -42,9 +42,9 @@ func inBlock(key string) bool {
 	return found && IsBlockFolder(folder)
 }
 
-// storedKey maps a key such as <tenant>/<ulid>/index to <ulid>/index, because Thanos stores blocks
-// at the root of the bucket. Other keys are unchanged. If the input is a block key without the
-// tenant prefix, ok is false. This keeps a block from being visible under two keys.
+// storedKey maps a block key such as <tenant>/<ulid>/index to <ulid>/index, because Thanos stores
+// blocks at the root of the bucket. Other keys are unchanged. The ok result is false if key already
+// has the form <ulid>/..., because the block would otherwise be visible under two keys.
 func (b *Bucket) storedKey(key string) (_ string, ok bool) {
 	if rest, found := strings.CutPrefix(key, b.tenantPrefix); found && inBlock(rest) {
 		return rest, true

@@ -137,8 +137,8 @@ func (s *scan) gather(ctx context.Context) (*planInput, error) {
 }
 
 // makePlan decides how to bring a tenant's manifest (its list of blocks) and the bucket into
-// agreement. A bucket listing can omit objects, so a block that appears incomplete is checked with
-// direct requests. If its meta.json is really missing, the plan is recomputed.
+// agreement. A bucket listing can omit objects that exist, so makePlan verifies each block that
+// appears incomplete with direct requests to the bucket.
 func (s *scan) makePlan(ctx context.Context, in *planInput) (*plan, error) {
 	p := makePlan(in)
 	in.gone = map[ulid.ULID]time.Time{}
@@ -161,6 +161,8 @@ func (s *scan) makePlan(ctx context.Context, in *planInput) (*plan, error) {
 	}
 
 	s.t.gone = in.gone
+	// The first plan assumed that these blocks still exist. Plan again, now that their meta.json is
+	// confirmed to be missing.
 	if len(in.gone) > 0 {
 		p = makePlan(in)
 	}

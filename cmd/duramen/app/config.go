@@ -184,8 +184,8 @@ func expandTarget(name string) []string {
 }
 
 // roles returns the distinct roles that the -target flag selects, in display order. The target
-// "all" omits the store-gateway role in two cases: on a single node, and if
-// querier.store_gateway_addresses is set.
+// "all" includes the store-gateway role only in a cluster, and only if
+// querier.store_gateway_addresses is empty.
 func (c *Config) roles() []string {
 	var named []string
 	for name := range strings.SplitSeq(c.Target, ",") {
