@@ -13,9 +13,9 @@ const countedBytesPerSecond = 1 << 20
 // floodGuard limits the CPU and memory that a tenant above its rate limit can consume. It is safe
 // for concurrent use.
 //
-// A rejected request must be decoded to count its samples for the metrics. Once a tenant's rejected
-// requests exceed countedBytesPerSecond, further requests are rejected without being read, and
-// their number of samples is estimated.
+// Rejected requests are normally still decoded, so that metrics can count their samples. Once a
+// tenant's rejected requests exceed countedBytesPerSecond, further requests are rejected without
+// being read, and their number of samples is estimated.
 type floodGuard struct {
 	mu     sync.Mutex
 	second int64 // since the Unix epoch

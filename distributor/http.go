@@ -174,10 +174,13 @@ type Clock interface {
 	Observe(name string, remote, now time.Time, sample bool)
 }
 
-// SetClock enables clock skew detection. The distributor reports sample timestamps from clients to
-// c, and checks c before it permanently rejects samples as too far in the future. If clustered is
-// true, another member's clock must also have confirmed the local clock. SetClock must be called
-// before the first request.
+// SetClock keeps the distributor from discarding valid samples when its own clock is wrong. Samples
+// too far in the future are rejected permanently only if c trusts the local clock. Otherwise the
+// client gets a retryable error. If "clustered" is true, another ring member must also have
+// confirmed the local clock.
+//
+// The distributor passes sample timestamps to c to help it detect clock skew. SetClock must be
+// called before the first request.
 func (d *Distributor) SetClock(c Clock, clustered bool) { d.clock, d.clustered = c, clustered }
 
 // observeClientClock helps to detect that the local clock is wrong. It passes the timestamp of the

@@ -68,12 +68,11 @@ const maxRefs = 64
 // refKeys computes a cache key for each series in a remote write 2.0 request, and appends the keys
 // to dst. The "symbols" argument holds the 128-bit hash of each string in the request's symbol
 // table. A series that refers to a nonexistent symbol gets the zero key.
-//
-// This is a hot path. A key combines the hashes of the series' label names and values, in order,
-// which takes a third of the time of hashing the label bytes. The algorithm is the NH hash of UMAC
-// (J. Black et al., CRYPTO 1999): each half of the key is a sum of products with random numbers
-// that differ per position. Two keys collide with a probability of 2^-128.
 func (h *hasher) refKeys(dst []key, r *remotewrite.Request, symbols []key) []key {
+	// This is a hot path. A key combines the hashes of the series' label names and values, in
+	// order, which takes a third of the time of hashing the label bytes. The algorithm is the NH
+	// hash of UMAC (J. Black et al., CRYPTO 1999): each half of the key is a sum of products with
+	// random numbers that differ per position. Two keys collide with a probability of 2^-128.
 	for _, s := range r.Labels {
 		dst = append(dst, h.refKey(r.Refs[s.From:s.To], symbols))
 	}

@@ -137,7 +137,8 @@ func (r *request) recordResult(format string, v *WriteResult, err error) {
 // write decodes a request by calling decode, then validates and pushes it. Remote write and
 // in-process writes share this method.
 //
-// write is on the hot path. If all series are cached, it does not allocate or parse labels.
+// write is on the hot path. If all series are cached, it neither allocates memory nor parses
+// labels.
 func (r *request) write(ctx context.Context, decode func() error) (WriteResult, error) {
 	ctx, span := tracing.Start(ctx, "distributor.push")
 	now := r.d.now()

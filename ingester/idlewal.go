@@ -53,9 +53,9 @@ func discardWALDirs(dir string) error {
 	return fsutil.SyncDir(dir)
 }
 
-// createWALDir creates the tenant's WAL directory. At startup, the ingester opens every tenant that
-// has this directory. createWALDir also cleans up after a tenant that was closed for being idle, by
-// deleting its old WAL and the legacy "idle" marker file.
+// createWALDir creates the tenant's WAL directory, whose presence makes the ingester open the
+// tenant's TSDB at startup. If the TSDB was previously closed for being idle, createWALDir also
+// deletes the discarded WAL and the legacy "idle" marker file.
 func createWALDir(dir string) error {
 	if err := fsutil.Remove(filepath.Join(dir, "idle")); err != nil {
 		return err

@@ -109,9 +109,9 @@ func logEnd(dir string) (logPosition, error) {
 	return logPosition{Segment: last, Bytes: info.Size()}, nil
 }
 
-// logID returns the random ID that identifies a tenant's WAL. The ID is stored in a file in the WAL
-// directory, and is empty if a power failure has truncated that file. If the file is missing, logID
-// creates it without an fsync, which recovery.Open performs later.
+// logID returns the random ID of a tenant's WAL, which is stored in a file in the WAL directory. If
+// the file is missing, logID creates it with a new ID. The file is not synced until recovery.Open
+// runs, so the ID may be empty after a power failure.
 func logID(tenantDir string) (string, error) {
 	path := filepath.Join(tenantDir, wal.DirName, logIDName)
 	id, err := os.ReadFile(path)

@@ -7,9 +7,10 @@ import (
 	"time"
 )
 
-// floorRetention is how long the ring keeps the record that directs queries to the bucket for the
-// samples of an ingester that has left (see Member.Floor). It is longer than ingesters keep local
-// blocks, so by the time the record expires, queries read these samples from the bucket anyway.
+// floorRetention is how long the ring remembers that an ingester has left (see Member.Floor).
+// During this time, queries know that they must read its samples from the bucket. The period is
+// longer than ingesters keep local blocks, so afterwards queries read these samples from the bucket
+// anyway.
 const floorRetention = 13 * time.Hour
 
 // Zone lists the ingesters that a query must read in one availability zone. It also describes the
@@ -91,11 +92,10 @@ func (r *Ring) RecentlyForgot(zone string, now time.Time) bool {
 
 // MaxUnavailableZones returns how many ingester zones may be down while queries still return
 // complete results. Every acknowledged sample is stored in a quorum of zones, so the result is
-// normally one less than the quorum.
-//
-// If the ring knows fewer zones (see ReadZones) than the replication factor requires, the result is
-// reduced by the difference. A negative result means that no query can be served.
+// normally one less than the quorum. A negative result means that no query can be served.
 func (r *Ring) MaxUnavailableZones() int {
+	// If the ring has fewer zones than the replication factor requires, the missing zones count as
+	// already down.
 	return r.Quorum() - 1 - max(0, r.RF()-len(r.ReadZones()))
 }
 

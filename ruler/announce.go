@@ -73,9 +73,9 @@ func (a *announcedProgress) takeoverStart(peersUpTo time.Time) time.Time {
 	return earlier(a.upTo, peersUpTo)
 }
 
-// hold records the time up to which a rule group was evaluated before it moved to another ruler.
-// For a limited period (holdTime), this ruler still counts the group when it reports to other
-// rulers how far it has evaluated. The group's new ruler uses that report to resume without a gap.
+// hold records that a rule group has moved to another ruler after being evaluated up to the time
+// upTo. For the duration holdTime, this ruler reports no later time than upTo as its evaluation
+// progress. The group's new ruler resumes from the reported time, so it skips no evaluations.
 func (a *announcedProgress) hold(upTo, now time.Time) {
 	a.moved = append(a.moved, progressHold{upTo, now.Add(holdTime)})
 }
@@ -103,12 +103,11 @@ func (a *announcedProgress) load(dir string, now time.Time, log *slog.Logger) er
 	return nil
 }
 
-// applyHolds returns the time that this ruler should report to other rulers as "all rules are
-// evaluated up to here". The result is normally upTo.
+// applyHolds returns the time up to which this ruler should report its rules as evaluated. A ruler
+// that takes over a rule group resumes from the reported time.
 //
-// For a while after a restart, or after a rule group has moved to another ruler, the result can be
-// earlier. The next ruler of a group resumes from the reported time, and would otherwise skip
-// evaluations.
+// The result is normally upTo. For a while after a restart, or after a group has moved to another
+// ruler, the result can be earlier, so that no evaluations are skipped.
 func (a *announcedProgress) applyHolds(upTo, now time.Time) time.Time {
 	a.moved = slices.DeleteFunc(a.moved, func(h progressHold) bool { return !now.Before(h.Until) })
 	for _, h := range append(slices.Clone(a.moved), a.previous) {

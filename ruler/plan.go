@@ -83,9 +83,8 @@ func (g *group) plan() (*evaluation, time.Time) {
 }
 
 // waitsForBacklog reports whether the rule group is paused by an ingestion outage that was still in
-// progress when this ruler became responsible for the group. In that case, the group's previous
-// ruler was paused too. This ruler can therefore send the alerts of the overdue evaluations without
-// duplicating notifications.
+// progress when this ruler took over the group. If so, the previous ruler was paused too and sent
+// no alerts for the overdue evaluations. This ruler can send them without creating duplicates.
 func (g *group) waitsForBacklog() bool {
 	return g.hold.reason != "" && !g.hold.suspected && g.hold.outageEnd.After(g.created.Add(-maxStatusAge))
 }
@@ -182,11 +181,11 @@ func (g *group) nextEvalTime(t *task, s *scan) (evalTime, due time.Time) {
 	return evalTime, evalTime
 }
 
-// checkInputs reports whether the group's i-th rule must wait for its inputs before it is evaluated
-// at evalTime. An input is another rule in the group whose results this rule reads.
+// checkInputs decides whether the group's i-th rule can be evaluated at evalTime. The rule's inputs
+// are the other rules in the group whose results it reads.
 //
-// A healthy rule does not wait for an input that keeps failing. If the rule and its input are both
-// failing, retryNow reports whether it is time to retry the rule.
+// The "blocked" result is true if the rule must wait for an input. The retryNow result is true if
+// the rule is failing and should be retried now, because a failing input has just been retried.
 func (g *group) checkInputs(i int, evalTime time.Time) (blocked, retryNow bool) {
 	t := g.tasks[i]
 	n := len(t.inputs)
@@ -207,6 +206,7 @@ func (g *group) checkInputs(i int, evalTime time.Time) (blocked, retryNow bool) 
 		case j == i, next.After(evalTime), j > i && next.Equal(evalTime):
 		case !input.broken():
 			return true, false
+		// A healthy rule does not wait for an input that keeps failing.
 		case t.retry.failures == 0:
 		case j > i: // Waiting for a rule below could deadlock, because that rule may wait for this one.
 		// Both rules are failing, probably for the same reason. Retry this rule only right after

@@ -79,8 +79,8 @@ func (s *segmentWalk) expect(m blockreader.Chunk, series func() string) (end int
 }
 
 // nextSegment finishes checking the current chunk file and opens the next. The "wanted" argument is
-// the number of the chunk file that the block's index refers to. If no files remain, that file is
-// reported as missing.
+// the number of the chunk file that the caller is looking for. If the block has no more chunk
+// files, nextSegment reports the wanted file as missing.
 func (s *segmentWalk) nextSegment(wanted int) error {
 	if err := s.finish(); err != nil {
 		return err

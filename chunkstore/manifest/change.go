@@ -281,8 +281,8 @@ func checkOutput(b *Block, inputs []Block) error {
 }
 
 // write applies this change to d, a draft of the next version of the tenant's manifest (its list of
-// blocks). The change must already be validated. The []Block argument lists the blocks that it
-// removes.
+// blocks). The change must already be validated. The "gone" argument lists the blocks that the
+// change removes.
 func (e *changeEdit) write(d *draft, gone []Block) {
 	if !e.NothingErased {
 		d.recordErased(e.Applied, gone)
@@ -362,9 +362,9 @@ func (e *changeEdit) checkDeletion(d *Deletion, output *Block, inputs []Block) e
 	return nil
 }
 
-// deletedThrough returns the highest ID of the series deletion requests that queries can ignore
-// when they read a new block. Requests are numbered in ascending order. The output argument is the
-// new block, and inputs holds the blocks that it was compacted from.
+// deletedThrough computes Block.DeletedThrough for the new block "output", which was compacted from
+// "inputs". Series deletion requests have ascending IDs. Queries that read the new block can ignore
+// all requests up to and including the returned ID.
 func (m *Manifest) deletedThrough(output *Block, inputs []Block) uint64 {
 	through := output.DeletedThrough
 	if !output.FromCompactor() || m.NextDeletion == 0 {

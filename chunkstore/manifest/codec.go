@@ -250,10 +250,10 @@ const (
 	minSourcesToOmit = 1000
 )
 
-// nextSourcesIn returns the SourcesIn value for the manifest version that follows m. To save space,
-// a version can omit the lists of compaction inputs (Block.Sources) and point to an earlier version
-// that has them. The result is the number of that earlier version, or 0 if the lists must be stored
-// in full.
+// nextSourcesIn decides where the next version of the manifest m (a tenant's list of blocks) stores
+// each block's compaction sources. To save space, a version can refer to an earlier version instead
+// of repeating them. The result is the number of that earlier version, or 0 if the next version
+// must store the sources itself.
 func (m *Manifest) nextSourcesIn() uint64 {
 	if (m.Version+1)%allSourcesEvery == 0 {
 		return 0

@@ -62,9 +62,9 @@ type pickedPage struct {
 	series []uint16          // Indexes of the matching series within the page.
 }
 
-// sortedSeries is an element of a list of a block's series that is sorted by labels. The ordinals
-// field holds the position of the series before sorting. If adding the block's external labels
-// makes several series identical, they share one element, which holds all of their positions.
+// sortedSeries holds the labels of one series while a block's series are sorted by labels. The
+// ordinals field normally has one element, the position of the series before sorting. It has
+// several if adding the block's external labels made several series identical.
 type sortedSeries struct {
 	lset     labels.Labels
 	ordinals []int

@@ -151,9 +151,9 @@ func inRuns(runs []pageRun, page int) bool {
 	return slices.ContainsFunc(runs, func(r pageRun) bool { return r.from <= uint32(page) && uint32(page) < r.to })
 }
 
-// End finishes verifying a series index file, after each page (batch of series) has been passed to
-// Checker.Page. It returns an error if the file's table of contents lists a label value for a page
-// that lacks that value.
+// End finishes verifying a series index file. It must be called after every page (batch of series)
+// has been passed to Checker.Page. The file's table of contents records which pages contain each
+// label value, and End returns an error if it does not match the pages.
 func (c *Checker) End() error {
 	claimed := uint64(0)
 	for _, l := range c.d.labels {

@@ -180,8 +180,8 @@ func (s *Set) Intervals(lset labels.Labels) (out tombstones.Intervals) {
 }
 
 // Matching finds the series deletion requests whose selectors match lset, regardless of their time
-// ranges. It appends their positions in the slice that was passed to New to dst, in ascending order
-// and without duplicates.
+// ranges. It appends the index of each such request to dst, in ascending order and without
+// duplicates. The indexes refer to the slice that was passed to New.
 func (s *Set) Matching(lset labels.Labels, dst []int) []int {
 	first := len(dst)
 	s.forEachMatch(lset, func(i int) { dst = append(dst, s.selectors[i].deletion) })

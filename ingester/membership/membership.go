@@ -82,8 +82,8 @@ type Membership struct {
 // I/O until LoadPrepared is called or the service starts. The shutdown marker file is stored in
 // dir.
 //
-// onLeft is called when the ingester leaves the ring. Its purpose is to make the ingester join as a
-// new member after a restart.
+// onLeft is called when the ingester leaves the ring. The callback must ensure that the ingester
+// joins as a new member if it is restarted.
 func New(dir string, ingester Ingester, member Member, onLeft func() error, now func() time.Time,
 	log *slog.Logger,
 ) *Membership {
@@ -157,8 +157,8 @@ func (m *Membership) tick(ctx context.Context) {
 }
 
 // flushAll compacts the ingester's samples into blocks and uploads the blocks. It saves any error
-// for the Status method to report. If ctx is done, flushAll returns the result of the previous
-// flush instead.
+// for the Status method to report. If ctx is done by the end of the flush, flushAll ignores the
+// outcome and returns the previously saved error, which may be nil.
 func (m *Membership) flushAll(ctx context.Context) error {
 	err := m.ingester.FlushAll(ctx)
 	m.mtx.Lock()

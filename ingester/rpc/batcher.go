@@ -308,8 +308,9 @@ type Local struct{ batcher *batcher }
 func NewLocal(pusher Pusher, log *slog.Logger) *Local { return &Local{newBatcher(pusher, log)} }
 
 // Send writes a batch of samples to the ingester that runs in this process, and passes the result
-// to the done callback. It is the in-process equivalent of [Peer.Send]. A write is not started
-// after the deadline of ctx. Once it has started, done is called only when it finishes.
+// to the "done" callback. It is the in-process equivalent of [Peer.Send]. The write is skipped if
+// the deadline of ctx passes before it starts. If it has already started, the callback waits for
+// its result even after the deadline.
 func (l *Local) Send(
 	ctx context.Context, tenantID string, b *ingesterapi.Batch, done func(*ingesterapi.PushResult, error),
 ) {

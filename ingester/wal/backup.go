@@ -23,9 +23,9 @@ const (
 	reportName = "report.json"
 )
 
-// NewBackup hard-links the WAL and the WBL of the tenant in dir into a new subdirectory, and
-// returns its path. The backup preserves the data that a repair removes. It needs no disk space of
-// its own.
+// NewBackup backs up the WAL and the out-of-order WAL of the tenant in dir, to preserve the data
+// that a repair removes. It hard-links the files into a new subdirectory, so no data is copied. It
+// returns the path of that subdirectory.
 func NewBackup(dir string) (backup string, err error) {
 	backup = filepath.Join(dir, fmt.Sprintf("%s%d", BackupPrefix, time.Now().UnixNano()))
 	if err := os.Mkdir(backup, 0o777); err != nil {

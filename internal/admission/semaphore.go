@@ -388,9 +388,9 @@ func (s *Semaphore) before(t *tenant, class int, other *tenant, otherClass int) 
 		cmp.Compare(t.waiting[class][0].arrival, other.waiting[otherClass][0].arrival)) < 0
 }
 
-// exhaustedClass reports which of the semaphore's two limits a request would exceed: the limit for
-// all requests, or the limit for slow requests. It returns the index of that limit, or -1 if the
-// request fits.
+// exhaustedClass checks a request against the semaphore's two capacity limits. It returns
+// anyRequest if the request would exceed the overall limit, slowRequest if it would exceed only the
+// limit for slow requests, and -1 if it fits.
 func (s *Semaphore) exhaustedClass(t *tenant, class int, weight int64) int {
 	for c := range class + 1 {
 		if s.held[c]+weight > s.bound(t, c, weight) {
@@ -400,12 +400,13 @@ func (s *Semaphore) exhaustedClass(t *tenant, class int, weight int64) int {
 	return -1
 }
 
-// bound returns the limit that applies when tenant t requests the given weight: the total usage of
-// all tenants must not exceed it. The class argument selects the limit for all requests or the
-// limit for slow requests.
+// bound returns how much of the semaphore's capacity may be in use, by all tenants together, after
+// a request of tenant t is admitted. The "class" argument selects the capacity for all requests or
+// for slow requests.
 //
-// A tenant that currently uses little or no capacity may fill the semaphore completely. Other
-// tenants must leave Config.Reserve free. The result is 0 if t would exceed Config.TenantCapacity.
+// The result is normally the capacity minus Config.Reserve. A tenant that uses little or no
+// capacity may also use the reserve. The result is 0 if t already holds capacity and the given
+// weight would take it above Config.TenantCapacity.
 func (s *Semaphore) bound(t *tenant, class int, weight int64) int64 {
 	switch held := t.held[class]; {
 	case held == 0:

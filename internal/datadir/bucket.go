@@ -18,9 +18,9 @@ type bucketFile struct {
 	ID string `json:"id"`
 }
 
-// initBucketFile marks a new data directory as never used with a bucket, by writing a bucket.json
-// without a bucket ID. Later starts therefore know that an empty bucket is not a sign of data loss,
-// even if the first start could not reach the bucket.
+// initBucketFile records that a new data directory has never been used with a bucket, by writing a
+// bucket.json without a bucket ID. A later start that finds the bucket empty then knows that no
+// data was lost. The file is written up front because the first start may not reach the bucket.
 func (d *Dir) initBucketFile() error {
 	if _, err := os.Stat(filepath.Join(d.path, bucketFileName)); !errors.Is(err, os.ErrNotExist) {
 		return err

@@ -40,13 +40,11 @@ func valueOfFloatHistogram(h *histogram.FloatHistogram) histogramValue {
 	}
 }
 
-// compare orders two histograms of the same type. It compares gauge or counter, schema, zero
-// bucket, count, sum, custom bounds and then the non-empty buckets.
-//
-// It ignores empty buckets and the span layout, because a chunk adds empty buckets to a sample if
-// neighboring samples have these buckets. It ignores the counter reset hint, which also depends on
-// the neighbors. All staleness markers are equal, because only their sum is stored.
+// compare orders two histograms of the same type, and returns 0 if they have the same value. It
+// ignores details that depend on the neighboring samples in a chunk: empty buckets, the span layout
+// and whether a counter reset is hinted.
 func (a *histogramValue) compare(b *histogramValue) int {
+	// All staleness markers are equal, because only their sum is stored.
 	if value.IsStaleNaN(a.sum) && value.IsStaleNaN(b.sum) {
 		return 0
 	}

@@ -237,9 +237,10 @@ func (c *cost) check(maxSteps int64) error {
 	return nil
 }
 
-// checkMemory estimates how much memory a query needs even if it selects no series. It returns a
-// memoryLimitError if the estimate exceeds the limit, in bytes. A limit of 0 means no limit.
-// checkMemory also rejects overly expensive regular expressions in label_replace.
+// checkMemory rejects a query that would need more than "limit" bytes even if it selected no
+// series, for example because it has too many steps. In that case it returns a memoryLimitError. A
+// limit of 0 means no limit. checkMemory also rejects overly expensive regular expressions in
+// label_replace.
 func (c *cost) checkMemory(limit int64) error {
 	g := newGrowth(c)
 	if err := g.checkMatching(); err != nil {

@@ -22,9 +22,9 @@ type Options struct {
 	Warning error
 }
 
-// Query holds all state of one query: a PromQL evaluation, a remote read, a federation request, or a
-// listing of series or labels. It is also the storage.SampleAndChunkQueryable of that query, and its
-// queriers take their limits from it. Only one goroutine may use a Query and its queriers.
+// Query holds the state of one PromQL evaluation, remote read, federation request, or listing of
+// series or labels. It implements storage.SampleAndChunkQueryable, and the queriers that it creates
+// enforce the query's limits. Only one goroutine may use a Query and its queriers.
 type Query struct {
 	engine   *Engine
 	opts     Options

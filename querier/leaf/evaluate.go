@@ -62,9 +62,9 @@ type Source struct {
 	AcquireCPU func(context.Context) (end func(), err error)
 }
 
-// Evaluate computes the result of the PromQL subexpression l from the series in source. If other
-// subexpressions of the query select the same series, they are computed in the same pass. Their
-// results are stored until Evaluate is called on them.
+// Evaluate computes the result of the PromQL subexpression l from the series in source. Other
+// subexpressions of the query that select the same series are computed in the same pass. A later
+// Evaluate call on such a subexpression returns its stored result.
 //
 // The calling goroutine lists the series and chunks and collects the results. Up to GOMAXPROCS
 // worker goroutines decode and evaluate the series. All workers exit before Evaluate returns.

@@ -6,10 +6,10 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 )
 
-// assignReaders lets similar subexpressions of a query share one read from storage. For example,
-// rate(x{job="a"}[5m]) is computed by filtering the results of rate(x[5m]). This requires the same
-// function, window and steps. The narrower selector must also include every matcher of the wider
-// one.
+// assignReaders lets similar subexpressions of a query share one read from storage. For example, if
+// a query contains both rate(x[5m]) and rate(x{job="a"}[5m]), the second is computed by filtering
+// the results of the first. Both must have the same function, window and steps, and the second must
+// include every matcher of the first.
 func assignReaders(all []*Leaf) {
 	slices.SortStableFunc(all, func(a, b *Leaf) int {
 		return len(a.selector.LabelMatchers) - len(b.selector.LabelMatchers)

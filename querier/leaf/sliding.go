@@ -130,9 +130,9 @@ type quantile struct {
 	sorted []float64 // the window's values in ascending order, with NaN first
 }
 
-// maxIncrementalUpdates determines how quantile_over_time keeps its window sorted. If more samples
-// than this enter or leave the window in one step, sorting it again is faster than inserting and
-// deleting them one by one. Each insertion or deletion moves half of the window on average.
+// maxIncrementalUpdates is the largest number of samples that quantile_over_time inserts into or
+// deletes from its sorted window in one step. If more samples change, it sorts the whole window
+// again. That is faster, because each insertion or deletion moves half of the window on average.
 const maxIncrementalUpdates = 128
 
 func (x *quantile) reset() { x.sorted, x.zeros = x.sorted[:0], false }

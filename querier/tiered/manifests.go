@@ -117,12 +117,12 @@ func (v *manifestTracker) nextSequence() sequence {
 }
 
 // cut returns the timestamp at which a query switches from blocks to ingesters. Samples at or after
-// it are read only from ingesters. If the stable argument is true, the timestamp advances only
-// every 30 minutes, because each advance invalidates cached query results.
+// it are read only from ingesters. If the "stable" argument is true, the timestamp is rounded down
+// to 30 minutes, because each advance invalidates cached query results.
 //
-// The departures result is a hash of the ingesters that are known to have left the ring. The since
-// result is the value of an event counter. A query that reads blocks must use a list of blocks that
-// was reloaded after that event.
+// The "departures" result is a hash of the ingesters that have left the ring. The "since" result
+// identifies the moment when this process last learned that samples had moved from ingesters to the
+// bucket. To find these samples, a query must use a list of blocks that was reloaded afterwards.
 func (v *manifestTracker) cut(tenantID string, stable bool) (cut int64, departures uint64, since sequence) {
 	cut = v.now().Add(-recentRange).UnixMilli()
 	if stable {

@@ -73,11 +73,11 @@ func (s *Storage) NewQuerier(mint, maxt int64, accountant Accountant, cacheable 
 }
 
 // Plan selects the blocks and ingesters to read for one attempt of the query, and opens their
-// queriers. It returns true if it made a new selection, and false if it kept the previous
-// selection. After an error, the next call tries again.
+// queriers. If the selection of an earlier call is still usable, Plan keeps it and isNew is false.
+// After an error, the next call tries again.
 //
 // If the ingesters report that the query's list of blocks is outdated, Plan reloads the list and
-// starts over. The read methods use the latest selection, and call Plan if there is none.
+// starts over. The Querier's read methods use the latest selection, and call Plan if there is none.
 func (q *Querier) Plan(ctx context.Context, attempt *Attempt) (isNew bool, err error) {
 	id, err := tenant.FromContext(ctx)
 	switch {

@@ -62,9 +62,9 @@ func (l Ingester) fraction(tenantID string) float64 {
 	return cmp.Or(l.rings.Ring().Placement(tenantID, shard).Share(l.self), 1)
 }
 
-// fractionSteps scales a fraction to an integer. The fraction is the part of a tenant's series that
-// one ingester stores, and the Epoch method detects changes by comparing the integers. The scale is
-// large enough to keep different fractions distinct with several hundred ingesters per zone.
+// fractionSteps is the factor that converts an ingester's fraction of a tenant's series to an
+// integer. The Epoch method compares these integers to detect that the fraction has changed. The
+// factor is large enough to distinguish the fractions with several hundred ingesters per zone.
 const fractionSteps = 1 << 20
 
 // Epoch returns a version number for the tenant's limits on this ingester. It changes whenever the

@@ -418,8 +418,8 @@ func (g *Guard) remember(id string) {
 }
 
 // forget discards the ID by which this process recognizes its bucket. It is called if the rest of
-// the cluster uses a different ID, which suggests that this process first saw the wrong bucket. An
-// ID that was saved before the process started is never discarded.
+// the cluster uses a different ID, which suggests that this process was started with the wrong
+// bucket. It does nothing if the ID was saved by an earlier run of the process.
 func (g *Guard) forget() {
 	if !g.fresh || g.cfg.Remember == nil || g.known == "" {
 		return

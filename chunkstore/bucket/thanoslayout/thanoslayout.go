@@ -52,9 +52,9 @@ func (b *Bucket) storedKey(key string) (_ string, ok bool) {
 	return key, !inBlock(key)
 }
 
-// rootKeyError returns the error for an attempt to access a block at the top level of the bucket
-// without a tenant prefix. Such blocks must be accessed under the prefix of the tenant that owns
-// them. The result wraps the given cause.
+// rootKeyError returns the error for a block key that lacks a tenant prefix. Thanos stores blocks
+// at the root of the bucket, but callers must address them as if they were in the tenant's
+// directory. The error wraps the given cause.
 func (b *Bucket) rootKeyError(cause error, key string) error {
 	return fmt.Errorf("%w: key %s lacks the tenant prefix: blocks at the bucket root belong to tenant %s",
 		cause, key, strings.TrimSuffix(b.tenantPrefix, "/"))

@@ -145,8 +145,8 @@ func (m *Ensurer) Close() error {
 // b, unless a usable one exists. It returns the sizes of the index. If the upload fails, the index
 // stays on the local disk until a later upload succeeds, and must be read through m.Bucket().
 //
-// The caller must first try the index whose sizes are recorded in b. Ensure assumes that this
-// attempt failed, so it rebuilds an existing index that has those sizes.
+// If b already records the sizes of an index, call Ensure only after reading that index has failed.
+// Ensure treats an existing index with those sizes as unusable and rebuilds it.
 //
 // Concurrent callers share one build per block, and at most maxBuilds builds run at a time. If ctx
 // is canceled, Ensure returns, but a running build continues because the next query will need it.

@@ -67,9 +67,9 @@ func buildRing(a *App) (*service.Service, error) {
 	return a.ring.Service(), nil
 }
 
-// addresses returns the gRPC and HTTP addresses that this instance advertises. It uses the
-// configured ports until the servers listen, and then the actual ports, which differ if port 0 is
-// configured.
+// addresses returns the gRPC and HTTP addresses that this instance advertises. Once the servers are
+// listening, the addresses contain the actual ports. Before that, they contain the configured
+// ports, which may be 0 (any free port).
 func (a *App) addresses() (address, httpAddress string) {
 	httpAddress = instance.AdvertisedAddress("", a.cfg.Server.HTTPListenAddress,
 		portOf(cmp.Or(a.http.Address(), a.cfg.Server.HTTPListenAddress)))
