@@ -30,7 +30,7 @@ type Error struct {
 // Error returns a message that is suitable for the response to the client.
 func (e *Error) Error() string { return fmt.Sprintf("byte %d: %s", e.Offset, e.Problem) }
 
-// malformed returns an *Error. It is not inlined, so that its callers stay small enough to be
+// malformed returns an *Error for invalid input. Inlining it would make its callers too large to be
 // inlined.
 //
 //go:noinline
