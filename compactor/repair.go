@@ -228,8 +228,8 @@ func (c *Compactor) exclude(t *tenantState, id ulid.ULID, action blockAction, d 
 }
 
 // repairInput repairs a corrupt block that made a compaction job fail. If the block cannot be
-// repaired, it is excluded from compaction. repairInput returns the error to record for the failed
-// job, even if the repair succeeds.
+// repaired, it is excluded from compaction. The job has failed either way, so repairInput always
+// returns an error to record for it. After a successful repair, that error wraps errRepaired.
 func (c *Compactor) repairInput(ctx context.Context, t *tenantState, id ulid.ULID, cause error) error {
 	if _, here := c.cluster.Owner(t.id); !here {
 		return errNotOwner

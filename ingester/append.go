@@ -445,10 +445,12 @@ func (p *pusher) handleAppendError(at sampleIndex, err error) error {
 	return nil
 }
 
-// commit commits the open appender and counts its samples as stored. Prometheus' Commit can
-// silently drop samples that Append has accepted. If any were dropped, commit instead queues all of
-// the appender's samples for handleOOO, the out-of-order path. That method checks individually
-// whether each sample was stored.
+// commit commits the open appender and counts its samples as stored, unless Prometheus dropped some
+// of them.
+//
+// Prometheus' Commit can drop samples that Append has accepted, without reporting which. In that
+// case, commit queues all of the samples for the out-of-order path, handleOOO, which checks
+// individually whether each was stored.
 func (p *pusher) commit() error {
 	if p.app == nil {
 		return nil

@@ -249,8 +249,8 @@ func (f *inventoryFile) prepareRefresh() (replace func() error, err error) {
 }
 
 // inventoryRecord lists the blocks that the tenant's directory must contain, so that data loss can
-// be detected later. The second result reports whether a block from the previous list has
-// disappeared unexpectedly. The caller adds the WAL segments to the list with addLogs.
+// be detected later. The caller adds the WAL segments to the list with addLogs. The "vanished"
+// result is true if a block from the previous list has disappeared unexpectedly.
 func (inst *tsdbInstance) inventoryRecord(previous *inventoryRecord) (r *inventoryRecord, vanished bool) {
 	r = &inventoryRecord{
 		LogID:          inst.logID,
@@ -305,9 +305,9 @@ func (inst *tsdbInstance) addLogs(r, previous *inventoryRecord) (err error) {
 	return nil
 }
 
-// logEnds returns the current end positions of the tenant's WAL and out-of-order WAL. It never
-// returns a position before the one in the recorded argument. This lets the ingester detect a
-// removed or truncated WAL the next time it opens the TSDB.
+// logEnds returns the end positions of the tenant's WAL and out-of-order WAL, by directory name. If
+// a log now ends before its previously recorded position, logEnds keeps the recorded position. The
+// ingester can then detect the removed or truncated log when it next opens the TSDB.
 func (inst *tsdbInstance) logEnds(recorded map[string]logPosition) (map[string]logPosition, error) {
 	ends := map[string]logPosition{}
 	maps.Copy(ends, recorded)

@@ -92,12 +92,13 @@ func (i *Ingester) acquireForRead(ctx context.Context, tenantID string) (*tsdbIn
 	return t.acquire(ctx)
 }
 
-// planRead determines which part of a query's time range this ingester must serve. It returns the
-// tenant's TSDB and the first timestamp to read from it. The querier reads older samples from the
-// bucket. The PinnedManifest argument identifies the version of the tenant's block list that the
-// querier uses for this.
+// planRead determines which part of a query's time range this ingester must serve. The querier
+// reads the older part from the bucket, using the version of the tenant's block list that "pinned"
+// identifies.
 //
-// The caller must release the TSDB. The TSDB is nil after an error or if the tenant is unknown.
+// It returns the tenant's TSDB (inst), the first timestamp to read from it (from), and a
+// description of the samples that the ingester holds (held). The caller must release the TSDB. The
+// TSDB is nil after an error or if the tenant is unknown.
 func (i *Ingester) planRead(ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64) (
 	inst *tsdbInstance, from int64, held ingesterapi.Coverage, err error,
 ) {

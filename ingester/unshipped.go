@@ -9,8 +9,8 @@ import (
 )
 
 // TenantUnshipped describes the samples and blocks of a tenant that may not have been uploaded to
-// the bucket yet. If the tenant's TSDB is closed, it stays closed, because all of its samples are
-// already uploaded.
+// the bucket yet. It does not open a closed TSDB, because all samples of such a TSDB are already
+// uploaded.
 //
 // TenantUnshipped returns an errkind.Unavailable error while the ingester is starting or stopping,
 // or while the TSDB is being opened. It returns an errkind.Gone error if the tenant is marked for

@@ -269,9 +269,9 @@ func (p *Placement) Partition(stableHash uint64) uint16 {
 }
 
 // Replicas returns the ingesters that store a partition, which is a hash bucket of the tenant's
-// series. It selects one ingester per zone by rendezvous hashing. Ingesters with the same number in
-// different zones therefore store the same series. If there are more zones than replicas, the zones
-// are also selected by rendezvous hashing.
+// series. It selects one ingester per zone by rendezvous hashing of the ingester's number within
+// its zone. Ingesters with the same number in different zones therefore store the same series. If
+// there are more zones than replicas, the zones are also selected by rendezvous hashing.
 func (p *Placement) Replicas(partition uint16) Replicas {
 	l := p.layout
 	if l.err != nil {

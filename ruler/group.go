@@ -88,10 +88,11 @@ type progress struct {
 }
 
 // newGroup creates the evaluation state for a rule group when this ruler becomes its owner.
-// Evaluation resumes where it last stopped (the done argument), but never earlier than notBefore.
+// Evaluation resumes where it last stopped (the "done" argument), but never earlier than notBefore.
+// Evaluations that are too old to catch up on are skipped.
 //
-// If the alone argument is true, evaluations that are too old to catch up on are recorded as
-// missed. Pass true only if no other ruler can have run them.
+// If the "alone" argument is true, the skipped evaluations are recorded as missed. Pass true only
+// if no other ruler can have run them.
 func newGroup(d *deps, tenantID string, def definition, done, notBefore time.Time, alone bool) *group {
 	now := d.now()
 	g := &group{

@@ -153,10 +153,11 @@ func (o *outageTracker) ingestedUpTo(now time.Time) time.Time {
 	return upTo
 }
 
-// horizon returns the time to use as "now" when deciding whether a tenant's missed rule evaluations
-// are too old to run. It is normally the current time. During a write outage and the catch-up
-// period after it, the result is held back to as early as the start of the outage. Evaluations are
-// therefore not skipped merely because they had to wait.
+// horizon returns the time from which the age of a tenant's missed rule evaluations is measured, to
+// decide whether they are too old to run. It is normally the current time. Evaluations must wait
+// during a write outage, and should not be skipped for that reason. During an outage and the
+// catch-up after it, horizon therefore returns an earlier time, at the earliest the start of the
+// outage.
 func (o *outageTracker) horizon(tenantID string, now time.Time) time.Time {
 	if tenantID == o.exemptTenant {
 		return now

@@ -10,9 +10,9 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// maxErasedGap is the largest gap across which two time ranges of deleted samples are merged into
-// one. A series deletion request records these ranges as it erases samples. Without merging, it
-// would record one range per block, because consecutive blocks are a scrape interval apart.
+// maxErasedGap keeps the record of a series deletion request short. The request records the time
+// range that it has erased from each block, and ranges that are at most maxErasedGap apart are
+// merged. Some gap must be allowed, because consecutive blocks are a scrape interval apart.
 const maxErasedGap = 5 * time.Minute
 
 // Interval is a range of timestamps in milliseconds since the Unix epoch. Both ends are inclusive.

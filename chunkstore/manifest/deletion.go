@@ -223,8 +223,8 @@ func (d *draft) removeDeletions(ids ...uint64) {
 }
 
 // MarkDeletionsUrgent makes compactors apply the given series deletion requests without the usual
-// delay. If no IDs are given, it applies to all requests of the tenant. Requests that affect no
-// block are skipped. It returns the same errors as the Add method.
+// delay. If ids is empty, it marks all of the tenant's requests. It skips requests that have no
+// blocks left to rewrite. See [Owner.Current] for the errors.
 func (o *Owner) MarkDeletionsUrgent(ctx context.Context, tenantID string, ids ...uint64) error {
 	ids = slices.Clone(ids) // The edit may outlive the call.
 	return o.edit(ctx, tenantID, "mark deletions urgent", func(d *draft) error {

@@ -350,8 +350,9 @@ func (c Coverage) HoldsPart(source ulid.ULID, shard string) bool {
 }
 
 // HoldsAll reports whether the blocks in c contain data from every source block that b was
-// compacted from. If b holds only one shard (a subset of the series), c must contain that shard of
-// each source block. Otherwise, any one shard is enough, as in HoldsPart.
+// compacted from. Compaction may split a source block into shards (subsets of its series). If b is
+// such a shard, c must contain the same shard of each source. If b is not sharded, any shard of
+// each source is enough.
 func (c Coverage) HoldsAll(b *Block) bool {
 	return !slices.ContainsFunc(b.Sources, func(source ulid.ULID) bool { return !c.HoldsPart(source, b.Shard) })
 }

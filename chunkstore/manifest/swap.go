@@ -113,8 +113,10 @@ func (o *Owner) writeBatch(ctx context.Context, c *tenantState, r *request) erro
 
 // swap applies the edits to a tenant's newest manifest (its list of blocks) and stores the result
 // as a new version. If another writer creates that version first, swap starts over, until ctx is
-// done. It returns one error or nil per edit, and the versions found in the bucket after the write.
-// The caller must hold the tenant's lock.
+// done. The caller must hold the tenant's lock.
+//
+// The first result has one element per edit, which is nil if the edit succeeded. The second lists
+// the versions found in the bucket after the write. The third is set if the whole operation failed.
 func (o *Owner) swap(ctx context.Context, c *tenantState, edits []edit) ([]error, []Version, error) {
 	for {
 		base := c.current.Load() // If base is outdated, create detects it.

@@ -254,10 +254,11 @@ func isCorruption(err error) bool {
 
 // objectError wraps an error from reading a block. It adds the tenant, the block ID, the object key
 // and an error category such as errkind.Corrupt. If the object is missing, the result wraps
-// ErrGone. Otherwise, an error that already has a category is returned unchanged.
+// ErrGone.
 func objectError(tenant string, id ulid.ULID, key string, err error) error {
 	var kinded *errkind.Error
 	gone, kind := errors.Is(err, bucket.ErrNotFound), errkind.Unavailable
+	// An error that already has a category is returned unchanged, unless ErrGone must be added.
 	switch {
 	case err == nil || errors.Is(err, ErrGone) || errors.As(err, &kinded) && !gone:
 		return err

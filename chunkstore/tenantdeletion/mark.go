@@ -92,9 +92,9 @@ func (m *Mark) FinishedAt() int64 {
 	return m.FinishedTime * 1000
 }
 
-// DecodeMark parses a tenant deletion marker file written by Duramen, Cortex or Mimir. For invalid
-// data, it returns the zero Mark, which means that the deletion is still pending. The file's
-// existence alone requests the deletion.
+// DecodeMark parses a tenant deletion marker file written by Duramen, Cortex or Mimir. It never
+// fails, because the file requests the deletion regardless of its content. For invalid data, it
+// returns the zero Mark, which stands for a deletion that has not finished.
 func DecodeMark(data []byte) Mark {
 	var m Mark
 	if json.Unmarshal(data, &m) != nil || m.DeletionTime < 0 || m.FinishedTime < 0 {

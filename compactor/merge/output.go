@@ -283,8 +283,8 @@ func (o *output) putFile(name string) error {
 }
 
 // abandon releases the resources used to write the output block. It aborts the index writer, waits
-// for any pending upload, and closes the local files. It is called whether the compaction succeeded
-// or failed.
+// for any pending upload, and closes the local files. Despite its name, it is also called after a
+// successful compaction.
 func (o *output) abandon() {
 	o.cancel()
 	_ = o.wait()

@@ -342,9 +342,9 @@ func (b *salvager) chunk(c blockreader.Chunk) (r blockreader.Record, found block
 	return r, found, ok, err
 }
 
-// reread fetches a chunk with a separate request, because it may have been corrupted in transit. No
-// checksum covers the length field of a chunk, so reread finds the end of the chunk by searching
-// for a matching checksum.
+// reread fetches a chunk again after it appeared corrupt, because the damage may have happened in
+// transit. The chunk's length field has no checksum and may itself be corrupt. reread therefore
+// ignores it, and finds the end of the chunk by searching for a matching checksum.
 func (b *salvager) reread(f *blockreader.File, off int64) (r blockreader.Record, err error) {
 	if off >= f.Size || b.rereads == maxRereads {
 		return r, blockreader.ErrEnd

@@ -86,9 +86,9 @@ type field struct {
 	Span
 }
 
-// readField decodes the protobuf field that starts at b[i], and returns the field and the offset of
-// the next one. declared[n-1] is the expected wire type of field number n. Unknown fields are
-// skipped.
+// readField decodes the protobuf field that starts at b[i]. It returns the field and the offset of
+// the next field. The "declared" argument lists the expected wire type of each field, starting with
+// field number 1. An unknown field is skipped and returned as the zero value.
 func readField(b []byte, i int, declared []int) (f field, next int, err error) {
 	tag, next := uvarint(b, i)
 	f = field{number: int32(tag >> 3), typ: int(tag & 7), start: i}

@@ -299,8 +299,7 @@ func (p *push) updateCache() error {
 }
 
 // entryFor adds a series that arrived with labels to the Replicator's series cache. It returns the
-// ID of the entry, or 0 if the cache is full. A series that is being resent keeps its entry. The
-// caller must hold the cache's write lock.
+// ID of the cache entry, or 0 if the cache is full. The caller must hold the cache's write lock.
 func (p *push) entryFor(l labeledSeries) handle {
 	t := p.cache
 	// If the distributor is resending a series that is already cached, reuse its entry.
@@ -351,10 +350,10 @@ func (p *push) addByRef(i int32, replicas []replica) {
 	p.add(i, replicas, 0)
 }
 
-// addWithMissingRefs routes a series that cannot be sent to all of its replicas by reference (a
-// numeric ID that replaces the labels), because a reference is missing. Normally it marks the
-// series to be resent with labels. However, if the affected replicas are down and the rest form a
-// quorum, it sends the series only to the rest.
+// addWithMissingRefs routes a series for which some replicas have not provided a series reference
+// (a numeric ID that replaces the labels). Normally it marks the series to be resent with labels.
+// If those replicas are down and the others form a quorum, it instead sends the series by reference
+// to the others.
 func (p *push) addWithMissingRefs(i int32, replicas []replica) {
 	var usable [maxReplicas]replica
 	n := 0

@@ -120,13 +120,13 @@ func OpenLocalBlocks(
 // queries read all older samples from the bucket, because local blocks may be missing.
 func (l *LocalBlocks) Corruption() error { return l.corruption }
 
-// Deletable returns the local blocks that are older than the retention and have been listed in the
-// manifest for at least an hour. Prometheus then deletes them. Deletable is a
-// tsdb.BlocksToDeleteFunc.
+// Deletable returns the local blocks that Prometheus may delete. Such a block is older than the
+// retention, and has been in the tenant's manifest (its list of blocks in the bucket) for at least
+// an hour. Deletable is a tsdb.BlocksToDeleteFunc.
 //
-// It records the deletion on disk before it returns, so that queries read the time range from the
-// bucket. A crash before the actual deletion only causes unnecessary bucket reads. If the record
-// cannot be written, Deletable returns no blocks, and the next Ship returns the error.
+// It first records the deletion on disk, so that queries read the time range from the bucket. If
+// that write fails, Deletable returns no blocks, and the next call to Shipper.Ship returns the
+// error.
 func (l *LocalBlocks) Deletable(blocks []*tsdb.Block) map[ulid.ULID]struct{} {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -150,6 +150,7 @@ func (l *LocalBlocks) Deletable(blocks []*tsdb.Block) map[ulid.ULID]struct{} {
 		return nil
 	}
 
+	// A crash between this write and the actual deletion only causes unnecessary bucket reads.
 	if next != l.state || l.writeErr != nil {
 		if l.writeErr = l.write(next); l.writeErr != nil {
 			return nil

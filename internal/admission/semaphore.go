@@ -309,9 +309,9 @@ func (s *Semaphore) hold(t *tenant, class int, weight int64) {
 	s.cfg.Held.Add(float64(weight))
 }
 
-// take assigns weight units of the semaphore's capacity to tenant t. For fair queuing, it adds the
-// same amount to the tenant's virtual time, so that tenants that have used less capacity are served
-// first.
+// take grants tenant t the amount of capacity given by weight. It also adds that amount to the
+// tenant's virtual time, a usage counter for fair queuing. Tenants with a lower virtual time are
+// served first.
 func (s *Semaphore) take(t *tenant, class int, weight int64) {
 	s.virtualTime = max(s.virtualTime, t.virtualTime)
 	t.virtualTime += weight
@@ -363,9 +363,9 @@ func (s *Semaphore) next() (next *tenant, class int) {
 	}
 }
 
-// mayPass reports whether a waiting request may be served ahead of earlier requests without taking
-// capacity that they need. The request is the first in the queue of tenant t for the given request
-// class. claimed[i] is the capacity of class i that is reserved for the earlier requests.
+// mayPass reports whether tenant t's first waiting request of the given class may overtake earlier
+// requests. It may do so only if it takes no capacity that they need. claimed[i] is the capacity of
+// request class i that is reserved for the earlier requests.
 func (s *Semaphore) mayPass(t *tenant, class int, claimed [classes]int64) bool {
 	// The request may overtake only if it is allowed to use capacity beyond the claimed amount.
 	for c := range class + 1 {

@@ -29,8 +29,8 @@ func (d *Dir) initBucketFile() error {
 }
 
 // BucketID returns the unique ID of the bucket that this data directory was used with, or "" if
-// there is none. The second result is true if the file that stores the ID is missing or corrupt. In
-// that case, it is unknown which bucket was used.
+// there is none. The "lost" result is true if the file that stores the ID is missing or corrupt, so
+// that the bucket is unknown.
 func (d *Dir) BucketID(log *slog.Logger) (id string, lost bool, _ error) {
 	var b bucketFile
 	err := fsutil.ReadJSON(filepath.Join(d.path, bucketFileName), &b)

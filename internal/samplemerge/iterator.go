@@ -376,9 +376,9 @@ func (s *source) compare(other *source) int {
 // At returns the current float sample.
 func (it *iterator) At() (int64, float64) { return it.group[0].it.At() }
 
-// AtHistogram returns the current integer histogram. A counter reset hint describes a sample
-// relative to its predecessor, so the hint is dropped if merging gave the sample a different
-// predecessor.
+// AtHistogram returns the current integer histogram. It drops the histogram's counter reset hint if
+// merging placed a different sample before it, because the hint is only valid relative to the
+// original previous sample.
 func (it *iterator) AtHistogram(reuse *histogram.Histogram) (int64, *histogram.Histogram) {
 	t, h := it.group[0].it.AtHistogram(reuse)
 	if want := it.hintFor(h.CounterResetHint); h.CounterResetHint != want {

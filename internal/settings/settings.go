@@ -221,15 +221,15 @@ func flowText(node *yaml.Node) (string, error) {
 // name.
 const minSimilarity = .84
 
-// DidYouMean returns "; did you mean x?", where x is the name that is most similar to wrong. It
-// returns "" if no name is similar enough.
-//
-// The comparison ignores case and treats "-" and "_" as equal. It also ignores common leading
-// words, because otherwise all names in a section would be similar.
+// DidYouMean suggests a correction for the misspelled name in the "wrong" argument. It returns ";
+// did you mean x?", where x is the most similar element of names, or "" if none is similar enough.
+// The comparison ignores case and treats "-" and "_" as equal.
 func DidYouMean(wrong string, names []string) string {
 	fold := func(s string) string { return strings.ToLower(strings.ReplaceAll(s, "-", "_")) }
 	best, similarity := "", minSimilarity
 	for _, name := range names {
+		// Skip the leading words that both names share. Otherwise, all settings in the same
+		// configuration section would be similar.
 		a, b, from := fold(wrong), fold(name), 0
 		for i := 0; i < min(len(a), len(b)) && a[i] == b[i]; i++ {
 			if a[i] == '.' || a[i] == '_' {

@@ -198,8 +198,8 @@ func (c *cost) addFunction(n *parser.Call, created createdLabels) createdLabels 
 }
 
 // addAggregation adds the working memory of a PromQL aggregation, such as the buffers of topk, to
-// the query's cost estimate. It returns the labels that the query has created so far, including the
-// label that a count_values aggregation adds.
+// the query's cost estimate. The "created" argument holds the labels that the query itself adds to
+// series. addAggregation returns these labels, plus the output label if n is a count_values.
 func (c *cost) addAggregation(n *parser.AggregateExpr, created createdLabels) createdLabels {
 	switch n.Op { //nolint:exhaustive // Other aggregations keep one value per group.
 	case parser.COUNT_VALUES:
@@ -387,9 +387,9 @@ func maxSourceCopies(template string, re *syntax.Regexp) int {
 	return references["0"] + deepest(re)
 }
 
-// groupBuffer is used to estimate the memory of a PromQL aggregation, such as topk, that allocates
-// a buffer for each group. A buffer has k entries, or one entry per input series if there are fewer
-// than k series.
+// groupBuffer describes the buffer that topk, bottomk or limitk allocates for each group, so that
+// the query's memory can be estimated. A buffer has k entries, as in topk(k, ...), but no more than
+// there are input series.
 type groupBuffer struct {
 	k, size   float64  // entries per group, and bytes per entry
 	labels    []string // grouping labels, sorted

@@ -53,9 +53,9 @@ func (q *Query) source() storage.Queryable {
 	return q
 }
 
-// prepare creates a retryable PromQL query for the expression qs. For each attempt, the callback
-// receives a Prometheus engine and must create the query on it. The first attempt has the regular
-// memory limit, and a retry may get an engine with a higher limit.
+// prepare creates a PromQL query for the expression qs that can be retried with a higher memory
+// limit. The callback runs for each attempt. It receives a Prometheus engine with the limit for
+// that attempt, and must create the query on that engine.
 func (q *Query) prepare(qs string, prepare prepareFunc) (promql.Query, error) {
 	queryLane := &q.engine.lane
 	if p := q.slot; p != nil { // The API, or the code that stored the rule, has already checked the expression.

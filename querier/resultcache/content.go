@@ -36,9 +36,9 @@ type change struct {
 }
 
 // NewContent computes a fingerprint of the data that a query reads, so that the result cache can
-// detect changes. Each part is a source of samples, such as a block, and their order does not
-// matter. The fingerprint at a timestamp is the sum of the IDs of the parts that cover that
-// timestamp.
+// detect changes. Each element of parts is a source of samples, such as a block, with an ID and a
+// time range. The fingerprint has a value for every timestamp: the sum of the IDs of the sources
+// that cover it. The order of parts does not matter.
 func NewContent(parts []Part) Content {
 	all := make(Content, 0, 2*len(parts))
 	for _, p := range parts {

@@ -55,9 +55,9 @@ type Result struct {
 
 // Usage records how much of each limited resource a query used, such as series and memory.
 //
-// If a query is evaluated in several time ranges, the sum of their usages is normally an upper
-// bound for the whole query. With series churn, the sum can be too low, because a single evaluation
-// would allocate space for every series at every step.
+// If a query is split by time, the usages of its parts are added up. The sum is normally at least
+// what the unsplit query would use. It can be less if series come and go, because the unsplit query
+// would allocate space for every series over the whole time range.
 type Usage struct {
 	Series  int     // number of selected series
 	Bytes   int64   // memory for the selected series and for function results

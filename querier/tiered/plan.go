@@ -204,9 +204,10 @@ func (s *Storage) plan(
 	return p, err
 }
 
-// pin returns the version of the tenant's manifest (its list of blocks) that a query will use. It
-// fails if the tenant has blocks in the bucket but no manifest. The "cut" argument is the time
-// before which the query reads samples from blocks. It is used only in error messages.
+// pin returns the tenant's manifest (its list of blocks) for a query to use. It fails if the tenant
+// has blocks in the bucket but no manifest. A manifest that was cached before the logical timestamp
+// "since" is reloaded. The "cut" argument only appears in error messages, as the time before which
+// the query needs blocks.
 func (s *Storage) pin(ctx context.Context, tenantID string, cut int64, since sequence) (*manifest.Manifest, error) {
 	defer readcost.Of(ctx).Wait(readcost.BlocksReady)()
 	ctx, cancel := beforeDeadline(ctx)

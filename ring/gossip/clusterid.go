@@ -138,12 +138,11 @@ func (n *Node) chooseCluster(ctx context.Context, result *joinResult) bool {
 // least this many connections must carry the same ID before the member uses that ID.
 const minCalls = 3
 
-// clusterOfCallers infers the cluster ID from the members that have connected to this node. It
-// returns the ID sent by a majority of the incoming gossip connections, or "" if there is no such
-// majority.
+// clusterOfCallers returns the cluster ID that a majority of the incoming gossip connections have
+// sent. It returns "" if there is no majority or there were too few connections.
 //
-// It is a fallback for when none of the configured join addresses belongs to an ingester, so that
-// joining yields no cluster ID.
+// A node normally learns the cluster ID from an ingester when it joins. This is the fallback if
+// none of the configured join addresses belongs to an ingester.
 func (n *Node) clusterOfCallers() (id string) {
 	n.mtx.Lock()
 	defer n.mtx.Unlock()

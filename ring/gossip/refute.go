@@ -83,13 +83,12 @@ func (n *Node) learnProgress(earlier *ring.Member) {
 }
 
 // learnFromOwnEntry restores this instance's state after a restart, from the entry that the ring
-// still holds for it. It restores any known data loss, the time up to which rules have been
-// evaluated, and the time before which samples are only in the bucket. The entry may be a
-// tombstone, which marks the instance as removed from the ring.
-//
-// If the instance used a different disk before the restart, any samples that may remain on that
-// disk are recorded as lost. The caller must hold n.mtx.
+// still holds for it. The entry may be a tombstone, which marks the instance as removed. If the
+// instance used a different disk before the restart, any samples that may remain on that disk are
+// recorded as lost. The caller must hold n.mtx.
 func (n *Node) learnFromOwnEntry(e *ring.Entry) {
+	// The restored state consists of any known data loss, the time up to which rules have been
+	// evaluated, and the floor (the time before which samples are only in the bucket).
 	m := &e.Member
 	// Keep the old floor: this member may have returned with an empty disk, so older samples are only in the bucket.
 	n.member.Floor = max(n.member.Floor, m.Floor)

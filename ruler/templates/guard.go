@@ -120,13 +120,13 @@ func New(definition rulefmt.RuleGroup, options Options) (*Guard, rulefmt.RuleGro
 	return g, group
 }
 
-// rewrite returns a copy of an alerting rule's label or annotation templates that Prometheus can
-// safely expand. Each expensive template is replaced with a stub. The stub calls the "query"
-// template function to fetch the original template's output, which the Guard has already computed
-// within resource limits.
+// rewrite makes an alerting rule's label or annotation templates safe for Prometheus to expand. It
+// returns a copy of texts in which each expensive template is replaced with a stub. The programs
+// result holds the replaced templates, which the Guard runs within resource limits. A stub only
+// fetches that output, through the "query" template function.
 //
-// The budget argument limits the total estimated output, in bytes, of the templates that stay
-// unchanged. The size result is the number of bytes that were counted against this limit.
+// The size result is the estimated output, in bytes, of the templates that stay unchanged, not
+// counting very small ones. It never exceeds the budget argument.
 func rewrite(
 	alert, kind string, texts map[string]string, budget int, funcs texttemplate.FuncMap,
 ) (rewritten map[string]string, programs []*program, size int) {

@@ -375,10 +375,12 @@ var (
 	errFound = errors.New("found")
 )
 
-// checkNotEmpty returns errEmpty if the bucket has no tenant directory. After that, it always
-// returns errEmpty. This process may have uploaded any later objects itself, so they do not show
-// that the bucket is the expected one.
+// checkNotEmpty returns errEmpty if the bucket has no tenant directory. For a process that has used
+// a bucket before, an empty bucket may be the wrong one. Once the bucket was found empty, all later
+// calls return errEmpty too.
 func (g *Guard) checkNotEmpty(ctx context.Context) error {
+	// This process may have uploaded any later objects itself, so they do not show that the bucket
+	// is the expected one.
 	if g.empty {
 		return errEmpty
 	}

@@ -284,9 +284,10 @@ func (r *Reconciler) scanTenant(
 	r.recordResult(tenantID, t, p, err)
 }
 
-// nextScan returns when the tenant's directory in the bucket must be scanned again. The zero time
-// means in the next round of scans. The interval grows while the tenant has no new blocks. It is
-// shortened if a postponed action, such as a block deletion, becomes due earlier.
+// nextScan returns when the tenant's directory in the bucket must be scanned again, or the zero
+// time for as soon as possible. The longer the tenant has had no new blocks, the later the scan. If
+// a postponed action, such as a block deletion, is due before then, nextScan returns the time of
+// that action.
 func (r *Reconciler) nextScan(listedAt time.Time, p *plan) time.Time {
 	if p.needsRescan() {
 		return time.Time{}

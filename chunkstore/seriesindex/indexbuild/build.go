@@ -187,9 +187,9 @@ func (m *Ensurer) uploadOrKeep(ctx context.Context, key string, s block.SeriesIn
 	return nil
 }
 
-// keep reserves local disk space for a series index that could not be uploaded. It returns false if
-// the total size of such indexes would exceed Config.KeepBytes. It also returns the number of bytes
-// that were in use before the call.
+// keep reserves local disk space for a series index that could not be uploaded. The ok result is
+// false if the total size of such indexes would exceed Config.KeepBytes. The "used" result is their
+// total size in bytes before the call.
 func (m *Ensurer) keep(key string, s block.SeriesIndex) (used int64, ok bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
