@@ -132,7 +132,7 @@ func inventoryTenants(dir string) (ids []string, err error) {
 	entries, err := os.ReadDir(dir)
 	if err != nil {
 		return nil, fmt.Errorf(
-			"read the directory of inventory files (lists of each tenant's WAL segments and blocks): %w", err)
+			"failed to read the files that list each tenant's WAL segments and blocks: %w", err)
 	}
 	for _, e := range entries {
 		if id, ok := strings.CutSuffix(e.Name(), inventorySuffix); ok && tenant.ValidateID(id) == nil {

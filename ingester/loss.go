@@ -74,8 +74,8 @@ func (i *Ingester) recordLossAtStart(ctx context.Context, inst *tsdbInstance) {
 	}
 	if err != nil {
 		i.log.Error(
-			"failed to record a data loss in the tenant's block manifest, will retry; until then, queries do not "+
-				"warn about the missing samples",
+			"failed to record a data loss in the tenant's block manifest, will retry; until then, queries of "+
+				"that time range fail",
 			"tenant", inst.tenant.id, "err", err)
 	}
 }

@@ -88,8 +88,8 @@ func TestTenantQueueIsLimited(t *testing.T) {
 		w := querytest.Do(t, h, http.MethodGet, r.path, r.form)
 		require.Equal(t, http.StatusTooManyRequests, w.Code, r.path)
 		require.Equal(t, "5", w.Header().Get("Retry-After"))
-		require.JSONEq(t, `{"status":"error","errorType":"execution","error":"tenant t1 has 2 queries in the queue, `+
-			`and the limit is 2 (max_queued_queries)"}`, w.Body.String())
+		require.JSONEq(t, `{"status":"error","errorType":"execution","error":"queue is full: `+
+			`tenant t1 has 2 queries in the queue, and the limit is 2 (max_queued_queries)"}`, w.Body.String())
 	}
 	w := getFederate(t.Context(), q.Federate(), nil, "up")
 	require.Equal(t, http.StatusTooManyRequests, w.Code)

@@ -303,7 +303,7 @@ func (o *Owner) FindUnlistedBlock(ctx context.Context, tenantID string) (ulid.UL
 		return errFound
 	})
 	if err != nil && !errors.Is(err, errFound) {
-		return ulid.ULID{}, fmt.Errorf("list blocks of tenant %s, which has no manifest (block list) in the bucket: %w",
+		return ulid.ULID{}, fmt.Errorf("tenant %s has no manifest yet, and listing its blocks in the bucket failed: %w",
 			tenantID, errkind.Transient(err))
 	}
 	return found, nil
