@@ -7,9 +7,9 @@ import (
 	"github.com/duramendb/duramen/internal/health"
 )
 
-// lowSpaceFraction determines when the ingester warns about low disk space. It warns if free space
-// is less than this fraction of the volume's size above -ingester.min-free-bytes, the level at
-// which writes are rejected. By default, a large volume causes a warning when it is about 95% full.
+// lowSpaceFraction is the safety margin for the low disk space warning, as a fraction of the
+// volume's size. The ingester rejects writes when free space falls below -ingester.min-free-bytes,
+// and warns when it falls below that value plus this margin.
 const lowSpaceFraction = 0.05
 
 // CheckSpace is the health check of the data volume. It fails while writes are rejected for lack of

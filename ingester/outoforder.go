@@ -35,12 +35,11 @@ type oooSample struct {
 // Commit.
 const maxOOORounds = 3
 
-// handleOOO stores the samples of a write that the TSDB could not append in order. It runs after
-// the in-order samples are committed. A duplicate of a stored sample counts as a success. A sample
-// is rejected if a different value is stored at its timestamp.
+// handleOOO stores the out-of-order samples of a write request. It runs after the in-order samples
+// are committed. If a sample already exists at the same timestamp, the new sample counts as a
+// success if the values are equal, and is rejected otherwise.
 //
-// If the batch has InOrderOnly set, handleOOO stores only samples that are too old for the head but
-// still the newest of their series.
+// If the request has InOrderOnly set, a sample is stored only if it is the newest of its series.
 func (p *pusher) handleOOO() error {
 	// With InOrderOnly, a sample is not stored if its series has a sample at the same or a later
 	// time. It counts as a success if it equals the stored sample or is a stale marker, and is
@@ -70,9 +69,9 @@ func (p *pusher) handleOOO() error {
 	return nil
 }
 
-// resolveOOORefs looks up the storage.SeriesRef of each out-of-order sample in the write request.
-// It returns these samples, stably sorted by series and time. The result also includes the samples
-// in the retry argument, which are left from an earlier attempt.
+// resolveOOORefs returns the out-of-order samples of the write request, each with the
+// storage.SeriesRef of its series. Samples left over from an earlier attempt, passed in the "retry"
+// argument, are included. The result is stably sorted by series and time.
 func (p *pusher) resolveOOORefs(retry []oooSample) ([]oooSample, error) {
 	index, err := p.instance.db.Head().Index()
 	if err != nil {

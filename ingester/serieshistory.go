@@ -99,8 +99,8 @@ type TenantUsage struct {
 // Usage returns the number of active series and the ingestion rate of each tenant. It does not open
 // closed TSDBs, and omits tenants for which all values are zero.
 //
-// To show growth, each entry also has a past series count. The "ago" argument sets the approximate
-// age of that count, and the "since" result is the time at which it was taken.
+// To show growth, each entry also has the series count at an earlier time. The "ago" argument
+// specifies roughly how far to look back, and the "since" result is the exact time used.
 func (i *Ingester) Usage(ago time.Duration) (since time.Time, all []TenantUsage) {
 	now := i.now()
 	since, before := i.history.countsAgo(now, ago)

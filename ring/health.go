@@ -251,12 +251,12 @@ func (v *healthEvaluator) checkRoles() {
 	}
 }
 
-// locationsOf finds where a role, such as querier, is available, in order to detect single points
-// of failure. It adds unavailable instances to v.otherProblems.
+// locationsOf finds the zones in which a role, such as querier, is available, in order to detect
+// single points of failure. It adds unavailable instances to v.otherProblems.
 //
-// The "known" result is true if any ring member has the role. The "places" result has one key for
-// each zone with an available instance, and one for each available instance without a zone. The
-// value is true for a zone that also has ingesters.
+// The "known" result is true if any ring member has the role. The "places" result maps each zone
+// found to whether that zone also has ingesters. An instance without a zone gets its own entry,
+// with the value false.
 func (v *healthEvaluator) locationsOf(role Role) (known bool, places map[string]bool) {
 	// Each key is worded as the start of a health message, such as "zone a has".
 	places = map[string]bool{}

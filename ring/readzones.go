@@ -130,14 +130,14 @@ func (r *Ring) lossCleared(lost *Member) bool {
 }
 
 // LossCleared reports whether the samples that ingester m lost are available again, because the
-// ingesters in other zones have uploaded their copies to the bucket. If so, m can clear the
-// LostBefore field of its ring entry, which announces the loss. Queries make the same check, so
-// they use m's zone again even before the field is cleared.
+// ingesters in other zones have uploaded their copies to the bucket. An ingester announces a loss
+// in the LostBefore field of its ring entry, and may reset that field once LossCleared returns
+// true. Queries resume reading from m's zone without waiting for the reset.
 func (r *Ring) LossCleared(m Member) bool { return m.LostBefore > 0 && r.lossCleared(&m) }
 
-// Floor returns the time, in Unix milliseconds, before which queries must read samples from the
-// bucket. Ingesters may lack the earlier samples, because an ingester has left the ring or lost its
-// disk. If there is no such time within the last 13 hours, Floor returns math.MinInt64.
+// Floor returns the time, in Unix milliseconds, before which ingesters may lack samples because one
+// of them left the ring or lost its disk. Queries must read earlier samples from the bucket. Floor
+// returns math.MinInt64 if no such gap affects the last 13 hours.
 func (r *Ring) Floor(now time.Time) int64 {
 	floor, since := int64(math.MinInt64), now.Add(-floorRetention).UnixMilli()
 	for i := range r.entries {

@@ -156,9 +156,9 @@ func (g *group) runnableEvalTime(i int, s *scan) (evalTime time.Time, ok bool) {
 	return evalTime, !t.throttled || !g.throttling
 }
 
-// nextEvalTime returns the next evaluation time of the rule t, and the wall-clock time at which
-// that evaluation may start. It first skips the evaluations that are too old, and records them as
-// missed.
+// nextEvalTime returns the timestamp of the next evaluation of rule t (evalTime), and the
+// wall-clock time at which that evaluation may start (due). If the rule has fallen too far behind
+// its schedule, nextEvalTime skips the oldest pending evaluations and records them as missed.
 func (g *group) nextEvalTime(t *task, s *scan) (evalTime, due time.Time) {
 	if g.definition.deleted {
 		// A renamed group may continue the series within two intervals. The stale markers are then dropped.

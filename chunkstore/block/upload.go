@@ -262,9 +262,9 @@ func (c *CountingReader) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// ensureSeriesIndex builds the block's series index unless the bucket already has a valid one. It
-// returns a file that the caller must upload and close, or nil if there is nothing to upload. A
-// corrupt TSDB index is an error.
+// ensureSeriesIndex builds the block's series index (duramen.idx) from its TSDB index, unless the
+// bucket already has a valid one. It returns a file that the caller must upload and close, or nil
+// if there is nothing to upload. It returns an error if the TSDB index is corrupt.
 func (u *upload) ensureSeriesIndex(ctx context.Context) (_ *os.File, err error) {
 	b, segments := u.meta.ManifestBlock(0), u.meta.segments()
 	u.seriesIndex, _, err = OpenSeriesIndex(ctx, u.bkt, u.tenant, b, segments)

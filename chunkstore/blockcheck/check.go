@@ -217,9 +217,9 @@ func (c *checker) checkMeta() error {
 	return nil
 }
 
-// checkULIDs checks that meta.json has the block's ULID and that all source ULIDs are in canonical
-// form. The ULID decoder accepts invalid characters, which other programs may interpret
-// differently.
+// checkULIDs checks that the ULID in meta.json is the block's own, and that the ULIDs of its source
+// blocks are in canonical form. It examines the raw text, because the default ULID decoder accepts
+// invalid characters that other programs may interpret differently.
 func (c *checker) checkULIDs(meta []byte) {
 	var text struct {
 		ULID       string

@@ -144,8 +144,8 @@ func (r *Ranges) fromDisk(obj Object, spans []Span, refetch bool) (into []region
 }
 
 // fill copies an object's bytes from the disk cache into the given buffers. It returns the byte
-// ranges that are not cached. If refetch is true, it evicts the requested ranges and returns all of
-// them as not cached.
+// ranges that were not cached, which the caller must download. If refetch is true, fill instead
+// evicts the requested ranges from the cache, so that all of them must be downloaded.
 func (r *Ranges) fill(obj Object, into []region, refetch bool, progress func()) (missing []part) {
 	disk := r.disk.reader(obj)
 	defer disk.close()

@@ -203,11 +203,11 @@ func (o *Owner) readOnce(ctx context.Context, tenantID string, version uint64) (
 	return m, nil
 }
 
-// readSources returns an earlier version of the manifest m (a tenant's list of blocks). To save
-// space, m omits the Block.Sources fields that version sourcesIn already has, so the caller must
-// copy them from the result. readSources uses a cached version if possible, and otherwise reads
-// version sourcesIn from the bucket.
+// readSources returns an earlier version of the manifest m (a tenant's list of blocks), from which
+// the caller can fill in m's missing Block.Sources fields. To save space, a stored manifest omits
+// these fields if an earlier version has them. sourcesIn is the number of that version.
 func (o *Owner) readSources(ctx context.Context, m *Manifest, sourcesIn uint64) (*Manifest, error) {
+	// A cached version between sourcesIn and m serves equally well, and saves a bucket request.
 	if known := o.Known(m.Tenant); known != nil && sourcesIn <= known.Version && known.Version < m.Version {
 		return known, nil
 	}

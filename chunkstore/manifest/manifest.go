@@ -26,10 +26,10 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// Prefixes of Block.Writer, which identify the Duramen component that wrote a block.
+// These prefixes of Block.Writer identify the Duramen component that wrote a block.
 //
-// The prefix helps to recognize the output of an unfinished compaction: a block that was written by
-// a compactor but is not in the tenant's manifest (its list of blocks).
+// They help to recognize the output of an unfinished compaction. Such a block has the compactor
+// prefix, but is not in the tenant's manifest (its list of blocks).
 const (
 	IngesterWriter  = "ingester/"
 	CompactorWriter = "compactor/"

@@ -346,8 +346,8 @@ func (b *blockSelection) spanBytes() int64 {
 }
 
 // cursor gives a query access to its matching series in one block. The block's index stores series
-// in batches, called pages. Pages normally stay in memory after the series were selected. The
-// cursor rereads any page that did not fit.
+// in batches, called pages. The query normally keeps the matching pages in memory. If there was not
+// enough memory for a page, the cursor reads that page again.
 type cursor struct {
 	b *blockSelection
 	// loaded holds the decoded pages for b.picked[from:from+len(loaded)].

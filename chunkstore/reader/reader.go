@@ -119,9 +119,9 @@ func (v *querier) LabelNames(
 	return names, nil, err
 }
 
-// Select returns the merged series of all blocks with the chunks that overlap the time range.
-// Chunks are not trimmed to the range. ctx also applies to iterating over the result. The time
-// range in hints is that of the whole query, so Select narrows it to the querier's range.
+// Select returns the matching series, merged across all blocks. It includes every chunk that
+// overlaps both the querier's time range and the range in hints. Chunks are not trimmed, so they
+// may contain samples outside these ranges. ctx also applies to iterating over the result.
 func (v *querier) Select(
 	ctx context.Context, _ bool, hints *storage.SelectHints, matchers ...*labels.Matcher,
 ) storage.ChunkSeriesSet {

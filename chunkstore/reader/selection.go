@@ -379,8 +379,8 @@ func (s *session) checkLimits(series, bytes int64) error {
 }
 
 // checkEstimate rejects a query early if it is certain to exceed the tenant's limit on series or
-// chunk bytes. It reads no series, only the table of contents of each block's series index. The
-// check applies only if all matchers are on __name__.
+// chunk bytes. It uses the per-metric totals in each block's index, so it needs to read no series.
+// These totals apply only to queries that select by metric name alone.
 func (sel *selection) checkEstimate() error {
 	if sel.hints.ShardCount > 0 || sel.hints.Limit > 0 {
 		return nil

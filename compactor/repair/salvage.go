@@ -246,9 +246,9 @@ func decodeSeries(content []byte, symbols []string) (s series, ok bool) {
 	return s, ok && len(d.B) == 0 && !s.lset.IsEmpty()
 }
 
-// fromSeriesIndex yields, in label order, the series that are still readable in the block's series
-// index (duramen.idx), a second index beside the TSDB index. It skips corrupt parts of that file.
-// It yields nothing if the TSDB index is intact.
+// fromSeriesIndex recovers the series of a block whose TSDB index is corrupt. It reads them from
+// the block's second index (duramen.idx), skips any corrupt parts of that file, and yields the
+// series in label order. If the TSDB index is intact, no recovery is needed and it yields nothing.
 func (b *salvager) fromSeriesIndex(yield func(series, error) bool) {
 	if b.indexIntact {
 		return

@@ -17,9 +17,9 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
-// MaxBody is the size in bytes of the largest request body that can be decoded. It is half the
-// range of the 32-bit offsets that point into the body's buffer, because decoding may copy labels
-// and so double the size of that buffer.
+// MaxBody is the size in bytes of the largest request body that can be decoded. The decoder
+// addresses its buffer with 32-bit offsets, which cover 4 GiB. Decoding may copy labels and thereby
+// double the buffer, so the body is limited to 2 GiB.
 const MaxBody = math.MaxInt32
 
 // These constants estimate the bytes of memory used by each element of a decoded write request,

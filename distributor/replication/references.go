@@ -113,9 +113,9 @@ func (t *seriesCache) updateRefs(s *subrequest, res *ingesterapi.PushResult) {
 	}
 }
 
-// dropCreated removes the entries that a failed write added to the Replicator's series cache. The
-// caller can use an entry only if it knows the entry's ID, and a failed write returns no IDs.
-// Without this cleanup, each retry would leave more unusable entries behind.
+// dropCreated removes the entries that a failed write added to the Replicator's series cache.
+// Entries are looked up by numeric IDs, which only a successful write returns, so these entries
+// could never be used. Without this cleanup, each retry would leave more of them behind.
 func (p *push) dropCreated() {
 	if len(p.created) == 0 {
 		return

@@ -304,15 +304,16 @@ type rejectionKey struct {
 
 // fillResultBySample decides for each sample of one series whether a quorum of replicas stored or
 // rejected it, and adds the outcome to res. It is the slow path of fillResult, used if a replica
-// rejected some of the samples. A sample that is counted as stored stays stored, whatever the
-// remaining replicas respond.
+// rejected some of the samples.
 //
-// The indexes argument maps a series and a rejection reason to a position in res.Rejected.
+// The "indexes" argument maps a series and a rejection reason to a position in res.Rejected.
 func (l *tracker) fillResultBySample(
 	it *item, b *ingesterapi.Batch, res *ingesterapi.PushResult, indexes map[rejectionKey]int,
 ) (err error) {
 	l.forEachSample(it, func(sample int32, stored, rejected int, r *rejection) {
 		replicas := int(it.replicas)
+		// Once a quorum has stored a sample, responses from the remaining replicas cannot change
+		// that.
 		switch ring.QuorumOutcome(stored, rejected, replicas-stored-rejected, 0, replicas, l.quorum) {
 		case ring.Stored:
 			if sample >= 0 {

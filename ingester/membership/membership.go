@@ -156,13 +156,13 @@ func (m *Membership) tick(ctx context.Context) {
 	}
 }
 
-// flushAll compacts the ingester's samples into blocks and uploads the blocks. It saves any error
-// for the Status method to report. If ctx is done by the end of the flush, flushAll ignores the
-// outcome and returns the previously saved error, which may be nil.
+// flushAll compacts the ingester's samples into blocks and uploads the blocks. It returns the
+// error, if any, and saves it for the Status method to report.
 func (m *Membership) flushAll(ctx context.Context) error {
 	err := m.ingester.FlushAll(ctx)
 	m.mtx.Lock()
 	defer m.mtx.Unlock()
+	// An interrupted flush has no meaningful outcome, so keep and return the previous result.
 	if ctx.Err() != nil {
 		return m.lastErr
 	}

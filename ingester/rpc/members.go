@@ -76,9 +76,9 @@ const (
 	forgottenSeparator = '\n'
 )
 
-// forgottenFrame encodes a message for the gRPC write stream that lists the members that were
-// removed from the ring. The message has the format of a write response, with a sequence number
-// that no write request uses.
+// forgottenFrame encodes a message that lists the IDs of members that were removed from the ring.
+// The ingester sends it on the same gRPC stream as its responses to writes. To be distinguishable
+// from these, it carries a sequence number that no write request uses.
 func forgottenFrame(ids []string) rpcframe.Frame {
 	frame := rpcframe.AppendText(binary.AppendUvarint(nil, math.MaxUint64), forgottenKind)
 	return append(frame, strings.Join(ids, string(forgottenSeparator))...)

@@ -71,8 +71,8 @@ func linkTree(from, to string) error {
 }
 
 // loadBackups returns the corruption that earlier WAL repairs found. Each repair leaves a backup of
-// the WAL in dir, with a report that loadBackups reads. As a side effect, it deletes backups that
-// have no report, unless they contain segments that the WAL has lost.
+// the WAL in dir, with a report that loadBackups reads. It also deletes unneeded backups that
+// remain from an interrupted start.
 func loadBackups(dir string) (out []Corruption, err error) {
 	entries, err := os.ReadDir(dir)
 	if err != nil {
@@ -116,8 +116,8 @@ func loadBackups(dir string) (out []Corruption, err error) {
 }
 
 // findDeletedSegments looks for WAL segments that exist in the backup directory but are missing
-// from dir. It returns at most two: the first missing segment of the regular WAL, and that of the
-// out-of-order WAL.
+// from dir. It checks both the regular WAL and the out-of-order WAL, and returns only the first
+// missing segment of each.
 func findDeletedSegments(dir, backup string) (lost []Corruption, err error) {
 	for _, log := range []string{DirName, wlog.WblDirName} {
 		numbers, err := SegmentNumbers(filepath.Join(backup, log))

@@ -89,20 +89,19 @@ func (t *tenantLogs) rewrite(path string) error {
 	return os.RemoveAll(tmp)
 }
 
-// reserveRefs prevents Prometheus from reusing the reference of a series whose series record was
-// lost from the WAL. inHeadChunks is the highest reference in the head chunk files.
-//
-// A power failure can destroy a series record but leave samples or head chunks that refer to it.
-// Prometheus would assign the same reference to a new series, and the next replay would add the old
-// samples to that series. To prevent this, reserveRefs writes a placeholder series to the WAL whose
-// reference is above all used references. The placeholder has no samples, so the head drops it
-// after the replay.
+// reserveRefs prevents Prometheus from reusing the reference (numeric ID) of a series whose series
+// record was lost from the WAL, for example in a power failure. Otherwise, the next replay would
+// add the surviving samples of that series to an unrelated new series. inHeadChunks is the highest
+// reference in the head chunk files.
 func (t *tenantLogs) reserveRefs(inHeadChunks uint64) error {
 	used := max(t.refs.used, inHeadChunks)
 	if used <= t.refs.defined {
 		return nil
 	}
 
+	// Write a placeholder series whose reference is above all used references, so that Prometheus
+	// assigns only higher ones. The placeholder has no samples, so the head drops it after the
+	// replay.
 	dir := filepath.Join(t.dir, DirName)
 	w, err := wlog.NewSize(slog.New(slog.DiscardHandler), nil, dir, wlog.DefaultSegmentSize, compression.None)
 	if err != nil {

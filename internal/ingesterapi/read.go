@@ -79,12 +79,12 @@ func StoredFrom(interval int64) int64 { return interval << storedBits }
 
 const storedBits = 18
 
-// Fits reports whether an ingester still has all samples that a query starting at mint needs from
-// it. A query reads older samples from a fixed list of blocks (the pinned argument), and newer
-// samples from ingesters.
+// Fits reports whether an ingester still has the samples that a query expects from it. The query
+// starts at mint. It reads samples before the time pinned.Cut from a snapshot of the tenant's block
+// list, and expects all later samples from ingesters.
 //
 // If Fits returns false, the result could have a gap. The query must then be retried with a newer
-// list of blocks, and must read more of its time range from blocks.
+// block list, and must read more of its time range from blocks.
 func (h Coverage) Fits(pinned PinnedManifest, mint int64) bool {
 	if mint >= pinned.Cut {
 		return h.Floor <= mint

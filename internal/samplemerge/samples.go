@@ -186,8 +186,8 @@ func (it *runIterator) AtFloatHistogram(reuse *histogram.FloatHistogram) (int64,
 }
 
 // hintUnreliable reports whether the counter reset hint of the histogram at t must be treated as
-// unknown. The hint of a chunk's first sample refers to the previous sample in the chunk's source.
-// After a merge or a deletion, a different sample may precede it.
+// unknown. A hint is only valid relative to the sample that originally preceded the histogram. At
+// the start of a chunk, a merge or a deletion may have changed which sample comes before it.
 func (it *runIterator) hintUnreliable(t int64, hint histogram.CounterResetHint) bool {
 	r := &it.runs[it.next-1]
 	return t == r.MinTime && (hint == histogram.NotCounterReset || hint == histogram.CounterReset && !r.follows)

@@ -97,10 +97,10 @@ const (
 	ChunksLater
 )
 
-// command is a control message from the client to the server during a series query. In the first
-// command, the Chunks field selects when the server sends chunk data. With the mode ChunksLater,
-// further commands make the server seek to the chunks of a particular series. The Set and Series
-// fields identify that series.
+// command is a control message from the client to the server during a series query. The first
+// command uses the Chunks field to select when the server sends chunk data. If it selects
+// ChunksLater, the client can send further commands to skip to the chunks of one series, identified
+// by the Set and Series fields.
 type command struct {
 	Chunks ChunkMode `json:"chunks,omitempty"`
 	Set    int       `json:"set,omitempty"`

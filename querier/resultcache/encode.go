@@ -65,10 +65,10 @@ func EncodePoints(matrix promql.Matrix, old *Result) [][]byte {
 	return texts
 }
 
-// reuseText reuses the JSON encoding of a cached result, so that unchanged points need not be
-// encoded again. The old argument holds the cached points, and the text argument holds their JSON.
-// It returns the JSON for the unchanged points at the start of the new result, and the points that
-// still need encoding.
+// reuseText avoids encoding points as JSON again if they are unchanged since a cached result. The
+// "old" argument holds the cached points, and "text" holds their JSON. The first result is the part
+// of that JSON that covers the leading unchanged points. The "rest" result holds the remaining
+// points, which the caller must encode.
 func reuseText(points, old []promql.FPoint, text []byte) (_ []byte, rest []promql.FPoint) {
 	skipped, _ := slices.BinarySearchFunc(old, points[0], func(a, b promql.FPoint) int { return cmp.Compare(a.T, b.T) })
 	old = old[skipped:]

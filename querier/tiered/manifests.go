@@ -138,9 +138,9 @@ func (v *manifestTracker) cut(tenantID string, stable bool) (cut int64, departur
 	return cut, v.departures, since
 }
 
-// recordCoverage records that some samples have moved from the ingesters to the bucket, because
-// ingesters deleted local blocks or left the ring. Later queries then refresh the tenant's manifest
-// (its list of blocks) to find these samples.
+// recordCoverage records the ingesters' report of which samples they still hold. If they hold fewer
+// than before, because they deleted local blocks or left the ring, later queries reload the
+// tenant's manifest (its list of blocks) to find the other samples in the bucket.
 func (v *manifestTracker) recordCoverage(tenantID string, coverage ingesterapi.Coverage) {
 	now := v.nextSequence()
 	v.update(tenantID, func(k *manifestState) {

@@ -126,10 +126,14 @@ func checkReachable(address string, gossip net.IP) error {
 		"set -memberlist.bind-address to 127.0.0.1:%s", gossip, address, defaultPort)
 }
 
-// advertisedIP returns the IP to advertise for gossip. In order of preference, this is the
-// configured address, a specific bind address, or the first private IP. It returns an error if the
-// machine has only a public IP. Without any IP it returns loopback, which suits a cluster on one
-// machine.
+// advertisedIP returns the IP address at which other members can reach this process for gossip. It
+// uses the first of these that exists:
+//   - the configured address
+//   - the bind address, unless it is a wildcard such as 0.0.0.0
+//   - the machine's first private IP.
+//
+// Failing that, it returns an error if the machine has a public IP, and the loopback address
+// otherwise.
 func advertisedIP(configured, bind string) (net.IP, error) {
 	if configured != "" {
 		host, _, err := splitAddress(configured)

@@ -144,9 +144,9 @@ func (n *Node) ServeMemberlist(w http.ResponseWriter, _ *http.Request) {
 	errkind.WriteJSON(w, http.StatusOK, n.MemberlistPage())
 }
 
-// ServeForget handles POST /ring/forget?instance=ID, which removes a dead member from the ring. The
-// parameter data-loss=accept is required unless the member's samples are proven to be in the
-// bucket.
+// ServeForget handles POST /ring/forget?instance=ID, which removes a dead member from the ring. If
+// the member may hold samples that were never uploaded to the bucket, the operator must confirm the
+// removal with the parameter "data-loss=accept".
 func (n *Node) ServeForget(w http.ResponseWriter, r *http.Request) {
 	id, loss := r.FormValue("instance"), r.FormValue("data-loss")
 	var err error

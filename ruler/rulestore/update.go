@@ -189,9 +189,9 @@ func (s *Store) write(ctx context.Context, old *Set, groups []Group) (*Set, erro
 	return next, nil
 }
 
-// isFollowed checks that this process's update of a tenant's rules was not lost to concurrent
-// updates. It returns true if the next stored version of the rules builds on the version that this
-// process has just written. Otherwise, it deletes the lost version and returns false.
+// isFollowed reports whether the tenant's rules that this process has just written (the "set"
+// argument) survived concurrent updates. Each update is stored as a numbered version, and it
+// survived if the next version is based on it. If not, isFollowed deletes the lost version.
 func (s *Store) isFollowed(ctx context.Context, set *Set) (bool, error) {
 	// An update can be lost if this process pauses for a long time before it writes version N.
 	// Meanwhile, another process may write its own version N, write newer versions, and delete

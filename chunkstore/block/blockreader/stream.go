@@ -102,9 +102,9 @@ func (f *File) At(off, n int64) ([]byte, error) {
 // UpTo returns up to n bytes at offset off, stopping at offset limit.
 func (f *File) UpTo(off, n, limit int64) ([]byte, error) { return f.At(off, max(0, min(n, limit-off))) }
 
-// move returns n bytes of f at offset off, and is the slow path of File.At for bytes that are not
-// buffered. Normally it advances the stream's buffer to that offset. Bytes that lie before the
-// buffer or do not fit into it are read with a separate request.
+// move returns n bytes of f at offset off. It is the slow path of File.At, used if the bytes are
+// not in the stream's buffer. It normally refills the buffer from that offset. For a backward read,
+// or one that is too large for the buffer, it sends a separate request instead.
 func (s *Stream) move(f *File, off, n int64) ([]byte, error) {
 	switch c := s.current; {
 	case off < 0 || n < 0 || n > f.Size-off:

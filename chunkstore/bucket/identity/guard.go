@@ -335,9 +335,9 @@ func (g *Guard) clusterID() (id, by string) {
 // create stores a new random ID in the bucket, so that the bucket can be recognized later, and
 // returns the ID. It does nothing unless Config.Create is set.
 //
-// If the operator is switching buckets (the "replacing" argument), a failed write is returned as an
-// error. Otherwise create logs a warning and returns "", and the bucket is used without an ID until
-// a later attempt succeeds.
+// If storing the ID fails, create normally logs a warning and returns "", and the bucket is used
+// without an ID for now. It returns the error only if the "replacing" argument is true, which means
+// that the operator is switching to another bucket.
 func (g *Guard) create(ctx context.Context, replacing bool) (string, error) {
 	if !g.cfg.Create {
 		return "", nil

@@ -8,13 +8,11 @@ import (
 	"github.com/duramendb/duramen/chunkstore/tenantdeletion"
 )
 
-// scanDeletedTenant performs the next step of a tenant's deletion, if one was requested. It also
-// keeps the deletion marker in the bucket consistent with the tenant's manifest (its list of
-// blocks). The caller must hold t.mu.
+// scanDeletedTenant performs the next step of a tenant's deletion, if one was requested. The caller
+// must hold t.mu.
 //
-// It returns true while the tenant is being deleted. The caller must then skip its regular cleanup,
-// because the data must stay intact during the deletion's grace period. After that period, the
-// deletion itself removes all data.
+// The result is true while the deletion is in progress. The caller must then skip its regular
+// cleanup of the tenant, because the data must stay intact until the deletion's grace period ends.
 func (r *Reconciler) scanDeletedTenant(
 	ctx context.Context, tenantID string, t *tenantState, now scanTime, marks map[string]tenantdeletion.Mark,
 ) (bool, error) {
@@ -23,6 +21,7 @@ func (r *Reconciler) scanDeletedTenant(
 		return false, nil //nolint:nilerr // The regular scan hits the same error and reports it.
 	}
 
+	// A deletion is recorded both in the manifest and in a marker object. Keep the two consistent.
 	mark, marked := marks[tenantID]
 	pending := marked && !mark.Finished() // A finished mark refers to data that is already deleted.
 	if pending || m != nil && m.Deleting() {
