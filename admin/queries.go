@@ -13,9 +13,9 @@ import (
 	"github.com/duramendb/duramen/ring/memberrpc"
 )
 
-// RPC methods that list and stop the queries of other queriers and rulers. The "id" parameter
-// restricts a call to the running queries with that ID. stopQueriesMethod returns the number of
-// stopped queries.
+// These RPC methods list and stop the queries of other queriers and rulers. A call can include an
+// "id" parameter to select only the running queries with that ID. stopQueriesMethod returns the
+// number of stopped queries.
 const (
 	runningQueriesMethod memberrpc.Method[[]activity.Running] = "running-queries"
 	topQueriesMethod     memberrpc.Method[[]activity.Heavy]   = "heavy-queries"

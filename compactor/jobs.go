@@ -365,12 +365,12 @@ func (c *Compactor) swap(ctx context.Context, tenantID string, change manifest.C
 // checkOutputs verifies that a compaction's output blocks are still in the bucket. It runs before
 // they are added to the tenant's manifest (its list of blocks).
 //
-// A periodic cleanup deletes old blocks that are not in the manifest, so the outputs can disappear
-// while the machine is suspended. Blocks younger than sweptAfter are safe from the cleanup and are
-// not checked.
+// A periodic cleanup deletes old blocks that are not in the manifest. If the compaction was delayed
+// for a long time, for example by a suspended machine, the cleanup may have deleted its outputs.
 func (c *Compactor) checkOutputs(ctx context.Context, tenantID string, outputs []manifest.Block) error {
 	for i := range outputs {
 		id := outputs[i].ULID
+		// Recent blocks are safe from the cleanup.
 		if c.now().Sub(ulid.Time(id.Time())) < sweptAfter {
 			continue
 		}

@@ -174,13 +174,12 @@ type Clock interface {
 	Observe(name string, remote, now time.Time, sample bool)
 }
 
-// SetClock keeps the distributor from discarding valid samples when its own clock is wrong. Samples
-// too far in the future are rejected permanently only if c trusts the local clock. Otherwise the
-// client gets a retryable error. If "clustered" is true, another ring member must also have
-// confirmed the local clock.
+// SetClock installs c, which detects whether the local clock is wrong. The distributor passes
+// sample timestamps to c for that purpose. SetClock must be called before the first write request.
 //
-// The distributor passes sample timestamps to c to help it detect clock skew. SetClock must be
-// called before the first request.
+// Samples too far in the future are rejected permanently only if the local clock is trusted.
+// Otherwise the client gets a retryable error. If the "clustered" argument is true, the clock is
+// trusted only after another ring member has confirmed it.
 func (d *Distributor) SetClock(c Clock, clustered bool) { d.clock, d.clustered = c, clustered }
 
 // observeClientClock helps to detect that the local clock is wrong. It passes the timestamp of the

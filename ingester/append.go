@@ -445,12 +445,11 @@ func (p *pusher) handleAppendError(at sampleIndex, err error) error {
 	return nil
 }
 
-// commit commits the open appender and counts its samples as stored, unless Prometheus dropped some
-// of them.
+// commit commits the open appender and counts its samples as stored.
 //
-// Prometheus' Commit can drop samples that Append has accepted, without reporting which. In that
-// case, commit queues all of the samples for the out-of-order path, handleOOO, which checks
-// individually whether each was stored.
+// Prometheus' Commit can drop samples that Append has accepted, without reporting which. If it
+// drops any, commit counts none as stored. Instead, it queues all of the samples for handleOOO,
+// which checks each sample individually.
 func (p *pusher) commit() error {
 	if p.app == nil {
 		return nil

@@ -113,10 +113,10 @@ func (inst *tsdbInstance) flushAndClose(ctx context.Context) error {
 	return inst.tenant.discardWAL()
 }
 
-// markOutOfOrder marks every block in dir that ends after the given timestamp as an out-of-order
-// block. Prometheus rejects in-order samples that are older than the end of its newest block, but
-// ignores out-of-order blocks in this check. After the marking, blocks with future timestamps
-// therefore no longer cause current samples to be rejected.
+// markOutOfOrder keeps blocks with future timestamps from causing current samples to be rejected.
+// It flags every block in dir that ends after the "from" timestamp as an out-of-order block.
+// Prometheus rejects in-order samples that are older than the end of its newest block, but ignores
+// flagged blocks in that check.
 func markOutOfOrder(dir string, from int64) error {
 	blocks, err := recovery.BlockDirs(dir)
 	if err != nil {

@@ -53,9 +53,9 @@ func discardWALDirs(dir string) error {
 	return fsutil.SyncDir(dir)
 }
 
-// createWALDir creates the tenant's WAL directory, whose presence makes the ingester open the
-// tenant's TSDB at startup. If the TSDB was previously closed for being idle, createWALDir also
-// deletes the discarded WAL and the legacy "idle" marker file.
+// createWALDir creates a tenant's WAL directory. While that directory exists, the ingester opens
+// the tenant's TSDB at startup. createWALDir also deletes any leftovers from closing the TSDB when
+// it was idle: the previous WAL and the legacy "idle" marker file.
 func createWALDir(dir string) error {
 	if err := fsutil.Remove(filepath.Join(dir, "idle")); err != nil {
 		return err

@@ -123,12 +123,13 @@ func (i *Ingester) planRead(ctx context.Context, tenantID string, pinned ingeste
 	return inst, from, held, nil
 }
 
-// lowestUnlisted returns the timestamp of the oldest local sample that a query may not find in the
-// bucket. The query sees only the blocks listed in the given version of the tenant's manifest, so
-// it needs this ingester for the head and for blocks that were added later.
+// lowestUnlisted returns the timestamp of the oldest sample that a query must read from this
+// ingester rather than from the bucket. The "version" argument identifies the revision of the
+// tenant's manifest (its list of blocks) that the query uses. The query needs this ingester for the
+// head, and for local blocks that are not in that revision.
 //
-// The caller must open its querier after this call, so that a concurrent head compaction cannot
-// hide samples.
+// The caller must open the TSDB querier after this call, so that a concurrent head compaction
+// cannot hide samples.
 func (inst *tsdbInstance) lowestUnlisted(version uint64) int64 {
 	// Read the head before the blocks, because a concurrent head compaction loads the new block
 	// before it truncates the head. The querier, which is opened afterwards, finds the samples in

@@ -133,9 +133,10 @@ func (i *Ingester) FlushAll(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// LeaveFloor returns the time before which queries must read from the bucket once this ingester has
-// left the ring. It is just after the ingester's newest sample, or the current time if that is
-// later, in Unix milliseconds. Samples far in the future are normally ignored.
+// LeaveFloor returns the time, in Unix milliseconds, before which queries must read from the bucket
+// once this ingester has left the ring. The result is the later of the current time and the
+// millisecond after the ingester's newest sample. Samples far in the future are ignored unless
+// clock skew is suspected.
 func (i *Ingester) LeaveFloor() int64 {
 	now := i.now()
 	end, trusted := now.UnixMilli(), i.cfg.ClockCheck.Trusts(now)

@@ -210,7 +210,7 @@ func (o *outageTracker) skipPoll() bool {
 
 // update records the write outages (periods in which samples could not be ingested) that the
 // distributors have reported. It returns true if rule evaluations may have to wait because of an
-// outage. The now argument is the time at which the reports were requested.
+// outage. The "now" argument is the time at which the reports were requested.
 func (o *outageTracker) update(now time.Time, reports []writestatus.Report) (waiting bool) {
 	var uptime time.Duration
 	for _, report := range reports {
@@ -242,16 +242,17 @@ func (o *outageTracker) update(now time.Time, reports []writestatus.Report) (wai
 	return waiting
 }
 
-// updateUptime detects and records a write outage in which all distributors were down. The caller
-// polls the distributors and passes the longest uptime among them. If even that distributor came up
-// after the last successful poll, the time in between counts as an outage for all tenants. The
-// caller must hold o.mu.
+// updateUptime detects and records a period in which all distributors were down. The "uptime"
+// argument is the longest uptime among the distributors, or 0 if none is up. The "out" result is
+// valid only if "detected" is true. The caller must hold o.mu.
 func (o *outageTracker) updateUptime(now time.Time, uptime time.Duration) (out outage, detected bool) {
 	o.all = dropExpired(o.all, now)
 	if o.down = uptime == 0; o.down {
 		return outage{}, false
 	}
 
+	// If all distributors came up after the last successful poll, the time in between counts as an
+	// outage for all tenants.
 	out = outage{o.confirmed, now.Add(-uptime)}
 	o.confirmed, o.polled = now, true
 	if detected = !out.start.IsZero() && out.end.After(out.start); detected {

@@ -125,8 +125,8 @@ func (b *Filesystem) Close() error {
 func (b *Filesystem) Name() string { return "filesystem " + b.dir }
 
 // Check returns an error if the bucket directory was removed or replaced since it was opened. Every
-// operation calls Check first. Otherwise, the open handle of a deleted directory would look like an
-// empty bucket. Blocks uploaded to it would be lost once their other copies are deleted.
+// operation calls Check first. Without the check, a deleted directory would look like an empty
+// bucket, and blocks uploaded to it could be lost.
 func (b *Filesystem) Check() error {
 	opened, err := b.root.Stat(".")
 	if err != nil {

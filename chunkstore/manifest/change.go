@@ -323,10 +323,10 @@ func (e *changeEdit) write(d *draft, gone []Block) {
 	}
 }
 
-// recordRemoved records the removal of a block in d.next, the next version of the tenant's manifest
-// (its list of blocks), and in the lookup table k. A block is recorded only once, but a later call
-// can add that its samples were deleted too (r.Dropped). The caller must have cloned
-// d.next.Removed.
+// recordRemoved adds r to the list of removed blocks in the draft of the tenant's next manifest,
+// and to the lookup table k. If the block is already listed, recordRemoved only records whether its
+// samples have now been deleted too (r.Dropped). The caller must have cloned d.next.Removed,
+// because the slice is modified in place.
 func (d *draft) recordRemoved(r RemovedBlock, k *blockIndex) {
 	wasDropped, remembered := k.removed[r.ULID]
 	if !remembered {

@@ -16,9 +16,10 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// formatVersion is the manifest format that Encode writes. Decode reads all formats from
-// oldestFormat to formatVersion. Every new field requires a new format, because an older release
-// would silently drop the field when it writes the next manifest version.
+// These constants identify the file formats of the manifest (a tenant's list of blocks). Encode
+// writes formatVersion, and Decode reads all formats from oldestFormat to formatVersion. Increase
+// formatVersion for every new field. Otherwise, an older release would silently drop the field when
+// it updates the manifest.
 const (
 	formatVersion = 5
 	oldestFormat  = 1

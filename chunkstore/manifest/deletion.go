@@ -186,11 +186,12 @@ func (o *Owner) Delete(ctx context.Context, tenantID string, d Deletion) (Deleti
 	return recorded, nil
 }
 
-// ForgetDeletions removes completed series deletion requests from the tenant's manifest. Unknown
-// IDs are ignored.
+// ForgetDeletions removes completed series deletion requests from the tenant's manifest (its list
+// of blocks and deletion requests). Unknown IDs are ignored.
 //
-// It returns ErrConflict if a request still applies to one of the tenant's blocks, or was created
-// less than RememberDeletions ago. See Add for the other errors.
+// It returns ErrConflict if a request still applies to one of the tenant's blocks. It also returns
+// ErrConflict if a request is younger than the RememberDeletions period, because an affected block
+// may still be uploaded late. See Owner.Add for the other errors.
 func (o *Owner) ForgetDeletions(ctx context.Context, tenantID string, ids ...uint64) error {
 	if len(ids) == 0 {
 		return nil

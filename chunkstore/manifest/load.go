@@ -108,10 +108,10 @@ func (o *Owner) canProbe(c *tenantState) bool {
 	return c.current.Load() != nil && !c.confirmed.IsZero() && age >= 0 && age <= maxCachedAge
 }
 
-// follow returns the newest version of a tenant's manifest (its list of blocks), and caches it. It
-// finds that version by reading the versions after m one by one. The "began" argument must be the
-// time at which the lookup started, because the cached copy is marked as up to date as of that
-// time.
+// follow finds and caches the newest version of a tenant's manifest (its list of blocks). Versions
+// are numbered consecutively, so follow reads the versions after m until the next one does not
+// exist. The cached copy counts as up to date as of the "began" argument, which must be the start
+// time of the lookup.
 func (o *Owner) follow(ctx context.Context, c *tenantState, m *Manifest, began time.Time) (*Manifest, error) {
 	c.current.Store(m)
 	for {
@@ -145,9 +145,9 @@ func (o *Owner) invalidateIfCorrupt(c *tenantState, err error) error {
 	return err
 }
 
-// ReadVersion reads a specific manifest version from the bucket, even if newer versions exist. The
-// error wraps bucket.ErrNotFound if the version does not exist, and is of kind Corrupt if the
-// version is corrupt.
+// ReadVersion reads an exact version of a tenant's manifest (its list of blocks) from the bucket.
+// Each change to the manifest is stored as a new, numbered version. If the version does not exist,
+// the error wraps bucket.ErrNotFound. If it is corrupt, the error is classified as errkind.Corrupt.
 func (o *Owner) ReadVersion(ctx context.Context, tenantID string, version uint64) (*Manifest, error) {
 	m, err := o.read(ctx, tenantID, version)
 	if err != nil {

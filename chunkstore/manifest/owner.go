@@ -78,9 +78,9 @@ func (o *Owner) notifyChange(m *Manifest) {
 	}
 }
 
-// NoteVersion records that another process has written the given version of a tenant's manifest
-// (its list of blocks). NewestVersion then returns at least that version. NoteVersion does nothing
-// if the manifest is not cached.
+// NoteVersion records that another process has updated a tenant's manifest (its list of blocks) to
+// the given version number. Later calls to NewestVersion return at least that number. NoteVersion
+// does nothing if the manifest is not cached.
 func (o *Owner) NoteVersion(tenantID string, version uint64) {
 	if c := o.loaded(tenantID); c != nil {
 		for old := c.announced.Load(); old < version && !c.announced.CompareAndSwap(old, version); {

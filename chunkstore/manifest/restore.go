@@ -15,11 +15,12 @@ import (
 // check. Restore classifies the error as errkind.Invalid.
 var ErrReadable = errors.New("the tenant's block list is not corrupt: the newest manifest version is readable")
 
-// Restore recovers from a corrupt manifest (a tenant's list of blocks) by writing m as the newest
-// version. If the current version is not corrupt, Restore returns ErrReadable unless the force
-// argument is true. If another writer updates the manifest concurrently, Restore fails.
+// Restore replaces a tenant's corrupt manifest (its list of blocks) with m. If the existing
+// manifest is not corrupt, Restore returns ErrReadable, unless the "force" argument is true.
+// Restore fails if another writer updates the manifest concurrently.
 //
-// A block whose AddedVersion is unset or higher than the new version is recorded as newly added.
+// The manifest is written under a new version number. That number also becomes the AddedVersion of
+// each block whose AddedVersion is unset or higher.
 func (o *Owner) Restore(ctx context.Context, tenantID string, m Manifest, force bool) (*Manifest, error) {
 	c, err := o.acquire(tenantID)
 	if err != nil {

@@ -62,9 +62,10 @@ type pickedPage struct {
 	series []uint16          // Indexes of the matching series within the page.
 }
 
-// sortedSeries holds the labels of one series while a block's series are sorted by labels. The
-// ordinals field normally has one element, the position of the series before sorting. It has
-// several if adding the block's external labels made several series identical.
+// sortedSeries is an element of the list that sorts a block's series by labels. The ordinals field
+// holds the position of the series before sorting. If several series become identical when the
+// block's external labels are added, they share one element, and ordinals holds all of their
+// positions.
 type sortedSeries struct {
 	lset     labels.Labels
 	ordinals []int
@@ -171,8 +172,7 @@ func (b *blockSelection) pickAll(ctx context.Context, numbers []int, pages []*se
 }
 
 // pickSeries finds and records the query's matching series in one page (a batch of series) of the
-// block's series index. It returns an error if the query exceeds a limit. The page stays in memory
-// for later use if the query has enough reserved memory.
+// block's series index. It returns an error if the query exceeds a limit.
 func (b *blockSelection) pickSeries(number int, page *seriesindex.Page) (err error) {
 	defer func() { err = b.pages.wrapError(err) }()
 	defer recoverDecodePanic(&err)
@@ -210,6 +210,8 @@ func (b *blockSelection) pickSeries(number int, page *seriesindex.Page) (err err
 	}
 	b.retained += kept
 
+	// Keep the page for later use if it fits into the query's memory limit for retained pages.
+	// Otherwise it must be read again.
 	if n := page.Bytes(); b.sel.pinned.Add(n) <= b.sel.maxPinned {
 		p.page = page
 	} else {

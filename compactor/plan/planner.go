@@ -272,8 +272,8 @@ type skipKey struct {
 }
 
 // skip records in the compaction plan that the given blocks will not be compacted, and why. Blocks
-// that share both the reason and the detail text are reported together. The blocking argument is
-// true if the blocks are already due for compaction, so that an operator must act.
+// with the same reason and detail text are reported together. The "blocking" argument is true if
+// the skip holds up a compaction that is already due, and therefore needs an operator's attention.
 func (p *planner) skip(reason Reason, detail string, blocking bool, blocks ...*manifest.Block) {
 	key := skipKey{reason, detail}
 	s, ok := p.skips[key]

@@ -380,10 +380,9 @@ func (p *push) addWithMissingRefs(i int32, replicas []replica) {
 	p.add(i, usable[:n], uint8(len(replicas)-n))
 }
 
-// add appends the samples of series i to the outgoing request for each of the given replicas. If
-// the numeric ID that an ingester assigned to the series is cached, it is sent in place of the
-// labels. The skipped argument is the number of failing ingesters that the caller left out of the
-// replicas slice.
+// add appends the samples of series i to the outgoing request for each ingester in the replicas
+// slice. The "skipped" argument is the number of ingesters that the caller left out of the slice
+// because they are failing.
 func (p *push) add(i int32, replicas []replica, skipped uint8) {
 	s := &p.b.Series[i]
 	f, h, x := p.b.Start(int(i))
@@ -403,6 +402,8 @@ func (p *push) add(i int32, replicas []replica, skipped uint8) {
 		n := int32(len(p.tracker.items))
 		p.tracker.items = append(p.tracker.items, it)
 		for k := range replicas {
+			// If the ingester's numeric ID for the series is cached, it is sent in place of the
+			// labels.
 			p.subrequestFor(replicas[k].member).add(n, &it, p.b, replicas[k].ref)
 		}
 	}

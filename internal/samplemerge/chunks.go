@@ -123,9 +123,8 @@ func (l *runSeries) Iterator(reuse chunks.Iterator) chunks.Iterator {
 	return encode(l, math.MinInt64, math.MaxInt64, reuse)
 }
 
-// Cost estimates how expensive the series is to read. The "sources" result is the number of input
-// series to merge. It is always 1, because this series is already merged. The "held" result is the
-// number of bytes of chunk data in memory.
+// Cost estimates how expensive the series is to read. It returns the number of input series that
+// must be merged (always 1 for this type), and the number of bytes of chunk data held in memory.
 func (l *runSeries) Cost() (sources, held int) {
 	for i := range l.runs {
 		held += l.runs[i].ChunkBytes()
@@ -300,9 +299,9 @@ func (m merger) run() Run {
 	return r
 }
 
-// identicalRun checks whether the chunks that are about to be merged can be used without merging.
-// That is the case if only one source contributes a Run, or if every contributing source has one
-// copy of the same chunk. If so, it returns that Run and true.
+// identicalRun detects when merging is unnecessary. That is the case if the pending input is a
+// single Run (a sequence of samples), or if all contributing sources supply the same single chunk.
+// It then returns that input and true.
 func (m merger) identicalRun() (r Run, same bool) {
 	found := false
 	for _, s := range m {

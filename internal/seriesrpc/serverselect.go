@@ -22,11 +22,11 @@ import (
 // errStalled is the reason for aborting a response that the client has stopped reading.
 var errStalled = errors.New("client stopped reading the response")
 
-// SendSeries streams the series sets to the client. The client chooses whether and when it receives
-// their chunks. Each set must be sorted by labels.
+// SendSeries streams the series sets to the client. The client decides whether and when the chunks
+// of each series are sent. Each set must be sorted by labels.
 //
-// If the client stops reading for Server.YieldTimeout, the optional yield callback is called. The
-// callback should free any data that the sets have prefetched.
+// If the client stops reading for Server.YieldTimeout, SendSeries calls the optional "yield"
+// callback, which should free any data that the sets have prefetched.
 func (a *ServerCall) SendSeries(ctx context.Context, opened Opened, sets []storage.ChunkSeriesSet, yield func()) error {
 	opened.Sets = len(sets)
 	if err := a.sendJSON(frameOpened, opened); err != nil {

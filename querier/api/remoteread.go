@@ -26,9 +26,9 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// maxReadRequestBytes limits the uncompressed size of a remote read request. Prometheus sends one
-// query of a few hundred bytes. A malicious request can take about 50 times its size in memory when
-// decoded.
+// maxReadRequestBytes limits the uncompressed size of a remote read request. The limit is low
+// because decoding a malicious request can take about 50 times its size in memory. A normal request
+// from Prometheus has only a few hundred bytes.
 const maxReadRequestBytes = 1 << 20
 
 // remoteRead handles the Prometheus remote read protocol.

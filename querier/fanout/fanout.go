@@ -258,10 +258,10 @@ func (f *Fanout) covers(theirs, ours uint64) bool {
 	return theirs == 0 || f.digests[theirs]
 }
 
-// syncRing exchanges ring state with the ingester m if m may know ring members that this process
-// does not. That can happen if this process was paused or cut off from gossip. The "theirs"
-// argument is a hash of the members that m knows. If the exchange fails, the error wraps
-// ingesterapi.ErrUnreachable.
+// syncRing updates the local ring from ingester m, in case this process has missed ring members
+// because it was paused or cut off from gossip. The "theirs" argument is a hash of the members that
+// m knows. If the hash shows that they are all known locally, syncRing does nothing. If the update
+// fails, the error wraps ingesterapi.ErrUnreachable.
 func (f *Fanout) syncRing(ctx context.Context, m ring.Member, theirs uint64) error {
 	if f.covers(theirs, f.rings.Ring().Digest()) {
 		return nil

@@ -66,10 +66,8 @@ type gathered[T any] struct {
 	end       func() // cancels the contexts of the responses
 }
 
-// gatherWithRetry sends a request to the ingesters of a quorum of zones, and retries for up to
-// Fanout.QuorumWait if too few zones respond. A zone normally does not count if one of its
-// ingesters lost unsynced samples in a crash. Such a zone is used only if there is no quorum
-// without it.
+// gatherWithRetry sends a request to the ingesters of a quorum of zones. If too few zones respond,
+// it retries for up to Fanout.QuorumWait.
 func gatherWithRetry[T any](ctx context.Context, f *Fanout, q request[T]) (gathered[T], error) {
 	until, backoff := time.Now().Add(f.QuorumWait), minBackoff
 	for {
@@ -79,6 +77,8 @@ func gatherWithRetry[T any](ctx context.Context, f *Fanout, q request[T]) (gathe
 			return got, err
 		}
 
+		// A zone normally does not count if one of its ingesters lost unsynced samples in a crash.
+		// Use such a zone only if there is no quorum without it.
 		if quorumErr.tailLoss && !q.tailLoss {
 			q.tailLoss = true
 			continue

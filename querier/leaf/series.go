@@ -104,9 +104,10 @@ func (e *evaluator) evaluate(b *batch) {
 	}
 }
 
-// newest evaluates an instant vector selector for one series, and fills the "row" argument with one
-// value per query step. The value is the latest sample in the step's lookback window. A step has no
-// value if that sample is a staleness marker. The result is the number of steps with a value.
+// newest evaluates an instant vector selector for one series. For each query step, it stores the
+// latest sample value within the lookback window in the "row" slice. A step has no value if the
+// window is empty or its latest sample is a staleness marker. newest returns the number of steps
+// with a value.
 func (e *evaluator) newest(row []float64) (values int, err error) {
 	l := e.leaf
 	to := l.grid.start - l.offset

@@ -244,9 +244,9 @@ func (n *Node) isSelf(address string) bool {
 	return err == nil && port == n.port && ip.IsLoopback() && (bound == "" || at.IsUnspecified() || at.IsLoopback())
 }
 
-// nodes tracks the live memberlist nodes, including this one, as a memberlist.EventDelegate.
-// Reading memberlist's own list would be a data race, because memberlist modifies a node when its
-// metadata changes. It is safe for concurrent use.
+// nodes tracks the live memberlist nodes, including the local node. It implements
+// memberlist.EventDelegate and is safe for concurrent use. Reading memberlist's own list instead
+// would be a data race, because memberlist modifies a node when the node's metadata changes.
 type nodes struct {
 	mtx    sync.Mutex // No other lock is acquired while mtx is held.
 	byName map[string]memberlist.Node

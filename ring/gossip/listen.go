@@ -174,9 +174,9 @@ func withHost(address, host string) string {
 	return address
 }
 
-// logAdapter is an io.Writer that forwards memberlist's log lines to slog. It also counts dropped
-// messages, because memberlist drops them before any delegate runs and reports this only in its
-// log. TestForeignMembersAreRejected fails if memberlist changes these log texts.
+// logAdapter is an io.Writer that forwards memberlist's log lines to slog. It also counts the
+// gossip messages that memberlist drops, because the log is the only place where memberlist reports
+// them. TestForeignMembersAreRejected fails if memberlist changes the wording of these log lines.
 type logAdapter struct {
 	log     *slog.Logger
 	metrics *metrics

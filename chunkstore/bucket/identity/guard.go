@@ -230,9 +230,10 @@ func (g *Guard) Run(ctx context.Context) error {
 	}
 }
 
-// checkDue reports whether it is time to verify the bucket's unique ID again. Verification is
-// repeated periodically while the ID is wrong, unreadable or missing. It is due immediately if
-// other cluster members report a different ID.
+// checkDue reports whether it is time to read the bucket's unique ID again, to verify that this
+// process uses the right bucket. After a successful check, another is due only if other cluster
+// members report a different ID. While the ID is wrong, unreadable or missing, checks are due
+// periodically.
 func (g *Guard) checkDue(sinceLastCheck time.Duration) bool {
 	s, failed := g.state.Load(), g.failed.Load() != nil
 	clusterID, _ := g.clusterID()

@@ -109,9 +109,9 @@ func dialer(cfg Config) func(ctx context.Context, network, address string) (net.
 	}
 }
 
-// stallConn is a net.Conn that fails if no bytes are transferred for the timeout. The HTTP
-// transport is already blocked in Read while it writes a request, so each Write also extends the
-// read deadline.
+// stallConn is a net.Conn that fails if no bytes are transferred for the duration of the timeout.
+// Each Write also extends the read deadline. Otherwise a long upload would time out, because the
+// HTTP transport already waits in Read while it writes the request.
 type stallConn struct {
 	net.Conn
 

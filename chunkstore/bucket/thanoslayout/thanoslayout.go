@@ -43,8 +43,8 @@ func inBlock(key string) bool {
 }
 
 // storedKey maps a block key such as <tenant>/<ulid>/index to <ulid>/index, because Thanos stores
-// blocks at the root of the bucket. Other keys are unchanged. The ok result is false if key already
-// has the form <ulid>/..., because the block would otherwise be visible under two keys.
+// blocks at the root of the bucket. Other keys are unchanged. An input key of the form <ulid>/...
+// is rejected (ok is false), so that a block is not accessible under two keys.
 func (b *Bucket) storedKey(key string) (_ string, ok bool) {
 	if rest, found := strings.CutPrefix(key, b.tenantPrefix); found && inBlock(rest) {
 		return rest, true

@@ -176,9 +176,8 @@ func (f *blockDir) lacksObjects(b *manifest.Block) bool {
 	return !ok || !contiguous || segments == 0 && b.Chunks > 0 || meta.Size+f.dataBytes() < b.SizeBytes
 }
 
-// coverage is used to decide whether a block in the bucket is redundant. It tracks which original,
-// uncompacted blocks are no longer needed. Such a block's samples either exist in other blocks or
-// were deleted on purpose.
+// coverage is used to decide whether a block in the bucket is redundant. It tracks the original
+// (uncompacted) blocks whose samples are already in the tenant's blocks or were deleted on purpose.
 type coverage struct {
 	manifest.Coverage
 
@@ -212,9 +211,9 @@ func (c coverage) covers(b *manifest.Block) bool {
 // into shards, the source counts as contained as soon as c has one of its shards.
 func (c coverage) replaced(b *manifest.Block) bool { return len(b.Sources) > 0 && c.HoldsAll(b) }
 
-// adopt splits the given blocks into two lists. The "adopted" blocks should be added to the
-// tenant's manifest (its list of blocks). The "covered" blocks are redundant, because their data is
-// already accounted for. adopt also records the adopted blocks in c, and sorts its argument in
+// adopt decides which of the given blocks to add to the tenant's manifest (its list of blocks). It
+// returns them as "adopted" and records them in c. The other blocks are returned as "covered":
+// their samples exist in other blocks or were deleted on purpose. adopt sorts the blocks slice in
 // place.
 func (c coverage) adopt(blocks []manifest.Block) (adopted, covered []manifest.Block) {
 	// Among blocks with the same data, prefer more source blocks, then a higher compaction level,

@@ -173,9 +173,10 @@ func (s *scan) makePlan(ctx context.Context, in *planInput) (*plan, error) {
 	return p, nil
 }
 
-// confirmGone checks c.Forget, the list of deleted blocks whose records are about to be dropped. A
-// block whose meta.json is still in the bucket is taken off the list, so that its record is kept.
-// For the other blocks, confirmGone deletes leftover marker files under <tenant>/markers/.
+// confirmGone verifies that the blocks in c.Forget no longer exist in the bucket, before the
+// tenant's manifest stops tracking them as removed blocks. If a block's meta.json still exists,
+// confirmGone takes the block out of c.Forget. Otherwise it deletes the block's leftover marker
+// files under <tenant>/markers/.
 func (s *scan) confirmGone(ctx context.Context, c *manifest.Change) error {
 	var forget []ulid.ULID
 	for _, id := range c.Forget {
