@@ -76,10 +76,9 @@ func (a *API) inventory(r *http.Request) (*Inventory, error) {
 	return &Inventory{Inventory: compactor.NewInventory(known, from, to), Missing: missing}, nil
 }
 
-// collectBlockState asks the ingesters which of a tenant's data they have not uploaded yet, and
-// asks the compactors for the tenant's compaction status. It returns the combined responses, and
-// the unreachable instances whose information is missing. Only one compactor is responsible for the
-// tenant, so if that compactor responds, no compactor is reported as unreachable.
+// collectBlockState collects the status of a tenant's blocks from the cluster. Ingesters report the
+// data that they have not uploaded yet, and compactors report the compaction status. The second
+// result lists the unreachable instances whose information is missing.
 func (a *API) collectBlockState(ctx context.Context, id string) (compactor.InventoryInput, []memberrpc.Unreachable) {
 	cluster, params := a.proc.Cluster, url.Values{"tenant": {id}}
 	known := compactor.InventoryInput{DeletionDelay: a.proc.DeletionDelay, Limits: plan.Limits{
@@ -102,6 +101,8 @@ func (a *API) collectBlockState(ctx context.Context, id string) (compactor.Inven
 			known.View = v.Value
 		}
 	}
+	// Only one compactor is responsible for the tenant. If it has responded, unreachable compactors
+	// do not matter.
 	if known.View == nil {
 		missing = append(missing, missingCompactors...)
 	}

@@ -13,9 +13,10 @@ import (
 	"github.com/duramendb/duramen/internal/fsutil"
 )
 
-// expirySteps is how many times the compactor saves its countdown to the deletion of an expired
-// block. The countdown runs for a grace period and resumes from the saved value after a restart. A
-// restart therefore delays the deletion by at most 1/expirySteps of the grace period.
+// expirySteps sets how often the compactor saves the time for which each block has been past
+// retention: expirySteps times per grace period. A block is deleted once that time reaches the
+// grace period. A restart loses only the unsaved time, so it delays the deletion by at most one
+// step.
 const expirySteps = 12
 
 // expire enforces the tenant's retention period in two steps. First it marks a block as expired if
@@ -92,11 +93,11 @@ func (c *Compactor) markExpired(
 	return c.known(m), nil
 }
 
-// expiry computes how long each block has been past the retention period. The "retained" argument
-// is the oldest timestamp to keep, and "elapsed" is the time since the durations were last saved.
+// expiry computes for how long each block has been past retention. The "retained" argument is the
+// oldest timestamp to keep, and "elapsed" is the time since the durations were last saved.
 //
-// The "notes" result holds the new duration (ExpiredFor) of each block for which it changed. The
-// "due" result is true if the caller must save these durations now.
+// It returns the durations that have changed (notes), and whether the caller must save them now
+// (due).
 func expiry(
 	m *manifest.Manifest, retained int64, elapsed, grace time.Duration,
 ) (notes []manifest.Annotation, due bool) {

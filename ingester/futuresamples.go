@@ -28,11 +28,12 @@ const farFutureQuietPeriod = 2 * time.Minute
 // isFarFuture reports whether the timestamp t is more than maxClockSkew after now.
 func isFarFuture(t int64, now time.Time) bool { return t > now.Add(maxClockSkew).UnixMilli() }
 
-// flushEnd returns the timestamp up to which a flush writes the TSDB head to blocks. Samples
-// slightly in the future stay in the head, because more samples will still arrive for that time. In
-// all other cases, the whole head is flushed. That includes samples far in the future, which would
-// otherwise stay in memory for a long time.
+// flushEnd returns the timestamp up to which a flush writes the TSDB head to blocks. This is
+// normally the timestamp of the newest sample. If that sample is slightly in the future, the flush
+// ends at the current time instead, because more samples will still arrive for the time in between.
 func (inst *tsdbInstance) flushEnd(now time.Time) int64 {
+	// Samples far in the future are flushed too, because they would otherwise stay in memory for a
+	// long time.
 	if highest := inst.maxTime.Load(); isFarFuture(highest, now) || highest < now.UnixMilli() {
 		return highest
 	}

@@ -149,9 +149,9 @@ func (t *tenantDB) rescueHead(inst *tsdbInstance) {
 	}
 }
 
-// writeLossReport saves a report of lost data in a new WAL backup directory of the tenant. The
-// losses are reported each time the tenant's TSDB is opened, until an operator removes that
-// directory.
+// writeLossReport logs lost data and saves a report of it on disk, in a new directory among the
+// tenant's WAL backups. Until an operator removes that directory, the ingester reports the loss
+// again each time it opens the tenant's TSDB.
 func (t *tenantDB) writeLossReport(losses []wal.Corruption) error {
 	backup, err := wal.NewBackup(t.dir)
 	if err != nil {

@@ -199,8 +199,8 @@ func sameSeriesAndTime(a, b oooSample) bool {
 }
 
 // appendOOO appends the given out-of-order samples to the TSDB and commits them. If several samples
-// have the same series and timestamp, only the first is appended. The retry result holds the
-// duplicates of appended samples, so that the caller can compare them with the stored value.
+// have the same series and timestamp, it appends only the first. It returns the others in the
+// "retry" result, so that the caller can compare them with the stored value.
 func (p *pusher) appendOOO(pending []oooSample) (retry []oooSample, err error) {
 	if len(pending) == 0 {
 		return nil, nil

@@ -370,9 +370,9 @@ func (t *tenantDB) fail(inst *tsdbInstance, cause error) {
 	}
 }
 
-// restart reopens the tenant's TSDB in the background. It waits for all users to release the TSDB,
-// closes it with closeOld, and opens it again. It returns false if the TSDB is already closed or
-// closing. The caller must hold mu.
+// restart starts a goroutine that waits until the tenant's TSDB is no longer in use, closes it by
+// calling closeOld, and opens it again. If the TSDB is already closed or closing, restart does
+// nothing and returns false. The caller must hold t.mu.
 func (t *tenantDB) restart(inst *tsdbInstance, closeOld func(context.Context) error) bool {
 	if t.instance != inst || t.state != tenantOpen || t.stopped {
 		return false

@@ -283,13 +283,13 @@ func (s *tenantSet) remove(t *tenantDB) error {
 	return os.RemoveAll(to)
 }
 
-// createDir creates the tenant's data directory and records its creation time. That time shows
-// whether the data predates a deletion of the tenant. If the time is missing, the data is assumed
-// to predate it.
+// createDir creates the tenant's data directory and records its creation time. It does nothing if
+// the directory already has files.
 //
-// createDir does nothing if the directory already has files. It treats an empty directory, which a
-// crash may leave, as new.
+// A tenant ID can be reused after the tenant is deleted, so the creation time distinguishes new
+// data from deleted data. A directory without a creation time is assumed to predate the deletion.
 func (t *tenantDB) createDir() error {
+	// A crash may leave an empty directory, which is treated as new.
 	entries, err := os.ReadDir(t.dir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err

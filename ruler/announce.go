@@ -60,10 +60,10 @@ type progressFile struct {
 	Held          []progressHold `json:"held,omitempty"`
 }
 
-// takeoverStart returns the time at which this ruler resumes a rule group that it takes over from
-// another ruler. That is the time up to which all rulers have evaluated their rules, or zero if
-// this ruler's own progress is unknown. peersUpTo is the corresponding time for the other rulers
-// only.
+// takeoverStart returns the time from which to continue evaluating a rule group that was taken over
+// from another ruler. It is the earlier of the times up to which this ruler (a.upTo) and the other
+// rulers (peersUpTo) have evaluated their rules. If either time is zero, meaning unknown, it
+// returns a.upTo.
 func (a *announcedProgress) takeoverStart(peersUpTo time.Time) time.Time {
 	// Without its own progress, this ruler cannot rely on that of its peers. It may have lost its
 	// disk, and may itself have been the group's previous owner.

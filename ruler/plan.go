@@ -82,9 +82,10 @@ func (g *group) plan() (*evaluation, time.Time) {
 	}
 }
 
-// waitsForBacklog reports whether the rule group is paused by an ingestion outage that was still in
-// progress when this ruler took over the group. If so, the previous ruler was paused too and sent
-// no alerts for the overdue evaluations. This ruler can send them without creating duplicates.
+// waitsForBacklog reports whether the rule group is waiting for samples delayed by an ingestion
+// outage, and was taken over from another ruler during that outage. In that case the previous ruler
+// was also waiting, so this ruler can send the alerts of the overdue evaluations without creating
+// duplicates.
 func (g *group) waitsForBacklog() bool {
 	return g.hold.reason != "" && !g.hold.suspected && g.hold.outageEnd.After(g.created.Add(-maxStatusAge))
 }

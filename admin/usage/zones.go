@@ -34,14 +34,9 @@ func (c weightedZones) each(fn func(u ingester.TenantUsage, weight float64)) {
 	}
 }
 
-// selectZones chooses the availability zones from whose ingester reports tenant usage is computed.
-//
-// The "current" result is used for the present usage. It holds the zones in which every ingester
-// responded or, if there are none, all zones with a response.
-//
-// The "earlier" result is used for the past series count, from which growth is computed. It is the
-// same set without the zones that have a shorter history, for example after an ingester restart.
-// Their missing history would look like growth.
+// selectZones chooses which availability zones to use when computing tenant usage from the
+// ingesters' reports. The "current" zones are used for the present usage. The "earlier" zones are
+// used for the past series count, from which growth is computed.
 func selectZones(r *ring.Ring, reports map[string]Report) (current, earlier weightedZones) {
 	if r == nil {
 		for _, report := range reports {
@@ -69,6 +64,8 @@ func selectZones(r *ring.Ring, reports map[string]Report) (current, earlier weig
 			}
 		}
 	}
+	// Prefer zones in which every ingester responded. If there are none, use all zones with a
+	// response.
 	if len(complete) > 0 {
 		usable = complete
 	}
@@ -76,6 +73,8 @@ func selectZones(r *ring.Ring, reports map[string]Report) (current, earlier weig
 	weigh := func(chosen []zone) weightedZones {
 		return weightedZones{chosen, r.ReplicaWeight(total, len(chosen))}
 	}
+	// For the past series count, omit zones that have a shorter history, for example after an
+	// ingester restart. Their missing history would look like growth.
 	var oldest int64
 	for i, z := range usable {
 		if since := z.since(); i == 0 || since < oldest {

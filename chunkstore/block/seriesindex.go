@@ -132,8 +132,9 @@ func ReadDirectory(
 }
 
 // CheckDirectory verifies d, the table of contents of a block's series index file. It returns an
-// error if d does not match block b or points outside of the file. If segments is not nil, the
-// chunk file sizes recorded in d must also equal those in segments.
+// error if d does not match block b or points outside of the file, whose size is given by s. The
+// optional "segments" argument lists the sizes of the block's chunk files, which must equal the
+// sizes recorded in d.
 func CheckDirectory(d *seriesindex.Directory, s SeriesIndex, b manifest.Block, segments Segments) error {
 	mismatch := func(field string, got, want any) error {
 		return fmt.Errorf("index does not match its block: series index has %s %v, expected %v", field, got, want)

@@ -22,12 +22,11 @@ type Interval struct {
 }
 
 // CancelDeletion cancels a request to delete series. The samples become visible again, unless a
-// compactor has already erased them from the blocks. Erased samples stay hidden: CancelDeletion
-// creates new deletion requests that cover the ingesters' copies of them. An attempt to cancel one
-// of these new requests fails with an errkind.Unprocessable error.
+// compactor has already erased them from the blocks.
 //
-// CancelDeletion returns an errkind.NotFound error if the ID never existed, and nil if the request
-// was already removed. Other errors are the same as for [Owner.Add].
+// It returns an errkind.NotFound error if the ID never existed, and nil if the request was already
+// removed. It returns an errkind.Unprocessable error for a request that only hides the ingesters'
+// copies of erased samples. Other errors are the same as for [Owner.Add].
 func (o *Owner) CancelDeletion(ctx context.Context, tenantID string, id uint64) error {
 	return o.edit(ctx, tenantID, fmt.Sprintf("cancel deletion %d", id), func(d *draft) error {
 		found := d.next.findDeletion(id)

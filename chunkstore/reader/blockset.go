@@ -249,9 +249,9 @@ func (r *recentLabels) intern(hash uint64, lset labels.Labels) labels.Labels {
 	return *entry
 }
 
-// allLabels lets equal series from different blocks share one copy of their labels, in whichever
-// order the series arrive. Unlike recentLabels it keeps every label set. It is safe for concurrent
-// use.
+// allLabels interns label sets, so that a series that occurs in several blocks needs only one copy
+// of its labels. It never evicts a label set, so the series may arrive in any order. It is safe for
+// concurrent use.
 type allLabels struct {
 	mu    sync.Mutex
 	known map[uint64]labels.Labels

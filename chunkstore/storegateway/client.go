@@ -235,9 +235,9 @@ type failover struct {
 	failed map[int][]*failure // Failures so far, by block index.
 }
 
-// requestAll requests the blocks from their store-gateways concurrently and retries failed requests
-// on other members. It returns an error if a failure is not retryable or if all members have failed
-// for a block.
+// requestAll sends concurrent requests to the store-gateways that serve the given blocks. A failed
+// request is retried on another store-gateway. requestAll returns an error if a failure is not
+// retryable, or if all store-gateways have failed for a block.
 func (a *failover) requestAll(blocks []int) error {
 	for len(blocks) > 0 {
 		tasks, err := a.plan(blocks)

@@ -34,9 +34,9 @@ type Disposition struct {
 	By int64 `json:"by,omitempty"`
 }
 
-// Dispositions explains, for each block in m.Blocks and in the same order, how the compactor will
-// treat the block and why. The arguments must be the same as the ones that were passed to Make to
-// create p.
+// Dispositions reports what the compactor will do with each block, and why. The result has one
+// element for each block in m.Blocks, in the same order. Pass the same m and l with which Make
+// created the plan p.
 func (p *Plan) Dispositions(m *manifest.Manifest, l Limits) []Disposition {
 	known := make(map[ulid.ULID]Disposition, len(m.Blocks))
 	paused := "" // the reason why all compaction is paused, if it is

@@ -38,10 +38,10 @@ func (b *Budget) Used() int64 { return b.used.Load() }
 // Full reports whether caches must stop growing.
 func (b *Budget) Full() bool { return b.used.Load() >= b.limit }
 
-// Reclaim frees memory if the caches that share this memory budget have used it up. It evicts the
-// series that have been unused for EvictMinutes, and reports whether it attempted an eviction. It
-// does so at most once per minute, because it must scan every cached series. The caller must not
-// hold the lock of any cache.
+// Reclaim evicts series that have been unused for EvictMinutes from all caches that share this
+// memory budget. Eviction scans every cached series, so it runs only if the budget is exhausted,
+// and at most once per minute. Reclaim reports whether it ran. The caller must not hold the lock of
+// any cache.
 func (b *Budget) Reclaim(minute uint32) bool {
 	if !b.Full() || !firstInMinute(&b.reclaimed, minute) {
 		return false

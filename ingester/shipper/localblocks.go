@@ -115,9 +115,9 @@ func OpenLocalBlocks(
 	return l, l.write(State{Floor: now().UnixMilli()})
 }
 
-// Corruption returns an error if OpenLocalBlocks found a corrupt state file, and nil otherwise.
-// That file tracks which uploaded blocks were deleted from the local disk. After such corruption,
-// queries read all older samples from the bucket, because local blocks may be missing.
+// Corruption returns an error if the file that tracks deleted local blocks was corrupt when
+// OpenLocalBlocks read it, and nil otherwise. Without that file, it is unknown which blocks are
+// missing from the local disk, so queries read all older samples from the bucket.
 func (l *LocalBlocks) Corruption() error { return l.corruption }
 
 // Deletable returns the local blocks that Prometheus may delete. Such a block is older than the

@@ -115,10 +115,10 @@ func (e *SectionEncoder) Append(dst []byte, b *Batch) []byte {
 	return dst
 }
 
-// float appends one float sample to the output, without loss of precision. The "entry" argument is
-// the tag byte that precedes the sample. If the tag is entryRefFloat, the sample starts a new
-// series, and refDelta is written too. refDelta is the difference between the numeric IDs of this
-// series and the previous series.
+// float appends the lossless encoding of one float sample to e.buf, starting with the tag byte
+// "entry". If the tag is entryRefFloat, the sample is the first of its series, and refDelta is also
+// written to identify the series. refDelta is the numeric ID of this series minus the ID of the
+// previous series.
 func (e *SectionEncoder) float(entry byte, refDelta int64, f *Float) {
 	// A small non-negative integer is written as a uvarint. Any other value is written without the
 	// low-order zero bytes of its IEEE 754 representation.

@@ -32,11 +32,11 @@ var (
 )
 
 // Select is the client side of a series query. It holds series sets that are filled by one or more
-// gRPC calls. A single goroutine must read and close it. That goroutine also receives the
-// responses, so gRPC flow control keeps the servers from sending far ahead of the reader.
+// gRPC calls. If a call fails, another server can take over. That server starts again from the
+// first series, and the client verifies that the repeated series match.
 //
-// A failed call can be replaced by calls to other servers. These servers start again from the first
-// series, and the client verifies that the repeated series match the series received earlier.
+// A single goroutine must read and close a Select. Responses are received only as it reads, so gRPC
+// flow control keeps the servers from sending far ahead.
 type Select struct {
 	chunks ChunkMode
 	sets   []*Set
@@ -202,9 +202,9 @@ func (s *Set) read(target *series) ([]chunks.Meta, error) {
 	return nil, s.sel.err
 }
 
-// isBehind reports whether s is still receiving series that it already has. This happens after a
-// server fails during a response, because the replacement server starts again from the first
-// series.
+// isBehind reports whether the server is still resending series that s has already received. This
+// happens after a server fails during a response, because the replacement server starts again from
+// the first series.
 func (s *Set) isBehind() bool { return s.seen < s.received }
 
 // addSeries records a series received from the server and verifies that series arrive in label

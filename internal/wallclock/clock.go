@@ -124,8 +124,8 @@ func (c *Clock) Check(now time.Time) error {
 }
 
 // Ahead reports whether the system clock has jumped forward by more than ten minutes since it was
-// last considered correct. If Check reports a wrong clock, Ahead distinguishes a clock that is
-// ahead from one that is behind.
+// last considered correct. After Check has reported a wrong clock, callers can use this method to
+// find the direction of the error.
 func (c *Clock) Ahead(now time.Time) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -53,9 +53,9 @@ func (q *Query) source() storage.Queryable {
 	return q
 }
 
-// prepare creates a PromQL query for the expression qs that can be retried with a higher memory
-// limit. The callback runs for each attempt. It receives a Prometheus engine with the limit for
-// that attempt, and must create the query on that engine.
+// prepare creates a PromQL query for the expression qs. If the query exceeds its memory limit, it
+// can be retried with a higher limit. For each attempt, the callback must create the query on the
+// Prometheus engine that is passed to it, because that engine enforces the limit.
 func (q *Query) prepare(qs string, prepare prepareFunc) (promql.Query, error) {
 	queryLane := &q.engine.lane
 	if p := q.slot; p != nil { // The API, or the code that stored the rule, has already checked the expression.

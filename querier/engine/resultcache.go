@@ -223,9 +223,10 @@ func (n *partialEvaluation) close() {
 	}
 }
 
-// extractTimedAnnotations removes and returns the PromQL warnings and infos whose text contains
-// timestamps. The boolean result is true if they can be merged with the annotations from other time
-// ranges of the same query, which is necessary to evaluate the query in parts.
+// extractTimedAnnotations removes the PromQL annotations that contain timestamps from the
+// "warnings" argument, and returns them. The boolean result is true if they can be merged with the
+// annotations from other time ranges of the same query. If it is false, the query cannot be split
+// by time range.
 func (r *cachedQuery) extractTimedAnnotations(warnings annotations.Annotations) ([]resultcache.TimedAnnotation, bool) {
 	dated, ok := resultcache.ExtractTimedAnnotations(warnings)
 	return dated, ok && (r.mergeableAnnotations || len(dated) == 0)

@@ -36,10 +36,11 @@ type change struct {
 }
 
 // NewContent computes a fingerprint of the data that a query reads, so that the result cache can
-// detect changes. Each element of parts is a source of samples, such as a block, with an ID and a
-// time range. The fingerprint has a value for every timestamp: the sum of the IDs of the sources
-// that cover it. The order of parts does not matter.
+// detect in which time ranges the data has changed. The "parts" argument lists the sources of
+// samples, such as blocks, in any order.
 func NewContent(parts []Part) Content {
+	// The fingerprint has a value for every timestamp: the sum of the IDs of the sources that cover
+	// it.
 	all := make(Content, 0, 2*len(parts))
 	for _, p := range parts {
 		if p.Mint <= p.Maxt {

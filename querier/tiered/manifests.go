@@ -76,9 +76,9 @@ type manifestTracker struct {
 	departedAt sequence
 }
 
-// sequence is a counter that orders two kinds of events: refreshes of a tenant's manifest (its list
-// of blocks), and reports from ingesters that samples have moved to the bucket. If a refresh
-// started after such a report, the refreshed manifest includes the moved samples.
+// sequence is a logical timestamp, taken from a counter. It shows whether a reload of a tenant's
+// manifest (its list of blocks) started after an ingester reported that samples had moved to the
+// bucket. Only such a reload is certain to include those samples.
 type sequence uint64
 
 // manifestState records when one tenant's manifest (its list of blocks) was last queried and
@@ -179,12 +179,12 @@ func (v *manifestTracker) deletions(m *manifest.Manifest, mint, maxt int64) (*to
 }
 
 // pin returns the tenant's manifest (its list of blocks) for a query to use. It returns the cached
-// manifest if that is recent and no newer version is known. Otherwise it reloads the manifest from
-// the bucket. If the reload fails, pin can fall back to a cached manifest that is at most
+// manifest if that is recent and no newer version is known, and otherwise reloads it from the
+// bucket. If the reload fails, pin can fall back to a cached manifest that is at most
 // maxManifestAge old.
 //
-// The "since" argument lets the caller force a reload: a manifest cached before that value of the
-// tracker's sequence counter is never used, not even as a fallback.
+// The "since" argument is a logical timestamp (see sequence). A manifest that was last loaded
+// before that time is never returned.
 func (v *manifestTracker) pin(ctx context.Context, tenantID string, since sequence) (*manifest.Manifest, error) {
 	now := v.now()
 	k := v.recordQuery(tenantID, now)

@@ -55,9 +55,10 @@ func (q *Querier) listIndexed(
 	return found, set.Warnings(), set.Err()
 }
 
-// maxDeletionSelectors limits the extra Select calls that are made to hide deleted series from a
-// series API response. Up to this limit, each selector in a series deletion request gets its own
-// call. Above it, a single call reads the samples of all matching series instead.
+// maxDeletionSelectors limits the number of extra Select calls for one series API request. To hide
+// deleted series, the querier normally makes one extra call per selector in the tenant's deletion
+// requests. If there are more selectors than this limit, it instead reads the samples of all
+// matching series in a single call.
 const maxDeletionSelectors = 8
 
 // withoutDeleted filters out the series whose samples in the queried time range have all been

@@ -306,11 +306,11 @@ func (n *Node) introduce(ctx context.Context) error {
 	}
 }
 
-// unreachedQuorum checks whether enough zones know that this ingester has joined the ring. Until
-// they do, a query could overlook this ingester. It returns "" if enough zones know, and otherwise
-// a message for operators.
+// unreachedQuorum checks that ingesters in enough zones have learned that this ingester joined the
+// ring. Until then, a query could overlook this ingester. It returns "" if the check passes, and
+// otherwise a message for operators.
 //
-// The "informed" argument holds the IDs of the ring members that know, keyed by address.
+// The "informed" argument maps the address of each member that has learned of the join to its ID.
 func (n *Node) unreachedQuorum(informed map[string]string) string {
 	n.mtx.Lock()
 	defer n.mtx.Unlock()

@@ -34,9 +34,9 @@ const (
 	resolveTimeout = 2 * time.Second
 )
 
-// join connects to other members until ctx ends. It retries with a short backoff while the member
-// is alone or not ACTIVE. After that, it tries missing members once per rejoin interval, so that a
-// partitioned cluster merges again.
+// join runs until ctx is done, and periodically tries to connect to missing ring members, so that a
+// partitioned cluster merges again. It normally waits for the rejoin interval between attempts.
+// While this member is alone or not ACTIVE, it uses a short backoff instead.
 func (n *Node) join(ctx context.Context) {
 	backoff, joined := minBackoff, sync.OnceFunc(func() {
 		n.mtx.Lock()

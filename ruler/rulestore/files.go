@@ -161,9 +161,9 @@ func (f *Files) reload() {
 	}
 }
 
-// names returns the sorted names of the rule files that match the configured glob patterns,
-// together with the files that were loaded earlier. It returns one error for each invalid pattern
-// and for each literal path that does not exist.
+// names returns the sorted names of the rule files to load. These are the files that match the
+// configured glob patterns, plus all files that were loaded earlier. The errs result has one error
+// for each invalid pattern, and for each pattern without wildcards that matches no file.
 func (f *Files) names() (names []string, errs []error) {
 	for _, pattern := range f.patterns {
 		found, err := filepath.Glob(pattern)

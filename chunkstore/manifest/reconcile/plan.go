@@ -164,9 +164,9 @@ func (p *plan) markedFor(id ulid.ULID, age time.Duration) bool {
 	return f != nil && !f.markedAt.IsZero() && p.reachedAge(f.markedAt, age)
 }
 
-// lacksObjects reports whether block b is incomplete in its bucket directory f. A block is
-// incomplete if files are missing, or if their total size is less than b.SizeBytes. A nil f also
-// counts as incomplete.
+// lacksObjects reports whether block b is incomplete, according to f, the listing of its directory
+// in the bucket. A block is incomplete if f is nil, if files are missing, or if their total size is
+// less than b.SizeBytes.
 func (f *blockDir) lacksObjects(b *manifest.Block) bool {
 	if f == nil {
 		return true
@@ -206,9 +206,9 @@ func (c coverage) covers(b *manifest.Block) bool {
 	})
 }
 
-// replaced reports whether block b is redundant, because the blocks recorded in c contain the data
-// of every source block that b was compacted from. If Mimir or another system split a source block
-// into shards, the source counts as contained as soon as c has one of its shards.
+// replaced reports whether block b is redundant, because the set of blocks c already contains the
+// data of all blocks that b was compacted from. If a system such as Mimir has split that data into
+// shards, one shard in c is enough.
 func (c coverage) replaced(b *manifest.Block) bool { return len(b.Sources) > 0 && c.HoldsAll(b) }
 
 // adopt decides which of the given blocks to add to the tenant's manifest (its list of blocks). It

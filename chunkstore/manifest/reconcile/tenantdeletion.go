@@ -48,9 +48,9 @@ func (r *Reconciler) scanDeletedTenant(
 	return false, err
 }
 
-// resolveMark handles an unexpected marker file in the bucket that requests the deletion of a
-// tenant. If Cortex or Mimir wrote the marker, resolveMark schedules the deletion. If Duramen wrote
-// it, the marker is left over from a canceled or finished deletion, and nothing is scheduled.
+// resolveMark handles a tenant deletion marker file in the bucket for which no deletion is in
+// progress. If Cortex or Mimir wrote the file to request a deletion, resolveMark schedules the
+// deletion. If the file is left over from a canceled or finished deletion, nothing is scheduled.
 //
 // It returns the tenant's up-to-date manifest (its list of blocks).
 func (r *Reconciler) resolveMark(
