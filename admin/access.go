@@ -62,9 +62,9 @@ func (a Access) Scope(handler ScopedHandler) http.Handler {
 	})
 }
 
-// Require wraps next so that only operators can make the requests for which needsAdmin returns
-// true. Other clients get status 403. The error message begins with the "action" argument, for
-// example "deleting data".
+// Require wraps next with an access check. If needsAdmin returns true for a request and the client
+// may not use the admin API, the response has status 403. The "action" argument, for example
+// "deleting data", names the operation in the error message.
 func (a Access) Require(action string, needsAdmin func(*http.Request) bool, next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if !a.IsOperator(r) && needsAdmin(r) {

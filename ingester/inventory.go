@@ -389,11 +389,12 @@ func (t *tenantDB) logRefreshFailure(err error) {
 	}
 }
 
-// prepareInventoryRefresh starts updating the inventories of up to maxRefreshes open tenants. An
-// inventory lists the files that a tenant must have on disk, so that data loss can be detected. The
-// caller must sync the directories in dirs, and then call write to save the inventories.
+// prepareInventoryRefresh prepares new inventories for up to maxRefreshes tenants with an open
+// TSDB. An inventory lists the files that a tenant must have on disk, so that data loss can be
+// detected. The caller must fsync the returned directories, and then call the returned function to
+// save the inventories.
 //
-// Only the goroutine of the wal.Syncer may call this method, as its Observe callback.
+// This method must be called only from the wal.Syncer goroutine, as its Observe callback.
 func (s *tenantSet) prepareInventoryRefresh() (dirs []string, write func()) {
 	if len(s.toRefresh) == 0 {
 		s.toRefresh = slices.DeleteFunc(s.all(), func(t *tenantDB) bool { return t.currentState() != tenantOpen })

@@ -15,9 +15,9 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// matchesInventory reports whether the tenant's files can be verified at startup without opening
-// its TSDB. It consults the inventory, a stored list of the files that the tenant's directory
-// should contain. The result is true if all listed blocks exist and the list includes no WAL.
+// matchesInventory is a quick startup check for lost files that does not open the tenant's TSDB. It
+// reads the inventory, a stored list of the files that the tenant should have on disk. It returns
+// true only if all listed blocks exist and no WAL is listed.
 func (t *tenantDB) matchesInventory() bool {
 	r, err := t.inventory.read()
 	return err == nil && len(r.Logs) == 0 && fsutil.Exists(t.dir) && !slices.ContainsFunc(r.Blocks, t.lacksBlock)

@@ -93,12 +93,14 @@ func (i *Ingester) acquireForRead(ctx context.Context, tenantID string) (*tsdbIn
 }
 
 // planRead determines which part of a query's time range this ingester must serve. The querier
-// reads the older part from the bucket, using the version of the tenant's block list that "pinned"
-// identifies.
+// reads the older part from the bucket. The "pinned" argument identifies the list of bucket blocks
+// that the querier uses.
 //
-// It returns the tenant's TSDB (inst), the first timestamp to read from it (from), and a
-// description of the samples that the ingester holds (held). The caller must release the TSDB. The
-// TSDB is nil after an error or if the tenant is unknown.
+// The results are:
+//   - inst: the tenant's TSDB, which the caller must release. It is nil after an error or for an
+//     unknown tenant.
+//   - from: the first timestamp to read from the TSDB.
+//   - held: a description of the samples that the ingester holds.
 func (i *Ingester) planRead(ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64) (
 	inst *tsdbInstance, from int64, held ingesterapi.Coverage, err error,
 ) {

@@ -308,9 +308,9 @@ func (v *healthEvaluator) describeZones() string {
 	}
 }
 
-// describeTolerance returns a sentence for the cluster health summary. The sentence states which
-// operations are failing or, if none are, whether it is safe to restart a zone. It includes up to
-// two reasons.
+// describeTolerance returns a sentence for the cluster health summary. If operations such as writes
+// are failing, the sentence names them. Otherwise it states whether a zone can be restarted safely.
+// spare is the number of zones that can still fail without an outage.
 func (v *healthEvaluator) describeTolerance(spare int) string {
 	reasons := v.reasons
 	if len(reasons) == 0 {

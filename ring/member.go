@@ -103,10 +103,9 @@ type Member struct {
 	Reachable bool `json:"-"`
 }
 
-// heartbeatLag returns how long m may have kept running after its last known heartbeat, in addition
-// to the heartbeat timeout. The result is in milliseconds. It is three heartbeat intervals in a
-// large cluster, where gossip can lose heartbeats. It is 0 in a small cluster, where m.Interval is
-// not set.
+// heartbeatLag returns a safety margin, in milliseconds, for estimating when m stopped running. In
+// a large cluster gossip can lose m's last heartbeats, so three heartbeat intervals are added to
+// the heartbeat timeout. In a small cluster, m.Interval is not set and the margin is 0.
 func (m *Member) heartbeatLag() int64 { return 3 * m.Interval }
 
 // Has reports whether the member runs the given role.

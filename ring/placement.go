@@ -304,9 +304,9 @@ func zoneOf(cfg Config, m *Member) string {
 	return virtualPrefix + strconv.Itoa(m.Ordinal%cfg.ReplicationFactor)
 }
 
-// ordinalInZone returns an ingester's number within its zone. This number determines which series
-// the ingester owns. Ingesters without a configured zone are spread over virtual zones, and are
-// numbered from 0 within each.
+// ordinalInZone returns an ingester's number within its zone, which determines the series that it
+// stores. This is normally m.Ordinal. Ingesters without a configured zone are distributed
+// round-robin over one virtual zone per replica, and are renumbered from 0 within each zone.
 func ordinalInZone(cfg Config, m *Member) int {
 	if m.Zone != "" || m.Ordinal < 0 {
 		return m.Ordinal

@@ -190,9 +190,9 @@ func (e *evaluation) notify(rule *rules.AlertingRule) {
 	}
 }
 
-// writeAlertState writes the buffered ALERTS and ALERTS_FOR_STATE samples of an alerting rule.
-// After a retryable error the samples stay buffered, unless they are too old or the tenant's buffer
-// limit is exceeded.
+// writeAlertState writes the buffered ALERTS and ALERTS_FOR_STATE samples of an alerting rule. If
+// the write fails with a retryable error, the samples stay buffered for the next attempt. Samples
+// that are too old, or that exceed the tenant's buffer limit, are dropped.
 func (e *evaluation) writeAlertState(ctx context.Context, out *outcome) (err error) {
 	state := &e.task.results
 	switch {

@@ -186,9 +186,9 @@ func (o *outageTracker) assumeConfirmed(t time.Time) {
 	}
 }
 
-// setIdle suspends the polling of distributors for write outages, or resumes it if idle is false.
-// The ruler polls in order to postpone rule evaluations during an outage. Polling may therefore be
-// suspended only if no tenant has rules that could be postponed.
+// setIdle(true) stops the tracker from polling the distributors, and setIdle(false) resumes
+// polling. Polling detects write outages, during which the ruler postpones rule evaluations. The
+// caller must stop it only if no tenant has rules that could be postponed.
 func (o *outageTracker) setIdle(idle bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()

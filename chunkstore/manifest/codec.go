@@ -251,10 +251,10 @@ const (
 	minSourcesToOmit = 1000
 )
 
-// nextSourcesIn decides where the next version of the manifest m (a tenant's list of blocks) stores
-// each block's compaction sources. To save space, a version can refer to an earlier version instead
-// of repeating them. The result is the number of that earlier version, or 0 if the next version
-// must store the sources itself.
+// nextSourcesIn returns the SourcesIn field for the next update of the manifest m (a tenant's list
+// of blocks). Each update is stored as a new numbered version. To save space, a version can omit
+// the IDs of the blocks that each block was compacted from. The result is the number of an earlier
+// version that has these IDs, or 0 if they must be written out.
 func (m *Manifest) nextSourcesIn() uint64 {
 	if (m.Version+1)%allSourcesEvery == 0 {
 		return 0

@@ -263,13 +263,13 @@ const maxAddDelay = time.Minute
 // errFound stops a bucket listing early.
 var errFound = errors.New("found")
 
-// FindUnlistedBlock checks whether a tenant without a manifest (its list of blocks) nevertheless
-// has blocks in the bucket. Queries would miss such blocks. They exist if another product wrote
-// them, or if the manifest was lost.
+// FindUnlistedBlock looks for blocks in the bucket of a tenant that has no manifest (the list of
+// blocks that queries read). Such blocks exist if another product wrote them, or if the manifest
+// was lost.
 //
 // It returns the ID of one such block, or the zero ULID if there is none. A bucket failure is an
-// errkind.Unavailable error. After [Owner.MarkCompared], it finds nothing, because any blocks that
-// are still unlisted were left out on purpose.
+// errkind.Unavailable error. The search is skipped once [Owner.MarkCompared] has recorded a scan of
+// the tenant's blocks.
 func (o *Owner) FindUnlistedBlock(ctx context.Context, tenantID string) (ulid.ULID, error) {
 	if err := tenant.ValidateID(tenantID); err != nil {
 		return ulid.ULID{}, err
@@ -279,6 +279,7 @@ func (o *Owner) FindUnlistedBlock(ctx context.Context, tenantID string) (ulid.UL
 	s := o.pollStates[tenantID]
 	compared := s != nil && s.compared
 	o.mu.Unlock()
+	// After a scan, any blocks that are still unlisted were left out on purpose.
 	if compared {
 		return ulid.ULID{}, nil
 	}

@@ -349,10 +349,11 @@ func (c Coverage) HoldsPart(source ulid.ULID, shard string) bool {
 	return c.Holds(source, shard) || shard == "" && len(c[source]) > 0
 }
 
-// HoldsAll reports whether the blocks in c contain data from every source block that b was
-// compacted from. Compaction may split a source block into shards (subsets of its series). If b is
-// such a shard, c must contain the same shard of each source. If b is not sharded, any shard of
-// each source is enough.
+// HoldsAll reports whether b was compacted only from blocks whose data is also present in the set
+// of blocks that c describes.
+//
+// If b contains only one shard (a subset of the series), that same shard of each source block must
+// be present. Otherwise, any shard of each source block is enough.
 func (c Coverage) HoldsAll(b *Block) bool {
 	return !slices.ContainsFunc(b.Sources, func(source ulid.ULID) bool { return !c.HoldsPart(source, b.Shard) })
 }

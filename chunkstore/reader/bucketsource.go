@@ -139,9 +139,8 @@ func (l *BucketSource) classifyShortRead(ctx context.Context, obj cache.Object, 
 // checks for it to avoid wrapping the same error twice.
 var errTimeout = errors.New("did not respond in time to a read request")
 
-// timeoutError adds the bucket's name to err if a bucket read exceeded its deadline. Other errors
-// are returned unchanged. That includes a deadline that expired while the query was waiting for
-// memory.
+// timeoutError adds the bucket's name to err if a bucket read timed out. It returns any other error
+// unchanged, including a timeout while waiting for memory, which the bucket did not cause.
 func (l *BucketSource) timeoutError(err error) error {
 	if !errors.Is(err, context.DeadlineExceeded) || errors.Is(err, errTimeout) || errkind.Of(err) == errkind.Limited {
 		return err
@@ -209,8 +208,8 @@ func (l *BucketSource) markCorrupt(key blockKey, d *directory) {
 }
 
 // readDirectory reads and parses the table of contents at the end of a block's series index file.
-// If the data is corrupt, it retries once, directly from the bucket instead of the local cache. If
-// the fresh argument is true, it reads directly from the bucket at once and does not retry.
+// It normally reads through the local cache, and retries once without the cache if the data is
+// corrupt. If the "fresh" argument is true, it makes a single attempt without the cache.
 func (l *BucketSource) readDirectory(
 	ctx context.Context, tenant string, b manifest.Block, index block.SeriesIndex, fresh bool,
 ) (*directory, error) {

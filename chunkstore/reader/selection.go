@@ -406,9 +406,9 @@ func (sel *selection) checkEstimate() error {
 	return sel.s.checkLimits(maxSeries, bytes)
 }
 
-// retain records that a Select call needs n more bytes of memory to track its series until the
-// query ends. It returns an error if the total exceeds half of the memory that is reserved for the
-// call.
+// retain adds n bytes to the memory that a Select call uses to track its matching series. That
+// memory stays in use until the query ends. retain returns an error if the total exceeds half of
+// the call's share of the query memory limit.
 func (sel *selection) retain(n int64) error {
 	if kept, got := sel.retained.Add(n), sel.s.share(sel.want); kept > got/2 {
 		sel.s.l.metrics.rejected.WithLabelValues("query_fraction").Inc()

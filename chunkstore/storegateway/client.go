@@ -285,10 +285,9 @@ func (a *failover) plan(blocks []int) ([]task, error) {
 	return tasks, nil
 }
 
-// pick returns the index of the store-gateway from which to request a block next. The first attempt
-// goes to the store-gateway that the block is assigned to. A retry goes to the highest-ranked
-// store-gateway that has not yet failed for this block. The ranking comes from rendezvous hashing
-// of the block ID.
+// pick chooses the store-gateway from which to read a block, and returns its index. The first
+// attempt uses the block's assigned store-gateway. A retry uses one that has not yet failed for
+// this block, chosen by rendezvous hashing. pick returns an error if none is left.
 func (a *failover) pick(block int) (member int, err error) {
 	failures := a.failed[block]
 	if len(failures) == 0 && len(a.s.members) > 0 {

@@ -146,11 +146,12 @@ func (p *planner) expires(maxt int64) bool {
 	return retention > 0 && maxt <= p.now-retention+min(dayLength, retention/4)
 }
 
-// planDay plans the compaction of one day's blocks that have the same external labels and shard.
-// Normally, they are merged into one block. Each two-hour range is merged separately instead if:
+// planDay plans the compaction of one day's blocks that hold the same subset of series (same
+// external labels and shard). It normally merges them into one block. It plans a separate merge for
+// each two-hour range instead if:
 //   - more uploads are expected for the day,
 //   - there are too many blocks for one job, or
-//   - the job for the whole day has to be skipped.
+//   - the job for the whole day cannot be scheduled.
 func (p *planner) planDay(g *group) {
 	if !p.complete(g.span, p.limits.OutOfOrderTimeWindow) {
 		p.planRanges(g, false)

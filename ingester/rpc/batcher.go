@@ -158,8 +158,8 @@ func (c *batcher) pushWaiting(q queueKey) bool {
 }
 
 // countCombinable returns how many sample batches at the front of the queue can be written to the
-// TSDB together. Their total size must not exceed maxBatchBytes. Reopening the TSDB invalidates
-// series IDs, so batches from before and after a reopening are never combined.
+// TSDB in one append. Combined batches must fit into maxBatchBytes. They must also refer to the
+// same opening of the TSDB, because series IDs change when it is reopened.
 func countCombinable(sections []*queuedSection) int {
 	size, epoch := 0, uint64(0)
 	for i, s := range sections {

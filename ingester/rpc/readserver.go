@@ -173,9 +173,9 @@ func (s *ReadServer) handler(work func(context.Context, *readCall) error) series
 	}
 }
 
-// opened builds the first message of a read response. It states which data the ingester still has,
-// and includes a hash of the ingester's ring, so that the querier can detect that its own ring is
-// outdated.
+// opened builds the first message of the response to a query. The message describes the samples
+// that the ingester still has. It also carries a hash of the ring as the ingester sees it, so that
+// the querier can detect that their views of the ring differ.
 func (s *ReadServer) opened(held ingesterapi.Coverage) seriesrpc.Opened {
 	if s.self != nil {
 		held.RingDigest = s.self.Digest()

@@ -187,9 +187,9 @@ func (l *LocalBlocks) write(next State) error {
 	return fsutil.WriteJSON(l.path, next)
 }
 
-// RaiseFloor durably records that queries must use the bucket for samples older than the timestamp
-// floor. The ingester calls it if uploaded blocks are missing from the local disk. RaiseFloor does
-// nothing if a later timestamp is already recorded.
+// RaiseFloor records on disk that queries must read samples older than the given timestamp from the
+// bucket. The ingester calls it if blocks that it has uploaded are missing from its local disk.
+// RaiseFloor does nothing if a later timestamp is already recorded.
 func (l *LocalBlocks) RaiseFloor(floor int64) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -376,9 +376,9 @@ func (s *Semaphore) mayPass(t *tenant, class int, claimed [classes]int64) bool {
 	return true
 }
 
-// before reports whether tenant t must be served before the second tenant. It defines the order of
-// the fair queue. Each tenant has one queue per class of request, and the int arguments select the
-// two queues whose first requests are compared.
+// before defines the order in which waiting tenants are served. It reports whether the next request
+// of tenant t goes ahead of the next request of the other tenant. A tenant has one queue per
+// request class, so the arguments "class" and "otherClass" select the queues to compare.
 func (s *Semaphore) before(t *tenant, class int, other *tenant, otherClass int) bool {
 	held := 0
 	if s.cfg.LeastHeldFirst {

@@ -27,9 +27,9 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 )
 
-// Check is a function that returns an error if the system clock may be wrong. Its argument is a
-// result of time.Now. Before deleting data because of its age, the caller must pass the time that
-// it used to compute the age, and must skip the deletion on error. A nil Check trusts every time.
+// Check is a function that returns an error if its argument, a result of time.Now, may be wrong
+// because the system clock is off. Code that deletes old data must first check the time from which
+// it computed the data's age, and must skip the deletion on error. A nil Check accepts any time.
 type Check func(now time.Time) error
 
 // Trusts reports whether now, a reading of the local clock, passes the clock skew check. It always
@@ -132,15 +132,15 @@ func (c *Clock) Ahead(now time.Time) bool {
 	return !c.history.Trusted.Wall.IsZero() && c.reading(now).ahead(c.history.Trusted) > maxSkew
 }
 
-// Confirmed reports whether the local clock can be assumed to be correct. That is true if an
-// external clock has agreed with it within the last hour. If no external clock was available in
-// that hour, it is true once the process has run for ten minutes. Sample timestamps do not count as
-// an external clock.
+// Confirmed reports whether the local clock can be assumed to be correct, because an external clock
+// agreed with it within the last hour. If there was no external clock to compare with in that hour,
+// Confirmed instead reports whether the process has run for at least ten minutes.
 func (c *Clock) Confirmed(now time.Time) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	r, observed := c.reading(now), false
 	for _, w := range c.observations {
+		// Sample timestamps do not count as an external clock.
 		if !w.Sample && r.Up-w.Up <= maxObservationAge {
 			observed = true
 			if r.ahead(w.Reading).Abs() <= maxSkew {

@@ -89,9 +89,9 @@ func (t *Tracker) Status(now time.Time) Tenant {
 	return t.status
 }
 
-// rotate advances the tracker to the time window that contains ms (Unix milliseconds). The tracker
-// divides time into windows of fixed length. Only for the current and the previous window does it
-// record the timestamp up to which clients have delivered samples. The caller must hold t.mu.
+// rotate advances the tracker to the fixed-length time window that contains ms (Unix milliseconds).
+// For each window, the tracker records the timestamp up to which clients have delivered samples. It
+// keeps only the current and the previous window. The caller must hold t.mu.
 func (t *Tracker) rotate(ms int64) {
 	switch n := ms / window; n - t.window {
 	case 0, -1: // Concurrent requests can finish slightly out of order.

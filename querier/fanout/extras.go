@@ -13,10 +13,9 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
-// gatherCurrent requests data that has no time range, such as metric metadata, from the ingesters
-// in a quorum of zones. op names the operation in errors. The "lightweight" argument marks a
-// request that should be fast, and enables hedging: if a zone responds slowly, the request is also
-// sent to another zone.
+// gatherCurrent fetches data that has no time range, such as metric metadata, from the ingesters in
+// a quorum of zones. op names the operation in errors. Pass lightweight=true for a request that is
+// expected to be fast. Such a request is also sent to another zone if one responds slowly.
 func gatherCurrent[T any](
 	ctx context.Context, f *Fanout, tenantID, op string, lightweight bool,
 	call func(context.Context, member) (T, error),

@@ -107,9 +107,9 @@ func gatherInSession[T any](ctx context.Context, s *session, q request[T]) (got 
 	return got, err
 }
 
-// check returns an error if an ingester may no longer have all samples that the query needs. That
-// can happen if, since the query started, the ingester has deleted local blocks or its view of the
-// ring has changed.
+// check returns an error if an ingester's response may lack samples that the query needs. This can
+// happen if the ingester has deleted local blocks since the query started, or if it now sees a
+// different ring. The "held" argument is the ingester's description of its data.
 func (s *session) check(held ingesterapi.Coverage) error {
 	// A changed view of the ring may mean that the ingester restarted from an older copy of its
 	// disk.

@@ -28,15 +28,13 @@ type candidates struct {
 // missing names an ingester zone that cannot return a complete response to a query, and the reason.
 type missing struct{ zone, why string }
 
-// orderZones returns the ingester zones to query, best first, for a query that starts at mint.
-// Healthy zones come first. Among equally healthy zones, the preferred zones (by default, the local
-// zone) come first, and the rest are used round-robin.
+// orderZones returns the ingester zones for a query that starts at mint, best first. Zones are
+// ordered by health, then by preference (the local zone by default), and then round-robin.
 //
 // A zone that may have lost samples in the query's time range is left out. This is safe, because
-// every acknowledged sample is also in another zone or in the bucket.
-//
-// If tailLoss is true, a zone that lost only the unsynced end of its WAL in a crash is ordered last
-// instead of being left out. A query that reads from such a zone gets a warning.
+// every acknowledged sample is also in another zone or in the bucket. The tailLoss argument makes
+// an exception for zones that lost only the unsynced end of their WAL in a crash. They are ordered
+// last, and a query that reads from them gets a warning.
 func (f *Fanout) orderZones(r *ring.Ring, mint int64, tailLoss bool, preferred []string, rotation uint64) candidates {
 	zones, maxUnavailable := r.ReadZones(), r.MaxUnavailableZones()
 	c := candidates{need: len(zones) - maxUnavailable}

@@ -250,12 +250,9 @@ const (
 	storeTier
 )
 
-// readBoth calls the "read" callback concurrently for the ingesters and for the blocks in object
-// storage. The "recent" result comes from the ingesters, and "store" from the blocks. Ingesters are
-// read on the calling goroutine, because no other goroutine may use their querier.
-//
-// If reading the blocks panics, readBoth converts the panic to an error and returns failed(err) as
-// the "store" result.
+// readBoth queries the ingesters and the blocks in object storage concurrently, by calling the
+// "read" callback for each. It returns the ingesters' result first and the blocks' result second.
+// If reading the blocks panics, the second result is failed(err), where err describes the panic.
 func readBoth[A any](
 	ctx context.Context, t tiers, read func(tier, storage.ChunkQuerier) A, failed func(error) A,
 ) (recent, store A) {
@@ -275,6 +272,8 @@ func readBoth[A any](
 		store = read(storeTier, t.store)
 	}()
 
+	// Read the ingesters on the calling goroutine, because no other goroutine may use their
+	// querier.
 	recent = read(recentTier, t.recent)
 	defer readcost.Of(ctx).Wait(readcost.BlocksReady)()
 	<-done

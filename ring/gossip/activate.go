@@ -64,9 +64,9 @@ func (n *Node) isFirst(ctx context.Context) bool {
 	return first && n.size() < 2 && n.expectsPeers(ctx)
 }
 
-// activateLater waits until a second member has joined a new cluster, and then sets this member to
-// ACTIVE in the ring. It runs in the background so that starting the first member does not block.
-// On all other members, it does nothing. It stops waiting when ctx ends.
+// activateLater marks the first member of a new cluster as ACTIVE in the ring, once a second member
+// has joined. It runs in the background, so that the first member's startup does not block. On any
+// other member, it only waits for ctx to be done.
 func (n *Node) activateLater(ctx context.Context) {
 	select {
 	case <-n.activationDeferred:

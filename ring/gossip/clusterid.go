@@ -138,11 +138,11 @@ func (n *Node) chooseCluster(ctx context.Context, result *joinResult) bool {
 // least this many connections must carry the same ID before the member uses that ID.
 const minCalls = 3
 
-// clusterOfCallers returns the cluster ID that a majority of the incoming gossip connections have
-// sent. It returns "" if there is no majority or there were too few connections.
+// clusterOfCallers infers the ID of the cluster from incoming gossip connections. It returns the ID
+// that a majority of them sent, or "" if there is no majority or too few connections were seen.
 //
-// A node normally learns the cluster ID from an ingester when it joins. This is the fallback if
-// none of the configured join addresses belongs to an ingester.
+// A joining node normally gets the ID from an ingester. It uses this fallback if none of its join
+// addresses belongs to an ingester.
 func (n *Node) clusterOfCallers() (id string) {
 	n.mtx.Lock()
 	defer n.mtx.Unlock()

@@ -53,10 +53,9 @@ type identity struct {
 	BootID string `json:"boot,omitempty"`
 }
 
-// addLoss records that this ingester may have lost samples from its disk. The "before" argument is
-// an upper bound on their timestamps, in Unix milliseconds, or 0 if nothing was lost. The tailOnly
-// argument is true if the loss is limited to writes that were not yet synced when the machine
-// crashed.
+// addLoss records that this ingester may have lost samples from its disk, with timestamps up to
+// "before" (Unix milliseconds). It does nothing if that argument is 0. tailOnly is true if the loss
+// affects only the last writes before a machine crash, which were not yet synced to disk.
 func (id *identity) addLoss(before int64, tailOnly bool) {
 	if before == 0 {
 		return

@@ -11,12 +11,11 @@ import (
 // IDs.
 const defaultGRPCPort = "9095"
 
-// ID returns the instance ID of this process. A configured ID takes precedence over the default,
-// which is the host name.
+// ID returns the configured instance ID of this process, or the host name if none is configured.
 //
-// To distinguish processes on the same host, a non-default gRPC port is appended to the host name.
-// Port 0 stands for a random port, so in that case the end of the data directory's ID (storageID)
-// is appended instead.
+// To distinguish processes on one host, the host name gets a suffix unless the gRPC port is the
+// default. The suffix is the port number. For port 0 (a random port), it is the last 8 characters
+// of storageID, the unique ID of the data directory.
 func ID(configured, hostname, grpcListenAddress, storageID string) (string, error) {
 	if configured != "" {
 		return configured, nil

@@ -74,10 +74,9 @@ func (l Ingester) Epoch(tenantID string) uint64 {
 	return l.Limits.Epoch(tenantID)*fractionSteps + fraction
 }
 
-// Distributor provides the tenant limits that one distributor enforces. The cluster-wide ingestion
-// rate limit is divided among the distributors. A change in the number of distributors does not
-// count as a new version of the limits (see Epoch), so it does not invalidate caches that depend on
-// them.
+// Distributor provides the tenant limits that one distributor enforces. It divides the cluster-wide
+// ingestion rate limit by the number of distributors. Epoch, the counter that signals changed
+// limits to caches, does not advance when that number changes.
 type Distributor struct {
 	*tenant.Limits
 

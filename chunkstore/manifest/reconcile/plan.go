@@ -45,9 +45,9 @@ const (
 )
 
 // These constants are the reasons why a block in the bucket is left out of the tenant's manifest
-// (its list of queryable blocks). They are values of the "reason" label of
-// duramen_reconcile_excluded_blocks. Every verdict constant except verdictComplete can also appear
-// in that label.
+// (its list of queryable blocks). They appear in the "reason" label of
+// duramen_reconcile_excluded_blocks. That label can also hold the result of a failed block
+// inspection: any verdict constant other than verdictComplete.
 const (
 	excludedCovered  = "covered"  // Its samples are in listed blocks, were dropped, or belong to a deleted tenant.
 	excludedMarked   = "marked"   // The block or its tenant is marked for deletion.
