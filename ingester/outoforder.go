@@ -122,10 +122,12 @@ func (p *pusher) resolveOOORefs(retry []oooSample) ([]oooSample, error) {
 	return out, nil
 }
 
-// markCollected asks the client to resend a series with its labels. This is needed if the client
-// sent only the numeric ID of a series that the TSDB head has since garbage collected. A resend
-// covers all samples of the series, so if some were already processed, markCollected instead
-// returns an error that fails the whole push.
+// markCollected handles a pushed series that the TSDB head has garbage collected. The client sent
+// only the series' numeric ID, which is no longer valid, so markCollected requests a resend with
+// full labels.
+//
+// If some samples of the series were already processed, a resend would repeat them. In that case,
+// markCollected returns an error that fails the whole push.
 func (p *pusher) markCollected(series int) error {
 	handled := p.b.Series[series].FloatsEnd + p.b.Series[series].HistogramsEnd
 	if series > 0 {

@@ -205,11 +205,12 @@ func (s *tenantSet) stop() error {
 const firstUseFileName = "born.json"
 
 // readFirstUse returns the time at which the ingester's data directory was first used, in
-// milliseconds since the Unix epoch. Queries must read older samples from the bucket, even for a
-// tenant with no local data, because the ingester may have accepted them on a previous disk.
+// milliseconds since the Unix epoch. The ingester may have stored older samples on a previous disk,
+// so queries must read samples before this time from the bucket. That applies even to tenants
+// without local data.
 //
-// If the file that stores the time is missing or corrupt, readFirstUse stores the current time.
-// This is safe, and only causes extra bucket reads.
+// The time is kept in a file. If the file is missing or corrupt, readFirstUse writes the current
+// time to it. This is safe, and only causes extra bucket reads.
 func (s *tenantSet) readFirstUse() (int64, error) {
 	var state struct {
 		BornMs int64 `json:"born_ms"`

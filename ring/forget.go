@@ -105,9 +105,9 @@ func (r *Ring) countLiveZones(now time.Time) int {
 	return len(zones)
 }
 
-// peerBlocker returns the reason why the ingester "other" prevents the removal of an unreachable
-// member from the ring, or "" if it does not. Before the removal, ingesters in the other zones must
-// have uploaded their replicas of the unreachable member's samples.
+// peerBlocker checks one precondition for removing an unreachable member from the ring: the given
+// ingester, which is in another zone, must have uploaded its replicas of that member's samples. It
+// returns the reason why the removal must wait for this ingester, or "" if there is none.
 func (r *Ring) peerBlocker(other *Member, lastHeartbeat, need int64, now time.Time) string {
 	zone := zoneOf(r.cfg, other)
 	switch {

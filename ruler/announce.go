@@ -203,9 +203,9 @@ func (g *group) lag(now time.Time) (_ time.Duration, held bool) {
 	return max(0, now.Sub(g.schedule.first(g.done))), g.hold.reason != ""
 }
 
-// upTo returns how far the rule group has been evaluated: every evaluation before the returned time
-// has had its results stored or dropped. Rules that keep failing do not hold this time back. The
-// returned time is never later than the "limit" argument.
+// upTo returns the time up to which the rule group has been evaluated, capped at the "limit"
+// argument. All earlier evaluations have finished, and their results were stored or dropped. Rules
+// that keep failing are ignored, so that they cannot stop this time from advancing.
 func (g *group) upTo(limit time.Time) time.Time {
 	g.mu.Lock()
 	defer g.mu.Unlock()

@@ -120,9 +120,10 @@ func newGroup(d *deps, tenantID string, def definition, done, notBefore time.Tim
 	return g
 }
 
-// apply replaces the rule group's definition. A new rule inherits the alerts and series of the old
-// rule with the same name and labels. The series of the remaining old rules get stale markers at
-// the next evaluation. The caller must hold g.mu, and no rule may be evaluating.
+// apply replaces the rule group's definition. Each new rule inherits the alerts and series of the
+// old rule with the same name and labels. If an old rule has no such successor, its series get
+// stale markers at the next evaluation. The caller must hold g.mu, and no rule evaluation may be
+// running.
 func (g *group) apply(def definition) {
 	oldRules, oldTasks, oldSchedule := g.rules, g.tasks, g.schedule
 	g.load(def)

@@ -153,11 +153,12 @@ func (o *outageTracker) ingestedUpTo(now time.Time) time.Time {
 	return upTo
 }
 
-// horizon returns the time from which the age of a tenant's missed rule evaluations is measured, to
-// decide whether they are too old to run. It is normally the current time. Evaluations must wait
-// during a write outage, and should not be skipped for that reason. During an outage and the
-// catch-up after it, horizon therefore returns an earlier time, at the earliest the start of the
-// outage.
+// horizon returns the time to use as the current time when deciding whether a tenant's missed rule
+// evaluations are too old to run. Normally, that is the actual current time.
+//
+// While writes are unavailable, and during the catch-up afterwards, horizon returns an earlier
+// time. This keeps evaluations from being skipped only because they had to wait for the outage to
+// end.
 func (o *outageTracker) horizon(tenantID string, now time.Time) time.Time {
 	if tenantID == o.exemptTenant {
 		return now
@@ -170,6 +171,7 @@ func (o *outageTracker) horizon(tenantID string, now time.Time) time.Time {
 	}
 
 	horizon := now
+	// An outage can move the horizon back to the start of that outage, but no further.
 	for _, out := range recent {
 		horizon = earlier(horizon, later(out.start, out.end.Add(catchUpTime-maxOutageReplay)))
 	}

@@ -46,8 +46,8 @@ func (s schedule) oldest(now time.Time, slow bool) time.Time {
 // next returns the next evaluation time of a rule, and the number of evaluations that are skipped
 // because they are too old.
 //
-// The done argument is the time up to which the rule has been evaluated, exclusive. The oldest
-// argument is the earliest evaluation time that is still allowed.
+// The rule has completed all evaluations before the time in the "done" argument. Evaluations before
+// the time in the "oldest" argument are too old.
 func (s schedule) next(done, now, oldest time.Time) (evalTime time.Time, skipped int) {
 	evalTime = s.first(done)
 	if evalTime.After(now.Add(s.interval)) {

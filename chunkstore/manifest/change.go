@@ -362,9 +362,10 @@ func (e *changeEdit) checkDeletion(d *Deletion, output *Block, inputs []Block) e
 	return nil
 }
 
-// deletedThrough computes Block.DeletedThrough for the new block "output", which was compacted from
-// "inputs". Series deletion requests have ascending IDs. Queries that read the new block can ignore
-// all requests up to and including the returned ID.
+// deletedThrough determines which series deletion requests need not be applied when a query reads a
+// new block. Requests have ascending IDs, and queries can ignore all requests up to and including
+// the returned ID. The "output" argument is the new block, and "inputs" are the blocks that it was
+// compacted from.
 func (m *Manifest) deletedThrough(output *Block, inputs []Block) uint64 {
 	through := output.DeletedThrough
 	if !output.FromCompactor() || m.NextDeletion == 0 {

@@ -273,9 +273,10 @@ func (m *Manifest) nextSourcesIn() uint64 {
 	return m.Version
 }
 
-// withoutSources returns a smaller form of m for writing to the bucket, without modifying m. It
-// omits each block's list of compaction sources if that list is already stored in the earlier
-// manifest version m.SourcesIn.
+// withoutSources returns a smaller form of the manifest m (a tenant's list of blocks), without
+// modifying m. Each change to a manifest is stored in the bucket as a new, numbered version. To
+// save space, the result omits a block's list of compaction sources if an earlier version (number
+// m.SourcesIn) already holds that list.
 func (m *Manifest) withoutSources() *Manifest {
 	if m.SourcesIn == 0 {
 		return m

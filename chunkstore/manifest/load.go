@@ -94,9 +94,10 @@ func (o *Owner) findNewest(ctx context.Context, c *tenantState) (*Manifest, erro
 	return o.follow(ctx, c, c.current.Load(), o.now())
 }
 
-// canProbe reports whether it is safe to find the tenant's newest manifest without listing the
-// bucket, by reading versions n+1, n+2 and so on after the cached version n. This is unsafe if
-// these versions may already have been deleted.
+// canProbe reports whether a tenant's newest manifest (its list of blocks) can be found without
+// listing the bucket. Manifest versions are numbered consecutively, so a reader that has version n
+// can try n+1, n+2 and so on until one is missing. This is safe only if none of these versions can
+// have been deleted yet.
 func (o *Owner) canProbe(c *tenantState) bool {
 	// A tenant deletion deletes all versions except the last at once.
 	if m := c.current.Load(); m != nil && m.Deleting() {

@@ -244,9 +244,10 @@ func (o *Owner) verifyHistory(
 	return results, entries, nil
 }
 
-// forked reports whether a version of a tenant's manifest (its list of blocks) is a dead end,
-// meaning that later versions do not include its changes. This happens if a delayed writer reuses
-// the number of an old version that was already deleted.
+// forked reports whether the changes in the given version of a tenant's manifest (its list of
+// blocks) are missing from later versions. Normally, each numbered version builds on the previous
+// one, and old versions are deleted. A delayed writer can reuse the number of a deleted version,
+// and no later version builds on that write.
 func forked(entries []Version, version uint64) bool {
 	i := slices.IndexFunc(entries, func(e Version) bool { return e.Number == version })
 	// Such a version has at least keepVersions higher versions, and was written after its

@@ -218,11 +218,9 @@ func (p *planner) yieldToForeign() {
 	}
 }
 
-// newestForeignBlock detects that another system, such as Cortex, Mimir or Thanos, is compacting
-// the tenant's blocks. It returns the newest block that such a compactor wrote recently, or nil.
-//
-// Imported blocks must not count. A block therefore qualifies only if it was compacted from blocks
-// that Duramen knows, or was written after Duramen began to compact the tenant.
+// newestForeignBlock returns the newest block that was recently written by the compactor of another
+// system, such as Cortex, Mimir or Thanos, or nil if there is none. Such a block shows that the
+// other system is also compacting the tenant's blocks.
 func (p *planner) newestForeignBlock() (youngest *manifest.Block) {
 	var candidates []*manifest.Block
 	for i := range p.manifest.Blocks {
@@ -251,6 +249,9 @@ func (p *planner) newestForeignBlock() (youngest *manifest.Block) {
 		}
 	}
 
+	// Blocks that were merely imported must not count. A block therefore qualifies only if it was
+	// compacted from blocks that Duramen knows, or was written after Duramen began to compact the
+	// tenant.
 	for _, b := range candidates {
 		ofOurs := func(source ulid.ULID) bool { _, is := known[source]; return is }
 		if (youngest == nil || b.ULID.Compare(youngest.ULID) > 0) &&

@@ -174,9 +174,9 @@ func overlapWork(s span, late []*manifest.Block, base ...*manifest.Block) *work 
 	}
 }
 
-// thresholdTime returns the time at which the given blocks, counted in order of arrival, first held
-// more than limit samples in total. It returns false if they never did. The blocks must be sorted
-// by arrival time (AddedAt).
+// thresholdTime adds up the samples of the given blocks, which must be sorted by arrival time
+// (AddedAt). It returns the arrival time of the block that takes the total above the "limit"
+// argument. The boolean result is false if the total never exceeds the limit.
 func thresholdTime(late []*manifest.Block, limit uint64) (addedAt int64, _ bool) {
 	sum := uint64(0)
 	for _, b := range late {

@@ -32,9 +32,11 @@ import (
 const DefaultKeep = 45 * 24 * time.Hour
 
 // These constants estimate the memory that a block repair needs, in bytes. symbolBytes is the
-// overhead of each label name or value, excluding its text. seriesBytes and chunkBytes are the cost
-// of each series and chunk. They apply only if the TSDB index is corrupt, because all series must
-// then be recovered from duramen.idx and sorted in memory.
+// overhead of each label name or value, excluding its text.
+//
+// seriesBytes and chunkBytes are the cost of each series and chunk. These two apply only if the
+// TSDB index is corrupt. All series must then be recovered from the block's second index
+// (duramen.idx) and sorted in memory.
 const (
 	symbolBytes = 100
 	seriesBytes = 200

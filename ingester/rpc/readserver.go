@@ -143,9 +143,9 @@ func (s *ReadServer) Register(r grpc.ServiceRegistrar) {
 	})
 }
 
-// handler wraps the function work with the steps common to all read methods. It checks the tenant
-// ID, verifies that the call is meant for this ingester, enforces the concurrency limit, and
-// decodes the request.
+// handler returns the RPC handler for one of the ingester's read methods. The handler checks the
+// tenant ID, verifies that the call is meant for this ingester, enforces the concurrency limit, and
+// decodes the request. It then calls the "work" callback.
 func (s *ReadServer) handler(work func(context.Context, *readCall) error) seriesrpc.Handler {
 	return func(ctx context.Context, a *seriesrpc.ServerCall) (err error) {
 		r := &readCall{ServerCall: a}

@@ -309,14 +309,12 @@ func (l *LocalBlocks) ListedVersion(id ulid.ULID) (uint64, bool) {
 	return g.version, ok
 }
 
-// Deleted reports which of the tenant's data the ingester may have deleted from its local disk. Two
-// kinds of data are guaranteed to still be on disk:
-//   - samples at or after the time State.Floor
-//   - blocks that were added to the tenant's manifest (its block list) after version
-//     State.DeletedVersion
+// Deleted returns the record of which uploaded data the ingester may have deleted from its local
+// disk. Samples at or after State.Floor are still on disk. So are blocks that were added to the
+// tenant's versioned list of blocks after version State.DeletedVersion.
 //
-// The caller must open its querier before it calls Deleted. Each deletion is recorded before it
-// happens, so the result then covers every block that the querier cannot see.
+// A query must open its TSDB querier before it calls Deleted. Each deletion is recorded before it
+// happens, so the record then covers every block that is missing from that TSDB querier.
 func (l *LocalBlocks) Deleted() State {
 	l.mu.Lock()
 	defer l.mu.Unlock()

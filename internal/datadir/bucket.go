@@ -18,9 +18,10 @@ type bucketFile struct {
 	ID string `json:"id"`
 }
 
-// initBucketFile records that a new data directory has never been used with a bucket, by writing a
-// bucket.json without a bucket ID. A later start that finds the bucket empty then knows that no
-// data was lost. The file is written up front because the first start may not reach the bucket.
+// initBucketFile creates bucket.json, the file that records which bucket the data directory is used
+// with, unless the file exists. The new file has no bucket ID, which means that no bucket has been
+// used yet. A later start can then tell that an empty bucket is expected and is not a sign of data
+// loss, even if the first start never connected to the bucket.
 func (d *Dir) initBucketFile() error {
 	if _, err := os.Stat(filepath.Join(d.path, bucketFileName)); !errors.Is(err, os.ErrNotExist) {
 		return err

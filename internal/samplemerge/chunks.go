@@ -15,8 +15,9 @@ import (
 	"github.com/duramendb/duramen/internal/readcost"
 )
 
-// Run is one time range of a series that is merged from several sources, such as replicas. It
-// consists of one chunk or of a group of overlapping chunks. Runs do not overlap each other.
+// Run is a single chunk, or a group of chunks that overlap in time. When several copies of a
+// series, such as replicas, are merged, their chunks are grouped into Runs that do not overlap each
+// other.
 //
 // If the Chunk field is set, all chunks of the Run are identical to it, and it can be used as is.
 // Otherwise the samples must be merged or trimmed when they are read.

@@ -146,9 +146,9 @@ func unexpectedFrame(kind byte) error {
 	return fmt.Errorf("unexpected frame type %d in the gRPC response", kind)
 }
 
-// setList encodes and decodes which series sets of a response contain a given series. The encoding
-// is a count followed by the numbers of the sets. A count of zero means that the series is in the
-// same sets as the previous series in the message.
+// setList encodes and decodes a list of series set numbers. A response can hold several series
+// sets, and the list identifies the sets that contain one series. The encoding is a count followed
+// by the numbers. A count of zero repeats the list of the previous series in the message.
 type setList struct{ last []int }
 
 func (l *setList) append(dst []byte, list []int) []byte {

@@ -199,7 +199,8 @@ func (c *cost) addFunction(n *parser.Call, created createdLabels) createdLabels 
 
 // addAggregation adds the working memory of a PromQL aggregation, such as the buffers of topk, to
 // the query's cost estimate. The "created" argument holds the labels that the query itself adds to
-// series. addAggregation returns these labels, plus the output label if n is a count_values.
+// series, for example with label_replace. addAggregation returns these labels. For count_values,
+// the result also includes the label that count_values adds.
 func (c *cost) addAggregation(n *parser.AggregateExpr, created createdLabels) createdLabels {
 	switch n.Op { //nolint:exhaustive // Other aggregations keep one value per group.
 	case parser.COUNT_VALUES:

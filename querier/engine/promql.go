@@ -191,9 +191,9 @@ func (r *retryingQuery) evaluate(ctx context.Context, estimate *cost) *promql.Re
 	return result
 }
 
-// recordQuerySpan records a query, its statistics and its error in span. The Prometheus engine's
-// own spans go to the global OpenTelemetry provider, which is not set, so this span represents the
-// evaluation in the request's trace.
+// recordQuerySpan records a PromQL query, its statistics and its error in the given trace span.
+// This is needed because the Prometheus engine's own spans are discarded: they go to the global
+// OpenTelemetry provider, which Duramen does not set.
 func recordQuerySpan(span tracing.Span, q promql.Query, err error) {
 	if !span.Recording() {
 		return

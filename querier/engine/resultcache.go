@@ -245,8 +245,8 @@ func (r *cachedQuery) isCacheable(s *cacheInputs, matrix promql.Matrix) bool {
 }
 
 // store adds a range query result to the cache if it is cacheable, and returns the value to send to
-// the client. A large result is returned together with the JSON encoding of its samples. That
-// encoding is reused from the previous cache entry where possible.
+// the client. That value may include the samples already encoded as JSON. Where possible, the JSON
+// is reused from the query's previous cache entry (the "old" argument).
 func (r *cachedQuery) store(
 	s *cacheInputs, old *resultcache.Result, matrix promql.Matrix, warnings annotations.Annotations,
 	dated []resultcache.TimedAnnotation,

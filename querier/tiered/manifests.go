@@ -117,12 +117,13 @@ func (v *manifestTracker) nextSequence() sequence {
 }
 
 // cut returns the timestamp at which a query switches from blocks to ingesters. Samples at or after
-// it are read only from ingesters. If the "stable" argument is true, the timestamp is rounded down
-// to 30 minutes, because each advance invalidates cached query results.
+// it are read only from ingesters. If the "stable" argument is true, the timestamp advances in
+// steps of 30 minutes, so that cached query results stay valid longer.
 //
-// The "departures" result is a hash of the ingesters that have left the ring. The "since" result
-// identifies the moment when this process last learned that samples had moved from ingesters to the
-// bucket. To find these samples, a query must use a list of blocks that was reloaded afterwards.
+// The other results are:
+//   - departures: a hash of the ingesters that have left the ring.
+//   - since: the moment when this process last learned that samples had moved from ingesters to the
+//     bucket. The query must use a list of blocks that was loaded after that moment.
 func (v *manifestTracker) cut(tenantID string, stable bool) (cut int64, departures uint64, since sequence) {
 	cut = v.now().Add(-recentRange).UnixMilli()
 	if stable {

@@ -329,12 +329,12 @@ func (n *Node) unreachedQuorum(informed map[string]string) string {
 	return ""
 }
 
-// countWitnessZones measures whether enough of the cluster knows this new ingester for it to accept
-// writes. The "met" result is the number of zones in which an ingester knows it, and "need" is the
-// required number.
+// countWitnessZones counts the zones in which at least one ingester has received the ring entry of
+// this new ingester. It returns that count as "met". The "need" result is the count that is
+// required before this ingester may accept writes.
 //
-// The "informed" argument lists the members that have received this ingester's ring entry. If
-// establishedOnly is true, other new ingesters do not count. The caller must hold n.mtx.
+// The "informed" argument lists the members that have received the entry. If establishedOnly is
+// true, other new ingesters do not count. The caller must hold n.mtx.
 func (n *Node) countWitnessZones(informed []string, establishedOnly bool) (met, need int) {
 	r := n.Ring()
 	zones, witnessed := map[string]bool{}, map[string]bool{}

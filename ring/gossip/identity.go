@@ -77,9 +77,9 @@ type tableFile struct {
 	Peers map[string]string `json:"peers,omitempty"`
 }
 
-// heartbeat is the on-disk record of an ingester's latest heartbeat. It is used to detect a disk
-// that was restored from an old snapshot. Each heartbeat is written to disk before it is gossiped,
-// so only such a disk can have an older heartbeat than the ring.
+// heartbeat is the on-disk record of an ingester's latest heartbeat. Each heartbeat is written to
+// disk before it is gossiped to the ring. If the ring has a newer heartbeat than the disk, the disk
+// must therefore have been restored from an old snapshot.
 type heartbeat struct {
 	RunID   string `json:"life"`
 	Epoch   uint64 `json:"epoch"`

@@ -138,10 +138,10 @@ func (n *Node) addLossUntilNow(reason string, args ...any) {
 			time.UnixMilli(n.id.LostBefore).UTC())...)
 }
 
-// maxRollbacks limits how often a process overwrites its ring entry after finding that the cluster
-// has a newer version of that entry. This has two possible causes: the process's disk was restored
-// from a snapshot, or another process has the same instance ID. Beyond the limit, the process
-// assumes a duplicate ID. Otherwise the two processes would overwrite each other's entry forever.
+// maxRollbacks keeps two processes with the same instance ID from overwriting each other's ring
+// entry forever. If the cluster has a newer version of a process's own entry, the process first
+// assumes that its disk was restored from a snapshot, and overwrites the entry. If this happens
+// more than maxRollbacks times, the process assumes a duplicate ID instead.
 const maxRollbacks = 3
 
 // detectRollback reports whether the local disk was restored from an older snapshot. If so, it
@@ -321,9 +321,10 @@ func (n *Node) sendReplaced() {
 	}
 }
 
-// clearLoss removes the data loss marker from this ingester's ring entry, once the other zones have
-// uploaded their replicas of the lost samples. Queries then read these samples from the bucket, and
-// can use this ingester's zone again. The caller must hold n.mtx.
+// clearLoss makes an ingester that lost samples usable for queries again. Such an ingester reports
+// the loss in its ring entry (LostBefore), so that queries avoid its zone. clearLoss resets that
+// field once the other zones have uploaded their replicas of the lost samples to the bucket. The
+// caller must hold n.mtx.
 func (n *Node) clearLoss() {
 	if n.member.LostBefore == 0 || !n.Ring().LossCleared(n.member) {
 		return

@@ -141,9 +141,9 @@ func (s *Store) checkLimits(tenantID string, old, next []Group) error {
 	return nil
 }
 
-// write tries to store groups as the next version of a tenant's rules, after the version passed as
-// old. It returns nil, nil if another writer has created that version first, in which case the
-// caller must retry the change.
+// write stores the given rule groups in the bucket as a new version of a tenant's rules. The new
+// version number is old.Version+1. If another writer has used that number first, write returns
+// (nil, nil), and the caller must retry the change.
 func (s *Store) write(ctx context.Context, old *Set, groups []Group) (*Set, error) {
 	next := &Set{Tenant: old.Tenant, Version: old.Version + 1, Groups: groups, writeID: rand.Text()}
 	data, err := encode(object{WriteID: next.writeID, After: old.writeID, Set: *next})

@@ -420,9 +420,9 @@ func (g *Guard) remember(id string) {
 	g.saved = true
 }
 
-// forget discards the ID by which this process recognizes its bucket. It is called if the rest of
-// the cluster uses a different ID, which suggests that this process was started with the wrong
-// bucket. It does nothing if the ID was saved by an earlier run of the process.
+// forget discards the bucket ID that this process saved on its disk when it first used the bucket.
+// It is called if the rest of the cluster uses a different ID, which suggests that this process was
+// started with the wrong bucket. An ID that was saved by an earlier run of the process is kept.
 func (g *Guard) forget() {
 	if !g.fresh || g.cfg.Remember == nil || g.known == "" {
 		return

@@ -284,10 +284,9 @@ func (r *Reconciler) scanTenant(
 	r.recordResult(tenantID, t, p, err)
 }
 
-// nextScan returns when the tenant's directory in the bucket must be scanned again, or the zero
-// time for as soon as possible. The longer the tenant has had no new blocks, the later the scan. If
-// a postponed action, such as a block deletion, is due before then, nextScan returns the time of
-// that action.
+// nextScan returns the time of the next scan of the tenant's directory in the bucket. The zero time
+// means as soon as possible. Tenants that have had no new blocks for a while are scanned less
+// often. The scan is moved earlier if a postponed action, such as a block deletion, becomes due.
 func (r *Reconciler) nextScan(listedAt time.Time, p *plan) time.Time {
 	if p.needsRescan() {
 		return time.Time{}

@@ -254,9 +254,9 @@ func (u *uploader) awaitQueryable(ctx context.Context) error {
 	return err
 }
 
-// findSample returns the labels and timestamp of a sample in the block at dir that is older than
-// before. It skips stale markers, because queries do not return them. The labels are empty if there
-// is no such sample.
+// findSample searches the block in dir for any sample whose timestamp is less than the "before"
+// argument. It returns the sample's labels and timestamp, or empty labels if there is no such
+// sample. It skips stale markers, because queries do not return them.
 func findSample(ctx context.Context, dir string, before int64) (series labels.Labels, at int64, err error) {
 	b, err := tsdb.OpenBlock(slog.New(slog.DiscardHandler), dir, nil, nil)
 	if err != nil {
