@@ -284,8 +284,8 @@ func (t *tenantCache) cacheForResult(c *cache, tsdbEpoch uint64) *cache {
 // replace swaps the tenant's outdated series cache for an empty one, unless another request has
 // already done so. It returns false if t is closed.
 //
-// limitsEpoch and tsdbEpoch are version numbers of the tenant's limits and TSDB. The new cache is
-// valid only for these versions.
+// limitsEpoch and tsdbEpoch are numbers that change when the tenant's limits change or its TSDB is
+// reopened. The new cache is valid until either number changes.
 func (t *tenantCache) replace(old *cache, limitsEpoch, tsdbEpoch uint64) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -545,9 +545,9 @@ type seenTable struct {
 	epoch   uint32
 }
 
-// seenEntry is a hash table slot that holds the last timestamp appended to one series. The slot is
-// in use only if its epoch field equals a counter in the table. Incrementing that counter therefore
-// clears the whole table.
+// seenEntry is a hash table slot that holds the last timestamp appended to one series. A slot whose
+// epoch differs from the table's current epoch counts as empty. The whole table can therefore be
+// cleared by incrementing its epoch.
 type seenEntry struct {
 	ref   storage.SeriesRef
 	t     int64

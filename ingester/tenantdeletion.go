@@ -99,9 +99,9 @@ func (d *tenantDeletions) predatesDeletion(t *tenantDB) bool {
 // deletion. The check runs in the background.
 func (i *Ingester) CheckTenantDeletions() { wake(i.deletionWake) }
 
-// loadDeletionMarkers runs at startup and finds the tenants whose local directory has a deletion
-// marker file. The ingester rejects requests for these tenants until it has read their actual
-// deletion status from the bucket.
+// loadDeletionMarkers runs at startup and finds the tenants that were being deleted before the
+// restart. Such a tenant has a marker file in its local directory. The ingester rejects requests
+// for these tenants until it has read their current deletion status from the bucket.
 func (i *Ingester) loadDeletionMarkers() {
 	pending := map[string]tenantdeletion.Mark{}
 	for _, t := range i.tenants.all() {

@@ -8,9 +8,9 @@ import (
 
 // These constants set how long a ring entry is kept after its last update.
 //
-// If a network partition lasts longer than that, an isolated process can bring back the entry of an
-// ingester that has left. The ingester then appears unreachable until an operator removes it from
-// the ring.
+// Once the record that an ingester has left expires, a process that was cut off from the network
+// for that whole time can gossip the ingester's old entry again. The ingester then appears
+// unreachable until an operator removes it from the ring.
 const (
 	// leftRetention is how long tombstones and the entries of LEFT ingesters are kept. They are few
 	// and small.

@@ -62,9 +62,9 @@ func (e *evaluation) admitAlerts(ctx context.Context, expr string, n int) error 
 	return nil
 }
 
-// countAlerts updates the tenant's alert count after an alerting rule was evaluated. Resolved
-// alerts are normally kept for resending. If the tenant has used more than half of its alert limit,
-// they are instead sent at most once and then dropped, to stay within the limit.
+// countAlerts updates the tenant's alert count after an alerting rule was evaluated. If the count
+// exceeds half of the tenant's limit, it also makes room by dropping resolved alerts early.
+// Prometheus would otherwise keep these alerts in order to resend them.
 func (e *evaluation) countAlerts(rule *rules.AlertingRule) {
 	n := rule.ActiveAlertsCount()
 	sum := e.alerts.add(e.tenant, n-e.task.results.alerts)

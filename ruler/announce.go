@@ -41,10 +41,10 @@ type announcedProgress struct {
 	moved    []progressHold // progress of groups that have moved to other rulers
 }
 
-// progressHold is a temporary upper limit on the time up to which a ruler reports its rules as
-// evaluated. When a rule group moves to another ruler, the new owner resumes from the reported
-// time. Without the limit, that time would keep advancing during the move, and evaluations would be
-// skipped.
+// progressHold prevents skipped evaluations while a rule group moves to another ruler. Each ruler
+// publishes the time up to which it has evaluated its rules, and a group's new owner resumes from
+// that time. A progressHold temporarily caps the published time, so that it does not advance during
+// the move.
 type progressHold struct {
 	// UpTo is the latest time that the ruler may report.
 	UpTo time.Time `json:"up_to"`

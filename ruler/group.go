@@ -87,12 +87,12 @@ type progress struct {
 	resentAt    time.Time
 }
 
-// newGroup creates the evaluation state for a rule group when this ruler becomes its owner.
-// Evaluation resumes where it last stopped (the "done" argument), but never earlier than notBefore.
-// Evaluations that are too old to catch up on are skipped.
+// newGroup creates the evaluation state for a rule group that was just assigned to this ruler. The
+// group resumes from the "done" argument, the time up to which it was already evaluated, but never
+// earlier than notBefore. Evaluations that are too old to catch up on are skipped.
 //
-// If the "alone" argument is true, the skipped evaluations are recorded as missed. Pass true only
-// if no other ruler can have run them.
+// Set the "alone" argument only if no other ruler can have run the skipped evaluations. They are
+// then recorded as missed.
 func newGroup(d *deps, tenantID string, def definition, done, notBefore time.Time, alone bool) *group {
 	now := d.now()
 	g := &group{

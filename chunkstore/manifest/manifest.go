@@ -264,9 +264,9 @@ func (m *Manifest) Knows(id ulid.ULID) bool {
 	return known
 }
 
-// blockStatus looks up whether a block was already added to the tenant's list of blocks. The result
-// "known" is true if the block is in the list, was compacted into a block in the list, or is
-// recorded as removed. In that case, "status" is the response to an attempt to add the block again.
+// blockStatus detects a repeated attempt to add a block to the tenant's list of blocks. If the
+// block was added before, it returns the result to report for the repeated attempt, and true. This
+// includes blocks that have since been compacted or recorded as removed.
 func (m *Manifest) blockStatus(id ulid.ULID) (status AddResult, known bool) {
 	if b, ok := m.Find(id); ok {
 		return AddResult{Version: b.AddedVersion}, true

@@ -234,9 +234,9 @@ func (w *prefetcher) drop() {
 	w.early, w.current, w.next = nil, nil, nil
 }
 
-// chunks returns the locations of one series' chunks. The "ordinal" argument is the position of the
-// series among the block's series that match the query. It must lie in the range of series that
-// this prefetch window covers.
+// chunks returns the locations of one series' chunks. The series of a block that match a query are
+// numbered consecutively, and ordinal is that number. The series must be one of those that win
+// prefetches.
 func (win *window) chunks(ordinal int) []seriesindex.Chunk {
 	i := ordinal - win.from
 	return win.refs[win.starts[i]:win.starts[i+1]]

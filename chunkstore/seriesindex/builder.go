@@ -300,11 +300,11 @@ func (b *Builder) sortPages() []uint32 {
 	return moved
 }
 
-// encodeCore encodes the main part of the series index's table of contents. Every query needs this
-// part, which lists the metrics, the pages (groups of series) and the label names. The values of
-// each label are compressed separately and appended to *sections.
+// encodeCore encodes the part of a series index's table of contents that every query needs: the
+// metrics, the pages (groups of series) and the label names. The values of each label are
+// compressed separately and appended to *sections.
 //
-// The "moved" argument maps the order in which pages were written to their final page numbers.
+// moved[i] is the final page number of the i-th page that was written.
 func (b *Builder) encodeCore(segments []int64, moved []uint32, sections *[]byte) []byte {
 	out := binary.AppendUvarint(nil, version)
 	out = binary.AppendVarint(out, b.mint)

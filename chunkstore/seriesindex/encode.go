@@ -161,9 +161,9 @@ func (s *scanner) u32() uint32 {
 	return uint32(v)
 }
 
-// count reads the number of items that follow, each of which takes at least size bytes. It fails if
-// the remaining data is too short for that many items, so a corrupt count cannot cause a large
-// allocation.
+// count decodes the length prefix of a list whose items take at least the given number of bytes
+// each. If the remaining data is too short for such a list, it records an error and returns 0. A
+// corrupt prefix therefore cannot cause a large allocation.
 func (s *scanner) count(size int) int {
 	v := s.uvarint()
 	if v > uint64(len(s.b)/max(1, size)) {

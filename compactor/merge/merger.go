@@ -97,8 +97,8 @@ func (m *merger) walk(ctx context.Context, fn func(same []*input) error) error {
 	}
 }
 
-// appendSmallest finds the next series to merge, and returns the input blocks that contain it. Each
-// input is positioned at one series, and the first of these in label order is merged next. The
+// appendSmallest selects the next series to merge. Each input iterates over the sorted series of
+// one block. appendSmallest returns the inputs whose current series comes first in label order. The
 // "same" argument must be an empty slice, whose memory is reused for the result.
 func appendSmallest(inputs, same []*input) []*input {
 	for _, in := range inputs {

@@ -98,8 +98,8 @@ type Request struct {
 }
 
 // Reset clears r and prepares it to decode the given request body. The "remaining" argument is the
-// number of bytes that decoding may allocate. If the decoder needs more, it must request them with
-// memory.Grant.
+// decoder's initial memory allowance in bytes. When the allowance is used up, the decoder must call
+// memory.Grant before it allocates more.
 func (r *Request) Reset(body []byte, remaining int, memory Memory) {
 	r.Batch.Reset()
 	*r = Request{

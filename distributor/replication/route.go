@@ -181,9 +181,9 @@ type labeledSeries struct {
 // route splits the batch into one subrequest per ingester, so that each series goes to all of its
 // replicas.
 //
-// A series may carry only a reference (a cached numeric ID) instead of labels. Such a series is
-// skipped if the reference is unknown or a replica needs the labels. It is then reported as stale,
-// and the distributor resends it with labels.
+// A series may carry a cached numeric ID instead of its labels. If that ID is unknown or a replica
+// needs the labels, route skips the series and reports the ID as stale. The distributor then
+// resends the series with labels.
 func (p *push) route() error {
 	r := p.r
 	v := r.snapshot()

@@ -150,11 +150,12 @@ func (c *Caches[C]) Count() (tenants, entries int) {
 	return len(caches), entries
 }
 
-// Expired reports whether a cache entry was last used more than maxAge minutes ago. seen is the
-// time of its last use and minute is the current time, both in minutes since the Unix epoch. An
-// entry whose last use is more than maxAge in the future also expires, because the clock was set
-// back.
+// Expired reports whether a cache entry was last used more than maxAge minutes ago. The "seen"
+// argument is the time of the last use, and the "minute" argument is the current time. Both are in
+// minutes since the Unix epoch.
 func Expired(seen, minute uint32, maxAge int32) bool {
 	age := int32(minute - seen)
+	// A last use that is far in the future means that the clock was set back. Such an entry also
+	// expires.
 	return age > maxAge || age < -maxAge
 }

@@ -277,9 +277,9 @@ func (l *LocalBlocks) updateListings(m *manifest.Manifest, blocks []*tsdb.Block)
 	l.listed = listed
 }
 
-// SetQuarantined records which local blocks of the tenant are corrupt. Such a block counts as lost
-// data (see Lost) until Ship finds that it was uploaded earlier. Queries then read the block's time
-// range from the bucket.
+// SetQuarantined records which local blocks of the tenant are corrupt. The samples of these blocks
+// initially count as lost. If Shipper.Ship later finds that a block was already uploaded, the block
+// no longer counts as lost, and queries read its time range from the bucket.
 func (l *LocalBlocks) SetQuarantined(blocks []recovery.QuarantinedBlock) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -299,9 +299,10 @@ func (l *LocalBlocks) Lost() []recovery.QuarantinedBlock {
 	})
 }
 
-// ListedVersion returns the earliest version of the tenant's manifest (its list of blocks in the
-// bucket) that is known to include the given block's data. That data may have been compacted into
-// another block. The second result is false if no such version is known.
+// ListedVersion reports when a local block's data became visible in the bucket. The tenant's list
+// of blocks in the bucket (its manifest) gets a new version number with every change. ListedVersion
+// returns the earliest version known to include the data, possibly compacted into another block. It
+// returns false if no such version is known.
 func (l *LocalBlocks) ListedVersion(id ulid.ULID) (uint64, bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

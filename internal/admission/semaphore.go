@@ -333,9 +333,9 @@ func (s *Semaphore) grant() {
 	}
 }
 
-// next chooses which waiting request to serve next. Requests are queued by tenant and request
-// class, so it returns these two values to identify the queue. The tenant is nil if no request can
-// be served.
+// next chooses the queue whose first waiting request is served next. There is one queue per tenant
+// and request class (slow or not), so the two results identify the queue. The returned tenant is
+// nil if no request can be served.
 func (s *Semaphore) next() (next *tenant, class int) {
 	var claimed [classes]int64 // per class, capacity up to this bound is kept for earlier waiters
 	// If the first request in fair order does not fit yet, later requests must not take the
@@ -388,9 +388,9 @@ func (s *Semaphore) before(t *tenant, class int, other *tenant, otherClass int) 
 		cmp.Compare(t.waiting[class][0].arrival, other.waiting[otherClass][0].arrival)) < 0
 }
 
-// exhaustedClass checks a request against the semaphore's two capacity limits. It returns
-// anyRequest if the request would exceed the overall limit, slowRequest if it would exceed only the
-// limit for slow requests, and -1 if it fits.
+// exhaustedClass returns the capacity limit that a request would exceed, or -1 if the request fits.
+// The semaphore has two limits: one for all requests (anyRequest), and one for slow requests only
+// (slowRequest). If the request would exceed both, the result is anyRequest.
 func (s *Semaphore) exhaustedClass(t *tenant, class int, weight int64) int {
 	for c := range class + 1 {
 		if s.held[c]+weight > s.bound(t, c, weight) {

@@ -85,9 +85,9 @@ func isTooLarge(err error) bool {
 	return errors.As(Cause(err), new(memoryLimitError)) || errors.As(err, new(promql.ErrTooManySamples))
 }
 
-// rejectTooLarge builds the error that the client receives when a query needs more memory than any
-// query may use. It also counts the rejection in a metric. The l argument identifies whether the
-// query came from the API or from a rule.
+// rejectTooLarge returns the client-facing error for a query that exceeds the per-query memory
+// limit, and counts the rejection in a metric. l identifies whether the query came from the API or
+// from a rule.
 func (e *Engine) rejectTooLarge(l *lane, err error) error {
 	e.metrics.tooLarge.Inc()
 	limit := e.maxSamples(l)

@@ -102,9 +102,10 @@ func NewPlan(s *parser.EvalStmt, subqueryStep int64) *Plan {
 // for times that do not fit into int64 nanoseconds.
 func millis(t time.Time) int64 { return t.UnixNano() / int64(time.Millisecond) }
 
-// Leaf returns the PromQL subexpression that NewPlan replaced with a placeholder selector, so that
-// this package can evaluate it instead of Prometheus' engine. The argument holds the selector's
-// matchers. Leaf returns nil if the selector is not a placeholder, or if p is nil.
+// Leaf looks up the PromQL subexpression that a placeholder selector stands for, given the
+// selector's matchers. NewPlan inserts such placeholders for the subexpressions that this package
+// evaluates instead of Prometheus' engine. Leaf returns nil for an ordinary selector, or if p is
+// nil.
 func (p *Plan) Leaf(matchers []*labels.Matcher) *Leaf {
 	if p == nil || len(matchers) != 1 {
 		return nil
@@ -234,9 +235,9 @@ func (p *planner) leaf(e parser.Expr, g grid, inSubquery bool) *Leaf {
 	return l
 }
 
-// setFunction sets the PromQL call c, such as rate(x[5m]), as the function that l evaluates. It
-// reports whether the call is supported. One argument must be a range selector whose range is a
-// whole number of milliseconds. All other arguments must be constants.
+// setFunction makes l evaluate the PromQL call c, such as rate(x[5m]). It returns false if the call
+// is not supported. A supported call has one range selector, whose range is a whole number of
+// milliseconds, and otherwise only constant arguments.
 func (l *Leaf) setFunction(c *parser.Call) bool {
 	l.call, l.function = c, promql.FunctionCalls[c.Func.Name]
 	if l.function == nil || inspectsArguments[c.Func.Name] {

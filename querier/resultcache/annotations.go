@@ -8,9 +8,9 @@ import (
 	"github.com/prometheus/prometheus/util/annotations"
 )
 
-// TimedAnnotation is a PromQL annotation that records the first and last step that it applies to.
-// The only such annotation reports that histogram_quantile had to fix non-monotonic buckets. It
-// also includes the affected buckets, the size of the fix, and a count of affected steps.
+// TimedAnnotation is a PromQL annotation (a warning or info message) whose text mentions the first
+// and last query step that it applies to. Prometheus has only one annotation of this kind, which
+// reports that histogram_quantile had to fix non-monotonic buckets.
 type TimedAnnotation struct {
 	Times
 

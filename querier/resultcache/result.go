@@ -79,12 +79,12 @@ func (u *Usage) Add(v Usage) {
 // samples.
 const maxMergeGap = int64(time.Hour / time.Millisecond)
 
-// Outdated returns the sub-ranges of a range query that this cached result cannot serve, because it
-// lacks them or their samples have changed. The sub-ranges are sorted and aligned with the cached
-// steps. The second result holds the cached PromQL annotations that are still valid.
+// Outdated determines which parts of a range query must be evaluated, because this cached result
+// lacks them or their samples have changed. It takes the query's steps and a fingerprint of the
+// currently stored data.
 //
-// The argument s holds the query's steps, and the "now" argument describes the currently stored
-// data.
+// The first result lists these parts, sorted and aligned with the cached steps. The second result
+// lists the cached PromQL annotations that are still valid.
 func (a *Result) Outdated(s Steps, now Content) (runs []Steps, valid []TimedAnnotation) {
 	add := func(mint, maxt int64) {
 		if run := s.within(mint, maxt); run.Start <= run.End {
@@ -131,13 +131,12 @@ func (a *Result) Outdated(s Steps, now Content) (runs []Steps, valid []TimedAnno
 }
 
 // SplitsLongRanges reports whether the uncached time ranges of the query s should each be evaluated
-// in up to three pieces. This applies to a long query whose cached result has PromQL warnings or
-// infos about a time range. Splitting makes it more likely that later queries can reuse those
-// messages.
+// in up to three pieces. This is the case if the query is long and the cached result has a PromQL
+// annotation that mentions a time range. A later query can reuse such an annotation only if it
+// covers that whole range, so shorter pieces make reuse more likely.
 func (a *Result) SplitsLongRanges(s Steps) bool {
-	// Such an annotation is reusable only while the query covers its whole time range. After a
-	// split, the annotation of the middle piece stays reusable when the query moves forward in
-	// time.
+	// After a split, the annotation of the middle piece stays reusable when the query moves forward
+	// in time.
 	return len(a.TimedAnnotations) > 0 && s.End-s.Start > 6*s.minSplitLength()
 }
 

@@ -60,9 +60,9 @@ type StableQuerier interface {
 	Cacheable() bool
 }
 
-// Store reads samples from blocks in the bucket. Its querier must return the samples of exactly the
-// given blocks, or an error. It must omit the samples that the given series deletions cover, and
-// must stay within [mint, maxt] regardless of the hints.
+// Store reads samples from blocks in the bucket. ChunkQuerier must read all of the given blocks and
+// no others, or fail. It must omit the deleted samples that the "hidden" argument describes. It
+// must also omit samples outside [mint, maxt], even if the hints of a Select call request them.
 type Store interface {
 	ChunkQuerier(tenant string, blocks []manifest.Block, hidden *tombstone.Set, mint, maxt int64) (
 		storage.ChunkQuerier, error)

@@ -72,9 +72,9 @@ func (n *Node) receiveOwnEntry(e *ring.Entry) {
 	n.wake()
 }
 
-// learnProgress restores, after a restart, the time up to which this ruler had evaluated its rules.
-// Other rulers need that time to resume the rule groups that they take over. The caller must hold
-// n.mtx.
+// learnProgress copies the time of this ruler's last completed rule evaluations from the ring entry
+// that it had before a restart. Other rulers need that time in order to resume its rule groups if
+// they take them over. The caller must hold n.mtx.
 func (n *Node) learnProgress(earlier *ring.Member) {
 	// Use the ring entry from before the restart only if this process has not reported a time yet.
 	if n.member.EvaluatedUpTo == 0 && n.member.Has(ring.RoleRuler) {
@@ -283,9 +283,10 @@ func instanceOf(name string) string {
 	return name
 }
 
-// noteReplaced compares the previous and new ring entries of another ingester. If the ingester has
-// restarted with a new disk and does not know that it lost samples, noteReplaced queues a
-// notification for it. The caller must hold n.mtx.
+// noteReplaced detects that another ingester has restarted with a new disk, by comparing its
+// previous ring entry (old) with its current entry (e). Such an ingester may not know that it lost
+// samples. If it has not reported the loss, noteReplaced queues a notification for it. The caller
+// must hold n.mtx.
 func (n *Node) noteReplaced(old, e *ring.Entry) {
 	a, b := &old.Member, &e.Member
 	if old.Forgotten == nil && e.Forgotten == nil && e.ID() != n.instance.ID && a.StorageID != b.StorageID &&

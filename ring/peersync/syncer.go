@@ -47,11 +47,11 @@ func (s *Syncer) Run(ctx context.Context, misdirected, stale <-chan struct{}) er
 // Ring returns the current snapshot of the ring.
 func (s *Syncer) Ring() *ring.Ring { return s.node.Ring() }
 
-// syncInterval is the time between checks for gRPC connections to ring members that have left or
-// restarted. The check also runs after each ring change.
+// syncInterval is how often the Syncer looks for outdated gRPC connections, whose ring member has
+// left or restarted. It also looks after each ring change.
 //
-// syncInterval also limits how often failed writes can make this process exchange ring state with
-// another member.
+// A failed write can trigger an exchange of ring state with another member. syncInterval is also
+// the minimum time between such exchanges.
 const syncInterval = time.Second
 
 // syncConnections closes the connections to instances that have left the ring, until ctx is done.

@@ -50,9 +50,10 @@ func (n *Notifier) failingEndpoints() int {
 	return len(failing)
 }
 
-// probe sends an empty list of alerts to each default Alertmanager. Without it, an outage would be
-// noticed only when an alert fires. A rejection counts as reachable, because a multi-tenant
-// Alertmanager may not know the tenant of the probe.
+// probe checks that each default Alertmanager is reachable by sending it an empty list of alerts.
+// This detects an outage before an alert fires. An Alertmanager that rejects the request still
+// counts as reachable, because a multi-tenant Alertmanager may not know the tenant ID that probe
+// uses.
 func (n *Notifier) probe(ctx context.Context) error {
 	urls, err := n.cfg.URLs.Parse()
 	if err != nil {

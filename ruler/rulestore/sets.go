@@ -139,9 +139,9 @@ func (s *Store) poll(ctx context.Context) (map[string]*Set, error) {
 	return sets, errors.Join(errs...)
 }
 
-// announcedTenants returns the IDs of the tenants whose rules another process has reported as
-// changed. The result maps each ID to the version number 0, as a placeholder for the unknown
-// version of the rules.
+// announcedTenants returns the tenants whose rules were changed, according to notifications from
+// other processes. The keys of the result are tenant IDs. All values are 0, which stands for an
+// unknown version of the tenant's rules.
 func (s *Store) announcedTenants() map[string]uint64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -62,9 +62,9 @@ type Guard struct {
 	rules   map[ruleKey]*ruleTemplates
 }
 
-// ruleKey identifies an alerting rule by its name and labels, which Prometheus passes in the
-// context of the rule's query. Rules with the same key cannot be told apart, so evaluating one of
-// them expands the templates of all of them.
+// ruleKey is the map key for finding the templates of an alerting rule while its query runs. It
+// consists of the rule's name and labels, which Prometheus passes in the query's context. If
+// several rules have the same key, evaluating any of them expands the templates of all of them.
 type ruleKey struct {
 	name   string
 	labels uint64 // hash of the rule's labels
@@ -184,11 +184,11 @@ type outputs struct {
 	texts  map[string][]string
 }
 
-// Query wraps the query function of a rule group. When an alerting rule's query returns, the
+// Query wraps the query function of a rule group. After an alerting rule's query returns, the
 // wrapper expands the rule's expensive templates for all alerts, within resource limits.
 //
 // The wrapper fails with errkind.Unprocessable if the rule has too many alerts. It also fails if a
-// label template runs a query that returns a retryable error. Otherwise the error text would become
+// query inside a label template returns a retryable error. This keeps the error text from becoming
 // the label's value, which would create a different alert.
 //
 // The wrapper is not safe for concurrent use. Call Query once for each concurrent evaluation.

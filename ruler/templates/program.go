@@ -41,9 +41,8 @@ type program struct {
 }
 
 // analyze decides whether an alert template could be expensive and must therefore be expanded under
-// resource limits. If so, it returns the compiled program and 0. Otherwise it returns nil and an
-// upper bound for the output size. It also returns nil for a template with a syntax error, so that
-// Prometheus' own code reports the error.
+// resource limits. For an expensive template, it returns the compiled program and 0. For a cheap
+// template, it returns nil and an upper bound for the output size.
 func analyze(alert, text string, funcs texttemplate.FuncMap) (*program, int) {
 	if len(text) > maxText || !strings.Contains(text, "{{") {
 		return nil, len(text)
@@ -61,6 +60,7 @@ func analyze(alert, text string, funcs texttemplate.FuncMap) (*program, int) {
 	}
 
 	p, err := compile(alert, text, funcs)
+	// Treat an invalid template as cheap, so that Prometheus' own code reports the error.
 	if err != nil {
 		return nil, len(text) + len(err.Error())
 	}

@@ -144,9 +144,9 @@ func (b *Bucket) confirmMissing(ctx context.Context, key string) error {
 		ErrNotS3), r.Close())
 }
 
-// body reads an object from an S3 response. Read returns an error if the context is canceled or the
-// response is truncated. If the transfer is interrupted, body requests the remaining bytes, up to
-// maxAttempts-1 times.
+// body is a reader for the content of an S3 object. If the transfer is interrupted, it requests the
+// remaining bytes, up to maxAttempts-1 times. Read returns an error if the content is still
+// incomplete after that, or if the context is canceled.
 type body struct {
 	io.ReadCloser
 

@@ -187,9 +187,9 @@ func (m *Ensurer) uploadOrKeep(ctx context.Context, key string, s block.SeriesIn
 	return nil
 }
 
-// keep reserves local disk space for a series index that could not be uploaded. The ok result is
-// false if the total size of such indexes would exceed Config.KeepBytes. The "used" result is their
-// total size in bytes before the call.
+// keep reserves local disk space for a series index file that could not be uploaded. It returns the
+// number of bytes that were reserved before the call, and whether the reservation succeeded. The
+// reservation fails if the total would exceed Config.KeepBytes.
 func (m *Ensurer) keep(key string, s block.SeriesIndex) (used int64, ok bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -255,9 +255,9 @@ func (m *Ensurer) removeKept(key string) error {
 	return os.RemoveAll(m.path(key))
 }
 
-// Bucket returns a wrapper of the bucket through which callers of Ensure must read series index
-// files. If the upload of such a file has failed, the wrapper serves range reads from the copy on
-// the local disk.
+// Bucket returns the bucket to use for reading the series index files that Ensure builds. Such a
+// file is normally read from object storage. If its upload failed, the returned bucket serves range
+// reads from the copy on the local disk, so callers must not use the underlying bucket directly.
 func (m *Ensurer) Bucket() bucket.Bucket { return overlay{m.bkt, m} }
 
 // overlay is a bucket that serves GetRange from the local disk for series indexes that are not

@@ -128,10 +128,11 @@ func (a *App) clusterBucket() (id, by string) {
 	return firstIngesterBucket(a.ring.Ring(), a.instanceID)
 }
 
-// firstIngesterBucket determines the correct bucket if ingesters are configured with different
-// ones. The live ingester that joined the ring first decides. The function returns that ingester's
-// bucket ID (id) and its name (by). Both are empty if that ingester is this instance, whose ID is
-// passed as self.
+// firstIngesterBucket returns the bucket ID of the ingester that joined the ring first, and a
+// description of that ingester for use in messages. If ingesters are configured with different
+// buckets, that ingester's bucket counts as the correct one.
+//
+// The "self" argument is the ID of this instance. If it joined first, both results are empty.
 func firstIngesterBucket(snapshot *ring.Ring, self string) (id, by string) {
 	var first ring.Member
 	for _, m := range snapshot.Members(ring.RoleIngester) {
