@@ -407,8 +407,8 @@ func (sel *selection) checkEstimate() error {
 }
 
 // retain adds n bytes to the memory that a Select call uses to track its matching series. That
-// memory stays in use until the query ends. retain returns an error if the total exceeds half of
-// the call's share of the query memory limit.
+// memory stays in use until the query ends. Each call gets a share of the query's memory, and
+// retain returns an error if the total exceeds half of that share.
 func (sel *selection) retain(n int64) error {
 	if kept, got := sel.retained.Add(n), sel.s.share(sel.want); kept > got/2 {
 		sel.s.l.metrics.rejected.WithLabelValues("query_fraction").Inc()
