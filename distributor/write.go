@@ -66,17 +66,17 @@ func (v *WriteResult) Explain() string {
 	return b.String()
 }
 
-// Write stores samples that do not arrive through remote write. tenantID must be valid. All of the
-// tenant's limits apply. format is the value of the format label in the request metrics.
+// Write stores samples from a source other than remote write. The tenant ID must be valid, and all
+// of the tenant's limits apply. The "format" argument is a label value for the request metrics.
 //
-// Write calls fill with an empty request, to which fill must add the series, samples, exemplars and
-// metadata (see remotewrite.Request.EndSeries). fill must report any memory that it allocates
-// itself, including a request body, with Request.Charge. The request and slices of its buffer must
-// not be used after fill returns.
+// The "fill" callback receives an empty request, and must add the series, samples, exemplars and
+// metadata to it (see remotewrite.Request.EndSeries). The callback must call Request.Charge for any
+// memory that it allocates itself, including a request body. The request and slices of its buffer
+// must not be used after the callback returns.
 //
-// If Write returns an error, only the samples that the result counts as stored are known to be
-// stored. The kind of the error (see package errkind) indicates whether and when to retry. An error
-// from fill is returned unchanged.
+// After an error, some samples may have been stored, but only those counted in the result are
+// certain. The error's category (see package errkind) indicates whether and when to retry. An error
+// from the callback is returned unchanged.
 func (d *Distributor) Write(
 	ctx context.Context, tenantID, format string, fill func(*remotewrite.Request) error,
 ) (v WriteResult, err error) {

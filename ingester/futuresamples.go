@@ -97,12 +97,12 @@ func (t *tenantDB) resetHead(inst *tsdbInstance) {
 	}
 }
 
-// flushAndClose resets a TSDB whose head has far-future samples or whose WAL was deleted. It
-// compacts the whole head into blocks, closes the TSDB and discards the WAL. Once reopened, the
-// TSDB accepts in-order samples that are up to one hour old.
+// flushAndClose compacts the whole head into blocks, closes the TSDB and discards the WAL. It is
+// used to recover if the WAL was deleted, or if far-future samples make the head reject current
+// samples. Once reopened, the TSDB accepts in-order samples that are up to one hour old.
 //
-// An error or a crash loses no samples, because they are always in the WAL or in blocks. The next
-// rejected sample triggers another attempt.
+// An error or a crash loses no samples, because they are always in the WAL or in blocks. After a
+// failure, the next rejected sample triggers another attempt.
 func (inst *tsdbInstance) flushAndClose(ctx context.Context) error {
 	_, err := inst.compactHead(ctx, inst.maxTime.Load())
 	if err = errors.Join(err, inst.closeClean()); err != nil {

@@ -16,13 +16,12 @@ import (
 // ChunkQuerier returns a querier for a tenant's local samples in [mint, maxt], in milliseconds. An
 // unknown tenant gets an empty querier.
 //
-// The argument named "pinned" describes the data that the caller reads from the bucket. It holds a
-// version of the tenant's manifest (its list of blocks) and a time, Cut. The querier may omit
-// samples in the listed blocks that are older than Cut.
+// The "pinned" argument identifies the list of blocks that the caller reads from the bucket. To
+// avoid duplicate reads, the querier may omit samples that are in those blocks and are older than
+// pinned.Cut.
 //
-// The second result describes the blocks that the ingester has already deleted locally. The caller
-// must get these blocks from the bucket, and must verify this with Coverage.Fits before using the
-// querier.
+// The returned Coverage describes the blocks that the ingester has already deleted locally. Before
+// using the querier, the caller must check with Coverage.Fits that its list includes their samples.
 //
 // The caller must close the querier. An open querier delays head compaction, block deletion and the
 // closing of the TSDB. The querier is not safe for concurrent use, but its chunks may be decoded

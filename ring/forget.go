@@ -8,9 +8,9 @@ import (
 )
 
 // Forget checks whether an unreachable member can be removed from the ring without losing
-// acknowledged samples. It returns the tombstone that would remove the member, and the reasons why
-// the removal is not safe. The removal is safe if and only if there are no reasons. Forget does not
-// modify the ring.
+// acknowledged samples. It does not modify the ring. The result t is the tombstone that would
+// remove the member. The reasons result lists why the removal is unsafe, and is empty if it is
+// safe.
 //
 // Every acknowledged sample has a replica in another zone. The removal is therefore safe once all
 // ingesters of the other zones have uploaded their samples up to the member's last heartbeat, plus

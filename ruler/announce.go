@@ -103,11 +103,12 @@ func (a *announcedProgress) load(dir string, now time.Time, log *slog.Logger) er
 	return nil
 }
 
-// applyHolds returns the time up to which this ruler should report its rules as evaluated. A ruler
-// that takes over a rule group resumes from the reported time.
+// applyHolds returns the time up to which this ruler reports that it has evaluated its rules.
+// Another ruler that takes over a rule group resumes from that time.
 //
-// The result is normally upTo. For a while after a restart, or after a group has moved to another
-// ruler, the result can be earlier, so that no evaluations are skipped.
+// The result is normally the upTo argument. After a restart, or after a group has moved to another
+// ruler, an earlier time is reported for a while, so that the group's new owner skips no
+// evaluations.
 func (a *announcedProgress) applyHolds(upTo, now time.Time) time.Time {
 	a.moved = slices.DeleteFunc(a.moved, func(h progressHold) bool { return !now.Before(h.Until) })
 	for _, h := range append(slices.Clone(a.moved), a.previous) {

@@ -221,9 +221,9 @@ func (g *group) change(def definition) bool {
 	return true
 }
 
-// deletedDefinition returns a definition of this rule group that has no rules. When the group is
-// deleted, the ruler switches to this definition, which marks the group's series as stale. The
-// definition takes effect one millisecond from now, so that the stale markers follow the latest
+// deletedDefinition returns an empty version of this rule group, without any rules. When the group
+// is deleted, the ruler switches to the empty version, which marks the group's series as stale. The
+// switch takes effect one millisecond from now, so that the stale markers are newer than the last
 // samples.
 func (g *group) deletedDefinition() definition {
 	g.mu.Lock()

@@ -167,10 +167,10 @@ func (inv *Inventory) Uncovered(ctx context.Context, bkt bucket.Bucket, tenantID
 	return found, nil
 }
 
-// covered returns the blocks that may be absent from the tenant's manifest (its list of blocks)
-// without indicating data loss:
-//   - covered: the original blocks whose samples are contained in a listed block.
-//   - dropped: the blocks that were deleted on purpose.
+// covered returns the blocks whose absence from the tenant's manifest (its list of blocks) does not
+// mean data loss. The "covered" result holds the source blocks whose samples are in a listed block,
+// for example after a compaction. The "dropped" result holds the blocks that were deleted on
+// purpose.
 func (inv *Inventory) covered() (covered manifest.Coverage, dropped map[ulid.ULID]struct{}) {
 	covered, dropped = manifest.Coverage{}, map[ulid.ULID]struct{}{}
 	for i := range inv.Manifest.Blocks {

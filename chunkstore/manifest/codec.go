@@ -299,12 +299,12 @@ func (m *Manifest) LacksSources() bool {
 	return slices.ContainsFunc(m.Blocks, func(b Block) bool { return len(b.Sources) == 0 })
 }
 
-// AddSources fills in Block.Sources for each block in m, a tenant's decoded list of blocks. To save
-// space, a stored manifest may omit this field and refer to an earlier version that has it.
+// AddSources fills in Block.Sources (the compaction history) for each block of a decoded manifest.
+// Every change to a manifest is stored as a new, numbered version. To save space, a version may
+// omit Block.Sources and refer to an earlier version that has it.
 //
-// AddSources loads that version through the read callback, which it calls at most once. The
-// callback may return a newer version than requested, provided that it is not newer than m and that
-// its Block.Sources fields are complete.
+// AddSources calls the "read" function at most once, to load that earlier version. The function may
+// return a newer version than requested, if it has complete Sources fields and is not newer than m.
 func (m *Manifest) AddSources(read func(version uint64) (*Manifest, error)) error {
 	var positions map[ulid.ULID]int
 	var base *Manifest

@@ -194,13 +194,13 @@ func (o *Owner) create(ctx context.Context, c *tenantState, next *Manifest) (won
 	return false, nil
 }
 
-// verifyHistory checks that edits just written to the tenant's manifest (its list of blocks) are
-// part of its newest version. The argument d holds the written version, and "first" holds the
-// outcome of each edit in that write.
+// verifyHistory checks that a write to the tenant's manifest (its list of blocks) took effect. Each
+// write creates a numbered version, and readers use only the highest, so a write can be lost if a
+// higher version already exists. The argument d holds the written version, and "first" holds the
+// outcome of each edit in it.
 //
-// It returns the final outcome of each edit (results) and the manifest versions in the bucket
-// (entries). If the edits were lost, all return values are nil, and the caller must apply them
-// again.
+// It returns the final outcome of each edit (results) and the versions in the bucket (entries). If
+// the write was lost, all results are nil, and the caller must apply the edits again.
 func (o *Owner) verifyHistory(
 	ctx context.Context, c *tenantState, d *draft, edits []edit, first []error,
 ) (results []error, entries []Version, _ error) {
@@ -255,9 +255,10 @@ func forked(entries []Version, version uint64) bool {
 	return i >= 0 && i+keepVersions < len(entries) && entries[i+1].Written.Before(entries[i].Written)
 }
 
-// deleteFork deletes an outdated version of a tenant's manifest (its list of blocks). This process
-// wrote that version without knowing that higher versions already existed. A failed delete is
-// harmless, because readers use only the highest version.
+// deleteFork deletes an outdated version of a tenant's manifest (its list of blocks). Each update
+// is stored as a new, numbered version, and this process wrote this one without knowing that higher
+// numbers already existed. A failed delete is harmless, because readers use only the highest
+// version.
 func (o *Owner) deleteFork(ctx context.Context, tenantID string, forked, newest *Manifest) {
 	o.metrics.swaps.WithLabelValues(swapOutdated).Inc()
 	err := o.bkt.Delete(ctx, Key(tenantID, forked.Version))

@@ -31,10 +31,9 @@ func (e *Estimate) Add(o Estimate) {
 	e.Bytes += o.Bytes
 }
 
-// Estimate predicts how much data a Select with the given matchers would read. It needs only the
-// table of contents of each block's series index, which the Select would also read. If the blocks
-// are read through store-gateways, no prediction is possible and all blocks are counted in
-// UnknownBlocks.
+// Estimate predicts how much data a Select with the given matchers would read. It is cheap, because
+// it reads only the table of contents of each block's index. If the blocks are read through
+// store-gateways, it makes no prediction and counts all blocks in Estimate.UnknownBlocks.
 func (v *querier) Estimate(ctx context.Context, matchers ...*labels.Matcher) (Estimate, error) {
 	s, ok := v.session.(*session)
 	if !ok {

@@ -22,19 +22,20 @@ const maxSweeps = 4
 var errBusy = errkind.New(errkind.Unavailable,
 	"deletion is incomplete because new objects keep appearing in the tenant's bucket directory")
 
-// Purge deletes a tenant's data from the bucket if its deletion grace period has ended at now. Only
-// the newest manifest version and the deletion mark remain, as a record of the time and size of the
-// deletion. finished reports whether the deletion is complete. Errors come from the bucket, the
-// manifest or purgeExternal.
+// Purge deletes a tenant's data from the bucket, once the grace period of the deletion request has
+// ended. It keeps only the tenant's latest manifest (its list of blocks) and deletion mark file, as
+// a record of the deletion. The "finished" result is true if the deletion is complete.
 //
 // Purge is idempotent, may be interrupted at any point, and may run in several processes at once.
 // If the deletion has already finished, Purge only repeats the last step. The steps are:
 //  1. Drop all blocks from the manifest.
 //  2. Delete all meta.json files, so that no reader mistakes the remaining objects for blocks.
-//  3. Delete the other objects in the tenant's directory, except manifest versions.
+//  3. Delete the other objects in the tenant's directory, except the manifest files.
 //  4. Call purgeExternal, if it is not nil, to delete objects outside that directory.
 //  5. Record in the manifest that the deletion has finished.
-//  6. Update the deletion mark and delete the older manifest versions.
+//  6. Update the deletion mark and delete the older versions of the manifest.
+//
+// Errors come from the bucket, the manifest or purgeExternal.
 func Purge(
 	ctx context.Context, bkt bucket.Bucket, owner *manifest.Owner, tenantID string, now time.Time,
 	purgeExternal func(ctx context.Context, tenantID string) error, log *slog.Logger,

@@ -153,11 +153,11 @@ func (p *planner) settledAt(blocks []*manifest.Block, after, quiet int64) int64 
 }
 
 // overlapWork plans a compaction that merges late-arriving blocks with each other, because
-// overlapping blocks slow down queries. It returns nil if the number of overlapping blocks is
-// within the limit, lateOverlaps.
+// overlapping blocks slow down queries. It returns nil unless more than lateOverlaps blocks
+// overlap.
 //
-// The optional base argument is the result of an earlier compaction of this time range. That block
-// counts toward the limit but is not rewritten.
+// The optional "base" argument is the block that an earlier compaction produced for this time
+// range. It counts as an overlapping block, but is not rewritten.
 func overlapWork(s span, late []*manifest.Block, base ...*manifest.Block) *work {
 	late = slices.SortedFunc(slices.Values(late), compareBlocks)
 	all := slices.SortedFunc(slices.Values(slices.Concat(base, late)), compareBlocks)

@@ -350,10 +350,11 @@ func (p *push) addByRef(i int32, replicas []replica) {
 	p.add(i, replicas, 0)
 }
 
-// addWithMissingRefs routes a series for which some replicas have not provided a series reference
-// (a numeric ID that replaces the labels). Normally it marks the series to be resent with labels.
-// If those replicas are down and the others form a quorum, it instead sends the series by reference
-// to the others.
+// addWithMissingRefs routes a series that is identified only by cached references, if the reference
+// for some ingester is missing. A reference is an ingester's numeric ID for the series' labels.
+//
+// Normally the series is marked to be resent with its labels. If the ingesters without a reference
+// are down and the others form a quorum, the series is sent to the others only.
 func (p *push) addWithMissingRefs(i int32, replicas []replica) {
 	var usable [maxReplicas]replica
 	n := 0

@@ -179,9 +179,9 @@ func (l *tracker) recordFailure(items []int32) {
 	}
 }
 
-// recordRetry records that a failed write to an ingester is being retried, by decrementing the
-// failure count of each series in that write. The items argument identifies these series by their
-// index in l.items.
+// recordRetry records that a failed write to an ingester is being retried, and so no longer counts
+// as a failure. It decrements the failure count of each series in that write. The "items" argument
+// holds the indexes of these series.
 func (l *tracker) recordRetry(items []int32) {
 	for _, i := range items {
 		l.items[i].failed--

@@ -31,12 +31,11 @@ type Opener struct {
 	opening *tsdbQuerier // the querier that Open is building; nil for other callers of the TSDB
 }
 
-// OpenBlock is the hook that the Prometheus TSDB calls to get a querier for block b (a
-// tsdb.BlockChunkQuerierFunc). It normally returns Prometheus' standard querier.
+// OpenBlock is the tsdb.BlockChunkQuerierFunc that the Prometheus TSDB calls for each block of a
+// query. It lets Opener.Open read on-disk blocks with this package's faster code: it passes b to
+// the running Open call and gives the TSDB an empty querier, so that b is not read twice.
 //
-// During a call to Opener.Open, this package reads on-disk blocks itself. OpenBlock then records b
-// for that purpose and returns an empty querier, so that the block is not read twice. The head
-// always gets the standard querier.
+// For the head, and outside of an Open call, it returns Prometheus' standard querier.
 func (o *Opener) OpenBlock(b tsdb.BlockReader, mint, maxt int64) (storage.ChunkQuerier, error) {
 	q, err := tsdb.NewBlockChunkQuerier(b, mint, maxt)
 	block, ok := b.(*tsdb.Block)

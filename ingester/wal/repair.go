@@ -121,13 +121,13 @@ func (t *tenantLogs) reserveRefs(inHeadChunks uint64) error {
 // These chunks are redundant, because the logs hold the same samples until they are in a block.
 const HeadChunksDirName = "chunks_head"
 
-// checkHeadChunks removes all head chunk files if a chunk is unreadable or the head has
-// out-of-order samples. Prometheus could lose samples in these cases, so WAL replay must recreate
-// the files. checkHeadChunks returns the highest series reference in the files, or 0 if they were
-// removed.
+// checkHeadChunks removes a tenant's head chunk files if loading them could make Prometheus lose
+// samples. This is the case if a chunk is unreadable or the head has out-of-order samples. WAL
+// replay then recreates the files. The result is the highest series reference in the files, or 0 if
+// they were removed.
 //
-// If keepBackup is set, the removed files stay in the backup directory, because they may hold
-// samples that a corrupt WAL has lost.
+// If keepBackup is set, the files are moved to the backup directory instead of being deleted,
+// because they may hold samples that a corrupt WAL has lost.
 func checkHeadChunks(tenantDir, backup string, keepBackup bool) (highestSeries uint64, err error) {
 	dir := filepath.Join(tenantDir, HeadChunksDirName)
 	wblSize, err := fileutil.DirSize(filepath.Join(tenantDir, wlog.WblDirName))

@@ -138,9 +138,9 @@ func (w *Syncer) Forget(tenantDir string) {
 	delete(w.failed, tenantDir)
 }
 
-// Open opens the directory through which the Syncer flushes the WAL's file system to disk. It must
-// be called before the first TSDB commit, because the kernel reports a failed disk write only to
-// files that were already open at the time.
+// Open opens the data directory, which the Syncer needs in order to flush the file system to disk.
+// Open must be called before the first TSDB commit, because the kernel reports a failed disk write
+// only through file descriptors that were open when it failed.
 func (w *Syncer) Open() (err error) {
 	if w.volume, err = os.Open(w.opts.Dir); err != nil {
 		return fmt.Errorf("open the data directory for syncing WALs to disk: %w", err)

@@ -363,9 +363,11 @@ func (s *Semaphore) next() (next *tenant, class int) {
 	}
 }
 
-// mayPass reports whether tenant t's first waiting request of the given class may overtake earlier
-// requests. It may do so only if it takes no capacity that they need. claimed[i] is the capacity of
-// request class i that is reserved for the earlier requests.
+// mayPass reports whether tenant t's first waiting request may overtake requests that have waited
+// longer. It may do so only if it takes no capacity that they need.
+//
+// The "class" argument selects the tenant's queue of regular or of slow requests. The "claimed"
+// argument holds, for each class, the capacity set aside for the longer-waiting requests.
 func (s *Semaphore) mayPass(t *tenant, class int, claimed [classes]int64) bool {
 	// The request may overtake only if it is allowed to use capacity beyond the claimed amount.
 	for c := range class + 1 {
@@ -400,13 +402,13 @@ func (s *Semaphore) exhaustedClass(t *tenant, class int, weight int64) int {
 	return -1
 }
 
-// bound returns how much of the semaphore's capacity may be in use, by all tenants together, after
-// a request of tenant t is admitted. The "class" argument selects the capacity for all requests or
-// for slow requests.
+// bound returns the limit on the semaphore's total usage that applies when admitting a request of
+// tenant t. The limit is normally the capacity minus Config.Reserve. It is the full capacity if t
+// uses little or none of it, so that busy tenants cannot starve t.
 //
-// The result is normally the capacity minus Config.Reserve. A tenant that uses little or no
-// capacity may also use the reserve. The result is 0 if t already holds capacity and the given
-// weight would take it above Config.TenantCapacity.
+// The "class" argument selects the limit for all requests or the limit for slow requests. The
+// result is 0 if t already holds capacity and the request's weight would take t above
+// Config.TenantCapacity.
 func (s *Semaphore) bound(t *tenant, class int, weight int64) int64 {
 	switch held := t.held[class]; {
 	case held == 0:

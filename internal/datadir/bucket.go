@@ -29,9 +29,9 @@ func (d *Dir) initBucketFile() error {
 	return d.write(bucketFileName, bucketFile{})
 }
 
-// BucketID returns the unique ID of the bucket that this data directory was used with, or "" if
-// there is none. The "lost" result is true if the file that stores the ID is missing or corrupt, so
-// that the bucket is unknown.
+// BucketID returns the unique ID of the bucket that this data directory was last used with. The ID
+// is stored in a local file, and is "" if no bucket has been recorded. The "lost" result is true if
+// that file is missing or corrupt.
 func (d *Dir) BucketID(log *slog.Logger) (id string, lost bool, _ error) {
 	var b bucketFile
 	err := fsutil.ReadJSON(filepath.Join(d.path, bucketFileName), &b)

@@ -51,12 +51,12 @@ type Call struct {
 	cancel      context.CancelFunc
 }
 
-// Open calls a method on the server at address and returns once the response header has arrived. It
-// sends each of the given messages as JSON, and the first message must be the request. The outgoing
-// gRPC metadata of ctx must identify the tenant. The caller must finish the call with ReadValue.
+// Open starts a gRPC call to the server at address, and returns once the response header has
+// arrived. It sends the messages as JSON, and the first must be the request. The outgoing gRPC
+// metadata of ctx must identify the tenant. The caller must finish the call with Call.ReadValue.
 //
-// Transport and protocol errors wrap the error in Service.Unreachable. Other errors come from the
-// server or from ctx.
+// Transport and protocol errors match Service.Unreachable with errors.Is. Other errors come from
+// the server or from ctx.
 func (c *Client) Open(ctx context.Context, address, method string, messages ...any) (*Call, error) {
 	data := make([][]byte, len(messages))
 	for i, m := range messages {

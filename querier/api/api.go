@@ -221,8 +221,9 @@ func (a *API) beginRequest(
 }
 
 // setConnDeadline limits how long a client may take to send its request and to read the response. A
-// stalled request could otherwise block head compaction and block deletion in ingesters. The
-// returned function clears the deadline for the next request on the connection.
+// stalled client would otherwise keep its query open, which delays head compaction and the deletion
+// of blocks in ingesters. The returned function clears the deadline, so that it does not affect the
+// next request on the connection.
 func setConnDeadline(w http.ResponseWriter, r *http.Request, after time.Duration) (clearDeadline func()) {
 	controller, end := http.NewResponseController(w), time.Now().Add(after)
 	// Ignore errors, because only test writers lack deadline support. The server clears the read

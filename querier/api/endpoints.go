@@ -45,10 +45,9 @@ func targets(r *http.Request, _ string) (any, error) {
 	return json.RawMessage(`{"activeTargets":[],"droppedTargets":[],"droppedTargetCounts":` + counts + `}`), nil
 }
 
-// endpoints returns the endpoints that this package implements itself, by route and HTTP method.
-// The Prometheus handlers for these routes are not aware of tenants, because they use one TSDB and
-// the server's own targets and rules. The HTTP server, not this package, restricts access to the
-// admin API.
+// endpoints returns the HTTP handlers that this package implements itself, by route and HTTP
+// method. Prometheus' own handlers cannot serve these routes, because they assume a single tenant.
+// The admin routes are included; the HTTP server restricts access to them.
 func (a *API) endpoints() map[string]map[string]endpointFunc {
 	get := func(f endpointFunc) map[string]endpointFunc { return map[string]endpointFunc{http.MethodGet: f} }
 	fixed := func(data string) map[string]endpointFunc {

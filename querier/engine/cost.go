@@ -447,9 +447,9 @@ func (g *growth) add(lset labels.Labels) {
 	}
 }
 
-// checkMatching returns an error if running the query's label_replace regular expressions on the
-// series selected so far would take too many steps. The limit is needed because Prometheus' engine
-// cannot be canceled while it runs these expressions.
+// checkMatching returns an error if the regular expressions in the query's label_replace calls are
+// too expensive. It estimates their cost for the series selected so far. The limit is needed
+// because Prometheus' engine cannot be canceled while it matches a regular expression.
 func (g *growth) checkMatching() error {
 	if steps := g.matchSteps(); steps > maxVisits {
 		return errkind.New(errkind.Unprocessable,

@@ -187,9 +187,9 @@ func (f *Fanout) StableChunkQuerier(
 	return f.open(ctx, tenantID, view, mint, maxt, xxhash.Sum64String(tenantID))
 }
 
-// open selects a quorum of ingesters for a query. It returns a querier over these ingesters, and a
-// summary of the samples that they hold. To make repeated queries prefer the same zones, pass the
-// same nonzero value as the rotation argument.
+// open selects a quorum of ingesters for a query. It returns a storage querier that reads from
+// these ingesters, and a summary of the samples that they hold. Calls that pass the same nonzero
+// "rotation" argument prefer the same zones.
 func (f *Fanout) open(
 	ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64, rotation uint64,
 ) (

@@ -75,9 +75,10 @@ type Plan struct {
 	leaves map[*labels.Matcher]*Leaf // keyed by the matcher of the placeholder selector
 }
 
-// placeholderLabel is the label name used in placeholder selectors. NewPlan substitutes such a
-// selector for each PromQL subexpression that this package evaluates itself. A user's query may
-// contain the same label name, so placeholders are recognized by their matcher pointer instead.
+// placeholderLabel is the label name used in placeholder selectors. A placeholder stands in for a
+// PromQL subexpression that this package evaluates instead of Prometheus' engine. A user's query
+// may use the same label name, so placeholders are recognized by the address of their matcher, and
+// not by this name.
 const placeholderLabel = "__leaf__"
 
 // NewPlan finds the PromQL subexpressions in s that this package can evaluate faster than

@@ -55,9 +55,9 @@ type Result struct {
 
 // Usage records how much of each limited resource a query used, such as series and memory.
 //
-// If a query is split by time, the usages of its parts are added up. The sum is normally at least
-// what the unsplit query would use. It can be less if series come and go, because the unsplit query
-// would allocate space for every series over the whole time range.
+// If a query is split by time, the usages of its parts are added up. The sum normally overestimates
+// the usage of the unsplit query. It can be an underestimate if series are short-lived, because the
+// unsplit query allocates space for every series over the whole time range.
 type Usage struct {
 	Series  int     // number of selected series
 	Bytes   int64   // memory for the selected series and for function results

@@ -28,10 +28,10 @@ func (q *Querier) Cacheable() bool {
 // Beyond this many intervals (about two weeks), the comparison costs more than the cache saves.
 const maxIntervals = 4096
 
-// Content returns fingerprints of the data that the query reads, one per time range. The result
-// cache compares fingerprints to find the query steps that it must evaluate again. Times outside
-// the retention period have no fingerprint. Content returns nil if the data read from ingesters
-// would need more than maxIntervals fingerprints.
+// Content returns fingerprints of the data that the query reads, one per time range. If a
+// fingerprint has changed since a result was cached, that time range must be evaluated again. Times
+// outside the retention period have no fingerprint. Content returns nil if the ingesters' data
+// spans too many time ranges (more than maxIntervals).
 func (q *Querier) Content() resultcache.Content {
 	from, parts := max(q.mint, q.tiers.retentionStart), []resultcache.Part(nil)
 	add := func(mint, maxt int64, id uint64) {

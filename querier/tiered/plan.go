@@ -204,10 +204,9 @@ func (s *Storage) plan(
 	return p, err
 }
 
-// pin returns the tenant's manifest (its list of blocks) for a query to use. It fails if the tenant
-// has blocks in the bucket but no manifest. A manifest that was cached before the logical timestamp
-// "since" is reloaded. The "cut" argument only appears in error messages, as the time before which
-// the query needs blocks.
+// pin returns the tenant's manifest (its list of blocks) for a query to use. It reloads a manifest
+// that was cached before the logical timestamp in the "since" argument. It fails if the tenant has
+// blocks in the bucket but no manifest. The "cut" argument is used only in error messages.
 func (s *Storage) pin(ctx context.Context, tenantID string, cut int64, since sequence) (*manifest.Manifest, error) {
 	defer readcost.Of(ctx).Wait(readcost.BlocksReady)()
 	ctx, cancel := beforeDeadline(ctx)

@@ -120,13 +120,13 @@ func New(definition rulefmt.RuleGroup, options Options) (*Guard, rulefmt.RuleGro
 	return g, group
 }
 
-// rewrite makes an alerting rule's label or annotation templates safe for Prometheus to expand. It
-// returns a copy of texts in which each expensive template is replaced with a stub. The programs
-// result holds the replaced templates, which the Guard runs within resource limits. A stub only
-// fetches that output, through the "query" template function.
-//
-// The size result is the estimated output, in bytes, of the templates that stay unchanged, not
-// counting very small ones. It never exceeds the budget argument.
+// rewrite protects Prometheus from an alerting rule's expensive label or annotation templates, by
+// replacing them with stubs. The Guard runs the original templates within resource limits, and each
+// stub fetches that output through the "query" template function. The results are:
+//   - rewritten: a copy of texts that contains the stubs.
+//   - programs: the replaced templates, for the Guard to run.
+//   - size: the estimated output of the unchanged templates in bytes, ignoring very small ones. It
+//     never exceeds the "budget" argument.
 func rewrite(
 	alert, kind string, texts map[string]string, budget int, funcs texttemplate.FuncMap,
 ) (rewritten map[string]string, programs []*program, size int) {

@@ -194,10 +194,10 @@ func (g ringGateways) StoreGateways() []storegateway.Member {
 	return members
 }
 
-// bootID returns the kernel's boot ID, which changes at every reboot. A changed ID at the next
-// start shows that the host went down, so the ingester may have lost the unsynced end of its WAL.
-// If the WAL is synced on every commit, that cannot happen, and bootID returns "". It also returns
-// "" if the ID is unavailable.
+// bootID returns the kernel's boot ID, which changes at every reboot. The ingester uses it to
+// detect a host crash, which may have lost WAL writes that were not yet synced to disk.
+//
+// It returns "" if the ID is unavailable, or is not needed because every commit syncs the WAL.
 func (a *App) bootID() string {
 	if a.cfg.Ingester.WALSync == ingester.SyncCommit {
 		return ""

@@ -292,11 +292,12 @@ func findSample(ctx context.Context, dir string, before int64) (series labels.La
 	return series, 0, set.Err()
 }
 
-// querySample checks with one query that the server returns an uploaded sample, given by its series
-// and timestamp. The selector omits labels that the series and the block's external labels both
-// define, because the server may return either value.
+// querySample queries the server to check that it returns an uploaded sample. The arguments are the
+// sample's series labels and its timestamp in milliseconds.
 func (u *uploader) querySample(ctx context.Context, series labels.Labels, at int64) error {
 	selected := labels.NewBuilder(series)
+	// Add the block's external labels to the selector. Omit a label that the series also defines,
+	// because the server may return either value.
 	for name, value := range u.labels {
 		if selected.Set(name, value); series.Has(name) {
 			selected.Del(name)
