@@ -126,9 +126,9 @@ func (c *Compactor) take(p pool) (_ *jobRun, jobsChanged <-chan struct{}, pause 
 	return a, nil, 0
 }
 
-// next returns the tenant's first compaction job that can start now in the worker pool p. If there
-// is no such job, next returns the time until a failed job can be retried, or 0 if no retry is
-// pending. The caller must hold Compactor.mu.
+// next returns the tenant's first compaction job that can start now in the worker pool p, or nil if
+// there is none. If the job is nil, the wait result is the time until a failed job can be retried,
+// or 0 if no retry is pending. The caller must hold Compactor.mu.
 func (t *tenantState) next(now time.Time, p pool) (_ *plan.Job, wait time.Duration) {
 	busy := func(job *plan.Job) bool {
 		for _, a := range t.running {

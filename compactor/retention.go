@@ -68,10 +68,10 @@ func (c *Compactor) expire(ctx context.Context, t *tenantState, before *manifest
 	return c.drop(ctx, m, early, 1)
 }
 
-// markExpired marks the blocks that are past the tenant's retention period, and records how long
-// ago they expired. The marks are stored in the tenant's manifest (its list of blocks), and no
-// block is removed. If a block is no longer expired, for example after a clock correction, its mark
-// is cleared.
+// markExpired marks blocks that are past the retention period as expired in the tenant's manifest
+// (its list of blocks). It does not remove them. Each mark records how long the block has been
+// expired, so that removal can wait for a grace period. If a block is no longer expired, for
+// example after a clock correction, its mark is cleared.
 func (c *Compactor) markExpired(
 	ctx context.Context, t *tenantState, m *manifest.Manifest, retained int64, grace time.Duration,
 ) (*manifest.Manifest, error) {

@@ -36,12 +36,11 @@ func (g *floodGuard) add(bytes, samples int, now time.Time) {
 }
 
 // estimate guesses the number of samples in a rate-limited request from its compressed size in
-// bytes (-1 if unknown). This avoids decoding a flood of rejected requests only to count their
-// samples.
+// bytes (-1 if unknown), so that a flood of rejected requests need not be decoded.
 //
-// The exceeded result is true if a guess was made. It is false until countedBytesPerSecond bytes of
-// the tenant's rejected requests have been decoded in the current second. If it is false, the
-// caller must decode the request and count the samples.
+// Exact counts are preferred, so each tenant has a decoding budget per second. If that budget is
+// used up, estimate returns its guess and true. Otherwise it returns 0 and false, and the caller
+// must decode the request to count the samples.
 func (g *floodGuard) estimate(bytes int64, now time.Time) (samples int, exceeded bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()

@@ -40,9 +40,9 @@ func (r *request) newestTimestamp() (newest int64) {
 	return newest
 }
 
-// ObserveReady records that this distributor is ready to receive writes at the current time.
-// WriteStatus uses these observations to report how long it has been available. The caller must
-// call ObserveReady every writestatus.ObserveInterval while the process is ready.
+// ObserveReady records that this distributor is currently ready to receive writes, so that
+// WriteStatus can report how long the distributor has been available. The caller must call
+// ObserveReady every writestatus.ObserveInterval while the process is ready.
 func (d *Distributor) ObserveReady() { d.uptime.Observe(d.now()) }
 
 // WriteStatus reports whether this distributor accepts writes. Report.Tenants is only set if

@@ -152,12 +152,12 @@ func (inst *tsdbInstance) lowestUnlisted(version uint64) int64 {
 	return lowest
 }
 
-// localState describes which of the tenant's samples this ingester still holds. Older samples are
-// only in the bucket, because the ingester deletes local blocks some time after uploading them.
+// localState returns the time from which this ingester still has all of the tenant's samples. Older
+// samples may be only in the bucket, because local blocks are deleted some time after their upload.
 //
-// The result also has version numbers of the tenant's manifest (its list of blocks in the bucket).
-// With them, a querier can check that its own copy of the manifest lists the locally deleted
-// blocks.
+// The bucket holds a list of the tenant's blocks, and each change to that list gets a new version
+// number. The result includes such numbers, so that a querier can check that its copy of the list
+// is recent enough to contain the blocks that the ingester has deleted.
 func (inst *tsdbInstance) localState() ingesterapi.Coverage {
 	deleted := inst.blocks.Deleted()
 	return ingesterapi.Coverage{

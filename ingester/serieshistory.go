@@ -58,9 +58,9 @@ func (h *seriesHistory) record(now time.Time, count func() map[string]uint32) {
 	}
 }
 
-// countsAgo returns each tenant's number of active series as of the given duration ago, and the
-// time at which these counts were taken. If the history does not reach back that far, it returns
-// the oldest counts. Tenants that had no series are omitted.
+// countsAgo returns each tenant's number of active series at about the time now.Add(-ago). If the
+// history does not reach back that far, it returns the oldest counts. The "at" result is the time
+// at which the counts were recorded. Tenants that had no series are omitted.
 func (h *seriesHistory) countsAgo(now time.Time, ago time.Duration) (at time.Time, series map[string]uint32) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -147,9 +147,9 @@ func (r *Ring) Floor(now time.Time) int64 {
 	return floor
 }
 
-// FloorOf returns the timestamp from which queries can rely on the ingester e to still have its
-// samples. Queries must read older samples from the bucket. The result is in Unix milliseconds, and
-// is 0 unless one of these events occurred:
+// FloorOf returns the time, in Unix milliseconds, before which queries must read the samples of
+// ingester e from the bucket instead of from the ingester. It is normally 0. It is greater in two
+// cases:
 //   - The ingester left or was removed from the ring, even if it has rejoined since.
 //   - The ingester lost a disk, and the other zones have uploaded the lost time range.
 func (r *Ring) FloorOf(e *Entry) int64 {

@@ -73,9 +73,10 @@ func (a *announcedProgress) takeoverStart(peersUpTo time.Time) time.Time {
 	return earlier(a.upTo, peersUpTo)
 }
 
-// hold records that a rule group has moved to another ruler after being evaluated up to the time
-// upTo. For the duration holdTime, this ruler reports no later time than upTo as its evaluation
-// progress. The group's new ruler resumes from the reported time, so it skips no evaluations.
+// hold ensures that no evaluations are skipped when a rule group moves to another ruler. Each ruler
+// publishes the time up to which it has evaluated its rules, and the group's new ruler resumes from
+// that time. hold therefore caps the published time for a few minutes (holdTime). The cap, upTo, is
+// the time up to which the moved group was evaluated.
 func (a *announcedProgress) hold(upTo, now time.Time) {
 	a.moved = append(a.moved, progressHold{upTo, now.Add(holdTime)})
 }

@@ -60,9 +60,9 @@ func (p producers) readBy(expr parser.Expr) iter.Seq[producer] {
 	}
 }
 
-// mayMatch reports whether the selector could select the output series of rule p, given their
-// metric name. It compares only the labels that the rule sets to a constant, because the other
-// labels are not known before evaluation.
+// mayMatch reports whether a PromQL selector could match the series that rule p writes under the
+// given metric name. It compares only the name and the labels that the rule sets to a constant,
+// because the other labels are not known before evaluation.
 func (p producer) mayMatch(name string, selector []*labels.Matcher) bool {
 	rule := &p.group.Rules[p.ruleIndex]
 	for _, m := range selector {

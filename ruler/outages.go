@@ -197,9 +197,9 @@ func (o *outageTracker) setIdle(idle bool) {
 	o.idle = idle
 }
 
-// skipPoll reports whether the ruler can skip polling the distributors for failed writes. The ruler
-// polls in order to postpone rule evaluations during a write outage, so it can skip the poll if no
-// rule would be postponed.
+// skipPoll reports whether the ruler can skip its periodic check for a write outage. The ruler
+// polls the distributors for outages only in order to postpone rule evaluations, so the check is
+// unnecessary if no tenant has rules that can be postponed.
 func (o *outageTracker) skipPoll() bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -341,9 +341,9 @@ func (r *Ruler) watchWrites(ctx context.Context) error {
 	}
 }
 
-// progressBeforeStart estimates the last time before this process started at which samples could be
-// ingested. Rule evaluation pauses while ingestion is down, so the time up to which rules were
-// evaluated serves as the estimate.
+// progressBeforeStart estimates when the cluster last accepted samples before this process started.
+// Rule evaluation pauses during a write outage, so the estimate is the time up to which rules had
+// been evaluated.
 //
 // It returns the zero time for a new installation, so that the first start is not mistaken for the
 // end of an outage.

@@ -136,10 +136,12 @@ func (s alertState) wasFiring(hold time.Duration) bool {
 	return time.UnixMilli(s.t).Sub(time.Unix(int64(s.since), 0)) >= hold
 }
 
-// activeAt returns the ActiveAt time for an alert that is restored from its stored state. The
-// arguments are the group's schedule, the current evaluation time in milliseconds, and the rule's
-// "for" duration. If evaluations were missed while the alert was pending, the gap does not count
-// toward the "for" duration.
+// activeAt returns the ActiveAt time for an alert that is restored from its stored state. If
+// evaluations were missed while the alert was pending, ActiveAt moves forward, so that the gap does
+// not count toward the rule's "for" duration.
+//
+// The "at" argument is the current evaluation time in milliseconds, and "hold" is the "for"
+// duration.
 func (s alertState) activeAt(sched schedule, at int64, hold time.Duration) time.Time {
 	since := time.Unix(int64(s.since), 0).UTC()
 	if evalTime := sched.first(since); evalTime.Sub(since) < time.Second {

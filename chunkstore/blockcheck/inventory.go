@@ -43,11 +43,11 @@ type Manifests interface {
 }
 
 // TakeInventory lists a tenant's objects in the bucket, and then reads the tenant's manifest (its
-// list of blocks). The two steps are not atomic. A concurrent change can therefore make a block
-// appear lost, so the caller must check such blocks again.
+// list of blocks). A block that is added between the two steps appears to have no objects, so the
+// caller must recheck any block that appears lost.
 //
-// If the manifest is corrupt, TakeInventory returns an errkind.Corrupt error. It still returns an
-// inventory, in which the manifest is empty.
+// If the manifest is corrupt, TakeInventory returns both an errkind.Corrupt error and an inventory
+// with an empty manifest.
 func TakeInventory(ctx context.Context, bkt bucket.Bucket, manifests Manifests, tenantID string) (*Inventory, error) {
 	inv := &Inventory{Blocks: map[ulid.ULID]*Objects{}}
 	err := bkt.List(ctx, tenantID+"/", true, func(o bucket.Object) error {

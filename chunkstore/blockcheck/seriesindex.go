@@ -16,10 +16,12 @@ import (
 	"github.com/duramendb/duramen/chunkstore/seriesindex"
 )
 
-// CompareSeriesIndex verifies the sizes that the tenant's manifest (its list of blocks) records for
-// a block's series index. It compares them with the actual sizes in sum, and returns one fault per
-// difference. It returns nil if no sizes are recorded. A missing series index is not a fault
-// either, because queries rebuild it on demand.
+// CompareSeriesIndex checks that a block's series index file (duramen.idx) has the sizes that are
+// recorded in the tenant's list of blocks. sum holds the actual sizes, and entry the recorded ones.
+// It returns one fault per difference.
+//
+// It returns nil if no sizes are recorded. It also returns nil if the file is missing, because
+// queries rebuild the file on demand.
 func CompareSeriesIndex(sum *Summary, entry manifest.Block) (faults []Fault) {
 	size, ok := sum.Files[block.SeriesIndexName]
 	if !ok || entry.SeriesIndexBytes == 0 {
@@ -111,11 +113,11 @@ func (c *checker) checkSeriesIndex(indexValid bool) error {
 	return nil
 }
 
-// checkPages verifies the pages (compressed batches of series) of a block's series index. The pages
-// must fill file f up to the offset "end".
-//
-// The sums result has one checksum per metric, for comparison with the TSDB index. ok is false if a
-// page is corrupt or misplaced. err is set only if reading f fails.
+// checkPages verifies the pages (compressed batches of series) in the series index file f. The
+// pages must follow each other without gaps, up to the given end offset. The results are:
+//   - sums: one checksum per metric, for comparison with the block's TSDB index.
+//   - ok: false if a page is corrupt or misplaced.
+//   - err: non-nil only if reading f fails.
 func (c *checker) checkPages(
 	f *blockreader.File, d *seriesindex.Directory, dec *seriesindex.Decoder, end int64,
 ) (sums seriesSums, ok bool, err error) {

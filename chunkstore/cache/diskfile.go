@@ -110,12 +110,13 @@ func (f *partFile) loadExtents(file io.ReaderAt) []extent {
 	return f.extents
 }
 
-// covering finds the cached byte range (extent) x that contains the given offset. If several ranges
-// contain it, x is the one that ends last. n is the number of requested bytes that can be read from
-// x.
+// covering looks up the start of a read of "length" bytes at offset "off" in a list of cached byte
+// ranges (extents).
+//   - On a hit, x is the extent that contains the offset, and n is the number of bytes to read from
+//     it. If several extents contain the offset, x is the one that ends last.
+//   - On a miss, x is nil, and n is the number of bytes before the next extent.
 //
-// If the offset is not cached, x is nil, and n is the number of requested bytes before the next
-// cached range.
+// In both cases, n is at most length.
 func covering(extents []extent, off, length int64) (x *extent, n int64) {
 	next := off + length
 	for i := range extents {

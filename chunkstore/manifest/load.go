@@ -362,9 +362,9 @@ func (o *Owner) pollStateFor(tenantID string) *pollState {
 	return s
 }
 
-// MarkCompared records that a scan has compared the tenant's blocks in the bucket with its manifest
-// (its list of blocks). Any block that is missing from the manifest after such a scan was left out
-// on purpose. FindUnlistedBlock therefore stops reporting missing blocks for this tenant.
+// MarkCompared records that a bucket scan has compared the tenant's stored blocks with its manifest
+// (the list of blocks that queries read). After such a scan, any block that is still unlisted was
+// left out on purpose, so FindUnlistedBlock no longer reports blocks for this tenant.
 func (o *Owner) MarkCompared(tenantID string) {
 	o.mu.Lock()
 	defer o.mu.Unlock()

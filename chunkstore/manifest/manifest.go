@@ -341,9 +341,9 @@ func (c Coverage) Holds(source ulid.ULID, shard string) bool {
 	return slices.Contains(c[source], "") || slices.Contains(c[source], shard)
 }
 
-// HoldsPart reports whether the blocks recorded in c contain data from source, an original,
-// uncompacted block. Systems such as Mimir split a block's series into shards. If the shard
-// argument is set, that shard must be present. If it is empty, any one shard is enough.
+// HoldsPart reports whether the blocks in c contain data that was compacted from the original block
+// with the ID "source". Systems such as Mimir split a block's series into shards during compaction.
+// A non-empty shard argument asks about that shard only. An empty one accepts data from any shard.
 func (c Coverage) HoldsPart(source ulid.ULID, shard string) bool {
 	// The total number of shards is unknown, so it is impossible to check that all are present.
 	return c.Holds(source, shard) || shard == "" && len(c[source]) > 0

@@ -355,9 +355,9 @@ type cursor struct {
 	loaded []*seriesindex.Page
 }
 
-// find locates the index page (a batch of series) that contains one of the block's matching series,
-// and returns the page's position in c.b.picked. The "ordinal" argument is the position of that
-// series among all matches in the block.
+// find returns the position in c.b.picked of the index page (a batch of series) that contains a
+// given series. The series is identified by its ordinal, which is its position among the block's
+// series that match the query.
 func (c *cursor) find(ordinal int) int {
 	picked := c.b.picked
 	return sort.Search(len(picked), func(i int) bool { return picked[i].first > ordinal }) - 1

@@ -51,10 +51,11 @@ type writer struct {
 	failing bool // true if the last scrape failed; suppresses repeated log messages
 }
 
-// New returns a service that writes the metrics from gatherer through d, once at startup and then
-// every 15 seconds. When the service stops, it writes staleness markers for all its series, so the
-// write path behind d must stop later. instance returns the value of the instance label. It is
-// called once, when the service starts running.
+// New returns a service that collects this process's metrics from gatherer and writes them to the
+// distributor, at startup and then every 15 seconds. The service writes staleness markers when it
+// stops, so it must be stopped before the write path.
+//
+// The instance function returns the value of the "instance" label. It is called once, at startup.
 func New(
 	gatherer prometheus.Gatherer, d *distributor.Distributor, instance func() string, log *slog.Logger,
 	reg prometheus.Registerer,

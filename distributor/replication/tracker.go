@@ -128,10 +128,9 @@ func (l *tracker) markStale(it *item) {
 	l.settle(it)
 }
 
-// resendSkipping gives series that missed their write quorum another attempt, if one of their
+// resendSkipping marks a series for resending if it has not reached its write quorum and one of its
 // ingesters was skipped as unhealthy. That ingester may have recovered and could complete the
-// quorum. resendSkipping only marks these series. The distributor then resends them with their full
-// labels.
+// quorum. The distributor later resends the marked series with their full labels.
 func (l *tracker) resendSkipping() {
 	for i := range l.items {
 		if it := &l.items[i]; it.skipsReplica && !it.decided {

@@ -79,8 +79,8 @@ type Membership struct {
 }
 
 // New returns a Membership, which manages an ingester's participation in the hash ring. It does no
-// I/O until LoadPrepared is called or the service starts. The shutdown marker file is stored in
-// dir.
+// I/O until LoadPrepared is called or the service starts. An operator's request to scale the
+// ingester down is saved in dir, so that the request survives a restart.
 //
 // onLeft is called when the ingester leaves the ring. The callback must ensure that the ingester
 // joins as a new member if it is restarted.

@@ -98,15 +98,12 @@ func (r *Reader) Plan(ctx context.Context, tenantID string, pinned ingesterapi.P
 	return call.Held, nil
 }
 
-// Select reads the series that match all matchers from a remote ingester. The "pinned" argument
-// tells the ingester which data the querier reads from the bucket, so that the ingester can omit
-// it.
+// Select reads the matching series from a remote ingester. The ingester may omit data that the
+// caller reads from the bucket, as described by the "pinned" argument. Its head compactions for the
+// tenant are delayed while it streams the series.
 //
-// The hints argument is optional and may narrow the time range. If hints.Func is "series", no
-// chunks are returned.
-//
-// The ingester delays the tenant's head compactions while it streams the series. The returned
-// labels are copies, but the returned chunks share memory with the received gRPC messages.
+// hints may be nil. It can narrow the time range, and if hints.Func is "series", only labels are
+// returned. Labels are copied, but chunks share memory with the received gRPC messages.
 func (r *Reader) Select(
 	ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64,
 	hints *storage.SelectHints,

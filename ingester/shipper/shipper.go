@@ -77,11 +77,11 @@ func New(bkt bucket.Bucket, catalog Catalog, writer string, tracer *tracing.Prov
 }
 
 // Ship uploads blocks to the bucket, oldest first, and adds them to the tenant's manifest (its list
-// of blocks). It skips blocks that are already listed, and records the uploads in l. If a block
-// fails, Ship continues with the next block and returns all errors joined.
+// of blocks). It skips blocks that are already listed, and records the uploads in the LocalBlocks
+// tracker l. If one block fails, Ship still tries the others and returns all errors joined.
 //
-// The caller should retry after an error, but not before l.NextShip. Calls for the same tenant must
-// not overlap, and the blocks must stay open until Ship returns.
+// After an error, the caller should retry once the backoff has passed (see LocalBlocks.NextShip).
+// Calls for the same tenant must not overlap, and the blocks must stay open until Ship returns.
 func (s *Shipper) Ship(ctx context.Context, tenantID string, l *LocalBlocks, blocks []*tsdb.Block) error {
 	err := errors.Join(s.shipAll(ctx, tenantID, l, blocks), l.err())
 	l.updateBackoff(err)

@@ -30,12 +30,13 @@ const (
 )
 
 // repair fixes a tenant's write-ahead logs so that Prometheus can replay them. It removes
-// incomplete and corrupt records, and creates empty files for missing segments. It keeps every
-// readable record, whereas Prometheus deletes all records after the first unreadable one. If the
-// process crashes before the repair is durable, the next open repeats it.
+// incomplete and corrupt records, and creates empty files for missing segments. Unlike Prometheus'
+// own repair, it keeps the readable records that follow a corrupt one. If a crash interrupts the
+// repair, the next open repeats it.
 //
-// If keepBackup is set, no segment is modified in place, because the backup consists of hard links.
-// If syncFailed is set, the newest two segments of each log are rewritten even if they look intact.
+// keepBackup forbids in-place changes, which would also alter a hard-linked backup. syncFailed
+// forces a rewrite of each log's newest two segments, which may not be on disk after a failed
+// fsync.
 func (t *tenantLogs) repair(keepBackup, syncFailed bool) error {
 	for i, s := range t.segments {
 		// After a failed sync, a file looks complete while its pages are cached. The disk may not

@@ -17,9 +17,9 @@ const (
 	clockInterval = time.Minute
 )
 
-// ClockHistory returns the record of the wall clock that the previous run saved, which is used to
-// detect clock jumps across restarts. If the file is missing or corrupt, the newest modification
-// time in the tenant directories is taken as the last known correct time.
+// ClockHistory returns the wall clock readings that the previous run of the process saved to disk.
+// They are used to detect clock jumps across restarts. If the saved file is missing or corrupt, the
+// newest modification time in the tenant directories serves as the last known correct time.
 func (d *Dir) ClockHistory() (h wallclock.History) {
 	name := filepath.Join(d.path, clockName)
 	if fsutil.ReadJSON(name, &h) == nil {

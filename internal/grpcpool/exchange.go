@@ -38,9 +38,9 @@ func RegisterExchange(
 	}, nil)
 }
 
-// Exchange sends request to a method that the peer at address has registered with RegisterExchange,
-// and returns the response. The method has the form "/service/name". The caller owns the response.
-// An error is either from Get or a gRPC status error.
+// Exchange sends one request to the peer at the given address and returns the response, which the
+// caller owns. The method name has the form "/service/name", and the peer must have registered it
+// with RegisterExchange. Exchange returns either an error from [Pool.Get] or a gRPC status error.
 func (p *Pool) Exchange(ctx context.Context, address, method string, request []byte) ([]byte, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

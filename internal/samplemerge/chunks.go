@@ -325,9 +325,9 @@ func (m merger) identicalRun() (r Run, same bool) {
 	return r, true
 }
 
-// appendDecoders wraps the chunks of one source, such as a replica, in a storage.Series and appends
-// that series to dst. Each series in dst gets one vote if sources disagree about a sample's value,
-// so the chunks of one source are kept together.
+// appendDecoders combines the chunks of one source, such as a replica, into one storage.Series and
+// appends it to dst. The later merge resolves conflicting sample values by a majority vote among
+// the series in dst, so combining the chunks gives each source one vote.
 func appendDecoders(dst []storage.Series, taken []Run) []storage.Series {
 	for start := 0; start < len(taken); {
 		end := start + 1

@@ -33,8 +33,8 @@ type storageStatistics struct {
 func (storageStatistics) Builtin() stats.BuiltinStats { return stats.BuiltinStats{} }
 
 // renderStatistics returns the query statistics that the client requested with the "stats" HTTP
-// parameter. If the parameter equals statsStorage, it returns the query's resource usage. Otherwise
-// it returns the same statistics as Prometheus.
+// parameter. For stats=storage, it returns the query's resource usage. For any other value, it
+// returns the same statistics as Prometheus.
 func renderStatistics(ctx context.Context, s *stats.Statistics, param string) stats.QueryStats {
 	if param == statsStorage {
 		return storageStatistics{activity.UseOf(readcost.Of(ctx))}

@@ -18,7 +18,7 @@ const estimateTimeout = 5 * time.Second
 
 // EstimateReads estimates how much data a range query would read from blocks, excluding samples in
 // ingesters. The call counts toward the query concurrency limit like a real query. The start time
-// is required, and the Unix epoch is rejected as a missing value.
+// must not be the Unix epoch, which stands for a missing parameter.
 func (e *Engine) EstimateReads(
 	ctx context.Context, tenantID, expr string, start, end time.Time, step time.Duration,
 ) (all reader.Estimate, err error) {

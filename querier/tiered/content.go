@@ -14,8 +14,8 @@ import (
 // samples in its time range were lost.
 func (q *Querier) HasWarnings() bool { return len(q.tiers.warnings) > 0 }
 
-// Cacheable reports whether the query's result may be cached. That requires a way to detect later
-// that the ingesters' data has changed and the cached result is outdated (see Querier.Content).
+// Cacheable reports whether the query's result may be cached. A result is cacheable only if a later
+// query can detect whether the ingesters' data has changed since (see Querier.Content).
 //
 // Call Cacheable after the last read, because any read can make the query uncacheable. Calling it
 // after Close is allowed.

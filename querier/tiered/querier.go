@@ -72,12 +72,11 @@ func (s *Storage) NewQuerier(mint, maxt int64, accountant Accountant, cacheable 
 	return &Querier{storage: s, mint: mint, maxt: maxt, accountant: accountant, cacheable: cacheable}
 }
 
-// Plan selects the blocks and ingesters to read for one attempt of the query, and opens their
-// queriers. If the selection of an earlier call is still usable, Plan keeps it and isNew is false.
-// After an error, the next call tries again.
+// Plan decides which blocks and ingesters the query reads, and opens them. The Querier's read
+// methods use the latest plan, and call Plan if there is none.
 //
-// If the ingesters report that the query's list of blocks is outdated, Plan reloads the list and
-// starts over. The Querier's read methods use the latest selection, and call Plan if there is none.
+// When a query is retried, Plan keeps the previous plan if it is still usable. isNew is true only
+// if a new plan was made. Errors are not cached, so Plan may be called again after a failure.
 func (q *Querier) Plan(ctx context.Context, attempt *Attempt) (isNew bool, err error) {
 	id, err := tenant.FromContext(ctx)
 	switch {
@@ -96,7 +95,8 @@ func (q *Querier) Plan(ctx context.Context, attempt *Attempt) (isNew bool, err e
 	}
 
 	q.tiers, err = q.open(ctx, id, attempt.FreshManifest)
-	// Replacing the plan is safe, because no data has been read from it yet.
+	// If the ingesters report that the query's list of blocks is outdated, reload it and plan
+	// again.
 	for errors.Is(err, errOutdatedPlan) && attempt.Number < MaxAttempts && ctx.Err() == nil {
 		attempt.Number++
 		q.storage.metrics.replans.Inc()

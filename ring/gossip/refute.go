@@ -296,10 +296,10 @@ func (n *Node) noteReplaced(old, e *ring.Entry) {
 	}
 }
 
-// sendReplaced notifies each ingester that restarted with a new disk that it has lost samples. It
-// does so by sending the ingester its own earlier ring entry, which identifies the old disk. This
-// member may hold the last copy of that entry, so sendReplaced uses TCP and retries failed
-// deliveries.
+// sendReplaced informs ingesters that restarted with a new disk that they have lost samples. Each
+// of them receives the ring entry that it had before the restart, which identifies its old disk. No
+// other node may still have a copy of that entry, so sendReplaced uses TCP. A failed delivery is
+// retried by the next call.
 func (n *Node) sendReplaced() {
 	n.mtx.Lock()
 	waiting := n.replaced

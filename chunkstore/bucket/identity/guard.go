@@ -204,9 +204,10 @@ const (
 	retryInterval = 5 * time.Second
 )
 
-// Run keeps checking that this process uses the correct bucket, until ctx is done. A bucket is
-// recognized by a unique ID that is stored in it. Run repeats the check while that ID is wrong,
-// missing or unreadable. It also periodically sends the expected ID to the other cluster members.
+// Run is the Guard's background loop, and returns when ctx is done. It verifies that this process
+// uses the correct bucket, which is recognized by a unique ID stored in the bucket. A failed
+// verification is retried until it succeeds. Run also periodically sends the expected ID to the
+// other cluster members.
 func (g *Guard) Run(ctx context.Context) error {
 	tick := time.NewTicker(announceInterval)
 	defer tick.Stop()
@@ -376,9 +377,10 @@ var (
 	errFound = errors.New("found")
 )
 
-// checkNotEmpty returns errEmpty if the bucket has no tenant directory. For a process that has used
-// a bucket before, an empty bucket may be the wrong one. Once the bucket was found empty, all later
-// calls return errEmpty too.
+// checkNotEmpty returns errEmpty if the bucket has no tenant directory. This detects a wrong
+// bucket, because a process that has used a bucket before expects to find data in it. After the
+// first errEmpty, all later calls return errEmpty too, since this process may have written any new
+// objects itself.
 func (g *Guard) checkNotEmpty(ctx context.Context) error {
 	// This process may have uploaded any later objects itself, so they do not show that the bucket
 	// is the expected one.
@@ -437,12 +439,12 @@ func (g *Guard) forget() {
 	g.known, g.saved = "", false
 }
 
-// mismatchError returns the error for a bucket whose stored ID is not the expected one. The "found"
-// argument describes the stored ID.
-//
-// If the expected ID comes from another ring member, clusterID is that ID and "by" names the
-// member. If clusterID is empty, the expected ID is that of the bucket that this process used
-// before.
+// mismatchError returns the error for a bucket whose stored ID is not the expected one. The
+// arguments are:
+//   - found: a description of the stored ID.
+//   - clusterID: the ID that another ring member expects. If it is empty, the error instead reports
+//     the ID of the bucket that this process used before.
+//   - by: the name of that ring member.
 func (g *Guard) mismatchError(found, clusterID, by string) error {
 	const causes = "possible causes are an unmounted volume, an emptied bucket or a wrong bucket name; check %s"
 	if clusterID != "" {
