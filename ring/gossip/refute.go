@@ -297,8 +297,8 @@ func (n *Node) noteReplaced(old, e *ring.Entry) {
 }
 
 // sendReplaced informs ingesters that restarted with a new disk that they have lost samples. Each
-// of them receives the ring entry that it had before the restart, which identifies its old disk. No
-// other node may still have a copy of that entry, so sendReplaced uses TCP. A failed delivery is
+// of them receives the ring entry that it had before the restart, which identifies its old disk.
+// This node may hold the last copy of that entry, so sendReplaced uses TCP. A failed delivery is
 // retried by the next call.
 func (n *Node) sendReplaced() {
 	n.mtx.Lock()
