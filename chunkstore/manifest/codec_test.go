@@ -206,7 +206,7 @@ func TestDecodeErrorMessages(t *testing.T) {
 		},
 		"after max time":                      func(m *Manifest) { m.Deletions[1].MinTime = 8 },
 		"must not be after its creation time": func(m *Manifest) { m.Deletions[0].MaxTime++ },
-		"times: requested at 21": func(m *Manifest) {
+		"out of order): requested at 21": func(m *Manifest) {
 			m.TenantDeletion.RequestedAt = 21
 		},
 		"grace period until 20, finish": func(m *Manifest) { m.TenantDeletion.FinishedAt = 9 },

@@ -254,7 +254,7 @@ groups:
         expr: increase(duramen_manifest_corrupt_total[15m]) > 0
         labels: {severity: critical}
         annotations:
-          summary: Duramen on {{ $labels.instance }} found a corrupt manifest.
+          summary: Duramen on {{ $labels.instance }} found a corrupt manifest (a tenant's block list) in the bucket.
           description: >-
             The manifest that lists the blocks of a tenant is corrupt. Queries for older samples of that tenant fail,
             and its new blocks stay on the local disk. Restore the manifest from a backup, or run

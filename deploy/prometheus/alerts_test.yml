@@ -186,7 +186,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, instance: "a:9009"}
             exp_annotations:
-              summary: Duramen on a:9009 found a corrupt manifest.
+              summary: Duramen on a:9009 found a corrupt manifest (a tenant's block list) in the bucket.
               description: >-
                 The manifest that lists the blocks of a tenant is corrupt. Queries for older samples of that tenant
                 fail, and its new blocks stay on the local disk. Restore the manifest from a backup, or run

@@ -151,7 +151,7 @@ func addKeyPair(config *tls.Config, cert, key string) error {
 	}
 	pair, err := tls.LoadX509KeyPair(cert, key)
 	if err != nil {
-		return fmt.Errorf("cannot load the TLS key pair from cert_file %s, key_file %s: %w", cert, key, err)
+		return fmt.Errorf("cert_file %s and key_file %s are not a valid key pair: %w", cert, key, err)
 	}
 	config.Certificates = []tls.Certificate{pair}
 	return nil

@@ -25,7 +25,7 @@ var ErrClosed = errors.New("querier is closed")
 
 // errOtherTenant is returned if a caller uses one querier for two tenants, which is a programming
 // error.
-var errOtherTenant = errors.New("querier belongs to another tenant and must not be reused; this is a bug")
+var errOtherTenant = errors.New("internal error: a query object was reused for another tenant")
 
 // Accountant enforces the series and memory limits of a query. If a method returns an error, the
 // read fails with that error.

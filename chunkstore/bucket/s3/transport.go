@@ -90,7 +90,7 @@ func newTLSConfig(cfg Config) (*tls.Config, error) {
 	if cfg.TLSCertFile != "" {
 		pair, err := tls.LoadX509KeyPair(cfg.TLSCertFile, cfg.TLSKeyFile)
 		if err != nil {
-			return nil, fmt.Errorf("load the S3 client certificate from tls_cert_file %s, tls_key_file %s: %w",
+			return nil, fmt.Errorf("tls_cert_file %s and tls_key_file %s are not a valid client certificate: %w",
 				cfg.TLSCertFile, cfg.TLSKeyFile, err)
 		}
 		c.Certificates = []tls.Certificate{pair}

@@ -274,7 +274,9 @@ func TestInvalidSettings(t *testing.T) {
 		},
 		{
 			name: "addresses", args: []string{"-querier.store-gateway-addresses=a:1,b,:2,a:1"},
-			want: []string{`has "b": missing port`, `has ":2": missing host`, `has "a:1": duplicate address`},
+			want: []string{
+				`address "b": missing port`, `address ":2": missing host`, `address "a:1": duplicate address`,
+			},
 		},
 		{
 			name: "s3 without bucket and endpoint", args: []string{"-bucket.backend=s3", "-bucket.s3.sse=AES"},
