@@ -56,6 +56,8 @@ type outageTracker struct {
 	// confirmed is the last time at which a distributor is known to have accepted writes. While it is
 	// zero, no outage is detected.
 	confirmed time.Time
+	// responded is the end of the poll that began at confirmed. See pollEnded.
+	responded time.Time
 	// polled is true once confirmed is based on a poll rather than on the progress from before the
 	// start.
 	polled bool
@@ -257,10 +259,22 @@ func (o *outageTracker) updateUptime(now time.Time, uptime time.Duration) (out o
 	// outage for all tenants.
 	out = outage{o.confirmed, now.Add(-uptime)}
 	o.confirmed, o.polled = now, true
-	if detected = !out.start.IsZero() && out.end.After(out.start); detected {
+	if detected = !out.start.IsZero() && out.end.After(later(out.start, o.responded)); detected {
 		o.all = append(o.all, out)
 	}
 	return out, detected
+}
+
+// pollEnded records the time at which the responses to the latest poll had arrived. A distributor
+// can become ready while a poll is running. It then reports a start that is slightly later than the
+// start of the poll, which must not be mistaken for a restart.
+func (o *outageTracker) pollEnded(at time.Time) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if !o.down {
+		// A slow poll, or a suspended process, must not hide a real outage.
+		o.responded = earlier(at, o.confirmed.Add(minStatusInterval))
+	}
 }
 
 // updateTenants records, for each tenant, the outages during which its samples could not be
@@ -327,6 +341,7 @@ func (r *Ruler) watchWrites(ctx context.Context) error {
 			}
 
 			waiting = r.outages.update(now, reports)
+			r.outages.pollEnded(r.now().Round(0))
 			var progress map[string]time.Time
 			if waiting {
 				progress = r.cluster.GroupProgress(ctx)

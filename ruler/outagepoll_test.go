@@ -1,0 +1,35 @@
+package ruler
+
+import (
+	"log/slog"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/internal/writestatus"
+)
+
+// TestDistributorStartDuringPollIsNoOutage polls twice. The second poll reports the time since
+// which the only distributor has been ready. Times are relative to the start of the first poll.
+func TestDistributorStartDuringPollIsNoOutage(t *testing.T) {
+	for name, tc := range map[string]struct {
+		pollDuration, readySince time.Duration
+		outage                   bool
+	}{
+		"ready during the poll":        {5 * time.Millisecond, time.Millisecond, false},
+		"restarted after the poll":     {5 * time.Millisecond, 500 * time.Millisecond, true},
+		"restarted during a slow poll": {time.Minute, 30 * time.Second, true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			o := &outageTracker{log: slog.New(slog.DiscardHandler)}
+			start := time.Unix(1_800_000_000, 0)
+			require.False(t, o.update(start, []writestatus.Report{{Uptime: time.Millisecond}}))
+			o.pollEnded(start.Add(tc.pollDuration))
+
+			elapsed := tc.pollDuration + time.Second
+			waiting := o.update(start.Add(elapsed), []writestatus.Report{{Uptime: elapsed - tc.readySince}})
+			require.Equal(t, tc.outage, waiting)
+		})
+	}
+}
