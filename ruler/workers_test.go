@@ -42,6 +42,10 @@ func TestWaitingGroupsHaveNoGoroutine(t *testing.T) {
 // If a change or a stop coincides with a due evaluation, the group must apply the change, and must
 // exit immediately and exactly once. The race detector checks the synchronization of its workers.
 func TestChangeAndStopAtEvaluationTime(t *testing.T) {
+	// With the race detector, Go 1.26 can crash if two threads run timers of one synctest bubble at
+	// once, because they share one race context. The detector also finds races on a single thread.
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
+
 	synctest.Test(t, func(t *testing.T) {
 		w := newStubBackend(t, 100)
 		r, err := New(Config{EvaluationInterval: time.Minute}, w, w, w, w, w, time.Now,
