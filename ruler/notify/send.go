@@ -183,7 +183,7 @@ func checkResponse(resp *http.Response) error {
 		return fmt.Errorf("%w: status %s", errTooLarge, resp.Status)
 	case resp.StatusCode/100 == 3:
 		location, _, _ := strings.Cut(resp.Header.Get("Location"), "?") // The query may hold a token.
-		return fmt.Errorf("Alertmanager returned status %s: redirects are not followed; configure the final URL "+
+		return fmt.Errorf("status %s from Alertmanager: redirects are not followed; configure the final URL "+
 			"instead: %q", resp.Status, location)
 	case resp.StatusCode >= http.StatusBadGateway && resp.StatusCode <= http.StatusGatewayTimeout:
 		return fmt.Errorf("%w: request failed with HTTP status %s: %s", errUnreachable, resp.Status, body)
