@@ -376,8 +376,7 @@ func (c *Compactor) checkOutputs(ctx context.Context, tenantID string, outputs [
 		}
 		_, err := c.bkt.Stat(ctx, block.Key(tenantID, id, block.MetaName))
 		if errors.Is(err, bucket.ErrNotFound) {
-			return fmt.Errorf("%w: compaction output block %s was deleted by the cleanup of unused blocks before it "+
-				"could be added to the tenant's manifest (block list)", errStale, id)
+			return fmt.Errorf("%w: the new block %s was deleted as unused before the compaction could finish", errStale, id)
 		}
 		if err != nil {
 			return errkind.Wrap(errkind.Unavailable, err)

@@ -177,7 +177,7 @@ func (c *Compactor) drop(
 		return c.known(m), nil // A block was merged or removed concurrently. The next scan tries again.
 	}
 	if err != nil {
-		return m, fmt.Errorf("drop %d expired blocks: %w", len(expired), err)
+		return m, fmt.Errorf("failed to drop %d expired blocks: %w", len(expired), err)
 	}
 
 	for _, b := range expired {

@@ -67,7 +67,7 @@ func (r *request) Grant(n int) (int, error) {
 	r.grants += n
 	if limit := 4*r.maxBytes + step; r.grants > limit {
 		return 0, errkind.New(errkind.TooLarge,
-			"request too large: decoding needs %d bytes of memory, but the limit is 4 times max_request_bytes (%d)",
+			"request too large: decoding needs %d bytes of memory, which is more than 4 times max_request_bytes (max_request_bytes is %d)",
 			r.grants, r.maxBytes)
 	}
 	return n, r.reserve(int64(n))

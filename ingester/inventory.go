@@ -314,7 +314,7 @@ func (inst *tsdbInstance) logEnds(recorded map[string]logPosition) (map[string]l
 	for _, name := range []string{wal.DirName, wlog.WblDirName} {
 		end, err := logEnd(filepath.Join(inst.tenant.dir, name))
 		if err != nil {
-			return nil, fmt.Errorf("find the last segment of WAL directory %s: %w", name, err)
+			return nil, fmt.Errorf("failed to find the last segment of WAL directory %s: %w", name, err)
 		}
 		if end.Segment >= 0 && !end.before(ends[name]) {
 			ends[name] = end

@@ -53,7 +53,7 @@ func (inst *tsdbInstance) reportLoss() error {
 		return nil
 	}
 	if err := cfg.ReportLoss(before); err != nil {
-		return fmt.Errorf("notify other ring members that this ingester lost samples: %w", err)
+		return fmt.Errorf("failed to notify other ring members that this ingester lost samples: %w", err)
 	}
 	return nil
 }
@@ -163,7 +163,7 @@ func lostRange(d *wal.Corruption, window time.Duration, mint, maxt int64) (manif
 
 	begin, end, err := d.WritePeriod()
 	if err != nil {
-		return manifest.LostRange{}, fmt.Errorf("find the time range of samples lost in corrupt %s segment %d: %w",
+		return manifest.LostRange{}, fmt.Errorf("failed to find the time range of samples lost in corrupt %s segment %d: %w",
 			d.Log, d.Segment, err)
 	}
 

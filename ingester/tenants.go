@@ -131,7 +131,7 @@ func (s *tenantSet) start(ctx context.Context) error {
 		}
 	}
 	if err != nil {
-		return fmt.Errorf("remove directories of deleted tenants: %w", err)
+		return fmt.Errorf("failed to remove directories of deleted tenants: %w", err)
 	}
 
 	recorded, err := inventoryTenants(s.ing.cfg.InventoryDir)

@@ -93,7 +93,7 @@ var ErrIncomplete = errors.New("block is incomplete")
 // ErrNoSeriesIndex indicates that a block has no usable series index, the additional file that
 // queries use to find series. The file is missing, is corrupt, has an unknown format, or belongs to
 // another block. It can be rebuilt from the block's TSDB index.
-var ErrNoSeriesIndex = errors.New("block has no series index")
+var ErrNoSeriesIndex = errors.New("block has no series index (the extra index file that Duramen builds for queries)")
 
 // ErrDiffers indicates that the bucket holds a complete block with the same ULID as the local
 // block, but with different files, time range or counts. Blocks are immutable, so one of the two

@@ -86,7 +86,7 @@ func (b *InMemory) PutIfAbsent(ctx context.Context, key string, data []byte) err
 		err = ErrExists
 	}
 	if err != nil {
-		return fmt.Errorf("upload object %s if it does not exist yet: %w", key, err)
+		return fmt.Errorf("conditional upload of object %s failed: %w", key, err)
 	}
 	b.objects[key] = memoryObject{bytes.Clone(data), b.now()}
 	return nil

@@ -160,7 +160,7 @@ func (o *Owner) Delete(ctx context.Context, tenantID string, d Deletion) (Deleti
 	d.Selectors = slices.Clone(d.Selectors)
 	d.MaxTime = min(d.MaxTime, d.CreatedAt)
 	if err := d.validate(); err != nil {
-		return Deletion{}, fmt.Errorf("add a deletion request to the block manifest of tenant %s: %w", tenantID, err)
+		return Deletion{}, fmt.Errorf("invalid series deletion request for tenant %s: %w", tenantID, err)
 	}
 
 	var recorded Deletion

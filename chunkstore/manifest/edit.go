@@ -89,7 +89,7 @@ func (d *draft) addBlock(b Block) {
 // The operation argument names the change in error messages.
 func (o *Owner) edit(ctx context.Context, tenantID, operation string, e edit) error {
 	if err := o.submit(ctx, tenantID, e); err != nil {
-		return fmt.Errorf("%s in manifest of tenant %s: %w", operation, tenantID, err)
+		return fmt.Errorf("failed to %s in the block manifest of tenant %s: %w", operation, tenantID, err)
 	}
 	return nil
 }
@@ -172,7 +172,7 @@ func (o *Owner) Annotate(ctx context.Context, tenantID string, annotations ...An
 	}
 	for _, n := range annotations {
 		if err := validateSeriesIndex(n.ULID, n.SeriesIndexBytes, n.DirectoryBytes); err != nil {
-			return fmt.Errorf("update block metadata in manifest of tenant %s: %w", tenantID, err)
+			return fmt.Errorf("failed to update block metadata in the block manifest of tenant %s: %w", tenantID, err)
 		}
 	}
 

@@ -36,7 +36,7 @@ const (
 
 // errAbsent indicates that the requested version of a tenant's manifest (its list of blocks) does
 // not exist. An error that wraps errAbsent also wraps bucket.ErrNotFound.
-var errAbsent = errors.New("manifest version not found")
+var errAbsent = errors.New("requested version of the tenant's block manifest not found")
 
 // load finds the newest version of a tenant's manifest (its list of blocks) by listing the bucket.
 // It caches and returns that version. The caller must hold the tenant's lock.

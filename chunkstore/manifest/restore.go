@@ -13,7 +13,7 @@ import (
 // ErrReadable is returned by Owner.Restore if there is nothing to restore, because the newest
 // version of the tenant's manifest (its list of blocks) is intact. A forced restore skips this
 // check. Restore classifies the error as errkind.Invalid.
-var ErrReadable = errors.New("the tenant's block list is not corrupt: the newest manifest version is readable")
+var ErrReadable = errors.New("nothing to restore: the newest version of the tenant's block list is not corrupt")
 
 // Restore replaces a tenant's corrupt manifest (its list of blocks) with m. If the existing
 // manifest is not corrupt, Restore returns ErrReadable, unless the "force" argument is true.
@@ -98,7 +98,7 @@ func (o *Owner) buildRestored(tenantID string, version uint64, m Manifest) (*Man
 func (o *Owner) NewestReadable(ctx context.Context, tenantID string) (m *Manifest, newest uint64, err error) {
 	entries, err := o.Versions(ctx, tenantID)
 	if err != nil {
-		return nil, 0, fmt.Errorf("list manifest versions of tenant %s: %w", tenantID, err)
+		return nil, 0, fmt.Errorf("failed to list the block manifest versions of tenant %s: %w", tenantID, err)
 	}
 
 	for i, e := range slices.Backward(entries) {
@@ -107,7 +107,7 @@ func (o *Owner) NewestReadable(ctx context.Context, tenantID string) (m *Manifes
 			return m, entries[len(entries)-1].Number, nil
 		}
 		if errkind.Of(err) != errkind.Corrupt && !errors.Is(err, errAbsent) {
-			return nil, 0, fmt.Errorf("read manifest version %d of tenant %s: %w", entries[i].Number, tenantID, err)
+			return nil, 0, fmt.Errorf("failed to read block manifest version %d of tenant %s: %w", entries[i].Number, tenantID, err)
 		}
 	}
 

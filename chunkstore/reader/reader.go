@@ -242,7 +242,7 @@ var ErrCorrupt = errors.New("object is corrupt")
 
 // errNoSeriesIndex is returned if a block's series index (an extra index file that Duramen writes)
 // was deleted from the bucket while it was in use.
-var errNoSeriesIndex = errors.New("the block's series index no longer exists in the bucket")
+var errNoSeriesIndex = errors.New("the block's series index file was deleted from the bucket while in use")
 
 // ErrClosed is returned if a querier or session is used after Close.
 var ErrClosed = errors.New("querier is closed")

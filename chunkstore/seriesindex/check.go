@@ -53,8 +53,7 @@ func (c *Checker) Page(number int, p *Page) error {
 	}
 	if actual.Series != e.Series || actual.Chunks != e.Chunks || actual.ChunkBytes != e.ChunkBytes ||
 		actual.MinTime != e.MinTime || actual.MaxTime != e.MaxTime {
-		return fmt.Errorf("%w: an index page has %d series and %d chunks (%d bytes, time %d to %d), but should have "+
-			"%d series and %d chunks (%d bytes, time %d to %d)", errInconsistent, actual.Series, actual.Chunks,
+		return fmt.Errorf("%w: part of the index has %d series and %d chunks (%d bytes, time %d to %d), but should have %d series and %d chunks (%d bytes, time %d to %d)", errInconsistent, actual.Series, actual.Chunks,
 			actual.ChunkBytes, actual.MinTime, actual.MaxTime, e.Series, e.Chunks, e.ChunkBytes, e.MinTime, e.MaxTime)
 	}
 
@@ -119,7 +118,7 @@ func (c *Checker) checkLabels(number int, p *Page) error {
 		}
 		l := c.d.label(column.name)
 		if l == nil {
-			return fmt.Errorf("%w: label %s is not listed in the label table of the series index",
+			return fmt.Errorf("%w: label %s occurs in a series but is missing from the index's list of label names",
 				errInconsistent, column.name)
 		}
 		v, err := c.d.decode(c.dec, l)
@@ -177,8 +176,7 @@ func (c *Checker) End() error {
 	}
 
 	if claimed != c.confirmed {
-		return fmt.Errorf("%w: the table of contents lists label values for index pages that do not contain them (%d "+
-			"entries, expected %d)", errInconsistent, claimed, c.confirmed)
+		return fmt.Errorf("%w: the index lists label values for series that do not have them (%d entries, expected %d)", errInconsistent, claimed, c.confirmed)
 	}
 	return nil
 }

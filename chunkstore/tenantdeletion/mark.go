@@ -136,7 +136,7 @@ func WriteMark(ctx context.Context, bkt bucket.Bucket, tenantID string, m Mark) 
 // possible locations of that object, MarkKey and LegacyMarkKey.
 func RemoveMark(ctx context.Context, bkt bucket.Bucket, tenantID string) error {
 	if err := bkt.Delete(ctx, MarkKey(tenantID), LegacyMarkKey(tenantID)); err != nil {
-		return fmt.Errorf("remove deletion mark of tenant %s: %w", tenantID, errkind.Transient(err))
+		return fmt.Errorf("failed to remove the deletion mark of tenant %s: %w", tenantID, errkind.Transient(err))
 	}
 	return nil
 }

@@ -45,7 +45,7 @@ func Commit(ctx context.Context, cfg Config, bkt bucket.Bucket, manifests Manife
 	old := r.Block.ULID
 	defer func() {
 		if err != nil {
-			err = fmt.Errorf("replace corrupt block %s: %w", old, err)
+			err = fmt.Errorf("failed to replace corrupt block %s: %w", old, err)
 		}
 	}()
 

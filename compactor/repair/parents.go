@@ -46,7 +46,7 @@ func FindParents(
 		}
 		in, err := loadParent(ctx, bkt, m, b, r.ULID)
 		if err != nil {
-			return Parents{}, fmt.Errorf("look up block %s, from which the corrupt block %s was compacted: %w",
+			return Parents{}, fmt.Errorf("failed to look up block %s, from which the corrupt block %s was compacted: %w",
 				r.ULID, b.ULID, err)
 		}
 		if in != nil {

@@ -204,7 +204,7 @@ func (r *Result) finish(o Options, backup string) error {
 // only after DB.Close has succeeded, and only if no write or sync has failed since Open.
 func MarkClean(dir string) error {
 	if err := fsutil.Remove(filepath.Join(dir, openMarkerName)); err != nil {
-		return fmt.Errorf("mark %s as cleanly closed: %w", dir, err)
+		return fmt.Errorf("failed to mark TSDB %s as cleanly closed: %w", dir, err)
 	}
 	return nil
 }

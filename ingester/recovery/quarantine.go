@@ -71,11 +71,11 @@ func quarantineCorruptBlocks(ctx context.Context, dir string, blockRange int64, 
 			continue
 		case errors.Is(reason, errMetaNotWritten), errors.Is(reason, unix.EMFILE), errors.Is(reason, unix.ENFILE):
 			// The block may be intact, so the open fails and is retried.
-			return fmt.Errorf("check block %s: %w", id, reason)
+			return fmt.Errorf("failed to check block %s: %w", id, reason)
 		}
 
 		if err := quarantine(ctx, dir, id, blockDir, blockRange, reason); err != nil {
-			return fmt.Errorf("quarantine block %s: %w", id, err)
+			return fmt.Errorf("failed to quarantine block %s: %w", id, err)
 		}
 		log.Error("block quarantined", "block", id, "dir", dir, "err", reason)
 	}

@@ -113,7 +113,7 @@ func (t *tenantLogs) reserveRefs(inHeadChunks uint64) error {
 	ref := chunks.HeadSeriesRef(used + 1)
 	guard := record.RefSeries{Ref: ref, Labels: labels.FromStrings("__duramen_guard__", fmt.Sprint(ref))}
 	if err := errors.Join(w.Log(enc.Series([]record.RefSeries{guard}, nil)), w.Close()); err != nil {
-		return fmt.Errorf("write a WAL record that prevents reuse of lost series IDs: %w", err)
+		return fmt.Errorf("failed to write a WAL record that prevents reuse of lost series IDs: %w", err)
 	}
 	return nil
 }

@@ -28,7 +28,7 @@ func Parse(s string) (int64, error) {
 	n, err := humanize.ParseBytes(s)
 	hasUnit := strings.TrimRight(s, "0123456789.") == s
 	if err != nil || n > math.MaxInt64 || !hasUnit || strings.Contains(s, ",") {
-		return 0, fmt.Errorf("invalid size: %q is not valid; must be %s", s, expected)
+		return 0, fmt.Errorf("invalid size: %q must be %s", s, expected)
 	}
 	return int64(n), nil
 }

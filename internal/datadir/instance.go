@@ -89,7 +89,7 @@ func (d *Dir) CheckZoneOrdinal(zone string, ordinal int, listUnshipped func(dir 
 
 	unshipped, err := listUnshipped(d.IngesterDir())
 	if err != nil {
-		return fmt.Errorf("check data directory %s for samples that are not uploaded yet: %w", d.path, err)
+		return fmt.Errorf("failed to check data directory %s for samples that are not uploaded yet: %w", d.path, err)
 	}
 	if len(unshipped) == 0 {
 		return nil

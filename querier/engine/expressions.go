@@ -124,7 +124,7 @@ func (c *regexCost) err() error {
 	switch {
 	case c.bytes > maxRegexBytes:
 		return errkind.New(errkind.Invalid,
-			"the request's strings and regular expressions have at least %d bytes; at most %d are accepted",
+			"query is too long: the request's strings and regular expressions have at least %d bytes; at most %d are accepted",
 			c.bytes, maxRegexBytes)
 	case c.operators > maxRegexOperators:
 		return errkind.New(errkind.Invalid,

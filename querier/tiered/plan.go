@@ -117,7 +117,7 @@ func (q *Querier) open(ctx context.Context, tenantID string, fresh bool) (_ tier
 	// samples.
 	var coverage ingesterapi.Coverage
 	if out.recent, coverage, err = q.openRecent(ctx, tenantID, out.view, mint, maxt); err != nil {
-		return out, fmt.Errorf("query ingesters for tenant %s: %w", tenantID, err)
+		return out, fmt.Errorf("failed to query ingesters for tenant %s: %w", tenantID, err)
 	}
 	s.manifests.source.NoteVersion(tenantID, coverage.NewestVersion)
 	out.stored = coverage.Stored

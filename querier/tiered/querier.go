@@ -266,7 +266,7 @@ func readBoth[A any](
 		defer close(done)
 		defer func() {
 			if p := recover(); p != nil {
-				store = failed(errkind.New(errkind.Internal, "query blocks: panic: %v\n%s", p, debug.Stack()))
+				store = failed(errkind.New(errkind.Internal, "panic while querying blocks: %v\n%s", p, debug.Stack()))
 			}
 		}()
 		store = read(storeTier, t.store)

@@ -33,7 +33,7 @@ func (n *Node) Activate(ctx context.Context) error {
 	select {
 	case <-n.joined:
 	case <-ctx.Done():
-		return fmt.Errorf("join the cluster: %w", context.Cause(ctx))
+		return fmt.Errorf("interrupted while waiting to join the cluster: %w", context.Cause(ctx))
 	}
 
 	if err := n.takeClusterID(ctx); err != nil {

@@ -259,7 +259,7 @@ func (n *Node) saveTable() error {
 	defer n.mtx.Unlock()
 	if err != nil {
 		n.unsaved = true
-		return fmt.Errorf("save the list of ring members: %w", err)
+		return fmt.Errorf("failed to save the list of ring members: %w", err)
 	}
 	if n.member.Epoch == own.Epoch {
 		n.savedCounter = max(n.savedCounter, own.Counter)

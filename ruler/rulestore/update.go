@@ -94,7 +94,7 @@ func (s *Store) applyBatch(ctx context.Context, tenantID string, batch []*reques
 		if !slices.EqualFunc(groups, old.Groups, func(a, b Group) bool { return reflect.DeepEqual(a, b) }) {
 			if next, err = s.write(ctx, old, groups); err != nil {
 				s.metrics.writes.WithLabelValues(outcomeFailed).Inc()
-				return fmt.Errorf("update the stored rule groups of tenant %s: %w", tenantID, err)
+				return fmt.Errorf("failed to update the stored rule groups of tenant %s: %w", tenantID, err)
 			}
 		}
 		if next == nil {
@@ -255,7 +255,7 @@ func (s *Store) Purge(ctx context.Context, tenantID string) error {
 		}
 		if err != nil || len(newest.Groups) > 0 {
 			if _, err := s.write(ctx, newest, nil); err != nil {
-				return fmt.Errorf("purge rules of tenant %s: %w", tenantID, err)
+				return fmt.Errorf("failed to purge rules of tenant %s: %w", tenantID, err)
 			}
 			continue
 		}

@@ -357,7 +357,7 @@ func (g *Guard) create(ctx context.Context, replacing bool) (string, error) {
 
 	if err != nil && !replacing {
 		if !g.warned {
-			g.log.Warn("failed to store a unique ID in the bucket; continuing without it and retrying later",
+			g.log.Warn("failed to store a unique ID in the bucket, retrying later; the ID is used to detect a swapped or emptied bucket",
 				"bucket", g.Name(), "err", err)
 		}
 		g.warned = true
@@ -416,7 +416,7 @@ func (g *Guard) remember(id string) {
 		return
 	}
 	if err := g.cfg.Remember(id); err != nil {
-		g.log.Error("failed to store the bucket ID on the local disk", "bucket", g.Name(), "identity", id, "err", err)
+		g.log.Error("failed to store the bucket ID on the local disk; the ID is used to detect a swapped bucket after a restart", "bucket", g.Name(), "identity", id, "err", err)
 		return
 	}
 	g.saved = true
@@ -431,8 +431,7 @@ func (g *Guard) forget() {
 	}
 	if err := g.cfg.Remember(""); err != nil {
 		g.log.Error(
-			"this process may have started with the wrong bucket: the bucket ID saved on its disk differs from the "+
-				"cluster's, and removing the saved ID failed",
+			"this process may have started with the wrong bucket: other cluster members use a different one, and deleting the local record of this bucket failed",
 			"bucket", g.Name(), "err", err)
 		return
 	}

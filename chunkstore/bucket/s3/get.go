@@ -167,7 +167,7 @@ func (r *body) Read(p []byte) (int, error) {
 	r.off, r.remaining = r.off+int64(n), r.remaining-int64(n)
 	switch {
 	case r.remaining < 0:
-		err = fmt.Errorf("%w: response body is %d bytes too long for the expected length", ErrNotS3, -r.remaining)
+		err = fmt.Errorf("%w: response body is %d bytes longer than expected", ErrNotS3, -r.remaining)
 	case errors.Is(err, io.EOF) && r.remaining > 0:
 		err = fmt.Errorf("%d bytes are missing from the response body: %w", r.remaining, io.ErrUnexpectedEOF)
 	case err == nil, errors.Is(err, io.EOF):

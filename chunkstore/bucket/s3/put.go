@@ -53,7 +53,7 @@ func (b *Bucket) put(ctx context.Context, key string, r io.Reader, size int64) e
 // retries.
 func (b *Bucket) PutIfAbsent(ctx context.Context, key string, data []byte) error {
 	if err := bucket.ValidateKey(key); err != nil {
-		return fmt.Errorf("conditional upload (create object if absent): %w", err)
+		return fmt.Errorf("conditional upload (If-None-Match) failed: %w", err)
 	}
 
 	opts := b.putOptions()

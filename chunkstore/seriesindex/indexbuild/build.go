@@ -180,7 +180,7 @@ func (m *Ensurer) uploadOrKeep(ctx context.Context, key string, s block.SeriesIn
 	}
 	if !ok {
 		return errors.Join(errkind.New(errkind.Unavailable,
-			"series index upload failed, and there is no room to keep the file locally (%d of %d bytes used): %w",
+			"upload of a block's index file failed, and there is no room to keep the file locally (%d of %d bytes used): %w",
 			used, m.cfg.KeepBytes, err), os.Remove(m.path(key)))
 	}
 	m.log.Warn("series index upload failed, keeping it on the local disk", "key", key, "err", err)

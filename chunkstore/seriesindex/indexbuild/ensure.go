@@ -168,7 +168,7 @@ func (m *Ensurer) Ensure(ctx context.Context, tenant string, b manifest.Block) (
 		defer m.mu.Unlock()
 		j.waiters--
 		return block.SeriesIndex{}, fmt.Errorf(
-			"wait for the series index of block %s of tenant %s to be loaded or built: %w", b.ULID, tenant, ctx.Err())
+			"interrupted while waiting for the index of block %s of tenant %s to be loaded or built: %w", b.ULID, tenant, ctx.Err())
 	}
 }
 
@@ -179,7 +179,7 @@ func (m *Ensurer) join(key blockKey, b manifest.Block) (*job, error) {
 	defer m.mu.Unlock()
 	if m.closed {
 		return nil, errkind.New(errkind.Unavailable,
-			"cannot build the series index of block %s of tenant %s: shutting down", key.id, key.tenant)
+			"cannot build the index of block %s of tenant %s: shutting down", key.id, key.tenant)
 	}
 
 	maps.DeleteFunc(m.jobs, func(_ blockKey, j *job) bool { return !j.retryAt.IsZero() && !m.now().Before(j.retryAt) })

@@ -282,7 +282,7 @@ func newStatus(ctx context.Context, bkt bucket.Bucket, m *manifest.Manifest, mad
 		return nil
 	})
 	if err != nil {
-		return nil, fmt.Errorf("list repair reports of tenant %s: %w", m.Tenant, err)
+		return nil, fmt.Errorf("failed to list the block repair reports of tenant %s: %w", m.Tenant, err)
 	}
 	return st, nil
 }

@@ -128,8 +128,7 @@ func (r *runFlags) setTimes(cfg *loadplan.Config, now time.Time) error {
 			return cli.Usagef("-from and -samples are mutually exclusive")
 		}
 		if r.samples < 0 || perScrape <= 0 || (r.samples-1)/perScrape >= int64(1<<62)/int64(cfg.Interval) {
-			return cli.Usagef("-samples: %d is out of range for %d series: both numbers must be positive, and "+
-				"-samples must not overflow the time range", r.samples, perScrape)
+			return cli.Usagef("-samples: %d is out of range for %d series: both numbers must be positive, and the samples must span less than about 146 years", r.samples, perScrape)
 		}
 		cfg.Scrapes = int((r.samples-1)/perScrape + 1)
 		cfg.Start = to.Add(-time.Duration(cfg.Scrapes) * cfg.Interval).UnixMilli()
