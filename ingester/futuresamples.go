@@ -133,7 +133,7 @@ func markOutOfOrder(dir string, from int64) error {
 			err = fsutil.WriteJSON(name, meta)
 		}
 		if err != nil {
-			return fmt.Errorf("mark block %s, which has future timestamps, as an out-of-order block: %w", id, err)
+			return fmt.Errorf("failed to mark block %s, which has future timestamps, as out-of-order: %w", id, err)
 		}
 	}
 	return nil

@@ -127,7 +127,7 @@ func logID(tenantDir string) (string, error) {
 func inventoryTenants(dir string) (ids []string, err error) {
 	if err := os.MkdirAll(dir, 0o777); err != nil {
 		return nil, fmt.Errorf(
-			"create the directory for the file lists that are used to detect lost WAL segments and blocks: %w", err)
+			"failed to create the directory for tracking each tenant's WAL segments and blocks: %w", err)
 	}
 	entries, err := os.ReadDir(dir)
 	if err != nil {

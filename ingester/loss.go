@@ -147,7 +147,7 @@ func recordLoss(
 		errs = append(errs, err)
 	}
 	if err := errors.Join(errs...); err != nil {
-		return fmt.Errorf("record the time range of lost samples in the tenant's block manifest: %w", err)
+		return fmt.Errorf("failed to record the time range of lost samples in the tenant's block manifest: %w", err)
 	}
 	return nil
 }

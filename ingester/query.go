@@ -48,7 +48,7 @@ func (i *Ingester) ChunkQuerier(
 	if err != nil {
 		inst.release()
 		return empty, held, errkind.Wrap(errkind.Unavailable,
-			fmt.Errorf("query recent samples of tenant %s: %w", tenantID, err))
+			fmt.Errorf("failed to query recent samples of tenant %s: %w", tenantID, err))
 	}
 
 	current := inst.localState()

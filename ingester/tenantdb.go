@@ -278,8 +278,7 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 		}
 		if err := blocks.Corruption(); err != nil {
 			ing.log.Warn(
-				"corrupt record of deleted local blocks; queries will read older samples from the bucket instead of "+
-					"this ingester",
+				"file that tracks deleted local blocks is corrupt; queries will read older samples from the bucket instead of this ingester",
 				"tenant", t.id, "err", err)
 		}
 		t.blocks = blocks
@@ -291,7 +290,7 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 	}
 	recordedBlocks, err := t.checkInventory(walID)
 	if err != nil {
-		return nil, fmt.Errorf("check the directory of tenant %s for missing files: %w", t.id, err)
+		return nil, fmt.Errorf("failed to check the directory of tenant %s for missing files: %w", t.id, err)
 	}
 
 	limiter := &seriesLimiter{tenant: t.id, limits: limits}
@@ -499,7 +498,7 @@ func (inst *tsdbInstance) closeClean() error {
 
 	inst.tenant.logRefreshFailure(recordErr)
 	if err != nil {
-		return fmt.Errorf("close tenant %s: %w", inst.tenant.id, err)
+		return fmt.Errorf("close the TSDB of tenant %s: %w", inst.tenant.id, err)
 	}
 	return nil
 }

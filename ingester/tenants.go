@@ -221,11 +221,10 @@ func (s *tenantSet) readFirstUse() (int64, error) {
 	case err == nil && state.BornMs != 0:
 		return state.BornMs, nil
 	case err != nil && !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, fsutil.ErrCorrupt):
-		return 0, fmt.Errorf("read the file that records when the ingester directory was first used: %w", err)
+		return 0, fmt.Errorf("failed to read the file with the ingester's first start time: %w", err)
 	case !errors.Is(err, fs.ErrNotExist):
 		s.ing.log.Warn(
-			"file that records when this ingester was first used is corrupt, resetting it to the current time; this "+
-				"only causes extra bucket reads",
+			"file with the ingester's first start time is corrupt, resetting the time to now; this only causes extra bucket reads",
 			"file", path, "err", err)
 	}
 

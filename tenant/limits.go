@@ -157,7 +157,7 @@ func (l *Limits) Reload() error {
 	l.lastErr = nil
 	if err := l.reload(); err != nil {
 		l.metrics.reloadFailures.Inc()
-		l.lastErr = fmt.Errorf("limits: overrides_file %s: %w", l.cfg.OverridesFile, err)
+		l.lastErr = fmt.Errorf("limits: failed to load overrides_file %s: %w", l.cfg.OverridesFile, err)
 		return l.lastErr
 	}
 	return nil

@@ -159,7 +159,7 @@ func Verify(ctx context.Context, bkt bucket.Bucket, tenantID string, id ulid.ULI
 
 	for _, f := range files {
 		if err := verifySize(ctx, bkt, Key(tenantID, id, f.Name), f.SizeBytes); err != nil {
-			return fmt.Errorf("verify block %s: %w", id, err)
+			return fmt.Errorf("failed to verify block %s: %w", id, err)
 		}
 	}
 	return nil

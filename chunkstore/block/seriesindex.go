@@ -58,7 +58,7 @@ func OpenSeriesIndex(
 ) (SeriesIndex, *seriesindex.Directory, error) {
 	s, d, err := openSeriesIndex(ctx, bkt, Key(tenantID, b.ULID, SeriesIndexName), b, segments, tailBytes)
 	if err != nil {
-		return SeriesIndex{}, nil, fmt.Errorf("open series index of block %s: %w", b.ULID, err)
+		return SeriesIndex{}, nil, fmt.Errorf("open series index of block %s (file duramen.idx): %w", b.ULID, err)
 	}
 	return s, d, nil
 }
@@ -173,7 +173,7 @@ func BuildSeriesIndex(
 		err = errkind.Wrap(errkind.Corrupt, err)
 	}
 	if err != nil {
-		return SeriesIndex{}, fmt.Errorf("build series index of block %s: %w", b.ULID, err)
+		return SeriesIndex{}, fmt.Errorf("failed to build series index of block %s (file duramen.idx): %w", b.ULID, err)
 	}
 	return s, nil
 }

@@ -88,7 +88,7 @@ func Check(ctx context.Context, src Source, id ulid.ULID, o Options, report func
 		c.read = func(int64) {}
 	}
 	if err := c.run(); err != nil {
-		return sum, fmt.Errorf("check block %s: %w", id, err)
+		return sum, fmt.Errorf("failed to check block %s: %w", id, err)
 	}
 	return sum, nil
 }

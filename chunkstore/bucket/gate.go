@@ -80,7 +80,7 @@ func (g *Gate) PutIfAbsent(ctx context.Context, key string, data []byte) error {
 // object. The two steps are atomic only with respect to other statThenPut calls on g.
 func (g *Gate) statThenPut(ctx context.Context, key string, data []byte) error {
 	if err := g.putLock.Acquire(ctx, 1); err != nil {
-		return fmt.Errorf("upload object %s if it does not exist yet: %w", key, err)
+		return fmt.Errorf("failed to create object %s: %w", key, err)
 	}
 	defer g.putLock.Release(1)
 
@@ -88,7 +88,7 @@ func (g *Gate) statThenPut(ctx context.Context, key string, data []byte) error {
 	case err == nil:
 		return fmt.Errorf("cannot create object %s: %w", key, ErrExists)
 	case !errors.Is(err, ErrNotFound):
-		return fmt.Errorf("check whether object %s exists before uploading it: %w", key, err)
+		return fmt.Errorf("failed to check whether object %s exists before uploading it: %w", key, err)
 	}
 	return g.Put(ctx, key, bytes.NewReader(data), int64(len(data)))
 }

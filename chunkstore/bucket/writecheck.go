@@ -36,10 +36,10 @@ func (c *WriteCheck) Run(ctx context.Context) error {
 	}
 	const content = "health check\n"
 	if err := c.bucket.Put(ctx, c.key, strings.NewReader(content), int64(len(content))); err != nil {
-		return fmt.Errorf("write a test object to %s: %w", c.bucket.Name(), err)
+		return fmt.Errorf("failed to write a test object to %s: %w", c.bucket.Name(), err)
 	}
 	if err := c.bucket.Delete(ctx, c.key); err != nil {
-		return fmt.Errorf("delete a test object from %s: %w", c.bucket.Name(), err)
+		return fmt.Errorf("failed to delete a test object from %s: %w", c.bucket.Name(), err)
 	}
 	c.passed = time.Now()
 	return nil

@@ -306,8 +306,7 @@ func (p *Pool) Acquire(ctx context.Context, tenant string, n int64) (release fun
 		p.rejected.WithLabelValues("timeout").Inc()
 		return nil, &errkind.Error{
 			Kind: errkind.Limited, RetryAfter: p.cfg.MaxWait,
-			Err: fmt.Errorf("timed out after %s (chunkstore.memory.max_wait) waiting for %d bytes of query memory "+
-				"(chunk buffers): other queries are using too much of the %d bytes available",
+			Err: fmt.Errorf("timed out after %s (chunkstore.memory.max_wait) waiting for %d bytes of query memory: other queries are using too much of the %d bytes available",
 				p.cfg.MaxWait, n, p.cfg.Bytes),
 		}
 	}

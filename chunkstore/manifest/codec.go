@@ -99,8 +99,7 @@ func decode(data []byte) (*Manifest, error) {
 	m.normalize()
 	if format < 5 && slices.ContainsFunc(m.Deletions,
 		func(d Deletion) bool { return d.Erased != nil || d.RemainderOf != 0 }) {
-		return nil, fmt.Errorf("invalid block manifest: it has deletion request fields that its format version %d "+
-			"does not support", format)
+		return nil, fmt.Errorf("invalid manifest (block list): a series deletion request has fields that format version %d does not support", format)
 	}
 	return m.withoutSources(), m.validate()
 }
@@ -156,7 +155,7 @@ func (m *Manifest) normalize() {
 func (m *Manifest) validate() error {
 	if m.Tenant == "" || m.Version == 0 || m.SwapID == "" {
 		return errors.New(
-			"block manifest lacks a required field: tenant, version or swap ID (the unique ID of the write)")
+			"manifest (block list) lacks a required field: tenant, version or unique write ID")
 	}
 	if m.SourcesIn >= m.Version {
 		return fmt.Errorf("invalid block manifest: manifest version %d claims that its compaction history is stored "+

@@ -137,7 +137,7 @@ func (b *Block) validate() error {
 		return errkind.New(errkind.Invalid, "block %s: size is %d bytes, must not be negative", b.ULID, b.SizeBytes)
 	case b.ExpiredFor < 0:
 		return errkind.New(errkind.Invalid,
-			"block %s has an invalid manifest entry: time since it passed retention is %d ms, must not be negative",
+			"block %s has an invalid entry in the tenant's block list: time past retention is %d ms, must not be negative",
 			b.ULID, b.ExpiredFor)
 	case b.IndexBytes < 0 || b.IndexBytes > b.SizeBytes:
 		return errkind.New(errkind.Invalid, "block %s: index size %d must be between 0 and the block size %d",
@@ -152,7 +152,7 @@ func (b *Block) validate() error {
 func validateSeriesIndex(id ulid.ULID, size, directory int64) error {
 	if directory < 0 || directory > size || (directory == 0) != (size == 0) {
 		return errkind.New(errkind.Invalid,
-			"block %s: the series index has an invalid table of contents size: %d bytes in a file of %d bytes",
+			"block %s: invalid sizes recorded for its index file (duramen.idx): the table of contents has %d bytes and the whole file has %d",
 			id, directory, size)
 	}
 	return nil

@@ -350,7 +350,7 @@ func (s *session) resume(ctx context.Context) error {
 	n := min(s.wanted, s.l.pool.QueryBytes())
 	free, err := s.l.pool.Acquire(ctx, s.tenant, n)
 	if err != nil {
-		return fmt.Errorf("query blocks of tenant %s: %w", s.tenant, err)
+		return fmt.Errorf("failed to query blocks of tenant %s: %w", s.tenant, err)
 	}
 
 	s.free, s.held = append(s.free, free), n

@@ -121,7 +121,7 @@ func (b *Builder) Add(lset labels.Labels, chunks []Chunk) error {
 const maxSegments = 1 << 20
 
 func (b *Builder) fail(err error) error {
-	b.err = fmt.Errorf("build series index: %w", err)
+	b.err = fmt.Errorf("failed to build the block's index file (duramen.idx): %w", err)
 	return b.err
 }
 
@@ -279,7 +279,7 @@ func (b *Builder) Finish(segments []int64) (size, directory int64, err error) {
 		}
 	}
 
-	b.err = errors.New("build series index: builder is already finished")
+	b.err = errors.New("cannot reuse the index builder after it has finished")
 	return b.offset, b.offset - begin, b.z.Close()
 }
 

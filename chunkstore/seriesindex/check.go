@@ -131,8 +131,7 @@ func (c *Checker) checkLabels(number int, p *Page) error {
 			used[column.ref(s)] = true
 		}
 		if used[0] && !inRuns(l.absent, number) {
-			return fmt.Errorf("%w: an index page has series that lack label %s, but the table of contents claims "+
-				"that all its series have the label", errInconsistent, column.name)
+			return fmt.Errorf("%w: some series lack label %s, but the index file (duramen.idx) lists them as having it", errInconsistent, column.name)
 		}
 		for j, value := range column.values {
 			at, ok := v.find(value)

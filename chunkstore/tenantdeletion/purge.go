@@ -57,7 +57,7 @@ func Purge(
 		err = p.finalize(ctx)
 	}
 	if err != nil {
-		return false, fmt.Errorf("delete tenant %s: %w", tenantID, err)
+		return false, fmt.Errorf("failed to delete tenant %s: %w", tenantID, err)
 	}
 	return true, nil
 }

@@ -122,7 +122,7 @@ func Run(ctx context.Context, cfg Config, bkt bucket.Bucket, r Request) (*Result
 	j := newJob(cfg, bkt, r)
 	res := &Result{Report: j.report}
 	if err := j.run(ctx, res); err != nil {
-		return nil, fmt.Errorf("repair block %s: %w", r.Corrupt.ULID, errkind.Transient(err))
+		return nil, fmt.Errorf("failed to repair block %s: %w", r.Corrupt.ULID, errkind.Transient(err))
 	}
 	return res, nil
 }

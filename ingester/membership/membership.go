@@ -224,7 +224,7 @@ func (m *Membership) leave(ctx context.Context) error {
 	// Remove the marker before announcing LEFT. After a crash at this point, the ingester restarts
 	// as ACTIVE, which is also a valid state.
 	if err := errors.Join(fsutil.Remove(m.markerPath), m.onLeft()); err != nil {
-		return fmt.Errorf("leave the ring: %w", err)
+		return fmt.Errorf("failed to leave the ring: %w", err)
 	}
 	m.member.Update(func(self *ring.Member) {
 		self.State, self.Floor, self.ShippedUpTo = ring.Left, floor, floor

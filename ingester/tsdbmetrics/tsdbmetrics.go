@@ -118,7 +118,7 @@ func findCollector(reg *prometheus.Registry, probe prometheus.Collector) (promet
 		return are.ExistingCollector, nil
 	}
 	if err != nil {
-		return nil, fmt.Errorf("look up a TSDB metric in the Prometheus registry: %w", err)
+		return nil, fmt.Errorf("failed to look up a TSDB metric in the Prometheus registry: %w", err)
 	}
 	reg.Unregister(probe)
 	return nil, errNoSuchMetric

@@ -33,7 +33,7 @@ func NewBackup(dir string) (backup string, err error) {
 	}
 	for _, name := range []string{DirName, wlog.WblDirName} {
 		if err := linkTree(filepath.Join(dir, name), filepath.Join(backup, name)); err != nil {
-			return "", fmt.Errorf("back up the %s directory before repairing the WAL: %w", name, err)
+			return "", fmt.Errorf("failed to back up the %s directory before repairing the WAL: %w", name, err)
 		}
 	}
 	return backup, nil

@@ -222,7 +222,7 @@ func (w *Syncer) sync() (ok bool) {
 		return true
 	}
 
-	err = fmt.Errorf("sync volume of %s to disk: %w", w.opts.Dir, err)
+	err = fmt.Errorf("failed to sync the file system that contains %s to disk: %w", w.opts.Dir, err)
 	w.mu.Lock()
 	maps.Copy(round.tenants, w.next.tenants) // The lost pages may include commits that arrived during the sync.
 	tenants := slices.Sorted(maps.Keys(round.tenants))

@@ -66,7 +66,7 @@ func lockDir(path string) (*os.File, error) {
 			return nil, fmt.Errorf("data directory %s is in use by another process (%s, lock file %s); stop that "+
 				"process or use a different -data-dir", path, pid, name)
 		}
-		return nil, fmt.Errorf("lock data directory %s: %w", path, err)
+		return nil, fmt.Errorf("failed to lock data directory %s: %w", path, err)
 	}
 
 	// The PID in the file is only informational. The flock provides the exclusion.

@@ -256,7 +256,7 @@ func (d *SectionDecoder) Decode(section []byte, b *Batch) error {
 	d.Decoder, d.symbols = rpcframe.Decoder{}, d.symbols[:0]
 	d.builder.Reset()
 	if err != nil {
-		return fmt.Errorf("decode the series in a write request from a distributor: %w", err)
+		return fmt.Errorf("failed to decode the series in a write request from a distributor: %w", err)
 	}
 	return nil
 }

@@ -66,7 +66,7 @@ func New(
 		resource.WithFromEnv(),
 	)
 	if err != nil {
-		return nil, fmt.Errorf("build trace resource attributes: %w", err)
+		return nil, fmt.Errorf("failed to build trace resource attributes: %w", err)
 	}
 
 	p.queue = &queue{metrics: p.metrics}

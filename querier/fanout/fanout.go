@@ -210,7 +210,7 @@ func (f *Fanout) open(
 			},
 		})
 		if err != nil {
-			return nil, ingesterapi.Coverage{Floor: math.MinInt64}, fmt.Errorf("select ingesters for the query: %w",
+			return nil, ingesterapi.Coverage{Floor: math.MinInt64}, fmt.Errorf("failed to select ingesters for the query: %w",
 				err)
 		}
 

@@ -137,7 +137,7 @@ func (q *Querier) open(ctx context.Context, tenantID string, fresh bool) (_ tier
 
 	if len(out.blocks) > 0 {
 		if out.store, err = s.store.ChunkQuerier(tenantID, out.blocks, out.deletions, mint, out.storeMaxt); err != nil {
-			return out, errors.Join(fmt.Errorf("query blocks of tenant %s: %w", tenantID, err), out.recent.Close())
+			return out, errors.Join(fmt.Errorf("failed to query blocks of tenant %s: %w", tenantID, err), out.recent.Close())
 		}
 		out.both = true
 	}

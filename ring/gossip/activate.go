@@ -167,7 +167,7 @@ func (n *Node) postpone(ctx context.Context, reason string) error {
 	n.setProblem(problemInactive, reason, logAfter)
 	n.mtx.Unlock()
 	if err := service.Wait(ctx, n.cfg.GossipInterval); err != nil {
-		return fmt.Errorf("wait to become ACTIVE in the ring (delayed because: %s): %w", reason, err)
+		return fmt.Errorf("stopped waiting to become ACTIVE in the ring (delayed because: %s): %w", reason, err)
 	}
 	return nil
 }

@@ -66,7 +66,7 @@ func (n *Node) checkSameCluster(other string) error {
 		return nil
 	}
 	if other == "" {
-		return errors.New("cannot gossip with the remote member because it has no cluster ID yet")
+		return errors.New("cannot gossip with the remote member because it has not joined or formed a cluster yet")
 	}
 	if own != "" {
 		n.metrics.dropped.WithLabelValues(reasonCluster).Inc()

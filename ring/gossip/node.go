@@ -150,7 +150,7 @@ func New(cfg Config, rings ring.Config, self Instance, dir string, now func() ti
 	}
 	if self.ID == "" || self.StorageID == "" {
 		return nil, errors.New(
-			"create ring member: instance ID and storage ID (the ID of the data directory) must not be empty")
+			"cannot create ring member: the instance ID and the ID of the data directory must not be empty")
 	}
 
 	n := &Node{

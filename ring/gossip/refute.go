@@ -335,8 +335,7 @@ func (n *Node) clearLoss() {
 		return
 	}
 	n.log.Info(
-		"queries can use this ingester again, because ingesters in other zones have uploaded their replicas of the "+
-			"samples that it lost",
+		"queries can use this ingester again: other zones have uploaded replicas of the samples that this ingester lost",
 		"before", time.UnixMilli(before).UTC())
 	n.member.Floor = max(n.member.Floor, before)
 	n.announce()

@@ -60,7 +60,7 @@ func (s *Store) Sets(ctx context.Context) (map[string]*Set, error) {
 	}
 	sets, err := s.poll(ctx)
 	if err != nil {
-		err = fmt.Errorf("poll rules from the bucket: %w", err)
+		err = fmt.Errorf("failed to poll rules from the bucket: %w", err)
 	}
 	if sets == nil {
 		return maps.Clone(p.last), err

@@ -76,7 +76,7 @@ func (s *Store) applyBatch(ctx context.Context, tenantID string, batch []*reques
 			err = tenantdeletion.CheckNotDeleting(ctx, s.bkt, tenantID)
 		}
 		if err != nil {
-			return fmt.Errorf("update the stored rules of tenant %s: %w", tenantID, err)
+			return fmt.Errorf("failed to update the stored rules of tenant %s: %w", tenantID, err)
 		}
 
 		groups, changedAt := old.Groups, s.now().UnixMilli()
@@ -162,7 +162,7 @@ func (s *Store) write(ctx context.Context, old *Set, groups []Group) (*Set, erro
 		case errors.Is(err, bucket.ErrNotFound):
 			return nil, errkind.Transient(putErr)
 		case err != nil:
-			return nil, fmt.Errorf("check whether the rules were saved: %w (upload error: %w)", err, putErr)
+			return nil, fmt.Errorf("failed to check whether the rules were saved: %w (upload error: %w)", err, putErr)
 		case existing.WriteID != next.writeID:
 			s.metrics.writes.WithLabelValues(outcomeConflict).Inc()
 			s.remember(&existing.Set)

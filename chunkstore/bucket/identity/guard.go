@@ -138,7 +138,7 @@ func New(cfg Config, b bucket.Bucket, now func() time.Time, log *slog.Logger, re
 func (g *Guard) Verify(ctx context.Context) error {
 	called := g.now()
 	if err := g.checking.Acquire(ctx, 1); err != nil {
-		return fmt.Errorf("check the ID stored in bucket %s to verify that the bucket was not replaced: %w",
+		return fmt.Errorf("failed to verify that bucket %s has not been replaced: %w",
 			g.Name(), err)
 	}
 	defer g.checking.Release(1)
@@ -155,7 +155,7 @@ func (g *Guard) Verify(ctx context.Context) error {
 	defer cancel()
 	id, mismatch, err := g.check(checkCtx)
 	if err != nil {
-		err = fmt.Errorf("check that %s is still the same bucket by reading its stored ID: %w", g.Name(), err)
+		err = fmt.Errorf("failed to verify that bucket %s has not been replaced: %w", g.Name(), err)
 		if ctx.Err() == nil {
 			g.failed.Store(&checkFailure{g.now(), err})
 		}

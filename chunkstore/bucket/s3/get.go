@@ -48,14 +48,14 @@ func (b *Bucket) GetRange(ctx context.Context, key string, off, length int64) (i
 	if length == 0 {
 		// HTTP cannot express an empty range, so only check that the object exists.
 		if _, err := b.stat(ctx, key); err != nil {
-			return nil, fmt.Errorf("get range of %s: %w", key, err)
+			return nil, fmt.Errorf("failed to read a byte range of object %s from S3: %w", key, err)
 		}
 		return http.NoBody, nil
 	}
 
 	r, err := retry(ctx, b, func() (io.ReadCloser, error) { return b.getRange(ctx, key, off, length, "") })
 	if err != nil {
-		return nil, fmt.Errorf("read a byte range of object %s from S3: %w", key, err)
+		return nil, fmt.Errorf("failed to read a byte range of object %s from S3: %w", key, err)
 	}
 	return r, nil
 }

@@ -184,7 +184,7 @@ func markDeleted(ctx context.Context, bkt bucket.Bucket, tenantID string, r mani
 		block.Key(tenantID, r.ULID, block.DeletionMarkName), block.MarkKey(tenantID, r.ULID, block.DeletionMarkName),
 	} {
 		if err := bkt.PutIfAbsent(ctx, key, data); err != nil && !errors.Is(err, bucket.ErrExists) {
-			return fmt.Errorf("mark block %s as deleted: %w", r.ULID, errkind.Transient(err))
+			return fmt.Errorf("failed to mark block %s as deleted: %w", r.ULID, errkind.Transient(err))
 		}
 	}
 	return nil

@@ -76,7 +76,7 @@ func Rebuild(
 	}
 	r, err := rebuild(ctx, bkt, owner, tenantID, o)
 	if err != nil {
-		return nil, fmt.Errorf("rebuild the block manifest of tenant %s: %w", tenantID, err)
+		return nil, fmt.Errorf("failed to rebuild the manifest (block list) of tenant %s: %w", tenantID, err)
 	}
 	return r, nil
 }

@@ -221,7 +221,7 @@ func (r *Reconciler) currentScanTime(ctx context.Context) (scanTime, error) {
 		o, err = r.bkt.Stat(ctx, clockKey)
 	}
 	if err != nil {
-		return scanTime{}, fmt.Errorf("read the current time from object storage: %w", errkind.Transient(err))
+		return scanTime{}, fmt.Errorf("failed to read the current time from object storage: %w", errkind.Transient(err))
 	}
 	if o.LastModified.Before(now) {
 		now = o.LastModified
@@ -387,8 +387,7 @@ func (r *Reconciler) logFindings(tenantID string, known map[ulid.ULID]foreignDel
 	for id, reason := range p.needsReview {
 		if withinLimit() {
 			r.log.Warn(
-				"block in the bucket not added to the tenant's manifest (block list); queries skip the block, so "+
-					"check the reason", "tenant", tenantID, "block", id, "reason", reason)
+				"found a block in the bucket but did not add it to the tenant's block list, so queries skip the block", "tenant", tenantID, "block", id, "reason", reason)
 		}
 	}
 }

@@ -79,7 +79,7 @@ func (m *Ensurer) build(
 		err = fsutil.RequireSpace(m.cfg.Dir, 2*o.index, m.cfg.ReserveBytes)
 	}
 	if err != nil {
-		err = errkind.New(errkind.Unavailable, "prepare the local directory for building a series index: %w", err)
+		err = errkind.New(errkind.Unavailable, "failed to prepare the local directory for building a block's index file (duramen.idx): %w", err)
 	}
 	if err == nil {
 		// Retry once, because the index may have been corrupted in transit.

@@ -179,7 +179,7 @@ func (c *tenancyConfig) RegisterFlags(f *flag.FlagSet) {
 
 func (c *tenancyConfig) Validate() error {
 	if err := tenant.ValidateID(c.DefaultTenant); err != nil {
-		return fmt.Errorf("default_tenant is %q: %w", c.DefaultTenant, err)
+		return fmt.Errorf("default_tenant is %q, which is invalid: %w", c.DefaultTenant, err)
 	}
 	return nil
 }

@@ -119,7 +119,7 @@ func (c *checker) run(ctx context.Context, tenantID string, ids []ulid.ULID) err
 
 	switch {
 	case !found && tenantID != "":
-		return fmt.Errorf("tenant %s has neither a manifest nor blocks in %s", tenantID, c.Name())
+		return fmt.Errorf("tenant %s has neither blocks nor a manifest (block list) in %s", tenantID, c.Name())
 	case !found:
 		return target.NoBucketError(c.Name())
 	}
