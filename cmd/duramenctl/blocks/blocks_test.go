@@ -182,7 +182,8 @@ func TestManifestAndObjectsAreCompared(t *testing.T) {
 	require.Equal(t, 2, strings.Count(out, "incomplete"), out)
 	require.Regexp(t, unlisted.String()+` .* unlisted`, out)
 	require.Contains(t, out, "object outside any block: a/notes.txt, 1 B")
-	require.Contains(t, errs, "block "+ids["a"][0].String()+" is in the manifest but has missing objects")
+	require.Contains(t, errs, "block "+ids["a"][0].String()+
+		" is in the manifest (the tenant's block list), but some of its files are missing from the bucket")
 
 	for _, args := range [][]string{{"check", "-bucket=" + dir}, {"check", "-shallow", "-bucket=" + dir}} {
 		code, out, _ = invoke(t, args...)
