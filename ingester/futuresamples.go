@@ -97,17 +97,19 @@ func (t *tenantDB) resetHead(inst *tsdbInstance) {
 	}
 }
 
-// flushAndClose compacts the whole head into blocks, closes the TSDB and discards the WAL. It is
-// used to recover if the WAL was deleted, or if far-future samples make the head reject current
-// samples. Once reopened, the TSDB accepts in-order samples that are up to one hour old.
+// flushAndClose compacts the whole head into blocks, closes the TSDB and discards the WAL. This
+// recovers from a deleted WAL, and from far-future samples that make the head reject current
+// samples.
 //
-// An error or a crash loses no samples, because they are always in the WAL or in blocks. After a
-// failure, the next rejected sample triggers another attempt.
+// An error or a crash during the call loses no samples, because the WAL is discarded only after the
+// blocks are written.
 func (inst *tsdbInstance) flushAndClose(ctx context.Context) error {
 	_, err := inst.compactHead(ctx, inst.maxTime.Load())
 	if err = errors.Join(err, inst.closeClean()); err != nil {
 		return err
 	}
+	// Let the reopened TSDB accept in-order samples that are up to one hour old. If this or another
+	// step fails, the next rejected sample triggers another attempt.
 	if err := markOutOfOrder(inst.tenant.dir, inst.tenant.ing.now().Add(-blockRange/2).UnixMilli()); err != nil {
 		return err
 	}

@@ -26,8 +26,8 @@ type gcLimiter struct {
 }
 
 // begin makes the garbage collector run more often, to reduce peak memory. The caller must call the
-// returned function exactly once. The previous GC setting is restored when the last concurrent
-// caller has done so.
+// returned function exactly once. The previous GC setting is restored once all concurrent callers
+// have called theirs.
 func (t *gcLimiter) begin() (end func()) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -101,19 +101,19 @@ func (i *Ingester) compactIfDue(ctx context.Context, inst *tsdbInstance) {
 	}
 }
 
-// idle reports whether Config.IdleTimeout has passed since the tenant's last write, or since its
-// TSDB was opened if that is later. Counting from the opening prevents a tenant that is only
-// queried from having its TSDB closed again right after each query reopens it.
+// idle reports whether the tenant has had no writes for Config.IdleTimeout. Opening the TSDB counts
+// as a write. Otherwise, a TSDB that a query has just reopened would be closed again immediately.
 func (i *Ingester) idle(inst *tsdbInstance, now time.Time) bool {
 	// Use the absolute difference, because the clock may have been set back.
 	return now.Sub(time.UnixMilli(inst.lastAppend.Load())).Abs() >= i.cfg.IdleTimeout
 }
 
-// canClose reports whether an idle tenant's TSDB can be closed to free memory. That requires that
-// all samples are in uploaded blocks and that no local block is due for deletion. No request may
-// use the TSDB during the call.
+// canClose reports whether an idle tenant's TSDB can be closed to free memory. All of its samples
+// must be in uploaded blocks, and no local block may be due for deletion. The caller must ensure
+// that no request uses the TSDB during the call.
 //
-// Before returning true, canClose schedules the TSDB to be reopened when its oldest block expires.
+// Before returning true, canClose schedules a reopening of the TSDB, so that its oldest block can
+// be deleted when it expires.
 func (i *Ingester) canClose(inst *tsdbInstance) bool {
 	blocks := inst.db.Blocks()
 	now := i.now()

@@ -131,10 +131,9 @@ func (t *tenantDB) hasShrunkSegment(r *inventoryRecord, log string) bool {
 	return false
 }
 
-// rescueHead saves a tenant's in-memory samples if the WAL files were deleted while the TSDB is
-// open. The TSDB would otherwise keep writing to the deleted files. rescueHead compacts the head
-// into blocks and reopens the TSDB with a new WAL. If the compaction fails, the data loss is
-// reported when the TSDB is next opened.
+// rescueHead saves a tenant's in-memory samples after the WAL files of its open TSDB were deleted.
+// It compacts the head into blocks, and reopens the TSDB so that writes go to a new WAL. If the
+// compaction fails, the samples are reported as lost when the TSDB is next opened.
 func (t *tenantDB) rescueHead(inst *tsdbInstance) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -134,9 +134,9 @@ func (i *Ingester) FlushAll(ctx context.Context) error {
 }
 
 // LeaveFloor returns the time, in Unix milliseconds, before which queries must read from the bucket
-// once this ingester has left the ring. The result is the later of the current time and the
-// millisecond after the ingester's newest sample. Samples far in the future are ignored unless
-// clock skew is suspected.
+// once this ingester has left the ring. This is the current time, or just after the ingester's
+// newest sample if that is later. Samples far in the future do not count, unless the local clock
+// may be wrong.
 func (i *Ingester) LeaveFloor() int64 {
 	now := i.now()
 	end, trusted := now.UnixMilli(), i.cfg.ClockCheck.Trusts(now)

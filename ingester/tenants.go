@@ -204,13 +204,12 @@ func (s *tenantSet) stop() error {
 // first used.
 const firstUseFileName = "born.json"
 
-// readFirstUse returns the time at which the ingester's data directory was first used, in
-// milliseconds since the Unix epoch. The ingester may have stored older samples on a previous disk,
-// so queries must read samples before this time from the bucket. That applies even to tenants
-// without local data.
+// readFirstUse returns the time at which the ingester's data directory was first used, in Unix
+// milliseconds. For every tenant, queries must read older samples from the bucket, because the
+// ingester may have stored them on a previous disk.
 //
-// The time is kept in a file. If the file is missing or corrupt, readFirstUse writes the current
-// time to it. This is safe, and only causes extra bucket reads.
+// The time is kept in a file. A missing or corrupt file is rewritten with the current time, which
+// only causes extra bucket reads.
 func (s *tenantSet) readFirstUse() (int64, error) {
 	var state struct {
 		BornMs int64 `json:"born_ms"`

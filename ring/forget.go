@@ -105,9 +105,10 @@ func (r *Ring) countLiveZones(now time.Time) int {
 	return len(zones)
 }
 
-// peerBlocker checks one precondition for removing an unreachable member from the ring: the given
-// ingester, which is in another zone, must have uploaded its replicas of that member's samples. It
-// returns the reason why the removal must wait for this ingester, or "" if there is none.
+// peerBlocker returns the reason why an unreachable member cannot be removed from the ring yet, or
+// "" if there is none. It checks only the "other" argument, an ingester in another zone that may
+// hold replicas of the member's samples. That ingester must have uploaded its samples up to the
+// time in the "need" argument.
 func (r *Ring) peerBlocker(other *Member, lastHeartbeat, need int64, now time.Time) string {
 	zone := zoneOf(r.cfg, other)
 	switch {

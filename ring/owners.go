@@ -64,9 +64,10 @@ func appendReplicas(dst []int32, zones []zone, rf int, partition uint16) []int32
 	return dst
 }
 
-// topZones uses rendezvous hashing to choose the zones that store a partition (a hash bucket of
-// series). It is needed if there are more zones than the replication factor rf. It returns rf
-// indexes into zones. The result reuses the "order" slice, which must have one element per zone.
+// topZones chooses the zones that store a partition (a hash bucket of series) if there are more
+// zones than the replication factor rf. It uses rendezvous hashing, and returns rf indexes into the
+// "zones" slice. The "order" slice provides the memory for the result, and must have one element
+// per zone.
 func topZones(order []int, zones []zone, rf int, partition uint64) []int {
 	for i := range order {
 		order[i] = i

@@ -21,8 +21,8 @@ const (
 // Undecided as long as further responses can change the outcome.
 //
 // The first four arguments count the replicas that stored the sample, rejected it permanently,
-// failed temporarily, and have not responded yet. If their sum is less than the total number of
-// replicas, the difference counts as temporary failures.
+// failed temporarily, and have not responded yet. Any replica that is in none of these counts is
+// treated as a temporary failure.
 func QuorumOutcome(stored, rejected, transient, pending, replicas, quorum int) Outcome {
 	pending = min(max(pending, 0), replicas-stored-rejected-transient)
 	switch {

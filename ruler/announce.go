@@ -104,12 +104,11 @@ func (a *announcedProgress) load(dir string, now time.Time, log *slog.Logger) er
 	return nil
 }
 
-// applyHolds returns the time up to which this ruler reports that it has evaluated its rules.
-// Another ruler that takes over a rule group resumes from that time.
+// applyHolds returns the time to publish as this ruler's evaluation progress. Another ruler that
+// takes over one of its rule groups resumes from that time.
 //
-// The result is normally the upTo argument. After a restart, or after a group has moved to another
-// ruler, an earlier time is reported for a while, so that the group's new owner skips no
-// evaluations.
+// The result is normally upTo. It is held back to an earlier time for a while after a restart or
+// after a group moves away, so that the group's new owner skips no evaluations.
 func (a *announcedProgress) applyHolds(upTo, now time.Time) time.Time {
 	a.moved = slices.DeleteFunc(a.moved, func(h progressHold) bool { return !now.Before(h.Until) })
 	for _, h := range append(slices.Clone(a.moved), a.previous) {

@@ -88,11 +88,11 @@ type progress struct {
 }
 
 // newGroup creates the evaluation state for a rule group that was just assigned to this ruler. The
-// group resumes from the "done" argument, the time up to which it was already evaluated, but never
-// earlier than notBefore. Evaluations that are too old to catch up on are skipped.
+// "done" argument is the time up to which the group was already evaluated. Evaluation resumes from
+// there, but never earlier than notBefore.
 //
-// Set the "alone" argument only if no other ruler can have run the skipped evaluations. They are
-// then recorded as missed.
+// Evaluations that are too old to catch up on are skipped. If the "alone" argument is true, no
+// other ruler can have run them, so they are recorded as missed.
 func newGroup(d *deps, tenantID string, def definition, done, notBefore time.Time, alone bool) *group {
 	now := d.now()
 	g := &group{

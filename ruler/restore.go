@@ -77,12 +77,12 @@ func (e *evaluation) restore(ctx context.Context, rule *rules.AlertingRule) (pro
 	return e.evaluate(ctx, e.evalTime)
 }
 
-// findKeptAlerts recovers the alerts that must keep firing after a restart because of
-// keep_firing_for. It searches for the label sets in the wanted argument, and returns the alerts
-// that it finds, keyed by label set.
+// findKeptAlerts recovers, after a restart, the alerts that are still firing only because of
+// keep_firing_for. The "wanted" argument holds their label sets. The result holds the alerts that
+// were found, keyed by label set.
 //
-// The rule must already have been evaluated at e.evalTime. The search evaluates it again at earlier
-// times, which changes the state of its alerts. The caller must correct that state afterwards.
+// The rule must already have been evaluated at e.evalTime. findKeptAlerts evaluates it again at
+// earlier times, so the caller must correct the state of the rule's alerts afterwards.
 func (e *evaluation) findKeptAlerts(
 	ctx context.Context, rule *rules.AlertingRule, wanted map[string]bool,
 ) (map[string]rules.Alert, error) {

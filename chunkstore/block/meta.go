@@ -210,9 +210,9 @@ func (m *Meta) segments() Segments {
 	return SegmentsOf(sizes)
 }
 
-// sameContent reports whether m and other describe the same block with the same time range,
-// statistics and compaction history. The comparison matters because meta.json has no checksum, and
-// these fields determine which queries read the block.
+// sameContent reports whether m and other have the same ULID, time range, statistics and compaction
+// history. These fields determine which queries read the block, and meta.json has no checksum that
+// would reveal a change to them.
 func (m *Meta) sameContent(other *Meta) bool {
 	a, b := &m.BlockMeta, &other.BlockMeta
 	return a.ULID == b.ULID && a.MinTime == b.MinTime && a.MaxTime == b.MaxTime && a.Stats == b.Stats &&

@@ -21,19 +21,17 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// Upload copies the local block in dir to the bucket and returns its manifest entry, with AddedAt
-// and AddedVersion unset. The directory name must be the block's ULID. writer is stored as
-// duramen.writer in meta.json.
+// Upload copies the local block in dir to the bucket. The directory name must be the block's ULID.
+// The "writer" argument is stored as duramen.writer in meta.json. Upload returns the entry to add
+// to the tenant's list of blocks, with AddedAt and AddedVersion unset.
 //
-// Upload writes the chunks, the index, the series index and finally meta.json, and verifies the
-// size of each object. A meta.json in the bucket therefore means that the block is complete.
+// Upload verifies the size of each object and writes meta.json last, so a meta.json in the bucket
+// means that the block is complete. Objects that are already in the bucket are skipped, and the
+// caller should retry after an error.
 //
-// Upload builds the series index from the local index if the bucket does not have it, even for a
-// block that was uploaded earlier. If the local disk has no room to build it, the block is uploaded
-// without one and SeriesIndexBytes is 0. The series index is then built on demand.
-//
-// Upload is idempotent, and the caller should retry it after an error. It skips objects that are
-// already in the bucket, so a complete block is only verified.
+// Upload also builds and uploads the series index (Duramen's additional index file) if the bucket
+// lacks it. If the local disk has no room for that, the entry's SeriesIndexBytes is 0 and the file
+// is built later on demand.
 //
 // Upload returns ErrDiffers if the bucket has a different block with the same ULID. A bucket
 // failure is an errkind.Unavailable error, and a corrupt local block is an errkind.Corrupt error.

@@ -124,13 +124,12 @@ type Uncovered struct {
 	Fault string `json:"fault,omitempty"`
 }
 
-// Uncovered finds the blocks in the bucket whose samples queries cannot see, and returns them
-// sorted by ULID. Such a block is not in the manifest, and its data was neither compacted into a
-// block in the manifest nor deleted intentionally. Blocks without meta.json and downsampled Thanos
-// blocks are ignored.
+// Uncovered returns the blocks in the bucket whose samples queries cannot see, sorted by ULID.
+// Queries read only the blocks listed in the tenant's manifest. An unlisted block is returned
+// unless its data was compacted into a listed block or deleted on purpose. Blocks without meta.json
+// and downsampled Thanos blocks are ignored.
 //
-// Uncovered reads the meta.json of each block that is not in the manifest. It returns an error only
-// if the bucket fails.
+// Uncovered reads the meta.json of unlisted blocks, and fails only if a bucket request fails.
 func (inv *Inventory) Uncovered(ctx context.Context, bkt bucket.Bucket, tenantID string) ([]Uncovered, error) {
 	covered, dropped := inv.covered()
 	var found []Uncovered
@@ -167,10 +166,10 @@ func (inv *Inventory) Uncovered(ctx context.Context, bkt bucket.Bucket, tenantID
 	return found, nil
 }
 
-// covered returns the blocks whose absence from the tenant's manifest (its list of blocks) does not
-// mean data loss. The "covered" result holds the source blocks whose samples are in a listed block,
-// for example after a compaction. The "dropped" result holds the blocks that were deleted on
-// purpose.
+// covered returns two sets of blocks that may be absent from the tenant's manifest (its list of
+// blocks) without any data being lost:
+//   - covered: blocks whose samples are in a listed block, for example after a compaction.
+//   - dropped: blocks that were deleted on purpose.
 func (inv *Inventory) covered() (covered manifest.Coverage, dropped map[ulid.ULID]struct{}) {
 	covered, dropped = manifest.Coverage{}, map[ulid.ULID]struct{}{}
 	for i := range inv.Manifest.Blocks {

@@ -182,8 +182,8 @@ func (b *wrapper) begin(ctx context.Context, op operation, keys ...string) (cont
 
 // end records the metrics of a bucket operation, ends its trace span, and returns err.
 //
-// If err is ErrNotFound, end first checks whether the whole bucket was emptied or replaced. If that
-// check fails, end returns the check's error instead and records nothing.
+// ErrNotFound could mean that the whole bucket was emptied or replaced, so end first tries to rule
+// that out. If it cannot, it returns an error about the bucket instead and records nothing.
 func (b *wrapper) end(ctx context.Context, c call, err error) error {
 	if b.admit != nil && errors.Is(err, ErrNotFound) {
 		if admitErr := b.admit(ctx, MaxAdmissionAgeMissing); admitErr != nil {

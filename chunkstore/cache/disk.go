@@ -349,13 +349,12 @@ func (d *Disk) disableTemporarily() {
 }
 
 // runWithTimeout runs the disk operation op in a goroutine and reports whether it finished within
-// diskTimeout. A long operation can restart the timeout by calling the function that is passed to
-// it.
+// diskTimeout. op can restart the timeout by calling progress().
 //
 // After a timeout, op keeps running, so the caller must not reuse the memory that op accesses. The
-// disk cache is disabled until disableDuration after op returns.
+// disk cache stays disabled while op runs, and for disableDuration afterwards.
 //
-// A panic in op is logged. It is also raised again in the caller, unless the timeout has expired.
+// A panic in op is logged, and is raised again in the caller unless the timeout has expired.
 func (d *Disk) runWithTimeout(op func(progress func())) bool {
 	done, late := make(chan struct{}), make(chan struct{})
 	timer := time.AfterFunc(diskTimeout, func() {

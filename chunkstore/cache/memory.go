@@ -56,10 +56,11 @@ type load[V any] struct {
 // entry, if that goroutine panicked.
 var errLoadPanicked = errors.New("another request panicked while loading the same cache entry")
 
-// NewMemory returns an empty cache that holds at most budget bytes. size must return the heap bytes
-// that a value retains, and the cache adds a fixed overhead per entry. name is the value of the
-// "cache" metric label. With a budget of 0, nothing is cached, but concurrent loads are still
-// deduplicated.
+// NewMemory returns an empty cache. The "name" argument becomes the "cache" label of its metrics.
+//
+// The "budget" argument is the capacity in bytes. Each entry counts as size(value), which must be
+// the value's heap size, plus a fixed overhead. With a budget of 0, nothing is cached, but
+// concurrent loads of a key are still deduplicated.
 func NewMemory[K comparable, V any](
 	name string, budget int64, size func(V) int64, reg prometheus.Registerer,
 ) *Memory[K, V] {

@@ -123,9 +123,9 @@ func (o *Owner) Add(ctx context.Context, tenantID string, b Block) (AddResult, e
 	return added, nil
 }
 
-// addEdit returns an edit that adds block b to the manifest and writes the outcome to *added. The
-// edit skips a block that is already in the manifest, was compacted into another block, was
-// removed, or belongs to a deleted tenant.
+// addEdit returns a function that adds block b to the tenant's manifest (its list of blocks) and
+// stores the outcome in *added. The function skips b if it is already listed, was compacted into
+// another block, was removed, or belongs to a deleted tenant.
 func addEdit(b Block, added *AddResult) edit {
 	return func(d *draft) error {
 		status, known := d.next.blockStatus(b.ULID)

@@ -168,9 +168,9 @@ func (o *Owner) read(ctx context.Context, tenantID string, version uint64) (*Man
 	return m, err
 }
 
-// readOnce reads and decodes one version of a tenant's manifest (its list of blocks). If that
-// version omits the Block.Sources fields to save space, readOnce copies them from an earlier
-// version. If only this copying fails, it returns the incomplete manifest together with the error.
+// readOnce reads and decodes one version of a tenant's manifest (its list of blocks). To save
+// space, a stored version may refer to an earlier version for the Block.Sources fields. If these
+// fields cannot be loaded, readOnce returns both the incomplete manifest and the error.
 func (o *Owner) readOnce(ctx context.Context, tenantID string, version uint64) (*Manifest, error) {
 	key := Key(tenantID, version)
 	body, err := o.bkt.Get(ctx, key)

@@ -334,9 +334,9 @@ func (c Coverage) Add(b *Block) {
 	}
 }
 
-// Holds reports whether the blocks recorded in c contain the given shard (a subset of the series)
-// of source, an original, uncompacted block. If they contain the whole source block, Holds returns
-// true for every shard. An empty shard argument requires the whole block.
+// Holds reports whether the blocks recorded in c contain the data of an original, uncompacted
+// block, identified by the "source" argument. A non-empty "shard" argument narrows the question to
+// that subset of the block's series.
 func (c Coverage) Holds(source ulid.ULID, shard string) bool {
 	return slices.Contains(c[source], "") || slices.Contains(c[source], shard)
 }

@@ -244,10 +244,10 @@ func (o *Owner) verifyHistory(
 	return results, entries, nil
 }
 
-// forked reports whether the changes in the given version of a tenant's manifest (its list of
-// blocks) are missing from later versions. Normally, each numbered version builds on the previous
-// one, and old versions are deleted. A delayed writer can reuse the number of a deleted version,
-// and no later version builds on that write.
+// forked reports whether the given version of a tenant's manifest (its list of blocks) was written
+// too late to take effect. Each change is stored as the next numbered version, and old versions are
+// deleted. A delayed writer can therefore recreate a deleted version number. Its change is then
+// missing from the higher versions, which already exist.
 func forked(entries []Version, version uint64) bool {
 	i := slices.IndexFunc(entries, func(e Version) bool { return e.Number == version })
 	// Such a version has at least keepVersions higher versions, and was written after its

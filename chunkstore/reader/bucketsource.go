@@ -302,9 +302,9 @@ func (p blockPages) key(number int) pageKey {
 	return pageKey{p.dir.object.Key, p.dir.version, p.dir.Page(number).Offset}
 }
 
-// updateDirectorySize makes the memory cache recalculate the size of the block's series index
-// directory (its table of contents). A directory grows after it is cached, because its label values
-// are decoded on first use.
+// updateDirectorySize makes the memory cache measure the block's cached seriesindex.Directory (the
+// table of contents of its index file) again. A Directory grows while it is cached, because it
+// decodes label values on first use.
 func (p blockPages) updateDirectorySize() { p.l.directories.UpdateSize(blockKey{p.tenant, p.id}) }
 
 // batch returns how many of the given series index pages fit into limit bytes of memory, so that

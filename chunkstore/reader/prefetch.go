@@ -363,9 +363,9 @@ func (c *cursor) find(ordinal int) int {
 	return sort.Search(len(picked), func(i int) bool { return picked[i].first > ordinal }) - 1
 }
 
-// page returns one decoded page (a group of series) of the block's series index. The "at" argument
-// is a position in the list of pages selected for the query. A page that is no longer in memory is
-// read again.
+// page returns one decoded page (a batch of series) of the block's index. The "at" argument is an
+// index into c.b.picked, the pages that the query needs. A page that is no longer in memory is read
+// again.
 func (c *cursor) page(ctx context.Context, at int) (*seriesindex.Page, error) {
 	b := c.b
 	if page := b.picked[at].page; page != nil {

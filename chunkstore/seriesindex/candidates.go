@@ -8,9 +8,9 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 )
 
-// Candidates returns the sorted numbers of the index pages that a query must read to find the
-// series that satisfy all matchers and have samples in [mint, maxt]. The result can include pages
-// without a matching series, but it never omits a page that has one.
+// Candidates returns the numbers of the index pages (batches of series) that a query must read, in
+// ascending order. They include every page with a series that satisfies all matchers and has
+// samples in [mint, maxt]. They may also include pages without such a series.
 func (d *Directory) Candidates(dec *Decoder, mint, maxt int64, matchers ...*labels.Matcher) ([]int, error) {
 	candidates := make(pageSet, len(d.pages))
 	for i := range d.pages {

@@ -201,9 +201,8 @@ func (p *Progress) setPhase(phase string) { p.update(func(s *Snapshot) { s.Phase
 func (p *Progress) addWritten(n int64)    { p.update(func(s *Snapshot) { s.BytesWritten += n }) }
 func (p *Progress) addVerified(n int64)   { p.update(func(s *Snapshot) { s.BytesVerified += n }) }
 
-// CorruptInput is the error for a compaction input block that has invalid data or missing objects.
-// It is returned only after the data has been read twice. The caller should repair the block or
-// exclude it from compaction.
+// CorruptInput is the error for a compaction input block that has invalid data or missing objects,
+// even on a second read. The caller should repair the block or exclude it from compaction.
 //
 // The error is classified as errkind.Corrupt, or as errkind.Unavailable if the Unconfirmed field is
 // true.

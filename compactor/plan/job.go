@@ -87,8 +87,8 @@ const churn = 4
 // inputs. It assumes that replicas share series and chunks, and that different time ranges share
 // most series.
 //
-// The estimate is deliberately low. An underestimate only starts a compaction that is aborted when
-// its index exceeds the size limit. An overestimate could prevent a feasible compaction forever.
+// The estimate is deliberately low. At worst, a compaction then starts and is aborted when its
+// index exceeds the size limit. A high estimate could block a feasible compaction forever.
 func estimateIndex(inputs []*manifest.Block, replicas int) int64 {
 	slots := map[int64]int64{}
 	lowerBound, chunks, sum, largestRange := int64(0), int64(0), int64(0), int64(0)

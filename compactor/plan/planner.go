@@ -204,9 +204,9 @@ func (p *planner) addWork(w *work, slot span, blocks []*manifest.Block) (added b
 	return state == StateReady
 }
 
-// forceRanges plans smaller compaction jobs when one day of data has too many blocks for a single
-// job. Each two-hour range with more than one block gets its own job. It reports whether it added
-// any job.
+// forceRanges is the fallback for a day of data that has too many blocks for one compaction job. It
+// plans a separate job for each two-hour range that has more than one block, and reports whether it
+// added any job.
 func (p *planner) forceRanges(g *group, since int64) bool {
 	before := len(p.plan.Jobs)
 	for slot, blocks := range byRange(g.blocks) {

@@ -63,10 +63,10 @@ func DefaultConfig() Config {
 	return Config{SeriesCacheBytes: 256 << 20, MaxInflightBytes: 512 << 20, PushTimeout: 2 * time.Second}
 }
 
-// Replicator writes each series to a quorum of the ingesters that own the series. It offers the
-// distributor the same interface as a single ingester. Like an ingester, it returns a numeric ID
-// for each series, but these IDs are valid only for the Replicator. It is safe for concurrent use
-// and starts no goroutines.
+// Replicator writes each series to a quorum of the ingesters that own the series. To the
+// distributor, it looks like a single ingester. It returns its own numeric series IDs, which later
+// writes to the same Replicator can send instead of labels. It is safe for concurrent use and
+// starts no goroutines.
 type Replicator struct {
 	cfg    Config
 	rings  RingProvider

@@ -88,10 +88,12 @@ func (s *queuedSection) complete(r *ingesterapi.PushResult, err error) {
 	s.done(r, err)
 }
 
-// batcher reduces the cost of concurrent writes. While an append for a tenant is running, it queues
-// the tenant's further batches of samples, and then appends them together with one lock
-// acquisition, one commit and one WAL record. Tenants are served concurrently. Batches that forbid
-// out-of-order samples are queued separately.
+// batcher combines concurrent writes of a tenant to reduce their cost. Batches of samples that
+// arrive during a running append are queued, and then appended together with one lock acquisition,
+// one commit and one WAL record.
+//
+// Each tenant has its own queue, and a second one for batches that forbid out-of-order samples. The
+// queues are served concurrently.
 type batcher struct {
 	pusher    Pusher
 	log       *slog.Logger

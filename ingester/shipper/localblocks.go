@@ -310,13 +310,14 @@ func (l *LocalBlocks) ListedVersion(id ulid.ULID) (uint64, bool) {
 	return g.version, ok
 }
 
-// Deleted returns the record of which uploaded data the ingester may have deleted from its local
-// disk. Samples at or after State.Floor are still on disk. So are blocks that were added to the
-// tenant's versioned list of blocks after version State.DeletedVersion.
+// Deleted describes which uploaded blocks the ingester may have deleted from its local disk, so
+// that a query can read them from the bucket instead.
 //
 // A query must open its TSDB querier before it calls Deleted. Each deletion is recorded before it
-// happens, so the record then covers every block that is missing from that TSDB querier.
+// happens, so the result then covers every block that the TSDB querier lacks.
 func (l *LocalBlocks) Deleted() State {
+	// Samples at or after State.Floor are still on disk. So are blocks that were added to the
+	// tenant's manifest after version State.DeletedVersion.
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.state

@@ -27,9 +27,9 @@ type Metrics struct {
 	buf                dto.Metric // reused to avoid allocations in each push
 }
 
-// New looks up the metrics in reg, which must be the registry that the TSDB was opened with. It
-// returns an error if this version of Prometheus lacks one of the metrics, because data loss would
-// then go undetected.
+// New returns a reader for the metrics of one TSDB. reg must be the registry that the TSDB was
+// opened with. The ingester relies on these metrics to detect data loss, so New fails if this
+// version of Prometheus lacks one of them.
 func New(reg *prometheus.Registry) (*Metrics, error) {
 	samples := prometheus.NewCounterVec(prometheus.CounterOpts{
 		Name: "prometheus_tsdb_head_samples_appended_total", Help: "Total number of appended samples.",

@@ -364,10 +364,10 @@ func (s *Semaphore) next() (next *tenant, class int) {
 }
 
 // mayPass reports whether tenant t's first waiting request may overtake requests that have waited
-// longer. It may do so only if it takes no capacity that they need.
+// longer. It may do so only if it leaves them the capacity that they need.
 //
-// The "class" argument selects the tenant's queue of regular or of slow requests. The "claimed"
-// argument holds, for each class, the capacity set aside for the longer-waiting requests.
+// Requests are of two classes, regular and slow. The "class" argument is the class of t's request,
+// and "claimed" holds the capacity that the longer-waiting requests need in each class.
 func (s *Semaphore) mayPass(t *tenant, class int, claimed [classes]int64) bool {
 	// The request may overtake only if it is allowed to use capacity beyond the claimed amount.
 	for c := range class + 1 {

@@ -35,8 +35,8 @@ func (s *Server) RejectDNSRebinding(allowed *regexp.Regexp, next http.Handler) h
 	})
 }
 
-// isPublicName reports whether a third party could control the DNS record of host. That is not the
-// case for IP addresses, names without a dot, the local host name, and domains that are reserved
+// isPublicName reports whether a third party could control the DNS record of host. It returns false
+// for IP addresses, names without a dot, this machine's host name, and names in a domain reserved
 // for local use, such as host.docker.internal.
 func isPublicName(host string) bool {
 	host = strings.ToLower(strings.TrimSuffix(host, "."))

@@ -72,9 +72,9 @@ type CommitCounts struct {
 // time ranges have changed. A late sample therefore invalidates its whole interval.
 func StoredInterval(t int64) int64 { return t >> storedBits }
 
-// StoredFrom returns the start of a numbered time interval, in milliseconds since the Unix epoch.
-// It is the inverse of StoredInterval. Ingesters divide time into such fixed-length intervals and
-// count the writes to each, so that queriers can detect outdated cached results.
+// StoredFrom returns the start of the time interval with the given number, in Unix milliseconds.
+// Ingesters divide time into fixed-length intervals and count the writes to each, so that queriers
+// can detect outdated cached results. StoredInterval converts in the other direction.
 func StoredFrom(interval int64) int64 { return interval << storedBits }
 
 const storedBits = 18

@@ -32,11 +32,11 @@ var (
 )
 
 // Select is the client side of a series query. It holds series sets that are filled by one or more
-// gRPC calls. If a call fails, another server can take over. That server starts again from the
-// first series, and the client verifies that the repeated series match.
+// gRPC calls. If a call fails, another server can take over. That server resends all series, and
+// the client verifies that they match the ones already received.
 //
-// A single goroutine must read and close a Select. Responses are received only as it reads, so gRPC
-// flow control keeps the servers from sending far ahead.
+// A single goroutine must read and close a Select. Responses are received on demand, so gRPC flow
+// control keeps the servers from sending far ahead of the reader.
 type Select struct {
 	chunks ChunkMode
 	sets   []*Set

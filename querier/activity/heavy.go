@@ -84,9 +84,11 @@ var orders = map[string]func(*Heavy) float64{
 	"last":     func(h *Heavy) float64 { return float64(h.Last) },
 }
 
-// MergeHeavy sums the query costs that several processes report, and returns the top limit queries
-// in the given sort order. An empty order means "cpu". An unknown order is an errkind.Invalid
-// error.
+// MergeHeavy merges the lists of expensive queries that several processes report, and sums the
+// costs of each query. It returns the most expensive queries first, cut to the given limit.
+//
+// The "order" argument names the cost to sort by, and defaults to "cpu". An unknown name is an
+// errkind.Invalid error.
 func MergeHeavy(order string, limit int, lists ...[]Heavy) (all []Heavy, err error) {
 	by, ok := orders[cmp.Or(order, "cpu")]
 	if !ok {

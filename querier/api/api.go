@@ -367,10 +367,10 @@ func writeError(w http.ResponseWriter, status int, errorType, text string) {
 	})
 }
 
-// Default values of the Retry-After header for failed queries. retryLimited applies if a limit is
-// exceeded. retryUnavailable applies if the bucket or too many ingesters are unavailable, and
-// equals the delay for failed writes. Prometheus' API handlers do not set this header for storage
-// errors.
+// Default values of the Retry-After header for failed queries, which Prometheus' API handlers do
+// not set for storage errors. retryLimited is used if a limit is exceeded. retryUnavailable is used
+// if the bucket or too many ingesters are unavailable, and matches the Retry-After value of failed
+// writes.
 const (
 	retryLimited     = 5 * time.Second
 	retryUnavailable = 2 * time.Second

@@ -17,8 +17,8 @@ import (
 const estimateTimeout = 5 * time.Second
 
 // EstimateReads estimates how much data a range query would read from blocks, excluding samples in
-// ingesters. The call counts toward the query concurrency limit like a real query. The start time
-// must not be the Unix epoch, which stands for a missing parameter.
+// ingesters. The call counts toward the query concurrency limit like a real query. A start time of
+// Unix time 0 is rejected as a missing parameter.
 func (e *Engine) EstimateReads(
 	ctx context.Context, tenantID, expr string, start, end time.Time, step time.Duration,
 ) (all reader.Estimate, err error) {

@@ -198,9 +198,10 @@ func (n *partialEvaluation) add(ctx context.Context, run resultcache.Steps) bool
 	return err == nil
 }
 
-// evaluate runs the part of a range query from start to end. The second result holds the PromQL
-// annotations that refer to specific steps, which the caller must merge with those of the other
-// parts. Both results are nil if the evaluation fails or its annotations cannot be merged.
+// evaluate runs a range query for only the steps from start to end. It returns the query result
+// and, separately, the PromQL warnings that refer to specific steps. The caller must merge these
+// warnings across all sub-ranges of the query. Both results are nil if the evaluation fails or a
+// warning cannot be merged.
 func (n *partialEvaluation) evaluate(
 	ctx context.Context, start, end int64,
 ) (*promql.Result, []resultcache.TimedAnnotation) {

@@ -31,10 +31,8 @@ type missing struct{ zone, why string }
 // orderZones returns the ingester zones for a query that starts at mint, best first. Zones are
 // ordered by health, then by preference (the local zone by default), and then round-robin.
 //
-// A zone that may have lost samples in the query's time range is left out. This is safe, because
-// every acknowledged sample is also in another zone or in the bucket. The tailLoss argument makes
-// an exception for zones that lost only the unsynced end of their WAL in a crash. They are ordered
-// last, and a query that reads from them gets a warning.
+// A zone that may have lost samples in the query's time range is left out. If tailLoss is true, a
+// zone that lost only the unsynced end of its WAL in a crash is ordered last instead.
 func (f *Fanout) orderZones(r *ring.Ring, mint int64, tailLoss bool, preferred []string, rotation uint64) candidates {
 	zones, maxUnavailable := r.ReadZones(), r.MaxUnavailableZones()
 	c := candidates{need: len(zones) - maxUnavailable}
@@ -57,6 +55,8 @@ func (f *Fanout) orderZones(r *ring.Ring, mint int64, tailLoss bool, preferred [
 		switch {
 		case z.CompleteFrom > mint && (!tailLoss || z.TailLossFrom > mint):
 			c.tailLoss = c.tailLoss || z.TailLossFrom <= mint
+			// Leaving the zone out is safe, because every acknowledged sample is also in another
+			// zone or in the bucket.
 			c.missing = append(c.missing, missing{
 				z.Name, "a disk may have lost samples before " + formatTime(z.CompleteFrom) +
 					", and the bucket may not have all of them",
@@ -74,6 +74,7 @@ func (f *Fanout) orderZones(r *ring.Ring, mint int64, tailLoss bool, preferred [
 	penalties := map[string]int{}
 	for _, z := range c.zones {
 		if z.CompleteFrom > mint {
+			// The zone lost the unsynced end of its WAL. A query that reads from it gets a warning.
 			penalties[z.Name] = math.MaxInt
 			continue
 		}

@@ -65,10 +65,10 @@ func EncodePoints(matrix promql.Matrix, old *Result) [][]byte {
 	return texts
 }
 
-// reuseText avoids encoding points as JSON again if they are unchanged since a cached result. The
-// "old" argument holds the cached points, and "text" holds their JSON. The first result is the part
-// of that JSON that covers the leading unchanged points. The "rest" result holds the remaining
-// points, which the caller must encode.
+// reuseText reuses the JSON of a cached query result, so that unchanged points need not be encoded
+// again. The "old" argument holds the cached points, and "text" holds their JSON. It returns the
+// JSON for the longest unchanged prefix of the "points" slice, and the remaining points, which the
+// caller must encode.
 func reuseText(points, old []promql.FPoint, text []byte) (_ []byte, rest []promql.FPoint) {
 	skipped, _ := slices.BinarySearchFunc(old, points[0], func(a, b promql.FPoint) int { return cmp.Compare(a.T, b.T) })
 	old = old[skipped:]

@@ -55,9 +55,9 @@ type Result struct {
 
 // Usage records how much of each limited resource a query used, such as series and memory.
 //
-// If a query is split by time, the usages of its parts are added up. The sum normally overestimates
-// the usage of the unsplit query. It can be an underestimate if series are short-lived, because the
-// unsplit query allocates space for every series over the whole time range.
+// If a query is split into time ranges, their usages are added up. The sum is only an estimate for
+// the unsplit query, and is usually too high. It can be too low for short-lived series, because the
+// unsplit query allocates space for each series over the whole time range.
 type Usage struct {
 	Series  int     // number of selected series
 	Bytes   int64   // memory for the selected series and for function results
@@ -130,10 +130,10 @@ func (a *Result) Outdated(s Steps, now Content) (runs []Steps, valid []TimedAnno
 	return parts, valid
 }
 
-// SplitsLongRanges reports whether the uncached time ranges of the query s should each be evaluated
-// in up to three pieces. This is the case if the query is long and the cached result has a PromQL
-// annotation that mentions a time range. A later query can reuse such an annotation only if it
-// covers that whole range, so shorter pieces make reuse more likely.
+// SplitsLongRanges reports whether each uncached time range of the query s should be evaluated in
+// up to three pieces. It is true if the query is long and the cached result has a PromQL warning
+// that applies to a time range. A later query can reuse such a warning only if the query spans the
+// warning's whole range, which is more likely for short pieces.
 func (a *Result) SplitsLongRanges(s Steps) bool {
 	// After a split, the annotation of the middle piece stays reusable when the query moves forward
 	// in time.

@@ -76,9 +76,9 @@ type manifestTracker struct {
 	departedAt sequence
 }
 
-// sequence is a logical timestamp, taken from a counter. It shows whether a reload of a tenant's
-// manifest (its list of blocks) started after an ingester reported that samples had moved to the
-// bucket. Only such a reload is certain to include those samples.
+// sequence is a counter value that serves as a logical timestamp. It orders two events: an ingester
+// reports that samples have moved to the bucket, and the querier starts to reload the tenant's list
+// of blocks. The list is certain to include those samples only if the reload started later.
 type sequence uint64
 
 // manifestState records when one tenant's manifest (its list of blocks) was last queried and

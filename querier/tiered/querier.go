@@ -304,10 +304,10 @@ func (q *Querier) SelectUntrimmed(
 }
 
 // selectBoth selects series from both ingesters and blocks, and merges them. The returned set fails
-// if either source fails, or if the count function returns an error for a series.
+// if either source fails, or if the "count" callback returns an error for a series.
 //
-// selectBoth does not enforce the limit on the length of a query's time range. It also serves the
-// series API, which is exempt from that limit.
+// The maximum query time range is not enforced here, because the series API also uses selectBoth
+// and is exempt from that limit.
 func (q *Querier) selectBoth(
 	ctx context.Context, sorted bool, hints *storage.SelectHints, matchers []*labels.Matcher,
 	count func(storage.ChunkSeries) error,

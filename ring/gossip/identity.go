@@ -231,8 +231,8 @@ func (n *Node) raiseEpoch(epoch uint64) {
 	}
 }
 
-// recordDiskResult takes the result of saving this ring member's state to disk, and reports whether
-// err is nil. A failure stays visible to operators until a later save succeeds. The caller must
+// recordDiskResult records the outcome of saving this ring member's state to disk. A non-nil err is
+// shown to operators until a later save succeeds. It returns true if err is nil. The caller must
 // hold n.mtx.
 func (n *Node) recordDiskResult(err error) bool {
 	problem := ""

@@ -82,10 +82,9 @@ func (n *Node) learnProgress(earlier *ring.Member) {
 	}
 }
 
-// learnFromOwnEntry restores this instance's state after a restart, from the entry that the ring
-// still holds for it. The entry may be a tombstone, which marks the instance as removed. If the
-// instance used a different disk before the restart, any samples that may remain on that disk are
-// recorded as lost. The caller must hold n.mtx.
+// learnFromOwnEntry restores this instance's state after a restart from e, the entry that the ring
+// still holds for the instance. If e shows that the instance used a different disk before, samples
+// that may be only on that disk are recorded as lost. The caller must hold n.mtx.
 func (n *Node) learnFromOwnEntry(e *ring.Entry) {
 	// The restored state consists of any known data loss, the time up to which rules have been
 	// evaluated, and the floor (the time before which samples are only in the bucket).
@@ -95,6 +94,7 @@ func (n *Node) learnFromOwnEntry(e *ring.Entry) {
 	n.learnProgress(m)
 	switch {
 	case e.Forgotten != nil:
+		// The entry is a tombstone, which marks the instance as removed.
 		n.member.Floor = max(n.member.Floor, e.Forgotten.Floor)
 		// The member was forgotten because all of its samples are in the bucket, or because an
 		// operator accepted the loss.

@@ -141,8 +141,9 @@ func (s *Store) newest(ctx context.Context, tenantID string) (*Set, error) {
 }
 
 // newestOf returns the latest version of a tenant's rules, from memory if possible and otherwise
-// from the bucket. The caller passes the highest version number that it saw in a bucket listing, or
-// 0 if it saw none. The error wraps bucket.ErrNotFound if that version has since been deleted.
+// from the bucket. The "listed" argument is the highest version number that the caller saw when it
+// listed the bucket, or 0 if it saw none. If that version is needed but has since been deleted, the
+// error wraps bucket.ErrNotFound.
 func (s *Store) newestOf(ctx context.Context, tenantID string, listed uint64) (*Set, error) {
 	s.mu.Lock()
 	known, newest := s.known[tenantID], s.announced[tenantID]

@@ -24,8 +24,8 @@ const (
 	unbounded = 1 << 40
 )
 
-// growthFactor returns how many times larger than its arguments the result of a template function
-// can be. bounded is false if there is no such maximum, in which case the template must run with
+// growthFactor returns the maximum ratio of a template function's output size to its input size.
+// The "bounded" result is false if no maximum is known, in which case the template must run with
 // resource limits.
 func growthFactor(function string) (times int, bounded bool) {
 	switch function {

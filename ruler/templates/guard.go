@@ -188,10 +188,10 @@ type outputs struct {
 // wrapper expands the rule's expensive templates for all alerts, within resource limits.
 //
 // The wrapper fails with errkind.Unprocessable if the rule has too many alerts. It also fails if a
-// query inside a label template returns a retryable error. This keeps the error text from becoming
-// the label's value, which would create a different alert.
+// query inside a label template returns a retryable error. Otherwise, the error text would become
+// the label's value and create a different alert.
 //
-// The wrapper is not safe for concurrent use. Call Query once for each concurrent evaluation.
+// The wrapper is not safe for concurrent use, so each concurrent evaluation needs its own.
 func (g *Guard) Query(next rules.QueryFunc) rules.QueryFunc {
 	var out outputs
 	return func(ctx context.Context, query string, at time.Time) (promql.Vector, error) {

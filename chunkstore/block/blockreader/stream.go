@@ -80,8 +80,8 @@ type Stream struct {
 // NewStream returns a Stream that reads the given files from src. Each file must have its Name and
 // Size set. The "window" argument is the number of bytes to fetch at a time.
 //
-// If the WaitGroup is not nil, the stream reads ahead in a goroutine that the WaitGroup tracks. In
-// that case, src must be safe for concurrent use.
+// If the "background" argument is not nil, the stream reads ahead in a goroutine that is added to
+// that WaitGroup. In that case, src must be safe for concurrent use.
 func NewStream(ctx context.Context, src Source, window int64, background *sync.WaitGroup, files ...*File) *Stream {
 	s := &Stream{Files: files, ctx: ctx, src: src, windowSize: window, background: background}
 	for i, f := range files {

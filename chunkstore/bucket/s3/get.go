@@ -131,10 +131,9 @@ func (b *Bucket) stat(ctx context.Context, key string) (bucket.Object, error) {
 	})
 }
 
-// confirmMissing returns the error to report after a HEAD request returned 404. A HEAD response has
-// no body and therefore no S3 error code, so confirmMissing repeats the request as a GET and
-// returns that error. If the GET succeeds, the server is inconsistent, and the result wraps
-// ErrNotS3.
+// confirmMissing finds out why a HEAD request for key returned 404. A HEAD response has no body and
+// therefore no S3 error code, so confirmMissing sends a GET and returns the GET's error. If the GET
+// succeeds, the server is inconsistent, and the returned error wraps ErrNotS3.
 func (b *Bucket) confirmMissing(ctx context.Context, key string) error {
 	r, err := b.getRange(ctx, key, 0, 1, "")
 	if err != nil {

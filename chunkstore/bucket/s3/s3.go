@@ -265,10 +265,11 @@ const (
 	firstBackoff = 100 * time.Millisecond
 )
 
-// codeDirectoryConflict is the error code that the file-based versitygw S3 server returns if a put
-// races with the removal of its empty parent directory. The put had no effect, and a retry
-// succeeds. The code has a second, permanent cause, an object with the same name as a directory,
-// but Duramen never uses such keys.
+// codeDirectoryConflict is an error code of versitygw, an S3 server that stores objects as files.
+// It occurs if an upload races with the removal of its empty parent directory. The upload has no
+// effect and can be retried.
+//
+// The code also occurs if a key equals a directory name, but Duramen never uses such keys.
 const codeDirectoryConflict = "ExistingObjectIsDirectory"
 
 // retry calls do until it succeeds, returns a permanent error, or has been called maxAttempts

@@ -255,9 +255,9 @@ func (m *Ensurer) removeKept(key string) error {
 	return os.RemoveAll(m.path(key))
 }
 
-// Bucket returns the bucket to use for reading the series index files that Ensure builds. Such a
-// file is normally read from object storage. If its upload failed, the returned bucket serves range
-// reads from the copy on the local disk, so callers must not use the underlying bucket directly.
+// Bucket returns the bucket through which callers must read the index files that Ensure builds. It
+// normally reads from object storage. If the upload of a file failed, it serves range reads of that
+// file from the local disk.
 func (m *Ensurer) Bucket() bucket.Bucket { return overlay{m.bkt, m} }
 
 // overlay is a bucket that serves GetRange from the local disk for series indexes that are not

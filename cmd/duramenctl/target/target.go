@@ -66,8 +66,10 @@ func (s *Flags) HasBucket() bool { return s.Bucket != "" || s.Config != "" }
 type Output struct{ JSON bool }
 
 // Write prints a command's result to env.Stdout. In JSON mode it prints v on one line. Otherwise it
-// calls the function text to print the human-readable form. If printing succeeds, Write returns the
-// given problems as one error that matches cli.ErrCheckFailed, or nil if there are none.
+// calls the "text" function to print the human-readable form.
+//
+// The "problems" arguments are faults that the command found. Unless printing fails, Write returns
+// them as one error that matches cli.ErrCheckFailed, or nil if there are none.
 func (o *Output) Write(env cli.Env, v any, text func(w cli.Text), problems ...error) error {
 	var b bytes.Buffer
 	var err error
