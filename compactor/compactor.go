@@ -284,7 +284,7 @@ func (c *Config) Validate() error {
 			duration.Text(c.Interval)))
 	}
 	if c.MaxIndexBytes < 1<<20 || c.MaxIndexBytes > 64<<30 {
-		errs = append(errs, fmt.Errorf("max_index_bytes is %d; must be between 1048576 and 68719476736, such as %d",
+		errs = append(errs, fmt.Errorf("max_index_bytes is %d; must be between 1048576 and 68719476736 (1 MiB to 64 GiB), such as %d",
 			c.MaxIndexBytes, int64(plan.DefaultMaxIndexBytes)))
 	}
 	return errors.Join(errs...)

@@ -87,7 +87,7 @@ func (c *Compactor) markExpired(
 		return m, nil
 	}
 	if err := c.manifests.Annotate(ctx, m.Tenant, notes...); err != nil {
-		return m, fmt.Errorf("update the manifest to mark blocks that are past the retention period: %w", err)
+		return m, fmt.Errorf("failed to mark blocks as past the retention period in the tenant's manifest (block list): %w", err)
 	}
 	t.expiryElapsed = 0
 	return c.known(m), nil

@@ -62,8 +62,7 @@ func (r *request) build(ls []labels.Label) (labels.Labels, error) {
 
 	if r.builtBytes += n; r.builtBytes > r.maxBytes {
 		return labels.Labels{}, errkind.New(errkind.TooLarge,
-			"request too large: labels exceed the limit max_request_bytes of %d bytes in total; send fewer series "+
-				"per request", r.maxBytes)
+			"request too large: the total size of its labels exceeds the limit max_request_bytes of %d bytes; send fewer series per request", r.maxBytes)
 	}
 	if err := r.Charge(n); err != nil {
 		return labels.Labels{}, err

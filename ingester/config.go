@@ -252,7 +252,7 @@ func (inst *tsdbInstance) applyLimits(hasExemplars bool) error {
 		TSDBConfig:      &config.TSDBConfig{OutOfOrderTimeWindow: window},
 		ExemplarsConfig: &config.ExemplarsConfig{MaxExemplars: int64(exemplars)},
 	}}); err != nil {
-		return fmt.Errorf("apply limits of tenant %s: %w", inst.tenant.id, err)
+		return fmt.Errorf("failed to apply limits of tenant %s: %w", inst.tenant.id, err)
 	}
 
 	inst.limitsEpoch, inst.hasExemplarStorage = epoch, exemplars > 0

@@ -146,7 +146,7 @@ func (i *Ingester) ship(ctx context.Context, inst *tsdbInstance) error {
 	case inst.shipLock <- struct{}{}:
 		defer func() { <-inst.shipLock }()
 	case <-ctx.Done():
-		return fmt.Errorf("wait for a running upload of the tenant's blocks to finish: %w", ctx.Err())
+		return fmt.Errorf("stopped waiting for a running upload of the tenant's blocks to finish: %w", ctx.Err())
 	}
 
 	if len(inst.blocks.Unshipped(inst.db.Blocks())) > 0 {

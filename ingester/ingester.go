@@ -212,7 +212,7 @@ func (i *Ingester) Check(context.Context) error {
 	probe := filepath.Join(i.cfg.Dir, ".check")
 	if err := os.WriteFile(probe, []byte("writable\n"), 0o666); err != nil {
 		return errkind.Wrap(errkind.Unavailable,
-			fmt.Errorf("write a test file to the ingester's data directory: %w", err))
+			fmt.Errorf("failed to write a test file to the ingester's data directory: %w", err))
 	}
 	return nil
 }

@@ -107,8 +107,7 @@ func (inst *tsdbInstance) checkUnrecordedLoss(mint, maxt int64) error {
 		lost, err := lostRange(&inst.report.LostWAL[i], window, head.MinTime(), head.MaxTime())
 		if err == nil && mint < lost.MaxTime && maxt >= lost.MinTime {
 			return errkind.New(errkind.Unavailable,
-				"samples of tenant %s were lost; queries of that time range fail until the ingester has stored a "+
-					"record of the loss in the bucket; cause of the loss: %s", inst.tenant.id, lost.Reason)
+				"samples of tenant %s in the queried time range were lost (%s); such queries fail until the ingester has recorded the loss in the bucket", inst.tenant.id, lost.Reason)
 		}
 	}
 	return nil

@@ -146,7 +146,7 @@ func fetchMeta(ctx context.Context, bkt bucket.Bucket, tenantID string, id ulid.
 func Verify(ctx context.Context, bkt bucket.Bucket, tenantID string, id ulid.ULID) error {
 	m, err := FetchMeta(ctx, bkt, tenantID, id)
 	if err != nil {
-		return fmt.Errorf("verify block objects: %w", err)
+		return fmt.Errorf("failed to verify the block's files in the bucket: %w", err)
 	}
 
 	files, complete := m.Files()

@@ -112,7 +112,7 @@ func ReadDirectory(
 		return nil, 0, err
 	}
 	if directoryBytes > size-int64(len(seriesindex.Magic)) {
-		return nil, 0, fmt.Errorf("%w: file of %d bytes is too small for its directory (table of contents) of %d bytes",
+		return nil, 0, fmt.Errorf("%w: the file has only %d bytes, but its footer declares a table of contents of %d bytes",
 			seriesindex.ErrCorrupt, size, directoryBytes)
 	}
 
@@ -137,7 +137,7 @@ func ReadDirectory(
 // sizes recorded in d.
 func CheckDirectory(d *seriesindex.Directory, s SeriesIndex, b manifest.Block, segments Segments) error {
 	mismatch := func(field string, got, want any) error {
-		return fmt.Errorf("index does not match its block: series index has %s %v, expected %v", field, got, want)
+		return fmt.Errorf("the block's extra index file does not match its block: the series index has %s %v, expected %v", field, got, want)
 	}
 	switch counted := b.Series > 0 || b.Chunks > 0; {
 	case d.MinTime != b.MinTime || d.MaxTime != b.MaxTime:

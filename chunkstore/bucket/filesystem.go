@@ -207,7 +207,7 @@ func (b *Filesystem) PutIfAbsent(ctx context.Context, key string, data []byte) e
 		err = ErrExists
 	}
 	if err != nil {
-		return fmt.Errorf("upload object %s if it does not exist yet: %w", key, err)
+		return fmt.Errorf("failed to create object %s: %w", key, err)
 	}
 	return nil
 }
@@ -307,7 +307,7 @@ func (b *Filesystem) Delete(ctx context.Context, keys ...string) error {
 		}
 		// A missing directory was removed concurrently or never existed.
 		if syncErr := b.syncDir(dir); syncErr != nil && !errors.Is(mapNotFound(syncErr), ErrNotFound) {
-			err = errors.Join(err, fmt.Errorf("sync directory %s after deleting objects: %w", dir, syncErr))
+			err = errors.Join(err, fmt.Errorf("failed to sync directory %s after deleting objects: %w", dir, syncErr))
 		}
 	}
 	return err

@@ -296,8 +296,7 @@ func (p *Pool) Acquire(ctx context.Context, tenant string, n int64) (release fun
 		return release, nil
 	case ctx.Err() != nil:
 		p.rejected.WithLabelValues("canceled").Inc()
-		err = fmt.Errorf("wait for %d bytes of memory to read chunks: other queries are using the pool of %d bytes "+
-			"(chunkstore.memory.*): %w", n, p.cfg.Bytes, ctx.Err())
+		err = fmt.Errorf("stopped waiting for %d bytes of memory to read chunks: other queries are using the pool of %d bytes (chunkstore.memory.*): %w", n, p.cfg.Bytes, ctx.Err())
 		if errors.Is(err, context.DeadlineExceeded) {
 			return nil, &errkind.Error{Kind: errkind.Limited, Err: err}
 		}

@@ -90,7 +90,7 @@ func TestCanceledWaiterLeavesQueue(t *testing.T) {
 		err = <-first
 		require.ErrorIs(t, err, context.Canceled)
 		require.ErrorContains(t, err,
-			"wait for 10 bytes of memory to read chunks: other queries are using the pool of 10 bytes "+
+			"stopped waiting for 10 bytes of memory to read chunks: other queries are using the pool of 10 bytes "+
 				"(chunkstore.memory.*)")
 		require.NoError(t, <-second, "the second waiter must proceed once the first is canceled")
 		release()

@@ -158,8 +158,7 @@ func (m *Manifest) validate() error {
 			"manifest (block list) lacks a required field: tenant, version or unique write ID")
 	}
 	if m.SourcesIn >= m.Version {
-		return fmt.Errorf("invalid block manifest: manifest version %d claims that its compaction history is stored "+
-			"in version %d, which is not an earlier version", m.Version, m.SourcesIn)
+		return fmt.Errorf("invalid block manifest: version %d refers to version %d for its compaction history, but may only refer to an earlier version", m.Version, m.SourcesIn)
 	}
 
 	seen := make(map[ulid.ULID]struct{}, len(m.Blocks))
@@ -225,7 +224,7 @@ func (d *TenantDeletion) validate() error {
 		return fmt.Errorf("invalid tenant deletion times (missing or out of order): requested at %d, grace period "+
 			"until %d, finished at %d", d.RequestedAt, d.GraceUntil, d.FinishedAt)
 	case d.Blocks < 0 || d.Bytes < 0:
-		return fmt.Errorf("invalid tenant deletion totals: %d blocks, %d bytes; neither may be negative",
+		return fmt.Errorf("invalid record of a tenant deletion: the block count (%d) and size (%d bytes) must not be negative",
 			d.Blocks, d.Bytes)
 	default:
 		return nil
@@ -315,7 +314,7 @@ func (m *Manifest) AddSources(read func(version uint64) (*Manifest, error)) erro
 		if base == nil {
 			var err error
 			if base, err = read(m.SourcesIn); err != nil {
-				return fmt.Errorf("read compaction history from an earlier version of the tenant's block manifest: %w",
+				return fmt.Errorf("failed to read compaction history from an earlier version of the tenant's manifest (block list): %w",
 					err)
 			}
 			positions = base.positions()
@@ -323,7 +322,7 @@ func (m *Manifest) AddSources(read func(version uint64) (*Manifest, error)) erro
 		at, listed := positions[b.ULID]
 		if !listed {
 			return errkind.New(errkind.Corrupt,
-				"manifest version %d should record which blocks were compacted into block %s, but does not",
+				"version %d of the tenant's manifest (block list) is missing the list of source blocks for block %s",
 				base.Version, b.ULID)
 		}
 		b.Sources = base.Blocks[at].Sources

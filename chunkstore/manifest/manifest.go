@@ -128,7 +128,7 @@ func (b Block) normalized() (Block, error) {
 func (b *Block) validate() error {
 	switch {
 	case b.ULID == ulid.ULID{}:
-		return errkind.New(errkind.Invalid, "invalid manifest entry: block has no ULID")
+		return errkind.New(errkind.Invalid, "invalid entry in the tenant's manifest (block list): block has no ULID")
 	case b.MinTime > b.MaxTime:
 		return errkind.New(errkind.Invalid, "block %s: min time %d is after max time %d", b.ULID, b.MinTime, b.MaxTime)
 	case b.Level < 1:

@@ -47,7 +47,7 @@ func (c *Checker) Page(number int, p *Page) error {
 	for _, s := range actual.Spans {
 		covers := func(l Span) bool { return l.Segment == s.Segment && l.Start <= s.Start && s.End <= l.End }
 		if !slices.ContainsFunc(e.Spans, covers) {
-			return fmt.Errorf("%w: a chunk is outside the byte ranges that the series index lists for it",
+			return fmt.Errorf("%w: a chunk's position in its chunk file is outside the byte ranges that the index declares",
 				errInconsistent)
 		}
 	}
@@ -136,8 +136,7 @@ func (c *Checker) checkLabels(number int, p *Page) error {
 		for j, value := range column.values {
 			at, ok := v.find(value)
 			if !ok || !inRuns(v.runs[v.starts[at]:v.starts[at+1]], number) || !used[j+1] {
-				return fmt.Errorf("%w: value %q of label %s is stored in a page of the series index, but is unused "+
-					"by that page's series or missing from the table of contents", errInconsistent, value, column.name)
+				return fmt.Errorf("%w: the index stores value %q of label %s for a group of series, but none of them has that value, or the table of contents omits it", errInconsistent, value, column.name)
 			}
 			c.confirmed++
 		}
@@ -165,7 +164,7 @@ func (c *Checker) End() error {
 		for i := range v.names {
 			runs := v.runs[v.starts[i]:v.starts[i+1]]
 			if len(runs) == 0 {
-				return fmt.Errorf("%w: value %q of label %s is in the table of contents, but no series has it",
+				return fmt.Errorf("%w: value %q of label %s is listed in the index's table of contents, but no series has it",
 					errInconsistent, v.names[i], l.name)
 			}
 			for _, r := range runs {

@@ -127,7 +127,7 @@ func WriteMark(ctx context.Context, bkt bucket.Bucket, tenantID string, m Mark) 
 		err = errkind.Transient(bkt.Put(ctx, MarkKey(tenantID), bytes.NewReader(data), int64(len(data))))
 	}
 	if err != nil {
-		return fmt.Errorf("mark tenant %s for deletion: %w", tenantID, err)
+		return fmt.Errorf("failed to mark tenant %s for deletion: %w", tenantID, err)
 	}
 	return nil
 }
@@ -186,7 +186,7 @@ func (c *MarkCache) Refresh(ctx context.Context) (map[string]Mark, error) {
 		return nil
 	})
 	if err != nil {
-		return nil, fmt.Errorf("list tenant deletion marks: %w", errkind.Transient(err))
+		return nil, fmt.Errorf("failed to list tenant deletion marks in the bucket: %w", errkind.Transient(err))
 	}
 
 	var mu sync.Mutex

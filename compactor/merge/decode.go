@@ -245,7 +245,7 @@ func verifyTimes(metas []chunks.Meta, times []timedValue, it chunkenc.Iterator) 
 		it = c.Chunk.Iterator(it)
 		for it.Next() != chunkenc.ValNone {
 			if n == len(times) || times[n].t != it.AtT() {
-				return fmt.Errorf("verify merged chunks: sample %d of %d has unexpected timestamp %d",
+				return fmt.Errorf("verification of merged chunks failed: sample %d of %d has unexpected timestamp %d",
 					n, len(times), it.AtT())
 			}
 			n++

@@ -72,7 +72,7 @@ func TestOpenAfterVolumeWasFull(t *testing.T) {
 			}
 			out, err = runDiskChild(t, "open", dir)
 			require.NoError(t, err, "Open must not crash the process: %s", out)
-			require.Contains(t, out, "check disk space for WAL replay")
+			require.Contains(t, out, "disk space check before WAL replay failed")
 
 			require.NoError(t, os.Remove(ballast))
 			b := tsdbtest.Open(t, dir)

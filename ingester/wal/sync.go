@@ -143,7 +143,7 @@ func (w *Syncer) Forget(tenantDir string) {
 // only through file descriptors that were open when it failed.
 func (w *Syncer) Open() (err error) {
 	if w.volume, err = os.Open(w.opts.Dir); err != nil {
-		return fmt.Errorf("open the data directory for syncing WALs to disk: %w", err)
+		return fmt.Errorf("failed to open the data directory for syncing WALs to disk: %w", err)
 	}
 	return nil
 }

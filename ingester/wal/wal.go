@@ -102,7 +102,7 @@ func Repair(ctx context.Context, dir string, o RepairOptions) (r *Result, err er
 		err = fsutil.RequireSpace(dir, max(0, logs.size()/4-inUse), replayReserve)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("check disk space for WAL replay: %w", err)
+		return nil, fmt.Errorf("disk space check before WAL replay failed: %w", err)
 	}
 
 	if !o.Deep {

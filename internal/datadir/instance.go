@@ -40,7 +40,7 @@ func (d *Dir) openInstance(log *slog.Logger) error {
 			return err
 		}
 	case err != nil && !errors.Is(err, fsutil.ErrCorrupt):
-		return fmt.Errorf("read the file that stores the data directory's unique ID: %w", err)
+		return fmt.Errorf("failed to read the file that stores the data directory's unique ID: %w", err)
 	default:
 		// The zone and ordinal are saved again when the ingester joins the ring.
 		*i = instance{}
@@ -99,9 +99,7 @@ func (d *Dir) CheckZoneOrdinal(zone string, ordinal int, listUnshipped func(dir 
 	if ordinal >= 0 {
 		requested = ZoneOrdinal{Zone: zone, Ordinal: ordinal}.String()
 	}
-	return fmt.Errorf("data directory %s belongs to %s and holds samples of %d tenants that may not be in the bucket "+
-		"(%s), but the ingester is configured as %s; to change its zone or ordinal, first start it with its previous "+
-		"zone and ordinal, POST /ingester/prepare-shutdown, and stop it once it has uploaded all samples", d.path,
+	return fmt.Errorf("cannot change the ingester's zone or ordinal (number in the zone): data directory %s belongs to %s and holds samples of %d tenants that may not be in the bucket (%s), but the ingester is configured as %s. First start it with its previous zone and ordinal, POST /ingester/prepare-shutdown, and stop it once it has uploaded all samples", d.path,
 		previous, len(unshipped), strings.Join(unshipped[:min(3, len(unshipped))], ", "), requested)
 }
 
@@ -112,7 +110,7 @@ func (d *Dir) SetZoneOrdinal(p *ZoneOrdinal) error {
 	next := d.instance
 	next.ZoneOrdinal = p
 	if err := d.write(instanceName, next); err != nil {
-		return fmt.Errorf("save the ingester's zone and ordinal (its number in the zone): %w", err)
+		return fmt.Errorf("failed to save the ingester's zone and ordinal (its number in the zone): %w", err)
 	}
 	d.instance = next
 	return nil

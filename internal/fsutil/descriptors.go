@@ -16,7 +16,7 @@ const descriptorDir = "/proc/self/fd"
 func Descriptors() (open, limit int, err error) {
 	var rlimit unix.Rlimit
 	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &rlimit); err != nil {
-		return 0, 0, fmt.Errorf("get the open file limit: %w", err)
+		return 0, 0, fmt.Errorf("failed to get the open file limit: %w", err)
 	}
 	limit = int(min(rlimit.Cur, math.MaxInt32))
 

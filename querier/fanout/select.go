@@ -122,8 +122,7 @@ func (s *session) check(held ingesterapi.Coverage) error {
 		return nil
 	}
 	return errkind.New(errkind.Unavailable,
-		"after the query started, the ingester deleted its local copy of uploaded data before %s; the query must "+
-			"read that data from the bucket, using version %d or later of the tenant's block list",
+		"the ingester deleted its local copy of uploaded data before %s while the query was running; a retry must read that data from the bucket (block list version %d or later)",
 		formatTime(held.Floor), held.DeletedVersion)
 }
 

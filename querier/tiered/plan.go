@@ -130,8 +130,7 @@ func (q *Querier) open(ctx context.Context, tenantID string, fresh bool) (_ tier
 			return out, fmt.Errorf("close ingester querier for tenant %s: %w", tenantID, err)
 		}
 		return out, errkind.New(errkind.Unavailable,
-			"query tenant %s: the querier's block list is outdated and may lack blocks that ingesters no longer keep "+
-				"locally (before timestamp %d, manifest version %d); %w", tenantID, coverage.Floor,
+			"query of tenant %s may miss samples: ingesters may no longer have data before timestamp %d, and the querier needs an up-to-date block list (version %d or later) to find that data in the bucket; %w", tenantID, coverage.Floor,
 			coverage.DeletedVersion, errOutdatedPlan)
 	}
 

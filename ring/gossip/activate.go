@@ -230,7 +230,7 @@ func (n *Node) saveActivated(served bool) error {
 		}
 	})
 	if err != nil {
-		return fmt.Errorf("set the ingester's ring state to ACTIVE: %w", err)
+		return fmt.Errorf("failed to set the ingester's ring state to ACTIVE: %w", err)
 	}
 	n.member.Fresh = false
 	return nil

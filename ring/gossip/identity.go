@@ -204,7 +204,7 @@ func (n *Node) saveIdentity(change func(id *identity)) error {
 	next := n.id
 	change(&next)
 	if err := fsutil.WriteJSON(filepath.Join(n.dir, identityName), next); err != nil {
-		return fmt.Errorf("save the state file of this ring member: %w", err)
+		return fmt.Errorf("failed to save the state file of this ring member: %w", err)
 	}
 	n.id, n.member.LostBefore, n.member.LostTailOnly = next, next.LostBefore, next.LostTailOnly
 	return nil

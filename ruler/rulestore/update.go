@@ -40,7 +40,7 @@ func (s *Store) Update(ctx context.Context, tenantID string, change func([]Group
 		return r.set, err
 	case q.lock <- struct{}{}:
 	case <-ctx.Done():
-		return nil, fmt.Errorf("change rules of tenant %s: %w", tenantID, ctx.Err())
+		return nil, fmt.Errorf("stopped waiting for an update of the rules of tenant %s: %w", tenantID, ctx.Err())
 	}
 	defer func() { <-q.lock }()
 	select {

@@ -32,7 +32,7 @@ func (b *Bucket) get(ctx context.Context, key string) (io.ReadCloser, error) {
 	}
 	if info.Size < 0 {
 		return nil, errors.Join(fmt.Errorf(
-			"%w: the response returned an object without a length (no Content-Length header)", ErrNotS3), r.Close())
+			"%w: the S3 endpoint returned an object without a length (no Content-Length header)", ErrNotS3), r.Close())
 	}
 	return &body{ReadCloser: r, ctx: ctx, b: b, key: key, etag: info.ETag, remaining: info.Size}, nil
 }

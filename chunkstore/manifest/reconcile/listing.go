@@ -213,7 +213,7 @@ func noCompactReason(ctx context.Context, bkt bucket.Bucket, key string) (string
 		err = errors.Join(err, body.Close())
 	}
 	if err != nil {
-		return "", fmt.Errorf("read the block's no-compact marker file: %w", errkind.Transient(err))
+		return "", fmt.Errorf("failed to read the block's no-compact marker file: %w", errkind.Transient(err))
 	}
 
 	var m struct{ Reason, Details string }

@@ -194,7 +194,7 @@ func (s *scan) confirmGone(ctx context.Context, c *manifest.Change) error {
 		err := s.bkt.Delete(ctx, block.MarkKey(s.tenant, id, block.DeletionMarkName),
 			block.MarkKey(s.tenant, id, block.NoCompactMarkName))
 		if err != nil {
-			return fmt.Errorf("delete marker files of block %s: %w", id, errkind.Transient(err))
+			return fmt.Errorf("failed to delete marker files of block %s: %w", id, errkind.Transient(err))
 		}
 	}
 	return nil

@@ -183,7 +183,7 @@ func (m *Ensurer) uploadOrKeep(ctx context.Context, key string, s block.SeriesIn
 			"upload of a block's index file failed, and there is no room to keep the file locally (%d of %d bytes used): %w",
 			used, m.cfg.KeepBytes, err), os.Remove(m.path(key)))
 	}
-	m.log.Warn("series index upload failed, keeping it on the local disk", "key", key, "err", err)
+	m.log.Warn("series index upload failed, keeping the index file on the local disk", "key", key, "err", err)
 	return nil
 }
 

@@ -200,7 +200,7 @@ func (m *Ensurer) run(key blockKey, b manifest.Block, j *job) {
 	defer cancel()
 	s, err := m.ensure(ctx, key, b, j)
 	if err != nil {
-		err = fmt.Errorf("find or build the series index of block %s of tenant %s: %w", key.id, key.tenant, err)
+		err = fmt.Errorf("failed to find or build the series index (an extra index file for queries) of block %s of tenant %s: %w", key.id, key.tenant, err)
 	}
 
 	m.mu.Lock()

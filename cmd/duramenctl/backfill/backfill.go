@@ -59,7 +59,7 @@ func (s *uploadFlags) addLabel(text string) error {
 	case !ok || value == "":
 		return fmt.Errorf("label %q must have the form name=value", text)
 	case !model.UTF8Validation.IsValidLabelName(name) || !model.LabelValue(value).IsValid():
-		return fmt.Errorf("%q is not a valid label", text)
+		return fmt.Errorf("%q is not a valid label: name and value must be non-empty and valid UTF-8", text)
 	case strings.HasPrefix(name, model.ReservedLabelPrefix):
 		return fmt.Errorf("%q: external label names must not start with %s", text, model.ReservedLabelPrefix)
 	case duplicate:

@@ -171,7 +171,7 @@ func (u *uploader) check(ctx context.Context, l localBlock) error {
 	_, err = blockcheck.Check(ctx, blockcheck.InDirectory(l.dir), l.ULID,
 		blockcheck.Options{Read: u.progress.Add}, report)
 	if err == nil && count > 0 {
-		err = fmt.Errorf("block %s has %d faults and was not uploaded: %w", l.ULID, count, errFaults)
+		err = fmt.Errorf("block %s has %d integrity errors and was not uploaded: %w", l.ULID, count, errFaults)
 	}
 	return err
 }
