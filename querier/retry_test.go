@@ -167,7 +167,7 @@ func TestMissingBlockInNewestManifestIsCorruption(t *testing.T) {
 			w := request(h)
 			require.Equal(t, http.StatusInternalServerError, w.Code, "%s, late %t: %s", name, late, w.Body)
 			require.Contains(t, w.Body.String(),
-				"tenant t1: the newest manifest lists a block that is not in the bucket: ", name)
+				"tenant t1: the newest manifest (block list) includes a block that is missing from the bucket: ", name)
 			require.Contains(t, w.Body.String(), "block "+querytest.BlockID(1).String(), name)
 			require.LessOrEqual(t, len(store.Opened), 2, "%s: no third attempt", name)
 			require.Equal(t, 2, manifests.Calls, name)

@@ -223,7 +223,7 @@ func TestCheckFailsWithoutManifest(t *testing.T) {
 	}
 	code, _, errs := invoke(t, "check", "-bucket="+data, "bucket")
 	require.Equal(t, cli.ExitFailed, code)
-	require.Contains(t, errs, "tenant bucket has neither a manifest nor blocks in filesystem "+data)
+	require.Contains(t, errs, "tenant bucket has neither blocks nor a manifest (block list) in filesystem "+data)
 
 	dir = filepath.Join(data, "bucket")
 	require.NoError(t, os.RemoveAll(filepath.Join(dir, "a", "duramen")))
