@@ -176,10 +176,10 @@ func (c *Compactor) restoreMeta(ctx context.Context, t *tenantState, b *manifest
 	return nil
 }
 
-// restore runs the repair job for a block that has files missing from the bucket. It only checks
-// that the blocks from which the damaged block was compacted still exist. If they do, it returns a
-// merge.CorruptInput error, which tells the caller to rebuild the block from them. The job is
-// urgent, because those source blocks are eventually deleted.
+// restore starts the repair of a block that has files missing from the bucket. It checks that the
+// block's parents (the blocks from which it was compacted) still exist. If they do, it returns a
+// merge.CorruptInput error, which makes the caller rebuild the block from them. The repair is
+// urgent, because parents are eventually deleted.
 func (c *Compactor) restore(ctx context.Context, m *manifest.Manifest, job *plan.Job) error {
 	b, listed := m.Find(job.Blocks[0])
 	if !listed {

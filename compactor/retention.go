@@ -93,11 +93,12 @@ func (c *Compactor) markExpired(
 	return c.known(m), nil
 }
 
-// expiry computes for how long each block has been past retention. The "retained" argument is the
-// oldest timestamp to keep, and "elapsed" is the time since the durations were last saved.
+// expiry computes new values for Block.ExpiredFor, which records how long a block has been past
+// retention. The "retained" argument is the oldest timestamp to keep, and "elapsed" is the time
+// since the values were last saved.
 //
-// It returns the durations that have changed (notes), and whether the caller must save them now
-// (due).
+// The "notes" result lists the values that have changed. The "due" result is true if the caller
+// must save them now.
 func expiry(
 	m *manifest.Manifest, retained int64, elapsed, grace time.Duration,
 ) (notes []manifest.Annotation, due bool) {

@@ -447,9 +447,9 @@ func (p *pusher) handleAppendError(at sampleIndex, err error) error {
 
 // commit commits the open appender and counts its samples as stored.
 //
-// Prometheus' Commit can drop samples that Append has accepted, without reporting which. If it
-// drops any, commit counts none as stored. Instead, it queues all of the samples for handleOOO,
-// which checks each sample individually.
+// Prometheus' Commit can drop samples that Append has accepted, without reporting which. If that
+// happens, this method counts none of the samples yet. It queues them all for handleOOO, the
+// out-of-order path, which checks each sample individually.
 func (p *pusher) commit() error {
 	if p.app == nil {
 		return nil

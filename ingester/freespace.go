@@ -23,8 +23,8 @@ const (
 	freeSpaceRetryAfter = 10 * time.Second
 )
 
-// freeSpaceGuard rejects writes before the volume is full, so that a WAL write never fails with
-// ENOSPC in the middle of a record. Queries and uploads are not affected, because uploads are
+// freeSpaceGuard rejects writes when the volume is nearly full, so that a WAL write never fails
+// with ENOSPC in the middle of a record. Queries continue, and so do block uploads, which are
 // needed to free space. It is safe for concurrent use.
 type freeSpaceGuard struct {
 	root    string

@@ -116,10 +116,10 @@ func (inst *tsdbInstance) flushAndClose(ctx context.Context) error {
 	return inst.tenant.discardWAL()
 }
 
-// markOutOfOrder keeps blocks with future timestamps from causing current samples to be rejected.
-// It flags every block in dir that ends after the "from" timestamp as an out-of-order block.
-// Prometheus rejects in-order samples that are older than the end of its newest block, but ignores
-// flagged blocks in that check.
+// markOutOfOrder flags every block in dir that ends after the "from" timestamp as an out-of-order
+// block. Prometheus rejects in-order samples that are older than the end of its newest unflagged
+// block. Without the flag, a block with future timestamps would therefore cause current samples to
+// be rejected.
 func markOutOfOrder(dir string, from int64) error {
 	blocks, err := recovery.BlockDirs(dir)
 	if err != nil {

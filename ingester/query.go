@@ -152,12 +152,12 @@ func (inst *tsdbInstance) lowestUnlisted(version uint64) int64 {
 	return lowest
 }
 
-// localState returns the time from which this ingester still has all of the tenant's samples. Older
-// samples may be only in the bucket, because local blocks are deleted some time after their upload.
+// localState describes which of the tenant's samples this ingester still has on disk. Local blocks
+// are deleted some time after their upload, so older samples may be only in the bucket.
 //
-// The bucket holds a list of the tenant's blocks, and each change to that list gets a new version
-// number. The result includes such numbers, so that a querier can check that its copy of the list
-// is recent enough to contain the blocks that the ingester has deleted.
+// The result also has version numbers of the tenant's manifest (its list of blocks in the bucket).
+// A querier uses them to check that its own copy of the manifest is recent enough to list the
+// locally deleted blocks.
 func (inst *tsdbInstance) localState() ingesterapi.Coverage {
 	deleted := inst.blocks.Deleted()
 	return ingesterapi.Coverage{

@@ -286,8 +286,9 @@ func (s *tenantSet) remove(t *tenantDB) error {
 // createDir creates the tenant's data directory and records its creation time. It does nothing if
 // the directory already has files.
 //
-// A tenant ID can be reused after the tenant is deleted, so the creation time distinguishes new
-// data from deleted data. A directory without a creation time is assumed to predate the deletion.
+// A deleted tenant's ID can be reused. The creation time shows whether a directory belongs to the
+// deleted tenant or to the new one. A directory without a creation time counts as the deleted
+// tenant's.
 func (t *tenantDB) createDir() error {
 	// A crash may leave an empty directory, which is treated as new.
 	entries, err := os.ReadDir(t.dir)

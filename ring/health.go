@@ -251,12 +251,12 @@ func (v *healthEvaluator) checkRoles() {
 	}
 }
 
-// locationsOf finds the zones in which a role, such as querier, is available, in order to detect
+// locationsOf finds where instances of a role, such as querier, are available, in order to detect
 // single points of failure. It adds unavailable instances to v.otherProblems.
 //
-// The "known" result is true if any ring member has the role. The "places" result maps each zone
-// found to whether that zone also has ingesters. An instance without a zone gets its own entry,
-// with the value false.
+// The "known" result is true if any ring member has the role. The "places" result has one key per
+// zone found, and one per available instance that has no zone. A value is true if its key is a zone
+// that also has ingesters.
 func (v *healthEvaluator) locationsOf(role Role) (known bool, places map[string]bool) {
 	// Each key is worded as the start of a health message, such as "zone a has".
 	places = map[string]bool{}

@@ -21,9 +21,9 @@ func ordinalHash(number int) uint64 {
 // rendezvous hashing that assigns partitions to ingesters.
 func partitionHash(partition uint16) uint64 { return (uint64(partition) + 1) * 0xd6e8feb86659fd93 }
 
-// owner returns the index in z.members of the ingester that stores a partition in this zone. A
-// partition is a group of series, identified here by the result of partitionHash. The ingester is
-// chosen by rendezvous hashing, and there are never ties.
+// owner returns the index in z.members of the ingester that stores a partition (a hash bucket of
+// series) in this zone. The argument must be a result of partitionHash. The ingester is chosen by
+// rendezvous hashing.
 func (z *zone) owner(partition uint64) int {
 	if z.shardSize == 0 {
 		return highestScore(z.members, partition, false)

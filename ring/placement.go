@@ -268,10 +268,12 @@ func (p *Placement) Partition(stableHash uint64) uint16 {
 	return uint16(mix(p.seed^mix(stableHash)) >> 48)
 }
 
-// Replicas returns the ingesters that store a partition, which is a hash bucket of the tenant's
-// series. It selects one ingester per zone by rendezvous hashing of the ingester's number within
-// its zone. Ingesters with the same number in different zones therefore store the same series. If
-// there are more zones than replicas, the zones are also selected by rendezvous hashing.
+// Replicas returns the ingesters that store a partition (a hash bucket of the tenant's series). It
+// selects one ingester per zone by rendezvous hashing. If there are more zones than replicas, it
+// selects the zones in the same way.
+//
+// Ingesters are hashed by their number within the zone, so ingesters with the same number in
+// different zones store the same series.
 func (p *Placement) Replicas(partition uint16) Replicas {
 	l := p.layout
 	if l.err != nil {
@@ -304,13 +306,14 @@ func zoneOf(cfg Config, m *Member) string {
 	return virtualPrefix + strconv.Itoa(m.Ordinal%cfg.ReplicationFactor)
 }
 
-// ordinalInZone returns an ingester's number within its zone, which determines the series that it
-// stores. This is normally m.Ordinal. Ingesters without a configured zone are distributed
-// round-robin over one virtual zone per replica, and are renumbered from 0 within each zone.
+// ordinalInZone returns an ingester's number within its zone. The number determines which series
+// the ingester stores, and is normally m.Ordinal.
 func ordinalInZone(cfg Config, m *Member) int {
 	if m.Zone != "" || m.Ordinal < 0 {
 		return m.Ordinal
 	}
+	// Ingesters without a configured zone are distributed round-robin over one virtual zone per
+	// replica, and are renumbered from 0 within each virtual zone.
 	return m.Ordinal / cfg.ReplicationFactor
 }
 

@@ -70,10 +70,10 @@ func (r *Ring) ReadZones() []Zone {
 	return zones
 }
 
-// ReplicaWeight returns the factor that removes the effect of replication from a sum over
-// ingesters, such as their number of series. The arguments are the number of zones in the cluster
-// and the number of zones that the sum covers. For example, with replication factor 3, a sum over
-// two of three zones must be multiplied by 1/2.
+// ReplicaWeight returns the factor that corrects a sum over ingesters, such as a series count, so
+// that replicated series count once. The "total" argument is the number of zones in the cluster,
+// and "counted" is the number of zones in the sum. For example, with replication factor 3, a sum
+// over two of three zones must be multiplied by 1/2.
 func (r *Ring) ReplicaWeight(total, counted int) float64 {
 	replicas := min(max(1, total), r.RF())
 	return float64(total) / float64(max(1, counted)) / float64(replicas)

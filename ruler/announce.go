@@ -41,10 +41,9 @@ type announcedProgress struct {
 	moved    []progressHold // progress of groups that have moved to other rulers
 }
 
-// progressHold prevents skipped evaluations while a rule group moves to another ruler. Each ruler
-// publishes the time up to which it has evaluated its rules, and a group's new owner resumes from
-// that time. A progressHold temporarily caps the published time, so that it does not advance during
-// the move.
+// progressHold temporarily caps the progress that a ruler publishes, which is the time up to which
+// it has evaluated its rules. When a rule group moves to another ruler, the new owner resumes from
+// that time. If the time kept advancing during the move, evaluations would be skipped.
 type progressHold struct {
 	// UpTo is the latest time that the ruler may report.
 	UpTo time.Time `json:"up_to"`

@@ -155,12 +155,11 @@ func (o *outageTracker) ingestedUpTo(now time.Time) time.Time {
 	return upTo
 }
 
-// horizon returns the time to use as the current time when deciding whether a tenant's missed rule
-// evaluations are too old to run. Normally, that is the actual current time.
+// horizon returns the reference time for deciding whether a tenant's missed rule evaluations are
+// too old to run. This is normally the current time.
 //
-// While writes are unavailable, and during the catch-up afterwards, horizon returns an earlier
-// time. This keeps evaluations from being skipped only because they had to wait for the outage to
-// end.
+// During a write outage and for a while afterwards, it is an earlier time. Evaluations that had to
+// wait for the outage to end then appear younger, so that they are not skipped.
 func (o *outageTracker) horizon(tenantID string, now time.Time) time.Time {
 	if tenantID == o.exemptTenant {
 		return now
@@ -246,9 +245,9 @@ func (o *outageTracker) update(now time.Time, reports []writestatus.Report) (wai
 	return waiting
 }
 
-// updateUptime detects and records a period in which all distributors were down. The "uptime"
-// argument is the longest uptime among the distributors, or 0 if none is up. The "out" result is
-// valid only if "detected" is true. The caller must hold o.mu.
+// updateUptime detects a past period in which all distributors were down. If it finds one, it
+// records the outage and returns it with true. The "uptime" argument is the longest uptime among
+// the distributors, or 0 if none is up. The caller must hold o.mu.
 func (o *outageTracker) updateUptime(now time.Time, uptime time.Duration) (out outage, detected bool) {
 	o.all = dropExpired(o.all, now)
 	if o.down = uptime == 0; o.down {

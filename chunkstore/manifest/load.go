@@ -95,9 +95,9 @@ func (o *Owner) findNewest(ctx context.Context, c *tenantState) (*Manifest, erro
 }
 
 // canProbe reports whether a tenant's newest manifest (its list of blocks) can be found without
-// listing the bucket. Manifest versions are numbered consecutively, so a reader that has version n
-// can try n+1, n+2 and so on until one is missing. This is safe only if none of these versions can
-// have been deleted yet.
+// listing the bucket. Each manifest update is stored under the next version number, so a reader can
+// probe the numbers after its cached version until one is missing. Old versions are eventually
+// deleted, so probing is safe only if the cached version was recently known to be the newest.
 func (o *Owner) canProbe(c *tenantState) bool {
 	// A tenant deletion deletes all versions except the last at once.
 	if m := c.current.Load(); m != nil && m.Deleting() {

@@ -264,9 +264,10 @@ func (m *Manifest) Knows(id ulid.ULID) bool {
 	return known
 }
 
-// blockStatus detects a repeated attempt to add a block to the tenant's list of blocks. If the
-// block was added before, it returns the result to report for the repeated attempt, and true. This
-// includes blocks that have since been compacted or recorded as removed.
+// blockStatus looks up whether a block was already added to the tenant's list of blocks, so that
+// adding it again has no effect. The "known" result is true if the block is listed, was compacted
+// into a listed block, or is recorded as removed. In that case, "status" is the result to report to
+// the caller that tried to add it.
 func (m *Manifest) blockStatus(id ulid.ULID) (status AddResult, known bool) {
 	if b, ok := m.Find(id); ok {
 		return AddResult{Version: b.AddedVersion}, true
@@ -341,19 +342,19 @@ func (c Coverage) Holds(source ulid.ULID, shard string) bool {
 	return slices.Contains(c[source], "") || slices.Contains(c[source], shard)
 }
 
-// HoldsPart reports whether the blocks in c contain data that was compacted from the original block
-// with the ID "source". Systems such as Mimir split a block's series into shards during compaction.
-// A non-empty shard argument asks about that shard only. An empty one accepts data from any shard.
+// HoldsPart reports whether the blocks that c describes contain any data from source, an original,
+// uncompacted block. If the "shard" argument is not empty, they must contain that shard (a subset
+// of the series) of the source block.
 func (c Coverage) HoldsPart(source ulid.ULID, shard string) bool {
 	// The total number of shards is unknown, so it is impossible to check that all are present.
 	return c.Holds(source, shard) || shard == "" && len(c[source]) > 0
 }
 
-// HoldsAll reports whether b was compacted only from blocks whose data is also present in the set
-// of blocks that c describes.
+// HoldsAll reports whether the blocks that c describes contain data from every original block that
+// was compacted into b.
 //
-// If b contains only one shard (a subset of the series), that same shard of each source block must
-// be present. Otherwise, any shard of each source block is enough.
+// If b is a shard (it has only a subset of the series), they must contain the same shard of each
+// original block. Otherwise, any shard is enough.
 func (c Coverage) HoldsAll(b *Block) bool {
 	return !slices.ContainsFunc(b.Sources, func(source ulid.ULID) bool { return !c.HoldsPart(source, b.Shard) })
 }

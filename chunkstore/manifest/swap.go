@@ -112,11 +112,13 @@ func (o *Owner) writeBatch(ctx context.Context, c *tenantState, r *request) erro
 }
 
 // swap applies the edits to a tenant's newest manifest (its list of blocks) and stores the result
-// as a new version. If another writer creates that version first, swap starts over, until ctx is
-// done. The caller must hold the tenant's lock.
+// as a new version. If another writer creates that version first, swap retries until ctx is done.
+// The caller must hold the tenant's lock.
 //
-// The first result has one element per edit, which is nil if the edit succeeded. The second lists
-// the versions found in the bucket after the write. The third is set if the whole operation failed.
+// It returns:
+//   - one error per edit, which is nil if that edit succeeded
+//   - the manifest versions found in the bucket after the write
+//   - an error if the whole operation failed.
 func (o *Owner) swap(ctx context.Context, c *tenantState, edits []edit) ([]error, []Version, error) {
 	for {
 		base := c.current.Load() // If base is outdated, create detects it.
@@ -194,12 +196,12 @@ func (o *Owner) create(ctx context.Context, c *tenantState, next *Manifest) (won
 }
 
 // verifyHistory checks that a write to the tenant's manifest (its list of blocks) took effect. Each
-// write creates a numbered version, and readers use only the highest, so a write can be lost if a
-// higher version already exists. The argument d holds the written version, and "first" holds the
-// outcome of each edit in it.
+// write creates a numbered version. Readers use only the highest version, so the write is lost if a
+// higher version exists that lacks its edits.
 //
-// It returns the final outcome of each edit (results) and the versions in the bucket (entries). If
-// the write was lost, all results are nil, and the caller must apply the edits again.
+// The "results" slice has the final outcome of each edit, and "entries" lists the versions in the
+// bucket. If the write was lost, both are nil and there is no error. The caller must then apply the
+// edits again.
 func (o *Owner) verifyHistory(
 	ctx context.Context, c *tenantState, d *draft, edits []edit, first []error,
 ) (results []error, entries []Version, _ error) {
@@ -210,6 +212,8 @@ func (o *Owner) verifyHistory(
 		return nil, nil, err
 	}
 
+	// d.next is the version that was written, and "first" has the outcome of each edit in that
+	// version.
 	newest, results := d.next, first
 	// A process that was paused for a long time can write a version whose number was used and
 	// deleted long ago. Higher versions then exist that do not contain its edits.

@@ -307,9 +307,9 @@ func (p blockPages) key(number int) pageKey {
 // decodes label values on first use.
 func (p blockPages) updateDirectorySize() { p.l.directories.UpdateSize(blockKey{p.tenant, p.id}) }
 
-// batch returns how many of the given series index pages fit into limit bytes of memory, so that
-// they can be read together. It counts from the first page, which is included even if it exceeds
-// the limit.
+// batch returns how many index pages (groups of series) can be read together within a memory limit,
+// given in bytes. The "numbers" argument lists the pages to read, in order. The first page is
+// always included, even if it exceeds the limit.
 func (p blockPages) batch(numbers []int, limit int64) int {
 	bytes := int64(0)
 	for n, number := range numbers {

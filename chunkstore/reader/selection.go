@@ -379,8 +379,8 @@ func (s *session) checkLimits(series, bytes int64) error {
 }
 
 // checkEstimate rejects a query early if it is certain to exceed the tenant's limit on series or
-// chunk bytes. It uses the per-metric totals in each block's index, so it needs to read no series.
-// These totals apply only to queries that select by metric name alone.
+// chunk bytes. It reads no series, only the per-metric totals in each block's index. It can
+// therefore check only queries that select by metric name alone.
 func (sel *selection) checkEstimate() error {
 	if sel.hints.ShardCount > 0 || sel.hints.Limit > 0 {
 		return nil
@@ -406,9 +406,9 @@ func (sel *selection) checkEstimate() error {
 	return sel.s.checkLimits(maxSeries, bytes)
 }
 
-// retain adds n bytes to the memory that a Select call uses to track its matching series. That
-// memory stays in use until the query ends. Each call gets a share of the query's memory, and
-// retain returns an error if the total exceeds half of that share.
+// retain records that a Select call needs n more bytes to track its matching series until the query
+// ends. The query's memory is divided among its Select calls. retain returns an error if tracking
+// takes more than half of this call's share.
 func (sel *selection) retain(n int64) error {
 	if kept, got := sel.retained.Add(n), sel.s.share(sel.want); kept > got/2 {
 		sel.s.l.metrics.rejected.WithLabelValues("query_fraction").Inc()

@@ -23,8 +23,9 @@ type IndexReader interface {
 // from object storage) and writes it to w. It is used for blocks that have no usable series index,
 // such as blocks written by another program.
 //
-// See NewBuilder for mint and maxt. The segments argument holds the size of each chunk file. Build
-// returns the sizes of the whole series index and of its table of contents. All sizes are in bytes.
+// mint and maxt are the block's time range from meta.json, and "segments" lists the size of each
+// chunk file. The "size" result is the size of the new index, and "directory" is the size of its
+// table of contents. All sizes are in bytes.
 func Build(
 	ctx context.Context, w io.Writer, ix IndexReader, mint, maxt int64, segments []int64,
 ) (size, directory int64, err error) {

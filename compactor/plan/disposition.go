@@ -35,8 +35,8 @@ type Disposition struct {
 }
 
 // Dispositions reports what the compactor will do with each block, and why. The result has one
-// element for each block in m.Blocks, in the same order. Pass the same m and l with which Make
-// created the plan p.
+// element for each block in m.Blocks, in the same order. The arguments must be the ones that were
+// passed to Make to create this plan.
 func (p *Plan) Dispositions(m *manifest.Manifest, l Limits) []Disposition {
 	known := make(map[ulid.ULID]Disposition, len(m.Blocks))
 	paused := "" // the reason why all compaction is paused, if it is

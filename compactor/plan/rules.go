@@ -132,10 +132,10 @@ func (p *planner) lateWork(s span, blocks []*manifest.Block, base *manifest.Bloc
 	return overlapWork(s, late, base)
 }
 
-// settledAt returns the time until which to postpone a compaction because more block uploads may
-// follow. It considers only the blocks that were uploaded after the given time. The wait ends when
-// none has arrived for "quiet" milliseconds, or at the latest lateMaxWait after the first one. The
-// result is math.MinInt64 if there is no need to wait.
+// settledAt returns the time until which to postpone a compaction because more late blocks may
+// arrive. A block is late if it was uploaded later than the "after" timestamp. The wait ends
+// "quiet" milliseconds after the newest late block arrived, but lasts at most lateMaxWait from the
+// first one. The result is math.MinInt64 if there is no need to wait.
 func (p *planner) settledAt(blocks []*manifest.Block, after, quiet int64) int64 {
 	first, newest := int64(math.MaxInt64), int64(math.MinInt64)
 	for _, b := range blocks {

@@ -231,9 +231,9 @@ func (p *serverStream) receive() error {
 	}
 }
 
-// check validates a received batch of samples. It returns an error if the batch's header is
-// malformed, its tenant ID is invalid, or the ingester does not accept writes. The caller passes
-// any error from decoding the header as err.
+// check returns an error if a received batch of samples must be rejected. The err argument is the
+// error from decoding the batch's header, and is returned if it is not nil. Otherwise, check fails
+// if the tenant ID is invalid or the ingester does not accept writes.
 func (p *serverStream) check(section *queuedSection, err error) error {
 	if err != nil {
 		return err

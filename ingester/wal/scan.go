@@ -83,8 +83,8 @@ func scanLogs(ctx context.Context, dir string, deep bool) (*tenantLogs, error) {
 }
 
 // scan checks the segment files of a WAL for corruption, and records one result per file in
-// t.segments. The "log" argument names the WAL's subdirectory of t.dir. The "first" argument is the
-// lowest segment number that no checkpoint has replaced, or -1 to check all segments.
+// t.segments. The "log" argument names the WAL's subdirectory of t.dir. Segments with numbers below
+// "first" are skipped, because a checkpoint has replaced them. Pass -1 to check all segments.
 func (t *tenantLogs) scan(ctx context.Context, log string, first int, deep bool) error {
 	dir := filepath.Join(t.dir, log)
 	numbers, err := SegmentNumbers(dir)

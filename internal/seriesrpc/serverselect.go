@@ -291,9 +291,9 @@ func (w *seriesWriter) mergeStep(frame []byte) ([]byte, error) {
 	return frame, nil
 }
 
-// compareHeads orders two series sets, given by their indexes a and b. It compares the labels of
-// the series most recently sent to the client from each set. If the labels are equal, the lower
-// index comes first.
+// compareHeads compares the series sets with indexes a and b by the labels of their heads. The head
+// of a set is the series that was most recently sent to the client. If the labels are equal, the
+// lower index comes first.
 func (w *seriesWriter) compareHeads(a, b int) int {
 	return cmp.Or(labels.Compare(w.heads[a].lset, w.heads[b].lset), a-b)
 }

@@ -102,9 +102,9 @@ func (t *Tracker) rotate(ms int64) {
 	}
 }
 
-// Merge combines the reports of all distributors to find each tenant's write outage. An outage is a
-// period in which no distributor accepted the tenant's writes. A single broken distributor or
-// client must not count as an outage, because rulers postpone rule evaluation during one.
+// Merge combines the reports of all distributors to find each tenant's write outage, a period in
+// which no distributor accepted the tenant's writes. Rulers postpone rule evaluation during an
+// outage, so the failure of a single distributor or client must not count as one.
 //
 // The AcceptingSince and LastAccepted fields of the result are left zero.
 func Merge(reports []Report) map[string]Tenant {

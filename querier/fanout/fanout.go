@@ -350,12 +350,11 @@ func (f *Fanout) Check(context.Context) error {
 	return errkind.New(errkind.Unavailable, "no quorum of ingesters for queries: %s", strings.Join(problems, "; "))
 }
 
-// departures returns a hash of the ingesters that no longer serve samples that they once held.
-// These ingesters have left the ring, were removed from it, or have lost data that other zones have
-// since uploaded.
+// departures returns a hash of the set of ingesters that no longer serve samples that they once
+// held. Such an ingester has left the ring, was removed from it, or has lost data.
 //
-// Such samples are now only in the bucket. When the hash changes, queries must therefore reload the
-// tenant's manifest (its list of blocks) to find them.
+// Their samples must now be read from the bucket. When the hash changes, queries must therefore
+// reload the tenant's manifest (its list of blocks).
 func departures(r *ring.Ring) (sum uint64) {
 	// The ring keeps these entries for longer than queries depend on them. The hash includes the
 	// timestamp as well as the ID, because an instance may rejoin and leave again.

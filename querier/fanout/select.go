@@ -108,8 +108,8 @@ func gatherInSession[T any](ctx context.Context, s *session, q request[T]) (got 
 }
 
 // check returns an error if an ingester's response may lack samples that the query needs. This can
-// happen if the ingester has deleted local blocks since the query started, or if it now sees a
-// different ring. The "held" argument is the ingester's description of its data.
+// happen if, since the query started, the ingester has deleted local blocks or its view of the ring
+// has changed. The "held" argument describes the samples that the ingester still has.
 func (s *session) check(held ingesterapi.Coverage) error {
 	// A changed view of the ring may mean that the ingester restarted from an older copy of its
 	// disk.

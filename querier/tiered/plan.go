@@ -162,9 +162,9 @@ func (q *Querier) openRecent(
 	return recent, coverage, nil
 }
 
-// plan decides which blocks a query over [mint, maxt] reads. Samples older than the timestamp "cut"
-// come from blocks, and the rest come from ingesters. The result always includes the known series
-// deletion requests and any warnings about lost samples, even if no blocks are read.
+// plan decides which blocks a query over [mint, maxt] reads. Samples older than the "cut" timestamp
+// come from blocks, and the rest come from ingesters. Even if no blocks are needed, the result
+// includes the known requests to delete series, and warnings about lost samples.
 func (s *Storage) plan(
 	ctx context.Context, tenantID string, cut, mint, maxt int64, since sequence,
 ) (p plan, err error) {

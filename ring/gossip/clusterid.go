@@ -180,9 +180,10 @@ func (n *Node) announceCluster() {
 	}
 }
 
-// takeClusterID reads the cluster's unique ID from the bucket, unless this ingester has already
-// learned the ID through gossip. The first ingesters of a new cluster thus agree on the ID, because
-// they share the bucket. Members that are not ingesters learn the ID from ingesters.
+// takeClusterID sets the cluster ID, which distinguishes this cluster from other clusters. An
+// ingester that has not learned the ID through gossip reads it from the bucket. The first ingesters
+// of a new cluster share the bucket, so they all get the same ID. On other ring members,
+// takeClusterID does nothing.
 func (n *Node) takeClusterID(ctx context.Context) error {
 	if n.cfg.NewClusterID == nil || !n.isIngester {
 		return nil

@@ -53,9 +53,9 @@ type identity struct {
 	BootID string `json:"boot,omitempty"`
 }
 
-// addLoss records that this ingester may have lost samples from its disk, with timestamps up to
-// "before" (Unix milliseconds). It does nothing if that argument is 0. tailOnly is true if the loss
-// affects only the last writes before a machine crash, which were not yet synced to disk.
+// addLoss records that this ingester may have lost samples from its disk. The "before" argument is
+// the upper bound of their timestamps, in Unix milliseconds, or 0 if nothing was lost. tailOnly is
+// true if only the last, unsynced writes before a machine crash are affected.
 func (id *identity) addLoss(before int64, tailOnly bool) {
 	if before == 0 {
 		return

@@ -72,9 +72,9 @@ func (n *Node) receiveOwnEntry(e *ring.Entry) {
 	n.wake()
 }
 
-// learnProgress copies the time of this ruler's last completed rule evaluations from the ring entry
-// that it had before a restart. Other rulers need that time in order to resume its rule groups if
-// they take them over. The caller must hold n.mtx.
+// learnProgress restores, after a restart, the time up to which this ruler has evaluated its rules.
+// It copies that time from the ruler's earlier ring entry. A ruler that takes over one of the rule
+// groups resumes from that time. The caller must hold n.mtx.
 func (n *Node) learnProgress(earlier *ring.Member) {
 	// Use the ring entry from before the restart only if this process has not reported a time yet.
 	if n.member.EvaluatedUpTo == 0 && n.member.Has(ring.RoleRuler) {
@@ -267,8 +267,8 @@ func (n *Node) findDuplicate() string {
 }
 
 // otherRuns returns the other live memberlist nodes that use the same instance ID as this process.
-// It excludes nodes at this process's own address. Those are earlier processes that have exited,
-// even if a late probe response makes them look alive.
+// It ignores nodes that have the same address as this process. Such a node is an earlier process
+// that has exited, although memberlist may still consider it alive.
 func (n *Node) otherRuns() []memberlist.Node {
 	return slices.DeleteFunc(n.nodes.all(), func(node memberlist.Node) bool {
 		return node.Name == n.name || node.Address() == n.address || instanceOf(node.Name) != n.instance.ID

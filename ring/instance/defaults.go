@@ -37,12 +37,12 @@ func ID(configured, hostname, grpcListenAddress, storageID string) (string, erro
 	}
 }
 
-// AdvertisedAddress returns the host:port at which other members reach a listener of this process.
-// The "configured" argument is the operator's setting: a host, a host:port or empty. The host
-// defaults to that of the listen address, and the port defaults to the "port" argument.
+// AdvertisedAddress returns the host:port at which other ring members can reach a listener of this
+// process. The "configured" argument is the operator's setting: a host, a host:port or empty. A
+// missing host is taken from the "listen" address, and a missing port from the "port" argument.
 //
-// If no host is configured and the listen address is a wildcard, the returned host is empty. The
-// caller must then use the host that is advertised for gossip.
+// If the setting is empty and the listen address is a wildcard, the result has no host. The caller
+// must then use the host that is advertised for gossip.
 func AdvertisedAddress(configured, listen, port string) string {
 	if _, _, err := net.SplitHostPort(configured); err == nil {
 		return configured

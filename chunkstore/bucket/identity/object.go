@@ -96,9 +96,9 @@ func Create(ctx context.Context, bkt bucket.Bucket, now time.Time) (string, erro
 	return found, nil
 }
 
-// Copy copies the ID that identifies bucket src to bucket dst, so that dst can take the place of
-// src. It never overwrites an existing ID in dst. It returns the IDs that src and dst have
-// afterwards, with "" for a bucket that has none.
+// Copy copies the object that holds a bucket's unique ID from src to dst, so that dst can replace
+// src. If dst already has an ID, it keeps that ID. The "from" result is the ID of src, and "to" is
+// the ID of dst after the call. Each is empty if that bucket has no ID.
 func Copy(ctx context.Context, src, dst bucket.Bucket) (from, to string, err error) {
 	data, err := read(ctx, src)
 	if errors.Is(err, bucket.ErrNotFound) {

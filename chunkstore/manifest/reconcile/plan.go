@@ -132,8 +132,8 @@ type foreignDeletion struct {
 }
 
 // makePlan decides how to bring a tenant's manifest (its list of blocks) and the bucket's content
-// into agreement. It selects blocks to list, to stop listing and to delete from the bucket. It does
-// no I/O.
+// into agreement. It selects the blocks to add to the manifest, to remove from the manifest, and to
+// delete from the bucket. It does no I/O.
 func makePlan(s *planInput) *plan {
 	p := &plan{planInput: s}
 	p.excluded, p.needsReview, p.foreign = map[string]int{}, map[ulid.ULID]string{}, map[ulid.ULID]foreignDeletion{}

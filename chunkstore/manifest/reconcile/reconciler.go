@@ -161,9 +161,9 @@ func (r *Reconciler) scanLoop(ctx context.Context) error {
 	}
 }
 
-// Scan compares the manifests (block lists) with the bucket's contents and repairs differences. It
-// covers the tenants that are assigned to this process and due for a scan, and staggers them evenly
-// over the given duration.
+// Scan compares each tenant's manifest (its list of blocks) with the bucket's contents and repairs
+// differences. It covers the tenants that are assigned to this process and due for a scan. The
+// scans start at even intervals over the "spread" duration.
 //
 // An error in one tenant is only logged and counted. Scan returns only errors that affect all
 // tenants.

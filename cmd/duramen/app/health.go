@@ -75,9 +75,10 @@ func buildHealth(a *App) (*service.Service, error) {
 	return service.NewService("health", service.Phases{Running: run}), nil
 }
 
-// watchReadiness periodically notifies the distributor that the process is ready, until ctx is done.
-// The distributor uses this to measure how long it has been able to accept writes. Counting failed
-// writes is not enough, because a load balancer sends no writes to a process that is not ready.
+// watchReadiness checks the readiness of the process periodically, until ctx is done, and reports
+// each successful check to the distributor. The distributor uses this to measure how long it has
+// been able to accept writes. It cannot rely on failed writes to detect downtime, because a load
+// balancer sends no writes to a process that is not ready.
 func (a *App) watchReadiness(ctx context.Context) error {
 	for {
 		interval := time.Second

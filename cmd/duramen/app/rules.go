@@ -94,9 +94,9 @@ func (a *App) ruleEndpoints() map[string]func(r *http.Request, tenantID string) 
 	return endpoints
 }
 
-// ruleRoutes returns the rule routes of a querier or ruler. The rule configuration API is served at
-// the paths that mimirtool, cortextool and Grafana use. The Prometheus rules API is served only
-// under apiPrefix.
+// ruleRoutes returns the HTTP routes of the rule APIs, for a querier or ruler. The rule
+// configuration API is served at each of the paths that mimirtool, cortextool and Grafana use. The
+// Prometheus rules API is served only under apiPrefix.
 func (a *App) ruleRoutes(listAllTenants string) (table []httpserver.Route) {
 	get, post := []string{http.MethodGet}, []string{http.MethodPost}
 	for _, path := range []string{
