@@ -23,7 +23,7 @@ func partitionHash(partition uint16) uint64 { return (uint64(partition) + 1) * 0
 
 // owner returns the index in z.members of the ingester that stores a partition (a hash bucket of
 // series) in this zone. The argument must be a result of partitionHash. The ingester is chosen by
-// rendezvous hashing.
+// rendezvous hashing, in which no two ingesters get the same score.
 func (z *zone) owner(partition uint64) int {
 	if z.shardSize == 0 {
 		return highestScore(z.members, partition, false)
