@@ -87,8 +87,8 @@ func (d *Distributor) Write(
 // if it is newer than all samples of its series (see ingesterapi.Batch.InOrderOnly), so writing it
 // again has no effect.
 //
-// Rule results count against their own copy of the tenant's ingestion rate limit. A tenant whose
-// other writes exceed the limit therefore does not lose its alerts.
+// The tenant's ingestion rate limit applies separately to rule results and to other writes. A
+// tenant whose other writes exceed the limit therefore does not lose its alerts.
 func (d *Distributor) WriteRuleResults(
 	ctx context.Context, tenantID string, fill func(*remotewrite.Request) error,
 ) (WriteResult, error) {

@@ -76,12 +76,13 @@ func (i *Ingester) Flush(ctx context.Context, tenantID string, wait bool) (Flush
 	return res, nil
 }
 
-// FlushHandler returns the handler for POST /ingester/flush. The parameter tenant selects one
-// tenant, and the default is all tenants. With wait=true, the handler responds after the blocks are
-// uploaded and listed in the manifest.
+// FlushHandler returns the handler for POST /ingester/flush. It flushes the tenant named by the
+// "tenant" parameter, or all tenants by default. With wait=true, the handler responds only after
+// the blocks are uploaded and added to the tenant's manifest (its list of blocks).
 //
-// The response is {"results": [FlushResult, ...]}. If some tenants fail, "errors" maps them to
-// their errors, and the status is the highest of their status codes.
+// The response is {"results": [FlushResult, ...]}. If a flush of all tenants fails for some of
+// them, the "errors" field holds the error for each, and the HTTP status is the highest status of
+// these errors.
 func (i *Ingester) FlushHandler() http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		tenantID, text := r.FormValue("tenant"), cmp.Or(r.FormValue("wait"), "false")

@@ -53,9 +53,9 @@ func discardWALDirs(dir string) error {
 	return fsutil.SyncDir(dir)
 }
 
-// createWALDir creates a tenant's WAL directory. While that directory exists, the ingester opens
-// the tenant's TSDB at startup. createWALDir also deletes any leftovers from closing the TSDB when
-// it was idle: the previous WAL and the legacy "idle" marker file.
+// createWALDir creates a tenant's WAL directory. Its existence marks the tenant as active, so that
+// the ingester opens the tenant's TSDB at startup. createWALDir also deletes files left from a
+// period in which the tenant was idle: the discarded WAL and the legacy "idle" marker.
 func createWALDir(dir string) error {
 	if err := fsutil.Remove(filepath.Join(dir, "idle")); err != nil {
 		return err

@@ -98,9 +98,9 @@ func (r *Ring) MaxUnavailableZones() int {
 	return r.Quorum() - 1 - max(0, r.RF()-len(r.ReadZones()))
 }
 
-// lossCleared reports whether queries can use a zone again after one of its ingesters has lost
-// data. That is safe once all other zones have uploaded the affected time range to the bucket,
-// because every acknowledged sample has a replica in another zone.
+// lossCleared reports whether queries can use a zone again after its ingester "lost" has lost data.
+// Every acknowledged sample has a replica in another zone. The zone is therefore usable once all
+// other zones have uploaded the affected time range to the bucket.
 func (r *Ring) lossCleared(lost *Member) bool {
 	if r.Quorum() < 2 {
 		return false

@@ -59,10 +59,9 @@ type progressFile struct {
 	Held          []progressHold `json:"held,omitempty"`
 }
 
-// takeoverStart returns the time from which to continue evaluating a rule group that was taken over
-// from another ruler. It is the earlier of the times up to which this ruler (a.upTo) and the other
-// rulers (peersUpTo) have evaluated their rules. If either time is zero, meaning unknown, it
-// returns a.upTo.
+// takeoverStart returns the time at which to resume evaluating a rule group taken over from another
+// ruler. This ruler has evaluated its rules up to a.upTo, and the other rulers up to peersUpTo. The
+// result is the earlier of the two times, or a.upTo if either is unknown (zero).
 func (a *announcedProgress) takeoverStart(peersUpTo time.Time) time.Time {
 	// Without its own progress, this ruler cannot rely on that of its peers. It may have lost its
 	// disk, and may itself have been the group's previous owner.

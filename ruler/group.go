@@ -221,13 +221,13 @@ func (g *group) change(def definition) bool {
 	return true
 }
 
-// deletedDefinition returns an empty version of this rule group, without any rules. When the group
-// is deleted, the ruler switches to the empty version, which marks the group's series as stale. The
-// switch takes effect one millisecond from now, so that the stale markers are newer than the last
-// samples.
+// deletedDefinition returns the definition that replaces this rule group when the group is deleted.
+// It has no rules, so switching to it marks all of the group's series as stale.
 func (g *group) deletedDefinition() definition {
 	g.mu.Lock()
 	defer g.mu.Unlock()
+	// The switch takes effect one millisecond from now, so that the stale markers are newer than
+	// the last samples.
 	return definition{deleted: true, Group: &rulestore.Group{
 		Namespace: g.definition.Namespace, ChangedAt: g.now().UnixMilli() + 1,
 		RuleGroup: rulefmt.RuleGroup{

@@ -82,10 +82,12 @@ func (g *group) plan() (*evaluation, time.Time) {
 	}
 }
 
-// waitsForBacklog reports whether the rule group is waiting for samples delayed by an ingestion
-// outage, and was taken over from another ruler during that outage. In that case the previous ruler
-// was also waiting, so this ruler can send the alerts of the overdue evaluations without creating
-// duplicates.
+// waitsForBacklog reports whether both of the following are true:
+//   - The rule group is waiting for samples that an ingestion outage has delayed.
+//   - This ruler took over the group during that outage.
+//
+// If so, the previous ruler was waiting too, and has not sent the alerts of the overdue
+// evaluations. This ruler can send them without creating duplicates.
 func (g *group) waitsForBacklog() bool {
 	return g.hold.reason != "" && !g.hold.suspected && g.hold.outageEnd.After(g.created.Add(-maxStatusAge))
 }

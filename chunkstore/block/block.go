@@ -1,10 +1,10 @@
 // Package block manages Prometheus TSDB blocks in object storage. It defines their object keys and
-// their meta.json format. Upload, Verify and Delete operate on one block, and BuildSeriesIndex
-// creates the block's series index.
+// their meta.json format. Upload, Verify and Delete operate on one block. BuildSeriesIndex creates
+// a block's series index, an extra index file that is laid out for reading from object storage.
 //
 // The package rejects blocks of an unknown format and never overwrites a complete block. An
-// uploaded block becomes visible to queries only after it is added to the tenant's manifest; see
-// package manifest.
+// uploaded block becomes visible to queries only after it is added to the tenant's list of blocks;
+// see package manifest.
 package block
 
 import (

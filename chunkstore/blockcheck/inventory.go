@@ -88,9 +88,9 @@ func (inv *Inventory) add(tenantID string, o bucket.Object) {
 	}
 }
 
-// Unlisted returns the blocks that have objects in the bucket but are not in the manifest, sorted
-// by ULID. Such blocks are still being uploaded, were removed from the manifest, or were written by
-// another program.
+// Unlisted returns the blocks that have objects in the bucket but are not in the tenant's manifest
+// (its list of blocks), sorted by ULID. Such blocks are still being uploaded, were removed from the
+// manifest, or were written by another program.
 func (inv *Inventory) Unlisted() (ids []ulid.ULID) {
 	for id := range inv.Blocks {
 		if _, listed := inv.Manifest.Find(id); !listed {

@@ -12,10 +12,10 @@ import (
 	"golang.org/x/sync/semaphore"
 )
 
-// Gate is a Bucket that allows PutIfAbsent only after Probe has verified that the object store
-// supports conditional puts. Deferring the probe lets a process start, accept writes and serve
-// queries from its local disk while the store is unavailable. If the probe fails, the next
-// PutIfAbsent repeats it.
+// Gate is a Bucket that verifies that the object store supports conditional puts before it allows
+// PutIfAbsent. Until the check (see Probe) has succeeded, each PutIfAbsent call runs it first. The
+// check is deferred so that a process can start and work from its local disk while the store is
+// unavailable.
 //
 // In single-writer mode, the gate also accepts a store without conditional puts. It then emulates
 // PutIfAbsent with Stat and Put, which is safe only if no other process writes to the bucket.

@@ -311,8 +311,8 @@ type fetch struct {
 }
 
 // allocRegions allocates the buffers for reading the given byte ranges, so that each range lies
-// within one buffer. Overlapping ranges always share a buffer. Nearby ranges share a buffer until
-// it reaches about maxFetch bytes. A buffer is at most 1/8 larger than its requested bytes.
+// within one buffer. Overlapping ranges always share a buffer. Nearby ranges share a buffer if the
+// gaps between them add at most 1/8 to its size, up to about maxFetch bytes.
 func allocRegions(spans []Span) []region {
 	order := slices.Clone(spans)
 	slices.SortFunc(order, func(a, b Span) int { return cmp.Compare(a.Offset, b.Offset) })

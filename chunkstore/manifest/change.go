@@ -322,12 +322,13 @@ func (e *changeEdit) write(d *draft, gone []Block) {
 	}
 }
 
-// recordRemoved adds r to the list of removed blocks in the draft of the tenant's next manifest,
-// and to the lookup table k. If the block is already listed, recordRemoved only records whether its
-// samples have now been deleted too (r.Dropped). The caller must have cloned d.next.Removed,
-// because the slice is modified in place.
+// recordRemoved adds the removed block r to the draft of the tenant's next manifest (its list of
+// blocks), and to the lookup table k. The caller must have cloned d.next.Removed, because the slice
+// is modified in place.
 func (d *draft) recordRemoved(r RemovedBlock, k *blockIndex) {
 	wasDropped, remembered := k.removed[r.ULID]
+	// If the block was removed earlier, its entry changes only if its samples have now been deleted
+	// too.
 	if !remembered {
 		d.next.Removed = append(d.next.Removed, r)
 	} else if r.Dropped && !wasDropped {

@@ -297,12 +297,12 @@ func (m *Manifest) LacksSources() bool {
 	return slices.ContainsFunc(m.Blocks, func(b Block) bool { return len(b.Sources) == 0 })
 }
 
-// AddSources fills in Block.Sources (the compaction history) for each block of a decoded manifest.
-// Every change to a manifest is stored as a new, numbered version. To save space, a version may
-// omit Block.Sources and refer to an earlier version that has it.
+// AddSources fills in Block.Sources (the compaction history) for the blocks in m, a tenant's
+// decoded list of blocks. Each change to that list is stored as a numbered version. To save space,
+// a version may omit Block.Sources and refer to an earlier version for it.
 //
-// AddSources calls the "read" function at most once, to load that earlier version. The function may
-// return a newer version than requested, if it has complete Sources fields and is not newer than m.
+// AddSources loads the earlier version by calling the "read" callback at most once. The callback
+// may return any version from the requested one up to m's, if its Sources fields are complete.
 func (m *Manifest) AddSources(read func(version uint64) (*Manifest, error)) error {
 	var positions map[ulid.ULID]int
 	var base *Manifest

@@ -263,13 +263,13 @@ const maxAddDelay = time.Minute
 // errFound stops a bucket listing early.
 var errFound = errors.New("found")
 
-// FindUnlistedBlock looks for blocks in the bucket of a tenant that has no manifest (the list of
-// blocks that queries read). Such blocks exist if another product wrote them, or if the manifest
-// was lost.
+// FindUnlistedBlock checks whether a tenant that has no manifest (the list of blocks that queries
+// read) nevertheless has blocks in the bucket. That happens if another product wrote the blocks, or
+// if the manifest was lost.
 //
-// It returns the ID of one such block, or the zero ULID if there is none. A bucket failure is an
-// errkind.Unavailable error. The search is skipped once [Owner.MarkCompared] has recorded a scan of
-// the tenant's blocks.
+// It returns the ID of one such block. It returns the zero ULID if there is none, or if the
+// tenant's blocks have already been scanned (see [Owner.MarkCompared]). A bucket failure is an
+// errkind.Unavailable error.
 func (o *Owner) FindUnlistedBlock(ctx context.Context, tenantID string) (ulid.ULID, error) {
 	if err := tenant.ValidateID(tenantID); err != nil {
 		return ulid.ULID{}, err
@@ -370,14 +370,12 @@ func (o *Owner) MarkCompared(tenantID string) {
 	o.pollStateFor(tenantID).compared = true
 }
 
-// Poll returns a tenant's manifest (its list of blocks), but only rarely reloads it from the
-// bucket. It is meant for callers that watch many tenants. The reload interval grows from ten
-// minutes, while blocks are being added, to two hours for an idle tenant. All callers share one
-// schedule per tenant.
+// Poll returns a tenant's manifest (its list of blocks), for callers that watch many tenants. It
+// reloads the manifest from the bucket at an interval between ten minutes (for a tenant that is
+// adding blocks) and two hours (for an idle tenant). All callers share this schedule.
 //
-// Between reloads, Poll returns the cached manifest, which includes all changes made by this
-// process. The result is nil if that copy has been evicted from memory. See [Owner.Current] for the
-// errors.
+// Between reloads, Poll returns the cached manifest, or nil if it has been evicted from memory. The
+// cached manifest includes all changes made by this process. See [Owner.Current] for the errors.
 func (o *Owner) Poll(ctx context.Context, tenantID string) (*Manifest, error) {
 	if err := tenant.ValidateID(tenantID); err != nil {
 		return nil, err

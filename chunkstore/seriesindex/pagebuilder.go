@@ -149,9 +149,9 @@ func (c *column) encode(b []byte) []byte {
 	return b
 }
 
-// encodeChunks appends the positions and time ranges of the chunks to b. It writes one field for
-// all chunks before the next field. That compresses well, because most chunks are adjacent in their
-// file and have the same duration.
+// encodeChunks appends the file positions and time ranges of the chunks to b, column by column:
+// first all positions, then all lengths, and so on. That compresses well, because most chunks are
+// adjacent in their file and have the same duration.
 func (p *pageBuilder) encodeChunks(b []byte, mint int64) []byte {
 	var last Chunk
 	for i, c := range p.chunks {

@@ -199,8 +199,8 @@ func (j *run) merge(dir string) (*merger, error) {
 }
 
 // symbols merges the symbol tables (label names and values) of the input blocks and writes the
-// result to the output index. Symbols that only deleted series use are left out of the index, but
-// the merger keeps them to read the inputs.
+// result to the output index. Symbols that occur only in deleted series are not written. They
+// remain in m.symbols, because they are needed to read the input blocks.
 func (j *run) symbols(m *merger) error {
 	deletes, err := j.prepareDeletions(m)
 	if err == nil {

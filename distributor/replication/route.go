@@ -337,9 +337,10 @@ func (p *push) routeLabeled() error {
 	return nil
 }
 
-// addByRef adds series i to the request for each of its ingesters. Instead of the labels, it sends
-// the numeric ID (reference) that each ingester has assigned to the series. If an ID is not cached,
-// it falls back to addWithMissingRefs. This is a hot path.
+// addByRef adds series i to the outgoing request for each ingester that stores it. The series is
+// identified by the numeric ID (reference) that each ingester assigned to it, instead of by its
+// labels. If any of these IDs is not cached, addByRef falls back to addWithMissingRefs. This is a
+// hot path.
 func (p *push) addByRef(i int32, replicas []replica) {
 	for k := range replicas {
 		if at := &replicas[k]; !p.tsdbs[at.member].accepts(at) {

@@ -69,9 +69,10 @@ func (p *push) wait(ctx context.Context) error {
 	}
 }
 
-// dueRetries returns the failed ingester requests that must be retried now, and the time at which
-// to call dueRetries again. finished is true if every sample has reached a quorum, or if a quorum
-// has become impossible.
+// dueRetries checks which failed requests to ingesters need a retry. It returns the requests to
+// retry now (due) and the time of the next check (next). The "finished" result is true if waiting
+// longer is pointless: the outcome of every sample is known, the deadline has passed, or no request
+// is running or worth retrying.
 func (p *push) dueRetries(now time.Time) (due []*subrequest, next time.Time, finished bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -173,8 +173,8 @@ func (r *Result) replay(ctx context.Context, o Options, logs *wal.Result) error 
 }
 
 // finish runs the last steps of opening a TSDB. It checks that every block was loaded, and syncs
-// the file system to disk. It then deletes the backup of the WAL, unless the backup was marked as
-// permanent.
+// the file system to disk. It then deletes the backup of the WAL, unless the backup holds a
+// corruption report.
 func (r *Result) finish(o Options, backup string) error {
 	missing, err := BlockDirs(o.Dir)
 	if err != nil {

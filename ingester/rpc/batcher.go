@@ -160,8 +160,8 @@ func (c *batcher) pushWaiting(q queueKey) bool {
 }
 
 // countCombinable returns how many sample batches at the front of the queue can be written to the
-// TSDB in one append. Combined batches must fit into maxBatchBytes. They must also refer to the
-// same opening of the TSDB, because series IDs change when it is reopened.
+// TSDB in one append. The combined size is limited to maxBatchBytes. Batches from before and after
+// a reopening of the TSDB are never combined, because reopening changes the series IDs.
 func countCombinable(sections []*queuedSection) int {
 	size, epoch := 0, uint64(0)
 	for i, s := range sections {

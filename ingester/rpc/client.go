@@ -110,9 +110,9 @@ func (c *Client) Close() error {
 	return nil
 }
 
-// Peer returns a handle for pushing samples to the ingester at address. identity is the instance
-// ID, disk and zone of the expected ingester (see ring.Member.Identity). If a different ingester
-// now has the address, it stores nothing and the push fails with errkind.Unavailable.
+// Peer returns a handle for pushing samples to the ingester at address. The "identity" argument
+// specifies which ingester is expected there (see ring.Member.Identity). If a different ingester
+// now has the address, pushes fail with errkind.Unavailable and store nothing.
 func (c *Client) Peer(address, identity string) *Peer {
 	inOrder := &Peer{client: c, address: address, identity: identity, method: PushInOrderMethod}
 	return &Peer{client: c, address: address, identity: identity, method: PushMethod, inOrder: inOrder}

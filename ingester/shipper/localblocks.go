@@ -124,9 +124,9 @@ func (l *LocalBlocks) Corruption() error { return l.corruption }
 // retention, and has been in the tenant's manifest (its list of blocks in the bucket) for at least
 // an hour. Deletable is a tsdb.BlocksToDeleteFunc.
 //
-// It first records the deletion on disk, so that queries read the time range from the bucket. If
-// that write fails, Deletable returns no blocks, and the next call to Shipper.Ship returns the
-// error.
+// Before returning, it records on disk that queries must read these blocks' time range from the
+// bucket. If that write fails, Deletable returns no blocks, and the next Shipper.Ship call reports
+// the error.
 func (l *LocalBlocks) Deletable(blocks []*tsdb.Block) map[ulid.ULID]struct{} {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -229,8 +229,8 @@ func (r *PushResult) Check(b *Batch) error {
 }
 
 // check reports whether f, an ingester's report of rejected samples, is consistent with the batch b
-// that was sent. Each sample in f must belong to the series that f names, and must not be reported
-// twice. To detect repeats across calls, check adds the samples to the "seen" map.
+// that was sent. Each reported sample must belong to the series f.Series and must be reported only
+// once. The "seen" map collects the reported samples across calls.
 func (f *Rejection) check(b *Batch, stale []int, seen map[int32]struct{}) bool {
 	if f.Series < 0 || f.Series >= len(b.Series) || len(f.Samples) != f.Floats+f.Histograms {
 		return false

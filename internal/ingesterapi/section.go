@@ -115,10 +115,9 @@ func (e *SectionEncoder) Append(dst []byte, b *Batch) []byte {
 	return dst
 }
 
-// float appends the lossless encoding of one float sample to e.buf, starting with the tag byte
-// "entry". If the tag is entryRefFloat, the sample is the first of its series, and refDelta is also
-// written to identify the series. refDelta is the numeric ID of this series minus the ID of the
-// previous series.
+// float appends the lossless encoding of one float sample to e.buf. The "entry" argument is the
+// type byte that starts the encoding. The type entryRefFloat also starts a new series, which is
+// identified by refDelta: its numeric ID minus the ID of the previous series.
 func (e *SectionEncoder) float(entry byte, refDelta int64, f *Float) {
 	// A small non-negative integer is written as a uvarint. Any other value is written without the
 	// low-order zero bytes of its IEEE 754 representation.

@@ -9,9 +9,9 @@ import (
 	"github.com/duramendb/duramen/internal/readcost"
 )
 
-// SampleSet converts a set of series of chunks into a set of series of samples, by calling the
-// Samples function for each series. If the cost argument is not nil, it accumulates the number of
-// samples in the chunks that are read.
+// SampleSet converts a ChunkSeriesSet into a SeriesSet by calling the Samples function for each
+// series. If the "cost" argument is not nil, the number of samples in each chunk that is read is
+// added to it.
 func SampleSet(set storage.ChunkSeriesSet, mint, maxt int64, cost *readcost.Cost) storage.SeriesSet {
 	return &sampleSet{set, mint, maxt, cost}
 }

@@ -51,12 +51,12 @@ type Call struct {
 	cancel      context.CancelFunc
 }
 
-// Open starts a gRPC call to the server at address, and returns once the response header has
-// arrived. It sends the messages as JSON, and the first must be the request. The outgoing gRPC
-// metadata of ctx must identify the tenant. The caller must finish the call with Call.ReadValue.
+// Open starts a gRPC call to the server at address, sends the given messages as JSON, and waits for
+// the response header. The first message must be the request. The outgoing gRPC metadata of ctx
+// must identify the tenant. The caller must finish the call with Call.ReadValue.
 //
-// Transport and protocol errors match Service.Unreachable with errors.Is. Other errors come from
-// the server or from ctx.
+// For a transport or protocol error, errors.Is(err, Service.Unreachable) is true. Other errors come
+// from the server or from ctx.
 func (c *Client) Open(ctx context.Context, address, method string, messages ...any) (*Call, error) {
 	data := make([][]byte, len(messages))
 	for i, m := range messages {

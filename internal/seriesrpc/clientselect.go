@@ -170,10 +170,10 @@ func (s *Set) Err() error { return s.err }
 // Warnings implements storage.ChunkSeriesSet. The warnings arrive after the last series.
 func (s *Set) Warnings() annotations.Annotations { return s.warnings }
 
-// read returns the chunks of the given series, and waits until all of them have arrived from the
-// server. The server streams chunks in label order, and the set buffers the chunks of only one
-// series. If series are read in another order, read makes the server restart the stream at the
-// requested series.
+// read waits for all chunks of the target series to arrive from the server, and returns them.
+// Series should be read in label order, which is the order in which the server streams them.
+// Otherwise, read has to make the server restart the stream at the target, because only one series
+// is buffered.
 func (s *Set) read(target *series) ([]chunks.Meta, error) {
 	var seekedFeed *feed
 	for s.sel.err == nil {

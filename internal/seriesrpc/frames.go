@@ -97,10 +97,9 @@ const (
 	ChunksLater
 )
 
-// command is a control message from the client to the server during a series query. The first
-// command uses the Chunks field to select when the server sends chunk data. If it selects
-// ChunksLater, the client can send further commands to skip to the chunks of one series, identified
-// by the Set and Series fields.
+// command is a control message from the client to the server during a series query. In the first
+// command, the Chunks field selects when the server sends chunk data. In ChunksLater mode, further
+// commands make the server skip to one series, which the Set and Series fields identify.
 type command struct {
 	Chunks ChunkMode `json:"chunks,omitempty"`
 	Set    int       `json:"set,omitempty"`

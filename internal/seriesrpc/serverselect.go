@@ -201,12 +201,12 @@ func (w *seriesWriter) seek(c command) error {
 	return nil
 }
 
-// nextFrame builds the next response message from the series and chunks that can be sent now. If
-// there are none, the message holds only its type byte. The first messages use smaller buffers,
-// because most responses are small.
+// nextFrame builds the next message of a streamed query response from the series and chunks that
+// are ready to be sent. If none are ready, the message consists of a single byte, the message type.
 func (w *seriesWriter) nextFrame() ([]byte, error) {
 	size := w.call.server.FrameBytes
 	capacity := size + size/8
+	// The first messages use smaller buffers, because most responses are small.
 	if w.frames++; w.frames <= 2 {
 		capacity /= 8
 	}

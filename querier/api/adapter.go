@@ -15,9 +15,9 @@ import (
 
 // queryKey is the context key of a request's *engine.Query.
 //
-// The Prometheus handlers are built once, with one query engine and one Queryable. The context is
-// the only per-request value that they pass on. API.admit therefore stores the query in the
-// context, and adapter retrieves it. No other code uses this key.
+// The Prometheus HTTP handlers share one query engine and one Queryable across all requests, so
+// per-request state can reach these only through the context. API.admit stores the query under this
+// key, and the adapter type reads it.
 type queryKey struct{}
 
 // adapter connects Prometheus' HTTP handlers to Duramen's query engine. It implements

@@ -98,9 +98,9 @@ func (a *API) federate(r *http.Request) (body *bytes.Buffer, format expfmt.Forma
 	return body, format, err
 }
 
-// newestSamples returns the newest sample within the range of hints for each series that matches
-// any selector, sorted by labels. It omits series whose newest sample is a stale marker. The labels
-// and histograms are valid until querier is closed.
+// newestSamples returns the newest sample of each series that matches any of the selectors, sorted
+// by labels. The "hints" argument sets the time range. Series whose newest sample is a stale marker
+// are omitted. The returned labels and histograms are valid until the querier is closed.
 func (a *API) newestSamples(
 	ctx context.Context, querier storage.Querier, hints *storage.SelectHints, selectors [][]*labels.Matcher,
 ) ([]promql.Sample, error) {

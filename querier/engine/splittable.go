@@ -58,9 +58,9 @@ func isSplittable(text string, e parser.Expr) bool {
 	return selects && splittable
 }
 
-// hasMergeableAnnotations reports whether the warnings and infos of histogram_quantile can be
-// merged if a range query for e is split by time. That requires e to call histogram_quantile
-// exactly once, outside any subquery or step-invariant expression.
+// hasMergeableAnnotations reports whether a range query for e can be split by time without changing
+// the warnings and infos that histogram_quantile produces. That requires e to call
+// histogram_quantile exactly once, outside any subquery or step-invariant expression.
 func hasMergeableAnnotations(e parser.Expr) bool {
 	const name = "histogram_quantile"
 	calls := strings.Count(e.String(), name)

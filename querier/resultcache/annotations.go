@@ -72,8 +72,9 @@ func (d TimedAnnotation) NeedsFirstStep(s Steps, existing []TimedAnnotation) boo
 }
 
 // stillValid reports whether a cached PromQL annotation (a warning or info message) can be reused
-// when a range query is repeated over the time range s. The "runs" argument lists the parts of s
-// that are being evaluated again. An annotation that overlaps any of these parts cannot be reused.
+// for a range query over s. The "runs" argument lists the time ranges that the query evaluates
+// again instead of reading them from the cache. An annotation that overlaps one of them cannot be
+// reused.
 func (d TimedAnnotation) stillValid(s Steps, runs []Steps) bool {
 	// The annotation must lie within the query range. It must also end before the last countedSteps
 	// steps, because these steps determine the count in its text.

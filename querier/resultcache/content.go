@@ -22,10 +22,10 @@ type Part struct {
 	ID uint64
 }
 
-// Content maps each timestamp to a fingerprint of the tenant's samples at that time. Equal
-// fingerprints mean equal samples, so comparing two Content values shows which time ranges of a
-// cached result are outdated. The slice has one element for each timestamp at which the fingerprint
-// changes, in ascending order.
+// Content holds fingerprints of a tenant's samples over time. Equal fingerprints mean equal
+// samples, so comparing two Content values shows which time ranges of a cached result are outdated.
+// Each element is a timestamp and the fingerprint that applies from then on. The elements are
+// sorted by time.
 type Content []change
 
 // change is one step of a timeline that maps sample timestamps to a fingerprint of the data stored

@@ -15,9 +15,9 @@ var ErrRetry = errors.New("read from ingesters was interrupted")
 // too old to list that block.
 var errOutdatedPlan = errors.New("the query used an outdated list of blocks and must be retried")
 
-// MaxAttempts is the maximum number of attempts for one query. Selecting the blocks and ingesters
-// again counts as a new attempt, and so does executing the query again. Most queries need only one
-// attempt.
+// MaxAttempts is the maximum number of attempts for one query. Most queries need only one. Both
+// kinds of retry count as an attempt: planning the query again with a reloaded list of blocks, and
+// running the whole query again.
 const MaxAttempts = 5
 
 // Attempt describes one execution of a query. The caller creates a new Attempt each time it retries

@@ -184,8 +184,8 @@ func (v *manifestTracker) deletions(m *manifest.Manifest, mint, maxt int64) (*to
 // bucket. If the reload fails, pin can fall back to a cached manifest that is at most
 // maxManifestAge old.
 //
-// The "since" argument is a logical timestamp (see sequence). A manifest that was last loaded
-// before that time is never returned.
+// To require a manifest that was loaded after some event, call nextSequence at that event and pass
+// its result as the "since" argument.
 func (v *manifestTracker) pin(ctx context.Context, tenantID string, since sequence) (*manifest.Manifest, error) {
 	now := v.now()
 	k := v.recordQuery(tenantID, now)

@@ -203,9 +203,9 @@ func (s *Storage) plan(
 	return p, err
 }
 
-// pin returns the tenant's manifest (its list of blocks) for a query to use. It reloads a manifest
-// that was cached before the logical timestamp in the "since" argument. It fails if the tenant has
-// blocks in the bucket but no manifest. The "cut" argument is used only in error messages.
+// pin returns the tenant's manifest (its list of blocks) for a query to use. It fails if the tenant
+// has blocks in the bucket but no manifest. The "since" argument limits how old a cached manifest
+// may be (see manifestTracker.pin). The "cut" timestamp is used only in error messages.
 func (s *Storage) pin(ctx context.Context, tenantID string, cut int64, since sequence) (*manifest.Manifest, error) {
 	defer readcost.Of(ctx).Wait(readcost.BlocksReady)()
 	ctx, cancel := beforeDeadline(ctx)

@@ -251,8 +251,9 @@ const (
 )
 
 // readBoth queries the ingesters and the blocks in object storage concurrently, by calling the
-// "read" callback for each. It returns the ingesters' result first and the blocks' result second.
-// If reading the blocks panics, the second result is failed(err), where err describes the panic.
+// "read" callback for each. It returns the ingesters' result (recent) and the blocks' result
+// (store). If reading the blocks panics, the "failed" callback converts the panic's error into the
+// store result.
 func readBoth[A any](
 	ctx context.Context, t tiers, read func(tier, storage.ChunkQuerier) A, failed func(error) A,
 ) (recent, store A) {

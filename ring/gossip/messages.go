@@ -48,9 +48,9 @@ func (r *receivedEntry) UnmarshalJSON(data []byte) error {
 	return nil
 }
 
-// clusterTag returns the hash of the cluster ID. Every gossip message starts with this hash, so
-// that members can drop messages from other clusters. A member that has no cluster ID yet uses 0,
-// which only other such members accept.
+// clusterTag returns the hash of the ID that all members of this cluster share, or 0 if this member
+// does not know the ID yet. Every gossip message starts with this value. Members drop messages with
+// a different value, which keeps clusters separate.
 func (n *Node) clusterTag() uint64 {
 	if id := n.Cluster(); id != "" {
 		return xxhash.Sum64String(id)

@@ -296,10 +296,9 @@ func (n *Node) noteReplaced(old, e *ring.Entry) {
 	}
 }
 
-// sendReplaced informs ingesters that restarted with a new disk that they have lost samples. Each
-// of them receives the ring entry that it had before the restart, which identifies its old disk.
-// This node may hold the last copy of that entry, so sendReplaced uses TCP. A failed delivery is
-// retried by the next call.
+// sendReplaced notifies ingesters that restarted with a new disk that they have lost samples. It
+// sends each of them its ring entry from before the restart, which identifies the old disk. Failed
+// deliveries are retried by the next call.
 func (n *Node) sendReplaced() {
 	n.mtx.Lock()
 	waiting := n.replaced
@@ -309,6 +308,7 @@ func (n *Node) sendReplaced() {
 		sent := false
 		for _, node := range n.nodes.all() {
 			if instanceOf(node.Name) == id {
+				// Use TCP, because this node may hold the last copy of the entry.
 				sent = n.list.Load().SendReliable(&node,
 					n.encode(message{Entries: []receivedEntry{{Entry: e}}})) == nil || sent
 			}

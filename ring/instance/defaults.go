@@ -13,9 +13,9 @@ const defaultGRPCPort = "9095"
 
 // ID returns the configured instance ID of this process, or the host name if none is configured.
 //
-// To distinguish processes on one host, the host name gets a suffix unless the gRPC port is the
-// default. The suffix is the port number. For port 0 (a random port), it is the last 8 characters
-// of storageID, the unique ID of the data directory.
+// With a non-default gRPC port, the port number is appended to the host name, to distinguish
+// processes on one host. With port 0 (a random port), the last 8 characters of storageID, the
+// unique ID of the data directory, are appended instead.
 func ID(configured, hostname, grpcListenAddress, storageID string) (string, error) {
 	if configured != "" {
 		return configured, nil

@@ -29,8 +29,8 @@ type Cluster struct {
 }
 
 // New returns the ruler's view of the cluster. In a single-node deployment, the "node" argument is
-// nil. storageID is the ULID of the data directory, and its timestamp serves as the creation time
-// of a single-node deployment.
+// nil, and CreatedAt returns the timestamp in storageID, the ULID that identifies the data
+// directory.
 func New(node *gossip.Node, members *memberrpc.Node, storageID string) *Cluster {
 	return &Cluster{node: node, members: members, storageID: storageID}
 }

@@ -189,9 +189,10 @@ func (s *Store) write(ctx context.Context, old *Set, groups []Group) (*Set, erro
 	return next, nil
 }
 
-// isFollowed reports whether the tenant's rules that this process has just written (the "set"
-// argument) survived concurrent updates. Each update is stored as a numbered version, and it
-// survived if the next version is based on it. If not, isFollowed deletes the lost version.
+// isFollowed reports whether a rule update that this process has just written (the "set" argument)
+// took effect, given that newer updates already exist. Each update is stored as a numbered version.
+// It took effect if the next version was built on it. Otherwise, isFollowed deletes the update from
+// the bucket.
 func (s *Store) isFollowed(ctx context.Context, set *Set) (bool, error) {
 	// An update can be lost if this process pauses for a long time before it writes version N.
 	// Meanwhile, another process may write its own version N, write newer versions, and delete

@@ -173,10 +173,10 @@ func (s *scan) makePlan(ctx context.Context, in *planInput) (*plan, error) {
 	return p, nil
 }
 
-// confirmGone verifies that the blocks in c.Forget no longer exist in the bucket, before the
-// tenant's manifest stops tracking them as removed blocks. If a block's meta.json still exists,
-// confirmGone takes the block out of c.Forget. Otherwise it deletes the block's leftover marker
-// files under <tenant>/markers/.
+// confirmGone checks that the blocks in c.Forget no longer exist in the bucket. These are deleted
+// blocks that the tenant's manifest (its list of blocks) is about to stop tracking. A block that
+// still has a meta.json is taken out of c.Forget. For the other blocks, confirmGone deletes the
+// leftover files under <tenant>/markers/.
 func (s *scan) confirmGone(ctx context.Context, c *manifest.Change) error {
 	var forget []ulid.ULID
 	for _, id := range c.Forget {

@@ -132,8 +132,8 @@ func printChanges(w io.Writer, changes []change) error {
 }
 
 // printUnique prints one side of a diff between two versions of a rule group. It prints the rules
-// that only g has, and the settings of g if they differ. Each line starts with the string mark,
-// such as "+" or "-".
+// that only g has, and the settings of g if they differ. The "mark" argument, such as "+" or "-",
+// is the prefix of each line.
 func printUnique(w io.Writer, mark string, g, other *rulestore.Group) {
 	const item = "\n    - "
 	otherParts := strings.Split(strings.TrimSpace(groupYAML(other)), item)
