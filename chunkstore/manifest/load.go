@@ -188,7 +188,7 @@ func (o *Owner) readOnce(ctx context.Context, tenantID string, version uint64) (
 	m, err := Decode(data)
 	if err == nil && (m.Tenant != tenantID || m.Version != version) {
 		err = errkind.New(errkind.Corrupt,
-			"corrupt block list: the manifest object contains version %d of tenant %s, but its path has a different version or tenant", m.Version, m.Tenant)
+			"manifest object contains version %d of tenant %s, but its path in the bucket has a different version or tenant", m.Version, m.Tenant)
 	}
 	if err != nil {
 		// Rule out a truncated download before reporting the object as corrupt.

@@ -132,7 +132,7 @@ func (c *regexCost) err() error {
 				"at most %d are accepted", c.operators, maxRegexOperators)
 	case c.growth > maxRegexGrowth:
 		return errkind.New(errkind.Invalid,
-			"regular expressions are too large: expanding repetitions such as x{100} adds %d compiled instructions; at most %d are accepted, so use smaller repeat counts", c.growth, maxRegexGrowth)
+			"regular expressions are too large: repetitions such as x{100} expand to %d extra compiled instructions; at most %d are accepted, so use smaller repeat counts", c.growth, maxRegexGrowth)
 	}
 	return nil
 }

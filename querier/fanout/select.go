@@ -122,7 +122,7 @@ func (s *session) check(held ingesterapi.Coverage) error {
 		return nil
 	}
 	return errkind.New(errkind.Unavailable,
-		"the ingester deleted its local copy of uploaded data before %s while the query was running; a retry must read that data from the bucket (block list version %d or later)",
+		"while the query was running, the ingester deleted its local copy of uploaded data older than %s; a retry must read that data from the bucket (block list version %d or later)",
 		formatTime(held.Floor), held.DeletedVersion)
 }
 
