@@ -13,10 +13,10 @@ import (
 	"github.com/duramendb/duramen/internal/fsutil"
 )
 
-// expirySteps sets how often the compactor saves the time for which each block has been past
-// retention: expirySteps times per grace period. A block is deleted once that time reaches the
-// grace period. A restart loses only the unsaved time, so it delays the deletion by at most one
-// step.
+// expirySteps is how many times per grace period the compactor saves the expiry timers of blocks. A
+// block's timer starts when the block exceeds the retention period, and the block is deleted when
+// the timer reaches the grace period. A restart sets the timers back to the last save, which only
+// delays the deletion.
 const expirySteps = 12
 
 // expire enforces the tenant's retention period in two steps. First it marks a block as expired if

@@ -56,15 +56,14 @@ func (r *request) reserve(n int64) error {
 }
 
 // Grant reserves at least n more bytes of memory for decoding the request, and returns the reserved
-// amount. The bytes count against the memory limit for in-flight requests. Grant implements
-// remotewrite.Memory.
-//
-// Grant returns an error if decoding needs too much memory. This protects against a malicious body
-// that expands into a huge number of series, each encoded in only two bytes.
+// amount. The bytes count against the memory limit for in-flight requests. Grant returns an error
+// if decoding needs too much memory. It implements remotewrite.Memory.
 func (r *request) Grant(n int) (int, error) {
 	const step = 256 << 10
 	n = max(n, step)
 	r.grants += n
+	// The limit protects against a malicious body that expands into a huge number of series, each
+	// encoded in only two bytes.
 	if limit := 4*r.maxBytes + step; r.grants > limit {
 		return 0, errkind.New(errkind.TooLarge,
 			"request too large: decoding needs %d bytes of memory, which is more than 4 times max_request_bytes (max_request_bytes is %d)",

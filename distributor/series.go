@@ -29,9 +29,9 @@ func (r *request) parseLabels(s remotewrite.Span) (ls []labels.Label, err error)
 	return ls, err
 }
 
-// buildLabels parses and validates the labels of series i, and returns them as a label set. If the
-// labels are invalid, it returns a violation, and only this series is rejected. An error means that
-// the whole request is malformed or needs too much memory.
+// buildLabels parses and validates the labels of series i of the request, and returns them as lset.
+// If the labels are invalid, p describes the problem, and only this series is rejected. A non-nil
+// err means that the whole request is malformed or needs too much memory.
 func (r *request) buildLabels(i int, limits labelLimits) (lset labels.Labels, p *violation, err error) {
 	ls, err := r.parseLabels(r.Labels[i])
 	if err == nil {

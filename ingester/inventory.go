@@ -305,9 +305,9 @@ func (inst *tsdbInstance) addLogs(r, previous *inventoryRecord) (err error) {
 	return nil
 }
 
-// logEnds returns the end positions of the tenant's WAL and out-of-order WAL, by directory name. If
-// a log now ends before its previously recorded position, logEnds keeps the recorded position. The
-// ingester can then detect the removed or truncated log when it next opens the TSDB.
+// logEnds returns the end positions of the tenant's WAL and out-of-order WAL, keyed by directory
+// name. A position never moves back from its previous value in the "recorded" argument. The
+// ingester can thus detect a removed or truncated log when it next opens the TSDB.
 func (inst *tsdbInstance) logEnds(recorded map[string]logPosition) (map[string]logPosition, error) {
 	ends := map[string]logPosition{}
 	maps.Copy(ends, recorded)

@@ -65,8 +65,8 @@ func (inst *tsdbInstance) oldestUnshipped() int64 {
 }
 
 // oldestInMemory returns a lower bound for the timestamps of the samples that exist only in the
-// TSDB head and not yet in a block. If there are no such samples, it returns the constant
-// everythingShipped.
+// TSDB head and not yet in a block. If there are no such samples, it returns everythingShipped
+// (math.MaxInt64).
 func (inst *tsdbInstance) oldestInMemory() int64 {
 	head, oldest := inst.db.Head(), int64(everythingShipped)
 	// A head compaction clears oooPending before its block exists, and sets it again if it fails.

@@ -135,15 +135,14 @@ func validateID(id string) error {
 	return nil
 }
 
-// counter returns the sequence number of a ring entry. Among the entries that an instance publishes
-// between two restarts, a higher number is newer. If e is a tombstone (it marks the instance as
-// removed) and has no number, counter returns the maximum value, so that the removal takes
-// precedence.
+// counter returns the sequence number that orders the ring entries of an instance between two
+// restarts. A higher number is newer.
 func (e *Entry) counter() uint64 {
 	switch {
 	case e.Forgotten == nil:
 		return e.Member.Counter
 	case e.Forgotten.Counter == 0:
+		// A tombstone without a number takes precedence over the other entries of the same run.
 		return math.MaxUint64
 	default:
 		return e.Forgotten.Counter

@@ -40,9 +40,9 @@ func (r *Ring) Forget(id string, now time.Time) (t Tombstone, reasons []string) 
 	return t, r.forgetBlockers(&m, now)
 }
 
-// shippingMargin returns how far a sample's timestamp can differ from the time at which an ingester
-// accepts it. Samples can be out of order or in the future. To be sure that all samples accepted
-// before time t are in the bucket, uploads must therefore have reached t plus this margin.
+// shippingMargin returns how far a sample's timestamp can differ from its arrival time, because
+// ingesters accept out-of-order and future samples. Callers add this margin when they check whether
+// all samples that arrived before a given time have been uploaded to the bucket.
 func (r *Ring) shippingMargin() time.Duration {
 	return max(r.cfg.OutOfOrderTimeWindow, tenant.MaxFutureTolerance)
 }

@@ -103,9 +103,9 @@ type Member struct {
 	Reachable bool `json:"-"`
 }
 
-// heartbeatLag returns a safety margin, in milliseconds, for estimating when m stopped running. In
-// a large cluster gossip can lose m's last heartbeats, so three heartbeat intervals are added to
-// the heartbeat timeout. In a small cluster, m.Interval is not set and the margin is 0.
+// heartbeatLag returns how far the last known heartbeat of m may lag behind the last one that m
+// sent, in milliseconds. In a large cluster gossip can lose heartbeats, so the result is three
+// heartbeat intervals. In a small cluster, m.Interval is not set and the result is 0.
 func (m *Member) heartbeatLag() int64 { return 3 * m.Interval }
 
 // Has reports whether the member runs the given role.

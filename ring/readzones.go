@@ -7,9 +7,9 @@ import (
 	"time"
 )
 
-// floorRetention is how long the ring remembers that an ingester has left, so that queries read
-// that ingester's samples from the bucket (see Member.Floor). After this period, the samples are
-// older than any that ingesters keep, so queries read them from the bucket anyway.
+// floorRetention is how long after an ingester has left the ring queries must take care to read its
+// samples from the bucket (see Member.Floor). Ingesters do not keep samples this long, so older
+// samples are read from the bucket anyway.
 const floorRetention = 13 * time.Hour
 
 // Zone lists the ingesters that a query must read in one availability zone. It also describes the

@@ -7,13 +7,12 @@ import (
 )
 
 // These constants set how long a ring entry is kept after its last update.
-//
-// Once the record that an ingester has left expires, a process that was cut off from the network
-// for that whole time can gossip the ingester's old entry again. The ingester then appears
-// unreachable until an operator removes it from the ring.
 const (
-	// leftRetention is how long tombstones and the entries of LEFT ingesters are kept. They are few
-	// and small.
+	// leftRetention is how long the ring remembers that a member was removed or that an ingester
+	// has LEFT. These entries are few and small.
+	//
+	// A process that is cut off from the network for longer can gossip the ingester's old entry
+	// again. The ingester then appears unreachable until an operator removes it from the ring.
 	leftRetention = 7 * 24 * time.Hour
 	// statelessRetention is how long the entry of a non-ingester is kept after its last heartbeat.
 	// It is also the maximum tolerated clock skew of such a member.

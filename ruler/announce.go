@@ -71,10 +71,10 @@ func (a *announcedProgress) takeoverStart(peersUpTo time.Time) time.Time {
 	return earlier(a.upTo, peersUpTo)
 }
 
-// hold ensures that no evaluations are skipped when a rule group moves to another ruler. Each ruler
-// publishes the time up to which it has evaluated its rules, and the group's new ruler resumes from
-// that time. hold therefore caps the published time for a few minutes (holdTime). The cap, upTo, is
-// the time up to which the moved group was evaluated.
+// hold prevents skipped evaluations when a rule group moves to another ruler. The new ruler resumes
+// from the evaluation time that this ruler publishes. For a few minutes (holdTime), hold therefore
+// keeps the published time from advancing past upTo, the time up to which the moved group was
+// evaluated.
 func (a *announcedProgress) hold(upTo, now time.Time) {
 	a.moved = append(a.moved, progressHold{upTo, now.Add(holdTime)})
 }

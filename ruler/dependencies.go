@@ -84,11 +84,10 @@ func (p producer) mayMatch(name string, selector []*labels.Matcher) bool {
 	return true
 }
 
-// inputRules returns the positions, within the rule group, of the rules that the expression expr
-// depends on. An expression depends on a rule if it reads that rule's output. p must contain the
-// rules of a single group.
+// inputRules returns the positions, within a rule group, of the rules whose output expr reads. The
+// receiver must contain the rules of that group only.
 //
-// If there are more than maxInputs such rules, inputRules returns nil and true. The caller must
+// If there are more than maxInputs such rules, "indexes" is nil and "all" is true. The caller must
 // then assume that expr depends on every rule.
 func (p producers) inputRules(expr parser.Expr) (indexes []int32, all bool) {
 	for rule := range p.readBy(expr) {

@@ -399,9 +399,9 @@ func parseTree(data []byte) (t map[string]any, err error) {
 	return t, err
 }
 
-// subtract returns the difference of two JSON objects: the fields of the first, at any depth, that
-// the second does not have. Field names are compared case-insensitively, as encoding/json does.
-// subtract does not descend into arrays.
+// subtract returns the fields of the JSON object "all" that are missing from the JSON object
+// "known". It descends into nested objects, but not into arrays. Field names are compared
+// case-insensitively, as encoding/json does.
 func subtract(all, known map[string]any) map[string]any {
 	rest := map[string]any{}
 	for name, v := range all {

@@ -157,12 +157,12 @@ func CheckDirectory(d *seriesindex.Directory, s SeriesIndex, b manifest.Block, s
 }
 
 // BuildSeriesIndex builds a block's series index, an additional file that queries use to find
-// series. It memory-maps the block's TSDB index at the path indexFile, and writes the result to
-// out, which must be an empty file.
+// series. It memory-maps the block's TSDB index at the path indexFile. It writes the result to the
+// file "out", which must be empty.
 //
-// Only the ULID, time range and counts in b are used. If the TSDB index is corrupt or does not
-// match these counts, an errkind.Corrupt error is returned. Other errors come from the disk or from
-// ctx.
+// Of b, only the ULID, the time range and the series, chunk and sample counts are used. If the TSDB
+// index is corrupt or does not match these counts, the error is errkind.Corrupt. Other errors come
+// from the disk or from ctx.
 func BuildSeriesIndex(
 	ctx context.Context, out *os.File, indexFile string, b manifest.Block, segments Segments,
 ) (SeriesIndex, error) {

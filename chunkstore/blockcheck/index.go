@@ -119,9 +119,9 @@ func (c *checker) checkTOC(f *blockreader.File) (t blockreader.TOC, ok bool, err
 	return t, true, nil
 }
 
-// reportCorruption separates corrupt data from read failures. If err describes corrupt data, it is
-// reported as a fault in the block and the result is nil, so that the check continues. Any other
-// error is returned.
+// reportCorruption handles an error from reading a block. If err indicates corrupt data, it reports
+// the corruption and returns nil, so that the rest of the block is still checked. It returns any
+// other error unchanged.
 func (c *checker) reportCorruption(f *blockreader.File, off int64, part string, err error) error {
 	var d blockreader.CorruptionError
 	if !errors.As(err, &d) {

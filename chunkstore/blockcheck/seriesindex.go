@@ -16,12 +16,12 @@ import (
 	"github.com/duramendb/duramen/chunkstore/seriesindex"
 )
 
-// CompareSeriesIndex checks that a block's series index file (duramen.idx) has the sizes that are
-// recorded in the tenant's list of blocks. sum holds the actual sizes, and entry the recorded ones.
-// It returns one fault per difference.
+// CompareSeriesIndex compares the actual sizes of a block's series index file (duramen.idx) with
+// the sizes recorded in the tenant's list of blocks. The "sum" argument holds the actual sizes, and
+// "entry" holds the recorded ones. The result has one Fault per difference.
 //
-// It returns nil if no sizes are recorded. It also returns nil if the file is missing, because
-// queries rebuild the file on demand.
+// The result is nil if no sizes are recorded. A missing file is not a fault either, because queries
+// rebuild the file on demand.
 func CompareSeriesIndex(sum *Summary, entry manifest.Block) (faults []Fault) {
 	size, ok := sum.Files[block.SeriesIndexName]
 	if !ok || entry.SeriesIndexBytes == 0 {

@@ -10,10 +10,9 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// maxErasedGap is the largest gap between two erased time ranges that are recorded as one range. A
-// series deletion request records the time range that it has erased from each block, and merging
-// these ranges keeps the record short. The gap cannot be zero, because consecutive blocks are a
-// scrape interval apart.
+// maxErasedGap keeps the record of a series deletion request short. The request lists the time
+// ranges that it has erased from blocks, and ranges that are at most this far apart are merged.
+// Some tolerance is needed, because consecutive blocks are a scrape interval apart.
 const maxErasedGap = 5 * time.Minute
 
 // Interval is a range of timestamps in milliseconds since the Unix epoch. Both ends are inclusive.

@@ -362,10 +362,9 @@ func (e *changeEdit) checkDeletion(d *Deletion, output *Block, inputs []Block) e
 	return nil
 }
 
-// deletedThrough determines which series deletion requests need not be applied when a query reads a
-// new block. Requests have ascending IDs, and queries can ignore all requests up to and including
-// the returned ID. The "output" argument is the new block, and "inputs" are the blocks that it was
-// compacted from.
+// deletedThrough returns the ID of the last series deletion request that queries can ignore when
+// they read a new block. They can also ignore all requests with lower IDs. The "output" argument is
+// the new block, and "inputs" are the blocks that it was compacted from.
 func (m *Manifest) deletedThrough(output *Block, inputs []Block) uint64 {
 	through := output.DeletedThrough
 	if !output.FromCompactor() || m.NextDeletion == 0 {

@@ -47,9 +47,9 @@ type BucketSource struct {
 	corruptIndexes sync.Map
 }
 
-// parallelDirectories limits how many series index directories (tables of contents) are read
-// concurrently across all queries. It equals the default number of blocks that one query reads
-// concurrently.
+// parallelDirectories limits how many blocks can have the directory of their index file
+// (duramen.idx) read concurrently, across all queries. The directory is the section that describes
+// the file's contents.
 const parallelDirectories = defaultParallelBlocks
 
 // blockKey identifies a block of a tenant.
@@ -197,8 +197,8 @@ func (l *BucketSource) directory(ctx context.Context, tenant string, b manifest.
 }
 
 // markCorrupt records that a block's series index file (duramen.idx) is corrupt and must be
-// rebuilt. d is the table of contents that the caller read from that file. If the cache holds a
-// different one, the file has already been replaced and markCorrupt does nothing.
+// rebuilt. The argument d identifies the version of the file that the caller read. markCorrupt does
+// nothing if that version is known to have been replaced.
 func (l *BucketSource) markCorrupt(key blockKey, d *directory) {
 	if known, ok := l.directories.Peek(key); ok && known.version != d.version {
 		return

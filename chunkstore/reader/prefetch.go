@@ -234,9 +234,8 @@ func (w *prefetcher) drop() {
 	w.early, w.current, w.next = nil, nil, nil
 }
 
-// chunks returns the locations of one series' chunks. The series of a block that match a query are
-// numbered consecutively, and ordinal is that number. The series must be one of those that win
-// prefetches.
+// chunks returns the locations of one series' chunks. The ordinal argument is the position of the
+// series among the block's matching series, and must be in [win.from, win.to).
 func (win *window) chunks(ordinal int) []seriesindex.Chunk {
 	i := ordinal - win.from
 	return win.refs[win.starts[i]:win.starts[i+1]]
@@ -345,9 +344,9 @@ func (b *blockSelection) spanBytes() int64 {
 	return total
 }
 
-// cursor gives a query access to its matching series in one block. The block's index stores series
-// in batches, called pages. The query normally keeps the matching pages in memory. If there was not
-// enough memory for a page, the cursor reads that page again.
+// cursor gives access to the series of one block that match a query. The series come from the
+// block's index in batches, called pages. The cursor uses the pages that the query has kept in
+// memory, and rereads any page that did not fit.
 type cursor struct {
 	b *blockSelection
 	// loaded holds the decoded pages for b.picked[from:from+len(loaded)].

@@ -105,12 +105,12 @@ func DirectorySize(tail []byte) (int64, error) {
 	return int64(f.directory), err
 }
 
-// footer is the decoded footer of a series index file. It locates the file's table of contents. Its
-// fields are:
-//   - packed: the compressed size of the table's main part
+// footer is the decoded footer of a series index file (duramen.idx). It locates the directory, the
+// section that describes the file's contents. Its fields are:
+//   - packed: the compressed size of the directory's main part
 //   - raw: the uncompressed size of that part
 //   - sum: the checksum of that part
-//   - directory: the total size of the table.
+//   - directory: the size of the whole directory.
 type footer struct{ packed, raw, sum, directory uint32 }
 
 func parseFooter(tail []byte) (footer, error) {

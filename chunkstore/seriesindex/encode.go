@@ -116,9 +116,9 @@ func appendString(b []byte, s string) []byte {
 	return append(binary.AppendUvarint(b, uint64(len(s))), s...)
 }
 
-// scanner decodes the binary encoding of a series index. After an error, all reads return zero
-// values, so callers can check for an error once at the end. Callers must use the count method to
-// read any length for which they allocate memory.
+// scanner decodes the binary encoding of a block's series index file (duramen.idx). After an error,
+// all reads return zero values, so callers can check for an error once at the end. A length that
+// determines an allocation must be read with scanner.count, which rejects impossibly large values.
 type scanner struct {
 	b   []byte
 	err error

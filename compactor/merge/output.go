@@ -324,9 +324,9 @@ func (j *run) verify(meta []byte, expected blockTotals) error {
 	return cmp.Or[error](j.inspect(j.inputs...), &OutputMismatch{Reasons: reasons})
 }
 
-// check verifies a compaction's output block by reading all of it back from the bucket. It returns
-// descriptions of any corruption, and of any difference from the expected series, chunk and sample
-// totals.
+// check verifies a compaction's output block by reading all of it back from the bucket. The
+// "reasons" result describes any corruption, and any difference from the expected numbers of
+// series, chunks and samples. A non-nil err means that the check could not be completed.
 func (j *run) check(meta []byte, expected blockTotals) (reasons []string, err error) {
 	id := j.job.ULID
 	src := source{blockcheck.InBucket(j.bkt, j.tenant, id), j.retrier, func(int64) {}, meta}

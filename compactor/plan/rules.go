@@ -153,8 +153,8 @@ func (p *planner) settledAt(blocks []*manifest.Block, after, quiet int64) int64 
 }
 
 // overlapWork plans a compaction that merges late-arriving blocks with each other, because
-// overlapping blocks slow down queries. It returns nil unless more than lateOverlaps blocks
-// overlap.
+// overlapping blocks slow down queries. It returns nil if the number of overlapping blocks is at
+// most lateOverlaps.
 //
 // The optional "base" argument is the block that an earlier compaction produced for this time
 // range. It counts as an overlapping block, but is not rewritten.

@@ -64,10 +64,10 @@ func (t *seriesCache) setFailedIn(s *subrequest, placementEpoch uint32) {
 	}
 }
 
-// updateRefs updates the cached series references (numeric IDs that replace the labels) from an
-// ingester's response to the write s. It stores newly returned references and clears references
-// that the ingester did not recognize. It also records whether the ingester has reopened its TSDB,
-// which invalidates older references.
+// updateRefs updates the cache of series references from an ingester's response to a write. A
+// reference is a numeric ID that is sent in place of a series' labels. updateRefs stores new
+// references and clears any that the ingester did not recognize. If the ingester has reopened its
+// TSDB, all of its older references become invalid.
 func (t *seriesCache) updateRefs(s *subrequest, res *ingesterapi.PushResult) {
 	unchanged := !s.needsRefs && len(res.Stale) == 0 && res.TSDBEpoch == s.tsdbEpoch.epoch
 	if res.TSDBEpoch == 0 || unchanged {

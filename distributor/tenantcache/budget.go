@@ -38,10 +38,11 @@ func (b *Budget) Used() int64 { return b.used.Load() }
 // Full reports whether caches must stop growing.
 func (b *Budget) Full() bool { return b.used.Load() >= b.limit }
 
-// Reclaim evicts series that have been unused for EvictMinutes from all caches that share this
-// memory budget. Eviction scans every cached series, so it runs only if the budget is exhausted,
-// and at most once per minute. Reclaim reports whether it ran. The caller must not hold the lock of
-// any cache.
+// Reclaim frees memory by evicting idle series (see EvictMinutes) from all caches that share this
+// memory budget. The caller must not hold the lock of any cache.
+//
+// Eviction scans every cached series, so it runs only if the budget is exhausted, and at most once
+// per minute. Reclaim reports whether the eviction ran.
 func (b *Budget) Reclaim(minute uint32) bool {
 	if !b.Full() || !firstInMinute(&b.reclaimed, minute) {
 		return false

@@ -277,9 +277,10 @@ func newRecordReader(f io.ReaderAt, pos, size int64) *wlog.Reader {
 		bufio.NewReaderSize(io.NewSectionReader(f, pos, size-pos), 4*logPageSize), bytes.NewReader(padding)))
 }
 
-// skipFragment reads the header of the WAL record fragment at offset pos. The result "end" is the
-// offset after the fragment, and "padding" is true if the fragment only fills the rest of a WAL
-// page. For padding or an invalid length, "end" is the start of the next page.
+// skipFragment reads the header of the WAL record fragment at offset pos, and returns:
+//   - end: the offset after the fragment. For padding or an invalid length, this is the start of
+//     the next WAL page.
+//   - padding: whether the fragment is only filler for the rest of the page.
 func skipFragment(f io.ReaderAt, pos int64) (end int64, padding bool, err error) {
 	var header [logHeaderSize]byte
 	if _, err := f.ReadAt(header[:], pos); err != nil && !errors.Is(err, io.EOF) {

@@ -402,20 +402,19 @@ func (s *Semaphore) exhaustedClass(t *tenant, class int, weight int64) int {
 	return -1
 }
 
-// bound returns the limit on the semaphore's total usage that applies when admitting a request of
-// tenant t. The limit is normally the capacity minus Config.Reserve. It is the full capacity if t
-// uses little or none of it, so that busy tenants cannot starve t.
-//
-// The "class" argument selects the limit for all requests or the limit for slow requests. The
-// result is 0 if t already holds capacity and the request's weight would take t above
-// Config.TenantCapacity.
+// bound returns how high the semaphore's total usage may rise when it admits a request of tenant t.
+// The result depends on how much t already holds, so that busy tenants cannot starve other tenants.
+// The "class" argument selects the limit for all requests or the limit for slow requests.
 func (s *Semaphore) bound(t *tenant, class int, weight int64) int64 {
 	switch held := t.held[class]; {
 	case held == 0:
+		// A tenant that holds nothing may always use the full capacity.
 		return s.capacity[class]
 	case s.cfg.TenantCapacity > 0 && held+weight > s.cfg.TenantCapacity:
+		// The request would take the tenant above its own limit.
 		return 0
 	case held+weight <= s.reserve[class]:
+		// A tenant that holds little may also use the reserve.
 		return s.capacity[class]
 	}
 	return s.capacity[class] - s.reserve[class]

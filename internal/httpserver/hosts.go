@@ -12,14 +12,15 @@ import (
 )
 
 // RejectDNSRebinding returns a handler that protects a loopback listener against DNS rebinding. In
-// that attack, a web page points its own host name at 127.0.0.1, so the browser treats this server
-// as the page's origin and lets the page read every response.
+// that attack, a web page points its own host name at 127.0.0.1, so that the browser lets the page
+// read this server's responses.
 //
-// The handler responds with status 403 if the Host header has a public name and the port of this
-// listener, unless allowed matches that origin. A local reverse proxy that forwards the Host header
-// is not affected, because its clients use a different port.
+// The handler responds with status 403 if the Host header names a public host and this listener's
+// port. Origins that match the "allowed" regexp are exempt.
 func (s *Server) RejectDNSRebinding(allowed *regexp.Regexp, next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		// A local reverse proxy that forwards the Host header is not affected by the check below,
+		// because its clients use a different port.
 		host, port, err := net.SplitHostPort(r.Host)
 		if err != nil {
 			host, port = r.Host, "80"

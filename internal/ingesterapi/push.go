@@ -194,10 +194,10 @@ func (r *PushResult) Reset() {
 var ErrUnaccounted = errors.New("sample counts in the ingester's response do not match the write request")
 
 // Check verifies that an ingester's response r accounts for every sample of batch b exactly once,
-// and returns ErrUnaccounted otherwise. Each sample must be reported as stored, as rejected, or as
-// part of a series whose numeric ID the ingester did not recognize. Check sorts r.Stale, the list
-// of such series.
+// and returns ErrUnaccounted otherwise. As a side effect, it sorts r.Stale.
 func (r *PushResult) Check(b *Batch) error {
+	// Each sample must be reported as stored, as rejected, or as part of a series in r.Stale, whose
+	// reference the ingester did not recognize.
 	floats, histograms := r.Floats, r.Histograms
 	slices.Sort(r.Stale)
 	for n, i := range r.Stale {

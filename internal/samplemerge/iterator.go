@@ -440,10 +440,9 @@ func (it *iterator) AtST() int64 {
 // with the remaining sources.
 func (it *iterator) Err() error { return it.err }
 
-// electStartTimestamp chooses the start timestamp of a sample that several inputs, such as
-// replicas, have supplied. The sample's value has already been chosen, and only inputs that
-// supplied that value are considered. Their most common start timestamp wins, or the latest in a
-// tie.
+// electStartTimestamp chooses the start timestamp of a sample that several replicas or other inputs
+// have supplied. The most common start timestamp wins, or the latest in a tie. Only the inputs that
+// supplied the value already chosen for the sample get a vote.
 func electStartTimestamp(group []*source, won uint64) (best int64) {
 	bestVotes := 0
 	for _, src := range group {

@@ -74,12 +74,13 @@ func (s *Select) Close() {
 	}
 }
 
-// Open starts a gRPC call that streams series from a server into some of the series sets of s. The
-// "sets" argument lists their indexes. Open may be called concurrently for different sets.
+// Open starts a gRPC stream that fills one or more of the series sets of s from a server. The
+// "sets" argument lists the indexes of these sets. Open may be called concurrently for different
+// sets.
 //
-// If the stream fails after Open has returned, the goroutine that reads the series invokes
-// onFailure. The callback must either call Open again to replace the stream, or return an error. If
-// it returns an error, or if onFailure is nil, all series sets of s fail.
+// If the stream fails later, onFailure is called in the goroutine that reads the series. It must
+// either replace the stream by calling Open again, or return an error. An error, or a nil
+// onFailure, fails all series sets of s.
 func (s *Select) Open(
 	ctx context.Context, c *Client, address, method string, request any, sets []int, onFailure func(error) error,
 ) (Opened, error) {

@@ -238,10 +238,10 @@ func (c *cost) check(maxSteps int64) error {
 	return nil
 }
 
-// checkMemory rejects a query that would need more than "limit" bytes even if it selected no
-// series, for example because it has too many steps. In that case it returns a memoryLimitError. A
-// limit of 0 means no limit. checkMemory also rejects overly expensive regular expressions in
-// label_replace.
+// checkMemory rejects a query that is too expensive even before it selects any series. It returns a
+// memoryLimitError if the query needs more bytes than the given limit, for example because it has
+// too many steps. A limit of 0 means no limit. It also rejects overly expensive regular expressions
+// in label_replace.
 func (c *cost) checkMemory(limit int64) error {
 	g := newGrowth(c)
 	if err := g.checkMatching(); err != nil {

@@ -111,8 +111,9 @@ func (w *mixedWindow) newest() (f promql.FPoint, h promql.HPoint) {
 }
 
 // applyMixed evaluates a selector or range function at every query step, for a series that may
-// contain native histograms. It stores the float results in the row argument. It returns the number
-// of steps that have a result, and the histogram results indexed by step (nil if there are none).
+// contain native histograms. It stores the float result of step i in row[i], and returns:
+//   - values: the number of steps that have a float or histogram result.
+//   - histograms: the histogram results by step, or nil if there are none.
 func (e *evaluator) applyMixed(
 	row []float64, runs []samplemerge.Run, lset labels.Labels, annos *annotations.Annotations,
 ) (values int, histograms []*histogram.FloatHistogram, err error) {

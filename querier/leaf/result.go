@@ -107,12 +107,12 @@ func (r *result) finish(warnings annotations.Annotations) (err error) {
 // of the series unchanged.
 var keepsName = map[string]bool{"first_over_time": true, "last_over_time": true}
 
-// dropName removes the metric name and the other metadata labels from lset. If two series could end
-// up with the same labels, it returns a fallbackError, so that Prometheus' engine evaluates the
-// query instead.
+// dropName removes the metric name, type and unit labels from lset. If two series could end up with
+// the same labels, it returns a fallbackError, so that Prometheus' engine evaluates the query
+// instead.
 //
-// The seen map collects the hashes of earlier results to detect such duplicates. It may be nil if
-// all series have the same metric name.
+// To detect such duplicates, dropName adds the hash of each result to the "seen" map. The map may
+// be nil if all series have the same metric name.
 func dropName(lset labels.Labels, seen map[uint64]struct{}) (labels.Labels, error) {
 	short := lset.DropReserved(schema.IsMetadataLabel)
 	if seen == nil {

@@ -23,9 +23,10 @@ func (q *Querier) Cacheable() bool {
 	return q.cacheable && !slices.ContainsFunc(q.stable, func(s StableQuerier) bool { return !s.Cacheable() })
 }
 
-// maxIntervals limits how much ingester data a query may span and still use the result cache. To
-// detect outdated results, the cache compares the ingesters' write counts for each time interval.
-// Beyond this many intervals (about two weeks), the comparison costs more than the cache saves.
+// maxIntervals is the longest time range of ingester data that a cacheable query may read, as a
+// number of fixed intervals (about two weeks in total). The result cache detects outdated results
+// by comparing the ingesters' write counts for each interval. For longer ranges, this costs more
+// than the cache saves.
 const maxIntervals = 4096
 
 // Content returns fingerprints of the data that the query reads, one per time range. If a

@@ -20,12 +20,12 @@ import (
 	"github.com/duramendb/duramen/internal/tracing"
 )
 
-// recentRange is the age up to which queries read samples only from ingesters, and not from the
-// bucket. Ingesters keep samples for 12 hours. The extra hour lets them delete local blocks without
-// affecting running queries.
+// recentRange is the age that separates recent samples, which queries read only from ingesters,
+// from older samples in the bucket. It is one hour less than the 12 hours for which ingesters keep
+// samples, so that they can delete local blocks without affecting running queries.
 //
-// For a cacheable query, the boundary is rounded down to a multiple of 30 minutes, because each
-// move of the boundary invalidates cached results.
+// For a cacheable query, the boundary (now minus recentRange) is rounded down to a multiple of 30
+// minutes, because each move of the boundary invalidates cached results.
 const recentRange = 11 * time.Hour
 
 // plan describes which part of a query's time range is read from blocks and which part from

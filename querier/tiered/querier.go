@@ -376,8 +376,8 @@ func (q *Querier) selectSamples(
 	return samplemerge.SampleSet(set, max(mint, q.tiers.retentionStart), maxt, readcost.Of(ctx))
 }
 
-// SelectChunks is like the Select method of a storage.ChunkQuerier. The caller must release each
-// series before it reads the next series. Chunks are trimmed to the time range unless
+// SelectChunks is like the Select method of a storage.ChunkQuerier. The caller must be done with
+// each series before it reads the next one. Chunks are trimmed to the query's time range unless
 // hints.DisableTrimming is set.
 func (q *Querier) SelectChunks(
 	ctx context.Context, sorted bool, hints *storage.SelectHints, matchers ...*labels.Matcher,

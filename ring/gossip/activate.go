@@ -306,11 +306,11 @@ func (n *Node) introduce(ctx context.Context) error {
 	}
 }
 
-// unreachedQuorum checks that ingesters in enough zones have learned that this ingester joined the
-// ring. Until then, a query could overlook this ingester. It returns "" if the check passes, and
-// otherwise a message for operators.
+// unreachedQuorum returns the reason why a query could still overlook this newly joined ingester.
+// It returns "" once ingesters in enough zones know about the join.
 //
-// The "informed" argument maps the address of each member that has learned of the join to its ID.
+// The "informed" argument holds the IDs of the ring members that know about the join, keyed by
+// address.
 func (n *Node) unreachedQuorum(informed map[string]string) string {
 	n.mtx.Lock()
 	defer n.mtx.Unlock()

@@ -57,9 +57,9 @@ func (d *delegate) NotifyMerge(peers []*memberlist.Node) error {
 	return d.n.checkSameCluster(other)
 }
 
-// checkSameCluster returns an error unless a remote member has the same cluster ID as the local
-// member. The check never changes the local cluster ID, even if it is still unset. Only
-// chooseCluster adopts the ID of another member.
+// checkSameCluster keeps separate clusters from gossiping with each other. It returns an error
+// unless the given cluster ID, received from a remote member, equals the local one. It never adopts
+// the remote ID, even if the local ID is unset (see chooseCluster).
 func (n *Node) checkSameCluster(other string) error {
 	own := n.Cluster()
 	if other == own {

@@ -30,9 +30,9 @@ func (n *Node) stretchedInterval() time.Duration {
 	return 0
 }
 
-// beatInterval returns how long this member waits between heartbeats. This is normally the
-// configured interval. If the member has published a longer interval in its ring entry, the
-// published interval is used. The caller must hold n.mtx.
+// beatInterval returns how long this ring member waits between heartbeats. It is the longer of the
+// configured interval and the interval that the member has announced to the cluster. The caller
+// must hold n.mtx.
 func (n *Node) beatInterval() time.Duration {
 	// Other members rely on the published interval.
 	return max(n.cfg.HeartbeatInterval, time.Duration(n.member.Interval)*time.Millisecond)

@@ -126,9 +126,9 @@ func (n *Node) learnFromOwnEntry(e *ring.Entry) {
 	}
 }
 
-// addLossUntilNow records that any sample that this ingester has accepted so far may be missing
-// from its disk. This includes samples with future timestamps. The caller must hold n.mtx, and must
-// gossip the change to the other ring members.
+// addLossUntilNow records that this ingester's disk may have lost any of the samples accepted so
+// far, including samples with future timestamps. Queries then read the affected time range from
+// other zones. The caller must hold n.mtx, and must gossip the change to the other ring members.
 func (n *Node) addLossUntilNow(reason string, args ...any) {
 	n.id.addLoss(n.now().Add(tenant.MaxFutureTolerance).UnixMilli(), false)
 	n.log.Error(

@@ -337,9 +337,9 @@ func (g *Guard) clusterID() (id, by string) {
 // create stores a new random ID in the bucket, so that the bucket can be recognized later, and
 // returns the ID. It does nothing unless Config.Create is set.
 //
-// If storing the ID fails, create normally logs a warning and returns "", and the bucket is used
-// without an ID for now. It returns the error only if the "replacing" argument is true, which means
-// that the operator is switching to another bucket.
+// The "replacing" argument is true if the operator is switching to another bucket. In that case, a
+// failure is returned as an error. Otherwise create only logs a warning and returns "", and the
+// bucket is used without an ID for now.
 func (g *Guard) create(ctx context.Context, replacing bool) (string, error) {
 	if !g.cfg.Create {
 		return "", nil
@@ -438,11 +438,11 @@ func (g *Guard) forget() {
 	g.known, g.saved = "", false
 }
 
-// mismatchError returns the error for a bucket whose stored ID is not the expected one. The
-// arguments are:
+// mismatchError returns the error that reports a wrong bucket, detected by the random ID stored in
+// it. The arguments are:
 //   - found: a description of the stored ID.
-//   - clusterID: the ID that another ring member expects. If it is empty, the error instead reports
-//     the ID of the bucket that this process used before.
+//   - clusterID: the ID that another ring member expects, or "" if the mismatch is with the bucket
+//     that this process used before.
 //   - by: the name of that ring member.
 func (g *Guard) mismatchError(found, clusterID, by string) error {
 	const causes = "possible causes are an unmounted volume, an emptied bucket or a wrong bucket name; check %s"

@@ -60,9 +60,9 @@ func List(ctx context.Context, bkt bucket.Bucket, prefix string) (list []Version
 // fetch it.
 const ReplaceableAfter = 2 * time.Hour
 
-// Replaced reports whether list[i], one version of an object in the bucket, is obsolete and can be
-// deleted. The list must be sorted from oldest to newest. The keep argument specifies how many of
-// the newest versions to retain in any case.
+// Replaced reports whether list[i], one version of an object in the bucket, was superseded long
+// enough ago to be deleted (see ReplaceableAfter). The list must be sorted from oldest to newest.
+// The "keep" argument is the number of newest versions that are always retained.
 func Replaced(list []Version, i, keep int) bool {
 	// The successor must be at least ReplaceableAfter older than the newest version. Only the
 	// object store's timestamps are compared, so a wrong local clock cannot cause an early

@@ -206,15 +206,15 @@ func (c coverage) covers(b *manifest.Block) bool {
 	})
 }
 
-// replaced reports whether block b is redundant, because the set of blocks c already contains the
-// data of all blocks that b was compacted from. If a system such as Mimir has split that data into
-// shards, one shard in c is enough.
+// replaced reports whether b is a compacted block that is no longer needed, because the data of all
+// its source blocks is also in the set of blocks c. If that data was split into shards, as Mimir
+// does, c need not contain every shard.
 func (c coverage) replaced(b *manifest.Block) bool { return len(b.Sources) > 0 && c.HoldsAll(b) }
 
-// adopt decides which of the given blocks to add to the tenant's manifest (its list of blocks). It
-// returns them as "adopted" and records them in c. The other blocks are returned as "covered":
-// their samples exist in other blocks or were deleted on purpose. adopt sorts the blocks slice in
-// place.
+// adopt decides which blocks to add to the tenant's manifest (its list of blocks). It sorts the
+// given slice in place and splits it into two results:
+//   - adopted: the blocks to add. They are also recorded in c.
+//   - covered: redundant blocks, whose samples are in other blocks or were deleted on purpose.
 func (c coverage) adopt(blocks []manifest.Block) (adopted, covered []manifest.Block) {
 	// Among blocks with the same data, prefer more source blocks, then a higher compaction level,
 	// then the newer block.

@@ -55,19 +55,19 @@ type ExcludedBlock struct {
 	Missing bool `json:"missing"`
 }
 
-// Rebuild reconstructs a tenant's manifest (its versioned list of blocks) by scanning the bucket.
-// It is used if the newest manifest version is corrupt or all versions are lost.
+// Rebuild reconstructs a tenant's manifest (its list of blocks) by scanning the bucket. Use it if
+// the manifest is corrupt or lost. The cluster can keep running, although attempts to add a block
+// fail and are retried until the rebuild is done.
 //
-// The new manifest lists every complete block, and prefers a compacted block to its sources. It
-// omits blocks that are:
-//   - marked for deletion,
-//   - downsampled,
-//   - recorded as removed in the last readable manifest version, or
-//   - late uploads of data from before a deletion of the tenant.
+// The new manifest lists the complete blocks, and prefers a compacted block to its sources. It
+// omits blocks that:
+//   - are marked for deletion,
+//   - are downsampled,
+//   - are recorded as removed in the last readable manifest, or
+//   - belong to a deleted tenant but were uploaded after the deletion.
 //
-// Rebuild costs one listing and one small read per block. It does not read block contents, so the
-// blocks should be checked afterwards. The cluster can keep running. Attempts to add a block fail
-// until the rebuild is done, and are retried.
+// Rebuild costs one listing and one small read per block. It does not verify block contents, so the
+// blocks should be checked afterwards.
 func Rebuild(
 	ctx context.Context, bkt bucket.Bucket, owner *manifest.Owner, tenantID string, o RebuildOptions,
 ) (*RebuildResult, error) {

@@ -53,9 +53,9 @@ func (s *scan) run(ctx context.Context) (*plan, error) {
 	)
 }
 
-// updateManifest compares the tenant's manifest with the blocks in the bucket, and adds or removes
-// blocks accordingly. If the manifest was changed concurrently, it starts again with a new bucket
-// listing.
+// updateManifest updates the tenant's manifest (its list of blocks) to match the blocks that are in
+// the bucket. If another writer changes the manifest in the meantime, updateManifest lists the
+// bucket again and retries.
 func (s *scan) updateManifest(ctx context.Context) (*plan, error) {
 	for attempt := 1; ; attempt++ {
 		in, err := s.gather(ctx)

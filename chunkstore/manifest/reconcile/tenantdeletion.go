@@ -48,11 +48,12 @@ func (r *Reconciler) scanDeletedTenant(
 	return false, err
 }
 
-// resolveMark handles a tenant deletion marker file in the bucket for which no deletion is in
-// progress. If Cortex or Mimir wrote the file to request a deletion, resolveMark schedules the
-// deletion. If the file is left over from a canceled or finished deletion, nothing is scheduled.
+// resolveMark handles the case that the bucket has a deletion marker file for a tenant that Duramen
+// is not currently deleting. If Cortex or Mimir wrote the file to request the tenant's deletion,
+// resolveMark schedules that deletion. A file left over from a canceled or finished deletion
+// schedules nothing.
 //
-// It returns the tenant's up-to-date manifest (its list of blocks).
+// resolveMark returns the tenant's up-to-date manifest (its list of blocks).
 func (r *Reconciler) resolveMark(
 	ctx context.Context, tenantID string, m *manifest.Manifest, mark tenantdeletion.Mark,
 ) (*manifest.Manifest, error) {

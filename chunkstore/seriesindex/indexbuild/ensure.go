@@ -143,18 +143,15 @@ func (m *Ensurer) Close() error {
 
 // Ensure builds and uploads a series index (the file that queries use to look up series) for block
 // b, unless a usable one exists. It returns the sizes of the index. If the upload fails, the index
-// stays on the local disk until a later upload succeeds, and must be read through m.Bucket().
+// stays on the local disk for now and must be read through m.Bucket().
 //
-// If b already records the sizes of an index, call Ensure only after reading that index has failed.
-// Ensure treats an existing index with those sizes as unusable and rebuilds it.
+// If b already describes an index, call Ensure only after reading that index has failed, because
+// Ensure assumes that it is unusable.
 //
-// Concurrent callers share one build per block, and at most maxBuilds builds run at a time. If ctx
-// is canceled, Ensure returns, but a running build continues because the next query will need it.
-//
-// If the block's TSDB index is corrupt, Ensure returns an errkind.Corrupt error that names the
-// block. If the block was deleted, the error wraps bucket.ErrNotFound. Bucket failures and a full
-// disk cause an errkind.Unavailable error.
+// The error is errkind.Corrupt if the block's TSDB index is corrupt, and errkind.Unavailable if the
+// bucket fails or the disk is full. It wraps bucket.ErrNotFound if the block was deleted.
 func (m *Ensurer) Ensure(ctx context.Context, tenant string, b manifest.Block) (block.SeriesIndex, error) {
+	// Concurrent callers share one build per block, and at most maxBuilds builds run at a time.
 	j, err := m.join(blockKey{tenant, b.ULID}, b)
 	if err != nil {
 		return block.SeriesIndex{}, err
@@ -164,6 +161,7 @@ func (m *Ensurer) Ensure(ctx context.Context, tenant string, b manifest.Block) (
 	case <-j.done:
 		return j.index, j.err
 	case <-ctx.Done():
+		// A running build continues, because the next query will need it.
 		m.mu.Lock()
 		defer m.mu.Unlock()
 		j.waiters--

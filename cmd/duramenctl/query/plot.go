@@ -180,9 +180,9 @@ func axisFormat(low, high float64) func(float64) string {
 	return func(v float64) string { return strconv.FormatFloat(v, 'f', max(decimals, 0), 64) }
 }
 
-// raster returns one value per plot column. A column with samples gets their mean. A column between
-// two consecutive steps gets an interpolated value, and any other column gets NaN. The samples must
-// be sorted by time.
+// raster returns one value per plot column: the mean of the samples that fall into the column. An
+// empty column is interpolated if it lies between the samples of two consecutive query steps, and
+// is NaN otherwise. The samples must be sorted by time.
 func raster(samples []model.SamplePair, rng queryRange, columns int) []float64 {
 	start, total := rng.start.UnixMilli(), max(rng.end.Sub(rng.start).Milliseconds(), 1)
 	sums, counts := make([]float64, columns), make([]float64, columns)
