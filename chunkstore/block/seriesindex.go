@@ -160,9 +160,9 @@ func CheckDirectory(d *seriesindex.Directory, s SeriesIndex, b manifest.Block, s
 // series. It memory-maps the block's TSDB index at the path indexFile. It writes the result to the
 // file "out", which must be empty.
 //
-// Of b, only the ULID, the time range and the series, chunk and sample counts are used. If the TSDB
-// index is corrupt or does not match these counts, the error is errkind.Corrupt. Other errors come
-// from the disk or from ctx.
+// Of b, only the ULID, the time range and the series and chunk counts are used. If the TSDB index
+// is corrupt or does not match these counts, the error is errkind.Corrupt. Other errors come from
+// the disk or from ctx.
 func BuildSeriesIndex(
 	ctx context.Context, out *os.File, indexFile string, b manifest.Block, segments Segments,
 ) (SeriesIndex, error) {

@@ -64,7 +64,7 @@ type ExcludedBlock struct {
 //   - are marked for deletion,
 //   - are downsampled,
 //   - are recorded as removed in the last readable manifest, or
-//   - belong to a deleted tenant but were uploaded after the deletion.
+//   - hold data that a deletion of the tenant should have removed.
 //
 // Rebuild costs one listing and one small read per block. It does not verify block contents, so the
 // blocks should be checked afterwards.
