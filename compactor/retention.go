@@ -159,9 +159,9 @@ func (c *Compactor) makeRoom(m *manifest.Manifest, early []*manifest.Block, miss
 	return early[:n]
 }
 
-// drop removes blocks that are past retention from the tenant's manifest (its list of live blocks).
-// The update succeeds only if each block has been marked as expired for at least minExpiredFor
-// milliseconds.
+// drop removes blocks that are past retention from the tenant's manifest m (its list of live
+// blocks), and returns the latest known manifest. If any of the blocks has been expired for less
+// than minExpiredFor milliseconds, none is removed.
 func (c *Compactor) drop(
 	ctx context.Context, m *manifest.Manifest, expired []*manifest.Block, minExpiredFor int64,
 ) (*manifest.Manifest, error) {

@@ -35,12 +35,12 @@ func (g *floodGuard) add(bytes, samples int, now time.Time) {
 	g.samples += int64(samples)
 }
 
-// estimate guesses the number of samples in a rate-limited request from its compressed size in
-// bytes (-1 if unknown), so that a flood of rejected requests need not be decoded.
+// estimate guesses the number of samples in a rate-limited request from its compressed size (-1 if
+// unknown), so that a flood of rejected requests need not be decoded.
 //
-// Exact counts are preferred, so each tenant has a decoding budget per second. If that budget is
-// used up, estimate returns its guess and true. Otherwise it returns 0 and false, and the caller
-// must decode the request to count the samples.
+// It guesses only after the tenant has exceeded a per-second limit on decoded bytes, and then
+// returns the guess and true. Below that limit it returns 0 and false, and the caller must decode
+// the request to count the samples exactly.
 func (g *floodGuard) estimate(bytes int64, now time.Time) (samples int, exceeded bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()

@@ -174,12 +174,12 @@ type Clock interface {
 	Observe(name string, remote, now time.Time, sample bool)
 }
 
-// SetClock installs c, which detects whether the local clock is wrong. The distributor passes
-// sample timestamps to c for that purpose. SetClock must be called before the first write request.
+// SetClock installs c, which detects a wrong system clock with the help of incoming sample
+// timestamps. It must be called before the first write request.
 //
-// Samples too far in the future are rejected permanently only if the local clock is trusted.
-// Otherwise the client gets a retryable error. If the "clustered" argument is true, the clock is
-// trusted only after another ring member has confirmed it.
+// Samples too far in the future are normally rejected permanently. While the system clock is not
+// trusted, the client gets a retryable error instead. Pass clustered=true to trust the system clock
+// only after another ring member has confirmed it.
 func (d *Distributor) SetClock(c Clock, clustered bool) { d.clock, d.clustered = c, clustered }
 
 // observeClientClock helps to detect that the local clock is wrong. It passes the timestamp of the

@@ -155,8 +155,8 @@ var labelReasons = []ingesterapi.Reason{
 }
 
 // maxExample is the maximum length, in bytes, of the text that describes one rejected sample or
-// series in a write response. A longer text would not help, because Prometheus logs only the first
-// 512 bytes of a response.
+// series in a write response. It is generous, because Prometheus logs only the first 512 bytes of a
+// response.
 const maxExample = 1024
 
 // rejections holds the rejected samples of one request, with one entry per reason.

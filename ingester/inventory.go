@@ -110,14 +110,15 @@ func logEnd(dir string) (logPosition, error) {
 }
 
 // logID returns the random ID of a tenant's WAL, which is stored in a file in the WAL directory. If
-// the file is missing, logID creates it with a new ID. The file is not synced until recovery.Open
-// runs, so the ID may be empty after a power failure.
+// the file is missing, logID creates it with a new ID. It does not fsync the file, so the ID may be
+// empty after a power failure.
 func logID(tenantDir string) (string, error) {
 	path := filepath.Join(tenantDir, wal.DirName, logIDName)
 	id, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		id = []byte(rand.Text())
 		err = os.WriteFile(path, id, 0o666)
+		// recovery.Open syncs the file later.
 	}
 	return string(id), err
 }

@@ -31,11 +31,11 @@ func (t *tenantDB) lacksBlock(b inventoryBlock) bool {
 }
 
 // checkInventory detects WAL segments and blocks that have disappeared from the tenant's local
-// directory. It runs before the TSDB is opened, and compares the directory with a saved list of its
-// expected contents. It returns the blocks in that list.
+// directory. Before the TSDB is opened, it compares the directory with a saved list of its expected
+// contents. It returns the blocks in that list.
 //
 // If a missing block was already uploaded, queries read its time range from the bucket. Any other
-// missing data is recorded in a data loss report, which recovery.Open later returns.
+// missing data is recorded on disk as lost.
 func (t *tenantDB) checkInventory(logID string) ([]inventoryBlock, error) {
 	r, err := t.inventory.read()
 	if errors.Is(err, fsutil.ErrCorrupt) {

@@ -28,11 +28,11 @@ const lossRecordedFile = "recorded"
 // samples to its manifest (its list of blocks in the bucket).
 const recordLossTimeout = 5 * time.Second
 
-// reportLoss reports that a tenant lost samples because of WAL corruption or missing files. It runs
+// reportLoss handles samples that a tenant lost through WAL corruption or missing files. It runs
 // when the TSDB is opened, before the tenant's data can be queried.
 //
 // In a cluster, it calls Config.ReportLoss, so that queries read the affected time range from other
-// zones. Without replication, the range is recorded later in the bucket, so that queries over it
+// zones. Without replication, no other copy exists, so it arranges for queries over that range to
 // return a warning.
 func (inst *tsdbInstance) reportLoss() error {
 	cfg := &inst.tenant.ing.cfg

@@ -331,10 +331,10 @@ func (inst *tsdbInstance) openLookup(lo, hi int64) (*sampleLookup, error) {
 
 func (k *sampleLookup) close() { _ = k.tracked.Close() }
 
-// find compares s with the sample that the TSDB has stored for the same series and timestamp.
+// find compares sample s with the one that the TSDB has stored for the same series and timestamp.
 //
-// The series is looked up by ref. If ref is 0 or no longer in the head, the series is looked up by
-// its labels, lset. If lset is empty in that case, find returns errSeriesCollected.
+// It looks up the series by ref. If ref is 0 or no longer in the head, it falls back to the labels
+// in lset. If the fallback is needed but lset is empty, it returns errSeriesCollected.
 func (k *sampleLookup) find(ref storage.SeriesRef, lset labels.Labels, s sample) (lookupResult, error) {
 	if ref == 0 {
 		return k.findByLabels(lset, s)

@@ -129,9 +129,8 @@ func (r *Ring) lossCleared(lost *Member) bool {
 }
 
 // LossCleared reports whether the samples that ingester m lost are available again, because the
-// ingesters in other zones have uploaded their copies to the bucket. An ingester announces a loss
-// in the LostBefore field of its ring entry, and may reset that field once LossCleared returns
-// true. Queries resume reading from m's zone without waiting for the reset.
+// ingesters in other zones have uploaded their copies to the bucket. If so, queries read from m's
+// zone again, and m may reset Member.LostBefore, the field that announces the loss.
 func (r *Ring) LossCleared(m Member) bool { return m.LostBefore > 0 && r.lossCleared(&m) }
 
 // Floor returns the time, in Unix milliseconds, before which ingesters may lack samples because one

@@ -29,7 +29,8 @@ func NewTable() *Table { return &Table{entries: map[string]*Entry{}} }
 
 // Merge adds entries, each describing one ring member, to a table. It returns the entries that were
 // new or replaced an older entry. The resulting table does not depend on the order of the entries,
-// or on how often they are merged. The now argument is used only to set Member.Seen.
+// or on how often they are merged. The current time, "now", affects only the Member.Seen
+// timestamps.
 func Merge(into *Table, now time.Time, entries ...Entry) (changed []Entry) {
 	for i := range entries {
 		e := &entries[i]

@@ -168,9 +168,9 @@ func ruleIdentity(rule rules.Rule) string {
 	return rule.Name() + rule.Labels().String()
 }
 
-// inherit carries a rule's evaluation state over from its previous version when the rule group is
-// edited. If the expression is unchanged, the new version also runs the evaluations that were
-// overdue at the time of the edit.
+// inherit copies the evaluation state of a rule from "old", its version before the rule group was
+// edited. The "changed" argument is the time of the edit. Evaluations that were overdue at that
+// time are still run, unless the edit changed the rule's expression.
 func (t *task) inherit(old *task, oldSchedule schedule, changed time.Time) {
 	t.taskState = old.taskState
 	overdue := oldSchedule.first(old.done).Before(changed)

@@ -264,9 +264,9 @@ func (o *outageTracker) updateUptime(now time.Time, uptime time.Duration) (out o
 	return out, detected
 }
 
-// pollEnded records the time at which the responses to the latest poll had arrived. A distributor
-// can become ready while a poll is running. It then reports a start that is slightly later than the
-// start of the poll, which must not be mistaken for a restart.
+// pollEnded records when the ruler finished its latest poll of the distributors' status. Outages
+// are detected from the distributors' start times. A distributor that became ready during the poll
+// must not be mistaken for one that restarted after it.
 func (o *outageTracker) pollEnded(at time.Time) {
 	o.mu.Lock()
 	defer o.mu.Unlock()

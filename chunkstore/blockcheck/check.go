@@ -73,12 +73,11 @@ func ChunkSum(series uint64, mint, maxt int64, samples uint64, sum uint32) uint6
 }
 
 // Check reads a whole block and calls the report callback for each corruption that it finds, in
-// order. It returns an error only if src fails or ctx is canceled. In that case, the returned
-// Summary is incomplete.
+// order. A missing duramen.idx (an extra index file) is not reported, because queries rebuild it on
+// demand. If src fails or ctx is canceled, Check returns an error and an incomplete Summary. There
+// are no other errors.
 //
-// The block's series index (an extra lookup file) may be missing, because queries rebuild it on
-// demand. Check needs memory for that file's table of contents, plus at most about 60 MiB for a
-// block of any size.
+// Check uses at most about 60 MiB for a block of any size, plus the memory to open duramen.idx.
 func Check(ctx context.Context, src Source, id ulid.ULID, o Options, report func(Fault)) (*Summary, error) {
 	sum := &Summary{MinTime: math.MaxInt64, MaxTime: math.MinInt64}
 	c := &checker{

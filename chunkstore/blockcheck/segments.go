@@ -78,9 +78,8 @@ func (s *segmentWalk) expect(m blockreader.Chunk, series func() string) (end int
 	return end, err
 }
 
-// nextSegment finishes checking the current chunk file and opens the next. The "wanted" argument is
-// the number of the chunk file that the caller is looking for. If the block has no more chunk
-// files, nextSegment reports the wanted file as missing.
+// nextSegment finishes checking the current chunk file and opens the next one. If no file is left,
+// it reports chunk file number "wanted", which the block's index refers to, as missing.
 func (s *segmentWalk) nextSegment(wanted int) error {
 	if err := s.finish(); err != nil {
 		return err

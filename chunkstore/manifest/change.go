@@ -51,21 +51,22 @@ type Change struct {
 	KeepUntil map[ulid.ULID]int64
 }
 
-// Swap atomically adds and removes blocks in the tenant's manifest (its list of blocks). It returns
-// the number of a manifest version that contains the change. The manifest remembers removed blocks,
-// so that they cannot be added again. For a block in Change.Drop, it also remembers the blocks from
-// which that block was compacted.
+// Swap atomically adds and removes blocks in the tenant's manifest (its list of blocks), for
+// example after a compaction. It returns the number of a manifest version that contains the change.
+// The manifest remembers removed blocks, so that they cannot be added again.
 //
 // Swap returns ErrConflict if the change cannot be applied to the newest manifest:
 //   - A block to remove is not in the manifest, or a block to add is already known.
 //   - The samples of a replaced block would be lost.
 //   - A compacted block covers more source blocks or more time than its inputs.
-//   - The change applies a series deletion request, but that request has been cancelled.
+//   - The change applies a series deletion request that has been cancelled.
 //   - The change would alter which samples are hidden by series deletion requests.
 //
 // After a conflict, the caller must compute a new change from the newest manifest. Unused new
-// blocks are deleted in the background. Other errors are the same as for Add, and the change may
-// have been applied despite them. Retrying is safe, because repeating an applied change succeeds.
+// blocks are deleted in the background.
+//
+// See Add for other errors. After such an error, the change may or may not have been applied.
+// Retrying is safe, because repeating an applied change succeeds.
 func (o *Owner) Swap(ctx context.Context, tenantID string, change Change) (uint64, error) {
 	e, err := newChangeEdit(change)
 	if err != nil {

@@ -56,8 +56,8 @@ func header(format int, payload []byte) []byte {
 // Decode parses a stored manifest (a tenant's list of blocks) in the current or an older format. It
 // returns an errkind.Corrupt error if the data is corrupt or contains unknown fields.
 //
-// To save space, a manifest may omit its Block.Sources fields and refer to an earlier version that
-// has them. In that case Manifest.SourcesIn is set, and the caller must load the fields with
+// To save space, a manifest may omit the compaction sources of its blocks. Manifest.SourcesIn then
+// names an earlier version of the manifest that has them, and the caller must load them with
 // AddSources.
 func Decode(data []byte) (*Manifest, error) {
 	m, err := decode(data)
@@ -249,10 +249,9 @@ const (
 	minSourcesToOmit = 1000
 )
 
-// nextSourcesIn returns the SourcesIn field for the next update of the manifest m (a tenant's list
-// of blocks). Each update is stored as a new numbered version. To save space, a version can omit
-// the IDs of the blocks that each block was compacted from. The result is the number of an earlier
-// version that has these IDs, or 0 if they must be written out.
+// nextSourcesIn decides whether the next version of manifest m (a tenant's list of blocks) can save
+// space by omitting the compaction sources of its blocks. If so, it returns the number of an
+// earlier version that lists them. Otherwise it returns 0.
 func (m *Manifest) nextSourcesIn() uint64 {
 	if (m.Version+1)%allSourcesEvery == 0 {
 		return 0

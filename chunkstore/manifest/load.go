@@ -136,8 +136,8 @@ func (o *Owner) markNewest(c *tenantState, m *Manifest, at time.Time) {
 }
 
 // invalidateIfCorrupt drops the cached copy of a tenant's manifest (its list of blocks) if err
-// reports corrupt data. Reads then fail until the manifest is repaired, whereas the cached copy
-// would hide the corruption. It always returns err unchanged.
+// reports corrupt data. Otherwise the cache would hide the corruption. Reads then fail until the
+// manifest is repaired. It always returns err unchanged.
 func (o *Owner) invalidateIfCorrupt(c *tenantState, err error) error {
 	if errkind.Of(err) == errkind.Corrupt {
 		o.metrics.corrupt.Inc()
@@ -322,9 +322,9 @@ const (
 	pollDivisor = 12
 )
 
-// PollInterval returns how long to wait until the next check of a tenant's list of blocks. The
-// interval is a twelfth of the time since the list last changed, so inactive tenants are checked
-// less often. The busy argument is the minimum interval, and the idle argument is the maximum.
+// PollInterval returns how long to wait before checking a tenant's list of blocks for changes
+// again. The interval is a twelfth of the time since the last change, so inactive tenants are
+// checked less often. It is clamped to the range [busy, idle].
 func PollInterval(sinceChange, busy, idle time.Duration) time.Duration {
 	return max(busy, min(sinceChange/pollDivisor, idle))
 }

@@ -37,9 +37,9 @@ func (q *queue) push(rs ...*request) {
 	q.waiting = slices.DeleteFunc(append(q.waiting, rs...), func(r *request) bool { return r.abandoned })
 }
 
-// abandon withdraws r, a queued change to a tenant's manifest (its list of blocks). If the change
-// is already being written to the bucket, it may still take effect. It is not queued again if that
-// write fails.
+// abandon removes r, a pending change to a tenant's list of blocks, from the queue. A change that
+// is already being written to the bucket may still take effect, but is not retried if that write
+// fails.
 func (q *queue) abandon(r *request) {
 	q.mu.Lock()
 	r.abandoned = true

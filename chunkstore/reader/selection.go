@@ -280,9 +280,9 @@ func (s *session) eachBlock(ctx context.Context, fn func(ctx context.Context, i 
 	return g.Wait()
 }
 
-// share returns how many bytes of memory to grant to a storage call, such as Select, that requests
-// n bytes. All calls of a query share the memory that was reserved for the query. If that memory
-// covers all requests, the result is n. Otherwise each request is scaled down proportionally.
+// share returns how many bytes of the query's memory one call, such as Select, may use if it needs
+// n bytes. The result is n if the query has enough memory for all of its calls. Otherwise every
+// call gets the same fraction of its need.
 func (s *session) share(n int64) int64 {
 	if s.held >= s.wanted {
 		return n

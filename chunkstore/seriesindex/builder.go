@@ -201,9 +201,9 @@ func (b *Builder) flush(p *pageBuilder) error {
 	return b.write(packed)
 }
 
-// newPageEntry summarizes one page (a group of consecutive series) for the index's table of
-// contents. The arguments are the page's number of series and its chunks. The caller must set
-// Offset and Length in the result.
+// newPageEntry builds the summary of a page, which is a group of series that the index stores
+// together. The "series" argument is the number of series in the page, and "chunks" lists all their
+// chunks. The caller must set Offset and Length in the result.
 func newPageEntry(series int, chunks []Chunk) PageEntry {
 	e := PageEntry{Series: uint32(series), Chunks: uint32(len(chunks))}
 	for i, c := range chunks {
@@ -299,11 +299,11 @@ func (b *Builder) sortPages() []uint32 {
 	return moved
 }
 
-// encodeCore encodes the part of a series index's table of contents that every query needs: the
-// metrics, the pages (groups of series) and the label names. The values of each label are
-// compressed separately and appended to *sections.
+// encodeCore returns the encoded index metadata that every query needs: the lists of metrics, pages
+// (groups of series) and label names. The values of each label are compressed separately and
+// appended to *sections.
 //
-// moved[i] is the final page number of the i-th page that was written.
+// The "moved" slice maps the order in which pages were written to their final page numbers.
 func (b *Builder) encodeCore(segments []int64, moved []uint32, sections *[]byte) []byte {
 	out := binary.AppendUvarint(nil, version)
 	out = binary.AppendVarint(out, b.mint)

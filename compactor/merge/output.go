@@ -372,8 +372,8 @@ func (j *run) compareUploaded() error {
 }
 
 // inspect reads the given input blocks completely and returns a CorruptInput error for the first
-// corrupt block. Blocks that are being repaired are skipped, because they are known to be corrupt.
-// The bytes read are included in the compaction job's reported progress.
+// corrupt one. It skips blocks that are already known to be corrupt and are being repaired. The
+// bytes that it reads count toward the compaction job's progress.
 func (j *run) inspect(inputs ...*input) error {
 	for _, in := range inputs {
 		if in.salvage != nil {

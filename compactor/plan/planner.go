@@ -376,9 +376,9 @@ func saturatingAdd(a, b int64) int64 {
 func (s span) contains(mint, maxt int64) bool { return s.mint <= mint && maxt <= s.maxt }
 
 // complete reports whether the compactor can stop waiting for ingesters to upload blocks for the
-// time range s. The "window" argument is how long after the end of s late samples can still arrive.
-// Once that time has passed, s is complete when all ingesters have reported uploading it, or at the
-// latest after a further delay of shipGrace.
+// time range s. The compactor always waits for the duration "window" after the end of s, because
+// late samples can still arrive. It then waits until all ingesters have uploaded s, but for at most
+// shipGrace.
 func (p *planner) complete(s span, window time.Duration) bool {
 	over := saturatingAdd(s.maxt, window.Milliseconds())
 	return p.now >= over && (p.limits.ShippedUpTo >= s.maxt || p.now >= saturatingAdd(over, shipGrace.Milliseconds()))

@@ -104,10 +104,10 @@ func writeNoCompactMarks(ctx context.Context, bkt bucket.Bucket, r *Report) erro
 }
 
 // RewriteMeta recreates a block's missing meta.json from b, the block's entry in the tenant's
-// manifest (its list of blocks). The boolean result is true if it attempted to write the file.
+// manifest (its list of blocks). It returns true and any write error if it tried to write the file.
 //
-// It writes nothing if meta.json exists, or if the sizes of the block's other files do not match b.
-// In the latter case, the block needs a full repair with [Run].
+// It returns false if meta.json exists, or if the block's other files do not have the sizes that b
+// implies. In the latter case, the block needs a full repair with [Run].
 func RewriteMeta(ctx context.Context, bkt bucket.Bucket, tenant string, b manifest.Block) (bool, error) {
 	files, err := blockcheck.InBucket(bkt, tenant, b.ULID).List(ctx)
 	if err != nil {

@@ -64,8 +64,8 @@ func FindParents(
 }
 
 // deletionsForgotten reports whether rebuilding block b from its compaction inputs could bring
-// deleted samples back. This can happen if a series deletion request was applied to b, but the
-// tenant's manifest no longer records that request.
+// deleted samples back. This can happen if a series deletion request was applied to b, but is no
+// longer recorded in m and therefore cannot be applied again.
 func deletionsForgotten(m *manifest.Manifest, b *manifest.Block, now int64) bool {
 	// The manifest keeps each deletion request for manifest.RememberDeletions, so only blocks with
 	// older samples can be affected.

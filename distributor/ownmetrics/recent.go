@@ -97,11 +97,10 @@ func (names selectorCollector) Visit(node parser.Node, _ []parser.Node) (parser.
 }
 
 // Service returns a service that collects this process's own metrics every 15 seconds and stores
-// them in r. The "instance" function supplies the value of the label of that name.
+// them in r. The instance function returns the value of their "instance" label.
 //
-// Metrics are collected from the "all" argument. If that collection hangs, for example in a
-// deadlock, the service uses the "fallback" argument until it returns. The fallback must never
-// block.
+// The service normally uses the first Gatherer. While that one hangs, for example in a deadlock,
+// the service uses the fallback Gatherer, which must never block.
 func (r *Recent) Service(all, fallback prometheus.Gatherer, instance func() string, log *slog.Logger) *service.Service {
 	return service.NewService("recent metrics", service.Phases{Running: func(ctx context.Context) error {
 		target := labels.FromStrings(model.JobLabel, Tenant, model.InstanceLabel, instance())

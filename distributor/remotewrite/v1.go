@@ -26,15 +26,14 @@ const (
 	tagSampleOf1 = 2<<3 | wireBytes // TimeSeries.samples
 )
 
-// Decode1 decodes the remote write 1.0 body in r.Buf into r. The caller must first call r.Reset
-// with the body. Decode1 is on the hot path.
+// Decode1 decodes a remote write 1.0 request body into r. The caller must first pass the body to
+// r.Reset. Decode1 is on the hot path.
 //
-// Decode1 does not parse labels. It stores the span of each series' label fields in r.Labels, and
-// AppendLabels1 parses and checks them. A caller can skip AppendLabels1 for bytes that it has
-// parsed before, because equal bytes encode equal labels.
+// Labels are not parsed. Decode1 only records their byte ranges in r.Labels, so that the caller can
+// skip label sets that it has seen before, and parse the rest with AppendLabels1.
 //
-// Decode1 returns an error if the body is malformed or needs too much memory. r is then partially
-// filled.
+// If the body is malformed or needs too much memory, Decode1 returns an error and leaves r
+// partially filled.
 func Decode1(r *Request) error {
 	b := r.Buf
 	for i := 0; i < len(b); {

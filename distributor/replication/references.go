@@ -113,9 +113,9 @@ func (t *seriesCache) updateRefs(s *subrequest, res *ingesterapi.PushResult) {
 	}
 }
 
-// dropCreated removes the entries that a failed write added to the Replicator's series cache.
-// Entries are looked up by numeric IDs, which only a successful write returns, so these entries
-// could never be used. Without this cleanup, each retry would leave more of them behind.
+// dropCreated removes the entries that a failed write added to the Replicator's series cache. They
+// could never be used, because a caller receives the IDs of new entries only if the write succeeds.
+// Without this cleanup, each retry would leak more entries.
 func (p *push) dropCreated() {
 	if len(p.created) == 0 {
 		return

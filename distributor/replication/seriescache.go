@@ -216,8 +216,8 @@ func (t *seriesCache) drop(entryIndex uint32) {
 }
 
 // dropExpired evicts the series that have received no write for more than maxAge minutes, and
-// returns how many it evicted. It scans only one part of the cache, t.slabs[from:to]. The caller
-// must hold the write lock.
+// returns how many it evicted. It scans only one part of the cache, t.slabs[from:to]. The "minute"
+// argument is the current time in minutes. The caller must hold the write lock.
 func (t *seriesCache) dropExpired(from, to int, minute uint32, maxAge int32) (dropped int) {
 	for at := from; at < min(to, len(t.slabs)); at++ {
 		s := t.slabs[at]

@@ -76,12 +76,11 @@ func (l *tracker) reset() {
 	clear(l.rejected)
 }
 
-// recordResponse counts one ingester's response towards the write quorum of each series in the
-// batch b. The response must report an outcome for every sample of b. This function is on the hot
-// path.
+// recordResponse counts one ingester's response towards the write quorum of each series in batch b.
+// The response must report an outcome for every sample of b. This function is on the hot path.
 //
-// The items argument maps each entry of b (series first, then metadata) to the index of its quorum
-// state in l.items.
+// items[j] is the position in l.items of the batch's j-th series. The positions of the batch's
+// metadata entries follow after the series.
 func (l *tracker) recordResponse(items []int32, b *ingesterapi.Batch, res *ingesterapi.PushResult) {
 	for n := range res.Rejected {
 		l.recordRejection(items[res.Rejected[n].Series], b, &res.Rejected[n])

@@ -281,9 +281,9 @@ func (w *combinedPush) add(s *queuedSection) error {
 	return nil
 }
 
-// traceContext returns the tracing context for an append that combines several write requests. The
-// append appears in the trace of the first traced request. The spans of the other traced requests
-// get the ID of that trace as an attribute.
+// traceContext returns the tracing context for a TSDB append that combines several write requests.
+// The append can belong to only one trace, so it joins that of the first traced request. The spans
+// of the other requests get that trace's ID as an attribute.
 func traceContext(sections []*queuedSection) context.Context {
 	var first tracing.Span
 	for _, s := range sections {

@@ -77,8 +77,8 @@ const (
 )
 
 // forgottenFrame encodes a message that lists the IDs of members that were removed from the ring.
-// The ingester sends it on the same gRPC stream as its responses to writes. To be distinguishable
-// from these, it carries a sequence number that no write request uses.
+// The message shares a gRPC stream with the responses to write requests. It carries a reserved
+// sequence number, so that the client can distinguish it from a response.
 func forgottenFrame(ids []string) rpcframe.Frame {
 	frame := rpcframe.AppendText(binary.AppendUvarint(nil, math.MaxUint64), forgottenKind)
 	return append(frame, strings.Join(ids, string(forgottenSeparator))...)

@@ -17,12 +17,12 @@ import (
 	"github.com/duramendb/duramen/internal/samplemerge"
 )
 
-// Opener opens queriers for one TSDB. These queriers read blocks and merge series three times as
-// fast as the Prometheus implementation. The TSDB must use OpenBlock as its BlockChunkQuerierFunc.
-// The zero value is ready to use.
+// Opener opens queriers for one TSDB that are three times as fast as Prometheus' own at reading
+// blocks and merging series. The TSDB must use OpenBlock as its BlockChunkQuerierFunc. The zero
+// value is ready to use.
 //
-// The TSDB still chooses the blocks for a query and reads the head, because only the TSDB knows
-// about running compactions and deletions.
+// Choosing the blocks for a query and reading the head are left to the TSDB, because only the TSDB
+// knows about running compactions and deletions.
 type Opener struct {
 	mapped mappedBlocks
 

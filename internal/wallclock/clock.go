@@ -27,9 +27,9 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 )
 
-// Check is a function that returns an error if its argument, a result of time.Now, may be wrong
-// because the system clock is off. Code that deletes old data must first check the time from which
-// it computed the data's age, and must skip the deletion on error. A nil Check accepts any time.
+// Check is a function that returns an error if the given result of time.Now may be wrong because
+// the system clock is off. Code that deletes data by age must call it first, with the time that it
+// used to compute the age, and must not delete on error. A nil Check accepts any time.
 type Check func(now time.Time) error
 
 // Trusts reports whether now, a reading of the local clock, passes the clock skew check. It always

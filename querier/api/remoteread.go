@@ -188,10 +188,9 @@ func (a *API) sendSamples(ctx context.Context, state *engine.Query, out *readRes
 	return out.sendWhole("application/x-protobuf", "snappy", snappy.Encode(nil, body))
 }
 
-// readSamples returns the encoded result of one query and its number of samples, which must not
-// exceed limit. The results of several queries can be concatenated into one ReadResponse. The
-// result is encoded before the querier is closed, because labels may point into the querier's
-// memory.
+// readSamples runs one query of a remote read request. It returns an encoded ReadResponse and the
+// number of samples in it, or an error if that number exceeds limit. The encoded responses of
+// several queries can be concatenated into one.
 func (a *API) readSamples(
 	ctx context.Context, state *engine.Query, query *prompb.Query, limit int, memory *engine.SampleBudget,
 ) ([]byte, int, error) {
@@ -231,6 +230,7 @@ func (a *API) readSamples(
 	if n > limit {
 		return nil, 0, a.errReadLimit()
 	}
+	// Encode before the querier is closed, because labels may point into the querier's memory.
 	message, err := (&prompb.ReadResponse{Results: []*prompb.QueryResult{result}}).Marshal()
 	return message, n, err
 }

@@ -14,8 +14,8 @@ import (
 )
 
 // gatherCurrent fetches data that has no time range, such as metric metadata, from the ingesters in
-// a quorum of zones. op names the operation in errors. Pass lightweight=true for a request that is
-// expected to be fast. Such a request is also sent to another zone if one responds slowly.
+// a quorum of zones. op names the operation in errors. Pass lightweight=true for a request that
+// should be fast, so that it is also sent to another zone if the response is slow.
 func gatherCurrent[T any](
 	ctx context.Context, f *Fanout, tenantID, op string, lightweight bool,
 	call func(context.Context, member) (T, error),

@@ -155,9 +155,9 @@ func (f *Fanout) Close() error {
 	return nil
 }
 
-// combineHeld determines which data a query must read from the bucket because ingesters no longer
-// hold it. It combines the information in the replies of all queried ingesters. It also accounts
-// for ingesters that have left the ring, whose samples are now only in the bucket.
+// combineHeld merges the ingesters' reports of which data they still hold, so that a query knows
+// which data to read from the bucket instead. It also accounts for ingesters that have left the
+// ring, whose samples are now only in the bucket.
 func (f *Fanout) combineHeld(r *ring.Ring, replies []ingesterapi.Coverage) ingesterapi.Coverage {
 	all := ingesterapi.Coverage{Floor: r.Floor(f.now()), Departures: departures(r)}
 	for _, held := range replies {
@@ -258,10 +258,10 @@ func (f *Fanout) covers(theirs, ours uint64) bool {
 	return theirs == 0 || f.digests[theirs]
 }
 
-// syncRing updates the local ring from ingester m, in case this process has missed ring members
-// because it was paused or cut off from gossip. The "theirs" argument is a hash of the members that
-// m knows. If the hash shows that they are all known locally, syncRing does nothing. If the update
-// fails, the error wraps ingesterapi.ErrUnreachable.
+// syncRing fetches the list of ring members from ingester m, unless this process already knows all
+// members that m knows. It detects this from "theirs", a hash of m's list. A process can miss
+// members while it is paused or cut off from gossip. If the fetch fails, the error wraps
+// ingesterapi.ErrUnreachable.
 func (f *Fanout) syncRing(ctx context.Context, m ring.Member, theirs uint64) error {
 	if f.covers(theirs, f.rings.Ring().Digest()) {
 		return nil

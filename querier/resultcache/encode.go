@@ -40,9 +40,8 @@ func manyFloats(matrix promql.Matrix) bool {
 }
 
 // EncodePoints returns the points of each series in matrix, encoded as JSON. To save time, it
-// reuses JSON from the old argument, an earlier result of the same query. It returns nil if the
-// matrix contains histograms, or if the series are too short for caching their JSON to be
-// worthwhile.
+// reuses JSON from "old", an earlier result of the same query. It returns nil if the matrix
+// contains histograms, or has too few points per series to be worth caching as JSON.
 func EncodePoints(matrix promql.Matrix, old *Result) [][]byte {
 	if !manyFloats(matrix) {
 		return nil

@@ -48,9 +48,9 @@ type ReplicatedRecent interface {
 		StableQuerier, ingesterapi.Coverage, error)
 }
 
-// StableQuerier reads from ingesters, and prefers the same replicas for every query of a tenant.
-// Reading the same replicas keeps cached query results valid. The ReplicatedRecent interface
-// provides such queriers.
+// StableQuerier is a querier over ingesters that prefers the same replicas for every query of a
+// tenant. This allows query results to be cached, because a cached result is validated against the
+// replicas that produced it. ReplicatedRecent provides such queriers.
 type StableQuerier interface {
 	storage.ChunkQuerier
 	// Cacheable reports whether the result may be cached. That requires that the ingesters' write

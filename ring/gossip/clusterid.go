@@ -81,12 +81,11 @@ func clusterFromJoinError(err error) (cluster string, ok bool) {
 	return strings.TrimSpace(strings.SplitN(id, "\n", 2)[0]), ok
 }
 
-// chooseCluster decides which cluster this member belongs to, based on the cluster IDs reported by
-// the peers in -memberlist.join. It returns true if the member's cluster ID changed.
+// chooseCluster decides which cluster this member belongs to. Each cluster has a unique ID, which
+// the peers in -memberlist.join report. It returns true if the member adopted a new ID.
 //
-// An ID is accepted if at least half of the peers report it, or if it matches the ID stored in the
-// bucket. A minority of peers is not trusted, because their addresses may now belong to another
-// cluster.
+// An ID qualifies if at least half of the peers report it, or if it matches the ID stored in the
+// bucket. Fewer peers are not enough, because their addresses may now belong to another cluster.
 func (n *Node) chooseCluster(ctx context.Context, result *joinResult) bool {
 	own, id := n.Cluster(), ""
 	for other, count := range result.byCluster {

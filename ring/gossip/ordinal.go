@@ -95,9 +95,9 @@ func (n *Node) claimOrdinal(ctx context.Context) error {
 	}
 }
 
-// ownsOrdinal reports whether this ingester may keep its ordinal, which is its number within the
-// zone. It returns false if an ingester with higher priority claims the same number. The caller
-// must hold n.mtx.
+// ownsOrdinal reports whether this ingester may keep its ordinal (its number within the zone). If
+// several ingesters claim the same number, the one that registered first keeps it. The caller must
+// hold n.mtx.
 func (n *Node) ownsOrdinal() bool {
 	owner, taken := n.Ring().OrdinalOwner(n.member.Zone, n.member.Ordinal)
 	return n.member.Ordinal >= 0 && (!taken || owner.ID == n.member.ID)

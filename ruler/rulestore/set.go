@@ -37,9 +37,10 @@ type Group struct {
 	rulefmt.RuleGroup
 }
 
-// storedGroup is the JSON representation of a Group in the bucket. Its field names do not depend on
-// Prometheus' code. If Prometheus adds a field, the conversions in this file stop compiling. The
-// field must then be added here, and formatVersion must be incremented.
+// storedGroup is the JSON format of a rule group in the bucket. It is separate from Prometheus'
+// types, so that a Prometheus upgrade cannot change the format unnoticed. If Prometheus adds a
+// field, the conversions in this file stop compiling. Add the field here and increment
+// formatVersion.
 type storedGroup struct {
 	Namespace string `json:"namespace"`
 	ChangedAt int64  `json:"changed_at,omitempty"`

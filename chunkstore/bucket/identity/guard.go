@@ -377,10 +377,9 @@ var (
 	errFound = errors.New("found")
 )
 
-// checkNotEmpty returns errEmpty if the bucket has no tenant directory. This detects a wrong
-// bucket, because a process that has used a bucket before expects to find data in it. After the
-// first errEmpty, all later calls return errEmpty too, since this process may have written any new
-// objects itself.
+// checkNotEmpty returns errEmpty if the bucket has no tenant directory. A process that has used a
+// bucket before expects to find data in it, so an empty bucket is probably the wrong one. Once
+// returned, errEmpty is also the result of all later calls.
 func (g *Guard) checkNotEmpty(ctx context.Context) error {
 	// This process may have uploaded any later objects itself, so they do not show that the bucket
 	// is the expected one.
@@ -422,9 +421,9 @@ func (g *Guard) remember(id string) {
 	g.saved = true
 }
 
-// forget discards the bucket ID that this process saved on its disk when it first used the bucket.
-// It is called if the rest of the cluster uses a different ID, which suggests that this process was
-// started with the wrong bucket. An ID that was saved by an earlier run of the process is kept.
+// forget deletes the local record of which bucket this process uses, so that a start with the wrong
+// bucket is not remembered. It is called if the rest of the cluster uses a different bucket. It
+// does nothing if the record dates from before this process started.
 func (g *Guard) forget() {
 	if !g.fresh || g.cfg.Remember == nil || g.known == "" {
 		return

@@ -187,9 +187,9 @@ func (m *Ensurer) uploadOrKeep(ctx context.Context, key string, s block.SeriesIn
 	return nil
 }
 
-// keep reserves local disk space for a series index file that could not be uploaded. It returns the
-// number of bytes that were reserved before the call, and whether the reservation succeeded. The
-// reservation fails if the total would exceed Config.KeepBytes.
+// keep reserves local disk space for an index file that was built but could not be uploaded. The
+// "ok" result is false if the total would exceed Config.KeepBytes. The "used" result is the number
+// of bytes that were already reserved before the call.
 func (m *Ensurer) keep(key string, s block.SeriesIndex) (used int64, ok bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
