@@ -68,10 +68,10 @@ func (c *Compactor) expire(ctx context.Context, t *tenantState, before *manifest
 	return c.drop(ctx, m, early, 1)
 }
 
-// markExpired marks blocks that are past the retention period as expired in the tenant's manifest
-// (its list of blocks). It does not remove them. Each mark records how long the block has been
-// expired, so that removal can wait for a grace period. If a block is no longer expired, for
-// example after a clock correction, its mark is cleared.
+// markExpired marks blocks that are past the retention period in the tenant's manifest (its list of
+// blocks). The blocks are removed later, after a grace period, so each mark records how long its
+// block has been expired. markExpired clears the mark of a block that is no longer expired, for
+// example after a clock correction.
 func (c *Compactor) markExpired(
 	ctx context.Context, t *tenantState, m *manifest.Manifest, retained int64, grace time.Duration,
 ) (*manifest.Manifest, error) {
@@ -125,10 +125,10 @@ func expiry(
 	return notes, due
 }
 
-// makeRoom selects expired blocks to delete ahead of schedule because the bucket's disk is nearly
-// full. The "early" argument lists the candidates, which are past retention but would normally be
-// kept for a grace period. The "missing" argument is the number of bytes to free. The
-// longest-expired blocks are selected first.
+// makeRoom chooses blocks to delete when the disk that holds the bucket is nearly full. The
+// candidates, in the "early" argument, are past retention but still in their grace period. makeRoom
+// takes the longest-expired blocks first, until it has covered the number of bytes in the "missing"
+// argument.
 func (c *Compactor) makeRoom(m *manifest.Manifest, early []*manifest.Block, missing int64) []*manifest.Block {
 	now := c.now()
 	c.mu.Lock()

@@ -82,10 +82,10 @@ type Pusher interface {
 	Push(ctx context.Context, tenantID string, b *ingesterapi.Batch, r *ingesterapi.PushResult) error
 }
 
-// CachingPusher is a Pusher (the destination of the distributor's writes) that has its own series
-// cache. The distributor's series cache then shares the Pusher's memory limit, and
-// Config.SeriesCacheBytes is ignored. The limit is shared because a series is cheap to write only
-// if both caches contain it.
+// CachingPusher is a Pusher (the destination of the distributor's writes) that caches series, as
+// the distributor does. A write is cheap only if the series is in both caches, so the two share one
+// memory limit. The distributor uses SeriesCacheBudget as that limit and ignores
+// Config.SeriesCacheBytes.
 type CachingPusher interface {
 	Pusher
 	SeriesCacheBudget() *tenantcache.Budget

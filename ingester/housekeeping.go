@@ -42,9 +42,9 @@ func runPeriodically(
 	}
 }
 
-// housekeep records the series counts, compacts the heads that are due, and closes idle tenants. It
-// handles one tenant at a time, so that a thousand tenants do not use all cores at the same block
-// boundary.
+// housekeep records each tenant's series count, runs the head compactions that are due, and closes
+// the TSDBs of idle tenants. It handles one tenant at a time, because many heads become due
+// together and would otherwise use all cores.
 func (i *Ingester) housekeep(ctx context.Context) {
 	i.recordSeriesCounts()
 	for _, t := range i.tenants.all() {

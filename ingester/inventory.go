@@ -249,9 +249,9 @@ func (f *inventoryFile) prepareRefresh() (replace func() error, err error) {
 	}, nil
 }
 
-// inventoryRecord lists the blocks that the tenant's directory must contain, so that data loss can
-// be detected later. The caller adds the WAL segments to the list with addLogs. The "vanished"
-// result is true if a block from the previous list has disappeared unexpectedly.
+// inventoryRecord returns a list of the blocks that the tenant's directory must contain, so that
+// data loss can be detected later. The caller adds the WAL segments with addLogs. The second result
+// is true if a block in the previous list has disappeared unexpectedly.
 func (inst *tsdbInstance) inventoryRecord(previous *inventoryRecord) (r *inventoryRecord, vanished bool) {
 	r = &inventoryRecord{
 		LogID:          inst.logID,
@@ -390,12 +390,12 @@ func (t *tenantDB) logRefreshFailure(err error) {
 	}
 }
 
-// prepareInventoryRefresh prepares new inventories for up to maxRefreshes tenants with an open
-// TSDB. An inventory lists the files that a tenant must have on disk, so that data loss can be
-// detected. The caller must fsync the returned directories, and then call the returned function to
-// save the inventories.
+// prepareInventoryRefresh starts to update the inventories of up to maxRefreshes tenants. An
+// inventory lists the files that a tenant must have on disk, so that data loss can be detected. The
+// caller must fsync the returned directories, and then call the returned function to save the
+// inventories.
 //
-// This method must be called only from the wal.Syncer goroutine, as its Observe callback.
+// Only the wal.Syncer goroutine may call this method, which is its Observe callback.
 func (s *tenantSet) prepareInventoryRefresh() (dirs []string, write func()) {
 	if len(s.toRefresh) == 0 {
 		s.toRefresh = slices.DeleteFunc(s.all(), func(t *tenantDB) bool { return t.currentState() != tenantOpen })

@@ -16,12 +16,10 @@ import (
 // ChunkQuerier returns a querier for a tenant's local samples in [mint, maxt], in milliseconds. An
 // unknown tenant gets an empty querier.
 //
-// The "pinned" argument identifies the list of blocks that the caller reads from the bucket. To
-// avoid duplicate reads, the querier may omit samples that are in those blocks and are older than
-// pinned.Cut.
-//
-// The returned Coverage describes the blocks that the ingester has already deleted locally. Before
-// using the querier, the caller must check with Coverage.Fits that its list includes their samples.
+// The caller also reads blocks from the bucket, and the "pinned" argument identifies that set of
+// blocks. The querier may omit samples that are in those blocks and are older than pinned.Cut. The
+// returned Coverage describes the data that the ingester has already deleted locally. Before using
+// the querier, the caller must check with Coverage.Fits that the pinned blocks contain this data.
 //
 // The caller must close the querier. An open querier delays head compaction, block deletion and the
 // closing of the TSDB. The querier is not safe for concurrent use, but its chunks may be decoded
@@ -124,10 +122,9 @@ func (i *Ingester) planRead(ctx context.Context, tenantID string, pinned ingeste
 	return inst, from, held, nil
 }
 
-// lowestUnlisted returns the timestamp of the oldest sample that a query must read from this
-// ingester rather than from the bucket. The "version" argument identifies the revision of the
-// tenant's manifest (its list of blocks) that the query uses. The query needs this ingester for the
-// head, and for local blocks that are not in that revision.
+// lowestUnlisted returns the oldest timestamp for which a query needs this ingester rather than the
+// bucket. The query sees only the bucket blocks in the given version of the tenant's block list. It
+// therefore needs the ingester's head, and every local block whose data is not in that version.
 //
 // The caller must open the TSDB querier after this call, so that a concurrent head compaction
 // cannot hide samples.

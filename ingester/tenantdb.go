@@ -46,8 +46,8 @@ const (
 )
 
 // tenantDB manages the TSDB of one tenant. It opens the TSDB on demand, closes it when the tenant
-// is idle, and reopens it after a failed write. A storage.SeriesRef is no longer valid after the
-// TSDB has been reopened as a new tsdbInstance.
+// is idle, and reopens it after a failed write. Each open creates a new tsdbInstance and
+// invalidates all earlier storage.SeriesRef values.
 type tenantDB struct {
 	id, dir  string
 	ing      *Ingester

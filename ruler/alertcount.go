@@ -42,9 +42,10 @@ func (c *tenantCounts) add(tenantID string, n int) (sum int) {
 	return sum
 }
 
-// admitAlerts enforces the tenant's limit on the number of alerts across all rules. It is called
-// after the query expr has returned n series, each of which would become an alert. It returns an
-// error if the limit would be exceeded. Queries of recording rules and of templates are ignored.
+// admitAlerts returns an error if an alerting rule would take the tenant over its limit on the
+// total number of alerts. Otherwise it adds the rule's additional alerts to that total. expr is the
+// query that just ran, and n is the number of series that it returned. Queries of recording rules
+// and templates are ignored.
 func (e *evaluation) admitAlerts(ctx context.Context, expr string, n int) error {
 	if rule := rules.FromOriginContext(ctx); rule.Kind != rules.KindAlerting || rule.Query != expr {
 		return nil
@@ -62,9 +63,9 @@ func (e *evaluation) admitAlerts(ctx context.Context, expr string, n int) error 
 	return nil
 }
 
-// countAlerts updates the tenant's alert count after an alerting rule was evaluated. If the count
-// exceeds half of the tenant's limit, it also makes room by dropping resolved alerts early.
-// Prometheus would otherwise keep these alerts in order to resend them.
+// countAlerts updates the tenant's alert count after an alerting rule was evaluated. The count
+// includes resolved alerts, which Prometheus keeps for 15 minutes. If the count exceeds half of the
+// tenant's limit, countAlerts makes the rule drop resolved alerts early.
 func (e *evaluation) countAlerts(rule *rules.AlertingRule) {
 	n := rule.ActiveAlertsCount()
 	sum := e.alerts.add(e.tenant, n-e.task.results.alerts)

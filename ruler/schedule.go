@@ -16,8 +16,8 @@ const (
 	minInterval = time.Second
 )
 
-// schedule defines the evaluation times of a rule group. There is one evaluation per interval, and
-// phase is its offset from the start of the interval. All rulers compute the same schedule for a
+// schedule defines the evaluation times of a rule group. The group is evaluated once per interval,
+// at a fixed offset (the phase field) into the interval. All rulers compute the same schedule for a
 // group.
 type schedule struct{ interval, phase time.Duration }
 

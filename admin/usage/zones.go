@@ -34,9 +34,9 @@ func (c weightedZones) each(fn func(u ingester.TenantUsage, weight float64)) {
 	}
 }
 
-// selectZones chooses which availability zones to use when computing tenant usage from the
-// ingesters' reports. The "current" zones are used for the present usage. The "earlier" zones are
-// used for the past series count, from which growth is computed.
+// selectZones chooses the availability zones whose ingester reports are used to compute tenant
+// usage. The first result is for the present usage. The second result is for the past series count,
+// from which growth is computed, and omits zones whose history is too short.
 func selectZones(r *ring.Ring, reports map[string]Report) (current, earlier weightedZones) {
 	if r == nil {
 		for _, report := range reports {

@@ -131,10 +131,10 @@ func ReadDirectory(
 	return d, directoryBytes, err
 }
 
-// CheckDirectory verifies d, the table of contents of a block's series index file. It returns an
-// error if d does not match block b or points outside of the file, whose size is given by s. The
-// optional "segments" argument lists the sizes of the block's chunk files, which must equal the
-// sizes recorded in d.
+// CheckDirectory verifies d, the table of contents of the series index file (an extra index for
+// queries) of block b. It returns an error if d does not match the block, or points outside of the
+// file described by s. If the "segments" argument is not nil, d must also record the same chunk
+// file sizes.
 func CheckDirectory(d *seriesindex.Directory, s SeriesIndex, b manifest.Block, segments Segments) error {
 	mismatch := func(field string, got, want any) error {
 		return fmt.Errorf("the block's extra index file does not match its block: the series index has %s %v, expected %v", field, got, want)

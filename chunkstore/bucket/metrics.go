@@ -117,9 +117,9 @@ type tenantUse struct {
 	last time.Time
 }
 
-// touch marks a tenant's bucket metrics as recently used. It returns the tenant ID, or "" if the
-// tenant has no metrics. At most once per sweepInterval, it also deletes the metrics of idle
-// tenants.
+// touch marks the bucket metrics of the tenant with the given ID as recently used. It returns that
+// ID if the tenant has metrics, and "" otherwise. At most once per sweepInterval, it also deletes
+// the metrics of idle tenants.
 func (t *tenantMetrics) touch(id string, now time.Time) string {
 	t.mu.Lock()
 	defer t.mu.Unlock()

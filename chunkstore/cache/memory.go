@@ -202,9 +202,11 @@ func (m *Memory[K, V]) Purge() {
 	m.evicted = evictedKeys[K]{}
 }
 
-// join looks up key, and lets concurrent callers share the work of loading a missing value. On a
-// cache hit, v is the value and l is nil. On a miss, l is the pending load. The "own" result is
-// true if this call created l, in which case the caller must load the value.
+// join looks up key, and lets concurrent callers share the work of loading a missing value. It
+// returns:
+//   - (value, nil, false) on a cache hit.
+//   - (zero, l, false) if another caller is already loading the value. l is that load.
+//   - (zero, l, true) if this caller must load the value and complete l.
 func (m *Memory[K, V]) join(key K) (v V, l *load[V], own bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

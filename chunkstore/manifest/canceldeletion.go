@@ -24,9 +24,9 @@ type Interval struct {
 // CancelDeletion cancels a request to delete series. The samples become visible again, unless a
 // compactor has already erased them from the blocks.
 //
-// It returns an errkind.NotFound error if the ID never existed, and nil if the request was already
-// removed. It returns an errkind.Unprocessable error for a request that only hides the ingesters'
-// copies of erased samples. Other errors are the same as for [Owner.Add].
+// It returns nil if the request was already removed, and an errkind.NotFound error if the ID never
+// existed. It returns an errkind.Unprocessable error for the internal requests that keep erased
+// samples hidden (see Deletion.RemainderOf). Other errors are the same as for [Owner.Add].
 func (o *Owner) CancelDeletion(ctx context.Context, tenantID string, id uint64) error {
 	return o.edit(ctx, tenantID, fmt.Sprintf("cancel deletion %d", id), func(d *draft) error {
 		found := d.next.findDeletion(id)
@@ -63,9 +63,9 @@ func (d *draft) addRemainders(cancelled *Deletion) {
 	}
 }
 
-// recordErased records the time ranges in which a compaction of the input blocks has permanently
-// removed samples. ids lists the series deletion requests that the compaction applied. If such a
-// request is canceled later, the samples in these ranges stay deleted.
+// recordErased notes, in each series deletion request listed in ids, the time ranges from which a
+// compaction has permanently removed samples. The "inputs" argument holds the blocks that were
+// compacted. If a request is canceled later, the samples in these ranges stay deleted.
 func (d *draft) recordErased(ids []uint64, inputs []Block) {
 	if len(ids) == 0 {
 		return

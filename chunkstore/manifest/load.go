@@ -203,9 +203,9 @@ func (o *Owner) readOnce(ctx context.Context, tenantID string, version uint64) (
 	return m, nil
 }
 
-// readSources returns an earlier version of the manifest m (a tenant's list of blocks), from which
-// the caller can fill in m's missing Block.Sources fields. To save space, a stored manifest omits
-// these fields if an earlier version has them. sourcesIn is the number of that version.
+// readSources returns an earlier version of the manifest m (a tenant's list of blocks), so that the
+// caller can copy Block.Sources from it. To save space, m was stored without the Block.Sources
+// values that version number sourcesIn already contains.
 func (o *Owner) readSources(ctx context.Context, m *Manifest, sourcesIn uint64) (*Manifest, error) {
 	// A cached version between sourcesIn and m serves equally well, and saves a bucket request.
 	if known := o.Known(m.Tenant); known != nil && sourcesIn <= known.Version && known.Version < m.Version {

@@ -71,10 +71,10 @@ func (o *Owner) submit(ctx context.Context, tenantID string, e edit) error {
 	}
 }
 
-// writeBatch applies all queued edits to a tenant's manifest (its list of blocks), and writes the
-// result to the bucket as one new version. It returns the outcome of the caller's own edit, r. If
-// an earlier call already applied that edit, it writes nothing. The caller must hold the tenant's
-// lock.
+// writeBatch applies the queued edits of all concurrent callers to a tenant's manifest (its list of
+// blocks), and writes it to the bucket once. r is this caller's edit, and writeBatch returns its
+// outcome. If another caller's batch already included r, nothing is written. The caller must hold
+// the tenant's lock.
 func (o *Owner) writeBatch(ctx context.Context, c *tenantState, r *request) error {
 	select {
 	case err := <-r.done:

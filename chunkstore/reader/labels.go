@@ -13,9 +13,9 @@ import (
 	"github.com/duramendb/duramen/chunkstore/seriesindex"
 )
 
-// labelPageBytes is the memory that a query for label names or values reserves for each block that
-// it reads concurrently. It is enough for one or two pages, the units in which a block's series
-// index is read.
+// labelPageBytes is the estimated memory needed to read label names or values from one block. A
+// query sets aside this much of its memory budget for each block that it reads concurrently. It
+// fits one or two pages (batches of series) of a block's index.
 const labelPageBytes = 256 << 10
 
 // LabelValues implements Session. As in Prometheus, it ignores sample timestamps and returns values

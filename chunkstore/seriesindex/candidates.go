@@ -149,9 +149,9 @@ func appendRuns(b []byte, pages []uint32) []byte {
 	return b
 }
 
-// runs decodes a run-length encoded set of page numbers and appends the ranges to dst. A page is a
-// batch of series in the index. The "pages" argument is the total number of pages, for bounds
-// checks. appendRuns is the matching encoder.
+// runs decodes a run-length encoded set of page numbers, as written by appendRuns, and appends the
+// ranges to dst. A page is a batch of series in the index. Every number must be less than the
+// "pages" argument, or the scanner fails.
 func (s *scanner) runs(dst []pageRun, pages int) []pageRun {
 	n, end := s.count(2), uint64(0)
 	for i := range n {

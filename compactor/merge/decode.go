@@ -164,9 +164,9 @@ func (m *merger) decodeChunk(p *inputChunk) (err error) {
 	return nil
 }
 
-// distinct sorts the decoded samples in m.samples by timestamp and returns one entry per timestamp.
-// It also returns the number of timestamps with conflicting float values. The samples of each chunk
-// must already be sorted, and m.runs must hold the offset at which each chunk's samples end.
+// distinct sorts m.samples by timestamp and returns one entry per timestamp. It also returns the
+// number of timestamps with conflicting float values. m.samples must be a concatenation of sorted
+// runs, one per chunk, and m.runs must hold the end offset of each run.
 func (m *merger) distinct() (times []timedValue, conflicts uint64) {
 	all := m.samples
 	for len(m.runs) > 1 { // Merge adjacent runs until one run remains.

@@ -301,9 +301,9 @@ const (
 // The zero value does not retry.
 type retrier struct{ began time.Time }
 
-// retry calls the try function until it succeeds, the time allowed for retries runs out, or ctx is
-// done. It does not retry a not-found error from the bucket, unless the missing object was just
-// uploaded.
+// retry calls the "try" callback until it succeeds, the time allowed for retries runs out, or ctx
+// is done. An object that is missing from the bucket is a permanent error, except when a block that
+// was just uploaded appears incomplete.
 func (p retrier) retry(ctx context.Context, try func() error) error {
 	var failed time.Time // time of the first failure
 	for pause := firstBackoff; ; pause = min(2*pause, maxBackoff) {

@@ -257,8 +257,8 @@ var errChanged = errkind.New(errkind.Unavailable,
 	"two reads of the block returned different data; the data may have been corrupted in transit")
 
 // remaining iterates over the series that are still readable in a corrupt block, as input for the
-// repaired block. This is the second pass over the block. If it reads a different amount of data
-// than the first pass, the iteration ends with errChanged.
+// repaired block. An earlier pass has already counted the readable data. If this pass reads a
+// different amount, the iteration ends with errChanged.
 func (j *job) remaining(yield func(merge.SalvagedSeries, error) bool) {
 	var secondPass Count
 	for s, err := range j.salvager.readable(func(_ series, _ []Range, read Count) { secondPass.add(read) }) {

@@ -74,9 +74,9 @@ func NewRecent(groups []rulefmt.RuleGroup) (*Recent, error) {
 	return r, nil
 }
 
-// selectorCollector is a parser.Visitor that records the metric names in a PromQL expression. It
-// returns an error if the expression is not supported by the Recent type, which stores recent
-// self-monitoring samples.
+// selectorCollector is a parser.Visitor that collects the metric names used in a PromQL expression.
+// The visit fails if the in-memory store of self-monitoring samples ([Recent]) does not support the
+// expression.
 type selectorCollector map[string]bool
 
 func (names selectorCollector) Visit(node parser.Node, _ []parser.Node) (parser.Visitor, error) {

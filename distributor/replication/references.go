@@ -130,12 +130,11 @@ func (p *push) dropCreated() {
 	}
 }
 
-// dropRejected removes a series from the Replicator's series cache if every ingester has rejected
-// it. It also clears the series' numeric ID in res.Refs.
+// dropRejected removes rejected series from the Replicator's series cache, unless an ingester has
+// stored them. It also clears their cached IDs in res.Refs.
 //
-// This keeps series that exceed the tenant's series limit from using cache memory. It also keeps
-// later requests from using an ID that no ingester knows, which would force a resend with full
-// labels each time.
+// Otherwise, series over the tenant's limit would take up cache memory. Later requests would also
+// send IDs that no ingester knows, and would have to be resent with labels.
 func (p *push) dropRejected(res *ingesterapi.PushResult) {
 	if len(res.Rejected) == 0 || len(p.labeled) == 0 {
 		return

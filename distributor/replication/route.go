@@ -261,9 +261,9 @@ func (p *push) routeKnown() {
 	}
 }
 
-// updateCache is the slow path for assigning series to ingesters, and takes the series cache's
-// write lock. It reassigns the cached series that are affected by a ring change. It also adds new
-// series to the cache, if there is room.
+// updateCache updates the cache that maps each series to its ingesters. It reassigns the series of
+// this push that are affected by a ring change, and adds new series if there is room. It is the
+// slow path of routing, because it takes the cache's write lock.
 func (p *push) updateCache() error {
 	t := p.cache
 	t.mu.Lock()
@@ -351,11 +351,11 @@ func (p *push) addByRef(i int32, replicas []replica) {
 	p.add(i, replicas, 0)
 }
 
-// addWithMissingRefs routes a series that is identified only by cached references, if the reference
-// for some ingester is missing. A reference is an ingester's numeric ID for the series' labels.
+// addWithMissingRefs routes a series that came without labels, when its reference (the numeric ID
+// that replaces the labels) is unknown for at least one of its ingesters.
 //
-// Normally the series is marked to be resent with its labels. If the ingesters without a reference
-// are down and the others form a quorum, the series is sent to the others only.
+// Normally it marks the series to be resent with labels. If those ingesters are all down and the
+// remaining ones form a quorum, it routes the series to the remaining ones instead.
 func (p *push) addWithMissingRefs(i int32, replicas []replica) {
 	var usable [maxReplicas]replica
 	n := 0
@@ -411,9 +411,9 @@ func (p *push) add(i int32, replicas []replica, skipped uint8) {
 	}
 }
 
-// routeMetadata adds the metadata of each metric family to the subrequests for a set of ingesters,
-// which is chosen by hashing the family name. These ingesters are in different zones, so a query
-// that reads a quorum of zones finds the metadata. Delivery of metadata is best effort.
+// routeMetadata adds the metadata of each metric family to the outgoing ingester requests. A hash
+// of the family name selects the ingesters. They are in different zones, so a query that reads a
+// quorum of zones finds the metadata. Delivery of metadata is best effort.
 func (p *push) routeMetadata() error {
 	if len(p.b.Metadata) == 0 {
 		return nil

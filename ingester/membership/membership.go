@@ -134,9 +134,9 @@ func (m *Membership) running(ctx context.Context) error {
 	}
 }
 
-// tick periodically publishes in the ring the time up to which the ingester has uploaded its
-// samples. It normally does so once per announceInterval. During a scale-down, every tick first
-// uploads the remaining samples and then publishes the time.
+// tick updates a timestamp in this ingester's ring entry: the time up to which its samples have
+// been uploaded to the bucket. Normally it does so at most once per announceInterval. During a
+// scale-down, every call uploads the remaining samples and then updates the timestamp.
 func (m *Membership) tick(ctx context.Context) {
 	m.mtx.Lock()
 	prepared := m.preparedAt != 0

@@ -52,9 +52,9 @@ func (c *ReadClient) Reader(address, identity string) *Reader {
 // Reader queries one ingester in another process. LocalReader is its in-process counterpart. Reader
 // is safe for concurrent use.
 //
-// An error that wraps ingesterapi.ErrUnreachable means that the ingester did not deliver a complete
-// response. Other errors come from the context, or from the ingester and keep their errkind.
-// Partial results are never reported as success.
+// If the ingester does not deliver a complete response, the error wraps ingesterapi.ErrUnreachable.
+// A partial result is never reported as success. Errors that the ingester itself returns keep their
+// errkind category.
 type Reader struct {
 	rpc      *seriesrpc.Client
 	address  string

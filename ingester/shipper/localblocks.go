@@ -299,10 +299,10 @@ func (l *LocalBlocks) Lost() []recovery.QuarantinedBlock {
 	})
 }
 
-// ListedVersion reports when a local block's data became visible in the bucket. The tenant's list
-// of blocks in the bucket (its manifest) gets a new version number with every change. ListedVersion
-// returns the earliest version known to include the data, possibly compacted into another block. It
-// returns false if no such version is known.
+// ListedVersion returns the first version of the tenant's manifest that is known to include the
+// data of the given local block, or false if there is none. The manifest is the list of blocks in
+// the bucket, and every change increments its version. The data may be listed as part of a
+// compacted block.
 func (l *LocalBlocks) ListedVersion(id ulid.ULID) (uint64, bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

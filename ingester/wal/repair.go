@@ -31,12 +31,12 @@ const (
 
 // repair fixes a tenant's write-ahead logs so that Prometheus can replay them. It removes
 // incomplete and corrupt records, and creates empty files for missing segments. Unlike Prometheus'
-// own repair, it keeps the readable records that follow a corrupt one. If a crash interrupts the
-// repair, the next open repeats it.
+// own repair, it keeps the readable records that follow a corrupt one. An interrupted repair is
+// repeated when the TSDB is next opened.
 //
-// keepBackup forbids in-place changes, which would also alter a hard-linked backup. syncFailed
-// forces a rewrite of each log's newest two segments, which may not be on disk after a failed
-// fsync.
+// If keepBackup is true, files are replaced instead of modified, because the backup consists of
+// hard links to them. If syncFailed is true, the newest two segments of each log are rewritten even
+// if they look intact, because they may not have reached the disk.
 func (t *tenantLogs) repair(keepBackup, syncFailed bool) error {
 	for i, s := range t.segments {
 		// After a failed sync, a file looks complete while its pages are cached. The disk may not
@@ -122,10 +122,10 @@ func (t *tenantLogs) reserveRefs(inHeadChunks uint64) error {
 // These chunks are redundant, because the logs hold the same samples until they are in a block.
 const HeadChunksDirName = "chunks_head"
 
-// checkHeadChunks removes a tenant's head chunk files if loading them could make Prometheus lose
-// samples. This is the case if a chunk is unreadable or the head has out-of-order samples. WAL
-// replay then recreates the files. The result is the highest series reference in the files, or 0 if
-// they were removed.
+// checkHeadChunks verifies that Prometheus can load a tenant's head chunk files without losing
+// samples. If so, it returns the highest series reference in the files. If a chunk is unreadable or
+// the head has out-of-order samples, it removes the files and returns 0. WAL replay then recreates
+// them.
 //
 // If keepBackup is set, the files are moved to the backup directory instead of being deleted,
 // because they may hold samples that a corrupt WAL has lost.

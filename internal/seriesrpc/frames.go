@@ -145,9 +145,9 @@ func unexpectedFrame(kind byte) error {
 	return fmt.Errorf("unexpected frame type %d in the gRPC response", kind)
 }
 
-// setList encodes and decodes a list of series set numbers. A response can hold several series
-// sets, and the list identifies the sets that contain one series. The encoding is a count followed
-// by the numbers. A count of zero repeats the list of the previous series in the message.
+// setList encodes and decodes the list of series sets in which a series appears, for responses that
+// carry several series sets. The encoding is a count followed by the number of each set. A count of
+// zero means "the same list as the previous series in this message".
 type setList struct{ last []int }
 
 func (l *setList) append(dst []byte, list []int) []byte {

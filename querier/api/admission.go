@@ -18,8 +18,8 @@ var selectingRoutes = map[string]bool{
 }
 
 // admit registers an HTTP request as a running query and waits until the concurrency limit allows
-// it to run. Routes that select no series skip both steps. The caller must have called r.ParseForm.
-// The context of the returned request contains the new engine.Query.
+// it to run. It returns a copy of r whose context holds the new engine.Query. If the route selects
+// no series, admit returns r immediately. The caller must have called r.ParseForm.
 //
 // If the error is nil, the caller must call release after it has sent the response. Until then, the
 // response counts as memory used by the query.

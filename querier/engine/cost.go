@@ -198,9 +198,9 @@ func (c *cost) addFunction(n *parser.Call, created createdLabels) createdLabels 
 }
 
 // addAggregation adds the working memory of a PromQL aggregation, such as the buffers of topk, to
-// the query's cost estimate. The "created" argument holds the labels that the query itself adds to
-// series, for example with label_replace. addAggregation returns these labels. For count_values,
-// the result also includes the label that count_values adds.
+// the query's cost estimate. The "created" argument holds the labels that the query has added to
+// the input series, for example with label_replace. The result is the same set, plus the new label
+// if the aggregation is count_values.
 func (c *cost) addAggregation(n *parser.AggregateExpr, created createdLabels) createdLabels {
 	switch n.Op { //nolint:exhaustive // Other aggregations keep one value per group.
 	case parser.COUNT_VALUES:
@@ -327,8 +327,8 @@ func (l labelSize) max(m labelSize) labelSize {
 	return labelSize{max(l.copies, m.copies), max(l.bytes, m.bytes)}
 }
 
-// createdLabels holds the estimated size of each label that PromQL functions such as label_replace
-// create, by label name. Labels that are not in the map have the same size as in the selected
+// createdLabels maps a label name to the label's estimated size, for labels that a query creates
+// with functions such as label_replace. All other labels keep the size that they have in the stored
 // series.
 type createdLabels map[string]labelSize
 

@@ -245,9 +245,10 @@ func (r *cachedQuery) isCacheable(s *cacheInputs, matrix promql.Matrix) bool {
 	return !s.incomplete && s.content != nil && r.isSmall(matrix)
 }
 
-// store adds a range query result to the cache if it is cacheable, and returns the value to send to
-// the client. That value may include the samples already encoded as JSON. Where possible, the JSON
-// is reused from the query's previous cache entry (the "old" argument).
+// store adds a range query result to the cache if it is cacheable. It returns the value to send to
+// the client: either the given matrix, or a version of it whose samples are already encoded as
+// JSON. The "old" argument is the query's previous cache entry, whose JSON is reused where
+// possible.
 func (r *cachedQuery) store(
 	s *cacheInputs, old *resultcache.Result, matrix promql.Matrix, warnings annotations.Annotations,
 	dated []resultcache.TimedAnnotation,

@@ -87,8 +87,8 @@ func isPermanent(err error) bool {
 }
 
 // interruptedStreamError wraps an error that interrupted an ingester's response stream. The result
-// normally wraps tiered.ErrRetry, so that the query is retried and can use another zone. There is
-// no retry if the query itself was rejected, was canceled or timed out.
+// normally matches tiered.ErrRetry, so that the query is retried, possibly with other ingesters. It
+// is not marked for retry if the query itself was rejected or canceled, or if it timed out.
 func interruptedStreamError(member string, err error) error {
 	ended := !errors.Is(err, ingesterapi.ErrUnreachable) &&
 		(errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded))

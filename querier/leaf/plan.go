@@ -56,9 +56,9 @@ type Leaf struct {
 	rows   *Rows   // result computed by the reader, kept until Evaluate returns it
 }
 
-// A reading describes how the samples of a series become one value per query step, for example by
-// rate over a 5m window. If this description is the same for two PromQL subexpressions, they can
-// share the computation.
+// The reading type describes how to turn the samples of a series into one value per query step, for
+// example "rate over a 5m window". PromQL subexpressions with the same description can share the
+// computation.
 type reading struct {
 	grid grid
 	// window is the length of the time window of each step: the selector's range, or else the

@@ -73,10 +73,9 @@ func (u *Usage) Add(v Usage) {
 	u.Matched += v.Matched
 }
 
-// maxMergeGap is the largest gap, in milliseconds, between two uncached time ranges of a query that
-// are evaluated together as one range. The cached results in the gap are then recomputed. This is
-// cheaper than a second evaluation, whose series lookup costs as much as reading a few hours of
-// samples.
+// maxMergeGap decides when two uncached time ranges of a query are evaluated as one range: if they
+// are at most this many milliseconds apart. Recomputing the cached results between them is cheaper
+// than a second evaluation, whose series lookup costs as much as reading a few hours of samples.
 const maxMergeGap = int64(time.Hour / time.Millisecond)
 
 // Outdated determines which parts of a range query must be evaluated, because this cached result

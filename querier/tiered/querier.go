@@ -72,11 +72,11 @@ func (s *Storage) NewQuerier(mint, maxt int64, accountant Accountant, cacheable 
 	return &Querier{storage: s, mint: mint, maxt: maxt, accountant: accountant, cacheable: cacheable}
 }
 
-// Plan decides which blocks and ingesters the query reads, and opens them. The Querier's read
-// methods use the latest plan, and call Plan if there is none.
+// Plan decides which blocks and ingesters the query reads, and opens them. Calling it before the
+// first read is optional, because the Querier's read methods make a plan if there is none.
 //
-// When a query is retried, Plan keeps the previous plan if it is still usable. isNew is true only
-// if a new plan was made. Errors are not cached, so Plan may be called again after a failure.
+// Plan keeps an existing plan that is still usable for the given attempt of the query, and then
+// returns isNew = false. Plan may be called again after an error.
 func (q *Querier) Plan(ctx context.Context, attempt *Attempt) (isNew bool, err error) {
 	id, err := tenant.FromContext(ctx)
 	switch {

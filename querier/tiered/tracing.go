@@ -23,9 +23,9 @@ func endPlanSpan(span tracing.Span, tenantID string, p plan, err error) {
 	span.End()
 }
 
-// tierSpan is the trace span of a Select on either ingesters or blocks. It ends when the last
-// series has been returned. Samples in blocks are read later, during iteration, so child spans for
-// bucket requests may end after it.
+// tierSpan is the trace span of a Select on one storage tier: ingesters or blocks. It ends once the
+// Select has returned its last series. Child spans for bucket requests may end later, because the
+// samples in blocks are fetched lazily.
 type tierSpan struct {
 	ctx    context.Context //nolint:containedctx // The context belongs to one Select.
 	span   tracing.Span

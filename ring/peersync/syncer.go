@@ -47,11 +47,9 @@ func (s *Syncer) Run(ctx context.Context, misdirected, stale <-chan struct{}) er
 // Ring returns the current snapshot of the ring.
 func (s *Syncer) Ring() *ring.Ring { return s.node.Ring() }
 
-// syncInterval is how often the Syncer looks for outdated gRPC connections, whose ring member has
-// left or restarted. It also looks after each ring change.
-//
-// A failed write can trigger an exchange of ring state with another member. syncInterval is also
-// the minimum time between such exchanges.
+// syncInterval is the time between checks for gRPC connections to ring members that have left or
+// restarted. It is also the minimum time between two ring state exchanges that are triggered by
+// failed writes.
 const syncInterval = time.Second
 
 // syncConnections closes the connections to instances that have left the ring, until ctx is done.

@@ -189,8 +189,8 @@ func (f *Files) names() (names []string, errs []error) {
 }
 
 // reloadFile parses a rule file if its content has changed, and reports whether its groups may have
-// changed. Except at startup, a change takes effect only when a second call also sees it. This
-// avoids loading a file that is still being written or replaced.
+// changed. To avoid loading a half-written file, it waits until two consecutive calls read the same
+// content. At startup, it loads the file immediately.
 func (f *Files) reloadFile(name string) (changed bool) {
 	file := f.files[name]
 	if file == nil {

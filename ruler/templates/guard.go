@@ -62,9 +62,9 @@ type Guard struct {
 	rules   map[ruleKey]*ruleTemplates
 }
 
-// ruleKey is the map key for finding the templates of an alerting rule while its query runs. It
-// consists of the rule's name and labels, which Prometheus passes in the query's context. If
-// several rules have the same key, evaluating any of them expands the templates of all of them.
+// ruleKey identifies an alerting rule by its name and labels, which Prometheus passes in the
+// context of the rule's query. It is used to look up the rule's templates while that query runs. If
+// several rules have the same key, evaluating one expands the templates of all.
 type ruleKey struct {
 	name   string
 	labels uint64 // hash of the rule's labels

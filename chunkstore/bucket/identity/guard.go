@@ -231,10 +231,9 @@ func (g *Guard) Run(ctx context.Context) error {
 	}
 }
 
-// checkDue reports whether it is time to read the bucket's unique ID again, to verify that this
-// process uses the right bucket. After a successful check, another is due only if other cluster
-// members report a different ID. While the ID is wrong, unreadable or missing, checks are due
-// periodically.
+// checkDue reports whether it is time to verify again that this process uses the right bucket, by
+// reading the ID stored in the bucket. A wrong, unreadable or missing ID is checked periodically. A
+// verified ID is checked again only if other cluster members report a different one.
 func (g *Guard) checkDue(sinceLastCheck time.Duration) bool {
 	s, failed := g.state.Load(), g.failed.Load() != nil
 	clusterID, _ := g.clusterID()

@@ -14,9 +14,9 @@ import (
 	"github.com/duramendb/duramen/ring"
 )
 
-// buildCompactor creates the compactor service. The compactor gets reports of problems in the
-// bucket from a.reconciler, so a.reconciler must be built first. If this process runs an ingester,
-// the ingester must also be built first.
+// buildCompactor creates the compactor service. It must run after a.reconciler is built, because
+// that component reports problems in the bucket to the compactor. It must also run after the
+// ingester is built, if this process has one.
 func buildCompactor(a *App) (_ *service.Service, err error) {
 	cfg := a.cfg.Compactor
 	cfg.Dir = filepath.Join(a.dataDir.Path(), "compactor")

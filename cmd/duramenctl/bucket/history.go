@@ -116,9 +116,9 @@ func (c *copier) copyManifests(ctx context.Context, from, to *manifest.Manifest)
 	return c.putManifest(ctx, *from)
 }
 
-// putManifest writes manifest m to the destination bucket in a form that does not depend on earlier
-// manifest versions. A write that reports an error may still have succeeded, so putManifest reads
-// the version back to find out.
+// putManifest writes m, one version of a tenant's list of blocks, to the destination bucket. The
+// stored copy is self-contained and does not refer to earlier versions. If the write returns an
+// error, putManifest reads the object back, because the write may have succeeded anyway.
 func (c *copier) putManifest(ctx context.Context, m manifest.Manifest) error {
 	m.SourcesIn = 0
 	raw, err := manifest.Encode(&m)

@@ -87,9 +87,9 @@ func (p *Progress) Done() {
 	p.ended = true
 }
 
-// write prints a progress line if last is true or the update interval has passed. The line shows
-// the completed and total work, the average rate, and the estimated remaining time. The caller must
-// hold p.mu.
+// write prints a progress line with the completed and total work, the average rate, and the
+// estimated remaining time. It prints at most one line per update interval, except for the final
+// line (last = true). The caller must hold p.mu.
 func (p *Progress) write(last bool) {
 	interval, format := logInterval, "%s\n"
 	if p.env.Terminal {
