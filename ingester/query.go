@@ -19,7 +19,7 @@ import (
 // The caller also reads blocks from the bucket, and the "pinned" argument identifies that set of
 // blocks. The querier may omit samples that are in those blocks and are older than pinned.Cut. The
 // returned Coverage describes the data that the ingester has already deleted locally. Before using
-// the querier, the caller must check with Coverage.Fits that the pinned blocks contain this data.
+// the querier, the caller must check with Coverage.Fits that the two sources leave no gap.
 //
 // The caller must close the querier. An open querier delays head compaction, block deletion and the
 // closing of the TSDB. The querier is not safe for concurrent use, but its chunks may be decoded
