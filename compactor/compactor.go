@@ -259,9 +259,7 @@ type Config struct {
 // RegisterFlags registers the flags and sets the defaults.
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	f.IntVar(&c.Concurrency, "compactor.concurrency", 2,
-		"Maximum number of concurrent compaction jobs, at least 2. Each job uses one core and up to 512 MiB of "+
-			"memory, plus up to 2 GiB for label names and values. Half of the capacity is reserved for compacting "+
-			"two-hour blocks.")
+		"Maximum number of concurrent compaction jobs, at least 2. Each job uses one CPU core. Memory usage per job grows with the number of series.")
 	duration.Var(f, &c.Interval, "compactor.interval", 5*time.Minute,
 		"Interval at which the compactor checks each tenant for blocks to compact, rewrite or delete. If 0, the "+
 			"compactor runs only on POST /compactor/run. Use 0 while a Cortex, Mimir or Thanos compactor works on "+

@@ -43,8 +43,7 @@ func newMetrics(reg prometheus.Registerer, d *Distributor) *metrics {
 	gauge("series_cache_budget_bytes", "Memory limit in bytes for the caches of recently written series that speed "+
 		"up write requests. It changes only on restart.", func() float64 { return float64(d.budget.Limit()) })
 	gauge("series_cache_budget_used_bytes",
-		"Memory in bytes used by all series caches of the write path. At the limit, new series are not cached and "+
-			"cost more CPU.", func() float64 { return float64(d.budget.Used()) })
+		"Memory in bytes used by the caches of recently written series that speed up write requests.", func() float64 { return float64(d.budget.Used()) })
 	gauge("series_cache_bytes", "Memory in bytes used by the distributor's series caches. It grows with the number "+
 		"of active series.", func() float64 { return float64(d.tenants.Bytes()) })
 	gauge("series_cache_entries",
@@ -69,7 +68,7 @@ func newMetrics(reg prometheus.Registerer, d *Distributor) *metrics {
 				"ingesters are slow.",
 		}),
 		received: vec("received_samples_total",
-			"Total number of samples received, including rejected samples. The rate is the tenant's write load.",
+			"Total number of samples received, including rejected samples.",
 			"tenant"),
 		discarded: vec("discarded_samples_total",
 			"Total number of samples discarded, by reason. Clients do not retry these samples, so they are lost.",
@@ -84,18 +83,14 @@ func newMetrics(reg prometheus.Registerer, d *Distributor) *metrics {
 			"Total number of written series that were found in the distributor's series cache. A lower hit ratio "+
 				"means that writes cost more CPU."),
 		misses: counter("series_cache_misses_total",
-			"Total number of received series that were not in the cache that maps series to ingesters. A steady "+
-				"increase means series churn or a cache that is too small."),
+			"Total number of written series that were not found in the distributor's series cache."),
 		stale: counter("stale_series_total",
-			"Total number of series resent with full labels because an ingester did not recognize their numeric IDs. "+
-				"Distributors normally send an ID instead of the labels. An ingester forgets the IDs when it "+
-				"reopens a TSDB."),
+			"Total number of series that the distributor resent with full labels because an ingester did not recognize the short ID sent in place of the labels."),
 		evictions: counter("series_cache_evictions_total",
 			"Total number of inactive series evicted from the distributor's series caches. An increase means that "+
 				"the caches reached their memory limit."),
 		unaccounted: counter("unaccounted_pushes_total",
-			"Total number of write requests in which ingesters reported some samples as neither stored nor rejected. "+
-				"Any increase is a bug. The client retries the request."),
+			"Total number of write requests in which ingesters reported some samples as neither stored nor rejected. Any increase is a bug."),
 	}
 }
 

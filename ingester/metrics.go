@@ -45,15 +45,11 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			"Total number of samples that were permanently rejected, by reason. An increase means that clients are "+
 				"losing data.", "reason"),
 		silentDrops: counter("silent_drops_total",
-			"Total number of samples that the TSDB dropped without returning an error. The ingester detects this and "+
-				"retries or rejects the samples. Any increase is a bug and should be reported."),
+			"Total number of samples that the TSDB dropped without returning an error. Any increase is a bug."),
 		exemplars: counter("ingested_exemplars_total",
-			"Total number of ingested exemplars, including duplicates of stored exemplars. When a tenant's exemplar "+
-				"storage is full, new exemplars replace the oldest."),
+			"Total number of ingested exemplars, including duplicates of stored exemplars."),
 		exemplarsDropped: vec("exemplars_dropped_total",
-			"Total number of dropped exemplars, by reason. Writes do not fail because of them. The reasons are "+
-				"unknown_series (the series has no samples), out_of_order (too old), invalid (labels too long) and "+
-				"disabled (the tenant's limit is 0).", "reason"),
+			"Total number of dropped exemplars, by reason. The reasons are unknown_series (the series has no samples), out_of_order (too old), invalid (labels too long) and disabled (the tenant's limit is 0).", "reason"),
 		startTimestampsDropped: counter("start_timestamps_dropped_total",
 			"Total number of samples whose start timestamp was dropped because -ingester.start-timestamps "+
 				"is disabled."),
@@ -61,9 +57,8 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			"Total number of metadata entries that were dropped because the tenant's limit of metric families was "+
 				"reached. The metadata API does not return these families."),
 		pushSeconds: f.NewHistogram(prometheus.HistogramOpts{
-			Name: "duramen_ingester_push_duration_seconds",
-			Help: "Time in seconds to append the samples of one write request, including the WAL sync. An " +
-				"increase means a slow disk, or that writes of the same tenant wait for each other.",
+			Name:    "duramen_ingester_push_duration_seconds",
+			Help:    "Time in seconds to append the samples of one write request, including the WAL sync.",
 			Buckets: prometheus.ExponentialBuckets(0.0005, 4, 9),
 		}),
 		openTenants: f.NewGauge(prometheus.GaugeOpts{
@@ -139,19 +134,14 @@ func newCollector(ing *Ingester) *collector {
 		ing:    ing,
 		series: desc("memory_series", "Number of active series of all tenants."),
 		head: desc("max_head_range_seconds",
-			"Largest time range of any tenant's head in seconds. A lasting value above 3 hours means that head "+
-				"compaction is not running."),
+			"Longest time range in seconds that the TSDB head of any tenant covers."),
 		blocks: desc("local_blocks",
-			"Number of local blocks of all open tenants. A tenant normally has 6, or up to 20 with out-of-order "+
-				"samples. A higher value means that blocks cannot be deleted, usually because they are not uploaded."),
+			"Number of blocks on the ingester's local disk, across all tenants with an open TSDB."),
 		unshipped: desc("unshipped_blocks",
-			"Number of local blocks that are not known to be in the bucket. A lasting increase means that the bucket "+
-				"is unreachable."),
+			"Number of local blocks whose upload to the bucket is not yet confirmed."),
 		age: desc("oldest_unshipped_block_age_seconds",
-			"Age in seconds of the oldest local block that is not known to be in the bucket, or 0 if there is none. "+
-				"A value above a few minutes means that uploads are failing."),
-		logs: desc("wal_bytes", "Size in bytes of the WALs and head chunk files of all open tenant TSDBs. Steady "+
-			"growth for more than three hours suggests that head compaction is not running."),
+			"Age in seconds of the oldest local block whose upload to the bucket is not yet confirmed, or 0 if there is none."),
+		logs: desc("wal_bytes", "Size in bytes of the WALs and head chunk files of all open tenant TSDBs."),
 		volumeFree: desc("volume_free_bytes",
 			"Free space on the ingester's volume in bytes. Writes are rejected if it falls below "+
 				"duramen_ingester_volume_min_free_bytes."),

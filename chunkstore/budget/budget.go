@@ -58,14 +58,11 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 			"memory of the whole process. If 0, it is the smallest of the container limit (cgroup v1 or v2), "+
 			"GOMEMLIMIT and physical memory.")
 	f.Float64Var(&c.DirectoriesFraction, "chunkstore.memory.directories-fraction", 0.05,
-		"Fraction of the memory limit for caching the table of contents of each block's index. Queries use it to "+
-			"locate the series of a metric.")
+		"Fraction of chunkstore.memory.limit_bytes for caching the lookup tables that queries use to find the series of a metric in each block.")
 	f.Float64Var(&c.PagesFraction, "chunkstore.memory.pages-fraction", 0.10,
-		"Fraction of the memory limit for caching decoded pages of the blocks' series indexes. A page holds the "+
-			"labels and chunk locations of a batch of series.")
+		"Fraction of chunkstore.memory.limit_bytes for caching the series labels and chunk locations that queries read from blocks.")
 	f.Float64Var(&c.ChunksFraction, "chunkstore.memory.chunks-fraction", 0.25,
-		"Fraction of the memory limit for buffering chunks that queries read from the bucket or the disk cache. "+
-			"Queries wait if all buffers are in use.")
+		"Fraction of chunkstore.memory.limit_bytes for buffering chunks that queries read from the bucket or the disk cache. Queries wait if all buffers are in use.")
 	f.Float64Var(&c.QueryFraction, "chunkstore.memory.query-fraction", 0.25,
 		"Fraction of the memory for reading chunks (chunkstore.memory.chunks_fraction) that one query may hold at a "+
 			"time. A query that needs more is rejected with HTTP 422.")

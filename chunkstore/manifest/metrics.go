@@ -42,18 +42,14 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			"outcome", swapSuccess, swapRecovered, swapConflict, swapFailed, swapOutdated),
 		added: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_manifest_blocks_added_total",
-			Help: "Total number of blocks added to the tenants' manifests (block lists). If it does not increase for " +
-				"hours under write load, blocks are not being uploaded.",
+			Help: "Total number of blocks added to the tenants' manifests (block lists).",
 		}),
 		removed: counters("duramen_manifest_blocks_removed_total",
-			`Total number of blocks removed from tenants' manifests (block lists), by reason. "replaced" means that `+
-				`other blocks contain the samples. "dropped" means that the samples were deleted by retention, a `+
-				`deletion request, or a deletion mark from Cortex, Mimir or Thanos.`, "reason",
+			`Total number of blocks removed from tenants' manifests (block lists), by reason. "replaced" means that other blocks contain the samples. "dropped" means that the samples were deleted, for example by retention.`, "reason",
 			removedReplaced, removedDropped),
 		corrupt: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_manifest_corrupt_total",
-			Help: "Total number of reads of a tenant's manifest (block list) that failed because it is corrupt. Only " +
-				"the recent data of an affected tenant can be queried.",
+			Help: "Total number of reads of a tenant's manifest (block list) that failed because it is corrupt.",
 		}),
 	}
 }

@@ -304,8 +304,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	return &metrics{
 		pages: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_reader_pages_total",
-			Help: "Total number of index pages (batches of series in a block) that queries scanned. Broad label " +
-				"matchers scan more pages.",
+			Help: "Total number of batches of series (pages) that queries scanned in block indexes.",
 		}),
 		series: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_reader_series_total",
@@ -318,8 +317,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		}),
 		refetches: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_reader_refetches_total",
-			Help: "Total number of block reads that were retried because the data was truncated or failed " +
-				"validation, for example after corruption in transit or in the disk cache.",
+			Help: "Total number of block reads that were retried because the data was truncated or failed validation.",
 		}),
 		rejected: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_reader_rejected_queries_total",

@@ -63,8 +63,7 @@ func New(
 	w := &writer{gatherer: gatherer, distributor: d, instance: instance, log: log}
 	w.failures = promauto.With(reg).NewCounter(prometheus.CounterOpts{
 		Name: "duramen_self_monitoring_failures_total",
-		Help: "Total number of self-monitoring scrapes that could not be gathered or written completely. An increase " +
-			"only means gaps in the self-monitoring data. The log has the cause.",
+		Help: "Total number of self-monitoring scrapes that could not be gathered or written completely.",
 	})
 	return service.NewService("own metrics", service.Phases{Running: w.running})
 }

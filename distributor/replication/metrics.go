@@ -58,25 +58,19 @@ func newMetrics(reg prometheus.Registerer, r *Replicator) *metrics {
 		})
 	return &metrics{
 		noQuorum: counter("no_quorum_total",
-			"Total number of write batches that failed because some samples did not reach a quorum of ingesters. An "+
-				"increase usually means that ingesters in two zones are unavailable."),
+			"Total number of write batches that failed because some samples did not reach a quorum of ingesters."),
 		late: vec("late_responses_total",
 			`Total number of ingester responses that arrived after the distributor had already answered the write `+
 				`request, by result. The results "failed" and "stale" mean that the ingester did not store `+
 				`all samples.`, "result"),
 		retries: vec("retries_total",
-			`Total number of retried writes to ingesters, by reason: "failed" (resent to reach a quorum) or "moved" `+
-				`(rerouted after a ring change). An increase means that ingesters are unavailable.`, "reason"),
+			`Total number of retried writes to ingesters, by reason: "failed" (resent to reach a quorum) or "moved" (rerouted after a ring change).`, "reason"),
 		unaccounted: counter("unaccounted_responses_total",
-			"Total number of ingester write responses whose sample counts did not match the request. Such a response "+
-				"counts as a failure. Any increase is a bug."),
+			"Total number of ingester write responses whose sample counts did not match the request. Any increase is a bug."),
 		staleRing: counter("stale_ring_responses_total",
-			"Total number of ingester responses that were ignored because this distributor's copy of the ring was "+
-				"outdated and still listed a removed ingester. A steady increase means that ring updates do not "+
-				"reach this distributor."),
+			"Total number of write responses that the distributor ignored because its outdated copy of the ring still listed a removed ingester."),
 		sends: vec("subrequests_total",
-			"Total number of subrequests sent, by ingester. A subrequest is the part of a write request that goes to "+
-				"one ingester.", "member"),
+			"Total number of writes sent to ingesters, by ingester.", "member"),
 		fails: vec("subrequest_failures_total",
 			"Total number of failed writes to ingesters, by ingester. An increase means that the ingester is down, "+
 				"slow or unreachable.", "member"),

@@ -52,14 +52,12 @@ func NewReadServer(ingester Readable, self Self, log *slog.Logger, reg prometheu
 		rpc: seriesrpc.NewServer(readService(), log, prefix, reg), ingester: NewLocalReader(ingester),
 		readSlots: newReadSlots(maxReads, promauto.With(reg).NewGauge(prometheus.GaugeOpts{
 			Name: prefix + "calls_in_flight",
-			Help: "Number of read requests from other processes that the ingester is serving. A lasting increase " +
-				"means that queries arrive faster than they complete, or that queriers read slowly.",
+			Help: "Number of read requests from other processes that the ingester is serving.",
 		})),
 		self: self,
 		rejected: promauto.With(reg).NewCounter(prometheus.CounterOpts{
 			Name: prefix + "rejected_total",
-			Help: "Total number of read requests rejected because the ingester reached its overall or per-tenant " +
-				"concurrency limit. An increase means that queries arrive faster than they complete.",
+			Help: "Total number of read requests rejected because the ingester reached its overall or per-tenant concurrency limit.",
 		}),
 	}
 	s.rpc.StallTimeout = stallTimeout

@@ -74,9 +74,8 @@ func NewSyncer(opts SyncerOptions, log *slog.Logger, reg prometheus.Registerer) 
 	return &Syncer{
 		opts: opts, log: log, syncfs: syncfs,
 		seconds: promauto.With(reg).NewHistogram(prometheus.HistogramOpts{
-			Name: "duramen_ingester_wal_sync_duration_seconds",
-			Help: "Duration of WAL syncs in seconds. With -ingester.wal-sync=interval, a sync runs once per " +
-				"second. With -ingester.wal-sync=commit, every write waits for a sync.",
+			Name:    "duramen_ingester_wal_sync_duration_seconds",
+			Help:    "Duration of WAL syncs in seconds.",
 			Buckets: prometheus.ExponentialBuckets(0.0005, 4, 9),
 		}),
 		failures: promauto.With(reg).NewCounter(prometheus.CounterOpts{

@@ -23,9 +23,7 @@ func New(reg prometheus.Registerer, name string, labels ...string) *Metrics {
 	return &Metrics{
 		Requests: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_" + name + "_requests_total",
-			Help: "Total number of completed requests, by status code. The codes 5xx, Unavailable, Internal and " +
-				"DataLoss indicate failures. Canceled is normal, because a querier cancels a call once it has " +
-				"read enough.",
+			Help: "Total number of completed requests, by status code.",
 		}, append(labels, "code")),
 		Duration: f.NewHistogramVec(prometheus.HistogramOpts{
 			Name: "duramen_" + name + "_request_duration_seconds",

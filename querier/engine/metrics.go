@@ -35,31 +35,25 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			"Number of running queries, including federation, series and label requests. When it reaches "+
 				"querier.max_concurrent, further queries wait."),
 		large: gauge("running_large_queries",
-			"Number of running queries that were granted extra memory because they exceeded the default per-query "+
-				"share. At most querier.max_concurrent / 8 such queries run at a time."),
+			"Number of running queries that were granted extra memory because they exceeded the initial per-query memory limit."),
 		reads: gauge("running_remote_reads",
 			"Number of running remote read requests. At most 10 run concurrently, and the rest wait."),
 		waiting: gauge("queued_queries",
 			"Number of queries and remote reads that are waiting for a concurrency slot."),
 		rules: gauge("running_rule_queries",
-			"Number of running queries from rule evaluations. Up to 25% of querier.max_concurrent (at least 4) can "+
-				"run at once; the rest wait."),
+			"Number of running queries from rule evaluations. The limit is 25% of querier.max_concurrent, but at least 4."),
 		waitingRules: gauge("queued_rule_queries",
-			"Number of rule queries that are waiting for a concurrency slot. If it stays above 0, rules are "+
-				"evaluated late because they are slow or there are too few rulers."),
+			"Number of rule queries that are waiting for a concurrency slot."),
 		waitSeconds: f.NewHistogram(prometheus.HistogramOpts{
 			Name: "duramen_querier_queue_duration_seconds", Buckets: buckets,
 			Help: "Time that queries and remote reads waited for a concurrency slot, in seconds.",
 		}),
 		missingBlocks: counter("missing_blocks",
-			"Total number of queries retried because a block was listed in the tenant's manifest (block list) but "+
-				"missing from the bucket. A high rate means that blocks are deleted manually or too early."),
+			"Total number of queries retried because a block was listed in the tenant's manifest (block list) but missing from the bucket."),
 		interruptedReads: counter("interrupted_responses",
-			"Total number of query retries because a read from an ingester was interrupted. The ingester became "+
-				"unreachable or deleted blocks that the query was about to read."),
+			"Total number of query retries because a read from an ingester was interrupted."),
 		memoryRetries: counter("memory_retries",
-			"Total number of queries that exceeded the regular memory limit and were retried with a higher limit. If "+
-				"these retries have to wait, add memory or increase querier.memory_fraction."),
+			"Total number of queries that exceeded the initial per-query memory limit and were retried with a higher limit."),
 		queueFull: counter("queue_full",
 			"Total number of queries and remote reads rejected with HTTP 429 because the tenant's queue was full "+
 				"(max_queued_queries)."),
@@ -71,9 +65,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 				"it aborts the largest query."),
 		withoutLeaves: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_querier_repeated_evaluations_total",
-			Help: "Total number of queries that fell back from the optimized evaluation " +
-				"(querier.enable-array-evaluation) to the Prometheus engine, by reason. Fallbacks waste CPU; more " +
-				"than 1% of queries is high.",
+			Help: "Total number of queries that fell back from the optimized evaluation (querier.enable-array-evaluation) to the Prometheus engine, by reason.",
 		}, []string{"reason"}),
 		steps: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_querier_range_steps_total",

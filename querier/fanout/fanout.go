@@ -409,8 +409,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		}, []string{"reason"}),
 		noQuorum: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_fanout_no_quorum_total",
-			Help: "Total number of attempts to query ingesters that failed because too few zones responded to form a " +
-				"quorum. A query retries for two seconds before it fails.",
+			Help: "Total number of attempts to query ingesters that failed because too few zones responded to form a quorum.",
 		}),
 		interrupted: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_fanout_interrupted_responses_total",
@@ -419,8 +418,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		}),
 		staleRings: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_fanout_stale_rings_total",
-			Help: "Total number of times that a query had to select ingesters again because the local copy of the " +
-				"ring was outdated. A steady increase means that this process receives no gossip updates.",
+			Help: "Total number of times that a query had to select ingesters again because the local copy of the ring was outdated.",
 		}),
 	}
 }

@@ -33,8 +33,7 @@ func newMetrics(reg prometheus.Registerer, n *Node) *metrics {
 	m := &metrics{
 		members: factory.NewGaugeVec(prometheus.GaugeOpts{
 			Name: "duramen_ring_members",
-			Help: "Number of ring members by role and state, as seen by this instance. DEAD members have no recent " +
-				"heartbeat. If instances keep reporting different values, the network is partitioned.",
+			Help: "Number of ring members by role and state, as seen by this instance. DEAD members have no recent heartbeat.",
 		}, []string{"role", "state"}),
 		oldest: factory.NewGauge(prometheus.GaugeOpts{
 			Name: "duramen_ring_oldest_heartbeat_seconds",
@@ -43,8 +42,7 @@ func newMetrics(reg prometheus.Registerer, n *Node) *metrics {
 		}),
 		skewed: factory.NewGauge(prometheus.GaugeOpts{
 			Name: "duramen_ring_skewed_members",
-			Help: "Number of ring members whose clock differs from this member's by more than one minute. Clock skew " +
-				"can cause rejected samples and head compactions at the wrong time.",
+			Help: "Number of ring members whose clock differs from this member's by more than one minute.",
 		}),
 		dropped: factory.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_ring_dropped_messages_total",

@@ -37,14 +37,11 @@ func newMetrics(reg prometheus.Registerer, queued func() float64) *metrics {
 		}),
 		dropped: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_ruler_notifications_dropped_total",
-			Help: "Total number of alerts dropped before an Alertmanager accepted them, by reason: queue_full, " +
-				"expired (in the queue), rejected (by the Alertmanager) or stopped (ruler shutdown). Alerts are " +
-				"resent every minute, so only a sustained increase means that notifications are lost.",
+			Help: "Total number of alerts dropped before an Alertmanager accepted them, by reason: queue_full, expired (in the queue), rejected (by the Alertmanager) or stopped (ruler shutdown).",
 		}, []string{"reason"}),
 		failures: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_ruler_notification_failures_total",
-			Help: "Total number of requests to Alertmanagers that failed and will be retried. An increase means that " +
-				"an Alertmanager is unavailable. See the log for its address.",
+			Help: "Total number of requests to Alertmanagers that failed and will be retried.",
 		}),
 		duration: f.NewHistogram(prometheus.HistogramOpts{
 			Name: "duramen_ruler_notification_duration_seconds", Buckets: []float64{.005, .05, .5, 5, 30},

@@ -29,8 +29,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		}, []string{"outcome"}),
 		corrupt: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_rulestore_corrupt_total",
-			Help: "Total number of reads of a tenant's rules that failed because the stored object is corrupt. The " +
-				"affected rules cannot be changed, and newly started rulers do not evaluate them.",
+			Help: "Total number of reads of a tenant's rules that failed because the stored object is corrupt.",
 		}),
 	}
 	// Initialize the series, so that the first write shows as an increase.

@@ -122,9 +122,7 @@ func New(cfg Config, b bucket.Bucket, now func() time.Time, log *slog.Logger, re
 		inner: b, cfg: cfg, now: now, log: log,
 		mismatch: promauto.With(reg).NewGauge(prometheus.GaugeOpts{
 			Name: "duramen_bucket_identity_mismatch",
-			Help: "1 if the bucket is not the one that this instance used before, 0 otherwise. Typical causes are an " +
-				"unmounted volume, an emptied bucket or a wrong bucket name. On a mismatch, block uploads stop and " +
-				"queries that need the bucket fail.",
+			Help: "1 if the bucket is not the one that this instance used before, 0 otherwise.",
 		}),
 		checking: semaphore.NewWeighted(1), known: cfg.Known, fresh: cfg.Known == "", saved: cfg.Known != "",
 	}

@@ -42,9 +42,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	}
 	m := &metrics{
 		scans: counters("duramen_reconcile_tenant_scans_total",
-			"Total number of scans that compared a tenant's blocks in the bucket with its manifest (block list), by "+
-				"outcome. A scan fails if object storage is unavailable or the manifest is unreadable. The log "+
-				"identifies the tenant.", "outcome", scanDone, scanFailed),
+			"Total number of scans that compared a tenant's blocks in the bucket with its manifest (block list), by outcome.", "outcome", scanDone, scanFailed),
 		adopted: counters("duramen_reconcile_adopted_blocks_total",
 			`Total number of blocks that a bucket scan found missing from their tenant's manifest (block list) and `+
 				`added to it. The writer label is "duramen" for blocks that Duramen uploaded, or "foreign" for `+
@@ -55,34 +53,26 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 				`interrupted uploads.`, "type", deletedRemoved, deletedOrphan),
 		excluded: f.NewGaugeVec(prometheus.GaugeOpts{
 			Name: "duramen_reconcile_excluded_blocks",
-			Help: "Number of blocks in the bucket that queries ignore because they are not in their tenant's block " +
-				"list, by reason. The reasons invalid_meta and uncovered_output mean that queries may miss samples. " +
-				"The log identifies these blocks.",
+			Help: "Number of blocks in the bucket that queries ignore because they are not in their tenant's block list, by reason. The reasons invalid_meta and uncovered_output mean that queries may miss samples.",
 		}, []string{"reason"}),
 		corrupt: gauge("duramen_reconcile_corrupt_blocks",
 			"Number of queryable blocks that have objects missing from the bucket. Queries that read these "+
 				"blocks fail."),
 		foreign: gauge("duramen_reconcile_foreign_deletions",
-			"Number of blocks that another system has deleted or marked for deletion, although Duramen still needs "+
-				"them. If the value is above 0, stop the Cortex, Mimir or Thanos compactor that is running on "+
-				"the bucket."),
+			"Number of blocks that another system has deleted or marked for deletion, although Duramen still needs them."),
 		failing: gauge("duramen_reconcile_failing_tenants",
-			"Number of tenants whose last bucket scan failed. While scans fail, the tenant's manifest (block list) "+
-				"is not updated to match the bucket."),
+			"Number of tenants whose last bucket scan failed."),
 		deleting: gauge("duramen_reconcile_deleting_tenants",
-			"Number of tenants that are marked for deletion and not yet purged. This includes tenants marked by "+
-				"Cortex or Mimir. A deletion can be cancelled until its grace period ends."),
+			"Number of tenants that are marked for deletion and not yet purged. This includes tenants marked by Cortex or Mimir."),
 		purged: counter("duramen_reconcile_deleted_tenants_total",
 			"Total number of tenants whose data was permanently deleted from the bucket on request."),
 		lastScan: gauge("duramen_reconcile_last_scan_timestamp_seconds",
 			"Unix timestamp at which this process last finished scanning the bucket for the blocks of all tenants "+
 				"assigned to it."),
 		peerFiles: counter("duramen_reconcile_bucket_indexes_written_total",
-			"Total number of bucket indexes written for Cortex and Mimir. By default, their queriers reject an index "+
-				"that is older than one hour."),
+			"Total number of bucket index files (bucket-index.json.gz) written for Cortex and Mimir."),
 		peerFailures: counter("duramen_reconcile_compatibility_file_failures_total",
-			"Total number of failed writes of the bucket indexes and block deletion marks that only Cortex, Mimir "+
-				"and Thanos read. Those systems see an outdated list of blocks until a retry succeeds."),
+			"Total number of failed writes of the bucket indexes and block deletion marks that only Cortex, Mimir and Thanos read."),
 	}
 	for _, reason := range excludedReasons {
 		m.excluded.WithLabelValues(reason)

@@ -277,13 +277,11 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		}, []string{"outcome"}),
 		uploadFailures: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_seriesindex_upload_failures_total",
-			Help: "Total number of failed uploads to the bucket of series index files that were built for a query. " +
-				"Queries still work while the local disk has room for these files.",
+			Help: "Total number of failed uploads of the extra index files that queries build for blocks.",
 		}),
 		kept: f.NewGauge(prometheus.GaugeOpts{
 			Name: "duramen_seriesindex_pending_upload_bytes",
-			Help: "Size in bytes of series indexes (per-block lookup files) kept on the local disk after a failed " +
-				"upload. Once this reaches 2 GiB, blocks that still need a series index cannot be queried.",
+			Help: "Size in bytes of the extra index files that queries built for blocks and that remain on the local disk because their upload failed.",
 		}),
 	}
 	for _, o := range []string{"found", "built", "corrupt", "failed"} {

@@ -21,9 +21,9 @@ type selfMonitoringConfig struct {
 
 func (c *selfMonitoringConfig) RegisterFlags(f *flag.FlagSet) {
 	f.BoolVar(&c.Enabled, "own-metrics.enabled", true,
-		"Enable self-monitoring: write the metrics of /metrics to "+
-			"the tenant "+ownmetrics.Tenant+" every 15 seconds, and evaluate the alerts of "+
-			"deploy/prometheus/alerts.yml on them. Applies only to a single node. In a cluster, scrape the instances "+
+		"Enable self-monitoring. Duramen stores its own metrics in "+
+			"the tenant "+ownmetrics.Tenant+" every 15 seconds and evaluates its "+
+			"built-in alerts on them. Applies only to a single node. In a cluster, scrape the instances "+
 			"with Prometheus.")
 }
 

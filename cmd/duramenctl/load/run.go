@@ -52,8 +52,7 @@ func (r *runFlags) register(f *flag.FlagSet) {
 	duration.Var(f, &r.cfg.Interval, "interval", 15*time.Second,
 		"Scrape interval: the time between two samples of a series.")
 	f.Int64Var(&r.samples, "samples", 0,
-		"Minimum total number of samples to send, across all tenants. The start time is calculated\nfrom this "+
-			"number, so -from must not be set as well.")
+		"Minimum total number of samples to send, across all tenants. It determines the start time,\nso it cannot be combined with -from.")
 	f.BoolVar(&r.cfg.Histograms, "histograms", true, "Generate 4 of the "+strconv.Itoa(seriesgen.SeriesPerPod)+
 		" series of each pod as native histograms: with integer and float\ncounts, and with exponential and "+
 		"custom buckets.")
