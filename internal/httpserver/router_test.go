@@ -49,7 +49,7 @@ func TestRouterCountsAndSurvivesPanics(t *testing.T) {
 # HELP duramen_http_panics_total Total number of request handlers that panicked. Any increase indicates a bug, and the log contains the stack trace.
 # TYPE duramen_http_panics_total counter
 duramen_http_panics_total 2
-# HELP duramen_http_requests_total Total number of completed requests, by status code. The codes 5xx, Unavailable, Internal and DataLoss indicate failures. Canceled is normal, because a querier cancels a call once it has read enough.
+# HELP duramen_http_requests_total Total number of completed requests, by status code.
 # TYPE duramen_http_requests_total counter
 duramen_http_requests_total{code="200",method="GET",route="/half"} 1
 duramen_http_requests_total{code="404",method="other",route="other"} 1
