@@ -80,7 +80,7 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: An ingester zone is unavailable to {{ $value }} Duramen instances.
+          summary: "{{ $value }} Duramen instances report that a zone of ingesters is unavailable."
           description: >-
             At least one zone has an unreachable ingester or no ingesters. Writes and queries fail if too many zones are
             down. Do not restart another zone. Restore the ingesters that the Cluster page lists as unreachable.
@@ -162,7 +162,7 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: Bucket identity mismatch on {{ $labels.instance }}.
+          summary: Duramen on {{ $labels.instance }} sees a different bucket than before (bucket identity mismatch).
           description: >-
             The configured bucket is not the bucket that this instance used before. Queries for older samples fail, and
             no blocks are uploaded. Check /healthz for details. Verify that the bucket name is correct, that its volume
@@ -265,7 +265,7 @@ groups:
         for: 15m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value }} blocks have missing objects in the bucket of {{ $labels.instance }}."
+          summary: Duramen on {{ $labels.instance }} found {{ $value }} blocks with files missing from the bucket.
           description: >-
             A manifest lists these blocks, but some of their objects no longer exist. Queries that read the blocks fail.
             Search the log for "objects of a block are missing", and restore the objects from a backup.
@@ -275,7 +275,7 @@ groups:
         for: 15m
         labels: {severity: critical}
         annotations:
-          summary: Another system is deleting {{ $value }} blocks in the bucket of {{ $labels.instance }}.
+          summary: Another system is deleting {{ $value }} blocks that Duramen on {{ $labels.instance }} still needs.
           description: >-
             Another system has deleted these blocks or marked them for deletion. No other block contains their samples.
             Stop the Cortex, Mimir or Thanos compactor or retention job that uses the bucket. Then remove the deletion
@@ -286,10 +286,10 @@ groups:
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} blocks in the bucket of {{ $labels.instance }} are not in a manifest."
+          summary: Duramen on {{ $labels.instance }} found {{ $value }} blocks in the bucket that queries do not read.
           description: >-
-            The blocks were excluded with reason {{ $labels.reason }}. They stay in the bucket, but queries do not read
-            them. Search the log for "block in the bucket not added" to find each block and the cause.
+            The blocks were excluded from their tenant's manifest (block list) with reason {{ $labels.reason }}. They
+            stay in the bucket. Search the log for "block in the bucket not added" to find each block and the cause.
 
       - alert: DuramenBucketScanFailing
         expr: >-

@@ -42,7 +42,7 @@ function MemberRow({ member, isSelf, open }: { member: Member; isSelf: boolean; 
         <Text maxLength={34}>{member.member}</Text>
         {isSelf && <span class="dim"> (this instance)</span>}
       </span>
-      <span class="dim" title="Fraction of all series of which this instance holds a replica">
+      <span class="dim" title="Fraction of all series that have a replica on this instance">
         {member.ownership > 0 && `${formatPercent(member.ownership)} of series`}
       </span>
       <span class="member-info dim">{formatRoles(member.roles)}</span>

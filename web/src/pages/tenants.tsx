@@ -73,7 +73,7 @@ const columns: Column<TenantUsage>[] = [
     name: "growth",
     value: t => t.growth,
     render: t => <Growth usage={t} />,
-    tooltip: "Change in active series over the selected period, relative to at least 100 series",
+    tooltip: "Change in active series over the selected period. A starting value below 100 counts as 100.",
   },
   {
     name: "samples/s",

@@ -150,7 +150,7 @@ function Actions({ member: m, singleNode, onChange }: { member: Member; singleNo
           </p>
           {risks.length > 0 && (
             <p>
-              The instance is not removed from the ring automatically: <Text>{risks.join("; ")}</Text>.
+              The instance cannot be removed from the ring automatically: <Text>{risks.join("; ")}</Text>.
             </p>
           )}
           <p>
@@ -185,7 +185,7 @@ function Actions({ member: m, singleNode, onChange }: { member: Member; singleNo
             <Action name="Prepare for scale-down">
               <p class="dim">
                 The ingester stops accepting writes but still serves queries. On shutdown, it uploads all its data and
-                leaves the ring. To undo this, send DELETE to the same URL.
+                leaves the ring. To cancel, send a DELETE request to the URL below.
               </p>
               <Copy text={`curl -X POST '${base}ingester/prepare-shutdown'`} />
             </Action>
