@@ -8,10 +8,10 @@ import (
 	"github.com/duramendb/duramen/internal/writestatus"
 )
 
-// recordWriteStatus records the outcome of a client's request for outage detection. Rejections that
-// the client caused, such as invalid data or an exceeded rate limit, do not count as failures.
-// Neither does a broken or stalled upload. A request that is canceled after its upload counts as a
-// failure, because clients cancel requests that time out.
+// recordWriteStatus records whether a write request succeeded, so that write outages can be
+// detected. Server errors count as failures. So does a cancellation after the body was received,
+// because clients cancel requests that time out. Errors that the client caused are ignored, such as
+// invalid data, an exceeded rate limit or an incomplete body.
 func (r *request) recordWriteStatus(began time.Time, err error) {
 	if r.tenant == nil || r.uploadFailed {
 		return

@@ -31,11 +31,11 @@ func (t *tenantDB) discardWAL() error {
 	return discardWALDirs(t.dir)
 }
 
-// discardWALDirs moves the WAL, the WBL and the head chunks of a tenant to discardedDir. The TSDB
+// discardWALDirs moves a tenant's WAL, out-of-order WAL and head chunks to discardedDir. The TSDB
 // must be closed, and all of its samples must be in blocks. Each directory is moved atomically.
 //
-// Prometheus uses the local blocks to decide which WAL samples to skip. If the WAL stayed after the
-// blocks were deleted, its samples would be replayed, compacted and uploaded again.
+// The WAL must go before the local blocks are deleted. Without these blocks, Prometheus would
+// replay the WAL's samples, and they would be compacted and uploaded a second time.
 func discardWALDirs(dir string) error {
 	to := discardedDir(dir)
 	if err := os.Mkdir(to, 0o777); err != nil {

@@ -15,9 +15,10 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// matchesInventory is a quick startup check for lost files that does not open the tenant's TSDB. It
-// reads the inventory, a stored list of the files that the tenant should have on disk. It returns
-// true only if all listed blocks exist and no WAL is listed.
+// matchesInventory is a quick check for lost files at startup. It compares the tenant's directory
+// with the inventory, a stored list of the expected files, and returns true if all listed blocks
+// exist. It always returns false if the inventory lists a WAL, so that the caller opens the TSDB
+// for a full check.
 func (t *tenantDB) matchesInventory() bool {
 	r, err := t.inventory.read()
 	return err == nil && len(r.Logs) == 0 && fsutil.Exists(t.dir) && !slices.ContainsFunc(r.Blocks, t.lacksBlock)

@@ -49,13 +49,14 @@ type Health struct {
 	Reasons []string `json:"reasons"`
 }
 
-// Health reports whether writes and queries currently succeed, and how many more zones may fail.
-// The condition function supplies the observed condition of each member.
+// Health reports whether writes and queries currently succeed, and how many more zones may fail
+// (SpareZones). The "condition" callback returns the observed condition of a member.
 //
-// A write needs a quorum of the replicas of each series. A query needs enough complete zones to
-// find every acknowledged sample. A zone is complete if all of its ingesters respond and none has
-// lost samples. The cluster also needs a distributor, a querier, a store-gateway and a ruler. If
-// one zone has the only instance of such a role, the summary names that zone and SpareZones is 0.
+// Health checks these requirements:
+//   - Writes need a quorum of the replicas of each series.
+//   - Queries need enough complete zones to find every acknowledged sample. A zone is complete if
+//     all of its ingesters respond and none has lost samples.
+//   - The cluster needs a distributor, a querier, a store-gateway and a ruler.
 func (r *Ring) Health(condition func(Member) Condition) Health {
 	v := healthEvaluator{ring: r, condition: condition}
 	v.checkReads()
@@ -74,6 +75,8 @@ func (r *Ring) Health(condition func(Member) Condition) Health {
 	case len(h.Reasons) > 0:
 		h.Level = LevelWarn
 	}
+	// If one zone has the only instance of a required role, the summary names that zone, and no
+	// zone is spare.
 	if v.needsZone {
 		h.SpareZones = 0
 	}

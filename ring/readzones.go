@@ -27,12 +27,9 @@ type Zone struct {
 	TailLossFrom int64
 }
 
-// ReadZones returns the zones whose ingesters a query can read for recent samples. The zones are
-// sorted by name.
-//
+// ReadZones returns the zones whose ingesters a query can read for recent samples, sorted by name.
 // If an ingester has lost samples, Zone.CompleteFrom gives the time from which its zone has all
-// samples. This applies even after that ingester has left the ring, because it never uploaded the
-// lost samples to the bucket.
+// samples.
 func (r *Ring) ReadZones() []Zone {
 	var zones []Zone
 	add := func(m *Member) {
@@ -62,6 +59,8 @@ func (r *Ring) ReadZones() []Zone {
 	for i := range r.layout.ingesters {
 		add(&r.layout.ingesters[i])
 	}
+	// A loss still counts after the ingester has left the ring, because the lost samples were never
+	// uploaded to the bucket.
 	for i := range r.members {
 		if m := &r.members[i]; m.State == Left && m.Has(RoleIngester) {
 			add(m)

@@ -170,9 +170,9 @@ func (r *Ring) Placement(tenant string, shardSize int) *Placement {
 	return r.layout.placement(tenant, shardSize)
 }
 
-// Identity returns a string that identifies the ingester's data by storage ID, instance ID and
-// zone. Each request carries the identity of its target, so that a different ingester at the same
-// address can reject the request.
+// Identity returns a string that identifies an ingester and its disk. It consists of the data
+// directory's unique ID, the instance ID and the zone. Each request to an ingester carries the
+// expected identity, so that a different ingester at the same address can reject the request.
 func (m *Member) Identity() string { return m.StorageID + " of " + m.ID + " in zone " + m.Zone }
 
 // Digest returns a hash of the ring's information about where samples are stored. A querier detects

@@ -189,9 +189,9 @@ func (o *outageTracker) assumeConfirmed(t time.Time) {
 	}
 }
 
-// setIdle(true) stops the tracker from polling the distributors, and setIdle(false) resumes
-// polling. Polling detects write outages, during which the ruler postpones rule evaluations. The
-// caller must stop it only if no tenant has rules that could be postponed.
+// setIdle pauses (true) or resumes (false) the polling of distributors for write outages. The ruler
+// postpones rule evaluations during such an outage, so polling may be paused only if there are no
+// rules to postpone.
 func (o *outageTracker) setIdle(idle bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()

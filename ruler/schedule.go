@@ -43,11 +43,9 @@ func (s schedule) oldest(now time.Time, slow bool) time.Time {
 	return s.first(now.Add(-max(catchUpTime, catchUpIntervals*s.interval)))
 }
 
-// next returns the next evaluation time of a rule, and the number of evaluations that are skipped
-// because they are too old.
-//
-// The rule has completed all evaluations before the time in the "done" argument. Evaluations before
-// the time in the "oldest" argument are too old.
+// next returns the next evaluation time of a rule. The "done" argument is the time before which all
+// evaluations are complete. If the rule has fallen behind, next skips the evaluations before the
+// "oldest" argument, and also returns their number.
 func (s schedule) next(done, now, oldest time.Time) (evalTime time.Time, skipped int) {
 	evalTime = s.first(done)
 	if evalTime.After(now.Add(s.interval)) {

@@ -125,9 +125,8 @@ func (r *diskReader) closePart() {
 	r.part, r.file, r.extents, r.hit, r.checked = nil, nil, nil, false, nil
 }
 
-// fill copies bytes of the cached range x into dst, after verifying the range's checksum. The "off"
-// argument is the position of the first byte to read. Like x.offset, it is relative to the start of
-// the part of the bucket object that the cache file holds.
+// fill verifies the checksum of the cached byte range x, and copies the requested bytes from it
+// into dst. The copy starts off - x.offset bytes into the range.
 func (r *diskReader) fill(x *extent, off int64, dst []byte) error {
 	if len(dst) == int(x.length) {
 		return r.readExtent(x, dst)

@@ -212,10 +212,11 @@ func (e *changeEdit) alreadyApplied(k *blockIndex) bool {
 }
 
 // check verifies that replacing blocks, as a compaction does, neither loses nor invents samples.
-// The replacement must also respect the series deletion requests in m, the tenant's manifest.
+// The replacement must also respect the series deletion requests in m, the tenant's manifest (its
+// list of blocks and deletions).
 //
-// The "out" argument lists the blocks to remove, and the "after" argument describes the blocks that
-// remain. As a side effect, the new blocks (e.Add) are added to the "after" argument.
+// The "out" argument lists the blocks to remove. The "after" argument describes the remaining
+// blocks, and check modifies it to include the new blocks (e.Add).
 func (e *changeEdit) check(m *Manifest, out []Block, after Coverage) error {
 	for i := range e.Add {
 		after.Add(&e.Add[i])

@@ -1,5 +1,5 @@
-// Package reader reads TSDB blocks in object storage for queries. It selects the series index pages
-// and chunks that a query needs, fetches them within a memory budget, and merges the series of all
+// Package reader reads TSDB blocks in object storage for queries. It fetches only the parts of each
+// block's index and chunks that a query needs, within a memory budget, and merges the series of all
 // blocks. A result is never partial: if a block cannot be read, the query fails with an error that
 // names the tenant, block and object.
 //

@@ -273,19 +273,19 @@ func (s *scanner) labels(d *Directory, sections []byte) {
 	}
 }
 
-// Bytes returns a conservative estimate of the memory used by d, the table of contents of a series
-// index. The size grows when Candidates or LabelValues decodes the values of a label for the first
-// time.
+// Bytes returns a conservative estimate of the memory that d uses. The estimate can grow over time,
+// because d decodes the values of each label on first use and then keeps them.
 func (d *Directory) Bytes() int64 { return d.bytes + d.decoded.Load() }
 
 // Metrics returns one entry for each metric name in the block, sorted by name. The caller must not
 // modify the result.
 func (d *Directory) Metrics() []Metric { return d.metrics }
 
-// Subset returns a reduced copy of the series index's table of contents, so that a query need not
-// keep the whole table in memory. The copy describes only the given pages, renumbered from 0. It
-// can decode these pages, but cannot look up metrics or labels. Only the PageEntry.Spans slices are
-// shared with d.
+// Subset returns a smaller copy of d that describes only the index pages (groups of series) with
+// the given numbers. A query uses the copy to avoid keeping all of d in memory.
+//
+// The copy renumbers the pages from 0. It can decode them, but cannot look up metrics or labels.
+// Only the PageEntry.Spans slices are shared with d.
 func (d *Directory) Subset(numbers []int) *Directory {
 	out := &Directory{MinTime: d.MinTime, MaxTime: d.MaxTime, Segments: slices.Clone(d.Segments), Ordered: d.Ordered}
 	out.pages = make([]pageEntry, len(numbers))

@@ -174,9 +174,9 @@ func overlapWork(s span, late []*manifest.Block, base ...*manifest.Block) *work 
 	}
 }
 
-// thresholdTime adds up the samples of the given blocks, which must be sorted by arrival time
-// (AddedAt). It returns the arrival time of the block that takes the total above the "limit"
-// argument. The boolean result is false if the total never exceeds the limit.
+// thresholdTime returns the time at which the given blocks first held more samples in total than
+// the "limit" argument. That is the arrival time (AddedAt) of the block that crossed the limit. The
+// boolean result is false if the total is within the limit. The blocks must be sorted by AddedAt.
 func thresholdTime(late []*manifest.Block, limit uint64) (addedAt int64, _ bool) {
 	sum := uint64(0)
 	for _, b := range late {

@@ -140,10 +140,8 @@ const (
 
 // decodeFloat decodes one float sample of a remote write request and appends it to the current
 // series. It reads the length-prefixed protobuf message at b[i] and returns the offset after that
-// message. It is on the hot path.
-//
-// The []int argument lists the protobuf wire type that each Sample field must have in the request's
-// protocol version.
+// message. The "declared" argument lists the expected protobuf wire type of each field. decodeFloat
+// is on the hot path.
 func (r *Request) decodeFloat(b []byte, i int, declared []int) (int, error) {
 	i, end, err := delimited(b, i)
 	if err != nil {

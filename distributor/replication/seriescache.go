@@ -72,14 +72,12 @@ type slab struct {
 }
 
 // seriesCache remembers which ingesters store each series of one tenant. It also holds the numeric
-// ID that each ingester has assigned to the series, which is sent instead of the labels. A cache
-// hit does not allocate.
+// ID that each ingester has assigned to the series, which is sent instead of the labels. After a
+// ring change, the ingesters of a series are recomputed on its next write.
 //
-// The cache stores no labels. Callers look up a series by the [handle] that they received when the
-// series was added. If an ingester needs the labels again, the distributor must resend the series.
-//
-// Adding a series twice creates two entries, and the unused entry expires. After a ring change, the
-// ingesters of a series are recomputed on its next write.
+// The cache stores no labels. Adding a series returns a [handle], which is the key for later
+// lookups. Adding the same series again creates a second entry, and the unused entry expires. A
+// cache hit does not allocate.
 type seriesCache struct {
 	id          string
 	rf          int
@@ -122,9 +120,9 @@ func (t *seriesCache) find(h handle) (*entry, []replica) {
 	return e, s.replicasOf(entryIndex, t.rf)
 }
 
-// prefetch loads the entry of the series h into the CPU cache, to speed up a later call to
-// seriesCache.find. If several series are prefetched in a row, the CPU loads their entries in
-// parallel. The result only keeps the compiler from removing the loads.
+// prefetch loads the cache entry for h into the CPU cache, to speed up a later call to
+// seriesCache.find. Consecutive calls let the CPU load several entries in parallel. The return
+// value is meaningless. It exists so that the compiler cannot optimize the loads away.
 func (t *seriesCache) prefetch(h handle) uint32 {
 	entryIndex := h.entryIndex()
 	if at := int(entryIndex / slabSize); at < len(t.slabs) && t.slabs[at] != nil {

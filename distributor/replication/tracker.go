@@ -127,9 +127,9 @@ func (l *tracker) markStale(it *item) {
 	l.settle(it)
 }
 
-// resendSkipping marks a series for resending if it has not reached its write quorum and one of its
-// ingesters was skipped as unhealthy. That ingester may have recovered and could complete the
-// quorum. The distributor later resends the marked series with their full labels.
+// resendSkipping marks series to be sent again with their full labels. It marks each series that
+// still lacks a write quorum and was not sent to one of its ingesters because that ingester was
+// unhealthy. The ingester may have recovered since, and could complete the quorum.
 func (l *tracker) resendSkipping() {
 	for i := range l.items {
 		if it := &l.items[i]; it.skipsReplica && !it.decided {

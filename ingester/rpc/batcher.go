@@ -310,9 +310,9 @@ type Local struct{ batcher *batcher }
 func NewLocal(pusher Pusher, log *slog.Logger) *Local { return &Local{newBatcher(pusher, log)} }
 
 // Send writes a batch of samples to the ingester that runs in this process, and passes the result
-// to the "done" callback. It is the in-process equivalent of [Peer.Send]. The write is skipped if
-// the deadline of ctx passes before it starts. If it has already started, the callback waits for
-// its result even after the deadline.
+// to the "done" callback. It is the in-process equivalent of [Peer.Send]. If the deadline of ctx
+// passes while the write is queued, the write is skipped. A write that has started always reports
+// its own result, even after the deadline.
 func (l *Local) Send(
 	ctx context.Context, tenantID string, b *ingesterapi.Batch, done func(*ingesterapi.PushResult, error),
 ) {

@@ -41,10 +41,9 @@ func NewReadClient(conns *grpcpool.Pool, reg prometheus.Registerer) *ReadClient 
 
 // Reader returns a client for querying the ingester at address. The client connects on first use.
 //
-// The identity argument is the ring.Member.Identity that the ingester must have, or "" to accept
-// any ingester. On a mismatch, the ingester is treated as unreachable. This prevents incomplete
-// results from an ingester that has restarted with an empty disk, while the ring does not yet show
-// the change.
+// The identity argument names the expected ingester and its disk (see ring.Member.Identity), or is
+// "" to accept any ingester. An ingester that does not match is treated as unreachable. Otherwise,
+// an ingester that has just restarted with an empty disk could return incomplete results.
 func (c *ReadClient) Reader(address, identity string) *Reader {
 	return &Reader{c.rpc, address, identity}
 }
@@ -98,11 +97,11 @@ func (r *Reader) Plan(ctx context.Context, tenantID string, pinned ingesterapi.P
 	return call.Held, nil
 }
 
-// Select reads the matching series from a remote ingester. The ingester may omit data that the
-// caller reads from the bucket, as described by the "pinned" argument. Its head compactions for the
-// tenant are delayed while it streams the series.
+// Select reads the matching series from a remote ingester. The "pinned" argument describes the data
+// that the caller reads from the bucket, which the ingester may omit. The ingester delays the
+// tenant's head compactions until it has sent the series.
 //
-// hints may be nil. It can narrow the time range, and if hints.Func is "series", only labels are
+// The optional hints can narrow the time range. If hints.Func is "series", only labels are
 // returned. Labels are copied, but chunks share memory with the received gRPC messages.
 func (r *Reader) Select(
 	ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64,

@@ -32,10 +32,11 @@ type Opener struct {
 }
 
 // OpenBlock is the tsdb.BlockChunkQuerierFunc that the Prometheus TSDB calls for each block of a
-// query. It lets Opener.Open read on-disk blocks with this package's faster code: it passes b to
-// the running Open call and gives the TSDB an empty querier, so that b is not read twice.
+// query.
 //
-// For the head, and outside of an Open call, it returns Prometheus' standard querier.
+// During a call to Opener.Open, it sets on-disk blocks aside to be read by this package's faster
+// code. It returns an empty querier for them, so that the TSDB does not read them too. In all other
+// cases, including the head, it returns Prometheus' standard querier.
 func (o *Opener) OpenBlock(b tsdb.BlockReader, mint, maxt int64) (storage.ChunkQuerier, error) {
 	q, err := tsdb.NewBlockChunkQuerier(b, mint, maxt)
 	block, ok := b.(*tsdb.Block)

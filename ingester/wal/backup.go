@@ -70,9 +70,9 @@ func linkTree(from, to string) error {
 	})
 }
 
-// loadBackups returns the corruption that earlier WAL repairs found. Each repair leaves a backup of
-// the WAL in dir, with a report that loadBackups reads. It also deletes unneeded backups that
-// remain from an interrupted start.
+// loadBackups returns the corruption that earlier WAL repairs found. It reads the reports that
+// these repairs saved with their WAL backups in dir. If an interrupted start has left an unneeded
+// backup, loadBackups deletes that backup.
 func loadBackups(dir string) (out []Corruption, err error) {
 	entries, err := os.ReadDir(dir)
 	if err != nil {

@@ -158,8 +158,8 @@ func (w *Syncer) Close() error {
 
 // Run syncs the WAL volume to disk once per second, and a last time when ctx is canceled.
 //
-// If SyncerOptions.OnCommit is set, each commit already syncs the WAL. In that case, Run syncs only
-// the directories returned by the SyncerOptions.Observe callback.
+// Run is needed even if every commit syncs the WAL (SyncerOptions.OnCommit), because it also syncs
+// the directories that the SyncerOptions.Observe callback returns.
 func (w *Syncer) Run(ctx context.Context) error {
 	ticks := w.ticks
 	if ticks == nil {

@@ -29,8 +29,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// slowReserve is the divisor for the share of a semaphore's capacity that slow requests may not
-// use: 4 means a quarter. A request is slow if it depends on a service that may hang, such as
+// slowReserve keeps 1/4 of a semaphore's capacity unavailable to slow requests, so that they cannot
+// block all other requests. A request is slow if it depends on a service that may hang, such as
 // object storage. See Request.Slow.
 const slowReserve = 4
 

@@ -18,10 +18,9 @@ type bucketFile struct {
 	ID string `json:"id"`
 }
 
-// initBucketFile creates bucket.json, the file that records which bucket the data directory is used
-// with, unless the file exists. The new file has no bucket ID, which means that no bucket has been
-// used yet. A later start can then tell that an empty bucket is expected and is not a sign of data
-// loss, even if the first start never connected to the bucket.
+// initBucketFile creates bucket.json if it is missing. This file records which bucket the data
+// directory is used with, and initially records that none has been used yet. If a later start finds
+// the bucket empty, that initial content shows that no data was lost.
 func (d *Dir) initBucketFile() error {
 	if _, err := os.Stat(filepath.Join(d.path, bucketFileName)); !errors.Is(err, os.ErrNotExist) {
 		return err

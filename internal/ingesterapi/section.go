@@ -193,15 +193,12 @@ type SectionDecoder struct {
 }
 
 // Decode decodes a section, the wire encoding of a Batch, and appends its series, samples,
-// exemplars and metadata to b. The appended data does not reference the input bytes, so the caller
-// may reuse them immediately. After an error, b may contain part of the data.
+// exemplars and metadata to b. The caller may reuse the input bytes immediately afterwards. After
+// an error, b may contain part of the data.
 //
-// Decode allocates only for label sets, histograms and metadata. It allocates at most about ten
-// times the input size plus 256 MiB of label sets, and returns an error if the label sets are
-// larger.
-//
-// Decode is on the hot path. A float sample of a series that is sent by reference takes a few
-// nanoseconds and no allocation.
+// Decode is on the hot path, and allocates only for labels, histograms and metadata. It returns an
+// error if the decoded labels exceed 256 MiB. Its other allocations are at most about ten times the
+// input size.
 func (d *SectionDecoder) Decode(section []byte, b *Batch) error {
 	d.Decoder = rpcframe.NewDecoder(section)
 	d.t, d.st, d.labelBytes = 0, 0, 0

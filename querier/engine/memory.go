@@ -195,10 +195,11 @@ func (u *memoryUse) Checkpoint() (restore func()) {
 	return func() { u.series, u.bytes = series, bytes }
 }
 
-// LimitLabelHints returns hints that limit how many label names or values the storage returns,
-// based on the query's remaining memory. The limit allows one entry more than can fit. An oversized
-// list therefore fails the query's memory check instead of being truncated silently. The hints
-// argument may be nil.
+// LimitLabelHints returns hints that limit the number of label names or values to about what fits
+// in the query's remaining memory. The hints argument may be nil.
+//
+// The limit is deliberately one too high, so that an oversized list fails the query's memory check
+// instead of being truncated silently.
 func (u *memoryUse) LimitLabelHints(hints *storage.LabelHints) *storage.LabelHints {
 	if u.maxBytes == 0 {
 		return hints

@@ -60,10 +60,10 @@ func (d TimedAnnotation) AddTo(annos *annotations.Annotations, upTo int64, s Ste
 	annos.Merge(alone)
 }
 
-// NeedsFirstStep reports whether the caller must re-evaluate the first query step that raised the
-// PromQL annotation d. Some annotations state how often they occurred, and without the extra
-// evaluation that count can be wrong in a result that is assembled from several time ranges. The
-// "existing" argument holds the annotations of the other ranges.
+// NeedsFirstStep reports whether the occurrence count in the PromQL annotation d needs correcting.
+// The count can be wrong if a query result is assembled from several time ranges. To correct it,
+// the caller must re-evaluate the first query step that raised d. The "existing" argument holds the
+// annotations of the other time ranges.
 func (d TimedAnnotation) NeedsFirstStep(s Steps, existing []TimedAnnotation) bool {
 	// Prometheus' engine counts the first affected step of an evaluation only half. That needs
 	// correcting if an annotation from another time range starts earlier.

@@ -120,10 +120,10 @@ func (v *manifestTracker) nextSequence() sequence {
 // it are read only from ingesters. If the "stable" argument is true, the timestamp advances in
 // steps of 30 minutes, so that cached query results stay valid longer.
 //
-// The other results are:
-//   - departures: a hash of the ingesters that have left the ring.
-//   - since: the moment when this process last learned that samples had moved from ingesters to the
-//     bucket. The query must use a list of blocks that was loaded after that moment.
+// The other two results track samples that have moved from ingesters to the bucket:
+//   - departures: a hash that changes when an ingester leaves the ring.
+//   - since: when this process last learned of such a move. The query must use a list of blocks
+//     that was loaded later, or it could miss these samples.
 func (v *manifestTracker) cut(tenantID string, stable bool) (cut int64, departures uint64, since sequence) {
 	cut = v.now().Add(-recentRange).UnixMilli()
 	if stable {

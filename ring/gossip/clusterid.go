@@ -137,8 +137,9 @@ func (n *Node) chooseCluster(ctx context.Context, result *joinResult) bool {
 // least this many connections must carry the same ID before the member uses that ID.
 const minCalls = 3
 
-// clusterOfCallers infers the ID of the cluster from incoming gossip connections. It returns the ID
-// that a majority of them sent, or "" if there is no majority or too few connections were seen.
+// clusterOfCallers infers the cluster ID, which keeps separate clusters from merging, from incoming
+// gossip connections. It returns the ID that a majority of them sent, or "" if there is no majority
+// or too few connections were seen.
 //
 // A joining node normally gets the ID from an ingester. It uses this fallback if none of its join
 // addresses belongs to an ingester.

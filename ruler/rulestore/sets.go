@@ -139,9 +139,9 @@ func (s *Store) poll(ctx context.Context) (map[string]*Set, error) {
 	return sets, errors.Join(errs...)
 }
 
-// announcedTenants returns the tenants whose rules were changed, according to notifications from
-// other processes. The keys of the result are tenant IDs. All values are 0, which stands for an
-// unknown version of the tenant's rules.
+// announcedTenants returns the tenants for which another process has reported a rule change. The
+// result maps each tenant ID to 0, a placeholder that the caller replaces with the latest version
+// number of the tenant's rules.
 func (s *Store) announcedTenants() map[string]uint64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -120,13 +120,13 @@ func New(definition rulefmt.RuleGroup, options Options) (*Guard, rulefmt.RuleGro
 	return g, group
 }
 
-// rewrite protects Prometheus from an alerting rule's expensive label or annotation templates, by
-// replacing them with stubs. The Guard runs the original templates within resource limits, and each
-// stub fetches that output through the "query" template function. The results are:
+// rewrite replaces the expensive label or annotation templates of an alerting rule with stubs,
+// because Prometheus would run them without resource limits. The Guard runs the originals with
+// limits, and each stub only fetches the output. The results are:
 //   - rewritten: a copy of texts that contains the stubs.
-//   - programs: the replaced templates, for the Guard to run.
-//   - size: the estimated output of the unchanged templates in bytes, ignoring very small ones. It
-//     never exceeds the "budget" argument.
+//   - programs: the original templates, for the Guard to run.
+//   - size: the estimated output size, in bytes, of the templates that were not replaced. It
+//     ignores very small ones, and never exceeds the "budget" argument.
 func rewrite(
 	alert, kind string, texts map[string]string, budget int, funcs texttemplate.FuncMap,
 ) (rewritten map[string]string, programs []*program, size int) {
@@ -160,6 +160,7 @@ func rewrite(
 
 		p.key = fmt.Sprintf("%x", sha256.Sum256([]byte(kind+"\x00"+name+"\x00"+text)))[:32]
 		programs = append(programs, p)
+		// The stub fetches the output from the Guard through the "query" template function.
 		rewritten[name] = fmt.Sprintf(`{{query (printf "%%s %%q" %q $labels) | first | label "text"}}`, p.key)
 	}
 	return rewritten, programs, size

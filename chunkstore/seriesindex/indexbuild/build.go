@@ -50,9 +50,9 @@ func (m *Ensurer) listObjects(ctx context.Context, key blockKey) (objectSizes, e
 	return o, errkind.Transient(err)
 }
 
-// build builds the block's series index on the local disk, after waiting until fewer than maxBuilds
-// builds are running. It skips the build if all queries that need the index were canceled in the
-// meantime.
+// build creates duramen.idx, the index that queries use to find a block's series, on the local
+// disk. It first waits until fewer than maxBuilds builds are running. It skips the build if all
+// queries that need the index were canceled during that wait.
 func (m *Ensurer) build(
 	ctx context.Context, key blockKey, b manifest.Block, o objectSizes, j *job,
 ) (s block.SeriesIndex, err error) {

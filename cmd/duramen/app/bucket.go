@@ -128,11 +128,12 @@ func (a *App) clusterBucket() (id, by string) {
 	return firstIngesterBucket(a.ring.Ring(), a.instanceID)
 }
 
-// firstIngesterBucket returns the bucket ID of the ingester that joined the ring first, and a
-// description of that ingester for use in messages. If ingesters are configured with different
-// buckets, that ingester's bucket counts as the correct one.
+// firstIngesterBucket determines which bucket is the correct one if ingesters are configured with
+// different buckets. The ingester that joined the ring first decides. The id result is the unique
+// ID stored in its bucket, and the "by" result names that ingester for use in messages.
 //
-// The "self" argument is the ID of this instance. If it joined first, both results are empty.
+// The "self" argument is the ID of this instance. If this instance joined first, both results are
+// empty.
 func firstIngesterBucket(snapshot *ring.Ring, self string) (id, by string) {
 	var first ring.Member
 	for _, m := range snapshot.Members(ring.RoleIngester) {
