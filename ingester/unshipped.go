@@ -9,8 +9,8 @@ import (
 )
 
 // TenantUnshipped describes the samples and blocks of a tenant that may not have been uploaded to
-// the bucket yet. The result is empty if the tenant's TSDB is closed, because a TSDB is closed only
-// after all of its samples are uploaded.
+// the bucket yet. If the tenant's TSDB is closed and fully uploaded, the result is empty and the
+// TSDB stays closed.
 //
 // TenantUnshipped returns an errkind.Unavailable error while the ingester is starting or stopping,
 // or while the TSDB is being opened. It returns an errkind.Gone error if the tenant is marked for
