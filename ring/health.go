@@ -56,7 +56,8 @@ type Health struct {
 //   - Writes need a quorum of the replicas of each series.
 //   - Queries need enough complete zones to find every acknowledged sample. A zone is complete if
 //     all of its ingesters respond and none has lost samples.
-//   - The cluster needs a distributor, a querier, a store-gateway and a ruler.
+//   - A distributor and a querier must be available. So must a ruler and a store-gateway, if the
+//     cluster depends on them.
 func (r *Ring) Health(condition func(Member) Condition) Health {
 	v := healthEvaluator{ring: r, condition: condition}
 	v.checkReads()
@@ -75,8 +76,7 @@ func (r *Ring) Health(condition func(Member) Condition) Health {
 	case len(h.Reasons) > 0:
 		h.Level = LevelWarn
 	}
-	// If one zone has the only instance of a required role, the summary names that zone, and no
-	// zone is spare.
+	// No zone is spare if a zone with ingesters is the only one that runs a required role.
 	if v.needsZone {
 		h.SpareZones = 0
 	}
