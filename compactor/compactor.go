@@ -93,9 +93,9 @@ type Compactor struct {
 	freedUntil time.Time
 }
 
-// New returns a compactor that is not yet running. The compactor learns of new blocks from the
-// given manifest.Owner. All components of this process must therefore use that Owner to update the
-// tenants' block lists.
+// New returns a compactor that is not yet running. The "manifests" argument manages each tenant's
+// list of blocks and notifies the compactor when a list changes. All components of this process
+// must share that manifest.Owner, so that the compactor is notified of their changes.
 func New(
 	cfg Config, bkt bucket.Bucket, manifests *manifest.Owner, limits Limits, cluster Cluster, now func() time.Time,
 	log *slog.Logger, reg prometheus.Registerer,

@@ -262,12 +262,12 @@ func (t *tenantCache) cache(limitsEpoch uint64) *cache {
 	}
 }
 
-// cacheForResult returns the cache in which to store the numeric series IDs that an ingester
-// returned for a write request. Normally that is c, the cache that the request used. It returns nil
-// if the IDs are already outdated.
+// cacheForResult returns the cache in which to store the numeric series IDs from an ingester's
+// write response, or nil if the IDs are already outdated. Normally it returns c, the cache that the
+// write used.
 //
-// Series IDs become invalid when the ingester reopens its TSDB, which the response indicates with a
-// different tsdbEpoch. In that case, a new, empty cache replaces c.
+// tsdbEpoch is a number from the response that changes when the ingester reopens its TSDB.
+// Reopening invalidates all earlier IDs, so an empty cache then replaces c.
 func (t *tenantCache) cacheForResult(c *cache, tsdbEpoch uint64) *cache {
 	if c.tsdbEpoch == tsdbEpoch {
 		return c

@@ -82,9 +82,9 @@ type limitHits struct {
 	unlogged     int // samples rejected since the last log line
 }
 
-// add records that a tenant limit rejected the given number of samples. The due result reports
-// whether enough time has passed to log the rejections again. If so, the unlogged result is the
-// number of samples rejected since the previous log line.
+// add records that a tenant limit rejected the given number of samples. If it is time to log the
+// rejections again, add returns the number of samples rejected since the previous log line, and
+// true. Otherwise it returns 0 and false.
 func (h *limitHits) add(samples int, now time.Time) (unlogged int, due bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -308,9 +308,9 @@ func (p *pusher) openAppender() {
 	p.appendedBefore, p.wblFailuresBefore = p.instance.counters.Appended(), p.instance.counters.WBLFailures()
 }
 
-// appendSeries appends the float and histogram samples of series i of the batch in timestamp order.
-// The floats and histograms arguments are the positions of the series' first samples in
-// Batch.Floats and Batch.Histograms.
+// appendSeries appends the samples of the batch's i-th series in timestamp order. The "floats"
+// argument is the index of the series' first sample in Batch.Floats, and "histograms" is the
+// corresponding index in Batch.Histograms.
 func (p *pusher) appendSeries(i, floats, histograms int) error {
 	s := &p.b.Series[i]
 	if s.Ref != 0 && p.b.TSDBEpoch != p.instance.tsdbEpoch {

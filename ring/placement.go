@@ -323,9 +323,8 @@ func ordinalInZone(cfg Config, m *Member) int {
 func (r *Ring) ZoneOf(m Member) string { return zoneOf(r.cfg, &m) }
 
 // Share returns the fraction of the tenant's series, from 0 to 1, that the ingester with the given
-// ID is expected to hold. The writable ingesters that the tenant uses in a zone hold equal
-// fractions of that zone's series. The result is 0 if the ingester receives none of the series.
-// Callers use it to convert a cluster-wide limit into a per-ingester limit.
+// ID is expected to hold. Callers use it to convert a cluster-wide limit into a per-ingester limit.
+// The result is 0 if the ingester receives none of the tenant's writes.
 func (p *Placement) Share(id string) float64 {
 	zones := p.zones
 	if zones == nil {
@@ -340,6 +339,7 @@ func (p *Placement) Share(id string) float64 {
 			}
 		}
 		if found {
+			// The tenant's writable ingesters in a zone hold equal fractions of that zone's series.
 			return float64(min(p.layout.rf, len(zones))) / float64(len(zones)*writable)
 		}
 	}

@@ -80,11 +80,12 @@ type hold struct {
 	suspected bool
 }
 
-// check decides whether a rule evaluation must be postponed because a write outage may have delayed
-// its input samples. It returns the reason to wait, or the zero value if the evaluation may run.
-// The evaluation is scheduled for evalTime and queries samples at queryTime.
+// check decides whether a rule evaluation must be postponed. After a write outage, the samples that
+// the rule reads may not have arrived yet. check returns the reason to wait, or the zero value if
+// the evaluation may run. The evaluation is scheduled for evalTime and queries samples at
+// queryTime.
 //
-// The inputs callback must return the keys of the other rule groups that the rule depends on. It is
+// The "inputs" callback must identify the other rule groups whose results the rule reads. It is
 // called without o.mu held.
 func (o *outageTracker) check(tenantID string, evalTime, queryTime, now time.Time, inputs func() []string) hold {
 	if tenantID == o.exemptTenant {

@@ -184,12 +184,12 @@ func (g *group) nextEvalTime(t *task, s *scan) (evalTime, due time.Time) {
 	return evalTime, evalTime
 }
 
-// checkInputs decides whether the group's i-th rule can be evaluated at evalTime. The rule's inputs
-// are the other rules in the group whose results it reads.
-//
-// The "blocked" result is true if the rule must wait for an input. If both the rule and an input
-// are failing, the rule is retried only right after that input has been retried. The retryNow
-// result is true if such a retry is due.
+// checkInputs decides whether the group's i-th rule can be evaluated at evalTime. That depends on
+// the rule's inputs, which are the other rules in the group whose results it reads. There are two
+// results:
+//   - blocked: the rule must wait for an input.
+//   - retryNow: the rule is failing and should be retried now, because an input that is also
+//     failing has just been retried.
 func (g *group) checkInputs(i int, evalTime time.Time) (blocked, retryNow bool) {
 	t := g.tasks[i]
 	n := len(t.inputs)

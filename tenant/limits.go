@@ -67,8 +67,8 @@ type Limits struct {
 }
 
 // limitsState is an immutable snapshot of the limits of all tenants. Each tenant's limits have a
-// version number, called the epoch. A tenant that has never been in the overrides file has the
-// default limits and epoch 1.
+// version number (epoch), so that callers can detect changes. A tenant that has never been in the
+// overrides file has the default limits, at version 1.
 type limitsState struct {
 	defaults *tenantLimits
 	tenants  map[string]*tenantLimits

@@ -66,11 +66,11 @@ type Tenant struct {
 const minGrowthBase = 100
 
 // Aggregate merges the usage reports of all instances into one entry per tenant. The reports are
-// keyed by instance ID. The ring r is nil on a single node. Tenants passed as trailing arguments
+// keyed by instance ID. The ring r is nil on a single node. Tenants listed in the "named" argument
 // get an entry even if no report mentions them.
 //
-// Each entry also has an earlier series count (Tenant.SeriesBefore) to show growth. The second
-// result is the time at which that count was taken, in milliseconds since the Unix epoch.
+// To show growth, each entry has both a current and an earlier series count. The "since" result is
+// the time of the earlier count, in Unix milliseconds.
 func Aggregate(
 	r *ring.Ring, reports map[string]Report, limits *tenant.Limits, named ...string,
 ) (_ []*Tenant, since int64) {

@@ -308,9 +308,9 @@ func (p *Pool) Acquire(ctx context.Context, tenant string, n int64) (release fun
 	}
 }
 
-// TryAcquire reserves additional memory for a query that has already reserved some. It never waits,
-// and never takes memory that another query is waiting for. The caller must keep the query's total
-// within the per-query limit, QueryBytes.
+// TryAcquire reserves additional bytes from the pool for a running query. It never waits: it
+// returns false if the memory is not free or another query is waiting for memory. The caller must
+// keep the sum of the query's reservations within the per-query limit, QueryBytes.
 func (p *Pool) TryAcquire(tenant string, more int64) (release func(), ok bool) {
 	switch {
 	case more > p.cfg.QueryBytes:

@@ -151,11 +151,12 @@ func checksum(offset uint32, data []byte) uint32 {
 	return crc32.Update(crc32.Checksum(b[:], castagnoli), castagnoli, data)
 }
 
-// appendRecord appends a disk cache record (a header followed by data) to dst. A cache file covers
-// one part of a bucket object, and off is the offset of data within that part.
+// appendRecord appends a disk cache record (a header followed by data) to dst. Each cache file
+// holds data from one byte range of a bucket object, and off is the offset of the data within that
+// range.
 //
-// It returns the extended buffer and the location of the data. The location's "at" field is
-// relative to the start of the record, not of the file.
+// It returns the extended buffer and an extent that locates the data. The caller must add the
+// record's position in the file to extent.at.
 func appendRecord(dst []byte, off int64, data []byte) ([]byte, extent) {
 	x := extent{at: recordHeader, offset: uint32(off), length: uint32(len(data)), crc: checksum(uint32(off), data)}
 	for _, v := range []uint32{x.crc, x.offset, x.length} {

@@ -50,9 +50,10 @@ func (o *Owner) CancelDeletion(ctx context.Context, tenantID string, id uint64) 
 	})
 }
 
-// addRemainders keeps already erased samples deleted when a series deletion request is cancelled.
-// It adds a new deletion request for each time range that was already erased from blocks.
-// Otherwise, copies of these samples that ingesters still hold would reappear in queries.
+// addRemainders handles the cancellation of a series deletion request that was already partly
+// carried out. It adds a new deletion request for each time range that was already erased from
+// blocks. Without these requests, the erased samples would reappear in queries if ingesters still
+// hold copies.
 func (d *draft) addRemainders(cancelled *Deletion) {
 	for _, erased := range cancelled.Erased {
 		d.next.Deletions = append(d.next.Deletions, Deletion{

@@ -270,10 +270,10 @@ func (m *Manifest) nextSourcesIn() uint64 {
 	return m.Version
 }
 
-// withoutSources returns a smaller form of the manifest m (a tenant's list of blocks), without
-// modifying m. Each change to a manifest is stored in the bucket as a new, numbered version. To
-// save space, the result omits a block's list of compaction sources if an earlier version (number
-// m.SourcesIn) already holds that list.
+// withoutSources returns m in a smaller form for writing to the bucket, without modifying m. A
+// manifest lists a tenant's blocks and, for each block, the source blocks that it was compacted
+// from. The result omits the sources that an earlier stored version of the manifest already
+// contains. m.SourcesIn is the number of that version.
 func (m *Manifest) withoutSources() *Manifest {
 	if m.SourcesIn == 0 {
 		return m

@@ -109,10 +109,12 @@ func (o *Owner) canProbe(c *tenantState) bool {
 	return c.current.Load() != nil && !c.confirmed.IsZero() && age >= 0 && age <= maxCachedAge
 }
 
-// follow finds and caches the newest version of a tenant's manifest (its list of blocks). Versions
-// are numbered consecutively, so follow reads the versions after m until the next one does not
-// exist. The cached copy counts as up to date as of the "began" argument, which must be the start
-// time of the lookup.
+// follow finds, caches and returns the newest version of a tenant's manifest (its list of blocks).
+// Each update is stored under the next version number, so follow starts after m and reads versions
+// until one does not exist.
+//
+// The "began" argument must be the start time of the lookup. The cached manifest's age is measured
+// from that time.
 func (o *Owner) follow(ctx context.Context, c *tenantState, m *Manifest, began time.Time) (*Manifest, error) {
 	c.current.Store(m)
 	for {

@@ -15,12 +15,9 @@ import (
 // check. Restore classifies the error as errkind.Invalid.
 var ErrReadable = errors.New("nothing to restore: the newest version of the tenant's block list is not corrupt")
 
-// Restore replaces a tenant's corrupt manifest (its list of blocks) with m. If the existing
-// manifest is not corrupt, Restore returns ErrReadable, unless the "force" argument is true.
-// Restore fails if another writer updates the manifest concurrently.
-//
-// The manifest is written under a new version number. That number also becomes the AddedVersion of
-// each block whose AddedVersion is unset or higher.
+// Restore replaces a tenant's corrupt manifest (its list of blocks) with m, and returns the
+// manifest as stored. If the existing manifest is intact, Restore returns ErrReadable, unless the
+// "force" argument is true. Restore also fails if another writer updates the manifest concurrently.
 func (o *Owner) Restore(ctx context.Context, tenantID string, m Manifest, force bool) (*Manifest, error) {
 	c, err := o.acquire(tenantID)
 	if err != nil {
@@ -76,6 +73,8 @@ func (o *Owner) buildRestored(tenantID string, version uint64, m Manifest) (*Man
 		if err != nil {
 			return nil, err
 		}
+		// AddedVersion is the first version that lists the block, so it must be set and must not
+		// exceed the version that is being written.
 		if b.AddedVersion == 0 || b.AddedVersion > version {
 			b.AddedVersion, b.AddedAt = version, o.now().UnixMilli()
 		}

@@ -258,10 +258,10 @@ func forked(entries []Version, version uint64) bool {
 	return i >= 0 && i+keepVersions < len(entries) && entries[i+1].Written.Before(entries[i].Written)
 }
 
-// deleteFork deletes an outdated version of a tenant's manifest (its list of blocks). Each update
-// is stored as a new, numbered version, and this process wrote this one without knowing that higher
-// numbers already existed. A failed delete is harmless, because readers use only the highest
-// version.
+// deleteFork deletes a fork of a tenant's manifest (its list of blocks). Each manifest update is
+// stored as a new, numbered version. A fork is a version that this process wrote without knowing
+// that higher versions already existed. If the deletion fails, no harm is done, because readers use
+// only the highest version.
 func (o *Owner) deleteFork(ctx context.Context, tenantID string, forked, newest *Manifest) {
 	o.metrics.swaps.WithLabelValues(swapOutdated).Inc()
 	err := o.bkt.Delete(ctx, Key(tenantID, forked.Version))

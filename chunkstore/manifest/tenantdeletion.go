@@ -21,8 +21,8 @@ func (m *Manifest) tenantDeletionFinished() bool {
 }
 
 // PredatesTenantDeletion reports whether block b is left over from a deleted tenant, as opposed to
-// belonging to a new tenant with the same ID. A block is left over if it was created before the
-// tenant's deletion finished, and its time range ends at or before m.TenantDeletion.GraceUntil.
+// belonging to a new tenant with the same ID. A leftover block was created before the deletion
+// finished, and has no samples newer than the end of the deletion's grace period.
 func (m *Manifest) PredatesTenantDeletion(b *Block) bool {
 	return m.tenantDeletionFinished() &&
 		ulid.Time(b.ULID.Time()).UnixMilli() < m.TenantDeletion.FinishedAt && b.MaxTime <= m.TenantDeletion.GraceUntil

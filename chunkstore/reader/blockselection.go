@@ -62,10 +62,9 @@ type pickedPage struct {
 	series []uint16          // Indexes of the matching series within the page.
 }
 
-// sortedSeries is an element of the list that sorts a block's series by labels. The ordinals field
-// holds the position of the series before sorting. If several series become identical when the
-// block's external labels are added, they share one element, and ordinals holds all of their
-// positions.
+// sortedSeries is an element of a block's series list after sorting by labels. Its ordinals field
+// normally holds one number, the position of the series before sorting. It holds several if adding
+// the block's external labels gives several series the same label set.
 type sortedSeries struct {
 	lset     labels.Labels
 	ordinals []int
@@ -126,8 +125,10 @@ func (b *blockSelection) estimateMemory() (pages, chunks int64) {
 func chunkMemory(bytes, chunks int64) int64 { return bytes + bytes/8 + chunks*refBytes }
 
 // pick finds the series of one block that match the query, and stores them in b. It reads only the
-// parts of the block's index that may contain matches. It may also start to prefetch chunks if the
-// "fits" argument is true, which means that enough memory is reserved for the whole query.
+// parts of the block's index that may contain matches.
+//
+// Pass true as "fits" if the query has enough memory to load all of its data at once. pick may then
+// start to prefetch chunks.
 func (b *blockSelection) pick(ctx context.Context, fits bool) error {
 	for rest := b.candidates; len(rest) > 0; {
 		n := b.pages.batch(rest, b.sel.batch)

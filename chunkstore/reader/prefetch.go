@@ -354,9 +354,9 @@ type cursor struct {
 	loaded []*seriesindex.Page
 }
 
-// find returns the position in c.b.picked of the index page (a batch of series) that contains a
-// given series. The series is identified by its ordinal, which is its position among the block's
-// series that match the query.
+// find returns the position in c.b.picked of the page (a batch of series in the block's index) that
+// contains the n-th series that matches the query. The "ordinal" argument is n, counted from 0
+// within the block.
 func (c *cursor) find(ordinal int) int {
 	picked := c.b.picked
 	return sort.Search(len(picked), func(i int) bool { return picked[i].first > ordinal }) - 1

@@ -41,9 +41,9 @@ type builtPage struct {
 	metric string
 }
 
-// labelBuilder collects the values of one label name while a series index is written. The index
-// stores series in groups called pages, and labelBuilder records which pages contain each value.
-// Pages are numbered in the order in which they are written, until Finish renumbers them.
+// labelBuilder collects the values of one label name while a block's index of series is written.
+// The index stores series in groups called pages. For each value, labelBuilder records which pages
+// contain it. The recorded page numbers are provisional until Finish assigns the final ones.
 type labelBuilder struct {
 	name   string
 	values map[string]*valueBuilder

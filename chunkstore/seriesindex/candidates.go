@@ -123,9 +123,9 @@ func literalValues(m *labels.Matcher) []string {
 // pageRun is a range of consecutive page numbers, [from, to).
 type pageRun struct{ from, to uint32 }
 
-// appendRuns appends the run-length encoding of pages, which must be sorted and distinct. The
-// encoding starts with the number of runs. Each run is stored as its distance from the end of the
-// previous run and its length minus one.
+// appendRuns appends a run-length encoded list of page numbers to b. The numbers must be sorted and
+// distinct. The encoding starts with the count of runs (sequences of consecutive numbers). Two
+// varints follow for each run: the size of the gap before the run, and the run's length minus one.
 func appendRuns(b []byte, pages []uint32) []byte {
 	runs, last := 0, uint32(0)
 	for i, p := range pages {

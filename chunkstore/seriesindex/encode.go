@@ -33,10 +33,9 @@ const (
 	FooterSize = 4*4 + 4 + len(Magic)
 )
 
-// Size limits for a page, the batch of series that is compressed and read as a unit. A query for
-// one series reads a whole page, so a page should not be much larger than the chunks of one series.
-// Small pages cost little in a query for a whole metric, which reads all of its pages in one
-// request.
+// Size limits for a page, the batch of series that is compressed and read as a unit. Pages are kept
+// small, because a query for a single series must read a whole page. Small pages add little cost to
+// a query for a whole metric, because it fetches all of the metric's pages in one request.
 const (
 	maxPageSeries = 512
 	maxPageChunks = 8192

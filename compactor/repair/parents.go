@@ -24,13 +24,12 @@ type Parents struct {
 	Deletions []manifest.Deletion
 }
 
-// FindParents returns what is needed to rebuild the corrupt block b. The result lists the blocks
-// that b was compacted from, if they are still in the bucket, and the series deletion requests that
-// were applied to b. FindParents reads no samples, so the listed blocks may be corrupt too. The
-// "now" argument is in Unix milliseconds.
+// FindParents collects the inputs for rebuilding the corrupt block b: the parent blocks that b was
+// compacted from, and the series deletion requests that were applied to b. It reads no samples, so
+// the parents may be corrupt too. The "now" argument is in Unix milliseconds.
 //
-// After a compaction, its input blocks stay in the bucket for two hours. They stay longer if files
-// of b are missing.
+// Only parents that are still in the bucket are returned. Parents are kept for two hours after the
+// compaction, or longer if files of b are missing.
 func FindParents(
 	ctx context.Context, bkt bucket.Bucket, m *manifest.Manifest, b *manifest.Block, now int64,
 ) (found Parents, _ error) {

@@ -49,9 +49,10 @@ func (t *seriesCache) stateOf(m *member) *tsdbEpoch {
 	return &t.tsdbEpochs[m.number]
 }
 
-// setFailedIn records whether a write (s) to an ingester failed, so that the tenant's later writes
-// can skip a failing ingester. After a success, placementEpoch must be 0. After a failure, it must
-// identify the assignment of series to ingesters that the write used.
+// setFailedIn records whether the write s to an ingester failed, so that the tenant's later writes
+// can skip a failing ingester. Pass 0 as placementEpoch if the write succeeded. If it failed, pass
+// the version number of the series-to-ingester mapping that the write used. The failure is ignored
+// once that mapping changes.
 func (t *seriesCache) setFailedIn(s *subrequest, placementEpoch uint32) {
 	if s.tsdbEpoch.failedIn == placementEpoch {
 		return

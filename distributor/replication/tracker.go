@@ -303,8 +303,6 @@ type rejectionKey struct {
 // fillResultBySample decides for each sample of one series whether a quorum of replicas stored or
 // rejected it, and adds the outcome to res. It is the slow path of fillResult, used if a replica
 // rejected some of the samples.
-//
-// The "indexes" argument maps a series and a rejection reason to a position in res.Rejected.
 func (l *tracker) fillResultBySample(
 	it *item, b *ingesterapi.Batch, res *ingesterapi.PushResult, indexes map[rejectionKey]int,
 ) (err error) {
@@ -320,6 +318,8 @@ func (l *tracker) fillResultBySample(
 				res.Histograms++
 			}
 		case ring.Rejected:
+			// res.Rejected has one element per series and rejection reason. The indexes map holds
+			// the position of each element.
 			key := rejectionKey{it.series, r.reason}
 			at, ok := indexes[key]
 			if !ok {

@@ -106,10 +106,9 @@ func permanent(err error) bool {
 	return kind == errkind.Invalid || kind == errkind.TooLarge || kind == errkind.Gone
 }
 
-// anyResponse reports whether a write without samples (only metadata or exemplars) got a response
-// from at least one ingester. Such a write needs no quorum, but without any response it may be
-// lost, so the client should retry. The result is always true for a write that has samples or is
-// empty.
+// anyResponse returns false if a write contains only metadata or exemplars and no ingester has
+// responded to it. Such a write needs no quorum, but it may have been lost, so the client should
+// retry. For all other writes, anyResponse returns true.
 func (p *push) anyResponse() bool {
 	empty := true
 	for i := range p.tracker.items {

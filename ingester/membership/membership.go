@@ -173,9 +173,9 @@ func (m *Membership) flushAll(ctx context.Context) error {
 	return err
 }
 
-// stopping uploads all samples and leaves the ring if an operator has requested a scale-down (see
-// Prepare). Otherwise it assumes a restart, so the samples stay on disk and the ingester stays in
-// the ring.
+// stopping runs when the ingester shuts down. Normally it does nothing, because the ingester is
+// expected to restart with the same disk. If an operator has requested a scale-down (see Prepare),
+// stopping uploads all samples and leaves the ring.
 func (m *Membership) stopping(error) error {
 	m.mtx.Lock()
 	if m.preparedAt == 0 {

@@ -91,8 +91,8 @@ const membersService, exchangeName = "duramen.Members", "Exchange"
 const MembersMethod = "/" + membersService + "/" + exchangeName
 
 // RegisterMembers registers the gRPC handler with which two processes exchange their lists of ring
-// members. The handler merges the caller's list into the "self" argument and returns the merged
-// list.
+// members. The handler merges the remote list into the local list, which the "self" argument
+// provides, and responds with the result.
 func RegisterMembers(r grpc.ServiceRegistrar, self Self) {
 	grpcpool.RegisterExchange(r, membersService, exchangeName, func(_ context.Context, remote []byte) ([]byte, error) {
 		self.MergeRemoteState(remote) // Merge first, because the remote table may change this member's own entry.

@@ -121,9 +121,9 @@ func (f *blockFiles) symbol(n uint64) string {
 }
 
 // readEntry returns the data of the record at offset off in a TSDB index or chunk file, after
-// verifying its checksum. A record consists of a length field, the data and a checksum. The data
-// may start with bytes that the length field does not count, such as a chunk's encoding byte. The
-// prefix argument is the number of these bytes.
+// verifying its checksum. A record consists of a length field, a fixed-size prefix, a payload of
+// that length, and a checksum. The result includes the prefix, such as a chunk's encoding byte. The
+// "prefix" argument is its size in bytes.
 func readEntry(file []byte, off, prefix uint64) ([]byte, error) {
 	if off >= uint64(len(file)) {
 		return nil, blockreader.ErrEnd

@@ -90,10 +90,11 @@ func (t *tenantLogs) rewrite(path string) error {
 	return os.RemoveAll(tmp)
 }
 
-// reserveRefs prevents Prometheus from reusing the reference (numeric ID) of a series whose series
-// record was lost from the WAL, for example in a power failure. Otherwise, the next replay would
-// add the surviving samples of that series to an unrelated new series. inHeadChunks is the highest
-// reference in the head chunk files.
+// reserveRefs prevents Prometheus from reusing a series reference (numeric ID) that old samples
+// still carry. That could happen if the series record was lost from the WAL, for example in a power
+// failure. The next replay would then add the old samples to an unrelated new series.
+//
+// inHeadChunks is the highest reference in the head chunk files.
 func (t *tenantLogs) reserveRefs(inHeadChunks uint64) error {
 	used := max(t.refs.used, inHeadChunks)
 	if used <= t.refs.defined {

@@ -309,8 +309,8 @@ func (s *Semaphore) hold(t *tenant, class int, weight int64) {
 	s.cfg.Held.Add(float64(weight))
 }
 
-// take grants tenant t the amount of capacity given by weight. It also adds that amount to the
-// tenant's virtual time, a usage counter for fair queuing. Tenants with a lower virtual time are
+// take grants "weight" units of the semaphore's capacity to tenant t. It also adds the units to the
+// tenant's usage counter, virtualTime. For fairness, waiting tenants with a lower counter are
 // served first.
 func (s *Semaphore) take(t *tenant, class int, weight int64) {
 	s.virtualTime = max(s.virtualTime, t.virtualTime)

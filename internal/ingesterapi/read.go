@@ -79,12 +79,13 @@ func StoredFrom(interval int64) int64 { return interval << storedBits }
 
 const storedBits = 18
 
-// Fits reports whether an ingester still has the samples that a query expects from it. The query
-// starts at mint. It reads samples before the time pinned.Cut from a snapshot of the tenant's block
-// list, and expects all later samples from ingesters.
+// Fits reports whether an ingester still has all the samples that a query needs from it. The
+// "pinned" argument describes how the query is split: samples before the time pinned.Cut come from
+// blocks in the bucket, and later samples come from ingesters. mint is the start of the query's
+// time range.
 //
 // If Fits returns false, the result could have a gap. The query must then be retried with a newer
-// block list, and must read more of its time range from blocks.
+// list of blocks and a later split time.
 func (h Coverage) Fits(pinned PinnedManifest, mint int64) bool {
 	if mint >= pinned.Cut {
 		return h.Floor <= mint

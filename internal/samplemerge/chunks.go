@@ -300,9 +300,9 @@ func (m merger) run() Run {
 	return r
 }
 
-// identicalRun detects when merging is unnecessary. That is the case if the pending input is a
-// single Run (a sequence of samples), or if all contributing sources supply the same single chunk.
-// It then returns that input and true.
+// identicalRun checks whether the current group of overlapping chunks can be used without merging.
+// That is the case if the group has only one member, or if its members are copies of one chunk from
+// different sources. If so, identicalRun returns that member and true.
 func (m merger) identicalRun() (r Run, same bool) {
 	found := false
 	for _, s := range m {

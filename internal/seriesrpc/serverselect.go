@@ -140,9 +140,9 @@ func (w *seriesWriter) run(ctx context.Context) error {
 	}
 }
 
-// wait blocks until the current response message has been sent, and returns the result of the send,
-// which it receives from the channel argument. If that channel is nil, wait blocks until the
-// client's next command instead. If the client is slow, wait frees prefetched chunks.
+// wait blocks until the "sent" channel delivers the result of sending a response message, and
+// returns that result. If the channel is nil, wait blocks until the client sends its next command.
+// If waiting takes too long, wait frees prefetched chunks and eventually returns an error.
 func (w *seriesWriter) wait(ctx context.Context, sent <-chan error) error {
 	server := w.call.server
 	var yieldAfter, stalledAfter <-chan time.Time

@@ -122,9 +122,9 @@ func (c *cost) walk(e parser.Expr, g grid, held int64) (created createdLabels) {
 	return created
 }
 
-// subqueryGrid returns the time range and step of the subquery n, given that the enclosing
-// expression is evaluated at the timestamps g. An offset or @ modifier only shifts the range, so it
-// is ignored.
+// subqueryGrid returns the total duration and the step with which subquery n is evaluated. g holds
+// the same two values for the enclosing expression. Offset and @ modifiers are ignored, because
+// they do not lengthen the subquery.
 func (c *cost) subqueryGrid(g grid, n *parser.SubqueryExpr) grid {
 	interval := n.Step.Milliseconds()
 	if n.Step == 0 {

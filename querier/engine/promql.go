@@ -53,9 +53,9 @@ func (q *Query) source() storage.Queryable {
 	return q
 }
 
-// prepare creates a PromQL query for the expression qs. If the query exceeds its memory limit, it
-// can be retried with a higher limit. For each attempt, the callback must create the query on the
-// Prometheus engine that is passed to it, because that engine enforces the limit.
+// prepare returns a PromQL query for the expression qs that can be retried, for example with a
+// higher memory limit. The callback creates the underlying Prometheus query for each attempt. It
+// must use the engine that it receives, because that engine enforces the attempt's limit.
 func (q *Query) prepare(qs string, prepare prepareFunc) (promql.Query, error) {
 	queryLane := &q.engine.lane
 	if p := q.slot; p != nil { // The API, or the code that stored the rule, has already checked the expression.

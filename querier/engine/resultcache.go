@@ -224,10 +224,9 @@ func (n *partialEvaluation) close() {
 	}
 }
 
-// extractTimedAnnotations removes the PromQL annotations that contain timestamps from the
-// "warnings" argument, and returns them. The boolean result is true if they can be merged with the
-// annotations from other time ranges of the same query. If it is false, the query cannot be split
-// by time range.
+// extractTimedAnnotations moves the PromQL annotations that contain timestamps out of the
+// "warnings" argument and into its first result. The second result is false if these annotations
+// prevent splitting the query by time range, because they cannot be merged across ranges.
 func (r *cachedQuery) extractTimedAnnotations(warnings annotations.Annotations) ([]resultcache.TimedAnnotation, bool) {
 	dated, ok := resultcache.ExtractTimedAnnotations(warnings)
 	return dated, ok && (r.mergeableAnnotations || len(dated) == 0)

@@ -2,9 +2,9 @@
 // still valid. A step stays valid until a sample that it read changes, so entries never expire by
 // age.
 //
-// The caller describes the stored data as a Content and looks up a Result in the Cache. It then
-// evaluates the steps that Result.Outdated returns, and combines them with the cached steps by
-// calling Result.Join. The package does not evaluate queries itself.
+// The caller looks up a [Result] in the [Cache], and passes a fingerprint of the currently stored
+// data ([Content]) to [Result.Outdated]. It evaluates the outdated steps, and combines them with
+// the cached steps by calling [Result.Join]. The package does not evaluate queries itself.
 package resultcache
 
 import (

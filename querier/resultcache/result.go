@@ -78,11 +78,11 @@ func (u *Usage) Add(v Usage) {
 // than a second evaluation, whose series lookup costs as much as reading a few hours of samples.
 const maxMergeGap = int64(time.Hour / time.Millisecond)
 
-// Outdated determines which parts of a range query must be evaluated, because this cached result
-// lacks them or their samples have changed. It takes the query's steps and a fingerprint of the
-// currently stored data.
+// Outdated determines which time ranges of the range query s must be evaluated, because this cached
+// result lacks them or their samples have changed. To detect changes, it uses the "now" argument, a
+// fingerprint of the currently stored data.
 //
-// The first result lists these parts, sorted and aligned with the cached steps. The second result
+// The first result lists these ranges, sorted and aligned with the cached steps. The second result
 // lists the cached PromQL annotations that are still valid.
 func (a *Result) Outdated(s Steps, now Content) (runs []Steps, valid []TimedAnnotation) {
 	add := func(mint, maxt int64) {

@@ -329,9 +329,9 @@ func (n *Node) unreachedQuorum(informed map[string]string) string {
 	return ""
 }
 
-// countWitnessZones counts the zones in which at least one ingester has received the ring entry of
-// this new ingester. It returns that count as "met". The "need" result is the count that is
-// required before this ingester may accept writes.
+// countWitnessZones measures how widely this new ingester is known in the cluster. The first result
+// is the number of zones in which at least one ingester has received this ingester's ring entry.
+// The second is the number of such zones required before this ingester may accept writes.
 //
 // The "informed" argument lists the members that have received the entry. If establishedOnly is
 // true, other new ingesters do not count. The caller must hold n.mtx.

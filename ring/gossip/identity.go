@@ -210,9 +210,10 @@ func (n *Node) saveIdentity(change func(id *identity)) error {
 	return nil
 }
 
-// takeEpoch increases this member's epoch, the generation number that makes its next ring entry
-// supersede all earlier entries. The new epoch is higher than the given value and than every epoch
-// used so far. It is written to disk before use. The caller must hold n.mtx.
+// takeEpoch increases this member's epoch and saves it to disk before it is used. The epoch is a
+// generation number: a ring entry with a higher epoch supersedes the member's earlier entries. The
+// new epoch exceeds both the "above" argument and every epoch used so far. The caller must hold
+// n.mtx.
 func (n *Node) takeEpoch(above uint64) error {
 	err := n.saveIdentity(func(id *identity) { id.Epoch = max(id.Epoch, n.member.Epoch, above) + 1 })
 	if err == nil {

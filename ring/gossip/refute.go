@@ -283,9 +283,9 @@ func instanceOf(name string) string {
 	return name
 }
 
-// noteReplaced detects that another ingester has restarted with a new disk, by comparing its
-// previous ring entry (old) with its current entry (e). Such an ingester may not know that it lost
-// samples. If it has not reported the loss, noteReplaced queues a notification for it. The caller
+// noteReplaced checks whether another ingester has restarted with a new disk, by comparing its
+// previous and current ring entries. Such an ingester has lost samples but may be unaware of it. If
+// its current entry reports no data loss, noteReplaced queues a message to inform it. The caller
 // must hold n.mtx.
 func (n *Node) noteReplaced(old, e *ring.Entry) {
 	a, b := &old.Member, &e.Member

@@ -62,9 +62,9 @@ func (l Ingester) fraction(tenantID string) float64 {
 	return cmp.Or(l.rings.Ring().Placement(tenantID, shard).Share(l.self), 1)
 }
 
-// fractionSteps is the factor that converts an ingester's fraction of a tenant's series to an
-// integer. The Epoch method compares these integers to detect that the fraction has changed. The
-// factor is large enough to distinguish the fractions with several hundred ingesters per zone.
+// fractionSteps is the precision with which Ingester.Epoch detects a change in the fraction of a
+// tenant's series that an ingester stores. The fraction is rounded down to one of this many values,
+// which is enough for several hundred ingesters per zone.
 const fractionSteps = 1 << 20
 
 // Epoch returns a version number for the tenant's limits on this ingester. It changes whenever the
@@ -75,8 +75,8 @@ func (l Ingester) Epoch(tenantID string) uint64 {
 }
 
 // Distributor provides the tenant limits that one distributor enforces. It divides the cluster-wide
-// ingestion rate limit by the number of distributors. Epoch, the counter that signals changed
-// limits to caches, does not advance when that number changes.
+// ingestion rate limit by the number of distributors. Callers must not cache the resulting rate,
+// because the version number of the limits (Epoch) stays the same when distributors join or leave.
 type Distributor struct {
 	*tenant.Limits
 

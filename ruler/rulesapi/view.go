@@ -91,9 +91,9 @@ func unevaluated(groups []group) (unowned []group) {
 	return unowned
 }
 
-// join pairs the definition of each rule group with its evaluation state, sorted by namespace and
-// name. If there are no definitions (the set argument is nil), it returns one group for each
-// reported state.
+// join pairs each rule group definition in the "set" argument with the evaluation state that the
+// rulers have reported for it. If that argument is nil, the result is built from the states alone.
+// The result is sorted by namespace and name.
 func join(set *rulestore.Set, states []ruler.GroupState) []group {
 	type key struct{ namespace, name string }
 	newest := make(map[key]*ruler.GroupState, len(states))

@@ -104,9 +104,9 @@ func find(groups []Group, namespace, name string) int {
 	return slices.IndexFunc(groups, func(g Group) bool { return g.Namespace == namespace && g.Name == name })
 }
 
-// revise returns a copy of the rule groups in the "next" argument, sorted by namespace and with
-// their ChangedAt times set. A group that is identical in the "old" argument keeps its previous
-// time. A new or modified group gets the time changedAt.
+// revise prepares an updated list of rule groups ("next") to replace the previous list ("old"). It
+// returns a copy of the updated list, sorted by namespace. New and modified groups get changedAt as
+// their modification time, and unchanged groups keep their previous time.
 func revise(old, next []Group, changedAt int64) []Group {
 	type key struct{ namespace, name string }
 	before := make(map[key]*Group, len(old))

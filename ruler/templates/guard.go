@@ -32,10 +32,10 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// ErrMeterAll means that a rule's annotation templates must be expanded with resource limits.
-// Simple templates normally run without limits, but this rule has so many alerts that they could
-// use too much memory. The caller must reload the rule group with Options.MeterAll set, and repeat
-// the evaluation.
+// ErrMeterAll means that a rule has so many alerts that expanding their annotation templates could
+// use too much memory. Simple templates normally run without resource limits. The caller must
+// reload the rule group with Options.MeterAll set, which applies the limits to all templates, and
+// repeat the evaluation.
 var ErrMeterAll = errors.New("alert annotations may use too much memory and must be expanded with resource limits")
 
 // Options configures the template expansion for one rule group. The function fields are called at

@@ -257,7 +257,7 @@ func samplesAlreadySent(plan *loadplan.Plan, ledger *loadledger.Ledger) int64 {
 }
 
 // printReport prints the results of the load run. If -pid is set, it also prints the server's
-// memory usage and the CPU time that the server used during the run. The argument before is the
+// memory usage and the CPU time that the server used during the run. The "before" argument is the
 // server's resource usage at the start of the run.
 func (s *loadFlags) printReport(env cli.Env, r *loadgen.Report, before procstat.Usage) {
 	out := env.Stdout
