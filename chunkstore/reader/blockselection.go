@@ -127,7 +127,7 @@ func chunkMemory(bytes, chunks int64) int64 { return bytes + bytes/8 + chunks*re
 // pick finds the series of one block that match the query, and stores them in b. It reads only the
 // parts of the block's index that may contain matches.
 //
-// Pass true as "fits" if the query has enough memory to load all of its data at once. pick may then
+// Pass true as "fits" if the query was granted all the memory that it requested. Only then may pick
 // start to prefetch chunks.
 func (b *blockSelection) pick(ctx context.Context, fits bool) error {
 	for rest := b.candidates; len(rest) > 0; {

@@ -34,8 +34,8 @@ import (
 
 // ErrMeterAll means that a rule has so many alerts that expanding their annotation templates could
 // use too much memory. Simple templates normally run without resource limits. The caller must
-// reload the rule group with Options.MeterAll set, which applies the limits to all templates, and
-// repeat the evaluation.
+// enable the limits for them by reloading the rule group with Options.MeterAll set, and then repeat
+// the evaluation.
 var ErrMeterAll = errors.New("alert annotations may use too much memory and must be expanded with resource limits")
 
 // Options configures the template expansion for one rule group. The function fields are called at
