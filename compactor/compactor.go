@@ -259,7 +259,8 @@ type Config struct {
 // RegisterFlags registers the flags and sets the defaults.
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	f.IntVar(&c.Concurrency, "compactor.concurrency", 2,
-		"Maximum number of concurrent compaction jobs, at least 2. Each job uses one CPU core. Memory usage per job grows with the number of series.")
+		"Maximum number of concurrent compaction jobs, at least 2. Each job uses one CPU core. Memory usage per job "+
+			"grows with the number of series.")
 	duration.Var(f, &c.Interval, "compactor.interval", 5*time.Minute,
 		"Interval at which the compactor checks each tenant for blocks to compact, rewrite or delete. If 0, the "+
 			"compactor runs only on POST /compactor/run. Use 0 while a Cortex, Mimir or Thanos compactor works on "+
@@ -282,8 +283,8 @@ func (c *Config) Validate() error {
 			duration.Text(c.Interval)))
 	}
 	if c.MaxIndexBytes < 1<<20 || c.MaxIndexBytes > 64<<30 {
-		errs = append(errs, fmt.Errorf("max_index_bytes is %d; must be between 1048576 and 68719476736 (1 MiB to 64 GiB), such as %d",
-			c.MaxIndexBytes, int64(plan.DefaultMaxIndexBytes)))
+		errs = append(errs, fmt.Errorf("max_index_bytes is %d; must be between 1048576 and 68719476736 (1 MiB to 64 "+
+			"GiB), such as %d", c.MaxIndexBytes, int64(plan.DefaultMaxIndexBytes)))
 	}
 	return errors.Join(errs...)
 }

@@ -376,7 +376,8 @@ func (c *Compactor) checkOutputs(ctx context.Context, tenantID string, outputs [
 		}
 		_, err := c.bkt.Stat(ctx, block.Key(tenantID, id, block.MetaName))
 		if errors.Is(err, bucket.ErrNotFound) {
-			return fmt.Errorf("%w: the new block %s was deleted as unused before the compaction could finish", errStale, id)
+			return fmt.Errorf("%w: the new block %s was deleted as unused before the compaction could finish",
+				errStale, id)
 		}
 		if err != nil {
 			return errkind.Wrap(errkind.Unavailable, err)

@@ -40,7 +40,10 @@ func newMetrics(reg prometheus.Registerer, c *Compactor) *metrics {
 		scanFailures: counter("duramen_compactor_scan_failures_total",
 			"Total number of failed scans of a tenant's blocks."),
 		jobs: vec("duramen_compactor_jobs_total",
-			"Total number of finished compaction jobs, by kind and outcome. The outcomes stale (no longer needed), moved (tenant reassigned) and stopped (shutdown) are harmless. Failures are conflict (with another compactor), unavailable (bucket or disk error), corrupt or repaired (corrupt input block), too_large (too many series) and fault (bug or hardware error).", "kind", "outcome"),
+			"Total number of finished compaction jobs, by kind and outcome. The outcomes stale (no longer needed), "+
+				"moved (tenant reassigned) and stopped (shutdown) are harmless. Failures are conflict (with another "+
+				"compactor), unavailable (bucket or disk error), corrupt or repaired (corrupt input block), "+
+				"too_large (too many series) and fault (bug or hardware error).", "kind", "outcome"),
 		jobSeconds: f.NewHistogramVec(prometheus.HistogramOpts{
 			Name:    "duramen_compactor_job_duration_seconds",
 			Help:    "Duration of compaction jobs in seconds, including failed jobs.",
@@ -50,14 +53,16 @@ func newMetrics(reg prometheus.Registerer, c *Compactor) *metrics {
 			"Total number of samples processed by compaction, by kind: input (read), output (written), duplicate "+
 				"(dropped as a copy from another replica) or deleted (removed by a series deletion).", "kind"),
 		conflicts: counter("duramen_compactor_conflicting_samples_total",
-			"Total number of timestamps at which compacted blocks had different values for the same series. Compaction keeps one of the values."),
+			"Total number of timestamps at which compacted blocks had different values for the same series. "+
+				"Compaction keeps one of the values."),
 		repairs: vec("duramen_compactor_repairs_total",
 			"Total number of repair attempts for corrupt blocks, by outcome.", "outcome"),
 		expired: counter("duramen_compactor_expired_blocks_total",
 			"Total number of blocks dropped because all their samples were older than the tenant's retention. A "+
 				"sudden increase means that a retention period was shortened."),
 		expiredEarly: counter("duramen_compactor_expired_early_blocks_total",
-			"Total number of expired blocks removed before the end of limits.retention_grace_period because the bucket's disk was nearly full."),
+			"Total number of expired blocks removed before the end of limits.retention_grace_period because the "+
+				"bucket's disk was nearly full."),
 	}
 
 	c.registerGauges(reg)
@@ -88,7 +93,8 @@ func (m *metrics) count(r *merge.Result) {
 func (c *Compactor) registerGauges(reg prometheus.Registerer) {
 	gaugefunc.Register(reg, prometheus.GaugeOpts{
 		Name: "duramen_compactor_oldest_uncompacted_range_age_seconds",
-		Help: "Compaction lag in seconds: the longest time that any tenant's compaction has been overdue or failing, or 0 if there is no backlog.",
+		Help: "Compaction lag in seconds: the longest time that any tenant's compaction has been overdue or failing, " +
+			"or 0 if there is no backlog.",
 	}, func() float64 { return c.lag().Seconds() })
 
 	// sum registers a gauge that sums a value over the tenants of this process.
@@ -111,14 +117,14 @@ func (c *Compactor) registerGauges(reg prometheus.Registerer) {
 			}
 			return 1
 		})
-	sum("duramen_compactor_pending_jobs",
-		"Number of planned compaction jobs, including running jobs and jobs waiting for a retry.", nil, func(t *tenantState) int { return len(t.jobs) })
-	sum("duramen_compactor_pending_deletions",
-		"Number of series deletion requests whose samples are hidden from queries but not yet erased from all blocks.", nil,
-		func(t *tenantState) int { return t.sum.PendingDeletions })
+	sum("duramen_compactor_pending_jobs", "Number of planned compaction jobs, including running jobs and jobs "+
+		"waiting for a retry.", nil, func(t *tenantState) int { return len(t.jobs) })
+	sum("duramen_compactor_pending_deletions", "Number of series deletion requests whose samples are hidden from "+
+		"queries but not yet erased from all blocks.", nil, func(t *tenantState) int { return t.sum.PendingDeletions })
 	for _, reason := range plan.Reasons() {
 		sum("duramen_compactor_skipped_blocks",
-			`Number of blocks that compaction skips, by reason. The reason "expiring" means that retention will soon delete the block.`, prometheus.Labels{"reason": string(reason)},
+			`Number of blocks that compaction skips, by reason. The reason "expiring" means that retention will soon `+
+				`delete the block.`, prometheus.Labels{"reason": string(reason)},
 			func(t *tenantState) int { return t.sum.skipped[reason] })
 	}
 }

@@ -87,7 +87,8 @@ func (c *Compactor) markExpired(
 		return m, nil
 	}
 	if err := c.manifests.Annotate(ctx, m.Tenant, notes...); err != nil {
-		return m, fmt.Errorf("failed to mark blocks as past the retention period in the tenant's manifest (block list): %w", err)
+		return m, fmt.Errorf(
+			"failed to mark blocks as past the retention period in the tenant's manifest (block list): %w", err)
 	}
 	t.expiryElapsed = 0
 	return c.known(m), nil

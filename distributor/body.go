@@ -66,8 +66,8 @@ func (r *request) Grant(n int) (int, error) {
 	// encoded in only two bytes.
 	if limit := 4*r.maxBytes + step; r.grants > limit {
 		return 0, errkind.New(errkind.TooLarge,
-			"request too large: decoding needs %d bytes of memory, which is more than 4 times max_request_bytes (max_request_bytes is %d)",
-			r.grants, r.maxBytes)
+			"request too large: decoding needs %d bytes of memory, which is more than 4 times max_request_bytes "+
+				"(max_request_bytes is %d)", r.grants, r.maxBytes)
 	}
 	return n, r.reserve(int64(n))
 }

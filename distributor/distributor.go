@@ -49,7 +49,8 @@ const (
 // RegisterFlags registers the distributor's flags with f and sets c to the defaults.
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	bytesize.Var(f, &c.SeriesCacheBytes, "distributor.series-cache-bytes", 0,
-		"Memory limit in bytes for the distributor's cache of recently written series, shared by all tenants. The cache reduces the CPU cost of writes. 0 means 25% of the process memory limit.")
+		"Memory limit in bytes for the distributor's cache of recently written series, shared by all tenants. The "+
+			"cache reduces the CPU cost of writes. 0 means 25% of the process memory limit.")
 	bytesize.Var(f, &c.MaxInflightBytes, "distributor.max-inflight-bytes", 1<<30,
 		"Memory limit in bytes for the compressed and decoded bodies of all in-flight write requests. Above the "+
 			"limit, writes are rejected with 503.")

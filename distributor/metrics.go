@@ -42,8 +42,8 @@ func newMetrics(reg prometheus.Registerer, d *Distributor) *metrics {
 			"writes are rejected with HTTP 503.", func() float64 { return float64(d.inflight.Load()) })
 	gauge("series_cache_budget_bytes", "Memory limit in bytes for the caches of recently written series that speed "+
 		"up write requests. It changes only on restart.", func() float64 { return float64(d.budget.Limit()) })
-	gauge("series_cache_budget_used_bytes",
-		"Memory in bytes used by the caches of recently written series that speed up write requests.", func() float64 { return float64(d.budget.Used()) })
+	gauge("series_cache_budget_used_bytes", "Memory in bytes used by the caches of recently written series that "+
+		"speed up write requests.", func() float64 { return float64(d.budget.Used()) })
 	gauge("series_cache_bytes", "Memory in bytes used by the distributor's series caches. It grows with the number "+
 		"of active series.", func() float64 { return float64(d.tenants.Bytes()) })
 	gauge("series_cache_entries",
@@ -85,12 +85,14 @@ func newMetrics(reg prometheus.Registerer, d *Distributor) *metrics {
 		misses: counter("series_cache_misses_total",
 			"Total number of written series that were not found in the distributor's series cache."),
 		stale: counter("stale_series_total",
-			"Total number of series that the distributor resent with full labels because an ingester did not recognize the short ID sent in place of the labels."),
+			"Total number of series that the distributor resent with full labels because an ingester did not "+
+				"recognize the short ID sent in place of the labels."),
 		evictions: counter("series_cache_evictions_total",
 			"Total number of inactive series evicted from the distributor's series caches. An increase means that "+
 				"the caches reached their memory limit."),
 		unaccounted: counter("unaccounted_pushes_total",
-			"Total number of write requests in which ingesters reported some samples as neither stored nor rejected. Any increase is a bug."),
+			"Total number of write requests in which ingesters reported some samples as neither stored nor rejected. "+
+				"Any increase is a bug."),
 	}
 }
 

@@ -62,7 +62,8 @@ func (r *request) build(ls []labels.Label) (labels.Labels, error) {
 
 	if r.builtBytes += n; r.builtBytes > r.maxBytes {
 		return labels.Labels{}, errkind.New(errkind.TooLarge,
-			"request too large: the total size of its labels exceeds the limit max_request_bytes of %d bytes; send fewer series per request", r.maxBytes)
+			"request too large: the total size of its labels exceeds the limit max_request_bytes of %d bytes; send "+
+				"fewer series per request", r.maxBytes)
 	}
 	if err := r.Charge(n); err != nil {
 		return labels.Labels{}, err

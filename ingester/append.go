@@ -179,7 +179,8 @@ func (inst *tsdbInstance) append(ctx context.Context, b *ingesterapi.Batch, r *i
 	}
 	if !inst.logsRecorded {
 		if err := inst.recordLogs(); err != nil {
-			return inst.fail(fmt.Errorf("failed to save the list of WAL segments, which is used to detect lost files: %w", err))
+			return inst.fail(
+				fmt.Errorf("failed to save the list of WAL segments, which is used to detect lost files: %w", err))
 		}
 	}
 

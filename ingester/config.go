@@ -101,11 +101,13 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 		"WAL compression: none, snappy or zstd. Compression reduces disk writes and uses about 30% more CPU "+
 			"per sample.")
 	bytesize.Var(f, &c.MinFreeBytes, "ingester.min-free-bytes", 64<<20,
-		"Minimum free disk space in bytes. Below it, the ingester rejects writes with HTTP 503. 0 means 2 GiB or 5% of the volume, whichever is larger, and is recommended for clusters.")
+		"Minimum free disk space in bytes. Below it, the ingester rejects writes with HTTP 503. 0 means 2 GiB or 5% "+
+			"of the volume, whichever is larger, and is recommended for clusters.")
 	duration.Var(f, &c.IdleTimeout, "ingester.idle-timeout", time.Hour,
 		"Time without writes after which a tenant is flushed to the bucket and its memory is released.")
 	duration.Var(f, &c.LocalRetentionPeriod, "ingester.local-retention-period", 12*time.Hour,
-		"Minimum time that an ingester keeps a block on local disk. Must be at least 12h, because queries read recent data from ingesters. Blocks also stay on disk for at least 1h after they are uploaded.")
+		"Minimum time that an ingester keeps a block on local disk. Must be at least 12h, because queries read "+
+			"recent data from ingesters. Blocks also stay on disk for at least 1h after they are uploaded.")
 	duration.Var(f, &c.ShipInterval, "ingester.ship-interval", time.Minute,
 		"Interval between checks for local blocks to upload.")
 	f.BoolVar(&c.StartTimestamps, "ingester.start-timestamps", false,

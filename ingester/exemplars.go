@@ -124,7 +124,8 @@ func (i *Ingester) Exemplars(ctx context.Context, tenantID string, mint, maxt in
 		found, err = q.Select(mint, maxt, matchers...)
 	}
 	if err != nil {
-		return nil, errkind.Wrap(errkind.Unavailable, fmt.Errorf("failed to query exemplars of tenant %s: %w", tenantID, err))
+		return nil, errkind.Wrap(errkind.Unavailable,
+			fmt.Errorf("failed to query exemplars of tenant %s: %w", tenantID, err))
 	}
 	return found, nil // The result does not refer to memory-mapped files.
 }

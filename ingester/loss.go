@@ -107,7 +107,8 @@ func (inst *tsdbInstance) checkUnrecordedLoss(mint, maxt int64) error {
 		lost, err := lostRange(&inst.report.LostWAL[i], window, head.MinTime(), head.MaxTime())
 		if err == nil && mint < lost.MaxTime && maxt >= lost.MinTime {
 			return errkind.New(errkind.Unavailable,
-				"samples of tenant %s in the queried time range were lost (%s); such queries fail until the ingester has recorded the loss in the bucket", inst.tenant.id, lost.Reason)
+				"samples of tenant %s in the queried time range were lost (%s); such queries fail until the ingester "+
+					"has recorded the loss in the bucket", inst.tenant.id, lost.Reason)
 		}
 	}
 	return nil
@@ -162,8 +163,8 @@ func lostRange(d *wal.Corruption, window time.Duration, mint, maxt int64) (manif
 
 	begin, end, err := d.WritePeriod()
 	if err != nil {
-		return manifest.LostRange{}, fmt.Errorf("failed to find the time range of samples lost in corrupt %s segment %d: %w",
-			d.Log, d.Segment, err)
+		return manifest.LostRange{}, fmt.Errorf(
+			"failed to find the time range of samples lost in corrupt %s segment %d: %w", d.Log, d.Segment, err)
 	}
 
 	l := manifest.LostRange{

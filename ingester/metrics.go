@@ -49,7 +49,9 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		exemplars: counter("ingested_exemplars_total",
 			"Total number of ingested exemplars, including duplicates of stored exemplars."),
 		exemplarsDropped: vec("exemplars_dropped_total",
-			"Total number of dropped exemplars, by reason. The reasons are unknown_series (the series has no samples), out_of_order (too old), invalid (labels too long) and disabled (the tenant's limit is 0).", "reason"),
+			"Total number of dropped exemplars, by reason. The reasons are unknown_series (the series has no "+
+				"samples), out_of_order (too old), invalid (labels too long) and disabled (the tenant's limit is 0).",
+			"reason"),
 		startTimestampsDropped: counter("start_timestamps_dropped_total",
 			"Total number of samples whose start timestamp was dropped because -ingester.start-timestamps "+
 				"is disabled."),
@@ -140,7 +142,8 @@ func newCollector(ing *Ingester) *collector {
 		unshipped: desc("unshipped_blocks",
 			"Number of local blocks whose upload to the bucket is not yet confirmed."),
 		age: desc("oldest_unshipped_block_age_seconds",
-			"Age in seconds of the oldest local block whose upload to the bucket is not yet confirmed, or 0 if there is none."),
+			"Age in seconds of the oldest local block whose upload to the bucket is not yet confirmed, or 0 if "+
+				"there is none."),
 		logs: desc("wal_bytes", "Size in bytes of the WALs and head chunk files of all open tenant TSDBs."),
 		volumeFree: desc("volume_free_bytes",
 			"Free space on the ingester's volume in bytes. Writes are rejected if it falls below "+

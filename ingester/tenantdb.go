@@ -278,7 +278,8 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 		}
 		if err := blocks.Corruption(); err != nil {
 			ing.log.Warn(
-				"file that tracks deleted local blocks is corrupt; queries will read older samples from the bucket instead of this ingester",
+				"file that tracks deleted local blocks is corrupt; queries will read older samples from the bucket "+
+					"instead of this ingester",
 				"tenant", t.id, "err", err)
 		}
 		t.blocks = blocks

@@ -223,7 +223,8 @@ func (s *tenantSet) readFirstUse() (int64, error) {
 		return 0, fmt.Errorf("failed to read the file with the ingester's first start time: %w", err)
 	case !errors.Is(err, fs.ErrNotExist):
 		s.ing.log.Warn(
-			"file with the ingester's first start time is corrupt, resetting the time to now; this only causes extra bucket reads",
+			"file with the ingester's first start time is corrupt, resetting the time to now; this only causes extra "+
+				"bucket reads",
 			"file", path, "err", err)
 	}
 

@@ -432,7 +432,8 @@ func testErrorStatusCodes(t *testing.T, p *serverPair) {
 	w := querytest.Do(t, p.duramen, http.MethodGet, "query_range", day)
 	require.Equal(t, http.StatusInternalServerError, w.Code, w.Body)
 	require.Contains(t, w.Body.String(), `"errorType":"internal"`)
-	require.Contains(t, w.Body.String(), "the newest manifest (block list) includes a block that is missing from the bucket")
+	require.Contains(t, w.Body.String(),
+		"the newest manifest (block list) includes a block that is missing from the bucket")
 	require.Contains(t, w.Body.String(), id)
 	require.NotContains(t, w.Body.String(), `"values"`)
 

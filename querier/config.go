@@ -136,11 +136,14 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	f.IntVar(&c.MaxSamples, "querier.max-samples", 50_000_000,
 		"Maximum number of samples that one query may hold in memory. A query that exceeds it fails with HTTP 422.")
 	f.Float64Var(&c.MemoryFraction, "querier.memory-fraction", 0.3,
-		"Fraction of chunkstore.memory.limit_bytes that running queries may use for series and samples. Each query may use only part of this memory, and fails with HTTP 422 if it needs more. If 0, only querier.max_samples applies.")
+		"Fraction of chunkstore.memory.limit_bytes that running queries may use for series and samples. Each query "+
+			"may use only part of this memory, and fails with HTTP 422 if it needs more. If 0, only "+
+			"querier.max_samples applies.")
 	duration.Var(f, &c.LookbackDelta, "querier.lookback-delta", 5*time.Minute,
 		"How far back a query looks for the latest sample of a series, like Prometheus' --query.lookback-delta.")
 	f.IntVar(&c.MaxConcurrent, "querier.max-concurrent", 20,
-		"Maximum number of concurrent queries, including federation, series and label requests. Further queries wait in a queue. Rule queries do not count toward this limit.")
+		"Maximum number of concurrent queries, including federation, series and label requests. Further queries wait "+
+			"in a queue. Rule queries do not count toward this limit.")
 	f.BoolVar(&c.EnablePromQLExperimentalFunctions, "querier.enable-promql-experimental-functions", false,
 		"Enable the experimental PromQL functions of Prometheus. They may change or be removed.")
 	f.BoolVar(&c.EnablePromQLExtendedRangeSelectors, "querier.enable-promql-extended-range-selectors", false,
@@ -157,7 +160,8 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 		"Evaluate common subexpressions, such as sum by (job) (rate(x[5m])), with an optimized evaluator that uses "+
 			"all CPU cores. The results are identical. If false, the Prometheus engine evaluates all expressions.")
 	f.Float64Var(&c.ResultCacheShare, "querier.result-cache-share", 0.05,
-		"Fraction of the memory limit (chunkstore.memory.limit_bytes) for cached results of range queries. The request header Cache-Control: no-store bypasses the cache. 0 disables the cache.")
+		"Fraction of the memory limit (chunkstore.memory.limit_bytes) for cached results of range queries. The "+
+			"request header Cache-Control: no-store bypasses the cache. 0 disables the cache.")
 	c.RemoteReadSampleLimit, c.RemoteReadConcurrentLimit, c.RemoteReadMaxBytesInFrame = 50_000_000, 10, 40<<20
 }
 

@@ -244,7 +244,8 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 		"Number of ingesters, each in a different zone, that store each series. 0 means 3 in a cluster and 1 on a "+
 			"single node.")
 	duration.Var(f, &c.HeartbeatTimeout, "ring.heartbeat-timeout", defaultHeartbeatTimeout,
-		"Time without a heartbeat after which a ring member is considered dead and its work moves to other members. In rings of more than 50 members, a member that still responds to gossip is not considered dead.")
+		"Time without a heartbeat after which a ring member is considered dead and its work moves to other members. "+
+			"In rings of more than 50 members, a member that still responds to gossip is not considered dead.")
 }
 
 // Validate returns an error if a ring setting is out of range.

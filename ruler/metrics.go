@@ -24,20 +24,24 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		groups: gauge("duramen_ruler_groups",
 			"Number of rule groups that this ruler evaluates. If it is 0 on all rulers, no alerts are sent."),
 		waiting: gauge("duramen_ruler_waiting_groups",
-			"Number of rule groups whose evaluation is paused until an ingestion outage ends and remote-write clients catch up."),
+			"Number of rule groups whose evaluation is paused until an ingestion outage ends and remote-write "+
+				"clients catch up."),
 		discarded: counter("duramen_ruler_discarded_writes_total",
 			"Total number of writes of rule results in which samples were discarded."),
 		behind: gauge("duramen_ruler_evaluation_lag_seconds",
-			"Longest delay in seconds of a rule group evaluation. If there are several tenants, the tenant with the longest delay is ignored, so that one slow tenant does not raise the value."),
+			"Longest delay in seconds of a rule group evaluation. If there are several tenants, the tenant with the "+
+				"longest delay is ignored, so that one slow tenant does not raise the value."),
 		evaluated: counter("duramen_ruler_evaluations_total",
 			"Total number of completed rule group evaluations. If it stops increasing while there are rule groups, "+
 				"alerts are delayed."),
 		missed: counter("duramen_ruler_missed_evaluations_total",
-			"Total number of rule group evaluations that were skipped because they were overdue for too long or a rule kept failing."),
+			"Total number of rule group evaluations that were skipped because they were overdue for too long or a "+
+				"rule kept failing."),
 		retries: counter("duramen_ruler_retries_total",
 			"Total number of rule evaluations and result writes that failed with a temporary error and are retried."),
 		resentAlerts: counter("duramen_ruler_resent_alerts_total",
-			"Total number of firing alerts that were resent while their rules could not be evaluated. Resending keeps Alertmanager from resolving the alerts."),
+			"Total number of firing alerts that were resent while their rules could not be evaluated. Resending "+
+				"keeps Alertmanager from resolving the alerts."),
 		duration: with.NewHistogram(prometheus.HistogramOpts{
 			Name:    "duramen_ruler_evaluation_duration_seconds",
 			Help:    "Duration of rule group evaluations in seconds.",

@@ -57,7 +57,9 @@ type Values struct {
 // RegisterFlags registers one flag for each value and sets v to the defaults.
 func (v *Values) RegisterFlags(f *flag.FlagSet) {
 	f.Float64Var(&v.IngestionRate, "limits.ingestion-rate", 0,
-		"Ingestion rate limit per tenant, in samples per second. 0 means no limit. Requests above the limit are rejected with 429 and Retry-After. The limit is divided equally among the distributors. Rule results have a separate limit of the same size.")
+		"Ingestion rate limit per tenant, in samples per second. 0 means no limit. Requests above the limit are "+
+			"rejected with 429 and Retry-After. The limit is divided equally among the distributors. Rule results "+
+			"have a separate limit of the same size.")
 	f.IntVar(&v.IngestionBurstSize, "limits.ingestion-burst-size", 0,
 		"Ingestion burst size per tenant, in samples. 0 means 10 seconds' worth of the ingestion rate limit. If a "+
 			"request exceeds the burst, later requests are rejected until the average rate is back within the limit.")
@@ -65,7 +67,9 @@ func (v *Values) RegisterFlags(f *flag.FlagSet) {
 		"Maximum size in bytes of a write request after decompression. Larger requests are rejected with 413 before "+
 			"they are decompressed.")
 	f.IntVar(&v.MaxGlobalSeriesPerUser, "limits.max-global-series-per-user", 0,
-		"Maximum number of active series per tenant, before replication. 0 means no limit. Samples of additional series are rejected with 400 and reason series_limit. Existing series are not affected. In a cluster, the limit is divided among the ingesters.")
+		"Maximum number of active series per tenant, before replication. 0 means no limit. Samples of additional "+
+			"series are rejected with 400 and reason series_limit. Existing series are not affected. In a cluster, "+
+			"the limit is divided among the ingesters.")
 	f.IntVar(&v.MaxLabelNamesPerSeries, "limits.max-label-names-per-series", 100,
 		"Maximum number of labels per series, including the metric name. Series with more labels are rejected with "+
 			"400 and reason too_many_labels.")
@@ -82,9 +86,12 @@ func (v *Values) RegisterFlags(f *flag.FlagSet) {
 		"Maximum age of an out-of-order sample, relative to the tenant's newest sample. 0 disables out-of-order "+
 			"ingestion. Older samples are rejected with 400 and reason too_old.")
 	duration.Var(f, &v.CreationGracePeriod, "limits.creation-grace-period", 10*time.Minute,
-		"Maximum time that a sample timestamp may be ahead of the server clock. Must be at most 30m. Samples further in the future are rejected (reason too_far_in_future).")
+		"Maximum time that a sample timestamp may be ahead of the server clock. Must be at most 30m. Samples further "+
+			"in the future are rejected (reason too_far_in_future).")
 	f.IntVar(&v.MaxMetadataPerUser, "limits.max-metadata-per-user", 10_000,
-		"Maximum number of metric families per tenant whose metadata (type, help, unit) is kept in memory. 0 disables metadata storage. Above the limit, the metadata of new families is dropped. Samples are not affected.")
+		"Maximum number of metric families per tenant whose metadata (type, help, unit) is kept in memory. 0 "+
+			"disables metadata storage. Above the limit, the metadata of new families is dropped. Samples are "+
+			"not affected.")
 	f.IntVar(&v.MaxExemplarsPerUser, "limits.max-exemplars-per-user", 500,
 		"Maximum number of exemplars per tenant that are kept in memory, at about 100 bytes each. 0 disables "+
 			"exemplar storage. At the limit, new exemplars replace the oldest and are not rejected.")
@@ -108,14 +115,17 @@ func (v *Values) registerRuleFlags(f *flag.FlagSet) {
 		"Offset into the past at which rules are evaluated, so that delayed samples have arrived. Alerts are delayed "+
 			"by the same duration. The query_offset of a rule group overrides this setting.")
 	f.Var(&v.ExternalLabels, "limits.external-labels",
-		"Labels to add to alerts sent to Alertmanager, like Prometheus' external_labels. An alert's own labels take precedence. The labels are not added to stored series. Flag syntax: region=north,env=prod.")
+		"Labels to add to alerts sent to Alertmanager, like Prometheus' external_labels. An alert's own labels take "+
+			"precedence. The labels are not added to stored series. Flag syntax: region=north,env=prod.")
 	f.Var(&v.AlertRelabelConfigs, "limits.alert-relabel-configs",
-		"Relabeling rules for alerts sent to Alertmanager, like Prometheus' alert_relabel_configs. They run after external labels are added. Flag syntax: [{action: labeldrop, regex: replica}].")
+		"Relabeling rules for alerts sent to Alertmanager, like Prometheus' alert_relabel_configs. They run after "+
+			"external labels are added. Flag syntax: [{action: labeldrop, regex: replica}].")
 }
 
 func (v *Values) registerQueryFlags(f *flag.FlagSet) {
 	f.IntVar(&v.MaxFetchedSeriesPerQuery, "limits.max-fetched-series-per-query", 1_000_000,
-		"Maximum number of series that one query can select, across all its selectors. 0 means no limit. Larger queries are rejected with 422.")
+		"Maximum number of series that one query can select, across all its selectors. 0 means no limit. Larger "+
+			"queries are rejected with 422.")
 	bytesize.Var(f, &v.MaxFetchedChunkBytesPerQuery, "limits.max-fetched-chunk-bytes-per-query", 16<<30,
 		"Maximum size in bytes of the chunks that one query can fetch from object storage. 0 means no limit. Larger "+
 			"queries are rejected with 422 before the chunks are read.")
@@ -130,9 +140,12 @@ func (v *Values) registerQueryFlags(f *flag.FlagSet) {
 			"fully expired block after limits.retention_grace_period. Until then, increasing the retention period "+
 			"makes the samples visible again.")
 	duration.Var(f, &v.RetentionGracePeriod, "limits.retention-grace-period", 72*time.Hour,
-		"Time to keep blocks in object storage after they exceed limits.retention_period, so that a wrong retention period can be corrected without data loss. 0 means no grace period. A filesystem bucket that is nearly full does not wait for the grace period.")
+		"Time to keep blocks in object storage after they exceed limits.retention_period, so that a wrong retention "+
+			"period can be corrected without data loss. 0 means no grace period. A filesystem bucket that is nearly "+
+			"full does not wait for the grace period.")
 	f.IntVar(&v.MaxDeletions, "limits.max-deletions", 1000,
-		"Maximum number of series deletion requests per tenant that are pending or less than 30 days old. Further requests are rejected with HTTP 422. 0 means no limit.")
+		"Maximum number of series deletion requests per tenant that are pending or less than 30 days old. Further "+
+			"requests are rejected with HTTP 422. 0 means no limit.")
 	f.Var(&v.AlertmanagerURLs, "limits.alertmanager-urls",
 		"Alertmanager URLs for a tenant's alerts, in the same format as ruler.alertmanager_urls. If empty, "+
 			"ruler.alertmanager_urls is used.")

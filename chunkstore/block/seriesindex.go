@@ -112,8 +112,8 @@ func ReadDirectory(
 		return nil, 0, err
 	}
 	if directoryBytes > size-int64(len(seriesindex.Magic)) {
-		return nil, 0, fmt.Errorf("%w: the file has only %d bytes, but its footer declares a table of contents of %d bytes",
-			seriesindex.ErrCorrupt, size, directoryBytes)
+		return nil, 0, fmt.Errorf("%w: the file has only %d bytes, but its footer declares a table of contents "+
+			"of %d bytes", seriesindex.ErrCorrupt, size, directoryBytes)
 	}
 
 	if directoryBytes > first {
@@ -137,7 +137,8 @@ func ReadDirectory(
 // file sizes.
 func CheckDirectory(d *seriesindex.Directory, s SeriesIndex, b manifest.Block, segments Segments) error {
 	mismatch := func(field string, got, want any) error {
-		return fmt.Errorf("the block's extra index file does not match its block: the series index has %s %v, expected %v", field, got, want)
+		return fmt.Errorf("the block's extra index file does not match its block: the series index has %s %v, "+
+			"expected %v", field, got, want)
 	}
 	switch counted := b.Series > 0 || b.Chunks > 0; {
 	case d.MinTime != b.MinTime || d.MaxTime != b.MaxTime:

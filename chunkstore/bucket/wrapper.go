@@ -187,7 +187,8 @@ func (b *wrapper) begin(ctx context.Context, op operation, keys ...string) (cont
 func (b *wrapper) end(ctx context.Context, c call, err error) error {
 	if b.admit != nil && errors.Is(err, ErrNotFound) {
 		if admitErr := b.admit(ctx, MaxAdmissionAgeMissing); admitErr != nil {
-			return fmt.Errorf("%s %q: object not found, and the bucket may have been emptied or replaced: %w", c.op.name(), c.key, admitErr)
+			return fmt.Errorf("%s %q: object not found, and the bucket may have been emptied or replaced: %w",
+				c.op.name(), c.key, admitErr)
 		}
 	}
 	if b.m != nil {

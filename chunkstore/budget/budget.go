@@ -58,11 +58,14 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 			"memory of the whole process. If 0, it is the smallest of the container limit (cgroup v1 or v2), "+
 			"GOMEMLIMIT and physical memory.")
 	f.Float64Var(&c.DirectoriesFraction, "chunkstore.memory.directories-fraction", 0.05,
-		"Fraction of chunkstore.memory.limit_bytes for caching the lookup tables that queries use to find the series of a metric in each block.")
+		"Fraction of chunkstore.memory.limit_bytes for caching the lookup tables that queries use to find the series "+
+			"of a metric in each block.")
 	f.Float64Var(&c.PagesFraction, "chunkstore.memory.pages-fraction", 0.10,
-		"Fraction of chunkstore.memory.limit_bytes for caching the series labels and chunk locations that queries read from blocks.")
+		"Fraction of chunkstore.memory.limit_bytes for caching the series labels and chunk locations that queries "+
+			"read from blocks.")
 	f.Float64Var(&c.ChunksFraction, "chunkstore.memory.chunks-fraction", 0.25,
-		"Fraction of chunkstore.memory.limit_bytes for buffering chunks that queries read from the bucket or the disk cache. Queries wait if all buffers are in use.")
+		"Fraction of chunkstore.memory.limit_bytes for buffering chunks that queries read from the bucket or the "+
+			"disk cache. Queries wait if all buffers are in use.")
 	f.Float64Var(&c.QueryFraction, "chunkstore.memory.query-fraction", 0.25,
 		"Fraction of the memory for reading chunks (chunkstore.memory.chunks_fraction) that one query may hold at a "+
 			"time. A query that needs more is rejected with HTTP 422.")
@@ -293,7 +296,8 @@ func (p *Pool) Acquire(ctx context.Context, tenant string, n int64) (release fun
 		return release, nil
 	case ctx.Err() != nil:
 		p.rejected.WithLabelValues("canceled").Inc()
-		err = fmt.Errorf("stopped waiting for %d bytes of memory to read chunks: other queries are using the pool of %d bytes (chunkstore.memory.*): %w", n, p.cfg.Bytes, ctx.Err())
+		err = fmt.Errorf("stopped waiting for %d bytes of memory to read chunks: other queries are using the pool of "+
+			"%d bytes (chunkstore.memory.*): %w", n, p.cfg.Bytes, ctx.Err())
 		if errors.Is(err, context.DeadlineExceeded) {
 			return nil, &errkind.Error{Kind: errkind.Limited, Err: err}
 		}
@@ -302,8 +306,8 @@ func (p *Pool) Acquire(ctx context.Context, tenant string, n int64) (release fun
 		p.rejected.WithLabelValues("timeout").Inc()
 		return nil, &errkind.Error{
 			Kind: errkind.Limited, RetryAfter: p.cfg.MaxWait,
-			Err: fmt.Errorf("timed out after %s (chunkstore.memory.max_wait) waiting for %d bytes of query memory: other queries are using too much of the %d bytes available",
-				p.cfg.MaxWait, n, p.cfg.Bytes),
+			Err: fmt.Errorf("timed out after %s (chunkstore.memory.max_wait) waiting for %d bytes of query memory: "+
+				"other queries are using too much of the %d bytes available", p.cfg.MaxWait, n, p.cfg.Bytes),
 		}
 	}
 }

@@ -74,7 +74,8 @@ func (c *DiskConfig) RegisterFlags(f *flag.FlagSet) {
 			"-data-dir is used. Only one process can use the directory at a time. It is safe to delete while no "+
 			"process uses it.")
 	bytesize.Var(f, &c.MaxBytes, "chunkstore.disk-cache.max-bytes", AutoDiskBytes,
-		"Maximum size of the disk cache in bytes. 0 disables the cache. -1 means 20% of the free disk space at startup, up to 10 GiB. With the filesystem backend, -1 disables the cache.")
+		"Maximum size of the disk cache in bytes. 0 disables the cache. -1 means 20% of the free disk space at "+
+			"startup, up to 10 GiB. With the filesystem backend, -1 disables the cache.")
 }
 
 // Validate returns an error if MaxBytes is invalid.

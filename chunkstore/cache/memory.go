@@ -96,7 +96,8 @@ func (m *Memory[K, V]) Get(ctx context.Context, key K, load func(context.Context
 		case <-l.done:
 		case <-ctx.Done():
 			var zero V
-			return zero, fmt.Errorf("interrupted while waiting for a concurrent query to load the same data (%s): %w", m.name, ctx.Err())
+			return zero, fmt.Errorf("interrupted while waiting for a concurrent query to load the same data (%s): %w",
+				m.name, ctx.Err())
 		}
 		if !l.abandoned {
 			return l.value, l.err

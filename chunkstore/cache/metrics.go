@@ -122,7 +122,8 @@ func newDiskMetrics(reg prometheus.Registerer, disabled func() bool) *diskMetric
 		}),
 		corrupt: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_cache_disk_corruptions_total",
-			Help: "Total number of disk cache reads that failed checksum verification, so that the data was read from the bucket instead.",
+			Help: "Total number of disk cache reads that failed checksum verification, so that the data was read " +
+				"from the bucket instead.",
 		}),
 		failures: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_cache_disk_failures_total",

@@ -140,7 +140,8 @@ func newChangeEdit(c Change) (*changeEdit, error) {
 	for id := range c.KeepUntil {
 		if !e.actions[id].removes() {
 			return nil, errkind.New(errkind.Invalid,
-				"invalid update of the tenant's block list: it sets a deletion time for block %s without removing the block from the list", id)
+				"invalid update of the tenant's block list: it sets a deletion time for block %s without removing "+
+					"the block from the list", id)
 		}
 	}
 	return e, nil

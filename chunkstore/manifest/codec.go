@@ -99,7 +99,8 @@ func decode(data []byte) (*Manifest, error) {
 	m.normalize()
 	if format < 5 && slices.ContainsFunc(m.Deletions,
 		func(d Deletion) bool { return d.Erased != nil || d.RemainderOf != 0 }) {
-		return nil, fmt.Errorf("invalid manifest (block list): a series deletion request has fields that format version %d does not support", format)
+		return nil, fmt.Errorf("invalid manifest (block list): a series deletion request has fields that format "+
+			"version %d does not support", format)
 	}
 	return m.withoutSources(), m.validate()
 }
@@ -158,7 +159,8 @@ func (m *Manifest) validate() error {
 			"manifest (block list) lacks a required field: tenant, version or unique write ID")
 	}
 	if m.SourcesIn >= m.Version {
-		return fmt.Errorf("invalid block manifest: version %d refers to version %d for its compaction history, but may only refer to an earlier version", m.Version, m.SourcesIn)
+		return fmt.Errorf("invalid block manifest: version %d refers to version %d for its compaction history, but "+
+			"may only refer to an earlier version", m.Version, m.SourcesIn)
 	}
 
 	seen := make(map[ulid.ULID]struct{}, len(m.Blocks))
@@ -224,8 +226,8 @@ func (d *TenantDeletion) validate() error {
 		return fmt.Errorf("invalid tenant deletion times (missing or out of order): requested at %d, grace period "+
 			"until %d, finished at %d", d.RequestedAt, d.GraceUntil, d.FinishedAt)
 	case d.Blocks < 0 || d.Bytes < 0:
-		return fmt.Errorf("invalid record of a tenant deletion: the block count (%d) and size (%d bytes) must not be negative",
-			d.Blocks, d.Bytes)
+		return fmt.Errorf("invalid record of a tenant deletion: the block count (%d) and size (%d bytes) must not "+
+			"be negative", d.Blocks, d.Bytes)
 	default:
 		return nil
 	}
@@ -313,8 +315,8 @@ func (m *Manifest) AddSources(read func(version uint64) (*Manifest, error)) erro
 		if base == nil {
 			var err error
 			if base, err = read(m.SourcesIn); err != nil {
-				return fmt.Errorf("failed to read compaction history from an earlier version of the tenant's manifest (block list): %w",
-					err)
+				return fmt.Errorf("failed to read compaction history from an earlier version of the tenant's "+
+					"manifest (block list): %w", err)
 			}
 			positions = base.positions()
 		}

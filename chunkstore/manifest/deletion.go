@@ -84,7 +84,8 @@ func (d *Deletion) validate() error {
 	for _, erased := range d.Erased {
 		if erased.MinTime < d.MinTime || erased.MinTime > erased.MaxTime || erased.MaxTime > d.MaxTime {
 			return errkind.New(errkind.Invalid,
-				"deletion request %d is invalid: its already erased time range (%d to %d) must be within the requested time range and must not end before it starts", d.ID, erased.MinTime, erased.MaxTime)
+				"deletion request %d is invalid: its already erased time range (%d to %d) must be within the "+
+					"requested time range and must not end before it starts", d.ID, erased.MinTime, erased.MaxTime)
 		}
 	}
 	return nil

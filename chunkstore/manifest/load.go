@@ -190,7 +190,8 @@ func (o *Owner) readOnce(ctx context.Context, tenantID string, version uint64) (
 	m, err := Decode(data)
 	if err == nil && (m.Tenant != tenantID || m.Version != version) {
 		err = errkind.New(errkind.Corrupt,
-			"manifest object contains version %d of tenant %s, but its path in the bucket has a different version or tenant", m.Version, m.Tenant)
+			"manifest object contains version %d of tenant %s, but its path in the bucket has a different "+
+				"version or tenant", m.Version, m.Tenant)
 	}
 	if err != nil {
 		// Rule out a truncated download before reporting the object as corrupt.
@@ -253,7 +254,8 @@ type Version = versions.Version
 func (o *Owner) Versions(ctx context.Context, tenantID string) ([]Version, error) {
 	list, err := versions.List(ctx, o.bkt, Prefix(tenantID))
 	if err != nil {
-		return nil, fmt.Errorf("failed to list the versions of the manifest (block list) of tenant %s: %w", tenantID, err)
+		return nil, fmt.Errorf("failed to list the versions of the manifest (block list) of tenant %s: %w",
+			tenantID, err)
 	}
 	return list, nil
 }

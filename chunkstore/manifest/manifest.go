@@ -137,8 +137,8 @@ func (b *Block) validate() error {
 		return errkind.New(errkind.Invalid, "block %s: size is %d bytes, must not be negative", b.ULID, b.SizeBytes)
 	case b.ExpiredFor < 0:
 		return errkind.New(errkind.Invalid,
-			"block %s has an invalid entry in the tenant's block list: time past retention is %d ms, must not be negative",
-			b.ULID, b.ExpiredFor)
+			"block %s has an invalid entry in the tenant's block list: time past retention is %d ms, must not "+
+				"be negative", b.ULID, b.ExpiredFor)
 	case b.IndexBytes < 0 || b.IndexBytes > b.SizeBytes:
 		return errkind.New(errkind.Invalid, "block %s: index size %d must be between 0 and the block size %d",
 			b.ULID, b.IndexBytes, b.SizeBytes)
@@ -152,8 +152,8 @@ func (b *Block) validate() error {
 func validateSeriesIndex(id ulid.ULID, size, directory int64) error {
 	if directory < 0 || directory > size || (directory == 0) != (size == 0) {
 		return errkind.New(errkind.Invalid,
-			"block %s: invalid sizes recorded for its index file (duramen.idx): the table of contents has %d bytes and the whole file has %d",
-			id, directory, size)
+			"block %s: invalid sizes recorded for its index file (duramen.idx): the table of contents has %d bytes "+
+				"and the whole file has %d", id, directory, size)
 	}
 	return nil
 }

@@ -45,8 +45,9 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			Help: "Total number of blocks added to the tenants' manifests (block lists).",
 		}),
 		removed: counters("duramen_manifest_blocks_removed_total",
-			`Total number of blocks removed from tenants' manifests (block lists), by reason. "replaced" means that other blocks contain the samples. "dropped" means that the samples were deleted, for example by retention.`, "reason",
-			removedReplaced, removedDropped),
+			`Total number of blocks removed from tenants' manifests (block lists), by reason. "replaced" means that `+
+				`other blocks contain the samples. "dropped" means that the samples were deleted, for example `+
+				`by retention.`, "reason", removedReplaced, removedDropped),
 		corrupt: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_manifest_corrupt_total",
 			Help: "Total number of reads of a tenant's manifest (block list) that failed because it is corrupt.",

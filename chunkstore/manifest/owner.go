@@ -181,7 +181,8 @@ func (o *Owner) withLock(
 	ctx context.Context, c *tenantState, operation string, fn func() (*Manifest, error),
 ) (*Manifest, error) {
 	if err := c.lock(ctx); err != nil {
-		return nil, fmt.Errorf("failed to %s the manifest (block list) of tenant %s in bucket %s: stopped waiting for an earlier operation to finish: %w", operation, c.tenant, o.bkt.Name(), err)
+		return nil, fmt.Errorf("failed to %s the manifest (block list) of tenant %s in bucket %s: stopped waiting "+
+			"for an earlier operation to finish: %w", operation, c.tenant, o.bkt.Name(), err)
 	}
 	defer c.unlock()
 	m, err := fn()

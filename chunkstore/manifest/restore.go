@@ -106,7 +106,8 @@ func (o *Owner) NewestReadable(ctx context.Context, tenantID string) (m *Manifes
 			return m, entries[len(entries)-1].Number, nil
 		}
 		if errkind.Of(err) != errkind.Corrupt && !errors.Is(err, errAbsent) {
-			return nil, 0, fmt.Errorf("failed to read block manifest version %d of tenant %s: %w", entries[i].Number, tenantID, err)
+			return nil, 0, fmt.Errorf("failed to read block manifest version %d of tenant %s: %w",
+				entries[i].Number, tenantID, err)
 		}
 	}
 

@@ -179,7 +179,8 @@ func (o *Owner) create(ctx context.Context, c *tenantState, next *Manifest) (won
 		// listing.
 		c.confirmed = time.Time{}
 		return false, errkind.New(errkind.Unavailable,
-			"failed to update the tenant's block list: version %d already existed, but was deleted before this process could read it: %w", next.Version, putErr)
+			"failed to update the tenant's block list: version %d already existed, but was deleted before this "+
+				"process could read it: %w", next.Version, putErr)
 	case errors.Is(err, errAbsent):
 		return false, errkind.Transient(putErr) // The put may still complete. The next attempt then finds the version.
 	case err != nil:

@@ -180,8 +180,8 @@ func (l *BucketSource) directory(ctx context.Context, tenant string, b manifest.
 			if err == nil || !errors.Is(err, ErrGone) && !errors.Is(err, ErrCorrupt) {
 				return d, err
 			}
-			l.log.Warn("block's series index (duramen.idx) is missing or corrupt, rebuilding it from the block", "tenant", tenant,
-				"block", b.ULID, "err", err)
+			l.log.Warn("block's series index (duramen.idx) is missing or corrupt, rebuilding it from the block",
+				"tenant", tenant, "block", b.ULID, "err", err)
 		}
 
 		built, err := l.indexes.Ensure(ctx, tenant, b)
@@ -228,8 +228,8 @@ func (l *BucketSource) readDirectory(
 	return readChecked(ctx, p, obj, span, nil, fresh, func(data []byte) (*directory, error) {
 		size, err := seriesindex.DirectorySize(data)
 		if err == nil && size != int64(len(data)) {
-			err = fmt.Errorf("%w: the block's index file (duramen.idx) declares a table of contents of %d bytes, expected %d",
-				ErrCorrupt, size, len(data))
+			err = fmt.Errorf("%w: the block's index file (duramen.idx) declares a table of contents of %d bytes, "+
+				"expected %d", ErrCorrupt, size, len(data))
 		}
 		if err != nil {
 			return nil, err

@@ -413,7 +413,9 @@ func (sel *selection) retain(n int64) error {
 	if kept, got := sel.retained.Add(n), sel.s.share(sel.want); kept > got/2 {
 		sel.s.l.metrics.rejected.WithLabelValues("query_fraction").Inc()
 		return errkind.New(errkind.Unprocessable,
-			"query selects too many series: tracking them needs more than %d bytes, but may use only half of the query's %d bytes of memory (chunkstore.memory.query_fraction); select fewer series or a shorter time range", kept, got)
+			"query selects too many series: tracking them needs more than %d bytes, but may use only half of the "+
+				"query's %d bytes of memory (chunkstore.memory.query_fraction); select fewer series or a "+
+				"shorter time range", kept, got)
 	}
 	return nil
 }

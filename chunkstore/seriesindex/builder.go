@@ -256,7 +256,8 @@ func (b *Builder) Finish(segments []int64) (size, directory int64, err error) {
 	}
 	for i, end := range b.ends {
 		if i >= len(segments) || end > segments[i] {
-			return 0, 0, b.fail(fmt.Errorf("chunk is out of bounds: it ends at offset %d of chunk file %d, but the sizes of the block's chunk files are %v", end, i+1, segments))
+			return 0, 0, b.fail(fmt.Errorf("chunk is out of bounds: it ends at offset %d of chunk file %d, but the "+
+				"sizes of the block's chunk files are %v", end, i+1, segments))
 		}
 	}
 

@@ -47,13 +47,14 @@ func (c *Checker) Page(number int, p *Page) error {
 	for _, s := range actual.Spans {
 		covers := func(l Span) bool { return l.Segment == s.Segment && l.Start <= s.Start && s.End <= l.End }
 		if !slices.ContainsFunc(e.Spans, covers) {
-			return fmt.Errorf("%w: a chunk's position in its chunk file is outside the byte ranges that the index declares",
-				errInconsistent)
+			return fmt.Errorf("%w: a chunk's position in its chunk file is outside the byte ranges that the "+
+				"index declares", errInconsistent)
 		}
 	}
 	if actual.Series != e.Series || actual.Chunks != e.Chunks || actual.ChunkBytes != e.ChunkBytes ||
 		actual.MinTime != e.MinTime || actual.MaxTime != e.MaxTime {
-		return fmt.Errorf("%w: part of the index has %d series and %d chunks (%d bytes, time %d to %d), but should have %d series and %d chunks (%d bytes, time %d to %d)", errInconsistent, actual.Series, actual.Chunks,
+		return fmt.Errorf("%w: part of the index has %d series and %d chunks (%d bytes, time %d to %d), but should "+
+			"have %d series and %d chunks (%d bytes, time %d to %d)", errInconsistent, actual.Series, actual.Chunks,
 			actual.ChunkBytes, actual.MinTime, actual.MaxTime, e.Series, e.Chunks, e.ChunkBytes, e.MinTime, e.MaxTime)
 	}
 
@@ -131,12 +132,14 @@ func (c *Checker) checkLabels(number int, p *Page) error {
 			used[column.ref(s)] = true
 		}
 		if used[0] && !inRuns(l.absent, number) {
-			return fmt.Errorf("%w: some series lack label %s, but the index file (duramen.idx) lists them as having it", errInconsistent, column.name)
+			return fmt.Errorf("%w: some series lack label %s, but the index file (duramen.idx) lists them as having it",
+				errInconsistent, column.name)
 		}
 		for j, value := range column.values {
 			at, ok := v.find(value)
 			if !ok || !inRuns(v.runs[v.starts[at]:v.starts[at+1]], number) || !used[j+1] {
-				return fmt.Errorf("%w: the index stores value %q of label %s for a group of series, but none of them has that value, or the table of contents omits it", errInconsistent, value, column.name)
+				return fmt.Errorf("%w: the index stores value %q of label %s for a group of series, but none of them "+
+					"has that value, or the table of contents omits it", errInconsistent, value, column.name)
 			}
 			c.confirmed++
 		}
@@ -164,8 +167,8 @@ func (c *Checker) End() error {
 		for i := range v.names {
 			runs := v.runs[v.starts[i]:v.starts[i+1]]
 			if len(runs) == 0 {
-				return fmt.Errorf("%w: value %q of label %s is listed in the index's table of contents, but no series has it",
-					errInconsistent, v.names[i], l.name)
+				return fmt.Errorf("%w: value %q of label %s is listed in the index's table of contents, but no "+
+					"series has it", errInconsistent, v.names[i], l.name)
 			}
 			for _, r := range runs {
 				claimed += uint64(r.to - r.from)
@@ -174,7 +177,8 @@ func (c *Checker) End() error {
 	}
 
 	if claimed != c.confirmed {
-		return fmt.Errorf("%w: the index lists label values for series that do not have them (%d entries, expected %d)", errInconsistent, claimed, c.confirmed)
+		return fmt.Errorf("%w: the index lists label values for series that do not have them (%d entries, expected %d)",
+			errInconsistent, claimed, c.confirmed)
 	}
 	return nil
 }

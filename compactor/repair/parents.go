@@ -45,8 +45,8 @@ func FindParents(
 		}
 		in, err := loadParent(ctx, bkt, m, b, r.ULID)
 		if err != nil {
-			return Parents{}, fmt.Errorf("failed to look up block %s, from which the corrupt block %s was compacted: %w",
-				r.ULID, b.ULID, err)
+			return Parents{}, fmt.Errorf(
+				"failed to look up block %s, from which the corrupt block %s was compacted: %w", r.ULID, b.ULID, err)
 		}
 		if in != nil {
 			found.Inputs = append(found.Inputs, *in)

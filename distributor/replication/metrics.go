@@ -63,12 +63,14 @@ func newMetrics(reg prometheus.Registerer, r *Replicator) *metrics {
 			`Total number of ingester responses that arrived after the distributor had already answered the write `+
 				`request, by result. The results "failed" and "stale" mean that the ingester did not store `+
 				`all samples.`, "result"),
-		retries: vec("retries_total",
-			`Total number of retried writes to ingesters, by reason: "failed" (resent to reach a quorum) or "moved" (rerouted after a ring change).`, "reason"),
+		retries: vec("retries_total", `Total number of retried writes to ingesters, by reason: "failed" (resent to `+
+			`reach a quorum) or "moved" (rerouted after a ring change).`, "reason"),
 		unaccounted: counter("unaccounted_responses_total",
-			"Total number of ingester write responses whose sample counts did not match the request. Any increase is a bug."),
+			"Total number of ingester write responses whose sample counts did not match the request. Any "+
+				"increase is a bug."),
 		staleRing: counter("stale_ring_responses_total",
-			"Total number of write responses that the distributor ignored because its outdated copy of the ring still listed a removed ingester."),
+			"Total number of write responses that the distributor ignored because its outdated copy of the ring "+
+				"still listed a removed ingester."),
 		sends: vec("subrequests_total",
 			"Total number of writes sent to ingesters, by ingester.", "member"),
 		fails: vec("subrequest_failures_total",

@@ -68,8 +68,9 @@ func (a appendable) write(ctx context.Context, results []result) error {
 
 	for _, f := range v.Rejected {
 		if !f.Superseded() {
-			return errkind.New(errkind.Unprocessable, "%d of %d rule results were discarded with reason %s, for example: %s", f.Samples,
-				len(results), f.Reason, f.Example)
+			return errkind.New(errkind.Unprocessable,
+				"%d of %d rule results were discarded with reason %s, for example: %s",
+				f.Samples, len(results), f.Reason, f.Example)
 		}
 	}
 	if len(v.Rejected) > 0 {

@@ -149,7 +149,8 @@ func checkBlock(ctx context.Context, blockDir string, id ulid.ULID, deep bool, l
 		case err != nil:
 			return err
 		case metaErr != nil && len(faults) == 1 && faults[0].File == block.MetaName && sum.Samples() > 0:
-			log.Warn("block's meta.json is unusable, rebuilding it from the block's index and chunks", "dir", blockDir, "err", metaErr)
+			log.Warn("block's meta.json is unusable, rebuilding it from the block's index and chunks",
+				"dir", blockDir, "err", metaErr)
 			if err := fsutil.WriteJSON(name, newBlockMeta(id, sum)); err != nil {
 				return fmt.Errorf("%w: %w", errMetaNotWritten, err)
 			}

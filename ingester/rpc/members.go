@@ -106,7 +106,8 @@ func RegisterMembers(r grpc.ServiceRegistrar, self Self) {
 func ExchangeMembers(ctx context.Context, conns *grpcpool.Pool, address string, local []byte) ([]byte, error) {
 	remote, err := conns.Exchange(ctx, address, MembersMethod, local)
 	if err != nil {
-		return nil, fmt.Errorf("failed to exchange the list of ring members with %s: %w", address, simplifyGRPCError(err))
+		return nil, fmt.Errorf("failed to exchange the list of ring members with %s: %w",
+			address, simplifyGRPCError(err))
 	}
 	return remote, nil
 }

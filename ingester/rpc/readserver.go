@@ -57,7 +57,8 @@ func NewReadServer(ingester Readable, self Self, log *slog.Logger, reg prometheu
 		self: self,
 		rejected: promauto.With(reg).NewCounter(prometheus.CounterOpts{
 			Name: prefix + "rejected_total",
-			Help: "Total number of read requests rejected because the ingester reached its overall or per-tenant concurrency limit.",
+			Help: "Total number of read requests rejected because the ingester reached its overall or per-tenant " +
+				"concurrency limit.",
 		}),
 	}
 	s.rpc.StallTimeout = stallTimeout

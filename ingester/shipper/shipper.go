@@ -70,7 +70,8 @@ func New(bkt bucket.Bucket, catalog Catalog, writer string, tracer *tracing.Prov
 		}),
 		failures: promauto.With(reg).NewCounter(prometheus.CounterOpts{
 			Name: "duramen_ingester_shipper_upload_failures_total",
-			Help: "Total number of failed attempts to upload a tenant's blocks to the bucket. An attempt fails if any of its blocks is not uploaded.",
+			Help: "Total number of failed attempts to upload a tenant's blocks to the bucket. An attempt fails if " +
+				"any of its blocks is not uploaded.",
 		}),
 	}
 }

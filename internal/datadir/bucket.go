@@ -36,9 +36,11 @@ func (d *Dir) BucketID(log *slog.Logger) (id string, lost bool, _ error) {
 	err := fsutil.ReadJSON(filepath.Join(d.path, bucketFileName), &b)
 	if errors.Is(err, fsutil.ErrCorrupt) {
 		log.Warn(
-			"local file that identifies the last used bucket is corrupt, assuming that the configured bucket is the right one", "err", err)
+			"local file that identifies the last used bucket is corrupt, assuming that the configured bucket is "+
+				"the right one", "err", err)
 	} else if err != nil && !errors.Is(err, os.ErrNotExist) {
-		return "", false, fmt.Errorf("failed to read the local file that records which bucket this instance last used: %w", err)
+		return "", false,
+			fmt.Errorf("failed to read the local file that records which bucket this instance last used: %w", err)
 	}
 	return b.ID, err != nil, nil
 }

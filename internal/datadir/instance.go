@@ -99,8 +99,11 @@ func (d *Dir) CheckZoneOrdinal(zone string, ordinal int, listUnshipped func(dir 
 	if ordinal >= 0 {
 		requested = ZoneOrdinal{Zone: zone, Ordinal: ordinal}.String()
 	}
-	return fmt.Errorf("cannot change the ingester's zone or ordinal (number in the zone): data directory %s belongs to %s and holds samples of %d tenants that may not be in the bucket (%s), but the ingester is configured as %s. First start it with its previous zone and ordinal, POST /ingester/prepare-shutdown, and stop it once it has uploaded all samples", d.path,
-		previous, len(unshipped), strings.Join(unshipped[:min(3, len(unshipped))], ", "), requested)
+	return fmt.Errorf("cannot change the ingester's zone or ordinal (number in the zone): data directory %s belongs "+
+		"to %s and holds samples of %d tenants that may not be in the bucket (%s), but the ingester is configured as "+
+		"%s. First start it with its previous zone and ordinal, POST /ingester/prepare-shutdown, and stop it once it "+
+		"has uploaded all samples", d.path, previous, len(unshipped), strings.Join(unshipped[:min(3, len(unshipped))],
+		", "), requested)
 }
 
 // SetZoneOrdinal durably records the ingester's position in the ring: its zone and its number

@@ -37,7 +37,8 @@ type Config struct {
 // RegisterFlags registers the gRPC client flags and sets their defaults.
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	duration.Var(f, &c.SilenceTimeout, "grpc-client.silence-timeout", 3*time.Second,
-		"Maximum time that a gRPC request waits without receiving any data from another instance. After this time, the instance is considered unreachable. Must be between 100ms and 1m.")
+		"Maximum time that a gRPC request waits without receiving any data from another instance. After this time, "+
+			"the instance is considered unreachable. Must be between 100ms and 1m.")
 	c.TLS.RegisterFlags("grpc-client.tls", f)
 }
 

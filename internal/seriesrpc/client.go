@@ -260,7 +260,8 @@ func newClientMetrics(prefix string, reg prometheus.Registerer) *clientMetrics {
 		}, []string{"outcome"}),
 		seeks: f.NewCounter(prometheus.CounterOpts{
 			Name: prefix + "seeks_total",
-			Help: "Total number of times that a chunk stream was restarted because a query read its series out of order.",
+			Help: "Total number of times that a chunk stream was restarted because a query read its series " +
+				"out of order.",
 		}),
 		received: f.NewCounter(prometheus.CounterOpts{
 			Name: prefix + "received_bytes_total",

@@ -53,7 +53,9 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		}),
 		dropped: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_tracing_dropped_spans_total",
-			Help: "Total number of spans dropped, by reason: queue_full (the collector is slow or too many requests are sampled), export_failed (the collector is unreachable or rejected the spans) or stopped (the exporter was not running).",
+			Help: "Total number of spans dropped, by reason: queue_full (the collector is slow or too many requests " +
+				"are sampled), export_failed (the collector is unreachable or rejected the spans) or stopped (the " +
+				"exporter was not running).",
 		}, []string{"reason"}),
 	}
 	for _, reason := range []string{droppedQueueFull, droppedExport, droppedAtStop} {

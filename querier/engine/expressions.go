@@ -124,15 +124,16 @@ func (c *regexCost) err() error {
 	switch {
 	case c.bytes > maxRegexBytes:
 		return errkind.New(errkind.Invalid,
-			"query is too long: the request's strings and regular expressions have at least %d bytes; at most %d are accepted",
-			c.bytes, maxRegexBytes)
+			"query is too long: the request's strings and regular expressions have at least %d bytes; at most %d "+
+				"are accepted", c.bytes, maxRegexBytes)
 	case c.operators > maxRegexOperators:
 		return errkind.New(errkind.Invalid,
 			"query is too complex: the request's strings and regular expressions have at least %d regex operators; "+
 				"at most %d are accepted", c.operators, maxRegexOperators)
 	case c.growth > maxRegexGrowth:
 		return errkind.New(errkind.Invalid,
-			"regular expressions are too large: repetitions such as x{100} expand to %d extra compiled instructions; at most %d are accepted, so use smaller repeat counts", c.growth, maxRegexGrowth)
+			"regular expressions are too large: repetitions such as x{100} expand to %d extra compiled instructions; "+
+				"at most %d are accepted, so use smaller repeat counts", c.growth, maxRegexGrowth)
 	}
 	return nil
 }

@@ -35,13 +35,15 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			"Number of running queries, including federation, series and label requests. When it reaches "+
 				"querier.max_concurrent, further queries wait."),
 		large: gauge("running_large_queries",
-			"Number of running queries that were granted extra memory because they exceeded the initial per-query memory limit."),
+			"Number of running queries that were granted extra memory because they exceeded the initial per-query "+
+				"memory limit."),
 		reads: gauge("running_remote_reads",
 			"Number of running remote read requests. At most 10 run concurrently, and the rest wait."),
 		waiting: gauge("queued_queries",
 			"Number of queries and remote reads that are waiting for a concurrency slot."),
 		rules: gauge("running_rule_queries",
-			"Number of running queries from rule evaluations. The limit is 25% of querier.max_concurrent, but at least 4."),
+			"Number of running queries from rule evaluations. The limit is 25% of querier.max_concurrent, but "+
+				"at least 4."),
 		waitingRules: gauge("queued_rule_queries",
 			"Number of rule queries that are waiting for a concurrency slot."),
 		waitSeconds: f.NewHistogram(prometheus.HistogramOpts{
@@ -49,11 +51,13 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			Help: "Time that queries and remote reads waited for a concurrency slot, in seconds.",
 		}),
 		missingBlocks: counter("missing_blocks",
-			"Total number of queries retried because a block was listed in the tenant's manifest (block list) but missing from the bucket."),
+			"Total number of queries retried because a block was listed in the tenant's manifest (block list) but "+
+				"missing from the bucket."),
 		interruptedReads: counter("interrupted_responses",
 			"Total number of query retries because a read from an ingester was interrupted."),
 		memoryRetries: counter("memory_retries",
-			"Total number of queries that exceeded the initial per-query memory limit and were retried with a higher limit."),
+			"Total number of queries that exceeded the initial per-query memory limit and were retried with a "+
+				"higher limit."),
 		queueFull: counter("queue_full",
 			"Total number of queries and remote reads rejected with HTTP 429 because the tenant's queue was full "+
 				"(max_queued_queries)."),
@@ -65,7 +69,8 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 				"it aborts the largest query."),
 		withoutLeaves: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_querier_repeated_evaluations_total",
-			Help: "Total number of queries that fell back from the optimized evaluation (querier.enable-array-evaluation) to the Prometheus engine, by reason.",
+			Help: "Total number of queries that fell back from the optimized evaluation " +
+				"(querier.enable-array-evaluation) to the Prometheus engine, by reason.",
 		}, []string{"reason"}),
 		steps: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_querier_range_steps_total",

@@ -59,7 +59,8 @@ func (q *Query) Retry(ctx context.Context, mint int64, mayRetry func() bool, do 
 
 		if a.FreshManifest && isBlockMissing(err) {
 			return errkind.Wrap(errkind.Corrupt, fmt.Errorf(
-				"tenant %s: the newest manifest (block list) includes a block that is missing from the bucket: %w", id, Cause(err)))
+				"tenant %s: the newest manifest (block list) includes a block that is missing from the bucket: %w",
+				id, Cause(err)))
 		}
 		if err == nil || a.Number == tiered.MaxAttempts || ctx.Err() != nil || mayRetry != nil && !mayRetry() {
 			return err

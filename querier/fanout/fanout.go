@@ -210,8 +210,8 @@ func (f *Fanout) open(
 			},
 		})
 		if err != nil {
-			return nil, ingesterapi.Coverage{Floor: math.MinInt64}, fmt.Errorf("failed to select ingesters for the query: %w",
-				err)
+			return nil, ingesterapi.Coverage{Floor: math.MinInt64},
+				fmt.Errorf("failed to select ingesters for the query: %w", err)
 		}
 
 		if f.rings.Ring().Digest() == got.ring.Digest() {
@@ -409,7 +409,8 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		}, []string{"reason"}),
 		noQuorum: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_fanout_no_quorum_total",
-			Help: "Total number of attempts to query ingesters that failed because too few zones responded to form a quorum.",
+			Help: "Total number of attempts to query ingesters that failed because too few zones responded to " +
+				"form a quorum.",
 		}),
 		interrupted: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_fanout_interrupted_responses_total",
@@ -418,7 +419,8 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		}),
 		staleRings: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_fanout_stale_rings_total",
-			Help: "Total number of times that a query had to select ingesters again because the local copy of the ring was outdated.",
+			Help: "Total number of times that a query had to select ingesters again because the local copy of the " +
+				"ring was outdated.",
 		}),
 	}
 }

@@ -122,8 +122,9 @@ func (s *session) check(held ingesterapi.Coverage) error {
 		return nil
 	}
 	return errkind.New(errkind.Unavailable,
-		"while the query was running, the ingester deleted its local copy of uploaded data older than %s; a retry must read that data from the bucket (block list version %d or later)",
-		formatTime(held.Floor), held.DeletedVersion)
+		"while the query was running, the ingester deleted its local copy of uploaded data older than %s; a retry "+
+			"must read that data from the bucket (block list version %d or later)", formatTime(held.Floor),
+		held.DeletedVersion)
 }
 
 // stream is one ingester's response to a Select. Its first series has already been received, so

@@ -16,7 +16,8 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		return f.NewCounter(prometheus.CounterOpts{Name: "duramen_querier_" + name + "_total", Help: help})
 	}
 	return &metrics{
-		replans: counter("replans", "Total number of query retries caused by an outdated list of the tenant's blocks (the manifest)."),
+		replans: counter("replans",
+			"Total number of query retries caused by an outdated list of the tenant's blocks (the manifest)."),
 		lost: counter("lost_range_warnings",
 			"Total number of queries that returned a warning because samples in their time range are known "+
 				"to be lost."),
@@ -25,6 +26,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		manifestRefreshFailures: counter("manifest_refresh_failures",
 			"Total number of failed reloads of a tenant's manifest (block list) from the bucket."),
 		manifestStale: counter("manifest_too_old",
-			"Total number of queries rejected because the tenant's block list could not be refreshed from the bucket for 30 minutes."),
+			"Total number of queries rejected because the tenant's block list could not be refreshed from the bucket "+
+				"for 30 minutes."),
 	}
 }

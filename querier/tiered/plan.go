@@ -130,13 +130,15 @@ func (q *Querier) open(ctx context.Context, tenantID string, fresh bool) (_ tier
 			return out, fmt.Errorf("close ingester querier for tenant %s: %w", tenantID, err)
 		}
 		return out, errkind.New(errkind.Unavailable,
-			"query of tenant %s may miss samples: ingesters may no longer have data before timestamp %d, and the querier needs an up-to-date block list (version %d or later) to find that data in the bucket; %w", tenantID, coverage.Floor,
-			coverage.DeletedVersion, errOutdatedPlan)
+			"query of tenant %s may miss samples: ingesters may no longer have data before timestamp %d, and the "+
+				"querier needs an up-to-date block list (version %d or later) to find that data in the bucket; %w",
+			tenantID, coverage.Floor, coverage.DeletedVersion, errOutdatedPlan)
 	}
 
 	if len(out.blocks) > 0 {
 		if out.store, err = s.store.ChunkQuerier(tenantID, out.blocks, out.deletions, mint, out.storeMaxt); err != nil {
-			return out, errors.Join(fmt.Errorf("failed to query blocks of tenant %s: %w", tenantID, err), out.recent.Close())
+			return out, errors.Join(fmt.Errorf("failed to query blocks of tenant %s: %w", tenantID, err),
+				out.recent.Close())
 		}
 		out.both = true
 	}

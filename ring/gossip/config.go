@@ -54,7 +54,9 @@ const (
 // RegisterFlags registers the flags and sets the defaults.
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	f.Var(settings.NewList(&c.Join), "memberlist.join",
-		"Comma-separated addresses (host or host:port) of the cluster members to join. List only members that exist, because a new cluster rejects writes until more than half of them have joined. A single node needs no list.")
+		"Comma-separated addresses (host or host:port) of the cluster members to join. List only members that exist, "+
+			"because a new cluster rejects writes until more than half of them have joined. A single node "+
+			"needs no list.")
 	f.StringVar(&c.BindAddress, "memberlist.bind-address", ":"+defaultPort,
 		"TCP and UDP address to listen on for gossip, as IP:port, or :port for all interfaces. A single node does "+
 			"not gossip.")
@@ -62,15 +64,18 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 		"Gossip address advertised to other members, as IP, hostname or IP:port. Defaults to the bind address, or to "+
 			"the first private IP when binding to all interfaces.")
 	f.StringVar(&c.ClusterLabel, "memberlist.cluster-label", "duramen",
-		"Label that all members of a cluster must share. Gossip messages with a different label are dropped, which prevents two clusters from merging by accident. The label does not provide authentication.")
+		"Label that all members of a cluster must share. Gossip messages with a different label are dropped, which "+
+			"prevents two clusters from merging by accident. The label does not provide authentication.")
 	f.Var(&c.EncryptionKeys, "memberlist.encryption-keys",
 		"Comma-separated keys that encrypt and authenticate gossip, each 16, 24 or 32 random bytes in base64. The "+
 			"first key encrypts, and all keys decrypt. To rotate, append the new key on all members, then move it to "+
 			"the front on all members, then remove the old key. If empty, gossip is not encrypted.")
 	duration.Var(f, &c.HeartbeatInterval, "memberlist.heartbeat-interval", 5*time.Second,
-		"Interval between the heartbeats of a ring member. In rings of more than 50 members, the interval is raised to at least 100ms per member.")
+		"Interval between the heartbeats of a ring member. In rings of more than 50 members, the interval is raised "+
+			"to at least 100ms per member.")
 	duration.Var(f, &c.RejoinInterval, "memberlist.rejoin-interval", 30*time.Second,
-		"Interval between attempts to reconnect to missing members in memberlist.join. An instance that cannot reach any member retries at least once per second.")
+		"Interval between attempts to reconnect to missing members in memberlist.join. An instance that cannot reach "+
+			"any member retries at least once per second.")
 	c.GossipInterval = defaultGossipInterval
 }
 

@@ -33,7 +33,8 @@ func newMetrics(reg prometheus.Registerer, n *Node) *metrics {
 	m := &metrics{
 		members: factory.NewGaugeVec(prometheus.GaugeOpts{
 			Name: "duramen_ring_members",
-			Help: "Number of ring members by role and state, as seen by this instance. DEAD members have no recent heartbeat.",
+			Help: "Number of ring members by role and state, as seen by this instance. DEAD members have no " +
+				"recent heartbeat.",
 		}, []string{"role", "state"}),
 		oldest: factory.NewGauge(prometheus.GaugeOpts{
 			Name: "duramen_ring_oldest_heartbeat_seconds",

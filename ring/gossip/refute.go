@@ -335,7 +335,8 @@ func (n *Node) clearLoss() {
 		return
 	}
 	n.log.Info(
-		"queries can use this ingester again: other zones have uploaded replicas of the samples that this ingester lost",
+		"queries can use this ingester again: other zones have uploaded replicas of the samples that this "+
+			"ingester lost",
 		"before", time.UnixMilli(before).UTC())
 	n.member.Floor = max(n.member.Floor, before)
 	n.announce()

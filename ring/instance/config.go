@@ -27,7 +27,9 @@ type Config struct {
 // RegisterFlags registers the flags for c and sets the defaults.
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	f.StringVar(&c.InstanceID, "ring.instance-id", "",
-		"Unique ID of this instance in the ring. It must not change across restarts. Ingesters in different zones hold the same series if their IDs end in the same number, such as a-2 and b-2. Defaults to the host name, with the gRPC port appended unless it is 9095.")
+		"Unique ID of this instance in the ring. It must not change across restarts. Ingesters in different zones "+
+			"hold the same series if their IDs end in the same number, such as a-2 and b-2. Defaults to the host "+
+			"name, with the gRPC port appended unless it is 9095.")
 	f.StringVar(&c.InstanceZone, "ring.instance-zone", "",
 		"Zone of this instance, such as an availability zone or a rack. Each replica of a series goes to a different "+
 			"zone, so there must be at least as many zones as replicas. Set it on all ingesters or on none.")

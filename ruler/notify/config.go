@@ -31,7 +31,9 @@ type Config struct {
 // the prefix "ruler.".
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	f.Var(&c.URLs, "ruler.alertmanager-urls",
-		"Comma-separated Alertmanager URLs, such as http://alertmanager:9093. Alerts are sent to every IP address of each host. For basic authentication, put user:password@ before the host. limits.alertmanager_urls overrides this list per tenant.")
+		"Comma-separated Alertmanager URLs, such as http://alertmanager:9093. Alerts are sent to every IP address of "+
+			"each host. For basic authentication, put user:password@ before the host. limits.alertmanager_urls "+
+			"overrides this list per tenant.")
 	f.StringVar(&c.ClientFile, "ruler.alertmanager-client-file", "",
 		"Path of a YAML file with HTTP client settings for Alertmanagers, in the format of Prometheus' alerting "+
 			"section: basic_auth, authorization, tls_config, http_headers, proxy_url. The file is read at startup. "+
@@ -47,7 +49,9 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 			"is available to rule templates as $externalURL. If empty, the host name and the port of the HTTP "+
 			"server are used.")
 	f.StringVar(&c.GeneratorURL, "ruler.generator-url", "",
-		"URL template for the source link (generatorURL) of alerts, such as a Grafana Explore URL. The placeholders are {expr} (the rule's expression), {expr_json} (the expression, JSON-escaped) and {tenant}. If empty, alerts link to the Query page under ruler.external_url.")
+		"URL template for the source link (generatorURL) of alerts, such as a Grafana Explore URL. The placeholders "+
+			"are {expr} (the rule's expression), {expr_json} (the expression, JSON-escaped) and {tenant}. If empty, "+
+			"alerts link to the Query page under ruler.external_url.")
 }
 
 // Validate returns an error that lists all invalid settings.

@@ -37,7 +37,8 @@ func newMetrics(reg prometheus.Registerer, queued func() float64) *metrics {
 		}),
 		dropped: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_ruler_notifications_dropped_total",
-			Help: "Total number of alerts dropped before an Alertmanager accepted them, by reason: queue_full, expired (in the queue), rejected (by the Alertmanager) or stopped (ruler shutdown).",
+			Help: "Total number of alerts dropped before an Alertmanager accepted them, by reason: queue_full, " +
+				"expired (in the queue), rejected (by the Alertmanager) or stopped (ruler shutdown).",
 		}, []string{"reason"}),
 		failures: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_ruler_notification_failures_total",

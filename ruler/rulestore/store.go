@@ -136,7 +136,8 @@ func (s *Store) newest(ctx context.Context, tenantID string) (*Set, error) {
 		}
 	}
 	return nil, errkind.New(errkind.Unavailable,
-		"cannot read the tenant's rules after %d attempts: each time, the latest version was deleted from the bucket before it could be read", listAttempts)
+		"cannot read the tenant's rules after %d attempts: each time, the latest version was deleted from the bucket "+
+			"before it could be read", listAttempts)
 }
 
 // newestOf returns the latest version of a tenant's rules, from memory if possible and otherwise
@@ -240,7 +241,8 @@ func (s *Store) readOnce(ctx context.Context, tenantID string, version uint64) (
 	o, err := decode(data)
 	if err == nil && (o.Tenant != tenantID || o.Version != version) {
 		err = errkind.New(errkind.Corrupt,
-			"rules file in the bucket contains version %d of the rules of tenant %s, but its path has a different version or tenant", o.Version, o.Tenant)
+			"rules file in the bucket contains version %d of the rules of tenant %s, but its path has a different "+
+				"version or tenant", o.Version, o.Tenant)
 	}
 	if err != nil {
 		return object{}, fmt.Errorf("read %s: %w", key, err)

@@ -124,7 +124,9 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 			"are also uploaded there. If empty, all blocks are stored in per-tenant directories, as in Cortex and "+
 			"Mimir. Set it before the first start.")
 	f.StringVar(&c.AcceptNewIdentity, "bucket.accept-new-identity", "",
-		"Allow an instance that has local data to switch to a different or empty bucket. Set it to the ID of the previous bucket, which is shown in the startup error. It allows only that one switch, so it is safe to leave set.")
+		"Allow an instance that has local data to switch to a different or empty bucket. Set it to the ID of the "+
+			"previous bucket, which is shown in the startup error. It allows only that one switch, so it is safe "+
+			"to leave set.")
 	f.StringVar(&c.Filesystem.Directory, "bucket.filesystem.directory", "",
 		`Directory in which the filesystem backend stores blocks. Must be on a local disk. Defaults to "bucket" `+
 			`inside the data directory.`)

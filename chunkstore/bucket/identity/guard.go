@@ -354,8 +354,9 @@ func (g *Guard) create(ctx context.Context, replacing bool) (string, error) {
 
 	if err != nil && !replacing {
 		if !g.warned {
-			g.log.Warn("failed to store a unique ID in the bucket, retrying later; the ID is used to detect a swapped or emptied bucket",
-				"bucket", g.Name(), "err", err)
+			g.log.Warn(
+				"failed to store a unique ID in the bucket, retrying later; the ID is used to detect a swapped or "+
+					"emptied bucket", "bucket", g.Name(), "err", err)
 		}
 		g.warned = true
 		return "", nil
@@ -412,7 +413,9 @@ func (g *Guard) remember(id string) {
 		return
 	}
 	if err := g.cfg.Remember(id); err != nil {
-		g.log.Error("failed to store the bucket ID on the local disk; the ID is used to detect a swapped bucket after a restart", "bucket", g.Name(), "identity", id, "err", err)
+		g.log.Error(
+			"failed to store the bucket ID on the local disk; the ID is used to detect a swapped bucket "+
+				"after a restart", "bucket", g.Name(), "identity", id, "err", err)
 		return
 	}
 	g.saved = true
@@ -427,7 +430,8 @@ func (g *Guard) forget() {
 	}
 	if err := g.cfg.Remember(""); err != nil {
 		g.log.Error(
-			"this process may have started with the wrong bucket: other cluster members use a different one, and deleting the local record of this bucket failed",
+			"this process may have started with the wrong bucket: other cluster members use a different one, and "+
+				"deleting the local record of this bucket failed",
 			"bucket", g.Name(), "err", err)
 		return
 	}

@@ -153,7 +153,8 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		}),
 		unabortedUploads: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_s3_unaborted_uploads_total",
-			Help: "Total number of failed multipart uploads that could not be aborted. Their parts use storage until a bucket lifecycle rule removes them.",
+			Help: "Total number of failed multipart uploads that could not be aborted. Their parts use storage until " +
+				"a bucket lifecycle rule removes them.",
 		}),
 		buffered: f.NewGauge(prometheus.GaugeOpts{
 			Name: "duramen_s3_upload_buffer_bytes",

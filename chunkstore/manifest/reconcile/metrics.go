@@ -42,7 +42,8 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	}
 	m := &metrics{
 		scans: counters("duramen_reconcile_tenant_scans_total",
-			"Total number of scans that compared a tenant's blocks in the bucket with its manifest (block list), by outcome.", "outcome", scanDone, scanFailed),
+			"Total number of scans that compared a tenant's blocks in the bucket with its manifest (block list), "+
+				"by outcome.", "outcome", scanDone, scanFailed),
 		adopted: counters("duramen_reconcile_adopted_blocks_total",
 			`Total number of blocks that a bucket scan found missing from their tenant's manifest (block list) and `+
 				`added to it. The writer label is "duramen" for blocks that Duramen uploaded, or "foreign" for `+
@@ -53,17 +54,20 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 				`interrupted uploads.`, "type", deletedRemoved, deletedOrphan),
 		excluded: f.NewGaugeVec(prometheus.GaugeOpts{
 			Name: "duramen_reconcile_excluded_blocks",
-			Help: "Number of blocks in the bucket that queries ignore because they are not in their tenant's block list, by reason. The reasons invalid_meta and uncovered_output mean that queries may miss samples.",
+			Help: "Number of blocks in the bucket that queries ignore because they are not in their tenant's block " +
+				"list, by reason. The reasons invalid_meta and uncovered_output mean that queries may miss samples.",
 		}, []string{"reason"}),
 		corrupt: gauge("duramen_reconcile_corrupt_blocks",
 			"Number of queryable blocks that have objects missing from the bucket. Queries that read these "+
 				"blocks fail."),
 		foreign: gauge("duramen_reconcile_foreign_deletions",
-			"Number of blocks that another system has deleted or marked for deletion, although Duramen still needs them."),
+			"Number of blocks that another system has deleted or marked for deletion, although Duramen still "+
+				"needs them."),
 		failing: gauge("duramen_reconcile_failing_tenants",
 			"Number of tenants whose last bucket scan failed."),
 		deleting: gauge("duramen_reconcile_deleting_tenants",
-			"Number of tenants that are marked for deletion and not yet purged. This includes tenants marked by Cortex or Mimir."),
+			"Number of tenants that are marked for deletion and not yet purged. This includes tenants marked by "+
+				"Cortex or Mimir."),
 		purged: counter("duramen_reconcile_deleted_tenants_total",
 			"Total number of tenants whose data was permanently deleted from the bucket on request."),
 		lastScan: gauge("duramen_reconcile_last_scan_timestamp_seconds",
@@ -72,7 +76,8 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		peerFiles: counter("duramen_reconcile_bucket_indexes_written_total",
 			"Total number of bucket index files (bucket-index.json.gz) written for Cortex and Mimir."),
 		peerFailures: counter("duramen_reconcile_compatibility_file_failures_total",
-			"Total number of failed writes of the bucket indexes and block deletion marks that only Cortex, Mimir and Thanos read."),
+			"Total number of failed writes of the bucket indexes and block deletion marks that only Cortex, Mimir "+
+				"and Thanos read."),
 	}
 	for _, reason := range excludedReasons {
 		m.excluded.WithLabelValues(reason)

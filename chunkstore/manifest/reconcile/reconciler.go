@@ -387,7 +387,8 @@ func (r *Reconciler) logFindings(tenantID string, known map[ulid.ULID]foreignDel
 	for id, reason := range p.needsReview {
 		if withinLimit() {
 			r.log.Warn(
-				"block in the bucket not added to the tenant's block list, so queries skip the block", "tenant", tenantID, "block", id, "reason", reason)
+				"block in the bucket not added to the tenant's block list, so queries skip the block",
+				"tenant", tenantID, "block", id, "reason", reason)
 		}
 	}
 }

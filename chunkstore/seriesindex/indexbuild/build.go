@@ -79,7 +79,8 @@ func (m *Ensurer) build(
 		err = fsutil.RequireSpace(m.cfg.Dir, 2*o.index, m.cfg.ReserveBytes)
 	}
 	if err != nil {
-		err = errkind.New(errkind.Unavailable, "failed to prepare the local directory for building a block's index file (duramen.idx): %w", err)
+		err = errkind.New(errkind.Unavailable,
+			"failed to prepare the local directory for building a block's index file (duramen.idx): %w", err)
 	}
 	if err == nil {
 		// Retry once, because the index may have been corrupted in transit.
@@ -180,8 +181,8 @@ func (m *Ensurer) uploadOrKeep(ctx context.Context, key string, s block.SeriesIn
 	}
 	if !ok {
 		return errors.Join(errkind.New(errkind.Unavailable,
-			"upload of a block's index file failed, and there is no room to keep the file locally (%d of %d bytes used): %w",
-			used, m.cfg.KeepBytes, err), os.Remove(m.path(key)))
+			"upload of a block's index file failed, and there is no room to keep the file locally (%d of %d "+
+				"bytes used): %w", used, m.cfg.KeepBytes, err), os.Remove(m.path(key)))
 	}
 	m.log.Warn("series index upload failed, keeping the index file on the local disk", "key", key, "err", err)
 	return nil

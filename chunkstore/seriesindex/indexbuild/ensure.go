@@ -166,7 +166,8 @@ func (m *Ensurer) Ensure(ctx context.Context, tenant string, b manifest.Block) (
 		defer m.mu.Unlock()
 		j.waiters--
 		return block.SeriesIndex{}, fmt.Errorf(
-			"interrupted while waiting for the index of block %s of tenant %s to be loaded or built: %w", b.ULID, tenant, ctx.Err())
+			"interrupted while waiting for the index of block %s of tenant %s to be loaded or built: %w",
+			b.ULID, tenant, ctx.Err())
 	}
 }
 
@@ -198,7 +199,8 @@ func (m *Ensurer) run(key blockKey, b manifest.Block, j *job) {
 	defer cancel()
 	s, err := m.ensure(ctx, key, b, j)
 	if err != nil {
-		err = fmt.Errorf("failed to find or build the series index (an extra index file for queries) of block %s of tenant %s: %w", key.id, key.tenant, err)
+		err = fmt.Errorf("failed to find or build the series index (an extra index file for queries) of block %s of "+
+			"tenant %s: %w", key.id, key.tenant, err)
 	}
 
 	m.mu.Lock()
@@ -281,7 +283,8 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		}),
 		kept: f.NewGauge(prometheus.GaugeOpts{
 			Name: "duramen_seriesindex_pending_upload_bytes",
-			Help: "Size in bytes of the extra index files that queries built for blocks and that remain on the local disk because their upload failed.",
+			Help: "Size in bytes of the extra index files that queries built for blocks and that remain on the local " +
+				"disk because their upload failed.",
 		}),
 	}
 	for _, o := range []string{"found", "built", "corrupt", "failed"} {

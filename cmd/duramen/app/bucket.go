@@ -169,7 +169,8 @@ func (a *App) newClusterID(ctx context.Context) (string, error) {
 	}
 	id, err := a.guardedBucket.State()
 	if id == "" && err == nil {
-		err = errors.New("cannot start a new cluster yet: a cluster is identified by a unique ID stored in its bucket, and the bucket has none")
+		err = errors.New("cannot start a new cluster yet: a cluster is identified by a unique ID stored in its " +
+			"bucket, and the bucket has none")
 	}
 	return id, err
 }

@@ -39,7 +39,9 @@ func (c *serverConfig) RegisterFlags(f *flag.FlagSet) {
 	f.StringVar(&c.HTTPListenAddress, "server.http-listen-address", ":9009",
 		"Listen address of the HTTP server, which serves remote write, queries, metrics, health checks and the web UI.")
 	f.StringVar(&c.GRPCListenAddress, "server.grpc-listen-address", ":9095",
-		"Listen address of the gRPC server. The server runs only on cluster members and store-gateways. It has no password authentication, so keep the address on a private network or require client certificates (server.grpc_tls.client_ca_file).")
+		"Listen address of the gRPC server. The server runs only on cluster members and store-gateways. It has no "+
+			"password authentication, so keep the address on a private network or require client certificates "+
+			"(server.grpc_tls.client_ca_file).")
 	duration.Var(f, &c.ShutdownDelay, "server.shutdown-delay", 0,
 		"Time to keep serving requests after SIGTERM, while /ready returns 503. To restart without failed requests, "+
 			"allow enough time for your load balancer to stop sending traffic, such as 10s.")
@@ -50,10 +52,15 @@ func (c *serverConfig) RegisterFlags(f *flag.FlagSet) {
 			"authentication, response headers and a rate limit. It applies to every path, including /ready "+
 			"and /metrics.")
 	f.StringVar(&c.CORSOrigin, "server.cors-origin", "",
-		"Regular expression for the origins that may call the Prometheus API from a browser (CORS), like Prometheus' --web.cors.origin. It must match the whole origin, such as https://(grafana|perses)\\.example\\.com. Use .* to allow all origins. Empty allows none. Matching host names are also exempt from DNS rebinding protection.")
+		"Regular expression for the origins that may call the Prometheus API from a browser (CORS), like Prometheus' "+
+			"--web.cors.origin. It must match the whole origin, such as https://(grafana|perses)\\.example\\.com. "+
+			"Use .* to allow all origins. Empty allows none. Matching host names are also exempt from DNS rebinding "+
+			"protection.")
 	c.EnableAdminAPI = settings.Auto
 	f.Var(&c.EnableAdminAPI, "server.enable-admin-api",
-		`Enable the admin API, which can list tenants, delete data and remove ingesters. "auto" enables it only for requests to localhost on a server that listens on a loopback address. Behind a proxy on the same host, set it to false, or the proxy's clients may be able to delete data.`)
+		`Enable the admin API, which can list tenants, delete data and remove ingesters. "auto" enables it only for `+
+			`requests to localhost on a server that listens on a loopback address. Behind a proxy on the same host, `+
+			`set it to false, or the proxy's clients may be able to delete data.`)
 	c.GRPCTLS.RegisterFlags("server.grpc-tls", f)
 }
 
@@ -105,7 +112,9 @@ type querierConfig struct {
 func (c *querierConfig) RegisterFlags(f *flag.FlagSet) {
 	c.Config.RegisterFlags(f)
 	f.Var(settings.NewList(&c.StoreGatewayAddresses), "querier.store-gateway-addresses",
-		"Comma-separated host:port addresses of the store-gateways that read blocks for this querier. If empty, a querier in a cluster finds store-gateways in the ring, and a single node reads blocks itself. Must be empty if this process is a store-gateway.")
+		"Comma-separated host:port addresses of the store-gateways that read blocks for this querier. If empty, a "+
+			"querier in a cluster finds store-gateways in the ring, and a single node reads blocks itself. Must be "+
+			"empty if this process is a store-gateway.")
 }
 
 func (c *querierConfig) Validate() error {
@@ -140,7 +149,9 @@ func (c *rulerConfig) RegisterFlags(f *flag.FlagSet) {
 	c.Evaluation.RegisterFlags(f)
 	c.Notify.RegisterFlags(f)
 	f.Var(settings.NewList(&c.RuleFiles), "ruler.rule-files",
-		"Comma-separated paths or glob patterns of Prometheus rule files for the default tenant, such as rules/*.yml. Files are reloaded when they change. Supported only on a single node. In a cluster, upload rules with POST /prometheus/config/v1/rules.")
+		"Comma-separated paths or glob patterns of Prometheus rule files for the default tenant, such as "+
+			"rules/*.yml. Files are reloaded when they change. Supported only on a single node. In a cluster, upload "+
+			"rules with POST /prometheus/config/v1/rules.")
 }
 
 func (c *rulerConfig) Validate() error {

@@ -244,7 +244,9 @@ func dirSize(folder string) (bytes int64, _ error) {
 
 // Errors for blocks that cannot be uploaded. Each message explains how to recover the samples.
 var (
-	errFaults     = errors.New(`to recover the readable float samples, run "promtool tsdb dump-openmetrics DATA_DIR >all.txt" and then "promtool tsdb create-blocks-from openmetrics all.txt OUTPUT_DIR"; DATA_DIR must contain the blocks and a wal directory`)
+	errFaults = errors.New(`to recover the readable float samples, run "promtool tsdb dump-openmetrics DATA_DIR ` +
+		`>all.txt" and then "promtool tsdb create-blocks-from openmetrics all.txt OUTPUT_DIR"; DATA_DIR must contain ` +
+		`the blocks and a wal directory`)
 	errTombstones = errors.New("block has tombstones, so deleted samples would reappear; remove the samples in " +
 		"Prometheus (POST /api/v1/admin/tsdb/clean_tombstones, requires --web.enable-admin-api) and upload the " +
 		"rewritten block")

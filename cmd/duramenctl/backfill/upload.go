@@ -224,7 +224,8 @@ func (u *uploader) awaitQueryable(ctx context.Context) error {
 	for _, l := range u.listed {
 		series, at, err := findSample(ctx, l.dir, now.Add(-ingesterWindow).UnixMilli())
 		if err != nil {
-			return fmt.Errorf("cannot check that block %s is queryable: failed to read a sample from its local copy: %w", l.ULID, err)
+			return fmt.Errorf(
+				"cannot check that block %s is queryable: failed to read a sample from its local copy: %w", l.ULID, err)
 		}
 		if series.IsEmpty() {
 			recent++

@@ -154,7 +154,8 @@ func list(ctx context.Context, b *target.Bucket, tenantID string) error {
 		for i := range found {
 			if found[i].State == Incomplete {
 				problems = append(problems, fmt.Errorf(
-					"tenant %s: block %s is in the manifest (the tenant's block list), but some of its files are missing from the bucket", id, found[i].ULID))
+					"tenant %s: block %s is in the manifest (the tenant's block list), but some of its files are "+
+						"missing from the bucket", id, found[i].ULID))
 			}
 		}
 		blocks = slices.Concat(blocks, found)

@@ -329,7 +329,9 @@ func reportUncovered(ctx context.Context, b *target.Bucket, inv *blockcheck.Inve
 	duplicates := len(blockcheck.DuplicateSources(m))
 	var problems []error
 	if overdue > 0 {
-		problems = append(problems, fmt.Errorf("%d blocks in the bucket have samples that queries cannot see, because these blocks are not in the tenant's manifest (its list of queryable blocks)", overdue))
+		problems = append(problems,
+			fmt.Errorf("%d blocks in the bucket have samples that queries cannot see, because these blocks are not "+
+				"in the tenant's manifest (its list of queryable blocks)", overdue))
 	}
 
 	return b.Write(map[string]any{

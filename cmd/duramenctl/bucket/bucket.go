@@ -201,7 +201,8 @@ func (c *copyRun) copyTenants(ctx context.Context, tenants []string) error {
 				fmt.Errorf("copy stopped: %w (run the command again to resume)", err))...)
 		case p.from == 0 && p.unlisted > 0:
 			problems = append(problems,
-				fmt.Errorf("tenant %s has %d blocks but no manifest in %s; the tenant was skipped, because the manifest lists the blocks to copy", id, p.unlisted, c.src.Name()))
+				fmt.Errorf("tenant %s has %d blocks but no manifest in %s; the tenant was skipped, because the "+
+					"manifest lists the blocks to copy", id, p.unlisted, c.src.Name()))
 		case p.from == 0 && named:
 			missing = append(missing,
 				fmt.Errorf("tenant %s has no manifest in %s (the manifest lists the blocks to copy)", id, c.src.Name()))
@@ -217,7 +218,8 @@ func (c *copyRun) copyTenants(ctx context.Context, tenants []string) error {
 	if copiedAll && !c.newIdentity && !c.dryRun {
 		from, to, err := identity.Copy(ctx, c.src, c.dst)
 		if err != nil {
-			return fmt.Errorf("failed to copy the source bucket's ID object to the destination bucket: %w (run the command again to resume)", err)
+			return fmt.Errorf("failed to copy the source bucket's ID object to the destination bucket: %w (run the "+
+				"command again to resume)", err)
 		}
 		if from != "" && to != from {
 			_, err = fmt.Fprintf(c.env.Stdout,

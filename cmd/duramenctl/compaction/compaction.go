@@ -43,7 +43,8 @@ func (s *settings) registerFlags(f *flag.FlagSet) {
 	f.StringVar(&s.at, "at", "now",
 		"Time for which to compute the compaction plan, such as +3h. The plan assumes that no new blocks arrive.")
 	f.StringVar(&s.shipped, "shipped-up-to", "",
-		"Time up to which all ingesters have uploaded their blocks, as shown on the /ring page.\nIf unset, each block is assumed to be uploaded two hours after its end time.")
+		"Time up to which all ingesters have uploaded their blocks, as shown on the /ring page.\nIf unset, each "+
+			"block is assumed to be uploaded two hours after its end time.")
 	duration.Var(f, &s.limits.OutOfOrderTimeWindow, "out-of-order-time-window", 3*time.Hour,
 		"Maximum age of a sample that ingesters accept, relative to the tenant's newest sample.")
 	duration.Var(f, &s.limits.Retention, "retention", 0, "Retention period of the tenant. 0 means forever.")

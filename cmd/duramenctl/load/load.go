@@ -167,7 +167,8 @@ func (s *loadFlags) open(now time.Time) (j *loadledger.Journal, l *loadledger.Le
 			return nil, nil, cfg, cli.Usagef("-resume requires -ledger")
 		}
 		if given, _ := s.run.given(); len(given) > 0 {
-			return nil, nil, cfg, cli.Usagef("%s cannot be used with -resume, which reuses the settings saved in the -ledger file", strings.Join(given, ", "))
+			return nil, nil, cfg, cli.Usagef("%s cannot be used with -resume, which reuses the settings saved in the "+
+				"-ledger file", strings.Join(given, ", "))
 		}
 		if j, l, err = loadledger.Resume(s.ledger); err == nil {
 			cfg = l.Config()

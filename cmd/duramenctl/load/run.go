@@ -52,7 +52,8 @@ func (r *runFlags) register(f *flag.FlagSet) {
 	duration.Var(f, &r.cfg.Interval, "interval", 15*time.Second,
 		"Scrape interval: the time between two samples of a series.")
 	f.Int64Var(&r.samples, "samples", 0,
-		"Minimum total number of samples to send, across all tenants. It determines the start time,\nso it cannot be combined with -from.")
+		"Minimum total number of samples to send, across all tenants. It determines the start time,\nso it cannot be "+
+			"combined with -from.")
 	f.BoolVar(&r.cfg.Histograms, "histograms", true, "Generate 4 of the "+strconv.Itoa(seriesgen.SeriesPerPod)+
 		" series of each pod as native histograms: with integer and float\ncounts, and with exponential and "+
 		"custom buckets.")
@@ -127,7 +128,8 @@ func (r *runFlags) setTimes(cfg *loadplan.Config, now time.Time) error {
 			return cli.Usagef("-from and -samples are mutually exclusive")
 		}
 		if r.samples < 0 || perScrape <= 0 || (r.samples-1)/perScrape >= int64(1<<62)/int64(cfg.Interval) {
-			return cli.Usagef("-samples: %d is out of range for %d series: both numbers must be positive, and the samples must span less than about 146 years", r.samples, perScrape)
+			return cli.Usagef("-samples: %d is out of range for %d series: both numbers must be positive, and the "+
+				"samples must span less than about 146 years", r.samples, perScrape)
 		}
 		cfg.Scrapes = int((r.samples-1)/perScrape + 1)
 		cfg.Start = to.Add(-time.Duration(cfg.Scrapes) * cfg.Interval).UnixMilli()

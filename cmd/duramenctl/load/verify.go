@@ -35,7 +35,8 @@ func (s *verifyFlags) registerFlags(f *flag.FlagSet) {
 	f.StringVar(&s.prefix, "prefix", "/prometheus",
 		"Path prefix of the query API, before /api/v1/. Use an empty prefix for Prometheus.")
 	f.StringVar(&s.ledger, "ledger", "",
-		"File in which \"duramenctl load\" recorded the outcome of each request. Without it,\npass the same flags as for \"duramenctl load\", with absolute times. All generated samples\nare then expected to exist.")
+		"File in which \"duramenctl load\" recorded the outcome of each request. Without it,\npass the same flags as "+
+			"for \"duramenctl load\", with absolute times. All generated samples\nare then expected to exist.")
 	f.StringVar(&s.via, "via", "both",
 		`API used to read the samples back: "query", "remote-read" or "both".`)
 	f.IntVar(&s.read.Connections, "connections", 2, "Number of concurrent read requests.")
@@ -47,7 +48,8 @@ func (s *verifyFlags) registerFlags(f *flag.FlagSet) {
 		"Maximum number of sample mismatches to print, or of errors per block if the TENANT\nargument is given.")
 	s.blocks.RegisterFlags(f)
 	f.BoolVar(&s.blocks.Shallow, "shallow", false,
-		"Check only that the tenant's block list, meta.json files and object sizes agree. Do not read\nthe index and chunks. Applies only if the TENANT argument is given.")
+		"Check only that the tenant's block list, meta.json files and object sizes agree. Do not read\nthe index and "+
+			"chunks. Applies only if the TENANT argument is given.")
 }
 
 // VerifyCommand returns the "verify" command, which checks either the samples of a load run or the

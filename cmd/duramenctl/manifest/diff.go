@@ -239,7 +239,8 @@ func diffBucket(ctx context.Context, b *target.Bucket, tenantID string) error {
 	var problems []error
 	for i := range found {
 		if f := &found[i]; f.State == blocks.Incomplete {
-			problems = append(problems, fmt.Errorf("incomplete block %s is in the manifest (the tenant's block list) but is %s", f.ULID, f.Note))
+			problems = append(problems, fmt.Errorf(
+				"incomplete block %s is in the manifest (the tenant's block list) but is %s", f.ULID, f.Note))
 		}
 	}
 

@@ -243,7 +243,8 @@ func TestDiffAgainstBucket(t *testing.T) {
 	putBlock(t, dir, 8, block.IndexName)
 	code, out, errs = invoke(t, "diff", "-bucket="+dir, "a")
 	require.Equal(t, cli.ExitCheckFailed, code)
-	require.Contains(t, errs, "block "+id(4).String()+" is in the manifest (the tenant's block list) but is missing index")
+	require.Contains(t, errs,
+		"block "+id(4).String()+" is in the manifest (the tenant's block list) but is missing index")
 	require.Contains(t, out, "- "+id(4).String()+" missing index\n")
 	require.Contains(t, out, "+ "+id(1).String()+" 1 objects, 1 B; compacted into a block in the manifest\n")
 	require.Contains(t, out, "+ "+id(3).String()+" 1 objects, 1 B; removed from the manifest\n")

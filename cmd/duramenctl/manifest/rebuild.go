@@ -32,7 +32,9 @@ duramenctl manifest rebuild -bucket=./data/bucket -accept-lost-tombstones team-a
 		Flags: func(f *flag.FlagSet) {
 			s.RegisterFlags(f)
 			f.BoolVar(&o.AcceptLostTombstones, "accept-lost-tombstones", false,
-				"Write the rebuilt manifest (block list) instead of only showing it. Deletion requests\nand data loss warnings recorded after the last readable manifest version are lost,\nso deleted series can reappear.")
+				"Write the rebuilt manifest (block list) instead of only showing it. Deletion requests\nand data "+
+					"loss warnings recorded after the last readable manifest version are lost,\nso deleted series "+
+					"can reappear.")
 			f.BoolVar(&o.Force, "force", false,
 				"Rebuild the tenant's manifest (block list) even if its latest version is readable.")
 		},
