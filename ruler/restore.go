@@ -77,9 +77,9 @@ func (e *evaluation) restore(ctx context.Context, rule *rules.AlertingRule) (pro
 	return e.evaluate(ctx, e.evalTime)
 }
 
-// findKeptAlerts recovers, after a restart, the alerts that are still firing only because of
-// keep_firing_for. The "wanted" argument holds their label sets. The result holds the alerts that
-// were found, keyed by label set.
+// findKeptAlerts recovers, after a restart, the alerts that must keep firing because of
+// keep_firing_for. The "wanted" argument holds the label sets of all alerts that were firing before
+// the restart. The result holds the alerts that were found, keyed by label set.
 //
 // The rule must already have been evaluated at e.evalTime. findKeptAlerts evaluates it again at
 // earlier times, so the caller must correct the state of the rule's alerts afterwards.

@@ -199,9 +199,9 @@ func (n *partialEvaluation) add(ctx context.Context, run resultcache.Steps) bool
 }
 
 // evaluate runs a range query for only the steps from start to end. It returns the query result
-// and, separately, the PromQL warnings that refer to specific steps. The caller must merge these
-// warnings across all sub-ranges of the query. Both results are nil if the evaluation fails or a
-// warning cannot be merged.
+// and, separately, the PromQL info messages that refer to specific steps. The caller must merge
+// these messages across all sub-ranges of the query. Both results are nil if the evaluation fails
+// or a message cannot be merged.
 func (n *partialEvaluation) evaluate(
 	ctx context.Context, start, end int64,
 ) (*promql.Result, []resultcache.TimedAnnotation) {

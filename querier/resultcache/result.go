@@ -130,9 +130,9 @@ func (a *Result) Outdated(s Steps, now Content) (runs []Steps, valid []TimedAnno
 }
 
 // SplitsLongRanges reports whether each uncached time range of the query s should be evaluated in
-// up to three pieces. It is true if the query is long and the cached result has a PromQL warning
-// that applies to a time range. A later query can reuse such a warning only if the query spans the
-// warning's whole range, which is more likely for short pieces.
+// up to three pieces. It is true if the query is long and the cached result has a PromQL info
+// message that applies to a time range. A later query can reuse such a message only if the query
+// spans the message's whole range, which is more likely for short pieces.
 func (a *Result) SplitsLongRanges(s Steps) bool {
 	// After a split, the annotation of the middle piece stays reusable when the query moves forward
 	// in time.
