@@ -53,8 +53,8 @@ func markCorrupt(err error) error {
 
 // checkAncestor checks that the destination of a bucket copy has not been modified independently of
 // the source. The "from" and "to" arguments are a tenant's manifest (its versioned list of blocks)
-// in the source and in the destination. The destination must have the same version as the source or
-// an earlier one. Otherwise checkAncestor returns errDiverged.
+// in the source and in the destination. The destination's manifest must be a copy of the source's
+// current or earlier version. Otherwise checkAncestor returns errDiverged.
 func (c *copier) checkAncestor(ctx context.Context, from, to *manifest.Manifest) error {
 	switch {
 	case to.Version == 0:
