@@ -51,9 +51,9 @@ func (c *ReadClient) Reader(address, identity string) *Reader {
 // Reader queries one ingester in another process. LocalReader is its in-process counterpart. Reader
 // is safe for concurrent use.
 //
-// If the ingester does not deliver a complete response, the error wraps ingesterapi.ErrUnreachable.
-// A partial result is never reported as success. Errors that the ingester itself returns keep their
-// errkind category.
+// If the ingester does not deliver a complete response, the error wraps ingesterapi.ErrUnreachable,
+// unless the caller's context ended first. A partial result is never reported as success. Errors
+// that the ingester itself returns keep their errkind category.
 type Reader struct {
 	rpc      *seriesrpc.Client
 	address  string
