@@ -367,7 +367,7 @@ func (s *Semaphore) next() (next *tenant, class int) {
 // longer. It may do so only if it leaves them the capacity that they need.
 //
 // Requests are of two classes, regular and slow. The "class" argument is the class of t's request,
-// and "claimed" holds the capacity that the longer-waiting requests need in each class.
+// and "claimed" holds the capacity set aside for the longer-waiting requests in each class.
 func (s *Semaphore) mayPass(t *tenant, class int, claimed [classes]int64) bool {
 	// The request may overtake only if it is allowed to use capacity beyond the claimed amount.
 	for c := range class + 1 {
