@@ -210,7 +210,7 @@ func TestDecodeErrorMessages(t *testing.T) {
 			m.TenantDeletion.RequestedAt = 21
 		},
 		"grace period until 20, finish": func(m *Manifest) { m.TenantDeletion.FinishedAt = 9 },
-		"totals: 4 blocks, -1 bytes":    func(m *Manifest) { m.TenantDeletion.Bytes = -1 },
+		"block count (4) and size (-1 bytes)":    func(m *Manifest) { m.TenantDeletion.Bytes = -1 },
 		"time past retention is -1 ms":  func(m *Manifest) { m.Blocks[0].ExpiredFor = -1 },
 		"index size": func(m *Manifest) {
 			m.Blocks[0].IndexBytes = m.Blocks[0].SizeBytes + 1

@@ -13,7 +13,7 @@ import (
 // ErrReadable is returned by Owner.Restore if there is nothing to restore, because the newest
 // version of the tenant's manifest (its list of blocks) is intact. A forced restore skips this
 // check. Restore classifies the error as errkind.Invalid.
-var ErrReadable = errors.New("nothing to restore: the newest version of the tenant's block list is not corrupt")
+var ErrReadable = errors.New("the newest version of the tenant's block list is not corrupt")
 
 // Restore replaces a tenant's corrupt manifest (its list of blocks) with m, and returns the
 // manifest as stored. If the existing manifest is intact, Restore returns ErrReadable, unless the

@@ -152,7 +152,7 @@ func TestSelectRejectsSeriesExceedingMemory(t *testing.T) {
 	s := r.local.Session(tenantID, g.blocks, 0, 1<<60)
 	_, err := s.Select(t.Context(), nil, everything)
 	require.Equal(t, errkind.Unprocessable, errkind.Of(err), "%v", err)
-	require.ErrorContains(t, err, "500000 (chunkstore.memory.query_fraction)")
+	require.ErrorContains(t, err, "500000 bytes of memory (chunkstore.memory.query_fraction)")
 	_, err = s.Select(t.Context(), nil, equal(labels.MetricName, g.grid.Metric(1)), equal("zone", "a"))
 	require.NoError(t, err)
 	require.NoError(t, s.Close())

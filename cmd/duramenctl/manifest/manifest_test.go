@@ -327,7 +327,7 @@ func TestRebuild(t *testing.T) {
 	dir, ids := bucketOfBlocks(t, 3)
 	code, _, errs := invoke(t, "rebuild", "-bucket="+dir, "a")
 	require.Equal(t, cli.ExitFailed, code)
-	require.Contains(t, errs, "is readable: there is nothing to rebuild")
+	require.Contains(t, errs, "is not corrupt: there is nothing to rebuild")
 
 	newest := filepath.Join(dir, filepath.FromSlash(manifest.Key("a", 3)))
 	require.NoError(t, os.WriteFile(newest, []byte("damaged"), 0o600))
