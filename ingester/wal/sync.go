@@ -159,7 +159,7 @@ func (w *Syncer) Close() error {
 // Run syncs the WAL volume to disk once per second, and a last time when ctx is canceled.
 //
 // Run is needed even if every commit syncs the WAL (SyncerOptions.OnCommit), because it also syncs
-// the directories that the SyncerOptions.Observe callback returns.
+// the additional tenant directories that the caller requests through SyncerOptions.Observe.
 func (w *Syncer) Run(ctx context.Context) error {
 	ticks := w.ticks
 	if ticks == nil {

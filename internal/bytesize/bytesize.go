@@ -62,5 +62,6 @@ func (v value[T]) Set(s string) error {
 	return nil
 }
 
-// Expected describes the valid values for use in error messages. See settings.Expected.
+// Expected returns a description of the valid values, which error messages include. See
+// settings.Expected.
 func (value[T]) Expected() string { return expected }

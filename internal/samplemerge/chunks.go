@@ -398,8 +398,8 @@ func encode(s storage.ChunkSeries, mint, maxt int64, reuse chunks.Iterator) chun
 
 // encoder is a chunks.Iterator over a merged series. It passes existing chunks through where
 // possible. It encodes new chunks if source chunks must be merged or trimmed to [mint, maxt]. It
-// also re-encodes a histogram chunk if the merge has changed the preceding sample, because that
-// invalidates the chunk's counter reset hint.
+// also re-encodes a histogram chunk that follows a different sample after the merge, because the
+// chunk's counter reset hint is then invalid.
 type encoder struct {
 	lister     Lister
 	runs       []Run

@@ -282,7 +282,8 @@ func (f *Fanout) syncRing(ctx context.Context, m ring.Member, theirs uint64) err
 	ctx, cancel := context.WithTimeout(ctx, exchangeTimeout)
 	defer cancel()
 	if err := f.rings.Exchange(ctx, m); err != nil {
-		return errkind.New(errkind.Unavailable, "%w: querier failed to synchronize the ring with the ingester: %w",
+		return errkind.New(errkind.Unavailable,
+			"%w: querier and ingester disagree about the ring, and failed to exchange its state: %w",
 			ingesterapi.ErrUnreachable, err)
 	}
 

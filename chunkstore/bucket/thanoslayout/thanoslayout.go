@@ -56,7 +56,7 @@ func (b *Bucket) storedKey(key string) (_ string, ok bool) {
 // at the root of the bucket, but callers must address them as if they were in the tenant's
 // directory. The error wraps the given cause.
 func (b *Bucket) rootKeyError(cause error, key string) error {
-	return fmt.Errorf("%w: key %s lacks the tenant prefix: blocks at the bucket root belong to tenant %s",
+	return fmt.Errorf("%w: key %s of a block at the bucket root must be prefixed with the tenant ID %s",
 		cause, key, strings.TrimSuffix(b.tenantPrefix, "/"))
 }
 

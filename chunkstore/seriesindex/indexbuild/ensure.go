@@ -142,11 +142,11 @@ func (m *Ensurer) Close() error {
 }
 
 // Ensure builds and uploads a series index (the file that queries use to look up series) for block
-// b, unless a usable one exists. It returns the sizes of the index. If the upload fails, the index
-// stays on the local disk for now and must be read through m.Bucket().
+// b, unless a usable one exists. It returns the size information that readers need. If the upload
+// fails, the index stays on the local disk for now and must be read through m.Bucket().
 //
-// If b already describes an index, call Ensure only after reading that index has failed, because
-// Ensure assumes that it is unusable.
+// If the manifest entry b lists a series index, read that index first. Call Ensure only if the read
+// fails, because Ensure does not reuse the listed index.
 //
 // The error is errkind.Corrupt if the block's TSDB index is corrupt, and errkind.Unavailable if the
 // bucket fails or the disk is full. It wraps bucket.ErrNotFound if the block was deleted.
