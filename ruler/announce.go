@@ -151,11 +151,11 @@ func (r *Ruler) announce() {
 		a.ingested = r.outages.ingestedUpTo(now)
 	}
 
-	if a.upTo.IsZero() {
-		return
+	if !a.upTo.IsZero() {
+		r.cluster.Announce(a.upTo)
 	}
-	r.cluster.Announce(a.upTo)
 
+	// Save the progress even if none is announced yet. After a crash, it marks the start of the outage.
 	if now.Sub(a.savedAt) >= saveInterval {
 		a.savedAt = now
 		if err := a.save(r.cfg.Dir); err != nil {

@@ -519,3 +519,26 @@ func TestRestartPreservesOutageStart(t *testing.T) {
 		require.Empty(t, w.firingSpans("Silent"))
 	})
 }
+
+// A new ruler announces no progress during its first minutes. It must still save its progress, or it
+// would mistake the restart after a crash for its first start.
+func TestCrashSoonAfterFirstStartIsAnOutage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newTestEnv(t)
+		w.created = w.start
+		w.define(outageGroups(w)...)
+		w.startClient("slow", 20*time.Second, time.Hour)
+		m := w.startMember("a", w.dir())
+		w.sleep(holdTime - time.Minute)
+
+		m.kill()
+		w.setDistributor(false, false)
+		w.sleep(5 * time.Minute)
+		w.setDistributor(true, false)
+		w.startMember("a", m.dir)
+		w.sleep(writestatus.MaxWait)
+
+		require.Empty(t, w.firingSpans("Silent"))
+		require.NotEmpty(t, w.firingSpans("High"))
+	})
+}
