@@ -157,6 +157,11 @@ func runOutage(t *testing.T, members []cluster.Member, writeTo int, killed []int
 	require.NoError(t, err)
 	t.Cleanup(func() {
 		all.Close()
+		if t.Failed() {
+			for _, n := range all.Nodes {
+				t.Logf("log tail of %s:\n%s", n.Name, n.LogTail(6000))
+			}
+		}
 		require.Empty(t, all.FaultsInLogs())
 	})
 	start := func(nodes []*cluster.Node) {
@@ -174,7 +179,9 @@ func runOutage(t *testing.T, members []cluster.Member, writeTo int, killed []int
 	}
 	served.fault.Store(1) // Roof fires before, during and after the outage.
 	theirs := startOutagePrometheus(t, all.Nodes[writeTo].URL(), served, want)
-	begin := client.Now()
+	// Prometheus writes no ALERTS samples in the first two evaluations after its start. With the query
+	// offset, their timestamps are within a minute of the start, so the comparison begins later.
+	begin := client.Now() + time.Minute.Milliseconds()
 	require.Eventually(t, func() bool { return len(got.notifications()) > 0 }, 5*time.Minute, time.Second)
 	wait(20 * time.Second)
 
@@ -209,7 +216,7 @@ func runOutage(t *testing.T, members []cluster.Member, writeTo int, killed []int
 	require.NoError(t, own.Query(t.Context(), expr, end, &gotSeries))
 	client.Sort(wantSeries)
 	client.Sort(gotSeries)
-	require.Empty(t, client.Difference(wantSeries, gotSeries))
+	require.Empty(t, client.Difference(wantSeries, gotSeries), "Prometheus: %v\nDuramen: %v", wantSeries, gotSeries)
 	require.Equal(t, want.notifications(), got.notifications())
 	require.Len(t, want.notifications(), 3)
 	t.Logf("%d series and these notifications are equal: %s", len(wantSeries), want.notifications())
