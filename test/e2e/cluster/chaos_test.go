@@ -1,9 +1,11 @@
 package cluster
 
 import (
+	"cmp"
 	"fmt"
 	"math/rand/v2"
 	"os"
+	"slices"
 	"testing"
 	"time"
 
@@ -14,6 +16,9 @@ import (
 // each on a separate simulated host. A fault that is limited to one zone must not fail any write or
 // query. Larger faults may fail requests, but must not cause wrong results. The cluster must
 // recover after each fault, and all acknowledged samples must be present at the end.
+//
+// A zone that has lost a disk does not count toward the read quorum for about 3 hours. For the rest
+// of the test, a fault in a different zone therefore affects two zones.
 func TestChaos(t *testing.T) {
 	if *duration == 0 {
 		t.Skip("requires -e2e.duration; run it with make chaos")
@@ -35,13 +40,15 @@ func TestChaos(t *testing.T) {
 	s.startLoad(cfg)
 	s.lenientPhase("warm-up", nil, 40, 20)
 	rnd := forkRand(newRand(t))
-	faults := s.faults()
+	var diskLossZone string
+	faults := s.faults(&diskLossZone)
 	for begin, round := time.Now(), 0; time.Since(begin) < *duration; round++ {
 		f := faults[rnd.IntN(len(faults))]
 		name := fmt.Sprintf("round %d, %s", round, f.name)
 		t.Log(name)
 		action := f.prepare(rnd)
-		if f.tolerated {
+		secondZone := diskLossZone != "" && action.zone != "" && action.zone != diskLossZone
+		if f.tolerated && !secondZone {
 			s.strictPhase(name, action.begin, 40+rnd.IntN(400), 20)
 			s.strictPhase(name+", reverted", action.end, reconnectWrites, 20)
 		} else {
@@ -74,11 +81,15 @@ type fault struct {
 	prepare   func(rnd *rand.Rand) faultAction
 }
 
-// faultAction is a fault whose targets have been chosen. begin injects the fault, and end reverts
-// it.
-type faultAction struct{ begin, end func() }
+// faultAction is a fault whose targets have been chosen.
+type faultAction struct {
+	begin, end func() // begin injects the fault, and end reverts it.
+	zone       string // The zone whose ingesters become unavailable, if there is exactly one.
+}
 
-func (s *scenario) faults() []fault {
+// faults returns all kinds of faults. The first lost disk sets diskLossZone. Later disks are lost in
+// the same zone, because lost disks in two zones could lose acknowledged samples.
+func (s *scenario) faults(diskLossZone *string) []fault {
 	pickIngesters := func(rnd *rand.Rand) []*Node { // Picks one or more ingesters of a random zone.
 		nodes := s.InZone(zones[rnd.IntN(len(zones))], "ingester")
 		return nodes[:1+rnd.IntN(len(nodes))]
@@ -95,29 +106,38 @@ func (s *scenario) faults() []fault {
 	return []fault{
 		{"ingesters of a zone are killed", true, func(rnd *rand.Rand) faultAction {
 			nodes := pickIngesters(rnd)
-			return faultAction{func() { kill(nodes...) }, func() { s.start(nodes...) }}
+			return faultAction{func() { kill(nodes...) }, func() { s.start(nodes...) }, nodes[0].Zone}
 		}},
 		{"ingesters of a zone are paused", true, func(rnd *rand.Rand) faultAction {
 			nodes := pickIngesters(rnd)
 			return faultAction{
 				each(nodes, func(n *Node) error { return n.Pause() }),
 				each(nodes, func(n *Node) error { return n.Resume() }),
+				nodes[0].Zone,
 			}
 		}},
 		{"hosts of a zone are disconnected", true, func(rnd *rand.Rand) faultAction {
 			nodes := pickIngesters(rnd)
-			return faultAction{each(nodes, disconnect), each(nodes, reconnect)}
+			return faultAction{each(nodes, disconnect), each(nodes, reconnect), nodes[0].Zone}
 		}},
 		{"a process is restarted", true, func(rnd *rand.Rand) faultAction {
 			n := s.Nodes[rnd.IntN(len(s.Nodes))]
-			return faultAction{func() { require.NoError(s.t, n.Terminate(startTimeout)) }, func() { s.start(n) }}
+			action := faultAction{
+				begin: func() { require.NoError(s.t, n.Terminate(startTimeout)) },
+				end:   func() { s.start(n) },
+			}
+			if slices.Contains(s.With("ingester"), n) {
+				action.zone = n.Zone
+			}
+			return action
 		}},
 		{"an ingester is flushed", true, func(rnd *rand.Rand) faultAction {
 			n := s.With("ingester")[rnd.IntN(len(s.With("ingester")))]
-			return faultAction{func() { require.True(s.t, s.flush(n)) }, func() {}}
+			return faultAction{begin: func() { require.True(s.t, s.flush(n)) }, end: func() {}}
 		}},
 		{"an ingester loses its disk", true, func(rnd *rand.Rand) faultAction {
-			n := pickIngesters(rnd)[0]
+			*diskLossZone = cmp.Or(*diskLossZone, pickIngesters(rnd)[0].Zone)
+			n := s.InZone(*diskLossZone, "ingester")[0]
 			return faultAction{func() {
 				kill(n)
 				s.wipe(n)
@@ -127,20 +147,20 @@ func (s *scenario) faults() []fault {
 				for _, n := range s.With("ingester") {
 					require.True(s.t, s.flush(n))
 				}
-			}}
+			}, n.Zone}
 		}},
 		{"the bucket is unavailable", true, func(*rand.Rand) faultAction {
-			return faultAction{func() {
+			return faultAction{begin: func() {
 				require.NoError(s.t, os.Rename(s.Bucket(), s.Bucket()+".away"))
 				require.NoError(s.t, os.WriteFile(s.Bucket(), nil, 0o600))
-			}, func() {
+			}, end: func() {
 				require.NoError(s.t, os.Remove(s.Bucket()))
 				require.NoError(s.t, os.Rename(s.Bucket()+".away", s.Bucket()))
 			}}
 		}},
 		{"a frontend is killed", false, func(rnd *rand.Rand) faultAction {
 			n := s.With("distributor")[rnd.IntN(len(s.With("distributor")))]
-			return faultAction{func() { kill(n) }, func() { s.start(n) }}
+			return faultAction{begin: func() { kill(n) }, end: func() { s.start(n) }}
 		}},
 		{"the network is partitioned", false, func(rnd *rand.Rand) faultAction {
 			var partitioned []*Node
@@ -150,11 +170,12 @@ func (s *scenario) faults() []fault {
 				}
 			}
 			return faultAction{
-				each(partitioned, func(n *Node) error { return n.Host.Partition() }), each(partitioned, reconnect),
+				begin: each(partitioned, func(n *Node) error { return n.Host.Partition() }),
+				end:   each(partitioned, reconnect),
 			}
 		}},
 		{"all processes are killed", false, func(rnd *rand.Rand) faultAction {
-			return faultAction{func() { kill(s.Nodes...) }, func() { s.start(s.Nodes...) }}
+			return faultAction{begin: func() { kill(s.Nodes...) }, end: func() { s.start(s.Nodes...) }}
 		}},
 	}
 }
