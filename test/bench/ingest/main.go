@@ -36,6 +36,9 @@ type server struct {
 	// replicas of each sample that are sent over the network.
 	replicaAddrs   []string
 	remoteReplicas int
+	// noWAL is true if the server loses its most recent samples when it is killed. Its restart is
+	// then not measured.
+	noWAL bool
 }
 
 // clusters maps a name in the -servers flag to a Duramen deployment topology.
@@ -82,7 +85,8 @@ func newServer(ctx context.Context, name, dir string) (server, error) {
 			return server{}, err
 		}
 		spec, err := process.VictoriaMetrics(binary, dir)
-		return server{specs: []process.Spec{spec}, frontends: []*client.Client{client.Prometheus(spec.URL)}}, err
+		frontends := []*client.Client{client.Prometheus(spec.URL)}
+		return server{specs: []process.Spec{spec}, frontends: frontends, noWAL: true}, err
 	}
 
 	topology, ok := clusters[name]

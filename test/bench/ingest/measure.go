@@ -76,7 +76,7 @@ func (r *result) row(name string, v client.Version, baseline float64) string {
 		return fmt.Sprintf("| %s | %d.0 | not supported |", name, v)
 	}
 	ms := func(d time.Duration) float64 { return float64(d) / 1e6 }
-	wire, front := "| |", ""
+	wire, front, restart := "| |", "", ""
 	if r.remoteReplicas > 0 {
 		replicated := float64(r.samples * r.remoteReplicas)
 		wire = fmt.Sprintf("| %.2f | %.2f |", float64(r.sent)/replicated, float64(r.received)/replicated)
@@ -84,11 +84,14 @@ func (r *result) row(name string, v client.Version, baseline float64) string {
 	if r.frontCPU > 0 {
 		front = fmt.Sprintf("%.0f", r.cpuPerThousand(r.frontCPU))
 	}
+	if r.restart > 0 {
+		restart = fmt.Sprintf("%.0f", ms(r.restart))
+	}
 
-	return fmt.Sprintf("| %s | %d.0 | %.0f | %.2f | %s | %.0f k | %.1f | %.1f | %d | %d (%d) | %.0f | %.0f %s",
+	return fmt.Sprintf("| %s | %d.0 | %.0f | %.2f | %s | %.0f k | %.1f | %.1f | %d | %d (%d) | %.0f | %s %s",
 		name, v, r.cpuPerThousand(r.cpu), r.cpuPerThousand(r.cpu)/baseline, front, r.report.PerSecond()/1000,
 		ms(r.report.Latency.Quantile(0.5)), ms(r.report.Latency.Quantile(0.99)), r.peakRSS>>20,
-		r.heapLive/int64(r.series), r.heapUse/int64(r.series), ms(r.ready), ms(r.restart), wire)
+		r.heapLive/int64(r.series), r.heapUse/int64(r.series), ms(r.ready), restart, wire)
 }
 
 // measure starts the named server with an empty data directory and measures it under the load. It
@@ -129,7 +132,7 @@ func (l load) measure(ctx context.Context, name string, v client.Version) (*resu
 	}
 	r.ready = ready
 
-	if err := l.sendLoad(ctx, &s, processes, plan, r); err != nil || r.unsupported {
+	if err := l.sendLoad(ctx, &s, processes, plan, r); err != nil || r.unsupported || s.noWAL {
 		return r, err
 	}
 
