@@ -153,6 +153,8 @@ func (r *Ruler) announce() {
 
 	if !a.upTo.IsZero() {
 		r.cluster.Announce(a.upTo)
+	} else if r.clusterIsNew(now) {
+		return // Progress from before the first distributor is ready would look like the start of an outage.
 	}
 
 	// Save the progress even if none is announced yet. After a crash, it marks the start of the outage.

@@ -371,8 +371,14 @@ func (r *Ruler) progressBeforeStart() time.Time {
 	if peersUpTo.IsZero() {
 		peersUpTo = r.now().Add(-catchUpTime) // Groups start here if no progress is known.
 	}
-	if created := r.cluster.CreatedAt(); created.IsZero() || peersUpTo.Sub(created) < clusterStartupTime {
+	if r.clusterIsNew(peersUpTo) {
 		return time.Time{}
 	}
 	return peersUpTo
+}
+
+// clusterIsNew reports whether the cluster may still have been starting for the first time at t.
+func (r *Ruler) clusterIsNew(t time.Time) bool {
+	created := r.cluster.CreatedAt()
+	return created.IsZero() || t.Sub(created) < clusterStartupTime
 }

@@ -542,3 +542,26 @@ func TestCrashSoonAfterFirstStartIsAnOutage(t *testing.T) {
 		require.NotEmpty(t, w.firingSpans("High"))
 	})
 }
+
+// The time before the distributors of a new cluster are ready is not an outage, even for a ruler that
+// crashes in that time.
+func TestCrashDuringFirstStartIsNoOutage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newTestEnv(t)
+		w.created = w.start
+		w.define(testGroup("g", 15*time.Second, time.UnixMilli(0)))
+		w.setDistributor(false, false)
+		m := w.startMember("a", w.dir())
+		w.sleep(time.Second)
+		m.kill()
+		before := w.results()
+
+		w.sleep(20 * time.Second)
+		w.setDistributor(true, false)
+		w.sleep(20 * time.Second)
+		w.startMember("a", m.dir)
+		w.sleep(30 * time.Second)
+
+		require.NotEqual(t, before, w.results(), "rules must not wait")
+	})
+}
