@@ -209,9 +209,9 @@ func TestDecodeErrorMessages(t *testing.T) {
 		"out of order): requested at 21": func(m *Manifest) {
 			m.TenantDeletion.RequestedAt = 21
 		},
-		"grace period until 20, finish": func(m *Manifest) { m.TenantDeletion.FinishedAt = 9 },
-		"block count (4) and size (-1 bytes)":    func(m *Manifest) { m.TenantDeletion.Bytes = -1 },
-		"time past retention is -1 ms":  func(m *Manifest) { m.Blocks[0].ExpiredFor = -1 },
+		"grace period until 20, finish":       func(m *Manifest) { m.TenantDeletion.FinishedAt = 9 },
+		"block count (4) and size (-1 bytes)": func(m *Manifest) { m.TenantDeletion.Bytes = -1 },
+		"time past retention is -1 ms":        func(m *Manifest) { m.Blocks[0].ExpiredFor = -1 },
 		"index size": func(m *Manifest) {
 			m.Blocks[0].IndexBytes = m.Blocks[0].SizeBytes + 1
 		},
