@@ -33,3 +33,16 @@ func TestDistributorStartDuringPollIsNoOutage(t *testing.T) {
 		})
 	}
 }
+
+// A server that restarts without rules does not detect the outage. That must also hold if the first
+// rule is created before the next poll.
+func TestFirstRuleAfterRestartDoesNotWait(t *testing.T) {
+	now := time.Now()
+	o := &outageTracker{log: slog.New(slog.DiscardHandler)}
+	o.assumeConfirmed(now.Add(-time.Minute))
+
+	o.setIdle(true)
+	o.setIdle(false)
+
+	require.False(t, o.update(now, []writestatus.Report{{Uptime: time.Second}}))
+}

@@ -197,6 +197,10 @@ func (o *outageTracker) setIdle(idle bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.idle = idle
+	if idle {
+		// Reset the tracker at once, because a rule may be created before skipPoll resets it.
+		o.confirmed, o.polled = time.Time{}, true
+	}
 }
 
 // skipPoll reports whether the ruler can skip its periodic check for a write outage. The ruler
