@@ -184,7 +184,8 @@ func TestTwoIngestersDown(t *testing.T) {
 	})
 	require.NotEmpty(t, l.failed)
 	for _, text := range l.failed {
-		require.Regexp(t, `^503 no quorum for \d+ of 100 samples: [01] of 3 replicas responded, 2 required; ingester-`,
+		// The error can refer to only a part of the request, so the total is not always 100.
+		require.Regexp(t, `^503 no quorum for \d+ of \d+ samples: [01] of 3 replicas responded, 2 required; ingester-`,
 			text)
 	}
 }
