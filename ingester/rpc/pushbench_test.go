@@ -47,21 +47,26 @@ func (s *scrapes) next() *ingesterapi.Batch {
 }
 
 // BenchmarkPushOverLoopback measures pushing floats by reference, from encoding to response. It
-// reports the combined CPU time of client and server, and the bytes on the wire.
+// reports the combined CPU time of client and server, and the bytes on the wire, with and without a
+// cluster key.
 func BenchmarkPushOverLoopback(bench *testing.B) {
 	for _, senders := range []int{1, 8} {
 		for _, samples := range []int{100, 2000} {
 			bench.Run(fmt.Sprintf("senders=%d/samples=%d", senders, samples), func(bench *testing.B) {
-				benchmarkPush(bench, senders, samples)
+				benchmarkPush(bench, senders, samples, nil)
+			})
+			bench.Run(fmt.Sprintf("senders=%d/samples=%d/encrypted", senders, samples), func(bench *testing.B) {
+				benchmarkPush(bench, senders, samples, [][]byte{[]byte("0123456789abcdef")})
 			})
 		}
 	}
 }
 
-func benchmarkPush(bench *testing.B, senders, samples int) {
-	server := servePushes(bench, newIngester(bench, false), 0, "127.0.0.1:0")
+func benchmarkPush(bench *testing.B, senders, samples int, keys [][]byte) {
+	server := serveWithKeys(bench, nil, newIngester(bench, false), 0, "127.0.0.1:0", nil, keys)
 	reg := prometheus.NewRegistry()
-	conns, err := grpcpool.New(grpcpool.Config{SilenceTimeout: time.Second}, slog.New(slog.DiscardHandler), reg)
+	conns, err := grpcpool.New(grpcpool.Config{SilenceTimeout: time.Second, ClusterKeys: keys},
+		slog.New(slog.DiscardHandler), reg)
 	require.NoError(bench, err)
 	defer conns.Close()
 	c := NewClient(conns)

@@ -15,11 +15,11 @@ import (
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sync/semaphore"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/duramendb/duramen/ingester"
 	"github.com/duramendb/duramen/internal/grpcpool"
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/internal/tlsfiles"
 	"github.com/duramendb/duramen/internal/tracing"
 	"github.com/duramendb/duramen/test/samples"
 )
@@ -120,13 +120,22 @@ func serveAs(
 	t testing.TB, self Self, pusher Pusher, buffer int64, address string, traces *tracing.Provider,
 ) *pushFixture {
 	t.Helper()
+	return serveWithKeys(t, self, pusher, buffer, address, traces, nil)
+}
+
+func serveWithKeys(
+	t testing.TB, self Self, pusher Pusher, buffer int64, address string, traces *tracing.Provider, keys [][]byte,
+) *pushFixture {
+	t.Helper()
+	creds, err := grpcpool.ServerCredentials(tlsfiles.ServerConfig{}, keys, nil)
+	require.NoError(t, err)
 	p := &pushFixture{t: t, gate: &pushGate{Pusher: pusher}}
 	p.server = NewServer(p.gate, self, traces, slog.New(slog.DiscardHandler), nil)
 	if buffer > 0 {
 		p.server.buffer, p.server.bufferLimit = semaphore.NewWeighted(buffer), buffer
 	}
 	p.gate.waiting = waitingIn(p.server.batcher)
-	p.grpc = grpc.NewServer(grpcpool.ServerOptions(insecure.NewCredentials())...)
+	p.grpc = grpc.NewServer(grpcpool.ServerOptions(creds)...)
 	p.server.Register(p.grpc)
 	l, err := net.Listen("tcp", address)
 	require.NoError(t, err)

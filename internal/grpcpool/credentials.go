@@ -51,27 +51,40 @@ func (r *reloadingCredentials) OverrideServerName(name string) error {
 	return nil
 }
 
-func clientCredentials(c tlsfiles.ClientConfig, log *slog.Logger) (credentials.TransportCredentials, error) {
-	if !c.Enabled {
+// clientCredentials returns the transport credentials for outgoing connections. Certificate files
+// take precedence over cluster keys. Without either, connections use plaintext.
+func clientCredentials(c Config, log *slog.Logger) (credentials.TransportCredentials, error) {
+	switch {
+	case c.TLS.Enabled:
+		f, err := tlsfiles.OpenClient(c.TLS, log)
+		if err != nil {
+			return nil, fmt.Errorf("grpc_client.tls: %w", err)
+		}
+		return &reloadingCredentials{files: f}, nil
+	case len(c.ClusterKeys) > 0:
+		return clusterKeyCredentials(c.ClusterKeys)
+	default:
 		return insecure.NewCredentials(), nil
 	}
-	f, err := tlsfiles.OpenClient(c, log)
-	if err != nil {
-		return nil, fmt.Errorf("grpc_client.tls: %w", err)
-	}
-	return &reloadingCredentials{files: f}, nil
 }
 
-// ServerCredentials returns the transport credentials for a gRPC server. They use TLS if c enables
-// it, and are insecure otherwise. Changed certificate files take effect at the next handshake. It
-// returns an error if the files cannot be loaded.
-func ServerCredentials(c tlsfiles.ServerConfig, log *slog.Logger) (credentials.TransportCredentials, error) {
-	if !c.Enabled() {
+// ServerCredentials returns the transport credentials for a gRPC server. They use the certificate
+// files if c enables TLS, otherwise the cluster keys, and plaintext if there are no keys. Changed
+// certificate files take effect at the next handshake. It returns an error if the files cannot be
+// loaded.
+func ServerCredentials(
+	c tlsfiles.ServerConfig, clusterKeys [][]byte, log *slog.Logger,
+) (credentials.TransportCredentials, error) {
+	switch {
+	case c.Enabled():
+		f, err := tlsfiles.OpenServer(c, log)
+		if err != nil {
+			return nil, fmt.Errorf("server.grpc_tls: %w", err)
+		}
+		return &reloadingCredentials{files: f}, nil
+	case len(clusterKeys) > 0:
+		return clusterKeyCredentials(clusterKeys)
+	default:
 		return insecure.NewCredentials(), nil
 	}
-	f, err := tlsfiles.OpenServer(c, log)
-	if err != nil {
-		return nil, err
-	}
-	return &reloadingCredentials{files: f}, nil
 }

@@ -32,6 +32,9 @@ type Config struct {
 	// considered failing.
 	SilenceTimeout time.Duration         `yaml:"silence_timeout"`
 	TLS            tlsfiles.ClientConfig `yaml:"tls"`
+	// ClusterKeys are the keys of memberlist.encryption_keys. They authenticate and encrypt
+	// connections unless TLS is enabled. The application sets them.
+	ClusterKeys [][]byte `yaml:"-"`
 }
 
 // RegisterFlags registers the gRPC client flags and sets their defaults.
@@ -83,7 +86,7 @@ func New(cfg Config, log *slog.Logger, reg prometheus.Registerer) (*Pool, error)
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
-	creds, err := clientCredentials(cfg.TLS, log)
+	creds, err := clientCredentials(cfg, log)
 	if err != nil {
 		return nil, err
 	}

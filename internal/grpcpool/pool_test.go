@@ -260,7 +260,7 @@ func TestMutualTLS(t *testing.T) {
 	trusted, untrusted := certtest.New(t), certtest.New(t)
 	cert, key := trusted.Issue(t, "server")
 	creds, err := ServerCredentials(tlsfiles.ServerConfig{CertFile: cert, KeyFile: key, ClientCAFile: trusted.File},
-		slog.New(slog.DiscardHandler))
+		nil, slog.New(slog.DiscardHandler))
 	require.NoError(t, err)
 	e := startEcho(t, creds)
 
@@ -287,7 +287,8 @@ func TestMutualTLS(t *testing.T) {
 func TestChangedCertificateIsUsedForNextHandshake(t *testing.T) {
 	before, after := certtest.New(t), certtest.New(t)
 	cert, key := before.Issue(t, "server")
-	creds, err := ServerCredentials(tlsfiles.ServerConfig{CertFile: cert, KeyFile: key}, slog.New(slog.DiscardHandler))
+	creds, err := ServerCredentials(tlsfiles.ServerConfig{CertFile: cert, KeyFile: key}, nil,
+		slog.New(slog.DiscardHandler))
 	require.NoError(t, err)
 	e := startEcho(t, creds)
 	trusts := func(a *certtest.Authority) bool {
@@ -317,6 +318,6 @@ func TestInvalidSettingsAreRejected(t *testing.T) {
 		_, err := New(c, slog.New(slog.DiscardHandler), nil)
 		require.Error(t, err, name)
 	}
-	_, err := ServerCredentials(tlsfiles.ServerConfig{CertFile: "/does/not/exist", KeyFile: "x"}, nil)
+	_, err := ServerCredentials(tlsfiles.ServerConfig{CertFile: "/does/not/exist", KeyFile: "x"}, nil, nil)
 	require.Error(t, err)
 }

@@ -31,6 +31,8 @@ const maxStreams = 10_000
 type Config struct {
 	ListenAddress string
 	TLS           tlsfiles.ServerConfig
+	// ClusterKeys authenticate and encrypt connections unless TLS is enabled.
+	ClusterKeys [][]byte
 	// ShutdownTimeout is how long open calls may continue after the service begins to stop.
 	ShutdownTimeout time.Duration
 	// LongLivedMethods are the full names of streams that last as long as their connection. Their
@@ -52,12 +54,13 @@ type Server struct {
 
 // New returns a server that starts to listen when its Service starts.
 func New(cfg Config, log *slog.Logger, reg prometheus.Registerer) (*Server, error) {
-	creds, err := grpcpool.ServerCredentials(cfg.TLS, log)
+	creds, err := grpcpool.ServerCredentials(cfg.TLS, cfg.ClusterKeys, log)
 	if err != nil {
-		return nil, fmt.Errorf("server.grpc_tls: %w", err)
+		return nil, err
 	}
 	observe := observeStream(servermetrics.New(reg, "grpc", "method"), cfg.LongLivedMethods, log)
-	options := append(grpcpool.ServerOptions(creds), grpc.MaxConcurrentStreams(maxStreams),
+	options := append(grpcpool.ServerOptions(guardHandshakes(creds, log, reg)),
+		grpc.ConnectionTimeout(handshakeTimeout), grpc.MaxConcurrentStreams(maxStreams),
 		grpc.ChainStreamInterceptor(observe), grpc.ChainStreamInterceptor(cfg.Interceptors...))
 	return &Server{cfg: cfg, log: log, server: grpc.NewServer(options...)}, nil
 }

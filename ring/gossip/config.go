@@ -67,9 +67,10 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 		"Label that all members of a cluster must share. Gossip messages with a different label are dropped, which "+
 			"prevents two clusters from merging by accident. The label does not provide authentication.")
 	f.Var(&c.EncryptionKeys, "memberlist.encryption-keys",
-		"Comma-separated keys that encrypt and authenticate gossip, each 16, 24 or 32 random bytes in base64. The "+
-			"first key encrypts, and all keys decrypt. To rotate, append the new key on all members, then move it to "+
-			"the front on all members, then remove the old key. If empty, gossip is not encrypted.")
+		"Comma-separated cluster keys that encrypt and authenticate gossip and gRPC, each 16, 24 or 32 random bytes "+
+			"in base64. A process uses the first key, and accepts all keys. To rotate, append the new key on all "+
+			"members, then move it to the front on all members, then remove the old key. For gRPC, server.grpc_tls "+
+			"and grpc_client.tls take precedence. If empty, any host that can reach the gossip port can join.")
 	duration.Var(f, &c.HeartbeatInterval, "memberlist.heartbeat-interval", 5*time.Second,
 		"Interval between the heartbeats of a ring member. In rings of more than 50 members, the interval is raised "+
 			"to at least 100ms per member.")
@@ -108,6 +109,21 @@ func (c *Config) Validate() error {
 			duration.Text(c.HeartbeatInterval), duration.Text(c.RejoinInterval), minInterval))
 	}
 	return errors.Join(errs...)
+}
+
+// Keys returns the decoded cluster keys, in the configured order.
+func (c *Config) Keys() ([][]byte, error) {
+	keys, err := parseKeys(string(c.EncryptionKeys))
+	if err != nil {
+		return nil, fmt.Errorf("memberlist.encryption_keys: %w", err)
+	}
+	return keys, nil
+}
+
+// HasKeys reports whether valid cluster keys are configured.
+func (c *Config) HasKeys() bool {
+	keys, err := c.Keys()
+	return err == nil && len(keys) > 0
 }
 
 // splitAddress parses an address of the form host:port, host or :port. A missing port defaults to

@@ -9,7 +9,6 @@ import (
 	"net"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/hashicorp/go-sockaddr"
 	"github.com/hashicorp/memberlist"
@@ -18,9 +17,9 @@ import (
 // memberlistConfig builds the memberlist configuration. It also fills in the advertised host in
 // this member's gRPC and HTTP addresses.
 func (n *Node) memberlistConfig() (*memberlist.Config, error) {
-	keys, err := parseKeys(string(n.cfg.EncryptionKeys))
+	keys, err := n.cfg.Keys()
 	if err != nil {
-		return nil, fmt.Errorf("memberlist.encryption_keys: %w", err)
+		return nil, err
 	}
 
 	host, port, err := splitAddress(n.cfg.BindAddress)
@@ -65,14 +64,14 @@ func (n *Node) memberlistConfig() (*memberlist.Config, error) {
 
 // createMemberlist opens the gossip listeners and starts memberlist. Outgoing connections are
 // closed when ctx ends.
-func createMemberlist(ctx context.Context, c *memberlist.Config) (*memberlist.Memberlist, error) {
+func createMemberlist(ctx context.Context, c *memberlist.Config, m *metrics) (*memberlist.Memberlist, error) {
 	for tries := 1; c.Transport == nil; tries++ {
 		t, err := memberlist.NewNetTransport(&memberlist.NetTransportConfig{
 			BindAddrs: []string{c.BindAddr}, BindPort: c.BindPort, Logger: c.Logger,
 		})
 		switch {
 		case err == nil:
-			c.Transport = &transport{NetTransport: t, ctx: ctx}
+			c.Transport = startTransport(ctx, t, m)
 			if c.BindPort == 0 {
 				c.BindPort, c.AdvertisePort = t.GetAutoBindPort(), t.GetAutoBindPort()
 			}
@@ -82,36 +81,6 @@ func createMemberlist(ctx context.Context, c *memberlist.Config) (*memberlist.Me
 		}
 	}
 	return memberlist.Create(c)
-}
-
-// transport wraps memberlist's transport and closes outgoing connections when ctx ends, so that an
-// unresponsive member cannot delay shutdown.
-type transport struct {
-	*memberlist.NetTransport
-
-	ctx context.Context //nolint:containedctx // memberlist's interface has no context parameter
-}
-
-// DialAddressTimeout implements memberlist.NodeAwareTransport.
-func (t *transport) DialAddressTimeout(a memberlist.Address, timeout time.Duration) (net.Conn, error) {
-	conn, err := (&net.Dialer{Timeout: timeout}).DialContext(t.ctx, "tcp", a.Addr)
-	if err != nil {
-		return nil, err
-	}
-	return &connection{Conn: conn, release: context.AfterFunc(t.ctx, func() { _ = conn.Close() })}, nil
-}
-
-// connection is an outgoing gossip connection. It is closed automatically when the gossip
-// transport's context is canceled.
-type connection struct {
-	net.Conn
-
-	release func() bool
-}
-
-func (c *connection) Close() error {
-	c.release()
-	return c.Conn.Close()
 }
 
 // checkReachable returns an error if the gRPC server listens on loopback but the gossip address is

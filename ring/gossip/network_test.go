@@ -1,12 +1,15 @@
 package gossip
 
 import (
+	"encoding/binary"
 	"log/slog"
 	"net"
 	"testing"
 	"time"
 
+	"github.com/hashicorp/memberlist"
 	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/testutil"
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/internal/secret"
@@ -60,6 +63,31 @@ func TestOverLoopback(t *testing.T) {
 		}
 		<-changed
 	}
+}
+
+// A host without a key starts several messages of nearly the maximum size and never finishes them.
+func TestUnfinishedMessagesAreLimited(t *testing.T) {
+	cfg := defaults()
+	cfg.BindAddress, cfg.EncryptionKeys = "127.0.0.1:0", secret.Text(testKey(32, "k"))
+	self := Instance{ID: "a-0", Roles: []ring.Role{ring.RoleIngester}, Zone: "a", StorageID: "a", Address: ":9095"}
+	n, err := New(cfg, ring.Config{}, self, t.TempDir(), time.Now, slog.New(slog.DiscardHandler),
+		prometheus.NewRegistry())
+	require.NoError(t, err)
+	require.NoError(t, n.Service().Start(t.Context()))
+	defer func() { require.NoError(t, n.Service().Stop()) }()
+
+	const encryptedMessageType, size = 10, 16 << 20
+	unfinished := append(binary.BigEndian.AppendUint32([]byte{encryptedMessageType}, size+1), make([]byte, size)...)
+	evicted := func() bool { return testutil.ToFloat64(n.metrics.dropped.WithLabelValues(reasonOverload)) > 0 }
+	// A slow machine may need further connections, because each one times out after streamTimeout.
+	for i := 0; i < 40 && !evicted(); i++ {
+		conn, err := (&net.Dialer{}).DialContext(t.Context(), "tcp", n.MemberlistPage().Address)
+		require.NoError(t, err)
+		t.Cleanup(func() { _ = conn.Close() })
+		require.NoError(t, memberlist.AddLabelHeaderToStream(conn, cfg.ClusterLabel))
+		_, _ = conn.Write(unfinished) // The write fails if this connection is evicted.
+	}
+	require.True(t, evicted())
 }
 
 // TestSeedThatJoinsItself covers the common setup in which all members, including the seed, have

@@ -322,7 +322,7 @@ func (n *Node) starting(ctx context.Context) error {
 
 	runCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	n.cancel = cancel
-	list, err := createMemberlist(runCtx, conf)
+	list, err := createMemberlist(runCtx, conf, n.metrics)
 	if err != nil {
 		cancel()
 		return fmt.Errorf("start gossip on %s: %w", n.cfg.BindAddress, err)

@@ -91,11 +91,9 @@ func buildStoreGatewayClient(a *App) (*service.Service, error) {
 		members = ringGateways{a.ring}
 	}
 	if a.peers == nil { // A single node with static addresses has no connection pool yet.
-		var err error
-		if a.peers, err = grpcpool.New(a.cfg.GRPCClient, a.logger("peers"), a.reg); err != nil {
+		if err := a.openPeerPool(); err != nil {
 			return nil, err
 		}
-		a.onClose(a.peers.Close)
 	}
 	a.storeGatewayClient = storegateway.NewClient(members, a.peers, a.logger("gateway"), a.reg)
 	a.reader = reader.New(a.storeGatewayClient)

@@ -16,7 +16,6 @@ import (
 	"github.com/duramendb/duramen/ingester/membership"
 	"github.com/duramendb/duramen/ingester/rpc"
 	"github.com/duramendb/duramen/internal/datadir"
-	"github.com/duramendb/duramen/internal/grpcpool"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/ring/gossip"
@@ -167,11 +166,10 @@ func (a *App) notActive() string {
 
 // buildPeers builds the gRPC connection pool to the other ring members, the client for requests
 // between members, and the service that keeps the connections in sync with the ring.
-func buildPeers(a *App) (_ *service.Service, err error) {
-	if a.peers, err = grpcpool.New(a.cfg.GRPCClient, a.logger("peers"), a.reg); err != nil {
+func buildPeers(a *App) (*service.Service, error) {
+	if err := a.openPeerPool(); err != nil {
 		return nil, err
 	}
-	a.onClose(a.peers.Close)
 	a.peerSync = peersync.New(a.instanceID, a.ring, a.peers, rpc.ExchangeMembers)
 	a.members = memberrpc.New(a.instanceID, a.ring, a.peers)
 	return service.NewService("peers", service.Phases{Running: func(ctx context.Context) error {

@@ -8,6 +8,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/duramendb/duramen/ingester/rpc"
+	"github.com/duramendb/duramen/internal/grpcpool"
 	"github.com/duramendb/duramen/internal/grpcserver"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/internal/tracing"
@@ -17,9 +18,19 @@ import (
 
 // buildGRPC builds the gRPC server and registers the services of this process's roles.
 func buildGRPC(a *App) (*service.Service, error) {
+	keys, err := a.cfg.Memberlist.Keys()
+	if err != nil {
+		return nil, err
+	}
+	if !a.cfg.clusterTrafficAuthenticated() {
+		a.logger("grpc").Warn("cluster traffic is not authenticated", "impact", "any host that can reach the gRPC or "+
+			"gossip port can access the data of all tenants", "fix", "set memberlist.encryption_keys")
+	}
+
 	s, err := grpcserver.New(grpcserver.Config{
 		ListenAddress:    a.cfg.Server.GRPCListenAddress,
 		TLS:              a.cfg.Server.GRPCTLS,
+		ClusterKeys:      keys,
 		ShutdownTimeout:  a.cfg.Server.ShutdownTimeout,
 		LongLivedMethods: []string{rpc.PushMethod, rpc.PushInOrderMethod},
 		Interceptors:     []grpc.StreamServerInterceptor{requireStreamTenant, tracedStream(a.tracing)},
@@ -47,6 +58,19 @@ func buildGRPC(a *App) (*service.Service, error) {
 		s.OnStopped(read.Wait)
 	}
 	return s.Service(), nil
+}
+
+// openPeerPool creates the pool of gRPC connections to other processes.
+func (a *App) openPeerPool() (err error) {
+	cfg := a.cfg.GRPCClient
+	if cfg.ClusterKeys, err = a.cfg.Memberlist.Keys(); err != nil {
+		return err
+	}
+	if a.peers, err = grpcpool.New(cfg, a.logger("peers"), a.reg); err != nil {
+		return err
+	}
+	a.onClose(a.peers.Close)
+	return nil
 }
 
 // requireStreamTenant is an interceptor that rejects calls without a tenant ID. It exempts push

@@ -39,9 +39,8 @@ func (c *serverConfig) RegisterFlags(f *flag.FlagSet) {
 	f.StringVar(&c.HTTPListenAddress, "server.http-listen-address", ":9009",
 		"Listen address of the HTTP server, which serves remote write, queries, metrics, health checks and the web UI.")
 	f.StringVar(&c.GRPCListenAddress, "server.grpc-listen-address", ":9095",
-		"Listen address of the gRPC server. The server runs only on cluster members and store-gateways. It has no "+
-			"password authentication, so keep the address on a private network or require client certificates "+
-			"(server.grpc_tls.client_ca_file).")
+		"Listen address of the gRPC server. The server runs only on cluster members and store-gateways. It accepts "+
+			"any client unless memberlist.encryption_keys or server.grpc_tls.client_ca_file is set.")
 	duration.Var(f, &c.ShutdownDelay, "server.shutdown-delay", 0,
 		"Time to keep serving requests after SIGTERM, while /ready returns 503. To restart without failed requests, "+
 			"allow enough time for your load balancer to stop sending traffic, such as 10s.")
