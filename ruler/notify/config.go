@@ -36,8 +36,9 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 			"overrides this list per tenant.")
 	f.StringVar(&c.ClientFile, "ruler.alertmanager-client-file", "",
 		"Path of a YAML file with HTTP client settings for Alertmanagers, in the format of Prometheus' alerting "+
-			"section: basic_auth, authorization, tls_config, http_headers, proxy_url. The file is read at startup. "+
-			"Files that it references are reloaded when they change.")
+			"section: basic_auth, authorization, tls_config, http_headers, proxy_url. A tenant's own Alertmanager, "+
+			"which is not in ruler.alertmanager_urls, gets only the proxy, CA and TLS version settings. The file is "+
+			"read at startup. Files that it references are reloaded when they change.")
 	duration.Var(f, &c.Timeout, "ruler.notification-timeout", 10*time.Second,
 		"Timeout for a request to an Alertmanager. After a timeout, the alerts are sent again.")
 	f.StringVar(&c.TenantLabel, "ruler.alertmanager-tenant-label", "",
@@ -96,6 +97,22 @@ func (c *Config) loadClient() (config.HTTPClientConfig, error) {
 		return config.HTTPClientConfig{}, fmt.Errorf("alertmanager_client_file %s: %w", c.ClientFile, err)
 	}
 	return *client, nil
+}
+
+// withoutCredentials returns the client settings for a tenant's own Alertmanager. The tenant can read
+// these requests, so they must not carry the operator's passwords, tokens, headers or client
+// certificate. Proxy credentials remain, because only the proxy receives them.
+//
+// The function lists the fields to keep, so that a field from a newer library version is dropped.
+func withoutCredentials(c config.HTTPClientConfig) config.HTTPClientConfig {
+	return config.HTTPClientConfig{
+		ProxyConfig: c.ProxyConfig,
+		EnableHTTP2: c.EnableHTTP2,
+		TLSConfig: config.TLSConfig{
+			CA: c.TLSConfig.CA, CAFile: c.TLSConfig.CAFile,
+			MinVersion: c.TLSConfig.MinVersion, MaxVersion: c.TLSConfig.MaxVersion,
+		},
+	}
 }
 
 // queryPagePath is the default template for an alert's generator URL, the link to the alert's

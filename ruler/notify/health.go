@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/duramendb/duramen/internal/health"
-	"github.com/duramendb/duramen/internal/secret"
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -18,6 +17,7 @@ const probeInterval = time.Minute
 // unreachable. The check must not run concurrently with itself.
 //
 // The result is visible to all tenants, so it omits the URLs and responses of per-tenant Alertmanagers.
+// It shows only the scheme and host of a default Alertmanager.
 func (n *Notifier) HealthCheck() func(context.Context) error {
 	reachable := time.Now()
 	return func(ctx context.Context) error {
@@ -55,16 +55,11 @@ func (n *Notifier) failingEndpoints() int {
 // counts as reachable, because a multi-tenant Alertmanager may not know the tenant ID that probe
 // uses.
 func (n *Notifier) probe(ctx context.Context) error {
-	urls, err := n.cfg.URLs.Parse()
-	if err != nil {
-		return err
-	}
-
 	var errs []error
-	for _, u := range urls {
+	for _, u := range n.defaults {
 		p := newEndpoint(u, "")
 		if err := n.post(ctx, queueKey{tenant.Anonymous, p}, nil); errors.Is(err, errUnreachable) {
-			errs = append(errs, fmt.Errorf("%s: %w", secret.WithoutCredentials(u), err))
+			errs = append(errs, fmt.Errorf("%s: %w", origin(u), err))
 		}
 		p.close()
 	}

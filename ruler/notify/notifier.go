@@ -49,6 +49,7 @@ type Limits interface {
 // concurrent use.
 type Notifier struct {
 	cfg        Config
+	defaults   []*url.URL // parsed form of cfg.URLs
 	defaultURL func() string
 	limits     Limits
 	log        *slog.Logger
@@ -94,18 +95,28 @@ func New(
 	if err != nil {
 		return nil, err
 	}
+	defaults, err := cfg.URLs.Parse()
+	if err != nil {
+		return nil, err
+	}
 
 	n := &Notifier{
 		cfg:        cfg,
+		defaults:   defaults,
 		defaultURL: defaultURL,
 		limits:     limits,
 		log:        log,
 		proxied:    client.Proxy() != nil,
-		connect:    connector(client),
 		lookup:     lookupHost,
 		stopping:   make(chan struct{}),
 		targets:    map[string]*target{},
 		queues:     map[queueKey]*queue{},
+	}
+	n.connect = func(u *url.URL, address string) (*http.Client, error) {
+		if n.isDefault(u) {
+			return newClient(client, u, address)
+		}
+		return newClient(withoutCredentials(client), u, address)
 	}
 	if client.HTTPHeaders != nil {
 		for name := range client.HTTPHeaders.Headers {
@@ -150,14 +161,23 @@ func (n *Notifier) ExternalURL() string {
 	return strings.TrimRight(cmp.Or(n.cfg.ExternalURL, n.defaultURL()), "/")
 }
 
-// Alertmanagers returns the API URLs to which the tenant's alerts are sent, with credentials
-// removed.
-func (n *Notifier) Alertmanagers(tenantID string) []*url.URL {
-	urls := n.alertmanagerURLs(tenantID)
-	for i, u := range urls {
-		urls[i] = secret.WithoutCredentials(u).JoinPath(alertsPath)
+// Alertmanagers returns the scheme and host of each Alertmanager to which the tenant's alerts are
+// sent. The result is safe to show to the tenant.
+func (n *Notifier) Alertmanagers(tenantID string) (origins []string) {
+	for _, u := range n.alertmanagerURLs(tenantID) {
+		origins = append(origins, origin(u))
 	}
-	return urls
+	return origins
+}
+
+// origin returns the scheme and host of u. The user, the path and the query may contain a token.
+func origin(u *url.URL) string { return (&url.URL{Scheme: u.Scheme, Host: u.Host}).String() }
+
+// isDefault reports whether u is listed in ruler.alertmanager_urls. Only these Alertmanagers receive
+// the credentials of the client file. The whole URL must match, because tenants may control other
+// paths of the same host.
+func (n *Notifier) isDefault(u *url.URL) bool {
+	return slices.ContainsFunc(n.defaults, func(d *url.URL) bool { return d.String() == u.String() })
 }
 
 // alertmanagerURLs returns the tenant's own Alertmanager URLs, or the default URLs if it has none.

@@ -195,13 +195,12 @@ func TestEveryAddressGetsEveryAlert(t *testing.T) {
 			{0, "10.0.0.2 am.example", "am.example:9094", "a", "me:hunter2", "/api/v2/alerts", "Down", ends, linked},
 			{0, "10.0.0.3 am.example", "am.example:9094", "a", "me:hunter2", "/api/v2/alerts", "Down", ends, linked},
 		}, got)
-		require.Equal(t, []string{"http://10.0.0.1:9093/am/api/v2/alerts", "https://am.example:9094/api/v2/alerts"},
-			strings.Fields(strings.Trim(fmt.Sprint(w.Alertmanagers("a")), "[]")))
+		require.Equal(t, []string{"http://10.0.0.1:9093", "https://am.example:9094"}, w.Alertmanagers("a"))
 		require.EqualValues(t, 3, w.metric("notifications_sent_total"))
 
 		w.Notify("own", "up", firing("Down"))
 		require.Len(t, w.takeReceived(), 1)
-		require.Equal(t, "http://1.1.1.1/api/v2/alerts", fmt.Sprint(w.Alertmanagers("own")[0]))
+		require.Equal(t, []string{"http://1.1.1.1"}, w.Alertmanagers("own"))
 		w.Notify("a", "up")
 		require.Empty(t, w.takeReceived())
 	})

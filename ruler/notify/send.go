@@ -158,7 +158,7 @@ func (n *Notifier) post(ctx context.Context, k queueKey, batch []*notification) 
 	}
 	req.Header.Set("Content-Type", "application/json")
 	req.Header.Set("User-Agent", "Duramen")
-	if !n.customTenantHeader {
+	if !n.customTenantHeader || !n.isDefault(k.endpoint.url) {
 		req.Header.Set(tenantHeader, k.tenant)
 	}
 
@@ -186,7 +186,8 @@ func checkResponse(resp *http.Response) error {
 		return fmt.Errorf("status %s from Alertmanager: redirects are not followed; configure the final URL "+
 			"instead: %q", resp.Status, location)
 	case resp.StatusCode >= http.StatusBadGateway && resp.StatusCode <= http.StatusGatewayTimeout:
-		return fmt.Errorf("%w: request failed with HTTP status %s: %s", errUnreachable, resp.Status, body)
+		// Tenants can see this error in the health check, and a proxy's error page may quote the URL.
+		return fmt.Errorf("%w: request failed with HTTP status %s", errUnreachable, resp.Status)
 	case fromProxy:
 		return fmt.Errorf("expected an Alertmanager response, but got status %s with an HTML page, probably from "+
 			"a proxy: %s", resp.Status, body)
@@ -209,7 +210,7 @@ func (n *Notifier) warn(k queueKey, err error) {
 		return
 	}
 	p.warnedAt = time.Now()
-	n.log.Warn("failed to send alerts to alertmanager", "alertmanager", secret.WithoutCredentials(p.url),
+	n.log.Warn("failed to send alerts to alertmanager", "alertmanager", origin(p.url),
 		"address", p.address, "tenant", k.tenant, "err", err)
 }
 

@@ -145,21 +145,19 @@ func lookupHost(ctx context.Context, host string) ([]string, error) {
 	return found, nil
 }
 
-// connector returns a function that creates the HTTP client for an endpoint. The client dials the
-// given address instead of the URL's host. TLS verification and the Host header still use the host
-// name.
-func connector(cfg config.HTTPClientConfig) func(u *url.URL, address string) (*http.Client, error) {
-	return func(u *url.URL, address string) (*http.Client, error) {
-		connect := func(ctx context.Context, network, to string) (net.Conn, error) {
-			if host, port, err := net.SplitHostPort(to); err == nil && address != "" && host == u.Hostname() {
-				to = net.JoinHostPort(address, port)
-			}
-			return new(net.Dialer).DialContext(ctx, network, to)
+// newClient creates the HTTP client for an endpoint. The client dials the given address instead of
+// the URL's host. TLS verification and the Host header still use the host name.
+func newClient(cfg config.HTTPClientConfig, u *url.URL, address string) (*http.Client, error) {
+	connect := func(ctx context.Context, network, to string) (net.Conn, error) {
+		if host, port, err := net.SplitHostPort(to); err == nil && address != "" && host == u.Hostname() {
+			to = net.JoinHostPort(address, port)
 		}
-		// A client follows a redirect with GET, to which Alertmanager responds with 200 and its list
-		// of alerts. The notification would be lost and counted as sent.
-		cfg := cfg
-		cfg.FollowRedirects = false
-		return config.NewClientFromConfig(cfg, "alertmanager", config.WithDialContextFunc(connect))
+		return new(net.Dialer).DialContext(ctx, network, to)
 	}
+
+	// With status 307, a tenant's Alertmanager could make the ruler post to any internal address. After
+	// status 301 or 302, the client would send GET, to which Alertmanager responds with 200 and its
+	// list of alerts. The notification would be lost and counted as sent.
+	cfg.FollowRedirects = false
+	return config.NewClientFromConfig(cfg, "alertmanager", config.WithDialContextFunc(connect))
 }

@@ -74,12 +74,7 @@ func buildNotifier(a *App) (_ *service.Service, err error) {
 	return a.notifier.Service(), nil
 }
 
-func (a *App) alertmanagers(tenantID string) (urls []string) {
-	for _, u := range a.notifier.Alertmanagers(tenantID) {
-		urls = append(urls, u.String())
-	}
-	return urls
-}
+func (a *App) alertmanagers(tenantID string) []string { return a.notifier.Alertmanagers(tenantID) }
 
 // ruleEndpoints returns the handlers of the Prometheus API endpoints for rules, alerts and
 // Alertmanagers. The querier needs these handlers before the rules API has been built, so each
