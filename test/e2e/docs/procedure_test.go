@@ -46,6 +46,8 @@ func proceduresOf(page string) []string {
 		return []string{"from Cortex", "from Thanos", "to Prometheus"}
 	case alertingPage:
 		return []string{"message"}
+	case sharedAlertmanagerPage:
+		return []string{"routing"}
 	default:
 		return nil
 	}

@@ -42,6 +42,8 @@ receivers:
 
 // Message is one alert in a webhook notification from Alertmanager.
 type Message struct {
+	// Receiver is the name of the receiver in the Alertmanager configuration.
+	Receiver string `json:"-"`
 	// Status is firing or resolved.
 	Status       string            `json:"status"`
 	Labels       map[string]string `json:"labels"`
@@ -110,14 +112,20 @@ func StartWith(t testing.TB, config string) *Alertmanager {
 }
 
 func (a *Alertmanager) receive(w http.ResponseWriter, r *http.Request) {
-	var payload struct{ Alerts []Message }
+	var payload struct {
+		Receiver string
+		Alerts   []Message
+	}
 	if err := json.NewDecoder(r.Body).Decode(&payload); err != nil {
 		http.Error(w, err.Error(), http.StatusBadRequest)
 		return
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.messages = append(a.messages, payload.Alerts...)
+	for _, m := range payload.Alerts {
+		m.Receiver = payload.Receiver
+		a.messages = append(a.messages, m)
+	}
 }
 
 // Messages returns all alerts that the webhook receiver has received so far, in order of arrival.

@@ -1,0 +1,124 @@
+package docs
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/test/e2e/client"
+	"github.com/duramendb/duramen/test/e2e/rules/alertmanager"
+)
+
+const sharedAlertmanagerPage = "docs/how-to/shared-alertmanager.md"
+
+// forgingOverrides makes two tenants label their alerts as those of team-a.
+const forgingOverrides = `overrides:
+  by-external-label:
+    external_labels: {tenant: team-a}
+  by-relabeling:
+    alert_relabel_configs: [{target_label: tenant, replacement: team-a}]
+`
+
+// sharedAlertmanager is a node and a real Alertmanager, configured as on the page.
+type sharedAlertmanager struct {
+	*procedure
+
+	am *alertmanager.Alertmanager
+}
+
+// startSharedAlertmanager applies the pairs in replace to Duramen's configuration. It shortens the
+// page's wait times.
+func startSharedAlertmanager(t *testing.T, replace ...string) sharedAlertmanager {
+	t.Helper()
+	alertmanager.Binary(t)
+	s := newProcedure(t, sharedAlertmanagerPage, "routing")
+	config := s.config(replace...)
+	am := alertmanager.StartWith(t, s.config("https://chat.example.net/", alertmanager.Receiver+"/",
+		"group_wait: 30s", "group_wait: 0s", "group_interval: 5m", "group_interval: 1s"))
+	overrides := filepath.Join(s.dir, "overrides.yaml")
+	require.NoError(t, os.WriteFile(overrides, []byte(forgingOverrides), 0o600))
+	s.startNode(strings.Replace(config, "http://alertmanager.internal:9093", am.URL, 1) +
+		"limits:\n  rule_query_offset: 0s\n  overrides_file: " + overrides + "\n")
+	return sharedAlertmanager{s, am}
+}
+
+// fire stores a rule for the tenant and makes it fire. ruleLabels is the content of a YAML mapping.
+func (s sharedAlertmanager) fire(tenant, ruleLabels string) {
+	s.t.Helper()
+	s.writeSeed(s.t, seed{tenant, "up", "0"})
+	c := client.Duramen(s.duramen.URL, tenant)
+	defer c.CloseIdle()
+	r, err := c.Post(s.t.Context(), "/prometheus/config/v1/rules/test",
+		fmt.Sprintf("{name: test, interval: 1s, rules: [{alert: Down, expr: up == 0, labels: {%s}}]}", ruleLabels))
+	require.NoError(s.t, err)
+	require.True(s.t, r.OK(), r.Body)
+}
+
+func (s sharedAlertmanager) resolve(tenant string) { s.writeSeed(s.t, seed{tenant, "up", "1"}) }
+
+// requireNotifications waits until the Alertmanager has sent exactly the given distinct notifications.
+// Each has the form "receiver tenant status".
+func (s sharedAlertmanager) requireNotifications(want ...string) {
+	s.t.Helper()
+	require.EventuallyWithT(s.t, func(t *assert.CollectT) {
+		var got []string
+		for _, m := range s.am.Messages() {
+			got = append(got, m.Receiver+" "+m.Labels["tenant"]+" "+m.Status)
+		}
+		slices.Sort(got)
+		require.ElementsMatch(t, want, slices.Compact(got))
+	}, 30*time.Second, 50*time.Millisecond)
+}
+
+func TestSharedAlertmanagerSeparatesTenants(t *testing.T) {
+	t.Parallel()
+	s := startSharedAlertmanager(t)
+	s.fire("team-a", "severity: warning")
+	s.fire("team-b", "severity: warning")
+	s.fire("by-rule-label", "severity: warning, tenant: team-a")
+	s.fire("by-external-label", "severity: warning")
+	s.fire("by-relabeling", "severity: warning")
+	want := []string{
+		"team-a team-a firing", "team-b team-b firing",
+		"operators by-rule-label firing", "operators by-external-label firing", "operators by-relabeling firing",
+	}
+	s.requireNotifications(want...)
+
+	for _, tenant := range []string{"team-b", "by-rule-label", "by-external-label", "by-relabeling"} {
+		s.resolve(tenant)
+	}
+	want = append(want, "team-b team-b resolved",
+		"operators by-rule-label resolved", "operators by-external-label resolved", "operators by-relabeling resolved")
+	s.requireNotifications(want...)
+
+	// Alertmanager does not notify about a muted alert, so this also tests the inhibition rule.
+	s.fire("inhibitor", "severity: critical, tenant: team-a")
+	want = append(want, "operators inhibitor firing")
+	s.requireNotifications(want...)
+	s.resolve("team-a")
+	s.requireNotifications(append(want, "team-a team-a resolved")...)
+}
+
+// Without the tenant label setting, each kind of forgery in the test above works.
+func TestSharedAlertmanagerWithoutTenantLabelAllowsForgery(t *testing.T) {
+	t.Parallel()
+	for tenant, ruleLabels := range map[string]string{
+		"by-rule-label": "tenant: team-a", "by-external-label": "", "by-relabeling": "",
+	} {
+		t.Run(tenant, func(t *testing.T) {
+			t.Parallel()
+			s := startSharedAlertmanager(t, "alertmanager_tenant_label: tenant", "")
+			s.fire(tenant, ruleLabels)
+			s.requireNotifications("team-a team-a firing")
+			s.resolve(tenant)
+			s.requireNotifications("team-a team-a firing", "team-a team-a resolved")
+		})
+	}
+}
