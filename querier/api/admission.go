@@ -17,14 +17,22 @@ var selectingRoutes = map[string]bool{
 	"metric_names": true, "label_names": true, // under search/
 }
 
+// parsingRoutes are the routes that select no series but parse a PromQL expression, which can take
+// a second of CPU time. They need a concurrency slot, but are not listed as running queries.
+var parsingRoutes = map[string]bool{"format_query": true, "parse_query": true, "query_exemplars": true}
+
 // admit registers an HTTP request as a running query and waits until the concurrency limit allows
-// it to run. It returns a copy of r whose context holds the new engine.Query. If the route selects
-// no series, admit returns r immediately. The caller must have called r.ParseForm.
+// it to run. It returns a copy of r whose context holds the new engine.Query. If the route needs
+// no slot, admit returns r immediately. The caller must have called r.ParseForm.
 //
 // If the error is nil, the caller must call release after it has sent the response. Until then, the
 // response counts as memory used by the query.
 func (a *API) admit(r *http.Request, route string) (admitted *http.Request, release func(), err error) {
 	id, err := tenant.FromContext(r.Context())
+	if err == nil && parsingRoutes[route] {
+		query := a.engine.NewQuery(engine.Options{})
+		return r, query.Release, query.Admit(r.Context(), id)
+	}
 	if err != nil || !selectingRoutes[route] {
 		return r, func() {}, nil //nolint:nilerr // The handler reports a missing tenant.
 	}

@@ -209,7 +209,7 @@ func (a *API) beginRequest(
 	start := time.Now()
 	a.metrics.requests.Inc()
 	// Allow one timeout to compute the response and one to send it.
-	clearDeadline := setConnDeadline(w, r, 2*a.cfg.Timeout)
+	clearDeadline := setWriteDeadline(w, 2*a.cfg.Timeout)
 	// The timeout of the Prometheus engine does not cover the wait for a concurrency slot.
 	ctx, cancel := context.WithTimeout(r.Context(), a.cfg.Timeout)
 	return r.WithContext(ctx), func() {
@@ -220,19 +220,14 @@ func (a *API) beginRequest(
 	}
 }
 
-// setConnDeadline limits how long a client may take to send its request and to read the response. A
-// stalled client would otherwise keep its query open, which delays head compaction and the deletion
-// of blocks in ingesters. The returned function clears the deadline, so that it does not affect the
-// next request on the connection.
-func setConnDeadline(w http.ResponseWriter, r *http.Request, after time.Duration) (clearDeadline func()) {
-	controller, end := http.NewResponseController(w), time.Now().Add(after)
-	// Ignore errors, because only test writers lack deadline support. The server clears the read
-	// deadline after the body has been read. Without a body, the deadline would expire while the
-	// server waits for the next request, and cancel all later requests on the connection.
-	if r.Body != http.NoBody {
-		_ = controller.SetReadDeadline(end)
-	}
-	_ = controller.SetWriteDeadline(end)
+// setWriteDeadline limits how long a client may take to read the response. A stalled client would
+// otherwise keep its query open, which delays head compaction and the deletion of blocks in
+// ingesters. The returned function clears the deadline, so that it does not affect the next request
+// on the connection.
+func setWriteDeadline(w http.ResponseWriter, after time.Duration) (clearDeadline func()) {
+	// Ignore errors, because only test writers lack deadline support.
+	controller := http.NewResponseController(w)
+	_ = controller.SetWriteDeadline(time.Now().Add(after))
 	return func() { _ = controller.SetWriteDeadline(time.Time{}) }
 }
 

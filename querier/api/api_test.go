@@ -26,26 +26,6 @@ import (
 	"github.com/duramendb/duramen/test/querytest"
 )
 
-// A proxy reuses a connection for the requests of other tenants. The deadline of a slow query must
-// not cancel them.
-func TestConnDeadlineDoesNotCancelLaterRequests(t *testing.T) {
-	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		clearDeadline := setConnDeadline(w, r, time.Millisecond)
-		select {
-		case <-r.Context().Done():
-			t.Error("the request was canceled")
-		case <-time.After(50 * time.Millisecond):
-		}
-		clearDeadline()
-	}))
-	defer server.Close()
-	for range 2 {
-		resp, err := server.Client().Get(server.URL)
-		require.NoError(t, err)
-		require.NoError(t, resp.Body.Close())
-	}
-}
-
 // upstreamRoutes lists all routes of the Prometheus API in v0.315, by method.
 var upstreamRoutes = map[string][]string{
 	http.MethodGet: {

@@ -25,6 +25,7 @@ import (
 	"github.com/duramendb/duramen/internal/duration"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/querier/engine"
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -198,6 +199,12 @@ func (a *API) tsdbStatus(r *http.Request, tenantID string) (any, error) {
 		return nil, errkind.New(errkind.Invalid, "limit must not exceed %d", maxTSDBLimit)
 	}
 
+	// The statistics are computed from the tenant's whole index, so they need a concurrency slot.
+	query := a.engine.NewQuery(engine.Options{})
+	if err := query.Admit(r.Context(), tenantID); err != nil {
+		return nil, err
+	}
+	defer query.Release()
 	s, err := a.extras.HeadStats(r.Context(), tenantID, limit)
 	if err != nil {
 		return nil, err

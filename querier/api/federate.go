@@ -22,6 +22,7 @@ import (
 	"github.com/prometheus/prometheus/util/httputil"
 
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/readcost"
 	"github.com/duramendb/duramen/querier/engine"
 	"github.com/duramendb/duramen/tenant"
 )
@@ -31,14 +32,9 @@ import (
 // the tenant.
 func (a *API) Federate() http.Handler {
 	handler := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		body, format, err := a.federate(r)
-		if err != nil {
+		if err := a.federate(w, r); err != nil {
 			http.Error(w, err.Error(), a.countError(w.Header(), err).HTTPStatus())
-			return
 		}
-		w.Header().Set("Content-Type", string(format))
-		w.Header().Set("Content-Length", strconv.Itoa(body.Len()))
-		_, _ = body.WriteTo(w) // An error means that the client has disconnected.
 	})
 	compressed := httputil.CompressionHandler{Handler: handler}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -48,35 +44,37 @@ func (a *API) Federate() http.Handler {
 	})
 }
 
-// federate builds the complete response body, so that an error never causes a partial response. It
-// takes a concurrency slot, as a query does.
-func (a *API) federate(r *http.Request) (body *bytes.Buffer, format expfmt.Format, err error) {
+// federate builds the complete response before it sends any of it, so that an error never causes a
+// partial response. Like a query, it holds a concurrency slot until the response is sent. Otherwise
+// a client that does not read could hold any number of responses in memory.
+func (a *API) federate(w http.ResponseWriter, r *http.Request) error {
 	if err := r.ParseForm(); err != nil {
-		return nil, "", errkind.New(errkind.Invalid, "error parsing form values: %w", err)
+		return errkind.New(errkind.Invalid, "error parsing form values: %w", err)
 	}
 	if err := engine.CheckExpressions("", 0, r.Form["match[]"]...); err != nil {
-		return nil, "", err
+		return err
 	}
 	selectors, err := a.parser.ParseMetricSelectors(r.Form["match[]"])
 	if err != nil {
-		return nil, "", errkind.Wrap(errkind.Invalid, err)
+		return errkind.Wrap(errkind.Invalid, err)
 	}
-	format = expfmt.NegotiateAccept(r.Header, expfmt.NewFormat(expfmt.TypeProtoDelim),
+	format := expfmt.NegotiateAccept(r.Header, expfmt.NewFormat(expfmt.TypeProtoDelim),
 		expfmt.NewFormat(expfmt.TypeProtoText), expfmt.NewFormat(expfmt.TypeProtoCompact),
 		expfmt.NewFormat(expfmt.TypeTextPlain))
 	id, err := tenant.FromContext(r.Context())
 	if err != nil {
-		return nil, "", err
+		return err
 	}
 
 	ctx, end := a.engine.Activity().Begin(r.Context(), a.describeRequest(r, id, "federate"))
 	defer end()
 	query := a.engine.NewQuery(engine.Options{})
 	if err := query.Admit(ctx, id); err != nil {
-		return nil, "", err
+		return err
 	}
 	defer query.Release()
 
+	var body *bytes.Buffer
 	at := a.now()
 	mint, maxt := at.Add(-a.cfg.LookbackDelta).UnixMilli(), at.UnixMilli()
 	err = query.Retry(ctx, mint, nil, func() error {
@@ -95,7 +93,14 @@ func (a *API) federate(r *http.Request) (body *bytes.Buffer, format expfmt.Forma
 		}
 		return nil
 	})
-	return body, format, err
+	if err != nil {
+		return err
+	}
+
+	w.Header().Set("Content-Type", string(format))
+	w.Header().Set("Content-Length", strconv.Itoa(body.Len()))
+	_, _ = body.WriteTo(timedWriter{w, readcost.Of(ctx)}) // An error means that the client has disconnected.
+	return nil
 }
 
 // newestSamples returns the newest sample of each series that matches any of the selectors, sorted

@@ -14,26 +14,30 @@ const (
 	// maxFormatOperators limits the operators for format_query, whose running time is cubic in
 	// their number.
 	maxFormatOperators = 300
-	// maxFormBytes limits the size of a POST form. It equals the limit of net/http.
-	maxFormBytes = 10 << 20
+	// MaxFormBytes limits the size of a POST form. It equals the limit of net/http.
+	MaxFormBytes = 10 << 20
 )
 
 // parseAndCheckForm parses the form of a request. It returns an error if the parameters are too
 // expensive to parse or are not supported. The error message is meant for the client.
 func parseAndCheckForm(w http.ResponseWriter, r *http.Request, route string) error {
 	if r.Body != nil {
-		r.Body = http.MaxBytesReader(w, r.Body, maxFormBytes)
+		r.Body = http.MaxBytesReader(w, r.Body, MaxFormBytes)
 	}
 
 	// Ignore malformed parameters, except on the routes where Prometheus rejects them. For example,
 	// a deletion that lost its end parameter would delete too much.
 	err := r.ParseForm()
-	if e := r.ParseMultipartForm(maxFormBytes); e != nil && !errors.Is(e, http.ErrNotMultipart) {
+	if e := r.ParseMultipartForm(MaxFormBytes); e != nil && !errors.Is(e, http.ErrNotMultipart) {
 		err = errors.Join(err, e)
 	}
 	if err != nil && (slices.Contains([]string{"series", "delete_series", "rules"}, route) ||
 		errors.As(err, new(*http.MaxBytesError))) {
 		return fmt.Errorf("parse request parameters: %w", err)
+	}
+
+	if err := checkSearchTerms(r.Form["search[]"]); err != nil {
+		return err
 	}
 
 	maxOperators := engine.MaxOperators

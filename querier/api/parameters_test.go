@@ -16,7 +16,7 @@ func TestMalformedParametersAreRejectedOnlyOnStrictRoutes(t *testing.T) {
 		{"GET", "query", "query=up&note=100%", "", false},
 		{"GET", "query", "a;b&query=up", "", false},
 		{"POST", "query", "note=100%", "query=up&x=%zz", false},
-		{"POST", "query", "", "query=up&x=" + strings.Repeat("x", maxFormBytes), true},
+		{"POST", "query", "", "query=up&x=" + strings.Repeat("x", MaxFormBytes), true},
 		{"POST", "delete_series", "", "match[]=up&end=100%", true},
 		{"GET", "series", "match[]=up&end=100%", "", true},
 	} {

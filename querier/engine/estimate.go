@@ -23,6 +23,16 @@ func (e *Engine) EstimateReads(
 	ctx context.Context, tenantID, expr string, start, end time.Time, step time.Duration,
 ) (all reader.Estimate, err error) {
 	state := e.NewQuery(Options{})
+	ctx, cancel := context.WithTimeout(ctx, estimateTimeout)
+	defer cancel()
+	if err := state.Admit(ctx, tenantID); err != nil {
+		return all, err
+	}
+	defer state.Release()
+
+	if err := CheckExpressions(expr, MaxOperators); err != nil {
+		return all, errkind.Wrap(errkind.Invalid, err)
+	}
 	query, err := state.NewRangeQuery(ctx, nil, expr, start, end, step)
 	if err != nil {
 		return all, errkind.Wrap(errkind.Invalid, err)
@@ -34,12 +44,6 @@ func (e *Engine) EstimateReads(
 			"parameters start and end are required, and end must not be before start")
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, estimateTimeout)
-	defer cancel()
-	if err := state.Admit(ctx, tenantID); err != nil {
-		return all, err
-	}
-	defer state.Release()
 	querier := state.NewQuerier(promql.FindMinMaxTime(statement))
 	defer func() {
 		if err := querier.Close(); err != nil {
