@@ -71,6 +71,9 @@ func (i *Ingester) push(
 	}
 
 	t, err := i.tenants.getOrCreate(tenantID)
+	if errors.Is(err, errTenantLimit) {
+		i.tenants.recordRejected(tenantID)
+	}
 	if err != nil {
 		return err
 	}

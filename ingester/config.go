@@ -85,6 +85,7 @@ type Config struct {
 	WALSync              SyncMode      `yaml:"wal_sync"`
 	WALCompression       string        `yaml:"wal_compression"`
 	MinFreeBytes         uint64        `yaml:"min_free_bytes"`
+	MaxTenants           int           `yaml:"max_tenants"`
 	IdleTimeout          time.Duration `yaml:"idle_timeout"`
 	LocalRetentionPeriod time.Duration `yaml:"local_retention_period"`
 	ShipInterval         time.Duration `yaml:"ship_interval"`
@@ -103,6 +104,9 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	bytesize.Var(f, &c.MinFreeBytes, "ingester.min-free-bytes", 64<<20,
 		"Minimum free disk space in bytes. Below it, the ingester rejects writes with HTTP 503. 0 means 2 GiB or 5% "+
 			"of the volume, whichever is larger, and is recommended for clusters.")
+	f.IntVar(&c.MaxTenants, "ingester.max-tenants", 20_000,
+		"Maximum number of tenants on one ingester, including idle tenants that have a directory on its disk. Writes "+
+			"for further tenants are rejected with 503. Existing tenants are not affected. 0 means no limit.")
 	duration.Var(f, &c.IdleTimeout, "ingester.idle-timeout", time.Hour,
 		"Time without writes after which a tenant is flushed to the bucket and its memory is released.")
 	duration.Var(f, &c.LocalRetentionPeriod, "ingester.local-retention-period", 12*time.Hour,
@@ -126,6 +130,9 @@ func (c *Config) Validate() error {
 	if !slices.Contains(compression.Types(), c.WALCompression) {
 		errs = append(errs, fmt.Errorf("ingester.wal-compression is %q, must be one of %s", c.WALCompression,
 			strings.Join(compression.Types(), ", ")))
+	}
+	if c.MaxTenants < 0 {
+		errs = append(errs, fmt.Errorf("ingester.max-tenants is %d, must be positive, or 0 for no limit", c.MaxTenants))
 	}
 	if c.IdleTimeout < time.Minute {
 		errs = append(errs, fmt.Errorf("ingester.idle-timeout is %s, must be at least 1m",

@@ -243,6 +243,8 @@ var (
 	// errSeriesCollected means that a series left the head while a push appended to it by
 	// reference. The client should retry.
 	errSeriesCollected = errors.New("series was removed from the head during the write; retry the write")
+	// errTenantLimit means that a new tenant would exceed Config.MaxTenants.
+	errTenantLimit = errors.New("tenant limit reached")
 	// errSeriesLimit means that a new series would exceed the tenant's limit of active series.
 	errSeriesLimit = errors.New("series limit exceeded")
 )

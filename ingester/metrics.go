@@ -24,6 +24,7 @@ type metrics struct {
 	metadataDropped        prometheus.Counter
 	pushSeconds            prometheus.Histogram
 	openTenants            prometheus.Gauge
+	tenantLimitRejections  prometheus.Counter
 	reopens                prometheus.Counter
 	headCompactions        *prometheus.CounterVec // outcome
 	corruptTenants         prometheus.Gauge
@@ -66,6 +67,8 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		openTenants: f.NewGauge(prometheus.GaugeOpts{
 			Name: "duramen_ingester_open_tenants", Help: "Number of tenants with an open TSDB.",
 		}),
+		tenantLimitRejections: counter("tenant_limit_rejections_total",
+			"Total number of writes for new tenants that were rejected with 503 because of ingester.max_tenants."),
 		reopens: counter("reopens_total",
 			"Total number of times that a TSDB was reopened because a write failed. Any increase means that a disk "+
 				"is failing or full."),
@@ -126,6 +129,8 @@ type collector struct {
 	ing *Ingester
 
 	series, head, blocks, unshipped, age, logs, volumeFree, volume, minFree *prometheus.Desc
+
+	tenants, maxTenants *prometheus.Desc
 }
 
 func newCollector(ing *Ingester) *collector {
@@ -150,6 +155,9 @@ func newCollector(ing *Ingester) *collector {
 				"duramen_ingester_volume_min_free_bytes."),
 		volume:  desc("volume_size_bytes", "Size of the ingester's volume in bytes."),
 		minFree: desc("volume_min_free_bytes", "Free space in bytes below which the ingester rejects writes."),
+		tenants: desc("tenants", "Number of tenants on the ingester, including idle tenants whose TSDB is closed. "+
+			"Further tenants are rejected once it reaches duramen_ingester_max_tenants."),
+		maxTenants: desc("max_tenants", "Value of ingester.max_tenants. 0 means no limit."),
 	}
 }
 
@@ -157,6 +165,7 @@ func newCollector(ing *Ingester) *collector {
 func (c *collector) Describe(ch chan<- *prometheus.Desc) {
 	for _, d := range []*prometheus.Desc{
 		c.series, c.head, c.blocks, c.unshipped, c.age, c.logs, c.volumeFree, c.volume, c.minFree,
+		c.tenants, c.maxTenants,
 	} {
 		ch <- d
 	}
@@ -189,6 +198,8 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 	send(c.unshipped, float64(unshipped))
 	send(c.age, age.Seconds())
 	send(c.logs, float64(logBytes))
+	send(c.tenants, float64(c.ing.tenants.count()))
+	send(c.maxTenants, float64(c.ing.cfg.MaxTenants))
 
 	free, size, err := c.ing.free.space(c.ing.cfg.Dir)
 	if err != nil {

@@ -12,12 +12,18 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
+	"time"
 
 	"golang.org/x/sync/errgroup"
 
 	"github.com/duramendb/duramen/internal/fsutil"
 	"github.com/duramendb/duramen/tenant"
 )
+
+// tenantLimitRetry is the retry delay for a write that Config.MaxTenants rejects. It is long because
+// only an operator can make room.
+const tenantLimitRetry = 30 * time.Second
 
 // tenantSet holds all tenants that have a directory on this ingester or have received a write. It
 // is safe for concurrent use.
@@ -35,6 +41,8 @@ type tenantSet struct {
 	replays chan struct{}
 
 	firstUse int64 // result of readFirstUse; set by start
+
+	rejectionLogged atomic.Int64 // minute of the last log line of recordRejected
 
 	// toRefresh and refreshFailing are used only by prepareInventoryRefresh.
 	toRefresh      []*tenantDB
@@ -63,7 +71,8 @@ func (s *tenantSet) get(id string) *tenantDB {
 }
 
 // getOrCreate returns the tenant with the given ID, and adds it to the set if it is new. The
-// tenant's directory is not created until its TSDB is first opened.
+// tenant's directory is not created until its TSDB is first opened. If a new tenant would exceed
+// Config.MaxTenants, getOrCreate returns an errkind.Unavailable error that wraps errTenantLimit.
 func (s *tenantSet) getOrCreate(id string) (*tenantDB, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -78,7 +87,26 @@ func (s *tenantSet) getOrCreate(id string) (*tenantDB, error) {
 	if err := tenant.ValidateID(id); err != nil {
 		return nil, err
 	}
+	if limit := s.ing.cfg.MaxTenants; limit > 0 && len(s.byID) >= limit {
+		return nil, unavailable(fmt.Errorf("%w: the ingester has %d tenants, and ingester.max_tenants is %d; the "+
+			"operator can raise this limit", errTenantLimit, len(s.byID), limit), tenantLimitRetry)
+	}
 	return s.addLocked(id), nil
+}
+
+// recordRejected counts and logs a write that was rejected because of Config.MaxTenants.
+func (s *tenantSet) recordRejected(id string) {
+	s.ing.metrics.tenantLimitRejections.Inc()
+	if minute := s.ing.now().Unix() / 60; s.rejectionLogged.Swap(minute) != minute {
+		s.ing.log.Warn("write for a new tenant rejected by the tenant limit", "tenant", id,
+			"max_tenants", s.ing.cfg.MaxTenants)
+	}
+}
+
+func (s *tenantSet) count() int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return len(s.byID)
 }
 
 func (s *tenantSet) addLocked(id string) *tenantDB {
