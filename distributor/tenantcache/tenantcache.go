@@ -7,6 +7,7 @@
 package tenantcache
 
 import (
+	"container/list"
 	"sync"
 	"sync/atomic"
 )
@@ -15,6 +16,10 @@ import (
 // caches reach their memory limit first. After a series is evicted, its next write must send the
 // full labels to the ingester instead of a cached numeric ID.
 const UnseenMinutes = 30
+
+// maxTenants limits the number of caches, because a client can name any number of tenants. Each
+// cache has a fixed overhead, including metric series, that the Budget does not cover.
+const maxTenants = 50_000
 
 // Cache is the interface of a per-tenant cache whose memory this package limits. An implementation
 // must report its memory usage to the Account that it receives when it is created.
@@ -37,10 +42,11 @@ type Caches[C Cache] struct {
 
 	mu       sync.Mutex
 	byTenant map[string]*cached[C]
+	recent   list.List // IDs of the tenants whose cache is not closing, least recently used first
 }
 
 // cached wraps one tenant's cache with the bookkeeping that the Caches collection needs. The fields
-// "seen" and "closing" are guarded by Caches.mu.
+// "seen", "element" and "closing" are guarded by Caches.mu.
 //
 // Caches.mu must not be held while a cache is created or closed, because both operations take locks
 // in other packages, such as the locks of metric vectors.
@@ -50,6 +56,7 @@ type cached[C Cache] struct {
 	cache  C
 
 	seen    uint32        // minute of the last Get
+	element *list.Element // in Caches.recent
 	closing chan struct{} // nil while the cache is in use; closed once the slot is removed
 }
 
@@ -69,13 +76,16 @@ func New[C Cache](
 
 // Get returns the given tenant's own cache, and creates one if the tenant has none. The minute
 // argument is the current time in minutes. The first call in each minute also closes the caches of
-// idle tenants.
+// idle tenants. Above maxTenants, Get closes the least recently used cache.
 func (c *Caches[C]) Get(tenantID string, minute uint32) C {
 	if firstInMinute(&c.swept, minute) {
 		c.closeIdle(minute)
 	}
 	for {
-		t, closing := c.slot(tenantID, minute)
+		t, closing, full := c.slot(tenantID, minute)
+		if full {
+			c.closeLeastRecent()
+		}
 		if closing == nil {
 			return c.open(tenantID, t)
 		}
@@ -86,16 +96,17 @@ func (c *Caches[C]) Get(tenantID string, minute uint32) C {
 
 // slot returns the map entry that holds a tenant's cache, and adds the entry if there is none. If
 // the tenant's previous cache is still being closed, slot returns a channel on which the caller
-// must wait before it tries again.
-func (c *Caches[C]) slot(tenantID string, minute uint32) (t *cached[C], closing <-chan struct{}) {
+// must wait before it tries again. full is true if there are more than maxTenants caches.
+func (c *Caches[C]) slot(tenantID string, minute uint32) (t *cached[C], closing <-chan struct{}, full bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if t = c.byTenant[tenantID]; t == nil {
-		t = &cached[C]{}
+		t = &cached[C]{element: c.recent.PushBack(tenantID)}
 		c.byTenant[tenantID] = t
 	}
 	t.seen = minute
-	return t, t.closing
+	c.recent.MoveToBack(t.element) // This has no effect if the cache is closing.
+	return t, t.closing, c.recent.Len() > maxTenants
 }
 
 func (c *Caches[C]) open(tenantID string, t *cached[C]) C {
@@ -111,19 +122,48 @@ func (c *Caches[C]) closeIdle(minute uint32) {
 	c.mu.Lock()
 	for id, t := range c.byTenant {
 		if t.closing == nil && t.ready.Load() && int32(minute-t.seen) > UnseenMinutes {
-			t.closing = make(chan struct{})
+			c.beginClose(t)
 			idle[id] = t
 		}
 	}
 	c.mu.Unlock()
 
 	for id, t := range idle {
-		t.cache.Close()
-		c.mu.Lock()
-		delete(c.byTenant, id)
-		c.mu.Unlock()
-		close(t.closing)
+		c.finishClose(id, t)
 	}
+}
+
+// closeLeastRecent closes the least recently used cache if there are more than maxTenants.
+func (c *Caches[C]) closeLeastRecent() {
+	c.mu.Lock()
+	var id string
+	if c.recent.Len() > maxTenants {
+		id, _ = c.recent.Front().Value.(string)
+	}
+	t := c.byTenant[id]
+	evict := t != nil && t.ready.Load()
+	if evict {
+		c.beginClose(t)
+	}
+	c.mu.Unlock()
+
+	if evict {
+		c.finishClose(id, t)
+	}
+}
+
+// beginClose makes later calls of Get wait for finishClose. The caller must hold c.mu.
+func (c *Caches[C]) beginClose(t *cached[C]) {
+	t.closing = make(chan struct{})
+	c.recent.Remove(t.element)
+}
+
+func (c *Caches[C]) finishClose(tenantID string, t *cached[C]) {
+	t.cache.Close()
+	c.mu.Lock()
+	delete(c.byTenant, tenantID)
+	c.mu.Unlock()
+	close(t.closing)
 }
 
 // All returns the caches of all tenants in unspecified order.

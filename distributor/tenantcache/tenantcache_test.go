@@ -1,6 +1,7 @@
 package tenantcache
 
 import (
+	"strconv"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -122,4 +123,16 @@ func TestExpired(t *testing.T) {
 	require.True(t, Expired(100, 106, 5))
 	require.False(t, Expired(101, 100, 5))
 	require.True(t, Expired(200, 100, 5), "the clock was set back")
+}
+
+func TestTenantLimitClosesLeastRecentlyUsedCache(t *testing.T) {
+	caches := newCaches(100)
+	active, idle := caches.Get("active", 10), caches.Get("idle", 10)
+	for i := range 2 * maxTenants {
+		caches.Get(strconv.Itoa(i), 10)
+		require.Same(t, active, caches.Get("active", 10))
+	}
+	require.True(t, idle.closed)
+	require.False(t, active.closed)
+	require.Len(t, caches.byTenant, maxTenants)
 }
