@@ -100,7 +100,7 @@ func pushContext(ctx context.Context, d *Distributor, f format, compressed []byt
 	r := d.newRequest(f)
 	defer r.release()
 	r.begin("t", d.now())
-	r.compressed = append(r.compressed[:0], compressed...)
+	r.compressed = compressed
 	v, err := r.write(ctx, r.decode)
 	if err == nil && v.Stored != v.Sent {
 		return errNotStored

@@ -1,13 +1,10 @@
 package distributor
 
 import (
-	"context"
 	"errors"
 	"fmt"
-	"io"
 	"math"
 	"math/rand/v2"
-	"net"
 	"net/http"
 	"slices"
 	"time"
@@ -16,6 +13,7 @@ import (
 
 	"github.com/duramendb/duramen/distributor/remotewrite"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/inflight"
 )
 
 const (
@@ -23,9 +21,6 @@ const (
 	// limit. It is half of remotewrite.MaxBody, because decoding may append a copy of the labels to
 	// the body's buffer and so double its size.
 	hardMaxRequestBytes = remotewrite.MaxBody / 2
-	// maxReadStep is the largest number of bytes that are allocated for a request body before they
-	// arrive. The Content-Length header is not trusted beyond this size.
-	maxReadStep = 256 << 10
 	// maxSnappyRatio is just above the highest compression ratio of snappy, which encodes a copy of
 	// 64 bytes in 3 bytes.
 	maxSnappyRatio = 22
@@ -34,25 +29,18 @@ const (
 	retryAfter = time.Second
 )
 
-// reserve counts n more bytes against the memory limit for in-flight requests. It returns a
-// TooLarge error if this request alone exceeds the limit, and an Unavailable error if all requests
-// together do.
+// internalClient is the client that the memory of writes from within the process is charged to. It
+// is separate from the tenant, so that a tenant's uploads cannot block its rule results.
+const internalClient = "internal:writes"
+
+// reserve counts n more bytes against the memory limit for in-flight requests. It returns the errors
+// of inflight.Account.Charge.
 func (r *request) reserve(n int64) error {
-	limit := r.d.cfg.MaxInflightBytes
-	if r.reserved+n > limit {
-		return errkind.New(errkind.TooLarge,
-			"request too large: needs %d bytes of memory, limit -distributor.max-inflight-bytes is %d",
-			r.reserved+n, limit)
-	}
-	if now := r.d.inflight.Add(n); now > limit {
-		r.d.inflight.Add(-n)
-		err := overloaded("distributor overloaded: in-flight requests use %d bytes, limit "+
-			"-distributor.max-inflight-bytes is %d", now-n, limit)
+	err := r.memory.Charge(n)
+	if errors.Is(err, inflight.ErrOverBudget) {
 		r.d.writes.RecordFailure(r.tenant.id, err)
-		return err
 	}
-	r.reserved += n
-	return nil
+	return err
 }
 
 // Grant reserves at least n more bytes of memory for decoding the request, and returns the reserved
@@ -72,57 +60,18 @@ func (r *request) Grant(n int) (int, error) {
 	return n, r.reserve(int64(n))
 }
 
-// read reads the compressed body into r.compressed. length is the Content-Length, or -1 if unknown.
-func (r *request) read(ctx context.Context, body io.Reader, length int64) error {
-	maxLength := int64(snappy.MaxEncodedLen(r.maxBytes))
-	if length > maxLength {
-		return r.tooLarge("compressed", length)
+// read reads the compressed body into r.compressed.
+func (r *request) read(w http.ResponseWriter, req *http.Request) (err error) {
+	r.compressed, err = r.memory.ReadBody(w, req, int64(snappy.MaxEncodedLen(r.maxBytes)))
+	if tooLarge, ok := errors.AsType[*inflight.BodyTooLargeError](err); ok {
+		return r.tooLarge("compressed", tooLarge.Bytes)
 	}
-
-	r.compressed = r.compressed[:0]
-	step := int(min(max(length+1, 4<<10), maxReadStep))
-	for capacity := 0; ; {
-		// Reserve the buffer before the bytes arrive, because a slow client can hold it for a long
-		// time.
-		if len(r.compressed) == capacity {
-			if err := r.reserve(int64(step)); err != nil {
-				return err
-			}
-			r.compressed, capacity = slices.Grow(r.compressed, step), capacity+step
-		}
-
-		n, err := body.Read(r.compressed[len(r.compressed):capacity])
-		r.compressed = r.compressed[:len(r.compressed)+n]
-		switch {
-		case int64(len(r.compressed)) > maxLength:
-			return r.tooLarge("compressed", int64(len(r.compressed)))
-		case errors.Is(err, io.EOF):
-			return nil
-		case err != nil:
-			r.uploadFailed = true
-			return readError(ctx, err)
-		}
+	if errors.Is(err, inflight.ErrOverBudget) {
+		r.d.writes.RecordFailure(r.tenant.id, err)
+	} else if err != nil {
+		r.uploadFailed = true
 	}
-}
-
-// readError wraps an error from reading the request body, so that it maps to a suitable HTTP
-// status. Transient failures, such as a slow or lost connection, map to a status that makes the
-// client retry.
-func readError(ctx context.Context, err error) error {
-	var (
-		netErr net.Error
-		tooBig *http.MaxBytesError
-	)
-	switch {
-	case ctx.Err() != nil:
-		return errkind.New(errkind.Canceled, "read request body: %w", err)
-	case errors.As(err, &tooBig):
-		return errkind.New(errkind.TooLarge, "read request body: %w", err)
-	case errors.Is(err, io.ErrUnexpectedEOF), errors.As(err, &netErr):
-		return errkind.New(errkind.Unavailable, "read request body: %w", err)
-	default:
-		return errkind.New(errkind.Invalid, "read request body: %w", err)
-	}
+	return err
 }
 
 // decompress decodes the snappy block in r.compressed into r.body. It validates the decoded length

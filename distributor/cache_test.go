@@ -120,8 +120,8 @@ func TestCacheDropsUnusedEntriesFirst(t *testing.T) {
 func TestFullCacheEvictsOnlyInactiveSeries(t *testing.T) {
 	const budget, series = 256 << 10, 20_000
 	var logged bytes.Buffer
-	d, err := New(Config{SeriesCacheBytes: budget, MaxInflightBytes: 1 << 30}, pusherFunc(acceptAll),
-		permissiveLimits(), slog.New(slog.NewTextHandler(&logged, nil)), nil)
+	d, err := New(Config{SeriesCacheBytes: budget}, pusherFunc(acceptAll),
+		permissiveLimits(), newLimiter(1<<30), slog.New(slog.NewTextHandler(&logged, nil)), nil)
 	require.NoError(t, err)
 	now := time.Now()
 	d.now = func() time.Time { return now }

@@ -16,6 +16,4 @@ func TestConfigValidation(t *testing.T) {
 	require.EqualValues(t, 100, c.SeriesCacheLimit(8<<30))
 	c.SeriesCacheBytes = -1
 	require.EqualError(t, c.Validate(), "series_cache_bytes is -1; must not be negative")
-	c = Config{MaxInflightBytes: 5}
-	require.EqualError(t, c.Validate(), "max_inflight_bytes is 5; must be at least 1048576")
 }

@@ -24,6 +24,7 @@ import (
 	"github.com/duramendb/duramen/distributor/tenantcache"
 	"github.com/duramendb/duramen/internal/bytesize"
 	"github.com/duramendb/duramen/internal/health"
+	"github.com/duramendb/duramen/internal/inflight"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/writestatus"
 )
@@ -33,13 +34,9 @@ type Config struct {
 	// SeriesCacheBytes limits the total memory of all series caches. 0 means a quarter of the
 	// process's memory limit.
 	SeriesCacheBytes int64 `yaml:"series_cache_bytes"`
-	// MaxInflightBytes limits the total memory of all requests that are being received, decoded or
-	// pushed.
-	MaxInflightBytes int64 `yaml:"max_inflight_bytes"`
 }
 
 const (
-	minInflightBytes = 1 << 20
 	// assumedMemoryLimit sizes the series caches if the caller of New has not resolved SeriesCacheBytes.
 	assumedMemoryLimit = 1 << 30
 	// fullCacheLogMinutes is the minimum interval between warnings about a full series cache.
@@ -51,18 +48,12 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	bytesize.Var(f, &c.SeriesCacheBytes, "distributor.series-cache-bytes", 0,
 		"Memory limit in bytes for the distributor's cache of recently written series, shared by all tenants. The "+
 			"cache reduces the CPU cost of writes. 0 means 25% of the process memory limit.")
-	bytesize.Var(f, &c.MaxInflightBytes, "distributor.max-inflight-bytes", 1<<30,
-		"Memory limit in bytes for the compressed and decoded bodies of all in-flight write requests. Above the "+
-			"limit, writes are rejected with 503.")
 }
 
 // Validate returns an error that names the first invalid setting, its value and the allowed range.
 func (c *Config) Validate() error {
 	if c.SeriesCacheBytes < 0 {
 		return fmt.Errorf("series_cache_bytes is %d; must not be negative", c.SeriesCacheBytes)
-	}
-	if c.MaxInflightBytes < minInflightBytes {
-		return fmt.Errorf("max_inflight_bytes is %d; must be at least %d", c.MaxInflightBytes, minInflightBytes)
 	}
 	return nil
 }
@@ -132,17 +123,17 @@ type Distributor struct {
 
 	hasher   *hasher
 	tenants  *tenantcache.Caches[*tenantState]
-	inflight atomic.Int64 // bytes reserved by requests
-	requests sync.Pool    // of *request
+	inflight *inflight.Limiter
+	requests sync.Pool // of *request
 	metrics  *metrics
 	writes   health.WriteTracker
 	uptime   writestatus.Uptime
 }
 
 // New validates cfg and returns a Distributor that forwards incoming samples to the given Pusher.
-// reg may be nil.
+// The memory of each request is charged to the "memory" limiter. reg may be nil.
 func New(
-	cfg Config, push Pusher, limits Limits, log *slog.Logger, reg prometheus.Registerer,
+	cfg Config, push Pusher, limits Limits, memory *inflight.Limiter, log *slog.Logger, reg prometheus.Registerer,
 ) (*Distributor, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
@@ -155,6 +146,8 @@ func New(
 		log:    log.With("component", "distributor"),
 		now:    time.Now,
 		hasher: newHasher(),
+
+		inflight: memory,
 	}
 
 	d.budget = tenantcache.NewBudget(cfg.SeriesCacheLimit(assumedMemoryLimit))
@@ -201,7 +194,7 @@ type tenantState struct {
 // Close implements tenantcache.Cache.
 func (t *tenantState) Close() {
 	t.tenantCache.Close()
-	t.metrics.deleteTenant(t.id)
+	t.metrics.deleteTenant(t.id, t.rejections.read(t.id, time.Now()).Reasons)
 }
 
 // rateBucket is a token bucket that limits the ingestion rate of one tenant. One token is one

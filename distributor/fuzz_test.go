@@ -25,7 +25,7 @@ func FuzzHandler(f *testing.F) {
 				t.Errorf("status %d for format %q", code, contentType)
 			}
 		}
-		if n := d.inflight.Load(); n != 0 {
+		if n := d.inflight.HeldBytes(); n != 0 {
 			t.Errorf("%d bytes are still reserved", n)
 		}
 	})

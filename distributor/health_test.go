@@ -45,13 +45,14 @@ func TestStalledPushFailsTheWritesCheck(t *testing.T) {
 }
 
 func TestPersistentUnavailabilityFailsTheWritesCheck(t *testing.T) {
-	for cause, inflight := range map[string]int64{"no quorum": 0, "max-inflight-bytes": 1 << 30} {
+	for cause, held := range map[string]int64{"no quorum": 0, "max_inflight_bytes": 1 << 29} {
 		synctest.Test(t, func(t *testing.T) {
 			reject := func(context.Context, string, *ingesterapi.Batch, *ingesterapi.PushResult) error {
 				return errkind.New(errkind.Unavailable, "no quorum")
 			}
 			d, _ := newTestDistributor(t, pusherFunc(reject), permissiveLimits())
-			d.inflight.Store(inflight)
+			account := d.inflight.NewAccount("t")
+			require.NoError(t, account.Charge(held))
 			for range 5 {
 				require.NoError(t, d.CheckWrites())
 				time.Sleep(5 * time.Second)

@@ -18,6 +18,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/duramendb/duramen/distributor/remotewrite"
+	"github.com/duramendb/duramen/internal/inflight"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/tenant"
 )
@@ -74,10 +75,15 @@ func acceptAll(_ context.Context, _ string, b *ingesterapi.Batch, r *ingesterapi
 func newTestDistributor(t testing.TB, p Pusher, l Limits) (*Distributor, *prometheus.Registry) {
 	t.Helper()
 	reg := prometheus.NewRegistry()
-	d, err := New(Config{SeriesCacheBytes: 64 << 20, MaxInflightBytes: 1 << 30}, p, l,
+	d, err := New(Config{SeriesCacheBytes: 64 << 20}, p, l, newLimiter(1<<30),
 		slog.New(slog.DiscardHandler), reg)
 	require.NoError(t, err)
 	return d, reg
+}
+
+func newLimiter(maxBytes int64) *inflight.Limiter {
+	return inflight.New(inflight.Config{MaxBytes: maxBytes, MaxRequests: 2}, tenant.ClientKey,
+		slog.New(slog.DiscardHandler), nil)
 }
 
 // post sends a remote write 1.0 or 2.0 message to the handler.

@@ -44,10 +44,13 @@ func (d *Distributor) serve(w http.ResponseWriter, req *http.Request) {
 	}
 
 	begin := d.now()
-	r := d.newRequest(f)
+	// The request gets its pooled buffers only after the upload, because a slow client could
+	// otherwise hold buffers that are not charged to it.
+	r := &request{d: d, format: f, memory: d.inflight.NewAccount(d.inflight.ClientKey(req))}
 	defer r.release()
 	var result WriteResult
-	if err = r.receive(req, begin); err == nil {
+	if err = r.receive(w, req, begin); err == nil {
+		r.takeBuffers()
 		result, err = r.write(ctx, r.decode)
 		d.observeClientClock(r, req, begin)
 		if errkind.Of(err) == errkind.Limited {
@@ -65,7 +68,7 @@ func (d *Distributor) serve(w http.ResponseWriter, req *http.Request) {
 // receive determines the request's tenant and reads the compressed body. If the tenant keeps
 // exceeding its rate limit, receive may reject the request without reading the body (see
 // floodGuard).
-func (r *request) receive(req *http.Request, now time.Time) error {
+func (r *request) receive(w http.ResponseWriter, req *http.Request, now time.Time) error {
 	id, err := tenant.FromContext(req.Context())
 	if err != nil {
 		return err
@@ -78,7 +81,7 @@ func (r *request) receive(req *http.Request, now time.Time) error {
 			return err
 		}
 	}
-	return r.read(req.Context(), req.Body, req.ContentLength)
+	return r.read(w, req)
 }
 
 // begin prepares r for a write request of the tenant with the given ID. It does not apply the

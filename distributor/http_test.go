@@ -115,7 +115,7 @@ func TestBadBodies(t *testing.T) {
 			}
 		}
 	}
-	require.Zero(t, d.inflight.Load())
+	require.Zero(t, d.inflight.HeldBytes())
 }
 
 func streamOf(b []byte) []byte {
@@ -190,7 +190,7 @@ func TestSizesAreCheckedBeforeAllocating(t *testing.T) {
 			require.Equal(t, http.StatusRequestEntityTooLarge, post(t, d, w).Code)
 		}), uint64(16<<20))
 	})
-	require.Zero(t, d.inflight.Load())
+	require.Zero(t, d.inflight.HeldBytes())
 }
 
 type neverRead struct{}
@@ -201,18 +201,20 @@ type endless struct{}
 
 func (endless) Read(p []byte) (int, error) { return len(p), nil }
 
-// A client that declares a Content-Length and then sends nothing also uses memory, which must be
-// counted.
-func TestPendingBodyCountsAsInflight(t *testing.T) {
+// A client that stalls during its upload must not hold the large buffers of an earlier request,
+// because they are not charged to it.
+func TestPendingBodyHoldsNoPooledBuffers(t *testing.T) {
 	d, _ := newTestDistributor(t, pusherFunc(acceptAll), permissiveLimits())
-	r := d.newRequest(format1)
-	defer r.release()
-	r.begin("t", d.now())
+	d.requests.New = func() any {
+		t.Error("a request was taken from the pool")
+		return &request{}
+	}
 	body := readerFunc(func([]byte) (int, error) {
-		require.GreaterOrEqual(t, d.inflight.Load(), int64(maxReadStep))
-		return 0, io.EOF
+		require.Positive(t, d.inflight.HeldBytes())
+		return 0, io.ErrUnexpectedEOF
 	})
-	require.NoError(t, r.read(t.Context(), body, 1<<20))
+	req := httptest.NewRequestWithContext(tenant.WithID(t.Context(), "t"), http.MethodPost, "/", body)
+	require.Equal(t, http.StatusServiceUnavailable, serve(d, req).Code)
 }
 
 type readerFunc func(p []byte) (int, error)
@@ -233,17 +235,22 @@ func TestInflightLimit(t *testing.T) {
 	done := make(chan int)
 	go func() { done <- serve(d, first).Code }()
 	<-entered
-	d.cfg.MaxInflightBytes = d.inflight.Load() * 3 / 2
+	// Let the tenant's half of the limit fit one such request, but not two.
+	perRequest := d.inflight.HeldBytes()
+	other := d.inflight.NewAccount("t")
+	require.NoError(t, other.Charge(1<<29-perRequest*3/2))
 	response := post(t, d, scrape(1000, 0))
 	require.Equal(t, http.StatusServiceUnavailable, response.Code)
-	require.Contains(t, response.Body.String(), "max-inflight-bytes is "+strconv.FormatInt(d.cfg.MaxInflightBytes, 10))
+	require.Contains(t, response.Body.String(), "server.max_inflight_bytes is 1073741824")
 	after, err := strconv.Atoi(response.Header().Get(headerRetryAfter))
 	require.NoError(t, err)
 	require.GreaterOrEqual(t, after, 1)
 	close(leave)
 	require.Equal(t, http.StatusOK, <-done)
-	require.Zero(t, d.inflight.Load())
+	other.Close()
+	require.Zero(t, d.inflight.HeldBytes())
 
+	d.inflight = newLimiter(3 * perRequest)
 	require.Equal(t, http.StatusRequestEntityTooLarge, post(t, d, scrape(5000, 0)).Code,
 		"a request that can never fit must not get a retryable status")
 }

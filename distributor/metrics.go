@@ -37,9 +37,6 @@ func newMetrics(reg prometheus.Registerer, d *Distributor) *metrics {
 	gauge := func(name, help string, value func() float64) {
 		gaugefunc.Register(reg, prometheus.GaugeOpts{Name: "duramen_distributor_" + name, Help: help}, value)
 	}
-	gauge("inflight_bytes",
-		"Memory in bytes used by in-flight write requests. When it approaches -distributor.max-inflight-bytes, "+
-			"writes are rejected with HTTP 503.", func() float64 { return float64(d.inflight.Load()) })
 	gauge("series_cache_budget_bytes", "Memory limit in bytes for the caches of recently written series that speed "+
 		"up write requests. It changes only on restart.", func() float64 { return float64(d.budget.Limit()) })
 	gauge("series_cache_budget_used_bytes", "Memory in bytes used by the caches of recently written series that "+
@@ -96,9 +93,12 @@ func newMetrics(reg prometheus.Registerer, d *Distributor) *metrics {
 	}
 }
 
-// deleteTenant deletes the metric series of a tenant.
-func (m *metrics) deleteTenant(id string) {
+// deleteTenant deletes the metric series of a tenant, given the reasons for which its samples were
+// discarded. Deleting by partial match would scan the series of all tenants.
+func (m *metrics) deleteTenant(id string, discarded []RejectionSummary) {
 	m.received.DeleteLabelValues(id)
 	m.rateLimited.DeleteLabelValues(id)
-	m.discarded.DeletePartialMatch(prometheus.Labels{"tenant": id})
+	for _, d := range discarded {
+		m.discarded.DeleteLabelValues(id, string(d.Reason))
+	}
 }

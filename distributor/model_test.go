@@ -208,7 +208,7 @@ func runModel(t *testing.T, rnd *rand.Rand, requests int) {
 	}
 	require.Greater(t, m.byReference, requests, "the test must exercise references")
 	require.Greater(t, m.stale, requests/30)
-	require.Zero(t, d.inflight.Load())
+	require.Zero(t, d.inflight.HeldBytes())
 }
 
 func modelRequest(t *testing.T, rnd *rand.Rand, m *modelIngester, d *Distributor, l *testLimits,

@@ -231,10 +231,10 @@ func TestReleaseOverwritesBuffersInRaceBuilds(t *testing.T) {
 	}
 	d, _ := newTestDistributor(t, pusherFunc(acceptAll), permissiveLimits())
 	r := d.newRequest(format1)
-	r.compressed, r.body, r.Buf = []byte("a"), []byte("b"), []byte("c")
-	views := [][]byte{r.compressed, r.body, r.Buf}
+	r.body, r.Buf = []byte("b"), []byte("c")
+	views := [][]byte{r.body, r.Buf}
 	r.release()
-	require.Equal(t, [][]byte{{0xDB}, {0xDB}, {0xDB}}, views)
+	require.Equal(t, [][]byte{{0xDB}, {0xDB}}, views)
 }
 
 func TestRequestsWithFullCacheAllocateNothing(t *testing.T) {

@@ -4,6 +4,7 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 
 	"github.com/duramendb/duramen/distributor/remotewrite"
+	"github.com/duramendb/duramen/internal/inflight"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
@@ -34,8 +35,8 @@ const (
 	dropped                             // not pushed, because it was rejected or is empty
 )
 
-// request holds the state and buffers of one write request. Requests are pooled: newRequest takes
-// one from the pool, and release returns it after the response is written.
+// request holds the state and buffers of one write request. Requests are pooled: newRequest and
+// takeBuffers use the pool, and release returns a request to it after the response is written.
 type request struct {
 	remotewrite.Request // the decoded body; its Batch is pushed to the ingester
 
@@ -50,8 +51,11 @@ type request struct {
 	hasFutureSamples bool  // true if a sample timestamp was after maxT
 	uploadFailed     bool  // the body could not be read from the client
 	cache            *cache
-	reserved         int64 // bytes counted against the in-flight limit
-	grants           int   // bytes granted to the decoder
+
+	memory     inflight.Account
+	compressed []byte // owned by memory
+	grants     int    // bytes granted to the decoder
+	reusable   bool   // true if release may return the request to the pool
 
 	builtBytes int // bytes of labels and metadata copied from the body
 	prefetched uint64
@@ -73,8 +77,7 @@ type request struct {
 // buffers holds the slices that are reused from one write request to the next. They may still hold
 // old data, so code must truncate a slice before filling it.
 type buffers struct {
-	compressed []byte
-	body       []byte
+	body []byte
 
 	keys           []key
 	symbols        []key    // hashes of the symbols, 2.0 only
@@ -96,14 +99,25 @@ type buffers struct {
 // huge request from holding memory indefinitely.
 const maxPooledBytes = 8 << 20
 
-// newRequest returns an empty request. The caller must call release on it.
+// newRequest returns an empty request for a write from within the process. The caller must call
+// release on it.
 func (d *Distributor) newRequest(f format) *request {
 	r, _ := d.requests.Get().(*request)
 	if r == nil {
 		r = &request{}
 	}
 	r.d, r.format = d, f
+	r.memory = d.inflight.NewAccount(internalClient)
+	r.reusable = true
 	return r
+}
+
+// takeBuffers moves the buffers of a pooled request to r, which must not come from the pool.
+func (r *request) takeBuffers() {
+	if pooled, ok := r.d.requests.Get().(*request); ok {
+		r.Request, r.buffers = pooled.Request, pooled.buffers
+	}
+	r.reusable = true
 }
 
 // release returns r to the pool, and stops counting its memory against the limit for in-flight
@@ -111,11 +125,12 @@ func (d *Distributor) newRequest(f format) *request {
 // passed on to a Pusher remain valid.
 func (r *request) release() {
 	d := r.d
-	d.inflight.Add(-r.reserved)
+	reusable := r.reusable && r.memory.Bytes() <= maxPooledBytes
+	r.memory.Close()
 	// Overwrite the buffers in race builds, so that tests detect code that retains a slice of the
 	// body.
 	if raceEnabled {
-		for _, b := range [][]byte{r.compressed, r.body, r.Buf} {
+		for _, b := range [][]byte{r.body, r.Buf} {
 			b = b[:cap(b)]
 			for i := range b {
 				b[i] = 0xDB
@@ -123,7 +138,7 @@ func (r *request) release() {
 		}
 	}
 
-	if r.reserved > maxPooledBytes {
+	if !reusable {
 		return
 	}
 	r.Request.Reset(nil, 0, nil)

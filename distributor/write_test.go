@@ -90,7 +90,7 @@ func TestWrite(t *testing.T) {
 	}
 	require.InDelta(t, 2, testutil.ToFloat64(d.metrics.requests.WithLabelValues("other", "rejected")), 0)
 	require.InDelta(t, 2, testutil.ToFloat64(d.metrics.discarded.WithLabelValues("team-a", "missing_metric_name")), 0)
-	require.Zero(t, d.inflight.Load())
+	require.Zero(t, d.inflight.HeldBytes())
 }
 
 // The error of a write indicates whether and when to retry.

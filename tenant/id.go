@@ -10,6 +10,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"net/http"
 	"strings"
 	"unicode"
@@ -107,6 +108,17 @@ func Middleware(defaultID string, next http.Handler) http.Handler {
 		}
 		next.ServeHTTP(w, r.WithContext(WithID(r.Context(), id)))
 	})
+}
+
+// ClientKey identifies the sender of a request, for limits per client. It returns the tenant ID, or
+// the sender's IP address if the request has no tenant. An address never equals a tenant ID,
+// because its key contains a colon.
+func ClientKey(r *http.Request) string {
+	if id, ok := r.Context().Value(contextKey{}).(string); ok {
+		return id
+	}
+	host, _, _ := net.SplitHostPort(r.RemoteAddr) // Requests without an address share one key.
+	return "address:" + host
 }
 
 // StreamInterceptor is a gRPC server interceptor that copies the tenant ID from the call's metadata

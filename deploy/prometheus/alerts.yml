@@ -157,6 +157,39 @@ groups:
             Samples of new series are discarded. Existing series are not affected. Raise max_global_series_per_user for the tenant, or
             send fewer series.
 
+      - alert: DuramenRequestsRejected
+        expr: sum without (reason) (rate(duramen_http_rejected_requests_total{reason!="body_timeout"}[3m])) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            Duramen on {{ $labels.instance }} rejects requests because too many are in flight.
+          description: >-
+            Requests exceed server.max_inflight_bytes or server.max_connections, and fail with HTTP 503. Search the log
+            for "request rejected to protect other clients" to find the client.
+
+      - alert: DuramenConnectionsEvicted
+        expr: rate(duramen_http_evicted_connections_total[3m]) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            Duramen on {{ $labels.instance }} closes idle connections to make room for new ones.
+          description: >-
+            Clients must reconnect, and some requests may fail. Find the client that opens too many connections, or
+            raise server.max_connections and the open file limit.
+
+      - alert: DuramenTenantLimitNear
+        expr: duramen_ingester_tenants / (duramen_ingester_max_tenants > 0) >= 0.9
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            Ingester {{ $labels.instance }} has {{ $value | humanizePercentage }} of its maximum number of tenants.
+          description: >-
+            At the limit, writes for new tenants fail with HTTP 503. Delete unwanted tenants, or raise
+            ingester.max_tenants.
+
       - alert: DuramenBucketIdentityMismatch
         expr: duramen_bucket_identity_mismatch == 1
         for: 2m

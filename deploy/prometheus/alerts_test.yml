@@ -20,6 +20,46 @@ tests:
                 Prometheus cannot scrape the instance. If writes fail too, remote-write clients retry for about 2 hours
                 and then drop samples. Check that the process is running, and read its log.
 
+  - name: request, connection and tenant limits fire alerts, but slow uploads and a disabled limit do not
+    interval: 1m
+    input_series:
+      - {series: 'duramen_http_rejected_requests_total{reason="memory", instance="a:9009"}', values: 0+5x10}
+      - {series: 'duramen_http_rejected_requests_total{reason="body_timeout", instance="b:9009"}', values: 0+5x10}
+      - {series: 'duramen_http_evicted_connections_total{instance="a:9009"}', values: 0+5x10}
+      - {series: 'duramen_http_evicted_connections_total{instance="b:9009"}', values: 7x10}
+      - {series: 'duramen_ingester_tenants{instance="a:9009"}', values: 95x10}
+      - {series: 'duramen_ingester_max_tenants{instance="a:9009"}', values: 100x10}
+      - {series: 'duramen_ingester_tenants{instance="b:9009"}', values: 95x10}
+      - {series: 'duramen_ingester_max_tenants{instance="b:9009"}', values: 0x10}
+    alert_rule_test:
+      - eval_time: 9m
+        alertname: DuramenRequestsRejected
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: "a:9009"}
+            exp_annotations:
+              summary: Duramen on a:9009 rejects requests because too many are in flight.
+              description: >-
+                Requests exceed server.max_inflight_bytes or server.max_connections, and fail with HTTP 503. Search the
+                log for "request rejected to protect other clients" to find the client.
+      - eval_time: 9m
+        alertname: DuramenConnectionsEvicted
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: "a:9009"}
+            exp_annotations:
+              summary: Duramen on a:9009 closes idle connections to make room for new ones.
+              description: >-
+                Clients must reconnect, and some requests may fail. Find the client that opens too many connections, or
+                raise server.max_connections and the open file limit.
+      - eval_time: 9m
+        alertname: DuramenTenantLimitNear
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: "a:9009"}
+            exp_annotations:
+              summary: Ingester a:9009 has 95% of its maximum number of tenants.
+              description: >-
+                At the limit, writes for new tenants fail with HTTP 503. Delete unwanted tenants, or raise
+                ingester.max_tenants.
+
   - name: the disk alert follows the health check and reports the free fraction
     interval: 1m
     input_series:

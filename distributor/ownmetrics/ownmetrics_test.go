@@ -25,6 +25,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/duramendb/duramen/distributor"
+	"github.com/duramendb/duramen/internal/inflight"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/tenant"
@@ -75,7 +76,9 @@ func newTest(
 	limits, err := tenant.NewLimits(cfg, slog.New(slog.DiscardHandler), nil)
 	require.NoError(t, err)
 	s := &store{samples: map[string][]ingesterapi.Float{}, metadata: map[string]ingesterapi.Metadata{}}
-	d, err := distributor.New(distributor.Config{MaxInflightBytes: 1 << 30, SeriesCacheBytes: 1 << 20}, s, limits,
+	memory := inflight.New(inflight.Config{MaxBytes: 1 << 30, MaxRequests: 2}, tenant.ClientKey,
+		slog.New(slog.DiscardHandler), nil)
+	d, err := distributor.New(distributor.Config{SeriesCacheBytes: 1 << 20}, s, limits, memory,
 		slog.New(slog.DiscardHandler), nil)
 	require.NoError(t, err)
 	return s, New(gatherer, d, func() string { return "node:9009" }, slog.New(slog.NewTextHandler(log, nil)), reg)

@@ -18,6 +18,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/distributor"
+	"github.com/duramendb/duramen/internal/inflight"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/cputime"
@@ -47,7 +48,10 @@ func newWritePath(tb testing.TB, budget int64) *writePath {
 	dcfg.RegisterFlags(flag.NewFlagSet("", flag.PanicOnError))
 	limits := tenant.DefaultValues()
 	limits.IngestionRate = 0
-	d, err := distributor.New(dcfg, w.replicator, tenant.StaticLimits(limits), slog.New(slog.DiscardHandler), nil)
+	memory := inflight.New(inflight.Config{MaxBytes: 1 << 30, MaxRequests: 2}, tenant.ClientKey,
+		slog.New(slog.DiscardHandler), nil)
+	d, err := distributor.New(dcfg, w.replicator, tenant.StaticLimits(limits), memory,
+		slog.New(slog.DiscardHandler), nil)
 	require.NoError(tb, err)
 	w.handler = tenant.Middleware("t", d.Handler())
 	return w

@@ -23,6 +23,7 @@ import (
 
 	"github.com/duramendb/duramen/distributor"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/inflight"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/tenant"
 )
@@ -67,7 +68,9 @@ func newTest(t *testing.T, values tenant.Values) (*store, *Writer, *prometheus.R
 	t.Helper()
 	s := &store{t: t, floats: map[string][]ingesterapi.Float{}, histograms: map[string][]ingesterapi.Histogram{}}
 	reg := prometheus.NewRegistry()
-	d, err := distributor.New(distributor.Config{MaxInflightBytes: 1 << 30}, s, tenant.StaticLimits(values),
+	memory := inflight.New(inflight.Config{MaxBytes: 1 << 30, MaxRequests: 2}, tenant.ClientKey,
+		slog.New(slog.DiscardHandler), nil)
+	d, err := distributor.New(distributor.Config{}, s, tenant.StaticLimits(values), memory,
 		slog.New(slog.DiscardHandler), reg)
 	require.NoError(t, err)
 	return s, New(d), reg

@@ -15,7 +15,7 @@
 //
 // A request must never wait for a semaphore that it already holds a part of. Two such requests
 // could wait for each other, and in a process that runs all roles, a request could wait for itself.
-// Use Semaphore.TryAcquire in that case.
+// Use Semaphore.TryAcquire or a Lease in that case.
 package admission
 
 import (
@@ -97,6 +97,7 @@ type Semaphore struct {
 	held        [classes]int64
 	waiting     int
 	tenants     map[string]*tenant // tenants that hold capacity or have queued requests
+	spare       *tenant            // state of the last tenant that became idle, for reuse; may be nil
 	arrivals    uint64
 	virtualTime int64 // highest tenant.virtualTime at which a request was granted
 }
@@ -177,16 +178,24 @@ func (s *Semaphore) Acquire(ctx context.Context, r Request) (release func(), err
 // a deadlock.
 func (s *Semaphore) TryAcquire(r Request) (release func(), ok bool) {
 	class, weight := s.classify(r)
+	if !s.tryTake(r.Tenant, class, weight) {
+		return nil, false
+	}
+	return s.releaser(r.Tenant, class, weight), true
+}
+
+// tryTake grants the weight to the tenant if it is free and no request is queued.
+func (s *Semaphore) tryTake(tenantID string, class int, weight int64) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	t := s.tenant(r.Tenant)
+	t := s.tenant(tenantID)
 	if s.waiting > 0 || s.exhaustedClass(t, class, weight) >= 0 {
-		s.forgetIdle(r.Tenant, t)
-		return nil, false
+		s.forgetIdle(tenantID, t)
+		return false
 	}
 
 	s.take(t, class, weight)
-	return s.releaser(r.Tenant, class, weight), true
+	return true
 }
 
 // classify returns whether r is a slow or a regular request (its class), and how much of the
@@ -202,14 +211,16 @@ func (s *Semaphore) classify(r Request) (class int, weight int64) {
 // releaser returns a function that gives the acquired weight back to the semaphore and admits
 // waiting requests. Calling the function again has no effect.
 func (s *Semaphore) releaser(tenantID string, class int, weight int64) func() {
-	return sync.OnceFunc(func() {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		t := s.tenants[tenantID]
-		s.hold(t, class, -weight)
-		s.forgetIdle(tenantID, t)
-		s.grant()
-	})
+	return sync.OnceFunc(func() { s.release(tenantID, class, weight) })
+}
+
+func (s *Semaphore) release(tenantID string, class int, weight int64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	t := s.tenants[tenantID]
+	s.hold(t, class, -weight)
+	s.forgetIdle(tenantID, t)
+	s.grant()
 }
 
 // acquireOrEnqueue grants the request and returns a nil waiter if it can be served immediately.
@@ -271,7 +282,9 @@ func (s *Semaphore) withdraw(tenantID string, class int, w *waiter) bool {
 func (s *Semaphore) tenant(id string) *tenant {
 	t, ok := s.tenants[id]
 	if !ok {
-		t = &tenant{}
+		if t, s.spare = s.spare, nil; t == nil {
+			t = &tenant{}
+		}
 		s.tenants[id] = t
 	}
 	if t.queued() == 0 {
@@ -283,6 +296,8 @@ func (s *Semaphore) tenant(id string) *tenant {
 func (s *Semaphore) forgetIdle(id string, t *tenant) {
 	if t.queued() == 0 && t.held[anyRequest] == 0 {
 		delete(s.tenants, id)
+		*t = tenant{}
+		s.spare = t
 	}
 }
 

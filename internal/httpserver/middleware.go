@@ -1,10 +1,12 @@
 package httpserver
 
 import (
+	"cmp"
 	"net/http"
 	"slices"
 	"strings"
-	"time"
+
+	"github.com/duramendb/duramen/internal/inflight"
 )
 
 // allowMethods returns a handler that responds with status 405 unless the request uses one of the
@@ -36,16 +38,18 @@ func requireStarted(started func() bool, next http.Handler) http.Handler {
 	})
 }
 
-// bodyTimeout is the maximum time for receiving the body of a write request.
-const bodyTimeout = 2 * time.Minute
+// defaultMaxBodyBytes is the body limit of a route that sets none. It is enough for any form that
+// has no PromQL expression.
+const defaultMaxBodyBytes = 64 << 10
 
-// WithBodyTimeout returns a handler that fails reads of the request body after 2 minutes, so that
-// slow clients cannot hold memory indefinitely.
-func WithBodyTimeout(next http.Handler) http.Handler {
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		// The server resets the deadline before the next request. The call fails only for the
-		// response recorders of tests.
-		_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(bodyTimeout))
-		next.ServeHTTP(w, r)
-	})
+// maxBodyBytes returns the body limit of the route, or inflight.Streamed.
+func (r *Route) maxBodyBytes() int64 { return cmp.Or(r.MaxBodyBytes, defaultMaxBodyBytes) }
+
+// limitBody returns a handler that fails reads beyond the body limit of the route. It covers the
+// checks that read a form before the request reaches the inflight.Limiter.
+func (r *Route) limitBody(next http.Handler) http.Handler {
+	if r.MaxBodyBytes == inflight.Streamed {
+		return next
+	}
+	return http.MaxBytesHandler(next, r.maxBodyBytes())
 }

@@ -87,11 +87,23 @@ func methodLabel(method string) string {
 	}
 }
 
-// statusWriter is an http.ResponseWriter that records the status code.
+// writeTimeout limits each write of a response, so that a client that stops reading cannot hold the
+// response in memory forever.
+const writeTimeout = time.Minute
+
+// statusWriter is an http.ResponseWriter that records the status code. It also applies
+// writeTimeout, unless the handler sets its own deadline.
 type statusWriter struct {
 	http.ResponseWriter
 
-	status int // 0 until the header is written
+	status      int // 0 until the header is written
+	hasDeadline bool
+}
+
+// SetWriteDeadline sets the handler's own deadline, for http.ResponseController.
+func (w *statusWriter) SetWriteDeadline(deadline time.Time) error {
+	w.hasDeadline = !deadline.IsZero()
+	return http.NewResponseController(w.ResponseWriter).SetWriteDeadline(deadline)
 }
 
 func (w *statusWriter) WriteHeader(status int) {
@@ -105,6 +117,15 @@ func (w *statusWriter) Write(p []byte) (int, error) {
 	if w.status == 0 {
 		w.status = http.StatusOK
 	}
+	if w.hasDeadline {
+		return w.ResponseWriter.Write(p)
+	}
+
+	// Setting a deadline fails only for a closed connection or the response recorder of a test. The
+	// deadline is cleared again, because in HTTP/2 it would also end a response between two writes.
+	conn := http.NewResponseController(w.ResponseWriter)
+	_ = conn.SetWriteDeadline(time.Now().Add(writeTimeout))
+	defer func() { _ = conn.SetWriteDeadline(time.Time{}) }()
 	return w.ResponseWriter.Write(p)
 }
 

@@ -6,6 +6,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/duramendb/duramen/internal/inflight"
 	"github.com/duramendb/duramen/internal/servermetrics"
 	"github.com/duramendb/duramen/internal/tracing"
 )
@@ -29,7 +30,11 @@ type Route struct {
 	// Other routes reject them. Cross-origin GET requests are always accepted, so GET must never
 	// change state.
 	ReadOnly bool
-	Handler  http.Handler
+	// MaxBodyBytes limits the request body. 0 means 64 KiB. It must be less than 32 MiB, above which
+	// http.Request.FormValue writes a multipart form to a temporary file. If it is inflight.Streamed,
+	// the handler must limit the body itself.
+	MaxBodyBytes int64
+	Handler      http.Handler
 }
 
 // Middleware wraps a handler.
@@ -47,6 +52,9 @@ type RouterOptions struct {
 	GuardDestructive func(destroys func(*http.Request) bool, next http.Handler) http.Handler
 	// CheckHost runs before the other three policies on every route. It may be nil.
 	CheckHost Middleware
+	// Inflight limits the requests of each client. It runs after all other checks, so that it knows
+	// the client, and so that the body of a rejected request is not read. It may be nil.
+	Inflight *inflight.Limiter
 	// NotFound handles paths that match no route.
 	NotFound http.HandlerFunc
 	// Tracing traces the requests of Tenanted and NeedsStart routes. It may be nil.
@@ -61,6 +69,9 @@ func NewRouter(routes []Route, opts RouterOptions, log *slog.Logger, reg prometh
 	for _, r := range routes {
 		// The handler is wrapped from the inside out, so the last check runs first.
 		h := r.Handler
+		if opts.Inflight != nil {
+			h = opts.Inflight.Handler(r.maxBodyBytes(), h)
+		}
 		if r.Tenanted {
 			h = opts.ResolveTenant(h)
 		}
@@ -75,7 +86,7 @@ func NewRouter(routes []Route, opts RouterOptions, log *slog.Logger, reg prometh
 		if opts.CheckHost != nil {
 			h = opts.CheckHost(h)
 		}
-		h = allowMethods(r.Methods, h)
+		h = allowMethods(r.Methods, r.limitBody(h))
 		if !r.ReadOnly {
 			h = sameOrigin.Handler(h)
 		}

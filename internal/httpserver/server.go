@@ -13,8 +13,10 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/exporter-toolkit/web"
 
+	"github.com/duramendb/duramen/internal/inflight"
 	"github.com/duramendb/duramen/internal/service"
 )
 
@@ -33,13 +35,15 @@ type Config struct {
 	ListenAddress string
 	// WebConfigFile is an optional exporter-toolkit file that configures TLS and basic authentication.
 	WebConfigFile string
+	// MaxConnections limits the open connections. It must be positive. See ConnectionLimit.
+	MaxConnections int
 	// ShutdownDelay and ShutdownTimeout are the durations of the two phases of Drain.
 	ShutdownDelay   time.Duration
 	ShutdownTimeout time.Duration
 }
 
-// Server is an HTTP server with a graceful shutdown. It sets no write timeout, so each handler must
-// limit its own duration.
+// Server is an HTTP server with a graceful shutdown. It does not limit the duration of a request,
+// so each handler must do that itself.
 type Server struct {
 	// Handler serves all requests. It must be set before the service starts.
 	Handler http.Handler
@@ -47,26 +51,42 @@ type Server struct {
 	cfg      Config
 	log      *slog.Logger
 	server   *http.Server
+	conns    *connectionSet
 	listener atomic.Pointer[net.Listener] // nil until the service starts
 	draining atomic.Bool                  // if true, each response closes its connection
 }
 
 // New returns a server that starts to listen when its Service starts.
-func New(cfg Config, log *slog.Logger) *Server {
-	s := &Server{cfg: cfg, log: log}
+func New(cfg Config, log *slog.Logger, reg prometheus.Registerer) *Server {
+	s := &Server{cfg: cfg, log: log, conns: newConnectionSet(cfg.MaxConnections, log, reg)}
 	s.server = &http.Server{
 		ReadHeaderTimeout: readHeaderTimeout,
 		IdleTimeout:       idleTimeout,
 		MaxHeaderBytes:    maxHeaderBytes,
 		ErrorLog:          slog.NewLogLogger(log.Handler(), slog.LevelWarn),
-		Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			if s.draining.Load() {
-				w.Header().Set("Connection", "close")
-			}
-			s.Handler.ServeHTTP(w, r)
-		}),
+		ConnContext:       withConnection,
+		Handler:           http.HandlerFunc(s.serveRequest),
 	}
 	return s
+}
+
+func (s *Server) serveRequest(w http.ResponseWriter, r *http.Request) {
+	if c, ok := r.Context().Value(connectionKey{}).(*connection); ok {
+		c.beginHandler()
+		defer c.endHandler()
+	}
+	if r.ContentLength == 0 {
+		r.Body = http.NoBody // Otherwise a read blocks until an HTTP/2 client ends its stream.
+	} else {
+		// Before net/http sends a response, it reads the part of the body that the handler has left
+		// unread. Without a deadline, a client could delay that forever. The call fails only if the
+		// connection is closed.
+		_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(inflight.BodyIdleTimeout))
+	}
+	if s.draining.Load() {
+		w.Header().Set("Connection", "close")
+	}
+	s.Handler.ServeHTTP(w, r)
 }
 
 // Service returns the service that runs the server. It must be called only once.
@@ -87,6 +107,7 @@ func (s *Server) listen(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("server.http_listen_address: %w", err)
 	}
+	l = limitedListener{l, s.conns}
 	s.listener.Store(&l)
 	s.log.Info("listening", "address", l.Addr().String())
 	return nil

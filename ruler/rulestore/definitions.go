@@ -8,7 +8,6 @@ import (
 	"net/url"
 	"slices"
 	"strings"
-	"time"
 	"unicode/utf8"
 
 	"github.com/prometheus/prometheus/model/rulefmt"
@@ -18,9 +17,6 @@ import (
 	"github.com/duramendb/duramen/internal/yamltext"
 	"github.com/duramendb/duramen/tenant"
 )
-
-// bodyTimeout is how long a client may take to send the request body with a rule group.
-const bodyTimeout = time.Minute
 
 // Clients such as mimirtool and Grafana detect missing rule groups by these exact messages.
 var (
@@ -146,21 +142,19 @@ func (s *Store) serveStore(w http.ResponseWriter, r *http.Request, tenantID, nam
 func (s *Store) readGroup(w http.ResponseWriter, r *http.Request, tenantID string) (rulefmt.RuleGroup, error) {
 	size := r.ContentLength
 	if size < 0 {
-		size = maxGroupBytes
+		size = MaxGroupBytes
 	}
 	release, err := s.bodies.Acquire(r.Context(),
-		admission.Request{Tenant: tenantID, Weight: max(1, min(size, maxGroupBytes))})
+		admission.Request{Tenant: tenantID, Weight: max(1, min(size, MaxGroupBytes))})
 	if err != nil {
 		return rulefmt.RuleGroup{}, err
 	}
 	defer release()
 
-	// Only test ResponseWriters do not support deadlines.
-	_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(bodyTimeout))
-	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, maxGroupBytes))
+	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, MaxGroupBytes))
 	if tooLarge := (*http.MaxBytesError)(nil); errors.As(err, &tooLarge) {
 		return rulefmt.RuleGroup{}, errkind.New(errkind.TooLarge,
-			"rule group exceeds the limit of %d bytes; split it into smaller groups", maxGroupBytes)
+			"rule group exceeds the limit of %d bytes; split it into smaller groups", MaxGroupBytes)
 	}
 	if err != nil {
 		return rulefmt.RuleGroup{}, errkind.New(errkind.Invalid, "read rule group from the request body: %w", err)

@@ -185,8 +185,8 @@ func TestInvalidGroupsAreRejected(t *testing.T) {
 	} {
 		a.requireError("POST", "/api/v1/rules/n", body, 400, want)
 	}
-	a.requireError("POST", "/api/v1/rules/n", strings.Repeat("#", maxGroupBytes+1), 413, "split it")
-	long := "name: g\nlabels: {a: &a " + strings.Repeat("x", maxGroupBytes/2) + ", b: *a, c: *a}"
+	a.requireError("POST", "/api/v1/rules/n", strings.Repeat("#", MaxGroupBytes+1), 413, "split it")
+	long := "name: g\nlabels: {a: &a " + strings.Repeat("x", MaxGroupBytes/2) + ", b: *a, c: *a}"
 	a.requireError("POST", "/api/v1/rules/n", long, 413, "split it")
 	a.requireError("POST", "/api/v1/rules/n",
 		"name: g\nsource_tenants: []\nalign_evaluation_time_on_interval: false", 503, "injected")

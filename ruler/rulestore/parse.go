@@ -21,9 +21,9 @@ import (
 	"github.com/duramendb/duramen/internal/settings"
 )
 
-// maxGroupBytes limits the size of a rule group, both as YAML and after YAML aliases are expanded.
+// MaxGroupBytes limits the size of a rule group, both as YAML and after YAML aliases are expanded.
 // It is enough for about 5,000 rules.
-const maxGroupBytes = 1 << 20
+const MaxGroupBytes = 1 << 20
 
 // maxInterval is the longest evaluation interval of a rule group. It ensures that multiples of the
 // interval do not overflow a time.Duration.
@@ -70,10 +70,10 @@ func parseGroup(body []byte, expressions parser.Parser) (rulefmt.RuleGroup, erro
 		return rulefmt.RuleGroup{}, invalidYAML(err)
 	}
 
-	if textBytes(&g.RuleGroup) > maxGroupBytes { // YAML aliases can make the group larger than the body.
+	if textBytes(&g.RuleGroup) > MaxGroupBytes { // YAML aliases can make the group larger than the body.
 		return rulefmt.RuleGroup{}, errkind.New(errkind.TooLarge,
 			"rule group exceeds the limit of %d bytes after expanding YAML aliases; split it into smaller groups",
-			maxGroupBytes)
+			MaxGroupBytes)
 	}
 	if err := errors.Join(g.checkSupported(), validateGroup(&g.RuleGroup, nodes.Rules, expressions)); err != nil {
 		return rulefmt.RuleGroup{}, errkind.Wrap(errkind.Invalid, err)

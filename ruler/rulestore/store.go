@@ -75,7 +75,7 @@ func New(
 		log:         log,
 		metrics:     newMetrics(reg),
 		bodies: admission.New(admission.Config{
-			Capacity: 4 * maxGroupBytes, Reserve: maxGroupBytes, TenantCapacity: maxGroupBytes,
+			Capacity: 4 * MaxGroupBytes, Reserve: MaxGroupBytes, TenantCapacity: MaxGroupBytes,
 		}),
 		known:     map[string]*Set{},
 		announced: map[string]uint64{},

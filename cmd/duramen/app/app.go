@@ -41,6 +41,7 @@ import (
 	"github.com/duramendb/duramen/internal/grpcserver"
 	"github.com/duramendb/duramen/internal/health"
 	"github.com/duramendb/duramen/internal/httpserver"
+	"github.com/duramendb/duramen/internal/inflight"
 	"github.com/duramendb/duramen/internal/logging"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/internal/tracing"
@@ -75,6 +76,7 @@ type App struct {
 	clock              *wallclock.Clock
 	tracing            *tracing.Provider
 	http               *httpserver.Server
+	inflight           *inflight.Limiter
 	bucket             *backend.Store
 	guardedBucket      *identity.Guard // the bucket with an identity check; all components must use this one
 	manifests          *manifest.Owner

@@ -119,7 +119,7 @@ func TestEverySettingWorksInFileEnvironmentAndFlag(t *testing.T) {
 			if !ok {
 				value = values[s.Type]
 			}
-			if s.Path == "distributor.max_inflight_bytes" {
+			if s.Path == "server.max_inflight_bytes" {
 				value = "2097152"
 			}
 			if strings.Contains(s.Path, "tls.") {

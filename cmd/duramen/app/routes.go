@@ -13,9 +13,11 @@ import (
 	"github.com/duramendb/duramen/chunkstore/reader"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/httpserver"
+	"github.com/duramendb/duramen/internal/inflight"
 	"github.com/duramendb/duramen/internal/logging"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/internal/tracing"
+	queryapi "github.com/duramendb/duramen/querier/api"
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -30,10 +32,14 @@ func buildHTTP(a *App) (*service.Service, error) {
 	if err := cfg.checkWebConfig(); err != nil {
 		return nil, err
 	}
+
+	connections := httpserver.ConnectionLimit(cfg.MaxConnections)
+	a.inflight = inflight.New(inflight.Config{MaxBytes: cfg.MaxInflightBytes, MaxRequests: connections},
+		tenant.ClientKey, a.logger("http"), a.reg)
 	a.http = httpserver.New(httpserver.Config{
-		ListenAddress: cfg.HTTPListenAddress, WebConfigFile: cfg.WebConfigFile,
+		ListenAddress: cfg.HTTPListenAddress, WebConfigFile: cfg.WebConfigFile, MaxConnections: connections,
 		ShutdownDelay: cfg.ShutdownDelay, ShutdownTimeout: cfg.ShutdownTimeout,
-	}, a.logger("http"))
+	}, a.logger("http"), a.reg)
 	return a.http.Service(), nil
 }
 
@@ -45,6 +51,7 @@ func (a *App) newRouter() http.Handler {
 		GuardDestructive: func(destroys func(*http.Request) bool, next http.Handler) http.Handler {
 			return a.access.Require("deleting data", destroys, next)
 		},
+		Inflight: a.inflight,
 		NotFound: a.notFound,
 		Tracing:  a.tracing,
 	}
@@ -69,10 +76,11 @@ func (a *App) routes() (table []httpserver.Route) {
 	queries := a.cfg.hasRole(roleQuerier)
 
 	if a.cfg.hasRole(roleDistributor) {
-		push := acceptProbes(httpserver.WithBodyTimeout(a.distributor.Handler()))
+		push := acceptProbes(a.distributor.Handler())
 		for _, path := range []string{"/api/v1/push", "/api/v1/write", "/api/prom/push", apiPrefix + "/api/v1/write"} {
 			add(httpserver.Route{
 				Path: path, Methods: []string{http.MethodPost, http.MethodGet}, Tenanted: true, Handler: push,
+				MaxBodyBytes: inflight.Streamed,
 			})
 		}
 	}
@@ -209,7 +217,10 @@ func (a *App) queryRoutes() []httpserver.Route {
 			api = a.withoutAlerts(api)
 		}
 		table = append(table,
-			httpserver.Route{Path: prefix + "/api/v1/", Methods: getPost, Tenanted: true, ReadOnly: true, Handler: api},
+			httpserver.Route{
+				Path: prefix + "/api/v1/", Methods: getPost, Tenanted: true, ReadOnly: true, Handler: api,
+				MaxBodyBytes: queryapi.MaxFormBytes,
+			},
 			httpserver.Route{
 				Path:     prefix + "/api/v1/admin/tsdb/",
 				Methods:  append(getPost, http.MethodPut, http.MethodDelete),

@@ -100,7 +100,10 @@ func (a *App) ruleRoutes(listAllTenants string) (table []httpserver.Route) {
 		definitions := a.ruleStore.Handler(path)
 		for _, path := range []string{path, path + "/"} {
 			methods := []string{http.MethodGet, http.MethodPost, http.MethodDelete}
-			table = append(table, httpserver.Route{Path: path, Methods: methods, Tenanted: true, Handler: definitions})
+			table = append(table, httpserver.Route{
+				Path: path, Methods: methods, Tenanted: true, Handler: definitions,
+				MaxBodyBytes: rulestore.MaxGroupBytes,
+			})
 		}
 	}
 	if !a.cfg.hasRole(roleQuerier) {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/grafana/regexp"
 
+	"github.com/duramendb/duramen/internal/bytesize"
 	"github.com/duramendb/duramen/internal/duration"
 	"github.com/duramendb/duramen/internal/httpserver"
 	"github.com/duramendb/duramen/internal/settings"
@@ -27,6 +28,9 @@ type serverConfig struct {
 	GRPCListenAddress string        `yaml:"grpc_listen_address"`
 	ShutdownDelay     time.Duration `yaml:"shutdown_delay"`
 	ShutdownTimeout   time.Duration `yaml:"shutdown_timeout"`
+
+	MaxConnections   int   `yaml:"max_connections"`
+	MaxInflightBytes int64 `yaml:"max_inflight_bytes"`
 
 	WebConfigFile  string            `yaml:"web_config_file"`
 	CORSOrigin     string            `yaml:"cors_origin"`
@@ -46,6 +50,13 @@ func (c *serverConfig) RegisterFlags(f *flag.FlagSet) {
 			"allow enough time for your load balancer to stop sending traffic, such as 10s.")
 	duration.Var(f, &c.ShutdownTimeout, "server.shutdown-timeout", 30*time.Second,
 		"Maximum time to wait for running requests during shutdown. Their connections are closed afterwards.")
+	f.IntVar(&c.MaxConnections, "server.max-connections", 20_000,
+		"Maximum number of open HTTP connections, and of requests in flight. At most half of the open file limit is "+
+			"used. At the limit, the longest idle connection is closed. One client may have half of the requests. "+
+			"Further requests are rejected with 503.")
+	bytesize.Var(f, &c.MaxInflightBytes, "server.max-inflight-bytes", 1<<30,
+		"Memory limit in bytes for the bodies of all HTTP requests in flight, including decoded write requests. One "+
+			"client may use half of it. Further requests are rejected with 503.")
 	f.StringVar(&c.WebConfigFile, "server.web-config-file", "",
 		"Path of a web configuration file in the format of Prometheus' --web.config.file. It configures TLS, basic "+
 			"authentication, response headers and a rate limit. It applies to every path, including /ready "+
@@ -81,6 +92,12 @@ func (c *serverConfig) Validate() error {
 	if _, err := c.corsOrigin(); err != nil {
 		errs = append(errs, fmt.Errorf("cors_origin is %q: %w; must be a regular expression such as "+
 			"https://grafana\\.example\\.com", c.CORSOrigin, err))
+	}
+	if c.MaxConnections < 16 {
+		errs = append(errs, fmt.Errorf("max_connections is %d; must be at least 16", c.MaxConnections))
+	}
+	if c.MaxInflightBytes < 2<<20 {
+		errs = append(errs, fmt.Errorf("max_inflight_bytes is %d; must be at least 2MiB", c.MaxInflightBytes))
 	}
 	if c.ShutdownDelay < 0 {
 		errs = append(errs, fmt.Errorf("shutdown_delay is %v; must not be negative", duration.Text(c.ShutdownDelay)))

@@ -238,7 +238,7 @@ func buildDistributor(a *App) (_ *service.Service, err error) {
 
 	cfg := a.cfg.Distributor
 	cfg.SeriesCacheBytes = a.seriesCacheLimit()
-	a.distributor, err = distributor.New(cfg, push, limits, a.logger("distributor"), a.reg)
+	a.distributor, err = distributor.New(cfg, push, limits, a.inflight, a.logger("distributor"), a.reg)
 	if err != nil {
 		return nil, err
 	}

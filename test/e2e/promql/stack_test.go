@@ -27,6 +27,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/distributor"
 	"github.com/duramendb/duramen/ingester"
+	"github.com/duramendb/duramen/internal/inflight"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/querier"
 	"github.com/duramendb/duramen/tenant"
@@ -86,7 +87,9 @@ func newStack(t testing.TB, startTimestamps bool, reads *atomic.Int64) *stack {
 
 	var dcfg distributor.Config
 	setDefaults(t, &dcfg)
-	d, err := distributor.New(dcfg, s.ingester, limits, log, nil)
+	memory := inflight.New(inflight.Config{MaxBytes: 1 << 30, MaxRequests: 2}, tenant.ClientKey,
+		slog.New(slog.DiscardHandler), nil)
+	d, err := distributor.New(dcfg, s.ingester, limits, memory, log, nil)
 	require.NoError(t, err)
 	s.write = tenant.Middleware("", d.Handler())
 	t.Cleanup(func() { require.NoError(t, s.Close()) })

@@ -35,6 +35,7 @@ import (
 	"github.com/duramendb/duramen/ingester"
 	"github.com/duramendb/duramen/ingester/rpc"
 	"github.com/duramendb/duramen/internal/grpcpool"
+	"github.com/duramendb/duramen/internal/inflight"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/ring"
@@ -165,7 +166,9 @@ func newCluster(t testing.TB, change func(*replication.Config)) *cluster {
 	c.replicator = replication.New(cfg, c, c, limits, time.Now, c.reg)
 	var dcfg distributor.Config
 	setDefaults(t, &dcfg)
-	d, err := distributor.New(dcfg, c.replicator, limits, log, c.reg)
+	memory := inflight.New(inflight.Config{MaxBytes: 1 << 30, MaxRequests: 2}, tenant.ClientKey,
+		slog.New(slog.DiscardHandler), nil)
+	d, err := distributor.New(dcfg, c.replicator, limits, memory, log, c.reg)
 	require.NoError(t, err)
 	c.distributor, c.results = tenant.Middleware("", d.Handler()), ruleresults.New(d)
 	t.Cleanup(c.close)

@@ -1,0 +1,213 @@
+package httpserver
+
+import (
+	"container/list"
+	"context"
+	"crypto/tls"
+	"log/slog"
+	"net"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promauto"
+
+	"github.com/duramendb/duramen/internal/fsutil"
+)
+
+const (
+	// A connection that has sent largeHeaderBytes without completing a request counts against
+	// maxLargeHeaders. Without this limit, each connection could hold maxHeaderBytes before its
+	// client is known.
+	largeHeaderBytes = 32 << 10
+	maxLargeHeaders  = 128
+	// evictionLogInterval is the minimum time between log lines about evicted connections.
+	evictionLogInterval = time.Minute
+)
+
+// ConnectionLimit returns the number of HTTP connections that the process can afford. That is the
+// configured number, but at most half of the open file limit, so that connections cannot take the
+// file descriptors that the TSDBs need.
+func ConnectionLimit(configured int) int {
+	if _, limit, err := fsutil.Descriptors(); err == nil {
+		return min(configured, limit/2)
+	}
+	return configured
+}
+
+// connectionSet limits the number of open connections. At the limit, it closes the connection that
+// has been idle for the longest time. A connection is idle while no handler runs for it, which
+// includes the TLS handshake and the reading of headers.
+//
+// Rejecting new connections instead would let one client exclude all others with idle connections.
+// A limit per IP address would not work behind a proxy. Package inflight limits the connections
+// that one client can keep busy.
+type connectionSet struct {
+	limit   int
+	log     *slog.Logger
+	evicted prometheus.Counter
+
+	mu       sync.Mutex
+	open     int
+	idle     list.List // of *connection, longest idle first
+	large    list.List // of the idle connections that have sent largeHeaderBytes, oldest first
+	loggedAt time.Time
+}
+
+// connection is a member of a connectionSet.
+type connection struct {
+	*net.TCPConn
+
+	set *connectionSet
+	// handlers is the number of running handlers. It changes only with set.mu held.
+	handlers atomic.Int32
+	// idleBytes is the number of bytes received since the connection became idle.
+	idleBytes atomic.Int64
+
+	// These fields are guarded by set.mu. An element is nil if the connection is not in that list.
+	idle, large *list.Element
+	closed      bool
+}
+
+func newConnectionSet(limit int, log *slog.Logger, reg prometheus.Registerer) *connectionSet {
+	evicted := promauto.With(reg).NewCounter(prometheus.CounterOpts{
+		Name: "duramen_http_evicted_connections_total",
+		Help: "Total number of connections without a running request that were closed to make room for others. An " +
+			"increase means that server.max_connections is reached, or that many clients send large headers slowly.",
+	})
+	return &connectionSet{limit: limit, log: log, evicted: evicted}
+}
+
+// limitedListener adds the connections that it accepts to a connectionSet.
+type limitedListener struct {
+	net.Listener
+
+	set *connectionSet
+}
+
+// Accept implements net.Listener.
+func (l limitedListener) Accept() (net.Conn, error) {
+	conn, err := l.Listener.Accept()
+	if tcp, ok := conn.(*net.TCPConn); ok {
+		return l.set.add(tcp), nil
+	}
+	return conn, err
+}
+
+// add adds a new connection. If all other connections are busy, the returned connection is closed.
+func (s *connectionSet) add(tcp *net.TCPConn) *connection {
+	c := &connection{TCPConn: tcp, set: s}
+	s.mu.Lock()
+	s.open++
+	c.idle = s.idle.PushBack(c)
+	full := s.open > s.limit
+	s.mu.Unlock()
+
+	if full {
+		s.evictOldest(&s.idle)
+	}
+	return c
+}
+
+// evictOldest closes the first connection of one of the set's lists.
+func (s *connectionSet) evictOldest(from *list.List) {
+	s.mu.Lock()
+	if from.Len() == 0 {
+		s.mu.Unlock()
+		return
+	}
+	c := from.Front().Value.(*connection) //nolint:forcetypeassert // The lists hold only connections.
+	c.remove()
+	logDue := time.Since(s.loggedAt) >= evictionLogInterval
+	if logDue {
+		s.loggedAt = time.Now()
+	}
+	s.mu.Unlock()
+
+	_ = c.TCPConn.Close() // The server may have closed the connection at the same time.
+	s.evicted.Inc()
+	if logDue {
+		s.log.Warn("idle connection evicted by a connection limit", "address", c.RemoteAddr().String(),
+			"unfinished_header_bytes", c.idleBytes.Load(), "max_connections", s.limit)
+	}
+}
+
+// Read implements net.Conn.
+func (c *connection) Read(p []byte) (int, error) {
+	n, err := c.TCPConn.Read(p)
+	if c.handlers.Load() == 0 && c.idleBytes.Add(int64(n)) > largeHeaderBytes {
+		c.markLarge()
+	}
+	return n, err
+}
+
+func (c *connection) markLarge() {
+	s := c.set
+	s.mu.Lock()
+	if c.idle != nil && c.large == nil {
+		c.large = s.large.PushBack(c)
+	}
+	full := s.large.Len() > maxLargeHeaders
+	s.mu.Unlock()
+
+	if full {
+		s.evictOldest(&s.large)
+	}
+}
+
+// Close implements net.Conn.
+func (c *connection) Close() error {
+	c.set.mu.Lock()
+	c.remove()
+	c.set.mu.Unlock()
+	return c.TCPConn.Close()
+}
+
+// beginHandler protects the connection from eviction until the matching call of endHandler.
+func (c *connection) beginHandler() {
+	c.set.mu.Lock()
+	defer c.set.mu.Unlock()
+	c.handlers.Add(1)
+	c.unlist()
+}
+
+func (c *connection) endHandler() {
+	c.set.mu.Lock()
+	defer c.set.mu.Unlock()
+	if c.handlers.Add(-1) == 0 && !c.closed {
+		c.idleBytes.Store(0)
+		c.idle = c.set.idle.PushBack(c)
+	}
+}
+
+// remove removes the connection from its set. The caller must hold set.mu.
+func (c *connection) remove() {
+	if !c.closed {
+		c.closed = true
+		c.set.open--
+		c.unlist()
+	}
+}
+
+// unlist removes the connection from the candidates for eviction. The caller must hold set.mu.
+func (c *connection) unlist() {
+	if c.idle != nil {
+		c.set.idle.Remove(c.idle)
+	}
+	if c.large != nil {
+		c.set.large.Remove(c.large)
+	}
+	c.idle, c.large = nil, nil
+}
+
+// connectionKey is the context key of a request's *connection.
+type connectionKey struct{}
+
+// withConnection implements http.Server.ConnContext.
+func withConnection(ctx context.Context, conn net.Conn) context.Context {
+	if encrypted, ok := conn.(*tls.Conn); ok {
+		conn = encrypted.NetConn()
+	}
+	return context.WithValue(ctx, connectionKey{}, conn)
+}

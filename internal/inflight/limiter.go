@@ -1,0 +1,178 @@
+// Package inflight limits the number and the memory of the HTTP requests that a process serves at
+// the same time, so that one client cannot exclude the others. Limiter.Handler applies the limits
+// to a route. A handler that reads its body itself, or that expands it, uses an Account.
+//
+// A request that does not fit is rejected with 503 and never waits. A partly read body holds
+// memory, so waiting requests could use up the budget and then wait for each other.
+package inflight
+
+import (
+	"bytes"
+	"fmt"
+	"io"
+	"log/slog"
+	"net/http"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promauto"
+
+	"github.com/duramendb/duramen/internal/admission"
+	"github.com/duramendb/duramen/internal/errkind"
+)
+
+// Streamed is the body limit of a route whose handler reads the body with Account.ReadBody.
+const Streamed = -1
+
+const (
+	// parsedBodyCost is the memory that is charged for each byte of a body that Handler reads.
+	// Parsing a form makes up to three more copies of the body.
+	parsedBodyCost = 4
+	// freeHeaderBytes is the size up to which headers are not charged, so that probes succeed while
+	// the memory budget is exhausted. The limit on the number of requests bounds this memory.
+	freeHeaderBytes = 8 << 10
+	// logInterval is the minimum time between log lines about rejected requests.
+	logInterval = 10 * time.Second
+)
+
+// Values of the reason label.
+const (
+	reasonMemory      = "memory"
+	reasonRequests    = "requests"
+	reasonBodyTimeout = "body_timeout"
+)
+
+// Config holds the limits of a Limiter. One client may use half of each limit.
+type Config struct {
+	// MaxBytes limits the memory of all requests. It must be at least 2.
+	MaxBytes int64
+	// MaxRequests limits the number of requests. It must be at least 2.
+	MaxRequests int
+}
+
+// Limiter tracks the requests in flight by client. It is safe for concurrent use.
+type Limiter struct {
+	cfg       Config
+	clientKey func(*http.Request) string
+	log       *slog.Logger
+
+	memory, requests *admission.Semaphore
+	buffers          [pooledSizes]sync.Pool // of *[]byte; see newBuffer
+
+	rejected *prometheus.CounterVec
+	loggedAt atomic.Int64 // Unix time in nanoseconds of the last log line
+}
+
+// New returns a Limiter. Requests for which clientKey returns the same key belong to one client.
+// Keys appear in the log, so they must not contain secrets. reg may be nil.
+func New(cfg Config, clientKey func(*http.Request) string, log *slog.Logger, reg prometheus.Registerer) *Limiter {
+	f := promauto.With(reg)
+	held := f.NewGauge(prometheus.GaugeOpts{
+		Name: "duramen_http_inflight_bytes",
+		Help: "Memory in bytes that is charged to requests in flight. Requests are rejected with 503 near " +
+			"server.max_inflight_bytes, or if one client reaches half of that limit.",
+	})
+	rejected := f.NewCounterVec(prometheus.CounterOpts{
+		Name: "duramen_http_rejected_requests_total",
+		Help: "Total number of requests that were rejected with 503 to protect other clients, by reason. The reasons " +
+			"are memory (server.max_inflight_bytes), requests (server.max_connections) and body_timeout.",
+	}, []string{"reason"})
+	for _, reason := range []string{reasonMemory, reasonRequests, reasonBodyTimeout} {
+		rejected.WithLabelValues(reason)
+	}
+
+	return &Limiter{
+		cfg: cfg, clientKey: clientKey, log: log, rejected: rejected,
+		memory:   newSemaphore(cfg.MaxBytes, held),
+		requests: newSemaphore(int64(cfg.MaxRequests), nil),
+	}
+}
+
+// newSemaphore returns a semaphore of which one client may hold half. One eighth is reserved for
+// clients that hold little, so that two greedy clients cannot exclude all others.
+func newSemaphore(capacity int64, held prometheus.Gauge) *admission.Semaphore {
+	return admission.New(admission.Config{
+		Capacity: capacity, TenantCapacity: capacity / 2, Reserve: capacity / 8, Held: held,
+	})
+}
+
+// ClientKey returns the key of the client that sent r.
+func (l *Limiter) ClientKey(r *http.Request) string { return l.clientKey(r) }
+
+// HeldBytes returns the memory that is charged to all requests.
+func (l *Limiter) HeldBytes() int64 {
+	_, total := l.memory.Usage("")
+	return total
+}
+
+// Handler returns a handler that counts each request against the limits of its client until next
+// returns.
+//
+// Unless maxBodyBytes is Streamed, the handler reads the whole body before it calls next. This
+// keeps a slow client from holding resources of next. It also keeps next from acting on a truncated
+// form, because http.Request.FormValue ignores read errors.
+func (l *Limiter) Handler(maxBodyBytes int64, next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		client := l.clientKey(r)
+		slot, account := l.requests.NewLease(client), l.NewAccount(client)
+		defer slot.Release()
+		defer account.Close()
+
+		var err error
+		if !slot.TryGrow(1) {
+			held, total := l.requests.Usage(client)
+			err = l.reject(reasonRequests, client, fmt.Errorf("too many requests in flight: this client has %d and "+
+				"all clients have %d; the limit is %d, and half of that for one client; the operator can raise "+
+				"server.max_connections and the open file limit", held, total, l.cfg.MaxRequests))
+		} else if n := headerBytes(r); n > freeHeaderBytes {
+			err = account.Charge(n * parsedBodyCost)
+		}
+		if err == nil && maxBodyBytes != Streamed && r.ContentLength != 0 {
+			r, err = bufferBody(w, r, &account, maxBodyBytes)
+		}
+
+		if err != nil {
+			errkind.SetRetryAfter(w.Header(), err)
+			http.Error(w, err.Error(), errkind.Of(err).HTTPStatus())
+			return
+		}
+		next.ServeHTTP(w, r)
+	})
+}
+
+// bufferBody returns a copy of r whose body is in memory. The body is valid until the account is
+// closed.
+func bufferBody(w http.ResponseWriter, r *http.Request, account *Account, limit int64) (*http.Request, error) {
+	body, err := account.readBody(w, r, limit, parsedBodyCost)
+	if err != nil {
+		return nil, err
+	}
+	buffered := *r
+	buffered.Body = io.NopCloser(bytes.NewReader(body))
+	return &buffered, nil
+}
+
+// headerBytes estimates the memory of the URL and the headers of r.
+func headerBytes(r *http.Request) int64 {
+	const entryBytes = 64 // map entry and slice of a header line
+	n := len(r.RequestURI)
+	for name, values := range r.Header {
+		for _, value := range values {
+			n += entryBytes + len(name) + len(value)
+		}
+	}
+	return int64(n)
+}
+
+// reject counts and logs a rejected request. It returns cause as an error that makes the client
+// retry. The error must not contain the client's key, because health checks show it to all tenants.
+func (l *Limiter) reject(reason, client string, cause error) error {
+	l.rejected.WithLabelValues(reason).Inc()
+	now, last := time.Now().UnixNano(), l.loggedAt.Load()
+	if time.Duration(now-last).Abs() >= logInterval && l.loggedAt.CompareAndSwap(last, now) {
+		l.log.Warn("request rejected to protect other clients", "client", client, "reason", reason, "err", cause)
+	}
+	return &errkind.Error{Kind: errkind.Unavailable, RetryAfter: time.Second, Err: cause}
+}
