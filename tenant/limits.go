@@ -1,16 +1,12 @@
 package tenant
 
 import (
-	"context"
 	"errors"
 	"flag"
 	"fmt"
 	"log/slog"
-	"os"
-	"sync"
 	"time"
 
-	"github.com/cespare/xxhash/v2"
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
 	"github.com/prometheus/prometheus/model/labels"
@@ -18,7 +14,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/duramendb/duramen/internal/duration"
-	"github.com/duramendb/duramen/internal/service"
+	"github.com/duramendb/duramen/internal/livefile"
 	"github.com/duramendb/duramen/internal/settings"
 )
 
@@ -38,7 +34,7 @@ func (c *LimitsConfig) RegisterFlags(f *flag.FlagSet) {
 			`100000}}". The file is reloaded at runtime. An invalid file is rejected as a whole, and the previous `+
 			`limits stay in effect.`)
 	duration.Var(f, &c.ReloadPeriod, "limits.reload-period", 10*time.Second,
-		"Interval between reloads of the overrides file.")
+		"Interval between reloads of the overrides file and of auth.credentials_file.")
 }
 
 // Validate returns the joined errors for all invalid settings. Each error names the setting, its
@@ -56,14 +52,12 @@ func (c *LimitsConfig) Validate() error {
 // All methods are safe for concurrent use.
 type Limits struct {
 	limitsByTenant
+	// File reloads the overrides file.
+	*livefile.File
 
 	cfg     LimitsConfig
 	log     *slog.Logger
 	metrics *limitsMetrics
-
-	mu      sync.Mutex // held by Reload
-	loaded  []byte     // contents of the overrides file in effect; nil before the first load
-	lastErr error      // result of the last Reload
 }
 
 // limitsState is an immutable snapshot of the limits of all tenants. Each tenant's limits have a
@@ -111,89 +105,20 @@ func StaticLimits(v Values) *Limits {
 func newLimits(cfg LimitsConfig, log *slog.Logger, reg prometheus.Registerer) *Limits {
 	l := &Limits{cfg: cfg, log: log, metrics: newLimitsMetrics(reg)}
 	l.state.Store(&limitsState{defaults: newTenantLimits(cfg.Values, 1), epoch: 1})
+	l.File = livefile.New(livefile.Options{
+		Path: cfg.OverridesFile, Setting: "limits.overrides_file", Period: cfg.ReloadPeriod, Empty: "{}",
+		Apply: l.apply, Failures: l.metrics.reloadFailures, Hash: l.metrics.hash,
+	}, log)
 	return l
 }
 
-// Service returns a service that loads the overrides file and then reloads it periodically. The
-// service fails to start if the first load fails.
-func (l *Limits) Service() *service.Service {
-	return service.NewService("limits", service.Phases{
-		Starting: func(context.Context) error { return l.Reload() },
-		Running:  l.Run,
-	})
-}
-
-// Run reloads the overrides file every ReloadPeriod until ctx ends. If a reload fails, the previous
-// limits stay in effect.
-func (l *Limits) Run(ctx context.Context) error {
-	if l.cfg.OverridesFile == "" {
-		<-ctx.Done()
-		return ctx.Err()
-	}
-	tick := time.NewTicker(l.cfg.ReloadPeriod)
-	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-tick.C:
-			before := l.Check(ctx)
-			// The same error recurs in every period, so log only new errors.
-			if err := l.Reload(); err != nil && (before == nil || before.Error() != err.Error()) {
-				l.log.Error("overrides file reload failed, keeping the previous limits", "err", err)
-			}
-		}
-	}
-}
-
-// Reload reads the overrides file and applies it. If Reload returns an error, the previous limits
-// stay in effect.
-func (l *Limits) Reload() error {
-	if l.cfg.OverridesFile == "" {
-		return nil
-	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.lastErr = nil
-	if err := l.reload(); err != nil {
-		l.metrics.reloadFailures.Inc()
-		l.lastErr = fmt.Errorf("limits: failed to load overrides_file %s: %w", l.cfg.OverridesFile, err)
-		return l.lastErr
-	}
-	return nil
-}
-
-// Check is the health check for the overrides file. It returns the error of the last reload, or nil
-// if that reload succeeded.
-func (l *Limits) Check(context.Context) error {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.lastErr
-}
-
-func (l *Limits) reload() error {
-	data, err := os.ReadFile(l.cfg.OverridesFile)
-	if err != nil {
-		return err
-	}
-	if l.loaded != nil && string(data) == string(l.loaded) {
-		return nil
-	}
-	if len(data) == 0 && len(l.loaded) > 0 { // Some file systems leave an empty file after a power failure.
-		return errors.New(
-			"overrides file is empty, keeping the previous limits; write {} to the file to remove all overrides")
-	}
-
+// apply puts a new version of the overrides file into effect.
+func (l *Limits) apply(data []byte) error {
 	overrides, err := parseOverrides(data, l.cfg.Values)
 	if err != nil {
 		return err
 	}
-
-	next := l.state.Load().with(overrides)
-	l.state.Store(next)
-	l.loaded = append([]byte{}, data...)
-	// A float64 holds 53 bits exactly.
-	l.metrics.hash.Set(float64(xxhash.Sum64(data) >> 11))
+	l.state.Store(l.state.Load().with(overrides))
 	l.log.Info("per-tenant limits loaded", "file", l.cfg.OverridesFile, "tenants", len(overrides))
 	return nil
 }
