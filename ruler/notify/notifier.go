@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/common/model"
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/model/relabel"
 	"github.com/prometheus/prometheus/rules"
@@ -231,6 +232,10 @@ func (n *Notifier) outgoingLabels(tenantID string, lset labels.Labels) (_ labels
 	})
 	keep = relabel.ProcessBuilder(b, n.limits.AlertRelabelConfigs(tenantID)...)
 	if n.cfg.TenantLabel != "" {
+		// Alerts that differ only in their own value of the label must stay distinct.
+		if own := b.Get(n.cfg.TenantLabel); own != "" && own != tenantID {
+			b.Set(model.ExportedLabelPrefix+n.cfg.TenantLabel, own)
+		}
 		b.Set(n.cfg.TenantLabel, tenantID)
 	}
 	return b.Labels(), keep
