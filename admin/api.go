@@ -3,8 +3,8 @@
 // ring/memberrpc. A member that does not respond is listed in the response and does not fail the
 // request.
 //
-// New returns the API, whose methods are the handlers. Access decides which tenants a request may
-// see. The route table in cmd/duramen/app assigns the paths.
+// New returns the API, whose methods are the handlers. The route table in cmd/duramen/app assigns
+// their paths and permissions.
 package admin
 
 import (

@@ -2,6 +2,7 @@ package admin
 
 import (
 	"net/http"
+	"net/url"
 
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/ring"
@@ -41,8 +42,11 @@ func (a *API) forwardToOwner(method memberrpc.Method[memberrpc.HTTPResponse], lo
 	})
 }
 
-// ServeCompactorStatus serves GET /compactor. It requires a local compactor.
+// ServeCompactorStatus serves GET /compactor for the tenant in the request context, or for all
+// tenants if the context has none. It requires a local compactor.
 func (a *API) ServeCompactorStatus(w http.ResponseWriter, r *http.Request) {
+	tenantID, _ := tenant.FromContext(r.Context())
+	r.Form = url.Values{"tenant": {tenantID}}
 	a.forwardToOwner(compactorStatusMethod, a.proc.Compactor.ServeStatus).ServeHTTP(w, r)
 }
 

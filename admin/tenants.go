@@ -18,7 +18,6 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/ring/memberrpc"
-	"github.com/duramendb/duramen/tenant"
 )
 
 // tenantUsageMethod is the RPC method that fetches the per-tenant resource usage from an instance.
@@ -99,8 +98,6 @@ func (a *API) Tenants(ctx context.Context, r *http.Request, tenantID string) (an
 	case !slices.Contains(usage.Orders(), strings.TrimPrefix(order, "-")):
 		err = errkind.New(errkind.Invalid, "parameter sort is %q; must be one of %s",
 			order, strings.Join(usage.Orders(), ", "))
-	case tenantID != "":
-		err = tenant.ValidateID(tenantID)
 	}
 	if err == nil {
 		_, err = sinceParameter(r.Form)

@@ -9,7 +9,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"net"
 	"net/http"
 	"strings"
@@ -32,6 +31,10 @@ const (
 // Anonymous is the default tenant ID for requests without a tenant header. It applies if the header
 // is optional and no other default tenant is configured.
 const Anonymous = "anonymous"
+
+// System is the ID of the tenant in which Duramen stores its own metrics and the usage of all
+// tenants. Alerts and bills depend on this data, so clients cannot write to this tenant.
+const System = "duramen"
 
 // MaxIDLength is the maximum length of a tenant ID in bytes, as in Cortex and Mimir.
 const MaxIDLength = 150
@@ -87,22 +90,33 @@ func FromContext(ctx context.Context) (string, error) {
 	return "", errkind.Wrap(errkind.Unauthenticated, ErrMissingID)
 }
 
+// HeaderValue returns the value of the X-Scope-OrgID header, or "" if there is none. It does not
+// validate the value.
+//
+// It returns an errkind.Invalid error if the header has several values. If a proxy adds its header
+// without removing the client's, the client could otherwise choose the tenant.
+func HeaderValue(h http.Header) (string, error) {
+	// Some proxies join the values with a comma.
+	value := strings.Join(h.Values(HeaderName), ", ")
+	if strings.Contains(value, ",") {
+		return "", errkind.New(errkind.Invalid, "header %s is set more than once or lists several tenants: %.400q; "+
+			"set it once, with one tenant ID", HeaderName, value)
+	}
+	return value, nil
+}
+
 // Middleware reads the tenant ID from the X-Scope-OrgID header, adds it to the request context, and
 // calls next. If the header is missing, Middleware uses defaultID, or responds with 401 if
 // defaultID is empty. It responds with 400 if the ID is invalid or the request names several
 // tenants.
 func Middleware(defaultID string, next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		// Reject multiple values. If a proxy adds its header without removing the client's, the
-		// client could otherwise choose the tenant. Some proxies join both values with a comma.
-		if names := strings.Join(r.Header.Values(HeaderName), ", "); strings.Contains(names, ",") {
-			http.Error(w, fmt.Sprintf("header %s is set more than once or lists several tenants: %.400q; set it "+
-				"once, with one tenant ID", HeaderName, names), http.StatusBadRequest)
-			return
+		id, err := HeaderValue(r.Header)
+		if err == nil {
+			id = cmp.Or(id, defaultID)
+			err = ValidateID(id)
 		}
-
-		id := cmp.Or(r.Header.Get(HeaderName), defaultID)
-		if err := ValidateID(id); err != nil {
+		if err != nil {
 			http.Error(w, err.Error(), errkind.Of(err).HTTPStatus())
 			return
 		}

@@ -20,6 +20,7 @@ import (
 	"github.com/duramendb/duramen/cmd/duramenctl/repair"
 	"github.com/duramendb/duramen/cmd/duramenctl/rules"
 	"github.com/duramendb/duramen/cmd/duramenctl/tenants"
+	"github.com/duramendb/duramen/cmd/duramenctl/token"
 	"github.com/duramendb/duramen/internal/buildinfo"
 )
 
@@ -37,6 +38,7 @@ func root() cli.Command {
 		Commands: []cli.Command{
 			query.Command(),
 			tenants.Command(),
+			token.Command(),
 			blocks.Command(),
 			manifest.Command(),
 			repair.Command(),

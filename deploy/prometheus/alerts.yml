@@ -109,6 +109,26 @@ groups:
             The file is unreadable or invalid. The previous limits still apply, but the process cannot restart with this
             file. Check /healthz for the error, and correct the file.
 
+      - alert: DuramenCredentialsNotLoaded
+        expr: duramen_health_check_status{check="credentials"} > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: Duramen on {{ $labels.instance }} cannot load the credentials file.
+          description: >-
+            The file is unreadable or invalid. The previous credentials still apply, so revoked tokens are still
+            accepted and new tokens are rejected. Check /healthz for the error, and correct the file.
+
+      - alert: DuramenExpiredTokenInUse
+        expr: rate(duramen_auth_rejected_requests_total{reason="expired_token"}[2m]) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Clients of {{ $labels.instance }} keep sending an expired token.
+          description: >-
+            These requests get status 401, and Prometheus drops their samples. The log has the credential and the
+            client's address. Give the client a new token, or extend "until" in the credentials file.
+
       - alert: DuramenAlertmanagerUnreachable
         expr: duramen_health_check_status{check="alertmanager"} > 0
         for: 5m
@@ -125,7 +145,7 @@ groups:
         expr: >-
           duramen_health_check_status{
             check!~"writes|ingester writes|disk space|file descriptors|bucket|bucket writes",
-            check!~"zones|peers|limits|tenant limits|rules|alertmanager"
+            check!~"zones|peers|credentials|limits|tenant limits|rules|alertmanager"
           } > 0
         for: 5m
         labels: {severity: warning}

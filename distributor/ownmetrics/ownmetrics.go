@@ -21,11 +21,12 @@ import (
 	"github.com/duramendb/duramen/distributor"
 	"github.com/duramendb/duramen/distributor/remotewrite"
 	"github.com/duramendb/duramen/internal/service"
+	"github.com/duramendb/duramen/tenant"
 )
 
 // Tenant is the ID of the tenant that stores the self-monitoring metrics. It is also the value of
 // their job label.
-const Tenant = "duramen"
+const Tenant = tenant.System
 
 const (
 	// interval is the time between scrapes, and equals the most common Prometheus scrape interval.

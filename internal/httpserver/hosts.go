@@ -50,6 +50,15 @@ func isPublicName(host string) bool {
 	return err != nil || !strings.EqualFold(host, machine)
 }
 
+// IsDirectLoopback reports whether a request is addressed to a loopback host and did not pass
+// through a reverse proxy. A proxy on the same machine makes remote clients look local, so a request
+// with one of the headers that proxies add does not count.
+func IsDirectLoopback(r *http.Request) bool {
+	proxied := slices.ContainsFunc([]string{"Forwarded", "X-Forwarded-For", "X-Forwarded-Host", "X-Real-Ip", "Via"},
+		func(name string) bool { return r.Header[name] != nil })
+	return IsLoopback(r.Host) && !proxied
+}
+
 // IsLoopback reports whether an address, with or without a port, is localhost or a loopback IP.
 func IsLoopback(address string) bool {
 	host, _, err := net.SplitHostPort(address)

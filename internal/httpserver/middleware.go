@@ -43,11 +43,11 @@ func requireStarted(started func() bool, next http.Handler) http.Handler {
 const defaultMaxBodyBytes = 64 << 10
 
 // maxBodyBytes returns the body limit of the route, or inflight.Streamed.
-func (r *Route) maxBodyBytes() int64 { return cmp.Or(r.MaxBodyBytes, defaultMaxBodyBytes) }
+func (r Route) maxBodyBytes() int64 { return cmp.Or(r.MaxBodyBytes, defaultMaxBodyBytes) }
 
 // limitBody returns a handler that fails reads beyond the body limit of the route. It covers the
 // checks that read a form before the request reaches the inflight.Limiter.
-func (r *Route) limitBody(next http.Handler) http.Handler {
+func (r Route) limitBody(next http.Handler) http.Handler {
 	if r.MaxBodyBytes == inflight.Streamed {
 		return next
 	}

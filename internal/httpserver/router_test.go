@@ -20,6 +20,9 @@ import (
 	"github.com/duramendb/duramen/test/tracecollector"
 )
 
+// open is an access check that admits every request.
+func open(next http.Handler) http.Handler { return next }
+
 func TestRouterCountsAndSurvivesPanics(t *testing.T) {
 	reg, log := prometheus.NewRegistry(), &bytes.Buffer{}
 	routes := []Route{
@@ -36,7 +39,13 @@ func TestRouterCountsAndSurvivesPanics(t *testing.T) {
 		},
 	}
 	notFound := func(w http.ResponseWriter, r *http.Request) { http.NotFound(w, r) }
-	h := NewRouter(routes, RouterOptions{NotFound: notFound}, slog.New(slog.NewTextHandler(log, nil)), reg)
+	_, err := NewRouter(routes, RouterOptions{NotFound: notFound}, slog.New(slog.DiscardHandler), nil)
+	require.EqualError(t, err, "route /panic has no access check")
+	for i := range routes {
+		routes[i].Access, routes[i].DuringStartup = open, true
+	}
+	h, err := NewRouter(routes, RouterOptions{NotFound: notFound}, slog.New(slog.NewTextHandler(log, nil)), reg)
+	require.NoError(t, err)
 	w := httptest.NewRecorder()
 	h.ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/panic", nil))
 	require.Equal(t, http.StatusInternalServerError, w.Code)
@@ -72,18 +81,18 @@ func TestAbortedResponseFailsSpan(t *testing.T) {
 	require.NoError(t, err)
 	s := p.Service()
 	require.NoError(t, s.Start(context.WithoutCancel(t.Context())))
-	abort := Route{Path: "/read", Methods: []string{http.MethodGet}, Tenanted: true, Handler: http.HandlerFunc(
+	abort := Route{Path: "/read", Methods: []string{http.MethodGet}, Access: open, Handler: http.HandlerFunc(
 		func(w http.ResponseWriter, _ *http.Request) {
 			w.WriteHeader(http.StatusOK)
 			panic(http.ErrAbortHandler)
 		})}
 	opts := RouterOptions{
-		Started:       func() bool { return true },
-		ResolveTenant: func(next http.Handler) http.Handler { return next },
-		NotFound:      http.NotFound,
-		Tracing:       p,
+		Started:  func() bool { return true },
+		NotFound: http.NotFound,
+		Tracing:  p,
 	}
-	h := NewRouter([]Route{abort}, opts, slog.New(slog.DiscardHandler), nil)
+	h, err := NewRouter([]Route{abort}, opts, slog.New(slog.DiscardHandler), nil)
+	require.NoError(t, err)
 	r := httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/read", nil)
 	require.PanicsWithValue(t, http.ErrAbortHandler, func() { h.ServeHTTP(httptest.NewRecorder(), r) })
 	require.NoError(t, s.Stop())

@@ -44,7 +44,8 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	f.StringVar(&c.TenantLabel, "ruler.alertmanager-tenant-label", "",
 		"Name of a label, such as tenant, that is set to the tenant ID on every alert sent to Alertmanagers. Set it "+
 			"if several tenants share an Alertmanager. Without the label, Alertmanager merges identical alerts of "+
-			"different tenants and cannot route by tenant. If empty, no label is added.")
+			"different tenants and cannot route by tenant. If empty, the label is tenant if "+
+			"auth.credentials_file is set. Otherwise, no label is added.")
 	f.StringVar(&c.ExternalURL, "ruler.external-url", "",
 		"External URL of the web UI, such as https://metrics.example.net. It is used for links in notifications, and "+
 			"is available to rule templates as $externalURL. If empty, the host name and the port of the HTTP "+

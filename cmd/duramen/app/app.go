@@ -57,6 +57,7 @@ import (
 	"github.com/duramendb/duramen/ruler/rulesapi"
 	"github.com/duramendb/duramen/ruler/rulestore"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/tenant/auth"
 )
 
 //go:generate go test . -run TestReferencesAreFresh -update
@@ -75,6 +76,7 @@ type App struct {
 	dataDir            *datadir.Dir
 	clock              *wallclock.Clock
 	tracing            *tracing.Provider
+	guard              *auth.Guard
 	http               *httpserver.Server
 	inflight           *inflight.Limiter
 	bucket             *backend.Store
@@ -104,7 +106,6 @@ type App struct {
 
 	members       *memberrpc.Node // standalone until buildPeers replaces it
 	admin         *admin.API
-	access        admin.Access
 	monitor       *health.Monitor
 	healthMetrics *prometheus.Registry // holds only the metrics of monitor, so gathering it cannot block
 
@@ -172,10 +173,9 @@ func newApp(cfg Config, logOutput io.Writer, reg registry) (*App, error) {
 	a.healthMetrics.MustRegister(a.monitor.Collector())
 
 	a.admin = a.newAdminAPI()
-	a.access = admin.Access{
-		IsOperator: a.isOperator, ResolveTenant: a.withTenant, Setting: cfg.Server.EnableAdminAPI.String(),
+	if a.http.Handler, err = a.newRouter(); err != nil {
+		return nil, errors.Join(err, a.close())
 	}
-	a.http.Handler = a.newRouter()
 	return a, nil
 }
 

@@ -34,6 +34,7 @@ type node struct {
 	cancel context.CancelFunc
 	exited chan error
 	client *http.Client
+	token  string // sent with each request, if not empty
 }
 
 type logBuffer struct {
@@ -115,6 +116,9 @@ func (n *node) do(method, path string, body io.Reader, header ...string) respons
 	n.t.Helper()
 	req, err := http.NewRequestWithContext(n.t.Context(), method, n.url+path, body)
 	require.NoError(n.t, err)
+	if n.token != "" {
+		req.Header.Set("Authorization", "Bearer "+n.token)
+	}
 	for i := 0; i+1 < len(header); i += 2 {
 		req.Header.Set(header[i], header[i+1])
 	}

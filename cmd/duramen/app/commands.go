@@ -1,6 +1,7 @@
 package app
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -16,6 +17,7 @@ import (
 	"github.com/duramendb/duramen/querier"
 	"github.com/duramendb/duramen/ruler/rulestore"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/tenant/auth"
 )
 
 // Execute handles a command line that does not start the server. It prints the help, the version or
@@ -53,7 +55,8 @@ func checkConfig(cfg Config, stdout io.Writer) error {
 	if err != nil {
 		return err
 	}
-	if err := limits.Reload(); err != nil {
+	guard := auth.NewGuard(cfg.Auth, auth.Options{}, slog.New(slog.DiscardHandler), nil)
+	if err := errors.Join(limits.Reload(), guard.Reload()); err != nil {
 		return err
 	}
 
@@ -65,7 +68,7 @@ func checkConfig(cfg Config, stdout io.Writer) error {
 // each invalid file, with the name of the setting.
 func (c *Config) checkFiles() error {
 	errs := []error{
-		c.Server.checkWebConfig(),
+		cmp.Or(c.Server.checkWebConfig(), c.checkBasicAuthUsers()),
 		settings.InSection("server.grpc_tls", c.Server.GRPCTLS.CheckFiles()),
 		settings.InSection("grpc_client.tls", c.GRPCClient.TLS.CheckFiles()),
 		settings.InSection("tracing", c.Tracing.CheckFiles()),

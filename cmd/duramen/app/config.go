@@ -22,6 +22,7 @@ import (
 	"github.com/duramendb/duramen/ring/gossip"
 	"github.com/duramendb/duramen/ring/instance"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/tenant/auth"
 )
 
 // Config holds all settings of a process. The flag name of a setting follows from its YAML path:
@@ -32,6 +33,7 @@ type Config struct {
 	DataDir string `yaml:"data_dir"`
 
 	Server      serverConfig         `yaml:"server"`
+	Auth        auth.Config          `yaml:"auth"`
 	Tenancy     tenancyConfig        `yaml:"tenancy"`
 	Limits      tenant.LimitsConfig  `yaml:"limits"`
 	Distributor distributor.Config   `yaml:"distributor"`
@@ -64,6 +66,7 @@ type section struct {
 func (c *Config) sections() []section {
 	return []section{
 		{"server", "HTTP and gRPC servers", &c.Server},
+		{"auth", "Authentication", &c.Auth},
 		{"tenancy", "Multi-tenancy", &c.Tenancy},
 		{"limits", "Tenant limits", &c.Limits},
 		{"distributor", "Distributor", &c.Distributor},
@@ -112,6 +115,11 @@ func (c *Config) Validate() error {
 	if len(c.Ruler.RuleFiles) > 0 && c.clustered() {
 		errs = append(errs, errors.New("ruler.rule_files is not supported in a cluster, which stores rules in the "+
 			"bucket; use POST /prometheus/config/v1/rules"))
+	}
+	if c.Auth.Enabled() && c.servesGRPC() && !c.clusterTrafficAuthenticated() {
+		errs = append(errs, errors.New("auth.credentials_file is set, but any host that reaches the gRPC or gossip "+
+			"port could bypass it; set memberlist.encryption_keys to the same key on all members (create one with "+
+			"openssl rand -base64 32)"))
 	}
 	if c.DataDir == "" {
 		errs = append(errs, errors.New("data_dir is empty; must be a directory on a local disk, such as ./data"))

@@ -25,6 +25,7 @@ import (
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/tenant/auth"
 	"github.com/duramendb/duramen/test/faultproxy"
 	"github.com/duramendb/duramen/test/s3test"
 )
@@ -36,9 +37,13 @@ const (
 	// drillStep is the time between writes and between observations.
 	drillStep = 15 * time.Second
 
+	drillToken     = "drill"
 	validOverrides = "overrides: {}"
 	validRules     = "groups: [{name: g, rules: [{record: r, expr: vector(1)}]}]"
 )
+
+var validCredentials = "credentials: [{name: drill, tenants: ['*'], may: [write, read, rules, operate], " +
+	"secrets: [{token_sha256: " + auth.HashToken(drillToken).String() + "}]}]"
 
 // fault is one case of the fault drill, with the symptoms that it must cause.
 type fault struct {
@@ -125,8 +130,17 @@ func TestFaultDrill(t *testing.T) {
 			healthz: http.StatusServiceUnavailable, level: ring.LevelWarn,
 		},
 		{
+			name: "broken credentials file",
+			inject: func(d *drill) func() {
+				d.replaceFile("credentials.yaml", "credentials: [{name: typo, may: [reed]}]")
+				return func() { d.replaceFile("credentials.yaml", validCredentials) }
+			},
+			check: "credentials", logged: "unknown permission", alerts: []string{"DuramenCredentialsNotLoaded"},
+			healthz: http.StatusServiceUnavailable, level: ring.LevelWarn,
+		},
+		{
 			name: "broken overrides file", inject: overrides("overrides: ["),
-			check: "limits", logged: "overrides file reload failed", alerts: []string{"DuramenOverridesNotLoaded"},
+			check: "limits", logged: "file reload failed", alerts: []string{"DuramenOverridesNotLoaded"},
 			healthz: http.StatusServiceUnavailable, level: ring.LevelWarn,
 		},
 	} {
@@ -212,7 +226,7 @@ type drill struct {
 
 func newDrill(t *testing.T, s3 *s3test.Server) *drill {
 	d := &drill{
-		node: &node{t: t, log: &logBuffer{}, url: "http://localhost"},
+		node: &node{t: t, log: &logBuffer{}, url: "http://localhost", token: drillToken},
 		dir:  t.TempDir(), tenant: "team-0",
 		bucket:       faultproxy.Start(t, s3.Address(), nil),
 		alertmanager: &fakeAlertmanager{endsAt: map[string]time.Time{}},
@@ -222,9 +236,11 @@ func newDrill(t *testing.T, s3 *s3test.Server) *drill {
 	t.Cleanup(alertmanager.Close)
 	d.replaceFile("overrides.yaml", validOverrides)
 	d.replaceFile("rules.yaml", validRules)
+	d.replaceFile("credentials.yaml", validCredentials)
 
 	d.cfg = testConfig(filepath.Join(d.dir, "data"), "-own-metrics.enabled", "-log.level=info",
 		"-limits.overrides-file="+filepath.Join(d.dir, "overrides.yaml"),
+		"-auth.credentials-file="+filepath.Join(d.dir, "credentials.yaml"),
 		"-ruler.rule-files="+filepath.Join(d.dir, "rules.yaml"), "-ruler.alertmanager-urls="+alertmanager.URL,
 		"-bucket.backend=s3", "-bucket.s3.endpoint="+d.bucket.Address(), "-bucket.s3.insecure",
 		"-bucket.s3.bucket-name="+s3.NewBucket(t), "-bucket.s3.region="+s3test.Region,

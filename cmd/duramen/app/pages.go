@@ -11,28 +11,29 @@ import (
 	"github.com/duramendb/duramen/internal/httpserver"
 	"github.com/duramendb/duramen/internal/settings"
 	"github.com/duramendb/duramen/ring"
+	"github.com/duramendb/duramen/tenant/auth"
 	"github.com/duramendb/duramen/web"
 )
 
 // pageRoutes returns the routes of the web UI. All pages share one HTML document, whose script
 // selects the view from the URL. Links are relative, so a reverse proxy may add any path prefix.
 // The graph URLs of Prometheus redirect to the UI.
-func (a *App) pageRoutes() (table []httpserver.Route) {
-	get := []string{http.MethodGet}
+func (a *App) pageRoutes() []route {
 	if !a.cfg.hasRole(roleQuerier) {
-		return []httpserver.Route{{Path: "/{$}", Methods: get, Handler: handlerFunc(a.serveAbout)}}
+		return []route{newRoute("GET", "/{$}", auth.Open, handlerFunc(a.serveAbout))}
 	}
-	table = append(table, httpserver.Route{Path: "/{$}", Methods: get, Handler: web.StartPage()})
+	table := []route{
+		newRoute("GET", "/{$}", auth.Open, web.StartPage()),
+		newRoute("GET", "/assets/", auth.Open, web.Assets()),
+		newRoute("GET", "/query", auth.Open, httpserver.Redirect("graph")),
+		newRoute("GET", apiPrefix+"/graph", auth.Open, httpserver.Redirect("../graph")),
+		newRoute("GET", apiPrefix+"/query", auth.Open, httpserver.Redirect("../graph")),
+	}
 	document := web.Page()
 	for _, path := range []string{"/graph", "/alerts", "/tenants", "/activity", "/storage", "/cluster"} {
-		table = append(table, httpserver.Route{Path: path, Methods: get, Handler: document})
+		table = append(table, newRoute("GET", path, auth.Open, document))
 	}
-	return append(table,
-		httpserver.Route{Path: "/assets/", Methods: get, Handler: web.Assets()},
-		httpserver.Route{Path: "/query", Methods: get, Handler: httpserver.Redirect("graph")},
-		httpserver.Route{Path: apiPrefix + "/graph", Methods: get, Handler: httpserver.Redirect("../graph")},
-		httpserver.Route{Path: apiPrefix + "/query", Methods: get, Handler: httpserver.Redirect("../graph")},
-	)
+	return table
 }
 
 // serveAbout serves / on a process without the web UI. It shows the version, the roles, the
@@ -42,7 +43,7 @@ func (a *App) serveAbout(w http.ResponseWriter, r *http.Request) {
 	if err := a.notReady(r.Context()); err != nil {
 		state = "not ready: " + err.Error()
 	}
-	if a.ring != nil {
+	if a.ring != nil && !a.cfg.Auth.Enabled() { // This route needs no token, so it must hide internal addresses.
 		for _, m := range a.ring.Ring().Members(ring.RoleQuerier) {
 			pages = "http://" + m.HTTPAddress + "/"
 		}

@@ -16,9 +16,9 @@ import (
 	"github.com/duramendb/duramen/internal/inflight"
 	"github.com/duramendb/duramen/internal/logging"
 	"github.com/duramendb/duramen/internal/service"
-	"github.com/duramendb/duramen/internal/tracing"
 	queryapi "github.com/duramendb/duramen/querier/api"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/tenant/auth"
 )
 
 // apiPrefix is the path prefix of the Prometheus HTTP API. Cortex and Mimir use the same prefix.
@@ -35,7 +35,7 @@ func buildHTTP(a *App) (*service.Service, error) {
 
 	connections := httpserver.ConnectionLimit(cfg.MaxConnections)
 	a.inflight = inflight.New(inflight.Config{MaxBytes: cfg.MaxInflightBytes, MaxRequests: connections},
-		tenant.ClientKey, a.logger("http"), a.reg)
+		auth.ClientKey, a.logger("http"), a.reg)
 	a.http = httpserver.New(httpserver.Config{
 		ListenAddress: cfg.HTTPListenAddress, WebConfigFile: cfg.WebConfigFile, MaxConnections: connections,
 		ShutdownDelay: cfg.ShutdownDelay, ShutdownTimeout: cfg.ShutdownTimeout,
@@ -44,16 +44,9 @@ func buildHTTP(a *App) (*service.Service, error) {
 }
 
 // newRouter returns the handler of all routes.
-func (a *App) newRouter() http.Handler {
+func (a *App) newRouter() (http.Handler, error) {
 	opts := httpserver.RouterOptions{
-		Started:       a.started.Load,
-		ResolveTenant: a.withTenant,
-		GuardDestructive: func(destroys func(*http.Request) bool, next http.Handler) http.Handler {
-			return a.access.Require("deleting data", destroys, next)
-		},
-		Inflight: a.inflight,
-		NotFound: a.notFound,
-		Tracing:  a.tracing,
+		Started: a.started.Load, Inflight: a.inflight, NotFound: a.notFound, Tracing: a.tracing,
 	}
 	if httpserver.IsLoopback(a.cfg.Server.HTTPListenAddress) {
 		allowed, _ := a.cfg.Server.corsOrigin() // Validate has checked the pattern.
@@ -63,132 +56,119 @@ func (a *App) newRouter() http.Handler {
 	return httpserver.NewRouter(a.routeTable, opts, a.logger("http"), a.reg)
 }
 
-// routes returns the route table for the roles of this process. A test checks that the API
-// reference documents every route.
-//
-// The cluster status routes are available during startup, because unreachable members may be the
-// reason why the process does not become ready.
-func (a *App) routes() (table []httpserver.Route) {
-	get, post, getPost := []string{http.MethodGet}, []string{http.MethodPost}, []string{http.MethodGet, http.MethodPost}
-	add := func(routes ...httpserver.Route) { table = append(table, routes...) }
-	always := func(*http.Request) bool { return true }
-	const listAllTenants = "listing all tenants"
+// route abbreviates httpserver.Route in the route table.
+type route = httpserver.Route
+
+// newRoute returns a route that is served after startup. methods is a list such as "GET POST".
+func newRoute(methods, path string, access httpserver.Middleware, handler http.Handler) route {
+	return route{Path: path, Methods: strings.Fields(methods), Access: access, Handler: handler}
+}
+
+// duringStartup marks routes as available while the components start.
+func duringStartup(routes ...route) []route {
+	for i := range routes {
+		routes[i].DuringStartup = true
+	}
+	return routes
+}
+
+// needs returns the access check of a route that requires one permission.
+func (a *App) needs(p auth.Permission) httpserver.Middleware {
+	return a.guard.Enforce(auth.Policy{Needs: p})
+}
+
+// ownTenantOrAll returns the access check of a route that serves a tenant's own data to a client
+// with the permission to read it, and the data of all tenants to a client with the permission "all".
+func (a *App) ownTenantOrAll(all auth.Permission) httpserver.Middleware {
+	return a.guard.Enforce(auth.Policy{Needs: auth.Read, AllTenants: all})
+}
+
+// routes returns the route table for the roles of this process. Tests check that the API reference
+// documents every route, and that each route requires the documented permission.
+func (a *App) routes() (table []route) {
+	add := func(routes ...route) { table = append(table, routes...) }
+	read, deletes, operate := a.needs(auth.Read), a.needs(auth.Admin), a.needs(auth.Operate)
 	queries := a.cfg.hasRole(roleQuerier)
 
 	if a.cfg.hasRole(roleDistributor) {
 		push := acceptProbes(a.distributor.Handler())
 		for _, path := range []string{"/api/v1/push", "/api/v1/write", "/api/prom/push", apiPrefix + "/api/v1/write"} {
-			add(httpserver.Route{
-				Path: path, Methods: []string{http.MethodPost, http.MethodGet}, Tenanted: true, Handler: push,
-				MaxBodyBytes: inflight.Streamed,
-			})
+			add(newRoute("POST GET", path, a.needs(auth.Write), push).WithBodyLimit(inflight.Streamed))
 		}
 	}
 	if queries {
 		add(a.queryRoutes()...)
 	}
 	if a.rulesAPI != nil {
-		add(a.ruleRoutes(listAllTenants)...)
+		add(a.ruleRoutes()...)
 	}
 	if queries || a.compactor != nil {
-		add(httpserver.Route{
-			Path: "/api/v1/blocks", Methods: get, Tenanted: true, Handler: handlerFunc(a.admin.ServeBlocks),
-		})
+		add(newRoute("GET", "/api/v1/blocks", read, handlerFunc(a.admin.ServeBlocks)))
 	}
 	if a.membership != nil {
-		add(httpserver.Route{
-			Path:       "/ingester/prepare-shutdown",
-			Methods:    append(getPost, http.MethodDelete),
-			NeedsStart: true,
-			Handler:    a.membership,
-		})
+		add(newRoute("GET POST DELETE", "/ingester/prepare-shutdown", operate, a.membership))
 	}
 	if a.ingester != nil {
 		add(
-			httpserver.Route{
-				Path: "/ingester/flush", Methods: post, NeedsStart: true, Handler: a.ingester.FlushHandler(),
-			},
-			httpserver.Route{
-				Path:       "/ingester/tenants",
-				Methods:    get,
-				NeedsStart: true,
-				Handler:    a.access.Require(listAllTenants, always, a.ingester.TenantsHandler()),
-			},
+			newRoute("POST", "/ingester/flush", operate, a.ingester.FlushHandler()),
+			newRoute("GET", "/ingester/tenants", a.needs(auth.ListTenants), a.ingester.TenantsHandler()),
 		)
 	}
 	if a.compactor != nil {
-		noTenantParam := func(r *http.Request) bool { return r.FormValue("tenant") == "" }
-		status := a.access.Require(listAllTenants, noTenantParam, handlerFunc(a.admin.ServeCompactorStatus))
-		add(
-			httpserver.Route{Path: "/compactor", Methods: get, Handler: status},
-			httpserver.Route{
-				Path:       "/compactor/run",
-				Methods:    post,
-				NeedsStart: true,
-				Handler:    handlerFunc(a.admin.ServeCompactorRun),
-			},
-		)
+		status := handlerFunc(a.admin.ServeCompactorStatus)
+		add(duringStartup(newRoute("GET", "/compactor", a.ownTenantOrAll(auth.ListTenants), status))...)
+		add(newRoute("POST", "/compactor/run", operate, handlerFunc(a.admin.ServeCompactorRun)))
 	}
 	if d := a.tenantDeletions; d != nil { // Any compactor serves these routes, even if it does not own the tenant.
 		for _, prefix := range []string{"/compactor", "/purger"} {
 			add(
-				httpserver.Route{
-					Path:     prefix + "/delete_tenant",
-					Methods:  post,
-					Tenanted: true,
-					Handler:  d.DeleteHandler(),
-					Destroys: always,
-				},
-				httpserver.Route{
-					Path: prefix + "/delete_tenant_status", Methods: get, Tenanted: true, Handler: d.StatusHandler(),
-				},
+				newRoute("POST", prefix+"/delete_tenant", deletes, d.DeleteHandler()),
+				newRoute("GET", prefix+"/delete_tenant_status", read, d.StatusHandler()),
 			)
 		}
-		add(httpserver.Route{
-			Path: "/compactor/undelete_tenant", Methods: post, Tenanted: true, Handler: d.UndeleteHandler(),
-		})
+		add(newRoute("POST", "/compactor/undelete_tenant", deletes, d.UndeleteHandler()))
 	}
-	if a.storeGatewayServer != nil || a.storeGatewayClient != nil {
-		add(httpserver.Route{
-			Path: "/store-gateway/status", Methods: get, Handler: handlerFunc(a.serveStoreGatewayStatus),
-		})
+	add(duringStartup(a.processRoutes()...)...)
+	add(duringStartup(a.pageRoutes()...)...)
+	return table
+}
+
+// processRoutes returns the routes that report on this process and its cluster. They are served
+// during startup, because unreachable members may be the reason why the process is not ready.
+func (a *App) processRoutes() []route {
+	monitor, operate := a.needs(auth.Monitor), a.needs(auth.Operate)
+	metrics := promhttp.HandlerFor(a.reg, promhttp.HandlerOpts{Registry: a.reg, EnableOpenMetrics: true})
+	table := []route{
+		newRoute("GET", "/ready", auth.Open, handlerFunc(a.serveReady)),
+		newRoute("GET", "/healthz", monitor, handlerFunc(a.admin.ServeHealth)),
+		newRoute("GET", "/api/v1/cluster", monitor, handlerFunc(a.admin.ServeCluster)),
+		newRoute("GET", "/api/v1/whoami", a.guard.Enforce(auth.Policy{}), handlerFunc(a.serveWhoami)),
+		newRoute("GET", "/metrics", monitor, metrics),
+		newRoute("GET", "/config", operate, handlerFunc(a.serveConfig)),
+		newRoute("GET POST PUT", "/log-level", operate, logging.LevelHandler(a.level, a.log)),
+		newRoute("GET POST", "/debug/pprof/", operate, handlerFunc(pprof.Index)),
+		newRoute("GET", "/debug/pprof/cmdline", operate, handlerFunc(serveCmdline)),
+		newRoute("GET POST", "/debug/pprof/profile", operate, handlerFunc(pprof.Profile)),
+		newRoute("GET POST", "/debug/pprof/symbol", operate, handlerFunc(pprof.Symbol)),
+		newRoute("GET POST", "/debug/pprof/trace", operate, handlerFunc(pprof.Trace)),
+		newRoute("GET", apiPrefix, auth.Open, handlerFunc(serveBaseURL)),
+		newRoute("GET", apiPrefix+"/{$}", auth.Open, handlerFunc(serveBaseURL)),
 	}
-	if a.ring != nil {
-		losesData := func(r *http.Request) bool { return r.FormValue("data-loss") != "" }
-		add(
-			httpserver.Route{Path: "/ring", Methods: get, Handler: handlerFunc(a.ring.ServeRing)},
-			httpserver.Route{
-				Path: "/ring/forget", Methods: post, Handler: handlerFunc(a.ring.ServeForget), Destroys: losesData,
-			},
-			httpserver.Route{Path: "/memberlist", Methods: get, Handler: handlerFunc(a.ring.ServeMemberlist)},
+	for _, prefix := range []string{apiPrefix, ""} { // promtool and other Prometheus clients use these paths.
+		table = append(table,
+			newRoute("GET", prefix+"/-/ready", auth.Open, handlerFunc(a.serveReady)),
+			newRoute("GET", prefix+"/-/healthy", auth.Open, handlerFunc(serveAlive)),
+			newRoute("GET", prefix+"/version", auth.Open, handlerFunc(a.serveVersion)),
 		)
 	}
-
-	metrics := promhttp.HandlerFor(a.reg, promhttp.HandlerOpts{Registry: a.reg, EnableOpenMetrics: true})
-	add(
-		httpserver.Route{Path: "/ready", Methods: get, Handler: handlerFunc(a.serveReady)},
-		httpserver.Route{Path: "/healthz", Methods: get, Handler: handlerFunc(a.admin.ServeHealth)},
-		httpserver.Route{Path: "/api/v1/cluster", Methods: get, Handler: handlerFunc(a.admin.ServeCluster)},
-		httpserver.Route{Path: "/api/v1/whoami", Methods: get, Handler: handlerFunc(a.serveWhoami)},
-		httpserver.Route{Path: "/metrics", Methods: get, Handler: metrics},
-		httpserver.Route{Path: "/config", Methods: get, Handler: handlerFunc(a.serveConfig)},
-		httpserver.Route{
-			Path: "/log-level", Methods: append(getPost, http.MethodPut), Handler: logging.LevelHandler(a.level, a.log),
-		},
-		httpserver.Route{Path: "/debug/pprof/", Methods: getPost, Handler: handlerFunc(pprof.Index)},
-		httpserver.Route{Path: "/debug/pprof/cmdline", Methods: get, Handler: handlerFunc(serveCmdline)},
-		httpserver.Route{Path: "/debug/pprof/profile", Methods: getPost, Handler: handlerFunc(pprof.Profile)},
-		httpserver.Route{Path: "/debug/pprof/symbol", Methods: getPost, Handler: handlerFunc(pprof.Symbol)},
-		httpserver.Route{Path: "/debug/pprof/trace", Methods: getPost, Handler: handlerFunc(pprof.Trace)},
-		httpserver.Route{Path: apiPrefix, Methods: get, Handler: handlerFunc(serveBaseURL)},
-		httpserver.Route{Path: apiPrefix + "/{$}", Methods: get, Handler: handlerFunc(serveBaseURL)},
-	)
-	add(a.pageRoutes()...)
-	for _, prefix := range []string{apiPrefix, ""} { // promtool and other Prometheus clients use these paths.
-		add(
-			httpserver.Route{Path: prefix + "/-/ready", Methods: get, Handler: handlerFunc(a.serveReady)},
-			httpserver.Route{Path: prefix + "/-/healthy", Methods: get, Handler: handlerFunc(serveAlive)},
-			httpserver.Route{Path: prefix + "/version", Methods: get, Handler: handlerFunc(a.serveVersion)},
+	if a.storeGatewayServer != nil || a.storeGatewayClient != nil {
+		table = append(table, newRoute("GET", "/store-gateway/status", monitor, handlerFunc(a.serveStoreGatewayStatus)))
+	}
+	if a.ring != nil {
+		table = append(table,
+			newRoute("GET", "/ring", monitor, handlerFunc(a.ring.ServeRing)),
+			newRoute("POST", "/ring/forget", operate, handlerFunc(a.ring.ServeForget)),
+			newRoute("GET", "/memberlist", monitor, handlerFunc(a.ring.ServeMemberlist)),
 		)
 	}
 	return table
@@ -196,39 +176,35 @@ func (a *App) routes() (table []httpserver.Route) {
 
 // queryRoutes returns the routes of the querier. The Prometheus API is served under apiPrefix, and
 // also at the root for clients whose URL lacks the prefix.
-func (a *App) queryRoutes() []httpserver.Route {
-	get, getPost := []string{http.MethodGet}, []string{http.MethodGet, http.MethodPost, http.MethodOptions}
+func (a *App) queryRoutes() []route {
 	var stats admin.StatsSource = a.ingester
 	if a.fanout != nil {
 		stats = a.fanout
 	}
-	// Listing and canceling deletions does not destroy data.
-	deletes := func(r *http.Request) bool { return !strings.Contains(r.URL.Path, "/admin/tsdb/deletions") }
-	table := []httpserver.Route{
-		{Path: "/api/v1/user_stats", Methods: get, Tenanted: true, Handler: admin.UserStatsHandler(stats)},
-		{Path: "/api/v1/user_limits", Methods: get, Tenanted: true, Handler: handlerFunc(a.admin.ServeUserLimits)},
-		{Path: "/api/v1/tenants", Methods: get, NeedsStart: true, Handler: a.access.Scope(a.admin.Tenants)},
+	read, list := a.needs(auth.Read), a.ownTenantOrAll(auth.ListTenants)
+	table := []route{
+		newRoute("GET", "/api/v1/user_stats", read, admin.UserStatsHandler(stats)),
+		newRoute("GET", "/api/v1/user_limits", read, handlerFunc(a.admin.ServeUserLimits)),
+		newRoute("GET", "/api/v1/estimate", read, handlerFunc(a.serveEstimate)),
+		newRoute("GET", "/api/v1/tenants", list, admin.ScopedHandler(a.admin.Tenants)),
+		newRoute("GET", "/api/v1/queries", list, admin.ScopedHandler(a.admin.RunningQueries)),
+		newRoute("GET", "/api/v1/queries/heavy", list, admin.ScopedHandler(a.admin.TopQueries)),
+		newRoute("DELETE", "/api/v1/queries/{id}", a.ownTenantOrAll(auth.Operate),
+			admin.ScopedHandler(a.admin.StopQuery)),
 	}
-	table = append(table, a.activityRoutes()...)
 
+	deletions := a.guard.Enforce(auth.Policy{Needs: auth.Read, NeedsToChange: auth.Admin})
 	for _, prefix := range []string{apiPrefix, ""} {
 		api := a.querier.Handler(prefix)
 		if prefix == "" {
 			api = a.withoutAlerts(api)
 		}
+		queries := newRoute("GET POST OPTIONS", prefix+"/api/v1/", read, api).WithBodyLimit(queryapi.MaxFormBytes)
+		queries.ReadOnly = true
 		table = append(table,
-			httpserver.Route{
-				Path: prefix + "/api/v1/", Methods: getPost, Tenanted: true, ReadOnly: true, Handler: api,
-				MaxBodyBytes: queryapi.MaxFormBytes,
-			},
-			httpserver.Route{
-				Path:     prefix + "/api/v1/admin/tsdb/",
-				Methods:  append(getPost, http.MethodPut, http.MethodDelete),
-				Tenanted: true,
-				Handler:  api,
-				Destroys: deletes,
-			},
-			httpserver.Route{Path: prefix + "/federate", Methods: get, Tenanted: true, Handler: a.querier.Federate()},
+			queries,
+			newRoute("GET POST OPTIONS PUT DELETE", prefix+"/api/v1/admin/tsdb/", deletions, api),
+			newRoute("GET", prefix+"/federate", read, a.querier.Federate()),
 		)
 	}
 	return table
@@ -260,19 +236,6 @@ func (a *App) withoutAlerts(api http.Handler) http.Handler {
 	})
 }
 
-// withTenant is the middleware that adds the tenant to the request context. It skips OPTIONS
-// requests, because browsers send a CORS preflight without the tenant header.
-func (a *App) withTenant(next http.Handler) http.Handler {
-	tenanted := tenant.Middleware(a.cfg.defaultTenant(), traceTenant(next))
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.Method == http.MethodOptions {
-			next.ServeHTTP(w, r)
-			return
-		}
-		tenanted.ServeHTTP(w, r)
-	})
-}
-
 // notFound responds with status 404, and adds a hint if the path resembles a common mistake.
 func (a *App) notFound(w http.ResponseWriter, r *http.Request) {
 	hint := "see / for an overview"
@@ -286,35 +249,6 @@ func (a *App) notFound(w http.ResponseWriter, r *http.Request) {
 		hint = "this instance is not part of a cluster"
 	}
 	http.Error(w, "404 not found: "+r.URL.Path+"; "+hint, http.StatusNotFound)
-}
-
-// traceTenant is a middleware that adds the tenant ID to the span of the request.
-func traceTenant(next http.Handler) http.Handler {
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if span := tracing.Current(r.Context()); span.Recording() {
-			if id, err := tenant.FromContext(r.Context()); err == nil {
-				span.String("tenant", id)
-			}
-		}
-		next.ServeHTTP(w, r)
-	})
-}
-
-// activityRoutes returns the HTTP routes that list running and top queries, stop a query, and
-// estimate the cost of a query. Operators can list and stop queries without a tenant header.
-func (a *App) activityRoutes() []httpserver.Route {
-	get := []string{http.MethodGet}
-	return []httpserver.Route{
-		{Path: "/api/v1/queries", Methods: get, NeedsStart: true, Handler: a.access.Scope(a.admin.RunningQueries)},
-		{Path: "/api/v1/queries/heavy", Methods: get, NeedsStart: true, Handler: a.access.Scope(a.admin.TopQueries)},
-		{Path: "/api/v1/estimate", Methods: get, Tenanted: true, Handler: handlerFunc(a.serveEstimate)},
-		{
-			Path:       "/api/v1/queries/{id}",
-			Methods:    []string{http.MethodDelete},
-			NeedsStart: true,
-			Handler:    a.access.Scope(a.admin.StopQuery),
-		},
-	}
 }
 
 // serveEstimate serves GET /api/v1/estimate. It estimates how much block data a query would read.

@@ -14,12 +14,12 @@ import (
 	"testing"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/internal/health"
 	"github.com/duramendb/duramen/internal/httpserver"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/tenant/auth"
 )
 
 func TestRoutes(t *testing.T) {
@@ -166,26 +166,19 @@ func TestDestructiveRequestsRequireAdminAPI(t *testing.T) {
 				"-server.http-listen-address="+tc.address, "-server.enable-admin-api="+tc.setting), io.Discard)
 			require.NoError(t, err)
 			defer func() { require.NoError(t, a.close()) }()
-			for path, destroys := range map[string]bool{
-				"/prometheus/api/v1/admin/tsdb/delete_series?match[]=up": true,
-				"/prometheus/api/v1/admin/tsdb/clean_tombstones":         true,
-				"/compactor/delete_tenant":                               true,
-				"/purger/delete_tenant":                                  true,
-				"/api/v1/admin/tsdb/delete_series?match[]=up":            true,
-				"/ring/forget?instance=x&data-loss=accept":               true,
-				"/ring/forget?instance=x":                                false,
-				"/compactor/undelete_tenant":                             false,
-				"/prometheus/api/v1/admin/tsdb/deletions/1":              false,
-				"/ingester/prepare-shutdown":                             false,
-				"/ingester/flush":                                        false,
+			h := accessOnly(t, a)
+			for _, path := range []string{
+				"/prometheus/api/v1/admin/tsdb/delete_series?match[]=up", "/compactor/delete_tenant", "/ring/forget",
+				"/ingester/prepare-shutdown", "/log-level",
 			} {
 				w := httptest.NewRecorder()
 				r := httptest.NewRequest(http.MethodPost, path, nil)
 				if tc.allowed {
 					r.Host = tc.address
 				}
-				a.http.Handler.ServeHTTP(w, r)
-				require.Equal(t, destroys && !tc.allowed, w.Code == http.StatusForbidden, "%s: %d %s",
+				r.Header.Set(tenant.HeaderName, "a")
+				h.ServeHTTP(w, r)
+				require.Equal(t, !tc.allowed, w.Code == http.StatusForbidden, "%s: %d %s",
 					path, w.Code, w.Body)
 				if w.Code == http.StatusForbidden {
 					require.Contains(t, w.Body.String(), "server.enable_admin_api is "+tc.setting)
@@ -206,9 +199,10 @@ func TestCrossOriginRequestsCannotChangeState(t *testing.T) {
 		// A request that reaches the handler gets 404 instead of 403.
 		table[i].Handler = http.NotFoundHandler()
 		// Only the origin check may reject.
-		table[i].Tenanted, table[i].NeedsStart, table[i].Destroys = false, false, nil
+		table[i].Access, table[i].DuringStartup = auth.Open, true
 	}
-	h := httpserver.NewRouter(table, httpserver.RouterOptions{NotFound: http.NotFound}, a.log, prometheus.NewRegistry())
+	h, err := httpserver.NewRouter(table, httpserver.RouterOptions{NotFound: http.NotFound}, a.log, nil)
+	require.NoError(t, err)
 	rejected := func(method, path string, header ...string) bool {
 		r := httptest.NewRequest(method, path, nil)
 		for i := 0; i < len(header); i += 2 {

@@ -1,6 +1,7 @@
 package app
 
 import (
+	"cmp"
 	"context"
 	"net/http"
 	"path/filepath"
@@ -10,12 +11,12 @@ import (
 
 	alerts "github.com/duramendb/duramen/deploy/prometheus"
 	"github.com/duramendb/duramen/distributor/ownmetrics"
-	"github.com/duramendb/duramen/internal/httpserver"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/ruler/notify"
 	"github.com/duramendb/duramen/ruler/rulercluster"
 	"github.com/duramendb/duramen/ruler/rulesapi"
 	"github.com/duramendb/duramen/ruler/rulestore"
+	"github.com/duramendb/duramen/tenant/auth"
 )
 
 // buildRules builds the rule sources and the rules API. The sources are the bucket, the rule files
@@ -67,7 +68,12 @@ func (a *App) checkRules(context.Context) error {
 
 func buildNotifier(a *App) (_ *service.Service, err error) {
 	ownURL := func() string { return "http://" + a.instanceLabel() }
-	a.notifier, err = notify.New(a.cfg.Ruler.Notify, ownURL, a.limits, a.logger("notifier"), a.reg)
+	cfg := a.cfg.Ruler.Notify
+	if a.cfg.Auth.Enabled() {
+		// Without the label, one tenant could resolve an equal alert of another tenant.
+		cfg.TenantLabel = cmp.Or(cfg.TenantLabel, "tenant")
+	}
+	a.notifier, err = notify.New(cfg, ownURL, a.limits, a.logger("notifier"), a.reg)
 	if err != nil {
 		return nil, err
 	}
@@ -92,44 +98,27 @@ func (a *App) ruleEndpoints() map[string]func(r *http.Request, tenantID string) 
 // ruleRoutes returns the HTTP routes of the rule APIs, for a querier or ruler. The rule
 // configuration API is served at each of the paths that mimirtool, cortextool and Grafana use. The
 // Prometheus rules API is served only under apiPrefix.
-func (a *App) ruleRoutes(listAllTenants string) (table []httpserver.Route) {
-	get, post := []string{http.MethodGet}, []string{http.MethodPost}
+func (a *App) ruleRoutes() (table []route) {
+	read := a.needs(auth.Read)
+	readOrChange := a.guard.Enforce(auth.Policy{Needs: auth.Read, NeedsToChange: auth.Rules})
 	for _, path := range []string{
 		apiPrefix + "/config/v1/rules", apiPrefix + "/rules", "/api/prom/rules", "/api/v1/rules",
 	} {
 		definitions := a.ruleStore.Handler(path)
 		for _, path := range []string{path, path + "/"} {
-			methods := []string{http.MethodGet, http.MethodPost, http.MethodDelete}
-			table = append(table, httpserver.Route{
-				Path: path, Methods: methods, Tenanted: true, Handler: definitions,
-				MaxBodyBytes: rulestore.MaxGroupBytes,
-			})
+			table = append(table,
+				newRoute("GET POST DELETE", path, readOrChange, definitions).WithBodyLimit(rulestore.MaxGroupBytes))
 		}
 	}
 	if !a.cfg.hasRole(roleQuerier) {
 		handler := a.querier.Handler(apiPrefix)
 		for name := range a.rulesAPI.Endpoints() {
-			methods := []string{http.MethodGet, http.MethodOptions}
-			table = append(table, httpserver.Route{
-				Path: apiPrefix + "/api/v1/" + name, Methods: methods, Tenanted: true, ReadOnly: true, Handler: handler,
-			})
+			table = append(table, newRoute("GET OPTIONS", apiPrefix+"/api/v1/"+name, read, handler))
 		}
 	}
-	always := func(*http.Request) bool { return true }
 	return append(table,
-		httpserver.Route{
-			Path: "/api/v1/rule_groups", Methods: get, Tenanted: true, Handler: handlerFunc(a.rulesAPI.ServeGroups),
-		},
-		httpserver.Route{
-			Path: "/ruler/rule_groups", Methods: get, NeedsStart: true,
-			Handler: a.access.Require(listAllTenants, always, a.ruleStore.AllGroupsHandler()),
-		},
-		httpserver.Route{
-			Path:     "/ruler/delete_tenant_config",
-			Methods:  post,
-			Tenanted: true,
-			Handler:  a.ruleStore.DeleteTenantHandler(),
-			Destroys: always,
-		},
+		newRoute("GET", "/api/v1/rule_groups", read, handlerFunc(a.rulesAPI.ServeGroups)),
+		newRoute("GET", "/ruler/rule_groups", a.needs(auth.ListTenants), a.ruleStore.AllGroupsHandler()),
+		newRoute("POST", "/ruler/delete_tenant_config", a.needs(auth.Admin), a.ruleStore.DeleteTenantHandler()),
 	)
 }

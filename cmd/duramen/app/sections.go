@@ -4,6 +4,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"net/http"
 	"slices"
 	"strings"
 	"time"
@@ -68,9 +69,9 @@ func (c *serverConfig) RegisterFlags(f *flag.FlagSet) {
 			"protection.")
 	c.EnableAdminAPI = settings.Auto
 	f.Var(&c.EnableAdminAPI, "server.enable-admin-api",
-		`Enable the admin API, which can list tenants, delete data and remove ingesters. "auto" enables it only for `+
-			`requests to localhost on a server that listens on a loopback address. Behind a proxy on the same host, `+
-			`set it to false, or the proxy's clients may be able to delete data.`)
+		`Allow all clients to list tenants, delete data and operate the process. "auto" allows it only for requests `+
+			`to localhost that have no proxy headers, on a server that listens on a loopback address. Behind a `+
+			`proxy on the same host, set it to false. It has no effect if auth.credentials_file is set.`)
 	c.GRPCTLS.RegisterFlags("server.grpc-tls", f)
 }
 
@@ -109,12 +110,16 @@ func (c *serverConfig) Validate() error {
 	return errors.Join(append(errs, settings.InSection("grpc_tls", c.GRPCTLS.Validate()))...)
 }
 
-// adminEnabled reports whether the admin API is enabled for a request. The argument is the
-// request's Host header. If server.enable_admin_api is "auto", both the listen address and that
-// header must be loopback addresses. Checking the header keeps a web page from reaching the admin
-// API through DNS rebinding.
-func (c *serverConfig) adminEnabled(address string) bool {
-	return c.EnableAdminAPI.Or(httpserver.IsLoopback(c.HTTPListenAddress) && httpserver.IsLoopback(address))
+// adminPossible reports whether the admin API is enabled for at least some requests.
+func (c *serverConfig) adminPossible() bool {
+	return c.EnableAdminAPI.Or(httpserver.IsLoopback(c.HTTPListenAddress))
+}
+
+// adminEnabled reports whether the admin API is enabled for a request. If server.enable_admin_api
+// is "auto", both the listen address and the request's Host header must be loopback addresses.
+// Checking the header keeps a web page from reaching the admin API through DNS rebinding.
+func (c *serverConfig) adminEnabled(r *http.Request) bool {
+	return c.EnableAdminAPI.Or(c.adminPossible() && httpserver.IsDirectLoopback(r))
 }
 
 // querierConfig is the querier section of the configuration. It adds the store-gateway addresses to
@@ -185,7 +190,8 @@ func (c *tenancyConfig) RegisterFlags(f *flag.FlagSet) {
 	c.HeaderRequired = settings.Auto
 	f.Var(&c.HeaderRequired, "tenancy.header-required",
 		`Reject requests without the X-Scope-OrgID header with status 401. If false, such requests use the tenant in `+
-			`tenancy.default_tenant. "auto" means true in a cluster and false on a single node.`)
+			`tenancy.default_tenant. "auto" means true in a cluster and false on a single node. It has no effect `+
+			`if auth.credentials_file is set.`)
 	f.StringVar(&c.DefaultTenant, "tenancy.default-tenant", tenant.Anonymous,
 		`Tenant ID of requests without the X-Scope-OrgID header. Set it to "fake" to use the bucket of a Cortex `+
 			`installation that ran without authentication.`)
@@ -194,6 +200,9 @@ func (c *tenancyConfig) RegisterFlags(f *flag.FlagSet) {
 func (c *tenancyConfig) Validate() error {
 	if err := tenant.ValidateID(c.DefaultTenant); err != nil {
 		return fmt.Errorf("default_tenant is %q, which is invalid: %w", c.DefaultTenant, err)
+	}
+	if c.DefaultTenant == tenant.System {
+		return fmt.Errorf("default_tenant is %q, which is reserved for Duramen's own metrics", c.DefaultTenant)
 	}
 	return nil
 }

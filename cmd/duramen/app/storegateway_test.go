@@ -89,35 +89,38 @@ func TestComponentOrderOfEachTarget(t *testing.T) {
 		for _, p := range wiring(testConfig(t.TempDir(), args...)) {
 			list = append(list, p.name)
 		}
-		return strings.Join(list, ", ")
+		rest, ok := strings.CutPrefix(strings.Join(list, ", "),
+			"data directory, clock, credentials, http server, health, tracing, ")
+		require.True(t, ok, rest)
+		return rest
 	}
 	require.Equal(t,
-		"data directory, clock, http server, health, tracing, bucket, manifests, reconciler, limits, ingester, "+
+		"bucket, manifests, reconciler, limits, ingester, "+
 			"compactor, store, querier, distributor, rules, notifier, recent metrics, ruler, own metrics",
 		names("-own-metrics.enabled"))
-	require.Equal(t, "data directory, clock, http server, health, tracing, bucket, manifests, limits, store, store "+
+	require.Equal(t, "bucket, manifests, limits, store, store "+
 		"gateway, grpc server", names("-target=store-gateway"))
 	require.Equal(t,
-		"data directory, clock, http server, health, tracing, bucket, manifests, reconciler, limits, ingester, "+
+		"bucket, manifests, reconciler, limits, ingester, "+
 			"compactor, store-gateways, querier, distributor, rules, notifier, ruler",
 		names("-querier.store-gateway-addresses=a:1,b:1"))
 	require.Equal(t,
-		"data directory, clock, http server, health, tracing, bucket, manifests, ring, peers, reconciler, limits, "+
+		"bucket, manifests, ring, peers, reconciler, limits, "+
 			"ingester, compactor, store, fan-out, querier, replicator, distributor, rules, notifier, ruler, store "+
 			"gateway, grpc server, membership, ingester membership", names("-memberlist.join=a:1",
 			"-own-metrics.enabled"))
-	require.Equal(t, "data directory, clock, http server, health, tracing, ring, peers, limits, replicator, "+
+	require.Equal(t, "ring, peers, limits, replicator, "+
 		"distributor, grpc server, membership", names("-target=distributor"))
-	require.Equal(t, "data directory, clock, http server, health, tracing, bucket, manifests, ring, peers, limits, "+
+	require.Equal(t, "bucket, manifests, ring, peers, limits, "+
 		"store-gateways, fan-out, querier, rules, notifier, grpc server, membership", names("-target=querier"))
-	require.Equal(t, "data directory, clock, http server, health, tracing, bucket, manifests, ring, peers, "+
+	require.Equal(t, "bucket, manifests, ring, peers, "+
 		"reconciler, limits, compactor, grpc server, membership", names("-target=compactor"))
 	require.Equal(t,
-		"data directory, clock, http server, health, tracing, bucket, manifests, ring, peers, limits, "+
+		"bucket, manifests, ring, peers, limits, "+
 			"store-gateways, fan-out, querier, replicator, distributor, rules, notifier, ruler, grpc "+
 			"server, membership", names("-target=ruler"))
 	require.Equal(t,
-		"data directory, clock, http server, health, tracing, bucket, manifests, ring, peers, reconciler, limits, "+
+		"bucket, manifests, ring, peers, reconciler, limits, "+
 			"compactor, store, fan-out, querier, replicator, distributor, rules, notifier, ruler, store gateway, "+
 			"grpc server, membership", names("-target=backend"))
 }

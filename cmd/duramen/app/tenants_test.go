@@ -86,9 +86,10 @@ func TestListingOtherTenantsRequiresAdminAPI(t *testing.T) {
 	require.Equal(t, http.StatusForbidden, existing.Code)
 	require.Equal(t, existing.Body.String(), unknown.Body.String())
 	for path, status := range map[string]int{
-		"/ingester/tenants": 403, "/ingester/tenants?tenant=a": 403, "/compactor": 403, "/compactor?tenant=a": 200,
+		"/ingester/tenants": 403, "/ingester/tenants?tenant=a": 403,
+		"/compactor": 200, "/compactor?tenant=a": 200, "/compactor?tenant=b": 403,
 	} {
-		res := n.do(http.MethodGet, path, nil)
+		res := n.do(http.MethodGet, path, nil, tenant.HeaderName, "a")
 		require.Equal(t, status, res.status, "%s: %s", path, res.body)
 	}
 }

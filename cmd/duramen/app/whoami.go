@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/tenant/auth"
 )
 
 // webConfig is the web section of the configuration. It configures the web UI.
@@ -38,21 +39,26 @@ func (c *webConfig) Validate() error {
 	return nil
 }
 
-// isOperator reports whether a request may see all tenants and stop their queries. There is no
-// authorization yet, so this is allowed wherever the admin API is enabled.
-func (a *App) isOperator(r *http.Request) bool { return a.cfg.Server.adminEnabled(r.Host) }
-
 // serveWhoami serves GET /api/v1/whoami. The web UI uses the response to decide which features to
 // show.
 func (a *App) serveWhoami(w http.ResponseWriter, r *http.Request) {
-	tenantID := a.cfg.defaultTenant()
+	credential := auth.FromContext(r.Context())
+	tenantID := a.guard.DefaultTenant(credential)
+	w.Header().Set("Cache-Control", "no-store")
 	errkind.WriteJSON(w, http.StatusOK, struct {
+		Name    string   `json:"name,omitempty"`
+		Tenants []string `json:"tenants"`
+		May     []string `json:"may"`
 		// Tenant is the default tenant, or "" if requests must specify a tenant.
-		Tenant          string   `json:"tenant"`
-		TenantRequired  bool     `json:"tenant_required"`
-		AdminAPIEnabled bool     `json:"admin_api_enabled"`
-		Version         string   `json:"version"`
-		Roles           []string `json:"roles"`
-		TraceURL        string   `json:"trace_url,omitempty"`
-	}{tenantID, tenantID == "", a.isOperator(r), a.build.Version, a.cfg.roles(), a.cfg.Web.TraceURL})
+		Tenant         string   `json:"tenant"`
+		TenantRequired bool     `json:"tenant_required"`
+		ListsTenants   bool     `json:"admin_api_enabled"`
+		Version        string   `json:"version"`
+		Roles          []string `json:"roles"`
+		TraceURL       string   `json:"trace_url,omitempty"`
+	}{
+		Name: credential.Name, Tenants: append([]string{}, credential.Tenants...), May: credential.May.Names(),
+		Tenant: tenantID, TenantRequired: tenantID == "", ListsTenants: credential.May.Has(auth.ListTenants),
+		Version: a.build.Version, Roles: a.cfg.roles(), TraceURL: a.cfg.Web.TraceURL,
+	})
 }

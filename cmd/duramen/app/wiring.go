@@ -51,6 +51,7 @@ type component struct {
 // wiring returns the components that the configured roles need, in start order. They stop in
 // reverse order.
 //
+// The credentials are loaded before the HTTP server starts, because clients drop data after a 401.
 // The HTTP server starts early, so that /ready and the web UI respond during WAL replay. At
 // shutdown it is drained before any component stops. The gRPC server starts late, so that callers
 // find all components running. A cluster member becomes ACTIVE in the ring only after that.
@@ -65,6 +66,7 @@ func wiring(cfg Config) []component {
 	return slices.DeleteFunc([]component{
 		{"data directory", true, buildDataDir, nil},
 		{"clock", true, buildClock, func(a *App, _ context.Context) error { return a.clock.Check(time.Now()) }},
+		{"credentials", true, buildGuard, func(a *App, ctx context.Context) error { return a.guard.Check(ctx) }},
 		{"http server", true, buildHTTP, nil},
 		{"health", true, buildHealth, nil},
 		{"tracing", true, buildTracing, nil},
@@ -193,7 +195,7 @@ func buildQuerier(a *App) (_ *service.Service, err error) {
 	cfg := a.cfg.Querier.Config
 	cfg.EvaluationInterval = a.cfg.Ruler.Evaluation.EvaluationInterval
 	cfg.UseStartTimestamps = a.cfg.Ingester.StartTimestamps
-	cfg.BuildInfo, cfg.AdminAPI = apiBuildInfo(a.build), a.cfg.Server.adminEnabled(a.cfg.Server.HTTPListenAddress)
+	cfg.BuildInfo, cfg.AdminAPI = apiBuildInfo(a.build), a.cfg.Auth.Enabled() || a.cfg.Server.adminPossible()
 	cfg.ClockCheck, cfg.Rules = a.clock.Check, a.ruleEndpoints()
 	cfg.CORSOrigin, _ = a.cfg.Server.corsOrigin() // Validate has checked the pattern.
 

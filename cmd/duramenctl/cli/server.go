@@ -3,6 +3,7 @@ package cli
 import (
 	"bytes"
 	"context"
+	"encoding/base64"
 	"encoding/json"
 	"flag"
 	"fmt"
@@ -25,22 +26,25 @@ type Server struct {
 	URL    string
 	Tenant string // If empty, no tenant header is sent, and a single node uses its default tenant.
 
-	// Basic authentication and TLS settings.
+	// Authentication and TLS settings.
+	TokenFile                 string
 	Username, PasswordFile    string
 	CAFile, CertFile, KeyFile string
 }
 
-// RegisterFlags registers the -url, -tenant, basic authentication and TLS flags on f.
+// RegisterFlags registers the -url, -tenant, authentication and TLS flags on f.
 func (s *Server) RegisterFlags(f *flag.FlagSet) {
 	s.RegisterURL(f, DefaultURL, "Base URL of the Duramen server, without an API path.")
 	f.StringVar(&s.Tenant, "tenant", "",
-		"Tenant ID, sent in the X-Scope-OrgID header. If empty, the server uses its default tenant.")
+		"Tenant ID, sent in the X-Scope-OrgID header. If empty, the server uses the only tenant of the token, or "+
+			"its default tenant.")
 }
 
 // RegisterURL registers the same flags as RegisterFlags, except -tenant. value and usage are the
 // default and the help text of -url.
 func (s *Server) RegisterURL(f *flag.FlagSet, value, usage string) {
 	f.StringVar(&s.URL, "url", value, usage)
+	f.StringVar(&s.TokenFile, "token-file", "", "File with the token for the server. A trailing newline is ignored.")
 	f.StringVar(&s.Username, "basic-auth.username", "", "Username for HTTP basic authentication.")
 	f.StringVar(&s.PasswordFile, "basic-auth.password-file", "",
 		"File with the password for HTTP basic authentication. A trailing newline is ignored.")
@@ -59,7 +63,7 @@ func (s *Server) Validate() error {
 	}
 	if err == nil && u.User != nil {
 		err = fmt.Errorf("%q must not contain credentials, because command lines are visible to other users; use "+
-			"-basic-auth.username and -basic-auth.password-file", u.Redacted())
+			"-token-file, or -basic-auth.username and -basic-auth.password-file", u.Redacted())
 	}
 	if err != nil {
 		return Usagef("-url: %w", err)
@@ -69,6 +73,8 @@ func (s *Server) Validate() error {
 	switch {
 	case (s.Username == "") != (s.PasswordFile == ""):
 		return Usagef("-basic-auth.username and -basic-auth.password-file must be set together")
+	case s.TokenFile != "" && s.PasswordFile != "":
+		return Usagef("-token-file cannot be combined with -basic-auth.password-file")
 	case (s.CertFile == "") != (s.KeyFile == ""):
 		return Usagef("-tls.cert-file and -tls.key-file must be set together")
 	case (s.CAFile != "" || s.CertFile != "") && u.Scheme != "https":
@@ -82,8 +88,8 @@ func (s *Server) Validate() error {
 	return nil
 }
 
-// Transport loads the TLS and password files and returns a RoundTripper that uses them. The
-// password is sent only to the host in s.URL, which must be valid. Transport modifies base, so base
+// Transport loads the TLS, token and password files and returns a RoundTripper that uses them. A
+// secret is sent only to the host in s.URL, which must be valid. Transport modifies base, so base
 // must be a new transport. Errors name the offending flag.
 func (s *Server) Transport(base *http.Transport) (http.RoundTripper, error) {
 	to, err := url.Parse(s.URL)
@@ -98,30 +104,42 @@ func (s *Server) Transport(base *http.Transport) (http.RoundTripper, error) {
 		base.TLSClientConfig, base.ForceAttemptHTTP2 = config, true
 	}
 
-	if s.PasswordFile == "" {
+	switch {
+	case s.TokenFile != "":
+		token, err := readSecret("-token-file", s.TokenFile)
+		return &authTransport{base, to, "Bearer " + token}, err
+	case s.PasswordFile != "":
+		password, err := readSecret("-basic-auth.password-file", s.PasswordFile)
+		encoded := base64.StdEncoding.EncodeToString([]byte(s.Username + ":" + password))
+		return &authTransport{base, to, "Basic " + encoded}, err
+	default:
 		return base, nil
 	}
-	data, err := os.ReadFile(s.PasswordFile)
-	if err != nil {
-		return nil, fmt.Errorf("-basic-auth.password-file: %w", err)
-	}
-	return &basicAuthTransport{base, to, s.Username, strings.TrimRight(string(data), "\r\n")}, nil
 }
 
-// basicAuthTransport adds basic authentication to requests for one server. It does not send the
-// credentials after a redirect to another host, or from HTTPS to HTTP.
-type basicAuthTransport struct {
+// readSecret returns the content of a file without its trailing newline.
+func readSecret(flagName, path string) (string, error) {
+	data, err := os.ReadFile(path)
+	if err != nil {
+		return "", fmt.Errorf("%s: %w", flagName, err)
+	}
+	return strings.TrimRight(string(data), "\r\n"), nil
+}
+
+// authTransport adds the Authorization header to requests for one server. It does not send the
+// header after a redirect to another host, or from HTTPS to HTTP.
+type authTransport struct {
 	*http.Transport
 
-	server             *url.URL
-	username, password string
+	server        *url.URL
+	authorization string
 }
 
 // RoundTrip implements http.RoundTripper.
-func (t *basicAuthTransport) RoundTrip(r *http.Request) (*http.Response, error) {
+func (t *authTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	if strings.EqualFold(r.URL.Host, t.server.Host) && (r.URL.Scheme == "https" || t.server.Scheme != "https") {
 		r = r.Clone(r.Context())
-		r.SetBasicAuth(t.username, t.password)
+		r.Header.Set("Authorization", t.authorization)
 	}
 	return t.Transport.RoundTrip(r)
 }

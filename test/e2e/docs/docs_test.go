@@ -159,7 +159,11 @@ func (w *environment) writeSeed(t *testing.T, s seed) {
 // failing command.
 func (w *environment) run(t *testing.T, at, text string) string {
 	t.Helper()
-	text = strings.ReplaceAll(text, documentedDuramenAddr, strings.TrimPrefix(w.duramen.URL, "http://"))
+	if w.duramen != nil {
+		text = strings.ReplaceAll(text, documentedDuramenAddr, strings.TrimPrefix(w.duramen.URL, "http://"))
+		// duramenctl has the documented address as its default.
+		text = strings.ReplaceAll(text, " -token-file ", " -url "+w.duramen.URL+" -token-file ")
+	}
 	if w.prometheus != nil {
 		text = strings.ReplaceAll(text, documentedPrometheusAddr, strings.TrimPrefix(w.prometheus.URL, "http://"))
 	}
@@ -232,6 +236,8 @@ func checkYAML(t *testing.T, at string, b block) {
 		cmd = []string{promtool, "check", "rules", file}
 	case has("basic_auth_users", "tls_server_config"):
 		cmd = []string{duramenBinary, "-config.check", "-server.web-config-file=" + file}
+	case has("credentials"):
+		cmd = []string{duramenBinary, "-config.check", "-auth.credentials-file=" + file}
 	case has("overrides"):
 		cmd = []string{duramenBinary, "-config.check", "-limits.overrides-file=" + file}
 	}

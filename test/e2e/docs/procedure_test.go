@@ -44,6 +44,8 @@ func proceduresOf(page string) []string {
 		return []string{"corrupt WAL", "corrupt manifest"}
 	case migrationPage:
 		return []string{"from Cortex", "from Thanos", "to Prometheus"}
+	case hostingPage:
+		return []string{"host teams"}
 	case alertingPage:
 		return []string{"message"}
 	case sharedAlertmanagerPage:

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/test/e2e/client"
@@ -66,16 +67,14 @@ func (s sharedAlertmanager) resolve(tenant string) { s.writeSeed(s.t, seed{tenan
 // Each has the form "receiver tenant status".
 func (s sharedAlertmanager) requireNotifications(want ...string) {
 	s.t.Helper()
-	sent := func() (got []string) {
+	require.EventuallyWithT(s.t, func(t *assert.CollectT) {
+		var got []string
 		for _, m := range s.am.Messages() {
 			got = append(got, m.Receiver+" "+m.Labels["tenant"]+" "+m.Status)
 		}
 		slices.Sort(got)
-		return slices.Compact(got)
-	}
-	require.Eventually(s.t, func() bool { return len(sent()) >= len(want) }, 30*time.Second, 50*time.Millisecond,
-		"expected notifications: %q", want)
-	require.ElementsMatch(s.t, want, sent())
+		require.ElementsMatch(t, want, slices.Compact(got))
+	}, 30*time.Second, 50*time.Millisecond)
 }
 
 func TestSharedAlertmanagerSeparatesTenants(t *testing.T) {

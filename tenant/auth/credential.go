@@ -1,0 +1,53 @@
+package auth
+
+import (
+	"context"
+	"net/http"
+	"slices"
+	"strings"
+
+	"github.com/duramendb/duramen/tenant"
+)
+
+// Credential describes a client: its name, its tenants and its permissions. A Credential must not
+// be modified.
+type Credential struct {
+	// Name identifies the credential in logs and error messages. It is empty if the server has no
+	// credentials file.
+	Name string
+	// Tenants lists the tenants that the credential covers. An entry is a tenant ID, or a prefix
+	// that is followed by "*".
+	Tenants []string
+	May     Permission
+}
+
+// Covers reports whether the credential's permissions apply to a tenant.
+func (c *Credential) Covers(tenantID string) bool {
+	return slices.ContainsFunc(c.Tenants, func(pattern string) bool {
+		if prefix, ok := strings.CutSuffix(pattern, "*"); ok {
+			return strings.HasPrefix(tenantID, prefix)
+		}
+		return pattern == tenantID
+	})
+}
+
+type contextKey struct{}
+
+// FromContext returns the credential of the request that a Guard has authorized. It returns a
+// credential without a name and without permissions if ctx belongs to no such request.
+func FromContext(ctx context.Context) *Credential {
+	if c, ok := ctx.Value(contextKey{}).(*Credential); ok {
+		return c
+	}
+	return &Credential{}
+}
+
+// ClientKey identifies the sender of an authorized request, for limits per client. All requests
+// with one credential have the same key, so a client cannot multiply its share by naming more
+// tenants. Without a credential, the key is that of tenant.ClientKey.
+func ClientKey(r *http.Request) string {
+	if name := FromContext(r.Context()).Name; name != "" {
+		return "credential " + name // A tenant ID has no spaces, so the keys cannot collide.
+	}
+	return tenant.ClientKey(r)
+}

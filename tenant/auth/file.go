@@ -1,0 +1,150 @@
+package auth
+
+import (
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/duramendb/duramen/internal/settings"
+	"github.com/duramendb/duramen/tenant"
+)
+
+// maxNameLength limits the name of a credential, in bytes.
+const maxNameLength = 100
+
+// credentialsFile is the YAML structure of the credentials file.
+type credentialsFile struct {
+	Credentials *[]credentialEntry `yaml:"credentials"`
+}
+
+type credentialEntry struct {
+	Name    string        `yaml:"name"`
+	Tenants []string      `yaml:"tenants"`
+	May     []string      `yaml:"may"`
+	Secrets []secretEntry `yaml:"secrets"`
+}
+
+type secretEntry struct {
+	TokenSHA256 string `yaml:"token_sha256"`
+	Until       string `yaml:"until"`
+}
+
+// secret is one token of a credential.
+type secret struct {
+	credential *Credential
+	until      time.Time // the zero time means that the token does not expire
+}
+
+// secrets holds the tokens of one version of the credentials file.
+type secrets map[TokenHash]secret
+
+// parseFile parses and validates a credentials file. It returns the errors of all entries.
+func parseFile(data []byte) (secrets, error) {
+	// The errors of the YAML decoder quote the file, and they appear in logs and in /healthz.
+	if line := lineWithToken(data); line > 0 {
+		return nil, fmt.Errorf("line %d contains a token; the file must contain only its hash, as token_sha256", line)
+	}
+	var file credentialsFile
+	if err := settings.Decode(data, &file); err != nil {
+		return nil, err
+	}
+	if file.Credentials == nil {
+		return nil, errors.New(`the top-level key "credentials" is missing or has no list`)
+	}
+
+	all, names := secrets{}, map[string]bool{}
+	var errs []error
+	for i, entry := range *file.Credentials {
+		err := all.add(entry)
+		if err == nil && names[entry.Name] {
+			err = errors.New("name is used by another credential")
+		}
+		if err != nil {
+			errs = append(errs, fmt.Errorf("credential %d (%.100q): %w", i+1, entry.Name, err))
+		}
+		names[entry.Name] = true
+	}
+	return all, errors.Join(errs...)
+}
+
+// lineWithToken returns the number of the first line that contains a token, or 0.
+func lineWithToken(data []byte) int {
+	if at := tokenPattern.FindIndex(data); at != nil {
+		return 1 + strings.Count(string(data[:at[0]]), "\n")
+	}
+	return 0
+}
+
+// add validates an entry of the file and adds its tokens.
+func (s secrets) add(entry credentialEntry) error {
+	credential, err := entry.credential()
+	if err != nil {
+		return err
+	}
+	if len(entry.Secrets) == 0 {
+		return errors.New("secrets is empty; create a token with duramenctl token, or remove the credential")
+	}
+
+	for _, e := range entry.Secrets {
+		hash, until, err := e.parse()
+		if err != nil {
+			return err
+		}
+		if other, ok := s[hash]; ok {
+			return fmt.Errorf("token_sha256 is already used by the credential %q", other.credential.Name)
+		}
+		s[hash] = secret{credential, until}
+	}
+	return nil
+}
+
+func (e credentialEntry) credential() (*Credential, error) {
+	printable := !strings.ContainsFunc(e.Name, func(r rune) bool { return r <= ' ' || r > '~' })
+	if e.Name == "" || len(e.Name) > maxNameLength || !printable {
+		return nil, fmt.Errorf("name must have 1 to %d printable ASCII characters and no spaces", maxNameLength)
+	}
+
+	c := &Credential{Name: e.Name, Tenants: slices.Compact(slices.Sorted(slices.Values(e.Tenants)))}
+	for _, pattern := range c.Tenants {
+		if err := tenant.ValidateID(pattern); err != nil || strings.Contains(strings.TrimSuffix(pattern, "*"), "*") {
+			return nil, fmt.Errorf(`tenants has the invalid entry %.150q; must be a tenant ID, a prefix that is `+
+				`followed by *, or "*"`, pattern)
+		}
+	}
+	for _, name := range e.May {
+		granted, err := parsePermission(name)
+		if err != nil {
+			return nil, err
+		}
+		c.May |= granted
+	}
+
+	switch forTenants := c.May & tenantPermissions; {
+	case c.May == 0:
+		return nil, fmt.Errorf("may is empty; must list one or more of %s", ^Permission(0))
+	case forTenants != 0 && len(c.Tenants) == 0:
+		return nil, fmt.Errorf("tenants is empty; must list the tenants for which the credential has %s", forTenants)
+	}
+	return c, nil
+}
+
+func (e secretEntry) parse() (hash TokenHash, until time.Time, err error) {
+	// The error omits the value, because it may be a token.
+	decoded, err := hex.DecodeString(e.TokenSHA256)
+	if err != nil || len(decoded) != len(hash) {
+		return hash, until, errors.New("token_sha256 must be 64 hexadecimal digits, as printed by duramenctl token")
+	}
+	if hash = TokenHash(decoded); hash == HashToken("") {
+		return hash, until, errors.New("token_sha256 is the hash of an empty token")
+	}
+
+	if e.Until != "" {
+		if until, err = time.Parse(time.RFC3339, e.Until); err != nil || until.Unix() <= 0 {
+			return hash, until, fmt.Errorf("until is %.40q; must be a time such as 2030-01-31T00:00:00Z", e.Until)
+		}
+	}
+	return hash, until, nil
+}

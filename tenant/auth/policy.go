@@ -1,0 +1,192 @@
+package auth
+
+import (
+	"cmp"
+	"context"
+	"net/http"
+	"strings"
+
+	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/tracing"
+	"github.com/duramendb/duramen/tenant"
+)
+
+// Policy states which requests may use a route. The zero Policy admits every valid token.
+type Policy struct {
+	// Needs is the required permission. If it is Write, Read, Rules or Admin, the request must select
+	// a tenant that the credential covers, and the handler finds the tenant in the context.
+	Needs Permission
+	// NeedsToChange, if set, replaces Needs for methods other than GET and HEAD.
+	NeedsToChange Permission
+	// AllTenants, if set, is an alternative to Needs. A client with this permission selects any tenant
+	// with the URL parameter "tenant". If it omits the parameter, the context has no tenant, and the
+	// handler must act on all tenants. Other clients may also use the parameter, for their own tenant.
+	AllTenants Permission
+}
+
+// Open is the access check of routes that need no token.
+func Open(next http.Handler) http.Handler { return next }
+
+// Enforce returns a middleware that rejects the requests that violate the policy. It does not read
+// the request body. Errors are plain text.
+//
+// A CORS preflight request (OPTIONS) has neither a token nor a tenant header. The middleware passes
+// it on without a tenant, parameters or a body.
+func (g *Guard) Enforce(p Policy) func(next http.Handler) http.Handler {
+	return func(next http.Handler) http.Handler {
+		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if r.Method == http.MethodOptions {
+				r = r.Clone(r.Context())
+				r.Body, r.URL.RawQuery = http.NoBody, ""
+				next.ServeHTTP(w, r)
+				return
+			}
+
+			ctx, err := g.authorize(r, p)
+			if err != nil {
+				kind := errkind.Of(err)
+				if kind == errkind.Unauthenticated && g.cfg.Enabled() {
+					// With the scheme Basic, a browser would store the token and attach it to the
+					// requests of other sites.
+					w.Header().Set("WWW-Authenticate", "Bearer")
+				}
+				http.Error(w, err.Error(), kind.HTTPStatus())
+				return
+			}
+			next.ServeHTTP(w, r.WithContext(ctx))
+		})
+	}
+}
+
+// authorize checks a request against a policy. It returns the context for the handler.
+func (g *Guard) authorize(r *http.Request, p Policy) (context.Context, error) {
+	c, err := g.authenticate(r)
+	if err != nil {
+		return nil, err
+	}
+
+	changes := r.Method != http.MethodGet && r.Method != http.MethodHead
+	needs := p.Needs
+	if changes {
+		needs = cmp.Or(p.NeedsToChange, p.Needs)
+	}
+
+	var tenantID string
+	if p.AllTenants != 0 {
+		tenantID = r.URL.Query().Get("tenant")
+	}
+	if p.AllTenants != 0 && c.May.Has(p.AllTenants) {
+		needs = p.AllTenants
+		if tenantID != "" {
+			err = tenant.ValidateID(tenantID)
+		}
+	} else {
+		err = g.require(r, c, needs)
+	}
+	if err == nil && needs&tenantPermissions != 0 {
+		tenantID, err = g.selectTenant(r, c, tenantID)
+	}
+	if err == nil && tenantID == tenant.System {
+		err = g.protectSystemTenant(r, c, needs)
+	}
+	if err != nil {
+		return nil, err
+	}
+
+	if changes && needs&(Rules|Admin|Operate) != 0 {
+		g.log.InfoContext(r.Context(), "change authorized", append(requestAttrs(r), "query", loggable(r.URL.RawQuery),
+			"credential", c.Name, "permission", needs.String(), "tenant", loggable(tenantID))...)
+	}
+
+	ctx := context.WithValue(r.Context(), contextKey{}, c.Credential)
+	if tenantID != "" {
+		ctx = tenant.WithID(ctx, tenantID)
+		tracing.Current(ctx).String("tenant", tenantID)
+	}
+	return ctx, nil
+}
+
+// require returns an errkind.Forbidden error unless the client has a permission.
+func (g *Guard) require(r *http.Request, c client, needs Permission) error {
+	switch {
+	case c.May.Has(needs):
+		return nil
+	case g.cfg.Enabled():
+		return g.reject(r, reasonPermission, errkind.Forbidden,
+			"credential %q lacks the permission %q; it has: %s", c.Name, needs, c.May)
+	default:
+		return g.reject(r, reasonPermission, errkind.Forbidden,
+			"this request requires the admin API (server.enable_admin_api is %s); true enables it for all requests, "+
+				"auto only for direct requests to a loopback listener", g.opts.AdminAPISetting)
+	}
+}
+
+// protectSystemTenant rejects requests that could add false samples to the system tenant.
+func (g *Guard) protectSystemTenant(r *http.Request, c client, needs Permission) error {
+	switch needs {
+	case Write:
+		return g.reject(r, reasonTenant, errkind.Forbidden,
+			"tenant %q is reserved for Duramen's own metrics and does not accept writes", tenant.System)
+	case Rules: // Recording rules write samples.
+		return g.require(r, c, Operate)
+	default:
+		return nil
+	}
+}
+
+// DefaultTenant returns the tenant of a request that has the credential and selects no tenant. It
+// returns "" if such a request is rejected.
+func (g *Guard) DefaultTenant(c *Credential) string {
+	switch {
+	case !g.cfg.Enabled():
+		return g.opts.DefaultTenant
+	case len(c.Tenants) == 1 && !strings.HasSuffix(c.Tenants[0], "*"):
+		return c.Tenants[0]
+	default:
+		return ""
+	}
+}
+
+// selectTenant returns the tenant of a request. parameter is the URL parameter "tenant", or "" if
+// the route has none. The result does not depend on whether the tenant exists.
+func (g *Guard) selectTenant(r *http.Request, c client, parameter string) (string, error) {
+	id, err := tenant.HeaderValue(r.Header)
+	if err != nil {
+		return "", err
+	}
+
+	if !g.cfg.Enabled() {
+		// A proxy may enforce the header, so the parameter must not select another tenant.
+		id = cmp.Or(id, g.opts.DefaultTenant)
+		if err := tenant.ValidateID(id); err != nil || parameter == "" || parameter == id {
+			return id, err
+		}
+		return "", g.require(r, c, Operate)
+	}
+
+	// Some clients support only basic authentication. They select the tenant with the user name.
+	if tenant.ValidateID(c.user) == nil && c.Covers(c.user) {
+		if id != "" && id != c.user {
+			return "", g.reject(r, reasonTenant, errkind.Forbidden,
+				"the basic auth user name selects tenant %q, but header %s is %.150q; send only one of the two",
+				c.user, tenant.HeaderName, id)
+		}
+		id = c.user
+	}
+	if id != "" && parameter != "" && id != parameter {
+		return "", g.reject(r, reasonTenant, errkind.Forbidden,
+			"the request is for tenant %.150q, but parameter tenant is %.150q", id, parameter)
+	}
+
+	if id = cmp.Or(id, parameter, g.DefaultTenant(c.Credential)); id == "" {
+		return "", g.reject(r, reasonTenant, errkind.Invalid,
+			"missing tenant ID: credential %q covers several tenants, so set the header %s", c.Name, tenant.HeaderName)
+	}
+	if err := tenant.ValidateID(id); err != nil {
+		return "", err
+	}
+	if !c.Covers(id) {
+		return "", g.reject(r, reasonTenant, errkind.Forbidden, "credential %q does not cover tenant %q", c.Name, id)
+	}
+	return id, nil
+}
