@@ -1,4 +1,5 @@
 // HTTP client of the web UI. All requests to the server go through this module.
+import { loginEvent, storedToken } from "./token";
 import { getParam } from "./url";
 
 /** RequestError describes a failed request. If the server sent an error text, that text is the message. */
@@ -48,7 +49,12 @@ async function send(path: string, params: Params, options: RequestOptions): Prom
   const method = options.method ?? "GET";
   const paramsInBody = method === "POST";
   const query = form.toString();
-  const headers = { ...tenantHeaders(options.tenant), ...options.headers };
+  const token = storedToken();
+  const headers: Record<string, string> = {
+    ...(token && { Authorization: `Bearer ${token}` }),
+    ...tenantHeaders(options.tenant),
+    ...options.headers,
+  };
   if (/[^ -~]/.test(headers["X-Scope-OrgID"] ?? "")) {
     throw new RequestError("Invalid tenant ID. Allowed characters are letters, digits and !-_.*'().", 400);
   }
@@ -67,6 +73,7 @@ async function send(path: string, params: Params, options: RequestOptions): Prom
   }
 
   if (response.ok) return response;
+  if (response.headers.get("WWW-Authenticate") === "Bearer") dispatchEvent(new Event(loginEvent));
   const text = await response.text();
   const retry = Number(response.headers.get("Retry-After") ?? 0);
   let body: { error?: string; errorType?: string } = {};
@@ -77,7 +84,7 @@ async function send(path: string, params: Params, options: RequestOptions): Prom
   }
 
   // The server's message recommends setting a header, which a browser user cannot do.
-  if (response.status === 401 && /^missing tenant ID/.test(body.error ?? text)) {
+  if (/^missing tenant ID/.test(body.error ?? text)) {
     body.error = "No tenant selected. Enter a tenant ID at the top of the page.";
   }
   throw new RequestError(body.error ?? (text.trim() || response.statusText), response.status, retry, body.errorType);

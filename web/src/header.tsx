@@ -3,6 +3,7 @@ import { useEffect, useState } from "preact/hooks";
 import { fetchJSON, RequestError } from "./api";
 import { useRequest } from "./request";
 import { escapeInvisible } from "./format";
+import { logOut, storedToken } from "./token";
 import { navigate, pageURL, currentPage, getParam, setParams, useURL } from "./url";
 
 /** pages maps the last URL path segment of each page to its title in the navigation bar. */
@@ -18,10 +19,16 @@ export const pages: Record<string, string> = {
 
 /** Whoami is the response of api/v1/whoami. It describes the client's tenant and permissions. */
 export interface Whoami {
+  /** name is the name of the credential. It is missing if the server requires no token. */
+  name?: string;
+  /** tenants lists the tenants that the client may use. An entry that ends with * is a prefix. */
+  tenants: string[];
+  /** may lists the client's permissions, such as read and monitor. */
+  may: string[];
   /** tenant is the tenant that the server uses if the page selects none. It is empty if there is no default. */
   tenant: string;
   tenant_required?: boolean;
-  /** admin_api_enabled is true if the client may view all tenants and stop their queries. */
+  /** admin_api_enabled is true if the client may view the lists that cover all tenants. */
   admin_api_enabled: boolean;
   version: string;
   trace_url?: string;
@@ -33,23 +40,43 @@ let cachedWhoami: Promise<Whoami> | undefined;
 export function whoami(): Promise<Whoami> {
   cachedWhoami ??= fetchJSON<Whoami>("api/v1/whoami").catch((err: unknown) => {
     cachedWhoami = undefined;
-    if (err instanceof RequestError && err.status === 404) return { tenant: "", admin_api_enabled: false, version: "" };
+    if (err instanceof RequestError && err.status === 404) {
+      // A reverse proxy may forward only some paths.
+      return { tenants: ["*"], may: ["read", "monitor"], tenant: "", admin_api_enabled: false, version: "" };
+    }
     throw err;
   });
   return cachedWhoami;
 }
 
-function TenantSelector() {
-  const { data: identity } = useRequest(whoami, []);
-  const { data: tenantIDs } = useRequest(async signal => {
-    if (!(await whoami()).admin_api_enabled) return [];
-    const { tenants } = await fetchJSON<{ tenants: { tenant: string }[] }>(
-      "api/v1/tenants",
-      { limit: 100 },
-      { signal },
-    );
-    return tenants.map(t => t.tenant);
-  }, []);
+/** coversTenant reports whether the client may select a tenant. */
+export const coversTenant = (identity: Whoami, id: string) =>
+  identity.tenants.some(pattern => (pattern.endsWith("*") ? id.startsWith(pattern.slice(0, -1)) : pattern === id));
+
+/** selectableTenants returns up to limit tenants that the client is known to have access to. */
+export async function selectableTenants(identity: Whoami, limit: number, signal: AbortSignal): Promise<string[]> {
+  const named = identity.tenants.filter(pattern => !pattern.endsWith("*"));
+  if (!identity.admin_api_enabled || named.length === identity.tenants.length) return named.slice(0, limit);
+
+  const { tenants } = await fetchJSON<{ tenants: { tenant: string }[] }>("api/v1/tenants", { limit }, { signal });
+  const listed = tenants.map(t => t.tenant).filter(id => coversTenant(identity, id));
+  return [...new Set([...named, ...listed])].slice(0, limit);
+}
+
+/** Account shows the name of the credential. It offers logout unless a proxy supplies the token. */
+function Account({ identity }: { identity: Whoami }) {
+  return (
+    <span class="account">
+      <span class="dim" title={`Permissions: ${identity.may.join(", ")}`}>
+        {identity.name}
+      </span>
+      {storedToken() && <button onClick={logOut}>Log out</button>}
+    </span>
+  );
+}
+
+function TenantSelector({ identity }: { identity: Whoami }) {
+  const { data: tenantIDs } = useRequest(signal => selectableTenants(identity, 100, signal), []);
 
   const selected = getParam("tenant");
   return (
@@ -58,8 +85,8 @@ function TenantSelector() {
       <input
         list="tenants"
         value={selected}
-        placeholder={identity?.tenant || "ID"}
-        size={Math.min(24, (selected || identity?.tenant || "ID").length + 4)}
+        placeholder={identity.tenant || "ID"}
+        size={Math.min(24, (selected || identity.tenant || "ID").length + 4)}
         onFocus={e => e.currentTarget.select()}
         onChange={e => setParams({ tenant: e.currentTarget.value.trim() })}
         spellcheck={false}
@@ -112,10 +139,12 @@ function HealthIndicator() {
   );
 }
 
-/** Header is shown above every page. */
-export function Header() {
+/** Header is shown above every page. identity is undefined until the server has responded to whoami. */
+export function Header({ identity }: { identity: Whoami | undefined }) {
   useURL();
   const current = currentPage();
+  const monitors = identity?.may.includes("monitor") ?? true;
+  const links = Object.entries(pages).filter(([path]) => monitors || path !== "cluster");
   return (
     <header>
       <a class="brand" href={pageURL("")}>
@@ -123,15 +152,16 @@ export function Header() {
         Duramen
       </a>
       <nav>
-        {Object.entries(pages).map(([path, name]) => (
+        {links.map(([path, name]) => (
           <a key={path} href={pageURL(path)} aria-current={path === current ? "page" : undefined}>
             {name}
           </a>
         ))}
       </nav>
       <span class="grow" />
-      <HealthIndicator />
-      <TenantSelector />
+      {identity && monitors && <HealthIndicator />}
+      {identity && <TenantSelector identity={identity} />}
+      {identity?.name && <Account identity={identity} />}
       <ThemeToggle />
     </header>
   );

@@ -14,6 +14,7 @@ export * from "./components";
 export * from "./table";
 export * from "./tile";
 export * from "./time";
+export * from "./token";
 export * from "./unit";
 export * from "./url";
 

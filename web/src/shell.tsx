@@ -1,7 +1,10 @@
 // The app shell. It selects the page from the URL and loads the page's bundle on first use.
 import { render, type ComponentType } from "preact";
 import { useEffect, useState } from "preact/hooks";
-import { handleLinkClick, Header, pages } from "./header";
+import { handleLinkClick, Header, pages, whoami } from "./header";
+import { Login } from "./login";
+import { useRequest } from "./request";
+import { loginEvent } from "./token";
 import { currentPage, useURL } from "./url";
 
 function Shell() {
@@ -9,6 +12,16 @@ function Shell() {
   const current = currentPage();
   const [loaded, setLoaded] = useState<{ name: string; Page: ComponentType } | null>(null);
   const [loadError, setLoadError] = useState("");
+  const [loginRequired, setLoginRequired] = useState(false);
+
+  useEffect(() => {
+    const requireLogin = () => setLoginRequired(true);
+    addEventListener(loginEvent, requireLogin);
+    return () => removeEventListener(loginEvent, requireLogin);
+  }, []);
+  // The page waits for whoami, so that it sends no requests that the server would reject for lack of a token.
+  const identity = useRequest(whoami, []);
+  const checked = identity.data ?? identity.failure;
 
   useEffect(() => {
     let active = true;
@@ -22,11 +35,12 @@ function Shell() {
     };
   }, [current]);
 
+  if (loginRequired) return <Login />;
   return (
     <>
-      <Header />
+      <Header identity={identity.data} />
       <main class={(pages[current] ?? "").toLowerCase()}>
-        {loadError ? <p class="error">{loadError}</p> : loaded?.name === current && <loaded.Page />}
+        {loadError ? <p class="error">{loadError}</p> : checked && loaded?.name === current && <loaded.Page />}
       </main>
     </>
   );

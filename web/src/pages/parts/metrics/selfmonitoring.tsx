@@ -1,5 +1,6 @@
 // Tiles for the self-monitoring metrics that a single-node server writes.
 import { useMemo } from "preact/hooks";
+import { coversTenant, whoami } from "../../../header";
 import { useRequest } from "../../../request";
 import { now } from "../../../time";
 import { fetchMetricList, maxNames } from "./list";
@@ -16,7 +17,8 @@ const featuredMetrics = new RegExp(
 /** SelfMonitoring shows the server's own metrics while the selected tenant is empty. */
 export function SelfMonitoring() {
   const { data } = useRequest(
-    signal => {
+    async signal => {
+      if (!coversTenant(await whoami(), selfMonitoringTenant)) return undefined;
       const end = now();
       return fetchMetricList(
         { start: end - 3600, end, filters: {}, find: "", limit: maxNames, largest: false },

@@ -1,9 +1,8 @@
 // The empty states of the start page: no metrics yet, and no tenant selected.
 import { useState } from "preact/hooks";
-import { fetchJSON } from "../../../api";
 import { useRequest } from "../../../request";
 import { quote } from "../../../format";
-import { whoami, type Whoami } from "../../../header";
+import { selectableTenants, whoami, type Whoami } from "../../../header";
 import { ButtonGroup, Copy, Text } from "../../../components";
 import { pageURL, getParam } from "../../../url";
 
@@ -11,16 +10,21 @@ const clients = { prometheus: "Prometheus", collector: "OpenTelemetry Collector"
 
 /**
  * configSnippet returns the YAML configuration for a remote-write client. If tenant is not empty, it
- * includes the X-Scope-OrgID header.
+ * includes the X-Scope-OrgID header. If needsToken is true, it includes a placeholder for the token.
  */
-export function configSnippet(client: keyof typeof clients, url: string, tenant: string): string {
+export function configSnippet(client: keyof typeof clients, url: string, tenant: string, needsToken = false): string {
   const yamlTenant =
     /^[A-Za-z][\w-]*$/.test(tenant) && !/^(true|false|null|yes|no|on|off|y|n)$/i.test(tenant) ? tenant : quote(tenant);
-  const header = (indent: string) => (tenant ? `\n${indent}headers:\n${indent}  X-Scope-OrgID: ${yamlTenant}` : "");
-  if (client === "prometheus") return `remote_write:\n  - url: ${url}${header("    ")}`;
+  const headers = tenant ? [`X-Scope-OrgID: ${yamlTenant}`] : [];
+  if (needsToken && client === "collector") headers.push("Authorization: Bearer ${env:DURAMEN_TOKEN}");
+  const headerLines = headers.length ? `\n    headers:\n      ${headers.join("\n      ")}` : "";
+  if (client === "prometheus") {
+    const authorization = needsToken ? "\n    authorization:\n      credentials_file: duramen.token" : "";
+    return `remote_write:\n  - url: ${url}${headerLines}${authorization}`;
+  }
   return `exporters:
   prometheusremotewrite:
-    endpoint: ${url}${header("    ")}
+    endpoint: ${url}${headerLines}
 service:
   pipelines:
     metrics:
@@ -42,7 +46,7 @@ function ClientConfig() {
           ? "Add this to prometheus.yml and reload Prometheus:"
           : "Add this to the Collector configuration:"}
       </p>
-      <Copy key={client} text={configSnippet(client, url.origin + url.pathname, tenant)} />
+      <Copy key={client} text={configSnippet(client, url.origin + url.pathname, tenant, !!identity?.name)} />
     </>
   );
 }
@@ -62,15 +66,9 @@ export function Welcome() {
   );
 }
 
-/** TenantPrompt is shown if the server requires a tenant and none is selected. Operators also get a list of tenants. */
+/** TenantPrompt is shown if the server requires a tenant and none is selected. It lists the known tenants. */
 export function TenantPrompt({ identity }: { identity: Whoami }) {
-  const { data } = useRequest(
-    async signal =>
-      identity.admin_api_enabled
-        ? (await fetchJSON<{ tenants: { tenant: string }[] }>("api/v1/tenants", { limit: 50 }, { signal })).tenants
-        : [],
-    [],
-  );
+  const { data } = useRequest(signal => selectableTenants(identity, 50, signal), []);
   return (
     <section class="welcome panel">
       <h1>Select a tenant</h1>
@@ -83,8 +81,8 @@ export function TenantPrompt({ identity }: { identity: Whoami }) {
       {data && data.length > 0 && (
         <p class="row">
           {data.map(t => (
-            <a key={t.tenant} class="chip" href={pageURL("", { tenant: t.tenant })}>
-              <Text maxLength={40}>{t.tenant}</Text>
+            <a key={t} class="chip" href={pageURL("", { tenant: t })}>
+              <Text maxLength={40}>{t}</Text>
             </a>
           ))}
         </p>
