@@ -21,6 +21,7 @@ type userLimits struct {
 	MaxRulesPerRuleGroup   int     `json:"ruler_max_rules_per_rule_group"`
 
 	MaxRequestBytes             int   `json:"max_request_bytes"`
+	MaxSeriesPerMetric          int   `json:"max_series_per_metric"`
 	MaxLabelNamesPerSeries      int   `json:"max_label_names_per_series"`
 	MaxLabelNameLength          int   `json:"max_label_name_length"`
 	MaxLabelValueLength         int   `json:"max_label_value_length"`
@@ -54,6 +55,7 @@ func (a *API) ServeUserLimits(w http.ResponseWriter, r *http.Request) {
 		MaxRulesPerRuleGroup:   v.MaxRulesPerRuleGroup,
 
 		MaxRequestBytes:             v.MaxRequestBytes,
+		MaxSeriesPerMetric:          v.MaxSeriesPerMetric,
 		MaxLabelNamesPerSeries:      v.MaxLabelNamesPerSeries,
 		MaxLabelNameLength:          v.MaxLabelNameLength,
 		MaxLabelValueLength:         v.MaxLabelValueLength,

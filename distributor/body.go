@@ -14,6 +14,7 @@ import (
 	"github.com/duramendb/duramen/distributor/remotewrite"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/inflight"
+	"github.com/duramendb/duramen/tenant"
 )
 
 const (
@@ -53,9 +54,7 @@ func (r *request) Grant(n int) (int, error) {
 	// The limit protects against a malicious body that expands into a huge number of series, each
 	// encoded in only two bytes.
 	if limit := 4*r.maxBytes + step; r.grants > limit {
-		return 0, errkind.New(errkind.TooLarge,
-			"request too large: decoding needs %d bytes of memory, which is more than 4 times max_request_bytes "+
-				"(max_request_bytes is %d)", r.grants, r.maxBytes)
+		return 0, r.tooLarge(fmt.Sprintf("decoding needs %d bytes of memory (more than 4 times the limit)", r.grants))
 	}
 	return n, r.reserve(int64(n))
 }
@@ -64,7 +63,7 @@ func (r *request) Grant(n int) (int, error) {
 func (r *request) read(w http.ResponseWriter, req *http.Request) (err error) {
 	r.compressed, err = r.memory.ReadBody(w, req, int64(snappy.MaxEncodedLen(r.maxBytes)))
 	if tooLarge, ok := errors.AsType[*inflight.BodyTooLargeError](err); ok {
-		return r.tooLarge("compressed", tooLarge.Bytes)
+		return r.tooLarge(fmt.Sprintf("compressed body has %d bytes", tooLarge.Bytes))
 	}
 	if errors.Is(err, inflight.ErrOverBudget) {
 		r.d.writes.RecordFailure(r.tenant.id, err)
@@ -82,7 +81,7 @@ func (r *request) decompress() error {
 	case err != nil:
 		return errkind.New(errkind.Invalid, "decompress request body: invalid snappy block: %w", err)
 	case n > r.maxBytes:
-		return r.tooLarge("decoded", int64(n))
+		return r.tooLarge(fmt.Sprintf("decoded body has %d bytes", n))
 	case n > maxSnappyRatio*len(r.compressed):
 		return errkind.New(errkind.Invalid,
 			"decompress request body: invalid snappy block: %d bytes cannot expand to the declared length of %d",
@@ -98,9 +97,24 @@ func (r *request) decompress() error {
 	return nil
 }
 
-func (r *request) tooLarge(form string, n int64) error {
-	return errkind.New(errkind.TooLarge, "request too large: %s body has %d bytes, limit max_request_bytes is %d",
-		form, n, r.maxBytes)
+// tooLarge returns the error for a request that exceeds max_request_bytes. The "size" argument
+// describes the part of the request that is too large.
+func (r *request) tooLarge(size string) error {
+	return errkind.New(errkind.TooLarge, "request too large: %s, limit max_request_bytes is %d; send fewer series "+
+		"per request, or %s", size, r.maxBytes, tenant.RaiseHint)
+}
+
+// rateLimited returns the error for a request that must wait because of the tenant's rate limit.
+// rate is the limit that this distributor enforces, in samples per second.
+func (r *request) rateLimited(rate float64, wait time.Duration) error {
+	share := ""
+	if r.d.clustered {
+		share = ", which is this distributor's share"
+	}
+	return &errkind.Error{Kind: errkind.Limited, RetryAfter: wait, Err: fmt.Errorf(
+		"ingestion rate limit exceeded (ingestion_rate of %g samples per second%s): the tenant is %.0f samples over "+
+			"its ingestion_burst_size of %d; no samples of this request were stored; %s",
+		rate, share, wait.Seconds()*rate, r.d.limits.IngestionBurstSize(r.tenant.id), tenant.RaiseHint)}
 }
 
 // overloaded returns an errkind.Unavailable error, which makes the remote-write client retry after

@@ -44,7 +44,7 @@ func (d *Distributor) CheckLimits() error {
 			"the Tenants page of the web UI", limit, tenants)
 	}
 	return health.AsWarning(errors.Join(describe("ingestion_rate", rateLimited),
-		describe("max_global_series_per_user", seriesLimited)))
+		describe("max_global_series_per_user or max_series_per_metric", seriesLimited)))
 }
 
 // recordRateLimited counts and logs a request that was rejected with 429.
@@ -65,7 +65,7 @@ func (d *Distributor) recordDiscarded(t *tenantState, discarded []Rejection) {
 	t.rejections.record(discarded, now)
 	for _, f := range discarded {
 		d.metrics.discarded.WithLabelValues(t.id, string(f.Reason)).Add(float64(f.Samples))
-		if f.Reason != ingesterapi.ReasonSeriesLimit {
+		if f.Reason != ingesterapi.ReasonSeriesLimit && f.Reason != ingesterapi.ReasonPerMetricSeriesLimit {
 			continue
 		}
 		if unlogged, due := t.seriesLimit.add(f.Samples, now); due {

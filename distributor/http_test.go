@@ -333,6 +333,8 @@ func TestRateLimit(t *testing.T) {
 	w := post(t, d, toFormat2(scrape(10, 0)))
 	require.Equal(t, http.StatusTooManyRequests, w.Code)
 	require.Contains(t, w.Body.String(), "ingestion_rate of 100")
+	require.Contains(t, w.Body.String(), "800 samples over its ingestion_burst_size of 1000")
+	require.Contains(t, w.Body.String(), tenant.RaiseHint)
 	after, err := strconv.Atoi(w.Header().Get(headerRetryAfter))
 	require.NoError(t, err)
 	require.InDelta(t, 12, after, 5, "800 excess samples at 100 per second, plus jitter")

@@ -1,12 +1,12 @@
 package distributor
 
 import (
+	"fmt"
 	"strings"
 
 	"github.com/prometheus/common/model"
 
 	"github.com/duramendb/duramen/distributor/remotewrite"
-	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
@@ -88,8 +88,7 @@ func (r *request) appendMetadata(b *ingesterapi.Batch, typ int32, family, help, 
 	}
 
 	if r.builtBytes += len(family) + len(help) + len(unit); r.builtBytes > r.maxBytes {
-		return errkind.New(errkind.TooLarge,
-			"request too large: labels and metadata exceed the limit max_request_bytes of %d bytes", r.maxBytes)
+		return r.tooLarge(fmt.Sprintf("labels and metadata have at least %d bytes", r.builtBytes))
 	}
 	m.Family, m.Help, m.Unit = strings.Clone(family), strings.Clone(help), strings.Clone(unit)
 	b.Metadata = append(b.Metadata, m)

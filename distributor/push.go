@@ -3,7 +3,6 @@ package distributor
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"time"
 
@@ -55,9 +54,7 @@ func (r *request) takeRate(now time.Time, n int) error {
 	if wait == 0 {
 		return nil
 	}
-	return &errkind.Error{Kind: errkind.Limited, RetryAfter: wait, Err: fmt.Errorf(
-		"ingestion rate limit exceeded (ingestion_rate of %g samples per second); no samples of this request "+
-			"were stored", rate)}
+	return r.rateLimited(rate, wait)
 }
 
 func (r *request) rate() *rateBucket {

@@ -12,8 +12,10 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 
 	"github.com/duramendb/duramen/distributor/remotewrite"
+	"github.com/duramendb/duramen/internal/duration"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/tenant"
 )
 
 // parseLabels decodes the labels of one series or exemplar. The argument s locates them in the
@@ -61,9 +63,7 @@ func (r *request) build(ls []labels.Label) (labels.Labels, error) {
 	}
 
 	if r.builtBytes += n; r.builtBytes > r.maxBytes {
-		return labels.Labels{}, errkind.New(errkind.TooLarge,
-			"request too large: the total size of its labels exceeds the limit max_request_bytes of %d bytes; send "+
-				"fewer series per request", r.maxBytes)
+		return labels.Labels{}, r.tooLarge(fmt.Sprintf("labels have at least %d bytes", r.builtBytes))
 	}
 	if err := r.Charge(n); err != nil {
 		return labels.Labels{}, err
@@ -153,7 +153,8 @@ func (r *request) rejectTimestamp(i int, t int64) bool {
 		r.hasFutureSamples = true
 		r.rejected.add(ingesterapi.ReasonTooFarInFuture, 1, i, func() string {
 			return fmt.Sprintf("%s: timestamp %s is too far in the future, the latest accepted timestamp is %s "+
-				"(limit creation_grace_period)", r.describe(i), formatTimestamp(t), formatTimestamp(r.maxT))
+				"(limit creation_grace_period is %s); %s", r.describe(i), formatTimestamp(t), formatTimestamp(r.maxT),
+				duration.Text(r.d.limits.CreationGracePeriod(r.tenant.id)), tenant.RaiseHint)
 		})
 	case t < oldestTimestamp:
 		r.rejected.add(ingesterapi.ReasonTooOld, 1, i, func() string {

@@ -12,6 +12,7 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/tenant"
 )
 
 // maxStringBytes is the longest label name or value that labels.Labels can hold. It applies
@@ -32,6 +33,11 @@ type violation struct {
 	text   string
 }
 
+// newLimitViolation is like newViolation, for a series or sample that exceeds a per-tenant limit.
+func newLimitViolation(reason ingesterapi.Reason, format string, args ...any) *violation {
+	return newViolation(reason, format+"; "+tenant.RaiseHint, args...)
+}
+
 func newViolation(reason ingesterapi.Reason, format string, args ...any) *violation {
 	return &violation{reason, fmt.Sprintf(format, args...)}
 }
@@ -49,7 +55,7 @@ func checkLabels(ls []labels.Label, limits labelLimits) ([]labels.Label, *violat
 		return nil, newViolation(ingesterapi.ReasonMissingName, "missing label %s", model.MetricNameLabel)
 	}
 	if limits.names > 0 && len(ls) > limits.names {
-		return nil, newViolation(ingesterapi.ReasonTooManyLabels,
+		return nil, newLimitViolation(ingesterapi.ReasonTooManyLabels,
 			"series has %d labels, limit max_label_names_per_series is %d", len(ls), limits.names)
 	}
 	return ls, nil
@@ -81,10 +87,10 @@ func checkLabel(l labels.Label, limits labelLimits) *violation {
 	case !utf8.ValidString(l.Name):
 		return newViolation(ingesterapi.ReasonInvalidLabelName, "label name %s is not valid UTF-8", quote(l.Name))
 	case len(l.Name) > nameLimit:
-		return newViolation(ingesterapi.ReasonLabelNameTooLong,
+		return newLimitViolation(ingesterapi.ReasonLabelNameTooLong,
 			"label name %s has %d bytes, limit max_label_name_length is %d", quote(l.Name), len(l.Name), nameLimit)
 	case len(l.Value) > valueLimit:
-		return newViolation(ingesterapi.ReasonLabelValueTooLong,
+		return newLimitViolation(ingesterapi.ReasonLabelValueTooLong,
 			"value %s of label %s has %d bytes, limit max_label_value_length is %d",
 			quote(l.Value), quote(l.Name), len(l.Value), valueLimit)
 	case !utf8.ValidString(l.Value):
@@ -132,7 +138,7 @@ func checkHistogram(h *ingesterapi.Histogram, maxBuckets int) *violation {
 		return &violation{ingesterapi.ReasonInvalidHistogram, err.Error()}
 	}
 	if maxBuckets > 0 && buckets > maxBuckets {
-		return newViolation(ingesterapi.ReasonHistogramTooLarge,
+		return newLimitViolation(ingesterapi.ReasonHistogramTooLarge,
 			"histogram has %d buckets, limit max_native_histogram_buckets is %d", buckets, maxBuckets)
 	}
 	return nil

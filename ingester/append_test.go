@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/prometheus/prometheus/model/labels"
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/internal/ingesterapi"
@@ -140,6 +141,27 @@ func TestDuplicateHistogramsMatchAfterChunkLayoutGrows(t *testing.T) {
 	require.Empty(t, r.Rejected)
 }
 
+func TestSeriesPerMetricLimitFollowsRestartsAndFlushes(t *testing.T) {
+	f := newFixture(t)
+	t0 := ms(testStart) - 1000 // A flush keeps samples that are ahead of the clock.
+	pod := func(id string) labels.Labels { return labels.FromStrings("__name__", "m", "pod", id) }
+	f.push(new(batch).floats(pod("1"), 1, t0).floats(pod("2"), 1, t0))
+	f.limits.change(func(l *testLimits) { l.perMetric = 2 })
+	for i := range int64(2) {
+		r := f.push(new(batch).floats(pod("3"), 1, t0+i).floats(pod("1"), 1, t0+i).floats(named("other"), 1, t0+i))
+		require.Equal(t, 2, r.Floats, "existing series and other metrics are not affected")
+		require.Equal(t, ingesterapi.ReasonPerMetricSeriesLimit, r.Rejected[0].Reason)
+		require.Contains(t, r.Rejected[0].Detail, `metric "m" has 2 active series, and max_series_per_metric is 2`)
+		f.restart()
+	}
+
+	_, err := f.Flush(t.Context(), "a", false)
+	require.NoError(t, err)
+	t1 := t0 + time.Minute.Milliseconds()
+	r := f.push(new(batch).floats(pod("3"), 1, t1).floats(pod("4"), 1, t1).floats(pod("5"), 1, t1))
+	require.Equal(t, 2, r.Floats, "flushed series no longer count")
+}
+
 func TestSeriesLimit(t *testing.T) {
 	f := newFixture(t)
 	t0 := ms(testStart)
@@ -149,7 +171,8 @@ func TestSeriesLimit(t *testing.T) {
 	require.Equal(t, 1, r.Floats)
 	require.Equal(t, []ingesterapi.Rejection{{
 		Series: 0, Reason: ingesterapi.ReasonSeriesLimit, Floats: 2, Timestamp: t0, Samples: []int32{0, 1},
-		Detail: "series limit exceeded: limit is 2, tenant has 2 active series (limit max_global_series_per_user)",
+		Detail: "series limit exceeded: the tenant has 2 active series, and max_global_series_per_user is 2; " +
+			`largest metrics: "a" (1), "b" (1); the operator can raise this limit for the tenant`,
 	}}, r.Rejected)
 	require.Zero(t, r.Refs[0])
 	f.limits.change(func(l *testLimits) { l.series = 1 })

@@ -6,16 +6,14 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/prometheus/config"
-	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/tsdb"
 	"github.com/prometheus/prometheus/tsdb/chunkenc"
-	"github.com/prometheus/prometheus/tsdb/chunks"
 	"github.com/prometheus/prometheus/util/compression"
 
+	"github.com/duramendb/duramen/ingester/serieslimit"
 	"github.com/duramendb/duramen/internal/bytesize"
 	"github.com/duramendb/duramen/internal/duration"
 	"github.com/duramendb/duramen/internal/tracing"
@@ -187,10 +185,10 @@ func (c *Config) tsdbOptions(window time.Duration, exemplars int, blocksToDelete
 // Limits provides the per-tenant limits. The ingester reads them whenever it needs them, so they
 // may change at run time.
 type Limits interface {
+	serieslimit.Limits
+
 	// Epoch returns a number that changes whenever any limit of the tenant changes.
 	Epoch(tenant string) uint64
-	// MaxSeries returns the maximum number of active series, or 0 for no limit.
-	MaxSeries(tenant string) int
 	// MaxMetadata returns the maximum number of metric families for which metadata is stored.
 	MaxMetadata(tenant string) int
 	// MaxExemplars returns the capacity of the tenant's exemplar storage.
@@ -199,37 +197,6 @@ type Limits interface {
 	// may be.
 	OutOfOrderTimeWindow(tenant string) time.Duration
 }
-
-// seriesLimiter rejects new series that would exceed the tenant's series limit. Prometheus calls it
-// for each new series. It allows all series during WAL replay, so that lowering the limit never
-// drops samples that were already accepted.
-type seriesLimiter struct {
-	tenant string
-	limits Limits
-	// head is nil until the WAL replay has finished.
-	head atomic.Pointer[tsdb.Head]
-}
-
-// PreCreation implements tsdb.SeriesLifecycleCallback.
-func (g *seriesLimiter) PreCreation(labels.Labels) error {
-	h := g.head.Load()
-	if h == nil {
-		return nil
-	}
-
-	limit := g.limits.MaxSeries(g.tenant)
-	if have := h.NumSeries(); limit > 0 && have >= uint64(limit) {
-		return fmt.Errorf("%w: limit is %d, tenant has %d active series (limit max_global_series_per_user)",
-			errSeriesLimit, limit, have)
-	}
-	return nil
-}
-
-// PostCreation implements tsdb.SeriesLifecycleCallback.
-func (g *seriesLimiter) PostCreation(labels.Labels) {}
-
-// PostDeletion implements tsdb.SeriesLifecycleCallback.
-func (g *seriesLimiter) PostDeletion(map[chunks.HeadSeriesRef]labels.Labels) {}
 
 // applyLimits reconfigures the TSDB if the tenant's limits have changed. It also allocates the
 // exemplar storage when the first exemplar arrives. During a head compaction, it does nothing, and

@@ -9,7 +9,7 @@
 //
 // The subpackages contain the parts that do not depend on the tenant lifecycle: recovery opens a
 // TSDB after a crash, wal repairs and syncs the WAL, shipper uploads blocks, tsdbquery reads
-// series, and tsdbmetrics reads the TSDB's counters.
+// series, serieslimit enforces the series limits, and tsdbmetrics reads the TSDB's counters.
 //
 // Locks must be acquired in this order: tsdbInstance.compactLock, tsdbInstance.appendMu,
 // tenantDB.mu. A holder of appendMu may only try to acquire compactLock.
@@ -245,8 +245,6 @@ var (
 	errSeriesCollected = errors.New("series was removed from the head during the write; retry the write")
 	// errTenantLimit means that a new tenant would exceed Config.MaxTenants.
 	errTenantLimit = errors.New("tenant limit reached")
-	// errSeriesLimit means that a new series would exceed the tenant's limit of active series.
-	errSeriesLimit = errors.New("series limit exceeded")
 )
 
 // unavailable marks err as temporary (errkind.Unavailable), and tells the client to retry after the

@@ -84,7 +84,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 
 	for _, r := range []ingesterapi.Reason{
 		ingesterapi.ReasonTooOld, ingesterapi.ReasonOutOfOrder, ingesterapi.ReasonDuplicate,
-		ingesterapi.ReasonSeriesLimit,
+		ingesterapi.ReasonSeriesLimit, ingesterapi.ReasonPerMetricSeriesLimit,
 		ingesterapi.ReasonInvalidHistogram, ingesterapi.ReasonDuplicateLabel,
 	} {
 		m.rejected.WithLabelValues(string(r))

@@ -17,9 +17,11 @@ import (
 	"github.com/prometheus/prometheus/tsdb/chunkenc"
 	"github.com/prometheus/prometheus/tsdb/chunks"
 
+	"github.com/duramendb/duramen/ingester/serieslimit"
 	"github.com/duramendb/duramen/internal/duration"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/tenant"
 )
 
 // oooSample is an incoming sample that could not be appended to the TSDB head in timestamp order.
@@ -251,19 +253,22 @@ const detailDuplicate = "a different value is already stored at this timestamp"
 // rejectionReason converts Prometheus' error for a sample at t into a rejection reason and a
 // message for the client. The reason is empty if the error is not specific to the sample.
 func (p *pusher) rejectionReason(t int64, err error) (ingesterapi.Reason, string) {
+	if exceeded, ok := errors.AsType[*serieslimit.Error](err); ok {
+		return exceeded.Reason, exceeded.Error()
+	}
+
 	newest := p.instance.db.Head().MaxTime()
 	window := duration.Text(p.instance.tenant.ing.limits.OutOfOrderTimeWindow(p.instance.tenant.id))
 	switch {
-	case errors.Is(err, errSeriesLimit):
-		return ingesterapi.ReasonSeriesLimit, err.Error()
 	case errors.Is(err, storage.ErrTooOldSample), errors.Is(err, storage.ErrOutOfBounds):
 		return ingesterapi.ReasonTooOld,
 			fmt.Sprintf("sample is %s older than the tenant's newest sample (timestamp %d); the out-of-order "+
-				"window is %s (limit out_of_order_time_window)",
-				duration.Text(time.Duration(newest-t)*time.Millisecond), newest, window)
+				"window is %s (limit out_of_order_time_window); %s",
+				duration.Text(time.Duration(newest-t)*time.Millisecond), newest, window, tenant.RaiseHint)
 	case errors.Is(err, storage.ErrOutOfOrderSample):
 		return ingesterapi.ReasonOutOfOrder,
-			"sample is older than the newest sample of its series; the out-of-order window is " + window
+			"sample is older than the newest sample of its series; the out-of-order window is " + window +
+				" (limit out_of_order_time_window); " + tenant.RaiseHint
 	case errors.Is(err, storage.ErrDuplicateSampleForTimestamp):
 		return ingesterapi.ReasonDuplicate, detailDuplicate
 	case errors.Is(err, tsdb.ErrInvalidSample):

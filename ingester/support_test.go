@@ -40,6 +40,7 @@ type testLimits struct {
 	mu        sync.Mutex
 	epoch     uint64
 	series    int
+	perMetric int
 	metadata  int
 	exemplars int
 	window    time.Duration
@@ -52,6 +53,10 @@ func (l *testLimits) change(f func(l *testLimits)) {
 	l.epoch++
 }
 
+func (l *testLimits) ConfiguredSeriesLimits(id string) (perTenant, perMetric int) {
+	return l.MaxSeries(id), l.MaxSeriesPerMetric(id)
+}
+
 func readLimit[T any](l *testLimits, v *T) T {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -59,6 +64,7 @@ func readLimit[T any](l *testLimits, v *T) T {
 }
 
 func (l *testLimits) Epoch(string) uint64                       { return readLimit(l, &l.epoch) }
+func (l *testLimits) MaxSeriesPerMetric(string) int             { return readLimit(l, &l.perMetric) }
 func (l *testLimits) MaxSeries(string) int                      { return readLimit(l, &l.series) }
 func (l *testLimits) MaxMetadata(string) int                    { return readLimit(l, &l.metadata) }
 func (l *testLimits) MaxExemplars(string) int                   { return readLimit(l, &l.exemplars) }

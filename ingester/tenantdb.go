@@ -13,6 +13,7 @@ import (
 	"github.com/prometheus/prometheus/tsdb"
 
 	"github.com/duramendb/duramen/ingester/recovery"
+	"github.com/duramendb/duramen/ingester/serieslimit"
 	"github.com/duramendb/duramen/ingester/shipper"
 	"github.com/duramendb/duramen/ingester/tsdbmetrics"
 	"github.com/duramendb/duramen/ingester/tsdbquery"
@@ -294,7 +295,7 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 		return nil, fmt.Errorf("failed to check the directory of tenant %s for missing files: %w", t.id, err)
 	}
 
-	limiter := &seriesLimiter{tenant: t.id, limits: limits}
+	limiter := serieslimit.New(t.id, limits, ing.now)
 	unsynced := t.unsynced.Swap(false)
 	if unsynced {
 		// Clear the error before the open, so that a sync that fails during the open is not
@@ -320,11 +321,13 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 	// thousand tenants must not compact at the same time.
 	opened.DB.DisableCompactions()
 	counters, err := tsdbmetrics.New(opened.Registry)
+	if err == nil {
+		err = limiter.Start(ctx, opened.DB.Head())
+	}
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("open tenant %s: %w", t.id, err), opened.DB.Close())
 	}
 
-	limiter.head.Store(opened.DB.Head())
 	t.blocks.SetQuarantined(opened.Report.Quarantined)
 
 	inst := &tsdbInstance{

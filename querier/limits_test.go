@@ -52,7 +52,8 @@ func TestSeriesLimitCountsAllSelectors(t *testing.T) {
 	_, h := newLimitedQuerier(t, tenant.Values{MaxFetchedSeriesPerQuery: 2})
 	w := querytest.Do(t, h, http.MethodGet, "query", oneSelector)
 	require.JSONEq(t, `{"status":"error","errorType":"execution","error":"expanding series: tenant t1: the query `+
-		`selects at least 3 series, which exceeds the limit of 2 (max_fetched_series_per_query)"}`, w.Body.String())
+		`selects at least 3 series, which exceeds the limit of 2 (max_fetched_series_per_query); `+
+		tenant.RaiseHint+`"}`, w.Body.String())
 }
 
 func TestLengthLimit(t *testing.T) {
@@ -90,7 +91,7 @@ func TestLengthLimit(t *testing.T) {
 	require.JSONEq(t,
 		`{"status":"error","errorType":"execution","error":"expanding series: tenant t1: a selector of the query `+
 			`spans 1h30m (2026-03-01T10:30:00Z to 2026-03-01T12:00:00Z), which exceeds the limit of 1h `+
-			`(max_query_length)"}`, w.Body.String())
+			`(max_query_length); `+tenant.RaiseHint+`"}`, w.Body.String())
 	w = read(t, h, readRequest(t, nil, readQuery(defaultCut, now.UnixMilli(), matchAll)))
 	require.Equal(t, http.StatusUnprocessableEntity, w.Code, w.Body)
 	require.Contains(t, w.Body.String(), "limit of 1h (max_query_length)")

@@ -89,7 +89,8 @@ func TestTenantQueueIsLimited(t *testing.T) {
 		require.Equal(t, http.StatusTooManyRequests, w.Code, r.path)
 		require.Equal(t, "5", w.Header().Get("Retry-After"))
 		require.JSONEq(t, `{"status":"error","errorType":"execution","error":"queue is full: `+
-			`tenant t1 has 2 queries in the queue, and the limit is 2 (max_queued_queries)"}`, w.Body.String())
+			`tenant t1 has 2 queries in the queue, and the limit is 2 (max_queued_queries); `+tenant.RaiseHint+`"}`,
+			w.Body.String())
 	}
 	w := getFederate(t.Context(), q.Federate(), nil, "up")
 	require.Equal(t, http.StatusTooManyRequests, w.Code)
@@ -99,6 +100,6 @@ func TestTenantQueueIsLimited(t *testing.T) {
 	require.Equal(t, "5", w.Header().Get("Retry-After"))
 	require.Contains(t, w.Body.String(),
 		"tenant t1 has 2 remote reads in the queue, and the limit is 2 (max_queued_queries)")
-	require.Equal(t, http.StatusOK, querytest.Do(t, h, http.MethodGet, "format_query", querytest.Form("query=up")).Code,
-		"format_query needs no slot")
+	require.Equal(t, http.StatusOK, querytest.Do(t, h, http.MethodGet, "status/buildinfo", nil).Code,
+		"status/buildinfo needs no slot")
 }

@@ -77,14 +77,16 @@ type tenantLimits struct {
 	// Parsed from Values.
 	externalLabels  labels.Labels
 	alertRelabeling []*relabel.Config
+	blockedQueries  []BlockedQuery
 }
 
-// newTenantLimits prepares one tenant's limits for use by parsing the external labels and alert
-// relabeling rules in v. The caller must already have validated v.
+// newTenantLimits prepares one tenant's limits for use by parsing the settings that v holds as
+// text. The caller must already have validated v.
 func newTenantLimits(v Values, epoch uint64) *tenantLimits {
 	t := &tenantLimits{Values: v, epoch: epoch}
 	t.externalLabels, _ = v.ExternalLabels.parse()
 	t.alertRelabeling, _ = v.AlertRelabelConfigs.parse()
+	t.blockedQueries, _ = v.BlockedQueries.parse()
 	return t
 }
 

@@ -190,6 +190,8 @@ func TestValidateChecksEveryField(t *testing.T) {
 		MaxFetchedChunkBytesPerQuery: -1,
 		MaxQueryLength:               -1,
 		MaxQueuedQueries:             -1,
+		MaxSeriesPerMetric:           -1,
+		BlockedQueries:               "[{}]",
 		RetentionPeriod:              -1,
 		RetentionGracePeriod:         -1,
 		MaxDeletions:                 -1,

@@ -17,6 +17,10 @@ import (
 // too old. Other packages rely on this constant to bound the timestamps that an ingester can hold.
 const MaxFutureTolerance = 30 * time.Minute
 
+// RaiseHint ends the message of every rejection by a per-tenant limit. The client cannot change
+// limits, so it needs to know who can.
+const RaiseHint = "the operator can raise this limit for the tenant"
+
 // Values holds the limits of one tenant, as configured by flags or YAML. The flag help describes
 // each field, including whether 0 means no limit.
 type Values struct {
@@ -24,6 +28,7 @@ type Values struct {
 	IngestionBurstSize        int           `yaml:"ingestion_burst_size"`
 	MaxRequestBytes           int           `yaml:"max_request_bytes"`
 	MaxGlobalSeriesPerUser    int           `yaml:"max_global_series_per_user"`
+	MaxSeriesPerMetric        int           `yaml:"max_series_per_metric"`
 	MaxLabelNamesPerSeries    int           `yaml:"max_label_names_per_series"`
 	MaxLabelNameLength        int           `yaml:"max_label_name_length"`
 	MaxLabelValueLength       int           `yaml:"max_label_value_length"`
@@ -39,6 +44,8 @@ type Values struct {
 	MaxFetchedChunkBytesPerQuery int64         `yaml:"max_fetched_chunk_bytes_per_query"`
 	MaxQueryLength               time.Duration `yaml:"max_query_length"`
 	MaxQueuedQueries             int           `yaml:"max_queued_queries"`
+
+	BlockedQueries BlockedQueries `yaml:"blocked_queries"`
 
 	RetentionPeriod      time.Duration `yaml:"retention_period"`
 	RetentionGracePeriod time.Duration `yaml:"retention_grace_period"`
@@ -70,6 +77,10 @@ func (v *Values) RegisterFlags(f *flag.FlagSet) {
 		"Maximum number of active series per tenant, before replication. 0 means no limit. Samples of additional "+
 			"series are rejected with 400 and reason series_limit. Existing series are not affected. In a cluster, "+
 			"the limit is divided among the ingesters.")
+	f.IntVar(&v.MaxSeriesPerMetric, "limits.max-series-per-metric", 0,
+		"Maximum number of active series per metric name and tenant, before replication. 0 means no limit. Samples of "+
+			"additional series are rejected with 400 and reason per_metric_series_limit. Existing series are not "+
+			"affected. In a cluster, the limit is divided among the ingesters.")
 	f.IntVar(&v.MaxLabelNamesPerSeries, "limits.max-label-names-per-series", 100,
 		"Maximum number of labels per series, including the metric name. Series with more labels are rejected with "+
 			"400 and reason too_many_labels.")
@@ -135,6 +146,10 @@ func (v *Values) registerQueryFlags(f *flag.FlagSet) {
 	f.IntVar(&v.MaxQueuedQueries, "limits.max-queued-queries", 200,
 		"Maximum number of queued queries per tenant. Additional queries are rejected with 429 and Retry-After. "+
 			"Remote reads have a separate queue of the same size. 0 means no limit.")
+	f.Var(&v.BlockedQueries, "limits.blocked-queries",
+		"Queries and selectors to reject with 422. Each entry has a regular expression that matches any part of the "+
+			"query, and a reason for the user. Rules are not blocked. Flag syntax: [{pattern: slow_metric, reason: "+
+			"Use the recording rule.}].")
 	duration.Var(f, &v.RetentionPeriod, "limits.retention-period", 0,
 		"How long to keep samples. 0 means forever. Queries do not return expired samples. The compactor deletes a "+
 			"fully expired block after limits.retention_grace_period. Until then, increasing the retention period "+
@@ -167,6 +182,7 @@ func (v *Values) Validate() error {
 	rejectIf(v.MaxRequestBytes < 1024, "max_request_bytes", v.MaxRequestBytes,
 		"must be at least 1024, such as 104857600")
 	rejectIf(v.MaxGlobalSeriesPerUser < 0, "max_global_series_per_user", v.MaxGlobalSeriesPerUser, nonNegative)
+	rejectIf(v.MaxSeriesPerMetric < 0, "max_series_per_metric", v.MaxSeriesPerMetric, nonNegative)
 	rejectIf(v.MaxLabelNamesPerSeries < 1, "max_label_names_per_series", v.MaxLabelNamesPerSeries, "must be at least 1")
 	rejectIf(v.MaxLabelNameLength < 8, "max_label_name_length", v.MaxLabelNameLength,
 		"must be at least 8, the length of __name__")
@@ -202,6 +218,9 @@ func (v *Values) Validate() error {
 
 	if _, err := v.AlertmanagerURLs.Parse(); err != nil {
 		errs = append(errs, fmt.Errorf("alertmanager_urls is %s, which is invalid: %w", v.AlertmanagerURLs, err))
+	}
+	if _, err := v.BlockedQueries.parse(); err != nil {
+		errs = append(errs, fmt.Errorf("blocked_queries is invalid: %w", err))
 	}
 	if _, err := v.ExternalLabels.parse(); err != nil {
 		errs = append(errs, fmt.Errorf("external_labels is %q, which is invalid: %w", v.ExternalLabels, err))
@@ -254,6 +273,15 @@ func (l *limitsByTenant) IngestionBurstSize(tenant string) int {
 func (l *limitsByTenant) IngestionRate(id string) float64 { return l.forTenant(id).IngestionRate }
 func (l *limitsByTenant) MaxRequestBytes(id string) int   { return l.forTenant(id).MaxRequestBytes }
 func (l *limitsByTenant) MaxSeries(id string) int         { return l.forTenant(id).MaxGlobalSeriesPerUser }
+
+func (l *limitsByTenant) MaxSeriesPerMetric(id string) int { return l.forTenant(id).MaxSeriesPerMetric }
+
+// ConfiguredSeriesLimits returns the series limits for the whole cluster. Unlike MaxSeries and
+// MaxSeriesPerMetric, it is not overridden with the share of one ingester.
+func (l *limitsByTenant) ConfiguredSeriesLimits(id string) (perTenant, perMetric int) {
+	v := l.forTenant(id)
+	return v.MaxGlobalSeriesPerUser, v.MaxSeriesPerMetric
+}
 
 func (l *limitsByTenant) MaxLabelNamesPerSeries(id string) int {
 	return l.forTenant(id).MaxLabelNamesPerSeries

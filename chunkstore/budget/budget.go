@@ -275,7 +275,8 @@ func (p *Pool) Acquire(ctx context.Context, tenant string, n int64) (release fun
 		p.rejected.WithLabelValues("size").Inc()
 		return nil, errkind.New(errkind.Unprocessable,
 			"the query needs %d bytes of memory for chunk buffers, but the per-query limit is %d "+
-				"(chunkstore.memory.query_fraction): select fewer series or a shorter time range", n, p.cfg.QueryBytes)
+				"(chunkstore.memory.query_fraction): select fewer series or a shorter time range, or the operator "+
+				"can raise this limit", n, p.cfg.QueryBytes)
 	}
 
 	// A deadline that has already passed was caused by something else, such as a slow bucket.
@@ -307,7 +308,8 @@ func (p *Pool) Acquire(ctx context.Context, tenant string, n int64) (release fun
 		return nil, &errkind.Error{
 			Kind: errkind.Limited, RetryAfter: p.cfg.MaxWait,
 			Err: fmt.Errorf("timed out after %s (chunkstore.memory.max_wait) waiting for %d bytes of query memory: "+
-				"other queries are using too much of the %d bytes available", p.cfg.MaxWait, n, p.cfg.Bytes),
+				"other queries are using too much of the %d bytes available; the operator can raise "+
+				"chunkstore.memory.chunks_fraction", p.cfg.MaxWait, n, p.cfg.Bytes),
 		}
 	}
 }

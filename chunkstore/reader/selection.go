@@ -16,6 +16,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/readcost"
+	"github.com/duramendb/duramen/tenant"
 )
 
 // selection holds the matchers, time range and memory usage of one Select call. All blocks that the
@@ -367,7 +368,7 @@ func (s *session) checkLimits(series, bytes int64) error {
 		s.l.metrics.rejected.WithLabelValues(setting).Inc()
 		return errkind.New(errkind.Unprocessable,
 			"query reads at least %d %s, but the limit for tenant %s is %d (%s): select fewer series or a "+
-				"shorter time range", n, unit, s.tenant, limit, setting)
+				"shorter time range, or %s", n, unit, s.tenant, limit, setting, tenant.RaiseHint)
 	}
 	if limit := int64(s.l.limits.MaxFetchedSeriesPerQuery(s.tenant)); limit > 0 && series > limit {
 		return reject("series", series, limit, "max_fetched_series_per_query")
@@ -415,7 +416,7 @@ func (sel *selection) retain(n int64) error {
 		return errkind.New(errkind.Unprocessable,
 			"query selects too many series: tracking them needs more than %d bytes, but may use only half of the "+
 				"query's %d bytes of memory (chunkstore.memory.query_fraction); select fewer series or a "+
-				"shorter time range", kept, got)
+				"shorter time range, or the operator can raise this limit", kept, got)
 	}
 	return nil
 }

@@ -27,6 +27,8 @@ import (
 type noLimits struct{}
 
 func (noLimits) Epoch(string) uint64                       { return 0 }
+func (noLimits) MaxSeriesPerMetric(string) int             { return 0 }
+func (noLimits) ConfiguredSeriesLimits(string) (int, int)  { return 0, 0 }
 func (noLimits) MaxSeries(string) int                      { return 0 }
 func (noLimits) MaxMetadata(string) int                    { return 10_000 }
 func (noLimits) MaxExemplars(string) int                   { return 10_000 }

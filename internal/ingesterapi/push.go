@@ -299,4 +299,6 @@ const (
 	ReasonOutOfOrder  Reason = "out_of_order"
 	ReasonDuplicate   Reason = "duplicate_timestamp"
 	ReasonSeriesLimit Reason = "series_limit"
+
+	ReasonPerMetricSeriesLimit Reason = "per_metric_series_limit"
 )

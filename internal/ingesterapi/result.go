@@ -67,6 +67,10 @@ func (r *PushResult) Part(b *Batch, from, to int) PushResult {
 	return p
 }
 
+// repeatedDetail replaces the Detail of an encoded rejection if it equals that of the previous one.
+// A series limit can reject thousands of series in a batch with the same long text.
+const repeatedDetail = "\x00"
+
 // AppendResult appends the wire encoding of r to dst. The details of rejected samples are rarely
 // present, so they are simply encoded with package gob.
 func AppendResult(dst []byte, r *PushResult) ([]byte, error) {
@@ -88,8 +92,15 @@ func AppendResult(dst []byte, r *PushResult) ([]byte, error) {
 	if len(r.Rejected) == 0 {
 		return dst, nil
 	}
+
+	rejected := slices.Clone(r.Rejected)
+	for i := 1; i < len(rejected); i++ {
+		if r.Rejected[i].Detail == r.Rejected[i-1].Detail {
+			rejected[i].Detail = repeatedDetail
+		}
+	}
 	w := bytes.NewBuffer(dst)
-	err := gob.NewEncoder(w).Encode(r.Rejected)
+	err := gob.NewEncoder(w).Encode(rejected)
 	return w.Bytes(), err
 }
 
@@ -127,6 +138,12 @@ func DecodeResult(data []byte, r *PushResult) error {
 	if err != nil {
 		r.Reset()
 		return fmt.Errorf("decode push result: %w", err)
+	}
+
+	for i := 1; i < len(r.Rejected); i++ {
+		if r.Rejected[i].Detail == repeatedDetail {
+			r.Rejected[i].Detail = r.Rejected[i-1].Detail
+		}
 	}
 	return nil
 }

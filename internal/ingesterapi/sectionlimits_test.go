@@ -309,3 +309,16 @@ func BenchmarkSection(bench *testing.B) {
 		})
 	}
 }
+
+func TestRepeatedRejectionDetailIsEncodedOnce(t *testing.T) {
+	var in, out PushResult
+	long := string(slices.Repeat([]byte("x"), 500))
+	for i, detail := range append(slices.Repeat([]string{long}, 100), "", "", "other", long) {
+		in.Rejected = append(in.Rejected, Rejection{Series: i, Reason: ReasonSeriesLimit, Floats: 1, Detail: detail})
+	}
+	encoded, err := AppendResult(nil, &in)
+	require.NoError(t, err)
+	require.Less(t, len(encoded), 10*len(long))
+	require.NoError(t, DecodeResult(encoded, &out))
+	require.Equal(t, in.Rejected, out.Rejected)
+}

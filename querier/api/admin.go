@@ -13,6 +13,7 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/tenant"
 )
 
 // These limits apply to one series deletion. Every manifest version contains all deletions of its
@@ -47,7 +48,8 @@ func (a *API) deleteSeries(r *http.Request, tenantID string) (any, error) {
 	if limit := a.limits.MaxDeletions(tenantID); limit > 0 && len(m.Deletions) >= limit {
 		return nil, errkind.New(errkind.Unprocessable,
 			"too many deletion requests: tenant %s has %d deletion requests that are pending or newer than %s, and "+
-				"the limit is %d (max_deletions)", tenantID, len(m.Deletions), manifest.RememberDeletions, limit)
+				"the limit is %d (max_deletions); %s",
+			tenantID, len(m.Deletions), manifest.RememberDeletions, limit, tenant.RaiseHint)
 	}
 
 	recorded, err := a.deleter.Delete(r.Context(), tenantID, d)

@@ -27,6 +27,7 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/promql"
 	"github.com/prometheus/prometheus/promql/parser"
+	"github.com/prometheus/prometheus/util/httputil"
 	v1 "github.com/prometheus/prometheus/web/api/v1"
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
@@ -36,6 +37,7 @@ import (
 	"github.com/duramendb/duramen/internal/tracing"
 	"github.com/duramendb/duramen/querier/engine"
 	"github.com/duramendb/duramen/querier/tiered"
+	"github.com/duramendb/duramen/tenant"
 )
 
 // prometheusRoutes lists the paths under /api/v1/ that are served by Prometheus' own API handlers,
@@ -99,6 +101,8 @@ type Limits interface {
 	RetentionPeriod(tenantID string) time.Duration
 	// MaxDeletions limits the series deletions that a manifest holds at a time.
 	MaxDeletions(tenantID string) int
+	// BlockedQueries lists the queries that the tenant may not run.
+	BlockedQueries(tenantID string) []tenant.BlockedQuery
 }
 
 // Config holds the settings of the query HTTP API. Fields that also exist in querier.Config are
@@ -197,6 +201,11 @@ func (a *API) Handler(prefix string) http.Handler {
 			return
 		}
 		defer release()
+		if err := a.checkBlockedRequest(r, name); err != nil {
+			httputil.SetCORS(w, a.cfg.CORSOrigin, r) // A browser must be able to show the reason.
+			a.respondError(w, err)
+			return
+		}
 		api.ServeHTTP(timedWriter{w, readcost.Of(r.Context())}, r)
 	})
 }

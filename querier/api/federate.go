@@ -73,6 +73,9 @@ func (a *API) federate(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 	defer query.Release()
+	if err := a.checkBlocked(id, r.Form["match[]"]...); err != nil {
+		return err
+	}
 
 	var body *bytes.Buffer
 	at := a.now()

@@ -9,6 +9,7 @@ type metrics struct {
 	requests prometheus.Gauge
 	seconds  *prometheus.HistogramVec
 	errors   *prometheus.CounterVec
+	blocked  prometheus.Counter
 }
 
 func newMetrics(reg prometheus.Registerer) *metrics {
@@ -23,6 +24,10 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			Name: "duramen_querier_request_duration_seconds", Buckets: buckets,
 			Help: "Duration of Prometheus API requests in seconds, by route.",
 		}, []string{"route"}),
+		blocked: f.NewCounter(prometheus.CounterOpts{
+			Name: "duramen_querier_blocked_queries_total",
+			Help: "Total number of requests that were rejected with 422 because they match limits.blocked_queries.",
+		}),
 		errors: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_querier_errors_total",
 			Help: `Total number of Prometheus API requests that failed, by type of error. Errors with kind="corrupt" ` +

@@ -92,6 +92,11 @@ func (a *API) serveRead(out *readResponse, r *http.Request) error {
 		return err
 	}
 	defer release()
+	for i := range req.Queries {
+		if err := a.checkBlocked(id, formatSelectors(req.Queries[i:i+1])); err != nil {
+			return err
+		}
+	}
 
 	state := a.engine.NewQuery(engine.Options{})
 	send := a.streamChunks
@@ -236,8 +241,8 @@ func (a *API) readSamples(
 }
 
 func (a *API) errReadLimit() error {
-	return errkind.New(errkind.Invalid, "exceeded sample limit (%d); request less data or use streamed chunks",
-		a.cfg.RemoteReadSampleLimit)
+	return errkind.New(errkind.Invalid, "exceeded sample limit (%d), which is fixed; request less data or use "+
+		"streamed chunks", a.cfg.RemoteReadSampleLimit)
 }
 
 // streamChunks streams the series of all queries as frames while it reads them. The series of each

@@ -13,6 +13,7 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/readcost"
 	"github.com/duramendb/duramen/internal/tracing"
+	"github.com/duramendb/duramen/tenant"
 )
 
 // queueFullRetryAfter is the Retry-After duration of a query that is rejected because its tenant's
@@ -47,8 +48,8 @@ func (p *slotPool) acquire(ctx context.Context, tenantID string, slow bool) (rel
 	case errors.As(err, &full):
 		p.rejected.Inc()
 		return nil, &errkind.Error{Kind: errkind.Limited, RetryAfter: queueFullRetryAfter, Err: fmt.Errorf(
-			"queue is full: tenant %s has %d %s in the queue, and the limit is %d (max_queued_queries)",
-			tenantID, full.Waiting, p.name, full.Limit)}
+			"queue is full: tenant %s has %d %s in the queue, and the limit is %d (max_queued_queries); %s",
+			tenantID, full.Waiting, p.name, full.Limit, tenant.RaiseHint)}
 	case errors.Is(err, context.DeadlineExceeded):
 		return nil, errkind.New(errkind.Unavailable, "timed out in the queue for %s: %w", p.name, err)
 	default:

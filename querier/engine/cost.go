@@ -225,7 +225,8 @@ func (c *cost) check(maxSteps int64) error {
 	case c.steps > maxSteps:
 		return errkind.New(errkind.Unprocessable,
 			"query too expensive: %s is evaluated at %d steps, but the limit is %d (querier.memory_fraction, "+
-				"querier.max_samples); increase the step or reduce the range", excerpt(c.stepsOf), c.steps, maxSteps)
+				"querier.max_samples); increase the step or reduce the range, or the operator can raise this limit",
+			excerpt(c.stepsOf), c.steps, maxSteps)
 	case c.visits > maxVisits:
 		return errkind.New(errkind.Unprocessable,
 			"query too expensive: %s reads %.0f subquery steps per series, but the limit is %.0f; increase the step "+

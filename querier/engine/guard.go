@@ -54,8 +54,8 @@ type abortedError struct{ used, limit, weight int64 }
 
 func (e abortedError) Error() string {
 	return fmt.Sprintf("query aborted: the process uses %d bytes of memory, its limit is %d, and this was the "+
-		"largest query (up to %d bytes); select fewer series, reduce the range or increase the step", e.used,
-		e.limit, e.weight)
+		"largest query (up to %d bytes); select fewer series, reduce the range or increase the step, or the "+
+		"operator can add memory", e.used, e.limit, e.weight)
 }
 
 func newMemoryGuard(minWeight int64, log *slog.Logger, aborts prometheus.Counter) *memoryGuard {

@@ -15,6 +15,7 @@ import (
 	"github.com/duramendb/duramen/internal/readcost"
 	"github.com/duramendb/duramen/internal/samplemerge"
 	"github.com/duramendb/duramen/querier/resultcache"
+	"github.com/duramendb/duramen/tenant"
 )
 
 // These sizes are used to estimate the memory of a query.
@@ -91,11 +92,17 @@ func isTooLarge(err error) bool {
 func (e *Engine) rejectTooLarge(l *lane, err error) error {
 	e.metrics.tooLarge.Inc()
 	limit := e.maxSamples(l)
-	if errors.As(err, new(promql.ErrTooManySamples)) && limit < e.cfg.MaxSamples {
-		err = fmt.Errorf("%w: querier.memory_fraction allows only %d samples, although querier.max_samples is %d",
-			err, limit, e.cfg.MaxSamples)
+	err = Cause(err)
+	if errors.As(err, new(promql.ErrTooManySamples)) {
+		// The Prometheus engine stops at the limit, so the number of samples is unknown.
+		detail := fmt.Sprintf("the query needs more than querier.max_samples, which is %d", limit)
+		if limit < e.cfg.MaxSamples {
+			detail = fmt.Sprintf("querier.memory_fraction allows only %d samples, although querier.max_samples is %d",
+				limit, e.cfg.MaxSamples)
+		}
+		err = fmt.Errorf("%w: %s", err, detail)
 	}
-	return errkind.Wrap(errkind.Unprocessable, Cause(err))
+	return errkind.New(errkind.Unprocessable, "%w; the operator can raise this limit", err)
 }
 
 // checkResponseSize returns a memoryLimitError if encoding the native histograms in result needs
@@ -144,7 +151,7 @@ func (u *memoryUse) CountSeries(storage.ChunkSeries) error {
 	if u.series++; u.maxSeries > 0 && u.series > u.maxSeries {
 		return errkind.New(errkind.Unprocessable,
 			"tenant %s: the query selects at least %d series, which exceeds the limit of %d "+
-				"(max_fetched_series_per_query)", u.tenantID, u.series, u.maxSeries)
+				"(max_fetched_series_per_query); %s", u.tenantID, u.series, u.maxSeries, tenant.RaiseHint)
 	}
 	return nil
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/readcost"
 	"github.com/duramendb/duramen/internal/tracing"
+	"github.com/duramendb/duramen/tenant"
 )
 
 // recentRange is the age that separates recent samples, which queries read only from ingesters,
@@ -262,8 +263,8 @@ func checkLength(
 		return nil
 	}
 	return errkind.New(errkind.Unprocessable,
-		"tenant %s: a selector of the query spans %s (%s to %s), which exceeds the limit of %s (max_query_length)",
-		tenantID, formatRange(mint, maxt), formatTime(mint), formatTime(maxt), duration.Text(limit))
+		"tenant %s: a selector of the query spans %s (%s to %s), which exceeds the limit of %s (max_query_length); %s",
+		tenantID, formatRange(mint, maxt), formatTime(mint), formatTime(maxt), duration.Text(limit), tenant.RaiseHint)
 }
 
 // formatRange formats the length of [mint, maxt] for an error message. It also accepts ranges that

@@ -1,6 +1,6 @@
 // Package locallimits converts the cluster-wide limits of a tenant into the limits that one
 // instance enforces. Instances do not exchange usage counts, so each derives its fraction of a
-// limit from the ring. ForIngester divides the series limit, and ForDistributor divides the
+// limit from the ring. ForIngester divides the series limits, and ForDistributor divides the
 // ingestion rate.
 package locallimits
 
@@ -15,8 +15,8 @@ import (
 // RingSource returns the current snapshot of the ring.
 type RingSource interface{ Ring() *ring.Ring }
 
-// Ingester provides the tenant limits of one ingester. It replaces the cluster-wide series limit
-// with this ingester's fraction of it.
+// Ingester provides the tenant limits of one ingester. It replaces the cluster-wide series limits
+// with this ingester's fraction of them.
 type Ingester struct {
 	*tenant.Limits
 
@@ -41,7 +41,16 @@ const placementTolerance = 1.1
 // this ingester. Unless the ingester holds all series, it adds 10% of headroom. Without that, an
 // uneven spread of series could cause rejections before the tenant reaches its cluster-wide limit.
 func (l Ingester) MaxSeries(tenantID string) int {
-	limit := l.Limits.MaxSeries(tenantID)
+	return l.share(tenantID, l.Limits.MaxSeries(tenantID))
+}
+
+// MaxSeriesPerMetric is like MaxSeries, for the series of one metric. The ring places series by a
+// hash of all their labels, so each metric is spread like the whole tenant.
+func (l Ingester) MaxSeriesPerMetric(tenantID string) int {
+	return l.share(tenantID, l.Limits.MaxSeriesPerMetric(tenantID))
+}
+
+func (l Ingester) share(tenantID string, limit int) int {
 	if limit == 0 {
 		return 0
 	}

@@ -41,6 +41,7 @@ func ringOf(zones, each int) *ring.Ring {
 func TestLimitsAreDividedAmongInstances(t *testing.T) {
 	v := tenant.DefaultValues()
 	v.MaxGlobalSeriesPerUser, v.IngestionRate = 1000, 600
+	v.MaxSeriesPerMetric = 100
 	limits := tenant.StaticLimits(v)
 	views := &fixedRings{ringOf(3, 1)}
 	series, rate := Ingester{limits, views, "i-0-0"}, Distributor{limits, views, ring.RoleDistributor}
@@ -50,6 +51,7 @@ func TestLimitsAreDividedAmongInstances(t *testing.T) {
 
 	views.r = ringOf(3, 4)
 	require.Equal(t, 275, series.MaxSeries("a"))
+	require.Equal(t, 28, series.MaxSeriesPerMetric("a"))
 	require.EqualValues(t, 50, rate.IngestionRate("a"))
 	require.NotEqual(t, before, series.Epoch("a"), "the local limit has changed")
 	require.Equal(t, limits.Epoch("a"), rate.Epoch("a"), "labels need no revalidation")

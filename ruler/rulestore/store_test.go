@@ -296,11 +296,13 @@ func TestLimits(t *testing.T) {
 	_, err := s.Update(t.Context(), "t", addGroup(group("n", "2", "up", "up")))
 	require.Equal(t, errkind.Unprocessable, errkind.Of(err))
 	require.EqualError(t, err,
-		`rule group "2" would have 2 rules, but the limit for tenant t is 1 (max_rules_per_rule_group)`)
+		`rule group "2" would have 2 rules, but the limit for tenant t is 1 (max_rules_per_rule_group); `+
+			tenant.RaiseHint)
 	store(t, unlimited, "t", group("n", "2", "up", "up"))
 	_, err = s.Update(t.Context(), "t", addGroup(group("n", "3", "up")))
 	require.EqualError(t, err,
-		"tenant t would have 3 rule groups, which exceeds the limit of 2 (max_rule_groups_per_tenant)")
+		"tenant t would have 3 rule groups, which exceeds the limit of 2 (max_rule_groups_per_tenant); "+
+			tenant.RaiseHint)
 	store(t, unlimited, "t", group("n", "3", "up"))
 	_, err = s.Update(t.Context(), "t", func(groups []Group) ([]Group, error) {
 		groups[0].Interval = model.Duration(time.Hour)

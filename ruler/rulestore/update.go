@@ -123,8 +123,8 @@ func (s *Store) DeleteTenant(ctx context.Context, tenantID string) error {
 func (s *Store) checkLimits(tenantID string, old, next []Group) error {
 	if limit := s.limits.MaxRuleGroupsPerTenant(tenantID); limit > 0 && len(next) > limit && len(next) > len(old) {
 		return errkind.New(errkind.Unprocessable,
-			"tenant %s would have %d rule groups, which exceeds the limit of %d (max_rule_groups_per_tenant)",
-			tenantID, len(next), limit)
+			"tenant %s would have %d rule groups, which exceeds the limit of %d (max_rule_groups_per_tenant); %s",
+			tenantID, len(next), limit, tenant.RaiseHint)
 	}
 
 	limit := s.limits.MaxRulesPerRuleGroup(tenantID)
@@ -135,7 +135,7 @@ func (s *Store) checkLimits(tenantID string, old, next []Group) error {
 		}
 		if at := find(old, g.Namespace, g.Name); at < 0 || len(old[at].Rules) < len(g.Rules) {
 			return errkind.New(errkind.Unprocessable, "rule group %q would have %d rules, but the limit for tenant "+
-				"%s is %d (max_rules_per_rule_group)", g.Name, len(g.Rules), tenantID, limit)
+				"%s is %d (max_rules_per_rule_group); %s", g.Name, len(g.Rules), tenantID, limit, tenant.RaiseHint)
 		}
 	}
 	return nil

@@ -30,6 +30,7 @@ import (
 	"github.com/prometheus/prometheus/rules"
 
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/tenant"
 )
 
 // ErrMeterAll means that a rule has so many alerts that expanding their annotation templates could
@@ -229,7 +230,7 @@ func (g *Guard) expand(
 	if limit := g.options.MaxAlerts(); limit > 0 && len(vector) > limit {
 		return outputs{}, errkind.New(errkind.Unprocessable,
 			"expression returned %d alerts, which exceeds the limit of %d (max_alerts_per_rule); aggregate the "+
-				"result or select fewer series", len(vector), limit)
+				"result or select fewer series, or %s", len(vector), limit, tenant.RaiseHint)
 	}
 
 	simpleBytes := 0

@@ -46,6 +46,8 @@ var replicaStart = time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)
 type fixedLimits struct{}
 
 func (fixedLimits) Epoch(string) uint64                       { return 0 }
+func (fixedLimits) MaxSeriesPerMetric(string) int             { return 0 }
+func (fixedLimits) ConfiguredSeriesLimits(string) (int, int)  { return 0, 0 }
 func (fixedLimits) MaxSeries(string) int                      { return 0 }
 func (fixedLimits) MaxMetadata(string) int                    { return 100 }
 func (fixedLimits) MaxExemplars(string) int                   { return 100 }

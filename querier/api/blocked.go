@@ -1,0 +1,77 @@
+package api
+
+import (
+	"cmp"
+	"net/http"
+
+	"github.com/prometheus/common/model"
+	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/promql/parser"
+
+	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/tenant"
+)
+
+// checkBlockedRequest applies checkBlocked to a request for one of Prometheus' handlers. A blocked
+// query may still be parsed and formatted. The caller must have called r.ParseForm.
+func (a *API) checkBlockedRequest(r *http.Request, route string) error {
+	id, err := tenant.FromContext(r.Context())
+	if err != nil || !selectingRoutes[route] && route != "query_exemplars" {
+		return nil //nolint:nilerr // The handler reports a missing tenant.
+	}
+	return a.checkBlocked(id, append([]string{r.Form.Get("query")}, r.Form["match[]"]...)...)
+}
+
+// checkBlocked returns an errkind.Unprocessable error if the tenant's blocked_queries match one of
+// the expressions. Every route that returns data for a selector must call it. Otherwise a client
+// could send a blocked selector to another route. Rules do not pass through this check, because a
+// blocked rule would stop alerts.
+//
+// checkBlocked parses the expressions. The caller must therefore hold a concurrency slot, and must
+// have limited their size with engine.CheckExpressions.
+func (a *API) checkBlocked(tenantID string, expressions ...string) error {
+	blocked := a.limits.BlockedQueries(tenantID)
+	if len(blocked) == 0 {
+		return nil
+	}
+
+	for _, text := range expressions {
+		if text == "" {
+			continue
+		}
+		canonical := a.canonicalForm(text)
+		for _, b := range blocked {
+			if !b.Pattern.MatchString(text) && !b.Pattern.MatchString(canonical) {
+				continue
+			}
+			a.metrics.blocked.Inc()
+			a.log.Debug("query blocked", "tenant", tenantID, "pattern", b.Pattern.String())
+			return errkind.New(errkind.Unprocessable,
+				"query blocked: %s (it matches the pattern %#q in blocked_queries; the operator can remove this block)",
+				cmp.Or(b.Reason, "no reason given"), b.Pattern.String())
+		}
+	}
+	return nil
+}
+
+// canonicalForm returns a PromQL expression on one line, without comments, and with standard
+// spacing and quotes. Matchers are sorted, and metric names precede the braces. An invalid
+// expression is returned unchanged.
+func (a *API) canonicalForm(text string) string {
+	expr, err := a.parser.ParseExpr(text)
+	if err != nil {
+		return text
+	}
+	parser.Inspect(expr, func(node parser.Node, _ []parser.Node) error {
+		if selector, ok := node.(*parser.VectorSelector); ok && selector.Name == "" {
+			for _, m := range selector.LabelMatchers {
+				isName := m.Name == model.MetricNameLabel && m.Type == labels.MatchEqual
+				if isName && model.LegacyValidation.IsValidMetricName(m.Value) {
+					selector.Name = m.Value
+				}
+			}
+		}
+		return nil
+	})
+	return expr.String()
+}
