@@ -106,7 +106,35 @@ func (a *API) Tenants(ctx context.Context, r *http.Request, tenantID string) (an
 		return nil, err
 	}
 
-	params := url.Values{"since": r.Form["since"], "tenant": {tenantID}}
+	all, since, missing := a.collectUsage(ctx, tenantID, r.FormValue("since"))
+	found := usage.Find(all, r.FormValue("find"))
+	usage.Sort(found, order)
+	return TenantList{
+		Total:   usage.Sum(all),
+		Found:   len(found),
+		Tenants: found[:min(limit, len(found))],
+		Since:   since,
+		Missing: missing,
+	}, nil
+}
+
+// CompleteUsage returns the cluster-wide usage of all tenants. It returns an errkind.Unavailable
+// error if an instance does not respond.
+func (a *API) CompleteUsage(ctx context.Context) ([]*usage.Tenant, error) {
+	all, _, missing := a.collectUsage(ctx, "", "")
+	if len(missing) > 0 {
+		return nil, errkind.New(errkind.Unavailable, "usage is incomplete, because %s is unreachable: %s",
+			missing[0].Member, missing[0].Reason)
+	}
+	return all, nil
+}
+
+// collectUsage requests the usage of one tenant, or of all tenants if tenantID is empty, from all
+// instances. lookback is the parameter "since". See usage.Aggregate for the first two results.
+func (a *API) collectUsage(
+	ctx context.Context, tenantID, lookback string,
+) (all []*usage.Tenant, since int64, missing []memberrpc.Unreachable) {
+	params := url.Values{"since": {lookback}, "tenant": {tenantID}}
 	roles := []ring.Role{ring.RoleIngester, ring.RoleDistributor, ring.RoleCompactor, ring.RoleQuerier, ring.RoleRuler}
 	responses, missing := memberrpc.CallAll(ctx, a.proc.Members, tenantUsageMethod, params, roles...)
 	reports := map[string]usage.Report{}
@@ -122,14 +150,6 @@ func (a *API) Tenants(ctx context.Context, r *http.Request, tenantID string) (an
 	if tenantID != "" {
 		named = []string{tenantID}
 	}
-	all, since := usage.Aggregate(snapshot, reports, a.proc.Limits, named...)
-	found := usage.Find(all, r.FormValue("find"))
-	usage.Sort(found, order)
-	return TenantList{
-		Total:   usage.Sum(all),
-		Found:   len(found),
-		Tenants: found[:min(limit, len(found))],
-		Since:   since,
-		Missing: missing,
-	}, nil
+	all, since = usage.Aggregate(snapshot, reports, a.proc.Limits, named...)
+	return all, since, missing
 }

@@ -106,7 +106,10 @@ func StaticLimits(v Values) *Limits {
 
 func newLimits(cfg LimitsConfig, log *slog.Logger, reg prometheus.Registerer) *Limits {
 	l := &Limits{cfg: cfg, log: log, metrics: newLimitsMetrics(reg)}
-	l.state.Store(&limitsState{defaults: newTenantLimits(cfg.Values, 1), epoch: 1})
+	l.state.Store(&limitsState{
+		defaults: newTenantLimits(cfg.Values, 1), epoch: 1,
+		tenants: map[string]*tenantLimits{System: newTenantLimits(defaultsOf(System, cfg.Values), 1)},
+	})
 	l.File = livefile.New(livefile.Options{
 		Path: cfg.OverridesFile, Setting: "limits.overrides_file", Period: cfg.ReloadPeriod, Empty: "{}",
 		Apply: l.apply, Failures: l.metrics.reloadFailures, Hash: l.metrics.hash,
@@ -123,6 +126,15 @@ func (l *Limits) apply(data []byte) error {
 	l.state.Store(l.state.Load().with(overrides))
 	l.log.Info("per-tenant limits loaded", "file", l.cfg.OverridesFile, "tenants", len(overrides))
 	return nil
+}
+
+// defaultsOf returns the limits of a tenant before overrides. The volume of the system tenant grows
+// with the number of tenants, so the ingestion limits of a typical tenant do not apply to it.
+func defaultsOf(id string, defaults Values) Values {
+	if id == System {
+		defaults.MaxGlobalSeriesPerUser, defaults.IngestionRate = 0, 0
+	}
+	return defaults
 }
 
 // overridesFile is the YAML structure of the file with per-tenant limits.
@@ -147,7 +159,7 @@ func parseOverrides(data []byte, defaults Values) (map[string]Values, error) {
 	var errs []error
 	overrides := make(map[string]Values, len(file.Overrides))
 	for id, node := range file.Overrides {
-		v = defaults
+		v = defaultsOf(id, defaults)
 		err := ValidateID(id)
 		if err == nil {
 			err = settings.Apply(flags, "limits", &node, "overrides."+id)
@@ -182,7 +194,7 @@ func (s *limitsState) with(overrides map[string]Values) *limitsState {
 	// epoch. An epoch therefore never identifies two different sets of limits.
 	for id := range s.tenants {
 		if _, ok := overrides[id]; !ok {
-			put(id, s.defaults.Values)
+			put(id, defaultsOf(id, s.defaults.Values))
 		}
 	}
 	for id, v := range overrides {

@@ -4,8 +4,10 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"strconv"
 	"sync/atomic"
 	"time"
+	"unicode/utf8"
 
 	"github.com/duramendb/duramen/internal/bytesize"
 	"github.com/duramendb/duramen/internal/duration"
@@ -39,6 +41,8 @@ type Values struct {
 	MaxExemplarsPerUser       int           `yaml:"max_exemplars_per_user"`
 
 	IngestionTenantShardSize int `yaml:"ingestion_tenant_shard_size"`
+
+	UsageLabel string `yaml:"usage_label"`
 
 	MaxFetchedSeriesPerQuery     int           `yaml:"max_fetched_series_per_query"`
 	MaxFetchedChunkBytesPerQuery int64         `yaml:"max_fetched_chunk_bytes_per_query"`
@@ -109,6 +113,9 @@ func (v *Values) RegisterFlags(f *flag.FlagSet) {
 	f.IntVar(&v.IngestionTenantShardSize, "limits.ingestion-tenant-shard-size", 0,
 		"Number of ingesters across all zones that store a tenant's series (shuffle sharding). 0 means all "+
 			"ingesters. The value is rounded up so that each zone has the same number.")
+	f.StringVar(&v.UsageLabel, "limits.usage-label", "",
+		"Name of a label, such as team, by which the tenant's active series are counted in the usage series "+
+			"duramen_usage_attributed_series. The 100 largest values are recorded. If empty, only totals are recorded.")
 	v.registerQueryFlags(f)
 	v.registerRuleFlags(f)
 }
@@ -215,6 +222,7 @@ func (v *Values) Validate() error {
 	rejectIf(v.MaxAlertsPerRule < 0, "max_alerts_per_rule", v.MaxAlertsPerRule, nonNegative)
 	rejectIf(v.RuleQueryOffset < 0, "rule_query_offset", duration.Text(v.RuleQueryOffset),
 		"must be positive, such as 1m, or 0s for no offset")
+	rejectIf(!utf8.ValidString(v.UsageLabel), "usage_label", strconv.Quote(v.UsageLabel), "must be valid UTF-8")
 
 	if _, err := v.AlertmanagerURLs.Parse(); err != nil {
 		errs = append(errs, fmt.Errorf("alertmanager_urls is %s, which is invalid: %w", v.AlertmanagerURLs, err))
@@ -330,7 +338,8 @@ func (l *limitsByTenant) RetentionPeriod(id string) time.Duration {
 func (l *limitsByTenant) RetentionGracePeriod(id string) time.Duration {
 	return l.forTenant(id).RetentionGracePeriod
 }
-func (l *limitsByTenant) MaxDeletions(id string) int { return l.forTenant(id).MaxDeletions }
+func (l *limitsByTenant) UsageLabel(id string) string { return l.forTenant(id).UsageLabel }
+func (l *limitsByTenant) MaxDeletions(id string) int  { return l.forTenant(id).MaxDeletions }
 
 func (l *limitsByTenant) MaxRuleGroupsPerTenant(id string) int {
 	return l.forTenant(id).MaxRuleGroupsPerTenant

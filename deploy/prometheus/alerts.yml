@@ -210,6 +210,16 @@ groups:
             At the limit, writes for new tenants fail with HTTP 503. Delete unwanted tenants, or raise
             ingester.max_tenants.
 
+      - alert: DuramenUsageNotRecorded
+        expr: rate(duramen_usage_recording_failures_total[5m]) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: The ruler on {{ $labels.instance }} cannot record the usage of the tenants.
+          description: >-
+            The usage series have a gap, so bills may be too low and alerts on usage do not fire. The usual cause is an
+            unreachable cluster member. Check the log for the error.
+
       - alert: DuramenBucketIdentityMismatch
         expr: duramen_bucket_identity_mismatch == 1
         for: 2m

@@ -106,14 +106,15 @@ func TestFaultDrill(t *testing.T) {
 			inject:  overrides("overrides: {team-0: {ingestion_rate: 0.02, ingestion_burst_size: 1}}"),
 			check:   "tenant limits",
 			logged:  `msg="samples rejected by the rate limit"`,
-			alerts:  []string{"DuramenTenantRateLimited"},
+			alerts:  []string{"DuramenTenantRateLimited", "DuramenTenantNearRateLimit"},
 			healthz: http.StatusOK,
 			level:   ring.LevelWarn,
 		},
 		{
 			name: "series limit", inject: overrides("overrides: {team-0: {max_global_series_per_user: 1}}"),
 			check: "tenant limits", logged: `msg="samples discarded by the series limit"`,
-			alerts: []string{"DuramenTenantSeriesLimit"}, healthz: http.StatusOK, level: ring.LevelWarn,
+			alerts:  []string{"DuramenTenantSeriesLimit", "DuramenTenantNearSeriesLimit"},
+			healthz: http.StatusOK, level: ring.LevelWarn,
 		},
 		{
 			name: "unreachable Alertmanager", inject: (*drill).stopAlertmanager,

@@ -9,7 +9,6 @@ import (
 
 	v1 "github.com/prometheus/prometheus/web/api/v1"
 
-	alerts "github.com/duramendb/duramen/deploy/prometheus"
 	"github.com/duramendb/duramen/distributor/ownmetrics"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/ruler/notify"
@@ -48,8 +47,8 @@ func buildRules(a *App) (*service.Service, error) {
 		a.ruleFiles.OnChange(wakeRuler)
 		fileWatcher, sources = a.ruleFiles.Service(), append(sources, a.ruleFiles)
 	}
-	if a.cfg.selfMonitoring() {
-		groups, err := alerts.SelfMonitoringAlerts()
+	if a.cfg.OwnMetrics.Enabled {
+		groups, err := a.builtInAlerts()
 		if err != nil {
 			return nil, err
 		}

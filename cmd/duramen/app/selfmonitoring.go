@@ -1,16 +1,23 @@
 package app
 
 import (
+	"context"
 	"flag"
 	"net"
 	"os"
 	"time"
 
+	"github.com/prometheus/prometheus/model/rulefmt"
 	"github.com/prometheus/prometheus/rules"
 
+	"github.com/duramendb/duramen/admin/usage"
+	"github.com/duramendb/duramen/admin/usageseries"
 	alerts "github.com/duramendb/duramen/deploy/prometheus"
 	"github.com/duramendb/duramen/distributor/ownmetrics"
+	"github.com/duramendb/duramen/distributor/ruleresults"
 	"github.com/duramendb/duramen/internal/service"
+	"github.com/duramendb/duramen/ring"
+	"github.com/duramendb/duramen/tenant"
 )
 
 // selfMonitoringConfig configures how Duramen stores the metrics about itself. It is the
@@ -21,10 +28,9 @@ type selfMonitoringConfig struct {
 
 func (c *selfMonitoringConfig) RegisterFlags(f *flag.FlagSet) {
 	f.BoolVar(&c.Enabled, "own-metrics.enabled", true,
-		"Enable self-monitoring. Duramen stores its own metrics in "+
-			"the tenant "+ownmetrics.Tenant+" every 15 seconds and evaluates its "+
-			"built-in alerts on them. Applies only to a single node. In a cluster, scrape the instances "+
-			"with Prometheus.")
+		"Enable self-monitoring in the tenant "+tenant.System+". Duramen records the usage of all tenants every "+
+			"minute, and evaluates its built-in alerts. A single node also stores its own metrics every 15 seconds. "+
+			"In a cluster, scrape the instances with Prometheus.")
 }
 
 func (c *selfMonitoringConfig) Validate() error { return nil }
@@ -37,6 +43,39 @@ func (c *Config) selfMonitoring() bool {
 
 func buildSelfMonitoring(a *App) (*service.Service, error) {
 	return ownmetrics.New(a.reg, a.distributor, a.instanceLabel, a.logger("own metrics"), a.reg), nil
+}
+
+// builtInAlerts returns the rule groups of the system tenant.
+func (a *App) builtInAlerts() ([]rulefmt.RuleGroup, error) {
+	onUsage, err := alerts.UsageAlerts()
+	if err != nil || !a.cfg.selfMonitoring() {
+		return onUsage, err
+	}
+	groups, err := alerts.SelfMonitoringAlerts()
+	return append(groups, onUsage...), err
+}
+
+func buildUsageRecorder(a *App) (*service.Service, error) {
+	recorder := usageseries.New(a.usageSources(), a.logger("usage"), a.reg)
+	return service.NewService("usage series", service.Phases{Running: recorder.Run}), nil
+}
+
+// usageSources connects the recorder of the usage series. In a cluster, one ruler records them.
+func (a *App) usageSources() usageseries.Sources {
+	src := usageseries.Sources{
+		IsOwner:     func() bool { return true },
+		Usage:       func(ctx context.Context) ([]*usage.Tenant, error) { return a.admin.CompleteUsage(ctx) },
+		UsageLabel:  a.limits.UsageLabel,
+		Cardinality: a.recentData().Cardinality,
+		Storage:     ruleresults.New(a.distributor).Appendable(tenant.System),
+	}
+	if a.ring != nil {
+		src.IsOwner = func() bool {
+			owner, ok := a.ring.Ring().Owner(ring.RoleRuler, "usage series")
+			return ok && owner.ID == a.instanceID
+		}
+	}
+	return src
 }
 
 // buildRecentMetrics builds the in-memory store from which the built-in alerts read their input

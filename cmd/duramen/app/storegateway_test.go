@@ -96,7 +96,8 @@ func TestComponentOrderOfEachTarget(t *testing.T) {
 	}
 	require.Equal(t,
 		"bucket, manifests, reconciler, limits, ingester, "+
-			"compactor, store, querier, distributor, rules, notifier, recent metrics, ruler, own metrics",
+			"compactor, store, querier, distributor, rules, notifier, recent metrics, ruler, usage series, "+
+			"own metrics",
 		names("-own-metrics.enabled"))
 	require.Equal(t, "bucket, manifests, limits, store, store "+
 		"gateway, grpc server", names("-target=store-gateway"))
@@ -107,7 +108,7 @@ func TestComponentOrderOfEachTarget(t *testing.T) {
 	require.Equal(t,
 		"bucket, manifests, ring, peers, reconciler, limits, "+
 			"ingester, compactor, store, fan-out, querier, replicator, distributor, rules, notifier, ruler, store "+
-			"gateway, grpc server, membership, ingester membership", names("-memberlist.join=a:1",
+			"gateway, grpc server, membership, ingester membership, usage series", names("-memberlist.join=a:1",
 			"-own-metrics.enabled"))
 	require.Equal(t, "ring, peers, limits, replicator, "+
 		"distributor, grpc server, membership", names("-target=distributor"))

@@ -95,6 +95,7 @@ func wiring(cfg Config) []component {
 		{"grpc server", cfg.servesGRPC(), buildGRPC, nil},
 		{"membership", clustered, buildMembership, nil},
 		{"ingester membership", clustered && ingests, buildIngesterMembership, nil},
+		{"usage series", rules && cfg.OwnMetrics.Enabled, buildUsageRecorder, nil},
 		{"own metrics", cfg.selfMonitoring(), buildSelfMonitoring, nil},
 	}, func(c component) bool { return !c.enabled })
 }
@@ -191,6 +192,20 @@ func diskCacheMinFree(cfg *Config, dataDir string) int64 {
 	return compactorMinFree(cmp.Or(cfg.Chunkstore.DiskCache.Dir, dataDir), cfg.Ingester.MinFreeBytes)
 }
 
+// recentSource provides the data that the ingesters hold.
+type recentSource interface {
+	tiered.Recent
+	api.Extras
+}
+
+// recentData returns the local ingester on a single node, and all ingesters in a cluster.
+func (a *App) recentData() recentSource {
+	if a.fanout != nil {
+		return a.fanout
+	}
+	return a.ingester
+}
+
 func buildQuerier(a *App) (_ *service.Service, err error) {
 	cfg := a.cfg.Querier.Config
 	cfg.EvaluationInterval = a.cfg.Ruler.Evaluation.EvaluationInterval
@@ -205,13 +220,7 @@ func buildQuerier(a *App) (_ *service.Service, err error) {
 		cfg.ResultCacheBytes = int64(cfg.ResultCacheShare * limit)
 	}
 
-	var recent interface {
-		tiered.Recent
-		api.Extras
-	} = a.ingester
-	if a.fanout != nil {
-		recent = a.fanout
-	}
+	recent := a.recentData()
 	a.querier, err = querier.New(
 		cfg, recent, recent, a.reader, a.manifests, a.limits, time.Now, a.logger("querier"), a.reg)
 	if err != nil {

@@ -27,7 +27,7 @@ func promtool(t *testing.T, args ...string) {
 func TestPromtoolAcceptsExampleFiles(t *testing.T) {
 	promtool(t, "check", "config", "remote-write.yml", "remote-write-minimal.yml")
 	promtool(t, "check", "config", "--agent", "agent.yml")
-	promtool(t, "check", "rules", "alerts.yml")
+	promtool(t, "check", "rules", "alerts.yml", "usage-alerts.yml")
 	promtool(t, "test", "rules", "alerts_test.yml")
 }
 

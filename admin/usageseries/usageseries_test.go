@@ -1,0 +1,120 @@
+package usageseries
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"math"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus/testutil"
+	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/storage"
+	"github.com/prometheus/prometheus/tsdb"
+	"github.com/prometheus/prometheus/tsdb/chunkenc"
+	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/admin/usage"
+	"github.com/duramendb/duramen/internal/ingesterapi"
+)
+
+func newHead(t *testing.T) *tsdb.Head {
+	t.Helper()
+	opts := tsdb.DefaultHeadOptions()
+	opts.ChunkDirRoot = t.TempDir()
+	head, err := tsdb.NewHead(nil, nil, nil, nil, opts, nil)
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, head.Close()) })
+	return head
+}
+
+// stored returns the samples of one metric, by label set and timestamp.
+func stored(t *testing.T, head *tsdb.Head, name string) map[string]map[int64]float64 {
+	t.Helper()
+	q, err := tsdb.NewBlockQuerier(head, math.MinInt64, math.MaxInt64)
+	require.NoError(t, err)
+	defer q.Close()
+	all := map[string]map[int64]float64{}
+	set := q.Select(t.Context(), false, &storage.SelectHints{Start: 0, End: math.MaxInt64},
+		labels.MustNewMatcher(labels.MatchEqual, "__name__", name))
+	for set.Next() {
+		samples := map[int64]float64{}
+		for it := set.At().Iterator(nil); it.Next() != chunkenc.ValNone; {
+			at, v := it.At()
+			samples[at] = v
+		}
+		all[labels.NewBuilder(set.At().Labels()).Del("__name__").Labels().String()] = samples
+	}
+	require.NoError(t, set.Err())
+	return all
+}
+
+// TestMinutesAreRecordedOnceOrSkipped runs two recorders that both consider themselves the owner.
+func TestMinutesAreRecordedOnceOrSkipped(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		head, start := newHead(t), time.Now()
+		var incomplete, owner atomic.Bool
+		src := Sources{
+			IsOwner: owner.Load, Storage: head, UsageLabel: func(string) string { return "" },
+			Usage: func(context.Context) ([]*usage.Tenant, error) {
+				if incomplete.Load() {
+					return nil, errors.New("a member is unreachable")
+				}
+				return []*usage.Tenant{{Tenant: "a", Series: 7, MaxSeries: 10}, {Tenant: "b", Series: 3}}, nil
+			},
+		}
+		var r *Recorder
+		for range 2 {
+			r = New(src, slog.New(slog.DiscardHandler), nil)
+			go r.Run(t.Context()) //nolint:errcheck // It returns the error of the context.
+		}
+		for minute := range 4 {
+			owner.Store(minute != 1)
+			incomplete.Store(minute == 2)
+			time.Sleep(time.Minute)
+		}
+		synctest.Wait()
+
+		first, last := start.UnixMilli(), start.Add(3*time.Minute).UnixMilli()
+		require.Equal(t, map[string]map[int64]float64{
+			`{tenant="a"}`: {first: 7, last: 7}, `{tenant="b"}`: {first: 3, last: 3},
+		}, stored(t, head, "duramen_usage_active_series"))
+		require.Len(t, stored(t, head, "duramen_usage_active_series_limit"), 1)
+		require.Empty(t, stored(t, head, "duramen_usage_stored_bytes"))
+		require.InDelta(t, 3, testutil.ToFloat64(r.minutes), 0)
+		require.InDelta(t, 1, testutil.ToFloat64(r.failures), 0)
+	})
+}
+
+func TestAttributedSeriesAddUpToTotal(t *testing.T) {
+	head, minute := newHead(t), time.UnixMilli(60_000)
+	teams := ingesterapi.Cardinality{Series: 40, Labels: []ingesterapi.LabelCardinality{{Name: "team"}}}
+	for i := range uint64(150) {
+		teams.Labels[0].Values = append(teams.Labels[0].Values, ingesterapi.Count{Name: fmt.Sprint(i + 1), Value: i + 1})
+		teams.Series += i + 1
+	}
+	err := New(Sources{
+		Storage: head, UsageLabel: func(string) string { return "team" },
+		Usage: func(context.Context) ([]*usage.Tenant, error) {
+			return []*usage.Tenant{{Tenant: "broken", Series: 1}, {Tenant: "a", Series: teams.Series}}, nil
+		},
+		Cardinality: func(_ context.Context, id string, _ []string, _ int, _ ...*labels.Matcher) (
+			ingesterapi.Cardinality, error,
+		) {
+			if id == "broken" {
+				return ingesterapi.Cardinality{}, errors.New("corrupt")
+			}
+			return teams, nil
+		},
+	}, slog.New(slog.DiscardHandler), nil).Record(t.Context(), minute)
+	require.ErrorContains(t, err, "tenant broken")
+
+	got := stored(t, head, "duramen_usage_attributed_series")
+	require.Len(t, got, maxValues+1)
+	require.Equal(t, map[int64]float64{60_000: 51}, got[`{label="team", tenant="a", value="51"}`])
+	require.Equal(t, map[int64]float64{60_000: 40 + 50*51/2}, got[`{label="team", tenant="a"}`])
+}
