@@ -49,6 +49,8 @@ type Tombstone struct {
 	// the member's samples from the bucket.
 	Zone  string `json:"zone,omitempty"`
 	Floor int64  `json:"floor,omitempty"`
+	// LeasedUntil is the last known Member.LeasedUntil of the removed member.
+	LeasedUntil int64 `json:"leased_until,omitempty"`
 	// LossAccepted is true if an operator accepted the loss of the samples that only this member
 	// held. If the member returns, it no longer reports that loss in Member.LostBefore.
 	LossAccepted bool `json:"loss_accepted,omitempty"`

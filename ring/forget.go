@@ -25,6 +25,8 @@ func (r *Ring) Forget(id string, now time.Time) (t Tombstone, reasons []string) 
 	t = Tombstone{
 		ID: m.ID, Epoch: m.Epoch, Counter: m.Counter, At: now.UnixMilli(), Zone: zoneOf(r.cfg, &m),
 		Floor: m.Heartbeat + m.heartbeatLag() + (r.cfg.HeartbeatTimeout + tenant.MaxFutureTolerance).Milliseconds(),
+
+		LeasedUntil: m.LeasedUntil,
 	}
 	switch {
 	case m.State == Left:

@@ -73,6 +73,9 @@ type Member struct {
 	// EvaluatedUpTo is the ruler's progress. All evaluations before this time are complete for the
 	// rule groups that the ruler owned at the announcement. 0 means unknown.
 	EvaluatedUpTo int64 `json:"evaluated_up_to,omitempty"`
+	// LeasedUntil is a timestamp after which this instance has leased no sample time to a replica of
+	// an HA pair. It is 0 if the instance has never voted. See Ring.Voters.
+	LeasedUntil int64 `json:"leased_until,omitempty"`
 	// LostBefore marks possible data loss on the ingester's disk. Samples with earlier timestamps
 	// that were accepted under this instance ID may be missing from both the disk and the bucket.
 	// This happens if the disk is new, rolled back or corrupt, or was temporarily replaced. 0 means

@@ -91,6 +91,8 @@ func (n *Node) learnFromOwnEntry(e *ring.Entry) {
 	m := &e.Member
 	// Keep the old floor: this member may have returned with an empty disk, so older samples are only in the bucket.
 	n.member.Floor = max(n.member.Floor, m.Floor)
+	// Keep the end of the old HA leases too, so that neither an empty disk nor a successor grants that time again.
+	n.member.LeasedUntil = max(n.member.LeasedUntil, e.LeasedUntil())
 	n.learnProgress(m)
 	switch {
 	case e.Forgotten != nil:
