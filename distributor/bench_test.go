@@ -3,6 +3,8 @@ package distributor
 import (
 	"context"
 	"errors"
+	"fmt"
+	"slices"
 	"testing"
 	"time"
 
@@ -102,7 +104,7 @@ func pushContext(ctx context.Context, d *Distributor, f format, compressed []byt
 	r.begin("t", d.now())
 	r.compressed = compressed
 	v, err := r.write(ctx, r.decode)
-	if err == nil && v.Stored != v.Sent {
+	if err == nil && v.Stored.plus(v.Deduplicated) != v.Sent {
 		return errNotStored
 	}
 	return err
@@ -152,6 +154,52 @@ func BenchmarkPush1(b *testing.B)     { benchmarkPush(b, format1, perRequest) }
 func BenchmarkPush2(b *testing.B)     { benchmarkPush(b, format2, perRequest) }
 func BenchmarkPush1Cold(b *testing.B) { benchmarkPush(b, format1, 100_000) }
 func BenchmarkPush2Cold(b *testing.B) { benchmarkPush(b, format2, 100_000) }
+
+// BenchmarkPushHA measures the cost of deduplication. All requests have a replica label, which is an
+// ordinary label in the case "disabled". A request of the case "unlabeled" has no replica label.
+func BenchmarkPushHA(b *testing.B) {
+	for _, f := range []format{format1, format2} {
+		for _, mode := range []string{"unlabeled", "disabled", "leader", "standby"} {
+			b.Run(fmt.Sprintf("version=%s/mode=%s", f, mode), func(b *testing.B) { benchmarkPushHA(b, f, mode) })
+		}
+	}
+}
+
+func benchmarkPushHA(b *testing.B, f format, mode string) {
+	l := permissiveLimits()
+	if mode == "disabled" {
+		l.replicaLabel = ""
+	}
+	d, _ := newTestDistributor(b, pusherFunc(acceptWithoutAlloc), l)
+	enableHA(b, d, l, func(string) bool { return false })
+
+	var body []byte
+	for _, replica := range []string{"leader", "standby"} {
+		w := scrape(perRequest, 0)
+		for i := range w.Timeseries {
+			if s := &w.Timeseries[i]; mode != "unlabeled" {
+				s.Labels = slices.Insert(s.Labels, 1, prompb.Label{Name: "__replica__", Value: replica})
+			}
+		}
+		body = snappy.Encode(nil, marshal1(b, w))
+		if f == format2 {
+			body = snappy.Encode(nil, marshal2(b, toFormat2(w)))
+		}
+		require.NoError(b, pushOnce(d, f, body))
+		if mode != "standby" {
+			break
+		}
+	}
+
+	b.ReportAllocs()
+	begin := cputime.Used()
+	for b.Loop() {
+		if err := pushOnce(d, f, body); err != nil {
+			b.Fatal(err)
+		}
+	}
+	reportPerSample(b, begin)
+}
 
 // BenchmarkPush1New measures the slow path, on which no series is cached.
 func BenchmarkPush1New(b *testing.B) {

@@ -19,7 +19,8 @@ const (
 	entryBytes = 32
 	// tagStale marks a series cache entry whose series reference the ingester no longer recognizes.
 	// It is stored in entry.tag. The open-addressing table cannot remove a single entry, so lookups
-	// treat a marked entry as a miss until it is overwritten or expires.
+	// treat a marked entry as a miss until it is overwritten or expires. The series of a standby HA
+	// replica have the same mark, because they have never had a reference.
 	tagStale = ^uint32(0)
 )
 
@@ -41,8 +42,24 @@ type entry struct {
 	ref uint64
 	// tag is the hash of the metadata that was last pushed for the series, or 0 if there was none.
 	// For a rejected series, tag is the index of the reason in labelReasons.
-	tag  uint32
-	seen atomic.Uint32 // minute of the last lookup
+	tag uint32
+	// seen holds the minute of the last lookup in its lower 16 bits. The upper 16 bits hold the number
+	// of the series' HA replica in cache.sources, or 0 if the series has no HA labels.
+	seen atomic.Uint32
+}
+
+// sourceShift is the position of the replica's number in entry.seen.
+const sourceShift = 16
+
+func packSeen(minute uint32, source uint16) uint32 {
+	return uint32(source)<<sourceShift | minute&0xffff
+}
+
+// expired reports whether the entry was last used more than maxAge minutes before the given minute.
+// The 16 bits of the last use repeat after 45 days, which at worst delays an eviction.
+func (e *entry) expired(minute uint32, maxAge int32) bool {
+	age := int16(minute - e.seen.Load())
+	return tenantcache.Expired(minute-uint32(age), minute, maxAge)
 }
 
 // cache maps the series of one tenant to the numeric IDs (series references) that the ingester has
@@ -56,6 +73,7 @@ type cache struct {
 	limitsEpoch, tsdbEpoch uint64
 	bytes                  *tenantcache.Account
 	shards                 [cacheShards]shard
+	sources                sourceTable
 }
 
 // shard is one part of the distributor's cache of series IDs. It is a hash table with its own lock.
@@ -105,7 +123,10 @@ func (c *cache) find(k key) *entry {
 
 // put caches ref, the numeric ID that replaces a series' labels in pushes, under the key k. It does
 // nothing if the series is new and the cache is full.
-func (c *cache) put(k key, ref uint64, tag, minute uint32) {
+func (c *cache) put(k key, ref uint64, tag, minute uint32) { c.putWithSource(k, ref, tag, minute, 0) }
+
+// putWithSource is like put, for a series of the HA replica with the given number in c.sources.
+func (c *cache) putWithSource(k key, ref uint64, tag, minute uint32, source uint16) {
 	s := &c.shards[k.shard()]
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -132,7 +153,7 @@ func (c *cache) put(k key, ref uint64, tag, minute uint32) {
 	}
 
 	e.ref, e.tag = ref, tag
-	e.seen.Store(minute)
+	e.seen.Store(packSeen(minute, source))
 }
 
 // probe looks up k in the shard's hash table by linear probing. It returns the entry for k, or the
@@ -151,7 +172,7 @@ func (s *shard) probe(k key) *entry {
 // The caller must hold s.mu.
 func (s *shard) unexpired(minute uint32, maxAge int32) (n int) {
 	for i := range s.entries {
-		if e := &s.entries[i]; e.key != (key{}) && !tenantcache.Expired(e.seen.Load(), minute, maxAge) {
+		if e := &s.entries[i]; e.key != (key{}) && !e.expired(minute, maxAge) {
 			n++
 		}
 	}
@@ -167,7 +188,7 @@ func (c *cache) rebuild(s *shard, minute uint32, maxAge int32, slots int) {
 	s.used = 0
 	for i := range old {
 		e := &old[i]
-		if e.key == (key{}) || tenantcache.Expired(e.seen.Load(), minute, maxAge) {
+		if e.key == (key{}) || e.expired(minute, maxAge) {
 			continue
 		}
 		to := s.probe(e.key)
@@ -226,6 +247,7 @@ func (c *cache) close() {
 		s.closed = true
 		s.mu.Unlock()
 	}
+	c.sources.close(c.bytes)
 }
 
 // tenantCache holds the cache of a tenant's recently written series. For each series, the cache
@@ -256,7 +278,8 @@ func newTenantCache(bytes *tenantcache.Account) *tenantCache {
 func (t *tenantCache) cache(limitsEpoch uint64) *cache {
 	for {
 		c := t.current.Load()
-		if c.limitsEpoch == limitsEpoch || !t.replace(c, limitsEpoch, c.tsdbEpoch) {
+		usable := c.limitsEpoch == limitsEpoch && !c.sources.exhausted.Load()
+		if usable || !t.replace(c, limitsEpoch, c.tsdbEpoch) {
 			return c
 		}
 	}

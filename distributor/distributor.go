@@ -21,6 +21,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/duramendb/duramen/distributor/hapair"
 	"github.com/duramendb/duramen/distributor/tenantcache"
 	"github.com/duramendb/duramen/internal/bytesize"
 	"github.com/duramendb/duramen/internal/health"
@@ -102,6 +103,10 @@ type Limits interface {
 	MaxExemplars(tenantID string) int
 	// CreationGracePeriod is how far a sample timestamp may be ahead of the local clock.
 	CreationGracePeriod(tenantID string) time.Duration
+	// HALabels returns the labels that identify an HA pair and its replicas. The replica label is ""
+	// if deduplication is disabled.
+	HALabels(tenantID string) (cluster, replica string)
+	MaxHAClusters(tenantID string) int
 }
 
 // Distributor validates write requests, applies per-tenant limits, and pushes the accepted samples
@@ -117,6 +122,8 @@ type Distributor struct {
 	// clustered is true if other ring members can confirm the local clock.
 	clustered       bool
 	clockObservedAt atomic.Int64 // Unix time in seconds of the last call of clock.Observe
+
+	haTracker *hapair.Tracker // nil if HA pairs are not deduplicated
 
 	budget          *tenantcache.Budget
 	fullCacheLogged atomic.Uint32 // minute of the last warning about a full cache

@@ -34,6 +34,8 @@ type testLimits struct {
 	requestBytes, buckets          int
 	exemplars                      int
 	future                         time.Duration
+	replicaLabel                   string
+	haClusters                     int
 }
 
 func (l *testLimits) Epoch(string) uint64                      { return l.epoch }
@@ -46,9 +48,15 @@ func (l *testLimits) MaxRequestBytes(string) int               { return l.reques
 func (l *testLimits) MaxNativeHistogramBuckets(string) int     { return l.buckets }
 func (l *testLimits) MaxExemplars(string) int                  { return l.exemplars }
 func (l *testLimits) CreationGracePeriod(string) time.Duration { return l.future }
+func (l *testLimits) HALabels(string) (string, string)         { return "cluster", l.replicaLabel }
+func (l *testLimits) MaxHAClusters(string) int                 { return l.haClusters }
+func (l *testLimits) HAFailoverTimeout(string) time.Duration   { return 20 * time.Second }
 
 func permissiveLimits() *testLimits {
-	return &testLimits{epoch: 1, exemplars: 100, requestBytes: 64 << 20, future: 5 * time.Minute}
+	return &testLimits{
+		epoch: 1, exemplars: 100, requestBytes: 64 << 20, future: 5 * time.Minute,
+		replicaLabel: "__replica__", haClusters: 10,
+	}
 }
 
 // Production code uses tenant.Limits.

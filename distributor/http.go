@@ -132,13 +132,14 @@ func negotiate(h http.Header) (format, error) {
 
 // respond writes the HTTP response to a remote-write request. Every 2.0 response, including an
 // error, has headers with the number of samples written. Only samples that are known to be stored
-// count as written.
+// or were deduplicated count as written.
 func (d *Distributor) respond(ctx context.Context, w http.ResponseWriter, f format, result *WriteResult, err error) {
 	if f == format2 {
-		h := w.Header()
-		h.Set(headerSamples, strconv.Itoa(result.Stored.Floats))
-		h.Set(headerHistograms, strconv.Itoa(result.Stored.Histograms))
-		h.Set(headerExemplars, strconv.Itoa(result.Stored.Exemplars))
+		// Prometheus treats a successful response without written samples as a failure.
+		h, written := w.Header(), result.Stored.plus(result.Deduplicated)
+		h.Set(headerSamples, strconv.Itoa(written.Floats))
+		h.Set(headerHistograms, strconv.Itoa(written.Histograms))
+		h.Set(headerExemplars, strconv.Itoa(written.Exemplars))
 	}
 
 	switch {
@@ -149,6 +150,8 @@ func (d *Distributor) respond(ctx context.Context, w http.ResponseWriter, f form
 	case f == format2 && result.DroppedExemplars: // Remote write 2.0 forbids a 2xx if data was not written.
 		http.Error(w, "some exemplars were not stored: their series has no recent sample, or they are out of order; "+
 			"all samples were stored", errkind.Invalid.HTTPStatus())
+	case result.Stored == (Counts{}) && result.Deduplicated != (Counts{}):
+		w.WriteHeader(http.StatusAccepted)
 	case f == format2:
 		w.WriteHeader(http.StatusNoContent)
 	default:

@@ -52,6 +52,14 @@ func (h *hasher) labelKeys(dst []key, r *remotewrite.Request) []key {
 	return dst
 }
 
+// separateRuleKeys changes the keys of rule results so that they differ from the keys of equal labels
+// in other writes. Rule results keep their HA replica label, so the two are different series.
+func separateRuleKeys(keys []key) {
+	for i, k := range keys {
+		keys[i] = key{k.hi, ^k.lo}.notEmpty()
+	}
+}
+
 // symbolHashes appends the hash of each symbol in a remote write 2.0 request to dst. Each symbol is
 // hashed once per request, regardless of how many series use it.
 func (h *hasher) symbolHashes(dst []key, r *remotewrite.Request) []key {

@@ -17,7 +17,8 @@ type metrics struct {
 	discarded *prometheus.CounterVec
 	dropped   *prometheus.CounterVec
 
-	rateLimited *prometheus.CounterVec
+	rateLimited  *prometheus.CounterVec
+	deduplicated *prometheus.CounterVec
 
 	hits        prometheus.Counter
 	misses      prometheus.Counter
@@ -73,6 +74,9 @@ func newMetrics(reg prometheus.Registerer, d *Distributor) *metrics {
 		rateLimited: vec("rate_limited_samples_total",
 			"Total number of samples rejected with 429 because of limits.ingestion_rate. They are lost unless the "+
 				"client retries them.", "tenant"),
+		deduplicated: vec("deduplicated_samples_total",
+			"Total number of samples that were dropped because they come from the standby replica of an HA pair.",
+			"tenant"),
 		dropped: vec("dropped_total",
 			"Total number of invalid exemplars and metadata entries that were dropped. The request does not fail "+
 				"because of them.", "type"),
@@ -98,6 +102,7 @@ func newMetrics(reg prometheus.Registerer, d *Distributor) *metrics {
 func (m *metrics) deleteTenant(id string, discarded []RejectionSummary) {
 	m.received.DeleteLabelValues(id)
 	m.rateLimited.DeleteLabelValues(id)
+	m.deduplicated.DeleteLabelValues(id)
 	for _, d := range discarded {
 		m.discarded.DeleteLabelValues(id, string(d.Reason))
 	}

@@ -22,11 +22,19 @@ const prefetchBlock = 16
 func (r *request) process(ctx context.Context, now time.Time) error {
 	r.maxT = now.Add(min(r.d.limits.CreationGracePeriod(r.tenant.id), tenant.MaxFutureTolerance)).UnixMilli()
 	r.cache = r.tenant.cache(r.d.limits.Epoch(r.tenant.id))
+	if r.d.haTracker != nil && !r.fromRules {
+		r.ha.clusterLabel, r.ha.replicaLabel = r.d.limits.HALabels(r.tenant.id)
+	}
 
 	r.makeKeys()
 	r.lookup()
 	if err := r.buildMissing(); err != nil {
 		return err
+	}
+	if len(r.ha.sources) > 0 {
+		if err := r.deduplicate(ctx); err != nil {
+			return err
+		}
 	}
 	if err := r.addMetadata(); err != nil {
 		return err
@@ -97,6 +105,9 @@ func (r *request) decode() error {
 func (r *request) makeKeys() {
 	if r.format == format1 {
 		r.keys = r.d.hasher.labelKeys(r.keys[:0], &r.Request)
+		if r.fromRules {
+			separateRuleKeys(r.keys)
+		}
 		return
 	}
 
@@ -137,17 +148,21 @@ func (r *request) lookup() {
 // The caller must hold the cache's read locks.
 func (r *request) lookupOne(i int) disposition {
 	e := r.cache.find(r.keys[i])
-	if e == nil || r.keys[i] == (key{}) || e.ref == 0 && e.tag == tagStale {
+	if e == nil || r.keys[i] == (key{}) {
 		r.uncached = append(r.uncached, int32(i))
 		return byLabels
 	}
-	if e.seen.Load() != r.minute {
-		e.seen.Store(r.minute)
+	seen := e.seen.Load()
+	source := uint16(seen >> sourceShift)
+	if uint16(seen) != uint16(r.minute) {
+		e.seen.Store(packSeen(r.minute, source))
+	}
+	if source != 0 {
+		r.ha.setSource(i, len(r.keys), uint32(source))
 	}
 
 	if e.ref == 0 {
-		r.rejectSeries(i, labelReasons[e.tag])
-		return dropped
+		return r.lookupWithoutRef(i, e.tag, source)
 	}
 	r.Batch.Series[i].Ref = e.ref
 	r.cacheHits++
@@ -158,6 +173,20 @@ func (r *request) lookupOne(i int) disposition {
 	return byRef
 }
 
+// lookupWithoutRef completes lookupOne for a cached series that has no reference.
+func (r *request) lookupWithoutRef(i int, tag uint32, source uint16) disposition {
+	switch {
+	case tag != tagStale:
+		r.rejectSeries(i, labelReasons[tag])
+		return dropped
+	case source != 0:
+		r.ha.deferred = append(r.ha.deferred, int32(i))
+	default:
+		r.uncached = append(r.uncached, int32(i))
+	}
+	return byLabels
+}
+
 // buildMissing parses the labels of the request's series that were not found in the cache of
 // recently written series. It rejects series with invalid labels and caches the rejection.
 func (r *request) buildMissing() error {
@@ -165,14 +194,19 @@ func (r *request) buildMissing() error {
 	if r.cacheHits > 0 {
 		r.Batch.TSDBEpoch = r.cache.tsdbEpoch
 	}
-	if len(r.uncached) == 0 {
+	return r.buildSeries(r.uncached)
+}
+
+// buildSeries parses and validates the labels of the series with the given indexes.
+func (r *request) buildSeries(indexes []int32) error {
+	if len(indexes) == 0 {
 		return nil
 	}
 
-	r.d.metrics.misses.Add(float64(len(r.uncached)))
+	r.d.metrics.misses.Add(float64(len(indexes)))
 	r.d.reclaimCaches(r.minute)
 	limits := r.labelLimits()
-	for _, i := range r.uncached {
+	for _, i := range indexes {
 		lset, p, err := r.buildLabels(int(i), limits)
 		if err != nil {
 			return err
@@ -295,11 +329,11 @@ func (r *request) cacheRefs(b *ingesterapi.Batch, res *ingesterapi.PushResult, s
 		switch {
 		case r.keys[i] == (key{}):
 		case ref != 0:
-			c.put(r.keys[i], ref, metadata, r.minute)
+			r.cacheSeries(c, i, ref, metadata)
 		case b == &r.retryBatch && c == r.cache:
 			// The old reference is stale and there is no new one. Without the mark, every later
 			// request would push the series twice.
-			c.put(r.keys[i], 0, tagStale, r.minute)
+			r.cacheSeries(c, i, 0, tagStale)
 		}
 	}
 }
@@ -350,6 +384,7 @@ func (r *request) endSpan(span tracing.Span, err error) {
 	span.Int("series.cached", int64(r.cacheHits))
 	span.Int("samples", int64(r.sent.Samples()))
 	span.Int("samples.stored", int64(r.stored.Samples()))
+	span.Int("samples.deduplicated", int64(r.deduplicated.Samples()))
 	span.Int("samples.rejected", int64(r.rejected.samples()))
 	span.Int("exemplars", int64(r.sent.Exemplars))
 	span.Fail(err)

@@ -68,8 +68,9 @@ type request struct {
 	bareExemplars        bool
 	unconfirmedExemplars int
 
-	sent   Counts
-	stored Counts
+	sent         Counts
+	stored       Counts
+	deduplicated Counts // dropped because they come from a standby HA replica
 
 	buffers
 }
@@ -87,6 +88,7 @@ type buffers struct {
 	origin         []int32 // index in the body of each series of the batch; only set if filtered
 	labels         []labels.Label
 	builder        labels.ScratchBuilder
+	ha             haState
 
 	result      ingesterapi.PushResult
 	retryBatch  ingesterapi.Batch // the stale series of the batch, with labels
@@ -145,6 +147,7 @@ func (r *request) release() {
 	clear(r.labels[:cap(r.labels)])
 	r.retryBatch.Reset()
 	r.builder.Reset()
+	r.ha.reset()
 	clear(r.rejected)
 	r.rejected = r.rejected[:0]
 	*r = request{Request: r.Request, buffers: r.buffers}

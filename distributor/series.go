@@ -36,17 +36,25 @@ func (r *request) parseLabels(s remotewrite.Span) (ls []labels.Label, err error)
 // err means that the whole request is malformed or needs too much memory.
 func (r *request) buildLabels(i int, limits labelLimits) (lset labels.Labels, p *violation, err error) {
 	ls, err := r.parseLabels(r.Labels[i])
-	if err == nil {
-		if ls, p = checkLabels(ls, limits); p == nil {
-			lset, err = r.build(ls)
+	if err != nil {
+		var badRef *remotewrite.BadRefError
+		if errors.As(err, &badRef) {
+			return lset, &violation{reasonBadReference, err.Error()}, nil
 		}
-		return lset, p, err
+		return lset, nil, r.malformed(err)
 	}
-	var badRef *remotewrite.BadRefError
-	if errors.As(err, &badRef) {
-		return lset, &violation{reasonBadReference, err.Error()}, nil
+
+	ls, source, p := r.checkSeries(ls, limits)
+	if p != nil {
+		return lset, p, nil
 	}
-	return lset, nil, r.malformed(err)
+	if source.Replica != "" {
+		if err := r.noteParsedSource(i, source); err != nil {
+			return lset, nil, err
+		}
+	}
+	lset, err = r.build(ls)
+	return lset, nil, err
 }
 
 // build copies ls into a label set that shares no memory with the request body.
@@ -107,7 +115,7 @@ func (r *request) rejectSeries(i int, reason ingesterapi.Reason) {
 		ls, err := r.parseLabels(r.Labels[i])
 		if err != nil {
 			detail = err.Error()
-		} else if _, p := checkLabels(ls, r.labelLimits()); p != nil {
+		} else if _, _, p := r.checkSeries(ls, r.labelLimits()); p != nil {
 			detail = p.text
 		}
 		return r.describe(i) + ": " + detail
@@ -120,7 +128,7 @@ func (r *request) rejectSeries(i int, reason ingesterapi.Reason) {
 // because they have not been validated yet.
 func (r *request) needsFilter() bool {
 	b := &r.Batch
-	if len(b.Histograms)+len(r.Exemplars) > 0 {
+	if len(b.Histograms)+len(r.Exemplars) > 0 || r.ha.mixed {
 		return true
 	}
 	for i := range b.Floats {
@@ -195,18 +203,27 @@ func (r *request) filter() error {
 		before := nf + nh + len(b.Exemplars)
 		hasSamples := f < s.FloatsEnd || h < s.HistogramsEnd
 		for ; f < s.FloatsEnd; f++ {
+			if r.ha.mixed && r.dropStandbySample(i, b.Floats[f].T, Counts{Floats: 1}) {
+				continue
+			}
 			if !r.rejectTimestamp(i, b.Floats[f].T) {
 				b.Floats[nf] = b.Floats[f]
 				nf++
 			}
 		}
 		for ; h < s.HistogramsEnd; h++ {
+			if r.ha.mixed && r.dropStandbySample(i, b.Histograms[h].T, Counts{Histograms: 1}) {
+				continue
+			}
 			if !r.rejectTimestamp(i, b.Histograms[h].T) && !r.rejectHistogram(i, &b.Histograms[h], maxBuckets) {
 				b.Histograms[nh] = b.Histograms[h]
 				nh++
 			}
 		}
 		for ; e < s.ExemplarsEnd; e++ {
+			if r.ha.mixed && r.dropStandbySample(i, r.Exemplars[e].T, Counts{Exemplars: 1}) {
+				continue
+			}
 			if err := r.addExemplar(&r.Exemplars[e], limits); err != nil {
 				return err
 			}

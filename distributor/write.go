@@ -19,11 +19,18 @@ type Counts struct{ Floats, Histograms, Exemplars int }
 // Samples returns the total number of float and histogram samples.
 func (c Counts) Samples() int { return c.Floats + c.Histograms }
 
+func (c Counts) plus(o Counts) Counts {
+	return Counts{c.Floats + o.Floats, c.Histograms + o.Histograms, c.Exemplars + o.Exemplars}
+}
+
 // WriteResult reports how many samples of a write request were stored and which were rejected.
 type WriteResult struct {
 	// Sent counts the contents of the request. Stored counts the part that is known to be stored,
 	// even if the write returned an error.
 	Sent, Stored Counts
+	// Deduplicated counts the part that was dropped because it comes from the standby replica of an HA
+	// pair. The client must treat it as written.
+	Deduplicated Counts
 	// Rejected lists the permanently rejected samples, with one entry per reason.
 	Rejected []Rejection
 	// DroppedExemplars means that the ingesters did not store some valid exemplars. It is set only if the
@@ -116,6 +123,8 @@ func (d *Distributor) writeAs(
 func (r *request) recordResult(format string, v *WriteResult, err error) {
 	result := "ok"
 	switch {
+	case r.ha.standby:
+		result = "ha_standby"
 	case err != nil:
 		result = errkind.Of(err).String()
 		if r.tenant != nil && errkind.Of(err) == errkind.Limited && !r.fromRules {
@@ -146,12 +155,16 @@ func (r *request) write(ctx context.Context, decode func() error) (WriteResult, 
 	if err == nil {
 		write := r.d.writes.Begin()
 		err = r.push(ctx, now)
-		write.End(r.tenant.id, err)
+		if r.ha.standby {
+			write.Pause()
+		} else {
+			write.End(r.tenant.id, err)
+		}
 	}
-	r.d.metrics.seconds.Observe(r.d.now().Sub(now).Seconds())
+	r.d.metrics.seconds.Observe((r.d.now().Sub(now) - r.ha.waited).Seconds())
 	r.endSpan(span, err)
 
-	v := WriteResult{Sent: r.sent, Stored: r.stored, Rejected: slices.Clone(r.rejected)}
+	v := WriteResult{Sent: r.sent, Stored: r.stored, Deduplicated: r.deduplicated, Rejected: slices.Clone(r.rejected)}
 	if err == nil && r.bareExemplars && r.d.limits.MaxExemplars(r.tenant.id) > 0 {
 		v.DroppedExemplars = r.stored.Exemplars+r.unconfirmedExemplars < len(r.Batch.Exemplars)
 	}
@@ -177,6 +190,9 @@ func (r *request) push(ctx context.Context, now time.Time) error {
 	}
 	if err != nil && errkind.Of(err).Retry() {
 		r.rate().refund(r.sent.Samples())
+	} else if n := r.deduplicated.Samples(); n > 0 {
+		r.rate().refund(n)
+		r.d.metrics.deduplicated.WithLabelValues(r.tenant.id).Add(float64(n))
 	}
 	return err
 }

@@ -13,7 +13,7 @@ import (
 // because clients cancel requests that time out. Errors that the client caused are ignored, such as
 // invalid data, an exceeded rate limit or an incomplete body.
 func (r *request) recordWriteStatus(began time.Time, err error) {
-	if r.tenant == nil || r.uploadFailed {
+	if r.tenant == nil || r.uploadFailed || r.ha.standby {
 		return
 	}
 	now := r.d.now()

@@ -95,6 +95,9 @@ func (d *tenantDeletions) predatesDeletion(t *tenantDB) bool {
 	return at != 0 && t.state != tenantOpening && fsutil.Exists(t.dir) && createdAt(t.dir) <= at
 }
 
+// IsDeleting reports whether the tenant is marked for deletion.
+func (i *Ingester) IsDeleting(id string) bool { return i.tenantDeletions.checkNotDeleted(id) != nil }
+
 // CheckTenantDeletions makes the ingester check the bucket now for tenants that are marked for
 // deletion. The check runs in the background.
 func (i *Ingester) CheckTenantDeletions() { wake(i.deletionWake) }

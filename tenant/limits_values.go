@@ -44,6 +44,11 @@ type Values struct {
 
 	UsageLabel string `yaml:"usage_label"`
 
+	HAClusterLabel    string        `yaml:"ha_cluster_label"`
+	HAReplicaLabel    string        `yaml:"ha_replica_label"`
+	HAFailoverTimeout time.Duration `yaml:"ha_failover_timeout"`
+	MaxHAClusters     int           `yaml:"max_ha_clusters"`
+
 	MaxFetchedSeriesPerQuery     int           `yaml:"max_fetched_series_per_query"`
 	MaxFetchedChunkBytesPerQuery int64         `yaml:"max_fetched_chunk_bytes_per_query"`
 	MaxQueryLength               time.Duration `yaml:"max_query_length"`
@@ -116,6 +121,7 @@ func (v *Values) RegisterFlags(f *flag.FlagSet) {
 	f.StringVar(&v.UsageLabel, "limits.usage-label", "",
 		"Name of a label, such as team, by which the tenant's active series are counted in the usage series "+
 			"duramen_usage_attributed_series. The 100 largest values are recorded. If empty, only totals are recorded.")
+	v.registerHAFlags(f)
 	v.registerQueryFlags(f)
 	v.registerRuleFlags(f)
 }
@@ -224,6 +230,7 @@ func (v *Values) Validate() error {
 		"must be positive, such as 1m, or 0s for no offset")
 	rejectIf(!utf8.ValidString(v.UsageLabel), "usage_label", strconv.Quote(v.UsageLabel), "must be valid UTF-8")
 
+	errs = append(errs, v.validateHA())
 	if _, err := v.AlertmanagerURLs.Parse(); err != nil {
 		errs = append(errs, fmt.Errorf("alertmanager_urls is %s, which is invalid: %w", v.AlertmanagerURLs, err))
 	}

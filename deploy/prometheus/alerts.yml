@@ -382,6 +382,30 @@ groups:
             need several times as much CPU. Raise distributor.series_cache_bytes, or configure the load balancer to send
             each remote-write client to one distributor.
 
+      - alert: DuramenHAPairFlapping
+        expr: max by (cluster, namespace, job) (duramen_ha_flapping_pairs) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The leader of {{ $value }} Prometheus HA pairs keeps changing.
+          description: >-
+            Each change can lose samples. Search the ingesters' logs for "HA pair has a new leader" to find the pairs.
+            Check whether their replicas keep restarting. If they write less often than every 20 seconds, raise
+            limits.ha_failover_timeout above their scrape interval.
+
+      - alert: DuramenHAVotesFailing
+        expr: >-
+          sum by (instance) (rate(duramen_ha_claims_total{result="failed"}[5m]))
+          / sum by (instance) (rate(duramen_ha_claims_total[5m])) > 0.2
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: Distributor {{ $labels.instance }} gets no HA votes from at least one zone.
+          description: >-
+            If a majority of the voting ingesters fails, writes of Prometheus HA pairs fail with HTTP 503. In each zone,
+            the ingester with the lowest ordinal votes. Check that it is running, and search its log for "saving HA
+            leases failed".
+
       - alert: DuramenCompactionBehind
         expr: duramen_compactor_oldest_uncompacted_range_age_seconds > 12 * 3600
         for: 30m

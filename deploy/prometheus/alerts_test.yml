@@ -307,6 +307,24 @@ tests:
         exp_samples:
           - {labels: '{instance="full:9009"}', value: 1}
 
+  - name: flapping HA pairs and a failing voter fire alerts, but occasional failed claims do not
+    interval: 1m
+    input_series:
+      - {series: 'duramen_ha_flapping_pairs{job="duramen", instance="a:9009"}', values: 0x10 2x20}
+      - {series: 'duramen_ha_flapping_pairs{job="duramen", instance="b:9009"}', values: 0x10 2x20}
+      - {series: 'duramen_ha_claims_total{instance="a:9009", result="ok"}', values: 0+200x30}
+      - {series: 'duramen_ha_claims_total{instance="a:9009", result="failed"}', values: 0+100x30}
+      - {series: 'duramen_ha_claims_total{instance="b:9009", result="ok"}', values: 0+290x30}
+      - {series: 'duramen_ha_claims_total{instance="b:9009", result="failed"}', values: 0+10x30}
+    promql_expr_test:
+      - expr: ALERTS{alertname=~"DuramenHA.+", alertstate="firing"}
+        eval_time: 12m
+      - expr: count by (alertname, instance) (ALERTS{alertname=~"DuramenHA.+", alertstate="firing"})
+        eval_time: 25m
+        exp_samples:
+          - {labels: '{alertname="DuramenHAPairFlapping"}', value: 1}
+          - {labels: '{alertname="DuramenHAVotesFailing", instance="a:9009"}', value: 1}
+
   - name: growing evaluation lag fires an alert, but brief lag after a takeover does not
     interval: 1m
     input_series:

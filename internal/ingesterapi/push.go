@@ -291,6 +291,8 @@ const (
 	ReasonTooFarInFuture    Reason = "too_far_in_future"
 	ReasonInvalidHistogram  Reason = "invalid_histogram"
 	ReasonHistogramTooLarge Reason = "histogram_too_many_buckets"
+	ReasonTooManyHAClusters Reason = "too_many_ha_clusters"
+	ReasonHALeaderUnknown   Reason = "ha_leader_unknown"
 )
 
 // Reasons for which the ingester rejects samples.

@@ -11,6 +11,7 @@ import (
 
 	"github.com/duramendb/duramen/admin"
 	"github.com/duramendb/duramen/chunkstore/reader"
+	"github.com/duramendb/duramen/distributor/hapair"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/httpserver"
 	"github.com/duramendb/duramen/internal/inflight"
@@ -185,6 +186,7 @@ func (a *App) queryRoutes() []route {
 	table := []route{
 		newRoute("GET", "/api/v1/user_stats", read, admin.UserStatsHandler(stats)),
 		newRoute("GET", "/api/v1/user_limits", read, handlerFunc(a.admin.ServeUserLimits)),
+		newRoute("GET", "/api/v1/ha_pairs", read, hapair.StatusHandler(a.members)),
 		newRoute("GET", "/api/v1/estimate", read, handlerFunc(a.serveEstimate)),
 		newRoute("GET", "/api/v1/tenants", list, admin.ScopedHandler(a.admin.Tenants)),
 		newRoute("GET", "/api/v1/queries", list, admin.ScopedHandler(a.admin.RunningQueries)),

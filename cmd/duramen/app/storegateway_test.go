@@ -95,19 +95,19 @@ func TestComponentOrderOfEachTarget(t *testing.T) {
 		return rest
 	}
 	require.Equal(t,
-		"bucket, manifests, reconciler, limits, ingester, "+
+		"bucket, manifests, reconciler, limits, ingester, ha voter, "+
 			"compactor, store, querier, distributor, rules, notifier, recent metrics, ruler, usage series, "+
 			"own metrics",
 		names("-own-metrics.enabled"))
 	require.Equal(t, "bucket, manifests, limits, store, store "+
 		"gateway, grpc server", names("-target=store-gateway"))
 	require.Equal(t,
-		"bucket, manifests, reconciler, limits, ingester, "+
+		"bucket, manifests, reconciler, limits, ingester, ha voter, "+
 			"compactor, store-gateways, querier, distributor, rules, notifier, ruler",
 		names("-querier.store-gateway-addresses=a:1,b:1"))
 	require.Equal(t,
-		"bucket, manifests, ring, peers, reconciler, limits, "+
-			"ingester, compactor, store, fan-out, querier, replicator, distributor, rules, notifier, ruler, store "+
+		"bucket, manifests, ring, peers, reconciler, limits, ingester, ha voter, "+
+			"compactor, store, fan-out, querier, replicator, distributor, rules, notifier, ruler, store "+
 			"gateway, grpc server, membership, ingester membership, usage series", names("-memberlist.join=a:1",
 			"-own-metrics.enabled"))
 	require.Equal(t, "ring, peers, limits, replicator, "+

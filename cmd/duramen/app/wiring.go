@@ -19,6 +19,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/manifest/reconcile"
 	"github.com/duramendb/duramen/chunkstore/tenantdeletion"
 	"github.com/duramendb/duramen/distributor"
+	"github.com/duramendb/duramen/distributor/hapair"
 	"github.com/duramendb/duramen/ingester"
 	"github.com/duramendb/duramen/internal/buildinfo"
 	"github.com/duramendb/duramen/internal/datadir"
@@ -80,6 +81,7 @@ func wiring(cfg Config) []component {
 		{"reconciler", compacts, buildReconciler, nil},
 		{"limits", true, buildLimits, func(a *App, ctx context.Context) error { return a.limits.Check(ctx) }},
 		{"ingester", ingests, buildIngester, func(a *App, ctx context.Context) error { return a.ingester.Check(ctx) }},
+		{"ha voter", ingests, buildHAVoter, nil},
 		{"compactor", compacts, buildCompactor, nil},
 		{"store", gateway || queries && !usesGateways, buildStore, nil},
 		{"store-gateways", usesGateways, buildStoreGatewayClient, nil},
@@ -162,6 +164,11 @@ func buildIngester(a *App) (_ *service.Service, err error) {
 		return nil, err
 	}
 	return a.ingester.Service(), nil
+}
+
+func buildHAVoter(a *App) (*service.Service, error) {
+	return hapair.NewVoterService(filepath.Join(a.dataDir.Path(), "ha"), a.members, a.ring, a.ingester.IsDeleting,
+		a.limits, a.logger("ha"), a.reg), nil
 }
 
 func buildStore(a *App) (_ *service.Service, err error) {
@@ -254,6 +261,9 @@ func buildDistributor(a *App) (_ *service.Service, err error) {
 		return nil, err
 	}
 	a.distributor.SetClock(a.clock, a.ring != nil)
+	tracker := hapair.NewTracker(a.members, a.limits, a.reg)
+	a.onClose(tracker.Close)
+	a.distributor.SetHATracker(tracker)
 	rulercluster.HandleWriteStatus(a.members, a.distributor.WriteStatus)
 	return service.NewService("distributor", service.Phases{Running: a.watchReadiness}), nil
 }

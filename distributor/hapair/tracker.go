@@ -1,0 +1,263 @@
+package hapair
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promauto"
+
+	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/ring"
+)
+
+const (
+	// claimTimeout is how long a distributor waits for the response of a voter.
+	claimTimeout = 2 * time.Second
+	// FailoverWait is how long a request should wait for the leader to either renew its lease or time
+	// out. A standby's samples are undecided from 15 seconds after the leader's last claimed sample, and
+	// the leader times out about 10 seconds later. Prometheus cancels a request after 30 seconds.
+	FailoverWait = 15 * time.Second
+
+	// maxRounds limits the claims of one pair that are in flight.
+	maxRounds = 16
+	// ballotRetention is how long the votes on a pair stay cached without a write.
+	ballotRetention = 10 * time.Minute
+)
+
+// ErrStandby is wrapped by the error of Tracker.Decide if the voters are reachable, but have not
+// leased the time of some samples yet. That is normal for a standby that is ahead of its leader.
+var ErrStandby = errors.New("the leader has neither reached these samples nor timed out")
+
+// Batch describes the samples of one replica in a write request. Tracker.Decide sets their verdicts.
+type Batch struct {
+	Source
+
+	// MinTime and MaxTime are the timestamps of the oldest and the newest sample.
+	MinTime, MaxTime int64
+
+	spans []span
+}
+
+// Reset prepares b for the samples of another request. It keeps the memory of b.
+func (b *Batch) Reset(s Source, minTime, maxTime int64) {
+	*b = Batch{Source: s, MinTime: minTime, MaxTime: maxTime, spans: b.spans[:0]}
+}
+
+// Uniform reports whether all samples have the same verdict.
+func (b *Batch) Uniform() bool { return len(b.spans) == 1 }
+
+// At returns the verdict for the timestamp t, which must be between b.MinTime and b.MaxTime.
+func (b *Batch) At(t int64) Verdict {
+	i := len(b.spans) - 1
+	for i > 0 && t < b.spans[i].from {
+		i--
+	}
+	return b.spans[i].verdict
+}
+
+// electorate connects a Tracker to the voters.
+type electorate interface {
+	voters() (_ []ring.Member, quorum int)
+	send(ctx context.Context, voter ring.Member, c claim) (vote, error)
+}
+
+// Tracker decides in a distributor which samples of HA pairs are stored. It sends claims to the
+// voters and caches their votes. It is safe for concurrent use, and must be closed.
+type Tracker struct {
+	electorate electorate
+	limits     Limits
+	claims     *prometheus.CounterVec
+
+	ctx    context.Context //nolint:containedctx // A claim outlives the request that started it.
+	cancel context.CancelFunc
+	rounds sync.WaitGroup
+
+	mu      sync.Mutex // guards the following fields and all trackedPairs
+	tenants map[string]map[string]*trackedPair
+	swept   time.Time
+}
+
+// trackedPair is a distributor's state of one pair.
+type trackedPair struct {
+	ballot
+
+	used    time.Time
+	rounds  int           // claims in flight
+	changed chan struct{} // closed and replaced when a voter responds
+}
+
+func newTracker(e electorate, limits Limits, reg prometheus.Registerer) *Tracker {
+	t := &Tracker{electorate: e, limits: limits, tenants: map[string]map[string]*trackedPair{}}
+	t.ctx, t.cancel = context.WithCancel(context.Background())
+	t.claims = promauto.With(reg).NewCounterVec(prometheus.CounterOpts{
+		Name: "duramen_ha_claims_total",
+		Help: "Total number of lease requests for HA pairs that this distributor sent to ingesters, by result.",
+	}, []string{"result"})
+	t.claims.WithLabelValues("ok")
+	t.claims.WithLabelValues("failed")
+	return t
+}
+
+// Close cancels the claims in flight and waits for them. It always returns nil.
+func (t *Tracker) Close() error {
+	t.mu.Lock()
+	t.cancel()
+	t.mu.Unlock()
+	t.rounds.Wait()
+	return nil
+}
+
+// Decide sets the verdicts of the batches of one request. If the cached votes do not decide all
+// samples, it waits up to maxWait for the voters. It then returns an errkind.Unavailable error, and
+// no sample of the request may be acknowledged.
+func (t *Tracker) Decide(ctx context.Context, tenantID string, batches []Batch, maxWait time.Duration) error {
+	began := time.Now()
+	for now := began; ; now = time.Now() {
+		changed, err := t.decideCached(tenantID, batches, now)
+		if err == nil {
+			return nil
+		}
+		if waited := now.Sub(began); waited >= maxWait || waited >= claimTimeout && !errors.Is(err, ErrStandby) {
+			return &errkind.Error{Kind: errkind.Unavailable, RetryAfter: time.Second, Err: err}
+		}
+
+		select {
+		case <-changed:
+		case <-time.After(claimInterval):
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
+
+// decideCached decides the batches from the cached votes, and starts the necessary claims. If a
+// batch is undecided, it returns the reason and a channel that is closed when there is a new vote.
+func (t *Tracker) decideCached(tenantID string, batches []Batch, now time.Time) (changed <-chan struct{}, err error) {
+	timeout, maxClusters := t.limits.HAFailoverTimeout(tenantID), t.limits.MaxHAClusters(tenantID)
+	for i := range batches {
+		b := &batches[i]
+		if b.MinTime > b.MaxTime {
+			b.spans = append(b.spans[:0], span{verdict: Duplicate}) // Empty series must not elect a leader.
+			continue
+		}
+
+		t.mu.Lock()
+		p := t.pair(tenantID, b.Cluster, maxClusters, now)
+		if p == nil {
+			t.mu.Unlock()
+			b.spans = append(b.spans[:0], span{verdict: TooManyClusters})
+			continue
+		}
+
+		claimTime, claims, decided := p.decide(b, now, timeout)
+		if claims && p.rounds < maxRounds && t.ctx.Err() == nil && p.admitClaim(b.Replica, claimTime, now) {
+			p.rounds++
+			c := claim{Source: b.Source, Tenant: tenantID, Time: claimTime}
+			t.rounds.Go(func() { t.run(p, c) })
+		}
+		if !decided && err == nil {
+			changed, err = p.changed, p.undecidedError(b.Source)
+		}
+		t.mu.Unlock()
+	}
+	return changed, err
+}
+
+// pair returns the state of a pair, or nil if the tenant has too many. The caller must hold t.mu.
+func (t *Tracker) pair(tenantID, cluster string, maxClusters int, now time.Time) *trackedPair {
+	if now.Sub(t.swept) >= time.Minute {
+		t.swept = now
+		maps.DeleteFunc(t.tenants, func(_ string, pairs map[string]*trackedPair) bool {
+			maps.DeleteFunc(pairs, func(_ string, p *trackedPair) bool { return now.Sub(p.used) >= ballotRetention })
+			return len(pairs) == 0
+		})
+	}
+
+	pairs := t.tenants[tenantID]
+	p := pairs[cluster]
+	if p == nil {
+		// The voters enforce the limit. The extra room is for the pairs that they reject.
+		if len(pairs)/2 >= maxClusters {
+			return nil
+		}
+		if pairs == nil {
+			pairs = map[string]*trackedPair{}
+			t.tenants[tenantID] = pairs
+		}
+		p = &trackedPair{changed: make(chan struct{})}
+		pairs[cluster] = p
+	}
+	p.used = now
+	return p
+}
+
+// undecidedError returns the reason why the samples of a replica are undecided.
+func (p *trackedPair) undecidedError(s Source) error {
+	var failures []string
+	for i := range p.voters {
+		if e := &p.voters[i]; e.err != nil {
+			failures = append(failures, strings.TrimPrefix(e.id+": "+e.err.Error(), ": "))
+		}
+	}
+	if reachable := len(p.voters) - len(failures); reachable < p.quorum {
+		return fmt.Errorf("cannot elect the leader of HA pair %q: %d ingesters voted, but %d are required [%s]",
+			s.Cluster, reachable, p.quorum, strings.Join(failures, "; "))
+	}
+	return fmt.Errorf("replica %q of HA pair %q must retry: %w", s.Replica, s.Cluster, ErrStandby)
+}
+
+// run sends a claim to all voters, and resolves a split vote.
+func (t *Tracker) run(p *trackedPair, c claim) {
+	if responses, quorum := t.broadcast(p, c); winsSplitVote(c.Replica, responses, quorum) {
+		c.Elected = true
+		t.broadcast(p, c)
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	p.rounds--
+}
+
+// broadcast sends a claim to all voters and returns their votes. It records each vote on arrival, so
+// that waiting requests do not depend on the slowest voter.
+func (t *Tracker) broadcast(p *trackedPair, c claim) (responses []vote, quorum int) {
+	ctx, cancel := context.WithTimeout(t.ctx, claimTimeout)
+	defer cancel()
+
+	voters, quorum := t.electorate.voters()
+	ids := make([]string, len(voters))
+	for i := range voters {
+		ids[i] = voters[i].ID
+	}
+	t.mu.Lock()
+	p.setVoters(ids, quorum)
+	t.mu.Unlock()
+
+	var calls sync.WaitGroup
+	for _, m := range voters {
+		calls.Go(func() {
+			v, err := t.electorate.send(ctx, m, c)
+			result := "ok"
+			if err != nil {
+				result = "failed"
+			}
+			t.claims.WithLabelValues(result).Inc()
+
+			t.mu.Lock()
+			defer t.mu.Unlock()
+			if err == nil {
+				responses = append(responses, v)
+			}
+			p.record(m.ID, v, err, time.Now())
+			close(p.changed)
+			p.changed = make(chan struct{})
+		})
+	}
+	calls.Wait()
+	return responses, quorum
+}

@@ -1,0 +1,180 @@
+package hapair
+
+import (
+	"errors"
+	"fmt"
+	"log/slog"
+	"net/url"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus/testutil"
+	"github.com/stretchr/testify/require"
+)
+
+// testVoter is the voter of a single node, with a clock that the test advances.
+type testVoter struct {
+	*Voter
+
+	t        *testing.T
+	store    store
+	now      time.Time
+	deleting bool
+}
+
+func newTestVoter(t *testing.T, s store) *testVoter {
+	v := &testVoter{t: t, store: s, now: time.Unix(1_800_000_000, 0)}
+	v.restart()
+	return v
+}
+
+func newDirStore(t *testing.T) dirStore { return dirStore{t.TempDir(), slog.New(slog.DiscardHandler)} }
+
+func (v *testVoter) restart() {
+	host := ringHost{deleting: func(string) bool { return v.deleting }}
+	v.Voter = newVoter(host, v.store, fixedLimits{simTimeout, 2}, func() time.Time { return v.now },
+		slog.New(slog.DiscardHandler), nil)
+	require.NoError(v.t, v.load())
+}
+
+// claimAfter advances the clock and claims the current time.
+func (v *testVoter) claimAfter(d time.Duration, cluster, replica string) vote {
+	v.t.Helper()
+	v.now = v.now.Add(d)
+	result, err := v.claim(claim{Source: Source{cluster, replica}, Tenant: simTenant, Time: v.now.UnixMilli()})
+	require.NoError(v.t, err)
+	return result
+}
+
+func TestVoterFailsOverAfterTimeout(t *testing.T) {
+	v := newTestVoter(t, newMemoryStore())
+	first := term{"a", noFloor + 1, v.now.UnixMilli() + lease}
+	require.Equal(t, []term{first}, v.claimAfter(0, "c", "a").Terms)
+	require.Equal(t, []term{first}, v.claimAfter(simTimeout-time.Millisecond, "c", "b").Terms)
+
+	got := v.claimAfter(time.Millisecond, "c", "b")
+	require.Equal(t, []term{first, {"b", first.Until + gap, v.now.UnixMilli() + lease}}, got.Terms)
+	require.Equal(t, 1.0, testutil.ToFloat64(v.failovers))
+}
+
+func TestVoterDoesNotLeaseTheFuture(t *testing.T) {
+	v := newTestVoter(t, newMemoryStore())
+	got, err := v.claim(claim{Source: Source{"c", "a"}, Tenant: simTenant, Time: v.now.Add(time.Hour).UnixMilli()})
+	require.NoError(t, err)
+	require.Equal(t, v.now.UnixMilli()+lease, got.Terms[0].Until)
+}
+
+func TestVoterKeepsLeasesAcrossRestart(t *testing.T) {
+	v := newTestVoter(t, newDirStore(t))
+	idle := v.claimAfter(0, "idle", "a").Terms[0]
+	v.claimAfter(idleAfter, "active", "a")
+	require.NoError(t, v.sweep())
+	active := v.claimAfter(time.Minute, "active", "a").Terms[0] // This extension is not written to disk.
+
+	v.now = v.now.Add(time.Hour)
+	v.restart()
+	require.Len(t, v.claimAfter(0, "active", "b").Terms, 1, "the leader must get time to reconnect")
+	from := v.claimAfter(simTimeout, "active", "b").Terms[1].From
+	require.GreaterOrEqual(t, from, active.Until+gap)
+	require.Less(t, from, active.Until+30_000, "the standby must be able to deliver its backlog")
+	require.Equal(t, idle.Until+gap, v.claimAfter(0, "idle", "b").Terms[1].From)
+}
+
+func TestVoterWithCorruptFileDoesNotLeaseOldTime(t *testing.T) {
+	for _, name := range []string{tenureFile, tenantPrefix + simTenant} {
+		s := newDirStore(t)
+		v := newTestVoter(t, s)
+		v.claimAfter(0, "c", "a")
+		until := v.claimAfter(time.Minute, "c", "a").Terms[0].Until
+		require.NoError(t, os.WriteFile(filepath.Join(s.dir, name), nil, 0o644))
+
+		v.restart()
+		terms := v.claimAfter(time.Minute, "c", "b").Terms
+		require.Equal(t, "b", terms[len(terms)-1].Replica, name)
+		require.GreaterOrEqual(t, terms[len(terms)-1].From, until+gap, name)
+	}
+}
+
+func TestVoterGrantsNothingThatItCannotSave(t *testing.T) {
+	s := newMemoryStore()
+	v := newTestVoter(t, s)
+	v.claimAfter(0, "other", "a")
+
+	s.err = errors.New("disk full")
+	_, err := v.claim(claim{Source: Source{"c", "a"}, Tenant: simTenant, Time: v.now.UnixMilli()})
+	require.ErrorIs(t, err, s.err)
+	v.now = v.now.Add(time.Minute)
+	_, err = v.claim(claim{Source: Source{"other", "a"}, Tenant: simTenant, Time: v.now.UnixMilli()})
+	require.ErrorIs(t, err, s.err)
+	require.Equal(t, 2.0, testutil.ToFloat64(v.saveFailures))
+
+	s.err = nil
+	require.Equal(t, "b", v.claimAfter(0, "c", "b").Terms[0].Replica)
+}
+
+func TestVoterBoundsItsState(t *testing.T) {
+	s := newDirStore(t)
+	v := newTestVoter(t, s)
+	var last vote
+	for i := range 2 * maxTerms {
+		last = v.claimAfter(simTimeout, "first", fmt.Sprint("replica-", i))
+	}
+	require.Len(t, last.Terms, maxTerms)
+	v.claimAfter(0, "second", "a")
+	require.True(t, v.claimAfter(0, "third", "a").TooManyClusters)
+	require.NoError(t, v.sweep())
+	require.Equal(t, 2.0, testutil.ToFloat64(v.pairs))
+	require.Equal(t, 1.0, testutil.ToFloat64(v.flapping))
+
+	// An expired pair makes room, but its time is not leased again.
+	v.now = v.now.Add(pairRetention)
+	require.NoError(t, v.sweep())
+	v.restart()
+	require.Empty(t, v.status(simTenant))
+	require.Greater(t, v.claimAfter(0, "first", "b").Terms[0].From, last.Terms[maxTerms-1].Until+gap)
+
+	v.now = v.now.Add(2 * floorRetention)
+	require.NoError(t, v.sweep())
+	require.NoError(t, v.sweep())
+	require.Zero(t, v.records.Load())
+	require.NoFileExists(t, filepath.Join(s.dir, tenantPrefix+simTenant))
+}
+
+func TestVoterRemovesPairsOfDeletedTenant(t *testing.T) {
+	s := newDirStore(t)
+	v := newTestVoter(t, s)
+	v.claimAfter(0, "secret", "a")
+	v.deleting = true
+	require.True(t, v.claimAfter(0, "secret", "a").TenantDeleted)
+
+	require.NoError(t, v.sweep())
+	require.Empty(t, v.status(simTenant))
+	data, err := os.ReadFile(filepath.Join(s.dir, tenantPrefix+simTenant))
+	require.NoError(t, err)
+	require.NotContains(t, string(data), "secret")
+}
+
+func TestParseClaimRejectsInvalidParameters(t *testing.T) {
+	for key, value := range map[string]string{
+		"tenant": "../t", "cluster": "", "replica": strings.Repeat("r", MaxNameBytes+1), "time": "now",
+	} {
+		params := url.Values{"tenant": {"t"}, "cluster": {"c"}, "replica": {"r"}, "time": {"1"}}
+		_, err := parseClaim(params)
+		require.NoError(t, err)
+		params.Set(key, value)
+		_, err = parseClaim(params)
+		require.Error(t, err, key)
+	}
+}
+
+func TestStatusNamesOnlyMajorityLeaders(t *testing.T) {
+	got := mergeReports([][]Pair{
+		{{"split", "a", 1, 1}, {"agreed", "b", 5, 8}},
+		{{"split", "b", 1, 1}, {"agreed", "b", 3, 7}},
+		{{"agreed", "a", 1, 9}},
+	}, 2)
+	require.Equal(t, []Pair{{"agreed", "b", 3, 8}, {Cluster: "split"}}, got)
+}
