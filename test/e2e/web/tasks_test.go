@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/chromedp/chromedp"
+	"github.com/prometheus/prometheus/prompb"
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/deploy/demo/shop"
@@ -49,6 +50,23 @@ func TestFindTenantWithSeriesGrowth(t *testing.T) {
 	p.click("tbody tr", shop.Games)
 	p.awaitText("room_players")
 	p.screenshot("task-doubled-tenant")
+}
+
+// TestFindLeaderOfHAPair opens the details of a tenant to which two replicas have written.
+func TestFindLeaderOfHAPair(t *testing.T) {
+	const tenant = "paired"
+	for _, replica := range []string{"prometheus-1", "prometheus-0"} {
+		push(t, tenant, &prompb.WriteRequest{Timeseries: []prompb.TimeSeries{{
+			Labels: []prompb.Label{
+				{Name: "__name__", Value: "up"}, {Name: "__replica__", Value: replica},
+				{Name: "cluster", Value: "prod-eu"},
+			},
+			Samples: []prompb.Sample{{Timestamp: time.Now().UnixMilli(), Value: 1}},
+		}}})
+	}
+	p := open(t, server.URL, "/tenants?find="+tenant+"&open="+tenant, desktop)
+	p.await("the leader", `all(".ha-pairs tbody tr", "prod-eu").some(row => row.innerText.includes("prometheus-1"))`)
+	p.screenshot("task-ha-leader")
 }
 
 // TestFindBlocksByMonth filters the Storage page by month and opens the details of a block.

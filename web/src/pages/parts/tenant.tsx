@@ -4,6 +4,7 @@ import { fetchJSON, fetchPrometheus } from "../../api";
 import { useRequest } from "../../request";
 import { formatBytes, formatCount, formatExact, formatPercent, formatSelector, formatCompact } from "../../format";
 import { UsageBar, PropertyList, ErrorMessage, Text } from "../../components";
+import { HAPairs } from "./hapairs";
 import { formatAgo, formatDuration } from "../../time";
 import { pageURL } from "../../url";
 
@@ -246,6 +247,7 @@ export function TenantDetails({ usage: t }: { usage: TenantUsage }) {
           </a>
         )}
       />
+      <HAPairs tenant={t.tenant} />
       <Rejections usage={t} />
       <ErrorMessage failure={limits.failure ?? status.failure ?? deletions.failure} />
     </div>
