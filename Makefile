@@ -42,7 +42,7 @@ SERIAL := /duramen/(test/bench|deploy|internal/ingesterapi|distributor/remotewri
 SLOWEST := ./querier ./ingester ./ring/gossip
 
 .PHONY: help run demo build tools peers generate test unit thorough promql e2e migration lint size web fmt fuzz chaos tenmillion \
-	largecluster manyblocks hostile alerts compliance outage soak bench benchcluster benchqueries benchcompact victoriametrics
+	largecluster manyblocks hostile alerts compliance outage ha soak bench benchcluster benchqueries benchcompact victoriametrics
 
 help: ## list the targets
 	@grep -hE '^[a-z0-9]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z0-9]+):.*## /\1\t/' | expand -t 17
@@ -161,6 +161,11 @@ outage: $(TOOLS) ## compare rule results after 8-minute outages with Prometheus
 	@echo "== make outage"
 	$(GO) test -count=1 -v -timeout 40m -parallel 4 -run TestOutage ./test/e2e/rules -args -outage.duration=8m
 
+# Two Prometheus servers whose clocks are 2 seconds apart write to a single node and to a cluster.
+ha: $(TOOLS) ## test HA pair deduplication while the leader is killed every minute (about 7 minutes)
+	@echo "== make ha"
+	$(GO) test -count=1 -v -timeout 20m -parallel 4 ./test/e2e/ha -args -ha.full
+
 # Checks every query result, restarts the server, and verifies that resource usage does not grow.
 soak: ## run a server for DAYS simulated days at SPEED times real time
 	@echo "== make soak SEED=$(SEED) DAYS=$(DAYS) SPEED=$(SPEED)"
@@ -191,7 +196,7 @@ fuzz: ## fuzz each decoder for FUZZTIME, then run the randomized tests
 	@tools/fuzz $(FUZZTIME)
 	@echo "== randomized tests: make fuzz SEED=$(SEED)"
 	TEST_SEED=$(SEED) TEST_ROUNDS=250 $(GO) test -timeout 0 -p 1 ./chunkstore/oracle ./compactor/oracle ./compactor/plan \
-		./compactor/merge ./distributor/replication
+		./compactor/merge ./distributor/replication ./distributor/hapair
 	TEST_SEED=$(SEED) TEST_ROUNDS=50 $(GO) test -timeout 0 -run TestResultsMatchPrometheus ./querier/leaf
 
 # See docs/evaluate/benchmarks.md for the arguments and results of the benchmark targets.
