@@ -162,7 +162,7 @@ outage: $(TOOLS) ## compare rule results after 8-minute outages with Prometheus
 	$(GO) test -count=1 -v -timeout 40m -parallel 4 -run TestOutage ./test/e2e/rules -args -outage.duration=8m
 
 # Two Prometheus servers whose clocks are 2 seconds apart write to a single node and to a cluster.
-ha: $(TOOLS) ## test HA pair deduplication while the leader is killed every minute (about 7 minutes)
+ha: $(TOOLS) ## test HA pair deduplication while the leader is killed every minute (about 6 minutes)
 	@echo "== make ha"
 	$(GO) test -count=1 -v -timeout 20m -parallel 4 ./test/e2e/ha -args -ha.full
 
