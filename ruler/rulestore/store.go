@@ -45,6 +45,7 @@ type Store struct {
 	log         *slog.Logger
 	metrics     *metrics
 	bodies      *admission.Semaphore // limits the bytes of request bodies that are being parsed
+	maxTenants  int                  // the constant maxTenants, except in tests
 	onChange    []func(tenantID string, version uint64)
 
 	mu sync.Mutex
@@ -74,6 +75,7 @@ func New(
 		now:         now,
 		log:         log,
 		metrics:     newMetrics(reg),
+		maxTenants:  maxTenants,
 		bodies: admission.New(admission.Config{
 			Capacity: 4 * MaxGroupBytes, Reserve: MaxGroupBytes, TenantCapacity: MaxGroupBytes,
 		}),

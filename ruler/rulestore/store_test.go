@@ -274,7 +274,7 @@ func TestWriteSucceedsIfSupersededImmediately(t *testing.T) {
 	lists := 0
 	bkt.SetPlan(func(op faultbucket.Op) faultbucket.Fault {
 		if op.Method == "List" {
-			if lists++; lists == 2 {
+			if lists++; lists == 3 { // The third listing follows the upload.
 				store(t, newStore(inner), "t", group("n", "other", "up"))
 			}
 		}
@@ -447,4 +447,16 @@ func TestStoredFormat(t *testing.T) {
 	require.NoError(t, got.UnmarshalJSON(data))
 	require.Equal(t, g, got)
 	require.Error(t, got.UnmarshalJSON([]byte("[]")))
+}
+
+func TestInventedTenantsCannotStoreRulesWithoutBound(t *testing.T) {
+	s := newStore(faultbucket.New(bucket.NewInMemory(), nil))
+	s.maxTenants = 2
+	for _, id := range []string{"a", "a", "b", "b"} {
+		store(t, s, id, group("n", fmt.Sprint(len(s.known), id), "up"))
+	}
+	_, err := s.Update(t.Context(), "c", func([]Group) ([]Group, error) { return []Group{group("n", "g", "up")}, nil })
+	require.ErrorContains(t, err, "limit of 2 tenants")
+	require.Equal(t, errkind.Unprocessable, errkind.Of(err))
+	store(t, s, "a", group("n", "another", "up"))
 }

@@ -92,6 +92,9 @@ func (s *Store) applyBatch(ctx context.Context, tenantID string, batch []*reques
 
 		next := old
 		if !slices.EqualFunc(groups, old.Groups, func(a, b Group) bool { return reflect.DeepEqual(a, b) }) {
+			if err := s.admitTenant(ctx, old); err != nil {
+				return err
+			}
 			if next, err = s.write(ctx, old, groups); err != nil {
 				s.metrics.writes.WithLabelValues(outcomeFailed).Inc()
 				return fmt.Errorf("failed to update the stored rule groups of tenant %s: %w", tenantID, err)
@@ -108,6 +111,30 @@ func (s *Store) applyBatch(ctx context.Context, tenantID string, batch []*reques
 		}
 		return nil
 	}
+}
+
+// maxTenants limits the number of tenants that have stored rules. Every ruler keeps the rules of all
+// tenants in memory, and a client that may choose its tenant ID could otherwise add tenants forever.
+// The value equals the default of ingester.max_tenants.
+const maxTenants = 20_000
+
+// admitTenant returns an error if the tenant of set has never stored rules, and too many other
+// tenants have. Concurrent updates can exceed the limit slightly.
+func (s *Store) admitTenant(ctx context.Context, set *Set) error {
+	if set.Version > 0 {
+		return nil
+	}
+	tenants := 0
+	if err := s.bkt.List(ctx, Prefix, false, func(bucket.Object) error { tenants++; return nil }); err != nil {
+		return errkind.Transient(fmt.Errorf("failed to count the tenants with rules: %w", err))
+	}
+	if tenants >= s.maxTenants {
+		s.log.Warn("rules of a new tenant rejected, too many tenants have rules", "tenant", set.Tenant)
+		return errkind.New(errkind.Unprocessable, "tenant %s cannot store rules, because the fixed limit of %d tenants "+
+			"with rules is reached; the operator must remove unused tenants from %s in the bucket",
+			set.Tenant, s.maxTenants, Prefix)
+	}
+	return nil
 }
 
 // DeleteTenant removes all rule groups of a tenant. The tenant can store new groups immediately
