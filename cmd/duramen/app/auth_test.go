@@ -124,8 +124,10 @@ func forEachRequest(t *testing.T, args []string, check func(h http.Handler, meth
 	t.Helper()
 	documented := documentedPermissions(t)
 	for _, target := range []string{"all", "ruler", "store-gateway"} {
-		a, err := New(testConfig(t.TempDir(), append([]string{"-target=" + target, "-memberlist.join=127.0.0.1:1",
-			"-memberlist.encryption-keys=" + strings.Repeat("A", 43) + "="}, args...)...), io.Discard)
+		a, err := New(testConfig(t.TempDir(), append([]string{
+			"-target=" + target, "-memberlist.join=127.0.0.1:1",
+			"-memberlist.encryption-keys=" + strings.Repeat("A", 43) + "=",
+		}, args...)...), io.Discard)
 		require.NoError(t, err)
 		t.Cleanup(func() { require.NoError(t, a.close()) })
 		require.NoError(t, a.guard.Reload())

@@ -1,7 +1,6 @@
 package app
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -9,10 +8,9 @@ import (
 	"runtime"
 	"strings"
 
-	"github.com/prometheus/exporter-toolkit/web"
-
 	"github.com/duramendb/duramen/chunkstore/bucket/backend"
 	"github.com/duramendb/duramen/internal/buildinfo"
+	"github.com/duramendb/duramen/internal/httpserver"
 	"github.com/duramendb/duramen/internal/settings"
 	"github.com/duramendb/duramen/querier"
 	"github.com/duramendb/duramen/ruler/rulestore"
@@ -68,7 +66,7 @@ func checkConfig(cfg Config, stdout io.Writer) error {
 // each invalid file, with the name of the setting.
 func (c *Config) checkFiles() error {
 	errs := []error{
-		cmp.Or(c.Server.checkWebConfig(), c.checkBasicAuthUsers()),
+		httpserver.CheckWebConfig(c.Server.WebConfigFile, c.Auth.Enabled()),
 		settings.InSection("server.grpc_tls", c.Server.GRPCTLS.CheckFiles()),
 		settings.InSection("grpc_client.tls", c.GRPCClient.TLS.CheckFiles()),
 		settings.InSection("tracing", c.Tracing.CheckFiles()),
@@ -77,14 +75,6 @@ func (c *Config) checkFiles() error {
 		errs = append(errs, settings.InSection("bucket.s3", c.Bucket.S3.CheckFiles()))
 	}
 	return errors.Join(errs...)
-}
-
-// checkWebConfig validates the web configuration file and the certificates that it refers to.
-func (c *serverConfig) checkWebConfig() error {
-	if err := web.Validate(c.WebConfigFile); err != nil {
-		return fmt.Errorf("server.web_config_file %s: %w", c.WebConfigFile, err)
-	}
-	return nil
 }
 
 // apiBuildInfo returns the response of /api/v1/status/buildinfo. Its version is that of the

@@ -23,6 +23,7 @@ import (
 	"github.com/duramendb/duramen/ring/instance"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/tenant/auth"
+	"github.com/duramendb/duramen/web"
 )
 
 // Config holds all settings of a process. The flag name of a setting follows from its YAML path:
@@ -48,7 +49,7 @@ type Config struct {
 	GRPCClient  grpcpool.Config      `yaml:"grpc_client"`
 	Memberlist  gossip.Config        `yaml:"memberlist"`
 	Tracing     tracing.Config       `yaml:"tracing"`
-	Web         webConfig            `yaml:"web"`
+	Web         web.Config           `yaml:"web"`
 	OwnMetrics  selfMonitoringConfig `yaml:"own_metrics"`
 	Log         logging.Config       `yaml:"log"`
 }

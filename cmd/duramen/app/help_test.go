@@ -24,7 +24,7 @@ func TestHelpGroupsFlagsByComponent(t *testing.T) {
 	groups := map[string][]string{} // flag names by title
 	count := map[string]int{}       // by flag name
 	for line := range strings.Lines(help.String()) {
-		require.LessOrEqual(t, len(line), helpWidth+1, line)
+		require.LessOrEqual(t, len(line), 101, line)
 		switch {
 		case strings.HasPrefix(line, "  -"):
 			title, name := titles[len(titles)-1], strings.Fields(line)[0][1:]
@@ -50,13 +50,4 @@ func TestHelpGroupsFlagsByComponent(t *testing.T) {
 	for _, flags := range []*flag.FlagSet{l.Settings, l.Commands} {
 		flags.VisitAll(func(f *flag.Flag) { require.Equal(t, 1, count[f.Name], "-%s must be listed once", f.Name) })
 	}
-}
-
-func TestWrapUsage(t *testing.T) {
-	full := strings.Repeat("x", helpWidth-len(helpIndent)-2) + " y"
-	require.Equal(t, helpIndent+full+"\n", wrapUsage(full))
-	require.Equal(t, helpIndent+full+"\n"+helpIndent+"z\n", wrapUsage(full+" z"))
-
-	long := strings.Repeat("x", 2*helpWidth)
-	require.Equal(t, helpIndent+"a\n"+helpIndent+long+"\n", wrapUsage("a "+long))
 }

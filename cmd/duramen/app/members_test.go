@@ -16,6 +16,7 @@ import (
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/ring/memberrpc"
 	"github.com/duramendb/duramen/test/certtest"
+	"github.com/duramendb/duramen/web"
 )
 
 // TestMemberCalls checks that a member of any role can call the other members, and that the result
@@ -207,6 +208,6 @@ func TestWhoami(t *testing.T) {
 	for _, wrong := range []string{
 		"https://traces/", "javascript:alert(TRACE_ID)", "traces/TRACE_ID", "https:///TRACE_ID",
 	} {
-		require.ErrorContains(t, (&webConfig{TraceURL: wrong}).Validate(), "trace_url", wrong)
+		require.ErrorContains(t, (&web.Config{TraceURL: wrong}).Validate(), "trace_url", wrong)
 	}
 }

@@ -30,7 +30,7 @@ type handlerFunc = http.HandlerFunc
 
 func buildHTTP(a *App) (*service.Service, error) {
 	cfg := &a.cfg.Server
-	if err := cfg.checkWebConfig(); err != nil {
+	if err := httpserver.CheckWebConfig(cfg.WebConfigFile, a.cfg.Auth.Enabled()); err != nil {
 		return nil, err
 	}
 
