@@ -129,6 +129,7 @@ func (c *Cluster) Add(m Member) (*Node, error) {
 			"-target=" + m.Target, "-ring.instance-id=" + m.Name, "-ring.instance-zone=" + m.Zone,
 			"-data-dir=" + filepath.Join(dir, "data"),
 			"-server.http-listen-address=" + n.http, "-server.grpc-listen-address=" + n.rpc,
+			"-server.enable-admin-api=true", // In a network namespace, the listen address is not loopback.
 			"-bucket.filesystem.directory=" + c.Bucket(),
 		}, c.cfg.Args, m.Args),
 	}

@@ -17,7 +17,7 @@ func TestDistributorCutOffWithForgottenIngester(t *testing.T) {
 		return
 	}
 	s := newScenario(t, 5, *seedFlag)
-	f := s.addCluster("first", "-server.enable-admin-api=true")
+	f := s.addCluster("first")
 	three := f.addPerZone(0, 0)
 	a, b, c := three[0], three[1], three[2]
 	forgotten, distributor := f.addMember("c", 1, 3), f.addMember("", 0, 4, "distributor")
