@@ -94,7 +94,8 @@ func TestAttributedSeriesAddUpToTotal(t *testing.T) {
 	head, minute := newHead(t), time.UnixMilli(60_000)
 	teams := ingesterapi.Cardinality{Series: 40, Labels: []ingesterapi.LabelCardinality{{Name: "team"}}}
 	for i := range uint64(150) {
-		teams.Labels[0].Values = append(teams.Labels[0].Values, ingesterapi.Count{Name: fmt.Sprint(i + 1), Value: i + 1})
+		count := ingesterapi.Count{Name: fmt.Sprint(i + 1), Value: i + 1}
+		teams.Labels[0].Values = append(teams.Labels[0].Values, count)
 		teams.Series += i + 1
 	}
 	err := New(Sources{
