@@ -241,9 +241,10 @@ type session struct {
 
 	// A session never waits for memory while it holds some, because two sessions doing so could
 	// deadlock.
-	held   int64    // Bytes reserved from the pool.
-	free   []func() // Functions that release the reservations.
-	wanted int64    // Total bytes wanted by all operations. Each operation gets a proportional share of held.
+	held   int64         // Bytes reserved from the pool.
+	free   []func()      // Functions that release the reservations.
+	wanted int64         // Total bytes wanted by all operations. Each operation gets a proportional share of held.
+	group  *SessionGroup // Nil unless the query has other sessions.
 
 	selections []*selection
 	wg         sync.WaitGroup // Tracks background chunk fetches.
@@ -267,6 +268,7 @@ func (s *session) Close() error {
 		sel.drop()
 	}
 	s.freeAll()
+	s.leaveGroup()
 	return nil
 }
 
@@ -294,6 +296,7 @@ func (s *session) share(n int64) int64 {
 // reserve adds n bytes to the query's memory reservation, up to the per-query limit. It may block
 // until the memory is available. The caller must call session.release, even if reserve fails.
 func (s *session) reserve(ctx context.Context, n int64) error {
+	s.joinGroup(ctx)
 	s.wanted += n
 	// If the pool cannot grant the extra bytes now, return the whole reservation and wait for the
 	// new total. Waiting while holding memory could deadlock.
@@ -314,7 +317,7 @@ func (s *session) release(n int64) {
 // tryHold tries to reserve additional bytes of memory for the query without blocking. It reports
 // whether it succeeded.
 func (s *session) tryHold(more int64) bool {
-	if s.held+more > s.l.pool.QueryBytes() {
+	if s.heldByQuery()+more > s.l.pool.QueryBytes() {
 		return false
 	}
 	free, ok := s.l.pool.TryAcquire(s.tenant, more)
@@ -349,12 +352,17 @@ func (s *session) resume(ctx context.Context) error {
 	}
 
 	n := min(s.wanted, s.l.pool.QueryBytes())
-	free, err := s.l.pool.Acquire(ctx, s.tenant, n)
-	if err != nil {
-		return fmt.Errorf("failed to query blocks of tenant %s: %w", s.tenant, err)
+	if othersHold := s.heldByQuery() > 0; othersHold && !s.tryHold(n) {
+		s.group.yield() // Waiting while the other sessions hold memory could deadlock.
+	}
+	if s.held == 0 {
+		free, err := s.l.pool.Acquire(ctx, s.tenant, n)
+		if err != nil {
+			return fmt.Errorf("failed to query blocks of tenant %s: %w", s.tenant, err)
+		}
+		s.free, s.held = append(s.free, free), n
 	}
 
-	s.free, s.held = append(s.free, free), n
 	for _, sel := range s.selections {
 		sel.divideMemory()
 	}
