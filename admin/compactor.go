@@ -45,7 +45,11 @@ func (a *API) forwardToOwner(method memberrpc.Method[memberrpc.HTTPResponse], lo
 // ServeCompactorStatus serves GET /compactor for the tenant in the request context, or for all
 // tenants if the context has none. It requires a local compactor.
 func (a *API) ServeCompactorStatus(w http.ResponseWriter, r *http.Request) {
-	tenantID, _ := tenant.FromContext(r.Context())
+	tenantID, err := optionalTenant(r.Context())
+	if err != nil {
+		errkind.WriteError(w, err)
+		return
+	}
 	r.Form = url.Values{"tenant": {tenantID}}
 	a.forwardToOwner(compactorStatusMethod, a.proc.Compactor.ServeStatus).ServeHTTP(w, r)
 }

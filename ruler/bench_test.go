@@ -49,13 +49,14 @@ func (w *stubBackend) Sets(context.Context) (map[string]*rulestore.Set, error) {
 	return w.sets, nil
 }
 
-func (w *stubBackend) Owns(string) bool                       { return true }
-func (w *stubBackend) EvaluatedUpTo() time.Time               { return time.Time{} }
-func (w *stubBackend) Announce(time.Time)                     {}
-func (w *stubBackend) Notify(string, string, ...*rules.Alert) {}
-func (w *stubBackend) RuleQueryOffset(string) time.Duration   { return time.Minute }
-func (w *stubBackend) MaxAlertsPerRule(string) int            { return 1000 }
-func (w *stubBackend) Appendable(string) storage.Appendable   { return w }
+func (w *stubBackend) Owns(string) bool                        { return true }
+func (w *stubBackend) EvaluatedUpTo() time.Time                { return time.Time{} }
+func (w *stubBackend) Announce(time.Time)                      {}
+func (w *stubBackend) Notify(string, string, ...*rules.Alert)  {}
+func (w *stubBackend) RuleQueryOffset(string) time.Duration    { return time.Minute }
+func (w *stubBackend) CheckRuleSources(string, []string) error { return nil }
+func (w *stubBackend) MaxAlertsPerRule(string) int             { return 1000 }
+func (w *stubBackend) Appendable(string) storage.Appendable    { return w }
 
 func (w *stubBackend) CreatedAt() time.Time                               { return time.Time{} }
 func (w *stubBackend) ExternalLabels(string) labels.Labels                { return labels.EmptyLabels() }
@@ -68,7 +69,9 @@ func (w *stubBackend) WriteStatus(context.Context, bool) []writestatus.Report {
 
 // QueryRule implements Store. It returns one series for every recording rule and for a tenth of the
 // alerting rules.
-func (w *stubBackend) QueryRule(ctx context.Context, _, expr string, at time.Time) (promql.Vector, error) {
+func (w *stubBackend) QueryRule(
+	ctx context.Context, _ string, _ []string, expr string, at time.Time,
+) (promql.Vector, error) {
 	if rules.FromOriginContext(ctx).Kind == rules.KindAlerting && !strings.Contains(expr, `7",tenant=`) {
 		return nil, nil
 	}

@@ -305,7 +305,9 @@ func (m *member) storeError(ctx context.Context) error {
 }
 
 // QueryRule implements Store.
-func (m *member) QueryRule(ctx context.Context, _, expr string, at time.Time) (promql.Vector, error) {
+func (m *member) QueryRule(
+	ctx context.Context, _ string, _ []string, expr string, at time.Time,
+) (promql.Vector, error) {
 	if err := m.storeError(ctx); err != nil {
 		return nil, err
 	}
@@ -450,6 +452,9 @@ func differences(want, got string) string {
 
 // MaxAlertsPerRule implements Limits.
 func (m *member) MaxAlertsPerRule(string) int { return 100 }
+
+// CheckRuleSources implements Limits.
+func (m *member) CheckRuleSources(string, []string) error { return nil }
 
 // ExternalLabels implements Limits.
 func (m *member) ExternalLabels(string) labels.Labels {

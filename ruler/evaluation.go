@@ -35,6 +35,7 @@ type evaluation struct {
 	*deps
 
 	tenant   string
+	sources  []string // the tenants that queries read; empty for the rule's own tenant
 	group    *rules.Group
 	guard    *templates.Guard
 	task     *task // The evaluation may only access task.rule and task.results.
@@ -153,9 +154,14 @@ func (e *evaluation) queryTimeout() time.Duration { return max(e.group.Interval(
 
 // query implements rules.QueryFunc.
 func (e *evaluation) query(ctx context.Context, expr string, at time.Time) (promql.Vector, error) {
+	// The operator may have withdrawn a source tenant since the group was stored.
+	if err := e.limits.CheckRuleSources(e.tenant, e.sources); err != nil {
+		return nil, err
+	}
+
 	ctx, cancel := context.WithTimeout(ctx, e.queryTimeout())
 	defer cancel()
-	result, err := e.store.QueryRule(ctx, e.tenant, expr, at)
+	result, err := e.store.QueryRule(ctx, e.tenant, e.sources, expr, at)
 	switch {
 	case err == nil:
 		return result, e.admitAlerts(ctx, expr, len(result))

@@ -44,6 +44,7 @@ type group struct {
 
 	// Derived from definition.
 	rules          *rules.Group
+	sources        []string // the sorted source tenants
 	guard          *templates.Guard
 	schedule       schedule
 	tasks          []*task
@@ -104,7 +105,7 @@ func newGroup(d *deps, tenantID string, def definition, done, notBefore time.Tim
 	}
 	g.load(def)
 
-	oldest := g.schedule.oldest(d.outages.horizon(tenantID, now), false)
+	oldest := g.schedule.oldest(g.horizon(now), false)
 	first, skipped := g.schedule.takeOver(done, later(def.changed(), notBefore), now, oldest)
 	if skipped > 0 && alone {
 		g.recordSkipped(first.Add(-time.Duration(skipped)*g.schedule.interval), first, reasonNotRun)
@@ -212,7 +213,7 @@ func (g *group) change(def definition) bool {
 	case g.stopped:
 		return false
 	case newest.deleted && def.deleted:
-	case !newest.deleted && !def.deleted && reflect.DeepEqual(newest.RuleGroup, def.RuleGroup):
+	case !newest.deleted && !def.deleted && reflect.DeepEqual(newest.Spec(), def.Spec()):
 		*newest = def // Only another group of the tenant has changed.
 	default:
 		g.changes = append(g.changes, def)

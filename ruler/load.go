@@ -46,6 +46,7 @@ func newDefinition(all *tenantRules, i int, now time.Time) definition {
 // when it is evaluated.
 func (g *group) load(def definition) {
 	g.definition, g.externalLabels = def, g.limits.ExternalLabels(g.tenant)
+	g.sources = def.Sources()
 	queryOffset := func() time.Duration { return g.limits.RuleQueryOffset(g.tenant) }
 	guard, group := templates.New(def.RuleGroup, templates.Options{
 		ExternalURL: g.externalURL(), ExternalLabels: g.externalLabels, QueryOffset: queryOffset, MeterAll: g.meterAll,

@@ -40,7 +40,7 @@ func (s *scan) wakeAt(t time.Time) {
 func (g *group) plan() (*evaluation, time.Time) {
 	for {
 		now := g.now()
-		s := scan{now: now, horizon: g.outages.horizon(g.tenant, now)}
+		s := scan{now: now, horizon: g.horizon(now)}
 		if len(g.changes) > 0 {
 			s.changeAt = later(g.changes[0].changed(), time.Unix(0, 1))
 		}
@@ -143,9 +143,7 @@ func (g *group) runnableEvalTime(i int, s *scan) (evalTime time.Time, ok bool) {
 	}
 
 	if t.rule != nil {
-		inputs := func() []string { return g.inputGroups(t) }
-		if h := g.outages.check(g.tenant, evalTime, evalTime.Add(-g.rules.QueryOffset()), s.now,
-			inputs); h.reason != "" {
+		if h := g.checkOutages(t, evalTime, s.now); h.reason != "" {
 			s.hold = h
 			t.retry.paused = true // Waiting for ingestion must not make the rule count as broken.
 			s.wakeAt(s.now.Add(minStatusInterval))
@@ -157,6 +155,27 @@ func (g *group) runnableEvalTime(i int, s *scan) (evalTime time.Time, ok bool) {
 		return evalTime, false // The rule may hang again, so it must leave a worker for the other rules.
 	}
 	return evalTime, !t.throttled || !g.throttling
+}
+
+// checkOutages returns the reason why a rule must wait for samples that a write outage has delayed,
+// in its own tenant or in a source tenant.
+func (g *group) checkOutages(t *task, evalTime, now time.Time) hold {
+	queryTime := evalTime.Add(-g.rules.QueryOffset())
+	h := g.outages.check(g.tenant, evalTime, queryTime, now, func() []string { return g.inputGroups(t) })
+	for i := 0; h.reason == "" && i < len(g.sources); i++ {
+		// The ruler does not track dependencies on the rule groups of other tenants.
+		h = g.outages.check(g.sources[i], evalTime, queryTime, now, func() []string { return nil })
+	}
+	return h
+}
+
+// horizon returns the earliest outageTracker.horizon of the group's own tenant and its source tenants.
+func (g *group) horizon(now time.Time) time.Time {
+	horizon := g.outages.horizon(g.tenant, now)
+	for _, id := range g.sources {
+		horizon = earlier(horizon, g.outages.horizon(id, now))
+	}
+	return horizon
 }
 
 // nextEvalTime returns the timestamp of the next evaluation of rule t (evalTime), and the
@@ -247,7 +266,7 @@ func (g *group) begin(t *task, evalTime time.Time, s *scan) *evaluation {
 	}
 
 	return &evaluation{
-		deps: g.deps, tenant: g.tenant, group: g.rules, guard: g.guard, task: t, evalTime: evalTime,
+		deps: g.deps, tenant: g.tenant, sources: g.sources, group: g.rules, guard: g.guard, task: t, evalTime: evalTime,
 
 		offset:     g.rules.QueryOffset(),
 		deferWrite: t.writeRetry.next.After(s.now),

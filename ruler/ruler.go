@@ -59,8 +59,9 @@ type Cluster interface {
 // Store gives rules read and write access to the samples of a tenant.
 type Store interface {
 	// QueryRule runs expr as an instant query at the given time. Errors carry an errkind.Kind,
-	// which determines whether the evaluation is retried.
-	QueryRule(ctx context.Context, tenantID, expr string, at time.Time) (promql.Vector, error)
+	// which determines whether the evaluation is retried. If sources is not empty, expr reads these
+	// tenants instead of tenantID.
+	QueryRule(ctx context.Context, tenantID string, sources []string, expr string, at time.Time) (promql.Vector, error)
 	// Queryable returns the tenant's storage. The ruler uses it to restore the state of alerts.
 	Queryable(tenantID string) storage.Queryable
 	// Appendable returns the storage to which rule results are written. A non-retryable error from
@@ -85,6 +86,8 @@ type Limits interface {
 	// MaxAlertsPerRule returns the maximum number of alerts that one rule may have at a time. Zero
 	// means no limit.
 	MaxAlertsPerRule(tenantID string) int
+	// CheckRuleSources returns an error unless the rules of the owner may read the source tenants.
+	CheckRuleSources(owner string, sources []string) error
 	// ExternalLabels returns the value of $externalLabels in templates.
 	ExternalLabels(tenantID string) labels.Labels
 }

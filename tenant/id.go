@@ -1,8 +1,8 @@
 // Package tenant identifies the tenant of a request and provides per-tenant limits. ValidateID
 // checks tenant IDs, and rejects IDs that are unsafe as a directory name. Middleware and
 // StreamInterceptor copy the ID from an HTTP header or gRPC metadata into the context, where
-// FromContext reads it. Limits combines default values with an overrides file that is reloaded at
-// runtime.
+// FromContext reads it. A Scope describes a read of several tenants, or of a part of one. Limits
+// combines default values with an overrides file that is reloaded at runtime.
 package tenant
 
 import (
@@ -83,11 +83,19 @@ func WithID(ctx context.Context, id string) context.Context {
 
 // FromContext returns the tenant ID in ctx. If there is none, it returns an errkind.Unauthenticated
 // error that wraps ErrMissingID.
+//
+// The caller may access all data of the returned tenant. FromContext therefore returns the error of
+// Support.Check if ctx has several tenants or a restriction. Code that supports these must call
+// ScopeFromContext instead.
 func FromContext(ctx context.Context) (string, error) {
-	if id, ok := ctx.Value(contextKey{}).(string); ok {
-		return id, nil
+	switch value := ctx.Value(contextKey{}).(type) {
+	case string:
+		return value, nil
+	case Scope:
+		return "", Support{}.Check(value)
+	default:
+		return "", errkind.Wrap(errkind.Unauthenticated, ErrMissingID)
 	}
-	return "", errkind.Wrap(errkind.Unauthenticated, ErrMissingID)
 }
 
 // HeaderValue returns the value of the X-Scope-OrgID header, or "" if there is none. It does not
@@ -100,7 +108,7 @@ func HeaderValue(h http.Header) (string, error) {
 	value := strings.Join(h.Values(HeaderName), ", ")
 	if strings.Contains(value, ",") {
 		return "", errkind.New(errkind.Invalid, "header %s is set more than once or lists several tenants: %.400q; "+
-			"set it once, with one tenant ID", HeaderName, value)
+			"set it once, and separate the tenants of a query with %q", HeaderName, value, Separator)
 	}
 	return value, nil
 }
@@ -124,12 +132,15 @@ func Middleware(defaultID string, next http.Handler) http.Handler {
 	})
 }
 
-// ClientKey identifies the sender of a request, for limits per client. It returns the tenant ID, or
-// the sender's IP address if the request has no tenant. An address never equals a tenant ID,
+// ClientKey identifies the sender of a request, for limits per client. It returns the first tenant
+// ID, or the sender's IP address if the request has no tenant. An address never equals a tenant ID,
 // because its key contains a colon.
 func ClientKey(r *http.Request) string {
-	if id, ok := r.Context().Value(contextKey{}).(string); ok {
-		return id
+	switch value := r.Context().Value(contextKey{}).(type) {
+	case string:
+		return value
+	case Scope:
+		return value.First()
 	}
 	host, _, _ := net.SplitHostPort(r.RemoteAddr) // Requests without an address share one key.
 	return "address:" + host

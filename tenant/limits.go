@@ -78,12 +78,15 @@ type tenantLimits struct {
 	externalLabels  labels.Labels
 	alertRelabeling []*relabel.Config
 	blockedQueries  []BlockedQuery
+
+	ruleSourceTenants Patterns
 }
 
 // newTenantLimits prepares one tenant's limits for use by parsing the settings that v holds as
 // text. The caller must already have validated v.
 func newTenantLimits(v Values, epoch uint64) *tenantLimits {
 	t := &tenantLimits{Values: v, epoch: epoch}
+	t.ruleSourceTenants, _ = v.RuleSourceTenants.parse()
 	t.externalLabels, _ = v.ExternalLabels.parse()
 	t.alertRelabeling, _ = v.AlertRelabelConfigs.parse()
 	t.blockedQueries, _ = v.BlockedQueries.parse()

@@ -51,6 +51,7 @@ type Values struct {
 
 	MaxFetchedSeriesPerQuery     int           `yaml:"max_fetched_series_per_query"`
 	MaxFetchedChunkBytesPerQuery int64         `yaml:"max_fetched_chunk_bytes_per_query"`
+	MaxTenantsPerQuery           int           `yaml:"max_tenants_per_query"`
 	MaxQueryLength               time.Duration `yaml:"max_query_length"`
 	MaxQueuedQueries             int           `yaml:"max_queued_queries"`
 
@@ -64,6 +65,7 @@ type Values struct {
 	MaxRulesPerRuleGroup   int           `yaml:"max_rules_per_rule_group"`
 	MaxAlertsPerRule       int           `yaml:"max_alerts_per_rule"`
 	RuleQueryOffset        time.Duration `yaml:"rule_query_offset"`
+	RuleSourceTenants      PatternList   `yaml:"rule_source_tenants"`
 	AlertmanagerURLs       secret.URLs   `yaml:"alertmanager_urls"`
 
 	ExternalLabels      LabelSet       `yaml:"external_labels"`
@@ -138,6 +140,10 @@ func (v *Values) registerRuleFlags(f *flag.FlagSet) {
 	duration.Var(f, &v.RuleQueryOffset, "limits.rule-query-offset", time.Minute,
 		"Offset into the past at which rules are evaluated, so that delayed samples have arrived. Alerts are delayed "+
 			"by the same duration. The query_offset of a rule group overrides this setting.")
+	f.Var(&v.RuleSourceTenants, "limits.rule-source-tenants",
+		"Other tenants that a tenant's rule groups may list in source_tenants. An entry is a tenant ID, or a prefix "+
+			"that is followed by *. Any client that can change and read the tenant's rules can read these tenants, "+
+			"so set this limit per tenant. Flag syntax: team-a,shop-*.")
 	f.Var(&v.ExternalLabels, "limits.external-labels",
 		"Labels to add to alerts sent to Alertmanager, like Prometheus' external_labels. An alert's own labels take "+
 			"precedence. The labels are not added to stored series. Flag syntax: region=north,env=prod.")
@@ -153,6 +159,10 @@ func (v *Values) registerQueryFlags(f *flag.FlagSet) {
 	bytesize.Var(f, &v.MaxFetchedChunkBytesPerQuery, "limits.max-fetched-chunk-bytes-per-query", 16<<30,
 		"Maximum size in bytes of the chunks that one query can fetch from object storage. 0 means no limit. Larger "+
 			"queries are rejected with 422 before the chunks are read.")
+	f.IntVar(&v.MaxTenantsPerQuery, "limits.max-tenants-per-query", 100,
+		"Maximum number of tenants that one query or rule group can read. The smallest value among these tenants "+
+			"applies, so 1 excludes a tenant from queries over several tenants. 0 means no limit. Larger queries "+
+			"are rejected with 422.")
 	duration.Var(f, &v.MaxQueryLength, "limits.max-query-length", 0,
 		"Maximum time range that a selector in a query can cover, not counting querier.lookback_delta. 0 means no "+
 			"limit. Longer queries are rejected with 422. The limit does not apply to series and label requests.")
@@ -216,6 +226,7 @@ func (v *Values) Validate() error {
 		nonNegative)
 	rejectIf(v.MaxFetchedChunkBytesPerQuery < 0, "max_fetched_chunk_bytes_per_query", v.MaxFetchedChunkBytesPerQuery,
 		nonNegative)
+	rejectIf(v.MaxTenantsPerQuery < 0, "max_tenants_per_query", v.MaxTenantsPerQuery, nonNegative)
 	rejectIf(v.MaxQueryLength < 0, "max_query_length", duration.Text(v.MaxQueryLength), nonNegative)
 	rejectIf(v.MaxQueuedQueries < 0, "max_queued_queries", v.MaxQueuedQueries, nonNegative)
 	rejectIf(v.RetentionPeriod < 0, "retention_period", duration.Text(v.RetentionPeriod),
@@ -231,6 +242,9 @@ func (v *Values) Validate() error {
 	rejectIf(!utf8.ValidString(v.UsageLabel), "usage_label", strconv.Quote(v.UsageLabel), "must be valid UTF-8")
 
 	errs = append(errs, v.validateHA())
+	if _, err := v.RuleSourceTenants.parse(); err != nil {
+		errs = append(errs, fmt.Errorf("rule_source_tenants is invalid: the list %w", err))
+	}
 	if _, err := v.AlertmanagerURLs.Parse(); err != nil {
 		errs = append(errs, fmt.Errorf("alertmanager_urls is %s, which is invalid: %w", v.AlertmanagerURLs, err))
 	}

@@ -205,6 +205,8 @@ func (l *Lister) read(s storage.ChunkSeries, mint, maxt int64) error {
 		return nil
 	case *trimmed:
 		return l.read(s.ChunkSeries, max(mint, s.mint), min(maxt, s.maxt))
+	case *relabeled:
+		return l.read(s.ChunkSeries, mint, maxt)
 	case *runSeries:
 		for _, r := range s.runs {
 			add(r)
@@ -366,6 +368,22 @@ func (t *trimmed) Iterator(reuse chunks.Iterator) chunks.Iterator {
 // Cost returns the number of sources (replicas or blocks) of the wrapped series, and the bytes of
 // chunk data that it holds in memory.
 func (t *trimmed) Cost() (sources, held int) { return Cost(t.ChunkSeries) }
+
+// WithLabels returns a view of s with other labels. Unlike a wrapper in another package, the view
+// lets a Lister read the sources of s without encoding their chunks again.
+func WithLabels(s storage.ChunkSeries, lset labels.Labels) storage.ChunkSeries {
+	return &relabeled{s, lset}
+}
+
+type relabeled struct {
+	storage.ChunkSeries
+	labels labels.Labels
+}
+
+func (r *relabeled) Labels() labels.Labels { return r.labels }
+
+// Cost returns the cost of the wrapped series.
+func (r *relabeled) Cost() (sources, held int) { return Cost(r.ChunkSeries) }
 
 // trim returns the part of r that lies in [mint, maxt]. r must overlap that range.
 func (r Run) trim(mint, maxt int64) Run {

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/duramendb/duramen/internal/readcost"
+	"github.com/duramendb/duramen/tenant"
 )
 
 // ErrStopped is the context cancellation cause of a query that was canceled with Queries.Stop.
@@ -34,7 +35,9 @@ const (
 type Request struct {
 	// ID is the identifier that the client chose for the query. If it is empty, Queries.Begin
 	// generates one.
-	ID     string `json:"id"`
+	ID string `json:"id"`
+	// Tenant holds the joined IDs, such as "a|b", if the query reads several tenants. Such a query
+	// appears only in the lists of all tenants, because its text and its cost reveal details of each.
 	Tenant string `json:"tenant"`
 	// Kind names the API endpoint: query, query_range, series, labels, label_values, metric_names,
 	// label_names, cardinality, federate or read. It is rule for a rule evaluation.
@@ -124,18 +127,30 @@ func (q *Queries) Begin(ctx context.Context, r Request) (_ context.Context, end 
 		defer q.mu.Unlock()
 		delete(q.running, n)
 		q.heavy.add(keyOf(&n.Request), n.Request, now, use)
-		q.tenants.add(n.Tenant, struct{}{}, now, use)
+		id, charged := chargeFor(n.Tenant, use)
+		q.tenants.add(id, struct{}{}, now, charged)
 	}
 }
 
-// Running returns the running queries, oldest first. If tenant or id is not empty, it returns only
+// chargeFor returns the tenant whose totals include a query, and the cost to add to them. A query of
+// several tenants waits in the queue of the first tenant, which is therefore charged for the time.
+// The amounts of data are omitted, because they would reveal the size of the other tenants.
+func chargeFor(tenants string, use Use) (tenantID string, charged Use) {
+	first, _, several := strings.Cut(tenants, tenant.Separator)
+	if several {
+		use = Use{Seconds: use.Seconds, CPUSeconds: use.CPUSeconds, QueueSeconds: use.QueueSeconds}
+	}
+	return first, use
+}
+
+// Running returns the running queries, oldest first. If tenantID or id is not empty, it returns only
 // the queries with that tenant or ID.
-func (q *Queries) Running(tenant, id string) []Running {
+func (q *Queries) Running(tenantID, id string) []Running {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	found := []Running{}
 	for n := range q.running {
-		if n.matches(tenant, id) {
+		if n.matches(tenantID, id) {
 			found = append(found,
 				Running{Request: n.Request, Since: n.since.UnixMilli(), State: queryState(n.cost), Use: UseOf(n.cost)})
 		}
@@ -145,12 +160,12 @@ func (q *Queries) Running(tenant, id string) []Running {
 }
 
 // Stop cancels the tenant's running queries that have the given ID, and returns their number. An
-// empty tenant matches all tenants. An empty id matches no query.
-func (q *Queries) Stop(tenant, id string) (stopped int) {
+// empty tenantID matches all tenants. An empty id matches no query.
+func (q *Queries) Stop(tenantID, id string) (stopped int) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	for n := range q.running {
-		if id != "" && n.matches(tenant, id) {
+		if id != "" && n.matches(tenantID, id) {
 			n.stop(ErrStopped)
 			stopped++
 		}
@@ -158,8 +173,8 @@ func (q *Queries) Stop(tenant, id string) (stopped int) {
 	return stopped
 }
 
-func (n *running) matches(tenant, id string) bool {
-	return (tenant == "" || tenant == n.Tenant) && (id == "" || id == n.ID)
+func (n *running) matches(tenantID, id string) bool {
+	return (tenantID == "" || tenantID == n.Tenant) && (id == "" || id == n.ID)
 }
 
 // queryState returns the state to display for a running query, such as "queued" or "evaluating".

@@ -28,16 +28,16 @@ var parsingRoutes = map[string]bool{"format_query": true, "parse_query": true, "
 // If the error is nil, the caller must call release after it has sent the response. Until then, the
 // response counts as memory used by the query.
 func (a *API) admit(r *http.Request, route string) (admitted *http.Request, release func(), err error) {
-	id, err := tenant.FromContext(r.Context())
+	scope, err := tenant.ScopeFromContext(r.Context())
 	if err == nil && parsingRoutes[route] {
 		query := a.engine.NewQuery(engine.Options{})
-		return r, query.Release, query.Admit(r.Context(), id)
+		return r, query.Release, query.Admit(r.Context(), scope.First())
 	}
 	if err != nil || !selectingRoutes[route] {
 		return r, func() {}, nil //nolint:nilerr // The handler reports a missing tenant.
 	}
 
-	ctx, end := a.engine.Activity().Begin(r.Context(), a.describeRequest(r, id, route))
+	ctx, end := a.engine.Activity().Begin(r.Context(), a.describeRequest(r, scope.Name(), route))
 	wait := ctx
 	if timeout, ok := timeoutParam(r); ok {
 		var cancel context.CancelFunc
@@ -46,7 +46,7 @@ func (a *API) admit(r *http.Request, route string) (admitted *http.Request, rele
 	}
 
 	query := a.engine.NewQuery(queryOptions(r))
-	if err := query.Admit(wait, id); err != nil {
+	if err := query.Admit(wait, scope.First()); err != nil {
 		end()
 		return nil, nil, err
 	}

@@ -1,4 +1,4 @@
-// Package api serves the Prometheus HTTP API. Each request applies to one tenant.
+// Package api serves the Prometheus HTTP API. Each request applies to one tenant.Scope.
 //
 // Requests for queries, series and labels are validated, subjected to admission control, and then
 // passed to Prometheus' own handlers. Remote read, federation, cardinality, status and series
@@ -97,6 +97,8 @@ type Deleter interface {
 
 // Limits provides per-tenant limits. Zero means no limit. Limits may change at run time.
 type Limits interface {
+	// CheckTenantsPerQuery returns an error if a query must not read that many tenants.
+	CheckTenantsPerQuery(scope tenant.Scope) error
 	// RetentionPeriod is the maximum age of the samples that queries return.
 	RetentionPeriod(tenantID string) time.Duration
 	// MaxDeletions limits the series deletions that a manifest holds at a time.
@@ -181,6 +183,11 @@ func (a *API) Handler(prefix string) http.Handler {
 		defer done()
 		w = retryAfterWriter{w, r, time.Now()}
 
+		support := scopeSupport(pattern)
+		if err := a.checkScope(r, support); err != nil {
+			a.respondError(w, err)
+			return
+		}
 		if name == "read" && r.Method == http.MethodPost {
 			a.remoteRead(w, r)
 			return
@@ -190,7 +197,7 @@ func (a *API) Handler(prefix string) http.Handler {
 			return
 		}
 		if methods != nil && r.Method != http.MethodOptions {
-			a.serveEndpoint(methods).ServeHTTP(w, r)
+			a.serveEndpoint(methods, support).ServeHTTP(w, r)
 			return
 		}
 
@@ -339,6 +346,7 @@ var prometheusKinds = map[int]errkind.Kind{
 // All other categories are reported as "internal".
 var errorTypes = map[errkind.Kind]string{
 	errkind.Invalid:       "bad_data",
+	errkind.Forbidden:     "forbidden",
 	errkind.NotFound:      "not_found",
 	errkind.Canceled:      "canceled",
 	errkind.Unprocessable: "execution",

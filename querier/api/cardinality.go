@@ -54,7 +54,7 @@ func (a *API) cardinality(
 		return found, 0, err
 	}
 	defer query.Release()
-	if err := a.checkBlocked(tenantID, r.FormValue("selector")); err != nil {
+	if err := a.checkBlocked([]string{tenantID}, r.FormValue("selector")); err != nil {
 		return found, 0, err
 	}
 	found, err = a.extras.Cardinality(ctx, tenantID, names, maxValuesPerLabel, matchers...)

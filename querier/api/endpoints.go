@@ -13,11 +13,7 @@ import (
 
 	"github.com/prometheus/common/model"
 	"github.com/prometheus/prometheus/config"
-	"github.com/prometheus/prometheus/model/exemplar"
-	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/model/metadata"
-	"github.com/prometheus/prometheus/storage"
-	"github.com/prometheus/prometheus/tsdb/tombstones"
 	"github.com/prometheus/prometheus/util/features"
 	"github.com/prometheus/prometheus/util/httputil"
 	v1 "github.com/prometheus/prometheus/web/api/v1"
@@ -31,6 +27,9 @@ import (
 
 // endpointFunc returns the "data" field of the response to a tenant's request. If data is nil, the
 // response is 204 No Content.
+//
+// If scopeSupport lists the endpoint, tenantID is empty, and the endpoint must take the scope from
+// the context.
 type endpointFunc func(r *http.Request, tenantID string) (data any, err error)
 
 // unwrapped marks response data that is sent without the {"status", "data"} envelope of the
@@ -103,7 +102,7 @@ func (a *API) buildInfo(*http.Request, string) (any, error) {
 
 // serveEndpoint returns the handler for one route. Like the Prometheus handlers, it sets CORS
 // headers, compresses the response and uses the standard JSON envelope.
-func (a *API) serveEndpoint(methods map[string]endpointFunc) http.Handler {
+func (a *API) serveEndpoint(methods map[string]endpointFunc, support tenant.Support) http.Handler {
 	return httputil.CompressionHandler{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		httputil.SetCORS(w, a.cfg.CORSOrigin, r)
 		endpoint := methods[r.Method]
@@ -113,8 +112,14 @@ func (a *API) serveEndpoint(methods map[string]endpointFunc) http.Handler {
 			return
 		}
 
-		id, err := tenant.FromContext(r.Context())
-		var data any
+		var (
+			id   string
+			data any
+			err  error
+		)
+		if support == (tenant.Support{}) {
+			id, err = tenant.FromContext(r.Context())
+		}
 		if err == nil {
 			data, err = endpoint(r, id)
 		}
@@ -158,7 +163,7 @@ func intParam(r *http.Request, name string, fallback int) (int, error) {
 // metricMetadata handles the metadata endpoint. If the limits truncate the result, it keeps the
 // metrics that sort first, and the most recently received metadata of each metric. Prometheus
 // truncates at random.
-func (a *API) metricMetadata(r *http.Request, tenantID string) (any, error) {
+func (a *API) metricMetadata(r *http.Request, _ string) (any, error) {
 	limit, err := intParam(r, "limit", -1)
 	if err != nil {
 		return nil, err
@@ -168,7 +173,7 @@ func (a *API) metricMetadata(r *http.Request, tenantID string) (any, error) {
 		return nil, err
 	}
 
-	all, err := a.extras.Metadata(r.Context(), tenantID, r.FormValue("metric"))
+	all, err := a.scopeMetadata(r.Context(), r.FormValue("metric"))
 	if err != nil {
 		return nil, err
 	}
@@ -180,9 +185,31 @@ func (a *API) metricMetadata(r *http.Request, tenantID string) (any, error) {
 		if tooManyMetrics || perMetric > 0 && len(known) >= perMetric {
 			continue
 		}
-		found[m.Family] = append(known, metadata.Metadata{Type: model.MetricType(m.Type), Help: m.Help, Unit: m.Unit})
+		entry := metadata.Metadata{Type: model.MetricType(m.Type), Help: m.Help, Unit: m.Unit}
+		if !slices.Contains(known, entry) { // Several tenants may have the same entry.
+			found[m.Family] = append(known, entry)
+		}
 	}
 	return found, nil
+}
+
+// scopeMetadata returns the metadata of all tenants of the scope in ctx, sorted by family.
+func (a *API) scopeMetadata(ctx context.Context, family string) (all []ingesterapi.Metadata, _ error) {
+	scope, err := tenant.ScopeFromContext(ctx)
+	if err != nil {
+		return nil, err
+	}
+	for _, id := range scope.Tenants {
+		found, err := a.extras.Metadata(ctx, id, family)
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, found...)
+	}
+	if scope.Several() {
+		slices.SortStableFunc(all, func(a, b ingesterapi.Metadata) int { return cmp.Compare(a.Family, b.Family) })
+	}
+	return all, nil
 }
 
 // defaultTSDBLimit and maxTSDBLimit are the default and maximum length of the lists in status/tsdb,
@@ -282,47 +309,4 @@ func registerFeatures(r features.Collector, startTimestamps, admin bool) {
 	for _, name := range []string{"lifecycle", "otlp_write_receiver", "remote_write_receiver"} {
 		r.Disable(features.API, name)
 	}
-}
-
-// exemplarQueryable provides exemplars to the Prometheus handlers. It captures the tenant and
-// context in ExemplarQuerier, because Select has no context parameter.
-type exemplarQueryable struct{ api *API }
-
-func (e exemplarQueryable) ExemplarQuerier(ctx context.Context) (storage.ExemplarQuerier, error) {
-	id, err := tenant.FromContext(ctx)
-	return exemplarQuerier{ctx: ctx, api: e.api, tenantID: id}, err
-}
-
-type exemplarQuerier struct {
-	ctx      context.Context //nolint:containedctx // Select has no context parameter.
-	api      *API
-	tenantID string
-}
-
-// Select returns the matching exemplars in [mint, maxt]. It omits exemplars that a series deletion
-// covers or that are outside the tenant's retention period.
-func (e exemplarQuerier) Select(mint, maxt int64, matchers ...[]*labels.Matcher) ([]exemplar.QueryResult, error) {
-	if mint = max(mint, e.api.storage.RetentionStart(e.tenantID)); mint > maxt {
-		return []exemplar.QueryResult{}, nil
-	}
-	deletions, err := e.api.storage.Deletions(e.ctx, e.tenantID, mint, maxt)
-	if err != nil {
-		return nil, err
-	}
-	found, err := e.api.extras.Exemplars(e.ctx, e.tenantID, mint, maxt, matchers...)
-	if err != nil || deletions.Empty() {
-		return found, err
-	}
-
-	shown := make([]exemplar.QueryResult, 0, len(found))
-	for _, series := range found {
-		gaps := deletions.Intervals(series.SeriesLabels)
-		series.Exemplars = slices.DeleteFunc(slices.Clone(series.Exemplars), func(x exemplar.Exemplar) bool {
-			return tombstones.Interval{Mint: x.Ts, Maxt: x.Ts}.IsSubrange(gaps)
-		})
-		if len(series.Exemplars) > 0 {
-			shown = append(shown, series)
-		}
-	}
-	return shown, nil
 }

@@ -48,6 +48,9 @@ func (a *API) Federate() http.Handler {
 // partial response. Like a query, it holds a concurrency slot until the response is sent. Otherwise
 // a client that does not read could hold any number of responses in memory.
 func (a *API) federate(w http.ResponseWriter, r *http.Request) error {
+	if err := a.checkScope(r, tenant.AnyScope()); err != nil {
+		return err
+	}
 	if err := r.ParseForm(); err != nil {
 		return errkind.New(errkind.Invalid, "error parsing form values: %w", err)
 	}
@@ -61,19 +64,19 @@ func (a *API) federate(w http.ResponseWriter, r *http.Request) error {
 	format := expfmt.NegotiateAccept(r.Header, expfmt.NewFormat(expfmt.TypeProtoDelim),
 		expfmt.NewFormat(expfmt.TypeProtoText), expfmt.NewFormat(expfmt.TypeProtoCompact),
 		expfmt.NewFormat(expfmt.TypeTextPlain))
-	id, err := tenant.FromContext(r.Context())
+	scope, err := tenant.ScopeFromContext(r.Context())
 	if err != nil {
 		return err
 	}
 
-	ctx, end := a.engine.Activity().Begin(r.Context(), a.describeRequest(r, id, "federate"))
+	ctx, end := a.engine.Activity().Begin(r.Context(), a.describeRequest(r, scope.Name(), "federate"))
 	defer end()
 	query := a.engine.NewQuery(engine.Options{})
-	if err := query.Admit(ctx, id); err != nil {
+	if err := query.Admit(ctx, scope.First()); err != nil {
 		return err
 	}
 	defer query.Release()
-	if err := a.checkBlocked(id, r.Form["match[]"]...); err != nil {
+	if err := a.checkBlocked(scope.Tenants, r.Form["match[]"]...); err != nil {
 		return err
 	}
 

@@ -52,8 +52,8 @@ func (a *API) remoteRead(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	// The client sees only a truncated response, so log the reason.
-	id, _ := tenant.FromContext(r.Context())
-	a.log.Warn("remote read failed after part of the response was sent", "tenant", id,
+	scope, _ := tenant.ScopeFromContext(r.Context())
+	a.log.Warn("remote read failed after part of the response was sent", "tenant", scope.Name(),
 		"kind", kind.String(), "err", err)
 	panic(http.ErrAbortHandler)
 }
@@ -74,11 +74,11 @@ func (a *API) serveRead(out *readResponse, r *http.Request) error {
 	}
 
 	ctx := r.Context()
-	id, err := tenant.FromContext(ctx)
+	scope, err := tenant.ScopeFromContext(ctx)
 	if err != nil {
 		return err
 	}
-	mint, description := int64(math.MaxInt64), a.describeRequest(r, id, "read")
+	mint, description := int64(math.MaxInt64), a.describeRequest(r, scope.Name(), "read")
 	for _, query := range req.Queries {
 		mint = min(mint, query.StartTimestampMs)
 	}
@@ -87,26 +87,30 @@ func (a *API) serveRead(out *readResponse, r *http.Request) error {
 	defer end()
 	out.w = timedWriter{out.w, readcost.Of(ctx)}
 
-	release, err := a.engine.AdmitRemoteRead(ctx, id, mint)
+	release, err := a.engine.AdmitRemoteRead(ctx, scope.First(), mint)
 	if err != nil {
 		return err
 	}
 	defer release()
 	for i := range req.Queries {
-		if err := a.checkBlocked(id, formatSelectors(req.Queries[i:i+1])); err != nil {
+		if err := a.checkBlocked(scope.Tenants, formatSelectors(req.Queries[i:i+1])); err != nil {
 			return err
 		}
 	}
 
 	state := a.engine.NewQuery(engine.Options{})
-	send := a.streamChunks
-	if responseType != prompb.ReadRequest_STREAMED_XOR_CHUNKS {
-		// A non-streamed response is built in memory, so it also needs a query slot and its memory
-		// limit.
-		if err := state.Admit(ctx, id); err != nil {
+	streamed := responseType == prompb.ReadRequest_STREAMED_XOR_CHUNKS
+	if !streamed || scope.Several() {
+		// A non-streamed response is built in memory, and the series of several tenants are sorted in
+		// memory. Both also need a query slot and its memory limit.
+		if err := state.Admit(ctx, scope.First()); err != nil {
 			return err
 		}
 		defer state.Release()
+	}
+
+	send := a.streamChunks
+	if !streamed {
 		send = a.sendSamples
 	}
 	return state.Retry(ctx, mint, func() bool { return out.sent == 0 }, func() error {
@@ -204,12 +208,12 @@ func (a *API) readSamples(
 		return nil, 0, err
 	}
 
-	set, deletions := storage.EmptySeriesSet(), false
+	set, hasDeletions := storage.EmptySeriesSet(), func() bool { return false }
 	if s.mint <= s.maxt {
 		querier := state.NewQuerier(s.mint, s.maxt)
 		defer a.closeQuerier(ctx, querier)
 		set = memory.Watch(ctx, querier.Select(ctx, false, s.hints, s.matchers...))
-		deletions = querier.HasDeletions()
+		hasDeletions = querier.HasDeletions // With several tenants, the result is known only after the read.
 	}
 
 	result, warnings, err := remote.ToQueryResult(set, max(limit, 1)) // ToQueryResult treats 0 as no limit.
@@ -222,7 +226,7 @@ func (a *API) readSamples(
 		return nil, 0, err
 	}
 
-	if deletions && !tiered.ListsSeries(s.hints) {
+	if hasDeletions() && !tiered.ListsSeries(s.hints) {
 		result.Timeseries = slices.DeleteFunc(result.Timeseries, func(ts *prompb.TimeSeries) bool {
 			return len(ts.Samples)+len(ts.Histograms) == 0 // All samples of the series may be deleted.
 		})
@@ -350,15 +354,15 @@ func wrapWriteError(err error) error {
 // already complete or has failed.
 func (a *API) closeQuerier(ctx context.Context, querier io.Closer) {
 	if err := querier.Close(); err != nil {
-		id, _ := tenant.FromContext(ctx)
-		a.log.Warn("querier close failed", "tenant", id, "err", err)
+		scope, _ := tenant.ScopeFromContext(ctx)
+		a.log.Warn("querier close failed", "tenant", scope.Name(), "err", err)
 	}
 }
 
 // logWarnings logs the warnings of a route whose response format cannot carry them.
 func (a *API) logWarnings(ctx context.Context, route string, warnings annotations.Annotations) {
 	for _, w := range warnings {
-		id, _ := tenant.FromContext(ctx)
-		a.log.Warn("query returned a warning", "tenant", id, "route", route, "warning", w)
+		scope, _ := tenant.ScopeFromContext(ctx)
+		a.log.Warn("query returned a warning", "tenant", scope.Name(), "route", route, "warning", w)
 	}
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/duramendb/duramen/internal/readcost"
 	"github.com/duramendb/duramen/querier/activity"
+	"github.com/duramendb/duramen/tenant"
 )
 
 // These are the valid values of the "stats" parameter. Prometheus treats any other value as "true"
@@ -36,10 +37,16 @@ func (storageStatistics) Builtin() stats.BuiltinStats { return stats.BuiltinStat
 // parameter. For stats=storage, it returns the query's resource usage. For any other value, it
 // returns the same statistics as Prometheus.
 func renderStatistics(ctx context.Context, s *stats.Statistics, param string) stats.QueryStats {
-	if param == statsStorage {
-		return storageStatistics{activity.UseOf(readcost.Of(ctx))}
+	if param != statsStorage {
+		return v1.DefaultStatsRenderer(ctx, s, param)
 	}
-	return v1.DefaultStatsRenderer(ctx, s, param)
+	use := activity.UseOf(readcost.Of(ctx))
+	if scope, _ := tenant.ScopeFromContext(ctx); scope.Restricted() {
+		// The bytes and pages that a selector reads from an index depend on the hidden series. A client
+		// could use them to test whether a hidden label value exists.
+		use = activity.Use{Seconds: use.Seconds, Series: use.Series, Samples: use.Samples}
+	}
+	return storageStatistics{use}
 }
 
 // statisticsWarning returns the warning that Prometheus gives for an invalid "stats" query

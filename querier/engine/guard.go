@@ -72,7 +72,8 @@ func newMemoryGuard(minWeight int64, log *slog.Logger, aborts prometheus.Counter
 // its memory limit. An abort cancels the returned context with an abortedError. The caller must
 // call leave when the query ends.
 func (g *memoryGuard) enter(ctx context.Context, e *evaluation) (_ context.Context, leave func()) {
-	e.tenant, _ = tenant.FromContext(ctx)
+	scope, _ := tenant.ScopeFromContext(ctx)
+	e.tenant = scope.Name()
 	ctx, e.cancel = context.WithCancelCause(ctx)
 
 	g.mu.Lock()

@@ -14,7 +14,6 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/readcost"
 	"github.com/duramendb/duramen/querier/leaf"
-	"github.com/duramendb/duramen/tenant"
 )
 
 // leaves holds the subexpressions of one query, such as sum(rate(x[5m])), that the optimized
@@ -70,9 +69,8 @@ func (q *Querier) selectLeaf(ctx context.Context, l *leaf.Leaf) storage.SeriesSe
 		return q.tiers.SelectUntrimmed(ctx, mint, maxt, matchers), q.tiers.RetentionStart()
 	}
 
-	// q.use.tenantID is not set until the first plan. Planning also reports a missing tenant.
-	queueKey, _ := tenant.FromContext(ctx)
-	if p := q.query.slot; p != nil && p.lane == &q.query.engine.rules {
+	queueKey := q.query.slot.tenantID // Every evaluation has a slot.
+	if q.query.slot.lane == &q.query.engine.rules {
 		// No tenant ID starts with a slash, so a tenant's rules are scheduled separately from its
 		// API queries.
 		queueKey = "/" + queueKey

@@ -3,13 +3,17 @@ package engine
 import (
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 
+	"github.com/prometheus/client_golang/prometheus/testutil"
+	"github.com/prometheus/prometheus/model/labels"
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/internal/admission"
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/querytest"
 )
 
@@ -39,7 +43,44 @@ func TestLeavesQueueForCoresByTenant(t *testing.T) {
 	require.NoError(t, err)
 	defer query.Close()
 	require.NoError(t, query.Exec(ctx).Err)
-	_, err = e.QueryRule(t.Context(), tenantID, "sum(m)", now)
+	_, err = e.QueryRule(t.Context(), tenantID, nil, "sum(m)", now)
 	require.NoError(t, err)
 	require.Equal(t, []string{tenantID, "/" + tenantID}, slices.Compact(queues))
+}
+
+// Only leaves acquire a core, so the requests for cores show that a query took the fast path.
+func TestLeavesEvaluateEveryScope(t *testing.T) {
+	db := querytest.OpenDB(t)
+	app := db.Appender(t.Context())
+	for _, team := range []string{"x", "y", "z"} {
+		_, err := app.Append(0, labels.FromStrings("__name__", "m", "team", team), now.UnixMilli(), 1)
+		require.NoError(t, err)
+	}
+	require.NoError(t, app.Commit())
+	e := newEngine(t, &querytest.TSDBRecent{DB: db}, querytest.BrokenStore{},
+		querytest.FixedManifest{Manifest: &manifest.Manifest{Version: 1}})
+
+	var requests atomic.Int64
+	e.cores = admission.New(admission.Config{Capacity: 1, MaxWaiting: func(string) int {
+		requests.Add(1)
+		return 0
+	}})
+	only := []*labels.Matcher{labels.MustNewMatcher(labels.MatchNotEqual, "team", "z")}
+	for want, scope := range map[float64]tenant.Scope{
+		6: {Tenants: []string{"a", "b"}},
+		2: {Tenants: []string{"a"}, Only: only},
+		4: {Tenants: []string{"a", "b"}, Only: only},
+	} {
+		requests.Store(0)
+		ctx := tenant.WithScope(t.Context(), scope)
+		query, err := e.NewInstantQuery(ctx, e.Queryable(), nil, "sum(sum_over_time(m[1m]))", now)
+		require.NoError(t, err)
+		vector, err := query.Exec(ctx).Vector()
+		require.NoError(t, err)
+		require.InDelta(t, want, vector[0].F, 0)
+		query.Close()
+
+		require.Positive(t, requests.Load(), scope)
+		require.Zero(t, testutil.CollectAndCount(e.metrics.withoutLeaves), "the query fell back")
+	}
 }

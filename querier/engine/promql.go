@@ -102,8 +102,8 @@ func (r *retryingQuery) Exec(ctx context.Context) *promql.Result {
 
 	p := r.state.slot
 	if p == nil { // The query was not admitted, but it still needs a slot if it turns out to be large.
-		p = &slot{lane: &r.state.engine.lane, slow: true}
-		p.tenantID, _ = tenant.FromContext(ctx)
+		scope, _ := tenant.ScopeFromContext(ctx) // Planning reports a missing tenant.
+		p = &slot{lane: &r.state.engine.lane, tenantID: scope.First(), slow: true}
 		r.state.slot = p
 		defer func() {
 			p.release()

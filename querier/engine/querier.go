@@ -7,18 +7,37 @@ import (
 	"github.com/prometheus/prometheus/storage"
 	"github.com/prometheus/prometheus/util/annotations"
 
+	"github.com/duramendb/duramen/chunkstore/reader"
 	"github.com/duramendb/duramen/internal/readcost"
 	"github.com/duramendb/duramen/querier/resultcache"
+	"github.com/duramendb/duramen/querier/scoped"
 	"github.com/duramendb/duramen/querier/tiered"
 	"github.com/duramendb/duramen/tenant"
 )
+
+// tierReader reads samples from ingesters and blocks. It is a *tiered.Querier for one whole tenant,
+// and a *scoped.Querier for any other tenant.Scope.
+type tierReader interface {
+	storage.Querier
+	Plan(ctx context.Context, attempt *tiered.Attempt) (isNew bool, err error)
+	CheckLength(ctx context.Context, hints *storage.SelectHints) error
+	SelectChunks(context.Context, bool, *storage.SelectHints, ...*labels.Matcher) storage.ChunkSeriesSet
+	SelectUntrimmed(ctx context.Context, mint, maxt int64, matchers []*labels.Matcher) storage.ChunkSeriesSet
+	Estimate(ctx context.Context, matchers ...*labels.Matcher) (reader.Estimate, error)
+	RetentionStart() int64
+	HasDeletions() bool
+	HasWarnings() bool
+	Cacheable() bool
+	Content() resultcache.Content
+}
 
 // Querier is the storage.Querier for one query. It reads from ingesters and blocks through a
 // tiered.Querier. It adds retries, series and memory limits, and faster evaluation of simple PromQL
 // subexpressions (see package leaf).
 type Querier struct {
 	query      *Query
-	tiers      *tiered.Querier
+	scope      tenant.Scope // set by the first read
+	tiers      tierReader
 	mint, maxt int64
 	use        memoryUse // usage of all selections
 	closed     bool
@@ -45,6 +64,18 @@ func (q *Query) ChunkQuerier(mint, maxt int64) (storage.ChunkQuerier, error) {
 	return chunkQuerier{q.NewQuerier(mint, maxt)}, nil
 }
 
+// bindScope takes the querier's scope from the context of its first read. A tiered.Querier rejects
+// a context with several tenants or a restriction, so a read without this call cannot bypass them.
+func (q *Querier) bindScope(ctx context.Context) {
+	if q.scope.Tenants != nil || q.closed {
+		return
+	}
+	q.scope, _ = tenant.ScopeFromContext(ctx) // Planning reports a missing tenant.
+	if !q.scope.Whole() {
+		q.tiers = scoped.NewQuerier(q.query.engine.storage, q.scope, q.mint, q.maxt, &q.use, q.query.cache != nil)
+	}
+}
+
 // plan selects the blocks and ingesters that the query reads. Later calls reuse the selection until
 // the query is retried.
 func (q *Querier) plan(ctx context.Context) error {
@@ -53,16 +84,15 @@ func (q *Querier) plan(ctx context.Context) error {
 		// The caller is not running inside Query.Retry, so failures must be retried here.
 		return query.Retry(ctx, q.mint, nil, func() error { return q.plan(ctx) })
 	}
+	q.bindScope(ctx)
 	isNew, err := q.tiers.Plan(ctx, query.attempt)
 	if err != nil {
 		return err
 	}
 
 	if q.use.tenantID == "" {
-		id, _ := tenant.FromContext(ctx) // Plan has checked it.
-		q.use = memoryUse{
-			tenantID: id, maxSeries: query.engine.limits.MaxFetchedSeriesPerQuery(id), cost: readcost.Of(ctx),
-		}
+		maxSeries, id := q.scope.SmallestLimit(query.engine.limits.MaxFetchedSeriesPerQuery)
+		q.use = memoryUse{tenantID: id, maxSeries: maxSeries, cost: readcost.Of(ctx)}
 		if e := query.evaluation; e != nil {
 			q.use.growth, q.use.total = newGrowth(e.cost), &e.held
 		}
@@ -77,6 +107,7 @@ func (q *Querier) plan(ctx context.Context) error {
 // planSelect rejects a Select whose time range exceeds the tenant's maximum query length. Otherwise
 // it selects the blocks and ingesters to read.
 func (q *Querier) planSelect(ctx context.Context, hints *storage.SelectHints) error {
+	q.bindScope(ctx)
 	if err := q.tiers.CheckLength(ctx, hints); err != nil {
 		return err
 	}

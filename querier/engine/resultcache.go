@@ -3,6 +3,7 @@ package engine
 import (
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"math/bits"
 	"time"
@@ -12,7 +13,6 @@ import (
 	"github.com/prometheus/prometheus/util/annotations"
 
 	"github.com/duramendb/duramen/querier/resultcache"
-	"github.com/duramendb/duramen/querier/tiered"
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -22,7 +22,7 @@ type cachedQuery struct {
 	promql.Query // the query for the whole range
 
 	state *Query
-	key   resultcache.Key // Exec adds the tenant.
+	key   resultcache.Key // Exec adds the tenant and the restriction.
 	steps resultcache.Steps
 	// back and ahead are how far a step reads samples before and after its own time, in
 	// milliseconds.
@@ -72,7 +72,11 @@ func (q *Query) withCache(whole promql.Query, part func(start, end time.Time) (p
 
 // Exec implements promql.Query.
 func (r *cachedQuery) Exec(ctx context.Context) *promql.Result {
-	id, err := tenant.FromContext(ctx)
+	scope, err := tenant.ScopeFromContext(ctx)
+	if scope.Several() { // The cache validates a result against the data of one tenant.
+		return r.Query.Exec(ctx)
+	}
+
 	s := &cacheInputs{}
 	// Set this even if the cache is bypassed. Series are then read in the same order, so sums are
 	// rounded identically.
@@ -82,7 +86,10 @@ func (r *cachedQuery) Exec(ctx context.Context) *promql.Result {
 		return r.Query.Exec(ctx)
 	}
 
-	r.key.Tenant = id
+	r.key.Tenant = scope.First()
+	if scope.Restricted() {
+		r.key.Only = fmt.Sprint(scope.Only)
+	}
 	if old := r.state.engine.results.Get(r.key); old != nil {
 		if result := r.refresh(ctx, s, old); result != nil {
 			return result
@@ -293,7 +300,7 @@ type cacheInputs struct {
 
 // addPlan records a fingerprint of the blocks and ingester data that q reads in the given time
 // range. The result cache later compares fingerprints to detect changed samples.
-func (s *cacheInputs) addPlan(q *tiered.Querier, times resultcache.Times) {
+func (s *cacheInputs) addPlan(q tierReader, times resultcache.Times) {
 	content := q.Content()
 	s.incomplete = s.incomplete || q.HasWarnings() || content == nil
 	if s.content == nil {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/prometheus/prometheus/promql"
 
@@ -33,11 +34,11 @@ func (q *Query) Retry(ctx context.Context, mint int64, mayRetry func() bool, do 
 		err = MarkStopped(ctx, err)
 	}()
 
-	id, _ := tenant.FromContext(ctx)
+	scope, _ := tenant.ScopeFromContext(ctx)
 	e, slot := q.engine, q.slot
 	// If mint is old enough to require the bucket, first wait for one of the concurrency slots that
 	// may read the bucket.
-	if slow := e.storage.NeedsBucket(id, mint); slow && slot != nil && !slot.slow {
+	if slow := e.needsBucket(scope, mint); slow && slot != nil && !slot.slow {
 		if err := slot.exchange(ctx, true, false); err != nil {
 			return err
 		}
@@ -60,7 +61,7 @@ func (q *Query) Retry(ctx context.Context, mint int64, mayRetry func() bool, do 
 		if a.FreshManifest && isBlockMissing(err) {
 			return errkind.Wrap(errkind.Corrupt, fmt.Errorf(
 				"tenant %s: the newest manifest (block list) includes a block that is missing from the bucket: %w",
-				id, Cause(err)))
+				scope.Name(), Cause(err)))
 		}
 		if err == nil || a.Number == tiered.MaxAttempts || ctx.Err() != nil || mayRetry != nil && !mayRetry() {
 			return err
@@ -77,9 +78,14 @@ func (q *Query) Retry(ctx context.Context, mint int64, mayRetry func() bool, do 
 			return err
 		}
 		a = next
-		e.log.WarnContext(ctx, "retrying query", "tenant", id, "attempt", a.Number, "fresh_manifest", a.FreshManifest,
-			"err", Cause(err))
+		e.log.WarnContext(ctx, "retrying query", "tenant", scope.Name(), "attempt", a.Number,
+			"fresh_manifest", a.FreshManifest, "err", Cause(err))
 	}
+}
+
+// needsBucket reports whether a query that starts at mint is expected to read from the bucket.
+func (e *Engine) needsBucket(scope tenant.Scope, mint int64) bool {
+	return slices.ContainsFunc(scope.Tenants, func(id string) bool { return e.storage.NeedsBucket(id, mint) })
 }
 
 // isBlockMissing reports whether err means that a file of a block that the query tried to read was

@@ -42,9 +42,18 @@ func newRuleSlotPool(n int, m *metrics) *slotPool {
 // concurrency slots, separate from API queries. expr must have been accepted by Parser. A scalar
 // result is converted to a vector. Every error has an errkind.Kind, which determines whether a
 // retry can succeed.
-func (e *Engine) QueryRule(ctx context.Context, tenantID, expr string, at time.Time) (promql.Vector, error) {
+//
+// If sources is not empty, the expression reads these tenants instead. They must be sorted and
+// distinct, and the caller must have checked that the rule may read them. The query is still queued
+// and listed under tenantID.
+func (e *Engine) QueryRule(
+	ctx context.Context, tenantID string, sources []string, expr string, at time.Time,
+) (promql.Vector, error) {
+	if len(sources) == 0 {
+		sources = []string{tenantID}
+	}
 	// The timeout includes the wait for a slot.
-	ctx, cancel := context.WithTimeout(tenant.WithID(ctx, tenantID), e.cfg.Timeout)
+	ctx, cancel := context.WithTimeout(tenant.WithScope(ctx, tenant.Scope{Tenants: sources}), e.cfg.Timeout)
 	defer cancel()
 	ctx, end := e.activity.Begin(ctx, activity.Request{
 		Tenant: tenantID,

@@ -93,7 +93,7 @@ func TestQueryRuleErrorKinds(t *testing.T) {
 				}
 				manifests := &querytest.Manifests{Err: errkind.New(errkind.Unavailable, "the bucket is unreachable")}
 				q := newEngineWith(cfg, recent, querytest.BrokenStore{}, manifests, tenant.StaticLimits(limits))
-				vector, err := q.QueryRule(t.Context(), tenantID, c.expr, now)
+				vector, err := q.QueryRule(t.Context(), tenantID, nil, c.expr, now)
 				require.Error(t, err, "%v", vector)
 				require.Equal(t, c.want, errkind.Of(err), "%v", err)
 				require.Nil(t, vector)
@@ -157,7 +157,7 @@ func TestRuleQueryAppearsInActivity(t *testing.T) {
 	}
 	ctx := promql.NewOriginContext(t.Context(),
 		map[string]any{"ruleGroup": map[string]string{"file": "team/a", "name": "latency"}})
-	_, err := q.QueryRule(ctx, tenantID, "up", now)
+	_, err := q.QueryRule(ctx, tenantID, nil, "up", now)
 	require.Equal(t, errkind.Canceled, errkind.Of(err))
 	require.ErrorIs(t, err, activity.ErrStopped)
 	require.Zero(t, testutil.ToFloat64(q.metrics.rules))
@@ -192,7 +192,7 @@ func BenchmarkQueryRule(b *testing.B) {
 	cfg.MemoryBytes = 1 << 30
 	q := newEngineWith(cfg, &querytest.TSDBRecent{DB: db}, querytest.BrokenStore{},
 		querytest.FixedManifest{Manifest: &manifest.Manifest{Version: 1}}, noLimits)
-	direct := func(ctx context.Context, _, expr string, at time.Time) (promql.Vector, error) {
+	direct := func(ctx context.Context, _ string, _ []string, expr string, at time.Time) (promql.Vector, error) {
 		query, err := q.large.NewInstantQuery(ctx, db, nil, expr, at)
 		if err != nil {
 			return nil, err
@@ -203,7 +203,7 @@ func BenchmarkQueryRule(b *testing.B) {
 	cfg.Leaves = false
 	plain := newEngineWith(cfg, &querytest.TSDBRecent{DB: db}, querytest.BrokenStore{},
 		querytest.FixedManifest{Manifest: &manifest.Manifest{Version: 1}}, noLimits)
-	type queryFunc = func(context.Context, string, string, time.Time) (promql.Vector, error)
+	type queryFunc = func(context.Context, string, []string, string, time.Time) (promql.Vector, error)
 	for _, expr := range []string{`vector(1)`, `x{instance="1"} > 0`, `sum by (job) (rate(x[5m]))`} {
 		for name, query := range map[string]queryFunc{
 			"engine": direct, "rule": q.QueryRule, "rule without leaves": plain.QueryRule,
@@ -211,7 +211,7 @@ func BenchmarkQueryRule(b *testing.B) {
 			b.Run(expr+"/"+name, func(b *testing.B) {
 				b.ReportAllocs()
 				for b.Loop() {
-					v, err := query(b.Context(), tenantID, expr, now)
+					v, err := query(b.Context(), tenantID, nil, expr, now)
 					if err != nil || len(v) == 0 {
 						b.Fatal(v, err)
 					}

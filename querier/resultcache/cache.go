@@ -11,6 +11,9 @@ import (
 // milliseconds.
 type Key struct {
 	Tenant, Query string
+	// Only holds the matchers that restrict the client to a part of the tenant. It is empty for a
+	// client that may read all series.
+	Only string
 	// Phase is the query's start time modulo Step. Queries with equal Step and Phase are evaluated
 	// at the same timestamps.
 	Step, Phase, Lookback int64
@@ -67,7 +70,7 @@ func (c *Cache) Get(key Key) *Result {
 // may use at most 10% of the cache. If a result is larger, Put omits its pre-encoded JSON. If it is
 // still too large, it is not cached.
 func (c *Cache) Put(key Key, a *Result) {
-	e := &entry{key, a, a.bytes() + 2*int64(len(key.Query))}
+	e := &entry{key, a, a.bytes() + 2*int64(len(key.Query)+len(key.Only))}
 	if e.bytes > c.maxBytes/10 && a.Texts != nil {
 		without := *a
 		without.Texts = nil

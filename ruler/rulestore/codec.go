@@ -3,6 +3,7 @@ package rulestore
 import (
 	"encoding/json"
 	"fmt"
+	"slices"
 
 	"github.com/klauspost/compress/zstd"
 
@@ -10,10 +11,10 @@ import (
 )
 
 const (
-	// formatVersion is the version of the format in which rules are stored in the bucket. It must
-	// be incremented for every new field, because a release that does not know the field would drop
-	// it when it writes the next version.
-	formatVersion = 1
+	// formatVersion is the newest version of the format in which rules are stored in the bucket. It
+	// must be incremented for every new field, because a release that does not know the field would
+	// drop it when it writes the next version. Format 2 adds source tenants.
+	formatVersion = 2
 
 	// maxSetBytes limits the size of a tenant's rules as uncompressed JSON. It is enough for about
 	// 300,000 rules.
@@ -32,8 +33,17 @@ type object struct {
 	Set
 }
 
+// formatOf returns the oldest format that can hold a set. Older releases can therefore still read
+// the rules of tenants that use no newer field.
+func formatOf(set *Set) int {
+	if slices.ContainsFunc(set.Groups, func(g Group) bool { return len(g.SourceTenants) > 0 }) {
+		return formatVersion
+	}
+	return 1
+}
+
 func encode(o object) ([]byte, error) {
-	o.Format = formatVersion
+	o.Format = formatOf(&o.Set)
 	data, err := json.Marshal(o)
 	if err != nil {
 		return nil, fmt.Errorf("encode rules: %w", err)
@@ -73,7 +83,7 @@ func decode(data []byte) (o object, _ error) {
 func encodeCache(sets map[string]*Set) ([]byte, error) {
 	objects := make([]object, 0, len(sets))
 	for _, set := range sets {
-		objects = append(objects, object{Format: formatVersion, WriteID: set.writeID, Set: *set})
+		objects = append(objects, object{Format: formatOf(set), WriteID: set.writeID, Set: *set})
 	}
 	data, err := json.Marshal(objects)
 	if err != nil {

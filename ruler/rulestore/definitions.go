@@ -10,8 +10,6 @@ import (
 	"strings"
 	"unicode/utf8"
 
-	"github.com/prometheus/prometheus/model/rulefmt"
-
 	"github.com/duramendb/duramen/internal/admission"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/yamltext"
@@ -85,13 +83,13 @@ func (s *Store) serveGet(w http.ResponseWriter, r *http.Request, tenantID string
 		return err
 	}
 	if at := findByPath(set.Groups, names); at >= 0 {
-		return writeYAML(w, set.Groups[at].RuleGroup)
+		return writeYAML(w, set.Groups[at].Spec())
 	}
 
 	found := byNamespace(set.Groups)
 	if len(names) > 0 {
 		namespace := strings.Join(names, "/")
-		found = map[string][]rulefmt.RuleGroup{namespace: found[namespace]}
+		found = map[string][]Spec{namespace: found[namespace]}
 		if len(found[namespace]) == 0 {
 			found = nil
 		}
@@ -106,10 +104,10 @@ func (s *Store) serveGet(w http.ResponseWriter, r *http.Request, tenantID string
 	}
 }
 
-func byNamespace(groups []Group) map[string][]rulefmt.RuleGroup {
-	found := map[string][]rulefmt.RuleGroup{}
+func byNamespace(groups []Group) map[string][]Spec {
+	found := map[string][]Spec{}
 	for i := range groups {
-		found[groups[i].Namespace] = append(found[groups[i].Namespace], groups[i].RuleGroup)
+		found[groups[i].Namespace] = append(found[groups[i].Namespace], groups[i].Spec())
 	}
 	return found
 }
@@ -123,23 +121,27 @@ func (s *Store) serveStore(w http.ResponseWriter, r *http.Request, tenantID, nam
 		return errkind.New(errkind.Invalid, "namespace %q is not valid UTF-8", namespace)
 	}
 
-	group, err := s.readGroup(w, r, tenantID)
+	spec, err := s.readGroup(w, r, tenantID)
 	if err != nil {
+		return err
+	}
+	group := spec.In(namespace)
+	if err := s.limits.CheckRuleSources(tenantID, group.Sources()); err != nil {
 		return err
 	}
 	return s.serveChange(w, r, tenantID, func(groups []Group) ([]Group, error) {
 		if at := find(groups, namespace, group.Name); at >= 0 {
-			groups[at].RuleGroup = group
+			groups[at] = group
 			return groups, nil
 		}
-		return append(groups, Group{Namespace: namespace, RuleGroup: group}), nil
+		return append(groups, group), nil
 	})
 }
 
 // readGroup reads and validates the rule group in a request body. Parsing YAML uses much more
 // memory than the input, so the total size of concurrently processed bodies is limited, both
 // overall and per tenant.
-func (s *Store) readGroup(w http.ResponseWriter, r *http.Request, tenantID string) (rulefmt.RuleGroup, error) {
+func (s *Store) readGroup(w http.ResponseWriter, r *http.Request, tenantID string) (Spec, error) {
 	size := r.ContentLength
 	if size < 0 {
 		size = MaxGroupBytes
@@ -147,17 +149,17 @@ func (s *Store) readGroup(w http.ResponseWriter, r *http.Request, tenantID strin
 	release, err := s.bodies.Acquire(r.Context(),
 		admission.Request{Tenant: tenantID, Weight: max(1, min(size, MaxGroupBytes))})
 	if err != nil {
-		return rulefmt.RuleGroup{}, err
+		return Spec{}, err
 	}
 	defer release()
 
 	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, MaxGroupBytes))
 	if tooLarge := (*http.MaxBytesError)(nil); errors.As(err, &tooLarge) {
-		return rulefmt.RuleGroup{}, errkind.New(errkind.TooLarge,
+		return Spec{}, errkind.New(errkind.TooLarge,
 			"rule group exceeds the limit of %d bytes; split it into smaller groups", MaxGroupBytes)
 	}
 	if err != nil {
-		return rulefmt.RuleGroup{}, errkind.New(errkind.Invalid, "read rule group from the request body: %w", err)
+		return Spec{}, errkind.New(errkind.Invalid, "read rule group from the request body: %w", err)
 	}
 	return parseGroup(body, s.expressions)
 }
@@ -224,7 +226,7 @@ func (s *Store) serveAll(ctx context.Context, w http.ResponseWriter) error {
 	if err != nil {
 		return err
 	}
-	all := map[string]map[string][]rulefmt.RuleGroup{}
+	all := map[string]map[string][]Spec{}
 	for id, set := range sets {
 		if len(set.Groups) > 0 {
 			all[id] = byNamespace(set.Groups)

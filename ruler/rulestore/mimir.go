@@ -111,7 +111,7 @@ func decodeMimirGroup(data []byte) (g Group, _ error) {
 		case f.number == 10 && !isBytes:
 			g.Limit = int(f.varint) //nolint:gosec // the value was encoded from an int
 		case f.number == 10:
-			unsupported = append(unsupported, fmt.Errorf("source_tenants is not supported (source tenant %q)", f.bytes))
+			g.SourceTenants = append(g.SourceTenants, string(f.bytes))
 		case f.number == 11 || f.number == 13: // A zero offset means that the field is unset.
 			var offset model.Duration
 			if offset, err = decodeDuration(f.bytes); offset != 0 {

@@ -76,7 +76,7 @@ func TestReadMimirGroups(t *testing.T) {
 			[]any{11, time.Duration(0), 13, 2 * time.Minute}, func(g *Group) { g.QueryOffset = &offset }, "",
 		},
 		"several tenants": {
-			[]any{10, "a", 10, "b"}, func(*Group) {}, "source_tenants is not supported (source tenant \"a\")",
+			[]any{10, "a", 10, "b"}, func(g *Group) { g.SourceTenants = []string{"a", "b"} }, "",
 		},
 		"aligned":       {[]any{12, 1}, func(*Group) {}, "align_evaluation_time_on_interval is not supported"},
 		"unknown field": {[]any{99, 1}, func(*Group) {}, "unknown field 99"},

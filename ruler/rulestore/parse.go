@@ -19,6 +19,7 @@ import (
 
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/settings"
+	"github.com/duramendb/duramen/tenant"
 )
 
 // MaxGroupBytes limits the size of a rule group, both as YAML and after YAML aliases are expanded.
@@ -32,9 +33,8 @@ const maxInterval = model.Duration(366 * 24 * time.Hour)
 // postedGroup is a rule group as sent by a client. It includes the fields that Cortex and Mimir
 // support in addition to Prometheus' fields.
 type postedGroup struct {
-	rulefmt.RuleGroup `yaml:",inline"`
+	Spec `yaml:",inline"`
 
-	SourceTenants   []string       `yaml:"source_tenants"`
 	EvaluationDelay model.Duration `yaml:"evaluation_delay"`
 	Align           bool           `yaml:"align_evaluation_time_on_interval"`
 }
@@ -44,9 +44,6 @@ type postedGroup struct {
 // not expect.
 func (g *postedGroup) checkSupported() error {
 	switch {
-	case len(g.SourceTenants) > 0:
-		return errors.New(
-			"source_tenants is not supported because rules can only query their own tenant; remove the field")
 	case g.EvaluationDelay != 0:
 		return errors.New("evaluation_delay is not supported; use query_offset, which is equivalent")
 	case g.Align:
@@ -56,10 +53,22 @@ func (g *postedGroup) checkSupported() error {
 	return nil
 }
 
+// validate returns the joined errors of a group. nodes provides the YAML positions of the rules.
+func (g *postedGroup) validate(nodes []rulefmt.RuleNode, expressions parser.Parser) error {
+	var sourceErr error
+	for _, id := range g.SourceTenants {
+		if tenant.ValidateID(id) != nil {
+			sourceErr = fmt.Errorf("group %q: source_tenants has the invalid tenant ID %.150q", g.Name, id)
+			break
+		}
+	}
+	return errors.Join(g.checkSupported(), sourceErr, validateGroup(&g.RuleGroup, nodes, expressions))
+}
+
 // parseGroup parses and validates one rule group in YAML, as Prometheus does. An oversized group
 // causes an errkind.TooLarge error. An invalid group causes an errkind.Invalid error that lists
 // each problem with its position.
-func parseGroup(body []byte, expressions parser.Parser) (rulefmt.RuleGroup, error) {
+func parseGroup(body []byte, expressions parser.Parser) (Spec, error) {
 	var g postedGroup
 	var nodes rulefmt.RuleGroupNode
 	err := settings.Decode(body, &g)
@@ -67,18 +76,22 @@ func parseGroup(body []byte, expressions parser.Parser) (rulefmt.RuleGroup, erro
 		err = yaml.Unmarshal(body, &nodes)
 	}
 	if err != nil {
-		return rulefmt.RuleGroup{}, invalidYAML(err)
+		return Spec{}, invalidYAML(err)
 	}
 
-	if textBytes(&g.RuleGroup) > MaxGroupBytes { // YAML aliases can make the group larger than the body.
-		return rulefmt.RuleGroup{}, errkind.New(errkind.TooLarge,
+	size := textBytes(&g.RuleGroup)
+	for _, id := range g.SourceTenants {
+		size += len(id)
+	}
+	if size > MaxGroupBytes { // YAML aliases can make the group larger than the body.
+		return Spec{}, errkind.New(errkind.TooLarge,
 			"rule group exceeds the limit of %d bytes after expanding YAML aliases; split it into smaller groups",
 			MaxGroupBytes)
 	}
-	if err := errors.Join(g.checkSupported(), validateGroup(&g.RuleGroup, nodes.Rules, expressions)); err != nil {
-		return rulefmt.RuleGroup{}, errkind.Wrap(errkind.Invalid, err)
+	if err := g.validate(nodes.Rules, expressions); err != nil {
+		return Spec{}, errkind.Wrap(errkind.Invalid, err)
 	}
-	return g.RuleGroup, nil
+	return g.Spec, nil
 }
 
 // invalidYAML converts a YAML decoding error into an Invalid error, and replaces Go type names with
@@ -210,9 +223,8 @@ func ParseNamespaces(content []byte, expressions parser.Parser) (found []Group, 
 		}
 		for i := range posted.Groups {
 			g := &posted.Groups[i]
-			found = append(found, Group{Namespace: posted.Namespace, RuleGroup: g.RuleGroup})
-			if err := errors.Join(g.checkSupported(),
-				validateGroup(&g.RuleGroup, nodes.Groups[i].Rules, expressions)); err != nil {
+			found = append(found, g.In(posted.Namespace))
+			if err := g.validate(nodes.Groups[i].Rules, expressions); err != nil {
 				errs = append(errs, errkind.Wrap(errkind.Invalid, err))
 			}
 		}

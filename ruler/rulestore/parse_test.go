@@ -34,11 +34,11 @@ func FuzzParseGroup(f *testing.F) {
 		require.NoError(t, err)
 		again, err := parseGroup(encoded, p)
 		require.NoError(t, err, "%s", encoded)
-		data, err := encode(object{WriteID: "x", Set: Set{Tenant: "t", Version: 1, Groups: []Group{{RuleGroup: g}}}})
+		data, err := encode(object{WriteID: "x", Set: Set{Tenant: "t", Version: 1, Groups: []Group{g.In("")}}})
 		require.NoError(t, err)
 		o, err := decode(data)
 		require.NoError(t, err)
-		for _, got := range []any{again, o.Groups[0].RuleGroup} {
+		for _, got := range []any{again, o.Groups[0].Spec()} {
 			encodedAgain, err := yaml.Marshal(got)
 			require.NoError(t, err)
 			if !reflect.DeepEqual(encoded, encodedAgain) {

@@ -33,8 +33,35 @@ type Group struct {
 	// ChangedAt is when this definition was stored, in milliseconds since the Unix epoch, or 0 if
 	// that is unknown. The definition is not evaluated for earlier times.
 	ChangedAt int64 `json:"changed_at,omitempty"`
+	// SourceTenants lists the tenants that the rules read, as the client has sent them. If it is empty,
+	// the rules read their own tenant.
+	SourceTenants []string `json:"source_tenants,omitempty"`
 
 	rulefmt.RuleGroup
+}
+
+// Spec is the part of a Group that a client defines, in the YAML format of the rule configuration API.
+type Spec struct {
+	rulefmt.RuleGroup `yaml:",inline"`
+
+	SourceTenants []string `yaml:"source_tenants,omitempty"`
+}
+
+// Spec returns the part of g that a client defines.
+func (g Group) Spec() Spec { return Spec{g.RuleGroup, g.SourceTenants} }
+
+// Sources returns the source tenants, sorted and without duplicates.
+func (g Group) Sources() []string {
+	return slices.Compact(slices.Sorted(slices.Values(g.SourceTenants)))
+}
+
+// In returns the Group that s defines in a namespace.
+func (s Spec) In(namespace string) Group {
+	g := Group{Namespace: namespace, RuleGroup: s.RuleGroup}
+	if len(s.SourceTenants) > 0 { // An empty list must compare equal to a missing list.
+		g.SourceTenants = s.SourceTenants
+	}
+	return g
 }
 
 // storedGroup is the JSON format of a rule group in the bucket. It is separate from Prometheus'
@@ -42,8 +69,9 @@ type Group struct {
 // field, the conversions in this file stop compiling. Add the field here and increment
 // formatVersion.
 type storedGroup struct {
-	Namespace string `json:"namespace"`
-	ChangedAt int64  `json:"changed_at,omitempty"`
+	Namespace     string   `json:"namespace"`
+	ChangedAt     int64    `json:"changed_at,omitempty"`
+	SourceTenants []string `json:"source_tenants,omitempty"` // since format 2
 	groupFields
 	Rules []storedRule `json:"rules"`
 }
@@ -70,7 +98,8 @@ type storedRule struct {
 // MarshalJSON implements json.Marshaler.
 func (g Group) MarshalJSON() ([]byte, error) {
 	s := storedGroup{
-		Namespace: g.Namespace, ChangedAt: g.ChangedAt, groupFields: groupFields(g.RuleGroup), Rules: []storedRule{},
+		Namespace: g.Namespace, ChangedAt: g.ChangedAt, SourceTenants: g.SourceTenants,
+		groupFields: groupFields(g.RuleGroup), Rules: []storedRule{},
 	}
 	for _, r := range g.RuleGroup.Rules {
 		s.Rules = append(s.Rules, storedRule(r))
@@ -84,7 +113,10 @@ func (g *Group) UnmarshalJSON(data []byte) error {
 	if err := json.Unmarshal(data, &s); err != nil {
 		return err
 	}
-	*g = Group{Namespace: s.Namespace, ChangedAt: s.ChangedAt, RuleGroup: rulefmt.RuleGroup(s.groupFields)}
+	*g = Group{
+		Namespace: s.Namespace, ChangedAt: s.ChangedAt, SourceTenants: s.SourceTenants,
+		RuleGroup: rulefmt.RuleGroup(s.groupFields),
+	}
 	// Stays nil if there are no rules, as in the original group.
 	g.RuleGroup.Rules = slices.Grow(g.RuleGroup.Rules, len(s.Rules))
 	var last map[string]string
@@ -118,7 +150,7 @@ func revise(old, next []Group, changedAt int64) []Group {
 	for i := range next {
 		g := &next[i]
 		if previous := before[key{g.Namespace, g.Name}]; previous != nil &&
-			reflect.DeepEqual(previous.RuleGroup, g.RuleGroup) {
+			reflect.DeepEqual(previous.Spec(), g.Spec()) {
 			g.ChangedAt = previous.ChangedAt
 		} else {
 			g.ChangedAt = changedAt

@@ -31,6 +31,8 @@ func tenantPrefix(tenantID string) string { return Prefix + tenantID + "/" }
 type Limits interface {
 	MaxRuleGroupsPerTenant(tenantID string) int
 	MaxRulesPerRuleGroup(tenantID string) int
+	// CheckRuleSources returns an error unless the rules of the owner may read the source tenants.
+	CheckRuleSources(owner string, sources []string) error
 }
 
 // Store keeps the alerting and recording rules of all tenants in a bucket. Each change writes a new

@@ -200,7 +200,7 @@ func TestCorruptRulesAreNotTreatedAsEmpty(t *testing.T) {
 	require.NoError(t, err)
 	plain, err := decompress(newer, maxSetBytes)
 	require.NoError(t, err)
-	newer, err = compress([]byte(strings.Replace(string(plain), `"format":1`, `"format":2`, 1)))
+	newer, err = compress([]byte(strings.Replace(string(plain), `"format":1`, `"format":3`, 1)))
 	require.NoError(t, err)
 	_, err = decode(newer)
 	require.Equal(t, errkind.Unavailable, errkind.Of(err))

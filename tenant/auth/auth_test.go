@@ -35,7 +35,8 @@ var testFile = "credentials:\n" +
 	entry("prefix", "[team-*]", "[read]") +
 	entry("all", "['*']", "[read, write, rules]") +
 	entry("root", "['*']", "[rules, operate]") +
-	entry("monitor", "[]", "[monitor]")
+	entry("monitor", "[]", "[monitor]") +
+	entry("part", "[a, b]", `[read], only: '{team="x"}'`)
 
 // testGuard is a Guard with a replaceable credentials file and clock.
 type testGuard struct {
@@ -62,12 +63,16 @@ func (g *testGuard) load(file string) error {
 	return g.Reload()
 }
 
-// serve sends a request through a policy. The body of a successful response is the tenant ID.
+// serve sends a request through a policy. The body of a successful response is the tenant IDs,
+// followed by the matchers of a restricted credential.
 func (g *testGuard) serve(p Policy, r *http.Request) *httptest.ResponseRecorder {
 	w := httptest.NewRecorder()
 	g.Enforce(p)(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		id, _ := tenant.FromContext(r.Context())
-		_, _ = io.WriteString(w, id)
+		scope, _ := tenant.ScopeFromContext(r.Context())
+		_, _ = io.WriteString(w, scope.Name())
+		if scope.Restricted() {
+			_, _ = fmt.Fprint(w, scope.Only)
+		}
 	})).ServeHTTP(w, r)
 	return w
 }
@@ -91,6 +96,8 @@ func TestTenantSelection(t *testing.T) {
 	g := newTestGuard(t, testFile)
 	get := func(token string, tenants ...string) *http.Request { return bearer("GET", "/", token, tenants...) }
 	read, list := Policy{Needs: Read}, Policy{Needs: Read, AllTenants: ListTenants}
+	query := Policy{Needs: Read, Supports: tenant.AnyScope()}
+	write := Policy{Needs: Write, Supports: tenant.AnyScope()}
 	for name, tc := range map[string]struct {
 		policy  Policy
 		request *http.Request
@@ -125,6 +132,21 @@ func TestTenantSelection(t *testing.T) {
 		"* does not list all":      {list, get("all"), 400, "covers several tenants"},
 		"monitor lists all":        {list, get("monitor", "a"), 200, ""},
 		"monitor lists one":        {list, bearer("GET", "/?tenant=b", "monitor"), 200, "b"},
+
+		"several tenants":           {query, get("two", "b|a|b"), 200, "a|b"},
+		"duplicates of one tenant":  {read, get("one", "a|a"), 200, "a"},
+		"several in the user name":  {query, basic("a|b", "two"), 200, "a|b"},
+		"one of several uncovered":  {query, get("two", "a|c|b"), 403, `does not cover tenant "c"`},
+		"prefix covers each ID":     {query, get("prefix", "team-x|z"), 403, `does not cover tenant "z"`},
+		"empty ID among several":    {query, get("all", "a|"), 400, "empty tenant ID"},
+		"invalid ID among several":  {query, get("all", "a|.."), 400, "must not start with a dot"},
+		"several without an opt-in": {read, get("two", "a|b"), 400, "does not support several tenants"},
+		"several in the parameter":  {list, bearer("GET", "/?tenant=a|b", "two"), 400, "does not support several"},
+		"write cannot opt in":       {write, get("all", "a|b"), 400, "does not support several tenants"},
+		"restricted":                {query, get("part", "a"), 200, `a[team="x"]`},
+		"restricted and several":    {query, get("part", "a|b"), 200, `a|b[team="x"]`},
+		"restricted without opt-in": {read, get("part", "a"), 403, "restricted to some series"},
+		"restricted, zero policy":   {Policy{}, get("part"), 403, "restricted to some series"},
 
 		"read the system tenant":     {read, get("all", tenant.System), 200, tenant.System},
 		"write to the system tenant": {Policy{Needs: Write}, get("all", tenant.System), 403, "reserved"},
@@ -216,6 +238,15 @@ func TestInvalidFileKeepsPreviousCredentials(t *testing.T) {
 		withSecret("{token_sha256: abcd}"):      "64 hexadecimal digits",
 		withSecret("{" + valid + ", until: 5}"): `until is "5"`,
 
+		entry("x", "[a]", "[read], only: "):                      "only must be a quoted selector",
+		entry("x", "[a]", "[read], only: ''"):                    "only must be a quoted selector",
+		entry("x", "[a]", "[read], only: '{}'"):                  "only must be a quoted selector",
+		entry("x", "[a]", `[read], only: {a="b"}`):               "only must be a quoted selector",
+		entry("x", "[a]", "[read], only: 'a or b'"):              "only is not a valid series selector",
+		entry("x", "[a]", `[read], only: '{__tenant_id__="a"}'`): "only must not match the label __tenant_id__",
+		entry("x", "[a]", "[read, rules], only: up"):             "only requires that may is [read]",
+		entry("x", "[a]", "[read, monitor], only: up"):           "only requires that may is [read]",
+
 		withHashOf(""):                                "empty token",
 		withSecret("{" + token + ": 1}"):              "line 2 contains a token",
 		withHashOf("x") + entry("x", "[a]", "[read]"): "already used",
@@ -301,6 +332,7 @@ func TestLogsAreBoundedAndContainNoToken(t *testing.T) {
 func FuzzCredentialsFile(f *testing.F) {
 	f.Add([]byte(testFile))
 	f.Add([]byte("credentials: [&a {name: x, secrets: [{until: 2030-01-01T00:00:00Z}]}, *a, ~]"))
+	f.Add([]byte("credentials:\n" + entry("x", "[a]", `[read], only: 'up{a=~"b|c", "d.e"!=""}'`)))
 	f.Fuzz(func(t *testing.T, data []byte) {
 		parsed, err := parseFile(data)
 		if err != nil {
@@ -310,14 +342,19 @@ func FuzzCredentialsFile(f *testing.F) {
 		for _, s := range parsed {
 			require.NotEmpty(t, s.credential.Name)
 			require.NotZero(t, s.credential.May)
+			require.Equal(t, s.credential.Only == "", len(s.credential.only) == 0)
+			require.True(t, s.credential.Only == "" || s.credential.May == Read)
 		}
 	})
 }
 
 // FuzzHeaders checks that no combination of headers gives the credential "two" access to a tenant
-// other than a and b.
+// other than a and b, or removes the restriction of the credential "part".
 func FuzzHeaders(f *testing.F) {
-	g := newTestGuard(f, "credentials:\n"+entry("two", "[a, b]", "[read]"))
+	g := newTestGuard(f, "credentials:\n"+entry("two", "[a, b]", "[read]")+entry("part", "[p, q]", "[read], only: up"))
+	f.Add("Bearer two", "b|a|b", "", "")
+	f.Add("Bearer part", "p|q", "", "")
+	f.Add("Basic cHxxOnBhcnQ=", "", "", "")
 	f.Add("Bearer two", "a", "b", "")
 	f.Add("Basic YTp0d28=", "", "", "tenant=b")
 	f.Add("Token two", "a|c", "", "tenant=a&tenant=c")
@@ -332,6 +369,12 @@ func FuzzHeaders(f *testing.F) {
 		require.Less(t, w.Code, http.StatusInternalServerError)
 		if w.Code == http.StatusOK {
 			require.Contains(t, []string{"a", "b"}, w.Body.String())
+		}
+
+		w = g.serve(Policy{Needs: Read, Supports: tenant.AnyScope()}, r)
+		require.Less(t, w.Code, http.StatusInternalServerError)
+		if w.Code == http.StatusOK {
+			require.Regexp(t, `^(a|b|a\|b|(p|q|p\|q)\[__name__="up"\])$`, w.Body.String())
 		}
 	})
 }

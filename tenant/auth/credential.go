@@ -3,8 +3,8 @@ package auth
 import (
 	"context"
 	"net/http"
-	"slices"
-	"strings"
+
+	"github.com/prometheus/prometheus/model/labels"
 
 	"github.com/duramendb/duramen/tenant"
 )
@@ -15,20 +15,27 @@ type Credential struct {
 	// Name identifies the credential in logs and error messages. It is empty if the server has no
 	// credentials file.
 	Name string
-	// Tenants lists the tenants that the credential covers. An entry is a tenant ID, or a prefix
-	// that is followed by "*".
-	Tenants []string
+	// Tenants selects the tenants that the credential covers.
+	Tenants tenant.Patterns
 	May     Permission
+	// Only is the selector of the series that the credential may read, or "" for all series. If it is
+	// set, May is Read.
+	Only string
+
+	only []*labels.Matcher // the matchers of Only
 }
 
 // Covers reports whether the credential's permissions apply to a tenant.
-func (c *Credential) Covers(tenantID string) bool {
-	return slices.ContainsFunc(c.Tenants, func(pattern string) bool {
-		if prefix, ok := strings.CutSuffix(pattern, "*"); ok {
-			return strings.HasPrefix(tenantID, prefix)
+func (c *Credential) Covers(tenantID string) bool { return c.Tenants.Match(tenantID) }
+
+// firstUncovered returns the first of the tenants that the credential does not cover, or "".
+func (c *Credential) firstUncovered(ids []string) string {
+	for _, id := range ids {
+		if !c.Covers(id) {
+			return id
 		}
-		return pattern == tenantID
-	})
+	}
+	return ""
 }
 
 type contextKey struct{}

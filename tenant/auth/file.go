@@ -8,6 +8,10 @@ import (
 	"strings"
 	"time"
 
+	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/promql/parser"
+	"go.yaml.in/yaml/v3"
+
 	"github.com/duramendb/duramen/internal/settings"
 	"github.com/duramendb/duramen/tenant"
 )
@@ -25,6 +29,9 @@ type credentialEntry struct {
 	Tenants []string      `yaml:"tenants"`
 	May     []string      `yaml:"may"`
 	Secrets []secretEntry `yaml:"secrets"`
+	// Only is a node, so that a key without a value differs from a missing key. An unset variable in a
+	// template must not grant access to all series.
+	Only yaml.Node `yaml:"only"`
 }
 
 type secretEntry struct {
@@ -108,11 +115,8 @@ func (e credentialEntry) credential() (*Credential, error) {
 	}
 
 	c := &Credential{Name: e.Name, Tenants: slices.Compact(slices.Sorted(slices.Values(e.Tenants)))}
-	for _, pattern := range c.Tenants {
-		if err := tenant.ValidateID(pattern); err != nil || strings.Contains(strings.TrimSuffix(pattern, "*"), "*") {
-			return nil, fmt.Errorf(`tenants has the invalid entry %.150q; must be a tenant ID, a prefix that is `+
-				`followed by *, or "*"`, pattern)
-		}
+	if err := c.Tenants.Validate(); err != nil {
+		return nil, fmt.Errorf("tenants %w", err)
 	}
 	for _, name := range e.May {
 		granted, err := parsePermission(name)
@@ -127,8 +131,36 @@ func (e credentialEntry) credential() (*Credential, error) {
 		return nil, fmt.Errorf("may is empty; must list one or more of %s", ^Permission(0))
 	case forTenants != 0 && len(c.Tenants) == 0:
 		return nil, fmt.Errorf("tenants is empty; must list the tenants for which the credential has %s", forTenants)
+	case e.Only.IsZero():
+		return c, nil
+	case c.May != Read: // A rule, for example, could copy hidden series to visible series.
+		return nil, fmt.Errorf("only requires that may is [read], but may has: %s", c.May)
 	}
-	return c, nil
+
+	var err error
+	c.Only, c.only, err = parseOnly(&e.Only)
+	return c, err
+}
+
+// parseOnly parses the selector that restricts a credential.
+func parseOnly(node *yaml.Node) (text string, matchers []*labels.Matcher, err error) {
+	if err = node.Decode(&text); err == nil && text != "" {
+		if matchers, err = parser.NewParser(parser.Options{}).ParseMetricSelector(text); err != nil {
+			return "", nil, fmt.Errorf("only is not a valid series selector: %w", err)
+		}
+	}
+	if len(matchers) == 0 {
+		return "", nil, errors.New(`only must be a quoted selector with at least one matcher, such as ` +
+			`'{namespace="shop"}'`)
+	}
+
+	for _, m := range matchers {
+		// The matchers apply to stored labels, so this matcher would not select tenants.
+		if strings.HasSuffix(m.Name, tenant.Label) {
+			return "", nil, fmt.Errorf("only must not match the label %s; list the tenants under tenants", m.Name)
+		}
+	}
+	return text, matchers, nil
 }
 
 func (e secretEntry) parse() (hash TokenHash, until time.Time, err error) {

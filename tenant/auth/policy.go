@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"net/http"
+	"slices"
 	"strings"
 
 	"github.com/duramendb/duramen/internal/errkind"
@@ -11,7 +12,8 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// Policy states which requests may use a route. The zero Policy admits every valid token.
+// Policy states which requests may use a route. The zero Policy admits every valid token,
+// except those of restricted credentials.
 type Policy struct {
 	// Needs is the required permission. If it is Write, Read, Rules or Admin, the request must select
 	// a tenant that the credential covers, and the handler finds the tenant in the context.
@@ -22,6 +24,10 @@ type Policy struct {
 	// with the URL parameter "tenant". If it omits the parameter, the context has no tenant, and the
 	// handler must act on all tenants. Other clients may also use the parameter, for their own tenant.
 	AllTenants Permission
+	// Supports opts the route in to requests for several tenants, which otherwise get status 400, and
+	// to restricted credentials, which otherwise get status 403. The handler must then use
+	// tenant.ScopeFromContext. Supports has no effect on requests that need more than Read.
+	Supports tenant.Support
 }
 
 // Open is the access check of routes that need no token.
@@ -71,22 +77,31 @@ func (g *Guard) authorize(r *http.Request, p Policy) (context.Context, error) {
 		needs = cmp.Or(p.NeedsToChange, p.Needs)
 	}
 
-	var tenantID string
+	var parameter string
 	if p.AllTenants != 0 {
-		tenantID = r.URL.Query().Get("tenant")
+		parameter = r.URL.Query().Get("tenant")
 	}
+	scope := tenant.Scope{Only: c.only}
 	if p.AllTenants != 0 && c.May.Has(p.AllTenants) {
 		needs = p.AllTenants
-		if tenantID != "" {
-			err = tenant.ValidateID(tenantID)
+		if parameter != "" {
+			scope.Tenants, err = []string{parameter}, tenant.ValidateID(parameter)
 		}
 	} else {
 		err = g.require(r, c, needs)
 	}
-	if err == nil && needs&tenantPermissions != 0 {
-		tenantID, err = g.selectTenant(r, c, tenantID)
+
+	var supports tenant.Support
+	if needs&^Read == 0 {
+		supports = p.Supports
 	}
-	if err == nil && tenantID == tenant.System {
+	if err == nil && scope.Restricted() && !supports.Restricted {
+		err = g.reject(r, reasonPermission, errkind.Forbidden, "credential %q: %w", c.Name, supports.Check(scope))
+	}
+	if err == nil && needs&tenantPermissions != 0 {
+		scope.Tenants, err = g.selectTenants(r, c, parameter, supports)
+	}
+	if err == nil && slices.Contains(scope.Tenants, tenant.System) {
 		err = g.protectSystemTenant(r, c, needs)
 	}
 	if err != nil {
@@ -95,13 +110,13 @@ func (g *Guard) authorize(r *http.Request, p Policy) (context.Context, error) {
 
 	if changes && needs&(Rules|Admin|Operate) != 0 {
 		g.log.InfoContext(r.Context(), "change authorized", append(requestAttrs(r), "query", loggable(r.URL.RawQuery),
-			"credential", c.Name, "permission", needs.String(), "tenant", loggable(tenantID))...)
+			"credential", c.Name, "permission", needs.String(), "tenant", loggable(scope.Name()))...)
 	}
 
 	ctx := context.WithValue(r.Context(), contextKey{}, c.Credential)
-	if tenantID != "" {
-		ctx = tenant.WithID(ctx, tenantID)
-		tracing.Current(ctx).String("tenant", tenantID)
+	if len(scope.Tenants) > 0 {
+		ctx = tenant.WithScope(ctx, scope)
+		tracing.Current(ctx).String("tenant", scope.Name())
 	}
 	return ctx, nil
 }
@@ -147,9 +162,29 @@ func (g *Guard) DefaultTenant(c *Credential) string {
 	}
 }
 
-// selectTenant returns the tenant of a request. parameter is the URL parameter "tenant", or "" if
-// the route has none. The result does not depend on whether the tenant exists.
-func (g *Guard) selectTenant(r *http.Request, c client, parameter string) (string, error) {
+// selectTenants returns the sorted tenants of a request. parameter is the URL parameter "tenant", or
+// "" if the route has none. The result does not depend on whether the tenants exist.
+func (g *Guard) selectTenants(r *http.Request, c client, parameter string, supports tenant.Support) ([]string, error) {
+	text, err := g.requestedTenants(r, c, parameter)
+	if err != nil {
+		return nil, err
+	}
+	ids, err := tenant.SplitIDs(text)
+	if err != nil {
+		return nil, err
+	}
+	if err := supports.Check(tenant.Scope{Tenants: ids}); err != nil {
+		return nil, err
+	}
+	if id := c.firstUncovered(ids); id != "" {
+		return nil, g.reject(r, reasonTenant, errkind.Forbidden, "credential %q does not cover tenant %q", c.Name, id)
+	}
+	return ids, nil
+}
+
+// requestedTenants returns the tenant ID or the joined IDs that a request selects with its header,
+// its user name or its URL parameter. The caller must validate and authorize the result.
+func (g *Guard) requestedTenants(r *http.Request, c client, parameter string) (string, error) {
 	id, err := tenant.HeaderValue(r.Header)
 	if err != nil {
 		return "", err
@@ -157,18 +192,17 @@ func (g *Guard) selectTenant(r *http.Request, c client, parameter string) (strin
 
 	if !g.cfg.Enabled() {
 		// A proxy may enforce the header, so the parameter must not select another tenant.
-		id = cmp.Or(id, g.opts.DefaultTenant)
-		if err := tenant.ValidateID(id); err != nil || parameter == "" || parameter == id {
-			return id, err
+		if id = cmp.Or(id, g.opts.DefaultTenant); id == "" || parameter == "" || parameter == id {
+			return id, nil
 		}
 		return "", g.require(r, c, Operate)
 	}
 
 	// Some clients support only basic authentication. They select the tenant with the user name.
-	if tenant.ValidateID(c.user) == nil && c.Covers(c.user) {
+	if c.userSelectsTenants() {
 		if id != "" && id != c.user {
 			return "", g.reject(r, reasonTenant, errkind.Forbidden,
-				"the basic auth user name selects tenant %q, but header %s is %.150q; send only one of the two",
+				"the basic auth user name selects tenant %.150q, but header %s is %.150q; send only one of the two",
 				c.user, tenant.HeaderName, id)
 		}
 		id = c.user
@@ -182,11 +216,14 @@ func (g *Guard) selectTenant(r *http.Request, c client, parameter string) (strin
 		return "", g.reject(r, reasonTenant, errkind.Invalid,
 			"missing tenant ID: credential %q covers several tenants, so set the header %s", c.Name, tenant.HeaderName)
 	}
-	if err := tenant.ValidateID(id); err != nil {
-		return "", err
-	}
-	if !c.Covers(id) {
-		return "", g.reject(r, reasonTenant, errkind.Forbidden, "credential %q does not cover tenant %q", c.Name, id)
-	}
 	return id, nil
+}
+
+// userSelectsTenants reports whether the user name consists of tenants that the credential covers.
+func (c client) userSelectsTenants() bool {
+	if c.user == "" {
+		return false
+	}
+	ids, err := tenant.SplitIDs(c.user)
+	return err == nil && c.firstUncovered(ids) == ""
 }

@@ -22,7 +22,8 @@ import (
 var permissions = []string{"write", "read", "rules", "admin", "monitor", "operate"}
 
 // writeCredentials writes a credentials file with one credential per permission, for the tenant a.
-// The name of the permission is also the token. It returns the flag that selects the file.
+// The name of the permission is also the token. The credentials "both" and "part" may read the
+// tenants a and b, and "part" is restricted to some series. writeCredentials returns the flag that selects the file.
 func writeCredentials(t *testing.T) string {
 	t.Helper()
 	file := "credentials:\n"
@@ -30,20 +31,23 @@ func writeCredentials(t *testing.T) string {
 		file += fmt.Sprintf("- {name: %s, tenants: [a], may: [%[1]s], secrets: [{token_sha256: %s}]}\n",
 			p, auth.HashToken(p))
 	}
+	const reader = "- {name: %s, tenants: [a, b], may: [read], secrets: [{token_sha256: %s}]%s}\n"
+	file += fmt.Sprintf(reader, "both", auth.HashToken("both"), "")
+	file += fmt.Sprintf(reader, "part", auth.HashToken("part"), `, only: '{team="x"}'`)
 	path := filepath.Join(t.TempDir(), "credentials.yaml")
 	require.NoError(t, os.WriteFile(path, []byte(file), 0o600))
 	return "-auth.credentials-file=" + path
 }
 
-// accessOnly returns the router of a, with handlers that only return the tenant of the request.
+// accessOnly returns the router of a, with handlers that only return the tenants of the request.
 func accessOnly(t *testing.T, a *App) http.Handler {
 	t.Helper()
 	table := slices.Clone(a.routeTable)
 	for i := range table {
 		table[i].DuringStartup = true
 		table[i].Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			id, _ := tenant.FromContext(r.Context())
-			_, _ = io.WriteString(w, id)
+			scope, _ := tenant.ScopeFromContext(r.Context())
+			_, _ = io.WriteString(w, scope.Name())
 		})
 	}
 	h, err := httpserver.NewRouter(table, httpserver.RouterOptions{NotFound: http.NotFound}, a.log, nil)
@@ -97,22 +101,33 @@ func parseAccessRule(cell, method string) accessRule {
 	}
 }
 
+// scopedRoutes are the only routes that pass several tenants or a restricted credential to their
+// handler. TestAPIPathsOptInToScopes checks the paths below them.
+var scopedRoutes = []string{"/prometheus/api/v1/", "/api/v1/", "/prometheus/federate", "/federate"}
+
 // expect returns the status and, for status 200, the tenant of a request with a token of
 // writeCredentials.
-func (r accessRule) expect(token, header string) (int, string) {
-	has := func(p string) bool { return token == p || token == "operate" && p == "monitor" }
+func (r accessRule) expect(path, token, header string) (int, string) {
+	readsBoth, scoped := token == "both" || token == "part", slices.Contains(scopedRoutes, path)
+	has := func(p string) bool {
+		return token == p || token == "operate" && p == "monitor" || readsBoth && p == "read"
+	}
 	switch {
 	case r.open:
 		return http.StatusOK, ""
-	case !slices.Contains(permissions, token):
+	case !slices.Contains(permissions, token) && !readsBoth:
 		return http.StatusUnauthorized, ""
 	case r.needs == "" || has(r.allTenants):
 		return http.StatusOK, ""
-	case !has(r.needs):
+	case !has(r.needs), token == "part" && !scoped:
 		return http.StatusForbidden, ""
 	case r.needs == "monitor" || r.needs == "operate":
 		return http.StatusOK, ""
-	case header == "b":
+	case header == "a|b" && !scoped, header == "" && readsBoth:
+		return http.StatusBadRequest, ""
+	case readsBoth:
+		return http.StatusOK, header
+	case header == "b", header == "a|b":
 		return http.StatusForbidden, ""
 	default:
 		return http.StatusOK, "a"
@@ -157,15 +172,15 @@ func TestEveryRouteRequiresDocumentedPermission(t *testing.T) {
 	checked := 0
 	args := []string{writeCredentials(t), "-server.enable-admin-api=true"}
 	forEachRequest(t, args, func(h http.Handler, method, path, cell string) {
-		for _, token := range append([]string{"", "unknown"}, permissions...) {
-			for _, header := range []string{"", "a", "b"} {
+		for _, token := range append([]string{"", "unknown", "both", "part"}, permissions...) {
+			for _, header := range []string{"", "a", "b", "a|b"} {
 				w, r := httptest.NewRecorder(), httptest.NewRequest(method, path, nil)
 				r.Header.Set("Authorization", "Bearer "+token)
 				r.Header.Set(tenant.HeaderName, header)
 				h.ServeHTTP(w, r)
 
 				name := fmt.Sprintf("%s %s, token %q, tenant %q: %s", method, path, token, header, w.Body)
-				status, tenantID := parseAccessRule(cell, method).expect(token, header)
+				status, tenantID := parseAccessRule(cell, method).expect(path, token, header)
 				require.Equal(t, status, w.Code, name)
 				if status == http.StatusOK {
 					require.Equal(t, tenantID, w.Body.String(), name)
@@ -238,5 +253,7 @@ func TestWhoamiDescribesCredential(t *testing.T) {
 	n := startNode(t, testConfig(t.TempDir(), writeCredentials(t)))
 	res := n.do("GET", "/api/v1/whoami", nil, "Authorization", "Bearer operate")
 	require.Contains(t, res.body, `{"name":"operate","tenants":["a"],"may":["monitor","operate"],"tenant":"a",`)
+	res = n.do("GET", "/api/v1/whoami", nil, "Authorization", "Bearer part", tenant.HeaderName, "a|b")
+	require.Contains(t, res.body, `"may":["read"],"only":"{team=\"x\"}",`)
 	require.Contains(t, n.log.String(), "no default series limit")
 }

@@ -138,12 +138,13 @@ func (a *App) routes() (table []route) {
 // during startup, because unreachable members may be the reason why the process is not ready.
 func (a *App) processRoutes() []route {
 	monitor, operate := a.needs(auth.Monitor), a.needs(auth.Operate)
+	anyToken := a.guard.Enforce(auth.Policy{Supports: tenant.AnyScope()})
 	metrics := promhttp.HandlerFor(a.reg, promhttp.HandlerOpts{Registry: a.reg, EnableOpenMetrics: true})
 	table := []route{
 		newRoute("GET", "/ready", auth.Open, handlerFunc(a.serveReady)),
 		newRoute("GET", "/healthz", monitor, handlerFunc(a.admin.ServeHealth)),
 		newRoute("GET", "/api/v1/cluster", monitor, handlerFunc(a.admin.ServeCluster)),
-		newRoute("GET", "/api/v1/whoami", a.guard.Enforce(auth.Policy{}), handlerFunc(a.serveWhoami)),
+		newRoute("GET", "/api/v1/whoami", anyToken, handlerFunc(a.serveWhoami)),
 		newRoute("GET", "/metrics", monitor, metrics),
 		newRoute("GET", "/config", operate, handlerFunc(a.serveConfig)),
 		newRoute("GET POST PUT", "/log-level", operate, logging.LevelHandler(a.level, a.log)),
@@ -195,18 +196,20 @@ func (a *App) queryRoutes() []route {
 			admin.ScopedHandler(a.admin.StopQuery)),
 	}
 
+	// The Prometheus API decides for each of its paths which scopes it supports.
+	scopedRead := a.guard.Enforce(auth.Policy{Needs: auth.Read, Supports: tenant.AnyScope()})
 	deletions := a.guard.Enforce(auth.Policy{Needs: auth.Read, NeedsToChange: auth.Admin})
 	for _, prefix := range []string{apiPrefix, ""} {
 		api := a.querier.Handler(prefix)
 		if prefix == "" {
 			api = a.withoutAlerts(api)
 		}
-		queries := newRoute("GET POST OPTIONS", prefix+"/api/v1/", read, api).WithBodyLimit(queryapi.MaxFormBytes)
-		queries.ReadOnly = true
+		queries := newRoute("GET POST OPTIONS", prefix+"/api/v1/", scopedRead, api)
+		queries.ReadOnly, queries.MaxBodyBytes = true, queryapi.MaxFormBytes
 		table = append(table,
 			queries,
 			newRoute("GET POST OPTIONS PUT DELETE", prefix+"/api/v1/admin/tsdb/", deletions, api),
-			newRoute("GET", prefix+"/federate", read, a.querier.Federate()),
+			newRoute("GET", prefix+"/federate", scopedRead, a.querier.Federate()),
 		)
 	}
 	return table

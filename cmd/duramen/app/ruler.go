@@ -46,11 +46,13 @@ type rulerStore struct {
 // QueryRule implements ruler.Store. It evaluates a rule expression at the given time. The built-in
 // self-monitoring alerts are evaluated on an in-memory copy of their input series, so that they
 // still work if the disk is full or writes fail.
-func (s rulerStore) QueryRule(ctx context.Context, tenantID, expr string, at time.Time) (promql.Vector, error) {
-	if s.recent != nil && tenantID == ownmetrics.Tenant && s.recent.Covers(expr, at) {
+func (s rulerStore) QueryRule(
+	ctx context.Context, tenantID string, sources []string, expr string, at time.Time,
+) (promql.Vector, error) {
+	if s.recent != nil && tenantID == ownmetrics.Tenant && len(sources) == 0 && s.recent.Covers(expr, at) {
 		return s.recent.Query(ctx, expr, at)
 	}
-	return s.Querier.QueryRule(ctx, tenantID, expr, at)
+	return s.Querier.QueryRule(ctx, tenantID, sources, expr, at)
 }
 
 // Appendable implements ruler.Store. It returns the storage for a tenant's rule results. For the

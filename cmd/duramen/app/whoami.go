@@ -17,6 +17,7 @@ func (a *App) serveWhoami(w http.ResponseWriter, r *http.Request) {
 		Name    string   `json:"name,omitempty"`
 		Tenants []string `json:"tenants"`
 		May     []string `json:"may"`
+		Only    string   `json:"only,omitempty"`
 		// Tenant is the default tenant, or "" if requests must specify a tenant.
 		Tenant         string   `json:"tenant"`
 		TenantRequired bool     `json:"tenant_required"`
@@ -27,6 +28,6 @@ func (a *App) serveWhoami(w http.ResponseWriter, r *http.Request) {
 	}{
 		Name: credential.Name, Tenants: append([]string{}, credential.Tenants...), May: credential.May.Names(),
 		Tenant: tenantID, TenantRequired: tenantID == "", ListsTenants: credential.May.Has(auth.ListTenants),
-		Version: a.build.Version, Roles: a.cfg.roles(), TraceURL: a.cfg.Web.TraceURL,
+		Only: credential.Only, Version: a.build.Version, Roles: a.cfg.roles(), TraceURL: a.cfg.Web.TraceURL,
 	})
 }

@@ -37,7 +37,7 @@ func (s *Server) RegisterFlags(f *flag.FlagSet) {
 	s.RegisterURL(f, DefaultURL, "Base URL of the Duramen server, without an API path.")
 	f.StringVar(&s.Tenant, "tenant", "",
 		"Tenant ID, sent in the X-Scope-OrgID header. If empty, the server uses the only tenant of the token, or "+
-			"its default tenant.")
+			"its default tenant. A query can read several tenants, such as 'a|b'.")
 }
 
 // RegisterURL registers the same flags as RegisterFlags, except -tenant. value and usage are the
@@ -82,7 +82,7 @@ func (s *Server) Validate() error {
 	case s.Tenant == "":
 		return nil
 	}
-	if err := tenant.ValidateID(s.Tenant); err != nil {
+	if _, err := tenant.SplitIDs(s.Tenant); err != nil {
 		return Usagef("-tenant: %w", err)
 	}
 	return nil

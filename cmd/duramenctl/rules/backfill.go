@@ -122,6 +122,7 @@ func parsePeriod(from, to string, now time.Time) (begin, end time.Time, err erro
 // evaluation at a time. It writes the engine's output to a local block.
 type backfiller struct {
 	server   *cli.Server
+	sources  cli.Server     // the same server, with the tenants that the rules read
 	only     []string       // names of the rules to backfill; empty means all
 	rules    []*rules.Group // One group per rule, because each rule is backfilled completely before the next.
 	offset   time.Duration  // query offset of the group
@@ -143,6 +144,11 @@ func (p *backfiller) load(ctx context.Context, namespace, name string) error {
 	g := findGroup(all, &rulestore.Group{Namespace: namespace, RuleGroup: rulefmt.RuleGroup{Name: name}})
 	if g == nil {
 		return fmt.Errorf("tenant %s has no rule group %q in namespace %q", p.server.Tenant, name, namespace)
+	}
+
+	p.sources = *p.server
+	if len(g.SourceTenants) > 0 {
+		p.sources.Tenant = strings.Join(g.Sources(), tenant.Separator)
 	}
 
 	for _, record := range p.only {
@@ -269,7 +275,7 @@ func (p *backfiller) fill(
 func (p *backfiller) evaluate(ctx context.Context, dir string, r *rules.Group, first, last time.Time) (err error) {
 	rule := r.Rules()[0]
 	seconds := func(ms int64) []string { return []string{strconv.FormatFloat(float64(ms)/1000, 'f', 3, 64)} }
-	found, err := p.queryMatrix(ctx, "query_range", url.Values{
+	found, err := queryMatrix(ctx, &p.sources, "query_range", url.Values{
 		"query": {rule.Query().String()}, "start": seconds(first.UnixMilli()), "end": seconds(last.UnixMilli()),
 		"step": seconds(r.Interval().Milliseconds()),
 	})
@@ -293,7 +299,7 @@ func (p *backfiller) evaluate(ctx context.Context, dir string, r *rules.Group, f
 	rule.Labels().Range(func(l labels.Label) {
 		selector = append(selector, strconv.Quote(l.Name)+"="+strconv.Quote(l.Value))
 	})
-	found, err = p.queryMatrix(ctx, "query", url.Values{
+	found, err = queryMatrix(ctx, p.server, "query", url.Values{
 		"query": {fmt.Sprintf("{%s}[%dms]", strings.Join(selector, ","), last.Sub(first).Milliseconds()+1)},
 		"time":  seconds(last.UnixMilli()),
 	})
@@ -337,9 +343,9 @@ type series struct {
 }
 
 // queryMatrix sends a query to the given query API endpoint and returns the matrix result.
-func (p *backfiller) queryMatrix(ctx context.Context, path string, form url.Values) ([]series, error) {
+func queryMatrix(ctx context.Context, server *cli.Server, path string, form url.Values) ([]series, error) {
 	var resp struct{ Data struct{ Result []series } }
-	err := p.server.RequestJSON(ctx, "/prometheus/api/v1/"+path, form, &resp)
+	err := server.RequestJSON(ctx, "/prometheus/api/v1/"+path, form, &resp)
 	return resp.Data.Result, err
 }
 

@@ -13,7 +13,6 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/prometheus/prometheus/model/rulefmt"
 	"go.yaml.in/yaml/v3"
 	"golang.org/x/sync/errgroup"
 
@@ -36,13 +35,13 @@ func fetchGroups(ctx context.Context, server *cli.Server) (all []rulestore.Group
 		return nil, res.Error()
 	}
 
-	var found map[string][]rulefmt.RuleGroup
+	var found map[string][]rulestore.Spec
 	if err := yaml.Unmarshal(res.Body, &found); err != nil {
 		return nil, fmt.Errorf("invalid rule list from %s%s (check -url): %w", server.URL, definitionsPath, err)
 	}
 	for _, namespace := range slices.Sorted(maps.Keys(found)) {
 		for _, g := range found[namespace] {
-			all = append(all, rulestore.Group{Namespace: namespace, RuleGroup: g})
+			all = append(all, g.In(namespace))
 		}
 	}
 	return all, nil
@@ -84,7 +83,7 @@ func findGroup(all []rulestore.Group, like *rulestore.Group) *rulestore.Group {
 
 // groupYAML returns g in the YAML format of rule files and the ruler API.
 func groupYAML(g *rulestore.Group) string {
-	data, err := yamltext.Marshal(g.RuleGroup)
+	data, err := yamltext.Marshal(g.Spec())
 	if err != nil {
 		return err.Error() // Marshaling cannot fail for a group that was parsed from YAML.
 	}
@@ -135,9 +134,16 @@ func printChanges(w io.Writer, changes []change) error {
 // that only g has, and the settings of g if they differ. The "mark" argument, such as "+" or "-",
 // is the prefix of each line.
 func printUnique(w io.Writer, mark string, g, other *rulestore.Group) {
-	const item = "\n    - "
-	otherParts := strings.Split(strings.TrimSpace(groupYAML(other)), item)
-	for part := range strings.SplitSeq(strings.TrimSpace(groupYAML(g)), item) {
+	if len(g.SourceTenants) > 0 && !slices.Equal(g.SourceTenants, other.SourceTenants) {
+		fmt.Fprintf(w, "  %s source_tenants: [%s]\n", mark, strings.Join(g.SourceTenants, ", "))
+	}
+
+	// The source tenants are omitted here, because their list items look like the start of a rule.
+	parts := func(g *rulestore.Group) []string {
+		return strings.Split(strings.TrimSpace(groupYAML(&rulestore.Group{RuleGroup: g.RuleGroup})), "\n    - ")
+	}
+	otherParts := parts(other)
+	for _, part := range parts(g) {
 		if !slices.Contains(otherParts, part) {
 			fmt.Fprintf(w, "  %s %s\n", mark, strings.ReplaceAll(part, "\n      ", "\n  "+mark+" "))
 		}

@@ -9,7 +9,6 @@ import (
 	"flag"
 	"fmt"
 
-	"github.com/prometheus/prometheus/model/rulefmt"
 	"go.yaml.in/yaml/v3"
 
 	"github.com/duramendb/duramen/cmd/duramenctl/cli"
@@ -79,7 +78,7 @@ duramenctl rules get node up`,
 
 			type document struct {
 				Namespace string
-				Groups    []rulefmt.RuleGroup
+				Groups    []rulestore.Spec
 			}
 			var found []document
 			for _, g := range all {
@@ -90,7 +89,7 @@ duramenctl rules get node up`,
 					found = append(found, document{Namespace: g.Namespace})
 				}
 				last := &found[len(found)-1]
-				last.Groups = append(last.Groups, g.RuleGroup)
+				last.Groups = append(last.Groups, g.Spec())
 			}
 			if len(found) == 0 {
 				return fmt.Errorf("no matching rule groups found on %s", server.URL)

@@ -93,6 +93,29 @@ func TestRuleFilesRoundTrip(t *testing.T) {
 	rules(0, "check", changed)
 }
 
+func TestRulesKeepSourceTenants(t *testing.T) {
+	dir := t.TempDir()
+	n, file := startNode(t, dir, "-limits.rule-source-tenants=a,b"), filepath.Join(dir, "rules.yml")
+	run := func(command, content string) result {
+		require.NoError(t, os.WriteFile(file, []byte(content), 0o600))
+		return ctl(t, nil, "rules", command, "-url="+n.URL, "-tenant=owner", file)
+	}
+	const groups = "groups: [{name: g, source_tenants: [%s], rules: [{record: r, expr: up}]}]"
+	s := run("load", fmt.Sprintf(groups, "b, a"))
+	require.Zero(t, s.code, s.stderr)
+
+	stored := ctl(t, nil, "rules", "get", "-url="+n.URL, "-tenant=owner").out
+	require.Regexp(t, `source_tenants:\s+- b\s+- a\n`, stored)
+	require.Zero(t, run("diff", stored).code)
+	require.Contains(t, run("diff", fmt.Sprintf(groups, "a")).out,
+		"1 rules\n  - source_tenants: [b, a]\n  + source_tenants: [a]\n")
+	require.Contains(t, run("load", fmt.Sprintf(groups, "c")).stderr, "rule_source_tenants")
+
+	s = ctl(t, nil, "query", "-url="+n.URL, "-tenant=a|b", "vector(4711)")
+	require.Zero(t, s.code, s.stderr)
+	require.Contains(t, s.out, "4711")
+}
+
 // TestRulesImport imports rule groups from bucket objects in the format of Cortex and Mimir.
 func TestRulesImport(t *testing.T) {
 	dir := t.TempDir()

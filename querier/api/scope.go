@@ -1,0 +1,38 @@
+package api
+
+import (
+	"net/http"
+
+	"github.com/duramendb/duramen/tenant"
+)
+
+// scopeSupport returns the kinds of tenant.Scope that a path under /api/v1/ implements. A path that
+// is not listed serves only one whole tenant.
+func scopeSupport(pattern string) tenant.Support {
+	switch pattern {
+	case "query", "query_range", "query_exemplars", "series", "labels", "label/*/values", "read",
+		"search/metric_names", "search/label_names", "search/label_values":
+		return tenant.AnyScope()
+	case "format_query", "parse_query", "features", "status/buildinfo":
+		// These paths read no data of a tenant. Grafana and the web UI need them for their editors.
+		return tenant.AnyScope()
+	case "metadata":
+		// Metadata belongs to a metric family and has no labels that a restriction could match.
+		return tenant.Support{Several: true}
+	default:
+		return tenant.Support{}
+	}
+}
+
+// checkScope returns an error if the handler of a request does not support the request's scope, or
+// if the scope has too many tenants.
+func (a *API) checkScope(r *http.Request, support tenant.Support) error {
+	scope, err := tenant.ScopeFromContext(r.Context())
+	if err != nil || scope.Whole() {
+		return nil //nolint:nilerr // The handler reports a missing tenant.
+	}
+	if err := support.Check(scope); err != nil {
+		return err
+	}
+	return a.limits.CheckTenantsPerQuery(scope)
+}
