@@ -25,6 +25,8 @@ export interface Whoami {
   tenants: string[];
   /** may lists the client's permissions, such as read and monitor. */
   may: string[];
+  /** only is the selector of the series that the client may read. It is missing if the client may read all series. */
+  only?: string;
   /** tenant is the tenant that the server uses if the page selects none. It is empty if there is no default. */
   tenant: string;
   tenant_required?: boolean;
@@ -53,6 +55,27 @@ export function whoami(): Promise<Whoami> {
 export const coversTenant = (identity: Whoami, id: string) =>
   identity.tenants.some(pattern => (pattern.endsWith("*") ? id.startsWith(pattern.slice(0, -1)) : pattern === id));
 
+/** isTenantList reports whether the value of the tenant field names several tenants, as in a|b. */
+export const isTenantList = (tenant = getParam("tenant")) => tenant.includes("|");
+
+/**
+ * readsWholeTenant reports whether requests cover all series of exactly one tenant. Otherwise the server
+ * rejects the requests for statistics, estimates and running queries.
+ */
+export const readsWholeTenant = async (tenant?: string) => !isTenantList(tenant) && !(await whoami()).only;
+
+/** queryPages are the pages that work for several tenants and for a restricted credential. */
+const queryPages = ["", "graph"];
+
+/** whyUnavailable returns the reason why the server would reject the requests of a page, or "". */
+export function whyUnavailable(identity: Whoami | undefined, path: string): string {
+  if (queryPages.includes(path)) return "";
+  if (identity?.only) return `This page is not available, because your token is restricted to ${identity.only}.`;
+  const coversAllTenants =
+    path === "cluster" || (identity?.admin_api_enabled && ["tenants", "activity"].includes(path));
+  return isTenantList() && !coversAllTenants ? "This page shows one tenant. Enter one tenant ID above." : "";
+}
+
 /** selectableTenants returns up to limit tenants that the client is known to have access to. */
 export async function selectableTenants(identity: Whoami, limit: number, signal: AbortSignal): Promise<string[]> {
   const named = identity.tenants.filter(pattern => !pattern.endsWith("*"));
@@ -65,9 +88,10 @@ export async function selectableTenants(identity: Whoami, limit: number, signal:
 
 /** Account shows the name of the credential. It offers logout unless a proxy supplies the token. */
 function Account({ identity }: { identity: Whoami }) {
+  const restriction = identity.only ? `, only ${identity.only}` : "";
   return (
     <span class="account">
-      <span class="dim" title={`Permissions: ${identity.may.join(", ")}`}>
+      <span class="dim" title={`Permissions: ${identity.may.join(", ")}${restriction}`}>
         {identity.name}
       </span>
       {storedToken() && <button onClick={logOut}>Log out</button>}
@@ -84,6 +108,7 @@ function TenantSelector({ identity }: { identity: Whoami }) {
       <span class="dim">Tenant</span>
       <input
         list="tenants"
+        title="To query several tenants, join their IDs with |"
         value={selected}
         placeholder={identity.tenant || "ID"}
         size={Math.min(24, (selected || identity.tenant || "ID").length + 4)}
@@ -144,7 +169,9 @@ export function Header({ identity }: { identity: Whoami | undefined }) {
   useURL();
   const current = currentPage();
   const monitors = identity?.may.includes("monitor") ?? true;
-  const links = Object.entries(pages).filter(([path]) => monitors || path !== "cluster");
+  const links = Object.entries(pages).filter(([path]) =>
+    identity?.only ? queryPages.includes(path) : monitors || path !== "cluster",
+  );
   return (
     <header>
       <a class="brand" href={pageURL("")}>

@@ -1,7 +1,7 @@
 // The app shell. It selects the page from the URL and loads the page's bundle on first use.
 import { render, type ComponentType } from "preact";
 import { useEffect, useState } from "preact/hooks";
-import { handleLinkClick, Header, pages, whoami } from "./header";
+import { handleLinkClick, Header, pages, whoami, whyUnavailable } from "./header";
 import { Login } from "./login";
 import { useRequest } from "./request";
 import { loginEvent } from "./token";
@@ -36,11 +36,12 @@ function Shell() {
   }, [current]);
 
   if (loginRequired) return <Login />;
+  const problem = loadError || whyUnavailable(identity.data, current);
   return (
     <>
       <Header identity={identity.data} />
       <main class={(pages[current] ?? "").toLowerCase()}>
-        {loadError ? <p class="error">{loadError}</p> : checked && loaded?.name === current && <loaded.Page />}
+        {problem ? <p class="error">{problem}</p> : checked && loaded?.name === current && <loaded.Page />}
       </main>
     </>
   );

@@ -3,7 +3,7 @@ import { useState } from "preact/hooks";
 import { fetchJSON, RequestError } from "../api";
 import { useRequest } from "../request";
 import { formatCount, truncateMiddle } from "../format";
-import { whoami } from "../header";
+import { isTenantList, whoami } from "../header";
 import { ButtonGroup, ErrorMessage, PartialResultWarning } from "../components";
 import { Table } from "../table";
 import { formatRoughDuration } from "../time";
@@ -36,7 +36,7 @@ export default function Activity() {
   useURL();
   const { data: identity } = useRequest(whoami, []);
   const selected = getParam("tenant");
-  const currentTenant = selected || identity?.tenant || "";
+  const currentTenant = isTenantList() ? "" : selected || identity?.tenant || "";
   const singleTenant = !identity?.admin_api_enabled || getParam("of") === "one";
   const tenant = singleTenant ? currentTenant : undefined;
   const running = useRequest(
@@ -62,7 +62,9 @@ export default function Activity() {
 
   const stop = async (q: RunningQuery) => {
     setFailure(undefined);
-    await fetchJSON(`api/v1/queries/${q.id}`, { tenant: q.tenant }, { method: "DELETE", tenant: q.tenant });
+    // A query of several tenants belongs to no single tenant, so only its ID identifies it.
+    const tenant = isTenantList(q.tenant) ? "" : q.tenant;
+    await fetchJSON(`api/v1/queries/${q.id}`, { tenant }, { method: "DELETE", tenant });
     setStopped(before => new Set(before).add(q.id));
     running.reload();
   };

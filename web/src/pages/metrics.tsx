@@ -151,7 +151,8 @@ const pollInterval = ({ tenantEmpty, truncated, since }: MetricList) =>
 
 function summarize({ truncated, totalNames }: MetricList, shown: number, text: string): string {
   if (!shown) return text ? "No metrics match the search." : "No samples in this time range. Try a longer range.";
+  const all = totalNames ? `all ${formatExact(totalNames)}` : "all";
   return truncated
-    ? `Showing ${formatExact(shown)} metrics. Use the search to cover all ${formatExact(totalNames)} metric names.`
+    ? `Showing ${formatExact(shown)} metrics. Use the search to cover ${all} metric names.`
     : `${formatExact(shown)} ${shown === 1 ? "metric" : "metrics"}`;
 }

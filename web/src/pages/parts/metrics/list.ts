@@ -1,6 +1,7 @@
 // Loading of a tenant's metric names, metadata and series counts. No samples are read.
 import { fetchPrometheus, fetchText, type RequestOptions } from "../../../api";
 import { formatMatcher } from "../../../format";
+import { readsWholeTenant, whoami } from "../../../header";
 import { metricsOf, type Metadata, type Metric } from "../../../tile";
 
 /** maxNames is the number of metric names loaded at first. If the tenant has more, searching happens on the server. */
@@ -10,7 +11,7 @@ export interface MetricList {
   metrics: Metric[];
   /** truncated is true if more names matched than were requested. */
   truncated: boolean;
-  /** totalNames is the number of metric names in the tenant's active series. */
+  /** totalNames is the number of metric names in the tenant's active series, or 0 if it is unknown. */
   totalNames: number;
   /** tenantEmpty is true if the tenant has no samples in any time range. */
   tenantEmpty: boolean;
@@ -71,12 +72,21 @@ interface Status {
   labelValueCountByLabelName: { name: string; value: number }[];
 }
 
+/** noStatus replaces the statistics if they are not available for the selected tenants or the credential. */
+const noStatus: Status = {
+  headStats: { numSeries: 0, minTime: 0 },
+  seriesCountByMetricName: [],
+  labelValueCountByLabelName: [],
+};
+
 /** maxStatusLimit is the highest limit that status/tsdb accepts. */
 const maxStatusLimit = 10_000;
 
 /** fetchMetricList loads the names, types and series counts of a tenant's metrics. */
 export async function fetchMetricList(request: MetricListRequest, options: RequestOptions): Promise<MetricList> {
   const get = { ...options, method: "GET" as const };
+  const hasStatus = await readsWholeTenant(options.tenant);
+  const hasMetadata = !(await whoami()).only;
   const [found, { data: status }, { data: metadata }] = await Promise.all([
     request.find
       ? searchNames(request, options)
@@ -85,9 +95,9 @@ export async function fetchMetricList(request: MetricListRequest, options: Reque
           [...rangeParams(request), ["limit", String(request.limit + 1)]],
           get,
         ).then(a => a.data),
-    fetchPrometheus<Status>("status/tsdb", { limit: maxStatusLimit }, get),
+    hasStatus ? fetchPrometheus<Status>("status/tsdb", { limit: maxStatusLimit }, get) : { data: noStatus },
     // For metrics beyond this limit, the type is inferred from the name.
-    fetchPrometheus<Metadata>("metadata", { limit: maxNames }, get),
+    hasMetadata ? fetchPrometheus<Metadata>("metadata", { limit: maxNames }, get) : { data: {} },
   ]);
 
   const hasMetrics =
@@ -98,8 +108,8 @@ export async function fetchMetricList(request: MetricListRequest, options: Reque
 
   const truncated = found.length > request.limit;
   const seriesCounts = new Map(status.seriesCountByMetricName.map(s => [s.name, s.value]));
-  const names =
-    truncated && request.largest && !request.find ? [...seriesCounts.keys()] : found.slice(0, request.limit);
+  const largestOnly = truncated && request.largest && !request.find && hasStatus;
+  const names = largestOnly ? [...seriesCounts.keys()] : found.slice(0, request.limit);
   // If the list of series counts is truncated, its last entry is an upper bound for all other metrics.
   const seriesUpperBound =
     seriesCounts.size < maxStatusLimit ? undefined : status.seriesCountByMetricName.at(-1)?.value;
@@ -108,7 +118,7 @@ export async function fetchMetricList(request: MetricListRequest, options: Reque
     metrics: metricsOf(names, metadata, name => seriesCounts.get(name) ?? seriesUpperBound),
     truncated,
     tenantEmpty: !hasMetrics,
-    totalNames: status.labelValueCountByLabelName.find(l => l.name === "__name__")?.value ?? found.length,
+    totalNames: status.labelValueCountByLabelName.find(l => l.name === "__name__")?.value ?? 0,
     since: status.headStats.numSeries ? status.headStats.minTime / 1000 : 0,
   };
 }

@@ -2,7 +2,7 @@
 import { useState } from "preact/hooks";
 import { useRequest } from "../../../request";
 import { quote } from "../../../format";
-import { selectableTenants, whoami, type Whoami } from "../../../header";
+import { isTenantList, selectableTenants, whoami, type Whoami } from "../../../header";
 import { ButtonGroup, Copy, Text } from "../../../components";
 import { pageURL, getParam } from "../../../url";
 
@@ -53,6 +53,9 @@ function ClientConfig() {
 
 /** Welcome explains how to send the first samples to this server. */
 export function Welcome() {
+  const { data: identity } = useRequest(whoami, []);
+  if (identity?.only) return <p class="dim">No series match {identity.only}, to which your token is restricted.</p>;
+  if (isTenantList()) return <p class="dim">None of these tenants has metrics.</p>;
   return (
     <section class="welcome panel">
       <h1>No metrics{getParam("tenant") && " for this tenant"} yet</h1>

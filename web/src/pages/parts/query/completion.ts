@@ -1,6 +1,7 @@
 // Autocomplete data for the editor: the tenant's metric names, metadata and labels, and the query history.
 import type { CompletionSource } from "../../../editor";
 import { RequestError, fetchPrometheus, fetchText } from "../../../api";
+import { whoami } from "../../../header";
 import { now } from "../../../time";
 
 const lookback = 6 * 3600;
@@ -62,7 +63,10 @@ export function newCompletionSource(tenant: string): CompletionSource {
         return all;
       }
     },
-    metadata: () => fetchCached("metadata", {}, {}),
+    async metadata() {
+      const identity = await whoami().catch(() => undefined);
+      return identity?.only ? {} : fetchCached("metadata", {}, {});
+    },
     labels: metric =>
       fetchCached<string[]>("labels", metric ? { "match[]": metric } : {}, []).then(all =>
         all.filter(l => l !== "__name__"),

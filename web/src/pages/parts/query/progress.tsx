@@ -1,6 +1,7 @@
 // The progress indicator for slow queries.
 import { useEffect, useState } from "preact/hooks";
 import { fetchJSON } from "../../../api";
+import { readsWholeTenant } from "../../../header";
 import { useRequest } from "../../../request";
 import { formatBytes, formatCompact } from "../../../format";
 import { formatRoughDuration } from "../../../time";
@@ -40,7 +41,10 @@ export function Progress({ id, since }: { id: string; since: number }) {
 
 function QueryState({ id }: { id: string }) {
   const { data } = useRequest(
-    signal => fetchJSON<{ queries: RunningQuery[] }>("api/v1/queries", { id }, { signal }),
+    async signal =>
+      (await readsWholeTenant())
+        ? fetchJSON<{ queries: RunningQuery[] }>("api/v1/queries", { id }, { signal })
+        : { queries: [] },
     [id],
     1,
   );

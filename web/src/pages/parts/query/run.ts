@@ -9,6 +9,7 @@ import {
   type RangeResult,
   type Series,
 } from "../../../api";
+import { readsWholeTenant } from "../../../header";
 import { useRequest, type RequestState } from "../../../request";
 import { formatBytes, formatCount } from "../../../format";
 import type { QueryRange } from "../../../graph";
@@ -139,7 +140,7 @@ export const expensiveKind = "expensive";
  * fails, the query is allowed.
  */
 async function checkCost(expr: string, { start, end, step }: QueryRange, { signal }: { signal: AbortSignal }) {
-  if (end - start < minEstimatedRange) return;
+  if (end - start < minEstimatedRange || !(await readsWholeTenant())) return;
   const estimate = await fetchJSON<{ bytes: number; blocks: number }>(
     "api/v1/estimate",
     { query: expr, start, end, step },
