@@ -130,8 +130,8 @@ func (s *Store) admitTenant(ctx context.Context, set *Set) error {
 	}
 	if tenants >= s.maxTenants {
 		s.log.Warn("rules of a new tenant rejected, too many tenants have rules", "tenant", set.Tenant)
-		return errkind.New(errkind.Unprocessable, "tenant %s cannot store rules, because the fixed limit of %d tenants "+
-			"with rules is reached; the operator must remove unused tenants from %s in the bucket",
+		return errkind.New(errkind.Unprocessable, "tenant %s cannot store rules, because the fixed limit of %d "+
+			"tenants with rules is reached; the operator must remove unused tenants from %s in the bucket",
 			set.Tenant, s.maxTenants, Prefix)
 	}
 	return nil
