@@ -25,7 +25,7 @@ const (
 const mediaType = "application/x-protobuf"
 
 // Handler returns the HTTP handler for remote-write requests. The request context must carry the
-// tenant ID (see tenant.Middleware).
+// tenant ID (see tenant.WithID).
 func (d *Distributor) Handler() http.Handler { return http.HandlerFunc(d.serve) }
 
 func (d *Distributor) serve(w http.ResponseWriter, req *http.Request) {

@@ -1,12 +1,11 @@
 // Package tenant identifies the tenant of a request and provides per-tenant limits. ValidateID
-// checks tenant IDs, and rejects IDs that are unsafe as a directory name. Middleware and
-// StreamInterceptor copy the ID from an HTTP header or gRPC metadata into the context, where
+// checks tenant IDs, and rejects IDs that are unsafe as a directory name. Package auth and
+// StreamInterceptor copy the ID from an HTTP request or gRPC metadata into the context, where
 // FromContext reads it. A Scope describes a read of several tenants, or of a part of one. Limits
 // combines default values with an overrides file that is reloaded at runtime.
 package tenant
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"net"
@@ -27,6 +26,9 @@ const (
 	HeaderName  = "X-Scope-OrgID"
 	MetadataKey = "x-scope-orgid"
 )
+
+// canonicalHeaderName is the key of HeaderName in an http.Header. Using it avoids an allocation.
+const canonicalHeaderName = "X-Scope-Orgid"
 
 // Anonymous is the default tenant ID for requests without a tenant header. It applies if the header
 // is optional and no other default tenant is configured.
@@ -105,31 +107,12 @@ func FromContext(ctx context.Context) (string, error) {
 // without removing the client's, the client could otherwise choose the tenant.
 func HeaderValue(h http.Header) (string, error) {
 	// Some proxies join the values with a comma.
-	value := strings.Join(h.Values(HeaderName), ", ")
+	value := strings.Join(h[canonicalHeaderName], ", ")
 	if strings.Contains(value, ",") {
 		return "", errkind.New(errkind.Invalid, "header %s is set more than once or lists several tenants: %.400q; "+
 			"set it once, and separate the tenants of a query with %q", HeaderName, value, Separator)
 	}
 	return value, nil
-}
-
-// Middleware reads the tenant ID from the X-Scope-OrgID header, adds it to the request context, and
-// calls next. If the header is missing, Middleware uses defaultID, or responds with 401 if
-// defaultID is empty. It responds with 400 if the ID is invalid or the request names several
-// tenants.
-func Middleware(defaultID string, next http.Handler) http.Handler {
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		id, err := HeaderValue(r.Header)
-		if err == nil {
-			id = cmp.Or(id, defaultID)
-			err = ValidateID(id)
-		}
-		if err != nil {
-			http.Error(w, err.Error(), errkind.Of(err).HTTPStatus())
-			return
-		}
-		next.ServeHTTP(w, r.WithContext(WithID(r.Context(), id)))
-	})
 }
 
 // ClientKey identifies the sender of a request, for limits per client. It returns the first tenant

@@ -22,6 +22,7 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/cputime"
+	"github.com/duramendb/duramen/test/tenanttest"
 )
 
 // writePath is a real distributor and replicator in front of three ingesters that decode their
@@ -53,7 +54,7 @@ func newWritePath(tb testing.TB, budget int64) *writePath {
 	d, err := distributor.New(dcfg, w.replicator, tenant.StaticLimits(limits), memory,
 		slog.New(slog.DiscardHandler), nil)
 	require.NoError(tb, err)
-	w.handler = tenant.Middleware("t", d.Handler())
+	w.handler = tenanttest.Middleware("t", d.Handler())
 	return w
 }
 

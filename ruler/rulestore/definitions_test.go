@@ -11,8 +11,8 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/tenantdeletion"
-	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/faultbucket"
+	"github.com/duramendb/duramen/test/tenanttest"
 )
 
 // prefixes are the API paths that mimirtool, cortextool and Grafana use.
@@ -33,7 +33,7 @@ func newAPI(t *testing.T, s *Store) api {
 	}
 	mux.Handle("POST /ruler/delete_tenant_config", s.DeleteTenantHandler())
 	mux.Handle("GET /ruler/rule_groups", s.AllGroupsHandler())
-	server := httptest.NewServer(tenant.Middleware("t", mux))
+	server := httptest.NewServer(tenanttest.Middleware("t", mux))
 	t.Cleanup(server.Close)
 	return api{t, server.URL}
 }

@@ -165,6 +165,30 @@ func TestTenantSelection(t *testing.T) {
 	}
 }
 
+func TestTenantSelectionWithoutCredentials(t *testing.T) {
+	for name, tc := range map[string]struct {
+		defaultTenant string
+		headers       []string
+		status        int
+		want          string
+	}{
+		"header":            {"", []string{"team-1"}, 200, "team-1"},
+		"default":           {"fake", nil, 200, "fake"},
+		"header required":   {"", nil, 401, tenant.HeaderName},
+		"path":              {"fake", []string{"a/../../etc"}, 400, "allowed"},
+		"joined by a proxy": {"fake", []string{"a, b"}, 400, `several tenants: "a, b"`},
+		"repeated":          {"fake", []string{"a", "b"}, 400, "set more than once"},
+		"system tenant":     {"fake", []string{tenant.System}, 403, "reserved"},
+	} {
+		opts := Options{DefaultTenant: tc.defaultTenant, AdminAPI: func(*http.Request) bool { return true }}
+		g := &testGuard{Guard: NewGuard(Config{}, opts, slog.New(slog.DiscardHandler), nil)}
+		w := g.serve(Policy{Needs: Write}, bearer("POST", "/", "ignored", tc.headers...))
+		require.Equal(t, tc.status, w.Code, name)
+		require.Contains(t, w.Body.String(), tc.want, name)
+		require.Empty(t, w.Header().Get("WWW-Authenticate"), name)
+	}
+}
+
 func TestAuthorizationSchemes(t *testing.T) {
 	g := newTestGuard(t, testFile)
 	for header, status := range map[string]int{

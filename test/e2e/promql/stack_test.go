@@ -31,6 +31,7 @@ import (
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/querier"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/test/tenanttest"
 )
 
 const tenantID = "promql"
@@ -91,7 +92,7 @@ func newStack(t testing.TB, startTimestamps bool, reads *atomic.Int64) *stack {
 		slog.New(slog.DiscardHandler), nil)
 	d, err := distributor.New(dcfg, s.ingester, limits, memory, log, nil)
 	require.NoError(t, err)
-	s.write = tenant.Middleware("", d.Handler())
+	s.write = tenanttest.Middleware("", d.Handler())
 	t.Cleanup(func() { require.NoError(t, s.Close()) })
 	return s
 }

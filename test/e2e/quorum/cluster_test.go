@@ -41,6 +41,7 @@ import (
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/samples"
+	"github.com/duramendb/duramen/test/tenanttest"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -170,7 +171,7 @@ func newCluster(t testing.TB, change func(*replication.Config)) *cluster {
 		slog.New(slog.DiscardHandler), nil)
 	d, err := distributor.New(dcfg, c.replicator, limits, memory, log, c.reg)
 	require.NoError(t, err)
-	c.distributor, c.results = tenant.Middleware("", d.Handler()), ruleresults.New(d)
+	c.distributor, c.results = tenanttest.Middleware("", d.Handler()), ruleresults.New(d)
 	t.Cleanup(c.close)
 	return c
 }
