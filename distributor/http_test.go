@@ -298,9 +298,8 @@ func (b brokenBody) Read([]byte) (int, error) { return 0, b.err }
 func TestBrokenBody(t *testing.T) {
 	d, _ := newTestDistributor(t, pusherFunc(acceptAll), permissiveLimits())
 	for err, status := range map[error]int{
-		io.ErrUnexpectedEOF:             http.StatusServiceUnavailable,
-		errors.New("malformed chunk"):   http.StatusBadRequest,
-		&http.MaxBytesError{Limit: 100}: http.StatusRequestEntityTooLarge,
+		io.ErrUnexpectedEOF:           http.StatusServiceUnavailable,
+		errors.New("malformed chunk"): http.StatusBadRequest,
 	} {
 		req := httptest.NewRequestWithContext(tenant.WithID(t.Context(), "t"), http.MethodPost, "/", brokenBody{err})
 		require.Equal(t, status, serve(d, req).Code, err)

@@ -6,6 +6,7 @@ import (
 	"crypto/tls"
 	"log/slog"
 	"net"
+	"net/http"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -37,8 +38,8 @@ func ConnectionLimit(configured int) int {
 }
 
 // connectionSet limits the number of open connections. At the limit, it closes the connection that
-// has been idle for the longest time. A connection is idle while no handler runs for it, which
-// includes the TLS handshake and the reading of headers.
+// has been idle for the longest time. A connection is idle while no handler runs for an authorized
+// request. That includes the TLS handshake, the reading of headers, and requests that need no token.
 //
 // Rejecting new connections instead would let one client exclude all others with idle connections.
 // A limit per IP address would not work behind a proxy. Package inflight limits the connections
@@ -60,7 +61,7 @@ type connection struct {
 	*net.TCPConn
 
 	set *connectionSet
-	// handlers is the number of running handlers. It changes only with set.mu held.
+	// handlers counts the running handlers of authorized requests. It changes only with set.mu held.
 	handlers atomic.Int32
 	// idleBytes is the number of bytes received since the connection became idle.
 	idleBytes atomic.Int64
@@ -175,7 +176,15 @@ func (c *connection) beginHandler() {
 func (c *connection) endHandler() {
 	c.set.mu.Lock()
 	defer c.set.mu.Unlock()
-	if c.handlers.Add(-1) == 0 && !c.closed {
+	c.handlers.Add(-1)
+	c.restartIdle()
+}
+
+// restartIdle makes the connection the last candidate for eviction, unless a handler protects it. The
+// caller must hold set.mu.
+func (c *connection) restartIdle() {
+	if c.handlers.Load() == 0 && !c.closed {
+		c.unlist()
 		c.idleBytes.Store(0)
 		c.idle = c.set.idle.PushBack(c)
 	}
@@ -206,8 +215,22 @@ type connectionKey struct{}
 
 // withConnection implements http.Server.ConnContext.
 func withConnection(ctx context.Context, conn net.Conn) context.Context {
-	if encrypted, ok := conn.(*tls.Conn); ok {
-		conn = encrypted.NetConn()
+	return context.WithValue(ctx, connectionKey{}, withoutTLS(conn))
+}
+
+// trackState implements http.Server.ConnState. The headers of an unauthorized request count as
+// unfinished until its response is sent, because the server retains them until then.
+func trackState(conn net.Conn, state http.ConnState) {
+	if c, ok := withoutTLS(conn).(*connection); ok && state == http.StateIdle {
+		c.set.mu.Lock()
+		defer c.set.mu.Unlock()
+		c.restartIdle()
 	}
-	return context.WithValue(ctx, connectionKey{}, conn)
+}
+
+func withoutTLS(conn net.Conn) net.Conn {
+	if encrypted, ok := conn.(*tls.Conn); ok {
+		return encrypted.NetConn()
+	}
+	return conn
 }

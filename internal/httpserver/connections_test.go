@@ -16,11 +16,24 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus/testutil"
 	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/internal/inflight"
 )
 
+// startServer serves h on a route for paths of one segment, and as the handler of unknown paths. The
+// header Client stands for a credential.
 func startServer(t *testing.T, maxConnections int, h http.HandlerFunc) *Server {
 	s := New(Config{ListenAddress: "127.0.0.1:0", MaxConnections: maxConnections}, slog.New(slog.DiscardHandler), nil)
-	s.Handler = h
+	log := slog.New(slog.DiscardHandler)
+	clientKey := func(r *http.Request) string { return r.Header.Get("Client") }
+	var err error
+	s.Handler, err = NewRouter(
+		[]Route{{Path: "/{name}", Methods: []string{"GET"}, Access: open, DuringStartup: true, Handler: h}},
+		RouterOptions{
+			Inflight: inflight.New(inflight.Config{MaxBytes: 1 << 30, MaxRequests: 1000}, clientKey, log, nil),
+			NotFound: h,
+		}, log, nil)
+	require.NoError(t, err)
 	running := s.Service()
 	require.NoError(t, running.Start(context.WithoutCancel(t.Context())))
 	t.Cleanup(func() { require.NoError(t, running.Stop()) })
@@ -53,7 +66,7 @@ func TestConnectionLimitEvictsOldestIdleConnection(t *testing.T) {
 			<-finish
 		}
 	})
-	busy := dial(t, s, "GET /slow HTTP/1.1\r\nHost: a\r\n\r\n")
+	busy := dial(t, s, "GET /slow HTTP/1.1\r\nHost: a\r\nClient: a\r\n\r\n")
 	<-entered
 	oldest, newer := dial(t, s, ""), dial(t, s, "GET / HTTP/1.1\r\n")
 
@@ -79,6 +92,48 @@ func TestUnfinishedLargeHeadersAreLimited(t *testing.T) {
 	requireOK(t, dial(t, s, unfinished+"\r\n\r\n"))
 }
 
+// Before net/http sends a long response, it waits for the announced body. The handler is blocked
+// during that time.
+func TestUnauthenticatedRequestsDoNotExcludeOtherClients(t *testing.T) {
+	for _, path := range []string{"/open", "/not/found"} {
+		t.Run(path, func(t *testing.T) {
+			const connections = 3
+			entered := make(chan struct{}, connections)
+			s := startServer(t, connections, func(w http.ResponseWriter, r *http.Request) {
+				if r.URL.Path == path {
+					entered <- struct{}{}
+					_, _ = w.Write(make([]byte, 10_000))
+				}
+			})
+			for range connections {
+				dial(t, s, "GET "+path+" HTTP/1.1\r\nHost: a\r\nContent-Length: 10\r\n\r\n")
+				select {
+				case <-entered:
+				case <-time.After(inflight.BodyIdleTimeout / 2):
+					require.Fail(t, "the server holds memory for the body of an unauthenticated request")
+				}
+			}
+			requireOK(t, dial(t, s, "GET /query HTTP/1.1\r\nHost: a\r\nClient: a\r\n\r\n"))
+		})
+	}
+}
+
+// The server retains the headers until it has sent the response, and a missing body delays that.
+func TestLargeHeadersOfUnauthenticatedRequestsAreLimited(t *testing.T) {
+	s := startServer(t, 1000, func(http.ResponseWriter, *http.Request) {})
+	request := "GET /not/found HTTP/1.1\r\nHost: a\r\nX: " + strings.Repeat("x", 2*largeHeaderBytes) + "\r\n"
+	for range maxLargeHeaders + 10 {
+		requireOK(t, dial(t, s, request+"\r\n"))
+	}
+	require.Zero(t, testutil.ToFloat64(s.conns.evicted), "finished requests must not count")
+
+	for range maxLargeHeaders + 10 {
+		dial(t, s, request+"Content-Length: 10\r\n\r\n")
+	}
+	require.Eventually(t, func() bool { return testutil.ToFloat64(s.conns.evicted) >= 10 }, 5*time.Second,
+		time.Millisecond)
+}
+
 // pipeWriter is a response writer whose client never reads.
 type pipeWriter struct {
 	http.ResponseWriter
@@ -102,4 +157,17 @@ func TestWriteToStalledClientTimesOut(t *testing.T) {
 			require.Equal(t, want, time.Since(begin))
 		})
 	}
+}
+
+// net/http sends the buffered end of a response after the handler has returned.
+func TestEndOfResponseToStalledClientTimesOut(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := New(Config{MaxConnections: 1}, slog.New(slog.DiscardHandler), nil)
+		s.Handler = http.HandlerFunc(func(http.ResponseWriter, *http.Request) {})
+		conn, _ := net.Pipe()
+		defer time.AfterFunc(2*writeTimeout, func() { _ = conn.Close() }).Stop()
+		s.serveRequest(pipeWriter{httptest.NewRecorder(), conn}, httptest.NewRequest(http.MethodGet, "/", nil))
+		_, err := conn.Write([]byte("buffered"))
+		require.ErrorIs(t, err, os.ErrDeadlineExceeded)
+	})
 }

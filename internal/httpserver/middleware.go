@@ -42,14 +42,25 @@ func requireStarted(started func() bool, next http.Handler) http.Handler {
 // has no PromQL expression.
 const defaultMaxBodyBytes = 64 << 10
 
-// maxBodyBytes returns the body limit of the route, or inflight.Streamed.
-func (r Route) maxBodyBytes() int64 { return cmp.Or(r.MaxBodyBytes, defaultMaxBodyBytes) }
+// limitClients returns the handler of the route, with the limits of l.
+//
+// A request without a client, such as a probe, gets no share of the limits. Otherwise, anyone could
+// use up the budget of the authenticated clients. Its body is not read, and its connection can be
+// evicted at any time.
+func (r Route) limitClients(l *inflight.Limiter) http.Handler {
+	limited := l.Handler(cmp.Or(r.MaxBodyBytes, defaultMaxBodyBytes), r.Handler)
+	return http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
+		if l.ClientKey(req) == "" {
+			withoutBody := *req
+			withoutBody.Body = http.NoBody
+			r.Handler.ServeHTTP(w, &withoutBody)
+			return
+		}
 
-// limitBody returns a handler that fails reads beyond the body limit of the route. It covers the
-// checks that read a form before the request reaches the inflight.Limiter.
-func (r Route) limitBody(next http.Handler) http.Handler {
-	if r.MaxBodyBytes == inflight.Streamed {
-		return next
-	}
-	return http.MaxBytesHandler(next, r.maxBodyBytes())
+		if c, ok := req.Context().Value(connectionKey{}).(*connection); ok {
+			c.beginHandler()
+			defer c.endHandler()
+		}
+		limited.ServeHTTP(w, req)
+	})
 }

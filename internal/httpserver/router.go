@@ -53,7 +53,8 @@ type RouterOptions struct {
 	// CheckHost runs before the access check of every route. It may be nil.
 	CheckHost Middleware
 	// Inflight limits the requests of each client. It runs after all other checks, so that it knows
-	// the client, and so that the body of a rejected request is not read. It may be nil.
+	// the client, and so that the body of a rejected request is not read. Its client key must be ""
+	// for requests that need no authentication. If it is nil, requests and bodies have no limit.
 	Inflight *inflight.Limiter
 	// NotFound handles paths that match no route.
 	NotFound http.HandlerFunc
@@ -75,7 +76,7 @@ func NewRouter(routes []Route, opts RouterOptions, log *slog.Logger, reg prometh
 		// The handler is wrapped from the inside out, so the last check runs first.
 		h := r.Handler
 		if opts.Inflight != nil {
-			h = opts.Inflight.Handler(r.maxBodyBytes(), h)
+			h = r.limitClients(opts.Inflight)
 		}
 		h = r.Access(h)
 		var traces *tracing.Provider
@@ -86,7 +87,7 @@ func NewRouter(routes []Route, opts RouterOptions, log *slog.Logger, reg prometh
 		if opts.CheckHost != nil {
 			h = opts.CheckHost(h)
 		}
-		h = allowMethods(r.Methods, r.limitBody(h))
+		h = allowMethods(r.Methods, h)
 		if !r.ReadOnly {
 			h = sameOrigin.Handler(h)
 		}

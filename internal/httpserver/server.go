@@ -65,16 +65,13 @@ func New(cfg Config, log *slog.Logger, reg prometheus.Registerer) *Server {
 		MaxHeaderBytes:    maxHeaderBytes,
 		ErrorLog:          slog.NewLogLogger(log.Handler(), slog.LevelWarn),
 		ConnContext:       withConnection,
+		ConnState:         trackState,
 		Handler:           http.HandlerFunc(s.serveRequest),
 	}
 	return s
 }
 
 func (s *Server) serveRequest(w http.ResponseWriter, r *http.Request) {
-	if c, ok := r.Context().Value(connectionKey{}).(*connection); ok {
-		c.beginHandler()
-		defer c.endHandler()
-	}
 	if r.ContentLength == 0 {
 		r.Body = http.NoBody // Otherwise a read blocks until an HTTP/2 client ends its stream.
 	} else {
@@ -87,6 +84,9 @@ func (s *Server) serveRequest(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Connection", "close")
 	}
 	s.Handler.ServeHTTP(w, r)
+
+	// net/http now sends the buffered end of the response, and then clears this deadline.
+	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(writeTimeout))
 }
 
 // Service returns the service that runs the server. It must be called only once.

@@ -178,18 +178,13 @@ func (a *Account) recycleBuffer() {
 
 // readError classifies an error from reading the body of r.
 func (a *Account) readError(r *http.Request, err error) error {
-	var (
-		netErr   net.Error
-		tooLarge *http.MaxBytesError
-	)
+	var netErr net.Error
 	switch {
 	case errors.Is(err, os.ErrDeadlineExceeded): // A timeout also cancels the context, so it comes first.
 		return a.limiter.reject(reasonBodyTimeout, a.client, fmt.Errorf("read request body: the client sent nothing "+
 			"for %s or did not finish within %s: %w", BodyIdleTimeout, bodyTimeout, err))
 	case r.Context().Err() != nil:
 		return errkind.New(errkind.Canceled, "read request body: %w", err)
-	case errors.As(err, &tooLarge):
-		return errkind.Wrap(errkind.TooLarge, &BodyTooLargeError{tooLarge.Limit + 1, tooLarge.Limit})
 	case errors.Is(err, io.ErrUnexpectedEOF), errors.As(err, &netErr):
 		return errkind.New(errkind.Unavailable, "read request body: %w", err)
 	default:

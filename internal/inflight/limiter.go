@@ -30,7 +30,7 @@ const (
 	// parsedBodyCost is the memory that is charged for each byte of a body that Handler reads.
 	// Parsing a form makes up to three more copies of the body.
 	parsedBodyCost = 4
-	// freeHeaderBytes is the size up to which headers are not charged, so that probes succeed while
+	// freeHeaderBytes is the size up to which headers are not charged, so that scrapes succeed while
 	// the memory budget is exhausted. The limit on the number of requests bounds this memory.
 	freeHeaderBytes = 8 << 10
 	// logInterval is the minimum time between log lines about rejected requests.

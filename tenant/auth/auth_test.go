@@ -421,3 +421,7 @@ func BenchmarkAuthorize(b *testing.B) {
 		}
 	}
 }
+
+func TestOpenRequestHasNoClientKey(t *testing.T) {
+	require.Empty(t, ClientKey(httptest.NewRequest(http.MethodGet, "/ready", nil)))
+}

@@ -51,10 +51,15 @@ func FromContext(ctx context.Context) *Credential {
 
 // ClientKey identifies the sender of an authorized request, for limits per client. All requests
 // with one credential have the same key, so a client cannot multiply its share by naming more
-// tenants. Without a credential, the key is that of tenant.ClientKey.
+// tenants. Without a credentials file, the key is that of tenant.ClientKey. It is "" for requests
+// that are open to everyone.
 func ClientKey(r *http.Request) string {
-	if name := FromContext(r.Context()).Name; name != "" {
-		return "credential " + name // A tenant ID has no spaces, so the keys cannot collide.
+	switch c, ok := r.Context().Value(contextKey{}).(*Credential); {
+	case !ok:
+		return ""
+	case c.Name != "":
+		return "credential " + c.Name // A tenant ID has no spaces, so the keys cannot collide.
+	default:
+		return tenant.ClientKey(r)
 	}
-	return tenant.ClientKey(r)
 }
