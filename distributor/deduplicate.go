@@ -229,8 +229,7 @@ func (r *request) measureBatches() {
 
 // decide obtains the verdicts of the request's batches. A standby that is ahead of its leader waits
 // here until the leader has either caught up or timed out. A 503 would have the same effect, but
-// would appear as a failure in the metrics and logs of a healthy pair. The request's memory stays
-// charged to its client, which bounds the number of waiting requests.
+// would appear as a failure in the metrics and logs of a healthy pair.
 func (r *request) decide(ctx context.Context) error {
 	d, id := r.d, r.tenant.id
 	err := d.haTracker.Decide(ctx, id, r.ha.batches, 0)
@@ -243,10 +242,20 @@ func (r *request) decide(ctx context.Context) error {
 	defer r.rate().refund(-r.sent.Samples())
 
 	began := d.now()
-	err = d.haTracker.Decide(ctx, id, r.ha.batches, hapair.FailoverWait)
+	err = d.haTracker.Decide(ctx, id, r.ha.batches, r.reserveWait())
 	r.ha.waited = d.now().Sub(began)
 	r.ha.standby = errors.Is(err, hapair.ErrStandby) || err != nil && ctx.Err() != nil
 	return err
+}
+
+// reserveWait returns how long the request may wait for verdicts. The replicas of a pair share one
+// budget for requests in flight, so waiting standbys must leave room for their leaders. A request that
+// waits for long is also charged for its pooled buffers, which can be far larger than its body.
+func (r *request) reserveWait() time.Duration {
+	if r.memory.HasHeadroom() && r.memory.Charge(max(0, r.peakBytes-r.memory.Bytes())) == nil {
+		return hapair.FailoverWait
+	}
+	return hapair.ClaimWait
 }
 
 // dropStandbySeries drops the series of the replicas from which no sample is stored.

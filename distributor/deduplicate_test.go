@@ -241,6 +241,48 @@ func TestHAStandbyAheadOfLaggingLeaderMustRetry(t *testing.T) {
 	})
 }
 
+func TestHAWaitingStandbyLeavesMemoryForLeader(t *testing.T) {
+	runHA(t, func(t *testing.T, f *haFixture) {
+		f.inflight = newLimiter(2 << 20)
+		lagging := haSeries("prod", "a", 1)
+		lagging.Samples[0].Timestamp -= time.Hour.Milliseconds()
+		f.requireStored([]string{prodSeries + " 1"}, lagging)
+
+		var shards sync.WaitGroup
+		defer shards.Wait()
+		for range 100 {
+			shards.Go(func() { f.send(haSeries("prod", "b", 2)) })
+			synctest.Wait()
+		}
+		time.Sleep(time.Second)
+		synctest.Wait()
+
+		// The leader also gets the time for a new lease.
+		lagging.Samples[0].Timestamp += time.Minute.Milliseconds()
+		f.requireStored([]string{prodSeries + " 1"}, lagging)
+	})
+}
+
+// A small request can get the pooled buffers of a large request.
+func TestHAWaitingStandbyIsChargedForPooledBuffers(t *testing.T) {
+	runHA(t, func(t *testing.T, f *haFixture) {
+		lagging := haSeries("prod", "a", 1)
+		lagging.Samples[0].Timestamp -= time.Hour.Milliseconds()
+		f.requireStored([]string{prodSeries + " 1"}, lagging)
+
+		large := f.newRequest(f.format)
+		require.NoError(t, large.reserve(1<<20))
+		large.release()
+		f.requests = sync.Pool{New: func() any { return large }} // A pool may drop its items.
+
+		var standby sync.WaitGroup
+		defer standby.Wait()
+		standby.Go(func() { f.send(haSeries("prod", "b", 2)) })
+		synctest.Wait()
+		require.GreaterOrEqual(t, f.inflight.HeldBytes(), int64(1<<20))
+	})
+}
+
 func TestHADuplicatesDoNotCountAgainstRateLimit(t *testing.T) {
 	runHA(t, func(t *testing.T, f *haFixture) {
 		f.limits.rate, f.limits.burst = 0.001, 2

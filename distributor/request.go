@@ -78,6 +78,10 @@ type request struct {
 // buffers holds the slices that are reused from one write request to the next. They may still hold
 // old data, so code must truncate a slice before filling it.
 type buffers struct {
+	// peakBytes is the most memory that was charged to a request that used these buffers. It estimates
+	// their capacity.
+	peakBytes int64
+
 	body []byte
 
 	keys           []key
@@ -128,6 +132,7 @@ func (r *request) takeBuffers() {
 func (r *request) release() {
 	d := r.d
 	reusable := r.reusable && r.memory.Bytes() <= maxPooledBytes
+	r.peakBytes = max(r.peakBytes, r.memory.Bytes())
 	r.memory.Close()
 	// Overwrite the buffers in race builds, so that tests detect code that retains a slice of the
 	// body.

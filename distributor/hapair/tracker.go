@@ -23,6 +23,9 @@ const (
 	// out. A standby's samples are undecided from 15 seconds after the leader's last claimed sample, and
 	// the leader times out about 10 seconds later. Prometheus cancels a request after 30 seconds.
 	FailoverWait = 15 * time.Second
+	// ClaimWait is how long a request should wait if it cannot afford FailoverWait. It is enough for a
+	// leader to renew its lease.
+	ClaimWait = claimInterval
 
 	// maxRounds limits the claims of one pair that are in flight.
 	maxRounds = 16

@@ -79,6 +79,16 @@ func (a *Account) Charge(n int64) error {
 		ErrOverBudget, held, total, l.cfg.MaxBytes))
 }
 
+// HasHeadroom reports whether the account's client uses at most half of its share of each limit, and
+// all clients use at most half of each limit. A request that would wait for a long time should fail
+// instead if there is no headroom, so that waiting requests do not displace working ones.
+func (a *Account) HasHeadroom() bool {
+	l := a.limiter
+	bytes, allBytes := l.memory.Usage(a.client)
+	requests, allRequests := l.requests.Usage(a.client)
+	return max(2*bytes, allBytes) <= l.cfg.MaxBytes/2 && max(2*requests, allRequests) <= int64(l.cfg.MaxRequests/2)
+}
+
 // Close releases the account's memory. The result of ReadBody must not be used afterwards. Closing
 // the zero Account has no effect.
 func (a *Account) Close() {
