@@ -170,6 +170,13 @@ func (r *request) cacheSeries(c *cache, i int, ref uint64, tag uint32) {
 // replica must be dropped, it sets r.ha.mixed and leaves them to filter.
 func (r *request) deduplicate(ctx context.Context) error {
 	r.measureBatches()
+	for i := range r.ha.batches {
+		// A replica whose samples are all rejected as too far in the future must not hold the lease, or
+		// the samples of both replicas would be lost. Its batch counts as empty, and filter rejects it.
+		if b := &r.ha.batches[i]; b.MinTime > r.maxT {
+			b.Reset(b.Source, math.MaxInt64, math.MinInt64)
+		}
+	}
 	if err := r.decide(ctx); err != nil {
 		return err
 	}

@@ -283,6 +283,21 @@ func TestHAWaitingStandbyIsChargedForPooledBuffers(t *testing.T) {
 	})
 }
 
+func TestHAReplicaWithWrongClockLosesTheLead(t *testing.T) {
+	runHA(t, func(t *testing.T, f *haFixture) {
+		f.requireStored([]string{prodSeries + " 1"}, haSeries("prod", "a", 1))
+		for range 10 {
+			time.Sleep(4 * time.Second)
+			future := haSeries("prod", "a", 1)
+			future.Samples[0].Timestamp += time.Hour.Milliseconds()
+			w := f.send(future)
+			require.Equal(t, http.StatusBadRequest, w.Code)
+			require.Contains(t, w.Body.String(), "too far in the future")
+		}
+		f.requireStored([]string{prodSeries + " 2"}, haSeries("prod", "b", 2))
+	})
+}
+
 func TestHADuplicatesDoNotCountAgainstRateLimit(t *testing.T) {
 	runHA(t, func(t *testing.T, f *haFixture) {
 		f.limits.rate, f.limits.burst = 0.001, 2

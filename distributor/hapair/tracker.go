@@ -41,7 +41,8 @@ var ErrStandby = errors.New("the leader has neither reached these samples nor ti
 type Batch struct {
 	Source
 
-	// MinTime and MaxTime are the timestamps of the oldest and the newest sample.
+	// MinTime and MaxTime are the timestamps of the oldest and the newest sample. If MinTime is after
+	// MaxTime, the batch is empty. It then claims no lease, and its verdict is Store.
 	MinTime, MaxTime int64
 
 	spans []span
@@ -146,7 +147,7 @@ func (t *Tracker) decideCached(tenantID string, batches []Batch, now time.Time) 
 	for i := range batches {
 		b := &batches[i]
 		if b.MinTime > b.MaxTime {
-			b.spans = append(b.spans[:0], span{verdict: Duplicate}) // Empty series must not elect a leader.
+			b.spans = append(b.spans[:0], span{verdict: Store})
 			continue
 		}
 
