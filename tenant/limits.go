@@ -135,7 +135,7 @@ func (l *Limits) apply(data []byte) error {
 // with the number of tenants, so the ingestion limits of a typical tenant do not apply to it.
 func defaultsOf(id string, defaults Values) Values {
 	if id == System {
-		defaults.MaxGlobalSeriesPerUser, defaults.IngestionRate = 0, 0
+		defaults.MaxGlobalSeriesPerUser, defaults.MaxSeriesPerMetric, defaults.IngestionRate = 0, 0, 0
 	}
 	return defaults
 }

@@ -42,6 +42,17 @@ func TestOverridesChangeOneTenant(t *testing.T) {
 	require.Equal(t, DefaultValues(), l.Values("b"))
 }
 
+func TestSystemTenantIsExemptFromDefaultIngestionLimits(t *testing.T) {
+	cfg := LimitsConfig{Values: DefaultValues(), ReloadPeriod: 10 * time.Second}
+	cfg.MaxGlobalSeriesPerUser, cfg.MaxSeriesPerMetric, cfg.IngestionRate = 10, 10, 10
+	l, err := NewLimits(cfg, discard(), prometheus.NewRegistry())
+	require.NoError(t, err)
+	require.Equal(t, 10, l.MaxSeriesPerMetric("a"))
+	require.Zero(t, l.MaxSeries(System))
+	require.Zero(t, l.MaxSeriesPerMetric(System), "each usage metric has a series per tenant")
+	require.Zero(t, l.IngestionRate(System))
+}
+
 func TestEpochChangesWithTheTenantsLimitsOnly(t *testing.T) {
 	l, write := newTestLimits(t, "overrides: {a: {max_global_series_per_user: 7}, b: {max_global_series_per_user: 8}}")
 	before := l.Epoch("a")
