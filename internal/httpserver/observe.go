@@ -122,7 +122,7 @@ func (w *statusWriter) Write(p []byte) (int, error) {
 	}
 
 	// Setting a deadline fails only for a closed connection or the response recorder of a test. The
-	// deadline is cleared again, because in HTTP/2 it would also end a response between two writes.
+	// deadline is cleared again, because it could otherwise expire before a later flush.
 	conn := http.NewResponseController(w.ResponseWriter)
 	_ = conn.SetWriteDeadline(time.Now().Add(writeTimeout))
 	defer func() { _ = conn.SetWriteDeadline(time.Time{}) }()

@@ -67,14 +67,17 @@ func New(cfg Config, log *slog.Logger, reg prometheus.Registerer) *Server {
 		ConnContext:       withConnection,
 		ConnState:         trackState,
 		Handler:           http.HandlerFunc(s.serveRequest),
+		Protocols:         new(http.Protocols),
 	}
+	// HTTP/2 stays off, because the limits on unauthenticated clients assume one request per
+	// connection and count headers as they arrive. An HTTP/2 client can open 250 streams on each
+	// connection, expand a few hundred bytes to maxHeaderBytes on each, and never read the responses.
+	s.server.Protocols.SetHTTP1(true)
 	return s
 }
 
 func (s *Server) serveRequest(w http.ResponseWriter, r *http.Request) {
-	if r.ContentLength == 0 {
-		r.Body = http.NoBody // Otherwise a read blocks until an HTTP/2 client ends its stream.
-	} else {
+	if r.ContentLength != 0 {
 		// Before net/http sends a response, it reads the part of the body that the handler has left
 		// unread. Without a deadline, a client could delay that forever. The call fails only if the
 		// connection is closed.
