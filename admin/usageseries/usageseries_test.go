@@ -70,7 +70,7 @@ func TestMinutesAreRecordedOnceOrSkipped(t *testing.T) {
 		var r *Recorder
 		for range 2 {
 			r = New(src, slog.New(slog.DiscardHandler), nil)
-			go r.Run(t.Context()) //nolint:errcheck // It returns the error of the context.
+			go r.Run(t.Context())
 		}
 		for minute := range 4 {
 			owner.Store(minute != 1)

@@ -13,7 +13,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/test/e2e/process"
@@ -88,17 +87,20 @@ remote_write:
 `))
 
 	httpConfig := write("http.yaml", "authorization: {credentials_file: reader}")
-	require.EventuallyWithT(t, func(t *assert.CollectT) {
-		out, err := run(ctl, "query", "-url", server.URL, "-token-file", "reader", "-tenant", "a",
-			`duramen_auth_rejected_requests_total{reason="tenant"} > 0`)
-		require.NoError(t, err, out)
-		require.Contains(t, out, `job="duramen"`)
-
-		out, err = run(promtool, "query", "--http.config.file="+httpConfig, "instant", "--header=X-Scope-OrgID=b",
-			server.URL+"/prometheus", "up")
-		require.NoError(t, err, out)
-		require.Contains(t, out, `job="duramen"} => 1`)
-	}, time.Minute, 200*time.Millisecond)
+	awaitOutput := func(want, name string, args ...string) {
+		for began, tick := time.Now(), time.Tick(200*time.Millisecond); ; <-tick {
+			out, err := run(name, args...)
+			require.NoError(t, err, out)
+			if strings.Contains(out, want) {
+				return
+			}
+			require.Less(t, time.Since(began), time.Minute, "%s prints %s", name, out)
+		}
+	}
+	awaitOutput(`job="duramen"`, ctl, "query", "-url", server.URL, "-token-file", "reader", "-tenant", "a",
+		`duramen_auth_rejected_requests_total{reason="tenant"} > 0`)
+	awaitOutput(`job="duramen"} => 1`, promtool, "query", "--http.config.file="+httpConfig, "instant",
+		"--header=X-Scope-OrgID=b", server.URL+"/prometheus", "up")
 
 	for want, args := range map[string][]string{
 		"missing token":               {"-tenant", "a"},
@@ -125,6 +127,6 @@ remote_write:
 	require.Contains(t, log, "request rejected by access control")
 	require.Contains(t, spans, "/api/v1/push")
 	for name, token := range tokens {
-		require.False(t, strings.Contains(log+spans+string(config), token), "the token of %s has leaked", name)
+		require.NotContains(t, log+spans+string(config), token, "the token of %s has leaked", name)
 	}
 }

@@ -9,7 +9,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/test/e2e/client"
@@ -67,14 +66,17 @@ func (s sharedAlertmanager) resolve(tenant string) { s.writeSeed(s.t, seed{tenan
 // Each has the form "receiver tenant status".
 func (s sharedAlertmanager) requireNotifications(want ...string) {
 	s.t.Helper()
-	require.EventuallyWithT(s.t, func(t *assert.CollectT) {
-		var got []string
+	received := func() (got []string) {
 		for _, m := range s.am.Messages() {
 			got = append(got, m.Receiver+" "+m.Labels["tenant"]+" "+m.Status)
 		}
 		slices.Sort(got)
-		require.ElementsMatch(t, want, slices.Compact(got))
-	}, 30*time.Second, 50*time.Millisecond)
+		return slices.Compact(got)
+	}
+	want = slices.Sorted(slices.Values(want))
+	for began, tick := time.Now(), time.Tick(50*time.Millisecond); !slices.Equal(want, received()); <-tick {
+		require.Less(s.t, time.Since(began), 30*time.Second, "want %q, got %q", want, received())
+	}
 }
 
 func TestSharedAlertmanagerSeparatesTenants(t *testing.T) {

@@ -58,7 +58,8 @@ func TestFindLeaderOfHAPair(t *testing.T) {
 	for _, replica := range []string{"prometheus-1", "prometheus-0"} {
 		push(t, tenant, &prompb.WriteRequest{Timeseries: []prompb.TimeSeries{{
 			Labels: []prompb.Label{
-				{Name: "__name__", Value: "up"}, {Name: "__replica__", Value: replica},
+				{Name: "__name__", Value: "up"},
+				{Name: "__replica__", Value: replica},
 				{Name: "cluster", Value: "prod-eu"},
 			},
 			Samples: []prompb.Sample{{Timestamp: time.Now().UnixMilli(), Value: 1}},
