@@ -23,6 +23,8 @@ export interface RequestOptions {
   /** tenant overrides the tenant in the page URL. */
   tenant?: string;
   headers?: Record<string, string>;
+  /** browsing marks a query that the UI has generated. It does not count as a use of the metrics that it reads. */
+  browsing?: boolean;
 }
 
 export type Params = Record<string, string | number | undefined> | [string, string][];
@@ -53,6 +55,7 @@ async function send(path: string, params: Params, options: RequestOptions): Prom
   const headers: Record<string, string> = {
     ...(token && { Authorization: `Bearer ${token}` }),
     ...tenantHeaders(options.tenant),
+    ...(options.browsing && { "X-Duramen-Browsing": "true" }),
     ...options.headers,
   };
   if (/[^ -~]/.test(headers["X-Scope-OrgID"] ?? "")) {

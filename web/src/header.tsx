@@ -11,6 +11,7 @@ export const pages: Record<string, string> = {
   "": "Metrics",
   graph: "Query",
   alerts: "Alerts",
+  cardinality: "Cardinality",
   tenants: "Tenants",
   activity: "Activity",
   storage: "Storage",

@@ -32,6 +32,8 @@ export interface TableProps<T> {
   /** renderDetails returns the content to show below a row, or nothing if the row is collapsed. */
   renderDetails?: (row: T) => ComponentChildren;
   empty?: string;
+  /** firstRows is the number of rows that are shown until the user requests more. */
+  firstRows?: number;
 }
 
 const pageSize = 100;
@@ -48,9 +50,10 @@ export function Table<T>({
   onRowClick,
   renderDetails,
   empty = "No data.",
+  firstRows = pageSize,
 }: TableProps<T>) {
   useURL();
-  const [rowLimit, setRowLimit] = useState(pageSize);
+  const [rowLimit, setRowLimit] = useState(firstRows);
   const sortParam = getParam(name) || sort;
   const reversed = sortParam.startsWith("-");
   const sortColumn = columns.find(c => c.name === (reversed ? sortParam.slice(1) : sortParam));

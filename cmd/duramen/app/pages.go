@@ -30,7 +30,7 @@ func (a *App) pageRoutes() []route {
 		newRoute("GET", apiPrefix+"/query", auth.Open, httpserver.Redirect("../graph")),
 	}
 	document := web.Page()
-	for _, path := range []string{"/graph", "/alerts", "/tenants", "/activity", "/storage", "/cluster"} {
+	for _, path := range []string{"/graph", "/alerts", "/cardinality", "/tenants", "/activity", "/storage", "/cluster"} {
 		table = append(table, newRoute("GET", path, auth.Open, document))
 	}
 	return table

@@ -31,7 +31,7 @@ func TestAssetSizeAndLatencyBudgets(t *testing.T) {
 	t.Logf("the first page: %d bytes, budget 60,000", first)
 	require.Less(t, first, 60_000)
 
-	for _, name := range []string{"Query", "Alerts", "Tenants", "Activity", "Storage", "Cluster"} {
+	for _, name := range []string{"Query", "Alerts", "Cardinality", "Tenants", "Activity", "Storage", "Cluster"} {
 		p.click("nav a", name)
 		p.settle()
 	}

@@ -63,7 +63,7 @@ func TestLogin(t *testing.T) {
 	require.NotNil(t, eval[*string](p, `sessionStorage.getItem("token")`))
 	require.Nil(t, eval[*string](p, `localStorage.getItem("token")`))
 	require.Zero(t, eval[int](p, `all("nav a", "Cluster").length`))
-	for _, page := range []string{"Alerts", "Tenants", "Activity", "Storage", "Metrics"} {
+	for _, page := range []string{"Alerts", "Cardinality", "Tenants", "Activity", "Storage", "Metrics"} {
 		p.click("nav a", page)
 		p.settle()
 	}

@@ -7,14 +7,16 @@ import (
 )
 
 var pages = map[string]string{
-	"metrics":  "/?tenant=shop",
-	"query":    "/graph?tenant=shop&g0.expr=sum+by+(handler)+(rate(http_requests_total[5m]))",
-	"table":    "/graph?tenant=shop&g0.tab=1&g0.expr=carts",
-	"tenants":  "/tenants?open=games",
-	"activity": "/activity",
-	"storage":  "/storage?tenant=shop",
-	"cluster":  "/cluster",
-	"alerts":   "/alerts?tenant=shop&open=team/shop/RequestsRejected",
+	"metrics":     "/?tenant=shop",
+	"query":       "/graph?tenant=shop&g0.expr=sum+by+(handler)+(rate(http_requests_total[5m]))",
+	"table":       "/graph?tenant=shop&g0.tab=1&g0.expr=carts",
+	"tenants":     "/tenants?open=games",
+	"activity":    "/activity",
+	"cardinality": "/cardinality?tenant=games",
+	"unused":      "/cardinality?tenant=shop&view=unused",
+	"storage":     "/storage?tenant=shop",
+	"cluster":     "/cluster",
+	"alerts":      "/alerts?tenant=shop&open=team/shop/RequestsRejected",
 }
 
 // TestEveryPageFitsEveryScreen checks that no page is wider than the window and that every control

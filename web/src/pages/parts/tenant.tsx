@@ -220,7 +220,7 @@ export function TenantDetails({ usage: t }: { usage: TenantUsage }) {
           {" · "}
           <a href={pageURL("activity", { tenant: t.tenant })}>Queries</a>
           {" · "}
-          <a href={query('topk(10, count by (__name__) ({__name__!=""}))', "6h")}>Series growth</a>
+          <a href={pageURL("cardinality", { tenant: t.tenant })}>Cardinality</a>
         </p>
       </section>
       <TopList

@@ -55,7 +55,7 @@ async function fetchBreakdown(
                 step,
                 limit: limits.values,
               },
-              { signal },
+              { signal, browsing: true },
             ),
           signal,
         );

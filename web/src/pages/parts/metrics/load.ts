@@ -51,7 +51,7 @@ export async function loadTile(metric: Metric, context: TileContext, signal: Abo
             end: span.end,
             step: span.step,
           },
-          { signal, ...(tenant === undefined ? {} : { tenant }) },
+          { signal, browsing: true, ...(tenant === undefined ? {} : { tenant }) },
         ),
       signal,
     );
