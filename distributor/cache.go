@@ -22,6 +22,8 @@ const (
 	// treat a marked entry as a miss until it is overwritten or expires. The series of a standby HA
 	// replica have the same mark, because they have never had a reference.
 	tagStale = ^uint32(0)
+	// tagDropped marks the entry of a series that matches the limit drop_series.
+	tagDropped = tagStale - 1
 )
 
 // key identifies a series in the distributor's cache of recently written series. It is a seeded
@@ -38,7 +40,7 @@ func (k key) shard() int { return int(k.hi >> 60) }
 type entry struct {
 	key key
 	// ref is the Pusher's reference for the series. It is 0 if the labels were rejected, or if tag
-	// is tagStale.
+	// is tagStale or tagDropped.
 	ref uint64
 	// tag is the hash of the metadata that was last pushed for the series, or 0 if there was none.
 	// For a rejected series, tag is the index of the reason in labelReasons.

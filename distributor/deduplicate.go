@@ -201,7 +201,7 @@ func (r *request) deduplicate(ctx context.Context) error {
 		}
 	}
 	r.d.metrics.hits.Add(float64(len(r.ha.deferred) - len(r.uncached[cached:])))
-	return r.buildSeries(r.uncached[cached:])
+	return r.buildSeries(r.uncached[cached:], nil)
 }
 
 // measureBatches sets the time range of each batch. It is on the hot path, and handles each run of
@@ -245,8 +245,8 @@ func (r *request) decide(ctx context.Context) error {
 	}
 
 	// A waiting standby must not use up the rate limit of its leader.
-	r.rate().refund(r.sent.Samples())
-	defer r.rate().refund(-r.sent.Samples())
+	r.rate().refund(r.chargedSamples())
+	defer r.rate().refund(-r.chargedSamples())
 
 	began := d.now()
 	err = d.haTracker.Decide(ctx, id, r.ha.batches, r.reserveWait())

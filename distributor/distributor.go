@@ -28,6 +28,7 @@ import (
 	"github.com/duramendb/duramen/internal/inflight"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/writestatus"
+	"github.com/duramendb/duramen/tenant"
 )
 
 // Config holds the operator settings of the distributor.
@@ -107,6 +108,8 @@ type Limits interface {
 	// if deduplication is disabled.
 	HALabels(tenantID string) (cluster, replica string)
 	MaxHAClusters(tenantID string) int
+	// DropSeries selects the series that are acknowledged without being stored. It is nil if there are none.
+	DropSeries(tenantID string) *tenant.DropList
 }
 
 // Distributor validates write requests, applies per-tenant limits, and pushes the accepted samples

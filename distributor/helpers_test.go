@@ -36,6 +36,7 @@ type testLimits struct {
 	future                         time.Duration
 	replicaLabel                   string
 	haClusters                     int
+	drop                           *tenant.DropList
 }
 
 func (l *testLimits) Epoch(string) uint64                      { return l.epoch }
@@ -49,6 +50,7 @@ func (l *testLimits) MaxNativeHistogramBuckets(string) int     { return l.bucket
 func (l *testLimits) MaxExemplars(string) int                  { return l.exemplars }
 func (l *testLimits) CreationGracePeriod(string) time.Duration { return l.future }
 func (l *testLimits) HALabels(string) (string, string)         { return "cluster", l.replicaLabel }
+func (l *testLimits) DropSeries(string) *tenant.DropList       { return l.drop }
 func (l *testLimits) MaxHAClusters(string) int                 { return l.haClusters }
 func (l *testLimits) HAFailoverTimeout(string) time.Duration   { return 20 * time.Second }
 

@@ -131,12 +131,12 @@ func negotiate(h http.Header) (format, error) {
 }
 
 // respond writes the HTTP response to a remote-write request. Every 2.0 response, including an
-// error, has headers with the number of samples written. Only samples that are known to be stored
-// or were deduplicated count as written.
+// error, has headers with the number of samples written. Only samples that are known to be stored,
+// were deduplicated or match drop_series count as written.
 func (d *Distributor) respond(ctx context.Context, w http.ResponseWriter, f format, result *WriteResult, err error) {
 	if f == format2 {
 		// Prometheus treats a successful response without written samples as a failure.
-		h, written := w.Header(), result.Stored.plus(result.Deduplicated)
+		h, written := w.Header(), result.Stored.plus(result.Deduplicated).plus(result.Dropped)
 		h.Set(headerSamples, strconv.Itoa(written.Floats))
 		h.Set(headerHistograms, strconv.Itoa(written.Histograms))
 		h.Set(headerExemplars, strconv.Itoa(written.Exemplars))

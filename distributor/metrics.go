@@ -19,6 +19,7 @@ type metrics struct {
 
 	rateLimited  *prometheus.CounterVec
 	deduplicated *prometheus.CounterVec
+	listed       *prometheus.CounterVec
 
 	hits        prometheus.Counter
 	misses      prometheus.Counter
@@ -77,6 +78,9 @@ func newMetrics(reg prometheus.Registerer, d *Distributor) *metrics {
 		deduplicated: vec("deduplicated_samples_total",
 			"Total number of samples that were dropped because they come from the standby replica of an HA pair.",
 			"tenant"),
+		listed: vec("dropped_samples_total",
+			"Total number of samples that were acknowledged but not stored because they match limits.drop_series.",
+			"tenant"),
 		dropped: vec("dropped_total",
 			"Total number of invalid exemplars and metadata entries that were dropped. The request does not fail "+
 				"because of them.", "type"),
@@ -103,6 +107,7 @@ func (m *metrics) deleteTenant(id string, discarded []RejectionSummary) {
 	m.received.DeleteLabelValues(id)
 	m.rateLimited.DeleteLabelValues(id)
 	m.deduplicated.DeleteLabelValues(id)
+	m.listed.DeleteLabelValues(id)
 	for _, d := range discarded {
 		m.discarded.DeleteLabelValues(id, string(d.Reason))
 	}

@@ -28,7 +28,11 @@ func (r *request) process(ctx context.Context, now time.Time) error {
 
 	r.makeKeys()
 	r.lookup()
-	if err := r.buildMissing(); err != nil {
+	err := r.buildMissing()
+	if n := r.listed.Samples(); n > 0 { // Refund before the push, so that concurrent requests are not rejected.
+		r.rate().refund(n)
+	}
+	if err != nil {
 		return err
 	}
 	if len(r.ha.sources) > 0 {
@@ -64,6 +68,10 @@ func (r *request) takeRate(now time.Time, n int) error {
 	}
 	return r.rateLimited(rate, wait)
 }
+
+// chargedSamples returns the number of samples that the request holds against the rate limit, after its
+// series were looked up.
+func (r *request) chargedSamples() int { return r.sent.Samples() - r.listed.Samples() }
 
 func (r *request) rate() *rateBucket {
 	if r.fromRules {
@@ -176,6 +184,9 @@ func (r *request) lookupOne(i int) disposition {
 // lookupWithoutRef completes lookupOne for a cached series that has no reference.
 func (r *request) lookupWithoutRef(i int, tag uint32, source uint16) disposition {
 	switch {
+	case tag == tagDropped:
+		r.countListed(i)
+		return dropped
 	case tag != tagStale:
 		r.rejectSeries(i, labelReasons[tag])
 		return dropped
@@ -194,11 +205,12 @@ func (r *request) buildMissing() error {
 	if r.cacheHits > 0 {
 		r.Batch.TSDBEpoch = r.cache.tsdbEpoch
 	}
-	return r.buildSeries(r.uncached)
+	return r.buildSeries(r.uncached, r.dropList())
 }
 
-// buildSeries parses and validates the labels of the series with the given indexes.
-func (r *request) buildSeries(indexes []int32) error {
+// buildSeries parses and validates the labels of the series with the given indexes. It drops the
+// series that match drop, which may be nil.
+func (r *request) buildSeries(indexes []int32, drop *tenant.DropList) error {
 	if len(indexes) == 0 {
 		return nil
 	}
@@ -207,6 +219,9 @@ func (r *request) buildSeries(indexes []int32) error {
 	r.d.reclaimCaches(r.minute)
 	limits := r.labelLimits()
 	for _, i := range indexes {
+		if drop != nil && r.dropIfListed(int(i), drop) {
+			continue
+		}
 		lset, p, err := r.buildLabels(int(i), limits)
 		if err != nil {
 			return err

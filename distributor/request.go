@@ -32,7 +32,7 @@ const (
 	byRef            disposition = iota // pushed with its cached reference
 	byRefNewMetadata                    // like byRef, and its changed metadata is pushed too
 	byLabels                            // not cached, so pushed with labels
-	dropped                             // not pushed, because it was rejected or is empty
+	dropped                             // not pushed, because it was rejected or dropped, or is empty
 )
 
 // request holds the state and buffers of one write request. Requests are pooled: newRequest and
@@ -71,6 +71,7 @@ type request struct {
 	sent         Counts
 	stored       Counts
 	deduplicated Counts // dropped because they come from a standby HA replica
+	listed       Counts // dropped because they match the limit drop_series
 
 	buffers
 }

@@ -31,6 +31,8 @@ type WriteResult struct {
 	// Deduplicated counts the part that was dropped because it comes from the standby replica of an HA
 	// pair. The client must treat it as written.
 	Deduplicated Counts
+	// Dropped counts the part that matches the limit drop_series. The client must treat it as written.
+	Dropped Counts
 	// Rejected lists the permanently rejected samples, with one entry per reason.
 	Rejected []Rejection
 	// DroppedExemplars means that the ingesters did not store some valid exemplars. It is set only if the
@@ -164,7 +166,10 @@ func (r *request) write(ctx context.Context, decode func() error) (WriteResult, 
 	r.d.metrics.seconds.Observe((r.d.now().Sub(now) - r.ha.waited).Seconds())
 	r.endSpan(span, err)
 
-	v := WriteResult{Sent: r.sent, Stored: r.stored, Deduplicated: r.deduplicated, Rejected: slices.Clone(r.rejected)}
+	v := WriteResult{
+		Sent: r.sent, Stored: r.stored, Deduplicated: r.deduplicated, Dropped: r.listed,
+		Rejected: slices.Clone(r.rejected),
+	}
 	if err == nil && r.bareExemplars && r.d.limits.MaxExemplars(r.tenant.id) > 0 {
 		v.DroppedExemplars = r.stored.Exemplars+r.unconfirmedExemplars < len(r.Batch.Exemplars)
 	}
@@ -189,8 +194,14 @@ func (r *request) push(ctx context.Context, now time.Time) error {
 		err = r.checkFuture(now)
 	}
 	if err != nil && errkind.Of(err).Retry() {
-		r.rate().refund(r.sent.Samples())
-	} else if n := r.deduplicated.Samples(); n > 0 {
+		r.rate().refund(r.chargedSamples())
+		return err
+	}
+
+	if n := r.listed.Samples(); n > 0 {
+		r.d.metrics.listed.WithLabelValues(r.tenant.id).Add(float64(n))
+	}
+	if n := r.deduplicated.Samples(); n > 0 {
 		r.rate().refund(n)
 		r.d.metrics.deduplicated.WithLabelValues(r.tenant.id).Add(float64(n))
 	}

@@ -78,6 +78,7 @@ type tenantLimits struct {
 	externalLabels  labels.Labels
 	alertRelabeling []*relabel.Config
 	blockedQueries  []BlockedQuery
+	dropSeries      *DropList
 
 	ruleSourceTenants Patterns
 }
@@ -90,6 +91,7 @@ func newTenantLimits(v Values, epoch uint64) *tenantLimits {
 	t.externalLabels, _ = v.ExternalLabels.parse()
 	t.alertRelabeling, _ = v.AlertRelabelConfigs.parse()
 	t.blockedQueries, _ = v.BlockedQueries.parse()
+	t.dropSeries, _ = v.DropSeries.parse()
 	return t
 }
 
@@ -136,6 +138,7 @@ func (l *Limits) apply(data []byte) error {
 func defaultsOf(id string, defaults Values) Values {
 	if id == System {
 		defaults.MaxGlobalSeriesPerUser, defaults.MaxSeriesPerMetric, defaults.IngestionRate = 0, 0, 0
+		defaults.DropSeries = "" // A selector for the series of applications must not disable the built-in alerts.
 	}
 	return defaults
 }

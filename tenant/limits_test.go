@@ -205,6 +205,7 @@ func TestValidateChecksEveryField(t *testing.T) {
 		MaxQueryLength:               -1,
 		MaxQueuedQueries:             -1,
 		MaxSeriesPerMetric:           -1,
+		DropSeries:                   "[{}]",
 		BlockedQueries:               "[{}]",
 		RetentionPeriod:              -1,
 		RetentionGracePeriod:         -1,

@@ -44,6 +44,8 @@ type Values struct {
 
 	UsageLabel string `yaml:"usage_label"`
 
+	DropSeries SelectorList `yaml:"drop_series"`
+
 	HAClusterLabel    string        `yaml:"ha_cluster_label"`
 	HAReplicaLabel    string        `yaml:"ha_replica_label"`
 	HAFailoverTimeout time.Duration `yaml:"ha_failover_timeout"`
@@ -92,6 +94,9 @@ func (v *Values) RegisterFlags(f *flag.FlagSet) {
 		"Maximum number of active series per metric name and tenant, before replication. 0 means no limit. Samples of "+
 			"additional series are rejected with 400 and reason per_metric_series_limit. Existing series are not "+
 			"affected. In a cluster, the limit is divided among the ingesters.")
+	f.Var(&v.DropSeries, "limits.drop-series",
+		"Selectors of series to drop on ingestion. Their samples are acknowledged as written, but are not stored. "+
+			"Rule results are not dropped. Flag syntax: [unused_metric, '{job=\"test\"}'].")
 	f.IntVar(&v.MaxLabelNamesPerSeries, "limits.max-label-names-per-series", 100,
 		"Maximum number of labels per series, including the metric name. Series with more labels are rejected with "+
 			"400 and reason too_many_labels.")
@@ -247,6 +252,9 @@ func (v *Values) Validate() error {
 	}
 	if _, err := v.AlertmanagerURLs.Parse(); err != nil {
 		errs = append(errs, fmt.Errorf("alertmanager_urls is %s, which is invalid: %w", v.AlertmanagerURLs, err))
+	}
+	if _, err := v.DropSeries.parse(); err != nil {
+		errs = append(errs, fmt.Errorf("drop_series is invalid: %w", err))
 	}
 	if _, err := v.BlockedQueries.parse(); err != nil {
 		errs = append(errs, fmt.Errorf("blocked_queries is invalid: %w", err))
