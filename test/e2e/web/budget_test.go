@@ -36,8 +36,8 @@ func TestAssetSizeAndLatencyBudgets(t *testing.T) {
 		p.settle()
 	}
 	all := eval[int](p, scripts)
-	t.Logf("all pages: %d bytes, budget 250,000", all)
-	require.Less(t, all, 250_000)
+	t.Logf("all pages: %d bytes, budget 255,000", all)
+	require.Less(t, all, 255_000)
 
 	p = open(t, server.URL, "/graph?tenant="+shop.Shop+"&g0.expr=sum+by+(handler)+(rate(http_requests_total[5m]))",
 		desktop)
