@@ -15,6 +15,7 @@ import (
 	"github.com/duramendb/duramen/internal/wallclock"
 	"github.com/duramendb/duramen/querier/api"
 	"github.com/duramendb/duramen/querier/engine"
+	"github.com/duramendb/duramen/querier/metricusage"
 	"github.com/duramendb/duramen/querier/tiered"
 )
 
@@ -66,6 +67,8 @@ type Config struct {
 	Rules map[string]func(r *http.Request, tenantID string) (v1.Response, error) `yaml:"-"`
 	// BuildInfo is the response of /api/v1/status/buildinfo.
 	BuildInfo BuildInfo `yaml:"-"`
+	// Usage records the metrics that queries read. If it is nil, nothing is recorded.
+	Usage *metricusage.Recorder `yaml:"-"`
 }
 
 // BuildInfo is the response of /api/v1/status/buildinfo. Clients such as Grafana use Version to
@@ -95,6 +98,7 @@ func (c *Config) engineConfig() engine.Config {
 		Leaves:                         c.EnableArrayEvaluation,
 		EnablePromQLDelayedNameRemoval: c.EnablePromQLDelayedNameRemoval,
 		UseStartTimestamps:             c.UseStartTimestamps,
+		Usage:                          c.Usage,
 	}
 }
 
@@ -111,6 +115,7 @@ func (c *Config) apiConfig() api.Config {
 		CORSOrigin:                c.CORSOrigin,
 		Rules:                     c.Rules,
 		BuildInfo:                 c.BuildInfo,
+		Usage:                     c.Usage,
 	}
 }
 

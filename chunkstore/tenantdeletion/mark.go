@@ -103,6 +103,12 @@ func DecodeMark(data []byte) Mark {
 	return m
 }
 
+// ReadMark returns the deletion mark of a tenant, and reports whether it exists. It sends one request
+// to the bucket, and returns an errkind.Unavailable error if that request fails.
+func ReadMark(ctx context.Context, bkt bucket.Bucket, tenantID string) (Mark, bool, error) {
+	return readMark(ctx, bkt, MarkKey(tenantID))
+}
+
 // readMark reads the object at key that marks a tenant as deleted, and reports whether that object
 // exists. All errors are classified as errkind.Unavailable.
 func readMark(ctx context.Context, bkt bucket.Bucket, key string) (Mark, bool, error) {

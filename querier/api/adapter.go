@@ -5,12 +5,14 @@ import (
 	"errors"
 	"time"
 
+	"github.com/prometheus/common/model"
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/promql"
 	"github.com/prometheus/prometheus/storage"
 	"github.com/prometheus/prometheus/util/annotations"
 
 	"github.com/duramendb/duramen/querier/engine"
+	"github.com/duramendb/duramen/querier/metricusage"
 )
 
 // queryKey is the context key of a request's *engine.Query.
@@ -72,15 +74,28 @@ func (q *lazyQuerier) open(ctx context.Context) *engine.Querier {
 	return q.querier
 }
 
+// recordListing counts a list of the series or label values of one metric as a use of that metric.
+// Grafana sends these requests for a variable such as label_values(metric, label), which is empty if
+// the metric is dropped. Other lists do not count, because metric browsers request them for all metrics.
+func (q *lazyQuerier) recordListing(ctx context.Context, matchers []*labels.Matcher) {
+	if metricusage.NamesOneMetric(matchers) {
+		q.adapter.query(ctx).RecordSelector(ctx, matchers)
+	}
+}
+
 func (q *lazyQuerier) Select(
 	ctx context.Context, sorted bool, hints *storage.SelectHints, matchers ...*labels.Matcher,
 ) storage.SeriesSet {
+	q.recordListing(ctx, matchers)
 	return q.open(ctx).Select(ctx, sorted, hints, matchers...)
 }
 
 func (q *lazyQuerier) LabelValues(
 	ctx context.Context, name string, hints *storage.LabelHints, matchers ...*labels.Matcher,
 ) ([]string, annotations.Annotations, error) {
+	if name != model.MetricNameLabel {
+		q.recordListing(ctx, matchers)
+	}
 	return q.open(ctx).LabelValues(ctx, name, hints, matchers...)
 }
 

@@ -30,7 +30,8 @@ var parsingRoutes = map[string]bool{"format_query": true, "parse_query": true, "
 func (a *API) admit(r *http.Request, route string) (admitted *http.Request, release func(), err error) {
 	scope, err := tenant.ScopeFromContext(r.Context())
 	if err == nil && parsingRoutes[route] {
-		query := a.engine.NewQuery(engine.Options{})
+		query := a.engine.NewQuery(engine.Options{Source: usageSource(r)})
+		r = r.WithContext(context.WithValue(r.Context(), queryKey{}, query))
 		return r, query.Release, query.Admit(r.Context(), scope.First())
 	}
 	if err != nil || !selectingRoutes[route] {
@@ -66,5 +67,6 @@ func queryOptions(r *http.Request) engine.Options {
 		NoCache:     strings.Contains(strings.ToLower(strings.Join(r.Header.Values("Cache-Control"), ",")), "no-store"),
 		SeriesLimit: limit,
 		Warning:     statisticsWarning(stats),
+		Source:      usageSource(r),
 	}
 }

@@ -36,6 +36,7 @@ import (
 	"github.com/duramendb/duramen/internal/readcost"
 	"github.com/duramendb/duramen/internal/tracing"
 	"github.com/duramendb/duramen/querier/engine"
+	"github.com/duramendb/duramen/querier/metricusage"
 	"github.com/duramendb/duramen/querier/tiered"
 	"github.com/duramendb/duramen/tenant"
 )
@@ -105,6 +106,8 @@ type Limits interface {
 	MaxDeletions(tenantID string) int
 	// BlockedQueries lists the queries that the tenant may not run.
 	BlockedQueries(tenantID string) []tenant.BlockedQuery
+	// DropSeries selects the series that are dropped on ingestion. It is nil if there are none.
+	DropSeries(tenantID string) *tenant.DropList
 }
 
 // Config holds the settings of the query HTTP API. Fields that also exist in querier.Config are
@@ -119,6 +122,7 @@ type Config struct {
 	CORSOrigin *regexp.Regexp
 	Rules      map[string]func(r *http.Request, tenantID string) (v1.Response, error)
 	BuildInfo  v1.PrometheusVersion
+	Usage      *metricusage.Recorder
 }
 
 // API provides the HTTP handlers of a querier. It is safe for concurrent use.

@@ -30,6 +30,11 @@ type exemplarQuerier struct {
 
 // Select returns the exemplars in [mint, maxt] of the series that match any of the selectors.
 func (e exemplarQuerier) Select(mint, maxt int64, selectors ...[]*labels.Matcher) ([]exemplar.QueryResult, error) {
+	query := adapter{e.api.engine}.query(e.ctx)
+	for _, selector := range selectors {
+		query.RecordSelector(e.ctx, selector)
+	}
+
 	all := []exemplar.QueryResult{}
 	for _, view := range scoped.Views(e.scope) {
 		var stored [][]*labels.Matcher

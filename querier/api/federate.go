@@ -71,13 +71,16 @@ func (a *API) federate(w http.ResponseWriter, r *http.Request) error {
 
 	ctx, end := a.engine.Activity().Begin(r.Context(), a.describeRequest(r, scope.Name(), "federate"))
 	defer end()
-	query := a.engine.NewQuery(engine.Options{})
+	query := a.engine.NewQuery(engine.Options{Source: usageSource(r)})
 	if err := query.Admit(ctx, scope.First()); err != nil {
 		return err
 	}
 	defer query.Release()
 	if err := a.checkBlocked(scope.Tenants, r.Form["match[]"]...); err != nil {
 		return err
+	}
+	for _, selector := range selectors {
+		query.RecordSelector(ctx, selector)
 	}
 
 	var body *bytes.Buffer

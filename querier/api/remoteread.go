@@ -98,7 +98,7 @@ func (a *API) serveRead(out *readResponse, r *http.Request) error {
 		}
 	}
 
-	state := a.engine.NewQuery(engine.Options{})
+	state := a.engine.NewQuery(engine.Options{Source: usageSource(r)})
 	streamed := responseType == prompb.ReadRequest_STREAMED_XOR_CHUNKS
 	if !streamed || scope.Several() {
 		// A non-streamed response is built in memory, and the series of several tenants are sorted in
@@ -207,6 +207,7 @@ func (a *API) readSamples(
 	if err != nil {
 		return nil, 0, err
 	}
+	state.RecordSelector(ctx, s.matchers)
 
 	set, hasDeletions := storage.EmptySeriesSet(), func() bool { return false }
 	if s.mint <= s.maxt {
@@ -271,6 +272,7 @@ func (a *API) streamQuery(
 	if err != nil || s.mint > s.maxt {
 		return err
 	}
+	state.RecordSelector(ctx, s.matchers)
 	querier, err := state.ChunkQuerier(s.mint, s.maxt)
 	if err != nil {
 		return err

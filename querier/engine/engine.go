@@ -22,8 +22,10 @@ import (
 
 	"github.com/duramendb/duramen/internal/admission"
 	"github.com/duramendb/duramen/querier/activity"
+	"github.com/duramendb/duramen/querier/metricusage"
 	"github.com/duramendb/duramen/querier/resultcache"
 	"github.com/duramendb/duramen/querier/tiered"
+	"github.com/duramendb/duramen/tenant"
 )
 
 // Limits provides per-tenant limits. Zero means no limit. Limits may change at run time.
@@ -34,6 +36,8 @@ type Limits interface {
 	MaxQueryLength(tenantID string) time.Duration
 	// MaxQueuedQueries limits the waiting queries and, separately, the waiting remote reads.
 	MaxQueuedQueries(tenantID string) int
+	// DropSeries selects the series that are dropped on ingestion. It is nil if there are none.
+	DropSeries(tenantID string) *tenant.DropList
 }
 
 // Config holds the settings of an Engine. Fields that also exist in querier.Config are documented
@@ -47,6 +51,8 @@ type Config struct {
 	MemoryBytes, ResultCacheBytes                        int64
 
 	Leaves, EnablePromQLDelayedNameRemoval, UseStartTimestamps bool
+
+	Usage *metricusage.Recorder
 }
 
 // Engine holds the resources that all queries share. It is safe for concurrent use.

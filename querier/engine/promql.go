@@ -20,9 +20,13 @@ import (
 func (q *Query) NewInstantQuery(
 	ctx context.Context, opts promql.QueryOpts, qs string, ts time.Time,
 ) (promql.Query, error) {
-	return q.prepare(qs, func(e *promql.Engine) (promql.Query, error) {
+	query, err := q.prepare(qs, func(e *promql.Engine) (promql.Query, error) {
 		return e.NewInstantQuery(ctx, q.source(), opts, qs, ts)
 	})
+	if err != nil {
+		return nil, err
+	}
+	return q.observe(ctx, query), nil
 }
 
 // NewRangeQuery prepares a PromQL range query for execution, like the method of the same name in
@@ -42,7 +46,7 @@ func (q *Query) NewRangeQuery(
 	if q.external != nil {
 		return whole, nil
 	}
-	return q.withCache(whole, part), nil
+	return q.observe(ctx, q.withCache(whole, part)), nil
 }
 
 // source returns the storage that PromQL reads from.

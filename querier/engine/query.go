@@ -5,6 +5,7 @@ import (
 
 	"github.com/prometheus/prometheus/storage"
 
+	"github.com/duramendb/duramen/querier/metricusage"
 	"github.com/duramendb/duramen/querier/tiered"
 )
 
@@ -20,6 +21,9 @@ type Options struct {
 	SeriesLimit int
 	// Warning, if not nil, is added to the annotations of a successful evaluation.
 	Warning error
+	// Source is recorded as the user of the metrics that the query names. If it is the zero value, the
+	// query does not count as a use.
+	Source metricusage.Source
 }
 
 // Query holds the state of one PromQL evaluation, remote read, federation request, or listing of

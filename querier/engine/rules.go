@@ -55,17 +55,18 @@ func (e *Engine) QueryRule(
 	// The timeout includes the wait for a slot.
 	ctx, cancel := context.WithTimeout(tenant.WithScope(ctx, tenant.Scope{Tenants: sources}), e.cfg.Timeout)
 	defer cancel()
+	group := ruleGroup(ctx)
 	ctx, end := e.activity.Begin(ctx, activity.Request{
 		Tenant: tenantID,
 		Kind:   "rule",
 		Query:  expr,
 		Start:  at.UnixMilli(),
 		End:    at.UnixMilli(),
-		Source: activity.Source{RuleGroup: ruleGroup(ctx)},
+		Source: activity.Source{RuleGroup: group},
 	})
 	defer end()
 
-	state := e.NewQuery(Options{})
+	state := e.NewQuery(Options{Source: ruleSource(tenantID, group, sources)})
 	if err := state.admit(ctx, &e.rules, tenantID); err != nil {
 		return nil, err
 	}

@@ -48,6 +48,7 @@ import (
 	"github.com/duramendb/duramen/internal/wallclock"
 	"github.com/duramendb/duramen/querier"
 	"github.com/duramendb/duramen/querier/fanout"
+	"github.com/duramendb/duramen/querier/metricusage"
 	"github.com/duramendb/duramen/ring/gossip"
 	"github.com/duramendb/duramen/ring/memberrpc"
 	"github.com/duramendb/duramen/ring/peersync"
@@ -89,6 +90,7 @@ type App struct {
 	store              *bucketstore.Store
 	reader             *reader.Reader // reads blocks through store or through storeGatewayClient
 	querier            *querier.Querier
+	usage              *metricusage.Recorder
 	distributor        *distributor.Distributor
 	compactor          *compactor.Compactor
 	ruleStore          *rulestore.Store

@@ -30,7 +30,8 @@ func (a *App) pageRoutes() []route {
 		newRoute("GET", apiPrefix+"/query", auth.Open, httpserver.Redirect("../graph")),
 	}
 	document := web.Page()
-	for _, path := range []string{"/graph", "/alerts", "/cardinality", "/tenants", "/activity", "/storage", "/cluster"} {
+	paths := []string{"/graph", "/alerts", "/cardinality", "/tenants", "/activity", "/storage", "/cluster"}
+	for _, path := range paths {
 		table = append(table, newRoute("GET", path, auth.Open, document))
 	}
 	return table

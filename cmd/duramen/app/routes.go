@@ -179,15 +179,12 @@ func (a *App) processRoutes() []route {
 // queryRoutes returns the routes of the querier. The Prometheus API is served under apiPrefix, and
 // also at the root for clients whose URL lacks the prefix.
 func (a *App) queryRoutes() []route {
-	var stats admin.StatsSource = a.ingester
-	if a.fanout != nil {
-		stats = a.fanout
-	}
 	read, list := a.needs(auth.Read), a.ownTenantOrAll(auth.ListTenants)
 	table := []route{
-		newRoute("GET", "/api/v1/user_stats", read, admin.UserStatsHandler(stats)),
+		newRoute("GET", "/api/v1/user_stats", read, admin.UserStatsHandler(a.recentData())),
 		newRoute("GET", "/api/v1/user_limits", read, handlerFunc(a.admin.ServeUserLimits)),
 		newRoute("GET", "/api/v1/ha_pairs", read, hapair.StatusHandler(a.members)),
+		newRoute("GET", "/api/v1/metric_usage", read, handlerFunc(a.querier.ServeMetricUsage)),
 		newRoute("GET", "/api/v1/estimate", read, handlerFunc(a.serveEstimate)),
 		newRoute("GET", "/api/v1/tenants", list, admin.ScopedHandler(a.admin.Tenants)),
 		newRoute("GET", "/api/v1/queries", list, admin.ScopedHandler(a.admin.RunningQueries)),

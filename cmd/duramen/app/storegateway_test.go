@@ -96,32 +96,33 @@ func TestComponentOrderOfEachTarget(t *testing.T) {
 	}
 	require.Equal(t,
 		"bucket, manifests, reconciler, limits, ingester, ha voter, "+
-			"compactor, store, querier, distributor, rules, notifier, recent metrics, ruler, usage series, "+
-			"own metrics",
+			"compactor, store, metric usage, querier, distributor, rules, notifier, recent metrics, ruler, "+
+			"usage series, own metrics",
 		names("-own-metrics.enabled"))
 	require.Equal(t, "bucket, manifests, limits, store, store "+
 		"gateway, grpc server", names("-target=store-gateway"))
 	require.Equal(t,
 		"bucket, manifests, reconciler, limits, ingester, ha voter, "+
-			"compactor, store-gateways, querier, distributor, rules, notifier, ruler",
+			"compactor, store-gateways, metric usage, querier, distributor, rules, notifier, ruler",
 		names("-querier.store-gateway-addresses=a:1,b:1"))
 	require.Equal(t,
 		"bucket, manifests, ring, peers, reconciler, limits, ingester, ha voter, "+
-			"compactor, store, fan-out, querier, replicator, distributor, rules, notifier, ruler, store "+
-			"gateway, grpc server, membership, ingester membership, usage series", names("-memberlist.join=a:1",
+			"compactor, store, fan-out, metric usage, querier, replicator, distributor, rules, notifier, ruler, "+
+			"store gateway, grpc server, membership, ingester membership, usage series", names("-memberlist.join=a:1",
 			"-own-metrics.enabled"))
 	require.Equal(t, "ring, peers, limits, replicator, "+
 		"distributor, grpc server, membership", names("-target=distributor"))
 	require.Equal(t, "bucket, manifests, ring, peers, limits, "+
-		"store-gateways, fan-out, querier, rules, notifier, grpc server, membership", names("-target=querier"))
+		"store-gateways, fan-out, metric usage, querier, rules, notifier, grpc server, membership",
+		names("-target=querier"))
 	require.Equal(t, "bucket, manifests, ring, peers, "+
 		"reconciler, limits, compactor, grpc server, membership", names("-target=compactor"))
 	require.Equal(t,
 		"bucket, manifests, ring, peers, limits, "+
-			"store-gateways, fan-out, querier, replicator, distributor, rules, notifier, ruler, grpc "+
+			"store-gateways, fan-out, metric usage, querier, replicator, distributor, rules, notifier, ruler, grpc "+
 			"server, membership", names("-target=ruler"))
 	require.Equal(t,
 		"bucket, manifests, ring, peers, reconciler, limits, "+
-			"compactor, store, fan-out, querier, replicator, distributor, rules, notifier, ruler, store gateway, "+
-			"grpc server, membership", names("-target=backend"))
+			"compactor, store, fan-out, metric usage, querier, replicator, distributor, rules, notifier, ruler, "+
+			"store gateway, grpc server, membership", names("-target=backend"))
 }

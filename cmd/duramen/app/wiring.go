@@ -3,6 +3,7 @@ package app
 import (
 	"cmp"
 	"context"
+	"errors"
 	"path/filepath"
 	"runtime"
 	"slices"
@@ -28,6 +29,7 @@ import (
 	"github.com/duramendb/duramen/internal/wallclock"
 	"github.com/duramendb/duramen/querier"
 	"github.com/duramendb/duramen/querier/api"
+	"github.com/duramendb/duramen/querier/metricusage"
 	"github.com/duramendb/duramen/querier/tiered"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/ring/locallimits"
@@ -86,6 +88,7 @@ func wiring(cfg Config) []component {
 		{"store", gateway || queries && !usesGateways, buildStore, nil},
 		{"store-gateways", usesGateways, buildStoreGatewayClient, nil},
 		{"fan-out", clustered && queries, buildFanout, nil},
+		{"metric usage", queries, buildMetricUsage, func(a *App, _ context.Context) error { return a.usage.Check() }},
 		{"querier", queries, buildQuerier, nil},
 		{"replicator", clustered && distributes, buildReplicator, nil},
 		{"distributor", distributes, buildDistributor, nil},
@@ -126,7 +129,10 @@ func buildReconciler(a *App) (*service.Service, error) {
 	cfg.Stop = func(id string) bool { return a.compactor == nil || a.compactor.Stop(id) }
 	// A compactor without the querier role has no rule store, so it gets its own. Purge needs
 	// neither limits nor a parser.
-	cfg.PurgeExternalObjects = rulestore.New(a.guardedBucket, nil, nil, time.Now, a.logger("rules"), nil).Purge
+	rules := rulestore.New(a.guardedBucket, nil, nil, time.Now, a.logger("rules"), nil)
+	cfg.PurgeExternalObjects = func(ctx context.Context, id string) error {
+		return errors.Join(rules.Purge(ctx, id), metricusage.Purge(ctx, a.guardedBucket, id))
+	}
 
 	r, err := reconcile.New(cfg, a.guardedBucket, a.manifests, time.Now, a.logger("reconciler"), a.reg)
 	if err != nil {
@@ -203,6 +209,7 @@ func diskCacheMinFree(cfg *Config, dataDir string) int64 {
 type recentSource interface {
 	tiered.Recent
 	api.Extras
+	admin.StatsSource
 }
 
 // recentData returns the local ingester on a single node, and all ingesters in a cluster.
@@ -213,12 +220,18 @@ func (a *App) recentData() recentSource {
 	return a.ingester
 }
 
+func buildMetricUsage(a *App) (*service.Service, error) {
+	a.usage = metricusage.New(a.guardedBucket, a.manifests, a.recentData(), time.Now, a.logger("querier"), a.reg)
+	return a.usage.Service(), nil
+}
+
 func buildQuerier(a *App) (_ *service.Service, err error) {
 	cfg := a.cfg.Querier.Config
 	cfg.EvaluationInterval = a.cfg.Ruler.Evaluation.EvaluationInterval
 	cfg.UseStartTimestamps = a.cfg.Ingester.StartTimestamps
 	cfg.BuildInfo, cfg.AdminAPI = apiBuildInfo(a.build), a.cfg.Auth.Enabled() || a.cfg.Server.adminPossible()
 	cfg.ClockCheck, cfg.Rules = a.clock.Check, a.ruleEndpoints()
+	cfg.Usage = a.usage
 	cfg.CORSOrigin, _ = a.cfg.Server.corsOrigin() // Validate has checked the pattern.
 
 	limit := float64(a.cfg.Chunkstore.Memory.Budgets().Limit)

@@ -24,8 +24,10 @@ export function Unused({ usage, tenant }: { usage: MetricUsage; tenant: string }
       value: m => m.name,
       render: m => (
         <label>
-          <input type="checkbox" checked={selected.has(m.name)} disabled={m.dropped} onChange={() => toggle(m)} />{" "}
-          <Text maxLength={80}>{m.name}</Text> {m.dropped && <span class="dim">already dropped</span>}
+          <input type="checkbox" checked={selected.has(m.name)} disabled={m.dropped} onChange={() => toggle(m)} />
+          <span>
+            <Text maxLength={80}>{m.name}</Text> {m.dropped && <span class="dim">already dropped</span>}
+          </span>
         </label>
       ),
     },
