@@ -35,8 +35,7 @@ func (s Scope) Restricted() bool { return len(s.Only) > 0 }
 // Whole reports whether the scope consists of all series of a single tenant.
 func (s Scope) Whole() bool { return !s.Several() && !s.Restricted() }
 
-// First returns the first tenant, or "" for the zero Scope. A query waits in this tenant's queue. A
-// queue for each combination of tenants would let a client multiply its share of the slots.
+// First returns the first tenant, or "" for the zero Scope.
 func (s Scope) First() string {
 	if len(s.Tenants) == 0 {
 		return ""

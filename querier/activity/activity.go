@@ -132,9 +132,9 @@ func (q *Queries) Begin(ctx context.Context, r Request) (_ context.Context, end 
 	}
 }
 
-// chargeFor returns the tenant whose totals include a query, and the cost to add to them. A query of
-// several tenants waits in the queue of the first tenant, which is therefore charged for the time.
-// The amounts of data are omitted, because they would reveal the size of the other tenants.
+// chargeFor returns the tenant whose totals include a query, and the cost to add to them. For a query of
+// several tenants, the first tenant is charged for the time. The amounts of data are omitted, because
+// they would reveal the size of the other tenants.
 func chargeFor(tenants string, use Use) (tenantID string, charged Use) {
 	first, _, several := strings.Cut(tenants, tenant.Separator)
 	if several {

@@ -32,7 +32,7 @@ func (a *API) admit(r *http.Request, route string) (admitted *http.Request, rele
 	if err == nil && parsingRoutes[route] {
 		query := a.engine.NewQuery(engine.Options{Source: usageSource(r)})
 		r = r.WithContext(context.WithValue(r.Context(), queryKey{}, query))
-		return r, query.Release, query.Admit(r.Context(), scope.First())
+		return r, query.Release, query.Admit(r.Context(), queueOf(r, scope))
 	}
 	if err != nil || !selectingRoutes[route] {
 		return r, func() {}, nil //nolint:nilerr // The handler reports a missing tenant.
@@ -47,7 +47,7 @@ func (a *API) admit(r *http.Request, route string) (admitted *http.Request, rele
 	}
 
 	query := a.engine.NewQuery(queryOptions(r))
-	if err := query.Admit(wait, scope.First()); err != nil {
+	if err := query.Admit(wait, queueOf(r, scope)); err != nil {
 		end()
 		return nil, nil, err
 	}

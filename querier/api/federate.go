@@ -72,7 +72,7 @@ func (a *API) federate(w http.ResponseWriter, r *http.Request) error {
 	ctx, end := a.engine.Activity().Begin(r.Context(), a.describeRequest(r, scope.Name(), "federate"))
 	defer end()
 	query := a.engine.NewQuery(engine.Options{Source: usageSource(r)})
-	if err := query.Admit(ctx, scope.First()); err != nil {
+	if err := query.Admit(ctx, queueOf(r, scope)); err != nil {
 		return err
 	}
 	defer query.Release()

@@ -87,7 +87,7 @@ func (a *API) serveRead(out *readResponse, r *http.Request) error {
 	defer end()
 	out.w = timedWriter{out.w, readcost.Of(ctx)}
 
-	release, err := a.engine.AdmitRemoteRead(ctx, scope.First(), mint)
+	release, err := a.engine.AdmitRemoteRead(ctx, queueOf(r, scope), mint)
 	if err != nil {
 		return err
 	}
@@ -103,7 +103,7 @@ func (a *API) serveRead(out *readResponse, r *http.Request) error {
 	if !streamed || scope.Several() {
 		// A non-streamed response is built in memory, and the series of several tenants are sorted in
 		// memory. Both also need a query slot and its memory limit.
-		if err := state.Admit(ctx, scope.First()); err != nil {
+		if err := state.Admit(ctx, queueOf(r, scope)); err != nil {
 			return err
 		}
 		defer state.Release()

@@ -1,9 +1,11 @@
 package api
 
 import (
+	"cmp"
 	"net/http"
 
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/tenant/auth"
 )
 
 // scopeSupport returns the kinds of tenant.Scope that a path under /api/v1/ implements. A path that
@@ -35,4 +37,14 @@ func (a *API) checkScope(r *http.Request, support tenant.Support) error {
 		return err
 	}
 	return a.limits.CheckTenantsPerQuery(scope)
+}
+
+// queueOf returns the name of the queue in which a request waits for a concurrency slot. The queries of
+// several tenants share one queue per credential. If they used the queue of one of their tenants, a
+// client could get any number of queues by joining invented tenants to a real one.
+func queueOf(r *http.Request, scope tenant.Scope) string {
+	if scope.Several() {
+		return cmp.Or(auth.ClientKey(r), scope.First())
+	}
+	return scope.First()
 }

@@ -47,9 +47,13 @@ func (p *slotPool) acquire(ctx context.Context, tenantID string, slow bool) (rel
 		return release, nil
 	case errors.As(err, &full):
 		p.rejected.Inc()
+		owner := tenantID
+		if tenant.ValidateID(tenantID) == nil { // See Query.Admit for other names.
+			owner = "tenant " + tenantID
+		}
 		return nil, &errkind.Error{Kind: errkind.Limited, RetryAfter: queueFullRetryAfter, Err: fmt.Errorf(
-			"queue is full: tenant %s has %d %s in the queue, and the limit is %d (max_queued_queries); %s",
-			tenantID, full.Waiting, p.name, full.Limit, tenant.RaiseHint)}
+			"queue is full: %s has %d %s in the queue, and the limit is %d (max_queued_queries); %s",
+			owner, full.Waiting, p.name, full.Limit, tenant.RaiseHint)}
 	case errors.Is(err, context.DeadlineExceeded):
 		return nil, errkind.New(errkind.Unavailable, "timed out in the queue for %s: %w", p.name, err)
 	default:

@@ -7,6 +7,7 @@ import (
 
 	"github.com/duramendb/duramen/querier/metricusage"
 	"github.com/duramendb/duramen/querier/tiered"
+	"github.com/duramendb/duramen/tenant"
 )
 
 // Options are the choices that a client makes for one query.
@@ -46,8 +47,11 @@ func (e *Engine) NewQuery(opts Options) *Query { return &Query{engine: e, opts: 
 
 // Admit waits for a concurrency slot until ctx is done. If Admit returns nil, the caller must call
 // Release after it has sent the response, because the slot also accounts for the query's memory.
-func (q *Query) Admit(ctx context.Context, tenantID string) error {
-	return q.admit(ctx, &q.engine.lane, tenantID)
+//
+// queue is a tenant ID, or the description of another client, such as "credential grafana". Such a
+// client has the default limit on queued queries.
+func (q *Query) Admit(ctx context.Context, queue string) error {
+	return q.admit(ctx, &q.engine.lane, queue)
 }
 
 func (q *Query) admit(ctx context.Context, l *lane, tenantID string) error {
@@ -60,9 +64,10 @@ func (q *Query) Release() { q.slot.release() }
 
 // AdmitRemoteRead waits for one of the slots that limit concurrent remote reads. mint is the oldest
 // timestamp of the request. If the error is nil, the caller must call release.
-func (e *Engine) AdmitRemoteRead(ctx context.Context, tenantID string, mint int64) (release func(), err error) {
+func (e *Engine) AdmitRemoteRead(ctx context.Context, queue string, mint int64) (release func(), err error) {
 	if e.reads == nil {
 		return func() {}, nil
 	}
-	return e.reads.acquire(ctx, tenantID, e.storage.NeedsBucket(tenantID, mint))
+	scope, _ := tenant.ScopeFromContext(ctx) // Planning reports a missing tenant.
+	return e.reads.acquire(ctx, queue, e.needsBucket(scope, mint))
 }

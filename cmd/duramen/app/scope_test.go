@@ -13,7 +13,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/querier/activity"
+	"github.com/duramendb/duramen/querier/engine"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/tenant/auth"
 )
 
 func TestAPIPathsOptInToScopes(t *testing.T) {
@@ -142,6 +144,36 @@ func TestQueryOfSeveralTenantsIsHiddenFromEach(t *testing.T) {
 	require.NoError(t, ctx.Err())
 	scopeReader{n, "operate", ""}.do("DELETE", "/api/v1/queries/"+id, nil)
 	require.Error(t, ctx.Err())
+}
+
+// getQueued sends a request in the background and waits until it is queued. The channel receives its status.
+func (r scopeReader) getQueued(path string) <-chan int {
+	r.n.t.Helper()
+	status := make(chan int, 1)
+	go func() { status <- r.do("GET", path, nil).status }()
+	require.Eventually(r.n.t, func() bool {
+		running := r.n.querier.Activity().Running(r.header, "")
+		return len(running) == 1 && running[0].State == "queued"
+	}, 10*time.Second, time.Millisecond)
+	return status
+}
+
+func TestJoiningInventedTenantsGivesNoFurtherQueues(t *testing.T) {
+	credentials := writeFile(t, fmt.Sprintf(
+		"credentials: [{name: team, tenants: [a*], may: [read], secrets: [{token_sha256: %s}]}]", auth.HashToken("t")))
+	n := startNode(t, testConfig(t.TempDir(), "-auth.credentials-file="+credentials, "-querier.max-concurrent=1",
+		"-limits.max-queued-queries=1"))
+	running := n.querier.NewQuery(engine.Options{})
+	require.NoError(t, running.Admit(t.Context(), "other"))
+
+	const path = "/api/v1/query?query=m&timeout=10s"
+	queued := scopeReader{n, "t", "a0|az"}.getQueued(path)
+	res := scopeReader{n, "t", "a1|az"}.do("GET", path, nil)
+	running.Release()
+
+	require.Equal(t, http.StatusTooManyRequests, res.status, res.body)
+	require.Contains(t, res.body, "queue is full: credential team has 1 ")
+	require.Equal(t, http.StatusOK, <-queued)
 }
 
 func TestRulesReadSourceTenants(t *testing.T) {
