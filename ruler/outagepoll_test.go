@@ -2,9 +2,11 @@ package ruler
 
 import (
 	"log/slog"
+	"strings"
 	"testing"
 	"time"
 
+	"github.com/prometheus/prometheus/rules"
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/internal/writestatus"
@@ -45,4 +47,30 @@ func TestFirstRuleAfterRestartDoesNotWait(t *testing.T) {
 	o.setIdle(false)
 
 	require.False(t, o.update(now, []writestatus.Report{{Uptime: time.Second}}))
+}
+
+func TestRulesWaitOnlyForTenantsThatTheyRead(t *testing.T) {
+	start := time.Unix(1_800_000_000, 0)
+	end := start.Add(time.Minute)
+	now := end.Add(2 * time.Minute)
+	o := &outageTracker{
+		confirmed: now, polled: true,
+		byTenant: map[string][]outage{"owner": {{start, end}}, "late": {{start, end}}, "resent": {{start, end}}},
+		tenants:  map[string]writestatus.Tenant{"resent": {DeliveredUpTo: now.UnixMilli()}},
+	}
+	newGroup := func(owner, sources string) *group {
+		return &group{
+			deps: &deps{outages: o}, tenant: owner, sources: strings.Fields(sources),
+			rules: rules.NewGroup(rules.GroupOptions{QueryOffset: new(time.Duration), Opts: &rules.ManagerOptions{}}),
+		}
+	}
+
+	// The tenant "owner" receives no samples after the outage, like a tenant that holds only rule results.
+	for sources, waits := range map[string]bool{
+		"": true, "healthy owner": true, "healthy late": true, "healthy resent": false,
+	} {
+		require.Equal(t, waits, newGroup("owner", sources).checkOutages(&task{}, end, now).reason != "", sources)
+	}
+	require.Equal(t, now, newGroup("healthy", "").horizon(now))
+	require.Equal(t, start, newGroup("healthy", "late").horizon(now), "postponed evaluations must not be skipped")
 }

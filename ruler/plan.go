@@ -3,6 +3,7 @@ package ruler
 import (
 	"cmp"
 	"errors"
+	"slices"
 	"time"
 
 	"github.com/prometheus/prometheus/model/labels"
@@ -158,10 +159,13 @@ func (g *group) runnableEvalTime(i int, s *scan) (evalTime time.Time, ok bool) {
 }
 
 // checkOutages returns the reason why a rule must wait for samples that a write outage has delayed,
-// in its own tenant or in a source tenant.
-func (g *group) checkOutages(t *task, evalTime, now time.Time) hold {
+// in the tenants that it reads. It ignores the group's own tenant if that is not among the sources. Such
+// a tenant often has no remote-write clients, so it would never catch up.
+func (g *group) checkOutages(t *task, evalTime, now time.Time) (h hold) {
 	queryTime := evalTime.Add(-g.rules.QueryOffset())
-	h := g.outages.check(g.tenant, evalTime, queryTime, now, func() []string { return g.inputGroups(t) })
+	if len(g.sources) == 0 || slices.Contains(g.sources, g.tenant) {
+		h = g.outages.check(g.tenant, evalTime, queryTime, now, func() []string { return g.inputGroups(t) })
+	}
 	for i := 0; h.reason == "" && i < len(g.sources); i++ {
 		// The ruler does not track dependencies on the rule groups of other tenants.
 		h = g.outages.check(g.sources[i], evalTime, queryTime, now, func() []string { return nil })
