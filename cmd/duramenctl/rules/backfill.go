@@ -205,14 +205,15 @@ func (p *backfiller) load(ctx context.Context, namespace, name string) error {
 	if len(p.rules) == 0 {
 		return errors.New("no matching recording rules in the group")
 	}
-	return p.check()
+	return p.check(len(g.SourceTenants) == 0 || slices.Contains(g.SourceTenants, p.server.Tenant))
 }
 
 // check returns an error if a rule cannot be backfilled with range queries. There are two such
 // cases:
 //   - The rule uses start(), end(), step() or range(), whose values differ in a range query.
-//   - The rule reads its own output, or the output of a later rule in its group.
-func (p *backfiller) check() (err error) {
+//   - The rule reads its own output, or the output of a later rule in its group. That requires
+//     readsOwner, which is false if the group reads only other tenants.
+func (p *backfiller) check(readsOwner bool) (err error) {
 	for i, r := range p.rules {
 		rule := r.Rules()[0]
 		reject := func(format string, args ...any) {
@@ -223,6 +224,9 @@ func (p *backfiller) check() (err error) {
 			if strings.Contains(rule.Query().String(), name) {
 				reject("uses %s", name)
 			}
+		}
+		if !readsOwner {
+			continue
 		}
 		for _, selector := range parser.ExtractSelectors(rule.Query()) {
 			for _, m := range selector {
