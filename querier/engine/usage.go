@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/prometheus/common/model"
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/promql"
 	"github.com/prometheus/prometheus/promql/parser"
@@ -43,30 +44,46 @@ func (q *Query) observe(ctx context.Context, query promql.Query) promql.Query {
 // warning if the selector names a metric with dropped series.
 func (q *Query) observeSelector(ctx context.Context, matchers []*labels.Matcher, warnings *annotations.Annotations) {
 	source := q.opts.Source
-	observe := func(tenantID string, stored []*labels.Matcher) {
+	observe := func(tenantID string, stored, compared []*labels.Matcher) {
 		if usage := q.engine.cfg.Usage; usage != nil && source.Kind != "" {
 			usage.Record(tenantID, source, stored)
 		}
 		if warnings == nil {
 			return
 		}
-		if name := q.engine.limits.DropSeries(tenantID).AffectedMetric(stored); name != "" {
+		if name := q.engine.limits.DropSeries(tenantID).AffectedMetric(compared); name != "" {
 			warnings.Add(fmt.Errorf("the result may be incomplete, because the limit drop_series of tenant %s drops "+
 				"new samples of metric %q", tenantID, name))
 		}
 	}
 
 	if id, err := tenant.FromContext(ctx); err == nil { // This is the hot path, which must not allocate.
-		observe(id, matchers)
+		observe(id, matchers, matchers)
 		return
 	}
 	scope, _ := tenant.ScopeFromContext(ctx) // Planning reports a missing tenant.
 	source.CrossTenant = source.CrossTenant || scope.Several()
 	for _, view := range scoped.Views(scope) {
-		if stored, selected := view.Matchers(matchers); selected {
-			observe(view.Tenant, stored)
+		switch stored, selected := view.Matchers(matchers); {
+		case !selected:
+		case scope.Restricted():
+			observe(view.Tenant, stored, nameWithin(scope, matchers))
+		default:
+			observe(view.Tenant, stored, stored)
 		}
 	}
+}
+
+// nameWithin reduces the selector of a restricted client to its metric name and the restriction. It
+// returns nil if the selector has no exact name. If the client's other matchers could affect the warning
+// about dropped series, they would reveal the names and label values of hidden series in the drop list.
+func nameWithin(scope tenant.Scope, matchers []*labels.Matcher) []*labels.Matcher {
+	for _, m := range matchers {
+		if m.Name == model.MetricNameLabel && m.Type == labels.MatchEqual {
+			return append([]*labels.Matcher{m}, scope.Only...)
+		}
+	}
+	return nil
 }
 
 // ruleSource returns the source of the queries of a rule group that reads the given tenants.

@@ -200,3 +200,22 @@ func TestCachedQueryOfDroppedMetricWarnsAndCounts(t *testing.T) {
 	n.pushMetrics("a", "m")
 	require.Equal(t, "1", n.query("a", "m", time.Now().Add(time.Second)))
 }
+
+func TestDropWarningHidesDropListFromRestrictedCredential(t *testing.T) {
+	n := startNode(t, testConfig(t.TempDir(), writeCredentials(t),
+		`-limits.drop-series=[secret, 'm{customer="acme"}', 'of_y{team="y"}']`))
+	warns := func(token, expr string) bool {
+		res := scopeReader{n, token, "a"}.do(http.MethodGet, "/api/v1/query?query="+url.QueryEscape(expr), nil)
+		require.Equal(t, http.StatusOK, res.status, res.body)
+		return strings.Contains(res.body, "drop_series")
+	}
+	for expr, want := range map[string][2]bool{
+		`secret`:             {true, true},
+		`of_y`:               {true, false},
+		`{__name__=~"s.*"}`:  {true, false},
+		`m{customer=~"a.*"}`: {true, true},
+		`m{customer=~"b.*"}`: {false, true}, // A different response would reveal the value, letter by letter.
+	} {
+		require.Equal(t, want, [2]bool{warns("read", expr), warns("part", expr)}, expr)
+	}
+}
