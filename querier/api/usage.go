@@ -67,7 +67,7 @@ func (a *API) metricUsage(w http.ResponseWriter, r *http.Request) error {
 	ctx, end := a.engine.Activity().Begin(r.Context(), a.describeRequest(r, tenantID, "cardinality"))
 	defer end()
 	query := a.engine.NewQuery(engine.Options{})
-	if err := query.Admit(ctx, tenantID); err != nil {
+	if err := query.AdmitBucketRead(ctx, tenantID); err != nil {
 		return err
 	}
 	defer query.Release()

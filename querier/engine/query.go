@@ -54,6 +54,12 @@ func (q *Query) Admit(ctx context.Context, queue string) error {
 	return q.admit(ctx, &q.engine.lane, queue)
 }
 
+// AdmitBucketRead is like Admit, for a request that reads object storage without a call of Retry.
+func (q *Query) AdmitBucketRead(ctx context.Context, tenantID string) error {
+	q.slot = &slot{lane: &q.engine.lane, tenantID: tenantID}
+	return q.slot.exchange(ctx, true, false)
+}
+
 func (q *Query) admit(ctx context.Context, l *lane, tenantID string) error {
 	q.slot = &slot{lane: l, tenantID: tenantID}
 	return q.slot.exchange(ctx, false, false)

@@ -16,6 +16,7 @@ import (
 	"github.com/prometheus/prometheus/prompb"
 	"github.com/stretchr/testify/require"
 
+	"github.com/duramendb/duramen/querier/engine"
 	"github.com/duramendb/duramen/querier/metricusage"
 	"github.com/duramendb/duramen/tenant"
 )
@@ -218,4 +219,20 @@ func TestDropWarningHidesDropListFromRestrictedCredential(t *testing.T) {
 	} {
 		require.Equal(t, want, [2]bool{warns("read", expr), warns("part", expr)}, expr)
 	}
+}
+
+// If the bucket hangs, reports must not take the slots that are reserved for queries of recent samples.
+func TestMetricUsageWaitsForSlotThatMayReadBucket(t *testing.T) {
+	n := startNode(t, testConfig(t.TempDir(), "-querier.max-concurrent=4"))
+	var running *engine.Query
+	for _, id := range []string{"x", "y", "z"} {
+		running = n.querier.NewQuery(engine.Options{})
+		require.NoError(t, running.AdmitBucketRead(t.Context(), id))
+	}
+
+	queued := scopeReader{n, "", "a"}.getQueued("/api/v1/metric_usage")
+	n.getAs("b", "/api/v1/query?query=1")
+	require.Empty(t, queued)
+	running.Release()
+	require.Equal(t, http.StatusOK, <-queued)
 }
