@@ -11,12 +11,16 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
+	"math"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
 	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/model/value"
 	"github.com/prometheus/prometheus/storage"
 	"golang.org/x/sync/errgroup"
 
@@ -64,13 +68,17 @@ type Recorder struct {
 	src               Sources
 	log               *slog.Logger
 	minutes, failures prometheus.Counter
+
+	mu sync.Mutex
+	// attributed holds the samples that recordByLabel has last written for each tenant.
+	attributed map[string][]sample
 }
 
 // New returns a Recorder. It records nothing until Run is called.
 func New(src Sources, log *slog.Logger, reg prometheus.Registerer) *Recorder {
 	f := promauto.With(reg)
 	return &Recorder{
-		src: src, log: log,
+		src: src, log: log, attributed: map[string][]sample{},
 		minutes: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_usage_recordings_total",
 			Help: "Total number of minutes for which this instance tried to record the usage of the tenants.",
@@ -122,10 +130,17 @@ func (r *Recorder) Record(ctx context.Context, minute time.Time) error {
 	// The failure of one tenant does not cancel the others.
 	var group errgroup.Group
 	group.SetLimit(concurrentTenants)
+	r.mu.Lock()
+	ended := maps.Clone(r.attributed)
+	r.mu.Unlock()
 	for _, t := range tenants {
 		if label := r.src.UsageLabel(t.Tenant); label != "" && t.Series > 0 {
+			delete(ended, t.Tenant)
 			group.Go(func() error { return r.recordByLabel(ctx, minute, t.Tenant, label) })
 		}
+	}
+	for id := range ended {
+		group.Go(func() error { return r.replaceAttributed(ctx, minute, id, nil) })
 	}
 	return group.Wait()
 }
@@ -186,7 +201,34 @@ func (r *Recorder) recordByLabel(ctx context.Context, minute time.Time, tenantID
 		samples = append(samples, sample{b.Set("value", v.Name).Labels(), float64(v.Value)})
 		remainder.value = max(0, remainder.value-float64(v.Value))
 	}
-	return r.write(ctx, minute, append(samples, remainder))
+	return r.replaceAttributed(ctx, minute, tenantID, append(samples, remainder))
+}
+
+// replaceAttributed writes the attributed series of a tenant, and marks its other attributed series as
+// stale. Otherwise a value that has moved into the remainder would count twice during the lookback period.
+func (r *Recorder) replaceAttributed(ctx context.Context, minute time.Time, tenantID string, samples []sample) error {
+	r.mu.Lock()
+	previous := r.attributed[tenantID]
+	r.mu.Unlock()
+
+	var markers []sample
+	for _, old := range previous {
+		if !slices.ContainsFunc(samples, func(s sample) bool { return labels.Equal(s.labels, old.labels) }) {
+			markers = append(markers, sample{old.labels, math.Float64frombits(value.StaleNaN)})
+		}
+	}
+	if err := r.write(ctx, minute, append(markers, samples...)); err != nil {
+		return err
+	}
+
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if len(samples) == 0 {
+		delete(r.attributed, tenantID)
+	} else {
+		r.attributed[tenantID] = samples
+	}
+	return nil
 }
 
 // write stores samples with the timestamp of a minute.

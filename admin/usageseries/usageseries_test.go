@@ -13,6 +13,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus/testutil"
 	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/model/value"
 	"github.com/prometheus/prometheus/storage"
 	"github.com/prometheus/prometheus/tsdb"
 	"github.com/prometheus/prometheus/tsdb/chunkenc"
@@ -118,4 +119,38 @@ func TestAttributedSeriesAddUpToTotal(t *testing.T) {
 	require.Len(t, got, maxValues+1)
 	require.Equal(t, map[int64]float64{60_000: 51}, got[`{label="team", tenant="a", value="51"}`])
 	require.Equal(t, map[int64]float64{60_000: 40 + 50*51/2}, got[`{label="team", tenant="a"}`])
+}
+
+func TestAttributedSeriesThatDisappearAreMarkedStale(t *testing.T) {
+	head := newHead(t)
+	var label, team string
+	r := New(Sources{
+		Storage: head, UsageLabel: func(string) string { return label },
+		Usage: func(context.Context) ([]*usage.Tenant, error) { return []*usage.Tenant{{Tenant: "a", Series: 5}}, nil },
+		Cardinality: func(context.Context, string, []string, int, ...*labels.Matcher) (ingesterapi.Cardinality, error) {
+			if team == "" {
+				return ingesterapi.Cardinality{}, errors.New("unreachable")
+			}
+			values := []ingesterapi.Count{{Name: team, Value: 5}}
+			return ingesterapi.Cardinality{Series: 5, Labels: []ingesterapi.LabelCardinality{{Values: values}}}, nil
+		},
+	}, slog.New(slog.DiscardHandler), nil)
+	for i, minute := range [][2]string{{"team", "x"}, {"team", ""}, {"team", "y"}, {"", "y"}, {"", "y"}} {
+		label, team = minute[0], minute[1]
+		err := r.Record(t.Context(), time.UnixMilli(int64(i)))
+		require.Equal(t, team == "", err != nil, "minute %d: %v", i, err)
+	}
+
+	got := map[string]string{}
+	for series, samples := range stored(t, head, "duramen_usage_attributed_series") {
+		got[series] = fmt.Sprint(samples)
+		for _, v := range samples {
+			require.Equal(t, math.IsNaN(v), value.IsStaleNaN(v))
+		}
+	}
+	require.Equal(t, map[string]string{
+		`{label="team", tenant="a", value="x"}`: "map[0:5 2:NaN]",
+		`{label="team", tenant="a", value="y"}`: "map[2:5 3:NaN]",
+		`{label="team", tenant="a"}`:            "map[0:0 2:0 3:NaN]",
+	}, got)
 }
