@@ -29,6 +29,9 @@ const (
 
 	// maxRounds limits the claims of one pair that are in flight.
 	maxRounds = 16
+	// maxTrackedPairs limits the pairs of all tenants. It exceeds the capacity of a voter, because a
+	// Tracker also caches the pairs that the voters reject.
+	maxTrackedPairs = 2 * maxRecords
 	// ballotRetention is how long the votes on a pair stay cached without a write.
 	ballotRetention = 10 * time.Minute
 )
@@ -36,6 +39,10 @@ const (
 // ErrStandby is wrapped by the error of Tracker.Decide if the voters are reachable, but have not
 // leased the time of some samples yet. That is normal for a standby that is ahead of its leader.
 var ErrStandby = errors.New("the leader has neither reached these samples nor timed out")
+
+// errTrackerFull is not the verdict TooManyClusters, because other tenants can cause it. The client must
+// retry instead of dropping its samples.
+var errTrackerFull = errors.New("the distributor tracks too many HA pairs to add a pair to this tenant")
 
 // Batch describes the samples of one replica in a write request. Tracker.Decide sets their verdicts.
 type Batch struct {
@@ -84,6 +91,7 @@ type Tracker struct {
 
 	mu      sync.Mutex // guards the following fields and all trackedPairs
 	tenants map[string]map[string]*trackedPair
+	pairs   int // number of pairs in tenants
 	swept   time.Time
 }
 
@@ -152,9 +160,12 @@ func (t *Tracker) decideCached(tenantID string, batches []Batch, now time.Time) 
 		}
 
 		t.mu.Lock()
-		p := t.pair(tenantID, b.Cluster, maxClusters, now)
+		p, full := t.pair(tenantID, b.Cluster, maxClusters, now)
 		if p == nil {
 			t.mu.Unlock()
+			if full {
+				return nil, errTrackerFull
+			}
 			b.spans = append(b.spans[:0], span{verdict: TooManyClusters})
 			continue
 		}
@@ -173,22 +184,27 @@ func (t *Tracker) decideCached(tenantID string, batches []Batch, now time.Time) 
 	return changed, err
 }
 
-// pair returns the state of a pair, or nil if the tenant has too many. The caller must hold t.mu.
-func (t *Tracker) pair(tenantID, cluster string, maxClusters int, now time.Time) *trackedPair {
+// pair returns the state of a pair, or nil if there are too many. full is true if the cause is the limit
+// across all tenants. The caller must hold t.mu.
+func (t *Tracker) pair(tenantID, cluster string, maxClusters int, now time.Time) (p *trackedPair, full bool) {
 	if now.Sub(t.swept) >= time.Minute {
-		t.swept = now
+		t.swept, t.pairs = now, 0
 		maps.DeleteFunc(t.tenants, func(_ string, pairs map[string]*trackedPair) bool {
 			maps.DeleteFunc(pairs, func(_ string, p *trackedPair) bool { return now.Sub(p.used) >= ballotRetention })
+			t.pairs += len(pairs)
 			return len(pairs) == 0
 		})
 	}
 
 	pairs := t.tenants[tenantID]
-	p := pairs[cluster]
+	p = pairs[cluster]
 	if p == nil {
 		// The voters enforce the limit. The extra room is for the pairs that they reject.
 		if len(pairs)/2 >= maxClusters {
-			return nil
+			return nil, false
+		}
+		if !hasRoom(t.pairs, maxTrackedPairs, len(pairs)) {
+			return nil, true
 		}
 		if pairs == nil {
 			pairs = map[string]*trackedPair{}
@@ -196,9 +212,10 @@ func (t *Tracker) pair(tenantID, cluster string, maxClusters int, now time.Time)
 		}
 		p = &trackedPair{changed: make(chan struct{})}
 		pairs[cluster] = p
+		t.pairs++
 	}
 	p.used = now
-	return p
+	return p, false
 }
 
 // undecidedError returns the reason why the samples of a replica are undecided.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"strconv"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -141,5 +142,33 @@ func TestTrackerBoundsItsState(t *testing.T) {
 		time.Sleep(ballotRetention)
 		requireVerdict(t, Store, tracker, "0", "a")
 		require.Len(t, tracker.tenants[simTenant], 1)
+	})
+}
+
+func TestTrackerBoundsItsStateAcrossTenants(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		tracker, _ := newTestTracker(t)
+		fill := func(prefix string, pairsPerTenant int) (added int) {
+			tracker.mu.Lock()
+			defer tracker.mu.Unlock()
+			for ; added <= maxTrackedPairs; added++ {
+				id := prefix + strconv.Itoa(added/pairsPerTenant)
+				if p, _ := tracker.pair(id, strconv.Itoa(added), 1000, time.Now()); p == nil {
+					break
+				}
+			}
+			return added
+		}
+
+		require.Equal(t, maxTrackedPairs*4/5+fewPairs, fill("large", 1000))
+		requireVerdict(t, Store, tracker, "known", "a")
+		require.Equal(t, maxTrackedPairs/5-fewPairs-1, fill("small", fewPairs))
+		requireVerdict(t, Store, tracker, "known", "a")
+		_, err := decideNow(t, tracker, "new", "a")
+		require.ErrorIs(t, err, errTrackerFull)
+		require.Equal(t, errkind.Unavailable, errkind.Of(err))
+
+		time.Sleep(ballotRetention)
+		requireVerdict(t, Store, tracker, "new", "a")
 	})
 }

@@ -24,6 +24,8 @@ const (
 	floorRetention = 24 * time.Hour
 	// maxRecords limits the sum of tenants and pairs, because clients may be able to invent tenants.
 	maxRecords = 100_000
+	// fewPairs is the number of pairs up to which a tenant may use the reserve. See hasRoom.
+	fewPairs = 10
 
 	// A pair is flapping if it had flappingChanges leaders within flappingWindow. A rolling update of
 	// a pair causes at most two changes.
@@ -158,7 +160,7 @@ func (v *Voter) claim(c claim) (vote, error) {
 		if len(t.Pairs) >= maxClusters {
 			return vote{TooManyClusters: true}, nil
 		}
-		if err := v.checkCapacity(); err != nil {
+		if err := v.checkCapacity(len(t.Pairs)); err != nil {
 			return vote{}, err
 		}
 		floor = max(floor, t.Floor)
@@ -223,7 +225,7 @@ func (v *Voter) lockTenant(id string) (*voterTenant, error) {
 		v.mu.Lock()
 		t := v.tenants[id]
 		if t == nil {
-			if err := v.checkCapacity(); err != nil {
+			if err := v.checkCapacity(0); err != nil {
 				v.mu.Unlock()
 				return nil, err
 			}
@@ -241,11 +243,22 @@ func (v *Voter) lockTenant(id string) (*voterTenant, error) {
 	}
 }
 
-func (v *Voter) checkCapacity() error {
-	if v.records.Load() >= maxRecords {
-		return fmt.Errorf("the ingester tracks the maximum of %d HA pairs and tenants", maxRecords)
+// checkCapacity returns an error if a tenant that has the given number of pairs cannot add a record.
+func (v *Voter) checkCapacity(pairs int) error {
+	if n := int(v.records.Load()); !hasRoom(n, maxRecords, pairs) {
+		return fmt.Errorf("the ingester tracks too many HA pairs and tenants (%d) to add a pair to this tenant", n)
 	}
 	return nil
+}
+
+// hasRoom reports whether a tenant that has the given number of pairs may add an entry to a table that
+// all tenants share. The last fifth of the table is reserved for tenants with few pairs, so that a few
+// large tenants cannot keep all others from adding a pair.
+func hasRoom(used, capacity, pairs int) bool {
+	if pairs >= fewPairs {
+		capacity -= capacity / 5
+	}
+	return used < capacity
 }
 
 // saveTenant saves next and then makes it the record of t. The caller must hold t.mu.

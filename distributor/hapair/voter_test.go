@@ -178,3 +178,23 @@ func TestStatusNamesOnlyMajorityLeaders(t *testing.T) {
 	}, 2)
 	require.Equal(t, []Pair{{"agreed", "b", 3, 8}, {Cluster: "split"}}, got)
 }
+
+func TestVoterReservesRecordsForTenantsWithFewPairs(t *testing.T) {
+	v := newTestVoter(t, newMemoryStore())
+	v.limits = fixedLimits{simTimeout, 1000}
+	add := func(tenantID string, cluster int) error {
+		_, err := v.claim(claim{Source: Source{fmt.Sprint(cluster), "a"}, Tenant: tenantID, Time: v.now.UnixMilli()})
+		return err
+	}
+
+	v.records.Store(maxRecords * 4 / 5)
+	for cluster := range fewPairs {
+		require.NoError(t, add("large", cluster))
+	}
+	require.ErrorContains(t, add("large", fewPairs), "too many HA pairs")
+	require.NoError(t, add("small", 0))
+
+	v.records.Store(maxRecords)
+	require.ErrorContains(t, add("small", 1), "too many HA pairs")
+	require.NoError(t, add("large", 0), "a known pair needs no new record")
+}
