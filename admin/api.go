@@ -33,6 +33,8 @@ type Process struct {
 	Roles     []ring.Role
 	StartTime time.Time
 	DataDir   string
+	// RequiresTokens is true if the process has a credentials file.
+	RequiresTokens bool
 	// DeletionDelay is how long a block stays in the bucket after its removal from the manifest.
 	DeletionDelay time.Duration
 	// HTTPAddress returns the advertised address of the HTTP server.

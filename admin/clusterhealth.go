@@ -88,6 +88,7 @@ func (a *API) ServeCluster(w http.ResponseWriter, r *http.Request) {
 	}
 
 	cluster.addFailingChecks()
+	cluster.addUnprotectedMembers()
 	cluster.addFiringAlerts(a.proc.FiringAlerts())
 	errkind.WriteJSON(w, http.StatusOK, cluster)
 }
@@ -264,6 +265,32 @@ func (c *ClusterHealth) addFailingChecks() {
 	case len(names) > 0 && c.Level == ring.LevelOK:
 		c.Level = ring.LevelWarn
 		c.Summary = fmt.Sprintf("Needs attention: %s. %s", strings.Join(names, ", "), c.Summary)
+	}
+}
+
+// addUnprotectedMembers reports the members that have no credentials file while others have one. A
+// client can bypass all tokens by sending its requests to such a member.
+func (c *ClusterHealth) addUnprotectedMembers() {
+	var unprotected []string
+	protected := false
+	for _, m := range c.Members {
+		switch {
+		case m.Health == nil:
+		case m.Health.RequiresTokens:
+			protected = true
+		default:
+			unprotected = append(unprotected, m.Member)
+		}
+	}
+	if !protected || len(unprotected) == 0 {
+		return
+	}
+
+	c.Reasons = append(c.Reasons, strings.Join(unprotected, ", ")+
+		": auth.credentials_file is not set, so any client can access all tenants without a token")
+	if c.Level == ring.LevelOK {
+		c.Level = ring.LevelWarn
+		c.Summary = "Needs attention: some instances require no token. " + c.Summary
 	}
 }
 

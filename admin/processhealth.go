@@ -44,6 +44,8 @@ type ProcessHealth struct {
 	DiskSize int64 `json:"disk_size_bytes"`
 	// RejectsWrites is the reason why the ingester rejects writes, or "" if it accepts them.
 	RejectsWrites string `json:"rejects_writes,omitempty"`
+	// RequiresTokens is true if the instance has a credentials file.
+	RequiresTokens bool `json:"requires_tokens,omitempty"`
 	// RingDigest is the digest of the instance's view of the ring, in hexadecimal.
 	RingDigest string `json:"ring_digest,omitempty"`
 }
@@ -54,7 +56,7 @@ const callerTimeParam = "now"
 
 // reportHealth returns the health of this instance. It is the handler of healthMethod.
 func (a *API) reportHealth(ctx context.Context, params url.Values) (ProcessHealth, error) {
-	h := ProcessHealth{Started: a.proc.StartTime.UnixMilli()}
+	h := ProcessHealth{Started: a.proc.StartTime.UnixMilli(), RequiresTokens: a.proc.RequiresTokens}
 	if callerTime, err := strconv.ParseInt(params.Get(callerTimeParam), 10, 64); err == nil {
 		h.ClockAhead = time.Now().UnixMilli() - callerTime
 	}

@@ -119,6 +119,15 @@ groups:
             The file is unreadable or invalid. The previous credentials still apply, so revoked tokens are still
             accepted and new tokens are rejected. Check /healthz for the error, and correct the file.
 
+      - alert: DuramenInstanceWithoutCredentials
+        expr: duramen_auth_credentials_hash == 0 and on (cluster, namespace, job) duramen_auth_credentials_hash != 0
+        for: 15m
+        labels: {severity: critical}
+        annotations:
+          summary: Duramen on {{ $labels.instance }} requires no token, but other instances do.
+          description: >-
+            Any client that reaches this instance can access all tenants. Set auth.credentials_file on it.
+
       - alert: DuramenExpiredTokenInUse
         expr: rate(duramen_auth_rejected_requests_total{reason="expired_token"}[2m]) > 0
         for: 5m

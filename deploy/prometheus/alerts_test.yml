@@ -3,6 +3,21 @@ rule_files: [alerts.yml]
 evaluation_interval: 1m
 
 tests:
+  - name: an instance without credentials fires an alert only next to instances with credentials
+    interval: 1m
+    input_series:
+      - {series: 'duramen_auth_credentials_hash{job="duramen", instance="a:9009"}', values: 7x20}
+      - {series: 'duramen_auth_credentials_hash{job="duramen", instance="b:9009"}', values: 0x20}
+      - {series: 'duramen_auth_credentials_hash{job="test", instance="c:9009"}', values: 0x20}
+    alert_rule_test:
+      - eval_time: 16m
+        alertname: DuramenInstanceWithoutCredentials
+        exp_alerts:
+          - exp_labels: {severity: critical, job: duramen, instance: "b:9009"}
+            exp_annotations:
+              summary: Duramen on b:9009 requires no token, but other instances do.
+              description: Any client that reaches this instance can access all tenants. Set auth.credentials_file on it.
+
   - name: an instance that stays down fires an alert
     interval: 1m
     input_series:

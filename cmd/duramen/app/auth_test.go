@@ -10,11 +10,13 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/grafana/regexp"
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/internal/httpserver"
+	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/tenant/auth"
 )
@@ -247,6 +249,19 @@ func TestCredentialsRequireClusterKey(t *testing.T) {
 		_, err := Parse([]string{arg, "-bucket.filesystem.directory=b", writeCredentials(t)}, nil)
 		require.ErrorContains(t, err, "set memberlist.encryption_keys")
 	}
+}
+
+func TestClusterHealthReportsMemberWithoutCredentials(t *testing.T) {
+	c, key := newCluster(t), "-memberlist.encryption-keys="+strings.Repeat("A", 43)+"="
+	c.start("a-0", "a", roleAll, key)
+	c.start("b-0", "b", roleAll, key, writeCredentials(t))
+	c.start("c-0", "c", roleAll, key, writeCredentials(t))
+	c.waitActive()
+	require.Eventually(t, func() bool {
+		page := c.nodes["a-0"].clusterPage()
+		return page.Level == ring.LevelWarn && slices.ContainsFunc(page.Reasons,
+			func(reason string) bool { return strings.HasPrefix(reason, "a-0: auth.credentials_file is not set") })
+	}, time.Minute, 10*time.Millisecond)
 }
 
 func TestWhoamiDescribesCredential(t *testing.T) {

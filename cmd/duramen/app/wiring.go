@@ -318,7 +318,8 @@ func (a *App) newAdminAPI() *admin.API {
 	p := admin.Process{
 		Version: a.build.Version, Roles: a.cfg.ringRoles(), StartTime: a.startTime, DataDir: a.dataDir.Path(),
 		DeletionDelay: a.cfg.Manifest.DeletionDelay, FiringAlerts: a.firingBuiltInAlerts, QueryLog: a.logger("querier"),
-		Members: a.members, Monitor: a.monitor, Limits: a.limits, Cluster: compactorCluster{a},
+		RequiresTokens: a.cfg.Auth.Enabled(),
+		Members:        a.members, Monitor: a.monitor, Limits: a.limits, Cluster: compactorCluster{a},
 		Gossip: a.ring, Peers: a.peerSync,
 		Manifests: a.manifests, Ingester: a.ingester, Distributor: a.distributor, Compactor: a.compactor,
 	}
