@@ -5,6 +5,7 @@ import (
 	"flag"
 	"fmt"
 	"log/slog"
+	"strings"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -167,6 +168,10 @@ func parseOverrides(data []byte, defaults Values) (map[string]Values, error) {
 	for id, node := range file.Overrides {
 		v = defaultsOf(id, defaults)
 		err := ValidateID(id)
+		if strings.HasSuffix(id, "*") { // Other settings accept such a prefix, so it is a likely mistake.
+			err = fmt.Errorf("line %d: overrides.%s: prefixes are not supported; list each tenant by its exact ID",
+				node.Line, id)
+		}
 		if err == nil {
 			err = settings.Apply(flags, "limits", &node, "overrides."+id)
 		}

@@ -92,6 +92,7 @@ func TestInvalidOverridesKeepPreviousLimits(t *testing.T) {
 			`overrides.a.max_global_series_per_usr: unknown setting; did you mean max_global_series_per_user?`,
 		},
 		{"unknown section", "override: {a: {max_global_series_per_user: 1}}", "line 1: field override not found"},
+		{"prefix", "overrides: {team-*: {}}", "prefixes are not supported"},
 		{"missing top-level key", "a: {max_global_series_per_user: 1}", `under the top-level key "overrides:"`},
 		{
 			"wrong type", "overrides: {a: {max_global_series_per_user: many}}",

@@ -175,6 +175,7 @@ func TestInvalidGroupsAreRejected(t *testing.T) {
 		rule + "up\n  for: 5m":           "invalid field 'for' in recording rule",
 		"name: g\nlabels: {__name__: x}": `invalid label "__name__": "x"`,
 		"name: g\nrules: [{expr: up}]":   "one of 'record' or 'alert' must be set",
+		"name: g\nsource_tenants: [a-*]": `by its exact ID`,
 		"name: g\nsource_tenants: [a|b]": `invalid tenant ID "a|b"`,
 		"name: g\nevaluation_delay: 1m":  "use query_offset",
 		"name: g\ninterval: often":       "not a valid duration string",

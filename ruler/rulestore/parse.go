@@ -57,8 +57,9 @@ func (g *postedGroup) checkSupported() error {
 func (g *postedGroup) validate(nodes []rulefmt.RuleNode, expressions parser.Parser) error {
 	var sourceErr error
 	for _, id := range g.SourceTenants {
-		if tenant.ValidateID(id) != nil {
-			sourceErr = fmt.Errorf("group %q: source_tenants has the invalid tenant ID %.150q", g.Name, id)
+		if tenant.ValidateID(id) != nil || strings.HasSuffix(id, "*") {
+			sourceErr = fmt.Errorf("group %q: source_tenants has the invalid tenant ID %.150q; list each tenant by "+
+				"its exact ID", g.Name, id)
 			break
 		}
 	}

@@ -257,6 +257,7 @@ func TestInvalidFileKeepsPreviousCredentials(t *testing.T) {
 		entry("x", "[]", "[read]"):              "tenants is empty",
 		entry("x", "['*-prod']", "[read]"):      `invalid entry "*-prod"`,
 		entry("x", "['a|b']", "[read]"):         `invalid entry "a|b"`,
+		entry("x", "[*]", "[read]"):             "must be quoted",
 		entry("x y", "[a]", "[read]"):           "name must have",
 		withSecret(""):                          "secrets is empty",
 		withSecret("{token_sha256: abcd}"):      "64 hexadecimal digits",

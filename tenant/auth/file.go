@@ -12,12 +12,17 @@ import (
 	"github.com/prometheus/prometheus/promql/parser"
 	"go.yaml.in/yaml/v3"
 
+	"github.com/grafana/regexp"
+
 	"github.com/duramendb/duramen/internal/settings"
 	"github.com/duramendb/duramen/tenant"
 )
 
 // maxNameLength limits the name of a credential, in bytes.
 const maxNameLength = 100
+
+// unquotedStar matches a * that YAML reads as an alias without a name.
+var unquotedStar = regexp.MustCompile(`[\[\s,]\*[\]\s,]`)
 
 // credentialsFile is the YAML structure of the credentials file.
 type credentialsFile struct {
@@ -56,6 +61,9 @@ func parseFile(data []byte) (secrets, error) {
 	}
 	var file credentialsFile
 	if err := settings.Decode(data, &file); err != nil {
+		if unquotedStar.Match(data) {
+			err = fmt.Errorf("%w; a single * must be quoted, as in tenants: ['*']", err)
+		}
 		return nil, err
 	}
 	if file.Credentials == nil {
