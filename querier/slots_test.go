@@ -24,7 +24,7 @@ func TestExpensiveRoutesWaitForSlot(t *testing.T) {
 		}
 
 		h := q.Handler("/prometheus")
-		for _, path := range []string{"format_query", "parse_query", "query_exemplars", "status/tsdb"} {
+		for _, path := range []string{"format_query", "parse_query", "query_exemplars", "status/tsdb", "metadata"} {
 			w := querytest.Do(t, h, http.MethodGet, path, querytest.Form("query=up"))
 			require.Contains(t, w.Body.String(), "timed out in the queue", path)
 		}

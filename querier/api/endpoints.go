@@ -173,7 +173,17 @@ func (a *API) metricMetadata(r *http.Request, _ string) (any, error) {
 		return nil, err
 	}
 
-	all, err := a.scopeMetadata(r.Context(), r.FormValue("metric"))
+	// The metadata of one tenant can have many megabytes, so the request needs a concurrency slot.
+	scope, err := tenant.ScopeFromContext(r.Context())
+	if err != nil {
+		return nil, err
+	}
+	query := a.engine.NewQuery(engine.Options{})
+	if err := query.Admit(r.Context(), queueOf(r, scope)); err != nil {
+		return nil, err
+	}
+	defer query.Release()
+	all, err := a.scopeMetadata(r.Context(), scope, r.FormValue("metric"))
 	if err != nil {
 		return nil, err
 	}
@@ -193,12 +203,10 @@ func (a *API) metricMetadata(r *http.Request, _ string) (any, error) {
 	return found, nil
 }
 
-// scopeMetadata returns the metadata of all tenants of the scope in ctx, sorted by family.
-func (a *API) scopeMetadata(ctx context.Context, family string) (all []ingesterapi.Metadata, _ error) {
-	scope, err := tenant.ScopeFromContext(ctx)
-	if err != nil {
-		return nil, err
-	}
+// scopeMetadata returns the metadata of all tenants of a scope, sorted by family.
+func (a *API) scopeMetadata(
+	ctx context.Context, scope tenant.Scope, family string,
+) (all []ingesterapi.Metadata, _ error) {
 	for _, id := range scope.Tenants {
 		found, err := a.extras.Metadata(ctx, id, family)
 		if err != nil {
