@@ -14,6 +14,9 @@ const (
 	// maxFormatOperators limits the operators for format_query, whose running time is cubic in
 	// their number.
 	maxFormatOperators = 300
+	// maxSearchBatchSize limits the parameter batch_size. The Prometheus search handlers allocate a
+	// whole batch, regardless of the number of results.
+	maxSearchBatchSize = 10_000
 	// MaxFormBytes limits the size of a POST form. It equals the limit of net/http.
 	MaxFormBytes = 10 << 20
 )
@@ -38,6 +41,10 @@ func parseAndCheckForm(w http.ResponseWriter, r *http.Request, route string) err
 
 	if err := checkSearchTerms(r.Form["search[]"]); err != nil {
 		return err
+	}
+	// The Prometheus handlers reject a size that is not a positive integer.
+	if size, err := strconv.Atoi(r.Form.Get("batch_size")); err == nil && size > maxSearchBatchSize {
+		return fmt.Errorf(`invalid parameter "batch_size": %d exceeds the maximum of %d`, size, maxSearchBatchSize)
 	}
 
 	maxOperators := engine.MaxOperators

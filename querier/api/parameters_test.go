@@ -31,3 +31,16 @@ func TestMalformedParametersAreRejectedOnlyOnStrictRoutes(t *testing.T) {
 		require.Equal(t, "up", r.FormValue("query"))
 	}
 }
+
+func TestSearchBatchSizeIsLimited(t *testing.T) {
+	for _, route := range []string{"metric_names", "label_names", "label_values"} {
+		check := func(query, body string) error {
+			r := httptest.NewRequestWithContext(t.Context(), "POST", "/?"+query, strings.NewReader(body))
+			r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
+			return parseAndCheckForm(httptest.NewRecorder(), r, route)
+		}
+		require.NoError(t, check("batch_size=10000", ""))
+		require.ErrorContains(t, check("batch_size=10001", ""), "batch_size")
+		require.ErrorContains(t, check("batch_size=1", "batch_size=100000000000"), "batch_size")
+	}
+}
