@@ -232,7 +232,7 @@ func TestInvalidDeletionRequestsMatchPrometheus(t *testing.T) {
 	reference := referenceHandlerWith(db, nil, nil, true)
 	for _, f := range []url.Values{
 		nil, querytest.Form("match[]="), querytest.Form("match[]=up{"), querytest.Form("match[]=sum(up)"),
-		querytest.Form("match[]={}"), querytest.Form("match[]=up", "match[]=}"),
+		querytest.Form("match[]=up", "match[]=}"),
 		querytest.Form("match[]=up", "start=x"), querytest.Form("match[]=up", "end=2026-13-01T00:00:00Z"),
 		querytest.Form("match[]=up", "start=2", "end=1"),
 		querytest.Form("match[]=nothing", "start="+v1.MinTime.Format(time.RFC3339Nano),
@@ -251,6 +251,22 @@ func TestInvalidDeletionRequestsMatchPrometheus(t *testing.T) {
 		require.Equal(t, want.Code, got.Code)
 		require.Equal(t, "POST, PUT", got.Header().Get("Allow"))
 	}
+}
+
+// Prometheus accepts these selectors. Duramen rejects them, because they can delete all series by accident.
+func TestDeletionRequiresNonEmptyMatcher(t *testing.T) {
+	manifests := &querytest.Manifests{Latest: &manifest.Manifest{Version: 1}}
+	h := newAdminHandler(t, querytest.OpenDB(t), manifests, &adminLimits{Limits: noLimits})
+	for _, selector := range []string{`{}`, `{job=""}`, `{job=~".*"}`, `{job!="a",instance=""}`} {
+		f := querytest.Form("match[]=up", "match[]="+selector)
+		w := querytest.Do(t, h, http.MethodPost, "admin/tsdb/delete_series", f)
+		require.Equal(t, http.StatusBadRequest, w.Code, selector)
+		require.Contains(t, w.Body.String(), `{__name__=~\".+\"}`)
+	}
+	require.Empty(t, manifests.Latest.Deletions)
+
+	f := querytest.Form(`match[]={__name__=~".+"}`, `match[]=up{job=""}`)
+	require.Equal(t, http.StatusNoContent, querytest.Do(t, h, http.MethodPost, "admin/tsdb/delete_series", f).Code)
 }
 
 func TestDeletionLimits(t *testing.T) {

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"errors"
 	"fmt"
 	"math"
 	"net/http"
@@ -9,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/prometheus/prometheus/model/labels"
 	v1 "github.com/prometheus/prometheus/web/api/v1"
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
@@ -62,7 +64,7 @@ func (a *API) deleteSeries(r *http.Request, tenantID string) (any, error) {
 }
 
 // parseDeletion parses the parameters of a delete_series request. It limits the end of the range to
-// now. Its errors use the same messages as Prometheus.
+// now. If Prometheus also rejects the request, the error has the same message.
 func (a *API) parseDeletion(r *http.Request, now int64) (manifest.Deletion, error) {
 	var none manifest.Deletion
 	selectors := r.Form["match[]"]
@@ -81,8 +83,14 @@ func (a *API) parseDeletion(r *http.Request, now int64) (manifest.Deletion, erro
 
 	size := 0
 	for _, s := range selectors {
-		if _, err := a.parser.ParseMetricSelector(s); err != nil {
+		matchers, err := a.parser.ParseMetricSelector(s)
+		if err != nil {
 			return none, invalidParameter("match[]", err)
+		}
+		// A selector such as {} or {job=""} often results from an unset variable, and can match all series.
+		if !slices.ContainsFunc(matchers, func(m *labels.Matcher) bool { return !m.Matches("") }) {
+			return none, invalidParameter("match[]", errors.New(
+				`a selector must contain at least one non-empty matcher; to delete all series, use {__name__=~".+"}`))
 		}
 		size += len(s)
 	}
