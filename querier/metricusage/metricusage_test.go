@@ -118,6 +118,27 @@ func named(name string) []*labels.Matcher {
 	return []*labels.Matcher{labels.MustNewMatcher(labels.MatchEqual, "__name__", name)}
 }
 
+func TestExpensivePatternsEndReportWithWarning(t *testing.T) {
+	w := newWorld(t)
+	r := w.recorder()
+	for i := range 500 {
+		w.query(r, fmt.Sprintf(`{__name__=~"(.*[ab]){20}[c-z]{%d}[c-y]{%d}"}`, i/25+1, i%25+1))
+	}
+	req := Request{UnusedDays: 30, OnlyUnused: true, Limit: 100}
+	for i := range 2000 {
+		req.Metrics = append(req.Metrics, ingesterapi.Count{Name: fmt.Sprint(strings.Repeat("a", 1000), i), Value: 1})
+	}
+
+	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	defer cancel()
+	report, err := r.Report(ctx, "a", req)
+	require.NoError(t, err)
+	require.Zero(t, report.UnusedMetrics)
+	require.Empty(t, report.Metrics)
+	require.Len(t, report.Warnings, 1)
+	require.Contains(t, report.Warnings[0], "were not checked")
+}
+
 func TestSelectorsDetermineUsedMetrics(t *testing.T) {
 	const metrics = "a b build_info c h_bucket h_count h_sum target_info thread thread_count"
 	for query, want := range map[string]string{

@@ -6,12 +6,17 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/prometheus/prometheus/model/labels"
 
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/tenant"
 )
+
+// patternTimeout limits the time that a report spends on patterns. The tenant controls both the
+// patterns and the names, and matching all of them can take hours.
+const patternTimeout = 2 * time.Second
 
 // Request holds the inputs of a Report.
 type Request struct {
@@ -37,7 +42,7 @@ type Report struct {
 	Metrics []Metric `json:"metrics"`
 	// Unnamed lists the recent selectors that may read any metric, newest first.
 	Unnamed []Selector `json:"unnamed"`
-	// Warnings lists the reasons why a queried metric may appear as unused.
+	// Warnings lists the reasons why the report may be inaccurate.
 	Warnings   []string `json:"warnings"`
 	DropSeries []string `json:"drop_series"`
 }
@@ -78,7 +83,7 @@ func (r *Recorder) Report(ctx context.Context, tenantID string, req Request) (*R
 	if err != nil {
 		return nil, fmt.Errorf("read metric usage of tenant %s: %w", tenantID, err)
 	}
-	uses, err := lastUses(ctx, h, req.Metrics)
+	uses, unchecked, err := lastUses(ctx, h, req.Metrics)
 	if err != nil {
 		return nil, err
 	}
@@ -89,8 +94,13 @@ func (r *Recorder) Report(ctx context.Context, tenantID string, req Request) (*R
 		Unnamed: unnamedSince(h, firstDay), Warnings: warningsSince(h, firstDay),
 		DropSeries: append([]string{}, req.Dropped.Selectors()...),
 	}
+	if unchecked != 0 {
+		report.Warnings = append(report.Warnings, fmt.Sprintf("Some name patterns queried up to %s were not checked, "+
+			"because matching took too long. No metric counts as unused in a period that includes that day.",
+			unchecked))
+	}
 	for _, m := range req.Metrics {
-		unused := uses[m.Name].day < firstDay
+		unused := max(uses[m.Name].day, unchecked) < firstDay // An unchecked pattern may match any metric.
 		report.Series += m.Value
 		if unused {
 			report.UnusedSeries += m.Value
@@ -141,21 +151,31 @@ func (r *Recorder) load(ctx context.Context, tenantID string) (*history, error) 
 }
 
 // lastUses returns the last use of each metric, by its name, by a pattern or through its family.
-func lastUses(ctx context.Context, h *history, metrics []ingesterapi.Count) (map[string]use, error) {
-	uses := make(map[string]use, len(metrics))
+// If patternTimeout expires, unchecked is the day of the most recently used pattern that was not
+// matched against all metrics. Otherwise it is 0.
+func lastUses(
+	ctx context.Context, h *history, metrics []ingesterapi.Count,
+) (uses map[string]use, unchecked day, _ error) {
+	uses = make(map[string]use, len(metrics))
 	for _, m := range metrics {
 		uses[m.Name] = h.uses[target{byName, m.Name}]
 	}
+	if len(metrics) == 0 {
+		return uses, 0, nil // The loop would compile all patterns without checking the timeout.
+	}
 
+	matching, cancel := context.WithTimeout(ctx, patternTimeout)
+	defer cancel()
 	for _, t := range sortedTargets(h, byPattern) {
 		pattern, err := labels.NewFastRegexMatcher(t.text)
 		if err != nil {
-			return nil, fmt.Errorf("compile recorded pattern: %w", err)
+			return nil, 0, fmt.Errorf("compile recorded pattern: %w", err)
 		}
 		u := h.uses[t]
 		for _, m := range metrics {
-			if err := ctx.Err(); err != nil {
-				return nil, err
+			if matching.Err() != nil {
+				shareWithinFamilies(uses)
+				return uses, u.day, ctx.Err()
 			}
 			if uses[m.Name].day < u.day && pattern.MatchString(m.Name) {
 				uses[m.Name] = u
@@ -164,7 +184,7 @@ func lastUses(ctx context.Context, h *history, metrics []ingesterapi.Count) (map
 	}
 
 	shareWithinFamilies(uses)
-	return uses, nil
+	return uses, 0, nil
 }
 
 // shareWithinFamilies makes the _sum and _count of a classic histogram or summary count as used if any
