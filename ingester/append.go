@@ -31,8 +31,9 @@ const truncationWait = time.Second
 // have been stored. A retry is always safe, because a sample that is already stored counts as a
 // success. Errors include:
 //   - errkind.Unavailable if the ingester is starting, stopping or out of disk space, or if a write
-//     to the tenant's WAL has failed.
-//   - errkind.Invalid if the tenant ID is invalid.
+//     to the tenant's WAL has failed, or if old samples must wait for the deletion of local blocks.
+//   - errkind.Invalid if the tenant ID is invalid, or if the batch alone exceeds the limit on local
+//     blocks.
 //   - errkind.Gone if the tenant is marked for deletion.
 //
 // Push is safe for concurrent use. Pushes for the same tenant are serialized.
@@ -81,6 +82,9 @@ func (i *Ingester) push(
 	if errors.Is(err, errFutureSamples) {
 		t.waitReopened(ctx)
 		err = i.pushTo(ctx, t, b, r)
+	}
+	if errors.Is(err, errBlockLimit) {
+		t.logBlockLimit(err)
 	}
 	if err != nil {
 		return err
@@ -179,6 +183,9 @@ func (inst *tsdbInstance) append(ctx context.Context, b *ingesterapi.Batch, r *i
 	}
 	if err := inst.applyLimits(len(b.Exemplars) > 0); err != nil {
 		return errkind.Wrap(errkind.Unavailable, err)
+	}
+	if err := inst.admitBackfill(b); err != nil {
+		return err
 	}
 	if !inst.logsRecorded {
 		if err := inst.recordLogs(); err != nil {

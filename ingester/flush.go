@@ -190,6 +190,7 @@ func (inst *tsdbInstance) compactHead(ctx context.Context, upTo int64) (created 
 
 	m := inst.tenant.ing.metrics
 	before := inst.db.Blocks()
+	releaseBackfill := inst.beginBackfillCompaction(upTo)
 	defer func() {
 		for _, b := range inst.db.Blocks() {
 			if !slices.ContainsFunc(before, func(old *tsdb.Block) bool { return old.Meta().ULID == b.Meta().ULID }) {
@@ -200,6 +201,7 @@ func (inst *tsdbInstance) compactHead(ctx context.Context, upTo int64) (created 
 			m.headCompactions.WithLabelValues("failed").Inc()
 			return
 		}
+		releaseBackfill()
 		m.headCompactions.WithLabelValues("ok").Inc()
 		inst.lastFlush.Store(inst.tenant.ing.now().UnixMilli())
 	}()

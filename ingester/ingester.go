@@ -58,6 +58,8 @@ type Ingester struct {
 	log     *slog.Logger
 	metrics *metrics
 
+	blockLimit int // local blocks that a tenant can reach by writing old samples
+
 	tenants         *tenantSet
 	wal             *wal.Syncer
 	free            *freeSpaceGuard
@@ -89,6 +91,7 @@ func New(cfg Config, bkt bucket.Bucket, catalog Catalog, limits Limits, now func
 
 	i := &Ingester{
 		cfg: cfg, catalog: catalog, limits: limits, now: now, log: log, metrics: newMetrics(reg),
+		blockLimit:      blockLimit(),
 		free:            newFreeSpaceGuard(cfg.Dir, cfg.MinFreeBytes, now),
 		shipper:         shipper.New(bkt, catalog, cfg.Writer, cfg.Tracing, now, log, reg),
 		tenantDeletions: newTenantDeletions(bkt),

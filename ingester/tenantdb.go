@@ -66,6 +66,8 @@ type tenantDB struct {
 	inventory   inventoryFile
 	// unsynced is set after a failed WAL sync, until an open has rewritten the newest segments.
 	unsynced atomic.Bool
+	// blockLimitLogged is the minute since the Unix epoch in which logBlockLimit last logged.
+	blockLimitLogged atomic.Int64
 
 	mu       sync.Mutex
 	changed  chan struct{} // closed when the fields below change; nil without waiters
@@ -128,6 +130,7 @@ type tsdbInstance struct {
 	appendMu           sync.Mutex
 	broken             error // error of a failed write; the instance then accepts no more writes
 	push               pusher
+	backfill           backfillRanges
 	counters           *tsdbmetrics.Metrics
 	limitsEpoch        uint64
 	hasExemplarStorage bool // true if the exemplar storage is allocated
