@@ -67,7 +67,7 @@ func TestCollectorGauges(t *testing.T) {
 	require.Zero(t, got["oldest_unshipped_block_age_seconds"])
 
 	f.free.space = func(string) (int64, int64, error) { return 0, 0, errors.New("no volume") }
-	require.Equal(t, 6, testutil.CollectAndCount(gaugeCollector), "a volume error must omit only the volume metrics")
+	require.Equal(t, 8, testutil.CollectAndCount(gaugeCollector), "a volume error must omit only the volume metrics")
 }
 
 func (c *testCatalog) fail(err error) {
