@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"runtime"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -18,11 +19,15 @@ import (
 )
 
 const (
-	// A connection that has sent largeHeaderBytes without completing a request counts against
-	// maxLargeHeaders. Without this limit, each connection could hold maxHeaderBytes before its
-	// client is known.
-	largeHeaderBytes = 32 << 10
-	maxLargeHeaders  = 128
+	// If a connection has sent more than largeHeaderBytes without completing a request, these bytes
+	// count against maxUnfinishedBytes. Without this limit, each connection could hold maxHeaderBytes
+	// before its client is known. Both values are low, because short header lines take more than ten
+	// times their size after parsing. The lines cannot be counted here, because TLS hides them.
+	largeHeaderBytes   = 1 << 10
+	maxUnfinishedBytes = 4 * maxHeaderBytes
+	// yieldHeaderBytes is the size of the read buffer of net/http, which holds the headers of an
+	// ordinary request. See markLarge.
+	yieldHeaderBytes = 4 << 10
 	// evictionLogInterval is the minimum time between log lines about evicted connections.
 	evictionLogInterval = time.Minute
 )
@@ -53,6 +58,7 @@ type connectionSet struct {
 	open     int
 	idle     list.List // of *connection, longest idle first
 	large    list.List // of the idle connections that have sent largeHeaderBytes, oldest first
+	charged  int64     // sum of connection.charged
 	loggedAt time.Time
 }
 
@@ -68,6 +74,7 @@ type connection struct {
 
 	// These fields are guarded by set.mu. An element is nil if the connection is not in that list.
 	idle, large *list.Element
+	charged     int64 // bytes that count against maxUnfinishedBytes
 	closed      bool
 }
 
@@ -143,18 +150,36 @@ func (c *connection) Read(p []byte) (int, error) {
 	return n, err
 }
 
+// markLarge charges the bytes that an idle connection has sent. It then evicts the oldest large
+// connections until the total is within the limit.
 func (c *connection) markLarge() {
 	s := c.set
 	s.mu.Lock()
-	if c.idle != nil && c.large == nil {
-		c.large = s.large.PushBack(c)
+	if c.idle != nil {
+		if c.large == nil {
+			c.large = s.large.PushBack(c)
+		}
+		received := c.idleBytes.Load()
+		s.charged += received - c.charged
+		c.charged = received
 	}
-	full := s.large.Len() > maxLargeHeaders
+	yield := c.charged > yieldHeaderBytes && s.charged > maxUnfinishedBytes/2
 	s.mu.Unlock()
 
-	if full {
+	for s.exceedsUnfinishedBytes() {
 		s.evictOldest(&s.large)
 	}
+	if yield {
+		// An evicted connection retains its headers until its goroutine runs again. Without yielding,
+		// each other connection could first parse headers for a whole time slice.
+		runtime.Gosched()
+	}
+}
+
+func (s *connectionSet) exceedsUnfinishedBytes() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.charged > maxUnfinishedBytes
 }
 
 // Close implements net.Conn.
@@ -207,7 +232,8 @@ func (c *connection) unlist() {
 	if c.large != nil {
 		c.set.large.Remove(c.large)
 	}
-	c.idle, c.large = nil, nil
+	c.set.charged -= c.charged
+	c.idle, c.large, c.charged = nil, nil, 0
 }
 
 // connectionKey is the context key of a request's *connection.

@@ -85,14 +85,17 @@ func TestConnectionLimitEvictsOldestIdleConnection(t *testing.T) {
 }
 
 func TestUnfinishedLargeHeadersAreLimited(t *testing.T) {
-	s := startServer(t, 1000, func(http.ResponseWriter, *http.Request) {})
-	unfinished := "GET / HTTP/1.1\r\nHost: a\r\nX: " + strings.Repeat("x", 2*largeHeaderBytes)
-	for range maxLargeHeaders + 10 {
-		dial(t, s, unfinished)
+	for _, size := range []int{30_000, 900_000} {
+		s := startServer(t, 1000, func(http.ResponseWriter, *http.Request) {})
+		unfinished := "GET / HTTP/1.1\r\nHost: a\r\nX: " + strings.Repeat("x", size)
+		for range maxUnfinishedBytes/len(unfinished) + 10 {
+			// The write fails if the server has already evicted the connection.
+			_, _ = io.WriteString(dial(t, s, ""), unfinished)
+		}
+		require.Eventually(t, func() bool { return testutil.ToFloat64(s.conns.evicted) >= 10 }, 5*time.Second,
+			time.Millisecond)
+		requireOK(t, dial(t, s, "GET /?query="+strings.Repeat("x", size)+" HTTP/1.1\r\nHost: a\r\n\r\n"))
 	}
-	require.Eventually(t, func() bool { return testutil.ToFloat64(s.conns.evicted) == 10 }, 5*time.Second,
-		time.Millisecond)
-	requireOK(t, dial(t, s, unfinished+"\r\n\r\n"))
 }
 
 // Before net/http sends a long response, it waits for the announced body. The handler is blocked
@@ -124,13 +127,14 @@ func TestUnauthenticatedRequestsDoNotExcludeOtherClients(t *testing.T) {
 // The server retains the headers until it has sent the response, and a missing body delays that.
 func TestLargeHeadersOfUnauthenticatedRequestsAreLimited(t *testing.T) {
 	s := startServer(t, 1000, func(http.ResponseWriter, *http.Request) {})
-	request := "GET /not/found HTTP/1.1\r\nHost: a\r\nX: " + strings.Repeat("x", 2*largeHeaderBytes) + "\r\n"
-	for range maxLargeHeaders + 10 {
+	const size = 64 << 10
+	request := "GET /not/found HTTP/1.1\r\nHost: a\r\nX: " + strings.Repeat("x", size) + "\r\n"
+	for range maxUnfinishedBytes/size + 10 {
 		requireOK(t, dial(t, s, request+"\r\n"))
 	}
 	require.Zero(t, testutil.ToFloat64(s.conns.evicted), "finished requests must not count")
 
-	for range maxLargeHeaders + 10 {
+	for range maxUnfinishedBytes/size + 10 {
 		dial(t, s, request+"Content-Length: 10\r\n\r\n")
 	}
 	require.Eventually(t, func() bool { return testutil.ToFloat64(s.conns.evicted) >= 10 }, 5*time.Second,
