@@ -8,6 +8,7 @@ import (
 	"io"
 	"iter"
 	"log/slog"
+	"slices"
 	"strings"
 	"time"
 	"unicode/utf8"
@@ -76,8 +77,18 @@ func parseGroup(body []byte, expressions parser.Parser) (Spec, error) {
 	if err == nil {
 		err = yaml.Unmarshal(body, &nodes)
 	}
+	// The decoder omits a null rule from a list of structs, but keeps it in a list of pointers.
+	var listed struct {
+		Rules []*struct{} `yaml:"rules"`
+	}
+	if err == nil {
+		err = yaml.Unmarshal(body, &listed)
+	}
 	if err != nil {
 		return Spec{}, invalidYAML(err)
+	}
+	if i := slices.Index(listed.Rules, nil); i >= 0 {
+		return Spec{}, errkind.New(errkind.Invalid, "group %q: rule %d is empty", g.Name, i+1)
 	}
 
 	size := textBytes(&g.RuleGroup)

@@ -73,6 +73,12 @@ func TestFileAndGroupErrors(t *testing.T) {
 	require.Equal(t, errkind.Invalid, errkind.Of(err))
 }
 
+func TestNullRuleIsRejected(t *testing.T) {
+	_, err := parseGroup([]byte("{name: g, rules: [{record: r, expr: up}, null]}"), expressions())
+	require.ErrorContains(t, err, "rule 2 is empty")
+	require.Equal(t, errkind.Invalid, errkind.Of(err))
+}
+
 func TestMinimumInterval(t *testing.T) {
 	_, err := parseGroup([]byte("{name: g, interval: 1ms, rules: [{record: r, expr: up}]}"), expressions())
 	require.Equal(t, errkind.Invalid, errkind.Of(err))
