@@ -1,7 +1,10 @@
 package tenant
 
 import (
+	"errors"
 	"fmt"
+	"maps"
+	"slices"
 
 	"github.com/grafana/regexp"
 	"go.yaml.in/yaml/v3"
@@ -45,15 +48,24 @@ func (q BlockedQueries) MarshalYAML() (any, error) {
 
 func (q BlockedQueries) parse() ([]BlockedQuery, error) {
 	var entries []struct {
-		Pattern string `yaml:"pattern"`
-		Reason  string `yaml:"reason"`
+		Pattern string         `yaml:"pattern"`
+		Reason  string         `yaml:"reason"`
+		Unknown map[string]any `yaml:",inline"`
 	}
-	if err := settings.Decode([]byte(q), &entries); err != nil {
+	err := settings.Decode([]byte(q), &entries)
+	if errors.As(err, new(*yaml.TypeError)) {
+		// The decoder's message has Go types, and line numbers that do not refer to the user's file.
+		return nil, errors.New("must be a list of mappings, each with one pattern and an optional reason")
+	}
+	if err != nil {
 		return nil, err
 	}
 
 	blocked := make([]BlockedQuery, len(entries))
 	for i, entry := range entries {
+		if keys := slices.Sorted(maps.Keys(entry.Unknown)); len(keys) > 0 {
+			return nil, fmt.Errorf("entry %d has the unknown key %q; the keys are pattern and reason", i+1, keys[0])
+		}
 		if entry.Pattern == "" { // An empty pattern would block every query.
 			return nil, fmt.Errorf("entry %d has no pattern", i+1)
 		}

@@ -20,7 +20,8 @@ overrides:
 	for setting, want := range map[string]string{
 		"[{reason: slow}]": "entry 1 has no pattern",
 		"[{pattern: '('}]": "pattern of entry 1",
-		"[{patern: up}]":   "patern",
+		"[{patern: up}]":   `entry 1 has the unknown key "patern"`,
+		"[up]":             "must be a list of mappings",
 	} {
 		write("overrides: {a: {blocked_queries: " + setting + "}}")
 		require.ErrorContains(t, l.Reload(), want)
