@@ -25,7 +25,7 @@ const (
 	// saveTimeout limits the requests for one tenant.
 	saveTimeout = 30 * time.Second
 	// shutdownTimeout limits how long an unavailable bucket delays the shutdown.
-	shutdownTimeout = 5 * time.Second
+	shutdownTimeout = 2 * time.Second
 )
 
 // errNoTenant means that a tenant has no data or is being deleted.
