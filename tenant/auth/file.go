@@ -8,11 +8,10 @@ import (
 	"strings"
 	"time"
 
+	"github.com/grafana/regexp"
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/promql/parser"
 	"go.yaml.in/yaml/v3"
-
-	"github.com/grafana/regexp"
 
 	"github.com/duramendb/duramen/internal/settings"
 	"github.com/duramendb/duramen/tenant"
