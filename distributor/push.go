@@ -279,6 +279,7 @@ func (r *request) pushBatch(
 ) error {
 	res.Reset()
 	b.InOrderOnly = r.fromRules
+	b.RequiresStartTimestamps = r.Batch.RequiresStartTimestamps // b may be the retry batch.
 	if err := r.d.pusher.Push(ctx, r.tenant.id, b, res); err != nil {
 		// The client did not cancel the request. Clients do not retry on the status of a
 		// cancellation.

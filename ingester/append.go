@@ -32,6 +32,7 @@ const truncationWait = time.Second
 // success. Errors include:
 //   - errkind.Unavailable if the ingester is starting, stopping or out of disk space, or if a write
 //     to the tenant's WAL has failed, or if old samples must wait for the deletion of local blocks.
+//     The same applies if the batch requires start timestamps and the TSDB does not store them.
 //   - errkind.Invalid if the tenant ID is invalid, or if the batch alone exceeds the limit on local
 //     blocks.
 //   - errkind.Gone if the tenant is marked for deletion.
@@ -63,7 +64,13 @@ func (i *Ingester) push(
 
 	// Track the write only from here on, because starting, stopping and draining are not faults.
 	write := i.writes.Begin()
-	defer func() { write.End(tenantID, err) }()
+	defer func() {
+		if errors.Is(err, errSwitchingST) || errors.Is(err, errRequiresST) {
+			write.Pause() // One tenant's limit is not a fault of this ingester.
+			return
+		}
+		write.End(tenantID, err)
+	}()
 	if err := i.free.check(); err != nil {
 		return err
 	}
@@ -78,6 +85,7 @@ func (i *Ingester) push(
 	if err != nil {
 		return err
 	}
+	t.applyStartTimestamps(ctx)
 	err = i.pushTo(ctx, t, b, r)
 	if errors.Is(err, errFutureSamples) {
 		t.waitReopened(ctx)
@@ -95,7 +103,7 @@ func (i *Ingester) push(
 		rate = &t.ruleRate
 	}
 	rate.Add(r.Floats+r.Histograms, i.now())
-	i.metrics.observePush(b, r, i.cfg.StartTimestamps)
+	i.metrics.observePush(b, r, i.limits.StartTimestamps(tenantID))
 	i.metrics.pushSeconds.Observe(time.Since(begin).Seconds())
 	return nil
 }
@@ -109,6 +117,9 @@ func (i *Ingester) pushTo(ctx context.Context, t *tenantDB, b *ingesterapi.Batch
 	}
 	defer inst.release()
 
+	if b.RequiresStartTimestamps && !inst.storesST {
+		return unavailable(errRequiresST, time.Second)
+	}
 	if n := t.metadata.put(b.Metadata, i.limits.MaxMetadata(t.id), i.now()); n > 0 {
 		i.metrics.metadataDropped.Add(float64(n))
 	}

@@ -87,7 +87,6 @@ type Config struct {
 	IdleTimeout          time.Duration `yaml:"idle_timeout"`
 	LocalRetentionPeriod time.Duration `yaml:"local_retention_period"`
 	ShipInterval         time.Duration `yaml:"ship_interval"`
-	StartTimestamps      bool          `yaml:"start_timestamps"`
 }
 
 // RegisterFlags registers the ingester's flags with f, and sets the defaults.
@@ -112,10 +111,6 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 			"recent data from ingesters. Blocks also stay on disk for at least 1h after they are uploaded.")
 	duration.Var(f, &c.ShipInterval, "ingester.ship-interval", time.Minute,
 		"Interval between checks for local blocks to upload.")
-	f.BoolVar(&c.StartTimestamps, "ingester.start-timestamps", false,
-		"Store the start timestamps of remote write 2.0 and use them in PromQL functions such as rate, like the "+
-			"Prometheus features st-storage and use-start-timestamps. Prometheus before 3.14 and other tools may be "+
-			"unable to read the resulting WAL and blocks.")
 }
 
 // Validate returns an error that lists every invalid setting and its valid values.
@@ -151,7 +146,7 @@ func (c *Config) Validate() error {
 // and block compaction. Package shipper decides when to delete local blocks, the compactor merges
 // blocks, and compactHead compacts the head.
 func (c *Config) tsdbOptions(window time.Duration, exemplars int, blocksToDelete tsdb.BlocksToDeleteFunc,
-	series tsdb.SeriesLifecycleCallback,
+	series tsdb.SeriesLifecycleCallback, startTimestamps bool,
 ) *tsdb.Options {
 	o := tsdb.DefaultOptions()
 	o.RetentionDuration = 0
@@ -174,7 +169,7 @@ func (c *Config) tsdbOptions(window time.Duration, exemplars int, blocksToDelete
 	o.OutOfOrderTimeWindow = window.Milliseconds()
 	o.BlocksToDelete = blocksToDelete
 	o.SeriesLifecycleCallback = series
-	if c.StartTimestamps {
+	if startTimestamps {
 		o.EnableSTStorage = true
 		o.FloatChunkEncoding = chunkenc.EncXOR2
 		o.EnableHistogramSTEncoding = true
@@ -196,6 +191,8 @@ type Limits interface {
 	// OutOfOrderTimeWindow returns how much older than the tenant's newest sample an accepted sample
 	// may be.
 	OutOfOrderTimeWindow(tenant string) time.Duration
+	// StartTimestamps reports whether the start timestamps of the tenant's samples are stored.
+	StartTimestamps(tenant string) bool
 }
 
 // applyLimits reconfigures the TSDB if the tenant's limits have changed. It also allocates the

@@ -54,7 +54,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 				"samples), out_of_order (too old), invalid (labels too long) and disabled (the tenant's limit is 0).",
 			"reason"),
 		startTimestampsDropped: counter("start_timestamps_dropped_total",
-			"Total number of samples whose start timestamp was dropped because -ingester.start-timestamps "+
+			"Total number of samples whose start timestamp was dropped because limits.start_timestamps "+
 				"is disabled."),
 		metadataDropped: counter("metadata_dropped_total",
 			"Total number of metadata entries that were dropped because the tenant's limit of metric families was "+

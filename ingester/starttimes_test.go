@@ -2,11 +2,14 @@ package ingester
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"maps"
 	"math"
 	"os"
 	"path/filepath"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus/testutil"
@@ -16,6 +19,7 @@ import (
 	"github.com/prometheus/prometheus/tsdb/tsdbutil"
 	"github.com/stretchr/testify/require"
 
+	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
@@ -101,7 +105,7 @@ func (f *fixture) kill() {
 // after a restart, after a retry, and in blocks.
 func TestStartTimestampsAreKept(t *testing.T) {
 	f := newStoppedFixture(t)
-	f.startTimestamps = true
+	f.limits.startTimestamps.Store(true)
 	f.start()
 	t0 := ms(testStart.Add(-time.Hour))
 	b, want := batchWithStartTimestamps(t0)
@@ -175,7 +179,7 @@ func TestStartTimestampsAreDroppedByDefault(t *testing.T) {
 // disabled, the samples in the head have no start timestamps.
 func TestTogglingStartTimestampsLosesNoSamples(t *testing.T) {
 	f := newStoppedFixture(t)
-	f.startTimestamps = true
+	f.limits.startTimestamps.Store(true)
 	f.start()
 	t0 := ms(testStart.Add(-time.Hour))
 	count := func() (samples, withStart int) {
@@ -191,7 +195,7 @@ func TestTogglingStartTimestampsLosesNoSamples(t *testing.T) {
 		return samples, withStart
 	}
 	for i, starts := range []bool{true, false, true} {
-		f.startTimestamps = starts
+		f.limits.startTimestamps.Store(starts)
 		f.restart()
 		b, _ := batchWithStartTimestamps(t0 + int64(i)*60_000)
 		require.Empty(t, f.push(b).Rejected)
@@ -207,4 +211,59 @@ func TestTogglingStartTimestampsLosesNoSamples(t *testing.T) {
 	samples, withStart := count()
 	require.Equal(t, 99, samples)
 	require.GreaterOrEqual(t, withStart, 30, "samples written after enabling the setting must have start timestamps")
+}
+
+// TestChangingStartTimestampsReopensTSDB changes the limit while the ingester runs. Every
+// acknowledged sample must keep the start timestamp with which it was stored.
+func TestChangingStartTimestampsReopensTSDB(t *testing.T) {
+	f := newFixture(t)
+	want := map[string]map[int64]int64{}
+	for i, enabled := range []bool{false, true, false, true} {
+		f.limits.startTimestamps.Store(enabled)
+		b, starts := batchWithStartTimestamps(ms(testStart.Add(time.Duration(i-30) * time.Minute)))
+		b.RequiresStartTimestamps = enabled
+		var r ingesterapi.PushResult
+		err := f.Push(t.Context(), "a", &b.Batch, &r)
+		for errors.Is(err, errSwitchingST) { // The machine is too slow for the wait in Push.
+			tenant, _ := f.tenants.getOrCreate("a")
+			tenant.waitReopened(t.Context())
+			err = f.Push(t.Context(), "a", &b.Batch, &r)
+		}
+		require.NoError(t, err)
+		require.Equal(t, 33, r.Floats+r.Histograms)
+
+		for series, byTime := range starts {
+			if !enabled {
+				for at := range byTime {
+					byTime[at] = 0
+				}
+			}
+			maps.Copy(byTime, want[series])
+			want[series] = byTime
+		}
+		f.requireStarts(want, fmt.Sprint("after change ", i))
+	}
+	f.kill()
+	f.requireStarts(want, "after a kill")
+}
+
+// A batch that requires start timestamps must be rejected as a whole while the limit is disabled.
+// The rejections concern one tenant, so they must not fail the ingester's health check.
+func TestRequiredStartTimestampsAreNeverDropped(t *testing.T) {
+	f := newFixture(t)
+	b, _ := batchWithStartTimestamps(ms(testStart.Add(-time.Hour)))
+	f.push(new(batch).floats(named("plain"), 1, ms(testStart)))
+	b.RequiresStartTimestamps = true
+
+	synctest.Test(t, func(t *testing.T) {
+		for range 300 {
+			err := f.Push(t.Context(), "a", &b.Batch, new(ingesterapi.PushResult))
+			require.ErrorIs(t, err, errRequiresST)
+			require.Equal(t, errkind.Unavailable, errkind.Of(err))
+			require.NoError(t, f.CheckWrites())
+			time.Sleep(time.Second)
+		}
+	})
+	stored, _ := f.readStarts()
+	require.Len(t, stored, 1)
 }

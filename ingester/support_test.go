@@ -37,6 +37,8 @@ func TestMain(m *testing.M) { tsdbtest.Main(m) }
 
 // testLimits implements Limits with the same values for every tenant.
 type testLimits struct {
+	startTimestamps atomic.Bool
+
 	mu        sync.Mutex
 	epoch     uint64
 	series    int
@@ -135,15 +137,13 @@ func (c *testClock) advance(d time.Duration) {
 // fixture is a running Ingester together with its configurable dependencies.
 type fixture struct {
 	*Ingester
-	t       testing.TB
-	dir     string
-	limits  *testLimits
-	catalog *testCatalog
-	clock   *testClock
-	bkt     bucket.Bucket // holds the deletion marks; survives a restart
-	// startTimestamps is Config.StartTimestamps for the next start.
-	startTimestamps bool
-	clockCheck      wallclock.Check // Config.ClockCheck for the next start
+	t          testing.TB
+	dir        string
+	limits     *testLimits
+	catalog    *testCatalog
+	clock      *testClock
+	bkt        bucket.Bucket   // holds the deletion marks; survives a restart
+	clockCheck wallclock.Check // Config.ClockCheck for the next start
 	// replicated is Config.Replicated for the next start. lostBefore is the last argument of
 	// Config.ReportLoss.
 	replicated bool
@@ -195,7 +195,7 @@ func testConfig(dir string) Config {
 func (f *fixture) start() {
 	f.t.Helper()
 	cfg := testConfig(f.dir)
-	cfg.StartTimestamps, cfg.ClockCheck = f.startTimestamps, f.clockCheck
+	cfg.ClockCheck = f.clockCheck
 	f.lostBefore.Store(0)
 	cfg.Replicated = f.replicated
 	cfg.ReportLoss = func(before int64) error {
@@ -315,3 +315,5 @@ func readAll(t testing.TB, q storage.Querier) map[string][]sample {
 func named(name string) labels.Labels { return labels.FromStrings("__name__", name) }
 
 func ms(t time.Time) int64 { return t.UnixMilli() }
+
+func (l *testLimits) StartTimestamps(string) bool { return l.startTimestamps.Load() }

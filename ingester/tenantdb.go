@@ -30,7 +30,7 @@ const (
 	tenantClosed tenantState = iota
 	tenantOpening
 	tenantOpen
-	tenantReopening // rejects writes and queries; follows a failed write or a reset of the head
+	tenantReopening // rejects writes and queries; follows a failed write, a head reset or a limit change
 	tenantClosing
 )
 
@@ -66,6 +66,9 @@ type tenantDB struct {
 	inventory   inventoryFile
 	// unsynced is set after a failed WAL sync, until an open has rewritten the newest segments.
 	unsynced atomic.Bool
+	// switchingST is set while the TSDB is reopened to apply the limit start_timestamps, until the
+	// first attempt has ended.
+	switchingST atomic.Bool
 	// blockLimitLogged is the minute since the Unix epoch in which logBlockLimit last logged.
 	blockLimitLogged atomic.Int64
 
@@ -94,6 +97,7 @@ type tsdbInstance struct {
 	// read.
 	blocksAtOpen []inventoryBlock
 	logID        string // see inventoryRecord.LogID
+	storesST     bool   // value of the limit start_timestamps when the TSDB was opened
 
 	// closing is canceled by beginClose when the TSDB must close. That aborts uploads, so that they
 	// release their handles and writes can resume.
@@ -160,6 +164,8 @@ func (t *tenantDB) acquire(ctx context.Context) (*tsdbInstance, error) {
 		case t.state == tenantOpen:
 			t.handles++
 			return t.instance, nil
+		case t.state == tenantReopening && t.switchingST.Load():
+			return nil, unavailable(errSwitchingST, time.Second)
 		case t.state == tenantReopening:
 			return nil, unavailable(errReopening, time.Second)
 		case t.state == tenantClosed:
@@ -308,7 +314,8 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 
 	epoch, exemplars := limits.Epoch(t.id), limits.MaxExemplars(t.id)
 	queriers := &tsdbquery.Opener{}
-	options := ing.cfg.tsdbOptions(limits.OutOfOrderTimeWindow(t.id), exemplars, t.blocks.Deletable, limiter)
+	storesST := limits.StartTimestamps(t.id)
+	options := ing.cfg.tsdbOptions(limits.OutOfOrderTimeWindow(t.id), exemplars, t.blocks.Deletable, limiter, storesST)
 	options.BlockChunkQuerierFunc = queriers.OpenBlock
 	opened, err := recovery.Open(ctx, recovery.Options{
 		Dir: t.dir, Log: ing.log.With("tenant", t.id), SyncFailed: unsynced, TSDB: options,
@@ -335,7 +342,7 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 
 	inst := &tsdbInstance{
 		tenant: t, db: opened.DB, tsdbEpoch: opened.Epoch, report: opened.Report, blocks: t.blocks,
-		queriers: queriers, blocksAtOpen: recordedBlocks, logID: walID,
+		queriers: queriers, blocksAtOpen: recordedBlocks, logID: walID, storesST: storesST,
 		counters: counters, limitsEpoch: epoch, hasExemplarStorage: opened.Exemplars && exemplars > 0,
 		minValidTime: math.MinInt64, lowestSinceCompaction: math.MaxInt64,
 		compactLock: make(chan struct{}, 1), shipLock: make(chan struct{}, 1),
@@ -417,6 +424,7 @@ func (t *tenantDB) reopen(ctx context.Context, closeOld func(context.Context) er
 		t.ing.tenants.replays <- struct{}{}
 		inst, err := t.openTSDB(ctx)
 		<-t.ing.tenants.replays
+		t.switchingST.Store(false)
 		if err == nil {
 			t.ing.log.Info("TSDB of tenant reopened", "tenant", t.id)
 			t.endTransition(tenantOpen, inst, nil)

@@ -224,7 +224,10 @@ func TestValidateChecksEveryField(t *testing.T) {
 	text, e := yaml.Marshal(defaults)
 	require.NoError(t, e)
 	require.NoError(t, yaml.Unmarshal(text, &fields))
-	for field := range fields {
+	for field, value := range fields {
+		if _, ok := value.(bool); ok {
+			continue // Both values are valid.
+		}
 		require.ErrorContains(t, err, field+" is ", "field is not validated")
 	}
 	cfg := LimitsConfig{Values: defaults}

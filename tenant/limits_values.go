@@ -39,6 +39,7 @@ type Values struct {
 	CreationGracePeriod       time.Duration `yaml:"creation_grace_period"`
 	MaxMetadataPerUser        int           `yaml:"max_metadata_per_user"`
 	MaxExemplarsPerUser       int           `yaml:"max_exemplars_per_user"`
+	StartTimestamps           bool          `yaml:"start_timestamps"`
 
 	IngestionTenantShardSize int `yaml:"ingestion_tenant_shard_size"`
 
@@ -122,6 +123,10 @@ func (v *Values) RegisterFlags(f *flag.FlagSet) {
 	f.IntVar(&v.MaxExemplarsPerUser, "limits.max-exemplars-per-user", 500,
 		"Maximum number of exemplars per tenant that are kept in memory, at about 100 bytes each. 0 disables "+
 			"exemplar storage. At the limit, new exemplars replace the oldest and are not rejected.")
+	f.BoolVar(&v.StartTimestamps, "limits.start-timestamps", false,
+		"Store the start timestamps of samples and use them in PromQL functions such as rate, like the Prometheus "+
+			"features st-storage and use-start-timestamps. Deltas require this setting. The tenant's queries become "+
+			"slower. Prometheus before 3.14 and other tools may be unable to read the tenant's WAL and blocks.")
 	f.IntVar(&v.IngestionTenantShardSize, "limits.ingestion-tenant-shard-size", 0,
 		"Number of ingesters across all zones that store a tenant's series (shuffle sharding). 0 means all "+
 			"ingesters. The value is rounded up so that each zone has the same number.")
@@ -337,6 +342,9 @@ func (l *limitsByTenant) MaxNativeHistogramBuckets(id string) int {
 func (l *limitsByTenant) OutOfOrderTimeWindow(id string) time.Duration {
 	return l.forTenant(id).OutOfOrderTimeWindow
 }
+
+// StartTimestamps reports whether the tenant's start timestamps are stored and used in queries.
+func (l *limitsByTenant) StartTimestamps(id string) bool { return l.forTenant(id).StartTimestamps }
 
 func (l *limitsByTenant) CreationGracePeriod(id string) time.Duration {
 	return l.forTenant(id).CreationGracePeriod

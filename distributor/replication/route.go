@@ -58,6 +58,7 @@ func (p *push) subrequestFor(number uint32) *subrequest {
 	s.push, s.to = p, p.placement.snapshot.members[number]
 	s.tsdbEpoch = p.tsdbs[number]
 	s.batch.TSDBEpoch, s.batch.InOrderOnly = s.tsdbEpoch.epoch, p.b.InOrderOnly
+	s.batch.RequiresStartTimestamps = p.b.RequiresStartTimestamps
 	p.filling[number] = s
 	p.subrequests = append(p.subrequests, s)
 	return s

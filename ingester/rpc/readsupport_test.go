@@ -24,13 +24,14 @@ import (
 )
 
 // noLimits provides the same generous limits for every tenant.
-type noLimits struct{}
+type noLimits struct{ startTimestamps bool }
 
 func (noLimits) Epoch(string) uint64                       { return 0 }
 func (noLimits) MaxSeriesPerMetric(string) int             { return 0 }
 func (noLimits) ConfiguredSeriesLimits(string) (int, int)  { return 0, 0 }
 func (noLimits) MaxSeries(string) int                      { return 0 }
 func (noLimits) MaxMetadata(string) int                    { return 10_000 }
+func (l noLimits) StartTimestamps(string) bool             { return l.startTimestamps }
 func (noLimits) MaxExemplars(string) int                   { return 10_000 }
 func (noLimits) OutOfOrderTimeWindow(string) time.Duration { return 6 * time.Hour }
 
@@ -78,8 +79,7 @@ func newIngester(t testing.TB, startTimestamps bool) *ingester.Ingester {
 		Dir: filepath.Join(t.TempDir(), "ingester"), InventoryDir: t.TempDir(),
 		Writer: "test", WALSync: ingester.SyncInterval, WALCompression: "none",
 		MinFreeBytes: 1, IdleTimeout: time.Hour, LocalRetentionPeriod: 12 * time.Hour, ShipInterval: time.Hour,
-		StartTimestamps: startTimestamps,
-	}, bucket.NewInMemory(), &memoryManifests{m: map[string]*manifest.Manifest{}}, noLimits{},
+	}, bucket.NewInMemory(), &memoryManifests{m: map[string]*manifest.Manifest{}}, noLimits{startTimestamps},
 		func() time.Time { return testStart }, slog.New(slog.DiscardHandler), prometheus.NewRegistry())
 	require.NoError(t, err)
 	s := i.Service()

@@ -36,6 +36,10 @@ type Batch struct {
 	// remaining samples, exact duplicates and stale markers count as stored. The rest are rejected
 	// with ReasonDuplicate or ReasonOutOfOrder.
 	InOrderOnly bool
+	// RequiresStartTimestamps is set if the samples are wrong without their start timestamps, as
+	// deltas are. An ingester that would drop the start timestamps rejects the whole batch with
+	// errkind.Unavailable.
+	RequiresStartTimestamps bool
 	// Previous is set if the batch resends stale series with their labels. It is not encoded.
 	Previous PreviousRefs
 }

@@ -34,6 +34,9 @@ const (
 	entryHistogram        // a histogram of the current series
 	entryExemplar         // an exemplar of the current series
 	entryMetadata         // metadata of a metric family
+	// entryRequiresStart sets Batch.RequiresStartTimestamps. Earlier versions reject a section with
+	// this type, so they cannot drop the start timestamps silently.
+	entryRequiresStart
 
 	kindMask = 7
 )
@@ -66,6 +69,10 @@ type SectionEncoder struct {
 // allocates only to grow dst.
 func (e *SectionEncoder) Append(dst []byte, b *Batch) []byte {
 	e.buf, e.t, e.st = dst, 0, 0
+	if b.RequiresStartTimestamps {
+		e.buf = append(e.buf, entryRequiresStart)
+	}
+
 	f, h, x, ref := 0, 0, 0, uint64(0)
 	for i := range b.Series {
 		s := &b.Series[i]
@@ -218,7 +225,7 @@ func (d *SectionDecoder) Decode(section []byte, b *Batch) error {
 				d.Fail()
 			}
 			b.Series = append(b.Series, s)
-		} else if len(b.Series) == before && kind != entryMetadata {
+		} else if len(b.Series) == before && kind < entryMetadata {
 			d.Fail() // The sample has no preceding series.
 		}
 
@@ -235,8 +242,11 @@ func (d *SectionDecoder) Decode(section []byte, b *Batch) error {
 				Exemplar{T: d.t + d.Varint(), V: readFloat(&d.Decoder), Labels: d.labels()})
 		case entryMetadata:
 			b.Metadata = append(b.Metadata, Metadata{d.text(), d.text(), d.text(), d.text()})
-		case kindMask:
-			d.Fail()
+		case entryRequiresStart:
+			b.RequiresStartTimestamps = true
+			if first != entryRequiresStart {
+				d.Fail() // The flags are reserved for future requirements.
+			}
 		}
 
 		if len(b.Series) > before {

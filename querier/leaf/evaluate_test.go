@@ -173,7 +173,7 @@ func TestWaitingForEvaluatorsIsNotCountedAsWork(t *testing.T) {
 	})
 }
 
-// Blocks contain XOR2 chunks if they were written while ingester.start-timestamps was set.
+// Blocks contain XOR2 chunks if they were written while the limit start_timestamps was set.
 func TestFloatsWithStartTimestampsAreNotTreatedAsHistograms(t *testing.T) {
 	c := chunkenc.NewXOR2Chunk()
 	app, err := c.Appender()

@@ -34,13 +34,13 @@ func instantQuery(t *testing.T, c *client.Client, expr string, at int64) (vector
 }
 
 // TestStartTimestampsFromPrometheus runs a Prometheus that stores start timestamps and sends them
-// with remote write 2.0. With -ingester.start-timestamps, the node must return the same results as
+// with remote write 2.0. With -limits.start-timestamps, the node must return the same results as
 // Prometheus: from the head, after a kill, and from the bucket. Without the flag, which is the
 // default, the node accepts the samples and drops their start timestamps.
 func TestStartTimestampsFromPrometheus(t *testing.T) {
 	t.Parallel() // The test mostly waits.
 	const experimental = "-querier.enable-promql-experimental-functions"
-	n := startNode(t, t.TempDir(), "-ingester.start-timestamps", experimental)
+	n := startNode(t, t.TempDir(), "-limits.start-timestamps", experimental)
 	target := startTarget(t)
 	prom := startPrometheus(t, n.URL, target,
 		"--enable-feature=st-storage,use-start-timestamps,promql-experimental-functions")

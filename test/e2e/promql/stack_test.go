@@ -63,11 +63,12 @@ func newStack(t testing.TB, startTimestamps bool, reads *atomic.Int64) *stack {
 	values := tenant.DefaultValues()
 	// Scripts load the same series again from time zero without clearing the earlier samples.
 	values.OutOfOrderTimeWindow = 100 * 365 * 24 * time.Hour
+	values.StartTimestamps = startTimestamps
 	limits := tenant.StaticLimits(values)
 
 	var icfg ingester.Config
 	setDefaults(t, &icfg)
-	icfg.Dir, icfg.InventoryDir, icfg.StartTimestamps = t.TempDir(), t.TempDir(), startTimestamps
+	icfg.Dir, icfg.InventoryDir = t.TempDir(), t.TempDir()
 	var err error
 	s.ingester, err = ingester.New(icfg, bkt, owner, limits, time.Now, log, nil)
 	require.NoError(t, err)
