@@ -35,24 +35,38 @@ func (d *Distributor) serve(w http.ResponseWriter, req *http.Request) {
 		return
 	}
 
-	ctx := req.Context()
 	f, err := negotiate(req.Header)
 	if err != nil {
 		d.metrics.requests.WithLabelValues("unknown", errkind.Of(err).String()).Inc()
-		d.respondError(ctx, w, "unknown", err)
+		d.logError(req.Context(), "unknown", err)
+		RespondError(w, err)
 		return
 	}
 
+	result, err := d.writeBody(w, req, f, f.String(), func(r *request) error {
+		err := r.decode()
+		if err == nil {
+			d.observeClientClock(r, req)
+		}
+		return err
+	})
+	d.logError(req.Context(), f.String(), err)
+	respond(w, f, &result, err)
+}
+
+// writeBody reads the body of req into r.compressed, calls decode to fill the request in the layout
+// f, and stores the samples. name is the value of the label "format" in the request metrics.
+func (d *Distributor) writeBody(
+	w http.ResponseWriter, req *http.Request, f format, name string, decode func(*request) error,
+) (result WriteResult, err error) {
 	begin := d.now()
 	// The request gets its pooled buffers only after the upload, because a slow client could
 	// otherwise hold buffers that are not charged to it.
 	r := &request{d: d, format: f, memory: d.inflight.NewAccount(d.inflight.ClientKey(req))}
 	defer r.release()
-	var result WriteResult
 	if err = r.receive(w, req, begin); err == nil {
 		r.takeBuffers()
-		result, err = r.write(ctx, r.decode)
-		d.observeClientClock(r, req, begin)
+		result, err = r.write(req.Context(), func() error { return decode(r) })
 		if errkind.Of(err) == errkind.Limited {
 			r.tenant.flood.add(len(r.compressed), result.Sent.Samples(), begin)
 		}
@@ -60,9 +74,9 @@ func (d *Distributor) serve(w http.ResponseWriter, req *http.Request) {
 		result.Sent = r.sent
 	}
 
-	r.recordResult(f.String(), &result, err)
+	r.recordResult(name, &result, err)
 	r.recordWriteStatus(begin, err)
-	d.respond(ctx, w, f, &result, err)
+	return result, err
 }
 
 // receive determines the request's tenant and reads the compressed body. If the tenant keeps
@@ -133,7 +147,7 @@ func negotiate(h http.Header) (format, error) {
 // respond writes the HTTP response to a remote-write request. Every 2.0 response, including an
 // error, has headers with the number of samples written. Only samples that are known to be stored,
 // were deduplicated or match drop_series count as written.
-func (d *Distributor) respond(ctx context.Context, w http.ResponseWriter, f format, result *WriteResult, err error) {
+func respond(w http.ResponseWriter, f format, result *WriteResult, err error) {
 	if f == format2 {
 		// Prometheus treats a successful response without written samples as a failure.
 		h, written := w.Header(), result.Stored.plus(result.Deduplicated).plus(result.Dropped)
@@ -144,7 +158,7 @@ func (d *Distributor) respond(ctx context.Context, w http.ResponseWriter, f form
 
 	switch {
 	case err != nil:
-		d.respondError(ctx, w, f.String(), err)
+		RespondError(w, err)
 	case len(result.Rejected) > 0:
 		http.Error(w, result.Explain(), errkind.Invalid.HTTPStatus())
 	case f == format2 && result.DroppedExemplars: // Remote write 2.0 forbids a 2xx if data was not written.
@@ -159,17 +173,24 @@ func (d *Distributor) respond(ctx context.Context, w http.ResponseWriter, f form
 	}
 }
 
-func (d *Distributor) respondError(ctx context.Context, w http.ResponseWriter, format string, err error) {
+// RespondError sends the error of a write as plain text. Statuses 429 and 503 get a Retry-After header.
+func RespondError(w http.ResponseWriter, err error) {
 	kind := errkind.Of(err)
 	if kind == errkind.Limited || kind == errkind.Unavailable {
 		w.Header().Set(headerRetryAfter, strconv.Itoa(retryAfterSeconds(errkind.RetryAfter(err))))
 	}
-	if kind == errkind.Internal || kind == errkind.Corrupt {
+	http.Error(w, err.Error(), kind.HTTPStatus())
+}
+
+// logError logs the error of a write request, unless it is nil.
+func (d *Distributor) logError(ctx context.Context, format string, err error) {
+	switch kind := errkind.Of(err); {
+	case err == nil:
+	case kind == errkind.Internal || kind == errkind.Corrupt:
 		d.log.ErrorContext(ctx, "write request failed", "format", format, "err", err)
-	} else {
+	default:
 		d.log.DebugContext(ctx, "write request rejected", "format", format, "kind", kind.String(), "err", err)
 	}
-	http.Error(w, err.Error(), kind.HTTPStatus())
 }
 
 // Clock detects whether the local clock is wrong. It is implemented by wallclock.Clock.
@@ -191,18 +212,19 @@ func (d *Distributor) SetClock(c Clock, clustered bool) { d.clock, d.clustered =
 // observeClientClock helps to detect that the local clock is wrong. It passes the timestamp of the
 // request's last float sample to the clock skew detector d.clock, at most once per second. It
 // ignores clients on the same host, because they share the local clock.
-func (d *Distributor) observeClientClock(r *request, req *http.Request, now time.Time) {
+func (d *Distributor) observeClientClock(r *request, req *http.Request) {
 	local, _ := req.Context().Value(http.LocalAddrContextKey).(net.Addr)
-	if d.clock == nil || r.lastTimestamp == 0 || local == nil {
+	if d.clock == nil || len(r.Batch.Floats) == 0 || local == nil {
 		return
 	}
+	now := d.now()
 	if d.clockObservedAt.Swap(now.Unix()) == now.Unix() {
 		return
 	}
 
 	localHost, _, _ := net.SplitHostPort(local.String())
 	if remoteHost, _, err := net.SplitHostPort(req.RemoteAddr); err == nil && remoteHost != localHost {
-		d.clock.Observe("senders", time.UnixMilli(r.lastTimestamp), now, true)
+		d.clock.Observe("senders", time.UnixMilli(r.Batch.Floats[len(r.Batch.Floats)-1].T), now, true)
 	}
 }
 

@@ -20,7 +20,7 @@ const prefetchBlock = 16
 
 // process validates the series and samples of a decoded request and pushes the valid ones.
 func (r *request) process(ctx context.Context, now time.Time) error {
-	r.maxT = now.Add(min(r.d.limits.CreationGracePeriod(r.tenant.id), tenant.MaxFutureTolerance)).UnixMilli()
+	r.maxT = r.maxTime(now)
 	r.cache = r.tenant.cache(r.d.limits.Epoch(r.tenant.id))
 	if r.d.haTracker != nil && !r.fromRules {
 		r.ha.clusterLabel, r.ha.replicaLabel = r.d.limits.HALabels(r.tenant.id)
@@ -56,6 +56,11 @@ func (r *request) process(ctx context.Context, now time.Time) error {
 		return nil
 	}
 	return r.store(ctx)
+}
+
+// maxTime returns the latest accepted sample timestamp, in milliseconds since the Unix epoch.
+func (r *request) maxTime(now time.Time) int64 {
+	return now.Add(min(r.d.limits.CreationGracePeriod(r.tenant.id), tenant.MaxFutureTolerance)).UnixMilli()
 }
 
 // takeRate counts n samples against the tenant's ingestion rate limit. It returns an

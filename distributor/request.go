@@ -47,7 +47,6 @@ type request struct {
 	maxBytes         int // size limit for the decoded body and for the data built from it
 	minute           uint32
 	maxT             int64 // newest accepted sample timestamp, in milliseconds since the Unix epoch
-	lastTimestamp    int64 // timestamp of the request's last float sample, or 0
 	hasFutureSamples bool  // true if a sample timestamp was after maxT
 	uploadFailed     bool  // the body could not be read from the client
 	cache            *cache
@@ -83,7 +82,8 @@ type buffers struct {
 	// their capacity.
 	peakBytes int64
 
-	body []byte
+	body      []byte
+	converted []byte // becomes Request.Buf if a converter builds the request from body
 
 	keys           []key
 	symbols        []key    // hashes of the symbols, 2.0 only

@@ -46,7 +46,8 @@ type Rejection struct {
 	Samples int
 	// Example describes one affected series and why it was rejected.
 	Example string
-	// Series is the index of the example's series in the request.
+	// Series is the index of the example's series in the request, or -1 if a converter rejected the
+	// samples (see remotewrite.Request.Reject).
 	Series int
 }
 
@@ -181,10 +182,12 @@ func (r *request) write(ctx context.Context, decode func() error) (WriteResult, 
 // whose outcome is unknown.
 func (r *request) push(ctx context.Context, now time.Time) error {
 	r.sent = Counts{len(r.Batch.Floats), len(r.Batch.Histograms), len(r.Exemplars)}
-	r.tenant.received.Add(float64(r.sent.Samples()))
-	if r.sent.Floats > 0 {
-		r.lastTimestamp = r.Batch.Floats[r.sent.Floats-1].T
+	for _, s := range r.Skipped {
+		r.sent.Floats += s.Samples
+		r.rejected.add(s.Reason, s.Samples, -1, func() string { return s.Example })
+		r.hasFutureSamples = r.hasFutureSamples || s.Reason == ingesterapi.ReasonTooFarInFuture
 	}
+	r.tenant.received.Add(float64(r.sent.Samples()))
 
 	if err := r.takeRate(now, r.sent.Samples()); err != nil {
 		return err

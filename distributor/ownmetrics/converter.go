@@ -7,6 +7,7 @@ import (
 	dto "github.com/prometheus/client_model/go"
 	"github.com/prometheus/common/model"
 	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/model/metadata"
 	"github.com/prometheus/prometheus/model/value"
 
 	"github.com/duramendb/duramen/distributor/remotewrite"
@@ -141,23 +142,16 @@ func write[T string | []byte](s *converter, lset T, v float64) {
 	s.err = err
 }
 
-// types maps the metric types of the client library to their numbers in remote write.
-var types = map[dto.MetricType]int32{
-	dto.MetricType_COUNTER: 1, dto.MetricType_GAUGE: 2, dto.MetricType_HISTOGRAM: 3, dto.MetricType_GAUGE_HISTOGRAM: 4,
-	dto.MetricType_SUMMARY: 5,
+// types maps the metric types of the client library to those of Prometheus.
+var types = map[dto.MetricType]model.MetricType{
+	dto.MetricType_COUNTER: model.MetricTypeCounter, dto.MetricType_GAUGE: model.MetricTypeGauge,
+	dto.MetricType_HISTOGRAM: model.MetricTypeHistogram, dto.MetricType_GAUGE_HISTOGRAM: model.MetricTypeGaugeHistogram,
+	dto.MetricType_SUMMARY: model.MetricTypeSummary,
 }
 
 func (s *converter) addMetadata(f *dto.MetricFamily) {
-	m := remotewrite.Metadata{Type: types[f.GetType()]}
-	for _, text := range []struct {
-		to   *remotewrite.Span
-		text string
-	}{{&m.Family, f.GetName()}, {&m.Help, f.GetHelp()}, {&m.Unit, f.GetUnit()}} {
-		if s.err == nil {
-			*text.to, s.err = remotewrite.CopyToBuf(s.r, text.text)
-		}
-	}
 	if s.err == nil {
-		s.err = s.r.AddMetadata(m)
+		m := metadata.Metadata{Type: types[f.GetType()], Help: f.GetHelp(), Unit: f.GetUnit()}
+		s.err = s.r.AddFamily(f.GetName(), m)
 	}
 }

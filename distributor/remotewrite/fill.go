@@ -4,6 +4,12 @@ import (
 	"encoding/binary"
 	"math/bits"
 
+	"github.com/prometheus/prometheus/model/exemplar"
+	"github.com/prometheus/prometheus/model/histogram"
+	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/model/metadata"
+	"github.com/prometheus/prometheus/prompb"
+
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
@@ -75,4 +81,87 @@ func (r *Request) EndSeries(lset Span) error {
 func (r *Request) AddMetadata(m Metadata) error {
 	r.Metadata = append(r.Metadata, m)
 	return r.Charge(costMetadata)
+}
+
+// AddFamily is like AddMetadata, but copies the strings to r.Buf itself.
+func (r *Request) AddFamily(name string, m metadata.Metadata) error {
+	var spans [3]Span
+	for i, text := range [...]string{name, m.Help, m.Unit} {
+		var err error
+		if spans[i], err = CopyToBuf(r, text); err != nil {
+			return err
+		}
+	}
+	return r.AddMetadata(Metadata{int32(prompb.FromMetadataType(m.Type)), spans[0], spans[1], spans[2]})
+}
+
+// Sample is a sample with the labels of its series. It is a native histogram if H or FH is set.
+type Sample struct {
+	Labels labels.Labels
+	// ST is the start timestamp, or 0 if it is unknown. ST and T are in milliseconds since the Unix epoch.
+	ST, T int64
+	V     float64
+	H     *histogram.Histogram
+	FH    *histogram.FloatHistogram
+	// Exemplars without a timestamp get the timestamp T.
+	Exemplars []exemplar.Exemplar
+}
+
+// AddSample appends a series with one sample. The request takes ownership of the histogram, and
+// copies everything else.
+func (r *Request) AddSample(s *Sample) error {
+	for _, e := range s.Exemplars {
+		if !e.HasTs {
+			e.Ts = s.T
+		}
+		lset, err := r.copyLabels(e.Labels)
+		if err == nil {
+			err = r.AddExemplar(Exemplar{T: e.Ts, V: e.Value, Labels: lset})
+		}
+		if err != nil {
+			return err
+		}
+	}
+
+	lset, err := r.copyLabels(s.Labels)
+	switch {
+	case err != nil:
+	case s.H != nil || s.FH != nil:
+		err = r.AddHistogram(ingesterapi.Histogram{ST: s.ST, T: s.T, H: s.H, FH: s.FH})
+	default:
+		err = r.AddFloat(ingesterapi.Float{ST: s.ST, T: s.T, V: s.V})
+	}
+	if err != nil {
+		return err
+	}
+	return r.EndSeries(lset)
+}
+
+// copyLabels encodes lset at the end of r.Buf and returns its position there.
+func (r *Request) copyLabels(lset labels.Labels) (Span, error) {
+	b := r.scratch[:0]
+	lset.Range(func(l labels.Label) { b = AppendLabel(b, l.Name, l.Value) })
+	r.scratch = b
+	return CopyToBuf(r, b)
+}
+
+// Skipped counts the input that a converter has rejected for one reason.
+type Skipped struct {
+	Reason  ingesterapi.Reason
+	Samples int
+	// Example describes the first rejected input and its problem.
+	Example string
+}
+
+// Reject records that a converter has left out some samples because they can never be stored. The
+// distributor reports and counts them like the samples that it rejects itself. The example is kept
+// only for the first call with each reason.
+func (r *Request) Reject(reason ingesterapi.Reason, samples int, example string) {
+	for i := range r.Skipped {
+		if r.Skipped[i].Reason == reason {
+			r.Skipped[i].Samples += samples
+			return
+		}
+	}
+	r.Skipped = append(r.Skipped, Skipped{reason, samples, example})
 }

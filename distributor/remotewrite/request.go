@@ -93,8 +93,12 @@ type Request struct {
 	Refs           []uint32
 	SeriesMetadata []SeriesMetadata
 
+	// Skipped holds the input that a converter has rejected, with one entry per reason. See Reject.
+	Skipped []Skipped
+
 	memory    Memory
 	remaining int
+	scratch   []byte // reused by copyLabels
 }
 
 // Reset clears r and prepares it to decode the given request body. The "remaining" argument is the
@@ -106,7 +110,7 @@ func (r *Request) Reset(body []byte, remaining int, memory Memory) {
 		Buf: body, Batch: r.Batch,
 		Labels: r.Labels[:0], Exemplars: r.Exemplars[:0], Metadata: r.Metadata[:0], Symbols: r.Symbols[:0],
 		Refs: r.Refs[:0], SeriesMetadata: r.SeriesMetadata[:0],
-		remaining: remaining, memory: memory,
+		remaining: remaining, memory: memory, scratch: r.scratch,
 	}
 }
 

@@ -11,7 +11,6 @@ import (
 	"github.com/prometheus/prometheus/storage"
 
 	"github.com/duramendb/duramen/distributor/remotewrite"
-	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 // errUnsupported is returned for data that rules never produce, such as exemplars and metadata.
@@ -22,36 +21,28 @@ type appender struct {
 	appendable
 
 	ctx     context.Context //nolint:containedctx // Commit takes no context.
-	results []result
+	results []remotewrite.Sample
 }
 
-// result is one sample that a rule produced. It is a histogram sample if histogram.H or
-// histogram.FH is set, and a float sample otherwise.
-type result struct {
-	labels    labels.Labels
-	float     ingesterapi.Float
-	histogram ingesterapi.Histogram
-}
-
-func (a *appender) add(r result) (storage.SeriesRef, error) {
+func (a *appender) add(r remotewrite.Sample) (storage.SeriesRef, error) {
 	a.results = append(a.results, r)
 	return 0, nil
 }
 
 // Append implements storage.Appender. It only buffers the sample, so errors are reported by Commit.
 func (a *appender) Append(_ storage.SeriesRef, l labels.Labels, t int64, v float64) (storage.SeriesRef, error) {
-	return a.add(result{labels: l, float: ingesterapi.Float{T: t, V: v}})
+	return a.add(remotewrite.Sample{Labels: l, T: t, V: v})
 }
 
 // AppendHistogram implements storage.Appender. It buffers a copy of the histogram.
 func (a *appender) AppendHistogram(
 	_ storage.SeriesRef, l labels.Labels, t int64, h *histogram.Histogram, fh *histogram.FloatHistogram,
 ) (storage.SeriesRef, error) {
-	r := result{labels: l, histogram: ingesterapi.Histogram{T: t}}
+	r := remotewrite.Sample{Labels: l, T: t}
 	if h != nil {
-		r.histogram.H = h.Copy()
+		r.H = h.Copy()
 	} else {
-		r.histogram.FH = fh.Copy()
+		r.FH = fh.Copy()
 	}
 	return a.add(r)
 }
@@ -98,26 +89,4 @@ func (a *appender) AppendSTZeroSample(storage.SeriesRef, labels.Labels, int64, i
 // UpdateMetadata implements storage.Appender. Rules do not call it, and it always returns an error.
 func (a *appender) UpdateMetadata(storage.SeriesRef, labels.Labels, metadata.Metadata) (storage.SeriesRef, error) {
 	return 0, errUnsupported
-}
-
-// addTo adds the result to a write request as a series with one sample. buffer is scratch space
-// that is reused across calls.
-func (r *result) addTo(to *remotewrite.Request, buffer *[]byte) error {
-	b := (*buffer)[:0]
-	r.labels.Range(func(l labels.Label) { b = remotewrite.AppendLabel(b, l.Name, l.Value) })
-	*buffer = b
-
-	lset, err := remotewrite.CopyToBuf(to, b)
-	switch {
-	case err != nil:
-		return err
-	case r.histogram.H != nil || r.histogram.FH != nil:
-		err = to.AddHistogram(r.histogram)
-	default:
-		err = to.AddFloat(r.float)
-	}
-	if err != nil {
-		return err
-	}
-	return to.EndSeries(lset)
 }

@@ -46,11 +46,10 @@ func (a appendable) Appender(ctx context.Context) storage.Appender {
 
 // write sends the results of one rule evaluation to the distributor, and converts rejections to an
 // error.
-func (a appendable) write(ctx context.Context, results []result) error {
-	var buffer []byte
+func (a appendable) write(ctx context.Context, results []remotewrite.Sample) error {
 	v, err := a.writer.distributor.WriteRuleResults(ctx, a.tenant, func(r *remotewrite.Request) error {
 		for i := range results {
-			if err := results[i].addTo(r, &buffer); err != nil {
+			if err := r.AddSample(&results[i]); err != nil {
 				return err
 			}
 		}
