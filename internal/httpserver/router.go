@@ -34,7 +34,10 @@ type Route struct {
 	// http.Request.FormValue writes a multipart form to a temporary file. If it is inflight.Streamed,
 	// the handler must limit the body itself.
 	MaxBodyBytes int64
-	Handler      http.Handler
+	// WriteError, if set, sends the plain-text errors of the handler and of all checks in the form that
+	// the route's protocol requires. Metrics and traces record the original status.
+	WriteError ErrorWriter
+	Handler    http.Handler
 }
 
 // WithBodyLimit returns a copy of the route that has MaxBodyBytes set.
@@ -91,7 +94,11 @@ func NewRouter(routes []Route, opts RouterOptions, log *slog.Logger, reg prometh
 		if !r.ReadOnly {
 			h = sameOrigin.Handler(h)
 		}
-		mux.Handle(r.Path, observe(r.Path, h, metrics, traces, log))
+		h = observe(r.Path, h, metrics, traces, log)
+		if r.WriteError != nil {
+			h = rewriteErrors(r.WriteError, h)
+		}
+		mux.Handle(r.Path, h)
 	}
 	mux.Handle("/", observe(otherRoute, opts.NotFound, metrics, nil, log))
 	return mux, nil
