@@ -36,13 +36,13 @@ PEERS      := $(BIN)/.peers-$(PEERS_HASH)
 # SERIAL matches the packages that are tested without the race detector, which would make them ten
 # times slower. They are either single-threaded, or the tests of their callers run their goroutines
 # under the race detector.
-SERIAL := /duramen/(test/bench|deploy|internal/ingesterapi|distributor/remotewrite|internal/samplemerge|chunkstore/(block|blockcheck|seriesindex|oracle|tombstone)|compactor/(merge|oracle|plan|repair)|querier/leaf|ruler/templates|cmd/duramenctl/(backfill|blocks|compaction|manifest|query|repair|target|tenants)|loadtest/(loadledger|loadplan|procstat|seriesgen|writeclient))(/|$$)
+SERIAL := /duramen/(test/bench|deploy|internal/ingesterapi|distributor/(remotewrite|exposition|otlp|protocost)|internal/samplemerge|chunkstore/(block|blockcheck|seriesindex|oracle|tombstone)|compactor/(merge|oracle|plan|repair)|querier/leaf|ruler/templates|cmd/duramenctl/(backfill|blocks|compaction|manifest|query|repair|target|tenants)|loadtest/(loadledger|loadplan|procstat|seriesgen|writeclient))(/|$$)
 
 # The slowest packages are tested first, so that no CPU is idle while they finish.
 SLOWEST := ./querier ./ingester ./ring/gossip
 
 .PHONY: help run demo build tools peers generate test unit thorough promql e2e migration lint size web fmt fuzz chaos tenmillion \
-	largecluster manyblocks hostile alerts compliance outage ha soak bench benchcluster benchqueries benchcompact victoriametrics
+	largecluster manyblocks hostile alerts compliance outage ha protocols soak bench benchcluster benchqueries benchcompact victoriametrics
 
 help: ## list the targets
 	@grep -hE '^[a-z0-9]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z0-9]+):.*## /\1\t/' | expand -t 17
@@ -165,6 +165,10 @@ outage: $(TOOLS) ## compare rule results after 8-minute outages with Prometheus
 ha: $(TOOLS) ## test HA pair deduplication while the leader is killed every minute (about 6 minutes)
 	@echo "== make ha"
 	$(GO) test -count=1 -v -timeout 20m -parallel 4 ./test/e2e/ha -args -ha.full
+
+protocols: $(TOOLS) victoriametrics ## test the write protocols and the import with large real clients (slow)
+	@echo "== make protocols"
+	$(GO) test -count=1 -v -timeout 30m ./test/e2e/protocols -args -protocols.full
 
 # Checks every query result, restarts the server, and verifies that resource usage does not grow.
 soak: ## run a server for DAYS simulated days at SPEED times real time

@@ -69,8 +69,8 @@ func TestWriteHTTPDecompresses(t *testing.T) {
 
 	for _, encoding := range contentEncodings {
 		for _, size := range []int{0, 1, 32 << 10, maxUnmeasuredBytes, limits.requestBytes} {
-			converted := false
-			_, err := upload(d, encoding, compress(t, encoding, text[:size]), func(in Input, _ *remotewrite.Request) error {
+			body, converted := compress(t, encoding, text[:size]), false
+			_, err := upload(d, encoding, body, func(in Input, _ *remotewrite.Request) error {
 				converted = bytes.Equal(text[:size], in.Body)
 				return nil
 			})

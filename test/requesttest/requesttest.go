@@ -1,5 +1,6 @@
 // Package requesttest creates and prints the write requests that converters fill, so that a converter
-// can be tested without a distributor.
+// can be tested without a distributor. New returns a request with a memory limit, Request.Lines
+// prints its contents, and Allocated measures the memory that a conversion really takes.
 package requesttest
 
 import (

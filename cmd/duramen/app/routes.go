@@ -1,7 +1,6 @@
 package app
 
 import (
-	"io"
 	"net/http"
 	"net/http/pprof"
 	"slices"
@@ -92,10 +91,7 @@ func (a *App) routes() (table []route) {
 	queries := a.cfg.hasRole(roleQuerier)
 
 	if a.cfg.hasRole(roleDistributor) {
-		push := acceptProbes(a.distributor.Handler())
-		for _, path := range []string{"/api/v1/push", "/api/v1/write", "/api/prom/push", apiPrefix + "/api/v1/write"} {
-			add(newRoute("POST GET", path, a.needs(auth.Write), push).WithBodyLimit(inflight.Streamed))
-		}
+		add(a.writeRoutes()...)
 	}
 	if queries {
 		add(a.queryRoutes()...)
@@ -210,19 +206,6 @@ func (a *App) queryRoutes() []route {
 		)
 	}
 	return table
-}
-
-// acceptProbes wraps the push handler so that GET requests receive status 200. Some remote-write
-// clients probe the URL before they write, and treat any other status as an error.
-func acceptProbes(push http.Handler) http.Handler {
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.Method == http.MethodPost {
-			push.ServeHTTP(w, r)
-			return
-		}
-		// A write error means that the client has disconnected.
-		_, _ = io.WriteString(w, "this is the remote-write endpoint; send samples with POST\n")
-	})
 }
 
 // withoutAlerts wraps the Prometheus API so that /api/v1/alerts returns 404. In Cortex and Mimir,

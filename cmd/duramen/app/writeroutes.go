@@ -1,0 +1,41 @@
+package app
+
+import (
+	"io"
+	"net/http"
+
+	"github.com/duramendb/duramen/distributor/exposition"
+	"github.com/duramendb/duramen/internal/httpserver"
+	"github.com/duramendb/duramen/internal/inflight"
+	"github.com/duramendb/duramen/tenant/auth"
+)
+
+// writeRoutes returns the routes of the distributor, in all protocols.
+func (a *App) writeRoutes() (table []route) {
+	add := func(methods string, handler http.Handler, writeError httpserver.ErrorWriter, paths ...string) {
+		for _, path := range paths {
+			r := newRoute(methods, path, a.needs(auth.Write), handler).WithBodyLimit(inflight.Streamed)
+			r.WriteError = writeError
+			table = append(table, r)
+		}
+	}
+
+	add("POST GET", acceptProbes(a.distributor.Handler()), nil,
+		"/api/v1/push", "/api/v1/write", "/api/prom/push", apiPrefix+"/api/v1/write")
+	add("POST", exposition.ImportHandler(a.distributor), nil,
+		"/api/v1/import/prometheus", apiPrefix+"/api/v1/import/prometheus")
+	return table
+}
+
+// acceptProbes wraps the push handler so that GET requests receive status 200. Some remote-write
+// clients probe the URL before they write, and treat any other status as an error.
+func acceptProbes(push http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.Method == http.MethodPost {
+			push.ServeHTTP(w, r)
+			return
+		}
+		// A write error means that the client has disconnected.
+		_, _ = io.WriteString(w, "this is the remote-write endpoint; send samples with POST\n")
+	})
+}

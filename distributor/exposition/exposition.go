@@ -1,0 +1,235 @@
+// Package exposition converts the formats that Prometheus scrapes into write requests: the text
+// format, OpenMetrics and delimited protobuf. Parse is shared by the text import and the Pushgateway
+// API. It uses Prometheus' parsers, and checks the input first because they assume trusted targets.
+package exposition
+
+import (
+	"bytes"
+	"errors"
+	"io"
+	"mime"
+	"slices"
+	"strings"
+
+	"github.com/prometheus/common/model"
+	"github.com/prometheus/prometheus/model/exemplar"
+	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/model/metadata"
+	"github.com/prometheus/prometheus/model/textparse"
+	"google.golang.org/protobuf/encoding/protowire"
+
+	"github.com/duramendb/duramen/distributor/protocost"
+	"github.com/duramendb/duramen/distributor/remotewrite"
+	"github.com/duramendb/duramen/internal/errkind"
+)
+
+const (
+	// lineExpansion is the memory that the text parsers need for each byte of the longest line.
+	lineExpansion = 32
+	// parserBytes is charged for each protobuf parser, which limits the number of empty families.
+	parserBytes = 1 << 10
+)
+
+// suffixes lists the suffixes that the series of a metric family may add to its name.
+var suffixes = map[model.MetricType][]string{
+	model.MetricTypeCounter:        {"_total", "_created"},
+	model.MetricTypeHistogram:      {"_bucket", "_count", "_sum", "_created"},
+	model.MetricTypeGaugeHistogram: {"_bucket", "_count", "_sum", "_gcount", "_gsum"},
+	model.MetricTypeSummary:        {"_count", "_sum", "_created"},
+	model.MetricTypeInfo:           {"_info"},
+}
+
+// Sample is one parsed sample.
+type Sample struct {
+	remotewrite.Sample
+
+	// Family is the name of the sample's metric family. It is the metric name if no family is declared.
+	Family string
+	// HasTimestamp reports whether the body sets T.
+	HasTimestamp bool
+}
+
+// Parse calls visit for each sample in body, and adds the metadata of the families to r. The Sample is
+// reused after visit returns, but its labels, strings and histograms stay valid. Parse charges its own
+// memory to r. It returns an errkind.Invalid error if the body is malformed, and the errors of visit.
+//
+// A body with an unknown content type is read as the text format, because curl sends the content
+// type of a form by default. The text format needs no final newline.
+func Parse(body []byte, contentType string, r *remotewrite.Request, visit func(*Sample) error) error {
+	media, _, _ := mime.ParseMediaType(contentType) // An invalid content type is an unknown content type.
+	if media == "application/vnd.google.protobuf" {
+		return parseProtobuf(body, r, visit)
+	}
+
+	longest, err := checkLines(body)
+	if err == nil {
+		err = r.Charge(lineExpansion * longest)
+	}
+	if err != nil {
+		return err
+	}
+	if media == "application/openmetrics-text" {
+		return parse(textparse.NewOpenMetricsParser(body, labels.NewSymbolTable()), r, visit)
+	}
+	// The parser appends a newline, which copies a body that has no spare capacity.
+	if err := r.Charge(len(body)); err != nil {
+		return err
+	}
+	return parse(textparse.NewPromParser(body, labels.NewSymbolTable(), false), r, visit)
+}
+
+// checkLines returns the length of the longest line. It rejects the input that the text parsers
+// mishandle: a NUL byte ends their input without an error, and an unclosed quote continues a series
+// on the next line, so that the length of a line would not limit their memory.
+func checkLines(body []byte) (longest int, err error) {
+	number := 0
+	for line := range bytes.Lines(body) {
+		number++
+		longest = max(longest, len(line))
+		switch {
+		case len(line) > protocost.MaxFieldBytes:
+			return 0, errkind.New(errkind.Invalid, "line %d has more than %d bytes", number, protocost.MaxFieldBytes)
+		case bytes.IndexByte(line, 0) >= 0:
+			return 0, errkind.New(errkind.Invalid,
+				"line %d contains a NUL byte; check the Content-Type and Content-Encoding headers", number)
+		case !bytes.HasPrefix(bytes.TrimLeft(line, " \t"), []byte("#")) && hasOpenQuote(line):
+			return 0, errkind.New(errkind.Invalid, "line %d has a quote that is not closed: %.200q", number, line)
+		}
+	}
+	return longest, nil
+}
+
+func hasOpenQuote(line []byte) (open bool) {
+	for i := 0; i < len(line); i++ {
+		switch line[i] {
+		case '\\':
+			i++
+		case '"':
+			open = !open
+		}
+	}
+	return open
+}
+
+// familyType describes io.prometheus.client.MetricFamily.
+var familyType = func() *protocost.Type {
+	type fields = []*protocost.Type
+	message := func(f fields) *protocost.Type { return &protocost.Type{Bytes: 128, Fields: f} }
+	small, varints := &protocost.Type{Bytes: 64}, &protocost.Type{Varints: true}
+	exemplar := message(fields{1: small, 3: small})
+	histogram := message(fields{
+		3: message(fields{3: exemplar}), 9: small, 10: varints, 12: small, 13: varints, 15: small, 16: exemplar,
+	})
+	counter, summary := message(fields{2: exemplar, 3: small}), message(fields{3: small, 4: small})
+	return message(fields{4: message(fields{1: small, 2: small, 3: counter, 4: summary, 5: small, 7: histogram})})
+}()
+
+// parseProtobuf parses each metric family with its own parser. One parser would recurse for each
+// family without metrics, and a few million of them would overflow the stack.
+func parseProtobuf(body []byte, r *remotewrite.Request, visit func(*Sample) error) error {
+	symbols, charged := labels.NewSymbolTable(), 0
+	for len(body) > 0 {
+		family, n := protowire.ConsumeBytes(body)
+		if n < 0 {
+			return errkind.New(errkind.Invalid, "read delimited protobuf message: %w", protowire.ParseError(n))
+		}
+		cost, err := protocost.Estimate(family, familyType)
+		if err != nil {
+			return err
+		}
+		if err := r.Charge(parserBytes + max(cost-charged, 0)); err != nil { // Only one family is decoded at a time.
+			return err
+		}
+		charged = max(charged, cost)
+
+		const keepClassicBuckets = true
+		p := textparse.NewProtobufParser(body[:n], false, keepClassicBuckets, false, false, symbols)
+		if err := parse(p, r, visit); err != nil {
+			return err
+		}
+		body = body[n:]
+	}
+	return nil
+}
+
+// family is the metric family that the latest HELP, TYPE or UNIT entry declares.
+type family struct {
+	name     string
+	metadata metadata.Metadata
+	added    bool // true if the request has the metadata
+}
+
+// declare returns the metadata of the family with the given name, which becomes the current family.
+func (f *family) declare(name []byte) *metadata.Metadata {
+	if f.name != string(name) {
+		*f = family{name: string(name)}
+	}
+	return &f.metadata
+}
+
+func (f *family) contains(metric string) bool {
+	suffix, ok := strings.CutPrefix(metric, f.name)
+	return ok && (suffix == "" || slices.Contains(suffixes[f.metadata.Type], suffix))
+}
+
+func parse(p textparse.Parser, r *remotewrite.Request, visit func(*Sample) error) error {
+	var (
+		current family
+		s       Sample
+	)
+	for {
+		entry, err := p.Next()
+		if errors.Is(err, io.EOF) {
+			return nil
+		}
+		if err != nil {
+			return errkind.New(errkind.Invalid, "parse request body: %.500s", err.Error())
+		}
+
+		switch entry { //nolint:exhaustive // Comments are ignored.
+		case textparse.EntryHelp:
+			name, help := p.Help()
+			current.declare(name).Help = string(help)
+		case textparse.EntryUnit:
+			name, unit := p.Unit()
+			current.declare(name).Unit = string(unit)
+		case textparse.EntryType:
+			name, typ := p.Type()
+			current.declare(name).Type = typ
+		case textparse.EntrySeries, textparse.EntryHistogram:
+			s.read(p, entry)
+			if current.contains(s.Family) {
+				s.Family = current.name
+				if !current.added {
+					current.added, err = true, r.AddFamily(current.name, current.metadata)
+				}
+			}
+			if err == nil {
+				err = visit(&s)
+			}
+		}
+		if err != nil {
+			return err
+		}
+	}
+}
+
+// read sets s to the parser's current sample.
+func (s *Sample) read(p textparse.Parser, entry textparse.Entry) {
+	*s = Sample{Sample: remotewrite.Sample{Exemplars: s.Exemplars[:0]}}
+	var timestamp *int64
+	if entry == textparse.EntryHistogram {
+		_, timestamp, s.H, s.FH = p.Histogram()
+	} else {
+		_, timestamp, s.V = p.Series()
+	}
+	if timestamp != nil {
+		s.T, s.HasTimestamp = *timestamp, true
+	}
+
+	p.Labels(&s.Labels)
+	s.Family = s.Labels.Get(model.MetricNameLabel)
+	for e := (exemplar.Exemplar{}); p.Exemplar(&e); e = (exemplar.Exemplar{}) {
+		s.Exemplars = append(s.Exemplars, e)
+	}
+}
