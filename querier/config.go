@@ -54,9 +54,6 @@ type Config struct {
 	// ClockCheck detects a wrong system clock. Queries hide samples beyond the retention period
 	// only while it reports the clock as trustworthy.
 	ClockCheck wallclock.Check `yaml:"-"`
-	// UseStartTimestamps makes rate, irate, increase, resets and start_timestamp use the start
-	// timestamps of samples. It is set if ingesters store start timestamps.
-	UseStartTimestamps bool `yaml:"-"`
 	// AdminAPI makes /api/v1/features report the admin API as enabled. It does not control access,
 	// which is the job of the HTTP server.
 	AdminAPI bool `yaml:"-"`
@@ -97,7 +94,6 @@ func (c *Config) engineConfig() engine.Config {
 		ResultCacheBytes:               c.ResultCacheBytes,
 		Leaves:                         c.EnableArrayEvaluation,
 		EnablePromQLDelayedNameRemoval: c.EnablePromQLDelayedNameRemoval,
-		UseStartTimestamps:             c.UseStartTimestamps,
 		Usage:                          c.Usage,
 	}
 }
@@ -110,7 +106,6 @@ func (c *Config) apiConfig() api.Config {
 		MaxSamples:                c.MaxSamples,
 		RemoteReadSampleLimit:     c.RemoteReadSampleLimit,
 		RemoteReadMaxBytesInFrame: c.RemoteReadMaxBytesInFrame,
-		UseStartTimestamps:        c.UseStartTimestamps,
 		AdminAPI:                  c.AdminAPI,
 		CORSOrigin:                c.CORSOrigin,
 		Rules:                     c.Rules,

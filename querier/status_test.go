@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/querytest"
 )
 
@@ -80,8 +81,9 @@ func TestRuleEndpointsUseConfiguredHandlers(t *testing.T) {
 func TestFeatures(t *testing.T) {
 	for _, on := range []bool{false, true} {
 		cfg := testConfig(t)
-		cfg.EnablePromQLExperimentalFunctions, cfg.UseStartTimestamps, cfg.AdminAPI = on, on, on
-		q, err := newStack(cfg, nil, &tsdbExtras{t: t}, nil, nil, noLimits, clock, nopLog)
+		cfg.EnablePromQLExperimentalFunctions, cfg.AdminAPI = on, on
+		limits := tenant.StaticLimits(tenant.Values{StartTimestamps: on})
+		q, err := newStack(cfg, nil, &tsdbExtras{t: t}, nil, nil, limits, clock, nopLog)
 		require.NoError(t, err)
 		var got struct {
 			Data map[string]map[string]bool `json:"data"`

@@ -47,8 +47,7 @@ import (
 // return 404.
 var prometheusRoutes = []string{
 	"query", "query_range", "query_exemplars", "series", "labels", "label/*/values", "format_query",
-	"parse_query", "features",
-	"read", "status/config", "search/metric_names", "search/label_names", "search/label_values",
+	"parse_query", "read", "status/config", "search/metric_names", "search/label_names", "search/label_values",
 }
 
 // notFoundHints are appended to the 404 message for common wrong paths. The key is the first path
@@ -117,7 +116,7 @@ type Config struct {
 
 	MaxSamples, RemoteReadSampleLimit, RemoteReadMaxBytesInFrame int
 
-	UseStartTimestamps, AdminAPI bool
+	AdminAPI bool
 
 	CORSOrigin *regexp.Regexp
 	Rules      map[string]func(r *http.Request, tenantID string) (v1.Response, error)
@@ -148,7 +147,7 @@ func New(
 	now func() time.Time, log *slog.Logger, reg prometheus.Registerer,
 ) *API {
 	cfg.CORSOrigin = cmp.Or(cfg.CORSOrigin, noOrigin)
-	registerFeatures(e.Features(), cfg.UseStartTimestamps, cfg.AdminAPI)
+	registerFeatures(e.Features(), cfg.AdminAPI)
 	return &API{
 		cfg: cfg, engine: e, storage: store, parser: promQL, extras: extras, deleter: deleter, limits: limits,
 		now: now, log: log, metrics: newMetrics(reg), started: now().UTC(),

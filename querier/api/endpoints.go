@@ -55,6 +55,7 @@ func (a *API) endpoints() map[string]map[string]endpointFunc {
 	}
 	endpoints := map[string]map[string]endpointFunc{
 		"metadata":                get(a.metricMetadata),
+		"features":                get(a.features),
 		"status/tsdb":             get(a.tsdbStatus),
 		"cardinality/label_names": {http.MethodGet: a.labelNamesCardinality, http.MethodPost: a.labelNamesCardinality},
 		"cardinality/label_values": {
@@ -299,9 +300,16 @@ func (a *API) assumedConfig() config.Config {
 	}}
 }
 
+// features handles the features endpoint. Unlike in Prometheus, start timestamps depend on the tenant.
+func (a *API) features(r *http.Request, _ string) (any, error) {
+	all, enabled := a.engine.Features().Get(), a.engine.UsesStartTimestamps(r.Context())
+	all[features.TSDB]["st_storage"], all[features.TSDB]["histograms_st_encoding"] = enabled, enabled
+	return all, nil
+}
+
 // registerFeatures records in r which optional Prometheus features, such as native histograms, this
 // API supports. It uses Prometheus' names for the features.
-func registerFeatures(r features.Collector, startTimestamps, admin bool) {
+func registerFeatures(r features.Collector, admin bool) {
 	for _, name := range []string{
 		"label_values_match", "query_stats", "query_warnings", "time_range_labels", "time_range_series",
 		"exclude_alerts", "search",
@@ -311,8 +319,6 @@ func registerFeatures(r features.Collector, startTimestamps, admin bool) {
 	}
 	r.Enable(features.TSDB, "exemplar_storage")
 	r.Enable(features.TSDB, "native_histograms")
-	r.Set(features.TSDB, "st_storage", startTimestamps)
-	r.Set(features.TSDB, "histograms_st_encoding", startTimestamps)
 	r.Set(features.API, "admin", admin)
 	for _, name := range []string{"lifecycle", "otlp_write_receiver", "remote_write_receiver"} {
 		r.Disable(features.API, name)

@@ -95,7 +95,9 @@ type lane struct {
 	memoryClasses memoryClasses
 	queries       *slotPool
 	largeQueries  *slotPool
-	small, large  *promql.Engine // engines with the sample limit of each memory class
+	// small and large hold the engines with the sample limit of each memory class. The key is true
+	// for the engine that uses start timestamps.
+	small, large map[bool]*promql.Engine
 }
 
 // newLane creates the concurrency and memory limits for one class of queries (API or rule queries).
@@ -103,14 +105,19 @@ type lane struct {
 // together, or 0 for no limit.
 func (e *Engine) newLane(n int, memory int64, queries *slotPool, large func(n int) *slotPool) lane {
 	l := lane{memoryClasses: newMemoryClasses(memory, n), queries: queries}
-	l.large = e.newPromQLEngine(l.memoryClasses.large)
+	l.large = e.newPromQLEngines(l.memoryClasses.large)
 	l.small = l.large
 	// Without a memory limit, large queries get no separate concurrency limit.
 	if l.memoryClasses.small > 0 {
-		l.small = e.newPromQLEngine(l.memoryClasses.small)
+		l.small = e.newPromQLEngines(l.memoryClasses.small)
 		l.largeQueries = large(l.memoryClasses.largeSlots)
 	}
 	return l
+}
+
+// newPromQLEngines returns one engine without start timestamps and one with them.
+func (e *Engine) newPromQLEngines(bytes int64) map[bool]*promql.Engine {
+	return map[bool]*promql.Engine{false: e.newPromQLEngine(bytes, false), true: e.newPromQLEngine(bytes, true)}
 }
 
 // slot is one query's place among the limited number of queries that may run concurrently. The

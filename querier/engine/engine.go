@@ -12,6 +12,7 @@ import (
 	"context"
 	"log/slog"
 	"runtime"
+	"slices"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -38,6 +39,8 @@ type Limits interface {
 	MaxQueuedQueries(tenantID string) int
 	// DropSeries selects the series that are dropped on ingestion. It is nil if there are none.
 	DropSeries(tenantID string) *tenant.DropList
+	// StartTimestamps reports whether PromQL functions such as rate use the start timestamps of samples.
+	StartTimestamps(tenantID string) bool
 }
 
 // Config holds the settings of an Engine. Fields that also exist in querier.Config are documented
@@ -50,7 +53,7 @@ type Config struct {
 	MaxSamples, MaxConcurrent, RemoteReadConcurrentLimit int
 	MemoryBytes, ResultCacheBytes                        int64
 
-	Leaves, EnablePromQLDelayedNameRemoval, UseStartTimestamps bool
+	Leaves, EnablePromQLDelayedNameRemoval bool
 
 	Usage *metricusage.Recorder
 }
@@ -91,10 +94,8 @@ func New(
 	if cfg.RemoteReadConcurrentLimit > 0 {
 		e.reads = newSlotPool("remote reads", cfg.RemoteReadConcurrentLimit, limits, m, m.reads)
 	}
-	// Two options disable the result cache. With delayed name removal, series can collide across
-	// the whole time range. With start timestamps, a block may lack start timestamps that the
-	// ingesters had.
-	if cfg.ResultCacheBytes > 0 && !cfg.EnablePromQLDelayedNameRemoval && !cfg.UseStartTimestamps {
+	// With delayed name removal, series can collide across the whole time range.
+	if cfg.ResultCacheBytes > 0 && !cfg.EnablePromQLDelayedNameRemoval {
 		e.results = resultcache.New(cfg.ResultCacheBytes, m.resultsEvicted)
 	}
 
@@ -109,8 +110,8 @@ func New(
 }
 
 // newPromQLEngine returns a Prometheus engine that limits the memory that each query may use for
-// samples. The argument is that limit in bytes. If it is 0, only Config.MaxSamples applies.
-func (e *Engine) newPromQLEngine(bytes int64) *promql.Engine {
+// samples. The argument bytes is that limit. If it is 0, only Config.MaxSamples applies.
+func (e *Engine) newPromQLEngine(bytes int64, startTimestamps bool) *promql.Engine {
 	return promql.NewEngine(promql.EngineOpts{
 		Logger:                   e.log,
 		MaxSamples:               sampleLimit(bytes, e.cfg.MaxSamples),
@@ -120,10 +121,17 @@ func (e *Engine) newPromQLEngine(bytes int64) *promql.Engine {
 		EnableAtModifier:         true,
 		EnableNegativeOffset:     true,
 		EnableDelayedNameRemoval: e.cfg.EnablePromQLDelayedNameRemoval,
-		UseStartTimestamps:       e.cfg.UseStartTimestamps,
+		UseStartTimestamps:       startTimestamps,
 		Parser:                   e.parser,
 		FeatureRegistry:          e.features,
 	})
+}
+
+// UsesStartTimestamps reports whether queries with the given context use start timestamps. They do
+// if at least one of the queried tenants has the limit enabled.
+func (e *Engine) UsesStartTimestamps(ctx context.Context) bool {
+	scope, _ := tenant.ScopeFromContext(ctx) // Planning reports a missing tenant.
+	return slices.ContainsFunc(scope.Tenants, e.limits.StartTimestamps)
 }
 
 // Run aborts the largest query whenever the process nears its memory limit, until ctx is done.

@@ -20,6 +20,7 @@ import (
 func (q *Query) NewInstantQuery(
 	ctx context.Context, opts promql.QueryOpts, qs string, ts time.Time,
 ) (promql.Query, error) {
+	q.startTimestamps = q.engine.UsesStartTimestamps(ctx)
 	query, err := q.prepare(qs, func(e *promql.Engine) (promql.Query, error) {
 		return e.NewInstantQuery(ctx, q.source(), opts, qs, ts)
 	})
@@ -34,6 +35,7 @@ func (q *Query) NewInstantQuery(
 func (q *Query) NewRangeQuery(
 	ctx context.Context, opts promql.QueryOpts, qs string, start, end time.Time, step time.Duration,
 ) (promql.Query, error) {
+	q.startTimestamps = q.engine.UsesStartTimestamps(ctx)
 	part := func(start, end time.Time) (promql.Query, error) {
 		return q.prepare(qs, func(e *promql.Engine) (promql.Query, error) {
 			return e.NewRangeQuery(ctx, q.source(), opts, qs, start, end, step)
@@ -68,7 +70,7 @@ func (q *Query) prepare(qs string, prepare prepareFunc) (promql.Query, error) {
 		return nil, err
 	}
 
-	first, err := prepare(queryLane.small)
+	first, err := prepare(queryLane.small[q.startTimestamps])
 	if err != nil {
 		return nil, err
 	}
@@ -76,7 +78,7 @@ func (q *Query) prepare(qs string, prepare prepareFunc) (promql.Query, error) {
 	// Leaves support neither start timestamps, which make a value depend on more than the samples
 	// in its window, nor delayed name removal.
 	cfg := &q.engine.cfg
-	useLeaves := q.external == nil && cfg.Leaves && !cfg.EnablePromQLDelayedNameRemoval && !cfg.UseStartTimestamps
+	useLeaves := q.external == nil && cfg.Leaves && !cfg.EnablePromQLDelayedNameRemoval && !q.startTimestamps
 	return &retryingQuery{first, q, prepare, useLeaves}, nil
 }
 
@@ -132,7 +134,7 @@ func (r *retryingQuery) Exec(ctx context.Context) *promql.Result {
 			if p.large {
 				promQL = p.lane.large
 			}
-			next, err := r.prepare(promQL)
+			next, err := r.prepare(promQL[r.state.startTimestamps])
 			if err != nil {
 				return err
 			}

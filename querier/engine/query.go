@@ -34,6 +34,9 @@ type Query struct {
 	engine   *Engine
 	opts     Options
 	external storage.Queryable // if not nil, PromQL reads from it instead of the engine's storage
+	// startTimestamps is true if PromQL uses start timestamps. The limit is read only once, so that
+	// all parts and attempts of the query agree with each other and with the result cache.
+	startTimestamps bool
 
 	slot       *slot           // nil until the query is admitted
 	attempt    *tiered.Attempt // nil outside of Retry

@@ -39,7 +39,9 @@ type cachedQuery struct {
 func (q *Query) withCache(whole promql.Query, part func(start, end time.Time) (promql.Query, error)) promql.Query {
 	e := q.engine
 	s, ok := whole.Statement().(*parser.EvalStmt)
-	if e.results == nil || !ok || s.Interval < time.Millisecond {
+	// The cache does not notice if a block lacks start timestamps that the ingesters had. It
+	// therefore holds only results that ignore them, and these stay valid when the limit changes.
+	if e.results == nil || q.startTimestamps || !ok || s.Interval < time.Millisecond {
 		return whole
 	}
 	rangeOverflows := s.End.UnixMilli()-s.Start.UnixMilli() < 0

@@ -253,7 +253,7 @@ func (uncacheableQuerier) Cacheable() bool { return false }
 // The API accepts time ranges whose length overflows an int64 of milliseconds.
 func TestOverflowingRangeBypassesCache(t *testing.T) {
 	q := newCachingEngine(t, newCountingRecent(t), noLimits)
-	whole, err := q.small.NewRangeQuery(t.Context(), q.Queryable(), nil, "m",
+	whole, err := q.small[false].NewRangeQuery(t.Context(), q.Queryable(), nil, "m",
 		time.UnixMilli(math.MinInt64/2-1), time.UnixMilli(math.MaxInt64/2+1), time.Hour)
 	require.NoError(t, err)
 	defer whole.Close()

@@ -193,7 +193,7 @@ func BenchmarkQueryRule(b *testing.B) {
 	q := newEngineWith(cfg, &querytest.TSDBRecent{DB: db}, querytest.BrokenStore{},
 		querytest.FixedManifest{Manifest: &manifest.Manifest{Version: 1}}, noLimits)
 	direct := func(ctx context.Context, _ string, _ []string, expr string, at time.Time) (promql.Vector, error) {
-		query, err := q.large.NewInstantQuery(ctx, db, nil, expr, at)
+		query, err := q.large[false].NewInstantQuery(ctx, db, nil, expr, at)
 		if err != nil {
 			return nil, err
 		}

@@ -228,7 +228,6 @@ func buildMetricUsage(a *App) (*service.Service, error) {
 func buildQuerier(a *App) (_ *service.Service, err error) {
 	cfg := a.cfg.Querier.Config
 	cfg.EvaluationInterval = a.cfg.Ruler.Evaluation.EvaluationInterval
-	cfg.UseStartTimestamps = a.cfg.Limits.StartTimestamps
 	cfg.BuildInfo, cfg.AdminAPI = apiBuildInfo(a.build), a.cfg.Auth.Enabled() || a.cfg.Server.adminPossible()
 	cfg.ClockCheck, cfg.Rules = a.clock.Check, a.ruleEndpoints()
 	cfg.Usage = a.usage

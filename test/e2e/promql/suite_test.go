@@ -1,12 +1,14 @@
 package promql
 
 import (
+	"context"
 	"log/slog"
 	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/prometheus/prometheus/promql"
 	"github.com/prometheus/prometheus/promql/promqltest"
 	"github.com/prometheus/prometheus/storage"
 	"github.com/stretchr/testify/require"
@@ -60,14 +62,32 @@ func runSuite(t *testing.T, startTimestamps bool, skipped map[string]string) (ra
 	setDefaults(t, &cfg)
 	cfg.EnablePromQLExperimentalFunctions, cfg.EnablePromQLExtendedRangeSelectors = true, true
 	cfg.EnablePromQLFillModifiers, cfg.EnablePromQLDelayedNameRemoval = true, true
-	cfg.UseStartTimestamps = startTimestamps
-	q, err := querier.New(cfg, nil, nil, nil, nil, tenant.StaticLimits(tenant.DefaultValues()), time.Now,
+	values := tenant.DefaultValues()
+	values.StartTimestamps = startTimestamps
+	q, err := querier.New(cfg, nil, nil, nil, nil, tenant.StaticLimits(values), time.Now,
 		slog.New(slog.DiscardHandler), nil)
 	require.NoError(t, err)
 	var reads atomic.Int64
-	promqltest.RunBuiltinTestsWithStorage(suite{t, skipped, &ran}, q.Engine, func(t testing.TB) storage.Storage {
+	engine := tenantEngine{q.Engine}
+	promqltest.RunBuiltinTestsWithStorage(suite{t, skipped, &ran}, engine, func(t testing.TB) storage.Storage {
 		return newStack(t, startTimestamps, &reads)
 	})
 	require.Positive(t, reads.Load(), "no chunk was read from the bucket, so the suite covered only the head")
 	return ran
+}
+
+// tenantEngine sets the tenant of each query, because the tenant's limits select the PromQL engine.
+type tenantEngine struct{ promql.QueryEngine }
+
+func (e tenantEngine) NewInstantQuery(
+	ctx context.Context, q storage.Queryable, opts promql.QueryOpts, qs string, ts time.Time,
+) (promql.Query, error) {
+	return e.QueryEngine.NewInstantQuery(tenant.WithID(ctx, tenantID), q, opts, qs, ts)
+}
+
+func (e tenantEngine) NewRangeQuery(
+	ctx context.Context, q storage.Queryable, opts promql.QueryOpts, qs string, start, end time.Time,
+	step time.Duration,
+) (promql.Query, error) {
+	return e.QueryEngine.NewRangeQuery(tenant.WithID(ctx, tenantID), q, opts, qs, start, end, step)
 }
