@@ -106,6 +106,7 @@ func TestTooOldRejectionReportsAgeAndWindow(t *testing.T) {
 	require.Equal(t, old, r.Rejected[0].Timestamp)
 	require.Contains(t, r.Rejected[0].Detail, "4h older")
 	require.Contains(t, r.Rejected[0].Detail, "window is 3h (limit out_of_order_time_window)")
+	require.Contains(t, r.Rejected[0].Detail, "docs/how-to/migrate.md")
 }
 
 func TestInvalidHistogramDoesNotRejectOtherSamples(t *testing.T) {

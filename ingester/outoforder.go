@@ -263,7 +263,7 @@ func (p *pusher) rejectionReason(t int64, err error) (ingesterapi.Reason, string
 	case errors.Is(err, storage.ErrTooOldSample), errors.Is(err, storage.ErrOutOfBounds):
 		return ingesterapi.ReasonTooOld,
 			fmt.Sprintf("sample is %s older than the tenant's newest sample (timestamp %d); the out-of-order "+
-				"window is %s (limit out_of_order_time_window); %s",
+				"window is %s (limit out_of_order_time_window); %s; to import old data, see docs/how-to/migrate.md",
 				duration.Text(time.Duration(newest-t)*time.Millisecond), newest, window, tenant.RaiseHint)
 	case errors.Is(err, storage.ErrOutOfOrderSample):
 		return ingesterapi.ReasonOutOfOrder,
