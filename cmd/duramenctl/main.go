@@ -21,6 +21,7 @@ import (
 	"github.com/duramendb/duramen/cmd/duramenctl/rules"
 	"github.com/duramendb/duramen/cmd/duramenctl/tenants"
 	"github.com/duramendb/duramen/cmd/duramenctl/token"
+	"github.com/duramendb/duramen/cmd/duramenctl/vmimport"
 	"github.com/duramendb/duramen/internal/buildinfo"
 )
 
@@ -40,6 +41,7 @@ func root() cli.Command {
 			tenants.Command(),
 			token.Command(),
 			blocks.Command(),
+			vmimport.Command(),
 			manifest.Command(),
 			repair.Command(),
 			rules.Command(),

@@ -304,6 +304,16 @@ func TestProgressOnATerminal(t *testing.T) {
 	})
 }
 
+func TestProgressDrawsABarOnATerminal(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var out bytes.Buffer
+		p := NewProgress(Env{Stderr: &out, Terminal: true}, "import", 40, "days")
+		time.Sleep(time.Second)
+		p.Add(10)
+		require.Equal(t, "\rimport: [=====               ] 10/40 days (25%), 10/s, 3s left\x1b[K", out.String())
+	})
+}
+
 func TestText(t *testing.T) {
 	var b bytes.Buffer
 	text := NewText(&b)

@@ -115,6 +115,10 @@ func (p *Progress) write(last bool) {
 			amount(p.done), amount(p.total), unit, int(100*float64(p.done)/float64(p.total)))
 	}
 
+	if p.total > 0 && p.env.Terminal && !last {
+		done = fmt.Sprintf("[%-20s] %s", strings.Repeat("=", int(20*min(p.done, p.total)/p.total)), done)
+	}
+
 	rate := float64(p.done) / max(elapsed.Seconds(), 1e-3)
 	line := fmt.Sprintf("%s: %s, %s/s", p.name, done, amount(int64(rate)))
 	if last {

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/base64"
 	"encoding/json"
@@ -23,8 +24,9 @@ const DefaultURL = "http://localhost:9009"
 
 // Server holds the address and credentials of a Duramen server, and sends HTTP requests to it.
 type Server struct {
-	URL    string
-	Tenant string // If empty, no tenant header is sent, and a single node uses its default tenant.
+	URLFlag string // name of the flag that sets URL; "url" if empty
+	URL     string
+	Tenant  string // If empty, no tenant header is sent, and a single node uses its default tenant.
 
 	// Authentication and TLS settings.
 	TokenFile                 string
@@ -43,7 +45,7 @@ func (s *Server) RegisterFlags(f *flag.FlagSet) {
 // RegisterURL registers the same flags as RegisterFlags, except -tenant. value and usage are the
 // default and the help text of -url.
 func (s *Server) RegisterURL(f *flag.FlagSet, value, usage string) {
-	f.StringVar(&s.URL, "url", value, usage)
+	f.StringVar(&s.URL, cmp.Or(s.URLFlag, "url"), value, usage)
 	f.StringVar(&s.TokenFile, "token-file", "", "File with the token for the server. A trailing newline is ignored.")
 	f.StringVar(&s.Username, "basic-auth.username", "", "Username for HTTP basic authentication.")
 	f.StringVar(&s.PasswordFile, "basic-auth.password-file", "",
@@ -66,7 +68,7 @@ func (s *Server) Validate() error {
 			"-token-file, or -basic-auth.username and -basic-auth.password-file", u.Redacted())
 	}
 	if err != nil {
-		return Usagef("-url: %w", err)
+		return Usagef("-%s: %w", cmp.Or(s.URLFlag, "url"), err)
 	}
 
 	s.URL = strings.TrimRight(s.URL, "/")
@@ -78,7 +80,7 @@ func (s *Server) Validate() error {
 	case (s.CertFile == "") != (s.KeyFile == ""):
 		return Usagef("-tls.cert-file and -tls.key-file must be set together")
 	case (s.CAFile != "" || s.CertFile != "") && u.Scheme != "https":
-		return Usagef("-tls.ca-file and -tls.cert-file require an https:// URL, but -url is %s", s.URL)
+		return Usagef("-tls.ca-file and -tls.cert-file require an https:// URL, but the URL is %s", s.URL)
 	case s.Tenant == "":
 		return nil
 	}
@@ -168,17 +170,16 @@ func (s *Server) Request(ctx context.Context, path string, form url.Values) (Res
 	return s.Send(ctx, http.MethodPost, path, "application/x-www-form-urlencoded", []byte(form.Encode()))
 }
 
-// Send sends an HTTP request with the given method and body to the server. The path must already be
-// URL-escaped.
-func (s *Server) Send(ctx context.Context, method, path, contentType string, body []byte) (Response, error) {
+// Open is like Send, but returns the response with its body unread. The caller must close the body.
+func (s *Server) Open(ctx context.Context, method, path, contentType string, body []byte) (*http.Response, error) {
 	client, err := s.Client()
 	if err != nil {
-		return Response{}, err
+		return nil, err
 	}
 
 	req, err := http.NewRequestWithContext(ctx, method, s.URL+path, bytes.NewReader(body))
 	if err != nil {
-		return Response{}, err
+		return nil, err
 	}
 	req.Header.Set("User-Agent", "duramenctl/"+buildinfo.Read().Version)
 	if contentType != "" {
@@ -188,14 +189,20 @@ func (s *Server) Send(ctx context.Context, method, path, contentType string, bod
 		req.Header.Set(tenant.HeaderName, s.Tenant)
 	}
 
-	res, err := client.Do(req)
+	return client.Do(req)
+}
+
+// Send sends an HTTP request with the given method and body to the server. The path must already be
+// URL-escaped.
+func (s *Server) Send(ctx context.Context, method, path, contentType string, body []byte) (Response, error) {
+	res, err := s.Open(ctx, method, path, contentType, body)
 	if err != nil {
 		return Response{}, err
 	}
 	defer res.Body.Close()
 	data, err := io.ReadAll(res.Body)
 	if err != nil {
-		return Response{}, fmt.Errorf("read response from %s: %w", req.URL.Redacted(), err)
+		return Response{}, fmt.Errorf("read response from %s: %w", res.Request.URL.Redacted(), err)
 	}
 	return Response{Status: res.StatusCode, Body: data}, nil
 }
