@@ -71,6 +71,9 @@ type connection struct {
 	handlers atomic.Int32
 	// idleBytes is the number of bytes received since the connection became idle.
 	idleBytes atomic.Int64
+	// hasStreams is true while an HTTP/2 connection has open streams. It is then charged a fixed amount
+	// instead of idleBytes, because HTTP/2 reads a body before the handler has authorized its request.
+	hasStreams atomic.Bool
 
 	// These fields are guarded by set.mu. An element is nil if the connection is not in that list.
 	idle, large *list.Element
@@ -144,18 +147,17 @@ func (s *connectionSet) evictOldest(from *list.List) {
 // Read implements net.Conn.
 func (c *connection) Read(p []byte) (int, error) {
 	n, err := c.TCPConn.Read(p)
-	if c.handlers.Load() == 0 && c.idleBytes.Add(int64(n)) > largeHeaderBytes {
+	if c.handlers.Load() == 0 && !c.hasStreams.Load() && c.idleBytes.Add(int64(n)) > largeHeaderBytes {
 		c.markLarge()
 	}
 	return n, err
 }
 
-// markLarge charges the bytes that an idle connection has sent. It then evicts the oldest large
-// connections until the total is within the limit.
+// markLarge charges the bytes that an idle connection has sent.
 func (c *connection) markLarge() {
 	s := c.set
 	s.mu.Lock()
-	if c.idle != nil {
+	if c.idle != nil && !c.hasStreams.Load() {
 		if c.large == nil {
 			c.large = s.large.PushBack(c)
 		}
@@ -166,13 +168,18 @@ func (c *connection) markLarge() {
 	yield := c.charged > yieldHeaderBytes && s.charged > maxUnfinishedBytes/2
 	s.mu.Unlock()
 
-	for s.exceedsUnfinishedBytes() {
-		s.evictOldest(&s.large)
-	}
+	s.evictLarge()
 	if yield {
 		// An evicted connection retains its headers until its goroutine runs again. Without yielding,
 		// each other connection could first parse headers for a whole time slice.
 		runtime.Gosched()
+	}
+}
+
+// evictLarge evicts the oldest large connections until the total is within maxUnfinishedBytes.
+func (s *connectionSet) evictLarge() {
+	for s.exceedsUnfinishedBytes() {
+		s.evictOldest(&s.large)
 	}
 }
 
@@ -198,20 +205,26 @@ func (c *connection) beginHandler() {
 	c.unlist()
 }
 
-func (c *connection) endHandler() {
-	c.set.mu.Lock()
-	defer c.set.mu.Unlock()
-	c.handlers.Add(-1)
-	c.restartIdle()
-}
+func (c *connection) endHandler() { c.restartIdle(1) }
 
-// restartIdle makes the connection the last candidate for eviction, unless a handler protects it. The
-// caller must hold set.mu.
-func (c *connection) restartIdle() {
-	if c.handlers.Load() == 0 && !c.closed {
+// restartIdle records that the given number of handlers have ended. It then makes the connection the
+// last candidate for eviction, unless another handler protects it.
+func (c *connection) restartIdle(ended int32) {
+	c.set.mu.Lock()
+	idle, hasStreams := c.handlers.Add(-ended) == 0 && !c.closed, c.hasStreams.Load()
+	if idle {
 		c.unlist()
 		c.idleBytes.Store(0)
 		c.idle = c.set.idle.PushBack(c)
+		if hasStreams {
+			c.large, c.charged = c.set.large.PushBack(c), openStreamsCharge
+			c.set.charged += c.charged
+		}
+	}
+	c.set.mu.Unlock()
+
+	if idle && hasStreams {
+		c.set.evictLarge()
 	}
 }
 
@@ -248,9 +261,7 @@ func withConnection(ctx context.Context, conn net.Conn) context.Context {
 // unfinished until its response is sent, because the server retains them until then.
 func trackState(conn net.Conn, state http.ConnState) {
 	if c, ok := withoutTLS(conn).(*connection); ok && state == http.StateIdle {
-		c.set.mu.Lock()
-		defer c.set.mu.Unlock()
-		c.restartIdle()
+		c.restartIdle(0)
 	}
 }
 

@@ -3,14 +3,12 @@ package httpserver
 import (
 	"bufio"
 	"context"
-	"fmt"
 	"io"
 	"log/slog"
 	"net"
 	"net/http"
 	"net/http/httptest"
 	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -20,7 +18,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/internal/inflight"
-	"github.com/duramendb/duramen/test/certtest"
 )
 
 // startServer serves h on a route for paths of one segment, and as the handler of unknown paths. The
@@ -139,29 +136,6 @@ func TestLargeHeadersOfUnauthenticatedRequestsAreLimited(t *testing.T) {
 	}
 	require.Eventually(t, func() bool { return testutil.ToFloat64(s.conns.evicted) >= 10 }, 5*time.Second,
 		time.Millisecond)
-}
-
-// The limits assume one request per connection.
-func TestTLSDoesNotNegotiateHTTP2(t *testing.T) {
-	authority, file := certtest.New(t), filepath.Join(t.TempDir(), "web.yaml")
-	cert, key := authority.Issue(t, "server")
-	config := fmt.Appendf(nil, "tls_server_config: {cert_file: %q, key_file: %q}", cert, key)
-	require.NoError(t, os.WriteFile(file, config, 0o600))
-	s := New(Config{ListenAddress: "127.0.0.1:0", MaxConnections: 10, WebConfigFile: file},
-		slog.New(slog.DiscardHandler), nil)
-	s.Handler = http.NotFoundHandler()
-	running := s.Service()
-	require.NoError(t, running.Start(context.WithoutCancel(t.Context())))
-	defer func() { require.NoError(t, running.Stop()) }()
-
-	transport := &http.Transport{TLSClientConfig: authority.ClientConfig(t), ForceAttemptHTTP2: true}
-	defer transport.CloseIdleConnections()
-	req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "https://"+s.Address(), nil)
-	require.NoError(t, err)
-	resp, err := transport.RoundTrip(req)
-	require.NoError(t, err)
-	require.NoError(t, resp.Body.Close())
-	require.Equal(t, "HTTP/1.1", resp.Proto)
 }
 
 // pipeWriter is a response writer whose client never reads.

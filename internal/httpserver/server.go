@@ -64,15 +64,15 @@ func New(cfg Config, log *slog.Logger, reg prometheus.Registerer) *Server {
 		IdleTimeout:       idleTimeout,
 		MaxHeaderBytes:    maxHeaderBytes,
 		ErrorLog:          slog.NewLogLogger(log.Handler(), slog.LevelWarn),
+		BaseContext:       s.limitHTTP2,
 		ConnContext:       withConnection,
 		ConnState:         trackState,
 		Handler:           http.HandlerFunc(s.serveRequest),
 		Protocols:         new(http.Protocols),
 	}
-	// HTTP/2 stays off, because the limits on unauthenticated clients assume one request per
-	// connection and count headers as they arrive. An HTTP/2 client can open 250 streams on each
-	// connection, expand a few hundred bytes to maxHeaderBytes on each, and never read the responses.
 	s.server.Protocols.SetHTTP1(true)
+	s.server.Protocols.SetHTTP2(true)
+	s.server.Protocols.SetUnencryptedHTTP2(true)
 	return s
 }
 

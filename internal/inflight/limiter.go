@@ -107,6 +107,10 @@ func (l *Limiter) HeldBytes() int64 {
 	return total
 }
 
+// HTTP2Bytes is charged for each HTTP/2 request. A running request protects its connection from
+// eviction, so it pays for the connection's buffers and for the headers of the other streams.
+const HTTP2Bytes = 512 << 10
+
 // Handler returns a handler that counts each request against the limits of its client until next
 // returns.
 //
@@ -126,6 +130,8 @@ func (l *Limiter) Handler(maxBodyBytes int64, next http.Handler) http.Handler {
 			err = l.reject(reasonRequests, client, fmt.Errorf("too many requests in flight: this client has %d and "+
 				"all clients have %d; the limit is %d, and half of that for one client; the operator can raise "+
 				"server.max_connections and the open file limit", held, total, l.cfg.MaxRequests))
+		} else if r.ProtoMajor == 2 {
+			err = account.Charge(HTTP2Bytes)
 		} else if n := headerBytes(r); n > freeHeaderBytes {
 			err = account.Charge(n * parsedBodyCost)
 		}
