@@ -81,7 +81,8 @@ type tenantLimits struct {
 	blockedQueries  []BlockedQuery
 	dropSeries      *DropList
 
-	ruleSourceTenants Patterns
+	ruleSourceTenants  Patterns
+	promotedAttributes []string
 }
 
 // newTenantLimits prepares one tenant's limits for use by parsing the settings that v holds as
@@ -89,6 +90,7 @@ type tenantLimits struct {
 func newTenantLimits(v Values, epoch uint64) *tenantLimits {
 	t := &tenantLimits{Values: v, epoch: epoch}
 	t.ruleSourceTenants, _ = v.RuleSourceTenants.parse()
+	t.promotedAttributes, _ = v.OTLPPromoteResourceAttributes.parse()
 	t.externalLabels, _ = v.ExternalLabels.parse()
 	t.alertRelabeling, _ = v.AlertRelabelConfigs.parse()
 	t.blockedQueries, _ = v.BlockedQueries.parse()

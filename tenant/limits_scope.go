@@ -1,47 +1,6 @@
 package tenant
 
-import (
-	"fmt"
-	"strings"
-
-	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/settings"
-)
-
-// PatternList is a setting that holds Patterns. It accepts a YAML list, or entries that are
-// separated by commas. It is stored as text, so that Values stays comparable.
-type PatternList string
-
-// Set implements flag.Value.
-func (l *PatternList) Set(text string) error {
-	*l = PatternList(text)
-	return nil
-}
-
-// String implements flag.Value.
-func (l *PatternList) String() string { return string(*l) }
-
-// Expected describes the accepted syntax, for error messages and the configuration reference.
-func (*PatternList) Expected() string { return "a list" }
-
-// AcceptsYAML implements settings.Structured.
-func (*PatternList) AcceptsYAML() {}
-
-// MarshalYAML implements yaml.Marshaler.
-func (l PatternList) MarshalYAML() (any, error) {
-	patterns, err := l.parse()
-	return append([]string{}, patterns...), err
-}
-
-func (l PatternList) parse() (patterns Patterns, _ error) {
-	text := strings.TrimSpace(string(l))
-	if !strings.HasPrefix(text, "[") {
-		patterns = strings.Fields(strings.ReplaceAll(text, ",", " "))
-	} else if err := settings.Decode([]byte(text), &patterns); err != nil {
-		return nil, fmt.Errorf("cannot be parsed: %w", err)
-	}
-	return patterns, patterns.Validate()
-}
+import "github.com/duramendb/duramen/internal/errkind"
 
 // CheckTenantsPerQuery returns an errkind.Unprocessable error if the scope has more tenants than
 // max_tenants_per_query allows for one of them.

@@ -36,7 +36,7 @@ func TestSmallestLimitIgnoresZero(t *testing.T) {
 }
 
 func TestRuleSourceTenantsAcceptsBothSyntaxes(t *testing.T) {
-	for _, setting := range []PatternList{"b, team-*", `["b", "team-*"]`} {
+	for _, setting := range []NameList{"b, team-*", `["b", "team-*"]`} {
 		l := StaticLimits(Values{RuleSourceTenants: setting, MaxTenantsPerQuery: 3})
 		require.NoError(t, l.CheckRuleSources("a", []string{"a", "b", "team-x"}))
 		require.Equal(t, errkind.Forbidden, errkind.Of(l.CheckRuleSources("a", []string{"b", "c"})))

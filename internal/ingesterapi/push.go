@@ -297,6 +297,8 @@ const (
 	ReasonHistogramTooLarge Reason = "histogram_too_many_buckets"
 	ReasonTooManyHAClusters Reason = "too_many_ha_clusters"
 	ReasonHALeaderUnknown   Reason = "ha_leader_unknown"
+	ReasonInvalidDataPoint  Reason = "invalid_data_point"
+	ReasonDeltaTemporality  Reason = "delta_temporality"
 )
 
 // Reasons for which the ingester rejects samples.

@@ -55,7 +55,7 @@ var prometheusRoutes = []string{
 var notFoundHints = map[string]string{
 	"write": "; remote write is at /api/v1/push",
 	"push":  "; remote write is at /api/v1/push, and the Prometheus API is at /prometheus",
-	"otlp":  "; OTLP is not supported yet, and remote write is at /api/v1/push",
+	"otlp":  "; distributors receive OTLP metrics at /otlp/v1/metrics",
 }
 
 // noOrigin is a CORS pattern that allows no origin.

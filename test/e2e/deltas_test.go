@@ -102,6 +102,7 @@ func sendDeltasByOTLP(t *testing.T, c *client.Client, points []deltaPoint) {
 }
 
 func TestDeltasByRemoteWrite(t *testing.T) { testDeltas(t, sendDeltasByRemoteWrite) }
+func TestDeltasByOTLP(t *testing.T)        { testDeltas(t, sendDeltasByOTLP) }
 
 // testDeltas sends deltas to a three-zone cluster through all distributors, with repeated and late
 // requests. Queries must return the results of a Prometheus that received each delta once and in

@@ -225,8 +225,9 @@ func (a *App) withoutAlerts(api http.Handler) http.Handler {
 func (a *App) notFound(w http.ResponseWriter, r *http.Request) {
 	hint := "see / for an overview"
 	switch path := r.URL.Path; {
-	case strings.HasSuffix(path, "/otlp/v1/metrics"):
-		hint = "OTLP is not supported yet; remote write is at /api/v1/push"
+	case strings.HasSuffix(path, "/v1/metrics") || strings.HasSuffix(path, "/v1/traces") ||
+		strings.HasSuffix(path, "/v1/logs") || path == "/otlp":
+		hint = "distributors receive OTLP metrics at /otlp/v1/metrics; traces and logs are not supported"
 	case strings.HasPrefix(path, "/api/v1/") || strings.HasPrefix(path, "/api/prom/api/v1/"):
 		hint = "the Prometheus API is at " + apiPrefix + "/api/v1/…"
 	case a.ring == nil &&

@@ -5,6 +5,7 @@ import (
 	"net/http"
 
 	"github.com/duramendb/duramen/distributor/exposition"
+	"github.com/duramendb/duramen/distributor/otlp"
 	"github.com/duramendb/duramen/internal/httpserver"
 	"github.com/duramendb/duramen/internal/inflight"
 	"github.com/duramendb/duramen/tenant/auth"
@@ -24,6 +25,11 @@ func (a *App) writeRoutes() (table []route) {
 		"/api/v1/push", "/api/v1/write", "/api/prom/push", apiPrefix+"/api/v1/write")
 	add("POST", exposition.ImportHandler(a.distributor), nil,
 		"/api/v1/import/prometheus", apiPrefix+"/api/v1/import/prometheus")
+
+	receiver := otlp.NewReceiver(a.distributor, a.limits)
+	add("POST", receiver, otlp.WriteHTTPError, "/v1/metrics", "/otlp/v1/metrics", "/opentelemetry/v1/metrics",
+		"/api/v1/otlp/v1/metrics", apiPrefix+"/api/v1/otlp/v1/metrics")
+	add("POST", handlerFunc(receiver.ServeGRPC), otlp.WriteGRPCError, otlp.GRPCPath)
 	return table
 }
 

@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -37,7 +38,8 @@ func TestMain(m *testing.M) {
 // startZones starts a cluster with one node in each of three zones. Each node has all roles.
 func startZones(t *testing.T, args ...string) *cluster.Cluster {
 	c, err := cluster.New(cluster.Config{
-		Binary: duramenBinary, Dir: t.TempDir(), Args: args,
+		Binary: duramenBinary, Dir: t.TempDir(),
+		Args: append(args, "-memberlist.encryption-keys="+strings.Repeat("A", 43)+"="), // Tokens require a key.
 		Members: []cluster.Member{
 			{Name: "a-0", Target: "all", Zone: "a"},
 			{Name: "b-0", Target: "all", Zone: "b"},

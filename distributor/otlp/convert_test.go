@@ -1,0 +1,294 @@
+package otlp
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"runtime"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"go.opentelemetry.io/collector/pdata/pcommon"
+	"go.opentelemetry.io/collector/pdata/pmetric"
+	collectormetrics "go.opentelemetry.io/proto/otlp/collector/metrics/v1"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/duramendb/duramen/distributor"
+	"github.com/duramendb/duramen/distributor/protocost"
+	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/test/otlptest"
+	"github.com/duramendb/duramen/test/requesttest"
+	"github.com/duramendb/duramen/test/testseed"
+)
+
+var now = time.UnixMilli(1_000_000_000)
+
+// limits implements Limits.
+type limits struct {
+	strategy     string
+	promoted     []string
+	nhcb, deltas bool
+}
+
+func (l limits) OTLPTranslationStrategy(string) string         { return l.strategy }
+func (l limits) OTLPPromoteResourceAttributes(string) []string { return l.promoted }
+func (l limits) OTLPConvertHistogramsToNHCB(string) bool       { return l.nhcb }
+func (l limits) StartTimestamps(string) bool                   { return l.deltas }
+
+var (
+	defaults   = limits{strategy: "UnderscoreEscapingWithSuffixes"}
+	withDeltas = limits{strategy: defaults.strategy, deltas: true}
+)
+
+func convertBody(body []byte, isJSON bool, l limits) (*requesttest.Request, error) {
+	r := requesttest.New(64 << 20)
+	in := distributor.Input{Body: body, MaxTime: now.Add(time.Minute).UnixMilli()}
+	_, err := convert(context.Background(), in, isJSON, settingsOf(l, ""), &r.Request)
+	return r, err
+}
+
+func mustConvert(t *testing.T, metrics pmetric.Metrics, l limits) *requesttest.Request {
+	t.Helper()
+	r, err := convertBody(otlptest.Encode(t, metrics, false), false, l)
+	require.NoError(t, err)
+	return r
+}
+
+func TestConvertsNamesExemplarsAndMetadata(t *testing.T) {
+	metrics := pmetric.NewMetrics()
+	for _, instance := range []string{"1", "2"} {
+		list := otlptest.AddResource(metrics, "service.name", "s", "service.instance.id", instance, "k8s.pod", "p")
+		e := otlptest.AddDelta(list, "sent.data", now.Add(-time.Second), now, 5).Exemplars().AppendEmpty()
+		e.SetIntValue(2)
+		e.SetSpanID(pcommon.SpanID{7: 1})
+		list.At(0).Sum().SetAggregationTemporality(pmetric.AggregationTemporalityCumulative)
+		list.At(0).SetUnit("By")
+		list.At(0).SetDescription("Sent.")
+	}
+
+	r := mustConvert(t, metrics, defaults)
+	require.Equal(t, []string{
+		`{__name__="sent_data_bytes_total", instance="1", job="s"} 5 @1000000000`,
+		`exemplar {span_id="0000000000000001"} 2 @1000000000`,
+		`{__name__="target_info", instance="1", job="s", k8s_pod="p"} 1 @1000000000`,
+		`{__name__="sent_data_bytes_total", instance="2", job="s"} 5 @1000000000`,
+		`exemplar {span_id="0000000000000001"} 2 @1000000000`,
+		`{__name__="target_info", instance="2", job="s", k8s_pod="p"} 1 @1000000000`,
+		`metadata sent_data_bytes_total type=1 help="Sent." unit="bytes"`,
+		`metadata target_info type=2 help="Target metadata" unit=""`,
+	}, r.Lines(t))
+
+	r = mustConvert(t, metrics, limits{strategy: "NoTranslation", promoted: []string{"k8s.pod"}, deltas: true})
+	require.Equal(t, `{__name__="sent.data", instance="1", job="s", "k8s.pod"="p"} 5 @999999000..1000000000`,
+		r.Lines(t)[0])
+	require.False(t, r.Batch.RequiresStartTimestamps, "cumulative points are correct without start timestamps")
+}
+
+func TestDeltas(t *testing.T) {
+	metrics := pmetric.NewMetrics()
+	list := otlptest.AddResource(metrics)
+	otlptest.AddDelta(list, "a", now.Add(-time.Second), now, 1)
+	otlptest.AddDelta(list, "instant", now, now.Add(time.Microsecond), 2)
+	otlptest.AddDelta(list, "unknown", time.Unix(0, 0), now, 3)
+	otlptest.AddDelta(list, "reversed", now.Add(time.Second), now, 4)
+
+	r := mustConvert(t, metrics, withDeltas)
+	require.Equal(t, []string{
+		`{__name__="a_total"} 1 @999999000..1000000000`, `{__name__="instant_total"} 2 @999999999..1000000000`,
+	}, r.Lines(t)[:2])
+	require.Len(t, r.Batch.Floats, 2)
+	require.True(t, r.Batch.RequiresStartTimestamps)
+	require.Equal(t, 2, r.Skipped[0].Samples)
+	require.Contains(t, r.Skipped[0].Example, `"unknown" at 1970-01-12T13:46:40Z: a delta needs a start timestamp`)
+
+	r = mustConvert(t, metrics, defaults)
+	require.Empty(t, r.Lines(t))
+	require.False(t, r.Batch.RequiresStartTimestamps)
+	require.Equal(t, ingesterapi.ReasonDeltaTemporality, r.Skipped[0].Reason)
+	require.Equal(t, 4, r.Skipped[0].Samples)
+	require.Contains(t, r.Skipped[0].Example, "start_timestamps")
+}
+
+func TestBadPointDoesNotAffectOthers(t *testing.T) {
+	type point = pmetric.NumberDataPoint
+	at := func(d time.Duration) func(point) {
+		return func(p point) { p.SetTimestamp(pcommon.NewTimestampFromTime(now.Add(d))) }
+	}
+	attribute := func(key, value string) func(point) { return func(p point) { p.Attributes().PutStr(key, value) } }
+	for want, damage := range map[string]func(point){
+		"has no timestamp":        func(p point) { p.SetTimestamp(0) },
+		"creation_grace_period":   at(time.Minute + time.Millisecond),
+		"allows is":               func(p point) { p.SetTimestamp(1<<63 + 1) },
+		"more than a day older":   at(-11 * 24 * time.Hour),
+		`attribute "" of`:         attribute("", "x"),
+		`attribute "." of`:        attribute(".", "x"),
+		`attribute "..name.." of`: attribute("..name..", "x"),
+		"more than 262144 bytes":  attribute("a", strings.Repeat("x", maxTextBytes)),
+		"more than 256 attributes": func(p point) {
+			for i := range maxAttributes + 1 {
+				p.Attributes().PutInt(fmt.Sprint("a", i), 1)
+			}
+		},
+		"has no value": func(p point) {
+			pmetric.NewNumberDataPoint().CopyTo(p)
+			at(0)(p)
+		},
+	} {
+		t.Run(want, func(t *testing.T) {
+			metrics := pmetric.NewMetrics()
+			list := otlptest.AddResource(metrics, "service.name", "s", "host", "h")
+			bad := otlptest.AddGauge(list, "g", now, 1)
+			bad.CopyTo(list.At(0).Gauge().DataPoints().AppendEmpty())
+			damage(list.At(0).Gauge().DataPoints().At(0))
+
+			r := mustConvert(t, metrics, defaults)
+			require.Len(t, r.Batch.Floats, 2, "the valid point and one sample of target_info")
+			require.Len(t, r.Skipped, 1)
+			require.Equal(t, 1, r.Skipped[0].Samples)
+			require.Contains(t, r.Skipped[0].Example, want)
+		})
+	}
+}
+
+func TestBadMetricDoesNotAffectOthers(t *testing.T) {
+	metrics := pmetric.NewMetrics()
+	otlptest.AddGauge(otlptest.AddResource(metrics, "", "resource with an empty key"), "g", now, 1)
+	list := otlptest.AddResource(metrics)
+	otlptest.AddGauge(list, "", now, 1)
+	otlptest.AddGauge(list, "...", now, 1)
+	otlptest.AddDelta(list, "no.temporality", now, now, 1)
+	list.At(2).Sum().SetAggregationTemporality(pmetric.AggregationTemporalityUnspecified)
+	coarse := list.AppendEmpty()
+	coarse.SetName("coarse")
+	coarse.SetEmptyExponentialHistogram().SetAggregationTemporality(pmetric.AggregationTemporalityCumulative)
+	p := coarse.ExponentialHistogram().DataPoints().AppendEmpty()
+	p.SetTimestamp(pcommon.NewTimestampFromTime(now))
+	p.SetScale(-5)
+	list.AppendEmpty().SetName("no.type")
+	otlptest.AddDelta(list, "bad.exemplar", now.Add(-time.Second), now, 1).Exemplars().AppendEmpty()
+
+	r := mustConvert(t, metrics, withDeltas)
+	require.Equal(t, `{__name__="bad_exemplar_total"} 1 @999999000..1000000000`, r.Lines(t)[0])
+	require.Len(t, r.Batch.Series, 1)
+	require.Equal(t, 5, r.Skipped[0].Samples)
+}
+
+func TestJSONEqualsProtobuf(t *testing.T) {
+	for seed := range testseed.Each(t, 10) {
+		metrics := otlptest.Random(rand.New(rand.NewPCG(seed, 0)), 0, now)
+		fromJSON, err := convertBody(otlptest.Encode(t, metrics, true), true, defaults)
+		require.NoError(t, err)
+		require.Empty(t, fromJSON.Skipped)
+		require.Equal(t, mustConvert(t, metrics, defaults).Lines(t), fromJSON.Lines(t))
+	}
+}
+
+func TestHostileBodies(t *testing.T) {
+	check := func(name string, body []byte, isJSON bool) {
+		allocated := requesttest.Allocated(func() {
+			_, err := convertBody(body, isJSON, defaults)
+			require.Equal(t, errkind.Invalid, errkind.Of(err), "%s: %v", name, err)
+		})
+		require.Less(t, allocated, 1<<20, name)
+	}
+	for name, body := range otlptest.HostileBodies() {
+		check(name, body, false)
+	}
+
+	const attribute, array = `{"resourceMetrics":[{"resource":{"attributes":[{"value":`, `{"arrayValue":{"values":[`
+	for name, body := range map[string]string{
+		"unfinished JSON arrays": attribute + strings.Repeat(array, 1_000_000),
+		"nested JSON arrays":     attribute + strings.Repeat(array, 100) + strings.Repeat("]}}", 100) + "}]}}]}",
+		"empty JSON objects":     `{"resourceMetrics":[{}` + strings.Repeat(",{}", 300_000) + "]}",
+	} {
+		check(name, []byte(body), true)
+	}
+}
+
+// Each resource of a few bytes produces a day of target_info samples.
+func TestExpansionStopsAtMemoryLimit(t *testing.T) {
+	metrics := pmetric.NewMetrics()
+	for i := range 5000 {
+		list := otlptest.AddResource(metrics, "service.name", fmt.Sprint(i), "a", "b")
+		otlptest.AddGauge(list, "g", now.Add(-23*time.Hour), 1)
+		otlptest.AddGauge(list, "g", now, 1)
+	}
+	r, err := convertBody(otlptest.Encode(t, metrics, false), false, defaults)
+	require.Equal(t, errkind.TooLarge, errkind.Of(err))
+	require.Less(t, len(r.Batch.Floats), 500_000)
+}
+
+func TestEstimateCoversDecodedSize(t *testing.T) {
+	metrics, rng := pmetric.NewMetrics(), rand.New(rand.NewPCG(1, 1))
+	for i := range 200 {
+		otlptest.Random(rng, i, now).ResourceMetrics().MoveAndAppendTo(metrics.ResourceMetrics())
+	}
+	heap := func() int {
+		var stats runtime.MemStats
+		runtime.GC()
+		runtime.ReadMemStats(&stats)
+		return int(stats.HeapAlloc)
+	}
+	for _, isJSON := range []bool{false, true} {
+		body, r := otlptest.Encode(t, metrics, isJSON), requesttest.New(1<<30)
+		runtime.GC() // The second collection empties the pool that holds the encoder's buffer.
+		before := heap()
+		decoded, err := decode(body, isJSON, &r.Request)
+		require.NoError(t, err)
+		used := heap() - before
+		runtime.KeepAlive([]any{decoded, body, metrics})
+		t.Logf("JSON: %t, body: %d, decoded: %d, charged: %d", isJSON, len(body), used, r.Charged)
+		require.Less(t, used, r.Charged)
+		require.Less(t, r.Charged, 10*used, "the estimate must not reject ordinary requests")
+	}
+}
+
+// A nested message that requestType lacks would escape the limits on nesting and memory.
+func TestRequestTypeHasAllMessages(t *testing.T) {
+	seen := map[*protocost.Type]protoreflect.FullName{}
+	var check func(protoreflect.MessageDescriptor, *protocost.Type)
+	check = func(message protoreflect.MessageDescriptor, described *protocost.Type) {
+		if seen[described] == message.FullName() {
+			return
+		}
+		seen[described] = message.FullName()
+		for i := range message.Fields().Len() {
+			field := message.Fields().Get(i)
+			if field.Message() == nil && (!field.IsList() || field.Kind() != protoreflect.Uint64Kind) {
+				continue
+			}
+			require.Less(t, int(field.Number()), len(described.Fields), field.FullName())
+			nested := described.Fields[field.Number()]
+			require.NotNil(t, nested, field.FullName())
+			require.Equal(t, field.Message() == nil, nested.Varints, field.FullName())
+			if field.Message() != nil {
+				check(field.Message(), nested)
+			}
+		}
+	}
+	check(new(collectormetrics.ExportMetricsServiceRequest).ProtoReflect().Descriptor(), requestType)
+}
+
+func FuzzConvert(f *testing.F) {
+	for seed := range uint64(8) {
+		metrics := otlptest.Random(rand.New(rand.NewPCG(seed, 0)), 0, now)
+		first := pmetric.NewMetrics()
+		list := otlptest.AddResource(first, "service.name", "s", "a.b", "c")
+		metrics.ResourceMetrics().At(0).ScopeMetrics().At(0).Metrics().At(0).CopyTo(list.AppendEmpty())
+		otlptest.AddDelta(list, "d", now.Add(-time.Second), now, 1).Exemplars().AppendEmpty().SetIntValue(1)
+		f.Add(uint8(seed), otlptest.Encode(f, first, seed&1 == 1))
+	}
+	f.Fuzz(func(t *testing.T, options uint8, body []byte) {
+		l := limits{defaults.strategy, []string{"a.b"}, options&2 != 0, options&4 != 0}
+		if options&8 != 0 {
+			l.strategy = "NoTranslation"
+		}
+		if _, err := convertBody(body, options&1 == 1, l); err != nil {
+			require.Contains(t, []errkind.Kind{errkind.Invalid, errkind.TooLarge}, errkind.Of(err), "%v", err)
+			require.NotContains(t, err.Error(), "convert OTLP request", "the filter must remove all bad points")
+		}
+	})
+}

@@ -1,0 +1,86 @@
+package protocols
+
+import (
+	"fmt"
+	"net/http"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"go.opentelemetry.io/collector/pdata/pcommon"
+	"go.opentelemetry.io/collector/pdata/pmetric"
+
+	"github.com/duramendb/duramen/test/e2e/process"
+	"github.com/duramendb/duramen/test/e2e/processtest"
+	"github.com/duramendb/duramen/test/otlptest"
+)
+
+// TestOTLPCostsNoMoreThanInPrometheus sends the same requests to both servers in turn, and compares
+// their CPU time. There are 100,000 series with eight attributes, in requests of 2,000 points.
+func TestOTLPCostsNoMoreThanInPrometheus(t *testing.T) {
+	if !*full {
+		t.Skip("measures CPU time; run make protocols")
+	}
+	const rounds, exports, instances, metricsPerInstance, pointsPerMetric = 6, 3, 50, 100, 20
+	const pointsPerRound = exports * instances * metricsPerInstance * pointsPerMetric
+	servers := []*process.Process{
+		processtest.Duramen(t, duramenBinary, t.TempDir()),
+		processtest.Prometheus(t, t.TempDir(), "{}", "--web.enable-otlp-receiver"),
+	}
+
+	at := time.Now().Add(-30 * time.Minute)
+	request := func(instance int) []byte {
+		metrics := pmetric.NewMetrics()
+		list := otlptest.AddResource(metrics, "service.name", "shop", "service.instance.id", fmt.Sprint(instance),
+			"host.name", "host", "telemetry.sdk.language", "go")
+		for i := range metricsPerInstance {
+			m := list.AppendEmpty()
+			m.SetName(fmt.Sprint("http.server.metric", i))
+			m.SetDescription("Number of requests that the server has handled.")
+			m.SetEmptySum().SetAggregationTemporality(pmetric.AggregationTemporalityCumulative)
+			for j := range pointsPerMetric {
+				p := m.Sum().DataPoints().AppendEmpty()
+				p.SetTimestamp(pcommon.NewTimestampFromTime(at))
+				p.SetIntValue(at.Unix())
+				for k := range 8 {
+					p.Attributes().PutStr(fmt.Sprint("http.attribute", k), fmt.Sprint("value-", j%(3*k+1)))
+				}
+			}
+		}
+		return gzipped(t, otlptest.Encode(t, metrics, false))
+	}
+
+	var ratios []float64
+	for round := range rounds + 1 {
+		var bodies [][]byte
+		for range exports {
+			at = at.Add(15 * time.Second)
+			for instance := range instances {
+				bodies = append(bodies, request(instance))
+			}
+		}
+
+		var perThousand [2]time.Duration
+		for i, server := range servers {
+			before, err := server.Usage()
+			require.NoError(t, err)
+			for _, body := range bodies {
+				res := send(t, http.MethodPost, server.URL+"/api/v1/otlp/v1/metrics", body,
+					"Content-Type", "application/x-protobuf", "Content-Encoding", "gzip")
+				require.Equal(t, http.StatusOK, res.status, res.body)
+				require.NotContains(t, res.body, "discarded")
+			}
+			after, err := server.Usage()
+			require.NoError(t, err)
+			perThousand[i] = (after.CPU - before.CPU) * 1000 / pointsPerRound
+		}
+		if round > 0 { // The first round creates the series.
+			ratios = append(ratios, float64(perThousand[0])/float64(perThousand[1]))
+			t.Logf("CPU per 1,000 points: Duramen %d µs, Prometheus %d µs, ratio %.2f",
+				perThousand[0].Microseconds(), perThousand[1].Microseconds(), ratios[round-1])
+		}
+	}
+	slices.Sort(ratios)
+	require.LessOrEqual(t, (ratios[rounds/2-1]+ratios[rounds/2])/2, 1.0)
+}
