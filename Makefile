@@ -168,6 +168,7 @@ ha: $(TOOLS) ## test HA pair deduplication while the leader is killed every minu
 
 protocols: $(TOOLS) victoriametrics ## test the write protocols and the import with large real clients (slow)
 	@echo "== make protocols"
+	cd tools/collector && $(GO) build -ldflags '-s -w' -o $(BIN)/ .
 	$(GO) test -count=1 -v -timeout 30m ./test/e2e/protocols -args -protocols.full
 
 # Checks every query result, restarts the server, and verifies that resource usage does not grow.
