@@ -1,6 +1,7 @@
 package web
 
 import (
+	"os/exec"
 	"testing"
 	"time"
 
@@ -19,7 +20,7 @@ func TestFirstWriteToSharedLink(t *testing.T) {
 	p.awaitText("remote_write:")
 	p.awaitText("X-Scope-OrgID: " + tenant)
 	p.click("button", "OpenTelemetry")
-	p.awaitText("prometheusremotewrite:")
+	p.awaitText("endpoint: " + server.URL + "/otlp")
 	p.screenshot("story-empty")
 
 	now := time.Now()
@@ -52,6 +53,17 @@ func TestFirstWriteToSharedLink(t *testing.T) {
 	other.await("a graph", `all(".u-over").length && all(".legend tbody tr", "front").length`)
 	other.settle()
 	require.Equal(t, eval[string](p, drawing), eval[string](other, drawing), "the link must show the same graph")
+}
+
+// TestCommandOnEmptyStartPage runs the curl command that the page shows. The tenant ID has a quote.
+func TestCommandOnEmptyStartPage(t *testing.T) {
+	p := open(t, server.URL, "/?tenant=it's", desktop)
+	p.awaitText("X-Scope-OrgID")
+	command := eval[string](p, `all("pre", "curl")[0].textContent`)
+	require.Contains(t, command, `curl -d 'temperature{room="kitchen"} 21.5' `)
+	out, err := exec.CommandContext(t.Context(), "sh", "-c", command+" --fail-with-body").CombinedOutput()
+	require.NoError(t, err, "%s", out)
+	p.await("a tile", `all("article", "temperature").length`)
 }
 
 // push sends a remote-write request for a tenant and fails the test on an error.

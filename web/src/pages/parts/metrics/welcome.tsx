@@ -9,44 +9,56 @@ import { pageURL, getParam } from "../../../url";
 const clients = { prometheus: "Prometheus", collector: "OpenTelemetry Collector" };
 
 /**
- * configSnippet returns the YAML configuration for a remote-write client. If tenant is not empty, it
- * includes the X-Scope-OrgID header. If needsToken is true, it includes a placeholder for the token.
+ * configSnippet returns the YAML configuration with which a client writes to the server at the URL
+ * root. If tenant is not empty, it includes the X-Scope-OrgID header. If needsToken is true, it includes
+ * a placeholder for the token.
  */
-export function configSnippet(client: keyof typeof clients, url: string, tenant: string, needsToken = false): string {
+function configSnippet(client: keyof typeof clients, root: string, tenant: string, needsToken: boolean): string {
   const yamlTenant =
     /^[A-Za-z][\w-]*$/.test(tenant) && !/^(true|false|null|yes|no|on|off|y|n)$/i.test(tenant) ? tenant : quote(tenant);
   const headers = tenant ? [`X-Scope-OrgID: ${yamlTenant}`] : [];
-  if (needsToken && client === "collector") headers.push("Authorization: Bearer ${env:DURAMEN_TOKEN}");
+  if (needsToken && client === "collector") headers.push("Authorization: Bearer ${env:METRICS_TOKEN}");
   const headerLines = headers.length ? `\n    headers:\n      ${headers.join("\n      ")}` : "";
   if (client === "prometheus") {
     const authorization = needsToken ? "\n    authorization:\n      credentials_file: duramen.token" : "";
-    return `remote_write:\n  - url: ${url}${headerLines}${authorization}`;
+    return `remote_write:\n  - url: ${root}api/v1/push${headerLines}${authorization}`;
   }
   return `exporters:
-  prometheusremotewrite:
-    endpoint: ${url}${headerLines}
+  otlp_http:
+    endpoint: ${root}otlp${headerLines}
 service:
   pipelines:
     metrics:
-      exporters: [prometheusremotewrite]`;
+      exporters: [otlp_http]`;
 }
 
-/** ClientConfig shows how to configure a remote-write client for this server. */
+/** curlCommand returns a shell command that writes one sample. The arguments are those of configSnippet. */
+function curlCommand(root: string, tenant: string, needsToken: boolean): string {
+  // The tenant comes from the page's URL, so it must not be able to end the shell's quotes.
+  const tenantHeader = tenant && ` \\\n  -H 'X-Scope-OrgID: ${tenant.replaceAll("'", `'\\''`)}'`;
+  const tokenHeader = needsToken ? ` \\\n  -H "Authorization: Bearer $METRICS_TOKEN"` : "";
+  const url = root.replace(/^http:\/\//, "") + "api/v1/import/prometheus";
+  return `curl -d 'temperature{room="kitchen"} 21.5' ${url}${tenantHeader}${tokenHeader}`;
+}
+
+/** ClientConfig shows how to write to this server with curl, Prometheus or a Collector. */
 function ClientConfig() {
   const [client, setClient] = useState<keyof typeof clients>("prometheus");
   const { data: identity } = useRequest(whoami, []);
-  const url = new URL("api/v1/push", location.href);
+  const root = location.origin + new URL(".", location.href).pathname;
   const tenant = getParam("tenant") || (identity && !identity.tenant ? "my-team" : "");
 
   return (
     <>
-      <ButtonGroup choices={clients} value={client} onSelect={setClient} label="Remote-write client" />
+      <Copy text={curlCommand(root, tenant, !!identity?.name)} />
+      <p>Or configure a client:</p>
+      <ButtonGroup choices={clients} value={client} onSelect={setClient} label="Client" />
       <p class="dim">
         {client === "prometheus"
           ? "Add this to prometheus.yml and reload Prometheus:"
           : "Add this to the Collector configuration:"}
       </p>
-      <Copy key={client} text={configSnippet(client, url.origin + url.pathname, tenant, !!identity?.name)} />
+      <Copy key={client} text={configSnippet(client, root, tenant, !!identity?.name)} />
     </>
   );
 }
@@ -59,7 +71,7 @@ export function Welcome() {
   return (
     <section class="welcome panel">
       <h1>No metrics{getParam("tenant") && " for this tenant"} yet</h1>
-      <p>Send metrics with remote write. They appear on this page a few seconds after they arrive.</p>
+      <p>Metrics appear on this page a few seconds after they arrive. Write a first sample:</p>
       <ClientConfig />
       <p class="waiting">
         <i />
