@@ -361,6 +361,12 @@ func (q *Querier) Select(
 	return q.selectSamples(ctx, sorted, hints, matchers)
 }
 
+// SelectAnyLength is like an unsorted Select without hints, but ignores the tenant's maximum query
+// length.
+func (q *Querier) SelectAnyLength(ctx context.Context, matchers ...*labels.Matcher) storage.SeriesSet {
+	return q.selectSamples(ctx, false, nil, matchers)
+}
+
 // selectSamples returns the matching series with decoded samples instead of chunks. Each series
 // counts toward the query's memory usage, because the caller keeps the series until it has read
 // their samples.
