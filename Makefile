@@ -170,6 +170,7 @@ protocols: $(TOOLS) victoriametrics ## test the write protocols and the import w
 	@echo "== make protocols"
 	cd tools/collector && $(GO) build -ldflags '-s -w' -o $(BIN)/ .
 	$(GO) test -count=1 -v -timeout 30m ./test/e2e/protocols -args -protocols.full
+	$(GO) test -count=1 -v ./cmd/duramen/app -run TestPushedValueLastsForADay -args -pushgateway.full
 
 # Checks every query result, restarts the server, and verifies that resource usage does not grow.
 soak: ## run a server for DAYS simulated days at SPEED times real time

@@ -212,6 +212,7 @@ func TestValidateChecksEveryField(t *testing.T) {
 		RetentionPeriod:               -1,
 		RetentionGracePeriod:          -1,
 		MaxDeletions:                  -1,
+		PushgatewayKeep:               -1,
 		AlertmanagerURLs:              "alertmanager:9093",
 		MaxRuleGroupsPerTenant:        -1,
 		MaxRulesPerRuleGroup:          -1,

@@ -60,6 +60,8 @@ type Values struct {
 	OTLPPromoteResourceAttributes NameList `yaml:"otlp_promote_resource_attributes"`
 	OTLPConvertHistogramsToNHCB   bool     `yaml:"otlp_convert_histograms_to_nhcb"`
 
+	PushgatewayKeep time.Duration `yaml:"pushgateway_keep"`
+
 	HAClusterLabel    string        `yaml:"ha_cluster_label"`
 	HAReplicaLabel    string        `yaml:"ha_replica_label"`
 	HAFailoverTimeout time.Duration `yaml:"ha_failover_timeout"`
@@ -155,6 +157,9 @@ func (v *Values) RegisterFlags(f *flag.FlagSet) {
 	f.StringVar(&v.UsageLabel, "limits.usage-label", "",
 		"Name of a label, such as team, by which the tenant's active series are counted in the usage series "+
 			"duramen_usage_attributed_series. The 100 largest values are recorded. If empty, only totals are recorded.")
+	duration.Var(f, &v.PushgatewayKeep, "limits.pushgateway-keep", 35*24*time.Hour,
+		"Time after its last push at which a group of the Pushgateway API expires. Its series then end. 0 means that "+
+			"groups never expire.")
 	v.registerHAFlags(f)
 	v.registerQueryFlags(f)
 	v.registerRuleFlags(f)
@@ -267,6 +272,7 @@ func (v *Values) Validate() error {
 		"must be positive, such as 400d, or 0 to keep samples forever")
 	rejectIf(v.RetentionGracePeriod < 0, "retention_grace_period", duration.Text(v.RetentionGracePeriod),
 		"must be positive, such as 72h, or 0 for no grace period")
+	rejectIf(v.PushgatewayKeep < 0, "pushgateway_keep", duration.Text(v.PushgatewayKeep), nonNegative)
 	rejectIf(v.MaxDeletions < 0, "max_deletions", v.MaxDeletions, nonNegative)
 	rejectIf(v.MaxRuleGroupsPerTenant < 0, "max_rule_groups_per_tenant", v.MaxRuleGroupsPerTenant, nonNegative)
 	rejectIf(v.MaxRulesPerRuleGroup < 0, "max_rules_per_rule_group", v.MaxRulesPerRuleGroup, nonNegative)
@@ -430,6 +436,10 @@ func (l *limitsByTenant) MaxRulesPerRuleGroup(id string) int {
 }
 
 func (l *limitsByTenant) MaxAlertsPerRule(id string) int { return l.forTenant(id).MaxAlertsPerRule }
+
+func (l *limitsByTenant) PushgatewayKeep(id string) time.Duration {
+	return l.forTenant(id).PushgatewayKeep
+}
 
 func (l *limitsByTenant) RuleQueryOffset(id string) time.Duration {
 	return l.forTenant(id).RuleQueryOffset

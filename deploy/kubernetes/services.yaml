@@ -29,6 +29,15 @@ spec:
   ports:
     - {name: http, port: 9009}
 ---
+# Pushgateway URL: http://duramen-ruler.duramen.svc:9009
+apiVersion: v1
+kind: Service
+metadata: {name: duramen-ruler}
+spec:
+  selector: {app.kubernetes.io/component: ruler}
+  ports:
+    - {name: http, port: 9009}
+---
 # Provides stable DNS names for the pods of the StatefulSets.
 apiVersion: v1
 kind: Service

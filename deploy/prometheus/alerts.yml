@@ -456,6 +456,16 @@ groups:
             The files are missing, unreadable or invalid. Their previous rules are evaluated only until the next
             restart. Check the log for the file and the error. Correct the file, and verify it with -config.check.
 
+      - alert: DuramenPushgatewayRepetitionFailing
+        expr: increase(duramen_pushgateway_repetition_failures_total[2m]) > 0
+        for: 3m
+        labels: {severity: warning}
+        annotations:
+          summary: The ruler on {{ $labels.instance }} fails to repeat values of the Pushgateway API.
+          description: >-
+            Pushed values can disappear from queries, and alerts on them then resolve. They return if the cause is fixed
+            within 7 days. Search the log for "pushed values" to find the tenant and the cause.
+
       - alert: DuramenNotificationsFailing
         expr: >-
           (sum by (instance) (increase(duramen_ruler_notification_failures_total[10m])) > 0

@@ -378,6 +378,17 @@ tests:
         exp_samples:
           - {labels: '{instance="a:9009"}', value: 1}
 
+  - name: a repetition of pushed values that keeps failing fires an alert, but a single failure does not
+    interval: 1m
+    input_series:
+      - {series: 'duramen_pushgateway_repetition_failures_total{instance="a:9009"}', values: 0x3 1+1x10}
+      - {series: 'duramen_pushgateway_repetition_failures_total{instance="b:9009"}', values: 0x6 1x7}
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="DuramenPushgatewayRepetitionFailing", alertstate="firing"})
+        eval_time: 7m
+        exp_samples:
+          - {labels: '{instance="a:9009"}', value: 1}
+
   - name: failed notifications fire an alert, unless an Alertmanager accepts some or the process is stopping
     interval: 1m
     input_series:

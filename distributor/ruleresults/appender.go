@@ -53,7 +53,7 @@ func (a *appender) Commit() error {
 	if len(a.results) == 0 {
 		return nil
 	}
-	return a.write(a.ctx, a.results)
+	return a.writer.Write(a.ctx, a.tenant, a.results)
 }
 
 // Rollback implements storage.Appender.

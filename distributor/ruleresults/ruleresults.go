@@ -44,12 +44,11 @@ func (a appendable) Appender(ctx context.Context) storage.Appender {
 	return &appender{appendable: a, ctx: ctx}
 }
 
-// write sends the results of one rule evaluation to the distributor, and converts rejections to an
-// error.
-func (a appendable) write(ctx context.Context, results []remotewrite.Sample) error {
-	v, err := a.writer.distributor.WriteRuleResults(ctx, a.tenant, func(r *remotewrite.Request) error {
+// Write stores the results in one request. See Appendable for the errors.
+func (r *Writer) Write(ctx context.Context, tenantID string, results []remotewrite.Sample) error {
+	v, err := r.distributor.WriteRuleResults(ctx, tenantID, func(to *remotewrite.Request) error {
 		for i := range results {
-			if err := r.AddSample(&results[i]); err != nil {
+			if err := to.AddSample(&results[i]); err != nil {
 				return err
 			}
 		}

@@ -31,6 +31,7 @@ import (
 	"github.com/duramendb/duramen/compactor"
 	"github.com/duramendb/duramen/distributor"
 	"github.com/duramendb/duramen/distributor/ownmetrics"
+	"github.com/duramendb/duramen/distributor/pushgateway"
 	"github.com/duramendb/duramen/distributor/replication"
 	"github.com/duramendb/duramen/ingester"
 	"github.com/duramendb/duramen/ingester/membership"
@@ -100,6 +101,7 @@ type App struct {
 	notifier           *notify.Notifier
 	ruler              *ruler.Ruler
 	rulerCluster       *rulercluster.Cluster
+	pushgateway        *pushgateway.Gateway
 	recentMetrics      *ownmetrics.Recent
 	reconciler         *reconcile.Reconciler
 	storeGatewayClient *storegateway.Client

@@ -93,6 +93,11 @@ func (a *App) routes() (table []route) {
 	if a.cfg.hasRole(roleDistributor) {
 		add(a.writeRoutes()...)
 	}
+	if a.pushgateway != nil {
+		for _, path := range []string{"/metrics/job/", "/metrics/job@base64/"} {
+			add(newRoute("PUT POST DELETE", path, a.needs(auth.Write), a.pushgateway).WithBodyLimit(inflight.Streamed))
+		}
+	}
 	if queries {
 		add(a.queryRoutes()...)
 	}
@@ -230,6 +235,8 @@ func (a *App) notFound(w http.ResponseWriter, r *http.Request) {
 		hint = "distributors receive OTLP metrics at /otlp/v1/metrics; traces and logs are not supported"
 	case strings.HasPrefix(path, "/api/v1/") || strings.HasPrefix(path, "/api/prom/api/v1/"):
 		hint = "the Prometheus API is at " + apiPrefix + "/api/v1/…"
+	case strings.HasPrefix(path, "/metrics/job"):
+		hint = "only instances with the role ruler serve the Pushgateway API"
 	case a.ring == nil &&
 		slices.Contains([]string{"/ring", "/ring/forget", "/memberlist", "/ingester/prepare-shutdown"}, path):
 		hint = "this instance is not part of a cluster"

@@ -9,6 +9,7 @@ import (
 	"github.com/prometheus/prometheus/storage"
 
 	"github.com/duramendb/duramen/distributor/ownmetrics"
+	"github.com/duramendb/duramen/distributor/pushgateway"
 	"github.com/duramendb/duramen/distributor/ruleresults"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/querier"
@@ -33,6 +34,13 @@ func buildRuler(a *App) (_ *service.Service, err error) {
 	return a.ruler.Service(), nil
 }
 
+// buildPushgateway builds the Pushgateway API. The ruler serves it, because it can both read and write.
+func buildPushgateway(a *App) (*service.Service, error) {
+	a.pushgateway = pushgateway.New(a.distributor, a.querier.Scan, a.guardedBucket, a.limits, a.inflight,
+		a.rulerCluster.Owns, a.logger("pushgateway"), a.reg)
+	return service.NewService("pushgateway", service.Phases{Running: a.pushgateway.Run}), nil
+}
+
 // rulerStore implements ruler.Store. Rules read through the querier and write through the
 // distributor of this process.
 type rulerStore struct {
@@ -52,7 +60,9 @@ func (s rulerStore) QueryRule(
 	if s.recent != nil && tenantID == ownmetrics.Tenant && len(sources) == 0 && s.recent.Covers(expr, at) {
 		return s.recent.Query(ctx, expr, at)
 	}
-	return s.Querier.QueryRule(ctx, tenantID, sources, expr, at)
+	result, err := s.Querier.QueryRule(ctx, tenantID, sources, expr, at)
+	pushgateway.ExportGroupLabel(result)
+	return result, err
 }
 
 // Appendable implements ruler.Store. It returns the storage for a tenant's rule results. For the

@@ -21,6 +21,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/tenantdeletion"
 	"github.com/duramendb/duramen/distributor"
 	"github.com/duramendb/duramen/distributor/hapair"
+	"github.com/duramendb/duramen/distributor/pushgateway"
 	"github.com/duramendb/duramen/ingester"
 	"github.com/duramendb/duramen/internal/buildinfo"
 	"github.com/duramendb/duramen/internal/datadir"
@@ -96,6 +97,7 @@ func wiring(cfg Config) []component {
 		{"notifier", queries, buildNotifier, nil},
 		{"recent metrics", rules && cfg.selfMonitoring(), buildRecentMetrics, nil},
 		{"ruler", rules, buildRuler, nil},
+		{"pushgateway", rules, buildPushgateway, nil},
 		{"store gateway", gateway, buildStoreGatewayServer, nil},
 		{"grpc server", cfg.servesGRPC(), buildGRPC, nil},
 		{"membership", clustered, buildMembership, nil},
@@ -131,7 +133,8 @@ func buildReconciler(a *App) (*service.Service, error) {
 	// neither limits nor a parser.
 	rules := rulestore.New(a.guardedBucket, nil, nil, time.Now, a.logger("rules"), nil)
 	cfg.PurgeExternalObjects = func(ctx context.Context, id string) error {
-		return errors.Join(rules.Purge(ctx, id), metricusage.Purge(ctx, a.guardedBucket, id))
+		return errors.Join(rules.Purge(ctx, id), metricusage.Purge(ctx, a.guardedBucket, id),
+			pushgateway.Purge(ctx, a.guardedBucket, id))
 	}
 
 	r, err := reconcile.New(cfg, a.guardedBucket, a.manifests, time.Now, a.logger("reconciler"), a.reg)

@@ -1,0 +1,162 @@
+package pushgateway
+
+import (
+	"context"
+	"net/http"
+	"slices"
+	"time"
+
+	"github.com/prometheus/prometheus/model/labels"
+
+	"github.com/duramendb/duramen/distributor"
+	"github.com/duramendb/duramen/distributor/exposition"
+	"github.com/duramendb/duramen/distributor/remotewrite"
+	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/inflight"
+	"github.com/duramendb/duramen/tenant"
+)
+
+const (
+	// pushTimeout bounds a push. It must be shorter than offset. The difference allows for clock skew.
+	pushTimeout = 30 * time.Second
+	// seriesBytes estimates the memory that a push holds for each series, without its labels.
+	seriesBytes = 200
+)
+
+// push holds the state of one request.
+type push struct {
+	*Gateway
+
+	tenantID string
+	group    group
+	method   string
+	// memory is charged for the fields below. The memory of the body is released before the push ends.
+	memory inflight.Account
+
+	stored []sample // latest samples of the group before the push
+	t      int64    // timestamp of all samples of the push
+
+	pushed   map[string]bool // the series of the body, keyed by labels.Labels.Bytes
+	replaced map[string]bool // the metric names that a POST replaces
+}
+
+// ServeHTTP serves PUT, POST and DELETE /metrics/job/<job>{/<label>/<value>}. The request context must
+// carry the tenant ID. Success is always 202, because Flink's client accepts no other status.
+func (g *Gateway) ServeHTTP(w http.ResponseWriter, req *http.Request) {
+	ctx, cancel := context.WithTimeout(req.Context(), pushTimeout)
+	defer cancel()
+	if err := g.serve(w, req.WithContext(ctx)); err != nil {
+		distributor.RespondError(w, err)
+		return
+	}
+	w.WriteHeader(http.StatusAccepted)
+}
+
+// serve first stores the values of the body. Only if none was rejected, it ends the series that the
+// push replaces, and updates the push time.
+func (g *Gateway) serve(w http.ResponseWriter, req *http.Request) (err error) {
+	ctx := req.Context()
+	p := &push{
+		Gateway: g, method: req.Method, memory: g.inflight.NewAccount(g.inflight.ClientKey(req)),
+		pushed: map[string]bool{}, replaced: map[string]bool{},
+	}
+	defer p.memory.Close()
+	if p.tenantID, err = tenant.FromContext(ctx); err != nil {
+		return err
+	}
+	if p.group, err = parseGroup(req.URL.EscapedPath()); err != nil {
+		return err
+	}
+	if err := p.readGroup(ctx); err != nil {
+		return err
+	}
+	if req.Method == http.MethodDelete {
+		return g.write(ctx, p.tenantID, p.t, p.staleMarkers())
+	}
+
+	result, err := g.distributor.WriteHTTP(w, req, distributor.Upload{
+		Format: "pushgateway",
+		Convert: func(in distributor.Input, r *remotewrite.Request) error {
+			return p.convert(in.Body, req.Header.Get("Content-Type"), r)
+		},
+	})
+	if err != nil {
+		return err
+	}
+	// A superseded sample has lost against a concurrent push, which counts as the later push.
+	if slices.ContainsFunc(result.Rejected, func(r distributor.Rejection) bool { return !r.Superseded() }) {
+		return errkind.New(errkind.Invalid, "%sthe push is incomplete: no series was removed from the group, and "+
+			"%s was not updated", result.Explain(), pushTimeMetric)
+	}
+
+	pushTime := timeSample(pushTimeMetric, p.t)
+	pushTime.Labels = p.group.labeler()(pushTime.Labels)
+	if err := g.write(ctx, p.tenantID, p.t, append(p.staleMarkers(), pushTime)); err != nil {
+		return err
+	}
+	return g.register(ctx, p.tenantID)
+}
+
+// readGroup reads the group's series, and chooses a timestamp that is later than all their samples.
+func (p *push) readGroup(ctx context.Context) (err error) {
+	inGroup := labels.MustNewMatcher(labels.MatchEqual, groupLabel, p.group.String())
+	if p.stored, err = p.readPushed(ctx, p.tenantID, inGroup); err != nil {
+		return err
+	}
+
+	var size int64
+	p.t = time.Now().UnixMilli()
+	for _, s := range p.stored {
+		p.t = max(p.t, s.T+1)
+		size += seriesBytes + int64(s.Labels.ByteSize())
+	}
+	return p.memory.Charge(size)
+}
+
+// convert adds the samples of the body to r.
+func (p *push) convert(body []byte, contentType string, r *remotewrite.Request) error {
+	addLabels := p.group.labeler()
+	haCluster, haReplica := p.limits.HALabels(p.tenantID)
+	return exposition.Parse(body, contentType, r, func(s *exposition.Sample) error {
+		s.Labels, s.T = addLabels(s.Labels), p.t
+		name, key := s.Labels.Get(labels.MetricName), string(s.Labels.Bytes(nil))
+		switch {
+		case name == pushTimeMetric:
+			return nil // The Gateway sets this metric.
+		case s.HasTimestamp:
+			return errkind.New(errkind.Invalid, "pushed samples must not have a timestamp: %.500s", s.Labels)
+		case p.pushed[key]:
+			return errkind.New(errkind.Invalid, "the push contains a series twice: %.500s", s.Labels)
+		case s.Labels.Has(haCluster) && s.Labels.Has(haReplica):
+			// Deduplication would remove a label and drop the pushes of one replica, but return 202.
+			return errkind.New(errkind.Invalid, "a pushed series has both labels of an HA pair: %.500s", s.Labels)
+		}
+
+		p.pushed[key], p.replaced[name] = true, true
+		if name != s.Family || s.H != nil || s.FH != nil {
+			// A histogram or summary replaces all series of its family, even those that it no longer has.
+			for _, suffix := range []string{"", "_bucket", "_count", "_sum"} {
+				p.replaced[s.Family+suffix] = true
+			}
+		}
+		if err := p.memory.Charge(seriesBytes + 2*int64(len(key))); err != nil {
+			return err
+		}
+		return r.AddSample(&s.Sample)
+	})
+}
+
+// staleMarkers returns the markers that end the series that the push removes from the group.
+//
+// A series that has ended recently gets another marker. Its first marker may come from a failed
+// request and be on only one replica.
+func (p *push) staleMarkers() (markers []sample) {
+	for _, s := range p.stored {
+		name := nameOf(s)
+		rewritten := p.pushed[string(s.Labels.Bytes(nil))] || name == pushTimeMetric && p.method != http.MethodDelete
+		if !rewritten && (p.method != http.MethodPost || p.replaced[name]) {
+			markers = append(markers, staleMarker(s))
+		}
+	}
+	return markers
+}

@@ -1,0 +1,144 @@
+package pushgateway
+
+import (
+	"context"
+	"errors"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/model/value"
+	"github.com/prometheus/prometheus/storage"
+	"github.com/prometheus/prometheus/tsdb/chunkenc"
+
+	"github.com/duramendb/duramen/distributor/remotewrite"
+	"github.com/duramendb/duramen/distributor/ruleresults"
+	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/service"
+	"github.com/duramendb/duramen/tenant"
+)
+
+const (
+	// pushTimeMetric holds the time of a group's last complete push.
+	pushTimeMetric = "push_time_seconds"
+	// checkpointMetric is one series per tenant. It gets a sample after each complete repetition.
+	checkpointMetric = "push_repetition_time_seconds"
+
+	// recentRange is the age up to which a checkpoint is current. Reading that range is cheap, and it
+	// does not need the bucket.
+	recentRange = 10 * time.Minute
+	// maxOutage is the longest interruption of the repetition after which the values return.
+	maxOutage = 7 * 24 * time.Hour
+	// batchSize is the number of samples per write. It keeps a write far below max_request_bytes.
+	batchSize = 500
+)
+
+// sample is the latest sample of a series. For a histogram, V is the sum, so that V identifies a stale
+// marker of any type.
+type sample = remotewrite.Sample
+
+func nameOf(s sample) string { return s.Labels.Get(labels.MetricName) }
+
+func staleMarker(s sample) sample {
+	return sample{Labels: s.Labels, V: math.Float64frombits(value.StaleNaN)}
+}
+
+// latest returns the latest sample of each matching series that has a value at or after mint. That
+// sample can be a stale marker. It can also be in the future, because clocks differ.
+func (g *Gateway) latest(ctx context.Context, tenantID string, mint int64, m *labels.Matcher) ([]sample, error) {
+	var samples []sample
+	maxt := time.Now().Add(tenant.MaxFutureTolerance).UnixMilli()
+	err := g.scan(ctx, tenantID, mint, maxt, m, func(set storage.SeriesSet) error {
+		samples = nil
+		var it chunkenc.Iterator
+		for set.Next() {
+			s, hasValue := sample{Labels: set.At().Labels().Copy()}, false
+			it = set.At().Iterator(it)
+			for kind := it.Next(); kind != chunkenc.ValNone; kind = it.Next() {
+				if s.FH = nil; kind == chunkenc.ValFloat {
+					s.T, s.V = it.At()
+				} else {
+					s.T, s.FH = it.AtFloatHistogram(nil)
+					s.V = s.FH.Sum
+				}
+				hasValue = hasValue || !value.IsStaleNaN(s.V)
+			}
+			if it.Err() != nil {
+				return it.Err()
+			}
+			if hasValue {
+				samples = append(samples, s)
+			}
+		}
+		return set.Err()
+	})
+	return samples, errkind.Transient(err)
+}
+
+// readPushed returns the latest samples of the pushed series that match. It reads from the tenant's
+// checkpoint on, so the result is complete even if the repetition was interrupted.
+func (g *Gateway) readPushed(ctx context.Context, tenantID string, m *labels.Matcher) ([]sample, error) {
+	from, err := g.checkpoint(ctx, tenantID)
+	if err != nil {
+		return nil, err
+	}
+	return g.latest(ctx, tenantID, from, m)
+}
+
+// checkpoint returns the time of a complete repetition, or the start of maxOutage if there was none
+// since then. An older checkpoint than the latest is also correct, but makes reads more expensive.
+func (g *Gateway) checkpoint(ctx context.Context, tenantID string) (int64, error) {
+	state := g.state(tenantID)
+	now, known := time.Now(), state.checkpoint.Load()
+	byName := labels.MustNewMatcher(labels.MatchEqual, labels.MetricName, checkpointMetric)
+	var mint int64
+	for _, age := range []time.Duration{recentRange, maxOutage} {
+		if mint = now.Add(-age).UnixMilli(); known >= mint {
+			return known, nil
+		}
+		found, err := g.latest(ctx, tenantID, mint, byName)
+		if err != nil {
+			return 0, err
+		}
+		// A series with further labels is not a checkpoint. For example, it was federated from another server.
+		if i := slices.IndexFunc(found, func(s sample) bool { return s.Labels.Len() == 1 }); i >= 0 {
+			state.checkpoint.Store(found[i].T)
+			return found[i].T, nil
+		}
+	}
+	return mint, nil
+}
+
+// write stores the samples with the timestamp t, in the same way as rule results. It is not an error
+// if a series has a newer sample, which means that a later push has overtaken the write. If samples are
+// discarded, write still stores the others.
+//
+// A sample that is newer than t is written again with its own timestamp. It may come from a failed push
+// and be on only one replica. Skipping it could leave a quorum without a sample since the checkpoint.
+func (g *Gateway) write(ctx context.Context, tenantID string, t int64, samples []sample) (discarded error) {
+	for i := range samples {
+		samples[i].T = max(samples[i].T, t)
+	}
+
+	writer := ruleresults.New(g.distributor)
+	for batch := range slices.Chunk(samples, batchSize) {
+		err := writer.Write(ctx, tenantID, batch)
+		for errkind.Of(err) == errkind.Limited && service.Wait(ctx, errkind.RetryAfter(err)) == nil {
+			err = writer.Write(ctx, tenantID, batch)
+		}
+		if errkind.Of(err).Retry() {
+			return err
+		}
+		if err != nil && !errors.Is(err, storage.ErrOutOfOrderSample) {
+			discarded = err
+		}
+	}
+	return discarded
+}
+
+// timeSample returns a sample of the named metric whose value is the time t, converted from
+// milliseconds to seconds.
+func timeSample(name string, t int64) sample {
+	return sample{Labels: labels.FromStrings(labels.MetricName, name), V: float64(t) / 1000}
+}
