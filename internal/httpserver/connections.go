@@ -76,9 +76,11 @@ type connection struct {
 	hasStreams atomic.Bool
 
 	// These fields are guarded by set.mu. An element is nil if the connection is not in that list.
-	idle, large *list.Element
-	charged     int64 // bytes that count against maxUnfinishedBytes
-	closed      bool
+	idle, large   *list.Element
+	charged       int64 // bytes that count against maxUnfinishedBytes
+	closed        bool
+	authorized    bool // true if the connection has had an authorized request
+	chargePending bool // true if a timer will call chargeStreams
 }
 
 func newConnectionSet(limit int, log *slog.Logger, reg prometheus.Registerer) *connectionSet {
@@ -211,21 +213,36 @@ func (c *connection) endHandler() { c.restartIdle(1) }
 // last candidate for eviction, unless another handler protects it.
 func (c *connection) restartIdle(ended int32) {
 	c.set.mu.Lock()
-	idle, hasStreams := c.handlers.Add(-ended) == 0 && !c.closed, c.hasStreams.Load()
+	c.authorized = c.authorized || ended > 0
+	idle := c.handlers.Add(-ended) == 0 && !c.closed
 	if idle {
 		c.unlist()
 		c.idleBytes.Store(0)
 		c.idle = c.set.idle.PushBack(c)
-		if hasStreams {
-			c.large, c.charged = c.set.large.PushBack(c), openStreamsCharge
-			c.set.charged += c.charged
-		}
 	}
+	unprotected := idle && c.hasStreams.Load()
+	if unprotected && c.authorized && !c.chargePending {
+		c.chargePending = true
+		time.AfterFunc(openStreamsGrace, c.chargeStreams)
+	}
+	chargeNow := unprotected && !c.authorized
 	c.set.mu.Unlock()
 
-	if idle && hasStreams {
-		c.set.evictLarge()
+	if chargeNow {
+		c.chargeStreams()
 	}
+}
+
+// chargeStreams charges an HTTP/2 connection if it has open streams and no authorized request.
+func (c *connection) chargeStreams() {
+	c.set.mu.Lock()
+	c.chargePending = false
+	if c.idle != nil && c.large == nil && c.hasStreams.Load() {
+		c.large, c.charged = c.set.large.PushBack(c), openStreamsCharge
+		c.set.charged += c.charged
+	}
+	c.set.mu.Unlock()
+	c.set.evictLarge()
 }
 
 // remove removes the connection from its set. The caller must hold set.mu.

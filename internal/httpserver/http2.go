@@ -5,6 +5,7 @@ import (
 	"crypto/tls"
 	"net"
 	"net/http"
+	"time"
 )
 
 // HTTP/2 is needed for OTLP over gRPC. Its limits are tight, because a client without a token can
@@ -18,6 +19,10 @@ const (
 	// openStreamsCharge counts against maxUnfinishedBytes while a connection has open streams and no
 	// authorized request. It allows 128 such connections.
 	openStreamsCharge = maxUnfinishedBytes / 128
+	// openStreamsGrace delays that charge for a connection that has had an authorized request. Each
+	// request has an open stream shortly before and after its handler runs, and the requests of many
+	// connections can start or end at the same time.
+	openStreamsGrace = time.Second
 )
 
 // limitHTTP2 applies the limits above. It implements http.Server.BaseContext, because that is the

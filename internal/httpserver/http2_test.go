@@ -79,7 +79,25 @@ func TestHTTP2HeadersAreSmall(t *testing.T) {
 	require.NotEqual(t, http.StatusOK, status)
 }
 
-// A client that announces a flow-control window of 0 blocks each handler that writes a response.
+// stalledStreams returns the bytes of a connection with one request for each path. It announces a
+// flow-control window of 0, which blocks each response that has a body.
+func stalledStreams(t *testing.T, paths ...string) string {
+	var frames bytes.Buffer
+	framer := http2.NewFramer(&frames, nil)
+	require.NoError(t, framer.WriteSettings(http2.Setting{ID: http2.SettingInitialWindowSize}))
+	for i, path := range paths {
+		var headers bytes.Buffer
+		encoder := hpack.NewEncoder(&headers)
+		for _, field := range [][2]string{{":method", "GET"}, {":scheme", "http"}, {":path", path}, {"client", "a"}} {
+			require.NoError(t, encoder.WriteField(hpack.HeaderField{Name: field[0], Value: field[1]}))
+		}
+		require.NoError(t, framer.WriteHeaders(http2.HeadersFrameParam{
+			StreamID: uint32(2*i + 1), BlockFragment: headers.Bytes(), EndStream: true, EndHeaders: true,
+		}))
+	}
+	return http2.ClientPreface + frames.String()
+}
+
 func TestStalledStreamsOfUnauthenticatedClientsAreLimited(t *testing.T) {
 	entered, finish := make(chan struct{}), make(chan struct{})
 	s := startServer(t, 1000, func(w http.ResponseWriter, r *http.Request) {
@@ -88,7 +106,9 @@ func TestStalledStreamsOfUnauthenticatedClientsAreLimited(t *testing.T) {
 			<-finish
 			return
 		}
-		_, _ = io.WriteString(w, "response")
+		if r.URL.Path != "/empty" {
+			_, _ = io.WriteString(w, "response")
+		}
 	})
 	slow := make(chan error)
 	go func() {
@@ -97,21 +117,28 @@ func TestStalledStreamsOfUnauthenticatedClientsAreLimited(t *testing.T) {
 	}()
 	<-entered
 
-	var headers, attack bytes.Buffer
-	encoder := hpack.NewEncoder(&headers)
-	for _, field := range [][2]string{{":method", "GET"}, {":scheme", "http"}, {":path", "/not/found"}} {
-		require.NoError(t, encoder.WriteField(hpack.HeaderField{Name: field[0], Value: field[1]}))
-	}
-	framer := http2.NewFramer(&attack, nil)
-	require.NoError(t, framer.WriteSettings(http2.Setting{ID: http2.SettingInitialWindowSize}))
-	require.NoError(t, framer.WriteHeaders(http2.HeadersFrameParam{
-		StreamID: 1, BlockFragment: headers.Bytes(), EndStream: true, EndHeaders: true,
-	}))
-	for range maxUnfinishedBytes/openStreamsCharge + 10 {
-		dial(t, s, http2.ClientPreface+attack.String())
+	const connections = maxUnfinishedBytes/openStreamsCharge + 10
+	for range connections {
+		dial(t, s, stalledStreams(t, "/not/found"))
 	}
 	require.Eventually(t, func() bool { return testutil.ToFloat64(s.conns.evicted) >= 10 }, 5*time.Second,
 		time.Millisecond)
+
+	// One authorized request must not exempt a connection for good. Each one displaces an older connection.
+	for range 20 {
+		dial(t, s, stalledStreams(t, "/empty", "/not/found"))
+	}
+	require.Eventually(t, func() bool {
+		s.conns.mu.Lock()
+		defer s.conns.mu.Unlock()
+		charged := 0
+		for e := s.conns.large.Front(); e != nil; e = e.Next() {
+			if e.Value.(*connection).authorized {
+				charged++
+			}
+		}
+		return charged == 20
+	}, 10*time.Second, time.Millisecond)
 
 	status, err := getHTTP2(t, s, "/other", nil)
 	require.NoError(t, err)
@@ -121,7 +148,7 @@ func TestStalledStreamsOfUnauthenticatedClientsAreLimited(t *testing.T) {
 }
 
 func TestManyAuthorizedHTTP2ConnectionsAreNotEvicted(t *testing.T) {
-	const clients = 2 * maxUnfinishedBytes / openStreamsCharge
+	const clients = 3 * maxUnfinishedBytes / openStreamsCharge
 	entered, finish := make(chan struct{}), make(chan struct{})
 	s := startServer(t, 1000, func(http.ResponseWriter, *http.Request) {
 		entered <- struct{}{}
