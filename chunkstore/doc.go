@@ -23,6 +23,8 @@
 //   - manifest/reconcile resolves differences between a manifest and the objects in the bucket.
 //   - tombstone applies series deletions to blocks and to recent samples.
 //   - tenantdeletion marks tenants for deletion, and purges their data after the grace period.
+//   - objectset stores a mergeable value per tenant, for writers that do not coordinate.
+//   - metricmetadata stores the type, help text and unit of a tenant's metrics.
 //
 // Queries:
 //   - reader selects series and chunks from the blocks in the bucket.

@@ -18,6 +18,9 @@ import (
 // enough for the slots to stay in the L1 cache.
 const prefetchBlock = 16
 
+// minutesPerDay is metricmetadata.ResendInterval in minutes.
+const minutesPerDay = 24 * 60
+
 // process validates the series and samples of a decoded request and pushes the valid ones.
 func (r *request) process(ctx context.Context, now time.Time) error {
 	r.maxT = r.maxTime(now)
@@ -127,11 +130,14 @@ func (r *request) makeKeys() {
 	r.symbols = r.d.hasher.symbolHashes(r.symbols[:0], &r.Request)
 	r.keys = r.d.hasher.refKeys(r.keys[:0], &r.Request, r.symbols)
 	r.metadataHashes = r.metadataHashes[:0]
-	salt := uint32(r.tenant.restarts.Load()) << 1 // keeps the lowest bit, which marks that metadata is present
+	restarts := uint32(r.tenant.restarts.Load())
 	for _, m := range r.SeriesMetadata {
 		hash := metadataHash(m, r.symbols)
 		if hash != 0 {
-			hash ^= salt
+			// A changed hash resends the metadata. That is needed after a replica has restarted, and
+			// once per day so that the metadata does not expire. The hash spreads the time of day.
+			day := (r.minute + hash%minutesPerDay) / minutesPerDay
+			hash ^= (restarts + day) << 1 // keeps the lowest bit, which marks that metadata is present
 		}
 		r.metadataHashes = append(r.metadataHashes, hash)
 	}

@@ -2,6 +2,7 @@ package distributor
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net/http"
 	"strings"
@@ -14,6 +15,7 @@ import (
 	writev2 "github.com/prometheus/prometheus/prompb/io/prometheus/write/v2"
 	"github.com/stretchr/testify/require"
 
+	"github.com/duramendb/duramen/distributor/remotewrite"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
@@ -111,7 +113,9 @@ func TestMetadataIsBounded(t *testing.T) {
 func TestMetadataV2IsPushedOnce(t *testing.T) {
 	p := &recorder{}
 	d, _ := newTestDistributor(t, p, permissiveLimits())
-	now := time.Now().UnixMilli()
+	clock := time.Now()
+	d.now = func() time.Time { return clock }
+	now := clock.UnixMilli()
 	request := func(help string) *writev2.Request {
 		table := writev2.NewSymbolTable()
 		var w writev2.Request
@@ -148,6 +152,14 @@ func TestMetadataV2IsPushedOnce(t *testing.T) {
 	post(t, d, request("two"))
 	require.Equal(t, want("two"), p.last().Metadata, "the restarted replica may have lost the metadata")
 	require.NotZero(t, p.last().Series[0].Ref)
+
+	resent := 0
+	for range 3 * minutesPerDay {
+		clock = clock.Add(time.Minute)
+		post(t, d, request("two"))
+		resent += len(p.last().Metadata)
+	}
+	require.Equal(t, 3, resent, "unchanged metadata must be resent once per day, so that it does not expire")
 	post(t, d, request("two"))
 	require.Empty(t, p.last().Metadata)
 }
@@ -286,4 +298,29 @@ func TestExemplarWithoutSeriesIsRejectedInRemoteWrite2(t *testing.T) {
 
 	limits.exemplars = 0
 	require.Equal(t, http.StatusNoContent, post(t, d, toFormat2(request)).Code, "exemplar storage is disabled")
+}
+
+// The requirement must reach the retry with labels, and must not leak into the next request.
+func TestRequiresStartTimestampsIsKeptOnRetry(t *testing.T) {
+	var required []bool
+	d, _ := newTestDistributor(t, pusherFunc(
+		func(ctx context.Context, id string, b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
+			required = append(required, b.RequiresStartTimestamps)
+			if b.Series[0].Ref != 0 {
+				r.TSDBEpoch, r.Stale = 7, []int{0}
+				return nil
+			}
+			return acceptAll(ctx, id, b, r)
+		}), permissiveLimits())
+	for _, deltas := range []bool{true, true, false} {
+		_, err := d.Write(t.Context(), "t", "test", func(r *remotewrite.Request) error {
+			if deltas {
+				r.Batch.RequiresStartTimestamps = true
+			}
+			span, err := remotewrite.CopyToBuf(r, remotewrite.AppendLabel(nil, "__name__", "m"))
+			return errors.Join(err, r.AddFloat(ingesterapi.Float{T: time.Now().UnixMilli()}), r.EndSeries(span))
+		})
+		require.NoError(t, err)
+	}
+	require.Equal(t, []bool{true, true, true, false, false}, required)
 }

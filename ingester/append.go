@@ -120,7 +120,7 @@ func (i *Ingester) pushTo(ctx context.Context, t *tenantDB, b *ingesterapi.Batch
 	if b.RequiresStartTimestamps && !inst.storesST {
 		return unavailable(errRequiresST, time.Second)
 	}
-	if n := t.metadata.put(b.Metadata, i.limits.MaxMetadata(t.id), i.now()); n > 0 {
+	if n := t.metadata.Put(b.Metadata, i.limits.MaxMetadata(t.id), i.now()); n > 0 {
 		i.metrics.metadataDropped.Add(float64(n))
 	}
 

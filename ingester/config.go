@@ -13,6 +13,7 @@ import (
 	"github.com/prometheus/prometheus/tsdb/chunkenc"
 	"github.com/prometheus/prometheus/util/compression"
 
+	"github.com/duramendb/duramen/chunkstore/metricmetadata"
 	"github.com/duramendb/duramen/ingester/serieslimit"
 	"github.com/duramendb/duramen/internal/bytesize"
 	"github.com/duramendb/duramen/internal/duration"
@@ -181,11 +182,10 @@ func (c *Config) tsdbOptions(window time.Duration, exemplars int, blocksToDelete
 // may change at run time.
 type Limits interface {
 	serieslimit.Limits
+	metricmetadata.Limits
 
 	// Epoch returns a number that changes whenever any limit of the tenant changes.
 	Epoch(tenant string) uint64
-	// MaxMetadata returns the maximum number of metric families for which metadata is stored.
-	MaxMetadata(tenant string) int
 	// MaxExemplars returns the capacity of the tenant's exemplar storage.
 	MaxExemplars(tenant string) int
 	// OutOfOrderTimeWindow returns how much older than the tenant's newest sample an accepted sample

@@ -52,6 +52,7 @@ func (i *Ingester) housekeep(ctx context.Context) {
 			return
 		}
 
+		t.metadata.Expire(i.now(), i.limits.MaxMetadata(t.id), i.storedMetadata.RefreshInterval(t.id))
 		i.openForRetention(ctx, t)
 		inst := t.tryAcquire()
 		if inst == nil {
@@ -109,8 +110,8 @@ func (i *Ingester) idle(inst *tsdbInstance, now time.Time) bool {
 }
 
 // canClose reports whether an idle tenant's TSDB can be closed to free memory. All of its samples
-// must be in uploaded blocks, and no local block may be due for deletion. The caller must ensure
-// that no request uses the TSDB during the call.
+// and metadata must be in the bucket, and no local block may be due for deletion. The caller must
+// ensure that no request uses the TSDB during the call.
 //
 // Before returning true, canClose schedules a reopening of the TSDB, so that its oldest block can
 // be deleted when it expires.
@@ -118,6 +119,10 @@ func (i *Ingester) canClose(inst *tsdbInstance) bool {
 	blocks := inst.db.Blocks()
 	now := i.now()
 	if !i.idle(inst, now) || inst.oldestInMemory() != everythingShipped || len(inst.blocks.Unshipped(blocks)) > 0 {
+		return false
+	}
+
+	if unsaved, _ := inst.tenant.metadata.Unsaved(); unsaved != nil {
 		return false
 	}
 

@@ -30,6 +30,7 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/manifest"
+	"github.com/duramendb/duramen/chunkstore/metricmetadata"
 	"github.com/duramendb/duramen/ingester/shipper"
 	"github.com/duramendb/duramen/ingester/wal"
 	"github.com/duramendb/duramen/internal/errkind"
@@ -64,6 +65,8 @@ type Ingester struct {
 	wal             *wal.Syncer
 	free            *freeSpaceGuard
 	shipper         *shipper.Shipper
+	storedMetadata  *metricmetadata.Store
+	metadataFailing atomic.Bool // true if the last attempt to save metadata failed
 	tenantDeletions *tenantDeletions
 	gc              gcLimiter
 	history         seriesHistory
@@ -94,6 +97,7 @@ func New(cfg Config, bkt bucket.Bucket, catalog Catalog, limits Limits, now func
 		blockLimit:      blockLimit(),
 		free:            newFreeSpaceGuard(cfg.Dir, cfg.MinFreeBytes, now),
 		shipper:         shipper.New(bkt, catalog, cfg.Writer, cfg.Tracing, now, log, reg),
+		storedMetadata:  metricmetadata.New(bkt, limits, now, log),
 		tenantDeletions: newTenantDeletions(bkt),
 		compactionWake:  make(chan struct{}, 1), shipWake: make(chan struct{}, 1), deletionWake: make(chan struct{}, 1),
 	}
@@ -144,6 +148,7 @@ func (i *Ingester) running(ctx context.Context) error {
 	g.Go(func() error { return i.wal.Run(ctx) })
 	g.Go(func() error { return runPeriodically(ctx, housekeepingInterval, i.compactionWake, i.housekeep) })
 	g.Go(func() error { return runPeriodically(ctx, i.cfg.ShipInterval, i.shipWake, i.shipAll) })
+	g.Go(func() error { return runPeriodically(ctx, metadataSaveInterval, nil, i.saveMetadata) })
 	g.Go(func() error { return i.tenantDeletionLoop(ctx) })
 	return g.Wait()
 }
@@ -152,7 +157,13 @@ func (i *Ingester) running(ctx context.Context) error {
 // flush, because most stops are restarts and the WAL holds all samples that are not in a block.
 func (i *Ingester) stopping(error) error {
 	i.setUnavailable(errStopping)
-	return errors.Join(i.tenants.stop(), i.wal.Close())
+	err := errors.Join(i.tenants.stop(), i.wal.Close())
+
+	// An unavailable bucket must not delay the shutdown for long.
+	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
+	defer cancel()
+	i.saveMetadata(ctx)
+	return err
 }
 
 // tenantForRead returns the tenant for a read request, or nil if the tenant is unknown. It returns

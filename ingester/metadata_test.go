@@ -48,14 +48,14 @@ func TestMetadata(t *testing.T) {
 	require.Equal(t, []string{"x one", "x two"}, f.readMetadata("x"))
 	require.Empty(t, f.readMetadata("z"))
 
-	f.clock.advance(metadataTTL)
+	f.clock.advance(time.Hour)
 	f.pushMetadata("x", "two", "x", "three")
 	f.clock.advance(time.Millisecond)
 	f.pushMetadata("x", "three")
 	require.Equal(t, []string{"x three", "x two", "y one"}, f.readMetadata(""),
 		"the only entry of a family must not expire")
 
-	for i := range 2 * maxEntriesPerFamily {
+	for i := range 8 {
 		f.pushMetadata("x", fmt.Sprint(i))
 	}
 	require.Equal(t, []string{"x 7", "x 6", "x 5", "x 4"}, f.readMetadata("x"))

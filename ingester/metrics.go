@@ -21,6 +21,7 @@ type metrics struct {
 	exemplars              prometheus.Counter
 	exemplarsDropped       *prometheus.CounterVec // reason
 	startTimestampsDropped prometheus.Counter
+	metadataFailures       prometheus.Counter
 	metadataDropped        prometheus.Counter
 	pushSeconds            prometheus.Histogram
 	openTenants            prometheus.Gauge
@@ -53,6 +54,8 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			"Total number of dropped exemplars, by reason. The reasons are unknown_series (the series has no "+
 				"samples), out_of_order (too old), invalid (labels too long) and disabled (the tenant's limit is 0).",
 			"reason"),
+		metadataFailures: counter("metadata_save_failures_total",
+			"Total number of failed attempts to save the metric metadata of a tenant in the bucket."),
 		startTimestampsDropped: counter("start_timestamps_dropped_total",
 			"Total number of samples whose start timestamp was dropped because limits.start_timestamps "+
 				"is disabled."),

@@ -46,6 +46,7 @@ type testLimits struct {
 	metadata  int
 	exemplars int
 	window    time.Duration
+	retention time.Duration
 }
 
 func (l *testLimits) change(f func(l *testLimits)) {
@@ -68,6 +69,7 @@ func readLimit[T any](l *testLimits, v *T) T {
 func (l *testLimits) Epoch(string) uint64                       { return readLimit(l, &l.epoch) }
 func (l *testLimits) MaxSeriesPerMetric(string) int             { return readLimit(l, &l.perMetric) }
 func (l *testLimits) MaxSeries(string) int                      { return readLimit(l, &l.series) }
+func (l *testLimits) RetentionPeriod(string) time.Duration      { return readLimit(l, &l.retention) }
 func (l *testLimits) MaxMetadata(string) int                    { return readLimit(l, &l.metadata) }
 func (l *testLimits) MaxExemplars(string) int                   { return readLimit(l, &l.exemplars) }
 func (l *testLimits) OutOfOrderTimeWindow(string) time.Duration { return readLimit(l, &l.window) }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/prometheus/prometheus/tsdb"
 
+	"github.com/duramendb/duramen/ingester/metadata"
 	"github.com/duramendb/duramen/ingester/recovery"
 	"github.com/duramendb/duramen/ingester/serieslimit"
 	"github.com/duramendb/duramen/ingester/shipper"
@@ -52,7 +53,7 @@ const (
 type tenantDB struct {
 	id, dir  string
 	ing      *Ingester
-	metadata metadataStore
+	metadata metadata.Families
 	rate     perminute.Counter // samples from remote-write clients
 	ruleRate perminute.Counter // samples from rule evaluations
 	// retentionAt is the time at which the closed tenant is opened to delete expired blocks, in
@@ -453,7 +454,7 @@ func (t *tenantDB) closeIdle(inst *tsdbInstance, idle func() bool) error {
 	t.state = tenantClosing
 	t.mu.Unlock()
 
-	t.metadata.reset()
+	t.metadata.Reset()
 	err := inst.closeClean()
 	if err == nil {
 		err = t.discardWAL()

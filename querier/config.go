@@ -11,6 +11,7 @@ import (
 	"github.com/prometheus/prometheus/promql/parser"
 	v1 "github.com/prometheus/prometheus/web/api/v1"
 
+	"github.com/duramendb/duramen/chunkstore/metricmetadata"
 	"github.com/duramendb/duramen/internal/duration"
 	"github.com/duramendb/duramen/internal/wallclock"
 	"github.com/duramendb/duramen/querier/api"
@@ -66,6 +67,8 @@ type Config struct {
 	BuildInfo BuildInfo `yaml:"-"`
 	// Usage records the metrics that queries read. If it is nil, nothing is recorded.
 	Usage *metricusage.Recorder `yaml:"-"`
+	// Metadata provides the metric metadata in the bucket. If it is nil, only ingesters are queried.
+	Metadata *metricmetadata.Store `yaml:"-"`
 }
 
 // BuildInfo is the response of /api/v1/status/buildinfo. Clients such as Grafana use Version to
@@ -110,6 +113,7 @@ func (c *Config) apiConfig() api.Config {
 		CORSOrigin:                c.CORSOrigin,
 		Rules:                     c.Rules,
 		BuildInfo:                 c.BuildInfo,
+		Metadata:                  c.Metadata,
 		Usage:                     c.Usage,
 	}
 }

@@ -132,9 +132,9 @@ func (v *Values) RegisterFlags(f *flag.FlagSet) {
 		"Maximum time that a sample timestamp may be ahead of the server clock. Must be at most 30m. Samples further "+
 			"in the future are rejected (reason too_far_in_future).")
 	f.IntVar(&v.MaxMetadataPerUser, "limits.max-metadata-per-user", 10_000,
-		"Maximum number of metric families per tenant whose metadata (type, help, unit) is kept in memory. 0 "+
-			"disables metadata storage. Above the limit, the metadata of new families is dropped. Samples are "+
-			"not affected.")
+		"Maximum number of metric families per tenant whose metadata (type, help, unit) is stored. 0 disables "+
+			"metadata storage. At the limit, new families replace those that were not received for an hour, and are "+
+			"dropped if there are none. Samples are not affected.")
 	f.IntVar(&v.MaxExemplarsPerUser, "limits.max-exemplars-per-user", 500,
 		"Maximum number of exemplars per tenant that are kept in memory, at about 100 bytes each. 0 disables "+
 			"exemplar storage. At the limit, new exemplars replace the oldest and are not rejected.")

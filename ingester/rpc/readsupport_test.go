@@ -30,6 +30,7 @@ func (noLimits) Epoch(string) uint64                       { return 0 }
 func (noLimits) MaxSeriesPerMetric(string) int             { return 0 }
 func (noLimits) ConfiguredSeriesLimits(string) (int, int)  { return 0, 0 }
 func (noLimits) MaxSeries(string) int                      { return 0 }
+func (noLimits) RetentionPeriod(string) time.Duration      { return 0 }
 func (noLimits) MaxMetadata(string) int                    { return 10_000 }
 func (l noLimits) StartTimestamps(string) bool             { return l.startTimestamps }
 func (noLimits) MaxExemplars(string) int                   { return 10_000 }

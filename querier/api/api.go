@@ -31,6 +31,7 @@ import (
 	v1 "github.com/prometheus/prometheus/web/api/v1"
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
+	"github.com/duramendb/duramen/chunkstore/metricmetadata"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/readcost"
@@ -122,6 +123,7 @@ type Config struct {
 	Rules      map[string]func(r *http.Request, tenantID string) (v1.Response, error)
 	BuildInfo  v1.PrometheusVersion
 	Usage      *metricusage.Recorder
+	Metadata   *metricmetadata.Store
 }
 
 // API provides the HTTP handlers of a querier. It is safe for concurrent use.

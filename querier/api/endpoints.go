@@ -180,7 +180,7 @@ func (a *API) metricMetadata(r *http.Request, _ string) (any, error) {
 		return nil, err
 	}
 	query := a.engine.NewQuery(engine.Options{})
-	if err := query.Admit(r.Context(), queueOf(r, scope)); err != nil {
+	if err := query.AdmitBucketRead(r.Context(), queueOf(r, scope)); err != nil {
 		return nil, err
 	}
 	defer query.Release()
@@ -209,16 +209,36 @@ func (a *API) scopeMetadata(
 	ctx context.Context, scope tenant.Scope, family string,
 ) (all []ingesterapi.Metadata, _ error) {
 	for _, id := range scope.Tenants {
-		found, err := a.extras.Metadata(ctx, id, family)
+		found, err := a.tenantMetadata(ctx, id, family)
 		if err != nil {
 			return nil, err
 		}
 		all = append(all, found...)
 	}
-	if scope.Several() {
-		slices.SortStableFunc(all, func(a, b ingesterapi.Metadata) int { return cmp.Compare(a.Family, b.Family) })
-	}
+	slices.SortStableFunc(all, func(a, b ingesterapi.Metadata) int { return cmp.Compare(a.Family, b.Family) })
 	return all, nil
+}
+
+// tenantMetadata returns the metadata from the ingesters, followed by the stored metadata of the other
+// families. It reads the ingesters first, because they drop an entry only after it is in the bucket.
+// They also reject a tenant that is being deleted.
+func (a *API) tenantMetadata(ctx context.Context, tenantID, family string) ([]ingesterapi.Metadata, error) {
+	found, err := a.extras.Metadata(ctx, tenantID, family)
+	if err != nil || a.cfg.Metadata == nil || family != "" && len(found) > 0 {
+		return found, err
+	}
+
+	recent := make(map[string]bool, len(found))
+	for _, m := range found {
+		recent[m.Family] = true
+	}
+	stored, err := a.cfg.Metadata.Load(ctx, tenantID)
+	for _, e := range stored {
+		if !recent[e.Family] && (family == "" || e.Family == family) {
+			found = append(found, e.Metadata)
+		}
+	}
+	return found, err
 }
 
 // defaultTSDBLimit and maxTSDBLimit are the default and maximum length of the lists in status/tsdb,

@@ -1,7 +1,6 @@
 package metricusage
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,7 +9,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/duramendb/duramen/chunkstore/tenantdeletion"
+	"github.com/duramendb/duramen/chunkstore/objectset"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/health"
 	"github.com/duramendb/duramen/internal/service"
@@ -87,7 +86,7 @@ func (r *Recorder) Flush(ctx context.Context) error {
 			switch err := r.save(ctx, id, pending); {
 			case err == nil:
 				r.removePending(id, pending)
-			case errors.Is(err, errNoTenant):
+			case errors.Is(err, errNoTenant), errors.Is(err, objectset.ErrTenantDeleted):
 				r.forget(id)
 			default:
 				failed.Add(1)
@@ -129,54 +128,26 @@ func (r *Recorder) beginFlush() (tenants []string) {
 func (r *Recorder) save(ctx context.Context, tenantID string, pending *history) error {
 	ctx, cancel := context.WithTimeout(ctx, saveTimeout)
 	defer cancel()
-	s, err := r.read(ctx, tenantID)
+	s, err := r.read(ctx, tenantID, r.objects.Read)
 	if err != nil {
 		return err
 	}
-	if changed := s.merge(pending); !changed && !s.hasCorrupt {
+	if changed := s.merge(pending); !changed && !s.HasCorrupt {
 		return nil
 	}
 
-	deletedAt, err := r.lastDeletion(ctx, tenantID)
+	deletedAt, err := r.objects.LastDeletion(ctx, tenantID)
 	if err == nil && tenantID != allTenants {
 		err = r.checkHasData(ctx, tenantID, deletedAt)
 	}
 	if err != nil {
 		return err
 	}
-	key, err := r.write(ctx, tenantID, s.trimmed())
-	if err != nil {
-		return err
-	}
-
-	// If the deletion of the tenant began in the meantime, the purge may have missed the new object. A
-	// purge that begins after this check finds it.
-	at, err := r.lastDeletion(ctx, tenantID)
-	if err == nil && at != deletedAt {
-		err = errNoTenant
-	}
-	if err != nil {
-		return cmp.Or(r.bkt.Delete(ctx, key), err)
-	}
-	if len(s.keys) == 0 {
-		return nil
-	}
-	return errkind.Transient(r.bkt.Delete(ctx, s.keys...))
-}
-
-// lastDeletion returns the time at which the last deletion of a tenant finished, in milliseconds since
-// the Unix epoch, or 0. It returns errNoTenant during a deletion. It reads the deletion mark, because a
-// cached manifest can miss a deletion with a short grace period.
-func (r *Recorder) lastDeletion(ctx context.Context, tenantID string) (finishedAt int64, _ error) {
-	mark, found, err := tenantdeletion.ReadMark(ctx, r.bkt, tenantID)
-	if found && !mark.Finished() {
-		return 0, errNoTenant
-	}
-	return mark.FinishedAt(), err
+	return r.objects.Replace(ctx, tenantID, s.Listing, encode(s.trimmed()), deletedAt)
 }
 
 // checkHasData returns errNoTenant unless the tenant has blocks or active series, because any client can
-// query an invented tenant. deletedAt is the result of lastDeletion.
+// query an invented tenant. deletedAt is the result of LastDeletion.
 func (r *Recorder) checkHasData(ctx context.Context, tenantID string, deletedAt int64) error {
 	m, err := r.manifests.Refresh(ctx, tenantID)
 	if err != nil {

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"compress/gzip"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -292,7 +293,7 @@ func TestUnavailableBucketFailsReportAndKeepsUses(t *testing.T) {
 func TestCorruptObjectIsReplacedAndReported(t *testing.T) {
 	w := newWorld(t)
 	r := w.recorder()
-	buckettest.Put(t, w, tenantPrefix("a")+"x", "garbage")
+	buckettest.Put(t, w, prefix+"a/x", "garbage")
 	require.Len(t, w.requireUsed(r, "a", "").Warnings, 1)
 	w.flush(r)
 
@@ -308,12 +309,12 @@ func TestNewerFormatIsKept(t *testing.T) {
 	_, err := io.WriteString(zw, `{"version":2,"uses":"other"}`)
 	require.NoError(t, errors.Join(err, zw.Close()))
 	w := newWorld(t)
-	buckettest.Put(t, w, tenantPrefix("a")+"x", data.String())
+	buckettest.Put(t, w, prefix+"a/x", data.String())
 
 	r := w.recorder()
 	w.query(r, "a")
 	require.ErrorContains(t, r.Flush(t.Context()), "newer release")
-	require.Equal(t, []string{tenantPrefix("a") + "x"}, buckettest.Keys(t, w, prefix, true))
+	require.Equal(t, []string{prefix + "a/x"}, buckettest.Keys(t, w, prefix, true))
 }
 
 func TestExceededLimitsAreReported(t *testing.T) {
@@ -371,11 +372,15 @@ func TestKnownSelectorsDoNotAllocate(t *testing.T) {
 func FuzzDecode(f *testing.F) {
 	h := newHistory()
 	h.put(target{byPattern, "a.*"}, use{1, dashboard})
-	data, err := encode(h)
+	data, err := json.Marshal(encode(h))
 	require.NoError(f, err)
 	f.Add(data)
 	f.Fuzz(func(t *testing.T, data []byte) {
-		if h, err := decode(data); err == nil {
+		var o object
+		if json.Unmarshal(data, &o) != nil {
+			return
+		}
+		if h, err := decode(o); err == nil {
 			require.False(t, h.merge(h.clone()))
 		}
 	})

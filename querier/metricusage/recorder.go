@@ -20,6 +20,7 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/manifest"
+	"github.com/duramendb/duramen/chunkstore/objectset"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
@@ -77,7 +78,7 @@ type Ingesters interface {
 
 // Recorder records the metrics that queries read. It is safe for concurrent use.
 type Recorder struct {
-	bkt       bucket.Bucket
+	objects   objectset.Set[object]
 	manifests Manifests
 	ingesters Ingesters
 	now       func() time.Time
@@ -115,7 +116,10 @@ func New(
 		return promauto.With(reg).NewCounter(opts)
 	}
 	return &Recorder{
-		bkt: bkt, manifests: manifests, ingesters: ingesters, now: now, log: log,
+		objects: objectset.Set[object]{
+			Bucket: bkt, Prefix: prefix, Version: formatVersion, MaxBytes: maxObjectBytes, Log: log,
+		},
+		manifests: manifests, ingesters: ingesters, now: now, log: log,
 		seed: maphash.MakeSeed(), flushEarly: make(chan struct{}, 1), tenants: map[string]*tenantState{},
 		failures: counter("save_failures_total",
 			"Total number of failed attempts to save the queried metrics of a tenant in the bucket."),

@@ -126,11 +126,11 @@ func (r *Recorder) Report(ctx context.Context, tenantID string, req Request) (*R
 func (r *Recorder) load(ctx context.Context, tenantID string) (*history, error) {
 	// Copy the pending uses first. Otherwise a concurrent flush could hide them from both reads.
 	pending, pendingOfAll := r.copyPending(tenantID), r.copyPending(allTenants)
-	s, err := r.readComplete(ctx, tenantID)
+	s, err := r.read(ctx, tenantID, r.objects.ReadComplete)
 	if err != nil {
 		return nil, err
 	}
-	all, err := r.readComplete(ctx, allTenants)
+	all, err := r.read(ctx, allTenants, r.objects.ReadComplete)
 	if err != nil {
 		return nil, err
 	}
@@ -139,7 +139,7 @@ func (r *Recorder) load(ctx context.Context, tenantID string) (*history, error) 
 
 	// A save starts the observation of a tenant that has never been queried, and replaces corrupt objects.
 	now := r.now()
-	if s.since == 0 || s.hasCorrupt {
+	if s.since == 0 || s.HasCorrupt {
 		r.mu.Lock()
 		if r.tenants[tenantID] != nil || len(r.tenants) < maxTenants {
 			r.stateToSave(tenantID, now)

@@ -49,6 +49,7 @@ func (fixedLimits) Epoch(string) uint64                       { return 0 }
 func (fixedLimits) MaxSeriesPerMetric(string) int             { return 0 }
 func (fixedLimits) ConfiguredSeriesLimits(string) (int, int)  { return 0, 0 }
 func (fixedLimits) MaxSeries(string) int                      { return 0 }
+func (fixedLimits) RetentionPeriod(string) time.Duration      { return 0 }
 func (fixedLimits) MaxMetadata(string) int                    { return 100 }
 func (fixedLimits) StartTimestamps(string) bool               { return false }
 func (fixedLimits) MaxExemplars(string) int                   { return 100 }

@@ -53,6 +53,7 @@ func (a *App) healthChecks() []health.Check {
 		case "ingester":
 			add(admin.CheckDiskSpace, a.ingester.CheckSpace)
 			add("local blocks", a.ingester.CheckBlocks)
+			add("metric metadata", a.ingester.CheckMetadata)
 			if a.ring != nil { // On a single node, the distributor's check covers the ingester.
 				add(admin.CheckIngesterWrites, a.ingester.CheckWrites)
 			}

@@ -18,6 +18,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/cache"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/chunkstore/manifest/reconcile"
+	"github.com/duramendb/duramen/chunkstore/metricmetadata"
 	"github.com/duramendb/duramen/chunkstore/tenantdeletion"
 	"github.com/duramendb/duramen/distributor"
 	"github.com/duramendb/duramen/distributor/hapair"
@@ -134,7 +135,7 @@ func buildReconciler(a *App) (*service.Service, error) {
 	rules := rulestore.New(a.guardedBucket, nil, nil, time.Now, a.logger("rules"), nil)
 	cfg.PurgeExternalObjects = func(ctx context.Context, id string) error {
 		return errors.Join(rules.Purge(ctx, id), metricusage.Purge(ctx, a.guardedBucket, id),
-			pushgateway.Purge(ctx, a.guardedBucket, id))
+			pushgateway.Purge(ctx, a.guardedBucket, id), metricmetadata.Purge(ctx, a.guardedBucket, id))
 	}
 
 	r, err := reconcile.New(cfg, a.guardedBucket, a.manifests, time.Now, a.logger("reconciler"), a.reg)
@@ -234,6 +235,7 @@ func buildQuerier(a *App) (_ *service.Service, err error) {
 	cfg.BuildInfo, cfg.AdminAPI = apiBuildInfo(a.build), a.cfg.Auth.Enabled() || a.cfg.Server.adminPossible()
 	cfg.ClockCheck, cfg.Rules = a.clock.Check, a.ruleEndpoints()
 	cfg.Usage = a.usage
+	cfg.Metadata = metricmetadata.New(a.guardedBucket, a.limits, time.Now, a.logger("querier"))
 	cfg.CORSOrigin, _ = a.cfg.Server.corsOrigin() // Validate has checked the pattern.
 
 	limit := float64(a.cfg.Chunkstore.Memory.Budgets().Limit)
