@@ -149,13 +149,18 @@ groups:
             for the Alertmanager and the error. Meanwhile, watch the Alerts page for firing alerts.
 
       # This alert covers every health check that has no dedicated alert. The checks "tenant limits" and "rules" are
-      # excluded because their alerts use more detailed metrics.
+      # excluded because their alerts use more detailed metrics. The check "metric metadata" is excluded while a
+      # bucket alert reports the cause.
       - alert: DuramenHealthCheckFailing
         expr: >-
           duramen_health_check_status{
             check!~"writes|ingester writes|disk space|file descriptors|bucket|bucket writes",
             check!~"zones|peers|credentials|limits|tenant limits|rules|alertmanager"
           } > 0
+          unless (
+            duramen_health_check_status{check="metric metadata"}
+            and ignoring (check) duramen_health_check_status{check=~"bucket|bucket writes"} > 0
+          )
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -1,5 +1,8 @@
 // Package metadata holds the recently received metric metadata of an ingester's tenants, and
 // tracks when it must be saved in the bucket.
+//
+// [Families] is the state of one tenant. The ingester adds entries with Put, calls Expire
+// periodically, and passes the result of Unsaved to package metricmetadata.
 package metadata
 
 import (
