@@ -49,6 +49,7 @@ type Values struct {
 	MaxMetadataPerUser        int           `yaml:"max_metadata_per_user"`
 	MaxExemplarsPerUser       int           `yaml:"max_exemplars_per_user"`
 	StartTimestamps           bool          `yaml:"start_timestamps"`
+	InfluxValueSuffix         bool          `yaml:"influx_value_suffix"`
 
 	IngestionTenantShardSize int `yaml:"ingestion_tenant_shard_size"`
 
@@ -151,6 +152,8 @@ func (v *Values) RegisterFlags(f *flag.FlagSet) {
 	f.BoolVar(&v.OTLPConvertHistogramsToNHCB, "limits.otlp-convert-histograms-to-nhcb", false,
 		"Store OTLP histograms with explicit buckets as native histograms with custom buckets, in one series "+
 			"instead of one series per bucket.")
+	f.BoolVar(&v.InfluxValueSuffix, "limits.influx-value-suffix", false,
+		"Store the Influx field \"value\" as MEASUREMENT_value, like VictoriaMetrics, instead of as MEASUREMENT.")
 	f.IntVar(&v.IngestionTenantShardSize, "limits.ingestion-tenant-shard-size", 0,
 		"Number of ingesters across all zones that store a tenant's series (shuffle sharding). 0 means all "+
 			"ingesters. The value is rounded up so that each zone has the same number.")
@@ -394,6 +397,9 @@ func (l *limitsByTenant) OTLPConvertHistogramsToNHCB(id string) bool {
 
 // StartTimestamps reports whether the tenant's start timestamps are stored and used in queries.
 func (l *limitsByTenant) StartTimestamps(id string) bool { return l.forTenant(id).StartTimestamps }
+
+// InfluxValueSuffix reports whether the Influx field "value" becomes a suffix of the metric name.
+func (l *limitsByTenant) InfluxValueSuffix(id string) bool { return l.forTenant(id).InfluxValueSuffix }
 
 func (l *limitsByTenant) CreationGracePeriod(id string) time.Duration {
 	return l.forTenant(id).CreationGracePeriod

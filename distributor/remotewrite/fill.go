@@ -19,7 +19,7 @@ import (
 // AppendLabel appends one label to dst, encoded as a label field of a remote write 1.0 series or
 // exemplar. The distributor's series cache identifies a series by these bytes. Labels may be in any
 // order, but callers should always use the same order for a series.
-func AppendLabel(dst []byte, name, value string) []byte {
+func AppendLabel[T string | []byte](dst []byte, name, value T) []byte {
 	size := 2 + lengthSize(name) + len(name) + lengthSize(value) + len(value)
 	dst = binary.AppendUvarint(append(dst, tagLabelOf1), uint64(size))
 	dst = append(binary.AppendUvarint(append(dst, 1<<3|wireBytes), uint64(len(name))), name...)
@@ -27,7 +27,7 @@ func AppendLabel(dst []byte, name, value string) []byte {
 }
 
 // lengthSize returns the size in bytes of the varint that encodes the length of s.
-func lengthSize(s string) int { return (bits.Len(uint(len(s))|1) + 6) / 7 }
+func lengthSize[T string | []byte](s T) int { return (bits.Len(uint(len(s))|1) + 6) / 7 }
 
 // CopyToBuf appends b, which holds encoded labels or a string, to r.Buf and returns its position
 // there. It counts the bytes against the request's memory limit.

@@ -90,7 +90,8 @@ type accessRule struct {
 func parseAccessRule(cell, method string) accessRule {
 	names := regexp.MustCompile("`([a-z]+)`").FindAllStringSubmatch(cell, -1)
 	switch {
-	case cell == "none" || method == http.MethodOptions:
+	case cell == "none" || method == http.MethodOptions,
+		strings.HasSuffix(cell, "for POST") && method != http.MethodPost:
 		return accessRule{open: true}
 	case cell == "any token":
 		return accessRule{}

@@ -25,9 +25,11 @@ func (a *App) pageRoutes() []route {
 	table := []route{
 		newRoute("GET", "/{$}", auth.Open, web.StartPage()),
 		newRoute("GET", "/assets/", auth.Open, web.Assets()),
-		newRoute("GET", "/query", auth.Open, httpserver.Redirect("graph")),
 		newRoute("GET", apiPrefix+"/graph", auth.Open, httpserver.Redirect("../graph")),
 		newRoute("GET", apiPrefix+"/query", auth.Open, httpserver.Redirect("../graph")),
+	}
+	if !a.cfg.hasRole(roleDistributor) { // The Influx API of a distributor has this path, and also redirects.
+		table = append(table, newRoute("GET", "/query", auth.Open, httpserver.Redirect("graph")))
 	}
 	document := web.Page()
 	paths := []string{"/graph", "/alerts", "/cardinality", "/tenants", "/activity", "/storage", "/cluster"}

@@ -5,6 +5,7 @@ import (
 	"net/http"
 
 	"github.com/duramendb/duramen/distributor/exposition"
+	"github.com/duramendb/duramen/distributor/influx"
 	"github.com/duramendb/duramen/distributor/otlp"
 	"github.com/duramendb/duramen/internal/httpserver"
 	"github.com/duramendb/duramen/internal/inflight"
@@ -30,7 +31,7 @@ func (a *App) writeRoutes() (table []route) {
 	add("POST", receiver, otlp.WriteHTTPError, "/v1/metrics", "/otlp/v1/metrics", "/opentelemetry/v1/metrics",
 		"/api/v1/otlp/v1/metrics", apiPrefix+"/api/v1/otlp/v1/metrics")
 	add("POST", handlerFunc(receiver.ServeGRPC), otlp.WriteGRPCError, otlp.GRPCPath)
-	return table
+	return append(table, influx.Routes(a.distributor, a.limits.InfluxValueSuffix, a.needs(auth.Write), a.reg)...)
 }
 
 // acceptProbes wraps the push handler so that GET requests receive status 200. Some remote-write

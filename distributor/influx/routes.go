@@ -1,0 +1,149 @@
+// Package influx receives the Influx line protocol through the write APIs of InfluxDB 1 and 2. Each
+// numeric or boolean field of a line becomes one sample. Routes returns the HTTP routes.
+package influx
+
+import (
+	"net/http"
+	"strings"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promauto"
+
+	"github.com/duramendb/duramen/distributor"
+	"github.com/duramendb/duramen/distributor/remotewrite"
+	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/httpserver"
+	"github.com/duramendb/duramen/internal/inflight"
+)
+
+// version is the InfluxDB version that the probes report. InfluxDB 1.8 has both write APIs.
+const version = "1.8-duramen"
+
+// Routes returns the routes for writes, and the routes that clients request before they write.
+// suffix returns a tenant's limit influx_value_suffix. mayWrite is the access check for the permission
+// to write.
+func Routes(
+	d *distributor.Distributor, suffix func(string) bool, mayWrite httpserver.Middleware, reg prometheus.Registerer,
+) (table []httpserver.Route) {
+	v1 := writeHandler{d: d, suffix: suffix, textFields: promauto.With(reg).NewCounter(prometheus.CounterOpts{
+		Name: "duramen_distributor_influx_skipped_text_fields_total",
+		Help: "Total number of text fields in Influx line protocol that were skipped, because samples are numbers.",
+	})}
+	v2 := v1
+	v1.partialPrefix = "partial write: "
+
+	add := func(methods string, h http.HandlerFunc, writeError httpserver.ErrorWriter, maxBody int64, paths ...string) {
+		for _, path := range paths {
+			table = append(table, httpserver.Route{
+				Path: path, Methods: strings.Fields(methods), Handler: h, MaxBodyBytes: maxBody,
+				Access: access(mayWrite), WriteError: writeError,
+			})
+		}
+	}
+	add("POST", v1.serve, writeErrorV1, inflight.Streamed, "/write", "/influx/write", "/api/v1/push/influx/write")
+	add("POST", v2.serve, writeErrorV2, inflight.Streamed, "/api/v2/write")
+	add("GET POST", serveQuery, writeErrorV1, 0, "/query", "/influx/query")
+	add("GET", servePing, writeErrorV1, 0, "/ping")
+	add("GET", serveHealth, writeErrorV2, 0, "/health")
+	return table
+}
+
+// access returns the access check of all routes. GET requests need no token, because their responses
+// are constant, and because /query is also a link to the web UI.
+//
+// The parameters u and p become basic authentication, unless the request has an Authorization
+// header. They are removed from the URL, so that later handlers cannot log them.
+func access(mayWrite httpserver.Middleware) httpserver.Middleware {
+	return func(next http.Handler) http.Handler {
+		checked := mayWrite(next)
+		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if query := r.URL.Query(); query.Has("p") {
+				r = r.Clone(r.Context())
+				if r.Header.Get("Authorization") == "" {
+					r.SetBasicAuth(query.Get("u"), query.Get("p"))
+				}
+				query.Del("u")
+				query.Del("p")
+				r.URL.RawQuery = query.Encode()
+				r.RequestURI = r.URL.RequestURI()
+			}
+			if r.Method == http.MethodGet || r.Method == http.MethodHead {
+				next.ServeHTTP(w, r)
+			} else {
+				checked.ServeHTTP(w, r)
+			}
+		})
+	}
+}
+
+// writeHandler serves the write API of one InfluxDB version.
+type writeHandler struct {
+	d          *distributor.Distributor
+	suffix     func(tenantID string) bool
+	textFields prometheus.Counter
+	// partialPrefix starts the error of a partly stored request. It must be empty for version 2,
+	// because the Go client ignores errors that contain "partial write".
+	partialPrefix string
+}
+
+func (h writeHandler) serve(w http.ResponseWriter, req *http.Request) {
+	var c converter
+	result, err := h.d.WriteHTTP(w, req, distributor.Upload{
+		Format: "influx",
+		Convert: func(in distributor.Input, r *remotewrite.Request) error {
+			// Request.FormValue would read a body that has the content type of a form.
+			unit, err := parsePrecision(req.URL.Query().Get("precision"))
+			if err != nil {
+				return err
+			}
+			c = converter{r: r, body: in.Body, now: in.Now, unit: unit, suffix: h.suffix(in.Tenant)}
+			return c.convert()
+		},
+	})
+	if err != nil {
+		distributor.RespondError(w, err)
+		return
+	}
+
+	h.textFields.Add(float64(c.textFields))
+	if len(result.Rejected) > 0 {
+		http.Error(w, h.partialPrefix+result.Explain(), errkind.Invalid.HTTPStatus())
+		return
+	}
+	w.WriteHeader(http.StatusNoContent)
+}
+
+// parsePrecision returns the unit of timestamps. It accepts the names of both versions.
+func parsePrecision(text string) (time.Duration, error) {
+	switch text {
+	case "", "n":
+		return time.Nanosecond, nil
+	case "u", "µ":
+		return time.Microsecond, nil
+	case "ns", "us", "ms", "s", "m", "h":
+		return time.ParseDuration("1" + text)
+	}
+	return 0, errkind.New(errkind.Invalid, "precision is %.20q; must be ns, us, ms, s, m or h", text)
+}
+
+// serveQuery accepts the statements with which clients prepare a database. They have no effect.
+func serveQuery(w http.ResponseWriter, r *http.Request) {
+	switch q := strings.ToUpper(strings.TrimSpace(r.FormValue("q"))); {
+	case q == "" && r.Method != http.MethodPost && r.URL.Path == "/query":
+		httpserver.Redirect("graph").ServeHTTP(w, r)
+	case strings.HasPrefix(q, "CREATE DATABASE"), strings.HasPrefix(q, "SHOW DATABASES"):
+		errkind.WriteJSON(w, http.StatusOK, map[string]any{"results": []any{map[string]int{"statement_id": 0}}})
+	default:
+		http.Error(w, "only CREATE DATABASE and SHOW DATABASES are supported; use PromQL", http.StatusBadRequest)
+	}
+}
+
+func servePing(w http.ResponseWriter, _ *http.Request) {
+	w.Header().Set("X-Influxdb-Version", version)
+	w.WriteHeader(http.StatusNoContent)
+}
+
+func serveHealth(w http.ResponseWriter, _ *http.Request) {
+	errkind.WriteJSON(w, http.StatusOK, map[string]string{"name": "duramen", "status": "pass", "version": version})
+}
