@@ -72,7 +72,7 @@ func New(
 	g := &Gateway{distributor: d, scan: scan, bkt: bkt, limits: limits, inflight: memory, owns: owns, log: log}
 	g.failures = promauto.With(reg).NewCounter(prometheus.CounterOpts{
 		Name: "duramen_pushgateway_repetition_failures_total",
-		Help: "Total number of failed attempts to repeat the pushed values of a tenant, or to list such tenants.",
+		Help: "Total number of failed attempts to repeat the pushed values of a tenant.",
 	})
 	g.tenants.Store(&map[string]*tenantState{})
 	return g

@@ -51,11 +51,10 @@ func (g *Gateway) Run(ctx context.Context) error {
 }
 
 // watchTenants lists the tenants periodically. It has its own goroutine, so that the repetition
-// continues while the bucket is slow.
+// continues while the bucket is slow. Failures are only logged, because the bucket has its own alert.
 func (g *Gateway) watchTenants(ctx context.Context) error {
 	for wait := time.Duration(0); service.Wait(ctx, wait) == nil; wait = interval {
 		if err := g.refreshTenants(ctx); err != nil && ctx.Err() == nil {
-			g.failures.Inc()
 			g.log.Warn("failed to list the tenants with pushed values", "err", err)
 		}
 	}

@@ -97,19 +97,19 @@ func TestComponentOrderOfEachTarget(t *testing.T) {
 	require.Equal(t,
 		"bucket, manifests, reconciler, limits, ingester, ha voter, "+
 			"compactor, store, metric usage, querier, distributor, rules, notifier, recent metrics, ruler, "+
-			"usage series, own metrics",
+			"pushgateway, usage series, own metrics",
 		names("-own-metrics.enabled"))
 	require.Equal(t, "bucket, manifests, limits, store, store "+
 		"gateway, grpc server", names("-target=store-gateway"))
 	require.Equal(t,
 		"bucket, manifests, reconciler, limits, ingester, ha voter, "+
-			"compactor, store-gateways, metric usage, querier, distributor, rules, notifier, ruler",
+			"compactor, store-gateways, metric usage, querier, distributor, rules, notifier, ruler, pushgateway",
 		names("-querier.store-gateway-addresses=a:1,b:1"))
 	require.Equal(t,
 		"bucket, manifests, ring, peers, reconciler, limits, ingester, ha voter, "+
 			"compactor, store, fan-out, metric usage, querier, replicator, distributor, rules, notifier, ruler, "+
-			"store gateway, grpc server, membership, ingester membership, usage series", names("-memberlist.join=a:1",
-			"-own-metrics.enabled"))
+			"pushgateway, store gateway, grpc server, membership, ingester membership, usage series",
+		names("-memberlist.join=a:1", "-own-metrics.enabled"))
 	require.Equal(t, "ring, peers, limits, replicator, "+
 		"distributor, grpc server, membership", names("-target=distributor"))
 	require.Equal(t, "bucket, manifests, ring, peers, limits, "+
@@ -119,10 +119,10 @@ func TestComponentOrderOfEachTarget(t *testing.T) {
 		"reconciler, limits, compactor, grpc server, membership", names("-target=compactor"))
 	require.Equal(t,
 		"bucket, manifests, ring, peers, limits, "+
-			"store-gateways, fan-out, metric usage, querier, replicator, distributor, rules, notifier, ruler, grpc "+
-			"server, membership", names("-target=ruler"))
+			"store-gateways, fan-out, metric usage, querier, replicator, distributor, rules, notifier, ruler, "+
+			"pushgateway, grpc server, membership", names("-target=ruler"))
 	require.Equal(t,
 		"bucket, manifests, ring, peers, reconciler, limits, "+
 			"compactor, store, fan-out, metric usage, querier, replicator, distributor, rules, notifier, ruler, "+
-			"store gateway, grpc server, membership", names("-target=backend"))
+			"pushgateway, store gateway, grpc server, membership", names("-target=backend"))
 }
