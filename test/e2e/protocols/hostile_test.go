@@ -51,7 +51,9 @@ func TestHostileBodiesTakeLittleMemory(t *testing.T) {
 	require.NoError(t, err)
 	for encoding, stream := range map[string][]byte{"gzip": gzipped(t, zeros), "zstd": encoder.EncodeAll(zeros, nil)} {
 		bomb := bytes.Repeat(stream, 64)
-		for _, path := range []string{"/v1/metrics", "/api/v1/import/prometheus"} {
+		for _, path := range []string{
+			"/v1/metrics", "/api/v1/import/prometheus", "/write", "/api/v2/write", "/metrics/job/a",
+		} {
 			res := post(encoding+" bomb", path, bomb, "Content-Encoding", encoding)
 			require.Equal(t, http.StatusRequestEntityTooLarge, res.status, res.body)
 		}
