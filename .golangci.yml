@@ -137,7 +137,7 @@ linters:
       - linters: [gochecknoglobals]
         source: '= (\[\.\.\.\]|\[\]|map\[|\[\d+\]|regexp\.MustCompile|errors\.New|crc32\.MakeTable|labels\.)'
       - linters: [gochecknoglobals]
-        source: '= \[[a-zA-Z]+\]'
+        source: '= (\[[a-zA-Z]+\]|func\(\) \*protocost\.Type)'
       - linters: [gochecknoglobals]
         source: '^\s*(var )?_ '
       - path: _test\.go

@@ -84,17 +84,17 @@ func parsePair(rawName, rawValue string) (name, value string, err error) {
 //
 // The result is stored with the series. A change of this format would orphan all existing groups.
 func (g group) String() string {
-	path := model.JobLabel + "/" + url.PathEscape(g[model.JobLabel])
+	parts := []string{model.JobLabel, url.PathEscape(g[model.JobLabel])}
 	for _, name := range slices.Sorted(maps.Keys(g)) {
 		switch {
 		case name == model.JobLabel:
 		case g[name] == "":
-			path += "/" + name + base64Suffix + "/="
+			parts = append(parts, name+base64Suffix, "=")
 		default:
-			path += "/" + name + "/" + url.PathEscape(g[name])
+			parts = append(parts, name, url.PathEscape(g[name]))
 		}
 	}
-	return path
+	return strings.Join(parts, "/")
 }
 
 // labeler returns a function that adds the group's labels and groupLabel to a label set. They

@@ -96,6 +96,7 @@ func TestEverySettingWorksInFileEnvironmentAndFlag(t *testing.T) {
 		"grpc_client.silence_timeout":            "7s",
 		"compactor.max_index_bytes":              "2097152",
 		"limits.alertmanager_urls":               "http://a:9093",
+		"limits.otlp_translation_strategy":       "NoTranslation",
 		"ruler.alertmanager_urls":                "http://a:9093",
 		"ruler.external_url":                     "http://a",
 		"ruler.generator_url":                    "http://a/explore",

@@ -181,7 +181,7 @@ func (im *importer) store(ctx context.Context, export io.Reader, p period) (err 
 	if err != nil || merged == nil {
 		return err
 	}
-	defer merged.Close()
+	defer func() { err = errors.Join(err, merged.Close()) }()
 
 	for _, d := range p.days() {
 		if !merged.OverlapsClosedInterval(d.from.UnixMilli(), d.to.UnixMilli()-1) || im.skip(d) {
