@@ -11,12 +11,14 @@ import (
 	"slices"
 	"strings"
 
+	dto "github.com/prometheus/client_model/go"
 	"github.com/prometheus/common/model"
 	"github.com/prometheus/prometheus/model/exemplar"
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/model/metadata"
 	"github.com/prometheus/prometheus/model/textparse"
 	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/duramendb/duramen/distributor/protocost"
 	"github.com/duramendb/duramen/distributor/remotewrite"
@@ -28,6 +30,9 @@ const (
 	lineExpansion = 32
 	// parserBytes is charged for each protobuf parser, which limits the number of empty families.
 	parserBytes = 1 << 10
+	// maxNativeBuckets limits a native histogram before it is parsed. The parser removes empty buckets,
+	// which takes quadratic time.
+	maxNativeBuckets = 10_000
 )
 
 // suffixes lists the suffixes that the series of a metric family may add to its name.
@@ -141,6 +146,9 @@ func parseProtobuf(body []byte, r *remotewrite.Request, visit func(*Sample) erro
 			return err
 		}
 		charged = max(charged, cost)
+		if err := checkFamily(family); err != nil {
+			return err
+		}
 
 		const keepClassicBuckets = true
 		p := textparse.NewProtobufParser(body[:n], false, keepClassicBuckets, false, false, symbols)
@@ -148,6 +156,26 @@ func parseProtobuf(body []byte, r *remotewrite.Request, visit func(*Sample) erro
 			return err
 		}
 		body = body[n:]
+	}
+	return nil
+}
+
+// checkFamily decodes a metric family with the standard decoder, and checks the size of its histograms.
+// Prometheus' decoder reads past the end of a truncated packed list. It could then find messages in
+// bytes that protocost has counted as a string.
+func checkFamily(encoded []byte) error {
+	var decoded dto.MetricFamily
+	if err := proto.Unmarshal(encoded, &decoded); err != nil {
+		return errkind.New(errkind.Invalid, "decode metric family: %w", err)
+	}
+	for _, m := range decoded.GetMetric() {
+		h := m.GetHistogram()
+		n := len(h.GetPositiveDelta()) + len(h.GetNegativeDelta()) +
+			len(h.GetPositiveCount()) + len(h.GetNegativeCount())
+		if n > maxNativeBuckets {
+			return errkind.New(errkind.Invalid, "native histogram %.200q has %d buckets; the maximum is %d",
+				decoded.GetName(), n, maxNativeBuckets)
+		}
 	}
 	return nil
 }

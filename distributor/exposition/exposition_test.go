@@ -124,18 +124,31 @@ func TestHostileBodies(t *testing.T) {
 	histogram := func(name string, metric []byte) []byte {
 		return protowire.AppendBytes(nil, append(append(field(1, []byte(name)), 3<<3, 4), field(4, metric)...))
 	}
+	native := func(length uint64, deltas []byte) []byte {
+		span := protowire.AppendVarint([]byte{2 << 3}, length)
+		return field(7, append(field(12, span), field(13, deltas)...))
+	}
 	long := strings.Repeat("x", 1<<20-100)
+
+	// This list ends inside a varint. Prometheus' decoder takes the next tag as the rest of the varint,
+	// and the length 1<<16 as the tag of a number. It then reads the unknown field as empty buckets.
+	hiddenBuckets := append(field(13, []byte{0x80}),
+		field(20, append([]byte{0x80, 0}, bytes.Repeat(field(3, nil), 1<<15-1)...))...)
 
 	for name, c := range map[string]struct {
 		contentType string
 		body        []byte
 	}{
-		"label value of 16 MiB":    {"", fmt.Appendf(nil, "a{b=%q} 1", strings.Repeat("x", 16<<20))},
-		"series on many lines":     {"", []byte("a{" + strings.Repeat("b=\"\n\",", 1<<20) + "} 1")},
-		"short lines":              {"", bytes.Repeat([]byte("a 1\n"), 1<<20)},
-		"empty families":           {protobufType, make([]byte, 30<<20)},
-		"empty buckets":            {protobufType, histogram("h", field(7, bytes.Repeat(field(3, nil), 1<<20)))},
-		"protobuf label of 16 MiB": {protobufType, histogram("h", field(1, field(2, make([]byte, 16<<20))))},
+		"label value of 16 MiB":       {"", fmt.Appendf(nil, "a{b=%q} 1", strings.Repeat("x", 16<<20))},
+		"series on many lines":        {"", []byte("a{" + strings.Repeat("b=\"\n\",", 1<<20) + "} 1")},
+		"short lines":                 {"", bytes.Repeat([]byte("a 1\n"), 1<<20)},
+		"empty families":              {protobufType, make([]byte, 30<<20)},
+		"empty buckets":               {protobufType, histogram("h", field(7, bytes.Repeat(field(3, nil), 1<<20)))},
+		"protobuf label of 16 MiB":    {protobufType, histogram("h", field(1, field(2, make([]byte, 16<<20))))},
+		"buckets in an unknown field": {protobufType, histogram("h", field(7, hiddenBuckets))},
+		"every other bucket is empty": {
+			protobufType, histogram("h", native(1<<17, bytes.Repeat([]byte{2, 1}, 1<<16))),
+		},
 		"long name of many buckets": {
 			protobufType,
 			histogram(long, field(7, bytes.Repeat(field(3, []byte("\x11abcdefgh")), 1000))),
