@@ -122,7 +122,8 @@ func (p *push) convert(body []byte, contentType string, r *remotewrite.Request) 
 		name, key := s.Labels.Get(labels.MetricName), string(s.Labels.Bytes(nil))
 		switch {
 		case name == pushTimeMetric:
-			return nil // The Gateway sets this metric.
+			// The Gateway sets this metric. The charge limits the time spent on the labels of such samples.
+			return r.Charge(len(key))
 		case s.HasTimestamp:
 			return errkind.New(errkind.Invalid, "pushed samples must not have a timestamp: %.500s", s.Labels)
 		case p.pushed[key]:

@@ -459,6 +459,16 @@ func TestPushgatewayLimits(t *testing.T) {
 	}, "-limits.ingestion-rate=50", "-limits.max-fetched-series-per-query=10")
 }
 
+// A pushed push_time_seconds is ignored, but its labels are built first. Without a charge, a long path
+// and many such lines would take quadratic time.
+func TestIgnoredPushTimesAreCharged(t *testing.T) {
+	withPushNode(t, func(t *testing.T, n *pushNode) {
+		body := strings.NewReader(strings.Repeat("push_time_seconds 1\n", 2000))
+		res := n.do("PUT", "/metrics/job/"+strings.Repeat("a", 2000), body)
+		require.Equal(t, http.StatusRequestEntityTooLarge, res.status, res.body)
+	}, "-limits.max-request-bytes=100000")
+}
+
 func TestDropSeriesEndsPushedSeries(t *testing.T) {
 	withPushNode(t, func(t *testing.T, n *pushNode) {
 		n.send("PUT", "job/a", "x 1\ny 2")
