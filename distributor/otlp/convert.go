@@ -117,11 +117,12 @@ func (a *appender) Append(
 	err := a.request.AddSample(&remotewrite.Sample{
 		Labels: lset, ST: start, T: t, V: v, H: h, FH: fh, Exemplars: opts.Exemplars,
 	})
-	if f := (family{opts.MetricFamilyName, opts.Metadata}); err == nil && f != a.last {
-		if a.last = f; !a.families[f] {
-			a.families[f], err = true, a.request.AddFamily(f.name, f.metadata)
-		}
+	f := family{opts.MetricFamilyName, opts.Metadata}
+	if err == nil && f != a.last && !a.families[f] {
+		a.families[f], err = true, a.request.AddFamily(f.name, f.metadata)
 	}
+	// Replace even an equal family. Strings are compared in constant time only if they share their memory.
+	a.last = f
 	if err != nil {
 		a.fail(err)
 	}

@@ -8,7 +8,11 @@ import (
 	"strings"
 	"testing"
 	"time"
+	"unsafe"
 
+	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/model/metadata"
+	"github.com/prometheus/prometheus/storage"
 	"github.com/stretchr/testify/require"
 	"go.opentelemetry.io/collector/pdata/pcommon"
 	"go.opentelemetry.io/collector/pdata/pmetric"
@@ -186,6 +190,21 @@ func TestJSONEqualsProtobuf(t *testing.T) {
 	}
 }
 
+func TestJSONHasHexadecimalIDs(t *testing.T) {
+	const body = `{"resourceMetrics":[{"unknown":[{}],"scopeMetrics":[{"metrics":[{"name":"m","sum":{
+		"aggregationTemporality":2,"dataPoints":[{"timeUnixNano":1e9,"asInt":"1","exemplars":[
+			{"asDouble":2,"traceId":"5B8EFFF798038103D269B633813FC60C","spanId":%q}]}]}}]}]}]}`
+	r, err := convertBody(fmt.Appendf(nil, body, "eee19b7ec3c1b174"), true, defaults)
+	require.NoError(t, err)
+	require.Contains(t, r.Lines(t),
+		`exemplar {span_id="eee19b7ec3c1b174", trace_id="5b8efff798038103d269b633813fc60c"} 2 @1000`)
+
+	for _, id := range []string{"xxxxxxxxxxxxxxxx", "eee1", "eee19b7ec3c1b17"} {
+		_, err = convertBody(fmt.Appendf(nil, body, id), true, defaults)
+		require.Equal(t, errkind.Invalid, errkind.Of(err), id)
+	}
+}
+
 func TestHostileBodies(t *testing.T) {
 	check := func(name string, body []byte, isJSON bool) {
 		allocated := requesttest.Allocated(func() {
@@ -203,9 +222,26 @@ func TestHostileBodies(t *testing.T) {
 		"unfinished JSON arrays": attribute + strings.Repeat(array, 1_000_000),
 		"nested JSON arrays":     attribute + strings.Repeat(array, 100) + strings.Repeat("]}}", 100) + "}]}}]}",
 		"empty JSON objects":     `{"resourceMetrics":[{}` + strings.Repeat(",{}", 300_000) + "]}",
+		"long JSON value":        `{"resourceMetrics":"` + strings.Repeat("x", 2<<20) + `"}`,
+		// After a value of the wrong type, the decoder of pdata continues and adds an element for each comma.
+		"JSON in a string":   `{"resourceMetrics":["` + strings.Repeat(",}", 20_000) + `"]}`,
+		"numbers as objects": `{"resourceMetrics":[0` + strings.Repeat(",0", 300_000) + "]}",
 	} {
 		check(name, []byte(body), true)
 	}
+}
+
+// The appender compares the metadata of each sample with that of the previous sample. The comparison
+// must not read a long description again for each sample.
+func TestEqualDescriptionsAreComparedOnce(t *testing.T) {
+	a := &appender{request: &requesttest.New(1 << 20).Request, families: map[family]bool{}}
+	for range 2 {
+		opts := storage.AOptions{MetricFamilyName: "m", Metadata: metadata.Metadata{Help: strings.Repeat("x", 100)}}
+		_, err := a.Append(0, labels.FromStrings("__name__", "m"), 0, 1, 1, nil, nil, opts)
+		require.NoError(t, err)
+		require.Same(t, unsafe.StringData(opts.Metadata.Help), unsafe.StringData(a.last.metadata.Help))
+	}
+	require.Len(t, a.request.Metadata, 1)
 }
 
 // Each resource of a few bytes produces a day of target_info samples.

@@ -1,8 +1,6 @@
 package otlp
 
 import (
-	"encoding/json"
-
 	"go.opentelemetry.io/collector/pdata/pmetric"
 	"go.opentelemetry.io/collector/pdata/pmetric/pmetricotlp"
 
@@ -16,8 +14,6 @@ const (
 	// for the list that holds it to grow. smallBytes is the same for an attribute, a value or a quantile.
 	messageBytes = 256
 	smallBytes   = 64
-	// maxJSONDepth allows as many messages as protobuf does. A JSON list adds a level to each message.
-	maxJSONDepth = 2 * protocost.MaxDepth
 )
 
 // requestType describes ExportMetricsServiceRequest. The field numbers come from
@@ -49,57 +45,27 @@ var requestType = func() *protocost.Type {
 
 // decode decodes an export request. It first checks the nesting and charges the memory to r, because
 // pdata limits neither.
-func decode(body []byte, isJSON bool, r *remotewrite.Request) (pmetric.Metrics, error) {
-	var (
-		request   = pmetricotlp.NewExportRequest()
-		unmarshal = request.UnmarshalProto
-		cost      int
-		err       error
-	)
+func decode(body []byte, isJSON bool, r *remotewrite.Request) (_ pmetric.Metrics, err error) {
 	if isJSON {
-		unmarshal = request.UnmarshalJSON
-		cost, err = estimateJSON(body)
-	} else {
-		cost, err = protocost.Estimate(body, requestType)
-	}
-	if err == nil {
-		if err := r.Charge(cost); err != nil {
+		if body, err = jsonToProtobuf(body, r); err != nil {
 			return pmetric.Metrics{}, err
 		}
-		err = unmarshal(body)
 	}
+
+	cost, err := protocost.Estimate(body, requestType)
 	if err != nil {
-		return pmetric.Metrics{}, errkind.New(errkind.Invalid, "decode OTLP request: %.500s", err.Error())
+		return pmetric.Metrics{}, undecodable(err)
+	}
+	if err := r.Charge(cost); err != nil {
+		return pmetric.Metrics{}, err
+	}
+	request := pmetricotlp.NewExportRequest()
+	if err := request.UnmarshalProto(body); err != nil {
+		return pmetric.Metrics{}, undecodable(err)
 	}
 	return request.Metrics(), nil
 }
 
-// estimateJSON is like protocost.Estimate, for the JSON encoding.
-func estimateJSON(body []byte) (int, error) {
-	// The decoder of pdata is lenient. On invalid JSON, it could disagree with the loop below about
-	// where a string ends.
-	if !json.Valid(body) {
-		return 0, errkind.New(errkind.Invalid, "invalid JSON, or JSON that is nested too deeply")
-	}
-
-	cost, depth, inString := len(body), 0, false
-	for i := 0; i < len(body); i++ {
-		switch c := body[i]; {
-		case c == '\\':
-			i++
-		case c == '"':
-			inString = !inString
-		case inString:
-		case c == '{' || c == '[':
-			cost += messageBytes / 2
-			if depth++; depth > maxJSONDepth {
-				return 0, errkind.New(errkind.Invalid, "JSON values are nested more than %d levels deep", maxJSONDepth)
-			}
-		case c == '}' || c == ']':
-			depth--
-		case c == ',':
-			cost += smallBytes / 2
-		}
-	}
-	return cost, protocost.CheckExpansion(len(body), cost)
+func undecodable(err error) error {
+	return errkind.New(errkind.Invalid, "decode OTLP request: %.500s", err.Error())
 }

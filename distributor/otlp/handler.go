@@ -1,9 +1,9 @@
 // Package otlp receives metrics by the OpenTelemetry protocol, over HTTP and gRPC.
 //
-// A request is checked and decoded (decode.go), its unusable data points are removed (filter.go), and
-// Prometheus' converter turns the other points into a write request (convert.go). Names and labels
-// are therefore the same as in Prometheus. See https://opentelemetry.io/docs/specs/otlp/ for the
-// protocol.
+// A request is checked and decoded (decode.go, json.go), its unusable data points are removed
+// (filter.go), and Prometheus' converter turns the other points into a write request (convert.go).
+// Names and labels are therefore the same as in Prometheus. See
+// https://opentelemetry.io/docs/specs/otlp/ for the protocol.
 package otlp
 
 import (
