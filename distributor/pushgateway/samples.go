@@ -46,6 +46,9 @@ func staleMarker(s sample) sample {
 
 // latest returns the latest sample of each matching series that has a value at or after mint. That
 // sample can be a stale marker. It can also be in the future, because clocks differ.
+//
+// A push time is returned even if it has only stale markers, because a push must be later than the
+// DELETE that wrote them.
 func (g *Gateway) latest(ctx context.Context, tenantID string, mint int64, m *labels.Matcher) ([]sample, error) {
 	var samples []sample
 	maxt := time.Now().Add(tenant.MaxFutureTolerance).UnixMilli()
@@ -53,7 +56,7 @@ func (g *Gateway) latest(ctx context.Context, tenantID string, mint int64, m *la
 		samples = nil
 		var it chunkenc.Iterator
 		for set.Next() {
-			s, hasValue := sample{Labels: set.At().Labels().Copy()}, false
+			s, wanted := sample{Labels: set.At().Labels().Copy()}, false
 			it = set.At().Iterator(it)
 			for kind := it.Next(); kind != chunkenc.ValNone; kind = it.Next() {
 				if s.FH = nil; kind == chunkenc.ValFloat {
@@ -62,12 +65,12 @@ func (g *Gateway) latest(ctx context.Context, tenantID string, mint int64, m *la
 					s.T, s.FH = it.AtFloatHistogram(nil)
 					s.V = s.FH.Sum
 				}
-				hasValue = hasValue || !value.IsStaleNaN(s.V)
+				wanted = wanted || !value.IsStaleNaN(s.V) || nameOf(s) == pushTimeMetric
 			}
 			if it.Err() != nil {
 				return it.Err()
 			}
-			if hasValue {
+			if wanted {
 				samples = append(samples, s)
 			}
 		}

@@ -5,6 +5,7 @@ import (
 	"flag"
 	"fmt"
 	"io"
+	"math"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -18,11 +19,13 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/push"
 	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/model/value"
 	"github.com/prometheus/prometheus/storage"
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/distributor/pushgateway"
+	"github.com/duramendb/duramen/distributor/ruleresults"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/tenant"
 )
@@ -317,6 +320,25 @@ func TestPushOvertakesRepetition(t *testing.T) {
 		require.NotContains(t, n.log.String(), "failed to repeat")
 		require.Zero(t, n.counter("duramen_distributor_discarded_samples_total"))
 		require.Zero(t, n.counter("duramen_ruler_discarded_writes_total"))
+	})
+}
+
+// TestPushAfterDeleteByRulerWithFastClock covers stale markers in the future. They are the only samples
+// of the group since the checkpoint if a repetition has run after the DELETE.
+func TestPushAfterDeleteByRulerWithFastClock(t *testing.T) {
+	withPushNode(t, func(t *testing.T, n *pushNode) {
+		const skew = 20 * time.Second
+		app := ruleresults.New(n.distributor).Appendable(tenant.Anonymous).Appender(t.Context())
+		for _, name := range []string{"x", "push_time_seconds"} {
+			_, err := app.Append(0, labels.FromStrings(labels.MetricName, name, "job", "a", "push_group", "job/a"),
+				time.Now().Add(skew).UnixMilli(), math.Float64frombits(value.StaleNaN))
+			require.NoError(t, err)
+		}
+		require.NoError(t, app.Commit())
+
+		n.send("PUT", "job/a", "x 1")
+		n.pass(skew)
+		n.requireLasting("x/a=1")
 	})
 }
 
