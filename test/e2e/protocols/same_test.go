@@ -96,8 +96,9 @@ func TestAllProtocolsStoreTheSameSamples(t *testing.T) {
 		}
 		require.Empty(t, client.Difference(want, got), id)
 
-		// The third replica can receive the write after the response.
+		// The usage counts all replicas. A write skips the third replica until gossip has reported it as ACTIVE.
 		require.Eventually(t, func() bool {
+			send(t, http.MethodPost, url, r.body, "Content-Type", r.contentType, "Authorization", "Bearer "+tokenOf(id))
 			var stats struct{ NumSeries int }
 			usage, err := reader.Get(t.Context(), "/api/v1/user_stats")
 			return err == nil && json.Unmarshal([]byte(usage.Body), &stats) == nil && stats.NumSeries >= series
