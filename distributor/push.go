@@ -23,7 +23,10 @@ const minutesPerDay = 24 * 60
 
 // process validates the series and samples of a decoded request and pushes the valid ones.
 func (r *request) process(ctx context.Context, now time.Time) error {
-	r.maxT = r.maxTime(now)
+	r.minT, r.maxT = oldestTimestamp, r.maxTime(now)
+	if r.timeUnit != "" {
+		r.minT = oldestUploadTimestamp
+	}
 	r.cache = r.tenant.cache(r.d.limits.Epoch(r.tenant.id))
 	if r.d.haTracker != nil && !r.fromRules {
 		r.ha.clusterLabel, r.ha.replicaLabel = r.d.limits.HALabels(r.tenant.id)

@@ -46,9 +46,11 @@ type request struct {
 	tenant           *tenantState
 	maxBytes         int // size limit for the decoded body and for the data built from it
 	minute           uint32
-	maxT             int64 // newest accepted sample timestamp, in milliseconds since the Unix epoch
-	hasFutureSamples bool  // true if a sample timestamp was after maxT
-	uploadFailed     bool  // the body could not be read from the client
+	maxT             int64  // newest accepted sample timestamp, in milliseconds since the Unix epoch
+	minT             int64  // oldest accepted sample timestamp
+	timeUnit         string // see Upload.TimeUnit
+	hasFutureSamples bool   // true if a sample timestamp was after maxT
+	uploadFailed     bool   // the body could not be read from the client
 	cache            *cache
 
 	memory     inflight.Account

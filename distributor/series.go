@@ -132,7 +132,7 @@ func (r *request) needsFilter() bool {
 		return true
 	}
 	for i := range b.Floats {
-		if t := b.Floats[i].T; t > r.maxT || t < oldestTimestamp {
+		if t := b.Floats[i].T; t > r.maxT || t < r.minT {
 			return true
 		}
 	}
@@ -153,10 +153,24 @@ func (r *request) needsFilter() bool {
 // later samples would be rejected as too old.
 const oldestTimestamp = (math.MinInt64/1000 + 62135596801) * 1000
 
+// oldestUploadTimestamp is the start of 1971. A current timestamp in too large a unit, such as seconds
+// instead of milliseconds, is read as a time in 1970. The out-of-order window does not catch that mistake
+// for a new tenant, because the window is relative to the tenant's newest sample.
+const oldestUploadTimestamp = 365 * 24 * 60 * 60 * 1000
+
 // rejectTimestamp reports whether t is outside the accepted time range. If so, it records one
 // rejected sample of series i.
 func (r *request) rejectTimestamp(i int, t int64) bool {
 	switch {
+	case r.timeUnit != "" && (t < r.minT || t/100 > r.maxT): // Units differ by a factor of 1000 or more.
+		reason := ingesterapi.ReasonTooOld
+		if t > r.maxT {
+			reason = ingesterapi.ReasonTooFarInFuture
+		}
+		r.rejected.add(reason, 1, i, func() string {
+			return fmt.Sprintf("%s: the timestamp is in the year %d; send timestamps in %s",
+				r.describe(i), time.UnixMilli(t).UTC().Year(), r.timeUnit)
+		})
 	case t > r.maxT:
 		r.hasFutureSamples = true
 		r.rejected.add(ingesterapi.ReasonTooFarInFuture, 1, i, func() string {
@@ -164,7 +178,7 @@ func (r *request) rejectTimestamp(i int, t int64) bool {
 				"(limit creation_grace_period is %s); %s", r.describe(i), formatTimestamp(t), formatTimestamp(r.maxT),
 				duration.Text(r.d.limits.CreationGracePeriod(r.tenant.id)), tenant.RaiseHint)
 		})
-	case t < oldestTimestamp:
+	case t < r.minT:
 		r.rejected.add(ingesterapi.ReasonTooOld, 1, i, func() string {
 			return fmt.Sprintf("%s: timestamp %d ms is before the earliest supported timestamp, %d ms",
 				r.describe(i), t, int64(oldestTimestamp))

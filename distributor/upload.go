@@ -30,6 +30,9 @@ const (
 type Upload struct {
 	// Format is the value of the label "format" in the request metrics.
 	Format string
+	// TimeUnit completes the advice "send timestamps in". If it is set, timestamps that appear to have
+	// another unit are rejected with that advice.
+	TimeUnit string
 	// Unframe extracts the message from the body, and returns its content encoding. If Unframe is nil,
 	// the body is the message, and the Content-Encoding header applies.
 	Unframe func(body []byte) (message []byte, encoding string, err error)
@@ -68,6 +71,7 @@ func (d *Distributor) WriteHTTP(w http.ResponseWriter, req *http.Request, u Uplo
 		}
 
 		now := d.now()
+		r.timeUnit = u.TimeUnit
 		r.Request.Reset(r.converted[:0], 0, r)
 		err = u.Convert(Input{Body: body, Tenant: r.tenant.id, Now: now, MaxTime: r.maxTime(now)}, &r.Request)
 		r.converted = r.Buf

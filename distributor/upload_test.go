@@ -128,6 +128,30 @@ func TestWriteHTTPReportsRejectionsOfConverter(t *testing.T) {
 	require.Equal(t, 2, n)
 }
 
+func TestWriteHTTPRejectsWrongTimeUnit(t *testing.T) {
+	d, _ := newTestDistributor(t, pusherFunc(acceptAll), permissiveLimits())
+	explain := func(timestamp int64) string {
+		req := httptest.NewRequestWithContext(tenant.WithID(t.Context(), "t"), http.MethodPost, "/", nil)
+		result, err := d.WriteHTTP(httptest.NewRecorder(), req, Upload{
+			Format: "test", TimeUnit: "milliseconds",
+			Convert: func(_ Input, r *remotewrite.Request) error {
+				return r.AddSample(&remotewrite.Sample{Labels: labels.FromStrings("__name__", "a"), T: timestamp})
+			},
+		})
+		require.NoError(t, err)
+		if len(result.Rejected) == 0 {
+			return ""
+		}
+		return result.Explain()
+	}
+
+	now := d.now()
+	require.Regexp(t, `too_old: .* year 1970; send timestamps in milliseconds`, explain(now.Unix()))
+	require.Regexp(t, `too_far_in_future: .* send timestamps in milliseconds`, explain(now.UnixMicro()))
+	require.Contains(t, explain(now.Add(time.Hour).UnixMilli()), "creation_grace_period")
+	require.Empty(t, explain(time.Date(1971, 1, 1, 0, 0, 0, 0, time.UTC).UnixMilli()))
+}
+
 func FuzzDecodeContent(f *testing.F) {
 	for i, encoding := range contentEncodings {
 		f.Add(uint8(i), compress(f, encoding, []byte(strings.Repeat("a 1\n", 20))))

@@ -21,7 +21,8 @@ const maxExtraLabels = 64
 func ImportHandler(d *distributor.Distributor) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
 		result, err := d.WriteHTTP(w, req, distributor.Upload{
-			Format: "text",
+			Format:   "text",
+			TimeUnit: "milliseconds, or in seconds with OpenMetrics",
 			Convert: func(in distributor.Input, r *remotewrite.Request) error {
 				return convertImport(req, in, r)
 			},

@@ -90,7 +90,8 @@ type writeHandler struct {
 func (h writeHandler) serve(w http.ResponseWriter, req *http.Request) {
 	var c converter
 	result, err := h.d.WriteHTTP(w, req, distributor.Upload{
-		Format: "influx",
+		Format:   "influx",
+		TimeUnit: "the unit of the parameter precision, which is nanoseconds by default",
 		Convert: func(in distributor.Input, r *remotewrite.Request) error {
 			// Request.FormValue would read a body that has the content type of a form.
 			unit, err := parsePrecision(req.URL.Query().Get("precision"))

@@ -61,6 +61,7 @@ func (rc *Receiver) export(
 	w http.ResponseWriter, req *http.Request, u distributor.Upload, isJSON bool,
 ) ([]byte, error) {
 	var s summary
+	u.TimeUnit = "nanoseconds"
 	u.Convert = func(in distributor.Input, r *remotewrite.Request) (err error) {
 		s, err = convert(req.Context(), in, isJSON, settingsOf(rc.limits, in.Tenant), r)
 		return err

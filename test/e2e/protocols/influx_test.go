@@ -183,12 +183,13 @@ func TestInfluxResponses(t *testing.T) {
 		v1, v2                int
 		code, message         string
 	}{
-		{"p=token-of-a", "m value=1 1", "", 204, 204, "", ""},
+		{"p=token-of-a", "m value=1", "", 204, 204, "", ""},
 		{"p=token-of-a", "", "", 204, 204, "", ""},
+		{"p=token-of-a", "m value=1 1700000000", "", 400, 400, "invalid", "the unit of the parameter precision"},
 		{"", "m value=1", "", 401, 401, "unauthorized", "missing token"},
 		{"p=token-of-nobody", "m value=1", "", 401, 401, "unauthorized", "unknown token"},
 		{"p=token-of-a&precision=x", "m value=1", "", 400, 400, "invalid", `precision is "x"`},
-		{"p=token-of-a", "m value=1 1\nbad", "", 400, 400, "invalid", "invalid_line: 1 samples, for example line 2"},
+		{"p=token-of-a", "m value=1\nbad", "", 400, 400, "invalid", "invalid_line: 1 samples, for example line 2"},
 		{"p=token-of-a", "m,__name__=x value=1", "", 400, 400, "invalid", "duplicate_label_name"},
 		{"p=token-of-a", "m,a.b=1,a-b=2 value=1", "", 400, 400, "invalid", "duplicate_label_name"},
 		{"p=token-of-a", "m value=1", "gzip", 400, 400, "invalid", "decompress"},
