@@ -103,6 +103,7 @@ func TestImportRejectsMalformedInput(t *testing.T) {
 		"parse request body":          {"", "", "a 1\nb one\n"},
 		"line 2 contains a NUL byte":  {"", "", "a 1\n\x00b 2\n"},
 		"line 1 has a quote":          {"", "", "a{b=\"\n\"} 1\n"},
+		"use --data-binary":           {"", "", "# HELP a A.# TYPE a gaugea 1"},
 		"# EOF":                       {"", openMetrics, "a 1\n"},
 		"read delimited protobuf":     {"", protobufType, "\x05ab"},
 		"must have the form":          {"extra_label=a", "", "a 1"},
