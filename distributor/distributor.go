@@ -153,7 +153,7 @@ func New(
 		cfg:    cfg,
 		pusher: push,
 		limits: limits,
-		log:    log.With("component", "distributor"),
+		log:    log,
 		now:    time.Now,
 		hasher: newHasher(),
 
