@@ -3,8 +3,8 @@ package otlp
 import (
 	"encoding/base64"
 	"encoding/binary"
+	"fmt"
 	"net/http"
-	"net/url"
 	"strconv"
 	"time"
 
@@ -75,6 +75,20 @@ func WriteGRPCError(w http.ResponseWriter, req *http.Request, httpStatus int, me
 	}
 	h.Set("Content-Type", grpcType)
 	h.Set("Grpc-Status", strconv.Itoa(int(s.Code())))
-	h.Set("Grpc-Message", url.PathEscape(s.Message()))
+	h.Set("Grpc-Message", escapeMessage(s.Message()))
 	w.WriteHeader(http.StatusOK)
+}
+
+// escapeMessage percent-encodes only the bytes that gRPC requires. The client for Node.js does not decode
+// other characters, such as commas.
+func escapeMessage(message string) string {
+	var escaped []byte
+	for _, c := range []byte(message) {
+		if c < ' ' || c > '~' || c == '%' {
+			escaped = fmt.Appendf(escaped, "%%%02X", c)
+		} else {
+			escaped = append(escaped, c)
+		}
+	}
+	return string(escaped)
 }

@@ -40,6 +40,13 @@ func TestHTTPErrorsAreStatusMessages(t *testing.T) {
 	}
 }
 
+func TestGRPCErrorMessage(t *testing.T) {
+	w, req := httptest.NewRecorder(), httptest.NewRequest(http.MethodPost, "/", nil)
+	req.ProtoMajor = 2
+	WriteGRPCError(w, req, http.StatusBadRequest, "a/b, c; 5%\né")
+	require.Equal(t, "a/b, c; 5%25%0A%C3%A9", w.Header().Get("Grpc-Message"))
+}
+
 func TestExplain(t *testing.T) {
 	explainDuplicate := func(example string, s summary) (int, string) {
 		return explain(&distributor.WriteResult{
