@@ -124,6 +124,8 @@ func newStatus(httpStatus int, message string) *status.Status {
 		code = codes.Unauthenticated
 	case httpStatus == http.StatusForbidden:
 		code = codes.PermissionDenied
+	case httpStatus == http.StatusNotFound:
+		code = codes.Unimplemented
 	case httpStatus == http.StatusTooManyRequests || httpStatus >= http.StatusInternalServerError:
 		code = codes.Unavailable
 	}

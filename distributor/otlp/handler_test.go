@@ -26,6 +26,7 @@ func TestHTTPErrorsAreStatusMessages(t *testing.T) {
 		}{
 			400: {400, codes.InvalidArgument}, 401: {401, codes.Unauthenticated}, 403: {403, codes.PermissionDenied},
 			413: {413, codes.InvalidArgument}, 429: {429, codes.Unavailable}, 500: {503, codes.Unavailable},
+			404: {404, codes.Unimplemented},
 		} {
 			w, req := httptest.NewRecorder(), httptest.NewRequest(http.MethodPost, "/", nil)
 			req.Header.Set("Content-Type", contentType)

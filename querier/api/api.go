@@ -54,9 +54,10 @@ var prometheusRoutes = []string{
 // notFoundHints are appended to the 404 message for common wrong paths. The key is the first path
 // segment.
 var notFoundHints = map[string]string{
-	"write": "; remote write is at /api/v1/push",
-	"push":  "; remote write is at /api/v1/push, and the Prometheus API is at /prometheus",
-	"otlp":  "; distributors receive OTLP metrics at /otlp/v1/metrics",
+	"write":  "; remote write is at /api/v1/push on distributors",
+	"import": "; distributors import text at /api/v1/import/prometheus",
+	"push":   "; remote write is at /api/v1/push on distributors, and the Prometheus API is at /prometheus",
+	"otlp":   "; distributors receive OTLP metrics at /otlp/v1/metrics",
 }
 
 // noOrigin is a CORS pattern that allows no origin.

@@ -11,6 +11,7 @@ import (
 	"github.com/duramendb/duramen/admin"
 	"github.com/duramendb/duramen/chunkstore/reader"
 	"github.com/duramendb/duramen/distributor/hapair"
+	"github.com/duramendb/duramen/distributor/otlp"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/httpserver"
 	"github.com/duramendb/duramen/internal/inflight"
@@ -230,6 +231,13 @@ func (a *App) withoutAlerts(api http.Handler) http.Handler {
 func (a *App) notFound(w http.ResponseWriter, r *http.Request) {
 	hint := "see / for an overview"
 	switch path := r.URL.Path; {
+	case strings.HasPrefix(path, "/opentelemetry.proto."): // gRPC clients do not show the body of a response.
+		otlp.WriteGRPCError(w, r, http.StatusNotFound,
+			"distributors receive OTLP metrics; traces and logs are not supported")
+		return
+	case strings.HasSuffix(path, "/write") || strings.HasSuffix(path, "/push") || strings.Contains(path, "/import"):
+		hint = "distributors receive remote write at /api/v1/push, text at /api/v1/import/prometheus, " +
+			"and Influx line protocol at /write and /api/v2/write"
 	case strings.HasSuffix(path, "/v1/metrics") || strings.HasSuffix(path, "/v1/traces") ||
 		strings.HasSuffix(path, "/v1/logs") || path == "/otlp":
 		hint = "distributors receive OTLP metrics at /otlp/v1/metrics; traces and logs are not supported"
