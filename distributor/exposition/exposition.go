@@ -76,11 +76,15 @@ func Parse(body []byte, contentType string, r *remotewrite.Request, visit func(*
 	if media == "application/openmetrics-text" {
 		return parse(textparse.NewOpenMetricsParser(body, labels.NewSymbolTable()), r, visit)
 	}
-	// The parser appends a newline, which copies a body that has no spare capacity.
 	if err := r.Charge(len(body)); err != nil {
 		return err
 	}
-	return parse(textparse.NewPromParser(body, labels.NewSymbolTable(), false), r, visit)
+	// The format allows indentation, but the parser would make it a part of the metric name.
+	text := make([]byte, 0, len(body)+1) // The parser appends a newline.
+	for line := range bytes.Lines(body) {
+		text = append(text, bytes.TrimLeft(line, " \t")...)
+	}
+	return parse(textparse.NewPromParser(text, labels.NewSymbolTable(), false), r, visit)
 }
 
 // checkLines returns the length of the longest line. It rejects the input that the text parsers

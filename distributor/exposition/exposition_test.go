@@ -58,6 +58,9 @@ func TestImport(t *testing.T) {
 			`{__name__="temperature", room="kitchen"} 21.5 @9000`,
 		}},
 		"empty body": {"", "", "", nil},
+		"indented lines": {"", "", "  a 1\n\tb{c=\" d\"} 2\n ", []string{
+			`{__name__="a"} 1 @9000`, `{__name__="b", c=" d"} 2 @9000`,
+		}},
 		"timestamps and extra labels": {"extra_label=a=b=c&extra_label=job=j", "", "x{job=\"old\"} 1 5\n", []string{
 			`{__name__="x", a="b=c", job="j"} 1 @5`,
 		}},
