@@ -232,8 +232,7 @@ func (a *App) notFound(w http.ResponseWriter, r *http.Request) {
 	hint := "see / for an overview"
 	switch path := r.URL.Path; {
 	case strings.HasPrefix(path, "/opentelemetry.proto."): // gRPC clients do not show the body of a response.
-		otlp.WriteGRPCError(w, r, http.StatusNotFound,
-			"distributors receive OTLP metrics; traces and logs are not supported")
+		otlp.WriteGRPCError(w, r, http.StatusNotFound, "distributors receive OTLP metrics, but no traces or logs")
 		return
 	case strings.HasSuffix(path, "/write") || strings.HasSuffix(path, "/push") || strings.Contains(path, "/import"):
 		hint = "distributors receive remote write at /api/v1/push, text at /api/v1/import/prometheus, " +
