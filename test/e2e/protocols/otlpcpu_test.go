@@ -17,13 +17,21 @@ import (
 )
 
 // TestOTLPCostsNoMoreThanInPrometheus sends the same requests to both servers in turn, and compares
-// their CPU time. There are 100,000 series with eight attributes, in requests of 2,000 points.
+// their CPU time.
 func TestOTLPCostsNoMoreThanInPrometheus(t *testing.T) {
 	if !*full {
 		t.Skip("measures CPU time; run make protocols")
 	}
-	const rounds, exports, instances, metricsPerInstance, pointsPerMetric = 6, 3, 50, 100, 20
-	const pointsPerRound = exports * instances * metricsPerInstance * pointsPerMetric
+	require.LessOrEqual(t, otlpCPURatio(t, "application/x-protobuf", 50), 1.0)
+	// JSON costs more than in Prometheus, whose decoder has no bound on its memory. The result is only printed.
+	otlpCPURatio(t, "application/json", 10)
+}
+
+// otlpCPURatio returns the median ratio of Duramen's CPU time to that of Prometheus, over six rounds.
+// Each instance sends requests of 2,000 points with eight attributes.
+func otlpCPURatio(t *testing.T, contentType string, instances int) float64 {
+	const rounds, exports, metricsPerInstance, pointsPerMetric = 6, 3, 100, 20
+	pointsPerRound := time.Duration(exports * instances * metricsPerInstance * pointsPerMetric)
 	servers := []*process.Process{
 		processtest.Duramen(t, duramenBinary, t.TempDir()),
 		processtest.Prometheus(t, t.TempDir(), "{}", "--web.enable-otlp-receiver"),
@@ -48,7 +56,7 @@ func TestOTLPCostsNoMoreThanInPrometheus(t *testing.T) {
 				}
 			}
 		}
-		return gzipped(t, otlptest.Encode(t, metrics, false))
+		return gzipped(t, otlptest.Encode(t, metrics, contentType == "application/json"))
 	}
 
 	var ratios []float64
@@ -67,7 +75,7 @@ func TestOTLPCostsNoMoreThanInPrometheus(t *testing.T) {
 			require.NoError(t, err)
 			for _, body := range bodies {
 				res := send(t, http.MethodPost, server.URL+"/api/v1/otlp/v1/metrics", body,
-					"Content-Type", "application/x-protobuf", "Content-Encoding", "gzip")
+					"Content-Type", contentType, "Content-Encoding", "gzip")
 				require.Equal(t, http.StatusOK, res.status, res.body)
 				require.NotContains(t, res.body, "discarded")
 			}
@@ -77,10 +85,10 @@ func TestOTLPCostsNoMoreThanInPrometheus(t *testing.T) {
 		}
 		if round > 0 { // The first round creates the series.
 			ratios = append(ratios, float64(perThousand[0])/float64(perThousand[1]))
-			t.Logf("CPU per 1,000 points: Duramen %d µs, Prometheus %d µs, ratio %.2f",
-				perThousand[0].Microseconds(), perThousand[1].Microseconds(), ratios[round-1])
+			t.Logf("%s: CPU per 1,000 points: Duramen %d µs, Prometheus %d µs, ratio %.2f",
+				contentType, perThousand[0].Microseconds(), perThousand[1].Microseconds(), ratios[round-1])
 		}
 	}
 	slices.Sort(ratios)
-	require.LessOrEqual(t, (ratios[rounds/2-1]+ratios[rounds/2])/2, 1.0)
+	return (ratios[rounds/2-1] + ratios[rounds/2]) / 2
 }
