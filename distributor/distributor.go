@@ -197,8 +197,8 @@ type tenantState struct {
 	writeStatus writestatus.Tracker // of client requests
 	metrics     *metrics
 
-	rateLimit, seriesLimit limitHits
-	flood                  floodGuard
+	rateLimit, seriesLimit, deltas limitHits
+	flood                          floodGuard
 }
 
 // Close implements tenantcache.Cache.

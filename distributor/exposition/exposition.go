@@ -225,7 +225,7 @@ func parse(p textparse.Parser, r *remotewrite.Request, visit func(*Sample) error
 			return errkind.New(errkind.Invalid, "parse request body: %.500s", err.Error())
 		}
 
-		switch entry { //nolint:exhaustive // Comments are ignored.
+		switch entry { // Comments are ignored.
 		case textparse.EntryHelp:
 			name, help := p.Help()
 			current.declare(name).Help = string(help)

@@ -110,7 +110,7 @@ func (f *filter) removePoints(rm pmetric.ResourceMetrics, checker func(pmetric.M
 				return found.reason != ""
 			}
 
-			switch m.Type() { //nolint:exhaustive // A metric without a type has no points.
+			switch m.Type() { // A metric without a type has no points.
 			case pmetric.MetricTypeGauge:
 				return removeFrom(m.Gauge().DataPoints(), reject)
 			case pmetric.MetricTypeSum:
@@ -142,7 +142,7 @@ func removeFrom[P dataPoint](list pointList[P], reject func(dataPoint) bool) boo
 // checkMetric returns the problem that all points of m have, and whether the points are deltas.
 func (f *filter) checkMetric(m pmetric.Metric) (_ problem, isDelta bool) {
 	temporality := pmetric.AggregationTemporalityCumulative
-	switch m.Type() { //nolint:exhaustive // The other types have no temporality.
+	switch m.Type() { // The other types have no temporality.
 	case pmetric.MetricTypeSum:
 		temporality = m.Sum().AggregationTemporality()
 	case pmetric.MetricTypeHistogram:
@@ -247,7 +247,7 @@ func mapBytes(m pcommon.Map) (n int) {
 
 func valueBytes(v pcommon.Value) int {
 	n := 8            // a number, or the punctuation around another value
-	switch v.Type() { //nolint:exhaustive // The other types have a fixed size.
+	switch v.Type() { // The other types have a fixed size.
 	case pcommon.ValueTypeStr:
 		n += len(v.Str())
 	case pcommon.ValueTypeBytes:

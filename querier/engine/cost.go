@@ -202,7 +202,7 @@ func (c *cost) addFunction(n *parser.Call, created createdLabels) createdLabels 
 // the input series, for example with label_replace. The result is the same set, plus the new label
 // if the aggregation is count_values.
 func (c *cost) addAggregation(n *parser.AggregateExpr, created createdLabels) createdLabels {
-	switch n.Op { //nolint:exhaustive // Other aggregations keep one value per group.
+	switch n.Op { // Other aggregations keep one value per group.
 	case parser.COUNT_VALUES:
 		c.seriesPerStep = true
 		return created.set(stringLiteral(n.Param), labelSize{bytes: numberBytes})

@@ -117,7 +117,7 @@ func (g *group) add(op parser.ItemType, row []float64) error {
 			}
 			continue
 		}
-		switch op { //nolint:exhaustive // A leaf contains no other aggregations.
+		switch op { // A leaf contains no other aggregations.
 		case parser.SUM:
 			value[i], extra[i] = kahanAdd(f, value[i], extra[i])
 		case parser.AVG:
@@ -159,7 +159,7 @@ func (a *aggregation) finish(r *Rows) error {
 				g.value[i], histograms[i] = noValue(), a.finishHistogram(&g.histograms[i], n)
 				continue
 			}
-			switch a.op { //nolint:exhaustive // The values of min and max are already final.
+			switch a.op { // The values of min and max are already final.
 			case parser.SUM, parser.AVG:
 				if math.IsNaN(g.extra[i]) && isFinite(g.value[i]) {
 					return fallbackError{reason: "overflow"}

@@ -42,7 +42,7 @@ func (a *aggregation) addHistograms(g *group, lset labels.Labels, row []*histogr
 		if h == nil {
 			continue
 		}
-		switch a.op { //nolint:exhaustive // The default case covers the other aggregations.
+		switch a.op { // The default case covers the other aggregations.
 		case parser.COUNT, parser.GROUP:
 			g.count[i]++
 		case parser.SUM, parser.AVG:

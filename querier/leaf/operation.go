@@ -125,7 +125,7 @@ func constantValue(e parser.Expr) (f float64, ok bool) {
 // operate applies a binary operator to two numbers. A comparison returns 0 or 1.
 func operate(operator parser.ItemType, a, b float64) float64 {
 	result := false
-	switch operator { //nolint:exhaustive // No other operator applies to scalars.
+	switch operator { // No other operator applies to scalars.
 	case parser.ADD:
 		return a + b
 	case parser.SUB:
