@@ -20,6 +20,8 @@ import (
 	"syscall"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/duramendb/duramen/loadtest/procstat"
 	"github.com/duramendb/duramen/test/repo"
 )
@@ -199,8 +201,20 @@ func (p *Process) ResetPeakMemory() error {
 }
 
 // Pause suspends the process with SIGSTOP. The process keeps its connections and memory, but stops
-// responding.
-func (p *Process) Pause() error { return p.cmd.Process.Signal(syscall.SIGSTOP) }
+// responding. Pause waits until all threads have stopped, because they can still serve a request after
+// the signal was sent.
+func (p *Process) Pause() error {
+	if err := p.cmd.Process.Signal(syscall.SIGSTOP); err != nil {
+		return err
+	}
+	for {
+		// WNOWAIT leaves the exit status to the goroutine that waits for the process.
+		err := unix.Waitid(unix.P_PID, p.PID(), nil, unix.WSTOPPED|unix.WEXITED|unix.WNOWAIT, nil)
+		if !errors.Is(err, unix.EINTR) {
+			return err
+		}
+	}
+}
 
 // Resume continues a paused process with SIGCONT.
 func (p *Process) Resume() error { return p.cmd.Process.Signal(syscall.SIGCONT) }
