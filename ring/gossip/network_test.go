@@ -104,12 +104,17 @@ func TestSeedThatJoinsItself(t *testing.T) {
 	n, err := New(cfg, ring.Config{}, Instance{ID: "seed", StorageID: "s", Roles: []ring.Role{ring.RoleIngester}},
 		t.TempDir(), time.Now, slog.New(slog.DiscardHandler), nil)
 	require.NoError(t, err)
-	began := time.Now()
+	began, initial := time.Now(), n.lastJoin.Load()
 	require.NoError(t, n.Service().Start(t.Context()))
 	require.NoError(t, n.Activate(t.Context()))
 	require.Less(t, time.Since(began), claimTimeout)
+
+	// Check before Stop, which can cancel a join attempt. That attempt reports the address as missing.
+	require.Eventually(t, func() bool {
+		last := n.lastJoin.Load()
+		return last != initial && len(last.missing) == 0
+	}, 10*time.Second, time.Millisecond, "the member must recognize its own address")
 	require.NoError(t, n.Service().Stop())
-	require.Empty(t, n.lastJoin.Load().missing, "the member must recognize its own address")
 }
 
 // TestUnreachableGRPCAddressFailsStartup checks that a member does not start gossiping if other
