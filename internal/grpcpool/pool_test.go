@@ -137,7 +137,10 @@ func TestOneConnectionServesAllCalls(t *testing.T) {
 	for range 3 {
 		require.NoError(t, call(p, e.address))
 	}
-	require.Equal(t, "ready", p.State(e.address))
+	// The state can change after the first calls have returned.
+	eventually(t, "the connection is ready", func() bool {
+		return p.State(e.address) == "ready" && testutil.ToFloat64(p.metrics.connects) > 0
+	})
 	require.False(t, p.Failing(e.address))
 	require.Equal(t, 1.0, testutil.ToFloat64(p.metrics.connects))
 	require.Positive(t, testutil.ToFloat64(p.metrics.sent))
