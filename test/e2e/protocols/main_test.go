@@ -37,14 +37,18 @@ func TestMain(m *testing.M) {
 
 // startZones starts a cluster with one node in each of three zones. Each node has all roles.
 func startZones(t *testing.T, args ...string) *cluster.Cluster {
+	return startCluster(t, []cluster.Member{
+		{Name: "a-0", Target: "all", Zone: "a"},
+		{Name: "b-0", Target: "all", Zone: "b"},
+		{Name: "c-0", Target: "all", Zone: "c"},
+	}, args...)
+}
+
+// startCluster starts the members with the given flags, and waits until all are ready.
+func startCluster(t *testing.T, members []cluster.Member, args ...string) *cluster.Cluster {
 	c, err := cluster.New(cluster.Config{
-		Binary: duramenBinary, Dir: t.TempDir(),
+		Binary: duramenBinary, Dir: t.TempDir(), Members: members,
 		Args: append(args, "-memberlist.encryption-keys="+strings.Repeat("A", 43)+"="), // Tokens require a key.
-		Members: []cluster.Member{
-			{Name: "a-0", Target: "all", Zone: "a"},
-			{Name: "b-0", Target: "all", Zone: "b"},
-			{Name: "c-0", Target: "all", Zone: "c"},
-		},
 	})
 	require.NoError(t, err)
 	t.Cleanup(func() {

@@ -4,7 +4,6 @@ import (
 	"bufio"
 	"bytes"
 	"compress/gzip"
-	"context"
 	"fmt"
 	"io"
 	"net/http"
@@ -25,32 +24,16 @@ import (
 
 // pushgatewayCluster starts three zones of ingesters, and every other role in its own processes.
 func pushgatewayCluster(t *testing.T, tenants ...string) *cluster.Cluster {
-	c, err := cluster.New(cluster.Config{
-		Binary: duramenBinary, Dir: t.TempDir(),
-		Args: []string{credentialsFlag(t, tenants...), "-memberlist.encryption-keys=" + strings.Repeat("A", 43) + "="},
-		Members: []cluster.Member{
-			{Name: "ingester-a-0", Target: "ingester", Zone: "a"},
-			{Name: "ingester-b-0", Target: "ingester", Zone: "b"},
-			{Name: "ingester-c-0", Target: "ingester", Zone: "c"},
-			{Name: "distributor", Target: "distributor", Zone: "a"},
-			{Name: "querier", Target: "querier", Zone: "b"},
-			{Name: "store-gateway", Target: "store-gateway", Zone: "c"},
-			{Name: "ruler-a", Target: "ruler", Zone: "a"},
-			{Name: "ruler-b", Target: "ruler", Zone: "b"},
-		},
-	})
-	require.NoError(t, err)
-	t.Cleanup(func() {
-		for _, n := range c.Nodes {
-			if n.Process != nil {
-				processtest.Cleanup(t, n.Process)
-			}
-		}
-	})
-	ctx, cancel := context.WithTimeout(t.Context(), processtest.StartTimeout)
-	defer cancel()
-	require.NoError(t, c.Start(ctx, c.Nodes...))
-	return c
+	return startCluster(t, []cluster.Member{
+		{Name: "ingester-a-0", Target: "ingester", Zone: "a"},
+		{Name: "ingester-b-0", Target: "ingester", Zone: "b"},
+		{Name: "ingester-c-0", Target: "ingester", Zone: "c"},
+		{Name: "distributor", Target: "distributor", Zone: "a"},
+		{Name: "querier", Target: "querier", Zone: "b"},
+		{Name: "store-gateway", Target: "store-gateway", Zone: "c"},
+		{Name: "ruler-a", Target: "ruler", Zone: "a"},
+		{Name: "ruler-b", Target: "ruler", Zone: "b"},
+	}, credentialsFlag(t, tenants...))
 }
 
 // pushgatewayClient returns a client that pushes one gauge, configured as in docs/how-to/pushgateway.md.
