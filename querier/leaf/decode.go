@@ -22,9 +22,9 @@ var (
 	errNotFloats = errors.New("cannot decode samples as floats: chunk is not an XOR float chunk")
 )
 
-// maxSampleBytes is an upper bound for the encoded size of one sample in an XOR chunk. The
-// timestamp takes at most 4+64 bits, and the value at most 2+11+64 bits.
-const maxSampleBytes = 24
+// padding is the number of zero bytes that the decoder appends to an XOR chunk. It covers one
+// sample and one 64-bit read. A timestamp takes at most 4+64 bits, and a value at most 2+11+64 bits.
+const padding = 32
 
 // decoder decodes XOR chunks into float points. It reuses its buffers and is not safe for
 // concurrent use.
@@ -122,86 +122,97 @@ func (d *decoder) appendXOR(dst []promql.FPoint, chunk []byte) ([]promql.FPoint,
 	if k <= 0 {
 		return dst[:from], errCorruptChunk
 	}
-	d.padded = append(append(d.padded[:0], chunk...), make([]byte, maxSampleBytes+8)...)
-	b := d.padded
-	var (
-		end      = uint(len(chunk)) * 8
-		pos      = uint(k) * 8
-		trailing = uint(0)
-		size     = uint(64)
-		f        = math.Float64frombits(value)
-	)
-
-	for i := 1; i < n; i++ {
-		if pos >= end {
-			return dst[:from], errCorruptChunk
-		}
-		w := readBits(b, pos)
-		if i > 1 {
-			if w>>63 == 0 {
-				pos++
-				w <<= 1
-			} else {
-				change, used := readDeltaOfDelta(b, pos, w)
-				interval += change
-				pos += used
-				w = readBits(b, pos)
-			}
-		}
-		t += int64(interval)
-		if w>>63 == 0 {
-			pos++
-			out[i] = promql.FPoint{T: t, F: f}
-			continue
-		}
-		// Control bits 10 reuse the previous position of the changed bits. Control bits 11 are
-		// followed by the number of leading zeros (5 bits) and the number of changed bits (6 bits).
-		pos += 2
-		if w<<1>>63 != 0 {
-			leading := uint(w << 2 >> 59)
-			if size = uint(w << 7 >> 58); size == 0 {
-				size = 64
-			}
-			if leading+size > 64 {
-				return dst[:from], errCorruptChunk
-			}
-			trailing = 64 - leading - size
-			pos += 11
-			w <<= 11
-		}
-		w <<= 2
-		if size > 43 { // w started with 57 valid bits, and up to 14 have been consumed
-			w = readBits(b, pos)
-			if size > 57 {
-				w = w>>32<<32 | readBits(b, pos+32)>>32
-			}
-		}
-		value ^= w >> ((64 - size) & 63) << (trailing & 63)
-		f = math.Float64frombits(value)
-		pos += size
-		out[i] = promql.FPoint{T: t, F: f}
-	}
-	if pos > end {
+	d.padded = append(append(d.padded[:0], chunk...), make([]byte, padding)...)
+	// The second sample has no delta-of-delta. A zero bit in front of its value makes it look like
+	// a later sample that keeps the interval.
+	d.padded[k-1] = 0
+	if !decodeSamples(out[1:], d.padded, uint(k)*8-1, t, int64(interval), value) {
 		return dst[:from], errCorruptChunk
 	}
 	return dst, nil
 }
 
+// decodeSamples fills out with the samples that start at bit position pos of the padded chunk b.
+// The arguments t, interval and value describe the preceding sample. It returns false if the chunk
+// is corrupt.
+//
+// The loop contains no function calls, so that its variables can stay in registers.
+func decodeSamples(out []promql.FPoint, b []byte, pos uint, t, interval int64, value uint64) bool {
+	b = slices.Clip(b) // Equal length and capacity need only one register.
+	size, trailing := uint(64), uint(0)
+	for i := 0; i < len(out); i++ {
+		if pos>>3+padding >= uint(len(b)) {
+			return false
+		}
+		w := readBits(b, pos)
+		switch {
+		case w>>60 == 0:
+			// Each pair of zero bits is a sample that repeats the interval and the value. Info
+			// metrics and idle counters consist of long runs of such samples.
+			repeats := out[i:min(len(out), i+bits.LeadingZeros64(w|1<<7)/2)]
+			for j := range repeats {
+				t += interval
+				repeats[j] = promql.FPoint{T: t, F: math.Float64frombits(value)}
+			}
+			i += len(repeats) - 1
+			pos += 2 * uint(len(repeats))
+			continue
+		case w>>63 == 0:
+			pos++
+			w <<= 1
+		case w>>62 == 0b10: // the usual size for scrape jitter
+			interval += deltaOfDelta(w<<2, 14)
+			pos += 2 + 14
+			w <<= 2 + 14
+		case w>>60 == 0b1111:
+			interval += int64(readBits(b, pos+4)>>32<<32 | readBits(b, pos+36)>>32)
+			pos += 4 + 64
+			w = readBits(b, pos)
+		default: // 110 and 17 bits, or 1110 and 20 bits
+			long := uint(w>>61) & 1
+			interval += deltaOfDelta(w<<(3+long), 17+3*long)
+			pos += 20 + 4*long
+			w = readBits(b, pos)
+		}
+		t += interval
+
+		// Control bit 0 repeats the value. Control bits 10 reuse the previous position of the
+		// changed bits. Control bits 11 are followed by the number of leading zeros (5 bits) and the
+		// number of changed bits (6 bits).
+		if pos++; w>>63 != 0 {
+			if pos++; w<<1>>63 != 0 {
+				leading := uint(w << 2 >> 59)
+				size = (uint(w>>51)-1)&63 + 1 // 0 encodes 64
+				if leading+size > 64 {
+					return false
+				}
+				trailing = 64 - leading - size
+				pos += 11
+			}
+			w = readBits(b, pos)
+			if size > 57 {
+				w = w>>32<<32 | readBits(b, pos+32)>>32
+			}
+			value ^= w >> (-size & 63) << (trailing & 63)
+			pos += size
+		}
+		out[i] = promql.FPoint{T: t, F: math.Float64frombits(value)}
+	}
+	return pos <= uint(len(b)-padding)*8
+}
+
 // readBits returns 64 bits of b, starting at bit position pos. Only the top 57 bits are guaranteed
 // to be valid.
-func readBits(b []byte, pos uint) uint64 { return binary.BigEndian.Uint64(b[pos>>3:]) << (pos & 7) }
+func readBits(b []byte, pos uint) uint64 {
+	return binary.BigEndian.Uint64(b[pos>>3:pos>>3+8]) << (pos & 7)
+}
 
-// readDeltaOfDelta decodes the nonzero timestamp delta-of-delta at bit position pos, where w holds
-// the bits from pos on. It returns the value and the number of bits consumed.
-func readDeltaOfDelta(b []byte, pos uint, w uint64) (change uint64, used uint) {
-	ones := uint(bits.LeadingZeros64(^w))
-	if ones >= 4 {
-		return readBits(b, pos+4)>>32<<32 | readBits(b, pos+36)>>32, 68
-	}
-	size := 11 + 3*ones // 14, 17 or 20 bits, signed; the bit pattern of the minimum value encodes the maximum
-	v := int64(w<<(ones+1)) >> (64 - size)
+// deltaOfDelta returns the signed number in the top size bits of w. The bit pattern of the minimum
+// value encodes the maximum.
+func deltaOfDelta(w uint64, size uint) int64 {
+	v := int64(w) >> (64 - size)
 	if v == -1<<(size-1) {
-		v = -v
+		return -v
 	}
-	return uint64(v), ones + 1 + size
+	return v
 }
