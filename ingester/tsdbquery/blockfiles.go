@@ -115,7 +115,10 @@ func (f *blockFiles) readSeries(ref storage.SeriesRef, b *labels.ScratchBuilder)
 // is mapped.
 func (f *blockFiles) symbol(n uint64) string {
 	b := f.index[f.symbols[n]:]
-	length, used := binary.Uvarint(b)
+	length, used := uint64(b[0]), 1
+	if length >= 0x80 { // Few symbols are so long that their length takes several bytes.
+		length, used = binary.Uvarint(b)
+	}
 	//nolint:gosec // openBlockFiles has checked the bounds.
 	return unsafe.String(unsafe.SliceData(b[used:]), int(length))
 }

@@ -190,7 +190,9 @@ func (l *Lister) append(dst []Run, s storage.ChunkSeries) ([]Run, error) {
 func (l *Lister) read(s storage.ChunkSeries, mint, maxt int64) error {
 	from := len(l.runs)
 	add := func(r Run) {
-		if r.MaxTime >= mint && r.MinTime <= maxt {
+		if mint <= r.MinTime && r.MaxTime <= maxt {
+			l.runs = append(l.runs, r)
+		} else if r.MaxTime >= mint && r.MinTime <= maxt {
 			l.runs = append(l.runs, r.trim(mint, maxt))
 		}
 	}
@@ -385,11 +387,9 @@ func (r *relabeled) Labels() labels.Labels { return r.labels }
 // Cost returns the cost of the wrapped series.
 func (r *relabeled) Cost() (sources, held int) { return Cost(r.ChunkSeries) }
 
-// trim returns the part of r that lies in [mint, maxt]. r must overlap that range.
+// trim returns the part of r that lies in [mint, maxt]. r must overlap that range. trim moves r to
+// the heap, so callers skip it for a Run that lies within the range.
 func (r Run) trim(mint, maxt int64) Run {
-	if mint <= r.MinTime && r.MaxTime <= maxt {
-		return r
-	}
 	part := &storage.SeriesEntry{
 		Lset: labels.EmptyLabels(), SampleIteratorFn: func(chunkenc.Iterator) chunkenc.Iterator {
 			return &runIterator{runs: []Run{r}, mint: mint, maxt: maxt}
