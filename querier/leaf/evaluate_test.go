@@ -46,7 +46,7 @@ func (s *sameSet) At() storage.ChunkSeries {
 }
 
 // onlyLeaf returns the leaf of a query that must have exactly one.
-func onlyLeaf(t *testing.T, q testQuery) *Leaf {
+func onlyLeaf(t testing.TB, q testQuery) *Leaf {
 	query, err := q.prepare(newPrometheusEngine(), nil)
 	require.NoError(t, err)
 	defer query.Close()

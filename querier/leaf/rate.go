@@ -1,70 +1,121 @@
 package leaf
 
-import "github.com/prometheus/prometheus/promql"
+import "math"
 
-// extrapolation is the optimized implementation of rate, increase and delta. It performs the same
-// floating-point operations in the same order as Prometheus, so the results are bit-for-bit
-// identical. It is faster because counter resets are detected once per sample instead of once per
-// window.
+// extrapolation is the kernel of rate, increase and delta. It performs the same floating-point
+// operations in the same order as Prometheus, so the results are bit-for-bit identical. It is
+// faster because it detects counter resets once per sample instead of once per window, and because
+// it avoids most of the divisions that Prometheus performs per window.
 type extrapolation struct {
+	stride
 	counter bool    // false for delta
-	rate    bool    // divide by seconds to get a per-second rate
-	seconds float64 // length of the range
+	divisor float64 // the window's length in seconds for rate, and otherwise 1
+
+	// The factor of the most recent layout. If scrapes are regular and the step is a multiple of
+	// the scrape interval, all windows of a series have the same layout.
+	layout layout
+	factor float64
 }
 
-func (*extrapolation) reset() {}
+// layout describes the positions of the samples in a window. Durations are in milliseconds.
+type layout struct {
+	toStart   int64 // from the start of the window to the first sample
+	sampled   int64 // from the first sample to the last sample
+	intervals int64 // number of samples minus one
+}
 
-// value implements kernel.
-func (x *extrapolation) value(w *window, points []promql.FPoint, start, end int64) (v float64, ok bool) {
-	if len(points) < 2 {
-		return 0, false
-	}
-	first, last := points[0], points[len(points)-1]
-	v = last.F - first.F
-	if x.counter {
-		v = w.addResets(v)
-	}
+func (x *extrapolation) fill(w *window, row []float64, to int64) (values int) {
+	points, begin, end := w.points, w.begin, w.end
+	for i := range row {
+		after := to - x.length
+		for end < len(points) && points[end].T <= to {
+			end++
+		}
+		for begin < end && points[begin].T <= after {
+			begin++
+		}
+		to += x.step
+		if end-begin < 2 {
+			row[i] = noValue()
+			continue
+		}
 
-	toStart, toEnd := float64(first.T-start)/1000, float64(end-last.T)/1000
-	sampled := float64(last.T-first.T) / 1000
-	average := sampled / float64(len(points)-1)
-	threshold := average * 1.1 // a larger gap to the window's edge means that the series starts or ends in the window
-	if toStart >= threshold {
-		toStart = average / 2
+		first, last := points[begin], points[end-1]
+		v := last.F - first.F
+		if w.passed < len(w.resets) {
+			v = w.addResets(v, begin, end)
+		}
+		l := layout{toStart: first.T - after, sampled: last.T - first.T, intervals: int64(end - begin - 1)}
+
+		// A counter is not extrapolated below zero. Its zero point lies sampled*(first.F/v) before
+		// the first sample. That cannot be within the window if first.F ≥ v and sampled ≥ toStart.
+		if mayReachZero := first.F < v || l.sampled < l.toStart; mayReachZero && x.counter && v > 0 && first.F >= 0 {
+			row[i] = v * x.factorOf(l, first.F/v)
+		} else {
+			if l != x.layout {
+				x.layout, x.factor = l, x.factorOf(l, math.Inf(1))
+			}
+			row[i] = v * x.factor
+		}
+		values++
 	}
-	if x.counter && v > 0 && first.F >= 0 {
-		toStart = lesser(sampled*(first.F/v), toStart) // do not extrapolate the counter below zero
+	w.begin, w.end = begin, end
+	return values
+}
+
+// factorOf returns the factor that extrapolates the change between the first and the last sample to
+// the whole window. The extrapolation towards the start is limited to toZero times the sampled
+// duration.
+func (x *extrapolation) factorOf(l layout, toZero float64) float64 {
+	toStart, toEnd := seconds(l.toStart), seconds(x.length-l.toStart-l.sampled)
+	sampled := seconds(l.sampled)
+
+	// A gap of 1.1 average intervals to the window's edge means that the series starts or ends in
+	// the window. The first condition rules out most windows without a division.
+	if n := float64(l.intervals); toStart*n > sampled*1.09 || toEnd*n > sampled*1.09 {
+		average := sampled / n
+		threshold := average * 1.1
+		if toStart >= threshold {
+			toStart = average / 2
+		}
+		if toEnd >= threshold {
+			toEnd = average / 2
+		}
 	}
-	if toEnd >= threshold {
-		toEnd = average / 2
+	if limit := sampled * toZero; limit < toStart {
+		toStart = limit
 	}
 
 	factor := 1.0
 	if sampled != 0 {
 		factor = (sampled + toStart + toEnd) / sampled
 	}
-	if x.rate {
-		factor /= x.seconds
-	}
-	return v * factor, true
+	return factor / x.divisor
 }
 
-// lesser returns a if a < b, and b otherwise. Unlike the built-in min, it returns b if a is NaN.
-func lesser(a, b float64) float64 {
-	if a < b {
-		return a
-	}
-	return b
+// seconds returns exactly float64(ms)/1000 for every ms that fits into a time.Duration. It avoids
+// the division, which is the bottleneck of rate if scrapes have jitter.
+//
+// The constant high has 8 significant bits, so the first product is exact. The error of the second
+// product is below 2⁻⁶² of the result. A multiple of 1/1000 is at least 2⁻⁶¹ of its value away from
+// any midpoint between two floats, so the sum rounds to the same float as the quotient. This also
+// holds if the compiler fuses a multiplication with the addition.
+func seconds(ms int64) float64 {
+	const (
+		high = 131.0 / (1 << 17)
+		low  = 0.001 - high
+	)
+	return float64(ms)*high + float64(ms)*low
 }
 
 // addResets corrects the counter increase v for resets. It adds the value that precedes each reset
-// in the window, in time order.
-func (w *window) addResets(v float64) float64 {
-	for w.passed < len(w.resets) && int(w.resets[w.passed]) <= w.begin {
+// in w.points[begin:end], in time order.
+func (w *window) addResets(v float64, begin, end int) float64 {
+	for w.passed < len(w.resets) && int(w.resets[w.passed]) <= begin {
 		w.passed++
 	}
 	for _, at := range w.resets[w.passed:] {
-		if int(at) >= w.end {
+		if int(at) >= end {
 			break
 		}
 		v += w.points[at-1].F

@@ -22,7 +22,10 @@ type evaluator struct {
 	leaf    *Leaf
 	window  window
 	mixed   mixedWindow // replaces window for series that contain histograms
-	kernel  kernel      // optimized replacement for Prometheus' function, or nil
+
+	// At most one of these replaces Prometheus' function for float samples.
+	stretch stretchKernel
+	kernel  kernel
 
 	in     promql.Matrix // reused function argument that holds one series
 	helper promql.EvalNodeHelper
@@ -31,14 +34,14 @@ type evaluator struct {
 // newEvaluator returns an evaluator for the PromQL subexpression l. The from argument is the
 // timestamp of the oldest sample that the evaluator may use.
 func newEvaluator(ctx context.Context, l *Leaf, from int64) *evaluator {
-	e := &evaluator{ctx: ctx, leaf: l, in: make(promql.Matrix, 1)}
+	e := &evaluator{ctx: ctx, leaf: l, stretch: newStretchKernel(l), in: make(promql.Matrix, 1)}
 	e.window.from, e.window.keepStale = from, l.call == nil
 	if l.call == nil {
 		return e
 	}
 	e.helper.Out = make(promql.Vector, 0, 1)
 	e.kernel = newKernel(l)
-	if x, ok := e.kernel.(*extrapolation); ok {
+	if x, ok := e.stretch.(*extrapolation); ok {
 		e.window.counter = x.counter
 	}
 	return e
@@ -86,8 +89,8 @@ func (e *evaluator) evaluate(b *batch) {
 			histograms []*histogram.FloatHistogram
 		)
 		switch {
-		case e.leaf.call == nil:
-			n, b.err = e.newest(row)
+		case e.stretch != nil:
+			n, b.err = e.fillStretches(row)
 		case e.kernel != nil:
 			n, b.err = e.slide(row, b.labels[i], &b.annotations)
 		default:
@@ -104,31 +107,8 @@ func (e *evaluator) evaluate(b *batch) {
 	}
 }
 
-// newest evaluates an instant vector selector for one series. For each query step, it stores the
-// latest sample value within the lookback window in the "row" slice. A step has no value if the
-// window is empty or its latest sample is a staleness marker. newest returns the number of steps
-// with a value.
-func (e *evaluator) newest(row []float64) (values int, err error) {
-	l := e.leaf
-	to := l.grid.start - l.offset
-	for i := range row {
-		points, err := e.window.move(to-l.window, to)
-		if err != nil {
-			return 0, err
-		}
-		row[i] = noValue()
-		if len(points) > 0 {
-			if row[i] = points[len(points)-1].F; !isNoValue(row[i]) {
-				values++
-			}
-		}
-		to += l.grid.step
-	}
-	return values, nil
-}
-
-// slide evaluates a range function, such as rate, for one series by sliding a window over its
-// samples. It fills the row argument with one result per query step, and returns the number of
+// slide evaluates a range function, such as max_over_time, for one series by sliding a window over
+// its samples. It fills the row argument with one result per query step, and returns the number of
 // steps that have a result.
 func (e *evaluator) slide(row []float64, lset labels.Labels, annos *annotations.Annotations) (values int, err error) {
 	l := e.leaf
@@ -144,7 +124,7 @@ func (e *evaluator) slide(row []float64, lset labels.Labels, annos *annotations.
 			return 0, err
 		}
 
-		v, ok := e.kernel.value(&e.window, points, to-l.window, to)
+		v, ok := e.kernel.value(&e.window, points)
 		if e.window.useReference {
 			e.window.useReference, e.in[0].Metric = false, lset
 			v, ok = e.call(points, at, annos)

@@ -3,7 +3,6 @@ package leaf
 import (
 	"math"
 	"slices"
-	"time"
 
 	"github.com/prometheus/prometheus/promql"
 )
@@ -14,25 +13,17 @@ import (
 type kernel interface {
 	// reset prepares the kernel for a new series.
 	reset()
-	// value returns the function's result for the window (start, end], which contains points. ok is
+	// value returns the function's result for the current window, which contains points. ok is
 	// false if there is no result. It must be called for every window of a series in order,
 	// including empty windows. It sets w.useReference if Prometheus' own function must compute this
 	// window.
-	value(w *window, points []promql.FPoint, start, end int64) (v float64, ok bool)
+	value(w *window, points []promql.FPoint) (v float64, ok bool)
 }
 
 // newKernel returns an optimized implementation of the PromQL range function that l calls, such as
-// rate. It returns nil if the function has no optimized implementation.
+// max_over_time. It returns nil if the function has no optimized implementation.
 func newKernel(l *Leaf) kernel {
 	switch l.call.Func.Name {
-	case "rate":
-		return &extrapolation{
-			counter: true, rate: true, seconds: (time.Duration(l.window) * time.Millisecond).Seconds(),
-		}
-	case "increase":
-		return &extrapolation{counter: true}
-	case "delta":
-		return &extrapolation{}
 	case "max_over_time":
 		return &extreme{sign: 1}
 	case "min_over_time":
@@ -60,7 +51,7 @@ type extreme struct {
 
 func (x *extreme) reset() { x.candidates, x.passed = x.candidates[:0], 0 }
 
-func (x *extreme) value(w *window, points []promql.FPoint, _, _ int64) (float64, bool) {
+func (x *extreme) value(w *window, points []promql.FPoint) (float64, bool) {
 	for _, p := range w.entered() {
 		if math.IsNaN(p.F) {
 			continue
@@ -92,7 +83,7 @@ type total struct{ mean bool }
 
 func (total) reset() {}
 
-func (x total) value(w *window, points []promql.FPoint, _, _ int64) (float64, bool) {
+func (x total) value(w *window, points []promql.FPoint) (float64, bool) {
 	if len(points) == 0 {
 		return 0, false
 	}
@@ -137,7 +128,7 @@ const maxIncrementalUpdates = 128
 
 func (x *quantile) reset() { x.sorted, x.zeros = x.sorted[:0], false }
 
-func (x *quantile) value(w *window, points []promql.FPoint, _, _ int64) (float64, bool) {
+func (x *quantile) value(w *window, points []promql.FPoint) (float64, bool) {
 	left, entered := w.left(), w.entered()
 	for _, p := range entered {
 		x.zeros = x.zeros || p.F == 0 && math.Signbit(p.F)

@@ -1,6 +1,7 @@
 package leaf
 
 import (
+	"math"
 	"slices"
 
 	"github.com/prometheus/prometheus/promql"
@@ -91,6 +92,10 @@ func (w *window) read(r *samplemerge.Run) (err error) {
 		return err
 	}
 
+	if w.counter && r.MinTime >= w.from && isMonotonic(w.points[max(old, 1)-1:]) {
+		return nil // Most chunks of counters need only this one pass.
+	}
+
 	if added := w.points[old:]; r.MinTime < w.from || !w.keepStale && hasNaN(added) {
 		w.points = w.points[:old+len(slices.DeleteFunc(added, func(p promql.FPoint) bool {
 			return p.T < w.from || !w.keepStale && isNoValue(p.F)
@@ -107,6 +112,18 @@ func (w *window) read(r *samplemerge.Run) (err error) {
 		}
 	}
 	return nil
+}
+
+// isMonotonic reports whether the samples contain neither a decrease nor a NaN.
+func isMonotonic(points []promql.FPoint) bool {
+	previous := math.Inf(-1)
+	for i := range points {
+		if !(points[i].F >= previous) {
+			return false
+		}
+		previous = points[i].F
+	}
+	return true
 }
 
 // hasNaN reports whether any sample is NaN. It is a fast pre-check for staleness markers, which are
