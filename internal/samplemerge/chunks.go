@@ -174,6 +174,7 @@ func (l *Lister) append(dst []Run, s storage.ChunkSeries) ([]Run, error) {
 	for _, source := range l.sources {
 		for i := range source.runs {
 			if n := len(dst); n > from && source.runs[i].MinTime <= dst[n-1].MaxTime {
+				clear(dst[from:]) // The caller may recycle dst, which must then keep no chunk alive.
 				return l.sources.append(dst[:from]), nil
 			}
 			dst = append(dst, source.runs[i])

@@ -23,6 +23,7 @@ import (
 
 	"github.com/duramendb/duramen/internal/admission"
 	"github.com/duramendb/duramen/querier/activity"
+	"github.com/duramendb/duramen/querier/leaf"
 	"github.com/duramendb/duramen/querier/metricusage"
 	"github.com/duramendb/duramen/querier/resultcache"
 	"github.com/duramendb/duramen/querier/tiered"
@@ -75,6 +76,7 @@ type Engine struct {
 	activity *activity.Queries
 	results  *resultcache.Cache   // nil if the result cache is disabled
 	cores    *admission.Semaphore // limits the CPU cores that evaluate leaves, across all queries
+	buffers  leaf.Buffers
 }
 
 // New returns an Engine that reads from store. It starts no goroutine.

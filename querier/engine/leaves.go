@@ -85,8 +85,10 @@ func (q *Querier) selectLeaf(ctx context.Context, l *leaf.Leaf) storage.SeriesSe
 			worked := readcost.Of(ctx).Work()
 			return func() { worked(); free() }, nil
 		}
-		rows, err := l.Evaluate(ctx,
-			leaf.Source{Select: selectSeries, Hold: q.use.holdRow, Spend: q.use.spend, AcquireCPU: acquireCore})
+		rows, err := l.Evaluate(ctx, leaf.Source{
+			Select: selectSeries, Hold: q.use.holdRow, Spend: q.use.spend, AcquireCPU: acquireCore,
+			Buffers: &q.query.engine.buffers,
+		})
 		//nolint:errorlint // A wrapped timeout from the storage is more informative.
 		if err == context.DeadlineExceeded {
 			err = promql.ErrQueryTimeout("expression evaluation") // Use the error of the Prometheus engine.

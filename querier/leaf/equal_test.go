@@ -226,6 +226,7 @@ func sourceOf(ctx context.Context, q storage.ChunkQuerier, hold func(labels.Labe
 		Hold:       hold,
 		Spend:      spend,
 		AcquireCPU: acquireCPU,
+		Buffers:    &sharedBuffers,
 		Select: func(mint, maxt int64, ms []*labels.Matcher) (storage.ChunkSeriesSet, int64) {
 			return q.Select(ctx, false, &storage.SelectHints{Start: mint, End: maxt, DisableTrimming: true},
 				ms...), math.MinInt64

@@ -60,6 +60,8 @@ type Source struct {
 	// AcquireCPU blocks until a batch of series may be evaluated, which takes a few milliseconds.
 	// It returns a function that releases the CPU slot. It must be safe for concurrent use.
 	AcquireCPU func(context.Context) (end func(), err error)
+	// Buffers recycles working memory between evaluations. It may be nil.
+	Buffers *Buffers
 }
 
 // Evaluate computes the result of the PromQL subexpression l from the series in source. Other
@@ -84,7 +86,10 @@ func (l *Leaf) Evaluate(ctx context.Context, source Source) (*Rows, error) {
 func (l *Leaf) evaluate(ctx context.Context, source Source) error {
 	e := &evaluation{
 		leaf: l, hold: source.Hold, acquireCPU: source.AcquireCPU, cost: readcost.Of(ctx), steps: l.grid.steps(),
-		idle: make(chan *evaluator, runtime.GOMAXPROCS(0)),
+		idle: make(chan *evaluator, runtime.GOMAXPROCS(0)), buffers: source.Buffers,
+	}
+	if e.buffers == nil {
+		e.buffers = &Buffers{}
 	}
 	for range cap(e.idle) {
 		e.idle <- nil // evaluators are created on first use
@@ -120,7 +125,7 @@ type evaluation struct {
 	idle    chan *evaluator
 	running []*batch // in series order
 	bytes   int      // total size of the running batches
-	free    []*batch
+	buffers *Buffers
 }
 
 // run splits the series of set into batches, evaluates the batches concurrently, and collects their
@@ -130,9 +135,14 @@ func (e *evaluation) run(ctx context.Context, set storage.ChunkSeriesSet) error 
 		for _, b := range e.running { // batches remain only after an error or a panic
 			<-b.done
 		}
+		for range len(e.idle) {
+			if worker := <-e.idle; worker != nil {
+				e.buffers.recycle(&worker.window)
+			}
+		}
 	}()
 	lister := samplemerge.Lister{Cost: e.cost}
-	b := e.newBatch()
+	b := e.buffers.getBatch()
 	for set.Next() {
 		s, first := set.At(), len(b.runs)
 		var err error
@@ -162,7 +172,7 @@ func (e *evaluation) run(ctx context.Context, set storage.ChunkSeriesSet) error 
 		}
 		evaluate := e.start(ctx, b)
 		go evaluate()
-		b = e.newBatch()
+		b = e.buffers.getBatch()
 	}
 
 	if err := set.Err(); err != nil {
@@ -182,15 +192,6 @@ func (e *evaluation) run(ctx context.Context, set storage.ChunkSeriesSet) error 
 	return nil
 }
 
-func (e *evaluation) newBatch() *batch {
-	if n := len(e.free); n > 0 {
-		b := e.free[n-1]
-		e.free = e.free[:n-1]
-		return b
-	}
-	return &batch{}
-}
-
 // start waits until a worker is free to evaluate the batch of series b, and marks the batch as
 // running. The caller must call the returned function, which performs the evaluation.
 func (e *evaluation) start(ctx context.Context, b *batch) (evaluate func()) {
@@ -205,6 +206,7 @@ func (e *evaluation) start(ctx context.Context, b *batch) (evaluate func()) {
 	waited()
 	if worker == nil {
 		worker = newEvaluator(ctx, e.leaf, e.from)
+		e.buffers.equip(&worker.window)
 	}
 
 	b.done = make(chan struct{})
@@ -269,6 +271,6 @@ func (e *evaluation) collect() error {
 		values:     b.values,
 		histograms: b.histograms,
 	}
-	e.free = append(e.free, b)
+	e.buffers.putBatch(b)
 	return nil
 }

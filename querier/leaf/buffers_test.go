@@ -1,0 +1,23 @@
+package leaf
+
+import (
+	"testing"
+
+	"github.com/prometheus/prometheus/promql"
+	"github.com/stretchr/testify/require"
+)
+
+// sharedBuffers is used by all queries of the differential tests, which therefore fail if data of
+// an earlier query reaches a result.
+var sharedBuffers Buffers
+
+func TestBuffersDropLargeSlices(t *testing.T) {
+	var p Buffers
+	p.putBatch(&batch{rows: make([]float64, maxPooledElements+1)})
+	require.Zero(t, cap(p.getBatch().rows))
+
+	p.recycle(&window{points: make([]promql.FPoint, maxPooledElements+1)})
+	var w window
+	p.equip(&w)
+	require.Zero(t, cap(w.points))
+}
