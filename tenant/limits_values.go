@@ -206,7 +206,7 @@ func (v *Values) registerQueryFlags(f *flag.FlagSet) {
 	duration.Var(f, &v.MaxQueryLength, "limits.max-query-length", 0,
 		"Maximum time range that a selector in a query can cover, not counting querier.lookback_delta. 0 means no "+
 			"limit. Longer queries are rejected with 422. The limit does not apply to series and label requests.")
-	f.IntVar(&v.MaxQueuedQueries, "limits.max-queued-queries", 200,
+	f.IntVar(&v.MaxQueuedQueries, "limits.max-queued-queries", 2000,
 		"Maximum number of queued queries per tenant. Additional queries are rejected with 429 and Retry-After. "+
 			"Remote reads have a separate queue of the same size. 0 means no limit.")
 	f.Var(&v.BlockedQueries, "limits.blocked-queries",
