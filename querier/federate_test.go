@@ -136,13 +136,16 @@ custom_count{instance=""} 9 1772366340000
 		require.Contains(t, strings.ReplaceAll(w.Body.String(), " ", ""), part)
 	}
 
-	w = getFederate(t.Context(), h, http.Header{"Accept-Encoding": {"gzip"}}, "edge")
+	// Only a large response is compressed.
+	w = getFederate(t.Context(), h, http.Header{"Accept-Encoding": {"gzip"}, "Accept": {
+		"application/vnd.google.protobuf;proto=io.prometheus.client.MetricFamily;encoding=text",
+	}}, `{__name__=~".+"}`)
 	require.Equal(t, "gzip", w.Header().Get("Content-Encoding"))
 	zr, err := gzip.NewReader(w.Body)
 	require.NoError(t, err)
 	plain, err := io.ReadAll(zr)
 	require.NoError(t, err)
-	require.Contains(t, string(plain), `edge{instance=""} 3`)
+	require.Contains(t, string(plain), `"edge"`)
 
 	for kind, status := range map[errkind.Kind]int{errkind.Unavailable: 503, errkind.Corrupt: 500} {
 		recent.Err = errkind.New(kind, "ingester error: %s", kind)

@@ -3,6 +3,7 @@ package api
 import (
 	"context"
 	"errors"
+	"sync"
 	"time"
 
 	"github.com/prometheus/common/model"
@@ -25,7 +26,10 @@ type queryKey struct{}
 // adapter connects Prometheus' HTTP handlers to Duramen's query engine. It implements
 // promql.QueryEngine and storage.SampleAndChunkQueryable by forwarding each call to the
 // engine.Query of the current request.
-type adapter struct{ engine *engine.Engine }
+type adapter struct {
+	engine  *engine.Engine
+	buffers *sync.Pool // of *[]byte; see bufferedQuery
+}
 
 // query returns the engine.Query of the current HTTP request, which is stored in ctx. If the
 // request has no tenant, ctx holds no Query. In that case, the method returns a new Query whose
@@ -47,7 +51,12 @@ func (a adapter) NewRangeQuery(
 	ctx context.Context, _ storage.Queryable, opts promql.QueryOpts, qs string, start, end time.Time,
 	step time.Duration,
 ) (promql.Query, error) {
-	return a.query(ctx).NewRangeQuery(ctx, opts, qs, start, end, step)
+	state := a.query(ctx)
+	query, err := state.NewRangeQuery(ctx, opts, qs, start, end, step)
+	if err != nil {
+		return nil, err
+	}
+	return &bufferedQuery{Query: query, seriesLimit: state.SeriesLimit(), pool: a.buffers}, nil
 }
 
 func (a adapter) Querier(mint, maxt int64) (storage.Querier, error) {

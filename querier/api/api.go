@@ -33,6 +33,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/chunkstore/metricmetadata"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/httpserver"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/readcost"
 	"github.com/duramendb/duramen/internal/tracing"
@@ -140,6 +141,8 @@ type API struct {
 	log     *slog.Logger
 	metrics *metrics
 	started time.Time
+
+	compressor httpserver.Compressor
 }
 
 // New returns the Prometheus-compatible HTTP query API. It registers the features that the API
@@ -207,7 +210,7 @@ func (a *API) Handler(prefix string) http.Handler {
 			return
 		}
 
-		api := router() // Build the router first, so that this time does not count towards the query.
+		var api http.Handler = router() // Build the router first, so that this time does not count towards the query.
 		r, release, err := a.admit(r, name)
 		if err != nil {
 			a.respondError(w, err)
@@ -218,6 +221,9 @@ func (a *API) Handler(prefix string) http.Handler {
 			httputil.SetCORS(w, a.cfg.CORSOrigin, r) // A browser must be able to show the reason.
 			a.respondError(w, err)
 			return
+		}
+		if name != "read" && !strings.HasPrefix(pattern, "search/") { // These responses are streamed.
+			api = a.compressor.Handler(api)
 		}
 		api.ServeHTTP(timedWriter{w, readcost.Of(r.Context())}, r)
 	})
@@ -269,8 +275,9 @@ func matchRoute(path string) (pattern, name string) {
 // newPrometheusAPI returns Prometheus' own HTTP API, backed by Duramen's query engine. Only some of
 // its routes are served, so the dependencies of the other routes are nil.
 func (a *API) newPrometheusAPI() *v1.API {
+	queries := adapter{a.engine, &sync.Pool{}}
 	api := v1.NewAPI(
-		adapter{a.engine}, adapter{a.engine},
+		queries, queries,
 		nil, nil, // appenders
 		exemplarQueryable{a},
 		nil, nil, nil, // scrape pools, targets, alertmanagers

@@ -1,9 +1,11 @@
 package api
 
 import (
+	"context"
 	"fmt"
 	"math"
 	"math/rand/v2"
+	"sync"
 	"testing"
 
 	"github.com/prometheus/prometheus/model/histogram"
@@ -24,7 +26,8 @@ func TestCodecMatchesPrometheus(t *testing.T) {
 		1e21, 1e20, 1e-6, 9e-7,
 		math.MaxFloat64, math.SmallestNonzeroFloat64,
 	}
-	written := 0
+	cached := 0
+	var pool sync.Pool
 	for seed := range testseed.Each(t, 300) {
 		rnd := rand.New(rand.NewPCG(seed, 0))
 		value := func() float64 {
@@ -38,14 +41,22 @@ func TestCodecMatchesPrometheus(t *testing.T) {
 			}
 			return rnd.NormFloat64()
 		}
-		matrix := make(promql.Matrix, rnd.IntN(5))
+		start := []int64{-5000, 0, 1_800_000_000_000, rnd.Int64N(4e12) - 2e12}[rnd.IntN(4)]
+		step := []int64{1, 10, 250, 30_000}[rnd.IntN(4)]
+		matrix := make(promql.Matrix, rnd.IntN(6))
 		for i := range matrix {
 			matrix[i].Metric = labels.FromStrings("a", `[]"\<&>`+"\n\u2028\x00\xff", "i", fmt.Sprint(i))
 			if rnd.IntN(4) == 0 {
 				matrix[i].Metric = labels.EmptyLabels()
 			}
+			// The series share some of their timestamps, and have gaps and repeated values.
+			p := promql.FPoint{T: start + step*rnd.Int64N(50)}
 			for range rnd.IntN(100) {
-				matrix[i].Floats = append(matrix[i].Floats, promql.FPoint{T: rnd.Int64N(4e12) - 2e12, F: value()})
+				if rnd.IntN(2) == 0 {
+					p.F = value()
+				}
+				p.T += step * max(1, rnd.Int64N(20)-15)
+				matrix[i].Floats = append(matrix[i].Floats, p)
 			}
 			if rnd.IntN(20) == 0 {
 				matrix[i].Histograms = []promql.HPoint{{T: 1, H: &histogram.FloatHistogram{Count: 1}}}
@@ -58,16 +69,52 @@ func TestCodecMatchesPrometheus(t *testing.T) {
 		}
 		want, err := v1.JSONCodec{}.Encode(response)
 		require.NoError(t, err)
+
+		results := []parser.Value{matrix}
 		if texts := resultcache.EncodePoints(matrix, &resultcache.Result{}); texts != nil {
-			written++
-			data.Result = resultcache.EncodedMatrix{Matrix: matrix, Texts: texts}
+			cached++
+			results = append(results, resultcache.EncodedMatrix{Matrix: matrix, Texts: texts})
 		}
-		got, err := codec{}.Encode(response)
-		require.NoError(t, err)
-		require.Equal(t, string(want), string(got), "TEST_SEED=%d", seed)
+		for _, result := range results {
+			query := &bufferedQuery{Query: fixedQuery{value: result}, pool: &pool}
+			data.Result = query.Exec(t.Context()).Value
+			got, err := codec{}.Encode(response)
+			require.NoError(t, err)
+			require.Equal(t, string(want), string(got), "TEST_SEED=%d", seed)
+			query.Close()
+		}
 	}
-	require.NotZero(t, written)
+	require.NotZero(t, cached)
 }
+
+func TestResponseIsValidUntilItsQueryIsClosed(t *testing.T) {
+	var pool sync.Pool
+	encode := func(value float64) ([]byte, promql.Query) {
+		matrix := promql.Matrix{{Floats: []promql.FPoint{{F: value}}}}
+		query := &bufferedQuery{Query: fixedQuery{value: matrix}, pool: &pool}
+		text, err := codec{}.Encode(&v1.Response{Data: &v1.QueryData{Result: query.Exec(t.Context()).Value}})
+		require.NoError(t, err)
+		return text, query
+	}
+
+	// Closing a query twice must not give its buffer to two other queries.
+	_, closed := encode(1)
+	closed.Close()
+	closed.Close()
+	second, _ := encode(2)
+	third, _ := encode(3)
+	require.Contains(t, string(second), `[[0,"2"]]`)
+	require.Contains(t, string(third), `[[0,"3"]]`)
+}
+
+// fixedQuery is a query with a given result.
+type fixedQuery struct {
+	promql.Query
+	value parser.Value
+}
+
+func (q fixedQuery) Exec(context.Context) *promql.Result { return &promql.Result{Value: q.value} }
+func (fixedQuery) Close()                                {}
 
 func BenchmarkEncode(b *testing.B) {
 	rnd := rand.New(rand.NewPCG(testseed.Value(), 0))
@@ -79,29 +126,29 @@ func BenchmarkEncode(b *testing.B) {
 				promql.FPoint{T: 1798008540000 + t*60_000, F: rnd.Float64() * 1e4})
 		}
 	}
-	data := &v1.QueryData{ResultType: parser.ValueTypeMatrix, Result: matrix}
-	encode := func(b *testing.B) {
+	var buffer []byte
+	encode := func(b *testing.B, texts [][]byte) {
+		result := bufferedMatrix{resultcache.EncodedMatrix{Matrix: matrix, Texts: texts}, &buffer}
+		data := &v1.QueryData{ResultType: parser.ValueTypeMatrix, Result: result}
 		text, err := codec{}.Encode(&v1.Response{Status: "success", Data: data})
 		require.NoError(b, err)
 		b.SetBytes(int64(len(text)))
 	}
 	b.Run("without the cache", func(b *testing.B) {
 		for b.Loop() {
-			encode(b)
+			encode(b, nil)
 		}
 	})
 	old := &resultcache.Result{}
 	b.Run("first", func(b *testing.B) {
 		for b.Loop() {
-			data.Result = resultcache.EncodedMatrix{Matrix: matrix, Texts: resultcache.EncodePoints(matrix, old)}
-			encode(b)
+			encode(b, resultcache.EncodePoints(matrix, old))
 		}
 	})
 	old.Matrix, old.Texts = matrix, resultcache.EncodePoints(matrix, old)
 	b.Run("again", func(b *testing.B) {
 		for b.Loop() {
-			data.Result = resultcache.EncodedMatrix{Matrix: matrix, Texts: resultcache.EncodePoints(matrix, old)}
-			encode(b)
+			encode(b, resultcache.EncodePoints(matrix, old))
 		}
 	})
 }

@@ -104,7 +104,7 @@ func (a *API) buildInfo(*http.Request, string) (any, error) {
 // serveEndpoint returns the handler for one route. Like the Prometheus handlers, it sets CORS
 // headers, compresses the response and uses the standard JSON envelope.
 func (a *API) serveEndpoint(methods map[string]endpointFunc, support tenant.Support) http.Handler {
-	return httputil.CompressionHandler{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	return a.compressor.Handler(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		httputil.SetCORS(w, a.cfg.CORSOrigin, r)
 		endpoint := methods[r.Method]
 		if endpoint == nil {
@@ -145,7 +145,7 @@ func (a *API) serveEndpoint(methods map[string]endpointFunc, support tenant.Supp
 
 		w.Header().Set("Content-Type", "application/json")
 		_, _ = w.Write(body) // An error means that the client has disconnected.
-	})}
+	}))
 }
 
 // intParam returns the integer parameter name, or fallback if the parameter is absent.

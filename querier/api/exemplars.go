@@ -30,7 +30,7 @@ type exemplarQuerier struct {
 
 // Select returns the exemplars in [mint, maxt] of the series that match any of the selectors.
 func (e exemplarQuerier) Select(mint, maxt int64, selectors ...[]*labels.Matcher) ([]exemplar.QueryResult, error) {
-	query := adapter{e.api.engine}.query(e.ctx)
+	query := adapter{engine: e.api.engine}.query(e.ctx)
 	for _, selector := range selectors {
 		query.RecordSelector(e.ctx, selector)
 	}

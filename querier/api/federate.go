@@ -19,7 +19,6 @@ import (
 	"github.com/prometheus/prometheus/promql"
 	"github.com/prometheus/prometheus/storage"
 	"github.com/prometheus/prometheus/tsdb/chunkenc"
-	"github.com/prometheus/prometheus/util/httputil"
 
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/readcost"
@@ -36,7 +35,7 @@ func (a *API) Federate() http.Handler {
 			http.Error(w, err.Error(), a.countError(w.Header(), err).HTTPStatus())
 		}
 	})
-	compressed := httputil.CompressionHandler{Handler: handler}
+	compressed := a.compressor.Handler(handler)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		r, done := a.beginRequest(w, r, "federate")
 		defer done()

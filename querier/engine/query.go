@@ -48,6 +48,9 @@ type Query struct {
 // on concurrent queries yet.
 func (e *Engine) NewQuery(opts Options) *Query { return &Query{engine: e, opts: opts} }
 
+// SeriesLimit returns the option of the same name.
+func (q *Query) SeriesLimit() int { return q.opts.SeriesLimit }
+
 // Admit waits for a concurrency slot until ctx is done. If Admit returns nil, the caller must call
 // Release after it has sent the response, because the slot also accounts for the query's memory.
 //

@@ -26,6 +26,14 @@ type EncodedMatrix struct {
 	Texts [][]byte
 }
 
+// EstimateBytes returns the approximate size of the labels and float points of m in JSON.
+func (m EncodedMatrix) EstimateBytes() (n int) {
+	for _, s := range m.Matrix {
+		n += 2*int(s.Metric.ByteSize()) + pointBytes*(len(s.Floats)+1)
+	}
+	return n
+}
+
 // manyFloats reports whether matrix contains only float points, and more than manyPoints per series
 // on average.
 func manyFloats(matrix promql.Matrix) bool {
@@ -47,6 +55,7 @@ func EncodePoints(matrix promql.Matrix, old *Result) [][]byte {
 		return nil
 	}
 
+	var encoder PointEncoder
 	texts, series, known := make([][]byte, len(matrix)), old.Matrix, old.Texts
 	for i, s := range matrix {
 		for len(known) > 0 && labels.Compare(series[0].Metric, s.Metric) < 0 {
@@ -57,7 +66,7 @@ func EncodePoints(matrix promql.Matrix, old *Result) [][]byte {
 		if len(known) > 0 && labels.Equal(series[0].Metric, s.Metric) {
 			text, points = reuseText(points, series[0].Floats, known[0])
 		}
-		if texts[i] = appendPoints(make([]byte, 0, pointBytes*len(points)), points); len(text) > 0 {
+		if texts[i] = encoder.Append(make([]byte, 0, pointBytes*len(points)), points); len(text) > 0 {
 			texts[i] = slices.Concat(text, texts[i])
 		}
 	}
@@ -86,11 +95,44 @@ func reuseText(points, old []promql.FPoint, text []byte) (_ []byte, rest []promq
 	return text, points[same:]
 }
 
-func appendPoints(out []byte, points []promql.FPoint) []byte {
-	for _, p := range points {
-		out = appendTime(append(out, '['), p.T)
-		out = append(appendFloat(append(out, `,"`...), p.F), `"],`...)
+// PointEncoder encodes the float points of the series of one result as JSON. The series of a range
+// query share their timestamps, so the encoder formats each timestamp once and then copies its text.
+// The zero value is ready to use.
+type PointEncoder struct {
+	times []encodedTime // sorted by time
+}
+
+// encodedTime holds the JSON of a point up to its value, such as `[1700000000,"`.
+type encodedTime struct {
+	t    int64
+	text []byte // refers to earlier output
+}
+
+// Append appends the points to out, each followed by a comma. While the encoder is in use, the caller
+// must not modify its output, except for the last comma.
+func (e *PointEncoder) Append(out []byte, points []promql.FPoint) []byte {
+	times, at := slices.Grow(e.times, max(0, len(points)-len(e.times))), 0
+	var value []byte // the JSON of the previous point, from its value on
+	for i, p := range points {
+		for at < len(times) && times[at].t < p.T {
+			at++
+		}
+		if start := len(out); at < len(times) && times[at].t == p.T {
+			out = append(out, times[at].text...)
+		} else {
+			// Dropping the later timestamps keeps the list sorted without the cost of an insertion.
+			out = append(appendTime(append(out, '['), p.T), `,"`...)
+			times = append(times[:at], encodedTime{p.T, out[start:]})
+		}
+
+		if start := len(out); i > 0 && math.Float64bits(p.F) == math.Float64bits(points[i-1].F) {
+			out = append(out, value...)
+		} else {
+			out = append(appendFloat(out, p.F), `"],`...)
+			value = out[start:]
+		}
 	}
+	e.times = times
 	return out
 }
 

@@ -155,6 +155,11 @@ func (c grafanaCall) send(t *testing.T, web *http.Client, base string) grafanaRe
 		raw, err = io.ReadAll(zr)
 		require.NoError(t, err)
 	}
+	// Unlike Prometheus, Duramen does not compress small responses. Responses with different fields
+	// may be small in only one of the servers.
+	if len(raw) < 1400 || len(c.differs) > 0 {
+		delete(a.header, "Content-Encoding")
+	}
 	a.body = string(raw)
 	return a
 }

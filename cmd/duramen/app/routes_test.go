@@ -132,8 +132,11 @@ func TestRoutes(t *testing.T) {
 		})
 	}
 	n.t = t
-	res := n.do("GET", "/prometheus/api/v1/query?query=1", nil, "Accept-Encoding", "gzip")
+	const points = "/prometheus/api/v1/query_range?query=1&start=0&step=1&end="
+	res := n.do("GET", points+"1000", nil, "Accept-Encoding", "gzip")
 	require.Equal(t, "gzip", res.header.Get("Content-Encoding"))
+	res = n.do("GET", points+"10", nil, "Accept-Encoding", "gzip")
+	require.Empty(t, res.header.Get("Content-Encoding"))
 	for path, want := range map[string]string{ // Redirects must be relative to work behind a proxy.
 		"/prometheus/graph?g0.expr=up": "../graph?g0.expr=up",
 		"/query?tenant=a":              "graph?tenant=a",

@@ -1,0 +1,125 @@
+package httpserver
+
+import (
+	"bufio"
+	"maps"
+	"net/http"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+
+	"github.com/klauspost/compress/gzip"
+)
+
+const (
+	// minCompressedBytes is the size below which a response is not compressed. Such a response fits
+	// into about one network packet, so compression would cost CPU time and save no latency.
+	minCompressedBytes = 1400
+	// compressedBufferBytes is the size of the pieces in which compressed data is sent. Without this
+	// buffer, net/http would make one system call for every 4 KiB.
+	compressedBufferBytes = 64 << 10
+)
+
+// Compressor compresses HTTP responses with gzip. It uses the fastest level, which halves the CPU
+// time for query results and makes them about 10% larger. The zero value is ready to use. A
+// Compressor is safe for concurrent use.
+type Compressor struct {
+	streams sync.Pool // of *gzipStream, which have a fixed size
+}
+
+// gzipStream is a gzip writer and its output buffer.
+type gzipStream struct {
+	*gzip.Writer
+	buffer *bufio.Writer
+}
+
+// Handler returns a handler that compresses the responses of next if the client accepts gzip.
+//
+// The size of the first write decides whether a response is compressed, so next should write its
+// response in one piece. It must not flush. The request that next receives has no Accept-Encoding
+// header, which disables any compression of its own.
+func (c *Compressor) Handler(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Add("Vary", "Accept-Encoding")
+		writer := &compressingWriter{ResponseWriter: w, compressor: c, status: http.StatusOK}
+		if accepted := r.Header.Values("Accept-Encoding"); accepted != nil {
+			writer.acceptsGzip = acceptsGzip(strings.Join(accepted, ","))
+			plain := *r
+			plain.Header = maps.Clone(r.Header)
+			plain.Header.Del("Accept-Encoding")
+			r = &plain
+		}
+
+		next.ServeHTTP(writer, r)
+		// This call is not deferred, because a response must not look complete after a panic.
+		writer.finish()
+	})
+}
+
+// acceptsGzip reports whether an Accept-Encoding header lists gzip with a weight above 0.
+func acceptsGzip(header string) bool {
+	for item := range strings.SplitSeq(strings.ToLower(header), ",") {
+		if coding, parameter, _ := strings.Cut(item, ";"); strings.TrimSpace(coding) == "gzip" {
+			weight, err := strconv.ParseFloat(strings.TrimPrefix(strings.TrimSpace(parameter), "q="), 64)
+			return parameter == "" || err == nil && weight > 0
+		}
+	}
+	return false
+}
+
+// compressingWriter delays the response header until the first write, whose size determines the
+// Content-Encoding.
+type compressingWriter struct {
+	http.ResponseWriter
+
+	compressor  *Compressor
+	acceptsGzip bool
+	status      int
+	started     bool        // true after the header was written
+	stream      *gzipStream // nil unless the response is compressed
+}
+
+func (w *compressingWriter) WriteHeader(status int) { w.status = status }
+
+func (w *compressingWriter) Write(p []byte) (int, error) {
+	if !w.started {
+		w.start(len(p))
+	}
+	if w.stream == nil {
+		return w.ResponseWriter.Write(p)
+	}
+	return w.stream.Write(p)
+}
+
+// start writes the header of a response whose first write has the given size.
+func (w *compressingWriter) start(size int) {
+	w.started = true
+	h := w.Header()
+	h["Vary"] = slices.Compact(h["Vary"]) // The Prometheus handlers also add Accept-Encoding.
+
+	if w.acceptsGzip && size >= minCompressedBytes {
+		h.Set("Content-Encoding", "gzip")
+		h.Del("Content-Length")
+		if w.stream, _ = w.compressor.streams.Get().(*gzipStream); w.stream == nil {
+			z, _ := gzip.NewWriterLevel(nil, gzip.BestSpeed) // This fails only for an invalid level.
+			w.stream = &gzipStream{z, bufio.NewWriterSize(nil, compressedBufferBytes)}
+		}
+		w.stream.buffer.Reset(w.ResponseWriter)
+		w.stream.Reset(w.stream.buffer)
+	}
+	w.ResponseWriter.WriteHeader(w.status)
+}
+
+// finish completes the response. It ignores write errors, which mean that the client has disconnected.
+func (w *compressingWriter) finish() {
+	if !w.started {
+		w.start(0)
+	}
+	if w.stream != nil {
+		_ = w.stream.Close()
+		_ = w.stream.buffer.Flush()
+		w.stream.buffer.Reset(nil) // The pool must not keep the request alive.
+		w.compressor.streams.Put(w.stream)
+	}
+}
