@@ -20,15 +20,18 @@ import (
 	"github.com/duramendb/duramen/chunkstore/block/blockreader"
 )
 
-// blockFiles holds the memory-mapped index and chunk files of one local block. It stores the offset
-// of every symbol (four bytes each), so that a label lookup takes constant time. In contrast,
+// blockFiles holds the memory-mapped index and chunk files of one local block. It stores the position
+// of every symbol (eight bytes each), so that a label lookup takes constant time. In contrast,
 // Prometheus' index reader scans 16 symbols per lookup on average.
 type blockFiles struct {
 	index    []byte
-	symbols  []uint32 // offset of each symbol in index
+	symbols  []symbolSpan
 	segments [][]byte // chunk segment files
 	mapped   []*fileutil.MmapFile
 }
+
+// symbolSpan is the position of a symbol's bytes in the index.
+type symbolSpan struct{ offset, length uint32 }
 
 // openBlockFiles maps the files of the block in dir. The TSDB must have opened the block already,
 // which verifies the checksum of its symbol table.
@@ -62,12 +65,12 @@ func openBlockFiles(dir string) (f *blockFiles, err error) {
 
 	c := blockreader.Cursor{B: f.index[at+4:]}
 	for range binary.BigEndian.Uint32(f.index[at:]) {
-		//nolint:gosec // The symbol table is within the first 4 GiB.
-		f.symbols = append(f.symbols, uint32(len(f.index)-len(c.B)))
 		n := c.Uvarint()
 		if c.Err != nil || n > uint64(len(c.B)) {
 			return nil, blockreader.ErrEnd
 		}
+		//nolint:gosec // The symbol table is within the first 4 GiB.
+		f.symbols = append(f.symbols, symbolSpan{offset: uint32(len(f.index) - len(c.B)), length: uint32(n)})
 		c.B = c.B[n:]
 	}
 	return f, nil
@@ -91,36 +94,60 @@ func (f *blockFiles) close() error {
 	return err
 }
 
-// readSeries reads the labels of a series into b. It returns a cursor at the list of the series'
+// readSeries reads the index entry of a series. It appends the symbol numbers of the label names
+// and values to dst, alternating between them. It also returns a cursor at the list of the series'
 // chunks.
-func (f *blockFiles) readSeries(ref storage.SeriesRef, b *labels.ScratchBuilder) (blockreader.Cursor, error) {
+func (f *blockFiles) readSeries(dst []uint32, ref storage.SeriesRef) ([]uint32, blockreader.Cursor, error) {
 	entry, err := readEntry(f.index, uint64(ref)*blockreader.SeriesAlign, 0)
 	if err != nil {
-		return blockreader.Cursor{}, err
+		return dst, blockreader.Cursor{}, err
 	}
 
 	c := blockreader.Cursor{B: entry}
-	b.Reset()
-	for range c.Uvarint() {
-		name, value := c.Uvarint(), c.Uvarint()
-		if c.Err != nil || max(name, value) >= uint64(len(f.symbols)) {
-			return c, blockreader.ErrEnd
-		}
-		b.Add(f.symbol(name), f.symbol(value))
+	count := c.Uvarint()
+	if c.Err != nil || count > uint64(len(c.B)) {
+		return dst, c, blockreader.ErrEnd
 	}
-	return c, nil
+	rest := c.B
+	for range 2 * count {
+		n, used := binary.Uvarint(rest)
+		if used <= 0 || n >= uint64(len(f.symbols)) {
+			return dst, c, blockreader.ErrEnd
+		}
+		dst, rest = append(dst, uint32(n)), rest[used:] //nolint:gosec // The number of symbols has 32 bits.
+	}
+	return dst, blockreader.Cursor{B: rest}, nil
+}
+
+// equalLabels reports whether lset consists of the symbols that readSeries returned. That is
+// cheaper than building labels from the symbols.
+func (f *blockFiles) equalLabels(symbols []uint32, lset labels.Labels) bool {
+	equal := true
+	lset.Range(func(l labels.Label) {
+		equal = equal && len(symbols) > 0 && l == labels.Label{Name: f.symbol(symbols[0]), Value: f.symbol(symbols[1])}
+		if equal {
+			symbols = symbols[2:]
+		}
+	})
+	return equal && len(symbols) == 0
+}
+
+// buildLabels returns the labels for the symbols that readSeries returned. The result does not
+// refer to mapped memory.
+func (f *blockFiles) buildLabels(symbols []uint32, b *labels.ScratchBuilder) labels.Labels {
+	b.Reset()
+	for ; len(symbols) > 0; symbols = symbols[2:] {
+		b.Add(f.symbol(symbols[0]), f.symbol(symbols[1]))
+	}
+	return b.Labels()
 }
 
 // symbol returns symbol n of the index without copying it. The string is valid only while the file
 // is mapped.
-func (f *blockFiles) symbol(n uint64) string {
-	b := f.index[f.symbols[n]:]
-	length, used := uint64(b[0]), 1
-	if length >= 0x80 { // Few symbols are so long that their length takes several bytes.
-		length, used = binary.Uvarint(b)
-	}
+func (f *blockFiles) symbol(n uint32) string {
+	at := f.symbols[n]
 	//nolint:gosec // openBlockFiles has checked the bounds.
-	return unsafe.String(unsafe.SliceData(b[used:]), int(length))
+	return unsafe.String((*byte)(unsafe.Add(unsafe.Pointer(unsafe.SliceData(f.index)), at.offset)), at.length)
 }
 
 // readEntry returns the data of the record at offset off in a TSDB index or chunk file, after

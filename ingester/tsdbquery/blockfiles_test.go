@@ -72,7 +72,7 @@ func TestCorruptionIsDetected(t *testing.T) {
 	read := func(files *blockFiles) (found []string, failures int) {
 		var scratch labels.ScratchBuilder
 		for ref := range storage.SeriesRef(len(files.index)/16 + 10) {
-			list, err := files.readSeries(ref, &scratch)
+			symbols, list, err := files.readSeries(nil, ref)
 			if err != nil {
 				failures++
 				continue
@@ -82,7 +82,7 @@ func TestCorruptionIsDetected(t *testing.T) {
 			}
 			it := (&blockSeries{set: set, chunkList: list.B}).Iterator(nil)
 			for it.Next() {
-				found = append(found, fmt.Sprintf("%s %d %x", scratch.Labels(), it.At().MinTime, it.At().Chunk.Bytes()))
+				found = append(found, fmt.Sprintf("%s %d %x", files.buildLabels(symbols, &scratch), it.At().MinTime, it.At().Chunk.Bytes()))
 			}
 			if it.Err() != nil {
 				failures++
@@ -93,7 +93,7 @@ func TestCorruptionIsDetected(t *testing.T) {
 	all, baseFailures := read(files) // Most references do not point to a series, so they fail.
 	require.Greater(t, len(all), 64)
 	// The TSDB verifies the symbol table, so it stays intact.
-	symbolsEnd := int(files.symbols[len(files.symbols)-1]) + 100
+	symbolsEnd := int(files.symbols[len(files.symbols)-1].offset) + 100
 	for n := range 100 {
 		corrupted := *files
 		if n%2 == 0 {
@@ -105,5 +105,16 @@ func TestCorruptionIsDetected(t *testing.T) {
 		require.Subset(t, all, found)
 		require.True(t, failures > baseFailures || len(found) == len(all) ||
 			n%2 == 0 && len(corrupted.index) < len(files.index))
+	}
+}
+
+func TestEqualLabels(t *testing.T) {
+	files := &blockFiles{index: []byte("abc"), symbols: []symbolSpan{{0, 1}, {1, 1}, {2, 1}}}
+	symbols := []uint32{0, 1, 1, 2}
+	require.True(t, files.equalLabels(symbols, labels.FromStrings("a", "b", "b", "c")))
+	for _, other := range [][]string{
+		{}, {"a", "b"}, {"b", "c"}, {"a", "c", "b", "c"}, {"a", "b", "c", "c"}, {"a", "b", "b", "c", "c", "a"},
+	} {
+		require.False(t, files.equalLabels(symbols, labels.FromStrings(other...)), other)
 	}
 }

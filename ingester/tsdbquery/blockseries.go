@@ -58,17 +58,19 @@ type blockSeriesSet struct {
 	// usually has the same labels, and then shares them instead of allocating a copy.
 	lastLabels *labels.Labels
 	scratch    labels.ScratchBuilder
-	built      labels.Labels // shares memory with scratch
+	symbols    []uint32
 	chunks     []blockreader.Chunk
-	free       []blockSeries // unused series, allocated in batches
+	series     slab[blockSeries]
 	current    *blockSeries
 	err        error
 }
 
 // Next implements storage.ChunkSeriesSet.
 func (s *blockSeriesSet) Next() bool {
+	files := s.querier.files
 	for s.err == nil && s.postings.Next() {
-		c, err := s.querier.files.readSeries(s.postings.At(), &s.scratch)
+		symbols, c, err := files.readSeries(s.symbols[:0], s.postings.At())
+		s.symbols = symbols
 		list := c.B
 		if err == nil {
 			s.chunks, err = s.overlapping(s.chunks, c)
@@ -81,14 +83,11 @@ func (s *blockSeriesSet) Next() bool {
 			continue
 		}
 
-		if s.scratch.Overwrite(&s.built); !labels.Equal(s.built, *s.lastLabels) {
-			*s.lastLabels = s.built.Copy()
+		if !files.equalLabels(symbols, *s.lastLabels) {
+			*s.lastLabels = files.buildLabels(symbols, &s.scratch)
 		}
 
-		if len(s.free) == 0 {
-			s.free = make([]blockSeries, 32)
-		}
-		s.current, s.free = &s.free[0], s.free[1:]
+		s.current = &s.series.take(1)[0]
 		*s.current = blockSeries{s, *s.lastLabels, list}
 		return true
 	}
@@ -132,7 +131,7 @@ func (s *blockSeries) Iterator(reuse chunks.Iterator) chunks.Iterator {
 	}
 	it.block, it.next = s.set.querier, 0
 	it.chunks, it.err = s.set.overlapping(it.chunks, blockreader.Cursor{B: s.chunkList})
-	it.floats = make([]chunkenc.XORChunk, len(it.chunks))
+	it.floats = it.slab.take(len(it.chunks))
 	return it
 }
 
@@ -141,7 +140,8 @@ type blockChunkIterator struct {
 	block   *blockQuerier
 	chunks  []blockreader.Chunk
 	next    int
-	floats  []chunkenc.XORChunk // one allocation for all XOR chunks, the most common encoding
+	floats  []chunkenc.XORChunk // one per chunk, because XOR is the most common encoding
+	slab    slab[chunkenc.XORChunk]
 	current chunks.Meta
 	err     error
 }
@@ -188,4 +188,22 @@ func (c *blockChunkIterator) read(at *blockreader.Chunk) (chunkenc.Chunk, error)
 	chunk := &c.floats[c.next]
 	chunk.Reset(data)
 	return chunk, nil
+}
+
+// slab allocates values in batches. The batches start small, because most selectors match only a
+// few series. Values are never reused.
+type slab[T any] struct {
+	free []T
+	size int // of the last batch
+}
+
+// take returns n zero values.
+func (s *slab[T]) take(n int) []T {
+	if len(s.free) < n {
+		s.size = min(2*s.size+2, 64)
+		s.free = make([]T, max(n, s.size))
+	}
+	taken := s.free[:n:n]
+	s.free = s.free[n:]
+	return taken
 }
