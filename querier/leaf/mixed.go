@@ -24,6 +24,11 @@ type mixedWindow struct {
 	unused     []*histogram.FloatHistogram
 	keepStale  bool // keep staleness markers as samples
 	noBuckets  bool // decode only the count and sum of histograms
+
+	// If counter is set, lastBreak is the time of the latest histogram that does not continue the
+	// counter of the preceding histogram.
+	counter   bool
+	lastBreak int64
 }
 
 // hasHistograms reports whether r holds a native histogram chunk.
@@ -35,6 +40,7 @@ func hasHistograms(r *samplemerge.Run) bool {
 // "from" timestamp are skipped.
 func (w *mixedWindow) reset(runs []samplemerge.Run, from int64) {
 	w.drop(math.MaxInt64)
+	w.lastBreak = math.MinInt64
 	w.runs = samplemerge.SamplesOfRuns(runs, from, math.MaxInt64, w.runs)
 	if w.samples = w.runs; w.noBuckets {
 		w.samples = promql.NewHistogramStatsIterator(w.runs)
@@ -53,7 +59,7 @@ func (w *mixedWindow) drop(after int64) {
 	for n = 0; n < len(w.histograms) && w.histograms[n].T <= after; n++ {
 		w.unused = append(w.unused, w.histograms[n].H)
 	}
-	w.histograms = w.histograms[:copy(w.histograms, w.histograms[n:])]
+	w.histograms = w.histograms[n:] // Copying would move a whole window of pointers at every step.
 }
 
 // move advances the window to the time range (after, to]. Neither bound may decrease between calls.
@@ -94,7 +100,17 @@ func (w *mixedWindow) addHistogram() {
 		return
 	}
 	w.unused = w.unused[:last]
+	if n := len(w.histograms); w.counter && n > 0 && !continuesCounter(h, w.histograms[n-1].H) {
+		w.lastBreak = t
+	}
 	w.histograms = append(w.histograms, promql.HPoint{T: t, H: h})
+}
+
+// continuesCounter reports whether h and previous are counters of the same schema without a reset
+// between them.
+func continuesCounter(h, previous *histogram.FloatHistogram) bool {
+	gauge := h.CounterResetHint == histogram.GaugeType || previous.CounterResetHint == histogram.GaugeType
+	return !gauge && h.Schema == previous.Schema && !h.DetectReset(previous)
 }
 
 // newest returns the latest sample in the time window, in f if it is a float and in h if it is a
@@ -119,6 +135,8 @@ func (e *evaluator) applyMixed(
 ) (values int, histograms []*histogram.FloatHistogram, err error) {
 	l, w := e.leaf, &e.mixed
 	w.keepStale, w.noBuckets = e.window.keepStale, l.noBuckets
+	w.counter = e.window.counter
+	rate, _ := e.stretch.(*extrapolation)
 	w.reset(runs, e.window.from)
 	e.in[0].Metric = lset
 
@@ -145,6 +163,11 @@ func (e *evaluator) applyMixed(
 		case len(w.floats)+len(w.histograms) > 0:
 			if err := e.countSamples(len(w.floats) + histogramCost*len(w.histograms)); err != nil {
 				return 0, nil, err
+			}
+			if w.counter {
+				if h = rate.ofHistograms(w, to); h != nil {
+					break
+				}
 			}
 			e.in[0].Floats, e.in[0].Histograms, e.helper.Ts = w.floats, w.histograms, at
 			out, stepAnnos := l.function(l.constants, e.in, l.call.Args, &e.helper)
