@@ -126,7 +126,7 @@ func BenchmarkEncode(b *testing.B) {
 				promql.FPoint{T: 1798008540000 + t*60_000, F: rnd.Float64() * 1e4})
 		}
 	}
-	var buffer []byte
+	var buffer responseBuffer
 	encode := func(b *testing.B, texts [][]byte) {
 		result := bufferedMatrix{resultcache.EncodedMatrix{Matrix: matrix, Texts: texts}, &buffer}
 		data := &v1.QueryData{ResultType: parser.ValueTypeMatrix, Result: result}

@@ -41,9 +41,11 @@ const (
 // expensive. It limits the query to maxOperators operators, and limits the size of all regular
 // expressions. Call it before the PromQL parser.
 func CheckExpressions(query string, maxOperators int, selectors ...string) error {
-	if n := countOperators(query); n > maxOperators {
-		return fmt.Errorf(`invalid parameter "query": it has %d operators, parentheses and square brackets; at most `+
-			`%d are accepted`, n, maxOperators)
+	if len(query) > maxOperators { // A shorter query cannot have too many operators.
+		if n := countOperators(query); n > maxOperators {
+			return fmt.Errorf(`invalid parameter "query": it has %d operators, parentheses and square brackets; `+
+				`at most %d are accepted`, n, maxOperators)
+		}
 	}
 
 	var c regexCost
@@ -100,6 +102,7 @@ type regexCost struct{ bytes, operators, growth int }
 // is never compiled, so it adds nothing to the estimated size of the compiled programs.
 func (c *regexCost) add(pattern string) {
 	c.bytes += len(pattern)
+	operatorsBefore := c.operators
 	for i := 0; i < len(pattern); i++ {
 		if strings.IndexByte(`.[(|*+?{^$`, pattern[i]) >= 0 {
 			c.operators++
@@ -110,6 +113,9 @@ func (c *regexCost) add(pattern string) {
 		}
 	}
 
+	if c.operators == operatorsBefore {
+		return // Most strings are literals, which compile to one instruction per character.
+	}
 	if c.bytes > maxRegexBytes || c.operators > maxRegexOperators {
 		return // A limit is already exceeded, and parsing would be expensive.
 	}

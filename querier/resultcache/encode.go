@@ -108,8 +108,14 @@ type encodedTime struct {
 	text []byte // refers to earlier output
 }
 
-// Append appends the points to out, each followed by a comma. While the encoder is in use, the caller
-// must not modify its output, except for the last comma.
+// Reset prepares the encoder for another result. It keeps its memory, but no reference to its output.
+func (e *PointEncoder) Reset() {
+	clear(e.times[:cap(e.times)])
+	e.times = e.times[:0]
+}
+
+// Append appends the points to out, each followed by a comma. Until the next Reset, the caller
+// must not modify the output, except for the last comma.
 func (e *PointEncoder) Append(out []byte, points []promql.FPoint) []byte {
 	times, at := slices.Grow(e.times, max(0, len(points)-len(e.times))), 0
 	var value []byte // the JSON of the previous point, from its value on

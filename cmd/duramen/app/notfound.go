@@ -38,6 +38,9 @@ func (a *App) roleOf(path string) (role string, missing bool) {
 // endpoints such as /api/v1/push. Without the wrapper, a querier would reject a misdirected write
 // because its token lacks the permission to read.
 func (a *App) unlessRoleMissing(access httpserver.Middleware) httpserver.Middleware {
+	if a.cfg.Target == roleAll {
+		return access // No role is missing, and matching the path takes 2% of the CPU time of a small query.
+	}
 	return func(next http.Handler) http.Handler {
 		checked := access(next)
 		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
