@@ -37,7 +37,7 @@ PEERS      := $(BIN)/.peers-$(PEERS_HASH)
 # SERIAL matches the packages that are tested without the race detector, which would make them ten
 # times slower. They are either single-threaded, or the tests of their callers run their goroutines
 # under the race detector.
-SERIAL := /duramen/(test/bench|deploy|internal/ingesterapi|distributor/(remotewrite|exposition|influx|otlp|protocost)|internal/samplemerge|chunkstore/(block|blockcheck|seriesindex|oracle|tombstone)|compactor/(merge|oracle|plan|repair)|querier/leaf|ruler/templates|cmd/duramenctl/(backfill|blocks|compaction|manifest|query|repair|target|tenants|vmimport)|loadtest/(loadledger|loadplan|procstat|seriesgen|writeclient))(/|$$)
+SERIAL := /duramen/(test/bench|deploy|internal/ingesterapi|distributor/(remotewrite|exposition|influx|otlp|protocost)|internal/samplemerge|chunkstore/(block|blockcheck|seriesindex|oracle|tombstone)|compactor/(merge|oracle|plan|repair)|querier/(array|leaf|node)|ruler/templates|cmd/duramenctl/(backfill|blocks|compaction|manifest|query|repair|target|tenants|vmimport)|loadtest/(loadledger|loadplan|procstat|seriesgen|writeclient))(/|$$)
 
 # The slowest packages are tested first, so that no CPU is idle while they finish.
 SLOWEST := ./querier ./ingester ./ring/gossip
@@ -236,13 +236,13 @@ fmt: $(TOOLS) ## format Go code and imports
 #   - compacted blocks with the samples that were written
 #   - quorums and compaction plans with their rules
 #   - merged blocks with an in-memory merge
-#   - the evaluation in querier/leaf with the Prometheus engine
+#   - the evaluation over arrays in querier/node with the Prometheus engine
 fuzz: ## fuzz each decoder for FUZZTIME, then run the randomized tests
 	@tools/fuzz $(FUZZTIME)
 	@echo "== randomized tests: make fuzz SEED=$(SEED)"
 	TEST_SEED=$(SEED) TEST_ROUNDS=250 $(GO) test -timeout 0 -p 1 ./chunkstore/oracle ./compactor/oracle ./compactor/plan \
 		./compactor/merge ./distributor/replication ./distributor/hapair
-	TEST_SEED=$(SEED) TEST_ROUNDS=50 $(GO) test -timeout 0 -run TestResultsMatchPrometheus ./querier/leaf
+	TEST_SEED=$(SEED) TEST_ROUNDS=50 $(GO) test -timeout 0 -run TestResultsMatchPrometheus ./querier/node
 
 # See docs/evaluate/benchmarks.md for the arguments and results of the benchmark targets.
 bench: $(TOOLS) ## benchmark hot paths, ingestion and long-term storage (BENCHARGS, STOREARGS)

@@ -92,7 +92,7 @@ func TestStorageStatistics(t *testing.T) {
 		querytest.FixedManifest{Manifest: &manifest.Manifest{Version: 1}})
 	h := q.Handler("/prometheus")
 	for _, path := range []string{"query", "query_range"} {
-		for stats, fields := range map[string]int{"true": 2, "all": 2, "storage": 1} {
+		for _, stats := range []string{"true", "all", "storage"} {
 			params := querytest.Form("query=sum(rate(requests_total[5m]))", "time="+querytest.Ago(0),
 				"start="+querytest.Ago(time.Hour), "end="+querytest.Ago(0), "step=60", "stats="+stats)
 			for range 2 { // The second request could use a cached result.
@@ -103,7 +103,7 @@ func TestStorageStatistics(t *testing.T) {
 				}
 				require.NoError(t, json.Unmarshal(w.Body.Bytes(), &got), w.Body)
 				require.Empty(t, got.Warnings)
-				require.Len(t, got.Data.Stats, fields, w.Body)
+				require.Len(t, got.Data.Stats, 2, w.Body)
 				if stats != "storage" {
 					continue
 				}

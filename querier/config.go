@@ -98,7 +98,7 @@ func (c *Config) engineConfig() engine.Config {
 		RemoteReadConcurrentLimit:      c.RemoteReadConcurrentLimit,
 		MemoryBytes:                    c.MemoryBytes,
 		ResultCacheBytes:               c.ResultCacheBytes,
-		Leaves:                         c.EnableArrayEvaluation,
+		Arrays:                         c.EnableArrayEvaluation,
 		EnablePromQLDelayedNameRemoval: c.EnablePromQLDelayedNameRemoval,
 		Usage:                          c.Usage,
 	}
@@ -165,8 +165,8 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 			"promql-delayed-name-removal. Functions over several metrics then no longer fail because of duplicate "+
 			"label sets.")
 	f.BoolVar(&c.EnableArrayEvaluation, "querier.enable-array-evaluation", true,
-		"Evaluate common subexpressions, such as sum by (job) (rate(x[5m])), with an optimized evaluator that uses "+
-			"all CPU cores. The results are identical. If false, the Prometheus engine evaluates all expressions.")
+		"Evaluate most PromQL operators and functions over arrays, which needs less CPU time and uses all cores. "+
+			"The results are identical. If false, the Prometheus engine evaluates all expressions.")
 	f.Float64Var(&c.ResultCacheShare, "querier.result-cache-share", 0.05,
 		"Fraction of the memory limit (chunkstore.memory.limit_bytes) for cached results of range queries. The "+
 			"request header Cache-Control: no-store bypasses the cache. 0 disables the cache.")

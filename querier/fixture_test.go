@@ -81,8 +81,8 @@ func newQuerier(t testing.TB, recent tiered.Recent, store tiered.Store, manifest
 	return q
 }
 
-// metrics returns the series of the counter or gauge duramen_querier_<name>, keyed by the value of
-// their only label, or by "" if they have none.
+// metrics returns the series of the counter or gauge duramen_querier_<name>, keyed by their
+// concatenated label values.
 func (q *stack) metrics(t testing.TB, name string) map[string]float64 {
 	t.Helper()
 	families, err := q.reg.Gather()
@@ -95,7 +95,7 @@ func (q *stack) metrics(t testing.TB, name string) map[string]float64 {
 		for _, m := range family.GetMetric() {
 			key := ""
 			for _, l := range m.GetLabel() {
-				key = l.GetValue()
+				key += l.GetValue()
 			}
 			values[key] = m.GetCounter().GetValue() + m.GetGauge().GetValue()
 		}

@@ -296,7 +296,7 @@ func (a *API) newPrometheusAPI() *v1.API {
 		nil,      // build information
 		nil, nil, // notifications
 		nil, nil, // gatherer and registerer
-		renderStatistics,
+		queries.renderStatistics,
 		false, nil, // remote write and its messages
 		false, false, false, // OTLP
 		false, // start timestamps

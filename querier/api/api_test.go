@@ -104,7 +104,7 @@ func newEmptyAPI(t *testing.T) *API {
 		&querytest.Manifests{Latest: &manifest.Manifest{Version: 1}}
 	store := tiered.New(tiered.Config{}, recent, querytest.BrokenStore{}, manifests, limits, querytest.Now, log, nil)
 	cfg := engine.Config{
-		Timeout: time.Minute, SubqueryStep: time.Minute, MaxSamples: 1000, MaxConcurrent: 4, Leaves: true,
+		Timeout: time.Minute, SubqueryStep: time.Minute, MaxSamples: 1000, MaxConcurrent: 4, Arrays: true,
 	}
 	e := engine.New(cfg, store, promQL, limits, querytest.Now, log, nil)
 	return New(Config{Timeout: time.Minute}, e, store, promQL, noExtras{}, manifests, limits, querytest.Now, log, nil)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/duramendb/duramen/internal/readcost"
 	"github.com/duramendb/duramen/querier/activity"
+	"github.com/duramendb/duramen/querier/engine"
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -17,17 +18,18 @@ import (
 const (
 	statsTrue = "true"
 	statsAll  = "all"
-	// statsStorage requests only the storage statistics, which do not slow the query down. In
-	// contrast, the statistics of the Prometheus engine disable the optimized evaluator (package
-	// leaf) and the result cache.
+	// statsStorage requests only Duramen's own statistics, which do not slow the query down. In
+	// contrast, the statistics of the Prometheus engine disable the evaluation over arrays (package
+	// node) and the result cache.
 	statsStorage = "storage"
 )
 
 // storageStatistics holds the statistics that are returned for a query with the parameter
-// stats=storage. They describe the query's reads from storage, and omit the usual statistics of the
-// Prometheus engine.
+// stats=storage. They describe the query's reads from storage and its evaluation, and omit the usual
+// statistics of the Prometheus engine.
 type storageStatistics struct {
-	Storage activity.Use `json:"storage"`
+	Storage    activity.Use      `json:"storage"`
+	Evaluation engine.Evaluation `json:"evaluation"`
 }
 
 // Builtin implements stats.QueryStats.
@@ -36,7 +38,7 @@ func (storageStatistics) Builtin() stats.BuiltinStats { return stats.BuiltinStat
 // renderStatistics returns the query statistics that the client requested with the "stats" HTTP
 // parameter. For stats=storage, it returns the query's resource usage. For any other value, it
 // returns the same statistics as Prometheus.
-func renderStatistics(ctx context.Context, s *stats.Statistics, param string) stats.QueryStats {
+func (a adapter) renderStatistics(ctx context.Context, s *stats.Statistics, param string) stats.QueryStats {
 	if param != statsStorage {
 		return v1.DefaultStatsRenderer(ctx, s, param)
 	}
@@ -46,7 +48,7 @@ func renderStatistics(ctx context.Context, s *stats.Statistics, param string) st
 		// could use them to test whether a hidden label value exists.
 		use = activity.Use{Seconds: use.Seconds, Series: use.Series, Samples: use.Samples}
 	}
-	return storageStatistics{use}
+	return storageStatistics{use, a.query(ctx).Evaluation()}
 }
 
 // statisticsWarning returns the warning that Prometheus gives for an invalid "stats" query

@@ -256,8 +256,9 @@ func (c *cost) checkMemory(limit int64) error {
 }
 
 // excerpt returns the text of an expression, truncated to maxExcerptBytes.
-func excerpt(e parser.Expr) string {
-	text := e.String()
+func excerpt(e parser.Expr) string { return truncate(e.String()) }
+
+func truncate(text string) string {
 	if len(text) > maxExcerptBytes {
 		return strings.ToValidUTF8(text[:maxExcerptBytes], "") + "…"
 	}

@@ -4,7 +4,7 @@
 // expression while tracking its memory. It also caches results and retries queries. The Query type
 // holds all state of one query.
 //
-// Package tiered provides the samples, package leaf speeds up simple subexpressions, and package
+// Package tiered provides the samples, package node evaluates expressions over arrays, and package
 // api serves HTTP.
 package engine
 
@@ -23,6 +23,7 @@ import (
 
 	"github.com/duramendb/duramen/internal/admission"
 	"github.com/duramendb/duramen/querier/activity"
+	"github.com/duramendb/duramen/querier/array"
 	"github.com/duramendb/duramen/querier/leaf"
 	"github.com/duramendb/duramen/querier/metricusage"
 	"github.com/duramendb/duramen/querier/resultcache"
@@ -54,7 +55,7 @@ type Config struct {
 	MaxSamples, MaxConcurrent, RemoteReadConcurrentLimit int
 	MemoryBytes, ResultCacheBytes                        int64
 
-	Leaves, EnablePromQLDelayedNameRemoval bool
+	Arrays, EnablePromQLDelayedNameRemoval bool
 
 	Usage *metricusage.Recorder
 }
@@ -75,8 +76,9 @@ type Engine struct {
 	guard    *memoryGuard
 	activity *activity.Queries
 	results  *resultcache.Cache   // nil if the result cache is disabled
-	cores    *admission.Semaphore // limits the CPU cores that evaluate leaves, across all queries
+	cores    *admission.Semaphore // limits the CPU cores that evaluate arrays, across all queries
 	buffers  leaf.Buffers
+	pool     array.Pool
 }
 
 // New returns an Engine that reads from store. It starts no goroutine.
@@ -163,8 +165,8 @@ func (a queryable) ChunkQuerier(mint, maxt int64) (storage.ChunkQuerier, error) 
 }
 
 // NewInstantQuery implements promql.QueryEngine. The query runs without a concurrency slot, unless
-// it exceeds the regular memory limit and must wait for a slot for large queries. The optimized
-// evaluator (package leaf) is used only if the storage argument is e.Queryable().
+// it exceeds the regular memory limit and must wait for a slot for large queries. It is evaluated
+// over arrays (package node) only if the storage argument is e.Queryable().
 func (e *Engine) NewInstantQuery(
 	ctx context.Context, from storage.Queryable, opts promql.QueryOpts, qs string, ts time.Time,
 ) (promql.Query, error) {

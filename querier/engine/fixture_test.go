@@ -40,7 +40,7 @@ func tenantContext(t testing.TB, id string) context.Context {
 
 func testConfig() Config {
 	return Config{
-		Leaves: true, Timeout: time.Minute, LookbackDelta: 5 * time.Minute, SubqueryStep: time.Minute,
+		Arrays: true, Timeout: time.Minute, LookbackDelta: 5 * time.Minute, SubqueryStep: time.Minute,
 		MaxSamples: 50_000_000, MaxConcurrent: 4, RemoteReadConcurrentLimit: 10,
 	}
 }

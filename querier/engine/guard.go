@@ -12,8 +12,10 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/prometheus/promql/parser"
 
 	"github.com/duramendb/duramen/chunkstore/budget"
+	"github.com/duramendb/duramen/querier/node"
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -39,10 +41,15 @@ type memoryGuard struct {
 	running map[*evaluation]struct{}
 }
 
-// evaluation is one execution of a query by the Prometheus engine.
+// evaluation is one execution of a query.
 type evaluation struct {
+	// plan and querier are nil if the Prometheus engine evaluates the query alone.
+	plan    *node.Plan
+	querier *Querier
+	// orderSensitive holds the aggregations that prevent caching unless the plan checks them.
+	orderSensitive map[*parser.AggregateExpr]bool
+
 	cost   *cost
-	leaves *leaves      // nil if the Prometheus engine evaluates the whole expression
 	held   atomic.Int64 // bytes of the series selected so far
 	tenant string
 	cancel context.CancelCauseFunc

@@ -134,7 +134,7 @@ func checkResponseSize(result parser.Value, limit int64) error {
 }
 
 // memoryUse tracks the series and memory of one query, and enforces its limits. It implements
-// tiered.Accountant. A series that two selectors select counts twice.
+// tiered.Accountant and array.Budget. A series that two selectors select counts twice.
 type memoryUse struct {
 	tenantID          string
 	series, maxSeries int   // a limit of 0 means no limit
@@ -163,18 +163,18 @@ func (u *memoryUse) HoldSeries(series storage.ChunkSeries) error {
 		return err
 	}
 	sources, held := samplemerge.Cost(series)
-	return u.holdRow(series.Labels(), int64(sources)*sourceBytes+int64(held))
+	return u.HoldRow(series.Labels(), int64(sources)*sourceBytes+int64(held))
 }
 
-// holdRow adds one series to the query's memory usage, counting its labels plus the given number of
+// HoldRow adds one series to the query's memory usage, counting its labels plus the given number of
 // bytes. It enforces the memory limit but not the limit on fetched series, so it can also be used
 // for series that the query computes.
-func (u *memoryUse) holdRow(lset labels.Labels, bytes int64) error {
+func (u *memoryUse) HoldRow(lset labels.Labels, bytes int64) error {
 	u.growth.add(lset)
 	if err := u.growth.checkMatching(); err != nil {
 		return err
 	}
-	return u.spend(seriesBytes + int64(lset.ByteSize()) + bytes)
+	return u.Spend(seriesBytes + int64(lset.ByteSize()) + bytes)
 }
 
 // HoldStrings counts the result of a query for label names or values against the query's memory
@@ -227,9 +227,9 @@ func (u *memoryUse) used() resultcache.Usage {
 	return resultcache.Usage{Series: u.series, Bytes: u.bytes + u.growth.bytes(), Matched: u.growth.matchSteps()}
 }
 
-// spend adds n bytes to the memory usage of a query. It returns a memoryLimitError if the query now
+// Spend adds n bytes to the memory usage of a query. It returns a memoryLimitError if the query now
 // exceeds its memory limit.
-func (u *memoryUse) spend(n int64) error {
+func (u *memoryUse) Spend(n int64) error {
 	u.bytes += n
 	derived := u.growth.bytes()
 	needs := u.bytes + derived

@@ -17,7 +17,7 @@ type metrics struct {
 	waitSeconds                                    prometheus.Histogram
 	missingBlocks, interruptedReads, memoryRetries prometheus.Counter // retries
 	queueFull, tooLarge, memoryAborts              prometheus.Counter
-	withoutLeaves, steps                           *prometheus.CounterVec
+	evaluations, fallbacks, steps                  *prometheus.CounterVec
 	resultsEvicted                                 prometheus.Counter
 }
 
@@ -67,9 +67,14 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		memoryAborts: counter("memory_aborts",
 			"Total number of queries aborted with HTTP 422 to free memory. When the process nears its memory limit, "+
 				"it aborts the largest query."),
-		withoutLeaves: f.NewCounterVec(prometheus.CounterOpts{
+		evaluations: f.NewCounterVec(prometheus.CounterOpts{
+			Name: "duramen_querier_evaluations_total",
+			Help: "Total number of successful PromQL evaluations, by the share of the expression that was evaluated " +
+				"over arrays (all, part or none), and by the reason why the Prometheus engine evaluated the rest.",
+		}, []string{"arrays", "reason"}),
+		fallbacks: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_querier_repeated_evaluations_total",
-			Help: "Total number of queries that fell back from the optimized evaluation " +
+			Help: "Total number of queries that fell back from the evaluation over arrays " +
 				"(querier.enable-array-evaluation) to the Prometheus engine, by reason.",
 		}, []string{"reason"}),
 		steps: f.NewCounterVec(prometheus.CounterOpts{

@@ -12,6 +12,7 @@ import (
 
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/tracing"
+	"github.com/duramendb/duramen/querier/node"
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -75,11 +76,16 @@ func (q *Query) prepare(qs string, prepare prepareFunc) (promql.Query, error) {
 		return nil, err
 	}
 
-	// Leaves support neither start timestamps, which make a value depend on more than the samples
-	// in its window, nor delayed name removal.
-	cfg := &q.engine.cfg
-	useLeaves := q.external == nil && cfg.Leaves && !cfg.EnablePromQLDelayedNameRemoval && !q.startTimestamps
-	return &retryingQuery{first, q, prepare, useLeaves}, nil
+	r := &retryingQuery{Query: first, state: q, prepare: prepare, useArrays: true}
+	switch cfg := &q.engine.cfg; {
+	case q.external != nil || !cfg.Arrays || cfg.EnablePromQLDelayedNameRemoval:
+		r.withoutArrays("disabled")
+	case q.startTimestamps: // They make a value depend on more than the samples in its window.
+		r.withoutArrays("start timestamps")
+	case q.opts.EngineStats:
+		r.withoutArrays("engine statistics")
+	}
+	return r, nil
 }
 
 // prepareFunc creates a PromQL query in the given Prometheus engine.
@@ -92,7 +98,19 @@ type retryingQuery struct {
 	promql.Query
 	state     *Query
 	prepare   prepareFunc
-	useLeaves bool // true if package leaf may evaluate parts of the query
+	useArrays bool // true if package node may evaluate the query or parts of it
+
+	parts         []node.Part // how the latest attempt was evaluated
+	releaseResult func()      // frees a result that did not pass through the Prometheus engine; may be nil
+}
+
+// Close implements promql.Query.
+func (r *retryingQuery) Close() {
+	r.Query.Close()
+	if r.releaseResult != nil {
+		r.releaseResult()
+		r.releaseResult = nil
+	}
 }
 
 // Exec implements promql.Query. It rejects an expression whose estimated cost is too high before it
@@ -121,7 +139,6 @@ func (r *retryingQuery) Exec(ctx context.Context) *promql.Result {
 		return &promql.Result{Err: err}
 	}
 
-	r.useLeaves = r.useLeaves && !r.state.opts.EngineStats
 	var result *promql.Result
 	execOnce := func() error {
 		if err := estimate.checkMemory(p.memoryLimit()); err != nil {
@@ -147,9 +164,9 @@ func (r *retryingQuery) Exec(ctx context.Context) *promql.Result {
 
 	err := r.state.Retry(ctx, mint, nil, func() error {
 		err := execOnce()
-		if reason, fallback := needsFallback(err); fallback && r.useLeaves {
-			r.state.engine.metrics.withoutLeaves.WithLabelValues(reason).Inc()
-			r.useLeaves = false
+		if reason, fallback := needsFallback(err); fallback && r.useArrays {
+			r.state.engine.metrics.fallbacks.WithLabelValues(reason).Inc()
+			r.withoutArrays(reason)
 			err = execOnce()
 		}
 		return err
@@ -164,7 +181,9 @@ func (r *retryingQuery) Exec(ctx context.Context) *promql.Result {
 	if warning := r.state.opts.Warning; warning != nil && err == nil {
 		result.Warnings.Add(warning)
 	}
-	result.Err = err
+	if result.Err = err; err == nil {
+		r.recordParts()
+	}
 	return result
 }
 
@@ -174,19 +193,25 @@ func (r *retryingQuery) evaluate(ctx context.Context, estimate *cost) *promql.Re
 	ctx, span := tracing.Start(ctx, "querier.eval")
 	defer span.End()
 
-	var l *leaves
-	if r.useLeaves {
-		l = extractLeaves(r.Query, r.state.engine.cfg.SubqueryStep)
-		r.useLeaves = l != nil
+	s, isEval := r.Statement().(*parser.EvalStmt)
+	running, cache := &evaluation{cost: estimate}, r.state.cache
+	if isEval && cache != nil && !r.state.opts.NoCache {
+		running.orderSensitive = orderSensitive(s.Expr)
 	}
-
-	running := &evaluation{cost: estimate, leaves: l}
 	ctx, leave := r.state.engine.guard.enter(ctx, running)
 	defer leave()
 	r.state.evaluation = running
 	defer func() { r.state.evaluation = nil }()
 
-	result := r.Query.Exec(ctx)
+	var result *promql.Result
+	if isEval && r.useArrays && ctx.Err() == nil { // The Prometheus engine reports an expired context.
+		result = r.evaluateArrays(ctx, s, running)
+	} else {
+		result = r.Query.Exec(ctx)
+	}
+	if len(running.orderSensitive) > 0 && result.Err == nil {
+		cache.dependsOnRange = true
+	}
 	if aborted := (abortedError{}); errors.As(context.Cause(ctx), &aborted) && result.Err != nil {
 		result.Err = errkind.Wrap(errkind.Unprocessable, aborted)
 	}

@@ -32,8 +32,8 @@ type tierReader interface {
 }
 
 // Querier is the storage.Querier for one query. It reads from ingesters and blocks through a
-// tiered.Querier. It adds retries, series and memory limits, and faster evaluation of simple PromQL
-// subexpressions (see package leaf).
+// tiered.Querier. It adds retries and limits on series and memory. It also serves the placeholder
+// selectors of package node.
 type Querier struct {
 	query      *Query
 	scope      tenant.Scope // set by the first read
@@ -45,9 +45,8 @@ type Querier struct {
 
 // NewQuerier returns a querier for samples in [mint, maxt], in milliseconds since the Unix epoch.
 func (q *Query) NewQuerier(mint, maxt int64) *Querier {
-	if e := q.evaluation; e != nil && e.leaves != nil {
-		// The Prometheus engine does not see the selectors inside leaves, so its range is too narrow.
-		mint, maxt = e.leaves.mint, e.leaves.maxt
+	if e := q.evaluation; e != nil && e.querier != nil {
+		return e.querier // It also covers the selectors that have been replaced with placeholders.
 	}
 	querier := &Querier{query: q, mint: mint, maxt: maxt}
 	querier.tiers = q.engine.storage.NewQuerier(mint, maxt, &querier.use, q.cache != nil)
@@ -90,7 +89,17 @@ func (q *Querier) plan(ctx context.Context) error {
 		return err
 	}
 
-	if q.use.tenantID == "" {
+	q.applyLimits(ctx)
+	if isNew && query.cache != nil {
+		query.cache.addPlan(q.tiers, resultcache.Times{Mint: q.mint, Maxt: q.maxt})
+	}
+	return nil
+}
+
+// applyLimits sets the limits of q.use. The first call also starts its accounting.
+func (q *Querier) applyLimits(ctx context.Context) {
+	query := q.query
+	if q.bindScope(ctx); q.use.tenantID == "" {
 		maxSeries, id := q.scope.SmallestLimit(query.engine.limits.MaxFetchedSeriesPerQuery)
 		q.use = memoryUse{tenantID: id, maxSeries: maxSeries, cost: readcost.Of(ctx)}
 		if e := query.evaluation; e != nil {
@@ -98,10 +107,6 @@ func (q *Querier) plan(ctx context.Context) error {
 		}
 	}
 	q.use.maxBytes = query.slot.memoryLimit()
-	if isNew && query.cache != nil {
-		query.cache.addPlan(q.tiers, resultcache.Times{Mint: q.mint, Maxt: q.maxt})
-	}
-	return nil
 }
 
 // planSelect rejects a Select whose time range exceeds the tenant's maximum query length. Otherwise
@@ -144,9 +149,9 @@ func (q *Querier) Select(
 	}
 
 	e := q.query.evaluation
-	if e != nil && e.leaves != nil {
-		if l := e.leaves.Leaf(matchers); l != nil {
-			return q.selectLeaf(ctx, l)
+	if e != nil && e.plan != nil {
+		if set := e.plan.Select(matchers); set != nil {
+			return set
 		}
 	}
 	if err := q.planSelect(ctx, hints); err != nil {

@@ -6,6 +6,7 @@ import (
 	"github.com/prometheus/prometheus/storage"
 
 	"github.com/duramendb/duramen/querier/metricusage"
+	"github.com/duramendb/duramen/querier/node"
 	"github.com/duramendb/duramen/querier/tiered"
 	"github.com/duramendb/duramen/tenant"
 )
@@ -13,8 +14,8 @@ import (
 // Options are the choices that a client makes for one query.
 type Options struct {
 	// EngineStats requests the statistics of the Prometheus engine. They are correct only if that
-	// engine evaluates the whole query, so this option disables the optimized evaluator (package
-	// leaf) and the result cache.
+	// engine evaluates the whole query, so this option disables the evaluation over arrays
+	// (package node) and the result cache.
 	EngineStats bool
 	// NoCache bypasses the result cache.
 	NoCache bool
@@ -40,8 +41,12 @@ type Query struct {
 
 	slot       *slot           // nil until the query is admitted
 	attempt    *tiered.Attempt // nil outside of Retry
-	evaluation *evaluation     // nil unless the Prometheus engine is running
+	evaluation *evaluation     // nil unless an expression is being evaluated
 	cache      *cacheInputs    // nil unless this is a range query that qualifies for the result cache
+
+	// text and parts describe the latest successful evaluation.
+	text  string
+	parts []node.Part
 }
 
 // NewQuery returns a new Query with the given options. The query does not count against the limit

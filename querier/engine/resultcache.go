@@ -28,6 +28,8 @@ type cachedQuery struct {
 	// milliseconds.
 	back, ahead          int64
 	mergeableAnnotations bool // true if annotations that carry step times can be merged across sub-ranges
+	// sort is the only call of a sort function, or nil. It causes a warning in every range query.
+	sort *parser.Call
 	// part prepares the query for a sub-range.
 	part func(start, end time.Time) (promql.Query, error)
 }
@@ -55,8 +57,11 @@ func (q *Query) withCache(whole promql.Query, part func(start, end time.Time) (p
 
 	r := &cachedQuery{Query: whole, state: q, part: part, steps: resultcache.Steps{
 		Start: s.Start.UnixMilli(), End: s.End.UnixMilli(), Step: s.Interval.Milliseconds(),
-	}, mergeableAnnotations: hasMergeableAnnotations(s.Expr) && !e.cfg.EnablePromQLDelayedNameRemoval}
+	}, mergeableAnnotations: onlyCall(s.Expr, "histogram_quantile") != nil}
 	r.steps.End -= (r.steps.End - r.steps.Start) % r.steps.Step
+	if r.steps.Count() > 1 {
+		r.sort = onlyCall(s.Expr, "sort")
+	}
 
 	firstStep := *s
 	firstStep.End = s.Start
@@ -157,6 +162,10 @@ func (r *cachedQuery) refresh(ctx context.Context, s *cacheInputs, old *resultca
 		}
 	}
 
+	if r.sort != nil { // A part that has only one step lacks the warning.
+		n.annotations.Add(annotations.NewSortInRangeQueryWarning(r.sort.PositionRange()))
+	}
+
 	s.used.Add(old.Used)
 	matrix := old.Join(r.steps, n.pieces)
 	if !r.state.engine.withinLimits(r.key.Tenant, s.used) || !r.isSmall(matrix) {
@@ -209,8 +218,8 @@ func (n *partialEvaluation) add(ctx context.Context, run resultcache.Steps) bool
 
 // evaluate runs a range query for only the steps from start to end. It returns the query result
 // and, separately, the PromQL info messages that refer to specific steps. The caller must merge
-// these messages across all sub-ranges of the query. Both results are nil if the evaluation fails
-// or a message cannot be merged.
+// these messages across all sub-ranges of the query. Both results are nil if the evaluation fails,
+// if its result may depend on the range, or if a message cannot be merged.
 func (n *partialEvaluation) evaluate(
 	ctx context.Context, start, end int64,
 ) (*promql.Result, []resultcache.TimedAnnotation) {
@@ -221,7 +230,7 @@ func (n *partialEvaluation) evaluate(
 	n.parts = append(n.parts, part)
 	result := n.inputs.evaluate(ctx, part)
 	dated, ok := n.query.extractTimedAnnotations(result.Warnings)
-	if !ok || result.Err != nil {
+	if !ok || result.Err != nil || n.inputs.dependsOnRange {
 		return nil, nil
 	}
 	return result, dated
@@ -248,9 +257,10 @@ func (r *cachedQuery) isSmall(matrix promql.Matrix) bool {
 	return limit == 0 || int64(matrix.TotalSamples())*sampleBytes <= limit && checkResponseSize(matrix, limit) == nil
 }
 
-// isCacheable reports whether a result is known to be complete and is small enough to be cached.
+// isCacheable reports whether a result is known to be complete, is valid for other ranges, and is
+// small enough to be cached.
 func (r *cachedQuery) isCacheable(s *cacheInputs, matrix promql.Matrix) bool {
-	return !s.incomplete && s.content != nil && r.isSmall(matrix)
+	return !s.incomplete && !s.dependsOnRange && s.content != nil && r.isSmall(matrix)
 }
 
 // store adds a range query result to the cache if it is cacheable. It returns the value to send to
@@ -275,6 +285,9 @@ func (r *cachedQuery) store(
 		TimedAnnotations: dated,
 	}
 	for text, note := range warnings {
+		if r.sort != nil && errors.Is(note, annotations.SortInRangeQueryWarning) {
+			continue // refresh adds it again.
+		}
 		if !errors.Is(note, annotations.PromQLInfo) {
 			return matrix
 		}
@@ -298,6 +311,8 @@ type cacheInputs struct {
 	changed    []resultcache.Times // time ranges in which the content of a later plan differed
 	incomplete bool                // true if samples may be missing, or content does not describe them
 	used       resultcache.Usage   // usage of all evaluations, including failed attempts
+	// dependsOnRange is true if the order of series, and therefore the range, may have changed a value.
+	dependsOnRange bool
 }
 
 // addPlan records a fingerprint of the blocks and ingester data that q reads in the given time

@@ -223,6 +223,72 @@ func TestCacheMergesHistogramQuantileAnnotations(t *testing.T) {
 	}
 }
 
+// The order of the inner groups depends on the range of the query. A result may be cached only if
+// that order cannot have changed a value.
+func TestCacheChecksNestedAggregations(t *testing.T) {
+	for _, c := range []struct {
+		query  string
+		values []float64 // of the series, which start in the reverse order of their labels
+		cached bool
+	}{
+		{"sum(max by (i) (m))", []float64{0.1, 0.2, 0.3, 1e6}, true},
+		{"sum(max by (i) (m))", []float64{1e40, 1e20, 1, -1e20, -1e40}, false},
+		{"topk(1, max by (i) (m))", []float64{1, 1, 2}, true},
+		{"topk(1, max by (i) (m))", []float64{1, 2, 2}, false},
+		{"topk(1, max by (i) (m))", []float64{1, 2, math.NaN()}, false},
+		{"avg(max by (i) (m))", []float64{1, 2, 3}, false},
+		{"topk(scalar(count(m)), max by (i) (m))", []float64{1, 2, 3}, false}, // The engine does not check.
+		{"sort_desc(sum(max by (i) (m)))", []float64{1, 2, 3}, true},
+		{"sort(m) + sort(m)", []float64{1, 2, 3}, false},
+	} {
+		recent, end := newCountingRecent(t), now
+		q, uncached := newCachingEngine(t, recent, noLimits), newCachingEngine(t, recent, noLimits)
+		uncached.results = nil
+		for minute := range 130 {
+			end = end.Add(time.Minute)
+			for i, value := range c.values {
+				if minute >= len(c.values)-i {
+					recent.store(i, end)
+					recent.points[len(recent.points)-1].Value = value
+				}
+			}
+			if minute < 120 {
+				continue
+			}
+
+			start := end.Add(-100 * time.Minute)
+			got, want := queryRange(t, q, c.query, start, end), queryRange(t, uncached, c.query, start, end)
+			require.NoError(t, got.Err)
+			require.Equal(t, want.Value, got.Value, c)
+			wantWarnings, _ := want.Warnings.AsStrings(c.query, 0, 0)
+			gotWarnings, _ := got.Warnings.AsStrings(c.query, 0, 0)
+			require.Equal(t, wantWarnings, gotWarnings, c)
+		}
+		require.Equal(t, c.cached, testutil.ToFloat64(q.metrics.steps.WithLabelValues(stepCached)) > 0, c)
+	}
+}
+
+// If a tie appears in the newest steps, they cannot be joined with the cached steps.
+func TestCacheEvaluatesWholeRangeAfterTie(t *testing.T) {
+	recent, end := newCountingRecent(t), now
+	q := newCachingEngine(t, recent, noLimits)
+	scrape := func(values ...float64) {
+		end = end.Add(time.Minute)
+		for i, value := range values {
+			recent.store(i, end)
+			recent.points[len(recent.points)-1].Value = value
+		}
+		require.NoError(t, queryRange(t, q, "topk(1, max by (i) (m))", end.Add(-100*time.Minute), end).Err)
+	}
+	for range 20 {
+		scrape(1, 2)
+	}
+	cached := testutil.ToFloat64(q.metrics.steps.WithLabelValues(stepCached))
+	require.Positive(t, cached)
+	scrape(2, 2)
+	require.InDelta(t, cached, testutil.ToFloat64(q.metrics.steps.WithLabelValues(stepCached)), 0)
+}
+
 // If the ingester querier reports that it is not cacheable, every query must be evaluated again.
 func TestUncacheableResultIsNotCached(t *testing.T) {
 	c := newCountingRecent(t)
@@ -274,10 +340,13 @@ func TestIsSplittable(t *testing.T) {
 		`{a="b"}`:                              true,
 		`rate({a="b"}[5m])`:                    false,
 		// These operations can make label sets equal, which leaves the series order undefined.
-		`sum(label_replace(m, "a", "b", "c", "d"))`: false,
-		"topk(1, -m)":             false,
-		"max(-m)":                 true,
-		"topk(1, sum by (a) (m))": false,
+		`avg(label_replace(m, "a", "b", "c", "d"))`: false,
+		"stddev(-m)": false,
+		"max(-m)":    true,
+		// The evaluation checks whether the order matters.
+		"topk(1, sum by (a) (m))": true,
+		"sum(max by (a) (m))":     true,
+		"avg(max by (a) (m))":     false,
 	} {
 		e, err := parser.NewParser(parser.Options{ExperimentalDurationExpr: true}).ParseExpr(query)
 		if err != nil {
@@ -288,7 +357,7 @@ func TestIsSplittable(t *testing.T) {
 	}
 }
 
-func TestHasMergeableAnnotations(t *testing.T) {
+func TestOnlyCall(t *testing.T) {
 	for query, want := range map[string]bool{
 		"histogram_quantile(0.9, m)":                    true,
 		"1 - histogram_quantiles(m, 'q', 0.5, 0.9) / 2": true,
@@ -302,6 +371,6 @@ func TestHasMergeableAnnotations(t *testing.T) {
 		require.NoError(t, err)
 		e, err = promql.PreprocessExpr(e, now, now, time.Minute)
 		require.NoError(t, err)
-		require.Equal(t, want, hasMergeableAnnotations(e), query)
+		require.Equal(t, want, onlyCall(e, "histogram_quantile") != nil, query)
 	}
 }

@@ -74,7 +74,7 @@ func TestQueryRuleErrorKinds(t *testing.T) {
 		for _, leaves := range []bool{true, false} {
 			t.Run(fmt.Sprint(c.name, leaves), func(t *testing.T) {
 				cfg, limits := testConfig(), tenant.Values{}
-				cfg.Leaves = leaves
+				cfg.Arrays = leaves
 				if c.change != nil {
 					c.change(&cfg, &limits)
 				}
@@ -200,7 +200,7 @@ func BenchmarkQueryRule(b *testing.B) {
 		defer query.Close()
 		return query.Exec(ctx).Vector()
 	}
-	cfg.Leaves = false
+	cfg.Arrays = false
 	plain := newEngineWith(cfg, &querytest.TSDBRecent{DB: db}, querytest.BrokenStore{},
 		querytest.FixedManifest{Manifest: &manifest.Manifest{Version: 1}}, noLimits)
 	type queryFunc = func(context.Context, string, []string, string, time.Time) (promql.Vector, error)

@@ -15,9 +15,15 @@ var orderSensitiveAggregations = []parser.ItemType{
 	parser.SUM, parser.AVG, parser.STDDEV, parser.STDVAR, parser.TOPK, parser.BOTTOMK, parser.LIMITK,
 }
 
+// checkedAggregations are the order-sensitive aggregations for which package node can check during
+// the evaluation that the order made no difference.
+var checkedAggregations = []parser.ItemType{parser.SUM, parser.TOPK, parser.BOTTOMK}
+
 // isSplittable reports whether a range query yields the same result if its time range is evaluated
 // in parts. This requires that the value at each step depends only on the step's time and on the
 // samples around it. Expressions without a selector are reported as not splittable.
+//
+// If orderSensitive finds aggregations in e, each evaluation must also check them.
 func isSplittable(text string, e parser.Expr) bool {
 	for item := range lex(text) {
 		switch item.Typ {
@@ -50,28 +56,57 @@ func isSplittable(text string, e parser.Expr) bool {
 		case *parser.Call:
 			splittable = splittable && n.Func.Name != "info" && (!strings.HasPrefix(n.Func.Name, "label_") || !inRange)
 		case *parser.AggregateExpr:
-			splittable = splittable &&
-				!(slices.Contains(orderSensitiveAggregations, n.Op) && orderDependsOnRange(n.Expr))
+			splittable = splittable && (!isOrderSensitive(n) || slices.Contains(checkedAggregations, n.Op))
 		}
 		return nil
 	})
 	return selects && splittable
 }
 
-// hasMergeableAnnotations reports whether a range query for e can be split by time without changing
-// the warnings and infos that histogram_quantile produces. That requires e to call
-// histogram_quantile exactly once, outside any subquery or step-invariant expression.
-func hasMergeableAnnotations(e parser.Expr) bool {
-	const name = "histogram_quantile"
-	calls := strings.Count(e.String(), name)
+// isOrderSensitive reports whether the result of an aggregation can depend on the time range of the
+// query, because the order of its input series does.
+func isOrderSensitive(e *parser.AggregateExpr) bool {
+	return slices.Contains(orderSensitiveAggregations, e.Op) && orderDependsOnRange(e.Expr)
+}
+
+// orderSensitive returns the set of aggregations in e for which isOrderSensitive is true, or nil.
+func orderSensitive(e parser.Expr) (found map[*parser.AggregateExpr]bool) {
 	parser.Inspect(e, func(node parser.Node, _ []parser.Node) error {
-		switch node.(type) {
-		case *parser.SubqueryExpr, *parser.StepInvariantExpr:
-			calls += strings.Count(node.String(), name)
+		if n, ok := node.(*parser.AggregateExpr); ok && isOrderSensitive(n) {
+			if found == nil {
+				found = map[*parser.AggregateExpr]bool{}
+			}
+			found[n] = true
 		}
 		return nil
 	})
-	return calls == 1
+	return found
+}
+
+// onlyCall returns the call in e of a function whose name starts with prefix. It returns nil unless
+// there is exactly one such call, outside any subquery or step-invariant expression. The annotations
+// of such a call can be reproduced if the query is split by time.
+func onlyCall(e parser.Expr, prefix string) (call *parser.Call) {
+	calls := 0
+	parser.Inspect(e, func(node parser.Node, path []parser.Node) error {
+		n, ok := node.(*parser.Call)
+		if !ok || !strings.HasPrefix(n.Func.Name, prefix) {
+			return nil
+		}
+		call = n
+		calls++
+		for _, parent := range path {
+			switch parent.(type) {
+			case *parser.SubqueryExpr, *parser.StepInvariantExpr:
+				calls++
+			}
+		}
+		return nil
+	})
+	if calls != 1 {
+		return nil
+	}
+	return call
 }
 
 // orderDependsOnRange reports whether an expression may return its series in a different order if

@@ -88,7 +88,7 @@ func (it *watchedIterator) spendHistogram(spans, buckets, bounds int) {
 
 func (it *watchedIterator) spend(n int64) {
 	if it.memory != nil && it.err == nil {
-		it.err = it.memory.spend(n)
+		it.err = it.memory.Spend(n)
 	}
 }
 

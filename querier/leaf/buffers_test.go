@@ -7,10 +7,6 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// sharedBuffers is used by all queries of the differential tests, which therefore fail if data of
-// an earlier query reaches a result.
-var sharedBuffers Buffers
-
 func TestBuffersDropLargeSlices(t *testing.T) {
 	var p Buffers
 	p.putBatch(&batch{rows: make([]float64, maxPooledElements+1)})

@@ -12,6 +12,7 @@ import (
 	"github.com/prometheus/prometheus/tsdb/chunkenc"
 
 	"github.com/duramendb/duramen/internal/samplemerge"
+	"github.com/duramendb/duramen/querier/array"
 )
 
 var (
@@ -39,7 +40,7 @@ type decoder struct {
 
 // appendRun appends to dst the float samples of r, which is one chunk or a group of overlapping
 // chunks. It returns errNotFloats if r contains histograms or start timestamps. If r is corrupt, it
-// returns a fallbackError, so that Prometheus' engine evaluates the query instead.
+// returns an array.FallbackError, so that Prometheus' engine evaluates the query instead.
 func (d *decoder) appendRun(dst []promql.FPoint, r *samplemerge.Run) (_ []promql.FPoint, err error) {
 	if r.Chunk != nil {
 		dst, err = d.append(dst, r.Chunk)
@@ -47,7 +48,8 @@ func (d *decoder) appendRun(dst []promql.FPoint, r *samplemerge.Run) (_ []promql
 		dst, err = appendFromIterator(dst, r.Iterator(nil))
 	}
 	if err != nil && !errors.Is(err, errNotFloats) {
-		err = fallbackError{"corrupt chunk", err} // Prometheus' engine will report the location of the corruption
+		// Prometheus' engine will report the location of the corruption.
+		err = array.FallbackError{Reason: "corrupt chunk", Cause: err}
 	}
 	return dst, err
 }

@@ -2,37 +2,15 @@ package leaf
 
 import (
 	"context"
-	"errors"
 	"runtime"
-	"slices"
 
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/storage"
 
 	"github.com/duramendb/duramen/internal/readcost"
 	"github.com/duramendb/duramen/internal/samplemerge"
+	"github.com/duramendb/duramen/querier/array"
 )
-
-// fallbackError means that the whole query must be evaluated again by Prometheus' engine, without
-// this package's fast path. Either the fast path cannot reproduce the engine's result exactly, or
-// the engine must produce the error message. The reason is used as a metric label value.
-type fallbackError struct {
-	reason string
-	cause  error
-}
-
-func (a fallbackError) Error() string {
-	return "query must be evaluated again by the Prometheus engine, without the optimized evaluator: " + a.reason
-}
-func (a fallbackError) Unwrap() error { return a.cause }
-
-// FallbackReason reports whether err means that the query must be evaluated again by Prometheus'
-// engine alone. If so, it also returns the reason, which is suitable as a metric label value.
-func FallbackReason(err error) (reason string, ok bool) {
-	var a fallbackError
-	ok = errors.As(err, &a)
-	return a.reason, ok
-}
 
 const (
 	// batchBytes and batchSeries limit a batch of series that one worker evaluates: the memory of
@@ -52,11 +30,8 @@ type Source struct {
 	// milliseconds. The chunks must stay valid until Evaluate returns, and several goroutines may
 	// decode them. Evaluate ignores samples before the returned time from.
 	Select func(mint, maxt int64, matchers []*labels.Matcher) (_ storage.ChunkSeriesSet, from int64)
-	// Hold is called once per result series, with the number of bytes that its values are about to
-	// use. Spend is called with any additional bytes that a result series needs later. An error
-	// from either function aborts the evaluation.
-	Hold  func(lset labels.Labels, bytes int64) error
-	Spend func(bytes int64) error
+	// Arena provides the memory of the result.
+	Arena *array.Arena
 	// AcquireCPU blocks until a batch of series may be evaluated, which takes a few milliseconds.
 	// It returns a function that releases the CPU slot. It must be safe for concurrent use.
 	AcquireCPU func(context.Context) (end func(), err error)
@@ -70,22 +45,22 @@ type Source struct {
 //
 // The calling goroutine lists the series and chunks and collects the results. Up to GOMAXPROCS
 // worker goroutines decode and evaluate the series. All workers exit before Evaluate returns.
-func (l *Leaf) Evaluate(ctx context.Context, source Source) (*Rows, error) {
-	if l.rows == nil {
+func (l *Leaf) Evaluate(ctx context.Context, source Source) (*array.Matrix, error) {
+	if l.result == nil {
 		if err := l.reader.evaluate(ctx, source); err != nil {
 			return nil, err
 		}
 	}
-	rows := l.rows
-	l.rows = nil
-	return rows, nil
+	result := l.result
+	l.result = nil
+	return result, nil
 }
 
 // evaluate computes the result of this PromQL subexpression and of the other subexpressions that
 // select the same series (l.shared). The series are read only once for all of them.
 func (l *Leaf) evaluate(ctx context.Context, source Source) error {
 	e := &evaluation{
-		leaf: l, hold: source.Hold, acquireCPU: source.AcquireCPU, cost: readcost.Of(ctx), steps: l.grid.steps(),
+		leaf: l, acquireCPU: source.AcquireCPU, cost: readcost.Of(ctx), steps: l.grid.Steps(),
 		idle: make(chan *evaluator, runtime.GOMAXPROCS(0)), buffers: source.Buffers,
 	}
 	if e.buffers == nil {
@@ -95,7 +70,7 @@ func (l *Leaf) evaluate(ctx context.Context, source Source) error {
 		e.idle <- nil // evaluators are created on first use
 	}
 	for _, s := range l.shared {
-		e.results = append(e.results, newResult(s, source))
+		e.results = append(e.results, newResult(s, source.Arena))
 	}
 
 	mint, maxt := l.times()
@@ -116,7 +91,6 @@ type evaluation struct {
 	leaf *Leaf // the leaf whose selector is read
 	// from is the time before which samples are ignored.
 	from       int64
-	hold       func(labels.Labels, int64) error
 	acquireCPU func(context.Context) (func(), error)
 	steps      int
 	results    []*result
@@ -235,31 +209,25 @@ func (e *evaluation) collect() error {
 	}
 	if len(b.annotations) > 0 && len(e.results) > 1 {
 		// Each leaf would need the annotations with its own position in the query.
-		return fallbackError{reason: "warnings"}
+		return array.FallbackError{Reason: "warnings"}
 	}
 
 	for i, lset := range b.labels {
 		if b.values[i] == 0 {
 			continue
 		}
-		row, histograms, kept := b.rows[i*e.steps:(i+1)*e.steps], b.histograms[i], false
+		row := array.Row{Labels: lset, Values: b.rows[i*e.steps : (i+1)*e.steps], Histograms: b.histograms[i]}
 		for _, r := range e.results {
 			if !r.selects(lset) {
 				continue
 			}
-			if r.aggregation == nil && !kept {
-				if err := e.hold(lset, int64(8*len(row))+histogramRowBytes(histograms)); err != nil {
-					return err
-				}
-				row, kept = slices.Clone(row), true
-			}
-			if err := r.add(lset, row, histograms); err != nil {
+			if err := r.add(row); err != nil {
 				return err
 			}
 		}
 	}
 
-	e.results[0].rows.warnings.Merge(b.annotations)
+	e.results[0].matrix.Warnings.Merge(b.annotations)
 	clear(b.labels)
 	clear(b.runs)
 	clear(b.histograms)

@@ -3,11 +3,8 @@ package leaf
 import (
 	"context"
 	"fmt"
-	"maps"
-	"math"
 	"math/rand/v2"
 	"runtime"
-	"slices"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -15,7 +12,6 @@ import (
 
 	"github.com/prometheus/prometheus/model/histogram"
 	"github.com/prometheus/prometheus/model/labels"
-	"github.com/prometheus/prometheus/promql/parser"
 	"github.com/prometheus/prometheus/storage"
 	"github.com/prometheus/prometheus/tsdb/chunkenc"
 	"github.com/prometheus/prometheus/tsdb/chunks"
@@ -23,6 +19,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/internal/readcost"
+	"github.com/duramendb/duramen/querier/array"
 	"github.com/duramendb/duramen/test/faketime"
 	"github.com/duramendb/duramen/test/testseed"
 )
@@ -45,24 +42,9 @@ func (s *sameSet) At() storage.ChunkSeries {
 	}
 }
 
-// onlyLeaf returns the leaf of a query that must have exactly one.
-func onlyLeaf(t testing.TB, q testQuery) *Leaf {
-	query, err := q.prepare(newPrometheusEngine(), nil)
-	require.NoError(t, err)
-	defer query.Close()
-	leaves := slices.Collect(maps.Values(NewPlan(query.Statement().(*parser.EvalStmt), minute).leaves))
-	require.Len(t, leaves, 1)
-	return leaves[0]
-}
-
 // evaluate evaluates a leaf over the set.
 func (s *sameSet) evaluate(ctx context.Context, l *Leaf, onAcquire func()) error {
-	_, err := l.Evaluate(ctx, Source{
-		Select:     func(int64, int64, []*labels.Matcher) (storage.ChunkSeriesSet, int64) { return s, math.MinInt64 },
-		Hold:       func(labels.Labels, int64) error { return nil },
-		Spend:      func(int64) error { return nil },
-		AcquireCPU: func(context.Context) (func(), error) { onAcquire(); return func() {}, nil },
-	})
+	_, err := l.Evaluate(ctx, sourceOf(s, onAcquire))
 	return err
 }
 
@@ -129,7 +111,7 @@ func TestLongWindowsFallBackToEngine(t *testing.T) {
 				text: fmt.Sprintf("count_over_time(x[%dms])", (end-begin)/divisor), start: end, end: end,
 			})
 			err := set.evaluate(t.Context(), leaf, func() {})
-			reason, _ := FallbackReason(err)
+			reason, _ := array.FallbackReason(err)
 			require.Equal(t, wantFallback, reason == "long window", "%d: %v", divisor, err)
 			require.Equal(t, wantFallback, err != nil)
 		}

@@ -10,6 +10,7 @@ import (
 	"github.com/prometheus/prometheus/util/annotations"
 
 	"github.com/duramendb/duramen/internal/samplemerge"
+	"github.com/duramendb/duramen/querier/array"
 )
 
 // mixedWindow is a sliding time window over the samples of one series, which may mix native
@@ -71,15 +72,15 @@ func (w *mixedWindow) move(after, to int64) error {
 	for ; w.typ != chunkenc.ValNone && w.samples.AtT() <= to; w.typ = w.samples.Next() {
 		if w.typ != chunkenc.ValFloat {
 			w.addHistogram()
-		} else if t, f := w.samples.At(); w.keepStale || !isNoValue(f) {
+		} else if t, f := w.samples.At(); w.keepStale || !array.IsNoValue(f) {
 			w.floats = append(w.floats, promql.FPoint{T: t, F: f})
 		}
 		if len(w.floats)+len(w.histograms)*histogramBytes/16 > maxWindowPoints {
-			return fallbackError{reason: "long window"}
+			return array.FallbackError{Reason: "long window"}
 		}
 	}
 	if err := w.samples.Err(); err != nil {
-		return fallbackError{"corrupt chunk", err}
+		return array.FallbackError{Reason: "corrupt chunk", Cause: err}
 	}
 	w.drop(after)
 	return nil
@@ -96,7 +97,7 @@ func (w *mixedWindow) addHistogram() {
 	if read != h { // read is owned by the chunk
 		read.CopyTo(h)
 	}
-	if !w.keepStale && isNoValue(h.Sum) {
+	if !w.keepStale && array.IsNoValue(h.Sum) {
 		return
 	}
 	w.unused = w.unused[:last]
@@ -116,12 +117,12 @@ func continuesCounter(h, previous *histogram.FloatHistogram) bool {
 // newest returns the latest sample in the time window, in f if it is a float and in h if it is a
 // histogram. If the sample is a histogram or the window is empty, f.F is the staleness marker.
 func (w *mixedWindow) newest() (f promql.FPoint, h promql.HPoint) {
-	f.F = noValue()
+	f.F = array.NoValue()
 	if n := len(w.floats); n > 0 {
 		f = w.floats[n-1]
 	}
 	if n := len(w.histograms); n > 0 && (len(w.floats) == 0 || w.histograms[n-1].T > f.T) {
-		return promql.FPoint{F: noValue()}, w.histograms[n-1]
+		return promql.FPoint{F: array.NoValue()}, w.histograms[n-1]
 	}
 	return f, h
 }
@@ -140,7 +141,7 @@ func (e *evaluator) applyMixed(
 	w.reset(runs, e.window.from)
 	e.in[0].Metric = lset
 
-	at := l.grid.start
+	at := l.grid.Start
 	var kept promql.HPoint // copy of the latest histogram, shared between the steps of a plain selector
 	for i := range row {
 		to := at - l.offset
@@ -149,12 +150,12 @@ func (e *evaluator) applyMixed(
 		}
 
 		var h *histogram.FloatHistogram
-		row[i] = noValue()
+		row[i] = array.NoValue()
 		switch {
 		case l.call == nil:
 			f, last := w.newest()
 			row[i] = f.F
-			if last.H != nil && !isNoValue(last.H.Sum) {
+			if last.H != nil && !array.IsNoValue(last.H.Sum) {
 				if last.T != kept.T || kept.H == nil {
 					kept = promql.HPoint{T: last.T, H: last.H.Copy()}
 				}
@@ -186,10 +187,10 @@ func (e *evaluator) applyMixed(
 			}
 			histograms[i] = h
 		}
-		if h != nil || isValue(row[i]) {
+		if h != nil || array.IsValue(row[i]) {
 			values++
 		}
-		at += l.grid.step
+		at += l.grid.Step
 	}
 	e.in[0].Histograms = nil
 	return values, histograms, nil

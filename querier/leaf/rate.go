@@ -4,6 +4,8 @@ import (
 	"math"
 
 	"github.com/prometheus/prometheus/model/histogram"
+
+	"github.com/duramendb/duramen/querier/array"
 )
 
 // extrapolation is the kernel of rate, increase and delta. It performs the same floating-point
@@ -40,7 +42,7 @@ func (x *extrapolation) fill(w *window, row []float64, to int64) (values int) {
 		}
 		to += x.step
 		if end-begin < 2 {
-			row[i] = noValue()
+			row[i] = array.NoValue()
 			continue
 		}
 

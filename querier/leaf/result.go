@@ -9,14 +9,17 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/schema"
 	"github.com/prometheus/prometheus/util/annotations"
+
+	"github.com/duramendb/duramen/querier/array"
 )
 
 // result accumulates the output series of one PromQL subexpression (a Leaf) while it is evaluated.
 type result struct {
 	leaf          *Leaf
 	extraMatchers []*labels.Matcher // matchers of the leaf that the reader's selector does not apply
-	aggregation   *aggregation
-	rows          *Rows
+	arena         *array.Arena
+	aggregation   *array.Aggregation // nil if the leaf has none
+	matrix        *array.Matrix
 
 	dropsName bool
 	seen      map[uint64]struct{} // hashes of the label sets without the name; nil if only one metric is selected
@@ -24,19 +27,18 @@ type result struct {
 	buf       []float64
 }
 
-func newResult(l *Leaf, source Source) *result {
-	r := &result{leaf: l, rows: &Rows{grid: l.grid, operations: l.after}}
+func newResult(l *Leaf, arena *array.Arena) *result {
+	r := &result{leaf: l, arena: arena, matrix: &array.Matrix{Grid: l.grid}}
 	for _, m := range l.selector.LabelMatchers {
 		if l.reader.lacks(m) {
 			r.extraMatchers = append(r.extraMatchers, m)
 		}
 	}
 
-	r.dropsName = l.call != nil && !keepsName[l.call.Func.Name] || slices.ContainsFunc(l.before, (*operation).dropsName)
+	r.dropsName = l.call != nil && !keepsName[l.call.Func.Name] ||
+		slices.ContainsFunc(l.operations, (*array.Operation).DropsName)
 	if l.aggregate != nil {
-		r.aggregation = newAggregation(l, source)
-	} else {
-		r.dropsName = r.dropsName || slices.ContainsFunc(l.after, (*operation).dropsName)
+		r.aggregation = array.NewAggregation(l.aggregate, arena)
 	}
 	if !l.selectsOneMetric() {
 		r.seen = map[uint64]struct{}{}
@@ -56,51 +58,62 @@ func (r *result) selects(lset labels.Labels) bool {
 	return true
 }
 
-// add adds one input series to the result. The "row" argument holds the series' value at each query
-// step. That slice is never modified, but it is retained if the expression has no aggregation.
-func (r *result) add(lset labels.Labels, row []float64, histograms []*histogram.FloatHistogram) (err error) {
-	if histograms == nil || slices.ContainsFunc(row, isValue) {
-		r.warnIfNotCounter(lset)
+// add adds one input series to the result. It neither modifies nor retains the row's values.
+func (r *result) add(row array.Row) (err error) {
+	if row.Histograms == nil || slices.ContainsFunc(row.Values, array.IsValue) {
+		r.warnIfNotCounter(row.Labels)
 	}
 	if r.dropsName {
-		if lset, err = dropName(lset, r.seen); err != nil {
+		if row.Labels, err = dropName(row.Labels, r.seen); err != nil {
 			return err
 		}
 	}
 
 	if r.aggregation == nil {
-		r.rows.add(lset, row, histograms)
-		return nil
-	}
-	if len(r.leaf.before) > 0 {
-		r.buf, err = applyOperations(r.buf, row, histograms, r.leaf.before, r.leaf.grid)
-		if row = r.buf; err != nil || !slices.ContainsFunc(row, isValue) {
-			return err
+		if err = r.arena.HoldRow(row.Labels, histogramRowBytes(row.Histograms)); err == nil {
+			row.Values, err = r.arena.Clone(row.Values)
 		}
-	}
-	return r.aggregation.add(lset, row, histograms)
-}
-
-// finish completes the result of a PromQL subexpression after all input series have been processed.
-// It finalizes the aggregation, if any, and stores the output series in r.leaf for Leaf.Evaluate to
-// return.
-func (r *result) finish(warnings annotations.Annotations) (err error) {
-	r.rows.warnings.Merge(warnings)
-	r.leaf.rows = r.rows
-	if r.aggregation == nil {
-		return nil
-	}
-	if err := r.aggregation.finish(r.rows); err != nil || !slices.ContainsFunc(r.leaf.after, (*operation).dropsName) {
+		r.matrix.Rows = append(r.matrix.Rows, row)
 		return err
 	}
 
-	seen := map[uint64]struct{}{}
-	for i, lset := range r.rows.labels {
-		if r.rows.labels[i], err = dropName(lset, seen); err != nil {
-			return err
+	if len(r.leaf.operations) > 0 {
+		if row.Histograms != nil { // Only Prometheus' engine applies operations to histograms.
+			return array.FallbackError{Reason: "operation on histograms"}
+		}
+		r.buf = append(r.buf[:0], row.Values...)
+		for _, o := range r.leaf.operations {
+			o.Apply(r.buf, r.leaf.grid)
+		}
+		if row.Values = r.buf; !slices.ContainsFunc(row.Values, array.IsValue) {
+			return nil
 		}
 	}
-	return nil
+	return r.aggregation.Add(row, false)
+}
+
+// finish completes the result after all input series have been added, and stores it in r.leaf for
+// Leaf.Evaluate to return.
+func (r *result) finish(warnings annotations.Annotations) error {
+	r.matrix.Warnings.Merge(warnings)
+	r.leaf.result = r.matrix
+	if r.aggregation == nil {
+		return nil
+	}
+	return r.aggregation.Finish(r.matrix)
+}
+
+// histogramRowBytes returns the memory used by the histograms of one series, given as one entry per
+// query step. A histogram that consecutive steps share is counted once.
+func histogramRowBytes(row []*histogram.FloatHistogram) (n int64) {
+	var last *histogram.FloatHistogram
+	for _, h := range row {
+		if n += 8; h != nil && h != last {
+			n += int64(h.Size())
+			last = h
+		}
+	}
+	return n
 }
 
 // keepsName is the set of range functions that keep the metric name, because they return a sample
@@ -108,7 +121,7 @@ func (r *result) finish(warnings annotations.Annotations) (err error) {
 var keepsName = map[string]bool{"first_over_time": true, "last_over_time": true}
 
 // dropName removes the metric name, type and unit labels from lset. If two series could end up with
-// the same labels, it returns a fallbackError, so that Prometheus' engine evaluates the query
+// the same labels, it returns an array.FallbackError, so that Prometheus' engine evaluates the query
 // instead.
 //
 // To detect such duplicates, dropName adds the hash of each result to the "seen" map. The map may
@@ -117,13 +130,13 @@ func dropName(lset labels.Labels, seen map[uint64]struct{}) (labels.Labels, erro
 	short := lset.DropReserved(schema.IsMetadataLabel)
 	if seen == nil {
 		if lset.Has(model.MetricTypeLabel) || lset.Has(model.MetricUnitLabel) {
-			return short, fallbackError{reason: "types and units in labels"}
+			return short, array.FallbackError{Reason: "types and units in labels"}
 		}
 		return short, nil
 	}
 	hash := short.Hash()
 	if _, duplicate := seen[hash]; duplicate {
-		return short, fallbackError{reason: "same labels"}
+		return short, array.FallbackError{Reason: "same labels"}
 	}
 	seen[hash] = struct{}{}
 	return short, nil
@@ -146,5 +159,5 @@ func (r *result) warnIfNotCounter(lset labels.Labels) {
 			return
 		}
 	}
-	r.rows.warnings.Add(annotations.NewPossibleNonCounterInfo(name, call.Args[0].PositionRange()))
+	r.matrix.Warnings.Add(annotations.NewPossibleNonCounterInfo(name, call.Args[0].PositionRange()))
 }

@@ -3,8 +3,6 @@ package leaf
 import (
 	"context"
 	"errors"
-	"fmt"
-	"runtime/debug"
 
 	"github.com/prometheus/prometheus/model/histogram"
 	"github.com/prometheus/prometheus/model/labels"
@@ -12,6 +10,7 @@ import (
 	"github.com/prometheus/prometheus/util/annotations"
 
 	"github.com/duramendb/duramen/internal/samplemerge"
+	"github.com/duramendb/duramen/querier/array"
 )
 
 // evaluator decodes the chunks of a series and computes the value of a selector or range function
@@ -63,20 +62,11 @@ type batch struct {
 	done        chan struct{} // closed once the batch has been evaluated
 }
 
-// recoverError recovers from a panic and stores it in *err as a fallbackError. That error causes
-// the query to be evaluated again by the standard Prometheus engine, which then reports the failure
-// itself. Defer recoverError before calling Prometheus code.
-func recoverError(err *error) {
-	if p := recover(); p != nil {
-		*err = fallbackError{"panic", fmt.Errorf("%v\n%s", p, debug.Stack())}
-	}
-}
-
 // evaluate computes the value of each series in the batch at each query step. It stores the values
 // in b.rows and any error in b.err.
 func (e *evaluator) evaluate(b *batch) {
-	defer recoverError(&b.err)
-	steps, begin := e.leaf.grid.steps(), 0
+	defer array.Recover(&b.err)
+	steps, begin := e.leaf.grid.Steps(), 0
 	b.values, b.histograms = b.values[:0], b.histograms[:0]
 	for i, end := range b.ends {
 		runs := b.runs[begin:end]
@@ -113,7 +103,7 @@ func (e *evaluator) evaluate(b *batch) {
 func (e *evaluator) slide(row []float64, lset labels.Labels, annos *annotations.Annotations) (values int, err error) {
 	l := e.leaf
 	e.kernel.reset()
-	at := l.grid.start
+	at := l.grid.Start
 	for i := range row {
 		to := at - l.offset
 		points, err := e.window.move(to-l.window, to)
@@ -134,9 +124,9 @@ func (e *evaluator) slide(row []float64, lset labels.Labels, annos *annotations.
 		if ok {
 			values++
 		} else {
-			row[i] = noValue()
+			row[i] = array.NoValue()
 		}
-		at += l.grid.step
+		at += l.grid.Step
 	}
 	return values, nil
 }
@@ -166,14 +156,14 @@ func (e *evaluator) countSamples(samples int) error {
 func (e *evaluator) apply(row []float64, lset labels.Labels, annos *annotations.Annotations) (values int, err error) {
 	l := e.leaf
 	e.in[0].Metric = lset
-	at := l.grid.start
+	at := l.grid.Start
 	for i := range row {
 		to := at - l.offset
 		points, err := e.window.move(to-l.window, to)
 		if err != nil {
 			return 0, err
 		}
-		row[i] = noValue()
+		row[i] = array.NoValue()
 		if len(points) > 0 {
 			if err := e.countSamples(len(points)); err != nil {
 				return 0, err
@@ -183,7 +173,7 @@ func (e *evaluator) apply(row []float64, lset labels.Labels, annos *annotations.
 				values++
 			}
 		}
-		at += l.grid.step
+		at += l.grid.Step
 	}
 	return values, nil
 }

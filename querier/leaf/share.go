@@ -6,11 +6,13 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 )
 
-// assignReaders lets similar subexpressions of a query share one read from storage. For example, if
+// ShareReads lets similar subexpressions of a query share one read from storage. For example, if
 // a query contains both rate(x[5m]) and rate(x{job="a"}[5m]), the second is computed by filtering
 // the results of the first. Both must have the same function, window and steps, and the second must
 // include every matcher of the first.
-func assignReaders(all []*Leaf) {
+//
+// ShareReads must be called once with all leaves of a query, before any is evaluated. It reorders all.
+func ShareReads(all []*Leaf) {
 	slices.SortStableFunc(all, func(a, b *Leaf) int {
 		return len(a.selector.LabelMatchers) - len(b.selector.LabelMatchers)
 	})

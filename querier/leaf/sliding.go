@@ -5,6 +5,8 @@ import (
 	"slices"
 
 	"github.com/prometheus/prometheus/promql"
+
+	"github.com/duramendb/duramen/querier/array"
 )
 
 // kernel is an optimized implementation of a PromQL range function over a sliding window. Most
@@ -92,27 +94,14 @@ func (x total) value(w *window, points []promql.FPoint) (float64, bool) {
 		sum, points = points[0].F, points[1:]
 	}
 	for i := range points {
-		sum, compensation = kahanAdd(points[i].F, sum, compensation)
+		sum, compensation = array.KahanAdd(points[i].F, sum, compensation)
 	}
-	if w.useReference = !isFinite(sum + compensation); x.mean {
+	if w.useReference = !array.IsFinite(sum + compensation); x.mean {
 		n := float64(len(points) + 1)
 		return sum/n + compensation/n, true
 	}
 	return sum + compensation, true
 }
-
-// kahanAdd adds f to a sum using Kahan summation, which tracks the rounding error in a separate
-// compensation term. It is a branch-free version of kahansum.Inc. The results are identical, except
-// that newCompensation is NaN if an operand is infinite or close to overflow.
-func kahanAdd(f, sum, compensation float64) (newSum, newCompensation float64) {
-	// The rounding error of an addition is exactly representable, so this method and kahansum.Inc
-	// compute the same value.
-	newSum = sum + f
-	rounded := newSum - sum
-	return newSum, compensation + ((sum - (newSum - rounded)) + (f - rounded))
-}
-
-func isFinite(f float64) bool { return f-f == 0 }
 
 // quantile is the optimized implementation of quantile_over_time for 0 ≤ q ≤ 1.
 type quantile struct {

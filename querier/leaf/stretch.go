@@ -1,6 +1,10 @@
 package leaf
 
-import "time"
+import (
+	"time"
+
+	"github.com/duramendb/duramen/querier/array"
+)
 
 // stretchKernel evaluates a selector or a range function for a stretch of steps. A stretch is a
 // sequence of steps whose samples are all decoded. The kernel can therefore keep the window's
@@ -20,7 +24,7 @@ type stride struct {
 
 // newStretchKernel returns the stretch kernel for l, or nil if l calls a function that has none.
 func newStretchKernel(l *Leaf) stretchKernel {
-	s := stride{length: l.window, step: l.grid.step}
+	s := stride{length: l.window, step: l.grid.Step}
 	if l.call == nil {
 		return &lastSample{s}
 	}
@@ -47,7 +51,7 @@ func newStretchKernel(l *Leaf) stretchKernel {
 // in row, and returns the number of steps that have a value.
 func (e *evaluator) fillStretches(row []float64) (values int, err error) {
 	l, w := e.leaf, &e.window
-	for to := l.grid.start - l.offset; len(row) > 0; {
+	for to := l.grid.Start - l.offset; len(row) > 0; {
 		if _, err := w.move(to-l.window, to); err != nil {
 			return 0, err
 		}
@@ -55,7 +59,7 @@ func (e *evaluator) fillStretches(row []float64) (values int, err error) {
 		// The stretch ends before the first step that needs the next chunk.
 		steps := len(row)
 		if len(w.runs) > 0 {
-			steps = int(min(int64(steps), (w.runs[0].MinTime-to-1)/l.grid.step+1))
+			steps = int(min(int64(steps), (w.runs[0].MinTime-to-1)/l.grid.Step+1))
 		}
 		// Each step of a counter visits the resets in its window.
 		if err := e.countSamples(len(w.points) + steps*(1+len(w.resets))); err != nil {
@@ -64,7 +68,7 @@ func (e *evaluator) fillStretches(row []float64) (values int, err error) {
 
 		values += e.stretch.fill(w, row[:steps], to)
 		row = row[steps:]
-		to += int64(steps) * l.grid.step
+		to += int64(steps) * l.grid.Step
 	}
 	return values, nil
 }
@@ -79,11 +83,11 @@ func (x *lastSample) fill(w *window, row []float64, to int64) (values int) {
 		for end < len(points) && points[end].T <= to {
 			end++
 		}
-		v := noValue()
+		v := array.NoValue()
 		if end > 0 && points[end-1].T > to-x.length {
 			v = points[end-1].F
 		}
-		if row[i] = v; isValue(v) {
+		if row[i] = v; array.IsValue(v) {
 			values++
 		}
 		to += x.step
@@ -104,7 +108,7 @@ func (x *lastPair) fill(w *window, row []float64, to int64) (values int) {
 		for end < len(points) && points[end].T <= to {
 			end++
 		}
-		v := noValue()
+		v := array.NoValue()
 		if end > 1 && points[end-2].T > to-x.length && points[end-2].T != points[end-1].T {
 			previous, last := points[end-2], points[end-1]
 			v = last.F - previous.F

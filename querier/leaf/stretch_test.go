@@ -48,7 +48,7 @@ func BenchmarkEvaluator(b *testing.B) {
 		for _, text := range []string{"x", "rate(x[5m])", "irate(x[5m])"} {
 			b.Run(fmt.Sprintf("%s/jitter=%dms", text, jitter), func(b *testing.B) {
 				l := onlyLeaf(b, testQuery{text: "sum(" + text + ")", start: begin, end: begin + 6*hour, step: scrape})
-				counters.rows = make([]float64, series*l.grid.steps())
+				counters.rows = make([]float64, series*l.grid.Steps())
 				e := newEvaluator(b.Context(), l, math.MinInt64)
 				before := cputime.Used()
 				for b.Loop() {

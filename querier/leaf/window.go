@@ -7,6 +7,7 @@ import (
 	"github.com/prometheus/prometheus/promql"
 
 	"github.com/duramendb/duramen/internal/samplemerge"
+	"github.com/duramendb/duramen/querier/array"
 )
 
 // maxWindowPoints is the maximum number of samples that are buffered for one range selector window,
@@ -86,7 +87,7 @@ func (w *window) read(r *samplemerge.Run) (err error) {
 
 	old := len(w.points)
 	if old > maxWindowPoints {
-		return fallbackError{reason: "long window"}
+		return array.FallbackError{Reason: "long window"}
 	}
 	if w.points, err = w.decoder.appendRun(w.points, r); err != nil {
 		return err
@@ -98,7 +99,7 @@ func (w *window) read(r *samplemerge.Run) (err error) {
 
 	if added := w.points[old:]; r.MinTime < w.from || !w.keepStale && hasNaN(added) {
 		w.points = w.points[:old+len(slices.DeleteFunc(added, func(p promql.FPoint) bool {
-			return p.T < w.from || !w.keepStale && isNoValue(p.F)
+			return p.T < w.from || !w.keepStale && array.IsNoValue(p.F)
 		}))]
 	}
 

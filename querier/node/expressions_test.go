@@ -1,4 +1,4 @@
-package leaf
+package node
 
 import (
 	"fmt"
@@ -21,10 +21,13 @@ func (a exprGenerator) selector() string {
 	switch a.r.IntN(40) {
 	case 0:
 		return a.pick("native", "mixed", "nothing", `{__name__=~"requests.*|memory.*"}`)
+	case 4:
+		return `{__name__=~"pod_info|typed"}`
 	case 1, 2, 3:
 		return `{__name__=~".*_total"}`
 	}
-	return a.pick("requests_total", "requests_total", "seconds_total", "memory_bytes", "celsius", "odd") +
+	return a.pick("requests_total", "requests_total", "seconds_total", "memory_bytes", "celsius", "odd", "typed",
+		"pod_info", "pod_owner") +
 		a.pick("", "", "", `{ns="1"}`, `{code=~"2..|5.."}`, `{pod!="1"}`, `{zone=""}`)
 }
 
@@ -94,13 +97,54 @@ func (a exprGenerator) elementwise(operand string) string {
 	}
 }
 
+// join returns a binary operator between two vectors. rhs is meant to be the "one" side.
+func (a exprGenerator) join(lhs, rhs string) string {
+	matching := a.pick("", "on (ns)", "on (ns)", "on (ns, pod)", "on (pod, __name__)", "on ()", "ignoring (code)",
+		"ignoring (pod, code)", "ignoring (uid)")
+	if a.r.IntN(3) == 0 {
+		return fmt.Sprintf("(%s %s %s %s)", lhs, a.pick("and", "or", "unless"), matching, rhs)
+	}
+	side := a.pick("", "", "group_left ()", "group_left ()", "group_left (code)", "group_left (__name__)",
+		"group_right ()", "group_right (zone)")
+	if matching == "" {
+		side = ""
+	}
+	if strings.Contains(side, "right") {
+		lhs, rhs = rhs, lhs
+	}
+	operator := a.pick("*", "/", "-", "+", "%", "^", "atan2", ">", "<=", "== bool", "!=")
+	return fmt.Sprintf("(%s %s %s %s %s)", lhs, operator, matching, side, rhs)
+}
+
 // vector returns a random instant vector expression with at most the given nesting depth.
 func (a exprGenerator) vector(levels int) string {
 	if levels == 0 {
 		return a.leaf()
 	}
 	below := a.vector(levels - 1)
-	switch a.r.IntN(14) {
+	switch a.r.IntN(22) {
+	case 14, 15, 16:
+		return a.join(below, a.pick(below, a.aggregation(below), a.vector(levels-1), "vector(1)",
+			"max by (ns, pod) ("+a.selector()+")", "sum by (ns) ("+a.selector()+")",
+			"topk by (ns) (1, max by (ns, code) ("+a.selector()+"))"))
+	case 17:
+		return fmt.Sprintf("(%s %s on (pod) %s pod_owner)", below, a.pick("*", "-", "<", "> bool"),
+			a.pick("group_left ()", "group_left (owner)", "group_left (uid)", "group_left (code)"))
+	case 18:
+		return fmt.Sprintf(`label_replace(%s, %q, %q, %q, %q)`, below, a.pick("pod", "new", "uid", "__name__"),
+			a.pick("$1", "x", ""), a.pick("pod", "code", "__name__"), a.pick("(.*)", "(.).*", "[12]", "[12]", "("))
+	case 19: // buckets that are not monotonic, and sometimes have equal bounds
+		buckets := fmt.Sprintf(`label_replace(label_replace(%s, "le", "$1", "pod", "(.*)"), "le", %q, "le", "0")`,
+			below, a.pick("+Inf", "+Inf", "+Inf", "1.0", "NaN"))
+		buckets = `label_replace(` + buckets + `, "le", "2.0", "le", "` + a.pick("3", "none") + `")`
+		return fmt.Sprintf("histogram_quantile(%s, %s (le%s) (%s))", a.pick("0.5", "0.99", "0", "1", "2"),
+			a.pick("sum by", "max by"), a.pick("", ", ns", ", __name__"), buckets)
+	case 20:
+		scalar := "scalar(" + a.pick(a.aggregation(a.leaf()), a.leaf()) + ")"
+		operator := a.pick(" / ", " - ", " > ", " < bool ")
+		return "(" + a.pick(below+operator+scalar, scalar+operator+below) + ")"
+	case 21:
+		return a.pick("sort_desc("+below+")", "("+below+" or vector(0))", "("+below+" or on () vector(time()))")
 	case 0, 1:
 		return a.leaf()
 	case 12: // the same subexpression on both sides

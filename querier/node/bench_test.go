@@ -1,4 +1,4 @@
-package leaf
+package node
 
 import (
 	"fmt"
@@ -49,7 +49,7 @@ func dashboardDB(b *testing.B) db {
 	return db{stored}
 }
 
-// compare runs the query alternately with Prometheus' engine alone and with leaf evaluation, and
+// compare runs the query alternately with Prometheus' engine alone and over arrays, and
 // reports the CPU time of both.
 func (q testQuery) compare(b *testing.B, engine *promql.Engine, from db) {
 	var alone, together time.Duration
@@ -57,17 +57,16 @@ func (q testQuery) compare(b *testing.B, engine *promql.Engine, from db) {
 		before := cputime.Used()
 		q.run(engine, from)
 		between := cputime.Used()
-		_, fallback, _ := q.runWithLeaves(engine, from)
-		require.Empty(b, fallback)
+		require.Empty(b, q.runOverArrays(engine, from, nil).fallback)
 		alone, together = alone+between-before, together+cputime.Used()-between
 	}
 	b.ReportMetric(alone.Seconds()*1000/float64(b.N), "alone-ms/op")
-	b.ReportMetric(together.Seconds()*1000/float64(b.N), "leaves-ms/op")
+	b.ReportMetric(together.Seconds()*1000/float64(b.N), "arrays-ms/op")
 	b.ReportMetric(together.Seconds()/alone.Seconds(), "ratio")
 	b.ReportMetric(0, "ns/op")
 }
 
-func BenchmarkLeaves(b *testing.B) {
+func BenchmarkArrays(b *testing.B) {
 	from, engine := dashboardDB(b), newPrometheusEngine()
 	const start, end = begin + hour/2, begin + 6*hour + hour/2 - minute
 	for _, c := range []struct {
@@ -94,6 +93,12 @@ func BenchmarkLeaves(b *testing.B) {
 		{
 			"quantile", testQuery{
 				`histogram_quantile(0.99, sum by (le, job) (rate(seconds_bucket[5m])))`, start, end, minute, true,
+			},
+		},
+		{
+			"join", testQuery{
+				`sum by (ns) (rate(requests_total[5m]) * on (pod) group_left (ns) max by (pod, ns) (memory_bytes))`,
+				start, end, minute, true,
 			},
 		},
 		{"gauge", testQuery{`sum by (ns) (memory_bytes) / 1024 / 1024`, start, end, minute, true}},

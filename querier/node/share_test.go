@@ -1,13 +1,13 @@
-package leaf
+package node
 
 import (
 	"testing"
 
-	"github.com/prometheus/prometheus/promql/parser"
 	"github.com/stretchr/testify/require"
 )
 
 func TestCompatibleLeavesShareOneRead(t *testing.T) {
+	from := db{openDB(t)}
 	for text, reads := range map[string]int{
 		`sum(rate(x{code=~"5.."}[5m])) / sum(rate(x[5m])) * 100`:    1,
 		`sum(rate(x{code="500"}[5m])) / sum(rate(x{ns="1"}[5m]))`:   2,
@@ -20,15 +20,7 @@ func TestCompatibleLeavesShareOneRead(t *testing.T) {
 		`max_over_time(x[5m:1m]) / sum(x)`: 2,
 		`quantile_over_time(0.9, x[5m]) / quantile_over_time(0.5, x[5m])`: 2,
 	} {
-		query, err := testQuery{
-			text: text, start: begin, end: begin + hour, step: minute,
-		}.prepare(newPrometheusEngine(), nil)
-		require.NoError(t, err)
-		plan := NewPlan(query.Statement().(*parser.EvalStmt), minute)
-		readers := map[*Leaf]bool{}
-		for _, l := range plan.leaves {
-			readers[l.reader] = true
-		}
-		require.Len(t, readers, reads, text)
+		q := testQuery{text: text, start: begin, end: begin + hour, step: minute}
+		require.Equal(t, reads, q.runOverArrays(newPrometheusEngine(), from, nil).reads, text)
 	}
 }

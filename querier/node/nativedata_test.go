@@ -1,13 +1,12 @@
-package leaf
+package node
 
 import (
 	"math"
 	"math/rand/v2"
-	"testing"
 
 	"github.com/prometheus/prometheus/model/histogram"
-	"github.com/prometheus/prometheus/model/labels"
-	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/querier/array"
 )
 
 // nativeMetrics lists the test metrics that contain native histograms.
@@ -99,7 +98,7 @@ func (s *scraped) nextHistogram(r *rand.Rand) (*histogram.Histogram, *histogram.
 	case name == "native_gauge":
 		h.CounterResetHint = histogram.GaugeType
 	case name == "native" && r.IntN(2000) == 0:
-		h.Sum = []float64{math.NaN(), math.Inf(1), noValue()}[r.IntN(3)]
+		h.Sum = []float64{math.NaN(), math.Inf(1), array.NoValue()}[r.IntN(3)]
 	case name == "native_floats":
 		h := h.ToFloat(nil)
 		if r.IntN(3000) == 0 {
@@ -109,40 +108,4 @@ func (s *scraped) nextHistogram(r *rand.Rand) (*histogram.Histogram, *histogram.
 		return nil, h
 	}
 	return h, nil
-}
-
-// The memory of histograms must be accounted for before the rows are returned. Hold must be called
-// exactly once per row.
-func TestHistogramMemoryIsAccounted(t *testing.T) {
-	from := db{randomDB(t, rand.New(rand.NewPCG(1, 1)))}
-	for _, text := range []string{"native", "rate(native[5m])", "sum by (pod) (native)", "avg(rate(native[5m]))"} {
-		query, plan, err := testQuery{
-			text: text, start: begin + hour, end: begin + 2*hour, step: 10_000,
-		}.plan(newPrometheusEngine(), from)
-		require.NoError(t, err)
-		defer query.Close()
-		q, err := from.ChunkQuerier(math.MinInt64, math.MaxInt64)
-		require.NoError(t, err)
-		defer q.Close()
-		for _, l := range plan.leaves {
-			held, taken, series := int64(0), int64(0), 0
-			source := sourceOf(t.Context(), q, func(_ labels.Labels, bytes int64) error {
-				series++
-				held += bytes
-				return nil
-			})
-			source.Spend = func(bytes int64) error {
-				held += bytes
-				return nil
-			}
-			rows, err := l.Evaluate(t.Context(), source)
-			require.NoError(t, err)
-			require.Len(t, rows.labels, series, text)
-			for i := range rows.values {
-				taken += int64(8*len(rows.values[i])) + histogramRowBytes(rows.histograms[i])
-			}
-			require.Greater(t, taken, int64(50_000), text)
-			require.GreaterOrEqual(t, held, taken, text)
-		}
-	}
 }

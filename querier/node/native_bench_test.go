@@ -1,4 +1,4 @@
-package leaf
+package node
 
 import (
 	"math/rand/v2"

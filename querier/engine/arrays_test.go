@@ -3,10 +3,8 @@ package engine
 import (
 	"slices"
 	"sync"
-	"sync/atomic"
 	"testing"
 
-	"github.com/prometheus/client_golang/prometheus/testutil"
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/stretchr/testify/require"
 
@@ -17,8 +15,8 @@ import (
 	"github.com/duramendb/duramen/test/querytest"
 )
 
-// Cores are shared fairly only if each leaf requests them under the ID of its tenant.
-func TestLeavesQueueForCoresByTenant(t *testing.T) {
+// Cores are shared fairly only if each evaluation requests them under the ID of its tenant.
+func TestArraysQueueForCoresByTenant(t *testing.T) {
 	recent := &querytest.Recent{TB: t}
 	recent.Respond = func(ingesterapi.PinnedManifest, int64, int64) (
 		*querytest.ListQuerier, ingesterapi.Coverage, error,
@@ -48,8 +46,7 @@ func TestLeavesQueueForCoresByTenant(t *testing.T) {
 	require.Equal(t, []string{tenantID, "/" + tenantID}, slices.Compact(queues))
 }
 
-// Only leaves acquire a core, so the requests for cores show that a query took the fast path.
-func TestLeavesEvaluateEveryScope(t *testing.T) {
+func TestArraysEvaluateEveryScope(t *testing.T) {
 	db := querytest.OpenDB(t)
 	app := db.Appender(t.Context())
 	for _, team := range []string{"x", "y", "z"} {
@@ -60,27 +57,22 @@ func TestLeavesEvaluateEveryScope(t *testing.T) {
 	e := newEngine(t, &querytest.TSDBRecent{DB: db}, querytest.BrokenStore{},
 		querytest.FixedManifest{Manifest: &manifest.Manifest{Version: 1}})
 
-	var requests atomic.Int64
-	e.cores = admission.New(admission.Config{Capacity: 1, MaxWaiting: func(string) int {
-		requests.Add(1)
-		return 0
-	}})
 	only := []*labels.Matcher{labels.MustNewMatcher(labels.MatchNotEqual, "team", "z")}
 	for want, scope := range map[float64]tenant.Scope{
 		6: {Tenants: []string{"a", "b"}},
 		2: {Tenants: []string{"a"}, Only: only},
 		4: {Tenants: []string{"a", "b"}, Only: only},
 	} {
-		requests.Store(0)
 		ctx := tenant.WithScope(t.Context(), scope)
-		query, err := e.NewInstantQuery(ctx, e.Queryable(), nil, "sum(sum_over_time(m[1m]))", now)
+		state := e.NewQuery(Options{})
+		const text = "sum(sum_over_time(m[1m]) * on (team) group_left () topk by (team) (1, max by (team) (m)))"
+		query, err := state.NewInstantQuery(ctx, nil, text, now)
 		require.NoError(t, err)
 		vector, err := query.Exec(ctx).Vector()
 		require.NoError(t, err)
 		require.InDelta(t, want, vector[0].F, 0)
 		query.Close()
 
-		require.Positive(t, requests.Load(), scope)
-		require.Zero(t, testutil.CollectAndCount(e.metrics.withoutLeaves), "the query fell back")
+		require.Equal(t, Evaluation{Arrays: []EvaluatedPart{{Expression: text}}}, state.Evaluation(), scope)
 	}
 }

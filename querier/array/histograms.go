@@ -1,4 +1,4 @@
-package leaf
+package array
 
 import (
 	"github.com/prometheus/prometheus/model/histogram"
@@ -35,8 +35,8 @@ func (s *histogramSum) bytes() (n int) {
 // addHistograms adds the native histograms of one series to the aggregation group g, following the
 // rules of Prometheus' engine. row holds the series' histogram at each evaluation step, or nil for
 // a step without a histogram.
-func (a *aggregation) addHistograms(g *group, lset labels.Labels, row []*histogram.FloatHistogram) (err error) {
-	defer recoverError(&err)
+func (a *Aggregation) addHistograms(g *group, lset labels.Labels, row []*histogram.FloatHistogram) (err error) {
+	defer Recover(&err)
 	grown := 0
 	for i, h := range row {
 		if h == nil {
@@ -48,7 +48,7 @@ func (a *aggregation) addHistograms(g *group, lset labels.Labels, row []*histogr
 		case parser.SUM, parser.AVG:
 			if g.histograms == nil {
 				g.histograms = make([]histogramSum, len(row))
-				grown += len(row) * 32
+				grown += len(row) * (32 + 8) // the sums, and the pointers of the result
 			}
 			s := &g.histograms[i]
 			if s.incompatible {
@@ -69,12 +69,12 @@ func (a *aggregation) addHistograms(g *group, lset labels.Labels, row []*histogr
 	if grown <= 0 {
 		return nil
 	}
-	return a.source.Spend(int64(grown))
+	return a.arena.Spend(int64(grown))
 }
 
 // addHistogram adds h to s, the running sum of one aggregation group at one query step. n is the
 // number of samples (floats and histograms) that the group has received at that step, including h.
-func (a *aggregation) addHistogram(s *histogramSum, n float64, h *histogram.FloatHistogram, lset labels.Labels) error {
+func (a *Aggregation) addHistogram(s *histogramSum, n float64, h *histogram.FloatHistogram, lset labels.Labels) error {
 	if s.count++; n > 1 && s.sum == nil {
 		return nil
 	}
@@ -98,14 +98,14 @@ func (a *aggregation) addHistogram(s *histogramSum, n float64, h *histogram.Floa
 			annotations.HistogramAgg))
 	}
 	if a.op == parser.AVG && s.sum.HasOverflow() {
-		return fallbackError{reason: "overflow"} // Prometheus' engine switches to an incremental mean
+		return FallbackError{Reason: "overflow"} // Prometheus' engine switches to an incremental mean
 	}
 	return nil
 }
 
 // finishHistogram returns the aggregated histogram of one step, or nil if the step has no result. n
 // is the number of series in the group that have a float or a histogram at this step.
-func (a *aggregation) finishHistogram(s *histogramSum, n float64) *histogram.FloatHistogram {
+func (a *Aggregation) finishHistogram(s *histogramSum, n float64) *histogram.FloatHistogram {
 	if s.mixed || !s.incompatible && n > s.count {
 		a.warnings.Add(annotations.NewMixedFloatsHistogramsAggWarning(a.operand.PositionRange()))
 		return nil
@@ -128,17 +128,4 @@ func (a *aggregation) finishHistogram(s *histogramSum, n float64) *histogram.Flo
 		s.sum, _, _, _ = s.sum.Add(s.compensation) // cannot fail, because the bucket layouts are equal
 	}
 	return s.sum.Compact(0)
-}
-
-// histogramRowBytes returns the memory used by the histograms of one series, given as one entry per
-// query step. A histogram that consecutive steps share is counted once.
-func histogramRowBytes(row []*histogram.FloatHistogram) (n int64) {
-	var last *histogram.FloatHistogram
-	for _, h := range row {
-		if n += 8; h != nil && h != last {
-			n += int64(h.Size())
-			last = h
-		}
-	}
-	return n
 }

@@ -1,4 +1,4 @@
-package leaf
+package node
 
 import (
 	"fmt"
@@ -13,6 +13,8 @@ import (
 	"github.com/prometheus/prometheus/storage"
 	"github.com/prometheus/prometheus/tsdb"
 	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/querier/array"
 )
 
 const (
@@ -37,6 +39,8 @@ var shapes = []struct {
 		return []float64{0, 1, math.NaN(), math.Inf(1), math.Inf(-1), -1, 1e300, 1e308, -0.1, 0.1}[r.IntN(10)]
 	}},
 	{"mixed", func(_ *rand.Rand, v float64) float64 { return v + 1 }},
+	{"typed", func(r *rand.Rand, _ float64) float64 { return float64(r.IntN(3)) }},
+	{"pod_info", func(*rand.Rand, float64) float64 { return 1 }},
 	{"native", nil},
 	{"native_any", nil},
 	{"native_bounds", nil},
@@ -53,6 +57,8 @@ type scraped struct {
 	phase  int64
 	n      int64
 	absent bool
+	// from and until limit the series to a time range, unless until is 0.
+	from, until int64
 
 	observed observed
 }
@@ -82,11 +88,15 @@ func randomDB(t testing.TB, r *rand.Rand) *tsdb.DB {
 			if r.IntN(3) == 0 {
 				lset = append(lset[:4], "Zone", "z", "zone", fmt.Sprint(i%2))
 			}
+			if shapes[shape].name == "typed" {
+				lset = append(lset, "__type__", []string{"gauge", "counter"}[i%2], "__unit__", "bytes")
+			}
 			all = append(all, &scraped{
 				labels: labels.FromStrings(lset...), shape: shape, value: float64(r.IntN(1e6)), phase: r.Int64N(scrape),
 			})
 		}
 	}
+	all = append(all, successors(r)...)
 	r.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
 	var late []func(storage.AppenderV2)
 	for at := int64(begin); at < begin+span; at += scrape {
@@ -116,9 +126,29 @@ func randomDB(t testing.TB, r *rand.Rand) *tsdb.DB {
 	return db
 }
 
+// successors returns the series of pod_owner. Each pod has several series that follow each other in
+// time, as after a rollout. They rarely overlap, so they are a valid "one" side of a join.
+func successors(r *rand.Rand) (all []*scraped) {
+	for pod := range 8 {
+		for from, generation := int64(begin), 0; from < begin+span; generation++ {
+			until := from + 10*minute + r.Int64N(hour)
+			all = append(all, &scraped{
+				labels: labels.FromStrings(labels.MetricName, "pod_owner", "pod", fmt.Sprint(pod),
+					"owner", fmt.Sprint(generation%3), "uid", fmt.Sprint(generation)),
+				from: from, until: until,
+			})
+			from = until + lookback.Milliseconds() + scrape
+		}
+	}
+	return all
+}
+
 // next returns a function that appends the sample of the scrape at the given time, or nil if the
 // scrape yields no sample.
 func (s *scraped) next(t testing.TB, r *rand.Rand, at int64) func(storage.AppenderV2) {
+	if s.until != 0 && (at < s.from || at >= s.until) {
+		return nil
+	}
 	if at += s.phase; r.IntN(60) == 0 {
 		at += r.Int64N(400)
 	}
@@ -143,7 +173,7 @@ func (s *scraped) next(t testing.TB, r *rand.Rand, at int64) func(storage.Append
 		v = 0
 		h, fh = s.nextHistogram(r)
 	case r.IntN(400) == 0:
-		v, s.absent = noValue(), true
+		v, s.absent = array.NoValue(), true
 	case r.IntN(300) == 0:
 		s.value = float64(r.IntN(5))
 	default:

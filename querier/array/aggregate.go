@@ -1,0 +1,265 @@
+package array
+
+import (
+	"math"
+	"slices"
+
+	"github.com/prometheus/prometheus/model/histogram"
+	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/promql/parser"
+	"github.com/prometheus/prometheus/util/annotations"
+)
+
+// IsAggregation reports whether Aggregation supports the operator. It supports the operators that
+// have no parameter.
+func IsAggregation(op parser.ItemType) bool { return !op.IsAggregatorWithParam() }
+
+// Grouping assigns series to the groups of an aggregation. It is not safe for concurrent use.
+type Grouping struct {
+	without bool
+	names   []string       // sorted
+	byHash  map[uint64]int // keyed by the hash of the grouping labels, as in Prometheus' engine
+	buf     []byte
+}
+
+// NewGrouping returns the grouping that the "by" or "without" clause of e defines.
+func NewGrouping(e *parser.AggregateExpr) Grouping {
+	names := slices.Clone(e.Grouping)
+	slices.Sort(names)
+	return Grouping{without: e.Without, names: names, byHash: map[uint64]int{}}
+}
+
+// Index returns the number of the group that a series belongs to. Groups are numbered from 0, in the
+// order of their first series.
+func (g *Grouping) Index(lset labels.Labels) int {
+	var hash uint64
+	switch {
+	case g.without:
+		hash, g.buf = lset.HashWithoutLabels(g.buf, g.names...)
+	case len(g.names) > 0:
+		hash, g.buf = lset.HashForLabels(g.buf, g.names...)
+	default:
+		return 0
+	}
+
+	index, ok := g.byHash[hash]
+	if !ok {
+		index = len(g.byHash)
+		g.byHash[hash] = index
+	}
+	return index
+}
+
+// Aggregation computes a PromQL aggregation, such as sum by (job). Rows must be added in series
+// order, because floating-point sums depend on the order.
+type Aggregation struct {
+	op       parser.ItemType
+	operand  parser.Expr
+	arena    *Arena
+	grouping Grouping
+	groups   []group
+	builder  *labels.Builder // created on first use
+
+	warnings annotations.Annotations // annotations about native histograms
+}
+
+// group is one output series of an aggregation. For each step, it holds the same state as a group
+// in Prometheus' engine.
+//
+// Many groups have only one series. Until the second series arrives, value is therefore the row of
+// the first series, and count and extra are nil.
+type group struct {
+	labels labels.Labels
+	value  []float64
+	count  []float64 // number of input series that have a value at the step
+	extra  []float64 // Kahan compensation for sum and avg; running mean for stddev and stdvar
+
+	histograms []histogramSum // nil until a histogram is added to a sum or avg
+}
+
+// NewAggregation returns an empty aggregation, whose groups are allocated in arena. IsAggregation
+// must accept the operator of e.
+func NewAggregation(e *parser.AggregateExpr, arena *Arena) *Aggregation {
+	return &Aggregation{op: e.Op, operand: e.Expr, arena: arena, grouping: NewGrouping(e)}
+}
+
+// Add adds one input series to its group. If owned is true, the aggregation may keep and overwrite
+// the row's values, which must then belong to the aggregation's arena.
+func (a *Aggregation) Add(row Row, owned bool) (err error) {
+	index := a.grouping.Index(row.Labels)
+	first := index == len(a.groups)
+	if first {
+		g := group{labels: a.labelsOf(row.Labels), value: row.Values}
+		if err = a.arena.HoldRow(g.labels, 0); err == nil && !owned {
+			g.value, err = a.arena.Clone(row.Values)
+		}
+		if a.groups = append(a.groups, g); err != nil || row.Histograms == nil {
+			return err
+		}
+	}
+
+	g := &a.groups[index]
+	if err = a.expand(g); err == nil && !first {
+		err = g.add(a.op, row.Values)
+	}
+	if err != nil || row.Histograms == nil {
+		return err
+	}
+	return a.addHistograms(g, row.Labels, row.Histograms)
+}
+
+// expand creates the full state of a group that holds only the row of its first series.
+func (a *Aggregation) expand(g *group) (err error) {
+	if g.count != nil {
+		return nil
+	}
+	if g.count, err = a.arena.Repeat(0, len(g.value)); err != nil {
+		return err
+	}
+	if g.extra, err = a.arena.Repeat(0, len(g.value)); err != nil {
+		return err
+	}
+	return g.add(a.op, g.value)
+}
+
+// labelsOf returns the labels of a series' group.
+func (a *Aggregation) labelsOf(lset labels.Labels) labels.Labels {
+	if !a.grouping.without && len(a.grouping.names) == 0 {
+		return labels.EmptyLabels()
+	}
+
+	if a.builder == nil {
+		a.builder = labels.NewBuilder(labels.EmptyLabels())
+	}
+	a.builder.Reset(lset)
+	if a.grouping.without {
+		a.builder.Del(a.grouping.names...)
+		a.builder.Del(labels.MetricName)
+	} else {
+		a.builder.Keep(a.grouping.names...)
+	}
+	return a.builder.Labels()
+}
+
+// add includes one series in this group of a PromQL aggregation, such as sum or avg. row holds one
+// float value per query step. The arithmetic is the same as in Prometheus' engine.
+func (g *group) add(op parser.ItemType, row []float64) error {
+	value, count, extra := g.value[:len(row)], g.count[:len(row)], g.extra[:len(row)]
+	if op == parser.SUM { // The most common aggregation has a loop without a switch.
+		for i, f := range row {
+			if IsNoValue(f) {
+				continue
+			}
+			if count[i]++; count[i] == 1 {
+				value[i] = f
+			} else {
+				value[i], extra[i] = KahanAdd(f, value[i], extra[i])
+			}
+		}
+		return nil
+	}
+
+	for i, f := range row {
+		if IsNoValue(f) {
+			continue
+		}
+		if count[i]++; count[i] == 1 {
+			value[i] = f
+			if op == parser.STDDEV || op == parser.STDVAR {
+				value[i], extra[i] = 0, f
+				if math.IsNaN(f) || math.IsInf(f, 0) {
+					value[i] = math.NaN()
+				}
+			}
+			continue
+		}
+		switch op { // The count is all that count and group need.
+		case parser.AVG:
+			if value[i], extra[i] = KahanAdd(f, value[i], extra[i]); math.IsInf(value[i], 0) {
+				return FallbackError{Reason: "overflow"} // Prometheus' engine switches to an incremental mean
+			}
+		case parser.MAX:
+			if value[i] < f || math.IsNaN(value[i]) {
+				value[i] = f
+			}
+		case parser.MIN:
+			if value[i] > f || math.IsNaN(value[i]) {
+				value[i] = f
+			}
+		case parser.STDDEV, parser.STDVAR:
+			delta := f - extra[i]
+			extra[i] += delta / count[i]
+			value[i] += delta * (f - extra[i])
+		}
+	}
+	return nil
+}
+
+// Finish appends one row per group to m, and adds the aggregation's annotations to m.
+func (a *Aggregation) Finish(m *Matrix) error {
+	m.Rows = slices.Grow(m.Rows, len(a.groups))
+	for index := range a.groups {
+		g := &a.groups[index]
+		if g.count == nil && (a.op == parser.SUM || a.op == parser.MIN || a.op == parser.MAX) {
+			for i, f := range g.value {
+				if f == 0 && a.op == parser.SUM {
+					g.value[i] = 0 // The engine adds a compensation of +0, which turns -0 into +0.
+				}
+			}
+		} else if err := a.expand(g); err != nil {
+			return err
+		}
+
+		var histograms []*histogram.FloatHistogram
+		if g.histograms != nil {
+			histograms = make([]*histogram.FloatHistogram, len(g.count))
+		}
+		for i, n := range g.count {
+			if n == 0 {
+				g.value[i] = NoValue()
+				continue
+			}
+
+			if histograms != nil && g.histograms[i].hasHistograms() {
+				g.value[i], histograms[i] = NoValue(), a.finishHistogram(&g.histograms[i], n)
+				continue
+			}
+			switch a.op { // The values of min and max are already final.
+			case parser.SUM, parser.AVG:
+				if math.IsNaN(g.extra[i]) && IsFinite(g.value[i]) {
+					return FallbackError{Reason: "overflow"}
+				}
+				if a.op == parser.AVG {
+					g.value[i] = g.value[i]/n + g.extra[i]/n
+				} else if IsFinite(g.value[i]) {
+					g.value[i] += g.extra[i]
+				}
+			case parser.COUNT:
+				g.value[i] = n
+			case parser.GROUP:
+				g.value[i] = 1
+			case parser.STDVAR:
+				g.value[i] /= n
+			case parser.STDDEV:
+				g.value[i] = math.Sqrt(g.value[i] / n)
+			}
+		}
+		m.Rows = append(m.Rows, Row{g.labels, g.value, histograms})
+	}
+	m.RemoveEmpty() // A mix of floats and histograms has no result.
+	m.Warnings.Merge(a.warnings)
+	return nil
+}
+
+// KahanAdd adds f to a sum, and adds the rounding error to a separate compensation term. If all
+// numbers are finite, the result equals that of Prometheus' kahansum.Inc.
+func KahanAdd(f, sum, compensation float64) (newSum, newCompensation float64) {
+	// The rounding error of an addition is exactly representable, so this method and kahansum.Inc
+	// compute the same value.
+	newSum = sum + f
+	rounded := newSum - sum
+	return newSum, compensation + ((sum - (newSum - rounded)) + (f - rounded))
+}
+
+// IsFinite reports whether f is neither infinite nor NaN.
+func IsFinite(f float64) bool { return f-f == 0 }

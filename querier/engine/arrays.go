@@ -1,0 +1,175 @@
+package engine
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/promql"
+	"github.com/prometheus/prometheus/promql/parser"
+	"github.com/prometheus/prometheus/promql/parser/posrange"
+	"github.com/prometheus/prometheus/storage"
+
+	"github.com/duramendb/duramen/internal/admission"
+	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/readcost"
+	"github.com/duramendb/duramen/querier/array"
+	"github.com/duramendb/duramen/querier/leaf"
+	"github.com/duramendb/duramen/querier/node"
+)
+
+// evaluateArrays executes the statement s of the query. It evaluates as much as possible over arrays,
+// and lets the Prometheus engine evaluate the remainder, if there is one.
+func (r *retryingQuery) evaluateArrays(ctx context.Context, s *parser.EvalStmt, running *evaluation) *promql.Result {
+	e := r.state.engine
+	ctx, cancel := context.WithTimeout(ctx, e.cfg.Timeout)
+	defer cancel()
+
+	// The Prometheus engine uses the same querier, so that the query has one set of blocks and limits.
+	querier := r.state.NewQuerier(promql.FindMinMaxTime(s))
+	defer querier.Close() //nolint:errcheck // The result is complete. The Prometheus engine also ignores this error.
+	querier.applyLimits(ctx)
+	arena := array.NewArena(&e.pool, &querier.use)
+	defer arena.Release()
+
+	plan := node.NewPlan(s, e.cfg.SubqueryStep)
+	plan.OrderSensitive, running.plan, running.querier = running.orderSensitive, plan, querier
+	matrix, err := plan.Evaluate(ctx, querier.arraySource(ctx, arena), e.cfg.MaxSamples)
+	if err != nil {
+		return &promql.Result{Err: asEngineError(err)}
+	}
+	r.Stats().Samples.UpdatePeak(plan.PeakSamples)
+	if r.parts = plan.Parts; matrix == nil {
+		r.useArrays = slices.ContainsFunc(plan.Parts, node.Part.OverArrays)
+		return r.Query.Exec(ctx)
+	}
+
+	floats, samples := matrix.Count()
+	if samples > sampleLimit(r.state.slot.memoryLimit(), e.cfg.MaxSamples) {
+		return &promql.Result{Err: node.ErrTooManySamples}
+	}
+	if s.Interval == 0 {
+		return &promql.Result{Value: matrix.InstantResult(), Warnings: matrix.Warnings}
+	}
+	var points []promql.FPoint
+	points, r.releaseResult = e.pool.Points(floats)
+	return &promql.Result{Value: matrix.RangeResult(points), Warnings: matrix.Warnings}
+}
+
+// asEngineError returns the error that the Prometheus engine reports in the same situation. The
+// Prometheus API derives its status codes from these errors.
+func asEngineError(err error) error {
+	//nolint:errorlint // A wrapped timeout from the storage is more informative.
+	switch err {
+	case context.DeadlineExceeded:
+		return promql.ErrQueryTimeout("expression evaluation")
+	case node.ErrTooManySamples:
+		return err
+	}
+	return fmt.Errorf("%s%w", readErrorPrefix, err)
+}
+
+// needsFallback reports whether a query that failed after it used arrays must be rerun in the
+// Prometheus engine alone. If so, it also returns a reason for use as a metric label value.
+//
+// A rerun is needed if the evaluation over arrays could not compute the exact result. It is also
+// needed after a PromQL error, so that the error message quotes the user's original expression.
+func needsFallback(err error) (reason string, fallback bool) {
+	if err == nil {
+		return "", false
+	}
+	if reason, fallback = array.FallbackReason(Cause(err)); fallback {
+		return reason, true
+	}
+	final := errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) || isTooLarge(err) ||
+		errors.As(Cause(err), new(*errkind.Error)) || errors.As(err, new(promql.ErrStorage)) ||
+		errors.As(err, new(promql.ErrQueryTimeout)) || errors.As(err, new(promql.ErrQueryCanceled))
+	return "error", !final
+}
+
+// arraySource returns the series, memory and cores for an evaluation over arrays.
+func (q *Querier) arraySource(ctx context.Context, arena *array.Arena) leaf.Source {
+	selectSeries := func(mint, maxt int64, matchers []*labels.Matcher) (storage.ChunkSeriesSet, int64) {
+		if err := q.planSelect(ctx, &storage.SelectHints{Start: mint, End: maxt}); err != nil {
+			return storage.ErrChunkSeriesSet(err), q.tiers.RetentionStart()
+		}
+		return q.tiers.SelectUntrimmed(ctx, mint, maxt, matchers), q.tiers.RetentionStart()
+	}
+
+	queueKey := q.query.slot.tenantID // Every evaluation has a slot.
+	if q.query.slot.lane == &q.query.engine.rules {
+		// No tenant ID starts with a slash, so a tenant's rules are scheduled separately from its
+		// API queries.
+		queueKey = "/" + queueKey
+	}
+	acquireCore := func(ctx context.Context) (func(), error) {
+		free, err := q.query.engine.cores.Acquire(ctx, admission.Request{Tenant: queueKey})
+		if err != nil {
+			return nil, err
+		}
+		worked := readcost.Of(ctx).Work()
+		return func() { worked(); free() }, nil
+	}
+	return leaf.Source{Select: selectSeries, Arena: arena, AcquireCPU: acquireCore, Buffers: &q.query.engine.buffers}
+}
+
+// withoutArrays makes the Prometheus engine evaluate the whole query, and records the reason.
+func (r *retryingQuery) withoutArrays(reason string) {
+	r.useArrays = false
+	r.parts = []node.Part{{Position: posrange.PositionRange{End: posrange.Pos(len(r.String()))}, Reason: reason}}
+}
+
+// recordParts reports how the query was evaluated, in a metric and to Query.Evaluation.
+func (r *retryingQuery) recordParts() {
+	r.state.text, r.state.parts = r.String(), r.parts
+	share, reason := summarizeParts(r.parts)
+	r.state.engine.metrics.evaluations.WithLabelValues(share, reason).Inc()
+}
+
+// summarizeParts returns the share of a query that was evaluated over arrays, which is "all", "part"
+// or "none". Unless it is "all", summarizeParts also returns the first reason.
+func summarizeParts(parts []node.Part) (share, reason string) {
+	first := slices.IndexFunc(parts, func(p node.Part) bool { return !p.OverArrays() })
+	switch {
+	case len(parts) == 0:
+		return "none", "constant"
+	case first < 0:
+		return "all", ""
+	case slices.ContainsFunc(parts, node.Part.OverArrays):
+		return "part", parts[first].Reason
+	}
+	return "none", parts[first].Reason
+}
+
+// Evaluation describes which parts of a PromQL query were evaluated over arrays.
+type Evaluation struct {
+	// Arrays lists the largest subexpressions that were evaluated over arrays.
+	Arrays []EvaluatedPart `json:"arrays,omitempty"`
+	// Engine lists the subexpressions that could not be evaluated over arrays. The Prometheus engine
+	// evaluated them, and all expressions that enclose them.
+	Engine []EvaluatedPart `json:"engine,omitempty"`
+}
+
+// EvaluatedPart is a subexpression in an Evaluation.
+type EvaluatedPart struct {
+	// Expression is truncated to about 200 bytes.
+	Expression string `json:"expression"`
+	Reason     string `json:"reason,omitempty"`
+}
+
+// Evaluation describes the latest successful evaluation of the query. It is empty if there was none,
+// as with a result that came entirely from the result cache.
+func (q *Query) Evaluation() (e Evaluation) {
+	for _, p := range q.parts {
+		end := min(max(int(p.Position.End), 0), len(q.text))
+		part := EvaluatedPart{truncate(q.text[min(max(int(p.Position.Start), 0), end):end]), p.Reason}
+		if p.OverArrays() {
+			e.Arrays = append(e.Arrays, part)
+		} else {
+			e.Engine = append(e.Engine, part)
+		}
+	}
+	return e
+}
