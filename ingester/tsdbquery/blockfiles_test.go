@@ -82,7 +82,8 @@ func TestCorruptionIsDetected(t *testing.T) {
 			}
 			it := (&blockSeries{set: set, chunkList: list.B}).Iterator(nil)
 			for it.Next() {
-				found = append(found, fmt.Sprintf("%s %d %x", files.buildLabels(symbols, &scratch), it.At().MinTime, it.At().Chunk.Bytes()))
+				lset := files.buildLabels(symbols, &scratch)
+				found = append(found, fmt.Sprintf("%s %d %x", lset, it.At().MinTime, it.At().Chunk.Bytes()))
 			}
 			if it.Err() != nil {
 				failures++
