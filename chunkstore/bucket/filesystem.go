@@ -39,6 +39,9 @@ const (
 type Filesystem struct {
 	dir  string
 	root *os.Root // prevents paths from escaping dir, even through symbolic links
+	// rootDir and rootInfo describe the same directory as root.
+	rootDir  *os.File
+	rootInfo fs.FileInfo
 	// lock is a file on which every process that has the bucket open holds a shared lock. A process
 	// may remove recent temporary files only if no other process holds the lock.
 	lock *os.File
@@ -72,7 +75,13 @@ func NewFilesystem(dir string) (_ *Filesystem, err error) {
 		return nil, fmt.Errorf("open bucket: %w", err)
 	}
 
-	if err = b.root.MkdirAll(tempDir, dirMode); err == nil {
+	if b.rootDir, err = b.root.Open("."); err == nil {
+		b.rootInfo, err = b.rootDir.Stat()
+	}
+	if err == nil {
+		err = b.root.MkdirAll(tempDir, dirMode)
+	}
+	if err == nil {
 		b.lock, err = b.root.OpenFile(tempLock, os.O_CREATE|os.O_RDWR, fileMode)
 	}
 	if err == nil {
@@ -115,8 +124,10 @@ func (b *Filesystem) removeStaleTempFiles() error {
 // is unknown.
 func (b *Filesystem) Close() error {
 	var err error
-	if b.lock != nil {
-		err = b.lock.Close()
+	for _, f := range []*os.File{b.lock, b.rootDir} {
+		if f != nil {
+			err = errors.Join(err, f.Close())
+		}
 	}
 	return errors.Join(err, b.root.Close())
 }
@@ -128,16 +139,12 @@ func (b *Filesystem) Name() string { return "filesystem " + b.dir }
 // operation calls Check first. Without the check, a deleted directory would look like an empty
 // bucket, and blocks uploaded to it could be lost.
 func (b *Filesystem) Check() error {
-	opened, err := b.root.Stat(".")
-	if err != nil {
-		return fmt.Errorf("cannot access bucket directory %s: %w", b.dir, err)
-	}
 	found, err := os.Stat(b.dir)
 	if err != nil {
 		// Do not wrap the cause. Callers must not mistake this error for a missing object.
 		return fmt.Errorf("bucket directory %s no longer exists: %s", b.dir, err.Error())
 	}
-	if !os.SameFile(opened, found) {
+	if !os.SameFile(b.rootInfo, found) {
 		return fmt.Errorf("bucket directory %s was replaced while in use: restore the original directory or restart "+
 			"the process", b.dir)
 	}
@@ -158,6 +165,26 @@ func (b *Filesystem) GetRange(ctx context.Context, key string, off, length int64
 	return newBody(ctx, key, f, off, length, f)
 }
 
+// fileBody is the body of a file. Skip moves through it without reading.
+type fileBody struct {
+	Body
+	section *io.SectionReader
+}
+
+// Skip discards the next n bytes of a body that Get or GetRange returned, and returns their number.
+// If the body has fewer bytes, either Skip or the next read returns io.EOF.
+func Skip(body io.Reader, n int64) (int64, error) {
+	inner := body
+	if observed, ok := body.(*observedBody); ok {
+		inner = observed.ReadCloser
+	}
+	if f, ok := inner.(fileBody); ok {
+		_, err := f.section.Seek(n, io.SeekCurrent)
+		return n, err
+	}
+	return io.CopyN(io.Discard, body, n)
+}
+
 // Stat implements Bucket.
 func (b *Filesystem) Stat(ctx context.Context, key string) (Object, error) {
 	f, info, err := b.open(ctx, key)
@@ -176,7 +203,7 @@ func (b *Filesystem) open(ctx context.Context, key string) (*os.File, fs.FileInf
 	if err := b.checkAccess(ctx, key); err != nil {
 		return nil, nil, err
 	}
-	f, err := b.root.Open(key)
+	f, err := b.openInRoot(key)
 	if err != nil {
 		return nil, nil, mapNotFound(err)
 	}

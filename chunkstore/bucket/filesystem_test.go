@@ -268,3 +268,21 @@ func TestFilesystemCheckDetectsMovedDirectory(t *testing.T) {
 	require.NoError(t, os.Rename(dir+".away", dir))
 	require.NoError(t, b.Check())
 }
+
+func TestSkipMovesThroughABody(t *testing.T) {
+	files, err := bucket.NewFilesystem(t.TempDir())
+	require.NoError(t, err)
+	defer files.Close()
+	for _, b := range []bucket.Bucket{files, bucket.NewInMemory()} {
+		require.NoError(t, b.PutIfAbsent(t.Context(), "a/b", []byte("0123456789")))
+		body, err := b.GetRange(t.Context(), "a/b", 2, 6)
+		require.NoError(t, err)
+		n, err := bucket.Skip(body, 3)
+		require.NoError(t, err)
+		require.EqualValues(t, 3, n)
+		rest, err := io.ReadAll(body)
+		require.NoError(t, err)
+		require.Equal(t, "567", string(rest))
+		require.NoError(t, body.Close())
+	}
+}

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"math"
+	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -194,7 +195,12 @@ func newBody(ctx context.Context, key string, r io.ReaderAt, off, length int64, 
 		return nil, errors.Join(fmt.Errorf("get %s: offset %d and length %d must not be negative", key, off, length),
 			c.Close())
 	}
-	return Body{ContextReader{ctx, io.NewSectionReader(r, off, length)}, c}, nil
+	section := io.NewSectionReader(r, off, length)
+	body := Body{ContextReader{ctx, section}, c}
+	if _, isFile := r.(*os.File); isFile {
+		return fileBody{body, section}, nil
+	}
+	return body, nil
 }
 
 // CopyExactly copies r to w. It returns an error if r does not yield exactly size bytes or if ctx
