@@ -117,6 +117,12 @@ func (m *Memory[K, V]) Peek(key K) (v V, ok bool) {
 	return m.lookup(key, true)
 }
 
+// Contains reports whether key is cached. It does not count as an access.
+func (m *Memory[K, V]) Contains(key K) bool {
+	_, ok := m.find(key)
+	return ok
+}
+
 // find returns the cached value for key, if any. Unlike Peek, it does not mark the entry as
 // recently used.
 func (m *Memory[K, V]) find(key K) (v V, ok bool) {

@@ -14,10 +14,10 @@ import (
 	"slices"
 
 	"github.com/prometheus/client_golang/prometheus"
-	"golang.org/x/sync/errgroup"
 	"golang.org/x/sync/semaphore"
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
+	"github.com/duramendb/duramen/internal/parallel"
 	"github.com/duramendb/duramen/internal/readcost"
 )
 
@@ -109,12 +109,11 @@ func (r *Ranges) read(ctx context.Context, obj Object, spans []Span, refetch boo
 		}
 	}
 
-	g, ctx := errgroup.WithContext(ctx)
-	g.SetLimit(maxRequestsPerRead)
-	for _, f := range planFetches(missing) {
-		g.Go(func() error { return r.fetch(ctx, obj, f, refetch) })
-	}
-	if err := g.Wait(); err != nil {
+	fetches := planFetches(missing)
+	err := parallel.Each(ctx, len(fetches), maxRequestsPerRead, func(ctx context.Context, i int) error {
+		return r.fetch(ctx, obj, fetches[i], refetch)
+	})
+	if err != nil {
 		return nil, err
 	}
 
@@ -231,7 +230,7 @@ func (r *Ranges) receive(ctx context.Context, obj Object, f fetch) error {
 	at := f.Offset
 	defer func() { r.metrics.fetched.Add(float64(at - f.Offset)) }()
 	for _, p := range f.parts {
-		n, err := io.CopyN(io.Discard, body, p.Offset-at)
+		n, err := bucket.Skip(body, p.Offset-at)
 		at += n
 		if err == nil {
 			var n int

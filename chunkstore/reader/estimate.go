@@ -43,7 +43,7 @@ func (v *querier) Estimate(ctx context.Context, matchers ...*labels.Matcher) (Es
 	sel := &selection{
 		s: s, ctx: ctx, mint: v.mint, maxt: v.maxt, matchers: matchers, blocks: make([]*blockSelection, len(s.blocks)),
 	}
-	err := s.eachBlock(ctx, func(ctx context.Context, i int) error {
+	err := s.eachBlock(ctx, false, func(ctx context.Context, i int) error {
 		if s.blocks[i].DirectoryBytes == 0 {
 			return nil // Do not trigger a series index build for an estimate.
 		}

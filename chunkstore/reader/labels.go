@@ -123,7 +123,7 @@ func (s *session) union(
 
 	var mu sync.Mutex
 	all := map[string]struct{}{}
-	err := s.eachBlock(ctx, func(ctx context.Context, i int) error {
+	err := s.eachBlock(ctx, false, func(ctx context.Context, i int) error {
 		q := &labelQuery{s: s, found: map[string]struct{}{}}
 		err := retryWithNewIndex(func() (err error) {
 			if q.blockQuery, err = s.open(ctx, i, matchers); err != nil || q.pages.dir == nil {

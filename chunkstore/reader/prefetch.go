@@ -6,10 +6,9 @@ import (
 	"slices"
 	"sort"
 
-	"golang.org/x/sync/errgroup"
-
 	"github.com/duramendb/duramen/chunkstore/cache"
 	"github.com/duramendb/duramen/chunkstore/seriesindex"
+	"github.com/duramendb/duramen/internal/parallel"
 	"github.com/duramendb/duramen/internal/readcost"
 )
 
@@ -293,28 +292,28 @@ func runsOf(spans []seriesindex.Span) []run {
 // read fetches the given byte ranges of the block's chunk files and stores the bytes in each
 // element's data field. It reads different files concurrently.
 func (b *blockSelection) read(ctx context.Context, runs []run) error {
-	g, ctx := errgroup.WithContext(ctx)
+	var files [][]run
 	for len(runs) > 0 {
 		n := slices.IndexFunc(runs, func(r run) bool { return r.Segment != runs[0].Segment })
 		if n < 0 {
 			n = len(runs)
 		}
-		part := runs[:n]
-		runs = runs[n:]
-		g.Go(func() error {
-			spans := make([]cache.Span, len(part))
-			for i, r := range part {
-				spans[i] = cache.Span{Offset: int64(r.Start), Length: int64(r.End - r.Start)}
-			}
-			p := b.pages
-			bufs, err := p.l.readObject(ctx, p.tenant, p.id, b.segment(part[0].Segment), spans, false)
-			for i := range bufs {
-				part[i].data = bufs[i]
-			}
-			return err
-		})
+		files, runs = append(files, runs[:n]), runs[n:]
 	}
-	return g.Wait()
+
+	return parallel.Each(ctx, len(files), len(files), func(ctx context.Context, file int) error {
+		part := files[file]
+		spans := make([]cache.Span, len(part))
+		for i, r := range part {
+			spans[i] = cache.Span{Offset: int64(r.Start), Length: int64(r.End - r.Start)}
+		}
+		p := b.pages
+		bufs, err := p.l.readObject(ctx, p.tenant, p.id, b.segment(part[0].Segment), spans, false)
+		for i := range bufs {
+			part[i].data = bufs[i]
+		}
+		return err
+	})
 }
 
 // segment returns the object key and size of the block's chunk file with the given zero-based

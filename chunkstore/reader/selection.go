@@ -11,10 +11,10 @@ import (
 
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/storage"
-	"golang.org/x/sync/errgroup"
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/parallel"
 	"github.com/duramendb/duramen/internal/readcost"
 	"github.com/duramendb/duramen/tenant"
 )
@@ -78,7 +78,7 @@ func (s *session) Select(
 func (sel *selection) run() error {
 	s, cost := sel.s, readcost.Of(sel.ctx)
 	cost.Add(readcost.Blocks, int64(len(s.blocks)))
-	err := s.eachBlock(sel.ctx, func(ctx context.Context, i int) error {
+	err := s.eachBlock(sel.ctx, s.hasFewCachedDirectories(), func(ctx context.Context, i int) error {
 		return retryWithNewIndex(func() error { return sel.plan(ctx, i) })
 	})
 	if err != nil {
@@ -103,11 +103,11 @@ func (sel *selection) run() error {
 	sel.maxPinned, sel.batch = pages, math.MaxInt64
 	if !fits {
 		sel.maxPinned = min(pages, got/2)
-		parallel := min(len(s.blocks), s.l.cfg.ParallelBlocks)
-		sel.batch = max((got-sel.maxPinned)/int64(2*parallel), 1)
+		concurrent := min(len(s.blocks), s.l.cfg.ParallelBlocks)
+		sel.batch = max((got-sel.maxPinned)/int64(2*concurrent), 1)
 	}
 
-	err = s.eachBlock(sel.ctx, func(ctx context.Context, i int) error {
+	err = s.eachBlock(sel.ctx, sel.hasFewCachedPages(), func(ctx context.Context, i int) error {
 		err := sel.blocks[i].pick(ctx, fits)
 		if isIndexError(err) {
 			sel.blocks[i].undo()
@@ -272,15 +272,39 @@ func (s *session) Close() error {
 	return nil
 }
 
-// eachBlock calls fn concurrently for each block of the query, passing the block's position in the
-// list. If a call fails, eachBlock cancels the other calls and returns the first error.
-func (s *session) eachBlock(ctx context.Context, fn func(ctx context.Context, i int) error) error {
-	g, ctx := errgroup.WithContext(ctx)
-	g.SetLimit(s.l.cfg.ParallelBlocks)
-	for i := range s.blocks {
-		g.Go(func() error { return fn(ctx, i) })
+// maxSequentialSteps is the number of cached directories or pages that a query searches in its own
+// goroutine. For so little work, one goroutine per block would cost more CPU time than the search.
+const maxSequentialSteps = 16
+
+// eachBlock calls fn for each block of the query, passing the block's position in the list. The calls
+// are concurrent unless sequential is true. If a call fails, eachBlock cancels the other calls and
+// returns the first error.
+func (s *session) eachBlock(ctx context.Context, sequential bool, fn func(ctx context.Context, i int) error) error {
+	limit := s.l.cfg.ParallelBlocks
+	if sequential {
+		limit = 1
 	}
-	return g.Wait()
+	return parallel.Each(ctx, len(s.blocks), limit, fn)
+}
+
+// hasFewCachedDirectories reports whether the session has few blocks, whose directories are all cached.
+func (s *session) hasFewCachedDirectories() bool {
+	return len(s.blocks) <= maxSequentialSteps && !slices.ContainsFunc(s.blocks, func(b manifest.Block) bool {
+		return !s.l.directories.Contains(blockKey{s.tenant, b.ULID})
+	})
+}
+
+// hasFewCachedPages reports whether the selection has few candidate pages, which are all cached.
+func (sel *selection) hasFewCachedPages() bool {
+	pages := 0
+	for _, b := range sel.blocks {
+		for _, number := range b.candidates {
+			if pages++; pages > maxSequentialSteps || !sel.s.l.pages.Contains(b.pages.key(number)) {
+				return false
+			}
+		}
+	}
+	return true
 }
 
 // share returns how many bytes of the query's memory one call, such as Select, may use if it needs
