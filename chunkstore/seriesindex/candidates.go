@@ -12,11 +12,7 @@ import (
 // ascending order. They include every page with a series that satisfies all matchers and has
 // samples in [mint, maxt]. They may also include pages without such a series.
 func (d *Directory) Candidates(dec *Decoder, mint, maxt int64, matchers ...*labels.Matcher) ([]int, error) {
-	candidates := make(pageSet, len(d.pages))
-	for i := range d.pages {
-		e := &d.pages[i]
-		candidates[i] = e.Chunks > 0 && e.MinTime <= maxt && mint <= e.MaxTime
-	}
+	candidates := pageSet(slices.Repeat([]bool{true}, len(d.pages)))
 	for _, m := range matchers {
 		find := d.labelPages
 		if m.Name == labels.MetricName {
@@ -33,7 +29,8 @@ func (d *Directory) Candidates(dec *Decoder, mint, maxt int64, matchers ...*labe
 
 	var out []int
 	for i, candidate := range candidates {
-		if candidate {
+		// Check the times last, because that reads the much larger entry of the page.
+		if e := &d.pages[i]; candidate && e.Chunks > 0 && e.MinTime <= maxt && mint <= e.MaxTime {
 			out = append(out, i)
 		}
 	}
