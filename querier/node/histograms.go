@@ -183,23 +183,31 @@ func presort(buckets []bucket) []bucket {
 
 // fill stores the quantiles of one classic histogram in dst, which must be the row of one bucket.
 func (x *quantiles) fill(e *evaluation, dst []float64, buckets []bucket, g array.Grid) error {
-	counts := make(promql.Buckets, 0, len(buckets))
+	counts, previous := make(promql.Buckets, 0, len(buckets)), make([]uint64, len(buckets))
+	forced := true
 	for step := range dst {
 		if err := e.pace(len(buckets)); err != nil {
 			return err
 		}
+		unchanged := !forced
 		counts = counts[:0]
 		for i := range buckets {
-			if f := buckets[i].counts[step]; array.IsValue(f) {
+			f := buckets[i].counts[step]
+			unchanged, previous[i] = unchanged && previous[i] == math.Float64bits(f), math.Float64bits(f)
+			if array.IsValue(f) {
 				counts = append(counts, promql.Bucket{UpperBound: buckets[i].upperBound, Count: f})
 			}
 		}
 		if len(counts) == 0 {
 			continue
 		}
+		if unchanged { // Histograms without new observations are common.
+			dst[step] = dst[step-1]
+			continue
+		}
 
-		quantile, forced, _, minBucket, maxBucket, maxDiff := promql.BucketQuantile(x.q, counts)
-		if dst[step] = quantile; !forced {
+		var minBucket, maxBucket, maxDiff float64
+		if dst[step], forced, _, minBucket, maxBucket, maxDiff = promql.BucketQuantile(x.q, counts); !forced {
 			continue
 		}
 		if x.annotations[step] == nil {
