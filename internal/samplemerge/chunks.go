@@ -103,12 +103,12 @@ func Cost(s storage.ChunkSeries) (sources, held int) {
 	return 1, 0
 }
 
-// List merges several copies of a series into one. Unlike ChunkSeries, it reads their chunks
-// immediately, so it is meant for series that are already in memory. The result keeps only one copy
-// of identical chunks, so the duplicates can be garbage collected.
-func List(sources ...storage.ChunkSeries) (storage.ChunkSeries, error) {
-	runs, err := new(Lister).Append(nil, mergedChunkSeries(sources))
-	return &runSeries{sources[0].Labels(), runs}, err
+// List reads the chunks of s immediately and returns a series that holds them. It is meant for the
+// result of ChunkSeries over replicas that are already in memory. The returned series keeps only one
+// copy of identical chunks, so the duplicates can be garbage collected.
+func (l *Lister) List(s storage.ChunkSeries) (_ storage.ChunkSeries, err error) {
+	l.listed, err = l.Append(l.listed[:0], s)
+	return &runSeries{s.Labels(), slices.Clone(l.listed)}, err
 }
 
 // runSeries is the result of merging several copies of one series. Its chunks have already been
@@ -143,6 +143,7 @@ type Lister struct {
 
 	sources merger // Sources of the current series.
 	runs    []Run  // Backing storage for the runs of all sources.
+	listed  []Run  // Scratch space of List.
 	its     []chunks.Iterator
 }
 

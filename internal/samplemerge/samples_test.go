@@ -81,7 +81,7 @@ func TestSamplesMatchesModel(t *testing.T) {
 func TestListDeduplicatesIdenticalChunks(t *testing.T) {
 	a := []sample{{t: 1, f: 1}, {t: 2, f: 1}, {t: 11, f: 1}, {t: 12, f: 1}}
 	list := func(sources ...storage.ChunkSeries) *runSeries {
-		l, err := List(sources...)
+		l, err := new(Lister).List(ChunkSeries(sources...))
 		require.NoError(t, err)
 		return l.(*runSeries)
 	}

@@ -167,6 +167,7 @@ type selection struct {
 	streams  []*stream
 	end      func()
 	warnings annotations.Annotations
+	lister   samplemerge.Lister
 	at       storage.ChunkSeries
 	err      error
 }
@@ -249,7 +250,7 @@ func (sel *selection) Next() bool {
 	}
 
 	var err error
-	if sel.at, err = samplemerge.List(sel.ChunkSeriesSet.At()); err != nil {
+	if sel.at, err = sel.lister.List(sel.ChunkSeriesSet.At()); err != nil {
 		// Remote chunks arrive together with their series, so only the in-process ingester can fail
 		// here. It is the stream with the ring digest 0.
 		local := slices.IndexFunc(sel.streams, func(st *stream) bool { return st.Held.RingDigest == 0 })
