@@ -103,6 +103,7 @@ func (s *session) Select(
 	span.Int("blocks", int64(len(s.blocks)))
 
 	sel, ctx := seriesrpc.NewSelect(s.outgoing(ctx), len(s.blocks), seriesrpc.ChunksLater)
+	sel.ReadAhead = hints == nil || hints.Func != "series"
 	s.selects = append(s.selects, sel)
 	a := failover{s: s, failed: map[int][]*failure{}}
 	cost := readcost.Of(ctx)

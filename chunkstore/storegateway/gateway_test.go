@@ -105,6 +105,25 @@ func TestMergeOrderReadsWithoutSeeking(t *testing.T) {
 	}
 }
 
+// A small Select must not need a round trip for its chunks, unless the caller lists only series.
+func TestSmallSelectReadsAhead(t *testing.T) {
+	for fn, want := range map[string]int{"rate": 2 * 3 * 4, "series": 0} {
+		source := &memorySource{blocks: evenBlocks(2, 3, 4, 10)}
+		member := startMember(t, "a", source)
+		member.server.rpc.YieldTimeout = time.Millisecond
+		session := startClient(t, member).Session("t", blockList(2), 0, 1<<40)
+		_, err := session.Select(t.Context(), &storage.SelectHints{End: 1 << 40, Func: fn}, nameMatcher())
+		require.NoError(t, err)
+		eventually(t, "the server must send its chunks and wait for a command", func() bool {
+			_, chunks, _, _ := source.counts()
+			source.mu.Lock()
+			defer source.mu.Unlock()
+			return source.yields > 0 && chunks == want
+		})
+		require.NoError(t, session.Close())
+	}
+}
+
 // wireBytes exceeds the gRPC flow control window of an unread stream plus one frame.
 const wireBytes = 1 << 20
 
@@ -451,8 +470,8 @@ func TestLabels(t *testing.T) {
 func TestCancellationReachesServer(t *testing.T) {
 	for _, at := range []string{"select", "series", "chunk", "labels"} {
 		for _, how := range []string{"cancel", "deadline", "close"} {
-			if how == "close" && (at == "select" || at == "labels") {
-				continue // A session is not safe for concurrent use.
+			if how == "close" && at != "chunk" {
+				continue // The call has not returned yet, and a session is not safe for concurrent use.
 			}
 			t.Run(at+" "+how, func(t *testing.T) {
 				reached := make(chan struct{}, 1)

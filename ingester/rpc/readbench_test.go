@@ -105,6 +105,20 @@ func benchRead(b *testing.B, r interface {
 	return n, samples
 }
 
+// BenchmarkSmallSelect measures the overhead of a Select call that returns one series.
+func BenchmarkSmallSelect(b *testing.B) {
+	i := newIngester(b, false)
+	push(b, i, new(batch).floats(labels.FromStrings("__name__", "x"), 1, testStart.UnixMilli()))
+	w := startWire(b, i, nil)
+	b.ReportAllocs()
+	before := cputime.Used()
+	for b.Loop() {
+		n, _ := benchRead(b, w, "")
+		require.Equal(b, 1, n)
+	}
+	b.ReportMetric(float64((cputime.Used()-before).Microseconds())/float64(b.N), "cpu-µs/op")
+}
+
 // BenchmarkPlan measures the overhead of one read call.
 func BenchmarkPlan(b *testing.B) {
 	i := newIngester(b, false)

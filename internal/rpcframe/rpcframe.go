@@ -19,12 +19,19 @@ import (
 // receiver owns a received Frame, and gRPC never reuses its memory.
 type Frame []byte
 
+// PooledFrame is a message to send whose buffer returns to Pool after gRPC has written it. The
+// sender must not use Data after sending it. The receiver gets a Frame.
+type PooledFrame struct {
+	Data *[]byte
+	Pool mem.BufferPool
+}
+
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 var errChecksum = errors.New("checksum mismatch in received gRPC message")
 
-// Codec is a gRPC codec for *Frame messages. It appends the frame's CRC-32C as four little-endian
-// bytes and verifies it on receipt.
+// Codec is a gRPC codec for *Frame and PooledFrame messages. It appends the frame's CRC-32C as four
+// little-endian bytes and verifies it on receipt.
 type Codec struct{}
 
 // Name implements encoding.CodecV2. It returns the gRPC content subtype.
@@ -32,12 +39,17 @@ func (Codec) Name() string { return "duramen-frame" }
 
 // Marshal implements encoding.CodecV2.
 func (Codec) Marshal(v any) (mem.BufferSlice, error) {
-	f, ok := v.(*Frame)
-	if !ok {
-		return nil, fmt.Errorf("gRPC message has type %T, expected *Frame", v)
+	var data mem.Buffer
+	switch f := v.(type) {
+	case *Frame:
+		data = mem.SliceBuffer(*f)
+	case PooledFrame:
+		data = mem.NewBuffer(f.Data, f.Pool)
+	default:
+		return nil, fmt.Errorf("gRPC message has type %T, expected *Frame or PooledFrame", v)
 	}
-	sum := binary.LittleEndian.AppendUint32(nil, crc32.Checksum(*f, castagnoli))
-	return mem.BufferSlice{mem.SliceBuffer(*f), mem.SliceBuffer(sum)}, nil
+	sum := binary.LittleEndian.AppendUint32(nil, crc32.Checksum(data.ReadOnlyData(), castagnoli))
+	return mem.BufferSlice{data, mem.SliceBuffer(sum)}, nil
 }
 
 // Unmarshal implements encoding.CodecV2.

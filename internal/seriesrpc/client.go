@@ -97,6 +97,14 @@ func (c *Call) open(method string, messages [][]byte) (err error) {
 		}
 	}
 
+	// If no commands follow the request, close the sending side. Otherwise both sides would reset
+	// the stream at its end, which costs another packet.
+	if len(messages) == 1 {
+		if err := c.stream.CloseSend(); err != nil {
+			return c.fail(err)
+		}
+	}
+
 	frame, err := c.receive()
 	switch {
 	case err != nil:

@@ -38,6 +38,10 @@ var (
 // A single goroutine must read and close a Select. Responses are received on demand, so gRPC flow
 // control keeps the servers from sending far ahead of the reader.
 type Select struct {
+	// ReadAhead allows the servers to send chunks before they are requested. Set it before Open, in
+	// ChunksLater mode, if the caller will read chunks.
+	ReadAhead bool
+
 	chunks ChunkMode
 	sets   []*Set
 	err    error // Error that terminated the whole Select.
@@ -84,7 +88,10 @@ func (s *Select) Close() {
 func (s *Select) Open(
 	ctx context.Context, c *Client, address, method string, request any, sets []int, onFailure func(error) error,
 ) (Opened, error) {
-	call, err := c.Open(ctx, address, method, request, command{Chunks: s.chunks})
+	// A replacement call does not read ahead, because it would resend chunks that were already read.
+	replacement := slices.ContainsFunc(sets, func(n int) bool { return s.sets[n].feed != nil })
+	first := command{Chunks: s.chunks, ReadAhead: s.ReadAhead && !replacement}
+	call, err := c.Open(ctx, address, method, request, first)
 	if err != nil {
 		return Opened{}, err
 	}
@@ -94,7 +101,8 @@ func (s *Select) Open(
 			call.Sets, len(sets)))
 	}
 
-	f := &feed{sel: s, call: call, replace: onFailure, labels: newLabelsDecoder(), reading: s.chunks == ChunksAtOnce}
+	f := &feed{sel: s, call: call, replace: onFailure, labels: newLabelsDecoder()}
+	f.reading = s.chunks == ChunksAtOnce || call.Reading
 	for i, n := range sets {
 		set := s.sets[n]
 		set.feed, set.number, set.seen, set.seenHash, set.passed = f, i, 0, 0, -1

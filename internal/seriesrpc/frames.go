@@ -78,6 +78,9 @@ const chunkHeader = 3
 type Opened struct {
 	// Sets is the number of series sets in the response.
 	Sets int `json:"sets,omitempty"`
+	// Reading is true if the server accepted command.ReadAhead. The chunks of all series then follow
+	// the last series, without a seek command.
+	Reading bool `json:"reading,omitempty"`
 	// Held describes the data that an ingester holds. Only ingesters set it.
 	Held ingesterapi.Coverage `json:"held"`
 }
@@ -104,6 +107,10 @@ type command struct {
 	Chunks ChunkMode `json:"chunks,omitempty"`
 	Set    int       `json:"set,omitempty"`
 	Series int       `json:"series,omitempty"`
+	// ReadAhead is valid in the first command. It allows the server to send chunks before the first
+	// seek command, which saves a round trip. The server does so only if all series fit in its
+	// first frame. Otherwise the client would have to buffer or discard an unbounded amount of data.
+	ReadAhead bool `json:"read_ahead,omitempty"`
 }
 
 // wireError is the JSON encoding of a server error.

@@ -37,6 +37,7 @@ type Server struct {
 	service Service
 	log     *slog.Logger
 	metrics *serverMetrics
+	buffers bufferPool
 
 	working sync.WaitGroup // Tracks the goroutines of calls, which can briefly outlive their handlers.
 }
@@ -110,6 +111,12 @@ func (a *ServerCall) send(frame []byte) error {
 	a.server.metrics.sent.Add(float64(len(frame)))
 	f := rpcframe.Frame(frame)
 	return a.stream.SendMsg(&f)
+}
+
+// sendPooled sends a frame whose buffer came from Server.buffers. It takes ownership of the buffer.
+func (a *ServerCall) sendPooled(frame *[]byte) error {
+	a.server.metrics.sent.Add(float64(len(*frame)))
+	return a.stream.SendMsg(rpcframe.PooledFrame{Data: frame, Pool: &a.server.buffers})
 }
 
 func (a *ServerCall) sendJSON(kind byte, v any) error {

@@ -28,11 +28,6 @@ var errStalled = errors.New("client stopped reading the response")
 // If the client stops reading for Server.YieldTimeout, SendSeries calls the optional "yield"
 // callback, which should free any data that the sets have prefetched.
 func (a *ServerCall) SendSeries(ctx context.Context, opened Opened, sets []storage.ChunkSeriesSet, yield func()) error {
-	opened.Sets = len(sets)
-	if err := a.sendJSON(frameOpened, opened); err != nil {
-		return err
-	}
-
 	first, err := a.receiveCommand()
 	if err != nil {
 		return err
@@ -46,22 +41,29 @@ func (a *ServerCall) SendSeries(ctx context.Context, opened Opened, sets []stora
 		w.next = append(w.next, n)
 	}
 
+	defer w.recordTotals(ctx)
+
+	// Send the header together with the first frame. gRPC then writes a small response with one
+	// system call, and the client wakes up once.
+	frame, done, err := w.nextFrame()
+	if err != nil {
+		return err
+	}
+	opened.Sets, opened.Reading = len(sets), done && first.ReadAhead
+	if err := a.sendJSON(frameOpened, opened); err != nil {
+		return err
+	}
+	// This call cannot block, because gRPC accepts a message as long as its send buffer is not full.
+	if err := a.sendPooled(frame); err != nil || done && w.chunks != ChunksLater {
+		return err
+	}
+	w.reading = w.reading || opened.Reading
+
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	a.server.working.Go(func() {
-		for {
-			c, err := a.receiveCommand()
-			if err != nil {
-				cancel(err)
-				return
-			}
-			select {
-			case w.commands <- c:
-			case <-ctx.Done():
-				return
-			}
-		}
-	})
+	if w.chunks == ChunksLater {
+		a.server.working.Go(func() { cancel(w.receiveCommands(ctx)) })
+	}
 	return w.run(ctx)
 }
 
@@ -98,7 +100,6 @@ type seriesWriter struct {
 	fresh  []int  // Scratch list of the sets that advanced in the current merge step.
 	list   setList
 	labels labelsEncoder
-	frames int // Number of frames built so far.
 
 	order       []consumedSeries // Consumed series whose chunks can be requested.
 	reading     bool
@@ -112,27 +113,46 @@ type seriesWriter struct {
 	seriesSent, chunksSent, bytesSent int64
 }
 
-func (w *seriesWriter) run(ctx context.Context) error {
-	defer func() {
-		span := tracing.Current(ctx)
-		span.Int("series", w.seriesSent)
-		span.Int("chunks", w.chunksSent)
-		span.Int("chunk_bytes", w.bytesSent)
-		w.call.server.metrics.series.Add(float64(w.seriesSent))
-	}()
+func (w *seriesWriter) recordTotals(ctx context.Context) {
+	span := tracing.Current(ctx)
+	span.Int("series", w.seriesSent)
+	span.Int("chunks", w.chunksSent)
+	span.Int("chunk_bytes", w.bytesSent)
+	w.call.server.metrics.series.Add(float64(w.seriesSent))
+}
+
+// receiveCommands passes the client's commands to w.commands until the stream or ctx ends.
+func (w *seriesWriter) receiveCommands(ctx context.Context) error {
 	for {
-		frame, err := w.nextFrame()
+		c, err := w.call.receiveCommand()
+		if err != nil {
+			return err
+		}
+		select {
+		case w.commands <- c:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
+
+// run sends the frames that follow the first frame.
+func (w *seriesWriter) run(ctx context.Context) error {
+	for {
+		frame, _, err := w.nextFrame()
 		if err != nil {
 			return err
 		}
 
 		var sent chan error
-		switch {
-		case len(frame) > 1:
+		if len(*frame) > 1 {
 			sent = make(chan error, 1)
-			w.call.server.working.Go(func() { sent <- w.call.send(frame) })
-		case w.chunks != ChunksLater:
-			return nil
+			w.call.server.working.Go(func() { sent <- w.call.sendPooled(frame) })
+		} else {
+			w.call.server.buffers.Put(frame)
+			if w.chunks != ChunksLater {
+				return nil
+			}
 		}
 		if err := w.wait(ctx, sent); err != nil {
 			return err
@@ -203,18 +223,13 @@ func (w *seriesWriter) seek(c command) error {
 
 // nextFrame builds the next message of a streamed query response from the series and chunks that
 // are ready to be sent. If none are ready, the message consists of a single byte, the message type.
-func (w *seriesWriter) nextFrame() ([]byte, error) {
+// The frame comes from Server.buffers. done is true if the frame holds all items that were ready.
+func (w *seriesWriter) nextFrame() (_ *[]byte, done bool, err error) {
 	size := w.call.server.FrameBytes
-	capacity := size + size/8
-	// The first messages use smaller buffers, because most responses are small.
-	if w.frames++; w.frames <= 2 {
-		capacity /= 8
-	}
-
-	frame := append(make([]byte, 0, capacity), frameSeries)
+	buffer := w.call.server.buffers.Get(size + size/8)
+	frame := append((*buffer)[:0], frameSeries)
 	w.list.last, w.labels.prev = w.list.last[:0], w.labels.prev[:0]
-	for len(frame) < size {
-		var err error
+	for len(frame) < size && !done {
 		switch {
 		case w.confirmSeek:
 			frame, w.confirmSeek = append(frame, itemReading), false
@@ -225,13 +240,14 @@ func (w *seriesWriter) nextFrame() ([]byte, error) {
 		case len(w.next) > 0:
 			frame, err = w.mergeStep(frame)
 		default:
-			return frame, nil
+			done = true
 		}
 		if err != nil {
-			return nil, err
+			return nil, false, err
 		}
 	}
-	return frame, nil
+	*buffer = frame
+	return buffer, done, nil
 }
 
 // mergeStep appends the next series of a query response to frame, an outgoing gRPC message.
