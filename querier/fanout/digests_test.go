@@ -60,6 +60,7 @@ func TestQuerierDiscoversIngestersMissingFromItsRing(t *testing.T) {
 func TestIngesterRestartAfterPlanningCausesRetry(t *testing.T) {
 	w := newCluster(t, 1, 3, 3, 1)
 	now := time.Now().UnixMilli()
+	w.write(key{1, now}, 1, func(*node) bool { return false })
 	s, _, err := w.fanout.ChunkQuerier(t.Context(), tenantID, ingesterapi.PinnedManifest{Cut: math.MinInt64}, now, now)
 	require.NoError(t, err)
 	defer s.Close()
@@ -83,6 +84,7 @@ func TestZoneWithTailLossIsLastResort(t *testing.T) {
 	b := w.member("b0")
 	b.m.LostBefore, b.m.LostTailOnly = now+1000, true
 	w.gossip()
+	w.fanout.plans.suspend() // The queries below are not retried, so each of them needs a plan.
 	query := func() (zones []string, warnings int, err error) {
 		s, _, err := w.fanout.ChunkQuerier(context.Background(), tenantID,
 			ingesterapi.PinnedManifest{Cut: math.MinInt64}, now-1000, now)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"testing"
 	"time"
 
@@ -13,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/querier/tiered"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/tenant"
@@ -150,6 +152,10 @@ func TestQueriesAreExactOrFail(t *testing.T) {
 				mint := now - w.r.Int64N(20*time.Hour.Milliseconds())
 				maxt := mint + w.r.Int64N(20*time.Hour.Milliseconds())
 				desc := fmt.Sprintf("seed %d, step %d", seed, step)
+				if step%4 == 3 {
+					// Pretend that all ingesters were complete a moment ago. A wrong plan may only cause a retry.
+					w.fanout.plans.add(tenantID, w.Ring().Digest(), ingesterapi.Coverage{Floor: math.MinInt64})
+				}
 				got, err := w.query(mint, maxt, w.r.IntN(4) == 0)
 				if err != nil {
 					failed++

@@ -112,6 +112,7 @@ type Fanout struct {
 	metrics  *metrics
 	rotation atomic.Uint64 // rotates the zones that are queried in addition to the local zone
 	calls    sync.WaitGroup
+	plans    recentPlans
 	// exchanging allows one ring state exchange at a time. One exchange is usually enough, because
 	// most ingesters have the same ring.
 	exchanging chan struct{}
@@ -172,10 +173,21 @@ func (f *Fanout) combineHeld(r *ring.Ring, replies []ingesterapi.Coverage) inges
 // ChunkQuerier implements tiered.Recent. It requests from a quorum of zones which data they have
 // for the time range, and returns a querier over these zones. It repeats the request if the ring
 // changes in the meantime, for example because an ingester knows additional members.
+//
+// A query that reads no blocks skips this request if the tenant has a recent plan. A query that
+// reads blocks always sends it, because the response usually makes all other requests unnecessary.
 func (f *Fanout) ChunkQuerier(ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64) (
 	storage.ChunkQuerier, ingesterapi.Coverage, error,
 ) {
-	return f.open(ctx, tenantID, view, mint, maxt, 0)
+	r := f.rings.Ring()
+	held, ok := f.plans.get(tenantID, r.Digest())
+	if !ok || mint < view.Cut {
+		return f.open(ctx, tenantID, view, mint, maxt, 0)
+	}
+	return &session{
+		f: f, tenantID: tenantID, view: view, mint: mint, maxt: maxt, ring: r, digests: []uint64{0, r.Digest()},
+		uncacheable: true,
+	}, f.combineHeld(r, []ingesterapi.Coverage{held}), nil
 }
 
 // StableChunkQuerier implements tiered.ReplicatedRecent. The tenant ID determines the preferred zones.
@@ -217,9 +229,17 @@ func (f *Fanout) open(
 		if f.rings.Ring().Digest() == got.ring.Digest() {
 			uncounted := slices.ContainsFunc(got.responses,
 				func(h ingesterapi.Coverage) bool { return h.Stored == nil })
+			contributes := slices.ContainsFunc(got.responses,
+				func(h ingesterapi.Coverage) bool { return len(h.Stored) > 0 })
 			digests := []uint64{0, got.ring.Digest()} // the in-process ingester reports the digest 0
 			for _, held := range got.responses {
-				digests = append(digests, held.RingDigest)
+				if !slices.Contains(digests, held.RingDigest) {
+					digests = append(digests, held.RingDigest)
+				}
+			}
+			coverage := f.combineHeld(got.ring, got.responses)
+			if ringsAgree := len(digests) == 2; ringsAgree && !got.tailLoss {
+				f.plans.add(tenantID, got.ring.Digest(), coverage)
 			}
 			return &session{
 				f:           f,
@@ -231,8 +251,9 @@ func (f *Fanout) open(
 				digests:     digests,
 				zones:       got.zones,
 				tailLoss:    got.tailLoss,
+				empty:       !uncounted && !contributes && !got.tailLoss,
 				uncacheable: got.tailLoss || uncounted,
-			}, f.combineHeld(got.ring, got.responses), nil
+			}, coverage, nil
 		}
 	}
 
@@ -297,6 +318,7 @@ func (f *Fanout) syncRing(ctx context.Context, m ring.Member, theirs uint64) err
 // avoid makes queries prefer other zones over the zone of the given ingester, for the time set by
 // avoidDuration.
 func (f *Fanout) avoid(member string) {
+	f.plans.suspend()
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	// Remove expired entries, so that ingesters that left the ring do not accumulate.

@@ -54,6 +54,9 @@ type request[T any] struct {
 	// response is hedged. Other requests are not hedged, because their duration depends on the
 	// query. Their connection detects an ingester that stops responding.
 	lightweight bool
+	// unplanned marks the first request of a query that sent no Plan calls. It is hedged although it
+	// may be expensive, because no earlier response has shown that the ingesters are responsive.
+	unplanned bool
 }
 
 // gathered holds the ingesters' responses to one read request. It includes every ingester in enough
@@ -135,10 +138,10 @@ type gathering[T any] struct {
 // gather sends the request q to the ingesters, and returns their responses once a quorum of zones
 // has responded. A zone counts only if all of its ingesters have responded.
 //
-// If an ingester fails, gather immediately tries another zone. For lightweight requests, it also
-// does so if an ingester is slow. If too few zones remain for a quorum, the error wraps a
-// quorumError. Calls that are no longer needed are canceled, and Fanout.Close waits for their
-// goroutines.
+// If an ingester fails, gather immediately tries another zone. For lightweight and unplanned
+// requests, it also does so if an ingester is slow. If too few zones remain for a quorum, the error
+// wraps a quorumError. Calls that are no longer needed are canceled, and Fanout.Close waits for
+// their goroutines.
 func gather[T any](ctx context.Context, f *Fanout, r *ring.Ring, q request[T]) (got gathered[T], err error) {
 	g := &gathering[T]{
 		request:   q,
@@ -193,6 +196,7 @@ func gather[T any](ctx context.Context, f *Fanout, r *ring.Ring, q request[T]) (
 // errkind.Unavailable otherwise.
 func (g *gathering[T]) quorumFailed(r *ring.Ring) error {
 	g.f.metrics.noQuorum.Inc()
+	g.f.plans.suspend()
 	err := noQuorum(r, g.c, g.failed)
 	if g.limited > 0 && g.limited == len(g.failed) {
 		return &errkind.Error{Kind: errkind.Limited, RetryAfter: g.retryAfter, Err: err}
@@ -248,15 +252,23 @@ func (g *gathering[T]) wait() error {
 	case <-g.hedge.C:
 	}
 
+	if !g.lightweight && !g.unplanned {
+		return nil
+	}
 	for _, z := range g.called {
-		if g.lightweight && !z.failed && !z.hedged && len(z.waiting) > 0 {
-			z.hedged = true
+		if z.failed || z.hedged || len(z.waiting) == 0 {
+			continue
+		}
+		z.hedged = true
+		// Plan the next queries, so that a series of expensive requests is not hedged.
+		g.f.plans.suspend()
+		if g.lightweight { // The slow response to another request can be caused by the query.
 			for id := range z.waiting {
 				g.f.avoid(id)
 			}
-			if g.callNextZone() {
-				g.f.metrics.hedges.Inc()
-			}
+		}
+		if g.callNextZone() {
+			g.f.metrics.hedges.Inc()
 		}
 	}
 	return nil
@@ -288,6 +300,7 @@ func (g *gathering[T]) handleResponse(resp response[T]) error {
 	}
 	why := missing{z.name, fmt.Sprintf("ingester %s (%s): %s", resp.from.ID, resp.from.Address, resp.err)}
 	g.failed = append(g.failed, why)
+	g.f.plans.suspend()
 	g.f.metrics.missing.WithLabelValues(reasonUnreachable).Inc()
 	g.f.log.DebugContext(g.ctx,
 		"incomplete query response from the ingesters of a zone", "zone", why.zone, "reason", why.why)

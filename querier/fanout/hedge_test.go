@@ -125,9 +125,9 @@ func TestLoadIsSpreadOverTheOtherZones(t *testing.T) {
 			w.requireExact(began)
 		}
 		a, b, c := w.member("a0").calls, w.member("b0").calls, w.member("c0").calls
-		require.Equal(t, 200, a)
-		require.InDelta(t, 100, b, 10)
-		require.InDelta(t, 100, c, 10)
+		require.Equal(t, 101, a, "one Plan call and one Select call per query")
+		require.InDelta(t, 50, b, 5)
+		require.InDelta(t, 50, c, 5)
 	})
 }
 

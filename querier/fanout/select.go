@@ -29,8 +29,14 @@ type session struct {
 	mint, maxt int64
 	ring       *ring.Ring
 	digests    []uint64 // digests of the rings whose members are all in ring
-	zones      []string // the zones that took part in planning; they are queried first
-	tailLoss   bool     // planning had to accept zones that lost their last unsynced samples
+	// zones are queried first. They are the zones that took part in planning. If the query sent no
+	// Plan calls, they are the zones that served the first request, and nil before that.
+	zones    []string
+	tailLoss bool // planning had to accept zones that lost their last unsynced samples
+	// empty is true if a quorum of zones reported during planning that it has no samples for the
+	// query. All samples that were acknowledged before the query are then in the pinned blocks, so
+	// Select sends no requests. This is the normal case for a time range that ends before the cut.
+	empty bool
 
 	open        []*selection
 	closed      bool
@@ -100,7 +106,11 @@ func gatherInSession[T any](ctx context.Context, s *session, q request[T]) (got 
 		return got, tiered.ErrClosed
 	}
 	q.mint, q.preferred, q.tailLoss = s.mint, s.zones, s.tailLoss
+	q.unplanned = s.zones == nil
 	got, err = gather(ctx, s.f, s.ring, q)
+	if q.unplanned {
+		s.zones = got.zones
+	}
 	if errors.As(err, new(*quorumError)) {
 		err = errkind.New(errkind.Of(err), "%w: %w", tiered.ErrRetry, err)
 	}
@@ -178,6 +188,9 @@ type selection struct {
 func (s *session) Select(
 	ctx context.Context, _ bool, hints *storage.SelectHints, matchers ...*labels.Matcher,
 ) storage.ChunkSeriesSet {
+	if s.empty && !s.closed {
+		return storage.EmptyChunkSeriesSet()
+	}
 	sel, err := s.start(ctx, hints, matchers)
 	if err != nil {
 		return storage.ErrChunkSeriesSet(err)

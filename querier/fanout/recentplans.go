@@ -1,0 +1,60 @@
+package fanout
+
+import (
+	"sync"
+	"time"
+
+	"github.com/duramendb/duramen/internal/ingesterapi"
+)
+
+// planLifetime is the maximum time for which a plan replaces the Plan calls of later queries. It
+// bounds the delay with which those queries learn of a new manifest version from the ingesters.
+const planLifetime = time.Second
+
+// recentPlans holds the coverage that the ingesters recently reported for each tenant. It lets a
+// query skip the Plan calls, which cost as much CPU as a small Select.
+//
+// A remembered coverage only predicts that the query will succeed. Correctness does not depend on
+// it, because session.check verifies the coverage and the ring digest in every response of the
+// quorum. After a failed check, the query is retried with Plan calls.
+//
+// The zero value is ready to use, and is safe for concurrent use.
+type recentPlans struct {
+	mu sync.Mutex
+	// All plans were made with the ring that has this digest, and all expire at the same time.
+	digest   uint64
+	expires  time.Time
+	byTenant map[string]ingesterapi.Coverage
+
+	suspendedUntil time.Time
+}
+
+// add records the combined coverage of a quorum of ingesters whose rings have the given digest.
+func (p *recentPlans) add(tenantID string, digest uint64, held ingesterapi.Coverage) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if now := time.Now(); digest != p.digest || !now.Before(p.expires) {
+		p.digest, p.expires = digest, now.Add(planLifetime)
+		p.byTenant = map[string]ingesterapi.Coverage{}
+	}
+	held.Stored = nil // The next write makes the commit counts outdated.
+	p.byTenant[tenantID] = held
+}
+
+// get returns the tenant's coverage if it is recent and belongs to the ring with the given digest.
+func (p *recentPlans) get(tenantID string, digest uint64) (ingesterapi.Coverage, bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	held, ok := p.byTenant[tenantID]
+	now := time.Now()
+	return held, ok && digest == p.digest && now.Before(p.expires) && !now.Before(p.suspendedUntil)
+}
+
+// suspend makes all queries send Plan calls for avoidDuration. It is called if an ingester fails or
+// is slow, because only the Plan calls wait for a quorum, update the ring, and distinguish a slow
+// ingester from an expensive query.
+func (p *recentPlans) suspend() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.suspendedUntil = time.Now().Add(avoidDuration)
+}

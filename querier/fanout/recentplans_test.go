@@ -1,0 +1,106 @@
+package fanout
+
+import (
+	"testing"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus/testutil"
+	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/internal/ingesterapi"
+)
+
+// callsDuring returns the number of calls that all ingesters receive while f runs.
+func (w *cluster) callsDuring(f func()) int {
+	total := func() (calls int) {
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		for _, n := range w.nodes {
+			calls += n.calls
+		}
+		return calls
+	}
+	before := total()
+	f()
+	return total() - before
+}
+
+func TestRecentPlanReplacesPlanCalls(t *testing.T) {
+	withCluster(t, 3, 3, 1, func(t *testing.T, w *cluster, began int64) {
+		recent := func() { w.requireExact(began) }
+		require.Equal(t, 4, w.callsDuring(recent))
+		w.write(key{7, began + 5000}, 1, func(n *node) bool { return n.m.ID == "a0" })
+		require.Equal(t, 2, w.callsDuring(recent), "the query must read the new sample without a Plan call")
+		require.Equal(t, 4, w.callsDuring(func() { w.requireExact(0) }), "a range before the cut needs a plan")
+		require.Equal(t, 2, w.callsDuring(func() {
+			_, _, err := w.fanout.StableChunkQuerier(t.Context(), tenantID, ingesterapi.PinnedManifest{}, began, began)
+			require.NoError(t, err)
+		}), "the result cache needs current commit counts")
+
+		time.Sleep(planLifetime)
+		require.Equal(t, 4, w.callsDuring(recent))
+	})
+}
+
+// The ingesters that the querier knows do not have all samples, but their ring digest reveals that.
+func TestRecentPlanDoesNotHideNewIngesters(t *testing.T) {
+	withCluster(t, 3, 3, 2, func(t *testing.T, w *cluster, began int64) {
+		all := w.seen.Digest()
+		w.gossipOf([]*node{w.member("a0"), w.member("b0"), w.member("c0")})
+		_, err := w.query(began, began, false)
+		require.NoError(t, err)
+		_, ok := w.fanout.plans.get(tenantID, w.seen.Digest())
+		require.True(t, ok)
+
+		for _, n := range w.nodes {
+			n.held.RingDigest = all
+		}
+		w.requireExact(began)
+	})
+}
+
+func TestRecentPlanDoesNotHideDeletedLocalBlocks(t *testing.T) {
+	withCluster(t, 3, 3, 1, func(_ *testing.T, w *cluster, began int64) {
+		w.requireExact(began)
+		for _, n := range w.nodes {
+			n.ship(began + 1000)
+			n.deleteLocal(began + 1000)
+		}
+		w.requireExact(began)
+	})
+}
+
+func TestUnplannedQueryIsHedged(t *testing.T) {
+	withCluster(t, 3, 3, 1, func(t *testing.T, w *cluster, began int64) {
+		w.requireExact(began)
+		w.setFault("a0", hangs)
+		require.LessOrEqual(t, w.requireExact(began), hedgeAfter+10*time.Millisecond)
+	})
+}
+
+// Hedging every expensive query would add load to ingesters that are already busy.
+func TestOnlyTheFirstSlowSelectIsHedged(t *testing.T) {
+	withCluster(t, 3, 3, 1, func(t *testing.T, w *cluster, began int64) {
+		w.requireExact(began)
+		w.setFault("a0", slow)
+		w.requireExact(began)
+		require.Greater(t, w.requireExact(began), time.Second)
+		require.InDelta(t, 1, testutil.ToFloat64(w.fanout.metrics.hedges), 0)
+	})
+}
+
+func TestSelectIsSkippedIfNoIngesterHasSamples(t *testing.T) {
+	withCluster(t, 3, 3, 1, func(t *testing.T, w *cluster, began int64) {
+		for _, n := range w.nodes {
+			n.ship(began + 10_000)
+			n.deleteLocal(began + 10_000)
+			clear(n.stored)
+		}
+		query := func() { w.requireExact(began) }
+		query() // Learn the floor of the ingesters.
+		require.Equal(t, 2, w.callsDuring(query), "only the Plan calls are needed")
+
+		w.write(key{7, began + 5000}, 1, func(n *node) bool { return n.m.ID == "a0" })
+		require.Equal(t, 4, w.callsDuring(query), "one ingester of the quorum has a new sample")
+	})
+}
