@@ -28,7 +28,7 @@ type queryKey struct{}
 // engine.Query of the current request.
 type adapter struct {
 	engine  *engine.Engine
-	buffers *sync.Pool // of *responseBuffer; see bufferedQuery
+	buffers *sync.Pool // of *[]byte; see bufferedQuery
 }
 
 // query returns the engine.Query of the current HTTP request, which is stored in ctx. If the

@@ -15,27 +15,21 @@ import (
 // maxPooledResponseBytes is the capacity above which a response buffer is not reused.
 const maxPooledResponseBytes = 4 << 20
 
-// responseBuffer holds the memory for encoding the response to a range query.
-type responseBuffer struct {
-	text   []byte
-	points resultcache.PointEncoder
-}
-
 // bufferedQuery is a range query that owns the buffer of its response. The Prometheus handler closes
 // a query after it has written the response, and Close returns the buffer to the pool.
 type bufferedQuery struct {
 	promql.Query
 
-	seriesLimit int             // the number of series to which the handler truncates the result, or 0
-	pool        *sync.Pool      // of *responseBuffer
-	buffer      *responseBuffer // nil before Exec and after Close
+	seriesLimit int        // the number of series to which the handler truncates the result, or 0
+	pool        *sync.Pool // of *[]byte
+	buffer      *[]byte    // nil before Exec and after Close
 }
 
 // bufferedMatrix is the result of a bufferedQuery. It passes the query's buffer to the codec, which
 // has no other access to the request. Texts is nil unless the result cache has encoded the points.
 type bufferedMatrix struct {
 	resultcache.EncodedMatrix
-	buffer *responseBuffer
+	buffer *[]byte
 }
 
 // Exec implements promql.Query.
@@ -50,15 +44,15 @@ func (q *bufferedQuery) Exec(ctx context.Context) *promql.Result {
 		return result
 	}
 
-	if q.buffer, ok = q.pool.Get().(*responseBuffer); !ok {
-		q.buffer = &responseBuffer{}
+	if q.buffer, ok = q.pool.Get().(*[]byte); !ok {
+		q.buffer = new([]byte)
 	}
 	return &promql.Result{Value: bufferedMatrix{matrix, q.buffer}, Warnings: result.Warnings, Err: result.Err}
 }
 
 // Close implements promql.Query.
 func (q *bufferedQuery) Close() {
-	if q.buffer != nil && cap(q.buffer.text) <= maxPooledResponseBytes {
+	if q.buffer != nil && cap(*q.buffer) <= maxPooledResponseBytes {
 		q.pool.Put(q.buffer)
 	}
 	q.buffer = nil
@@ -67,7 +61,7 @@ func (q *bufferedQuery) Close() {
 
 // codec encodes API responses exactly as Prometheus' JSON codec does, but is faster for the float
 // points of range queries. It copies the points that the result cache has already encoded, and
-// formats other points with a resultcache.PointEncoder.
+// formats other points with resultcache.AppendPoints.
 type codec struct{ v1.JSONCodec }
 
 // Encode implements v1.Codec. The response to a bufferedQuery is valid until that query is closed.
@@ -89,10 +83,8 @@ func (c codec) Encode(r *v1.Response) ([]byte, error) {
 		return nil, err
 	}
 	before, after, _ := bytes.Cut(text, []byte(`[]`)) // The empty result is the first list in the response.
-	out := append(slices.Grow(matrix.buffer.text[:0], len(text)+matrix.EstimateBytes()), before...)
+	out := append(slices.Grow((*matrix.buffer)[:0], len(text)+matrix.EstimateBytes()), before...)
 
-	points := &matrix.buffer.points
-	defer points.Reset()
 	separator := byte('[')
 	for i, s := range matrix.Matrix {
 		// Prometheus' codec encodes the labels, and all points of a series that has histograms.
@@ -112,12 +104,12 @@ func (c codec) Encode(r *v1.Response) ([]byte, error) {
 			if out = append(out, `,"values":[`...); matrix.Texts != nil {
 				out = append(out, matrix.Texts[i]...)
 			} else {
-				out = points.Append(out, s.Floats)
+				out = resultcache.AppendPoints(out, s.Floats)
 			}
 			out[len(out)-1] = ']' // This replaces the comma after the last point.
 		}
 		out = append(out, '}')
 	}
-	matrix.buffer.text = append(append(out, ']'), after...)
-	return matrix.buffer.text, nil
+	*matrix.buffer = append(append(out, ']'), after...)
+	return *matrix.buffer, nil
 }

@@ -41,15 +41,15 @@ func TestCodecMatchesPrometheus(t *testing.T) {
 			}
 			return rnd.NormFloat64()
 		}
-		start := []int64{-5000, 0, 1_800_000_000_000, rnd.Int64N(4e12) - 2e12}[rnd.IntN(4)]
-		step := []int64{1, 10, 250, 30_000}[rnd.IntN(4)]
+		start := []int64{-5000, 0, 9_990_000, 1_799_999_990_000, rnd.Int64N(4e12) - 2e12}[rnd.IntN(5)]
+		step := []int64{1, 10, 250, 30_000, 3_600_000}[rnd.IntN(5)]
 		matrix := make(promql.Matrix, rnd.IntN(6))
 		for i := range matrix {
 			matrix[i].Metric = labels.FromStrings("a", `[]"\<&>`+"\n\u2028\x00\xff", "i", fmt.Sprint(i))
 			if rnd.IntN(4) == 0 {
 				matrix[i].Metric = labels.EmptyLabels()
 			}
-			// The series share some of their timestamps, and have gaps and repeated values.
+			// The series have gaps and repeated values.
 			p := promql.FPoint{T: start + step*rnd.Int64N(50)}
 			for range rnd.IntN(100) {
 				if rnd.IntN(2) == 0 {
@@ -126,7 +126,7 @@ func BenchmarkEncode(b *testing.B) {
 				promql.FPoint{T: 1798008540000 + t*60_000, F: rnd.Float64() * 1e4})
 		}
 	}
-	var buffer responseBuffer
+	var buffer []byte
 	encode := func(b *testing.B, texts [][]byte) {
 		result := bufferedMatrix{resultcache.EncodedMatrix{Matrix: matrix, Texts: texts}, &buffer}
 		data := &v1.QueryData{ResultType: parser.ValueTypeMatrix, Result: result}

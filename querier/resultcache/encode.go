@@ -55,7 +55,6 @@ func EncodePoints(matrix promql.Matrix, old *Result) [][]byte {
 		return nil
 	}
 
-	var encoder PointEncoder
 	texts, series, known := make([][]byte, len(matrix)), old.Matrix, old.Texts
 	for i, s := range matrix {
 		for len(known) > 0 && labels.Compare(series[0].Metric, s.Metric) < 0 {
@@ -66,7 +65,7 @@ func EncodePoints(matrix promql.Matrix, old *Result) [][]byte {
 		if len(known) > 0 && labels.Equal(series[0].Metric, s.Metric) {
 			text, points = reuseText(points, series[0].Floats, known[0])
 		}
-		if texts[i] = encoder.Append(make([]byte, 0, pointBytes*len(points)), points); len(text) > 0 {
+		if texts[i] = AppendPoints(make([]byte, 0, pointBytes*len(points)), points); len(text) > 0 {
 			texts[i] = slices.Concat(text, texts[i])
 		}
 	}
@@ -95,64 +94,56 @@ func reuseText(points, old []promql.FPoint, text []byte) (_ []byte, rest []promq
 	return text, points[same:]
 }
 
-// PointEncoder encodes the float points of the series of one result as JSON. The series of a range
-// query share their timestamps, so the encoder formats each timestamp once and then copies its text.
-// The zero value is ready to use.
-type PointEncoder struct {
-	times []encodedTime // sorted by time
-}
-
-// encodedTime holds the JSON of a point up to its value, such as `[1700000000,"`.
-type encodedTime struct {
-	t    int64
-	text []byte // refers to earlier output
-}
-
-// Reset prepares the encoder for another result. It keeps its memory, but no reference to its output.
-func (e *PointEncoder) Reset() {
-	clear(e.times[:cap(e.times)])
-	e.times = e.times[:0]
-}
-
-// Append appends the points to out, each followed by a comma. Until the next Reset, the caller
-// must not modify the output, except for the last comma.
-func (e *PointEncoder) Append(out []byte, points []promql.FPoint) []byte {
-	times, at := slices.Grow(e.times, max(0, len(points)-len(e.times))), 0
-	var value []byte // the JSON of the previous point, from its value on
-	for i, p := range points {
-		for at < len(times) && times[at].t < p.T {
-			at++
+// AppendPoints appends the points to out as JSON, each followed by a comma.
+//
+// Formatting numbers is the largest cost of a query with few series, so AppendPoints copies earlier
+// output where it can. Consecutive timestamps differ only in their last digits. Values repeat if a
+// gauge is constant, or if a counter increases by small integers.
+func AppendPoints(out []byte, points []promql.FPoint) []byte {
+	// A period is a range of timestamps whose seconds differ only in the last four digits.
+	const periodMs = 10_000_000
+	var (
+		period int64
+		prefix []byte // the text that starts each point of the period; nil if there is none
+		// values is a hash table that locates the text of recent values in out.
+		values [1 << 8]struct {
+			bits     uint64
+			from, to int
 		}
-		if start := len(out); at < len(times) && times[at].t == p.T {
-			out = append(out, times[at].text...)
-		} else {
-			// Dropping the later timestamps keeps the list sorted without the cost of an insertion.
-			out = append(appendTime(append(out, '['), p.T), `,"`...)
-			times = append(times[:at], encodedTime{p.T, out[start:]})
+	)
+	for _, p := range points {
+		switch start := len(out); {
+		case prefix != nil && p.T/periodMs == period:
+			s := uint32(p.T%periodMs) / 1000
+			out = append(append(out, prefix...), digit(s/1000), digit(s/100), digit(s/10), digit(s))
+		case p.T >= periodMs:
+			out = strconv.AppendInt(append(out, '['), p.T/1000, 10)
+			period, prefix = p.T/periodMs, out[start:len(out)-4]
+		case p.T < 0:
+			out = strconv.AppendInt(append(out, `[-`...), -(p.T / 1000), 10)
+		default:
+			out = strconv.AppendInt(append(out, '['), p.T/1000, 10)
+		}
+		if ms := p.T % 1000; ms != 0 {
+			abs := uint32(max(ms, -ms))
+			out = append(out, '.', digit(abs/100), digit(abs/10), digit(abs))
 		}
 
-		if start := len(out); i > 0 && math.Float64bits(p.F) == math.Float64bits(points[i-1].F) {
-			out = append(out, value...)
-		} else {
-			out = append(appendFloat(out, p.F), `"],`...)
-			value = out[start:]
+		bits := math.Float64bits(p.F)
+		v := &values[(bits^bits>>32)*0x9e3779b97f4a7c15>>56] // Fibonacci hashing
+		if v.bits == bits && v.to > 0 {
+			out = append(out, out[v.from:v.to]...)
+			continue
 		}
-	}
-	e.times = times
-	return out
-}
-
-// appendTime appends the millisecond timestamp t, formatted in seconds.
-func appendTime(out []byte, t int64) []byte {
-	if t < 0 {
-		out, t = append(out, '-'), -t
-	}
-	out = strconv.AppendInt(out, t/1000, 10)
-	if ms := t % 1000; ms != 0 {
-		out = append(out, '.', byte('0'+ms/100), byte('0'+ms/10%10), byte('0'+ms%10))
+		v.bits, v.from = bits, len(out)
+		out = append(appendFloat(append(out, `,"`...), p.F), `"],`...)
+		v.to = len(out)
 	}
 	return out
 }
+
+// digit returns the last decimal digit of n.
+func digit(n uint32) byte { return '0' + byte(n%10) }
 
 func appendFloat(out []byte, f float64) []byte {
 	const maxExactInt = 1 << 53
