@@ -23,6 +23,18 @@ import (
 	"github.com/duramendb/duramen/test/e2e/client"
 )
 
+// benchmark provides the data and the measurements of a workload.
+type benchmark interface {
+	// describe returns the size of the data.
+	describe() string
+	// load sends the samples that the server does not have yet.
+	load(ctx context.Context, s *server) error
+	// warmUp prepares the loaded servers for the measurement.
+	warmUp(ctx context.Context, servers []*server) error
+	// measure runs the queries and prints a table of their costs.
+	measure(ctx context.Context, servers []*server, rounds int) error
+}
+
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
@@ -41,8 +53,10 @@ func run(ctx context.Context, args []string) error {
 		"Comma-separated servers to query, in order. Valid values: duramen, three-queriers, prometheus, "+
 			"victoria-metrics. An entry may specify a binary and arguments, as in 'duramen=/path/to/binary "+
 			"-some.flag=1'.")
-	rounds := f.Int("rounds", 3, "Number of measurements per query. The median is reported.")
-	series := f.Int("series", 0, "Number of active series. If 0, the default of the workload is used.")
+	rounds := f.Int("rounds", 3, "Number of times that each query is measured.")
+	native := f.Bool("native-histograms", false, "Use native histograms in the dashboards workload.")
+	series := f.Int("series", 0, "Number of active series. If 0, the default of the workload is used. "+
+		"It does not apply to the dashboards workload.")
 	dir := f.String("dir", "",
 		"Data directory. It is kept, so that the next run can skip loading. If empty, a temporary directory is used.")
 	profile := f.Bool("profile", false,
@@ -57,6 +71,13 @@ func run(ctx context.Context, args []string) error {
 	}
 	if *rounds < 1 {
 		return fmt.Errorf("invalid -rounds value %d: must be at least 1", *rounds)
+	}
+	byClass := *workloadName == "dashboards"
+	if byClass && *series != 0 {
+		return errors.New("-series does not apply to the dashboards workload")
+	}
+	if !byClass && *native {
+		return errors.New("-native-histograms applies only to the dashboards workload")
 	}
 	selected.series = cmp.Or(*series, selected.series)
 	selected.servers = cmp.Or(*serverList, selected.servers)
@@ -74,13 +95,17 @@ func run(ctx context.Context, args []string) error {
 		return err
 	}
 
-	m := measurement{workload: selected, file: filepath.Join(top, "load.json")}
-	if err := m.prepare(); err != nil {
+	var b benchmark
+	if byClass {
+		b, err = newClassBenchmark(top, *native)
+	} else {
+		m := &measurement{workload: selected, file: filepath.Join(top, "load.json")}
+		b, err = m, m.prepare()
+	}
+	if err != nil {
 		return err
 	}
-	cfg := m.plan.Config()
-	fmt.Printf("%d series × %d samples every %s, %d CPUs, %s\n\n",
-		cfg.Series, cfg.Scrapes, cfg.Interval, runtime.NumCPU(), runtime.Version())
+	fmt.Printf("%s, %d CPUs, %s\n\n", b.describe(), runtime.NumCPU(), runtime.Version())
 
 	var servers []*server
 	defer func() {
@@ -96,6 +121,11 @@ func run(ctx context.Context, args []string) error {
 		if kindCount[kind]++; kindCount[kind] > 1 {
 			name += fmt.Sprintf("-%d", kindCount[kind])
 		}
+		if byClass && kind == "duramen" {
+			if err := backdateTenant(filepath.Join(top, name)); err != nil {
+				return err
+			}
+		}
 		s, err := start(ctx, kind, binary, filepath.Join(top, name), selected.refreshed, strings.Fields(flags)...)
 		if kind == "victoria-metrics" && errors.Is(err, fs.ErrNotExist) {
 			fmt.Printf("skipping %s: %v\n\n", text, err)
@@ -105,7 +135,7 @@ func run(ctx context.Context, args []string) error {
 			return fmt.Errorf("%s: %w", text, err)
 		}
 		servers = append(servers, s)
-		if err := s.load(ctx, cfg); err != nil {
+		if err := b.load(ctx, s); err != nil {
 			return fmt.Errorf("load %s: %w", text, err)
 		}
 	}
@@ -113,14 +143,7 @@ func run(ctx context.Context, args []string) error {
 		return errors.New("no servers to query")
 	}
 
-	if err := waitForIdle(ctx, servers); err != nil {
-		return err
-	}
-	warmupRounds := 0 // Unmeasured rounds that fill the caches of every querier.
-	for _, s := range servers {
-		warmupRounds = max(warmupRounds, len(s.frontends))
-	}
-	if _, err := m.measure(ctx, servers, warmupRounds); err != nil {
+	if err := b.warmUp(ctx, servers); err != nil {
 		return err
 	}
 
@@ -139,10 +162,8 @@ func run(ctx context.Context, args []string) error {
 		}
 	}
 
-	columns, err := m.measure(ctx, servers, *rounds)
-	if err = errors.Join(err, profiles.Wait()); err != nil {
+	if err := errors.Join(b.measure(ctx, servers, *rounds), profiles.Wait()); err != nil {
 		return err
 	}
-	m.report(columns)
 	return reportMemory(servers)
 }

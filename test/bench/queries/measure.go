@@ -79,12 +79,46 @@ func (m *measurement) saveProgress(scrapes int) error {
 	return errors.Join(os.MkdirAll(filepath.Dir(m.file), 0o755), os.WriteFile(m.file, data, 0o644))
 }
 
+func (m *measurement) describe() string {
+	cfg := m.plan.Config()
+	return fmt.Sprintf("%d series × %d samples every %s", cfg.Series, cfg.Scrapes, cfg.Interval)
+}
+
+func (m *measurement) load(ctx context.Context, s *server) error { return s.load(ctx, m.plan.Config()) }
+
+// warmUp waits for compactions, and then fills the caches of every querier.
+func (m *measurement) warmUp(ctx context.Context, servers []*server) error {
+	if err := waitForIdle(ctx, servers); err != nil {
+		return err
+	}
+	rounds := 0
+	for _, s := range servers {
+		rounds = max(rounds, len(s.frontends))
+	}
+	_, err := m.runRounds(ctx, servers, rounds)
+	return err
+}
+
+// measure prints the median cost of each query.
+func (m *measurement) measure(ctx context.Context, servers []*server, rounds int) error {
+	columns, err := m.runRounds(ctx, servers, rounds)
+	if err != nil {
+		return err
+	}
+	names := make([]string, len(m.queries))
+	for i := range m.queries {
+		names[i] = m.queries[i].name()
+	}
+	report(names, columns)
+	return nil
+}
+
 // scrapesPerRefresh returns the number of scrapes in one query step.
 func (m *measurement) scrapesPerRefresh() int { return int(m.queries[0].step / m.interval) }
 
-// measure sends every query to every server for the given number of rounds, and records the costs.
+// runRounds sends every query to every server for the given number of rounds, and records the costs.
 // It returns an error if two Prometheus-compatible servers return different results.
-func (m *measurement) measure(ctx context.Context, servers []*server, rounds int) ([]*column, error) {
+func (m *measurement) runRounds(ctx context.Context, servers []*server, rounds int) ([]*column, error) {
 	columns := m.columns(servers)
 	for round := range rounds {
 		if m.refreshed {
@@ -134,9 +168,9 @@ func (m *measurement) columns(servers []*server) (all []*column) {
 	return all
 }
 
-// report prints a Markdown table with the median costs of each query, their sums, and the CPU time
+// report prints a Markdown table with the median costs of each named row, their sums, and the CPU time
 // relative to the baseline.
-func (m *measurement) report(columns []*column) {
+func report(names []string, columns []*column) {
 	head, rule := "| |", "|---|"
 	for _, c := range columns {
 		head, rule = head+" "+c.title+" CPU-ms | × | wait-ms |", rule+"---|---|---|"
@@ -152,8 +186,8 @@ func (m *measurement) report(columns []*column) {
 		}
 		fmt.Println()
 	}
-	for i := range m.queries {
-		row(m.queries[i].name(), func(c *column) cost { return median(c.costs[i]) })
+	for i, name := range names {
+		row(name, func(c *column) cost { return median(c.costs[i]) })
 	}
 	row("all", func(c *column) (sum cost) {
 		for _, costs := range c.costs {

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"math"
 	"net/url"
 	"slices"
 	"strconv"
@@ -19,6 +20,8 @@ type query struct {
 	// lookback is the length of the queried range, which ends at the end of the loaded data. It is
 	// 0 for an instant query. step is the resolution of a range query.
 	lookback, step time.Duration
+	// mayBeEmpty is true if an empty result is not an error.
+	mayBeEmpty bool
 }
 
 // podPlaceholder is replaced in selectors with the name of an existing pod.
@@ -38,8 +41,8 @@ type workload struct {
 }
 
 var workloads = map[string]workload{
-	// 6.5 hours.
-	"dashboards": {dashboardQueries, "prometheus,duramen,victoria-metrics", 20_000, 1560, 15 * time.Second, false},
+	// This workload has its own data and queries. See classBenchmark.
+	"dashboards": {servers: "prometheus,duramen,victoria-metrics"},
 	// 24 hours and 10 minutes.
 	"refresh":    {refreshQueries, "duramen,three-queriers", 20_000, 5800, 15 * time.Second, true},
 	"everything": {allSeriesQueries, "prometheus,duramen", 1_000_000, 4, 15 * time.Second, false},
@@ -59,43 +62,15 @@ var refreshQueries = panels(24*time.Hour, time.Minute,
 const allSeries = `{__name__=~".+"}`
 
 var allSeriesQueries = []query{
-	{"/query", `count(` + allSeries + `)`, 0, 0},
-	{"/query", `count by (__name__) (` + allSeries + `)`, 0, 0},
-	{"/labels", allSeries, time.Hour, 0},
-	{"/label/__name__/values", allSeries, time.Hour, 0},
-	{"/label/pod/values", allSeries, time.Hour, 0},
-	{"/label/pod/values", `up`, time.Hour, 0},
-	{"/series", allSeries, time.Hour, 0},
-	{"/series", `up`, time.Hour, 0},
+	{path: "/query", selector: `count(` + allSeries + `)`},
+	{path: "/query", selector: `count by (__name__) (` + allSeries + `)`},
+	{path: "/labels", selector: allSeries, lookback: time.Hour},
+	{path: "/label/__name__/values", selector: allSeries, lookback: time.Hour},
+	{path: "/label/pod/values", selector: allSeries, lookback: time.Hour},
+	{path: "/label/pod/values", selector: `up`, lookback: time.Hour},
+	{path: "/series", selector: allSeries, lookback: time.Hour},
+	{path: "/series", selector: `up`, lookback: time.Hour},
 }
-
-var dashboardQueries = slices.Concat(
-	panels(6*time.Hour, time.Minute,
-		`sum by (job) (rate(http_requests_total[5m]))`,
-		`sum by (code) (increase(http_requests_total[1h]))`,
-		`histogram_quantile(0.99, sum by (le, job) (rate(http_request_duration_seconds_bucket[5m])))`,
-		`histogram_quantile(0.5, sum by (le) (rate(http_request_duration_seconds_bucket{job="payments"}[5m])))`,
-		`topk(5, sum by (pod) (rate(container_cpu_usage_seconds_total[5m])))`,
-		`sum(rate(http_requests_total{code=~"5.."}[5m])) / sum(rate(http_requests_total[5m]))`,
-		`max by (node) (container_memory_working_set_bytes) - min by (node) (container_memory_working_set_bytes)`,
-		`avg by (job) (go_goroutines)`,
-		`avg by (job) (avg_over_time(db_pool_connections{state="busy"}[10m]))`,
-		`max by (namespace) (max_over_time(http_requests_in_flight[10m]))`,
-		`max by (job) (quantile_over_time(0.9, process_open_fds[10m]))`,
-		`sum by (node) (irate(container_network_receive_bytes_total[5m]))`,
-		`count by (job) (rate(grpc_client_handled_total[5m]) > 0.5)`,
-		`sum by (namespace) (rate(container_fs_writes_bytes_total[5m]) * 60)`,
-		`container_memory_rss{pod="`+podPlaceholder+`"}`,
-	),
-	panels(time.Hour, 15*time.Second, `db_pool_connections`),
-	panels(0, 0, `count by (node) (up == 1)`,
-		`topk(10, sum by (pod) (rate(container_network_transmit_bytes_total[5m])))`),
-	[]query{
-		{"/labels", `{job="payments"}`, time.Hour, 0},
-		{"/label/pod/values", `up`, time.Hour, 0},
-		{"/series", `go_goroutines`, time.Hour, 0},
-	},
-)
 
 // panels returns one query per expression, all with the same range and step.
 func panels(lookback, step time.Duration, expressions ...string) (all []query) {
@@ -104,7 +79,7 @@ func panels(lookback, step time.Duration, expressions ...string) (all []query) {
 		path = "/query"
 	}
 	for _, e := range expressions {
-		all = append(all, query{path, e, lookback, step})
+		all = append(all, query{path: path, selector: e, lookback: lookback, step: step})
 	}
 	return all
 }
@@ -128,20 +103,22 @@ const listLimit = 40_000
 func (q *query) url(end int64, pod string) string {
 	seconds := func(ms int64) []string { return []string{strconv.FormatFloat(float64(ms)/1000, 'f', 3, 64)} }
 	selector := []string{strings.ReplaceAll(q.selector, podPlaceholder, pod)}
-	form := url.Values{
-		"query": selector, "match[]": selector,
-		"time": seconds(end), "start": seconds(end - q.lookback.Milliseconds()), "end": seconds(end),
-	}
-	if q.step > 0 {
-		form["step"] = seconds(q.step.Milliseconds())
-	} else if q.lookback > 0 {
-		form.Set("limit", strconv.Itoa(listLimit))
+	form := url.Values{"start": seconds(end - q.lookback.Milliseconds()), "end": seconds(end)}
+	switch {
+	case q.step > 0:
+		form["query"], form["step"] = selector, seconds(q.step.Milliseconds())
+	case q.lookback > 0:
+		form["match[]"], form["limit"] = selector, []string{strconv.Itoa(listLimit)}
+	default:
+		form = url.Values{"query": selector, "time": seconds(end)}
 	}
 	return "/api/v1" + q.path + "?" + form.Encode()
 }
 
+var errEmptyResult = errors.New("empty result")
+
 // normalizeResponse returns the series or names in an API response as sorted lines, because servers
-// order them differently. It returns an error if the result is empty.
+// order them differently. It returns errEmptyResult if the result is empty.
 func normalizeResponse(response string) (string, error) {
 	var a struct{ Data json.RawMessage }
 	var typed struct{ Result json.RawMessage }
@@ -150,10 +127,13 @@ func normalizeResponse(response string) (string, error) {
 	if err == nil && json.Unmarshal(a.Data, &typed) == nil { // a PromQL result
 		a.Data = typed.Result
 	}
-	if err = errors.Join(err, json.Unmarshal(a.Data, &list)); err != nil || len(list) == 0 {
-		return "", errors.Join(fmt.Errorf("empty or invalid response: %.500s", response), err)
+	if err = errors.Join(err, json.Unmarshal(a.Data, &list)); err != nil {
+		return "", fmt.Errorf("invalid response %.500q: %w", response, err)
 	}
 
+	if len(list) == 0 {
+		return "", errEmptyResult
+	}
 	if len(list) == listLimit {
 		return "truncated list", nil // Servers truncate to different elements, so the lists cannot be compared.
 	}
@@ -163,6 +143,16 @@ func normalizeResponse(response string) (string, error) {
 	}
 	slices.Sort(all)
 	return strings.Join(all, "\n"), nil
+}
+
+// equalExceptRounding reports whether two normalized responses differ only in the last digits of
+// their values.
+func equalExceptRounding(a, b string) bool {
+	return slices.EqualFunc(strings.Split(a, `"`), strings.Split(b, `"`), func(a, b string) bool {
+		x, errX := strconv.ParseFloat(a, 64)
+		y, errY := strconv.ParseFloat(b, 64)
+		return a == b || errX == nil && errY == nil && math.Abs(x-y)/math.Abs(x) < 1e-14
+	})
 }
 
 // difference returns an error that describes the first difference between two normalized responses,

@@ -23,6 +23,10 @@ func TestResponseComparison(t *testing.T) {
 	for _, got := range []string{a, b, a + "," + other, a + "," + b + "," + b} {
 		require.Error(t, difference(normalize(a+","+b), normalize(got)), got)
 	}
+	require.True(t, equalExceptRounding(normalize(b), normalize(other)))
+	for _, got := range []string{a, b + "," + b, strings.Replace(b, `"2"`, `"2.000000001"`, 1)} {
+		require.False(t, equalExceptRounding(normalize(b), normalize(got)), got)
+	}
 	names, err := normalizeResponse(`{"status":"success","data":["pod","job"]}`)
 	require.NoError(t, err)
 	require.Equal(t, "\"job\"\n\"pod\"", names)

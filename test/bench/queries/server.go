@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/duramendb/duramen/ingester/shipper"
 	"github.com/duramendb/duramen/loadtest/loadgen"
 	"github.com/duramendb/duramen/loadtest/loadplan"
 	"github.com/duramendb/duramen/loadtest/procstat"
@@ -21,6 +22,8 @@ import (
 )
 
 const (
+	// tenantID is the tenant that holds the samples in Duramen.
+	tenantID = "bench"
 	// startTimeout is the maximum startup time of a server, including WAL replay.
 	startTimeout = 2 * time.Minute
 	// spread is the maximum difference between the sample timestamps that concurrent connections
@@ -81,7 +84,7 @@ func start(ctx context.Context, kind, binary, dir string, cached bool, args ...s
 	switch kind {
 	case "duramen":
 		specs[0], err = process.Duramen(binary, dir, append([]string{"-log.level=warn"}, args...)...)
-		s.writer = client.Duramen(specs[0].URL, "bench")
+		s.writer = client.Duramen(specs[0].URL, tenantID)
 	case "three-queriers":
 		var c *cluster.Cluster
 		if c, err = cluster.New(cluster.Config{
@@ -94,9 +97,9 @@ func start(ctx context.Context, kind, binary, dir string, cached bool, args ...s
 		for _, n := range c.Nodes {
 			specs = append(specs, c.Spec(n))
 		}
-		s.writer = client.Duramen(specs[0].URL, "bench")
+		s.writer = client.Duramen(specs[0].URL, tenantID)
 		for _, n := range c.With("querier") {
-			s.frontends = append(s.frontends, client.Duramen(n.URL(), "bench"))
+			s.frontends = append(s.frontends, client.Duramen(n.URL(), tenantID))
 		}
 	case "prometheus":
 		specs[0], err = process.Prometheus(binary, dir, "global: {}\n",
@@ -132,6 +135,18 @@ func start(ctx context.Context, kind, binary, dir string, cached bool, args ...s
 		}
 	}
 	return s, nil
+}
+
+// backdateTenant prepares the directory of a single Duramen node as if the tenant had existed for a
+// day. The node then reads recent blocks through its ingester, as it does in production. A new node
+// would read all samples from before its start from the bucket. An existing tenant is not changed.
+func backdateTenant(dir string) error {
+	dir = filepath.Join(dir, "data", "ingester", tenantID)
+	if err := os.MkdirAll(dir, 0o755); err != nil {
+		return err
+	}
+	_, err := shipper.OpenLocalBlocks(dir, func() time.Time { return time.Now().Add(-24 * time.Hour) }, nil, 0)
+	return err
 }
 
 // stop kills the server's processes and closes idle client connections.
@@ -183,10 +198,7 @@ func (s *server) load(ctx context.Context, cfg loadplan.Config) error {
 func (s *server) send(ctx context.Context, plan *loadplan.Plan, from, to int) error {
 	for scrape := from; scrape < to; scrape++ {
 		for chunk := range plan.Chunks() {
-			a, err := s.writer.Push(ctx, plan.Version(chunk, scrape), plan.AppendRequest(nil, 0, chunk, scrape))
-			if err == nil && !a.OK() {
-				err = fmt.Errorf("write request failed with status %d: %s", a.Status, a.Body)
-			}
+			err := s.push(ctx, plan.Version(chunk, scrape), plan.AppendRequest(nil, 0, chunk, scrape))
 			if err != nil {
 				return err
 			}
@@ -195,25 +207,39 @@ func (s *server) send(ctx context.Context, plan *loadplan.Plan, from, to int) er
 	return os.WriteFile(filepath.Join(s.dir, progressFile), []byte(strconv.Itoa(to)), 0o644)
 }
 
-// runQuery sends a request to the query frontend with the given number, modulo the number of
-// frontends. It returns the response body and the cost. If uncached is true, the request bypasses
-// the result cache.
-func (s *server) runQuery(ctx context.Context, frontend int, url string, uncached bool) (string, cost, error) {
+// push sends an encoded write request.
+func (s *server) push(ctx context.Context, version client.Version, body []byte) error {
+	a, err := s.writer.Push(ctx, version, body)
+	if err == nil && !a.OK() {
+		err = fmt.Errorf("write request failed with status %d: %s", a.Status, a.Body)
+	}
+	return err
+}
+
+// query sends a request to the query frontend with the given number, modulo the number of
+// frontends. It returns the response body. If uncached is true, the request bypasses the result
+// cache.
+func (s *server) query(ctx context.Context, frontend int, url string, uncached bool) (string, error) {
 	c := *s.frontends[frontend%len(s.frontends)]
 	if c.NoStore = uncached; uncached {
 		url += "&nocache=1" // VictoriaMetrics
 	}
+	a, err := c.Get(ctx, strings.TrimPrefix(c.QueryURL, c.BaseURL)+url)
+	if err == nil && a.Status != http.StatusOK {
+		err = fmt.Errorf("query failed with status %d: %s", a.Status, a.Body)
+	}
+	return a.Body, err
+}
 
+// runQuery is like query, but also returns the cost of the request.
+func (s *server) runQuery(ctx context.Context, frontend int, url string, uncached bool) (string, cost, error) {
 	before, err := s.usage()
 	if err != nil {
 		return "", cost{}, err
 	}
 	begin := time.Now()
-	a, err := c.Get(ctx, strings.TrimPrefix(c.QueryURL, c.BaseURL)+url)
+	body, err := s.query(ctx, frontend, url, uncached)
 	took := cost{latency: time.Since(begin)}
-	if err == nil && a.Status != http.StatusOK {
-		err = fmt.Errorf("query failed with status %d: %s", a.Status, a.Body)
-	}
 	if err != nil {
 		return "", cost{}, err
 	}
@@ -221,7 +247,7 @@ func (s *server) runQuery(ctx context.Context, frontend int, url string, uncache
 	time.Sleep(settleTime)
 	after, err := s.usage()
 	took.cpu = after.CPU - before.CPU
-	return a.Body, took, err
+	return body, took, err
 }
 
 // usage returns the CPU time and the peak memory, each summed over the server's processes.
@@ -234,6 +260,32 @@ func (s *server) usage() (sum procstat.Usage, err error) {
 		sum.CPU, sum.Peak = sum.CPU+u.CPU, sum.Peak+u.Peak
 	}
 	return sum, nil
+}
+
+// waitForCompaction waits until the server has stored the loaded samples as it would after running
+// for hours. Prometheus and Duramen compact a head that covers more than 3 hours, but they check for
+// this only once per minute. VictoriaMetrics merges its parts on request.
+func (s *server) waitForCompaction(ctx context.Context) error {
+	if !s.exact {
+		_, flushErr := s.query(ctx, 0, "/internal/force_flush", false)
+		_, mergeErr := s.query(ctx, 0, "/internal/force_merge", false)
+		return errors.Join(flushErr, mergeErr)
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, idleTimeout)
+	defer cancel()
+	for {
+		var status struct {
+			HeadStats struct{ MinTime, MaxTime int64 }
+		}
+		if err := s.frontends[0].GetAPI(ctx, "/api/v1/status/tsdb", &status); err != nil {
+			return fmt.Errorf("wait for head compaction: %w", err)
+		}
+		if head := status.HeadStats; head.MaxTime-head.MinTime <= (3 * time.Hour).Milliseconds() {
+			return nil
+		}
+		time.Sleep(time.Second)
+	}
 }
 
 // waitForIdle waits until the servers use little CPU, which indicates that they have finished
