@@ -2,12 +2,16 @@ package leaf
 
 import (
 	"context"
+	"math"
 	"sync/atomic"
 	"testing"
 
+	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/storage"
 	"github.com/prometheus/prometheus/tsdb/chunks"
 	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/internal/samplemerge"
 )
 
 // Evaluating a single series can take hours, so cancellation must also be checked within a series.
@@ -18,6 +22,30 @@ func TestCancellationInterruptsLongWindows(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		require.ErrorIs(t, set.evaluate(ctx, l, cancel), context.Canceled, function)
 	}
+}
+
+// cancelAfter is a context that is canceled from the second time that its cause is requested.
+type cancelAfter struct {
+	context.Context //nolint:containedctx // The type is a context.
+	checks          int
+}
+
+func (c *cancelAfter) Err() error {
+	if c.checks++; c.checks > 1 {
+		return context.Canceled
+	}
+	return nil
+}
+
+// After the last chunk, each step of rate still visits all counter resets in its window.
+func TestCancellationInterruptsRateWithManyResets(t *testing.T) {
+	l := onlyLeaf(t, testQuery{text: "rate(x[1d])", start: begin + 22*hour, end: begin + 22*hour + 5000, step: 1})
+	b := &batch{
+		runs: []samplemerge.Run{{Meta: chunkOf(t, begin, 5000, nil)}}, ends: []int{1},
+		labels: []labels.Labels{labels.EmptyLabels()}, rows: make([]float64, l.grid.Steps()),
+	}
+	newEvaluator(&cancelAfter{Context: context.Background()}, l, math.MinInt64).evaluate(b)
+	require.ErrorIs(t, b.err, context.Canceled)
 }
 
 // panicking is a series set that panics after its second series.

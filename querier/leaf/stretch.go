@@ -61,7 +61,9 @@ func (e *evaluator) fillStretches(row []float64) (values int, err error) {
 		if len(w.runs) > 0 {
 			steps = int(min(int64(steps), (w.runs[0].MinTime-to-1)/l.grid.Step+1))
 		}
-		// Each step of a counter visits the resets in its window.
+		// Each step of a counter visits the resets in its window. The kernel does not check for
+		// cancellation, so many steps or resets need several stretches.
+		steps = min(steps, max(1, samplesPerContextCheck/(1+len(w.resets))))
 		if err := e.countSamples(len(w.points) + steps*(1+len(w.resets))); err != nil {
 			return 0, err
 		}
