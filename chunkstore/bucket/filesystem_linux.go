@@ -12,7 +12,7 @@ func (b *Filesystem) openInRoot(key string) (*os.File, error) {
 	fd := -1
 	conn, err := b.rootDir.SyscallConn()
 	if err == nil {
-		// Every failure is repeated below. That covers kernels and sandboxes without openat2, and
+		// After any failure, retry with os.Root. That covers kernels and sandboxes without openat2, and
 		// produces the errors of package os.
 		_ = conn.Control(func(dir uintptr) {
 			how := unix.OpenHow{Flags: unix.O_RDONLY | unix.O_CLOEXEC, Resolve: unix.RESOLVE_BENEATH}

@@ -60,7 +60,7 @@ func newRangesMetrics(reg prometheus.Registerer) *rangesMetrics {
 		fetched: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_cache_ranges_fetched_bytes_total",
 			Help: "Total number of bytes fetched from the bucket by range reads, including the gaps between " +
-				"merged ranges.",
+				"merged ranges. A filesystem bucket skips these gaps, but they are counted.",
 		}),
 		fromDisk: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_cache_ranges_disk_bytes_total",
