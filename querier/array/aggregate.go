@@ -200,12 +200,8 @@ func (a *Aggregation) Finish(m *Matrix) error {
 	m.Rows = slices.Grow(m.Rows, len(a.groups))
 	for index := range a.groups {
 		g := &a.groups[index]
-		if g.count == nil && (a.op == parser.SUM || a.op == parser.MIN || a.op == parser.MAX) {
-			for i, f := range g.value {
-				if f == 0 && a.op == parser.SUM {
-					g.value[i] = 0 // The engine adds a compensation of +0, which turns -0 into +0.
-				}
-			}
+		if g.count == nil && a.op != parser.STDDEV && a.op != parser.STDVAR {
+			finishSingle(a.op, g.value)
 		} else if err := a.expand(g); err != nil {
 			return err
 		}
@@ -249,6 +245,18 @@ func (a *Aggregation) Finish(m *Matrix) error {
 	m.RemoveEmpty() // A mix of floats and histograms has no result.
 	m.Warnings.Merge(a.warnings)
 	return nil
+}
+
+// finishSingle turns the row of a group's only series into the result of the aggregation.
+func finishSingle(op parser.ItemType, row []float64) {
+	for i, f := range row {
+		switch {
+		case (op == parser.SUM || op == parser.AVG) && f == 0:
+			row[i] = 0 // The engine adds a compensation of +0, which turns -0 into +0.
+		case (op == parser.COUNT || op == parser.GROUP) && IsValue(f):
+			row[i] = 1
+		}
+	}
 }
 
 // KahanAdd adds f to a sum, and adds the rounding error to a separate compensation term. If all

@@ -13,8 +13,12 @@ func aggregate(expr *parser.AggregateExpr) operator {
 	return func(e *evaluation, in []*array.Matrix) (*array.Matrix, error) {
 		m := in[0]
 		if e.OrderSensitive[expr] && expr.Op == parser.SUM && !m.HasHistograms() {
+			groups, err := e.groupRows(expr, m.Rows)
+			if err != nil {
+				return nil, err
+			}
 			orderFree := true
-			for _, rows := range groupRows(expr, m.Rows) {
+			for _, rows := range groups {
 				if err := e.pace(len(rows) * m.Grid.Steps()); err != nil {
 					return nil, err
 				}
@@ -40,16 +44,19 @@ func aggregate(expr *parser.AggregateExpr) operator {
 }
 
 // groupRows splits rows into the groups of an aggregation. Groups have the order of their first rows.
-func groupRows(expr *parser.AggregateExpr, rows []array.Row) (groups [][]array.Row) {
+func (e *evaluation) groupRows(expr *parser.AggregateExpr, rows []array.Row) (groups [][]array.Row, err error) {
 	grouping := array.NewGrouping(expr)
 	for i, row := range rows {
+		if err := e.pace(0); err != nil {
+			return nil, err
+		}
 		if index := grouping.Index(row.Labels); index < len(groups) {
 			groups[index] = append(groups[index], row)
 		} else {
 			groups = append(groups, rows[i:i+1:i+1])
 		}
 	}
-	return groups
+	return groups, nil
 }
 
 // sumIsOrderFree reports whether the compensated sum of the rows has the same bits in every order, at

@@ -291,6 +291,12 @@ func compareRandomQueries(t *testing.T, r *rand.Rand, covered map[string]int) {
 
 		want, got := q.run(stock, from), q.runOverArrays(stock, from, nil)
 		if fallbacks[got.fallback]++; got.fallback != "" {
+			// The engine evaluates the query again, so the response is right. The fallback must still have a cause.
+			failed := strings.HasPrefix(want, "error")
+			require.True(t, failed || got.fallback != "panic" && got.fallback != "error", "%+v\n%s", q, got.text)
+			if !failed && got.fallback == "duplicate series" {
+				fallbacks["needless"]++
+			}
 			continue
 		}
 		if strings.HasPrefix(got.text, "{") && len(got.plan.Parts) == 1 && got.plan.Parts[0].OverArrays() {
@@ -305,6 +311,7 @@ func compareRandomQueries(t *testing.T, r *rand.Rand, covered map[string]int) {
 
 	t.Logf("queries by fallback reason: %v; %d queries whose result varies in the engine", fallbacks, varying)
 	require.Greater(t, fallbacks[""], *queriesFlag*3/4)
+	require.LessOrEqual(t, fallbacks["needless"], 2+*queriesFlag/200)
 }
 
 // walk calls visit for n and all nodes below it.

@@ -86,6 +86,48 @@ func TestEngineEvaluatesOnlyTheRemainder(t *testing.T) {
 	}
 }
 
+// The engine evaluates operators that would need much memory, or would hold a shared core for long.
+func TestExpensiveOperatorsAreLeftToTheEngine(t *testing.T) {
+	from, engine := plainDB(t, 3), newPrometheusEngine()
+	names := "n" + strings.Repeat(", n", maxLabelNames)
+	for text, reason := range map[string]string{
+		"x * on (" + names + ") x":       "operator",
+		"sum by (" + names + ") (x * x)": "aggregation sum",
+		`label_replace(x, "a", "b", "n", "` + strings.Repeat("(a|b|c){0,999}", 70) + `")`: "function label_replace",
+		`label_replace(x, "a", "b", "n", "[0-9]{0,1000}")`:                                "",
+	} {
+		q := testQuery{text: text, start: begin, end: begin + hour, step: minute}
+		got := q.runOverArrays(engine, from, nil)
+		require.Equal(t, q.run(engine, from), got.text, text)
+		require.Equal(t, reason, got.plan.Parts[len(got.plan.Parts)-1].Reason, text)
+	}
+}
+
+func TestSparseJoinIsLeftToTheEngine(t *testing.T) {
+	stored := openDB(t)
+	app := stored.AppenderV2(t.Context())
+	for i := range int64(100) {
+		for _, lset := range []labels.Labels{
+			labels.FromStrings(labels.MetricName, "x"),
+			labels.FromStrings(labels.MetricName, "build_info", "version", fmt.Sprint(i)),
+		} {
+			_, err := app.Append(0, lset, 0, begin+i*10*minute, 1, nil, nil, storage.AOptions{})
+			require.NoError(t, err)
+		}
+	}
+	require.NoError(t, app.Commit())
+
+	from, engine := db{stored}, newPrometheusEngine()
+	for include, reason := range map[string]string{"version": "sparse join", "": ""} {
+		q := testQuery{
+			text: "x * on () group_left (" + include + ") build_info", start: begin, end: begin + 1000*minute, step: minute,
+		}
+		got := q.runOverArrays(engine, from, nil)
+		require.Equal(t, q.run(engine, from), got.text)
+		require.Equal(t, reason, got.plan.Parts[len(got.plan.Parts)-1].Reason)
+	}
+}
+
 // operators has an expression for each operator whose work grows with the series of x.
 var operators = []string{
 	"x * 2", "x / x", "x > on (n) group_left () x", "x and x", "x or x", "sum(x or x)", "stddev by (n) (x or x)",

@@ -78,7 +78,7 @@ func (a exprGenerator) aggregation(operand string) string {
 // elementwise wraps operand in a random operation that transforms each value.
 func (a exprGenerator) elementwise(operand string) string {
 	number := a.pick("2", "10", "0", "-0.1", "3", "1e300", "NaN", "Inf", "(1024 * 1024)", "-(7 % 4)",
-		"time()", "(2 > bool 1)")
+		"time()", "(2 > bool 1)", "(time() / 60)", "(1 - time())")
 	operator := a.pick("+", "-", "*", "*", "/", "/", "%", "^", "atan2", ">", ">", "<", "==", "!=", ">=", "<=", "> bool",
 		"< bool", "== bool", "!= bool", ">= bool", "<= bool")
 	switch a.r.IntN(6) {
@@ -144,7 +144,8 @@ func (a exprGenerator) vector(levels int) string {
 		operator := a.pick(" / ", " - ", " > ", " < bool ")
 		return "(" + a.pick(below+operator+scalar, scalar+operator+below) + ")"
 	case 21:
-		return a.pick("sort_desc("+below+")", "("+below+" or vector(0))", "("+below+" or on () vector(time()))")
+		return a.pick("sort_desc("+below+")", "("+below+" or vector(0))", "("+below+" or on () vector(time()))",
+			"topk(time() % 3, "+below+")", "limitk(2, "+a.leaf()+")", `label_join(`+below+`, "new", "-", "ns", "pod")`)
 	case 0, 1:
 		return a.leaf()
 	case 12: // the same subexpression on both sides

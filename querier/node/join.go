@@ -8,8 +8,13 @@ import (
 	"github.com/duramendb/duramen/querier/array"
 )
 
-// pairBytes is the estimated memory of a pair and its output row, without labels and values.
-const pairBytes = 200
+const (
+	// pairBytes is the estimated memory of a pair and its output row, without labels and values.
+	pairBytes = 200
+	// A join is sparse if its additional rows exceed both of these limits. Up to maxCopiesPerRow, the
+	// rows need no more memory than Prometheus' engine is assumed to need.
+	maxCopiesPerRow, maxCopiedValues = 3, 1 << 16
+)
 
 // pair is a series of the "many" side of a join and one matching series of the "one" side. In a
 // one-to-one join, the left operand counts as the "many" side.
@@ -26,15 +31,10 @@ type pair struct {
 // several steps, the engine's order is random.
 func join(expr *parser.BinaryExpr) operator {
 	return func(e *evaluation, in []*array.Matrix) (*array.Matrix, error) {
-		result := &array.Matrix{Grid: in[0].Grid, Warnings: in[0].Warnings.Merge(in[1].Warnings)}
 		many, one, swapped := in[0], in[1], expr.VectorMatching.Card == parser.CardOneToMany
 		if swapped {
 			many, one = one, many
 		}
-		if len(many.Rows) == 0 || len(one.Rows) == 0 {
-			return result, nil
-		}
-
 		pairs, err := e.pairs(expr, many, one)
 		if err == nil && filters(expr) {
 			err = e.checkFilteredPairs(expr.VectorMatching, pairs)
@@ -43,7 +43,9 @@ func join(expr *parser.BinaryExpr) operator {
 			return nil, err
 		}
 
-		result.Rows = make([]array.Row, len(pairs))
+		result := &array.Matrix{
+			Grid: many.Grid, Rows: make([]array.Row, len(pairs)), Warnings: in[0].Warnings.Merge(in[1].Warnings),
+		}
 		for i, p := range pairs {
 			values := p.many.Values
 			if err = e.pace(len(values)); err == nil && !p.last {
@@ -69,12 +71,19 @@ func filters(expr *parser.BinaryExpr) bool { return expr.Op.IsComparisonOperator
 
 // pairs returns the matching series that have a value at a common step.
 func (e *evaluation) pairs(expr *parser.BinaryExpr, many, one *array.Matrix) ([]pair, error) {
+	if len(many.Rows) == 0 || len(one.Rows) == 0 {
+		return nil, nil
+	}
 	x, err := e.index(one.Rows, newSignature(expr.VectorMatching))
 	if err != nil {
 		return nil, err
 	}
 	if x.overlaps { // The engine rejects duplicates on the "one" side even if they match nothing.
 		return nil, duplicateError()
+	}
+	matches, err := e.findMatches(x, many, len(expr.VectorMatching.Include) > 0)
+	if err != nil {
+		return nil, err
 	}
 	for _, g := range x.groups {
 		if err := e.mergePartners(g, expr.VectorMatching.Include); err != nil {
@@ -83,11 +92,8 @@ func (e *evaluation) pairs(expr *parser.BinaryExpr, many, one *array.Matrix) ([]
 	}
 
 	pairs, builder := make([]pair, 0, len(many.Rows)), labels.NewBuilder(labels.EmptyLabels())
-	for _, row := range many.Rows {
-		if err := e.pace(0); err != nil {
-			return nil, err
-		}
-		g, first := x.find(row.Labels), len(pairs)
+	for i, row := range many.Rows {
+		g, first := matches[i], len(pairs)
 		if g == nil {
 			continue
 		}
@@ -99,7 +105,7 @@ func (e *evaluation) pairs(expr *parser.BinaryExpr, many, one *array.Matrix) ([]
 				continue
 			}
 			lset := resultLabels(builder, expr, row.Labels, partner.Labels)
-			if err := e.arena.Spend(pairBytes + int64(lset.ByteSize())); err != nil { //nolint:gosec // A small size.
+			if err := e.arena.Spend(pairBytes + int64(sizeOf(lset))); err != nil {
 				return nil, err
 			}
 			pairs = append(pairs, pair{labels: lset, many: row, one: partner.Values})
@@ -111,6 +117,27 @@ func (e *evaluation) pairs(expr *parser.BinaryExpr, many, one *array.Matrix) ([]
 	return pairs, nil
 }
 
+// findMatches returns the matching group, or nil, for each row of the "many" side.
+//
+// If the result includes labels of the "one" side, a row needs one copy per partner. If many partners
+// succeed each other, these copies are mostly empty. findMatches then returns an unsupportedError,
+// because Prometheus' engine stores only the steps that have a value.
+func (e *evaluation) findMatches(x *matchIndex, many *array.Matrix, includes bool) ([]*matchGroup, error) {
+	matches, copies := make([]*matchGroup, len(many.Rows)), 0
+	for i, row := range many.Rows {
+		if err := e.pace(0); err != nil {
+			return nil, err
+		}
+		if matches[i] = x.find(row.Labels); matches[i] != nil && includes {
+			copies += len(matches[i].rows) - 1
+		}
+	}
+	if copies > maxCopiesPerRow*len(many.Rows) && copies*many.Grid.Steps() > maxCopiedValues {
+		return nil, unsupportedError("sparse join")
+	}
+	return matches, nil
+}
+
 // mergePartners merges the rows of a group on the "one" side that contribute the same labels to the
 // result. These rows succeed each other in time. Without the merge, each of them would need its own
 // copy of every matching row.
@@ -119,6 +146,9 @@ func (e *evaluation) mergePartners(g *matchGroup, include []string) error {
 		return nil
 	}
 	for i := range g.rows {
+		if err := e.pace(0); err != nil {
+			return err
+		}
 		g.rows[i].Labels = labels.NewBuilder(g.rows[i].Labels).Keep(include...).Labels()
 	}
 	m := &array.Matrix{Rows: g.rows}

@@ -2,6 +2,8 @@ package node
 
 import (
 	"regexp"
+	"regexp/syntax"
+	"slices"
 
 	"github.com/prometheus/common/model"
 	"github.com/prometheus/prometheus/model/labels"
@@ -9,6 +11,13 @@ import (
 	"github.com/prometheus/prometheus/schema"
 
 	"github.com/duramendb/duramen/querier/array"
+)
+
+// A match of label_replace cannot be interrupted, and it holds a core that all tenants share. These
+// constants leave expensive matches to Prometheus' engine.
+const (
+	maxPatternBytes = 1000
+	maxMatchWork    = 16 * valuesPerTurn // for one row
 )
 
 // duplicateError returns the error for two series that must not have a value at the same step, but
@@ -26,19 +35,25 @@ func labelReplace(call *parser.Call) operator {
 		}
 		args[i] = s.Val
 	}
-	target, replacement, source := args[0], args[1], args[2]
-	if !model.UTF8Validation.IsValidLabelName(target) {
+	target, replacement, source, pattern := args[0], args[1], args[2], "^(?s:"+args[3]+")$"
+	if !model.UTF8Validation.IsValidLabelName(target) || len(pattern) > maxPatternBytes {
 		return nil
 	}
 
 	return func(e *evaluation, in []*array.Matrix) (*array.Matrix, error) {
-		// Compile the expression only now, so that a query holds one compiled expression at a time.
-		re, err := regexp.Compile("^(?s:" + args[3] + ")$")
+		// Compile the pattern only now, so that a query holds one compiled pattern at a time.
+		cost, ok := matchCost(pattern)
+		cost += len(replacement)
+		if !ok || slices.ContainsFunc(in[0].Rows, func(r array.Row) bool { return cost*sizeOf(r.Labels) > maxMatchWork }) {
+			return nil, unsupportedError(describe(call))
+		}
+		re, err := regexp.Compile(pattern)
 		if err != nil {
 			return nil, unsupportedError(describe(call))
 		}
+
 		builder := labels.NewBuilder(labels.EmptyLabels())
-		return e.relabel(in[0], len(args[3]), func(lset labels.Labels) labels.Labels {
+		return e.relabel(in[0], cost, func(lset labels.Labels) labels.Labels {
 			value := lset.Get(source)
 			match := re.FindStringSubmatchIndex(value)
 			if match == nil {
@@ -49,6 +64,23 @@ func labelReplace(call *parser.Call) operator {
 		})
 	}
 }
+
+// matchCost returns the work of a regular expression per byte of input, which is the number of its
+// instructions. ok is false if the pattern is invalid.
+func matchCost(pattern string) (cost int, ok bool) {
+	re, err := syntax.Parse(pattern, syntax.Perl)
+	if err != nil {
+		return 0, false
+	}
+	program, err := syntax.Compile(re.Simplify())
+	if err != nil {
+		return 0, false
+	}
+	return len(program.Inst), true
+}
+
+// sizeOf returns the size of a label set in bytes.
+func sizeOf(lset labels.Labels) int { return int(lset.ByteSize()) } //nolint:gosec // The labels fit into memory.
 
 // dropNames removes the metric name, type and unit from the labels of all rows, and returns m.
 func (e *evaluation) dropNames(m *array.Matrix) (*array.Matrix, error) {
@@ -63,7 +95,7 @@ func (e *evaluation) relabel(
 	changed := false
 	for i := range m.Rows {
 		old := m.Rows[i].Labels
-		if err := e.pace(cost * int(old.ByteSize())); err != nil { //nolint:gosec // Labels fit into memory.
+		if err := e.pace(cost * sizeOf(old)); err != nil {
 			return nil, err
 		}
 		lset := change(old)
@@ -71,10 +103,8 @@ func (e *evaluation) relabel(
 			continue
 		}
 		// The old labels have been counted, and this row no longer holds them.
-		if lset.ByteSize() > old.ByteSize() {
-			if err := e.arena.Spend(int64(lset.ByteSize() - old.ByteSize())); err != nil { //nolint:gosec // As above.
-				return nil, err
-			}
+		if err := e.arena.Spend(int64(max(0, sizeOf(lset)-sizeOf(old)))); err != nil {
+			return nil, err
 		}
 		m.Rows[i].Labels, changed = lset, true
 	}

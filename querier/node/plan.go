@@ -22,6 +22,10 @@ import (
 	"github.com/duramendb/duramen/querier/leaf"
 )
 
+// maxLabelNames limits the label lists of an operator, as in "by" or "on". The work per row grows with
+// them, and an operator must not hold a core that all tenants share for long.
+const maxLabelNames = 64
+
 // node is a subexpression of a query.
 type node struct {
 	expr *parser.Expr // the subexpression's place in the statement
@@ -123,7 +127,7 @@ func (p *planner) planOperator(n *node, inSubquery bool) {
 		n.operator, n.histograms = planCall(e, g)
 		operands = replaceableArguments(e)
 	}
-	if o, operand := array.ParseOperation(*n.expr); o != nil {
+	if o, operand := array.ParseOperation(*n.expr); o != nil && (*operand).Type() == parser.ValueTypeVector {
 		n.operator, operands = elementwise(o), []*parser.Expr{operand}
 	}
 
@@ -158,6 +162,8 @@ func (p *planner) subquery(e *parser.SubqueryExpr, g array.Grid) array.Grid {
 func planBinary(e *parser.BinaryExpr) (operator, []*parser.Expr) {
 	operands := []*parser.Expr{&e.LHS, &e.RHS}
 	switch m := e.VectorMatching; {
+	case m != nil && len(m.MatchingLabels)+len(m.Include) > maxLabelNames:
+		return nil, operands
 	case e.Op.IsSetOperator():
 		return setOperator(e), operands
 	case !array.IsOperator(e.Op):
@@ -181,6 +187,9 @@ func planBinary(e *parser.BinaryExpr) (operator, []*parser.Expr) {
 
 // planAggregation returns the operator of e, or nil.
 func planAggregation(e *parser.AggregateExpr) operator {
+	if len(e.Grouping) > maxLabelNames {
+		return nil
+	}
 	if array.IsAggregation(e.Op) {
 		return aggregate(e)
 	}
@@ -216,14 +225,14 @@ func planCall(e *parser.Call, g array.Grid) (_ operator, histograms bool) {
 
 // replaceableArguments returns the arguments of e that may be replaced with a placeholder selector.
 func replaceableArguments(e *parser.Call) (arguments []*parser.Expr) {
-	if e.Func.Name == "info" || e.Func.Name == "start_timestamp" {
+	// These functions treat a selector differently from other expressions.
+	if e.Func.Name == "info" || e.Func.Name == "timestamp" || e.Func.Name == "start_timestamp" {
 		return nil
 	}
 	for i, arg := range e.Args {
 		_, isRange := arg.(*parser.MatrixSelector)
 		_, isSelector := arg.(*parser.VectorSelector)
-		// Some functions use more of a selector than its values, as absent does with the matchers.
-		if !isRange && !(isSelector && (e.Func.Name == "absent" || e.Func.Name == "timestamp")) {
+		if !isRange && !(isSelector && e.Func.Name == "absent") { // absent uses the matchers of a selector.
 			arguments = append(arguments, &e.Args[i])
 		}
 	}

@@ -14,9 +14,13 @@ import (
 func topK(expr *parser.AggregateExpr, k int) operator {
 	return func(e *evaluation, in []*array.Matrix) (*array.Matrix, error) {
 		m, orderFree := in[0], true
+		groups, err := e.groupRows(expr, m.Rows)
+		if err != nil {
+			return nil, err
+		}
 		r := &ranking{k: k, bottom: expr.Op == parser.BOTTOMK}
 		selected := make([]array.Row, 0, len(m.Rows))
-		for _, rows := range groupRows(expr, m.Rows) {
+		for _, rows := range groups {
 			// In a range query, the order of the result is not defined, so a small group needs no work.
 			for step := 0; step < m.Grid.Steps() && (len(rows) > k || m.Grid.Instant()); step++ {
 				if err := e.pace(len(rows)); err != nil {
