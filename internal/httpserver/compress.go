@@ -2,7 +2,6 @@ package httpserver
 
 import (
 	"bufio"
-	"maps"
 	"net/http"
 	"slices"
 	"strconv"
@@ -12,26 +11,15 @@ import (
 	"github.com/klauspost/compress/gzip"
 )
 
-const (
-	// minCompressedBytes is the size below which a response is not compressed. Such a response fits
-	// into about one network packet, so compression would cost CPU time and save no latency.
-	minCompressedBytes = 1400
-	// compressedBufferBytes is the size of the pieces in which compressed data is sent. Without this
-	// buffer, net/http would make one system call for every 4 KiB.
-	compressedBufferBytes = 64 << 10
-)
+// minCompressedBytes is the size below which a response is not compressed. Such a response fits into
+// about one network packet, so compression would cost CPU time and save no latency.
+const minCompressedBytes = 1400
 
 // Compressor compresses HTTP responses with gzip. It uses the fastest level, which halves the CPU
 // time for query results and makes them about 10% larger. The zero value is ready to use. A
 // Compressor is safe for concurrent use.
 type Compressor struct {
-	streams sync.Pool // of *gzipStream, which have a fixed size
-}
-
-// gzipStream is a gzip writer and its output buffer.
-type gzipStream struct {
-	*gzip.Writer
-	buffer *bufio.Writer
+	streams sync.Pool // of *gzip.Writer, which have a fixed size
 }
 
 // Handler returns a handler that compresses the responses of next if the client accepts gzip.
@@ -43,13 +31,9 @@ func (c *Compressor) Handler(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Add("Vary", "Accept-Encoding")
 		writer := &compressingWriter{ResponseWriter: w, compressor: c, status: http.StatusOK}
-		if accepted := r.Header.Values("Accept-Encoding"); accepted != nil {
-			writer.acceptsGzip = acceptsGzip(strings.Join(accepted, ","))
-			plain := *r
-			plain.Header = maps.Clone(r.Header)
-			plain.Header.Del("Accept-Encoding")
-			r = &plain
-		}
+		writer.acceptsGzip = acceptsGzip(strings.Join(r.Header.Values("Accept-Encoding"), ","))
+		r = r.Clone(r.Context())
+		r.Header.Del("Accept-Encoding")
 
 		next.ServeHTTP(writer, r)
 		// This call is not deferred, because a response must not look complete after a panic.
@@ -76,8 +60,9 @@ type compressingWriter struct {
 	compressor  *Compressor
 	acceptsGzip bool
 	status      int
-	started     bool        // true after the header was written
-	stream      *gzipStream // nil unless the response is compressed
+	started     bool          // true after the header was written
+	stream      *gzip.Writer  // nil unless the response is compressed
+	buffer      *bufio.Writer // receives the output of stream
 }
 
 func (w *compressingWriter) WriteHeader(status int) { w.status = status }
@@ -101,12 +86,13 @@ func (w *compressingWriter) start(size int) {
 	if w.acceptsGzip && size >= minCompressedBytes {
 		h.Set("Content-Encoding", "gzip")
 		h.Del("Content-Length")
-		if w.stream, _ = w.compressor.streams.Get().(*gzipStream); w.stream == nil {
-			z, _ := gzip.NewWriterLevel(nil, gzip.BestSpeed) // This fails only for an invalid level.
-			w.stream = &gzipStream{z, bufio.NewWriterSize(nil, compressedBufferBytes)}
+		if w.stream, _ = w.compressor.streams.Get().(*gzip.Writer); w.stream == nil {
+			w.stream, _ = gzip.NewWriterLevel(nil, gzip.BestSpeed) // This fails only for an invalid level.
 		}
-		w.stream.buffer.Reset(w.ResponseWriter)
-		w.stream.Reset(w.stream.buffer)
+		// Without a buffer, net/http would make one system call for every 4 KiB, which costs 5% of the
+		// CPU time of a range query. Results typically shrink to a quarter of their size.
+		w.buffer = bufio.NewWriterSize(w.ResponseWriter, min(size/4, 64<<10))
+		w.stream.Reset(w.buffer)
 	}
 	w.ResponseWriter.WriteHeader(w.status)
 }
@@ -118,8 +104,8 @@ func (w *compressingWriter) finish() {
 	}
 	if w.stream != nil {
 		_ = w.stream.Close()
-		_ = w.stream.buffer.Flush()
-		w.stream.buffer.Reset(nil) // The pool must not keep the request alive.
+		_ = w.buffer.Flush()
+		w.stream.Reset(nil) // The pool must not keep the request alive.
 		w.compressor.streams.Put(w.stream)
 	}
 }

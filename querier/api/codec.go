@@ -82,10 +82,9 @@ func (c codec) Encode(r *v1.Response) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	before, after, _ := bytes.Cut(text, []byte(`[]`)) // The empty result is the first list in the response.
-	out := append(slices.Grow((*matrix.buffer)[:0], len(text)+matrix.EstimateBytes()), before...)
+	before, after, _ := bytes.Cut(text, []byte(`]`)) // The empty result is the first list in the response.
+	out := append(slices.Grow((*matrix.buffer)[:0], resultcache.PointBytes*matrix.TotalSamples()), before...)
 
-	separator := byte('[')
 	for i, s := range matrix.Matrix {
 		// Prometheus' codec encodes the labels, and all points of a series that has histograms.
 		series, onlyFloats := s, len(s.Histograms) == 0 && len(s.Floats) > 0
@@ -97,8 +96,7 @@ func (c codec) Encode(r *v1.Response) ([]byte, error) {
 			return nil, err
 		}
 		const head, tail = `{"status":"","data":`, `}}`
-		out = append(append(out, separator), text[len(head):len(text)-len(tail)]...)
-		separator = ','
+		out = append(out, text[len(head):len(text)-len(tail)]...)
 
 		if onlyFloats {
 			if out = append(out, `,"values":[`...); matrix.Texts != nil {
@@ -108,8 +106,8 @@ func (c codec) Encode(r *v1.Response) ([]byte, error) {
 			}
 			out[len(out)-1] = ']' // This replaces the comma after the last point.
 		}
-		out = append(out, '}')
+		out = append(out, `},`...)
 	}
-	*matrix.buffer = append(append(out, ']'), after...)
+	*matrix.buffer = append(append(out[:len(out)-1], ']'), after...) // The matrix is not empty.
 	return *matrix.buffer, nil
 }

@@ -41,11 +41,9 @@ const (
 // expensive. It limits the query to maxOperators operators, and limits the size of all regular
 // expressions. Call it before the PromQL parser.
 func CheckExpressions(query string, maxOperators int, selectors ...string) error {
-	if len(query) > maxOperators { // A shorter query cannot have too many operators.
-		if n := countOperators(query); n > maxOperators {
-			return fmt.Errorf(`invalid parameter "query": it has %d operators, parentheses and square brackets; `+
-				`at most %d are accepted`, n, maxOperators)
-		}
+	if n := countOperators(query); n > maxOperators {
+		return fmt.Errorf(`invalid parameter "query": it has %d operators, parentheses and square brackets; at most `+
+			`%d are accepted`, n, maxOperators)
 	}
 
 	var c regexCost

@@ -12,8 +12,8 @@ import (
 )
 
 const (
-	// pointBytes is the approximate size of one point in JSON.
-	pointBytes = 36
+	// PointBytes is the approximate size of one point in JSON.
+	PointBytes = 36
 	// manyPoints is the average number of points per series above which caching their JSON encoding
 	// pays off. With fewer points, labels make up most of the response.
 	manyPoints = 16
@@ -24,14 +24,6 @@ type EncodedMatrix struct {
 	promql.Matrix
 	// Texts holds the points of each series. Each point is followed by a comma.
 	Texts [][]byte
-}
-
-// EstimateBytes returns the approximate size of the labels and float points of m in JSON.
-func (m EncodedMatrix) EstimateBytes() (n int) {
-	for _, s := range m.Matrix {
-		n += 2*int(s.Metric.ByteSize()) + pointBytes*(len(s.Floats)+1)
-	}
-	return n
 }
 
 // manyFloats reports whether matrix contains only float points, and more than manyPoints per series
@@ -65,7 +57,7 @@ func EncodePoints(matrix promql.Matrix, old *Result) [][]byte {
 		if len(known) > 0 && labels.Equal(series[0].Metric, s.Metric) {
 			text, points = reuseText(points, series[0].Floats, known[0])
 		}
-		if texts[i] = AppendPoints(make([]byte, 0, pointBytes*len(points)), points); len(text) > 0 {
+		if texts[i] = AppendPoints(make([]byte, 0, PointBytes*len(points)), points); len(text) > 0 {
 			texts[i] = slices.Concat(text, texts[i])
 		}
 	}
