@@ -55,6 +55,7 @@ type Arena struct {
 	pool  *Pool
 	slabs []*slab
 	free  []float64 // the unused end of the last slab
+	call  callBuffers
 }
 
 // NewArena returns an Arena that takes its memory from pool. The caller should call Release.

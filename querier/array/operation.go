@@ -20,9 +20,8 @@ type Operation struct {
 	returnBool bool      // a comparison returns 0 or 1 instead of filtering values
 
 	function  promql.FunctionCall // nil for an operator
-	arguments []promql.Vector     // the first argument is filled with the values of the row
+	arguments []promql.Vector     // the first argument is set for each call
 	call      *parser.Call
-	helper    *promql.EvalNodeHelper
 }
 
 // ParseOperation returns the outermost operation of e, and a pointer to the operation's operand
@@ -51,7 +50,6 @@ func ParseOperation(e parser.Expr) (_ *Operation, operand *parser.Expr) {
 		}
 		o := &Operation{
 			function: promql.FunctionCalls[n.Func.Name], call: n, arguments: make([]promql.Vector, len(n.Args)),
-			helper: &promql.EvalNodeHelper{},
 		}
 		for i, arg := range n.Args[1:] {
 			f, ok := ConstantValue(arg)
@@ -180,10 +178,12 @@ func Operate(operator parser.ItemType, a, b float64) float64 {
 func (o *Operation) DropsName() bool { return o.returnBool || !o.operator.IsComparisonOperator() }
 
 // Apply applies the operation in place to one series' values, one per step of g. Steps without a
-// value are not changed.
-func (o *Operation) Apply(row []float64, g Grid) {
+// value are not changed. arena provides working memory.
+func (o *Operation) Apply(row []float64, g Grid, arena *Arena) {
 	if o.function != nil {
-		o.applyFunction(row)
+		for part := range slices.Chunk(row, valuesPerCall) {
+			o.applyFunction(part, &arena.call)
+		}
 		return
 	}
 
@@ -212,20 +212,31 @@ func (o *Operation) Apply(row []float64, g Grid) {
 	}
 }
 
-// applyFunction applies a PromQL function, such as abs, to all values of one series and overwrites
-// them with the results.
-func (o *Operation) applyFunction(row []float64) {
+// valuesPerCall limits the values that are passed to one call of a PromQL function, and thereby the
+// size of callBuffers.
+const valuesPerCall = 256
+
+// callBuffers holds the argument and the result of a PromQL function. All operations of a query share
+// them.
+type callBuffers struct {
+	in     promql.Vector
+	helper promql.EvalNodeHelper
+}
+
+// applyFunction applies a PromQL function, such as abs, to values of one series and overwrites them
+// with the results.
+func (o *Operation) applyFunction(row []float64, b *callBuffers) {
 	// Pass the values as the samples of one vector, so that Prometheus' implementation of the
 	// function is called only once.
-	in := o.arguments[0][:0]
+	b.in = b.in[:0]
 	for _, f := range row {
 		if !IsNoValue(f) {
-			in = append(in, promql.Sample{F: f})
+			b.in = append(b.in, promql.Sample{F: f})
 		}
 	}
 
-	o.arguments[0] = in
-	out, _ := o.function(o.arguments, nil, o.call.Args, o.helper)
+	o.arguments[0] = b.in
+	out, _ := o.function(o.arguments, nil, o.call.Args, &b.helper)
 
 	next := 0
 	for i, f := range row {
@@ -237,5 +248,5 @@ func (o *Operation) applyFunction(row []float64) {
 			next++
 		}
 	}
-	o.helper.Out = out[:0]
+	b.helper.Out = out[:0]
 }

@@ -53,6 +53,10 @@ type reading struct {
 	noBuckets      bool   // decode only the count and sum of histograms
 }
 
+// maxOperations limits the operations below the aggregation of a leaf, because a leaf does not check
+// for cancellation between them.
+const maxOperations = 8
+
 // New returns the leaf that evaluates e at the timestamps of g, or nil if e is not a supported leaf.
 // e must belong to a statement that Prometheus' engine has prepared. lookback is the statement's
 // lookback delta in milliseconds.
@@ -61,6 +65,9 @@ func New(e parser.Expr, g array.Grid, lookback int64, inSubquery bool) *Leaf {
 	if a, ok := e.(*parser.AggregateExpr); ok && array.IsAggregation(a.Op) {
 		l.aggregate, e = a, *array.Unwrap(&a.Expr)
 		for o, operand := array.ParseOperation(e); o != nil; o, operand = array.ParseOperation(e) {
+			if len(l.operations) == maxOperations {
+				return nil
+			}
 			l.operations, e = append(l.operations, o), *array.Unwrap(operand)
 		}
 		slices.Reverse(l.operations)

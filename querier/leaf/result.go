@@ -83,7 +83,7 @@ func (r *result) add(row array.Row) (err error) {
 		}
 		r.buf = append(r.buf[:0], row.Values...)
 		for _, o := range r.leaf.operations {
-			o.Apply(r.buf, r.leaf.grid)
+			o.Apply(r.buf, r.leaf.grid, r.arena)
 		}
 		if row.Values = r.buf; !slices.ContainsFunc(row.Values, array.IsValue) {
 			return nil

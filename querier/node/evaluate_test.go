@@ -133,6 +133,7 @@ var operators = []string{
 	"x * 2", "x / x", "x > on (n) group_left () x", "x and x", "x or x", "sum(x or x)", "stddev by (n) (x or x)",
 	"topk(3, x)", "histogram_quantile(0.5, sum by (le) (x))", "x / scalar(x)", "x * (x @ start())",
 	`label_replace(x, "a", "$1$1", "n", "(.*)")`, "x + on () group_left () vector(1)",
+	"sum(" + strings.Repeat("abs(", 20) + "x" + strings.Repeat(")", 21),
 }
 
 // The memory that is still reachable after an evaluation must have been counted.
@@ -148,6 +149,7 @@ func TestMemoryIsAccounted(t *testing.T) {
 		require.Greater(t, live, int64(300_000), q.text)
 		require.Greater(t, b.used*5/4+128<<10, live, q.text) // The allocator rounds sizes up.
 		runtime.KeepAlive(m)
+		runtime.KeepAlive(plan)
 		runtime.KeepAlive(source)
 
 		plan, source = planAndSource(t, q, from, &budget{limit: b.used - 1})

@@ -17,7 +17,7 @@ func elementwise(o *array.Operation) operator {
 			if err := e.pace(len(row.Values)); err != nil {
 				return nil, err
 			}
-			o.Apply(row.Values, m.Grid)
+			o.Apply(row.Values, m.Grid, e.arena)
 		}
 		if m.RemoveEmpty(); !o.DropsName() {
 			return m, nil
