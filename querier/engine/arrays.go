@@ -37,6 +37,11 @@ func (r *retryingQuery) evaluateArrays(ctx context.Context, s *parser.EvalStmt, 
 	plan := node.NewPlan(s, e.cfg.SubqueryStep)
 	plan.OrderSensitive, running.plan, running.querier = running.orderSensitive, plan, querier
 	matrix, err := plan.Evaluate(ctx, querier.arraySource(ctx, arena), e.cfg.MaxSamples)
+	if r.state.slot.large && errors.As(err, new(memoryLimitError)) {
+		// Arrays need memory for every step of every series, and keep it until the query ends. The
+		// Prometheus engine needs less if the series are short-lived.
+		err = array.FallbackError{Reason: "memory"}
+	}
 	if err != nil {
 		return &promql.Result{Err: asEngineError(err)}
 	}

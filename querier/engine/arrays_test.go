@@ -2,9 +2,12 @@ package engine
 
 import (
 	"slices"
+	"strconv"
 	"sync"
 	"testing"
+	"time"
 
+	"github.com/prometheus/client_golang/prometheus/testutil"
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/stretchr/testify/require"
 
@@ -75,4 +78,25 @@ func TestArraysEvaluateEveryScope(t *testing.T) {
 
 		require.Equal(t, Evaluation{Arrays: []EvaluatedPart{{Expression: text}}}, state.Evaluation(), scope)
 	}
+}
+
+// Arrays need memory for every step of a short-lived series, and the Prometheus engine does not.
+func TestEngineEvaluatesQueryThatExceedsMemoryAsArrays(t *testing.T) {
+	db, start := querytest.OpenDB(t), now.Add(-5*time.Hour)
+	app := db.Appender(t.Context())
+	for i := range 300 {
+		at := start.Add(time.Duration(i) * time.Minute).UnixMilli()
+		_, err := app.Append(0, labels.FromStrings("__name__", "m", "i", strconv.Itoa(i)), at, 1)
+		require.NoError(t, err)
+	}
+	require.NoError(t, app.Commit())
+	cfg := testConfig()
+	cfg.MemoryBytes, cfg.MaxConcurrent = 1<<20, 1
+	e := newEngineWith(cfg, &querytest.TSDBRecent{DB: db}, querytest.BrokenStore{},
+		querytest.FixedManifest{Manifest: &manifest.Manifest{Version: 1}}, noLimits)
+
+	got := queryRange(t, e, "m", start, now)
+	require.NoError(t, got.Err)
+	require.Len(t, got.Value, 300)
+	require.InDelta(t, 1, testutil.ToFloat64(e.metrics.fallbacks.WithLabelValues("memory")), 0)
 }
