@@ -18,9 +18,10 @@ import (
 	"github.com/duramendb/duramen/internal/rpcframe"
 )
 
-// seriesSlab and chunkSlab are the numbers of series and of chunks.Meta values that the client
-// allocates at once, to avoid one allocation per element.
-const seriesSlab, chunkSlab = 64, 512
+// seriesSlab and chunkSlab are the largest numbers of series and of chunks.Meta values that the
+// client allocates at once, to avoid one allocation per element. The first allocations have about
+// firstSlab elements and then double, because most responses are small.
+const seriesSlab, chunkSlab, firstSlab = 64, 512, 8
 
 var (
 	// errClosed is returned when a Select is read after Close.
@@ -148,7 +149,7 @@ func (s *Set) Next() bool {
 			s.err = s.sel.err
 		case len(s.pending) > 0:
 			if len(s.slab) == 0 {
-				s.slab = make([]series, seriesSlab)
+				s.slab = make([]series, min(seriesSlab, firstSlab+s.delivered))
 			}
 			s.current, s.slab = &s.slab[0], s.slab[1:]
 			*s.current = series{set: s, number: s.delivered, lset: s.pending[s.taken]}
@@ -392,7 +393,8 @@ func (f *feed) readChunk() error {
 	}
 
 	if len(f.slab) == cap(f.slab) {
-		f.slab = append(make([]chunks.Meta, 0, max(chunkSlab, 2*len(f.chunks))), f.chunks...)
+		size := max(min(chunkSlab, firstSlab+2*cap(f.slab)), 2*len(f.chunks))
+		f.slab = append(make([]chunks.Meta, 0, size), f.chunks...)
 	}
 	f.slab = append(f.slab, m)
 	n := len(f.slab)
