@@ -46,6 +46,15 @@ rows:
             expr: sum(rate(duramen_querier_memory_aborts_total[]))
           - legend: blocked
             expr: sum(rate(duramen_querier_blocked_queries_total[]))
+      - title: Evaluations in the Prometheus engine
+        description: >-
+          Queries that were not evaluated entirely over arrays, by reason. They need more CPU time. Run a query with
+          stats=storage to see which part is affected.
+        unit: reqps
+        empty: All queries use arrays
+        queries:
+          - legend: "{{reason}}"
+            expr: sum by (reason) (rate(duramen_querier_evaluations_total{arrays!="all"}[]))
 
   - title: Recent data
     panels:
@@ -72,15 +81,6 @@ rows:
             expr: sum(rate(duramen_fanout_hedges_total[]))
           - legend: no quorum
             expr: sum(rate(duramen_fanout_no_quorum_total[]))
-      - title: Evaluations in the Prometheus engine
-        description: >-
-          Queries that were not evaluated entirely over arrays, by reason. They need more CPU time. Run a query with
-          stats=storage to see which part is affected.
-        unit: reqps
-        empty: All queries use arrays
-        queries:
-          - legend: "{{reason}}"
-            expr: sum by (reason) (rate(duramen_querier_evaluations_total{arrays!="all"}[]))
 
   - title: Older data
     panels:
