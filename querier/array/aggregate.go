@@ -4,7 +4,6 @@ import (
 	"math"
 	"slices"
 
-	"github.com/prometheus/prometheus/model/histogram"
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/promql/parser"
 	"github.com/prometheus/prometheus/util/annotations"
@@ -196,65 +195,68 @@ func (g *group) add(op parser.ItemType, row []float64) error {
 }
 
 // Finish appends one row per group to m, and adds the aggregation's annotations to m.
-func (a *Aggregation) Finish(m *Matrix) error {
+func (a *Aggregation) Finish(m *Matrix) (err error) {
 	m.Rows = slices.Grow(m.Rows, len(a.groups))
-	for index := range a.groups {
-		g := &a.groups[index]
+	for i := range a.groups {
+		g := &a.groups[i]
 		if g.count == nil && a.op != parser.STDDEV && a.op != parser.STDVAR {
 			finishSingle(a.op, g.value)
-		} else if err := a.expand(g); err != nil {
+		} else if err = a.expand(g); err == nil {
+			err = g.finish(a.op)
+		}
+		if err != nil {
 			return err
 		}
-
-		var histograms []*histogram.FloatHistogram
-		if g.histograms != nil {
-			histograms = make([]*histogram.FloatHistogram, len(g.count))
-		}
-		for i, n := range g.count {
-			if n == 0 {
-				g.value[i] = NoValue()
-				continue
-			}
-
-			if histograms != nil && g.histograms[i].hasHistograms() {
-				g.value[i], histograms[i] = NoValue(), a.finishHistogram(&g.histograms[i], n)
-				continue
-			}
-			switch a.op { // The values of min and max are already final.
-			case parser.SUM, parser.AVG:
-				if math.IsNaN(g.extra[i]) && IsFinite(g.value[i]) {
-					return FallbackError{Reason: "overflow"}
-				}
-				if a.op == parser.AVG {
-					g.value[i] = g.value[i]/n + g.extra[i]/n
-				} else if IsFinite(g.value[i]) {
-					g.value[i] += g.extra[i]
-				}
-			case parser.COUNT:
-				g.value[i] = n
-			case parser.GROUP:
-				g.value[i] = 1
-			case parser.STDVAR:
-				g.value[i] /= n
-			case parser.STDDEV:
-				g.value[i] = math.Sqrt(g.value[i] / n)
-			}
-		}
-		m.Rows = append(m.Rows, Row{g.labels, g.value, histograms})
+		m.Rows = append(m.Rows, Row{g.labels, g.value, a.finishHistograms(g)})
 	}
 	m.RemoveEmpty() // A mix of floats and histograms has no result.
 	m.Warnings.Merge(a.warnings)
 	return nil
 }
 
+// finish turns the state of an expanded group into the result of the aggregation, in g.value.
+func (g *group) finish(op parser.ItemType) error {
+	value, extra := g.value[:len(g.count)], g.extra[:len(g.count)]
+	for i, n := range g.count {
+		switch {
+		case n == 0:
+			value[i] = NoValue()
+		case op == parser.SUM || op == parser.AVG:
+			if math.IsNaN(extra[i]) && IsFinite(value[i]) {
+				return FallbackError{Reason: "overflow"}
+			}
+			if op == parser.AVG {
+				value[i] = value[i]/n + extra[i]/n
+			} else if IsFinite(value[i]) {
+				value[i] += extra[i]
+			}
+		case op == parser.COUNT:
+			value[i] = n
+		case op == parser.GROUP:
+			value[i] = 1
+		case op == parser.STDVAR:
+			value[i] /= n
+		case op == parser.STDDEV:
+			value[i] = math.Sqrt(value[i] / n)
+		}
+	}
+	return nil
+}
+
 // finishSingle turns the row of a group's only series into the result of the aggregation.
 func finishSingle(op parser.ItemType, row []float64) {
-	for i, f := range row {
-		switch {
-		case (op == parser.SUM || op == parser.AVG) && f == 0:
-			row[i] = 0 // The engine adds a compensation of +0, which turns -0 into +0.
-		case (op == parser.COUNT || op == parser.GROUP) && IsValue(f):
-			row[i] = 1
+	switch op { // The row is already the result of min and max.
+	case parser.SUM, parser.AVG:
+		for i, f := range row {
+			if math.Float64bits(f) == 1<<63 {
+				row[i] = 0 // The engine adds a compensation of +0, which turns -0 into +0.
+			}
+		}
+	case parser.COUNT, parser.GROUP:
+		for i, f := range row {
+			if IsValue(f) {
+				row[i] = 1
+			}
 		}
 	}
 }

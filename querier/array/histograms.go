@@ -103,6 +103,21 @@ func (a *Aggregation) addHistogram(s *histogramSum, n float64, h *histogram.Floa
 	return nil
 }
 
+// finishHistograms returns the aggregated histograms of a group by step, or nil if it has none. It
+// removes the float result of each step that had a histogram.
+func (a *Aggregation) finishHistograms(g *group) []*histogram.FloatHistogram {
+	if g.histograms == nil {
+		return nil
+	}
+	histograms := make([]*histogram.FloatHistogram, len(g.histograms))
+	for i := range g.histograms {
+		if s := &g.histograms[i]; s.hasHistograms() {
+			g.value[i], histograms[i] = NoValue(), a.finishHistogram(s, g.count[i])
+		}
+	}
+	return histograms
+}
+
 // finishHistogram returns the aggregated histogram of one step, or nil if the step has no result. n
 // is the number of series in the group that have a float or a histogram at this step.
 func (a *Aggregation) finishHistogram(s *histogramSum, n float64) *histogram.FloatHistogram {
