@@ -6,11 +6,13 @@ import (
 	"math"
 	"math/rand/v2"
 	"runtime"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/promql"
 	"github.com/prometheus/prometheus/promql/parser"
 	"github.com/prometheus/prometheus/storage"
 	"github.com/prometheus/prometheus/util/kahansum"
@@ -290,4 +292,31 @@ func TestOrderFreeSumsHaveOneResult(t *testing.T) {
 	}
 	require.Greater(t, accepted, 1000)
 	require.Positive(t, varied)
+}
+
+func TestNarrowedBucketsHaveTheSameQuantile(t *testing.T) {
+	r, narrowed := rand.New(rand.NewPCG(1, 2)), 0
+	for range 200_000 {
+		buckets, count := make(promql.Buckets, 1+r.IntN(8)), 0.0
+		for i := range buckets {
+			if count += float64(r.IntN(3)); r.IntN(20) == 0 {
+				count = []float64{count * (1 + 1e-13), count - 2, 1e-320, 1e308, math.NaN(), math.Inf(1)}[r.IntN(6)]
+			}
+			buckets[i] = promql.Bucket{UpperBound: float64(i - 2 - r.IntN(30)/29), Count: count}
+		}
+		if r.IntN(10) > 0 {
+			buckets[len(buckets)-1].UpperBound = math.Inf(1)
+		}
+
+		q := []float64{0, 0.25, 0.5, 0.99, 1}[r.IntN(5)]
+		fewer := narrow(q, slices.Clone(buckets))
+		if len(fewer) < len(buckets) {
+			narrowed++
+		}
+		want := fmt.Sprint(promql.BucketQuantile(q, slices.Clone(buckets)))
+		if got := fmt.Sprint(promql.BucketQuantile(q, fewer)); got != want {
+			t.Fatalf("quantile %v of %v: got %s, want %s", q, buckets, got, want)
+		}
+	}
+	require.Greater(t, narrowed, 50_000)
 }

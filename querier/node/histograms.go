@@ -181,6 +181,36 @@ func presort(buckets []bucket) []bucket {
 	return sorted
 }
 
+// narrow removes the buckets that cannot affect the quantile q. That saves promql.BucketQuantile most
+// of its work. The result depends only on the bucket that contains the quantile, its predecessor and
+// the last bucket, unless BucketQuantile has to sort, merge or correct buckets. In that case, narrow
+// returns all of them.
+func narrow(q float64, buckets promql.Buckets) promql.Buckets {
+	// Prometheus corrects counts that differ by less than 1e-12 of their sum. These margins are larger.
+	const relativeMargin, absoluteMargin = 1e-9, 1e-300
+	last := len(buckets) - 1
+	if last < 3 || !(buckets[0].Count >= 0) {
+		return buckets
+	}
+
+	rank, below := q*buckets[last].Count, 0
+	for i, b := range buckets[:last] {
+		next := buckets[i+1]
+		grows := next.Count == b.Count || next.Count > b.Count*(1+relativeMargin)+absoluteMargin
+		if !grows || next.UpperBound <= b.UpperBound || next.Count > math.MaxFloat64/2 {
+			return buckets
+		}
+		if b.Count < rank {
+			below = i + 1
+		}
+	}
+	kept := buckets[max(below-1, 0) : below+1]
+	if below == last {
+		return kept
+	}
+	return append(kept, buckets[last])
+}
+
 // fill stores the quantiles of one classic histogram in dst, which must be the row of one bucket.
 func (x *quantiles) fill(e *evaluation, dst []float64, buckets []bucket, g array.Grid) error {
 	counts, previous := make(promql.Buckets, 0, len(buckets)), make([]uint64, len(buckets))
@@ -207,7 +237,7 @@ func (x *quantiles) fill(e *evaluation, dst []float64, buckets []bucket, g array
 		}
 
 		var minBucket, maxBucket, maxDiff float64
-		if dst[step], forced, _, minBucket, maxBucket, maxDiff = promql.BucketQuantile(x.q, counts); !forced {
+		if dst[step], forced, _, minBucket, maxBucket, maxDiff = promql.BucketQuantile(x.q, narrow(x.q, counts)); !forced {
 			continue
 		}
 		if x.annotations[step] == nil {
