@@ -389,7 +389,9 @@ func compareEachOperator(t *testing.T, q testQuery, e promql.QueryEngine, from d
 			return // The engine evaluates this node.
 		}
 		want := part.runOverArrays(e, from, engineAtRoot)
-		require.True(t, want.text == got.text, "%+v\nin %+v\n%s", part, q, difference(want.text, got.text))
+		if want.text != got.text {
+			t.Fatalf("%+v\nin %+v\n%s", part, q, difference(want.text, got.text))
+		}
 	})
 }
 
