@@ -28,11 +28,14 @@ func FallbackReason(err error) (reason string, ok bool) {
 	return e.Reason, ok
 }
 
+// ReasonPanic is the reason of the errors that Recover returns.
+const ReasonPanic = "panic"
+
 // Recover recovers from a panic and stores it in *err as a FallbackError. Prometheus' functions
 // report some errors by panicking, and the engine then reports the failure itself. Recover must be
 // called directly by a defer statement.
 func Recover(err *error) {
 	if p := recover(); p != nil {
-		*err = FallbackError{Reason: "panic", Cause: fmt.Errorf("%v\n%s", p, debug.Stack())}
+		*err = FallbackError{Reason: ReasonPanic, Cause: fmt.Errorf("%v\n%s", p, debug.Stack())}
 	}
 }

@@ -42,6 +42,11 @@ func (r *retryingQuery) evaluateArrays(ctx context.Context, s *parser.EvalStmt, 
 		// Prometheus engine needs less if the series are short-lived.
 		err = array.FallbackError{Reason: "memory"}
 	}
+	if fallback, _ := errors.AsType[array.FallbackError](err); fallback.Reason == array.ReasonPanic {
+		// Prometheus' functions also panic for some invalid arguments, so this is not always a bug.
+		e.log.WarnContext(ctx, "array evaluation panicked, repeating the query in the Prometheus engine",
+			"tenant", running.tenant, "query", truncate(r.String()), "err", fallback.Cause)
+	}
 	if err != nil {
 		return &promql.Result{Err: asEngineError(err)}
 	}
