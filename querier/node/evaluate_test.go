@@ -122,7 +122,8 @@ func TestSparseJoinIsLeftToTheEngine(t *testing.T) {
 	from, engine := db{stored}, newPrometheusEngine()
 	for include, reason := range map[string]string{"version": "sparse join", "": ""} {
 		q := testQuery{
-			text: "x * on () group_left (" + include + ") build_info", start: begin, end: begin + 1000*minute, step: minute,
+			text:  "x * on () group_left (" + include + ") build_info",
+			start: begin, end: begin + 1000*minute, step: minute,
 		}
 		got := q.runOverArrays(engine, from, nil)
 		require.Equal(t, q.run(engine, from), got.text)

@@ -237,7 +237,8 @@ func (x *quantiles) fill(e *evaluation, dst []float64, buckets []bucket, g array
 		}
 
 		var minBucket, maxBucket, maxDiff float64
-		if dst[step], forced, _, minBucket, maxBucket, maxDiff = promql.BucketQuantile(x.q, narrow(x.q, counts)); !forced {
+		dst[step], forced, _, minBucket, maxBucket, maxDiff = promql.BucketQuantile(x.q, narrow(x.q, counts))
+		if !forced {
 			continue
 		}
 		if x.annotations[step] == nil {

@@ -44,7 +44,8 @@ func labelReplace(call *parser.Call) operator {
 		// Compile the pattern only now, so that a query holds one compiled pattern at a time.
 		cost, ok := matchCost(pattern)
 		cost += len(replacement)
-		if !ok || slices.ContainsFunc(in[0].Rows, func(r array.Row) bool { return cost*sizeOf(r.Labels) > maxMatchWork }) {
+		tooExpensive := func(r array.Row) bool { return cost*sizeOf(r.Labels) > maxMatchWork }
+		if !ok || slices.ContainsFunc(in[0].Rows, tooExpensive) {
 			return nil, unsupportedError(describe(call))
 		}
 		re, err := regexp.Compile(pattern)
