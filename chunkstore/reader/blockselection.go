@@ -39,12 +39,13 @@ type blockSelection struct {
 	// unordered is true if the block's matching series must be sorted, because the series index may
 	// not list them in label order. This happens if the block has external labels, or if a label
 	// name sorts before __name__ and several metrics match.
-	unordered bool
-	picked    []pickedPage
-	count     int   // Number of matching series.
-	bytes     int64 // Total size of the chunks to read.
-	retained  int64 // Memory that is needed until the session is closed.
-	cost      int64 // Memory needed to hold all chunks at once.
+	unordered  bool
+	picked     []pickedPage
+	count      int   // Number of matching series.
+	chunkCount int64 // Number of chunks to read.
+	bytes      int64 // Total size of the chunks to read.
+	retained   int64 // Memory that is needed until the session is closed.
+	cost       int64 // Memory needed to hold all chunks at once.
 	// sorted holds the matching series in label order. order lists, in the same order, the position
 	// at which each series was found in the series index. Both are nil unless unordered is true.
 	sorted []sortedSeries
@@ -181,7 +182,8 @@ func (b *blockSelection) pickSeries(number int, page *seriesindex.Page) (err err
 
 	p := pickedPage{number: number, first: b.count}
 	var bytes, chunks int64
-	for _, i := range page.Select(nil, b.matchers) {
+	var buf [256]int // Keeps the matches of most pages on the stack.
+	for _, i := range page.Select(buf[:0], b.matchers) {
 		n, size := overlap(page.Chunks(i), b.sel.mint, b.sel.maxt)
 		if n == 0 || !b.inShard(page, i) {
 			continue
@@ -222,6 +224,7 @@ func (b *blockSelection) pickSeries(number int, page *seriesindex.Page) (err err
 
 	b.picked = append(b.picked, p)
 	b.count += len(p.series)
+	b.chunkCount += chunks
 	b.cost += chunkMemory(bytes, chunks)
 	return nil
 }

@@ -13,16 +13,17 @@ import (
 	"github.com/prometheus/prometheus/util/annotations"
 
 	"github.com/duramendb/duramen/chunkstore/cache"
+	"github.com/duramendb/duramen/chunkstore/seriesindex"
 	"github.com/duramendb/duramen/internal/readcost"
 	"github.com/duramendb/duramen/internal/samplemerge"
+	"github.com/duramendb/duramen/internal/slab"
 )
 
 // blockSet is a storage.ChunkSeriesSet over the matching series of one block.
 type blockSet struct {
-	b       *blockSelection
-	cursor  cursor
-	scratch labels.ScratchBuilder
-	built   labels.Labels // Reused buffer for the labels of the next series.
+	b      *blockSelection
+	cursor cursor
+	series slab.Of[blockSeries]
 
 	next int // Index of the next series.
 	at   int // Index in b.picked of the page that holds the next series.
@@ -59,7 +60,7 @@ func (s *blockSet) Next() bool {
 		s.err = err
 		return false
 	}
-	s.current = &blockSeries{s.b, s.next, lset}
+	s.current = s.series.New(blockSeries{s.b, s.next, lset})
 	s.next++
 	return true
 }
@@ -80,10 +81,7 @@ func (s *blockSet) labels() (lset labels.Labels, err error) {
 
 	defer func() { err = s.b.pages.wrapError(err) }()
 	defer recoverDecodePanic(&err)
-	i := int(p.series[s.next-p.first])
-	page.BuildLabels(i, &s.scratch)
-	s.scratch.Overwrite(&s.built)
-	return s.b.sel.recent.intern(page.Hash(i), s.built), nil
+	return s.b.sel.recent.get(page, int(p.series[s.next-p.first])), nil
 }
 
 func (s *blockSet) nextSorted() bool {
@@ -122,36 +120,39 @@ func (s *blockSeries) Iterator(reuse chunks.Iterator) chunks.Iterator {
 // blockChunks iterates in time order over the chunks of one series in one block. It skips chunks
 // outside the query's time range. The first call to Next loads the chunks.
 type blockChunks struct {
-	chunks.Iterator // Nil until the first call to Next.
-
-	s     *blockSeries
-	metas []chunks.Meta
-	err   error
+	s      *blockSeries
+	loaded bool
+	metas  []chunks.Meta
+	next   int // Index in metas.
+	err    error
 }
 
 func (c *blockChunks) Err() error { return c.err }
 
+func (c *blockChunks) At() chunks.Meta { return c.metas[c.next-1] }
+
 func (c *blockChunks) Next() bool {
-	if c.Iterator == nil {
-		if c.err != nil || !c.s.b.sel.readsChunks() {
-			return false
-		}
-		if c.metas, c.err = c.s.b.chunks(c.metas, c.s.ordinal); c.err != nil {
-			return false
-		}
-		if inOrder(c.metas) {
-			c.Iterator = storage.NewListChunkSeriesIterator(c.metas...)
-		} else {
-			c.Iterator = samplemerge.ChunkSeries(splitOverlaps(c.metas)...).Iterator(nil)
-		}
+	if !c.loaded && c.s.b.sel.readsChunks() {
+		c.loaded, c.err = true, c.load()
 	}
-	if c.Iterator.Next() {
-		return true
+	if c.err != nil || c.next == len(c.metas) {
+		return false
 	}
-	if err := c.Iterator.Err(); err != nil && c.err == nil {
-		c.err = objectError(c.s.b.pages.tenant, c.s.b.pages.id, "chunks", fmt.Errorf("%w: %w", ErrCorrupt, err))
+	c.next++
+	return true
+}
+
+// load reads the chunks into c.metas, and merges them if they overlap.
+func (c *blockChunks) load() (err error) {
+	b := c.s.b
+	if c.metas, err = b.chunks(c.metas, c.s.ordinal); err != nil || inOrder(c.metas) {
+		return err
 	}
-	return false
+	merged := samplemerge.ChunkSeries(splitOverlaps(c.metas)...)
+	if c.metas, err = storage.ExpandChunks(merged.Iterator(nil)); err != nil {
+		return objectError(b.pages.tenant, b.pages.id, "chunks", fmt.Errorf("%w: %w", ErrCorrupt, err))
+	}
+	return nil
 }
 
 // chunks appends copies of one series' chunks to dst. ordinal is the position of the series among
@@ -179,7 +180,7 @@ func (b *blockSelection) chunks(dst []chunks.Meta, ordinal int) ([]chunks.Meta, 
 		}
 		begin := len(buf)
 		buf = append(buf, data...)
-		return newChunk(enc, buf[begin:len(buf):len(buf)])
+		return b.sel.newChunk(enc, buf[begin:len(buf):len(buf)])
 	}
 
 	for _, ref := range refs {
@@ -226,9 +227,12 @@ func decodeRecord(buf []byte) (data []byte, enc chunkenc.Encoding, err error) {
 
 // newChunk wraps data in a chunk. It returns ErrCorrupt if the encoding is unknown or data is too
 // short for the chunk header.
-func newChunk(enc chunkenc.Encoding, data []byte) (c chunkenc.Chunk, err error) {
+func (sel *selection) newChunk(enc chunkenc.Encoding, data []byte) (c chunkenc.Chunk, err error) {
 	defer recoverDecodePanic(&err)
-	if c, err = chunkenc.FromData(enc, data); err != nil {
+	if enc == chunkenc.EncXOR {
+		c = sel.floatChunks.New(chunkenc.XORChunk{})
+		c.Reset(data)
+	} else if c, err = chunkenc.FromData(enc, data); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrCorrupt, err)
 	}
 	_ = c.NumSamples() // Panics if the header is truncated.
@@ -238,13 +242,16 @@ func newChunk(enc chunkenc.Encoding, data []byte) (c chunkenc.Chunk, err error) 
 // recentLabels lets equal series from different blocks share one copy of their labels. A merge
 // reads equal series from all blocks consecutively, so a small cache of recent label sets is
 // enough. It is not safe for concurrent use.
-type recentLabels struct{ entries [256]labels.Labels }
+type recentLabels struct {
+	entries [256]labels.Labels
+	scratch labels.ScratchBuilder
+}
 
-// intern returns a shared copy of lset. It does not retain lset.
-func (r *recentLabels) intern(hash uint64, lset labels.Labels) labels.Labels {
-	entry := &r.entries[hash%uint64(len(r.entries))]
-	if !labels.Equal(*entry, lset) {
-		*entry = lset.Copy()
+// get returns the labels of series i of a page.
+func (r *recentLabels) get(page *seriesindex.Page, i int) labels.Labels {
+	entry := &r.entries[page.Hash(i)%uint64(len(r.entries))]
+	if !page.HasLabels(i, *entry) {
+		*entry = page.Labels(i, &r.scratch)
 	}
 	return *entry
 }

@@ -33,10 +33,10 @@ func TestDecodeRecord(t *testing.T) {
 	require.ErrorIs(t, err, ErrCorrupt)
 	_, _, err = decodeRecord([]byte{0xff, 0xff, 0xff, 0xff, 0x7f, 1, 2, 3})
 	require.ErrorIs(t, err, ErrCorrupt, "a length of 34 GiB")
-	_, err = newChunk(chunkenc.Encoding(200), data)
+	_, err = new(selection).newChunk(chunkenc.Encoding(200), data)
 	require.ErrorIs(t, err, ErrCorrupt)
 	for _, enc := range []chunkenc.Encoding{chunkenc.EncXOR, chunkenc.EncHistogram, chunkenc.EncFloatHistogram} {
-		_, err = newChunk(enc, nil)
+		_, err = new(selection).newChunk(enc, nil)
 		require.ErrorIs(t, err, ErrCorrupt, "encoding %s without a header", enc)
 	}
 }
@@ -53,7 +53,7 @@ func FuzzDecodeRecord(f *testing.F) {
 			_, n := binary.Uvarint(buf) // The varint may use more bytes than necessary.
 			_, m := binary.Uvarint(again)
 			require.Equal(t, again[m:], buf[n:n+len(again)-m])
-			_, _ = newChunk(enc, data)
+			_, _ = new(selection).newChunk(enc, data)
 		}
 	})
 }

@@ -129,6 +129,9 @@ func (w *prefetcher) load(from int) *window {
 // least one series.
 func (win *window) collect(ctx context.Context, b *blockSelection, size int64) error {
 	c, used := cursor{b: b}, int64(0)
+	if b.cost <= size { // One window holds all series.
+		win.starts, win.refs = make([]uint32, 0, b.count+1), make([]seriesindex.Chunk, 0, b.chunkCount)
+	}
 	win.starts = append(win.starts, 0)
 	at := -1
 	for win.to = win.from; win.to < b.count; win.to++ {

@@ -143,7 +143,8 @@ func (v *querier) Select(
 	}
 
 	for i, set := range sets {
-		sets[i] = v.deletions.ForBlock(&v.blocks[i]).FilterChunks(&chunkSet{set, v.chunkErrorWrapper(i)})
+		safe := &chunkSet{ChunkSeriesSet: set, wrapErr: v.chunkErrorWrapper(i)}
+		sets[i] = v.deletions.ForBlock(&v.blocks[i]).FilterChunks(safe)
 	}
 	return samplemerge.Sets(sets, wanted.Limit)
 }
@@ -151,10 +152,10 @@ func (v *querier) Select(
 // chunkErrorWrapper returns a function that wraps errors from decoding the chunks of the block
 // v.blocks[number]. The wrapped error reports corruption (errkind.Corrupt), and includes the
 // chunk's file and offset.
-func (v *querier) chunkErrorWrapper(number int) func(chunks.Meta, error) error {
-	return func(meta chunks.Meta, err error) error {
+func (v *querier) chunkErrorWrapper(number int) errorWrapper {
+	return func(ref chunks.ChunkRef, err error) error {
 		if errkind.Of(err) == errkind.Internal {
-			segment, offset := chunks.BlockChunkRef(meta.Ref).Unpack()
+			segment, offset := chunks.BlockChunkRef(ref).Unpack()
 			key := block.Key(v.tenant, v.blocks[number].ULID, block.SegmentName(segment+1))
 			err = errkind.New(errkind.Corrupt, "read block %s of tenant %s: object %s: chunk at byte %d: %w: %w",
 				v.blocks[number].ULID, v.tenant, key, offset, ErrCorrupt, err)
@@ -256,11 +257,15 @@ func isCorruption(err error) bool {
 // and an error category such as errkind.Corrupt. If the object is missing, the result wraps
 // ErrGone.
 func objectError(tenant string, id ulid.ULID, key string, err error) error {
+	if err == nil {
+		return nil
+	}
+
 	var kinded *errkind.Error
 	gone, kind := errors.Is(err, bucket.ErrNotFound), errkind.Unavailable
 	// An error that already has a category is returned unchanged, unless ErrGone must be added.
 	switch {
-	case err == nil || errors.Is(err, ErrGone) || errors.As(err, &kinded) && !gone:
+	case errors.Is(err, ErrGone) || errors.As(err, &kinded) && !gone:
 		return err
 	case gone:
 		err = fmt.Errorf("%w: %w", ErrGone, err)

@@ -9,6 +9,8 @@ import (
 	"github.com/prometheus/prometheus/storage"
 	"github.com/prometheus/prometheus/tsdb/chunkenc"
 	"github.com/prometheus/prometheus/tsdb/chunks"
+
+	"github.com/duramendb/duramen/internal/slab"
 )
 
 // milliseconds is a timestamp in milliseconds since the Unix epoch. The alias also stops go vet
@@ -22,26 +24,30 @@ func newSafeChunk(c chunkenc.Chunk) chunkenc.Chunk {
 	case chunkenc.EncXOR, chunkenc.EncXOR2:
 		return c
 	default:
-		return safeChunk{c, func(err error) error { return err }}
+		return &safeChunk{Chunk: c, wrapErr: func(_ chunks.ChunkRef, err error) error { return err }}
 	}
 }
+
+// errorWrapper adds the location of a chunk to an error from decoding it.
+type errorWrapper func(chunks.ChunkRef, error) error
 
 // safeChunk is a chunk whose iterators convert decoder panics into errors.
 type safeChunk struct {
 	chunkenc.Chunk
 
-	wrapErr func(error) error // Adds context to a decoding error.
+	ref     chunks.ChunkRef
+	wrapErr errorWrapper
 }
 
 // Unwrap returns the underlying chunk, for decoders that check bounds themselves.
-func (c safeChunk) Unwrap() chunkenc.Chunk { return c.Chunk }
+func (c *safeChunk) Unwrap() chunkenc.Chunk { return c.Chunk }
 
-func (c safeChunk) Iterator(reuse chunkenc.Iterator) (it chunkenc.Iterator) {
+func (c *safeChunk) Iterator(reuse chunkenc.Iterator) (it chunkenc.Iterator) {
 	g, ok := reuse.(*safeIterator)
 	if !ok {
 		g = &safeIterator{}
 	}
-	g.err, g.wrapErr = nil, c.wrapErr
+	g.err, g.chunk = nil, c
 	defer func() {
 		if p := recover(); p != nil {
 			g.err, g.Iterator, it = panicError(p), chunkenc.NewNopIterator(), g
@@ -55,8 +61,8 @@ func (c safeChunk) Iterator(reuse chunkenc.Iterator) (it chunkenc.Iterator) {
 type safeIterator struct {
 	chunkenc.Iterator
 
-	err     error
-	wrapErr func(error) error
+	err   error
+	chunk *safeChunk
 }
 
 func (g *safeIterator) Next() (typ chunkenc.ValueType) {
@@ -97,7 +103,7 @@ func (g *safeIterator) Err() error {
 		err = g.Iterator.Err()
 	}
 	if err != nil {
-		return g.wrapErr(err)
+		return g.chunk.wrapErr(g.chunk.ref, err)
 	}
 	return nil
 }
@@ -107,15 +113,18 @@ func (g *safeIterator) Err() error {
 type chunkSet struct {
 	storage.ChunkSeriesSet
 
-	wrapErr func(chunks.Meta, error) error
+	wrapErr errorWrapper
+	series  slab.Of[safeSeries]
 }
 
-func (s *chunkSet) At() storage.ChunkSeries { return &safeSeries{s.ChunkSeriesSet.At(), s.wrapErr} }
+func (s *chunkSet) At() storage.ChunkSeries {
+	return s.series.New(safeSeries{s.ChunkSeriesSet.At(), s.wrapErr})
+}
 
 type safeSeries struct {
 	storage.ChunkSeries
 
-	wrapErr func(chunks.Meta, error) error
+	wrapErr errorWrapper
 }
 
 func (s *safeSeries) Iterator(reuse chunks.Iterator) chunks.Iterator {
@@ -130,12 +139,13 @@ func (s *safeSeries) Iterator(reuse chunks.Iterator) chunks.Iterator {
 type safeChunks struct {
 	chunks.Iterator
 
-	wrapErr func(chunks.Meta, error) error
+	wrapErr errorWrapper
+	chunks  slab.Of[safeChunk]
 }
 
 func (c *safeChunks) At() chunks.Meta {
 	meta := c.Iterator.At()
-	meta.Chunk = safeChunk{meta.Chunk, func(err error) error { return c.wrapErr(meta, err) }}
+	meta.Chunk = c.chunks.New(safeChunk{meta.Chunk, meta.Ref, c.wrapErr})
 	return meta
 }
 

@@ -11,11 +11,13 @@ import (
 
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/storage"
+	"github.com/prometheus/prometheus/tsdb/chunkenc"
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/parallel"
 	"github.com/duramendb/duramen/internal/readcost"
+	"github.com/duramendb/duramen/internal/slab"
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -40,6 +42,8 @@ type selection struct {
 	all     allLabels         // Shared labels of series that had to be sorted.
 	blocks  []*blockSelection // One entry per block of the session.
 	started bool              // True once the first chunk windows are being fetched.
+
+	floatChunks slab.Of[chunkenc.XORChunk]
 }
 
 func (s *session) Select(

@@ -269,6 +269,21 @@ func (f *fixture) compareLabels(t *testing.T) {
 	}
 }
 
+func TestHasLabelsAcceptsOnlyEqualLabels(t *testing.T) {
+	p := &Page{columns: []pageColumn{
+		{name: "a", values: []string{"1"}, refs: []uint16{0, 1, 1, 0, 1}},
+		{name: "b", values: []string{"1"}},
+		{name: "c", values: []string{"1", "2"}, refs: []uint16{0, 0, 1, 1, 2}},
+	}}
+	var b labels.ScratchBuilder
+	for i := range 5 {
+		require.False(t, p.HasLabels(i, labels.EmptyLabels()))
+		for j := range 5 {
+			require.Equal(t, i == j, p.HasLabels(i, p.Labels(j, &b)), "series %d and %d", i, j)
+		}
+	}
+}
+
 func TestSeriesIndexOfAnEmptyBlock(t *testing.T) {
 	var out bytes.Buffer
 	b, err := NewBuilder(&out, 1, 2)

@@ -230,19 +230,34 @@ func (p *Page) Chunks(i int) []Chunk { return p.chunks[p.starts[i]:p.starts[i+1]
 // Labels returns the labels of the i-th series in this page of the index. The builder b is used as
 // scratch space.
 func (p *Page) Labels(i int, b *labels.ScratchBuilder) labels.Labels {
-	p.BuildLabels(i, b)
-	return b.Labels()
-}
-
-// BuildLabels resets b and fills it with the labels of the page's i-th series. Callers can then use
-// b.Overwrite to obtain the labels without allocating new memory.
-func (p *Page) BuildLabels(i int, b *labels.ScratchBuilder) {
 	b.Reset()
 	for c := range p.columns {
 		if ref := p.columns[c].ref(i); ref > 0 {
 			b.Add(p.columns[c].name, p.columns[c].values[ref-1])
 		}
 	}
+	return b.Labels()
+}
+
+// HasLabels reports whether the labels of series i equal lset. It is cheaper than building them.
+func (p *Page) HasLabels(i int, lset labels.Labels) bool {
+	equal, c := true, p.nextColumn(i, 0)
+	lset.Range(func(l labels.Label) {
+		if equal = equal && c < len(p.columns); equal {
+			column := &p.columns[c]
+			equal = l.Name == column.name && l.Value == column.values[column.ref(i)-1]
+			c = p.nextColumn(i, c+1)
+		}
+	})
+	return equal && c == len(p.columns)
+}
+
+// nextColumn returns the first column from c on in which series i has a value, or len(p.columns).
+func (p *Page) nextColumn(i, c int) int {
+	for c < len(p.columns) && p.columns[c].ref(i) == 0 {
+		c++
+	}
+	return c
 }
 
 // Value returns the value of the named label of series i, or "" if the series does not have the
@@ -280,8 +295,8 @@ func (p *Page) Select(dst []int, matchers []*labels.Matcher) []int {
 	var filters []filter
 	for _, m := range matchers {
 		c := p.column(m.Name)
-		if c == nil {
-			if !m.Matches("") {
+		if c == nil || c.refs == nil { // All series have the same value.
+			if !m.Matches(p.Value(0, m.Name)) {
 				return dst
 			}
 			continue

@@ -14,6 +14,7 @@ import (
 	"github.com/prometheus/prometheus/util/annotations"
 
 	"github.com/duramendb/duramen/chunkstore/block/blockreader"
+	"github.com/duramendb/duramen/internal/slab"
 )
 
 // blockQuerier reads series and chunks directly from the files of a local block. It delegates label
@@ -60,7 +61,7 @@ type blockSeriesSet struct {
 	scratch    labels.ScratchBuilder
 	symbols    []uint32
 	chunks     []blockreader.Chunk
-	series     slab[blockSeries]
+	series     slab.Of[blockSeries]
 	current    *blockSeries
 	err        error
 }
@@ -87,8 +88,7 @@ func (s *blockSeriesSet) Next() bool {
 			*s.lastLabels = files.buildLabels(symbols, &s.scratch)
 		}
 
-		s.current = &s.series.take(1)[0]
-		*s.current = blockSeries{s, *s.lastLabels, list}
+		s.current = s.series.New(blockSeries{s, *s.lastLabels, list})
 		return true
 	}
 	return false
@@ -131,7 +131,6 @@ func (s *blockSeries) Iterator(reuse chunks.Iterator) chunks.Iterator {
 	}
 	it.block, it.next = s.set.querier, 0
 	it.chunks, it.err = s.set.overlapping(it.chunks, blockreader.Cursor{B: s.chunkList})
-	it.floats = it.slab.take(len(it.chunks))
 	return it
 }
 
@@ -140,8 +139,7 @@ type blockChunkIterator struct {
 	block   *blockQuerier
 	chunks  []blockreader.Chunk
 	next    int
-	floats  []chunkenc.XORChunk // one per chunk, because XOR is the most common encoding
-	slab    slab[chunkenc.XORChunk]
+	floats  slab.Of[chunkenc.XORChunk] // XOR is the most common encoding
 	current chunks.Meta
 	err     error
 }
@@ -185,25 +183,7 @@ func (c *blockChunkIterator) read(at *blockreader.Chunk) (chunkenc.Chunk, error)
 	if enc != chunkenc.EncXOR {
 		return chunkenc.FromData(enc, data)
 	}
-	chunk := &c.floats[c.next]
+	chunk := c.floats.New(chunkenc.XORChunk{})
 	chunk.Reset(data)
 	return chunk, nil
-}
-
-// slab allocates values in batches. The batches start small, because most selectors match only a
-// few series. Values are never reused.
-type slab[T any] struct {
-	free []T
-	size int // of the last batch
-}
-
-// take returns n zero values.
-func (s *slab[T]) take(n int) []T {
-	if len(s.free) < n {
-		s.size = min(2*s.size+2, 64)
-		s.free = make([]T, max(n, s.size))
-	}
-	taken := s.free[:n:n]
-	s.free = s.free[n:]
-	return taken
 }
