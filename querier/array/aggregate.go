@@ -83,7 +83,8 @@ func NewAggregation(e *parser.AggregateExpr, arena *Arena) *Aggregation {
 }
 
 // Add adds one input series to its group. If owned is true, the aggregation may keep and overwrite
-// the row's values, which must then belong to the aggregation's arena.
+// the row's values, which must then belong to the aggregation's arena. It never keeps the row's
+// histograms.
 func (a *Aggregation) Add(row Row, owned bool) (err error) {
 	index := a.grouping.Index(row.Labels)
 	first := index == len(a.groups)

@@ -36,7 +36,7 @@ func (p *Buffers) getBatch() *batch {
 
 // putBatch recycles a batch that has been emptied.
 func (p *Buffers) putBatch(b *batch) {
-	if max(cap(b.rows), cap(b.runs)) <= maxPooledElements {
+	if max(cap(b.rows), cap(b.runs), cap(b.differences.buckets)) <= maxPooledElements {
 		p.batches.Put(b)
 	}
 }

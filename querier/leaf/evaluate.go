@@ -231,13 +231,15 @@ func (e *evaluation) collect() error {
 	clear(b.labels)
 	clear(b.runs)
 	clear(b.histograms)
+	b.differences.reset()
 	*b = batch{
-		labels:     b.labels[:0],
-		runs:       b.runs[:0],
-		ends:       b.ends[:0],
-		rows:       b.rows,
-		values:     b.values,
-		histograms: b.histograms,
+		labels:      b.labels[:0],
+		runs:        b.runs[:0],
+		ends:        b.ends[:0],
+		rows:        b.rows,
+		values:      b.values,
+		histograms:  b.histograms,
+		differences: b.differences,
 	}
 	e.buffers.putBatch(b)
 	return nil

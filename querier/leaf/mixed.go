@@ -7,7 +7,6 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/promql"
 	"github.com/prometheus/prometheus/tsdb/chunkenc"
-	"github.com/prometheus/prometheus/util/annotations"
 
 	"github.com/duramendb/duramen/internal/samplemerge"
 	"github.com/duramendb/duramen/querier/array"
@@ -30,6 +29,13 @@ type mixedWindow struct {
 	// counter of the preceding histogram.
 	counter   bool
 	lastBreak int64
+}
+
+// histogramKernel is a stretch kernel that also evaluates the usual windows of native histograms.
+type histogramKernel interface {
+	// ofHistograms returns the result for w, which ends at the time to. The result belongs to d. It is
+	// nil if Prometheus' function must handle the window, for example because of a counter reset.
+	ofHistograms(w *mixedWindow, to int64, d *differences) *histogram.FloatHistogram
 }
 
 // hasHistograms reports whether r holds a native histogram chunk.
@@ -132,12 +138,11 @@ func (w *mixedWindow) newest() (f promql.FPoint, h promql.HPoint) {
 //   - values: the number of steps that have a float or histogram result.
 //   - histograms: the histogram results by step, or nil if there are none.
 func (e *evaluator) applyMixed(
-	row []float64, runs []samplemerge.Run, lset labels.Labels, annos *annotations.Annotations,
+	row []float64, runs []samplemerge.Run, lset labels.Labels, b *batch,
 ) (values int, histograms []*histogram.FloatHistogram, err error) {
 	l, w := e.leaf, &e.mixed
 	w.keepStale, w.noBuckets = e.window.keepStale, l.noBuckets
 	w.counter = e.window.counter
-	rate, _ := e.stretch.(*extrapolation)
 	w.reset(runs, e.window.from)
 	e.in[0].Metric = lset
 
@@ -165,14 +170,12 @@ func (e *evaluator) applyMixed(
 			if err := e.countSamples(len(w.floats) + histogramCost*len(w.histograms)); err != nil {
 				return 0, nil, err
 			}
-			if w.counter {
-				if h = rate.ofHistograms(w, to); h != nil {
-					break
-				}
+			if h = e.applyHistogramKernel(to, &b.differences); h != nil {
+				break
 			}
 			e.in[0].Floats, e.in[0].Histograms, e.helper.Ts = w.floats, w.histograms, at
 			out, stepAnnos := l.function(l.constants, e.in, l.call.Args, &e.helper)
-			annos.Merge(stepAnnos)
+			b.annotations.Merge(stepAnnos)
 			if len(out) > 0 && out[0].H != nil {
 				h = out[0].H
 			} else if len(out) > 0 {
@@ -194,4 +197,19 @@ func (e *evaluator) applyMixed(
 	}
 	e.in[0].Histograms = nil
 	return values, histograms, nil
+}
+
+// applyHistogramKernel returns the result of the current window, which ends at the time to. It
+// returns nil if Prometheus' function must compute the result.
+func (e *evaluator) applyHistogramKernel(to int64, d *differences) *histogram.FloatHistogram {
+	kernel, ok := e.stretch.(histogramKernel)
+	if !ok {
+		return nil
+	}
+	h := kernel.ofHistograms(&e.mixed, to, d)
+	if h != nil && e.keepsRows {
+		h = h.Copy()
+		d.reset()
+	}
+	return h
 }

@@ -69,28 +69,25 @@ func (x *extrapolation) fill(w *window, row []float64, to int64) (values int) {
 	return values
 }
 
-// ofHistograms returns the rate or increase of the native histograms in w, which ends at the time
-// to. It uses only the first and the last histogram, whereas Prometheus' function visits all
-// histograms of every window twice. It returns nil if Prometheus' function must handle the window,
-// for example because of a counter reset.
-func (x *extrapolation) ofHistograms(w *mixedWindow, to int64) *histogram.FloatHistogram {
+// ofHistograms implements histogramKernel for rate and increase. It uses only the first and the last
+// histogram, whereas Prometheus' function visits all histograms of every window twice.
+func (x *extrapolation) ofHistograms(w *mixedWindow, to int64, d *differences) *histogram.FloatHistogram {
 	n := len(w.histograms)
-	if n < 2 || len(w.floats) > 0 || w.lastBreak > w.histograms[0].T {
+	if !x.counter || n < 2 || len(w.floats) > 0 || w.lastBreak > w.histograms[0].T {
 		return nil
 	}
 	first, last := w.histograms[0], w.histograms[n-1]
-	h, _, boundsDiffer, err := last.H.Copy().Sub(first.H)
-	if err != nil || boundsDiffer {
-		return nil // Prometheus' function adds the annotation.
+	h := d.subtract(last.H, first.H)
+	if h == nil {
+		return nil
 	}
-	h.CounterResetHint = histogram.GaugeType
 
 	toZero := math.Inf(1)
 	if h.Count > 0 && first.H.Count >= 0 {
 		toZero = first.H.Count / h.Count
 	}
 	l := layout{toStart: first.T - (to - x.length), sampled: last.T - first.T, intervals: int64(n - 1)}
-	return h.Compact(0).Mul(x.factorOf(l, toZero))
+	return h.Mul(x.factorOf(l, toZero))
 }
 
 // factorOf returns the factor that extrapolates the change between the first and the last sample to

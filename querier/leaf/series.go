@@ -3,6 +3,7 @@ package leaf
 import (
 	"context"
 	"errors"
+	"slices"
 
 	"github.com/prometheus/prometheus/model/histogram"
 	"github.com/prometheus/prometheus/model/labels"
@@ -21,6 +22,8 @@ type evaluator struct {
 	leaf    *Leaf
 	window  window
 	mixed   mixedWindow // replaces window for series that contain histograms
+	// keepsRows is true if a leaf without an aggregation uses the results. Its histograms outlive the batch.
+	keepsRows bool
 
 	// At most one of these replaces Prometheus' function for float samples.
 	stretch stretchKernel
@@ -40,6 +43,7 @@ func newEvaluator(ctx context.Context, l *Leaf, from int64) *evaluator {
 	}
 	e.helper.Out = make(promql.Vector, 0, 1)
 	e.kernel = newKernel(l)
+	e.keepsRows = slices.ContainsFunc(l.shared, func(s *Leaf) bool { return s.aggregate == nil })
 	if x, ok := e.stretch.(*extrapolation); ok {
 		e.window.counter = x.counter
 	}
@@ -56,7 +60,8 @@ type batch struct {
 	rows []float64 // one value per series and step
 	// Per series, one entry per step; nil for a series or step without histograms.
 	histograms  [][]*histogram.FloatHistogram
-	values      []int // per series, the number of steps that have a float or a histogram
+	differences differences // owns the histograms that only aggregations use
+	values      []int       // per series, the number of steps that have a float or a histogram
 	annotations annotations.Annotations
 	err         error
 	done        chan struct{} // closed once the batch has been evaluated
@@ -87,7 +92,7 @@ func (e *evaluator) evaluate(b *batch) {
 			n, b.err = e.apply(row, b.labels[i], &b.annotations)
 		}
 		if errors.Is(b.err, errNotFloats) {
-			n, histograms, b.err = e.applyMixed(row, runs, b.labels[i], &b.annotations)
+			n, histograms, b.err = e.applyMixed(row, runs, b.labels[i], b)
 		}
 
 		if b.err != nil {

@@ -3,6 +3,8 @@ package leaf
 import (
 	"time"
 
+	"github.com/prometheus/prometheus/model/histogram"
+
 	"github.com/duramendb/duramen/querier/array"
 )
 
@@ -127,4 +129,21 @@ func (x *lastPair) fill(w *window, row []float64, to int64) (values int) {
 	}
 	w.begin, w.end = max(w.begin, end-2), end
 	return values
+}
+
+// ofHistograms implements histogramKernel for irate.
+func (x *lastPair) ofHistograms(w *mixedWindow, _ int64, d *differences) *histogram.FloatHistogram {
+	n := len(w.histograms)
+	if !x.rate || n < 2 || len(w.floats) > 0 {
+		return nil
+	}
+	previous, last := w.histograms[n-2], w.histograms[n-1]
+	if previous.T == last.T || !continuesCounter(last.H, previous.H) {
+		return nil
+	}
+	h := d.subtract(last.H, previous.H)
+	if h == nil {
+		return nil
+	}
+	return h.Div(seconds(last.T - previous.T))
 }
