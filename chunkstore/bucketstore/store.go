@@ -24,6 +24,8 @@ import (
 type Config struct {
 	DiskCache cache.DiskConfig `yaml:"disk_cache"`
 	Memory    budget.Config    `yaml:"memory"`
+	// LocalBucket is true if the bucket is a directory. It is not an operator setting.
+	LocalBucket bool `yaml:"-"`
 }
 
 // RegisterFlags registers the flags and sets the defaults.
@@ -83,7 +85,9 @@ func Open(
 	builder := indexbuild.New(indexbuild.Config{Dir: filepath.Join(dir, "sidecars")}, bkt, annotator, now, log, reg)
 	s.closers = append(s.closers, builder.Close)
 
-	rcfg := reader.Config{DirectoryCacheBytes: budgets.Directories, PageCacheBytes: budgets.Pages}
+	rcfg := reader.Config{
+		DirectoryCacheBytes: budgets.Directories, PageCacheBytes: budgets.Pages, LocalBucket: cfg.LocalBucket,
+	}
 	local, err := reader.NewBucketSource(rcfg, builder.Bucket(), builder, disk,
 		budget.NewPool(budgets.Pool, reg), limits, log, reg)
 	if err != nil {

@@ -139,6 +139,7 @@ func (f *fixture) reader(t testing.TB, bkt bucket.Bucket, change ...func(*reader
 	}
 	s := &testReader{disk: o.disk, pool: budget.NewPool(o.pool, nil), indexes: &testIndexEnsurer{bkt: bkt}}
 	cfg := Config{DirectoryCacheBytes: o.directories, PageCacheBytes: o.pages, ParallelBlocks: o.parallel}
+	cfg.LocalBucket = o.localBucket
 	var err error
 	s.local, err = NewBucketSource(cfg, bkt, s.indexes, o.disk, s.pool, o.limits, nopLog, nil)
 	require.NoError(t, err)
@@ -161,6 +162,7 @@ func (s *testReader) Querier(
 }
 
 type readerOptions struct {
+	localBucket        bool
 	directories, pages int64
 	parallel           int
 	pool               budget.PoolConfig

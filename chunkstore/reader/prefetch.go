@@ -17,7 +17,7 @@ import (
 // and the next window. If all chunks fit in memory, there is a single window.
 //
 // Only the goroutine that runs the query's read session may call the methods. The downloads run in
-// background goroutines.
+// background goroutines, except for small reads from a directory.
 type prefetcher struct {
 	b    *blockSelection
 	size int64 // Memory limit for one window, in bytes.
@@ -88,12 +88,26 @@ func (w *prefetcher) spawn(fn func(context.Context, *fetch) error) *fetch {
 	return f
 }
 
+// runNow is like spawn, but runs fn in the caller's goroutine.
+func (w *prefetcher) runNow(fn func(context.Context, *fetch) error) (f *fetch) {
+	f = &fetch{cancel: func() {}, done: make(chan struct{})}
+	defer readcost.Of(w.b.sel.ctx).Wait(readcost.BlocksReady)()
+	defer close(f.done)
+	defer recoverDecodePanic(&f.err)
+	f.err = fn(w.b.sel.ctx, f)
+	return f
+}
+
 // load starts fetching the chunks of a batch of consecutive series in the background. The "from"
 // argument is the index of the batch's first series among the block's matching series.
 func (w *prefetcher) load(from int) *window {
 	win, early, gate := &window{from: from}, w.early, w.gate
 	w.early = nil
-	win.fetch = w.spawn(func(ctx context.Context, f *fetch) error {
+	start := w.spawn
+	if w.b.sel.hasFewLocalChunks() {
+		start = w.runNow
+	}
+	win.fetch = start(func(ctx context.Context, f *fetch) error {
 		if gate != nil {
 			select {
 			case gate <- struct{}{}:

@@ -73,6 +73,8 @@ type Config struct {
 	// ParallelBlocks is the number of blocks that one query reads concurrently. Zero means 64,
 	// which covers two months of daily blocks.
 	ParallelBlocks int
+	// LocalBucket is true if the bucket is a directory. Small reads then have no latency to hide.
+	LocalBucket bool
 }
 
 const defaultParallelBlocks = 64

@@ -98,6 +98,11 @@ func TestHintsBeyondTheQueriersRangeAreNarrowed(t *testing.T) {
 // TestFaultsNeverCausePartialResult injects a fault into each bucket read in turn, and into its
 // retry.
 func TestFaultsNeverCausePartialResult(t *testing.T) {
+	t.Run("object storage", func(t *testing.T) { testFaults(t) })
+	t.Run("directory", func(t *testing.T) { testFaults(t, func(o *readerOptions) { o.localBucket = true }) })
+}
+
+func testFaults(t *testing.T, options ...func(*readerOptions)) {
 	f := smallFixture(t, rand.New(rand.NewPCG(7, 3)))
 	want := f.referenceDump(t)
 	for _, fault := range faults {
@@ -105,7 +110,7 @@ func TestFaultsNeverCausePartialResult(t *testing.T) {
 		for n := 1; ; n++ {
 			// Corrupt data is read a second time, so the fault must hit the retry too.
 			faulty := &faultyBucket{Bucket: f.bkt, countdown: n, repeats: 1, fault: fault}
-			q := must(f.reader(t, faulty).Querier(tenantID, f.blocks, nil, 0, math.MaxInt64))
+			q := must(f.reader(t, faulty, options...).Querier(tenantID, f.blocks, nil, 0, math.MaxInt64))
 			got, err := dump(q.Select(t.Context(), true, nil, everything))
 			require.NoError(t, q.Close())
 			if faulty.countdown > 0 {

@@ -311,6 +311,22 @@ func (sel *selection) hasFewCachedPages() bool {
 	return true
 }
 
+// maxSequentialChunks is the number of chunks that a query reads from a directory in its own goroutine.
+const maxSequentialChunks = 256
+
+// hasFewLocalChunks reports whether the selection reads few chunks of few blocks from a directory.
+// Starting a goroutine per block would then cost more CPU time than the reads.
+func (sel *selection) hasFewLocalChunks() bool {
+	if !sel.s.l.cfg.LocalBucket || len(sel.blocks) > maxSequentialSteps {
+		return false
+	}
+	chunks := int64(0)
+	for _, b := range sel.blocks {
+		chunks += b.chunkCount
+	}
+	return chunks <= maxSequentialChunks
+}
+
 // share returns how many bytes of the query's memory one call, such as Select, may use if it needs
 // n bytes. The result is n if the query has enough memory for all of its calls. Otherwise every
 // call gets the same fraction of its need.

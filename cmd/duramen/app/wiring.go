@@ -183,7 +183,8 @@ func buildHAVoter(a *App) (*service.Service, error) {
 
 func buildStore(a *App) (_ *service.Service, err error) {
 	cfg, dir := a.cfg.Chunkstore, filepath.Join(a.dataDir.Path(), "chunkstore")
-	if cfg.DiskCache.MaxBytes == cache.AutoDiskBytes && a.cfg.Bucket.Backend == backend.Filesystem {
+	cfg.LocalBucket = a.cfg.Bucket.Backend == backend.Filesystem
+	if cfg.DiskCache.MaxBytes == cache.AutoDiskBytes && cfg.LocalBucket {
 		cfg.DiskCache.MaxBytes = 0 // Caching a bucket that is on a local disk has no benefit.
 	}
 	cfg.DiskCache.MinFreeBytes = diskCacheMinFree(&a.cfg, a.dataDir.Path())
