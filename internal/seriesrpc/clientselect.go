@@ -2,6 +2,7 @@ package seriesrpc
 
 import (
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"math"
@@ -219,17 +220,15 @@ func (s *Set) isBehind() bool { return s.seen < s.received }
 
 // addSeries records a series received from the server and verifies that series arrive in label
 // order. After a failover, it also verifies that the replacement server repeats the series that the
-// failed server had sent.
-func (s *Set) addSeries(lset labels.Labels) error {
+// failed server had sent. hash is the hash of lset.
+func (s *Set) addSeries(lset labels.Labels, hash uint64) error {
 	if s.seen > 0 && labels.Compare(s.newest, lset) >= 0 {
 		return fmt.Errorf("received series %s out of order after %s", lset, s.newest)
 	}
 
 	s.newest = lset
 	s.seen++
-	if s.sel.chunks == ChunksLater { // In the other modes, no replacement call needs the hash.
-		s.seenHash = chainHash(s.seenHash, lset)
-	}
+	s.seenHash = chainHash(s.seenHash, hash)
 
 	if s.seen > s.received && !s.ended {
 		s.received, s.hash = s.seen, s.seenHash
@@ -253,17 +252,12 @@ func (s *Set) end(series uint64) error {
 	return nil
 }
 
-// chainHash extends prev, the hash of a list of series, with one more label set.
-func chainHash(prev uint64, lset labels.Labels) uint64 {
-	var d xxhash.Digest
-	d.ResetWithSeed(prev)
-	lset.Range(func(l labels.Label) {
-		_, _ = d.WriteString(l.Name) // Never fails.
-		_, _ = d.Write([]byte{0xff})
-		_, _ = d.WriteString(l.Value)
-		_, _ = d.Write([]byte{0xff})
-	})
-	return d.Sum64()
+// chainHash extends prev, the hash of a list of series, with the hash of one more label set.
+func chainHash(prev, next uint64) uint64 {
+	var both [16]byte
+	binary.LittleEndian.PutUint64(both[:], prev)
+	binary.LittleEndian.PutUint64(both[8:], next)
+	return xxhash.Sum64(both[:])
 }
 
 // feed decodes the response stream of one gRPC call. A call can return several series sets, and
@@ -331,11 +325,12 @@ func (f *feed) readItem() error {
 	switch item := d.Byte(); item {
 	case itemSeries:
 		lset := f.labels.decode(d)
+		hash := lset.Hash()
 		for _, n := range f.list.decode(d, len(f.sets)) {
 			if d.Err() != nil {
 				break
 			}
-			if err := f.sets[n].addSeries(lset); err != nil {
+			if err := f.sets[n].addSeries(lset, hash); err != nil {
 				return err
 			}
 		}

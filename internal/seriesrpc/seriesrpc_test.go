@@ -383,7 +383,7 @@ func TestFailoverRejectsDifferentSeries(t *testing.T) {
 		require.ErrorIs(t, it.Err(), errSeriesMismatch)
 		require.Equal(t, errkind.Corrupt, errkind.Of(it.Err()))
 	}
-	require.ErrorIs(t, (&Set{sel: sel, ended: true}).addSeries(first), errSeriesMismatch,
+	require.ErrorIs(t, (&Set{sel: sel, ended: true}).addSeries(first, first.Hash()), errSeriesMismatch,
 		"one series more than the first server sent")
 }
 
