@@ -84,7 +84,6 @@ func TestZoneWithTailLossIsLastResort(t *testing.T) {
 	b := w.member("b0")
 	b.m.LostBefore, b.m.LostTailOnly = now+1000, true
 	w.gossip()
-	w.fanout.plans.suspend() // The queries below are not retried, so each of them needs a plan.
 	query := func() (zones []string, warnings int, err error) {
 		s, _, err := w.fanout.ChunkQuerier(context.Background(), tenantID,
 			ingesterapi.PinnedManifest{Cut: math.MinInt64}, now-1000, now)

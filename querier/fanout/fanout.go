@@ -176,12 +176,15 @@ func (f *Fanout) combineHeld(r *ring.Ring, replies []ingesterapi.Coverage) inges
 //
 // A query that reads no blocks skips this request if the tenant has a recent plan. A query that
 // reads blocks always sends it, because the response usually makes all other requests unnecessary.
+// The request is also sent if a zone has lost samples in the time range, because the recent plan
+// may have relied on that zone.
 func (f *Fanout) ChunkQuerier(ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64) (
 	storage.ChunkQuerier, ingesterapi.Coverage, error,
 ) {
 	r := f.rings.Ring()
 	held, ok := f.plans.get(tenantID, r.Digest())
-	if !ok || mint < view.Cut {
+	excluded := func(z ring.Zone) bool { return z.CompleteFrom > mint }
+	if !ok || mint < view.Cut || slices.ContainsFunc(r.ReadZones(), excluded) {
 		return f.open(ctx, tenantID, view, mint, maxt, 0)
 	}
 	return &session{
@@ -204,9 +207,7 @@ func (f *Fanout) StableChunkQuerier(
 // "rotation" argument prefer the same zones.
 func (f *Fanout) open(
 	ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64, rotation uint64,
-) (
-	tiered.StableQuerier, ingesterapi.Coverage, error,
-) {
+) (*session, ingesterapi.Coverage, error) {
 	began := time.Now()
 	defer func() { f.metrics.openSeconds.Observe(time.Since(began).Seconds()) }()
 

@@ -16,7 +16,7 @@ const planLifetime = time.Second
 //
 // A remembered coverage only predicts that the query will succeed. Correctness does not depend on
 // it, because session.check verifies the coverage and the ring digest in every response of the
-// quorum. After a failed check, the query is retried with Plan calls.
+// quorum. If too few zones pass the check, session.planLate sends the Plan calls.
 //
 // The zero value is ready to use, and is safe for concurrent use.
 type recentPlans struct {

@@ -8,6 +8,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/querier/tiered"
+	"github.com/duramendb/duramen/tenant"
 )
 
 // callsDuring returns the number of calls that all ingesters receive while f runs.
@@ -54,6 +56,58 @@ func TestRecentPlanDoesNotHideNewIngesters(t *testing.T) {
 
 		for _, n := range w.nodes {
 			n.held.RingDigest = all
+		}
+		w.requireExactWithoutRetry(began)
+	})
+}
+
+// requireExactWithoutRetry reads like a streamed remote read, which cannot repeat a query.
+func (w *cluster) requireExactWithoutRetry(mint int64) {
+	w.t.Helper()
+	got, err := w.queryOnce(tenant.WithID(w.t.Context(), tenantID), mint, mint+10_000, true)
+	require.NoError(w.t, err)
+	w.check(got, mint, mint+10_000, "without a retry")
+}
+
+func TestUnplannedQueryWaitsForQuorum(t *testing.T) {
+	withCluster(t, 3, 3, 1, func(_ *testing.T, w *cluster, began int64) {
+		w.requireExact(began)
+		w.setFault("a0", refuses)
+		w.setFault("b0", refuses)
+		time.AfterFunc(w.fanout.QuorumWait/2, func() { w.setFault("b0", healthy) })
+		w.requireExactWithoutRetry(began)
+	})
+}
+
+func TestRecentPlanIsNotUsedBeforeTailLoss(t *testing.T) {
+	withCluster(t, 3, 3, 1, func(t *testing.T, w *cluster, began int64) {
+		for _, n := range w.nodes[:2] {
+			n.m.LostBefore, n.m.LostTailOnly = began+1000, true
+		}
+		w.gossip()
+		w.requireExactWithoutRetry(began + 2000)
+		w.requireExactWithoutRetry(began)
+		require.InDelta(t, 1, testutil.ToFloat64(w.fanout.metrics.noQuorum), 0, "only the first Plan attempt fails")
+	})
+}
+
+// The remaining ingesters report complete data. Only the ring's floor shows that the query needs
+// the bucket.
+func TestLatePlanDoesNotHideDepartedIngesters(t *testing.T) {
+	withCluster(t, 3, 3, 2, func(t *testing.T, w *cluster, began int64) {
+		w.requireExact(began)
+		view := ingesterapi.PinnedManifest{Cut: began}
+		s, _, err := w.fanout.ChunkQuerier(t.Context(), tenantID, view, began, began+10_000)
+		require.NoError(t, err)
+		defer s.Close()
+		require.Nil(t, s.(*session).zones)
+
+		for _, id := range []string{"a1", "b1", "c1"} {
+			w.member(id).leave()
+		}
+		w.gossip()
+		for range 2 {
+			require.ErrorIs(t, s.Select(t.Context(), true, nil).Err(), tiered.ErrRetry)
 		}
 		w.requireExact(began)
 	})

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/storage"
@@ -18,7 +19,7 @@ import (
 	"github.com/duramendb/duramen/ring"
 )
 
-// session is the storage.ChunkQuerier that reads from the ingesters for one query. All its calls
+// session is the storage.ChunkQuerier that reads from the ingesters for one query. All its results
 // use the same ring snapshot and the same version of the tenant's manifest (its list of blocks).
 // Each call picks a quorum of zones anew, so another zone can take over if an ingester fails
 // between calls. A session is not safe for concurrent use.
@@ -28,7 +29,8 @@ type session struct {
 	view       ingesterapi.PinnedManifest
 	mint, maxt int64
 	ring       *ring.Ring
-	digests    []uint64 // digests of the rings whose members are all in ring
+	digestsMu  sync.Mutex // abandoned calls can read digests while planLate replaces it
+	digests    []uint64   // digests of the rings whose members are all in ring
 	// zones are queried first. They are the zones that took part in planning. If the query sent no
 	// Plan calls, they are the zones that served the first request, and nil before that.
 	zones    []string
@@ -101,6 +103,9 @@ func (s *session) list(
 // gatherInSession sends a request to a quorum of ingester zones, using the ring snapshot from the
 // start of the query. If too few zones respond, the error wraps tiered.ErrRetry. The caller must
 // then restart the query, which uses the current ring and waits for unavailable ingesters.
+//
+// If the query skipped the Plan calls and its first request finds no quorum, gatherInSession sends
+// them and repeats the request. Some callers, such as a streamed remote read, cannot restart.
 func gatherInSession[T any](ctx context.Context, s *session, q request[T]) (got gathered[T], err error) {
 	if s.closed {
 		return got, tiered.ErrClosed
@@ -108,6 +113,13 @@ func gatherInSession[T any](ctx context.Context, s *session, q request[T]) (got 
 	q.mint, q.preferred, q.tailLoss = s.mint, s.zones, s.tailLoss
 	q.unplanned = s.zones == nil
 	got, err = gather(ctx, s.f, s.ring, q)
+	if q.unplanned && errors.As(err, new(*quorumError)) {
+		if err := s.planLate(ctx); err != nil {
+			return got, err
+		}
+		q.preferred, q.tailLoss, q.unplanned = s.zones, s.tailLoss, false
+		got, err = gather(ctx, s.f, s.ring, q)
+	}
 	if q.unplanned {
 		s.zones = got.zones
 	}
@@ -117,10 +129,34 @@ func gatherInSession[T any](ctx context.Context, s *session, q request[T]) (got 
 	return got, err
 }
 
+// planLate sends the Plan calls that the session skipped, and adopts the resulting ring and zones.
+// The session must not have returned any data. It is unchanged after an error.
+func (s *session) planLate(ctx context.Context) error {
+	planned, coverage, err := s.f.open(ctx, s.tenantID, s.view, s.mint, s.maxt, 0)
+	if err != nil {
+		return err
+	}
+	// The coverage includes the floor of ingesters that have left the ring, which no response
+	// reports. Coverage.Departures is irrelevant, because an unplanned query reads no blocks.
+	if !coverage.Fits(s.view, s.mint) {
+		return errkind.New(errkind.Unavailable, "%w: ingesters may no longer have samples older than %s",
+			tiered.ErrRetry, formatTime(coverage.Floor))
+	}
+
+	s.digestsMu.Lock()
+	defer s.digestsMu.Unlock()
+	s.ring, s.digests = planned.ring, planned.digests
+	s.zones, s.tailLoss = planned.zones, planned.tailLoss
+	return nil
+}
+
 // check returns an error if an ingester's response may lack samples that the query needs. This can
 // happen if, since the query started, the ingester has deleted local blocks or its view of the ring
 // has changed. The "held" argument describes the samples that the ingester still has.
 func (s *session) check(held ingesterapi.Coverage) error {
+	s.digestsMu.Lock()
+	defer s.digestsMu.Unlock()
+
 	// A changed view of the ring may mean that the ingester restarted from an older copy of its
 	// disk.
 	if !slices.Contains(s.digests, held.RingDigest) {
