@@ -213,7 +213,7 @@ func (f *Fanout) open(
 
 	for range maxPlans {
 		got, err := gatherWithRetry(ctx, f, request[ingesterapi.Coverage]{
-			op: "plan", mint: mint, lightweight: true, rotation: rotation,
+			op: "plan", tenantID: tenantID, mint: mint, lightweight: true, rotation: rotation,
 			call: func(ctx context.Context, m member) (ingesterapi.Coverage, error) {
 				held, err := m.Plan(ctx, tenantID, view, mint, maxt)
 				if err == nil {

@@ -33,6 +33,8 @@ type member struct {
 // ingester in enough zones to form a quorum.
 type request[T any] struct {
 	op string // name of the operation, for error messages
+	// tenantID is set for Plan calls and for the requests of a session. See recentPlans.suspendTenant.
+	tenantID string
 	// mint is the start of the query's time range, in milliseconds. A zone that lost samples after
 	// mint does not count towards the quorum.
 	mint int64
@@ -196,7 +198,6 @@ func gather[T any](ctx context.Context, f *Fanout, r *ring.Ring, q request[T]) (
 // errkind.Unavailable otherwise.
 func (g *gathering[T]) quorumFailed(r *ring.Ring) error {
 	g.f.metrics.noQuorum.Inc()
-	g.f.plans.suspend()
 	err := noQuorum(r, g.c, g.failed)
 	if g.limited > 0 && g.limited == len(g.failed) {
 		return &errkind.Error{Kind: errkind.Limited, RetryAfter: g.retryAfter, Err: err}
@@ -260,8 +261,8 @@ func (g *gathering[T]) wait() error {
 			continue
 		}
 		z.hedged = true
-		// Plan the next queries, so that a series of expensive requests is not hedged.
-		g.f.plans.suspend()
+		// Plan the tenant's next queries, so that a series of expensive requests is not hedged.
+		g.f.plans.suspendTenant(g.tenantID)
 		if g.lightweight { // The slow response to another request can be caused by the query.
 			for id := range z.waiting {
 				g.f.avoid(id)
@@ -297,10 +298,12 @@ func (g *gathering[T]) handleResponse(resp response[T]) error {
 	if errkind.Of(resp.err) == errkind.Limited {
 		g.limited++
 		g.retryAfter = max(g.retryAfter, errkind.RetryAfter(resp.err))
+		g.f.plans.suspendTenant(g.tenantID)
+	} else {
+		g.f.plans.suspend()
 	}
 	why := missing{z.name, fmt.Sprintf("ingester %s (%s): %s", resp.from.ID, resp.from.Address, resp.err)}
 	g.failed = append(g.failed, why)
-	g.f.plans.suspend()
 	g.f.metrics.missing.WithLabelValues(reasonUnreachable).Inc()
 	g.f.log.DebugContext(g.ctx,
 		"incomplete query response from the ingesters of a zone", "zone", why.zone, "reason", why.why)

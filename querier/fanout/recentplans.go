@@ -4,6 +4,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/cespare/xxhash/v2"
+
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
@@ -27,6 +29,9 @@ type recentPlans struct {
 	byTenant map[string]ingesterapi.Coverage
 
 	suspendedUntil time.Time
+	// tenantSuspendedUntil is indexed by a hash of the tenant ID, which bounds its size. A collision
+	// only makes another tenant send Plan calls.
+	tenantSuspendedUntil [1024]time.Time
 }
 
 // add records the combined coverage of a quorum of ingesters whose rings have the given digest.
@@ -47,7 +52,8 @@ func (p *recentPlans) get(tenantID string, digest uint64) (ingesterapi.Coverage,
 	defer p.mu.Unlock()
 	held, ok := p.byTenant[tenantID]
 	now := time.Now()
-	return held, ok && digest == p.digest && now.Before(p.expires) && !now.Before(p.suspendedUntil)
+	suspended := now.Before(p.suspendedUntil) || now.Before(*p.suspensionOf(tenantID))
+	return held, ok && digest == p.digest && now.Before(p.expires) && !suspended
 }
 
 // suspend makes all queries send Plan calls for avoidDuration. It is called if an ingester fails or
@@ -57,4 +63,16 @@ func (p *recentPlans) suspend() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.suspendedUntil = time.Now().Add(avoidDuration)
+}
+
+// suspendTenant is like suspend for one tenant. It is called after a slow or rejected request,
+// which the tenant's own queries may have caused.
+func (p *recentPlans) suspendTenant(tenantID string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	*p.suspensionOf(tenantID) = time.Now().Add(avoidDuration)
+}
+
+func (p *recentPlans) suspensionOf(tenantID string) *time.Time {
+	return &p.tenantSuspendedUntil[xxhash.Sum64String(tenantID)%uint64(len(p.tenantSuspendedUntil))]
 }

@@ -143,6 +143,28 @@ func TestOnlyTheFirstSlowSelectIsHedged(t *testing.T) {
 	})
 }
 
+func TestOnlyIngesterFailuresSuspendPlansOfOtherTenants(t *testing.T) {
+	for cause, wantOther := range map[fault]bool{slow: true, overloaded: true, refuses: false} {
+		withCluster(t, 3, 3, 1, func(t *testing.T, w *cluster, began int64) {
+			w.requireExact(began)
+			w.setFault("a0", cause)
+			w.setFault("b0", cause)
+			_, err := w.query(began, began, false)
+			require.Equal(t, cause == slow, err == nil, err)
+
+			for id, want := range map[string]bool{tenantID: false, "other": wantOther} {
+				w.fanout.plans.add(id, w.seen.Digest(), ingesterapi.Coverage{})
+				_, usable := w.fanout.plans.get(id, w.seen.Digest())
+				require.Equal(t, want, usable, "fault %d, tenant %s", cause, id)
+			}
+			time.Sleep(avoidDuration)
+			w.fanout.plans.add(tenantID, w.seen.Digest(), ingesterapi.Coverage{})
+			_, usable := w.fanout.plans.get(tenantID, w.seen.Digest())
+			require.True(t, usable, "the suspension must expire")
+		})
+	}
+}
+
 func TestSelectIsSkippedIfNoIngesterHasSamples(t *testing.T) {
 	withCluster(t, 3, 3, 1, func(t *testing.T, w *cluster, began int64) {
 		for _, n := range w.nodes {

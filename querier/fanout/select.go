@@ -110,6 +110,7 @@ func gatherInSession[T any](ctx context.Context, s *session, q request[T]) (got 
 	if s.closed {
 		return got, tiered.ErrClosed
 	}
+	q.tenantID = s.tenantID
 	q.mint, q.preferred, q.tailLoss = s.mint, s.zones, s.tailLoss
 	q.unplanned = s.zones == nil
 	got, err = gather(ctx, s.f, s.ring, q)
