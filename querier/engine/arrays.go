@@ -37,23 +37,20 @@ func (r *retryingQuery) evaluateArrays(ctx context.Context, s *parser.EvalStmt, 
 	plan := node.NewPlan(s, e.cfg.SubqueryStep)
 	plan.OrderSensitive, running.plan, running.querier = running.orderSensitive, plan, querier
 	matrix, err := plan.Evaluate(ctx, querier.arraySource(ctx, arena), e.cfg.MaxSamples)
-	if r.state.slot.large && errors.As(err, new(memoryLimitError)) {
-		// Arrays need memory for every step of every series, and keep it until the query ends. The
-		// Prometheus engine needs less if the series are short-lived.
-		err = array.FallbackError{Reason: "memory"}
-	}
 	if fallback, _ := errors.AsType[array.FallbackError](err); fallback.Reason == array.ReasonPanic {
 		// Prometheus' functions also panic for some invalid arguments, so this is not always a bug.
 		e.log.WarnContext(ctx, "array evaluation panicked, repeating the query in the Prometheus engine",
 			"tenant", running.tenant, "query", truncate(r.String()), "err", fallback.Cause)
 	}
 	if err != nil {
-		return &promql.Result{Err: asEngineError(err)}
+		return &promql.Result{Err: asEngineError(r.asMemoryFallback(err))}
 	}
 	r.Stats().Samples.UpdatePeak(plan.PeakSamples)
 	if r.parts = plan.Parts; matrix == nil {
 		r.useArrays = slices.ContainsFunc(plan.Parts, node.Part.OverArrays)
-		return r.Query.Exec(ctx)
+		result := r.Query.Exec(ctx)
+		result.Err = r.asMemoryFallback(result.Err)
+		return result
 	}
 
 	floats, samples := matrix.Count()
@@ -66,6 +63,18 @@ func (r *retryingQuery) evaluateArrays(ctx context.Context, s *parser.EvalStmt, 
 	var points []promql.FPoint
 	points, r.releaseResult = e.pool.Points(floats)
 	return &promql.Result{Value: matrix.RangeResult(points), Warnings: matrix.Warnings}
+}
+
+// asMemoryFallback returns an array.FallbackError if err means that a query that uses arrays has
+// exceeded the large memory limit. It returns any other error unchanged.
+//
+// Arrays need memory for every step of every series, and keep it until the query ends. The
+// Prometheus engine alone needs less if the series are short-lived.
+func (r *retryingQuery) asMemoryFallback(err error) error {
+	if r.useArrays && r.state.slot.large && errors.As(Cause(err), new(memoryLimitError)) {
+		return array.FallbackError{Reason: "memory"}
+	}
+	return err
 }
 
 // asEngineError returns the error that the Prometheus engine reports in the same situation. The

@@ -80,8 +80,9 @@ func TestArraysEvaluateEveryScope(t *testing.T) {
 	}
 }
 
-// Arrays need memory for every step of a short-lived series, and the Prometheus engine does not.
-func TestEngineEvaluatesQueryThatExceedsMemoryAsArrays(t *testing.T) {
+// shortLivedSeries returns an ingester with 300 series that have one sample each, and the time of the
+// first sample. Arrays need memory for every step of these series, and the Prometheus engine does not.
+func shortLivedSeries(t *testing.T) (*querytest.UnchangedRecent, time.Time) {
 	db, start := querytest.OpenDB(t), now.Add(-5*time.Hour)
 	app := db.Appender(t.Context())
 	for i := range 300 {
@@ -90,13 +91,31 @@ func TestEngineEvaluatesQueryThatExceedsMemoryAsArrays(t *testing.T) {
 		require.NoError(t, err)
 	}
 	require.NoError(t, app.Commit())
+	return &querytest.UnchangedRecent{TSDBRecent: querytest.TSDBRecent{DB: db}}, start
+}
+
+func TestEngineEvaluatesQueryThatExceedsMemoryAsArrays(t *testing.T) {
+	recent, start := shortLivedSeries(t)
 	cfg := testConfig()
 	cfg.MemoryBytes, cfg.MaxConcurrent = 1<<20, 1
-	e := newEngineWith(cfg, &querytest.TSDBRecent{DB: db}, querytest.BrokenStore{},
+	e := newEngineWith(cfg, recent, querytest.BrokenStore{},
 		querytest.FixedManifest{Manifest: &manifest.Manifest{Version: 1}}, noLimits)
 
 	got := queryRange(t, e, "m", start, now)
 	require.NoError(t, got.Err)
 	require.Len(t, got.Value, 300)
 	require.InDelta(t, 1, testutil.ToFloat64(e.metrics.fallbacks.WithLabelValues("memory")), 0)
+}
+
+// With some of these limits, the arrays fit but leave too little memory for the engine's selector.
+func TestEngineEvaluatesQueryWhoseRemainderExceedsMemory(t *testing.T) {
+	recent, start := shortLivedSeries(t)
+	cfg, fallbacks := testConfig(), []float64{}
+	cfg.MaxConcurrent = 1
+	for cfg.MemoryBytes = 1 << 20; cfg.MemoryBytes < 5<<20; cfg.MemoryBytes += 64 << 10 {
+		e := newEngineWith(cfg, recent, &querytest.Store{TB: t}, &querytest.Manifests{}, noLimits)
+		require.NoError(t, queryRange(t, e, "m * 2 or timestamp(m)", start, now).Err, cfg.MemoryBytes)
+		fallbacks = append(fallbacks, testutil.ToFloat64(e.metrics.fallbacks.WithLabelValues("memory")))
+	}
+	require.Equal(t, []float64{1, 0}, slices.Compact(fallbacks))
 }
