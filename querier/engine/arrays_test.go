@@ -119,3 +119,17 @@ func TestEngineEvaluatesQueryWhoseRemainderExceedsMemory(t *testing.T) {
 	}
 	require.Equal(t, []float64{1, 0}, slices.Compact(fallbacks))
 }
+
+func TestResultOfMemoryFallbackIsReused(t *testing.T) {
+	recent, start := shortLivedSeries(t)
+	cfg := testConfig()
+	cfg.MemoryBytes, cfg.MaxConcurrent, cfg.ResultCacheBytes = 1<<20, 1, 8<<20
+	e := newEngineWith(cfg, recent, &querytest.Store{TB: t}, &querytest.Manifests{}, noLimits)
+
+	require.NoError(t, queryRange(t, e, "m", start, now.Add(-time.Minute)).Err)
+	got := queryRange(t, e, "m", start, now)
+	require.NoError(t, got.Err)
+	require.Len(t, got.Value, 300)
+	require.Positive(t, testutil.ToFloat64(e.metrics.steps.WithLabelValues(stepCached)))
+	require.InDelta(t, 1, testutil.ToFloat64(e.metrics.fallbacks.WithLabelValues("memory")), 0)
+}

@@ -13,6 +13,7 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/tracing"
 	"github.com/duramendb/duramen/querier/node"
+	"github.com/duramendb/duramen/querier/resultcache"
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -203,6 +204,11 @@ func (r *retryingQuery) evaluate(ctx context.Context, estimate *cost) *promql.Re
 	r.state.evaluation = running
 	defer func() { r.state.evaluation = nil }()
 
+	var usedBefore resultcache.Usage
+	if cache != nil {
+		usedBefore = cache.used
+	}
+
 	var result *promql.Result
 	if isEval && r.useArrays && ctx.Err() == nil { // The Prometheus engine reports an expired context.
 		result = r.evaluateArrays(ctx, s, running)
@@ -218,6 +224,10 @@ func (r *retryingQuery) evaluate(ctx context.Context, estimate *cost) *promql.Re
 	recordQuerySpan(span, r.Query, result.Err)
 	if result.Err == nil {
 		result.Err = checkResponseSize(result.Value, r.state.slot.memoryLimit())
+	}
+	if cache != nil && result.Err != nil {
+		// The limits apply to each attempt. A cached result whose usage exceeds them is never reused.
+		cache.used = usedBefore
 	}
 	return result
 }

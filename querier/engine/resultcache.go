@@ -310,7 +310,7 @@ type cacheInputs struct {
 	content    resultcache.Content // fingerprint of the first plan; nil until then
 	changed    []resultcache.Times // time ranges in which the content of a later plan differed
 	incomplete bool                // true if samples may be missing, or content does not describe them
-	used       resultcache.Usage   // usage of all evaluations, including failed attempts
+	used       resultcache.Usage   // usage of all successful evaluations
 	// dependsOnRange is true if the order of series, and therefore the range, may have changed a value.
 	dependsOnRange bool
 }
