@@ -378,6 +378,9 @@ func (s *session) freeAll() {
 	s.free, s.held = nil, 0
 }
 
+// ChunkBytes returns the size of the chunks that the query has selected so far.
+func (s *session) ChunkBytes() int64 { return s.chunkBytes.Load() }
+
 // Yield frees the memory of a paused query for use by other queries. It discards the index data and
 // chunks that the query has fetched. When the query continues, it waits for memory and fetches the
 // data again.

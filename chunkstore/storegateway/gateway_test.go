@@ -22,6 +22,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/reader"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/internal/seriesrpc"
 )
 
 // The client must return the same data as the source for any blocks, number of members and reading
@@ -122,6 +123,27 @@ func TestSmallSelectReadsAhead(t *testing.T) {
 		})
 		require.NoError(t, session.Close())
 	}
+}
+
+func TestSelectWithManyChunksDoesNotReadAhead(t *testing.T) {
+	source := &memorySource{blocks: evenBlocks(1, 2, 200, 1<<10)}
+	member := startMember(t, "a", source)
+	member.server.rpc.YieldTimeout = time.Millisecond
+	session := startClient(t, member).Session("t", blockList(1), 0, 1<<40)
+	defer session.Close()
+	sets, err := session.Select(t.Context(), nil, nameMatcher())
+	require.NoError(t, err)
+	eventually(t, "the server must wait for the client", func() bool {
+		source.mu.Lock()
+		defer source.mu.Unlock()
+		return source.yields > 0
+	})
+	_, chunks, _, _ := source.counts()
+	require.Zero(t, chunks)
+
+	got, err := readMerged(sets, true)
+	require.NoError(t, err)
+	requireSameContent(t, readLocally(t, source, blockList(1), nameMatcher()), got)
 }
 
 // wireBytes exceeds the gRPC flow control window of an unread stream plus one frame.
@@ -544,14 +566,14 @@ func TestChunksLargerThanFlowControlWindow(t *testing.T) {
 	}
 }
 
-// BucketSource sessions must implement Yielder. Otherwise a slow querier would hold memory that
+// BucketSource sessions must implement Prefetcher. Otherwise a slow querier would hold memory that
 // other queries need.
-func TestBucketSourceSessionImplementsYielder(t *testing.T) {
+func TestBucketSourceSessionImplementsPrefetcher(t *testing.T) {
 	local, err := reader.NewBucketSource(reader.Config{}, bucket.NewInMemory(), nil, nil, nil, nil,
 		slog.New(slog.DiscardHandler), nil)
 	require.NoError(t, err)
 	session := local.Session("t", nil, 0, 1)
-	require.Implements(t, (*Yielder)(nil), session)
+	require.Implements(t, (*seriesrpc.Prefetcher)(nil), session)
 	require.NoError(t, session.Close())
 	require.NoError(t, local.Close())
 }

@@ -79,10 +79,6 @@ func (r *request) validate() ([]*labels.Matcher, error) {
 	return matchers, errkind.Wrap(errkind.Invalid, err)
 }
 
-// Yielder is an optional interface of reader.Session, which reads blocks for one query. Yield frees
-// the data that the session has prefetched. The session fetches that data again when it is needed.
-type Yielder interface{ Yield() }
-
 // Server serves the blocks of a reader.Source to queriers over gRPC. It is safe for concurrent use.
 type Server struct {
 	rpc    *seriesrpc.Server
@@ -120,11 +116,8 @@ func (s *Server) Register(r grpc.ServiceRegistrar) {
 			if err != nil {
 				return err
 			}
-			var yield func()
-			if y, ok := session.(Yielder); ok {
-				yield = y.Yield
-			}
-			return a.SendSeries(ctx, seriesrpc.Opened{}, sets, yield)
+			prefetcher, _ := session.(seriesrpc.Prefetcher)
+			return a.SendSeries(ctx, seriesrpc.Opened{}, sets, prefetcher)
 		}),
 		methodLabels: s.newHandler(methodLabels, func(
 			ctx context.Context, a *seriesrpc.ServerCall, r *request, session reader.Session,

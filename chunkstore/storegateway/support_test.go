@@ -98,7 +98,10 @@ type memorySession struct {
 	tenant     string
 	blocks     []manifest.Block
 	mint, maxt int64
+	chunkBytes int64
 }
+
+func (s *memorySession) ChunkBytes() int64 { return s.chunkBytes }
 
 func (s *memorySession) Close() error {
 	s.m.mu.Lock()
@@ -147,7 +150,13 @@ func (s *memorySession) Select(
 	}
 	sets := make([]storage.ChunkSeriesSet, len(s.blocks))
 	for i, b := range s.blocks {
-		sets[i] = &memorySet{s: s, ctx: ctx, series: s.matching(b.ULID, matchers), at: -1}
+		selected := s.matching(b.ULID, matchers)
+		for _, series := range selected {
+			for _, c := range series.chunks {
+				s.chunkBytes += int64(len(c.Chunk.Bytes()))
+			}
+		}
+		sets[i] = &memorySet{s: s, ctx: ctx, series: selected, at: -1}
 	}
 	return sets, nil
 }

@@ -30,9 +30,9 @@ const (
 	// maxFrame is the largest message that a client accepts. It is far above the size of any real
 	// frame.
 	maxFrame = 64 << 20
-	// streamWindow is the flow control window of a stream. It is fixed, because gRPC sends frequent
+	// StreamWindow is the flow control window of a stream. It is fixed, because gRPC sends frequent
 	// pings to size a dynamic window. It allows 250 MB/s at a round-trip time of 1 ms.
-	streamWindow = 256 << 10
+	StreamWindow = 256 << 10
 	connWindow   = 4 << 20
 	// ioBuffer is the size of the read and write buffers, and so the most that one system call
 	// transfers.
@@ -77,7 +77,7 @@ func (c *connection) dialOptions(creds credentials.TransportCredentials) []grpc.
 		grpc.WithConnectParams(grpc.ConnectParams{Backoff: retry, MinConnectTimeout: connectTimeout}),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: keepaliveTime, Timeout: keepaliveTimeout}),
 		grpc.WithDefaultCallOptions(grpc.ForceCodecV2(rpcframe.Codec{}), grpc.MaxCallRecvMsgSize(maxFrame)),
-		grpc.WithStaticStreamWindowSize(streamWindow),
+		grpc.WithStaticStreamWindowSize(StreamWindow),
 		grpc.WithStaticConnWindowSize(connWindow),
 		grpc.WithReadBufferSize(ioBuffer),
 		grpc.WithWriteBufferSize(ioBuffer),
@@ -263,7 +263,7 @@ func ServerOptions(creds credentials.TransportCredentials) []grpc.ServerOption {
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{
 			MinTime: keepaliveTime / 2, PermitWithoutStream: true,
 		}),
-		grpc.StaticStreamWindowSize(streamWindow),
+		grpc.StaticStreamWindowSize(StreamWindow),
 		grpc.StaticConnWindowSize(connWindow),
 		grpc.ReadBufferSize(ioBuffer),
 		grpc.WriteBufferSize(ioBuffer),

@@ -109,7 +109,7 @@ type command struct {
 	Series int       `json:"series,omitempty"`
 	// ReadAhead is valid in the first command. It allows the server to send chunks before the first
 	// seek command, which saves a round trip. The server does so only if all series fit in its
-	// first frame. Otherwise the client would have to buffer or discard an unbounded amount of data.
+	// first frame, and their chunks fit in the flow control window.
 	ReadAhead bool `json:"read_ahead,omitempty"`
 }
 

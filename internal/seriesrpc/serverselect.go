@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/duramendb/duramen/internal/grpcpool"
 	"github.com/duramendb/duramen/internal/rpcframe"
 	"github.com/duramendb/duramen/internal/tracing"
 )
@@ -22,19 +23,30 @@ import (
 // errStalled is the reason for aborting a response that the client has stopped reading.
 var errStalled = errors.New("client stopped reading the response")
 
+// Prefetcher is a source of series sets that starts to download all selected chunks when the first
+// chunk is read.
+type Prefetcher interface {
+	// ChunkBytes returns the total size of the selected chunks.
+	ChunkBytes() int64
+	// Yield frees the prefetched data. The source fetches that data again when it is needed.
+	Yield()
+}
+
 // SendSeries streams the series sets to the client. The client decides whether and when the chunks
 // of each series are sent. Each set must be sorted by labels.
 //
-// If the client stops reading for Server.YieldTimeout, SendSeries calls the optional "yield"
-// callback, which should free any data that the sets have prefetched.
-func (a *ServerCall) SendSeries(ctx context.Context, opened Opened, sets []storage.ChunkSeriesSet, yield func()) error {
+// source may be nil. If the client stops reading for Server.YieldTimeout, SendSeries calls
+// source.Yield.
+func (a *ServerCall) SendSeries(
+	ctx context.Context, opened Opened, sets []storage.ChunkSeriesSet, source Prefetcher,
+) error {
 	first, err := a.receiveCommand()
 	if err != nil {
 		return err
 	}
 
 	w := &seriesWriter{
-		call: a, sets: sets, yield: yield, chunks: first.Chunks, heads: make([]head, len(sets)),
+		call: a, sets: sets, source: source, chunks: first.Chunks, heads: make([]head, len(sets)),
 		reading: first.Chunks == ChunksAtOnce, commands: make(chan command),
 	}
 	for n := range sets {
@@ -49,7 +61,10 @@ func (a *ServerCall) SendSeries(ctx context.Context, opened Opened, sets []stora
 	if err != nil {
 		return err
 	}
-	opened.Sets, opened.Reading = len(sets), done && first.ReadAhead
+	// Chunks that exceed the flow control window would be downloaded, and then discarded by Yield
+	// unless the client reads them soon.
+	chunksFit := source == nil || source.ChunkBytes() <= int64(grpcpool.StreamWindow-len(*frame))
+	opened.Sets, opened.Reading = len(sets), first.ReadAhead && done && chunksFit
 	if err := a.sendJSON(frameOpened, opened); err != nil {
 		return err
 	}
@@ -86,7 +101,7 @@ func (a *ServerCall) receiveCommand() (c command, err error) {
 type seriesWriter struct {
 	call     *ServerCall
 	sets     []storage.ChunkSeriesSet
-	yield    func()
+	source   Prefetcher
 	chunks   ChunkMode
 	commands chan command
 
@@ -169,7 +184,7 @@ func (w *seriesWriter) wait(ctx context.Context, sent <-chan error) error {
 	// Free the prefetched data of a slow client, even before the first chunk is read. This prevents
 	// a deadlock: a query makes several calls, and could otherwise hold memory in one call while it
 	// waits for memory in another.
-	if w.yield != nil {
+	if w.source != nil {
 		yieldAfter = time.After(server.YieldTimeout)
 	}
 	if server.StallTimeout > 0 {
@@ -188,7 +203,7 @@ func (w *seriesWriter) wait(ctx context.Context, sent <-chan error) error {
 			return context.Cause(ctx)
 		case <-yieldAfter:
 			server.metrics.released.Inc()
-			w.yield()
+			w.source.Yield()
 			yieldAfter = nil
 		case <-stalledAfter:
 			server.metrics.stalled.Inc()
