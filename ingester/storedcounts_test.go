@@ -75,3 +75,31 @@ func TestStoredCountsChangeAfterRestart(t *testing.T) {
 	require.NoError(t, err)
 	require.Len(t, held.Stored[0].Counts, len(storedCounts{}))
 }
+
+// Queriers send no Select calls if Stored is empty.
+func TestStoredIsEmptyOnlyIfPinnedBlocksHaveAllSamples(t *testing.T) {
+	f, t0 := newFixture(t), ms(testStart)
+	old := t0 - time.Hour.Milliseconds()
+	stored := func(version uint64) []ingesterapi.CommitCounts {
+		held, err := f.Plan(t.Context(), "a", ingesterapi.PinnedManifest{Version: version, Cut: t0}, old, old)
+		require.NoError(t, err)
+		require.NotNil(t, held.Stored)
+		return held.Stored
+	}
+	f.push(new(batch).floats(named("x"), 1, t0))
+	f.flush(true)
+	require.Empty(t, stored(1))
+
+	require.Empty(t, f.push(new(batch).floats(named("x"), 1, t0+1, old)).Rejected)
+	require.NotEmpty(t, stored(1), "the head has an out-of-order sample")
+	f.restart()
+	require.NotEmpty(t, stored(1), "the out-of-order sample was replayed")
+
+	f.flush(true)
+	f.restart() // Reset the head's oldest out-of-order timestamp, so that only the block matters.
+	f.shipAll(t.Context())
+	m, err := f.catalog.Current(t.Context(), "a")
+	require.NoError(t, err)
+	require.NotEmpty(t, stored(1), "the pinned manifest does not list the new block")
+	require.Empty(t, stored(m.Version))
+}

@@ -49,6 +49,11 @@ type Coverage struct {
 	Departures uint64
 	// Stored has the commit counts of each TSDB that contributes to the response. It is nil if
 	// counts are not available, for example from an ingester of an earlier version.
+	//
+	// An empty, non-nil Stored guarantees that the ingester has no samples to return for the time
+	// range and the PinnedManifest. If a quorum reports that, the querier sends no Select calls.
+	// Stored must therefore have an element whenever the range may include a sample that the pinned
+	// blocks lack, such as an old out-of-order sample.
 	Stored []CommitCounts
 }
 

@@ -142,6 +142,31 @@ type cluster struct {
 	unresponsive   string // ID of the ingester that does not respond to Exchange
 	fanout         *Fanout
 	querier        *querier.Querier
+
+	// These fields count the sessions that skipped the Plan calls and the Select calls.
+	unplannedSessions, emptySessions int
+}
+
+// countingFanout counts the sessions that skip calls.
+type countingFanout struct {
+	*Fanout
+	w *cluster
+}
+
+func (f countingFanout) ChunkQuerier(
+	ctx context.Context, id string, view ingesterapi.PinnedManifest, mint, maxt int64,
+) (storage.ChunkQuerier, ingesterapi.Coverage, error) {
+	q, held, err := f.Fanout.ChunkQuerier(ctx, id, view, mint, maxt)
+	f.w.mu.Lock()
+	defer f.w.mu.Unlock()
+	switch {
+	case err != nil:
+	case q.(*session).zones == nil:
+		f.w.unplannedSessions++
+	case q.(*session).empty:
+		f.w.emptySessions++
+	}
+	return q, held, err
 }
 
 func newCluster(t testing.TB, seed uint64, rf, zones, each int) *cluster {
@@ -187,7 +212,8 @@ func newCluster(t testing.TB, seed uint64, rf, zones, each int) *cluster {
 func (w *cluster) newQuerier(cfg querier.Config) *querier.Querier {
 	cfg.Timeout, cfg.MaxSamples, cfg.LookbackDelta, cfg.MaxConcurrent = time.Minute, 50_000_000, 5*time.Minute, 4
 	cfg.RemoteReadSampleLimit, cfg.RemoteReadConcurrentLimit, cfg.RemoteReadMaxBytesInFrame = 50_000_000, 10, 40<<20
-	q, err := querier.New(cfg, w.fanout, w.fanout, w, w, tenant.StaticLimits(tenant.Values{}), time.Now, nopLog, nil)
+	q, err := querier.New(cfg, countingFanout{w.fanout, w}, w.fanout, w, w,
+		tenant.StaticLimits(tenant.Values{}), time.Now, nopLog, nil)
 	require.NoError(w.t, err)
 	return q
 }
@@ -386,7 +412,7 @@ func (n *node) enter(ctx context.Context, heavy bool) error {
 }
 
 func (n *node) Plan(
-	ctx context.Context, id string, _ ingesterapi.PinnedManifest, mint, maxt int64,
+	ctx context.Context, id string, view ingesterapi.PinnedManifest, mint, maxt int64,
 ) (ingesterapi.Coverage, error) {
 	require.Equal(n.w.t, tenantID, id)
 	if err := n.enter(ctx, false); err != nil {
@@ -396,7 +422,12 @@ func (n *node) Plan(
 	defer n.w.mu.Unlock()
 	held := n.held
 	held.Stored = []ingesterapi.CommitCounts{}
-	if len(n.stored) > 0 {
+	// Like an ingester, start at the cut or at the oldest sample that the pinned blocks lack.
+	from := view.Cut
+	for k := range n.requiredSamples(view, math.MinInt64, view.Cut) {
+		from = min(from, k.t)
+	}
+	if mint = max(mint, from); len(n.stored) > 0 && mint <= maxt {
 		s := ingesterapi.CommitCounts{
 			Life: xxhash.Sum64String(fmt.Sprint(n.m.ID, " ", n.m.Epoch)), From: ingesterapi.StoredInterval(mint),
 		}

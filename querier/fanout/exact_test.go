@@ -136,7 +136,7 @@ func (w *cluster) locate(k key) (out string) {
 // acknowledged samples.
 func TestQueriesAreExactOrFail(t *testing.T) {
 	const seeds = 28
-	succeeded, failed := 0, 0
+	var succeeded, failed, injected, empty int
 	for seed := range testseed.Each(t, seeds) {
 		faketime.Test(t, func(t *testing.T) {
 			shapes := [][3]int{{3, 3, 1}, {3, 3, 2}, {3, 3, 3}, {3, 4, 1}, {1, 1, 3}, {1, 3, 1}, {5, 5, 1}}
@@ -152,6 +152,11 @@ func TestQueriesAreExactOrFail(t *testing.T) {
 				mint := now - w.r.Int64N(20*time.Hour.Milliseconds())
 				maxt := mint + w.r.Int64N(20*time.Hour.Milliseconds())
 				desc := fmt.Sprintf("seed %d, step %d", seed, step)
+				if step%8 == 5 { // Make it likely that the range ends before the cut and is in the bucket.
+					mint, maxt = now-20*time.Hour.Milliseconds(), min(mint, now-13*time.Hour.Milliseconds())
+					w.shipBefore(maxt + 1)
+				}
+				w.unplannedSessions, w.emptySessions = 0, 0
 				if step%4 == 3 {
 					// Pretend that all ingesters were complete a moment ago. A wrong plan may only cause a retry.
 					w.fanout.plans.add(tenantID, w.Ring().Digest(), ingesterapi.Coverage{Floor: math.MinInt64})
@@ -167,11 +172,34 @@ func TestQueriesAreExactOrFail(t *testing.T) {
 				}
 				succeeded++
 				w.check(got, mint, maxt, desc)
+				if step%4 == 3 && w.unplannedSessions > 0 {
+					injected++
+				}
+				if w.emptySessions > 0 && len(got) > 0 {
+					empty++
+				}
 			}
 		})
 	}
 	require.Greater(t, succeeded, seeds, "too few queries succeeded for a meaningful test: %d failed", failed)
 	require.Greater(t, failed, seeds/10, "too few queries failed to exercise the error paths")
+	t.Logf("%d results used an injected plan, and %d needed no Select calls", injected, empty)
+	require.Positive(t, injected, "no query used an injected plan")
+	require.Positive(t, empty, "no query returned samples without Select calls")
+}
+
+// shipBefore makes most ingesters upload their samples before t. The querier may miss the new blocks.
+func (w *cluster) shipBefore(t int64) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for _, n := range w.nodes {
+		if w.r.IntN(10) > 0 {
+			n.ship(t)
+		}
+	}
+	if w.r.IntN(4) > 0 {
+		w.known = w.newest
+	}
 }
 
 // end waits for abandoned calls to finish and closes the Fanout.

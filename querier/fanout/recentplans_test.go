@@ -33,7 +33,10 @@ func TestRecentPlanReplacesPlanCalls(t *testing.T) {
 		require.Equal(t, 4, w.callsDuring(recent))
 		w.write(key{7, began + 5000}, 1, func(n *node) bool { return n.m.ID == "a0" })
 		require.Equal(t, 2, w.callsDuring(recent), "the query must read the new sample without a Plan call")
-		require.Equal(t, 4, w.callsDuring(func() { w.requireExact(0) }), "a range before the cut needs a plan")
+		require.Equal(t, 4, w.callsDuring(func() {
+			_, err := w.query(began-24*time.Hour.Milliseconds(), began, false)
+			require.NoError(t, err)
+		}), "a range before the cut needs a plan")
 		require.Equal(t, 2, w.callsDuring(func() {
 			_, _, err := w.fanout.StableChunkQuerier(t.Context(), tenantID, ingesterapi.PinnedManifest{}, began, began)
 			require.NoError(t, err)
@@ -169,11 +172,11 @@ func TestSelectIsSkippedIfNoIngesterHasSamples(t *testing.T) {
 	withCluster(t, 3, 3, 1, func(t *testing.T, w *cluster, began int64) {
 		for _, n := range w.nodes {
 			n.ship(began + 10_000)
-			n.deleteLocal(began + 10_000)
-			clear(n.stored)
 		}
+		time.Sleep(24 * time.Hour) // Move the cut past the samples.
+		w.gossip()
+		w.known = w.newest
 		query := func() { w.requireExact(began) }
-		query() // Learn the floor of the ingesters.
 		require.Equal(t, 2, w.callsDuring(query), "only the Plan calls are needed")
 
 		w.write(key{7, began + 5000}, 1, func(n *node) bool { return n.m.ID == "a0" })
