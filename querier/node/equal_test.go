@@ -266,6 +266,8 @@ func TestResultsMatchPrometheus(t *testing.T) {
 		"leaf", "join", "group_left", "group_right", "and", "or", "unless", "scalar", "elementwise", "step-invariant",
 		"aggregation sum", "aggregation avg", "aggregation max", "aggregation topk", "aggregation bottomk",
 		"function histogram_quantile", "function label_replace", "function sort_desc", "function vector",
+		"aggregation min", "aggregation count", "aggregation group", "aggregation stddev", "aggregation stdvar",
+		"function histogram_count", "function histogram_sum", "function histogram_avg", "function sort",
 	} {
 		require.Positive(t, covered[name], name)
 	}
@@ -275,9 +277,14 @@ func TestResultsMatchPrometheus(t *testing.T) {
 func compareRandomQueries(t *testing.T, r *rand.Rand, covered map[string]int) {
 	one, stock := db{randomDB(t, r)}, newPrometheusEngine()
 	fallbacks, varying := map[string]int{}, 0
-	for range *queriesFlag {
+	// The generator rarely applies these functions to an operand that gives a result over arrays.
+	rare := slices.Repeat([]string{"histogram_count", "histogram_sum", "histogram_avg"}, 20)
+	for i := range *queriesFlag + len(rare) {
 		a := exprGenerator{r, r.IntN(4) == 0}
 		q := testQuery{text: a.vector(r.IntN(4)), start: begin + r.Int64N(span)}
+		if i >= *queriesFlag {
+			q.text = rare[i-*queriesFlag] + a.pick("(sum by (ns) (native))", "(sum(rate(native[5m])))")
+		}
 		if q.end = q.start; r.IntN(4) > 0 {
 			q.end, q.step = q.start+r.Int64N(3*hour), 1000*(1+r.Int64N(400))
 			if r.IntN(20) == 0 { // a range with only one step

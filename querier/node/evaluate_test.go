@@ -135,9 +135,12 @@ func TestSparseJoinIsLeftToTheEngine(t *testing.T) {
 var operators = []string{
 	"x * 2", "x / x", "x > on (n) group_left () x", "x and x", "x or x", "sum(x or x)", "stddev by (n) (x or x)",
 	"topk(3, x)", "histogram_quantile(0.5, sum by (le) (x))", "x / scalar(x)", "x * (x @ start())",
-	`label_replace(x, "a", "$1$1", "n", "(.*)")`, "x + on () group_left () vector(1)",
+	`label_replace(x, "a", "$1$1", "n", "(.*)")`, "x + on () group_left () vector(1)", "x unless x > 30",
 	"sum(" + strings.Repeat("abs(", 20) + "x" + strings.Repeat(")", 21),
 }
+
+// nativeQuantile is like an element of operators, but needs the series of randomDB.
+const nativeQuantile = "histogram_quantile(0.9, native)"
 
 // The memory that is still reachable after an evaluation must have been counted.
 func TestMemoryIsAccounted(t *testing.T) {
@@ -167,6 +170,7 @@ func TestMemoryIsAccounted(t *testing.T) {
 	for _, text := range []string{"rate(native[5m])", "sum by (pod) (native)", "sum(sum by (pod) (rate(native[5m])))"} {
 		check(testQuery{text: text, start: begin + hour, end: begin + 2*hour, step: 2000}, native)
 	}
+	check(testQuery{text: nativeQuantile, start: begin + hour, end: begin + 2*hour, step: 400}, native)
 }
 
 // liveBytes returns the size of the reachable heap. The second collection empties the sync.Pools.
@@ -180,8 +184,7 @@ func liveBytes() int64 {
 
 // An operator must release its core regularly, and must stop at the next turn after a cancellation.
 func TestOperatorsTakeTurnsAndStopOnCancellation(t *testing.T) {
-	from := plainDB(t, 200)
-	for _, text := range operators {
+	check := func(text string, from db) {
 		// run evaluates the query, and cancels it during the given turn of the outermost operator.
 		run := func(cancelAt int) (turns int, err error) {
 			q := testQuery{text: text, start: begin, end: begin + hour, step: 1000}
@@ -212,6 +215,12 @@ func TestOperatorsTakeTurnsAndStopOnCancellation(t *testing.T) {
 		require.ErrorIs(t, err, context.Canceled, text)
 		require.Equal(t, 1, turns, text)
 	}
+
+	floats := plainDB(t, 200)
+	for _, text := range operators {
+		check(text, floats)
+	}
+	check(nativeQuantile, db{randomDB(t, rand.New(rand.NewPCG(1, 1)))})
 }
 
 func TestSampleLimitAppliesToIntermediateResults(t *testing.T) {
