@@ -6,6 +6,7 @@ import (
 	"net/http/httptest"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -13,6 +14,7 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/test/faketime"
 	"github.com/duramendb/duramen/test/querytest"
 )
 
@@ -41,6 +43,41 @@ func TestUnavailableSetsRetryAfter(t *testing.T) {
 		require.Equal(t, http.StatusServiceUnavailable, w.Code, w.Body)
 		require.Empty(t, w.Header().Get("Retry-After"), timeout)
 	}
+}
+
+// All queries arrive before the first query finishes.
+func TestDefaultQueueHoldsSimultaneousDashboards(t *testing.T) {
+	const viewers, panels = 12, 57
+	faketime.Test(t, func(t *testing.T) {
+		recent := &querytest.Recent{TB: t, Respond: func(
+			ingesterapi.PinnedManifest, int64, int64,
+		) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+			return &querytest.ListQuerier{}, ingesterapi.Coverage{}, nil
+		}}
+		cfg := testConfig(t)
+		cfg.MaxConcurrent = 1
+		q, err := newStack(cfg, recent, &tsdbExtras{t: t}, querytest.BrokenStore{}, &querytest.Manifests{},
+			tenant.StaticLimits(tenant.DefaultValues()), clock, nopLog)
+		require.NoError(t, err)
+		release, err := q.takeSlot(t.Context(), tenantID)
+		require.NoError(t, err)
+
+		h, codes := q.Handler("/prometheus"), make(chan int)
+		for range viewers * panels {
+			go func() {
+				form := querytest.Form("query=up", "time="+querytest.Ago(0))
+				codes <- querytest.Do(t, h, http.MethodGet, "query", form).Code
+			}()
+		}
+		synctest.Wait()
+		release()
+
+		got := map[int]int{}
+		for range viewers * panels {
+			got[<-codes]++
+		}
+		require.Equal(t, map[int]int{http.StatusOK: viewers * panels}, got)
+	})
 }
 
 func TestTenantQueueIsLimited(t *testing.T) {
