@@ -17,7 +17,7 @@ import (
 // and the next window. If all chunks fit in memory, there is a single window.
 //
 // Only the goroutine that runs the query's read session may call the methods. The downloads run in
-// background goroutines, except for small reads from a directory.
+// background goroutines, except for small reads from a filesystem bucket.
 type prefetcher struct {
 	b    *blockSelection
 	size int64 // Memory limit for one window, in bytes.
@@ -38,7 +38,7 @@ type window struct {
 	*fetch
 }
 
-// fetch is a background read of chunk data. The result fields (runs and err) may be read only after
+// fetch is a read of chunk data. The result fields (runs and err) may be read only after
 // the done channel is closed.
 type fetch struct {
 	cancel context.CancelFunc
@@ -94,11 +94,11 @@ func (w *prefetcher) runNow(fn func(context.Context, *fetch) error) (f *fetch) {
 	defer readcost.Of(w.b.sel.ctx).Wait(readcost.BlocksReady)()
 	defer close(f.done)
 	defer recoverDecodePanic(&f.err)
-	f.err = fn(w.b.sel.ctx, f)
+	f.err = w.b.sel.s.l.timeoutError(fn(w.b.sel.ctx, f))
 	return f
 }
 
-// load starts fetching the chunks of a batch of consecutive series in the background. The "from"
+// load starts fetching the chunks of a batch of consecutive series. The "from"
 // argument is the index of the batch's first series among the block's matching series.
 func (w *prefetcher) load(from int) *window {
 	win, early, gate := &window{from: from}, w.early, w.gate

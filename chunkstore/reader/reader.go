@@ -73,7 +73,7 @@ type Config struct {
 	// ParallelBlocks is the number of blocks that one query reads concurrently. Zero means 64,
 	// which covers two months of daily blocks.
 	ParallelBlocks int
-	// LocalBucket is true if the bucket is a directory. Small reads then have no latency to hide.
+	// LocalBucket is true for a filesystem bucket. Small reads then have no latency to hide.
 	LocalBucket bool
 }
 
@@ -87,6 +87,7 @@ type querier struct {
 	deletions  *tombstone.Set
 	mint, maxt int64
 	session    Session
+	slabs      wrapperSlabs
 	closed     bool
 }
 
@@ -145,7 +146,7 @@ func (v *querier) Select(
 	}
 
 	for i, set := range sets {
-		safe := &chunkSet{ChunkSeriesSet: set, wrapErr: v.chunkErrorWrapper(i)}
+		safe := &chunkSet{ChunkSeriesSet: set, wrapErr: v.chunkErrorWrapper(i), slabs: &v.slabs}
 		sets[i] = v.deletions.ForBlock(&v.blocks[i]).FilterChunks(safe)
 	}
 	return samplemerge.Sets(sets, wanted.Limit)

@@ -99,7 +99,7 @@ func TestHintsBeyondTheQueriersRangeAreNarrowed(t *testing.T) {
 // retry.
 func TestFaultsNeverCausePartialResult(t *testing.T) {
 	t.Run("object storage", func(t *testing.T) { testFaults(t) })
-	t.Run("directory", func(t *testing.T) { testFaults(t, func(o *readerOptions) { o.localBucket = true }) })
+	t.Run("filesystem", func(t *testing.T) { testFaults(t, func(o *readerOptions) { o.localBucket = true }) })
 }
 
 func testFaults(t *testing.T, options ...func(*readerOptions)) {

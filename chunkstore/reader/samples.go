@@ -114,17 +114,24 @@ type chunkSet struct {
 	storage.ChunkSeriesSet
 
 	wrapErr errorWrapper
-	series  slab.Of[safeSeries]
+	slabs   *wrapperSlabs
+}
+
+// wrapperSlabs allocates the wrappers for all blocks of a querier. A slab keeps its latest chunks
+// alive, so one slab per block would hold much memory in a query over a year.
+type wrapperSlabs struct {
+	series slab.Of[safeSeries]
+	chunks slab.Of[safeChunk]
 }
 
 func (s *chunkSet) At() storage.ChunkSeries {
-	return s.series.New(safeSeries{s.ChunkSeriesSet.At(), s.wrapErr})
+	return s.slabs.series.New(safeSeries{s.ChunkSeriesSet.At(), s})
 }
 
 type safeSeries struct {
 	storage.ChunkSeries
 
-	wrapErr errorWrapper
+	set *chunkSet
 }
 
 func (s *safeSeries) Iterator(reuse chunks.Iterator) chunks.Iterator {
@@ -132,20 +139,19 @@ func (s *safeSeries) Iterator(reuse chunks.Iterator) chunks.Iterator {
 	if !ok {
 		it = &safeChunks{}
 	}
-	it.Iterator, it.wrapErr = s.ChunkSeries.Iterator(it.Iterator), s.wrapErr
+	it.Iterator, it.set = s.ChunkSeries.Iterator(it.Iterator), s.set
 	return it
 }
 
 type safeChunks struct {
 	chunks.Iterator
 
-	wrapErr errorWrapper
-	chunks  slab.Of[safeChunk]
+	set *chunkSet
 }
 
 func (c *safeChunks) At() chunks.Meta {
 	meta := c.Iterator.At()
-	meta.Chunk = c.chunks.New(safeChunk{meta.Chunk, meta.Ref, c.wrapErr})
+	meta.Chunk = c.set.slabs.chunks.New(safeChunk{meta.Chunk, meta.Ref, c.set.wrapErr})
 	return meta
 }
 

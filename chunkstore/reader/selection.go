@@ -196,6 +196,7 @@ func (sel *selection) divideMemory() {
 
 // start begins prefetching the first chunks that a query needs from each of its blocks. The blocks
 // are fetched concurrently, so that the query does not have to wait for them one after another.
+// See hasFewLocalChunks for the exception.
 func (sel *selection) start() {
 	if sel.started {
 		return
@@ -222,6 +223,7 @@ func (sel *selection) drop() {
 // releaseData cancels the chunk prefetches of all blocks and frees their chunks and decoded series
 // index pages.
 func (sel *selection) releaseData() {
+	sel.floatChunks = slab.Of[chunkenc.XORChunk]{}
 	for _, b := range sel.blocks {
 		if b != nil {
 			b.prefetcher.drop()
@@ -311,11 +313,12 @@ func (sel *selection) hasFewCachedPages() bool {
 	return true
 }
 
-// maxSequentialChunks is the number of chunks that a query reads from a directory in its own goroutine.
+// maxSequentialChunks is the number of chunks that a query reads from a filesystem bucket in its own
+// goroutine.
 const maxSequentialChunks = 256
 
-// hasFewLocalChunks reports whether the selection reads few chunks of few blocks from a directory.
-// Starting a goroutine per block would then cost more CPU time than the reads.
+// hasFewLocalChunks reports whether the selection reads few chunks of few blocks from a filesystem
+// bucket. Starting a goroutine per block would then cost more CPU time than the reads.
 func (sel *selection) hasFewLocalChunks() bool {
 	if !sel.s.l.cfg.LocalBucket || len(sel.blocks) > maxSequentialSteps {
 		return false
