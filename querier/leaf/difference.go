@@ -7,6 +7,10 @@ import (
 	"github.com/prometheus/prometheus/model/histogram"
 )
 
+// maxPooledHistograms limits the growth of differences.histograms, which a pooled batch keeps. That
+// many histograms take about as much memory as maxPooledElements floats.
+const maxPooledHistograms = 3 << 10
+
 // differences subtracts native histograms, and owns the memory of the results. A rate has one result
 // per series and step, and an aggregation discards it at once. Allocating each result would cost more
 // than computing it.
@@ -34,7 +38,7 @@ func (d *differences) subtract(last, first *histogram.FloatHistogram) *histogram
 		return h.Compact(0)
 	}
 
-	d.histograms = append(withRoom(d.histograms, 1), *last)
+	d.histograms = append(withRoom(d.histograms, 1, maxPooledHistograms), *last)
 	h := &d.histograms[len(d.histograms)-1]
 	h.CounterResetHint = histogram.GaugeType
 	h.Count -= first.Count
@@ -52,7 +56,8 @@ func (d *differences) subtractBuckets(layout []histogram.Span, last, first []flo
 		return nil, nil
 	}
 
-	spans, buckets := withRoom(d.spans, len(last)), withRoom(d.buckets, len(last))
+	spans := withRoom(d.spans, len(last), maxPooledElements)
+	buckets := withRoom(d.buckets, len(last), maxPooledElements)
 	firstSpan, firstBucket := len(spans), len(buckets)
 	gap := int32(0) // buckets since the last one in the result
 	for _, span := range layout {
@@ -75,12 +80,12 @@ func (d *differences) subtractBuckets(layout []histogram.Span, last, first []flo
 }
 
 // withRoom returns s if n more elements fit, and otherwise a new empty slice. Growing s would waste
-// memory, because earlier results keep the old array alive.
-func withRoom[T any](s []T, n int) []T {
+// memory, because earlier results keep the old array alive. The capacity doubles up to limit.
+func withRoom[T any](s []T, n, limit int) []T {
 	if len(s)+n <= cap(s) {
 		return s
 	}
-	return make([]T, 0, max(n, min(2*cap(s), maxPooledElements)))
+	return make([]T, 0, max(n, min(2*cap(s), limit)))
 }
 
 // haveSameBuckets reports whether a and b can be subtracted bucket by bucket. The histograms of one

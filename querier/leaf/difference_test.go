@@ -31,21 +31,58 @@ func randomHistogram(layout, counts *rand.Rand) *histogram.FloatHistogram {
 	return h
 }
 
+// useCustomBuckets replaces the bounds of h with multiples of width.
+func useCustomBuckets(h *histogram.FloatHistogram, width float64) {
+	*h = histogram.FloatHistogram{
+		Schema: histogram.CustomBucketsSchema, Count: h.Count, Sum: h.Sum, PositiveBuckets: h.PositiveBuckets,
+		PositiveSpans: []histogram.Span{{Length: uint32(len(h.PositiveBuckets))}},
+	}
+	for i := range h.PositiveBuckets {
+		h.CustomValues = append(h.CustomValues, float64(i+1)*width)
+	}
+}
+
+// varyLayout gives some pairs of histograms custom buckets, or one difference in their layouts.
+func varyLayout(r *rand.Rand, first, last *histogram.FloatHistogram) {
+	switch r.IntN(16) {
+	case 0:
+		first.Schema = max(first.Schema-1, histogram.ExponentialSchemaMin)
+	case 1:
+		first.ZeroThreshold *= 2
+	case 2:
+		first.PositiveSpans, first.PositiveBuckets = first.NegativeSpans, first.NegativeBuckets
+	case 3:
+		first.NegativeSpans, first.NegativeBuckets = first.PositiveSpans, first.PositiveBuckets
+	case 4:
+		useCustomBuckets(first, 1)
+	case 5, 6:
+		useCustomBuckets(first, 1)
+		useCustomBuckets(last, float64(1+r.IntN(2)))
+	}
+}
+
 func TestHistogramDifferencesMatchPrometheus(t *testing.T) {
 	var d differences
 	for seed := range testseed.Each(t, 4) {
-		counts := rand.New(rand.NewPCG(seed, 0))
+		r, fast := rand.New(rand.NewPCG(seed, 0)), 0
 		var want, got []*histogram.FloatHistogram
 		for i := range uint64(2000) {
-			first := randomHistogram(rand.New(rand.NewPCG(seed, i)), counts)
-			last := randomHistogram(rand.New(rand.NewPCG(seed, i)), counts)
-			h, _, _, err := last.Copy().Sub(first)
-			require.NoError(t, err)
+			first := randomHistogram(rand.New(rand.NewPCG(seed, i)), r)
+			last := randomHistogram(rand.New(rand.NewPCG(seed, i)), r)
+			if varyLayout(r, first, last); haveSameBuckets(last, first) {
+				fast++
+			}
+
+			h, _, boundsDiffer, err := last.Copy().Sub(first)
+			if err != nil || boundsDiffer {
+				require.Nil(t, d.subtract(last, first))
+				continue
+			}
 			h.CounterResetHint = histogram.GaugeType
 			want, got = append(want, h.Compact(0)), append(got, d.subtract(last, first))
 		}
 
-		require.Greater(t, cap(d.histograms), len(got)/4, "too few operands took the fast path")
+		require.Greater(t, fast, len(got)/4, "too few operands took the fast path")
 		for i := range want {
 			require.Equal(t, want[i].Copy(), got[i].Copy()) // Copy turns empty slices into nil.
 		}
