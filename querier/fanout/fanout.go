@@ -185,7 +185,7 @@ func (f *Fanout) ChunkQuerier(ctx context.Context, tenantID string, view ingeste
 	held, ok := f.plans.get(tenantID, r.Digest())
 	excluded := func(z ring.Zone) bool { return z.CompleteFrom > mint }
 	if !ok || mint < view.Cut || slices.ContainsFunc(r.ReadZones(), excluded) {
-		return f.open(ctx, tenantID, view, mint, maxt, 0)
+		return asQuerier(f.open(ctx, tenantID, view, mint, maxt, 0))
 	}
 	return &session{
 		f: f, tenantID: tenantID, view: view, mint: mint, maxt: maxt, ring: r, digests: []uint64{0, r.Digest()},
@@ -199,7 +199,15 @@ func (f *Fanout) StableChunkQuerier(
 ) (
 	tiered.StableQuerier, ingesterapi.Coverage, error,
 ) {
-	return f.open(ctx, tenantID, view, mint, maxt, xxhash.Sum64String(tenantID))
+	return asQuerier(f.open(ctx, tenantID, view, mint, maxt, xxhash.Sum64String(tenantID)))
+}
+
+// asQuerier converts the results of open. After an error, the returned interface value is nil.
+func asQuerier(s *session, held ingesterapi.Coverage, err error) (tiered.StableQuerier, ingesterapi.Coverage, error) {
+	if err != nil {
+		return nil, held, err
+	}
+	return s, held, nil
 }
 
 // open selects a quorum of ingesters for a query. It returns a storage querier that reads from

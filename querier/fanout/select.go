@@ -105,7 +105,9 @@ func (s *session) list(
 // then restart the query, which uses the current ring and waits for unavailable ingesters.
 //
 // If the query skipped the Plan calls and its first request finds no quorum, gatherInSession sends
-// them and repeats the request. Some callers, such as a streamed remote read, cannot restart.
+// them and repeats the request once, with the current ring. Some callers, such as a streamed remote
+// read, cannot restart. This also applies to a rejection at a read limit, because only the Plan calls
+// wait for a quorum. An error of these calls is returned unchanged.
 func gatherInSession[T any](ctx context.Context, s *session, q request[T]) (got gathered[T], err error) {
 	if s.closed {
 		return got, tiered.ErrClosed
