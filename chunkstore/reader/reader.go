@@ -272,6 +272,8 @@ func objectError(tenant string, id ulid.ULID, key string, err error) error {
 		return err
 	case gone:
 		err = fmt.Errorf("%w: %w", ErrGone, err)
+	case errors.Is(err, ErrCorrupt):
+		kind = errkind.Corrupt
 	case isCorruption(err):
 		err, kind = fmt.Errorf("%w: %w", ErrCorrupt, err), errkind.Corrupt
 	}

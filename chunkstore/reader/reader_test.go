@@ -136,6 +136,7 @@ func testFaults(t *testing.T, options ...func(*readerOptions)) {
 				require.Equal(t, errkind.Unavailable, errkind.Of(err), "%s at read %d: %v", fault, n, err)
 			default:
 				require.Equal(t, errkind.Corrupt, errkind.Of(err), "%s at read %d: %v", fault, n, err)
+				require.NotContains(t, err.Error(), "object is corrupt: object is corrupt")
 			}
 		}
 		require.Positive(t, failures, fault)
