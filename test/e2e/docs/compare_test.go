@@ -103,8 +103,10 @@ func matchArray(path string, want, got []any) string {
 
 // matchText compares a command's output with the expected text, ignoring trailing spaces. It
 // describes the mismatch, or returns "" if they match. The wildcard … matches any text within a
-// line. A line that contains only the wildcard matches any number of lines.
+// line. A line that contains only the wildcard matches any number of lines. The gaps between table
+// columns may have any width, because they depend on the text that a wildcard stands for.
 func matchText(want, got string) string {
+	columnGap := regexp.MustCompile(`(\S) {2,}`)
 	var b strings.Builder
 	b.WriteString(`(?s)^`)
 	for line := range strings.Lines(strings.TrimRight(want, " \n")) {
@@ -113,7 +115,8 @@ func matchText(want, got string) string {
 			b.WriteString(`(?:[^\n]*\n?)*`)
 			continue
 		}
-		b.WriteString(strings.ReplaceAll(regexp.QuoteMeta(line), wildcard, `[^\n]*`) + `[ ]*\n?`)
+		line = columnGap.ReplaceAllString(regexp.QuoteMeta(line), `$1 {2,}`)
+		b.WriteString(strings.ReplaceAll(line, wildcard, `[^\n]*`) + `[ ]*\n?`)
 	}
 	b.WriteString(`\s*$`)
 	if regexp.MustCompile(b.String()).MatchString(got) {

@@ -41,6 +41,9 @@ func TestMatchText(t *testing.T) {
 		equal     bool
 	}{
 		{"400\n", "400", true},
+		{"a   1", "a    1", true},
+		{"a   1", "a    2", false},
+		{"  a", "    a", false},
 		{"a …\nb\n", "a (1)\nb\n", true},
 		{"a …\nb\n", "a\nc\n", false},
 		{"a\n…\nz\n", "a\nb\nc\nz\n", true},
