@@ -55,6 +55,15 @@ func Key(tenant string, id ulid.ULID, name string) string { return Prefix(tenant
 // Prefix returns the common key prefix of a block's objects: <tenant>/<ulid>/.
 func Prefix(tenant string, id ulid.ULID) string { return tenant + "/" + id.String() + "/" }
 
+// RollupsFolder is the folder below a tenant's prefix that holds the rollups. Cortex and Thanos ignore it.
+const RollupsFolder = "duramen/rollups/"
+
+// RollupPrefix returns the common key prefix of a rollup's objects: <tenant>/duramen/rollups/<ulid>/.
+// The objects are a series index and chunk segments, with the same names as in a block.
+func RollupPrefix(tenant string, id ulid.ULID) string {
+	return tenant + "/" + RollupsFolder + id.String() + "/"
+}
+
 // SegmentName returns the name of a block's n-th chunk segment file, such as chunks/000001.
 // Segments are numbered from 1.
 func SegmentName(n int) string { return fmt.Sprintf("%s/%06d", chunksName, n) }

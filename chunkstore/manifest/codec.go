@@ -16,15 +16,25 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// These constants identify the file formats of the manifest (a tenant's list of blocks). Encode
-// writes formatVersion, and Decode reads all formats from oldestFormat to formatVersion. Increase
-// formatVersion for every new field. Otherwise, an older release would silently drop the field when
-// it updates the manifest. Write a new format only after the upgrade is finalized: see
-// docs/development/compatibility.md.
+// These constants identify the file formats of the manifest (a tenant's list of blocks). Decode
+// reads all formats from oldestFormat to formatVersion. Increase formatVersion for every new field.
+// Otherwise, an older release would silently drop the field when it updates the manifest. Set a new
+// field only after the upgrade is finalized: see docs/development/compatibility.md.
 const (
-	formatVersion = 5
-	oldestFormat  = 1
+	formatVersion = 6
+	// level1Format is the newest format of format level 1.
+	level1Format = 5
+	oldestFormat = 1
 )
+
+// format returns the format in which Encode stores m. The previous release can read a manifest for
+// as long as it has no new fields.
+func (m *Manifest) format() int {
+	if len(m.Rollups) > 0 {
+		return formatVersion
+	}
+	return level1Format
+}
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
@@ -46,7 +56,7 @@ func Encode(m *Manifest) ([]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("encode version %d of the block manifest of tenant %s: %w", m.Version, m.Tenant, err)
 	}
-	return append(header(formatVersion, payload), payload...), nil
+	return append(header(m.format(), payload), payload...), nil
 }
 
 func header(format int, payload []byte) []byte {

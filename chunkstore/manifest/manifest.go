@@ -175,6 +175,8 @@ type Manifest struct {
 	SourcesIn uint64 `json:"sources_in,omitempty"`
 	// Blocks are sorted by MinTime, then ULID.
 	Blocks []Block `json:"blocks"`
+	// Rollups are sorted by MinTime. Each week has at most one.
+	Rollups []Rollup `json:"rollups,omitempty"`
 	// Removed lists the blocks that were removed from the manifest, so that a late Owner.Add or a
 	// bucket scan does not add them again. An entry stays for at least 48 hours, and until the
 	// reconciler has confirmed that the block's objects are gone.

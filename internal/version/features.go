@@ -5,7 +5,10 @@ import "strconv"
 // FormatLevel is the newest level of the persistent formats that this build reads and writes.
 // Increase it at most once per release, when the release adds a format that the previous release
 // cannot read. docs/development/compatibility.md lists the levels and the rules.
-const FormatLevel = 1
+const FormatLevel = 2
+
+// LongRangesLevel is the format level that adds rollups and retention by selector.
+const LongRangesLevel = 2
 
 // Feature names a call or a format level that a ring member supports. The name is gossiped, so it
 // must never change. Everything that 0.1.0 supports is available without a feature.
