@@ -17,6 +17,7 @@
 //   - blockcheck reads every byte of a block and reports each fault.
 //   - seriesindex is a second block index, designed for range requests to object storage.
 //   - seriesindex/indexbuild builds the series index for a block that has none.
+//   - rollup summarizes a day of a series, for exact queries over long time ranges.
 //
 // Tenant metadata:
 //   - manifest stores the list of a tenant's blocks as immutable, numbered versions.

@@ -1,0 +1,147 @@
+package rollup
+
+import (
+	"encoding/binary"
+	"fmt"
+	"time"
+
+	"github.com/prometheus/prometheus/promql"
+	"github.com/prometheus/prometheus/tsdb/chunkenc"
+	"github.com/prometheus/prometheus/tsdb/chunks"
+)
+
+// Encoder creates rollup chunks. It reuses its buffers and is not safe for concurrent use.
+type Encoder struct {
+	floats floatEncoder
+	points []promql.FPoint
+}
+
+// NewEncoder returns an Encoder for an interval of 30 minutes or 1 hour.
+func NewEncoder(interval time.Duration) *Encoder {
+	return &Encoder{floats: floatEncoder{interval: interval.Milliseconds()}}
+}
+
+// Encode reads all samples of a series and returns one chunk for each UTC day that has samples. The
+// caller owns the chunks. count is the number of samples, including staleness markers. Start
+// timestamps are not stored. Encode fails if the iterator fails or if timestamps do not increase.
+func (e *Encoder) Encode(metricName string, samples chunkenc.Iterator) (days []chunks.Meta, count int, err error) {
+	e.floats.counter = IsCounterName(metricName)
+	for typ := samples.Next(); typ != chunkenc.ValNone; {
+		d := day{Meta: chunks.Meta{MinTime: samples.AtT()}}
+		if typ, err = e.readDay(&d, samples, typ); err != nil {
+			return nil, 0, err
+		}
+		data, err := e.encodeDay(&d)
+		if err != nil {
+			return nil, 0, err
+		}
+		d.Chunk = NewChunk(data)
+		days, count = append(days, d.Meta), count+d.count
+	}
+	return days, count, samples.Err()
+}
+
+// day is a chunk that is being encoded.
+type day struct {
+	chunks.Meta
+
+	count      int
+	histograms *histogramEncoder // nil while the day has only floats
+}
+
+// readDay consumes the samples of d, starting with the iterator's current sample of type typ. It
+// returns the type of the first sample after the day.
+func (e *Encoder) readDay(d *day, it chunkenc.Iterator, typ chunkenc.ValueType) (chunkenc.ValueType, error) {
+	e.points = e.points[:0]
+	for end := DayOf(d.MinTime) + Day; typ != chunkenc.ValNone; typ = it.Next() {
+		var p promql.FPoint
+		if typ == chunkenc.ValFloat {
+			p.T, p.F = it.At()
+		} else {
+			p.T = it.AtT()
+		}
+		if d.count > 0 && p.T >= end {
+			break
+		}
+		if d.count > 0 && p.T <= d.MaxTime {
+			return typ, fmt.Errorf("sample at %d follows a sample at %d", p.T, d.MaxTime)
+		}
+		d.MaxTime = p.T
+
+		switch d.count++; {
+		case d.count > maxSamples:
+		case d.histograms != nil:
+			d.histograms.add(it, typ)
+		case typ == chunkenc.ValFloat:
+			e.points = append(e.points, p)
+		default:
+			d.histograms = newHistogramEncoder(e.floats.interval, e.points)
+			d.histograms.add(it, typ)
+		}
+	}
+	return typ, nil
+}
+
+func (e *Encoder) encodeDay(d *day) (data []byte, err error) {
+	var (
+		kind   byte
+		body   []byte
+		stored int
+	)
+	if d.histograms == nil {
+		kind = kindFloats
+		body, stored = e.floats.encode(e.points)
+	} else {
+		kind = kindHistograms
+		body, stored, err = d.histograms.finish()
+	}
+	if d.count > maxSamples || len(body) > maxBytes {
+		kind, stored, body = kindTooLarge, 0, binary.AppendUvarint(nil, uint64(d.count))
+	}
+	return append(binary.AppendUvarint([]byte{kind}, uint64(stored)), body...), err
+}
+
+// Verify decodes a whole chunk and returns the number of samples that it summarizes, including
+// staleness markers. The error wraps ErrCorrupt.
+func Verify(data []byte) (count int, err error) {
+	// A window starts at every millisecond, so every tail is decoded.
+	w := &Windows{First: -1 << 61, Last: 1 << 61, Step: 1, Length: Tail}
+	var holes []Hole
+	switch r, kind := openChunk(data); kind {
+	case kindTooLarge:
+		count = int(r.uvarint())
+		return count, r.finish()
+	case kindHistograms:
+		var parts []chunks.Meta
+		if parts, holes, err = Expand(nil, data, w); err == nil {
+			count, err = countSamples(parts)
+		}
+	default:
+		var points []promql.FPoint
+		points, holes, err = Decode(make([]promql.FPoint, 0, NewChunk(data).NumSamples()), nil, data, w)
+		count = len(points)
+	}
+	for _, h := range holes {
+		count += h.Count
+	}
+	return count, err
+}
+
+// countSamples decodes Prometheus chunks, whose decoders may panic on corrupt data.
+func countSamples(parts []chunks.Meta) (count int, err error) {
+	defer func() {
+		if p := recover(); p != nil {
+			err = fmt.Errorf("%w: %v", ErrCorrupt, p)
+		}
+	}()
+	var it chunkenc.Iterator
+	for _, part := range parts {
+		for it = part.Chunk.Iterator(it); it.Next() != chunkenc.ValNone; {
+			count++
+		}
+		if err := it.Err(); err != nil {
+			return 0, fmt.Errorf("%w: %w", ErrCorrupt, err)
+		}
+	}
+	return count, nil
+}

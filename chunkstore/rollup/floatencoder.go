@@ -1,0 +1,197 @@
+package rollup
+
+import (
+	"bytes"
+	"encoding/binary"
+	"math"
+	"slices"
+
+	"github.com/prometheus/prometheus/model/value"
+	"github.com/prometheus/prometheus/promql"
+)
+
+// These flags start the record of an interval.
+const (
+	flagRegular        = 1 << iota // the tail stores no times: each gap is one scrape interval, and no sample is stale
+	flagConstant                   // all samples are equal, so neither the sum nor the tail stores values
+	flagOmitsDecreases             // the key samples do not include every decrease
+	flagRepeat                     // the record equals the previous record, and has no further bytes
+)
+
+// The low bits of an encoded gap between two samples. The other bits count scrape intervals.
+const (
+	gapHasRemainder = 1 << iota // a varint in milliseconds follows
+	gapStale                    // the sample is a staleness marker, and has no value
+	gapBits         = iota
+)
+
+// maxGaugeDecreases is the number of decreases per interval that are kept for a metric without a
+// counter's name. Real gauges decrease so often that keeping all decreases would save nothing.
+const maxGaugeDecreases = 4
+
+// floatEncoder encodes a day of floats. All numbers are varints:
+//
+//	header: scale, interval in minutes, scrape interval, first timestamp
+//	record: flags, number of values, number of key samples, key samples, sum,
+//	        number of tail samples, size of the tail, tail
+//
+// Each interval with samples has a record. A key sample is the gap and the difference to the previous
+// key sample. The sum is relative to the last value, and is present only for scaleIntegers. The tail runs
+// backwards from the last key sample, so that the decoder can stop at the start of a window.
+type floatEncoder struct {
+	interval int64
+	counter  bool
+
+	scale  scale
+	scrape int64 // the usual gap between samples
+	t, v   int64 // the last key sample
+
+	out, record, previous, tail []byte
+	keys, decreases             []int
+}
+
+// encode returns the encoded points, which are valid until the next call, and the number of stored samples.
+func (e *floatEncoder) encode(points []promql.FPoint) (body []byte, stored int) {
+	e.scale, e.scrape, e.t, e.v = scaleOf(points), scrapeInterval(points), points[0].T, 0
+	e.out = appendUvarints(e.out[:0], int64(e.scale), e.interval/minute, e.scrape)
+	e.out, e.previous = binary.AppendVarint(e.out, e.t), e.previous[:0]
+	for len(points) > 0 {
+		n, end := 1, intervalEnd(points[0].T, e.interval)
+		for n < len(points) && points[n].T <= end {
+			n++
+		}
+		stored += e.encodeRecord(points[:n], end)
+		if points = points[n:]; bytes.Equal(e.record, e.previous) {
+			e.out = append(e.out, flagRepeat)
+		} else {
+			e.out = append(e.out, e.record...)
+		}
+		e.record, e.previous = e.previous, e.record
+	}
+	return e.out, stored
+}
+
+// scrapeInterval estimates the usual gap between the samples. Any positive result is correct.
+func scrapeInterval(points []promql.FPoint) int64 {
+	gaps := make([]int64, 0, 15)
+	for i := 1; i < len(points) && len(gaps) < cap(gaps); i++ {
+		gaps = append(gaps, points[i].T-points[i-1].T)
+	}
+	if len(gaps) == 0 {
+		return 1
+	}
+	slices.Sort(gaps)
+	return gaps[len(gaps)/2]
+}
+
+// encodeRecord sets e.record for the interval that ends at end. It returns the number of stored samples.
+func (e *floatEncoder) encodeRecord(points []promql.FPoint, end int64) (stored int) {
+	flags, count, sum := e.findKeys(points)
+	from, regular := e.findTail(points, end)
+	if regular {
+		flags |= flagRegular
+	}
+
+	e.record = appendUvarints(e.record[:0], flags, count, int64(len(e.keys)))
+	for _, i := range e.keys {
+		p := points[i]
+		e.record, e.t = e.appendGap(e.record, p.T-e.t, p.F), p.T
+		if !value.IsStaleNaN(p.F) {
+			v := e.scale.toInt(p.F)
+			e.record, e.v = binary.AppendVarint(e.record, v-e.v), v
+		}
+	}
+	if e.scale == scaleIntegers && flags&flagConstant == 0 {
+		e.record = binary.AppendVarint(e.record, sum-count*e.v)
+	}
+
+	e.tail = e.tail[:0]
+	for i, later := len(points)-2, e.v; i >= from; i-- {
+		p := points[i]
+		if !regular {
+			e.tail = e.appendGap(e.tail, points[i+1].T-p.T, p.F)
+		}
+		if flags&flagConstant == 0 && !value.IsStaleNaN(p.F) {
+			v := e.scale.toInt(p.F)
+			e.tail, later = binary.AppendVarint(e.tail, later-v), v
+		}
+	}
+	e.record = append(appendUvarints(e.record, int64(len(points)-1-from), int64(len(e.tail))), e.tail...)
+
+	beforeTail, _ := slices.BinarySearch(e.keys, from)
+	return beforeTail + len(points) - from
+}
+
+// findKeys sets e.keys to the indexes of an interval's key samples. The sum is valid only for integers.
+func (e *floatEncoder) findKeys(points []promql.FPoint) (flags, count, sum int64) {
+	e.keys, e.decreases, flags = e.keys[:0], e.decreases[:0], flagConstant
+	last, low, high := -1, 0, 0
+	for i, p := range points {
+		switch {
+		case value.IsStaleNaN(p.F):
+			e.keys, flags = append(e.keys, i), 0
+			continue
+		case last < 0:
+			e.keys, low, high = append(e.keys, i), i, i
+		case math.Float64bits(p.F) != math.Float64bits(points[last].F):
+			flags = 0
+			// A change to or from NaN counts as a decrease. Otherwise, omitting the NaN could create a reset.
+			if rises := p.F >= points[last].F; !rises {
+				e.decreases = append(e.decreases, last, i)
+			}
+			// As in Prometheus, the first of equal extremes wins, which matters for 0 and -0.
+			if p.F < points[low].F || math.IsNaN(points[low].F) {
+				low = i
+			}
+			if p.F > points[high].F || math.IsNaN(points[high].F) {
+				high = i
+			}
+		}
+		last, count, sum = i, count+1, sum+int64(p.F)
+	}
+	if last < 0 {
+		return flags, 0, 0
+	}
+
+	e.keys = append(e.keys, last, low)
+	if f := points[high].F; f == 0 || f != points[last].F { // The last value of a counter is also its highest.
+		e.keys = append(e.keys, high)
+	}
+	if e.counter || len(e.decreases) <= 2*maxGaugeDecreases {
+		e.keys = append(e.keys, e.decreases...)
+	} else {
+		flags |= flagOmitsDecreases
+	}
+	slices.Sort(e.keys)
+	e.keys = slices.Compact(e.keys)
+	return flags, count, sum
+}
+
+// findTail returns the index at which the tail of an interval starts, and whether flagRegular applies.
+func (e *floatEncoder) findTail(points []promql.FPoint, end int64) (from int, regular bool) {
+	from, regular = len(points)-1, true
+	for values := 0; from > 0; from-- {
+		if !value.IsStaleNaN(points[from].F) {
+			values++
+		}
+		earlier := points[from-1]
+		if earlier.T <= end-Tail && values >= 2 {
+			break
+		}
+		regular = regular && points[from].T-earlier.T == e.scrape && !value.IsStaleNaN(earlier.F)
+	}
+	return from, regular
+}
+
+// appendGap appends the distance in time to a sample with the value f.
+func (e *floatEncoder) appendGap(b []byte, gap int64, f float64) []byte {
+	scrapes := (gap + e.scrape/2) / e.scrape
+	code := scrapes << gapBits
+	if value.IsStaleNaN(f) {
+		code |= gapStale
+	}
+	if remainder := gap - scrapes*e.scrape; remainder != 0 {
+		return binary.AppendVarint(appendUvarints(b, code|gapHasRemainder), remainder)
+	}
+	return appendUvarints(b, code)
+}
