@@ -214,6 +214,7 @@ func TestValidateChecksEveryField(t *testing.T) {
 		RetentionPeriod:               -1,
 		RetentionGracePeriod:          -1,
 		MaxDeletions:                  -1,
+		RollupInterval:                time.Minute,
 		PushgatewayKeep:               -1,
 		AlertmanagerURLs:              "alertmanager:9093",
 		MaxRuleGroupsPerTenant:        -1,

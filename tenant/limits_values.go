@@ -80,6 +80,8 @@ type Values struct {
 	RetentionGracePeriod time.Duration `yaml:"retention_grace_period"`
 	MaxDeletions         int           `yaml:"max_deletions"`
 
+	RollupInterval time.Duration `yaml:"rollup_interval"`
+
 	MaxRuleGroupsPerTenant int           `yaml:"max_rule_groups_per_tenant"`
 	MaxRulesPerRuleGroup   int           `yaml:"max_rules_per_rule_group"`
 	MaxAlertsPerRule       int           `yaml:"max_alerts_per_rule"`
@@ -221,6 +223,10 @@ func (v *Values) registerQueryFlags(f *flag.FlagSet) {
 		"Time to keep blocks in object storage after they exceed limits.retention_period, so that a wrong retention "+
 			"period can be corrected without data loss. 0 means no grace period. A filesystem bucket that is nearly "+
 			"full does not wait for the grace period.")
+	duration.Var(f, &v.RollupInterval, "limits.rollup-interval", time.Hour,
+		"Interval that rollups summarize: 1h, 30m, or 0 to disable and delete rollups. Rollups speed up queries over "+
+			"long ranges without changing results. 30m doubles their size and also serves dashboards in time zones "+
+			"with a half-hour offset.")
 	f.IntVar(&v.MaxDeletions, "limits.max-deletions", 1000,
 		"Maximum number of series deletion requests per tenant that are pending or less than 30 days old. Further "+
 			"requests are rejected with HTTP 422. 0 means no limit.")
@@ -276,6 +282,8 @@ func (v *Values) Validate() error {
 	rejectIf(v.RetentionGracePeriod < 0, "retention_grace_period", duration.Text(v.RetentionGracePeriod),
 		"must be positive, such as 72h, or 0 for no grace period")
 	rejectIf(v.PushgatewayKeep < 0, "pushgateway_keep", duration.Text(v.PushgatewayKeep), nonNegative)
+	rejectIf(v.RollupInterval != 0 && v.RollupInterval != 30*time.Minute && v.RollupInterval != time.Hour,
+		"rollup_interval", duration.Text(v.RollupInterval), "must be 1h, 30m, or 0 to disable rollups")
 	rejectIf(v.MaxDeletions < 0, "max_deletions", v.MaxDeletions, nonNegative)
 	rejectIf(v.MaxRuleGroupsPerTenant < 0, "max_rule_groups_per_tenant", v.MaxRuleGroupsPerTenant, nonNegative)
 	rejectIf(v.MaxRulesPerRuleGroup < 0, "max_rules_per_rule_group", v.MaxRulesPerRuleGroup, nonNegative)
@@ -432,6 +440,10 @@ func (l *limitsByTenant) RetentionGracePeriod(id string) time.Duration {
 }
 func (l *limitsByTenant) UsageLabel(id string) string { return l.forTenant(id).UsageLabel }
 func (l *limitsByTenant) MaxDeletions(id string) int  { return l.forTenant(id).MaxDeletions }
+
+func (l *limitsByTenant) RollupInterval(id string) time.Duration {
+	return l.forTenant(id).RollupInterval
+}
 
 func (l *limitsByTenant) MaxRuleGroupsPerTenant(id string) int {
 	return l.forTenant(id).MaxRuleGroupsPerTenant
