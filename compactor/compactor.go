@@ -103,6 +103,9 @@ func New(
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
+	if cfg.FormatLevel == nil {
+		cfg.FormatLevel = func() int { return 1 }
+	}
 	c := &Compactor{
 		cfg: cfg, bkt: bkt, manifests: manifests, limits: limits, cluster: cluster, now: now, log: log,
 		plan: plan.Make, scanWakeup: make(chan struct{}, 1), jobsChanged: make(chan struct{}),
@@ -242,6 +245,9 @@ type Config struct {
 	// ClockCheck detects clock skew. It is consulted before any block or deletion is removed
 	// because of its age. The application sets it.
 	ClockCheck wallclock.Check `yaml:"-"`
+	// FormatLevel returns the finalized format level of the bucket. The application sets it. If it is
+	// nil, the level is 1.
+	FormatLevel func() int `yaml:"-"`
 
 	Concurrency   int           `yaml:"concurrency"`
 	Interval      time.Duration `yaml:"interval"`

@@ -22,6 +22,7 @@ func buildCompactor(a *App) (_ *service.Service, err error) {
 	cfg.Dir = filepath.Join(a.dataDir.Path(), "compactor")
 	cfg.Writer = manifest.CompactorWriter + a.dataDir.StorageID()
 	cfg.ClockCheck, cfg.ObjectDeleteDelay = a.clock.Check, a.cfg.Manifest.DeletionDelay+time.Hour
+	cfg.FormatLevel = a.guardedBucket.FormatLevel
 	if a.cfg.Bucket.Backend == backend.Filesystem {
 		cfg.BucketDir = cmp.Or(a.cfg.Bucket.Filesystem.Directory, a.cfg.bucketDir())
 		cfg.BucketMinFreeBytes = compactorMinFree(cfg.BucketDir, a.cfg.Ingester.MinFreeBytes)
