@@ -141,6 +141,9 @@ func headerFormat(head, payload []byte) (format int, _ error) {
 // normalize replaces empty optional slices and maps with nil, so that equal manifests have the same
 // representation.
 func (m *Manifest) normalize() {
+	if len(m.Rollups) == 0 {
+		m.Rollups = nil
+	}
 	if len(m.Removed) == 0 {
 		m.Removed = nil
 	}
@@ -208,7 +211,7 @@ func (m *Manifest) validate() error {
 				"%d is out of order", l.MinTime, l.MaxTime)
 		}
 	}
-	return errors.Join(m.validateDeletions(), m.TenantDeletion.validate())
+	return errors.Join(m.validateDeletions(), m.validateRollups(), m.TenantDeletion.validate())
 }
 
 func (m *Manifest) validateDeletions() error {

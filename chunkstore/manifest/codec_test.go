@@ -170,7 +170,7 @@ func TestDecodeErrorMessages(t *testing.T) {
 	with := func(payload string) string { return string(header(formatVersion, []byte(payload))) + payload }
 	for want, object := range map[string]string{
 		"invalid header": "",
-		"unsupported format 6, must be between 1 and 5": strings.Replace(data, "manifest 5 ", "manifest 6 ", 1),
+		"unsupported format 7, must be between 1 and 6": strings.Replace(data, "manifest 5 ", "manifest 7 ", 1),
 		"unsupported format 0,":                         strings.Replace(data, "manifest 5 ", "manifest 0 ", 1),
 		"payload has":                                   data[:len(data)-1],
 		"checksum does not match":                       strings.Replace(data, "acme", "acne", 1),

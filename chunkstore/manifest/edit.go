@@ -64,6 +64,7 @@ func (d *draft) finish() *Manifest {
 		return d.base
 	}
 	slices.SortFunc(d.next.Blocks, compareBlocks)
+	d.dropRollupsOfRemovedBlocks()
 	return d.next
 }
 

@@ -310,7 +310,7 @@ func (o *Owner) release(c *tenantState) {
 	}
 
 	if m != nil {
-		weight := tenantWeight + len(m.Blocks) + len(m.Removed) + len(m.Deletions) + len(m.Lost)
+		weight := tenantWeight + len(m.Blocks) + len(m.Rollups) + len(m.Removed) + len(m.Deletions) + len(m.Lost)
 		o.weight += weight - c.weight
 		c.weight = weight
 	}

@@ -68,6 +68,8 @@ func (o *Owner) restore(ctx context.Context, c *tenantState, m Manifest, force b
 func (o *Owner) buildRestored(tenantID string, version uint64, m Manifest) (*Manifest, error) {
 	m.Tenant, m.Version, m.SwapID, m.SourcesIn = tenantID, version, rand.Text(), 0
 	m.Lost, m.Blocks = slices.Clone(m.Lost), slices.Clone(m.Blocks)
+	// The objects of a rollup may be gone, or its blocks may have new labels. The compactor rebuilds it.
+	m.Rollups = nil
 	for i, b := range m.Blocks {
 		b, err := b.normalized()
 		if err != nil {
