@@ -54,6 +54,7 @@ func (g *Grouping) Index(lset labels.Labels) int {
 type Aggregation struct {
 	op       parser.ItemType
 	operand  parser.Expr
+	grid     Grid
 	arena    *Arena
 	grouping Grouping
 	groups   []group
@@ -69,6 +70,7 @@ type Aggregation struct {
 // the first series, and count and extra are nil.
 type group struct {
 	labels labels.Labels
+	first  int // the step at which the slices start; 0 if the group has histograms
 	value  []float64
 	count  []float64 // number of input series that have a value at the step
 	extra  []float64 // Kahan compensation for sum and avg; running mean for stddev and stdvar
@@ -78,8 +80,8 @@ type group struct {
 
 // NewAggregation returns an empty aggregation, whose groups are allocated in arena. IsAggregation
 // must accept the operator of e.
-func NewAggregation(e *parser.AggregateExpr, arena *Arena) *Aggregation {
-	return &Aggregation{op: e.Op, operand: e.Expr, arena: arena, grouping: NewGrouping(e)}
+func NewAggregation(e *parser.AggregateExpr, g Grid, arena *Arena) *Aggregation {
+	return &Aggregation{op: e.Op, operand: e.Expr, grid: g, arena: arena, grouping: NewGrouping(e)}
 }
 
 // Add adds one input series to its group. If owned is true, the aggregation may keep and overwrite
@@ -89,7 +91,7 @@ func (a *Aggregation) Add(row Row, owned bool) (err error) {
 	index := a.grouping.Index(row.Labels)
 	first := index == len(a.groups)
 	if first {
-		g := group{labels: a.labelsOf(row.Labels), value: row.Values}
+		g := group{labels: a.labelsOf(row.Labels), first: row.First, value: row.Values}
 		if err = a.arena.HoldRow(g.labels, 0); err == nil && !owned {
 			g.value, err = a.arena.Clone(row.Values)
 		}
@@ -99,13 +101,40 @@ func (a *Aggregation) Add(row Row, owned bool) (err error) {
 	}
 
 	g := &a.groups[index]
+	if err = a.cover(g, &row); err != nil {
+		return err
+	}
 	if err = a.expand(g); err == nil && !first {
-		err = g.add(a.op, row.Values)
+		err = g.add(a.op, row.First, row.Values)
 	}
 	if err != nil || row.Histograms == nil {
 		return err
 	}
-	return a.addHistograms(g, row.Labels, row.Histograms)
+	return a.addHistograms(g, row.Labels, row.First, row.Histograms)
+}
+
+// cover extends a group to the steps of a row.
+func (a *Aggregation) cover(g *group, row *Row) (err error) {
+	s := Span{min(g.first, row.First), max(g.first+len(g.value), row.First+len(row.Values))}
+	if row.Histograms != nil {
+		s = Span{0, a.grid.Steps()}
+	}
+	if s.Len() == len(g.value) {
+		return nil
+	}
+
+	// The arena does not reuse the old slices, so a group must grow geometrically.
+	s = a.grid.SpanFor(int64(s.First-s.Len()/2), int64(s.End+s.Len()/2))
+	first := g.first
+	g.first = s.First
+	if g.value, err = a.arena.widen(g.value, first, s, NoValue()); err != nil || g.count == nil {
+		return err
+	}
+	if g.count, err = a.arena.widen(g.count, first, s, 0); err != nil {
+		return err
+	}
+	g.extra, err = a.arena.widen(g.extra, first, s, 0)
+	return err
 }
 
 // expand creates the full state of a group that holds only the row of its first series.
@@ -119,7 +148,7 @@ func (a *Aggregation) expand(g *group) (err error) {
 	if g.extra, err = a.arena.Repeat(0, len(g.value)); err != nil {
 		return err
 	}
-	return g.add(a.op, g.value)
+	return g.add(a.op, g.first, g.value)
 }
 
 // labelsOf returns the labels of a series' group.
@@ -142,9 +171,10 @@ func (a *Aggregation) labelsOf(lset labels.Labels) labels.Labels {
 }
 
 // add includes one series in this group of a PromQL aggregation, such as sum or avg. row holds one
-// float value per query step. The arithmetic is the same as in Prometheus' engine.
-func (g *group) add(op parser.ItemType, row []float64) error {
-	value, count, extra := g.value[:len(row)], g.count[:len(row)], g.extra[:len(row)]
+// float per step, starting at the step first. The arithmetic is the same as in Prometheus' engine.
+func (g *group) add(op parser.ItemType, first int, row []float64) error {
+	at := first - g.first
+	value, count, extra := g.value[at:][:len(row)], g.count[at:][:len(row)], g.extra[at:][:len(row)]
 	if op == parser.SUM { // The most common aggregation has a loop without a switch.
 		for i, f := range row {
 			if IsNoValue(f) {
@@ -208,7 +238,7 @@ func (a *Aggregation) Finish(m *Matrix) (err error) {
 		if err != nil {
 			return err
 		}
-		m.Rows = append(m.Rows, Row{g.labels, g.value, a.finishHistograms(g)})
+		m.Rows = append(m.Rows, Row{g.labels, g.first, g.value, a.finishHistograms(g)})
 	}
 	m.RemoveEmpty() // A mix of floats and histograms has no result.
 	m.Warnings.Merge(a.warnings)

@@ -16,6 +16,7 @@ const (
 	// maxPooledPoints limits the results whose memory is reused to 4 MiB.
 	maxPooledPoints = 256 << 10
 	floatBytes      = 8
+	pointerBytes    = 8
 )
 
 type slab = [slabFloats]float64

@@ -35,10 +35,13 @@ func (s *histogramSum) bytes() (n int) {
 // addHistograms adds the native histograms of one series to the aggregation group g, following the
 // rules of Prometheus' engine. row holds the series' histogram at each evaluation step, or nil for
 // a step without a histogram.
-func (a *Aggregation) addHistograms(g *group, lset labels.Labels, row []*histogram.FloatHistogram) (err error) {
+func (a *Aggregation) addHistograms(
+	g *group, lset labels.Labels, first int, row []*histogram.FloatHistogram,
+) (err error) {
 	defer Recover(&err)
 	grown := 0
 	for i, h := range row {
+		i += first
 		if h == nil {
 			continue
 		}
@@ -47,8 +50,8 @@ func (a *Aggregation) addHistograms(g *group, lset labels.Labels, row []*histogr
 			g.count[i]++
 		case parser.SUM, parser.AVG:
 			if g.histograms == nil {
-				g.histograms = make([]histogramSum, len(row))
-				grown += len(row) * (32 + 8) // the sums, and the pointers of the result
+				g.histograms = make([]histogramSum, len(g.value))
+				grown += len(g.value) * (32 + 8) // the sums, and the pointers of the result
 			}
 			s := &g.histograms[i]
 			if s.incompatible {

@@ -51,9 +51,12 @@ func IsValue(f float64) bool { return !value.IsStaleNaN(f) }
 // Row is one series of a Matrix.
 type Row struct {
 	Labels labels.Labels
+	// First is the step of Values[0]. A row is sparse if it omits steps at either end of the grid. A
+	// short-lived series then needs little memory in a long query.
+	First int
 	// Values has one entry per step. A step without a float is NoValue.
 	Values []float64
-	// Histograms is nil for a series without native histograms. Otherwise, it has one entry per step.
+	// Histograms is nil for a series without native histograms. Otherwise, it is as long as Values.
 	// Steps and rows may share a histogram, so histograms must not be modified.
 	Histograms []*histogram.FloatHistogram
 }
@@ -107,7 +110,7 @@ func (m *Matrix) RangeResult(points []promql.FPoint) promql.Matrix {
 		s.Metric = r.Labels
 		for step, f := range r.Values {
 			if IsValue(f) {
-				points[n] = promql.FPoint{T: m.Grid.At(step), F: f}
+				points[n] = promql.FPoint{T: m.Grid.At(r.First + step), F: f}
 				n++
 			}
 		}
@@ -116,7 +119,7 @@ func (m *Matrix) RangeResult(points []promql.FPoint) promql.Matrix {
 		}
 		for step, h := range r.Histograms {
 			if h != nil {
-				s.Histograms = append(s.Histograms, promql.HPoint{T: m.Grid.At(step), H: h})
+				s.Histograms = append(s.Histograms, promql.HPoint{T: m.Grid.At(r.First + step), H: h})
 			}
 		}
 	}

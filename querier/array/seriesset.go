@@ -40,12 +40,13 @@ func (s rowSeries) Iterator(reuse chunkenc.Iterator) chunkenc.Iterator {
 	if !ok {
 		it = &rowIterator{}
 	}
-	*it = rowIterator{grid: s.grid, values: s.row.Values, histograms: s.row.Histograms, at: -1}
+	*it = rowIterator{grid: s.grid.From(s.row.First), values: s.row.Values, histograms: s.row.Histograms, at: -1}
 	return it
 }
 
 // rowIterator iterates over a Row and yields one sample per query step. A step without a value yields
-// a staleness marker, so that Prometheus' engine does not look back to an earlier step.
+// a staleness marker, so that Prometheus' engine does not look back to an earlier step. For the same
+// reason, a staleness marker follows the last step, which may precede the end of the query.
 type rowIterator struct {
 	grid       Grid
 	values     []float64
@@ -68,19 +69,25 @@ func (it *rowIterator) Seek(t milliseconds) chunkenc.ValueType {
 }
 
 func (it *rowIterator) move(to int) chunkenc.ValueType {
-	if it.at = min(to, len(it.values)); it.at == len(it.values) {
+	if it.at = min(to, len(it.values)+1); it.at > len(it.values) {
 		return chunkenc.ValNone
 	}
-	if it.histograms != nil && it.histograms[it.at] != nil {
+	if it.at < len(it.histograms) && it.histograms[it.at] != nil {
 		return chunkenc.ValFloatHistogram
 	}
 	return chunkenc.ValFloat
 }
 
-func (it *rowIterator) At() (int64, float64) { return it.AtT(), it.values[it.at] }
-func (it *rowIterator) AtT() int64           { return it.grid.At(it.at) }
-func (it *rowIterator) AtST() int64          { return 0 }
-func (it *rowIterator) Err() error           { return nil }
+func (it *rowIterator) At() (int64, float64) {
+	if it.at == len(it.values) {
+		return it.AtT(), NoValue()
+	}
+	return it.AtT(), it.values[it.at]
+}
+
+func (it *rowIterator) AtT() int64  { return it.grid.At(it.at) }
+func (it *rowIterator) AtST() int64 { return 0 }
+func (it *rowIterator) Err() error  { return nil }
 
 func (it *rowIterator) AtHistogram(*histogram.Histogram) (int64, *histogram.Histogram) {
 	return it.AtT(), nil

@@ -36,6 +36,7 @@ func (r *retryingQuery) evaluateArrays(ctx context.Context, s *parser.EvalStmt, 
 
 	plan := node.NewPlan(s, e.cfg.SubqueryStep)
 	plan.OrderSensitive, running.plan, running.querier = running.orderSensitive, plan, querier
+	plan.MaxPadding = r.state.slot.lane.memoryClasses.large / 4
 	matrix, err := plan.Evaluate(ctx, querier.arraySource(ctx, arena), e.cfg.MaxSamples)
 	if fallback, _ := errors.AsType[array.FallbackError](err); fallback.Reason == array.ReasonPanic {
 		// Prometheus' functions also panic for some invalid arguments, so this is not always a bug.
@@ -68,8 +69,8 @@ func (r *retryingQuery) evaluateArrays(ctx context.Context, s *parser.EvalStmt, 
 // asMemoryFallback returns an array.FallbackError if err means that a query that uses arrays has
 // exceeded the large memory limit. It returns any other error unchanged.
 //
-// Arrays need memory for every step of every series, and keep it until the query ends. The
-// Prometheus engine alone needs less if the series are short-lived.
+// Arrays need memory for every step in the lifetime of a series, and keep it until the query ends.
+// The Prometheus engine alone needs less if the series have long gaps.
 func (r *retryingQuery) asMemoryFallback(err error) error {
 	if r.useArrays && r.state.slot.large && errors.As(Cause(err), new(memoryLimitError)) {
 		return array.FallbackError{Reason: "memory"}

@@ -80,14 +80,14 @@ func TestArraysEvaluateEveryScope(t *testing.T) {
 	}
 }
 
-// shortLivedSeries returns an ingester with 300 series that have one sample each, and the time of the
+// seriesWithGaps returns an ingester with 300 series that have a long gap, and the time of the
 // first sample. Arrays need memory for every step of these series, and the Prometheus engine does not.
-func shortLivedSeries(t *testing.T) (*querytest.UnchangedRecent, time.Time) {
+func seriesWithGaps(t *testing.T) (*querytest.UnchangedRecent, time.Time) {
 	db, start := querytest.OpenDB(t), now.Add(-5*time.Hour)
 	app := db.Appender(t.Context())
-	for i := range 300 {
-		at := start.Add(time.Duration(i) * time.Minute).UnixMilli()
-		_, err := app.Append(0, labels.FromStrings("__name__", "m", "i", strconv.Itoa(i)), at, 1)
+	for i := range 2 * 300 {
+		at := start.Add(time.Duration(i) * time.Minute / 2).UnixMilli()
+		_, err := app.Append(0, labels.FromStrings("__name__", "m", "i", strconv.Itoa(i%300)), at, 1)
 		require.NoError(t, err)
 	}
 	require.NoError(t, app.Commit())
@@ -95,7 +95,7 @@ func shortLivedSeries(t *testing.T) (*querytest.UnchangedRecent, time.Time) {
 }
 
 func TestEngineEvaluatesQueryThatExceedsMemoryAsArrays(t *testing.T) {
-	recent, start := shortLivedSeries(t)
+	recent, start := seriesWithGaps(t)
 	cfg := testConfig()
 	cfg.MemoryBytes, cfg.MaxConcurrent = 1<<20, 1
 	e := newEngineWith(cfg, recent, querytest.BrokenStore{},
@@ -109,7 +109,7 @@ func TestEngineEvaluatesQueryThatExceedsMemoryAsArrays(t *testing.T) {
 
 // With some of these limits, the arrays fit but leave too little memory for the engine's selector.
 func TestEngineEvaluatesQueryWhoseRemainderExceedsMemory(t *testing.T) {
-	recent, start := shortLivedSeries(t)
+	recent, start := seriesWithGaps(t)
 	cfg, fallbacks := testConfig(), []float64{}
 	cfg.MaxConcurrent = 1
 	for cfg.MemoryBytes = 1 << 20; cfg.MemoryBytes < 5<<20; cfg.MemoryBytes += 64 << 10 {
@@ -121,7 +121,7 @@ func TestEngineEvaluatesQueryWhoseRemainderExceedsMemory(t *testing.T) {
 }
 
 func TestResultOfMemoryFallbackIsReused(t *testing.T) {
-	recent, start := shortLivedSeries(t)
+	recent, start := seriesWithGaps(t)
 	cfg := testConfig()
 	cfg.MemoryBytes, cfg.MaxConcurrent, cfg.ResultCacheBytes = 1<<20, 1, 8<<20
 	e := newEngineWith(cfg, recent, &querytest.Store{TB: t}, &querytest.Manifests{}, noLimits)

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/internal/samplemerge"
+	"github.com/duramendb/duramen/querier/array"
 )
 
 // Evaluating a single series can take hours, so cancellation must also be checked within a series.
@@ -40,7 +41,7 @@ func (c *cancelAfter) Err() error {
 // After the last chunk, each step of rate still visits all counter resets in its window.
 func TestCancellationInterruptsRateWithManyResets(t *testing.T) {
 	l := onlyLeaf(t, testQuery{text: "rate(x[1d])", start: begin + 22*hour, end: begin + 22*hour + 5000, step: 1})
-	b := &batch{
+	b := &batch{spans: []array.Span{{End: l.grid.Steps()}},
 		runs: []samplemerge.Run{{Meta: chunkOf(t, begin, 5000, nil)}}, ends: []int{1},
 		labels: []labels.Labels{labels.EmptyLabels()}, rows: make([]float64, l.grid.Steps()),
 	}

@@ -60,7 +60,7 @@ func (l *Leaf) Evaluate(ctx context.Context, source Source) (*array.Matrix, erro
 // select the same series (l.shared). The series are read only once for all of them.
 func (l *Leaf) evaluate(ctx context.Context, source Source) error {
 	e := &evaluation{
-		leaf: l, acquireCPU: source.AcquireCPU, cost: readcost.Of(ctx), steps: l.grid.Steps(),
+		leaf: l, acquireCPU: source.AcquireCPU, cost: readcost.Of(ctx),
 		idle: make(chan *evaluator, runtime.GOMAXPROCS(0)), buffers: source.Buffers,
 	}
 	if e.buffers == nil {
@@ -92,7 +92,6 @@ type evaluation struct {
 	// from is the time before which samples are ignored.
 	from       int64
 	acquireCPU func(context.Context) (func(), error)
-	steps      int
 	results    []*result
 	cost       *readcost.Cost
 
@@ -124,8 +123,10 @@ func (e *evaluation) run(ctx context.Context, set storage.ChunkSeriesSet) error 
 			return err
 		}
 		b.labels, b.ends = append(b.labels, s.Labels()), append(b.ends, len(b.runs))
+		span := e.leaf.spanOf(b.runs[first:])
+		b.spans, b.steps = append(b.spans, span), b.steps+span.Len()
 
-		bytes := 8 * e.steps
+		bytes := 8 * span.Len()
 		if len(b.runs) > first && hasHistograms(&b.runs[first]) {
 			bytes *= histogramBytes / 8
 		}
@@ -169,10 +170,10 @@ func (e *evaluation) run(ctx context.Context, set storage.ChunkSeriesSet) error 
 // start waits until a worker is free to evaluate the batch of series b, and marks the batch as
 // running. The caller must call the returned function, which performs the evaluation.
 func (e *evaluation) start(ctx context.Context, b *batch) (evaluate func()) {
-	if need := len(b.ends) * e.steps; cap(b.rows) < need {
-		b.rows = make([]float64, need)
+	if cap(b.rows) < b.steps {
+		b.rows = make([]float64, b.steps)
 	} else {
-		b.rows = b.rows[:need]
+		b.rows = b.rows[:b.steps]
 	}
 
 	waited := e.cost.Wait(readcost.Evaluation)
@@ -212,11 +213,13 @@ func (e *evaluation) collect() error {
 		return array.FallbackError{Reason: "warnings"}
 	}
 
+	rows := b.rows
 	for i, lset := range b.labels {
-		if b.values[i] == 0 {
+		span := b.spans[i]
+		row := array.Row{Labels: lset, First: span.First, Values: rows[:span.Len()], Histograms: b.histograms[i]}
+		if rows = rows[span.Len():]; b.values[i] == 0 {
 			continue
 		}
-		row := array.Row{Labels: lset, Values: b.rows[i*e.steps : (i+1)*e.steps], Histograms: b.histograms[i]}
 		for _, r := range e.results {
 			if !r.selects(lset) {
 				continue
@@ -236,6 +239,7 @@ func (e *evaluation) collect() error {
 		labels:      b.labels[:0],
 		runs:        b.runs[:0],
 		ends:        b.ends[:0],
+		spans:       b.spans[:0],
 		rows:        b.rows,
 		values:      b.values,
 		histograms:  b.histograms,

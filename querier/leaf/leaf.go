@@ -19,6 +19,7 @@ import (
 	"github.com/prometheus/prometheus/promql"
 	"github.com/prometheus/prometheus/promql/parser"
 
+	"github.com/duramendb/duramen/internal/samplemerge"
 	"github.com/duramendb/duramen/querier/array"
 )
 
@@ -135,6 +136,18 @@ func (l *Leaf) setFunction(c *parser.Call) bool {
 // evaluate the subexpression.
 func (l *Leaf) times() (mint, maxt int64) {
 	return l.grid.Start - l.offset - l.window + 1, l.grid.At(l.grid.Steps()-1) - l.offset
+}
+
+// spanOf returns a span that includes every step whose window overlaps the chunks of a series.
+func (l *Leaf) spanOf(runs []samplemerge.Run) array.Span {
+	if len(runs) == 0 {
+		return array.Span{}
+	}
+	// The limits prevent an overflow. The newest chunk of a head ends at math.MaxInt64.
+	mint, maxt := l.times()
+	first, last := max(runs[0].MinTime, mint), min(runs[len(runs)-1].MaxTime, maxt)
+	start := l.grid.Start - l.offset
+	return l.grid.SpanFor((first-start)/l.grid.Step, (last+l.window-start)/l.grid.Step+1)
 }
 
 // selectsOneMetric reports whether the selector has an equality matcher on the metric name, so that

@@ -146,7 +146,7 @@ func (e *evaluator) applyMixed(
 	w.reset(runs, e.window.from)
 	e.in[0].Metric = lset
 
-	at := l.grid.Start
+	at := e.start
 	var kept promql.HPoint // copy of the latest histogram, shared between the steps of a plain selector
 	for i := range row {
 		to := at - l.offset

@@ -38,7 +38,7 @@ func newResult(l *Leaf, arena *array.Arena) *result {
 	r.dropsName = l.call != nil && !keepsName[l.call.Func.Name] ||
 		slices.ContainsFunc(l.operations, (*array.Operation).DropsName)
 	if l.aggregate != nil {
-		r.aggregation = array.NewAggregation(l.aggregate, arena)
+		r.aggregation = array.NewAggregation(l.aggregate, l.grid, arena)
 	}
 	if !l.selectsOneMetric() {
 		r.seen = map[uint64]struct{}{}
@@ -83,7 +83,7 @@ func (r *result) add(row array.Row) (err error) {
 		}
 		r.buf = append(r.buf[:0], row.Values...)
 		for _, o := range r.leaf.operations {
-			o.Apply(r.buf, r.leaf.grid, r.arena)
+			o.Apply(r.buf, r.leaf.grid.From(row.First), r.arena)
 		}
 		if row.Values = r.buf; !slices.ContainsFunc(row.Values, array.IsValue) {
 			return nil

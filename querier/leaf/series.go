@@ -20,6 +20,7 @@ type evaluator struct {
 	ctx     context.Context //nolint:containedctx // The evaluator does not outlive the evaluation.
 	visited int             // samples processed since ctx was last checked
 	leaf    *Leaf
+	start   int64 // timestamp of the first step of the current row
 	window  window
 	mixed   mixedWindow // replaces window for series that contain histograms
 	// keepsRows is true if a leaf without an aggregation uses the results. Its histograms outlive the batch.
@@ -55,9 +56,11 @@ type batch struct {
 	labels []labels.Labels
 	runs   []samplemerge.Run // the runs of all series, concatenated in series order
 	ends   []int             // for each series, the end index of its runs
+	spans  []array.Span      // for each series, the steps of its row
+	steps  int               // total length of the spans
 	bytes  int               // approximate memory of the chunks and rows
 
-	rows []float64 // one value per series and step
+	rows []float64 // the rows of all series, concatenated
 	// Per series, one entry per step; nil for a series or step without histograms.
 	histograms  [][]*histogram.FloatHistogram
 	differences differences // owns the histograms that only aggregations use
@@ -71,13 +74,14 @@ type batch struct {
 // in b.rows and any error in b.err.
 func (e *evaluator) evaluate(b *batch) {
 	defer array.Recover(&b.err)
-	steps, begin := e.leaf.grid.Steps(), 0
+	rows, begin := b.rows, 0
 	b.values, b.histograms = b.values[:0], b.histograms[:0]
 	for i, end := range b.ends {
 		runs := b.runs[begin:end]
 		e.window.reset(runs)
 		begin = end
-		row := b.rows[i*steps : (i+1)*steps]
+		row := rows[:b.spans[i].Len()]
+		rows, e.start = rows[len(row):], e.leaf.grid.At(b.spans[i].First)
 
 		var (
 			n          int
@@ -108,7 +112,7 @@ func (e *evaluator) evaluate(b *batch) {
 func (e *evaluator) slide(row []float64, lset labels.Labels, annos *annotations.Annotations) (values int, err error) {
 	l := e.leaf
 	e.kernel.reset()
-	at := l.grid.Start
+	at := e.start
 	for i := range row {
 		to := at - l.offset
 		points, err := e.window.move(to-l.window, to)
@@ -161,7 +165,7 @@ func (e *evaluator) countSamples(samples int) error {
 func (e *evaluator) apply(row []float64, lset labels.Labels, annos *annotations.Annotations) (values int, err error) {
 	l := e.leaf
 	e.in[0].Metric = lset
-	at := l.grid.Start
+	at := e.start
 	for i := range row {
 		to := at - l.offset
 		points, err := e.window.move(to-l.window, to)

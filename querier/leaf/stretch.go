@@ -53,7 +53,7 @@ func newStretchKernel(l *Leaf) stretchKernel {
 // in row, and returns the number of steps that have a value.
 func (e *evaluator) fillStretches(row []float64) (values int, err error) {
 	l, w := e.leaf, &e.window
-	for to := l.grid.Start - l.offset; len(row) > 0; {
+	for to := e.start - l.offset; len(row) > 0; {
 		if _, err := w.move(to-l.window, to); err != nil {
 			return 0, err
 		}

@@ -29,7 +29,7 @@ func aggregate(expr *parser.AggregateExpr) operator {
 			}
 		}
 
-		a := array.NewAggregation(expr, e.arena)
+		a := array.NewAggregation(expr, m.Grid, e.arena)
 		for _, row := range m.Rows {
 			if err := e.pace(len(row.Values) + histogramCost*len(row.Histograms)); err != nil {
 				return nil, err

@@ -287,6 +287,9 @@ func compareRandomQueries(t *testing.T, r *rand.Rand, covered map[string]int) {
 		}
 		if q.end = q.start; r.IntN(4) > 0 {
 			q.end, q.step = q.start+r.Int64N(3*hour), 1000*(1+r.Int64N(400))
+			if i%8 == 0 { // Most series cover only a small part of this range, so their rows are sparse.
+				q.start, q.end, q.step = q.start-10*hour, q.end+15*hour, q.step+5*minute
+			}
 			if r.IntN(20) == 0 { // a range with only one step
 				q.end = q.start + r.Int64N(2)
 			}

@@ -49,7 +49,10 @@ type unsupportedError string
 
 func (e unsupportedError) Error() string { return string(e) }
 
-const errHistograms = unsupportedError("native histograms")
+const (
+	errHistograms = unsupportedError("native histograms")
+	errSparse     = unsupportedError("short-lived series")
+)
 
 // evaluation holds the state of Plan.Evaluate.
 type evaluation struct {
@@ -58,6 +61,7 @@ type evaluation struct {
 	source     leaf.Source
 	arena      *array.Arena
 	maxSamples int
+	padding    int64 // bytes spent on padding sparse rows
 
 	work       int    // values processed in the current turn
 	releaseCPU func() // ends the current turn; nil between turns
@@ -102,7 +106,10 @@ func (e *evaluation) evaluate(n *node) (result *array.Matrix, err error) {
 		return nil, err
 	}
 
-	samples := len(result.Rows) * n.grid.Steps()
+	samples := 0
+	for i := range result.Rows {
+		samples += len(result.Rows[i].Values)
+	}
 	if samples > e.maxSamples || result.HasHistograms() {
 		_, samples = result.Count()
 	}
@@ -129,7 +136,7 @@ func (e *evaluation) evaluateOperator(n *node) (result *array.Matrix, err error)
 	case !n.histograms && slices.ContainsFunc(in, (*array.Matrix).HasHistograms):
 		err = errHistograms
 	default:
-		result, err = e.apply(n.operator, in)
+		result, err = e.apply(n, in)
 	}
 	reason, unsupported := errors.AsType[unsupportedError](err)
 	if err != nil && !unsupported || result != nil {
@@ -173,15 +180,47 @@ func describe(expr parser.Expr) string {
 	return "operator"
 }
 
-// apply calls an operator while it holds a core.
-func (e *evaluation) apply(op operator, in []*array.Matrix) (*array.Matrix, error) {
+// apply calls the operator of n while it holds a core.
+func (e *evaluation) apply(n *node, in []*array.Matrix) (*array.Matrix, error) {
 	// Source.AcquireCPU accounts for the time of a turn, although the turn runs in this goroutine.
 	defer readcost.Of(e.ctx).Wait(readcost.Evaluation)()
 	defer e.endTurn()
 	if err := e.nextTurn(); err != nil {
 		return nil, err
 	}
-	return op(e, in)
+	if !n.sparse {
+		if err := e.pad(in); err != nil {
+			return nil, err
+		}
+	}
+	return n.operator(e, in)
+}
+
+// pad extends all sparse rows to their grid. It returns errSparse if that would exceed MaxPadding.
+func (e *evaluation) pad(in []*array.Matrix) error {
+	bytes := int64(0)
+	for _, m := range in {
+		bytes += m.PaddingBytes()
+	}
+	if bytes == 0 {
+		return nil
+	}
+	if e.MaxPadding > 0 && e.padding+bytes > e.MaxPadding {
+		return errSparse
+	}
+
+	e.padding += bytes
+	for _, m := range in {
+		for i := range m.Rows {
+			if err := e.pace(m.Grid.Steps()); err != nil {
+				return err
+			}
+			if err := e.arena.Pad(&m.Rows[i], m.Grid); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
 }
 
 // pace must be called by an operator for each row that it processes, with the number of values. It

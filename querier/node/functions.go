@@ -17,7 +17,7 @@ func elementwise(o *array.Operation) operator {
 			if err := e.pace(len(row.Values)); err != nil {
 				return nil, err
 			}
-			o.Apply(row.Values, m.Grid, e.arena)
+			o.Apply(row.Values, m.Grid.From(row.First), e.arena)
 		}
 		if m.RemoveEmpty(); !o.DropsName() {
 			return m, nil

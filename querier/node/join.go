@@ -86,7 +86,7 @@ func (e *evaluation) pairs(expr *parser.BinaryExpr, many, one *array.Matrix) ([]
 		return nil, err
 	}
 	for _, g := range x.groups {
-		if err := e.mergePartners(g, expr.VectorMatching.Include); err != nil {
+		if err := e.mergePartners(g, one.Grid, expr.VectorMatching.Include); err != nil {
 			return nil, err
 		}
 	}
@@ -141,7 +141,7 @@ func (e *evaluation) findMatches(x *matchIndex, many *array.Matrix, includes boo
 // mergePartners merges the rows of a group on the "one" side that contribute the same labels to the
 // result. These rows succeed each other in time. Without the merge, each of them would need its own
 // copy of every matching row.
-func (e *evaluation) mergePartners(g *matchGroup, include []string) error {
+func (e *evaluation) mergePartners(g *matchGroup, grid array.Grid, include []string) error {
 	if len(g.rows) == 1 {
 		return nil
 	}
@@ -151,7 +151,7 @@ func (e *evaluation) mergePartners(g *matchGroup, include []string) error {
 		}
 		g.rows[i].Labels = labels.NewBuilder(g.rows[i].Labels).Keep(include...).Labels()
 	}
-	m := &array.Matrix{Rows: g.rows}
+	m := &array.Matrix{Grid: grid, Rows: g.rows}
 	_, err := e.mergeEqual(m)
 	g.rows = m.Rows
 	return err

@@ -128,9 +128,15 @@ func (e *evaluation) mergeEqual(m *array.Matrix) (*array.Matrix, error) {
 			return nil, err
 		}
 		hash := row.Labels.Hash()
-		if index, seen := indexes[hash]; !seen {
+		index, seen := indexes[hash]
+		if !seen {
 			indexes[hash], merged = len(merged), append(merged, row)
-		} else if overlay(merged[index].Values, row.Values) {
+			continue
+		}
+		if err := e.arena.Pad(&merged[index], m.Grid); err != nil {
+			return nil, err
+		}
+		if overlay(merged[index].Values[row.First:][:len(row.Values)], row.Values) {
 			return nil, duplicateError()
 		}
 	}

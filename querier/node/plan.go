@@ -37,6 +37,8 @@ type node struct {
 	operator operator // nil for a leaf, and if Prometheus' engine must evaluate the node
 	// histograms is true if the operator accepts operands with native histograms.
 	histograms bool
+	// sparse is true if the operator accepts sparse rows. Otherwise, its operands are padded.
+	sparse bool
 }
 
 // operator computes the result of a node from the results of its operands. It may overwrite and
@@ -48,6 +50,9 @@ type Plan struct {
 	// OrderSensitive may be set before Evaluate. Evaluate deletes each aggregation from it whose result
 	// was certainly the same for every order of the input series. It checks sum, topk and bottomk.
 	OrderSensitive map[*parser.AggregateExpr]bool
+	// MaxPadding may be set before Evaluate. It limits the bytes that are spent on padding sparse rows.
+	// Prometheus' engine evaluates an operator that would exceed it. Zero means no limit.
+	MaxPadding int64
 	// Parts is set by Evaluate. It lists the largest subexpressions that were evaluated over arrays,
 	// and the subexpressions that could not be, with the innermost first.
 	Parts []Part
@@ -123,12 +128,13 @@ func (p *planner) planOperator(n *node, inSubquery bool) {
 			operands = append(operands, &e.Param)
 		}
 		n.operator, n.histograms = planAggregation(e), array.IsAggregation(e.Op)
+		n.sparse = array.IsAggregation(e.Op)
 	case *parser.Call:
 		n.operator, n.histograms = planCall(e, g)
 		operands = replaceableArguments(e)
 	}
 	if o, operand := array.ParseOperation(*n.expr); o != nil && (*operand).Type() == parser.ValueTypeVector {
-		n.operator, operands = elementwise(o), []*parser.Expr{operand}
+		n.operator, operands, n.sparse = elementwise(o), []*parser.Expr{operand}, true
 	}
 
 	for _, e := range operands {
