@@ -242,7 +242,7 @@ fuzz: ## fuzz each decoder for FUZZTIME, then run the randomized tests
 	@echo "== randomized tests: make fuzz SEED=$(SEED)"
 	TEST_SEED=$(SEED) TEST_ROUNDS=250 $(GO) test -timeout 0 -p 1 ./chunkstore/oracle ./compactor/oracle ./compactor/plan \
 		./compactor/merge ./distributor/replication ./distributor/hapair
-	TEST_SEED=$(SEED) TEST_ROUNDS=50 $(GO) test -timeout 0 -run TestResultsMatchPrometheus ./querier/node
+	TEST_SEED=$(SEED) TEST_ROUNDS=50 $(GO) test -timeout 0 -run MatchPrometheus ./querier/node
 
 # See docs/evaluate/benchmarks.md for the arguments and results of the benchmark targets.
 bench: $(TOOLS) ## benchmark hot paths, ingestion and long-term storage (BENCHARGS, STOREARGS)

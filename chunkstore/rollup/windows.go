@@ -20,6 +20,9 @@ type Windows struct {
 	Need                      Need
 }
 
+// Times returns the inclusive time range that contains all windows.
+func (w *Windows) Times() (mint, maxt int64) { return w.First - w.Length + 1, w.Last }
+
 // Misfit is the reason why rollups cannot provide a day of a query. It is used as a metric label value.
 type Misfit string
 

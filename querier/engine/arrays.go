@@ -12,6 +12,7 @@ import (
 	"github.com/prometheus/prometheus/promql/parser/posrange"
 	"github.com/prometheus/prometheus/storage"
 
+	"github.com/duramendb/duramen/chunkstore/rollup"
 	"github.com/duramendb/duramen/internal/admission"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/readcost"
@@ -111,7 +112,8 @@ func needsFallback(err error) (reason string, fallback bool) {
 
 // arraySource returns the series, memory and cores for an evaluation over arrays.
 func (q *Querier) arraySource(ctx context.Context, arena *array.Arena) leaf.Source {
-	selectSeries := func(mint, maxt int64, matchers []*labels.Matcher) (storage.ChunkSeriesSet, int64) {
+	selectSeries := func(w *rollup.Windows, matchers []*labels.Matcher) (storage.ChunkSeriesSet, int64) {
+		mint, maxt := w.Times()
 		if err := q.planSelect(ctx, &storage.SelectHints{Start: mint, End: maxt}); err != nil {
 			return storage.ErrChunkSeriesSet(err), q.tiers.RetentionStart()
 		}

@@ -7,6 +7,7 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/storage"
 
+	"github.com/duramendb/duramen/chunkstore/rollup"
 	"github.com/duramendb/duramen/internal/readcost"
 	"github.com/duramendb/duramen/internal/samplemerge"
 	"github.com/duramendb/duramen/querier/array"
@@ -26,10 +27,11 @@ const (
 
 // Source gives Leaf.Evaluate access to the stored series, and to the query's memory and CPU limits.
 type Source struct {
-	// Select returns the matching series with their untrimmed chunks that overlap [mint, maxt], in
-	// milliseconds. The chunks must stay valid until Evaluate returns, and several goroutines may
+	// Select returns the matching series with their untrimmed chunks that overlap w.Times. It may
+	// return a rollup chunk for a day that w.Fit accepts. Evaluate may then fail with an error of
+	// package rollup. The chunks must stay valid until Evaluate returns, and several goroutines may
 	// decode them. Evaluate ignores samples before the returned time from.
-	Select func(mint, maxt int64, matchers []*labels.Matcher) (_ storage.ChunkSeriesSet, from int64)
+	Select func(w *rollup.Windows, matchers []*labels.Matcher) (_ storage.ChunkSeriesSet, from int64)
 	// Arena provides the memory of the result.
 	Arena *array.Arena
 	// AcquireCPU blocks until a batch of series may be evaluated, which takes a few milliseconds.
@@ -73,9 +75,8 @@ func (l *Leaf) evaluate(ctx context.Context, source Source) error {
 		e.results = append(e.results, newResult(s, source.Arena))
 	}
 
-	mint, maxt := l.times()
 	var set storage.ChunkSeriesSet
-	set, e.from = source.Select(mint, maxt, l.selector.LabelMatchers)
+	set, e.from = source.Select(l.windows(), l.selector.LabelMatchers)
 	err := e.run(ctx, set)
 	for _, r := range e.results {
 		if err == nil {

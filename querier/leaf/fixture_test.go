@@ -10,6 +10,7 @@ import (
 	"github.com/prometheus/prometheus/storage"
 	"github.com/stretchr/testify/require"
 
+	"github.com/duramendb/duramen/chunkstore/rollup"
 	"github.com/duramendb/duramen/querier/array"
 )
 
@@ -47,7 +48,9 @@ func (unlimited) Spend(int64) error                  { return nil }
 // sourceOf returns a Source that selects set, and calls onAcquire for each batch.
 func sourceOf(set storage.ChunkSeriesSet, onAcquire func()) Source {
 	return Source{
-		Select:     func(int64, int64, []*labels.Matcher) (storage.ChunkSeriesSet, int64) { return set, math.MinInt64 },
+		Select: func(*rollup.Windows, []*labels.Matcher) (storage.ChunkSeriesSet, int64) {
+			return set, math.MinInt64
+		},
 		Arena:      array.NewArena(&array.Pool{}, unlimited{}),
 		AcquireCPU: func(context.Context) (func(), error) { onAcquire(); return func() {}, nil },
 	}

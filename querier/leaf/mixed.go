@@ -8,6 +8,7 @@ import (
 	"github.com/prometheus/prometheus/promql"
 	"github.com/prometheus/prometheus/tsdb/chunkenc"
 
+	"github.com/duramendb/duramen/chunkstore/rollup"
 	"github.com/duramendb/duramen/internal/samplemerge"
 	"github.com/duramendb/duramen/querier/array"
 )
@@ -29,6 +30,10 @@ type mixedWindow struct {
 	// counter of the preceding histogram.
 	counter   bool
 	lastBreak int64
+
+	holes    holes
+	expanded []samplemerge.Run // buffer of expandRollups
+	filled   []promql.HPoint   // buffer of fillHoles
 }
 
 // histogramKernel is a stretch kernel that also evaluates the usual windows of native histograms.
@@ -40,6 +45,9 @@ type histogramKernel interface {
 
 // hasHistograms reports whether r holds a native histogram chunk.
 func hasHistograms(r *samplemerge.Run) bool {
+	if isRollup(r) {
+		return rollup.HasHistograms(r.Chunk.Bytes())
+	}
 	return r.Chunk != nil && r.Chunk.Encoding() != chunkenc.EncXOR
 }
 
@@ -89,6 +97,7 @@ func (w *mixedWindow) move(after, to int64) error {
 		return array.FallbackError{Reason: "corrupt chunk", Cause: err}
 	}
 	w.drop(after)
+	w.holes.move(after, to)
 	return nil
 }
 
@@ -143,6 +152,9 @@ func (e *evaluator) applyMixed(
 	l, w := e.leaf, &e.mixed
 	w.keepStale, w.noBuckets = e.window.keepStale, l.noBuckets
 	w.counter = e.window.counter
+	if runs, err = w.expandRollups(runs, e.window.windows, e.window.from); err != nil {
+		return 0, nil, err
+	}
 	w.reset(runs, e.window.from)
 	e.in[0].Metric = lset
 
@@ -167,21 +179,9 @@ func (e *evaluator) applyMixed(
 				h = kept.H
 			}
 		case len(w.floats)+len(w.histograms) > 0:
-			if err := e.countSamples(len(w.floats) + histogramCost*len(w.histograms)); err != nil {
+			if row[i], h, err = e.callMixed(at, b); err != nil {
 				return 0, nil, err
 			}
-			if h = e.applyHistogramKernel(to, &b.differences); h != nil {
-				break
-			}
-			e.in[0].Floats, e.in[0].Histograms, e.helper.Ts = w.floats, w.histograms, at
-			out, stepAnnos := l.function(l.constants, e.in, l.call.Args, &e.helper)
-			b.annotations.Merge(stepAnnos)
-			if len(out) > 0 && out[0].H != nil {
-				h = out[0].H
-			} else if len(out) > 0 {
-				row[i] = out[0].F
-			}
-			e.helper.Out = out[:0]
 		}
 
 		if h != nil {
@@ -197,6 +197,34 @@ func (e *evaluator) applyMixed(
 	}
 	e.in[0].Histograms = nil
 	return values, histograms, nil
+}
+
+// callMixed applies the range function to the current window, which must not be empty. at is the
+// timestamp of the step. The float is array.NoValue unless the result is a float.
+func (e *evaluator) callMixed(at int64, b *batch) (float64, *histogram.FloatHistogram, error) {
+	l, w := e.leaf, &e.mixed
+	if err := e.countSamples(len(w.floats) + w.holes.count + histogramCost*len(w.histograms)); err != nil {
+		return 0, nil, err
+	}
+	if h := e.applyHistogramKernel(at-l.offset, &b.differences); h != nil {
+		return array.NoValue(), h, nil
+	}
+
+	e.in[0].Floats, e.in[0].Histograms, e.helper.Ts = w.floats, w.histograms, at
+	if w.holes.count > 0 && l.countsSamples() {
+		if err := w.fillHoles(&e.in[0]); err != nil {
+			return 0, nil, err
+		}
+	}
+	out, annos := l.function(l.constants, e.in, l.call.Args, &e.helper)
+	b.annotations.Merge(annos)
+	switch e.helper.Out = out[:0]; {
+	case len(out) == 0:
+		return array.NoValue(), nil, nil
+	case out[0].H != nil:
+		return array.NoValue(), out[0].H, nil
+	}
+	return out[0].F, nil, nil
 }
 
 // applyHistogramKernel returns the result of the current window, which ends at the time to. It

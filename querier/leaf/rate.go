@@ -40,6 +40,9 @@ func (x *extrapolation) fill(w *window, row []float64, to int64) (values int) {
 		for begin < end && points[begin].T <= after {
 			begin++
 		}
+		if len(w.holes.list) > 0 {
+			w.holes.move(after, to)
+		}
 		to += x.step
 		if end-begin < 2 {
 			row[i] = array.NoValue()
@@ -51,7 +54,8 @@ func (x *extrapolation) fill(w *window, row []float64, to int64) (values int) {
 		if w.passed < len(w.resets) {
 			v = w.addResets(v, begin, end)
 		}
-		l := layout{toStart: first.T - after, sampled: last.T - first.T, intervals: int64(end - begin - 1)}
+		samples := end - begin + w.holes.count
+		l := layout{toStart: first.T - after, sampled: last.T - first.T, intervals: int64(samples - 1)}
 
 		// A counter is not extrapolated below zero. Its zero point lies sampled*(first.F/v) before
 		// the first sample. That cannot be within the window if first.F ≥ v and sampled ≥ toStart.
@@ -86,7 +90,7 @@ func (x *extrapolation) ofHistograms(w *mixedWindow, to int64, d *differences) *
 	if h.Count > 0 && first.H.Count >= 0 {
 		toZero = first.H.Count / h.Count
 	}
-	l := layout{toStart: first.T - (to - x.length), sampled: last.T - first.T, intervals: int64(n - 1)}
+	l := layout{toStart: first.T - (to - x.length), sampled: last.T - first.T, intervals: int64(n - 1 + w.holes.count)}
 	return h.Mul(x.factorOf(l, toZero))
 }
 

@@ -2,7 +2,6 @@ package leaf
 
 import (
 	"slices"
-	"strings"
 
 	"github.com/prometheus/common/model"
 	"github.com/prometheus/prometheus/model/histogram"
@@ -10,6 +9,7 @@ import (
 	"github.com/prometheus/prometheus/schema"
 	"github.com/prometheus/prometheus/util/annotations"
 
+	"github.com/duramendb/duramen/chunkstore/rollup"
 	"github.com/duramendb/duramen/querier/array"
 )
 
@@ -154,10 +154,8 @@ func (r *result) warnIfNotCounter(lset labels.Labels) {
 		return
 	}
 	r.name = name
-	for _, suffix := range []string{"_total", "_sum", "_count", "_bucket"} {
-		if strings.HasSuffix(name, suffix) {
-			return
-		}
+	if rollup.IsCounterName(name) {
+		return
 	}
 	r.matrix.Warnings.Add(annotations.NewPossibleNonCounterInfo(name, call.Args[0].PositionRange()))
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/prometheus/prometheus/promql"
 	"github.com/prometheus/prometheus/util/annotations"
 
+	"github.com/duramendb/duramen/chunkstore/rollup"
 	"github.com/duramendb/duramen/internal/samplemerge"
 	"github.com/duramendb/duramen/querier/array"
 )
@@ -38,7 +39,7 @@ type evaluator struct {
 // timestamp of the oldest sample that the evaluator may use.
 func newEvaluator(ctx context.Context, l *Leaf, from int64) *evaluator {
 	e := &evaluator{ctx: ctx, leaf: l, stretch: newStretchKernel(l), in: make(promql.Matrix, 1)}
-	e.window.from, e.window.keepStale = from, l.call == nil
+	e.window.from, e.window.keepStale, e.window.windows = from, l.call == nil, l.windows()
 	if l.call == nil {
 		return e
 	}
@@ -126,6 +127,9 @@ func (e *evaluator) slide(row []float64, lset labels.Labels, annos *annotations.
 		v, ok := e.kernel.value(&e.window, points)
 		if e.window.useReference {
 			e.window.useReference, e.in[0].Metric = false, lset
+			if e.window.holes.count > 0 {
+				return 0, rollup.ErrNeedsSamples
+			}
 			v, ok = e.call(points, at, annos)
 		}
 

@@ -5,8 +5,6 @@ import (
 	"slices"
 
 	"github.com/prometheus/prometheus/promql"
-
-	"github.com/duramendb/duramen/querier/array"
 )
 
 // kernel is an optimized implementation of a PromQL range function over a sliding window. Most
@@ -31,9 +29,11 @@ func newKernel(l *Leaf) kernel {
 	case "min_over_time":
 		return &extreme{sign: -1}
 	case "sum_over_time":
-		return total{}
+		return &total{}
 	case "avg_over_time":
-		return total{mean: true}
+		return &total{mean: true}
+	case "count_over_time":
+		return count{}
 	case "quantile_over_time":
 		if q := l.constants[0][0].F; q >= 0 && q <= 1 { // otherwise Prometheus' function must add its warning
 			return &quantile{q: q}
@@ -78,29 +78,6 @@ func (x *extreme) value(w *window, points []promql.FPoint) (float64, bool) {
 		return math.NaN(), true
 	}
 	return x.candidates[x.passed].F, true
-}
-
-// total is the optimized implementation of sum_over_time and, if mean is true, of avg_over_time.
-type total struct{ mean bool }
-
-func (total) reset() {}
-
-func (x total) value(w *window, points []promql.FPoint) (float64, bool) {
-	if len(points) == 0 {
-		return 0, false
-	}
-	var sum, compensation float64
-	if x.mean {
-		sum, points = points[0].F, points[1:]
-	}
-	for i := range points {
-		sum, compensation = array.KahanAdd(points[i].F, sum, compensation)
-	}
-	if w.useReference = !array.IsFinite(sum + compensation); x.mean {
-		n := float64(len(points) + 1)
-		return sum/n + compensation/n, true
-	}
-	return sum + compensation, true
 }
 
 // quantile is the optimized implementation of quantile_over_time for 0 ≤ q ≤ 1.

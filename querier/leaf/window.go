@@ -6,6 +6,7 @@ import (
 
 	"github.com/prometheus/prometheus/promql"
 
+	"github.com/duramendb/duramen/chunkstore/rollup"
 	"github.com/duramendb/duramen/internal/samplemerge"
 	"github.com/duramendb/duramen/querier/array"
 )
@@ -16,7 +17,7 @@ import (
 const maxWindowPoints = 1 << 20
 
 // window is a time range that slides forward over the float samples of a series. It decodes chunks
-// on demand, and holds only the samples of the current range plus one chunk.
+// on demand, and holds little more than the samples of the current range plus one chunk.
 type window struct {
 	decoder
 
@@ -29,6 +30,9 @@ type window struct {
 	passed     int     // number of resets that have left the window
 	counter    bool
 
+	windows *rollup.Windows
+	holes   holes
+
 	prevBegin, prevEnd int  // begin and end of the previous window
 	useReference       bool // set by a kernel if Prometheus' own function must compute this window
 }
@@ -38,6 +42,7 @@ type window struct {
 func (w *window) reset(runs []samplemerge.Run) {
 	w.runs, w.points, w.begin, w.end = runs, w.points[:0], 0, 0
 	w.resets, w.passed = w.resets[:0], 0
+	w.holes.reset()
 }
 
 // move advances the window to the time range (after, to] and returns its samples, which are valid
@@ -62,6 +67,7 @@ func (w *window) move(after, to int64) ([]promql.FPoint, error) {
 		begin++
 	}
 	w.begin, w.end = begin, end
+	w.holes.move(after, to)
 	return points[begin:end:end], nil
 }
 
@@ -76,7 +82,8 @@ func (w *window) left() []promql.FPoint { return w.points[w.prevBegin:min(w.begi
 // read decodes r, the next time range of the series, and appends its samples to w.points. To make
 // room, it first discards the samples that the sliding window has already passed.
 func (w *window) read(r *samplemerge.Run) (err error) {
-	if w.begin > 0 {
+	// Moving a long window for every chunk would take quadratic time.
+	if w.begin > len(w.points)/4 {
 		w.points = w.points[:copy(w.points, w.points[w.begin:])]
 		w.resets, w.passed = w.resets[:copy(w.resets, w.resets[w.passed:])], 0
 		for i := range w.resets {
@@ -86,10 +93,15 @@ func (w *window) read(r *samplemerge.Run) (err error) {
 	}
 
 	old := len(w.points)
-	if old > maxWindowPoints {
+	if old-w.begin > maxWindowPoints {
 		return array.FallbackError{Reason: "long window"}
 	}
-	if w.points, err = w.decoder.appendRun(w.points, r); err != nil {
+	if isRollup(r) {
+		err = w.decodeRollup(r)
+	} else {
+		w.points, err = w.decoder.appendRun(w.points, r)
+	}
+	if err != nil {
 		return err
 	}
 

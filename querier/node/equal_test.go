@@ -20,6 +20,7 @@ import (
 	"github.com/prometheus/prometheus/storage"
 	"github.com/stretchr/testify/require"
 
+	"github.com/duramendb/duramen/chunkstore/rollup"
 	"github.com/duramendb/duramen/internal/samplemerge"
 	"github.com/duramendb/duramen/querier/array"
 	"github.com/duramendb/duramen/querier/leaf"
@@ -245,8 +246,9 @@ func sourceOf(q storage.ChunkQuerier, b *budget, reads *int) leaf.Source {
 		Arena:      array.NewArena(&pool, b),
 		AcquireCPU: func(context.Context) (func(), error) { return func() {}, nil },
 		Buffers:    &buffers,
-		Select: func(mint, maxt int64, ms []*labels.Matcher) (storage.ChunkSeriesSet, int64) {
+		Select: func(w *rollup.Windows, ms []*labels.Matcher) (storage.ChunkSeriesSet, int64) {
 			*reads++
+			mint, maxt := w.Times()
 			hints := &storage.SelectHints{Start: mint, End: maxt, DisableTrimming: true}
 			return q.Select(context.Background(), false, hints, ms...), math.MinInt64
 		},

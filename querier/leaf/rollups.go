@@ -1,0 +1,130 @@
+package leaf
+
+import (
+	"errors"
+	"slices"
+
+	"github.com/prometheus/prometheus/model/histogram"
+	"github.com/prometheus/prometheus/promql"
+
+	"github.com/duramendb/duramen/chunkstore/rollup"
+	"github.com/duramendb/duramen/internal/samplemerge"
+)
+
+// windows describes the samples that l reads from each series, so that the storage can decide which
+// days it may provide as rollup chunks.
+func (l *Leaf) windows() *rollup.Windows {
+	_, last := l.times()
+	w := &rollup.Windows{First: l.grid.Start - l.offset, Last: last, Step: l.grid.Step, Length: l.window}
+	switch l.name {
+	case "", "last_over_time", "present_over_time":
+		w.Need = rollup.NeedLast
+	case "irate", "idelta":
+		w.Need = rollup.NeedLastTwo
+	case "delta", "first_over_time", "min_over_time", "max_over_time", "count_over_time":
+		w.Need = rollup.NeedSummary
+	case "rate", "increase":
+		w.Need = rollup.NeedResets
+	case "sum_over_time", "avg_over_time":
+		w.Need = rollup.NeedSum
+	}
+	return w
+}
+
+// countsSamples reports whether the function's result depends on the number of samples in holes. Sums
+// are not listed, because Prometheus' functions never compute them over holes.
+func (l *Leaf) countsSamples() bool {
+	return l.name == "rate" || l.name == "increase" || l.name == "delta" || l.name == "count_over_time"
+}
+
+func isRollup(r *samplemerge.Run) bool {
+	return r.Chunk != nil && r.Chunk.Encoding() == rollup.Encoding
+}
+
+// holes tracks the values in a sliding window that rollup chunks omit.
+type holes struct {
+	list       []rollup.Hole
+	begin, end int   // list[begin:end] are the holes in the window
+	count      int   // number of their values
+	sum        int64 // of their values, modulo 2^64
+}
+
+func (h *holes) reset() { *h = holes{list: h.list[:0]} }
+
+// move advances to the window (after, to]. Neither bound may decrease between calls.
+func (h *holes) move(after, to int64) {
+	for ; h.end < len(h.list) && h.list[h.end].Time <= to; h.end++ {
+		h.count, h.sum = h.count+h.list[h.end].Count, h.sum+h.list[h.end].Sum
+	}
+	for ; h.begin < h.end && h.list[h.begin].Time <= after; h.begin++ {
+		h.count, h.sum = h.count-h.list[h.begin].Count, h.sum-h.list[h.begin].Sum
+	}
+}
+
+// decodeRollup appends the samples and holes of a rollup chunk to the window.
+func (w *window) decodeRollup(r *samplemerge.Run) (err error) {
+	if r.MinTime < w.from {
+		return rollup.ErrNeedsSamples
+	}
+	h := &w.holes
+	if h.begin > len(h.list)/2 {
+		h.list, h.begin, h.end = append(h.list[:0], h.list[h.begin:]...), 0, h.end-h.begin
+	}
+	w.points, h.list, err = rollup.Decode(w.points, h.list, r.Chunk.Bytes(), w.windows)
+	if err != nil && errors.Is(err, rollup.ErrHistograms) {
+		return errNotFloats
+	}
+	return err
+}
+
+// expandRollups replaces the rollup chunks in runs with Prometheus chunks, and records their holes. The
+// result is valid until the next call.
+func (w *mixedWindow) expandRollups(
+	runs []samplemerge.Run, windows *rollup.Windows, from int64,
+) ([]samplemerge.Run, error) {
+	w.holes.reset()
+	w.expanded = w.expanded[:0]
+	for i := range runs {
+		r := &runs[i]
+		if !isRollup(r) {
+			w.expanded = append(w.expanded, *r)
+			continue
+		}
+		if r.MinTime < from {
+			return nil, rollup.ErrNeedsSamples
+		}
+		parts, list, err := rollup.Expand(w.holes.list, r.Chunk.Bytes(), windows)
+		if w.holes.list = list; err != nil {
+			return nil, err
+		}
+		for _, part := range parts {
+			w.expanded = append(w.expanded, samplemerge.Run{Meta: part})
+		}
+	}
+	return w.expanded, nil
+}
+
+// fillHoles repeats the last sample of s once for each value in the window's holes. Prometheus' function
+// then counts the right number of samples, and finds no additional counter reset.
+func (w *mixedWindow) fillHoles(s *promql.Series) error {
+	n := w.holes.count
+	if n > maxWindowPoints {
+		return rollup.ErrNeedsSamples
+	}
+	if len(s.Histograms) == 0 {
+		s.Floats = slices.Concat(s.Floats, slices.Repeat(s.Floats[len(s.Floats)-1:], n))
+		return nil
+	}
+
+	last := s.Histograms[len(s.Histograms)-1]
+	if last.H.CounterResetHint != histogram.GaugeType {
+		last.H = new(*last.H)
+		last.H.CounterResetHint = histogram.NotCounterReset
+	}
+	w.filled = append(w.filled[:0], s.Histograms...)
+	for range n {
+		w.filled = append(w.filled, last)
+	}
+	s.Histograms = w.filled
+	return nil
+}
