@@ -46,7 +46,7 @@ type Store struct {
 	closers []func() error
 }
 
-// Open returns a Store that reads blocks from bkt. It does not access the bucket yet. The annotator
+// Open returns a Store that reads blocks from bkt. It does not access the bucket yet. The manifests
 // argument may be nil.
 //
 // dir must be a local directory that only this Store uses. It holds index files while they are
@@ -55,7 +55,7 @@ type Store struct {
 // Before closing the Store, the caller must close all read sessions that it opened through
 // Store.Source.
 func Open(
-	cfg Config, dir string, bkt bucket.Bucket, annotator indexbuild.Annotator, limits reader.Limits,
+	cfg Config, dir string, bkt bucket.Bucket, manifests Manifests, limits reader.Limits,
 	now func() time.Time,
 	log *slog.Logger, reg prometheus.Registerer,
 ) (_ *Store, err error) {
@@ -82,11 +82,13 @@ func Open(
 		s.closers = append(s.closers, disk.Close)
 	}
 
-	builder := indexbuild.New(indexbuild.Config{Dir: filepath.Join(dir, "sidecars")}, bkt, annotator, now, log, reg)
-	s.closers = append(s.closers, builder.Close)
+	builder := indexbuild.New(indexbuild.Config{Dir: filepath.Join(dir, "sidecars")}, bkt, manifests, now, log, reg)
+	dropper := newRollupDropper(manifests, now, log, reg)
+	s.closers = append(s.closers, builder.Close, dropper.close)
 
 	rcfg := reader.Config{
 		DirectoryCacheBytes: budgets.Directories, PageCacheBytes: budgets.Pages, LocalBucket: cfg.LocalBucket,
+		OnBadRollup: dropper.report,
 	}
 	local, err := reader.NewBucketSource(rcfg, builder.Bucket(), builder, disk,
 		budget.NewPool(budgets.Pool, reg), limits, log, reg)

@@ -91,6 +91,16 @@ type Block struct {
 	AddedAt int64 `json:"added_at"`
 	// AddedVersion is the first manifest version that lists the block.
 	AddedVersion uint64 `json:"added_version"`
+	// Rollup is true for the result of Rollup.AsBlock. It is never stored in a manifest.
+	Rollup bool `json:"rollup,omitempty"`
+}
+
+// AsBlock describes r for package reader, which reads a rollup like a block.
+func (r *Rollup) AsBlock() Block {
+	return Block{
+		ULID: r.ULID, MinTime: r.MinTime, MaxTime: r.MaxTime, Series: r.Series, Chunks: r.Chunks,
+		SizeBytes: r.SizeBytes, SeriesIndexBytes: r.SeriesIndexBytes, DirectoryBytes: r.DirectoryBytes, Rollup: true,
+	}
 }
 
 // Overlaps reports whether the block's time range overlaps the closed interval [mint, maxt].
@@ -129,6 +139,8 @@ func (b *Block) validate() error {
 	switch {
 	case b.ULID == ulid.ULID{}:
 		return errkind.New(errkind.Invalid, "invalid entry in the tenant's manifest (block list): block has no ULID")
+	case b.Rollup:
+		return errkind.New(errkind.Invalid, "rollup %s is listed as a block", b.ULID)
 	case b.MinTime > b.MaxTime:
 		return errkind.New(errkind.Invalid, "block %s: min time %d is after max time %d", b.ULID, b.MinTime, b.MaxTime)
 	case b.Level < 1:

@@ -460,3 +460,10 @@ func put(t testing.TB, b bucket.Bucket, key string, data []byte) {
 }
 
 func missingID() ulid.ULID { return ulid.MustNew(1, bytes.NewReader(make([]byte, 10))) }
+
+func seriesIndexKey(tenant string, id ulid.ULID) string {
+	return block.Key(tenant, id, block.SeriesIndexName)
+}
+
+// segmentKey returns the key of a block's first chunk file.
+func segmentKey(id ulid.ULID) string { return block.Key(tenantID, id, block.SegmentName(1)) }

@@ -13,6 +13,7 @@ import (
 	"github.com/prometheus/prometheus/util/annotations"
 
 	"github.com/duramendb/duramen/chunkstore/cache"
+	"github.com/duramendb/duramen/chunkstore/rollup"
 	"github.com/duramendb/duramen/chunkstore/seriesindex"
 	"github.com/duramendb/duramen/internal/readcost"
 	"github.com/duramendb/duramen/internal/samplemerge"
@@ -180,6 +181,9 @@ func (b *blockSelection) chunks(dst []chunks.Meta, ordinal int) ([]chunks.Meta, 
 		}
 		begin := len(buf)
 		buf = append(buf, data...)
+		if b.pages.rollup && enc == rollup.Encoding {
+			return rollup.NewChunk(buf[begin:len(buf):len(buf)]), nil
+		}
 		return b.sel.newChunk(enc, buf[begin:len(buf):len(buf)])
 	}
 

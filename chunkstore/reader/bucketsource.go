@@ -86,22 +86,13 @@ func (l *BucketSource) Close() error {
 	return nil
 }
 
-// seriesIndexKey returns the object key of a block's series index.
-func seriesIndexKey(tenant string, id ulid.ULID) string {
-	return block.Key(tenant, id, block.SeriesIndexName)
-}
-
-// segmentKey returns the object key of a block's chunk file.
-func segmentKey(tenant string, id ulid.ULID, segment uint32) string {
-	return block.Key(tenant, id, block.SegmentName(int(segment)+1)) // Chunk references count from 0, file names from 1.
-}
-
 // readObject reads the given byte ranges of a block's object. If fresh is true, it bypasses the
 // cache. It retries a short response once, because the body may have been truncated in transit.
 // Errors name the tenant, block and object.
-func (l *BucketSource) readObject(
-	ctx context.Context, tenant string, id ulid.ULID, obj cache.Object, spans []cache.Span, fresh bool,
+func (p blockPages) readObject(
+	ctx context.Context, obj cache.Object, spans []cache.Span, fresh bool,
 ) ([][]byte, error) {
+	l := p.l
 	read := l.ranges.Read
 	if fresh {
 		read = l.ranges.Refetch
@@ -115,7 +106,7 @@ func (l *BucketSource) readObject(
 		}
 	}
 	if err != nil {
-		return nil, l.countFailure(objectError(tenant, id, obj.Key, l.timeoutError(err)))
+		return nil, p.failure(obj.Key, l.timeoutError(err))
 	}
 	return out, nil
 }
@@ -150,7 +141,7 @@ func (l *BucketSource) timeoutError(err error) error {
 
 // Session implements Source.
 func (l *BucketSource) Session(tenant string, blocks []manifest.Block, mint, maxt int64) Session {
-	return &session{l: l, tenant: tenant, blocks: blocks, mint: mint, maxt: maxt}
+	return &session{&sessionState{l: l, tenant: tenant, mint: mint, maxt: maxt}, blocks}
 }
 
 // directory is the parsed table of contents of a block's series index, together with the key, size
@@ -167,11 +158,14 @@ type directory struct {
 
 // directory returns the table of contents of a block's series index, the extra index file that
 // Duramen stores with each block. If the table is not cached in memory, it is read from the bucket.
-// A missing or corrupt index file is rebuilt first.
+// A missing or corrupt index file is rebuilt first, except for a rollup.
 func (l *BucketSource) directory(ctx context.Context, tenant string, b manifest.Block) (*directory, error) {
 	key := blockKey{tenant, b.ULID}
 	return l.directories.Get(ctx, key, func(ctx context.Context) (*directory, error) {
 		known := block.SeriesIndex{Bytes: b.SeriesIndexBytes, DirectoryBytes: b.DirectoryBytes}
+		if b.Rollup {
+			return l.readDirectory(ctx, tenant, b, known, false)
+		}
 		if corrupt, ok := l.corruptIndexes.Load(key); ok {
 			known = corrupt.(block.SeriesIndex) //nolint:forcetypeassert // The map only holds this type.
 			b.SeriesIndexBytes, b.DirectoryBytes = known.Bytes, known.DirectoryBytes
@@ -186,7 +180,8 @@ func (l *BucketSource) directory(ctx context.Context, tenant string, b manifest.
 
 		built, err := l.indexes.Ensure(ctx, tenant, b)
 		if err != nil {
-			return nil, l.countFailure(objectError(tenant, b.ULID, seriesIndexKey(tenant, b.ULID), l.timeoutError(err)))
+			p := l.pagesOf(tenant, &b)
+			return nil, p.failure(p.objectKey(block.SeriesIndexName), l.timeoutError(err))
 		}
 		d, err := l.readDirectory(ctx, tenant, b, built, true)
 		if err == nil {
@@ -213,7 +208,8 @@ func (l *BucketSource) markCorrupt(key blockKey, d *directory) {
 func (l *BucketSource) readDirectory(
 	ctx context.Context, tenant string, b manifest.Block, index block.SeriesIndex, fresh bool,
 ) (*directory, error) {
-	obj := cache.Object{Key: seriesIndexKey(tenant, b.ULID), Size: index.Bytes}
+	p := l.pagesOf(tenant, &b)
+	obj := cache.Object{Key: p.objectKey(block.SeriesIndexName), Size: index.Bytes}
 	span := cache.Span{Offset: index.Bytes - index.DirectoryBytes, Length: index.DirectoryBytes}
 
 	// Limit concurrency, because no memory budget covers a directory until it is in the cache.
@@ -224,7 +220,6 @@ func (l *BucketSource) readDirectory(
 		return nil, objectError(tenant, b.ULID, obj.Key, l.timeoutError(ctx.Err()))
 	}
 
-	p := blockPages{l: l, tenant: tenant, id: b.ULID}
 	return readChecked(ctx, p, obj, span, nil, fresh, func(data []byte) (*directory, error) {
 		size, err := seriesindex.DirectorySize(data)
 		if err == nil && size != int64(len(data)) {
@@ -250,7 +245,7 @@ func readChecked[T any](
 ) (v T, err error) {
 	for ; ; data, fresh = nil, true {
 		if data == nil {
-			bufs, err := p.l.readObject(ctx, p.tenant, p.id, obj, []cache.Span{span}, fresh)
+			bufs, err := p.readObject(ctx, obj, []cache.Span{span}, fresh)
 			if err != nil {
 				return v, err
 			}
@@ -266,17 +261,17 @@ func readChecked[T any](
 		}
 
 		if fresh {
-			return v, p.l.countFailure(objectError(p.tenant, p.id, obj.Key, err))
+			return v, p.failure(obj.Key, err)
 		}
 		p.l.metrics.refetches.Inc()
 	}
 }
 
-// countFailure counts a failed object read, unless the context was canceled or timed out. It
-// returns err.
-func (l *BucketSource) countFailure(err error) error {
-	if err != nil && !isContextError(err) {
-		l.metrics.failures.WithLabelValues(errkind.Of(err).String()).Inc()
+// failure wraps the error of a failed object read with objectError. It counts the failure, unless the
+// context ended or a rollup is unreadable, which does not fail the query.
+func (p blockPages) failure(key string, err error) error {
+	if err = objectError(p.tenant, p.id, key, err); !isContextError(err) && !p.reportRollup(err) {
+		p.l.metrics.failures.WithLabelValues(errkind.Of(err).String()).Inc()
 	}
 	return err
 }
@@ -295,7 +290,12 @@ type blockPages struct {
 	l      *BucketSource
 	tenant string
 	id     ulid.ULID
+	rollup bool
 	dir    *directory
+}
+
+func (l *BucketSource) pagesOf(tenant string, b *manifest.Block) blockPages {
+	return blockPages{l: l, tenant: tenant, id: b.ULID, rollup: b.Rollup}
 }
 
 func (p blockPages) key(number int) pageKey {
@@ -324,6 +324,9 @@ func (p blockPages) batch(numbers []int, limit int64) int {
 // wrapError adds the tenant, block and object key to an error from reading the series index. If the
 // index is corrupt or missing, it also schedules a rebuild.
 func (p blockPages) wrapError(err error) error {
+	if p.reportRollup(err) {
+		return objectError(p.tenant, p.id, p.dir.object.Key, err)
+	}
 	missing := errors.Is(err, ErrGone)
 	if missing { // The directory was cached. The rebuild will reveal whether the whole block was deleted.
 		err = errkind.Wrap(errkind.Unavailable, fmt.Errorf("%w: %w", errNoSeriesIndex, err))
@@ -358,7 +361,7 @@ func (p blockPages) read(ctx context.Context, numbers []int, beforeFetch func())
 	if beforeFetch != nil {
 		beforeFetch()
 	}
-	bufs, err := p.l.readObject(ctx, p.tenant, p.id, p.dir.object, spans, false)
+	bufs, err := p.readObject(ctx, p.dir.object, spans, false)
 	if err != nil {
 		return nil, err
 	}

@@ -29,7 +29,8 @@ func (s *session) joinGroup(ctx context.Context) {
 // leaveGroup removes the session from its group, if it has one.
 func (s *session) leaveGroup() {
 	if g := s.group; g != nil {
-		g.sessions = slices.DeleteFunc(g.sessions, func(other *session) bool { return other == s })
+		g.sessions = slices.DeleteFunc(g.sessions,
+			func(other *session) bool { return other.sessionState == s.sessionState })
 	}
 }
 

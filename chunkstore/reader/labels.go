@@ -81,7 +81,7 @@ type blockQuery struct {
 func (s *session) open(ctx context.Context, i int, matchers []*labels.Matcher) (q blockQuery, err error) {
 	b := s.blocks[i]
 	q = blockQuery{
-		external: labels.FromMap(b.Labels).WithoutEmpty(), pages: blockPages{l: s.l, tenant: s.tenant, id: b.ULID},
+		external: labels.FromMap(b.Labels).WithoutEmpty(), pages: s.l.pagesOf(s.tenant, &b),
 	}
 	for _, m := range matchers {
 		switch value := q.external.Get(m.Name); {

@@ -45,7 +45,7 @@ func TestInterleavedMetricsAreReadOnce(t *testing.T) {
 		got, err := dump(q.Select(t.Context(), true, nil, everything))
 		require.NoError(t, err)
 		require.Equal(t, want, got)
-		info, err := f.bkt.Stat(t.Context(), segmentKey(tenantID, f.blocks[0].ULID, 0))
+		info, err := f.bkt.Stat(t.Context(), segmentKey(f.blocks[0].ULID))
 		require.NoError(t, err)
 		require.Greater(t, info.Size, int64(100_000))
 		ops := bkt.Ops().Chunks()

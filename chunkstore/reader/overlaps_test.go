@@ -40,7 +40,7 @@ func (f *fixture) addForeign(t *testing.T, id ulid.ULID, times ...[]int64) {
 	require.NoError(t, cw.WriteChunks(metas...))
 	require.NoError(t, cw.Close())
 	segment := must(os.ReadFile(filepath.Join(dir, "chunks", "000001")))
-	put(t, f.bkt, segmentKey(tenantID, id, 0), segment)
+	put(t, f.bkt, segmentKey(id), segment)
 	var out bytes.Buffer
 	builder, err := seriesindex.NewBuilder(&out, 0, 1000)
 	require.NoError(t, err)

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"sort"
 
+	"github.com/duramendb/duramen/chunkstore/block"
 	"github.com/duramendb/duramen/chunkstore/cache"
 	"github.com/duramendb/duramen/chunkstore/seriesindex"
 	"github.com/duramendb/duramen/internal/parallel"
@@ -325,7 +326,7 @@ func (b *blockSelection) read(ctx context.Context, runs []run) error {
 			spans[i] = cache.Span{Offset: int64(r.Start), Length: int64(r.End - r.Start)}
 		}
 		p := b.pages
-		bufs, err := p.l.readObject(ctx, p.tenant, p.id, b.segment(part[0].Segment), spans, false)
+		bufs, err := p.readObject(ctx, b.segment(part[0].Segment), spans, false)
 		for i := range bufs {
 			part[i].data = bufs[i]
 		}
@@ -337,7 +338,8 @@ func (b *blockSelection) read(ctx context.Context, runs []run) error {
 // number. The number must come from the series index, whose decoder checks that it is in range.
 func (b *blockSelection) segment(number uint32) cache.Object {
 	p := b.pages
-	return cache.Object{Key: segmentKey(p.tenant, p.id, number), Size: p.dir.Segments[number]}
+	name := block.SegmentName(int(number) + 1) // Chunk references count from 0, file names from 1.
+	return cache.Object{Key: p.objectKey(name), Size: p.dir.Segments[number]}
 }
 
 // spans returns the byte ranges of the block's chunk files that the query may need. The ranges come

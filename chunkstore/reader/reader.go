@@ -70,14 +70,17 @@ type Config struct {
 	// blocks' series indexes. The first cache holds their tables of contents, and the second holds
 	// decoded pages of series.
 	DirectoryCacheBytes, PageCacheBytes int64
-	// ParallelBlocks is the number of blocks that one query reads concurrently. Zero means 64,
-	// which covers two months of daily blocks.
+	// ParallelBlocks is the number of blocks that one query reads concurrently. Zero means 128,
+	// which covers two years of rollups and the recent blocks.
 	ParallelBlocks int
 	// LocalBucket is true for a filesystem bucket. Small reads then have no latency to hide.
 	LocalBucket bool
+	// OnBadRollup is called if an object of a rollup is missing or corrupt. It may be nil. It must not
+	// block, and must be safe for concurrent use.
+	OnBadRollup func(tenant string, id ulid.ULID, err error)
 }
 
-const defaultParallelBlocks = 64
+const defaultParallelBlocks = 128
 
 // querier is a storage.ChunkQuerier that reads a tenant's blocks from the bucket and merges their
 // series.
@@ -85,6 +88,7 @@ type querier struct {
 	tenant     string
 	blocks     []manifest.Block // Blocks that overlap [mint, maxt].
 	deletions  *tombstone.Set
+	parts      []Part // Replaces deletions in a view. It has one entry per block.
 	mint, maxt int64
 	session    Session
 	slabs      wrapperSlabs
@@ -147,7 +151,11 @@ func (v *querier) Select(
 
 	for i, set := range sets {
 		safe := &chunkSet{ChunkSeriesSet: set, wrapErr: v.chunkErrorWrapper(i), slabs: &v.slabs}
-		sets[i] = v.deletions.ForBlock(&v.blocks[i]).FilterChunks(safe)
+		if v.parts == nil {
+			sets[i] = v.deletions.ForBlock(&v.blocks[i]).FilterChunks(safe)
+		} else {
+			sets[i] = v.parts[i].Deletions.FilterChunks(tombstone.Without(safe, v.parts[i].Skip))
+		}
 	}
 	return samplemerge.Sets(sets, wanted.Limit)
 }
@@ -157,7 +165,7 @@ func (v *querier) Select(
 // chunk's file and offset.
 func (v *querier) chunkErrorWrapper(number int) errorWrapper {
 	return func(ref chunks.ChunkRef, err error) error {
-		if errkind.Of(err) == errkind.Internal {
+		if errkind.Of(err) == errkind.Internal && !v.blocks[number].Rollup {
 			segment, offset := chunks.BlockChunkRef(ref).Unpack()
 			key := block.Key(v.tenant, v.blocks[number].ULID, block.SegmentName(segment+1))
 			err = errkind.New(errkind.Corrupt, "read block %s of tenant %s: object %s: chunk at byte %d: %w: %w",
@@ -215,6 +223,10 @@ type Session interface {
 	// LabelNames returns the sorted, distinct label names of the matching series, up to the limit
 	// in hints.
 	LabelNames(ctx context.Context, hints *storage.LabelHints, matchers ...*labels.Matcher) ([]string, error)
+
+	// WithBlocks returns a view that reads other blocks or rollups of the same tenant and time range.
+	// The view shares the session's memory and limits. Only the session itself must be closed.
+	WithBlocks(blocks []manifest.Block) Session
 
 	// Close releases the session's memory and waits for all of its reads to finish.
 	Close() error

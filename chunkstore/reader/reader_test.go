@@ -258,7 +258,7 @@ func TestMissingBlockReturnsErrGone(t *testing.T) {
 // A block that is being deleted loses its files one at a time.
 func TestMissingChunkFileReturnsErrGone(t *testing.T) {
 	f := randomFixture(t, rand.New(rand.NewPCG(8, 4)))
-	gone := segmentKey(tenantID, f.blocks[0].ULID, 0)
+	gone := segmentKey(f.blocks[0].ULID)
 	require.NoError(t, f.bkt.Delete(t.Context(), gone))
 	q := must(f.reader(t, f.bkt).Querier(tenantID, f.blocks, nil, 0, math.MaxInt64))
 	_, err := dump(q.Select(t.Context(), true, nil, everything))

@@ -53,7 +53,7 @@ func TestUndecodableChunkReturnsError(t *testing.T) {
 // The chunk then claims more samples than it holds.
 func breakFirstChunk(t *testing.T, f *fixture) {
 	t.Helper()
-	key := segmentKey(tenantID, f.blocks[0].ULID, 0)
+	key := segmentKey(f.blocks[0].ULID)
 	segment := readAll(t, f.bkt, key)
 	data, enc, err := decodeRecord(segment[chunks.SegmentHeaderSize:])
 	require.NoError(t, err)

@@ -240,9 +240,15 @@ func nameOnly(matchers []*labels.Matcher) bool {
 
 // session implements Session for a BucketSource.
 type session struct {
+	*sessionState
+
+	blocks []manifest.Block
+}
+
+// sessionState is the state that a session shares with its views.
+type sessionState struct {
 	l          *BucketSource
 	tenant     string
-	blocks     []manifest.Block
 	mint, maxt int64
 
 	// A session never waits for memory while it holds some, because two sessions doing so could

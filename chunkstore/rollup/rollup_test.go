@@ -61,7 +61,8 @@ func TestDecodeStopsAtTheStartOfAWindow(t *testing.T) {
 	data := encode(t, "x", floats(60, rising))[0].Chunk.Bytes()
 	points, holes, err := Decode(nil, nil, data, hourly(hour+2*minute, NeedSum))
 	require.NoError(t, err)
-	require.Equal(t, []promql.FPoint{{T: today + minute}, {T: today + 59*minute, F: 58}, {T: today + hour, F: 59}}, points)
+	require.Equal(t,
+		[]promql.FPoint{{T: today + minute}, {T: today + 59*minute, F: 58}, {T: today + hour, F: 59}}, points)
 	require.Equal(t, []Hole{{Time: today + minute, Count: 57, Sum: 57 * 58 / 2}}, holes)
 }
 

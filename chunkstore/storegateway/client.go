@@ -82,16 +82,27 @@ type session struct {
 	mint, maxt int64
 
 	selects []*seriesrpc.Select
+	views   []reader.Session
 }
 
 var _ reader.Session = (*session)(nil)
 
-func (s *session) Close() error {
+// WithBlocks implements reader.Session.
+func (s *session) WithBlocks(blocks []manifest.Block) reader.Session {
+	view := s.client.Session(s.tenant, blocks, s.mint, s.maxt)
+	s.views = append(s.views, view)
+	return view
+}
+
+func (s *session) Close() (err error) {
 	for _, sel := range s.selects {
 		sel.Close()
 	}
-	s.selects = nil
-	return nil
+	for _, view := range s.views {
+		err = errors.Join(err, view.Close())
+	}
+	s.selects, s.views = nil, nil
+	return err
 }
 
 // Select implements reader.Session. It returns once the response for every block has started.

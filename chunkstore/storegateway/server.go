@@ -20,10 +20,12 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/storage"
+	"github.com/prometheus/prometheus/tsdb/chunkenc"
 	"google.golang.org/grpc"
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/chunkstore/reader"
+	"github.com/duramendb/duramen/chunkstore/rollup"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/readcost"
@@ -39,6 +41,12 @@ func service() seriesrpc.Service {
 		Unreachable: errUnreachable,
 		Sentinel:    reader.ErrGone,
 		Tier:        readcost.BlocksReady,
+		NewChunk: func(encoding chunkenc.Encoding, data []byte) (chunkenc.Chunk, error) {
+			if encoding == rollup.Encoding {
+				return rollup.NewChunk(data), nil
+			}
+			return chunkenc.FromData(encoding, data)
+		},
 	}
 }
 

@@ -94,6 +94,8 @@ func (m *memorySource) hook(ctx context.Context, step string) error {
 }
 
 type memorySession struct {
+	reader.Session // A server does not call WithBlocks.
+
 	m          *memorySource
 	tenant     string
 	blocks     []manifest.Block

@@ -382,7 +382,7 @@ func (f *feed) begin(frame []byte) {
 
 // readChunk decodes one chunk from the response and appends it to the chunks of the current series.
 func (f *feed) readChunk() error {
-	m, err := decodeChunk(&f.frame)
+	m, err := f.call.client.service.decodeChunk(&f.frame)
 	if err != nil {
 		return err
 	}

@@ -37,6 +37,8 @@ type Service struct {
 	Sentinel error
 	// Tier is the wait reason that is recorded while a query waits for this service.
 	Tier readcost.WaitReason
+	// NewChunk wraps the data of a received chunk. It defaults to chunkenc.FromData.
+	NewChunk func(chunkenc.Encoding, []byte) (chunkenc.Chunk, error)
 }
 
 // Types of the frames (messages) that the server sends. The type is the first byte of each frame.
@@ -266,7 +268,7 @@ func appendChunk(dst []byte, m chunks.Meta, data []byte) []byte {
 // decodeChunk decodes the time range, encoding and data of one chunk from a server response. The
 // caller must already have read the itemChunk tag that precedes them. The returned chunk shares
 // memory with the decoder's buffer.
-func decodeChunk(d *rpcframe.Decoder) (m chunks.Meta, err error) {
+func (s *Service) decodeChunk(d *rpcframe.Decoder) (m chunks.Meta, err error) {
 	m.MinTime = d.Varint()
 	m.MaxTime = int64(uint64(m.MinTime) + d.Uvarint())
 	encoding := chunkenc.Encoding(d.Byte())
@@ -277,6 +279,10 @@ func decodeChunk(d *rpcframe.Decoder) (m chunks.Meta, err error) {
 	if d.Err() != nil {
 		return m, d.Err()
 	}
-	m.Chunk, err = chunkenc.FromData(encoding, data)
+	if s.NewChunk != nil {
+		m.Chunk, err = s.NewChunk(encoding, data)
+	} else {
+		m.Chunk, err = chunkenc.FromData(encoding, data)
+	}
 	return m, err
 }

@@ -404,7 +404,7 @@ func TestEmptyChunksAreSkipped(t *testing.T) {
 	d := rpcframe.NewDecoder(frame[3:])
 	for _, want := range []int{1, 2, 3} {
 		require.EqualValues(t, itemChunk, d.Byte())
-		m, err := decodeChunk(&d)
+		m, err := new(Service).decodeChunk(&d)
 		require.NoError(t, err)
 		require.Equal(t, want, m.Chunk.NumSamples())
 	}

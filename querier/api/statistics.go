@@ -30,6 +30,7 @@ const (
 type storageStatistics struct {
 	Storage    activity.Use      `json:"storage"`
 	Evaluation engine.Evaluation `json:"evaluation"`
+	Days       []engine.DaysRead `json:"days,omitempty"`
 }
 
 // Builtin implements stats.QueryStats.
@@ -42,13 +43,14 @@ func (a adapter) renderStatistics(ctx context.Context, s *stats.Statistics, para
 	if param != statsStorage {
 		return v1.DefaultStatsRenderer(ctx, s, param)
 	}
-	use := activity.UseOf(readcost.Of(ctx))
+	use, days := activity.UseOf(readcost.Of(ctx)), a.query(ctx).DaysRead()
 	if scope, _ := tenant.ScopeFromContext(ctx); scope.Restricted() {
 		// The bytes and pages that a selector reads from an index depend on the hidden series. A client
 		// could use them to test whether a hidden label value exists.
 		use = activity.Use{Seconds: use.Seconds, Series: use.Series, Samples: use.Samples}
+		days = nil // They would reveal the restriction, and deletions of hidden series.
 	}
-	return storageStatistics{use, a.query(ctx).Evaluation()}
+	return storageStatistics{use, a.query(ctx).Evaluation(), days}
 }
 
 // statisticsWarning returns the warning that Prometheus gives for an invalid "stats" query

@@ -117,7 +117,7 @@ func (q *Querier) arraySource(ctx context.Context, arena *array.Arena) leaf.Sour
 		if err := q.planSelect(ctx, &storage.SelectHints{Start: mint, End: maxt}); err != nil {
 			return storage.ErrChunkSeriesSet(err), q.tiers.RetentionStart()
 		}
-		return q.tiers.SelectUntrimmed(ctx, mint, maxt, matchers), q.tiers.RetentionStart()
+		return q.tiers.SelectWindows(ctx, w, matchers), q.tiers.RetentionStart()
 	}
 
 	queueKey := q.query.slot.tenantID // Every evaluation has a slot.

@@ -17,7 +17,7 @@ type metrics struct {
 	waitSeconds                                    prometheus.Histogram
 	missingBlocks, interruptedReads, memoryRetries prometheus.Counter // retries
 	queueFull, tooLarge, memoryAborts              prometheus.Counter
-	evaluations, fallbacks, steps                  *prometheus.CounterVec
+	evaluations, fallbacks, steps, days            *prometheus.CounterVec
 	resultsEvicted                                 prometheus.Counter
 }
 
@@ -77,6 +77,11 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			Help: "Total number of queries that fell back from the evaluation over arrays " +
 				"(querier.enable-array-evaluation) to the Prometheus engine, by reason.",
 		}, []string{"reason"}),
+		days: f.NewCounterVec(prometheus.CounterOpts{
+			Name: "duramen_querier_days_read_total",
+			Help: "Total number of days that selectors over at least a day read from the bucket, by source (rollup " +
+				"or raw) and by the reason for a raw read.",
+		}, []string{"source", "reason"}),
 		steps: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_querier_range_steps_total",
 			Help: "Total number of steps of cacheable range queries, by source: cache (served from the result cache) " +

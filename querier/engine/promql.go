@@ -141,7 +141,7 @@ func (r *retryingQuery) Exec(ctx context.Context) *promql.Result {
 	}
 
 	var result *promql.Result
-	execOnce := func() error {
+	execOnce := func(ctx context.Context) error {
 		if err := estimate.checkMemory(p.memoryLimit()); err != nil {
 			return err
 		}
@@ -164,11 +164,11 @@ func (r *retryingQuery) Exec(ctx context.Context) *promql.Result {
 	}
 
 	err := r.state.Retry(ctx, mint, nil, func() error {
-		err := execOnce()
+		err := r.state.withRollups(ctx, execOnce)
 		if reason, fallback := needsFallback(err); fallback && r.useArrays {
 			r.state.engine.metrics.fallbacks.WithLabelValues(reason).Inc()
 			r.withoutArrays(reason)
-			err = execOnce()
+			err = execOnce(ctx)
 		}
 		return err
 	})

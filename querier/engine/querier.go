@@ -8,6 +8,7 @@ import (
 	"github.com/prometheus/prometheus/util/annotations"
 
 	"github.com/duramendb/duramen/chunkstore/reader"
+	"github.com/duramendb/duramen/chunkstore/rollup"
 	"github.com/duramendb/duramen/internal/readcost"
 	"github.com/duramendb/duramen/querier/resultcache"
 	"github.com/duramendb/duramen/querier/scoped"
@@ -22,7 +23,7 @@ type tierReader interface {
 	Plan(ctx context.Context, attempt *tiered.Attempt) (isNew bool, err error)
 	CheckLength(ctx context.Context, hints *storage.SelectHints) error
 	SelectChunks(context.Context, bool, *storage.SelectHints, ...*labels.Matcher) storage.ChunkSeriesSet
-	SelectUntrimmed(ctx context.Context, mint, maxt int64, matchers []*labels.Matcher) storage.ChunkSeriesSet
+	SelectWindows(ctx context.Context, w *rollup.Windows, matchers []*labels.Matcher) storage.ChunkSeriesSet
 	Estimate(ctx context.Context, matchers ...*labels.Matcher) (reader.Estimate, error)
 	RetentionStart() int64
 	HasDeletions() bool
@@ -121,15 +122,16 @@ func (q *Querier) planSelect(ctx context.Context, hints *storage.SelectHints) er
 
 // readWithRetry selects the blocks and ingesters to query and then calls read. It repeats both
 // steps after a retryable failure. The callback must consume all of its data before it returns.
-func (q *Querier) readWithRetry(ctx context.Context, read func() error) error {
+func (q *Querier) readWithRetry(ctx context.Context, read func(context.Context) error) error {
 	series, bytes := q.use.series, q.use.bytes
-	return q.query.Retry(ctx, q.mint, nil, func() error {
+	attempt := func(ctx context.Context) error {
 		q.use.series, q.use.bytes = series, bytes // Do not count failed attempts.
 		if err := q.plan(ctx); err != nil {
 			return err
 		}
-		return read()
-	})
+		return read(ctx)
+	}
+	return q.query.Retry(ctx, q.mint, nil, func() error { return q.query.withRollups(ctx, attempt) })
 }
 
 // Select implements storage.Querier.
@@ -138,7 +140,7 @@ func (q *Querier) Select(
 ) storage.SeriesSet {
 	if tiered.ListsSeries(hints) {
 		var set storage.SeriesSet
-		err := q.readWithRetry(ctx, func() error {
+		err := q.readWithRetry(ctx, func(ctx context.Context) error {
 			set = q.tiers.Select(ctx, sorted, hints, matchers...)
 			return set.Err()
 		})
@@ -168,7 +170,7 @@ func (q *Querier) Select(
 func (q *Querier) LabelValues(
 	ctx context.Context, name string, hints *storage.LabelHints, matchers ...*labels.Matcher,
 ) (values []string, warnings annotations.Annotations, err error) {
-	err = q.readWithRetry(ctx, func() (err error) {
+	err = q.readWithRetry(ctx, func(ctx context.Context) (err error) {
 		values, warnings, err = q.tiers.LabelValues(ctx, name, hints, matchers...)
 		return err
 	})
@@ -179,7 +181,7 @@ func (q *Querier) LabelValues(
 func (q *Querier) LabelNames(
 	ctx context.Context, hints *storage.LabelHints, matchers ...*labels.Matcher,
 ) (names []string, warnings annotations.Annotations, err error) {
-	err = q.readWithRetry(ctx, func() (err error) {
+	err = q.readWithRetry(ctx, func(ctx context.Context) (err error) {
 		names, warnings, err = q.tiers.LabelNames(ctx, hints, matchers...)
 		return err
 	})

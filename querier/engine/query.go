@@ -47,6 +47,9 @@ type Query struct {
 	// text and parts describe the latest successful evaluation.
 	text  string
 	parts []node.Part
+
+	avoidRollups string                // see tiered.RollupUse.Avoid
+	selectors    []tiered.SelectorDays // of all successful evaluations
 }
 
 // NewQuery returns a new Query with the given options. The query does not count against the limit

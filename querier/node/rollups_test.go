@@ -235,8 +235,10 @@ func (s rolledUp) evaluate(
 				part := samplemerge.Trim(all, d.MinTime, d.MaxTime)
 				if w.Fit(rollup.DayOf(d.MinTime), s.interval) == rollup.Fits && r.IntN(5) > 0 {
 					part = &storage.ChunkSeriesEntry{
-						Lset:            all.Labels(),
-						ChunkIteratorFn: func(chunks.Iterator) chunks.Iterator { return storage.NewListChunkSeriesIterator(d) },
+						Lset: all.Labels(),
+						ChunkIteratorFn: func(chunks.Iterator) chunks.Iterator {
+							return storage.NewListChunkSeriesIterator(d)
+						},
 					}
 					if d.OverlapsClosedInterval(w.Times()) {
 						days++

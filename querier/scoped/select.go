@@ -7,6 +7,7 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/storage"
 
+	"github.com/duramendb/duramen/chunkstore/rollup"
 	"github.com/duramendb/duramen/internal/samplemerge"
 	"github.com/duramendb/duramen/querier/tiered"
 )
@@ -44,11 +45,12 @@ func (q *Querier) SelectChunks(
 	return set
 }
 
-// SelectUntrimmed is like tiered.Querier.SelectUntrimmed, but it removes the samples that are older
+// SelectWindows is like tiered.Querier.SelectWindows, but it removes the samples that are older
 // than the retention period of their tenant.
-func (q *Querier) SelectUntrimmed(
-	ctx context.Context, mint, maxt int64, matchers []*labels.Matcher,
+func (q *Querier) SelectWindows(
+	ctx context.Context, w *rollup.Windows, matchers []*labels.Matcher,
 ) storage.ChunkSeriesSet {
+	mint, _ := w.Times()
 	convert := func(s selection, series storage.ChunkSeries) storage.ChunkSeries {
 		if from := s.tiers.RetentionStart(); from > mint {
 			series = samplemerge.Trim(series, from, math.MaxInt64)
@@ -56,12 +58,12 @@ func (q *Querier) SelectUntrimmed(
 		return s.chunkSeries(series)
 	}
 	read := func(ctx context.Context, s selection) seriesSet[storage.ChunkSeries] {
-		return s.tiers.SelectUntrimmed(ctx, mint, maxt, s.matchers)
+		return s.tiers.SelectWindows(ctx, w, s.matchers)
 	}
 	return concatenate(ctx, q, matchers, convert, read)
 }
 
-// RetentionStart returns math.MinInt64, because SelectUntrimmed applies the retention periods.
+// RetentionStart returns math.MinInt64, because SelectWindows applies the retention periods.
 func (*Querier) RetentionStart() int64 { return math.MinInt64 }
 
 // chunkSeries returns a stored series with the labels that the client sees.

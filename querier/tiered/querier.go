@@ -14,6 +14,7 @@ import (
 	"github.com/prometheus/prometheus/storage"
 	"github.com/prometheus/prometheus/util/annotations"
 
+	"github.com/duramendb/duramen/chunkstore/rollup"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/readcost"
 	"github.com/duramendb/duramen/internal/samplemerge"
@@ -203,6 +204,7 @@ func (q *Querier) mergeLabels(
 		return nil, nil, err
 	}
 
+	tiers = q.withRollups(ctx, tiers, q.mint, q.maxt, nil, nil)
 	narrowed := q.accountant.LimitLabelHints(hints)
 	contexts := [2]context.Context{ctx, q.storeContext(ctx)}
 	recent, store := readBoth(ctx, tiers, func(of tier, querier storage.ChunkQuerier) (a result) {
@@ -291,26 +293,29 @@ func (q *Querier) CheckLength(ctx context.Context, hints *storage.SelectHints) e
 	return checkLength(q.storage.limits, id, q.storage.cfg.LookbackDelta, q.mint, q.maxt, hints)
 }
 
-// SelectUntrimmed returns the matching series from ingesters and blocks, merged but not sorted. It
-// does not trim chunks, so the caller must skip samples that are outside [mint, maxt] or older than
-// the tenant's retention period (see RetentionStart).
-func (q *Querier) SelectUntrimmed(
-	ctx context.Context, mint, maxt int64, matchers []*labels.Matcher,
+// SelectWindows returns the matching series from ingesters and blocks, merged but not sorted. It
+// does not trim chunks, so the caller must skip samples that are outside w.Times or older than
+// the tenant's retention period (see RetentionStart). If ctx has a RollupUse, the series may
+// contain rollup chunks for the days that w.Fit accepts.
+func (q *Querier) SelectWindows(
+	ctx context.Context, w *rollup.Windows, matchers []*labels.Matcher,
 ) storage.ChunkSeriesSet {
+	mint, maxt := w.Times()
 	hints := &storage.SelectHints{Start: mint, End: maxt}
 	if err := q.CheckLength(ctx, hints); err != nil {
 		return storage.ErrChunkSeriesSet(err)
 	}
-	return q.selectBoth(ctx, false, hints, matchers, q.accountant.CountSeries)
+	return q.selectBoth(ctx, false, hints, w, matchers, q.accountant.CountSeries)
 }
 
 // selectBoth selects series from both ingesters and blocks, and merges them. The returned set fails
-// if either source fails, or if the "count" callback returns an error for a series.
+// if either source fails, or if the "count" callback returns an error for a series. w is nil
+// unless the caller can read rollup chunks.
 //
 // The maximum query time range is not enforced here, because the series API also uses selectBoth
 // and is exempt from that limit.
 func (q *Querier) selectBoth(
-	ctx context.Context, sorted bool, hints *storage.SelectHints, matchers []*labels.Matcher,
+	ctx context.Context, sorted bool, hints *storage.SelectHints, w *rollup.Windows, matchers []*labels.Matcher,
 	count func(storage.ChunkSeries) error,
 ) storage.ChunkSeriesSet {
 	from, err := q.currentPlan(ctx)
@@ -327,6 +332,10 @@ func (q *Querier) selectBoth(
 	// A TSDB takes the time range from the hints, so the hints must enforce retention.
 	if wanted.Start = max(wanted.Start, from.retentionStart); wanted.Start > wanted.End {
 		return &checkedSet{}
+	}
+
+	if w != nil || ListsSeries(hints) {
+		from = q.withRollups(ctx, from, max(wanted.Start, q.mint), wanted.End, w, matchers)
 	}
 
 	spans := q.startSelects(ctx, from.both, matchers)
@@ -378,7 +387,7 @@ func (q *Querier) selectSamples(
 		whole = *hints
 	}
 	mint, maxt := max(q.mint, whole.Start), min(q.maxt, whole.End)
-	set := q.selectBoth(ctx, sorted, &whole, matchers, q.accountant.HoldSeries)
+	set := q.selectBoth(ctx, sorted, &whole, nil, matchers, q.accountant.HoldSeries)
 	return samplemerge.SampleSet(set, max(mint, q.tiers.retentionStart), maxt, readcost.Of(ctx))
 }
 
@@ -396,7 +405,7 @@ func (q *Querier) SelectChunks(
 	if err := q.CheckLength(ctx, &chunkHints); err != nil {
 		return storage.ErrChunkSeriesSet(err)
 	}
-	set := q.selectBoth(ctx, sorted, &chunkHints, matchers, q.accountant.CountSeries)
+	set := q.selectBoth(ctx, sorted, &chunkHints, nil, matchers, q.accountant.CountSeries)
 	mint, maxt := max(q.mint, chunkHints.Start), min(q.maxt, chunkHints.End)
 	if chunkHints.DisableTrimming {
 		mint, maxt = math.MinInt64, math.MaxInt64

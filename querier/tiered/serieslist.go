@@ -48,7 +48,7 @@ func (q *Querier) list(
 func (q *Querier) listIndexed(
 	ctx context.Context, sortSeries bool, hints *storage.SelectHints, matchers []*labels.Matcher,
 ) (found []storage.Series, _ annotations.Annotations, _ error) {
-	set := q.selectBoth(ctx, sortSeries, hints, matchers, q.accountant.HoldSeries)
+	set := q.selectBoth(ctx, sortSeries, hints, nil, matchers, q.accountant.HoldSeries)
 	for set.Next() {
 		found = append(found, storage.NewListSeries(set.At().Labels(), nil))
 	}

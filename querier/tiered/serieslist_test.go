@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
+	"github.com/duramendb/duramen/chunkstore/rollup"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/querytest"
@@ -42,5 +43,6 @@ func TestSeriesListWithDeletionIgnoresMaxQueryLength(t *testing.T) {
 
 	require.ErrorContains(t, q.Select(ctx, true, nil, matchAll).Err(), "max_query_length")
 	require.ErrorContains(t, q.SelectChunks(ctx, true, hints, matchAll).Err(), "max_query_length")
-	require.ErrorContains(t, q.SelectUntrimmed(ctx, mint, maxt, nil).Err(), "max_query_length")
+	w := &rollup.Windows{First: mint, Last: maxt, Step: 1, Length: 1}
+	require.ErrorContains(t, q.SelectWindows(ctx, w, nil).Err(), "max_query_length")
 }

@@ -91,6 +91,8 @@ type Manifests interface {
 
 // Limits provides per-tenant limits. Zero means no limit. Limits may change at run time.
 type Limits interface {
+	// RollupInterval is 0 if queries must not read rollups.
+	RollupInterval(tenantID string) time.Duration
 	// MaxQueryLength is the longest time range that one selector may read.
 	MaxQueryLength(tenantID string) time.Duration
 	// RetentionPeriod is the maximum age of the samples that queries return.

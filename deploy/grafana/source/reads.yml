@@ -55,6 +55,15 @@ rows:
         queries:
           - legend: "{{reason}}"
             expr: sum by (reason) (rate(duramen_querier_evaluations_total{arrays!="all"}[]))
+      - title: Days read by long queries
+        description: >-
+          Days per second that selectors read from rollups, and raw by reason. Raw days need more CPU time. Run a query
+          with stats=storage to see its days.
+        unit: short
+        empty: No long queries
+        queries:
+          - legend: "{{source}} {{reason}}"
+            expr: sum by (source, reason) (rate(duramen_querier_days_read_total[]))
 
   - title: Recent data
     panels:

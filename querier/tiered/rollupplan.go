@@ -1,0 +1,166 @@
+package tiered
+
+import (
+	"slices"
+
+	"github.com/prometheus/prometheus/tsdb/tombstones"
+
+	"github.com/duramendb/duramen/chunkstore/manifest"
+	"github.com/duramendb/duramen/chunkstore/reader"
+	"github.com/duramendb/duramen/chunkstore/rollup"
+)
+
+// These are the reasons for reading a day raw, in addition to the values of rollup.Misfit. They are used
+// as metric label values.
+const (
+	rawNoRollup  = "no rollup"
+	rawDisabled  = "disabled"
+	rawLateData  = "late data"
+	rawRetention = "retention"
+	rawDeletion  = "deletion"
+	// RawValues means that an earlier attempt of the query needed samples that a rollup omits.
+	RawValues = "values"
+	// RawUnreadable means that an earlier attempt of the query found a missing or corrupt object.
+	RawUnreadable = "unreadable"
+)
+
+// Days describes how consecutive UTC days were read from the bucket.
+type Days struct {
+	// First and Last are the starts of the first and the last day, in milliseconds since the Unix epoch.
+	First, Last int64
+	// RawReason is empty if the days were read from rollups.
+	RawReason string
+}
+
+// rollupPlan divides the time range of one selector between rollups and blocks. Building it has no side
+// effects, and needs only the pinned manifest.
+type rollupPlan struct {
+	from       *tiers
+	mint, maxt int64 // inclusive
+
+	parts   []reader.Part        // empty if no rollup is read
+	covered tombstones.Intervals // the days that rollups provide
+	days    []Days
+}
+
+// planWindows plans a selector that reads the windows w. If avoid is not empty, it is the reason for
+// reading all days raw.
+func planWindows(from *tiers, w *rollup.Windows, avoid string) *rollupPlan {
+	mint, maxt := w.Times()
+	p := newRollupPlan(from, mint, maxt)
+	next := rollup.DayOf(p.mint)
+	for i := range from.manifest.Rollups {
+		r := &from.manifest.Rollups[i]
+		if r.MaxTime <= p.mint || r.MinTime > p.maxt {
+			continue
+		}
+		p.record(next, r.MinTime-rollup.Day, rawNoRollup)
+		p.addWeek(r, w, avoid)
+		next = r.MaxTime
+	}
+	p.record(next, rollup.DayOf(p.maxt), rawNoRollup)
+	p.addBlocks()
+	return p
+}
+
+// planList plans a list of series or labels in [mint, maxt]. An index does not record the days on which a
+// label occurs, so only the rollups of whole weeks are used.
+func planList(from *tiers, mint, maxt int64) *rollupPlan {
+	p := newRollupPlan(from, mint, maxt)
+	for i := range from.manifest.Rollups {
+		r := &from.manifest.Rollups[i]
+		if p.mint <= r.MinTime && r.MaxTime-1 <= p.maxt && builtFrom(r, p.blocksOf(r)) {
+			p.parts = append(p.parts, reader.Part{Block: r.AsBlock()})
+			p.covered = p.covered.Add(tombstones.Interval{Mint: r.MinTime, Maxt: r.MaxTime - 1})
+		}
+	}
+	p.addBlocks()
+	return p
+}
+
+// newRollupPlan returns an empty plan for the part of [mint, maxt] that is read from blocks.
+func newRollupPlan(from *tiers, mint, maxt int64) *rollupPlan {
+	oldest := rollup.DayOf(from.blocks[0].MinTime)
+	return &rollupPlan{from: from, mint: max(mint, from.retentionStart, oldest), maxt: min(maxt, from.storeMaxt)}
+}
+
+// addWeek decides for each day of r whether the rollup provides it.
+func (p *rollupPlan) addWeek(r *manifest.Rollup, w *rollup.Windows, avoid string) {
+	week := p.blocksOf(r)
+	part, used := reader.Part{Block: r.AsBlock(), Deletions: p.from.deletions.ForAnyBlock(week)}, false
+	var blocks []*manifest.Block
+	for start := max(r.MinTime, rollup.DayOf(p.mint)); start < r.MaxTime && start <= p.maxt; start += rollup.Day {
+		day := tombstones.Interval{Mint: start, Maxt: start + rollup.Day - 1}
+		blocks = slices.DeleteFunc(append(blocks[:0], week...),
+			func(b *manifest.Block) bool { return !b.Overlaps(day.Mint, day.Maxt) })
+
+		reason := string(w.Fit(start, r.Interval))
+		switch {
+		case reason != "":
+		case avoid != "":
+			reason = avoid
+		case day.Maxt >= p.from.view.Cut || !builtFrom(r, blocks):
+			reason = rawLateData
+		case day.Mint < p.from.retentionStart:
+			reason = rawRetention
+		case part.Deletions.Splits(day.Mint, day.Maxt, blocks):
+			reason = rawDeletion
+		}
+
+		if p.record(start, start, reason); reason == "" {
+			p.covered, used = p.covered.Add(day), true
+		} else {
+			part.Skip = part.Skip.Add(day)
+		}
+	}
+	if used {
+		p.parts = append(p.parts, part)
+	}
+}
+
+// blocksOf returns the blocks of the query that overlap the week of r.
+func (p *rollupPlan) blocksOf(r *manifest.Rollup) (blocks []*manifest.Block) {
+	for i := range p.from.blocks {
+		if b := &p.from.blocks[i]; b.Overlaps(r.MinTime, r.MaxTime-1) {
+			blocks = append(blocks, b)
+		}
+	}
+	return blocks
+}
+
+// builtFrom reports whether r summarizes all of the blocks.
+func builtFrom(r *manifest.Rollup, blocks []*manifest.Block) bool {
+	return !slices.ContainsFunc(blocks, func(b *manifest.Block) bool { return !slices.Contains(r.Blocks, b.ULID) })
+}
+
+// addBlocks adds the blocks for the days that no rollup provides.
+func (p *rollupPlan) addBlocks() {
+	if len(p.parts) == 0 {
+		return
+	}
+	for i := range p.from.blocks {
+		b := &p.from.blocks[i]
+		times := tombstones.Interval{Mint: b.MinTime, Maxt: b.MaxTime - 1}
+		if !b.Overlaps(p.mint, p.maxt) || times.IsSubrange(p.covered) {
+			continue
+		}
+		part := reader.Part{Block: *b, Deletions: p.from.deletions.ForBlock(b)}
+		for _, days := range p.covered { // Blocks of other systems can span many days.
+			if b.Overlaps(days.Mint, days.Maxt) {
+				part.Skip = append(part.Skip, days)
+			}
+		}
+		p.parts = append(p.parts, part)
+	}
+}
+
+// record notes how the days from first to last are read. They must follow the days of the previous call.
+func (p *rollupPlan) record(first, last int64, reason string) {
+	switch n := len(p.days); {
+	case first > last:
+	case n > 0 && p.days[n-1].RawReason == reason:
+		p.days[n-1].Last = last
+	default:
+		p.days = append(p.days, Days{first, last, reason})
+	}
+}

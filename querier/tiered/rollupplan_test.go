@@ -1,0 +1,109 @@
+package tiered
+
+import (
+	"fmt"
+	"math"
+	"strings"
+	"testing"
+
+	"github.com/oklog/ulid/v2"
+	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/chunkstore/manifest"
+	"github.com/duramendb/duramen/chunkstore/rollup"
+	"github.com/duramendb/duramen/chunkstore/tombstone"
+	"github.com/duramendb/duramen/test/querytest"
+)
+
+// dayBlock returns a block for the days from first to end, exclusive.
+func dayBlock(id uint64, first, end int64) manifest.Block {
+	return manifest.Block{
+		ULID: querytest.BlockID(id), MinTime: first * rollup.Day, MaxTime: end * rollup.Day,
+		Writer: manifest.CompactorWriter,
+	}
+}
+
+// describePlan lists the days, and then the parts with the days that they skip.
+func describePlan(p *rollupPlan) string {
+	var words []string
+	for _, d := range p.days {
+		words = append(words, fmt.Sprintf("%d-%d:%s", d.First/rollup.Day, d.Last/rollup.Day, d.RawReason))
+	}
+	for _, part := range p.parts {
+		kind := map[bool]string{false: "block", true: "rollup"}[part.Block.Rollup]
+		word := fmt.Sprint(kind, part.Block.MinTime/rollup.Day)
+		for _, s := range part.Skip {
+			word += fmt.Sprintf("!%d-%d", s.Mint/rollup.Day, s.Maxt/rollup.Day)
+		}
+		if part.Deletions != nil {
+			word += "+deletions"
+		}
+		words = append(words, word)
+	}
+	return strings.Join(words, " ")
+}
+
+func TestRollupPlan(t *testing.T) {
+	const day, hour = rollup.Day, rollup.Day / 24
+	deleted := func(mint, maxt int64) *tombstone.Set {
+		s, err := tombstone.New([]manifest.Deletion{{ID: 1, Selectors: []string{"x"}, MinTime: mint, MaxTime: maxt}})
+		require.NoError(t, err)
+		return s
+	}
+	for name, c := range map[string]struct {
+		change     func(*tiers, *rollup.Windows)
+		want, list string
+	}{
+		"aligned": {
+			func(*tiers, *rollup.Windows) {},
+			"0-6: 7-8:no rollup rollup0 block5!0-6", "rollup0 block5!0-6",
+		},
+		"unaligned steps": {
+			func(_ *tiers, w *rollup.Windows) { w.Step++ },
+			"0-6:step 7-8:no rollup", "rollup0 block5!0-6",
+		},
+		"instant": {
+			func(_ *tiers, w *rollup.Windows) { w.First, w.Last, w.Length = 4*day+1, 4*day+1, 3*day },
+			"1-1:range 2-3: 4-4:step rollup0!1-1!4-4 block1 block4", "",
+		},
+		"late block": {
+			func(f *tiers, _ *rollup.Windows) { f.blocks = append(f.blocks, dayBlock(99, 2, 3)) },
+			"0-1: 2-2:late data 3-6: 7-8:no rollup rollup0!2-2 block2 block5!3-6 block2", "",
+		},
+		"cut": {
+			func(f *tiers, _ *rollup.Windows) { f.view.Cut, f.storeMaxt = 7*day-1, 7*day-2 },
+			"0-5: 6-6:late data rollup0!6-6 block5!0-5", "",
+		},
+		"retention": {
+			func(f *tiers, _ *rollup.Windows) { f.retentionStart = day + 1 },
+			"1-1:retention 2-6: 7-8:no rollup rollup0!1-1 block1 block5!2-6", "",
+		},
+		"deletion": {
+			func(f *tiers, _ *rollup.Windows) { f.deletions = deleted(day, 3*day) },
+			"0-2: 3-3:deletion 4-6: 7-8:no rollup rollup0!3-3+deletions block3+deletions block5!4-6",
+			"rollup0 block5!0-6",
+		},
+		"deletion that spares a block": {
+			func(f *tiers, _ *rollup.Windows) { f.deletions, f.blocks[1].DeletedThrough = deleted(0, 3*day-1), 1 },
+			"0-0: 1-1:deletion 2-6: 7-8:no rollup rollup0!1-1+deletions block1 block5!2-6", "rollup0 block5!0-6",
+		},
+	} {
+		// Five day blocks are followed by a block that extends into the second week.
+		m := &manifest.Manifest{}
+		var ids []ulid.ULID
+		for i, end := range []int64{1, 2, 3, 4, 5, 9} {
+			m.Blocks = append(m.Blocks, dayBlock(uint64(i+1), int64(i), end))
+			ids = append(ids, m.Blocks[i].ULID)
+		}
+		m.Rollups = []manifest.Rollup{{MaxTime: rollup.Week, Interval: hour, Blocks: ids}}
+		from := &tiers{plan: makePlan(m, 9*day, 0, 10*day), retentionStart: math.MinInt64}
+		from.manifest = m
+		w := &rollup.Windows{Last: 10 * day, Step: hour, Length: hour, Need: rollup.NeedResets}
+		c.change(from, w)
+
+		require.Equal(t, c.want, describePlan(planWindows(from, w, "")), name)
+		require.Empty(t, planWindows(from, w, RawValues).parts, name)
+		mint, maxt := w.Times()
+		require.Equal(t, c.list, describePlan(planList(from, mint, maxt)), name)
+	}
+}
