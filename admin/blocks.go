@@ -12,6 +12,7 @@ import (
 	"github.com/duramendb/duramen/compactor/plan"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/ring/memberrpc"
 	"github.com/duramendb/duramen/tenant"
@@ -89,6 +90,9 @@ func (a *API) collectBlockState(ctx context.Context, id string) (compactor.Inven
 		Replicas:             cluster.Replicas(),
 		RewriteDelay:         plan.DefaultRewriteDelay,
 	}}
+	if a.proc.Bucket.FormatLevel() >= version.LongRangesLevel {
+		known.Limits.RollupInterval = a.proc.Limits.RollupInterval(id)
+	}
 
 	unshipped, missing := memberrpc.CallAll(ctx, a.proc.Members, unshippedMethod, params, ring.RoleIngester)
 	for _, h := range unshipped {

@@ -2,6 +2,7 @@
 // retention, erases deleted samples, and repairs corrupt blocks. New blocks are verified first, and
 // then take effect through one atomic update of the tenant's manifest (its list of blocks). A
 // failure affects only one job of one tenant and is shown in that tenant's status.
+// The compactor also builds the weekly rollups of the blocks.
 //
 // New creates a Compactor, and Compactor.Service runs it. Package plan decides which jobs to run,
 // and package merge executes them.
@@ -45,6 +46,8 @@ type Limits interface {
 	// OutOfOrderTimeWindow returns the maximum age of an accepted sample, relative to the tenant's
 	// newest sample.
 	OutOfOrderTimeWindow(tenantID string) time.Duration
+	// RollupInterval returns the interval that rollups summarize. 0 disables rollups.
+	RollupInterval(tenantID string) time.Duration
 }
 
 // Cluster lets the compactor look up which process compacts a tenant, up to what time the ingesters

@@ -50,6 +50,9 @@ type Inventory struct {
 	// left out and summed up in Omitted.
 	Blocks  []ListedBlock `json:"blocks"`
 	Omitted *Totals       `json:"omitted,omitempty"`
+	// Weeks describes the rollups of all weeks, newest first, regardless of the requested time range. It
+	// is empty if rollups are disabled or the upgrade is not finalized.
+	Weeks []plan.Week `json:"weeks,omitempty"`
 	// Running lists the running jobs that overlap the range. Jobs lists the first waiting jobs, and
 	// JobsTotal counts all waiting jobs.
 	Running   []RunningJob   `json:"running"`
@@ -177,6 +180,7 @@ func NewInventory(k InventoryInput, from, to int64) *Inventory {
 
 	in := func(r ingesterapi.TimeRange) bool { return r.MinTime < to && from < r.MaxTime }
 	p := plan.Make(m, k.Now, k.Limits)
+	v.Weeks = p.Weeks
 	for i, fate := range p.Dispositions(m, k.Limits) {
 		b := &m.Blocks[i]
 		v.All.add(b)

@@ -28,7 +28,7 @@ type pool int
 
 const (
 	rangePool pool = iota // merges within a two-hour range
-	otherPool             // days, rewrites and repairs
+	otherPool             // days, rewrites, repairs and rollups
 )
 
 // rangeLength is the time span of a block that an ingester uploads. Compaction jobs that span at
@@ -111,7 +111,7 @@ func (c *Compactor) take(p pool) (_ *jobRun, jobsChanged <-chan struct{}, pause 
 		if next == nil {
 			continue
 		}
-		if best == nil || t.served < best.served || t.served == best.served && next.MinTime < job.MinTime {
+		if best == nil || runsBefore(t, next, best, job) {
 			best, job = t, next
 		}
 	}
@@ -126,12 +126,23 @@ func (c *Compactor) take(p pool) (_ *jobRun, jobsChanged <-chan struct{}, pause 
 	return a, nil, 0
 }
 
+// runsBefore reports whether job a of tenant s has priority over job b of tenant t.
+func runsBefore(s *tenantState, a *plan.Job, t *tenantState, b *plan.Job) bool {
+	if (a.Kind == plan.KindRollup) != (b.Kind == plan.KindRollup) {
+		return b.Kind == plan.KindRollup
+	}
+	return s.served < t.served || s.served == t.served && a.MinTime < b.MinTime
+}
+
 // next returns the tenant's first compaction job that can start now in the worker pool p, or nil if
 // there is none. If the job is nil, the wait result is the time until a failed job can be retried,
 // or 0 if no retry is pending. The caller must hold Compactor.mu.
 func (t *tenantState) next(now time.Time, p pool) (_ *plan.Job, wait time.Duration) {
 	busy := func(job *plan.Job) bool {
 		for _, a := range t.running {
+			if a.job.Kind == plan.KindRollup && job.Kind != plan.KindRollup {
+				continue // The rollup job ends with a conflict if its inputs are replaced.
+			}
 			if slices.ContainsFunc(job.Blocks, func(id ulid.ULID) bool { return slices.Contains(a.job.Blocks, id) }) {
 				return true
 			}
@@ -193,7 +204,8 @@ func (c *Compactor) runJob(ctx context.Context, a *jobRun) (err error) {
 	c.mu.Unlock()
 
 	err = c.mergeWatched(ctx, cancel, a)
-	if err != nil && ctx.Err() == nil {
+	// A repair can lose samples, so an optional rollup must not cause one.
+	if err != nil && ctx.Err() == nil && a.job.Kind != plan.KindRollup {
 		err = c.handleFailure(ctx, a.tenant, err)
 	}
 	if cause := context.Cause(ctx); err != nil && (errors.Is(cause, errStalled) || errors.Is(cause, errTenantDeleted)) {
@@ -281,6 +293,9 @@ func (c *Compactor) doJob(ctx context.Context, a *jobRun) error {
 		return errStale
 	}
 	job := &p.Jobs[i]
+	if job.Kind == plan.KindRollup {
+		return c.buildRollup(ctx, a, job, limits.RollupInterval)
+	}
 
 	output, err := newBlockID(c.now())
 	if err != nil {
@@ -345,14 +360,22 @@ const (
 // a limited number of times, and stops if the tenant is reassigned to another compactor. Retries
 // are safe because applying a change is idempotent.
 func (c *Compactor) swap(ctx context.Context, tenantID string, change manifest.Change) error {
-	for try := 0; ; try++ {
-		if _, here := c.cluster.Owner(tenantID); !here {
-			return errNotOwner
-		}
+	return c.updateManifest(ctx, tenantID, func() error {
 		err := c.checkOutputs(ctx, tenantID, change.Add)
 		if err == nil {
 			_, err = c.manifests.Swap(ctx, tenantID, change)
 		}
+		return err
+	})
+}
+
+// updateManifest calls the idempotent function update with the retries that swap describes.
+func (c *Compactor) updateManifest(ctx context.Context, tenantID string, update func() error) error {
+	for try := 0; ; try++ {
+		if _, here := c.cluster.Owner(tenantID); !here {
+			return errNotOwner
+		}
+		err := update()
 		if err == nil || errkind.Of(err) != errkind.Unavailable || try+1 == swapAttempts {
 			return err
 		}

@@ -41,7 +41,8 @@ func newMetrics(reg prometheus.Registerer, c *Compactor) *metrics {
 			"Total number of failed scans of a tenant's blocks."),
 		jobs: vec("duramen_compactor_jobs_total",
 			"Total number of finished compaction jobs, by kind and outcome. The outcomes stale (no longer needed), "+
-				"moved (tenant reassigned) and stopped (shutdown) are harmless. Failures are conflict (with another "+
+				"moved (tenant reassigned), unsupported (the week cannot have a rollup) and stopped (shutdown) "+
+				"are harmless. Failures are conflict (with another "+
 				"compactor), unavailable (bucket or disk error), corrupt or repaired (corrupt input block), "+
 				"too_large (too many series) and fault (bug or hardware error).", "kind", "outcome"),
 		jobSeconds: f.NewHistogramVec(prometheus.HistogramOpts{
@@ -121,6 +122,10 @@ func (c *Compactor) registerGauges(reg prometheus.Registerer) {
 		"waiting for a retry.", nil, func(t *tenantState) int { return len(t.jobs) })
 	sum("duramen_compactor_pending_deletions", "Number of series deletion requests whose samples are hidden from "+
 		"queries but not yet erased from all blocks.", nil, func(t *tenantState) int { return t.sum.PendingDeletions })
+	sum("duramen_compactor_rollups", "Number of weekly rollups in the manifests.",
+		nil, func(t *tenantState) int { return t.sum.Rollups })
+	sum("duramen_compactor_failing_rollups", "Number of weeks whose last rollup job failed.",
+		nil, (*tenantState).failingRollups)
 	for _, reason := range plan.Reasons() {
 		sum("duramen_compactor_skipped_blocks",
 			`Number of blocks that compaction skips, by reason. The reason "expiring" means that retention will soon `+

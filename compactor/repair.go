@@ -385,11 +385,13 @@ const (
 	// a bug or a hardware fault.
 	outcomeFault   outcome = "fault"
 	outcomeStopped outcome = "stopped" // the process is shutting down
+	// outcomeUnsupported means that the blocks of a week are intact, but cannot have a rollup.
+	outcomeUnsupported outcome = "unsupported"
 )
 
 var outcomes = []outcome{
 	outcomeDone, outcomeStale, outcomeMoved, outcomeConflict, outcomeUnavailable, outcomeRepaired, outcomeCorrupt,
-	outcomeTooLarge, outcomeFault, outcomeStopped,
+	outcomeTooLarge, outcomeFault, outcomeStopped, outcomeUnsupported,
 }
 
 func classify(ctx context.Context, err error) outcome {
@@ -408,6 +410,8 @@ func classify(ctx context.Context, err error) outcome {
 		return outcomeConflict
 	case errors.Is(err, errRepaired):
 		return outcomeRepaired
+	case errors.Is(err, merge.ErrOutsideBlock):
+		return outcomeUnsupported
 	case errors.As(err, &large):
 		return outcomeTooLarge
 	case errkind.Of(err) == errkind.Unavailable:
@@ -439,12 +443,20 @@ func (c *Compactor) finish(ctx context.Context, a *jobRun, err error) {
 		}
 	case outcomeStale: // If the job is planned again, delay it.
 		t.failures[key] = &failure{retryAt: now.Add(firstRetry)}
+	case outcomeUnsupported:
+		t.failures[key] = &failure{retryAt: now.Add(tooLargeTime), err: err.Error(), excluded: true}
+		c.log.Info("rollup skipped", "tenant", t.id, "min_time", time.UnixMilli(a.job.MinTime).UTC(), "err", err)
 	case outcomeMoved:
 		t.jobs = nil
 	case outcomeStopped:
 	default:
 		f := t.failures.add(key, now)
 		level, pause := f.backOff(o, err)
+		if a.job.Kind == plan.KindRollup && o == outcomeCorrupt && f.count >= maxFaults {
+			// The block is not repaired, so each retry would read the week in vain.
+			f.excluded = true
+			pause = exclusionTime
+		}
 		f.retryAt = now.Add(pause)
 		if o != outcomeConflict || f.count >= maxConflicts {
 			t.jobErr = fmt.Sprintf("%s job for the range starting at %s: %v",

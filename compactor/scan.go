@@ -210,6 +210,8 @@ func (c *Compactor) planTenant(ctx context.Context, t *tenantState) (_ *manifest
 		m, forgetErr = c.forgetDeletions(ctx, m)
 	}
 
+	m, rollupErr := c.dropDisabledRollups(ctx, m)
+
 	p := c.plan(m, c.now(), limits)
 	var restoreErr error
 	if !m.Deleting() {
@@ -217,7 +219,7 @@ func (c *Compactor) planTenant(ctx context.Context, t *tenantState) (_ *manifest
 		jobs, restoreErr = c.restoreJobs(ctx, t, m, limits.Excluded)
 		p.Jobs = append(jobs, p.Jobs...) // Repairs come first because queries fail without them.
 	}
-	return m, p, errors.Join(failed, expireErr, forgetErr, restoreErr)
+	return m, p, errors.Join(failed, expireErr, forgetErr, rollupErr, restoreErr)
 }
 
 // forgetDeletions removes finished series deletion requests from the tenant's manifest, which lists
@@ -266,6 +268,7 @@ func (c *Compactor) planLimits(t *tenantState) plan.Limits {
 		Replicas:             c.cluster.Replicas(),
 		MaxIndexBytes:        c.cfg.MaxIndexBytes,
 		RewriteDelay:         c.cfg.RewriteDelay,
+		RollupInterval:       c.rollupInterval(t.id),
 		Failed:               map[string]string{},
 		Excluded:             map[ulid.ULID]string{},
 	}

@@ -32,12 +32,16 @@ type summary struct {
 
 	oldest  int64               // plan.Plan.OldestUncompacted
 	skipped map[plan.Reason]int // number of skipped blocks per reason
+
+	rollupJobs []string // IDs of the planned and failed rollup jobs
 }
 
 func summarize(m *manifest.Manifest, p *plan.Plan) summary {
 	s := summary{TenantStatus: TenantStatus{
 		Version:          m.Version,
 		Blocks:           len(m.Blocks),
+		Rollups:          len(m.Rollups),
+		RollupBytes:      m.RollupBytes(),
 		PendingDeletions: len(m.PendingDeletions()),
 		Deleting:         m.Deleting(),
 		Skips:            []plan.Skip{},
@@ -49,6 +53,11 @@ func summarize(m *manifest.Manifest, p *plan.Plan) summary {
 		return s
 	}
 	s.UncompactedRanges, s.oldest = p.Uncompacted(), p.OldestUncompacted
+	for _, w := range p.Weeks {
+		if w.Job != "" {
+			s.rollupJobs = append(s.rollupJobs, w.Job)
+		}
+	}
 	for _, skip := range p.Skips {
 		s.skipped[skip.Reason] += len(skip.Blocks)
 		if len(s.Skips) < maxSkips {
@@ -75,6 +84,9 @@ type TenantStatus struct {
 	Version uint64 `json:"version"`
 	Blocks  int    `json:"blocks"`
 	Bytes   int64  `json:"bytes"`
+	// Rollups and RollupBytes are the number and size of the rollups. Bytes does not include them.
+	Rollups     int   `json:"rollups"`
+	RollupBytes int64 `json:"rollup_bytes"`
 	// Deleting is true while the tenant is being deleted. No blocks are compacted during that time.
 	Deleting bool `json:"deleting,omitempty"`
 	// UncompactedRanges is the number of time ranges that are due for compaction.
@@ -163,7 +175,7 @@ func (c *Compactor) TenantStatus(tenantID string) (TenantStatus, bool) {
 }
 
 // TenantSize holds the number and total size of a tenant's blocks in the bucket, as of the last
-// scan.
+// scan. The size includes the rollups.
 type TenantSize struct {
 	Tenant  string `json:"tenant"`
 	Version uint64 `json:"version"` // manifest version
@@ -178,7 +190,7 @@ func (c *Compactor) Sizes() []TenantSize {
 	defer c.mu.Unlock()
 	all := make([]TenantSize, 0, len(c.tenants))
 	for id, t := range c.tenants {
-		all = append(all, TenantSize{id, t.sum.Version, t.sum.Blocks, t.sum.Bytes})
+		all = append(all, TenantSize{id, t.sum.Version, t.sum.Blocks, t.sum.Bytes + t.sum.RollupBytes})
 	}
 	return all
 }

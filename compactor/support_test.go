@@ -128,6 +128,7 @@ type fakeLimits struct {
 	mu        sync.Mutex
 	retention map[string]time.Duration
 	grace     time.Duration
+	rollups   atomic.Int64 // a time.Duration
 }
 
 func (l *fakeLimits) RetentionPeriod(tenantID string) time.Duration {
@@ -145,6 +146,8 @@ func (l *fakeLimits) setRetention(tenantID string, d time.Duration) {
 func (l *fakeLimits) RetentionGracePeriod(string) time.Duration { return l.grace }
 
 func (l *fakeLimits) OutOfOrderTimeWindow(string) time.Duration { return 3 * time.Hour }
+
+func (l *fakeLimits) RollupInterval(string) time.Duration { return time.Duration(l.rollups.Load()) }
 
 // fakeCluster is a cluster whose ingesters have uploaded all their samples.
 type fakeCluster struct {

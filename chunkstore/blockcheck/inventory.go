@@ -22,8 +22,9 @@ type Inventory struct {
 	Manifest *manifest.Manifest
 	// Blocks groups the objects by block. It includes blocks that the manifest does not list.
 	Blocks map[ulid.ULID]*Objects
-	// OtherObjects holds the objects that belong to neither a block nor the manifest, sorted by
-	// key.
+	// Rollups also includes rollups that the manifest does not list.
+	Rollups RollupObjects
+	// OtherObjects holds the objects that belong to no block, rollup or manifest, sorted by key.
 	OtherObjects []bucket.Object
 }
 
@@ -49,7 +50,7 @@ type Manifests interface {
 // If the manifest is corrupt, TakeInventory returns both an errkind.Corrupt error and an inventory
 // with an empty manifest.
 func TakeInventory(ctx context.Context, bkt bucket.Bucket, manifests Manifests, tenantID string) (*Inventory, error) {
-	inv := &Inventory{Blocks: map[ulid.ULID]*Objects{}}
+	inv := &Inventory{Blocks: map[ulid.ULID]*Objects{}, Rollups: RollupObjects{}}
 	err := bkt.List(ctx, tenantID+"/", true, func(o bucket.Object) error {
 		inv.add(tenantID, o)
 		return nil
@@ -71,15 +72,35 @@ func TakeInventory(ctx context.Context, bkt bucket.Bucket, manifests Manifests, 
 func (inv *Inventory) add(tenantID string, o bucket.Object) {
 	_, id, name, ok := block.ParseKey(o.Key)
 	if !ok {
-		if !strings.HasPrefix(o.Key, manifest.Prefix(tenantID)) {
+		if !strings.HasPrefix(o.Key, manifest.Prefix(tenantID)) && !inv.Rollups.Add(tenantID, o) {
 			inv.OtherObjects = append(inv.OtherObjects, o)
 		}
 		return
 	}
-	b := inv.Blocks[id]
+	addObject(inv.Blocks, id, name, o)
+}
+
+// RollupObjects groups a tenant's objects by rollup.
+type RollupObjects map[ulid.ULID]*Objects
+
+// Add records o if it belongs to a rollup of the tenant, and reports whether it does.
+func (r RollupObjects) Add(tenantID string, o bucket.Object) bool {
+	rest, ok := strings.CutPrefix(o.Key, tenantID+"/"+block.RollupsFolder)
+	if !ok {
+		return false
+	}
+	_, id, name, ok := block.ParseKey(tenantID + "/" + rest)
+	if ok {
+		addObject(r, id, name, o)
+	}
+	return ok
+}
+
+func addObject(groups map[ulid.ULID]*Objects, id ulid.ULID, name string, o bucket.Object) {
+	b := groups[id]
 	if b == nil {
 		b = &Objects{Files: map[string]int64{}}
-		inv.Blocks[id] = b
+		groups[id] = b
 	}
 	b.Files[name] = o.Size
 	b.Bytes += o.Size

@@ -113,6 +113,16 @@ func (c *checker) checkSeriesIndex(indexValid bool) error {
 	return nil
 }
 
+// pagesInFileOrder returns the page numbers of a series index, sorted by offset.
+func pagesInFileOrder(d *seriesindex.Directory) []int {
+	numbers := make([]int, d.Pages())
+	for i := range numbers {
+		numbers[i] = i
+	}
+	slices.SortFunc(numbers, func(a, b int) int { return cmp.Compare(d.Page(a).Offset, d.Page(b).Offset) })
+	return numbers
+}
+
 // checkPages verifies the pages (compressed batches of series) in the series index file f. The
 // pages must follow each other without gaps, up to the given end offset. The results are:
 //   - sums: one checksum per metric, for comparison with the block's TSDB index.
@@ -129,14 +139,8 @@ func (c *checker) checkPages(
 		c.fault(f.Name, 0, "", "invalid series index magic number")
 	}
 
-	numbers := make([]int, d.Pages())
-	for i := range numbers {
-		numbers[i] = i
-	}
-	slices.SortFunc(numbers, func(a, b int) int { return cmp.Compare(d.Page(a).Offset, d.Page(b).Offset) })
-
 	pageChecker, at, ok := seriesindex.NewChecker(d, dec), int64(len(seriesindex.Magic)), true
-	for _, i := range numbers {
+	for _, i := range pagesInFileOrder(d) {
 		e := d.Page(i)
 		if e.Offset != at || e.Length > end-at {
 			c.fault(f.Name, at, "", "expected a series index page that starts here and ends by offset %d, but the "+

@@ -37,6 +37,9 @@ type Rollup struct {
 	AddedAt int64 `json:"added_at"`
 }
 
+// Bytes returns the total size of the rollup's objects.
+func (r *Rollup) Bytes() int64 { return r.SizeBytes + r.SeriesIndexBytes }
+
 // weekMillis is the length of a rollup. Weeks are counted from the Unix epoch.
 const weekMillis = 7 * 24 * 60 * 60 * 1000
 
@@ -87,6 +90,14 @@ func (o *Owner) DropRollup(ctx context.Context, tenantID string, id ulid.ULID) e
 // HasRollup reports whether the manifest lists the rollup.
 func (m *Manifest) HasRollup(id ulid.ULID) bool {
 	return slices.ContainsFunc(m.Rollups, func(r Rollup) bool { return r.ULID == id })
+}
+
+// RollupBytes returns the total size of the listed rollups.
+func (m *Manifest) RollupBytes() (sum int64) {
+	for i := range m.Rollups {
+		sum += m.Rollups[i].Bytes()
+	}
+	return sum
 }
 
 // dropRollups removes the matching rollups without modifying the slice of the base version.

@@ -1,6 +1,7 @@
 // Package merge executes one compaction job. Its entry point, Run, merges several blocks in a
 // bucket into one block without duplicate samples. Run then reads the new block back and verifies
 // it. Only after that does it write meta.json, which marks the block as complete.
+// Rollup merges blocks in the same way, but writes a rollup.
 //
 // The package does not update the tenant's manifest (its list of blocks). The calling packages,
 // compactor and repair, do that.

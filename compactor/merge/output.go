@@ -50,7 +50,7 @@ type output struct {
 	progress *Progress
 	retrier
 
-	index  *tsdbindex.Writer
+	index  *tsdbindex.Writer  // nil for a rollup
 	cancel context.CancelFunc // aborts the index writer
 	file   *os.File           // series index file
 	buffer *bufio.Writer
@@ -73,21 +73,28 @@ type output struct {
 // local files in dir. The caller must call the writer's abandon method, even if newOutput returns
 // an error.
 func (j *run) newOutput(dir string) (*output, error) {
-	o := &output{
-		ctx: j.ctx, cfg: j.cfg, bkt: j.bkt, prefix: block.Prefix(j.tenant, j.job.ULID), dir: dir, progress: j.progress,
-		retrier: j.retrier, maxChunkBytes: j.chunks,
+	o, err := j.newOutputAt(dir, block.Prefix(j.tenant, j.job.ULID))
+	if err != nil {
+		return o, err
 	}
 	var child context.Context
 	child, o.cancel = context.WithCancel(j.ctx)
+	o.index, err = tsdbindex.NewWriter(child, filepath.Join(dir, block.IndexName))
+	return o, errkind.Transient(err)
+}
+
+// newOutputAt is like newOutput, but the writer uses the given key prefix and writes no TSDB index.
+func (j *run) newOutputAt(dir, prefix string) (*output, error) {
+	o := &output{
+		ctx: j.ctx, cfg: j.cfg, bkt: j.bkt, prefix: prefix, dir: dir, progress: j.progress,
+		retrier: j.retrier, maxChunkBytes: j.chunks, cancel: func() {},
+	}
 	var err error
 	if o.file, err = os.Create(filepath.Join(dir, block.SeriesIndexName)); err != nil {
 		return o, errkind.Transient(err)
 	}
 	o.buffer = bufio.NewWriterSize(o.file, 256<<10)
-	if o.pages, err = seriesindex.NewBuilder(o.buffer, j.mint, j.maxt); err != nil {
-		return o, errkind.Transient(err)
-	}
-	o.index, err = tsdbindex.NewWriter(child, filepath.Join(dir, block.IndexName))
+	o.pages, err = seriesindex.NewBuilder(o.buffer, j.mint, j.maxt)
 	return o, errkind.Transient(err)
 }
 
@@ -143,8 +150,10 @@ func (o *output) chunk(r blockreader.Record, mint, maxt int64) error {
 const checkSpaceEvery = 4096
 
 func (o *output) series(lset labels.Labels) error {
-	if err := o.indexError(o.index.AddSeries(storage.SeriesRef(o.added), lset, o.metas...)); err != nil {
-		return err
+	if o.index != nil {
+		if err := o.indexError(o.index.AddSeries(storage.SeriesRef(o.added), lset, o.metas...)); err != nil {
+			return err
+		}
 	}
 	if err := o.pages.Add(lset, o.places); err != nil {
 		return errkind.Transient(err)
@@ -218,9 +227,8 @@ func (o *output) put(name string, body func() io.Reader, size int64) error {
 	return o.retry(o.ctx, func() error { return block.Put(o.ctx, o.bkt, o.prefix+name, body(), size) })
 }
 
-// finish uploads the remaining files of the new block: the last chunk segment, the TSDB index and
-// Duramen's additional series index. It does not write meta.json.
-func (o *output) finish() error {
+// finishSeries uploads the last chunk segment and completes the series index on the local disk.
+func (o *output) finishSeries() error {
 	if err := o.flush(); err != nil {
 		return err
 	}
@@ -238,8 +246,14 @@ func (o *output) finish() error {
 	if err == nil {
 		err = o.buffer.Flush()
 	}
-	if err != nil {
-		return errkind.Transient(err)
+	return errkind.Transient(err)
+}
+
+// finish uploads the remaining files of the new block: the last chunk segment, the TSDB index and
+// Duramen's additional series index. It does not write meta.json.
+func (o *output) finish() error {
+	if err := o.finishSeries(); err != nil {
+		return err
 	}
 
 	if err := o.checkSpace(); err != nil {

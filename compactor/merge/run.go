@@ -82,20 +82,29 @@ func (j *run) prepare() error {
 	return nil
 }
 
-func (j *run) do() (*Result, error) {
+func (j *run) do() (result *Result, err error) {
+	err = j.inScratchDir(func(dir string) error {
+		result, err = j.runIn(dir)
+		return err
+	})
+	return result, err
+}
+
+// inScratchDir calls work with an empty scratch directory, and then releases all resources of the job.
+func (j *run) inScratchDir(work func(dir string) error) error {
 	var cancel context.CancelFunc
 	j.ctx, cancel = context.WithCancel(j.ctx)
 	defer cancel()
 	if err := j.prepare(); err != nil {
-		return nil, err
+		return err
 	}
 
 	dir := filepath.Join(j.cfg.Scratch, "merge-"+j.job.ULID.String())
 	if err := errors.Join(os.RemoveAll(dir), os.MkdirAll(dir, 0o750)); err != nil {
-		return nil, errkind.Transient(err)
+		return errkind.Transient(err)
 	}
 
-	result, err := j.runIn(dir)
+	err := work(dir)
 	cancel() // Abort the read-ahead requests that are still in flight.
 	j.reading.Wait()
 	if stop := j.inputs[0].stop; stop != nil {
@@ -109,7 +118,7 @@ func (j *run) do() (*Result, error) {
 	if removed := os.RemoveAll(dir); err == nil {
 		err = errkind.Transient(removed)
 	}
-	return result, err
+	return err
 }
 
 // runIn executes the compaction job, using the empty directory dir for scratch files.

@@ -119,6 +119,7 @@ type noLimits struct{}
 func (noLimits) MaxFetchedSeriesPerQuery(string) int       { return 0 }
 func (noLimits) MaxFetchedChunkBytesPerQuery(string) int64 { return 0 }
 func (noLimits) RetentionPeriod(string) time.Duration      { return 0 }
+func (noLimits) RollupInterval(string) time.Duration       { return 0 }
 func (noLimits) RetentionGracePeriod(string) time.Duration { return 0 }
 func (noLimits) OutOfOrderTimeWindow(string) time.Duration { return 3 * time.Hour }
 

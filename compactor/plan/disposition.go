@@ -51,6 +51,9 @@ func (p *Plan) Dispositions(m *manifest.Manifest, l Limits) []Disposition {
 		}
 	}
 	for i := range p.Jobs { // A job overrides a skip: the two-hour ranges of a skipped day may still be compacted.
+		if p.Jobs[i].Kind == KindRollup {
+			continue
+		}
 		for _, id := range p.Jobs[i].Blocks {
 			known[id] = Disposition{State: DispositionPlanned, Reason: p.Jobs[i].Reason, Job: p.Jobs[i].ID}
 		}

@@ -2,7 +2,7 @@
 // of a manifest version (the tenant's list of blocks), the current time and Limits. The resulting
 // Plan lists the jobs, the state of each time range, and the blocks that are skipped.
 //
-// Every job reduces either the number of blocks or the number of pending deletions, so repeated
+// Every job reduces the number of blocks, pending deletions or missing rollups, so repeated
 // planning always terminates. Package compactor runs the jobs.
 package plan
 
@@ -35,10 +35,12 @@ const (
 	KindLate Kind = "late"
 	// KindRewrite rewrites one block without deleted samples.
 	KindRewrite Kind = "rewrite"
+	// KindRollup builds the rollup of a week. It does not change the input blocks.
+	KindRollup Kind = "rollup"
 )
 
 // Kinds returns all types of compaction jobs.
-func Kinds() []Kind { return []Kind{KindRange, KindDay, KindLate, KindRewrite} }
+func Kinds() []Kind { return []Kind{KindRange, KindDay, KindLate, KindRewrite, KindRollup} }
 
 // Reason identifies why the planner skips blocks. The set of values is fixed because they are used
 // as metric label values.
@@ -87,10 +89,13 @@ type Plan struct {
 	// Jobs are the jobs to run. They share no inputs, so they may run concurrently and in any
 	// order. Merges are listed before rewrites, each oldest first. Rewrites come last because there
 	// can be many of them and queries do not depend on them.
+	// Rollup jobs follow all other jobs, newest first. They may share inputs with each other.
 	Jobs []Job `json:"jobs"`
 	// Ranges are the two-hour ranges that contain compactable blocks, sorted by time. Once a day
 	// has ended, one entry for the day replaces its ranges.
 	Ranges []Range `json:"ranges"`
+	// Weeks describes the rollups, newest first. It is empty if Limits.RollupInterval is 0.
+	Weeks []Week `json:"weeks,omitempty"`
 	// Skips lists the blocks that are not compacted, the most severe reason first.
 	Skips []Skip `json:"skips"`
 	// OldestUncompacted is the time at which the oldest overdue range became due for compaction.
@@ -240,6 +245,8 @@ type Limits struct {
 	// RewriteDelay is the minimum age of a deletion before blocks are rewritten only to apply it.
 	// If it is 0, blocks are rewritten immediately, even if they will be merged soon.
 	RewriteDelay time.Duration
+	// RollupInterval is the interval of new rollups. If it is 0, no rollups are planned.
+	RollupInterval time.Duration
 	// DontWait makes the planner compact late data immediately instead of waiting for more. It is
 	// set when an operator requests a run.
 	DontWait bool
@@ -282,6 +289,20 @@ func (p *Plan) Text(b *strings.Builder) {
 	WriteSkips(b, p.Skips)
 	p.writeJobs(b)
 	p.writeRanges(b)
+	p.writeWeeks(b)
+}
+
+func (p *Plan) writeWeeks(b *strings.Builder) {
+	if len(p.Weeks) == 0 {
+		return
+	}
+	pending := slices.DeleteFunc(slices.Clone(p.Weeks), func(w Week) bool { return w.State == StateDone })
+	fmt.Fprintf(b, "\nweeks with an up-to-date rollup: %d of %d\n", len(p.Weeks)-len(pending), len(p.Weeks))
+	pending = slices.DeleteFunc(pending, func(w Week) bool { return w.State == StateReady }) // listed as jobs
+	for _, w := range pending[:min(len(pending), textRows)] {
+		fmt.Fprintf(b, "  %s  %s  %s\n", w.State, formatRange(w.MinTime, w.MaxTime), w.Reason)
+	}
+	p.writeOmitted(b, len(pending))
 }
 
 // WriteSkips writes a human-readable list of the blocks that compaction skips to b, with a heading

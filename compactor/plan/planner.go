@@ -38,6 +38,7 @@ func Make(m *manifest.Manifest, now time.Time, l Limits) *Plan {
 		p.yieldToForeign()
 	}
 	p.finish()
+	p.planRollups()
 	return p.plan
 }
 

@@ -13,6 +13,7 @@ import (
 	"github.com/oklog/ulid/v2"
 
 	"github.com/duramendb/duramen/chunkstore/block"
+	"github.com/duramendb/duramen/chunkstore/blockcheck"
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/chunkstore/tenantdeletion"
@@ -21,7 +22,8 @@ import (
 
 // listing is the result of one recursive listing of a tenant's directory, grouped by block.
 type listing struct {
-	dirs map[ulid.ULID]*blockDir
+	dirs    map[ulid.ULID]*blockDir
+	rollups blockcheck.RollupObjects
 	// tenantMark is true if the tenant's directory contains a tenant deletion mark, as older Cortex
 	// releases write it.
 	tenantMark bool
@@ -83,9 +85,11 @@ func (f *blockDir) dataBytes() (sum int64) {
 // directory of the tenant or of one block. Marker files under <tenant>/markers/ are included only
 // if the whole tenant is listed.
 func listBlocks(ctx context.Context, bkt bucket.Bucket, tenantID, prefix string) (*listing, error) {
-	l := &listing{dirs: map[ulid.ULID]*blockDir{}}
+	l := &listing{dirs: map[ulid.ULID]*blockDir{}, rollups: blockcheck.RollupObjects{}}
 	err := bkt.List(ctx, prefix, true, func(o bucket.Object) error {
-		l.add(tenantID, o)
+		if !l.rollups.Add(tenantID, o) {
+			l.add(tenantID, o)
+		}
 		return nil
 	})
 	if err != nil {

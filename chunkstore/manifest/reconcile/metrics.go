@@ -21,6 +21,7 @@ const (
 type metrics struct {
 	scans, adopted, deleted                       *prometheus.CounterVec
 	purged, peerFiles, peerFailures               prometheus.Counter
+	incompleteRollups, deletedRollups             prometheus.Counter
 	excluded                                      *prometheus.GaugeVec
 	corrupt, foreign, failing, deleting, lastScan prometheus.Gauge
 }
@@ -52,6 +53,10 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			`Total number of blocks deleted from the bucket, by type. Type "removed" counts blocks that had been `+
 				`removed from the tenant's block list. Type "orphan" counts blocks that were never listed, such as `+
 				`interrupted uploads.`, "type", deletedRemoved, deletedOrphan),
+		incompleteRollups: counter("duramen_reconcile_incomplete_rollups_total",
+			"Total number of rollups that were dropped because an object was missing or had the wrong size."),
+		deletedRollups: counter("duramen_reconcile_deleted_rollups_total",
+			"Total number of obsolete or unfinished rollups deleted from the bucket."),
 		excluded: f.NewGaugeVec(prometheus.GaugeOpts{
 			Name: "duramen_reconcile_excluded_blocks",
 			Help: "Number of blocks in the bucket that queries ignore because they are not in their tenant's block " +

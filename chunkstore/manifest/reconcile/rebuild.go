@@ -103,6 +103,7 @@ func rebuild(
 
 	next := *last // Keep the removed blocks, lost ranges and deletions.
 	next.Version = 0
+	next.Rollups = nil // The compactor rebuilds them.
 	r := &RebuildResult{Manifest: &next, Readable: last, Newest: newest, Excluded: []ExcludedBlock{}}
 	next.Blocks = r.selectBlocks(l, candidates)
 	if o.AcceptLostTombstones {

@@ -50,6 +50,8 @@ func (s *scan) run(ctx context.Context) (*plan, error) {
 		s.writeDeletionMarks(ctx, p.unmarked),
 		s.deleteRemoved(ctx, p.obsolete),
 		s.deleteOrphans(ctx, p.orphans),
+		s.dropIncompleteRollups(ctx, p),
+		s.deleteUnlistedRollups(ctx, p),
 	)
 }
 

@@ -63,6 +63,7 @@ func (s nodeStore) ChunkQuerier(
 }
 
 func (d *cacheEnv) RetentionPeriod(string) time.Duration      { return d.retention }
+func (d *cacheEnv) RollupInterval(string) time.Duration       { return 0 }
 func (d *cacheEnv) RetentionGracePeriod(string) time.Duration { return time.Hour }
 func (d *cacheEnv) Owner(string) (string, bool)               { return "", true }
 func (d *cacheEnv) ShippedUpTo() int64                        { return d.w.nowMs() }

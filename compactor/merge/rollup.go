@@ -1,0 +1,182 @@
+package merge
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/storage"
+	"github.com/prometheus/prometheus/tsdb/chunkenc"
+	"github.com/prometheus/prometheus/tsdb/chunks"
+
+	"github.com/duramendb/duramen/chunkstore/block"
+	"github.com/duramendb/duramen/chunkstore/block/blockreader"
+	"github.com/duramendb/duramen/chunkstore/blockcheck"
+	"github.com/duramendb/duramen/chunkstore/bucket"
+	"github.com/duramendb/duramen/chunkstore/manifest"
+	"github.com/duramendb/duramen/chunkstore/rollup"
+	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/samplemerge"
+)
+
+// ErrOutsideBlock means that a week cannot have a rollup. Old Prometheus releases wrote samples outside
+// their block's time range. Whether a query sees these samples depends on the range of the query.
+var ErrOutsideBlock = errors.New("samples lie outside the time range of their block")
+
+// Rollup builds the rollup of one week, uploads it and verifies it. The ULID, the time range and the
+// interval of r must be set. Rollup returns r with the other fields that the manifest needs.
+//
+// The rollup summarizes the samples that a query over the inputs returns, but ignores deletions. The
+// inputs may have different external labels and shards, and may extend beyond the week. Rollup streams
+// them with the same memory limits as Run. It returns the errors of Run, or ErrOutsideBlock.
+func Rollup(
+	ctx context.Context, cfg Config, bkt bucket.Bucket, tenantID string, r manifest.Rollup, inputs []manifest.Block,
+	progress *Progress,
+) (manifest.Rollup, error) {
+	j := &rollupRun{
+		run:     run{ctx: ctx, cfg: cfg, bkt: bkt, tenant: tenantID, progress: progress},
+		entry:   r,
+		encoder: rollup.NewEncoder(time.Duration(r.Interval) * time.Millisecond),
+	}
+	j.job = Job{ULID: r.ULID, Inputs: inputs}
+	if err := j.inScratchDir(j.build); err != nil {
+		return manifest.Rollup{}, fmt.Errorf("build rollup %s from %d blocks: %w", r.ULID, len(inputs), err)
+	}
+	return j.entry, nil
+}
+
+// rollupRun holds the state of one call of Rollup.
+type rollupRun struct {
+	run
+
+	entry   manifest.Rollup
+	encoder *rollup.Encoder
+	samples chunkenc.Iterator
+}
+
+func (j *rollupRun) build(dir string) (err error) {
+	j.mint, j.maxt = j.entry.MinTime, j.entry.MaxTime
+	if err := j.open(dir); err != nil {
+		return err
+	}
+	if j.out, err = j.newOutputAt(dir, block.RollupPrefix(j.tenant, j.entry.ULID)); err != nil {
+		return err
+	}
+
+	j.progress.setPhase("series")
+	if err := j.walkLabeled(j.addSeries); err != nil {
+		return err
+	}
+	j.reading.Wait()
+	for _, in := range j.inputs {
+		if in.Series != 0 && in.Series != in.seriesRead {
+			return in.corruption(block.IndexName, -1, "manifest lists %d series, but the block has %d",
+				in.Series, in.seriesRead)
+		}
+		j.entry.Blocks = append(j.entry.Blocks, in.ULID)
+		in.index, in.chunks = nil, nil
+	}
+
+	j.progress.setPhase(PhaseIndex)
+	if err := j.out.finishSeries(); err != nil {
+		return err
+	}
+	for _, segment := range j.out.uploaded {
+		j.entry.SizeBytes += segment.size
+	}
+	j.entry.SeriesIndexBytes, j.entry.DirectoryBytes = j.out.seriesIndex.Bytes, j.out.seriesIndex.DirectoryBytes
+	if err := j.out.putFile(block.SeriesIndexName); err != nil {
+		return err
+	}
+
+	j.progress.setPhase("verify")
+	src := source{blockcheck.RollupInBucket(j.bkt, j.tenant, j.entry.ULID), j.retrier, j.progress.addVerified, nil}
+	err = blockcheck.CheckRollup(j.ctx, src, &j.entry)
+	if err != nil && errkind.Of(err) == errkind.Corrupt {
+		return &OutputMismatch{Reasons: []string{err.Error()}}
+	}
+	return err
+}
+
+// addSeries merges the copies of one series as a query does, and writes their summary.
+func (j *rollupRun) addSeries(copies []labeledSeries) (err error) {
+	lset := copies[0].lset
+	defer func() {
+		if p := recover(); p != nil { // The decoders can panic on malformed data that has a valid checksum.
+			err = fmt.Errorf("summarize series %s: %v", lset, p)
+		}
+	}()
+
+	sources := make([]storage.ChunkSeries, len(copies))
+	for i, s := range copies {
+		metas, err := j.readChunks(s)
+		if err != nil {
+			return err
+		}
+		sources[i] = listedChunks(metas...)
+	}
+	j.samples = samplemerge.Samples(samplemerge.ChunkSeries(sources...), j.mint, j.maxt-1).Iterator(j.samples)
+	days, count, err := j.encoder.Encode(lset.Get(labels.MetricName), j.samples)
+	if err != nil {
+		return fmt.Errorf("summarize series %s: %w", lset, err)
+	}
+	if count == 0 {
+		return nil
+	}
+
+	for _, day := range days {
+		if err := j.out.chunk(blockreader.NewRecord(day.Chunk), day.MinTime, day.MaxTime); err != nil {
+			return err
+		}
+	}
+	j.entry.Series++
+	j.entry.Chunks += uint64(len(days))
+	j.entry.Samples += uint64(count) //nolint:gosec // not negative
+	j.progress.update(func(s *Snapshot) { s.Series, s.Samples = j.entry.Series, j.entry.Samples })
+	return j.out.series(lset)
+}
+
+// readChunks returns the chunks of s that overlap the week, sorted and without overlaps.
+func (j *rollupRun) readChunks(s labeledSeries) ([]chunks.Meta, error) {
+	metas, ordered := make([]chunks.Meta, 0, len(s.chunks)), true
+	for _, c := range s.chunks {
+		if c.MinTime < s.in.MinTime || c.MaxTime >= s.in.MaxTime {
+			return nil, fmt.Errorf("block %s: %w", s.in.ULID, ErrOutsideBlock)
+		}
+		if c.MaxTime < j.mint || c.MinTime >= j.maxt {
+			continue
+		}
+		r, err := s.in.record(c)
+		if err != nil {
+			return nil, err
+		}
+		if !r.Intact() {
+			return nil, s.in.corruptChunk(c, blockreader.ErrChecksum)
+		}
+		chunk, err := chunkenc.FromData(r.Encoding(), slices.Clone(r.Data()))
+		if err != nil {
+			return nil, s.in.corruptChunk(c, err)
+		}
+		ordered = ordered && (len(metas) == 0 || metas[len(metas)-1].MaxTime < c.MinTime)
+		metas = append(metas, chunks.Meta{MinTime: c.MinTime, MaxTime: c.MaxTime, Chunk: chunk})
+	}
+	if ordered {
+		return metas, nil
+	}
+
+	// Merge the chunks first, so that the series has only one vote in a conflict with other blocks.
+	parts := make([]storage.ChunkSeries, len(metas))
+	for i, m := range metas {
+		parts[i] = listedChunks(m)
+	}
+	return storage.ExpandChunks(samplemerge.ChunkSeries(parts...).Iterator(nil))
+}
+
+func listedChunks(metas ...chunks.Meta) storage.ChunkSeries {
+	return &storage.ChunkSeriesEntry{ChunkIteratorFn: func(chunks.Iterator) chunks.Iterator {
+		return storage.NewListChunkSeriesIterator(metas...)
+	}}
+}

@@ -1,0 +1,67 @@
+package compactor
+
+import (
+	"context"
+	"time"
+
+	"github.com/duramendb/duramen/chunkstore/manifest"
+	"github.com/duramendb/duramen/compactor/merge"
+	"github.com/duramendb/duramen/compactor/plan"
+	"github.com/duramendb/duramen/internal/version"
+)
+
+// rollupInterval returns the interval of a tenant's new rollups, or 0 if none may be written.
+func (c *Compactor) rollupInterval(tenantID string) time.Duration {
+	if c.cfg.FormatLevel() < version.LongRangesLevel {
+		return 0
+	}
+	return c.limits.RollupInterval(tenantID)
+}
+
+// buildRollup runs a rollup job and lists the verified rollup in the manifest.
+func (c *Compactor) buildRollup(ctx context.Context, a *jobRun, job *plan.Job, interval time.Duration) error {
+	tenantID := a.tenant.id
+	id, err := newBlockID(c.now())
+	if err != nil {
+		return err
+	}
+	r := manifest.Rollup{ULID: id, MinTime: job.MinTime, MaxTime: job.MaxTime, Interval: interval.Milliseconds()}
+	if r, err = merge.Rollup(ctx, c.cfg.mergeConfig(), c.bkt, tenantID, r, job.Inputs, a.progress); err != nil {
+		return err
+	}
+	err = c.updateManifest(ctx, tenantID, func() error { return c.manifests.AddRollup(ctx, tenantID, r) })
+	if err != nil {
+		return err
+	}
+
+	c.log.Info("rollup built", "tenant", tenantID, "rollup", id, "min_time", time.UnixMilli(r.MinTime).UTC(),
+		"reason", job.Reason, "inputs", len(r.Blocks), "series", r.Series, "samples", r.Samples, "bytes", r.Bytes(),
+		"duration", c.now().Sub(a.began))
+	return nil
+}
+
+// dropDisabledRollups removes all rollups of a tenant that has disabled them. It returns the latest known
+// manifest, even on error.
+func (c *Compactor) dropDisabledRollups(ctx context.Context, m *manifest.Manifest) (*manifest.Manifest, error) {
+	if len(m.Rollups) == 0 || m.Deleting() || c.limits.RollupInterval(m.Tenant) != 0 {
+		return m, nil
+	}
+	for i := range m.Rollups {
+		if err := c.manifests.DropRollup(ctx, m.Tenant, m.Rollups[i].ULID); err != nil {
+			return c.known(m), err
+		}
+	}
+	c.log.Info("rollups dropped because limits.rollup_interval is 0", "tenant", m.Tenant, "rollups", len(m.Rollups))
+	return c.known(m), nil
+}
+
+// failingRollups returns the number of weeks whose last rollup job failed. The caller must hold
+// Compactor.mu.
+func (t *tenantState) failingRollups() (n int) {
+	for _, id := range t.sum.rollupJobs {
+		if f := t.failures[failureKey{job: id}]; f != nil && f.count > 0 {
+			n++
+		}
+	}
+	return n
+}
