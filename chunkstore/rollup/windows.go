@@ -60,6 +60,12 @@ func (w *Windows) Fit(day, interval int64) Misfit {
 	return Fits
 }
 
+// StartsIn reports whether a window starts in [from, to), and thus separates samples at these two times.
+func (w *Windows) StartsIn(from, to int64) bool {
+	end := w.nextEnd(from + w.Length)
+	return end <= w.Last && end-w.Length < to
+}
+
 // nextEnd returns the first end of a window at or after t. It exceeds w.Last if there is none.
 func (w *Windows) nextEnd(t int64) int64 {
 	if t <= w.First {

@@ -31,9 +31,11 @@ type mixedWindow struct {
 	counter   bool
 	lastBreak int64
 
-	holes    holes
+	windows  *rollup.Windows
+	holes    holes             // of rollup chunks
+	folded   holes             // see fold
 	expanded []samplemerge.Run // buffer of expandRollups
-	filled   []promql.HPoint   // buffer of fillHoles
+	filled   promql.Series     // buffers of fillHoles
 }
 
 // histogramKernel is a stretch kernel that also evaluates the usual windows of native histograms.
@@ -56,6 +58,7 @@ func hasHistograms(r *samplemerge.Run) bool {
 func (w *mixedWindow) reset(runs []samplemerge.Run, from int64) {
 	w.drop(math.MaxInt64)
 	w.lastBreak = math.MinInt64
+	w.folded.reset()
 	w.runs = samplemerge.SamplesOfRuns(runs, from, math.MaxInt64, w.runs)
 	if w.samples = w.runs; w.noBuckets {
 		w.samples = promql.NewHistogramStatsIterator(w.runs)
@@ -83,13 +86,14 @@ func (w *mixedWindow) move(after, to int64) error {
 	if w.typ != chunkenc.ValNone && w.samples.AtT() < after {
 		w.typ = w.samples.Seek(after)
 	}
-	for ; w.typ != chunkenc.ValNone && w.samples.AtT() <= to; w.typ = w.samples.Next() {
+	for visits := 0; w.typ != chunkenc.ValNone && w.samples.AtT() <= to; w.typ = w.samples.Next() {
 		if w.typ != chunkenc.ValFloat {
 			w.addHistogram()
 		} else if t, f := w.samples.At(); w.keepStale || !array.IsNoValue(f) {
 			w.floats = append(w.floats, promql.FPoint{T: t, F: f})
 		}
-		if len(w.floats)+len(w.histograms)*histogramBytes/16 > maxWindowPoints {
+		// The limit on visits bounds the time between two checks for cancellation.
+		if visits++; max(visits, len(w.floats)+len(w.histograms)*histogramBytes/16) > maxWindowPoints {
 			return array.FallbackError{Reason: "long window"}
 		}
 	}
@@ -98,6 +102,7 @@ func (w *mixedWindow) move(after, to int64) error {
 	}
 	w.drop(after)
 	w.holes.move(after, to)
+	w.folded.move(after, to)
 	return nil
 }
 
@@ -120,7 +125,34 @@ func (w *mixedWindow) addHistogram() {
 		w.lastBreak = t
 	}
 	w.histograms = append(w.histograms, promql.HPoint{T: t, H: h})
+	if w.counter && len(w.histograms) > foldAbove {
+		w.fold()
+	}
 }
+
+// foldAbove is the number of histograms above which a window saves memory by folding.
+const foldAbove = 32
+
+// fold replaces the second newest histogram with a hole if rate would only count it. That is the case if
+// it is neither next to a break nor the first sample of a window.
+func (w *mixedWindow) fold() {
+	n := len(w.histograms)
+	before, middle, newest := w.histograms[n-3], w.histograms[n-2], w.histograms[n-1]
+	if w.lastBreak >= middle.T || w.windows.StartsIn(before.T, middle.T) {
+		return
+	}
+	newest.H.CounterResetHint = histogram.NotCounterReset // Its predecessor can no longer be compared.
+	w.histograms, w.unused = append(w.histograms[:n-2], newest), append(w.unused, middle.H)
+
+	if f := &w.folded; f.end < len(f.list) && f.list[len(f.list)-1].Time == before.T {
+		f.list[len(f.list)-1].Count++
+	} else {
+		f.list = append(f.list, rollup.Hole{Time: before.T, Count: 1})
+	}
+}
+
+// omitted returns the number of values in the window that are in neither w.floats nor w.histograms.
+func (w *mixedWindow) omitted() int { return w.holes.count + w.folded.count }
 
 // continuesCounter reports whether h and previous are counters of the same schema without a reset
 // between them.
@@ -151,8 +183,8 @@ func (e *evaluator) applyMixed(
 ) (values int, histograms []*histogram.FloatHistogram, err error) {
 	l, w := e.leaf, &e.mixed
 	w.keepStale, w.noBuckets = e.window.keepStale, l.noBuckets
-	w.counter = e.window.counter
-	if runs, err = w.expandRollups(runs, e.window.windows, e.window.from); err != nil {
+	w.counter, w.windows = e.window.counter, e.window.windows
+	if runs, err = w.expandRollups(runs, e.window.from); err != nil {
 		return 0, nil, err
 	}
 	w.reset(runs, e.window.from)
@@ -203,7 +235,7 @@ func (e *evaluator) applyMixed(
 // timestamp of the step. The float is array.NoValue unless the result is a float.
 func (e *evaluator) callMixed(at int64, b *batch) (float64, *histogram.FloatHistogram, error) {
 	l, w := e.leaf, &e.mixed
-	if err := e.countSamples(len(w.floats) + w.holes.count + histogramCost*len(w.histograms)); err != nil {
+	if err := e.countSamples(len(w.floats) + w.omitted() + histogramCost*len(w.histograms)); err != nil {
 		return 0, nil, err
 	}
 	if h := e.applyHistogramKernel(at-l.offset, &b.differences); h != nil {
@@ -211,7 +243,7 @@ func (e *evaluator) callMixed(at int64, b *batch) (float64, *histogram.FloatHist
 	}
 
 	e.in[0].Floats, e.in[0].Histograms, e.helper.Ts = w.floats, w.histograms, at
-	if w.holes.count > 0 && l.countsSamples() {
+	if w.omitted() > 0 && l.countsSamples() {
 		if err := w.fillHoles(&e.in[0]); err != nil {
 			return 0, nil, err
 		}

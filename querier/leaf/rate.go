@@ -90,7 +90,7 @@ func (x *extrapolation) ofHistograms(w *mixedWindow, to int64, d *differences) *
 	if h.Count > 0 && first.H.Count >= 0 {
 		toZero = first.H.Count / h.Count
 	}
-	l := layout{toStart: first.T - (to - x.length), sampled: last.T - first.T, intervals: int64(n - 1 + w.holes.count)}
+	l := layout{toStart: first.T - (to - x.length), sampled: last.T - first.T, intervals: int64(n - 1 + w.omitted())}
 	return h.Mul(x.factorOf(l, toZero))
 }
 

@@ -2,13 +2,13 @@ package leaf
 
 import (
 	"errors"
-	"slices"
 
 	"github.com/prometheus/prometheus/model/histogram"
 	"github.com/prometheus/prometheus/promql"
 
 	"github.com/duramendb/duramen/chunkstore/rollup"
 	"github.com/duramendb/duramen/internal/samplemerge"
+	"github.com/duramendb/duramen/querier/array"
 )
 
 // windows describes the samples that l reads from each series, so that the storage can decide which
@@ -79,9 +79,7 @@ func (w *window) decodeRollup(r *samplemerge.Run) (err error) {
 
 // expandRollups replaces the rollup chunks in runs with Prometheus chunks, and records their holes. The
 // result is valid until the next call.
-func (w *mixedWindow) expandRollups(
-	runs []samplemerge.Run, windows *rollup.Windows, from int64,
-) ([]samplemerge.Run, error) {
+func (w *mixedWindow) expandRollups(runs []samplemerge.Run, from int64) ([]samplemerge.Run, error) {
 	w.holes.reset()
 	w.expanded = w.expanded[:0]
 	for i := range runs {
@@ -93,7 +91,7 @@ func (w *mixedWindow) expandRollups(
 		if r.MinTime < from {
 			return nil, rollup.ErrNeedsSamples
 		}
-		parts, list, err := rollup.Expand(w.holes.list, r.Chunk.Bytes(), windows)
+		parts, list, err := rollup.Expand(w.holes.list, r.Chunk.Bytes(), w.windows)
 		if w.holes.list = list; err != nil {
 			return nil, err
 		}
@@ -107,12 +105,12 @@ func (w *mixedWindow) expandRollups(
 // fillHoles repeats the last sample of s once for each value in the window's holes. Prometheus' function
 // then counts the right number of samples, and finds no additional counter reset.
 func (w *mixedWindow) fillHoles(s *promql.Series) error {
-	n := w.holes.count
+	n := w.omitted()
 	if n > maxWindowPoints {
-		return rollup.ErrNeedsSamples
+		return array.FallbackError{Reason: "long window"}
 	}
 	if len(s.Histograms) == 0 {
-		s.Floats = slices.Concat(s.Floats, slices.Repeat(s.Floats[len(s.Floats)-1:], n))
+		s.Floats = extend(&w.filled.Floats, s.Floats, s.Floats[len(s.Floats)-1], n)
 		return nil
 	}
 
@@ -121,10 +119,16 @@ func (w *mixedWindow) fillHoles(s *promql.Series) error {
 		last.H = new(*last.H)
 		last.H.CounterResetHint = histogram.NotCounterReset
 	}
-	w.filled = append(w.filled[:0], s.Histograms...)
-	for range n {
-		w.filled = append(w.filled, last)
-	}
-	s.Histograms = w.filled
+	s.Histograms = extend(&w.filled.Histograms, s.Histograms, last, n)
 	return nil
+}
+
+// extend stores points and n copies of last in *buf, and returns the result.
+func extend[P any](buf *[]P, points []P, last P, n int) []P {
+	all := append((*buf)[:0], points...)
+	for range n {
+		all = append(all, last)
+	}
+	*buf = all
+	return all
 }

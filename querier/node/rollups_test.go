@@ -17,6 +17,7 @@ import (
 	"github.com/prometheus/prometheus/storage"
 	"github.com/prometheus/prometheus/tsdb"
 	"github.com/prometheus/prometheus/tsdb/chunks"
+	"github.com/prometheus/prometheus/tsdb/tsdbutil"
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/chunkstore/rollup"
@@ -68,6 +69,22 @@ func TestRollupsMatchPrometheus(t *testing.T) {
 	for _, key := range append(rollupFunctions(), "native_total", "native_gauge", "mixed_total", "odd_total") {
 		require.Positive(t, covered[key], key)
 	}
+}
+
+// A window must not hold all histograms of a long range, because it would exceed its limit.
+func TestLongRateOfHistogramsUsesArrays(t *testing.T) {
+	head := openDB(t)
+	head.DisableCompactions()
+	app := head.Appender(t.Context())
+	for i := range int64(20_000) {
+		_, err := app.AppendHistogram(0, labels.FromStrings(labels.MetricName, "h"), begin+i*scrape,
+			tsdbutil.GenerateTestHistogram(i%7000), nil)
+		require.NoError(t, err)
+	}
+	require.NoError(t, app.Commit())
+	stock := newPrometheusEngine()
+	q := testQuery{text: "increase(h[80h])", start: begin, end: begin + 99*hour, step: 9 * hour}
+	require.Equal(t, q.run(stock, db{head}), q.runOverArrays(stock, db{head}, nil).text)
 }
 
 func oneOf[T any](r *rand.Rand, values ...T) T { return values[r.IntN(len(values))] }
