@@ -48,8 +48,8 @@ type Query struct {
 	text  string
 	parts []node.Part
 
-	avoidRollups string                // see tiered.RollupUse.Avoid
-	selectors    []tiered.SelectorDays // of all successful evaluations
+	rollups   tiered.RollupUse
+	selectors []tiered.SelectorDays // of all successful evaluations
 }
 
 // NewQuery returns a new Query with the given options. The query does not count against the limit

@@ -2,37 +2,31 @@ package engine
 
 import (
 	"context"
-	"errors"
 	"time"
 
 	"github.com/prometheus/prometheus/promql/parser"
 
 	"github.com/duramendb/duramen/chunkstore/rollup"
-	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/querier/tiered"
+	"github.com/duramendb/duramen/tenant"
 )
 
-// withRollups calls read with a context that allows the use of rollups. If read fails in a way that a
-// rollup may have caused, withRollups calls it once more, and the query uses no rollups from then on.
+// withRollups calls read with a context that allows the use of rollups. If a rollup causes read to fail,
+// withRollups calls it again without that rollup. RollupUse.Avoid limits the number of attempts.
 func (q *Query) withRollups(ctx context.Context, read func(context.Context) error) error {
 	for {
-		use := &tiered.RollupUse{Avoid: q.avoidRollups}
-		err := read(use.Context(ctx))
+		err := read(q.rollups.Begin(ctx))
 		if err == nil {
-			q.recordDays(use.Selectors)
+			q.recordDays(q.rollups.Selectors)
+			return nil
 		}
-		if err == nil || !use.Used {
+		switch reason := q.rollups.Avoid(Cause(err)); reason {
+		case "":
 			return err
-		}
-
-		switch cause := Cause(err); {
-		case errors.Is(cause, rollup.ErrNeedsSamples):
-			q.avoidRollups = tiered.RawValues
-		case errors.Is(cause, rollup.ErrCorrupt) || errkind.Of(cause) == errkind.Corrupt || isBlockMissing(err):
-			q.avoidRollups = tiered.RawUnreadable
-			q.engine.log.WarnContext(ctx, "repeating query without rollups", "err", cause)
-		default:
-			return err
+		case tiered.RawUnreadable:
+			scope, _ := tenant.ScopeFromContext(ctx)
+			q.engine.log.WarnContext(ctx, "failed to read a rollup, repeating the query with raw samples",
+				"tenant", scope.Name(), "err", Cause(err))
 		}
 	}
 }

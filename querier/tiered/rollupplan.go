@@ -3,6 +3,7 @@ package tiered
 import (
 	"slices"
 
+	"github.com/oklog/ulid/v2"
 	"github.com/prometheus/prometheus/tsdb/tombstones"
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
@@ -20,7 +21,7 @@ const (
 	rawDeletion  = "deletion"
 	// RawValues means that an earlier attempt of the query needed samples that a rollup omits.
 	RawValues = "values"
-	// RawUnreadable means that an earlier attempt of the query found a missing or corrupt object.
+	// RawUnreadable means that an earlier attempt of the query failed to read a rollup.
 	RawUnreadable = "unreadable"
 )
 
@@ -37,45 +38,41 @@ type Days struct {
 type rollupPlan struct {
 	from       *tiers
 	mint, maxt int64 // inclusive
+	// avoid returns the reason for not reading a rollup, or an empty string.
+	avoid func(ulid.ULID) string
 
 	parts   []reader.Part        // empty if no rollup is read
 	covered tombstones.Intervals // the days that rollups provide
 	days    []Days
 }
 
-// planWindows plans a selector that reads the windows w. If avoid is not empty, it is the reason for
-// reading all days raw.
-func planWindows(from *tiers, w *rollup.Windows, avoid string) *rollupPlan {
-	mint, maxt := w.Times()
-	p := newRollupPlan(from, mint, maxt)
+// planWindows plans a selector that reads the windows w.
+func (p *rollupPlan) planWindows(w *rollup.Windows) {
 	next := rollup.DayOf(p.mint)
-	for i := range from.manifest.Rollups {
-		r := &from.manifest.Rollups[i]
+	for i := range p.from.manifest.Rollups {
+		r := &p.from.manifest.Rollups[i]
 		if r.MaxTime <= p.mint || r.MinTime > p.maxt {
 			continue
 		}
 		p.record(next, r.MinTime-rollup.Day, rawNoRollup)
-		p.addWeek(r, w, avoid)
+		p.addWeek(r, w, p.avoid(r.ULID))
 		next = r.MaxTime
 	}
 	p.record(next, rollup.DayOf(p.maxt), rawNoRollup)
 	p.addBlocks()
-	return p
 }
 
-// planList plans a list of series or labels in [mint, maxt]. An index does not record the days on which a
+// planList plans a list of series or labels. An index does not record the days on which a
 // label occurs, so only the rollups of whole weeks are used.
-func planList(from *tiers, mint, maxt int64) *rollupPlan {
-	p := newRollupPlan(from, mint, maxt)
-	for i := range from.manifest.Rollups {
-		r := &from.manifest.Rollups[i]
-		if p.mint <= r.MinTime && r.MaxTime-1 <= p.maxt && builtFrom(r, p.blocksOf(r)) {
+func (p *rollupPlan) planList() {
+	for i := range p.from.manifest.Rollups {
+		r := &p.from.manifest.Rollups[i]
+		if p.mint <= r.MinTime && r.MaxTime-1 <= p.maxt && p.avoid(r.ULID) == "" && builtFrom(r, p.blocksOf(r)) {
 			p.parts = append(p.parts, reader.Part{Block: r.AsBlock()})
 			p.covered = p.covered.Add(tombstones.Interval{Mint: r.MinTime, Maxt: r.MaxTime - 1})
 		}
 	}
 	p.addBlocks()
-	return p
 }
 
 // newRollupPlan returns an empty plan for the part of [mint, maxt] that is read from blocks.
@@ -99,7 +96,9 @@ func (p *rollupPlan) addWeek(r *manifest.Rollup, w *rollup.Windows, avoid string
 		case reason != "":
 		case avoid != "":
 			reason = avoid
-		case day.Maxt >= p.from.view.Cut || !builtFrom(r, blocks):
+		case day.Maxt >= p.from.view.Cut: // Ingesters provide a part of the day.
+			reason = rawNoRollup
+		case !builtFrom(r, blocks):
 			reason = rawLateData
 		case day.Mint < p.from.retentionStart:
 			reason = rawRetention

@@ -1,6 +1,7 @@
 package tiered
 
 import (
+	"errors"
 	"fmt"
 	"math"
 	"strings"
@@ -10,8 +11,10 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
+	"github.com/duramendb/duramen/chunkstore/reader"
 	"github.com/duramendb/duramen/chunkstore/rollup"
 	"github.com/duramendb/duramen/chunkstore/tombstone"
+	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/test/querytest"
 )
 
@@ -72,7 +75,7 @@ func TestRollupPlan(t *testing.T) {
 		},
 		"cut": {
 			func(f *tiers, _ *rollup.Windows) { f.view.Cut, f.storeMaxt = 7*day-1, 7*day-2 },
-			"0-5: 6-6:late data rollup0!6-6 block5!0-5", "",
+			"0-5: 6-6:no rollup rollup0!6-6 block5!0-5", "",
 		},
 		"retention": {
 			func(f *tiers, _ *rollup.Windows) { f.retentionStart = day + 1 },
@@ -101,9 +104,48 @@ func TestRollupPlan(t *testing.T) {
 		w := &rollup.Windows{Last: 10 * day, Step: hour, Length: hour, Need: rollup.NeedResets}
 		c.change(from, w)
 
-		require.Equal(t, c.want, describePlan(planWindows(from, w, "")), name)
-		require.Empty(t, planWindows(from, w, RawValues).parts, name)
 		mint, maxt := w.Times()
-		require.Equal(t, c.list, describePlan(planList(from, mint, maxt)), name)
+		for _, avoid := range []string{"", RawValues} {
+			windows := newRollupPlan(from, mint, maxt)
+			windows.avoid = func(ulid.ULID) string { return avoid }
+			list := new(*windows)
+			windows.planWindows(w)
+			list.planList()
+			if avoid == "" {
+				require.Equal(t, c.want, describePlan(windows), name)
+				require.Equal(t, c.list, describePlan(list), name)
+			} else {
+				require.Empty(t, append(windows.parts, list.parts...), name)
+			}
+		}
 	}
+}
+
+func TestOnlyTheCauseOfAFailureIsAvoided(t *testing.T) {
+	id, block := querytest.BlockID(1), querytest.BlockID(2)
+	for _, c := range []struct {
+		err  error
+		want map[string]string
+	}{
+		{rollup.ErrNeedsSamples, map[string]string{"selector": RawValues}},
+		{rollup.ErrCorrupt, map[string]string{"selector": RawUnreadable}},
+		{fmt.Errorf("%s: %w", id, reader.ErrGone), map[string]string{id.String(): RawUnreadable}},
+		{errkind.New(errkind.Corrupt, "%s", id), map[string]string{id.String(): RawUnreadable}},
+		{errkind.New(errkind.Unavailable, "%s", id), map[string]string{allRollups: RawUnreadable}},
+		{fmt.Errorf("%s: %w", block, reader.ErrGone), nil},
+		{errkind.New(errkind.Corrupt, "%s", block), nil},
+		{errors.New("too many series"), nil},
+	} {
+		u := RollupUse{used: []ulid.ULID{id}, last: "selector"}
+		require.Equal(t, c.want != nil, u.Avoid(c.err) != "", c.err)
+		require.Equal(t, c.want, u.avoided, c.err)
+	}
+
+	u := RollupUse{used: []ulid.ULID{id}}
+	for range maxAvoided + 1 {
+		u.last += "x"
+		require.Equal(t, RawValues, u.Avoid(rollup.ErrNeedsSamples))
+	}
+	require.Contains(t, u.avoided, allRollups)
+	require.Empty(t, u.Avoid(rollup.ErrNeedsSamples))
 }

@@ -1,24 +1,33 @@
 package tiered
 
 import (
+	"cmp"
 	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
 
+	"github.com/oklog/ulid/v2"
 	"github.com/prometheus/prometheus/model/labels"
 
 	"github.com/duramendb/duramen/chunkstore/reader"
 	"github.com/duramendb/duramen/chunkstore/rollup"
+	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// RollupUse allows reads to use rollups, and records how they did. A read that used a rollup may fail
-// although the blocks can provide the result. The caller must then repeat it with Avoid set. A RollupUse is
-// not safe for concurrent use.
+// RollupUse allows the reads of one query to use rollups, and records how they did. A read that used a
+// rollup may fail although the blocks can provide the result. The caller must therefore call Avoid after a
+// failure. The zero value is ready to use. It is not safe for concurrent use.
 type RollupUse struct {
-	// Avoid is the reason for reading no rollups, or empty.
-	Avoid string
-	// Used is set if a read has used a rollup.
-	Used bool
-	// Selectors describes each call of SelectWindows that covered at least a day and read blocks.
+	// Selectors describes the calls of SelectWindows since Begin that covered at least a day and read blocks.
 	Selectors []SelectorDays
+
+	used []ulid.ULID // the rollups that were read since Begin
+	last string      // the key of the last selector that read a rollup
+
+	// avoided maps the ULID of a rollup, the key of a selector or allRollups to the reason for reading raw.
+	avoided map[string]string
 }
 
 // SelectorDays describes how one selector read one tenant's days from the bucket.
@@ -28,11 +37,54 @@ type SelectorDays struct {
 	Days     []Days
 }
 
+const (
+	allRollups = "all"
+	// maxAvoided is the number of single rollups and selectors that a query avoids before it avoids all
+	// rollups. Each of them costs an attempt.
+	maxAvoided = 3
+)
+
 type rollupUseKey struct{}
 
-// Context returns a context with which SelectWindows and lists of series and labels may use rollups.
-func (u *RollupUse) Context(ctx context.Context) context.Context {
+// Begin starts an attempt. With the returned context, SelectWindows and lists of series and labels may
+// use rollups.
+func (u *RollupUse) Begin(ctx context.Context) context.Context {
+	u.Selectors, u.used = nil, u.used[:0]
 	return context.WithValue(ctx, rollupUseKey{}, u)
+}
+
+// Avoid determines whether a rollup caused the attempt to fail with err. If so, it returns RawValues or
+// RawUnreadable, and later attempts read the affected week or selector raw. Otherwise, it returns an empty
+// string. It returns a reason at most four times.
+func (u *RollupUse) Avoid(err error) (reason string) {
+	if len(u.used) == 0 || u.avoided[allRollups] != "" || errors.Is(err, context.DeadlineExceeded) {
+		return ""
+	}
+	// The errors of a reader.Session name the block. Only their text and kind pass through a store-gateway.
+	text, kind := err.Error(), errkind.Of(err)
+	named := slices.IndexFunc(u.used, func(id ulid.ULID) bool { return strings.Contains(text, id.String()) })
+
+	key, reason := u.last, RawUnreadable // Selectors are evaluated one after another, so the last one failed.
+	switch {
+	case errors.Is(err, rollup.ErrNeedsSamples):
+		reason = RawValues
+	case errors.Is(err, rollup.ErrCorrupt):
+	case named >= 0 && (kind == errkind.Corrupt || errors.Is(err, reader.ErrGone)):
+		key = u.used[named].String()
+	case named >= 0 && kind == errkind.Unavailable: // For example, a bucket policy denies access to rollups.
+		key = allRollups
+	default:
+		return ""
+	}
+
+	if u.avoided == nil {
+		u.avoided = map[string]string{}
+	}
+	if len(u.avoided) == maxAvoided || u.avoided[key] != "" {
+		key = allRollups
+	}
+	u.avoided[key] = reason
+	return reason
 }
 
 // withRollups returns the tiers from which to read [mint, maxt]. Their store reads rollups where
@@ -47,24 +99,32 @@ func (q *Querier) withRollups(
 		return from
 	}
 
-	avoid := use.Avoid
-	if q.storage.limits.RollupInterval(q.tenantID) == 0 {
-		avoid = rawDisabled
+	p, key := newRollupPlan(&q.tiers, mint, maxt), ""
+	p.avoid = func(id ulid.ULID) string {
+		return cmp.Or(use.avoided[id.String()], use.avoided[key], use.avoided[allRollups])
 	}
-	var p *rollupPlan
 	switch {
-	case w != nil:
-		p = planWindows(&q.tiers, w, avoid)
-		use.Selectors = append(use.Selectors, SelectorDays{q.tenantID, matchers, p.days})
-	case avoid == "":
-		p = planList(&q.tiers, mint, maxt)
+	case q.storage.limits.RollupInterval(q.tenantID) == 0:
+		p.record(rollup.DayOf(p.mint), rollup.DayOf(p.maxt), rawDisabled)
+	case w == nil:
+		p.planList()
 	default:
+		key = fmt.Sprint(w.Need, w.Length, matchers)
+		p.planWindows(w)
+	}
+	if w != nil {
+		use.Selectors = append(use.Selectors, SelectorDays{q.tenantID, matchers, p.days})
+	}
+	if len(p.parts) == 0 {
 		return from
 	}
 
-	if len(p.parts) > 0 {
-		// The end of the query must not trim a rollup chunk.
-		use.Used, from.store, from.storeMaxt = true, store.WithParts(p.parts), from.view.Cut-1
+	for i := range p.parts {
+		if b := &p.parts[i].Block; b.Rollup {
+			use.used = append(use.used, b.ULID)
+		}
 	}
+	use.last, from.store = key, store.WithParts(p.parts)
+	from.storeMaxt = from.view.Cut - 1 // The end of the query must not trim a rollup chunk.
 	return from
 }
