@@ -32,7 +32,7 @@ func Command() cli.Command {
 	}
 	finalize := cli.Command{
 		Name: "finalize", Args: "-confirm-level=LEVEL [flags]", Summary: "enable new formats and rule out a rollback",
-		Example: "duramenctl upgrade finalize -confirm-level=1",
+		Example: "duramenctl upgrade finalize -confirm-level=2",
 		Flags: func(f *flag.FlagSet) {
 			registerServer(f)
 			f.StringVar(&level, "confirm-level", "", `Supported format level, as shown by "duramenctl upgrade status".`)
