@@ -39,6 +39,12 @@ func checkLevel(level, supported int) error {
 		ErrNewerFormat, level, supported)
 }
 
+// FindLevel returns the finalized format level of bkt. It is for tools that use a bucket without a Guard.
+func FindLevel(ctx context.Context, bkt bucket.Bucket) (int, error) {
+	o, err := find(ctx, bkt)
+	return max(1, o.FormatLevel), err
+}
+
 // CheckLevel returns an error that wraps ErrNewerFormat if bkt is finalized above the supported
 // level. It is for tools that use a bucket without a Guard.
 func CheckLevel(ctx context.Context, bkt bucket.Bucket, supported int) error {

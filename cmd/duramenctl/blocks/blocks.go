@@ -140,7 +140,7 @@ func list(ctx context.Context, b *target.Bucket, tenantID string) error {
 		return err
 	}
 
-	// otherObjects holds the sizes of the objects that belong to neither a block nor a manifest.
+	// otherObjects holds the sizes of the objects that belong to no block, rollup or manifest.
 	blocks, otherObjects, problems := []Status{}, map[string]int64{}, []error(nil)
 	for _, id := range tenants {
 		inv, err := blockcheck.TakeInventory(ctx, b, b.Manifests, id)

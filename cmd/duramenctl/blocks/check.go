@@ -13,6 +13,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/block"
 	"github.com/duramendb/duramen/chunkstore/blockcheck"
 	"github.com/duramendb/duramen/chunkstore/bucket"
+	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/cmd/duramenctl/cli"
 	"github.com/duramendb/duramen/cmd/duramenctl/target"
 	"github.com/duramendb/duramen/internal/unitfmt"
@@ -33,7 +34,7 @@ func checkCommand() cli.Command {
 		Name: "check", Args: "[flags] [TENANT [ULID...]]", Summary: "check blocks for corruption",
 		Long: `Reads all blocks in each manifest (a tenant's block list). Verifies checksums, decodes samples, and
 checks that the index, chunks, series index, meta.json and manifest are consistent. Each fault is
-printed with its file, offset and series.
+printed with its file, offset and series. Without a ULID, the rollups are also checked.
 
 Blocks that are not in a manifest are reported but not checked. Such blocks are still being
 uploaded, are left over, or were written by another program.`,
@@ -83,6 +84,7 @@ func (c *checker) run(ctx context.Context, tenantID string, ids []ulid.ULID) err
 	}
 
 	var jobs []job
+	var manifests []*manifest.Manifest // of the tenants whose rollups are checked
 	found, total := false, int64(0)
 	for _, id := range tenants {
 		inv, err := blockcheck.TakeInventory(ctx, c, c.Manifests, id)
@@ -100,6 +102,7 @@ func (c *checker) run(ctx context.Context, tenantID string, ids []ulid.ULID) err
 
 		blocks := ids
 		if len(ids) == 0 {
+			manifests = append(manifests, inv.Manifest)
 			for i := range inv.Manifest.Blocks {
 				blocks = append(blocks, inv.Manifest.Blocks[i].ULID)
 			}
@@ -131,14 +134,21 @@ func (c *checker) run(ctx context.Context, tenantID string, ids []ulid.ULID) err
 		}
 	}
 	c.progress.Done()
+	if err := c.checkRollups(ctx, manifests); err != nil {
+		return err
+	}
+	return c.summarize(len(tenants))
+}
 
+// summarize prints the totals, and returns an error if the check found a problem.
+func (c *checker) summarize(tenants int) error {
 	if !c.JSON {
 		suffix := ""
 		if c.unchecked > 0 {
 			suffix = fmt.Sprintf("; %d unlisted blocks were not checked", c.unchecked)
 		}
 		_, err := fmt.Fprintf(c.Env.Stdout, "%d blocks of %d tenants, %s: %d faults in %d blocks%s\n",
-			c.blocks, len(tenants), unitfmt.Bytes(c.bytes), c.faults, c.bad, suffix)
+			c.blocks, tenants, unitfmt.Bytes(c.bytes), c.faults, c.bad, suffix)
 		if err != nil {
 			return err
 		}

@@ -551,3 +551,19 @@ func TestCopyRejectsCorruptManifest(t *testing.T) {
 		})
 	}
 }
+
+func TestCopyOmitsRollups(t *testing.T) {
+	src, dst := newTestBucket(t), newTestBucket(t)
+	for range 2 { // The second copy must not report that the manifests have diverged.
+		require.NoError(t, src.owner.AddRollup(t.Context(), tenantID, manifest.Rollup{
+			ULID: ulid.Make(), MaxTime: 7 * 86_400_000, Interval: 3_600_000, Blocks: []ulid.ULID{src.add()},
+			SeriesIndexBytes: 2, DirectoryBytes: 1,
+		}))
+		_, err := newCopier(src, dst, options{}).copyTenant(t.Context(), tenantID)
+		require.NoError(t, err)
+	}
+	m, err := dst.owner.Refresh(t.Context(), tenantID)
+	require.NoError(t, err)
+	require.Len(t, m.Blocks, 2)
+	require.Empty(t, m.Rollups)
+}

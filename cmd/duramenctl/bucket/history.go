@@ -121,6 +121,7 @@ func (c *copier) copyManifests(ctx context.Context, from, to *manifest.Manifest)
 // error, putManifest reads the object back, because the write may have succeeded anyway.
 func (c *copier) putManifest(ctx context.Context, m manifest.Manifest) error {
 	m.SourcesIn = 0
+	m.Rollups = nil // Rollups are not copied, because a compactor on the destination rebuilds them.
 	raw, err := manifest.Encode(&m)
 	if err != nil {
 		return err

@@ -17,6 +17,7 @@ import (
 	"github.com/oklog/ulid/v2"
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
+	"github.com/duramendb/duramen/chunkstore/bucket/identity"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/cmd/duramenctl/cli"
 	"github.com/duramendb/duramen/cmd/duramenctl/target"
@@ -26,6 +27,7 @@ import (
 	"github.com/duramendb/duramen/internal/duration"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/unitfmt"
+	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -52,6 +54,8 @@ func (s *settings) registerFlags(f *flag.FlagSet) {
 		tenant.DefaultValues().RetentionGracePeriod,
 		"Time for which blocks are kept after they exceed the retention period. Set it to the\ntenant's "+
 			"limits.retention_grace_period.")
+	duration.Var(f, &s.limits.RollupInterval, "rollup-interval", tenant.DefaultValues().RollupInterval,
+		"Rollup interval of the tenant (limits.rollup_interval). 0 means no rollups.")
 	f.IntVar(&s.limits.Replicas, "replicas", 1, "Replication factor, used to estimate block sizes.")
 	bytesize.Var(f, &s.limits.MaxIndexBytes, "max-index-bytes", plan.DefaultMaxIndexBytes,
 		"Maximum index size of a compacted block.")
@@ -93,6 +97,13 @@ func (s *settings) withPlan(
 		case m.Version == 0:
 			return fmt.Errorf("tenant %s has no manifest in %s (the manifest lists the tenant's blocks)",
 				tenantID, b.Name())
+		}
+		level, err := identity.FindLevel(ctx, b)
+		if err != nil {
+			return err
+		}
+		if level < version.LongRangesLevel {
+			s.limits.RollupInterval = 0
 		}
 		return do(b, m, plan.Make(m, at, s.limits))
 	})
@@ -168,6 +179,9 @@ func writeTenant(w cli.Text, t *compactor.TenantStatus) {
 	} else {
 		age := time.Duration(t.OldestUncompactedRangeAge * float64(time.Second))
 		w.Linef("ranges due for compaction: %d, the oldest for %v", t.UncompactedRanges, age.Round(time.Minute))
+	}
+	if t.Rollups > 0 {
+		w.Linef("rollups: %d, %s", t.Rollups, unitfmt.Bytes(t.RollupBytes))
 	}
 	if t.Deleting {
 		w.Linef("the tenant is being deleted")

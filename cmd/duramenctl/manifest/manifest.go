@@ -85,7 +85,7 @@ func showCommand() cli.Command {
 	var grace time.Duration
 	return cli.Command{
 		Name: "show", Args: "[flags] [TENANT]", Summary: "show a tenant's manifest, or a summary of all tenants",
-		Long: `With TENANT, prints the blocks, removed blocks and lost time ranges in the tenant's latest
+		Long: `With TENANT, prints the blocks, rollups, removed blocks and lost time ranges in the tenant's latest
 manifest version. Use -version to show an older version that is still in the bucket.
 Without TENANT, prints one summary line per tenant.
 
@@ -154,6 +154,12 @@ func show(ctx context.Context, b *target.Bucket, tenantID string, number uint64,
 			w.Row(b.ULID, target.FormatTime(b.MinTime), target.FormatTime(b.MaxTime), b.Level, len(b.Sources), b.Series,
 				b.Samples, unitfmt.Bytes(b.SizeBytes), unitfmt.Bytes(b.SeriesIndexBytes), writerName(b),
 				target.FormatTime(b.AddedAt), b.AddedVersion, blockNotes(b, out.Written, grace))
+		}
+		for i := range m.Rollups {
+			r := &m.Rollups[i]
+			w.Linef("rollup: %s, week from %s, interval %v, %d blocks, %d series, %s", r.ULID,
+				target.FormatTime(r.MinTime), duration.Text(time.Duration(r.Interval)*time.Millisecond),
+				len(r.Blocks), r.Series, unitfmt.Bytes(r.Bytes()))
 		}
 		for _, r := range m.Removed {
 			w.Linef("removed: %s at %s", r.ULID, target.FormatTime(r.RemovedAt))

@@ -22,6 +22,7 @@ func rebuildCommand() cli.Command {
 		Long: `Builds a new manifest from all blocks that are complete, not marked for deletion, and not
 contained in another block. The records of removed blocks, lost samples and deletions are copied
 from the latest readable version. Data that was removed or deleted after that version can reappear.
+Rollups are dropped, and the compactor rebuilds them.
 
 By default, the command only shows the result. Set -accept-lost-tombstones to write it.
 
