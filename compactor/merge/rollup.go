@@ -127,11 +127,22 @@ func (j *rollupRun) addSeries(copies []labeledSeries) (err error) {
 		return nil
 	}
 
+	summarized := 0
 	for _, day := range days {
+		n, err := rollup.Verify(day.Chunk.Bytes())
+		if err != nil {
+			return &OutputMismatch{Reasons: []string{fmt.Sprintf("series %s: %v", lset, err)}}
+		}
+		summarized += n
 		if err := j.out.chunk(blockreader.NewRecord(day.Chunk), day.MinTime, day.MaxTime); err != nil {
 			return err
 		}
 	}
+	if summarized != count {
+		reason := fmt.Sprintf("series %s has %d samples, but its rollup has %d", lset, count, summarized)
+		return &OutputMismatch{Reasons: []string{reason}}
+	}
+
 	j.entry.Series++
 	j.entry.Chunks += uint64(len(days))
 	j.entry.Samples += uint64(count) //nolint:gosec // not negative
