@@ -532,6 +532,17 @@ groups:
             Blocks in the bucket are overdue for compaction. Query results stay correct, but queries become slower.
             Check /compactor for the affected tenants, the skipped blocks and the last error.
 
+      - alert: DuramenRollupsFailing
+        expr: duramen_compactor_failing_rollups > 0
+        for: 6h
+        labels: {severity: warning}
+        annotations:
+          runbook_url: https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramenrollupsfailing
+          summary: Compactor {{ $labels.instance }} cannot build the rollups of {{ $value }} weeks.
+          description: >-
+            Query results stay correct, but long queries over these weeks are slower. Search the log for "compaction
+            job failed" with kind=rollup.
+
       - alert: DuramenRuleEvaluationLagging
         expr: duramen_ruler_evaluation_lag_seconds > 120
         for: 3m

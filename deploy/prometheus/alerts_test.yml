@@ -320,6 +320,16 @@ tests:
               ALERTS{alertname="DuramenCompactionBehind", alertstate="firing", instance="a:9009", severity="warning"}
             value: 1
 
+  - name: a rollup that keeps failing fires an alert, but a successful retry does not
+    interval: 5m
+    input_series:
+      - {series: 'duramen_compactor_failing_rollups{instance="a:9009"}', values: 1x90}
+      - {series: 'duramen_compactor_failing_rollups{instance="b:9009"}', values: 1x30 0x30 1x30}
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="DuramenRollupsFailing", alertstate="firing"})
+        eval_time: 7h
+        exp_samples: [{labels: '{instance="a:9009"}', value: 1}]
+
   - name: the series cache alert requires both a full cache and a high miss ratio
     interval: 1m
     input_series:
