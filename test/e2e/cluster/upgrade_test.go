@@ -16,6 +16,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/duramendb/duramen/chunkstore/rollup"
+	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/test/e2e/client"
 	"github.com/duramendb/duramen/test/e2e/process"
 	"github.com/duramendb/duramen/test/repo"
@@ -160,8 +162,10 @@ func (u *upgrade) phase(name string, change func()) {
 		began := client.Now()
 		u.addRuleAndMetadata()
 		u.addArchive()
+		u.addHistory()
 		u.flushAndCompact()
 		u.checkArchives()
+		u.checkHistory()
 		u.checkRulesAndMetadata(began)
 	}, 40, 20)
 }
@@ -289,6 +293,47 @@ func (u *upgrade) checkArchives() {
 		}
 	}
 	require.Greater(u.t, u.seriesFromBucket(), before, "the archives must be read from the bucket")
+}
+
+// historyTenant has samples that are old enough for a rollup.
+const historyTenant = "history"
+
+// historyStart returns the start of the week that holds the samples of historyTenant, in milliseconds.
+func (u *upgrade) historyStart() int64 {
+	return (u.archiveStart.UnixMilli()/rollup.Week - 3) * rollup.Week
+}
+
+func (u *upgrade) addHistory() {
+	at := u.historyStart() + rollup.Day + int64(u.phases)*time.Minute.Milliseconds()
+	u.post(u.With("distributor")[0], historyTenant, "/api/v1/import/prometheus", fmt.Sprintf("old 1 %d\n", at))
+}
+
+// checkHistory checks that a rollup is built and read if and only if the format level allows it.
+func (u *upgrade) checkHistory() {
+	var status struct {
+		Level   int `json:"finalized_level"`
+		Rollups int `json:"rollups"`
+	}
+	front := u.With("querier")[0]
+	u.getJSON(front, "/api/v1/upgrade", &status)
+	body := u.post(u.With("compactor")[0], "", "/compactor/run?wait=true&tenant="+historyTenant)
+	require.NoError(u.t, json.Unmarshal([]byte(body), &status))
+	enabled := status.Level >= version.LongRangesLevel
+	require.Equal(u.t, enabled, status.Rollups > 0, body)
+
+	c := client.Duramen(front.URL(), historyTenant)
+	defer c.CloseIdle()
+	u.waitFor("a query reads the rollup", func() bool {
+		var vector []struct{ Value client.Point }
+		require.NoError(u.t, c.Query(u.t.Context(), "sum_over_time(old[7d])", u.historyStart()+rollup.Week, &vector))
+		require.Len(u.t, vector, 1)
+		require.EqualValues(u.t, u.phases, vector[0].Value.V)
+		if !enabled {
+			return true
+		}
+		days, err := c.Metric(u.t.Context(), "duramen_querier_days_read_total", `source="rollup"`)
+		return err == nil && days > 0
+	})
 }
 
 func (u *upgrade) seriesFromBucket() (total float64) {

@@ -1,6 +1,7 @@
 package migration
 
 import (
+	"fmt"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -8,16 +9,19 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/duramendb/duramen/chunkstore/rollup"
 	"github.com/duramendb/duramen/test/e2e/client"
 )
 
 // fillDuramen starts a node, writes all test samples to two tenants, and flushes them to the
-// bucket. It returns a client for the tenant team-a.
+// bucket. It returns a client for the tenant team-a. Each tenant also has an older block with a rollup.
 func fillDuramen(t *testing.T, dir, bucket string) *client.Client {
 	t.Helper()
 	p := startDuramen(t, dir, bucket)
 	for _, tenant := range []string{"team-a", "team-b"} {
 		c := client.Duramen(p.URL, tenant)
+		addRollup(t, c)
+		require.NoError(t, checkFileCount(filepath.Join(bucket, tenant, "duramen/rollups/*/duramen.idx"), 1))
 		pushAll(t, c)
 		a, err := c.Post(t.Context(), "/ingester/flush?wait=true&tenant="+tenant)
 		require.NoError(t, err)
@@ -25,6 +29,19 @@ func fillDuramen(t *testing.T, dir, bucket string) *client.Client {
 		c.CloseIdle()
 	}
 	return newClient(t, p.URL+"/prometheus", "team-a")
+}
+
+// addRollup writes a sample a week before the test samples, and waits for its rollup.
+func addRollup(t *testing.T, c *client.Client) {
+	t.Helper()
+	post := func(path string, body ...string) {
+		a, err := c.Post(t.Context(), path, body...)
+		require.NoError(t, err)
+		require.True(t, a.OK(), a)
+	}
+	post("/api/v1/import/prometheus", fmt.Sprintf("temperature{job=\"sensor\",room=\"0\"} 1 %d\n", begin-rollup.Week))
+	post("/ingester/flush?wait=true&tenant=" + c.Tenant)
+	post("/compactor/run?wait=true&tenant=" + c.Tenant)
 }
 
 // startReference starts a Prometheus and writes all test samples to it directly. It provides the
@@ -50,7 +67,7 @@ func TestThanosReadsDuramenBucket(t *testing.T) {
 	out := run(t, binary, "tools", "bucket", "verify", flag)
 	require.NotContains(t, out, "level=error")
 	require.NotContains(t, out, "level=warn")
-	require.Equal(t, 3, strings.Count(run(t, binary, "tools", "bucket", "ls", flag), "\n01"), "blocks")
+	require.Equal(t, 4, strings.Count(run(t, binary, "tools", "bucket", "ls", flag), "\n01"), "blocks")
 	out = run(t, binary, "tools", "bucket", "inspect", flag)
 	require.Contains(t, out, "duramen", "the block source must be shown")
 
