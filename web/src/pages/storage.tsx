@@ -155,7 +155,8 @@ function CompactionStatus({ inventory }: { inventory: Inventory }) {
         {inventory.running.map(r => (
           <li key={r.id}>
             <i class="key planned" />
-            Compacting for {formatRoughDuration((inventory.now - r.started_at) / 1000)}:{" "}
+            {r.kind === "rollup" ? "Building a rollup" : "Compacting"} for{" "}
+            {formatRoughDuration((inventory.now - r.started_at) / 1000)}:{" "}
             {formatCount(r.inputs, "block")} ({formatRange(r)})
             {r.progress.bytes_total > 0 &&
               `, ${formatPercent(Math.min(1, r.progress.bytes_read / r.progress.bytes_total))} read`}
@@ -175,6 +176,41 @@ function CompactionStatus({ inventory }: { inventory: Inventory }) {
       {groups.length > 20 && (
         <p class="dim">{formatCount(groups.length - 20, "more group")} not shown. Zoom in for details.</p>
       )}
+    </>
+  );
+}
+
+/** Rollups shows the size of the rollups, and groups adjacent weeks that have the same state. */
+function Rollups({ inventory: { weeks = [], all } }: { inventory: Inventory }) {
+  const classes = { done: "done", ready: "planned", open: "gap", held: "skipped" };
+  const groups: (typeof weeks)[] = [];
+  for (const w of weeks) {
+    const last = groups.at(-1);
+    if (last?.[0]!.reason === w.reason) last.push(w);
+    else groups.push([w]);
+  }
+  const bytes = weeks.reduce((sum, w) => sum + w.bytes, 0);
+
+  if (!all.blocks) return null;
+  return (
+    <>
+      <h2>Rollups</h2>
+      <p>
+        Rollups speed up queries over long ranges.{" "}
+        {weeks.length
+          ? `They cover ${weeks.filter(w => w.bytes).length} of ${formatCount(weeks.length, "week")}` +
+            (bytes ? ` and take ${formatBytes(bytes)} (${formatPercent(bytes / all.bytes)} of the block size).` : ".")
+          : "They require a finalized upgrade and a limits.rollup_interval above 0."}
+      </p>
+      <ul class="block-states">
+        {groups.map(g => (
+          <li key={g[0]!.min_time}>
+            <i class={"key " + classes[g[0]!.state]} />
+            {formatCount(g.length, "week")} ({formatRange({ min_time: g.at(-1)!.min_time, max_time: g[0]!.max_time })}):{" "}
+            {escapeInvisible(g[0]!.reason)}
+          </li>
+        ))}
+      </ul>
     </>
   );
 }
@@ -327,6 +363,7 @@ export default function Storage() {
           </div>
           {selected && <BlockDetails block={selected} inventory={inventory} />}
           <CompactionStatus inventory={inventory} />
+          <Rollups inventory={inventory} />
           <Retention inventory={inventory} />
           <h2>{text ? `${formatCount(inventory.blocks.length, "block")} in ${text}` : "All blocks"}</h2>
           <Table

@@ -73,6 +73,8 @@ export interface Inventory {
   deleting?: boolean;
   blocks: Block[];
   omitted?: Range & { blocks: number };
+  /** The rollup of each week, newest first. bytes is 0 if the week has no rollup. */
+  weeks?: (Range & { state: "done" | "ready" | "open" | "held"; reason: string; bytes: number })[];
   running: RunningJob[];
   jobs: Job[];
   jobs_total: number;
