@@ -27,6 +27,7 @@ func TestClassify(t *testing.T) {
 		"team-a/duramen/manifest/00000000000000000007": {"team-a", kindManifest},
 		"team-a/duramen/manifest/":                     {"team-a", kindManifest},
 		"team-a/duramen/quarantine/x.json":             {"team-a", kindOther},
+		"team-a/duramen/rollups/x/chunks/000001":       {"team-a", kindChunks},
 		"team-a/bucket-index.json.gz":                  {"team-a", kindOther},
 		"team-a/":                                      {"team-a", kindOther},
 		"team-a":                                       {"", kindOther},

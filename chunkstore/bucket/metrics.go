@@ -184,6 +184,7 @@ func classify(key string) (tenantID string, _ kind) {
 		tenantID, _, _ = strings.Cut(rest, "/")
 		return tenantID, kindMarker
 	}
+	rest = strings.TrimPrefix(rest, "duramen/rollups/") // A rollup has the same kinds of objects as a block.
 	folder, name, _ := strings.Cut(rest, "/")
 	switch {
 	case folder == "markers", strings.HasSuffix(name, "-mark.json"):
