@@ -101,6 +101,7 @@ func (p *planner) planWeek(week span, inputs []*manifest.Block) Week {
 	if detail, failed := p.limits.Failed[j.ID]; failed {
 		w.State, w.Reason = StateHeld, detail
 	} else {
+		w.Reason += "; a job is planned"
 		p.plan.Jobs = append(p.plan.Jobs, j)
 	}
 	return w
@@ -137,6 +138,9 @@ func (p *planner) rollupObstacle(week span, inputs []*manifest.Block) (_ State, 
 	})
 	// Two-hour blocks that have just arrived are about to be compacted, which would drop the rollup.
 	arriving := p.now < p.settledAt(slices.DeleteFunc(slices.Clone(inputs), isDay), math.MinInt64, firstQuiet)
+	// Blocks are uploaded oldest first. Without a wait, the rollup would be rebuilt for each new day.
+	hasLastDay := slices.ContainsFunc(inputs, func(b *manifest.Block) bool { return b.MaxTime > week.maxt-dayLength })
+	uploading := !hasLastDay && p.now < p.settledAt(inputs, math.MinInt64, firstQuiet)
 
 	switch {
 	case p.expires(week.mint):
@@ -147,8 +151,8 @@ func (p *planner) rollupObstacle(week span, inputs []*manifest.Block) (_ State, 
 		return StateHeld, "compaction is paused because another program changes the tenant's blocks"
 	case slices.ContainsFunc(inputs, func(b *manifest.Block) bool { return p.limits.Excluded[b.ULID] != "" }):
 		return StateHeld, "a block of the week is corrupt"
-	case compacting || arriving:
-		return StateOpen, "the rollup is built after the blocks of the week are compacted"
+	case compacting || arriving || uploading:
+		return StateOpen, "the rollup is built after the blocks of the week are uploaded and compacted"
 	default:
 		return StateReady, ""
 	}

@@ -35,8 +35,9 @@ func TestRollupSchedule(t *testing.T) {
 	}{
 		"due":               {func() {}, StateReady},
 		"too early":         {func() { now-- }, StateOpen},
-		"just uploaded":     {func() { m.Blocks[0].AddedAt = now }, StateReady},
-		"short new block":   {func() { m.Blocks[0].AddedAt, m.Blocks[0].MaxTime = now, start+1 }, StateOpen},
+		"partly uploaded":   {func() { m.Blocks[0].AddedAt = now }, StateOpen},
+		"fully uploaded":    {func() { add(6, 1); m.Blocks[1].AddedAt = now }, StateReady},
+		"short new block":   {func() { add(6, 1); m.Blocks[0].AddedAt, m.Blocks[0].MaxTime = now, start+1 }, StateOpen},
 		"merge is due":      {func() { add(0, 1600) }, StateOpen},
 		"expiring":          {func() { l.Retention = 8 * 24 * time.Hour }, StateOpen},
 		"retained":          {func() { l.Retention = 10 * 24 * time.Hour }, StateReady},
