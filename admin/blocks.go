@@ -86,6 +86,7 @@ func (a *API) collectBlockState(ctx context.Context, id string) (compactor.Inven
 		ShippedUpTo:          cluster.ShippedUpTo(),
 		OutOfOrderTimeWindow: a.proc.Limits.OutOfOrderTimeWindow(id),
 		Retention:            a.proc.Limits.RetentionPeriod(id),
+		RetentionRules:       a.proc.Limits.RetentionRules(id),
 		RetentionGracePeriod: a.proc.Limits.RetentionGracePeriod(id),
 		Replicas:             cluster.Replicas(),
 		RewriteDelay:         plan.DefaultRewriteDelay,

@@ -33,6 +33,9 @@ type userLimits struct {
 	CreationGracePeriodSeconds  int64 `json:"creation_grace_period_seconds"`
 	MaxQueryLengthSeconds       int64 `json:"max_query_length_seconds"`
 	RuleQueryOffsetSeconds      int64 `json:"rule_query_offset_seconds"`
+
+	// RetentionRules is the number of rules in retention_by_selector.
+	RetentionRules int `json:"retention_by_selector_rules,omitempty"`
 }
 
 // ServeUserLimits serves GET /api/v1/user_limits. It returns the limits of the request's tenant.
@@ -67,5 +70,7 @@ func (a *API) ServeUserLimits(w http.ResponseWriter, r *http.Request) {
 		CreationGracePeriodSeconds:  int64(v.CreationGracePeriod.Seconds()),
 		MaxQueryLengthSeconds:       int64(v.MaxQueryLength.Seconds()),
 		RuleQueryOffsetSeconds:      int64(v.RuleQueryOffset.Seconds()),
+
+		RetentionRules: max(0, len(a.proc.Limits.RetentionRules(id).List())-1),
 	})
 }

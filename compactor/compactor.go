@@ -39,8 +39,10 @@ import (
 // Limits provides the per-tenant settings of the compactor. The compactor reads them on every use,
 // so they may change at runtime.
 type Limits interface {
-	// RetentionPeriod returns how long samples are kept. 0 means forever.
+	// RetentionPeriod returns the longest time for which any series is kept. 0 means forever.
 	RetentionPeriod(tenantID string) time.Duration
+	// RetentionRules give some series a shorter retention period. The result may be nil.
+	RetentionRules(tenantID string) *tenant.RetentionRules
 	// RetentionGracePeriod returns how long blocks stay in the manifest after they exceed RetentionPeriod.
 	RetentionGracePeriod(tenantID string) time.Duration
 	// OutOfOrderTimeWindow returns the maximum age of an accepted sample, relative to the tenant's

@@ -12,6 +12,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/compactor/plan"
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/tenant"
 )
 
 const (
@@ -45,6 +46,8 @@ type Inventory struct {
 	Retention            int64 `json:"retention_ms"`
 	RetentionGracePeriod int64 `json:"retention_grace_period_ms"`
 	Deleting             bool  `json:"deleting,omitempty"` // true if the tenant is being deleted
+	// RetentionRules is the retention by selector. If it is set, Retention is the longest of its periods.
+	RetentionRules []tenant.RetentionRule `json:"retention_rules,omitempty"`
 
 	// Blocks are the blocks in the range, sorted by MinTime. If there are too many, the oldest are
 	// left out and summed up in Omitted.
@@ -104,6 +107,8 @@ type ListedBlock struct {
 	// Deletions is the number of series deletions that queries apply to this block but that have
 	// not been removed from its data yet.
 	Deletions int `json:"deletions,omitempty"`
+	// SeriesExpireAt is the expected end of the block's running grace period for retention by selector, or 0.
+	SeriesExpireAt int64 `json:"series_expire_at,omitempty"`
 	// ExpiresAt is the time at which retention removes the block from the manifest. 0 means never.
 	ExpiresAt  int64             `json:"expires_at,omitempty"`
 	OutOfOrder bool              `json:"out_of_order,omitempty"`
@@ -158,7 +163,9 @@ type InventoryInput struct {
 // in the bucket and on ingesters.
 func NewInventory(k InventoryInput, from, to int64) *Inventory {
 	if k.View != nil {
+		rules := k.Limits.RetentionRules // A View from another process does not include them.
 		k.Limits = k.View.Limits
+		k.Limits.RetentionRules = rules
 	} else {
 		k.View = &View{}
 	}
@@ -171,6 +178,7 @@ func NewInventory(k InventoryInput, from, to int64) *Inventory {
 		Deleting:             m.Deleting(),
 		Retention:            k.Limits.Retention.Milliseconds(),
 		RetentionGracePeriod: k.Limits.RetentionGracePeriod.Milliseconds(),
+		RetentionRules:       k.Limits.RetentionRules.List(),
 		Lost:                 append([]manifest.LostRange{}, m.Lost...),
 		Blocks:               []ListedBlock{},
 		Running:              []RunningJob{},
@@ -235,6 +243,9 @@ func (k *InventoryInput) listed(b *manifest.Block, fate plan.Disposition) Listed
 		Labels:      b.Labels,
 		Shard:       b.Shard,
 		Deletions:   len(k.Manifest.DeletionsOf(b)),
+	}
+	if e := b.SeriesExpiry; e.Pending() {
+		l.SeriesExpireAt = k.Now.UnixMilli() + max(0, k.Limits.RetentionGracePeriod.Milliseconds()-e.ExpiredFor)
 	}
 	if retention, grace := k.Limits.Retention.Milliseconds(),
 		k.Limits.RetentionGracePeriod.Milliseconds(); retention > 0 {

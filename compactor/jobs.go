@@ -297,13 +297,17 @@ func (c *Compactor) doJob(ctx context.Context, a *jobRun) error {
 		return c.buildRollup(ctx, a, job, limits.RollupInterval)
 	}
 
+	if done, err := c.markIfUnaffected(ctx, a, job); done || err != nil {
+		return err
+	}
+
 	output, err := newBlockID(c.now())
 	if err != nil {
 		return err
 	}
 	res, err := c.merge(ctx, id, merge.Job{
 		ULID: output, Writer: c.cfg.Writer, Level: job.Level, Labels: job.Labels, Shard: job.Shard, Inputs: job.Inputs,
-		Deletions: job.Deletions, DeletedThrough: job.DeletedThrough,
+		Deletions: job.Deletions, DeletedThrough: job.DeletedThrough, Expired: job.Expired,
 	}, a.progress)
 	if err != nil {
 		return err
@@ -318,7 +322,12 @@ func (c *Compactor) doJob(ctx context.Context, a *jobRun) error {
 	} else {
 		change.Add, change.Replace = []manifest.Block{res.Block}, a.job.Blocks
 	}
-	if err := c.swap(ctx, id, change); err != nil {
+	if job.Expired != nil {
+		err = c.swapExpired(ctx, a.tenant, m, job, change)
+	} else {
+		err = c.swap(ctx, id, change)
+	}
+	if err != nil {
 		return err
 	}
 

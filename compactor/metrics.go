@@ -19,7 +19,7 @@ const (
 )
 
 type metrics struct {
-	scans, scanFailures, conflicts, expired, expiredEarly prometheus.Counter
+	scans, scanFailures, conflicts, expired, expiredEarly, retentionRewrites prometheus.Counter
 
 	jobs, samples, repairs *prometheus.CounterVec
 	jobSeconds             *prometheus.HistogramVec
@@ -52,7 +52,8 @@ func newMetrics(reg prometheus.Registerer, c *Compactor) *metrics {
 		}, []string{"kind"}),
 		samples: vec("duramen_compactor_samples_total",
 			"Total number of samples processed by compaction, by kind: input (read), output (written), duplicate "+
-				"(dropped as a copy from another replica) or deleted (removed by a series deletion).", "kind"),
+				"(dropped as a copy from another replica) or deleted (removed by a series deletion or a retention "+
+				"rule).", "kind"),
 		conflicts: counter("duramen_compactor_conflicting_samples_total",
 			"Total number of timestamps at which compacted blocks had different values for the same series. "+
 				"Compaction keeps one of the values."),
@@ -61,6 +62,8 @@ func newMetrics(reg prometheus.Registerer, c *Compactor) *metrics {
 		expired: counter("duramen_compactor_expired_blocks_total",
 			"Total number of blocks dropped because all their samples were older than the tenant's retention. A "+
 				"sudden increase means that a retention period was shortened."),
+		retentionRewrites: counter("duramen_compactor_retention_rewrites_total",
+			"Total number of blocks from which limits.retention_by_selector has erased expired series."),
 		expiredEarly: counter("duramen_compactor_expired_early_blocks_total",
 			"Total number of expired blocks removed before the end of limits.retention_grace_period because the "+
 				"bucket's disk was nearly full."),
@@ -126,6 +129,10 @@ func (c *Compactor) registerGauges(reg prometheus.Registerer) {
 		nil, func(t *tenantState) int { return t.sum.Rollups })
 	sum("duramen_compactor_failing_rollups", "Number of weeks whose last rollup job failed.",
 		nil, (*tenantState).failingRollups)
+	sum("duramen_compactor_retention_pending_blocks", "Number of blocks that may still contain series that have "+
+		"expired under limits.retention_by_selector.", nil, func(t *tenantState) int { return t.sum.RetentionPending })
+	sum("duramen_compactor_retention_due_blocks", "Number of blocks whose rewrite for limits.retention_by_selector "+
+		"is due, because the grace period is over.", nil, func(t *tenantState) int { return t.sum.RetentionDue })
 	for _, reason := range plan.Reasons() {
 		sum("duramen_compactor_skipped_blocks",
 			`Number of blocks that compaction skips, by reason. The reason "expiring" means that retention will soon `+

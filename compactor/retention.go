@@ -11,6 +11,7 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/internal/fsutil"
+	"github.com/duramendb/duramen/internal/version"
 )
 
 // expirySteps is how many times per grace period the compactor saves the expiry timers of blocks. A
@@ -71,7 +72,7 @@ func (c *Compactor) expire(ctx context.Context, t *tenantState, before *manifest
 // markExpired marks blocks that are past the retention period in the tenant's manifest (its list of
 // blocks). The blocks are removed later, after a grace period, so each mark records how long its
 // block has been expired. markExpired clears the mark of a block that is no longer expired, for
-// example after a clock correction.
+// example after a clock correction. It maintains the marks of retention by selector in the same way.
 func (c *Compactor) markExpired(
 	ctx context.Context, t *tenantState, m *manifest.Manifest, retained int64, grace time.Duration,
 ) (*manifest.Manifest, error) {
@@ -83,6 +84,10 @@ func (c *Compactor) markExpired(
 	t.expiryCheckedAt = now
 
 	notes, due := expiry(m, retained, t.expiryElapsed, grace)
+	if c.cfg.FormatLevel() >= version.LongRangesLevel {
+		seriesNotes, seriesDue := seriesExpiry(m, c.limits.RetentionRules(t.id), now, t.expiryElapsed, grace)
+		notes, due = append(notes, seriesNotes...), due || seriesDue
+	}
 	if len(notes) > 0 && !due {
 		return m, nil
 	}
@@ -91,6 +96,7 @@ func (c *Compactor) markExpired(
 			"failed to mark blocks as past the retention period in the tenant's manifest (block list): %w", err)
 	}
 	t.expiryElapsed = 0
+	c.logSeriesExpiry(t.id, notes, grace)
 	return c.known(m), nil
 }
 

@@ -16,6 +16,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/compactor/plan"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/version"
 )
 
 const (
@@ -277,6 +278,10 @@ func (c *Compactor) planLimits(t *tenantState) plan.Limits {
 	}
 
 	now := c.now()
+	if rules := c.limits.RetentionRules(t.id); rules != nil && c.cfg.ClockCheck.Trusts(now) {
+		l.RetentionRules = rules
+		l.NotFinalized = c.cfg.FormatLevel() < version.LongRangesLevel
+	}
 	if l.RewriteDelay > 0 && !c.cfg.ClockCheck.Trusts(now) {
 		// Postpone rewrites during clock skew. A deletion can be canceled until it is applied.
 		l.RewriteDelay = math.MaxInt64
@@ -315,6 +320,10 @@ func (c *Compactor) recordScan(t *tenantState, m *manifest.Manifest, p *plan.Pla
 	}
 
 	if m != nil {
+		if s.skipped[plan.SkipNotFinalized] > 0 && t.sum.skipped[plan.SkipNotFinalized] == 0 {
+			c.log.Warn("retention_by_selector erases no series until the upgrade is finalized; before a rollback, "+
+				"set retention_period to the longest keep", "tenant", t.id)
+		}
 		t.sum, t.jobs = s, nil
 		if s.Deleting {
 			t.stopJobs()

@@ -48,10 +48,14 @@ func summarize(m *manifest.Manifest, p *plan.Plan) summary {
 	}, skipped: map[plan.Reason]int{}}
 	for i := range m.Blocks {
 		s.Bytes += m.Blocks[i].SizeBytes
+		if m.Blocks[i].SeriesExpiry.Pending() {
+			s.RetentionPending++
+		}
 	}
 	if p == nil {
 		return s
 	}
+	s.RetentionDue = p.RetentionDue
 	s.UncompactedRanges, s.oldest = p.Uncompacted(), p.OldestUncompacted
 	for _, w := range p.Weeks {
 		if w.Job != "" {
@@ -97,6 +101,10 @@ type TenantStatus struct {
 	// PendingDeletions is the number of series deletions that are hidden from queries but not yet
 	// applied to all blocks.
 	PendingDeletions int `json:"pending_deletions"`
+	// RetentionPending is the number of blocks that may still contain series that retention by selector has
+	// expired. RetentionDue is the number of these blocks that are due for a rewrite.
+	RetentionPending int `json:"retention_pending_blocks,omitempty"`
+	RetentionDue     int `json:"retention_due_blocks,omitempty"`
 	// Jobs lists the first planned jobs, and JobsTotal counts all of them. Running lists the jobs
 	// that are currently running.
 	Jobs      []JobStatus  `json:"jobs"`

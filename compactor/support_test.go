@@ -20,6 +20,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/compactor/merge"
 	"github.com/duramendb/duramen/compactor/plan"
+	"github.com/duramendb/duramen/tenant"
 )
 
 const slotMillis = int64(2 * time.Hour / time.Millisecond)
@@ -125,6 +126,8 @@ func spans(m *manifest.Manifest) (all [][2]int64) {
 }
 
 type fakeLimits struct {
+	rules atomic.Pointer[tenant.RetentionRules]
+
 	mu        sync.Mutex
 	retention map[string]time.Duration
 	grace     time.Duration
@@ -136,6 +139,8 @@ func (l *fakeLimits) RetentionPeriod(tenantID string) time.Duration {
 	defer l.mu.Unlock()
 	return l.retention[tenantID]
 }
+
+func (l *fakeLimits) RetentionRules(string) *tenant.RetentionRules { return l.rules.Load() }
 
 func (l *fakeLimits) setRetention(tenantID string, d time.Duration) {
 	l.mu.Lock()

@@ -21,6 +21,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
+	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/querytest"
 )
 
@@ -30,10 +31,13 @@ type adminLimits struct {
 
 	retention time.Duration
 	deletions int
+	rules     *tenant.RetentionRules
 }
 
 func (l *adminLimits) RetentionPeriod(string) time.Duration { return l.retention }
 func (l *adminLimits) MaxDeletions(string) int              { return l.deletions }
+
+func (l *adminLimits) RetentionRules(string) *tenant.RetentionRules { return l.rules }
 
 // markAsShipped marks the blocks in the manifest as uploaded by an ingester, so that series
 // deletions apply to them.
@@ -50,6 +54,11 @@ func (p *serverPair) delete(t *testing.T, start, end int64, selectors ...string)
 	f := url.Values{"match[]": selectors, "start": {seconds(start)}, "end": {seconds(end)}}
 	w := querytest.Do(t, p.duramen, http.MethodPost, "admin/tsdb/delete_series", f)
 	require.Equal(t, http.StatusNoContent, w.Code, w.Body)
+	p.deleteInReference(t, start, end, selectors...)
+}
+
+func (p *serverPair) deleteInReference(t *testing.T, start, end int64, selectors ...string) {
+	t.Helper()
 	for _, s := range selectors {
 		matchers, err := parser.NewParser(parser.Options{}).ParseMetricSelector(s)
 		require.NoError(t, err)
@@ -74,23 +83,7 @@ func TestQueriesAfterDeletionMatchPrometheus(t *testing.T) {
 	p.delete(t, ago(15*time.Hour), ago(2*time.Hour), `hist`, `special{kind=~"nan|inf"}`) // in both tiers
 	p.delete(t, math.MinInt64/2, ago(0), `{"weird.name"}`, `only_old`)                   // whole series
 	p.delete(t, ago(16*time.Hour)+1, ago(16*time.Hour)+90_000, `fhist`)                  // in the middle of a chunk
-	compared := 0
-	for _, r := range comparisonRequests() {
-		if r.path != "query" && r.path != "query_range" {
-			continue
-		}
-		want, ok := tryRequest(t, p.reference, r)
-		if !ok {
-			continue
-		}
-		got := querytest.Do(t, p.duramen, http.MethodGet, r.path, r.form)
-		require.Equal(t, want.Code, got.Code, "%s %v: %s", r.path, r.form, got.Body)
-		unordered := !strings.Contains(r.form.Get("query"), "sort")
-		require.Equal(t, normalize(t, want.Body.Bytes(), unordered), normalize(t, got.Body.Bytes(), unordered), "%v",
-			r.form)
-		compared++
-	}
-	require.Greater(t, compared, 100)
+	p.requireSameQueryResults(t)
 	for _, w := range []struct {
 		window []string
 		want   string
@@ -123,6 +116,26 @@ func TestQueriesAfterDeletionMatchPrometheus(t *testing.T) {
 		require.JSONEq(t, w.want, metricNames(t, querytest.Do(t, p.duramen, http.MethodGet, "series", f)), "%v",
 			w.window)
 	}
+}
+
+func (p *serverPair) requireSameQueryResults(t *testing.T) {
+	compared := 0
+	for _, r := range comparisonRequests() {
+		if r.path != "query" && r.path != "query_range" {
+			continue
+		}
+		want, ok := tryRequest(t, p.reference, r)
+		if !ok {
+			continue
+		}
+		got := querytest.Do(t, p.duramen, http.MethodGet, r.path, r.form)
+		require.Equal(t, want.Code, got.Code, "%s %v: %s", r.path, r.form, got.Body)
+		unordered := !strings.Contains(r.form.Get("query"), "sort")
+		require.Equal(t, normalize(t, want.Body.Bytes(), unordered), normalize(t, got.Body.Bytes(), unordered), "%v",
+			r.form)
+		compared++
+	}
+	require.Greater(t, compared, 100)
 }
 
 // tryRequest sends a request to the reference server. ok is false if Prometheus panics, which

@@ -80,6 +80,7 @@ type tenantLimits struct {
 	alertRelabeling []*relabel.Config
 	blockedQueries  []BlockedQuery
 	dropSeries      *DropList
+	retention       *RetentionRules
 
 	ruleSourceTenants  Patterns
 	promotedAttributes []string
@@ -95,6 +96,7 @@ func newTenantLimits(v Values, epoch uint64) *tenantLimits {
 	t.alertRelabeling, _ = v.AlertRelabelConfigs.parse()
 	t.blockedQueries, _ = v.BlockedQueries.parse()
 	t.dropSeries, _ = v.DropSeries.parse()
+	t.retention, _ = v.RetentionBySelector.Parse(v.RetentionPeriod)
 	return t
 }
 

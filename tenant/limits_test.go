@@ -210,6 +210,7 @@ func TestValidateChecksEveryField(t *testing.T) {
 		MaxSeriesPerMetric:            -1,
 		DropSeries:                    "[{}]",
 		OTLPPromoteResourceAttributes: "[{}]",
+		RetentionBySelector:           "[{}]",
 		BlockedQueries:                "[{}]",
 		RetentionPeriod:               -1,
 		RetentionGracePeriod:          -1,

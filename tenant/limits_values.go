@@ -77,6 +77,7 @@ type Values struct {
 	BlockedQueries BlockedQueries `yaml:"blocked_queries"`
 
 	RetentionPeriod      time.Duration `yaml:"retention_period"`
+	RetentionBySelector  RetentionList `yaml:"retention_by_selector"`
 	RetentionGracePeriod time.Duration `yaml:"retention_grace_period"`
 	MaxDeletions         int           `yaml:"max_deletions"`
 
@@ -219,8 +220,12 @@ func (v *Values) registerQueryFlags(f *flag.FlagSet) {
 		"How long to keep samples. 0 means forever. Queries do not return expired samples. The compactor deletes a "+
 			"fully expired block after limits.retention_grace_period. Until then, increasing the retention period "+
 			"makes the samples visible again.")
+	f.Var(&v.RetentionBySelector, "limits.retention-by-selector",
+		"Retention periods for the series that match a selector. The first matching rule applies, and other series "+
+			"have limits.retention_period. A keep of 0s means forever. The compactor erases expired series after "+
+			"limits.retention_grace_period. Flag syntax: [{match: '{env=\"dev\"}', keep: 14d}].")
 	duration.Var(f, &v.RetentionGracePeriod, "limits.retention-grace-period", 72*time.Hour,
-		"Time to keep blocks in object storage after they exceed limits.retention_period, so that a wrong retention "+
+		"Time to keep samples in object storage after they exceed their retention period, so that a wrong retention "+
 			"period can be corrected without data loss. 0 means no grace period. A filesystem bucket that is nearly "+
 			"full does not wait for the grace period.")
 	duration.Var(f, &v.RollupInterval, "limits.rollup-interval", time.Hour,
@@ -305,6 +310,9 @@ func (v *Values) Validate() error {
 	}
 	if _, err := v.DropSeries.parse(); err != nil {
 		errs = append(errs, fmt.Errorf("drop_series is invalid: %w", err))
+	}
+	if _, err := v.RetentionBySelector.Parse(v.RetentionPeriod); err != nil {
+		errs = append(errs, fmt.Errorf("retention_by_selector is invalid: %w", err))
 	}
 	if _, err := v.BlockedQueries.parse(); err != nil {
 		errs = append(errs, fmt.Errorf("blocked_queries is invalid: %w", err))
@@ -430,10 +438,6 @@ func (l *limitsByTenant) MaxQueryLength(id string) time.Duration {
 	return l.forTenant(id).MaxQueryLength
 }
 func (l *limitsByTenant) MaxQueuedQueries(id string) int { return l.forTenant(id).MaxQueuedQueries }
-
-func (l *limitsByTenant) RetentionPeriod(id string) time.Duration {
-	return l.forTenant(id).RetentionPeriod
-}
 
 func (l *limitsByTenant) RetentionGracePeriod(id string) time.Duration {
 	return l.forTenant(id).RetentionGracePeriod

@@ -33,6 +33,9 @@ type Change struct {
 	// ExpiredFor is how long each block in Drop must have been outside the retention period, in
 	// milliseconds. It is compared with Block.ExpiredFor.
 	ExpiredFor int64
+	// SeriesExpiry is set if the change erases the series that retention by selector has expired. Each block
+	// that the change removes must still have this Block.SeriesExpiry.
+	SeriesExpiry SeriesExpiry
 	// Unlist lists blocks to remove because Cortex, Mimir or Thanos is about to delete them. Swap
 	// does not check that their samples are preserved in other blocks.
 	Unlist []ulid.ULID
@@ -163,6 +166,8 @@ func (e *changeEdit) apply(d *draft) error {
 				"cannot add block %s: already known to the manifest as a listed, compacted or removed block", id)
 		case f.removes() && !isListed:
 			return conflict("cannot remove block %s: not listed in the manifest", id)
+		case f.removes() && e.SeriesExpiry.Pending() && m.Blocks[i].SeriesExpiry != e.SeriesExpiry:
+			return conflict("cannot erase expired series from block %s: its retention grace period has changed", id)
 		case f == actionDrop && m.Blocks[i].ExpiredFor < e.ExpiredFor:
 			return conflict("cannot drop block %s for retention: expired for only %d ms, less than the retention "+
 				"grace period", id, m.Blocks[i].ExpiredFor)
@@ -297,6 +302,7 @@ func (e *changeEdit) write(d *draft, gone []Block) {
 		if b.FromCompactor() && len(gone) > 0 {
 			b.ExpiredFor = slices.MinFunc(gone,
 				func(a, b Block) int { return cmp.Compare(a.ExpiredFor, b.ExpiredFor) }).ExpiredFor
+			b.SeriesExpiry = e.seriesExpiryOf(gone)
 		}
 		d.addBlock(b)
 	}

@@ -30,7 +30,8 @@ const (
 // format returns the format in which Encode stores m. The previous release can read a manifest for
 // as long as it has no new fields.
 func (m *Manifest) format() int {
-	if len(m.Rollups) > 0 {
+	hasSeriesExpiry := func(b Block) bool { return b.SeriesExpiry != SeriesExpiry{} }
+	if len(m.Rollups) > 0 || slices.ContainsFunc(m.Blocks, hasSeriesExpiry) {
 		return formatVersion
 	}
 	return level1Format

@@ -157,6 +157,8 @@ type Annotation struct {
 	// Block.ExpiredFor, the time that the block has been outside the retention period. If they are
 	// equal, the field is unchanged.
 	WasExpiredFor, ExpiredFor int64
+	// WasSeriesExpiry and SeriesExpiry do the same for Block.SeriesExpiry.
+	WasSeriesExpiry, SeriesExpiry SeriesExpiry
 }
 
 // errUnlisted indicates that none of the blocks passed to Annotate is in the cached copy of the
@@ -208,6 +210,9 @@ func (n *Annotation) apply(b *Block) (changed bool) {
 	}
 	if n.ExpiredFor != n.WasExpiredFor && b.ExpiredFor == n.WasExpiredFor {
 		b.ExpiredFor, changed = n.ExpiredFor, true
+	}
+	if n.SeriesExpiry != n.WasSeriesExpiry && b.SeriesExpiry == n.WasSeriesExpiry {
+		b.SeriesExpiry, changed = n.SeriesExpiry, true
 	}
 	return changed
 }

@@ -86,6 +86,8 @@ type Block struct {
 	// retention period, in milliseconds. It is 0 while any sample is within retention. The block
 	// stays listed until ExpiredFor reaches the tenant's limits.retention_grace_period.
 	ExpiredFor int64 `json:"expired_for,omitempty"`
+	// SeriesExpiry is the progress of retention by selector.
+	SeriesExpiry SeriesExpiry `json:"series_expiry,omitzero"`
 	// AddedAt is when the block was added to the manifest, in milliseconds since the Unix epoch. It
 	// uses the clock of the process that wrote the manifest version.
 	AddedAt int64 `json:"added_at"`
@@ -147,10 +149,10 @@ func (b *Block) validate() error {
 		return errkind.New(errkind.Invalid, "block %s: compaction level is %d, must be at least 1", b.ULID, b.Level)
 	case b.SizeBytes < 0:
 		return errkind.New(errkind.Invalid, "block %s: size is %d bytes, must not be negative", b.ULID, b.SizeBytes)
-	case b.ExpiredFor < 0:
+	case b.ExpiredFor < 0 || b.SeriesExpiry.ExpiredFor < 0:
 		return errkind.New(errkind.Invalid,
 			"block %s has an invalid entry in the tenant's block list: time past retention is %d ms, must not "+
-				"be negative", b.ULID, b.ExpiredFor)
+				"be negative", b.ULID, min(b.ExpiredFor, b.SeriesExpiry.ExpiredFor))
 	case b.IndexBytes < 0 || b.IndexBytes > b.SizeBytes:
 		return errkind.New(errkind.Invalid, "block %s: index size %d must be between 0 and the block size %d",
 			b.ULID, b.IndexBytes, b.SizeBytes)

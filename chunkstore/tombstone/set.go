@@ -5,6 +5,8 @@
 // to the relevant requests. Set.Intervals returns the deleted time ranges of one series, and
 // Set.FilterChunks removes the deleted samples from a series set. A selector that cannot be parsed
 // is an error, because ignoring it would expose deleted samples.
+//
+// Set.WithRetention adds retention by selector. A rule acts like a deletion whose end moves with the clock.
 package tombstone
 
 import (
@@ -22,6 +24,8 @@ import (
 // Set is a collection of series deletions, indexed for matching against label sets. It is immutable
 // and safe for concurrent use. A nil *Set is the empty set.
 type Set struct {
+	retention
+
 	deletions []manifest.Deletion
 	selectors []selector // The selectors of the deletions in the set, in deletion order.
 	// byValue indexes the selectors that require a label to have one of a few values. It maps each
@@ -112,15 +116,16 @@ func requiredLabel(matchers []*labels.Matcher) (name string, values []string) {
 
 // ForBlock returns the series deletion requests in s that affect block b, or nil if there are none.
 func (s *Set) ForBlock(b *manifest.Block) *Set {
-	return s.filter(func(d *manifest.Deletion) bool { return d.Affects(b) })
+	return s.since(b.MinTime).filter(func(d *manifest.Deletion) bool { return d.Affects(b) })
 }
 
 // InRange returns the subset of deletions that overlap the closed interval [mint, maxt], or nil if
 // there are none. Times are in milliseconds since the Unix epoch.
 func (s *Set) InRange(mint, maxt int64) *Set {
-	return s.filter(func(d *manifest.Deletion) bool { return d.MinTime <= maxt && mint <= d.MaxTime })
+	return s.since(mint).filter(func(d *manifest.Deletion) bool { return d.MinTime <= maxt && mint <= d.MaxTime })
 }
 
+// filter returns the wanted deletions of s, and all its retention rules.
 func (s *Set) filter(wanted func(*manifest.Deletion) bool) *Set {
 	if s == nil {
 		return nil
@@ -132,16 +137,16 @@ func (s *Set) filter(wanted func(*manifest.Deletion) bool) *Set {
 		}
 	}
 	switch len(selectors) {
-	case 0:
-		return nil
 	case len(s.selectors):
 		return s
+	case 0:
+		return (*Set)(nil).WithRetention(s.rules, s.now)
 	default:
-		return newSet(s.deletions, selectors)
+		return newSet(s.deletions, selectors).WithRetention(s.rules, s.now)
 	}
 }
 
-// Empty reports whether the set contains no series deletion requests.
+// Empty reports whether the set contains no series deletion requests and no retention rules.
 func (s *Set) Empty() bool { return s == nil }
 
 // SelectorsOf finds the series deletion requests that apply to any of the given series. It returns
@@ -168,9 +173,12 @@ func equal(a, b []*labels.Matcher) bool {
 	})
 }
 
-// Intervals returns the deleted time ranges of the series lset. The intervals are inclusive, sorted
+// Intervals returns the hidden time ranges of the series lset. The intervals are inclusive, sorted
 // and disjoint.
 func (s *Set) Intervals(lset labels.Labels) (out tombstones.Intervals) {
+	if start := s.RetentionStart(lset); start != math.MinInt64 {
+		out = tombstones.Intervals{{Mint: math.MinInt64, Maxt: start - 1}}
+	}
 	s.forEachMatch(lset, func(i int) {
 		d := &s.deletions[s.selectors[i].deletion]
 		// Intervals.Add cannot handle a Maxt of math.MaxInt64.

@@ -18,6 +18,7 @@ import (
 	"github.com/duramendb/duramen/cmd/duramenctl/manifest"
 	"github.com/duramendb/duramen/cmd/duramenctl/query"
 	"github.com/duramendb/duramen/cmd/duramenctl/repair"
+	"github.com/duramendb/duramen/cmd/duramenctl/retention"
 	"github.com/duramendb/duramen/cmd/duramenctl/rollout"
 	"github.com/duramendb/duramen/cmd/duramenctl/rules"
 	"github.com/duramendb/duramen/cmd/duramenctl/tenants"
@@ -49,6 +50,7 @@ func root() cli.Command {
 			rules.Command(),
 			compaction.PlanCommand(),
 			compaction.StatusCommand(),
+			retention.Command(),
 			load.Command(),
 			load.VerifyCommand(),
 			bucket.Command(),

@@ -22,6 +22,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/tenant"
 )
 
 // Job describes one compaction: the blocks to merge and the block to produce.
@@ -45,6 +46,8 @@ type Job struct {
 	// DeletedThrough is the highest deletion ID that the output reflects. Every deletion up to this
 	// ID that affects the output must be in Deletions or already applied to the inputs.
 	DeletedThrough uint64
+	// Expired, if not nil, selects the series to leave out. Their samples count as deleted.
+	Expired *tenant.RetentionStage
 	// Labels are the external labels shared by all inputs. They are stored in the block's metadata,
 	// not in its series.
 	Labels map[string]string

@@ -14,6 +14,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/block/blockreader"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/chunkstore/tombstone"
+	"github.com/duramendb/duramen/tenant"
 )
 
 // merger merges the series of a compaction's input blocks and writes the result to the compaction's
@@ -23,6 +24,8 @@ type merger struct {
 	symbols   []string
 	deletions []manifest.Deletion
 	deleted   *tombstone.Set // compiled form of deletions
+	expired   *tenant.RetentionStage
+	external  map[string]string // external labels of the inputs
 	out       sink
 	encode    func(storage.Series, chunkenc.Encoding) ([]chunks.Meta, error)
 	progress  *Progress
@@ -35,6 +38,7 @@ type merger struct {
 	hash        uint64
 	builder     labels.ScratchBuilder
 	matching    []int                  // indexes of the deletions that match the current series
+	isExpired   bool                   // true if the current series is in expired
 	hidden      []tombstones.Intervals // deleted intervals of the current series, per input
 	pending     []inputChunk
 	group       uint64 // sequence number of the current group of overlapping chunks
@@ -123,7 +127,7 @@ func appendSmallest(inputs, same []*input) []*input {
 func (m *merger) series(same []*input) error {
 	m.lset = m.labels(same[0].refs) // The index writer retains the previous label set, so its memory cannot be reused.
 	m.hash = labels.StableHash(m.lset)
-	m.matching = m.deleted.Matching(m.lset, m.matching[:0])
+	m.match(m.lset)
 
 	m.pending = m.pending[:0]
 	for _, in := range same {

@@ -4,8 +4,10 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+	"math"
 	"slices"
 
+	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/tsdb/tombstones"
 
 	"github.com/duramendb/duramen/chunkstore/block"
@@ -129,9 +131,10 @@ func mergeSymbols(inputs []*input, limit int64) (symbols []string, err error) {
 }
 
 // prepareDeletions parses the series deletion requests of a compaction job, and determines which
-// requests apply to each input block. It reports whether any request applies.
+// requests apply to each input block. It reports whether the job may remove samples.
 func (j *run) prepareDeletions(m *merger) (some bool, err error) {
 	m.deletions = j.job.Deletions
+	m.expired, m.external = j.job.Expired, j.job.Labels
 	m.deleted, err = tombstone.New(m.deletions)
 	for _, in := range j.inputs {
 		in.unapplied = make([]bool, len(m.deletions))
@@ -140,14 +143,36 @@ func (j *run) prepareDeletions(m *merger) (some bool, err error) {
 			some = some || in.unapplied[i]
 		}
 	}
-	return some, err
+	return some || m.expired != nil, err
+}
+
+// match finds the deletions and the retention rule that apply to a series.
+func (m *merger) match(lset labels.Labels) {
+	m.matching = m.deleted.Matching(lset, m.matching[:0])
+	m.isExpired = m.expired != nil && m.expired.Expires(m.withExternal(lset))
+}
+
+// withExternal returns the labels of a series as queries see them.
+func (m *merger) withExternal(lset labels.Labels) labels.Labels {
+	if len(m.external) == 0 {
+		return lset
+	}
+	b := labels.NewBuilder(lset)
+	for name, value := range m.external {
+		if value != "" {
+			b.Set(name, value)
+		}
+	}
+	return b.Labels()
 }
 
 // hiddenOf returns the time intervals that must be deleted from the current series of the given
-// input block. It reuses the memory of dst. Before the call, m.matching must hold the deletion
-// requests that match the series.
+// input block. It reuses the memory of dst. The caller must first call match for the series.
 func (m *merger) hiddenOf(in *input, dst tombstones.Intervals) tombstones.Intervals {
 	dst = dst[:0]
+	if m.isExpired {
+		return append(dst, tombstones.Interval{Mint: math.MinInt64, Maxt: math.MaxInt64})
+	}
 	for _, i := range m.matching {
 		if in.unapplied[i] {
 			dst = dst.Add(tombstones.Interval{Mint: m.deletions[i].MinTime, Maxt: m.deletions[i].MaxTime})
@@ -167,7 +192,7 @@ func (m *merger) usedSymbols(ctx context.Context) ([]bool, error) {
 		if !slices.ContainsFunc(refs, func(ref uint32) bool { return !used[ref] }) {
 			return nil
 		}
-		m.matching = m.deleted.Matching(m.labels(refs), m.matching[:0])
+		m.match(m.labels(refs))
 		if slices.ContainsFunc(same, func(in *input) bool {
 			hidden = m.hiddenOf(in, hidden)
 			return slices.ContainsFunc(in.list, func(c blockreader.Chunk) bool {

@@ -28,6 +28,7 @@ import (
 	"github.com/duramendb/duramen/compactor"
 	"github.com/duramendb/duramen/compactor/plan"
 	"github.com/duramendb/duramen/internal/service"
+	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/blockgen"
 	"github.com/duramendb/duramen/test/samples"
 )
@@ -118,6 +119,9 @@ type noLimits struct{}
 
 func (noLimits) MaxFetchedSeriesPerQuery(string) int       { return 0 }
 func (noLimits) MaxFetchedChunkBytesPerQuery(string) int64 { return 0 }
+
+func (noLimits) RetentionRules(string) *tenant.RetentionRules { return nil }
+
 func (noLimits) RetentionPeriod(string) time.Duration      { return 0 }
 func (noLimits) RollupInterval(string) time.Duration       { return 0 }
 func (noLimits) RetentionGracePeriod(string) time.Duration { return 0 }

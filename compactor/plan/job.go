@@ -7,11 +7,13 @@ import (
 	"math"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/oklog/ulid/v2"
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
+	"github.com/duramendb/duramen/internal/duration"
 	"github.com/duramendb/duramen/internal/unitfmt"
 )
 
@@ -43,7 +45,7 @@ func (p *planner) job(w *work) *Job {
 }
 
 // identity returns the ID of a compaction job. It is a hash of the IDs of the input blocks and of
-// the series deletion requests that the job applies.
+// the series deletion requests and the retention stage that the job applies.
 func (j *Job) identity() string {
 	h := sha256.New()
 	for _, id := range j.Blocks {
@@ -53,6 +55,9 @@ func (j *Job) identity() string {
 	for i := range j.Deletions {
 		id = strconv.AppendUint(append(id[:0], '/'), j.Deletions[i].ID, 10)
 		h.Write(id)
+	}
+	if j.Expired != nil {
+		fmt.Fprintf(h, "/stage %d", j.Expired.ID)
 	}
 	return hex.EncodeToString(h.Sum(nil)[:8])
 }
@@ -119,7 +124,7 @@ func estimateIndex(inputs []*manifest.Block, replicas int) int64 {
 // lets one rewrite apply several requests. It is safe because queries hide deleted samples
 // immediately.
 func (p *planner) planRewrites() {
-	if len(p.manifest.Deletions) == 0 {
+	if len(p.manifest.Deletions) == 0 && p.limits.RetentionRules == nil {
 		return
 	}
 
@@ -138,20 +143,47 @@ func (p *planner) planRewrites() {
 			continue
 		}
 
-		deletions := p.manifest.DeletionsOf(b)
-		if len(deletions) == 0 || !p.rewriteDue(b, deletions) {
+		j := p.rewriteJob(b)
+		if j == nil {
 			continue
 		}
-		j := p.job(&work{
-			kind: KindRewrite, inputs: []*manifest.Block{b}, level: b.Level, deletions: deletions,
-			reason: "remove deleted samples: " + describeDeletions(deletions),
-		})
+		if j.Expired != nil {
+			p.plan.RetentionDue++
+		}
 		if detail, failed := p.limits.Failed[j.ID]; failed {
 			p.skip(SkipFailed, fmt.Sprintf("job %s: %s", j.ID, detail), true, b)
 			continue
 		}
 		p.plan.Jobs = append(p.plan.Jobs, *j)
 	}
+}
+
+// rewriteJob returns the job that erases deleted samples and expired series from b, or nil if none is due.
+func (p *planner) rewriteJob(b *manifest.Block) *Job {
+	deletions, expired := p.manifest.DeletionsOf(b), p.dueStage(b)
+	var reasons []string
+	if len(deletions) > 0 {
+		if !p.rewriteDue(b, deletions) {
+			return nil // Every rewrite applies the deletions, which could then no longer be canceled.
+		}
+		reasons = append(reasons, "remove deleted samples: "+describeDeletions(deletions))
+	}
+	if expired != nil {
+		age := duration.Text(time.Duration(expired.AgeMillis) * time.Millisecond)
+		reasons = append(reasons, "remove series whose retention is at most "+age)
+	}
+	if len(reasons) == 0 {
+		return nil
+	}
+
+	j := p.job(&work{
+		kind: KindRewrite, inputs: []*manifest.Block{b}, level: b.Level, deletions: deletions,
+		reason: strings.Join(reasons, "; "),
+	})
+	if j.Expired = expired; expired != nil {
+		j.ID = j.identity()
+	}
+	return j
 }
 
 func describeDeletions(deletions []manifest.Deletion) string {

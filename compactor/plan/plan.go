@@ -20,6 +20,7 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/internal/unitfmt"
+	"github.com/duramendb/duramen/tenant"
 )
 
 // Kind is the type of a compaction job.
@@ -59,6 +60,9 @@ const (
 	// SkipFailed means that the job for the blocks is in Limits.Failed, because it failed
 	// permanently.
 	SkipFailed Reason = "failed"
+	// SkipNotFinalized means that retention by selector cannot erase series from the blocks, because the
+	// upgrade is not finalized.
+	SkipNotFinalized Reason = "not_finalized"
 	// SkipNoCompact means that the blocks have a no-compact mark.
 	SkipNoCompact Reason = "no_compact"
 	// SkipSpansDays means that the blocks span more than one day. Only other systems write such
@@ -72,8 +76,8 @@ const (
 // least severe.
 func Reasons() []Reason {
 	return []Reason{
-		SkipTenantDeletion, SkipForeignCompactor, SkipOversized, SkipExcluded, SkipFailed, SkipNoCompact, SkipSpansDays,
-		SkipExpiring,
+		SkipTenantDeletion, SkipForeignCompactor, SkipOversized, SkipExcluded, SkipFailed, SkipNotFinalized,
+		SkipNoCompact, SkipSpansDays, SkipExpiring,
 	}
 }
 
@@ -102,6 +106,8 @@ type Plan struct {
 	// This is the end of the range, or the arrival time of its blocks if that is later. It is 0 if
 	// no range is overdue.
 	OldestUncompacted int64 `json:"oldest_uncompacted"`
+	// RetentionDue is the number of blocks whose rewrite for retention by selector is planned or has failed.
+	RetentionDue int `json:"retention_due,omitempty"`
 }
 
 // Uncompacted returns the number of time ranges whose blocks are due for compaction but not yet
@@ -150,6 +156,8 @@ type Job struct {
 	Deletions []manifest.Deletion `json:"deletions,omitempty"`
 	// DeletedThrough is the value of manifest.Block.DeletedThrough for the output block.
 	DeletedThrough uint64 `json:"deleted_through,omitempty"`
+	// Expired, if not nil, selects the series that retention by selector erases from the only input.
+	Expired *tenant.RetentionStage `json:"-"`
 	// InputSamples and InputBytes are sums over the inputs.
 	InputSamples uint64 `json:"input_samples"`
 	InputBytes   int64  `json:"input_bytes"`
@@ -233,6 +241,10 @@ type Limits struct {
 	// RetentionGracePeriod is how long blocks stay in the manifest after they exceed Retention. Deletions
 	// are still applied to blocks during this period.
 	RetentionGracePeriod time.Duration
+	// RetentionRules give some series a shorter retention than Retention. They may be nil.
+	RetentionRules *tenant.RetentionRules `json:"-"`
+	// NotFinalized is true if the bucket's format level does not support RetentionRules yet.
+	NotFinalized bool
 	// Replicas is the replication factor, at least 1. It is used to estimate the size of output
 	// blocks.
 	Replicas int

@@ -35,6 +35,7 @@ func Make(m *manifest.Manifest, now time.Time, l Limits) *Plan {
 			p.planDay(g)
 		}
 		p.planRewrites()
+		p.skipNotFinalized()
 		p.yieldToForeign()
 	}
 	p.finish()
@@ -102,6 +103,9 @@ func (p *planner) exclude(b *manifest.Block, day span) bool {
 			"; the blocks stay unchanged until no-compact-mark.json is deleted"
 		if len(p.manifest.DeletionsOf(b)) > 0 {
 			detail += "; deleted samples also stay in them, hidden from queries"
+		}
+		if b.SeriesExpiry.Pending() {
+			detail += "; retention by selector erases no series from them"
 		}
 		p.skip(SkipNoCompact, detail, false, b)
 	case excluded:

@@ -520,6 +520,30 @@ groups:
             the ingester with the lowest ordinal votes. Check that it is running, and search its log for "saving HA
             leases failed".
 
+      - alert: DuramenRetentionRulesNotFinalized
+        expr: duramen_compactor_skipped_blocks{reason="not_finalized"} > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          runbook_url: >-
+            https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramenretentionrulesnotfinalized
+          summary: Retention by selector is configured, but the upgrade is not finalized.
+          description: >-
+            Expired series are not erased, and the previous release would ignore the rules. Run duramenctl
+            upgrade finalize. Before a rollback, set retention_period to the longest keep.
+
+      - alert: DuramenRetentionRewritesBehind
+        expr: duramen_compactor_retention_due_blocks > 0
+        for: 1d
+        labels: {severity: warning}
+        annotations:
+          runbook_url: >-
+            https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramenretentionrewritesbehind
+          summary: Rewrites for retention by selector have been pending for a day.
+          description: >-
+            Expired series are hidden from queries, but are still in the bucket. Check /compactor for the
+            affected tenants and the last error.
+
       - alert: DuramenCompactionBehind
         expr: duramen_compactor_oldest_uncompacted_range_age_seconds > 12 * 3600
         for: 30m

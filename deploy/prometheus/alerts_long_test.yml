@@ -43,3 +43,39 @@ tests:
               description: >-
                 Duramen still writes the formats of the previous release, so features that need new formats are
                 unavailable. If you no longer need to roll back, run duramenctl upgrade finalize.
+
+  - name: retention rules before finalization fire an alert
+    interval: 2h
+    input_series:
+      - {series: 'duramen_compactor_skipped_blocks{reason="not_finalized"}', values: 0 1x14}
+    alert_rule_test:
+      - {eval_time: 2h, alertname: DuramenRetentionRulesNotFinalized}
+      - eval_time: 26h
+        alertname: DuramenRetentionRulesNotFinalized
+        exp_alerts:
+          - exp_labels: {severity: warning, reason: not_finalized}
+            exp_annotations:
+              runbook_url: >-
+                https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramenretentionrulesnotfinalized
+              summary: Retention by selector is configured, but the upgrade is not finalized.
+              description: >-
+                Expired series are not erased, and the previous release would ignore the rules. Run duramenctl
+                upgrade finalize. Before a rollback, set retention_period to the longest keep.
+
+  - name: overdue retention rewrites fire an alert
+    interval: 2h
+    input_series:
+      - {series: 'duramen_compactor_retention_due_blocks', values: 0 1x14}
+    alert_rule_test:
+      - {eval_time: 2h, alertname: DuramenRetentionRewritesBehind}
+      - eval_time: 26h
+        alertname: DuramenRetentionRewritesBehind
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations:
+              runbook_url: >-
+                https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramenretentionrewritesbehind
+              summary: Rewrites for retention by selector have been pending for a day.
+              description: >-
+                Expired series are hidden from queries, but are still in the bucket. Check /compactor for the
+                affected tenants and the last error.

@@ -58,6 +58,12 @@ func (q *Querier) Content() resultcache.Content {
 		}
 	}
 
+	// The ID of a stage does not depend on the time, so a moving border invalidates only the times that
+	// it has passed.
+	for border, stage := range q.tiers.deletions.Stages() {
+		add(from, border-1, stage.ID)
+	}
+
 	// Do not stop at the current time, because the clocks of ingesters may be ahead.
 	last := ingesterapi.StoredInterval(q.maxt)
 	// Ingester data is identified by the number of writes per time interval. Every read quorum

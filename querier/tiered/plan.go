@@ -11,6 +11,7 @@ import (
 	"github.com/prometheus/prometheus/util/annotations"
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
+	"github.com/duramendb/duramen/chunkstore/reader"
 	"github.com/duramendb/duramen/chunkstore/tenantdeletion"
 	"github.com/duramendb/duramen/chunkstore/tombstone"
 	"github.com/duramendb/duramen/internal/duration"
@@ -37,8 +38,8 @@ type plan struct {
 	// store is not queried.
 	blocks    []manifest.Block
 	storeMaxt int64
-	// deletions are the series deletions that overlap [mint, maxt]. The Store applies them to
-	// blocks itself.
+	// deletions are the series deletions and retention rules that affect [mint, maxt]. The Store
+	// applies them to blocks itself.
 	deletions *tombstone.Set
 	// manifest is the manifest that the plan is based on. It is nil if the whole range is outside
 	// the retention period.
@@ -78,6 +79,8 @@ type tiers struct {
 	recent, store storage.ChunkQuerier
 	// both is true if the plan reads blocks. Otherwise store is nil.
 	both bool
+	// parts are the blocks and rollups that store reads. If it is nil, store reads plan.blocks.
+	parts []reader.Part
 	// retentionStart is the oldest timestamp that the query may return, or math.MinInt64.
 	retentionStart int64
 	// stored holds the write counts that the ingesters reported.
@@ -202,7 +205,7 @@ func (s *Storage) plan(
 		p.warnings.Add(fmt.Errorf("samples from %s to %s may be missing because of data loss: %s",
 			formatTime(r.MinTime), formatTime(r.MaxTime), r.Reason))
 	}
-	p.deletions, err = s.manifests.deletions(m, mint, maxt)
+	p.deletions, err = s.hidden(tenantID, m, mint, maxt)
 	return p, err
 }
 

@@ -126,8 +126,8 @@ func (q *Querier) currentPlan(ctx context.Context) (tiers, error) {
 // to return, or math.MinInt64 if there is no limit.
 func (q *Querier) RetentionStart() int64 { return q.tiers.retentionStart }
 
-// HasDeletions reports whether a request to delete series overlaps the query's time range. It
-// considers the deletion requests that were known at the last call of the Plan method.
+// HasDeletions reports whether a series deletion or a retention rule affects the query's time range. It
+// considers the deletions and rules that were known at the last call of the Plan method.
 func (q *Querier) HasDeletions() bool { return !q.tiers.deletions.Empty() }
 
 // Close closes the ingester and block queriers. Further calls do nothing.
@@ -166,12 +166,11 @@ func (q *Querier) storeContext(ctx context.Context) context.Context {
 func (q *Querier) LabelValues(
 	ctx context.Context, name string, hints *storage.LabelHints, matchers ...*labels.Matcher,
 ) ([]string, annotations.Annotations, error) {
-	return q.mergeLabels(ctx,
-		hints, func(ctx context.Context, querier storage.ChunkQuerier, hints *storage.LabelHints) (
-			[]string, annotations.Annotations, error,
-		) {
-			return querier.LabelValues(ctx, name, hints, slices.Clone(matchers)...)
-		})
+	return q.mergeLabels(ctx, hints, func(ctx context.Context, from labelSource, hints *storage.LabelHints) (
+		[]string, annotations.Annotations, error,
+	) {
+		return from.querier.LabelValues(ctx, name, hints, slices.Concat(matchers, from.matchers)...)
+	})
 }
 
 // LabelNames returns the sorted label names. Unlike in Prometheus, the strings stay valid after
@@ -179,12 +178,11 @@ func (q *Querier) LabelValues(
 func (q *Querier) LabelNames(
 	ctx context.Context, hints *storage.LabelHints, matchers ...*labels.Matcher,
 ) ([]string, annotations.Annotations, error) {
-	return q.mergeLabels(ctx,
-		hints, func(ctx context.Context, querier storage.ChunkQuerier, hints *storage.LabelHints) (
-			[]string, annotations.Annotations, error,
-		) {
-			return querier.LabelNames(ctx, hints, slices.Clone(matchers)...)
-		})
+	return q.mergeLabels(ctx, hints, func(ctx context.Context, from labelSource, hints *storage.LabelHints) (
+		[]string, annotations.Annotations, error,
+	) {
+		return from.querier.LabelNames(ctx, hints, slices.Concat(matchers, from.matchers)...)
+	})
 }
 
 // mergeLabels reads label names or values from ingesters and blocks, and returns their sorted union
@@ -192,7 +190,7 @@ func (q *Querier) LabelNames(
 // memory-mapped file that is unmapped after Close.
 func (q *Querier) mergeLabels(
 	ctx context.Context, hints *storage.LabelHints,
-	read func(context.Context, storage.ChunkQuerier, *storage.LabelHints) ([]string, annotations.Annotations, error),
+	read func(context.Context, labelSource, *storage.LabelHints) ([]string, annotations.Annotations, error),
 ) (all []string, warnings annotations.Annotations, err error) {
 	type result struct {
 		values   []string
@@ -208,7 +206,13 @@ func (q *Querier) mergeLabels(
 	narrowed := q.accountant.LimitLabelHints(hints)
 	contexts := [2]context.Context{ctx, q.storeContext(ctx)}
 	recent, store := readBoth(ctx, tiers, func(of tier, querier storage.ChunkQuerier) (a result) {
-		a.values, a.warnings, a.err = read(contexts[of], querier, narrowed)
+		for _, source := range tiers.labelSources(querier, q.maxt) {
+			values, warnings, err := read(contexts[of], source, narrowed)
+			if err != nil {
+				return result{err: err}
+			}
+			a.values, a.warnings = union(a.values, values, narrowed), mergeWarnings(a.warnings, warnings)
+		}
 		return a
 	}, func(err error) result { return result{err: err} })
 	if err := cmp.Or(recent.err, store.err); err != nil { // Return the same error no matter which tier finished first.
@@ -218,17 +222,25 @@ func (q *Querier) mergeLabels(
 		return nil, nil, err
 	}
 
-	all = copyStrings(recent.values)
-	if tiers.both {
-		all = append(all, store.values...)
+	warnings = mergeWarnings(mergeWarnings(recent.warnings, store.warnings), tiers.warnings)
+	return union(copyStrings(recent.values), store.values, hints), warnings, nil
+}
+
+// union merges two sorted lists, up to the limit in hints, which may be nil. The result may share memory
+// with a or b.
+func union(a, b []string, hints *storage.LabelHints) []string {
+	all := a
+	if len(a) == 0 {
+		all = b
+	} else if len(b) > 0 {
+		all = slices.Concat(a, b)
 		slices.Sort(all)
 		all = slices.Compact(all)
 	}
-	warnings = mergeWarnings(mergeWarnings(recent.warnings, store.warnings), tiers.warnings)
 	if hints != nil && hints.Limit > 0 && len(all) > hints.Limit {
 		all = all[:hints.Limit]
 	}
-	return all, warnings, nil
+	return all
 }
 
 // copyStrings returns a deep copy of values. It uses a single allocation for the bytes of all

@@ -67,7 +67,10 @@ func (p *rollupPlan) planWindows(w *rollup.Windows) {
 func (p *rollupPlan) planList() {
 	for i := range p.from.manifest.Rollups {
 		r := &p.from.manifest.Rollups[i]
-		if p.mint <= r.MinTime && r.MaxTime-1 <= p.maxt && p.avoid(r.ULID) == "" && builtFrom(r, p.blocksOf(r)) {
+		if r.MinTime < p.mint || r.MaxTime-1 > p.maxt || p.avoid(r.ULID) != "" {
+			continue
+		}
+		if blocks := p.blocksOf(r); builtFrom(r, blocks) && !p.from.hasUnerased(blocks) {
 			p.parts = append(p.parts, reader.Part{Block: r.AsBlock()})
 			p.covered = p.covered.Add(tombstones.Interval{Mint: r.MinTime, Maxt: r.MaxTime - 1})
 		}
@@ -100,7 +103,7 @@ func (p *rollupPlan) addWeek(r *manifest.Rollup, w *rollup.Windows, avoid string
 			reason = rawNoRollup
 		case !builtFrom(r, blocks):
 			reason = rawLateData
-		case day.Mint < p.from.retentionStart:
+		case day.Mint < p.from.retentionStart || part.Deletions.RetentionSplits(day.Mint, day.Maxt):
 			reason = rawRetention
 		case part.Deletions.Splits(day.Mint, day.Maxt, blocks):
 			reason = rawDeletion

@@ -125,6 +125,7 @@ func (q *Querier) withRollups(
 		}
 	}
 	use.last, from.store = key, store.WithParts(p.parts)
+	from.parts = p.parts
 	from.storeMaxt = from.view.Cut - 1 // The end of the query must not trim a rollup chunk.
 	return from
 }

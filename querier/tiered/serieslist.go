@@ -14,7 +14,7 @@ import (
 func ListsSeries(hints *storage.SelectHints) bool { return hints != nil && hints.Func == "series" }
 
 // list returns the label sets of the matching series. It omits a series if deletion requests cover
-// all of its samples.
+// all of its samples, or if they have expired.
 func (q *Querier) list(
 	ctx context.Context, sortSeries bool, hints *storage.SelectHints, matchers []*labels.Matcher,
 ) storage.SeriesSet {
@@ -63,11 +63,16 @@ const maxDeletionSelectors = 8
 
 // withoutDeleted filters out the series whose samples in the queried time range have all been
 // deleted. Indexes still contain such series, so it must read the samples of each series that a
-// deletion request matches.
+// deletion request matches. It also filters out expired series.
 func (q *Querier) withoutDeleted(
 	ctx context.Context, listed []storage.Series, hints *storage.SelectHints, matchers []*labels.Matcher,
 ) ([]storage.Series, error) {
-	deletions := q.tiers.deletions
+	listed, err := q.withoutExpired(ctx, listed, hints, matchers)
+	if err != nil {
+		return nil, err
+	}
+
+	deletions := q.tiers.deletions.WithRetention(nil, 0)
 	var affected []labels.Labels
 	for _, s := range listed {
 		if len(deletions.Intervals(s.Labels())) > 0 {

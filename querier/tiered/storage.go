@@ -22,6 +22,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/tombstone"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/wallclock"
+	"github.com/duramendb/duramen/tenant"
 )
 
 // Recent provides a query with recent samples from the ingesters. Older samples come from blocks in
@@ -97,6 +98,8 @@ type Limits interface {
 	MaxQueryLength(tenantID string) time.Duration
 	// RetentionPeriod is the maximum age of the samples that queries return.
 	RetentionPeriod(tenantID string) time.Duration
+	// RetentionRules give some series a shorter retention period. The result may be nil.
+	RetentionRules(tenantID string) *tenant.RetentionRules
 }
 
 // Config holds the settings of a Storage.
@@ -146,9 +149,10 @@ func (s *Storage) NeedsBucket(tenantID string, mint int64) bool {
 // Deletions returns the tenant's requests to delete series, limited to requests that overlap [mint,
 // maxt]. They are read from the tenant's manifest (its list of blocks and deletion requests). If
 // the bucket is unavailable, Deletions uses a cached copy of the manifest.
+// The result includes the tenant's retention rules.
 func (s *Storage) Deletions(ctx context.Context, tenantID string, mint, maxt int64) (*tombstone.Set, error) {
 	m, _ := s.manifests.peek(ctx, tenantID)
-	return s.manifests.deletions(m, mint, maxt)
+	return s.hidden(tenantID, m, mint, maxt)
 }
 
 // NewestManifest reads the tenant's newest manifest (its list of blocks and series deletions) from

@@ -37,6 +37,7 @@ type settings struct {
 	target.Flags
 
 	at, shipped string
+	rules       string
 	limits      plan.Limits
 }
 
@@ -50,6 +51,7 @@ func (s *settings) registerFlags(f *flag.FlagSet) {
 	duration.Var(f, &s.limits.OutOfOrderTimeWindow, "out-of-order-time-window", 3*time.Hour,
 		"Maximum age of a sample that ingesters accept, relative to the tenant's newest sample.")
 	duration.Var(f, &s.limits.Retention, "retention", 0, "Retention period of the tenant. 0 means forever.")
+	f.StringVar(&s.rules, "retention-by-selector", "", "The tenant's limits.retention_by_selector, as a YAML list.")
 	duration.Var(f, &s.limits.RetentionGracePeriod, "retention-grace-period",
 		tenant.DefaultValues().RetentionGracePeriod,
 		"Time for which blocks are kept after they exceed the retention period. Set it to the\ntenant's "+
@@ -76,6 +78,13 @@ func (s *settings) withPlan(
 	at, err := cli.ParseTime(s.at, now)
 	if err != nil {
 		return cli.Usagef("-at: %w", err)
+	}
+
+	if s.limits.RetentionRules, err = tenant.RetentionList(s.rules).Parse(s.limits.Retention); err != nil {
+		return cli.Usagef("-retention-by-selector: %w", err)
+	}
+	if rules := s.limits.RetentionRules; rules != nil {
+		s.limits.Retention = rules.Longest()
 	}
 
 	s.limits.ShippedUpTo, s.limits.RewriteDelay = plan.ShippedUnknown, plan.DefaultRewriteDelay

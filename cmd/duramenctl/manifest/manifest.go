@@ -189,6 +189,10 @@ func blockNotes(b *manifest.Block, written time.Time, grace time.Duration) strin
 		removeAt := written.UnixMilli() + max(0, grace.Milliseconds()-b.ExpiredFor)
 		parts = append(parts, "past retention, kept until "+target.FormatTime(removeAt))
 	}
+	if e := b.SeriesExpiry; e.Pending() {
+		eraseAt := written.UnixMilli() + max(0, grace.Milliseconds()-e.ExpiredFor)
+		parts = append(parts, "expired series kept until "+target.FormatTime(eraseAt))
+	}
 	if b.OutOfOrder {
 		parts = append(parts, "out of order")
 	}

@@ -156,5 +156,7 @@ rows:
         queries:
           - legend: expired
             expr: 60 * sum(rate(duramen_compactor_expired_blocks_total[]))
+          - legend: rewritten for retention by selector
+            expr: 60 * sum(rate(duramen_compactor_retention_rewrites_total[]))
           - legend: deleted
             expr: 60 * sum(rate(duramen_reconcile_deleted_blocks_total[]))

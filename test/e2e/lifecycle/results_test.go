@@ -38,6 +38,7 @@ type cacheEnv struct {
 	reg          *prometheus.Registry
 	compactor    *compactor.Compactor
 	retention    time.Duration
+	rules        *tenant.RetentionRules
 	deletions    []uint64
 	pushes       bool // If true, samples are pushed just before and after the ingester's querier is opened.
 }
@@ -61,6 +62,8 @@ func (s nodeStore) ChunkQuerier(
 ) (storage.ChunkQuerier, error) {
 	return s.w.node.store.Reader.ChunkQuerier(id, blocks, hidden, mint, maxt)
 }
+
+func (d *cacheEnv) RetentionRules(string) *tenant.RetentionRules { return d.rules }
 
 func (d *cacheEnv) RetentionPeriod(string) time.Duration      { return d.retention }
 func (d *cacheEnv) RollupInterval(string) time.Duration       { return 0 }
@@ -204,7 +207,11 @@ func (d *cacheEnv) compact() {
 
 func (d *cacheEnv) changeRetention() {
 	d.retention = []time.Duration{0, 20 * time.Hour, 36 * time.Hour}[d.w.rnd.IntN(3)]
-	d.w.logStep("retention %s", d.retention)
+	list := fmt.Sprintf(`[{match: '{series="%d"}', keep: %dh}]`, d.w.rnd.IntN(seriesCount), 1+d.w.rnd.IntN(18))
+	var err error
+	d.rules, err = tenant.RetentionList(list).Parse(d.retention)
+	require.NoError(d.w.t, err)
+	d.w.logStep("retention %s, %s", d.retention, list)
 }
 
 // TestResultsCacheConsistency performs random steps. After each step, range queries must return the

@@ -111,6 +111,7 @@ function BlockDetails({ block: b, inventory }: { block: Block; inventory: Invent
           Writer: b.writer && <Text>{b.writer}</Text>,
           Added: formatTime(b.added_at / 1000),
           Expires: b.expires_at && formatTime(b.expires_at / 1000),
+          "Expired series kept until": b.series_expire_at && formatTime(b.series_expire_at / 1000),
           Deletions:
             b.deletions &&
             `${formatCount(b.deletions, "series deletion")} pending (hidden from queries, still in the block)`,
@@ -223,6 +224,35 @@ interface Deletion {
   pending_blocks: number;
 }
 
+function RetentionPeriods({ inventory }: { inventory: Inventory }) {
+  const grace = `${formatDuration(inventory.retention_grace_period_ms / 1000)} (limits.retention_grace_period)`;
+  if (!inventory.retention_rules) {
+    return (
+      <p>
+        {inventory.retention_ms
+          ? `Samples are retained for ${formatDuration(inventory.retention_ms / 1000)} (limits.retention_period). ` +
+            `Expired blocks are deleted after a grace period of ${grace}.`
+          : "Samples are retained forever. To change this, set limits.retention_period."}
+      </p>
+    );
+  }
+  return (
+    <>
+      <p>
+        The first matching rule applies (limits.retention_by_selector). Expired series are erased after a grace period
+        of {grace}.
+      </p>
+      <ol>
+        {inventory.retention_rules.map(r => (
+          <li key={r.match}>
+            <Text>{r.match || "All other series"}</Text>: {r.keep_ms ? formatDuration(r.keep_ms / 1000) : "forever"}
+          </li>
+        ))}
+      </ol>
+    </>
+  );
+}
+
 /** Retention shows the retention period and the pending series deletions. */
 function Retention({ inventory }: { inventory: Inventory }) {
   const { data } = useRequest(
@@ -233,13 +263,7 @@ function Retention({ inventory }: { inventory: Inventory }) {
   return (
     <>
       <h2>Retention</h2>
-      <p>
-        {inventory.retention_ms
-          ? `Samples are retained for ${formatDuration(inventory.retention_ms / 1000)} (limits.retention_period). ` +
-            "Expired blocks are deleted after a grace period of " +
-            `${formatDuration(inventory.retention_grace_period_ms / 1000)} (limits.retention_grace_period).`
-          : "Samples are retained forever. To change this, set limits.retention_period."}
-      </p>
+      <RetentionPeriods inventory={inventory} />
       {pending.map(d => (
         <p key={d.id}>
           Deleted series{" "}

@@ -24,6 +24,7 @@ export interface Block extends Range {
   added_at: number;
   deletions?: number;
   expires_at?: number;
+  series_expire_at?: number;
   out_of_order?: boolean;
   labels?: Record<string, string>;
   shard?: string;
@@ -69,6 +70,7 @@ export interface Inventory {
   warnings: string[];
   compared: boolean;
   retention_ms: number;
+  retention_rules?: { match: string; keep_ms: number }[];
   retention_grace_period_ms: number;
   deleting?: boolean;
   blocks: Block[];

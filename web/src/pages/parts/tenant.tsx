@@ -182,6 +182,7 @@ export function TenantDetails({ usage: t }: { usage: TenantUsage }) {
                 : "forever"
             }
           />
+          <Limit label="Retention rules" setting="retention_by_selector" value={l.retention_by_selector_rules} />
           <Limit
             label="Series per query"
             setting="max_fetched_series_per_query"

@@ -1,0 +1,166 @@
+// Package retention implements "duramenctl retention plan", the dry run of retention by selector.
+// Command returns the command. It reads the manifest and the block indexes in the bucket, so it needs no
+// running server and changes nothing. Package tenant defines the rules.
+package retention
+
+import (
+	"cmp"
+	"context"
+	"flag"
+	"fmt"
+	"time"
+
+	"github.com/prometheus/prometheus/model/labels"
+
+	"github.com/duramendb/duramen/chunkstore/manifest"
+	"github.com/duramendb/duramen/cmd/duramenctl/cli"
+	"github.com/duramendb/duramen/cmd/duramenctl/target"
+	"github.com/duramendb/duramen/compactor/merge"
+	"github.com/duramendb/duramen/internal/duration"
+	"github.com/duramendb/duramen/internal/unitfmt"
+	"github.com/duramendb/duramen/tenant"
+)
+
+const example = `duramenctl retention plan -bucket=./data/bucket -retention=1y -rules='[{match: up, keep: 14d}]' team-a`
+
+// Command returns the retention command and its subcommand.
+func Command() cli.Command {
+	var s settings
+	return cli.Command{
+		Name: "retention", Summary: "preview retention by selector", Example: example,
+		Commands: []cli.Command{{
+			Name: "plan", Args: "[flags] TENANT", Summary: "show the series and bytes that retention rules would erase",
+			Long: `Reads the index of each block of the tenant, and assigns each series to the first rule that matches.
+The command changes nothing. It takes the rules from the flags, not from a configuration file.
+
+SERIES is the largest number of a rule's series in one block. STORED is the size of their chunks in
+all blocks. EXPIRED is the part of STORED that the compactor would erase after the grace period.
+Samples that ingesters have not uploaded yet are not counted.`,
+			Example: example, Flags: s.registerFlags, Run: s.run,
+		}},
+	}
+}
+
+type settings struct {
+	target.Flags
+
+	rules, at string
+	period    time.Duration
+}
+
+func (s *settings) registerFlags(f *flag.FlagSet) {
+	s.RegisterFlags(f)
+	f.StringVar(&s.rules, "rules", "", "Proposed value of limits.retention_by_selector, as a YAML list. Required.")
+	duration.Var(f, &s.period, "retention", 0,
+		"Proposed value of limits.retention_period, for series that match no rule. 0 means forever.")
+	f.StringVar(&s.at, "at", "now", "Time at which to apply the rules, such as +30d.")
+}
+
+func (s *settings) run(ctx context.Context, env cli.Env, args []string) error {
+	tenantID, err := target.ParseTenantArg(args)
+	if err != nil {
+		return err
+	}
+	at, err := cli.ParseTime(s.at, time.Now())
+	if err != nil {
+		return cli.Usagef("-at: %w", err)
+	}
+	rules, err := tenant.RetentionList(s.rules).Parse(s.period)
+	switch {
+	case err != nil:
+		return cli.Usagef("-rules: %w", err)
+	case rules == nil:
+		return cli.Usagef("-rules must list at least one rule")
+	case s.period < 0:
+		return cli.Usagef("-retention must not be negative")
+	}
+
+	return s.WithBucket(ctx, env, func(b *target.Bucket) error {
+		m, err := b.Manifests.Refresh(ctx, tenantID)
+		if err != nil {
+			return err
+		}
+		if m.Version == 0 {
+			return fmt.Errorf("tenant %s has no manifest (block list) in %s", tenantID, b.Name())
+		}
+
+		r := &report{Tenant: tenantID, At: at.UnixMilli(), Blocks: len(m.Blocks)}
+		for _, rule := range rules.List() {
+			r.Rules = append(r.Rules, ruleUsage{RetentionRule: rule})
+		}
+		for i := range m.Blocks {
+			if err := r.addBlock(ctx, b, &m.Blocks[i], rules); err != nil {
+				return err
+			}
+		}
+		return b.Write(r, r.write)
+	})
+}
+
+// report is the output of the command.
+type report struct {
+	Tenant    string      `json:"tenant"`
+	At        int64       `json:"at"`
+	Blocks    int         `json:"blocks"`
+	Rewritten int         `json:"rewritten_blocks"`
+	Dropped   int         `json:"dropped_blocks"`
+	Rules     []ruleUsage `json:"rules"`
+}
+
+// ruleUsage describes the stored series for which a rule is the first match.
+type ruleUsage struct {
+	tenant.RetentionRule
+
+	// Series is the maximum per block. Counting distinct series would need unbounded memory.
+	Series       int64  `json:"series"`
+	Bytes        int64  `json:"bytes"`
+	ExpiredBytes int64  `json:"expired_bytes"`
+	Example      string `json:"example"`
+}
+
+func (r *report) addBlock(
+	ctx context.Context, bkt *target.Bucket, b *manifest.Block, rules *tenant.RetentionRules,
+) error {
+	outlived := func(keep int64) bool { return keep != 0 && b.MaxTime <= r.At-keep }
+	erasable := b.NoCompact == "" || outlived(rules.Longest().Milliseconds())
+	series := make([]int64, len(r.Rules))
+	var someExpired, someRetained bool
+	err := merge.Scan(ctx, merge.Config{}, bkt, r.Tenant, *b, nil, func(lset labels.Labels, bytes int64) bool {
+		i := rules.Find(lset)
+		u := &r.Rules[i]
+		if u.Example == "" {
+			u.Example = lset.String()
+		}
+		series[i]++
+		u.Series = max(u.Series, series[i])
+		u.Bytes += bytes
+		if erasable && outlived(u.KeepMillis) {
+			u.ExpiredBytes += bytes
+			someExpired = true
+		} else {
+			someRetained = true
+		}
+		return true
+	})
+
+	if someExpired && someRetained {
+		r.Rewritten++
+	} else if someExpired {
+		r.Dropped++
+	}
+	return err
+}
+
+func (r *report) write(w cli.Text) {
+	w.Linef("tenant %s at %s: of %d blocks, %d would be rewritten and %d dropped\n",
+		r.Tenant, target.FormatMinute(r.At), r.Blocks, r.Rewritten, r.Dropped)
+	w.Row("RULE", "KEEP", "SERIES", "STORED", "EXPIRED", "EXAMPLE")
+	for _, u := range r.Rules {
+		keep := "forever"
+		if u.KeepMillis != 0 {
+			keep = duration.Text(time.Duration(u.KeepMillis) * time.Millisecond)
+		}
+		w.Row(cmp.Or(u.Match, "all other series"), keep, u.Series,
+			unitfmt.Bytes(u.Bytes), unitfmt.Bytes(u.ExpiredBytes), cmp.Or(u.Example, "(no series)"))
+	}
+}

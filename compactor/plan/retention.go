@@ -1,0 +1,35 @@
+package plan
+
+import (
+	"github.com/duramendb/duramen/chunkstore/manifest"
+	"github.com/duramendb/duramen/internal/duration"
+	"github.com/duramendb/duramen/tenant"
+)
+
+// dueStage returns the series that retention by selector must now erase from b, or nil. The current rules
+// and the current time must confirm the stage for which compactors have observed the grace period.
+func (p *planner) dueStage(b *manifest.Block) *tenant.RetentionStage {
+	stage, mark := p.limits.RetentionRules.StageAt(b.MaxTime-1, p.now), b.SeriesExpiry
+	if stage == nil || mark.Stage != stage.ID || mark.Erased || p.limits.NotFinalized {
+		return nil
+	}
+	if mark.ExpiredFor < max(1, p.limits.RetentionGracePeriod.Milliseconds()) {
+		return nil
+	}
+	return stage
+}
+
+// skipNotFinalized reports the blocks whose expired series cannot be erased before the upgrade is finalized.
+func (p *planner) skipNotFinalized() {
+	if !p.limits.NotFinalized || p.limits.RetentionRules == nil {
+		return
+	}
+	detail := "retention_by_selector erases no series until you run duramenctl upgrade finalize; before a " +
+		"rollback, set retention_period to " + duration.Text(p.limits.Retention) +
+		", because the previous release applies it to all series"
+	for _, b := range p.blocks() {
+		if p.limits.RetentionRules.StageAt(b.MaxTime-1, p.now) != nil {
+			p.skip(SkipNotFinalized, detail, true, b)
+		}
+	}
+}
