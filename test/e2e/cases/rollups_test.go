@@ -100,7 +100,7 @@ type rollupNode struct {
 	begin                      int64
 }
 
-func startRollupNode(t *testing.T, gateway bool) rollupNode {
+func startRollupNode(t *testing.T, gateway bool, flags ...string) rollupNode {
 	dir := t.TempDir()
 	n := rollupNode{t: t, bucket: filepath.Join(dir, "bucket"), token: "full", tenant: "a"}
 	n.begin = (time.Now().UnixMilli()/rollup.Week - 3) * rollup.Week
@@ -119,7 +119,7 @@ func startRollupNode(t *testing.T, gateway bool) rollupNode {
 		uploadBlocks(t, n.bucket, tenant, blocks)
 	}
 
-	args := []string{"-bucket.filesystem.directory=" + n.bucket}
+	args := append([]string{"-bucket.filesystem.directory=" + n.bucket}, flags...)
 	if gateway {
 		port, err := process.FreePort()
 		require.NoError(t, err)
