@@ -221,3 +221,17 @@ func TestRetentionRulesMatchExternalLabels(t *testing.T) {
 		require.EqualValues(t, 4*120, w.check("thanos"))
 	})
 }
+
+func TestDeletionsMatchExternalLabels(t *testing.T) {
+	testRules(t, func(t *testing.T, w *rulesFixture) {
+		w.addLabeledCopy("thanos")
+		_, err := w.owner.Delete(t.Context(), "thanos", manifest.Deletion{
+			Selectors: []string{`{cluster="eu", instance="host-001"}`, `up{cluster!="eu"}`},
+			MaxTime:   time.Now().UnixMilli(),
+		})
+		require.NoError(t, err)
+		w.start()
+		time.Sleep(2 * time.Hour)
+		require.EqualValues(t, 4*120, w.check("thanos"))
+	})
+}

@@ -148,8 +148,12 @@ func (j *run) prepareDeletions(m *merger) (some bool, err error) {
 
 // match finds the deletions and the retention rule that apply to a series.
 func (m *merger) match(lset labels.Labels) {
+	if m.deleted.Empty() && m.expired == nil {
+		return
+	}
+	lset = m.withExternal(lset)
 	m.matching = m.deleted.Matching(lset, m.matching[:0])
-	m.isExpired = m.expired != nil && m.expired.Expires(m.withExternal(lset))
+	m.isExpired = m.expired != nil && m.expired.Expires(lset)
 }
 
 // withExternal returns the labels of a series as queries see them.
