@@ -44,7 +44,7 @@ SLOWEST := ./querier ./ingester ./ring/gossip
 
 .PHONY: help run demo build tools peers generate test unit thorough promql e2e migration lint size web fmt fuzz chaos tenmillion \
 	largecluster manyblocks hostile alerts compliance outage ha dashboards kubernetes protocols clouds release soak \
-	upgrade sizing bench benchcluster benchqueries benchcompact victoriametrics
+	upgrade sizing bench benchcluster benchqueries benchyears benchcompact victoriametrics
 
 help: ## list the targets
 	@grep -hE '^[a-z0-9]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z0-9]+):.*## /\1\t/' | expand -t 17
@@ -259,6 +259,10 @@ sizing: ## measure the figures for capacity planning
 benchqueries: $(TOOLS) ## benchmark dashboard queries against Prometheus and VictoriaMetrics (QUERYARGS)
 	@$(MAKE) victoriametrics || echo "== VictoriaMetrics could not be built"
 	$(GO) run ./test/bench/queries $(QUERYARGS)
+
+benchyears: $(TOOLS) ## benchmark queries over a year against Prometheus and VictoriaMetrics (YEARARGS)
+	@$(MAKE) victoriametrics || echo "== VictoriaMetrics could not be built"
+	$(GO) run ./test/bench/queries -workload=years $(YEARARGS)
 
 victoriametrics: ## build VictoriaMetrics into ./bin for the benchmarks and the import tests
 	CGO_ENABLED=0 GOBIN=$(BIN) $(GO) install -ldflags '-s -w' github.com/VictoriaMetrics/VictoriaMetrics/app/victoria-metrics@v1.151.0

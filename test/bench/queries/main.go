@@ -48,11 +48,12 @@ func run(ctx context.Context, args []string) error {
 	f := flag.NewFlagSet("queries", flag.ContinueOnError)
 	workloadName := f.String("workload", "dashboards",
 		"Workload to run. dashboards: queries over six hours. refresh: repeated refreshes of a dashboard over one "+
-			"day. everything: counts and listings of one million series.")
+			"day. everything: counts and listings of one million series. years: queries over one year.")
 	serverList := f.String("servers", "",
 		"Comma-separated servers to query, in order. Valid values: duramen, three-queriers, prometheus, "+
 			"victoria-metrics. An entry may specify a binary and arguments, as in 'duramen=/path/to/binary "+
-			"-some.flag=1'.")
+			"-some.flag=1'. The years workload accepts only the names duramen, raw (Duramen without rollups), "+
+			"prometheus and victoria-metrics.")
 	rounds := f.Int("rounds", 3, "Number of times that each query is measured.")
 	native := f.Bool("native-histograms", false, "Use native histograms in the dashboards workload.")
 	series := f.Int("series", 0, "Number of active series. If 0, the default of the workload is used. "+
@@ -61,13 +62,15 @@ func run(ctx context.Context, args []string) error {
 		"Data directory. It is kept, so that the next run can skip loading. If empty, a temporary directory is used.")
 	profile := f.Bool("profile", false,
 		"Write a CPU profile of the first 30 seconds of each server to the working directory.")
+	var long years
+	long.registerFlags(f)
 	if err := f.Parse(args); err != nil {
 		return err
 	}
 
 	selected, ok := workloads[*workloadName]
 	if !ok {
-		return fmt.Errorf("invalid -workload value %q: must be dashboards, refresh or everything", *workloadName)
+		return fmt.Errorf("invalid -workload value %q: must be dashboards, refresh, everything or years", *workloadName)
 	}
 	if *rounds < 1 {
 		return fmt.Errorf("invalid -rounds value %d: must be at least 1", *rounds)
@@ -78,6 +81,9 @@ func run(ctx context.Context, args []string) error {
 	}
 	if !byClass && *native {
 		return errors.New("-native-histograms applies only to the dashboards workload")
+	}
+	if *workloadName == "years" && (*series != 0 || *profile) {
+		return errors.New("-series and -profile do not apply to the years workload")
 	}
 	selected.series = cmp.Or(*series, selected.series)
 	selected.servers = cmp.Or(*serverList, selected.servers)
@@ -95,6 +101,11 @@ func run(ctx context.Context, args []string) error {
 		return err
 	}
 
+	if *workloadName == "years" {
+		long.dir, long.servers, long.rounds = top, strings.Split(selected.servers, ","), *rounds
+		return long.run(ctx)
+	}
+
 	var b benchmark
 	if byClass {
 		b, err = newClassBenchmark(top, *native)
@@ -108,11 +119,7 @@ func run(ctx context.Context, args []string) error {
 	fmt.Printf("%s, %d CPUs, %s\n\n", b.describe(), runtime.NumCPU(), runtime.Version())
 
 	var servers []*server
-	defer func() {
-		for _, s := range servers {
-			s.stop()
-		}
-	}()
+	defer func() { stopAll(servers) }()
 	kindCount := map[string]int{} // number of servers of each kind
 	for text := range strings.SplitSeq(selected.servers, ",") {
 		command, flags, _ := strings.Cut(text, " ")

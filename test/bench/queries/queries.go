@@ -43,6 +43,8 @@ type workload struct {
 var workloads = map[string]workload{
 	// This workload has its own data and queries. See classBenchmark.
 	"dashboards": {servers: "prometheus,duramen,victoria-metrics"},
+	// This workload also has its own data and queries. See years.
+	"years": {servers: "duramen,raw,prometheus,victoria-metrics"},
 	// 24 hours and 10 minutes.
 	"refresh":    {refreshQueries, "duramen,three-queriers", 20_000, 5800, 15 * time.Second, true},
 	"everything": {allSeriesQueries, "prometheus,duramen", 1_000_000, 4, 15 * time.Second, false},

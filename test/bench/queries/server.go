@@ -161,6 +161,12 @@ func (s *server) stop() {
 	}
 }
 
+func stopAll(servers []*server) {
+	for _, s := range servers {
+		s.stop()
+	}
+}
+
 // progressFile is the name of a file in a server's directory that holds the number of scrapes sent
 // to the server. An empty file means that all scrapes were sent.
 const progressFile = "loaded"
