@@ -37,7 +37,7 @@ PEERS      := $(BIN)/.peers-$(PEERS_HASH)
 # SERIAL matches the packages that are tested without the race detector, which would make them ten
 # times slower. They are either single-threaded, or the tests of their callers run their goroutines
 # under the race detector.
-SERIAL := /duramen/(test/bench|deploy|internal/ingesterapi|distributor/(remotewrite|exposition|influx|otlp|protocost)|internal/samplemerge|chunkstore/(block|blockcheck|rollup|seriesindex|oracle|tombstone)|compactor/(merge|oracle|plan|repair)|querier/(array|leaf|node)|ruler/templates|cmd/duramenctl/(backfill|blocks|compaction|manifest|query|repair|target|tenants|vmimport)|loadtest/(loadledger|loadplan|procstat|seriesgen|writeclient))(/|$$)
+SERIAL := /duramen/(test/bench|deploy|internal/ingesterapi|distributor/(remotewrite|exposition|influx|otlp|protocost)|internal/samplemerge|chunkstore/(block|blockcheck|rollup|seriesindex|oracle|tombstone)|compactor/(merge|oracle|plan|repair)|querier/(array|leaf|node)|ruler/templates|cmd/duramenctl/(backfill|blocks|compaction|downsampled|manifest|query|repair|target|tenants|vmimport)|loadtest/(loadledger|loadplan|procstat|seriesgen|writeclient))(/|$$)
 
 # The slowest packages are tested first, so that no CPU is idle while they finish.
 SLOWEST := ./querier ./ingester ./ring/gossip

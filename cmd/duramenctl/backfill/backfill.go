@@ -34,6 +34,8 @@ type uploadFlags struct {
 	wait   time.Duration
 	dryRun bool
 	show   int
+
+	downsampled, confirm bool
 }
 
 func (s *uploadFlags) registerFlags(f *flag.FlagSet) {
@@ -47,6 +49,9 @@ func (s *uploadFlags) registerFlags(f *flag.FlagSet) {
 			"sample from each block.")
 	duration.Var(f, &s.wait, "wait", time.Minute, "Maximum time to wait for the blocks to become queryable at -url.")
 	f.BoolVar(&s.dryRun, "dry-run", false, "Check the blocks and print the result without uploading them.")
+	f.BoolVar(&s.downsampled, "downsampled", false,
+		"Convert and upload only downsampled Thanos blocks, for the time ranges that no raw block covers.")
+	f.BoolVar(&s.confirm, "confirm", false, "Accept the reduced precision of -downsampled.")
 	f.IntVar(&s.show, "show", 20,
 		"Maximum number of integrity errors to print per block. The total count includes those not printed.")
 }
@@ -83,7 +88,10 @@ A running Prometheus has not yet written its last 2 to 3 hours to a block. To in
 a snapshot (POST /api/v1/admin/tsdb/snapshot).
 
 Uploaded samples become queryable once they are 11 hours old, because queries read more recent
-data only from ingesters.`,
+data only from ingesters.
+
+With -downsampled, the command converts Thanos blocks with a resolution of 5 minutes or 1 hour to
+ordinary blocks. It prints the planned conversions and their limitations, and requires -confirm.`,
 		Example: `duramenctl blocks upload -bucket=./data/bucket -url=http://localhost:9009 /var/lib/prometheus/data
 duramenctl blocks upload -bucket=./data/bucket -tenant=team-a -external-label=cluster=eu -external-label=replica=0 ./blocks`,
 		Flags: s.registerFlags,
@@ -110,6 +118,9 @@ func (s *uploadFlags) run(ctx context.Context, env cli.Env, dirs []string) error
 }
 
 func (s *uploadFlags) upload(ctx context.Context, b *target.Bucket, dirs []string) error {
+	if s.downsampled {
+		return s.uploadDownsampled(ctx, b, dirs)
+	}
 	found, err := findBlocks(dirs)
 	if err != nil {
 		return err

@@ -153,6 +153,9 @@ func (u *uploader) addToManifest(ctx context.Context, l localBlock, b manifest.B
 // check verifies a local block before its upload by reading all of its data. It returns an error if
 // the block has tombstones or is corrupt.
 func (u *uploader) check(ctx context.Context, l localBlock) error {
+	if l.resolution() > 0 {
+		return fmt.Errorf("block %s was downsampled by Thanos: use -downsampled to convert it", l.ULID)
+	}
 	stones, _, err := tombstones.ReadTombstones(l.dir)
 	if err != nil {
 		return fmt.Errorf("block %s: read tombstones: %w", l.ULID, err)

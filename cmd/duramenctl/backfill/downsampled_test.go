@@ -1,0 +1,133 @@
+package backfill
+
+import (
+	"encoding/binary"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/oklog/ulid/v2"
+	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/tsdb/chunkenc"
+	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/chunkstore/block"
+	"github.com/duramendb/duramen/chunkstore/manifest"
+	"github.com/duramendb/duramen/cmd/duramenctl/cli"
+	"github.com/duramendb/duramen/test/blockgen"
+)
+
+const hour = int64(time.Hour / time.Millisecond)
+
+// addThanos writes a Thanos block with one gauge to dir, and returns the block's directory. The times
+// are hours after longAgo. A block with resolution 0 has no series.
+func (w *fixture) addThanos(dir, cluster string, resolution, from, to int64) string {
+	w.t.Helper()
+	from, to = longAgo.UnixMilli()+from*hour, longAgo.UnixMilli()+to*hour
+	var series []blockgen.Series
+	if resolution > 0 {
+		c := chunkenc.NewXORChunk()
+		app, err := c.Appender()
+		require.NoError(w.t, err)
+		for at := from + resolution - 1; at < to; at += resolution {
+			app.Append(0, at, 1)
+		}
+		var data []byte
+		for range 5 {
+			data = append(binary.AppendUvarint(data, uint64(len(c.Bytes()))), byte(chunkenc.EncXOR))
+			data = append(data, c.Bytes()...)
+		}
+		series = []blockgen.Series{{
+			Labels: labels.FromStrings(labels.MetricName, "m"),
+			Chunks: []blockgen.Chunk{{MinTime: from + resolution - 1, MaxTime: to - 1, Encoding: 0xff, Data: data}},
+		}}
+	}
+	b, err := blockgen.Build(blockgen.Options{ULID: ulid.Make(), MinTime: from, MaxTime: to, Foreign: true}, series)
+	require.NoError(w.t, err)
+	dir, err = b.WriteDir(dir)
+	require.NoError(w.t, err)
+
+	meta, err := block.ReadMeta(dir)
+	require.NoError(w.t, err)
+	meta.Thanos = &block.Thanos{
+		Labels: map[string]string{"cluster": cluster}, Downsample: block.Downsample{Resolution: resolution},
+	}
+	data, err := meta.Marshal()
+	require.NoError(w.t, err)
+	require.NoError(w.t, os.WriteFile(filepath.Join(dir, block.MetaName), data, 0o600))
+	return dir
+}
+
+// convert runs the command with -downsampled, checks the exit code and returns all output.
+func (w *fixture) convert(want int, flag string) string {
+	w.t.Helper()
+	code, out, errs := invoke(w.t, w.bucketFlag, "-tenant=team-a", "-downsampled", flag, w.local)
+	require.Equal(w.t, want, code, out+errs)
+	return out + errs
+}
+
+func TestDownsampledUsesTheFinestResolution(t *testing.T) {
+	w := newFixture(t)
+	w.addThanos(w.local, "eu", hour, 0, 20)
+	w.addThanos(w.local, "eu", hour/12, 10, 20)
+	w.addThanos(w.local, "us", hour, 0, 20)
+	w.addThanos(w.local, "eu", 0, 12, 14)
+	expired := w.addThanos(w.local, "us", 0, 0, 20)
+	require.NoError(t, os.WriteFile(filepath.Join(expired, block.DeletionMarkName), []byte("{}"), 0o600))
+	w.addThanos(filepath.Join(w.dir, "team-a"), "eu", 0, 17, 30) // not in the manifest yet
+
+	require.Contains(t, w.convert(cli.ExitOK, "-dry-run"), "Peaks are lost")
+	require.Contains(t, w.convert(cli.ExitUsage, "-confirm=false"), "add -confirm")
+	require.Empty(t, w.manifest().Blocks)
+
+	w.convert(cli.ExitOK, "-confirm")
+	m, start := w.manifest(), longAgo.UnixMilli()
+	var got []string
+	for _, b := range m.Blocks {
+		got = append(got, fmt.Sprintf("%s %d-%d: %d",
+			b.Labels["cluster"], (b.MinTime-start)/hour, (b.MaxTime-start)/hour, b.Samples))
+	}
+	require.ElementsMatch(t, []string{"eu 0-10: 10", "eu 10-12: 24", "eu 14-17: 36", "us 0-20: 20"}, got)
+
+	require.Contains(t, w.convert(cli.ExitOK, "-confirm"), "nothing to convert")
+	require.Equal(t, m.Version, w.manifest().Version)
+}
+
+func TestDownsampledResumesButDoesNotRestoreDeletedBlocks(t *testing.T) {
+	w := newFixture(t)
+	w.addThanos(w.local, "eu", hour, 0, 20)
+	w.convert(cli.ExitOK, "-confirm")
+	id := w.manifest().Blocks[0].ULID
+
+	// Simulate an interruption between the upload and the manifest update.
+	require.NoError(t, os.RemoveAll(filepath.Join(w.dir, manifest.Prefix("team-a"))))
+	w.convert(cli.ExitOK, "-confirm")
+	require.Len(t, w.manifest().Blocks, 1)
+	require.Equal(t, id, w.manifest().Blocks[0].ULID)
+
+	owner := manifest.NewOwner(w.bkt, time.Now, slog.New(slog.DiscardHandler), nil)
+	_, err := owner.Swap(t.Context(), "team-a", manifest.Change{Drop: []ulid.ULID{id}})
+	require.NoError(t, err)
+	w.convert(cli.ExitOK, "-confirm")
+	require.Empty(t, w.manifest().Blocks)
+}
+
+func TestDownsampledStopsAtACorruptBlock(t *testing.T) {
+	w := newFixture(t)
+	w.addThanos(w.local, "eu", hour, 0, 20)
+	file := filepath.Join(w.addThanos(w.local, "eu", hour/12, 0, 20), block.SegmentName(1))
+	data, err := os.ReadFile(file)
+	require.NoError(t, err)
+	data[len(data)/2]++
+	require.NoError(t, os.WriteFile(file, data, 0o600))
+
+	for flag, want := range map[string]string{"true": "checksum mismatch", "false": "use -downsampled"} {
+		code, _, errs := invoke(t, w.bucketFlag, "-tenant=team-a", "-downsampled="+flag, "-confirm", w.local)
+		require.NotEqual(t, cli.ExitOK, code)
+		require.Contains(t, errs, want)
+		require.Empty(t, w.manifest().Blocks)
+	}
+}
