@@ -1,7 +1,8 @@
 // Command demo runs Duramen with example data. It starts a node, loads one day of simulated metrics
 // for two tenants, and starts a real Prometheus that scrapes both servers and writes to Duramen. It
-// then prints URLs and commands to try, and runs until Ctrl-C. The demo needs only the binaries
-// that `make demo` builds, and removes its data on exit unless -dir is set.
+// then prints URLs and commands to try, and runs until Ctrl-C. It adds a year of history in the
+// background. The demo needs only the binaries that `make demo` builds, and removes its data on exit
+// unless -dir is set.
 package main
 
 import (
@@ -151,7 +152,9 @@ func (d *demo) launch(
 	}
 
 	writer := newScenarioWriter(node.URL, time.Now())
-	if _, err := os.Stat(node.Dir); err == nil {
+	_, err = os.Stat(node.Dir)
+	reused := err == nil
+	if reused {
 		writer.written = time.Now() // The directory is from an earlier run and already contains the history.
 	} else if err := d.loadHistory(ctx, node, writer); err != nil {
 		return err
@@ -168,7 +171,7 @@ func (d *demo) launch(
 	}
 	d.background.Go(func() { cancelDemo(writer.writeContinuously(running)) })
 	fmt.Fprintf(d.out, `
-  %[1]s/?tenant=%[2]s         metrics of a web shop with a latency problem
+  %[1]s/?tenant=%[2]s         metrics of a web shop with a latency problem and a year of history
   %[1]s/alerts?tenant=%[2]s   the shop's firing alerts
   %[1]s/tenants              tenant usage: one tenant has doubled its active series
 
@@ -189,6 +192,15 @@ func (d *demo) launch(
 	}
 	if err := d.start(ctx, cancelDemo, scraper); err != nil {
 		return err
+	}
+
+	if !reused {
+		// The demo is idle until Prometheus has scraped its targets.
+		d.background.Go(func() {
+			if err := writer.backfillYear(running, filepath.Join(node.Dir, "data", "bucket")); err != nil {
+				cancelDemo(fmt.Errorf("add a year of history: %w", err))
+			}
+		})
 	}
 
 	const query = "/prometheus/api/v1/query?query=up"

@@ -12,15 +12,17 @@ import (
 // scenarioWriter writes the simulated metrics of package shop to Duramen in time order, starting 24
 // hours ago.
 type scenarioWriter struct {
-	url      string
-	scenario shop.Scenario
-	written  time.Time // All samples before this time have been written.
+	url        string
+	scenario   shop.Scenario
+	firstWrite time.Time // backfillYear adds the samples before this time.
+	written    time.Time // All samples before this time have been written.
 }
 
 func newScenarioWriter(url string, now time.Time) *scenarioWriter {
 	begin := now.Add(-24 * time.Hour)
 	return &scenarioWriter{
-		url: url, scenario: shop.Scenario{Begin: begin, IncidentStart: now.Add(-25 * time.Minute)}, written: begin,
+		url: url, firstWrite: begin, written: begin,
+		scenario: shop.Scenario{Begin: begin.Add(-371 * 24 * time.Hour), IncidentStart: now.Add(-25 * time.Minute)},
 	}
 }
 

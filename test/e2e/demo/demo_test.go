@@ -168,6 +168,13 @@ func TestMakeDemo(t *testing.T) {
 		require.NotEmpty(t, out)
 	}
 
+	shop := client.Duramen("http://"+duramen, "shop")
+	defer shop.CloseIdle()
+	require.Eventually(t, func() bool {
+		resp, err := shop.Get(t.Context(), "/prometheus/api/v1/query?stats=storage&query=increase(orders_total[1y])")
+		return err == nil && strings.Contains(resp.Body, `"source":"rollup"`)
+	}, time.Minute, 200*time.Millisecond, "the shop must get a history with rollups")
+
 	dir := regexp.MustCompile(`(?m)^Data +(\S+),`).FindStringSubmatch(text)
 	require.NotNil(t, dir)
 	require.FileExists(t, filepath.Join(dir[1], "prometheus", "log"))
