@@ -128,8 +128,10 @@ export function parseTime(text: string): number {
   return (utc || date[7] ? Date.UTC(y, mo - 1, d, h, mi, s) : new Date(y, mo - 1, d, h, mi, s).getTime()) / 1000;
 }
 
+// From 1 hour on, steps must be whole hours. A range that is aligned to such a step can be read from rollups.
 const steps = [
-  1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 900, 1800, 3600, 7200, 10800, 21600, 43200, 86400, 172800, 604800,
+  1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 900, 1800, 3600, 7200, 10800, 21600, 43200, 86400, 172800, 259200,
+  604800,
 ];
 
 /** stepFor returns the smallest round step, in seconds, that yields at most one point per two pixels of graph width. */

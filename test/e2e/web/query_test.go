@@ -10,6 +10,8 @@ import (
 	"github.com/chromedp/chromedp"
 	"github.com/prometheus/prometheus/prompb"
 	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/test/e2e/client"
 )
 
 func TestQueryPageShowsInfinity(t *testing.T) {
@@ -76,4 +78,27 @@ func TestJSONTab(t *testing.T) {
 	require.NoError(t,
 		chromedp.Do(p.ctx, chromedp.Navigate(server.URL+"/graph?tenant=shop&g0.tab=json&g0.expr="+large)))
 	p.awaitText("Only the first 200,000 of")
+}
+
+func TestYearRangeReadsRollups(t *testing.T) {
+	const tenant = "yearly"
+	// The samples are on a Monday. Their rollup covers March 12 to 18.
+	end := time.Date(2026, 3, 16, 0, 10, 0, 0, time.UTC)
+	push(t, tenant, &prompb.WriteRequest{Timeseries: []prompb.TimeSeries{
+		series("level", end, 15*time.Minute, constant(7)),
+	}})
+	c := client.Duramen(server.URL, tenant)
+	defer c.CloseIdle()
+	for _, path := range []string{"/ingester/flush", "/compactor/run"} {
+		resp, err := c.Post(t.Context(), path+"?wait=true&tenant="+tenant)
+		require.NoError(t, err)
+		require.True(t, resp.OK(), resp.Body)
+	}
+
+	expr := url.QueryEscape("max_over_time(level[1d])")
+	p := open(t, server.URL, "/graph?"+until(tenant, end.AddDate(0, 1, 0))+"&g0.expr="+expr, desktop)
+	p.click("button", "1y")
+	p.click(".cost", "of days from rollups")
+	p.await("the days", `all(".day-sources dd", "Rollups").length && all(".day-sources dt", "2026-03-1").length`)
+	p.screenshot("query-days")
 }

@@ -16,7 +16,7 @@ import { Welcome, TenantPrompt } from "./parts/metrics/welcome";
 import { LabelFilters, filtersFromURL } from "./parts/metrics/filters";
 import { readTimeSettings } from "./parts/query/state";
 
-const ranges = ["5m", "15m", "1h", "6h", "1d", "7d"];
+const ranges = ["5m", "15m", "1h", "6h", "1d", "7d", "30d", "1y"];
 const orders = {
   prefix: "Group by prefix",
   name: "Sort by name",

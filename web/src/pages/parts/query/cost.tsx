@@ -1,11 +1,53 @@
-// Query statistics: a summary line and a popover with timings and bytes read.
+// Query statistics: a summary line and a popover with timings, bytes read and the use of rollups.
 import { useRef } from "preact/hooks";
 import { formatBytes, formatCount, formatExact, formatCompact } from "../../../format";
 import { PropertyList } from "../../../components";
 import { formatRoughDuration, formatDuration } from "../../../time";
-import type { QueryResult } from "./run";
+import type { DayRange, QueryResult } from "./run";
 
-export function QueryCost({ result: { rows, samples, span, stats, elapsedMs, type } }: { result: QueryResult }) {
+/** reasons explains the values of DayRange.reason that are not clear by themselves. */
+const reasons: Record<string, string> = {
+  step: "the steps are not on full UTC hours",
+  range: "a range starts within an hour",
+  function: "the function needs every sample",
+  values: "the rollup omits samples that the query needs",
+  disabled: "rollups are disabled",
+  retention: "retention boundary",
+  deletion: "pending series deletion",
+  unreadable: "a rollup could not be read",
+};
+
+const countDays = (ranges: DayRange[]) =>
+  ranges.reduce((sum, r) => sum + 1 + (Date.parse(r.last) - Date.parse(r.first)) / 86400_000, 0);
+
+/** DaySources lists, for each selector, which days were read from rollups and why the other days were read raw. */
+function DaySources({ days }: { days: DayRange[] }) {
+  const severalTenants = days.some(r => r.tenant !== days[0]!.tenant);
+  const titleOf = (r: DayRange) => (severalTenants ? `${r.tenant}: ${r.selector}` : r.selector);
+  return (
+    <>
+      {[...new Set(days.map(titleOf))].map(title => (
+        <section class="day-sources">
+          <code>{title}</code>
+          <dl class="facts">
+            {days
+              .filter(r => titleOf(r) === title)
+              .map(r => (
+                <>
+                  <dt>{r.first === r.last ? r.first : `${r.first} to ${r.last}`}</dt>
+                  <dd>{r.source === "rollup" ? "Rollups" : `Raw samples: ${reasons[r.reason ?? ""] ?? r.reason}`}</dd>
+                </>
+              ))}
+          </dl>
+        </section>
+      ))}
+    </>
+  );
+}
+
+export function QueryCost({ result }: { result: QueryResult }) {
+  const { rows, samples, span, stats, days = [], elapsedMs, type } = result;
+  const rollupDays = countDays(days.filter(r => r.source === "rollup"));
   const popover = useRef<HTMLDivElement>(null);
   const resultSize =
     type === "scalar" || type === "string" ? type : `${formatExact(samples?.length ?? rows.length)} series`;
@@ -14,6 +56,7 @@ export function QueryCost({ result: { rows, samples, span, stats, elapsedMs, typ
     span.end > span.start && `step ${formatDuration(span.step)}`,
     stats && `${formatCompact(stats.samples)} samples`,
     stats && stats.blocks > 0 && `${formatCount(stats.blocks, "block")}, ${formatBytes(stats.bytes_read)}`,
+    rollupDays > 0 && `${Math.floor((100 * rollupDays) / countDays(days))}% of days from rollups`,
     formatRoughDuration(elapsedMs / 1000),
   ];
 
@@ -44,6 +87,7 @@ export function QueryCost({ result: { rows, samples, span, stats, elapsedMs, typ
             "Read from disk cache": stats.cached_bytes > 0 && formatBytes(stats.cached_bytes),
           }}
         />
+        <DaySources days={days} />
       </div>
     </>
   );

@@ -4,7 +4,7 @@ import { formatTime, formatDuration, parseTime, now, parseDuration, setUTC, time
 import { getParam, setParams } from "../../../url";
 import { updateTimeSettings, readTimeSettings } from "./state";
 
-const ranges = ["15m", "1h", "6h", "1d", "7d", "30d"] as const;
+const ranges = ["15m", "1h", "6h", "1d", "7d", "30d", "90d", "1y"] as const;
 type QuickRange = (typeof ranges)[number];
 const refreshes = { "": "Refresh off", 5: "Every 5 s", 15: "Every 15 s", 60: "Every 1 min", 300: "Every 5 min" };
 /** pan shifts the time range by a fraction of its length, but not past the current time. */

@@ -40,6 +40,16 @@ export interface QueryStats {
   cached_bytes: number;
 }
 
+/** DayRange reports whether a selector read a range of UTC days from rollups. Both dates are inclusive. */
+export interface DayRange {
+  tenant: string;
+  selector: string;
+  first: string;
+  last: string;
+  source: "rollup" | "raw";
+  reason?: string;
+}
+
 /** Sample is one element of an instant vector. */
 export interface Sample {
   metric: Labels;
@@ -66,6 +76,7 @@ export interface QueryResult {
   /** annotations holds the warnings and infos of the response. */
   annotations: string[];
   stats?: QueryStats | undefined;
+  days?: DayRange[] | undefined;
   /** elapsedMs is the duration of the request as measured in the browser. */
   elapsedMs: number;
   /** receivedAt is the performance.now() time at which the response arrived. */
@@ -94,7 +105,7 @@ export function alignRange({ range, end = now(), step }: TimeSettings, width: nu
 interface InstantResult {
   resultType: string;
   result: unknown;
-  stats?: { storage?: QueryStats };
+  stats?: { storage?: QueryStats; days?: DayRange[] };
 }
 
 async function runInstant(
@@ -116,6 +127,7 @@ async function runInstant(
     response: keepResponse ? response : undefined,
     annotations: [...warnings, ...infos],
     stats: data.stats?.storage,
+    days: data.stats?.days,
   };
 
   if (data.resultType === "scalar" || data.resultType === "string") {
@@ -198,6 +210,7 @@ async function runRange(
     earlier,
     annotations: [...warnings, ...infos],
     stats: data.stats?.storage as QueryStats | undefined,
+    days: data.stats?.days as DayRange[] | undefined,
   };
 }
 
