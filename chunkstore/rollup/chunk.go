@@ -59,9 +59,9 @@ const (
 	maxBytes   = 4 << 20
 )
 
-// Hole describes the values of one interval that are missing from the decoded samples.
+// Hole describes the values of one or more intervals that are missing from the decoded samples.
 type Hole struct {
-	// Time is the timestamp of the interval's first value. A window that Windows.Fit accepts contains
+	// Time is the timestamp of the intervals' first value. A window that Windows.Fit accepts contains
 	// the whole hole if it contains this timestamp, and otherwise no part of it.
 	Time  int64
 	Count int

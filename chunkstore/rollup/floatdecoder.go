@@ -9,7 +9,7 @@ import (
 )
 
 // Decode appends the samples of a chunk that the windows need to points, including staleness markers.
-// It appends a Hole for each interval that has further values. Windows.Fit must accept the chunk's day.
+// It appends the other values to holes. Windows.Fit must accept the chunk's day.
 // The error is ErrNeedsSamples, ErrHistograms or ErrCorrupt.
 func Decode(points []promql.FPoint, holes []Hole, data []byte, w *Windows) ([]promql.FPoint, []Hole, error) {
 	r, kind := openChunk(data)
@@ -42,6 +42,12 @@ type floatDecoder struct {
 	t, v             int64 // the last key sample
 	end              int64 // of the current interval
 	start            int64 // of the first window that starts in or after the current tail
+	nextEnd          int64 // the first end of a window at or after the end of the current interval
+
+	count, tailSamples int // of the current record
+	// rising is true if the last two points enclose the last hole, the values between them never decrease,
+	// and no window starts or ends in their intervals.
+	rising bool
 }
 
 func (d *floatDecoder) decode() error {
@@ -51,7 +57,8 @@ func (d *floatDecoder) decode() error {
 	if d.interval == 0 || !d.more() {
 		return ErrCorrupt
 	}
-	d.end, d.start = intervalEnd(d.t, d.interval)-d.interval, math.MinInt64
+	d.end, d.t = intervalEnd(d.t, d.interval)-d.interval, d.t-d.scrape
+	d.start, d.nextEnd = math.MinInt64, math.MinInt64
 
 	previous := len(d.data) // A chunk that starts with flagRepeat reads past its end.
 	for d.more() {
@@ -71,8 +78,46 @@ func (d *floatDecoder) decode() error {
 }
 
 func (d *floatDecoder) decodeRecord() error {
-	flags, count, first := d.uvarint(), d.bounded(d.uvarint(), maxSamples), len(d.points)
-	for keys := d.bounded(d.uvarint(), d.maxPoints-first); keys > 0 && !d.corrupt; keys-- {
+	flags, first, previous := d.uvarint(), len(d.points), d.v
+	if flags&flagSameCounts == 0 {
+		d.count, d.tailSamples = d.bounded(d.uvarint(), maxSamples), d.bounded(d.uvarint(), maxSamples)
+	}
+	if flags&flagPlain == 0 {
+		d.decodeKeys()
+	} else {
+		t, v := d.t+d.scrape, d.v+signed(d.uvarint())
+		d.t, d.v = d.t+int64(d.count)*d.scrape, v+signed(d.uvarint())
+		d.points = append(d.points,
+			promql.FPoint{T: t, F: d.scale.toFloat(v)}, promql.FPoint{T: d.t, F: d.scale.toFloat(d.v)})
+	}
+	sum := int64(d.count) * d.v
+	if d.scale == scaleIntegers && flags&flagConstant == 0 {
+		sum += signed(d.uvarint())
+	}
+	var tail []byte
+	if flags&flagsNoTail != flagsNoTail {
+		tail = d.bytes(d.uvarint())
+	}
+	if n := len(d.points); d.corrupt || n == first || n+d.tailSamples > d.maxPoints || d.points[first].T <= d.end {
+		return ErrCorrupt
+	}
+
+	d.nextInterval()
+	needsTail, wasRising := d.start < d.t || d.windows.Need == NeedLastTwo, d.rising
+	// A decrease among more than two values would need a third key sample.
+	rises := flags&(flagPlain|flagOmitsDecreases) == flagPlain && d.count > 2 && !needsTail
+	d.rising = rises && min(d.start, d.nextEnd) > d.end
+	if rises && wasRising && d.extendHole(sum+previous-d.v) {
+		return nil
+	}
+	if needsTail {
+		d.decodeTail(reader{data: tail}, d.tailSamples, flags, first)
+	}
+	return d.addHole(Hole{Count: d.count, Sum: sum}, flags, d.points[first:])
+}
+
+func (d *floatDecoder) decodeKeys() {
+	for keys := d.bounded(d.uvarint(), maxSamples); keys > 0 && !d.corrupt; keys-- {
 		gap, f := d.uvarint(), math.Float64frombits(value.StaleNaN)
 		if d.t += int64(gap>>gapBits) * d.scrape; gap&gapHasRemainder != 0 {
 			d.t += d.varint()
@@ -83,27 +128,29 @@ func (d *floatDecoder) decodeRecord() error {
 		}
 		d.points = append(d.points, promql.FPoint{T: d.t, F: f})
 	}
-	sum := int64(count) * d.v
-	if d.scale == scaleIntegers && flags&flagConstant == 0 {
-		sum += signed(d.uvarint())
-	}
-	tailSamples := d.bounded(d.uvarint(), d.maxPoints-len(d.points))
-	tail := d.bytes(d.uvarint())
-	if d.corrupt || len(d.points) == first || d.points[first].T <= d.end {
-		return ErrCorrupt
-	}
-
-	if d.nextInterval(); d.start < d.t || d.windows.Need == NeedLastTwo {
-		d.decodeTail(reader{data: tail}, tailSamples, flags, first)
-	}
-	return d.addHole(Hole{Count: count, Sum: sum}, flags, d.points[first:])
 }
 
-// nextInterval advances d.end and d.start to the interval of the last key sample. It avoids divisions
+// extendHole joins two rising intervals unless the value decreases between them. The caller then has fewer
+// points and holes to visit. sum is the sum of the values that join the hole.
+func (d *floatDecoder) extendHole(sum int64) (joined bool) {
+	n := len(d.points)
+	// If the highest value is zero, its first occurrence must be kept for its sign.
+	if joined = d.points[n-2].F >= d.points[n-3].F && d.points[n-1].F != 0; joined {
+		h := &d.holes[len(d.holes)-1]
+		h.Count, h.Sum = h.Count+d.count, h.Sum+sum
+		d.points = append(d.points[:n-3], d.points[n-1])
+	}
+	return joined
+}
+
+// nextInterval advances d.end, d.start and d.nextEnd to the interval of the last key sample. It avoids divisions
 // in the usual case.
 func (d *floatDecoder) nextInterval() {
 	if d.end += d.interval; d.end < d.t {
 		d.end = intervalEnd(d.t, d.interval)
+	}
+	if d.nextEnd < d.end {
+		d.nextEnd = d.windows.nextEnd(d.end)
 	}
 	if w := d.windows; d.start < d.end-Tail {
 		end := w.nextEnd(d.end - Tail + w.Length)

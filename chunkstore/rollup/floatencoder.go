@@ -15,7 +15,11 @@ const (
 	flagRegular        = 1 << iota // the tail stores no times: each gap is one scrape interval, and no sample is stale
 	flagConstant                   // all samples are equal, so neither the sum nor the tail stores values
 	flagOmitsDecreases             // the key samples do not include every decrease
+	flagPlain                      // the keys are the first and the last value, at the times that the scrape interval predicts
+	flagSameCounts                 // the numbers of values and of tail samples equal those of the previous record
 	flagRepeat                     // the record equals the previous record, and has no further bytes
+
+	flagsNoTail = flagRegular | flagConstant // together, they leave nothing to store for the tail
 )
 
 // The low bits of an encoded gap between two samples. The other bits count scrape intervals.
@@ -32,10 +36,12 @@ const maxGaugeDecreases = 4
 // floatEncoder encodes a day of floats. All numbers are varints:
 //
 //	header: scale, interval in minutes, scrape interval, first timestamp
-//	record: flags, number of values, number of key samples, key samples, sum,
-//	        number of tail samples, size of the tail, tail
+//	record: flags, number of values, number of tail samples, number of key samples,
+//	        key samples, sum, size of the tail, tail
 //
-// Each interval with samples has a record. A key sample is the gap and the difference to the previous
+// Each interval with samples has a record, which omits the fields that follow from its flags.
+//
+// A key sample is the gap and the difference to the previous
 // key sample. The sum is relative to the last value, and is present only for scaleIntegers. The tail runs
 // backwards from the last key sample, so that the decoder can stop at the start of a window.
 type floatEncoder struct {
@@ -43,8 +49,9 @@ type floatEncoder struct {
 	counter  bool
 
 	scale  scale
-	scrape int64 // the usual gap between samples
-	t, v   int64 // the last key sample
+	scrape int64    // the usual gap between samples
+	t, v   int64    // the last key sample
+	counts [2]int64 // of values and of tail samples in the previous record
 
 	out, record, previous, tail []byte
 	keys, decreases             []int
@@ -55,6 +62,7 @@ func (e *floatEncoder) encode(points []promql.FPoint) (body []byte, stored int) 
 	e.scale, e.scrape, e.t, e.v = scaleOf(points), scrapeInterval(points), points[0].T, 0
 	e.out = appendUvarints(e.out[:0], int64(e.scale), e.interval/minute, e.scrape)
 	e.out, e.previous = binary.AppendVarint(e.out, e.t), e.previous[:0]
+	e.t, e.counts = e.t-e.scrape, [2]int64{}
 	for len(points) > 0 {
 		n, end := 1, intervalEnd(points[0].T, e.interval)
 		for n < len(points) && points[n].T <= end {
@@ -91,24 +99,51 @@ func (e *floatEncoder) encodeRecord(points []promql.FPoint, end int64) (stored i
 	if regular {
 		flags |= flagRegular
 	}
+	first, last := points[0], points[len(points)-1]
+	onTime := first.T-e.t == e.scrape && last.T-first.T == (count-1)*e.scrape
+	if onTime && len(e.keys) == 2 && count == int64(len(points)) {
+		flags |= flagPlain
+	}
 
-	e.record = appendUvarints(e.record[:0], flags, count, int64(len(e.keys)))
+	if counts := [2]int64{count, int64(len(points) - 1 - from)}; counts == e.counts {
+		e.record = appendUvarints(e.record[:0], flags|flagSameCounts)
+	} else {
+		e.record, e.counts = appendUvarints(e.record[:0], flags, counts[0], counts[1]), counts
+	}
+	e.appendKeys(points, flags&flagPlain != 0)
+	if e.scale == scaleIntegers && flags&flagConstant == 0 {
+		e.record = binary.AppendVarint(e.record, sum-count*e.v)
+	}
+	if flags&flagsNoTail != flagsNoTail {
+		e.appendTail(points[from:], flags)
+	}
+
+	beforeTail, _ := slices.BinarySearch(e.keys, from)
+	return beforeTail + len(points) - from
+}
+
+func (e *floatEncoder) appendKeys(points []promql.FPoint, plain bool) {
+	if !plain {
+		e.record = appendUvarints(e.record, int64(len(e.keys)))
+	}
 	for _, i := range e.keys {
 		p := points[i]
-		e.record, e.t = e.appendGap(e.record, p.T-e.t, p.F), p.T
-		if !value.IsStaleNaN(p.F) {
+		if !plain {
+			e.record = e.appendGap(e.record, p.T-e.t, p.F)
+		}
+		if e.t = p.T; !value.IsStaleNaN(p.F) {
 			v := e.scale.toInt(p.F)
 			e.record, e.v = binary.AppendVarint(e.record, v-e.v), v
 		}
 	}
-	if e.scale == scaleIntegers && flags&flagConstant == 0 {
-		e.record = binary.AppendVarint(e.record, sum-count*e.v)
-	}
+}
 
+// appendTail appends the tail except for its last sample, which is a key sample.
+func (e *floatEncoder) appendTail(points []promql.FPoint, flags int64) {
 	e.tail = e.tail[:0]
-	for i, later := len(points)-2, e.v; i >= from; i-- {
+	for i, later := len(points)-2, e.v; i >= 0; i-- {
 		p := points[i]
-		if !regular {
+		if flags&flagRegular == 0 {
 			e.tail = e.appendGap(e.tail, points[i+1].T-p.T, p.F)
 		}
 		if flags&flagConstant == 0 && !value.IsStaleNaN(p.F) {
@@ -116,10 +151,7 @@ func (e *floatEncoder) encodeRecord(points []promql.FPoint, end int64) (stored i
 			e.tail, later = binary.AppendVarint(e.tail, later-v), v
 		}
 	}
-	e.record = append(appendUvarints(e.record, int64(len(points)-1-from), int64(len(e.tail))), e.tail...)
-
-	beforeTail, _ := slices.BinarySearch(e.keys, from)
-	return beforeTail + len(points) - from
+	e.record = append(appendUvarints(e.record, int64(len(e.tail))), e.tail...)
 }
 
 // findKeys sets e.keys to the indexes of an interval's key samples. The sum is valid only for integers.
