@@ -38,6 +38,7 @@ type Days struct {
 type rollupPlan struct {
 	from       *tiers
 	mint, maxt int64 // inclusive
+	lastDay    int64 // start of the last day that has a block
 	// avoid returns the reason for not reading a rollup, or an empty string.
 	avoid func(ulid.ULID) string
 
@@ -58,7 +59,7 @@ func (p *rollupPlan) planWindows(w *rollup.Windows) {
 		p.addWeek(r, w, p.avoid(r.ULID))
 		next = r.MaxTime
 	}
-	p.record(next, rollup.DayOf(p.maxt), rawNoRollup)
+	p.record(next, p.lastDay, rawNoRollup)
 	p.addBlocks()
 }
 
@@ -80,8 +81,12 @@ func (p *rollupPlan) planList() {
 
 // newRollupPlan returns an empty plan for the part of [mint, maxt] that is read from blocks.
 func newRollupPlan(from *tiers, mint, maxt int64) *rollupPlan {
-	oldest := rollup.DayOf(from.blocks[0].MinTime)
-	return &rollupPlan{from: from, mint: max(mint, from.retentionStart, oldest), maxt: min(maxt, from.storeMaxt)}
+	oldest, end := from.blocks[0].MinTime, from.blocks[0].MaxTime
+	for i := range from.blocks {
+		end = max(end, from.blocks[i].MaxTime)
+	}
+	mint, maxt = max(mint, from.retentionStart, rollup.DayOf(oldest)), min(maxt, from.storeMaxt)
+	return &rollupPlan{from: from, mint: mint, maxt: maxt, lastDay: rollup.DayOf(min(maxt, end-1))}
 }
 
 // addWeek decides for each day of r whether the rollup provides it.

@@ -105,7 +105,7 @@ func (q *Querier) withRollups(
 	}
 	switch {
 	case q.storage.limits.RollupInterval(q.tenantID) == 0:
-		p.record(rollup.DayOf(p.mint), rollup.DayOf(p.maxt), rawDisabled)
+		p.record(rollup.DayOf(p.mint), p.lastDay, rawDisabled)
 	case w == nil:
 		p.planList()
 	default:
