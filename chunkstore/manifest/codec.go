@@ -43,13 +43,16 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 // blocks) is stored compressed. Smaller manifests stay human-readable.
 const compressionThreshold = 64 << 10
 
+// compressionWindow keeps the encoder small. With the default, clearing its memory dominates a manifest update.
+const compressionWindow = 256 << 10
+
 // Encode serializes m for object storage. The result is a header line with the format version,
 // checksum and payload length, followed by JSON. Large JSON payloads are compressed with zstd.
 func Encode(m *Manifest) ([]byte, error) {
 	payload, err := json.Marshal(m.withoutSources())
 	if err == nil && len(payload) >= compressionThreshold {
 		var z *zstd.Encoder
-		if z, err = zstd.NewWriter(nil, zstd.WithEncoderConcurrency(1),
+		if z, err = zstd.NewWriter(nil, zstd.WithEncoderConcurrency(1), zstd.WithWindowSize(compressionWindow),
 			zstd.WithEncoderLevel(zstd.SpeedFastest)); err == nil {
 			payload = z.EncodeAll(payload, nil)
 		}
