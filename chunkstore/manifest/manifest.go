@@ -100,7 +100,7 @@ type Block struct {
 // AsBlock describes r for package reader, which reads a rollup like a block.
 func (r *Rollup) AsBlock() Block {
 	return Block{
-		ULID: r.ULID, MinTime: r.MinTime, MaxTime: r.MaxTime, Series: r.Series, Chunks: r.Chunks,
+		ULID: r.ULID, MinTime: r.MinTime, MaxTime: r.MaxTime, Series: r.Series, Samples: r.Samples, Chunks: r.Chunks,
 		SizeBytes: r.SizeBytes, SeriesIndexBytes: r.SeriesIndexBytes, DirectoryBytes: r.DirectoryBytes, Rollup: true,
 	}
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/reader"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/querier/node"
 )
 
 // estimateTimeout limits the time to estimate how much data a query would read. The estimate may
@@ -54,10 +55,14 @@ func (e *Engine) EstimateReads(
 		return all, err
 	}
 
-	parser.Inspect(statement.Expr, func(node parser.Node, _ []parser.Node) error {
-		if selector, ok := node.(*parser.VectorSelector); ok && err == nil {
+	plan := node.NewPlan(statement, e.cfg.SubqueryStep)
+	if state.reasonAgainstArrays() == "" {
+		ctx = state.rollups.Begin(ctx)
+	}
+	parser.Inspect(statement.Expr, func(n parser.Node, _ []parser.Node) error {
+		if selector, ok := n.(*parser.VectorSelector); ok && err == nil {
 			var one reader.Estimate
-			one, err = querier.tiers.Estimate(ctx, selector.LabelMatchers...)
+			one, err = querier.tiers.Estimate(ctx, plan.WindowsOf(selector), selector.LabelMatchers...)
 			all.Add(one)
 		}
 		return nil

@@ -78,15 +78,23 @@ func (q *Query) prepare(qs string, prepare prepareFunc) (promql.Query, error) {
 	}
 
 	r := &retryingQuery{Query: first, state: q, prepare: prepare, useArrays: true}
-	switch cfg := &q.engine.cfg; {
-	case q.external != nil || !cfg.Arrays || cfg.EnablePromQLDelayedNameRemoval:
-		r.withoutArrays("disabled")
-	case q.startTimestamps: // They make a value depend on more than the samples in its window.
-		r.withoutArrays("start timestamps")
-	case q.opts.EngineStats:
-		r.withoutArrays("engine statistics")
+	if reason := q.reasonAgainstArrays(); reason != "" {
+		r.withoutArrays(reason)
 	}
 	return r, nil
+}
+
+// reasonAgainstArrays returns why only the Prometheus engine may evaluate the query, or an empty string.
+func (q *Query) reasonAgainstArrays() string {
+	switch cfg := &q.engine.cfg; {
+	case q.external != nil || !cfg.Arrays || cfg.EnablePromQLDelayedNameRemoval:
+		return "disabled"
+	case q.startTimestamps: // They make a value depend on more than the samples in its window.
+		return "start timestamps"
+	case q.opts.EngineStats:
+		return "engine statistics"
+	}
+	return ""
 }
 
 // prepareFunc creates a PromQL query in the given Prometheus engine.

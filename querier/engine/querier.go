@@ -24,7 +24,7 @@ type tierReader interface {
 	CheckLength(ctx context.Context, hints *storage.SelectHints) error
 	SelectChunks(context.Context, bool, *storage.SelectHints, ...*labels.Matcher) storage.ChunkSeriesSet
 	SelectWindows(ctx context.Context, w *rollup.Windows, matchers []*labels.Matcher) storage.ChunkSeriesSet
-	Estimate(ctx context.Context, matchers ...*labels.Matcher) (reader.Estimate, error)
+	Estimate(ctx context.Context, w *rollup.Windows, matchers ...*labels.Matcher) (reader.Estimate, error)
 	RetentionStart() int64
 	HasDeletions() bool
 	HasWarnings() bool

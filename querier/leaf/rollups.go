@@ -5,6 +5,7 @@ import (
 
 	"github.com/prometheus/prometheus/model/histogram"
 	"github.com/prometheus/prometheus/promql"
+	"github.com/prometheus/prometheus/promql/parser"
 
 	"github.com/duramendb/duramen/chunkstore/rollup"
 	"github.com/duramendb/duramen/internal/samplemerge"
@@ -29,6 +30,14 @@ func (l *Leaf) windows() *rollup.Windows {
 		w.Need = rollup.NeedSum
 	}
 	return w
+}
+
+// WindowsOf returns the windows that l reads from the selector s, or nil if l has another selector.
+func (l *Leaf) WindowsOf(s *parser.VectorSelector) *rollup.Windows {
+	if l.selector != s {
+		return nil
+	}
+	return l.windows()
 }
 
 // countsSamples reports whether the function's result depends on the number of samples in holes. Sums

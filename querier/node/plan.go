@@ -18,6 +18,7 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/promql/parser"
 
+	"github.com/duramendb/duramen/chunkstore/rollup"
 	"github.com/duramendb/duramen/querier/array"
 	"github.com/duramendb/duramen/querier/leaf"
 )
@@ -60,6 +61,7 @@ type Plan struct {
 	PeakSamples int
 
 	root         *node
+	leaves       []*leaf.Leaf
 	placeholders map[*labels.Matcher]*array.Matrix
 }
 
@@ -69,7 +71,18 @@ func NewPlan(s *parser.EvalStmt, subqueryStep time.Duration) *Plan {
 	p := planner{lookback: s.LookbackDelta.Milliseconds(), subqueryStep: subqueryStep.Milliseconds()}
 	root := p.plan(&s.Expr, gridOf(s), false)
 	leaf.ShareReads(p.leaves)
-	return &Plan{root: root}
+	return &Plan{root: root, leaves: p.leaves}
+}
+
+// WindowsOf returns the windows that are read from a selector of the statement. It returns nil if
+// Prometheus' engine reads the selector.
+func (p *Plan) WindowsOf(s *parser.VectorSelector) *rollup.Windows {
+	for _, l := range p.leaves {
+		if w := l.WindowsOf(s); w != nil {
+			return w
+		}
+	}
+	return nil
 }
 
 // gridOf returns the timestamps of a statement. It converts times in the same way as Prometheus'

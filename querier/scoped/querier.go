@@ -16,6 +16,7 @@ import (
 	"github.com/prometheus/prometheus/util/annotations"
 
 	"github.com/duramendb/duramen/chunkstore/reader"
+	"github.com/duramendb/duramen/chunkstore/rollup"
 	"github.com/duramendb/duramen/querier/resultcache"
 	"github.com/duramendb/duramen/querier/tiered"
 	"github.com/duramendb/duramen/tenant"
@@ -176,7 +177,7 @@ func (q *Querier) union(
 }
 
 // Estimate returns an error. An estimate counts whole index pages, so it would reveal hidden series.
-func (*Querier) Estimate(context.Context, ...*labels.Matcher) (reader.Estimate, error) {
+func (*Querier) Estimate(context.Context, *rollup.Windows, ...*labels.Matcher) (reader.Estimate, error) {
 	return reader.Estimate{}, errors.ErrUnsupported
 }
 

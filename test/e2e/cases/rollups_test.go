@@ -58,6 +58,8 @@ func TestRollupsNeverChangeResults(t *testing.T) {
 			}
 			require.Equal(t, lists, n.lists())
 			require.Equal(t, "rollup", n.as("full", "a|b").compare(rate))
+			estimate := n.do("GET", "/api/v1/estimate?step=1h&query=load&"+n.times(), "")
+			require.Regexp(t, `"blocks": ?2,`, string(estimate))
 			restricted := n.as("part", "a")
 			require.Empty(t, restricted.compare(rate))
 			require.Less(t, restricted.query(rate, "storage").Stats.Storage.Samples, 14*24*60/5)
