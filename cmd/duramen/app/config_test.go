@@ -97,6 +97,7 @@ func TestEverySettingWorksInFileEnvironmentAndFlag(t *testing.T) {
 		"compactor.max_index_bytes":              "2097152",
 		"limits.alertmanager_urls":               "http://a:9093",
 		"limits.otlp_translation_strategy":       "NoTranslation",
+		"limits.rollup_interval":                 "30m",
 		"ruler.alertmanager_urls":                "http://a:9093",
 		"ruler.external_url":                     "http://a",
 		"ruler.generator_url":                    "http://a/explore",
