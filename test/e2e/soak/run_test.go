@@ -44,6 +44,7 @@ type soakRun struct {
 	spec      process.Spec
 	server    *process.Process
 	clients   []*client.Client
+	history   *history
 
 	tenantDeleted atomic.Bool // Set when deletedTenant is deleted, to stop writes to it.
 	queryRetries  atomic.Int64

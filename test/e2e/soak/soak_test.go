@@ -51,6 +51,7 @@ func (l *soakRun) gracePeriod() time.Duration { return l.fractionOfRun(1. / 24) 
 // arrives late. The server is killed and restarted at the start of each third of the run. Two
 // tenants have different retention periods, and a third tenant is deleted. Every query result is
 // compared sample by sample with the acknowledged writes, and resource usage must not grow.
+// A fourth tenant has rollups and retention by selector: see history.
 func TestSoak(t *testing.T) {
 	if *days == 0 {
 		t.Skip("requires -soak.days; run it with make soak")
@@ -67,12 +68,15 @@ func TestSoak(t *testing.T) {
 	}()
 
 	w := &usageTable{soakRun: l, since: l.clock.epoch}
+	w.seedHistory()
 	period := l.fractionOfRun(1. / periods)
 	for n := 1; n <= periods; n++ {
 		end := l.clock.epoch.Add(time.Duration(n) * period)
 		for step := 0; l.clock.now().Before(end); step++ {
 			require.NoError(t, l.wait(t.Context(), min(period/6, end.Sub(l.clock.now()))))
 			l.verifyRandomParts(rnd)
+			l.verifyHistory()
+			w.checkHistory()
 			if n%(periods/3) == 1 && step < 4 { // No restarts during the rest of each third.
 				w.restart(step%2 == 1)
 			}
@@ -93,6 +97,7 @@ func TestSoak(t *testing.T) {
 		}
 	}
 	l.requireDeleted()
+	w.requireHistoryWasRolledUp()
 	w.checkGrowth(periods / 3)
 	t.Logf("%d queries were retried; the ledger has %d requests", l.queryRetries.Load(), len(l.outcomes))
 }
@@ -119,7 +124,8 @@ func newSoakRun(t *testing.T) *soakRun {
 	require.NoError(t, err)
 
 	dir := t.TempDir()
-	overrides := "overrides:\n"
+	l.history = newHistory(l)
+	overrides := "overrides:\n" + l.history.overrides()
 	for tenant, name := range l.plan.Tenants() {
 		overrides += fmt.Sprintf("  %s: {retention_period: %s}\n", name, duration.Text(l.retention[tenant]))
 	}
