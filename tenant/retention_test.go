@@ -84,7 +84,7 @@ func TestRetentionStagesFollowTheFirstMatch(t *testing.T) {
 				}), list)
 			}
 			if earlier, seen := sets[stage.ID]; seen {
-				require.Equal(t, earlier, want, "equal IDs must mean equal series")
+				require.Equal(t, want, earlier, "equal IDs must mean equal series")
 			}
 			sets[stage.ID] = want
 		}
