@@ -63,8 +63,9 @@ demo: ## run a node with example data and a Prometheus (options: DEMOARGS=-h)
 			github.com/prometheus/prometheus/cmd/prometheus; }; } 2>&1 | awk '!/^[A-Za-z0-9.\/_-]+$$/ { print; next } ++n % 100 == 0 { print "   " n " packages"; fflush() }'
 	@$(BIN)/demo $(DEMOARGS)
 
+# Aligning functions to 16 bytes instead of 32 keeps the server binary below 60 MB on amd64.
 build: ## build static binaries into ./bin
-	CGO_ENABLED=0 $(GO) build -trimpath -ldflags '-s -w' -o $(BIN)/ ./cmd/duramen ./cmd/duramenctl
+	CGO_ENABLED=0 $(GO) build -trimpath -ldflags '-s -w -funcalign=16' -o $(BIN)/ ./cmd/duramen ./cmd/duramenctl
 
 release: $(BIN)/helm ## build archives, packages, the image and the chart into ./dist (PLATFORMS)
 	tools/release/build
