@@ -78,7 +78,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 				"(querier.enable-array-evaluation) to the Prometheus engine, by reason.",
 		}, []string{"reason"}),
 		days: f.NewCounterVec(prometheus.CounterOpts{
-			Name: "duramen_querier_days_read_total",
+			Name: "duramen_querier_day_reads_total",
 			Help: "Total number of days that selectors over at least a day read from the bucket, by source (rollup " +
 				"or raw) and by the reason for a raw read.",
 		}, []string{"source", "reason"}),

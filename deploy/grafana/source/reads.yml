@@ -63,7 +63,7 @@ rows:
         empty: No long queries
         queries:
           - legend: "{{source}} {{reason}}"
-            expr: sum by (source, reason) (rate(duramen_querier_days_read_total[]))
+            expr: sum by (source, reason) (rate(duramen_querier_day_reads_total[]))
 
   - title: Recent data
     panels:

@@ -331,7 +331,7 @@ func (u *upgrade) checkHistory() {
 		if !enabled {
 			return true
 		}
-		days, err := c.Metric(u.t.Context(), "duramen_querier_days_read_total", `source="rollup"`)
+		days, err := c.Metric(u.t.Context(), "duramen_querier_day_reads_total", `source="rollup"`)
 		return err == nil && days > 0
 	})
 }
