@@ -15,7 +15,7 @@ const (
 	flagRegular        = 1 << iota // the tail stores no times: each gap is one scrape interval, and no sample is stale
 	flagConstant                   // all samples are equal, so neither the sum nor the tail stores values
 	flagOmitsDecreases             // the key samples do not include every decrease
-	flagPlain                      // the keys are the first and the last value, at the times that the scrape interval predicts
+	flagPlain                      // the keys are the first and the last value, and both are on schedule
 	flagSameCounts                 // the numbers of values and of tail samples equal those of the previous record
 	flagRepeat                     // the record equals the previous record, and has no further bytes
 
