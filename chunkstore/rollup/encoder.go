@@ -106,7 +106,7 @@ func (e *Encoder) encodeDay(d *day) (data []byte, err error) {
 func Verify(data []byte) (count int, err error) {
 	// A window starts at every millisecond, so every tail is decoded.
 	w := &Windows{First: -1 << 61, Last: 1 << 61, Step: 1, Length: Tail}
-	holes := make([]Hole, 0, Day/(60*minute))
+	var holes []Hole
 	switch r, kind := openChunk(data); kind {
 	case kindTooLarge:
 		count = int(r.uvarint())

@@ -203,8 +203,8 @@ func (d *floatDecoder) decodeTail(r reader, n int, flags uint64, first int) {
 
 // addHole subtracts the decoded samples of an interval from its totals in h, and appends the remainder.
 func (d *floatDecoder) addHole(h Hole, flags uint64, decoded []promql.FPoint) error {
-	for i := len(decoded) - 1; i >= 0; i-- {
-		if p := decoded[i]; !value.IsStaleNaN(p.F) {
+	for _, p := range slices.Backward(decoded) {
+		if !value.IsStaleNaN(p.F) {
 			h = Hole{Time: p.T, Count: h.Count - 1, Sum: h.Sum - int64(p.F)}
 		}
 	}

@@ -41,8 +41,9 @@ func (c *cancelAfter) Err() error {
 // After the last chunk, each step of rate still visits all counter resets in its window.
 func TestCancellationInterruptsRateWithManyResets(t *testing.T) {
 	l := onlyLeaf(t, testQuery{text: "rate(x[1d])", start: begin + 22*hour, end: begin + 22*hour + 5000, step: 1})
-	b := &batch{spans: []array.Span{{End: l.grid.Steps()}},
-		runs: []samplemerge.Run{{Meta: chunkOf(t, begin, 5000, nil)}}, ends: []int{1},
+	b := &batch{
+		spans: []array.Span{{End: l.grid.Steps()}},
+		runs:  []samplemerge.Run{{Meta: chunkOf(t, begin, 5000, nil)}}, ends: []int{1},
 		labels: []labels.Labels{labels.EmptyLabels()}, rows: make([]float64, l.grid.Steps()),
 	}
 	newEvaluator(&cancelAfter{Context: context.Background()}, l, math.MinInt64).evaluate(b)
