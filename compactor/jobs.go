@@ -328,6 +328,7 @@ func (c *Compactor) doJob(ctx context.Context, a *jobRun) error {
 		err = c.swap(ctx, id, change)
 	}
 	if err != nil {
+		c.discardRejected(ctx, id, change, err)
 		return err
 	}
 

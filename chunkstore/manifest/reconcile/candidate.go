@@ -38,6 +38,7 @@ type candidate struct {
 	verdict verdict
 	reason  string // Human-readable reason why the block is not adopted.
 	block   manifest.Block
+	inputs  []ulid.ULID // The blocks from which this block was directly compacted.
 	// hasFileList is true if meta.json lists the block's files and their sizes. Only in that case
 	// is meta.json known to be the last object of the upload.
 	hasFileList bool
@@ -72,6 +73,9 @@ func inspectBlock(
 	}
 
 	c.block = m.ManifestBlock(object.Size)
+	for _, parent := range m.Compaction.Parents {
+		c.inputs = append(c.inputs, parent.ULID)
+	}
 	if f.noCompact != "" { // Read the mark now, so that the block is not compacted before the next scan.
 		if c.block.NoCompact, err = noCompactReason(ctx, bkt, f.noCompact); err != nil {
 			return nil, err

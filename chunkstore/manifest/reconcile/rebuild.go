@@ -63,6 +63,7 @@ type ExcludedBlock struct {
 // omits blocks that:
 //   - are marked for deletion,
 //   - are downsampled,
+//   - were written by a compaction that may not have been committed,
 //   - are recorded as removed in the last readable manifest, or
 //   - hold data that a deletion of the tenant should have removed.
 //
@@ -161,7 +162,7 @@ func (r *RebuildResult) selectBlocks(l *listing, candidates map[ulid.ULID]*candi
 		}
 	}
 
-	blocks, covered := newCoverage(last.Removed).adopt(complete)
+	blocks, covered := newCoverage(last.Removed).adopt(r.withoutUncommitted(complete, candidates))
 	for i := range covered {
 		exclude(covered[i].ULID, false, "its samples are in other blocks or were dropped")
 	}
@@ -183,4 +184,31 @@ func (r *RebuildResult) selectBlocks(l *listing, candidates map[ulid.ULID]*candi
 	}
 	slices.SortFunc(r.Excluded, func(a, b ExcludedBlock) int { return a.ULID.Compare(b.ULID) })
 	return blocks
+}
+
+// withoutUncommitted removes from blocks each unlisted compactor output whose inputs are all still usable,
+// and records it in r.Excluded. Such an output can lack samples because of a deletion or a retention rule
+// that was withdrawn before the swap. If the swap did happen, the compactor only repeats the job.
+func (r *RebuildResult) withoutUncommitted(
+	blocks []manifest.Block, candidates map[ulid.ULID]*candidate,
+) (kept []manifest.Block) {
+	usable := map[ulid.ULID]bool{}
+	for i := range blocks {
+		// A repair gives the corrupt block a no-compact mark instead of a deletion mark.
+		usable[blocks[i].ULID] = blocks[i].NoCompact == ""
+	}
+
+	for _, b := range blocks {
+		_, listed := r.Readable.Find(b.ULID)
+		inputs := candidates[b.ULID].inputs
+		redundant := len(inputs) > 0 && !slices.ContainsFunc(inputs, func(id ulid.ULID) bool { return !usable[id] })
+		if redundant && b.FromCompactor() && !listed {
+			r.Excluded = append(r.Excluded, ExcludedBlock{
+				ULID: b.ULID, Reason: "its compaction may not have finished, and its samples are in other blocks",
+			})
+			continue
+		}
+		kept = append(kept, b)
+	}
+	return kept
 }

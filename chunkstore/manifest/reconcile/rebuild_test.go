@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/oklog/ulid/v2"
+	"github.com/prometheus/prometheus/tsdb"
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/chunkstore/block"
@@ -261,5 +262,32 @@ func TestRebuildPrefersRepairedBlock(t *testing.T) {
 			}
 			require.ElementsMatch(t, ids(tt.left...), left)
 		})
+	}
+}
+
+func TestRebuildPrefersInputsUntilOneIsRetired(t *testing.T) {
+	for name, tt := range map[string]struct {
+		change func(f *fixture) error
+		listed []int
+	}{
+		"no swap":      {func(*fixture) error { return nil }, []int{0, 1}},
+		"input marked": {func(f *fixture) error { mark(t, f.bkt, 1); return nil }, []int{10}},
+		"input deleted": {func(f *fixture) error {
+			return block.Delete(t.Context(), f.bkt, testTenant, id(1))
+		}, []int{10}},
+		"input repaired": {func(f *fixture) error {
+			return f.bkt.PutIfAbsent(t.Context(), block.Key(testTenant, id(1), block.NoCompactMarkName), []byte("{}"))
+		}, []int{10}},
+	} {
+		f := newFixture(t)
+		f.put(spec{n: 0, writer: ingester})
+		f.put(spec{n: 1, writer: ingester})
+		f.put(spec{n: 10, sources: []int{0, 1}, writer: compactor, change: func(m *block.Meta) {
+			m.Compaction.Parents = []tsdb.BlockDesc{{ULID: id(0)}, {ULID: id(1)}}
+		}})
+		require.NoError(t, tt.change(f), name)
+		r, err := Rebuild(t.Context(), f.bkt, f.o, testTenant, accepted())
+		require.NoError(t, err, name)
+		require.ElementsMatch(t, ids(tt.listed...), listed(r.Manifest), name)
 	}
 }
