@@ -25,12 +25,14 @@ const expirySteps = 12
 // manifest (its list of live blocks). It returns the latest known manifest, even on error.
 //
 // If the bucket is on a nearly full local disk, blocks marked by an earlier call may be removed
-// before the grace period ends.
+// before the grace period ends. This does not apply to a tenant with retention rules, because one
+// mistyped keep can expire all of its old blocks.
 func (c *Compactor) expire(ctx context.Context, t *tenantState, before *manifest.Manifest) (*manifest.Manifest, error) {
 	retained, grace := int64(math.MinInt64), c.limits.RetentionGracePeriod(t.id)
 	if retention := c.limits.RetentionPeriod(t.id); retention > 0 {
 		retained = c.now().Add(-retention).UnixMilli()
 	}
+	mayDropEarly := c.cfg.BucketDir != "" && c.limits.RetentionRules(t.id) == nil
 	m, err := c.markExpired(ctx, t, before, retained, grace)
 	if err != nil {
 		return m, err
@@ -51,7 +53,7 @@ func (c *Compactor) expire(ctx context.Context, t *tenantState, before *manifest
 	}
 
 	m, err = c.drop(ctx, m, expired, limit)
-	if err != nil || len(early) == 0 || c.cfg.BucketDir == "" {
+	if err != nil || len(early) == 0 || !mayDropEarly {
 		return m, err
 	}
 

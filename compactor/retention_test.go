@@ -180,3 +180,13 @@ func TestFullDiskDropsOnlyRequiredBlocks(t *testing.T) {
 		require.Equal(t, []int64{20}, sizes(1))
 	})
 }
+
+func TestFullDiskKeepsGracePeriodOfRetentionRules(t *testing.T) {
+	testRules(t, func(t *testing.T, w *rulesFixture) {
+		w.cfg.BucketDir, w.cfg.BucketMinFreeBytes = t.TempDir(), 1<<60
+		w.setRules(oneHost, 24*time.Hour)
+		w.start()
+		require.Equal(t, 5, w.seriesAfter(11))
+		require.Zero(t, w.seriesAfter(3))
+	})
+}

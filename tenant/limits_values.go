@@ -227,7 +227,7 @@ func (v *Values) registerQueryFlags(f *flag.FlagSet) {
 	duration.Var(f, &v.RetentionGracePeriod, "limits.retention-grace-period", 72*time.Hour,
 		"Time to keep samples in object storage after they exceed their retention period, so that a wrong retention "+
 			"period can be corrected without data loss. 0 means no grace period. A filesystem bucket that is nearly "+
-			"full does not wait for the grace period.")
+			"full does not wait for the grace period, unless the tenant has retention rules.")
 	duration.Var(f, &v.RollupInterval, "limits.rollup-interval", time.Hour,
 		"Interval that rollups summarize: 1h, 30m, or 0 to disable and delete rollups. Rollups speed up queries over "+
 			"long ranges without changing results. 30m doubles their size and also serves dashboards in time zones "+
