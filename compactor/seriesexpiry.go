@@ -15,7 +15,7 @@ import (
 )
 
 // seriesExpiry is like expiry, but computes Block.SeriesExpiry. The grace period of a block restarts
-// whenever its set of expired series changes, whether the rules or the clock caused the change.
+// whenever plan.NextStage returns a different set of series.
 func seriesExpiry(
 	m *manifest.Manifest, rules *tenant.RetentionRules, now time.Time, elapsed, grace time.Duration,
 ) (notes []manifest.Annotation, due bool) {
@@ -23,7 +23,7 @@ func seriesExpiry(
 	for i := range m.Blocks {
 		b := &m.Blocks[i]
 		next := b.SeriesExpiry
-		switch stage := rules.StageAt(b.MaxTime-1, now.UnixMilli()); {
+		switch stage := plan.NextStage(b, rules, now.UnixMilli()); {
 		case stage == nil:
 			next = manifest.SeriesExpiry{}
 		case stage.ID != next.Stage:

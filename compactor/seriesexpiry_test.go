@@ -85,6 +85,17 @@ func TestRetentionRulesRewriteOncePerPeriod(t *testing.T) {
 	})
 }
 
+func TestNextKeepDoesNotRestartGracePeriod(t *testing.T) {
+	testRules(t, func(t *testing.T, w *rulesFixture) {
+		w.setRules(oneHost+`, {match: '{instance="host-002"}', keep: 248h}`, 0)
+		w.start()
+		require.Equal(t, 5, w.seriesAfter(11))
+		require.Equal(t, 4, w.seriesAfter(3))
+		require.Equal(t, 4, w.seriesAfter(9), "the second rule has its own grace period")
+		require.Equal(t, 3, w.seriesAfter(3))
+	})
+}
+
 func TestChangedRetentionRulesRestartGracePeriod(t *testing.T) {
 	for name, c := range map[string]struct {
 		rules       string
@@ -93,7 +104,7 @@ func TestChangedRetentionRulesRestartGracePeriod(t *testing.T) {
 		"removed":     {"", 5, 5},
 		"longer":      {`{match: '{instance="host-001"}', keep: 20d}`, 5, 5},
 		"wider":       {twoHosts, 5, 3},
-		"additional":  {oneHost + `, {match: up, keep: 3d}`, 5, 0},
+		"additional":  {oneHost + `, {match: up, keep: 3d}`, 4, 0},
 		"same series": {`{match: '{ instance = "host-001" }', keep: 1d}, {match: up, keep: 1y}`, 4, 4},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -103,7 +114,7 @@ func TestChangedRetentionRulesRestartGracePeriod(t *testing.T) {
 				require.Equal(t, 5, w.seriesAfter(11))
 				w.setRules(c.rules, 0)
 				require.Equal(t, c.soon, w.seriesAfter(11))
-				require.Equal(t, c.later, w.seriesAfter(3))
+				require.Equal(t, c.later, w.seriesAfter(5))
 				require.Zero(t, w.status("acme").RetentionPending)
 			})
 		})
