@@ -567,6 +567,18 @@ groups:
             Query results stay correct, but long queries over these weeks are slower. Search the log for "compaction
             job failed" with kind=rollup.
 
+      - alert: DuramenRollupsUnreadable
+        expr: increase(duramen_reader_unreadable_rollups_total[1h]) > 0
+        for: 2h
+        labels: {severity: warning}
+        annotations:
+          runbook_url: >-
+            https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramenrollupsunreadable
+          summary: Queries on {{ $labels.instance }} keep finding missing or corrupt rollups.
+          description: >-
+            Query results stay correct, but long queries are slower. Check whether another program changes the objects
+            under TENANT/rollups/ in the bucket.
+
       - alert: DuramenRuleEvaluationLagging
         expr: duramen_ruler_evaluation_lag_seconds > 120
         for: 3m

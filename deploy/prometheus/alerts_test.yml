@@ -326,8 +326,22 @@ tests:
       - {series: 'duramen_compactor_failing_rollups{instance="a:9009"}', values: 1x90}
       - {series: 'duramen_compactor_failing_rollups{instance="b:9009"}', values: 1x30 0x30 1x30}
     promql_expr_test:
+      - expr: ALERTS{alertname="DuramenRollupsFailing", alertstate="firing"}
+        eval_time: 5h
       - expr: count by (instance) (ALERTS{alertname="DuramenRollupsFailing", alertstate="firing"})
         eval_time: 7h
+        exp_samples: [{labels: '{instance="a:9009"}', value: 1}]
+
+  - name: rollups that are repeatedly unreadable fire an alert, but a single incident does not
+    interval: 5m
+    input_series:
+      - {series: 'duramen_reader_unreadable_rollups_total{instance="a:9009"}', values: 0+1x50}
+      - {series: 'duramen_reader_unreadable_rollups_total{instance="b:9009"}', values: 0 52x49}
+    promql_expr_test:
+      - expr: ALERTS{alertname="DuramenRollupsUnreadable", alertstate="firing"}
+        eval_time: 1h
+      - expr: count by (instance) (ALERTS{alertname="DuramenRollupsUnreadable", alertstate="firing"})
+        eval_time: 3h
         exp_samples: [{labels: '{instance="a:9009"}', value: 1}]
 
   - name: the series cache alert requires both a full cache and a high miss ratio
