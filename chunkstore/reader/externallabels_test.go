@@ -152,3 +152,13 @@ func TestSeriesMadeEqualByExternalLabelsAreMerged(t *testing.T) {
 	require.NoError(t, set.Err())
 	require.Len(t, seen, 4, "a series for each metric: %v", slices.Collect(maps.Keys(seen)))
 }
+
+func TestLongExternalLabelsDoNotRejectQuery(t *testing.T) {
+	f := &fixture{bkt: bucket.NewInMemory()}
+	f.add(t, writeBlock(t, rand.New(rand.NewPCG(1, 4)), t.TempDir(), 40, 0, 1000, 10))
+	f.blocks[0].Labels = map[string]string{"cluster": fmt.Sprintf("%02000d", 1)}
+	q := must(f.reader(t, f.bkt).Querier(tenantID, f.blocks, nil, 0, 1000))
+	defer func() { require.NoError(t, q.Close()) }()
+	set := q.Select(t.Context(), true, &storage.SelectHints{End: 1000, Func: "series"}, everything)
+	require.True(t, set.Next(), set.Err())
+}

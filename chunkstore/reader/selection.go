@@ -36,6 +36,7 @@ type selection struct {
 	rereads   atomic.Bool  // True if some pages are not kept and must be read again.
 	retained  atomic.Int64 // Other memory that is needed until the session is closed.
 	maxPinned int64
+	spare     int64 // Memory that the query may still request if the estimate was too low.
 	batch     int64 // Size limit for one batch of pages read from a block.
 
 	recent  recentLabels      // Shared labels of recently returned series.
@@ -105,7 +106,9 @@ func (sel *selection) run() error {
 	got := s.share(sel.want)
 	fits := got >= sel.want
 	sel.maxPinned, sel.batch = pages, math.MaxInt64
-	if !fits {
+	if fits {
+		sel.spare = max(s.l.pool.QueryBytes()-s.heldByQuery(), 0)
+	} else {
 		sel.maxPinned = min(pages, got/2)
 		concurrent := min(len(s.blocks), s.l.cfg.ParallelBlocks)
 		sel.batch = max((got-sel.maxPinned)/int64(2*concurrent), 1)
@@ -130,12 +133,24 @@ func (sel *selection) run() error {
 	for _, b := range sel.blocks {
 		exact += b.cost
 	}
-	if more := exact - s.share(sel.want); more > 0 && s.tryHold(more) {
-		s.wanted += exact - sel.want
-		sel.want = exact
+	if !sel.grow(exact) && !sel.grow(2*sel.retained.Load()) {
+		return sel.tooManySeries(sel.retained.Load(), s.share(sel.want))
 	}
 	sel.divideMemory()
 	return nil
+}
+
+// grow tries to raise the memory of the Select call to n bytes without blocking. It reports whether the
+// call has that much memory.
+func (sel *selection) grow(n int64) bool {
+	if more := n - sel.s.share(sel.want); more > 0 {
+		if !sel.s.tryHold(more) {
+			return false
+		}
+		sel.s.wanted += n - sel.want
+		sel.want = n
+	}
+	return true
 }
 
 // isIndexError reports whether err indicates that a block's series index file is corrupt or
@@ -473,16 +488,21 @@ func (sel *selection) checkEstimate() error {
 
 // retain records that a Select call needs n more bytes to track its matching series until the query
 // ends. The query's memory is divided among its Select calls. retain returns an error if tracking
-// takes more than half of this call's share.
+// takes more than half of the memory that this call can get.
 func (sel *selection) retain(n int64) error {
-	if kept, got := sel.retained.Add(n), sel.s.share(sel.want); kept > got/2 {
-		sel.s.l.metrics.rejected.WithLabelValues("query_fraction").Inc()
-		return errkind.New(errkind.Unprocessable,
-			"query selects too many series: tracking them needs more than %d bytes, but may use only half of the "+
-				"query's %d bytes of memory (chunkstore.memory.query_fraction); select fewer series or a "+
-				"shorter time range, or the operator can raise this limit", kept, got)
+	if kept, got := sel.retained.Add(n), sel.s.share(sel.want)+sel.spare; kept > got/2 {
+		return sel.tooManySeries(kept, got)
 	}
 	return nil
+}
+
+// tooManySeries counts a rejection and returns its error. The arguments are the needed and the available bytes.
+func (sel *selection) tooManySeries(kept, got int64) error {
+	sel.s.l.metrics.rejected.WithLabelValues("query_fraction").Inc()
+	return errkind.New(errkind.Unprocessable,
+		"query selects too many series: tracking them needs more than %d bytes, but may use only half of the "+
+			"query's %d bytes of memory (chunkstore.memory.query_fraction); select fewer series or a "+
+			"shorter time range, or the operator can raise this limit", kept, got)
 }
 
 // readsChunks reports whether the query needs chunk data. Queries that only list series do not.
