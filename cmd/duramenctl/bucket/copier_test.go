@@ -567,3 +567,17 @@ func TestCopyOmitsRollups(t *testing.T) {
 	require.Len(t, m.Blocks, 2)
 	require.Empty(t, m.Rollups)
 }
+
+func TestCopyOmitsSeriesExpiry(t *testing.T) {
+	src, dst := newTestBucket(t), newTestBucket(t)
+	for range 2 {
+		note := manifest.Annotation{ULID: src.add(), SeriesExpiry: manifest.SeriesExpiry{Stage: 1, ExpiredFor: 1}}
+		require.NoError(t, src.owner.Annotate(t.Context(), tenantID, note))
+		_, err := newCopier(src, dst, options{}).copyTenant(t.Context(), tenantID)
+		require.NoError(t, err)
+	}
+	m, err := dst.owner.Refresh(t.Context(), tenantID)
+	require.NoError(t, err)
+	require.Len(t, m.Blocks, 2)
+	require.Zero(t, m.Blocks[0].SeriesExpiry)
+}

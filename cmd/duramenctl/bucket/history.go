@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/manifest"
@@ -122,6 +123,11 @@ func (c *copier) copyManifests(ctx context.Context, from, to *manifest.Manifest)
 func (c *copier) putManifest(ctx context.Context, m manifest.Manifest) error {
 	m.SourcesIn = 0
 	m.Rollups = nil // Rollups are not copied, because a compactor on the destination rebuilds them.
+	// The destination may have a format level without this field. Its compactor starts new grace periods.
+	m.Blocks = slices.Clone(m.Blocks)
+	for i := range m.Blocks {
+		m.Blocks[i].SeriesExpiry = manifest.SeriesExpiry{}
+	}
 	raw, err := manifest.Encode(&m)
 	if err != nil {
 		return err
