@@ -87,8 +87,6 @@ type tenantState struct {
 	// The following fields are guarded by mu.
 	candidates map[ulid.ULID]*candidate // Cached results of the last scan.
 	gone       map[ulid.ULID]time.Time  // See planInput.gone. Nil before the first scan.
-	// unlistedRollups holds the time at which a scan first found each unlisted rollup.
-	unlistedRollups map[ulid.ULID]time.Time
 	// nextScan is when the tenant's directory must be listed again. It is listed earlier if the
 	// manifest's LastAddedAt no longer equals lastAdded.
 	nextScan  time.Time

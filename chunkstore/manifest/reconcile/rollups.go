@@ -3,7 +3,7 @@ package reconcile
 import (
 	"context"
 	"fmt"
-	"time"
+	"strings"
 
 	"github.com/oklog/ulid/v2"
 
@@ -36,33 +36,30 @@ func (s *scan) dropIncompleteRollups(ctx context.Context, p *plan) error {
 	return nil
 }
 
-// deleteUnlistedRollups deletes the rollups that have been unlisted and unchanged for the deletion delay.
-// The delay protects running queries and unfinished jobs. The manifest does not record when a rollup was
-// dropped, so the delay starts at the first scan that finds it unlisted. A restart starts the delay again.
-func (s *scan) deleteUnlistedRollups(ctx context.Context, p *plan) error {
-	previous := s.t.unlistedRollups
-	s.t.unlistedRollups = map[ulid.ULID]time.Time{}
-	var due []ulid.ULID
-	for id, o := range p.listing.rollups {
-		if p.manifest.HasRollup(id) {
-			continue
-		}
-		if p.clockSkewed {
-			p.withheld = true
-			continue
-		}
-		since, known := previous[id]
-		if !known {
-			since = p.now
-		}
-		s.t.unlistedRollups[id] = since
-		if delay := max(p.deleteDelay, markLead); p.reachedAge(since, delay) && p.reachedAge(o.Newest, delay) {
-			due = append(due, id)
-		}
-	}
+// unlistedMarkName is the name of an empty object in the directory of a rollup that the manifest does not
+// list. Its modification time starts the deletion delay, which therefore continues after a restart.
+const unlistedMarkName = "unlisted"
 
-	for _, id := range due {
-		if err := s.deleteRollup(ctx, id, p.listing.rollups[id]); err != nil {
+// deleteUnlistedRollups deletes unlisted rollups in two phases. It marks a rollup that has been unchanged
+// for the deletion delay, which protects unfinished jobs. It deletes the rollup after another delay, which
+// protects running queries.
+func (s *scan) deleteUnlistedRollups(ctx context.Context, p *plan) error {
+	delay := max(p.deleteDelay, markLead)
+	for id, o := range p.listing.rollups {
+		var err error
+		switch _, marked := o.Files[unlistedMarkName]; {
+		case p.manifest.HasRollup(id):
+		case p.clockSkewed:
+			p.withheld = true
+		case !p.reachedAge(o.Newest, delay):
+		case marked:
+			err = s.deleteRollup(ctx, id, o)
+		default:
+			key := block.RollupPrefix(s.tenant, id) + unlistedMarkName
+			err = errkind.Transient(s.bkt.Put(ctx, key, strings.NewReader(""), 0))
+			p.reachedAge(p.now, delay) // schedules the scan that deletes the rollup
+		}
+		if err != nil {
 			return fmt.Errorf("delete rollup %s: %w", id, err)
 		}
 	}

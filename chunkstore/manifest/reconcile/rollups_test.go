@@ -41,8 +41,9 @@ func TestScanDeletesUnlistedRollups(t *testing.T) {
 
 	require.NoError(t, f.o.DropRollup(t.Context(), testTenant, id(2)))
 	put(t, f.bkt, uploading+block.SegmentName(1), "chunks")
-	require.Equal(t, []int{2, 2, 1}, objectsAfter(time.Minute))
-	require.Equal(t, []int{2, 2, 1}, objectsAfter(time.Hour))
+	require.Equal(t, []int{2, 3, 1}, objectsAfter(time.Minute), "the dropped rollup is marked")
+	clear(f.r.tenants) // as after a restart
+	require.Equal(t, []int{2, 3, 1}, objectsAfter(time.Hour))
 	put(t, f.bkt, uploading+block.SegmentName(2), "chunks")
 	require.Equal(t, []int{2, 0, 2}, objectsAfter(time.Hour))
 
