@@ -4,6 +4,8 @@ import (
 	"sync"
 
 	"github.com/prometheus/prometheus/promql"
+
+	"github.com/duramendb/duramen/internal/xorchunk"
 )
 
 // maxPooledElements bounds the capacity of the slices that Buffers keeps. Only unusually long
@@ -23,7 +25,7 @@ type Buffers struct {
 // windowBuffers holds the slices of a window while no evaluator uses them.
 type windowBuffers struct {
 	points []promql.FPoint
-	padded []byte
+	xor    xorchunk.Decoder // its buffer holds one chunk
 }
 
 // getBatch returns an empty batch.
@@ -44,13 +46,13 @@ func (p *Buffers) putBatch(b *batch) {
 // equip gives recycled slices to a new window.
 func (p *Buffers) equip(w *window) {
 	if b, ok := p.windows.Get().(*windowBuffers); ok {
-		w.points, w.padded = b.points[:0], b.padded[:0]
+		w.points, w.xor = b.points[:0], b.xor
 	}
 }
 
 // recycle takes the slices of a window that is no longer used.
 func (p *Buffers) recycle(w *window) {
-	if max(cap(w.points), cap(w.padded)) <= maxPooledElements {
-		p.windows.Put(&windowBuffers{w.points, w.padded})
+	if cap(w.points) <= maxPooledElements {
+		p.windows.Put(&windowBuffers{w.points, w.xor})
 	}
 }

@@ -1,37 +1,26 @@
 package leaf
 
 import (
-	"encoding/binary"
 	"errors"
-	"math"
-	"math/bits"
 	"reflect"
-	"slices"
 
 	"github.com/prometheus/prometheus/promql"
 	"github.com/prometheus/prometheus/tsdb/chunkenc"
 
 	"github.com/duramendb/duramen/internal/samplemerge"
+	"github.com/duramendb/duramen/internal/xorchunk"
 	"github.com/duramendb/duramen/querier/array"
 )
 
-var (
-	// errCorruptChunk means that the bytes of an XOR chunk cannot be decoded.
-	errCorruptChunk = errors.New("float chunk is corrupt")
-	// errNotFloats means that a chunk is not a plain XOR chunk, because it holds histograms or
-	// start timestamps.
-	errNotFloats = errors.New("cannot decode samples as floats: chunk is not an XOR float chunk")
-)
-
-// padding is the number of zero bytes that the decoder appends to an XOR chunk. It covers one
-// sample and one 64-bit read. A timestamp takes at most 4+64 bits, and a value at most 2+11+64 bits.
-const padding = 32
+// errNotFloats means that a chunk is not a plain XOR chunk, because it holds histograms or start
+// timestamps.
+var errNotFloats = errors.New("cannot decode samples as floats: chunk is not an XOR float chunk")
 
 // decoder decodes XOR chunks into float points. It reuses its buffers and is not safe for
 // concurrent use.
 type decoder struct {
-	padded []byte // zero-padded copy of the chunk, so that a 64-bit read is safe at any position
-	it     chunkenc.Iterator
+	xor xorchunk.Decoder
+	it  chunkenc.Iterator
 	// plain is the type of the ordinary XOR iterator, which returns every sample in the chunk's
 	// bytes. The newest chunk of a TSDB head returns another iterator type while some of its
 	// samples belong to an uncommitted transaction.
@@ -55,7 +44,7 @@ func (d *decoder) appendRun(dst []promql.FPoint, r *samplemerge.Run) (_ []promql
 }
 
 // append decodes the float samples of the chunk c and appends them to dst. For a head chunk, it
-// omits samples that are not yet committed. On failure, it returns errNotFloats, errCorruptChunk,
+// omits samples that are not yet committed. On failure, it returns errNotFloats, xorchunk.ErrCorrupt,
 // or the error of the chunk's iterator.
 func (d *decoder) append(dst []promql.FPoint, c chunkenc.Chunk) ([]promql.FPoint, error) {
 	if c.Encoding() != chunkenc.EncXOR {
@@ -76,7 +65,7 @@ func (d *decoder) append(dst []promql.FPoint, c chunkenc.Chunk) ([]promql.FPoint
 			return appendFromIterator(dst, d.it)
 		}
 	}
-	return d.appendXOR(dst, c.Bytes())
+	return d.xor.Append(dst, c.Bytes())
 }
 
 // appendFromIterator appends the remaining samples of an iterator to dst. It returns errNotFloats
@@ -90,131 +79,4 @@ func appendFromIterator(dst []promql.FPoint, it chunkenc.Iterator) ([]promql.FPo
 		dst = append(dst, promql.FPoint{T: t, F: f})
 	}
 	return dst, it.Err()
-}
-
-// appendXOR decodes the bytes of an XOR chunk and appends the samples to dst.
-//
-// The chunk starts with a two-byte sample count, followed by a bit stream. The first sample is a
-// varint timestamp and a 64-bit value. The second sample is an unsigned varint time delta and an
-// XOR-encoded value. Each later sample is a time delta-of-delta and an XOR-encoded value.
-func (d *decoder) appendXOR(dst []promql.FPoint, chunk []byte) ([]promql.FPoint, error) {
-	if len(chunk) < 2 {
-		return dst, errCorruptChunk
-	}
-	n, chunk := int(binary.BigEndian.Uint16(chunk)), chunk[2:]
-	if n == 0 {
-		return dst, nil
-	}
-
-	t, k := binary.Varint(chunk)
-	if k <= 0 || len(chunk) < k+8 {
-		return dst, errCorruptChunk
-	}
-	value := binary.BigEndian.Uint64(chunk[k:])
-	chunk = chunk[k+8:]
-	from := len(dst)
-	dst = slices.Grow(dst, n)[:from+n]
-	out := dst[from:]
-	out[0] = promql.FPoint{T: t, F: math.Float64frombits(value)}
-	if n == 1 {
-		return dst, nil
-	}
-
-	interval, k := binary.Uvarint(chunk)
-	if k <= 0 {
-		return dst[:from], errCorruptChunk
-	}
-	d.padded = append(append(d.padded[:0], chunk...), make([]byte, padding)...)
-	// The second sample has no delta-of-delta. A zero bit in front of its value makes it look like
-	// a later sample that keeps the interval.
-	d.padded[k-1] = 0
-	if !decodeSamples(out[1:], d.padded, uint(k)*8-1, t, int64(interval), value) {
-		return dst[:from], errCorruptChunk
-	}
-	return dst, nil
-}
-
-// decodeSamples fills out with the samples that start at bit position pos of the padded chunk b.
-// The arguments t, interval and value describe the preceding sample. It returns false if the chunk
-// is corrupt.
-//
-// The loop contains no function calls, so that its variables can stay in registers.
-func decodeSamples(out []promql.FPoint, b []byte, pos uint, t, interval int64, value uint64) bool {
-	b = slices.Clip(b) // Equal length and capacity need only one register.
-	size, trailing := uint(64), uint(0)
-	for i := 0; i < len(out); i++ {
-		if pos>>3+padding >= uint(len(b)) {
-			return false
-		}
-		w := readBits(b, pos)
-		switch {
-		case w>>60 == 0:
-			// Each pair of zero bits is a sample that repeats the interval and the value. Info
-			// metrics and idle counters consist of long runs of such samples.
-			repeats := out[i:min(len(out), i+bits.LeadingZeros64(w|1<<7)/2)]
-			for j := range repeats {
-				t += interval
-				repeats[j] = promql.FPoint{T: t, F: math.Float64frombits(value)}
-			}
-			i += len(repeats) - 1
-			pos += 2 * uint(len(repeats))
-			continue
-		case w>>63 == 0:
-			pos++
-			w <<= 1
-		case w>>62 == 0b10: // the usual size for scrape jitter
-			interval += deltaOfDelta(w<<2, 14)
-			pos += 2 + 14
-			w <<= 2 + 14
-		case w>>60 == 0b1111:
-			interval += int64(readBits(b, pos+4)>>32<<32 | readBits(b, pos+36)>>32)
-			pos += 4 + 64
-			w = readBits(b, pos)
-		default: // 110 and 17 bits, or 1110 and 20 bits
-			long := uint(w>>61) & 1
-			interval += deltaOfDelta(w<<(3+long), 17+3*long)
-			pos += 20 + 4*long
-			w = readBits(b, pos)
-		}
-		t += interval
-
-		// Control bit 0 repeats the value. Control bits 10 reuse the previous position of the
-		// changed bits. Control bits 11 are followed by the number of leading zeros (5 bits) and the
-		// number of changed bits (6 bits).
-		if pos++; w>>63 != 0 {
-			if pos++; w<<1>>63 != 0 {
-				leading := uint(w << 2 >> 59)
-				size = (uint(w>>51)-1)&63 + 1 // 0 encodes 64
-				if leading+size > 64 {
-					return false
-				}
-				trailing = 64 - leading - size
-				pos += 11
-			}
-			w = readBits(b, pos)
-			if size > 57 {
-				w = w>>32<<32 | readBits(b, pos+32)>>32
-			}
-			value ^= w >> (-size & 63) << (trailing & 63)
-			pos += size
-		}
-		out[i] = promql.FPoint{T: t, F: math.Float64frombits(value)}
-	}
-	return pos <= uint(len(b)-padding)*8
-}
-
-// readBits returns 64 bits of b, starting at bit position pos. Only the top 57 bits are guaranteed
-// to be valid.
-func readBits(b []byte, pos uint) uint64 {
-	return binary.BigEndian.Uint64(b[pos>>3:pos>>3+8]) << (pos & 7)
-}
-
-// deltaOfDelta returns the signed number in the top size bits of w. The bit pattern of the minimum
-// value encodes the maximum.
-func deltaOfDelta(w uint64, size uint) int64 {
-	v := int64(w) >> (64 - size)
-	if v == -1<<(size-1) {
-		return -v
-	}
-	return v
 }
