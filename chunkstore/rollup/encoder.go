@@ -31,7 +31,7 @@ func (e *Encoder) Encode(metricName string, samples chunkenc.Iterator) (days []c
 		if typ, err = e.readDay(&d, samples, typ); err != nil {
 			return nil, 0, err
 		}
-		data, err := e.encodeDay(&d)
+		data, err := e.encodeDay(&d, e.points)
 		if err != nil {
 			return nil, 0, err
 		}
@@ -39,6 +39,31 @@ func (e *Encoder) Encode(metricName string, samples chunkenc.Iterator) (days []c
 		days, count = append(days, d.Meta), count+d.count
 	}
 	return days, count, samples.Err()
+}
+
+// EncodeFloats is like Encode for a series whose samples are floats and are already decoded.
+func (e *Encoder) EncodeFloats(metricName string, points []promql.FPoint) (days []chunks.Meta, err error) {
+	e.floats.counter = IsCounterName(metricName)
+	for len(points) > 0 {
+		n := 1
+		for end := DayOf(points[0].T) + Day; n < len(points) && points[n].T < end; n++ {
+			if points[n].T <= points[n-1].T {
+				return nil, orderError(points[n-1].T, points[n].T)
+			}
+		}
+		d := day{Meta: chunks.Meta{MinTime: points[0].T, MaxTime: points[n-1].T}, count: n}
+		data, err := e.encodeDay(&d, points[:n])
+		if err != nil {
+			return nil, err
+		}
+		d.Chunk = NewChunk(data)
+		days, points = append(days, d.Meta), points[n:]
+	}
+	return days, nil
+}
+
+func orderError(previous, t int64) error {
+	return fmt.Errorf("sample at %d follows a sample at %d", t, previous)
 }
 
 // day is a chunk that is being encoded.
@@ -64,7 +89,7 @@ func (e *Encoder) readDay(d *day, it chunkenc.Iterator, typ chunkenc.ValueType) 
 			break
 		}
 		if d.count > 0 && p.T <= d.MaxTime {
-			return typ, fmt.Errorf("sample at %d follows a sample at %d", p.T, d.MaxTime)
+			return typ, orderError(d.MaxTime, p.T)
 		}
 		d.MaxTime = p.T
 
@@ -82,7 +107,7 @@ func (e *Encoder) readDay(d *day, it chunkenc.Iterator, typ chunkenc.ValueType) 
 	return typ, nil
 }
 
-func (e *Encoder) encodeDay(d *day) (data []byte, err error) {
+func (e *Encoder) encodeDay(d *day, points []promql.FPoint) (data []byte, err error) {
 	var (
 		kind   byte
 		body   []byte
@@ -90,7 +115,7 @@ func (e *Encoder) encodeDay(d *day) (data []byte, err error) {
 	)
 	if d.histograms == nil {
 		kind = kindFloats
-		body, stored = e.floats.encode(e.points)
+		body, stored = e.floats.encode(points)
 	} else {
 		kind = kindHistograms
 		body, stored, err = d.histograms.finish()

@@ -30,7 +30,6 @@ type labeledSeries struct {
 type labeledWalk struct {
 	merger // provides the symbols
 
-	relabel        *labels.Builder
 	current        []labels.Labels // labels of the current series of each input
 	skipped        [][]uint64      // remaining displaced series of each input, as values of seriesRead
 	displaced      []labeledSeries
@@ -72,7 +71,6 @@ func (j *run) walkLabeled(fn func(copies []labeledSeries) error) error {
 func (j *run) newLabeledWalk() (w *labeledWalk, err error) {
 	w = &labeledWalk{
 		merger:  merger{inputs: j.inputs},
-		relabel: labels.NewBuilder(labels.EmptyLabels()),
 		current: make([]labels.Labels, len(j.inputs)),
 		skipped: make([][]uint64, len(j.inputs)),
 	}
@@ -118,7 +116,7 @@ func (w *labeledWalk) findDisplaced(j *run, in *input) error {
 			continue
 		}
 
-		s := labeledSeries{w.withExternal(in, refs), side, list}
+		s := labeledSeries{withExternal(w.labels(refs), in.Labels), side, list}
 		w.displaced = append(w.displaced, s)
 		w.skipped[in.number] = append(w.skipped[in.number], number)
 		//nolint:gosec // the size of one label set
@@ -138,7 +136,7 @@ func (w *labeledWalk) advance(in *input) error {
 			return err
 		}
 		if len(*skipped) == 0 || (*skipped)[0] != in.seriesRead {
-			w.current[in.number] = w.withExternal(in, in.refs)
+			w.current[in.number] = withExternal(w.labels(in.refs), in.Labels)
 			return nil
 		}
 	}
@@ -155,17 +153,4 @@ func (w *labeledWalk) smallest() (lset labels.Labels) {
 		}
 	}
 	return lset
-}
-
-func (w *labeledWalk) withExternal(in *input, refs []uint32) labels.Labels {
-	if len(in.Labels) == 0 {
-		return w.labels(refs)
-	}
-	w.relabel.Reset(w.labels(refs))
-	for name, value := range in.Labels {
-		if value != "" {
-			w.relabel.Set(name, value)
-		}
-	}
-	return w.relabel.Labels()
 }

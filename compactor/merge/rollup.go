@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/promql"
 	"github.com/prometheus/prometheus/storage"
 	"github.com/prometheus/prometheus/tsdb/chunkenc"
 	"github.com/prometheus/prometheus/tsdb/chunks"
@@ -20,6 +21,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/rollup"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/samplemerge"
+	"github.com/duramendb/duramen/internal/xorchunk"
 )
 
 // ErrOutsideBlock means that a week cannot have a rollup. Old Prometheus releases wrote samples outside
@@ -31,7 +33,7 @@ var ErrOutsideBlock = errors.New("samples lie outside the time range of their bl
 //
 // The rollup summarizes the samples that a query over the inputs returns, but ignores deletions. The
 // inputs may have different external labels and shards, and may extend beyond the week. Rollup streams
-// them with the same memory limits as Run. It returns the errors of Run, or ErrOutsideBlock.
+// them, and holds the chunks of one series at a time. It returns the errors of Run, or ErrOutsideBlock.
 func Rollup(
 	ctx context.Context, cfg Config, bkt bucket.Bucket, tenantID string, r manifest.Rollup, inputs []manifest.Block,
 	progress *Progress,
@@ -54,7 +56,12 @@ type rollupRun struct {
 
 	entry   manifest.Rollup
 	encoder *rollup.Encoder
-	samples chunkenc.Iterator
+	decoder xorchunk.Decoder
+
+	// These fields belong to the current series.
+	samples     chunkenc.Iterator
+	points      []promql.FPoint
+	seriesBytes int64 // size of the chunks that are held in memory
 }
 
 func (j *rollupRun) build(dir string) (err error) {
@@ -110,16 +117,14 @@ func (j *rollupRun) addSeries(copies []labeledSeries) (err error) {
 		}
 	}()
 
-	sources := make([]storage.ChunkSeries, len(copies))
+	j.seriesBytes = 0
+	sources := make([][]chunks.Meta, len(copies))
 	for i, s := range copies {
-		metas, err := j.readChunks(s)
-		if err != nil {
+		if sources[i], err = j.readChunks(s); err != nil {
 			return err
 		}
-		sources[i] = listedChunks(metas...)
 	}
-	j.samples = samplemerge.Samples(samplemerge.ChunkSeries(sources...), j.mint, j.maxt-1).Iterator(j.samples)
-	days, count, err := j.encoder.Encode(lset.Get(labels.MetricName), j.samples)
+	days, count, err := j.summarize(lset.Get(labels.MetricName), sources)
 	if err != nil {
 		return fmt.Errorf("summarize series %s: %w", lset, err)
 	}
@@ -150,6 +155,45 @@ func (j *rollupRun) addSeries(copies []labeledSeries) (err error) {
 	return j.out.series(lset)
 }
 
+// summarize encodes the samples of the week. sources holds the chunks of each copy of the series.
+func (j *rollupRun) summarize(name string, sources [][]chunks.Meta) (days []chunks.Meta, count int, err error) {
+	if j.decodeFloats(sources) {
+		days, err = j.encoder.EncodeFloats(name, j.points)
+		return days, len(j.points), err
+	}
+	series := make([]storage.ChunkSeries, len(sources))
+	for i, metas := range sources {
+		series[i] = listedChunks(metas...)
+	}
+	j.samples = samplemerge.Samples(samplemerge.ChunkSeries(series...), j.mint, j.maxt-1).Iterator(j.samples)
+	return j.encoder.Encode(name, j.samples)
+}
+
+// maxDecodedPoints limits the memory of decodeFloats. It covers a week with one sample per second.
+const maxDecodedPoints = 1 << 20
+
+// decodeFloats decodes a series into j.points if it consists of consecutive XOR chunks within the week,
+// as most series do. It returns false if iterators must read the series. They also report corrupt chunks.
+func (j *rollupRun) decodeFloats(sources [][]chunks.Meta) bool {
+	j.points = j.points[:0]
+	previous := j.mint - 1
+	for _, metas := range sources {
+		for _, c := range metas {
+			from := len(j.points)
+			if c.Chunk.Encoding() != chunkenc.EncXOR || from > maxDecodedPoints {
+				return false
+			}
+			var err error
+			j.points, err = j.decoder.Append(j.points, c.Chunk.Bytes())
+			if err != nil || len(j.points) == from || j.points[from].T <= previous {
+				return false
+			}
+			previous = j.points[len(j.points)-1].T
+		}
+	}
+	return previous < j.maxt
+}
+
 // readChunks returns the chunks of s that overlap the week, sorted and without overlaps.
 func (j *rollupRun) readChunks(s labeledSeries) ([]chunks.Meta, error) {
 	metas, ordered := make([]chunks.Meta, 0, len(s.chunks)), true
@@ -166,6 +210,9 @@ func (j *rollupRun) readChunks(s labeledSeries) ([]chunks.Meta, error) {
 		}
 		if !r.Intact() {
 			return nil, s.in.corruptChunk(c, blockreader.ErrChecksum)
+		}
+		if j.seriesBytes += int64(len(r.All)); j.seriesBytes > j.cfg.MaxSymbolBytes/2 {
+			return nil, &TooLarge{"one week of the series " + s.lset.String(), j.seriesBytes, j.cfg.MaxSymbolBytes / 2}
 		}
 		chunk, err := chunkenc.FromData(r.Encoding(), slices.Clone(r.Data()))
 		if err != nil {

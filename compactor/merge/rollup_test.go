@@ -162,6 +162,22 @@ func TestRollupEdgeCases(t *testing.T) {
 	require.ErrorIs(t, err, ErrOutsideBlock)
 }
 
+func TestRollupOfDayBlocks(t *testing.T) {
+	g := blockgen.Grid{Metrics: 2, Series: 3, Interval: 15_000, Start: 2900 * rollup.Week}
+	w := &fixture{}
+	require.NoError(t, g.Days(3, func(_ int, day *blockgen.Block) error {
+		w.blocks = append(w.blocks, day)
+		return nil
+	}))
+	bkt := w.put(t)
+	built, err := w.rollup(t, Config{}, bkt, g.Start)
+	require.NoError(t, err)
+	require.Equal(t, w.queriedRollup(t, bkt, built), storedRollup(t, bkt, built))
+
+	_, err = w.rollup(t, Config{MaxSymbolBytes: 20_000}, w.put(t), g.Start)
+	require.ErrorContains(t, err, "one week of the series")
+}
+
 // flippingBucket corrupts each uploaded object whose key has the suffix.
 type flippingBucket struct {
 	bucket.Bucket

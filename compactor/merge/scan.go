@@ -59,7 +59,7 @@ func (j *run) scan(in *input, visit func(labels.Labels, int64) bool) error {
 		if !previous.IsEmpty() && !visit(previous, next-position) {
 			return errScanStopped
 		}
-		previous, position = m.withExternal(m.labels(in.refs)), next
+		previous, position = withExternal(m.labels(in.refs), m.external), next
 		return nil
 	})
 	if err == nil && !previous.IsEmpty() {

@@ -151,18 +151,18 @@ func (m *merger) match(lset labels.Labels) {
 	if m.deleted.Empty() && m.expired == nil {
 		return
 	}
-	lset = m.withExternal(lset)
+	lset = withExternal(lset, m.external)
 	m.matching = m.deleted.Matching(lset, m.matching[:0])
 	m.isExpired = m.expired != nil && m.expired.Expires(lset)
 }
 
 // withExternal returns the labels of a series as queries see them.
-func (m *merger) withExternal(lset labels.Labels) labels.Labels {
-	if len(m.external) == 0 {
+func withExternal(lset labels.Labels, external map[string]string) labels.Labels {
+	if len(external) == 0 {
 		return lset
 	}
 	b := labels.NewBuilder(lset)
-	for name, value := range m.external {
+	for name, value := range external {
 		if value != "" {
 			b.Set(name, value)
 		}
