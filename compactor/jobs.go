@@ -143,7 +143,7 @@ func (t *tenantState) next(now time.Time, p pool) (_ *plan.Job, wait time.Durati
 			if a.job.Kind == plan.KindRollup && job.Kind != plan.KindRollup {
 				continue // The rollup job ends with a conflict if its inputs are replaced.
 			}
-			if slices.ContainsFunc(job.Blocks, func(id ulid.ULID) bool { return slices.Contains(a.job.Blocks, id) }) {
+			if shareBlock(job, &a.job) {
 				return true
 			}
 		}
@@ -164,6 +164,11 @@ func (t *tenantState) next(now time.Time, p pool) (_ *plan.Job, wait time.Durati
 		}
 	}
 	return nil, wait
+}
+
+// shareBlock reports whether two jobs have a common input.
+func shareBlock(a, b *plan.Job) bool {
+	return slices.ContainsFunc(a.Blocks, func(id ulid.ULID) bool { return slices.Contains(b.Blocks, id) })
 }
 
 // notifyWorkers wakes all goroutines that wait for jobs. The caller must hold c.mu.
@@ -194,7 +199,7 @@ func (c *Compactor) work(ctx context.Context, a *jobRun) {
 }
 
 // runJob runs a compaction job. If an input block turns out to be corrupt, runJob repairs that
-// block. The job is canceled if it stalls or the tenant is marked for deletion.
+// block. The job is canceled if it stalls or becomes obsolete.
 func (c *Compactor) runJob(ctx context.Context, a *jobRun) (err error) {
 	defer c.recoverPanic("job panicked", a.tenant.id, &err)
 	ctx, cancel := context.WithCancelCause(ctx)
@@ -208,7 +213,7 @@ func (c *Compactor) runJob(ctx context.Context, a *jobRun) (err error) {
 	if err != nil && ctx.Err() == nil && a.job.Kind != plan.KindRollup {
 		err = c.handleFailure(ctx, a.tenant, err)
 	}
-	if cause := context.Cause(ctx); err != nil && (errors.Is(cause, errStalled) || errors.Is(cause, errTenantDeleted)) {
+	if cause := context.Cause(ctx); err != nil && (errors.Is(cause, errStalled) || errors.Is(cause, errStale)) {
 		return cause
 	}
 	return err

@@ -2,6 +2,7 @@ package compactor
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
@@ -53,6 +54,21 @@ func (c *Compactor) dropDisabledRollups(ctx context.Context, m *manifest.Manifes
 	}
 	c.log.Info("rollups dropped because limits.rollup_interval is 0", "tenant", m.Tenant, "rollups", len(m.Rollups))
 	return c.known(m), nil
+}
+
+// stopObsoleteRollups cancels the running rollup jobs whose inputs another job is ready to replace. The
+// replacement would drop the rollup, and may be waiting for the same worker. The caller must hold
+// Compactor.mu.
+func (t *tenantState) stopObsoleteRollups(now time.Time) {
+	for _, a := range t.running {
+		replaces := func(j plan.Job) bool {
+			return j.Kind != plan.KindRollup && shareBlock(&j, &a.job) &&
+				t.failures.wait(failureKey{job: j.ID}, now) == 0
+		}
+		if a.job.Kind == plan.KindRollup && a.stop != nil && slices.ContainsFunc(t.jobs, replaces) {
+			a.stop(errStale)
+		}
+	}
 }
 
 // failingRollups returns the number of weeks whose last rollup job failed. The caller must hold

@@ -1,6 +1,9 @@
 package compactor
 
 import (
+	"context"
+	"io"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -16,8 +19,8 @@ import (
 	"github.com/duramendb/duramen/test/faketime"
 )
 
-func newRollupFixture(t *testing.T) *fixture {
-	w := newRealFixture(t, bucket.NewInMemory())
+func newRollupFixture(t *testing.T, bkt bucket.Bucket) *fixture {
+	w := newRealFixture(t, bkt)
 	w.cfg.FormatLevel = func() int { return version.LongRangesLevel }
 	w.limits.rollups.Store(int64(time.Hour))
 	return w
@@ -39,7 +42,7 @@ func (w *fixture) failingRollups() int {
 
 func TestRollupLifecycle(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
-		w := newRollupFixture(t)
+		w := newRollupFixture(t, bucket.NewInMemory())
 		var upgrades atomic.Int64
 		w.cfg.FormatLevel = func() int { return 1 + int(upgrades.Load()) }
 		afterScan := func() []manifest.Rollup {
@@ -76,7 +79,7 @@ func TestRollupLifecycle(t *testing.T) {
 
 func TestFailingRollupChangesNoBlock(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
-		w := newRollupFixture(t)
+		w := newRollupFixture(t, bucket.NewInMemory())
 		corrupt := w.ship("acme", 1, 5, weeksAgo(2))[0]
 		flip(t, w.bkt, block.Key("acme", corrupt.ULID, "chunks/000001"))
 		w.ship("acme", 1, 5, weeksAgo(3))
@@ -99,7 +102,7 @@ func TestFailingRollupChangesNoBlock(t *testing.T) {
 
 func TestNoRollupOfSamplesOutsideBlock(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
-		w := newRollupFixture(t)
+		w := newRollupFixture(t, bucket.NewInMemory())
 		blocks := w.ship("acme", 1, 5, weeksAgo(2))
 		blocks[0].MaxTime -= 60_000 // the time of the last sample
 		_, err := w.owner.Restore(t.Context(), "acme", manifest.Manifest{Blocks: blocks}, true)
@@ -111,5 +114,30 @@ func TestNoRollupOfSamplesOutsideBlock(t *testing.T) {
 		require.Equal(t, 1, w.rollupJobs(outcomeUnsupported))
 		require.Zero(t, w.failingRollups())
 		require.Empty(t, w.status("acme").LastError)
+	})
+}
+
+// stalledRollups blocks each upload of a rollup until it is canceled.
+type stalledRollups struct{ bucket.Bucket }
+
+func (b stalledRollups) Put(ctx context.Context, key string, body io.Reader, size int64) error {
+	if strings.Contains(key, block.RollupsFolder) {
+		<-ctx.Done()
+	}
+	return b.Bucket.Put(ctx, key, body, size)
+}
+
+func TestObsoleteRollupJobIsCanceled(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		w := newRollupFixture(t, stalledRollups{bucket.NewInMemory()})
+		w.ship("acme", 1, 5, weeksAgo(2))
+		w.start()
+		time.Sleep(12 * time.Minute)
+		require.Zero(t, w.rollupJobs(outcomeStale))
+
+		w.ship("acme", 1, 5, weeksAgo(2).Add(6*time.Hour))
+		time.Sleep(12 * time.Minute)
+		require.Equal(t, 1, w.rollupJobs(outcomeStale))
+		require.Len(t, w.manifest("acme").Blocks, 1)
 	})
 }

@@ -331,6 +331,7 @@ func (c *Compactor) recordScan(t *tenantState, m *manifest.Manifest, p *plan.Pla
 	}
 	if p != nil {
 		t.jobs = p.Jobs
+		t.stopObsoleteRollups(now)
 		// Save memory, which adds up with many jobs and deletions. Each job is planned again before
 		// it runs.
 		for i := range t.jobs {
