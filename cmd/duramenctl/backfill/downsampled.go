@@ -27,7 +27,10 @@ import (
 )
 
 const conversionNotice = `Converted blocks have one sample per series every 5 minutes or every hour:
-  - Gauges and native histograms become averages. Peaks are lost.
+  - Float series named *_total, *_count, *_sum or *_bucket are treated as counters. An interval with
+    a decrease keeps its minimum and maximum. rate() is inexact if resets are a few intervals apart,
+    and too low if one interval has several resets.
+  - Other series and native histograms become averages. Peaks are lost.
   - rate() and increase() need a range of at least two intervals.
   - Queries cannot distinguish converted samples from raw samples.
 `

@@ -117,7 +117,7 @@ func (c *converter) readSeries(metas []chunks.Meta, counter bool) (samples []chu
 		if i > 0 && s.t <= all[i-1].t {
 			return nil, fmt.Errorf("sample at timestamp %d is out of order", s.t)
 		}
-		if c.meta.MinTime <= s.t && s.t < c.meta.MaxTime && !spansHistogramReset(all, i) {
+		if s.within(c.meta.MinTime, c.meta.MaxTime) && !spansHistogramReset(all, i) {
 			samples = append(samples, s)
 		}
 	}

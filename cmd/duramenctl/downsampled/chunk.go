@@ -56,7 +56,7 @@ func convertChunk(c chunkenc.Chunk, isCounter bool) (_ []sample, err error) {
 		}
 	}
 	if isCounter && len(maxima) > 0 {
-		return restoreCounter(counter, maxima), nil
+		return restoreCounter(counter, minima, maxima), nil
 	}
 
 	// The sums of histograms are always marked as gauges. The counter aggregate has the original type.
@@ -124,7 +124,14 @@ type sample struct {
 	t int64
 	v float64
 	h *histogram.FloatHistogram
+
+	// The time of a minimum or maximum is unknown. It lies in [t-earlier, t+later].
+	earlier, later int64
 }
+
+// within reports whether the sample certainly belongs to [mint, maxt). An adjacent raw block can
+// contain the other samples, and a repeated counter reset would appear as a large increase.
+func (s *sample) within(mint, maxt int64) bool { return mint <= s.t-s.earlier && s.t+s.later < maxt }
 
 func (s *sample) T() int64                      { return s.t }
 func (*sample) ST() int64                       { return 0 }

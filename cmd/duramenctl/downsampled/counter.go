@@ -7,66 +7,110 @@ import (
 	"github.com/prometheus/prometheus/model/histogram"
 )
 
-// roundingError bounds the relative error of the counter aggregate, which is a sum of differences.
-const roundingError = 1e-12
+const (
+	// roundingError bounds the relative error of the counter aggregate, which is a sum of differences.
+	roundingError = 1e-12
+	// shortestInterval is the finest resolution of Thanos, in milliseconds.
+	shortestInterval = 5 * 60 * 1000
+)
 
-// restoreCounter returns samples that have the same increase in each interval as the raw counter.
+// interval describes the raw values of a series in 5 minutes or 1 hour.
+type interval struct {
+	end       int64
+	low, high float64
+	last      float64 // NaN if the aggregates do not determine the last value
+	increase  float64 // since the last value of the previous interval
+}
+
+// restoreCounter returns the samples of a series that has the name of a counter.
 //
 // The counter aggregate holds the first raw sample of the chunk, a total without resets for each
 // interval, and the last raw value. The totals cannot be stored as they are. After a reset, they exceed
 // the raw values, so PromQL would see another reset where the next chunk or a raw block begins.
-// restoreCounter therefore restores the raw values and the resets. It works backwards from the last
-// raw value. The maximum of an interval without a reset is its last raw value.
-func restoreCounter(counter, maxima []sample) []sample {
+//
+// The series can also be a gauge, whose totals count every decrease as a reset. restoreCounter
+// therefore returns only values that the series had in the same interval. These values preserve the
+// increase across an isolated reset. They cannot represent several resets in one interval.
+func restoreCounter(counter, minima, maxima []sample) []sample {
 	n := len(maxima)
-	if len(counter) != n+2 || math.IsNaN(counter[n].v) || math.IsInf(counter[n].v, 0) {
+	if len(counter) != n+2 || len(minima) != n || math.IsNaN(counter[n].v) || math.IsInf(counter[n].v, 0) {
 		return maxima // The counter had an infinite value, or an early Thanos release wrote the chunk.
 	}
-	// Index 0 is the first raw sample, and the intervals have the indexes 1 to n.
-	maxima = slices.Insert(maxima, 0, counter[0])
-	increase := func(i int) float64 { return counter[i].v - counter[i-1].v }
-	equal := func(a, b float64) bool { return math.Abs(a-b) <= roundingError*math.Abs(counter[n].v) }
-
-	current := sample{t: counter[n].t, v: counter[n+1].v}
-	reversed := []sample{current}
-	for i := n; i > 0 && counter[i-1].t < current.t; i-- {
-		previous := sample{t: counter[i-1].t, v: maxima[i-1].v}
-		withoutReset := current.v - increase(i)
-		switch {
-		case equal(previous.v, withoutReset):
-			previous.v = min(previous.v, current.v)
-		case withoutReset > 0 && !equal(withoutReset, 0):
-			// After a reset, the increase would be at least the current value.
-			previous.v = withoutReset
-		default:
-			if i > 1 && !equal(previous.v-maxima[i-2].v, increase(i-1)) {
-				// The previous interval may have a reset too. Then only an upper bound is known.
-				previous.v = min(previous.v, increase(i-1))
-			}
-			reversed = append(reversed, resetSamples(previous, current, increase(i))...)
+	intervals := make([]interval, n)
+	for i := range intervals {
+		intervals[i] = interval{
+			end: counter[i+1].t, low: minima[i].v, high: maxima[i].v,
+			last: math.NaN(), increase: counter[i+1].v - counter[i].v,
 		}
-		reversed = append(reversed, previous)
-		current = previous
 	}
-	slices.Reverse(reversed)
-	return reversed
+	intervals[n-1].last = counter[n+1].v
+	tolerance := roundingError * math.Abs(counter[n].v)
+	deriveLastValues(intervals, tolerance)
+
+	samples := []sample{counter[0]}
+	for _, in := range intervals {
+		previous := samples[len(samples)-1]
+		if in.end == previous.t {
+			continue // The interval contains only the first raw sample.
+		}
+		values := in.values(previous.v, tolerance)
+		final := len(values) - 1
+		// The limit keeps the samples in their interval if the series has a gap before it.
+		step := min(in.end-previous.t, shortestInterval) / int64(len(values))
+		for i := 0; i < final && step > 0; i++ {
+			t := in.end - int64(final-i)*step
+			samples = append(samples, sample{t: t, v: values[i], earlier: t - previous.t - 1, later: in.end - t})
+		}
+		samples = append(samples, sample{t: in.end, v: values[final]})
+	}
+	return samples
 }
 
-// resetSamples returns the samples, latest first, that must lie between two samples so that PromQL
-// sees a counter reset and the given increase.
-func resetSamples(previous, current sample, increase float64) (reversed []sample) {
-	third := (current.t - previous.t) / 3
-	if third == 0 {
-		return nil
+// deriveLastValues sets the last value of each interval that provably has no reset, and of the interval
+// before it. After a reset, the increase is at least the last value, unless values are negative.
+func deriveLastValues(intervals []interval, tolerance float64) {
+	for i := len(intervals) - 1; i > 0; i-- {
+		in, previous := &intervals[i], &intervals[i-1]
+		noReset := in.increase+tolerance < in.low || in.increase+tolerance < in.last
+		if in.low < 0 || !noReset {
+			continue
+		}
+		in.last = in.high
+
+		// A rounding error must not cause a decrease, which PromQL would count as a reset.
+		previous.last = max(previous.low, min(in.high-in.increase, in.low))
+		if previous.last >= previous.high-tolerance {
+			previous.last = previous.high
+		}
 	}
-	peak := previous.v + max(0, increase-current.v)
-	if peak <= current.v {
-		reversed = append(reversed, sample{t: current.t - third})
+}
+
+// values returns one to three values that represent the interval after the value previous.
+func (in interval) values(previous, tolerance float64) []float64 {
+	deviation := func(values ...float64) float64 {
+		rest, before := in.increase, previous
+		for _, v := range values {
+			if rest -= v; v >= before {
+				rest += before
+			}
+			before = v
+		}
+		return math.Abs(rest)
 	}
-	if peak > previous.v {
-		reversed = append(reversed, sample{t: previous.t + third, v: peak})
+	decreases := in.low < previous || in.last < in.high
+	if !decreases && deviation(in.high) <= tolerance {
+		return []float64{in.high}
 	}
-	return reversed
+
+	// Thanos does not record the order of the extremes. Use the order that best matches the increase.
+	rising, falling := []float64{in.low, in.high}, []float64{in.high, in.low}
+	if !math.IsNaN(in.last) {
+		rising, falling = append(rising, in.last), append(falling, in.last)
+	}
+	if deviation(falling...) < deviation(rising...) {
+		return slices.Compact(falling)
+	}
+	return slices.Compact(rising)
 }
 
 // spansHistogramReset reports whether all[i] is an average of counter histograms from before and after

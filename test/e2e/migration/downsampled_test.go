@@ -33,9 +33,13 @@ func minuteTime(minute int) int64 { return historyStart + int64(minute)*60_000 }
 // historyCounter grows by 0.1 per minute, and is reset once per period.
 func historyCounter(minute, period int) float64 { return float64(minute%period+1) / 10 }
 
-// counterPeriods cause several resets per interval, resets at the start of every interval and chunk,
-// resets within chunks, a reset between blocks, and no reset.
-var counterPeriods = []int{3, 5, 60, 211, 1999, blockMinutes, 10 * blockMinutes}
+var (
+	// counterPeriods cause resets at the start of every hour and chunk, resets within chunks, a reset
+	// between blocks, and no reset.
+	counterPeriods = []int{60, 211, 1999, blockMinutes, 10 * blockMinutes}
+	// gaugePeriods cause several decreases per interval.
+	gaugePeriods = []int{3, 5}
+)
 
 // writeThanosBlock writes the raw samples of the minutes in [from, to) as a Thanos block.
 func writeThanosBlock(t *testing.T, bucket, cluster string, from, to int) {
@@ -57,6 +61,9 @@ func writeThanosBlock(t *testing.T, bucket, cluster string, from, to int) {
 		}
 		for _, period := range counterPeriods {
 			add(historyCounter(minute, period), nil, "work_total", "period", fmt.Sprint(period))
+		}
+		for _, period := range gaugePeriods {
+			add(float64(100+minute%period), nil, "thread_count", "period", fmt.Sprint(period))
 		}
 		add(float64(minute%60), nil, "level")
 		add(0, observations(minute%histogramPeriod+1, histogram.UnknownCounterReset), "latency")
@@ -139,6 +146,14 @@ func TestThanosDownsampledBlocks(t *testing.T) {
 		require.Equal(t, want.samples, value("count_over_time(level"+selector+"[1d])", want.day), want)
 		require.Equal(t, want.level, value("level"+selector, want.day), want)
 		require.Equal(t, 60-want.level, value("histogram_count(queue"+selector+")", want.day), want)
+	}
+
+	for _, period := range gaugePeriods {
+		for _, day := range []int{2, 20} {
+			window := fmt.Sprintf(`(thread_count{cluster="eu",period="%d"}[2d])`, period)
+			require.Equal(t, 100.0, value("min_over_time"+window, day), window)
+			require.Equal(t, float64(99+period), value("max_over_time"+window, day), window)
+		}
 	}
 
 	// The windows cross all boundaries between chunks, blocks and resolutions.
