@@ -11,6 +11,7 @@ import (
 	"flag"
 	"fmt"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -157,11 +158,19 @@ type localBlock struct {
 	bytes int64
 }
 
+// externalLabels returns the labels in the block's meta.json, overridden by the extra labels.
+func (l localBlock) externalLabels(extra map[string]string) map[string]string {
+	all := map[string]string{}
+	maps.Copy(all, l.ManifestBlock(0).Labels)
+	maps.Copy(all, extra)
+	return all
+}
+
 // localBlocks is the result of scanning the input directories for blocks.
 type localBlocks struct {
 	blocks   []localBlock // sorted by MinTime
 	notes    []string     // notices for the user
-	problems []error      // one error per unreadable block
+	problems []error      // one error per unreadable or downsampled block
 }
 
 // findBlocks returns the TSDB blocks in dirs. Each directory is either a block or contains blocks.
@@ -184,6 +193,9 @@ func findBlocks(dirs []string) (f localBlocks, _ error) {
 			l := localBlock{dir: folder}
 			if l.Meta, err = block.ReadMeta(folder); err == nil {
 				l.bytes, err = dirSize(folder)
+			}
+			if err == nil && l.resolution() > 0 {
+				err = fmt.Errorf("block %s was downsampled by Thanos: use -downsampled to convert it", l.ULID)
 			}
 			if err != nil {
 				f.problems = append(f.problems, err)

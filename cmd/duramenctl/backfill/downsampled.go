@@ -149,10 +149,7 @@ func planConversions(local []localBlock, covering []manifest.Block, extra map[st
 			cmp.Compare(len(b.Compaction.Sources), len(a.Compaction.Sources)), a.ULID.Compare(b.ULID))
 	})
 	for _, l := range local {
-		whole := manifest.Block{ULID: l.ULID, MinTime: l.MinTime, MaxTime: l.MaxTime, Labels: map[string]string{}}
-		maps.Copy(whole.Labels, l.ManifestBlock(0).Labels)
-		maps.Copy(whole.Labels, extra)
-
+		whole := manifest.Block{ULID: l.ULID, MinTime: l.MinTime, MaxTime: l.MaxTime, Labels: l.externalLabels(extra)}
 		for _, gap := range uncovered(whole, covering) {
 			// Raw blocks often start at their first sample, which leaves short gaps between them.
 			if l.resolution() > 0 && gap.MaxTime-gap.MinTime >= l.resolution() {

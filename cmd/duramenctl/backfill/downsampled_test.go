@@ -1,11 +1,13 @@
 package backfill
 
 import (
+	"cmp"
 	"encoding/binary"
 	"fmt"
 	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 	"time"
 
@@ -23,28 +25,23 @@ import (
 const hour = int64(time.Hour / time.Millisecond)
 
 // addThanos writes a Thanos block with one gauge to dir, and returns the block's directory. The times
-// are hours after longAgo. A block with resolution 0 has no series.
+// are hours after longAgo.
 func (w *fixture) addThanos(dir, cluster string, resolution, from, to int64) string {
 	w.t.Helper()
 	from, to = longAgo.UnixMilli()+from*hour, longAgo.UnixMilli()+to*hour
-	var series []blockgen.Series
-	if resolution > 0 {
-		c := chunkenc.NewXORChunk()
-		app, err := c.Appender()
-		require.NoError(w.t, err)
-		for at := from + resolution - 1; at < to; at += resolution {
-			app.Append(0, at, 1)
-		}
-		var data []byte
-		for range 5 {
-			data = append(binary.AppendUvarint(data, uint64(len(c.Bytes()))), byte(chunkenc.EncXOR))
-			data = append(data, c.Bytes()...)
-		}
-		series = []blockgen.Series{{
-			Labels: labels.FromStrings(labels.MetricName, "m"),
-			Chunks: []blockgen.Chunk{{MinTime: from + resolution - 1, MaxTime: to - 1, Encoding: 0xff, Data: data}},
-		}}
+	step := cmp.Or(resolution, hour/60)
+	c := chunkenc.NewXORChunk()
+	app, err := c.Appender()
+	require.NoError(w.t, err)
+	for at := from + step - 1; at < to; at += step {
+		app.Append(0, at, 1)
 	}
+	chunk := blockgen.Chunk{MinTime: from + step - 1, MaxTime: to - 1, Encoding: chunkenc.EncXOR, Data: c.Bytes()}
+	if resolution > 0 {
+		aggregate := append(binary.AppendUvarint(nil, uint64(len(c.Bytes()))), byte(chunkenc.EncXOR))
+		chunk.Encoding, chunk.Data = 0xff, slices.Repeat(append(aggregate, c.Bytes()...), 5)
+	}
+	series := []blockgen.Series{{Labels: labels.FromStrings(labels.MetricName, "m"), Chunks: []blockgen.Chunk{chunk}}}
 	b, err := blockgen.Build(blockgen.Options{ULID: ulid.Make(), MinTime: from, MaxTime: to, Foreign: true}, series)
 	require.NoError(w.t, err)
 	dir, err = b.WriteDir(dir)
@@ -52,6 +49,7 @@ func (w *fixture) addThanos(dir, cluster string, resolution, from, to int64) str
 
 	meta, err := block.ReadMeta(dir)
 	require.NoError(w.t, err)
+	meta.Stats.NumSamples = uint64(c.NumSamples())
 	meta.Thanos = &block.Thanos{
 		Labels: map[string]string{"cluster": cluster}, Downsample: block.Downsample{Resolution: resolution},
 	}
@@ -61,12 +59,18 @@ func (w *fixture) addThanos(dir, cluster string, resolution, from, to int64) str
 	return dir
 }
 
-// convert runs the command with -downsampled, checks the exit code and returns all output.
-func (w *fixture) convert(want int, flag string) string {
+// upload runs the command, checks the exit code and returns all output.
+func (w *fixture) upload(want int, args ...string) string {
 	w.t.Helper()
-	code, out, errs := invoke(w.t, w.bucketFlag, "-tenant=team-a", "-downsampled", flag, w.local)
+	code, out, errs := invoke(w.t, append([]string{w.bucketFlag, "-tenant=team-a"}, args...)...)
 	require.Equal(w.t, want, code, out+errs)
 	return out + errs
+}
+
+// convert uploads the local blocks with -downsampled.
+func (w *fixture) convert(want int, flags ...string) string {
+	w.t.Helper()
+	return w.upload(want, append(flags, "-downsampled", w.local)...)
 }
 
 func TestDownsampledUsesTheFinestResolution(t *testing.T) {
@@ -130,4 +134,27 @@ func TestDownsampledStopsAtACorruptBlock(t *testing.T) {
 		require.Contains(t, errs, want)
 		require.Empty(t, w.manifest().Blocks)
 	}
+}
+
+func TestUploadKeepsThanosLabels(t *testing.T) {
+	for flag, want := range map[string]map[string]string{
+		"replica=a":  {"cluster": "eu", "replica": "a"},
+		"cluster=us": {"cluster": "us"},
+	} {
+		w := newFixture(t)
+		w.addThanos(w.local, "eu", hour, 0, 20)
+		w.upload(cli.ExitOK, "-external-label="+flag, w.addThanos(w.local, "eu", 0, 10, 20))
+		w.convert(cli.ExitOK, "-external-label="+flag, "-confirm")
+		require.Len(t, w.manifest().Blocks, 2)
+		for _, b := range w.manifest().Blocks {
+			require.Equal(t, want, b.Labels)
+		}
+	}
+}
+
+func TestPlainUploadRejectsDownsampledBlock(t *testing.T) {
+	w := newFixture(t)
+	out := w.upload(cli.ExitCheckFailed, w.addThanos(w.local, "eu", hour, 0, 48))
+	require.Contains(t, out, "use -downsampled")
+	require.NotContains(t, out, "uploaded unchanged")
 }

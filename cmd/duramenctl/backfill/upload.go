@@ -116,7 +116,7 @@ func (u *uploader) uploadBlock(ctx context.Context, m *manifest.Manifest, l loca
 	}
 	if !u.dryRun {
 		b, err := block.UploadWithOptions(ctx, u, u.server.Tenant, l.dir,
-			block.Options{Writer: writer, Labels: u.labels, OnSent: u.progress.Add})
+			block.Options{Writer: writer, Labels: l.externalLabels(u.labels), OnSent: u.progress.Add})
 		if errors.Is(err, block.ErrDiffers) {
 			err = fmt.Errorf("%w: an existing block with the same ULID is never overwritten", err)
 		}
@@ -153,9 +153,6 @@ func (u *uploader) addToManifest(ctx context.Context, l localBlock, b manifest.B
 // check verifies a local block before its upload by reading all of its data. It returns an error if
 // the block has tombstones or is corrupt.
 func (u *uploader) check(ctx context.Context, l localBlock) error {
-	if l.resolution() > 0 {
-		return fmt.Errorf("block %s was downsampled by Thanos: use -downsampled to convert it", l.ULID)
-	}
 	stones, _, err := tombstones.ReadTombstones(l.dir)
 	if err != nil {
 		return fmt.Errorf("block %s: read tombstones: %w", l.ULID, err)
@@ -235,7 +232,7 @@ func (u *uploader) awaitQueryable(ctx context.Context) error {
 			continue
 		}
 		for {
-			err := u.querySample(ctx, series, at)
+			err := u.querySample(ctx, l, series, at)
 			if err == nil {
 				break
 			}
@@ -297,12 +294,12 @@ func findSample(ctx context.Context, dir string, before int64) (series labels.La
 }
 
 // querySample queries the server to check that it returns an uploaded sample. The arguments are the
-// sample's series labels and its timestamp in milliseconds.
-func (u *uploader) querySample(ctx context.Context, series labels.Labels, at int64) error {
+// sample's block, its series labels and its timestamp in milliseconds.
+func (u *uploader) querySample(ctx context.Context, l localBlock, series labels.Labels, at int64) error {
 	selected := labels.NewBuilder(series)
 	// Add the block's external labels to the selector. Omit a label that the series also defines,
 	// because the server may return either value.
-	for name, value := range u.labels {
+	for name, value := range l.externalLabels(u.labels) {
 		if selected.Set(name, value); series.Has(name) {
 			selected.Del(name)
 		}
