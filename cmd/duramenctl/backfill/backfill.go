@@ -36,7 +36,7 @@ type uploadFlags struct {
 	dryRun bool
 	show   int
 
-	downsampled, confirm bool
+	downsampled, confirm, allowOverlap bool
 }
 
 func (s *uploadFlags) registerFlags(f *flag.FlagSet) {
@@ -53,6 +53,9 @@ func (s *uploadFlags) registerFlags(f *flag.FlagSet) {
 	f.BoolVar(&s.downsampled, "downsampled", false,
 		"Convert and upload only downsampled Thanos blocks, for the time ranges that no raw block covers.")
 	f.BoolVar(&s.confirm, "confirm", false, "Accept the reduced precision of -downsampled.")
+	f.BoolVar(&s.allowOverlap, "allow-overlap", false,
+		"Upload raw blocks that overlap converted blocks. With -downsampled, ignore blocks whose external\n"+
+			"labels are not equal. Use it only if the blocks have no series in common.")
 	f.IntVar(&s.show, "show", 20,
 		"Maximum number of integrity errors to print per block. The total count includes those not printed.")
 }
@@ -92,7 +95,8 @@ Uploaded samples become queryable once they are 11 hours old, because queries re
 data only from ingesters.
 
 With -downsampled, the command converts Thanos blocks with a resolution of 5 minutes or 1 hour to
-ordinary blocks. It prints the planned conversions and their limitations, and requires -confirm.`,
+ordinary blocks. It prints the planned conversions and their limitations, and requires -confirm.
+Upload all raw blocks first.`,
 		Example: `duramenctl blocks upload -bucket=./data/bucket -url=http://localhost:9009 /var/lib/prometheus/data
 duramenctl blocks upload -bucket=./data/bucket -tenant=team-a -external-label=cluster=eu -external-label=replica=0 ./blocks`,
 		Flags: s.registerFlags,
@@ -129,7 +133,7 @@ func (s *uploadFlags) upload(ctx context.Context, b *target.Bucket, dirs []strin
 	for _, note := range found.notes {
 		fmt.Fprintln(b.Env.Stderr, note)
 	}
-	u := &uploader{Bucket: b, uploadFlags: s, problems: found.problems}
+	u := &uploader{Bucket: b, uploadFlags: s, writer: writer, problems: found.problems}
 	if err := u.uploadAll(ctx, found.blocks); err != nil {
 		return err
 	}
@@ -138,9 +142,9 @@ func (s *uploadFlags) upload(ctx context.Context, b *target.Bucket, dirs []strin
 
 // Upload uploads the blocks in dir for the tenant server.Tenant, like the "blocks upload" command.
 // It then waits until queries to the server return samples from these blocks. The wait argument
-// limits how long it waits.
+// limits how long it waits. The blocks may overlap converted Thanos blocks.
 func Upload(ctx context.Context, b *target.Bucket, server *cli.Server, wait time.Duration, dir string) error {
-	return (&uploadFlags{server: *server, wait: wait}).upload(ctx, b, []string{dir})
+	return (&uploadFlags{server: *server, wait: wait, allowOverlap: true}).upload(ctx, b, []string{dir})
 }
 
 // QueryableBefore returns the time before which uploaded samples are visible to queries. Queries

@@ -6,8 +6,8 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
-	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -38,7 +38,7 @@ const conversionNotice = `Converted blocks have one sample per series every 5 mi
 // conversion is a block to create from a part of a downsampled block.
 type conversion struct {
 	source localBlock
-	output manifest.Block // Only the ULID, the time range and the labels are set.
+	output extent
 }
 
 // resolution returns the interval of a downsampled block in milliseconds, or 0 for a raw block.
@@ -58,34 +58,61 @@ func (s *uploadFlags) uploadDownsampled(ctx context.Context, b *target.Bucket, d
 	if !slices.ContainsFunc(local, func(l localBlock) bool { return l.resolution() > 0 }) {
 		return cli.Usagef("no downsampled blocks found")
 	}
-	m, covering, err := s.rawBlocksInBucket(ctx, b)
+	m, stored, err := s.blocksInBucket(ctx, b)
 	if err != nil {
 		return err
 	}
-	// The manifest also remembers converted blocks that were deleted.
-	plan := slices.DeleteFunc(planConversions(local, covering, s.labels),
-		func(c conversion) bool { return m.Knows(c.output.ULID) })
-
-	for i := range plan {
-		c := &plan[i]
-		fmt.Fprintf(b.Env.Stdout, "%s: convert %s to %s, resolution %s, external labels %s\n",
-			c.source.ULID, target.FormatTime(c.output.MinTime), target.FormatTime(c.output.MaxTime),
-			model.Duration(time.Duration(c.source.resolution())*time.Millisecond), labels.FromMap(c.output.Labels))
-	}
-	if len(plan) == 0 {
-		_, err := fmt.Fprintln(b.Env.Stdout, "nothing to convert: raw or converted blocks cover all time ranges")
+	recorded, err := readRecords(ctx, b, s.server.Tenant)
+	if err != nil {
 		return err
 	}
-	if _, err := fmt.Fprint(b.Env.Stdout, conversionNotice); err != nil || s.dryRun {
+	unrecorded := slices.DeleteFunc(stored, func(e extent) bool {
+		return slices.ContainsFunc(recorded, func(r extent) bool { return r.ULID == e.ULID })
+	})
+	plan := s.planConversions(b.Env.Stdout, local, slices.Concat(recorded, unrecorded))
+	// The manifest rejects the ULID of a recently removed block, even if its record was deleted.
+	plan = slices.DeleteFunc(plan, func(c conversion) bool { return m.Knows(c.output.ULID) })
+	if err := s.checkRawUploaded(local, plan); err != nil {
+		return err
+	}
+
+	if err := printPlan(b.Env.Stdout, plan); err != nil || s.dryRun {
 		return err
 	}
 	if !s.confirm {
+		if len(plan) == 0 {
+			return nil
+		}
 		return cli.Usagef("nothing was uploaded: add -confirm to accept the reduced precision")
 	}
+	if err := writeRecord(ctx, b, s.server.Tenant, unrecorded...); err != nil {
+		return err
+	}
+	return s.convertAll(ctx, b, plan)
+}
 
-	for i := range plan {
-		if err := s.convert(ctx, b, &plan[i]); err != nil {
-			return err
+func printPlan(w io.Writer, plan []conversion) error {
+	for _, c := range plan {
+		fmt.Fprintf(w, "%s: convert %s to %s, resolution %s, external labels %s\n",
+			c.source.ULID, target.FormatTime(c.output.MinTime), target.FormatTime(c.output.MaxTime),
+			model.Duration(time.Duration(c.source.resolution())*time.Millisecond), labels.FromMap(c.output.Labels))
+	}
+	text := conversionNotice
+	if len(plan) == 0 {
+		text = "nothing to convert: blocks in the bucket cover all time ranges, or covered them in an earlier run\n"
+	}
+	_, err := io.WriteString(w, text)
+	return err
+}
+
+// checkRawUploaded returns an error if a local raw block has better samples for a planned conversion.
+func (s *uploadFlags) checkRawUploaded(local []localBlock, plan []conversion) error {
+	for _, l := range local {
+		e := l.extent(s.labels)
+		overlaps := func(c conversion) bool { return e.overlaps(c.output, s.allowOverlap) }
+		if l.resolution() == 0 && slices.ContainsFunc(plan, overlaps) {
+			return cli.Usagef("raw block %s is not in the bucket: first upload the raw blocks without -downsampled, "+
+				"or omit them from the arguments", l.ULID)
 		}
 	}
 	return nil
@@ -113,11 +140,9 @@ func findUnmarkedBlocks(dirs []string) (found []localBlock, _ error) {
 	return found, nil
 }
 
-// rawBlocksInBucket returns the tenant's manifest and its blocks. The result includes raw blocks
+// blocksInBucket returns the tenant's manifest and its blocks. The result includes raw blocks
 // that a server has yet to add to the manifest, because converted samples must not overlap them.
-func (s *uploadFlags) rawBlocksInBucket(
-	ctx context.Context, b *target.Bucket,
-) (*manifest.Manifest, []manifest.Block, error) {
+func (s *uploadFlags) blocksInBucket(ctx context.Context, b *target.Bucket) (*manifest.Manifest, []extent, error) {
 	inv, err := blockcheck.TakeInventory(ctx, b, b.Manifests, s.server.Tenant)
 	if err != nil {
 		return nil, nil, err
@@ -132,27 +157,39 @@ func (s *uploadFlags) rawBlocksInBucket(
 		if err != nil {
 			return nil, nil, err
 		}
-		// An interrupted upload of this command must be resumed, so its block does not count.
-		if entry := meta.ManifestBlock(0); entry.Writer != writer && (localBlock{Meta: meta}).resolution() == 0 {
+		// An interrupted conversion must be resumed, so its block does not count.
+		entry := meta.ManifestBlock(0)
+		if entry.Writer != convertedWriter && (localBlock{Meta: meta}).resolution() == 0 {
 			blocks = append(blocks, entry)
 		}
 	}
-	return inv.Manifest, blocks, nil
+	return inv.Manifest, extentsOf(blocks...), nil
 }
 
-// planConversions selects the time ranges of downsampled blocks that no block with the same external
-// labels and a finer resolution covers. The local blocks get the extra labels. It modifies both slices.
-func planConversions(local []localBlock, covering []manifest.Block, extra map[string]string) (plan []conversion) {
+// planConversions selects the time ranges of downsampled blocks that overlap neither a covering block
+// nor a block with a finer resolution. It modifies both slices, and prints warnings to w.
+func (s *uploadFlags) planConversions(w io.Writer, local []localBlock, covering []extent) (plan []conversion) {
 	// Among overlapping blocks of one resolution, the block with the most sources has replaced the others.
 	slices.SortFunc(local, func(a, b localBlock) int {
 		return cmp.Or(cmp.Compare(a.resolution(), b.resolution()),
 			cmp.Compare(len(b.Compaction.Sources), len(a.Compaction.Sources)), a.ULID.Compare(b.ULID))
 	})
 	for _, l := range local {
-		whole := manifest.Block{ULID: l.ULID, MinTime: l.MinTime, MaxTime: l.MaxTime, Labels: l.externalLabels(extra)}
-		for _, gap := range uncovered(whole, covering) {
+		if l.resolution() == 0 {
+			continue
+		}
+		whole := l.extent(s.labels)
+		whole.Converted = true
+		gaps := uncovered(whole, covering, s.allowOverlap)
+		sameRange := func(a, b extent) bool { return a.MinTime == b.MinTime && a.MaxTime == b.MaxTime }
+		if !slices.EqualFunc(gaps, uncovered(whole, covering, true), sameRange) {
+			fmt.Fprintf(w, "%s: skipping time ranges in which blocks with other external labels can contain series "+
+				"with %s; if they have no series in common, add -allow-overlap\n", l.ULID, labels.FromMap(whole.Labels))
+		}
+
+		for _, gap := range gaps {
 			// Raw blocks often start at their first sample, which leaves short gaps between them.
-			if l.resolution() > 0 && gap.MaxTime-gap.MinTime >= l.resolution() {
+			if gap.MaxTime-gap.MinTime >= l.resolution() {
 				// The ULID is the same in each run. It keeps its time, on which series deletions depend.
 				sum := sha256.Sum256(fmt.Appendln(nil, l.ULID, gap.MinTime, gap.MaxTime, labels.FromMap(gap.Labels)))
 				copy(gap.ULID[6:], sum[:])
@@ -164,12 +201,11 @@ func planConversions(local []localBlock, covering []manifest.Block, extra map[st
 	return plan
 }
 
-// uncovered returns the parts of a block that no other block with the same labels overlaps. It sorts others.
-func uncovered(rest manifest.Block, others []manifest.Block) (gaps []manifest.Block) {
-	slices.SortFunc(others, func(a, b manifest.Block) int { return cmp.Compare(a.MinTime, b.MinTime) })
-	for i := range others {
-		other := &others[i]
-		if !other.Overlaps(rest.MinTime, rest.MaxTime-1) || !maps.Equal(other.Labels, rest.Labels) {
+// uncovered returns the parts of a block that no other block overlaps. It sorts others.
+func uncovered(rest extent, others []extent, equalLabels bool) (gaps []extent) {
+	slices.SortFunc(others, func(a, b extent) int { return cmp.Compare(a.MinTime, b.MinTime) })
+	for _, other := range others {
+		if !rest.overlaps(other, equalLabels) {
 			continue
 		}
 		if gap := rest; gap.MinTime < other.MinTime {
@@ -181,6 +217,15 @@ func uncovered(rest manifest.Block, others []manifest.Block) (gaps []manifest.Bl
 		}
 	}
 	return append(gaps, rest)
+}
+
+func (s *uploadFlags) convertAll(ctx context.Context, b *target.Bucket, plan []conversion) error {
+	for i := range plan {
+		if err := s.convert(ctx, b, &plan[i]); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // convert writes one converted block to a temporary directory and uploads it.
@@ -210,9 +255,14 @@ func (s *uploadFlags) convert(ctx context.Context, b *target.Bucket, c *conversi
 
 	flags := *s
 	flags.labels = c.output.Labels
-	u := &uploader{Bucket: b, uploadFlags: &flags}
+	u := &uploader{Bucket: b, uploadFlags: &flags, writer: convertedWriter}
 	if err := u.uploadAll(ctx, []localBlock{l}); err != nil {
 		return err
+	}
+	if len(u.problems) == 0 {
+		if err := writeRecord(ctx, b, s.server.Tenant, c.output); err != nil {
+			return err
+		}
 	}
 	return u.finish(ctx)
 }

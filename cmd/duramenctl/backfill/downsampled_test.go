@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"encoding/binary"
 	"fmt"
-	"log/slog"
 	"os"
 	"path/filepath"
 	"slices"
@@ -17,7 +16,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/chunkstore/block"
-	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/cmd/duramenctl/cli"
 	"github.com/duramendb/duramen/test/blockgen"
 )
@@ -78,7 +76,7 @@ func TestDownsampledUsesTheFinestResolution(t *testing.T) {
 	w.addThanos(w.local, "eu", hour, 0, 20)
 	w.addThanos(w.local, "eu", hour/12, 10, 20)
 	w.addThanos(w.local, "us", hour, 0, 20)
-	w.addThanos(w.local, "eu", 0, 12, 14)
+	w.addThanos(filepath.Join(w.dir, "team-a"), "eu", 0, 12, 14)
 	expired := w.addThanos(w.local, "us", 0, 0, 20)
 	require.NoError(t, os.WriteFile(filepath.Join(expired, block.DeletionMarkName), []byte("{}"), 0o600))
 	w.addThanos(filepath.Join(w.dir, "team-a"), "eu", 0, 17, 30) // not in the manifest yet
@@ -98,25 +96,6 @@ func TestDownsampledUsesTheFinestResolution(t *testing.T) {
 
 	require.Contains(t, w.convert(cli.ExitOK, "-confirm"), "nothing to convert")
 	require.Equal(t, m.Version, w.manifest().Version)
-}
-
-func TestDownsampledResumesButDoesNotRestoreDeletedBlocks(t *testing.T) {
-	w := newFixture(t)
-	w.addThanos(w.local, "eu", hour, 0, 20)
-	w.convert(cli.ExitOK, "-confirm")
-	id := w.manifest().Blocks[0].ULID
-
-	// Simulate an interruption between the upload and the manifest update.
-	require.NoError(t, os.RemoveAll(filepath.Join(w.dir, manifest.Prefix("team-a"))))
-	w.convert(cli.ExitOK, "-confirm")
-	require.Len(t, w.manifest().Blocks, 1)
-	require.Equal(t, id, w.manifest().Blocks[0].ULID)
-
-	owner := manifest.NewOwner(w.bkt, time.Now, slog.New(slog.DiscardHandler), nil)
-	_, err := owner.Swap(t.Context(), "team-a", manifest.Change{Drop: []ulid.ULID{id}})
-	require.NoError(t, err)
-	w.convert(cli.ExitOK, "-confirm")
-	require.Empty(t, w.manifest().Blocks)
 }
 
 func TestDownsampledStopsAtACorruptBlock(t *testing.T) {

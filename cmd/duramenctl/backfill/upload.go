@@ -37,7 +37,9 @@ type uploader struct {
 	*target.Bucket
 	*uploadFlags
 
-	progress *cli.Progress
+	progress  *cli.Progress
+	writer    string
+	converted []extent // Uploaded blocks must not overlap these blocks.
 
 	listed                  []localBlock // blocks that the manifest lists under their own ULID
 	sent, existing, covered int
@@ -54,6 +56,11 @@ func (u *uploader) uploadAll(ctx context.Context, blocks []localBlock) error {
 		return err
 	}
 	u.version = m.Version
+	if !u.allowOverlap && !u.downsampled {
+		if err := u.loadConverted(ctx, m); err != nil {
+			return err
+		}
+	}
 
 	total, done := int64(0), int64(0)
 	for _, l := range blocks {
@@ -116,7 +123,7 @@ func (u *uploader) uploadBlock(ctx context.Context, m *manifest.Manifest, l loca
 	}
 	if !u.dryRun {
 		b, err := block.UploadWithOptions(ctx, u, u.server.Tenant, l.dir,
-			block.Options{Writer: writer, Labels: l.externalLabels(u.labels), OnSent: u.progress.Add})
+			block.Options{Writer: u.writer, Labels: l.externalLabels(u.labels), OnSent: u.progress.Add})
 		if errors.Is(err, block.ErrDiffers) {
 			err = fmt.Errorf("%w: an existing block with the same ULID is never overwritten", err)
 		}
@@ -151,8 +158,11 @@ func (u *uploader) addToManifest(ctx context.Context, l localBlock, b manifest.B
 }
 
 // check verifies a local block before its upload by reading all of its data. It returns an error if
-// the block has tombstones or is corrupt.
+// the block overlaps converted samples, has tombstones or is corrupt.
 func (u *uploader) check(ctx context.Context, l localBlock) error {
+	if err := u.checkOverlap(l); err != nil {
+		return err
+	}
 	stones, _, err := tombstones.ReadTombstones(l.dir)
 	if err != nil {
 		return fmt.Errorf("block %s: read tombstones: %w", l.ULID, err)
