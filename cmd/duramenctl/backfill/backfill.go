@@ -36,7 +36,7 @@ type uploadFlags struct {
 	dryRun bool
 	show   int
 
-	downsampled, confirm, allowOverlap bool
+	downsampled, confirm, allowOverlap, skipBadSeries bool
 }
 
 func (s *uploadFlags) registerFlags(f *flag.FlagSet) {
@@ -56,6 +56,8 @@ func (s *uploadFlags) registerFlags(f *flag.FlagSet) {
 	f.BoolVar(&s.allowOverlap, "allow-overlap", false,
 		"Upload raw blocks that overlap converted blocks. With -downsampled, ignore blocks whose external\n"+
 			"labels are not equal. Use it only if the blocks have no series in common.")
+	f.BoolVar(&s.skipBadSeries, "skip-bad-series", false,
+		"With -downsampled, print and omit unreadable series instead of rejecting their block.")
 	f.IntVar(&s.show, "show", 20,
 		"Maximum number of integrity errors to print per block. The total count includes those not printed.")
 }

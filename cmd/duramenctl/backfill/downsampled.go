@@ -49,7 +49,7 @@ func (l localBlock) resolution() int64 {
 	return l.Thanos.Downsample.Resolution
 }
 
-// uploadDownsampled implements -downsampled. It stops at the first error.
+// uploadDownsampled implements -downsampled.
 func (s *uploadFlags) uploadDownsampled(ctx context.Context, b *target.Bucket, dirs []string) error {
 	local, err := findUnmarkedBlocks(dirs)
 	if err != nil {
@@ -219,13 +219,18 @@ func uncovered(rest extent, others []extent, equalLabels bool) (gaps []extent) {
 	return append(gaps, rest)
 }
 
+// convertAll continues after a failed conversion, unless ctx is canceled or the bucket is unavailable.
 func (s *uploadFlags) convertAll(ctx context.Context, b *target.Bucket, plan []conversion) error {
+	var problems []error
 	for i := range plan {
 		if err := s.convert(ctx, b, &plan[i]); err != nil {
-			return err
+			problems = append(problems, err)
+			if interrupted(ctx, err) {
+				return errors.Join(problems...)
+			}
 		}
 	}
-	return nil
+	return cli.CheckFailed(errors.Join(problems...))
 }
 
 // convert writes one converted block to a temporary directory and uploads it.
@@ -241,7 +246,15 @@ func (s *uploadFlags) convert(ctx context.Context, b *target.Bucket, c *conversi
 		ULID: id, MinTime: c.output.MinTime, MaxTime: c.output.MaxTime, Version: 1,
 		Compaction: tsdb.BlockMetaCompaction{Level: 1, Sources: []ulid.ULID{id}},
 	}}}
-	if err := downsampled.Convert(ctx, c.source.dir, l.dir, l.Meta); err != nil {
+	// Skipping is not the default, because a later run cannot add series to a converted time range.
+	onBadSeries := func(cause error) error {
+		if !s.skipBadSeries {
+			return fmt.Errorf("%w (copy the block again, or add -skip-bad-series)", cause)
+		}
+		_, err := fmt.Fprintf(b.Env.Stderr, "%s: skipping %v\n", c.source.ULID, cause)
+		return err
+	}
+	if err := downsampled.Convert(ctx, c.source.dir, l.dir, l.Meta, onBadSeries); err != nil {
 		return err
 	}
 	if l.Stats.NumSamples == 0 {

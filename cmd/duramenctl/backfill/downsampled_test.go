@@ -24,7 +24,7 @@ const hour = int64(time.Hour / time.Millisecond)
 
 // addThanos writes a Thanos block with one gauge to dir, and returns the block's directory. The times
 // are hours after longAgo.
-func (w *fixture) addThanos(dir, cluster string, resolution, from, to int64) string {
+func (w *fixture) addThanos(dir, cluster string, resolution, from, to int64, more ...blockgen.Series) string {
 	w.t.Helper()
 	from, to = longAgo.UnixMilli()+from*hour, longAgo.UnixMilli()+to*hour
 	step := cmp.Or(resolution, hour/60)
@@ -40,6 +40,7 @@ func (w *fixture) addThanos(dir, cluster string, resolution, from, to int64) str
 		chunk.Encoding, chunk.Data = 0xff, slices.Repeat(append(aggregate, c.Bytes()...), 5)
 	}
 	series := []blockgen.Series{{Labels: labels.FromStrings(labels.MetricName, "m"), Chunks: []blockgen.Chunk{chunk}}}
+	series = append(series, more...)
 	b, err := blockgen.Build(blockgen.Options{ULID: ulid.Make(), MinTime: from, MaxTime: to, Foreign: true}, series)
 	require.NoError(w.t, err)
 	dir, err = b.WriteDir(dir)
@@ -98,21 +99,34 @@ func TestDownsampledUsesTheFinestResolution(t *testing.T) {
 	require.Equal(t, m.Version, w.manifest().Version)
 }
 
-func TestDownsampledStopsAtACorruptBlock(t *testing.T) {
+func TestDownsampledContinuesAfterABadSeries(t *testing.T) {
 	w := newFixture(t)
-	w.addThanos(w.local, "eu", hour, 0, 20)
+	at := longAgo.UnixMilli()
+	w.addThanos(w.local, "eu", hour/12, 0, 20, blockgen.Series{
+		Labels: labels.FromStrings(labels.MetricName, "malformed"),
+		Chunks: []blockgen.Chunk{{MinTime: at, MaxTime: at, Encoding: 0xff, Data: []byte{9, 9}}},
+	})
+	w.addThanos(w.local, "eu", hour, 0, 30)
+
+	require.Contains(t, w.convert(cli.ExitCheckFailed, "-confirm"), "-skip-bad-series")
+	require.Len(t, w.manifest().Blocks, 1)
+	require.EqualValues(t, 10, w.manifest().Blocks[0].Samples, "the failed range must stay free")
+
+	require.Contains(t, w.convert(cli.ExitOK, "-confirm", "-skip-bad-series"), `skipping series {__name__="malformed"}`)
+	require.Len(t, w.manifest().Blocks, 2)
+	require.EqualValues(t, 240, w.manifest().Blocks[0].Samples)
+}
+
+func TestDownsampledRejectsACorruptBlock(t *testing.T) {
+	w := newFixture(t)
 	file := filepath.Join(w.addThanos(w.local, "eu", hour/12, 0, 20), block.SegmentName(1))
 	data, err := os.ReadFile(file)
 	require.NoError(t, err)
 	data[len(data)/2]++
 	require.NoError(t, os.WriteFile(file, data, 0o600))
 
-	for flag, want := range map[string]string{"true": "checksum mismatch", "false": "use -downsampled"} {
-		code, _, errs := invoke(t, w.bucketFlag, "-tenant=team-a", "-downsampled="+flag, "-confirm", w.local)
-		require.NotEqual(t, cli.ExitOK, code)
-		require.Contains(t, errs, want)
-		require.Empty(t, w.manifest().Blocks)
-	}
+	require.Contains(t, w.convert(cli.ExitCheckFailed, "-confirm"), "checksum mismatch")
+	require.Empty(t, w.manifest().Blocks)
 }
 
 func TestUploadKeepsThanosLabels(t *testing.T) {

@@ -81,7 +81,7 @@ func (u *uploader) uploadAll(ctx context.Context, blocks []localBlock) error {
 			if err != nil {
 				return err
 			}
-		case ctx.Err() != nil || errkind.Of(err) == errkind.Unavailable || errkind.Of(err) == errkind.Canceled:
+		case interrupted(ctx, err):
 			return errors.Join(append(u.problems, fmt.Errorf("%w (run the command again to resume)", err))...)
 		default:
 			u.problems = append(u.problems, err)
@@ -89,6 +89,11 @@ func (u *uploader) uploadAll(ctx context.Context, blocks []localBlock) error {
 	}
 	u.progress.Done()
 	return nil
+}
+
+// interrupted reports whether the cause of err would also fail the remaining blocks.
+func interrupted(ctx context.Context, err error) bool {
+	return ctx.Err() != nil || errkind.Of(err) == errkind.Unavailable || errkind.Of(err) == errkind.Canceled
 }
 
 // uploadBlock checks and uploads one block, unless the tenant already has its samples. It returns a

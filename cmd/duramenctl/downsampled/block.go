@@ -23,8 +23,11 @@ import (
 // Convert reads the downsampled block in sourceDir and writes an ordinary block to dir. The new block
 // has the ULID and the time range of meta. Convert sets meta.Stats. Equal arguments give equal files.
 // Only the samples of one series are in memory at a time.
-func Convert(ctx context.Context, sourceDir, dir string, meta *block.Meta) error {
-	if err := writeFiles(ctx, sourceDir, dir, meta); err != nil {
+//
+// Convert calls onBadSeries for each series with unreadable chunks. If the result is nil, Convert
+// omits the series and continues.
+func Convert(ctx context.Context, sourceDir, dir string, meta *block.Meta, onBadSeries func(error) error) error {
+	if err := writeFiles(ctx, sourceDir, dir, meta, onBadSeries); err != nil {
 		return fmt.Errorf("convert block %s: %w", filepath.Base(sourceDir), err)
 	}
 	data, err := meta.Marshal()
@@ -43,7 +46,7 @@ type converter struct {
 	chunksOut *chunks.Writer
 }
 
-func writeFiles(ctx context.Context, sourceDir, dir string, meta *block.Meta) (err error) {
+func writeFiles(ctx context.Context, sourceDir, dir string, meta *block.Meta, onBadSeries func(error) error) (err error) {
 	c := converter{meta: &meta.BlockMeta}
 	c.indexIn, err = index.NewFileReader(filepath.Join(sourceDir, block.IndexName), index.DecodePostingsRaw)
 	if err != nil {
@@ -63,10 +66,10 @@ func writeFiles(ctx context.Context, sourceDir, dir string, meta *block.Meta) (e
 	}
 	defer func() { err = errors.Join(err, c.indexOut.Close()) }()
 
-	return c.convertAll(ctx)
+	return c.convertAll(ctx, onBadSeries)
 }
 
-func (c *converter) convertAll(ctx context.Context) error {
+func (c *converter) convertAll(ctx context.Context, onBadSeries func(error) error) error {
 	symbols := c.indexIn.Symbols()
 	for symbols.Next() {
 		if err := c.indexOut.AddSymbol(symbols.At()); err != nil {
@@ -87,11 +90,13 @@ func (c *converter) convertAll(ctx context.Context) error {
 		}
 		lset := builder.Labels()
 		samples, err := c.readSeries(metas, rollup.IsCounterName(lset.Get(labels.MetricName)))
-		if err == nil && len(samples) > 0 {
+		if err != nil {
+			err = onBadSeries(fmt.Errorf("series %s: %w", lset, err))
+		} else if len(samples) > 0 {
 			err = c.writeSeries(lset, samples)
 		}
 		if err != nil {
-			return fmt.Errorf("series %s: %w", lset, err)
+			return err
 		}
 	}
 	return all.Err()
