@@ -46,7 +46,9 @@ type converter struct {
 	chunksOut *chunks.Writer
 }
 
-func writeFiles(ctx context.Context, sourceDir, dir string, meta *block.Meta, onBadSeries func(error) error) (err error) {
+func writeFiles(
+	ctx context.Context, sourceDir, dir string, meta *block.Meta, onBadSeries func(error) error,
+) (err error) {
 	c := converter{meta: &meta.BlockMeta}
 	c.indexIn, err = index.NewFileReader(filepath.Join(sourceDir, block.IndexName), index.DecodePostingsRaw)
 	if err != nil {
