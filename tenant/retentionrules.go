@@ -106,6 +106,9 @@ func newRetentionStage(rules []RetentionRule, age int64) *RetentionStage {
 		switch n := len(rule.inverses); {
 		case !s.expiresRule(i):
 			s.Retained = append(s.Retained, rule.matchers)
+			if len(s.Retained) > maxRetainedSelectors || len(s.Retained[0]) == 0 {
+				s.Retained = [][]*labels.Matcher{nil} // all series
+			}
 		case n == 1 || n*len(s.Retained) <= maxRetainedSelectors:
 			s.Retained = withAnyOf(s.Retained, rule.inverses)
 		}
