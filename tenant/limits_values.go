@@ -311,7 +311,7 @@ func (v *Values) Validate() error {
 	if _, err := v.DropSeries.parse(); err != nil {
 		errs = append(errs, fmt.Errorf("drop_series is invalid: %w", err))
 	}
-	if _, err := v.RetentionBySelector.Parse(v.RetentionPeriod); err != nil {
+	if err := v.RetentionBySelector.Validate(); err != nil {
 		errs = append(errs, fmt.Errorf("retention_by_selector is invalid: %w", err))
 	}
 	if _, err := v.BlockedQueries.parse(); err != nil {

@@ -42,9 +42,9 @@ func (*RetentionList) AcceptsYAML() {}
 func (l RetentionList) MarshalYAML() (any, error) { return SelectorList(l).MarshalYAML() }
 
 // Parse returns the rules of the list, followed by a rule that keeps all other series for period. It
-// returns nil if the list is empty.
+// returns nil if the list is empty. A list from an operator must also pass Validate.
 func (l RetentionList) Parse(period time.Duration) (*RetentionRules, error) {
-	var entries []retentionEntry
+	var entries []*retentionEntry
 	err := settings.Decode([]byte(l), &entries)
 	switch {
 	case errors.As(err, new(*yaml.TypeError)):
@@ -58,12 +58,12 @@ func (l RetentionList) Parse(period time.Duration) (*RetentionRules, error) {
 
 	var rules []RetentionRule
 	for i, entry := range entries {
+		if entry == nil {
+			return nil, fmt.Errorf("rule %d is empty", i+1)
+		}
 		rule, err := entry.parse()
 		if err != nil {
 			return nil, fmt.Errorf("rule %d: %w", i+1, err)
-		}
-		if same := slices.IndexFunc(rules, func(r RetentionRule) bool { return r.Match == rule.Match }); same >= 0 {
-			return nil, fmt.Errorf("rule %d has no effect, because rule %d has the same selector", i+1, same+1)
 		}
 		rules = append(rules, rule)
 	}
@@ -100,7 +100,7 @@ func (e retentionEntry) parse() (rule RetentionRule, _ error) {
 		return rule, fmt.Errorf("selector %#q: %w", e.Match, err)
 	}
 
-	rule = RetentionRule{KeepMillis: toMillis(keep), matchers: matchers}
+	rule = RetentionRule{KeepMillis: toMillis(keep), keepText: e.Keep, matchers: matchers}
 	var texts []string
 	for _, m := range matchers {
 		inverse, err := m.Inverse()
@@ -122,6 +122,7 @@ type RetentionRule struct {
 	// KeepMillis is the retention period. 0 means forever.
 	KeepMillis int64 `json:"keep_ms"`
 
+	keepText           string
 	matchers, inverses []*labels.Matcher
 }
 

@@ -23,10 +23,41 @@ func TestInvalidRetentionRulesAreRejected(t *testing.T) {
 		`[{match: '{env=~".*"}', keep: 1d}]`:                  "matches every series",
 		`[{match: up, keep: 1d}, {match: '{"up"}', keep: 0}]`: "rule 2 has no effect",
 		strings.Repeat("- {match: up, keep: 1d}\n", 101):      "the limit is 100",
+
+		`[null]`:                                     "rule 1 is empty",
+		`[{match: up, keep: 1us}]`:                   "at least 1h",
+		`[{match: up, keep: 6m}]`:                    "m means minutes",
+		`[{match: up, keep: 120m}]`:                  "m means minutes",
+		`[{match: '{__tenant_id__="a"}', keep: 1d}]`: "overrides file",
 	} {
 		v := DefaultValues()
 		v.RetentionBySelector = RetentionList(list)
 		require.ErrorContains(t, v.Validate(), want)
+	}
+}
+
+func TestShadowedRetentionRulesAreRejected(t *testing.T) {
+	for selectors, shadowed := range map[[2]string]bool{
+		{`{a="1"}`, `up{a="1"}`}:                true,
+		{`{a=~"x.*"}`, `{a=~"x1|x2"}`}:          true,
+		{`{a=~"x.*", b=~".*"}`, `up{a=~"x.*"}`}: true,
+		{`{a!=""}`, `{a=~"x.*"}`}:               true,
+		{`{__name__=~".+", a!="1"}`, `{a="2"}`}: true,
+		{`up{a="1"}`, `{a="1"}`}:                false,
+		{`{a="1"}`, `{b="1"}`}:                  false,
+		{`{a=~"x.*"}`, `{a=~"x1|y"}`}:           false,
+		{`{a=~"x.*"}`, `up{a!~"x1|x2"}`}:        false,
+		{`{a!=""}`, `up{a!="1"}`}:               false,
+		{`up{a=""}`, `up`}:                      false,
+	} {
+		v := DefaultValues()
+		v.RetentionBySelector = RetentionList(
+			fmt.Sprintf("[{match: '%s', keep: 1d}, {match: '%s', keep: 1y}]", selectors[0], selectors[1]))
+		if shadowed {
+			require.ErrorContains(t, v.Validate(), "rule 2 has no effect", selectors)
+		} else {
+			require.NoError(t, v.Validate(), selectors)
+		}
 	}
 }
 

@@ -9,8 +9,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/golang/snappy"
-	"github.com/prometheus/prometheus/prompb"
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/chunkstore/rollup"
@@ -58,16 +56,17 @@ func TestRetentionRulesApplyToRollups(t *testing.T) {
 	set("", "72h")
 	n.requireHours("rollup", unerased, all)
 	n.requireListed(false)
+}
 
-	recent, err := (&prompb.WriteRequest{Timeseries: []prompb.TimeSeries{{
-		Labels:  []prompb.Label{{Name: "__name__", Value: "load"}},
-		Samples: []prompb.Sample{{Timestamp: time.Now().Add(-time.Minute).UnixMilli()}},
-	}}}).Marshal()
-	require.NoError(t, err)
-	n.do("POST", "/api/v1/push", string(snappy.Encode(nil, recent)))
-	require.Contains(t, string(n.do("GET", "/federate?match[]=load", "")), "load")
-	set("{match: load, keep: 30s}", "72h")
-	require.NotContains(t, string(n.do("GET", "/federate?match[]=load", "")), "load")
+func TestFederationOmitsExpiredSamples(t *testing.T) {
+	t.Parallel()
+	n := rollupNode{t: t, tenant: "a", url: start(t, t.TempDir(), "-querier.lookback-delta=2h",
+		"-limits.retention-by-selector=[{match: expired, keep: 1h}]").URL}
+	at := time.Now().Add(-61 * time.Minute).UnixMilli()
+	n.do("POST", "/api/v1/import/prometheus", fmt.Sprintf("expired 1 %[1]d\nretained 1 %[1]d\n", at))
+	got := string(n.do("GET", "/federate?match[]=expired&match[]=retained", ""))
+	require.Contains(t, got, "retained")
+	require.NotContains(t, got, "expired")
 }
 
 // requireHours checks the sources of a query, and the number of hours that each series returns.
