@@ -42,6 +42,9 @@ func ParseTime(text string, now time.Time) (time.Time, error) {
 			return now.Add(d), nil
 		}
 	}
+	if d, err := duration.Parse(text); err == nil && d > 0 {
+		return time.Time{}, fmt.Errorf("invalid time %q: use +%[1]s for the future or -%[1]s for the past", text)
+	}
 	return time.Time{}, fmt.Errorf("invalid time %q: use a format such as now, -1h, now-1d, 2026-07-30T12:00:00Z or "+
 		"a Unix timestamp in seconds", text)
 }

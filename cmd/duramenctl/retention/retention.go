@@ -31,7 +31,7 @@ func Command() cli.Command {
 		Commands: []cli.Command{{
 			Name: "plan", Args: "[flags] TENANT", Summary: "show the series and bytes that retention rules would erase",
 			Long: `Reads the index of each block of the tenant, and assigns each series to the first rule that matches.
-The command changes nothing. It takes the rules from the flags, not from a configuration file.
+The command changes nothing. It takes the rules and the period from the flags, not from -config.
 
 SERIES is the largest number of a rule's series in one block. STORED is the size of their chunks in
 all blocks. EXPIRED is the part of STORED that the compactor would erase after the grace period.
@@ -44,15 +44,14 @@ Samples that ingesters have not uploaded yet are not counted.`,
 type settings struct {
 	target.Flags
 
-	rules, at string
-	period    time.Duration
+	rules, period, at string
 }
 
 func (s *settings) registerFlags(f *flag.FlagSet) {
 	s.RegisterFlags(f)
 	f.StringVar(&s.rules, "rules", "", "Proposed value of limits.retention_by_selector, as a YAML list. Required.")
-	duration.Var(f, &s.period, "retention", 0,
-		"Proposed value of limits.retention_period, for series that match no rule. 0 means forever.")
+	f.StringVar(&s.period, "retention", "",
+		"Proposed value of limits.retention_period, for series that match no rule. 0s means forever. Required.")
 	f.StringVar(&s.at, "at", "now", "Time at which to apply the rules, such as +30d.")
 }
 
@@ -65,14 +64,9 @@ func (s *settings) run(ctx context.Context, env cli.Env, args []string) error {
 	if err != nil {
 		return cli.Usagef("-at: %w", err)
 	}
-	rules, err := tenant.RetentionList(s.rules).Parse(s.period)
-	switch {
-	case err != nil:
-		return cli.Usagef("-rules: %w", err)
-	case rules == nil:
-		return cli.Usagef("-rules must list at least one rule")
-	case s.period < 0:
-		return cli.Usagef("-retention must not be negative")
+	rules, err := s.parseRules()
+	if err != nil {
+		return err
 	}
 
 	return s.WithBucket(ctx, env, func(b *target.Bucket) error {
@@ -95,6 +89,28 @@ func (s *settings) run(ctx context.Context, env cli.Env, args []string) error {
 		}
 		return b.Write(r, r.write)
 	})
+}
+
+func (s *settings) parseRules() (*tenant.RetentionRules, error) {
+	list := tenant.RetentionList(s.rules)
+	if err := list.Validate(); err != nil {
+		return nil, cli.Usagef("-rules: %w", err)
+	}
+	// The server's flags, environment and overrides file can all replace the period in -config.
+	if s.period == "" {
+		return nil, cli.Usagef("-retention is required, even with -config: " +
+			"set it to the tenant's retention_period, or 0s for forever")
+	}
+	period, err := duration.Parse(s.period)
+	if err != nil || period < 0 {
+		return nil, cli.Usagef("-retention is %q; must be a duration such as 400d, or 0s for forever", s.period)
+	}
+
+	rules, err := list.Parse(period)
+	if err == nil && rules == nil {
+		err = cli.Usagef("-rules must list at least one rule")
+	}
+	return rules, err
 }
 
 // report is the output of the command.

@@ -65,3 +65,16 @@ func TestPlanReportsEachRule(t *testing.T) {
 	require.NoError(t, bkt.Delete(t.Context(), block.Key("acme", blockgen.ULID(day, 0), block.IndexName)))
 	require.NotContains(t, plan(1, rules, "acme"), "RULE", "a partial result must not be printed")
 }
+
+func TestPlanRejectsAmbiguousFlags(t *testing.T) {
+	for flag, want := range map[string]string{
+		"-config=duramen.yaml":           "-retention is required",
+		"-at=30d":                        "+30d",
+		"-rules=[{match: up, keep: 6m}]": "m means minutes",
+	} {
+		var out bytes.Buffer
+		args := []string{"plan", "-rules=[{match: up, keep: 1d}]", flag, "acme"}
+		require.Equal(t, 2, cli.Main(t.Context(), Command(), args, cli.Env{Stdout: &out, Stderr: &out}), &out)
+		require.Contains(t, out.String(), want)
+	}
+}
