@@ -1,6 +1,7 @@
 package querier
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -31,6 +32,7 @@ type adminLimits struct {
 
 	retention time.Duration
 	deletions int
+	series    int // Overrides the limit on fetched series, unless it is 0.
 	rules     *tenant.RetentionRules
 }
 
@@ -38,6 +40,10 @@ func (l *adminLimits) RetentionPeriod(string) time.Duration { return l.retention
 func (l *adminLimits) MaxDeletions(string) int              { return l.deletions }
 
 func (l *adminLimits) RetentionRules(string) *tenant.RetentionRules { return l.rules }
+
+func (l *adminLimits) MaxFetchedSeriesPerQuery(id string) int {
+	return cmp.Or(l.series, l.Limits.MaxFetchedSeriesPerQuery(id))
+}
 
 // markAsShipped marks the blocks in the manifest as uploaded by an ingester, so that series
 // deletions apply to them.

@@ -33,6 +33,15 @@ func (p *serverPair) body(t *testing.T, path string, form ...string) string {
 func TestRetentionBySelector(t *testing.T) {
 	p := newServerPair(t).markAsShipped()
 	t.Run("lists", func(t *testing.T) { testListsOmitExpiredSeries(t, p) })
+	t.Run("series limit", func(t *testing.T) {
+		p.setRules(t, `[{match: fhist, keep: 1h}]`, 0)
+		p.limits.series = 4
+		defer func() { p.limits.series = 0 }()
+		form := querytest.Form(`match[]={__name__=~"fhist|hist|up|special"}`, "end="+querytest.Ago(15*time.Hour))
+		require.NotEqual(t, http.StatusOK, querytest.Do(t, p.duramen, "GET", "series", form).Code)
+		form.Set("limit", "1")
+		require.Equal(t, `["hist"]`, metricNames(t, querytest.Do(t, p.duramen, "GET", "series", form)))
+	})
 	t.Run("exemplars", func(t *testing.T) {
 		p.setRules(t, `[{match: requests_total, keep: 4m30s}]`, 0)
 		got := p.body(t, "query_exemplars",

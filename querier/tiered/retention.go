@@ -49,7 +49,7 @@ func (q *Querier) withoutExpired(
 		retained := *hints
 		retained.Start = start
 		// The series were counted when they were listed. If the limit in hints causes a series to be missed,
-		// the caller repeats the listing without a limit.
+		// the caller repeats the listing with a higher limit.
 		set := q.selectBoth(ctx, true, &retained, nil, matchers, func(storage.ChunkSeries) error { return nil })
 		for set.Next() {
 			if key = set.At().Labels().Bytes(key); expired[string(key)] == start {

@@ -18,29 +18,31 @@ func ListsSeries(hints *storage.SelectHints) bool { return hints != nil && hints
 func (q *Querier) list(
 	ctx context.Context, sortSeries bool, hints *storage.SelectHints, matchers []*labels.Matcher,
 ) storage.SeriesSet {
-	found, warnings, err := q.listIndexed(ctx, sortSeries, hints, matchers)
-	if err != nil {
-		return storage.ErrSeriesSet(err)
-	}
-	if q.tiers.deletions.Empty() {
-		return &seriesList{remaining: found, warnings: warnings}
-	}
-	shown, err := q.withoutDeleted(ctx, found, hints, matchers)
-	if err == nil && len(shown) < len(found) && hints.Limit > 0 {
-		// Deleted series counted towards the limit. List again without the limit, and apply it
-		// afterwards.
-		unlimited := *hints
-		unlimited.Limit = 0
-		if found, warnings, err = q.listIndexed(ctx, true, &unlimited, matchers); err != nil {
+	wanted := *hints
+	for {
+		restore := q.accountant.Checkpoint()
+		found, warnings, err := q.listIndexed(ctx, sortSeries, &wanted, matchers)
+		if err != nil {
 			return storage.ErrSeriesSet(err)
 		}
-		shown, err = q.withoutDeleted(ctx, found, &unlimited, matchers)
-		shown = shown[:min(len(shown), hints.Limit)]
+		if q.tiers.deletions.Empty() {
+			return &seriesList{remaining: found, warnings: warnings}
+		}
+		shown, err := q.withoutDeleted(ctx, found, &wanted, matchers)
+		switch {
+		case err != nil:
+			return storage.ErrSeriesSet(err)
+		case hints.Limit > 0 && len(shown) >= hints.Limit:
+			return &seriesList{remaining: shown[:hints.Limit], warnings: warnings}
+		case hints.Limit <= 0 || len(found) < wanted.Limit:
+			return &seriesList{remaining: shown, warnings: warnings}
+		}
+
+		// Hidden series counted towards the limit. Discard this list, and request twice as many series.
+		restore()
+		wanted.Limit = 2 * len(found)
+		sortSeries = true
 	}
-	if err != nil {
-		return storage.ErrSeriesSet(err)
-	}
-	return &seriesList{remaining: shown, warnings: warnings}
 }
 
 // listIndexed returns the labels of the matching series as the indexes report them, including
