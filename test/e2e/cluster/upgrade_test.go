@@ -5,6 +5,7 @@ import (
 	"flag"
 	"fmt"
 	"net/http"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
@@ -16,6 +17,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/chunkstore/rollup"
 	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/test/e2e/client"
@@ -117,7 +119,10 @@ func TestUpgrade(t *testing.T) {
 	for _, zone := range zones {
 		members = append(members, Member{Name: "back-" + zone, Target: "store-gateway,compactor,ruler", Zone: zone})
 	}
-	args := []string{"-limits.rule-query-offset=1s"} // Each phase waits for new rule results.
+	args := []string{
+		"-limits.rule-query-offset=1s", // Each phase waits for new rule results.
+		"-limits.retention-grace-period=0s",
+	}
 	u := &upgrade{scenario: newScenarioWith(t, previous, args, members...)}
 	u.archiveStart = time.Now().Add(-30 * time.Hour)
 	// Queries read up to the whole history, so defaultLoad would become too expensive for this long test.
@@ -175,10 +180,21 @@ func (u *upgrade) replaceZone(zone, binary string) {
 	nodes := slices.DeleteFunc(slices.Clone(u.Nodes), func(n *Node) bool { return n.Zone != zone })
 	for _, n := range nodes {
 		require.NoError(u.t, n.Terminate(startTimeout), n.Name)
-		n.spec.Binary = binary
+		setRelease(n, binary)
 	}
 	u.start(nodes...)
 	u.awaitSpareZone()
+}
+
+// setRelease selects the binary of a stopped node. Only the working tree gets a retention rule, because
+// release 0.1.0 rejects the flag.
+func setRelease(n *Node, binary string) {
+	const rule = "-limits.retention-by-selector=[{match: expired, keep: 7d}]"
+	n.spec.Binary = binary
+	n.spec.Args = slices.DeleteFunc(n.spec.Args, func(arg string) bool { return arg == rule })
+	if binary == duramenBinary {
+		n.spec.Args = append(n.spec.Args, rule)
+	}
 }
 
 // awaitSpareZone waits until every querier reports that a zone can be restarted.
@@ -305,14 +321,16 @@ func (u *upgrade) historyStart() int64 {
 
 func (u *upgrade) addHistory() {
 	at := u.historyStart() + rollup.Day + int64(u.phases)*time.Minute.Milliseconds()
-	u.post(u.With("distributor")[0], historyTenant, "/api/v1/import/prometheus", fmt.Sprintf("old 1 %d\n", at))
+	u.post(u.With("distributor")[0], historyTenant, "/api/v1/import/prometheus",
+		fmt.Sprintf("old 1 %[1]d\nexpired 1 %[1]d\n", at))
 }
 
 // checkHistory checks that a rollup is built and read if and only if the format level allows it.
 func (u *upgrade) checkHistory() {
 	var status struct {
-		Level   int `json:"finalized_level"`
-		Rollups int `json:"rollups"`
+		Level   int    `json:"finalized_level"`
+		Rollups int    `json:"rollups"`
+		Version uint64 `json:"version"`
 	}
 	front := u.With("querier")[0]
 	u.getJSON(front, "/api/v1/upgrade", &status)
@@ -320,6 +338,7 @@ func (u *upgrade) checkHistory() {
 	require.NoError(u.t, json.Unmarshal([]byte(body), &status))
 	enabled := status.Level >= version.LongRangesLevel
 	require.Equal(u.t, enabled, status.Rollups > 0, body)
+	u.checkRetention(status.Version, enabled)
 
 	c := client.Duramen(front.URL(), historyTenant)
 	defer c.CloseIdle()
@@ -334,6 +353,20 @@ func (u *upgrade) checkHistory() {
 		days, err := c.Metric(u.t.Context(), "duramen_querier_day_reads_total", `source="rollup"`)
 		return err == nil && days > 0
 	})
+}
+
+// checkRetention checks a manifest version of historyTenant. Until the format level enables retention
+// rules, the manifest must keep its format, and the blocks must keep the expired series.
+func (u *upgrade) checkRetention(manifestVersion uint64, enabled bool) {
+	data, err := os.ReadFile(filepath.Join(u.Bucket(), manifest.Key(historyTenant, manifestVersion)))
+	require.NoError(u.t, err)
+	require.Equal(u.t, !enabled, strings.HasPrefix(string(data), "duramen-manifest 5"))
+	m, err := manifest.Decode(data)
+	require.NoError(u.t, err)
+	require.NotEmpty(u.t, m.Blocks)
+	for _, b := range m.Blocks {
+		require.Equal(u.t, enabled, b.Series == 1, "block %s has %d series", b.ULID, b.Series)
+	}
 }
 
 func (u *upgrade) seriesFromBucket() (total float64) {
@@ -372,7 +405,7 @@ func (u *upgrade) finalize() (raised bool) {
 func (u *upgrade) requireNoRollback(previous string) {
 	n := u.With("ingester")[0]
 	require.NoError(u.t, n.Terminate(startTimeout))
-	n.spec.Binary = previous
+	setRelease(n, previous)
 	require.NoError(u.t, u.Launch(n))
 	u.waitFor("the previous release exits", func() bool { return !n.Running() })
 	require.Contains(u.t, n.LogTail(3000), "bucket format is too new")
