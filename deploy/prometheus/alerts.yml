@@ -568,8 +568,8 @@ groups:
             job failed" with kind=rollup.
 
       - alert: DuramenRollupsUnreadable
-        expr: increase(duramen_reader_unreadable_rollups_total[1h]) > 0
-        for: 2h
+        expr: increase(duramen_reader_unreadable_rollups_total[15m]) > 0
+        for: 30m
         labels: {severity: warning}
         annotations:
           runbook_url: >-

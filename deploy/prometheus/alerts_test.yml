@@ -339,9 +339,9 @@ tests:
       - {series: 'duramen_reader_unreadable_rollups_total{instance="b:9009"}', values: 0 52x49}
     promql_expr_test:
       - expr: ALERTS{alertname="DuramenRollupsUnreadable", alertstate="firing"}
-        eval_time: 1h
+        eval_time: 15m
       - expr: count by (instance) (ALERTS{alertname="DuramenRollupsUnreadable", alertstate="firing"})
-        eval_time: 3h
+        eval_time: 40m
         exp_samples: [{labels: '{instance="a:9009"}', value: 1}]
 
   - name: the series cache alert requires both a full cache and a high miss ratio
