@@ -223,7 +223,7 @@ func findBlocks(dirs []string) (f localBlocks, _ error) {
 		if d := time.Duration(b.MaxTime-b.MinTime) * time.Millisecond; obsolete {
 			note("skipping block %s: it was compacted into another block", b.ULID)
 		} else if d > longBlockRange {
-			note("block %s covers %s: it is uploaded unchanged and will never be split", b.ULID, d.Round(time.Hour))
+			note("block %s covers %s: long blocks will never be split", b.ULID, d.Round(time.Hour))
 		}
 		return obsolete
 	})

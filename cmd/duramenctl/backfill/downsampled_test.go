@@ -149,5 +149,5 @@ func TestPlainUploadRejectsDownsampledBlock(t *testing.T) {
 	w := newFixture(t)
 	out := w.upload(cli.ExitCheckFailed, w.addThanos(w.local, "eu", hour, 0, 48))
 	require.Contains(t, out, "use -downsampled")
-	require.NotContains(t, out, "uploaded unchanged")
+	require.NotContains(t, out, "never be split")
 }
