@@ -24,6 +24,7 @@ import (
 	"github.com/prometheus/prometheus/tsdb/tsdbutil"
 	"github.com/stretchr/testify/require"
 
+	"github.com/duramendb/duramen/chunkstore/block"
 	"github.com/duramendb/duramen/chunkstore/rollup"
 	"github.com/duramendb/duramen/querier/engine"
 	"github.com/duramendb/duramen/tenant/auth"
@@ -92,6 +93,37 @@ func TestRollupsNeverChangeResults(t *testing.T) {
 			n.do("POST", "/ingester/flush?wait=true", "")
 			require.Contains(t, n.compare(rate), "late data")
 		})
+	}
+}
+
+// Old Prometheus releases wrote a sample at the MaxTime of a block. If the block ends with a week, that
+// sample lies in the next week, whose rollup was built without the block.
+func TestRollupAfterSampleAtMaxTime(t *testing.T) {
+	t.Parallel()
+	n := startRollupNode(t, false)
+	border := n.begin + rollup.Week
+	for tenant, next := range map[string]int64{"duplicate": border, "unique": border + time.Minute.Milliseconds()} {
+		blocks := t.TempDir()
+		writeMinutes(t, blocks, border-rollup.Day, border+1)
+		dirs, err := filepath.Glob(filepath.Join(blocks, "*"))
+		require.NoError(t, err)
+		meta, err := block.ReadMeta(dirs[0])
+		require.NoError(t, err)
+		meta.MaxTime = border
+		data, err := meta.Marshal()
+		require.NoError(t, err)
+		require.NoError(t, os.WriteFile(filepath.Join(dirs[0], block.MetaName), data, 0o600))
+		writeMinutes(t, blocks, next, border+rollup.Day)
+		uploadBlocks(t, n.bucket, tenant, blocks)
+
+		n := n.as("full", tenant)
+		n.do("POST", "/compactor/run?wait=true&tenant="+tenant, "")
+		want := map[string]string{"duplicate": "no rollup,values", "unique": "no rollup,rollup"}[tenant]
+		for _, query := range []string{
+			"load", "count_over_time(load[2h])", "rate(requests_total[61m])", "histogram_sum(rate(latency[2h]))",
+		} {
+			require.Equal(t, want, n.compare(query), "%s: %s", tenant, query)
+		}
 	}
 }
 
