@@ -61,9 +61,17 @@ func varyLayout(r *rand.Rand, first, last *histogram.FloatHistogram) {
 	}
 }
 
+// prometheusPanics reports whether Prometheus panics when it subtracts the histograms. That can happen if all
+// positive or all negative spans of last are empty. Queries recover from the panic.
+func prometheusPanics(last, first *histogram.FloatHistogram) (panics bool) {
+	defer func() { panics = recover() != nil }()
+	_, _, _, _ = last.Copy().Sub(first)
+	return false
+}
+
 func TestHistogramDifferencesMatchPrometheus(t *testing.T) {
 	var d differences
-	for seed := range testseed.Each(t, 4) {
+	for seed := range testseed.Each(t, 4, 771204) {
 		r, fast := rand.New(rand.NewPCG(seed, 0)), 0
 		var want, got []*histogram.FloatHistogram
 		for i := range uint64(2000) {
@@ -73,6 +81,10 @@ func TestHistogramDifferencesMatchPrometheus(t *testing.T) {
 				fast++
 			}
 
+			if prometheusPanics(last, first) {
+				require.Panics(t, func() { d.subtract(last, first) })
+				continue
+			}
 			h, _, boundsDiffer, err := last.Copy().Sub(first)
 			if err != nil || boundsDiffer {
 				require.Nil(t, d.subtract(last, first))
