@@ -187,13 +187,20 @@ func (s *scenario) start(m *member, h *host) {
 
 // joinList returns the addresses of up to three running members. It sometimes adds the original
 // seed addresses, which may be stale.
+//
+// It always adds them if most of the listed members are new ingesters. Such a list can start a second
+// ring, which is a known limit: see docs/concepts/durability.md.
 func (s *scenario) joinList(c *cluster) (join []string) {
+	newIngesters := 0
 	for _, m := range c.running() {
 		if m.at != nil && len(join) < 3 {
 			join = append(join, m.at.address)
+			if self := m.at.Self(); m.zone != "" && (self.Fresh || self.Unintroduced) {
+				newIngesters++
+			}
 		}
 	}
-	if len(join) < 3 || s.rnd.IntN(4) == 0 {
+	if len(join) < 3 || s.rnd.IntN(4) == 0 || 2*newIngesters > len(join) {
 		join = append(join, c.join...)
 	}
 	return join
