@@ -116,6 +116,7 @@ func TestDiskRollback(t *testing.T) {
 	f.start(three...)
 	f.awaitComplete()
 	f.rollBackDisk(three[0], func() {
+		f.start(three[0])
 		f.kill(three[1])
 		s.sleep(2 * time.Second)
 		f.start(three[1])

@@ -289,7 +289,10 @@ func (m *randomScenario) rollBackDisk() bool {
 	if x == nil {
 		return false
 	}
-	m.first.rollBackDisk(x, m.writeBeforeDiskLoss)
+	m.first.rollBackDisk(x, func() {
+		m.start(m.first, x)
+		m.writeBeforeDiskLoss()
+	})
 	return true
 }
 

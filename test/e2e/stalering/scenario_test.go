@@ -242,14 +242,14 @@ func (f *testCluster) remove(nodes ...*cluster.Node) {
 	f.setTargets(f.presentWithRole("distributor"), f.presentWithRole("querier"))
 }
 
-// rollBackDisk takes a snapshot of a member's disk, restarts the member, and calls meanwhile. It
-// then restores the snapshot and launches the member again, without waiting for readiness.
+// rollBackDisk takes a snapshot of a member's disk while the member is stopped. It calls meanwhile,
+// which must start the member. It then restores the snapshot and launches the member again, without
+// waiting for readiness.
 func (f *testCluster) rollBackDisk(n *cluster.Node, meanwhile func()) {
 	f.s.t.Helper()
 	f.kill(n)
 	earlier := n.Data() + "-earlier"
 	require.NoError(f.s.t, os.CopyFS(earlier, os.DirFS(n.Data())))
-	f.start(n)
 	meanwhile()
 	f.kill(n)
 	require.NoError(f.s.t, os.RemoveAll(n.Data()))
