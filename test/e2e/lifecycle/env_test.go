@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -111,7 +112,9 @@ func (w *testEnv) push(ps []point) {
 		b.Series = append(b.Series, ingesterapi.Series{Labels: seriesLabels(p.series), FloatsEnd: len(b.Floats)})
 	}
 	if err := w.send(&b, &r); err != nil {
-		w.t.Errorf("push: %v", err)
+		if !w.isFutureError(err, ps) {
+			w.t.Errorf("push: %v", err)
+		}
 		return
 	}
 	rejected := map[int]bool{}
@@ -128,6 +131,14 @@ func (w *testEnv) push(ps []point) {
 		w.t.Errorf("push: ingester stored %d samples, but %d were not rejected", r.Floats, len(acked))
 	}
 	w.model.ack(acked)
+}
+
+// isFutureError reports whether err is the retryable rejection of a sample in ps that is far in the future.
+// Such a sample is resent after the clock has been set back.
+func (w *testEnv) isFutureError(err error, ps []point) bool {
+	limit := w.nowMs() + tenant.MaxFutureTolerance.Milliseconds()
+	return errkind.Of(err) == errkind.Unavailable && strings.Contains(err.Error(), "is far ahead of") &&
+		slices.ContainsFunc(ps, func(p point) bool { return p.t > limit })
 }
 
 // pushNew sends up to ten minutes of samples that end at the current time, for a random subset of
