@@ -2,6 +2,7 @@ package engine
 
 import (
 	"context"
+	"time"
 
 	"github.com/prometheus/prometheus/storage"
 
@@ -26,6 +27,11 @@ type Options struct {
 	// Source is recorded as the user of the metrics that the query names. If it is the zero value, the
 	// query does not count as a use.
 	Source metricusage.Source
+	// CarriesWarnings must be true only if the client receives warnings. The query then succeeds with
+	// a warning if the read quorum lacks only ingesters that are not known to hold the tenant.
+	CarriesWarnings bool
+	// Rule marks a rule evaluation. See tiered.Caller.
+	Rule bool
 }
 
 // Query holds the state of one PromQL evaluation, remote read, federation request, or listing of
@@ -34,6 +40,7 @@ type Options struct {
 type Query struct {
 	engine   *Engine
 	opts     Options
+	began    time.Time
 	external storage.Queryable // if not nil, PromQL reads from it instead of the engine's storage
 	// startTimestamps is true if PromQL uses start timestamps. The limit is read only once, so that
 	// all parts and attempts of the query agree with each other and with the result cache.
@@ -54,7 +61,13 @@ type Query struct {
 
 // NewQuery returns a new Query with the given options. The query does not count against the limit
 // on concurrent queries yet.
-func (e *Engine) NewQuery(opts Options) *Query { return &Query{engine: e, opts: opts} }
+func (e *Engine) NewQuery(opts Options) *Query {
+	return &Query{engine: e, opts: opts, began: time.Now()}
+}
+
+func (q *Query) caller() tiered.Caller {
+	return tiered.Caller{Began: q.began, Rule: q.opts.Rule, CarriesWarnings: q.opts.CarriesWarnings}
+}
 
 // SeriesLimit returns the option of the same name.
 func (q *Query) SeriesLimit() int { return q.opts.SeriesLimit }

@@ -44,7 +44,7 @@ func (q *Query) Retry(ctx context.Context, mint int64, mayRetry func() bool, do 
 		}
 	}
 
-	for a := (&tiered.Attempt{Number: 1}); ; {
+	for a := (&tiered.Attempt{Number: 1, Caller: q.caller()}); ; {
 		q.attempt = a
 		err := do()
 		if slot.memoryLimit() > 0 && isTooLarge(err) {
@@ -67,7 +67,7 @@ func (q *Query) Retry(ctx context.Context, mint int64, mayRetry func() bool, do 
 			return err
 		}
 
-		next := &tiered.Attempt{Number: a.Number + 1, FreshManifest: true}
+		next := &tiered.Attempt{Number: a.Number + 1, FreshManifest: true, Caller: a.Caller}
 		switch {
 		case errors.Is(Cause(err), tiered.ErrRetry):
 			e.metrics.interruptedReads.Inc()

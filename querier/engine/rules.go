@@ -66,7 +66,7 @@ func (e *Engine) QueryRule(
 	})
 	defer end()
 
-	state := e.NewQuery(Options{Source: ruleSource(tenantID, group, sources)})
+	state := e.NewQuery(Options{Source: ruleSource(tenantID, group, sources), Rule: true})
 	if err := state.admit(ctx, &e.rules, tenantID); err != nil {
 		return nil, err
 	}

@@ -1,7 +1,9 @@
 package tiered
 
 import (
+	"context"
 	"errors"
+	"time"
 )
 
 // ErrRetry indicates that a response from the ingesters was incomplete, and that executing the
@@ -29,4 +31,25 @@ type Attempt struct {
 	FreshManifest bool
 	// Interrupted is true if the previous attempt failed with ErrRetry.
 	Interrupted bool
+	// Caller is the same for all attempts of a query.
+	Caller Caller
+}
+
+// Caller describes the origin of a query to a ReplicatedRecent. The zero value is always safe.
+type Caller struct {
+	// Began is the result of time.Now when this process received the query. The result must contain
+	// all samples that were acknowledged earlier. The zero time stands for the time of each read.
+	Began time.Time
+	// Rule is true for a rule evaluation, which may wait briefly to share requests with other rules.
+	Rule bool
+	// CarriesWarnings is true if the client receives the warnings of the query.
+	CarriesWarnings bool
+}
+
+type callerKey struct{}
+
+// CallerOf returns the Caller of the query that opens a querier of a ReplicatedRecent with ctx.
+func CallerOf(ctx context.Context) Caller {
+	c, _ := ctx.Value(callerKey{}).(Caller)
+	return c
 }

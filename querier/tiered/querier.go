@@ -95,6 +95,9 @@ func (q *Querier) Plan(ctx context.Context, attempt *Attempt) (isNew bool, err e
 		q.olderPlans, q.planned = append(q.olderPlans, q.tiers), false
 	}
 
+	if _, replicated := q.storage.recent.(ReplicatedRecent); replicated {
+		ctx = context.WithValue(ctx, callerKey{}, attempt.Caller)
+	}
 	q.tiers, err = q.open(ctx, id, attempt.FreshManifest)
 	// If the ingesters report that the query's list of blocks is outdated, reload it and plan
 	// again.
