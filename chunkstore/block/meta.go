@@ -53,6 +53,8 @@ type Duramen struct {
 	Writer string `json:"writer"`
 	// Version is the format version of this section.
 	Version int `json:"version"`
+	// HashShard is true if the shard label in the "thanos" section describes a manifest.HashShard.
+	HashShard bool `json:"hash_shard,omitempty"`
 }
 
 // Thanos is the "thanos" section of meta.json, which Cortex and Mimir also use.
@@ -271,7 +273,7 @@ type MetaOptions struct {
 }
 
 // NewMeta returns the content of meta.json for a new block. It returns an error if d.Shard is set
-// but is not a valid Mimir or Cortex compactor shard ID.
+// but is neither a manifest.HashShard nor a valid Mimir or Cortex compactor shard ID.
 func NewMeta(d MetaOptions) (*Meta, error) {
 	m := &Meta{BlockMeta: d.TSDB}
 	m.Version = metaVersion
@@ -307,6 +309,12 @@ func (m *Meta) setShard(shard string) error {
 		return nil
 	}
 
+	// A hash shard also gets Mimir's label. Without it, Mimir and Thanos would treat blocks with the same
+	// sources as duplicates.
+	if _, hashed := manifest.ParseShard(shard); hashed {
+		m.Duramen.HashShard = true
+		shard = strings.TrimPrefix(shard, manifest.HashShardPrefix)
+	}
 	if mimirShardRE.MatchString(shard) {
 		if m.Thanos.Labels == nil {
 			m.Thanos.Labels = map[string]string{}
@@ -356,13 +364,16 @@ func (m *Meta) TenantLabel() string {
 	return m.Thanos.Labels["__org_id__"]
 }
 
-// shard returns the ID of the subset of series that the block holds, if the Mimir or Cortex
-// compactor split the data by series. It returns "" for a block that was not split.
+// shard returns the ID of the subset of series that the block holds, if a compactor split the
+// data by series. It returns "" for a block that was not split.
 func (m *Meta) shard() string {
 	if m.Thanos == nil {
 		return ""
 	}
 	if s := m.Thanos.Labels[shardLabel]; s != "" {
+		if m.Duramen != nil && m.Duramen.HashShard {
+			return manifest.HashShardPrefix + s
+		}
 		return s
 	}
 

@@ -11,7 +11,7 @@ import (
 // TestNewMetaRoundTrip checks that the fields of a manifest entry survive encoding and parsing of
 // meta.json.
 func TestNewMetaRoundTrip(t *testing.T) {
-	for _, shard := range []string{"", "2_of_4", "partition 1 of 3"} {
+	for _, shard := range []string{"", "2_of_4", "hash_2_of_4", "partition 1 of 3"} {
 		d := MetaOptions{
 			TSDB:   tsdb.BlockMeta{ULID: ulid.MustNew(7, nil), MinTime: 1, MaxTime: 9},
 			Writer: "compactor/a", Labels: map[string]string{"cluster": "x"}, Shard: shard,

@@ -324,7 +324,7 @@ func (e *changeEdit) write(d *draft, gone []Block) {
 		}
 		d.dropped++
 		for _, source := range b.Sources {
-			if _, isListed := k.positions[source]; f == actionDrop && !isListed && !k.coverage.HoldsPart(source, "") {
+			if _, isListed := k.positions[source]; f == actionDrop && !isListed && len(k.coverage[source]) == 0 {
 				d.recordRemoved(RemovedBlock{ULID: source, RemovedAt: d.at, Dropped: true}, k)
 			}
 		}

@@ -9,6 +9,7 @@ import (
 	"hash/crc32"
 	"io"
 	"slices"
+	"strings"
 
 	"github.com/klauspost/compress/zstd"
 	"github.com/oklog/ulid/v2"
@@ -30,8 +31,10 @@ const (
 // format returns the format in which Encode stores m. The previous release can read a manifest for
 // as long as it has no new fields.
 func (m *Manifest) format() int {
-	hasSeriesExpiry := func(b Block) bool { return b.SeriesExpiry != SeriesExpiry{} }
-	if len(m.Rollups) > 0 || slices.ContainsFunc(m.Blocks, hasSeriesExpiry) {
+	needsLevel2 := func(b Block) bool {
+		return b.SeriesExpiry != SeriesExpiry{} || strings.HasPrefix(b.Shard, HashShardPrefix)
+	}
+	if len(m.Rollups) > 0 || slices.ContainsFunc(m.Blocks, needsLevel2) {
 		return formatVersion
 	}
 	return level1Format

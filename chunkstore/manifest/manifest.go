@@ -71,9 +71,9 @@ type Block struct {
 	// Labels are external labels that must be added to each series of the block. They exclude the
 	// internal labels of Cortex, Mimir and Thanos, such as __org_id__.
 	Labels map[string]string `json:"labels,omitempty"`
-	// Shard is the shard ID that another product's compactor assigned when it split a block by
-	// series. Blocks of different shards have the same sources, but no series in common. Shard is
-	// empty if the block has all series of its sources.
+	// Shard is set if a compactor split the sources by series. It is a HashShard of the labels that the
+	// block stores, or the shard ID of another product. The shards of one split have the same sources,
+	// but no series in common. A HashShard without series is an empty block.
 	Shard string `json:"shard,omitempty"`
 	// NoCompact is the reason why the block must not be compacted. It is empty if compaction is
 	// allowed.
@@ -102,6 +102,7 @@ func (r *Rollup) AsBlock() Block {
 	return Block{
 		ULID: r.ULID, MinTime: r.MinTime, MaxTime: r.MaxTime, Series: r.Series, Samples: r.Samples, Chunks: r.Chunks,
 		SizeBytes: r.SizeBytes, SeriesIndexBytes: r.SeriesIndexBytes, DirectoryBytes: r.DirectoryBytes, Rollup: true,
+		Shard: r.Shard,
 	}
 }
 
@@ -189,7 +190,7 @@ type Manifest struct {
 	SourcesIn uint64 `json:"sources_in,omitempty"`
 	// Blocks are sorted by MinTime, then ULID.
 	Blocks []Block `json:"blocks"`
-	// Rollups are sorted by MinTime. Each week has at most one.
+	// Rollups are sorted by MinTime and shard index. The rollups of a week have the same interval and shard count.
 	Rollups []Rollup `json:"rollups,omitempty"`
 	// Removed lists the blocks that were removed from the manifest, so that a late Owner.Add or a
 	// bucket scan does not add them again. An entry stays for at least 48 hours, and until the
@@ -273,7 +274,7 @@ func (m *Manifest) LostIn(mint, maxt int64) (found []LostRange) {
 // Knows reports whether the manifest (a tenant's list of blocks) has any record of the given block.
 // That is true in three cases:
 //   - The block is currently listed.
-//   - The block was compacted into a listed block that is not split into shards.
+//   - The block was compacted into a listed block, or into hash shards that are all listed.
 //   - The block is recorded as removed.
 func (m *Manifest) Knows(id ulid.ULID) bool {
 	_, known := m.blockStatus(id)
@@ -288,14 +289,29 @@ func (m *Manifest) blockStatus(id ulid.ULID) (status AddResult, known bool) {
 	if b, ok := m.Find(id); ok {
 		return AddResult{Version: b.AddedVersion}, true
 	}
-	for i := range m.Blocks {
-		// A shard has only some of the series of its sources, so it does not cover them.
-		if m.Blocks[i].Shard == "" && slices.Contains(m.Blocks[i].Sources, id) {
-			return AddResult{Version: m.Blocks[i].AddedVersion, Covered: true}, true
-		}
+	if version, covered := m.CompactedIn(id); covered {
+		return AddResult{Version: version, Covered: true}, true
 	}
 	removed := slices.ContainsFunc(m.Removed, func(r RemovedBlock) bool { return r.ULID == id })
 	return AddResult{Version: m.Version, Covered: removed}, removed
+}
+
+// CompactedIn reports whether listed blocks contain all series of the given source block. If so, it returns a
+// manifest version that lists these blocks.
+func (m *Manifest) CompactedIn(source ulid.ULID) (version uint64, ok bool) {
+	var shards []string
+	for i := range m.Blocks {
+		b := &m.Blocks[i]
+		if !slices.Contains(b.Sources, source) {
+			continue
+		}
+		if b.Shard == "" {
+			return b.AddedVersion, true
+		}
+		shards = append(shards, b.Shard)
+		version = max(version, b.AddedVersion)
+	}
+	return version, shardsCover(shards, "")
 }
 
 // blockIndex looks up blocks by ULID in a tenant's manifest (its list of blocks), without a linear
@@ -355,22 +371,20 @@ func (c Coverage) Add(b *Block) {
 // block, identified by the "source" argument. A non-empty "shard" argument narrows the question to
 // that subset of the block's series.
 func (c Coverage) Holds(source ulid.ULID, shard string) bool {
-	return slices.Contains(c[source], "") || slices.Contains(c[source], shard)
+	return shardsCover(c[source], shard)
 }
 
-// HoldsPart reports whether the blocks that c describes contain any data from source, an original,
-// uncompacted block. If the "shard" argument is not empty, they must contain that shard (a subset
-// of the series) of the source block.
+// HoldsPart is like Holds, but also accepts any shard of another product for the whole source. These
+// products omit empty shards, so it is impossible to check that all are present.
 func (c Coverage) HoldsPart(source ulid.ULID, shard string) bool {
-	// The total number of shards is unknown, so it is impossible to check that all are present.
-	return c.Holds(source, shard) || shard == "" && len(c[source]) > 0
+	if shard == "" {
+		return c.Holds(source, shard) || slices.ContainsFunc(c[source], isForeignShard)
+	}
+	// If Mimir or Thanos compacts a hash shard, the output keeps only the shard label of meta.json.
+	return c.Holds(source, shard) || slices.Contains(c[source], strings.TrimPrefix(shard, HashShardPrefix))
 }
 
-// HoldsAll reports whether the blocks that c describes contain data from every original block that
-// was compacted into b.
-//
-// If b is a shard (it has only a subset of the series), they must contain the same shard of each
-// original block. Otherwise, any shard is enough.
+// HoldsAll reports whether HoldsPart is true for the shard of b and each of its sources.
 func (c Coverage) HoldsAll(b *Block) bool {
 	return !slices.ContainsFunc(b.Sources, func(source ulid.ULID) bool { return !c.HoldsPart(source, b.Shard) })
 }

@@ -21,8 +21,11 @@ type Rollup struct {
 	MaxTime int64 `json:"max_time"`
 	// Interval is the length of the intervals that the rollup summarizes, in milliseconds.
 	Interval int64 `json:"interval"`
+	// Shard is the HashShard of the series in the rollup, with their external labels. It is empty if the
+	// rollup has all series.
+	Shard string `json:"shard,omitempty"`
 	// Blocks are the blocks from which the rollup was built. The manifest lists all of them. A query
-	// may read a day from the rollup only if no other block overlaps that day.
+	// may read a day from the rollup only if no other block overlaps that day and shard.
 	Blocks []ulid.ULID `json:"blocks"`
 	Series uint64      `json:"series"`
 	// Samples is the number of samples that the rollup summarizes.
@@ -40,11 +43,28 @@ type Rollup struct {
 // Bytes returns the total size of the rollup's objects.
 func (r *Rollup) Bytes() int64 { return r.SizeBytes + r.SeriesIndexBytes }
 
+// HashShard returns the parsed r.Shard.
+func (r *Rollup) HashShard() HashShard {
+	s, _ := ParseShard(r.Shard)
+	return s
+}
+
+// replaces reports whether r and other cannot be listed together.
+func (r *Rollup) replaces(other Rollup) bool {
+	a, b := r.HashShard(), other.HashShard()
+	return r.MinTime == other.MinTime && (a == b || a.Count != b.Count || r.Interval != other.Interval)
+}
+
+func compareRollups(a, b Rollup) int {
+	return cmp.Or(cmp.Compare(a.MinTime, b.MinTime), cmp.Compare(a.HashShard().Index, b.HashShard().Index))
+}
+
 // weekMillis is the length of a rollup. Weeks are counted from the Unix epoch.
 const weekMillis = 7 * 24 * 60 * 60 * 1000
 
-// AddRollup lists a fully uploaded rollup and sets its AddedAt field. It replaces an earlier rollup
-// of the same week. The caller must check that the finalized format level allows rollups.
+// AddRollup lists a fully uploaded rollup and sets its AddedAt field. It replaces the rollups of the
+// same week that have the same shard, another shard count or another interval.
+// The caller must check that the finalized format level allows rollups.
 //
 // AddRollup is idempotent. It returns ErrConflict if a block in r.Blocks is no longer listed. See
 // Add for the other errors.
@@ -62,10 +82,10 @@ func (o *Owner) AddRollup(ctx context.Context, tenantID string, r Rollup) error 
 			return conflict("a source block of the rollup is no longer listed")
 		}
 
-		d.dropRollups(func(old Rollup) bool { return old.MinTime == r.MinTime })
+		d.dropRollups(r.replaces)
 		r.AddedAt = d.at
 		d.next.Rollups = slices.Concat(d.next.Rollups, []Rollup{r})
-		slices.SortFunc(d.next.Rollups, func(a, b Rollup) int { return cmp.Compare(a.MinTime, b.MinTime) })
+		slices.SortFunc(d.next.Rollups, compareRollups)
 		d.changed = true
 		return nil
 	})
@@ -141,6 +161,8 @@ func (r *Rollup) validate() error {
 		problem = "the time range is not an aligned week"
 	case r.Interval <= 0:
 		problem = "the interval is not positive"
+	case isForeignShard(r.Shard):
+		problem = "the shard is not a hash shard"
 	case len(r.Blocks) == 0:
 		problem = "the source blocks are missing"
 	case r.SizeBytes < 0 || r.DirectoryBytes <= 0 || r.DirectoryBytes > r.SeriesIndexBytes:
@@ -161,7 +183,7 @@ func (m *Manifest) validateRollups() error {
 		if err := r.validate(); err != nil {
 			return err
 		}
-		if i > 0 && m.Rollups[i-1].MinTime >= r.MinTime {
+		if i > 0 && (compareRollups(m.Rollups[i-1], *r) > 0 || r.replaces(m.Rollups[i-1])) {
 			return fmt.Errorf("invalid manifest: rollup %s is out of order", r.ULID)
 		}
 		if !r.blocksListed(positions) {
