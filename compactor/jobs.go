@@ -325,7 +325,7 @@ func (c *Compactor) doJob(ctx context.Context, a *jobRun) error {
 	if res.Empty {
 		change.Drop = a.job.Blocks
 	} else {
-		change.Add, change.Replace = []manifest.Block{res.Block}, a.job.Blocks
+		change.Add, change.Replace = res.Blocks(), a.job.Blocks
 	}
 	if job.Expired != nil {
 		err = c.swapExpired(ctx, a.tenant, m, job, change)

@@ -52,7 +52,11 @@ type Job struct {
 	// not in its series.
 	Labels map[string]string
 	// Shard is the shard of series shared by all inputs, in the format of manifest.Block.Shard.
+	// With Salvage, the other inputs may have a larger shard. Their other series count as deleted.
 	Shard string
+	// SplitInto, if not 0, is a higher manifest.HashShard.Count than that of Shard. The job then writes one
+	// block for each of these shards that lies within Shard. Their IDs are derived from ULID.
+	SplitInto int
 }
 
 // Salvage holds the data that can still be read from a corrupt block, so that a compaction can
@@ -76,9 +80,12 @@ type SalvagedSeries struct {
 // Result describes the output of successfully merging blocks.
 type Result struct {
 	// Block is the manifest entry of the output block, with AddedAt and AddedVersion unset. It is
-	// the zero value if Empty is true.
+	// the zero value if Empty is true, and after a split.
 	Block manifest.Block
+	// Split holds the outputs of a job with SplitInto. They must enter the manifest in one change.
+	Split []manifest.Block
 	// Empty is true if no samples remain after the merge. In that case no block was written.
+	// It is never true for hash shards, because an omitted shard would look like a lost shard.
 	Empty bool
 
 	// Every input sample is written to the output, dropped as a duplicate, or deleted. InputSamples
@@ -94,13 +101,21 @@ type Result struct {
 	ChunksCopied, ChunksEncoded, ChunksDropped uint64
 }
 
+// Blocks returns all blocks that the job has written.
+func (r *Result) Blocks() []manifest.Block {
+	if r.Empty || len(r.Split) > 0 {
+		return r.Split
+	}
+	return []manifest.Block{r.Block}
+}
+
 // Run merges the job's inputs into one block in the bucket. On success the block is complete and
 // verified, and the caller only has to add it to the manifest. progress may be nil.
 //
 // Before it writes meta.json, Run reads the whole output back, verifies every checksum and decodes
 // every sample. The result must match counts and checksums computed from the inputs. After an error
 // the output has no meta.json, unless only the response to its upload was lost. Other output
-// objects may remain until the orphan cleanup deletes them.
+// objects may remain until the orphan cleanup deletes them. A failed split may also leave complete shards.
 //
 // Run retries a failed request for as long as the job has already been running, up to 15 minutes. A
 // short bucket outage therefore does not discard the work done so far.

@@ -3,6 +3,7 @@ package merge
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"slices"
 
 	"github.com/prometheus/prometheus/model/labels"
@@ -25,20 +26,25 @@ type merger struct {
 	deletions []manifest.Deletion
 	deleted   *tombstone.Set // compiled form of deletions
 	expired   *tenant.RetentionStage
-	external  map[string]string // external labels of the inputs
+	external  map[string]string  // external labels of the inputs
+	shard     manifest.HashShard // contains the series of all outputs
+	filters   bool               // true if series outside shard are expected, and must be left out
 	out       sink
 	encode    func(storage.Series, chunkenc.Encoding) ([]chunks.Meta, error)
 	progress  *Progress
 
-	result   Result
-	expected blockTotals // totals that the output must match
-	floats   uint64      // number of float samples in the output
+	result  Result
+	totals  []outputTotals // totals that each output must match, in shard order
+	written uint64         // number of series in all outputs
 
+	target      int           // index of the output of the current series
+	expected    *outputTotals // element target of totals
+	refs        []uint32      // symbols of the current series
 	lset        labels.Labels // labels of the current series
 	hash        uint64
 	builder     labels.ScratchBuilder
 	matching    []int                  // indexes of the deletions that match the current series
-	isExpired   bool                   // true if the current series is in expired
+	isExpired   bool                   // true if the whole current series is left out
 	hidden      []tombstones.Intervals // deleted intervals of the current series, per input
 	pending     []inputChunk
 	group       uint64 // sequence number of the current group of overlapping chunks
@@ -125,8 +131,14 @@ func appendSmallest(inputs, same []*input) []*input {
 // series merges the chunks of one series from several input blocks, and writes the result to the
 // output block. All given inputs must be positioned at that series.
 func (m *merger) series(same []*input) error {
-	m.lset = m.labels(same[0].refs) // The index writer retains the previous label set, so its memory cannot be reused.
+	m.refs = same[0].refs
+	m.lset = m.labels(m.refs) // The index writer retains the previous label set, so its memory cannot be reused.
 	m.hash = labels.StableHash(m.lset)
+	if !m.filters && !m.shard.Has(m.hash) {
+		return &OutputMismatch{Reasons: []string{fmt.Sprintf("series %s does not belong to shard %s", m.lset, m.shard)}}
+	}
+	m.target = int(m.hash%manifest.MaxShards) / m.shard.Count % len(m.totals)
+	m.expected = &m.totals[m.target]
 	m.match(m.lset)
 
 	m.pending = m.pending[:0]
@@ -146,7 +158,7 @@ func (m *merger) series(same []*input) error {
 	}
 
 	sortChunks(m.pending)
-	before := m.expected.chunks
+	before := *m.expected
 	for p := m.pending; len(p) > 0; {
 		n, maxt := 1, p[0].MaxTime
 		for n < len(p) && p[n].MinTime <= maxt {
@@ -160,11 +172,13 @@ func (m *merger) series(same []*input) error {
 		p = p[n:]
 	}
 
-	if m.expected.chunks == before {
+	if m.expected.chunks == before.chunks {
 		return nil // all samples were deleted
 	}
 	m.expected.series++
-	m.progress.update(func(s *Snapshot) { s.Series, s.Samples = m.expected.series, m.expected.samples })
+	m.written++
+	m.result.OutputSamples += m.expected.samples - before.samples
+	m.progress.update(func(s *Snapshot) { s.Series, s.Samples = m.written, m.result.OutputSamples })
 	return m.out.series(m.lset)
 }
 
@@ -255,7 +269,7 @@ func (m *merger) copyIdentical(p []inputChunk) (bool, error) {
 
 func (m *merger) countFloats(e chunkenc.Encoding, n int) {
 	if e == chunkenc.EncXOR || e == chunkenc.EncXOR2 {
-		m.floats += uint64(n) //nolint:gosec // not negative
+		m.expected.floats += uint64(n) //nolint:gosec // not negative
 	}
 }
 

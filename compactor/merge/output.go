@@ -13,6 +13,7 @@ import (
 	"path/filepath"
 
 	"github.com/cespare/xxhash/v2"
+	"github.com/oklog/ulid/v2"
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/storage"
 	"github.com/prometheus/prometheus/tsdb/chunks"
@@ -45,6 +46,8 @@ type output struct {
 	ctx      context.Context //nolint:containedctx // lives as long as the job
 	cfg      Config
 	bkt      bucket.Bucket
+	id       ulid.ULID
+	shard    string
 	prefix   string // key prefix of the block's objects
 	dir      string // scratch directory of this job
 	progress *Progress
@@ -69,38 +72,47 @@ type output struct {
 	seriesIndex block.SeriesIndex
 }
 
-// newOutput returns a writer for the block that the compaction job produces. The writer keeps its
-// local files in dir. The caller must call the writer's abandon method, even if newOutput returns
-// an error.
-func (j *run) newOutput(dir string) (*output, error) {
-	o, err := j.newOutputAt(dir, block.Prefix(j.tenant, j.job.ULID))
-	if err != nil {
-		return o, err
+// newOutput returns a writer for the block or rollup with the given key prefix. The writer keeps its
+// local files in dir. The caller must call its abandon method.
+func (j *run) newOutput(dir, prefix string) *output {
+	return &output{
+		ctx: j.ctx, cfg: j.cfg, bkt: j.bkt, id: j.job.ULID, shard: j.job.Shard, prefix: prefix, dir: dir,
+		progress: j.progress, retrier: j.retrier, maxChunkBytes: j.chunks, cancel: func() {},
+	}
+}
+
+// openIndexes creates the TSDB index and the series index of a block with the given time range.
+func (o *output) openIndexes(mint, maxt int64) (err error) {
+	if err := o.openSeriesIndex(mint, maxt); err != nil {
+		return err
 	}
 	var child context.Context
-	child, o.cancel = context.WithCancel(j.ctx)
-	o.index, err = tsdbindex.NewWriter(child, filepath.Join(dir, block.IndexName))
-	return o, errkind.Transient(err)
+	child, o.cancel = context.WithCancel(o.ctx)
+	o.index, err = tsdbindex.NewWriter(child, filepath.Join(o.dir, block.IndexName))
+	return errkind.Transient(err)
 }
 
-// newOutputAt is like newOutput, but the writer uses the given key prefix and writes no TSDB index.
-func (j *run) newOutputAt(dir, prefix string) (*output, error) {
-	o := &output{
-		ctx: j.ctx, cfg: j.cfg, bkt: j.bkt, prefix: prefix, dir: dir, progress: j.progress,
-		retrier: j.retrier, maxChunkBytes: j.chunks, cancel: func() {},
-	}
-	var err error
-	if o.file, err = os.Create(filepath.Join(dir, block.SeriesIndexName)); err != nil {
-		return o, errkind.Transient(err)
+func (o *output) openSeriesIndex(mint, maxt int64) (err error) {
+	if o.file, err = os.Create(filepath.Join(o.dir, block.SeriesIndexName)); err != nil {
+		return errkind.Transient(err)
 	}
 	o.buffer = bufio.NewWriterSize(o.file, 256<<10)
-	o.pages, err = seriesindex.NewBuilder(o.buffer, j.mint, j.maxt)
-	return o, errkind.Transient(err)
+	o.pages, err = seriesindex.NewBuilder(o.buffer, mint, maxt)
+	return errkind.Transient(err)
 }
 
-// symbol adds a label name or value to the symbol table of the output index. All symbols must be
-// added in sorted order before any series.
-func (o *output) symbol(s string) error { return o.indexError(o.index.AddSymbol(s)) }
+// addSymbols writes the used elements of the sorted symbols to the index. It must precede all series.
+func (o *output) addSymbols(symbols []string, used func(i int) bool) error {
+	for i, s := range symbols {
+		if !used(i) {
+			continue
+		}
+		if err := o.indexError(o.index.AddSymbol(s)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
 
 // indexError classifies an error of the index writer as a cancellation, a size limit, a disk
 // failure or invalid data.
@@ -136,8 +148,6 @@ func (o *output) chunk(r blockreader.Record, mint, maxt int64) error {
 
 	n, off := len(o.uploaded), len(o.segment)
 	o.segment = append(o.segment, r.All...)
-	ref := chunks.NewBlockChunkRef(uint64(n), uint64(off)) //nolint:gosec // not negative
-	o.metas = append(o.metas, chunks.Meta{Ref: chunks.ChunkRef(ref), MinTime: mint, MaxTime: maxt})
 	o.places = append(o.places, seriesindex.Chunk{
 		MinTime: mint, MaxTime: maxt,
 		//nolint:gosec // SegmentBytes is far below 4 GiB
@@ -151,6 +161,10 @@ const checkSpaceEvery = 4096
 
 func (o *output) series(lset labels.Labels) error {
 	if o.index != nil {
+		for _, c := range o.places {
+			ref := chunks.NewBlockChunkRef(uint64(c.Segment), uint64(c.Offset))
+			o.metas = append(o.metas, chunks.Meta{Ref: chunks.ChunkRef(ref), MinTime: c.MinTime, MaxTime: c.MaxTime})
+		}
 		if err := o.indexError(o.index.AddSeries(storage.SeriesRef(o.added), lset, o.metas...)); err != nil {
 			return err
 		}
@@ -227,16 +241,24 @@ func (o *output) put(name string, body func() io.Reader, size int64) error {
 	return o.retry(o.ctx, func() error { return block.Put(o.ctx, o.bkt, o.prefix+name, body(), size) })
 }
 
-// finishSeries uploads the last chunk segment and completes the series index on the local disk.
-func (o *output) finishSeries() error {
+// finishChunks uploads the last chunk segment and releases the segment buffers.
+func (o *output) finishChunks() error {
 	if err := o.flush(); err != nil {
 		return err
 	}
 	if err := o.wait(); err != nil {
 		return err
 	}
-
 	o.segment, o.spare = nil, nil
+	return nil
+}
+
+// finishSeries uploads the last chunk segment and completes the series index on the local disk.
+func (o *output) finishSeries() error {
+	if err := o.finishChunks(); err != nil {
+		return err
+	}
+
 	var segments []int64
 	for _, s := range o.uploaded {
 		segments = append(segments, s.size)
@@ -246,12 +268,16 @@ func (o *output) finishSeries() error {
 	if err == nil {
 		err = o.buffer.Flush()
 	}
+	o.pages, o.buffer = nil, nil
 	return errkind.Transient(err)
 }
 
 // finish uploads the remaining files of the new block: the last chunk segment, the TSDB index and
 // Duramen's additional series index. It does not write meta.json.
 func (o *output) finish() error {
+	if o.added == 0 && len(o.uploaded) == 0 { // Prometheus cannot open a block without a chunks directory.
+		o.segment = []byte(segmentHeader)
+	}
 	if err := o.finishSeries(); err != nil {
 		return err
 	}
@@ -304,6 +330,7 @@ func (o *output) abandon() {
 	_ = o.wait()
 	if o.index != nil {
 		_ = o.index.Close() // Its context is canceled, so it writes nothing more.
+		o.index = nil
 	}
 	if o.file != nil {
 		_ = o.file.Close() // If the job succeeded, the content was already read back.
@@ -342,7 +369,7 @@ func (j *run) verify(meta []byte, expected blockTotals) error {
 // "reasons" result describes any corruption, and any difference from the expected numbers of
 // series, chunks and samples. A non-nil err means that the check could not be completed.
 func (j *run) check(meta []byte, expected blockTotals) (reasons []string, err error) {
-	id := j.job.ULID
+	id := j.out.id
 	src := source{blockcheck.InBucket(j.bkt, j.tenant, id), j.retrier, func(int64) {}, meta}
 	o := blockcheck.Options{Read: j.progress.addVerified}
 	sum, err := blockcheck.Check(j.ctx, src, id, o, func(f blockcheck.Fault) {
@@ -367,7 +394,7 @@ func (j *run) check(meta []byte, expected blockTotals) (reasons []string, err er
 // hash match the data that was uploaded.
 func (j *run) compareUploaded() error {
 	for _, s := range j.out.uploaded {
-		key := block.Key(j.tenant, j.job.ULID, s.name)
+		key := block.Key(j.tenant, j.out.id, s.name)
 		body, err := j.bkt.Get(j.ctx, key)
 		if err != nil {
 			return errkind.Transient(fmt.Errorf("read %s: %w", key, err))
@@ -410,6 +437,13 @@ func (j *run) inspect(inputs ...*input) error {
 // its content (see blockcheck.Summary). Compaction computes the expected totals from the input
 // blocks. It then reads the new block back to verify that the totals match.
 type blockTotals struct{ series, chunks, samples, sum uint64 }
+
+// outputTotals describes the data that the merger has passed to one output.
+type outputTotals struct {
+	blockTotals
+
+	floats uint64 // number of float samples
+}
 
 func (a *blockTotals) add(series uint64, mint, maxt int64, samples uint64, sum uint32) {
 	a.chunks++

@@ -30,6 +30,7 @@ var ErrOutsideBlock = errors.New("samples lie outside the time range of their bl
 
 // Rollup builds the rollup of one week, uploads it and verifies it. The ULID, the time range and the
 // interval of r must be set. Rollup returns r with the other fields that the manifest needs.
+// If r.Shard is set, the rollup omits the series of other shards.
 //
 // The rollup summarizes the samples that a query over the inputs returns, but ignores deletions. The
 // inputs may have different external labels and shards, and may extend beyond the week. Rollup streams
@@ -41,6 +42,7 @@ func Rollup(
 	j := &rollupRun{
 		run:     run{ctx: ctx, cfg: cfg, bkt: bkt, tenant: tenantID, progress: progress},
 		entry:   r,
+		shard:   r.HashShard(),
 		encoder: rollup.NewEncoder(time.Duration(r.Interval) * time.Millisecond),
 	}
 	j.job = Job{ULID: r.ULID, Inputs: inputs}
@@ -55,6 +57,7 @@ type rollupRun struct {
 	run
 
 	entry   manifest.Rollup
+	shard   manifest.HashShard
 	encoder *rollup.Encoder
 	decoder xorchunk.Decoder
 
@@ -69,7 +72,8 @@ func (j *rollupRun) build(dir string) (err error) {
 	if err := j.open(dir); err != nil {
 		return err
 	}
-	if j.out, err = j.newOutputAt(dir, block.RollupPrefix(j.tenant, j.entry.ULID)); err != nil {
+	j.out = j.newOutput(dir, block.RollupPrefix(j.tenant, j.entry.ULID))
+	if err := j.out.openSeriesIndex(j.mint, j.maxt); err != nil {
 		return err
 	}
 
@@ -111,6 +115,9 @@ func (j *rollupRun) build(dir string) (err error) {
 // addSeries merges the copies of one series as a query does, and writes their summary.
 func (j *rollupRun) addSeries(copies []labeledSeries) (err error) {
 	lset := copies[0].lset
+	if j.shard.Count > 1 && !j.shard.Has(labels.StableHash(lset)) {
+		return nil
+	}
 	defer func() {
 		if p := recover(); p != nil { // The decoders can panic on malformed data that has a valid checksum.
 			err = fmt.Errorf("summarize series %s: %v", lset, p)

@@ -20,6 +20,7 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/block"
 	"github.com/duramendb/duramen/chunkstore/bucket"
+	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/fsutil"
 	"github.com/duramendb/duramen/tenant"
@@ -126,26 +127,21 @@ func (j *run) runIn(dir string) (*Result, error) {
 	if err := j.open(dir); err != nil {
 		return nil, j.confirmCorruption(err)
 	}
+	if j.job.SplitInto != 0 {
+		return j.split(dir)
+	}
 	m, err := j.merge(dir)
 	if err != nil {
 		return nil, j.confirmCorruption(err)
 	}
 
-	for _, in := range j.inputs {
-		in.index, in.chunks = nil, nil
-	}
-	m.bytes, m.samples, m.pending, m.symbols = nil, nil, nil, nil
-
-	r := &m.result
-	r.OutputSamples = m.expected.samples
-	if err := j.account(r); err != nil {
+	if err := j.account(m); err != nil {
 		return nil, err
 	}
-	if m.expected.samples == 0 {
-		r.Empty = true
-		return r, nil
+	if !m.result.Empty {
+		m.result.Block, err = j.complete(&m.totals[0])
 	}
-	return r, j.complete(m)
+	return &m.result, err
 }
 
 // open opens the input blocks of the compaction, and checks that the local disk has enough space
@@ -182,55 +178,81 @@ func (j *run) open(dir string) error {
 }
 
 func (j *run) merge(dir string) (*merger, error) {
-	var err error
-	if j.out, err = j.newOutput(dir); err != nil {
+	j.out = j.newOutput(dir, block.Prefix(j.tenant, j.job.ULID))
+	if err := j.out.openIndexes(j.mint, j.maxt); err != nil {
 		return nil, err
 	}
-	m := &merger{inputs: j.inputs, out: j.out, encode: encodeChunks, progress: j.progress}
-	if j.sabotage != nil {
-		j.sabotage(m)
-	}
-
-	j.progress.setPhase("symbols")
+	m := j.newMerger(j.out, 1)
 	if err := j.symbols(m); err != nil {
 		return nil, err
 	}
-	j.progress.setPhase("series")
-	if err := m.mergeAll(j.ctx); err != nil {
+	if err := j.mergeSeries(m); err != nil {
 		return nil, err
 	}
-	j.reading.Wait()
-	if m.expected.samples == 0 {
+
+	m.symbols = nil
+	if m.result.Empty = m.result.OutputSamples == 0 && m.shard.Count == 1; m.result.Empty {
 		return m, nil
 	}
 	j.progress.setPhase(PhaseIndex)
 	return m, j.out.finish()
 }
 
+func (j *run) newMerger(out sink, outputs int) *merger {
+	m := &merger{
+		inputs: j.inputs, out: out, encode: encodeChunks, progress: j.progress, totals: make([]outputTotals, outputs),
+	}
+	m.shard, _ = manifest.ParseShard(j.job.Shard)
+	m.filters = j.job.Salvage != nil && m.shard.Count > 1
+	if j.sabotage != nil {
+		j.sabotage(m)
+	}
+	return m
+}
+
+// mergeSeries passes all series to the sink of m, and then releases the read buffers.
+func (j *run) mergeSeries(m *merger) error {
+	j.progress.setPhase("series")
+	if err := m.mergeAll(j.ctx); err != nil {
+		return err
+	}
+	j.reading.Wait()
+	for _, in := range j.inputs {
+		in.index, in.chunks, in.table = nil, nil, nil
+	}
+	m.bytes, m.samples, m.pending = nil, nil, nil
+	return nil
+}
+
+// readSymbols prepares m for reading series. It reports whether the job may remove samples.
+func (j *run) readSymbols(m *merger) (deletes bool, err error) {
+	j.progress.setPhase("symbols")
+	if deletes, err = j.prepareDeletions(m); err == nil {
+		m.symbols, err = mergeSymbols(j.inputs, j.cfg.MaxSymbolBytes)
+	}
+	return deletes, err
+}
+
 // symbols merges the symbol tables (label names and values) of the input blocks and writes the
 // result to the output index. Symbols that occur only in deleted series are not written. They
 // remain in m.symbols, because they are needed to read the input blocks.
 func (j *run) symbols(m *merger) error {
-	deletes, err := j.prepareDeletions(m)
-	if err == nil {
-		m.symbols, err = mergeSymbols(j.inputs, j.cfg.MaxSymbolBytes)
-	}
+	deletes, err := j.readSymbols(m)
 	var used []bool
 	if err == nil && deletes {
 		used, err = m.usedSymbols(j.ctx)
 	}
-	for i := 0; i < len(m.symbols) && err == nil; i++ {
-		if used == nil || used[i] {
-			err = j.out.symbol(m.symbols[i])
-		}
+	if err != nil {
+		return err
 	}
-	return err
+	return j.out.addSymbols(m.symbols, func(i int) bool { return used == nil || used[i] })
 }
 
 // account checks that a compaction has lost no data. Every input series, chunk and sample must have
 // been written, deduplicated or deleted. It also checks the counts read from each input block
 // against those in the tenant's manifest (its list of blocks).
-func (j *run) account(r *Result) error {
+func (j *run) account(m *merger) error {
+	r := &m.result
 	var reasons []string
 	if sum := r.OutputSamples + r.Duplicates + r.Deleted; r.InputSamples != sum {
 		reasons = append(reasons, fmt.Sprintf("read %d samples, but wrote %d, dropped %d as duplicates and deleted %d",
@@ -261,39 +283,38 @@ func (j *run) account(r *Result) error {
 	return nil
 }
 
-// complete verifies the output block of a compaction and uploads its meta.json.
-func (j *run) complete(m *merger) error {
-	meta, err := block.NewMeta(j.describe(m))
+// complete verifies the block of j.out, uploads its meta.json and returns its manifest entry.
+func (j *run) complete(expected *outputTotals) (b manifest.Block, _ error) {
+	meta, err := block.NewMeta(j.describe(expected))
 	if err != nil {
-		return errkind.Wrap(errkind.Invalid, err)
+		return b, errkind.Wrap(errkind.Invalid, err)
 	}
 	data, err := meta.Marshal()
 	if err != nil {
-		return err
+		return b, err
 	}
 
 	j.progress.setPhase("verify")
-	if err := j.verify(data, m.expected); err != nil {
-		return err
+	if err := j.verify(data, expected.blockTotals); err != nil {
+		return b, err
 	}
 	body := func() io.Reader { return bytes.NewReader(data) }
 	if err := j.out.put(block.MetaName, body, int64(len(data))); err != nil {
-		return err
+		return b, err
 	}
 
-	b := meta.ManifestBlock(int64(len(data)))
+	b = meta.ManifestBlock(int64(len(data)))
 	b.SeriesIndexBytes, b.DirectoryBytes = j.out.seriesIndex.Bytes, j.out.seriesIndex.DirectoryBytes
 	b.DeletedThrough = j.job.DeletedThrough
-	m.result.Block = b
-	return nil
+	return b, nil
 }
 
-func (j *run) describe(m *merger) block.MetaOptions {
-	d := block.MetaOptions{Writer: j.job.Writer, Labels: j.job.Labels, Shard: j.job.Shard}
-	d.TSDB.ULID, d.TSDB.MinTime, d.TSDB.MaxTime = j.job.ULID, j.mint, j.maxt
+func (j *run) describe(expected *outputTotals) block.MetaOptions {
+	d := block.MetaOptions{Writer: j.job.Writer, Labels: j.job.Labels, Shard: j.out.shard}
+	d.TSDB.ULID, d.TSDB.MinTime, d.TSDB.MaxTime = j.out.id, j.mint, j.maxt
 	d.TSDB.Stats = tsdb.BlockStats{
-		NumSeries: m.expected.series, NumChunks: m.expected.chunks, NumSamples: m.expected.samples,
-		NumFloatSamples: m.floats, NumHistogramSamples: m.expected.samples - m.floats,
+		NumSeries: expected.series, NumChunks: expected.chunks, NumSamples: expected.samples,
+		NumFloatSamples: expected.floats, NumHistogramSamples: expected.samples - expected.floats,
 	}
 
 	c := &d.TSDB.Compaction

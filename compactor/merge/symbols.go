@@ -143,12 +143,13 @@ func (j *run) prepareDeletions(m *merger) (some bool, err error) {
 			some = some || in.unapplied[i]
 		}
 	}
-	return some || m.expired != nil, err
+	return some || m.expired != nil || m.filters, err
 }
 
 // match finds the deletions and the retention rule that apply to a series.
 func (m *merger) match(lset labels.Labels) {
-	if m.deleted.Empty() && m.expired == nil {
+	m.isExpired = m.filters && !m.shard.Has(labels.StableHash(lset))
+	if m.isExpired || m.deleted.Empty() && m.expired == nil {
 		return
 	}
 	lset = withExternal(lset, m.external)
