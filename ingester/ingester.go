@@ -59,7 +59,8 @@ type Ingester struct {
 	log     *slog.Logger
 	metrics *metrics
 
-	blockLimit int // local blocks that a tenant can reach by writing old samples
+	blockLimit        int    // local blocks that a tenant can reach by writing old samples
+	minSnapshotSeries uint64 // the constant of the same name, except in tests
 
 	tenants         *tenantSet
 	wal             *wal.Syncer
@@ -94,12 +95,14 @@ func New(cfg Config, bkt bucket.Bucket, catalog Catalog, limits Limits, now func
 
 	i := &Ingester{
 		cfg: cfg, catalog: catalog, limits: limits, now: now, log: log, metrics: newMetrics(reg),
-		blockLimit:      blockLimit(),
-		free:            newFreeSpaceGuard(cfg.Dir, cfg.MinFreeBytes, now),
-		shipper:         shipper.New(bkt, catalog, cfg.Writer, cfg.Tracing, now, log, reg),
-		storedMetadata:  metricmetadata.New(bkt, limits, now, log),
-		tenantDeletions: newTenantDeletions(bkt),
-		compactionWake:  make(chan struct{}, 1), shipWake: make(chan struct{}, 1), deletionWake: make(chan struct{}, 1),
+		blockLimit:        blockLimit(),
+		minSnapshotSeries: minSnapshotSeries,
+		free:              newFreeSpaceGuard(cfg.Dir, cfg.MinFreeBytes, now),
+		shipper:           shipper.New(bkt, catalog, cfg.Writer, cfg.Tracing, now, log, reg),
+		storedMetadata:    metricmetadata.New(bkt, limits, now, log),
+		tenantDeletions:   newTenantDeletions(bkt),
+		compactionWake:    make(chan struct{}, 1), shipWake: make(chan struct{}, 1),
+		deletionWake: make(chan struct{}, 1),
 	}
 	if cfg.VolumeSpace != nil {
 		i.free.space = cfg.VolumeSpace

@@ -63,6 +63,9 @@ type inventoryRecord struct {
 	// Floor is the highest end time of any block that was deleted locally, copied from
 	// shipper.State. Samples before it may exist only in the bucket.
 	Floor int64 `json:"floor"`
+	// Snapshot identifies the head snapshot of a clean shutdown. Every open replaces the record, also
+	// in releases without snapshots, so the field always describes the directory's previous use.
+	Snapshot string `json:"snapshot,omitempty"`
 	// RecordedAt is the time of the last change.
 	RecordedAt int64 `json:"recorded_at"`
 }

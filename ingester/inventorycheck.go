@@ -33,17 +33,17 @@ func (t *tenantDB) lacksBlock(b inventoryBlock) bool {
 
 // checkInventory detects WAL segments and blocks that have disappeared from the tenant's local
 // directory. Before the TSDB is opened, it compares the directory with a saved list of its expected
-// contents. It returns the blocks in that list.
+// contents. It returns that list, without its snapshot if data was lost.
 //
 // If a missing block was already uploaded, queries read its time range from the bucket. Any other
 // missing data is recorded on disk as lost.
-func (t *tenantDB) checkInventory(logID string) ([]inventoryBlock, error) {
+func (t *tenantDB) checkInventory(logID string) (*inventoryRecord, error) {
 	r, err := t.inventory.read()
 	if errors.Is(err, fsutil.ErrCorrupt) {
 		t.ing.log.Warn(
 			"saved list of the tenant's local files is corrupt, skipping the check for missing files and lost samples",
 			"tenant", t.id, "err", err)
-		return nil, nil
+		return &inventoryRecord{}, nil
 	}
 	if err != nil {
 		return nil, err
@@ -68,6 +68,7 @@ func (t *tenantDB) checkInventory(logID string) ([]inventoryBlock, error) {
 
 	switch {
 	case len(losses) > 0:
+		r.Snapshot = ""
 		if err = t.writeLossReport(losses); err == nil {
 			err = fsutil.Remove(t.inventory.path) // A failed open must not report the same loss again.
 		}
@@ -80,7 +81,7 @@ func (t *tenantDB) checkInventory(logID string) ([]inventoryBlock, error) {
 		r.Segments = nil
 		err = fsutil.WriteJSON(t.inventory.path, r)
 	}
-	return r.Blocks, err
+	return &r, err
 }
 
 // findLosses detects lost data by comparing the tenant's directory with r, a saved list of the

@@ -28,6 +28,7 @@ type metrics struct {
 	tenantLimitRejections  prometheus.Counter
 	reopens                prometheus.Counter
 	headCompactions        *prometheus.CounterVec // outcome
+	snapshots              *prometheus.CounterVec // outcome
 	corruptTenants         prometheus.Gauge
 }
 
@@ -78,6 +79,9 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		headCompactions: vec("head_compactions_total",
 			"Total number of head compactions, by outcome. While compactions fail, memory usage and the WAL grow.",
 			"outcome"),
+		snapshots: vec("head_snapshots_total",
+			"Total number of head snapshots found at startup, by outcome (loaded or discarded). If a snapshot is "+
+				"discarded, the ingester replays the WAL instead.", "outcome"),
 		corruptTenants: f.NewGauge(prometheus.GaugeOpts{
 			Name: "duramen_ingester_corrupt_tenants",
 			Help: "Number of tenants on this ingester with a corrupt WAL or a quarantined (corrupt) block. Any value " +
@@ -95,6 +99,8 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	for _, reason := range []string{dropUnknownSeries, dropOutOfOrder, dropInvalid, dropDisabled} {
 		m.exemplarsDropped.WithLabelValues(reason)
 	}
+	m.snapshots.WithLabelValues(snapshotLoaded)
+	m.snapshots.WithLabelValues(snapshotDiscarded)
 	return m
 }
 

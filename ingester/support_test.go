@@ -208,6 +208,7 @@ func (f *fixture) start() {
 		slog.New(f.log), prometheus.NewRegistry())
 	require.NoError(f.t, err)
 	i.shipper.Upload = fakeUpload
+	i.minSnapshotSeries = 1
 	f.Ingester = i
 	s := i.Service()
 	require.NoError(f.t, s.Start(context.Background()))

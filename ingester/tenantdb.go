@@ -300,7 +300,7 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open the TSDB of tenant %s: %w", t.id, err)
 	}
-	recordedBlocks, err := t.checkInventory(walID)
+	recorded, err := t.checkInventory(walID)
 	if err != nil {
 		return nil, fmt.Errorf("failed to check the directory of tenant %s for missing files: %w", t.id, err)
 	}
@@ -320,12 +320,16 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 	options.BlockChunkQuerierFunc = queriers.OpenBlock
 	opened, err := recovery.Open(ctx, recovery.Options{
 		Dir: t.dir, Log: ing.log.With("tenant", t.id), SyncFailed: unsynced, TSDB: options,
+		Snapshot: recorded.Snapshot,
 	})
 	if err != nil {
 		if unsynced {
 			t.unsynced.Store(true)
 		}
 		return nil, fmt.Errorf("open tenant %s: %w", t.id, err)
+	}
+	if recorded.Snapshot != "" {
+		t.reportSnapshot(opened)
 	}
 
 	// The ingester schedules head compactions itself. They must be coordinated with appends, and a
@@ -343,7 +347,7 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 
 	inst := &tsdbInstance{
 		tenant: t, db: opened.DB, tsdbEpoch: opened.Epoch, report: opened.Report, blocks: t.blocks,
-		queriers: queriers, blocksAtOpen: recordedBlocks, logID: walID, storesST: storesST,
+		queriers: queriers, blocksAtOpen: recorded.Blocks, logID: walID, storesST: storesST,
 		counters: counters, limitsEpoch: epoch, hasExemplarStorage: opened.Exemplars && exemplars > 0,
 		minValidTime: math.MinInt64, lowestSinceCompaction: math.MaxInt64,
 		compactLock: make(chan struct{}, 1), shipLock: make(chan struct{}, 1),
@@ -496,7 +500,7 @@ func (inst *tsdbInstance) close() error {
 	if inst.report.HasCorruption() {
 		inst.tenant.ing.metrics.corruptTenants.Dec()
 	}
-	return inst.db.Close()
+	return recovery.Close(inst.db)
 }
 
 // closeClean closes the TSDB and records on disk that the shutdown was clean, which speeds up the
@@ -508,6 +512,7 @@ func (inst *tsdbInstance) closeClean() error {
 	if err == nil && inst.broken == nil && !inst.tenant.unsynced.Load() {
 		err = recovery.MarkClean(inst.tenant.dir)
 		if recordErr == nil {
+			record.Snapshot = inst.writeSnapshot()
 			recordErr = fsutil.WriteJSON(inst.tenant.inventory.path, record)
 		}
 	}

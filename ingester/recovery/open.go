@@ -2,7 +2,7 @@
 // readable. Before Prometheus reads the directory, Open quarantines unreadable blocks and repairs
 // the write-ahead logs with package wal. Open reports all data that may be lost, and leaves the
 // reaction to the caller. MarkClean records a clean shutdown, which lets the next Open skip the
-// expensive checks.
+// expensive checks. WriteSnapshot also lets it skip the WAL replay.
 package recovery
 
 import (
@@ -38,10 +38,13 @@ type Options struct {
 	// SyncFailed must be set if a wal.Syncer has reported a failed sync for the tenant. Open then
 	// rewrites the newest WAL segments.
 	SyncFailed bool
+	// Snapshot is the result of WriteSnapshot at the end of the directory's previous use. If it is
+	// empty, Open replays the WAL.
+	Snapshot string
 }
 
 // Result holds the TSDB that Open has opened, and a report of any corruption found while opening
-// it. The caller must close DB.
+// it. The caller must pass DB to Close.
 type Result struct {
 	DB *tsdb.DB
 	// Epoch is a random, non-zero number that identifies this open. Series references are valid
@@ -52,7 +55,9 @@ type Result struct {
 	// Exemplars is true if the WAL contains exemplars. Otherwise DB has no exemplar storage,
 	// regardless of Options.TSDB.
 	Exemplars bool
-	Report    Report
+	// SnapshotErr is the reason why the snapshot in Options.Snapshot was not used, or nil.
+	SnapshotErr error
+	Report      Report
 }
 
 // Report describes the corruption that Open found in a tenant's directory.
@@ -110,11 +115,21 @@ func (r *Result) open(ctx context.Context, o Options) error {
 		return err
 	}
 
-	logs, err := wal.Repair(ctx, o.Dir, wal.RepairOptions{Deep: deep, SyncFailed: o.SyncFailed, Log: o.Log})
+	repair := wal.RepairOptions{Deep: deep, SyncFailed: o.SyncFailed, Log: o.Log}
+	if o.Snapshot != "" {
+		repair.Snapshot, r.SnapshotErr = findSnapshot(o, deep)
+	}
+	if repair.Snapshot == "" {
+		if err := RemoveSnapshots(o.Dir); err != nil { // The replay may need the disk space.
+			return err
+		}
+	}
+	logs, err := wal.Repair(ctx, o.Dir, repair)
 	if err != nil {
 		return err
 	}
 	r.Exemplars = logs.HasExemplars
+	r.SnapshotErr = errors.Join(r.SnapshotErr, logs.SnapshotErr)
 
 	if err := r.replay(ctx, o, logs); err != nil {
 		return err
@@ -143,9 +158,13 @@ func (r *Result) replay(ctx context.Context, o Options, logs *wal.Result) error 
 			return err
 		}
 		r.Registry = prometheus.NewRegistry()
+		options.EnableMemorySnapshotOnShutdown = o.Snapshot != "" && r.SnapshotErr == nil
 		var err error
 		if r.DB, err = tsdb.Open(o.Dir, o.Log, r.Registry, &options, nil); err != nil {
 			return err
+		}
+		if options.EnableMemorySnapshotOnShutdown {
+			r.SnapshotErr = checkSnapshotLoaded(r.Registry)
 		}
 
 		repairs, err := tsdbmetrics.Find(r.Registry, prometheus.NewCounter(prometheus.CounterOpts{
@@ -158,12 +177,13 @@ func (r *Result) replay(ctx context.Context, o Options, logs *wal.Result) error 
 		case attempt > 1:
 			err = errkind.New(errkind.Corrupt, "WAL replay failed after a repair of the corrupt WAL")
 		default:
+			r.SnapshotErr = errors.New("the WAL was repaired")
 			err = logs.RecordLoss(wal.Corruption{
 				Log: wal.DirName, Reason: "Prometheus repaired the WAL during replay and deleted unreadable data",
 			})
 		}
 
-		if err = errors.Join(err, r.DB.Close()); err != nil {
+		if err = errors.Join(err, Close(r.DB)); err != nil {
 			return err
 		}
 		if logs.Backup, err = wal.NewBackup(o.Dir); err != nil {
@@ -190,6 +210,9 @@ func (r *Result) finish(o Options, backup string) error {
 	}
 
 	if r.Report.Quarantined, err = listQuarantined(o.Dir); err != nil {
+		return err
+	}
+	if err := RemoveSnapshots(o.Dir); err != nil {
 		return err
 	}
 	// Samples written before a crash may exist only in the page cache. They must reach the disk

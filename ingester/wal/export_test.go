@@ -20,7 +20,7 @@ var (
 // ReserveRefs calls reserveRefs for logs with the given highest defined and used series references.
 func ReserveRefs(dir string, defined, used uint64) error {
 	logs := &tenantLogs{dir: dir, refs: refReader{defined: defined, used: used}}
-	return logs.reserveRefs(0)
+	return logs.reserveRefs(0, defined)
 }
 
 // OpenTestSyncer returns an open Syncer that uses the given ticks and sync function.

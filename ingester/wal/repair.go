@@ -94,10 +94,11 @@ func (t *tenantLogs) rewrite(path string) error {
 // still carry. That could happen if the series record was lost from the WAL, for example in a power
 // failure. The next replay would then add the old samples to an unrelated new series.
 //
-// inHeadChunks is the highest reference in the head chunk files.
-func (t *tenantLogs) reserveRefs(inHeadChunks uint64) error {
-	used := max(t.refs.used, inHeadChunks)
-	if used <= t.refs.defined {
+// inHeadChunks is the highest reference in the head chunk files. loaded is the highest reference of
+// the series that Prometheus will load. A snapshot lacks the series that have left the head.
+func (t *tenantLogs) reserveRefs(inHeadChunks, loaded uint64) error {
+	used := max(t.refs.used, t.refs.defined, inHeadChunks)
+	if used <= loaded {
 		return nil
 	}
 

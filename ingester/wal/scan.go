@@ -61,9 +61,10 @@ type corruptRange struct {
 
 // scanLogs checks a tenant's WAL, last checkpoint and out-of-order WAL for corruption, without
 // changing them. It always verifies the checksums. If the "deep" argument is true, it also decodes
-// each record.
-func scanLogs(ctx context.Context, dir string, deep bool) (*tenantLogs, error) {
+// each record. If history is not nil, it receives all series records.
+func scanLogs(ctx context.Context, dir string, deep bool, history *seriesHistory) (*tenantLogs, error) {
 	t := &tenantLogs{dir: dir, refs: newRefReader()}
+	t.refs.history = history
 	first := 0
 	checkpoint, index, err := wlog.LastCheckpoint(filepath.Join(dir, DirName))
 	switch {
@@ -118,11 +119,12 @@ func (t *tenantLogs) scan(ctx context.Context, log string, first int, deep bool)
 
 		s := segmentScan{log: log, index: n, path: wlog.SegmentName(dir, n)}
 		s.corrupt, s.size, err = scanSegment(s.path, func(rec []byte) error {
-			t.hasExemplars = t.hasExemplars || t.refs.dec.Type(rec) == record.Exemplars
-			if !deep {
-				return nil
+			kind := t.refs.dec.Type(rec)
+			t.hasExemplars = t.hasExemplars || kind == record.Exemplars
+			if deep || kind == record.Series && t.refs.history != nil {
+				return t.refs.read(rec)
 			}
-			return t.refs.read(rec)
+			return nil
 		})
 		if err != nil {
 			return fmt.Errorf("scan %s: %w", s.path, err)
@@ -302,6 +304,7 @@ type refReader struct {
 	// defined is the highest reference in a series record. used is the highest reference in a
 	// record of samples, exemplars or chunk markers.
 	defined, used uint64
+	history       *seriesHistory // may be nil
 
 	dec       record.Decoder
 	series    []record.RefSeries
@@ -323,6 +326,9 @@ func (r *refReader) read(rec []byte) (err error) {
 	case record.Series:
 		r.series, err = r.dec.Series(rec, r.series[:0])
 		updateMaxRef(&r.defined, r.series, func(s *record.RefSeries) chunks.HeadSeriesRef { return s.Ref })
+		if r.history != nil {
+			r.history.add(r.series)
+		}
 	case record.Samples, record.SamplesV2:
 		r.samples, err = r.dec.Samples(rec, r.samples[:0])
 		updateMaxRef(&r.used, r.samples, func(s *record.RefSample) chunks.HeadSeriesRef { return s.Ref })

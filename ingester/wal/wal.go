@@ -10,6 +10,7 @@ package wal
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"os"
@@ -33,7 +34,9 @@ type RepairOptions struct {
 	// SyncFailed makes Repair rewrite the newest segments. It must be set after a Syncer has passed
 	// the tenant to SyncerOptions.OnError.
 	SyncFailed bool
-	Log        *slog.Logger
+	// Snapshot is the directory of a head snapshot that the caller intends to load, or empty.
+	Snapshot string
+	Log      *slog.Logger
 }
 
 // Result describes what Repair found in a tenant's write-ahead logs, such as corruption and lost
@@ -49,6 +52,8 @@ type Result struct {
 	Lost []Corruption
 	// HasExemplars is true if the logs contain exemplars.
 	HasExemplars bool
+	// SnapshotErr is the reason why RepairOptions.Snapshot must not be loaded, or nil.
+	SnapshotErr error
 
 	dir string
 	log *slog.Logger
@@ -71,7 +76,11 @@ func Repair(ctx context.Context, dir string, o RepairOptions) (r *Result, err er
 		return nil, err
 	}
 
-	logs, err := scanLogs(ctx, dir, o.Deep)
+	var history *seriesHistory
+	if o.Snapshot != "" {
+		history = newSeriesHistory()
+	}
+	logs, err := scanLogs(ctx, dir, o.Deep, history)
 	if err != nil {
 		return nil, err
 	}
@@ -105,10 +114,23 @@ func Repair(ctx context.Context, dir string, o RepairOptions) (r *Result, err er
 		return nil, fmt.Errorf("disk space check before WAL replay failed: %w", err)
 	}
 
+	switch {
+	case o.Snapshot == "":
+	case len(torn)+len(lost) > 0:
+		r.SnapshotErr = errors.New("the WAL was repaired")
+	case !fsutil.Exists(filepath.Join(dir, HeadChunksDirName)):
+		r.SnapshotErr = errors.New("the head chunk files were corrupt or contained out-of-order samples")
+	default:
+		var inSnapshot uint64
+		if inSnapshot, r.SnapshotErr = history.checkSnapshot(o.Snapshot); r.SnapshotErr == nil {
+			return r, logs.reserveRefs(inHeadChunks, inSnapshot)
+		}
+	}
+
 	if !o.Deep {
 		return r, nil
 	}
-	return r, logs.reserveRefs(inHeadChunks)
+	return r, logs.reserveRefs(inHeadChunks, logs.refs.defined)
 }
 
 // RecordLoss records WAL corruption that may have destroyed acknowledged samples. It logs each
