@@ -139,6 +139,11 @@ migration: $(TOOLS) $(PEERS) ## test bucket compatibility with Thanos and Cortex
 
 # Each scenario kills processes for DURATION. STORIES is the number of random ring scenarios. To
 # repeat a run, set SEED to the value that it printed.
+.PHONY: simulate
+simulate: ## run the scale simulations at full size
+	SCALE_FULL=1 $(GO) test -count=1 -v -p 1 -timeout 0 -run '^TestScale' \
+		$$(git grep -l SCALE_FULL -- '*_test.go' | sed 's|^|./|; s|/[^/]*$$||' | sort -u)
+
 chaos: $(TOOLS) ## run fault injection tests (DURATION, STORIES, SEED)
 	@echo "== chaos: make chaos SEED=$(SEED) DURATION=$(DURATION) STORIES=$(STORIES)"
 	TEST_SEED=$(SEED) TEST_ROUNDS=25 $(GO) test -count=1 -timeout 30m -run TestRandomFaultScenarios ./ring/gossip
