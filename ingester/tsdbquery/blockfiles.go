@@ -28,6 +28,7 @@ type blockFiles struct {
 	symbols  []symbolSpan
 	segments [][]byte // chunk segment files
 	mapped   []*fileutil.MmapFile
+	hashes   func() *hashCache // allocates the cache for the first sharded query
 }
 
 // symbolSpan is the position of a symbol's bytes in the index.
@@ -59,6 +60,8 @@ func openBlockFiles(dir string) (f *blockFiles, err error) {
 
 	toc := blockreader.Cursor{B: f.index[max(0, len(f.index)-blockreader.TOCBytes):]}
 	at := toc.Uint64() + blockreader.LengthBytes
+	seriesStart, seriesEnd := toc.Uint64(), min(toc.Uint64(), uint64(len(f.index)))
+	f.hashes = sync.OnceValue(func() *hashCache { return newHashCache(seriesStart, seriesEnd) })
 	if toc.Err != nil || at+4 > uint64(len(f.index)) {
 		return nil, blockreader.ErrEnd
 	}

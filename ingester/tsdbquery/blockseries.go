@@ -43,10 +43,16 @@ func (q *blockQuerier) selectSeries(
 	if err != nil {
 		return storage.ErrChunkSeriesSet(err)
 	}
-	if hints.ShardCount > 0 {
-		p = q.index.ShardedPostings(p, hints.ShardIndex, hints.ShardCount)
+	set := &blockSeriesSet{querier: q, postings: p, mint: hints.Start, maxt: hints.End, lastLabels: lastLabels}
+	switch {
+	case hints.ShardCount == 0:
+	case cachedShards%hints.ShardCount == 0:
+		set.hashes = q.files.hashes()
+		set.shardIndex, set.shardCount = hints.ShardIndex, hints.ShardCount
+	default:
+		set.postings = q.index.ShardedPostings(p, hints.ShardIndex, hints.ShardCount)
 	}
-	return &blockSeriesSet{querier: q, postings: p, mint: hints.Start, maxt: hints.End, lastLabels: lastLabels}
+	return set
 }
 
 // blockSeriesSet is a storage.ChunkSeriesSet over the series of one local block.
@@ -54,6 +60,9 @@ type blockSeriesSet struct {
 	querier    *blockQuerier
 	postings   index.Postings
 	mint, maxt int64
+
+	hashes                 *hashCache // nil if postings needs no filtering by shard
+	shardIndex, shardCount uint64
 
 	// lastLabels holds the labels that any set of the same Select returned last. The next series
 	// usually has the same labels, and then shares them instead of allocating a copy.
@@ -70,6 +79,9 @@ type blockSeriesSet struct {
 func (s *blockSeriesSet) Next() bool {
 	files := s.querier.files
 	for s.err == nil && s.postings.Next() {
+		if s.hashes != nil && !s.inShard(s.postings.At()) {
+			continue
+		}
 		symbols, c, err := files.readSeries(s.symbols[:0], s.postings.At())
 		s.symbols = symbols
 		list := c.B
@@ -77,8 +89,7 @@ func (s *blockSeriesSet) Next() bool {
 			s.chunks, err = s.overlapping(s.chunks, c)
 		}
 		if err != nil {
-			s.err = fmt.Errorf("read series %d of block %s: %w", s.postings.At(), s.querier.block, err)
-			return false
+			return s.fail(err)
 		}
 		if len(s.chunks) == 0 {
 			continue
@@ -91,6 +102,12 @@ func (s *blockSeriesSet) Next() bool {
 		s.current = s.series.New(blockSeries{s, *s.lastLabels, list})
 		return true
 	}
+	return false
+}
+
+// fail ends the iteration with an error about the current series. It returns false.
+func (s *blockSeriesSet) fail(err error) bool {
+	s.err = fmt.Errorf("read series %d of block %s: %w", s.postings.At(), s.querier.block, err)
 	return false
 }
 
