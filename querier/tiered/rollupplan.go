@@ -1,6 +1,7 @@
 package tiered
 
 import (
+	"iter"
 	"slices"
 
 	"github.com/oklog/ulid/v2"
@@ -50,13 +51,13 @@ type rollupPlan struct {
 // planWindows plans a selector that reads the windows w.
 func (p *rollupPlan) planWindows(w *rollup.Windows) {
 	next := rollup.DayOf(p.mint)
-	for i := range p.from.manifest.Rollups {
-		r := &p.from.manifest.Rollups[i]
+	for shards := range completeWeeks(p.from.manifest.Rollups) {
+		r := &shards[0]
 		if r.MaxTime <= p.mint || r.MinTime > p.maxt {
 			continue
 		}
 		p.record(next, r.MinTime-rollup.Day, rawNoRollup)
-		p.addWeek(r, w, p.avoid(r.ULID))
+		p.addWeek(shards, w, p.avoidAny(shards))
 		next = r.MaxTime
 	}
 	p.record(next, p.lastDay, rawNoRollup)
@@ -66,13 +67,13 @@ func (p *rollupPlan) planWindows(w *rollup.Windows) {
 // planList plans a list of series or labels. An index does not record the days on which a
 // label occurs, so only the rollups of whole weeks are used.
 func (p *rollupPlan) planList() {
-	for i := range p.from.manifest.Rollups {
-		r := &p.from.manifest.Rollups[i]
-		if r.MinTime < p.mint || r.MaxTime-1 > p.maxt || p.avoid(r.ULID) != "" {
+	for shards := range completeWeeks(p.from.manifest.Rollups) {
+		r := &shards[0]
+		if r.MinTime < p.mint || r.MaxTime-1 > p.maxt || p.avoidAny(shards) != "" {
 			continue
 		}
-		if blocks := p.blocksOf(r); builtFrom(r, blocks) && !p.from.hasUnerased(blocks) {
-			p.parts = append(p.parts, reader.Part{Block: r.AsBlock()})
+		if blocks := p.blocksOf(r); builtFrom(shards, blocks) && !p.from.hasUnerased(blocks) {
+			p.addShards(shards, reader.Part{})
 			p.covered = p.covered.Add(tombstones.Interval{Mint: r.MinTime, Maxt: r.MaxTime - 1})
 		}
 	}
@@ -89,10 +90,12 @@ func newRollupPlan(from *tiers, mint, maxt int64) *rollupPlan {
 	return &rollupPlan{from: from, mint: mint, maxt: maxt, lastDay: rollup.DayOf(min(maxt, end-1))}
 }
 
-// addWeek decides for each day of r whether the rollup provides it.
-func (p *rollupPlan) addWeek(r *manifest.Rollup, w *rollup.Windows, avoid string) {
+// addWeek decides for each day of a week whether its rollups provide it. The decision applies to all
+// shards, because a block can have series of several shards.
+func (p *rollupPlan) addWeek(shards []manifest.Rollup, w *rollup.Windows, avoid string) {
+	r := &shards[0]
 	week := p.blocksOf(r)
-	part, used := reader.Part{Block: r.AsBlock(), Deletions: p.from.deletions.ForAnyBlock(week)}, false
+	part, used := reader.Part{Deletions: p.from.deletions.ForAnyBlock(week)}, false
 	var blocks []*manifest.Block
 	for start := max(r.MinTime, rollup.DayOf(p.mint)); start < r.MaxTime && start <= p.maxt; start += rollup.Day {
 		day := tombstones.Interval{Mint: start, Maxt: start + rollup.Day - 1}
@@ -106,7 +109,7 @@ func (p *rollupPlan) addWeek(r *manifest.Rollup, w *rollup.Windows, avoid string
 			reason = avoid
 		case day.Maxt >= p.from.view.Cut: // Ingesters provide a part of the day.
 			reason = rawNoRollup
-		case !builtFrom(r, blocks):
+		case !builtFrom(shards, blocks):
 			reason = rawLateData
 		case day.Mint < p.from.retentionStart || part.Deletions.RetentionSplits(day.Mint, day.Maxt):
 			reason = rawRetention
@@ -121,7 +124,41 @@ func (p *rollupPlan) addWeek(r *manifest.Rollup, w *rollup.Windows, avoid string
 		}
 	}
 	if used {
+		p.addShards(shards, part)
+	}
+}
+
+// addShards adds a copy of part for each rollup of a week.
+func (p *rollupPlan) addShards(shards []manifest.Rollup, part reader.Part) {
+	for i := range shards {
+		part.Block = shards[i].AsBlock()
 		p.parts = append(p.parts, part)
+	}
+}
+
+// avoidAny returns the reason for not reading one of the rollups, or an empty string.
+func (p *rollupPlan) avoidAny(shards []manifest.Rollup) string {
+	for i := range shards {
+		if reason := p.avoid(shards[i].ULID); reason != "" {
+			return reason
+		}
+	}
+	return ""
+}
+
+// completeWeeks yields the rollups of each week that has a rollup for every shard, in shard order.
+func completeWeeks(rollups []manifest.Rollup) iter.Seq[[]manifest.Rollup] {
+	return func(yield func([]manifest.Rollup) bool) {
+		for rest := rollups; len(rest) > 0; {
+			n := 1
+			for n < len(rest) && rest[n].MinTime == rest[0].MinTime {
+				n++
+			}
+			if n == rest[0].HashShard().Count && !yield(rest[:n]) {
+				return
+			}
+			rest = rest[n:]
+		}
 	}
 }
 
@@ -135,9 +172,16 @@ func (p *rollupPlan) blocksOf(r *manifest.Rollup) (blocks []*manifest.Block) {
 	return blocks
 }
 
-// builtFrom reports whether r summarizes all of the blocks.
-func builtFrom(r *manifest.Rollup, blocks []*manifest.Block) bool {
-	return !slices.ContainsFunc(blocks, func(b *manifest.Block) bool { return !slices.Contains(r.Blocks, b.ULID) })
+// builtFrom reports whether the rollups of a week summarize all series of the blocks.
+func builtFrom(shards []manifest.Rollup, blocks []*manifest.Block) bool {
+	for _, b := range blocks {
+		for i := range b.QueryShard().Overlapping(len(shards)) {
+			if !slices.Contains(shards[i].Blocks, b.ULID) {
+				return false
+			}
+		}
+	}
+	return true
 }
 
 // addBlocks adds the blocks for the days that no rollup provides.

@@ -46,6 +46,15 @@ func describePlan(p *rollupPlan) string {
 	return strings.Join(words, " ")
 }
 
+// splitRollup divides the only rollup in two. The first block belongs to the first shard. The second shard was
+// built without the given number of blocks.
+func splitRollup(f *tiers, omitted int) {
+	first, second := f.manifest.Rollups[0], f.manifest.Rollups[0]
+	f.blocks[0].Shard, first.Shard, second.Shard = "hash_3_of_4", "hash_1_of_2", "hash_2_of_2"
+	second.Blocks = second.Blocks[omitted:]
+	f.manifest.Rollups = []manifest.Rollup{first, second}
+}
+
 func TestRollupPlan(t *testing.T) {
 	const day, hour = rollup.Day, rollup.Day / 24
 	deleted := func(mint, maxt int64) *tombstone.Set {
@@ -72,6 +81,17 @@ func TestRollupPlan(t *testing.T) {
 		"late block": {
 			func(f *tiers, _ *rollup.Windows) { f.blocks = append(f.blocks, dayBlock(99, 2, 3)) },
 			"0-1: 2-2:late data 3-6: 7-8:no rollup rollup0!2-2 block2 block5!3-6 block2", "",
+		},
+		"shards": {
+			func(f *tiers, _ *rollup.Windows) { splitRollup(f, 1) },
+			"0-6: 7-8:no rollup rollup0 rollup0 block5!0-6", "rollup0 rollup0 block5!0-6",
+		},
+		"block that one shard lacks": {
+			func(f *tiers, _ *rollup.Windows) { splitRollup(f, 2) },
+			"0-0: 1-1:late data 2-6: 7-8:no rollup rollup0!1-1 rollup0!1-1 block1 block5!2-6", "",
+		},
+		"missing shard": {
+			func(f *tiers, _ *rollup.Windows) { f.manifest.Rollups[0].Shard = "hash_1_of_2" }, "0-8:no rollup", "",
 		},
 		"cut": {
 			func(f *tiers, _ *rollup.Windows) { f.view.Cut, f.storeMaxt = 7*day-1, 7*day-2 },
