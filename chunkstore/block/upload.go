@@ -11,6 +11,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"syscall"
 
 	"github.com/oklog/ulid/v2"
@@ -105,7 +106,15 @@ func newUpload(bkt bucket.Bucket, tenantID, dir string, o Options) (*upload, err
 	if err != nil {
 		return nil, err
 	}
+	// A downloaded hash shard keeps its shard label, so that it is not taken for a duplicate of the other
+	// shards. It becomes a foreign shard, because the other shards may never be uploaded.
+	label, hashed := strings.CutPrefix(meta.shard(), manifest.HashShardPrefix)
 	meta.setSections(o.Writer, o.Labels, files)
+	if hashed {
+		if err := meta.setShard(label); err != nil {
+			return nil, errkind.Wrap(errkind.Corrupt, err)
+		}
+	}
 	if _, complete := meta.Files(); !complete {
 		return nil, errkind.New(errkind.Corrupt, "block directory has no index or no chunks")
 	}

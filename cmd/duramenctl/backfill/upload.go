@@ -102,11 +102,8 @@ func (u *uploader) uploadBlock(ctx context.Context, m *manifest.Manifest, l loca
 	_, listed := m.Find(l.ULID)
 	if !listed {
 		// A compacted block is also recorded as removed, although its samples still exist, so check
-		// for compaction first. Shards do not count, because a shard holds only some series of its
-		// sources.
-		if slices.ContainsFunc(m.Blocks, func(b manifest.Block) bool {
-			return b.Shard == "" && slices.Contains(b.Sources, l.ULID)
-		}) {
+		// for compaction first.
+		if _, compacted := m.CompactedIn(l.ULID); compacted {
 			u.covered++
 			return "already compacted into another block", nil
 		}

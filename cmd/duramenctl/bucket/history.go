@@ -6,10 +6,13 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
+	"github.com/duramendb/duramen/chunkstore/bucket/identity"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/version"
 )
 
 // keepVersions is how many recent versions of a tenant's manifest (its list of blocks) are copied
@@ -28,6 +31,10 @@ func (c *copier) loadManifests(ctx context.Context, tenantID string) (from, to *
 		return from, nil, fmt.Errorf("destination: %w", markCorrupt(err))
 	}
 
+	if err := c.checkFormatLevel(ctx, from); err != nil {
+		return from, nil, err
+	}
+
 	err = c.checkAncestor(ctx, from, to)
 	if errors.Is(err, errDiverged) && c.o.replaceDiverged && from.Version > 0 {
 		// The source manifest becomes the next version in the destination, or keeps its version
@@ -41,6 +48,26 @@ func (c *copier) loadManifests(ctx context.Context, tenantID string) (from, to *
 		to, err = &manifest.Manifest{Version: from.Version}, nil
 	}
 	return from, to, err
+}
+
+// checkFormatLevel returns an error if m has hash shards, and the destination belongs to another cluster that may
+// still run a release that cannot read them. A copy with the identity of the source also receives its level.
+func (c *copier) checkFormatLevel(ctx context.Context, m *manifest.Manifest) error {
+	isSplit := func(b manifest.Block) bool { return strings.HasPrefix(b.Shard, manifest.HashShardPrefix) }
+	if !slices.ContainsFunc(m.Blocks, isSplit) {
+		return nil
+	}
+	from, fromErr := identity.Find(ctx, c.src)
+	to, toErr := identity.Find(ctx, c.dst)
+	level, levelErr := identity.FindLevel(ctx, c.dst)
+	if err := errors.Join(fromErr, toErr, levelErr); err != nil {
+		return fmt.Errorf("read the bucket identities: %w", err)
+	}
+	if otherCluster := to != "" && to != from; otherCluster && level < version.ShardsLevel {
+		return errkind.New(errkind.Unprocessable, "the tenant has sharded blocks, but the destination has format "+
+			"level %d: run duramenctl upgrade finalize for the destination", level)
+	}
+	return nil
 }
 
 // markCorrupt wraps err in errCorruptManifest if err reports corruption, and otherwise returns err

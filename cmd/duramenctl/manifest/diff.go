@@ -127,8 +127,10 @@ func compare(a, b *manifest.Manifest) versionDiff {
 	// compactedInto maps each source block to the blocks in b that were compacted from it. Sharded
 	// compaction produces more than one such block.
 	compactedInto := map[ulid.ULID][]ulid.ULID{}
+	shards := map[ulid.ULID]manifest.HashShard{}
 	for i := range b.Blocks {
 		current := &b.Blocks[i]
+		shards[current.ULID], _ = manifest.ParseShard(current.Shard)
 		for _, source := range current.Sources {
 			compactedInto[source] = append(compactedInto[source], current.ULID)
 		}
@@ -151,7 +153,11 @@ func compare(a, b *manifest.Manifest) versionDiff {
 			by = nil
 		}
 		slices.SortFunc(by, ulid.ULID.Compare)
-		c.Removed = append(c.Removed, removedBlock{previous, slices.Compact(by)})
+		from, _ := manifest.ParseShard(previous.Shard)
+		by = slices.DeleteFunc(slices.Compact(by), func(id ulid.ULID) bool {
+			return !from.Contains(shards[id]) && !shards[id].Contains(from)
+		})
+		c.Removed = append(c.Removed, removedBlock{previous, slices.Clone(by)})
 	}
 	return c
 }

@@ -156,8 +156,11 @@ func show(ctx context.Context, b *target.Bucket, tenantID string, number uint64,
 				target.FormatTime(b.AddedAt), b.AddedVersion, blockNotes(b, out.Written, grace))
 		}
 		for i := range m.Rollups {
-			r := &m.Rollups[i]
-			w.Linef("rollup: %s, week from %s, interval %v, %d blocks, %d series, %s", r.ULID,
+			r, shard := &m.Rollups[i], ""
+			if r.Shard != "" {
+				shard = ", shard " + r.Shard
+			}
+			w.Linef("rollup: %s%s, week from %s, interval %v, %d blocks, %d series, %s", r.ULID, shard,
 				target.FormatTime(r.MinTime), duration.Text(time.Duration(r.Interval)*time.Millisecond),
 				len(r.Blocks), r.Series, unitfmt.Bytes(r.Bytes()))
 		}
