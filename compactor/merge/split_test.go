@@ -143,11 +143,13 @@ func BenchmarkSplit(b *testing.B) {
 		j.Inputs = append(j.Inputs, built.Entry)
 	}
 
+	runs := uint64(0)
 	for _, j.SplitInto = range []int{0, 8, 128} {
 		b.Run(fmt.Sprint("shards=", max(1, j.SplitInto)), func(b *testing.B) {
 			peak, before := watchHeap(), cputime.Used()
 			for b.Loop() {
-				j.ULID = blockgen.ULID(2, rand.Uint64())
+				runs++
+				j.ULID = blockgen.ULID(2, runs)
 				r, err := Run(b.Context(), Config{Scratch: b.TempDir()}, bkt, tenantID, j, nil)
 				require.NoError(b, err)
 				samples := uint64(0)
