@@ -91,6 +91,9 @@ func (a *API) collectBlockState(ctx context.Context, id string) (compactor.Inven
 		Replicas:             cluster.Replicas(),
 		RewriteDelay:         plan.DefaultRewriteDelay,
 	}}
+	if a.proc.Bucket.FormatLevel() >= version.ShardsLevel {
+		known.Limits.ShardSeries = plan.DefaultShardSeries
+	}
 	if a.proc.Bucket.FormatLevel() >= version.LongRangesLevel {
 		known.Limits.RollupInterval = a.proc.Limits.RollupInterval(id)
 	}

@@ -253,10 +253,13 @@ type Config struct {
 	// FormatLevel returns the finalized format level of the bucket. The application sets it. If it is
 	// nil, the level is 1.
 	FormatLevel func() int `yaml:"-"`
+	// Ordinals returns plan.Limits.Ordinals. The application sets it. It may be nil.
+	Ordinals func() map[string]int `yaml:"-"`
 
 	Concurrency   int           `yaml:"concurrency"`
 	Interval      time.Duration `yaml:"interval"`
 	MaxIndexBytes int64         `yaml:"max_index_bytes"`
+	ShardSeries   int           `yaml:"shard_series"`
 
 	// MaxSymbolBytes is the memory limit of one job for label names and values. RewriteDelay is the
 	// minimum age of a series deletion before blocks are rewritten only to apply it. RegisterFlags
@@ -279,6 +282,9 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	bytesize.Var(f, &c.MaxIndexBytes, "compactor.max-index-bytes", plan.DefaultMaxIndexBytes,
 		"Maximum index size of a compacted block, in bytes. Blocks that would produce a larger index are not "+
 			"compacted. The index format is limited to 64 GiB.")
+	f.IntVar(&c.ShardSeries, "compactor.shard-series", plan.DefaultShardSeries,
+		"Number of series per block above which the compactor splits a tenant's day into more blocks. A lower value "+
+			"reduces the memory usage per job. A split is never undone. 0 disables splitting.")
 	c.MaxSymbolBytes, c.RewriteDelay = merge.DefaultSymbolBytes, plan.DefaultRewriteDelay
 	c.Repair.RegisterFlags(f)
 }
@@ -296,6 +302,10 @@ func (c *Config) Validate() error {
 	if c.MaxIndexBytes < 1<<20 || c.MaxIndexBytes > 64<<30 {
 		errs = append(errs, fmt.Errorf("max_index_bytes is %d; must be between 1048576 and 68719476736 (1 MiB to 64 "+
 			"GiB), such as %d", c.MaxIndexBytes, int64(plan.DefaultMaxIndexBytes)))
+	}
+	if c.ShardSeries < 0 {
+		errs = append(errs, fmt.Errorf("shard_series is %d; must be positive, such as %d, or 0 to disable",
+			c.ShardSeries, plan.DefaultShardSeries))
 	}
 	return errors.Join(errs...)
 }

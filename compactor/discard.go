@@ -20,17 +20,19 @@ func (c *Compactor) discardRejected(ctx context.Context, tenantID string, change
 		return
 	}
 
-	output := change.Add[0].ULID
 	m, err := c.manifests.Refresh(ctx, tenantID)
 	unlisted := func(id ulid.ULID) bool {
 		_, listed := m.Find(id)
 		return !listed
 	}
-	// The manifest may have been rebuilt during the job, and the output may now be the only copy.
-	if err == nil && unlisted(output) && !slices.ContainsFunc(change.Replace, unlisted) {
-		err = block.Delete(ctx, c.bkt, tenantID, output)
+	for i := 0; i < len(change.Add) && err == nil; i++ {
+		// The manifest may have been rebuilt during the job, and the output may now be the only copy.
+		if output := change.Add[i].ULID; unlisted(output) && !slices.ContainsFunc(change.Replace, unlisted) {
+			err = block.Delete(ctx, c.bkt, tenantID, output)
+		}
 	}
 	if err != nil {
-		c.log.Warn("deleting a rejected compaction output failed", "tenant", tenantID, "block", output, "err", err)
+		c.log.Warn("deleting a rejected compaction output failed", "tenant", tenantID, "block", change.Add[0].ULID,
+			"err", err)
 	}
 }

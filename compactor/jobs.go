@@ -1,6 +1,7 @@
 package compactor
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -312,7 +313,7 @@ func (c *Compactor) doJob(ctx context.Context, a *jobRun) error {
 	}
 	res, err := c.merge(ctx, id, merge.Job{
 		ULID: output, Writer: c.cfg.Writer, Level: job.Level, Labels: job.Labels, Shard: job.Shard, Inputs: job.Inputs,
-		Deletions: job.Deletions, DeletedThrough: job.DeletedThrough, Expired: job.Expired,
+		Deletions: job.Deletions, DeletedThrough: job.DeletedThrough, Expired: job.Expired, SplitInto: job.SplitInto,
 	}, a.progress)
 	if err != nil {
 		return err
@@ -338,10 +339,15 @@ func (c *Compactor) doJob(ctx context.Context, a *jobRun) error {
 	}
 
 	c.metrics.count(res)
-	c.log.Info("blocks compacted", "tenant", id, "kind", a.job.Kind, "block", res.Block.ULID,
+	first, size := ulid.ULID{}, int64(0)
+	for _, b := range change.Add {
+		first = cmp.Or(first, b.ULID)
+		size += b.SizeBytes
+	}
+	c.log.Info("blocks compacted", "tenant", id, "kind", a.job.Kind, "block", first, "outputs", len(change.Add),
 		"inputs", len(a.job.Blocks), "min_time", time.UnixMilli(a.job.MinTime).UTC(),
 		"max_time", time.UnixMilli(a.job.MaxTime).UTC(), "samples", res.OutputSamples, "duplicates", res.Duplicates,
-		"deleted", res.Deleted, "bytes", res.Block.SizeBytes, "duration", c.now().Sub(a.began))
+		"deleted", res.Deleted, "bytes", size, "duration", c.now().Sub(a.began))
 	return nil
 }
 

@@ -26,7 +26,9 @@ func (c *Compactor) buildRollup(ctx context.Context, a *jobRun, job *plan.Job, i
 	if err != nil {
 		return err
 	}
-	r := manifest.Rollup{ULID: id, MinTime: job.MinTime, MaxTime: job.MaxTime, Interval: interval.Milliseconds()}
+	r := manifest.Rollup{
+		ULID: id, MinTime: job.MinTime, MaxTime: job.MaxTime, Interval: interval.Milliseconds(), Shard: job.Shard,
+	}
 	if r, err = merge.Rollup(ctx, c.cfg.mergeConfig(), c.bkt, tenantID, r, job.Inputs, a.progress); err != nil {
 		return err
 	}
@@ -37,7 +39,7 @@ func (c *Compactor) buildRollup(ctx context.Context, a *jobRun, job *plan.Job, i
 
 	c.log.Info("rollup built", "tenant", tenantID, "rollup", id, "min_time", time.UnixMilli(r.MinTime).UTC(),
 		"reason", job.Reason, "inputs", len(r.Blocks), "series", r.Series, "samples", r.Samples, "bytes", r.Bytes(),
-		"duration", c.now().Sub(a.began))
+		"shard", r.Shard, "duration", c.now().Sub(a.began))
 	return nil
 }
 
@@ -74,8 +76,12 @@ func (t *tenantState) stopObsoleteRollups(now time.Time) {
 // failingRollups returns the number of weeks whose last rollup job failed. The caller must hold
 // Compactor.mu.
 func (t *tenantState) failingRollups() (n int) {
-	for _, id := range t.sum.rollupJobs {
-		if f := t.failures[failureKey{job: id}]; f != nil && f.count > 0 {
+	failed := func(id string) bool {
+		f := t.failures[failureKey{job: id}]
+		return f != nil && f.count > 0
+	}
+	for _, ids := range t.sum.rollupJobs {
+		if slices.ContainsFunc(ids, failed) {
 			n++
 		}
 	}

@@ -273,6 +273,12 @@ func (c *Compactor) planLimits(t *tenantState) plan.Limits {
 		Failed:               map[string]string{},
 		Excluded:             map[ulid.ULID]string{},
 	}
+	if c.cfg.FormatLevel() >= version.ShardsLevel {
+		l.ShardSeries = c.cfg.ShardSeries
+	}
+	if c.cfg.Ordinals != nil {
+		l.Ordinals = c.cfg.Ordinals()
+	}
 	if c.problemSource != nil {
 		l.Foreign = c.problemSource.ForeignDeletions(t.id)
 	}

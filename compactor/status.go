@@ -33,7 +33,7 @@ type summary struct {
 	oldest  int64               // plan.Plan.OldestUncompacted
 	skipped map[plan.Reason]int // number of skipped blocks per reason
 
-	rollupJobs []string // IDs of the planned and failed rollup jobs
+	rollupJobs [][]string // IDs of the planned and failed rollup jobs of each week
 }
 
 func summarize(m *manifest.Manifest, p *plan.Plan) summary {
@@ -58,8 +58,8 @@ func summarize(m *manifest.Manifest, p *plan.Plan) summary {
 	s.RetentionDue = p.RetentionDue
 	s.UncompactedRanges, s.oldest = p.Uncompacted(), p.OldestUncompacted
 	for _, w := range p.Weeks {
-		if w.Job != "" {
-			s.rollupJobs = append(s.rollupJobs, w.Job)
+		if len(w.Jobs) > 0 {
+			s.rollupJobs = append(s.rollupJobs, w.Jobs)
 		}
 	}
 	for _, skip := range p.Skips {

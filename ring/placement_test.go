@@ -245,10 +245,12 @@ func TestVirtualZones(t *testing.T) {
 	var members []Member
 	for i := range 6 {
 		m := ingester("", i)
+		m.StorageID = fmt.Sprint(i)
 		members = append(members, m)
 	}
 	r := ringOf(3, members...)
 	require.Equal(t, []string{"virtual-0", "virtual-1", "virtual-2"}, zoneNames(r))
+	require.Equal(t, map[string]int{"0": 0, "1": 0, "2": 0, "3": 1, "4": 1, "5": 1}, r.StorageOrdinals())
 	for _, zones := range owners(t, r, "t", 0) {
 		first := zones["virtual-0"] == "ingester--0"
 		if (zones["virtual-1"] == "ingester--1") != first || (zones["virtual-2"] == "ingester--2") != first {

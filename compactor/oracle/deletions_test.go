@@ -60,6 +60,7 @@ func TestDeletedSamplesAreGone(t *testing.T) {
 		r := rand.New(rand.NewPCG(seed, 5))
 		w := newFixture(t, 3)
 		defer w.close()
+		w.shardSeries = 3 * int(seed%2)
 		p := w.start(t, w.bkt, "a")
 		defer p.stop(t)
 		blocks := blockgen.ReplicatedOptions{

@@ -127,12 +127,17 @@ func operationFixture(t testing.TB) *fixture {
 // fails before or after it takes effect, or returns a truncated, corrupted or missing object.
 // Readers must see every sample exactly once at all times. After the fault, compaction must
 // complete without intervention.
-func TestAFailureAtEachOperation(t *testing.T) {
+func TestAFailureAtEachOperation(t *testing.T) { failEachOperation(t, 1, 5) }
+
+func TestAFailureAtEachOperationOfASplit(t *testing.T) { failEachOperation(t, 2, 37) }
+
+// failEachOperation compacts a day into the given number of shards. Short runs fail one in stride operations.
+func failEachOperation(t *testing.T, shards, stride int) {
 	writing := []faultbucket.Fault{faultbucket.Before, faultbucket.After}
 	reading := []faultbucket.Fault{
 		faultbucket.Before, faultbucket.BreakOff, faultbucket.Truncate, faultbucket.Missing, faultbucket.Flip,
 	}
-	ops := withFault(t, -1, faultbucket.None)
+	ops := withFault(t, shards, -1, faultbucket.None)
 	t.Logf("%d operations", len(ops))
 	require.Greater(t, len(ops), 60)
 	type failure struct {
@@ -141,7 +146,7 @@ func TestAFailureAtEachOperation(t *testing.T) {
 	}
 	var failures []failure
 	seed := testseed.New(t)
-	for n := range testseed.Every(5, seed, len(ops)) {
+	for n := range testseed.Every(stride, seed, len(ops)) {
 		all := reading
 		if changes(ops[n]) {
 			all = writing
@@ -157,7 +162,7 @@ func TestAFailureAtEachOperation(t *testing.T) {
 		t.Run("", func(t *testing.T) {
 			t.Parallel()
 			for i := w; i < len(failures); i += workers {
-				withFault(t, failures[i].n, failures[i].f)
+				withFault(t, shards, failures[i].n, failures[i].f)
 			}
 		})
 	}
@@ -170,11 +175,12 @@ func changes(op faultbucket.Op) bool {
 
 // withFault compacts a small tenant while operation n fails. It returns the operations of the first
 // compactAll call.
-func withFault(t *testing.T, n int, f faultbucket.Fault) (operations []faultbucket.Op) {
+func withFault(t *testing.T, shards, n int, f faultbucket.Fault) (operations []faultbucket.Op) {
 	t.Helper()
 	desc := fmt.Sprintf("operation %d fails: %s", n, f)
 	w := operationFixture(t)
 	defer w.close()
+	w.shardSeries = 3 * (shards - 1)
 	o := &watcher{t: t, w: w, changed: true}
 	fb := faultbucket.New(w.bkt, func(op faultbucket.Op) faultbucket.Fault {
 		o.before(op)
@@ -200,7 +206,7 @@ func withFault(t *testing.T, n int, f faultbucket.Fault) (operations []faultbuck
 	require.NoError(t, w.compactAll(t.Context(), p), desc)
 	require.NoError(t, o.end(), desc)
 	m := w.newest(t)
-	require.Len(t, m.Blocks, 1, "%s: all of it is one day", desc)
+	require.Len(t, m.Blocks, shards, "%s: all of it is one day", desc)
 	require.Empty(t, w.jobs(t), desc)
 	require.Empty(t, m.Lost, desc)
 	w.requireNoOrphans(t, m, desc)

@@ -28,6 +28,7 @@ import (
 	"github.com/duramendb/duramen/compactor"
 	"github.com/duramendb/duramen/compactor/plan"
 	"github.com/duramendb/duramen/internal/service"
+	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/blockgen"
 	"github.com/duramendb/duramen/test/samples"
@@ -69,6 +70,7 @@ type fixture struct {
 	close func()
 	// retention and grace are the tenant's retention period and expiry grace period.
 	retention, grace time.Duration
+	shardSeries      int
 }
 
 // newFixture returns a fixture with an empty bucket and the clock set to the given number of days
@@ -161,6 +163,8 @@ func (w *fixture) start(t testing.TB, bkt bucket.Bucket, name string) *process {
 		Writer:        manifest.CompactorWriter + name,
 		Concurrency:   2,
 		MaxIndexBytes: plan.DefaultMaxIndexBytes,
+		ShardSeries:   w.shardSeries,
+		FormatLevel:   func() int { return version.FormatLevel },
 	}
 	c, err := compactor.New(cfg, bkt, owner, limits{w: w}, singleProcess{w.clock}, w.clock.now, nopLog, nil)
 	require.NoError(t, err)
@@ -257,6 +261,6 @@ func (w *fixture) jobs(t testing.TB) []plan.Job {
 	t.Helper()
 	now := w.clock.now()
 	return plan.Make(w.newest(t), now, plan.Limits{
-		ShippedUpTo: now.UnixMilli(), OutOfOrderTimeWindow: 3 * time.Hour, Replicas: 1,
+		ShippedUpTo: now.UnixMilli(), OutOfOrderTimeWindow: 3 * time.Hour, Replicas: 1, ShardSeries: w.shardSeries,
 	}).Jobs
 }

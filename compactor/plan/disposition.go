@@ -59,10 +59,13 @@ func (p *Plan) Dispositions(m *manifest.Manifest, l Limits) []Disposition {
 		}
 	}
 
-	days := map[dayKey]int{} // number of compactable blocks in each group
+	days := map[dayKey]int{}   // number of compactable blocks in each group
+	shards := map[dayKey]int{} // highest shard count in each family
 	for i := range m.Blocks {
 		if b := &m.Blocks[i]; known[b.ULID].State != DispositionSkipped {
 			days[dayOf(b)]++
+			key := familyOf(b)
+			shards[key] = max(shards[key], shardOf(b).Count)
 		}
 	}
 
@@ -71,7 +74,13 @@ func (p *Plan) Dispositions(m *manifest.Manifest, l Limits) []Disposition {
 	for i := range m.Blocks {
 		b := &m.Blocks[i]
 		disposition, ok := known[b.ULID]
-		if !ok {
+		switch {
+		case ok:
+		case shardOf(b).Count < shards[familyOf(b)]:
+			disposition = Disposition{
+				State: DispositionWaiting, Reason: "split into shards once no more blocks arrive for its time range",
+			}
+		default:
 			disposition = at.pending(b, days[dayOf(b)])
 		}
 		if disposition.State == DispositionWaiting && paused != "" {

@@ -24,7 +24,10 @@ func (p *planner) job(w *work) *Job {
 	j := &Job{
 		Kind: w.kind, Reason: w.reason, MinTime: first.MinTime, MaxTime: first.MaxTime, Level: max(2, w.level),
 		Labels: first.Labels, Shard: first.Shard, Blocks: ids(w.inputs),
-		EstimatedIndexBytes: estimateIndex(w.inputs, p.limits.Replicas),
+		EstimatedIndexBytes: estimateIndex(w.inputs, p.limits.Replicas), SplitInto: w.splitInto,
+	}
+	if j.SplitInto > 0 {
+		j.EstimatedIndexBytes /= int64(j.SplitInto / shardOf(first).Count)
 	}
 
 	for _, b := range w.inputs {
@@ -58,6 +61,9 @@ func (j *Job) identity() string {
 	}
 	if j.Expired != nil {
 		fmt.Fprintf(h, "/stage %d", j.Expired.ID)
+	}
+	if j.SplitInto > 0 {
+		fmt.Fprintf(h, "/split %d", j.SplitInto)
 	}
 	return hex.EncodeToString(h.Sum(nil)[:8])
 }

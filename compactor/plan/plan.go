@@ -2,8 +2,9 @@
 // of a manifest version (the tenant's list of blocks), the current time and Limits. The resulting
 // Plan lists the jobs, the state of each time range, and the blocks that are skipped.
 //
-// Every job reduces the number of blocks, pending deletions or missing rollups, so repeated
-// planning always terminates. Package compactor runs the jobs.
+// Every job reduces the number of blocks, pending deletions or missing rollups, or moves blocks
+// to a higher, bounded shard count. Repeated planning therefore always
+// terminates. Package compactor runs the jobs.
 package plan
 
 import (
@@ -29,6 +30,8 @@ type Kind string
 const (
 	// KindRange merges the blocks of one two-hour range. These blocks are usually replicas.
 	KindRange Kind = "range"
+	// KindSplit merges blocks of a day with many series, and writes one block per hash shard.
+	KindSplit Kind = "split"
 	// KindDay merges all blocks of a day.
 	KindDay Kind = "day"
 	// KindLate merges blocks that arrived late, either with each other or into an already compacted
@@ -41,7 +44,7 @@ const (
 )
 
 // Kinds returns all types of compaction jobs.
-func Kinds() []Kind { return []Kind{KindRange, KindDay, KindLate, KindRewrite, KindRollup} }
+func Kinds() []Kind { return []Kind{KindRange, KindSplit, KindDay, KindLate, KindRewrite, KindRollup} }
 
 // Reason identifies why the planner skips blocks. The set of values is fixed because they are used
 // as metric label values.
@@ -131,7 +134,7 @@ func (p *Plan) Age() time.Duration {
 	return time.Duration(max(0, p.Now-p.OldestUncompacted)) * time.Millisecond
 }
 
-// Job describes one compaction, which turns one or more input blocks into one output block.
+// Job describes one compaction, which turns one or more input blocks into one output block, or into shards.
 type Job struct {
 	// ID identifies the job. Jobs with the same inputs and deletions have the same ID, regardless
 	// of when or by which process they were planned.
@@ -148,6 +151,9 @@ type Job struct {
 	// the output.
 	Labels map[string]string `json:"labels,omitempty"`
 	Shard  string            `json:"shard,omitempty"`
+	// SplitInto is the shard count of the outputs of a split. Shard then describes only the inputs. For a
+	// rollup, Shard describes only the output.
+	SplitInto int `json:"split_into,omitempty"`
 	// Inputs are the input blocks, in manifest order. Blocks holds their ULIDs.
 	Inputs []manifest.Block `json:"-"`
 	Blocks []ulid.ULID      `json:"blocks"`
@@ -254,6 +260,12 @@ type Limits struct {
 	// MaxInputs is the maximum number of input blocks of one job. 0 means DefaultMaxInputs. Other
 	// values below 2 are treated as 2.
 	MaxInputs int
+	// ShardSeries is the number of series per shard above which a day is split further. If it is 0, no
+	// blocks are split.
+	ShardSeries int
+	// Ordinals maps the storage IDs of ingesters to their ordinals within their zones. Ingesters
+	// with the same ordinal hold replicas of the same series.
+	Ordinals map[string]int
 	// RewriteDelay is the minimum age of a deletion before blocks are rewritten only to apply it.
 	// If it is 0, blocks are rewritten immediately, even if they will be merged soon.
 	RewriteDelay time.Duration

@@ -31,9 +31,7 @@ func Make(m *manifest.Manifest, now time.Time, l Limits) *Plan {
 			"the tenant is marked for deletion; its blocks stay unchanged while the deletion can be canceled",
 			false, p.blocks()...)
 	} else {
-		for _, g := range p.group() {
-			p.planDay(g)
-		}
+		p.planFamilies(p.group())
 		p.planRewrites()
 		p.skipNotFinalized()
 		p.yieldToForeign()
@@ -53,7 +51,7 @@ type planner struct {
 }
 
 // group is a set of blocks that may be compacted together. They belong to the same day and have the
-// same external labels. If Mimir or Cortex split them by series, they also have the same shard ID.
+// same external labels. If they were split by series, they also have the same shard ID.
 type group struct {
 	span   span
 	blocks []*manifest.Block // in manifest order
@@ -193,17 +191,19 @@ func (p *planner) planRanges(g *group, dayComplete bool) {
 	}
 }
 
-// addWork adds a job for the candidate compaction w to the compaction plan, and reports whether it
-// did so. If the job must not run, for example because the resulting index would be too large,
+// addWork adds the jobs for the candidate compaction w to the compaction plan, and reports whether it
+// added any. If a job must not run, for example because the resulting index would be too large,
 // addWork records the input blocks as skipped instead.
 func (p *planner) addWork(w *work, slot span, blocks []*manifest.Block) (added bool) {
-	w.inputs = w.inputs[:min(len(w.inputs), p.limits.MaxInputs)]
-	j, state := p.job(w), StateReady
-	if reason, why := p.skipReason(j); reason != "" {
-		p.skip(reason, why, true, w.inputs...)
-		state = StateHeld
-	} else {
+	state := StateHeld
+	for _, w.inputs = range p.batches(w) {
+		j := p.job(w)
+		if reason, why := p.skipReason(j); reason != "" {
+			p.skip(reason, why, true, w.inputs...)
+			continue
+		}
 		p.plan.Jobs = append(p.plan.Jobs, *j)
+		state = StateReady
 	}
 	p.addRange(slot, state, w.since, blocks...)
 	return state == StateReady

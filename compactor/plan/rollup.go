@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"sync"
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
 )
@@ -30,11 +31,14 @@ type Week struct {
 	MaxTime int64 `json:"max_time"`
 	// State is StateDone if the rollup is up to date, StateReady if the plan has a job for it, StateHeld
 	// if it cannot be built, and StateOpen otherwise. Reason is a human-readable explanation.
+	// A week with several shards reports the shard that needs the most attention.
 	State  State  `json:"state"`
 	Reason string `json:"reason"`
 	// Job is the ID of the planned or failed job, if there is one.
 	Job string `json:"job,omitempty"`
-	// Bytes is the size of the listed rollup, or 0 if the week has none.
+	// Jobs holds these IDs for all shards.
+	Jobs []string `json:"-"`
+	// Bytes is the size of the listed rollups, or 0 if the week has none.
 	Bytes int64 `json:"bytes"`
 }
 
@@ -73,23 +77,69 @@ func weeksOf(blocks []*manifest.Block) (weeks []span) {
 	return weeks
 }
 
+// planWeek plans one rollup for each shard of the week's most finely split day.
 func (p *planner) planWeek(week span, inputs []*manifest.Block) Week {
-	w := Week{MinTime: week.mint, MaxTime: week.maxt, State: StateReady, Reason: "the week has no rollup"}
+	w := Week{MinTime: week.mint, MaxTime: week.maxt}
+	shards := byQueryShard(inputs)
+	listed := make([]*manifest.Rollup, len(shards))
 	for i := range p.manifest.Rollups {
 		if r := &p.manifest.Rollups[i]; r.MinTime == week.mint {
-			w.Bytes = r.Bytes()
-			w.State, w.Reason = p.rollupState(r, inputs)
+			w.Bytes += r.Bytes()
+			if s := r.HashShard(); s.Count == len(shards) {
+				listed[s.Index] = r
+			}
 		}
 	}
-	if w.State != StateReady {
-		return w
-	}
-	if state, reason := p.rollupObstacle(week, inputs); state != StateReady {
-		w.State, w.Reason = state, reason
-		return w
-	}
 
-	j := Job{Kind: KindRollup, Reason: w.Reason, MinTime: week.mint, MaxTime: week.maxt, Blocks: ids(inputs)}
+	// The first result is reused, so that the job of one shard is no obstacle for the next shard.
+	obstacle := sync.OnceValues(func() (State, string) { return p.rollupObstacle(week, inputs) })
+	attention := []State{StateDone, StateOpen, StateReady, StateHeld}
+	for i, blocks := range shards {
+		state, reason := p.rollupState(listed[i], blocks)
+		if state == StateReady {
+			if blocked, why := obstacle(); blocked != StateReady {
+				state, reason = blocked, why
+			}
+		}
+		id := ""
+		if state == StateReady {
+			j := rollupJob(week, manifest.HashShard{Index: i, Count: len(shards)}, blocks, reason)
+			id = j.ID
+			w.Jobs = append(w.Jobs, id)
+			if detail, failed := p.limits.Failed[id]; failed {
+				state, reason = StateHeld, detail
+			} else {
+				reason += "; a job is planned"
+				p.plan.Jobs = append(p.plan.Jobs, j)
+			}
+		}
+		if slices.Index(attention, state) > slices.Index(attention, w.State) {
+			w.State, w.Reason, w.Job = state, reason, id
+		}
+	}
+	return w
+}
+
+// byQueryShard returns the blocks that may have series of each shard, for the highest shard count among them.
+func byQueryShard(blocks []*manifest.Block) [][]*manifest.Block {
+	count := 1
+	for _, b := range blocks {
+		count = max(count, b.QueryShard().Count)
+	}
+	shards := make([][]*manifest.Block, count)
+	for _, b := range blocks {
+		for i := range b.QueryShard().Overlapping(count) {
+			shards[i] = append(shards[i], b)
+		}
+	}
+	return shards
+}
+
+func rollupJob(week span, shard manifest.HashShard, inputs []*manifest.Block, reason string) Job {
+	j := Job{
+		Kind: KindRollup, Reason: reason, MinTime: week.mint, MaxTime: week.maxt, Shard: shard.String(),
+		Blocks: ids(inputs),
+	}
 	for _, b := range inputs {
 		j.Inputs = append(j.Inputs, *b)
 		j.InputSamples += b.Samples
@@ -97,23 +147,26 @@ func (p *planner) planWeek(week span, inputs []*manifest.Block) Week {
 	}
 	// The weeks within a long block have the same inputs.
 	j.ID = fmt.Sprintf("%s-%d-%s", KindRollup, week.mint/weekLength, j.identity())
-	w.Job = j.ID
-	if detail, failed := p.limits.Failed[j.ID]; failed {
-		w.State, w.Reason = StateHeld, detail
-	} else {
-		w.Reason += "; a job is planned"
-		p.plan.Jobs = append(p.plan.Jobs, j)
+	if j.Shard != "" {
+		j.ID += "-" + j.Shard
 	}
-	return w
+	return j
 }
 
-// rollupState returns StateReady if an existing rollup should be rebuilt from the inputs.
+// rollupState returns StateReady if a rollup should be built from the inputs. r is the listed rollup, or nil.
 func (p *planner) rollupState(r *manifest.Rollup, inputs []*manifest.Block) (_ State, reason string) {
+	switch {
+	case len(inputs) == 0:
+		return StateHeld, "a shard of the week has no blocks"
+	case r == nil:
+		return StateReady, "the week has no rollup"
+	}
+
 	stale, lateSamples := false, uint64(0)
 	for _, b := range inputs {
 		if !slices.Contains(r.Blocks, b.ULID) {
 			stale = true
-			lateSamples += b.Samples
+			lateSamples += b.Samples / uint64(r.HashShard().Count/b.QueryShard().Count)
 		}
 	}
 	// A time far in the future indicates clock skew, so it is not waited for.

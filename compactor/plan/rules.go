@@ -47,6 +47,7 @@ type work struct {
 	level  int   // minimum level of the output
 	since  int64 // when the work became due, as in Range.Since
 
+	splitInto int                 // as in Job
 	deletions []manifest.Deletion // deletions that affect the inputs; nil if not yet looked up
 }
 
@@ -89,7 +90,11 @@ func (p *planner) rangeWork(slot span, blocks []*manifest.Block, dayComplete boo
 			reason: fmt.Sprintf("the range is complete and has %d blocks", len(blocks)),
 		}
 	}
-	return p.lateWork(slot, blocks, base, dayComplete)
+	w := p.lateWork(slot, blocks, base, dayComplete)
+	if w != nil && shardOf(base).Count > 1 && len(w.inputs) == len(blocks) {
+		w.kind, w.reason = KindRange, fmt.Sprintf("the range is split, and the shard has %d blocks", len(blocks))
+	}
+	return w
 }
 
 // lateWork plans the compaction of late blocks, which arrived after their time range had already
@@ -205,7 +210,7 @@ func isMerged(b *manifest.Block) bool { return b.Level > 1 }
 // crosses a two-hour boundary, or was written by compacting the blocks of a whole day.
 func isDay(b *manifest.Block) bool {
 	slot := aligned(b.MinTime, rangeLength)
-	return !slot.contains(b.MinTime, b.MaxTime) || b.Level > 2 && b.FromCompactor()
+	return !slot.contains(b.MinTime, b.MaxTime) || isCompactedDay(b)
 }
 
 // secondAddedAt returns the time at which the second of the given blocks was added to the tenant's

@@ -91,7 +91,7 @@ func (s *simulation) checkJob(j *Job) {
 		s.must(len(j.Blocks) == 1 && len(j.Deletions) > 0, "rewrite %v", j)
 		return
 	}
-	s.must(len(j.Blocks) > 1, "a merge of a single block would repeat forever: %v", j)
+	s.must(len(j.Blocks) > 1 || j.SplitInto > 0, "a merge of a single block would repeat forever: %v", j)
 	s.must(aligned(j.MinTime, dayLength).contains(j.MinTime, j.MaxTime), "a job of more than a day: %v", j)
 }
 
@@ -129,7 +129,16 @@ func (s *simulation) apply(j *Job, samples uint64) {
 	s.m.Blocks = slices.DeleteFunc(slices.Clone(s.m.Blocks), func(b manifest.Block) bool {
 		return slices.Contains(j.Blocks, b.ULID)
 	})
-	s.ship(out)
+	if j.SplitInto == 0 {
+		s.ship(out)
+		return
+	}
+	from := shardOf(&out)
+	out.Series /= uint64(j.SplitInto / from.Count)
+	for i := range from.Overlapping(j.SplitInto) {
+		out.ULID, out.Shard = s.id(), manifest.HashShard{Index: i, Count: j.SplitInto}.String()
+		s.ship(out)
+	}
 }
 
 // settle plans and applies jobs, without advancing the time, until no job remains. It returns the

@@ -53,6 +53,17 @@ func FindParents(
 		}
 	}
 
+	// The inputs of a split are much larger than the shard, so they are read only if no other parent has the samples.
+	inShard := manifest.Coverage{}
+	for i := range found.Inputs {
+		if found.Inputs[i].Shard == b.Shard {
+			inShard.Add(&found.Inputs[i])
+		}
+	}
+	found.Inputs = slices.DeleteFunc(found.Inputs, func(in manifest.Block) bool {
+		return in.Shard != b.Shard && inShard.HoldsAll(&manifest.Block{Sources: in.Sources, Shard: b.Shard})
+	})
+
 	for i := range m.Deletions {
 		// Later deletions are still pending for b and will be pending for its replacement.
 		if m.Deletions[i].ID <= b.DeletedThrough {
@@ -98,7 +109,10 @@ func loadParent(
 	}
 
 	entry := meta.ManifestBlock(0)
-	sameGroup := entry.Shard == b.Shard && maps.Equal(entry.Labels, b.Labels)
+	from, fromOK := manifest.ParseShard(entry.Shard)
+	to, toOK := manifest.ParseShard(b.Shard)
+	wasSplit := fromOK && toOK && from.Contains(to)
+	sameGroup := (entry.Shard == b.Shard || wasSplit) && maps.Equal(entry.Labels, b.Labels)
 	if !sameGroup || entry.MinTime < b.MinTime || b.MaxTime < entry.MaxTime ||
 		slices.ContainsFunc(entry.Sources, func(s ulid.ULID) bool { return !slices.Contains(b.Sources, s) }) {
 		return nil, nil //nolint:nilnil // as above

@@ -208,7 +208,7 @@ func (c coverage) covers(b *manifest.Block) bool {
 
 // replaced reports whether block b is no longer needed, because the data of all its source blocks
 // is also in the set of blocks c. An uncompacted block is its own source. If the data was split
-// into shards, as Mimir does, c need not contain every shard.
+// into shards by another product, c need not contain every shard.
 func (c coverage) replaced(b *manifest.Block) bool { return len(b.Sources) > 0 && c.HoldsAll(b) }
 
 // adopt decides which blocks to add to the tenant's manifest (its list of blocks). It sorts the

@@ -51,7 +51,8 @@ type ExcludedBlock struct {
 	ULID   ulid.ULID `json:"ulid"`
 	Reason string    `json:"reason"`
 	// Missing is true if the last readable version lists the block, but the bucket has neither the
-	// block nor a block compacted from it. Its samples are lost unless a backup exists.
+	// block nor a block compacted from it. Its samples are lost unless a backup exists. Missing is also
+	// true for a source of an incomplete set of hash shards.
 	Missing bool `json:"missing"`
 }
 
@@ -181,6 +182,15 @@ func (r *RebuildResult) selectBlocks(l *listing, candidates map[ulid.ULID]*candi
 		if b := &last.Blocks[i]; candidates[b.ULID] == nil && !live.replaced(b) {
 			exclude(b.ULID, true, "listed in version %d, but not in the bucket", last.Version)
 		}
+	}
+	// A lost hash shard is evident without a readable manifest. One source stands for each set of shards.
+	checked := map[ulid.ULID]bool{}
+	for i := range blocks {
+		source := blocks[i].Sources[0]
+		if !checked[source] && !live.HoldsPart(source, "") {
+			exclude(source, true, "split into shards, of which only %v are usable", live.Coverage[source])
+		}
+		checked[source] = true
 	}
 	slices.SortFunc(r.Excluded, func(a, b ExcludedBlock) int { return a.ULID.Compare(b.ULID) })
 	return blocks

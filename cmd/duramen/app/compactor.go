@@ -23,6 +23,9 @@ func buildCompactor(a *App) (_ *service.Service, err error) {
 	cfg.Writer = manifest.CompactorWriter + a.dataDir.StorageID()
 	cfg.ClockCheck, cfg.ObjectDeleteDelay = a.clock.Check, a.cfg.Manifest.DeletionDelay+time.Hour
 	cfg.FormatLevel = a.guardedBucket.FormatLevel
+	if a.ring != nil {
+		cfg.Ordinals = func() map[string]int { return a.ring.Ring().StorageOrdinals() }
+	}
 	if a.cfg.Bucket.Backend == backend.Filesystem {
 		cfg.BucketDir = cmp.Or(a.cfg.Bucket.Filesystem.Directory, a.cfg.bucketDir())
 		cfg.BucketMinFreeBytes = compactorMinFree(cfg.BucketDir, a.cfg.Ingester.MinFreeBytes)
@@ -84,16 +87,7 @@ func (c compactorCluster) ShippedUpTo() int64 {
 		}
 		return c.a.ingester.ShippedUpTo()
 	}
-	oldest, known := int64(math.MaxInt64), false
-	for _, m := range c.a.ring.Ring().Ingesters() {
-		if m.HoldsData() {
-			oldest, known = min(oldest, m.ShippedUpTo), true
-		}
-	}
-	if !known {
-		return math.MinInt64
-	}
-	return oldest
+	return c.a.ring.Ring().ShippedUpTo()
 }
 
 // Replicas implements compactor.Cluster.

@@ -114,6 +114,9 @@ func (s *settings) withPlan(
 		if level < version.LongRangesLevel {
 			s.limits.RollupInterval = 0
 		}
+		if level >= version.ShardsLevel {
+			s.limits.ShardSeries = plan.DefaultShardSeries
+		}
 		return do(b, m, plan.Make(m, at, s.limits))
 	})
 }

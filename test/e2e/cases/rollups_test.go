@@ -96,6 +96,31 @@ func TestRollupsNeverChangeResults(t *testing.T) {
 	}
 }
 
+// TestShardsNeverChangeResults splits some days of the first week, so that the week gets sharded rollups.
+func TestShardsNeverChangeResults(t *testing.T) {
+	t.Parallel()
+	n := startRollupNode(t, true, "-compactor.shard-series=2")
+	replicas := t.TempDir()
+	for _, from := range []int64{n.begin, n.begin + rollup.Day} {
+		writeMinutes(t, replicas, from, from+rollup.Day)
+	}
+	uploadBlocks(t, n.bucket, "a", replicas)
+
+	before, lists := map[string]string{}, n.lists()
+	for _, query := range []string{
+		"sum(rate(requests_total[61m]))", "histogram_quantile(0.9, rate(latency[1h]))", "max_over_time(load[1d])",
+	} {
+		before[query] = string(n.query(query, "storage").Result)
+	}
+	n.compact()
+	require.Regexp(t, `"rollups": ?[59],`, string(n.do("GET", "/compactor?tenant=a", "")))
+	for query, want := range before {
+		require.Equal(t, "rollup", n.compare(query), query)
+		require.Equal(t, want, string(n.query(query, "storage").Result), query)
+	}
+	require.Equal(t, lists, n.lists())
+}
+
 // Old Prometheus releases wrote a sample at the MaxTime of a block. If the block ends with a week, that
 // sample lies in the next week, whose rollup was built without the block.
 func TestRollupAfterSampleAtMaxTime(t *testing.T) {

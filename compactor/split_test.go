@@ -1,0 +1,115 @@
+package compactor
+
+import (
+	"math"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/chunkstore/block"
+	"github.com/duramendb/duramen/chunkstore/bucket"
+	"github.com/duramendb/duramen/chunkstore/manifest"
+	"github.com/duramendb/duramen/chunkstore/manifest/reconcile"
+	"github.com/duramendb/duramen/test/faketime"
+)
+
+// newSplitFixture returns a fixture that splits 30 series into 2 shards.
+func newSplitFixture(t *testing.T) *fixture {
+	w := newRollupFixture(t, bucket.NewInMemory())
+	w.cfg.ShardSeries = 25
+	return w
+}
+
+func TestShardLifecycle(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		w, day := newSplitFixture(t), weeksAgo(3)
+		var upgrades atomic.Int64
+		w.cfg.FormatLevel = func() int { return 1 + int(upgrades.Load()) }
+		expect := func(blocks, rollups int, seriesRanges uint64) {
+			t.Helper()
+			time.Sleep(3 * time.Hour)
+			m, summarized := w.manifest("acme"), uint64(0)
+			require.Empty(t, w.status("acme").LastError)
+			require.Len(t, m.Blocks, blocks)
+			require.Len(t, m.Rollups, rollups)
+			require.Equal(t, 120*seriesRanges, w.check("acme"))
+			for _, r := range m.Rollups {
+				summarized += r.Samples
+			}
+			require.Equal(t, 120*seriesRanges*uint64(upgrades.Load()), summarized)
+		}
+
+		w.ship("acme", 3, 30, day.Add(24*time.Hour))
+		w.start()
+		expect(1, 0, 30) // The upgrade is not finalized.
+		upgrades.Add(1)
+		expect(1, 1, 30) // A compacted day stays unchanged.
+
+		first := w.ship("acme", 3, 30, day)[0]
+		w.ship("acme", 3, 30, day.Add(2*time.Hour))
+		expect(1+2, 2, 90)
+		_, compacted := w.manifest("acme").CompactedIn(first.ULID)
+		require.True(t, compacted)
+
+		w.ship("acme", 1, 60, day.Add(4*time.Hour))
+		expect(1+4, 4, 150)
+
+		_, err := w.owner.Delete(t.Context(), "acme", manifest.Deletion{
+			Selectors: []string{`up{instance!="host-001"}`}, MinTime: math.MinInt64, MaxTime: math.MaxInt64,
+		})
+		require.NoError(t, err)
+		expect(1+4, 4, 4) // Three shards are empty.
+
+		w.limits.setRetention("acme", time.Hour)
+		expect(0, 0, 0)
+	})
+}
+
+func TestMissingShardIsRebuiltFromUnsplitParents(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		w, listing := newSplitFixture(t), &missingBlock{}
+		w.SetProblemSource(listing)
+		w.ship("acme", 3, 30, midnight())
+		w.start()
+		time.Sleep(20 * time.Minute)
+		gone := w.manifest("acme").Blocks[1].ULID
+		require.NoError(t, block.Delete(t.Context(), w.bkt, "acme", gone))
+		listing.id.Store(&gone)
+
+		_, err := w.Run(t.Context(), "acme", true)
+		require.NoError(t, err)
+		require.Len(t, w.manifest("acme").Blocks, 2)
+		require.Empty(t, w.manifest("acme").Lost)
+		require.EqualValues(t, 30*120, w.check("acme"))
+	})
+}
+
+func TestRebuildNeedsAllShards(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		w := newSplitFixture(t)
+		sources := w.ship("acme", 2, 30, midnight())
+		w.start()
+		time.Sleep(20 * time.Minute)
+		shards := w.manifest("acme").Blocks
+		empty := newFixture(t, bucket.NewInMemory()).owner // It has no readable manifest.
+		rebuildWithout := func(b manifest.Block) *reconcile.RebuildResult {
+			require.NoError(t, block.Delete(t.Context(), w.bkt, "acme", b.ULID))
+			r, err := reconcile.Rebuild(t.Context(), w.bkt, empty, "acme", reconcile.RebuildOptions{})
+			require.NoError(t, err)
+			return r
+		}
+
+		r := rebuildWithout(sources[0])
+		require.Len(t, r.Manifest.Blocks, 2)
+		require.Len(t, r.Excluded, 1, "both shards together replace the other source")
+
+		_, listed := rebuildWithout(shards[0]).Manifest.Find(sources[1].ULID)
+		require.True(t, listed, "one shard does not replace it")
+
+		r = rebuildWithout(sources[1])
+		require.Len(t, r.Excluded, 1)
+		require.True(t, r.Excluded[0].Missing)
+	})
+}
