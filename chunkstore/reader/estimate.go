@@ -14,7 +14,7 @@ type Estimate struct {
 	// UnknownBlocks is the number of Blocks for which no estimate is available without further
 	// reads. These blocks do not contribute to the other fields.
 	UnknownBlocks int `json:"unknown_blocks"`
-	// Series is the largest number of series in any one block.
+	// Series is the largest number of series in any one block, multiplied by its shard count.
 	Series int64 `json:"series"`
 	// Samples is derived from the number of chunks and each block's average number of samples per
 	// chunk.
@@ -68,7 +68,7 @@ func (v *querier) Estimate(ctx context.Context, matchers ...*labels.Matcher) (Es
 			out.Samples += int64(fraction * float64(e.Chunks) * float64(meta.Samples) / float64(max(1, meta.Chunks)))
 			out.Bytes += e.Length + int64(fraction*float64(e.ChunkBytes))
 		}
-		out.Series = max(out.Series, series)
+		out.Series = max(out.Series, series*int64(meta.QueryShard().Count))
 	}
 	return out, err
 }

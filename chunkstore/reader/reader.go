@@ -143,8 +143,14 @@ func (v *querier) Select(
 	if wanted.Start > wanted.End {
 		return storage.EmptyChunkSeriesSet()
 	}
+	return v.forShard(&wanted).selectAll(ctx, &wanted, matchers)
+}
 
-	sets, err := v.session.Select(ctx, &wanted, slices.Clone(matchers)...)
+// selectAll merges the matching series of all blocks of v.
+func (v *querier) selectAll(
+	ctx context.Context, wanted *storage.SelectHints, matchers []*labels.Matcher,
+) storage.ChunkSeriesSet {
+	sets, err := v.session.Select(ctx, wanted, slices.Clone(matchers)...)
 	if err != nil {
 		return storage.ErrChunkSeriesSet(err)
 	}
