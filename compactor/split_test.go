@@ -113,3 +113,15 @@ func TestRebuildNeedsAllShards(t *testing.T) {
 		require.True(t, r.Excluded[0].Missing)
 	})
 }
+
+func TestRetentionRulesEraseSeriesFromShards(t *testing.T) {
+	testRules(t, func(t *testing.T, w *rulesFixture) {
+		w.cfg.ShardSeries = 25
+		w.ship("acme", 2, 30, weeksAgo(3))
+		w.setRules(twoHosts, 0)
+		w.start()
+		require.Equal(t, 5+30, w.seriesAfter(6))
+		require.Equal(t, 3+28, w.seriesAfter(24))
+		require.Len(t, w.manifest("acme").Blocks, 1+2)
+	})
+}
