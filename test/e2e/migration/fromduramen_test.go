@@ -11,13 +11,14 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/rollup"
 	"github.com/duramendb/duramen/test/e2e/client"
+	"github.com/duramendb/duramen/test/e2e/process"
 )
 
 // fillDuramen starts a node, writes all test samples to two tenants, and flushes them to the
 // bucket. It returns a client for the tenant team-a. Each tenant also has an older block with a rollup.
-func fillDuramen(t *testing.T, dir, bucket string) *client.Client {
+func fillDuramen(t *testing.T, dir, bucket string, args ...string) *client.Client {
 	t.Helper()
-	p := startDuramen(t, dir, bucket)
+	p := startDuramen(t, dir, bucket, args...)
 	for _, tenant := range []string{"team-a", "team-b"} {
 		c := client.Duramen(p.URL, tenant)
 		addRollup(t, c)
@@ -75,6 +76,39 @@ func TestThanosReadsDuramenBucket(t *testing.T) {
 	n := requireSame(t, duramen, thanos, begin, begin+querySpan)
 	require.Equal(t, len(sources()), n)
 	requireSame(t, duramen, thanos, begin, begin+span)
+}
+
+// TestThanosAndCortexReadShards checks how both systems treat the shard label.
+func TestThanosAndCortexReadShards(t *testing.T) {
+	thirdPartyBinary(t, "thanos")
+	thirdPartyBinary(t, "cortex")
+	dir := t.TempDir()
+	bucket := filepath.Join(dir, "bucket")
+	duramen := fillDuramen(t, filepath.Join(dir, "duramen"), bucket, "-compactor.shard-series=2")
+	admin := newClient(t, strings.TrimSuffix(duramen.BaseURL, "/prometheus"), "team-a")
+	a, err := admin.Post(t.Context(), "/compactor/run?wait=true&tenant=team-a")
+	require.NoError(t, err)
+	require.True(t, a.OK(), a)
+
+	// Both systems read replaced blocks until they are deleted, so they get only the listed blocks.
+	copied := filepath.Join(dir, "copy")
+	ctl, err := process.BuildCommand(t.Context(), "duramenctl", false)
+	require.NoError(t, err)
+	run(t, ctl, "bucket", "copy", "-from="+bucket, "-to="+copied)
+	run(t, ctl, "blocks", "check", "-bucket="+copied)
+
+	const label = "__compactor_shard_id__"
+	last := begin + span - interval
+	thanos := startThanosReader(t, dir, copied, "team-a", "--query.replica-label="+label)
+	cortex := startCortexReader(t, filepath.Join(dir, "cortex"), copied, "team-a",
+		"-blocks-storage.bucket-store.bucket-index.enabled=false")
+	for _, selector := range selectors {
+		samples := fmt.Sprintf("%s[%dms]", selector, span)
+		require.Equal(t, instantQuery(t, duramen, samples, last), instantQuery(t, thanos, samples, last))
+	}
+	counts := "sum without (" + label + ") (count_over_time(requests_total[1d]))"
+	require.Equal(t, instantQuery(t, duramen, counts, last), instantQuery(t, cortex, counts, last))
+	require.Contains(t, instantQuery(t, cortex, "requests_total", last)[0], label)
 }
 
 // TestCortexReadsDuramenBucket checks that Cortex can query a Duramen bucket, both by listing

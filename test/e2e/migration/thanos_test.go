@@ -42,11 +42,11 @@ func startThanos(t *testing.T, dir, component string, args ...string) (p *proces
 
 // startThanosReader starts Thanos Store and Thanos Query on a bucket, and waits until they return
 // series. It returns a client for Thanos Query.
-func startThanosReader(t *testing.T, dir, bucket, prefix string) *client.Client {
+func startThanosReader(t *testing.T, dir, bucket, prefix string, queryArgs ...string) *client.Client {
 	t.Helper()
 	_, grpc := startThanos(t, filepath.Join(dir, "store"), "store", objstoreFlag(t, bucket, prefix),
 		"--data-dir="+filepath.Join(dir, "store", "data"))
-	p, _ := startThanos(t, filepath.Join(dir, "query"), "query", "--endpoint="+grpc)
+	p, _ := startThanos(t, filepath.Join(dir, "query"), "query", append(queryArgs, "--endpoint="+grpc)...)
 	c := newClient(t, p.URL, "")
 	eventually(t, func() error {
 		var got []client.Series
