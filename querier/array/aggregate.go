@@ -225,8 +225,18 @@ func (g *group) add(op parser.ItemType, first int, row []float64) error {
 	return nil
 }
 
-// Finish appends one row per group to m, and adds the aggregation's annotations to m.
-func (a *Aggregation) Finish(m *Matrix) (err error) {
+// Warnings returns the annotations about the rows that have been added.
+func (a *Aggregation) Warnings() annotations.Annotations { return a.warnings }
+
+// Finish appends one row per group with samples to m, and adds the aggregation's annotations to m.
+func (a *Aggregation) Finish(m *Matrix) error {
+	err := a.FinishAll(m)
+	m.RemoveEmpty() // A mix of floats and histograms has no result.
+	return err
+}
+
+// FinishAll is like Finish, but includes the groups without samples.
+func (a *Aggregation) FinishAll(m *Matrix) (err error) {
 	m.Rows = slices.Grow(m.Rows, len(a.groups))
 	for i := range a.groups {
 		g := &a.groups[i]
@@ -240,7 +250,6 @@ func (a *Aggregation) Finish(m *Matrix) (err error) {
 		}
 		m.Rows = append(m.Rows, Row{g.labels, g.first, g.value, a.finishHistograms(g)})
 	}
-	m.RemoveEmpty() // A mix of floats and histograms has no result.
 	m.Warnings.Merge(a.warnings)
 	return nil
 }

@@ -104,10 +104,23 @@ func (a *Arena) allocate(n int) ([]float64, error) {
 	return row, nil
 }
 
-// Release returns the memory of all rows to the pool. The rows must not be used afterwards.
-func (a *Arena) Release() {
-	for _, s := range a.slabs {
+// Mark is a position in an Arena.
+type Mark struct {
+	slabs int
+	free  []float64
+}
+
+// Mark returns the current position, for ReleaseSince.
+func (a *Arena) Mark() Mark { return Mark{len(a.slabs), a.free} }
+
+// ReleaseSince is like Release for the rows that were allocated after m. It does not change the Budget.
+func (a *Arena) ReleaseSince(m Mark) {
+	for _, s := range a.slabs[m.slabs:] {
 		a.pool.slabs.Put(s)
 	}
-	a.slabs, a.free = nil, nil
+	clear(a.slabs[m.slabs:])
+	a.slabs, a.free = a.slabs[:m.slabs], m.free
 }
+
+// Release returns the memory of all rows to the pool. The rows must not be used afterwards.
+func (a *Arena) Release() { a.ReleaseSince(Mark{}) }

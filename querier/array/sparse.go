@@ -22,6 +22,9 @@ func (g Grid) SpanFor(first, end int64) Span {
 // From returns the grid without the steps before first.
 func (g Grid) From(first int) Grid { return Grid{g.At(first), g.End, g.Step} }
 
+// Slice returns the grid of the steps in s.
+func (g Grid) Slice(s Span) Grid { return Grid{g.At(s.First), g.At(s.End - 1), g.Step} }
+
 // PaddingBytes returns the memory that Arena.Pad needs for the floats of all rows.
 func (m *Matrix) PaddingBytes() (bytes int64) {
 	steps := m.Grid.Steps()
@@ -34,21 +37,25 @@ func (m *Matrix) PaddingBytes() (bytes int64) {
 }
 
 // Pad extends a sparse row to all steps of g. The error is that of the Budget.
-func (a *Arena) Pad(r *Row, g Grid) (err error) {
-	all := Span{0, g.Steps()}
-	if len(r.Values) == all.End {
+func (a *Arena) Pad(r *Row, g Grid) error {
+	if len(r.Values) == g.Steps() {
 		return nil
 	}
+	return a.extend(r, Span{0, g.Steps()})
+}
+
+// extend moves r into a larger span.
+func (a *Arena) extend(r *Row, to Span) (err error) {
 	if r.Histograms != nil {
-		if err := a.Spend(pointerBytes * int64(all.End)); err != nil {
+		if err := a.Spend(pointerBytes * int64(to.Len())); err != nil {
 			return err
 		}
-		histograms := make([]*histogram.FloatHistogram, all.End)
-		copy(histograms[r.First:], r.Histograms)
+		histograms := make([]*histogram.FloatHistogram, to.Len())
+		copy(histograms[r.First-to.First:], r.Histograms)
 		r.Histograms = histograms
 	}
-	r.Values, err = a.widen(r.Values, r.First, all, NoValue())
-	r.First = 0
+	r.Values, err = a.widen(r.Values, r.First, to, NoValue())
+	r.First = to.First
 	return err
 }
 

@@ -39,6 +39,11 @@ type Source struct {
 	AcquireCPU func(context.Context) (end func(), err error)
 	// Buffers recycles working memory between evaluations. It may be nil.
 	Buffers *Buffers
+	// Observe may be nil. It is called for each series with the size of its chunks. An error ends the evaluation.
+	Observe func(chunkBytes int) error
+	// Split may be nil. Otherwise, Evaluate delegates each read to it. Unless it fails, it must have called
+	// Leaf.EvaluateWhole or Join.Finish.
+	Split func(ctx context.Context, reader *Leaf, source Source) error
 }
 
 // Evaluate computes the result of the PromQL subexpression l from the series in source. Other
@@ -49,7 +54,13 @@ type Source struct {
 // worker goroutines decode and evaluate the series. All workers exit before Evaluate returns.
 func (l *Leaf) Evaluate(ctx context.Context, source Source) (*array.Matrix, error) {
 	if l.result == nil {
-		if err := l.reader.evaluate(ctx, source); err != nil {
+		var err error
+		if source.Split != nil {
+			err = source.Split(ctx, l.reader, source)
+		} else {
+			err = l.reader.EvaluateWhole(ctx, source)
+		}
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -58,11 +69,26 @@ func (l *Leaf) Evaluate(ctx context.Context, source Source) (*array.Matrix, erro
 	return result, nil
 }
 
-// evaluate computes the result of this PromQL subexpression and of the other subexpressions that
-// select the same series (l.shared). The series are read only once for all of them.
-func (l *Leaf) evaluate(ctx context.Context, source Source) error {
+// EvaluateWhole computes the results of l and of the leaves that share its read in this process, and stores
+// them for Evaluate. It may be called again after an error.
+func (l *Leaf) EvaluateWhole(ctx context.Context, source Source) error {
+	results := make([]*result, len(l.shared))
+	for i, s := range l.shared {
+		results[i] = newResult(s, source.Arena)
+	}
+	err := l.read(ctx, source, results)
+	for _, r := range results {
+		if err == nil {
+			err = r.finish()
+		}
+	}
+	return err
+}
+
+// read reads the series of l once, and adds them to all results.
+func (l *Leaf) read(ctx context.Context, source Source, results []*result) error {
 	e := &evaluation{
-		leaf: l, acquireCPU: source.AcquireCPU, cost: readcost.Of(ctx),
+		leaf: l, acquireCPU: source.AcquireCPU, observe: source.Observe, results: results, cost: readcost.Of(ctx),
 		idle: make(chan *evaluator, runtime.GOMAXPROCS(0)), buffers: source.Buffers,
 	}
 	if e.buffers == nil {
@@ -71,19 +97,16 @@ func (l *Leaf) evaluate(ctx context.Context, source Source) error {
 	for range cap(e.idle) {
 		e.idle <- nil // evaluators are created on first use
 	}
-	for _, s := range l.shared {
-		e.results = append(e.results, newResult(s, source.Arena))
-	}
 
 	var set storage.ChunkSeriesSet
-	set, e.from = source.Select(l.windows(), l.selector.LabelMatchers)
-	err := e.run(ctx, set)
-	for _, r := range e.results {
-		if err == nil {
-			err = r.finish(set.Warnings())
-		}
+	set, e.from = source.Select(l.Windows(), l.selector.LabelMatchers)
+	if err := e.run(ctx, set); err != nil {
+		return err
 	}
-	return err
+	for _, r := range results {
+		r.matrix.Warnings.Merge(set.Warnings())
+	}
+	return nil
 }
 
 // evaluation holds the state of one pass over the series of a PromQL selector. If several
@@ -93,6 +116,7 @@ type evaluation struct {
 	// from is the time before which samples are ignored.
 	from       int64
 	acquireCPU func(context.Context) (func(), error)
+	observe    func(chunkBytes int) error
 	results    []*result
 	cost       *readcost.Cost
 
@@ -131,8 +155,9 @@ func (e *evaluation) run(ctx context.Context, set storage.ChunkSeriesSet) error 
 		if len(b.runs) > first && hasHistograms(&b.runs[first]) {
 			bytes *= histogramBytes / 8
 		}
-		for i := range b.runs[first:] {
-			bytes += b.runs[first+i].ChunkBytes()
+		chunkBytes, err := e.measure(b.runs[first:])
+		if bytes += chunkBytes; err != nil {
+			return err
 		}
 		if b.bytes += bytes; b.bytes+bytes <= batchBytes && len(b.ends) < batchSeries {
 			continue
@@ -166,6 +191,17 @@ func (e *evaluation) run(ctx context.Context, set storage.ChunkSeriesSet) error 
 		}
 	}
 	return nil
+}
+
+// measure returns the size of the chunks of one series, and reports it to Source.Observe.
+func (e *evaluation) measure(runs []samplemerge.Run) (bytes int, err error) {
+	for i := range runs {
+		bytes += runs[i].ChunkBytes()
+	}
+	if e.observe != nil {
+		err = e.observe(bytes)
+	}
+	return bytes, err
 }
 
 // start waits until a worker is free to evaluate the batch of series b, and marks the batch as
@@ -225,7 +261,11 @@ func (e *evaluation) collect() error {
 			if !r.selects(lset) {
 				continue
 			}
-			if err := r.add(row); err != nil {
+			err := r.add(row)
+			if err == nil && r.shards > 0 {
+				err = r.noteOrigin(lset)
+			}
+			if err != nil {
 				return err
 			}
 		}

@@ -22,10 +22,17 @@ type result struct {
 	matrix        *array.Matrix
 
 	dropsName bool
-	seen      map[uint64]struct{} // hashes of the label sets without the name; nil if only one metric is selected
-	name      string              // the last metric name that warnIfNotCounter checked
-	buf       []float64
+	// seen maps the hash of each label set without the name to its hash with the name. It is nil if only one
+	// metric is selected.
+	seen map[uint64]uint64
+	name string // the last metric name that warnIfNotCounter checked
+	buf  []float64
+
+	shards  int      // Piece.Shards, or 0 if the whole leaf is evaluated
+	origins [][]byte // in a piece, the encoded labels of the first series of each row
 }
+
+var errSameLabels = array.FallbackError{Reason: "same labels"}
 
 func newResult(l *Leaf, arena *array.Arena) *result {
 	r := &result{leaf: l, arena: arena, matrix: &array.Matrix{Grid: l.grid}}
@@ -41,7 +48,7 @@ func newResult(l *Leaf, arena *array.Arena) *result {
 		r.aggregation = array.NewAggregation(l.aggregate, l.grid, arena)
 	}
 	if !l.selectsOneMetric() {
-		r.seen = map[uint64]struct{}{}
+		r.seen = map[uint64]uint64{}
 	}
 	return r
 }
@@ -89,13 +96,17 @@ func (r *result) add(row array.Row) (err error) {
 			return nil
 		}
 	}
+	if r.shards > 1 {
+		if err := r.aggregation.CheckMergeable(&row); err != nil {
+			return err
+		}
+	}
 	return r.aggregation.Add(row, false)
 }
 
 // finish completes the result after all input series have been added, and stores it in r.leaf for
 // Leaf.Evaluate to return.
-func (r *result) finish(warnings annotations.Annotations) error {
-	r.matrix.Warnings.Merge(warnings)
+func (r *result) finish() error {
 	r.leaf.result = r.matrix
 	if r.aggregation == nil {
 		return nil
@@ -126,7 +137,7 @@ var keepsName = map[string]bool{"first_over_time": true, "last_over_time": true}
 //
 // To detect such duplicates, dropName adds the hash of each result to the "seen" map. The map may
 // be nil if all series have the same metric name.
-func dropName(lset labels.Labels, seen map[uint64]struct{}) (labels.Labels, error) {
+func dropName(lset labels.Labels, seen map[uint64]uint64) (labels.Labels, error) {
 	short := lset.DropReserved(schema.IsMetadataLabel)
 	if seen == nil {
 		if lset.Has(model.MetricTypeLabel) || lset.Has(model.MetricUnitLabel) {
@@ -136,9 +147,9 @@ func dropName(lset labels.Labels, seen map[uint64]struct{}) (labels.Labels, erro
 	}
 	hash := short.Hash()
 	if _, duplicate := seen[hash]; duplicate {
-		return short, array.FallbackError{Reason: "same labels"}
+		return short, errSameLabels
 	}
-	seen[hash] = struct{}{}
+	seen[hash] = lset.Hash()
 	return short, nil
 }
 

@@ -12,9 +12,9 @@ import (
 	"github.com/duramendb/duramen/querier/array"
 )
 
-// windows describes the samples that l reads from each series, so that the storage can decide which
+// Windows describes the samples that l reads from each series, so that the storage can decide which
 // days it may provide as rollup chunks.
-func (l *Leaf) windows() *rollup.Windows {
+func (l *Leaf) Windows() *rollup.Windows {
 	_, last := l.times()
 	w := &rollup.Windows{First: l.grid.Start - l.offset, Last: last, Step: l.grid.Step, Length: l.window}
 	switch l.name {
@@ -37,7 +37,7 @@ func (l *Leaf) WindowsOf(s *parser.VectorSelector) *rollup.Windows {
 	if l.selector != s {
 		return nil
 	}
-	return l.windows()
+	return l.Windows()
 }
 
 // countsSamples reports whether the function's result depends on the number of samples in holes. Sums

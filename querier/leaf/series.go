@@ -39,7 +39,7 @@ type evaluator struct {
 // timestamp of the oldest sample that the evaluator may use.
 func newEvaluator(ctx context.Context, l *Leaf, from int64) *evaluator {
 	e := &evaluator{ctx: ctx, leaf: l, stretch: newStretchKernel(l), in: make(promql.Matrix, 1)}
-	e.window.from, e.window.keepStale, e.window.windows = from, l.call == nil, l.windows()
+	e.window.from, e.window.keepStale, e.window.windows = from, l.call == nil, l.Windows()
 	if l.call == nil {
 		return e
 	}

@@ -81,10 +81,7 @@ func sumIsOrderFree(rows []array.Row) bool {
 			}
 		}
 	}
-	const (
-		maxSpread = 1 << 51
-		maxValue  = 1e280 // No partial sum of such values overflows.
-	)
+	const maxSpread = 1 << 51
 	n := float64(len(rows))
-	return largest < maxValue && n*n*(largest/smallest) <= maxSpread
+	return largest < array.MaxSummand && n*n*(largest/smallest) <= maxSpread
 }

@@ -67,6 +67,7 @@ type scraped struct {
 func openDB(t testing.TB) *tsdb.DB {
 	opts := tsdb.DefaultOptions()
 	opts.RetentionDuration, opts.OutOfOrderTimeWindow = 0, 3*hour
+	opts.EnableSharding = true
 	db, err := tsdb.Open(t.TempDir(), promslog.NewNopLogger(), nil, opts, nil)
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, db.Close()) })

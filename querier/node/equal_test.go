@@ -91,7 +91,14 @@ type outcome struct {
 type planFunc func(*parser.EvalStmt) *Plan
 
 // runOverArrays is like run, but evaluates as much as possible with this package. plan may be nil.
-func (q testQuery) runOverArrays(e promql.QueryEngine, from db, plan planFunc) (o outcome) {
+func (q testQuery) runOverArrays(e promql.QueryEngine, from db, plan planFunc) outcome {
+	return q.runSplit(e, from, plan, nil)
+}
+
+// runSplit is like runOverArrays, and sets leaf.Source.Split.
+func (q testQuery) runSplit(
+	e promql.QueryEngine, from db, plan planFunc, split func(context.Context, *leaf.Leaf, leaf.Source) error,
+) (o outcome) {
 	source := &withPlaceholders{}
 	query, err := q.prepare(e, source)
 	if err != nil {
@@ -113,6 +120,7 @@ func (q testQuery) runOverArrays(e promql.QueryEngine, from db, plan planFunc) (
 	source.plan, source.open = o.plan, func() (storage.Querier, error) { return from.Querier(mint, maxt) }
 	arrays := sourceOf(chunks, &budget{}, &o.reads)
 	defer arrays.Arena.Release()
+	arrays.Split = split
 
 	r := &promql.Result{}
 	switch m, err := o.plan.Evaluate(context.Background(), arrays, math.MaxInt); {

@@ -85,6 +85,16 @@ func (p *Plan) WindowsOf(s *parser.VectorSelector) *rollup.Windows {
 	return nil
 }
 
+// Leaf returns the leaf with the given leaf.Leaf.ID, or nil.
+func (p *Plan) Leaf(id string) *leaf.Leaf {
+	for _, l := range p.leaves {
+		if l.ID() == id {
+			return l
+		}
+	}
+	return nil
+}
+
 // gridOf returns the timestamps of a statement. It converts times in the same way as Prometheus'
 // engine, including the overflow for times that do not fit into int64 nanoseconds.
 func gridOf(s *parser.EvalStmt) array.Grid {
