@@ -10,6 +10,7 @@ import (
 	"github.com/oklog/ulid/v2"
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
+	"github.com/duramendb/duramen/ring"
 )
 
 // Member identifies one store-gateway instance.
@@ -41,6 +42,17 @@ func (s StaticMembers) StoreGateways() []Member {
 	members := make([]Member, len(s))
 	for i, address := range s {
 		members[i] = Member{ID: address, Address: address}
+	}
+	return members
+}
+
+// RingMembers lists the store-gateways of the ring that the function returns.
+type RingMembers func() *ring.Ring
+
+// StoreGateways implements Members.
+func (current RingMembers) StoreGateways() (members []Member) {
+	for _, m := range current().Members(ring.RoleStoreGateway) {
+		members = append(members, Member{ID: m.ID, Address: m.Address})
 	}
 	return members
 }

@@ -88,7 +88,7 @@ func (r readMembers) Failing(m ring.Member) bool {
 func buildStoreGatewayClient(a *App) (*service.Service, error) {
 	var members storegateway.Members = storegateway.StaticMembers(a.cfg.Querier.StoreGatewayAddresses)
 	if a.ring != nil && len(a.cfg.Querier.StoreGatewayAddresses) == 0 {
-		members = ringGateways{a.ring}
+		members = storegateway.RingMembers(a.ring.Ring)
 	}
 	if a.peers == nil { // A single node with static addresses has no connection pool yet.
 		if err := a.openPeerPool(); err != nil {

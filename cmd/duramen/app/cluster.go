@@ -11,7 +11,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/duramendb/duramen/chunkstore/storegateway"
 	"github.com/duramendb/duramen/ingester"
 	"github.com/duramendb/duramen/ingester/membership"
 	"github.com/duramendb/duramen/ingester/rpc"
@@ -180,17 +179,6 @@ func buildPeers(a *App) (*service.Service, error) {
 		}
 		return a.peerSync.Run(ctx, misdirected, stale)
 	}}), nil
-}
-
-// ringGateways lists the store-gateways of the ring. It implements storegateway.Members.
-type ringGateways struct{ node *gossip.Node }
-
-func (g ringGateways) StoreGateways() []storegateway.Member {
-	var members []storegateway.Member
-	for _, m := range g.node.Ring().Members(ring.RoleStoreGateway) {
-		members = append(members, storegateway.Member{ID: m.ID, Address: m.Address})
-	}
-	return members
 }
 
 // bootID returns the kernel's boot ID, which changes at every reboot. The ingester uses it to
