@@ -17,6 +17,7 @@ import (
 	"github.com/duramendb/duramen/querier/api"
 	"github.com/duramendb/duramen/querier/engine"
 	"github.com/duramendb/duramen/querier/metricusage"
+	"github.com/duramendb/duramen/querier/split"
 	"github.com/duramendb/duramen/querier/tiered"
 )
 
@@ -34,6 +35,7 @@ type Config struct {
 	MemoryFraction                     float64       `yaml:"memory_fraction"`
 	EnableArrayEvaluation              bool          `yaml:"enable_array_evaluation"`
 	ResultCacheShare                   float64       `yaml:"result_cache_share"`
+	SplitSeries                        int           `yaml:"split_series"`
 
 	// RemoteReadSampleLimit limits the samples in a non-streamed remote read response.
 	// RemoteReadConcurrentLimit limits concurrent remote reads, and 0 means no limit.
@@ -72,6 +74,8 @@ type Config struct {
 	Usage *metricusage.Recorder `yaml:"-"`
 	// Metadata provides the metric metadata in the bucket. If it is nil, only ingesters are queried.
 	Metadata *metricmetadata.Store `yaml:"-"`
+	// Peers are the other queriers, which evaluate pieces of large queries. It is nil on a single node.
+	Peers *split.Peers `yaml:"-"`
 }
 
 // BuildInfo is the response of /api/v1/status/buildinfo. Clients such as Grafana use Version to
@@ -100,6 +104,8 @@ func (c *Config) engineConfig() engine.Config {
 		ResultCacheBytes:               c.ResultCacheBytes,
 		Arrays:                         c.EnableArrayEvaluation,
 		EnablePromQLDelayedNameRemoval: c.EnablePromQLDelayedNameRemoval,
+		SplitSeries:                    c.SplitSeries,
+		Peers:                          c.Peers,
 		Usage:                          c.Usage,
 	}
 }
@@ -170,6 +176,9 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	f.Float64Var(&c.ResultCacheShare, "querier.result-cache-share", 0.05,
 		"Fraction of the memory limit (chunkstore.memory.limit_bytes) for cached results of range queries. The "+
 			"request header Cache-Control: no-store bypasses the cache. 0 disables the cache.")
+	f.IntVar(&c.SplitSeries, "querier.split-series", 50_000,
+		"Number of series at which a selector is divided into pieces that several queriers evaluate. A selector "+
+			"with 256 MiB of chunks is also divided. 0 disables splitting.")
 	c.RemoteReadSampleLimit, c.RemoteReadConcurrentLimit, c.RemoteReadMaxBytesInFrame = 50_000_000, 10, 40<<20
 }
 
@@ -191,6 +200,8 @@ func (c *Config) Validate() error {
 			duration.Text(c.LookbackDelta))
 	case c.MaxConcurrent <= 0:
 		return fmt.Errorf("querier.max_concurrent is %d, must be positive (for example 20)", c.MaxConcurrent)
+	case c.SplitSeries < 0:
+		return fmt.Errorf("querier.split_series is %d, must not be negative (for example 50000)", c.SplitSeries)
 	default:
 		return nil
 	}

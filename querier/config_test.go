@@ -16,6 +16,7 @@ func TestConfig(t *testing.T) {
 		Timeout: 2 * time.Minute, MaxSamples: 50_000_000, LookbackDelta: 5 * time.Minute, MaxConcurrent: 20,
 		RemoteReadSampleLimit: 50_000_000, RemoteReadConcurrentLimit: 10, RemoteReadMaxBytesInFrame: 40 << 20,
 		MemoryFraction: 0.3, EnableArrayEvaluation: true, ResultCacheShare: 0.05,
+		SplitSeries: 50_000,
 	}, cfg)
 	for field, invalidate := range map[string]func(*Config){
 		"querier.timeout":            func(c *Config) { c.Timeout = 0 },

@@ -198,7 +198,8 @@ func (v *Values) registerRuleFlags(f *flag.FlagSet) {
 func (v *Values) registerQueryFlags(f *flag.FlagSet) {
 	f.IntVar(&v.MaxFetchedSeriesPerQuery, "limits.max-fetched-series-per-query", 1_000_000,
 		"Maximum number of series that one query can select, across all its selectors. 0 means no limit. Larger "+
-			"queries are rejected with 422.")
+			"queries are rejected with 422. If a query is split (querier.split_series), the limit applies to "+
+			"each piece.")
 	bytesize.Var(f, &v.MaxFetchedChunkBytesPerQuery, "limits.max-fetched-chunk-bytes-per-query", 16<<30,
 		"Maximum size in bytes of the chunks that one query can fetch from object storage. 0 means no limit. Larger "+
 			"queries are rejected with 422 before the chunks are read.")

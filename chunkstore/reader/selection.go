@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 
@@ -503,6 +504,14 @@ func (sel *selection) tooManySeries(kept, got int64) error {
 		"query selects too many series: tracking them needs more than %d bytes, but may use only half of the "+
 			"query's %d bytes of memory (chunkstore.memory.query_fraction); select fewer series or a "+
 			"shorter time range, or the operator can raise this limit", kept, got)
+}
+
+// IsTooManySeries reports whether a query was rejected because of the number of its series. Only the kind and the
+// text of an error pass through a store-gateway, so it examines the text.
+func IsTooManySeries(err error) bool {
+	text := err.Error()
+	return errkind.Of(err) == errkind.Unprocessable &&
+		(strings.Contains(text, "(max_fetched_series_per_query)") || strings.Contains(text, "selects too many series"))
 }
 
 // readsChunks reports whether the query needs chunk data. Queries that only list series do not.

@@ -389,6 +389,17 @@ groups:
             Queries fail because of a server-side fault, so dashboards and API clients receive errors. Run a failing
             query and read the error response, which identifies the cause.
 
+      - alert: DuramenQueryPiecesFailing
+        expr: rate(duramen_querier_pieces_total{outcome="failed"}[5m]) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          runbook_url: https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramenquerypiecesfailing
+          summary: Other queriers fail to evaluate the pieces of queries from {{ $labels.instance }}.
+          description: >-
+            The pieces are retried on other queriers, so large queries are slower. The log of this instance names the
+            failing querier and the error.
+
       - alert: DuramenHTTPHandlerPanicked
         expr: increase(duramen_http_panics_total[15m]) > 0
         labels: {severity: critical}

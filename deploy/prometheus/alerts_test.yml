@@ -344,6 +344,19 @@ tests:
         eval_time: 40m
         exp_samples: [{labels: '{instance="a:9009"}', value: 1}]
 
+  - name: pieces that keep failing fire an alert, but the crash of one querier does not
+    interval: 1m
+    input_series:
+      - {series: 'duramen_querier_pieces_total{instance="a:9009", outcome="failed"}', values: 0+1x50}
+      - {series: 'duramen_querier_pieces_total{instance="b:9009", outcome="failed"}', values: 0 16x49}
+      - {series: 'duramen_querier_pieces_total{instance="b:9009", outcome="remote"}', values: 0+9x50}
+    promql_expr_test:
+      - expr: ALERTS{alertname="DuramenQueryPiecesFailing", alertstate="firing"}
+        eval_time: 15m
+      - expr: count by (instance) (ALERTS{alertname="DuramenQueryPiecesFailing", alertstate="firing"})
+        eval_time: 45m
+        exp_samples: [{labels: '{instance="a:9009"}', value: 1}]
+
   - name: the series cache alert requires both a full cache and a high miss ratio
     interval: 1m
     input_series:

@@ -15,7 +15,7 @@ import (
 // Counter identifies one of the resource usage counters that are kept for each query.
 type Counter int
 
-// The counters of a Cost.
+// The counters of a Cost. Their numbers are sent between queriers, so a new counter must be added at the end.
 const (
 	Series         Counter = iota // Series selected.
 	Samples                       // Samples decoded.
@@ -26,6 +26,7 @@ const (
 	CachedBytes                   // Bytes read from the disk cache instead of the bucket.
 	CachedPages                   // Series index pages found in the memory cache.
 	ReceivedBytes                 // Bytes received from ingesters and store-gateways.
+	Pieces                        // Pieces of a split query that have been evaluated.
 	numCounters
 )
 
@@ -171,4 +172,32 @@ func (c *Cost) Times() (t Times) {
 		t.Waited[c.waiting] += now.Sub(c.since)
 	}
 	return t
+}
+
+// Totals is the resource usage of one piece of a split query.
+type Totals struct {
+	Counts []int64 // indexed by Counter
+	Worked time.Duration
+}
+
+// Totals returns the usage so far.
+func (c *Cost) Totals() Totals {
+	t := Totals{Worked: c.Times().Worked}
+	for f := range numCounters {
+		t.Counts = append(t.Counts, c.Count(f))
+	}
+	return t
+}
+
+// Merge adds t to c. It ignores counters that only a newer release has.
+func (c *Cost) Merge(t Totals) {
+	if c == nil {
+		return
+	}
+	for f := range min(numCounters, Counter(len(t.Counts))) {
+		c.Add(f, t.Counts[f])
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.worked += t.Worked
 }

@@ -17,8 +17,11 @@ const ShardsLevel = 2
 // must never change. Everything that 0.1.0 supports is available without a feature.
 type Feature string
 
+// QueryPieces is the feature of a member that can evaluate pieces of the queries of other members.
+const QueryPieces Feature = "query-pieces"
+
 // calls returns the features of the calls and messages that were added after 0.1.0.
-func calls() []Feature { return nil }
+func calls() []Feature { return []Feature{QueryPieces} }
 
 // FormatFeature returns the feature of a member that supports the given format level.
 func FormatFeature(level int) Feature { return Feature("format-" + strconv.Itoa(level)) }

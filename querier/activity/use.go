@@ -6,7 +6,7 @@ import "github.com/duramendb/duramen/internal/readcost"
 type Use struct {
 	// Seconds is the wall-clock time from the request to the end of the response. CPUSeconds is the
 	// total time that the querier's goroutines worked on the query. It exceeds the real CPU time on
-	// a busy machine, and excludes work in other processes.
+	// a busy machine, and excludes work in ingesters and store-gateways.
 	Seconds    float64 `json:"seconds"`
 	CPUSeconds float64 `json:"cpu_seconds"`
 	// QueueSeconds, IngestersSeconds and BlocksSeconds are the times spent waiting for a
@@ -29,6 +29,8 @@ type Use struct {
 	BucketBytes    int64 `json:"bucket_bytes"`
 	CachedBytes    int64 `json:"cached_bytes"`
 	CachedPages    int64 `json:"cached_pages"`
+	// Pieces is the number of pieces into which the query was split. The counts and CPUSeconds include them.
+	Pieces int64 `json:"pieces,omitempty"`
 }
 
 // UseOf returns a snapshot of the time and resources that a query has used so far, read from the
@@ -49,6 +51,7 @@ func UseOf(c *readcost.Cost) Use {
 		BucketBytes:      c.Count(readcost.BucketBytes),
 		CachedBytes:      c.Count(readcost.CachedBytes),
 		CachedPages:      c.Count(readcost.CachedPages),
+		Pieces:           c.Count(readcost.Pieces),
 	}
 	u.BytesRead = u.BucketBytes + u.CachedBytes + c.Count(readcost.ReceivedBytes)
 	return u
@@ -70,4 +73,5 @@ func (u *Use) Add(o Use) {
 	u.BucketBytes += o.BucketBytes
 	u.CachedBytes += o.CachedBytes
 	u.CachedPages += o.CachedPages
+	u.Pieces += o.Pieces
 }

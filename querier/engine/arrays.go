@@ -38,7 +38,8 @@ func (r *retryingQuery) evaluateArrays(ctx context.Context, s *parser.EvalStmt, 
 	plan := node.NewPlan(s, e.cfg.SubqueryStep)
 	plan.OrderSensitive, running.plan, running.querier = running.orderSensitive, plan, querier
 	plan.MaxPadding = r.state.slot.lane.memoryClasses.large / 4
-	matrix, err := plan.Evaluate(ctx, querier.arraySource(ctx, arena), e.cfg.MaxSamples)
+	source := querier.withSplitting(querier.arraySource(ctx, arena), r.String(), s)
+	matrix, err := plan.Evaluate(ctx, source, e.cfg.MaxSamples)
 	if fallback, _ := errors.AsType[array.FallbackError](err); fallback.Reason == array.ReasonPanic {
 		// Prometheus' functions also panic for some invalid arguments, so this is not always a bug.
 		e.log.WarnContext(ctx, "array evaluation panicked, repeating the query in the Prometheus engine",
@@ -121,7 +122,7 @@ func (q *Querier) arraySource(ctx context.Context, arena *array.Arena) leaf.Sour
 	}
 
 	queueKey := q.query.slot.tenantID // Every evaluation has a slot.
-	if q.query.slot.lane == &q.query.engine.rules {
+	if q.query.slot.lane.forRules {
 		// No tenant ID starts with a slash, so a tenant's rules are scheduled separately from its
 		// API queries.
 		queueKey = "/" + queueKey

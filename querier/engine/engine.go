@@ -27,6 +27,7 @@ import (
 	"github.com/duramendb/duramen/querier/leaf"
 	"github.com/duramendb/duramen/querier/metricusage"
 	"github.com/duramendb/duramen/querier/resultcache"
+	"github.com/duramendb/duramen/querier/split"
 	"github.com/duramendb/duramen/querier/tiered"
 	"github.com/duramendb/duramen/tenant"
 )
@@ -35,6 +36,8 @@ import (
 type Limits interface {
 	// MaxFetchedSeriesPerQuery limits the series that all selectors of a query select together.
 	MaxFetchedSeriesPerQuery(tenantID string) int
+	// MaxFetchedChunkBytesPerQuery limits the chunks that all pieces of a split query read together.
+	MaxFetchedChunkBytesPerQuery(tenantID string) int64
 	// MaxQueryLength is the longest time range that one selector may read.
 	MaxQueryLength(tenantID string) time.Duration
 	// MaxQueuedQueries limits the waiting queries and, separately, the waiting remote reads.
@@ -56,6 +59,9 @@ type Config struct {
 	MemoryBytes, ResultCacheBytes                        int64
 
 	Arrays, EnablePromQLDelayedNameRemoval bool
+
+	SplitSeries int
+	Peers       *split.Peers
 
 	Usage *metricusage.Recorder
 }
@@ -79,6 +85,9 @@ type Engine struct {
 	cores    *admission.Semaphore // limits the CPU cores that evaluate arrays, across all queries
 	buffers  leaf.Buffers
 	pool     array.Pool
+
+	splitter           *split.Splitter
+	pieces, rulePieces lane // for the pieces of split API queries and rule queries
 }
 
 // New returns an Engine that reads from store. It starts no goroutine.
@@ -109,6 +118,10 @@ func New(
 	rules := max(minRuleSlots, cfg.MaxConcurrent/ruleLaneDivisor)
 	e.rules = e.newLane(rules, cfg.MemoryBytes/ruleLaneDivisor, newRuleSlotPool(rules, m),
 		func(n int) *slotPool { return newRuleSlotPool(n, m) })
+	e.pieces = e.newPieceLane(cfg.MaxConcurrent, cfg.MemoryBytes)
+	e.rulePieces = e.newPieceLane(rules, cfg.MemoryBytes/ruleLaneDivisor)
+	e.rules.forRules, e.rulePieces.forRules = true, true
+	e.splitter = split.New(cfg.SplitSeries, cfg.Peers, e.EvaluatePiece, now, log, reg)
 	e.guard = newMemoryGuard(e.memoryClasses.small, log, m.memoryAborts)
 	return e
 }

@@ -13,7 +13,7 @@ const (
 
 type metrics struct {
 	running, large, reads, waiting                 prometheus.Gauge
-	rules, waitingRules                            prometheus.Gauge
+	rules, waitingRules, pieces, waitingPieces     prometheus.Gauge
 	waitSeconds                                    prometheus.Histogram
 	missingBlocks, interruptedReads, memoryRetries prometheus.Counter // retries
 	queueFull, tooLarge, memoryAborts              prometheus.Counter
@@ -46,6 +46,10 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 				"at least 4."),
 		waitingRules: gauge("queued_rule_queries",
 			"Number of rule queries that are waiting for a concurrency slot."),
+		pieces: gauge("running_pieces",
+			"Number of pieces of split queries that this process is evaluating."),
+		waitingPieces: gauge("queued_pieces",
+			"Number of pieces of split queries that are waiting for a concurrency slot."),
 		waitSeconds: f.NewHistogram(prometheus.HistogramOpts{
 			Name: "duramen_querier_queue_duration_seconds", Buckets: buckets,
 			Help: "Time that queries and remote reads waited for a concurrency slot, in seconds.",

@@ -25,6 +25,8 @@ type tierReader interface {
 	SelectChunks(context.Context, bool, *storage.SelectHints, ...*labels.Matcher) storage.ChunkSeriesSet
 	SelectWindows(ctx context.Context, w *rollup.Windows, matchers []*labels.Matcher) storage.ChunkSeriesSet
 	Estimate(ctx context.Context, w *rollup.Windows, matchers ...*labels.Matcher) (reader.Estimate, error)
+	Layouts(ctx context.Context, matchers []*labels.Matcher) ([]tiered.Layout, error)
+	Suspend() error
 	RetentionStart() int64
 	HasDeletions() bool
 	HasWarnings() bool

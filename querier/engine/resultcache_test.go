@@ -315,6 +315,7 @@ func (d uncacheableRecent) StableChunkQuerier(
 type uncacheableQuerier struct{ storage.ChunkQuerier }
 
 func (uncacheableQuerier) Cacheable() bool { return false }
+func (uncacheableQuerier) Zones() []string { return nil }
 
 // The API accepts time ranges whose length overflows an int64 of milliseconds.
 func TestOverflowingRangeBypassesCache(t *testing.T) {

@@ -11,13 +11,21 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// withRollups calls read with a context that allows the use of rollups. If a rollup causes read to fail,
-// withRollups calls it again without that rollup. RollupUse.Avoid limits the number of attempts.
+// withRollups is like tryRollups, and records how a successful read used the bucket.
 func (q *Query) withRollups(ctx context.Context, read func(context.Context) error) error {
+	err := q.tryRollups(ctx, read)
+	if err == nil {
+		q.recordDays(q.rollups.Selectors)
+	}
+	return err
+}
+
+// tryRollups calls read with a context that allows the use of rollups. If a rollup causes read to fail,
+// tryRollups calls it again without that rollup. RollupUse.Avoid limits the number of attempts.
+func (q *Query) tryRollups(ctx context.Context, read func(context.Context) error) error {
 	for {
 		err := read(q.rollups.Begin(ctx))
 		if err == nil {
-			q.recordDays(q.rollups.Selectors)
 			return nil
 		}
 		switch reason := q.rollups.Avoid(Cause(err)); reason {

@@ -222,6 +222,7 @@ func (f *Fanout) open(
 	for range maxPlans {
 		got, err := gatherWithRetry(ctx, f, request[ingesterapi.Coverage]{
 			op: "plan", tenantID: tenantID, mint: mint, lightweight: true, rotation: rotation,
+			preferred: tiered.PreferredZones(ctx),
 			call: func(ctx context.Context, m member) (ingesterapi.Coverage, error) {
 				held, err := m.Plan(ctx, tenantID, view, mint, maxt)
 				if err == nil {

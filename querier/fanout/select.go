@@ -50,6 +50,9 @@ type session struct {
 // counters, from which the cache detects new samples.
 func (s *session) Cacheable() bool { return !s.uncacheable }
 
+// Zones implements tiered.StableQuerier.
+func (s *session) Zones() []string { return s.zones }
+
 // Close closes all series sets that Select returned, even if they have not been read. Their series
 // become invalid. Close is idempotent.
 func (s *session) Close() error {

@@ -72,11 +72,7 @@ func (l *Leaf) Evaluate(ctx context.Context, source Source) (*array.Matrix, erro
 // EvaluateWhole computes the results of l and of the leaves that share its read in this process, and stores
 // them for Evaluate. It may be called again after an error.
 func (l *Leaf) EvaluateWhole(ctx context.Context, source Source) error {
-	results := make([]*result, len(l.shared))
-	for i, s := range l.shared {
-		results[i] = newResult(s, source.Arena)
-	}
-	err := l.read(ctx, source, results)
+	results, err := l.read(ctx, source)
 	for _, r := range results {
 		if err == nil {
 			err = r.finish()
@@ -85,10 +81,10 @@ func (l *Leaf) EvaluateWhole(ctx context.Context, source Source) error {
 	return err
 }
 
-// read reads the series of l once, and adds them to all results.
-func (l *Leaf) read(ctx context.Context, source Source, results []*result) error {
+// read reads the series of l once, and returns the unfinished result of each leaf that shares the read.
+func (l *Leaf) read(ctx context.Context, source Source) ([]*result, error) {
 	e := &evaluation{
-		leaf: l, acquireCPU: source.AcquireCPU, observe: source.Observe, results: results, cost: readcost.Of(ctx),
+		leaf: l, acquireCPU: source.AcquireCPU, observe: source.Observe, cost: readcost.Of(ctx),
 		idle: make(chan *evaluator, runtime.GOMAXPROCS(0)), buffers: source.Buffers,
 	}
 	if e.buffers == nil {
@@ -97,16 +93,19 @@ func (l *Leaf) read(ctx context.Context, source Source, results []*result) error
 	for range cap(e.idle) {
 		e.idle <- nil // evaluators are created on first use
 	}
+	for _, s := range l.shared {
+		e.results = append(e.results, newResult(s, source.Arena))
+	}
 
 	var set storage.ChunkSeriesSet
 	set, e.from = source.Select(l.Windows(), l.selector.LabelMatchers)
 	if err := e.run(ctx, set); err != nil {
-		return err
+		return nil, err
 	}
-	for _, r := range results {
+	for _, r := range e.results {
 		r.matrix.Warnings.Merge(set.Warnings())
 	}
-	return nil
+	return e.results, nil
 }
 
 // evaluation holds the state of one pass over the series of a PromQL selector. If several
@@ -262,7 +261,7 @@ func (e *evaluation) collect() error {
 				continue
 			}
 			err := r.add(row)
-			if err == nil && r.shards > 0 {
+			if err == nil && r.leaf.shards > 0 {
 				err = r.noteOrigin(lset)
 			}
 			if err != nil {

@@ -40,6 +40,7 @@ type Leaf struct {
 	reader *Leaf         // the leaf that reads the series for this leaf; usually the leaf itself
 	shared []*Leaf       // the leaves whose reader is this leaf
 	result *array.Matrix // result computed by the reader, kept until Evaluate returns it
+	shards int           // Piece.Shards after Restrict, and 0 otherwise
 }
 
 // The reading type describes how to turn the samples of a series into one value per query step, for

@@ -1,8 +1,6 @@
 package leaf
 
 import (
-	"errors"
-
 	"github.com/prometheus/prometheus/model/histogram"
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/tsdb/encoding"
@@ -110,7 +108,7 @@ type annotation struct {
 func encodeAnnotations(all annotations.Annotations, query string) (encoded []annotation) {
 	for text, err := range all {
 		warnings, infos := annotations.Annotations{text: err}.AsStrings(query, 0, 0)
-		encoded = append(encoded, annotation{text, append(warnings, infos...)[0], errors.Is(err, annotations.PromQLInfo)})
+		encoded = append(encoded, annotation{text, append(warnings, infos...)[0], len(infos) > 0})
 	}
 	return encoded
 }

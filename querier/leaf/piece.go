@@ -55,23 +55,27 @@ func (l *Leaf) ID() string {
 	return string(id)
 }
 
-// EvaluatePiece evaluates a piece of l, and returns one Partial for each leaf that shares the read. The results
-// belong to the arena of source. l cannot be evaluated again.
+// Restrict reduces l and the leaves that share its read to one piece. It may be called only once.
+func (l *Leaf) Restrict(p Piece) error {
+	if p.Steps.First < 0 || p.Steps.Len() <= 0 || p.Steps.End > l.grid.Steps() || p.Shard < 0 || p.Shard >= p.Shards ||
+		p.Shards > 1 && l.Sharding() == ShardingUnsupported {
+		return fmt.Errorf("piece %v is invalid for a leaf with %d steps", p, l.grid.Steps())
+	}
+	for _, s := range l.shared {
+		s.grid, s.shards = s.grid.Slice(p.Steps), p.Shards
+	}
+	return nil
+}
+
+// EvaluatePiece evaluates l after a call of Restrict, and returns one Partial for each leaf that shares the read.
+// The results belong to the arena of source. It may be called again after an error.
 //
 // source must return only the series of the piece's shard, in the order that NewJoin is given. query is the text
 // of the statement. The error is array.ErrNeedsOrder if the data cannot be sharded.
-func (l *Leaf) EvaluatePiece(ctx context.Context, source Source, p Piece, query string) (_ []Partial, err error) {
+func (l *Leaf) EvaluatePiece(ctx context.Context, source Source, query string) (_ []Partial, err error) {
 	defer array.Recover(&err)
-	if p.Steps.First < 0 || p.Steps.Len() <= 0 || p.Steps.End > l.grid.Steps() || p.Shard < 0 || p.Shard >= p.Shards {
-		return nil, fmt.Errorf("piece %v is invalid for %d steps", p, l.grid.Steps())
-	}
-	var results []*result
-	for _, s := range l.shared {
-		s.grid = s.grid.Slice(p.Steps)
-		r := newResult(s, source.Arena)
-		r.shards, results = p.Shards, append(results, r)
-	}
-	if err := l.read(ctx, source, results); err != nil {
+	results, err := l.read(ctx, source)
+	if err != nil {
 		return nil, err
 	}
 
@@ -99,7 +103,7 @@ func (r *result) noteOrigin(lset labels.Labels) error {
 
 // partial returns the result of a piece after all series have been added.
 func (r *result) partial(query string) (Partial, error) {
-	if r.shards > 1 {
+	if r.leaf.shards > 1 {
 		r.matrix.Warnings.Merge(r.aggregation.Warnings())
 	} else if r.aggregation != nil {
 		// A group without samples in this piece still determines the order of the joined groups.
@@ -110,7 +114,7 @@ func (r *result) partial(query string) (Partial, error) {
 
 	rows := make([]partialRow, len(r.origins))
 	for i, origin := range r.origins {
-		if r.shards > 1 {
+		if r.leaf.shards > 1 {
 			lset, state := r.aggregation.State(i)
 			rows[i] = partialRow{Labels: encodeLabels(lset), Origin: origin, State: state}
 			continue

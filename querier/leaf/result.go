@@ -28,7 +28,6 @@ type result struct {
 	name string // the last metric name that warnIfNotCounter checked
 	buf  []float64
 
-	shards  int      // Piece.Shards, or 0 if the whole leaf is evaluated
 	origins [][]byte // in a piece, the encoded labels of the first series of each row
 }
 
@@ -96,7 +95,7 @@ func (r *result) add(row array.Row) (err error) {
 			return nil
 		}
 	}
-	if r.shards > 1 {
+	if r.leaf.shards > 1 {
 		if err := r.aggregation.CheckMergeable(&row); err != nil {
 			return err
 		}

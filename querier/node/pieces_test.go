@@ -69,7 +69,9 @@ func (r pieceRunner) evaluate(q testQuery, id string, p leaf.Piece) (decoded []l
 	source := sourceOf(chunks, &budget{}, new(int))
 	defer source.Arena.Release()
 
-	partials, err := NewPlan(stmt, time.Minute).Leaf(id).EvaluatePiece(r.t.Context(), source, p, q.text)
+	l := NewPlan(stmt, time.Minute).Leaf(id)
+	require.NoError(r.t, l.Restrict(p))
+	partials, err := l.EvaluatePiece(r.t.Context(), source, q.text)
 	if err != nil {
 		return nil, err
 	}
@@ -182,7 +184,8 @@ func TestShardsOfSpecialValues(t *testing.T) {
 			runner, step := pieceRunner{t, newPrometheusEngine(), store}, array.Span{End: 1}
 			q := testQuery{text: c.op + "(x)", start: begin, end: begin}
 			split := func(_ context.Context, l *leaf.Leaf, s leaf.Source) error {
-				return runner.join(q, l, s.Arena, []leaf.Piece{{Steps: step, Shards: 2}, {Steps: step, Shard: 1, Shards: 2}})
+				return runner.join(q, l, s.Arena,
+					[]leaf.Piece{{Steps: step, Shards: 2}, {Steps: step, Shard: 1, Shards: 2}})
 			}
 			got := q.runSplit(runner.engine, db{store}, nil, split).text
 			require.Equal(t, c.needsOrder, strings.Contains(got, array.ErrNeedsOrder.Error()), got)

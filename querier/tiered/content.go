@@ -20,7 +20,8 @@ func (q *Querier) HasWarnings() bool { return len(q.tiers.warnings) > 0 }
 // Call Cacheable after the last read, because any read can make the query uncacheable. Calling it
 // after Close is allowed.
 func (q *Querier) Cacheable() bool {
-	return q.cacheable && !slices.ContainsFunc(q.stable, func(s StableQuerier) bool { return !s.Cacheable() })
+	return q.cacheable && !q.diverged &&
+		!slices.ContainsFunc(q.stable, func(s StableQuerier) bool { return !s.Cacheable() })
 }
 
 // maxIntervals is the longest time range of ingester data that a cacheable query may read, as a

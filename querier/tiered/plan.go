@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math"
 	"time"
 
 	"github.com/prometheus/prometheus/storage"
@@ -83,6 +82,8 @@ type tiers struct {
 	parts []reader.Part
 	// retentionStart is the oldest timestamp that the query may return, or math.MinInt64.
 	retentionStart int64
+	// retentionTime is the result of Storage.retentionTime that the plan is based on.
+	retentionTime int64
 	// stored holds the write counts that the ingesters reported.
 	stored []ingesterapi.CommitCounts
 }
@@ -101,7 +102,11 @@ func (t tiers) Close() error {
 //
 // open returns errOutdatedPlan if the ingesters no longer hold all samples of their part.
 func (q *Querier) open(ctx context.Context, tenantID string, fresh bool) (_ tiers, err error) {
-	s, out := q.storage, tiers{recent: storage.NoopChunkedQuerier(), retentionStart: q.storage.RetentionStart(tenantID)}
+	s, out := q.storage, tiers{recent: storage.NoopChunkedQuerier(), retentionTime: q.storage.retentionTime(tenantID)}
+	if q.pin != nil {
+		out.retentionTime, ctx = q.pin.RetentionTime, context.WithValue(ctx, zonesKey{}, q.pin.Zones)
+	}
+	out.retentionStart = s.retentionStartAt(tenantID, out.retentionTime)
 	mint, maxt := max(q.mint, out.retentionStart), q.maxt
 	if mint > maxt {
 		return out, nil
@@ -112,8 +117,13 @@ func (q *Querier) open(ctx context.Context, tenantID string, fresh bool) (_ tier
 	cut, departures, since := s.manifests.cut(tenantID, q.cacheable)
 	if fresh {
 		since = s.manifests.nextSequence()
+	} else if q.pin != nil {
+		cut = q.pin.Cut
 	}
 	if out.plan, err = s.plan(ctx, tenantID, cut, mint, maxt, since); err != nil {
+		return out, err
+	}
+	if out.deletions, err = s.hidden(tenantID, out.manifest, out.retentionTime, mint, maxt); err != nil {
 		return out, err
 	}
 
@@ -139,6 +149,9 @@ func (q *Querier) open(ctx context.Context, tenantID string, fresh bool) (_ tier
 			tenantID, coverage.Floor, coverage.DeletedVersion, errOutdatedPlan)
 	}
 
+	if err := q.checkPin(tenantID, &out); err != nil {
+		return out, errors.Join(err, out.recent.Close())
+	}
 	if len(out.blocks) > 0 {
 		if out.store, err = s.store.ChunkQuerier(tenantID, out.blocks, out.deletions, mint, out.storeMaxt); err != nil {
 			return out, errors.Join(fmt.Errorf("failed to query blocks of tenant %s: %w", tenantID, err),
@@ -170,7 +183,7 @@ func (q *Querier) openRecent(
 
 // plan decides which blocks a query over [mint, maxt] reads. Samples older than the "cut" timestamp
 // come from blocks, and the rest come from ingesters. Even if no blocks are needed, the result
-// includes the known requests to delete series, and warnings about lost samples.
+// includes the known manifest, and warnings about lost samples.
 func (s *Storage) plan(
 	ctx context.Context, tenantID string, cut, mint, maxt int64, since sequence,
 ) (p plan, err error) {
@@ -205,8 +218,7 @@ func (s *Storage) plan(
 		p.warnings.Add(fmt.Errorf("samples from %s to %s may be missing because of data loss: %s",
 			formatTime(r.MinTime), formatTime(r.MaxTime), r.Reason))
 	}
-	p.deletions, err = s.hidden(tenantID, m, mint, maxt)
-	return p, err
+	return p, nil
 }
 
 // pin returns the tenant's manifest (its list of blocks) for a query to use. It fails if the tenant
@@ -241,11 +253,7 @@ func checkNotDeleted(tenantID string, m *manifest.Manifest) error {
 // period. It also does so while clock skew is detected, because a wrong clock could hide all
 // samples.
 func (s *Storage) RetentionStart(tenantID string) int64 {
-	period := s.limits.RetentionPeriod(tenantID)
-	if period <= 0 || !s.cfg.ClockCheck.Trusts(s.now()) {
-		return math.MinInt64
-	}
-	return s.now().UnixMilli() - period.Milliseconds()
+	return s.retentionStartAt(tenantID, s.retentionTime(tenantID))
 }
 
 // checkLength returns an error if a selector's time range exceeds the tenant's maximum query

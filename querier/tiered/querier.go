@@ -62,6 +62,9 @@ type Querier struct {
 	spans      []*tierSpan     // spans of the Select calls
 	cancels    []context.CancelFunc
 	closed     bool
+
+	pin      *Pin // nil unless the query is split
+	diverged bool // true if a plan differed from pin
 }
 
 // NewQuerier returns a querier for samples in [mint, maxt], in milliseconds since the Unix epoch.
@@ -97,6 +100,9 @@ func (q *Querier) Plan(ctx context.Context, attempt *Attempt) (isNew bool, err e
 
 	if _, replicated := q.storage.recent.(ReplicatedRecent); replicated {
 		ctx = context.WithValue(ctx, callerKey{}, attempt.Caller)
+	}
+	if pin, ok := pieceOf(ctx).Pins[id]; ok {
+		q.pin = new(pin)
 	}
 	q.tiers, err = q.open(ctx, id, attempt.FreshManifest)
 	// If the ingesters report that the query's list of blocks is outdated, reload it and plan
@@ -139,21 +145,7 @@ func (q *Querier) Close() error {
 		return nil
 	}
 	q.closed = true
-	for _, s := range q.spans {
-		s.end(nil)
-	}
-	for _, cancel := range q.cancels {
-		cancel()
-	}
-
-	var err error
-	if q.planned {
-		err = q.tiers.Close()
-	}
-	for _, o := range q.olderPlans {
-		err = errors.Join(err, o.Close())
-	}
-	return err
+	return q.Suspend()
 }
 
 // storeContext returns the context for reading blocks from object storage. The context expires
@@ -317,6 +309,9 @@ func (q *Querier) SelectWindows(
 ) storage.ChunkSeriesSet {
 	mint, maxt := w.Times()
 	hints := &storage.SelectHints{Start: mint, End: maxt}
+	if p := pieceOf(ctx); p.Shards > 1 {
+		hints.ShardIndex, hints.ShardCount = uint64(p.Shard), uint64(p.Shards)
+	}
 	if err := q.CheckLength(ctx, hints); err != nil {
 		return storage.ErrChunkSeriesSet(err)
 	}

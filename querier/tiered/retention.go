@@ -14,18 +14,39 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
+// noRetention is the retention time at which no sample has expired.
+const noRetention = math.MinInt64
+
+// retentionTime returns the time from which the tenant's retention periods are measured, in milliseconds since
+// the Unix epoch. It returns noRetention if there are no such periods, and while clock skew is detected.
+func (s *Storage) retentionTime(tenantID string) int64 {
+	if s.limits.RetentionPeriod(tenantID) > 0 || s.limits.RetentionRules(tenantID) != nil {
+		if now := s.now(); s.cfg.ClockCheck.Trusts(now) {
+			return now.UnixMilli()
+		}
+	}
+	return noRetention
+}
+
+// retentionStartAt is like RetentionStart for a result of retentionTime.
+func (s *Storage) retentionStartAt(tenantID string, retentionTime int64) int64 {
+	period := s.limits.RetentionPeriod(tenantID)
+	if period <= 0 || retentionTime == noRetention {
+		return math.MinInt64
+	}
+	return retentionTime - period.Milliseconds()
+}
+
 // hidden returns the deletions of m and the tenant's retention rules, as far as they affect [mint, maxt].
-// The rules hide nothing while clock skew is detected.
-func (s *Storage) hidden(tenantID string, m *manifest.Manifest, mint, maxt int64) (*tombstone.Set, error) {
+func (s *Storage) hidden(
+	tenantID string, m *manifest.Manifest, retentionTime, mint, maxt int64,
+) (*tombstone.Set, error) {
 	set, err := s.manifests.deletions(m, mint, maxt)
 	rules := s.limits.RetentionRules(tenantID)
-	if err != nil || rules == nil {
+	if err != nil || rules == nil || retentionTime == noRetention {
 		return set, err
 	}
-	if now := s.now(); s.cfg.ClockCheck.Trusts(now) {
-		set = set.WithRetention(rules, now.UnixMilli()).InRange(mint, maxt)
-	}
-	return set, nil
+	return set.WithRetention(rules, retentionTime).InRange(mint, maxt), nil
 }
 
 // withoutExpired filters out the series that have no chunk within their retention period and the queried

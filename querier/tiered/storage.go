@@ -59,6 +59,8 @@ type StableQuerier interface {
 	// responded, if samples may be missing, or if a replica does not count its writes. It may be
 	// called after Close.
 	Cacheable() bool
+	// Zones returns the zones whose write counters were read. The caller must not modify the result.
+	Zones() []string
 }
 
 // Store reads samples from blocks in the bucket. ChunkQuerier must read all of the given blocks and
@@ -152,7 +154,7 @@ func (s *Storage) NeedsBucket(tenantID string, mint int64) bool {
 // The result includes the tenant's retention rules.
 func (s *Storage) Deletions(ctx context.Context, tenantID string, mint, maxt int64) (*tombstone.Set, error) {
 	m, _ := s.manifests.peek(ctx, tenantID)
-	return s.hidden(tenantID, m, mint, maxt)
+	return s.hidden(tenantID, m, s.retentionTime(tenantID), mint, maxt)
 }
 
 // NewestManifest reads the tenant's newest manifest (its list of blocks and series deletions) from

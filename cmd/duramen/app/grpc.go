@@ -12,6 +12,7 @@ import (
 	"github.com/duramendb/duramen/internal/grpcserver"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/internal/tracing"
+	"github.com/duramendb/duramen/querier/split"
 	"github.com/duramendb/duramen/ring/memberrpc"
 	"github.com/duramendb/duramen/tenant"
 )
@@ -46,6 +47,9 @@ func buildGRPC(a *App) (*service.Service, error) {
 	}
 	if a.ring != nil {
 		a.members.Register(s.GRPC())
+	}
+	if a.ring != nil && a.cfg.hasRole(roleQuerier) {
+		split.Register(s.GRPC(), a.querier.EvaluatePiece, a.logger("querier"))
 	}
 	if a.ring != nil && a.ingester != nil {
 		push := rpc.NewServer(a.ingester, a.ring, a.tracing, a.logger("push"), a.reg)

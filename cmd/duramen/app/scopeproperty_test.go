@@ -318,6 +318,7 @@ func (s *scopeScenario) compare(t *testing.T, n *node, old, now time.Time) {
 		sameGet("/api/v1/query", "query", selector+"[14h]")
 		sameGet("/api/v1/query_range", "query", expr)
 		sameGet("/api/v1/query_range", "query", expr) // The second request uses the result cache.
+		sameGet("/api/v1/query_range", "query", "count by (team) ("+selector+")")
 		sameGet("/api/v1/query_exemplars", "query", selector+" or "+pick(scopeSelectors))
 		sameGet("/api/v1/series", "match[]", selector, "match[]", pick([]string{"", pick(scopeSelectors)}))
 		sameGet("/federate", "match[]", selector, "match[]", pick(scopeSelectors))
@@ -376,13 +377,29 @@ func TestScopeEqualsReferenceTenant(t *testing.T) {
 }
 
 // The dedicated querier reads ingesters and store-gateways over gRPC.
-func TestScopeEqualsReferenceTenantInCluster(t *testing.T) {
+func TestScopeEqualsReferenceTenantInCluster(t *testing.T) { runScopeInCluster(t) }
+
+func TestScopeEqualsReferenceTenantWithSplitQueries(t *testing.T) {
+	for _, share := range []string{"0", "0.05"} {
+		t.Run("result cache share "+share, func(t *testing.T) {
+			querier := runScopeInCluster(t, "-querier.split-series=1", "-querier.result-cache-share="+share)
+			metrics := querier.do("GET", "/metrics", nil).body
+			require.Regexp(t, `duramen_querier_pieces_total\{outcome="remote"\} [1-9]`, metrics)
+			require.Contains(t, metrics, `duramen_querier_pieces_total{outcome="failed"} 0`)
+		})
+	}
+}
+
+// runScopeInCluster returns the querier that received the requests.
+func runScopeInCluster(t *testing.T, args ...string) *node {
+	t.Helper()
 	s, c := newScopeScenario(t, testseed.New(t)), newCluster(t)
 	s.selectors = nil
 	for i := range testseed.Every(3, s.seed, len(scopeSelectors)) { // Requests take longer in a cluster.
 		s.selectors = append(s.selectors, scopeSelectors[i])
 	}
 	flags := append(scopeFlags(t, s.credentials), "-memberlist.encryption-keys="+strings.Repeat("A", 43)+"=")
+	flags = append(flags, args...)
 	var ingesters []*node
 	for _, zone := range []string{"a", "b", "c"} {
 		ingesters = append(ingesters, c.start("node-"+zone+"-0", zone, roleAll, flags...))
@@ -390,4 +407,5 @@ func TestScopeEqualsReferenceTenantInCluster(t *testing.T) {
 	querier := c.start("querier-0", "a", roleQuerier, flags...)
 	c.waitActive()
 	s.run(t, querier, ingesters...)
+	return querier
 }

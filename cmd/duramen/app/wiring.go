@@ -32,6 +32,7 @@ import (
 	"github.com/duramendb/duramen/querier"
 	"github.com/duramendb/duramen/querier/api"
 	"github.com/duramendb/duramen/querier/metricusage"
+	"github.com/duramendb/duramen/querier/split"
 	"github.com/duramendb/duramen/querier/tiered"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/ring/locallimits"
@@ -244,6 +245,10 @@ func buildQuerier(a *App) (_ *service.Service, err error) {
 	cfg.MemoryBytes = int64(cfg.MemoryFraction * limit)
 	if a.cfg.hasRole(roleQuerier) { // A ruler runs no range queries, so it needs no result cache.
 		cfg.ResultCacheBytes = int64(cfg.ResultCacheShare * limit)
+	}
+
+	if a.ring != nil {
+		cfg.Peers = split.NewPeers(a.instanceID, a.ring, a.peers)
 	}
 
 	recent := a.recentData()

@@ -46,6 +46,20 @@ rows:
             expr: sum(rate(duramen_querier_memory_aborts_total[]))
           - legend: blocked
             expr: sum(rate(duramen_querier_blocked_queries_total[]))
+      - title: Pieces of split queries
+        description: Pieces of large queries per second, by outcome. A failed piece is retried on another querier.
+        unit: reqps
+        queries:
+          - legend: "{{outcome}}"
+            expr: sum by (outcome) (rate(duramen_querier_pieces_total[]))
+      - title: Running and queued pieces
+        description: Pieces that queriers evaluate, and pieces that wait for a slot. If they stay queued, add queriers.
+        unit: short
+        queries:
+          - legend: running
+            expr: sum(duramen_querier_running_pieces)
+          - legend: queued
+            expr: sum(duramen_querier_queued_pieces)
       - title: Evaluations in the Prometheus engine
         description: >-
           Queries that were not evaluated entirely over arrays, by reason. They need more CPU time. Run a query with

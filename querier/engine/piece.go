@@ -1,0 +1,156 @@
+package engine
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/prometheus/prometheus/promql"
+	"github.com/prometheus/prometheus/promql/parser"
+
+	"github.com/duramendb/duramen/internal/admission"
+	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/readcost"
+	"github.com/duramendb/duramen/querier/array"
+	"github.com/duramendb/duramen/querier/leaf"
+	"github.com/duramendb/duramen/querier/node"
+	"github.com/duramendb/duramen/querier/split"
+	"github.com/duramendb/duramen/querier/tiered"
+	"github.com/duramendb/duramen/tenant"
+)
+
+// minPieceSlots lets pieces over recent samples continue while other pieces wait for the bucket.
+const minPieceSlots = 4
+
+// newPieceLane returns the lane for the pieces of queries whose own lane has the given slots and memory. A query
+// holds its slot while it waits for its pieces, so a shared lane could deadlock. The queue needs no limit, because
+// the running queries of the cluster bound its length.
+func (e *Engine) newPieceLane(querySlots int, queryMemory int64) lane {
+	m, slots := e.metrics, max(minPieceSlots, querySlots/2)
+	newPool := func(n int) *slotPool {
+		return &slotPool{name: "pieces of queries", rejected: m.queueFull, Semaphore: admission.New(admission.Config{
+			Capacity: int64(n), Reserve: min(1, int64(n-1)), LeastHeldFirst: true,
+			Held: m.pieces, Waiting: m.waitingPieces,
+		})}
+	}
+	return e.newLane(slots, queryMemory/4, newPool(slots), newPool)
+}
+
+// EvaluatePiece implements split.Evaluator. It trusts the scope of the request, so only members of the cluster
+// may reach it. Every error has an errkind.Kind, except for the errors of ctx and deliver.
+func (e *Engine) EvaluatePiece(ctx context.Context, r *split.Request, deliver func(*split.Response) error) error {
+	scope, err := r.Scope()
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(tenant.WithScope(ctx, scope), e.cfg.Timeout)
+	defer cancel()
+	ctx, err = e.storage.WithPiece(ctx, tiered.Piece{Pins: r.Pins, Shard: r.Piece.Shard, Shards: r.Piece.Shards})
+	if err != nil {
+		return err
+	}
+	ctx, spent := readcost.New(ctx)
+
+	q, pieceLane := e.NewQuery(Options{CarriesWarnings: r.CarriesWarnings}), &e.pieces
+	if r.Rule {
+		pieceLane = &e.rulePieces
+	}
+	if err := q.admit(ctx, pieceLane, r.Queue); err != nil {
+		return err
+	}
+	defer q.Release()
+
+	worked := spent.Work()
+	response, err := q.evaluatePiece(ctx, r)
+	worked()
+	if err == nil {
+		response.Cost = spent.Totals()
+		return deliver(response)
+	}
+	if rejection := split.RejectionOf(err); rejection != nil {
+		return deliver(&split.Response{Rejection: rejection})
+	}
+	if errors.Is(err, ctx.Err()) {
+		return err
+	}
+	// The piece has used up its retries. Without the wrapped errors, the query does not retry it again.
+	return &errkind.Error{
+		Kind: errorKind(asEngineError(err)), RetryAfter: errkind.RetryAfter(err), Err: errors.New(err.Error()),
+	}
+}
+
+// evaluatePiece evaluates a piece with the same retries as a whole query.
+func (q *Query) evaluatePiece(ctx context.Context, r *split.Request) (response *split.Response, _ error) {
+	l, err := q.findLeaf(ctx, r)
+	if err == nil {
+		err = l.Restrict(r.Piece)
+	}
+	if err != nil {
+		return nil, errkind.Wrap(errkind.Invalid, err)
+	}
+
+	mint, _ := l.Windows().Times()
+	err = q.Retry(ctx, mint, nil, func() error {
+		return q.tryRollups(ctx, func(ctx context.Context) (err error) {
+			response, err = q.readPiece(ctx, r, l)
+			return err
+		})
+	})
+	return response, err
+}
+
+// findLeaf plans the query of a piece, and returns the leaf that the piece belongs to.
+func (q *Query) findLeaf(ctx context.Context, r *split.Request) (_ *leaf.Leaf, err error) {
+	promQL, opts := q.slot.lane.small[false], promql.NewPrometheusQueryOpts(false, r.Lookback)
+	var query promql.Query
+	if r.Step == 0 {
+		query, err = promQL.NewInstantQuery(ctx, q, opts, r.Query, time.UnixMilli(r.Start))
+	} else {
+		query, err = promQL.NewRangeQuery(ctx, q, opts, r.Query, time.UnixMilli(r.Start), time.UnixMilli(r.End), r.Step)
+	}
+	if err != nil {
+		return nil, err
+	}
+	defer query.Close()
+
+	if s, ok := query.Statement().(*parser.EvalStmt); ok {
+		if l := node.NewPlan(s, r.SubqueryStep).Leaf(r.Leaf); l != nil {
+			return l, nil
+		}
+	}
+	return nil, errors.New("this querier plans the query differently, probably because it runs another version")
+}
+
+// readPiece makes one attempt to evaluate the restricted leaf l.
+func (q *Query) readPiece(ctx context.Context, r *split.Request, l *leaf.Leaf) (_ *split.Response, err error) {
+	q.evaluation = &evaluation{cost: &cost{}}
+	ctx, leave := q.engine.guard.enter(ctx, q.evaluation)
+	defer leave()
+	if r.Cacheable {
+		q.cache = &cacheInputs{}
+	}
+	querier := q.NewQuerier(l.Windows().Times())
+	defer querier.Close() //nolint:errcheck // The result is complete.
+	querier.applyLimits(ctx)
+
+	// The response refers to the rows of the arena, so the garbage collector releases them.
+	source := querier.arraySource(ctx, array.NewArena(&q.engine.pool, &querier.use))
+	response := &split.Response{Days: map[string][]tiered.Days{}}
+	source.Observe = func(chunkBytes int) error {
+		response.Series++
+		response.ChunkBytes += int64(chunkBytes)
+		return nil
+	}
+	if response.Partials, err = l.EvaluatePiece(ctx, source, r.Query); err != nil {
+		if aborted, ok := errors.AsType[abortedError](context.Cause(ctx)); ok {
+			err = errkind.Wrap(errkind.Unavailable, aborted) // Another querier may have free memory.
+		}
+		return nil, err
+	}
+
+	response.Cacheable = r.Cacheable && !q.cache.incomplete && querier.tiers.Cacheable()
+	for _, s := range q.rollups.Selectors {
+		response.Days[s.Tenant] = s.Days
+	}
+	return response, nil
+}

@@ -1,0 +1,90 @@
+package engine
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"unicode/utf8"
+
+	"github.com/prometheus/prometheus/promql/parser"
+	"github.com/prometheus/prometheus/storage"
+
+	"github.com/duramendb/duramen/internal/readcost"
+	"github.com/duramendb/duramen/querier/array"
+	"github.com/duramendb/duramen/querier/leaf"
+	"github.com/duramendb/duramen/querier/split"
+	"github.com/duramendb/duramen/querier/tiered"
+)
+
+// withSplitting returns a source that evaluates the large leaves of the statement s in pieces.
+func (q *Querier) withSplitting(source leaf.Source, text string, s *parser.EvalStmt) leaf.Source {
+	e, slot := q.query.engine, q.query.slot
+	if e.cfg.SplitSeries == 0 || !utf8.ValidString(text) { // JSON would alter invalid text.
+		return source
+	}
+	maxChunkBytes, _ := q.scope.SmallestLimit(func(id string) int {
+		return int(e.limits.MaxFetchedChunkBytesPerQuery(id))
+	})
+	query := &split.Query{
+		Splitter: e.splitter, Host: splitHost{q, source.Arena}, Scope: q.scope,
+		MaxSeries: q.use.maxSeries, MaxChunkBytes: int64(maxChunkBytes),
+		Statement: split.Statement{
+			Query: text, Start: s.Start.UnixMilli(), End: s.End.UnixMilli(), Step: s.Interval,
+			Lookback: s.LookbackDelta, SubqueryStep: e.cfg.SubqueryStep,
+			Queue: slot.tenantID, Rule: slot.lane.forRules, Cacheable: q.query.cache != nil,
+			CarriesWarnings: q.query.opts.CarriesWarnings,
+		},
+	}
+	source.Split = query.Evaluate
+	return source
+}
+
+// splitHost implements split.Host.
+type splitHost struct {
+	*Querier
+
+	arena *array.Arena
+}
+
+func (h splitHost) Layouts(ctx context.Context, l *leaf.Leaf) ([]tiered.Layout, error) {
+	mint, maxt := l.Windows().Times()
+	if err := h.planSelect(ctx, &storage.SelectHints{Start: mint, End: maxt}); err != nil {
+		return nil, err
+	}
+	return h.tiers.Layouts(ctx, l.Selector().LabelMatchers)
+}
+
+func (h splitHost) Suspend() error { return h.tiers.Suspend() }
+
+func (h splitHost) Checkpoint() (restore func()) {
+	mark, use, rollups := h.arena.Mark(), h.use, &h.query.rollups
+	selectors := len(rollups.Selectors)
+	return func() {
+		h.arena.ReleaseSince(mark)
+		h.use, rollups.Selectors = use, rollups.Selectors[:selectors]
+	}
+}
+
+func (h splitHost) Record(l *leaf.Leaf, p leaf.Piece, r *split.Response) {
+	h.use.cost.Merge(r.Cost)
+	h.use.cost.Add(readcost.Pieces, 1)
+	if cache := h.query.cache; cache != nil && !r.Cacheable {
+		cache.incomplete = true
+	}
+	if p.Shard > 0 { // All shards read the same days.
+		return
+	}
+	for _, id := range slices.Sorted(maps.Keys(r.Days)) {
+		h.query.rollups.Selectors = append(h.query.rollups.Selectors,
+			tiered.SelectorDays{Tenant: id, Matchers: l.Selector().LabelMatchers, Days: r.Days[id]})
+	}
+}
+
+func (h splitHost) CheckPending(bytes int64) error {
+	if limit := h.query.slot.memoryLimit(); limit > 0 && bytes > limit {
+		return memoryLimitError{needs: bytes, limit: limit}
+	}
+	return nil
+}
+
+func (h splitHost) OutOfMemory(err error) bool { return h.query.slot.large && isTooLarge(err) }

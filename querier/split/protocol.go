@@ -1,0 +1,133 @@
+package split
+
+import (
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/duramendb/duramen/chunkstore/reader"
+	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/internal/readcost"
+	"github.com/duramendb/duramen/querier/array"
+	"github.com/duramendb/duramen/querier/leaf"
+	"github.com/duramendb/duramen/querier/tiered"
+	"github.com/duramendb/duramen/tenant"
+)
+
+// Statement holds everything that another querier needs to plan a query in the same way.
+type Statement struct {
+	Query string `json:"query"`
+	// Start and End are in milliseconds since the Unix epoch. Step is 0 for an instant query.
+	Start        int64         `json:"start"`
+	End          int64         `json:"end"`
+	Step         time.Duration `json:"step"`
+	Lookback     time.Duration `json:"lookback"`
+	SubqueryStep time.Duration `json:"subquery_step"`
+
+	// Queue is the tenant or credential under which the query was admitted.
+	Queue string `json:"queue"`
+	// Rule is true for the query of a rule.
+	Rule bool `json:"rule,omitempty"`
+	// CarriesWarnings is true if the client of the query receives its warnings.
+	CarriesWarnings bool `json:"carries_warnings,omitempty"`
+	// Cacheable is true if the result may be stored in the result cache.
+	Cacheable bool `json:"cacheable,omitempty"`
+}
+
+// Request describes one piece of a query. It is sent as JSON.
+type Request struct {
+	Statement
+
+	// Tenants and Only are the tenant.Scope of the query.
+	Tenants []string              `json:"tenants"`
+	Only    []ingesterapi.Matcher `json:"only,omitempty"`
+	Pins    map[string]tiered.Pin `json:"pins"`
+	// Leaf is a leaf.Leaf.ID.
+	Leaf  string     `json:"leaf"`
+	Piece leaf.Piece `json:"piece"`
+}
+
+// Scope returns the series that the piece may read, or an errkind.Invalid error.
+func (r *Request) Scope() (tenant.Scope, error) {
+	only, err := ingesterapi.ParseMatchers(r.Only)
+	if len(r.Tenants) == 0 || !slices.IsSorted(r.Tenants) {
+		err = errors.New("a piece needs a sorted list of tenants")
+	}
+	for _, id := range r.Tenants {
+		err = errors.Join(err, tenant.ValidateID(id))
+	}
+	if err != nil {
+		return tenant.Scope{}, errkind.Wrap(errkind.Invalid, err)
+	}
+	return tenant.Scope{Tenants: r.Tenants, Only: only}, nil
+}
+
+// Response is the result of one piece. It is sent with encoding/gob.
+type Response struct {
+	// If Rejection is not nil, the other fields are meaningless.
+	Rejection *Rejection
+	Partials  []leaf.Partial
+
+	// Series and ChunkBytes are the amounts that the piece has read.
+	Series     int
+	ChunkBytes int64
+	// Cacheable is true if the piece read exactly the sources that the pins describe.
+	Cacheable bool
+	Cost      readcost.Totals
+	// Days describes, by tenant, how the piece read the bucket.
+	Days map[string][]tiered.Days
+}
+
+func (r *Response) bytes() (n int64) {
+	for i := range r.Partials {
+		n += r.Partials[i].Bytes()
+	}
+	return n
+}
+
+// Rejection is a failure of a piece that another querier would repeat.
+type Rejection struct {
+	// NeedsOrder stands for array.ErrNeedsOrder.
+	NeedsOrder bool
+	// Fallback is the reason of an array.FallbackError, or empty.
+	Fallback string
+	// Text is the message of the error.
+	Text string
+}
+
+// RejectionOf returns the Rejection for the error of a piece. It returns nil if another querier may succeed.
+func RejectionOf(err error) *Rejection {
+	r := &Rejection{NeedsOrder: errors.Is(err, array.ErrNeedsOrder), Text: err.Error()}
+	r.Fallback, _ = array.FallbackReason(err)
+	if r.NeedsOrder || r.Fallback != "" || errkind.Of(err) == errkind.Unprocessable {
+		return r
+	}
+	return nil
+}
+
+func (r *Rejection) err() error {
+	switch err := errkind.New(errkind.Unprocessable, "%s", r.Text); {
+	case r.NeedsOrder:
+		return array.ErrNeedsOrder
+	case r.Fallback != "":
+		return array.FallbackError{Reason: r.Fallback, Cause: errors.New(r.Text)}
+	case reader.IsTooManySeries(err):
+		return err
+	}
+	return limitError(r.Text)
+}
+
+// limitError means that pieces have exceeded a limit that more shards would also exceed.
+type limitError string
+
+func (e limitError) Error() string { return string(e) }
+
+// pieceError is the rejection of one piece.
+type pieceError struct {
+	error
+
+	piece leaf.Piece
+}
+
+func (e pieceError) Unwrap() error { return e.error }

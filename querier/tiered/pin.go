@@ -1,0 +1,174 @@
+package tiered
+
+import (
+	"context"
+	"errors"
+	"math"
+	"slices"
+
+	"github.com/prometheus/prometheus/model/labels"
+
+	"github.com/duramendb/duramen/chunkstore/manifest"
+	"github.com/duramendb/duramen/chunkstore/rollup"
+	"github.com/duramendb/duramen/internal/errkind"
+)
+
+// Pin holds the decisions of a plan that all pieces of a split query must share. Times are in milliseconds since
+// the Unix epoch.
+type Pin struct {
+	// Version is the oldest version of the manifest that a piece may use.
+	Version uint64 `json:"version"`
+	// Cut divides the time range between blocks and ingesters.
+	Cut int64 `json:"cut"`
+	// Zones are the ingester zones against which a cached result is validated. They are sorted.
+	Zones []string `json:"zones,omitempty"`
+	// RetentionTime is the time from which retention periods are measured, and Borders identifies the
+	// resulting retention borders.
+	RetentionTime int64    `json:"retention_time"`
+	Borders       []uint64 `json:"borders"`
+}
+
+// Piece restricts the queriers of a context to one piece of a split query.
+type Piece struct {
+	Pins map[string]Pin // by tenant ID
+	// If Shards is above 1, SelectWindows returns only the series whose labels.StableHash modulo Shards is Shard.
+	Shard, Shards int
+}
+
+type (
+	pieceKey struct{}
+	zonesKey struct{}
+)
+
+// WithPiece returns a context for reading p. It returns an errkind.Unavailable error if this process has other
+// retention settings than the process that made the pins.
+func (s *Storage) WithPiece(ctx context.Context, p Piece) (context.Context, error) {
+	for id, pin := range p.Pins {
+		if !slices.Equal(pin.Borders, s.borders(id, pin.RetentionTime)) {
+			return nil, errkind.New(errkind.Unavailable,
+				"the retention settings of tenant %s differ from those with which the query started", id)
+		}
+		s.manifests.source.NoteVersion(id, pin.Version)
+	}
+	return context.WithValue(ctx, pieceKey{}, p), nil
+}
+
+func pieceOf(ctx context.Context) Piece {
+	p, _ := ctx.Value(pieceKey{}).(Piece)
+	return p
+}
+
+// PreferredZones returns the zones that ReplicatedRecent.StableChunkQuerier should read, or nil.
+func PreferredZones(ctx context.Context) []string {
+	zones, _ := ctx.Value(zonesKey{}).([]string)
+	return zones
+}
+
+// borders returns the value of Pin.Borders.
+func (s *Storage) borders(tenantID string, retentionTime int64) []uint64 {
+	borders := []uint64{uint64(s.retentionStartAt(tenantID, retentionTime))}
+	for _, stage := range s.limits.RetentionRules(tenantID).Stages() {
+		borders = append(borders, uint64(retentionTime-stage.AgeMillis), stage.ID)
+	}
+	return borders
+}
+
+// checkPin compares a new plan with the pin of q, if there is one. A plan that differs is still complete, but
+// the fingerprint of the pinned plan does not describe it.
+func (q *Querier) checkPin(tenantID string, t *tiers) error {
+	if q.pin == nil {
+		return nil
+	}
+	if t.manifest.Version < q.pin.Version {
+		return errkind.New(errkind.Unavailable, "failed to read version %d of the manifest of tenant %s",
+			q.pin.Version, tenantID)
+	}
+	q.diverged = q.diverged || t.manifest.Version != q.pin.Version || t.view.Cut != q.pin.Cut ||
+		!slices.Equal(t.zones(), q.pin.Zones)
+	return nil
+}
+
+// zones returns the value of Pin.Zones.
+func (t *tiers) zones() []string {
+	if stable, ok := t.recent.(StableQuerier); ok {
+		return slices.Sorted(slices.Values(stable.Zones()))
+	}
+	return nil
+}
+
+// Layout describes how one tenant's samples are stored, so that a query can be split along the blocks.
+type Layout struct {
+	Tenant string
+	Pin    Pin
+	// Blocks and Rollups are sorted by MinTime. They must not be modified.
+	Blocks  []manifest.Block
+	Rollups []manifest.Rollup
+}
+
+// Layouts returns the Layout of the querier's tenant. Later plans of q use its Pin.
+func (q *Querier) Layouts(ctx context.Context, _ []*labels.Matcher) ([]Layout, error) {
+	t, err := q.currentPlan(ctx)
+	if err != nil {
+		return nil, err
+	}
+	l := Layout{Tenant: q.tenantID, Blocks: t.blocks, Pin: Pin{
+		Cut: math.MaxInt64, RetentionTime: t.retentionTime, Borders: q.storage.borders(q.tenantID, t.retentionTime),
+	}}
+	if m := t.manifest; m != nil { // Otherwise, the whole range has expired.
+		l.Pin.Version, l.Pin.Cut = m.Version, t.view.Cut
+		if q.cacheable { // Otherwise, each querier prefers its own zone.
+			l.Pin.Zones = t.zones()
+		}
+		if q.storage.limits.RollupInterval(q.tenantID) > 0 {
+			l.Rollups = m.Rollups
+		}
+	}
+	q.pin = &l.Pin
+	return []Layout{l}, nil
+}
+
+// PeriodEnd returns the exclusive end of the rollup that contains the time t, or else of its UTC day.
+func (l *Layout) PeriodEnd(t int64) int64 {
+	for i := range l.Rollups {
+		if r := &l.Rollups[i]; r.MinTime <= t && t < r.MaxTime {
+			return r.MaxTime
+		}
+	}
+	return rollup.DayOf(t) + rollup.Day
+}
+
+// Shards returns the highest number of shards into which a read at the time t can be divided without fetching
+// the same bytes repeatedly. The series of different shards are interleaved in a block that is not split.
+func (l *Layout) Shards(t int64) int {
+	// The cut is recent after an ingester has joined, but ingesters still provide the samples that no block has.
+	if t >= l.Pin.Cut || !slices.ContainsFunc(l.Blocks, func(b manifest.Block) bool { return b.MaxTime > t }) {
+		return math.MaxInt
+	}
+	shards := 1
+	for i := range l.Blocks {
+		if b := &l.Blocks[i]; b.Overlaps(t, t) {
+			shards = max(shards, b.QueryShard().Count)
+		}
+	}
+	return shards
+}
+
+// Suspend closes the current plan, which ends its streams and releases its memory in the stores. All series that
+// q has returned become invalid. The next read makes a new plan.
+func (q *Querier) Suspend() (err error) {
+	for _, s := range q.spans {
+		s.end(nil)
+	}
+	for _, cancel := range q.cancels {
+		cancel()
+	}
+
+	if q.planned {
+		err = q.tiers.Close()
+	}
+	for _, o := range q.olderPlans {
+		err = errors.Join(err, o.Close())
+	}
+	q.spans, q.cancels, q.olderPlans, q.planned = nil, nil, nil, false
+	return err
+}
