@@ -44,7 +44,7 @@ SLOWEST := ./querier ./ingester ./ring/gossip
 
 .PHONY: help run demo build tools peers generate test unit thorough promql e2e migration lint size web fmt fuzz chaos tenmillion \
 	largecluster manyblocks hostile alerts compliance outage ha dashboards kubernetes protocols clouds release soak \
-	upgrade sizing bench benchcluster benchqueries benchyears benchcompact victoriametrics
+	upgrade sizing bench benchcluster benchscale benchqueries benchyears benchcompact victoriametrics
 
 help: ## list the targets
 	@grep -hE '^[a-z0-9]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z0-9]+):.*## /\1\t/' | expand -t 17
@@ -258,6 +258,9 @@ bench: $(TOOLS) ## benchmark hot paths, ingestion and long-term storage (BENCHAR
 
 benchcluster: $(TOOLS) ## benchmark ingestion with three replicas (COPYARGS)
 	$(GO) run ./test/bench/ingest -servers=prometheus,duramen,separate,all -versions=1 $(COPYARGS)
+
+benchscale: ## benchmark writes and queries with 1 to 9 ingesters and 1 to 4 queriers (SCALEARGS)
+	$(GO) run ./test/bench/scale $(SCALEARGS)
 
 sizing: ## measure the figures for capacity planning
 	$(GO) run ./test/bench/ingest -sizing
