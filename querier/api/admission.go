@@ -30,7 +30,7 @@ var parsingRoutes = map[string]bool{"format_query": true, "parse_query": true, "
 func (a *API) admit(r *http.Request, route string) (admitted *http.Request, release func(), err error) {
 	scope, err := tenant.ScopeFromContext(r.Context())
 	if err == nil && parsingRoutes[route] {
-		query := a.engine.NewQuery(engine.Options{Source: usageSource(r), CarriesWarnings: true})
+		query := a.engine.NewQuery(engine.Options{Source: usageSource(r)})
 		r = r.WithContext(context.WithValue(r.Context(), queryKey{}, query))
 		return r, query.Release, query.Admit(r.Context(), queueOf(r, scope))
 	}
@@ -62,10 +62,11 @@ func (a *API) admit(r *http.Request, route string) (admitted *http.Request, rele
 func queryOptions(r *http.Request) engine.Options {
 	stats := r.Form.Get("stats")
 	limit, _ := strconv.Atoi(r.Form.Get("limit")) // The Prometheus handler rejects an invalid limit.
+	cacheControl := strings.ToLower(strings.Join(r.Header.Values("Cache-Control"), ","))
 	return engine.Options{
 		CarriesWarnings: true,
 		EngineStats:     stats != "" && stats != statsStorage,
-		NoCache:         strings.Contains(strings.ToLower(strings.Join(r.Header.Values("Cache-Control"), ",")), "no-store"),
+		NoCache:         strings.Contains(cacheControl, "no-store"),
 		SeriesLimit:     limit,
 		Warning:         statisticsWarning(stats),
 		Source:          usageSource(r),
