@@ -30,6 +30,10 @@ const (
 	// 100 series share a lock. That causes no contention, because a tenant has only one appender at
 	// a time.
 	stripeSize = 1024
+	// smallStripeSize replaces stripeSize if the tenant's series limit is at most smallTenantSeries
+	// when its TSDB is opened. The number of stripes does not limit the number of series.
+	smallStripeSize   = 64
+	smallTenantSeries = 10_000
 	// headChunksWriteBuffer is the size of the write buffer that each open head allocates.
 	// Prometheus' default of 4 MiB assumes one head per process.
 	headChunksWriteBuffer = 64 << 10

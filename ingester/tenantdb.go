@@ -318,6 +318,9 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 	storesST := limits.StartTimestamps(t.id)
 	options := ing.cfg.tsdbOptions(limits.OutOfOrderTimeWindow(t.id), exemplars, t.blocks.Deletable, limiter, storesST)
 	options.BlockChunkQuerierFunc = queriers.OpenBlock
+	if maxSeries, _ := limits.ConfiguredSeriesLimits(t.id); maxSeries > 0 && maxSeries <= smallTenantSeries {
+		options.StripeSize = smallStripeSize
+	}
 	opened, err := recovery.Open(ctx, recovery.Options{
 		Dir: t.dir, Log: ing.log.With("tenant", t.id), SyncFailed: unsynced, TSDB: options,
 		Snapshot: recorded.Snapshot,
