@@ -282,6 +282,7 @@ func (s *tenantSet) remove(t *tenantDB) error {
 
 	s.mu.Lock()
 	delete(s.byID, t.id)
+	s.listed, s.generation = nil, 0
 	s.mu.Unlock()
 	return os.RemoveAll(to)
 }

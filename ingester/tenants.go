@@ -51,6 +51,10 @@ type tenantSet struct {
 	mu      sync.Mutex
 	byID    map[string]*tenantDB
 	stopped bool
+	// listed holds the keys of byID, and is only appended to. If generation is 0, listSince must
+	// rebuild it. See ingesterapi.TenantListVersion.
+	listed     []string
+	generation uint64
 }
 
 func newTenantSet(ing *Ingester) *tenantSet {
@@ -114,6 +118,7 @@ func (s *tenantSet) addLocked(id string) *tenantDB {
 	t.inventory.path = filepath.Join(s.ing.cfg.InventoryDir, id+inventorySuffix)
 	t.shippedUpTo.Store(everythingShipped)
 	s.byID[id] = t
+	s.listed = append(s.listed, id)
 	return t
 }
 

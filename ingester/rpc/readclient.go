@@ -67,7 +67,7 @@ func (r *Reader) outgoing(ctx context.Context, tenantID string) context.Context 
 }
 
 // fetch calls a read method whose response is a single value of type T.
-func fetch[T any](ctx context.Context, r *Reader, method, tenantID string, request *readRequest) (
+func fetch[T any](ctx context.Context, r *Reader, method, tenantID string, request any) (
 	v T, held ingesterapi.Coverage, err error,
 ) {
 	call, err := r.rpc.Open(r.outgoing(ctx, tenantID), r.address, method, request)
@@ -194,8 +194,19 @@ func (r *Reader) Cardinality(
 	return found, err
 }
 
+// Tenants returns the changes to the ingester's list of tenants since the given version, and the
+// coverage of all other tenants. The ingester must have the feature version.TenantLists.
+func (r *Reader) Tenants(ctx context.Context, since ingesterapi.TenantListVersion) (
+	ingesterapi.TenantList, ingesterapi.Coverage, error,
+) {
+	// Every read call must carry a tenant ID.
+	return fetch[ingesterapi.TenantList](ctx, r, methodTenants, tenant.System, since)
+}
+
 // Readable is the query interface of an ingester. It is implemented by *ingester.Ingester.
 type Readable interface {
+	Tenants(ctx context.Context, since ingesterapi.TenantListVersion) (
+		ingesterapi.TenantList, ingesterapi.Coverage, error)
 	Plan(
 		ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64,
 	) (ingesterapi.Coverage, error)

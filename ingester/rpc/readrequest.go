@@ -20,6 +20,7 @@ const (
 	methodHeadStats   = "HeadStats"
 	methodUserStats   = "UserStats"
 	methodCardinality = "Cardinality"
+	methodTenants     = "Tenants"
 )
 
 // readRequest holds the arguments of a read call to an ingester. The tenant ID is sent in the gRPC

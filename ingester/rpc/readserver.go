@@ -139,7 +139,25 @@ func (s *ReadServer) Register(r grpc.ServiceRegistrar) {
 			found, err := l.Cardinality(ctx, r.tenant, r.Names, r.Limit, r.first...)
 			return s.reply(r, ingesterapi.Coverage{}, found, err)
 		}),
+		methodTenants: s.listTenants,
 	})
+}
+
+// listTenants serves the method Tenants. It needs no read slot, because each querier sends one such
+// call at a time. A rejection would also affect tenants that this ingester does not hold.
+func (s *ReadServer) listTenants(ctx context.Context, call *seriesrpc.ServerCall) error {
+	if err := checkTarget(ctx, s.self); err != nil {
+		return err
+	}
+	var since ingesterapi.TenantListVersion
+	if err := call.DecodeRequest(&since); err != nil {
+		return err
+	}
+	list, unlisted, err := s.ingester.Tenants(ctx, since)
+	if err != nil {
+		return err
+	}
+	return call.SendValue(s.opened(unlisted), list)
 }
 
 // handler returns the RPC handler for one of the ingester's read methods. The handler checks the
