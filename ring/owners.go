@@ -154,7 +154,7 @@ func (z zone) shardOf(seed uint64, size int) zone {
 		}
 		end++
 	}
-	z.members = members[:end]
+	z.members = slices.Clone(members[:end]) // Do not retain a copy of the whole zone for each tenant.
 	return z
 }
 

@@ -36,6 +36,8 @@ type Ring struct {
 	forgotten []string
 	layout    *layout
 	digest    uint64
+	// autoShards is true if all ingesters have the feature version.AutoShards.
+	autoShards bool
 }
 
 // New builds a ring from a list of member entries, such as those of a Table. It takes about as long
@@ -67,6 +69,7 @@ func build(cfg Config, entries []Entry, now time.Time, last *layout) *Ring {
 	}
 
 	r.layout = newLayout(cfg, r.members)
+	r.autoShards = supportAutoShards(r.layout.ingesters)
 	if last != nil && last.version == r.layout.version {
 		kept := *last // Keep the cached replica sets, but use the latest announcements.
 		kept.ingesters = r.layout.ingesters

@@ -199,7 +199,7 @@ func TestValidateChecksEveryField(t *testing.T) {
 		CreationGracePeriod:           time.Hour,
 		MaxMetadataPerUser:            -1,
 		MaxExemplarsPerUser:           -1,
-		IngestionTenantShardSize:      -1,
+		IngestionTenantShardSize:      -2,
 		MaxFetchedSeriesPerQuery:      -1,
 		MaxFetchedChunkBytesPerQuery:  -1,
 		MaxTenantsPerQuery:            -1,

@@ -17,6 +17,10 @@ import (
 	"github.com/duramendb/duramen/internal/secret"
 )
 
+// AutoShardSize is the value of ingestion_tenant_shard_size that derives the size from the tenant's
+// series limit.
+const AutoShardSize = -1
+
 // MaxFutureTolerance is the highest allowed value of Values.CreationGracePeriod. A sample from the far
 // future advances the maximum time of the TSDB head, after which current samples are rejected as
 // too old. Other packages rely on this constant to bound the timestamps that an ingester can hold.
@@ -157,9 +161,10 @@ func (v *Values) RegisterFlags(f *flag.FlagSet) {
 			"instead of one series per bucket.")
 	f.BoolVar(&v.InfluxValueSuffix, "limits.influx-value-suffix", false,
 		"Store the Influx field \"value\" as MEASUREMENT_value, like VictoriaMetrics, instead of as MEASUREMENT.")
-	f.IntVar(&v.IngestionTenantShardSize, "limits.ingestion-tenant-shard-size", 0,
+	f.IntVar(&v.IngestionTenantShardSize, "limits.ingestion-tenant-shard-size", AutoShardSize,
 		"Number of ingesters across all zones that store a tenant's series (shuffle sharding). 0 means all "+
-			"ingesters. The value is rounded up so that each zone has the same number.")
+			"ingesters. -1 means one ingester per zone for every 500,000 of max_global_series_per_user, or all "+
+			"ingesters without that limit. The value is rounded up so that each zone has the same number.")
 	f.StringVar(&v.UsageLabel, "limits.usage-label", "",
 		"Name of a label, such as team, by which the tenant's active series are counted in the usage series "+
 			"duramen_usage_attributed_series. The 100 largest values are recorded. If empty, only totals are recorded.")
@@ -274,8 +279,8 @@ func (v *Values) Validate() error {
 		"must be positive, or 0 to disable metadata storage")
 	rejectIf(v.MaxExemplarsPerUser < 0, "max_exemplars_per_user", v.MaxExemplarsPerUser,
 		"must be positive, or 0 to disable exemplar storage")
-	rejectIf(v.IngestionTenantShardSize < 0, "ingestion_tenant_shard_size", v.IngestionTenantShardSize,
-		"must be positive, or 0 for all ingesters")
+	rejectIf(v.IngestionTenantShardSize < AutoShardSize, "ingestion_tenant_shard_size", v.IngestionTenantShardSize,
+		"must be positive, 0 for all ingesters, or -1 for automatic")
 	rejectIf(v.MaxFetchedSeriesPerQuery < 0, "max_fetched_series_per_query", v.MaxFetchedSeriesPerQuery,
 		nonNegative)
 	rejectIf(v.MaxFetchedChunkBytesPerQuery < 0, "max_fetched_chunk_bytes_per_query", v.MaxFetchedChunkBytesPerQuery,

@@ -19,6 +19,7 @@ import (
 	"github.com/prometheus/prometheus/tsdb/chunks"
 
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/ring/locallimits"
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -51,7 +52,8 @@ type Error struct {
 
 func (e *Error) Error() string { return e.text }
 
-// Limiter implements tsdb.SeriesLifecycleCallback. It is safe for concurrent use.
+// Limiter implements tsdb.SeriesLifecycleCallback. It is safe for concurrent use, except that
+// only one goroutine at a time may create series after Start.
 //
 // It allows all series until Start is called, so that a lower limit never drops accepted samples
 // during WAL replay.
@@ -65,6 +67,12 @@ type Limiter struct {
 	// pointers, because assigning to a map entry would replace the key with a part of a label set.
 	byMetric map[string]*int
 	series   int
+
+	head *tsdb.Head // set by Start
+	// owned counts the series in ownership, for the metrics that have reached their share of a limit.
+	// Only PreCreation replaces ownership, so it may read that field without mu.
+	owned     map[string]*ownedCount
+	ownership *locallimits.Ownership
 
 	largest   string // result of describeLargest
 	largestAt time.Time
@@ -115,6 +123,7 @@ func (l *Limiter) Start(ctx context.Context, head *tsdb.Head) (err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.byMetric, l.series = byMetric, int(head.NumSeries())
+	l.head = head
 	return nil
 }
 
@@ -127,24 +136,37 @@ func (l *Limiter) PreCreation(series labels.Labels) error {
 	configuredPerTenant, configuredPerMetric := l.limits.ConfiguredSeriesLimits(l.tenantID)
 	metric, now := series.Get(model.MetricNameLabel), l.now()
 
+	ofMetric := cause{
+		reason: ingesterapi.ReasonPerMetricSeriesLimit, metric: metric,
+		limit: perMetric, configured: configuredPerMetric,
+	}
+	ofTenant := cause{reason: ingesterapi.ReasonSeriesLimit, limit: perTenant, configured: configuredPerTenant}
+	l.mu.Lock()
+	if n := l.byMetric[metric]; n != nil {
+		ofMetric.series = *n
+	}
+	ofTenant.series = l.series
+	l.mu.Unlock()
+
+	for _, c := range [...]*cause{&ofMetric, &ofTenant} {
+		exceeds, err := l.exceeds(c, now)
+		if err != nil {
+			return err
+		}
+		if exceeds {
+			return l.reject(*c, now)
+		}
+	}
+	return nil
+}
+
+// reject returns the error for a series that exceeds a limit.
+func (l *Limiter) reject(c cause, now time.Time) *Error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	var c cause
-	switch n := l.byMetric[metric]; {
-	case perMetric > 0 && n != nil && *n >= perMetric:
-		c = cause{
-			reason: ingesterapi.ReasonPerMetricSeriesLimit, metric: metric,
-			series: *n, limit: perMetric, configured: configuredPerMetric,
-		}
-	case perTenant > 0 && l.series >= perTenant:
-		c = cause{
-			reason: ingesterapi.ReasonSeriesLimit, largest: l.describeLargest(now),
-			series: l.series, limit: perTenant, configured: configuredPerTenant,
-		}
-	default:
-		return nil
+	if c.reason == ingesterapi.ReasonSeriesLimit {
+		c.largest = l.describeLargest(now)
 	}
-
 	if c != l.lastCause {
 		l.lastCause, l.lastError = c, &Error{Reason: c.reason, text: c.describe()}
 	}
@@ -161,6 +183,7 @@ func (l *Limiter) PostCreation(series labels.Labels) {
 	}
 
 	l.series++
+	l.adjustOwned(series, metric, 1)
 	if n := l.byMetric[metric]; n != nil {
 		*n++
 	} else {
@@ -179,10 +202,12 @@ func (l *Limiter) PostDeletion(deleted map[chunks.HeadSeriesRef]labels.Labels) {
 	l.series -= len(deleted)
 	for _, series := range deleted {
 		metric := series.Get(model.MetricNameLabel)
+		l.adjustOwned(series, metric, -1)
 		if n := l.byMetric[metric]; n != nil && *n > 1 {
 			*n--
 		} else {
 			delete(l.byMetric, metric)
+			delete(l.owned, metric)
 		}
 	}
 }

@@ -20,8 +20,15 @@ type Feature string
 // QueryPieces is the feature of a member that can evaluate pieces of the queries of other members.
 const QueryPieces Feature = "query-pieces"
 
+const (
+	// TenantLists means that an ingester serves the read method Tenants.
+	TenantLists Feature = "tenant-lists"
+	// AutoShards means that an ingester's series limits allow for automatic shuffle shards.
+	AutoShards Feature = "auto-shards"
+)
+
 // calls returns the features of the calls and messages that were added after 0.1.0.
-func calls() []Feature { return []Feature{QueryPieces} }
+func calls() []Feature { return []Feature{QueryPieces, TenantLists, AutoShards} }
 
 // FormatFeature returns the feature of a member that supports the given format level.
 func FormatFeature(level int) Feature { return Feature("format-" + strconv.Itoa(level)) }

@@ -15,6 +15,24 @@ import (
 // RingSource returns the current snapshot of the ring.
 type RingSource interface{ Ring() *ring.Ring }
 
+// Shards provides the tenant limits with the effective size of each shuffle shard.
+type Shards struct {
+	*tenant.Limits
+
+	rings RingSource
+}
+
+// ForShards returns limits that resolve tenant.AutoShardSize with the current ring.
+func ForShards(limits *tenant.Limits, rings RingSource) Shards { return Shards{limits, rings} }
+
+// IngestionTenantShardSize returns the number of ingesters in the tenant's shard, or 0 for all.
+func (l Shards) IngestionTenantShardSize(tenantID string) int {
+	if size := l.Limits.IngestionTenantShardSize(tenantID); size != tenant.AutoShardSize {
+		return size
+	}
+	return l.rings.Ring().AutoShardSize(l.MaxSeries(tenantID))
+}
+
 // Ingester provides the tenant limits of one ingester. It replaces the cluster-wide series limits
 // with this ingester's fraction of them.
 type Ingester struct {
@@ -66,9 +84,12 @@ func scaleLimit(limit int, fraction float64) int {
 
 // fraction returns the fraction of the tenant's series that the ring places on this ingester.
 func (l Ingester) fraction(tenantID string) float64 {
-	shard := l.IngestionTenantShardSize(tenantID)
 	// An ingester without a placement receives few new series, so it gets the full limit.
-	return cmp.Or(l.rings.Ring().Placement(tenantID, shard).Share(l.self), 1)
+	return cmp.Or(l.placement(tenantID).Share(l.self), 1)
+}
+
+func (l Ingester) placement(tenantID string) *ring.Placement {
+	return l.rings.Ring().Placement(tenantID, ForShards(l.Limits, l.rings).IngestionTenantShardSize(tenantID))
 }
 
 // fractionSteps is the precision with which Ingester.Epoch detects a change in the fraction of a

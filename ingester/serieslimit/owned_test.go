@@ -1,0 +1,141 @@
+package serieslimit
+
+import (
+	"fmt"
+	"strconv"
+	"testing"
+	"time"
+
+	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/tsdb"
+	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/internal/version"
+	"github.com/duramendb/duramen/ring"
+	"github.com/duramendb/duramen/ring/locallimits"
+	"github.com/duramendb/duramen/tenant"
+)
+
+// testZone is a zone of four ingesters with real heads.
+type testZone struct {
+	t      *testing.T
+	ring   *ring.Ring
+	limits []*locallimits.Ingester
+	heads  []*tsdb.Head
+	now    int64
+}
+
+func (z *testZone) Ring() *ring.Ring { return z.ring }
+
+func newTestZone(t *testing.T) *testZone {
+	z := &testZone{t: t}
+	z.setLeaving("")
+	for i := range 4 {
+		limits := new(locallimits.ForIngester(nil, z, strconv.Itoa(i)))
+		l := New("t", limits, time.Now)
+		options := tsdb.DefaultHeadOptions()
+		options.ChunkDirRoot, options.SeriesCallback, options.StripeSize = t.TempDir(), l, 64
+		head, err := tsdb.NewHead(nil, nil, nil, nil, options, nil)
+		require.NoError(t, err)
+		t.Cleanup(func() { require.NoError(t, head.Close()) })
+		require.NoError(t, l.Start(t.Context(), head))
+		z.limits, z.heads = append(z.limits, limits), append(z.heads, head)
+	}
+	return z
+}
+
+func (z *testZone) setLeaving(id string) {
+	var entries []ring.Entry
+	for i := range 4 {
+		m := ring.Member{
+			ID: strconv.Itoa(i), Zone: "a", Ordinal: i, State: ring.Active, Roles: []ring.Role{ring.RoleIngester},
+			Features: []version.Feature{version.AutoShards},
+		}
+		if m.ID == id {
+			m.State = ring.Leaving
+		}
+		entries = append(entries, ring.MemberEntry(m))
+	}
+	z.ring = ring.New(ring.Config{ReplicationFactor: 1}, entries, time.Now())
+}
+
+func (z *testZone) configure(v tenant.Values, shardSize int) {
+	v.IngestionTenantShardSize = shardSize
+	for _, l := range z.limits {
+		l.Limits = tenant.StaticLimits(v)
+	}
+}
+
+// write routes n series like a distributor with the given shard size. It returns the rejected number.
+func (z *testZone) write(n, shardSize int) (rejected int) {
+	z.now++
+	p := z.ring.Placement("t", shardSize)
+	for i := range n {
+		series := labels.FromStrings("__name__", "m", "i", strconv.Itoa(i))
+		a := z.heads[p.Replicas(p.Partition(labels.StableHash(series))).Members[0]].Appender(z.t.Context())
+		if _, err := a.Append(0, series, z.now, 1); err != nil {
+			require.ErrorAs(z.t, err, new(*Error))
+			rejected++
+		}
+		require.NoError(z.t, a.Commit())
+	}
+	return rejected
+}
+
+func TestChangedShardSizeRejectsNoSeriesBelowLimit(t *testing.T) {
+	for _, v := range []tenant.Values{{MaxGlobalSeriesPerUser: 4000}, {MaxSeriesPerMetric: 4000}} {
+		for _, sizes := range [][2]int{{1, 2}, {1, 0}, {3, 1}, {0, 2}} {
+			for _, ingestersFirst := range []bool{false, true} {
+				t.Run(fmt.Sprint(v.MaxSeriesPerMetric, sizes, ingestersFirst), func(t *testing.T) {
+					z, from, to := newTestZone(t), sizes[0], sizes[1]
+					z.configure(v, from)
+					require.Zero(t, z.write(3000, from))
+					if ingestersFirst {
+						z.configure(v, to)
+						require.Zero(t, z.write(3500, from))
+					} else {
+						require.Zero(t, z.write(3500, to))
+						z.configure(v, to)
+					}
+					require.Zero(t, z.write(4000, to))
+					require.GreaterOrEqual(t, z.write(6000, to), 1300, "the limit still applies")
+				})
+			}
+		}
+	}
+}
+
+func TestHigherLimitThatEnlargesAutomaticShardRejectsNoSeries(t *testing.T) {
+	z := newTestZone(t)
+	z.configure(tenant.Values{MaxGlobalSeriesPerUser: 500_000, MaxSeriesPerMetric: 4000}, tenant.AutoShardSize)
+	require.Zero(t, z.write(3000, 1))
+	z.configure(tenant.Values{MaxGlobalSeriesPerUser: 500_001, MaxSeriesPerMetric: 4000}, tenant.AutoShardSize)
+	require.Zero(t, z.write(4000, 2))
+}
+
+func TestUnevenSpreadOfFewSeriesCausesNoRejection(t *testing.T) {
+	z := newTestZone(t)
+	for limit := 1; limit < 60; limit++ {
+		z.configure(tenant.Values{MaxSeriesPerMetric: limit}, 0)
+		require.Zero(t, z.write(limit, 0), limit)
+	}
+}
+
+func TestRestartOfShardMemberRejectsNoSeries(t *testing.T) {
+	for i := range 4 {
+		z := newTestZone(t)
+		z.configure(tenant.Values{MaxGlobalSeriesPerUser: 4000}, 2)
+		z.setLeaving(strconv.Itoa(i))
+		require.Zero(t, z.write(4000, 2))
+	}
+}
+
+func TestSeriesThatLeaveTheHeadAreNoLongerOwned(t *testing.T) {
+	z := newTestZone(t)
+	z.configure(tenant.Values{MaxGlobalSeriesPerUser: 4000}, 2)
+	require.Positive(t, z.write(5000, 2))
+	for _, head := range z.heads {
+		require.NoError(t, head.Truncate(z.now+1))
+	}
+	require.Zero(t, z.write(4000, 1))
+}
