@@ -108,16 +108,17 @@ type node struct {
 	m    ring.Member
 	data samples
 	// listed maps each uploaded sample to the manifest version that added its block.
-	listed   map[key]uint64
-	held     ingesterapi.Coverage
-	stored   map[int64]uint32 // number of stored samples per interval
-	fault    fault
-	since    time.Time // when the fault began
-	known    bool      // a call has found that the node refuses connections
-	gone     bool      // the node has left permanently
-	chunkErr error     // error returned when the chunks of a Select are read
-	calls    int
-	delay    func() time.Duration
+	listed    map[key]uint64
+	held      ingesterapi.Coverage
+	stored    map[int64]uint32 // number of stored samples per interval
+	fault     fault
+	since     time.Time // when the fault began
+	known     bool      // a call has found that the node refuses connections
+	gone      bool      // the node has left permanently
+	chunkErr  error     // error returned when the chunks of a Select are read
+	calls     int
+	listCalls int // the part of calls that requested the tenant list
+	delay     func() time.Duration
 }
 
 // cluster simulates ingesters and a bucket in memory, and records the samples that queries must
@@ -136,6 +137,7 @@ type cluster struct {
 	newest         *manifest.Manifest
 	known          *manifest.Manifest
 	bucketDown     bool
+	shardSize      int        // size of the shard that receives writes, or 0 for all ingesters
 	late           int        // on average, one in this many samples is out of order
 	ringMu         sync.Mutex // guards seen and exchanges during a ring state exchange
 	exchanges      int
@@ -222,6 +224,12 @@ func (w *cluster) newQuerier(cfg querier.Config) *querier.Querier {
 func (w *cluster) gossip() { w.gossipOf(w.nodes) }
 
 func (w *cluster) gossipOf(nodes []*node) {
+	w.ringMu.Lock()
+	defer w.ringMu.Unlock()
+	w.gossipLocked(nodes)
+}
+
+func (w *cluster) gossipLocked(nodes []*node) {
 	var entries []ring.Entry
 	for _, n := range nodes {
 		n.m.Seen = time.Now().UnixMilli()
@@ -246,7 +254,7 @@ func (w *cluster) Exchange(ctx context.Context, m ring.Member) error {
 	w.ringMu.Lock()
 	defer w.ringMu.Unlock()
 	w.exchanges++
-	w.gossip()
+	w.gossipLocked(w.nodes)
 	w.member(m.ID).held.RingDigest = w.seen.Digest()
 	return nil
 }
@@ -276,8 +284,9 @@ func (w *cluster) member(id string) *node { return w.Member(ring.Member{ID: id})
 func (w *cluster) write(k key, v float64, skip func(*node) bool) {
 	byZone := map[string][]*node{}
 	var zones []string
+	shard := w.seen.Shard(tenantID, w.shardSize)
 	for _, n := range w.nodes {
-		if n.m.State != ring.Active {
+		if n.m.State != ring.Active || shard != nil && !shard[n.m.ID] {
 			continue
 		}
 		if byZone[n.m.Zone] == nil {

@@ -26,15 +26,16 @@ const retryAfter = 2 * time.Second
 // response. It deliberately does not wrap the errors of individual ingesters, so that one
 // ingester's error cannot determine the status code of the query.
 type quorumError struct {
-	text     string
-	tailLoss bool // an excluded zone lost only its last unsynced samples and could still be queried
+	text      string
+	tailLoss  bool // an excluded zone lost only its last unsynced samples and could still be queried
+	onlyLists bool // no failed ingester is known to hold the tenant
 }
 
 func (e *quorumError) Error() string { return e.text }
 
 // noQuorum returns the error for a query that cannot reach a quorum of ingester zones. The message
 // lists each unavailable zone with the reason.
-func noQuorum(r *ring.Ring, c candidates, failed []missing) error {
+func noQuorum(r *ring.Ring, c candidates, failed []missing) *quorumError {
 	all := slices.Concat(c.missing, failed)
 	slices.SortStableFunc(all, func(a, b missing) int { return strings.Compare(a.zone, b.zone) })
 
@@ -58,7 +59,7 @@ func noQuorum(r *ring.Ring, c candidates, failed []missing) error {
 	for _, m := range all {
 		text = append(text, "zone "+m.zone+": "+m.why)
 	}
-	return &quorumError{strings.Join(text, "; "), c.tailLoss}
+	return &quorumError{text: strings.Join(text, "; "), tailLoss: c.tailLoss}
 }
 
 func plural(n int, noun string) string {

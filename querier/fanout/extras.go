@@ -6,11 +6,13 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"time"
 
 	"github.com/prometheus/prometheus/model/exemplar"
 	"github.com/prometheus/prometheus/model/labels"
 
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/querier/tiered"
 )
 
 // gatherCurrent fetches data that has no time range, such as metric metadata, from the ingesters in
@@ -21,7 +23,10 @@ func gatherCurrent[T any](
 	call func(context.Context, member) (T, error),
 ) (gathered[T], error) {
 	// The request has no time range, so a zone that lost a disk earlier still counts as complete.
-	got, err := gatherWithRetry(ctx, f, request[T]{op: op, mint: math.MaxInt64, lightweight: lightweight, call: call})
+	got, err := gatherWithRetry(ctx, f, request[T]{
+		op: op, tenantID: tenantID, caller: tiered.Caller{Began: time.Now()},
+		mint: math.MaxInt64, lightweight: lightweight, call: call,
+	})
 	if err != nil {
 		return got, fmt.Errorf("get %s of tenant %s from the ingesters: %w", op, tenantID, err)
 	}

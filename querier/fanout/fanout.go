@@ -1,7 +1,7 @@
 // Package fanout reads recent samples from the ingesters of a cluster. It chooses a quorum of
-// zones, queries every ingester in those zones, and merges the responses. If a zone fails or is
-// slow, another zone is queried instead. If too few zones respond, the query fails rather than
-// returning a partial result.
+// zones, queries the ingesters in those zones that hold the tenant, and merges the responses. If a
+// zone fails or is slow, another zone is queried instead. If too few zones respond, the query fails.
+// It succeeds with a warning only if no unavailable ingester is known to hold the tenant.
 //
 // New returns a Fanout, and Fanout.ChunkQuerier opens a query. Package tiered combines the result
 // with older samples from the bucket, and handles any gap between the two. See package ring for
@@ -71,6 +71,10 @@ type Members interface {
 // the ingester did not respond. Any other error comes from the ingester itself. Calls must return
 // promptly once their context is done. Implementations must be safe for concurrent use.
 type Member interface {
+	// Tenants returns the changes to the ingester's list of tenants, and the result of Plan for every
+	// tenant that is not in the list.
+	Tenants(ctx context.Context, since ingesterapi.TenantListVersion) (
+		ingesterapi.TenantList, ingesterapi.Coverage, error)
 	// Plan reports which data the ingester still has for the time range. It returns the same
 	// information that accompanies a Select response, but is cheap because it reads no series.
 	Plan(
@@ -97,12 +101,18 @@ type Member interface {
 		ingesterapi.Cardinality, error)
 }
 
-// Fanout reads recent samples from all ingesters in a quorum of zones and merges the results. It is
+// Fanout reads recent samples from the ingesters in a quorum of zones and merges the results. It is
 // safe for concurrent use.
 type Fanout struct {
 	// QuorumWait is how long a query keeps retrying if too few zones respond, for example during a
 	// rolling restart.
 	QuorumWait time.Duration
+	// Shards must be set before the first query. If it is nil, all tenants use all ingesters.
+	Shards Shards
+
+	lifetime         context.Context //nolint:containedctx // It ends the calls that several queries share.
+	stop             context.CancelFunc
+	unverifiedLogged atomic.Int64 // minute of the last log line of gatherUnverified
 
 	rings    Rings
 	members  Members
@@ -113,6 +123,7 @@ type Fanout struct {
 	rotation atomic.Uint64 // rotates the zones that are queried in addition to the local zone
 	calls    sync.WaitGroup
 	plans    recentPlans
+	rounds   ruleRounds
 	// exchanging allows one ring state exchange at a time. One exchange is usually enough, because
 	// most ingesters have the same ring.
 	exchanging chan struct{}
@@ -122,6 +133,8 @@ type Fanout struct {
 	// known members only grows, so an entry never becomes invalid.
 	digests      map[uint64]bool
 	avoidedSince map[string]time.Time // by ingester ID, the time of the last interrupted or hedged response
+	lists        map[listKey]*tenantList
+	listsDigest  uint64 // digest of the ring with which lists was last pruned
 }
 
 var (
@@ -135,7 +148,11 @@ var (
 func New(
 	rings Rings, members Members, zone string, now func() time.Time, log *slog.Logger, reg prometheus.Registerer,
 ) *Fanout {
+	lifetime, stop := context.WithCancel(context.Background())
 	return &Fanout{
+		lifetime:     lifetime,
+		stop:         stop,
+		lists:        map[listKey]*tenantList{},
 		QuorumWait:   2 * time.Second,
 		rings:        rings,
 		members:      members,
@@ -152,6 +169,7 @@ func New(
 // Close waits for abandoned ingester calls, such as the losers of hedged requests, to return. It
 // must not be called while a query is running.
 func (f *Fanout) Close() error {
+	f.stop()
 	f.calls.Wait()
 	return nil
 }
@@ -181,15 +199,16 @@ func (f *Fanout) combineHeld(r *ring.Ring, replies []ingesterapi.Coverage) inges
 func (f *Fanout) ChunkQuerier(ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64) (
 	storage.ChunkQuerier, ingesterapi.Coverage, error,
 ) {
+	caller := f.begin(ctx, tenantID)
 	r := f.rings.Ring()
 	held, ok := f.plans.get(tenantID, r.Digest())
 	excluded := func(z ring.Zone) bool { return z.CompleteFrom > mint }
 	if !ok || mint < view.Cut || slices.ContainsFunc(r.ReadZones(), excluded) {
-		return asQuerier(f.open(ctx, tenantID, view, mint, maxt, 0))
+		return asQuerier(f.open(ctx, caller, tenantID, view, mint, maxt, 0))
 	}
 	return &session{
 		f: f, tenantID: tenantID, view: view, mint: mint, maxt: maxt, ring: r, digests: []uint64{0, r.Digest()},
-		uncacheable: true,
+		caller: caller, uncacheable: true,
 	}, f.combineHeld(r, []ingesterapi.Coverage{held}), nil
 }
 
@@ -199,7 +218,7 @@ func (f *Fanout) StableChunkQuerier(
 ) (
 	tiered.StableQuerier, ingesterapi.Coverage, error,
 ) {
-	return asQuerier(f.open(ctx, tenantID, view, mint, maxt, xxhash.Sum64String(tenantID)))
+	return asQuerier(f.open(ctx, f.begin(ctx, tenantID), tenantID, view, mint, maxt, xxhash.Sum64String(tenantID)))
 }
 
 // asQuerier converts the results of open. After an error, the returned interface value is nil.
@@ -214,15 +233,19 @@ func asQuerier(s *session, held ingesterapi.Coverage, err error) (tiered.StableQ
 // these ingesters, and a summary of the samples that they hold. Calls that pass the same nonzero
 // "rotation" argument prefer the same zones.
 func (f *Fanout) open(
-	ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64, rotation uint64,
+	ctx context.Context, caller tiered.Caller, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64,
+	rotation uint64,
 ) (*session, ingesterapi.Coverage, error) {
 	began := time.Now()
 	defer func() { f.metrics.openSeconds.Observe(time.Since(began).Seconds()) }()
 
 	for range maxPlans {
 		got, err := gatherWithRetry(ctx, f, request[ingesterapi.Coverage]{
-			op: "plan", tenantID: tenantID, mint: mint, lightweight: true, rotation: rotation,
+			op: "plan", tenantID: tenantID, mint: mint, lightweight: true, rotation: rotation, caller: caller,
 			preferred: tiered.PreferredZones(ctx),
+			absent: func(ctx context.Context, m ring.Member, held ingesterapi.Coverage) (ingesterapi.Coverage, error) {
+				return held, f.syncRing(ctx, m, held.RingDigest)
+			},
 			call: func(ctx context.Context, m member) (ingesterapi.Coverage, error) {
 				held, err := m.Plan(ctx, tenantID, view, mint, maxt)
 				if err == nil {
@@ -248,7 +271,8 @@ func (f *Fanout) open(
 				}
 			}
 			coverage := f.combineHeld(got.ring, got.responses)
-			if ringsAgree := len(digests) == 2; ringsAgree && !got.tailLoss {
+			warns := got.tailLoss || got.unverified
+			if ringsAgree := len(digests) == 2; ringsAgree && !warns {
 				f.plans.add(tenantID, got.ring.Digest(), coverage)
 			}
 			return &session{
@@ -261,8 +285,10 @@ func (f *Fanout) open(
 				digests:     digests,
 				zones:       got.zones,
 				tailLoss:    got.tailLoss,
-				empty:       !uncounted && !contributes && !got.tailLoss,
-				uncacheable: got.tailLoss || uncounted,
+				empty:       !uncounted && !contributes && !warns,
+				uncacheable: warns || uncounted,
+				unverified:  got.unverified,
+				caller:      caller,
 			}, coverage, nil
 		}
 	}
@@ -414,6 +440,8 @@ type metrics struct {
 	noQuorum    prometheus.Counter
 	interrupted prometheus.Counter
 	staleRings  prometheus.Counter
+	listCalls   prometheus.Counter
+	unverified  prometheus.Counter
 }
 
 func newMetrics(reg prometheus.Registerer) *metrics {
@@ -449,6 +477,15 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			Name: "duramen_fanout_interrupted_responses_total",
 			Help: "Total number of ingester response streams that ended before they were complete. An increase " +
 				"indicates ingesters that stop or hang during queries.",
+		}),
+		listCalls: f.NewCounter(prometheus.CounterOpts{
+			Name: "duramen_fanout_tenant_list_calls_total",
+			Help: "Total number of requests for the list of tenants that an ingester holds.",
+		}),
+		unverified: f.NewCounter(prometheus.CounterOpts{
+			Name: "duramen_fanout_unverified_reads_total",
+			Help: "Total number of reads that continued with a warning instead of a quorum, because no unavailable " +
+				"ingester was known to hold the tenant.",
 		}),
 		staleRings: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_fanout_stale_rings_total",

@@ -7,7 +7,9 @@ import (
 	"time"
 
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/readcost"
+	"github.com/duramendb/duramen/querier/tiered"
 	"github.com/duramendb/duramen/ring"
 )
 
@@ -29,12 +31,12 @@ type member struct {
 	entry ring.Member
 }
 
-// request describes a read RPC that the gather function sends to ingesters. The RPC goes to every
-// ingester in enough zones to form a quorum.
+// request describes a read RPC that the gather function sends to ingesters. The RPC goes to the
+// ingesters that hold the tenant, in enough zones to form a quorum.
 type request[T any] struct {
-	op string // name of the operation, for error messages
-	// tenantID is set for Plan calls and for the requests of a session. See recentPlans.suspendTenant.
+	op       string // name of the operation, for error messages
 	tenantID string
+	caller   tiered.Caller // Began must be set
 	// mint is the start of the query's time range, in milliseconds. A zone that lost samples after
 	// mint does not count towards the quorum.
 	mint int64
@@ -48,7 +50,12 @@ type request[T any] struct {
 	// tailLoss also accepts zones that lost only their last unsynced samples in a crash. See
 	// ring.Zone.TailLossFrom.
 	tailLoss bool
-	call     func(ctx context.Context, m member) (T, error)
+	// unverified skips unavailable ingesters that are not known to hold the tenant.
+	unverified bool
+	call       func(ctx context.Context, m member) (T, error)
+	// absent replaces call for an ingester that does not hold the tenant. If it is nil, the response
+	// of such an ingester is the zero value.
+	absent func(ctx context.Context, m ring.Member, held ingesterapi.Coverage) (T, error)
 	// drop releases a response that is no longer needed. If drop is set, the contexts of the
 	// returned responses stay active until gathered.end is called.
 	drop func(T)
@@ -64,11 +71,12 @@ type request[T any] struct {
 // gathered holds the ingesters' responses to one read request. It includes every ingester in enough
 // zones to form a quorum.
 type gathered[T any] struct {
-	ring      *ring.Ring
-	zones     []string
-	tailLoss  bool // copied from the request
-	responses []T
-	end       func() // cancels the contexts of the responses
+	ring       *ring.Ring
+	zones      []string
+	tailLoss   bool // copied from the request
+	unverified bool // copied from the request
+	responses  []T
+	end        func() // cancels the contexts of the responses
 }
 
 // gatherWithRetry sends a request to the ingesters of a quorum of zones. If too few zones respond,
@@ -87,6 +95,11 @@ func gatherWithRetry[T any](ctx context.Context, f *Fanout, q request[T]) (gathe
 		if quorumErr.tailLoss && !q.tailLoss {
 			q.tailLoss = true
 			continue
+		}
+		if quorumErr.onlyLists && q.caller.CarriesWarnings {
+			if got, err = gatherUnverified(ctx, f, q, err); !errors.As(err, &quorumErr) {
+				return got, err
+			}
 		}
 		if !time.Now().Before(until) {
 			return got, err
@@ -123,14 +136,16 @@ type response[T any] struct {
 // arrive. Only the goroutine that runs gather may modify it.
 type gathering[T any] struct {
 	request[T]
-	f         *Fanout
-	ctx       context.Context //nolint:containedctx // A gathering lives only as long as the call of gather.
-	c         candidates
-	called    []*zoneCall[T] // the zones called so far, in the order of c.zones
-	responses chan response[T]
-	done      chan struct{} // closed once no more responses are received
-	hedge     *time.Timer
-	failed    []missing
+	f           *Fanout
+	ctx         context.Context //nolint:containedctx // A gathering lives only as long as the call of gather.
+	c           candidates
+	shard       map[string]bool // see ring.Ring.Shard
+	called      []*zoneCall[T]  // the zones called so far, in the order of c.zones
+	responses   chan response[T]
+	done        chan struct{} // closed once no more responses are received
+	hedge       *time.Timer
+	failed      []missing
+	failedLists int // number of zones that failed with errNoTenantList
 	// limited is the number of zones that failed because an ingester reached its limit of
 	// concurrent reads. retryAfter is the longest retry delay that these ingesters requested.
 	limited    int
@@ -150,6 +165,7 @@ func gather[T any](ctx context.Context, f *Fanout, r *ring.Ring, q request[T]) (
 		f:         f,
 		ctx:       ctx,
 		c:         f.orderZones(r, q.mint, q.tailLoss, q.preferred, q.rotation),
+		shard:     f.shardOf(r, q.tenantID),
 		responses: make(chan response[T]),
 		done:      make(chan struct{}),
 		hedge:     time.NewTimer(hedgeAfter),
@@ -158,6 +174,9 @@ func gather[T any](ctx context.Context, f *Fanout, r *ring.Ring, q request[T]) (
 	defer g.hedge.Stop()
 	defer close(g.done)
 
+	if q.unverified {
+		g.c.need = max(g.c.need, r.RF(), len(g.c.zones)+len(g.c.missing))
+	}
 	for _, m := range g.c.missing {
 		f.metrics.missing.WithLabelValues(reasonLostDisk).Inc()
 		f.log.DebugContext(ctx, "ingester zone excluded from query", "zone", m.zone, "reason", m.why)
@@ -199,6 +218,7 @@ func gather[T any](ctx context.Context, f *Fanout, r *ring.Ring, q request[T]) (
 func (g *gathering[T]) quorumFailed(r *ring.Ring) error {
 	g.f.metrics.noQuorum.Inc()
 	err := noQuorum(r, g.c, g.failed)
+	err.onlyLists = g.failedLists > 0 && g.failedLists == len(g.failed)
 	if g.limited > 0 && g.limited == len(g.failed) {
 		return &errkind.Error{Kind: errkind.Limited, RetryAfter: g.retryAfter, Err: err}
 	}
@@ -225,7 +245,7 @@ func (g *gathering[T]) callNextZone() bool {
 	for _, m := range from.Members {
 		z.waiting[m.ID] = true
 		g.f.calls.Go(func() {
-			value, err := g.call(ctx, member{g.f.members.Member(m), m})
+			value, err := g.callIfHolder(ctx, m)
 			if cause := context.Cause(ctx); err != nil && cause != nil {
 				err = cause
 			}
@@ -302,6 +322,9 @@ func (g *gathering[T]) handleResponse(resp response[T]) error {
 	} else {
 		g.f.plans.suspend()
 	}
+	if errors.Is(resp.err, errNoTenantList) {
+		g.failedLists++
+	}
 	why := missing{z.name, fmt.Sprintf("ingester %s (%s): %s", resp.from.ID, resp.from.Address, resp.err)}
 	g.failed = append(g.failed, why)
 	g.f.metrics.missing.WithLabelValues(reasonUnreachable).Inc()
@@ -319,7 +342,7 @@ func (g *gathering[T]) handleResponse(resp response[T]) error {
 // only if all of its ingesters have responded. The requests to the other zones are abandoned.
 func (g *gathering[T]) finish() gathered[T] {
 	var ends []context.CancelFunc
-	got := gathered[T]{tailLoss: g.tailLoss, end: func() {
+	got := gathered[T]{tailLoss: g.tailLoss, unverified: g.unverified, end: func() {
 		for _, end := range ends {
 			end()
 		}

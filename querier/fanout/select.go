@@ -26,6 +26,7 @@ import (
 type session struct {
 	f          *Fanout
 	tenantID   string
+	caller     tiered.Caller
 	view       ingesterapi.PinnedManifest
 	mint, maxt int64
 	ring       *ring.Ring
@@ -33,8 +34,9 @@ type session struct {
 	digests    []uint64   // digests of the rings whose members are all in ring
 	// zones are queried first. They are the zones that took part in planning. If the query sent no
 	// Plan calls, they are the zones that served the first request, and nil before that.
-	zones    []string
-	tailLoss bool // planning had to accept zones that lost their last unsynced samples
+	zones      []string
+	tailLoss   bool // planning had to accept zones that lost their last unsynced samples
+	unverified bool // planning had to skip unavailable ingesters; see gatherUnverified
 	// empty is true if a quorum of zones reported during planning that it has no samples for the
 	// query. All samples that were acknowledged before the query are then in the pinned blocks, so
 	// Select sends no requests. This is the normal case for a time range that ends before the cut.
@@ -100,7 +102,16 @@ func (s *session) list(
 
 	all := slices.Concat(got.responses...)
 	slices.Sort(all)
-	return slices.Compact(all), tailLossWarnings(got.ring, got.zones, s.mint), nil
+	return slices.Compact(all), got.warnings(s.mint), nil
+}
+
+// warnings returns the reasons why the responses may lack samples after mint.
+func (g gathered[T]) warnings(mint int64) annotations.Annotations {
+	all := tailLossWarnings(g.ring, g.zones, mint)
+	if g.unverified {
+		all.Add(errUnverified)
+	}
+	return all
 }
 
 // gatherInSession sends a request to a quorum of ingester zones, using the ring snapshot from the
@@ -115,7 +126,10 @@ func gatherInSession[T any](ctx context.Context, s *session, q request[T]) (got 
 	if s.closed {
 		return got, tiered.ErrClosed
 	}
-	q.tenantID = s.tenantID
+	q.tenantID, q.caller, q.unverified = s.tenantID, s.caller, s.unverified
+	q.absent = func(_ context.Context, _ ring.Member, held ingesterapi.Coverage) (none T, _ error) {
+		return none, s.check(held)
+	}
 	q.mint, q.preferred, q.tailLoss = s.mint, s.zones, s.tailLoss
 	q.unplanned = s.zones == nil
 	got, err = gather(ctx, s.f, s.ring, q)
@@ -124,6 +138,7 @@ func gatherInSession[T any](ctx context.Context, s *session, q request[T]) (got 
 			return got, err
 		}
 		q.preferred, q.tailLoss, q.unplanned = s.zones, s.tailLoss, false
+		q.unverified = s.unverified
 		got, err = gather(ctx, s.f, s.ring, q)
 	}
 	if q.unplanned {
@@ -138,7 +153,7 @@ func gatherInSession[T any](ctx context.Context, s *session, q request[T]) (got 
 // planLate sends the Plan calls that the session skipped, and adopts the resulting ring and zones.
 // The session must not have returned any data. It is unchanged after an error.
 func (s *session) planLate(ctx context.Context) error {
-	planned, coverage, err := s.f.open(ctx, s.tenantID, s.view, s.mint, s.maxt, 0)
+	planned, coverage, err := s.f.open(ctx, s.caller, s.tenantID, s.view, s.mint, s.maxt, 0)
 	if err != nil {
 		return err
 	}
@@ -152,7 +167,7 @@ func (s *session) planLate(ctx context.Context) error {
 	s.digestsMu.Lock()
 	defer s.digestsMu.Unlock()
 	s.ring, s.digests = planned.ring, planned.digests
-	s.zones, s.tailLoss = planned.zones, planned.tailLoss
+	s.zones, s.tailLoss, s.unverified = planned.zones, planned.tailLoss, planned.unverified
 	return nil
 }
 
@@ -246,7 +261,12 @@ func (s *session) start(
 ) (*selection, error) {
 	sel := &selection{f: s.f, ctx: ctx}
 	got, err := gatherInSession(ctx, s, request[*stream]{
-		op: "select", drop: func(st *stream) { st.Close() },
+		op: "select",
+		drop: func(st *stream) {
+			if st != nil { // An ingester that does not hold the tenant has no stream.
+				st.Close()
+			}
+		},
 		call: func(ctx context.Context, m member) (*stream, error) {
 			found, err := m.Select(ctx, s.tenantID, s.view, s.mint, s.maxt, hints, matchers...)
 			if err != nil {
@@ -268,7 +288,8 @@ func (s *session) start(
 		s.uncacheable = true // The plan has no write counts for this zone.
 	}
 
-	sel.streams, sel.end, sel.warnings = got.responses, got.end, tailLossWarnings(got.ring, got.zones, s.mint)
+	sel.streams = slices.DeleteFunc(got.responses, func(st *stream) bool { return st == nil })
+	sel.end, sel.warnings = got.end, got.warnings(s.mint)
 	sets := make([]storage.ChunkSeriesSet, len(sel.streams))
 	for i, st := range sel.streams {
 		sets[i] = st

@@ -15,6 +15,7 @@ import (
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/querier/fanout"
 	"github.com/duramendb/duramen/ring"
+	"github.com/duramendb/duramen/ring/locallimits"
 )
 
 // buildReplicator builds the replicator, through which a distributor in a cluster writes to the
@@ -29,7 +30,7 @@ func buildReplicator(a *App) (*service.Service, error) {
 	}
 	cfg := replication.DefaultConfig()
 	cfg.SeriesCacheBytes = a.seriesCacheLimit()
-	a.replicator = replication.New(cfg, a.ring, peers, a.limits, time.Now, a.reg)
+	a.replicator = replication.New(cfg, a.ring, peers, locallimits.ForShards(a.limits, a.ring), time.Now, a.reg)
 	return service.NewService("replicator", service.Phases{
 		Stopping: func(error) error { return a.replicator.Close() },
 	}), nil
@@ -58,6 +59,7 @@ func buildFanout(a *App) (*service.Service, error) {
 		members.local = rpc.NewLocalReader(a.ingester)
 	}
 	a.fanout = fanout.New(a.peerSync, members, a.cfg.Ring.InstanceZone, time.Now, a.logger("fanout"), a.reg)
+	a.fanout.Shards = locallimits.ForShards(a.limits, a.ring)
 	a.onClose(a.fanout.Close)
 	return nil, nil
 }

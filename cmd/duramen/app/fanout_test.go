@@ -31,6 +31,7 @@ import (
 	"github.com/duramendb/duramen/internal/grpcpool"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/rpcframe"
+	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/querier/fanout"
 	"github.com/duramendb/duramen/querier/tiered"
 	"github.com/duramendb/duramen/ring"
@@ -71,7 +72,7 @@ func replicaIngester(t testing.TB, clock func() time.Time) *ingester.Ingester {
 	return i
 }
 
-// replicas holds three ingesters behind gRPC, one per zone, and a reference ingester that receives
+// replicas holds ingesters in three zones behind gRPC, and a reference ingester that receives
 // every sample.
 type replicas struct {
 	reference *ingester.Ingester
@@ -80,6 +81,7 @@ type replicas struct {
 	client    *rpc.ReadClient
 	ring      *ring.Ring
 	fanout    *fanout.Fanout
+	calls     atomic.Int64
 }
 
 func (r *replicas) Ring() *ring.Ring { return r.ring }
@@ -87,6 +89,7 @@ func (r *replicas) Ring() *ring.Ring { return r.ring }
 func (r *replicas) Exchange(context.Context, ring.Member) error { return nil }
 
 func (r *replicas) Member(m ring.Member) fanout.Member {
+	r.calls.Add(1) // The fan-out requests a client for each call.
 	return r.client.Reader(m.Address, m.Identity())
 }
 
@@ -94,10 +97,15 @@ func (r *replicas) Failing(ring.Member) bool { return false }
 
 func newReplicas(t testing.TB, clock func() time.Time) *replicas {
 	t.Helper()
+	return newReplicasPerZone(t, clock, 1)
+}
+
+func newReplicasPerZone(t testing.TB, clock func() time.Time, each int) *replicas {
+	t.Helper()
 	r := &replicas{reference: replicaIngester(t, clock)}
 	log := slog.New(slog.DiscardHandler)
 	var entries []ring.Entry
-	for n := range 3 {
+	for n := range 3 * each {
 		i := replicaIngester(t, clock)
 		reads := rpc.NewReadServer(i, nil, log, nil)
 		g := grpc.NewServer(grpc.ForceServerCodecV2(rpcframe.Codec{}), grpc.StreamInterceptor(tenant.StreamInterceptor),
@@ -114,7 +122,9 @@ func newReplicas(t testing.TB, clock func() time.Time) *replicas {
 		})
 		entries = append(entries, ring.MemberEntry(ring.Member{
 			ID:        fmt.Sprint("ingester-", n),
-			Zone:      fmt.Sprint("zone-", n),
+			Zone:      fmt.Sprint("zone-", n%3),
+			Ordinal:   n / 3,
+			Features:  version.Info{}.Features(),
 			State:     ring.Active,
 			Epoch:     1,
 			StorageID: fmt.Sprint("storage-", n),
