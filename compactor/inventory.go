@@ -236,7 +236,7 @@ func (k *InventoryInput) listed(b *manifest.Block, fate plan.Disposition) Listed
 		Series:      b.Series,
 		Samples:     b.Samples,
 		Bytes:       b.SizeBytes,
-		Sources:     len(b.Sources),
+		Sources:     b.SourceCount(),
 		Writer:      b.Writer,
 		AddedAt:     b.AddedAt,
 		OutOfOrder:  b.OutOfOrder,

@@ -306,6 +306,9 @@ func (c *Compactor) doJob(ctx context.Context, a *jobRun) error {
 	if done, err := c.markIfUnaffected(ctx, a, job); done || err != nil {
 		return err
 	}
+	if err := c.loadSources(ctx, m, job); err != nil {
+		return err
+	}
 
 	output, err := newBlockID(c.now())
 	if err != nil {

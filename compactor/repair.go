@@ -30,6 +30,9 @@ func (c *Compactor) repairBlock(ctx context.Context, m *manifest.Manifest, corru
 		return err
 	}
 
+	if corrupt, err = c.manifests.SourcesForRepair(ctx, m, corrupt, false); err != nil {
+		return err
+	}
 	parents, err := repair.FindParents(ctx, c.bkt, m, &corrupt, now.UnixMilli())
 	if err != nil {
 		return err
@@ -138,7 +141,7 @@ func (c *Compactor) restoreJobs(
 			continue
 		}
 		id := string(kindRepair) + "-" + b.ULID.String()
-		if err := c.restoreMeta(ctx, t, b, id); err != nil {
+		if err := c.restoreMeta(ctx, t, m, b, id); err != nil {
 			failed = errors.Join(failed, err)
 		} else if _, left := excluded[b.ULID]; !left {
 			jobs = append(jobs, plan.Job{
@@ -152,7 +155,9 @@ func (c *Compactor) restoreJobs(
 
 // restoreMeta recreates the meta.json of a block if no other file of the block is missing. After
 // recreating the file, it postpones the job that would repair the whole block.
-func (c *Compactor) restoreMeta(ctx context.Context, t *tenantState, b *manifest.Block, jobID string) error {
+func (c *Compactor) restoreMeta(
+	ctx context.Context, t *tenantState, m *manifest.Manifest, b *manifest.Block, jobID string,
+) error {
 	now, key := c.now(), failureKey{block: b.ULID, action: rewriteMeta}
 	c.mu.Lock()
 	wait := t.failures.wait(key, now)
@@ -161,7 +166,11 @@ func (c *Compactor) restoreMeta(ctx context.Context, t *tenantState, b *manifest
 		return nil
 	}
 
-	rewritten, err := repair.RewriteMeta(ctx, c.bkt, t.id, *b)
+	entry, err := c.manifests.SourcesForRepair(ctx, m, *b, false)
+	if err != nil {
+		return err
+	}
+	rewritten, err := repair.RewriteMeta(ctx, c.bkt, t.id, entry)
 	if err != nil {
 		return err
 	}
@@ -185,7 +194,11 @@ func (c *Compactor) restore(ctx context.Context, m *manifest.Manifest, job *plan
 	if !listed {
 		return errStale
 	}
-	parents, err := repair.FindParents(ctx, c.bkt, m, b, c.now().UnixMilli())
+	entry, err := c.manifests.SourcesForRepair(ctx, m, *b, true)
+	if err != nil {
+		return err
+	}
+	parents, err := repair.FindParents(ctx, c.bkt, m, &entry, c.now().UnixMilli())
 	if err == nil && len(parents.Inputs) == 0 {
 		err = errStale
 	}

@@ -212,6 +212,7 @@ func (c *Compactor) planTenant(ctx context.Context, t *tenantState) (_ *manifest
 	}
 
 	m, rollupErr := c.dropDisabledRollups(ctx, m)
+	m, archiveErr := c.archiveSources(ctx, m)
 
 	p := c.plan(m, c.now(), limits)
 	var restoreErr error
@@ -220,7 +221,7 @@ func (c *Compactor) planTenant(ctx context.Context, t *tenantState) (_ *manifest
 		jobs, restoreErr = c.restoreJobs(ctx, t, m, limits.Excluded)
 		p.Jobs = append(jobs, p.Jobs...) // Repairs come first because queries fail without them.
 	}
-	return m, p, errors.Join(failed, expireErr, forgetErr, rollupErr, restoreErr)
+	return m, p, errors.Join(failed, expireErr, forgetErr, rollupErr, archiveErr, restoreErr)
 }
 
 // forgetDeletions removes finished series deletion requests from the tenant's manifest, which lists

@@ -19,7 +19,9 @@ import (
 // Inventory holds a tenant's manifest (its list of live blocks) together with a listing of the
 // objects that the tenant actually has in the bucket.
 type Inventory struct {
-	Manifest *manifest.Manifest
+	// Manifest includes the archived sources, unless SourcesErr reports that some are unreadable.
+	Manifest   *manifest.Manifest
+	SourcesErr error
 	// Blocks groups the objects by block. It includes blocks that the manifest does not list.
 	Blocks map[ulid.ULID]*Objects
 	// Rollups also includes rollups that the manifest does not list.
@@ -63,9 +65,13 @@ func TakeInventory(ctx context.Context, bkt bucket.Bucket, manifests Manifests, 
 		inv.Manifest = &manifest.Manifest{Tenant: tenantID}
 		return inv, err
 	}
-	if err != nil {
+	if err == nil {
+		inv.Manifest, err = inv.Manifest.WithSources(ctx, bkt, nil)
+	}
+	if _, unreadable := errors.AsType[*manifest.SourcesError](err); err != nil && !unreadable {
 		return nil, err
 	}
+	inv.SourcesErr = err
 	return inv, nil
 }
 
@@ -150,8 +156,11 @@ type Uncovered struct {
 // unless its data was compacted into a listed block or deleted on purpose. Blocks without meta.json
 // and downsampled Thanos blocks are ignored.
 //
-// Uncovered reads the meta.json of unlisted blocks, and fails only if a bucket request fails.
+// Uncovered reads the meta.json of unlisted blocks. It fails if a bucket request fails, or with SourcesErr.
 func (inv *Inventory) Uncovered(ctx context.Context, bkt bucket.Bucket, tenantID string) ([]Uncovered, error) {
+	if inv.SourcesErr != nil {
+		return nil, inv.SourcesErr
+	}
 	covered, dropped := inv.covered()
 	var found []Uncovered
 	for _, id := range inv.Unlisted() {
@@ -247,7 +256,12 @@ func CompareEntry(m *block.Meta, metaBytes int64, entry manifest.Block) (faults 
 	compare("total size", own.SizeBytes, entry.SizeBytes)
 	compare("writer", own.Writer, entry.Writer)
 	compare("out-of-order flag", own.OutOfOrder, entry.OutOfOrder)
-	if !slices.Equal(own.Sources, entry.Sources) {
+	if a := entry.Archived; a.Count > 0 {
+		if !a.Matches(own.Sources) && !(a.Lost && slices.Equal(own.Sources, entry.PlaceholderSources())) {
+			faults = append(faults,
+				Fault{File: block.MetaName, Offset: -1, Text: "list of sources differs from its hash in the manifest"})
+		}
+	} else if !slices.Equal(own.Sources, entry.Sources) {
 		compare("list of sources", fmt.Sprint(own.Sources), fmt.Sprint(entry.Sources))
 	}
 	return faults

@@ -96,7 +96,7 @@ func TestCancelledBatchWriterDoesNotFailOtherEdits(t *testing.T) {
 		})
 	}
 	require.Eventually(t, func() bool { return queuedEdits(o) == followers }, time.Minute, time.Millisecond)
-	r := &request{edit: addEdit(testBlock(0), &AddResult{}), done: make(chan error, 1)}
+	r := &request{edit: addEdit(testBlock(0), &sourceScope{}, &AddResult{}), done: make(chan error, 1)}
 	c.queue.push(r)
 	go func() {
 		err := o.writeBatch(ctx, c, r)
@@ -155,7 +155,7 @@ func TestAbandonedEditIsNotRequeued(t *testing.T) {
 		follower <- err
 	}()
 	require.Eventually(t, func() bool { return queuedEdits(o) == 1 }, time.Minute, time.Millisecond)
-	r := &request{edit: addEdit(testBlock(0), &AddResult{}), done: make(chan error, 1)}
+	r := &request{edit: addEdit(testBlock(0), &sourceScope{}, &AddResult{}), done: make(chan error, 1)}
 	c.queue.push(r)
 	leader := make(chan error, 1)
 	go func() {

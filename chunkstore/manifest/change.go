@@ -79,10 +79,12 @@ func (o *Owner) Swap(ctx context.Context, tenantID string, change Change) (uint6
 	operation := fmt.Sprintf("swap %d blocks for %d",
 		len(change.Replace)+len(change.Drop)+len(change.Unlist), len(change.Add))
 	var version uint64 // Not a named result, because the edit may run and write to it after a failed call has returned.
-	err = o.edit(ctx, tenantID, operation, func(d *draft) error {
-		err := e.apply(d)
-		version = d.version()
-		return err
+	err = o.editInScope(ctx, &e.scope, func() error {
+		return o.edit(ctx, tenantID, operation, func(d *draft) error {
+			err := e.apply(d)
+			version = d.version()
+			return err
+		})
 	})
 	if err != nil {
 		return 0, err
@@ -95,6 +97,7 @@ func (o *Owner) Swap(ctx context.Context, tenantID string, change Change) (uint6
 type changeEdit struct {
 	Change
 	actions map[ulid.ULID]blockAction // Has an entry for every block in the change.
+	scope   sourceScope
 }
 
 // blockAction describes how an update of a tenant's manifest (its list of blocks) affects one
@@ -153,9 +156,21 @@ func newChangeEdit(c Change) (*changeEdit, error) {
 // apply validates a set of block additions and removals, and applies them to d, the draft of a
 // tenant's next block list. If apply returns an error, d is unchanged.
 func (e *changeEdit) apply(d *draft) error {
-	m, k := d.next, d.next.buildIndex()
+	e.scope.touched = slices.Clone(e.Add)
+	for i := range d.next.Blocks {
+		if b := &d.next.Blocks[i]; e.actions[b.ULID].removes() {
+			e.scope.touched = append(e.scope.touched, *b)
+		}
+	}
+	m, complete := e.scope.view(d.next)
+	k := m.buildIndex()
 	if e.alreadyApplied(k) {
 		return nil
+	}
+	// Retention does not record archived sources as dropped. A source that returns expires again.
+	needsSources := len(e.Add)+len(e.Replace) > 0 || len(e.Drop) > 0 && e.ExpiredFor == 0
+	if needsSources && !complete {
+		return errSourcesNeeded
 	}
 
 	for id, f := range e.actions {
@@ -313,7 +328,8 @@ func (e *changeEdit) write(d *draft, gone []Block) {
 
 	// Record the removed blocks. Also record the sources of dropped blocks, unless a listed block
 	// still contains them.
-	k := d.next.buildIndex()
+	view, _ := e.scope.view(d.next)
+	k := view.buildIndex()
 	for i := range gone {
 		b := &gone[i]
 		f := e.actions[b.ULID]

@@ -159,6 +159,7 @@ func TestShards(t *testing.T) {
 	o, _ := ownerWith(t, testBlock(0), testBlock(1))
 	first, second := inShard(testBlock(10), "1_of_2"), inShard(testBlock(11), "2_of_2")
 	first.Sources, second.Sources = ids(0), ids(0)
+	first.MinTime, second.MinTime = 0, 0
 	added, err := o.Add(t.Context(), "acme", first)
 	require.NoError(t, err)
 	require.False(t, added.Covered)
@@ -168,10 +169,10 @@ func TestShards(t *testing.T) {
 	_, err = o.Swap(t.Context(), "acme", Change{Replace: ids(0)})
 	require.NoError(t, err)
 	merged := inShard(testBlock(12), "1_of_2")
-	merged.Sources = ids(0, 1)
+	merged.Sources, merged.MinTime = ids(0, 1), 0
 	_, err = o.Swap(t.Context(), "acme", Change{Add: []Block{merged}, Replace: ids(10)})
 	require.NoError(t, err)
-	require.Equal(t, ids(1, 11, 12), listed(current(t, o)))
+	require.Equal(t, ids(11, 12, 1), listed(current(t, o)))
 
 	unsplit, _ := ownerWith(t, first)
 	added, err = unsplit.Add(t.Context(), "acme", testBlock(0))

@@ -37,6 +37,9 @@ func (m *Manifest) format() int {
 	if len(m.Rollups) > 0 || slices.ContainsFunc(m.Blocks, needsLevel2) {
 		return formatVersion
 	}
+	if slices.ContainsFunc(m.Blocks, func(b Block) bool { return b.Archived.Count > 0 }) {
+		return formatVersion
+	}
 	return level1Format
 }
 
@@ -49,21 +52,36 @@ const compressionThreshold = 64 << 10
 // compressionWindow keeps the encoder small. With the default, clearing its memory dominates a manifest update.
 const compressionWindow = 256 << 10
 
+// A large manifest repeats ULIDs megabytes apart: in the blocks, the rollups and the removed blocks.
+const (
+	largePayload = 2 << 20
+	largeWindow  = 8 << 20
+)
+
 // Encode serializes m for object storage. The result is a header line with the format version,
 // checksum and payload length, followed by JSON. Large JSON payloads are compressed with zstd.
 func Encode(m *Manifest) ([]byte, error) {
-	payload, err := json.Marshal(m.withoutSources())
+	format, stored := m.format(), m.withoutSources()
+	if format > level1Format { // Another field proves that the format level is finalized.
+		stored = stored.cloneBlocks()
+		stored.shareSources()
+	}
+	payload, err := json.Marshal(stored)
 	if err == nil && len(payload) >= compressionThreshold {
+		window, level := compressionWindow, zstd.SpeedFastest
+		if len(payload) >= largePayload {
+			window, level = largeWindow, zstd.SpeedBetterCompression
+		}
 		var z *zstd.Encoder
-		if z, err = zstd.NewWriter(nil, zstd.WithEncoderConcurrency(1), zstd.WithWindowSize(compressionWindow),
-			zstd.WithEncoderLevel(zstd.SpeedFastest)); err == nil {
+		if z, err = zstd.NewWriter(nil, zstd.WithEncoderConcurrency(1), zstd.WithWindowSize(window),
+			zstd.WithEncoderLevel(level)); err == nil {
 			payload = z.EncodeAll(payload, nil)
 		}
 	}
 	if err != nil {
 		return nil, fmt.Errorf("encode version %d of the block manifest of tenant %s: %w", m.Version, m.Tenant, err)
 	}
-	return append(header(m.format(), payload), payload...), nil
+	return append(header(format, payload), payload...), nil
 }
 
 func header(format int, payload []byte) []byte {
@@ -115,6 +133,9 @@ func decode(data []byte) (*Manifest, error) {
 	}
 
 	m.normalize()
+	if err := m.resolveSharedSources(); err != nil {
+		return nil, err
+	}
 	if format < 5 && slices.ContainsFunc(m.Deletions,
 		func(d Deletion) bool { return d.Erased != nil || d.RemainderOf != 0 }) {
 		return nil, fmt.Errorf("invalid manifest (block list): a series deletion request has fields that format "+
@@ -316,7 +337,7 @@ func (m *Manifest) withoutSources() *Manifest {
 // the original, uncompacted blocks that the block's data came from. It can be empty in a manifest
 // that Owner.NewestReadable has recovered after corruption.
 func (m *Manifest) LacksSources() bool {
-	return slices.ContainsFunc(m.Blocks, func(b Block) bool { return len(b.Sources) == 0 })
+	return slices.ContainsFunc(m.Blocks, func(b Block) bool { return b.SourceCount() == 0 })
 }
 
 // AddSources fills in Block.Sources (the compaction history) for the blocks in m, a tenant's
@@ -330,7 +351,7 @@ func (m *Manifest) AddSources(read func(version uint64) (*Manifest, error)) erro
 	var base *Manifest
 	for i := range m.Blocks {
 		b := &m.Blocks[i]
-		if m.SourcesIn == 0 || b.AddedVersion > m.SourcesIn {
+		if m.SourcesIn == 0 || b.AddedVersion > m.SourcesIn || b.Archived.Count > 0 {
 			continue
 		}
 		if base == nil {

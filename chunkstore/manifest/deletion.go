@@ -65,6 +65,9 @@ func (d *Deletion) Affects(b *Block) bool {
 // If b lists no sources, its own ULID is used.
 func (b *Block) createdNoLaterThan(t int64) bool {
 	before := func(id ulid.ULID) bool { return int64(id.Time()) <= t } //nolint:gosec // a ULID's time has 48 bits
+	if b.Archived.Count > 0 {
+		return before(b.Archived.Oldest)
+	}
 	return slices.ContainsFunc(b.Sources, before) || len(b.Sources) == 0 && before(b.ULID)
 }
 

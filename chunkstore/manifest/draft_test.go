@@ -16,7 +16,7 @@ func (m *Manifest) withBlocks(blocks []Block, addedAt int64, swapID string) (*Ma
 	var edits []edit
 	results := make([]AddResult, len(blocks))
 	for i, b := range blocks {
-		edits = append(edits, addEdit(b, &results[i]))
+		edits = append(edits, addEdit(b, &sourceScope{}, &results[i]))
 	}
 	d.applyAll(edits)
 	return d.finish(), results

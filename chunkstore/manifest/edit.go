@@ -89,7 +89,7 @@ func (d *draft) addBlock(b Block) {
 // edit applies the change e to the tenant's manifest (its list of blocks) and waits for the result.
 // The operation argument names the change in error messages.
 func (o *Owner) edit(ctx context.Context, tenantID, operation string, e edit) error {
-	if err := o.submit(ctx, tenantID, e); err != nil {
+	if err := o.submitWithBackoff(ctx, tenantID, e, maxEditBackoff); err != nil {
 		return fmt.Errorf("failed to %s in the block manifest of tenant %s: %w", operation, tenantID, err)
 	}
 	return nil
@@ -118,8 +118,13 @@ func (o *Owner) Add(ctx context.Context, tenantID string, b Block) (AddResult, e
 		return AddResult{}, err
 	}
 	var added AddResult
-	if err := o.edit(ctx, tenantID, "add block "+b.ULID.String(), addEdit(b, &added)); err != nil {
-		return AddResult{}, err
+	scope := &sourceScope{touched: []Block{b}}
+	err = o.editInScope(ctx, scope, func() error {
+		return o.submitWithBackoff(ctx, tenantID, addEdit(b, scope, &added), maxAddBackoff)
+	})
+	if err != nil {
+		return AddResult{}, fmt.Errorf("failed to add block %s in the block manifest of tenant %s: %w",
+			b.ULID, tenantID, err)
 	}
 	return added, nil
 }
@@ -127,9 +132,18 @@ func (o *Owner) Add(ctx context.Context, tenantID string, b Block) (AddResult, e
 // addEdit returns a function that adds block b to the tenant's manifest (its list of blocks) and
 // stores the outcome in *added. The function skips b if it is already listed, was compacted into
 // another block, was removed, or belongs to a deleted tenant.
-func addEdit(b Block, added *AddResult) edit {
+func addEdit(b Block, scope *sourceScope, added *AddResult) edit {
 	return func(d *draft) error {
 		status, known := d.next.blockStatus(b.ULID)
+		archived := func(other Block) bool { return other.SourcesUnloaded() && other.MayShareSources(&b) }
+		if !known && slices.ContainsFunc(d.next.Blocks, archived) {
+			view, complete := scope.view(d.next)
+			if !complete {
+				return errSourcesNeeded
+			}
+			status, known = view.blockStatus(b.ULID)
+		}
+
 		switch {
 		case known:
 			*added = AddResult{min(status.Version, d.version()), status.Covered}
@@ -159,6 +173,8 @@ type Annotation struct {
 	WasExpiredFor, ExpiredFor int64
 	// WasSeriesExpiry and SeriesExpiry do the same for Block.SeriesExpiry.
 	WasSeriesExpiry, SeriesExpiry SeriesExpiry
+
+	archived ArchivedSources // replaces Block.Sources, unless it is zero
 }
 
 // errUnlisted indicates that none of the blocks passed to Annotate is in the cached copy of the
@@ -213,6 +229,9 @@ func (n *Annotation) apply(b *Block) (changed bool) {
 	}
 	if n.SeriesExpiry != n.WasSeriesExpiry && b.SeriesExpiry == n.WasSeriesExpiry {
 		b.SeriesExpiry, changed = n.SeriesExpiry, true
+	}
+	if n.archived.Count > 0 && b.Archived != n.archived {
+		b.Archived, b.Sources, changed = n.archived, nil, true
 	}
 	return changed
 }

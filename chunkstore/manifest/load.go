@@ -32,6 +32,10 @@ const (
 	// listAttempts limits how often the versions are listed if the newest listed version disappears
 	// before it is read.
 	listAttempts = 3
+
+	// maxFollowed is the number of consecutive versions that a reader downloads before it lists the
+	// versions and skips to the newest.
+	maxFollowed = 4
 )
 
 // errAbsent indicates that the requested version of a tenant's manifest (its list of blocks) does
@@ -117,7 +121,7 @@ func (o *Owner) canProbe(c *tenantState) bool {
 // from that time.
 func (o *Owner) follow(ctx context.Context, c *tenantState, m *Manifest, began time.Time) (*Manifest, error) {
 	c.current.Store(m)
-	for {
+	for followed := 1; ; followed++ {
 		next, err := o.read(ctx, c.tenant, m.Version+1)
 		if errors.Is(err, errAbsent) {
 			o.markNewest(c, m, began)
@@ -128,6 +132,16 @@ func (o *Owner) follow(ctx context.Context, c *tenantState, m *Manifest, began t
 		}
 		m = next
 		c.current.Store(m)
+
+		if followed%maxFollowed == 0 {
+			if next, _, err = o.newestListed(ctx, c); err != nil {
+				return nil, o.invalidateIfCorrupt(c, err)
+			}
+			if next.Version > m.Version { // A listing may be outdated.
+				m = next
+				c.current.Store(m)
+			}
+		}
 	}
 }
 

@@ -48,11 +48,14 @@ type Block struct {
 	// Level is the compaction level. Blocks that ingesters upload have level 1.
 	Level int `json:"level"`
 	// Sources are the level 1 blocks whose samples this block contains. A level 1 block is its own
-	// source.
-	Sources []ulid.ULID `json:"sources"`
-	Series  uint64      `json:"series"`
-	Samples uint64      `json:"samples"`
-	Chunks  uint64      `json:"chunks"`
+	// source. If Archived is set, Sources is empty until Manifest.WithSources loads it.
+	Sources  []ulid.ULID     `json:"sources"`
+	Archived ArchivedSources `json:"archived_sources,omitzero"`
+	// SourcesOf is an earlier block with the same Sources. It is set only in the encoded manifest.
+	SourcesOf ulid.ULID `json:"sources_of,omitzero"`
+	Series    uint64    `json:"series"`
+	Samples   uint64    `json:"samples"`
+	Chunks    uint64    `json:"chunks"`
 	// SizeBytes is the total size of the block's objects, excluding the series index.
 	SizeBytes int64 `json:"size_bytes"`
 	// SeriesIndexBytes is the size of the block's series index (duramen.idx). DirectoryBytes is the
@@ -128,7 +131,9 @@ func (b Block) normalized() (Block, error) {
 		return Block{}, err
 	}
 	b.Sources = slices.Clone(b.Sources)
-	if len(b.Sources) == 0 {
+	if b.Archived.Count > 0 {
+		b.Sources = nil
+	} else if len(b.Sources) == 0 {
 		b.Sources = []ulid.ULID{b.ULID}
 	}
 	if len(b.Labels) == 0 {
@@ -276,6 +281,8 @@ func (m *Manifest) LostIn(mint, maxt int64) (found []LostRange) {
 //   - The block is currently listed.
 //   - The block was compacted into a listed block, or into hash shards that are all listed.
 //   - The block is recorded as removed.
+//
+// For an old block, the caller must first load the sources in its time range with WithSources.
 func (m *Manifest) Knows(id ulid.ULID) bool {
 	_, known := m.blockStatus(id)
 	return known

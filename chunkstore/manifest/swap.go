@@ -112,8 +112,8 @@ func (o *Owner) writeBatch(ctx context.Context, c *tenantState, r *request) erro
 }
 
 // swap applies the edits to a tenant's newest manifest (its list of blocks) and stores the result
-// as a new version. If another writer creates that version first, swap retries until ctx is done.
-// The caller must hold the tenant's lock.
+// as a new version. If another writer creates that version first, swap lists the versions and retries.
+// If it loses again, it returns a *lostRace. The caller must hold the tenant's lock.
 //
 // It returns:
 //   - one error per edit, which is nil if that edit succeeded
@@ -122,7 +122,8 @@ func (o *Owner) writeBatch(ctx context.Context, c *tenantState, r *request) erro
 func (o *Owner) swap(ctx context.Context, c *tenantState, edits []edit) ([]error, []Version, error) {
 	for {
 		base := c.current.Load() // If base is outdated, create detects it.
-		if !o.canProbe(c) {
+		began, listed := time.Now(), !o.canProbe(c)
+		if listed {
 			var err error
 			if base, err = o.load(ctx, c); err != nil {
 				return nil, nil, err
@@ -148,6 +149,10 @@ func (o *Owner) swap(ctx context.Context, c *tenantState, edits []edit) ([]error
 			return nil, nil, err
 		}
 		if !won {
+			c.confirmed = time.Time{} // More versions may follow, so the next attempt must list them.
+			if listed {
+				return nil, nil, newLostRace(base, time.Since(began))
+			}
 			continue
 		}
 		if results, entries, err := o.verifyHistory(ctx, c, d, edits, results); err != nil || results != nil {

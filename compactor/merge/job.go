@@ -131,6 +131,11 @@ func (r *Result) Blocks() []manifest.Block {
 func Run(
 	ctx context.Context, cfg Config, bkt bucket.Bucket, tenantID string, job Job, progress *Progress,
 ) (*Result, error) {
+	for i := range job.Inputs {
+		if b := &job.Inputs[i]; b.SourcesUnloaded() {
+			return nil, errkind.New(errkind.Invalid, "the archived sources of input block %s are not loaded", b.ULID)
+		}
+	}
 	result, err := (&run{ctx: ctx, cfg: cfg, bkt: bkt, tenant: tenantID, job: job, progress: progress}).do()
 	if err != nil {
 		return nil, fmt.Errorf("merge %d blocks into %s: %w", len(job.Inputs), job.ULID, err)

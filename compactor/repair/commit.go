@@ -135,7 +135,7 @@ func RewriteMeta(ctx context.Context, bkt bucket.Bucket, tenant string, b manife
 
 // maxMetaBytes returns an upper bound on the size of the block's meta.json. The size grows with the
 // number of blocks from which b was compacted, because the file may list each of them twice.
-func maxMetaBytes(b *manifest.Block) int64 { return 8<<10 + 256*int64(len(b.Sources)) }
+func maxMetaBytes(b *manifest.Block) int64 { return 8<<10 + 256*int64(b.SourceCount()) }
 
 // putMeta builds the meta.json of a block from its manifest entry and the sizes of its objects,
 // uploads it, and reads it back.

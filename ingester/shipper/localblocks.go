@@ -218,6 +218,20 @@ func (l *LocalBlocks) setListed(id ulid.ULID, version uint64, at time.Time) {
 	l.listed[id] = listing{version: version, at: at, seen: l.now()}
 }
 
+// overlapping returns a function that selects the manifest entries whose sources updateListings needs.
+func (l *LocalBlocks) overlapping(blocks []*tsdb.Block) func(*manifest.Block) bool {
+	var local []*manifest.Block
+	for _, b := range blocks {
+		local = append(local, &manifest.Block{MinTime: b.MinTime(), MaxTime: b.MaxTime()})
+	}
+	for _, q := range l.Lost() {
+		if q.MaxTime != math.MaxInt64 {
+			local = append(local, &manifest.Block{MinTime: q.MinTime, MaxTime: q.MaxTime})
+		}
+	}
+	return func(b *manifest.Block) bool { return slices.ContainsFunc(local, b.MayShareSources) }
+}
+
 // updateListings determines which local blocks have been uploaded, according to the tenant's
 // manifest m (its list of blocks in the bucket). A block that has since been compacted or removed
 // in the bucket still counts as uploaded.

@@ -101,11 +101,13 @@ func (s *Shipper) shipAll(ctx context.Context, tenantID string, l *LocalBlocks, 
 	if err != nil {
 		return err
 	}
+	// Unreadable sources must not stop the uploads of other time ranges. Catalog.Add checks them again.
+	m, err = m.WithSources(ctx, s.bkt, l.overlapping(blocks))
+	errs := []error{err}
 	l.updateListings(m, blocks)
 
 	todo := l.Unshipped(blocks)
 	slices.SortFunc(todo, func(a, b *tsdb.Block) int { return cmp.Compare(a.MinTime(), b.MinTime()) })
-	var errs []error
 	for _, b := range todo {
 		if ctx.Err() != nil {
 			return errors.Join(append(errs, ctx.Err())...)

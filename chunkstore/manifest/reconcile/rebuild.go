@@ -174,11 +174,15 @@ func (r *RebuildResult) selectBlocks(l *listing, candidates map[ulid.ULID]*candi
 			b.AddedAt, b.AddedVersion, b.NoCompact = known.AddedAt, known.AddedVersion, known.NoCompact
 			b.SeriesIndexBytes, b.DirectoryBytes = known.SeriesIndexBytes, known.DirectoryBytes
 			b.DeletedThrough = known.DeletedThrough
+			if known.Archived.Matches(b.Sources) {
+				b.Archived = known.Archived
+			}
 		}
 	}
 
 	live := newCoverage(nil, blocks...)
 	for i := range last.Blocks {
+		// A block with archived sources is reported even if it was compacted, because its list is gone.
 		if b := &last.Blocks[i]; candidates[b.ULID] == nil && !live.replaced(b) {
 			exclude(b.ULID, true, "listed in version %d, but not in the bucket", last.Version)
 		}

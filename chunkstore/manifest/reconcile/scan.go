@@ -135,7 +135,7 @@ func (s *scan) gather(ctx context.Context) (*planInput, error) {
 	}
 	maps.Copy(in.candidates, unchanged)
 	s.t.candidates = in.candidates
-	return in, nil
+	return in, s.loadSources(ctx, in)
 }
 
 // makePlan decides how to bring a tenant's manifest (its list of blocks) and the bucket into
@@ -276,6 +276,9 @@ func (s *scan) deleteOrphans(ctx context.Context, ids []ulid.ULID) error {
 		}
 		in := &planInput{manifest: m, listing: l, now: s.now.Time}
 		in.candidates, err = inspectBlocks(ctx, s.bkt, s.tenant, l.dirs)
+		if c := in.candidates[id]; err == nil && c != nil && c.verdict == verdictComplete {
+			in.manifest, err = m.WithSources(ctx, s.bkt, c.block.MayShareSources)
+		}
 		return err == nil && slices.Contains(makePlan(in).orphans, id), err
 	})
 }

@@ -144,6 +144,9 @@ func findUnmarkedBlocks(dirs []string) (found []localBlock, _ error) {
 // that a server has yet to add to the manifest, because converted samples must not overlap them.
 func (s *uploadFlags) blocksInBucket(ctx context.Context, b *target.Bucket) (*manifest.Manifest, []extent, error) {
 	inv, err := blockcheck.TakeInventory(ctx, b, b.Manifests, s.server.Tenant)
+	if err == nil {
+		err = inv.SourcesErr
+	}
 	if err != nil {
 		return nil, nil, err
 	}

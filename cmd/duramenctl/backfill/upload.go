@@ -52,6 +52,9 @@ type uploader struct {
 // continues. It stops if ctx is canceled or the bucket is unavailable.
 func (u *uploader) uploadAll(ctx context.Context, blocks []localBlock) error {
 	m, err := u.Manifests.Current(ctx, u.server.Tenant)
+	if err == nil {
+		m, err = m.WithSources(ctx, u, nil)
+	}
 	if err != nil {
 		return err
 	}

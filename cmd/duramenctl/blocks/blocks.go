@@ -171,7 +171,7 @@ func list(ctx context.Context, b *target.Bucket, tenantID string) error {
 				w.Row(b.Tenant, b.ULID, "–", "–", "–", "–", unitfmt.Bytes(b.ObjectBytes), "–", "–", "–", b.State)
 			} else {
 				w.Row(b.Tenant, b.ULID, target.FormatTime(b.MinTime), target.FormatTime(b.MaxTime), b.Series, b.Samples,
-					unitfmt.Bytes(b.SizeBytes), b.Level, len(b.Sources), cmp.Or(b.Writer, "another program"), b.State)
+					unitfmt.Bytes(b.SizeBytes), b.Level, b.SourceCount(), cmp.Or(b.Writer, "another program"), b.State)
 			}
 		}
 		for _, key := range slices.Sorted(maps.Keys(otherObjects)) {

@@ -108,6 +108,9 @@ func (c *copier) checkAncestor(ctx context.Context, from, to *manifest.Manifest)
 
 	// The source has already deleted that version, which happens after a few hours. Its latest
 	// version still has a record of every block that the deleted version listed.
+	if from, err = from.WithSources(ctx, c.src, nil); err != nil {
+		return fmt.Errorf("source: %w", err)
+	}
 	for _, b := range to.Blocks {
 		srcBlock, listed := from.Find(b.ULID)
 		if listed && (srcBlock.AddedVersion != b.AddedVersion || srcBlock.AddedAt != b.AddedAt) || !from.Knows(b.ULID) {
@@ -150,10 +153,16 @@ func (c *copier) copyManifests(ctx context.Context, from, to *manifest.Manifest)
 func (c *copier) putManifest(ctx context.Context, m manifest.Manifest) error {
 	m.SourcesIn = 0
 	m.Rollups = nil // Rollups are not copied, because a compactor on the destination rebuilds them.
-	// The destination may have a format level without this field. Its compactor starts new grace periods.
-	m.Blocks = slices.Clone(m.Blocks)
+	loaded, err := m.WithSources(ctx, c.dst, nil)
+	if err != nil {
+		return err
+	}
+	// The destination may have a format level without these fields. Its compactor starts new grace periods,
+	// and archives the sources again.
+	m.Blocks = slices.Clone(loaded.Blocks)
 	for i := range m.Blocks {
 		m.Blocks[i].SeriesExpiry = manifest.SeriesExpiry{}
+		m.Blocks[i].Archived = manifest.ArchivedSources{}
 	}
 	raw, err := manifest.Encode(&m)
 	if err != nil {

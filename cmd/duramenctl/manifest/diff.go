@@ -73,6 +73,17 @@ func diff(ctx context.Context, b *target.Bucket, tenantID string, numbers [2]uin
 	if err != nil {
 		return err
 	}
+	// Archived sources are needed only to find the successors of removed blocks.
+	removed := compare(from, to).Removed
+	touched := func(other *manifest.Block) bool {
+		return slices.ContainsFunc(removed, func(r removedBlock) bool { return r.MayShareSources(other) })
+	}
+	from, fromErr := from.WithSources(ctx, b, touched)
+	to, toErr := to.WithSources(ctx, b, touched)
+	if err := cmp.Or(fromErr, toErr); err != nil { // The objects of a removed block may be deleted already.
+		_, _ = fmt.Fprintf(b.Env.Stderr, "warning: the successors of removed blocks may be incomplete: %v\n", err)
+	}
+
 	c := compare(from, to)
 	return b.Write(c, func(w cli.Text) {
 		w.Linef("tenant %s, from version %d to %d: %d blocks added, %d removed, %d changed", c.Tenant, c.From, c.To,

@@ -131,7 +131,11 @@ func (c *command) run(ctx context.Context, ids []ulid.ULID) error {
 			continue
 		}
 		corrupt++
-		if err := c.repairBlock(ctx, m, b, cause); err != nil {
+		entry, err := c.Manifests.SourcesForRepair(ctx, m, *b, !c.settings.apply)
+		if err != nil {
+			return err
+		}
+		if err := c.repairBlock(ctx, m, &entry, cause); err != nil {
 			return err
 		}
 	}

@@ -88,6 +88,9 @@ func (im *importer) run(ctx context.Context, env cli.Env, args []string) error {
 
 	return im.bucketFlags.WithBucket(ctx, env, func(b *target.Bucket) error {
 		m, err := b.Manifests.Current(ctx, im.tenant)
+		if err == nil {
+			m, err = m.WithSources(ctx, b, nil)
+		}
 		if err != nil {
 			return err
 		}
