@@ -5,7 +5,7 @@
 // The compactor also builds the weekly rollups of the blocks.
 //
 // New creates a Compactor, and Compactor.Service runs it. Package plan decides which jobs to run,
-// and package merge executes them.
+// and package merge executes them. Package lending passes them to other compactors.
 package compactor
 
 import (
@@ -18,6 +18,7 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -25,12 +26,14 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/manifest"
+	"github.com/duramendb/duramen/compactor/lending"
 	"github.com/duramendb/duramen/compactor/merge"
 	"github.com/duramendb/duramen/compactor/plan"
 	"github.com/duramendb/duramen/compactor/repair"
 	"github.com/duramendb/duramen/internal/bytesize"
 	"github.com/duramendb/duramen/internal/duration"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/grpcpool"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/internal/wallclock"
 	"github.com/duramendb/duramen/tenant"
@@ -87,6 +90,11 @@ type Compactor struct {
 	scanWakeup    chan struct{}
 	listAt        time.Time // time of the next tenant listing; used only by scanLoop
 
+	conns       *grpcpool.Pool
+	peers       func() []lending.Peer // nil on a single node
+	borrowing   *lending.Server[task]
+	idleWorkers [poolCount]atomic.Int64
+
 	mu          sync.Mutex
 	tenants     map[string]*tenantState
 	changed     map[string]struct{} // tenants whose manifest this process has changed since their last scan
@@ -96,6 +104,8 @@ type Compactor struct {
 	// nearly full. Their objects may still exist until freedUntil.
 	freedBytes int64
 	freedUntil time.Time
+	// peerFailedAt holds the peers that currently get no jobs, by ID.
+	peerFailedAt map[string]time.Time
 }
 
 // New returns a compactor that is not yet running. The "manifests" argument manages each tenant's
@@ -115,6 +125,7 @@ func New(
 		cfg: cfg, bkt: bkt, manifests: manifests, limits: limits, cluster: cluster, now: now, log: log,
 		plan: plan.Make, scanWakeup: make(chan struct{}, 1), jobsChanged: make(chan struct{}),
 		tenants: map[string]*tenantState{}, changed: map[string]struct{}{},
+		borrowing: lending.NewServer[task](int(poolCount)), peerFailedAt: map[string]time.Time{},
 	}
 	c.merge, c.repair = c.mergeBlocks, c.repairBlock
 	c.metrics = newMetrics(reg, c)
@@ -150,6 +161,11 @@ func (c *Compactor) running(ctx context.Context) error {
 	g.Go(func() error { return c.scanLoop(ctx) })
 	for i := range c.cfg.Concurrency {
 		g.Go(func() error { return c.workLoop(ctx, pool(i%2)) })
+	}
+	if c.peers != nil {
+		for p := range poolCount {
+			g.Go(func() error { return c.lendLoop(ctx, p) })
+		}
 	}
 	return g.Wait()
 }
@@ -198,8 +214,8 @@ func (c *Compactor) Run(ctx context.Context, tenantID string, wait bool) (Tenant
 
 	for wait && ctx.Err() == nil {
 		c.mu.Lock()
-		rangeJob, _ := t.next(c.now(), rangePool)
-		otherJob, _ := t.next(c.now(), otherPool)
+		rangeJob, _ := t.next(c.now(), rangePool, false)
+		otherJob, _ := t.next(c.now(), otherPool, false)
 		wait = rangeJob != nil || otherJob != nil || len(t.running) > 0
 		jobsChanged := c.jobsChanged
 		c.mu.Unlock()

@@ -14,6 +14,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/block"
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/manifest"
+	"github.com/duramendb/duramen/compactor/lending"
 	"github.com/duramendb/duramen/compactor/merge"
 	"github.com/duramendb/duramen/compactor/plan"
 	"github.com/duramendb/duramen/internal/errkind"
@@ -30,6 +31,7 @@ type pool int
 const (
 	rangePool pool = iota // merges within a two-hour range
 	otherPool             // days, rewrites, repairs and rollups
+	poolCount
 )
 
 // rangeLength is the time span of a block that an ingester uploads. Compaction jobs that span at
@@ -57,6 +59,7 @@ type jobRun struct {
 	job      plan.Job
 	began    time.Time
 	progress *merge.Progress
+	loan     *lending.Loan           // nil unless a peer runs the job
 	stop     context.CancelCauseFunc // nil until the job has begun; guarded by Compactor.mu
 }
 
@@ -64,10 +67,10 @@ type jobRun struct {
 // time, alternating between tenants, until ctx is done.
 func (c *Compactor) workLoop(ctx context.Context, p pool) error {
 	for ctx.Err() == nil {
-		if a, jobsChanged, pause := c.take(p); a != nil {
+		if a, jobsChanged, pause := c.take(p, nil); a != nil {
 			c.work(ctx, a)
-		} else if err := waitFor(ctx, jobsChanged, pause); err != nil {
-			return err
+		} else {
+			c.idle(ctx, p, jobsChanged, pause)
 		}
 	}
 	return ctx.Err()
@@ -92,11 +95,11 @@ func waitFor(ctx context.Context, wakeup <-chan struct{}, d time.Duration) error
 }
 
 // take assigns the next compaction job to a worker in the given worker pool. It picks the first
-// runnable job of the tenant that has waited longest for a worker.
+// runnable job of the tenant that has waited longest for a worker. loan is nil for a local worker.
 //
 // If no job can run, take returns a nil job. The worker must then wait until the jobsChanged
 // channel is closed or the pause duration has passed, and call take again.
-func (c *Compactor) take(p pool) (_ *jobRun, jobsChanged <-chan struct{}, pause time.Duration) {
+func (c *Compactor) take(p pool, loan *lending.Loan) (_ *jobRun, jobsChanged <-chan struct{}, pause time.Duration) {
 	now := c.now()
 	pause = longestWait
 	c.mu.Lock()
@@ -105,7 +108,7 @@ func (c *Compactor) take(p pool) (_ *jobRun, jobsChanged <-chan struct{}, pause 
 	var best *tenantState
 	var job *plan.Job
 	for _, t := range c.tenants {
-		next, wait := t.next(now, p)
+		next, wait := t.next(now, p, loan != nil)
 		if wait > 0 {
 			pause = min(pause, wait)
 		}
@@ -122,7 +125,7 @@ func (c *Compactor) take(p pool) (_ *jobRun, jobsChanged <-chan struct{}, pause 
 
 	c.jobsBegun++
 	best.served = c.jobsBegun
-	a := &jobRun{tenant: best, job: *job, began: now, progress: &merge.Progress{}}
+	a := &jobRun{tenant: best, job: *job, began: now, progress: &merge.Progress{}, loan: loan}
 	best.running[job.ID] = a
 	return a, nil, 0
 }
@@ -138,7 +141,7 @@ func runsBefore(s *tenantState, a *plan.Job, t *tenantState, b *plan.Job) bool {
 // next returns the tenant's first compaction job that can start now in the worker pool p, or nil if
 // there is none. If the job is nil, the wait result is the time until a failed job can be retried,
 // or 0 if no retry is pending. The caller must hold Compactor.mu.
-func (t *tenantState) next(now time.Time, p pool) (_ *plan.Job, wait time.Duration) {
+func (t *tenantState) next(now time.Time, p pool, onPeer bool) (_ *plan.Job, wait time.Duration) {
 	busy := func(job *plan.Job) bool {
 		for _, a := range t.running {
 			if a.job.Kind == plan.KindRollup && job.Kind != plan.KindRollup {
@@ -153,7 +156,7 @@ func (t *tenantState) next(now time.Time, p pool) (_ *plan.Job, wait time.Durati
 
 	for i := range t.jobs {
 		job := &t.jobs[i]
-		if poolOf(job) != p || busy(job) {
+		if poolOf(job) != p || onPeer && !t.mayLend(job) || busy(job) {
 			continue
 		}
 		left := t.failures.wait(failureKey{job: job.ID}, now)
@@ -314,14 +317,15 @@ func (c *Compactor) doJob(ctx context.Context, a *jobRun) error {
 	if err != nil {
 		return err
 	}
-	res, err := c.merge(ctx, id, merge.Job{
+	result, err := c.execute(ctx, a, task{Tenant: id, Job: merge.Job{
 		ULID: output, Writer: c.cfg.Writer, Level: job.Level, Labels: job.Labels, Shard: job.Shard, Inputs: job.Inputs,
 		Deletions: job.Deletions, DeletedThrough: job.DeletedThrough, Expired: job.Expired, SplitInto: job.SplitInto,
-	}, a.progress)
+	}})
 	if err != nil {
 		return err
 	}
 
+	res := &result.Merged
 	change := manifest.Change{NothingErased: res.Deleted == 0 && !res.Empty}
 	for _, d := range job.Deletions {
 		change.Applied = append(change.Applied, d.ID)

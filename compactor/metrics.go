@@ -18,11 +18,19 @@ const (
 	repairImpossible = "impossible"
 )
 
+// Values of the outcome label of duramen_compactor_lent_jobs_total.
+const (
+	loanDone   = "done"
+	loanFailed = "failed"
+)
+
 type metrics struct {
 	scans, scanFailures, conflicts, expired, expiredEarly, retentionRewrites prometheus.Counter
 
 	jobs, samples, repairs *prometheus.CounterVec
 	jobSeconds             *prometheus.HistogramVec
+	lentJobs               *prometheus.CounterVec
+	borrowedJobs           prometheus.Counter
 }
 
 func newMetrics(reg prometheus.Registerer, c *Compactor) *metrics {
@@ -57,6 +65,11 @@ func newMetrics(reg prometheus.Registerer, c *Compactor) *metrics {
 		conflicts: counter("duramen_compactor_conflicting_samples_total",
 			"Total number of timestamps at which compacted blocks had different values for the same series. "+
 				"Compaction keeps one of the values."),
+		lentJobs: vec("duramen_compactor_lent_jobs_total",
+			"Total number of attempts to run a job on another compactor, by outcome (done or failed). Requests "+
+				"that a busy compactor rejects are not counted.", "outcome"),
+		borrowedJobs: counter("duramen_compactor_borrowed_jobs_total",
+			"Total number of jobs that this compactor has started for other compactors."),
 		repairs: vec("duramen_compactor_repairs_total",
 			"Total number of repair attempts for corrupt blocks, by outcome.", "outcome"),
 		expired: counter("duramen_compactor_expired_blocks_total",
@@ -80,6 +93,8 @@ func newMetrics(reg prometheus.Registerer, c *Compactor) *metrics {
 	for _, o := range []string{repairDone, repairFailed, repairImpossible} {
 		m.repairs.WithLabelValues(o)
 	}
+	m.lentJobs.WithLabelValues(loanDone)
+	m.lentJobs.WithLabelValues(loanFailed)
 	m.count(&merge.Result{})
 	return m
 }

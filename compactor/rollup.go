@@ -29,9 +29,14 @@ func (c *Compactor) buildRollup(ctx context.Context, a *jobRun, job *plan.Job, i
 	r := manifest.Rollup{
 		ULID: id, MinTime: job.MinTime, MaxTime: job.MaxTime, Interval: interval.Milliseconds(), Shard: job.Shard,
 	}
-	if r, err = merge.Rollup(ctx, c.cfg.mergeConfig(), c.bkt, tenantID, r, job.Inputs, a.progress); err != nil {
+	for i := range job.Inputs {
+		job.Inputs[i].Sources = nil // A rollup does not need them, and they could exceed the size of a request.
+	}
+	result, err := c.execute(ctx, a, task{Tenant: tenantID, Job: merge.Job{Inputs: job.Inputs}, Rollup: &r})
+	if err != nil {
 		return err
 	}
+	r = result.Rollup
 	err = c.updateManifest(ctx, tenantID, func() error { return c.manifests.AddRollup(ctx, tenantID, r) })
 	if err != nil {
 		return err

@@ -150,6 +150,8 @@ type RunningJob struct {
 
 	StartedAt int64          `json:"started_at"`
 	Progress  merge.Snapshot `json:"progress"`
+	// Peer is the ID of the compactor that runs the job. It is empty if the tenant's owner runs it.
+	Peer string `json:"peer,omitempty"`
 }
 
 // Status returns the compaction status of the tenants that this compactor handles. Tenants whose
@@ -215,6 +217,7 @@ func (t *tenantState) status(now time.Time) TenantStatus {
 	for _, a := range t.running {
 		s.Running = append(s.Running, RunningJob{
 			JobStatus: t.jobStatus(&a.job), StartedAt: milli(a.began), Progress: a.progress.Snapshot(),
+			Peer: a.peer(),
 		})
 	}
 	slices.SortFunc(s.Running, func(a, b RunningJob) int { return cmp.Compare(a.StartedAt, b.StartedAt) })

@@ -217,6 +217,9 @@ func (p *Progress) update(fn func(s *Snapshot)) {
 	fn(&p.now)
 }
 
+// Set replaces the progress with that of a job in another process.
+func (p *Progress) Set(now Snapshot) { p.update(func(s *Snapshot) { *s = now }) }
+
 // AddRead adds n to the number of input bytes read. The compactor cancels a job as stalled if its
 // progress does not change for a long time.
 func (p *Progress) AddRead(n int64) { p.update(func(s *Snapshot) { s.BytesRead += n }) }

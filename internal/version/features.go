@@ -25,10 +25,12 @@ const (
 	TenantLists Feature = "tenant-lists"
 	// AutoShards means that an ingester's series limits allow for automatic shuffle shards.
 	AutoShards Feature = "auto-shards"
+	// BorrowedJobs means that a compactor can run the jobs of other compactors.
+	BorrowedJobs Feature = "borrowed-jobs"
 )
 
 // calls returns the features of the calls and messages that were added after 0.1.0.
-func calls() []Feature { return []Feature{QueryPieces, TenantLists, AutoShards} }
+func calls() []Feature { return []Feature{QueryPieces, TenantLists, AutoShards, BorrowedJobs} }
 
 // FormatFeature returns the feature of a member that supports the given format level.
 func FormatFeature(level int) Feature { return Feature("format-" + strconv.Itoa(level)) }

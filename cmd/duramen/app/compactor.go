@@ -9,6 +9,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/bucket/backend"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/compactor"
+	"github.com/duramendb/duramen/compactor/lending"
 	"github.com/duramendb/duramen/internal/fsutil"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/ring"
@@ -38,6 +39,9 @@ func buildCompactor(a *App) (_ *service.Service, err error) {
 		return nil, err
 	}
 	a.compactor.SetProblemSource(a.reconciler)
+	if a.ring != nil {
+		a.compactor.SetPeers(a.peers, func() []lending.Peer { return lending.Peers(a.ring.Ring(), a.instanceID) })
+	}
 	return a.compactor.Service(), nil
 }
 

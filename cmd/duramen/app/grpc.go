@@ -7,6 +7,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/status"
 
+	"github.com/duramendb/duramen/compactor/lending"
 	"github.com/duramendb/duramen/ingester/rpc"
 	"github.com/duramendb/duramen/internal/grpcpool"
 	"github.com/duramendb/duramen/internal/grpcserver"
@@ -33,7 +34,7 @@ func buildGRPC(a *App) (*service.Service, error) {
 		TLS:              a.cfg.Server.GRPCTLS,
 		ClusterKeys:      keys,
 		ShutdownTimeout:  a.cfg.Server.ShutdownTimeout,
-		LongLivedMethods: []string{rpc.PushMethod, rpc.PushInOrderMethod},
+		LongLivedMethods: []string{rpc.PushMethod, rpc.PushInOrderMethod, lending.Method},
 		Interceptors:     []grpc.StreamServerInterceptor{requireStreamTenant, tracedStream(a.tracing)},
 	}, a.logger("grpc"), a.reg)
 	if err != nil {
@@ -50,6 +51,9 @@ func buildGRPC(a *App) (*service.Service, error) {
 	}
 	if a.ring != nil && a.cfg.hasRole(roleQuerier) {
 		split.Register(s.GRPC(), a.querier.EvaluatePiece, a.logger("querier"))
+	}
+	if a.ring != nil && a.compactor != nil {
+		s.OnDrain(a.compactor.Register(s.GRPC(), a.instanceID))
 	}
 	if a.ring != nil && a.ingester != nil {
 		push := rpc.NewServer(a.ingester, a.ring, a.tracing, a.logger("push"), a.reg)
@@ -83,7 +87,7 @@ func requireStreamTenant(
 	srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler,
 ) error {
 	switch info.FullMethod {
-	case rpc.PushMethod, rpc.PushInOrderMethod, rpc.MembersMethod, memberrpc.GRPCMethod:
+	case rpc.PushMethod, rpc.PushInOrderMethod, rpc.MembersMethod, memberrpc.GRPCMethod, lending.Method:
 		return next(srv, stream)
 	}
 	return tenant.StreamInterceptor(srv, stream, info, next)
