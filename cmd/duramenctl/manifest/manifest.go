@@ -151,8 +151,8 @@ func show(ctx context.Context, b *target.Bucket, tenantID string, number uint64,
 			"IN VERSION", "NOTES")
 		for i := range m.Blocks {
 			b := &m.Blocks[i]
-			w.Row(b.ULID, target.FormatTime(b.MinTime), target.FormatTime(b.MaxTime), b.Level, b.SourceCount(), b.Series,
-				b.Samples, unitfmt.Bytes(b.SizeBytes), unitfmt.Bytes(b.SeriesIndexBytes), writerName(b),
+			w.Row(b.ULID, target.FormatTime(b.MinTime), target.FormatTime(b.MaxTime), b.Level, b.SourceCount(),
+				b.Series, b.Samples, unitfmt.Bytes(b.SizeBytes), unitfmt.Bytes(b.SeriesIndexBytes), writerName(b),
 				target.FormatTime(b.AddedAt), b.AddedVersion, blockNotes(b, out.Written, grace))
 		}
 		for i := range m.Rollups {
