@@ -581,3 +581,25 @@ func TestCopyOmitsSeriesExpiry(t *testing.T) {
 	require.Len(t, m.Blocks, 2)
 	require.Zero(t, m.Blocks[0].SeriesExpiry)
 }
+
+func TestCopyRestoresArchivedSources(t *testing.T) {
+	src, dst := newTestBucket(t), newTestBucket(t)
+	for i := range byte(200) {
+		src.sources = append(src.sources, ulid.ULID{1, i})
+	}
+	src.add()
+	nextMonth := func() time.Time { return time.Now().AddDate(0, 1, 0) }
+	later := manifest.NewOwner(src, nextMonth, slog.New(slog.DiscardHandler), nil)
+	_, err := later.ArchiveSources(t.Context(), src.owner.Known(tenantID))
+	require.NoError(t, err)
+	require.True(t, later.Known(tenantID).Blocks[0].SourcesUnloaded())
+
+	for range 2 {
+		_, err = newCopier(src, dst, options{}).copyTenant(t.Context(), tenantID)
+		require.NoError(t, err)
+	}
+	m, err := dst.owner.Refresh(t.Context(), tenantID)
+	require.NoError(t, err)
+	require.Equal(t, src.sources, m.Blocks[0].Sources)
+	require.Zero(t, m.Blocks[0].Archived, "the destination may have format level 1")
+}
