@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/prometheus/prometheus/prompb"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/duramendb/duramen/test/e2e/client"
 	"github.com/duramendb/duramen/test/e2e/cluster"
@@ -19,6 +20,7 @@ const (
 	tenantID         = "bench"
 	intervalMillis   = 15_000
 	seriesPerRequest = 2000
+	connections      = 8
 	buckets          = 10
 	// settleTime lets gossip reach all members, and lets deferred work end before CPU time is read.
 	settleTime = 3 * time.Second
@@ -129,6 +131,8 @@ func (c *testCluster) load(ctx context.Context, series, scrapes int) (usage, err
 }
 
 func (c *testCluster) scrape(ctx context.Context, writer *client.Client, scrape int) error {
+	var requests errgroup.Group
+	requests.SetLimit(connections)
 	for first := 0; first < c.series; first += seriesPerRequest {
 		var request prompb.WriteRequest
 		for i := first; i < min(first+seriesPerRequest, c.series); i++ {
@@ -145,15 +149,19 @@ func (c *testCluster) scrape(ctx context.Context, writer *client.Client, scrape 
 				}},
 			})
 		}
-		body, err := request.Marshal()
-		if err != nil {
+		requests.Go(func() error {
+			body, err := request.Marshal()
+			if err != nil {
+				return err
+			}
+			r, err := writer.Push(ctx, client.V1, body)
+			if err == nil && !r.OK() {
+				err = fmt.Errorf("write failed with status %d: %s", r.Status, r.Body)
+			}
 			return err
-		}
-		if r, err := writer.Push(ctx, client.V1, body); err != nil || !r.OK() {
-			return errors.Join(err, fmt.Errorf("write failed with status %d: %s", r.Status, r.Body))
-		}
+		})
 	}
-	return nil
+	return requests.Wait()
 }
 
 // measureQueries sends the query to the given queriers in turn, and returns the mean CPU time for each of them.
