@@ -44,7 +44,7 @@ func (p *Pool) Points(n int) (points []promql.FPoint, release func()) {
 type Budget interface {
 	// HoldRow counts one more series, with its labels and the given additional bytes.
 	HoldRow(lset labels.Labels, bytes int64) error
-	// Spend counts additional bytes.
+	// Spend counts additional bytes. A negative number returns bytes.
 	Spend(bytes int64) error
 }
 
@@ -102,6 +102,31 @@ func (a *Arena) allocate(n int) ([]float64, error) {
 	row := a.free[:n:n]
 	a.free = a.free[n:]
 	return row, nil
+}
+
+// Scratch returns an arena for temporary rows. They count against the Budget of a until release is called, but not
+// as series of the query.
+func (a *Arena) Scratch() (scratch *Arena, release func() error) {
+	budget := &scratchBudget{parent: a.Budget}
+	scratch = NewArena(a.pool, budget)
+	return scratch, func() error {
+		scratch.Release()
+		return budget.Spend(-budget.spent)
+	}
+}
+
+type scratchBudget struct {
+	parent Budget
+	spent  int64
+}
+
+func (b *scratchBudget) HoldRow(lset labels.Labels, bytes int64) error {
+	return b.Spend(int64(lset.ByteSize()) + bytes)
+}
+
+func (b *scratchBudget) Spend(bytes int64) error {
+	b.spent += bytes
+	return b.parent.Spend(bytes)
 }
 
 // Mark is a position in an Arena.

@@ -92,6 +92,7 @@ func newMemoryClasses(memory int64, n int) memoryClasses {
 // lane holds the concurrency slots and memory limits for one class of queries. API queries and rule
 // queries have separate lanes, so that neither class delays the other.
 type lane struct {
+	forPieces     bool
 	forRules      bool
 	memoryClasses memoryClasses
 	queries       *slotPool

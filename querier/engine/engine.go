@@ -36,7 +36,7 @@ import (
 type Limits interface {
 	// MaxFetchedSeriesPerQuery limits the series that all selectors of a query select together.
 	MaxFetchedSeriesPerQuery(tenantID string) int
-	// MaxFetchedChunkBytesPerQuery limits the chunks that all pieces of a split query read together.
+	// MaxFetchedChunkBytesPerQuery limits the chunks that all pieces of a split query read from blocks.
 	MaxFetchedChunkBytesPerQuery(tenantID string) int64
 	// MaxQueryLength is the longest time range that one selector may read.
 	MaxQueryLength(tenantID string) time.Duration
@@ -121,6 +121,7 @@ func New(
 	e.pieces = e.newPieceLane(cfg.MaxConcurrent, cfg.MemoryBytes)
 	e.rulePieces = e.newPieceLane(rules, cfg.MemoryBytes/ruleLaneDivisor)
 	e.rules.forRules, e.rulePieces.forRules = true, true
+	e.pieces.forPieces, e.rulePieces.forPieces = true, true
 	e.splitter = split.New(cfg.SplitSeries, cfg.Peers, e.EvaluatePiece, now, log, reg)
 	e.guard = newMemoryGuard(e.memoryClasses.small, log, m.memoryAborts)
 	return e

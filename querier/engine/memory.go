@@ -90,7 +90,9 @@ func isTooLarge(err error) bool {
 // limit, and counts the rejection in a metric. l identifies whether the query came from the API or
 // from a rule.
 func (e *Engine) rejectTooLarge(l *lane, err error) error {
-	e.metrics.tooLarge.Inc()
+	if !l.forPieces { // The query of a rejected piece is evaluated again without pieces.
+		e.metrics.tooLarge.Inc()
+	}
 	limit := e.maxSamples(l)
 	err = Cause(err)
 	if errors.As(err, new(promql.ErrTooManySamples)) {

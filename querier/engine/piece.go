@@ -136,9 +136,9 @@ func (q *Query) readPiece(ctx context.Context, r *split.Request, l *leaf.Leaf) (
 	// The response refers to the rows of the arena, so the garbage collector releases them.
 	source := querier.arraySource(ctx, array.NewArena(&q.engine.pool, &querier.use))
 	response := &split.Response{Days: map[string][]tiered.Days{}}
-	source.Observe = func(chunkBytes int) error {
-		response.Series++
-		response.ChunkBytes += int64(chunkBytes)
+	source.OldBefore = r.BlocksBefore
+	source.Observe = func(total leaf.Size) error {
+		response.Read = total
 		return nil
 	}
 	if response.Partials, err = l.EvaluatePiece(ctx, source, r.Query); err != nil {

@@ -27,10 +27,10 @@ func (q *Querier) withSplitting(source leaf.Source, text string, s *parser.EvalS
 	})
 	query := &split.Query{
 		Splitter: e.splitter, Host: splitHost{q, source.Arena}, Scope: q.scope,
-		MaxSeries: q.use.maxSeries, MaxChunkBytes: int64(maxChunkBytes),
+		MaxSeries: q.use.maxSeries, MaxBlockBytes: int64(maxChunkBytes),
 		Statement: split.Statement{
 			Query: text, Start: s.Start.UnixMilli(), End: s.End.UnixMilli(), Step: s.Interval,
-			Lookback: s.LookbackDelta, SubqueryStep: e.cfg.SubqueryStep,
+			Lookback: s.LookbackDelta, SubqueryStep: e.cfg.SubqueryStep, BlocksBefore: e.storage.BlocksBefore(),
 			Queue: slot.tenantID, Rule: slot.lane.forRules, Cacheable: q.query.cache != nil,
 			CarriesWarnings: q.query.opts.CarriesWarnings,
 		},

@@ -25,6 +25,13 @@ const (
 	histogramBytes = 1 << 10
 )
 
+// Size is an amount of stored data.
+type Size struct {
+	Series int
+	// Bytes is the size of all chunks, and OldBytes that of the chunks that begin before Source.OldBefore.
+	Bytes, OldBytes int64
+}
+
 // Source gives Leaf.Evaluate access to the stored series, and to the query's memory and CPU limits.
 type Source struct {
 	// Select returns the matching series with their untrimmed chunks that overlap w.Times. It may
@@ -39,8 +46,11 @@ type Source struct {
 	AcquireCPU func(context.Context) (end func(), err error)
 	// Buffers recycles working memory between evaluations. It may be nil.
 	Buffers *Buffers
-	// Observe may be nil. It is called for each series with the size of its chunks. An error ends the evaluation.
-	Observe func(chunkBytes int) error
+	// Observe may be nil. It is called for each series with the amount that the leaf has read so far. An error
+	// ends the evaluation.
+	Observe func(Size) error
+	// OldBefore defines Size.OldBytes. It is in milliseconds since the Unix epoch.
+	OldBefore int64
 	// Split may be nil. Otherwise, Evaluate delegates each read to it. Unless it fails, it must have called
 	// Leaf.EvaluateWhole or Join.Finish.
 	Split func(ctx context.Context, reader *Leaf, source Source) error
@@ -84,7 +94,8 @@ func (l *Leaf) EvaluateWhole(ctx context.Context, source Source) error {
 // read reads the series of l once, and returns the unfinished result of each leaf that shares the read.
 func (l *Leaf) read(ctx context.Context, source Source) ([]*result, error) {
 	e := &evaluation{
-		leaf: l, acquireCPU: source.AcquireCPU, observe: source.Observe, cost: readcost.Of(ctx),
+		leaf: l, acquireCPU: source.AcquireCPU, cost: readcost.Of(ctx),
+		observe: source.Observe, oldBefore: source.OldBefore,
 		idle: make(chan *evaluator, runtime.GOMAXPROCS(0)), buffers: source.Buffers,
 	}
 	if e.buffers == nil {
@@ -115,7 +126,9 @@ type evaluation struct {
 	// from is the time before which samples are ignored.
 	from       int64
 	acquireCPU func(context.Context) (func(), error)
-	observe    func(chunkBytes int) error
+	observe    func(Size) error
+	oldBefore  int64
+	read       Size
 	results    []*result
 	cost       *readcost.Cost
 
@@ -192,13 +205,18 @@ func (e *evaluation) run(ctx context.Context, set storage.ChunkSeriesSet) error 
 	return nil
 }
 
-// measure returns the size of the chunks of one series, and reports it to Source.Observe.
+// measure returns the size of the chunks of one series, and calls Source.Observe.
 func (e *evaluation) measure(runs []samplemerge.Run) (bytes int, err error) {
 	for i := range runs {
-		bytes += runs[i].ChunkBytes()
+		n := runs[i].ChunkBytes()
+		if bytes += n; runs[i].MinTime < e.oldBefore {
+			e.read.OldBytes += int64(n)
+		}
 	}
+	e.read.Series++
+	e.read.Bytes += int64(bytes)
 	if e.observe != nil {
-		err = e.observe(bytes)
+		err = e.observe(e.read)
 	}
 	return bytes, err
 }

@@ -1,6 +1,7 @@
 package leaf
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -14,7 +15,8 @@ import (
 
 // Join combines the results of the pieces of a leaf. Only one goroutine may use it.
 type Join struct {
-	leaves []*joinedLeaf
+	leaves       []*joinedLeaf
+	releaseIndex func() error
 }
 
 // joinedLeaf collects the result of one of the leaves that share a read.
@@ -26,8 +28,12 @@ type joinedLeaf struct {
 
 	rows   map[string]*joinedRow // by encoded labels
 	seen   map[uint64]uint64
-	shards *array.Aggregation // the shards of the current range of steps
 	matrix array.Matrix
+	// index accounts for the sort keys and for seen.
+	index array.Budget
+
+	shards        *array.Aggregation // the shards of the current range of steps
+	releaseShards func() error
 }
 
 type joinedRow struct {
@@ -41,10 +47,11 @@ type joinedRow struct {
 // Outer operators depend on the order of rows, so a Join restores the order of an evaluation without pieces.
 // Source.Select must return series in ascending order of sortKey, as defined by labels.Compare.
 func (l *Leaf) NewJoin(arena *array.Arena, sortKey func(labels.Labels) labels.Labels) *Join {
-	j := &Join{}
+	index, release := arena.Scratch()
+	j := &Join{releaseIndex: release}
 	for _, s := range l.shared {
 		j.leaves = append(j.leaves, &joinedLeaf{
-			leaf: s, arena: arena, sortKey: sortKey, decoder: record.NewDecoder(nil, nil),
+			leaf: s, arena: arena, index: index, sortKey: sortKey, decoder: record.NewDecoder(nil, nil),
 			rows: map[string]*joinedRow{}, seen: map[uint64]uint64{}, matrix: array.Matrix{Grid: s.grid},
 		})
 	}
@@ -67,7 +74,7 @@ func (j *Join) Add(p Piece, partials []Partial) (err error) {
 }
 
 // Finish stores the results for Leaf.Evaluate. All pieces must have been added.
-func (j *Join) Finish() {
+func (j *Join) Finish() error {
 	byOrder := func(a, b *joinedRow) int { return labels.Compare(a.order, b.order) }
 	for _, l := range j.leaves {
 		m := l.matrix
@@ -77,6 +84,7 @@ func (j *Join) Finish() {
 		m.RemoveEmpty()
 		l.leaf.result = &m
 	}
+	return j.releaseIndex()
 }
 
 func (l *joinedLeaf) add(p Piece, partial *Partial) error {
@@ -87,7 +95,9 @@ func (l *joinedLeaf) add(p Piece, partial *Partial) error {
 		return err
 	}
 	if p.Shards > 1 && p.Shard == 0 {
-		l.shards = array.NewAggregation(l.leaf.aggregate, l.leaf.grid.Slice(p.Steps), l.arena)
+		var scratch *array.Arena
+		scratch, l.releaseShards = l.arena.Scratch()
+		l.shards = array.NewAggregation(l.leaf.aggregate, l.leaf.grid.Slice(p.Steps), scratch)
 	}
 	for i := range partial.Rows {
 		if err := l.addRow(p, &partial.Rows[i]); err != nil {
@@ -108,7 +118,7 @@ func (l *joinedLeaf) add(p Piece, partial *Partial) error {
 			return err
 		}
 	}
-	return nil
+	return l.releaseShards()
 }
 
 // addSeen returns an array.FallbackError if series of different pieces differ only in their names.
@@ -120,7 +130,7 @@ func (l *joinedLeaf) addSeen(seen map[uint64]uint64) error {
 		}
 		l.seen[short] = full
 	}
-	return l.arena.Spend(seenBytes * int64(len(l.seen)-before))
+	return l.index.Spend(seenBytes * int64(len(l.seen)-before))
 }
 
 func (l *joinedLeaf) addRow(p Piece, r *partialRow) error {
@@ -135,7 +145,7 @@ func (l *joinedLeaf) addRow(p Piece, r *partialRow) error {
 	if row == nil {
 		row = &joinedRow{Row: array.Row{Labels: lset}, order: order}
 		l.rows[string(r.Labels)] = row
-		if err := l.arena.HoldRow(lset, int64(len(r.Origin))); err != nil {
+		if err := cmp.Or(l.arena.HoldRow(lset, 0), l.index.Spend(int64(len(r.Origin)))); err != nil {
 			return err
 		}
 	} else if labels.Compare(order, row.order) < 0 {

@@ -92,8 +92,7 @@ func (r pieceRunner) join(q testQuery, l *leaf.Leaf, arena *array.Arena, pieces 
 			return err
 		}
 	}
-	join.Finish()
-	return nil
+	return join.Finish()
 }
 
 // randomPieces divides l into up to about 8 ranges of steps, each with up to maxShards shards.

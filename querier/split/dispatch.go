@@ -2,7 +2,6 @@ package split
 
 import (
 	"context"
-	"fmt"
 	"sync"
 	"sync/atomic"
 
@@ -13,7 +12,6 @@ import (
 	"github.com/duramendb/duramen/querier/leaf"
 	"github.com/duramendb/duramen/querier/scoped"
 	"github.com/duramendb/duramen/querier/tiered"
-	"github.com/duramendb/duramen/ring"
 )
 
 // maxRunning limits the pieces of a query that have been started but not joined. Each piece holds a read slot
@@ -28,12 +26,13 @@ type dispatch struct {
 	// received.
 	receiving chan struct{}
 	pending   atomic.Int64 // bytes of the responses that have not been joined
+	progress  progress
 }
 
 // evaluatePieces evaluates the pieces of p concurrently, and joins their results in order. No piece is running
 // in this process when it returns.
 func (q *Query) evaluatePieces(ctx context.Context, l *leaf.Leaf, source leaf.Source, p plan) (read size, _ error) {
-	if err := q.Host.Suspend(); err != nil {
+	if err := q.suspend(); err != nil {
 		return read, err
 	}
 	var running sync.WaitGroup
@@ -63,7 +62,7 @@ func (q *Query) evaluatePieces(ctx context.Context, l *leaf.Leaf, source leaf.So
 		}
 		r, err := await(ctx, responses[i])
 		if err == nil {
-			err = q.count(&read, r)
+			err = q.count(&read, piece, r.Read)
 		}
 		if err == nil {
 			err = join.Add(piece, r.Partials)
@@ -74,8 +73,7 @@ func (q *Query) evaluatePieces(ctx context.Context, l *leaf.Leaf, source leaf.So
 		q.Host.Record(l, piece, r)
 		d.pending.Add(-r.bytes())
 	}
-	join.Finish()
-	return read, nil
+	return read, join.Finish()
 }
 
 func (q *Query) newRequest(l *leaf.Leaf, layouts []tiered.Layout) Request {
@@ -99,56 +97,17 @@ func await(ctx context.Context, done <-chan *Response) (*Response, error) {
 	}
 }
 
-// count adds the reads of a piece to the size of its leaf, and enforces MaxChunkBytes.
-func (q *Query) count(read *size, r *Response) error {
-	read.series, read.largestPiece = read.series+r.Series, max(read.largestPiece, r.Series)
-	read.chunkBytes += r.ChunkBytes
-	if total := q.chunkBytes + read.chunkBytes; q.MaxChunkBytes > 0 && total > q.MaxChunkBytes {
-		return limitError(fmt.Sprintf("the query reads at least %d bytes of chunks, but the limit is %d "+
-			"(max_fetched_chunk_bytes_per_query)", total, q.MaxChunkBytes))
+// count adds the reads of a piece to the size of its leaf, and enforces MaxBlockBytes.
+func (q *Query) count(read *size, p leaf.Piece, n leaf.Size) error {
+	if p.Shard == 0 {
+		read.currentRange = 0
 	}
-	return nil
-}
-
-// evaluate tries a piece on each of the queriers, and then in this process. A piece has no side effects, so it
-// can be repeated after any failure.
-func (d *dispatch) evaluate(ctx context.Context, r *Request, queriers []ring.Member) (response *Response, _ error) {
-	s := d.Splitter
-	for _, m := range queriers {
-		if m.ID == s.peers.self {
-			break
-		}
-		response, err := d.call(ctx, m, r)
-		if err == nil {
-			s.metrics.pieces.WithLabelValues(pieceRemote).Inc()
-			return response, d.accept(r.Piece, response)
-		}
-		if ctx.Err() != nil {
-			return nil, context.Cause(ctx)
-		}
-		s.metrics.pieces.WithLabelValues(pieceFailed).Inc()
-		s.log.WarnContext(ctx, "a piece of a query failed, retrying it on another querier",
-			"tenant", d.Scope.Name(), "querier", m.ID, "err", err)
-	}
-
-	err := s.local(ctx, r, func(local *Response) error {
-		s.metrics.pieces.WithLabelValues(pieceLocal).Inc()
-		response = local
-		return d.accept(r.Piece, local)
-	})
-	return response, err
-}
-
-// call evaluates a piece in another process.
-func (d *dispatch) call(ctx context.Context, m ring.Member, r *Request) (*Response, error) {
-	call, err := d.Splitter.peers.open(ctx, m, r)
-	if err != nil {
-		return nil, err
-	}
-	d.receiving <- struct{}{} // The holder returns as soon as ctx is done.
-	defer func() { <-d.receiving }()
-	response := &Response{}
-	return response, call.ReadValue(response)
+	read.currentRange += n.Series
+	read.largestPiece, read.largestRange = max(read.largestPiece, n.Series), max(read.largestRange, read.currentRange)
+	read.Series += n.Series
+	read.Bytes += n.Bytes
+	read.OldBytes += n.OldBytes
+	return q.checkBlockBytes(read.OldBytes)
 }
 
 // accept counts a response as pending. It returns an error if the response is a rejection, or is too large.

@@ -10,6 +10,7 @@ const (
 	pieceRemote = "remote"
 	pieceLocal  = "local"
 	pieceFailed = "failed"
+	pieceSlow   = "slow"
 )
 
 // Values of the "reason" label of duramen_querier_split_restarts_total.
@@ -28,7 +29,8 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		pieces: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_querier_pieces_total",
 			Help: "Total number of attempts to evaluate a piece of a query that this process has split, by outcome: " +
-				"remote (another querier responded), local, or failed (on another querier, and retried).",
+				"remote (another querier responded), local, failed (on another querier, and retried) or slow " +
+				"(also started on another querier).",
 		}, []string{"outcome"}),
 		restarts: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_querier_split_restarts_total",
@@ -36,7 +38,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 				"split), series (more shards), order (no shards) or limit (no pieces).",
 		}, []string{"reason"}),
 	}
-	for _, outcome := range []string{pieceRemote, pieceLocal, pieceFailed} {
+	for _, outcome := range []string{pieceRemote, pieceLocal, pieceFailed, pieceSlow} {
 		m.pieces.WithLabelValues(outcome)
 	}
 	for _, reason := range []string{restartLarge, restartSeries, restartOrder, restartLimit} {

@@ -51,6 +51,8 @@ func (p *Peers) available() []ring.Member {
 	})
 }
 
+func (p *Peers) isSelf(m ring.Member) bool { return m.ID == p.self }
+
 // open returns when m has evaluated the piece. The caller must read the Response from the call.
 func (p *Peers) open(ctx context.Context, m ring.Member, r *Request) (*seriesrpc.Call, error) {
 	ctx = metadata.AppendToOutgoingContext(ctx, tenant.MetadataKey, r.Tenants[0])

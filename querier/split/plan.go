@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"math"
 	"math/bits"
 	"slices"
 
@@ -36,6 +37,9 @@ type strategy struct {
 	// unsplit is the text of the limit that the pieces exceeded, or empty. Such a leaf is evaluated locally.
 	unsplit string
 }
+
+// unrestricted returns s without stepsOnly and unsplit.
+func (s strategy) unrestricted() strategy { return strategy{large: s.large, minShards: s.minShards} }
 
 // plan lists the pieces of a leaf in the order in which they must be joined.
 type plan struct {
@@ -70,11 +74,7 @@ func (q *Query) plan(ctx context.Context, l *leaf.Leaf, s strategy) (p plan, err
 // the useful number if its storage is sharded.
 func divide(w *rollup.Windows, layouts []tiered.Layout, required, useful int) (pieces []leaf.Piece) {
 	for _, steps := range stepRanges(w, layouts) {
-		stored := 1
-		for i := range layouts {
-			stored = max(stored, layouts[i].Shards(middle(w, steps)))
-		}
-		shards := max(required, min(useful, stored))
+		shards := max(required, min(useful, storedShards(layouts, middle(w, steps))))
 		for shard := range shards {
 			pieces = append(pieces, leaf.Piece{Steps: steps, Shard: shard, Shards: shards})
 		}
@@ -82,15 +82,41 @@ func divide(w *rollup.Windows, layouts []tiered.Layout, required, useful int) (p
 	return pieces
 }
 
+// blocksEnd returns the time from which ingesters provide all samples of all tenants.
+func blocksEnd(layouts []tiered.Layout) int64 {
+	end := int64(math.MinInt64)
+	for i := range layouts {
+		end = max(end, layouts[i].BlocksEnd())
+	}
+	return end
+}
+
+// storedShards returns the highest number of shards into which a read at the time t can be divided without
+// fetching the same bytes repeatedly. The series of different shards are interleaved in a block that is not split.
+func storedShards(layouts []tiered.Layout, t int64) int {
+	if t >= blocksEnd(layouts) {
+		return maxShards
+	}
+	fewest := 0
+	for i := range layouts {
+		if n := layouts[i].Shards(t); n > 0 && (fewest == 0 || n < fewest) {
+			fewest = n
+		}
+	}
+	return max(fewest, 1)
+}
+
 // middle returns the time in the middle of the samples that a range of steps reads.
 func middle(w *rollup.Windows, steps array.Span) int64 {
 	return w.First + (int64(steps.First+steps.End-1)*w.Step-w.Length)/2
 }
 
-// stepRanges cuts the steps of w at the ends of UTC days, and at the ends of weeks where rollups exist.
+// stepRanges cuts the steps of w at the ends of UTC days, and at the ends of weeks where rollups exist. The steps
+// after the last block form one range.
 func stepRanges(w *rollup.Windows, layouts []tiered.Layout) (ranges []array.Span) {
 	steps := int((w.Last-w.First)/w.Step) + 1
 	shortest := max(windowsPerRange*w.Length, (w.Last-w.First)/maxRanges+1)
+	recent := blocksEnd(layouts)
 	for first := 0; first < steps; {
 		// A window that ends at midnight belongs to the day before.
 		earliest := w.First + int64(first)*w.Step + max(shortest-w.Step, 0) - 1
@@ -100,7 +126,7 @@ func stepRanges(w *rollup.Windows, layouts []tiered.Layout) (ranges []array.Span
 		}
 
 		end := steps
-		if w.Last-cut >= shortest {
+		if cut = min(cut, recent); cut > earliest && w.Last-cut >= shortest {
 			end = int((cut-w.First)/w.Step) + 1
 		}
 		ranges, first = append(ranges, array.Span{First: first, End: end}), end

@@ -24,17 +24,18 @@ const (
 	day    = 24 * hour
 )
 
-// testLayouts has a rollup for the days 0 to 6, two shards on day 8, and ingesters from day 10.
+// testLayouts has a rollup for the days 0 to 6, two shards on day 8, and ingesters from 5:00 on day 10.
+// The second tenant has no blocks.
 func testLayouts() []tiered.Layout {
 	return []tiered.Layout{{
-		Pin:     tiered.Pin{Cut: 10 * day},
+		Pin:     tiered.Pin{Cut: 10*day + 5*hour},
 		Rollups: []manifest.Rollup{{MinTime: 0, MaxTime: 7 * day}},
 		Blocks: []manifest.Block{
 			{MinTime: 7 * day, MaxTime: 8 * day},
 			{MinTime: 8 * day, MaxTime: 9 * day, Shard: "hash_1_of_2"},
-			{MinTime: 9 * day, MaxTime: 10 * day, Shard: "1_of_3"},
+			{MinTime: 9 * day, MaxTime: 11 * day, Shard: "1_of_3"},
 		},
-	}}
+	}, {Pin: tiered.Pin{Cut: 10*day + 5*hour}}}
 }
 
 func TestDivide(t *testing.T) {
@@ -43,11 +44,12 @@ func TestDivide(t *testing.T) {
 		required            int
 		want                string // the hour of the last step and the shards of each range
 	}{
-		"follows the storage":     {hour, 11 * day, 5 * minute, 1, "168/1 192/1 216/2 240/1 264/4 "},
+		"follows the storage":     {hour, 11 * day, 5 * minute, 1, "168/1 192/1 216/2 240/1 245/1 264/4 "},
 		"series limit":            {7 * day, 9 * day, hour, 8, "192/8 216/8 "},
-		"long window":             {11 * day, 15 * day, 12 * hour, 1, "312/4 360/4 "},
-		"window of the whole day": {11 * day, 15 * day, day, 1, "360/4 "},
-		"short ends":              {11*day - hour, 12*day + hour, hour, 1, "289/4 "},
+		"long window":             {7 * day, 11 * day, 12 * hour, 1, "216/1 264/1 "},
+		"window of the whole day": {7 * day, 11 * day, day, 1, "264/2 "},
+		"short ends":              {8*day - hour, 9*day + hour, hour, 1, "217/2 "},
+		"ingesters":               {10*day + 6*hour, 13 * day, hour, 1, "312/4 "},
 		"instant":                 {11 * day, 11 * day, hour, 1, "264/4 "},
 	} {
 		w, got := &rollup.Windows{First: c.first, Last: c.last, Step: hour, Length: c.window}, ""
@@ -101,6 +103,6 @@ func TestAssignIsBalancedAndStable(t *testing.T) {
 		}
 		return n
 	}
-	require.Greater(t, same(assign(20, 4)[1:], assign(21, 4)), 50, "the range moves by a day")
-	require.Greater(t, same(assign(20, 4), assign(20, 5)), 36, "a querier is added")
+	require.Greater(t, same(assign(-80, 4)[1:], assign(-79, 4)), 50, "the range moves by a day")
+	require.Greater(t, same(assign(-80, 4), assign(-80, 5)), 36, "a querier is added")
 }

@@ -24,6 +24,8 @@ type Statement struct {
 	Step         time.Duration `json:"step"`
 	Lookback     time.Duration `json:"lookback"`
 	SubqueryStep time.Duration `json:"subquery_step"`
+	// BlocksBefore is the time before which chunks count toward max_fetched_chunk_bytes_per_query.
+	BlocksBefore int64 `json:"blocks_before"`
 
 	// Queue is the tenant or credential under which the query was admitted.
 	Queue string `json:"queue"`
@@ -69,9 +71,7 @@ type Response struct {
 	Rejection *Rejection
 	Partials  []leaf.Partial
 
-	// Series and ChunkBytes are the amounts that the piece has read.
-	Series     int
-	ChunkBytes int64
+	Read leaf.Size
 	// Cacheable is true if the piece read exactly the sources that the pins describe.
 	Cacheable bool
 	Cost      readcost.Totals

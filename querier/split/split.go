@@ -17,6 +17,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/duramendb/duramen/chunkstore/reader"
+	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/querier/array"
 	"github.com/duramendb/duramen/querier/leaf"
 	"github.com/duramendb/duramen/querier/tiered"
@@ -41,6 +42,8 @@ type Splitter struct {
 	hints       hints
 	log         *slog.Logger
 	metrics     *metrics
+
+	stragglerInterval time.Duration // the constant of the same name, except in tests
 }
 
 // New returns a Splitter that splits leaves with at least largeSeries series. peers is nil on a single node.
@@ -49,7 +52,7 @@ func New(
 ) *Splitter {
 	return &Splitter{
 		largeSeries: largeSeries, peers: peers, local: local, hints: hints{seed: maphash.MakeSeed(), now: now},
-		log: log, metrics: newMetrics(reg),
+		log: log, metrics: newMetrics(reg), stragglerInterval: stragglerInterval,
 	}
 }
 
@@ -76,63 +79,81 @@ type Query struct {
 	Host      Host
 	Scope     tenant.Scope
 	Statement Statement
-	// MaxSeries limits the series of each piece. MaxChunkBytes limits the chunks of the whole query. Zero means
-	// no limit.
+	// MaxSeries limits the series of each piece, and MaxBlockBytes the chunks that all leaves read from blocks.
+	// Zero means no limit.
 	MaxSeries     int
-	MaxChunkBytes int64
+	MaxBlockBytes int64
 
-	chunkBytes int64 // of the leaves that have been evaluated
+	blockBytes int64 // of the leaves that have been evaluated
+	suspended  bool  // true once the stores have lost their own count of the bytes
 }
 
 // size is the amount of data that a leaf has read.
 type size struct {
-	series, largestPiece int
-	chunkBytes           int64
+	leaf.Size
+
+	// largestPiece and largestRange are the most series in one piece, and in all shards of one range of steps.
+	largestPiece, largestRange int
+	currentRange               int
 }
 
 func (s *Splitter) isLarge(read size) bool {
-	return read.series >= s.largeSeries || read.chunkBytes >= largeBytes
+	return read.Series >= s.largeSeries || read.Bytes >= largeBytes
 }
 
 // Evaluate implements leaf.Source.Split. It tries strategies until one succeeds. The last resort is a local
-// evaluation, so a limit that only pieces exceed does not fail the query.
+// evaluation, so a memory limit that only pieces exceed does not fail the query.
 func (q *Query) Evaluate(ctx context.Context, l *leaf.Leaf, source leaf.Source) error {
 	key := q.Splitter.hints.key(q.Scope, q.Statement.Query, l)
 	s, restore := q.Splitter.hints.get(key), q.Host.Checkpoint()
-	for {
-		p, err := q.plan(ctx, l, s)
-		if err != nil {
-			return err
-		}
-		var read size
-		if len(p.pieces) > 1 {
-			read, err = q.evaluatePieces(ctx, l, source, p)
-		} else {
-			read, err = q.evaluateWhole(ctx, l, source, s)
-		}
-		if err == nil {
-			q.chunkBytes += read.chunkBytes
-			q.review(key, s, read)
+	for hinted := s.large; ; hinted = false {
+		read, pieces, err := q.attempt(ctx, l, source, s)
+		needlessShards := err == nil && s.minShards > 1 && read.largestRange <= q.MaxSeries
+		switch {
+		case hinted && needlessShards && l.Sharding() == leaf.ShardingInexact:
+			s = strategy{} // An exact result may be possible again.
+		case err == nil:
+			q.blockBytes += read.OldBytes
+			q.remember(key, s, hinted, read)
 			return nil
+		case hinted && s != s.unrestricted() && reader.IsTooManySeries(err):
+			s = s.unrestricted() // The data or the step of an earlier query caused the restriction.
+		default:
+			if s, err = q.nextStrategy(ctx, l, s, pieces, err); err != nil {
+				return err
+			}
 		}
 
-		if s, err = q.nextStrategy(ctx, l, s, len(p.pieces), err); err != nil {
-			return err
-		}
-		q.Splitter.hints.put(key, s)
-		if err := q.Host.Suspend(); err != nil {
+		// If the query times out, the next one continues with this number of shards.
+		q.Splitter.hints.put(key, s.unrestricted())
+		if err := q.suspend(); err != nil {
 			return err
 		}
 		restore()
 	}
 }
 
+// attempt evaluates l with one strategy.
+func (q *Query) attempt(
+	ctx context.Context, l *leaf.Leaf, source leaf.Source, s strategy,
+) (read size, pieces int, _ error) {
+	p, err := q.plan(ctx, l, s)
+	switch {
+	case err != nil:
+	case len(p.pieces) > 1:
+		read, err = q.evaluatePieces(ctx, l, source, p)
+	default:
+		read, err = q.evaluateWhole(ctx, l, source, s)
+	}
+	return read, len(p.pieces), err
+}
+
 // evaluateWhole evaluates l in this process. It returns errLarge as soon as it finds that pieces are better.
 func (q *Query) evaluateWhole(ctx context.Context, l *leaf.Leaf, source leaf.Source, s strategy) (read size, _ error) {
-	source.Observe = func(chunkBytes int) error {
-		read.series++
-		if read.chunkBytes += int64(chunkBytes); s.large || !q.Splitter.isLarge(read) {
-			return nil
+	source.OldBefore = q.Statement.BlocksBefore
+	source.Observe = func(total leaf.Size) error {
+		if read.Size = total; s.large || !q.Splitter.isLarge(read) {
+			return q.checkBlockBytes(total.OldBytes)
 		}
 		s.large = true
 		p, err := q.plan(ctx, l, s)
@@ -143,6 +164,22 @@ func (q *Query) evaluateWhole(ctx context.Context, l *leaf.Leaf, source leaf.Sou
 	}
 	err := l.EvaluateWhole(ctx, source)
 	return read, err
+}
+
+func (q *Query) suspend() error {
+	q.suspended = true
+	return q.Host.Suspend()
+}
+
+// checkBlockBytes enforces MaxBlockBytes, given the bytes that the current leaf has read so far.
+func (q *Query) checkBlockBytes(bytes int64) error {
+	if bytes += q.blockBytes; !q.suspended || q.MaxBlockBytes == 0 || bytes <= q.MaxBlockBytes {
+		return nil
+	}
+	return errkind.New(errkind.Unprocessable,
+		"query reads at least %d bytes of chunks from blocks, but the limit for tenant %s is %d "+
+			"(max_fetched_chunk_bytes_per_query): select fewer series or a shorter time range, or %s",
+		bytes, q.Scope.Name(), q.MaxBlockBytes, tenant.RaiseHint)
 }
 
 // nextStrategy returns the strategy to try after s has failed with the given number of pieces. If there is none,
@@ -198,15 +235,15 @@ func (q *Query) hasLowSeriesLimit() bool {
 	return q.MaxSeries > 0 && q.MaxSeries <= q.Splitter.largeSeries
 }
 
-// review updates the hint of a leaf after a successful evaluation. A hint with a restriction that may no longer
-// be needed is left to expire.
-func (q *Query) review(key uint64, s strategy, read size) {
-	nearLimit := q.MaxSeries > 0 && 4*read.largestPiece > q.MaxSeries
+// remember updates the hint of a leaf after s has succeeded. If s came from a hint and has a restriction or shards
+// that may no longer be needed, the hint is left to expire.
+func (q *Query) remember(key uint64, s strategy, hinted bool, read size) {
+	needsShards := q.MaxSeries > 0 && read.largestRange > q.MaxSeries && 4*read.largestPiece > q.MaxSeries
 	switch {
 	case !s.large:
 	case s.minShards == 0 && !q.Splitter.isLarge(read):
 		q.Splitter.hints.put(key, strategy{})
-	case !s.stepsOnly && s.unsplit == "" && (s.minShards == 0 || nearLimit):
+	case !hinted, s == s.unrestricted() && (s.minShards == 0 || needsShards):
 		q.Splitter.hints.put(key, s)
 	}
 }

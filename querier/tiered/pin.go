@@ -137,14 +137,17 @@ func (l *Layout) PeriodEnd(t int64) int64 {
 	return rollup.DayOf(t) + rollup.Day
 }
 
-// Shards returns the highest number of shards into which a read at the time t can be divided without fetching
-// the same bytes repeatedly. The series of different shards are interleaved in a block that is not split.
-func (l *Layout) Shards(t int64) int {
-	// The cut is recent after an ingester has joined, but ingesters still provide the samples that no block has.
-	if t >= l.Pin.Cut || !slices.ContainsFunc(l.Blocks, func(b manifest.Block) bool { return b.MaxTime > t }) {
-		return math.MaxInt
+// BlocksEnd returns the time from which the query reads no blocks, or math.MinInt64 if it reads none at all.
+func (l *Layout) BlocksEnd() int64 {
+	end := int64(math.MinInt64)
+	for i := range l.Blocks {
+		end = max(end, l.Blocks[i].MaxTime)
 	}
-	shards := 1
+	return min(end, l.Pin.Cut)
+}
+
+// Shards returns the number of shards of the blocks at the time t, or 0 if there is no such block.
+func (l *Layout) Shards(t int64) (shards int) {
 	for i := range l.Blocks {
 		if b := &l.Blocks[i]; b.Overlaps(t, t) {
 			shards = max(shards, b.QueryShard().Count)

@@ -142,6 +142,10 @@ func New(
 // done. If Run is not called, queries refresh these lists themselves.
 func (s *Storage) Run(ctx context.Context) error { return s.manifests.run(ctx) }
 
+// BlocksBefore returns the time before which queries of all tenants read blocks, in milliseconds since the Unix
+// epoch. It ignores the rounding for cacheable queries.
+func (s *Storage) BlocksBefore() int64 { return s.now().Add(-recentRange).UnixMilli() }
+
 // NeedsBucket reports whether a query that starts at mint is expected to read from the bucket.
 func (s *Storage) NeedsBucket(tenantID string, mint int64) bool {
 	cut, _, _ := s.manifests.cut(tenantID, false)

@@ -75,7 +75,7 @@ func OpenDBWith(t testing.TB, reg prometheus.Registerer) *tsdb.DB {
 	opts := tsdb.DefaultOptions()
 	opts.RetentionDuration, opts.MinBlockDuration, opts.MaxBlockDuration = 0, 2*time.Hour.Milliseconds(),
 		2*time.Hour.Milliseconds()
-	opts.EnableOverlappingCompaction = false
+	opts.EnableOverlappingCompaction, opts.EnableSharding = false, true
 	opts.BlockReloadInterval = 24 * time.Hour // A reload would close blocks that a slow test is still reading.
 	opts.EnableExemplarStorage, opts.MaxExemplars = true, 100
 	db, err := tsdb.Open(t.TempDir(), slog.New(slog.DiscardHandler), reg, opts, nil)

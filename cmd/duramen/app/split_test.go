@@ -57,20 +57,33 @@ func TestSeriesLimitAppliesToEachPiece(t *testing.T) {
 	require.Contains(t, n.queryWithStats("sum(beyond_all_shards)", now).body, "max_fetched_series_per_query")
 }
 
-func TestPiecesDoNotBypassLimits(t *testing.T) {
-	for flag, want := range map[string]string{
-		"-querier.split-series=0":                       "max_fetched_series_per_query",
-		"-querier.split-series=20":                      "max_fetched_series_per_query",
-		"-limits.max-fetched-chunk-bytes-per-query=900": "max_fetched_chunk_bytes_per_query",
-	} {
-		n := startNode(t, testConfig(t.TempDir(),
-			"-querier.split-series=10", "-limits.max-fetched-series-per-query=20", flag))
+func TestSeriesLimitAppliesToWholeQueryUnlessAboveThreshold(t *testing.T) {
+	for _, flag := range []string{"-querier.split-series=0", "-querier.split-series=20"} {
+		n := startNode(t, testConfig(t.TempDir(), "-limits.max-fetched-series-per-query=20", flag))
 		now := time.Now().Truncate(time.Second)
 		n.writeNumbered("m", 100, now)
-		res := n.queryWithStats("sum(m)", now)
-		require.Equal(t, http.StatusUnprocessableEntity, res.status, flag)
-		require.Contains(t, res.body, want)
+		require.Contains(t, n.queryWithStats("sum(m)", now).body, "max_fetched_series_per_query", flag)
 		n.stop()
+	}
+}
+
+// A chunk with one sample has about 17 bytes.
+func TestByteLimitAppliesToAllPiecesTogether(t *testing.T) {
+	n := startNode(t, testConfig(t.TempDir(), "-querier.split-series=10", "-limits.max-fetched-series-per-query=60",
+		"-limits.max-fetched-chunk-bytes-per-query=2200"))
+	now := time.Now().Truncate(time.Second)
+	old := now.Add(-13 * time.Hour)
+	for _, at := range []time.Time{old, now} {
+		n.writeNumbered("large", 100, at)
+		n.writeNumbered("small", 60, at)
+		require.Equal(t, http.StatusOK, n.do("POST", "/ingester/flush?wait=true", nil).status)
+	}
+
+	require.Equal(t, "5050", n.query("a", "sum(large)", old))
+	require.Equal(t, "1830", n.query("a", "sum(small)", old))
+	for _, expr := range []string{"sum(large) + sum(small)", "sum(small) + sum(large)"} {
+		require.Contains(t, n.queryWithStats(expr, old).body, "max_fetched_chunk_bytes_per_query", expr)
+		require.Equal(t, "6880", n.query("a", expr, now), "chunks from ingesters do not count")
 	}
 }
 

@@ -159,14 +159,17 @@ func (s *splitScenario) interrupt(victim *Node, fault func(...*Node)) {
 		return s.served(victim) > served
 	})
 
-	failed, done := s.count(s.splitter, "pieces_total", "failed"), s.count(s.splitter, "pieces_total")
+	repeated := func() float64 {
+		return s.count(s.splitter, "pieces_total", "failed") + s.count(s.splitter, "pieces_total", "slow")
+	}
+	before, done := repeated(), s.count(s.splitter, "pieces_total")
 	require.NoError(s.t, victim.Pause())
 	got := make(chan string, 1)
 	go func() { got <- s.query(c, "query", expr) }()
 	s.waitFor("the other pieces end", func() bool { return s.count(s.splitter, "pieces_total") > done })
 	fault(victim)
 	require.Equal(s.t, want, <-got)
-	require.Greater(s.t, s.count(s.splitter, "pieces_total", "failed"), failed)
+	require.Greater(s.t, repeated(), before)
 }
 
 func TestSplitQueriesMatchUnsplitQueries(t *testing.T) {
