@@ -8,14 +8,13 @@ import (
 	"math/rand/v2"
 	"os"
 	"slices"
-	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/oklog/ulid/v2"
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/test/cputime"
@@ -72,19 +71,21 @@ func TestScaleConcurrentAdds(t *testing.T) {
 	}
 	faketime.Test(t, func(t *testing.T) {
 		bkt, began := &slowBucket{Bucket: bucket.NewInMemory()}, time.Now()
-		var adds sync.WaitGroup
+		var adds errgroup.Group
 		for i := range ingesters {
-			adds.Go(func() {
+			adds.Go(func() error {
 				o, b := newTestOwner(bkt, time.Now), testBlock(i)
 				b.Writer = fmt.Sprint(IngesterWriter, i)
 				_, err := o.Current(t.Context(), "acme") // The cached version is outdated when the upload ends.
-				assert.NoError(t, err)
+				if err != nil {
+					return err
+				}
 				time.Sleep(time.Duration(i) * time.Minute / 1000)
 				_, err = o.Add(t.Context(), "acme", b)
-				assert.NoError(t, err)
+				return err
 			})
 		}
-		adds.Wait()
+		require.NoError(t, adds.Wait())
 
 		took := time.Since(began)
 		t.Logf("%d adds: %d PUTs, %d GETs, %v", ingesters, bkt.puts.Load(), bkt.gets.Load(), took.Round(time.Second))
