@@ -17,6 +17,7 @@ import (
 	"github.com/duramendb/duramen/compactor/plan"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/grpcpool"
+	"github.com/duramendb/duramen/ring"
 )
 
 const (
@@ -43,10 +44,11 @@ type taskResult struct {
 	Rollup manifest.Rollup
 }
 
-// SetPeers enables the lending of jobs to the compactors that peers returns. It must be called before
+// EnableLending lets the ring member self lend jobs to the other compactors. It must be called before
 // the service starts.
-func (c *Compactor) SetPeers(conns *grpcpool.Pool, peers func() []lending.Peer) {
-	c.conns, c.peers = conns, peers
+func (c *Compactor) EnableLending(conns *grpcpool.Pool, current func() *ring.Ring, self string) {
+	c.conns = conns
+	c.peers = func() []lending.Peer { return lending.Peers(current(), self) }
 }
 
 // Register lets other compactors lend jobs to this ring member. The server must call the returned

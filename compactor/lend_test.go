@@ -42,7 +42,8 @@ func newLendingPair(t *testing.T, setup func(peer *fixture)) (owner, peer *fixtu
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, conns.Close()) })
 	address := listener.Addr().String()
-	owner.SetPeers(conns, func() []lending.Peer { return []lending.Peer{{ID: "peer", Address: address}} })
+	owner.conns = conns
+	owner.peers = func() []lending.Peer { return []lending.Peer{{ID: "peer", Address: address}} }
 	return owner, peer
 }
 

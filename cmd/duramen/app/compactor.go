@@ -9,7 +9,6 @@ import (
 	"github.com/duramendb/duramen/chunkstore/bucket/backend"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/compactor"
-	"github.com/duramendb/duramen/compactor/lending"
 	"github.com/duramendb/duramen/internal/fsutil"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/ring"
@@ -40,7 +39,7 @@ func buildCompactor(a *App) (_ *service.Service, err error) {
 	}
 	a.compactor.SetProblemSource(a.reconciler)
 	if a.ring != nil {
-		a.compactor.SetPeers(a.peers, func() []lending.Peer { return lending.Peers(a.ring.Ring(), a.instanceID) })
+		a.compactor.EnableLending(a.peers, a.ring.Ring, a.instanceID)
 	}
 	return a.compactor.Service(), nil
 }
