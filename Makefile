@@ -63,9 +63,11 @@ demo: ## run a node with example data and a Prometheus (options: DEMOARGS=-h)
 			github.com/prometheus/prometheus/cmd/prometheus; }; } 2>&1 | awk '!/^[A-Za-z0-9.\/_-]+$$/ { print; next } ++n % 100 == 0 { print "   " n " packages"; fflush() }'
 	@$(BIN)/demo $(DEMOARGS)
 
-# Aligning functions to 16 bytes instead of 32 keeps the server binary below 60 MB on amd64.
+# Two options keep the server binary below 60 MB on amd64. Functions are aligned to 16 bytes instead of 32.
+# Inlining is disabled in the OpenAPI and Kubernetes libraries, which no write or query uses.
 build: ## build static binaries into ./bin
-	CGO_ENABLED=0 $(GO) build -trimpath -ldflags '-s -w -funcalign=16' -o $(BIN)/ ./cmd/duramen ./cmd/duramenctl
+	CGO_ENABLED=0 $(GO) build -trimpath -ldflags '-s -w -funcalign=16' \
+		-gcflags 'github.com/pb33f/...=-l' -gcflags 'k8s.io/...=-l' -o $(BIN)/ ./cmd/duramen ./cmd/duramenctl
 
 release: $(BIN)/helm ## build archives, packages, the image and the chart into ./dist (PLATFORMS)
 	tools/release/build
