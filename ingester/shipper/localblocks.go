@@ -245,11 +245,25 @@ func (l *LocalBlocks) updateListings(m *manifest.Manifest, blocks []*tsdb.Block)
 	for i := range m.Removed {
 		record(m.Removed[i].ULID, m.Version, m.Removed[i].RemovedAt)
 	}
+
+	local, coverage := map[ulid.ULID]bool{}, manifest.Coverage{}
+	for _, b := range blocks {
+		local[b.Meta().ULID] = true
+	}
 	for i := range m.Blocks {
 		b := &m.Blocks[i]
 		record(b.ULID, b.AddedVersion, b.AddedAt)
 		for _, source := range b.Sources {
 			record(source, b.AddedVersion, b.AddedAt)
+			if local[source] {
+				coverage[source] = append(coverage[source], b.Shard)
+			}
+		}
+	}
+	for id := range coverage {
+		// After the loss of a shard, the local block may be the last copy of its series.
+		if !coverage.HoldsPart(id, "") && !m.Knows(id) {
+			delete(known, id)
 		}
 	}
 

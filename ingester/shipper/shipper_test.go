@@ -269,3 +269,20 @@ func TestUpdateListingsFindsCompactedAndRemovedBlocks(t *testing.T) {
 	l.updateListings(&manifest.Manifest{Version: 10}, db.Blocks())
 	require.Len(t, l.Unshipped(db.Blocks()), 4, "blocks that the manifest no longer lists must be shipped again")
 }
+
+// After a manifest rebuild that lacks a shard, the local block may be the last copy of the shard's series.
+func TestBlockOfAnIncompleteSplitIsShippedAgain(t *testing.T) {
+	dir, _ := newTenantDir(t, 1)
+	db, l := openLocal(t, dir, time.Now)
+	sources := []ulid.ULID{db.Blocks()[0].Meta().ULID}
+	m := &manifest.Manifest{Version: 9, Blocks: []manifest.Block{
+		{ULID: ulid.ULID{1}, Sources: sources, Shard: "hash_1_of_2", AddedVersion: 4},
+		{ULID: ulid.ULID{2}, Sources: sources, Shard: "hash_2_of_2", AddedVersion: 4},
+	}}
+	l.updateListings(m, db.Blocks())
+	require.Empty(t, l.Unshipped(db.Blocks()))
+
+	m.Blocks = m.Blocks[:1]
+	l.updateListings(m, db.Blocks())
+	require.Len(t, l.Unshipped(db.Blocks()), 1)
+}
