@@ -106,11 +106,11 @@ func newUpload(bkt bucket.Bucket, tenantID, dir string, o Options) (*upload, err
 	if err != nil {
 		return nil, err
 	}
-	// A downloaded hash shard keeps its shard label, so that it is not taken for a duplicate of the other
-	// shards. It becomes a foreign shard, because the other shards may never be uploaded.
-	label, hashed := strings.CutPrefix(meta.shard(), manifest.HashShardPrefix)
+	// A shard keeps its shard label, so that it is not taken for a duplicate of the other shards.
+	// A hash shard becomes a foreign shard, because the other shards may never be uploaded.
+	label := strings.TrimPrefix(meta.shard(), manifest.HashShardPrefix)
 	meta.setSections(o.Writer, o.Labels, files)
-	if hashed {
+	if mimirShardRE.MatchString(label) {
 		if err := meta.setShard(label); err != nil {
 			return nil, errkind.Wrap(errkind.Corrupt, err)
 		}

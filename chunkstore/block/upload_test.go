@@ -169,15 +169,17 @@ func changeMeta(t *testing.T, dir string, change func(*Meta)) {
 	require.NoError(t, os.WriteFile(filepath.Join(dir, MetaName), data, 0o600))
 }
 
-func TestUploadKeepsTheLabelOfAHashShard(t *testing.T) {
-	dir := createBlock(t)
-	changeMeta(t, dir, func(m *Meta) {
-		m.setSections("compactor/a", nil, nil)
-		require.NoError(t, m.setShard("hash_2_of_4"))
-	})
-	b, err := Upload(t.Context(), bucket.NewInMemory(), "t", dir, "test")
-	require.NoError(t, err)
-	require.Equal(t, "2_of_4", b.Shard)
+func TestUploadKeepsTheShardLabel(t *testing.T) {
+	for _, shard := range []string{"hash_2_of_4", "2_of_4"} {
+		dir := createBlock(t)
+		changeMeta(t, dir, func(m *Meta) {
+			m.setSections("compactor/a", nil, nil)
+			require.NoError(t, m.setShard(shard))
+		})
+		b, err := Upload(t.Context(), bucket.NewInMemory(), "t", dir, "test")
+		require.NoError(t, err)
+		require.Equal(t, "2_of_4", b.Shard, shard)
+	}
 }
 
 func TestUploadWithExternalLabels(t *testing.T) {
