@@ -22,6 +22,7 @@ import (
 	"github.com/prometheus/common/model"
 
 	"github.com/duramendb/duramen/chunkstore/block"
+	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/cmd/duramenctl/cli"
 	"github.com/duramendb/duramen/cmd/duramenctl/target"
 	"github.com/duramendb/duramen/internal/duration"
@@ -184,8 +185,8 @@ type localBlocks struct {
 func findBlocks(dirs []string) (f localBlocks, _ error) {
 	note := func(format string, args ...any) { f.notes = append(f.notes, fmt.Sprintf(format, args...)) }
 	// replaced holds the parents of the blocks found. Prometheus deletes such blocks shortly after
-	// compacting them.
-	replaced := map[ulid.ULID]bool{}
+	// compacting them. A parent of hash shards is obsolete only if all shards are present.
+	replaced := manifest.Coverage{}
 	for _, dir := range dirs {
 		folders, err := blockDirs(dir)
 		if err != nil {
@@ -208,7 +209,7 @@ func findBlocks(dirs []string) (f localBlocks, _ error) {
 				continue
 			}
 			for _, parent := range l.Compaction.Parents {
-				replaced[parent.ULID] = true
+				replaced[parent.ULID] = append(replaced[parent.ULID], l.ManifestBlock(0).Shard)
 			}
 			f.blocks = append(f.blocks, l)
 		}
@@ -219,7 +220,7 @@ func findBlocks(dirs []string) (f localBlocks, _ error) {
 	})
 	f.blocks = slices.CompactFunc(f.blocks, func(a, b localBlock) bool { return a.ULID == b.ULID })
 	f.blocks = slices.DeleteFunc(f.blocks, func(b localBlock) bool {
-		obsolete := replaced[b.ULID] || b.Compaction.Deletable
+		obsolete := replaced.HoldsPart(b.ULID, b.ManifestBlock(0).Shard) || b.Compaction.Deletable
 		if d := time.Duration(b.MaxTime-b.MinTime) * time.Millisecond; obsolete {
 			note("skipping block %s: it was compacted into another block", b.ULID)
 		} else if d > longBlockRange {

@@ -409,3 +409,28 @@ func TestUploadCompactedBlockAfterItsParents(t *testing.T) {
 	require.True(t, listed)
 	require.True(t, m.Knows(parentID))
 }
+
+// A copy of a bucket can contain the first outputs of an interrupted split.
+func TestUploadSkipsAParentOnlyForAllOfItsShards(t *testing.T) {
+	for shards, wantParent := range map[int]bool{1: true, 2: false} {
+		w := newFixture(t)
+		_, parent := w.add(longAgo, time.Minute)
+		for _, shard := range []string{"1_of_2", "2_of_2"}[:shards] {
+			dir, _ := w.add(longAgo, time.Minute)
+			meta, err := block.ReadMeta(dir)
+			require.NoError(t, err)
+			meta.Compaction.Sources, meta.Compaction.Parents = []ulid.ULID{parent}, []tsdb.BlockDesc{{ULID: parent}}
+			meta.Compaction.Level = 2
+			meta.Duramen = &block.Duramen{Version: 1, HashShard: true}
+			meta.Thanos = &block.Thanos{Labels: map[string]string{"__compactor_shard_id__": shard}}
+			data, err := meta.Marshal()
+			require.NoError(t, err)
+			require.NoError(t, os.WriteFile(filepath.Join(dir, block.MetaName), data, 0o600))
+		}
+
+		code, _, errs := invoke(t, w.bucketFlag, "-tenant=team-a", w.local)
+		require.Equal(t, cli.ExitOK, code, errs)
+		_, listed := w.manifest().Find(parent)
+		require.Equal(t, wantParent, listed, "%d shards", shards)
+	}
+}
