@@ -187,14 +187,17 @@ func (r *RebuildResult) selectBlocks(l *listing, candidates map[ulid.ULID]*candi
 			exclude(b.ULID, true, "listed in version %d, but not in the bucket", last.Version)
 		}
 	}
-	// A lost hash shard is evident without a readable manifest. One source stands for each set of shards.
+	// A lost hash shard is evident without a readable manifest. At most one source per block is reported.
 	checked := map[ulid.ULID]bool{}
 	for i := range blocks {
-		source := blocks[i].Sources[0]
-		if !checked[source] && !live.HoldsPart(source, "") {
-			exclude(source, true, "split into shards, of which only %v are usable", live.Coverage[source])
+		reported := false
+		for _, source := range blocks[i].Sources {
+			if !reported && !checked[source] && !live.HoldsPart(source, "") {
+				exclude(source, true, "split into shards, of which only %v are usable", live.Coverage[source])
+				reported = true
+			}
+			checked[source] = true
 		}
-		checked[source] = true
 	}
 	slices.SortFunc(r.Excluded, func(a, b ExcludedBlock) int { return a.ULID.Compare(b.ULID) })
 	return blocks

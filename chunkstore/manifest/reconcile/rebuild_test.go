@@ -291,3 +291,19 @@ func TestRebuildPrefersInputsUntilOneIsRetired(t *testing.T) {
 		require.ElementsMatch(t, ids(tt.listed...), listed(r.Manifest), name)
 	}
 }
+
+// Shards are merged independently, so a lost shard may have had only some sources of the other shards.
+func TestRebuildReportsALostShardOfLateBlocks(t *testing.T) {
+	l, candidates := &listing{dirs: map[ulid.ULID]*blockDir{}}, map[ulid.ULID]*candidate{}
+	for _, b := range []manifest.Block{
+		{ULID: ulid.ULID{8}, Shard: "hash_1_of_2", Sources: []ulid.ULID{{1}}},
+		{ULID: ulid.ULID{9}, Shard: "hash_2_of_2", Sources: []ulid.ULID{{1}, {2}, {3}}},
+	} {
+		l.dirs[b.ULID], candidates[b.ULID] = &blockDir{}, &candidate{verdict: verdictComplete, block: b}
+	}
+	r := &RebuildResult{Readable: &manifest.Manifest{}}
+	require.Len(t, r.selectBlocks(l, candidates), 2)
+	require.Len(t, r.Excluded, 1)
+	require.Equal(t, ulid.ULID{2}, r.Excluded[0].ULID)
+	require.True(t, r.Excluded[0].Missing)
+}
