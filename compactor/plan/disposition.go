@@ -76,7 +76,7 @@ func (p *Plan) Dispositions(m *manifest.Manifest, l Limits) []Disposition {
 		disposition, ok := known[b.ULID]
 		switch {
 		case ok:
-		case shardOf(b).Count < shards[familyOf(b)]:
+		case l.ShardSeries > 0 && shardOf(b).Count < shards[familyOf(b)]:
 			disposition = Disposition{
 				State: DispositionWaiting, Reason: "split into shards once no more blocks arrive for its time range",
 			}

@@ -64,8 +64,9 @@ func (p *planner) shardCount(key dayKey, families map[dayKey]family) int {
 	for _, g := range f {
 		count = max(count, shardOf(g.blocks[0]).Count)
 	}
-	if len(f) == 1 && len(f[0].blocks) == 1 {
-		return count // No merge is needed, so a split would only rewrite the block.
+	needsJob := func(g *group) bool { return len(g.blocks) > 1 || shardOf(g.blocks[0]).Count < count }
+	if !slices.ContainsFunc(f, needsJob) {
+		return count // No merge is needed, so a split would only rewrite the blocks.
 	}
 
 	series := f.leastSeries(p.limits.Replicas)

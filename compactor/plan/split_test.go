@@ -59,6 +59,7 @@ func TestSplitSchedule(t *testing.T) {
 		"churn":            {func() { shards(-48, -24, 3, 300, 1); ship(1) }, "split:3:>4"},
 		"shrinking tenant": {func() { shards(-48, -24, 3, 10, 4); ship(1) }, "range:3:"},
 		"single block":     {func() { add(-48, -24, 1, 500, "", "") }, ""},
+		"lowered limit":    {func() { shards(-48, -24, 2, 500, 2) }, ""},
 		"foreign shards": {
 			func() { add(0, 2, 1, 500, "", "1_of_2"); add(0, 2, 1, 500, "", "1_of_2") }, "range:2:1_of_2",
 		},
@@ -128,4 +129,12 @@ func TestSplittingTerminates(t *testing.T) {
 			require.Len(t, blocks, shardOf(blocks[0]).Count)
 		}
 	}
+}
+
+func TestNoSplitIsAnnouncedIfSplittingIsDisabled(t *testing.T) {
+	m := &manifest.Manifest{}
+	for i, shard := range []string{"", "hash_1_of_2", "hash_2_of_2"} {
+		m.Blocks = append(m.Blocks, manifest.Block{ULID: ulid.ULID{byte(i)}, MaxTime: dayLength, Shard: shard})
+	}
+	require.Equal(t, DispositionDone, Make(m, t0, Limits{}).Dispositions(m, Limits{})[0].State)
 }
