@@ -199,7 +199,7 @@ func (c *Compactor) restore(ctx context.Context, m *manifest.Manifest, job *plan
 		return err
 	}
 	parents, err := repair.FindParents(ctx, c.bkt, m, &entry, c.now().UnixMilli())
-	if err == nil && len(parents.Inputs) == 0 {
+	if err == nil && len(parents.Inputs) == 0 && !b.IsEmptyShard() {
 		err = errStale
 	}
 	return cmp.Or[error](err, &merge.CorruptInput{ULID: b.ULID, Offset: -1, Err: errors.New(job.Reason)})

@@ -2,6 +2,7 @@ package compactor
 
 import (
 	"math"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -124,4 +125,40 @@ func TestRetentionRulesEraseSeriesFromShards(t *testing.T) {
 		require.Equal(t, 3+28, w.seriesAfter(24))
 		require.Len(t, w.manifest("acme").Blocks, 1+2)
 	})
+}
+
+func TestEmptyShardIsRepairedWithoutLoss(t *testing.T) {
+	for _, lost := range [][]string{
+		{block.IndexName}, {block.IndexName, block.SeriesIndexName, block.SegmentName(1), block.MetaName},
+	} {
+		faketime.Test(t, func(t *testing.T) {
+			w, listing := newSplitFixture(t), &missingBlock{}
+			w.SetProblemSource(listing)
+			sources := w.ship("acme", 2, 30, midnight())
+			_, err := w.owner.Delete(t.Context(), "acme", manifest.Deletion{
+				Selectors: []string{`up{instance!="host-001"}`}, MinTime: math.MinInt64, MaxTime: math.MaxInt64,
+			})
+			require.NoError(t, err)
+			w.start()
+			time.Sleep(20 * time.Minute)
+
+			shards := w.manifest("acme").Blocks
+			empty := shards[slices.IndexFunc(shards, func(b manifest.Block) bool { return b.Series == 0 })].ULID
+			for _, name := range lost {
+				require.NoError(t, w.bkt.Delete(t.Context(), block.Key("acme", empty, name)))
+			}
+			if len(lost) > 1 { // The repair needs no parents either.
+				for _, b := range sources {
+					require.NoError(t, block.Delete(t.Context(), w.bkt, "acme", b.ULID))
+				}
+			}
+			listing.id.Store(&empty)
+
+			_, err = w.Run(t.Context(), "acme", true)
+			require.NoError(t, err)
+			require.Empty(t, w.manifest("acme").Lost)
+			require.Len(t, w.manifest("acme").Blocks, 2)
+			require.EqualValues(t, 120, w.check("acme"))
+		})
+	}
 }

@@ -76,6 +76,11 @@ func (b *Block) QueryShard() HashShard {
 	return s
 }
 
+// IsEmptyShard reports whether b is a HashShard without series. For other blocks, counts of 0 mean unknown.
+func (b *Block) IsEmptyShard() bool {
+	return strings.HasPrefix(b.Shard, HashShardPrefix) && b.Series+b.Chunks+b.Samples == 0
+}
+
 // shardsCover reports whether the given values of Block.Shard together contain all series of wanted.
 func shardsCover(shards []string, wanted string) bool {
 	if len(shards) == 0 {

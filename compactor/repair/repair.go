@@ -101,6 +101,7 @@ type Result struct {
 	// It is the zero value after a dry run or if no block was written.
 	Block manifest.Block
 	// Empty is true if no samples were recovered. No new block exists in that case.
+	// It is never true for a hash shard, which is replaced with an empty block.
 	Empty bool
 	// OnlyMeta is true if only meta.json was corrupt and has been rewritten in place. No new block
 	// exists, and the original block stays in the manifest.
@@ -160,7 +161,8 @@ func (j *job) run(ctx context.Context, res *Result) error {
 	if err := j.readAll(ctx); err != nil {
 		return err
 	}
-	res.Empty = j.read.Chunks == 0
+	shard, _ := manifest.ParseShard(j.Corrupt.Shard)
+	res.Empty = j.read.Chunks == 0 && shard.Count == 1
 	switch {
 	case !res.Empty && j.onlyMeta():
 		res.OnlyMeta = true

@@ -195,7 +195,8 @@ func (l *losses) conclude(r *Report, block *manifest.Block, read Count) {
 		l.ranges = append(l.ranges, Range{block.MinTime, block.MaxTime})
 	}
 
-	if r.SamplesExact = block.Samples > 0 && read.Samples <= block.Samples && known <= block.Chunks; r.SamplesExact {
+	counted := block.Samples > 0 || block.IsEmptyShard()
+	if r.SamplesExact = counted && read.Samples <= block.Samples && known <= block.Chunks; r.SamplesExact {
 		r.Lost.Samples = block.Samples - read.Samples
 	}
 	r.Lossless = r.Lost == Count{} && (r.SamplesExact || block.Samples == 0 && len(r.Files) == 0)
