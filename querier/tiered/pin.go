@@ -129,8 +129,8 @@ func (q *Querier) Layouts(ctx context.Context, _ []*labels.Matcher) ([]Layout, e
 
 // PeriodEnd returns the exclusive end of the rollup that contains the time t, or else of its UTC day.
 func (l *Layout) PeriodEnd(t int64) int64 {
-	for i := range l.Rollups {
-		if r := &l.Rollups[i]; r.MinTime <= t && t < r.MaxTime {
+	for shards := range completeWeeks(l.Rollups) {
+		if r := &shards[0]; r.MinTime <= t && t < r.MaxTime {
 			return r.MaxTime
 		}
 	}

@@ -169,3 +169,10 @@ func TestOnlyTheCauseOfAFailureIsAvoided(t *testing.T) {
 	require.Contains(t, u.avoided, allRollups)
 	require.Empty(t, u.Avoid(rollup.ErrNeedsSamples))
 }
+
+func TestWeekWithAMissingRollupShardIsSplitByDay(t *testing.T) {
+	l := Layout{Rollups: []manifest.Rollup{{MaxTime: rollup.Week, Shard: "hash_1_of_2"}}}
+	require.Equal(t, rollup.Day, l.PeriodEnd(0))
+	l.Rollups = append(l.Rollups, manifest.Rollup{MaxTime: rollup.Week, Shard: "hash_2_of_2"})
+	require.Equal(t, rollup.Week, l.PeriodEnd(0))
+}
