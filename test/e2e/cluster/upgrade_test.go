@@ -153,7 +153,8 @@ func TestUpgrade(t *testing.T) {
 type upgrade struct {
 	*scenario
 
-	phases int
+	phases    int
+	finalized bool
 	// archives hold samples that are old enough to be read from the bucket.
 	archives     []*Load
 	archiveStart time.Time
@@ -186,14 +187,14 @@ func (u *upgrade) replaceZone(zone, binary string) {
 	u.awaitSpareZone()
 }
 
-// setRelease selects the binary of a stopped node. Only the working tree gets a retention rule, because
-// release 0.1.0 rejects the flag.
+// setRelease selects the binary of a stopped node. Only the working tree gets a retention rule and a
+// shard size, because release 0.1.0 rejects the flags.
 func setRelease(n *Node, binary string) {
-	const rule = "-limits.retention-by-selector=[{match: expired, keep: 7d}]"
+	flags := []string{"-limits.retention-by-selector=[{match: expired, keep: 7d}]", "-compactor.shard-series=75"}
 	n.spec.Binary = binary
-	n.spec.Args = slices.DeleteFunc(n.spec.Args, func(arg string) bool { return arg == rule })
+	n.spec.Args = slices.DeleteFunc(n.spec.Args, func(arg string) bool { return slices.Contains(flags, arg) })
 	if binary == duramenBinary {
-		n.spec.Args = append(n.spec.Args, rule)
+		n.spec.Args = append(n.spec.Args, flags...)
 	}
 }
 
@@ -280,7 +281,7 @@ func (u *upgrade) addArchive() {
 }
 
 // flushAndCompact uploads the samples of all ingesters, and waits until the replicas of the archives
-// are compacted.
+// are compacted. The archives must be split into shards only after the upgrade is finalized.
 func (u *upgrade) flushAndCompact() {
 	for _, n := range u.With("ingester") {
 		u.post(n, "", "/ingester/flush?wait=true")
@@ -288,12 +289,28 @@ func (u *upgrade) flushAndCompact() {
 	compactor := u.With("compactor")[0]
 	u.post(compactor, "", "/compactor/run?wait=true&tenant="+u.load.cfg.Tenant)
 	u.waitFor("the archives are compacted", func() bool {
-		var status struct{ Blocks int }
+		var status struct{ Version uint64 }
 		body := u.post(compactor, "", "/compactor/run?wait=true&tenant="+archiveTenant)
 		require.NoError(u.t, json.Unmarshal([]byte(body), &status))
+		m, format5 := u.readManifest(archiveTenant, status.Version)
+		sharded := slices.ContainsFunc(m.Blocks, func(b manifest.Block) bool { return b.Shard != "" })
+		if u.finalized {
+			return sharded && !slices.ContainsFunc(m.Blocks, func(b manifest.Block) bool { return b.FromIngester() })
+		}
+		require.False(u.t, sharded)
+		require.True(u.t, format5)
 		// The archives can span the boundary between two block ranges.
-		return status.Blocks == 1 || status.Blocks == 2
+		return len(m.Blocks) == 1 || len(m.Blocks) == 2
 	})
+}
+
+// readManifest returns a manifest version, and whether it is stored in the format of release 0.1.0.
+func (u *upgrade) readManifest(tenant string, manifestVersion uint64) (_ *manifest.Manifest, format5 bool) {
+	data, err := os.ReadFile(filepath.Join(u.Bucket(), manifest.Key(tenant, manifestVersion)))
+	require.NoError(u.t, err)
+	m, err := manifest.Decode(data)
+	require.NoError(u.t, err)
+	return m, strings.HasPrefix(string(data), "duramen-manifest 5")
 }
 
 // checkArchives checks the archives of all phases against their ledgers, through every querier.
@@ -358,11 +375,8 @@ func (u *upgrade) checkHistory() {
 // checkRetention checks a manifest version of historyTenant. Until the format level enables retention
 // rules, the manifest must keep its format, and the blocks must keep the expired series.
 func (u *upgrade) checkRetention(manifestVersion uint64, enabled bool) {
-	data, err := os.ReadFile(filepath.Join(u.Bucket(), manifest.Key(historyTenant, manifestVersion)))
-	require.NoError(u.t, err)
-	require.Equal(u.t, !enabled, strings.HasPrefix(string(data), "duramen-manifest 5"))
-	m, err := manifest.Decode(data)
-	require.NoError(u.t, err)
+	m, format5 := u.readManifest(historyTenant, manifestVersion)
+	require.Equal(u.t, !enabled, format5)
 	require.NotEmpty(u.t, m.Blocks)
 	for _, b := range m.Blocks {
 		require.Equal(u.t, enabled, b.Series == 1, "block %s has %d series", b.ULID, b.Series)
@@ -398,6 +412,7 @@ func (u *upgrade) finalize() (raised bool) {
 		u.getJSON(n, "/api/v1/upgrade", &status)
 		require.Equal(u.t, status.Supported, status.Finalized, n.Name)
 	}
+	u.finalized = true
 	return raised
 }
 
