@@ -12,8 +12,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/oklog/ulid/v2"
-
 	"github.com/duramendb/duramen/chunkstore/block"
 	"github.com/duramendb/duramen/chunkstore/blockcheck"
 	"github.com/duramendb/duramen/chunkstore/manifest"
@@ -95,11 +93,9 @@ func Compare(inv *blockcheck.Inventory) (found []Status) {
 		found = append(found, r)
 	}
 
-	sources := map[ulid.ULID]bool{}
+	sources := manifest.Coverage{}
 	for _, b := range inv.Manifest.Blocks {
-		for _, source := range b.Sources {
-			sources[source] = true
-		}
+		sources.Add(&b)
 
 		var missing []string
 		for _, name := range []string{block.MetaName, block.IndexName, block.SegmentName(1)} {
@@ -126,7 +122,7 @@ func Compare(inv *blockcheck.Inventory) (found []Status) {
 		if _, complete := inv.Blocks[id].Files[block.MetaName]; !complete && state == Unlisted {
 			note += ", no meta.json (upload in progress or aborted)"
 		}
-		if sources[id] {
+		if sources.HoldsPart(id, "") {
 			note = "compacted into a block in the manifest"
 		}
 		add(state, note, manifest.Block{ULID: id})

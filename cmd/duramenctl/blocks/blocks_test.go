@@ -19,6 +19,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/duramendb/duramen/chunkstore/block"
+	"github.com/duramendb/duramen/chunkstore/blockcheck"
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/cmd/duramenctl/cli"
@@ -256,4 +257,13 @@ func TestUsageAndNotFoundErrors(t *testing.T) {
 			require.Equal(t, code, got, "%q: %s", args, errs)
 		}
 	}
+}
+
+func TestSourceOfAnIncompleteSplitIsNotCalledCompacted(t *testing.T) {
+	source := ulid.ULID{1}
+	found := Compare(&blockcheck.Inventory{
+		Manifest: &manifest.Manifest{Blocks: []manifest.Block{{Shard: "hash_1_of_2", Sources: []ulid.ULID{source}}}},
+		Blocks:   map[ulid.ULID]*blockcheck.Objects{source: {}},
+	})
+	require.Contains(t, found[1].Note, "not in the manifest")
 }
