@@ -61,6 +61,8 @@ func (s *settings) registerFlags(f *flag.FlagSet) {
 	f.IntVar(&s.limits.Replicas, "replicas", 1, "Replication factor, used to estimate block sizes.")
 	bytesize.Var(f, &s.limits.MaxIndexBytes, "max-index-bytes", plan.DefaultMaxIndexBytes,
 		"Maximum index size of a compacted block.")
+	f.IntVar(&s.limits.ShardSeries, "shard-series", plan.DefaultShardSeries,
+		"Number of series per block above which a day is split (compactor.shard_series). 0 means no splits.")
 }
 
 // withPlan reads the manifest of the tenant named in args and computes its compaction plan. It
@@ -114,8 +116,8 @@ func (s *settings) withPlan(
 		if level < version.LongRangesLevel {
 			s.limits.RollupInterval = 0
 		}
-		if level >= version.ShardsLevel {
-			s.limits.ShardSeries = plan.DefaultShardSeries
+		if level < version.ShardsLevel {
+			s.limits.ShardSeries = 0
 		}
 		return do(b, m, plan.Make(m, at, s.limits))
 	})

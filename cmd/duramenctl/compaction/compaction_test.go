@@ -18,6 +18,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
+	"github.com/duramendb/duramen/chunkstore/bucket/identity"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/cmd/duramenctl/cli"
 	"github.com/duramendb/duramen/compactor"
@@ -107,6 +108,21 @@ func TestPlanMatchesReference(t *testing.T) {
 	require.NoError(t, json.Unmarshal([]byte(out), &p))
 	require.Len(t, p.Jobs, 3, "the last range is complete now")
 	require.Equal(t, day.UnixMilli(), p.OldestUncompacted)
+}
+
+func TestPlanUsesShardSeriesAtFormatLevel2(t *testing.T) {
+	for level, want := range map[int]bool{1: false, 2: true} {
+		dir, _ := newBucket(t)
+		bkt, err := bucket.NewFilesystem(dir)
+		require.NoError(t, err)
+		_, err = identity.Create(t.Context(), bkt, level, day)
+		require.NoError(t, err)
+		require.NoError(t, bkt.Close())
+
+		code, out, errs := invoke(t, PlanCommand(), "-bucket="+dir, at, "-shard-series=300", "team-a")
+		require.Equal(t, cli.ExitOK, code, errs)
+		require.Equal(t, want, strings.Contains(out, "split into 4 shards"), out)
+	}
 }
 
 func TestStatus(t *testing.T) {
