@@ -3,8 +3,8 @@
 // Plan lists the jobs, the state of each time range, and the blocks that are skipped.
 //
 // Every job reduces the number of blocks, pending deletions or missing rollups, or moves blocks
-// to a higher, bounded shard count. Repeated planning therefore always
-// terminates. Package compactor runs the jobs.
+// to a higher, bounded shard count. Repeated planning therefore always terminates.
+// Package compactor runs the jobs.
 package plan
 
 import (
