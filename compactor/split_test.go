@@ -162,3 +162,36 @@ func TestEmptyShardIsRepairedWithoutLoss(t *testing.T) {
 		})
 	}
 }
+
+func TestShardsWithArchivedSourcesAreSplitFurther(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		w, day := newSplitFixture(t), weeksAgo(3)
+		w.cfg.Interval = time.Hour
+		w.cfg.ShardSeries = 400
+		source := w.ship("acme", 200, 3, day)[0]
+		w.ship("acme", 1, 450, day.Add(2*time.Hour))
+		w.start()
+		expect := func(shards, seriesRanges int) {
+			t.Helper()
+			time.Sleep(72 * time.Hour)
+			added, err := w.owner.Add(t.Context(), "acme", source)
+			require.NoError(t, err)
+			require.True(t, added.Covered)
+
+			m := w.manifest("acme")
+			require.Len(t, m.Blocks, shards)
+			for _, b := range m.Blocks {
+				require.True(t, b.SourcesUnloaded())
+			}
+			m, err = m.WithSources(t.Context(), w.bkt, nil)
+			require.NoError(t, err)
+			_, compacted := m.CompactedIn(source.ULID)
+			require.True(t, compacted)
+			require.EqualValues(t, 120*seriesRanges, w.check("acme"))
+		}
+
+		expect(2, 3+450)
+		w.ship("acme", 1, 900, day.Add(4*time.Hour))
+		expect(4, 3+450+900)
+	})
+}
