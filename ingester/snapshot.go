@@ -1,10 +1,18 @@
 package ingester
 
-import "github.com/duramendb/duramen/ingester/recovery"
+import (
+	"errors"
+	"fmt"
+
+	"github.com/duramendb/duramen/ingester/recovery"
+)
 
 // minSnapshotSeries is the size from which a head is saved at shutdown. A snapshot needs several
 // syncs, which would delay the shutdown of an ingester with thousands of tiny tenants.
 const minSnapshotSeries = 100
+
+// snapshotBytesPerSeries is a generous estimate for the labels and the newest chunk of a series.
+const snapshotBytesPerSeries = 1 << 10
 
 // These are the values of the outcome label of duramen_ingester_head_snapshots_total.
 const (
@@ -22,14 +30,29 @@ func (inst *tsdbInstance) writeSnapshot() (digest string) {
 
 	var err error
 	if shuttingDown && useful {
-		digest, err = recovery.WriteSnapshot(inst.db)
-	} else {
-		err = recovery.RemoveSnapshots(t.dir) // See recovery.Close.
+		if err = inst.checkSnapshotSpace(); err == nil {
+			digest, err = recovery.WriteSnapshot(inst.db)
+		}
+	}
+	if digest == "" {
+		err = errors.Join(err, recovery.RemoveSnapshots(t.dir)) // See recovery.Close.
 	}
 	if err != nil {
 		t.ing.log.Warn("head snapshot failed, the next start replays the WAL", "tenant", t.id, "err", err)
 	}
 	return digest
+}
+
+// checkSnapshotSpace returns an error if a snapshot could use the volume's minimum free space. Closing
+// the other tenants and the next start need that space.
+func (inst *tsdbInstance) checkSnapshotSpace() error {
+	guard := inst.tenant.ing.free
+	free, size, err := guard.space(guard.root)
+	needed := guard.requiredFree(size) + int64(inst.db.Head().NumSeries())*snapshotBytesPerSeries
+	if err == nil && free < needed {
+		return fmt.Errorf("volume of %s has %d bytes free, a snapshot needs at least %d", guard.root, free, needed)
+	}
+	return err
 }
 
 // reportSnapshot records whether an open has used the snapshot of the last shutdown.

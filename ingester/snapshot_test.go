@@ -14,6 +14,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/testutil"
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/tsdb"
+	"github.com/prometheus/prometheus/tsdb/tsdbutil"
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/ingester/recovery"
@@ -184,6 +185,111 @@ func TestFailedSnapshotDoesNotFailShutdown(t *testing.T) {
 	f.start()
 	require.False(t, f.loadedSnapshot())
 	require.Equal(t, want, f.read())
+}
+
+func TestSnapshotKeepsMinimumFreeSpace(t *testing.T) {
+	f := newFixture(t)
+	f.pushChunks("x", 0)
+	want := f.read()
+	for _, loaded := range []bool{false, true} {
+		require.Equal(t, loaded, f.loadedSnapshot())
+		f.free.space = func(string) (int64, int64, error) { return f.free.minFree, 1 << 40, nil }
+		f.stop()
+		require.Empty(t, f.glob("chunk_snapshot.*"))
+		f.start()
+		f.restart()
+		require.Equal(t, want, f.read())
+	}
+}
+
+func TestSeriesLimitsCountSnapshotSeries(t *testing.T) {
+	f := newFixture(t)
+	push := func(name, pod string) uint64 {
+		f.push(new(batch).floats(labels.FromStrings("__name__", name, "pod", pod), 1, ms(testStart)))
+		return f.openInstance().db.Head().NumSeries()
+	}
+	push("x", "1")
+	push("x", "2")
+	f.limits.change(func(l *testLimits) { l.series, l.perMetric = 3, 1 })
+	f.restart()
+	require.True(t, f.loadedSnapshot(), "a lower limit must not reject stored series")
+	require.EqualValues(t, 2, push("x", "3"))
+	require.EqualValues(t, 3, push("y", "1"))
+	require.EqualValues(t, 3, push("z", "1"))
+}
+
+// readWithoutResetHints is like read. It clears the hints, which depend on the chunk boundaries.
+func (f *fixture) readWithoutResetHints() map[string][]sample {
+	series := f.read()
+	for _, list := range series {
+		for _, s := range list {
+			if s.h != nil {
+				s.h.CounterResetHint = 0
+			}
+			if s.fh != nil {
+				s.fh.CounterResetHint = 0
+			}
+		}
+	}
+	return series
+}
+
+// TestRandomRestartsKeepSamples mixes restarts, crashes and head compactions with series of all sample
+// types that leave the head and return.
+func TestRandomRestartsKeepSamples(t *testing.T) {
+	for seed := range uint64(2) {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			f, random := newStoppedFixture(t), rand.New(rand.NewPCG(seed, 1))
+			f.limits.startTimestamps.Store(seed%2 == 1)
+			f.start()
+			starts, loads := map[string]map[int64]int64{}, 0
+			for range 30 {
+				b, now := new(batch), ms(f.clock.now())
+				for _, n := range random.Perm(6)[:3] {
+					lset := named(fmt.Sprint("x", n))
+					if starts[lset.String()] == nil {
+						starts[lset.String()] = map[int64]int64{}
+					}
+					for i := range []int64{1, 5, 30, 300}[random.IntN(4)] {
+						s := ingesterapi.Histogram{T: now + i, ST: int64(seed%2) * (now - 1)}
+						starts[lset.String()][s.T] = s.ST
+						switch count := s.T - ms(testStart); n {
+						case 0:
+							s.H = tsdbutil.GenerateTestHistogram(count)
+						case 1:
+							s.FH = tsdbutil.GenerateTestFloatHistogram(count)
+						case 2:
+							s.H = tsdbutil.GenerateTestCustomBucketsHistogram(count)
+						default:
+							b.Floats = append(b.Floats, ingesterapi.Float{T: s.T, ST: s.ST, V: random.Float64()})
+							continue
+						}
+						b.Histograms = append(b.Histograms, s)
+					}
+					b.end(ingesterapi.Series{Labels: lset})
+				}
+				f.push(b)
+				f.clock.advance(time.Second)
+				want := f.readWithoutResetHints()
+
+				switch random.IntN(6) {
+				case 0:
+					f.crash()
+					f.start()
+				case 1, 2:
+					_, err := f.openInstance().compactHead(t.Context(), now+400-random.Int64N(1500))
+					require.NoError(t, err)
+				default:
+					if f.restart(); f.loadedSnapshot() {
+						loads++
+					}
+				}
+				f.requireStarts(starts, "all pushed samples must remain")
+				require.Equal(t, want, f.readWithoutResetHints())
+			}
+			require.Positive(t, loads)
+		})
+	}
 }
 
 // TestScaleRestart compares the CPU time of a start with and without a snapshot. The head has two
