@@ -69,6 +69,16 @@ func (b *Block) MayShareSources(other *Block) bool {
 	return b.MinTime == other.MinTime || b.MinTime < other.MaxTime && other.MinTime < b.MaxTime
 }
 
+// UnloadedSourcesFor returns a listed block whose unloaded sources may include a source of b, or nil.
+func (m *Manifest) UnloadedSourcesFor(b *Block) *Block {
+	for i := range m.Blocks {
+		if other := &m.Blocks[i]; other.SourcesUnloaded() && other.MayShareSources(b) {
+			return other
+		}
+	}
+	return nil
+}
+
 // SourcesError reports that archived sources are unreadable because meta.json is missing or corrupt.
 type SourcesError struct{ Block ulid.ULID }
 
@@ -125,6 +135,11 @@ func (m *Manifest) cloneBlocks() *Manifest {
 
 // fetchArchived reads a list from any block that has it. It returns nil if no copy is intact.
 func (m *Manifest) fetchArchived(ctx context.Context, bkt bucket.Bucket, a ArchivedSources) ([]ulid.ULID, error) {
+	for i := range m.Blocks {
+		if sources := m.Blocks[i].Sources; a.Matches(sources) { // Another shard was rewritten recently.
+			return sources, nil
+		}
+	}
 	for range 2 { // The second round rules out corruption in transit.
 		for i := range m.Blocks {
 			if b := &m.Blocks[i]; b.Archived.Hash == a.Hash {

@@ -129,3 +129,28 @@ func TestShardsShareSourcesOnlyInFormat6(t *testing.T) {
 		require.Equal(t, current(t, o), decoded)
 	}
 }
+
+func TestArchivedSourcesAreFoundInRewrittenShard(t *testing.T) {
+	shards := largeShards()
+	o, output := ownerWithArchive(t, shards...), shards[0]
+	output.ULID = testBlock(1002).ULID
+	_, err := o.Swap(t.Context(), "acme", Change{Add: []Block{output}, Replace: ids(1000)})
+	require.NoError(t, err)
+	require.NoError(t, o.bkt.Delete(t.Context(), "acme/"+shards[1].ULID.String()+"/meta.json"))
+
+	entry, err := o.SourcesForRepair(t.Context(), current(t, o), shards[1], false)
+	require.NoError(t, err)
+	require.False(t, entry.Archived.Lost)
+	require.Equal(t, shards[1].Sources, entry.Sources)
+}
+
+func TestUnlistDoesNotNeedArchivedSources(t *testing.T) {
+	foreign := inShard(largeShards()[0], "")
+	foreign.Writer = ""
+	o := ownerWithArchive(t, foreign)
+	require.NoError(t, o.bkt.Delete(t.Context(), "acme/"+foreign.ULID.String()+"/meta.json"))
+
+	_, err := o.Swap(t.Context(), "acme", Change{Add: []Block{testBlock(300)}, Unlist: ids(1000)})
+	require.NoError(t, err)
+	require.Equal(t, ids(300), listed(current(t, o)))
+}

@@ -158,7 +158,8 @@ func newChangeEdit(c Change) (*changeEdit, error) {
 func (e *changeEdit) apply(d *draft) error {
 	e.scope.touched = slices.Clone(e.Add)
 	for i := range d.next.Blocks {
-		if b := &d.next.Blocks[i]; e.actions[b.ULID].removes() {
+		// Unlist needs no sources. Another system may already have deleted the block's meta.json.
+		if b := &d.next.Blocks[i]; e.actions[b.ULID] == actionReplace || e.actions[b.ULID] == actionDrop {
 			e.scope.touched = append(e.scope.touched, *b)
 		}
 	}

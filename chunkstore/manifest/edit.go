@@ -135,8 +135,7 @@ func (o *Owner) Add(ctx context.Context, tenantID string, b Block) (AddResult, e
 func addEdit(b Block, scope *sourceScope, added *AddResult) edit {
 	return func(d *draft) error {
 		status, known := d.next.blockStatus(b.ULID)
-		archived := func(other Block) bool { return other.SourcesUnloaded() && other.MayShareSources(&b) }
-		if !known && slices.ContainsFunc(d.next.Blocks, archived) {
+		if !known && d.next.UnloadedSourcesFor(&b) != nil {
 			view, complete := scope.view(d.next)
 			if !complete {
 				return errSourcesNeeded

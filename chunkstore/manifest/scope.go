@@ -13,7 +13,7 @@ var errSourcesNeeded = errors.New("archived sources are not loaded")
 
 // sourceScope provides an edit with the sources of the time ranges that it changes.
 type sourceScope struct {
-	touched []Block                   // the blocks that the edit adds or removes
+	touched []Block                   // the blocks that the edit adds, replaces or drops
 	loaded  map[ulid.ULID][]ulid.ULID // archived sources, by block
 	pending *Manifest                 // the last result of view that lacked sources
 }

@@ -36,10 +36,8 @@ func (s *scan) loadSources(ctx context.Context, in *planInput) (err error) {
 
 	in.candidates = maps.Clone(in.candidates) // The next scan reuses the originals.
 	for id, c := range in.candidates {
-		i := slices.IndexFunc(in.manifest.Blocks,
-			func(b manifest.Block) bool { return b.SourcesUnloaded() && b.MayShareSources(&c.block) })
-		if i >= 0 && c.verdict == verdictComplete {
-			cause := &manifest.SourcesError{Block: in.manifest.Blocks[i].ULID}
+		if b := in.manifest.UnloadedSourcesFor(&c.block); b != nil && c.verdict == verdictComplete {
+			cause := &manifest.SourcesError{Block: b.ULID}
 			in.candidates[id] = new(*c).reject(verdictInvalidMeta, "%v", cause)
 		}
 	}
