@@ -38,8 +38,14 @@ func TestShipFindsBlockInArchivedSources(t *testing.T) {
 	require.True(t, owner.Known(shipTenant).Blocks[0].SourcesUnloaded())
 
 	s.Upload = func(context.Context, bucket.Bucket, string, string, string) (manifest.Block, error) {
-		return manifest.Block{}, errors.New("uploaded a compacted block")
+		t.Error("uploaded a compacted block")
+		return manifest.Block{}, errors.ErrUnsupported
 	}
+	require.NoError(t, bkt.Delete(t.Context(), key))
+	require.ErrorAs(t, s.Ship(t.Context(), shipTenant, l, db.Blocks()), new(*manifest.SourcesError))
+	require.Len(t, l.Unshipped(db.Blocks()), 1)
+
+	require.NoError(t, bkt.Put(t.Context(), key, bytes.NewReader(data), int64(len(data))))
 	require.NoError(t, s.Ship(t.Context(), shipTenant, l, db.Blocks()))
 	require.Empty(t, l.Unshipped(db.Blocks()))
 }

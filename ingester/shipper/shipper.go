@@ -44,7 +44,7 @@ type Catalog interface {
 // concurrently.
 type Shipper struct {
 	// Upload copies the block in dir to the bucket, meta.json last. It must be idempotent. New sets it
-	// to block.Upload, and tests replace it.
+	// to block.Upload, and the caller may replace it.
 	Upload func(ctx context.Context, bkt bucket.Bucket, tenant, dir, writer string) (manifest.Block, error)
 
 	bkt               bucket.Bucket
@@ -101,7 +101,7 @@ func (s *Shipper) shipAll(ctx context.Context, tenantID string, l *LocalBlocks, 
 	if err != nil {
 		return err
 	}
-	// Unreadable sources must not stop the uploads of other time ranges. Catalog.Add checks them again.
+	// Unreadable sources must not stop the uploads of other time ranges.
 	m, err = m.WithSources(ctx, s.bkt, l.overlapping(blocks))
 	errs := []error{err}
 	l.updateListings(m, blocks)
@@ -111,6 +111,12 @@ func (s *Shipper) shipAll(ctx context.Context, tenantID string, l *LocalBlocks, 
 	for _, b := range todo {
 		if ctx.Err() != nil {
 			return errors.Join(append(errs, ctx.Err())...)
+		}
+		// The block may be one of the unreadable sources. A second upload would leave a copy in the
+		// bucket that neither series deletions nor the cleanup remove.
+		local := &manifest.Block{MinTime: b.MinTime(), MaxTime: b.MaxTime()}
+		if m.UnloadedSourcesFor(local) != nil {
+			continue
 		}
 		if err := s.shipOne(ctx, tenantID, l, b); err != nil {
 			errs = append(errs, fmt.Errorf("block %s: %w", b.Meta().ULID, err))
