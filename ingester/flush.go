@@ -133,7 +133,7 @@ type flushResponse struct {
 
 // ship uploads all local blocks of a tenant and adds them to the tenant's manifest (its list of
 // blocks in the bucket). Calls for the same tenant are serialized. Closing the tenant's TSDB
-// cancels the upload.
+// or stopping the ingester cancels the upload.
 func (i *Ingester) ship(ctx context.Context, inst *tsdbInstance) error {
 	if err := i.checkUploadAllowed(ctx, inst.tenant); err != nil {
 		return err
@@ -142,6 +142,7 @@ func (i *Ingester) ship(ctx context.Context, inst *tsdbInstance) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(inst.closing, cancel)()
+	defer context.AfterFunc(i.tenants.ctx, cancel)()
 
 	select {
 	case inst.shipLock <- struct{}{}:
@@ -150,9 +151,6 @@ func (i *Ingester) ship(ctx context.Context, inst *tsdbInstance) error {
 		return fmt.Errorf("stopped waiting for a running upload of the tenant's blocks to finish: %w", ctx.Err())
 	}
 
-	if len(inst.blocks.Unshipped(inst.db.Blocks())) > 0 {
-		defer inst.tenant.ing.gc.begin()()
-	}
 	return errors.Join(i.shipper.Ship(ctx, inst.tenant.id, inst.blocks, inst.db.Blocks()),
 		i.recordPendingLoss(ctx, inst))
 }

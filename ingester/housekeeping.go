@@ -4,10 +4,6 @@ import (
 	"context"
 	"math"
 	"time"
-
-	"golang.org/x/sync/errgroup"
-
-	"github.com/duramendb/duramen/internal/errkind"
 )
 
 const (
@@ -16,9 +12,6 @@ const (
 	housekeepingInterval = time.Minute
 	// compactionRetryDelay is the delay after a failed head compaction, for example on a full disk.
 	compactionRetryDelay = time.Minute
-	// shipConcurrency is the number of tenants that upload blocks concurrently. An upload mostly
-	// waits for the network.
-	shipConcurrency = 4
 	// firstRetentionCheck is the delay after startup at which an idle tenant is opened to delete
 	// its expired local blocks.
 	firstRetentionCheck = time.Hour
@@ -151,33 +144,4 @@ func (i *Ingester) openForRetention(ctx context.Context, t *tenantDB) {
 	}
 	t.retentionAt.Store(0)
 	inst.release()
-}
-
-// shipAll uploads the new blocks of all open tenants to the bucket. It skips tenants that are
-// backing off after a failed upload.
-func (i *Ingester) shipAll(ctx context.Context) {
-	var g errgroup.Group
-	g.SetLimit(shipConcurrency)
-	for _, t := range i.tenants.all() {
-		if ctx.Err() != nil {
-			break
-		}
-		g.Go(func() error {
-			inst := t.tryAcquire()
-			if inst == nil {
-				return nil
-			}
-			defer inst.release()
-			if i.now().Before(inst.blocks.NextShip()) {
-				return nil
-			}
-			// Shipping also looks up each local block in the manifest, to determine which blocks
-			// may be deleted. Prometheus deletes them at its next reload, within a minute.
-			if err := i.ship(ctx, inst); err != nil && ctx.Err() == nil {
-				i.log.Warn("block upload failed", "tenant", t.id, "err", err, "kind", errkind.Of(err).String())
-			}
-			return nil
-		})
-	}
-	_ = g.Wait() // The goroutines log their errors and return nil.
 }

@@ -66,6 +66,7 @@ type Ingester struct {
 	wal             *wal.Syncer
 	free            *freeSpaceGuard
 	shipper         *shipper.Shipper
+	uploadSlots     chan struct{}
 	storedMetadata  *metricmetadata.Store
 	metadataFailing atomic.Bool // true if the last attempt to save metadata failed
 	tenantDeletions *tenantDeletions
@@ -99,11 +100,13 @@ func New(cfg Config, bkt bucket.Bucket, catalog Catalog, limits Limits, now func
 		minSnapshotSeries: minSnapshotSeries,
 		free:              newFreeSpaceGuard(cfg.Dir, cfg.MinFreeBytes, now),
 		shipper:           shipper.New(bkt, catalog, cfg.Writer, cfg.Tracing, now, log, reg),
+		uploadSlots:       make(chan struct{}, uploadConcurrency),
 		storedMetadata:    metricmetadata.New(bkt, limits, now, log),
 		tenantDeletions:   newTenantDeletions(bkt),
 		compactionWake:    make(chan struct{}, 1), shipWake: make(chan struct{}, 1),
 		deletionWake: make(chan struct{}, 1),
 	}
+	i.shipper.Upload = i.upload
 	if cfg.VolumeSpace != nil {
 		i.free.space = cfg.VolumeSpace
 	}
@@ -150,7 +153,7 @@ func (i *Ingester) running(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return i.wal.Run(ctx) })
 	g.Go(func() error { return runPeriodically(ctx, housekeepingInterval, i.compactionWake, i.housekeep) })
-	g.Go(func() error { return runPeriodically(ctx, i.cfg.ShipInterval, i.shipWake, i.shipAll) })
+	g.Go(func() error { return i.shipLoop(ctx) })
 	g.Go(func() error { return runPeriodically(ctx, metadataSaveInterval, nil, i.saveMetadata) })
 	g.Go(func() error { return i.tenantDeletionLoop(ctx) })
 	return g.Wait()

@@ -80,6 +80,7 @@ type testCatalog struct {
 	manifests map[string]*manifest.Manifest
 	err       error
 	lost      []manifest.LostRange
+	beforeAdd func(ctx context.Context, tenant string) // may be nil
 }
 
 func (c *testCatalog) RecordLostRange(_ context.Context, _ string, l manifest.LostRange) error {
@@ -102,7 +103,10 @@ func (c *testCatalog) Current(_ context.Context, tenant string) (*manifest.Manif
 
 func (c *testCatalog) NewestVersion(string) uint64 { return 0 }
 
-func (c *testCatalog) Add(_ context.Context, tenant string, b manifest.Block) (manifest.AddResult, error) {
+func (c *testCatalog) Add(ctx context.Context, tenant string, b manifest.Block) (manifest.AddResult, error) {
+	if c.beforeAdd != nil {
+		c.beforeAdd(ctx, tenant)
+	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.err != nil {

@@ -59,6 +59,8 @@ type tenantDB struct {
 	// retentionAt is the time at which the closed tenant is opened to delete expired blocks, in
 	// milliseconds, or 0 for never.
 	retentionAt atomic.Int64
+	// shipRequests counts the rounds of shipLoop that have not finished for this tenant.
+	shipRequests atomic.Int64
 	// shippedUpTo caches the last result of oldestUnshipped. It is everythingShipped for a new
 	// tenant. It is 0 for a tenant with a WAL on disk, and after a failed write, until the TSDB is
 	// open.

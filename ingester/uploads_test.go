@@ -1,0 +1,72 @@
+package ingester
+
+import (
+	"context"
+	"strconv"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/test/faketime"
+)
+
+// shipAll runs one round of shipLoop and waits for it.
+func (f *fixture) shipAll(ctx context.Context) {
+	for _, t := range f.tenants.all() {
+		f.shipIfDue(ctx, t)
+	}
+}
+
+func TestManifestBackoffDoesNotDelayOtherTenants(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		f, resume := newStoppedFixture(t), make(chan struct{})
+		f.catalog.beforeAdd = func(ctx context.Context, tenant string) {
+			if tenant != "a" {
+				select {
+				case <-resume:
+				case <-ctx.Done():
+				}
+			}
+		}
+		f.start()
+		flush := func(tenant string) {
+			f.clock.advance(time.Second)
+			b := new(batch).floats(named("x"), 1, ms(f.clock.now()))
+			require.NoError(t, f.Push(t.Context(), tenant, &b.Batch, &ingesterapi.PushResult{}))
+			_, err := f.Flush(t.Context(), tenant, false)
+			require.NoError(t, err)
+			synctest.Wait()
+		}
+
+		for n := range 5 {
+			flush(strconv.Itoa(n))
+		}
+		flush("a")
+		require.Contains(t, f.catalog.manifests, "a")
+
+		flush("0")
+		close(resume)
+		synctest.Wait()
+		require.Len(t, f.catalog.manifests["0"].Blocks, 2, "a block from during the backoff must follow at once")
+	})
+}
+
+func TestShutdownCancelsWaitingFlush(t *testing.T) {
+	f := newFixture(t)
+	f.push(new(batch).floats(named("x"), 1, ms(testStart)))
+	entered := stallUploads(f)
+	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	defer cancel()
+	done := make(chan error, 1)
+	go func() {
+		_, err := f.Flush(ctx, "a", true)
+		done <- err
+	}()
+
+	<-entered
+	f.stop()
+	require.ErrorIs(t, <-done, context.Canceled)
+}
