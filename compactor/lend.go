@@ -11,6 +11,7 @@ import (
 
 	"google.golang.org/grpc"
 
+	"github.com/duramendb/duramen/chunkstore/block"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/compactor/lending"
 	"github.com/duramendb/duramen/compactor/merge"
@@ -144,6 +145,7 @@ func (c *Compactor) reserve(ctx context.Context, p pool) *lending.Loan {
 
 func (c *Compactor) pausePeer(peer lending.Peer, err error) {
 	c.metrics.lentJobs.WithLabelValues(loanFailed).Inc()
+	c.metrics.lendingFailedAt.SetToCurrentTime()
 	c.log.Warn("lending a job to another compactor failed", "peer", peer.ID, "pause", peerPause, "err", err)
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -159,7 +161,10 @@ func (c *Compactor) execute(ctx context.Context, a *jobRun, t task) (r taskResul
 		return r, errStale
 	}
 
-	if err = a.loan.Run(ctx, t, &r, a.progress); err == nil {
+	if err = a.loan.Run(ctx, t, &r, a.progress); err == nil && t.Rollup == nil {
+		err = c.verifyOutputs(ctx, t.Tenant, r.Merged.Blocks())
+	}
+	if err == nil {
 		c.metrics.lentJobs.WithLabelValues(loanDone).Inc()
 		return r, nil
 	}
@@ -167,6 +172,17 @@ func (c *Compactor) execute(ctx context.Context, a *jobRun, t task) (r taskResul
 		c.pausePeer(a.loan.Peer, err)
 	}
 	return r, errkind.New(errkind.Unavailable, "run job on compactor %s: %w", a.loan.Peer.ID, err)
+}
+
+// verifyOutputs checks that the blocks of a peer are complete in the bucket of this process. A peer that
+// writes to a copy of the bucket must not cause the deletion of the inputs.
+func (c *Compactor) verifyOutputs(ctx context.Context, tenantID string, outputs []manifest.Block) error {
+	for i := range outputs {
+		if err := block.Verify(ctx, c.bkt, tenantID, outputs[i].ULID); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func (c *Compactor) runTask(ctx context.Context, t task, p *merge.Progress) (r taskResult, err error) {

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 
+	"github.com/duramendb/duramen/chunkstore/block"
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/compactor/lending"
 	"github.com/duramendb/duramen/compactor/merge"
@@ -136,6 +137,7 @@ func TestJobThatFailsOnPeerIsRetriedLocally(t *testing.T) {
 			require.Equal(t, before, owner.manifest("acme"))
 			require.Contains(t, owner.status("acme").LastError, "on compactor peer")
 			require.Contains(t, owner.peerFailedAt, "peer")
+			require.Positive(t, testutil.ToFloat64(owner.metrics.lendingFailedAt))
 
 			owner.clockSkew.Store(int64(firstRetry))
 			require.False(t, owner.hasBacklog(p))
@@ -152,4 +154,32 @@ func TestPeerRejectsTaskWithUnknownField(t *testing.T) {
 	newer := map[string]any{"Tenant": "acme", "Job": map[string]any{"Future": 1}}
 	require.ErrorContains(t, a.loan.Run(t.Context(), newer, &taskResult{}, a.progress), "unknown field")
 	require.Zero(t, testutil.ToFloat64(peer.metrics.borrowedJobs))
+}
+
+func TestOwnerRejectsOutputThatIsNotInItsBucket(t *testing.T) {
+	owner, _ := newLendingPair(t, func(peer *fixture) {
+		peer.merge = func(ctx context.Context, id string, job merge.Job, p *merge.Progress) (*merge.Result, error) {
+			result, err := peer.mergeBlocks(ctx, id, job, p)
+			return result, errors.Join(err, block.Delete(ctx, peer.bkt, id, job.ULID))
+		}
+	})
+	a, _ := owner.startLentJob()
+	before := owner.manifest("acme")
+	require.Equal(t, outcomeUnavailable, classify(t.Context(), owner.runJob(t.Context(), a)))
+	require.Equal(t, before, owner.manifest("acme"))
+	require.Contains(t, owner.peerFailedAt, "peer")
+}
+
+func TestLentJobIsNotCommittedAfterOwnershipChange(t *testing.T) {
+	var owner *fixture
+	owner, _ = newLendingPair(t, func(peer *fixture) {
+		peer.merge = func(ctx context.Context, id string, job merge.Job, p *merge.Progress) (*merge.Result, error) {
+			owner.fakeCluster.move(id, true)
+			return peer.mergeBlocks(ctx, id, job, p)
+		}
+	})
+	a, _ := owner.startLentJob()
+	before := owner.manifest("acme")
+	require.ErrorIs(t, owner.runJob(t.Context(), a), errNotOwner)
+	require.Equal(t, before, owner.manifest("acme"))
 }

@@ -31,6 +31,7 @@ type metrics struct {
 	jobSeconds             *prometheus.HistogramVec
 	lentJobs               *prometheus.CounterVec
 	borrowedJobs           prometheus.Counter
+	lendingFailedAt        prometheus.Gauge
 }
 
 func newMetrics(reg prometheus.Registerer, c *Compactor) *metrics {
@@ -68,6 +69,10 @@ func newMetrics(reg prometheus.Registerer, c *Compactor) *metrics {
 		lentJobs: vec("duramen_compactor_lent_jobs_total",
 			"Total number of attempts to run a job on another compactor, by outcome (done or failed). Requests "+
 				"that a busy compactor rejects are not counted.", "outcome"),
+		lendingFailedAt: promauto.With(reg).NewGauge(prometheus.GaugeOpts{
+			Name: "duramen_compactor_last_lending_failure_timestamp_seconds",
+			Help: "Unix time of the last failed attempt to run a job on another compactor, or 0 if none has failed.",
+		}),
 		borrowedJobs: counter("duramen_compactor_borrowed_jobs_total",
 			"Total number of jobs that this compactor has started for other compactors."),
 		repairs: vec("duramen_compactor_repairs_total",

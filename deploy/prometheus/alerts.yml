@@ -567,6 +567,18 @@ groups:
             Blocks in the bucket are overdue for compaction. Query results stay correct, but queries become slower.
             Check /compactor for the affected tenants, the skipped blocks and the last error.
 
+      - alert: DuramenLentJobsFailing
+        # Jobs may be lent only every 2 hours, when the ingesters upload their blocks.
+        expr: time() - duramen_compactor_last_lending_failure_timestamp_seconds < 3 * 3600
+        for: 12h
+        labels: {severity: warning}
+        annotations:
+          runbook_url: https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramenlentjobsfailing
+          summary: Jobs of compactor {{ $labels.instance }} keep failing on other compactors.
+          description: >-
+            The compactor repeats these jobs itself, so compaction is slower. Search its log for "lending a job to
+            another compactor failed".
+
       - alert: DuramenRollupsFailing
         expr: duramen_compactor_failing_rollups > 0
         for: 6h

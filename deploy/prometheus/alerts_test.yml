@@ -320,6 +320,16 @@ tests:
               ALERTS{alertname="DuramenCompactionBehind", alertstate="firing", instance="a:9009", severity="warning"}
             value: 1
 
+  - name: lent jobs that keep failing fire an alert, but a rollout does not
+    interval: 4m
+    input_series:
+      - {series: 'duramen_compactor_last_lending_failure_timestamp_seconds{instance="a:9009"}', values: 0+200x210}
+      - {series: 'duramen_compactor_last_lending_failure_timestamp_seconds{instance="b:9009"}', values: 0x180 43200x30}
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="DuramenLentJobsFailing", alertstate="firing"})
+        eval_time: 14h
+        exp_samples: [{labels: '{instance="a:9009"}', value: 1}]
+
   - name: a rollup that keeps failing fires an alert, but a successful retry does not
     interval: 5m
     input_series:
