@@ -326,6 +326,8 @@ tests:
       - {series: 'duramen_compactor_last_lending_failure_timestamp_seconds{instance="a:9009"}', values: 0+200x210}
       - {series: 'duramen_compactor_last_lending_failure_timestamp_seconds{instance="b:9009"}', values: 0x180 43200x30}
     promql_expr_test:
+      - expr: ALERTS{alertname="DuramenLentJobsFailing", alertstate="firing"}
+        eval_time: 11h
       - expr: count by (instance) (ALERTS{alertname="DuramenLentJobsFailing", alertstate="firing"})
         eval_time: 14h
         exp_samples: [{labels: '{instance="a:9009"}', value: 1}]
