@@ -8,6 +8,7 @@ import (
 	"context"
 	"flag"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/prometheus/prometheus/model/labels"
@@ -33,8 +34,9 @@ func Command() cli.Command {
 			Long: `Reads the index of each block of the tenant, and assigns each series to the first rule that matches.
 The command changes nothing. It takes the rules and the period from the flags, not from -config.
 
-SERIES is the largest number of a rule's series in one block. STORED is the size of their chunks in
-all blocks. EXPIRED is the part of STORED that the compactor would erase after the grace period.
+SERIES is the largest number of a rule's series in one block, or in all shards of one day.
+STORED is the size of their chunks in all blocks.
+EXPIRED is the part of STORED that the compactor would erase after the grace period.
 Samples that ingesters have not uploaded yet are not counted.`,
 			Example: example, Flags: s.registerFlags, Run: s.run,
 		}},
@@ -80,11 +82,17 @@ func (s *settings) run(ctx context.Context, env cli.Env, args []string) error {
 
 		r := &report{Tenant: tenantID, At: at.UnixMilli(), Blocks: len(m.Blocks)}
 		for _, rule := range rules.List() {
-			r.Rules = append(r.Rules, ruleUsage{RetentionRule: rule})
+			r.Rules = append(r.Rules, ruleUsage{RetentionRule: rule, days: map[int64]shardSeries{}})
 		}
 		for i := range m.Blocks {
 			if err := r.addBlock(ctx, b, &m.Blocks[i], rules); err != nil {
 				return err
+			}
+		}
+		for i := range r.Rules {
+			u := &r.Rules[i]
+			for _, day := range u.days {
+				u.Series = max(u.Series, day.total(manifest.HashShard{Count: 1}))
 			}
 		}
 		return b.Write(r, r.write)
@@ -127,11 +135,39 @@ type report struct {
 type ruleUsage struct {
 	tenant.RetentionRule
 
-	// Series is the maximum per block. Counting distinct series would need unbounded memory.
+	// Series is the maximum per block or sharded day. Counting distinct series would need unbounded memory.
 	Series       int64  `json:"series"`
 	Bytes        int64  `json:"bytes"`
 	ExpiredBytes int64  `json:"expired_bytes"`
 	Example      string `json:"example"`
+
+	days map[int64]shardSeries // by days since the Unix epoch
+}
+
+// addSeries records that block b has n series of the rule.
+func (u *ruleUsage) addSeries(b *manifest.Block, n int64) {
+	day := b.MinTime / (24 * time.Hour).Milliseconds()
+	if u.days[day] == nil {
+		u.days[day] = shardSeries{}
+	}
+	// Mimir names its shards without the prefix. A block with an unknown shard counts as unsharded.
+	shard, _ := manifest.ParseShard(manifest.HashShardPrefix + strings.TrimPrefix(b.Shard, manifest.HashShardPrefix))
+	u.days[day][shard] = max(u.days[day][shard], n)
+}
+
+// shardSeries holds the largest number of series in one block for each shard of a day.
+type shardSeries map[manifest.HashShard]int64
+
+// total returns the series of shard s or the sum of its two halves, whichever is larger. A day can have
+// blocks of both kinds with the same series.
+func (c shardSeries) total(s manifest.HashShard) int64 {
+	var halves int64
+	if s.Count < manifest.MaxShards {
+		for i := range s.Overlapping(2 * s.Count) {
+			halves += c.total(manifest.HashShard{Index: i, Count: 2 * s.Count})
+		}
+	}
+	return max(c[s], halves)
 }
 
 func (r *report) addBlock(
@@ -148,7 +184,6 @@ func (r *report) addBlock(
 			u.Example = lset.String()
 		}
 		series[i]++
-		u.Series = max(u.Series, series[i])
 		u.Bytes += bytes
 		if erasable && outlived(u.KeepMillis) {
 			u.ExpiredBytes += bytes
@@ -159,6 +194,9 @@ func (r *report) addBlock(
 		return true
 	})
 
+	for i, n := range series {
+		r.Rules[i].addSeries(b, n)
+	}
 	if someExpired && someRetained {
 		r.Rewritten++
 	} else if someExpired {

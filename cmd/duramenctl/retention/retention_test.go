@@ -78,3 +78,19 @@ func TestPlanRejectsAmbiguousFlags(t *testing.T) {
 		require.Contains(t, out.String(), want)
 	}
 }
+
+func TestSeriesOfDisjointShardsAreSummed(t *testing.T) {
+	for want, shards := range map[int64][]string{
+		10: {"", ""},
+		20: {"hash_1_of_2", "hash_2_of_2", "hash_2_of_2", ""},
+		30: {"hash_1_of_2", "hash_2_of_4", "hash_4_of_4"},
+		40: {"1_of_4", "2_of_4", "3_of_4", "4_of_4"},
+	} {
+		u := ruleUsage{days: map[int64]shardSeries{}}
+		for i, shard := range shards {
+			u.addSeries(&manifest.Block{MinTime: int64(i), Shard: shard}, 10)
+			u.addSeries(&manifest.Block{MinTime: 86_400_000, Shard: shard}, 99)
+		}
+		require.Equal(t, want, u.days[0].total(manifest.HashShard{Count: 1}), shards)
+	}
+}
