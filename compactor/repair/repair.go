@@ -176,6 +176,7 @@ func (j *job) run(ctx context.Context, res *Result) error {
 
 	if !j.report.Lossless {
 		j.report.restoredFrom(j.Parents.Inputs)
+		j.report.LossUnknown = len(j.Parents.Inputs) > 0
 	}
 	if !res.Empty {
 		j.report.NewBlock = j.ULID.String()

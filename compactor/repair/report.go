@@ -59,6 +59,9 @@ type Report struct {
 	SamplesExact bool  `json:"samples_exact"`
 	// Lossless is true if no data was lost.
 	Lossless bool `json:"lossless"`
+	// LossUnknown is true in a dry run that found parent blocks. Lost, Ranges and LostSeries then describe
+	// the unreadable data, all of which the parents may restore.
+	LossUnknown bool `json:"loss_unknown,omitempty"`
 	// Ranges are time ranges that cover all lost samples.
 	Ranges []Range `json:"lost_ranges,omitempty"`
 	// LostSeries lists up to 1,000 series with lost chunks. Unnamed is the number of further such

@@ -44,7 +44,7 @@ prints the faults and how much data is readable or lost. With -apply, replaces t
 one, as a running compactor would. The new block holds the readable data and any data restored from
 the blocks that it was compacted from. A block that is missing from the bucket is left unchanged:
 restore it from a backup, or drop it with -apply -accept-loss and its ULID. A repair needs twice the
-index size on the local disk. Exit code 3 means that samples are lost, or would be lost with -apply.`,
+index size on the local disk. Exit code 3 means that samples are lost, or may be lost with -apply.`,
 		Example: `duramenctl repair -bucket=./data/bucket team-a
 duramenctl repair -bucket=./data/bucket -apply team-a 01KAH2V5X4S3P8Y4QW4Q5B6Z7C
 duramenctl repair -bucket=./data/bucket -apply -accept-loss team-a 01KAH2V5X4S3P8Y4QW4Q5B6Z7C`,
@@ -90,6 +90,7 @@ type command struct {
 	settings settings
 	tenant   string
 	lossy    int
+	unknown  int // blocks whose loss a dry run cannot determine
 }
 
 func (c *command) run(ctx context.Context, ids []ulid.ULID) error {
@@ -153,6 +154,10 @@ func (c *command) run(ctx context.Context, ids []ulid.ULID) error {
 		return cli.CheckFailed(fmt.Errorf("repair could not recover all data: some samples of %d blocks are lost",
 			c.lossy))
 	}
+	if c.unknown > 0 {
+		return cli.CheckFailed(fmt.Errorf("%d blocks need samples from their parent blocks; run the repair with -apply",
+			c.unknown))
+	}
 	return nil
 }
 
@@ -214,7 +219,9 @@ func (c *command) repairBlock(ctx context.Context, m *manifest.Manifest, b *mani
 		}
 	}
 
-	if !res.Report.Lossless {
+	if res.Report.LossUnknown {
+		c.unknown++
+	} else if !res.Report.Lossless {
 		c.lossy++
 	}
 	return c.writeReport(res)
@@ -236,16 +243,23 @@ func (c *command) writeReport(res *repair.Result) error {
 				w.Linef("%s/%s: %d more faults", name, f.File, f.More)
 			}
 		}
-		w.Linef("%s: recovered %d of %d series, %d of %d chunks, %d of %d samples", name, r.Recovered.Series,
+		verb := "recovered"
+		if r.LossUnknown {
+			verb = "could read"
+		}
+		w.Linef("%s: %s %d of %d series, %d of %d chunks, %d of %d samples", name, verb, r.Recovered.Series,
 			r.Block.Series, r.Recovered.Chunks, r.Block.Chunks, r.Recovered.Samples, r.Block.Samples)
 		if from := strings.Join(r.RestoredFrom, ", "); from != "" && c.settings.apply {
 			w.Linef("%s: %d samples were restored from parent blocks: %s", name, r.Restored, from)
 		} else if from != "" {
 			w.Linef("%s: parent blocks are still in the bucket and would be used to restore samples: %s", name, from)
 		}
-		if r.Lossless {
+		switch {
+		case r.Lossless:
 			w.Linef("%s: no data is lost", name)
-		} else {
+		case r.LossUnknown:
+			w.Linef("%s: the parent blocks may restore all samples; only -apply reads them", name)
+		default:
 			writeLost(w, name, r)
 		}
 		w.Linef("%s: %s", name, c.outcome(res))

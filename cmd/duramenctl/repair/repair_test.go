@@ -90,6 +90,25 @@ func TestRepair(t *testing.T) {
 	require.Equal(t, "0 of 1 blocks are corrupt\n", stdout)
 }
 
+func TestDryRunStatesNoLossIfParentsExist(t *testing.T) {
+	dir, parent, owner := newBucket(t)
+	missing := parent.Entry
+	missing.ULID, missing.Level = ulid.Make(), 2
+	change := manifest.Change{Add: []manifest.Block{missing}, Replace: []ulid.ULID{parent.Entry.ULID}}
+	_, err := owner.Swap(t.Context(), "team-a", change)
+	require.NoError(t, err)
+
+	args := []string{"-bucket=" + dir, "-scratch=" + t.TempDir()}
+	code, stdout, stderr := invoke(t, append(args, "team-a")...)
+	require.Equal(t, cli.ExitCheckFailed, code)
+	require.Contains(t, stderr, "1 blocks need samples from their parent blocks")
+	require.NotRegexp(t, "lost|recovered", stdout+stderr)
+
+	code, stdout, stderr = invoke(t, append(args, "-apply", "team-a")...)
+	require.Equal(t, cli.ExitOK, code, stderr)
+	require.Contains(t, stdout, "no data is lost")
+}
+
 // TestAcceptLoss checks that a missing block is dropped only with -accept-loss and its ULID.
 func TestAcceptLoss(t *testing.T) {
 	dir, b, owner := newBucket(t)
