@@ -161,13 +161,15 @@ func list(ctx context.Context, b *target.Bucket, tenantID string) error {
 	}
 
 	return b.Write(map[string]any{"blocks": blocks, "other_objects": otherObjects}, func(w cli.Text) {
-		w.Row("TENANT", "BLOCK", "FROM", "TO", "SERIES", "SAMPLES", "SIZE", "LEVEL", "SOURCES", "WRITER", "STATE")
+		w.Row("TENANT", "BLOCK", "FROM", "TO", "SERIES", "SAMPLES", "SIZE", "LEVEL", "SOURCES", "WRITER", "SHARD",
+			"STATE")
 		for i := range blocks {
 			if b := &blocks[i]; b.State == Unlisted || b.State == Removed {
-				w.Row(b.Tenant, b.ULID, "–", "–", "–", "–", unitfmt.Bytes(b.ObjectBytes), "–", "–", "–", b.State)
+				w.Row(b.Tenant, b.ULID, "–", "–", "–", "–", unitfmt.Bytes(b.ObjectBytes), "–", "–", "–", "–", b.State)
 			} else {
 				w.Row(b.Tenant, b.ULID, target.FormatTime(b.MinTime), target.FormatTime(b.MaxTime), b.Series, b.Samples,
-					unitfmt.Bytes(b.SizeBytes), b.Level, b.SourceCount(), cmp.Or(b.Writer, "another program"), b.State)
+					unitfmt.Bytes(b.SizeBytes), b.Level, b.SourceCount(), cmp.Or(b.Writer, "another program"),
+					cmp.Or(b.Shard, "–"), b.State)
 			}
 		}
 		for _, key := range slices.Sorted(maps.Keys(otherObjects)) {

@@ -93,9 +93,9 @@ func TestListAndCheckHealthyBucket(t *testing.T) {
 	dir, ids := newBucket(t, 2, "a", "b")
 	code, out, errs := invoke(t, "list", "-bucket="+dir)
 	require.Equal(t, cli.ExitOK, code, errs)
-	require.Regexp(t, `TENANT +BLOCK +FROM +TO +SERIES +SAMPLES +SIZE +LEVEL +SOURCES +WRITER +STATE`, out)
+	require.Regexp(t, `TENANT +BLOCK +FROM +TO +SERIES +SAMPLES +SIZE +LEVEL +SOURCES +WRITER +SHARD +STATE`, out)
 	require.Regexp(t, `a +`+ids["a"][1].String()+
-		` +1970-01-01 02:00:00 +1970-01-01 02:02:15 +3 +30 +\S+ KiB +1 +1 +ingester-0 +listed`, out)
+		` +1970-01-01 02:00:00 +1970-01-01 02:02:15 +3 +30 +\S+ KiB +1 +1 +ingester-0 +– +listed`, out)
 	require.Equal(t, 5, strings.Count(out, "\n"))
 	_, out, _ = invoke(t, "list", "-bucket="+dir, "b")
 	require.NotContains(t, out, ids["a"][0].String())
@@ -266,4 +266,18 @@ func TestSourceOfAnIncompleteSplitIsNotCalledCompacted(t *testing.T) {
 		Blocks:   map[ulid.ULID]*blockcheck.Objects{source: {}},
 	})
 	require.Contains(t, found[1].Note, "not in the manifest")
+}
+
+func TestListShowsShard(t *testing.T) {
+	dir, _ := newBucket(t, 1, "a")
+	bkt, err := bucket.NewFilesystem(dir)
+	require.NoError(t, err)
+	defer bkt.Close()
+	b := addBlock(t, bkt, "a", 1)
+	b.Shard = "2_of_4"
+	_, err = manifest.NewOwner(bkt, time.Now, slog.New(slog.DiscardHandler), nil).Add(t.Context(), "a", b)
+	require.NoError(t, err)
+
+	_, out, errs := invoke(t, "list", "-bucket="+dir)
+	require.Regexp(t, ` 2_of_4 +listed`, out, errs)
 }
