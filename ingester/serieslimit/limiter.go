@@ -243,7 +243,11 @@ func (c *cause) describe() string {
 		subject, setting, largest = fmt.Sprintf("metric %.*q", maxNameRunes, c.metric), "max_series_per_metric", ""
 	}
 	share := ""
-	if c.limit != c.configured {
+	switch {
+	case c.limit == c.configured:
+	case c.series >= c.configured: // The whole limit applies to all series in the head, whether owned or not.
+		share = " on one ingester, including any that have moved to other ingesters"
+	default:
 		share = fmt.Sprintf(" on one ingester, whose share of the limit is %d", c.limit)
 	}
 	return fmt.Sprintf("series limit exceeded: %s has %d active series%s, and %s is %d%s; %s",

@@ -61,6 +61,15 @@ func TestRejectionInClusterReportsShareAndConfiguredLimit(t *testing.T) {
 		"share of the limit is 2, and max_series_per_metric is 4")
 }
 
+func TestRejectionByWholeLimitDoesNotReportShare(t *testing.T) {
+	l := start(t, halved{tenant.StaticLimits(tenant.Values{MaxSeriesPerMetric: 4})}, time.Now)
+	for range 4 {
+		l.PostCreation(series("a"))
+	}
+	require.ErrorContains(t, l.PreCreation(series("a")), "4 active series on one ingester, including any that have "+
+		"moved to other ingesters, and max_series_per_metric is 4")
+}
+
 // BenchmarkRejection measures the cost of a new series for a tenant that is at its limit and has
 // 100,000 metrics.
 func BenchmarkRejection(b *testing.B) {
