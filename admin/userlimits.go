@@ -29,6 +29,7 @@ type userLimits struct {
 	MaxMetadata                 int   `json:"max_metadata_per_user"`
 	MaxQueuedQueries            int   `json:"max_queued_queries"`
 	MaxDeletions                int   `json:"max_deletions"`
+	IngestionTenantShardSize    int   `json:"ingestion_tenant_shard_size"`
 	OutOfOrderTimeWindowSeconds int64 `json:"out_of_order_time_window_seconds"`
 	CreationGracePeriodSeconds  int64 `json:"creation_grace_period_seconds"`
 	MaxQueryLengthSeconds       int64 `json:"max_query_length_seconds"`
@@ -66,6 +67,7 @@ func (a *API) ServeUserLimits(w http.ResponseWriter, r *http.Request) {
 		MaxMetadata:                 v.MaxMetadataPerUser,
 		MaxQueuedQueries:            v.MaxQueuedQueries,
 		MaxDeletions:                v.MaxDeletions,
+		IngestionTenantShardSize:    v.IngestionTenantShardSize,
 		OutOfOrderTimeWindowSeconds: int64(v.OutOfOrderTimeWindow.Seconds()),
 		CreationGracePeriodSeconds:  int64(v.CreationGracePeriod.Seconds()),
 		MaxQueryLengthSeconds:       int64(v.MaxQueryLength.Seconds()),

@@ -46,6 +46,7 @@ func TestRoutes(t *testing.T) {
 			`{"ingestionRate":0,"numSeries":0,"APIIngestionRate":0,"RuleIngestionRate":0}`,
 		},
 		{"GET", "/api/v1/user_limits", nil, 200, `"max_global_series_per_user":0`},
+		{"GET", "/api/v1/user_limits", nil, 200, `"ingestion_tenant_shard_size":-1`},
 		{"GET", "/api/v1/tenants", nil, 200, `"tenants":[]`},
 		{"GET", "/api/v1/tenants?limit=0", nil, 400, "must be between 1 and 10000"},
 		{"GET", "/api/v1/tenants?sort=size", nil, 400, "size_bytes"},
