@@ -126,7 +126,7 @@ func (z *zone) owners() []uint16 {
 // shardZones returns the ingesters in a tenant's shuffle shard, grouped by zone. It returns nil if
 // the shard includes all ingesters.
 func (l *layout) shardZones(seed uint64, shardSize int) []zone {
-	each := (shardSize + l.rf - 1) / l.rf
+	each := (shardSize-1)/l.rf + 1 // Rounds up without an overflow.
 	if !slices.ContainsFunc(l.zones, func(z zone) bool { return len(z.members) > each }) {
 		return nil
 	}

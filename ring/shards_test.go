@@ -1,6 +1,7 @@
 package ring
 
 import (
+	"math"
 	"os"
 	"slices"
 	"strconv"
@@ -33,6 +34,7 @@ func TestAutoShardSizeFollowsSeriesLimit(t *testing.T) {
 func TestShardIncludesSubstitutesAndZonesWithoutWritableIngesters(t *testing.T) {
 	members := upgradedCluster(4)
 	require.Nil(t, ringOf(3, members...).Shard("t", 12))
+	require.Nil(t, ringOf(3, members...).Shard("t", math.MaxInt))
 	shard := ringOf(3, members...).Shard("t", 3)
 	require.Len(t, shard, 3)
 	for i, m := range members {
