@@ -120,10 +120,11 @@ func stepRanges(w *rollup.Windows, layouts []tiered.Layout) (ranges []array.Span
 	for first := 0; first < steps; {
 		// A window that ends at midnight belongs to the day before.
 		earliest := w.First + int64(first)*w.Step + max(shortest-w.Step, 0) - 1
-		cut := earliest + 1
+		cut, nextBlock := earliest+1, int64(math.MaxInt64)
 		for i := range layouts {
-			cut = max(cut, layouts[i].PeriodEnd(earliest))
+			cut, nextBlock = max(cut, layouts[i].PeriodEnd(earliest)), min(nextBlock, layouts[i].NextBlock(earliest))
 		}
+		cut = max(cut, rollup.DayOf(nextBlock)) // Consecutive days without blocks form one range.
 
 		end := steps
 		if cut = min(cut, recent); cut > earliest && w.Last-cut >= shortest {

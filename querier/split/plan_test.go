@@ -31,7 +31,7 @@ func testLayouts() []tiered.Layout {
 		Pin:     tiered.Pin{Cut: 10*day + 5*hour},
 		Rollups: []manifest.Rollup{{MinTime: 0, MaxTime: 7 * day}},
 		Blocks: []manifest.Block{
-			{MinTime: 7 * day, MaxTime: 8 * day},
+			{MinTime: -100 * day, MaxTime: 8 * day},
 			{MinTime: 8 * day, MaxTime: 9 * day, Shard: "hash_1_of_2"},
 			{MinTime: 9 * day, MaxTime: 11 * day, Shard: "1_of_3"},
 		},
@@ -50,6 +50,7 @@ func TestDivide(t *testing.T) {
 		"window of the whole day": {7 * day, 11 * day, day, 1, "264/2 "},
 		"short ends":              {8*day - hour, 9*day + hour, hour, 1, "217/2 "},
 		"ingesters":               {10*day + 6*hour, 13 * day, hour, 1, "312/4 "},
+		"days without blocks":     {-110 * day, -98 * day, hour, 1, "-2400/1 -2376/1 -2352/1 "},
 		"instant":                 {11 * day, 11 * day, hour, 1, "264/4 "},
 	} {
 		w, got := &rollup.Windows{First: c.first, Last: c.last, Step: hour, Length: c.window}, ""

@@ -217,6 +217,10 @@ func (q *Query) withMorePieces(
 	if s.unsplit != "" {
 		return s, fmt.Errorf("%w; splitting the query also failed: %s", cause, s.unsplit)
 	}
+	if unshardable := s.stepsOnly || l.Sharding() == leaf.ShardingUnsupported; unshardable && !q.hasLowSeriesLimit() {
+		cause = fmt.Errorf("%w; the query can be split into smaller pieces only if every use of these series is a "+
+			"sum, count, min, max, avg or group of floats", cause)
+	}
 	if failed, ok := errors.AsType[pieceError](cause); ok {
 		s.minShards = max(s.minShards, failed.piece.Shards)
 	}

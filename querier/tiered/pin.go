@@ -137,6 +137,16 @@ func (l *Layout) PeriodEnd(t int64) int64 {
 	return rollup.DayOf(t) + rollup.Day
 }
 
+// NextBlock returns the start of the first block that ends after the time t, or math.MaxInt64.
+func (l *Layout) NextBlock(t int64) int64 {
+	for i := range l.Blocks {
+		if l.Blocks[i].MaxTime > t {
+			return l.Blocks[i].MinTime
+		}
+	}
+	return math.MaxInt64
+}
+
 // BlocksEnd returns the time from which the query reads no blocks, or math.MinInt64 if it reads none at all.
 func (l *Layout) BlocksEnd() int64 {
 	end := int64(math.MinInt64)

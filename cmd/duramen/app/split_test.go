@@ -47,7 +47,7 @@ func TestSeriesLimitAppliesToEachPiece(t *testing.T) {
 		for _, expr := range []string{name, "stddev(" + name + ")"} {
 			res := n.queryWithStats(expr, at)
 			require.Equal(t, http.StatusUnprocessableEntity, res.status, expr)
-			require.Contains(t, res.body, "max_fetched_series_per_query")
+			require.Regexp(t, "max_fetched_series_per_query.*split into smaller pieces only if", res.body)
 		}
 	}
 
