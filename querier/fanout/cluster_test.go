@@ -144,6 +144,7 @@ type cluster struct {
 	unresponsive   string // ID of the ingester that does not respond to Exchange
 	fanout         *Fanout
 	querier        *querier.Querier
+	limits         tenant.Values // used by newQuerier
 
 	// These fields count the sessions that skipped the Plan calls and the Select calls.
 	unplannedSessions, emptySessions int
@@ -215,7 +216,7 @@ func (w *cluster) newQuerier(cfg querier.Config) *querier.Querier {
 	cfg.Timeout, cfg.MaxSamples, cfg.LookbackDelta, cfg.MaxConcurrent = time.Minute, 50_000_000, 5*time.Minute, 4
 	cfg.RemoteReadSampleLimit, cfg.RemoteReadConcurrentLimit, cfg.RemoteReadMaxBytesInFrame = 50_000_000, 10, 40<<20
 	q, err := querier.New(cfg, countingFanout{w.fanout, w}, w.fanout, w, w,
-		tenant.StaticLimits(tenant.Values{}), time.Now, nopLog, nil)
+		tenant.StaticLimits(w.limits), time.Now, nopLog, nil)
 	require.NoError(w.t, err)
 	return q
 }
@@ -461,7 +462,7 @@ func (n *node) requiredSamples(view ingesterapi.PinnedManifest, mint, maxt int64
 }
 
 func (n *node) Select(
-	ctx context.Context, _ string, view ingesterapi.PinnedManifest, mint, maxt int64, _ *storage.SelectHints,
+	ctx context.Context, _ string, view ingesterapi.PinnedManifest, mint, maxt int64, hints *storage.SelectHints,
 	matchers ...*labels.Matcher,
 ) (ingesterapi.Selection, error) {
 	if err := n.enter(ctx, true); err != nil {
@@ -475,6 +476,11 @@ func (n *node) Select(
 	}
 	// As in a TSDB, chunks also contain samples just outside the requested range.
 	set := &nodeSet{n: n, ctx: ctx, left: chunked(n.requiredSamples(view, mint-20, maxt+20), 3), matchers: matchers}
+	if hints != nil && hints.ShardCount > 0 {
+		set.left = slices.DeleteFunc(set.left, func(s storage.ChunkSeries) bool {
+			return labels.StableHash(s.Labels())%hints.ShardCount != hints.ShardIndex
+		})
+	}
 	if n.fault == breaks || n.fault == stalls {
 		set.breakAt = 1 + int(maxt&0xffff)%max(1, len(set.left)) // w.r may only be used by the test's goroutine
 	}
