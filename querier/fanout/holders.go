@@ -65,7 +65,8 @@ func (g *gathering[T]) holds(ctx context.Context, m ring.Member) (bool, ingester
 		return true, unknown, nil
 	}
 	list := g.f.listOf(m)
-	if listed, failed := list.lookup(g.tenantID); listed || failed && g.unverified {
+	listed, lastErr := list.lookup(g.tenantID)
+	if listed || lastErr != nil && g.unverified {
 		return listed, unknown, nil
 	}
 
@@ -73,9 +74,17 @@ func (g *gathering[T]) holds(ctx context.Context, m ring.Member) (bool, ingester
 	if start {
 		g.f.calls.Go(func() { g.f.updateList(list, call) })
 	}
+	// An unresponsive ingester would otherwise delay the queries of all tenants by listTimeout or more.
+	// The call continues in the background, and detects a recovery.
+	var stillFailing <-chan time.Time
+	if lastErr != nil && g.f.members.Failing(m) {
+		stillFailing = time.After(hedgeAfter)
+	}
 	select {
 	case <-ctx.Done():
 		return false, unknown, context.Cause(ctx)
+	case <-stillFailing:
+		return false, unknown, lastErr
 	case <-call.done:
 	}
 

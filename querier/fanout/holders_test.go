@@ -290,3 +290,22 @@ func TestQueriesAreExactWhileShardsChange(t *testing.T) {
 	}
 	require.Greater(t, succeeded, 40)
 }
+
+func TestQueriesDoNotWaitForTheListsOfUnresponsiveIngesters(t *testing.T) {
+	for _, zones := range [][]string{{"zone-a"}, {"zone-a", "zone-b"}} {
+		faketime.Test(t, func(t *testing.T) {
+			w := newShardedCluster(t, 1, 4)
+			defer w.end()
+			for _, zone := range zones {
+				w.inject(hangs, w.pick(zone, false))
+			}
+			w.getAPI("query?query=m")
+			for range 5 {
+				time.Sleep(3 * time.Second)
+				began := time.Now()
+				require.Equal(t, http.StatusOK, w.getAPI("query?query=m").Code)
+				require.Less(t, time.Since(began), time.Second, zones)
+			}
+		})
+	}
+}

@@ -64,11 +64,14 @@ func (f *Fanout) listOf(m ring.Member) *tenantList {
 	return l
 }
 
-// lookup reports whether the list contains the tenant, and whether the last call failed.
-func (l *tenantList) lookup(tenantID string) (listed, failed bool) {
+// lookup reports whether the list contains the tenant. It also returns the error of the last call.
+func (l *tenantList) lookup(tenantID string) (listed bool, lastErr error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.tenants[tenantID], l.last != nil && l.last.err != nil
+	if l.last != nil {
+		lastErr = l.last.err
+	}
+	return l.tenants[tenantID], lastErr
 }
 
 // callAfter returns a call to m that begins after the given time, and schedules one if necessary.
