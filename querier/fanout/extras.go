@@ -24,7 +24,7 @@ func gatherCurrent[T any](
 ) (gathered[T], error) {
 	// The request has no time range, so a zone that lost a disk earlier still counts as complete.
 	got, err := gatherWithRetry(ctx, f, request[T]{
-		op: op, tenantID: tenantID, caller: tiered.Caller{Began: time.Now()},
+		op: op, tenantID: tenantID, shardSize: f.shardSize(tenantID), caller: tiered.Caller{Began: time.Now()},
 		mint: math.MaxInt64, lightweight: lightweight, call: call,
 	})
 	if err != nil {

@@ -208,7 +208,7 @@ func (f *Fanout) ChunkQuerier(ctx context.Context, tenantID string, view ingeste
 	}
 	return &session{
 		f: f, tenantID: tenantID, view: view, mint: mint, maxt: maxt, ring: r, digests: []uint64{0, r.Digest()},
-		caller: caller, uncacheable: true,
+		caller: caller, shardSize: f.shardSize(tenantID), uncacheable: true,
 	}, f.combineHeld(r, []ingesterapi.Coverage{held}), nil
 }
 
@@ -239,10 +239,11 @@ func (f *Fanout) open(
 	began := time.Now()
 	defer func() { f.metrics.openSeconds.Observe(time.Since(began).Seconds()) }()
 
+	shardSize := f.shardSize(tenantID)
 	for range maxPlans {
 		got, err := gatherWithRetry(ctx, f, request[ingesterapi.Coverage]{
 			op: "plan", tenantID: tenantID, mint: mint, lightweight: true, rotation: rotation, caller: caller,
-			preferred: tiered.PreferredZones(ctx),
+			preferred: tiered.PreferredZones(ctx), shardSize: shardSize,
 			absent: func(ctx context.Context, m ring.Member, held ingesterapi.Coverage) (ingesterapi.Coverage, error) {
 				return held, f.syncRing(ctx, m, held.RingDigest)
 			},
@@ -289,6 +290,7 @@ func (f *Fanout) open(
 				uncacheable: warns || uncounted,
 				unverified:  got.unverified,
 				caller:      caller,
+				shardSize:   shardSize,
 			}, coverage, nil
 		}
 	}

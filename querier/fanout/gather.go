@@ -34,9 +34,10 @@ type member struct {
 // request describes a read RPC that the gather function sends to ingesters. The RPC goes to the
 // ingesters that hold the tenant, in enough zones to form a quorum.
 type request[T any] struct {
-	op       string // name of the operation, for error messages
-	tenantID string
-	caller   tiered.Caller // Began must be set
+	op        string // name of the operation, for error messages
+	tenantID  string
+	shardSize int
+	caller    tiered.Caller // Began must be set
 	// mint is the start of the query's time range, in milliseconds. A zone that lost samples after
 	// mint does not count towards the quorum.
 	mint int64
@@ -165,7 +166,7 @@ func gather[T any](ctx context.Context, f *Fanout, r *ring.Ring, q request[T]) (
 		f:         f,
 		ctx:       ctx,
 		c:         f.orderZones(r, q.mint, q.tailLoss, q.preferred, q.rotation),
-		shard:     f.shardOf(r, q.tenantID),
+		shard:     r.Shard(q.tenantID, q.shardSize),
 		responses: make(chan response[T]),
 		done:      make(chan struct{}),
 		hedge:     time.NewTimer(hedgeAfter),

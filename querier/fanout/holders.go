@@ -35,12 +35,12 @@ type Shards interface {
 	IngestionTenantShardSize(tenantID string) int
 }
 
-// shardOf returns the result of ring.Ring.Shard for the tenant.
-func (f *Fanout) shardOf(r *ring.Ring, tenantID string) map[string]bool {
+// shardSize returns the current size of the tenant's shuffle shard.
+func (f *Fanout) shardSize(tenantID string) int {
 	if f.Shards == nil {
-		return nil
+		return 0
 	}
-	return r.Shard(tenantID, f.Shards.IngestionTenantShardSize(tenantID))
+	return f.Shards.IngestionTenantShardSize(tenantID)
 }
 
 // callIfHolder sends the request to ingester m, unless m does not hold the tenant.
@@ -122,7 +122,7 @@ func (f *Fanout) begin(ctx context.Context, tenantID string) tiered.Caller {
 		caller.Began = time.Now()
 	}
 	r := f.rings.Ring()
-	if !caller.Rule || f.shardOf(r, tenantID) == nil {
+	if !caller.Rule || r.Shard(tenantID, f.shardSize(tenantID)) == nil {
 		return caller
 	}
 

@@ -20,6 +20,7 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/version"
+	"github.com/duramendb/duramen/querier/tiered"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/faketime"
 	"github.com/duramendb/duramen/test/testseed"
@@ -308,4 +309,32 @@ func TestQueriesDoNotWaitForTheListsOfUnresponsiveIngesters(t *testing.T) {
 			}
 		})
 	}
+}
+
+// The result cache assumes that a result includes all samples that the plan has counted.
+func TestSelectReadsAllPlannedIngestersAfterTheShardShrinks(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		w := newShardedCluster(t, 1, 4)
+		defer w.end()
+		queued := tiered.Caller{Began: time.Now()}
+		time.Sleep(time.Millisecond)
+		for range 2 { // Together, the requests update the lists of all zones.
+			_, err := w.fanout.UserStats(t.Context(), tenantID)
+			require.NoError(t, err)
+		}
+		w.shardSize, w.fanout.Shards = 0, shardSize(0)
+		w.writeSeries(20)
+		now := time.Now().UnixMilli()
+		s, _, err := w.fanout.open(t.Context(), queued, tenantID, ingesterapi.PinnedManifest{}, now-1000, now, 1)
+		require.NoError(t, err)
+		defer s.Close()
+
+		w.fanout.Shards = shardSize(3)
+		set, series := s.Select(t.Context(), true, nil), 0
+		for set.Next() {
+			series++
+		}
+		require.NoError(t, set.Err())
+		require.Equal(t, 20, series)
+	})
 }

@@ -32,6 +32,9 @@ type session struct {
 	ring       *ring.Ring
 	digestsMu  sync.Mutex // abandoned calls can read digests while planLate replaces it
 	digests    []uint64   // digests of the rings whose members are all in ring
+	// shardSize stays the same if the limits change. Select must read every ingester whose write counts
+	// are in the plan, because the result cache assumes that the result includes these writes.
+	shardSize int
 	// zones are queried first. They are the zones that took part in planning. If the query sent no
 	// Plan calls, they are the zones that served the first request, and nil before that.
 	zones      []string
@@ -126,7 +129,7 @@ func gatherInSession[T any](ctx context.Context, s *session, q request[T]) (got 
 	if s.closed {
 		return got, tiered.ErrClosed
 	}
-	q.tenantID, q.caller, q.unverified = s.tenantID, s.caller, s.unverified
+	q.tenantID, q.shardSize, q.caller, q.unverified = s.tenantID, s.shardSize, s.caller, s.unverified
 	q.absent = func(_ context.Context, _ ring.Member, held ingesterapi.Coverage) (none T, _ error) {
 		return none, s.check(held)
 	}
