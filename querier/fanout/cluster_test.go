@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"math"
 	"math/rand/v2"
+	"net/http"
 	"slices"
 	"sync"
 	"testing"
@@ -144,6 +145,7 @@ type cluster struct {
 	unresponsive   string // ID of the ingester that does not respond to Exchange
 	fanout         *Fanout
 	querier        *querier.Querier
+	api            http.Handler  // set by handler
 	limits         tenant.Values // used by newQuerier
 
 	// These fields count the sessions that skipped the Plan calls and the Select calls.

@@ -101,8 +101,16 @@ func (w *cluster) serve(h http.Handler, method, target string, body []byte) *htt
 	return out
 }
 
+// handler returns the API of the querier. It is built only once, because that is slow.
+func (w *cluster) handler() http.Handler {
+	if w.api == nil {
+		w.api = w.querier.Handler("/p")
+	}
+	return w.api
+}
+
 func (w *cluster) getAPI(path string) *httptest.ResponseRecorder {
-	return w.serve(w.querier.Handler("/p"), http.MethodGet, "/p/api/v1/"+path, nil)
+	return w.serve(w.handler(), http.MethodGet, "/p/api/v1/"+path, nil)
 }
 
 // lastMinutes returns the parameters of a recent time range. node.Plan requires a bounded range.
@@ -216,7 +224,7 @@ func TestTwoZonesLackIngestersWithoutTheTenant(t *testing.T) {
 			}}}).Marshal()
 			require.NoError(t, err)
 			read = snappy.Encode(nil, read)
-			require.Equal(t, 503, w.serve(w.querier.Handler("/p"), http.MethodPost, "/p/api/v1/read", read).Code)
+			require.Equal(t, 503, w.serve(w.handler(), http.MethodPost, "/p/api/v1/read", read).Code)
 
 			w.inject(healthy, down...)
 			time.Sleep(2 * listTimeout)

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/prometheus/prometheus/model/labels"
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/internal/errkind"
@@ -49,7 +48,7 @@ func TestEveryExpressionKeepsTheWarning(t *testing.T) {
 				for _, selector := range []string{"m", `m{i="99"}`} {
 					query := fmt.Sprintf(format, selector)
 					for _, route := range []string{"query?", "query_range?step=15&" + lastMinutes() + "&"} {
-						assert.Contains(t, w.getAPI(route+"query="+url.QueryEscape(query)).Body.String(),
+						require.Contains(t, w.getAPI(route+"query="+url.QueryEscape(query)).Body.String(),
 							errUnverified.Error(), "%s%s, arrays: %t", route, query, arrays)
 					}
 				}
@@ -70,9 +69,9 @@ func TestEveryScopeKeepsTheWarning(t *testing.T) {
 				"labels?", "labels?match[]=m&match[]=n", "label/i/values?limit=1", "label/i/values?match[]=m&match[]=n",
 			} {
 				out, ctx := httptest.NewRecorder(), tenant.WithScope(t.Context(), scope)
-				w.querier.Handler("/p").ServeHTTP(out,
+				w.handler().ServeHTTP(out,
 					httptest.NewRequestWithContext(ctx, http.MethodGet, "/p/api/v1/"+path+"&"+lastMinutes(), nil))
-				assert.Contains(t, out.Body.String(), errUnverified.Error(), "%s, %v", path, scope)
+				require.Contains(t, out.Body.String(), errUnverified.Error(), "%s, %v", path, scope)
 			}
 		}
 	})
