@@ -108,9 +108,12 @@ func TestOpenCortex(t *testing.T) {
 	cortex.Kill()
 	want := startCortexReader(t, filepath.Join(dir, "ask"), bucket, "team-a")
 	record(t, "cortex", filepath.Join(bucket, "team-a"), want)
+	// Duramen removes the marked blocks from the bucket index. Queries in Cortex can then fail until both its
+	// querier and its store-gateway have loaded the new index.
+	results := runQueries(t, want, begin, begin+querySpan)
 	got := openWithDuramen(t, filepath.Join(dir, "duramen"), bucket, "team-a", len(sources()))
-	n := requireSame(t, want, got, begin, begin+querySpan)
-	require.Equal(t, len(sources()), n)
+	results.requireEqual(t, runQueries(t, got, begin, begin+querySpan))
+	require.Equal(t, len(sources()), results.seriesCount())
 	listed := run(t, ctlBinary, "manifest", "show", "-bucket="+bucket, "team-a")
 	require.NotContains(t, listed, "__org_id__")
 	marked, err := filepath.Glob(filepath.Join(bucket, "team-a", "markers", "*-deletion-mark.json"))
