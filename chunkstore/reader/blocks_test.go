@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"math"
 	"math/rand/v2"
+	"path"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -364,34 +365,39 @@ func dumpChunks(t testing.TB, set storage.ChunkSeriesSet, mint, maxt int64) stri
 
 var errInjected = errors.New("injected fault")
 
-// faultyBucket injects a fault into the nth read, and optionally into following reads of the same
-// object.
+// faultyBucket injects a fault into the nth read of one object, and optionally into the following
+// reads of that object. It does not count the reads of other objects, because blocks are read
+// concurrently and the order of their reads varies.
 type faultyBucket struct {
 	bucket.Bucket
+	key     string
+	fault   string
+	repeats int
+
 	mu        sync.Mutex
 	countdown int
-	repeats   int
-	fault     string
-	// faultyKey is the object key of the first read that got a fault.
-	faultyKey string
 }
 
 var faults = []string{"fail", "missing", "truncated body", "short object", "flipped bit", "error in body"}
 
 func (f *faultyBucket) shouldInject(key string) bool {
+	if key != f.key {
+		return false
+	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.countdown--
-	switch {
-	case f.countdown == 0:
-		f.faultyKey = key
-		return true
-	// Blocks are read concurrently, so reads of other objects can come in between.
-	case f.countdown < 0 && key == f.faultyKey && f.repeats > 0:
-		f.repeats--
-		return true
+	return -f.repeats <= f.countdown && f.countdown <= 0
+}
+
+// queriedObjects returns the keys of the series index and the first chunk file of each block.
+func (f *fixture) queriedObjects() []string {
+	var keys []string
+	for _, b := range f.blocks {
+		index := seriesIndexKey(tenantID, b.ULID)
+		keys = append(keys, index, path.Join(path.Dir(index), "chunks/000001"))
 	}
-	return false
+	return keys
 }
 
 func (f *faultyBucket) inject(key string, rc io.ReadCloser, err error) (io.ReadCloser, error) {

@@ -2,6 +2,7 @@ package reader
 
 import (
 	"context"
+	"fmt"
 	"math"
 	"math/rand/v2"
 	"slices"
@@ -107,40 +108,49 @@ func testFaults(t *testing.T, options ...func(*readerOptions)) {
 	want := f.referenceDump(t)
 	for _, fault := range faults {
 		failures := 0
-		for n := 1; ; n++ {
-			// Corrupt data is read a second time, so the fault must hit the retry too.
-			faulty := &faultyBucket{Bucket: f.bkt, countdown: n, repeats: 1, fault: fault}
-			q := must(f.reader(t, faulty, options...).Querier(tenantID, f.blocks, nil, 0, math.MaxInt64))
-			got, err := dump(q.Select(t.Context(), true, nil, everything))
-			require.NoError(t, q.Close())
-			if faulty.countdown > 0 {
-				require.NoError(t, err)
-				require.Equal(t, want, got)
-				break // The query needs fewer than n reads.
-			}
-			if err == nil {
-				require.Equal(t, want, got, "%s at read %d: partial result without an error", fault, n)
-				continue
-			}
-			failures++
-			require.Contains(t, err.Error(), tenantID, "%s at read %d", fault, n)
-			require.Contains(t, err.Error(), "block 0", "%s at read %d", fault, n)
-			switch fault {
-			case "fail", "error in body":
-				require.ErrorIs(t, err, errInjected)
-				require.Equal(t, errkind.Unavailable, errkind.Of(err), "%s at read %d: %v", fault, n, err)
-			case "truncated body", "short object":
-				require.Equal(t, errkind.Unavailable, errkind.Of(err), "%s at read %d: %v", fault, n, err)
-			case "missing":
-				require.ErrorIs(t, err, ErrGone)
-				require.Equal(t, errkind.Unavailable, errkind.Of(err), "%s at read %d: %v", fault, n, err)
-			default:
-				require.Equal(t, errkind.Corrupt, errkind.Of(err), "%s at read %d: %v", fault, n, err)
-				require.NotContains(t, err.Error(), "object is corrupt: object is corrupt")
+		for _, key := range f.queriedObjects() {
+			for n := 1; ; n++ {
+				at := fmt.Sprintf("%s at read %d of %s", fault, n, key)
+				// Corrupt data is read a second time, so the fault must hit the retry too.
+				faulty := &faultyBucket{Bucket: f.bkt, key: key, countdown: n, repeats: 1, fault: fault}
+				q := must(f.reader(t, faulty, options...).Querier(tenantID, f.blocks, nil, 0, math.MaxInt64))
+				got, err := dump(q.Select(t.Context(), true, nil, everything))
+				require.NoError(t, q.Close())
+				if faulty.countdown > 0 {
+					require.Greater(t, n, 1, "the query did not read %s", key)
+					require.NoError(t, err)
+					require.Equal(t, want, got)
+					break // The query needs fewer than n reads of the object.
+				}
+				if err == nil {
+					require.Equal(t, want, got, "%s: partial result without an error", at)
+					continue
+				}
+				failures++
+				requireFaultError(t, fault, err, at)
 			}
 		}
 		require.Positive(t, failures, fault)
 	}
+}
+
+// requireFaultError checks that err names the tenant and the block, and that its kind matches the
+// fault. Failure messages begin with at.
+func requireFaultError(t *testing.T, fault string, err error, at string) {
+	t.Helper()
+	require.ErrorContains(t, err, tenantID, at)
+	require.ErrorContains(t, err, "block 0", at)
+	kind := errkind.Unavailable
+	switch fault {
+	case "fail", "error in body":
+		require.ErrorIs(t, err, errInjected, at)
+	case "missing":
+		require.ErrorIs(t, err, ErrGone, at)
+	case "flipped bit":
+		kind = errkind.Corrupt
+		require.NotContains(t, err.Error(), "object is corrupt: object is corrupt", at)
+	}
+	require.Equal(t, kind, errkind.Of(err), "%s: %v", at, err)
 }
 
 // Data that is corrupted once in transit must be read again, and the query must succeed.
@@ -148,19 +158,21 @@ func TestTransientCorruptionIsRetried(t *testing.T) {
 	f := smallFixture(t, rand.New(rand.NewPCG(7, 4)))
 	want := f.referenceDump(t)
 	for _, fault := range []string{"short object", "truncated body", "flipped bit"} {
-		for n := 1; ; n++ {
-			faulty := &faultyBucket{Bucket: f.bkt, countdown: n, fault: fault}
-			rd := f.reader(t, faulty)
-			for range 2 {
-				q := must(rd.Querier(tenantID, f.blocks, nil, 0, math.MaxInt64))
-				got, err := dump(q.Select(t.Context(), true, nil, everything))
-				require.NoError(t, err, "%s at read %d", fault, n)
-				require.Equal(t, want, got, "%s at read %d", fault, n)
-				require.NoError(t, q.Close())
-			}
-			if faulty.countdown > 0 {
-				require.Greater(t, n, 3)
-				break // The queries need fewer than n reads.
+		for _, key := range f.queriedObjects() {
+			for n := 1; ; n++ {
+				faulty := &faultyBucket{Bucket: f.bkt, key: key, countdown: n, fault: fault}
+				rd := f.reader(t, faulty)
+				for range 2 {
+					q := must(rd.Querier(tenantID, f.blocks, nil, 0, math.MaxInt64))
+					got, err := dump(q.Select(t.Context(), true, nil, everything))
+					require.NoError(t, err, "%s at read %d of %s", fault, n, key)
+					require.Equal(t, want, got, "%s at read %d of %s", fault, n, key)
+					require.NoError(t, q.Close())
+				}
+				if faulty.countdown > 0 {
+					require.Greater(t, n, 1, "the queries did not read %s", key)
+					break // The queries need fewer than n reads of the object.
+				}
 			}
 		}
 	}
