@@ -105,6 +105,7 @@ func TestRebuildNeedsAllShards(t *testing.T) {
 		r := rebuildWithout(sources[0])
 		require.Len(t, r.Manifest.Blocks, 2)
 		require.Len(t, r.Excluded, 1, "both shards together replace the other source")
+		require.Empty(t, r.Manifest.Lost)
 
 		_, listed := rebuildWithout(shards[0]).Manifest.Find(sources[1].ULID)
 		require.True(t, listed, "one shard does not replace it")
@@ -112,6 +113,9 @@ func TestRebuildNeedsAllShards(t *testing.T) {
 		r = rebuildWithout(sources[1])
 		require.Len(t, r.Excluded, 1)
 		require.True(t, r.Excluded[0].Missing)
+		require.Len(t, r.Manifest.Lost, 1)
+		require.Equal(t, shards[0].MinTime, r.Manifest.Lost[0].MinTime)
+		require.Equal(t, shards[0].MaxTime, r.Manifest.Lost[0].MaxTime)
 	})
 }
 

@@ -245,19 +245,28 @@ func (o *Owner) RecordLostRange(ctx context.Context, tenantID string, lost LostR
 				"before the end", tenantID, lost.MinTime, lost.MaxTime)
 	}
 	return o.edit(ctx, tenantID, "record lost samples", func(d *draft) error {
-		merged, kept := lost, []LostRange(nil)
-		for _, l := range d.next.Lost {
-			switch {
-			case l.Reason != lost.Reason || l.MinTime > lost.MaxTime || l.MaxTime < lost.MinTime:
-				kept = append(kept, l)
-			case l.MinTime <= lost.MinTime && lost.MaxTime <= l.MaxTime:
-				return nil
-			default:
-				merged.MinTime, merged.MaxTime = min(merged.MinTime, l.MinTime), max(merged.MaxTime, l.MaxTime)
-			}
+		if ranges := MergeLostRange(d.next.Lost, lost); !slices.Equal(ranges, d.next.Lost) {
+			d.next.Lost, d.changed = ranges, true
 		}
-		d.next.Lost, d.changed = append(kept, merged), true
-		slices.SortFunc(d.next.Lost, compareLost)
 		return nil
 	})
+}
+
+// MergeLostRange returns ranges with lost added, in the order of Manifest.Lost. It merges ranges that
+// have the same reason and overlap or are adjacent. It does not modify ranges.
+func MergeLostRange(ranges []LostRange, lost LostRange) []LostRange {
+	merged, kept := lost, []LostRange(nil)
+	for _, l := range ranges {
+		switch {
+		case l.Reason != lost.Reason || l.MinTime > lost.MaxTime || l.MaxTime < lost.MinTime:
+			kept = append(kept, l)
+		case l.MinTime <= lost.MinTime && lost.MaxTime <= l.MaxTime:
+			return ranges
+		default:
+			merged.MinTime, merged.MaxTime = min(merged.MinTime, l.MinTime), max(merged.MaxTime, l.MaxTime)
+		}
+	}
+	kept = append(kept, merged)
+	slices.SortFunc(kept, compareLost)
+	return kept
 }

@@ -43,6 +43,14 @@ type RebuildResult struct {
 	Newest uint64 `json:"newest"`
 	// Excluded lists the blocks that were left out of the rebuilt manifest, sorted by ULID.
 	Excluded []ExcludedBlock `json:"excluded"`
+	// Damaged lists the blocks of the rebuilt manifest that must be restored or repaired.
+	Damaged []DamagedBlock `json:"damaged,omitempty"`
+}
+
+// DamagedBlock is a block that the last readable version lists, but that is not intact in the bucket.
+type DamagedBlock struct {
+	ULID   ulid.ULID `json:"ulid"`
+	Reason string    `json:"reason"`
 }
 
 // ExcludedBlock names a block that was left out when Rebuild recreated a tenant's manifest (its
@@ -50,9 +58,8 @@ type RebuildResult struct {
 type ExcludedBlock struct {
 	ULID   ulid.ULID `json:"ulid"`
 	Reason string    `json:"reason"`
-	// Missing is true if the last readable version lists the block, but the bucket has neither the
-	// block nor a block compacted from it. Its samples are lost unless a backup exists. Missing is also
-	// true for a source of an incomplete set of hash shards.
+	// Missing is true if samples of the block are lost unless a backup exists. The block is incomplete
+	// and has no replacement, or it is a source of an incomplete set of hash shards.
 	Missing bool `json:"missing"`
 }
 
@@ -67,6 +74,9 @@ type ExcludedBlock struct {
 //   - were written by a compaction that may not have been committed,
 //   - are recorded as removed in the last readable manifest, or
 //   - hold data that a deletion of the tenant should have removed.
+//
+// A missing or incomplete block stays listed if the last readable manifest lists it, so that it can be
+// restored or repaired. Otherwise, Rebuild records its time range as lost if the bucket reveals the range.
 //
 // Rebuild costs one listing and one small read per block. It does not verify block contents, so the
 // blocks should be checked afterwards.
@@ -108,6 +118,9 @@ func rebuild(
 	next.Rollups = nil // The compactor rebuilds them.
 	r := &RebuildResult{Manifest: &next, Readable: last, Newest: newest, Excluded: []ExcludedBlock{}}
 	next.Blocks = r.selectBlocks(l, candidates)
+	r.keepDamaged(l, candidates)
+	r.recordLosses(l, candidates)
+	slices.SortFunc(r.Excluded, func(a, b ExcludedBlock) int { return a.ULID.Compare(b.ULID) })
 	if o.AcceptLostTombstones {
 		r.Manifest, err = owner.Restore(ctx, tenantID, next, o.Force)
 	}
@@ -141,8 +154,8 @@ func inspectBlocks(
 // selectBlocks chooses the blocks to include when a tenant's manifest (its list of blocks) is
 // rebuilt from the contents of the bucket. It records the omitted blocks in r.Excluded.
 func (r *RebuildResult) selectBlocks(l *listing, candidates map[ulid.ULID]*candidate) []manifest.Block {
-	exclude := func(id ulid.ULID, missing bool, reason string, args ...any) {
-		r.Excluded = append(r.Excluded, ExcludedBlock{id, fmt.Sprintf(reason, args...), missing})
+	exclude := func(id ulid.ULID, reason string, args ...any) {
+		r.Excluded = append(r.Excluded, ExcludedBlock{ULID: id, Reason: fmt.Sprintf(reason, args...)})
 	}
 
 	last := r.Readable
@@ -151,13 +164,13 @@ func (r *RebuildResult) selectBlocks(l *listing, candidates map[ulid.ULID]*candi
 		_, listed := last.Find(id)
 		switch {
 		case slices.ContainsFunc(last.Removed, func(b manifest.RemovedBlock) bool { return b.ULID == id }):
-			exclude(id, false, "recorded as removed in version %d", last.Version)
+			exclude(id, "recorded as removed in version %d", last.Version)
 		case !l.dirs[id].markedAt.IsZero():
-			exclude(id, false, "marked for deletion")
+			exclude(id, "marked for deletion")
 		case c.verdict != verdictComplete:
-			exclude(id, false, "%s: %s", c.verdict, c.reason)
+			exclude(id, "%s: %s", c.verdict, c.reason)
 		case !listed && last.PredatesTenantDeletion(&c.block):
-			exclude(id, false, "predates the deletion of the tenant")
+			exclude(id, "predates the deletion of the tenant")
 		default:
 			complete = append(complete, c.block)
 		}
@@ -165,7 +178,7 @@ func (r *RebuildResult) selectBlocks(l *listing, candidates map[ulid.ULID]*candi
 
 	blocks, covered := newCoverage(last.Removed).adopt(r.withoutUncommitted(complete, candidates))
 	for i := range covered {
-		exclude(covered[i].ULID, false, "its samples are in other blocks or were dropped")
+		exclude(covered[i].ULID, "its samples are in other blocks or were dropped")
 	}
 
 	for i := range blocks {
@@ -179,27 +192,6 @@ func (r *RebuildResult) selectBlocks(l *listing, candidates map[ulid.ULID]*candi
 			}
 		}
 	}
-
-	live := newCoverage(nil, blocks...)
-	for i := range last.Blocks {
-		// A block with archived sources is reported even if it was compacted, because its list is gone.
-		if b := &last.Blocks[i]; candidates[b.ULID] == nil && !live.replaced(b) {
-			exclude(b.ULID, true, "listed in version %d, but not in the bucket", last.Version)
-		}
-	}
-	// A lost hash shard is evident without a readable manifest. At most one source per block is reported.
-	checked := map[ulid.ULID]bool{}
-	for i := range blocks {
-		reported := false
-		for _, source := range blocks[i].Sources {
-			if !reported && !checked[source] && !live.HoldsPart(source, "") {
-				exclude(source, true, "split into shards, of which only %v are usable", live.Coverage[source])
-				reported = true
-			}
-			checked[source] = true
-		}
-	}
-	slices.SortFunc(r.Excluded, func(a, b ExcludedBlock) int { return a.ULID.Compare(b.ULID) })
 	return blocks
 }
 

@@ -144,19 +144,18 @@ func TestRebuildKeepsStateOfLastReadableVersion(t *testing.T) {
 	require.EqualValues(t, 8, r.Readable.Version)
 	require.EqualValues(t, 10, r.Newest)
 	require.EqualValues(t, 11, r.Manifest.Version)
-	require.Equal(t, ids(0, 2, 3, 5), listed(r.Manifest))
+	require.Equal(t, ids(0, 2, 3, 4, 5), listed(r.Manifest))
 	require.Equal(t, before.Removed, r.Manifest.Removed)
 	require.Equal(t, before.Lost, r.Manifest.Lost)
-	for _, b := range r.Manifest.Blocks[:3] {
+	for _, b := range r.Manifest.Blocks[:4] {
 		was, ok := before.Find(b.ULID)
 		require.True(t, ok)
 		require.Equal(t, *was, b)
 	}
-	require.EqualValues(t, 11, r.Manifest.Blocks[3].AddedVersion)
-	require.Len(t, r.Excluded, 2)
+	require.EqualValues(t, 11, r.Manifest.Blocks[4].AddedVersion)
+	require.Len(t, r.Excluded, 1)
 	require.Contains(t, reasons(r)[id(1)], "recorded as removed")
-	require.Contains(t, reasons(r)[id(4)], "not in the bucket")
-	require.True(t, r.Excluded[1].Missing)
+	require.Equal(t, []DamagedBlock{{id(4), "not in the bucket"}}, r.Damaged)
 
 	_, err = Rebuild(t.Context(), bkt, newOwner(bkt, c), testTenant, accepted())
 	require.ErrorIs(t, err, manifest.ErrReadable, "a second rebuild must be rejected")
@@ -164,6 +163,7 @@ func TestRebuildKeepsStateOfLastReadableVersion(t *testing.T) {
 		RebuildOptions{AcceptLostTombstones: true, Force: true})
 	require.NoError(t, err)
 	require.Equal(t, listed(r.Manifest), listed(again.Manifest))
+	require.Equal(t, r.Manifest.Lost, again.Manifest.Lost)
 }
 
 func TestRebuildNeverReturnsPartialResult(t *testing.T) {
@@ -301,8 +301,10 @@ func TestRebuildReportsALostShardOfLateBlocks(t *testing.T) {
 	} {
 		l.dirs[b.ULID], candidates[b.ULID] = &blockDir{}, &candidate{verdict: verdictComplete, block: b}
 	}
-	r := &RebuildResult{Readable: &manifest.Manifest{}}
-	require.Len(t, r.selectBlocks(l, candidates), 2)
+	r := &RebuildResult{Readable: &manifest.Manifest{}, Manifest: &manifest.Manifest{}}
+	r.Manifest.Blocks = r.selectBlocks(l, candidates)
+	r.recordLosses(l, candidates)
+	require.Len(t, r.Manifest.Blocks, 2)
 	require.Len(t, r.Excluded, 1)
 	require.Equal(t, ulid.ULID{2}, r.Excluded[0].ULID)
 	require.True(t, r.Excluded[0].Missing)

@@ -218,7 +218,7 @@ func (c *versionDiff) write(w cli.Text) {
 	}
 	for i := range c.Removed {
 		where := "its samples are gone"
-		if c.From > c.To {
+		if c.From > c.To && c.To > 0 { // The dry run of a rebuild has version 0.
 			where = fmt.Sprintf("it was added after version %d", c.To)
 		} else if by := c.Removed[i].CoveredBy; len(by) > 0 {
 			where = "its samples are in " + strings.Trim(strings.ReplaceAll(fmt.Sprint(by), " ", ", "), "[]")

@@ -24,6 +24,9 @@ contained in another block. The records of removed blocks, lost samples and dele
 from the latest readable version. Data that was removed or deleted after that version can reappear.
 Rollups are dropped, and the compactor rebuilds them.
 
+A missing or incomplete block stays listed if that version lists it, so that it can be repaired.
+For other incomplete blocks and missing shards, the manifest permanently records a data loss.
+
 By default, the command only shows the result. Set -accept-lost-tombstones to write it.
 
 It is safe to run this command while servers are running. It does not read the contents of the
@@ -75,6 +78,10 @@ func rebuild(ctx context.Context, b *target.Bucket, tenantID string, o reconcile
 			problems = append(problems, fmt.Errorf("block %s: %s", x.ULID, x.Reason))
 		}
 	}
+	for _, d := range r.Damaged {
+		problems = append(problems, fmt.Errorf("block %s: %s; restore it, or run duramenctl repair after the rebuild",
+			d.ULID, d.Reason))
+	}
 	out := rebuildOutput{r, compare(r.Readable, r.Manifest)}
 	return b.Write(out, out.write, problems...)
 }
@@ -100,6 +107,9 @@ func (r *rebuildOutput) write(w cli.Text) {
 			status = "lost"
 		}
 		w.Linef("%s: %s: %s", status, b.ULID, b.Reason)
+	}
+	for _, b := range r.Damaged {
+		w.Linef("damaged: %s: %s", b.ULID, b.Reason)
 	}
 
 	if r.Manifest.Version > 0 {

@@ -1,0 +1,99 @@
+package reconcile
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/oklog/ulid/v2"
+
+	"github.com/duramendb/duramen/chunkstore/manifest"
+)
+
+// lostBlockReason is the reason of the lost ranges that Rebuild records. It names no block, so that
+// the ranges of adjacent blocks are merged into one warning.
+const lostBlockReason = "a block was missing or incomplete when the manifest was rebuilt"
+
+// keepDamaged adds each missing or incomplete block of the readable version to r.Manifest, unless the
+// block was replaced or is being deleted. Only a listed block can be repaired, and a scan would delete
+// the remaining objects of an unlisted block.
+func (r *RebuildResult) keepDamaged(l *listing, candidates map[ulid.ULID]*candidate) {
+	usable := r.Manifest.Blocks
+	live := newCoverage(nil, usable...)
+	for _, b := range r.Readable.Blocks {
+		c := candidates[b.ULID]
+		// The readable version can lack the sources. The block's meta.json and a rewritten block have them.
+		if c != nil && b.SourceCount() == 0 {
+			b.Sources = c.block.Sources
+		}
+		for i := 0; i < len(usable) && b.SourcesUnloaded(); i++ {
+			if b.Archived.Matches(usable[i].Sources) {
+				b.Sources = usable[i].Sources
+			}
+		}
+
+		var reason string
+		switch {
+		case live.replaced(&b):
+		case c == nil:
+			reason = "not in the bucket"
+		case l.dirs[b.ULID].markedAt.IsZero():
+			reason = c.reason // It is empty for a complete block.
+		case r.Readable.Version == r.Newest && b.Writer != "":
+			// Duramen marks a block only after removing it from the manifest.
+			reason = "marked for deletion by another system"
+		}
+		if reason != "" {
+			r.Excluded = slices.DeleteFunc(r.Excluded, func(x ExcludedBlock) bool { return x.ULID == b.ULID })
+			r.Damaged = append(r.Damaged, DamagedBlock{ULID: b.ULID, Reason: reason})
+			r.Manifest.Blocks = append(r.Manifest.Blocks, b)
+		}
+	}
+}
+
+// recordLosses finds incomplete blocks and missing hash shards that only an unreadable version can have
+// listed. It reports them in r.Excluded, and adds their time ranges to r.Manifest.Lost.
+func (r *RebuildResult) recordLosses(l *listing, candidates map[ulid.ULID]*candidate) {
+	last, blocks := r.Readable, r.Manifest.Blocks
+	known := map[ulid.ULID]bool{}
+	for i := range last.Blocks {
+		known[last.Blocks[i].ULID] = true
+	}
+	for _, b := range last.Removed {
+		known[b.ULID] = true
+	}
+
+	live := newCoverage(last.Removed, blocks...)
+	for id, c := range candidates {
+		// A block with samples has a meta.json, which is uploaded last. The block was therefore complete once.
+		if b := &c.block; c.verdict == verdictIncomplete && b.Samples > 0 && !known[id] &&
+			l.dirs[id].markedAt.IsZero() && !live.covers(b) && !live.replaced(b) && !last.PredatesTenantDeletion(b) {
+			r.recordLoss(id, b, fmt.Sprintf("%s: %s", c.verdict, c.reason))
+		}
+	}
+
+	// At most one source per block is reported. The gaps of a known block are intended, because retention
+	// can drop the shards of a day at different times.
+	checked := map[ulid.ULID]bool{}
+	for i := range blocks {
+		done := known[blocks[i].ULID]
+		for _, source := range blocks[i].Sources {
+			_, dropped := live.dropped[source]
+			if !done && !dropped && !checked[source] && !live.HoldsPart(source, "") {
+				r.recordLoss(source, &blocks[i],
+					fmt.Sprintf("split into shards, of which only %v are usable", live.Coverage[source]))
+				done = true
+			}
+			checked[source] = true
+		}
+	}
+}
+
+// recordLoss reports block id as missing, and records the time range of span as lost.
+func (r *RebuildResult) recordLoss(id ulid.ULID, span *manifest.Block, reason string) {
+	r.Excluded = slices.DeleteFunc(r.Excluded, func(x ExcludedBlock) bool { return x.ULID == id })
+	r.Excluded = append(r.Excluded, ExcludedBlock{ULID: id, Reason: reason, Missing: true})
+	if span.MinTime < span.MaxTime {
+		r.Manifest.Lost = manifest.MergeLostRange(r.Manifest.Lost,
+			manifest.LostRange{MinTime: span.MinTime, MaxTime: span.MaxTime, Reason: lostBlockReason})
+	}
+}
