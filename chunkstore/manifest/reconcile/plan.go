@@ -399,6 +399,22 @@ func (p *plan) mayBeLastCopy(r manifest.RemovedBlock) bool {
 	})
 }
 
+// mayReplaceCorrupt reports whether the unlisted block id may have the only intact copy of the samples
+// of a corrupt listed block. A rebuild lists the deleted inputs of a compaction if the output is
+// incomplete, and the operator can restore the output later.
+func (p *plan) mayReplaceCorrupt(id ulid.ULID) bool {
+	c := p.candidates[id]
+	if c.verdict != verdictComplete || p.manifest.PredatesTenantDeletion(&c.block) {
+		return false
+	}
+	for corrupt := range p.corrupt {
+		if b, listed := p.manifest.Find(corrupt); listed && b.MayShareSources(&c.block) {
+			return true
+		}
+	}
+	return false
+}
+
 // changesManifest reports whether applying p would add, replace or remove any entry in the tenant's
 // manifest (its list of blocks).
 func (p *plan) changesManifest() bool {

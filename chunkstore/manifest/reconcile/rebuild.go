@@ -59,7 +59,7 @@ type ExcludedBlock struct {
 	ULID   ulid.ULID `json:"ulid"`
 	Reason string    `json:"reason"`
 	// Missing is true if samples of the block are lost unless a backup exists. The block is incomplete
-	// and has no replacement, or it is a source of an incomplete set of hash shards.
+	// and has no replacement, has a corrupt meta.json, or is a source of an incomplete set of hash shards.
 	Missing bool `json:"missing"`
 }
 

@@ -19,6 +19,12 @@ const lostBlockReason = "a block was missing or incomplete when the manifest was
 func (r *RebuildResult) keepDamaged(l *listing, candidates map[ulid.ULID]*candidate) {
 	usable := r.Manifest.Blocks
 	live := newCoverage(nil, usable...)
+	compacted := manifest.Coverage{} // The direct inputs of the usable blocks.
+	for i := range usable {
+		b := &usable[i]
+		compacted.Add(&manifest.Block{ULID: b.ULID, Sources: candidates[b.ULID].inputs, Shard: b.Shard})
+	}
+
 	for _, b := range r.Readable.Blocks {
 		c := candidates[b.ULID]
 		// The readable version can lack the sources. The block's meta.json and a rewritten block have them.
@@ -34,6 +40,7 @@ func (r *RebuildResult) keepDamaged(l *listing, candidates map[ulid.ULID]*candid
 		var reason string
 		switch {
 		case live.replaced(&b):
+		case len(b.Sources) == 0 && compacted.Holds(b.ULID, b.Shard):
 		case c == nil:
 			reason = "not in the bucket"
 		case l.dirs[b.ULID].markedAt.IsZero():
@@ -64,9 +71,14 @@ func (r *RebuildResult) recordLosses(l *listing, candidates map[ulid.ULID]*candi
 
 	live := newCoverage(last.Removed, blocks...)
 	for id, c := range candidates {
-		// A block with samples has a meta.json, which is uploaded last. The block was therefore complete once.
-		if b := &c.block; c.verdict == verdictIncomplete && b.Samples > 0 && !known[id] &&
-			l.dirs[id].markedAt.IsZero() && !live.covers(b) && !live.replaced(b) && !last.PredatesTenantDeletion(b) {
+		if known[id] || !l.dirs[id].markedAt.IsZero() {
+			continue
+		}
+		// meta.json is uploaded last, so a block that has this file was complete once.
+		b := &c.block
+		unparsable := c.verdict == verdictInvalidMeta && b.ULID.IsZero()
+		incomplete := c.verdict == verdictIncomplete && b.Samples > 0
+		if unparsable || incomplete && !live.covers(b) && !live.replaced(b) && !last.PredatesTenantDeletion(b) {
 			r.recordLoss(id, b, fmt.Sprintf("%s: %s", c.verdict, c.reason))
 		}
 	}
@@ -88,7 +100,7 @@ func (r *RebuildResult) recordLosses(l *listing, candidates map[ulid.ULID]*candi
 	}
 }
 
-// recordLoss reports block id as missing, and records the time range of span as lost.
+// recordLoss reports block id as missing, and records the time range of span as lost unless it is empty.
 func (r *RebuildResult) recordLoss(id ulid.ULID, span *manifest.Block, reason string) {
 	r.Excluded = slices.DeleteFunc(r.Excluded, func(x ExcludedBlock) bool { return x.ULID == id })
 	r.Excluded = append(r.Excluded, ExcludedBlock{ULID: id, Reason: reason, Missing: true})

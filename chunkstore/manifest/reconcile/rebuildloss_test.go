@@ -104,3 +104,42 @@ func TestRebuildOfDamagedBucket(t *testing.T) {
 		require.Len(t, written.Lost, len(tt.lost), name)
 	}
 }
+
+func TestRebuildReportsUnlistedBlockWithCorruptMeta(t *testing.T) {
+	f := newFixture(t)
+	f.put(spec{n: 0, writer: ingester})
+	put(t, f.bkt, block.Key(testTenant, id(0), block.MetaName), "{")
+
+	r, err := Rebuild(t.Context(), f.bkt, f.o, testTenant, accepted())
+	require.NoError(t, err)
+	require.Len(t, r.Excluded, 1)
+	require.True(t, r.Excluded[0].Missing)
+	require.Empty(t, r.Manifest.Lost, "the time range is unknown")
+}
+
+func TestScanKeepsRestoredOutputOfDamagedInputs(t *testing.T) {
+	f := newFixture(t)
+	f.add(spec{n: 0, writer: ingester}, spec{n: 1, writer: ingester})
+	require.NoError(t, block.Delete(t.Context(), f.bkt, testTenant, id(0)))
+	f.put(spec{n: 10, sources: []int{0, 1}, writer: compactor})
+
+	f.advance(2 * orphanAge)
+	f.scan()
+	require.NotEmpty(t, f.objects(10))
+
+	f.put(spec{n: 0, writer: ingester})
+	f.scan()
+	require.Empty(t, f.objects(10))
+}
+
+func TestRebuildOmitsCompactedBlockWithUnknownSources(t *testing.T) {
+	for shard, damaged := range map[string]int{"": 0, "hash_1_of_2": 1} {
+		output := manifest.Block{ULID: id(11), Sources: ids(0, 1, 2), Shard: shard}
+		r := &RebuildResult{
+			Readable: &manifest.Manifest{Blocks: []manifest.Block{{ULID: id(10)}}},
+			Manifest: &manifest.Manifest{Blocks: []manifest.Block{output}},
+		}
+		r.keepDamaged(&listing{}, map[ulid.ULID]*candidate{id(11): {block: output, inputs: ids(10, 2)}})
+		require.Len(t, r.Damaged, damaged, shard)
+	}
+}

@@ -172,6 +172,7 @@ func (s *scan) makePlan(ctx context.Context, in *planInput) (*plan, error) {
 		delete(corrupt, id)
 	}
 	p.corrupt = corrupt
+	p.orphans = slices.DeleteFunc(p.orphans, p.mayReplaceCorrupt)
 	return p, nil
 }
 
