@@ -74,12 +74,15 @@ func TestCompactorForwardingWithBasicAuth(t *testing.T) {
 	file := writeFile(t,
 		"tls_server_config: {cert_file: "+cert+", key_file: "+key+"}\nbasic_auth_users: {prom: "+hashOfSecret+"}\n")
 	b := runProtected(t, c.config("b", "", roleCompactor, "-server.web-config-file="+file))
+	// Member a owns every tenant until b is ACTIVE, so the tenant must be selected afterwards.
+	require.Eventually(t, b.started.Load, 30*time.Second, 5*time.Millisecond)
+	require.Equal(t, ring.Active, b.ring.Self().State)
 	var tenantID string
 	require.Eventually(t, func() bool {
 		for i := range 100 {
 			tenantID = fmt.Sprint("tenant-", i)
 			m, ok := b.ring.Ring().Owner(ring.RoleCompactor, tenantID)
-			if ok && m.ID == owner.instanceID && b.ring.Self().State == ring.Active && b.started.Load() {
+			if ok && m.ID == owner.instanceID {
 				return true
 			}
 		}
