@@ -7,15 +7,18 @@ import (
 	"fmt"
 	"net/http"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
 	"github.com/duramendb/duramen/distributor/hapair"
 	"github.com/duramendb/duramen/internal/service"
+	"github.com/duramendb/duramen/ring/gossip"
 	"github.com/duramendb/duramen/test/e2e/client"
 	"github.com/duramendb/duramen/test/e2e/cluster"
 	"github.com/duramendb/duramen/test/e2e/process"
@@ -90,6 +93,9 @@ func (s scenario) run(t *testing.T) {
 	p := startPair(t, s, writeURLs)
 	s.awaitSamples(t, reader, begin, begin)
 	require.NoError(t, service.Wait(t.Context(), s.healthy))
+	if s.clustered {
+		awaitLeaseLimits(t, c)
+	}
 
 	var killedAt time.Time
 	for kill := range s.kills {
@@ -143,6 +149,23 @@ func startCluster(t *testing.T) *cluster.Cluster {
 	defer cancel()
 	require.NoError(t, c.Start(ctx, c.Nodes...))
 	return c
+}
+
+// awaitLeaseLimits waits until every member knows a lease limit of every voter. One gossip message can
+// miss a member, and a voter with an empty disk can learn its earlier limit from any member.
+func awaitLeaseLimits(t *testing.T, c *cluster.Cluster) {
+	for _, n := range c.Nodes {
+		member := client.Duramen(n.URL(), tenantID)
+		t.Cleanup(member.CloseIdle)
+		require.EventuallyWithT(t, func(attempt *assert.CollectT) {
+			response, err := member.Get(t.Context(), "/ring")
+			require.NoError(attempt, err)
+			var page gossip.RingPage
+			require.NoError(attempt, json.Unmarshal([]byte(response.Body), &page))
+			voters := slices.DeleteFunc(page.Members, func(m gossip.RingMember) bool { return m.LeasedUntil == 0 })
+			require.Len(attempt, voters, len(c.With("ingester")))
+		}, processtest.StartTimeout, 100*time.Millisecond)
+	}
 }
 
 // replaceDisk restarts a voter with an empty disk. The voter must learn from the ring that it has
