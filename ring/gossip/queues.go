@@ -20,7 +20,12 @@ type queues struct {
 
 func newQueues(members func() int) *queues {
 	queue := func() *memberlist.TransmitLimitedQueue {
-		return &memberlist.TransmitLimitedQueue{RetransmitMult: retransmitMult, NumNodes: members}
+		q := &memberlist.TransmitLimitedQueue{RetransmitMult: retransmitMult, NumNodes: members}
+		// memberlist 0.7.0 restarts its message IDs whenever the queue is empty, even in the middle of
+		// replacing or sending a message. A later message with the same ID and length then overwrites that
+		// message. This placeholder fits into no packet, so the queue is never empty.
+		q.QueueBroadcast(&broadcast{msg: make([]byte, maxPacketBytes+1)})
+		return q
 	}
 	return &queues{entries: queue(), changes: queue(), manifests: queue()}
 }
