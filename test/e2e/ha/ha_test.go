@@ -12,7 +12,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
@@ -157,14 +156,15 @@ func awaitLeaseLimits(t *testing.T, c *cluster.Cluster) {
 	for _, n := range c.Nodes {
 		member := client.Duramen(n.URL(), tenantID)
 		t.Cleanup(member.CloseIdle)
-		require.EventuallyWithT(t, func(attempt *assert.CollectT) {
+		require.Eventually(t, func() bool {
 			response, err := member.Get(t.Context(), "/ring")
-			require.NoError(attempt, err)
 			var page gossip.RingPage
-			require.NoError(attempt, json.Unmarshal([]byte(response.Body), &page))
+			if err != nil || json.Unmarshal([]byte(response.Body), &page) != nil {
+				return false
+			}
 			voters := slices.DeleteFunc(page.Members, func(m gossip.RingMember) bool { return m.LeasedUntil == 0 })
-			require.Len(attempt, voters, len(c.With("ingester")))
-		}, processtest.StartTimeout, 100*time.Millisecond)
+			return len(voters) == len(c.With("ingester"))
+		}, processtest.StartTimeout, 100*time.Millisecond, "%s lacks a lease limit", n.Name)
 	}
 }
 
