@@ -28,9 +28,9 @@ type FlushResult struct {
 }
 
 // Flush compacts a tenant's head into blocks, up to the current time, and uploads them. If the wait
-// argument is true, Flush returns after all local blocks are in the bucket and in the tenant's
-// manifest (its list of blocks). Otherwise the upload runs in the background. It is safe to retry
-// Flush.
+// argument is true, Flush returns after these and all earlier blocks are in the bucket and in the
+// tenant's manifest (its list of blocks). Otherwise the upload runs in the background. It is safe to
+// retry Flush.
 //
 // It returns an errkind.NotFound error for an unknown tenant, and an errkind.Unavailable error if
 // the upload fails.
@@ -66,8 +66,12 @@ func (i *Ingester) Flush(ctx context.Context, tenantID string, wait bool) (Flush
 		return res, nil
 	}
 
+	flushed := slices.Clone(inst.db.Blocks())
 	err = i.ship(ctx, inst) // Upload here instead of in the background loop, so that the request's trace includes it.
-	if n := len(inst.blocks.Unshipped(inst.db.Blocks())); err == nil && n > 0 {
+	// A concurrent compaction can create more blocks. Their samples are not part of this flush.
+	pending := slices.DeleteFunc(inst.blocks.Unshipped(inst.db.Blocks()),
+		func(b *tsdb.Block) bool { return !slices.Contains(flushed, b) })
+	if n := len(pending); err == nil && n > 0 {
 		err = fmt.Errorf("flush incomplete: %d local blocks are not uploaded to the bucket yet", n)
 	}
 	if err != nil {

@@ -54,6 +54,36 @@ func TestManifestBackoffDoesNotDelayOtherTenants(t *testing.T) {
 	})
 }
 
+func TestFlushIgnoresBlocksCreatedDuringItsUpload(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		f, allowAdd := newStoppedFixture(t), make(chan struct{})
+		f.catalog.beforeAdd = func(ctx context.Context, _ string) {
+			select {
+			case <-allowAdd:
+			case <-ctx.Done():
+			}
+		}
+		f.start()
+		defer close(allowAdd)
+		f.push(new(batch).floats(named("x"), 1, ms(f.clock.now())))
+		done := make(chan error, 1)
+		go func() {
+			_, err := f.Flush(t.Context(), "a", true)
+			done <- err
+		}()
+		synctest.Wait()
+
+		f.clock.advance(time.Second)
+		f.push(new(batch).floats(named("x"), 1, ms(f.clock.now())))
+		later, err := f.Flush(t.Context(), "a", false)
+		require.NoError(t, err)
+		require.Len(t, later.Blocks, 1)
+
+		allowAdd <- struct{}{}
+		require.NoError(t, <-done)
+	})
+}
+
 func TestShutdownCancelsWaitingFlush(t *testing.T) {
 	f := newFixture(t)
 	f.push(new(batch).floats(named("x"), 1, ms(testStart)))
