@@ -401,8 +401,23 @@ func (s *scenario) query(m *member, from int64) error {
 	}
 	maps.DeleteFunc(missing, func(_ int, at int64) bool { return at < from })
 	if len(missing) > 0 && len(warnings) == 0 {
-		s.t.Fatalf("%s of %s lacks %v, after:\n%s",
-			m.id, m.c.name, slices.Sorted(maps.Keys(missing)), strings.Join(s.steps, "\n"))
+		s.note("%s of %s lacks %v", m.id, m.c.name, slices.Sorted(maps.Keys(missing)))
+		s.t.Fatalf("a query missed samples without a warning:\n%s\n%s",
+			strings.Join(s.steps, "\n"), m.c.describeRings())
 	}
 	return nil
+}
+
+// describeRings lists the join list and the ring of each running member. A seed does not determine the
+// timing of gossip, so a failure may not be repeatable.
+func (c *cluster) describeRings() string {
+	var b strings.Builder
+	for _, m := range c.running() {
+		fmt.Fprintf(&b, "%s on %s joins %v and knows:\n", m.id, m.at.name, m.at.cfg.Join)
+		for _, e := range m.at.Ring().Ingesters() {
+			fmt.Fprintf(&b, "  %s %s run=%s epoch=%d counter=%d saved=%d lost=%d unintroduced=%t\n",
+				e.ID, e.State, e.RunID, e.Epoch, e.Counter, e.SavedCounter, e.LostBefore, e.Unintroduced)
+		}
+	}
+	return b.String()
 }
