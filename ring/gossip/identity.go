@@ -286,7 +286,7 @@ func (n *Node) heartbeat() {
 
 	n.mtx.Lock()
 	defer n.mtx.Unlock()
-	if err == nil && n.member.Epoch == next.Epoch {
+	if n.isIngester && err == nil && n.member.Epoch == next.Epoch {
 		n.savedCounter = max(n.savedCounter, next.Counter)
 	}
 	n.announce()

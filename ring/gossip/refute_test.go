@@ -339,6 +339,23 @@ func TestDiskRollbackIsDetected(t *testing.T) {
 	})
 }
 
+// TestCrashOfQuerierIsNoRollback crashes a member that does not save its heartbeats.
+func TestCrashOfQuerierIsNoRollback(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		w := newTestNetwork(t, "a-0", "b-0", "c-0", "querier")
+		activateThreeZones(w)
+		asQuerier := func(_ *Config, s *Instance) { s.Roles = []ring.Role{ring.RoleQuerier} }
+		h := w.at("querier").activate(asQuerier)
+		for seconds := range 15 { // Vary the time since the ring table was saved.
+			w.advance(time.Duration(20+seconds) * time.Second)
+			h.kill()
+			h.activate(asQuerier)
+		}
+		require.False(t, h.log.has("rolled back"))
+		require.Zero(t, h.Self().LostBefore)
+	})
+}
+
 // TestPowerFailureIsDetected checks that a reboot is announced as a loss of the WAL tail, unless
 // the process had stopped cleanly.
 func TestPowerFailureIsDetected(t *testing.T) {
