@@ -66,6 +66,9 @@ type Member struct {
 	// SavedCounter is the highest Counter that the member had written to its disk at the time of
 	// this announcement. If the disk later holds a lower counter, it was rolled back.
 	SavedCounter uint64 `json:"saved,omitempty"`
+	// PreviousCounter is the highest Counter of the previous run that the member has accounted for. If
+	// a peer knows a higher SavedCounter of that run, the member has not detected a rollback yet.
+	PreviousCounter uint64 `json:"previous,omitempty"`
 	// Registered is the time of the first start with this data directory. If two ingesters claim
 	// the same ordinal, the earlier registration wins.
 	Registered int64 `json:"registered,omitempty"`

@@ -273,10 +273,16 @@ func (s *nodes) NotifyLeave(node *memberlist.Node) {
 
 // live reports whether memberlist considers the process of ring member m alive.
 func (s *nodes) live(m *ring.Member) bool {
+	_, ok := s.of(m)
+	return ok
+}
+
+// of returns the memberlist node of the process of ring member m, or false if it is not alive.
+func (s *nodes) of(m *ring.Member) (memberlist.Node, bool) {
 	s.mtx.Lock()
 	defer s.mtx.Unlock()
-	_, ok := s.byName[m.ID+runSeparator+m.RunID]
-	return ok
+	node, ok := s.byName[m.ID+runSeparator+m.RunID]
+	return node, ok
 }
 
 // all returns the live nodes in a new slice.

@@ -94,10 +94,18 @@ func (d *delegate) GetBroadcasts(overhead, limit int) [][]byte {
 	return d.n.queue.fill(overhead, limit)
 }
 
-// LocalState implements memberlist.Delegate. It returns the encoded ring table.
+// LocalState implements memberlist.Delegate. It returns the encoded ring table, followed by the
+// entries that noteReplaced has kept. An ingester that gossip does not reach thus learns of its data
+// loss from a ring exchange. Other members ignore these entries, because the table supersedes them.
 func (d *delegate) LocalState(bool) []byte {
 	d.n.mtx.Lock()
 	entries := d.n.table.Entries()
+	for id, old := range d.n.replaced {
+		// Any other current entry may have expired at the receiver, which would then adopt the old one.
+		if e, _ := d.n.table.Get(id); e.Forgotten == nil && e.Member.Has(ring.RoleIngester) && e.Member.HoldsData() {
+			entries = append(entries, old)
+		}
+	}
 	d.n.mtx.Unlock()
 	m := message{Entries: make([]receivedEntry, len(entries))}
 	for i, e := range entries {

@@ -129,7 +129,7 @@ type Node struct {
 	leftCluster  string      // ID of the cluster that this data directory has left, or ""
 	// conflicting is an unresolved entry of another run or process with this instance ID.
 	conflicting       *ring.Member
-	replaced          map[string]ring.Entry // entries of replaced disks that must be sent to their instances
+	replaced          map[string]ring.Entry // undelivered evidence of data loss; see noteReplaced
 	peers             map[string]string
 	callers           map[string]int // incoming connections per cluster ID while clusterID is unknown
 	problems          map[string]problem
@@ -443,7 +443,7 @@ func (n *Node) announce() {
 
 	n.member.Counter++
 	n.member.Unintroduced = n.isIngester && !n.id.Served && n.member.State == ring.Joining
-	n.member.SavedCounter = n.savedCounter
+	n.member.SavedCounter, n.member.PreviousCounter = n.savedCounter, n.previous.Counter
 	n.member.Heartbeat = n.last.beat.UnixMilli()
 	n.member.Seen = n.member.Heartbeat
 	n.member.Interval = n.stretchedInterval().Milliseconds()
@@ -488,7 +488,7 @@ func movesPlacement(old, e *ring.Entry) bool {
 	a, b := old.Member, e.Member
 	return (old.Forgotten == nil) != (e.Forgotten == nil) || a.State != b.State || a.Epoch != b.Epoch ||
 		a.Fresh != b.Fresh || a.Ordinal != b.Ordinal || a.Zone != b.Zone || a.Address != b.Address ||
-		a.LostBefore != b.LostBefore
+		a.LostBefore != b.LostBefore || a.RunID != b.RunID
 }
 
 // publish rebuilds the ring snapshot that Node.Ring returns from the gossiped member entries. The

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"net"
 	"slices"
 	"strings"
@@ -285,40 +286,49 @@ func instanceOf(name string) string {
 	return name
 }
 
-// noteReplaced checks whether another ingester has restarted with a new disk, by comparing its
-// previous and current ring entries. Such an ingester has lost samples but may be unaware of it. If
-// its current entry reports no data loss, noteReplaced queues a message to inform it. The caller
-// must hold n.mtx.
+// noteReplaced is called when the ring entry e replaces the entry old. It checks whether the two
+// entries show that another ingester has restarted with a new or rolled-back disk. That ingester
+// detects its loss only if it receives the old entry, so noteReplaced keeps the old entry until
+// sendReplaced has delivered it. The caller must hold n.mtx.
 func (n *Node) noteReplaced(old, e *ring.Entry) {
 	a, b := &old.Member, &e.Member
-	if old.Forgotten == nil && e.Forgotten == nil && e.ID() != n.instance.ID && a.StorageID != b.StorageID &&
-		b.LostBefore == 0 && a.HoldsData() && a.Has(ring.RoleIngester) {
+	if old.Forgotten != nil || e.Forgotten != nil || e.ID() == n.instance.ID ||
+		!a.HoldsData() || !a.Has(ring.RoleIngester) {
+		return
+	}
+
+	newDisk := a.StorageID != b.StorageID && b.LostBefore == 0
+	// A false positive is harmless, because the ingester checks the old entry against its disk.
+	rolledBack := a.StorageID == b.StorageID && a.RunID != b.RunID &&
+		(a.Epoch == b.Epoch || a.SavedCounter > b.PreviousCounter)
+	// A possible rollback must not displace the evidence of a new disk.
+	pending, ok := n.replaced[e.ID()]
+	newDiskPending := ok && pending.Member.StorageID != b.StorageID
+	if newDisk || rolledBack && !newDiskPending {
 		n.replaced[e.ID()] = *old
 		n.wake()
 	}
 }
 
-// sendReplaced notifies ingesters that restarted with a new disk that they have lost samples. It
-// sends each of them its ring entry from before the restart, which identifies the old disk. Failed
-// deliveries are retried by the next call.
+// sendReplaced sends each entry that noteReplaced has kept to the current process of its ingester.
+// Failed deliveries are retried by the next call.
 func (n *Node) sendReplaced() {
 	n.mtx.Lock()
-	waiting := n.replaced
-	n.replaced = map[string]ring.Entry{}
+	waiting := maps.Clone(n.replaced)
 	n.mtx.Unlock()
 	for id, e := range waiting {
-		sent := false
-		for _, node := range n.nodes.all() {
-			if instanceOf(node.Name) == id {
-				// Use TCP, because this node may hold the last copy of the entry.
-				sent = n.list.Load().SendReliable(&node,
-					n.encode(message{Entries: []receivedEntry{{Entry: e}}})) == nil || sent
+		if current, inRing := n.Ring().Get(id); inRing {
+			// The address of an earlier run may now belong to another member.
+			node, live := n.nodes.of(&current)
+			// Use TCP, because this node may hold the last copy of the entry.
+			msg := n.encode(message{Entries: []receivedEntry{{Entry: e}}})
+			if !live || n.list.Load().SendReliable(&node, msg) != nil {
+				continue
 			}
 		}
 		n.mtx.Lock()
-		_, hasNewer := n.replaced[id]
-		if current, _ := n.table.Get(id); !sent && !hasNewer && current.Forgotten == nil {
-			n.replaced[id] = e
+		if pending := n.replaced[id]; !ring.Newer(&pending, &e) {
+			delete(n.replaced, id)
 		}
 		n.mtx.Unlock()
 	}

@@ -339,6 +339,51 @@ func TestDiskRollbackIsDetected(t *testing.T) {
 	})
 }
 
+// TestDiskRollbackIsDetectedAfterEntryWasReplaced covers peers that receive the entry of the new run
+// before the restored ingester receives the entry of its previous run.
+func TestDiskRollbackIsDetectedAfterEntryWasReplaced(t *testing.T) {
+	snapshots := map[string]func(h *host) map[string][]byte{
+		"snapshot of a running ingester": (*host).disk,
+		"snapshot of a stopped ingester": func(h *host) map[string][]byte {
+			h.stop()
+			defer h.activate()
+			return h.disk()
+		},
+	}
+	deliveries := map[string]func(w *testNetwork){
+		"ring exchange": func(w *testNetwork) { w.at("a-0").MergeRemoteState(w.at("b-0").LocalState()) },
+		"gossip": func(w *testNetwork) {
+			w.partition(0, "a-0")
+			w.advance(time.Minute)
+		},
+	}
+	for snapshotName, takeSnapshot := range snapshots {
+		for deliveryName, deliver := range deliveries {
+			t.Run(snapshotName+"/"+deliveryName, func(t *testing.T) {
+				faketime.Test(t, func(t *testing.T) {
+					w := newTestNetwork(t, "a-0", "b-0", "c-0")
+					activateThreeZones(w)
+					h := w.at("a-0")
+					w.advance(time.Minute)
+					snapshot := takeSnapshot(h)
+					w.advance(time.Minute)
+					h.kill()
+					h.restore(snapshot)
+					w.partition(1, "a-0")
+					h.activate()
+					w.advance(3 * time.Minute) // If the epoch is reused, the new run's counter gets ahead.
+
+					w.at("b-0").MergeRemoteState(h.LocalState())
+					w.advance(time.Minute)
+					require.Zero(t, h.Self().LostBefore)
+					deliver(w)
+					require.Greater(t, h.Self().LostBefore, time.Now().UnixMilli())
+				})
+			})
+		}
+	}
+}
+
 // TestCrashOfQuerierIsNoRollback crashes a member that does not save its heartbeats.
 func TestCrashOfQuerierIsNoRollback(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {

@@ -18,7 +18,7 @@ const scenarioCount = 8
 // affect addresses, instance IDs, disks, clocks, gossip and zones. No query may miss an
 // acknowledged sample without a warning, or return a sample of the other cluster.
 func TestRandomFaultScenarios(t *testing.T) {
-	for seed := range testseed.Each(t, scenarioCount, 3908879822, 945604373) {
+	for seed := range testseed.Each(t, scenarioCount, 3908879822, 945604373, 4532) {
 		t.Run(fmt.Sprint("TEST_SEED=", seed), func(t *testing.T) {
 			t.Parallel()
 			faketime.Test(t, func(t *testing.T) { runScenario(newScenario(t, seed)) })
