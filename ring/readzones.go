@@ -110,9 +110,29 @@ func (r *Ring) RecentlyForgot(zone string, now time.Time) bool {
 // complete results. Every acknowledged sample is stored in a quorum of zones, so the result is
 // normally one less than the quorum. A negative result means that no query can be served.
 func (r *Ring) MaxUnavailableZones() int {
+	zones := r.ReadZones()
+	if r.awaitsActivation(zones) {
+		return -1
+	}
 	// If the ring has fewer zones than the replication factor requires, the missing zones count as
 	// already down.
-	return r.Quorum() - 1 - max(0, r.RF()-len(r.ReadZones()))
+	return r.Quorum() - 1 - max(0, r.RF()-len(zones))
+}
+
+// AwaitsActivation reports whether the ring has enough zones for a read quorum only because of new
+// ingesters that are not ACTIVE yet. Such a ring must not serve queries. The new ingesters may be
+// partitioned from an existing cluster that holds all samples.
+func (r *Ring) AwaitsActivation() bool { return r.awaitsActivation(r.ReadZones()) }
+
+func (r *Ring) awaitsActivation(zones []Zone) bool {
+	newZones := 0
+	for _, z := range zones {
+		if len(z.Members) > 0 && !slices.ContainsFunc(z.Members, func(m Member) bool { return !m.Unintroduced }) {
+			newZones++
+		}
+	}
+	readQuorum := r.RF() - r.Quorum() + 1
+	return len(zones) >= readQuorum && len(zones)-newZones < readQuorum
 }
 
 // lossCleared reports whether queries can use a zone again after its ingester "lost" has lost data.

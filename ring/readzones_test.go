@@ -45,6 +45,38 @@ func TestReadZonesMembers(t *testing.T) {
 	}
 }
 
+func TestNewIngestersDoNotCompleteReadQuorum(t *testing.T) {
+	for name, c := range map[string]struct {
+		rf              int
+		active, joining string // one ingester per letter, which is its zone
+		awaits          bool
+		want            int
+	}{
+		"only new ingesters":         {3, "", "abc", true, -1},
+		"one active zone":            {3, "a", "bc", true, -1},
+		"one of two zones is new":    {3, "a", "b", true, -1},
+		"too few zones in any case":  {3, "", "a", false, -1},
+		"the third zone is new":      {3, "ab", "c", false, 1},
+		"scale-up":                   {3, "abc", "abc", false, 1},
+		"no replication":             {1, "", "a", true, -1},
+		"two of five zones active":   {5, "ab", "cde", true, -1},
+		"three of five zones active": {5, "abc", "de", false, 2},
+	} {
+		var members []Member
+		for _, zone := range c.active {
+			members = append(members, ingester(string(zone), 0))
+		}
+		for _, zone := range c.joining {
+			m := ingester(string(zone), 1)
+			m.State, m.Unintroduced = Joining, true
+			members = append(members, m)
+		}
+		r := ringOf(c.rf, members...)
+		require.Equal(t, c.awaits, r.AwaitsActivation(), name)
+		require.Equal(t, c.want, r.MaxUnavailableZones(), name)
+	}
+}
+
 // TestMaxUnavailableZones checks that a query may skip quorum-1 zones, and that unknown zones count
 // as skipped.
 func TestMaxUnavailableZones(t *testing.T) {

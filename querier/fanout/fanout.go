@@ -405,6 +405,9 @@ func (f *Fanout) Check(context.Context) error {
 	if len(missing) <= r.MaxUnavailableZones() {
 		return nil
 	}
+	if r.AwaitsActivation() {
+		problems = append(problems, awaitsActivation)
+	}
 	if len(problems) == 0 {
 		problems = []string{fmt.Sprintf("the ring has ingesters in only %d of %d zones", len(r.ReadZones()), r.RF())}
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/test/faketime"
 )
 
@@ -206,6 +207,21 @@ func TestAllIngestersMustRespondWithoutReplication(t *testing.T) {
 		require.ErrorContains(t, err,
 			"no quorum of ingesters: 1 of 2 zones is missing (none allowed); zone zone-b: ingester b1")
 		require.Error(t, w.fanout.Check(t.Context()))
+	})
+}
+
+// New ingesters that cannot reach the existing cluster stay JOINING. They respond to queries, but have
+// none of the cluster's samples.
+func TestNewIngestersAloneAreNoQuorum(t *testing.T) {
+	withCluster(t, 3, 3, 1, func(t *testing.T, w *cluster, began int64) {
+		for _, n := range w.nodes {
+			n.m.State, n.m.Unintroduced, n.data = ring.Joining, true, samples{}
+		}
+		w.gossip()
+		_, err := w.query(began, began+10_000, false)
+		require.ErrorContains(t, err, "no quorum of ingesters: too many zones have only new ingesters")
+		require.Equal(t, errkind.Unavailable, errkind.Of(err))
+		require.ErrorContains(t, w.fanout.Check(t.Context()), "not ACTIVE yet")
 	})
 }
 
