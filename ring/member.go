@@ -66,8 +66,8 @@ type Member struct {
 	// SavedCounter is the highest Counter that the member had written to its disk at the time of
 	// this announcement. If the disk later holds a lower counter, it was rolled back.
 	SavedCounter uint64 `json:"saved,omitempty"`
-	// PreviousCounter is the highest Counter of the previous run that the member has accounted for. If
-	// a peer knows a higher SavedCounter of that run, the member has not detected a rollback yet.
+	// PreviousCounter is the highest Counter of the previous run that the member found on its disk. If
+	// a peer knows a higher SavedCounter of that run, the disk was rolled back.
 	PreviousCounter uint64 `json:"previous,omitempty"`
 	// Registered is the time of the first start with this data directory. If two ingesters claim
 	// the same ordinal, the earlier registration wins.

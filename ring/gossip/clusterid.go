@@ -164,6 +164,7 @@ func (n *Node) setCluster(id string) {
 	// The known members belong to another cluster.
 	if own := cmp.Or(n.Cluster(), n.leftCluster); own != "" && own != id {
 		n.table, n.peers = ring.NewTable(), map[string]string{}
+		clear(n.replaced)
 	}
 	n.founder = false
 	n.clusterID.Store(&id)

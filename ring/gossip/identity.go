@@ -75,6 +75,8 @@ type tableFile struct {
 	// Peers maps instance IDs to gossip addresses. They are tried in addition to the join list,
 	// which may be unreachable.
 	Peers map[string]string `json:"peers,omitempty"`
+	// Replaced holds the undelivered evidence of data loss by instance ID. See Node.noteReplaced.
+	Replaced map[string]ring.Entry `json:"replaced,omitempty"`
 }
 
 // heartbeat is the on-disk record of an ingester's latest heartbeat. Each heartbeat is written to
@@ -128,6 +130,7 @@ func (n *Node) load() error {
 	ring.Merge(n.table, now, saved.Entries...)
 	n.table.Expire(now)
 	maps.Copy(n.peers, saved.Peers)
+	maps.Copy(n.replaced, saved.Replaced)
 	if saved.Cluster != "" {
 		n.clusterID.Store(&saved.Cluster)
 	}
@@ -249,7 +252,9 @@ func (n *Node) recordDiskResult(err error) bool {
 func (n *Node) saveTable() error {
 	n.mtx.Lock()
 	n.urgent, n.unsaved, n.unsavedHeartbeats, n.last.save = false, false, false, n.now()
-	file := tableFile{Cluster: n.Cluster(), Entries: n.table.Entries(), Peers: maps.Clone(n.peers)}
+	file := tableFile{
+		Cluster: n.Cluster(), Entries: n.table.Entries(), Peers: maps.Clone(n.peers), Replaced: maps.Clone(n.replaced),
+	}
 	if n.founder {
 		file.Cluster = "" // No other member has confirmed the ID, so determine it again at the next start.
 	}

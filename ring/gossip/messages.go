@@ -101,7 +101,8 @@ func (d *delegate) LocalState(bool) []byte {
 	d.n.mtx.Lock()
 	entries := d.n.table.Entries()
 	for id, old := range d.n.replaced {
-		// Any other current entry may have expired at the receiver, which would then adopt the old one.
+		// Skip tombstones, LEFT members and non-ingesters. Their entries can expire at the receiver,
+		// which would then adopt the old entry.
 		if e, _ := d.n.table.Get(id); e.Forgotten == nil && e.Member.Has(ring.RoleIngester) && e.Member.HoldsData() {
 			entries = append(entries, old)
 		}

@@ -302,10 +302,15 @@ const staleHeartbeatAge = 5 * time.Minute
 // Such an ingester may be cut off from gossip but still accept writes. Without the synchronization,
 // the cluster would remove it from the ring and overlook the samples that it accepted after its
 // last heartbeat.
+//
+// The result also includes the ingesters to which gossip has not delivered evidence of data loss.
 func (n *Node) StaleIngesters() (stale []ring.Member) {
+	n.mtx.Lock()
+	defer n.mtx.Unlock()
 	since := n.now().Add(-staleHeartbeatAge).UnixMilli()
 	for _, m := range n.Ring().Ingesters() {
-		if m.ID != n.instance.ID && m.Writable() && m.Seen < since {
+		_, undelivered := n.replaced[m.ID]
+		if undelivered || m.ID != n.instance.ID && m.Writable() && m.Seen < since {
 			stale = append(stale, m)
 		}
 	}
@@ -483,7 +488,8 @@ func (n *Node) merge(entries ...ring.Entry) {
 }
 
 // movesPlacement reports whether the new ring entry e of a member changes how writes or queries are
-// routed, compared with its previous entry old. It returns false for a plain heartbeat.
+// routed, compared with its previous entry old. It returns false for a plain heartbeat. A new run
+// counts even if it reuses an epoch, because the ring digest and sendReplaced depend on the run ID.
 func movesPlacement(old, e *ring.Entry) bool {
 	a, b := old.Member, e.Member
 	return (old.Forgotten == nil) != (e.Forgotten == nil) || a.State != b.State || a.Epoch != b.Epoch ||

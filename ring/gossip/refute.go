@@ -156,15 +156,18 @@ func (n *Node) detectRollback(m *ring.Member) bool {
 	// the entry to this member.
 	aheadInEpoch := m.RunID == n.previous.RunID && m.Epoch == n.previous.Epoch && m.SavedCounter > n.previous.Counter
 	otherRunOfDisk := m.StorageID == n.member.StorageID && m.RunID != n.member.RunID && !m.Fresh
-	aheadOfDisk := m.Epoch > n.knownEpoch || aheadInEpoch
+	// The first report covers all of the previous run, although peers know different counters of it.
+	aheadOfDisk := m.Epoch > n.knownEpoch || aheadInEpoch && n.rollbacks == 0
 	if !otherRunOfDisk || !aheadOfDisk || n.knownEpoch == 0 || n.rollbacks == maxRollbacks {
 		return false
 	}
 
 	n.rollbacks++
-	n.knownEpoch, n.previous.Counter = max(n.knownEpoch, m.Epoch), m.SavedCounter
-	n.id.addLoss(m.LostBefore, m.LostTailOnly)
-	n.addLossUntilNow("the disk was rolled back to an earlier state")
+	n.knownEpoch = max(n.knownEpoch, m.Epoch)
+	if n.isIngester || m.Has(ring.RoleIngester) {
+		n.id.addLoss(m.LostBefore, m.LostTailOnly)
+		n.addLossUntilNow("the disk was rolled back to an earlier state")
+	}
 	n.raiseEpoch(m.Epoch)
 	return true
 }
@@ -329,6 +332,7 @@ func (n *Node) sendReplaced() {
 		n.mtx.Lock()
 		if pending := n.replaced[id]; !ring.Newer(&pending, &e) {
 			delete(n.replaced, id)
+			n.unsaved = true
 		}
 		n.mtx.Unlock()
 	}

@@ -352,9 +352,15 @@ func TestDiskRollbackIsDetectedAfterEntryWasReplaced(t *testing.T) {
 	}
 	deliveries := map[string]func(w *testNetwork){
 		"ring exchange": func(w *testNetwork) { w.at("a-0").MergeRemoteState(w.at("b-0").LocalState()) },
-		"gossip": func(w *testNetwork) {
+		"gossip after a restart of the peers": func(w *testNetwork) {
+			for _, peer := range []*host{w.at("b-0"), w.at("c-0")} {
+				peer.kill()
+				peer.activate()
+			}
 			w.partition(0, "a-0")
-			w.advance(time.Minute)
+			w.eventually("the old entries are delivered", func() bool {
+				return w.all(func(h *host) bool { return len(h.StaleIngesters()) == 0 })
+			})
 		},
 	}
 	for snapshotName, takeSnapshot := range snapshots {
@@ -376,6 +382,7 @@ func TestDiskRollbackIsDetectedAfterEntryWasReplaced(t *testing.T) {
 					w.at("b-0").MergeRemoteState(h.LocalState())
 					w.advance(time.Minute)
 					require.Zero(t, h.Self().LostBefore)
+					require.Len(t, w.at("b-0").StaleIngesters(), 1)
 					deliver(w)
 					require.Greater(t, h.Self().LostBefore, time.Now().UnixMilli())
 				})
@@ -384,18 +391,97 @@ func TestDiskRollbackIsDetectedAfterEntryWasReplaced(t *testing.T) {
 	}
 }
 
-// TestCrashOfQuerierIsNoRollback crashes a member that does not save its heartbeats.
-func TestCrashOfQuerierIsNoRollback(t *testing.T) {
+// TestReplacedEntriesInFullState checks which replaced entry of an unreachable ingester a peer keeps.
+func TestReplacedEntriesInFullState(t *testing.T) {
+	run := func(id, storage string, epoch, previous uint64, state ring.State) ring.Member {
+		return ring.Member{
+			ID: "a-0", Roles: []ring.Role{ring.RoleIngester}, RunID: id, StorageID: storage, State: state,
+			Epoch: epoch, SavedCounter: 10, PreviousCounter: previous,
+		}
+	}
+	first := run("1", "disk", 1, 0, ring.Active)
+	for name, tc := range map[string]struct {
+		runs []ring.Member
+		want []string // run IDs in the full state
+	}{
+		"restart":      {[]ring.Member{first, run("2", "disk", 2, 10, ring.Active)}, []string{"2"}},
+		"rollback":     {[]ring.Member{first, run("2", "disk", 2, 9, ring.Active)}, []string{"2", "1"}},
+		"reused epoch": {[]ring.Member{first, run("2", "disk", 1, 10, ring.Active)}, []string{"2", "1"}},
+		"left":         {[]ring.Member{first, run("2", "disk", 2, 9, ring.Left)}, []string{"2"}},
+		"new disk, then rollback": {
+			[]ring.Member{first, run("2", "new", 2, 0, ring.Active), run("3", "new", 3, 9, ring.Active)},
+			[]string{"3", "1"},
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			faketime.Test(t, func(t *testing.T) {
+				peer := newTestNetwork(t, "b-0").at("b-0").start()
+				for i, m := range tc.runs {
+					m.Counter, m.Heartbeat = uint64(10+i), time.Now().UnixMilli()
+					peer.receive(peer.encode(message{Entries: []receivedEntry{{Entry: ring.MemberEntry(m)}}}))
+				}
+				published, _ := peer.Ring().Get("a-0")
+				require.Equal(t, tc.want[0], published.RunID)
+
+				state, ok := peer.decode(peer.LocalState())
+				require.True(t, ok)
+				var got []string
+				for _, e := range state.Entries {
+					if e.ID() == "a-0" {
+						got = append(got, e.Member.RunID)
+					}
+				}
+				require.Equal(t, tc.want, got)
+			})
+		})
+	}
+}
+
+// TestDiskRollbackIsReportedOnce delivers two heartbeats of the previous run at different times.
+func TestDiskRollbackIsReportedOnce(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		w := newTestNetwork(t, "a-0", "b-0", "c-0")
+		activateThreeZones(w)
+		h := w.at("a-0")
+		w.advance(time.Minute)
+		snapshot := h.disk()
+		w.advance(time.Minute)
+		earlier := h.LocalState()
+		w.advance(time.Minute)
+		later := h.LocalState()
+		h.kill()
+		h.restore(snapshot)
+		w.partition(1, "a-0")
+
+		h.activate().MergeRemoteState(earlier)
+		reported := h.Self().LostBefore
+		require.Positive(t, reported)
+		w.advance(time.Minute)
+		h.MergeRemoteState(later)
+		require.Equal(t, reported, h.Self().LostBefore)
+	})
+}
+
+// TestQuerierReportsNoLoss crashes and restores a member that has no samples and does not save its
+// heartbeats.
+func TestQuerierReportsNoLoss(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
 		w := newTestNetwork(t, "a-0", "b-0", "c-0", "querier")
 		activateThreeZones(w)
 		asQuerier := func(_ *Config, s *Instance) { s.Roles = []ring.Role{ring.RoleQuerier} }
 		h := w.at("querier").activate(asQuerier)
+		snapshot := h.disk()
 		for seconds := range 15 { // Vary the time since the ring table was saved.
 			w.advance(time.Duration(20+seconds) * time.Second)
 			h.kill()
 			h.activate(asQuerier)
 		}
+		require.EqualValues(t, 16, h.Self().Epoch, "a crash must not be mistaken for a rollback")
+
+		h.kill()
+		h.restore(snapshot)
+		h.activate(asQuerier)
+		w.eventually("the querier supersedes its old entry", func() bool { return h.Self().Epoch > 15 })
 		require.False(t, h.log.has("rolled back"))
 		require.Zero(t, h.Self().LostBefore)
 	})
