@@ -142,6 +142,9 @@ func (v *healthEvaluator) checkReads() {
 		}
 	}
 
+	for _, zone := range v.ring.awaitedZones(zones) {
+		v.reasons = append(v.reasons, "zone "+zone+" has no ACTIVE ingester yet")
+	}
 	if known := v.ring.RF(); len(v.zones) < known {
 		v.reasons = append(v.reasons,
 			fmt.Sprintf("the replication factor of %d requires that many zones, but ingesters are known in only %d",

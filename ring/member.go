@@ -49,7 +49,8 @@ type Member struct {
 	Fresh bool `json:"fresh,omitempty"`
 	// Unintroduced is true while a joining ingester has not yet sent its ring entry to enough zones
 	// for every query to find it. Queriers may not know such an ingester, so informing it does not
-	// help another new ingester to become known.
+	// help another new ingester to become known. It also cannot complete a read quorum: see
+	// Ring.AwaitedZones.
 	Unintroduced bool `json:"unintroduced,omitempty"`
 	// Epoch increases with each start of the instance, and Counter with each announcement within an
 	// epoch. Together they order the instance's entries.

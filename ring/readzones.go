@@ -111,28 +111,27 @@ func (r *Ring) RecentlyForgot(zone string, now time.Time) bool {
 // normally one less than the quorum. A negative result means that no query can be served.
 func (r *Ring) MaxUnavailableZones() int {
 	zones := r.ReadZones()
-	if r.awaitsActivation(zones) {
-		return -1
-	}
+	usable := len(zones) - len(r.awaitedZones(zones))
 	// If the ring has fewer zones than the replication factor requires, the missing zones count as
 	// already down.
-	return r.Quorum() - 1 - max(0, r.RF()-len(zones))
+	return r.Quorum() - 1 - max(0, r.RF()-usable)
 }
 
-// AwaitsActivation reports whether the ring has enough zones for a read quorum only because of new
-// ingesters that are not ACTIVE yet. Such a ring must not serve queries. The new ingesters may be
-// partitioned from an existing cluster that holds all samples.
-func (r *Ring) AwaitsActivation() bool { return r.awaitsActivation(r.ReadZones()) }
+// AwaitedZones returns the zones whose ingesters are all Member.Unintroduced, if the other zones are
+// too few for a read quorum. Otherwise it returns nil. A query must not rely on the returned zones,
+// because their ingesters may be partitioned from an existing cluster that holds all samples.
+func (r *Ring) AwaitedZones() []string { return r.awaitedZones(r.ReadZones()) }
 
-func (r *Ring) awaitsActivation(zones []Zone) bool {
-	newZones := 0
+func (r *Ring) awaitedZones(zones []Zone) (names []string) {
 	for _, z := range zones {
 		if len(z.Members) > 0 && !slices.ContainsFunc(z.Members, func(m Member) bool { return !m.Unintroduced }) {
-			newZones++
+			names = append(names, z.Name)
 		}
 	}
-	readQuorum := r.RF() - r.Quorum() + 1
-	return len(zones) >= readQuorum && len(zones)-newZones < readQuorum
+	if readQuorum := r.RF() - r.Quorum() + 1; len(zones)-len(names) >= readQuorum {
+		return nil
+	}
+	return names
 }
 
 // lossCleared reports whether queries can use a zone again after its ingester "lost" has lost data.

@@ -3,6 +3,7 @@ package ring
 import (
 	"math"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -49,18 +50,18 @@ func TestNewIngestersDoNotCompleteReadQuorum(t *testing.T) {
 	for name, c := range map[string]struct {
 		rf              int
 		active, joining string // one ingester per letter, which is its zone
-		awaits          bool
+		awaited         string
 		want            int
 	}{
-		"only new ingesters":         {3, "", "abc", true, -1},
-		"one active zone":            {3, "a", "bc", true, -1},
-		"one of two zones is new":    {3, "a", "b", true, -1},
-		"too few zones in any case":  {3, "", "a", false, -1},
-		"the third zone is new":      {3, "ab", "c", false, 1},
-		"scale-up":                   {3, "abc", "abc", false, 1},
-		"no replication":             {1, "", "a", true, -1},
-		"two of five zones active":   {5, "ab", "cde", true, -1},
-		"three of five zones active": {5, "abc", "de", false, 2},
+		"only new ingesters":         {3, "", "abc", "abc", -2},
+		"one active zone":            {3, "a", "bc", "bc", -1},
+		"one of two zones is new":    {3, "a", "b", "b", -1},
+		"too few zones in any case":  {3, "", "a", "a", -2},
+		"the third zone is new":      {3, "ab", "c", "", 1},
+		"scale-up":                   {3, "abc", "abc", "", 1},
+		"no replication":             {1, "", "a", "a", -1},
+		"two of five zones active":   {5, "ab", "cde", "cde", -1},
+		"three of five zones active": {5, "abc", "de", "", 2},
 	} {
 		var members []Member
 		for _, zone := range c.active {
@@ -72,7 +73,9 @@ func TestNewIngestersDoNotCompleteReadQuorum(t *testing.T) {
 			members = append(members, m)
 		}
 		r := ringOf(c.rf, members...)
-		require.Equal(t, c.awaits, r.AwaitsActivation(), name)
+		require.Equal(t, c.awaited, strings.Join(r.AwaitedZones(), ""), name)
+		reasons := r.Health(func(Member) Condition { return Healthy }).Reasons
+		require.Equal(t, len(c.awaited), strings.Count(strings.Join(reasons, ";"), "no ACTIVE ingester yet"), name)
 		require.Equal(t, c.want, r.MaxUnavailableZones(), name)
 	}
 }

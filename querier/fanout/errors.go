@@ -33,17 +33,15 @@ type quorumError struct {
 
 func (e *quorumError) Error() string { return e.text }
 
-// awaitsActivation explains the lack of a quorum if ring.Ring.AwaitsActivation is true.
-const awaitsActivation = "too many zones have only new ingesters that are not ACTIVE yet"
-
 // noQuorum returns the error for a query that cannot reach a quorum of ingester zones. The message
 // lists each unavailable zone with the reason.
 func noQuorum(r *ring.Ring, c candidates, failed []missing) *quorumError {
-	if r.AwaitsActivation() {
-		return &quorumError{text: "no quorum of ingesters: " + awaitsActivation}
-	}
-
 	all := slices.Concat(c.missing, failed)
+	for _, zone := range r.AwaitedZones() {
+		if !slices.ContainsFunc(all, func(m missing) bool { return m.zone == zone }) {
+			all = append(all, missing{zone, "no ACTIVE ingester yet"})
+		}
+	}
 	slices.SortStableFunc(all, func(a, b missing) int { return strings.Compare(a.zone, b.zone) })
 
 	known := len(c.zones) + len(c.missing)

@@ -405,8 +405,8 @@ func (f *Fanout) Check(context.Context) error {
 	if len(missing) <= r.MaxUnavailableZones() {
 		return nil
 	}
-	if r.AwaitsActivation() {
-		problems = append(problems, awaitsActivation)
+	for _, zone := range r.AwaitedZones() {
+		problems = append(problems, "zone "+zone+" has no ACTIVE ingester yet")
 	}
 	if len(problems) == 0 {
 		problems = []string{fmt.Sprintf("the ring has ingesters in only %d of %d zones", len(r.ReadZones()), r.RF())}

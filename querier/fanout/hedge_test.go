@@ -219,9 +219,9 @@ func TestNewIngestersAloneAreNoQuorum(t *testing.T) {
 		}
 		w.gossip()
 		_, err := w.query(began, began+10_000, false)
-		require.ErrorContains(t, err, "no quorum of ingesters: too many zones have only new ingesters")
+		require.ErrorContains(t, err, "3 of 3 zones are missing (at most 1 allowed); zone zone-a: no ACTIVE ingester")
 		require.Equal(t, errkind.Unavailable, errkind.Of(err))
-		require.ErrorContains(t, w.fanout.Check(t.Context()), "not ACTIVE yet")
+		require.ErrorContains(t, w.fanout.Check(t.Context()), "zone zone-a has no ACTIVE ingester yet")
 	})
 }
 
