@@ -241,7 +241,9 @@ func (n *Node) isSelf(address string) bool {
 	host, port, err := splitAddress(address)
 	bound, _, _ := splitAddress(n.cfg.BindAddress)
 	ip, at := net.ParseIP(host), net.ParseIP(bound)
-	return err == nil && port == n.port && ip.IsLoopback() && (bound == "" || at.IsUnspecified() || at.IsLoopback())
+	// The name localhost also resolves to the loopback address of the other IP version.
+	sameHost := at.Equal(ip) || at.IsLoopback() && (at.To4() == nil) != (ip.To4() == nil)
+	return err == nil && port == n.port && ip.IsLoopback() && (bound == "" || at.IsUnspecified() || sameHost)
 }
 
 // nodes tracks the live memberlist nodes, including the local node. It implements

@@ -148,6 +148,22 @@ func TestUnreachableGRPCAddressFailsStartup(t *testing.T) {
 	require.ErrorContains(t, n.Service().Start(t.Context()), "cannot reach its gRPC server at 127.0.0.1:9095")
 }
 
+func TestOwnLoopbackAddress(t *testing.T) {
+	for _, tc := range []struct {
+		bind, address string
+		want          bool
+	}{
+		{"127.0.0.1:7946", "127.0.0.1:7946", true},
+		{"127.0.0.1:7946", "[::1]:7946", true},
+		{"0.0.0.0:7946", "127.0.0.2:7946", true},
+		{"127.0.0.1:7946", "127.0.0.2:7946", false},
+		{"127.0.0.1:7946", "127.0.0.1:7947", false},
+	} {
+		n := &Node{cfg: Config{BindAddress: tc.bind}, port: 7946}
+		require.Equal(t, tc.want, n.isSelf(tc.address), "%+v", tc)
+	}
+}
+
 func TestAdvertisedAddress(t *testing.T) {
 	for _, tc := range []struct{ configured, bind, want string }{
 		{"", "10.1.2.3", "10.1.2.3"},
