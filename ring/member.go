@@ -67,8 +67,9 @@ type Member struct {
 	// SavedCounter is the highest Counter that the member had written to its disk at the time of
 	// this announcement. If the disk later holds a lower counter, it was rolled back.
 	SavedCounter uint64 `json:"saved,omitempty"`
-	// PreviousCounter is the highest Counter of the previous run that the member found on its disk. If
-	// a peer knows a higher SavedCounter of that run, the disk was rolled back.
+	// PreviousRunID and PreviousCounter identify the last announcement that the member found on its
+	// disk at startup. If a peer knows a later saved announcement, the disk was rolled back.
+	PreviousRunID   string `json:"previous_life,omitempty"`
 	PreviousCounter uint64 `json:"previous,omitempty"`
 	// Registered is the time of the first start with this data directory. If two ingesters claim
 	// the same ordinal, the earlier registration wins.

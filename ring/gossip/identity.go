@@ -51,6 +51,8 @@ type identity struct {
 	ClearedEpoch uint64 `json:"forgiven_epoch,omitempty"`
 	// BootID is the boot ID of the machine while the member runs. A clean shutdown clears it.
 	BootID string `json:"boot,omitempty"`
+	// Runs lists the latest runs since the last detected rollback.
+	Runs runHistory `json:"runs,omitempty"`
 }
 
 // addLoss records that this ingester may have lost samples from its disk. The "before" argument is
@@ -86,6 +88,11 @@ type heartbeat struct {
 	RunID   string `json:"life"`
 	Epoch   uint64 `json:"epoch"`
 	Counter uint64 `json:"counter"`
+}
+
+// after reports whether h was announced later than other.
+func (h heartbeat) after(other heartbeat) bool {
+	return h.Epoch > other.Epoch || h.Epoch == other.Epoch && h.Counter > other.Counter
 }
 
 // readFile decodes a JSON file in the member's ring directory. It returns the zero value if the
@@ -157,21 +164,33 @@ func (n *Node) load() error {
 	}
 	n.noteUncleanStop()
 
+	var previous ring.Member
 	if e, ok := n.table.Get(n.instance.ID); ok {
-		n.previous = e.Member
+		previous = e.Member
 		n.learnFromOwnEntry(&e)
 		n.id.Epoch = max(n.id.Epoch, e.Epoch())
 	}
-
-	// The previous run ended with its entry in the table or with a later heartbeat. Without the
-	// heartbeat file, rollback detection is only less precise.
-	var h heartbeat
-	if err := fsutil.ReadJSON(filepath.Join(n.dir, heartbeatName), &h); err == nil &&
-		(h.Epoch > n.previous.Epoch || h.Epoch == n.previous.Epoch && h.Counter > n.previous.Counter) {
-		n.previous.StorageID, n.previous.RunID = n.instance.StorageID, h.RunID
-		n.previous.Epoch, n.previous.Counter = h.Epoch, h.Counter
-	}
+	n.notePreviousRun(&previous)
 	return n.takeEpoch(0)
+}
+
+// notePreviousRun records the last announcement of the previous run that reached the disk. That is
+// either "saved", this instance's entry in the saved table, or a later heartbeat. The caller must
+// hold n.mtx.
+func (n *Node) notePreviousRun(saved *ring.Member) {
+	last, ownDisk := heartbeat{saved.RunID, saved.Epoch, saved.Counter}, saved.StorageID == n.instance.StorageID
+	// Without the heartbeat file, rollback detection is only less precise.
+	var h heartbeat
+	if err := fsutil.ReadJSON(filepath.Join(n.dir, heartbeatName), &h); err == nil && h.after(last) {
+		last, ownDisk = h, true
+	}
+
+	// The history must have no gaps, because a missing run counts as a rollback. An outdated file
+	// must therefore not extend it into the past.
+	if ownDisk && (last.Epoch == n.id.Epoch || n.id.Runs.index(last.RunID) >= 0) {
+		n.id.Runs = n.id.Runs.with(last)
+		n.member.PreviousRunID, n.member.PreviousCounter = last.RunID, last.Counter
+	}
 }
 
 // noteUncleanStop records a possible loss of unsynced samples if the machine rebooted without a
@@ -219,7 +238,10 @@ func (n *Node) saveIdentity(change func(id *identity)) error {
 // new epoch exceeds both the "above" argument and every epoch used so far. The caller must hold
 // n.mtx.
 func (n *Node) takeEpoch(above uint64) error {
-	err := n.saveIdentity(func(id *identity) { id.Epoch = max(id.Epoch, n.member.Epoch, above) + 1 })
+	err := n.saveIdentity(func(id *identity) {
+		id.Epoch = max(id.Epoch, n.member.Epoch, above) + 1
+		id.Runs = id.Runs.with(heartbeat{RunID: n.member.RunID, Epoch: id.Epoch})
+	})
 	if err == nil {
 		n.member.Epoch, n.member.Counter, n.savedCounter = n.id.Epoch, 0, 0
 		n.member.Registered, n.member.Fresh = n.id.Registered, !n.id.Activated

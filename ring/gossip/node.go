@@ -121,12 +121,11 @@ type Node struct {
 	id           identity
 	host         string // advertised host
 	stopped      bool
-	notAnnounced string      // reason why announcements are suspended, or ""
-	previous     ring.Member // this member's entry from the previous run, as stored on disk
-	knownEpoch   uint64      // highest epoch of this data directory's earlier runs that is accounted for
-	rollbacks    int         // number of disk rollbacks detected in this run
-	founder      bool        // true if the cluster ID came from the bucket and no member has been met since
-	leftCluster  string      // ID of the cluster that this data directory has left, or ""
+	notAnnounced string // reason why announcements are suspended, or ""
+	knownEpoch   uint64 // highest epoch of this data directory's earlier runs that is accounted for
+	rollbacks    int    // number of disk rollbacks detected in this run
+	founder      bool   // true if the cluster ID came from the bucket and no member has been met since
+	leftCluster  string // ID of the cluster that this data directory has left, or ""
 	// conflicting is an unresolved entry of another run or process with this instance ID.
 	conflicting       *ring.Member
 	replaced          map[string]ring.Entry // undelivered evidence of data loss; see noteReplaced
@@ -448,7 +447,7 @@ func (n *Node) announce() {
 
 	n.member.Counter++
 	n.member.Unintroduced = n.isIngester && !n.id.Served && n.member.State == ring.Joining
-	n.member.SavedCounter, n.member.PreviousCounter = n.savedCounter, n.previous.Counter
+	n.member.SavedCounter = n.savedCounter
 	n.member.Heartbeat = n.last.beat.UnixMilli()
 	n.member.Seen = n.member.Heartbeat
 	n.member.Interval = n.stretchedInterval().Milliseconds()

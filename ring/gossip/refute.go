@@ -154,16 +154,15 @@ func (n *Node) detectRollback(m *ring.Member) bool {
 	// The disk was restored if m comes from an earlier process on the same disk, but is newer than
 	// the last entry that the disk has recorded. If a querier notices the mismatch first, it sends
 	// the entry to this member.
-	aheadInEpoch := m.RunID == n.previous.RunID && m.Epoch == n.previous.Epoch && m.SavedCounter > n.previous.Counter
 	otherRunOfDisk := m.StorageID == n.member.StorageID && m.RunID != n.member.RunID && !m.Fresh
-	// The first report covers all of the previous run, although peers know different counters of it.
-	aheadOfDisk := m.Epoch > n.knownEpoch || aheadInEpoch && n.rollbacks == 0
+	aheadOfDisk := m.Epoch > n.knownEpoch || n.id.Runs.lacks(m)
 	if !otherRunOfDisk || !aheadOfDisk || n.knownEpoch == 0 || n.rollbacks == maxRollbacks {
 		return false
 	}
 
 	n.rollbacks++
 	n.knownEpoch = max(n.knownEpoch, m.Epoch)
+	n.id.Runs = nil // This report covers all earlier runs, although peers know different entries of them.
 	if n.isIngester || m.Has(ring.RoleIngester) {
 		n.id.addLoss(m.LostBefore, m.LostTailOnly)
 		n.addLossUntilNow("the disk was rolled back to an earlier state")
@@ -303,11 +302,10 @@ func (n *Node) noteReplaced(old, e *ring.Entry) {
 	newDisk := a.StorageID != b.StorageID && b.LostBefore == 0
 	// A false positive is harmless, because the ingester checks the old entry against its disk.
 	rolledBack := a.StorageID == b.StorageID && a.RunID != b.RunID &&
-		(a.Epoch == b.Epoch || a.SavedCounter > b.PreviousCounter)
-	// A possible rollback must not displace the evidence of a new disk.
-	pending, ok := n.replaced[e.ID()]
-	newDiskPending := ok && pending.Member.StorageID != b.StorageID
-	if newDisk || rolledBack && !newDiskPending {
+		(a.RunID != b.PreviousRunID || a.Epoch == b.Epoch || a.SavedCounter > b.PreviousCounter)
+	// Further restarts of the ingester must not displace undelivered evidence.
+	_, pending := n.replaced[e.ID()]
+	if newDisk || rolledBack && !pending {
 		n.replaced[e.ID()] = *old
 		n.wake()
 	}

@@ -1,6 +1,7 @@
 package gossip
 
 import (
+	"bytes"
 	"os"
 	"path/filepath"
 	"testing"
@@ -352,6 +353,15 @@ func TestDiskRollbackIsDetectedAfterEntryWasReplaced(t *testing.T) {
 	}
 	deliveries := map[string]func(w *testNetwork){
 		"ring exchange": func(w *testNetwork) { w.at("a-0").MergeRemoteState(w.at("b-0").LocalState()) },
+		"gossip after restarts of the ingester": func(w *testNetwork) {
+			for range 3 {
+				w.at("a-0").kill()
+				w.at("a-0").activate()
+				w.advance(20 * time.Second)
+			}
+			w.partition(0, "a-0")
+			w.advance(time.Minute)
+		},
 		"gossip after a restart of the peers": func(w *testNetwork) {
 			for _, peer := range []*host{w.at("b-0"), w.at("c-0")} {
 				peer.kill()
@@ -396,7 +406,7 @@ func TestReplacedEntriesInFullState(t *testing.T) {
 	run := func(id, storage string, epoch, previous uint64, state ring.State) ring.Member {
 		return ring.Member{
 			ID: "a-0", Roles: []ring.Role{ring.RoleIngester}, RunID: id, StorageID: storage, State: state,
-			Epoch: epoch, SavedCounter: 10, PreviousCounter: previous,
+			Epoch: epoch, SavedCounter: 10, PreviousRunID: "1", PreviousCounter: previous,
 		}
 	}
 	first := run("1", "disk", 1, 0, ring.Active)
@@ -408,6 +418,10 @@ func TestReplacedEntriesInFullState(t *testing.T) {
 		"rollback":     {[]ring.Member{first, run("2", "disk", 2, 9, ring.Active)}, []string{"2", "1"}},
 		"reused epoch": {[]ring.Member{first, run("2", "disk", 1, 10, ring.Active)}, []string{"2", "1"}},
 		"left":         {[]ring.Member{first, run("2", "disk", 2, 9, ring.Left)}, []string{"2"}},
+		"run unknown to the disk": {
+			[]ring.Member{run("2", "disk", 2, 10, ring.Active), run("3", "disk", 3, 10, ring.Active)},
+			[]string{"3", "2"},
+		},
 		"new disk, then rollback": {
 			[]ring.Member{first, run("2", "new", 2, 0, ring.Active), run("3", "new", 3, 9, ring.Active)},
 			[]string{"3", "1"},
@@ -458,7 +472,55 @@ func TestDiskRollbackIsReportedOnce(t *testing.T) {
 		require.Positive(t, reported)
 		w.advance(time.Minute)
 		h.MergeRemoteState(later)
+		h.kill()
+		h.activate().MergeRemoteState(later)
 		require.Equal(t, reported, h.Self().LostBefore)
+	})
+}
+
+// TestEntriesOfEarlierRunsAreNoRollback delivers the last entries of all earlier runs after each restart.
+func TestEntriesOfEarlierRunsAreNoRollback(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		w := newTestNetwork(t, "a-0", "b-0", "c-0")
+		activateThreeZones(w)
+		h := w.at("a-0")
+		var states [][]byte
+		for i := range maxRuns + 5 {
+			w.advance(time.Duration(i%5) * 3 * time.Second)
+			n := h.Node
+			if i%2 == 0 {
+				h.kill()
+			} else {
+				h.stop()
+			}
+			states = append(states, n.LocalState())
+			h.activate()
+			for _, state := range states {
+				h.MergeRemoteState(state)
+			}
+			require.Zero(t, h.Self().LostBefore, "restart %d", i)
+		}
+		saved, err := readFile[identity](h.Node, identityName)
+		require.NoError(t, err)
+		require.Len(t, saved.Runs, maxRuns)
+	})
+}
+
+// TestRollbackToDiskWithoutHistory restores a snapshot of release 0.1.0, which recorded no run history.
+func TestRollbackToDiskWithoutHistory(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		w := newTestNetwork(t, "a-0", "b-0", "c-0")
+		activateThreeZones(w)
+		h := w.at("a-0")
+		w.advance(time.Minute)
+		snapshot := h.disk()
+		require.Contains(t, string(snapshot[identityName]), `"runs"`)
+		snapshot[identityName] = bytes.ReplaceAll(snapshot[identityName], []byte(`"runs"`), []byte(`"ignored"`))
+		w.advance(time.Minute)
+		h.kill()
+		h.restore(snapshot)
+		h.activate()
+		w.eventually("the loss is announced", func() bool { return h.Self().LostBefore > 0 })
 	})
 }
 
