@@ -207,7 +207,8 @@ func TestRulesReadSourceTenants(t *testing.T) {
 
 	require.NoError(t, os.WriteFile(overrides, []byte("overrides: {owner: {rule_source_tenants: [a]}}"), 0o600))
 	require.NoError(t, n.limits.Reload())
+	// If the reload happens during an evaluation, the annotation of the alert can also contain the error.
 	await(func() bool {
-		return strings.Count(get("/prometheus/api/v1/rules"), "source_tenants lists tenant b") == 3
+		return strings.Count(get("/prometheus/api/v1/rules"), `"lastError":"source_tenants lists tenant b`) == 3
 	})
 }
