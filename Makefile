@@ -63,11 +63,15 @@ demo: ## run a node with example data and a Prometheus (options: DEMOARGS=-h)
 			github.com/prometheus/prometheus/cmd/prometheus; }; } 2>&1 | awk '!/^[A-Za-z0-9.\/_-]+$$/ { print; next } ++n % 100 == 0 { print "   " n " packages"; fflush() }'
 	@$(BIN)/demo $(DEMOARGS)
 
-# Two options keep the server binary below 60 MB on amd64. Functions are aligned to 16 bytes instead of 32.
-# Inlining is disabled in the OpenAPI and Kubernetes libraries, which no write or query uses.
-build: ## build static binaries into ./bin
-	CGO_ENABLED=0 $(GO) build -trimpath -ldflags '-s -w -funcalign=16' \
-		-gcflags 'github.com/pb33f/...=-l' -gcflags 'k8s.io/...=-l' -o $(BIN)/ ./cmd/duramen ./cmd/duramenctl
+build: bin/duramen bin/duramenctl ## build static binaries into ./bin
+
+# The end-to-end tests request these targets, so they run the binaries that users get. Go decides
+# whether a binary is up to date.
+.PHONY: bin/duramen bin/duramenctl bin/duramen-race
+bin/duramen bin/duramenctl:
+	CGO_ENABLED=0 $(GO) build -trimpath -ldflags '-s -w' -o $@ ./cmd/$(@F)
+bin/duramen-race:
+	CGO_ENABLED=1 $(GO) build -trimpath -race -o $@ ./cmd/duramen
 
 release: $(BIN)/helm ## build archives, packages, the image and the chart into ./dist (PLATFORMS)
 	tools/release/build
@@ -126,9 +130,8 @@ promql: ## run the upstream PromQL test scripts through the write and read paths
 	@echo "== PromQL scripts"
 	$(GO) test -vet=off -timeout 20m ./test/e2e/promql/...
 
-e2e: $(TOOLS) $(BIN)/helm ## run the short end-to-end tests with real processes
+e2e: build $(TOOLS) $(BIN)/helm ## run the short end-to-end tests with real processes
 	@echo "== end to end"
-	$(GO) build -o $(BIN)/e2e/ ./cmd/duramen ./cmd/duramenctl # build once, before the packages run in parallel
 	$(GO) test -vet=off -count=1 -p 2 -timeout 20m $$($(GO) list ./test/e2e/... | grep -v /e2e/promql)
 
 dashboards: $(TOOLS) ## run all dashboard queries, and wait for the usage series
@@ -178,11 +181,10 @@ alerts: ## test the alert generator specification in real time
 	@echo "== make alerts"
 	$(GO) test -count=1 -v -timeout 40m ./test/e2e/rules/specification -args -specification.tick=15s
 
-compliance: ## run the Prometheus alert generator compliance suite (Linux only)
+compliance: build ## run the Prometheus alert generator compliance suite (Linux only)
 	@echo "== make compliance"
-	$(GO) build -o $(BIN)/e2e/ ./cmd/duramen
 	cd tools/compliance && $(GO) build -ldflags '-s -w' -o $(BIN)/ tool
-	tools/compliance/run $(BIN)/e2e/duramen $(BIN)/alert_generator_compliance_tester \
+	tools/compliance/run $(BIN)/duramen $(BIN)/alert_generator_compliance_tester \
 		"$$(cd tools/compliance && $(GO) list -m -f '{{.Dir}}' github.com/prometheus/compliance)/alert_generator/rules.yaml"
 
 # Compares alerts and recorded series after outages of a single node and of clusters.

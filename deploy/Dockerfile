@@ -7,8 +7,7 @@ WORKDIR /src
 COPY go.mod go.sum ./
 RUN go mod download
 COPY . .
-RUN CGO_ENABLED=0 go build -trimpath -ldflags '-s -w -funcalign=16' \
-    -gcflags 'github.com/pb33f/...=-l' -gcflags 'k8s.io/...=-l' -o /out/ ./cmd/duramen ./cmd/duramenctl \
+RUN CGO_ENABLED=0 go build -trimpath -ldflags '-s -w' -o /out/ ./cmd/duramen ./cmd/duramenctl \
     && mkdir -p /out/data /out/root && mkdir -m 1777 /out/root/tmp
 
 FROM scratch

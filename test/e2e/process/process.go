@@ -249,8 +249,8 @@ func FreePort() (int, error) {
 	return 0, err
 }
 
-// Build builds cmd/duramen into bin/e2e and returns the path of the binary. If race is true, it
-// enables the race detector. An up-to-date binary is not rebuilt.
+// Build builds cmd/duramen as `make build` does, and returns the path of the binary. If race is true,
+// it enables the race detector. An up-to-date binary is not rebuilt.
 func Build(ctx context.Context, race bool) (string, error) { return BuildCommand(ctx, "duramen", race) }
 
 // BuildCommand is like Build, but builds the command in cmd/name.
@@ -260,19 +260,17 @@ func BuildCommand(ctx context.Context, name string, race bool) (string, error) {
 		return "", err
 	}
 
-	binary := filepath.Join(root, "bin", "e2e", name)
-	args := []string{"build"}
+	target := filepath.Join("bin", name)
 	if race {
-		binary += "-race"
-		args = append(args, "-race")
+		target += "-race"
 	}
 
-	cmd := exec.CommandContext(ctx, "go", append(args, "-o", binary, "./cmd/"+name)...)
+	cmd := exec.CommandContext(ctx, "make", target)
 	cmd.Dir = root
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return "", fmt.Errorf("build cmd/%s: %w\n%s", name, err, out)
 	}
-	return binary, nil
+	return filepath.Join(root, target), nil
 }
 
 // Tool returns the path of a tool in the repository's bin directory, such as promtool. It returns
