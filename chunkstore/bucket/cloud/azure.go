@@ -32,8 +32,7 @@ func NewAzure(cfg AzureConfig) (*Bucket, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open Azure container %s: %w", url, err)
 	}
-	a := azure{client}
-	return &Bucket{"Azure container " + url, driver{a.get, a.stat, a.put, a.list, a.remove}}, nil
+	return &Bucket{name: "Azure container " + url, driver: azure{client}}, nil
 }
 
 func newAzureClient(url, account, key string) (*container.Client, error) {

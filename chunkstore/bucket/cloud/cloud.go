@@ -34,23 +34,19 @@ const (
 	maxRangeBytes = 1 << 50
 )
 
-// driver sends the requests of one service. The functions get, stat and remove return
+// driver sends the requests of one service. The methods get, stat and remove return
 // bucket.ErrNotFound if the object is missing, but not if the bucket is missing.
-//
-// It is not an interface because of the binary size. The server uses text/template, so the linker
-// keeps all exported methods of every type that is reachable from an interface value. That would
-// include the whole API of both services.
-type driver struct {
+type driver interface {
 	// get reads a byte range, or the whole object if length is 0. It also returns the Content-Range
 	// header, and returns errPastEnd if the service rejects the range.
-	get  func(ctx context.Context, key string, off, length int64) (io.ReadCloser, string, error)
-	stat func(ctx context.Context, key string) (bucket.Object, error)
+	get(ctx context.Context, key string, off, length int64) (io.ReadCloser, string, error)
+	stat(ctx context.Context, key string) (bucket.Object, error)
 	// put must complete the upload only after r has returned io.EOF. With ifAbsent, it returns
 	// bucket.ErrExists if the key is in use.
-	put func(ctx context.Context, key string, r io.Reader, size int64, ifAbsent bool) error
+	put(ctx context.Context, key string, r io.Reader, size int64, ifAbsent bool) error
 	// list returns one page in any order, and the token of the next page if there is one.
-	list   func(ctx context.Context, prefix, delimiter, token string) ([]bucket.Object, string, error)
-	remove func(ctx context.Context, key string) error
+	list(ctx context.Context, prefix, delimiter, token string) ([]bucket.Object, string, error)
+	remove(ctx context.Context, key string) error
 }
 
 var errPastEnd = errors.New("range starts after the end of the object")

@@ -43,8 +43,7 @@ func NewGCS(cfg GCSConfig) (*Bucket, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open %s: %w", name, err)
 	}
-	g := gcs{service.Objects, cfg.BucketName}
-	return &Bucket{name, driver{g.get, g.stat, g.put, g.list, g.remove}}, nil
+	return &Bucket{name: name, driver: gcs{service.Objects, cfg.BucketName}}, nil
 }
 
 func (g gcs) get(ctx context.Context, key string, off, length int64) (io.ReadCloser, string, error) {
