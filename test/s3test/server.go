@@ -51,8 +51,13 @@ type Server struct {
 }
 
 // Start starts an S3 server with an empty data directory. The server is killed when the test ends.
+// With -short, Start skips the test, because `make test` does not build the server.
 func Start(t testing.TB, o Options) *Server {
 	t.Helper()
+	if testing.Short() {
+		t.Skip("needs an S3 server")
+	}
+
 	port, err := process.FreePort()
 	require.NoError(t, err)
 	s := &Server{dir: t.TempDir(), scratch: t.TempDir(), address: "127.0.0.1:" + strconv.Itoa(port)}

@@ -1,8 +1,8 @@
 // Package testseed provides the seeds of random tests.
 //
 // By default the seeds are fixed, so that the tests pass or fail alike for every user. The
-// environment variable TEST_SEED selects another seed. `make thorough`, `make fuzz` and
-// `make chaos` set it to a new value in each run. The package must be used only by tests.
+// environment variable TEST_SEED selects another seed. `make explore` sets it to a new value in each
+// run. With -short, a test uses one seed. The package must be used only by tests.
 package testseed
 
 import (
@@ -40,8 +40,8 @@ func New(t testing.TB) uint64 {
 	return seed
 }
 
-// Rounds multiplies n, the number of rounds in the short form of a test, by the environment
-// variable TEST_ROUNDS. The variable defaults to 1. `make thorough` and `make fuzz` set it.
+// Rounds multiplies n, the number of rounds in the default form of a test, by the environment
+// variable TEST_ROUNDS. The variable defaults to 1. Some of the slow suites set it.
 func Rounds(n int) int {
 	times, err := strconv.Atoi(os.Getenv("TEST_ROUNDS"))
 	if err != nil {
@@ -50,7 +50,7 @@ func Rounds(n int) int {
 	return n * times
 }
 
-// Long reports whether the tests run in a longer form than under `make test`.
+// Long reports whether the tests run in a longer form than under `make check`.
 func Long() bool { return Rounds(1) > 1 }
 
 // Every yields every stride-th number below n. The seed selects the first number. In the long
@@ -69,7 +69,7 @@ func Every(stride int, seed uint64, n int) iter.Seq[int] {
 // logs the seed that failed.
 //
 // regressions are the seeds that have exposed a fault in this test. If TEST_SEED is not set, Each
-// yields them first.
+// yields them first. With -short, Each yields only Value.
 func Each(t testing.TB, n int, regressions ...uint64) iter.Seq[uint64] {
 	var seeds []uint64
 	if os.Getenv("TEST_SEED") == "" {
@@ -78,6 +78,9 @@ func Each(t testing.TB, n int, regressions ...uint64) iter.Seq[uint64] {
 	first := Value()
 	for i := range Rounds(n) {
 		seeds = append(seeds, first+uint64(i))
+	}
+	if testing.Short() {
+		seeds = []uint64{first}
 	}
 
 	return func(yield func(uint64) bool) {
