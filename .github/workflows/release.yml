@@ -27,8 +27,14 @@ jobs:
     needs: version
     uses: ./.github/workflows/ci.yml
 
+  suites:
+    needs: version
+    uses: ./.github/workflows/suites.yml
+    with:
+      target: suites
+
   publish:
-    needs: ci
+    needs: [ci, suites]
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     permissions:

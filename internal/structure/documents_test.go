@@ -82,6 +82,9 @@ func isCurrentDocument(file string) bool {
 func TestDocumentedMakeTargetsExist(t *testing.T) {
 	makefile, err := os.ReadFile(filepath.Join(root, "Makefile"))
 	require.NoError(t, err)
+	included, err := os.ReadFile(filepath.Join(root, "tools", "tools.mk"))
+	require.NoError(t, err)
+	makefile = append(makefile, included...)
 
 	checked := 0
 	forEachFile(t, func(file string, data []byte) {

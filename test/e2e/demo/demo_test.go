@@ -8,6 +8,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"flag"
 	"fmt"
 	"io"
 	"net"
@@ -119,9 +120,15 @@ func freeAddress(t *testing.T) string {
 	return fmt.Sprintf("127.0.0.1:%d", port)
 }
 
+var buildAll = flag.Bool("demo.build", false, "Also test the build of Prometheus, which is slow.")
+
 // TestMakeDemoBuildsPrometheus checks that `make demo` builds all binaries, including Prometheus,
 // into an empty directory.
 func TestMakeDemoBuildsPrometheus(t *testing.T) {
+	if !*buildAll {
+		t.Skip("links a Prometheus server; run `make suites ONLY=demo`")
+	}
+
 	bin := t.TempDir()
 	term := startTerminal(t, "make", "demo", "BIN="+bin, "DEMOARGS=-h")
 	<-term.done

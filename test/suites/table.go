@@ -1,0 +1,144 @@
+package main
+
+import (
+	"slices"
+	"time"
+)
+
+// The timeout of the suite replaces the timeout of go test.
+const (
+	// goTest is verbose, so a skipped test fails the suite. See checkLog.
+	goTest = "go test -vet=off -count=1 -timeout=0 -v "
+	// goTestQuiet is for commands that run whole trees of packages, in which some tests always skip.
+	goTestQuiet = "go test -vet=off -count=1 -timeout=0 "
+
+	withCgo = "CGO_ENABLED=1 " // The race detector requires cgo.
+)
+
+// table returns the suites in the order in which they run. docs/development/testing.md states the
+// purpose of each suite. The fuzzers cannot repeat their inputs, so they run only if explore is true.
+// They run last, because they write failing inputs to the work tree.
+func table(explore bool) []suite {
+	if !explore {
+		return repeatableSuites
+	}
+	fuzzers := suite{name: "fuzzers", timeout: 45 * time.Minute, commands: []string{"tools/fuzz 30s"}}
+	return append(slices.Clone(repeatableSuites), fuzzers)
+}
+
+// repeatableSuites do a fixed amount of work, and derive all random choices from the seed.
+var repeatableSuites = []suite{
+	{
+		name: "dashboards", timeout: 10 * time.Minute, targets: []string{"build", "tools"},
+		commands: []string{goTest + "-run TestDashboards ./test/e2e/deploy -args -dashboards.usage"},
+	},
+	{
+		name: "hostile", timeout: 15 * time.Minute, targets: []string{"build"},
+		commands: []string{
+			goTest + "-run TestNoQuery ./test/e2e/hostile -args -hostile.queries=500 -hostile.senders=20 " +
+				"-hostile.timeout=10s",
+			goTest + "-run TestOneTenant ./test/e2e/hostile -args -hostile.days=365 -hostile.series=2000 " +
+				"-hostile.parallel=64 -hostile.memory=1073741824 -hostile.duration=60s",
+		},
+	},
+	{
+		name: "manyblocks", timeout: 30 * time.Minute, targets: []string{"build", "tools"},
+		commands: []string{goTest + "-run TestManyBlocks ./test/e2e -args -e2e.tenants=1000 -e2e.blocks=100"},
+	},
+	{
+		name: "tenmillion", timeout: 20 * time.Minute, targets: []string{"build", "tools"},
+		commands: []string{goTest + "-run TestLoadAndVerify ./test/e2e -args -e2e.samples=10000000 -e2e.kills=7"},
+	},
+	{
+		name: "upgrade", timeout: 30 * time.Minute, targets: []string{"build"},
+		commands: []string{goTest + "-run TestUpgrade ./test/e2e/cluster -args -e2e.from=previous"},
+	},
+	{
+		name: "clouds", timeout: 20 * time.Minute, programs: []string{"node", "npm"},
+		targets:  []string{"build", "emulators"},
+		commands: []string{goTest + "./test/e2e/clouds -args -clouds.emulators"},
+	},
+	{
+		name: "demo", timeout: 20 * time.Minute, targets: []string{"build"},
+		commands: []string{goTest + "-run TestMakeDemoBuildsPrometheus ./test/e2e/demo -args -demo.build"},
+	},
+	{
+		name: "migration", timeout: 30 * time.Minute, targets: []string{"build", "tools", "peers"},
+		commands: []string{goTest + "./test/e2e/migration -args -e2e.peers"},
+	},
+	{
+		name: "protocols", timeout: 30 * time.Minute,
+		targets: []string{"build", "tools", "collector", "victoriametrics"},
+		commands: []string{
+			goTest + "./test/e2e/protocols -args -protocols.full",
+			goTest + "-run TestPushedValueLastsForADay ./cmd/duramen/app -args -pushgateway.full",
+		},
+	},
+	{
+		name: "simulate", timeout: 45 * time.Minute,
+		commands: []string{
+			"SCALE_FULL=1 " + goTest + "-p 1 -run TestScale " +
+				"$(git grep -l SCALE_FULL -- '*_test.go' | xargs dirname | sort -u | sed 's|^|./|')",
+		},
+	},
+	{
+		name: "largecluster", timeout: 30 * time.Minute,
+		commands: []string{goTest + "-run TestLargeClusterLiveness ./ring/gossip -args -members=300"},
+	},
+	{
+		name: "fuzz", timeout: 45 * time.Minute,
+		commands: []string{
+			"TEST_ROUNDS=250 " + goTestQuiet + "./chunkstore/oracle ./compactor/oracle ./compactor/plan " +
+				"./compactor/merge ./distributor/replication ./distributor/hapair",
+			"TEST_ROUNDS=50 " + goTest + "-run MatchPrometheus ./querier/node",
+		},
+	},
+	{
+		name: "thorough", timeout: 45 * time.Minute, programs: []string{"cc"}, targets: []string{"tools"},
+		commands: []string{
+			"TEST_ROUNDS=10 " + goTestQuiet + "$(go list ./... | grep -v -E '/test/(e2e|integration)')",
+			withCgo + goTestQuiet + "-race ./chunkstore/oracle ./compactor/oracle ./compactor/merge",
+		},
+	},
+	{
+		name: "chaos", timeout: 45 * time.Minute, programs: []string{"cc"},
+		targets: []string{"build", "bin/duramen-race", "tools"},
+		commands: []string{
+			"TEST_ROUNDS=25 " + goTestQuiet + "-run TestRandomFaultScenarios ./ring/gossip",
+			goTest + "./test/e2e/stalering -args -e2e.stories=20",
+			withCgo + goTest + "-race -run OnS3 ./test/e2e/lifecycle -args -e2e.faults=20",
+			goTest + "./test/e2e -args -e2e.faults=20 -e2e.race",
+			goTest + "-run TestChaos ./test/e2e/cluster -args -e2e.faults=20",
+			goTest + "-run TestChaos ./test/e2e/compaction -args -e2e.faults=20",
+		},
+	},
+	{
+		name: "kubernetes", timeout: 45 * time.Minute, programs: []string{"micromamba", "nft", "ip", "openssl"},
+		targets:  []string{"build"},
+		commands: []string{"test/kubernetes/run"},
+	},
+	{
+		name: "soak", timeout: 45 * time.Minute,
+		commands: []string{goTest + "./test/e2e/soak -args -soak.days=3 -soak.speed=170"},
+	},
+	{
+		name: "alerts", timeout: 40 * time.Minute, mostlyIdle: true, targets: []string{"build"},
+		commands: []string{goTest + "./test/e2e/rules/specification -args -specification.tick=15s"},
+	},
+	{
+		name: "compliance", timeout: 45 * time.Minute, mostlyIdle: true, programs: []string{"unshare", "ip", "curl"},
+		targets: []string{"build", "compliance-tester"},
+		commands: []string{
+			`tools/compliance/run bin/duramen bin/alert_generator_compliance_tester "$(go -C tools/compliance ` +
+				`list -m -f '{{.Dir}}' github.com/prometheus/compliance)/alert_generator/rules.yaml"`,
+		},
+	},
+	{
+		name: "outage", timeout: 40 * time.Minute, mostlyIdle: true, targets: []string{"build", "tools"},
+		commands: []string{goTest + "-parallel 4 -run TestOutage ./test/e2e/rules -args -outage.duration=8m"},
+	},
+	{
+		name: "ha", timeout: 20 * time.Minute, mostlyIdle: true, targets: []string{"build", "tools"},
+		commands: []string{goTest + "-parallel 4 ./test/e2e/ha -args -ha.full"},
+	},
+}
