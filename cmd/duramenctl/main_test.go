@@ -22,6 +22,18 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m)
 }
 
+// command returns a function that runs a command in this process, and returns its exit code and output.
+//
+// Tests that need only the command line belong in this package, because each further test binary takes
+// seconds to link. A subpackage has tests only if they need its internals.
+func command(path ...string) func(t *testing.T, args ...string) (code int, stdout, stderr string) {
+	return func(t *testing.T, args ...string) (int, string, string) {
+		var out, errs bytes.Buffer
+		code := cli.Main(t.Context(), root(), slices.Concat(path, args), cli.Env{Stdout: &out, Stderr: &errs})
+		return code, out.String(), errs.String()
+	}
+}
+
 // runProcess runs duramenctl as a child process and returns its exit code and output.
 func runProcess(t *testing.T, args ...string) (code int, stdout, stderr string) {
 	t.Helper()

@@ -1,4 +1,4 @@
-package manifest
+package main
 
 import (
 	"bytes"
@@ -14,24 +14,16 @@ import (
 	"github.com/prometheus/prometheus/storage"
 	"github.com/prometheus/prometheus/tsdb"
 	"github.com/stretchr/testify/require"
-	"go.uber.org/goleak"
 
 	"github.com/duramendb/duramen/chunkstore/block"
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/manifest"
+	"github.com/duramendb/duramen/chunkstore/manifest/reconcile"
 	"github.com/duramendb/duramen/cmd/duramenctl/blocks"
 	"github.com/duramendb/duramen/cmd/duramenctl/cli"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
-
-func invoke(t *testing.T, args ...string) (code int, stdout, stderr string) {
-	t.Helper()
-	var out, errs bytes.Buffer
-	env := cli.Env{Stdout: &out, Stderr: &errs}
-	code = cli.Main(t.Context(), Command(), args, env)
-	return code, out.String(), errs.String()
-}
+var runManifest = command("manifest")
 
 // id returns the n-th ULID.
 func id(n byte) ulid.ULID { return ulid.ULID{0, 0, 0, 0, 0, n} }
@@ -114,7 +106,7 @@ func newTestBucket(t *testing.T) (dir string) {
 
 func TestShow(t *testing.T) {
 	dir := newTestBucket(t)
-	code, out, errs := invoke(t, "show", "-bucket="+dir, "a")
+	code, out, errs := runManifest(t, "show", "-bucket="+dir, "a")
 	require.Equal(t, cli.ExitOK, code, errs)
 	require.Regexp(t, `^tenant a, version 4, written 2\d{3}-.*, \d+ B\nversions in the bucket: 1 3 4\nBLOCK +FROM `,
 		out)
@@ -123,20 +115,24 @@ func TestShow(t *testing.T) {
 	require.Contains(t, out, "removed: "+id(3).String()+" at 1970-01-01 00:00:01\n")
 	require.Contains(t, out,
 		"lost: samples from 1970-01-01 00:00:00 to 1970-01-01 01:00:00: segment 7 of block x was damaged\n")
-	code, out, _ = invoke(t, "show", "-bucket="+dir, "-version=1", "a")
+	code, out, _ = runManifest(t, "show", "-bucket="+dir, "-version=1", "a")
 	require.Equal(t, cli.ExitOK, code)
 	require.Contains(t, out, id(1).String())
 	require.NotContains(t, out, id(4).String())
 
-	code, out, _ = invoke(t, "show", "-bucket="+dir, "-format=json", "a")
+	code, out, _ = runManifest(t, "show", "-bucket="+dir, "-format=json", "a")
 	require.Equal(t, cli.ExitOK, code)
-	var s showOutput
+	var s struct {
+		manifest.Version
+		Versions []uint64
+		Manifest *manifest.Manifest
+	}
 	require.NoError(t, json.Unmarshal([]byte(out), &s))
 	require.Equal(t, []uint64{1, 3, 4}, s.Versions)
 	require.Equal(t, id(4), s.Manifest.Blocks[0].ULID)
 	require.Positive(t, s.Bytes)
 
-	code, out, _ = invoke(t, "show", "-bucket="+dir)
+	code, out, _ = runManifest(t, "show", "-bucket="+dir)
 	require.Equal(t, cli.ExitOK, code)
 	require.Regexp(t, `(?m)^a +4 +1 +1000 +4.00 KiB +1970-01-01 08:00 +1970-01-01 10:00 +1 +1 +readable\nb +1 +1 `+
 		`+1000 +2.00 KiB .* 0 +0 +readable$`, out)
@@ -150,7 +146,7 @@ func TestShowPrintsRemovalTimeOfExpiredBlocks(t *testing.T) {
 	written := time.Date(2026, 5, 1, 0, 0, 0, 0, time.UTC)
 	require.NoError(t, os.Chtimes(name, written, written))
 	for grace, until := range map[string]string{"72h": "2026-05-03 23:00:00", "0s": "2026-05-01 00:00:00"} {
-		code, out, errs := invoke(t, "show", "-bucket="+dir, "-retention-grace-period="+grace, "a")
+		code, out, errs := runManifest(t, "show", "-bucket="+dir, "-retention-grace-period="+grace, "a")
 		require.Equal(t, cli.ExitOK, code, errs)
 		require.Contains(t, out, "past retention, kept until "+until)
 	}
@@ -172,23 +168,23 @@ func TestShowReportsCorruptManifest(t *testing.T) {
 	} {
 		require.NoError(t, os.WriteFile(newest, data, 0o600))
 		for _, args := range [][]string{{"show", "a"}, {"diff", "a"}, {"diff", "a", "1"}} {
-			code, out, errs := invoke(t, append(args, "-bucket="+dir)...)
+			code, out, errs := runManifest(t, append(args, "-bucket="+dir)...)
 			require.Equal(t, cli.ExitCheckFailed, code, args)
 			require.Contains(t, errs, manifest.Key("a", 4))
 			require.Contains(t, errs, text)
 			require.Contains(t, errs, "the latest readable version is 3")
 			require.Empty(t, out)
 		}
-		code, _, _ := invoke(t, "show", "-bucket="+dir, "-version=3", "a")
+		code, _, _ := runManifest(t, "show", "-bucket="+dir, "-version=3", "a")
 		require.Equal(t, cli.ExitOK, code)
-		code, out, errs := invoke(t, "show", "-bucket="+dir)
+		code, out, errs := runManifest(t, "show", "-bucket="+dir)
 		require.Equal(t, cli.ExitCheckFailed, code)
 		require.Regexp(t, `(?m)^a +4 .* unreadable\nb .* readable$`, out)
 		require.Contains(t, errs, text)
 	}
 	putBlock(t, dir, 1, block.MetaName)
 	require.NoError(t, os.RemoveAll(filepath.Join(dir, "a", "duramen")))
-	code, out, errs := invoke(t, "show", "-bucket="+dir)
+	code, out, errs := runManifest(t, "show", "-bucket="+dir)
 	require.Equal(t, cli.ExitCheckFailed, code)
 	require.Regexp(t, `(?m)^a .* no manifest$`, out)
 	require.Contains(t, errs, "tenant a has no manifest in ")
@@ -196,7 +192,7 @@ func TestShowReportsCorruptManifest(t *testing.T) {
 
 func TestDiffBetweenVersions(t *testing.T) {
 	dir := newTestBucket(t)
-	code, out, errs := invoke(t, "diff", "-bucket="+dir, "a", "1", "3")
+	code, out, errs := runManifest(t, "diff", "-bucket="+dir, "a", "1", "3")
 	require.Equal(t, cli.ExitOK, code, errs)
 	require.Contains(t, out, "tenant a, from version 1 to 3: 1 blocks added, 2 removed, 0 changed\n")
 	require.Contains(t, out, "+ "+id(4).String()+
@@ -206,12 +202,12 @@ func TestDiffBetweenVersions(t *testing.T) {
 	require.Contains(t, out, "removal record added: "+id(9).String()+"\n")
 
 	// A diff from a newer to an older version must not report samples as gone.
-	code, out, _ = invoke(t, "diff", "-bucket="+dir, "a", "3", "1")
+	code, out, _ = runManifest(t, "diff", "-bucket="+dir, "a", "3", "1")
 	require.Equal(t, cli.ExitOK, code)
 	require.Regexp(t, `(?m)^- `+id(4).String()+` .*; it was added after version 1$`, out)
 	require.NotContains(t, out, "are gone")
 
-	code, out, _ = invoke(t, "diff", "-bucket="+dir, "a", "3")
+	code, out, _ = runManifest(t, "diff", "-bucket="+dir, "a", "3")
 	require.Equal(t, cli.ExitOK, code)
 	require.Regexp(t, `(?m)^- `+id(3).String()+` .*; its samples are gone$`, out)
 	require.Contains(t, out, "~ "+id(4).String()+
@@ -219,9 +215,15 @@ func TestDiffBetweenVersions(t *testing.T) {
 	require.Contains(t, out, "lost: samples from 1970-01-01 00:00:00 to 1970-01-01 01:00:00: ")
 	require.Contains(t, out, "removal record added: "+id(3).String()+"\nremoval record dropped: "+id(9).String()+"\n")
 
-	code, out, _ = invoke(t, "diff", "-bucket="+dir, "-format=json", "a", "4", "1")
+	code, out, _ = runManifest(t, "diff", "-bucket="+dir, "-format=json", "a", "4", "1")
 	require.Equal(t, cli.ExitOK, code)
-	var c versionDiff
+	var c struct {
+		Added   []manifest.Block
+		Removed []struct {
+			manifest.Block
+			CoveredBy []ulid.ULID `json:"covered_by"`
+		}
+	}
 	require.NoError(t, json.Unmarshal([]byte(out), &c))
 	require.Len(t, c.Added, 3)
 	require.Equal(t, id(4), c.Removed[0].ULID)
@@ -231,7 +233,7 @@ func TestDiffBetweenVersions(t *testing.T) {
 func TestDiffAgainstBucket(t *testing.T) {
 	dir := newTestBucket(t)
 	putBlock(t, dir, 4, block.MetaName, block.IndexName, block.SegmentName(1))
-	code, out, errs := invoke(t, "diff", "-bucket="+dir, "a")
+	code, out, errs := runManifest(t, "diff", "-bucket="+dir, "a")
 	require.Equal(t, cli.ExitOK, code, errs)
 	require.Equal(t,
 		"tenant a, version 4: 1 blocks in the manifest, 0 incomplete, 0 in the bucket but not in the manifest\n", out)
@@ -241,7 +243,7 @@ func TestDiffAgainstBucket(t *testing.T) {
 	putBlock(t, dir, 3, block.MetaName)
 	putBlock(t, dir, 7, block.MetaName)
 	putBlock(t, dir, 8, block.IndexName)
-	code, out, errs = invoke(t, "diff", "-bucket="+dir, "a")
+	code, out, errs = runManifest(t, "diff", "-bucket="+dir, "a")
 	require.Equal(t, cli.ExitCheckFailed, code)
 	require.Contains(t, errs,
 		"block "+id(4).String()+" is in the manifest (the tenant's block list) but is missing index")
@@ -251,7 +253,7 @@ func TestDiffAgainstBucket(t *testing.T) {
 	require.Contains(t, out, "+ "+id(7).String()+" 1 objects, 1 B; not in the manifest\n")
 	require.Contains(t, out,
 		"+ "+id(8).String()+" 1 objects, 1 B; not in the manifest, no meta.json (upload in progress or aborted)\n")
-	code, out, _ = invoke(t, "diff", "-bucket="+dir, "-format=json", "a")
+	code, out, _ = runManifest(t, "diff", "-bucket="+dir, "-format=json", "a")
 	require.Equal(t, cli.ExitCheckFailed, code)
 	var d struct{ Blocks []blocks.Status }
 	require.NoError(t, json.Unmarshal([]byte(out), &d))
@@ -259,7 +261,7 @@ func TestDiffAgainstBucket(t *testing.T) {
 	require.Equal(t, "missing index", d.Blocks[0].Note)
 }
 
-func TestUsageAndNotFoundErrors(t *testing.T) {
+func TestManifestUsageAndNotFoundErrors(t *testing.T) {
 	dir := newTestBucket(t)
 	for code, lines := range map[int][][]string{
 		cli.ExitUsage: {
@@ -287,7 +289,7 @@ func TestUsageAndNotFoundErrors(t *testing.T) {
 		},
 	} {
 		for _, args := range lines {
-			got, _, errs := invoke(t, args...)
+			got, _, errs := runManifest(t, args...)
 			require.Equal(t, code, got, "%q: %s", args, errs)
 		}
 	}
@@ -325,35 +327,35 @@ func bucketOfBlocks(t *testing.T, n int) (dir string, ids []ulid.ULID) {
 
 func TestRebuild(t *testing.T) {
 	dir, ids := bucketOfBlocks(t, 3)
-	code, _, errs := invoke(t, "rebuild", "-bucket="+dir, "a")
+	code, _, errs := runManifest(t, "rebuild", "-bucket="+dir, "a")
 	require.Equal(t, cli.ExitFailed, code)
 	require.Contains(t, errs, "is not corrupt: there is nothing to rebuild")
 
 	newest := filepath.Join(dir, filepath.FromSlash(manifest.Key("a", 3)))
 	require.NoError(t, os.WriteFile(newest, []byte("damaged"), 0o600))
-	code, out, errs := invoke(t, "rebuild", "-bucket="+dir, "a")
+	code, out, errs := runManifest(t, "rebuild", "-bucket="+dir, "a")
 	require.Equal(t, cli.ExitOK, code, errs)
 	require.Contains(t, out,
 		"manifest version 3 is unreadable; changes since the readable version 2:\n+ "+ids[2].String()+" ")
 	require.Contains(t, out, "dry run: use -accept-lost-tombstones to write manifest version 4 with 3 blocks\n")
-	code, _, _ = invoke(t, "show", "-bucket="+dir, "a")
+	code, _, _ = runManifest(t, "show", "-bucket="+dir, "a")
 	require.Equal(t, cli.ExitCheckFailed, code, "a dry run writes nothing")
 
 	require.NoError(t, os.Remove(filepath.Join(dir, "a", ids[2].String(), "index")))
-	code, out, errs = invoke(t, "rebuild", "-bucket="+dir, "-accept-lost-tombstones", "-format=json", "a")
+	code, out, errs = runManifest(t, "rebuild", "-bucket="+dir, "-accept-lost-tombstones", "-format=json", "a")
 	require.Equal(t, cli.ExitCheckFailed, code, errs)
-	var r rebuildOutput
+	var r reconcile.RebuildResult
 	require.NoError(t, json.Unmarshal([]byte(out), &r))
 	require.EqualValues(t, 4, r.Manifest.Version)
 	require.Len(t, r.Manifest.Blocks, 2)
 	require.Equal(t, ids[2], r.Excluded[0].ULID)
 	require.Len(t, r.Manifest.Lost, 1)
-	code, out, _ = invoke(t, "show", "-bucket="+dir, "a")
+	code, out, _ = runManifest(t, "show", "-bucket="+dir, "a")
 	require.Equal(t, cli.ExitOK, code)
 	require.Contains(t, out, "tenant a, version 4, ")
 
 	require.NoError(t, os.RemoveAll(filepath.Join(dir, "a", ids[0].String())))
-	code, out, errs = invoke(t, "rebuild", "-bucket="+dir, "-accept-lost-tombstones", "-force", "a")
+	code, out, errs = runManifest(t, "rebuild", "-bucket="+dir, "-accept-lost-tombstones", "-force", "a")
 	require.Equal(t, cli.ExitCheckFailed, code)
 	require.Contains(t, out, "damaged: "+ids[0].String()+": not in the bucket\n")
 	require.Contains(t, out, "lost: "+ids[2].String()+": incomplete: index is missing\n")
@@ -362,7 +364,7 @@ func TestRebuild(t *testing.T) {
 
 	require.NoError(t, os.RemoveAll(filepath.Join(dir, "a", ids[2].String())))
 	require.NoError(t, os.RemoveAll(filepath.Join(dir, "a", "duramen")))
-	code, out, errs = invoke(t, "rebuild", "-bucket="+dir, "a")
+	code, out, errs = runManifest(t, "rebuild", "-bucket="+dir, "a")
 	require.Equal(t, cli.ExitOK, code, errs)
 	require.Contains(t, out, "tenant a has no manifest\n+ "+ids[1].String())
 }
@@ -370,7 +372,7 @@ func TestRebuild(t *testing.T) {
 func TestRebuildRejectsBucketOfNewerRelease(t *testing.T) {
 	dir := newTestBucket(t)
 	put(t, dir, "~duramen/identity.json", []byte(`{"id":"ABC","format_level":1000}`))
-	code, _, stderr := invoke(t, "rebuild", "-bucket="+dir, "-force", "-accept-lost-tombstones", "a")
+	code, _, stderr := runManifest(t, "rebuild", "-bucket="+dir, "-force", "-accept-lost-tombstones", "a")
 	require.Equal(t, cli.ExitFailed, code)
 	require.Contains(t, stderr, "finalized at format level 1000")
 }

@@ -1,4 +1,4 @@
-package backfill
+package main
 
 import (
 	"context"
@@ -20,7 +20,6 @@ import (
 	"github.com/prometheus/prometheus/tsdb"
 	"github.com/prometheus/prometheus/tsdb/tombstones"
 	"github.com/stretchr/testify/require"
-	"go.uber.org/goleak"
 
 	"github.com/duramendb/duramen/chunkstore/block"
 	"github.com/duramendb/duramen/chunkstore/bucket"
@@ -29,27 +28,19 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+var runUpload = command("blocks", "upload")
 
-// invoke runs the command in process and returns its exit code and output.
-func invoke(t *testing.T, args ...string) (code int, out, errs string) {
-	t.Helper()
-	var o, e strings.Builder
-	code = cli.Main(t.Context(), Command(), args, cli.Env{Stdout: &o, Stderr: &e})
-	return code, o.String(), e.String()
-}
-
-// fixture holds a directory of local blocks and a filesystem bucket.
-type fixture struct {
+// uploadFixture holds a directory of local blocks and a filesystem bucket.
+type uploadFixture struct {
 	t          *testing.T
 	local, dir string
 	bucketFlag string
 	bkt        *bucket.Filesystem
 }
 
-func newFixture(t *testing.T) *fixture {
+func newUploadFixture(t *testing.T) *uploadFixture {
 	t.Helper()
-	w := &fixture{t: t, local: t.TempDir(), dir: t.TempDir()}
+	w := &uploadFixture{t: t, local: t.TempDir(), dir: t.TempDir()}
 	w.bucketFlag = "-bucket=" + w.dir
 	var err error
 	w.bkt, err = bucket.NewFilesystem(w.dir)
@@ -59,7 +50,7 @@ func newFixture(t *testing.T) *fixture {
 }
 
 // manifest returns the current manifest of the test tenant.
-func (w *fixture) manifest() *manifest.Manifest {
+func (w *uploadFixture) manifest() *manifest.Manifest {
 	w.t.Helper()
 	m, err := manifest.NewOwner(w.bkt, time.Now, slog.New(slog.DiscardHandler), nil).Current(w.t.Context(), "team-a")
 	require.NoError(w.t, err)
@@ -68,7 +59,7 @@ func (w *fixture) manifest() *manifest.Manifest {
 
 // add writes a local block with three series that start at from. It returns the block's directory
 // and ID.
-func (w *fixture) add(from time.Time, step time.Duration) (string, ulid.ULID) {
+func (w *uploadFixture) add(from time.Time, step time.Duration) (string, ulid.ULID) {
 	w.t.Helper()
 	writer, err := tsdb.NewBlockWriter(slog.New(slog.DiscardHandler), w.local, 1<<40)
 	require.NoError(w.t, err)
@@ -91,17 +82,17 @@ func (w *fixture) add(from time.Time, step time.Duration) (string, ulid.ULID) {
 var longAgo = time.Date(2025, 3, 1, 0, 0, 0, 0, time.UTC)
 
 func TestUploadDirectoryIsIdempotent(t *testing.T) {
-	w := newFixture(t)
+	w := newUploadFixture(t)
 	_, second := w.add(longAgo.Add(2*time.Hour), time.Minute)
 	_, first := w.add(longAgo, time.Minute)
 	require.NoError(t, os.Mkdir(filepath.Join(w.local, "wal"), 0o755))
 
-	code, out, errs := invoke(t, w.bucketFlag, "-tenant=team-a", "-dry-run", w.local)
+	code, out, errs := runUpload(t, w.bucketFlag, "-tenant=team-a", "-dry-run", w.local)
 	require.Equal(t, cli.ExitOK, code, errs)
 	require.Contains(t, out, "2 blocks would be uploaded")
 	require.Empty(t, w.manifest().Blocks)
 
-	code, out, errs = invoke(t, w.bucketFlag, "-tenant=team-a", "-external-label=cluster=eu",
+	code, out, errs = runUpload(t, w.bucketFlag, "-tenant=team-a", "-external-label=cluster=eu",
 		"-external-label=n=1", w.local)
 	require.Equal(t, cli.ExitOK, code, errs)
 	require.Less(t, strings.Index(out, first.String()), strings.Index(out, second.String()),
@@ -111,21 +102,21 @@ func TestUploadDirectoryIsIdempotent(t *testing.T) {
 	require.Contains(t, errs, "its most recent samples are only in the WAL")
 	m := w.manifest()
 	require.Len(t, m.Blocks, 2)
-	require.Equal(t, writer, m.Blocks[0].Writer)
+	require.Equal(t, "duramenctl", m.Blocks[0].Writer)
 	require.Positive(t, m.Blocks[0].SeriesIndexBytes)
 	meta, err := block.FetchMeta(t.Context(), w.bkt, "team-a", first)
 	require.NoError(t, err)
 	require.Equal(t, map[string]string{"cluster": "eu", "n": "1"}, meta.Thanos.Labels)
 
 	_, third := w.add(longAgo.Add(4*time.Hour), time.Minute)
-	code, out, errs = invoke(t, w.bucketFlag, "-tenant=team-a", "-external-label=cluster=eu", "-external-label=n=1",
+	code, out, errs = runUpload(t, w.bucketFlag, "-tenant=team-a", "-external-label=cluster=eu", "-external-label=n=1",
 		w.local, filepath.Join(w.local, third.String()))
 	require.Equal(t, cli.ExitOK, code, errs)
 	require.Equal(t, 2, strings.Count(out, ": already uploaded\n"))
 	require.Contains(t, out, "1 blocks uploaded")
 	require.Len(t, w.manifest().Blocks, 3)
 
-	code, _, errs = invoke(t, w.bucketFlag, "-tenant=team-a", w.local)
+	code, _, errs = runUpload(t, w.bucketFlag, "-tenant=team-a", w.local)
 	require.Equal(t, cli.ExitCheckFailed, code)
 	require.Contains(t, errs, "the block in the bucket has external labels map[cluster:eu n:1]")
 }
@@ -161,11 +152,11 @@ func TestUploadSkipsInvalidBlocks(t *testing.T) {
 		}, "clean_tombstones"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			w := newFixture(t)
+			w := newUploadFixture(t)
 			bad, badID := w.add(longAgo, time.Minute)
 			_, good := w.add(longAgo.Add(2*time.Hour), time.Minute)
 			tt.modify(t, bad)
-			code, out, errs := invoke(t, w.bucketFlag, "-tenant=team-a", w.local)
+			code, out, errs := runUpload(t, w.bucketFlag, "-tenant=team-a", w.local)
 			require.Equal(t, cli.ExitCheckFailed, code, out)
 			require.Contains(t, errs, tt.want)
 			require.Contains(t, errs, badID.String())
@@ -181,7 +172,7 @@ func TestUploadSkipsInvalidBlocks(t *testing.T) {
 // TestUploadSkipsCompactedParents covers the few minutes for which Prometheus keeps the parents of
 // a compacted block.
 func TestUploadSkipsCompactedParents(t *testing.T) {
-	w := newFixture(t)
+	w := newUploadFixture(t)
 	_, parent := w.add(longAgo, time.Minute)
 	dir, child := w.add(longAgo, time.Minute)
 	meta, err := block.ReadMeta(dir)
@@ -192,13 +183,13 @@ func TestUploadSkipsCompactedParents(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, os.WriteFile(filepath.Join(dir, block.MetaName), data, 0o600))
 
-	code, _, errs := invoke(t, w.bucketFlag, "-tenant=team-a", w.local)
+	code, _, errs := runUpload(t, w.bucketFlag, "-tenant=team-a", w.local)
 	require.Equal(t, cli.ExitOK, code, errs)
 	require.Contains(t, errs, "skipping block "+parent.String())
 	require.Len(t, w.manifest().Blocks, 1)
 	require.Equal(t, child, w.manifest().Blocks[0].ULID)
 
-	code, out, errs := invoke(t, w.bucketFlag, "-tenant=team-a", filepath.Join(w.local, parent.String()))
+	code, out, errs := runUpload(t, w.bucketFlag, "-tenant=team-a", filepath.Join(w.local, parent.String()))
 	require.Equal(t, cli.ExitOK, code, errs)
 	require.Contains(t, out, "already compacted into another block")
 	require.Contains(t, out, "1 contained in other blocks")
@@ -208,7 +199,7 @@ func TestUploadSkipsCompactedParents(t *testing.T) {
 // TestUploadAcceptsSampleAtMaxTime covers a block with a sample exactly at its MaxTime. Queries and
 // compaction also read such a sample.
 func TestUploadAcceptsSampleAtMaxTime(t *testing.T) {
-	w := newFixture(t)
+	w := newUploadFixture(t)
 	dir, _ := w.add(longAgo, time.Minute)
 	meta, err := block.ReadMeta(dir)
 	require.NoError(t, err)
@@ -216,21 +207,21 @@ func TestUploadAcceptsSampleAtMaxTime(t *testing.T) {
 	data, err := meta.Marshal()
 	require.NoError(t, err)
 	require.NoError(t, os.WriteFile(filepath.Join(dir, block.MetaName), data, 0o600))
-	code, out, errs := invoke(t, w.bucketFlag, "-tenant=team-a", w.local)
+	code, out, errs := runUpload(t, w.bucketFlag, "-tenant=team-a", w.local)
 	require.Equal(t, cli.ExitOK, code, out+errs)
 }
 
 func TestUploadAcceptsLongBlock(t *testing.T) {
-	w := newFixture(t)
+	w := newUploadFixture(t)
 	_, id := w.add(longAgo, 10*24*time.Hour)
-	code, _, errs := invoke(t, w.bucketFlag, "-tenant=team-a", w.local)
+	code, _, errs := runUpload(t, w.bucketFlag, "-tenant=team-a", w.local)
 	require.Equal(t, cli.ExitOK, code, errs)
 	require.Contains(t, errs, "block "+id.String()+" covers 2160h0m0s")
 }
 
 // TestUploadRejectsRemovedBlock checks that an upload cannot restore deleted data by accident.
 func TestUploadRejectsRemovedBlock(t *testing.T) {
-	w := newFixture(t)
+	w := newUploadFixture(t)
 	_, id := w.add(longAgo, time.Minute)
 	data, err := manifest.Encode(&manifest.Manifest{
 		Tenant:  "team-a",
@@ -240,7 +231,7 @@ func TestUploadRejectsRemovedBlock(t *testing.T) {
 	})
 	require.NoError(t, err)
 	require.NoError(t, w.bkt.PutIfAbsent(t.Context(), manifest.Key("team-a", 1), data))
-	code, _, errs := invoke(t, w.bucketFlag, "-tenant=team-a", w.local)
+	code, _, errs := runUpload(t, w.bucketFlag, "-tenant=team-a", w.local)
 	require.Equal(t, cli.ExitCheckFailed, code)
 	require.Contains(t, errs, id.String()+" was removed from the tenant on 2025-03-01 00:00:00")
 	require.Empty(t, w.manifest().Blocks)
@@ -249,7 +240,7 @@ func TestUploadRejectsRemovedBlock(t *testing.T) {
 // TestUploadSkipsBlockCompactedInBucket checks that a repeated upload succeeds after the compactor
 // has compacted the block.
 func TestUploadSkipsBlockCompactedInBucket(t *testing.T) {
-	w := newFixture(t)
+	w := newUploadFixture(t)
 	_, id := w.add(longAgo, time.Minute)
 	data, err := manifest.Encode(&manifest.Manifest{
 		Tenant: "team-a", Version: 1, SwapID: "x",
@@ -265,14 +256,14 @@ func TestUploadSkipsBlockCompactedInBucket(t *testing.T) {
 	})
 	require.NoError(t, err)
 	require.NoError(t, w.bkt.PutIfAbsent(t.Context(), manifest.Key("team-a", 1), data))
-	code, out, errs := invoke(t, w.bucketFlag, "-tenant=team-a", w.local)
+	code, out, errs := runUpload(t, w.bucketFlag, "-tenant=team-a", w.local)
 	require.Equal(t, cli.ExitOK, code, errs)
 	require.Contains(t, out, "already compacted into another block")
 	require.Contains(t, out, "1 contained in other blocks")
 }
 
-func TestUsage(t *testing.T) {
-	w := newFixture(t)
+func TestUploadUsage(t *testing.T) {
+	w := newUploadFixture(t)
 	for _, args := range [][]string{
 		{},
 		{"-tenant=..", w.local},
@@ -284,30 +275,30 @@ func TestUsage(t *testing.T) {
 		{"-url=localhost", w.local},
 		{"-wait=0s", w.local},
 	} {
-		code, _, errs := invoke(t, append([]string{w.bucketFlag}, args...)...)
+		code, _, errs := runUpload(t, append([]string{w.bucketFlag}, args...)...)
 		require.Equal(t, cli.ExitUsage, code, "%v: %s", args, errs)
 	}
-	code, _, errs := invoke(t, w.bucketFlag, "-tenant=duramen", w.local)
+	code, _, errs := runUpload(t, w.bucketFlag, "-tenant=duramen", w.local)
 	require.Equal(t, cli.ExitUsage, code, errs)
 	require.Contains(t, errs, "reserved")
-	code, _, errs = invoke(t, w.bucketFlag, filepath.Join(w.local, "missing"))
+	code, _, errs = runUpload(t, w.bucketFlag, filepath.Join(w.local, "missing"))
 	require.Equal(t, cli.ExitFailed, code, errs)
 	w.add(longAgo, time.Minute)
-	code, _, _ = invoke(t, w.local)
+	code, _, _ = runUpload(t, w.local)
 	require.Equal(t, cli.ExitUsage, code, "no bucket")
 }
 
-// fakeServer returns scripted query responses and records the last request.
-type fakeServer struct {
+// queryServer returns scripted query responses and records the last request.
+type queryServer struct {
 	*httptest.Server
 	form     url.Values
 	tenant   string
 	requests int
 }
 
-func newServer(t *testing.T, respond func(n int) (int, string)) *fakeServer {
+func newQueryServer(t *testing.T, respond func(n int) (int, string)) *queryServer {
 	t.Helper()
-	s := &fakeServer{}
+	s := &queryServer{}
 	s.Server = httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		_ = r.ParseForm()
 		s.form, s.tenant = r.PostForm, r.Header.Get(tenant.HeaderName)
@@ -321,19 +312,19 @@ func newServer(t *testing.T, respond func(n int) (int, string)) *fakeServer {
 }
 
 const (
-	empty = `{"status":"success","data":{"resultType":"matrix","result":[]}}`
-	full  = `{"status":"success","data":{"resultType":"matrix","result":[{"metric":{},"values":[[1,"2"]]}]}}`
+	emptyMatrix = `{"status":"success","data":{"resultType":"matrix","result":[]}}`
+	fullMatrix  = `{"status":"success","data":{"resultType":"matrix","result":[{"metric":{},"values":[[1,"2"]]}]}}`
 )
 
 // TestUploadWaitsUntilQueryable checks that the command keeps polling after an error and after an
-// empty result.
+// emptyMatrix result.
 func TestUploadWaitsUntilQueryable(t *testing.T) {
-	w := newFixture(t)
+	w := newUploadFixture(t)
 	w.add(longAgo, time.Minute)
-	s := newServer(t, func(n int) (int, string) {
-		return []int{503, 200, 200}[n-1], []string{"later", empty, full}[n-1]
+	s := newQueryServer(t, func(n int) (int, string) {
+		return []int{503, 200, 200}[n-1], []string{"later", emptyMatrix, fullMatrix}[n-1]
 	})
-	code, out, errs := invoke(t, w.bucketFlag, "-tenant=team-a", "-external-label=i=external",
+	code, out, errs := runUpload(t, w.bucketFlag, "-tenant=team-a", "-external-label=i=external",
 		"-external-label=x y=z", "-url="+s.URL+"/", w.local)
 	require.Equal(t, cli.ExitOK, code, errs)
 	require.Contains(t, out, "queryable now: "+s.URL+" returned a sample from each of 1 blocks")
@@ -346,15 +337,15 @@ func TestUploadWaitsUntilQueryable(t *testing.T) {
 }
 
 func TestNotQueryableInTime(t *testing.T) {
-	w := newFixture(t)
+	w := newUploadFixture(t)
 	_, id := w.add(longAgo, time.Minute)
-	s := newServer(t, func(int) (int, string) { return 200, empty })
-	code, _, errs := invoke(t, w.bucketFlag, "-tenant=team-a", "-url="+s.URL, "-wait=1ms", w.local)
+	s := newQueryServer(t, func(int) (int, string) { return 200, emptyMatrix })
+	code, _, errs := runUpload(t, w.bucketFlag, "-tenant=team-a", "-url="+s.URL, "-wait=1ms", w.local)
 	require.Equal(t, cli.ExitCheckFailed, code)
 	require.Contains(t, errs, id.String()+": not queryable")
 
-	s = newServer(t, func(int) (int, string) { return 500, "broken" })
-	code, _, errs = invoke(t, w.bucketFlag, "-tenant=team-a", "-url="+s.URL, "-wait=1ms", w.local)
+	s = newQueryServer(t, func(int) (int, string) { return 500, "broken" })
+	code, _, errs = runUpload(t, w.bucketFlag, "-tenant=team-a", "-url="+s.URL, "-wait=1ms", w.local)
 	require.Equal(t, cli.ExitFailed, code)
 	require.Contains(t, errs, "broken")
 }
@@ -362,25 +353,25 @@ func TestNotQueryableInTime(t *testing.T) {
 // TestRecentSamplesAreNotPolled checks that the command does not wait for samples that are too
 // recent to be read from the bucket.
 func TestRecentSamplesAreNotPolled(t *testing.T) {
-	w := newFixture(t)
+	w := newUploadFixture(t)
 	w.add(time.Now().Add(-time.Hour), time.Minute)
-	s := newServer(t, func(int) (int, string) { return 200, empty })
-	code, out, errs := invoke(t, w.bucketFlag, "-tenant=team-a", "-url="+s.URL, w.local)
+	s := newQueryServer(t, func(int) (int, string) { return 200, emptyMatrix })
+	code, out, errs := runUpload(t, w.bucketFlag, "-tenant=team-a", "-url="+s.URL, w.local)
 	require.Equal(t, cli.ExitOK, code, errs)
 	require.Contains(t, out, "1 blocks become queryable once their samples are 11 hours old")
 	require.Zero(t, s.requests)
 }
 
 func TestUploadResumesAfterInterruption(t *testing.T) {
-	w := newFixture(t)
+	w := newUploadFixture(t)
 	w.add(longAgo, time.Minute)
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	var out, errs strings.Builder
-	code := cli.Main(ctx, Command(), []string{w.bucketFlag, "-tenant=team-a", w.local},
+	code := cli.Main(ctx, root(), []string{"blocks", "upload", w.bucketFlag, "-tenant=team-a", w.local},
 		cli.Env{Stdout: &out, Stderr: &errs})
 	require.Equal(t, cli.ExitFailed, code, errs.String())
-	code, _, stderr := invoke(t, w.bucketFlag, "-tenant=team-a", w.local)
+	code, _, stderr := runUpload(t, w.bucketFlag, "-tenant=team-a", w.local)
 	require.Equal(t, cli.ExitOK, code, stderr)
 	require.Len(t, w.manifest().Blocks, 1)
 }
@@ -388,9 +379,9 @@ func TestUploadResumesAfterInterruption(t *testing.T) {
 // TestUploadCompactedBlockAfterItsParents covers a Prometheus that compacted its blocks between two
 // uploads. Queries deduplicate the identical samples.
 func TestUploadCompactedBlockAfterItsParents(t *testing.T) {
-	w := newFixture(t)
+	w := newUploadFixture(t)
 	parent, parentID := w.add(longAgo, time.Minute)
-	code, _, errs := invoke(t, w.bucketFlag, "-tenant=team-a", w.local)
+	code, _, errs := runUpload(t, w.bucketFlag, "-tenant=team-a", w.local)
 	require.Equal(t, cli.ExitOK, code, errs)
 	dir, child := w.add(longAgo, time.Minute)
 	meta, err := block.ReadMeta(dir)
@@ -401,7 +392,7 @@ func TestUploadCompactedBlockAfterItsParents(t *testing.T) {
 	require.NoError(t, os.WriteFile(filepath.Join(dir, block.MetaName), data, 0o600))
 	require.NoError(t, os.RemoveAll(parent))
 
-	code, out, errs := invoke(t, w.bucketFlag, "-tenant=team-a", w.local)
+	code, out, errs := runUpload(t, w.bucketFlag, "-tenant=team-a", w.local)
 	require.Equal(t, cli.ExitOK, code, errs)
 	require.Contains(t, out, child.String())
 	m := w.manifest()
@@ -413,7 +404,7 @@ func TestUploadCompactedBlockAfterItsParents(t *testing.T) {
 // A copy of a bucket can contain the first outputs of an interrupted split.
 func TestUploadSkipsAParentOnlyForAllOfItsShards(t *testing.T) {
 	for shards, wantParent := range map[int]bool{1: true, 2: false} {
-		w := newFixture(t)
+		w := newUploadFixture(t)
 		_, parent := w.add(longAgo, time.Minute)
 		for _, shard := range []string{"1_of_2", "2_of_2"}[:shards] {
 			dir, _ := w.add(longAgo, time.Minute)
@@ -428,7 +419,7 @@ func TestUploadSkipsAParentOnlyForAllOfItsShards(t *testing.T) {
 			require.NoError(t, os.WriteFile(filepath.Join(dir, block.MetaName), data, 0o600))
 		}
 
-		code, _, errs := invoke(t, w.bucketFlag, "-tenant=team-a", w.local)
+		code, _, errs := runUpload(t, w.bucketFlag, "-tenant=team-a", w.local)
 		require.Equal(t, cli.ExitOK, code, errs)
 		_, listed := w.manifest().Find(parent)
 		require.Equal(t, wantParent, listed, "%d shards", shards)

@@ -1,4 +1,4 @@
-package blocks
+package main
 
 import (
 	"bytes"
@@ -14,6 +14,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/block"
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/manifest"
+	"github.com/duramendb/duramen/cmd/duramenctl/blocks"
 	"github.com/duramendb/duramen/cmd/duramenctl/cli"
 	"github.com/duramendb/duramen/cmd/duramenctl/target"
 )
@@ -22,7 +23,7 @@ func verifyTenant(t *testing.T, dir, tenantID, format string, now time.Time) (ou
 	t.Helper()
 	var b bytes.Buffer
 	env := cli.Env{Stdout: &b, Stderr: &bytes.Buffer{}}
-	v := CheckOptions{Flags: target.Flags{Bucket: dir, Output: target.Output{JSON: format == "json"}}, Show: 20}
+	v := blocks.CheckOptions{Flags: target.Flags{Bucket: dir, Output: target.Output{JSON: format == "json"}}, Show: 20}
 	err := v.Verify(t.Context(), env, tenantID, now)
 	return b.String(), err
 }
@@ -30,7 +31,7 @@ func verifyTenant(t *testing.T, dir, tenantID, format string, now time.Time) (ou
 // TestVerifyAccountsForSamples checks that Verify accepts compacted and dropped blocks, tolerates
 // an unlisted upload for an hour, and reports a block whose samples are not in any listed block.
 func TestVerifyAccountsForSamples(t *testing.T) {
-	dir, ids := newBucket(t, 4, "a")
+	dir, ids := bucketOfTenants(t, 4, "a")
 	now := time.Now()
 	out, err := verifyTenant(t, dir, "a", "table", now)
 	require.NoError(t, err, out)

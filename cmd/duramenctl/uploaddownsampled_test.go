@@ -1,4 +1,4 @@
-package backfill
+package main
 
 import (
 	"cmp"
@@ -24,7 +24,7 @@ const hour = int64(time.Hour / time.Millisecond)
 
 // addThanos writes a Thanos block with one gauge to dir, and returns the block's directory. The times
 // are hours after longAgo.
-func (w *fixture) addThanos(dir, cluster string, resolution, from, to int64, more ...blockgen.Series) string {
+func (w *uploadFixture) addThanos(dir, cluster string, resolution, from, to int64, more ...blockgen.Series) string {
 	w.t.Helper()
 	from, to = longAgo.UnixMilli()+from*hour, longAgo.UnixMilli()+to*hour
 	step := cmp.Or(resolution, hour/60)
@@ -59,21 +59,21 @@ func (w *fixture) addThanos(dir, cluster string, resolution, from, to int64, mor
 }
 
 // upload runs the command, checks the exit code and returns all output.
-func (w *fixture) upload(want int, args ...string) string {
+func (w *uploadFixture) upload(want int, args ...string) string {
 	w.t.Helper()
-	code, out, errs := invoke(w.t, append([]string{w.bucketFlag, "-tenant=team-a"}, args...)...)
+	code, out, errs := runUpload(w.t, append([]string{w.bucketFlag, "-tenant=team-a"}, args...)...)
 	require.Equal(w.t, want, code, out+errs)
 	return out + errs
 }
 
 // convert uploads the local blocks with -downsampled.
-func (w *fixture) convert(want int, flags ...string) string {
+func (w *uploadFixture) convert(want int, flags ...string) string {
 	w.t.Helper()
 	return w.upload(want, append(flags, "-downsampled", w.local)...)
 }
 
 func TestDownsampledUsesTheFinestResolution(t *testing.T) {
-	w := newFixture(t)
+	w := newUploadFixture(t)
 	w.addThanos(w.local, "eu", hour, 0, 20)
 	w.addThanos(w.local, "eu", hour/12, 10, 20)
 	w.addThanos(w.local, "us", hour, 0, 20)
@@ -100,7 +100,7 @@ func TestDownsampledUsesTheFinestResolution(t *testing.T) {
 }
 
 func TestDownsampledContinuesAfterABadSeries(t *testing.T) {
-	w := newFixture(t)
+	w := newUploadFixture(t)
 	at := longAgo.UnixMilli()
 	w.addThanos(w.local, "eu", hour/12, 0, 20, blockgen.Series{
 		Labels: labels.FromStrings(labels.MetricName, "malformed"),
@@ -118,7 +118,7 @@ func TestDownsampledContinuesAfterABadSeries(t *testing.T) {
 }
 
 func TestDownsampledRejectsACorruptBlock(t *testing.T) {
-	w := newFixture(t)
+	w := newUploadFixture(t)
 	file := filepath.Join(w.addThanos(w.local, "eu", hour/12, 0, 20), block.SegmentName(1))
 	data, err := os.ReadFile(file)
 	require.NoError(t, err)
@@ -134,7 +134,7 @@ func TestUploadKeepsThanosLabels(t *testing.T) {
 		"replica=a":  {"cluster": "eu", "replica": "a"},
 		"cluster=us": {"cluster": "us"},
 	} {
-		w := newFixture(t)
+		w := newUploadFixture(t)
 		w.addThanos(w.local, "eu", hour, 0, 20)
 		w.upload(cli.ExitOK, "-external-label="+flag, w.addThanos(w.local, "eu", 0, 10, 20))
 		w.convert(cli.ExitOK, "-external-label="+flag, "-confirm")
@@ -146,7 +146,7 @@ func TestUploadKeepsThanosLabels(t *testing.T) {
 }
 
 func TestPlainUploadRejectsDownsampledBlock(t *testing.T) {
-	w := newFixture(t)
+	w := newUploadFixture(t)
 	out := w.upload(cli.ExitCheckFailed, w.addThanos(w.local, "eu", hour, 0, 48))
 	require.Contains(t, out, "use -downsampled")
 	require.NotContains(t, out, "never be split")

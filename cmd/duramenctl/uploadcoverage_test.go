@@ -1,4 +1,4 @@
-package backfill
+package main
 
 import (
 	"log/slog"
@@ -15,23 +15,23 @@ import (
 )
 
 // remove deletes the objects below the prefixes from the bucket.
-func (w *fixture) remove(prefixes ...string) {
+func (w *uploadFixture) remove(prefixes ...string) {
 	w.t.Helper()
 	for _, prefix := range prefixes {
 		require.NoError(w.t, os.RemoveAll(filepath.Join(w.dir, prefix)))
 	}
 }
 
-func (w *fixture) swap(c manifest.Change) {
+func (w *uploadFixture) swap(c manifest.Change) {
 	w.t.Helper()
 	_, err := manifest.NewOwner(w.bkt, time.Now, slog.New(slog.DiscardHandler), nil).Swap(w.t.Context(), "team-a", c)
 	require.NoError(w.t, err)
 }
 
 func TestDownsampledSkipsBlocksThatCanShareSeries(t *testing.T) {
-	w := newFixture(t)
+	w := newUploadFixture(t)
 	w.addThanos(w.local, "eu", hour, 0, 18)
-	withoutLabels, _ := newFixture(t).add(longAgo, 2*time.Hour)
+	withoutLabels, _ := newUploadFixture(t).add(longAgo, 2*time.Hour)
 	w.upload(cli.ExitOK, withoutLabels)
 
 	out := w.convert(cli.ExitOK, "-confirm")
@@ -44,7 +44,7 @@ func TestDownsampledSkipsBlocksThatCanShareSeries(t *testing.T) {
 }
 
 func TestDownsampledSkipsInterruptedRawUpload(t *testing.T) {
-	w := newFixture(t)
+	w := newUploadFixture(t)
 	w.addThanos(w.local, "eu", hour, 0, 20)
 	w.upload(cli.ExitOK, w.addThanos(t.TempDir(), "eu", 0, 0, 20))
 	w.remove(manifest.Prefix("team-a"))
@@ -52,7 +52,7 @@ func TestDownsampledSkipsInterruptedRawUpload(t *testing.T) {
 }
 
 func TestDownsampledRequiresUploadOfLocalRawBlocks(t *testing.T) {
-	w := newFixture(t)
+	w := newUploadFixture(t)
 	w.addThanos(w.local, "eu", hour, 0, 20)
 	raw := w.addThanos(w.local, "eu", 0, 0, 20)
 	require.Contains(t, w.convert(cli.ExitUsage, "-confirm"), filepath.Base(raw)+" is not in the bucket")
@@ -62,7 +62,7 @@ func TestDownsampledRequiresUploadOfLocalRawBlocks(t *testing.T) {
 }
 
 func TestUploadRejectsRawBlockOverConvertedSamples(t *testing.T) {
-	w := newFixture(t)
+	w := newUploadFixture(t)
 	w.addThanos(w.local, "eu", hour, 0, 20)
 	w.convert(cli.ExitOK, "-confirm")
 	converted := w.manifest().Blocks[0]
@@ -81,7 +81,7 @@ func TestUploadRejectsRawBlockOverConvertedSamples(t *testing.T) {
 }
 
 func TestDownsampledResumes(t *testing.T) {
-	w := newFixture(t)
+	w := newUploadFixture(t)
 	w.addThanos(w.local, "eu", hour, 0, 20)
 	w.convert(cli.ExitOK, "-confirm")
 	id := w.manifest().Blocks[0].ULID
@@ -97,12 +97,12 @@ func TestDownsampledResumes(t *testing.T) {
 	}
 
 	require.NoError(t, os.WriteFile(filepath.Join(w.dir, records, "bad.json"), []byte("["), 0o600))
-	_, _, errs := invoke(t, w.bucketFlag, "-tenant=team-a", "-downsampled", "-confirm", w.local)
+	_, _, errs := runUpload(t, w.bucketFlag, "-tenant=team-a", "-downsampled", "-confirm", w.local)
 	require.Contains(t, errs, "bad.json")
 }
 
 func TestDownsampledDoesNotRestoreDeletedBlocks(t *testing.T) {
-	w := newFixture(t)
+	w := newUploadFixture(t)
 	w.addThanos(w.local, "eu", hour, 0, 20)
 	w.upload(cli.ExitOK, w.addThanos(t.TempDir(), "eu", 0, 10, 20))
 	w.convert(cli.ExitOK, "-confirm")

@@ -1,7 +1,6 @@
-package tenants
+package main
 
 import (
-	"bytes"
 	"encoding/json"
 	"log/slog"
 	"net/http"
@@ -11,25 +10,17 @@ import (
 
 	"github.com/oklog/ulid/v2"
 	"github.com/stretchr/testify/require"
-	"go.uber.org/goleak"
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/cmd/duramenctl/cli"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+var runTenants = command("tenants")
 
-func invoke(t *testing.T, args ...string) (code int, stdout, stderr string) {
-	t.Helper()
-	var out, errs bytes.Buffer
-	code = cli.Main(t.Context(), Command(), args, cli.Env{Stdout: &out, Stderr: &errs})
-	return code, out.String(), errs.String()
-}
-
-// startServer starts a fake server that returns a fixed response, and returns its URL. The tests in
+// startTenantsServer starts a fake server that returns a fixed response, and returns its URL. The tests in
 // test/e2e/ctl use real servers.
-func startServer(t *testing.T, status int, body string) string {
+func startTenantsServer(t *testing.T, status int, body string) string {
 	t.Helper()
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path != "/ingester/tenants" {
@@ -46,32 +37,35 @@ func TestListServerTenants(t *testing.T) {
 	const body = `{"tenants":[
  {"tenant":"a","state":"open","corrupt":false,"series":12,"samples_per_second":0.25,"local_blocks":3,"unshipped_blocks":1},
  {"tenant":"b","state":"closed","corrupt":false,"series":0,"samples_per_second":0,"local_blocks":0,"unshipped_blocks":0}]}`
-	code, out, errs := invoke(t, "-url="+startServer(t, 200, body))
+	code, out, errs := runTenants(t, "-url="+startTenantsServer(t, 200, body))
 	require.Equal(t, cli.ExitOK, code, errs)
 	require.Equal(t, ""+
 		"TENANT  STATE   SERIES  SAMPLES/S  LAST WRITE  LAST FLUSH  OLDEST IN MEMORY  LOCAL BLOCKS  NOT UPLOADED\n"+
 		"a       open    12      0.2        –           –           –                 3             1\n"+
 		"b       closed  0       0.0        –           –           –                 0             0\n", out)
-	_, out, _ = invoke(t, "-url="+startServer(t, 200, body), "-format=json")
+	_, out, _ = runTenants(t, "-url="+startTenantsServer(t, 200, body), "-format=json")
 	require.JSONEq(t, body, out)
-	code, out, errs = invoke(t,
-		"-url="+startServer(t, 200, `{"tenants":[{"tenant":"a","state":"open","corrupt":true}]}`))
+	code, out, errs = runTenants(t,
+		"-url="+startTenantsServer(t, 200, `{"tenants":[{"tenant":"a","state":"open","corrupt":true}]}`))
 	require.Equal(t, cli.ExitCheckFailed, code)
 	require.Contains(t, out, "open, corrupt")
 	require.Contains(t, errs, "tenant a:")
 	for _, url := range []string{
-		startServer(t, 200, "<html>"), startServer(t, 200, "{}"), startServer(t, 503, "starting"), "http://127.0.0.1:1",
+		startTenantsServer(t, 200, "<html>"), startTenantsServer(t, 200, "{}"), startTenantsServer(t, 503, "starting"), "http://127.0.0.1:1",
 	} {
-		code, _, _ = invoke(t, "-url="+url)
+		code, _, _ = runTenants(t, "-url="+url)
 		require.Equal(t, cli.ExitFailed, code, url)
 	}
 	for _, args := range [][]string{{"x"}, {"-format=csv"}, {"-url=x"}, {"-bucket=a", "-config=b"}} {
-		code, _, _ = invoke(t, args...)
+		code, _, _ = runTenants(t, args...)
 		require.Equal(t, cli.ExitUsage, code, args)
 	}
-	now := time.Unix(1000, 0)
-	require.Equal(t, "1m40s ago", formatAge(time.Unix(900, 0), now))
-	require.Equal(t, "0s ago", formatAge(time.Unix(1001, 0), now), "a time slightly in the future counts as now")
+
+	// The last write was 100 hours ago. The last flush is in the future, which counts as now.
+	at := func(d time.Duration) string { return time.Now().Add(d).Format(time.RFC3339) }
+	_, out, _ = runTenants(t, "-url="+startTenantsServer(t, 200,
+		`{"tenants":[{"last_append":"`+at(-100*time.Hour)+`","last_flush":"`+at(time.Hour)+`"}]}`))
+	require.Regexp(t, ` 100h\d+m\d+s ago +0s ago `, out)
 }
 
 func TestListBucketTenants(t *testing.T) {
@@ -91,7 +85,7 @@ func TestListBucketTenants(t *testing.T) {
 		})
 		require.NoError(t, err)
 	}
-	code, out, errs := invoke(t, "-bucket="+dir)
+	code, out, errs := runTenants(t, "-bucket="+dir)
 	require.Equal(t, cli.ExitOK, code, errs)
 	require.Equal(t, ""+
 		"TENANT  VERSION  BLOCKS  SAMPLES  SIZE      FROM              TO                REMOVED  LOST RANGES  STATE\n"+
@@ -99,7 +93,7 @@ func TestListBucketTenants(t *testing.T) {
 		" readable\n", out)
 
 	require.NoError(t, bkt.PutIfAbsent(t.Context(), manifest.Key("b", 1), []byte("broken")))
-	code, out, errs = invoke(t, "-bucket="+dir, "-format=json")
+	code, out, errs = runTenants(t, "-bucket="+dir, "-format=json")
 	require.Equal(t, cli.ExitCheckFailed, code)
 	require.Contains(t, errs, manifest.Key("b", 1))
 	var response struct {
@@ -112,6 +106,6 @@ func TestListBucketTenants(t *testing.T) {
 	require.Len(t, response.Tenants, 2)
 	require.Equal(t, 3000, response.Tenants[0].Samples)
 	require.Contains(t, response.Tenants[1].Error, "decode manifest")
-	code, _, _ = invoke(t, "-bucket="+dir+"/missing")
+	code, _, _ = runTenants(t, "-bucket="+dir+"/missing")
 	require.Equal(t, cli.ExitFailed, code)
 }

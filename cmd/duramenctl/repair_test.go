@@ -1,4 +1,4 @@
-package repair
+package main
 
 import (
 	"bytes"
@@ -12,7 +12,6 @@ import (
 
 	"github.com/oklog/ulid/v2"
 	"github.com/stretchr/testify/require"
-	"go.uber.org/goleak"
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/manifest"
@@ -21,18 +20,10 @@ import (
 	"github.com/duramendb/duramen/test/blockgen"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+var runRepair = command("repair")
 
-func invoke(t *testing.T, args ...string) (code int, stdout, stderr string) {
-	t.Helper()
-	var out, errs bytes.Buffer
-	env := cli.Env{Stdout: &out, Stderr: &errs}
-	code = cli.Main(t.Context(), Command(), args, env)
-	return code, out.String(), errs.String()
-}
-
-// newBucket returns a filesystem bucket whose manifest lists one block with several series.
-func newBucket(t *testing.T) (dir string, b *blockgen.Block, owner *manifest.Owner) {
+// bucketToRepair returns a filesystem bucket whose manifest lists one block with several series.
+func bucketToRepair(t *testing.T) (dir string, b *blockgen.Block, owner *manifest.Owner) {
 	t.Helper()
 	dir = t.TempDir()
 	bkt, err := bucket.NewFilesystem(dir)
@@ -52,9 +43,9 @@ func newBucket(t *testing.T) (dir string, b *blockgen.Block, owner *manifest.Own
 }
 
 func TestRepair(t *testing.T) {
-	dir, b, owner := newBucket(t)
+	dir, b, owner := bucketToRepair(t)
 	args := []string{"-bucket=" + dir, "-scratch=" + t.TempDir()}
-	code, stdout, stderr := invoke(t, append(args, "team-a")...)
+	code, stdout, stderr := runRepair(t, append(args, "team-a")...)
 	require.Equal(t, cli.ExitOK, code, stderr)
 	require.Equal(t, "0 of 1 blocks are corrupt\n", stdout)
 
@@ -64,7 +55,7 @@ func TestRepair(t *testing.T) {
 	data[13] ^= 1
 	require.NoError(t, os.WriteFile(name, data, 0o666))
 
-	code, stdout, stderr = invoke(t, append(args, "team-a")...)
+	code, stdout, stderr = runRepair(t, append(args, "team-a")...)
 	require.Equal(t, cli.ExitCheckFailed, code)
 	require.Contains(t, stderr, "samples of 1 blocks cannot be recovered; nothing was written")
 	require.Contains(t, stdout, "nothing was written")
@@ -73,7 +64,7 @@ func TestRepair(t *testing.T) {
 	require.NoError(t, err)
 	require.EqualValues(t, 1, m.Version, "a dry run changes nothing")
 
-	code, stdout, stderr = invoke(t, append(args, "-apply", "-format=json", "team-a", b.Entry.ULID.String())...)
+	code, stdout, stderr = runRepair(t, append(args, "-apply", "-format=json", "team-a", b.Entry.ULID.String())...)
 	require.Equal(t, cli.ExitCheckFailed, code)
 	require.Contains(t, stderr, "samples of 1 blocks are lost")
 	var report repair.Report
@@ -85,13 +76,13 @@ func TestRepair(t *testing.T) {
 	require.Equal(t, report.NewBlock, m.Blocks[0].ULID.String())
 	require.NotEmpty(t, m.Lost)
 
-	code, stdout, stderr = invoke(t, append(args, "team-a")...)
+	code, stdout, stderr = runRepair(t, append(args, "team-a")...)
 	require.Equal(t, cli.ExitOK, code, stderr)
 	require.Equal(t, "0 of 1 blocks are corrupt\n", stdout)
 }
 
 func TestDryRunStatesNoLossIfParentsExist(t *testing.T) {
-	dir, parent, owner := newBucket(t)
+	dir, parent, owner := bucketToRepair(t)
 	missing := parent.Entry
 	missing.ULID, missing.Level = ulid.Make(), 2
 	change := manifest.Change{Add: []manifest.Block{missing}, Replace: []ulid.ULID{parent.Entry.ULID}}
@@ -99,33 +90,33 @@ func TestDryRunStatesNoLossIfParentsExist(t *testing.T) {
 	require.NoError(t, err)
 
 	args := []string{"-bucket=" + dir, "-scratch=" + t.TempDir()}
-	code, stdout, stderr := invoke(t, append(args, "team-a")...)
+	code, stdout, stderr := runRepair(t, append(args, "team-a")...)
 	require.Equal(t, cli.ExitCheckFailed, code)
 	require.Contains(t, stderr, "1 blocks need samples from their parent blocks")
 	require.NotRegexp(t, "lost|recovered", stdout+stderr)
 
-	code, stdout, stderr = invoke(t, append(args, "-apply", "team-a")...)
+	code, stdout, stderr = runRepair(t, append(args, "-apply", "team-a")...)
 	require.Equal(t, cli.ExitOK, code, stderr)
 	require.Contains(t, stdout, "no data is lost")
 }
 
 // TestAcceptLoss checks that a missing block is dropped only with -accept-loss and its ULID.
 func TestAcceptLoss(t *testing.T) {
-	dir, b, owner := newBucket(t)
+	dir, b, owner := bucketToRepair(t)
 	require.NoError(t, os.RemoveAll(filepath.Join(dir, "team-a", b.Entry.ULID.String())))
 	args := []string{"-bucket=" + dir, "-scratch=" + t.TempDir()}
-	code, stdout, _ := invoke(t, append(args, "team-a")...)
+	code, stdout, _ := runRepair(t, append(args, "team-a")...)
 	require.Equal(t, cli.ExitCheckFailed, code)
 	require.Contains(t, stdout, "with -accept-loss and its ULID", "-apply alone does nothing")
 	args = append(args, "-apply")
-	code, _, stderr := invoke(t, append(args, "team-a")...)
+	code, _, stderr := runRepair(t, append(args, "team-a")...)
 	require.Equal(t, cli.ExitCheckFailed, code)
 	require.Contains(t, stderr, "-accept-loss")
 	m, err := owner.Refresh(t.Context(), "team-a")
 	require.NoError(t, err)
 	require.Len(t, m.Blocks, 1)
 
-	code, stdout, _ = invoke(t, append(args, "-accept-loss", "team-a", b.Entry.ULID.String())...)
+	code, stdout, _ = runRepair(t, append(args, "-accept-loss", "team-a", b.Entry.ULID.String())...)
 	require.Equal(t, cli.ExitCheckFailed, code)
 	require.Contains(t, stdout, "the block was removed from the manifest")
 	m, err = owner.Refresh(t.Context(), "team-a")
@@ -137,7 +128,7 @@ func TestAcceptLoss(t *testing.T) {
 // TestConcurrentlyRemovedBlock checks that a block that a server removes during the run is not
 // reported as corrupt.
 func TestConcurrentlyRemovedBlock(t *testing.T) {
-	dir, b, owner := newBucket(t)
+	dir, b, owner := bucketToRepair(t)
 	gone := b.Entry
 	gone.ULID, gone.MinTime = ulid.Make(), b.Entry.MinTime+1 // comes after b
 	gone.Sources = []ulid.ULID{gone.ULID}
@@ -151,7 +142,7 @@ func TestConcurrentlyRemovedBlock(t *testing.T) {
 	}
 	var errs bytes.Buffer
 	out := &firstWrite{do: merge}
-	cli.Main(t.Context(), Command(), []string{"-bucket=" + dir, "-scratch=" + t.TempDir(), "team-a"},
+	cli.Main(t.Context(), root(), []string{"repair", "-bucket=" + dir, "-scratch=" + t.TempDir(), "team-a"},
 		cli.Env{Stdout: out, Stderr: &errs})
 	require.Contains(t, out.String(), "1 of 2 blocks are corrupt", errs.String())
 }
@@ -170,8 +161,8 @@ func (w *firstWrite) Write(p []byte) (int, error) {
 	return w.Buffer.Write(p)
 }
 
-func TestUsage(t *testing.T) {
-	dir, _, _ := newBucket(t)
+func TestRepairUsage(t *testing.T) {
+	dir, _, _ := bucketToRepair(t)
 	for _, args := range [][]string{
 		{},
 		{"a/b"},
@@ -182,10 +173,10 @@ func TestUsage(t *testing.T) {
 		{"-accept-loss", "-apply", "team-a"},
 		{"-accept-loss", "team-a", "01KAH2V5X4S3P8Y4QW4Q5B6Z7C"},
 	} {
-		code, _, stderr := invoke(t, append([]string{"-bucket=" + dir}, args...)...)
+		code, _, stderr := runRepair(t, append([]string{"-bucket=" + dir}, args...)...)
 		require.Equal(t, cli.ExitUsage, code, "%v: %s", args, stderr)
 	}
-	code, _, stderr := invoke(t, "-bucket="+dir, "team-b")
+	code, _, stderr := runRepair(t, "-bucket="+dir, "team-b")
 	require.Equal(t, cli.ExitFailed, code)
 	require.Contains(t, stderr, "team-b")
 }

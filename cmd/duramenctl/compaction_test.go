@@ -1,7 +1,6 @@
-package compaction
+package main
 
 import (
-	"bytes"
 	"encoding/json"
 	"io"
 	"log/slog"
@@ -15,7 +14,6 @@ import (
 
 	"github.com/oklog/ulid/v2"
 	"github.com/stretchr/testify/require"
-	"go.uber.org/goleak"
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/bucket/identity"
@@ -26,34 +24,29 @@ import (
 	"github.com/duramendb/duramen/compactor/plan"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+var (
+	runPlan   = command("plan")
+	runStatus = command("status")
+)
 
-func invoke(t *testing.T, c cli.Command, args ...string) (code int, stdout, stderr string) {
-	t.Helper()
-	var out, errs bytes.Buffer
-	env := cli.Env{Stdout: &out, Stderr: &errs}
-	code = cli.Main(t.Context(), c, args, env)
-	return code, out.String(), errs.String()
-}
+// planDay is the date of the example plan in docs/reference/duramenctl.md.
+var planDay = time.Date(2026, 7, 7, 0, 0, 0, 0, time.UTC)
 
-// day is the date of the example plan in docs/reference/duramenctl.md.
-var day = time.Date(2026, 7, 7, 0, 0, 0, 0, time.UTC)
-
-// newBucket returns a filesystem bucket with the manifest of a tenant that has a compaction
+// bucketToCompact returns a filesystem bucket with the manifest of a tenant that has a compaction
 // backlog. The bucket contains no block objects.
-func newBucket(t *testing.T) (dir string, owner *manifest.Owner) {
+func bucketToCompact(t *testing.T) (dir string, owner *manifest.Owner) {
 	t.Helper()
 	dir = t.TempDir()
 	bkt, err := bucket.NewFilesystem(dir)
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, bkt.Close()) })
-	owner = manifest.NewOwner(bkt, func() time.Time { return day }, slog.New(slog.DiscardHandler), nil)
+	owner = manifest.NewOwner(bkt, func() time.Time { return planDay }, slog.New(slog.DiscardHandler), nil)
 	add := func(n int, from, to time.Duration, change func(b *manifest.Block)) {
 		for i := range n {
 			b := manifest.Block{
-				ULID:      ulid.MustNew(uint64(day.Add(to).UnixMilli()+int64(i)), nil),
-				MinTime:   day.Add(from).UnixMilli(),
-				MaxTime:   day.Add(to).UnixMilli(),
+				ULID:      ulid.MustNew(uint64(planDay.Add(to).UnixMilli()+int64(i)), nil),
+				MinTime:   planDay.Add(from).UnixMilli(),
+				MaxTime:   planDay.Add(to).UnixMilli(),
 				Level:     1,
 				Series:    1000,
 				Samples:   480_000,
@@ -81,14 +74,14 @@ func newBucket(t *testing.T) (dir string, owner *manifest.Owner) {
 	return dir, owner
 }
 
-const at = "-at=2026-07-07T13:00:00Z"
+const atFlag = "-at=2026-07-07T13:00:00Z"
 
 // TestPlanMatchesReference checks that the documented example equals the output of the command.
 func TestPlanMatchesReference(t *testing.T) {
-	dir, _ := newBucket(t)
-	code, out, errs := invoke(t, PlanCommand(), "-bucket="+dir, at, "-replicas=3", "team-a")
+	dir, _ := bucketToCompact(t)
+	code, out, errs := runPlan(t, "-bucket="+dir, atFlag, "-replicas=3", "team-a")
 	require.Equal(t, cli.ExitOK, code, errs)
-	reference, err := os.ReadFile(filepath.Join("..", "..", "..", "docs", "reference", "duramenctl.md"))
+	reference, err := os.ReadFile(filepath.Join("..", "..", "docs", "reference", "duramenctl.md"))
 	require.NoError(t, err)
 	var shown strings.Builder
 	for line := range strings.Lines(out) {
@@ -101,39 +94,39 @@ func TestPlanMatchesReference(t *testing.T) {
 		t.Errorf("docs/reference/duramenctl.md does not contain this plan:\n%s", shown.String())
 	}
 
-	code, out, errs = invoke(t, PlanCommand(), "-bucket="+dir, at, "-format=json",
+	code, out, errs = runPlan(t, "-bucket="+dir, atFlag, "-format=json",
 		"-shipped-up-to=2026-07-07T12:00:00Z", "team-a")
 	require.Equal(t, cli.ExitOK, code, errs)
 	var p plan.Plan
 	require.NoError(t, json.Unmarshal([]byte(out), &p))
 	require.Len(t, p.Jobs, 3, "the last range is complete now")
-	require.Equal(t, day.UnixMilli(), p.OldestUncompacted)
+	require.Equal(t, planDay.UnixMilli(), p.OldestUncompacted)
 }
 
 func TestPlanUsesShardSeriesAtFormatLevel2(t *testing.T) {
 	for level, want := range map[int]bool{1: false, 2: true} {
-		dir, _ := newBucket(t)
+		dir, _ := bucketToCompact(t)
 		bkt, err := bucket.NewFilesystem(dir)
 		require.NoError(t, err)
-		_, err = identity.Create(t.Context(), bkt, level, day)
+		_, err = identity.Create(t.Context(), bkt, level, planDay)
 		require.NoError(t, err)
 		require.NoError(t, bkt.Close())
 
-		code, out, errs := invoke(t, PlanCommand(), "-bucket="+dir, at, "-shard-series=300", "team-a")
+		code, out, errs := runPlan(t, "-bucket="+dir, atFlag, "-shard-series=300", "team-a")
 		require.Equal(t, cli.ExitOK, code, errs)
 		require.Equal(t, want, strings.Contains(out, "split into 4 shards"), out)
 	}
 }
 
 func TestStatus(t *testing.T) {
-	dir, owner := newBucket(t)
-	code, out, errs := invoke(t, StatusCommand(), "-bucket="+dir, at, "team-a")
+	dir, owner := bucketToCompact(t)
+	code, out, errs := runStatus(t, "-bucket="+dir, atFlag, "team-a")
 	require.Equal(t, cli.ExitCheckFailed, code)
 	require.Contains(t, out, "! oversized, 2026-07-07 08:00 - 10:00, 3 blocks: ")
 	require.Contains(t, out, "total: 300 GiB in 24 blocks, 11.5M samples, from 2026-07-06 00:00 to 2026-07-07 12:00\n")
 	require.Contains(t, errs, "compaction of tenant team-a is overdue by 13h0m0s")
 	require.Contains(t, errs, "compaction skips 3 blocks of tenant team-a: oversized")
-	code, _, errs = invoke(t, StatusCommand(), "-bucket="+dir, at, "-max-age=24h",
+	code, _, errs = runStatus(t, "-bucket="+dir, atFlag, "-max-age=24h",
 		"-max-index-bytes=1000000000000", "team-a")
 	require.Equal(t, cli.ExitOK, code, errs)
 
@@ -142,15 +135,15 @@ func TestStatus(t *testing.T) {
 	changed := *m
 	changed.Version++
 	changed.Deletions = []manifest.Deletion{
-		{ID: 1, Selectors: []string{`up{job="x"}`}, MinTime: 0, MaxTime: day.UnixMilli(), CreatedAt: day.UnixMilli()},
-		{ID: 2, Selectors: []string{`down`}, MinTime: 0, MaxTime: 1, CreatedAt: day.UnixMilli()},
+		{ID: 1, Selectors: []string{`up{job="x"}`}, MinTime: 0, MaxTime: planDay.UnixMilli(), CreatedAt: planDay.UnixMilli()},
+		{ID: 2, Selectors: []string{`down`}, MinTime: 0, MaxTime: 1, CreatedAt: planDay.UnixMilli()},
 	}
 	changed.NextDeletion = 3
 	changed.TenantDeletion = &manifest.TenantDeletion{
-		RequestedAt: day.UnixMilli(), GraceUntil: day.Add(24 * time.Hour).UnixMilli(),
+		RequestedAt: planDay.UnixMilli(), GraceUntil: planDay.Add(24 * time.Hour).UnixMilli(),
 	}
 	gone := ulid.MustNew(7, nil)
-	changed.Removed = []manifest.RemovedBlock{{ULID: gone, RemovedAt: 1, KeepUntil: day.Add(time.Hour).UnixMilli()}}
+	changed.Removed = []manifest.RemovedBlock{{ULID: gone, RemovedAt: 1, KeepUntil: planDay.Add(time.Hour).UnixMilli()}}
 	changed.Lost = []manifest.LostRange{{MinTime: 0, MaxTime: 1000, Reason: "index was corrupt"}}
 	data, err := manifest.Encode(&changed)
 	require.NoError(t, err)
@@ -160,7 +153,7 @@ func TestStatus(t *testing.T) {
 	require.NoError(t, os.MkdirAll(filepath.Dir(report), 0o700))
 	require.NoError(t, os.WriteFile(report, []byte("{}"), 0o600))
 
-	code, out, errs = invoke(t, StatusCommand(), "-bucket="+dir, at, "team-a")
+	code, out, errs = runStatus(t, "-bucket="+dir, atFlag, "team-a")
 	require.Equal(t, cli.ExitOK, code, errs)
 	for _, line := range []string{
 		"the tenant was marked for deletion at 2026-07-07 00:00; the deletion can be canceled without data loss " +
@@ -174,23 +167,26 @@ func TestStatus(t *testing.T) {
 	} {
 		require.Contains(t, out, line+"\n")
 	}
-	code, out, errs = invoke(t, StatusCommand(), "-bucket="+dir, at, "-format=json", "team-a")
+	code, out, errs = runStatus(t, "-bucket="+dir, atFlag, "-format=json", "team-a")
 	require.Equal(t, cli.ExitOK, code, errs)
-	var st status
+	var st struct {
+		Plan      plan.Plan
+		Deletions []struct{ Pending []ulid.ULID }
+	}
 	require.NoError(t, json.Unmarshal([]byte(out), &st))
 	require.Len(t, st.Deletions[0].Pending, 13)
 	require.Equal(t, plan.SkipTenantDeletion, st.Plan.Skips[0].Reason)
 
 	require.NoError(t,
 		os.WriteFile(filepath.Join(dir, filepath.FromSlash(manifest.Key("team-a", changed.Version))), data[1:], 0o600))
-	code, _, errs = invoke(t, StatusCommand(), "-bucket="+dir, "team-a")
+	code, _, errs = runStatus(t, "-bucket="+dir, "team-a")
 	require.Equal(t, cli.ExitCheckFailed, code)
 	require.Contains(t, errs, "decode manifest")
 }
 
 // TestPlanOfServer queries a fake compactor that serves a /compactor response.
 func TestPlanOfServer(t *testing.T) {
-	at := day.UnixMilli()
+	atFlag := planDay.UnixMilli()
 	running := compactor.JobStatus{ID: "b", Kind: plan.KindDay, Reason: "r", MaxTime: 1, Inputs: 2, Bytes: 1}
 	response := compactor.Status{Tenants: []compactor.TenantStatus{{
 		Tenant:                    "team-a",
@@ -203,19 +199,19 @@ func TestPlanOfServer(t *testing.T) {
 			ID:         "a",
 			Kind:       plan.KindRange,
 			Reason:     "the range is complete and has 3 blocks",
-			MinTime:    at,
-			MaxTime:    at + 7_200_000,
+			MinTime:    atFlag,
+			MaxTime:    atFlag + 7_200_000,
 			Inputs:     3,
 			Bytes:      3 << 20,
-			JobFailure: compactor.JobFailure{Failures: 2, RetryAt: at + 17_600_000, LastError: "disk full"},
+			JobFailure: compactor.JobFailure{Failures: 2, RetryAt: atFlag + 17_600_000, LastError: "disk full"},
 		}, running},
 		JobsTotal: 4,
 		Running: []compactor.RunningJob{{
-			JobStatus: running, StartedAt: at + 14_400_000,
+			JobStatus: running, StartedAt: atFlag + 14_400_000,
 			Progress: merge.Snapshot{Phase: "merging", BytesTotal: 2 << 20, BytesRead: 1 << 20, BytesWritten: 1024},
 		}},
 		Skips:     []plan.Skip{{Reason: plan.SkipNoCompact, Detail: "marked", MaxTime: 1}},
-		LastScan:  at + 14_400_000,
+		LastScan:  atFlag + 14_400_000,
 		LastError: "job a: disk full",
 	}}}
 	var requested string
@@ -228,7 +224,7 @@ func TestPlanOfServer(t *testing.T) {
 		_ = json.NewEncoder(w).Encode(response)
 	}))
 	defer server.Close()
-	code, out, errs := invoke(t, PlanCommand(), "-url="+server.URL, "team-a")
+	code, out, errs := runPlan(t, "-url="+server.URL, "team-a")
 	require.Equal(t, cli.ExitOK, code, errs)
 	require.Equal(t, "/compactor?tenant=team-a", requested)
 	require.Equal(t, `tenant team-a, manifest version 7: 9 blocks, last scanned at 2026-07-07 04:00
@@ -245,22 +241,22 @@ jobs, in execution order, 2 of 4:
   day, 1970-01-01 00:00 to 1970-01-01 00:00, 2 blocks, 1 B: r
     running since 2026-07-07 04:00, merging: 1.00 MiB of 2.00 MiB read, 1.00 KiB written
 `, out)
-	code, out, _ = invoke(t, PlanCommand(), "-url="+server.URL, "-format=json", "team-a")
+	code, out, _ = runPlan(t, "-url="+server.URL, "-format=json", "team-a")
 	require.Equal(t, cli.ExitOK, code)
 	want, err := json.Marshal(response.Tenants[0])
 	require.NoError(t, err)
 	require.JSONEq(t, string(want), out)
-	code, _, errs = invoke(t, PlanCommand(), "-url="+server.URL, "b")
+	code, _, errs = runPlan(t, "-url="+server.URL, "b")
 	require.Equal(t, cli.ExitFailed, code)
 	require.Contains(t, errs, "does not own tenant b")
-	code, _, _ = invoke(t, PlanCommand(), "-url="+server.URL, "-bucket=.", "team-a")
+	code, _, _ = runPlan(t, "-url="+server.URL, "-bucket=.", "team-a")
 	require.Equal(t, cli.ExitUsage, code)
-	code, _, _ = invoke(t, PlanCommand(), "-url=x", "team-a")
+	code, _, _ = runPlan(t, "-url=x", "team-a")
 	require.Equal(t, cli.ExitUsage, code)
 }
 
-func TestInvalidUsageAndMissingInputs(t *testing.T) {
-	dir, _ := newBucket(t)
+func TestPlanAndStatusRejectInvalidUsageAndMissingInputs(t *testing.T) {
+	dir, _ := bucketToCompact(t)
 	for code, lines := range map[int][][]string{
 		cli.ExitUsage: {
 			{"-bucket=" + dir},
@@ -274,8 +270,8 @@ func TestInvalidUsageAndMissingInputs(t *testing.T) {
 		cli.ExitFailed: {{"-bucket=" + dir, "b"}, {"-bucket=" + dir + "/missing", "team-a"}},
 	} {
 		for _, args := range lines {
-			for _, c := range []cli.Command{PlanCommand(), StatusCommand()} {
-				got, _, errs := invoke(t, c, args...)
+			for _, name := range []string{"plan", "status"} {
+				got, _, errs := command(name)(t, args...)
 				require.Equal(t, code, got, "%q: %s", args, errs)
 			}
 		}

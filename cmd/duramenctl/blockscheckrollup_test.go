@@ -1,4 +1,4 @@
-package blocks
+package main
 
 import (
 	"log/slog"
@@ -18,7 +18,7 @@ import (
 )
 
 func TestCheckRollup(t *testing.T) {
-	dir, _ := newBucket(t, 2, "a")
+	dir, _ := bucketOfTenants(t, 2, "a")
 	bkt, err := bucket.NewFilesystem(dir)
 	require.NoError(t, err)
 	owner := manifest.NewOwner(bkt, time.Now, slog.New(slog.DiscardHandler), nil)
@@ -32,7 +32,7 @@ func TestCheckRollup(t *testing.T) {
 
 	check := func(wantCode int, want string, flags ...string) {
 		t.Helper()
-		code, out, errs := invoke(t, append([]string{"check", "-bucket=" + dir}, flags...)...)
+		code, out, errs := runBlocks(t, append([]string{"check", "-bucket=" + dir}, flags...)...)
 		require.Equal(t, wantCode, code, errs)
 		require.Regexp(t, "a: rollup "+r.ULID.String()+".*"+want, out)
 	}
