@@ -36,7 +36,7 @@ func eachSeed(t *testing.T, n int, fn func(t *testing.T, seed uint64)) {
 	t.Helper()
 	const workers = 4
 	first := testseed.New(t)
-	n = testseed.Rounds(n)
+	n = testseed.Count(n)
 	for w := range workers {
 		t.Run("", func(t *testing.T) {
 			t.Parallel()

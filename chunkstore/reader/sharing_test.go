@@ -101,6 +101,10 @@ func TestYieldReleasesAllMemory(t *testing.T) {
 }
 
 func TestMemoryWaitTimeoutReturnsLimited(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes several CPU-seconds")
+	}
+
 	g := newGrid(t, smallGrid, 2)
 	r := g.newReader(t, func(o *readerOptions) {
 		o.pool = budget.PoolConfig{Bytes: 1 << 20, MaxWait: time.Millisecond}

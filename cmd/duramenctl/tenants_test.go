@@ -51,7 +51,8 @@ func TestListServerTenants(t *testing.T) {
 	require.Contains(t, out, "open, corrupt")
 	require.Contains(t, errs, "tenant a:")
 	for _, url := range []string{
-		startTenantsServer(t, 200, "<html>"), startTenantsServer(t, 200, "{}"), startTenantsServer(t, 503, "starting"), "http://127.0.0.1:1",
+		startTenantsServer(t, 200, "<html>"), startTenantsServer(t, 200, "{}"),
+		startTenantsServer(t, 503, "starting"), "http://127.0.0.1:1",
 	} {
 		code, _, _ = runTenants(t, "-url="+url)
 		require.Equal(t, cli.ExitFailed, code, url)

@@ -25,6 +25,10 @@ const listPage = 1000
 // TestIdleTenantsCostLittle counts the daily bucket requests of an idle compactor and reconciler
 // that use default settings and share a manifest cache. It extrapolates from 40 tenants to 10,000.
 func TestIdleTenantsCostLittle(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes several CPU-seconds")
+	}
+
 	const tenants, run, maxRequests = 10_000, 40, 200_000
 	dir := tempDir(t)
 	faketime.Test(t, func(t *testing.T) {

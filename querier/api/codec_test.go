@@ -84,6 +84,9 @@ func TestCodecMatchesPrometheus(t *testing.T) {
 			query.Close()
 		}
 	}
+	if testing.Short() {
+		return // One seed does not reach every case.
+	}
 	require.NotZero(t, cached)
 }
 

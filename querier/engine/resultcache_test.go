@@ -125,6 +125,10 @@ func TestCachedQueryHonorsSeriesLimit(t *testing.T) {
 // limits. An engine with a cache must reject exactly the queries that an engine without a cache
 // rejects.
 func TestCachedQueryHasSameLimitsAsUncachedQuery(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes several CPU-seconds")
+	}
+
 	db, start, end := querytest.OpenDB(t), now.Add(-4*time.Hour), now.Add(-4*time.Hour+126*time.Minute)
 	h := &histogram.FloatHistogram{
 		Count: 99, PositiveSpans: []histogram.Span{{Length: 99}}, PositiveBuckets: slices.Repeat([]float64{1}, 99),

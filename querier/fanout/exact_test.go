@@ -181,6 +181,9 @@ func TestQueriesAreExactOrFail(t *testing.T) {
 			}
 		})
 	}
+	if testing.Short() {
+		return // One seed does not reach every case.
+	}
 	require.Greater(t, succeeded, seeds, "too few queries succeeded for a meaningful test: %d failed", failed)
 	require.Greater(t, failed, seeds/10, "too few queries failed to exercise the error paths")
 	t.Logf("%d results used an injected plan, and %d needed no Select calls", injected, empty)

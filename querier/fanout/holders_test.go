@@ -297,6 +297,9 @@ func TestQueriesAreExactWhileShardsChange(t *testing.T) {
 			}
 		})
 	}
+	if testing.Short() {
+		return // One seed does not reach every case.
+	}
 	require.Greater(t, succeeded, 40)
 }
 

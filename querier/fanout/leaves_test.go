@@ -49,6 +49,9 @@ func TestLeavesOverReplicas(t *testing.T) {
 			}
 		})
 	}
+	if testing.Short() {
+		return // One seed does not reach every case.
+	}
 	require.Greater(t, compared, 20)
 }
 

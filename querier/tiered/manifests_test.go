@@ -271,6 +271,10 @@ func (b *slowBucket) List(ctx context.Context, prefix string, recursive bool, fn
 // TestBlockIsVisibleToAnotherProcessWithinSeconds adds 200 blocks in one process and queries them
 // in a second process. The second process either receives announcements or shares only the bucket.
 func TestBlockIsVisibleToAnotherProcessWithinSeconds(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes several CPU-seconds")
+	}
+
 	for _, polled := range []bool{true, false} {
 		for announced, maxDelay := range map[bool]time.Duration{
 			true: 2 * time.Second, false: freshnessPeriod + 2*time.Second,

@@ -18,6 +18,10 @@ var largeClusterMembers = flag.Int("members", maxSmallCluster+2, "size of the cl
 // TestLargeClusterLiveness runs a cluster with the default gossip settings. `make largecluster` runs
 // it with 300 members, which takes minutes.
 func TestLargeClusterLiveness(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes several CPU-seconds")
+	}
+
 	faketime.Test(t, func(t *testing.T) {
 		var names []string
 		for i := range *largeClusterMembers {

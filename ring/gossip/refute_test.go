@@ -343,6 +343,10 @@ func TestDiskRollbackIsDetected(t *testing.T) {
 // TestDiskRollbackIsDetectedAfterEntryWasReplaced covers peers that receive the entry of the new run
 // before the restored ingester receives the entry of its previous run.
 func TestDiskRollbackIsDetectedAfterEntryWasReplaced(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes several CPU-seconds")
+	}
+
 	snapshots := map[string]func(h *host) map[string][]byte{
 		"snapshot of a running ingester": (*host).disk,
 		"snapshot of a stopped ingester": func(h *host) map[string][]byte {

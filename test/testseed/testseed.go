@@ -50,6 +50,15 @@ func Rounds(n int) int {
 	return n * times
 }
 
+// Count returns the number of seeds for a test that uses n seeds by default. It is 1 with -short, and
+// Rounds(n) otherwise.
+func Count(n int) int {
+	if testing.Short() {
+		return 1
+	}
+	return Rounds(n)
+}
+
 // Long reports whether the tests run in a longer form than under `make check`.
 func Long() bool { return Rounds(1) > 1 }
 
@@ -65,22 +74,19 @@ func Every(stride int, seed uint64, n int) iter.Seq[int] {
 	}
 }
 
-// Each yields Rounds(n) consecutive seeds, starting at Value. It stops when the test fails, and
+// Each yields Count(n) consecutive seeds, starting at Value. It stops when the test fails, and
 // logs the seed that failed.
 //
 // regressions are the seeds that have exposed a fault in this test. If TEST_SEED is not set, Each
 // yields them first. With -short, Each yields only Value.
 func Each(t testing.TB, n int, regressions ...uint64) iter.Seq[uint64] {
 	var seeds []uint64
-	if os.Getenv("TEST_SEED") == "" {
+	if os.Getenv("TEST_SEED") == "" && !testing.Short() {
 		seeds = append(seeds, regressions...)
 	}
 	first := Value()
-	for i := range Rounds(n) {
+	for i := range Count(n) {
 		seeds = append(seeds, first+uint64(i))
-	}
-	if testing.Short() {
-		seeds = []uint64{first}
 	}
 
 	return func(yield func(uint64) bool) {

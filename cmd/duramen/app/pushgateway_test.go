@@ -233,6 +233,10 @@ func TestPushgatewayRejectedPushKeepsOldValues(t *testing.T) {
 }
 
 func TestPushedValueLastsForADayWithRestarts(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes several CPU-seconds")
+	}
+
 	withPushNode(t, func(t *testing.T, n *pushNode) {
 		n.send("PUT", "job/a", "x 1")
 		uptime := 10 * time.Minute

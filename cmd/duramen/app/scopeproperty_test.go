@@ -377,9 +377,19 @@ func TestScopeEqualsReferenceTenant(t *testing.T) {
 }
 
 // The dedicated querier reads ingesters and store-gateways over gRPC.
-func TestScopeEqualsReferenceTenantInCluster(t *testing.T) { runScopeInCluster(t) }
+func TestScopeEqualsReferenceTenantInCluster(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes several CPU-seconds")
+	}
+
+	runScopeInCluster(t)
+}
 
 func TestScopeEqualsReferenceTenantWithSplitQueries(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes several CPU-seconds")
+	}
+
 	for _, share := range []string{"0", "0.05"} {
 		t.Run("result cache share "+share, func(t *testing.T) {
 			querier := runScopeInCluster(t, "-querier.split-series=1", "-querier.result-cache-share="+share)

@@ -23,6 +23,10 @@ const stressTimeout = 2 * time.Minute
 // TestScrapesDoNotBlockOtherWork scrapes /metrics without a pause while tenants, rules, blocks and
 // members are added and removed. Every request and every scrape must complete.
 func TestScrapesDoNotBlockOtherWork(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes several CPU-seconds")
+	}
+
 	c := newCluster(t)
 	n := c.start("node-0", "", roleAll, "-ring.replication-factor=1")
 	n.client.Timeout = stressTimeout

@@ -22,6 +22,10 @@ import (
 
 // TestScaleCallsPerRuleQuery starts 1,000 rule queries at once against 30 ingesters behind gRPC.
 func TestScaleCallsPerRuleQuery(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes several CPU-seconds")
+	}
+
 	const queries = 1000
 	tenants := 20
 	if os.Getenv("SCALE_FULL") == "1" {
