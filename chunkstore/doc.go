@@ -30,8 +30,7 @@
 // Queries:
 //   - reader selects series and chunks from the blocks in the bucket.
 //   - cache keeps values in memory and object ranges on local disk.
-//   - budget limits the memory that concurrent queries use.
-//   - bucketstore assembles the reader, the series index, the cache and the budget in one process.
+//   - bucketstore assembles the reader, the series index, the cache and the chunk buffers in one process.
 //   - storegateway serves block reads to other processes over gRPC.
 //   - oracle holds only tests, which compare query results with Prometheus' block reader.
 //

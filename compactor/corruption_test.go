@@ -24,12 +24,12 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/block"
 	"github.com/duramendb/duramen/chunkstore/bucket"
-	"github.com/duramendb/duramen/chunkstore/budget"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/chunkstore/reader"
 	"github.com/duramendb/duramen/chunkstore/seriesindex/indexbuild"
 	"github.com/duramendb/duramen/compactor/plan"
 	"github.com/duramendb/duramen/compactor/repair"
+	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/test/blockgen"
 	"github.com/duramendb/duramen/test/samples"
 )
@@ -178,7 +178,7 @@ func samplesOf(t *testing.T, bkt bucket.Bucket, m *manifest.Manifest) ledger {
 	sidecars := indexbuild.New(indexbuild.Config{Dir: t.TempDir()}, bkt, nil, time.Now, log, nil)
 	cfg := reader.Config{ParallelBlocks: 4, DirectoryCacheBytes: 1 << 20, PageCacheBytes: 1 << 20}
 	local, err := reader.NewBucketSource(cfg, sidecars.Bucket(), sidecars, nil,
-		budget.NewPool(budget.PoolConfig{Bytes: 64 << 20}, nil), noFetchLimits{}, log, nil)
+		memory.NewPool(memory.PoolConfig{Bytes: 64 << 20}, nil), noFetchLimits{}, log, nil)
 	require.NoError(t, err)
 	rd := reader.New(local)
 	defer func() {

@@ -14,16 +14,16 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
-	"github.com/duramendb/duramen/chunkstore/budget"
 	"github.com/duramendb/duramen/chunkstore/cache"
 	"github.com/duramendb/duramen/chunkstore/reader"
 	"github.com/duramendb/duramen/chunkstore/seriesindex/indexbuild"
+	"github.com/duramendb/duramen/internal/memory"
 )
 
 // Config configures the disk cache and memory budgets for reading blocks.
 type Config struct {
 	DiskCache cache.DiskConfig `yaml:"disk_cache"`
-	Memory    budget.Config    `yaml:"memory"`
+	Memory    memory.Config    `yaml:"memory"`
 	// LocalBucket is true if the bucket is a directory. It is not an operator setting.
 	LocalBucket bool `yaml:"-"`
 }
@@ -91,7 +91,7 @@ func Open(
 		OnBadRollup: dropper.report,
 	}
 	local, err := reader.NewBucketSource(rcfg, builder.Bucket(), builder, disk,
-		budget.NewPool(budgets.Pool, reg), limits, log, reg)
+		memory.NewPool(budgets.Pool, reg), limits, log, reg)
 	if err != nil {
 		return nil, err
 	}

@@ -9,7 +9,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/testutil"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/chunkstore/budget"
+	"github.com/duramendb/duramen/internal/memory"
 )
 
 // heapGrowth returns the increase in heap usage caused by fill, whose result is kept alive during
@@ -83,7 +83,7 @@ func TestReadHeapUsageMatchesReservation(t *testing.T) {
 	obj, _ := s.put(t, "tenant/block/chunks/000001", 12<<20)
 	r := NewRanges(s, mustOpen(t, t.TempDir(), 64<<20, largeVolume()), nil)
 	reg := prometheus.NewRegistry()
-	pool := budget.NewPool(budget.PoolConfig{Bytes: limit}, reg)
+	pool := memory.NewPool(memory.PoolConfig{Bytes: limit}, reg)
 	for _, warm := range []bool{false, true} { // from the bucket, then from disk
 		var releases []func()
 		heap := heapGrowth(func() any {

@@ -8,12 +8,12 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
-	"github.com/duramendb/duramen/chunkstore/budget"
 	"github.com/duramendb/duramen/chunkstore/cache"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/chunkstore/reader"
 	"github.com/duramendb/duramen/chunkstore/seriesindex/indexbuild"
 	"github.com/duramendb/duramen/chunkstore/tombstone"
+	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/test/samples"
 )
 
@@ -50,9 +50,9 @@ func newStore(t testing.TB, bkt bucket.Bucket, s storeOptions) (st store, closeS
 	if s.noMemory {
 		cfg.DirectoryCacheBytes, cfg.PageCacheBytes = 0, 0
 	}
-	memory := int64(16 << 20)
+	memoryBytes := int64(16 << 20)
 	if s.small {
-		memory = 2 << 20
+		memoryBytes = 2 << 20
 	}
 	var disk *cache.Disk
 	if s.disk != "" {
@@ -61,7 +61,7 @@ func newStore(t testing.TB, bkt bucket.Bucket, s storeOptions) (st store, closeS
 		require.NoError(t, err)
 	}
 	local, err := reader.NewBucketSource(cfg, indexes.Bucket(), indexes, disk,
-		budget.NewPool(budget.PoolConfig{Bytes: memory}, nil), noLimits{}, nopLog, nil)
+		memory.NewPool(memory.PoolConfig{Bytes: memoryBytes}, nil), noLimits{}, nopLog, nil)
 	require.NoError(t, err)
 	return store{reader.New(local)}, func() {
 		require.NoError(t, local.Close())

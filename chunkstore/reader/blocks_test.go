@@ -32,11 +32,11 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/block"
 	"github.com/duramendb/duramen/chunkstore/bucket"
-	"github.com/duramendb/duramen/chunkstore/budget"
 	"github.com/duramendb/duramen/chunkstore/cache"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/chunkstore/seriesindex"
 	"github.com/duramendb/duramen/chunkstore/tombstone"
+	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/internal/samplemerge"
 	"github.com/duramendb/duramen/test/samples"
 )
@@ -125,7 +125,7 @@ func randomFixture(t testing.TB, r *rand.Rand) *fixture {
 type testReader struct {
 	*Reader
 	local   *BucketSource
-	pool    *budget.Pool
+	pool    *memory.Pool
 	indexes *testIndexEnsurer
 	disk    *cache.Disk
 }
@@ -134,11 +134,11 @@ type testReader struct {
 // returned to the pool.
 func (f *fixture) reader(t testing.TB, bkt bucket.Bucket, change ...func(*readerOptions)) *testReader {
 	t.Helper()
-	o := readerOptions{pages: 64 << 20, directories: 64 << 20, parallel: 8, pool: budget.PoolConfig{Bytes: 64 << 20}}
+	o := readerOptions{pages: 64 << 20, directories: 64 << 20, parallel: 8, pool: memory.PoolConfig{Bytes: 64 << 20}}
 	for _, c := range change {
 		c(&o)
 	}
-	s := &testReader{disk: o.disk, pool: budget.NewPool(o.pool, nil), indexes: &testIndexEnsurer{bkt: bkt}}
+	s := &testReader{disk: o.disk, pool: memory.NewPool(o.pool, nil), indexes: &testIndexEnsurer{bkt: bkt}}
 	cfg := Config{DirectoryCacheBytes: o.directories, PageCacheBytes: o.pages, ParallelBlocks: o.parallel}
 	cfg.LocalBucket = o.localBucket
 	var err error
@@ -166,7 +166,7 @@ type readerOptions struct {
 	localBucket        bool
 	directories, pages int64
 	parallel           int
-	pool               budget.PoolConfig
+	pool               memory.PoolConfig
 	disk               *cache.Disk
 	limits             testLimits
 }

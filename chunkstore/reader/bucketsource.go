@@ -13,11 +13,11 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/block"
 	"github.com/duramendb/duramen/chunkstore/bucket"
-	"github.com/duramendb/duramen/chunkstore/budget"
 	"github.com/duramendb/duramen/chunkstore/cache"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/chunkstore/seriesindex"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/internal/readcost"
 )
 
@@ -31,7 +31,7 @@ type BucketSource struct {
 	bkt            bucket.Bucket
 	indexes        IndexEnsurer
 	ranges         *cache.Ranges
-	pool           *budget.Pool
+	pool           *memory.Pool
 	limits         Limits
 	log            *slog.Logger
 	metrics        *metrics
@@ -61,7 +61,7 @@ type blockKey struct {
 // NewBucketSource returns a Source that reads blocks from bkt. If disk is nil, no disk cache is
 // used. NewBucketSource does no I/O. The caller must call Close after all sessions are closed.
 func NewBucketSource(
-	cfg Config, bkt bucket.Bucket, indexes IndexEnsurer, disk *cache.Disk, pool *budget.Pool, limits Limits,
+	cfg Config, bkt bucket.Bucket, indexes IndexEnsurer, disk *cache.Disk, pool *memory.Pool, limits Limits,
 	log *slog.Logger, reg prometheus.Registerer,
 ) (*BucketSource, error) {
 	cfg.ParallelBlocks = cmp.Or(cfg.ParallelBlocks, defaultParallelBlocks)

@@ -13,9 +13,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
-	"github.com/duramendb/duramen/chunkstore/budget"
 	"github.com/duramendb/duramen/chunkstore/cache"
 	"github.com/duramendb/duramen/chunkstore/manifest"
+	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/test/blockgen"
 	"github.com/duramendb/duramen/test/countbucket"
 	"github.com/duramendb/duramen/test/faketime"
@@ -164,7 +164,7 @@ func TestSmallWindowsReturnSameResult(t *testing.T) {
 	for _, bytes := range []int64{40_000, 200_000, 1_000_000} {
 		t.Run(fmt.Sprint(bytes), func(t *testing.T) {
 			r := g.newReader(t, func(o *readerOptions) {
-				o.pool = budget.PoolConfig{Bytes: bytes, MaxWait: time.Minute}
+				o.pool = memory.PoolConfig{Bytes: bytes, MaxWait: time.Minute}
 				o.pages, o.directories = bytes, bytes
 			})
 			series, n := g.read(t, r, nil, all)

@@ -6,7 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/chunkstore/budget"
+	"github.com/duramendb/duramen/internal/memory"
 )
 
 // Each session wants the whole pool. Without a group, the second Select would wait for the first
@@ -14,7 +14,7 @@ import (
 func TestSessionsOfOneQueryDoNotWaitForEachOther(t *testing.T) {
 	const poolBytes = 900_000
 	g := newGrid(t, smallGrid, 3)
-	r := g.newReader(t, func(o *readerOptions) { o.pool = budget.PoolConfig{Bytes: poolBytes, MaxWait: time.Second} })
+	r := g.newReader(t, func(o *readerOptions) { o.pool = memory.PoolConfig{Bytes: poolBytes, MaxWait: time.Second} })
 	ctx := new(SessionGroup).Context(t.Context())
 
 	var reads []func()

@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
-	"github.com/duramendb/duramen/chunkstore/budget"
+	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/test/countbucket"
 )
 
@@ -39,7 +39,7 @@ func TestInterleavedMetricsAreReadOnce(t *testing.T) {
 	want := f.referenceDump(t)
 	bkt := countbucket.New(f.bkt)
 	for _, poolBytes := range []int64{200_000, 64 << 20} {
-		rd := f.reader(t, bkt, func(o *readerOptions) { o.pool = budget.PoolConfig{Bytes: poolBytes} })
+		rd := f.reader(t, bkt, func(o *readerOptions) { o.pool = memory.PoolConfig{Bytes: poolBytes} })
 		q := must(rd.Querier(tenantID, f.blocks, nil, 0, math.MaxInt64))
 		bkt.Reset()
 		got, err := dump(q.Select(t.Context(), true, nil, everything))

@@ -11,8 +11,8 @@ import (
 	"github.com/prometheus/prometheus/storage"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/chunkstore/budget"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/internal/readcost"
 	"github.com/duramendb/duramen/test/blockgen"
 )
@@ -49,7 +49,7 @@ func expand(t testing.TB, sets []storage.ChunkSeriesSet) (all []storage.ChunkSer
 func TestSelectsShareSessionMemory(t *testing.T) {
 	g := newGrid(t, smallGrid, 4)
 	for _, bytes := range []int64{50_000, 600_000, 1_500_000, 64 << 20} {
-		r := g.newReader(t, func(o *readerOptions) { o.pool = budget.PoolConfig{Bytes: bytes, MaxWait: time.Minute} })
+		r := g.newReader(t, func(o *readerOptions) { o.pool = memory.PoolConfig{Bytes: bytes, MaxWait: time.Minute} })
 		s := r.local.Session(tenantID, g.blocks, 0, 1<<60)
 		var all [][]storage.ChunkSeries
 		for metric := range 3 {
@@ -78,7 +78,7 @@ func TestSelectsShareSessionMemory(t *testing.T) {
 // again.
 func TestYieldReleasesAllMemory(t *testing.T) {
 	g := newGrid(t, smallGrid, 3)
-	r := g.newReader(t, func(o *readerOptions) { o.pool = budget.PoolConfig{Bytes: 900_000, MaxWait: time.Minute} })
+	r := g.newReader(t, func(o *readerOptions) { o.pool = memory.PoolConfig{Bytes: 900_000, MaxWait: time.Minute} })
 	s := r.local.Session(tenantID, g.blocks, 0, 1<<60)
 	sets, err := s.Select(t.Context(), nil, everything)
 	require.NoError(t, err)
@@ -107,7 +107,7 @@ func TestMemoryWaitTimeoutReturnsLimited(t *testing.T) {
 
 	g := newGrid(t, smallGrid, 2)
 	r := g.newReader(t, func(o *readerOptions) {
-		o.pool = budget.PoolConfig{Bytes: 1 << 20, MaxWait: time.Millisecond}
+		o.pool = memory.PoolConfig{Bytes: 1 << 20, MaxWait: time.Millisecond}
 	})
 	all, ok := r.pool.TryAcquire("another", 1<<20)
 	require.True(t, ok)
@@ -115,7 +115,7 @@ func TestMemoryWaitTimeoutReturnsLimited(t *testing.T) {
 	_, err := s.Select(t.Context(), nil, everything)
 	require.Equal(t, errkind.Limited, errkind.Of(err), "%v", err)
 
-	noMaxWait := g.newReader(t, func(o *readerOptions) { o.pool = budget.PoolConfig{Bytes: 1 << 20} })
+	noMaxWait := g.newReader(t, func(o *readerOptions) { o.pool = memory.PoolConfig{Bytes: 1 << 20} })
 	release, ok := noMaxWait.pool.TryAcquire("another", 1<<20)
 	require.True(t, ok)
 
@@ -152,7 +152,7 @@ func TestSelectRejectsSeriesExceedingMemory(t *testing.T) {
 	for i := range g.blocks {
 		g.blocks[i].Labels = map[string]string{"replica": "a"}
 	}
-	r := g.newReader(t, func(o *readerOptions) { o.pool = budget.PoolConfig{Bytes: 500_000} })
+	r := g.newReader(t, func(o *readerOptions) { o.pool = memory.PoolConfig{Bytes: 500_000} })
 	s := r.local.Session(tenantID, g.blocks, 0, 1<<60)
 	_, err := s.Select(t.Context(), nil, everything)
 	require.Equal(t, errkind.Unprocessable, errkind.Of(err), "%v", err)

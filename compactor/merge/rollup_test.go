@@ -16,12 +16,12 @@ import (
 	"github.com/duramendb/duramen/chunkstore/block"
 	"github.com/duramendb/duramen/chunkstore/block/blockreader"
 	"github.com/duramendb/duramen/chunkstore/bucket"
-	"github.com/duramendb/duramen/chunkstore/budget"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/chunkstore/reader"
 	"github.com/duramendb/duramen/chunkstore/rollup"
 	"github.com/duramendb/duramen/chunkstore/seriesindex"
 	"github.com/duramendb/duramen/chunkstore/seriesindex/indexbuild"
+	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/internal/samplemerge"
 	"github.com/duramendb/duramen/test/blockgen"
 	"github.com/duramendb/duramen/test/cputime"
@@ -78,7 +78,7 @@ func (w *fixture) queriedRollup(t *testing.T, bkt bucket.Bucket, r manifest.Roll
 	log := slog.New(slog.DiscardHandler)
 	indexes := indexbuild.New(indexbuild.Config{Dir: t.TempDir()}, bkt, nil, time.Now, log, nil)
 	src, err := reader.NewBucketSource(reader.Config{}, indexes.Bucket(), indexes, nil,
-		budget.NewPool(budget.PoolConfig{Bytes: 64 << 20}, nil), noFetchLimits{}, log, nil)
+		memory.NewPool(memory.PoolConfig{Bytes: 64 << 20}, nil), noFetchLimits{}, log, nil)
 	require.NoError(t, err)
 	q, err := reader.New(src).ChunkQuerier(tenantID, w.job(1).Inputs, nil, r.MinTime, r.MaxTime-1)
 	require.NoError(t, err)

@@ -19,7 +19,6 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/block"
 	"github.com/duramendb/duramen/chunkstore/bucket"
-	"github.com/duramendb/duramen/chunkstore/budget"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/chunkstore/manifest/reconcile"
 	"github.com/duramendb/duramen/chunkstore/reader"
@@ -27,6 +26,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/tombstone"
 	"github.com/duramendb/duramen/compactor"
 	"github.com/duramendb/duramen/compactor/plan"
+	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/tenant"
@@ -85,7 +85,7 @@ func newFixture(t testing.TB, days int) *fixture {
 	sidecars := indexbuild.New(indexbuild.Config{Dir: tempDir(t)}, w.bkt, nil, w.clock.now, nopLog, nil)
 	cfg := reader.Config{ParallelBlocks: 4} // No caches, so that a deleted object causes a read error.
 	local, err := reader.NewBucketSource(cfg, sidecars.Bucket(), sidecars, nil,
-		budget.NewPool(budget.PoolConfig{Bytes: 32 << 20}, nil), noLimits{}, nopLog, nil)
+		memory.NewPool(memory.PoolConfig{Bytes: 32 << 20}, nil), noLimits{}, nopLog, nil)
 	require.NoError(t, err)
 	w.reads = reader.New(local)
 	w.close = func() {

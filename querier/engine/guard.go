@@ -14,7 +14,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/prometheus/promql/parser"
 
-	"github.com/duramendb/duramen/chunkstore/budget"
+	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/querier/node"
 	"github.com/duramendb/duramen/tenant"
 )
@@ -202,6 +202,6 @@ func processLimit() int64 {
 	if limit := debug.SetMemoryLimit(-1); limit < math.MaxInt64 {
 		return limit
 	}
-	limit, _ := budget.MemoryLimit()
+	limit, _ := memory.MemoryLimit()
 	return limit / 10 * 9
 }

@@ -12,9 +12,9 @@ import (
 	"github.com/duramendb/duramen/test/cputime"
 )
 
-// memory is the total memory in bytes from which the benchmark derives the cache sizes and the
+// memoryLimit is the total memory in bytes from which the benchmark derives the cache sizes and the
 // query memory budget.
-const memory = 4 << 30
+const memoryLimit = 4 << 30
 
 // cost holds the measurements of one cold query.
 type cost struct {
@@ -92,7 +92,7 @@ func (d *dataset) runCold(
 				}
 			}
 			var err error
-			if s, err = newStore(counting, cacheDir, memory, d.bytes+1<<30); err != nil {
+			if s, err = newStore(counting, cacheDir, memoryLimit, d.bytes+1<<30); err != nil {
 				return nil, err
 			}
 		}

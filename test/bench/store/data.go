@@ -11,10 +11,10 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/block"
 	"github.com/duramendb/duramen/chunkstore/bucket"
-	"github.com/duramendb/duramen/chunkstore/budget"
 	"github.com/duramendb/duramen/chunkstore/cache"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/chunkstore/reader"
+	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/test/blockgen"
 	"github.com/duramendb/duramen/test/samples"
 )
@@ -59,8 +59,8 @@ type store struct {
 }
 
 // newStore returns a store with a disk cache of diskBytes in dir. The in-memory caches and the
-// query budget are fractions of memory, in bytes.
-func newStore(bkt bucket.Bucket, dir string, memory, diskBytes int64) (*store, error) {
+// query budget are fractions of memoryBytes.
+func newStore(bkt bucket.Bucket, dir string, memoryBytes, diskBytes int64) (*store, error) {
 	log := slog.New(slog.DiscardHandler)
 	disk, err := cache.OpenDisk(cache.DiskConfig{Dir: dir, MaxBytes: diskBytes}, log, nil)
 	if err != nil {
@@ -69,9 +69,9 @@ func newStore(bkt bucket.Bucket, dir string, memory, diskBytes int64) (*store, e
 	<-disk.Loaded()
 
 	cfg := reader.Config{
-		ParallelBlocks: 64, DirectoryCacheBytes: memory / 20, PageCacheBytes: memory / 10,
+		ParallelBlocks: 64, DirectoryCacheBytes: memoryBytes / 20, PageCacheBytes: memoryBytes / 10,
 	}
-	pool := budget.NewPool(budget.PoolConfig{Bytes: memory / 4}, nil)
+	pool := memory.NewPool(memory.PoolConfig{Bytes: memoryBytes / 4}, nil)
 	local, err := reader.NewBucketSource(cfg, bkt, noIndexBuilder{}, disk, pool, unlimited{}, log, nil)
 	if err != nil {
 		return nil, err

@@ -71,7 +71,7 @@ func (d *dataset) runWarm(
 	ctx context.Context, bkt bucket.Bucket, cacheDir, blockDir string, rounds int,
 ) ([]warmCost, error) {
 	counting := countbucket.New(bkt)
-	s, err := newStore(counting, cacheDir, memory, d.bytes+1<<30)
+	s, err := newStore(counting, cacheDir, memoryLimit, d.bytes+1<<30)
 	if err != nil {
 		return nil, err
 	}

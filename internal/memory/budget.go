@@ -1,8 +1,8 @@
-// Package budget limits the memory used for reading blocks. MemoryLimit detects the memory limit of
+// Package memory limits the memory used for reading blocks. MemoryLimit detects the memory limit of
 // the process. Config.Budgets divides that limit between index caches and the buffers into which
 // queries read chunks. Before a query reads chunks, it reserves bytes from a Pool. The Pool only
 // counts bytes and allocates no memory.
-package budget
+package memory
 
 import (
 	"context"
