@@ -34,6 +34,7 @@ import (
 	"github.com/duramendb/duramen/internal/duration"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/grpcpool"
+	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/internal/wallclock"
 	"github.com/duramendb/duramen/tenant"
@@ -271,17 +272,20 @@ type Config struct {
 	FormatLevel func() int `yaml:"-"`
 	// Ordinals returns plan.Limits.Ordinals. The application sets it. It may be nil.
 	Ordinals func() map[string]int `yaml:"-"`
+	// MemoryBytes is the budget of all jobs together. If it is 0, the defaults of package merge apply.
+	MemoryBytes int64 `yaml:"-"`
 
 	Concurrency   int           `yaml:"concurrency"`
 	Interval      time.Duration `yaml:"interval"`
 	MaxIndexBytes int64         `yaml:"max_index_bytes"`
 	ShardSeries   int           `yaml:"shard_series"`
 
-	// MaxSymbolBytes is the memory limit of one job for label names and values. RewriteDelay is the
-	// minimum age of a series deletion before blocks are rewritten only to apply it. RegisterFlags
-	// sets both, and only tests change them.
-	MaxSymbolBytes int64         `yaml:"-"`
-	RewriteDelay   time.Duration `yaml:"-"`
+	// MemoryFraction is an input of the memory plan, which determines MemoryBytes.
+	MemoryFraction memory.Fraction `yaml:"memory_fraction"`
+
+	// RewriteDelay is the minimum age of a series deletion before blocks are rewritten only to apply
+	// it. RegisterFlags sets it, and only tests change it.
+	RewriteDelay time.Duration `yaml:"-"`
 
 	Repair repair.Config `yaml:",inline"`
 }
@@ -301,7 +305,10 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	f.IntVar(&c.ShardSeries, "compactor.shard-series", plan.DefaultShardSeries,
 		"Number of series per block above which the compactor splits a tenant's day into more blocks. A lower value "+
 			"reduces the memory usage per job. A split is never undone. 0 disables splitting.")
-	c.MaxSymbolBytes, c.RewriteDelay = merge.DefaultSymbolBytes, plan.DefaultRewriteDelay
+	memory.FractionVar(f, &c.MemoryFraction, "compactor.memory-fraction",
+		"Fraction of memory.limit_bytes for all compaction jobs together. A job fails if its label names and values "+
+			"do not fit into its part.")
+	c.RewriteDelay = plan.DefaultRewriteDelay
 	c.Repair.RegisterFlags(f)
 }
 
@@ -327,7 +334,6 @@ func (c *Config) Validate() error {
 }
 
 func (c *Config) mergeConfig() merge.Config {
-	return merge.Config{
-		Scratch: c.Dir, MaxSymbolBytes: c.MaxSymbolBytes, MaxIndexBytes: c.MaxIndexBytes, MinFreeBytes: c.MinFreeBytes,
-	}
+	cfg := merge.Config{Scratch: c.Dir, MaxIndexBytes: c.MaxIndexBytes, MinFreeBytes: c.MinFreeBytes}
+	return cfg.WithMemory(c.MemoryBytes / int64(c.Concurrency))
 }

@@ -33,14 +33,14 @@ import (
 
 // Config holds the operator settings of the distributor.
 type Config struct {
-	// SeriesCacheBytes limits the total memory of all series caches. 0 means a quarter of the
-	// process's memory limit.
+	// SeriesCacheBytes limits the total memory of all series caches. The application replaces 0 with
+	// the budget of the memory plan.
 	SeriesCacheBytes int64 `yaml:"series_cache_bytes"`
 }
 
 const (
-	// assumedMemoryLimit sizes the series caches if the caller of New has not resolved SeriesCacheBytes.
-	assumedMemoryLimit = 1 << 30
+	// defaultSeriesCacheBytes applies if the caller of New has no memory plan.
+	defaultSeriesCacheBytes = 256 << 20
 	// fullCacheLogMinutes is the minimum interval between warnings about a full series cache.
 	fullCacheLogMinutes = 10
 )
@@ -49,7 +49,7 @@ const (
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	bytesize.Var(f, &c.SeriesCacheBytes, "distributor.series-cache-bytes", 0,
 		"Memory limit in bytes for the distributor's cache of recently written series, shared by all tenants. The "+
-			"cache reduces the CPU cost of writes. 0 means 25% of the process memory limit.")
+			"cache reduces the CPU cost of writes. If 0, it is derived from memory.limit_bytes.")
 }
 
 // Validate returns an error that names the first invalid setting, its value and the allowed range.
@@ -58,12 +58,6 @@ func (c *Config) Validate() error {
 		return fmt.Errorf("series_cache_bytes is %d; must not be negative", c.SeriesCacheBytes)
 	}
 	return nil
-}
-
-// SeriesCacheLimit returns the maximum memory in bytes for all series caches, in a process with the
-// given memory limit.
-func (c *Config) SeriesCacheLimit(memoryLimit int64) int64 {
-	return cmp.Or(c.SeriesCacheBytes, memoryLimit/4)
 }
 
 // Pusher stores batches of samples. If Push returns nil, the PushResult reports the outcome for
@@ -160,7 +154,7 @@ func New(
 		inflight: memory,
 	}
 
-	d.budget = tenantcache.NewBudget(cfg.SeriesCacheLimit(assumedMemoryLimit))
+	d.budget = tenantcache.NewBudget(cmp.Or(cfg.SeriesCacheBytes, defaultSeriesCacheBytes))
 	if p, ok := push.(CachingPusher); ok {
 		d.budget = p.SeriesCacheBudget()
 	}

@@ -35,7 +35,6 @@ import (
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
-	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/test/querytest"
 )
 
@@ -133,11 +132,9 @@ func newServerPair(t testing.TB) *serverPair {
 	fill(t, part, floor)
 	p := &serverPair{whole: full, recent: &querytest.TSDBRecent{DB: part, Floor: floor}, bkt: bucket.NewInMemory()}
 	p.manifests = &querytest.Manifests{Latest: upload(t, full, p.bkt, now.UnixMilli()-9*hour)}
-	memoryCfg := memory.Config{
-		LimitBytes: 1 << 30, DirectoriesFraction: 0.05, PagesFraction: 0.1, ChunksFraction: 0.25, QueryFraction: 0.25,
-	}
-	store, err := bucketstore.Open(
-		bucketstore.Config{Memory: memoryCfg}, t.TempDir(), p.bkt, nil, noLimits, time.Now, nopLog, nil)
+	store, err := bucketstore.Open(bucketstore.Config{}, bucketstore.Options{
+		Dir: t.TempDir(), DirectoryCacheBytes: 64 << 20, PageCacheBytes: 128 << 20, ChunkBufferBytes: 256 << 20,
+	}, p.bkt, nil, noLimits, time.Now, nopLog, nil)
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, store.Close()) })
 	cfg := testConfig(t)

@@ -13,6 +13,7 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/metricmetadata"
 	"github.com/duramendb/duramen/internal/duration"
+	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/internal/wallclock"
 	"github.com/duramendb/duramen/querier/api"
 	"github.com/duramendb/duramen/querier/engine"
@@ -24,18 +25,18 @@ import (
 // Config holds the settings of a Querier. RegisterFlags describes the settings that an operator can
 // change. The fields tagged `yaml:"-"` are set by the program.
 type Config struct {
-	Timeout                            time.Duration `yaml:"timeout"`
-	MaxSamples                         int           `yaml:"max_samples"`
-	LookbackDelta                      time.Duration `yaml:"lookback_delta"`
-	MaxConcurrent                      int           `yaml:"max_concurrent"`
-	EnablePromQLExperimentalFunctions  bool          `yaml:"enable_promql_experimental_functions"`
-	EnablePromQLExtendedRangeSelectors bool          `yaml:"enable_promql_extended_range_selectors"`
-	EnablePromQLFillModifiers          bool          `yaml:"enable_promql_fill_modifiers"`
-	EnablePromQLDelayedNameRemoval     bool          `yaml:"enable_promql_delayed_name_removal"`
-	MemoryFraction                     float64       `yaml:"memory_fraction"`
-	EnableArrayEvaluation              bool          `yaml:"enable_array_evaluation"`
-	ResultCacheShare                   float64       `yaml:"result_cache_share"`
-	SplitSeries                        int           `yaml:"split_series"`
+	Timeout                            time.Duration   `yaml:"timeout"`
+	MaxSamples                         int             `yaml:"max_samples"`
+	LookbackDelta                      time.Duration   `yaml:"lookback_delta"`
+	MaxConcurrent                      int             `yaml:"max_concurrent"`
+	EnablePromQLExperimentalFunctions  bool            `yaml:"enable_promql_experimental_functions"`
+	EnablePromQLExtendedRangeSelectors bool            `yaml:"enable_promql_extended_range_selectors"`
+	EnablePromQLFillModifiers          bool            `yaml:"enable_promql_fill_modifiers"`
+	EnablePromQLDelayedNameRemoval     bool            `yaml:"enable_promql_delayed_name_removal"`
+	MemoryFraction                     memory.Fraction `yaml:"memory_fraction"`
+	EnableArrayEvaluation              bool            `yaml:"enable_array_evaluation"`
+	ResultCacheShare                   memory.Fraction `yaml:"result_cache_share"`
+	SplitSeries                        int             `yaml:"split_series"`
 
 	// RemoteReadSampleLimit limits the samples in a non-streamed remote read response.
 	// RemoteReadConcurrentLimit limits concurrent remote reads, and 0 means no limit.
@@ -149,10 +150,10 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 		"Maximum duration of a query, including the time in the queue.")
 	f.IntVar(&c.MaxSamples, "querier.max-samples", 50_000_000,
 		"Maximum number of samples that one query may hold in memory. A query that exceeds it fails with HTTP 422.")
-	f.Float64Var(&c.MemoryFraction, "querier.memory-fraction", 0.3,
-		"Fraction of chunkstore.memory.limit_bytes that running queries may use for series and samples. Each query "+
-			"may use only part of this memory, and fails with HTTP 422 if it needs more. If 0, only "+
-			"querier.max_samples applies.")
+	memory.FractionVar(f, &c.MemoryFraction, "querier.memory-fraction",
+		"Fraction of memory.limit_bytes that API queries may use for series and samples. Rules and the pieces of "+
+			"split queries get an additional 56% of that amount. Each query may use only part of this memory, "+
+			"and fails with HTTP 422 if it needs more. If 0, only querier.max_samples applies.")
 	duration.Var(f, &c.LookbackDelta, "querier.lookback-delta", 5*time.Minute,
 		"How far back a query looks for the latest sample of a series, like Prometheus' --query.lookback-delta.")
 	f.IntVar(&c.MaxConcurrent, "querier.max-concurrent", 20,
@@ -173,8 +174,8 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	f.BoolVar(&c.EnableArrayEvaluation, "querier.enable-array-evaluation", true,
 		"Evaluate most PromQL operators and functions over arrays, which needs less CPU time and uses all cores. "+
 			"The results are identical. If false, the Prometheus engine evaluates all expressions.")
-	f.Float64Var(&c.ResultCacheShare, "querier.result-cache-share", 0.05,
-		"Fraction of the memory limit (chunkstore.memory.limit_bytes) for cached results of range queries. The "+
+	memory.FractionVar(f, &c.ResultCacheShare, "querier.result-cache-share",
+		"Fraction of the memory limit (memory.limit_bytes) for cached results of range queries. The "+
 			"request header Cache-Control: no-store bypasses the cache. 0 disables the cache.")
 	f.IntVar(&c.SplitSeries, "querier.split-series", 50_000,
 		"Number of series at which a selector is divided into pieces that several queriers evaluate. A selector "+
@@ -189,10 +190,10 @@ func (c *Config) Validate() error {
 		return fmt.Errorf("querier.timeout is %s, must be positive (for example 2m)", duration.Text(c.Timeout))
 	case c.MaxSamples <= 0:
 		return fmt.Errorf("querier.max_samples is %d, must be positive (for example 50000000)", c.MaxSamples)
-	case !(c.MemoryFraction >= 0 && c.MemoryFraction <= 0.6):
+	case !c.MemoryFraction.Within(0.6):
 		return fmt.Errorf("querier.memory_fraction is %g, must be between 0 and 0.6 (for example 0.3)",
 			c.MemoryFraction)
-	case !(c.ResultCacheShare >= 0 && c.ResultCacheShare <= 0.3):
+	case !c.ResultCacheShare.Within(0.3):
 		return fmt.Errorf("querier.result_cache_share is %g, must be between 0 and 0.3 (for example 0.05)",
 			c.ResultCacheShare)
 	case c.LookbackDelta <= 0:

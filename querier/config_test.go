@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/internal/memory"
 )
 
 func TestConfig(t *testing.T) {
@@ -15,7 +17,7 @@ func TestConfig(t *testing.T) {
 	require.Equal(t, Config{
 		Timeout: 2 * time.Minute, MaxSamples: 50_000_000, LookbackDelta: 5 * time.Minute, MaxConcurrent: 20,
 		RemoteReadSampleLimit: 50_000_000, RemoteReadConcurrentLimit: 10, RemoteReadMaxBytesInFrame: 40 << 20,
-		MemoryFraction: 0.3, EnableArrayEvaluation: true, ResultCacheShare: 0.05,
+		MemoryFraction: memory.Auto, EnableArrayEvaluation: true, ResultCacheShare: memory.Auto,
 		SplitSeries: 50_000,
 	}, cfg)
 	for field, invalidate := range map[string]func(*Config){

@@ -23,9 +23,7 @@ import (
 // Config configures the disk cache and memory budgets for reading blocks.
 type Config struct {
 	DiskCache cache.DiskConfig `yaml:"disk_cache"`
-	Memory    memory.Config    `yaml:"memory"`
-	// LocalBucket is true if the bucket is a directory. It is not an operator setting.
-	LocalBucket bool `yaml:"-"`
+	Memory    MemoryConfig     `yaml:"memory"`
 }
 
 // RegisterFlags registers the flags and sets the defaults.
@@ -36,6 +34,20 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 
 // Validate returns the joined errors of all invalid settings.
 func (c *Config) Validate() error { return errors.Join(c.DiskCache.Validate(), c.Memory.Validate()) }
+
+// Options holds the values that the application derives for a Store.
+type Options struct {
+	// Dir is a local directory that only this Store uses. It holds index files while they are being
+	// built and, by default, the disk cache.
+	Dir string
+	// LocalBucket is true if the bucket is a directory.
+	LocalBucket bool
+	// DirectoryCacheBytes and PageCacheBytes are the sizes of the caches for series indexes. 0
+	// disables a cache.
+	DirectoryCacheBytes, PageCacheBytes int64
+	// ChunkBufferBytes is the memory for the chunks that queries read.
+	ChunkBufferBytes int64
+}
 
 // Store reads the blocks of one bucket. It is safe for concurrent use.
 type Store struct {
@@ -49,13 +61,10 @@ type Store struct {
 // Open returns a Store that reads blocks from bkt. It does not access the bucket yet. The manifests
 // argument may be nil.
 //
-// dir must be a local directory that only this Store uses. It holds index files while they are
-// being built and, by default, the disk cache.
-//
 // Before closing the Store, the caller must close all read sessions that it opened through
 // Store.Source.
 func Open(
-	cfg Config, dir string, bkt bucket.Bucket, manifests Manifests, limits reader.Limits,
+	cfg Config, opts Options, bkt bucket.Bucket, manifests Manifests, limits reader.Limits,
 	now func() time.Time,
 	log *slog.Logger, reg prometheus.Registerer,
 ) (_ *Store, err error) {
@@ -66,15 +75,10 @@ func Open(
 		}
 	}()
 
-	budgets := cfg.Memory.Budgets()
-	log.Info("memory budgets", "limit_bytes", budgets.Limit, "source", budgets.Source,
-		"directories_bytes", budgets.Directories, "pages_bytes", budgets.Pages,
-		"chunks_bytes", budgets.Pool.Bytes, "chunks_per_query_bytes", budgets.Pool.QueryBytes)
-
 	var disk *cache.Disk
 	if cfg.DiskCache.MaxBytes != 0 {
 		if cfg.DiskCache.Dir == "" {
-			cfg.DiskCache.Dir = filepath.Join(dir, "cache")
+			cfg.DiskCache.Dir = filepath.Join(opts.Dir, "cache")
 		}
 		if disk, err = cache.OpenDisk(cfg.DiskCache, log, reg); err != nil {
 			return nil, err
@@ -82,16 +86,20 @@ func Open(
 		s.closers = append(s.closers, disk.Close)
 	}
 
-	builder := indexbuild.New(indexbuild.Config{Dir: filepath.Join(dir, "sidecars")}, bkt, manifests, now, log, reg)
+	builder := indexbuild.New(indexbuild.Config{Dir: filepath.Join(opts.Dir, "sidecars")},
+		bkt, manifests, now, log, reg)
 	dropper := newRollupDropper(manifests, now, log, reg)
 	s.closers = append(s.closers, builder.Close, dropper.close)
 
 	rcfg := reader.Config{
-		DirectoryCacheBytes: budgets.Directories, PageCacheBytes: budgets.Pages, LocalBucket: cfg.LocalBucket,
-		OnBadRollup: dropper.report,
+		DirectoryCacheBytes: opts.DirectoryCacheBytes,
+		PageCacheBytes:      opts.PageCacheBytes,
+		LocalBucket:         opts.LocalBucket,
+		OnBadRollup:         dropper.report,
 	}
+	pool := memory.NewPoolConfig(opts.ChunkBufferBytes, cfg.Memory.QueryFraction, cfg.Memory.MaxWait)
 	local, err := reader.NewBucketSource(rcfg, builder.Bucket(), builder, disk,
-		memory.NewPool(budgets.Pool, reg), limits, log, reg)
+		memory.NewPool(pool, reg), limits, log, reg)
 	if err != nil {
 		return nil, err
 	}

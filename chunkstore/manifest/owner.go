@@ -1,6 +1,7 @@
 package manifest
 
 import (
+	"cmp"
 	"container/list"
 	"context"
 	"fmt"
@@ -19,10 +20,10 @@ import (
 )
 
 const (
-	// maxLoadedWeight limits the total number of entries, such as blocks, in all cached manifests.
-	// The entry of a level 1 block takes about 250 bytes, so the limit is about 250 MB. Above the
-	// limit, the least recently used tenants are evicted and must be loaded again.
-	maxLoadedWeight = 1 << 20
+	// entryBytes is the approximate memory of one entry of a cached manifest, such as a level 1 block.
+	entryBytes = 250
+	// defaultCacheBytes is the default of OwnerOptions.CacheBytes.
+	defaultCacheBytes = 256 << 20
 
 	// tenantWeight is the number of entries that each cached tenant counts against the manifest
 	// cache's size limit, in addition to its actual entries. It bounds memory use if requests name
@@ -57,13 +58,18 @@ type Owner struct {
 	listFailures int
 
 	onChange   []func(tenantID string, version uint64) // Set before first use.
-	clockCheck wallclock.Check                         // Set before first use.
+	clockCheck wallclock.Check
 }
 
-// SetClockCheck sets the function that detects clock skew. While the clock is skewed, the Owner
-// does not delete old versions of a tenant's manifest (its list of blocks), and does not start the
-// grace period of a tenant deletion. SetClockCheck must be called before the Owner is used.
-func (o *Owner) SetClockCheck(check wallclock.Check) { o.clockCheck = check }
+// OwnerOptions holds the optional arguments of an Owner.
+type OwnerOptions struct {
+	// CacheBytes limits the memory of all cached manifests. Above the limit, the least recently used
+	// tenants are evicted and must be loaded again. 0 means 256 MiB.
+	CacheBytes int64
+	// ClockCheck detects clock skew. While the clock is skewed, the Owner does not delete old
+	// manifest versions, and does not start the grace period of a tenant deletion.
+	ClockCheck wallclock.Check
+}
 
 // OnChange registers fn to be called whenever this Owner has written a new version of a tenant's
 // manifest (its list of blocks). Several callbacks can be registered. fn must not block or call the
@@ -139,12 +145,20 @@ type tenantState struct {
 // blocks) in bkt. The cache starts empty. The "now" function is the clock for recorded timestamps
 // and for the age of cache entries.
 func NewOwner(bkt bucket.Bucket, now func() time.Time, log *slog.Logger, reg prometheus.Registerer) *Owner {
+	return NewOwnerWithOptions(OwnerOptions{}, bkt, now, log, reg)
+}
+
+// NewOwnerWithOptions is like NewOwner, but applies opts.
+func NewOwnerWithOptions(
+	opts OwnerOptions, bkt bucket.Bucket, now func() time.Time, log *slog.Logger, reg prometheus.Registerer,
+) *Owner {
 	return &Owner{
 		bkt:        bkt,
 		now:        now,
 		log:        log,
 		metrics:    newMetrics(reg),
-		maxWeight:  maxLoadedWeight,
+		maxWeight:  int(cmp.Or(opts.CacheBytes, defaultCacheBytes) / entryBytes),
+		clockCheck: opts.ClockCheck,
 		tenants:    map[string]*tenantState{},
 		pollStates: map[string]*pollState{},
 		recent:     list.New(),

@@ -18,10 +18,10 @@ func TestTenantDeletion(t *testing.T) {
 	require.ErrorIs(t, o.FinishTenantDeletion(ctx, "acme"), ErrConflict)
 	require.NoError(t, o.UndeleteTenant(ctx, "acme"), "undeleting a tenant that is not marked must succeed")
 
-	o.SetClockCheck(func(time.Time) error { return errors.New("it is not 1970") })
+	o.clockCheck = func(time.Time) error { return errors.New("it is not 1970") }
 	_, err := o.MarkTenantDeleted(ctx, "acme", time.Hour)
 	require.Equal(t, errkind.Unavailable, errkind.Of(err), "clock skew could cut the grace period short")
-	o.SetClockCheck(nil)
+	o.clockCheck = nil
 	require.Nil(t, current(t, o).TenantDeletion)
 
 	first, err := o.MarkTenantDeleted(ctx, "acme", time.Hour)

@@ -8,11 +8,9 @@ import (
 	"fmt"
 	"os"
 	"os/signal"
-	"runtime/debug"
 	"syscall"
 
 	"github.com/duramendb/duramen/cmd/duramen/app"
-	"github.com/duramendb/duramen/internal/memory"
 )
 
 // Exit codes. A supervisor should restart the process after exitFailed, but not after exitUsage,
@@ -41,10 +39,8 @@ func run() int {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, os.Interrupt)
 	defer context.AfterFunc(ctx, stop)() // After the first signal, a second one kills the process.
 	a, err := app.New(cmd.Config, os.Stderr)
-	if limit, ok := memory.SoftLimit(); ok {
-		debug.SetMemoryLimit(limit) // This must follow New, which derives its memory budgets from the container limit.
-	}
 	if err == nil {
+		a.SetGoMemoryLimit()
 		err = a.Run(ctx)
 	}
 	if err != nil {

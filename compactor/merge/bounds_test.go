@@ -53,3 +53,11 @@ func TestInspectionCountsAsProgress(t *testing.T) {
 	require.Equal(t, j.Inputs[0].ULID, corrupt.ULID)
 	require.GreaterOrEqual(t, p.Snapshot().BytesVerified, int64(len(data)/2))
 }
+
+func TestLimitsFitIntoMemoryOfJob(t *testing.T) {
+	for bytes := int64(1 << 20); bytes < 1<<40; bytes *= 3 {
+		c := Config{}.WithMemory(bytes)
+		require.Positive(t, min(c.SegmentBytes, c.ReadBytes, c.MaxSymbolBytes), "0 would select the default")
+		require.LessOrEqual(t, 2*c.SegmentBytes+c.ReadBytes+c.MaxSymbolBytes, bytes)
+	}
+}

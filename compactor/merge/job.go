@@ -176,6 +176,15 @@ type Config struct {
 	MinFreeBytes int64
 }
 
+// WithMemory returns a copy of c whose buffers and symbols together fit into the given number of
+// bytes. No limit exceeds its default. If bytes is 0, the defaults apply.
+func (c Config) WithMemory(bytes int64) Config {
+	c.SegmentBytes = min(bytes/8, defaultSegmentBytes)
+	c.ReadBytes = min(bytes/8, defaultReadBytes)
+	c.MaxSymbolBytes = min(bytes-2*c.SegmentBytes-c.ReadBytes, DefaultSymbolBytes)
+	return c
+}
+
 // Progress tracks how far a running merge of blocks has advanced. It is safe for concurrent use.
 type Progress struct {
 	mu  sync.Mutex

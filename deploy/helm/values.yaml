@@ -48,7 +48,10 @@ zones:
   - {name: b, nodeSelector: {}}
   - {name: c, nodeSelector: {}}
 
-# The pods of the shapes "single" and "cluster".
+# Each pod derives the sizes of its caches and buffers from resources.limits.memory, which must be at least 512Mi.
+# See "Memory budgets" in docs/operations/capacity-planning.md.
+
+# The pods of the shapes "single" and "cluster". About 25% of their memory is reserved for active series.
 server:
   # Applies to the shape "cluster".
   replicasPerZone: 1

@@ -58,7 +58,8 @@ type Config struct {
 	PushTimeout time.Duration
 }
 
-// DefaultConfig returns the Replicator settings that are used in production.
+// DefaultConfig returns the default settings. The application replaces the sizes with the budgets of
+// its memory plan.
 func DefaultConfig() Config {
 	return Config{SeriesCacheBytes: 256 << 20, MaxInflightBytes: 512 << 20, PushTimeout: 2 * time.Second}
 }

@@ -130,7 +130,7 @@ func serveWithKeys(
 	creds, err := grpcpool.ServerCredentials(tlsfiles.ServerConfig{}, keys, nil)
 	require.NoError(t, err)
 	p := &pushFixture{t: t, gate: &pushGate{Pusher: pusher}}
-	p.server = NewServer(p.gate, self, traces, slog.New(slog.DiscardHandler), nil)
+	p.server = NewServer(p.gate, self, 64<<20, traces, slog.New(slog.DiscardHandler), nil)
 	if buffer > 0 {
 		p.server.buffer, p.server.bufferLimit = semaphore.NewWeighted(buffer), buffer
 	}

@@ -20,9 +20,8 @@ import (
 )
 
 const (
-	// maxReads limits the number of concurrent reads from other processes. Each read uses up to 512
-	// KiB of memory.
-	maxReads = 512
+	// readBytes is the maximum memory of one read from another process.
+	readBytes = 512 << 10
 	// stallTimeout is how long a querier may stop reading a response before the call fails. The
 	// limit is needed because an open call blocks the tenant's head compaction.
 	stallTimeout = time.Minute
@@ -39,18 +38,20 @@ type ReadServer struct {
 }
 
 // NewReadServer returns a ReadServer that serves queries from the given ingester's data. It starts
-// no goroutines.
+// no goroutines. memoryBytes determines the number of concurrent reads.
 //
 // The self argument identifies this ingester in the ring, so that the server can reject calls meant
 // for a different ingester. Pass nil outside of a cluster.
 //
 // The ReadServer must be registered with a gRPC server that uses the rpcframe codec. That gRPC
 // server also needs an interceptor that puts the tenant ID into the context.
-func NewReadServer(ingester Readable, self Self, log *slog.Logger, reg prometheus.Registerer) *ReadServer {
+func NewReadServer(
+	ingester Readable, self Self, memoryBytes int64, log *slog.Logger, reg prometheus.Registerer,
+) *ReadServer {
 	const prefix = "duramen_ingester_server_read_"
 	s := &ReadServer{
 		rpc: seriesrpc.NewServer(readService(), log, prefix, reg), ingester: NewLocalReader(ingester),
-		readSlots: newReadSlots(maxReads, promauto.With(reg).NewGauge(prometheus.GaugeOpts{
+		readSlots: newReadSlots(int(memoryBytes/readBytes), promauto.With(reg).NewGauge(prometheus.GaugeOpts{
 			Name: prefix + "calls_in_flight",
 			Help: "Number of read requests from other processes that the ingester is serving.",
 		})),

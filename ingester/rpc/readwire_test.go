@@ -51,7 +51,7 @@ const wireStorage = "01M7Z96N6BCPS2611PX6YJJ3ZH"
 func startWire(t testing.TB, i Readable, change func(s *ReadServer)) *wire {
 	t.Helper()
 	w := &wire{metrics: prometheus.NewRegistry()}
-	w.server = NewReadServer(i, member(wireStorage), slog.New(slog.DiscardHandler), w.metrics)
+	w.server = NewReadServer(i, member(wireStorage), 256<<20, slog.New(slog.DiscardHandler), w.metrics)
 	w.server.rpc.StallTimeout = 20 * time.Second // Make a hanging call fail the test quickly.
 	if change != nil {
 		change(w.server)

@@ -23,16 +23,12 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// bufferBytes limits the total size of received batches of samples that are waiting to be stored,
-// across all clients.
-const bufferBytes = 64 << 20
-
 // maxUnread limits the bytes of responses queued for one client. Above the limit, the server stops
 // reading from that client's stream.
 const maxUnread = 1 << 20
 
 // Server receives batches of samples from distributors over gRPC streams and stores them in an
-// ingester. It stops reading while bufferBytes of received data are waiting to be stored, which
+// ingester. It stops reading while its buffer of received data is full, which
 // applies backpressure to the distributors. It is safe for concurrent use.
 type Server struct {
 	self    Self // nil if the ingester is not in a cluster
@@ -56,8 +52,10 @@ type Server struct {
 // The argument self describes this ingester in the ring, and is nil outside of a cluster. The
 // Server uses it to reject streams that are meant for another ingester, and to reject writes while
 // this ingester is not writable. A nil traces argument disables tracing.
+//
+// bufferBytes limits the received batches of all clients that are waiting to be stored.
 func NewServer(
-	pusher Pusher, self Self, traces *tracing.Provider, log *slog.Logger, reg prometheus.Registerer,
+	pusher Pusher, self Self, bufferBytes int64, traces *tracing.Provider, log *slog.Logger, reg prometheus.Registerer,
 ) *Server {
 	s := &Server{
 		self:        self,

@@ -148,3 +148,8 @@ func TestPoolKeepsReserveForOtherTenants(t *testing.T) {
 		require.NoError(t, <-got)
 	})
 }
+
+func TestPoolFitsReadWindow(t *testing.T) {
+	require.Equal(t, PoolConfig{Bytes: 16 << 20, QueryBytes: 8 << 20}, NewPoolConfig(1, 0.25, 0))
+	require.Equal(t, PoolConfig{Bytes: 1 << 30, QueryBytes: 1 << 28}, NewPoolConfig(1<<30, 0.25, 0))
+}

@@ -22,6 +22,7 @@ import (
 	"github.com/prometheus/prometheus/util/features"
 
 	"github.com/duramendb/duramen/internal/admission"
+	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/querier/activity"
 	"github.com/duramendb/duramen/querier/array"
 	"github.com/duramendb/duramen/querier/leaf"
@@ -112,14 +113,15 @@ func New(
 		e.results = resultcache.New(cfg.ResultCacheBytes, m.resultsEvicted)
 	}
 
-	e.lane = e.newLane(cfg.MaxConcurrent, cfg.MemoryBytes,
+	budgets := memory.QueryBudgetsFor(cfg.MemoryBytes)
+	e.lane = e.newLane(cfg.MaxConcurrent, budgets.API,
 		newSlotPool("queries", cfg.MaxConcurrent, limits, m, m.running),
 		func(n int) *slotPool { return newSlotPool("large queries", n, limits, m, m.large) })
 	rules := max(minRuleSlots, cfg.MaxConcurrent/ruleLaneDivisor)
-	e.rules = e.newLane(rules, cfg.MemoryBytes/ruleLaneDivisor, newRuleSlotPool(rules, m),
+	e.rules = e.newLane(rules, budgets.Rules, newRuleSlotPool(rules, m),
 		func(n int) *slotPool { return newRuleSlotPool(n, m) })
-	e.pieces = e.newPieceLane(cfg.MaxConcurrent, cfg.MemoryBytes)
-	e.rulePieces = e.newPieceLane(rules, cfg.MemoryBytes/ruleLaneDivisor)
+	e.pieces = e.newPieceLane(cfg.MaxConcurrent, budgets.Pieces)
+	e.rulePieces = e.newPieceLane(rules, budgets.RulePieces)
 	e.rules.forRules, e.rulePieces.forRules = true, true
 	e.pieces.forPieces, e.rulePieces.forPieces = true, true
 	e.splitter = split.New(cfg.SplitSeries, cfg.Peers, e.EvaluatePiece, now, log, reg)

@@ -4,8 +4,6 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
-	"math"
-	"runtime/debug"
 	runtimemetrics "runtime/metrics"
 	"sync"
 	"sync/atomic"
@@ -116,7 +114,7 @@ func (e *evaluation) weight() int64 {
 // run monitors the memory of the process while any evaluation is running. It returns when ctx is
 // done.
 func (g *memoryGuard) run(ctx context.Context) error {
-	limit := processLimit()
+	limit := memory.CurrentGoLimit()
 	tick := time.NewTicker(memoryCheckInterval)
 	defer tick.Stop()
 	var settled uint64 // the GC cycle by which the last aborted query is freed
@@ -194,14 +192,4 @@ func readProcessMemory() processMemory {
 	return processMemory{
 		int64(s[0].Value.Uint64() - s[1].Value.Uint64()), int64(s[2].Value.Uint64()), s[3].Value.Uint64(),
 	}
-}
-
-// processLimit returns the memory limit of the Go runtime. If none is set, it returns 90% of the
-// memory that is available to the process.
-func processLimit() int64 {
-	if limit := debug.SetMemoryLimit(-1); limit < math.MaxInt64 {
-		return limit
-	}
-	limit, _ := memory.MemoryLimit()
-	return limit / 10 * 9
 }

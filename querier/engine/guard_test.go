@@ -20,7 +20,6 @@ func TestProcessMemoryNearLimit(t *testing.T) {
 	m := readProcessMemory()
 	require.Positive(t, m.live)
 	require.Greater(t, m.used, m.live)
-	require.Positive(t, processLimit())
 }
 
 func TestGuardAbortsLargestQuery(t *testing.T) {

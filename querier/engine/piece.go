@@ -22,10 +22,10 @@ import (
 // minPieceSlots lets pieces over recent samples continue while other pieces wait for the bucket.
 const minPieceSlots = 4
 
-// newPieceLane returns the lane for the pieces of queries whose own lane has the given slots and memory. A query
+// newPieceLane returns a lane with the given memory, for the pieces of queries that have querySlots. A query
 // holds its slot while it waits for its pieces, so a shared lane could deadlock. The queue needs no limit, because
 // the running queries of the cluster bound its length.
-func (e *Engine) newPieceLane(querySlots int, queryMemory int64) lane {
+func (e *Engine) newPieceLane(querySlots int, bytes int64) lane {
 	m, slots := e.metrics, max(minPieceSlots, querySlots/2)
 	newPool := func(n int) *slotPool {
 		return &slotPool{name: "pieces of queries", rejected: m.queueFull, Semaphore: admission.New(admission.Config{
@@ -33,7 +33,7 @@ func (e *Engine) newPieceLane(querySlots int, queryMemory int64) lane {
 			Held: m.pieces, Waiting: m.waitingPieces,
 		})}
 	}
-	return e.newLane(slots, queryMemory/4, newPool(slots), newPool)
+	return e.newLane(slots, bytes, newPool(slots), newPool)
 }
 
 // EvaluatePiece implements split.Evaluator. It trusts the scope of the request, so only members of the cluster

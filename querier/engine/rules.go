@@ -19,8 +19,8 @@ import (
 )
 
 const (
-	// ruleLaneDivisor determines the resources for rule queries. They get a quarter of
-	// querier.max_concurrent and of the query memory, in addition to the resources of API queries.
+	// ruleLaneDivisor determines the slots for rule queries. They get a quarter of
+	// querier.max_concurrent, in addition to the slots of API queries.
 	// One core evaluates about 1,500 small rules per second, so five concurrent queries keep
 	// several cores busy.
 	ruleLaneDivisor = 4

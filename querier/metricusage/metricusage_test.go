@@ -27,6 +27,8 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
+const memoryBytes = 128 << 20
+
 var (
 	nopLog    = slog.New(slog.DiscardHandler)
 	dashboard = Source{Kind: Dashboard, Name: "overview"}
@@ -74,7 +76,9 @@ func (*world) UserStats(_ context.Context, tenantID string) (stats ingesterapi.U
 }
 
 func (w *world) manifests() *manifest.Owner { return manifest.NewOwner(w.Bucket, w.now, nopLog, nil) }
-func (w *world) recorder() *Recorder        { return New(w, w.manifests(), w, w.now, nopLog, nil) }
+func (w *world) recorder() *Recorder {
+	return New(w, w.manifests(), w, memoryBytes, w.now, nopLog, nil)
+}
 
 func (w *world) flush(r *Recorder) {
 	w.t.Helper()
@@ -338,7 +342,7 @@ func TestExceededLimitsAreReported(t *testing.T) {
 		},
 		"bytes of all tenants": func(w *world, r *Recorder) {
 			large := named(strings.Repeat("m", 1<<20-entryOverhead-len(dashboard.Name)))
-			for i := range maxPendingBytes >> 20 {
+			for i := range memoryBytes / 2 >> 20 {
 				r.Record(fmt.Sprint("invented", i), dashboard, large)
 			}
 			require.Len(t, r.flushEarly, 1)
@@ -388,7 +392,7 @@ func FuzzDecode(f *testing.F) {
 
 func BenchmarkRecordKnownName(b *testing.B) {
 	w := newWorld(b)
-	r, matchers := New(w, w.manifests(), w, time.Now, nopLog, nil), named("node_cpu_seconds_total")
+	r, matchers := New(w, w.manifests(), w, memoryBytes, time.Now, nopLog, nil), named("node_cpu_seconds_total")
 	b.ReportAllocs()
 	for b.Loop() {
 		r.Record("a", dashboard, matchers)

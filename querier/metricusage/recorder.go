@@ -29,12 +29,9 @@ const (
 	// maxTenants is above the default of ingester.max_tenants. Each flush removes the tenants that do
 	// not exist.
 	maxTenants = 50_000
-	// maxPendingBytes limits the uses that are not in the bucket yet. At half of it, a flush starts early.
-	maxPendingBytes = 64 << 20
-	// maxSeen limits the hashes of today's uses, which take about 20 bytes each. Exceeding it loses no
-	// use, but makes each flush read the histories of the affected tenants.
-	maxSeen = 4 << 20
-	// maxSeenPerTenant keeps one tenant from using up maxSeen.
+	// seenBytes is the approximate memory of one entry of tenantState.seen.
+	seenBytes = 20
+	// maxSeenPerTenant keeps one tenant from using up Recorder.maxSeen.
 	maxSeenPerTenant = maxNames + 2*maxSelectors
 )
 
@@ -87,6 +84,12 @@ type Recorder struct {
 	// flushEarly receives a value if the pending uses approach their limit.
 	flushEarly chan struct{}
 
+	// maxPendingBytes limits the uses that are not in the bucket yet. At half of it, a flush starts early.
+	maxPendingBytes int
+	// maxSeen limits the hashes of today's uses. Exceeding it loses no use, but makes each flush read
+	// the histories of the affected tenants.
+	maxSeen int
+
 	failures, overflows prometheus.Counter
 
 	mu           sync.RWMutex
@@ -106,10 +109,10 @@ type tenantState struct {
 }
 
 // New returns a Recorder that stores its histories in bkt. It stores them only for tenants that have
-// blocks in manifests or series in ingesters. reg may be nil.
+// blocks in manifests or series in ingesters. It holds at most about memoryBytes. reg may be nil.
 func New(
-	bkt bucket.Bucket, manifests Manifests, ingesters Ingesters, now func() time.Time, log *slog.Logger,
-	reg prometheus.Registerer,
+	bkt bucket.Bucket, manifests Manifests, ingesters Ingesters, memoryBytes int64, now func() time.Time,
+	log *slog.Logger, reg prometheus.Registerer,
 ) *Recorder {
 	counter := func(name, help string) prometheus.Counter {
 		opts := prometheus.CounterOpts{Name: "duramen_querier_metric_usage_" + name, Help: help}
@@ -120,6 +123,7 @@ func New(
 			Bucket: bkt, Prefix: prefix, Version: formatVersion, MaxBytes: maxObjectBytes, Log: log,
 		},
 		manifests: manifests, ingesters: ingesters, now: now, log: log,
+		maxPendingBytes: int(memoryBytes / 2), maxSeen: int(memoryBytes / 2 / seenBytes),
 		seed: maphash.MakeSeed(), flushEarly: make(chan struct{}, 1), tenants: map[string]*tenantState{},
 		failures: counter("save_failures_total",
 			"Total number of failed attempts to save the queried metrics of a tenant in the bucket."),
@@ -173,7 +177,7 @@ func (r *Recorder) add(tenantID string, source Source, t target, hash uint64, no
 
 	state := r.stateToSave(tenantID, now)
 	if h := state.pending; h.uses[t].day < u.day {
-		if !h.hasRoom(t, u) || r.pendingBytes+entryBytes(t, u) > maxPendingBytes {
+		if !h.hasRoom(t, u) || r.pendingBytes+entryBytes(t, u) > r.maxPendingBytes {
 			h.overflow = max(h.overflow, u.day)
 			return false
 		}
@@ -182,7 +186,7 @@ func (r *Recorder) add(tenantID string, source Source, t target, hash uint64, no
 		r.addPendingBytes(h.bytes - before)
 	}
 
-	if _, known := state.seen[hash]; !known && r.seen < maxSeen && len(state.seen) < maxSeenPerTenant {
+	if _, known := state.seen[hash]; !known && r.seen < r.maxSeen && len(state.seen) < maxSeenPerTenant {
 		state.seen[hash] = struct{}{}
 		r.seen++
 	}
@@ -211,7 +215,7 @@ func (r *Recorder) stateToSave(tenantID string, now time.Time) *tenantState {
 // addPendingBytes requests an early flush when the pending uses pass half of their limit. That happens
 // after midnight, when all uses are new. The caller must hold r.mu.
 func (r *Recorder) addPendingBytes(n int) {
-	const threshold = maxPendingBytes / 2
+	threshold := r.maxPendingBytes / 2
 	if r.pendingBytes < threshold && r.pendingBytes+n >= threshold {
 		select {
 		case r.flushEarly <- struct{}{}:

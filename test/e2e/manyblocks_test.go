@@ -46,7 +46,7 @@ func TestManyBlocks(t *testing.T) {
 	fillBucket(t, dir, grid, tenants, days)
 	t.Logf("created %d blocks for %d tenants in %s", tenants*days, tenants, time.Since(begin).Round(time.Millisecond))
 
-	memory := fmt.Sprintf("-chunkstore.memory.limit-bytes=%d", limitBytes)
+	memory := fmt.Sprintf("-memory.limit-bytes=%d", limitBytes)
 	gateway, address := startGateway(t, dir, memory)
 	requireNoBucketOperations(t, gateway)
 	n := startNode(t, t.TempDir(), "-bucket.filesystem.directory="+dir, "-querier.store-gateway-addresses="+address)

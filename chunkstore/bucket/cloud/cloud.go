@@ -28,6 +28,8 @@ import (
 const (
 	// partBytes is the size of an upload buffer. Azure allows 50,000 parts, which makes 390 GiB.
 	partBytes = 8 << 20
+	// UploadBytes is the memory of one running upload.
+	UploadBytes = 2 * partBytes
 	// maxDeletes limits the concurrent requests of one Delete call.
 	maxDeletes = 16
 	// maxRangeBytes exceeds every object size. It prevents an overflow at the end of a range.

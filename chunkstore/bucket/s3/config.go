@@ -22,6 +22,8 @@ const (
 	// last part may be smaller.
 	minPartSize = 5 << 20
 	maxPartSize = 5 << 30
+	// defaultUploadBufferBytes applies if the caller of New has no memory plan.
+	defaultUploadBufferBytes = 64 << 20
 	// maxParts is the S3 limit for the number of parts in one multipart upload.
 	maxParts = 10_000
 )
@@ -128,9 +130,9 @@ func (c *Config) registerTransfer(f *flag.FlagSet) {
 	bytesize.Var(f, &c.PartSizeBytes, "bucket.s3.part-size-bytes", 16<<20,
 		"Part size for S3 multipart uploads. Must be at least 5 MiB. Objects up to this size are uploaded in one "+
 			"request. Failed parts are retried individually, so smaller parts work better on unreliable networks.")
-	bytesize.Var(f, &c.UploadBufferBytes, "bucket.s3.upload-buffer-bytes", 64<<20,
+	bytesize.Var(f, &c.UploadBufferBytes, "bucket.s3.upload-buffer-bytes", 0,
 		"Maximum memory for buffering parts across all S3 multipart uploads. The number of concurrent part uploads "+
-			"is this value divided by the part size.")
+			"is this value divided by the part size. If 0, it is derived from memory.limit_bytes, up to 64 MiB.")
 	duration.Var(f, &c.StallTimeout, "bucket.s3.stall-timeout", time.Minute,
 		"Maximum time without traffic in either direction before an S3 connection is closed. It limits the wait for "+
 			"a response, but not the duration of a transfer that makes progress.")
@@ -177,7 +179,7 @@ func (c *Config) Validate() error {
 	rejectIf(c.PartSizeBytes < minPartSize || c.PartSizeBytes > maxPartSize,
 		"part_size_bytes is %d; must be between %d (5 MiB) and %d (5 GiB)",
 		c.PartSizeBytes, minPartSize, int64(maxPartSize))
-	rejectIf(c.UploadBufferBytes < c.PartSizeBytes,
+	rejectIf(c.UploadBufferBytes != 0 && c.UploadBufferBytes < c.PartSizeBytes,
 		"upload_buffer_bytes is %d; must be at least part_size_bytes (%d)", c.UploadBufferBytes, c.PartSizeBytes)
 	rejectIf(c.StallTimeout <= 0, "stall_timeout is %s; must be positive", duration.Text(c.StallTimeout))
 	return errors.Join(errs...)

@@ -23,7 +23,7 @@
 // # Memory
 //
 // Downloads are streamed. Uploads are buffered in parts of part-size-bytes until the server
-// acknowledges them. All uploads share upload-buffer-bytes of memory (64 MiB by default) and wait
+// acknowledges them. All uploads share upload-buffer-bytes of memory and wait
 // if it is exhausted. PutIfAbsent copies its data. A listing holds one page of at most 16 MiB.
 package s3
 
@@ -71,6 +71,7 @@ func New(cfg Config, log *slog.Logger, reg prometheus.Registerer) (*Bucket, erro
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("open S3 bucket: %w", err)
 	}
+	cfg.UploadBufferBytes = cmp.Or(cfg.UploadBufferBytes, max(defaultUploadBufferBytes, cfg.PartSizeBytes))
 	transport, err := newTransport(cfg)
 	if err != nil {
 		return nil, fmt.Errorf("open S3 bucket: %w", err)

@@ -43,6 +43,7 @@ import (
 	"github.com/duramendb/duramen/internal/httpserver"
 	"github.com/duramendb/duramen/internal/inflight"
 	"github.com/duramendb/duramen/internal/logging"
+	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/internal/tracing"
 	"github.com/duramendb/duramen/internal/version"
@@ -75,6 +76,7 @@ type App struct {
 
 	// The wiring table builds these components. A field is nil if no role of the process needs it.
 	// A ruler has its own querier and distributor.
+	memory             *memory.Plan
 	dataDir            *datadir.Dir
 	clock              *wallclock.Clock
 	tracing            *tracing.Provider

@@ -10,6 +10,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/bucket/backend"
 	"github.com/duramendb/duramen/chunkstore/bucket/identity"
+	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/ring"
 )
@@ -30,6 +31,7 @@ func buildBucket(a *App) (_ *service.Service, err error) {
 	}
 
 	cfg := a.cfg.Bucket
+	cfg.S3.UploadBufferBytes = a.memory.Bytes(memory.Uploads)
 	address, _ := netip.ParseAddrPort(cfg.S3.Endpoint)
 	// A local endpoint shares this host's clock.
 	if !address.Addr().IsLoopback() && !strings.HasPrefix(cfg.S3.Endpoint, "localhost") {

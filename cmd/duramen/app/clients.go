@@ -2,8 +2,6 @@ package app
 
 import (
 	"net/http"
-	"os"
-	"runtime/debug"
 	"time"
 
 	"github.com/duramendb/duramen/chunkstore/reader"
@@ -12,6 +10,7 @@ import (
 	"github.com/duramendb/duramen/ingester/rpc"
 	"github.com/duramendb/duramen/internal/grpcpool"
 	"github.com/duramendb/duramen/internal/httpserver"
+	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/querier/fanout"
 	"github.com/duramendb/duramen/ring"
@@ -29,7 +28,8 @@ func buildReplicator(a *App) (*service.Service, error) {
 		a.onClose(peers.local.Close)
 	}
 	cfg := replication.DefaultConfig()
-	cfg.SeriesCacheBytes = a.seriesCacheLimit()
+	cfg.SeriesCacheBytes = a.memory.Bytes(memory.SeriesCache)
+	cfg.MaxInflightBytes = a.memory.Bytes(memory.Replication)
 	a.replicator = replication.New(cfg, a.ring, peers, locallimits.ForShards(a.limits, a.ring), time.Now, a.reg)
 	return service.NewService("replicator", service.Phases{
 		Stopping: func(error) error { return a.replicator.Close() },
@@ -105,36 +105,7 @@ func buildStoreGatewayClient(a *App) (*service.Service, error) {
 // buildStoreGatewayServer builds the server that reads blocks on behalf of queriers.
 func buildStoreGatewayServer(a *App) (*service.Service, error) {
 	a.storeGatewayServer = storegateway.NewServer(a.store.Source, time.Now, a.logger("gateway"), a.reg)
-	a.limitGoMemory()
 	return nil, nil
-}
-
-const (
-	// memoryOverhead is the factor by which a store-gateway's total memory use may exceed the sum
-	// of its configured memory budgets. It is used to compute the Go memory limit.
-	memoryOverhead = 1.2
-	// nonGoBytes estimates the memory that the Go runtime does not account for, mainly the program
-	// code.
-	nonGoBytes = 32 << 20
-)
-
-// limitGoMemory sets the Go runtime's memory limit in a process that runs only the store-gateway.
-// The limit is derived from the store-gateway's memory settings. Without a limit, the heap could
-// grow to twice the live data.
-//
-// It does nothing if GOMEMLIMIT is set. It also does nothing if the process runs other components,
-// because these settings do not cover their memory.
-func (a *App) limitGoMemory() {
-	if !a.cfg.onlyStoreGateway() || os.Getenv("GOMEMLIMIT") != "" {
-		return
-	}
-	b := a.cfg.Chunkstore.Memory.Budgets()
-	limit := int64(memoryOverhead*float64(b.Directories+b.Pages+b.Pool.Bytes)) - nonGoBytes
-	before := debug.SetMemoryLimit(max(limit, 2*nonGoBytes))
-	a.onClose(func() error {
-		debug.SetMemoryLimit(before)
-		return nil
-	})
 }
 
 // serveStoreGatewayStatus serves GET /store-gateway/status. It reports the state of the

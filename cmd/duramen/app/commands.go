@@ -42,6 +42,8 @@ func checkConfig(cfg Config, stdout io.Writer) error {
 	var warnings strings.Builder
 	log := slog.New(slog.NewTextHandler(&warnings, &slog.HandlerOptions{Level: slog.LevelWarn}))
 
+	cfg.memoryPlan().Log(log)
+
 	// A server starts despite an invalid rule file, so checkFiles does not cover rule files.
 	ruleFiles := rulestore.CheckFiles(cfg.Ruler.RuleFiles, cfg.Querier.RuleParser(), log)
 	if err := errors.Join(cfg.checkFiles(), ruleFiles,

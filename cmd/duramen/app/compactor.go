@@ -10,6 +10,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/compactor"
 	"github.com/duramendb/duramen/internal/fsutil"
+	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/ring"
 )
@@ -22,6 +23,7 @@ func buildCompactor(a *App) (_ *service.Service, err error) {
 	cfg.Dir = filepath.Join(a.dataDir.Path(), "compactor")
 	cfg.Writer = manifest.CompactorWriter + a.dataDir.StorageID()
 	cfg.ClockCheck, cfg.ObjectDeleteDelay = a.clock.Check, a.cfg.Manifest.DeletionDelay+time.Hour
+	cfg.MemoryBytes = a.memory.Bytes(memory.Compaction)
 	cfg.FormatLevel = a.guardedBucket.FormatLevel
 	if a.ring != nil {
 		cfg.Ordinals = func() map[string]int { return a.ring.Ring().StorageOrdinals() }

@@ -16,6 +16,7 @@ import (
 	"github.com/duramendb/duramen/ingester"
 	"github.com/duramendb/duramen/internal/grpcpool"
 	"github.com/duramendb/duramen/internal/logging"
+	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/internal/settings"
 	"github.com/duramendb/duramen/internal/tracing"
 	"github.com/duramendb/duramen/ring"
@@ -33,6 +34,7 @@ type Config struct {
 	Target  string `yaml:"target"`
 	DataDir string `yaml:"data_dir"`
 
+	Memory      memory.Config        `yaml:"memory"`
 	Server      serverConfig         `yaml:"server"`
 	Auth        auth.Config          `yaml:"auth"`
 	Tenancy     tenancyConfig        `yaml:"tenancy"`
@@ -66,6 +68,7 @@ type section struct {
 
 func (c *Config) sections() []section {
 	return []section{
+		{"memory", "Memory", &c.Memory},
 		{"server", "HTTP and gRPC servers", &c.Server},
 		{"auth", "Authentication", &c.Auth},
 		{"tenancy", "Multi-tenancy", &c.Tenancy},
@@ -227,8 +230,10 @@ func (c *Config) usesBucket() bool {
 // do.
 func (c *Config) servesGRPC() bool { return c.clustered() || c.hasRole(roleStoreGateway) }
 
-// onlyStoreGateway reports whether store-gateway is the only role of this process.
-func (c *Config) onlyStoreGateway() bool { return slices.Equal(c.roles(), []string{roleStoreGateway}) }
+// readsBlocks reports whether this process reads blocks from the bucket to serve queries.
+func (c *Config) readsBlocks() bool {
+	return c.hasRole(roleStoreGateway) || !c.clustered() && len(c.Querier.StoreGatewayAddresses) == 0
+}
 
 // clustered reports whether this process joins a ring. That is the case if memberlist.join is set,
 // if the replication factor is above 1, or if -target has an element other than "all" and

@@ -88,6 +88,7 @@ func TestEverySettingWorksInFileEnvironmentAndFlag(t *testing.T) {
 		"chunkstore.memory.chunks_fraction":      "0.06",
 		"chunkstore.memory.query_fraction":       "0.06",
 		"querier.store_gateway_addresses":        "a:1",
+		"compactor.memory_fraction":              "0.06",
 		"querier.memory_fraction":                "0.06",
 		"querier.result_cache_share":             "0.06",
 		"memberlist.encryption_keys":             "MDEyMzQ1Njc4OWFiY2RlZg==",
@@ -159,6 +160,9 @@ func TestEveryFlagIsASetting(t *testing.T) {
 		flags[s.Flag] = true
 	}
 	newLayers().Settings.VisitAll(func(f *flag.Flag) {
+		if f.Name == "chunkstore.memory.limit-bytes" {
+			return // A file may use this former name, but -config.print shows only memory.limit_bytes.
+		}
 		require.True(t, flags[f.Name], "-%s has no key in the configuration file", f.Name)
 	})
 }
@@ -242,6 +246,13 @@ func TestInvalidSettings(t *testing.T) {
 		{
 			name: "ingester", args: []string{"-ingester.local-retention-period=1h"},
 			want: []string{"ingester.local-retention-period is 1h"},
+		},
+		{
+			name: "chunk buffers",
+			args: []string{
+				"-chunkstore.memory.chunks-fraction=0", "-chunkstore.memory.query-fraction=1.5",
+			},
+			want: []string{"chunkstore.memory.chunks_fraction is 0", "chunkstore.memory.query_fraction is 1.5"},
 		},
 		{
 			name: "distributor", args: []string{"-distributor.series-cache-bytes=-1"},

@@ -107,7 +107,7 @@ func newReplicasPerZone(t testing.TB, clock func() time.Time, each int) *replica
 	var entries []ring.Entry
 	for n := range 3 * each {
 		i := replicaIngester(t, clock)
-		reads := rpc.NewReadServer(i, nil, log, nil)
+		reads := rpc.NewReadServer(i, nil, 256<<20, log, nil)
 		g := grpc.NewServer(grpc.ForceServerCodecV2(rpcframe.Codec{}), grpc.StreamInterceptor(tenant.StreamInterceptor),
 			grpc.WaitForHandlers(true))
 		reads.Register(g)

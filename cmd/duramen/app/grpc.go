@@ -11,6 +11,7 @@ import (
 	"github.com/duramendb/duramen/ingester/rpc"
 	"github.com/duramendb/duramen/internal/grpcpool"
 	"github.com/duramendb/duramen/internal/grpcserver"
+	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/internal/tracing"
 	"github.com/duramendb/duramen/querier/split"
@@ -56,8 +57,9 @@ func buildGRPC(a *App) (*service.Service, error) {
 		s.OnDrain(a.compactor.Register(s.GRPC(), a.instanceID))
 	}
 	if a.ring != nil && a.ingester != nil {
-		push := rpc.NewServer(a.ingester, a.ring, a.tracing, a.logger("push"), a.reg)
-		read := rpc.NewReadServer(a.ingester, a.ring, a.logger("read"), a.reg)
+		push := rpc.NewServer(a.ingester, a.ring, a.memory.Bytes(memory.ReceivedWrites), a.tracing,
+			a.logger("push"), a.reg)
+		read := rpc.NewReadServer(a.ingester, a.ring, a.memory.Bytes(memory.ReadStreams), a.logger("read"), a.reg)
 		push.Register(s.GRPC())
 		read.Register(s.GRPC())
 		rpc.RegisterMembers(s.GRPC(), a.ring)

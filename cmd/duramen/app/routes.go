@@ -14,6 +14,7 @@ import (
 	"github.com/duramendb/duramen/internal/httpserver"
 	"github.com/duramendb/duramen/internal/inflight"
 	"github.com/duramendb/duramen/internal/logging"
+	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/internal/service"
 	queryapi "github.com/duramendb/duramen/querier/api"
 	"github.com/duramendb/duramen/tenant"
@@ -33,7 +34,7 @@ func buildHTTP(a *App) (*service.Service, error) {
 	}
 
 	connections := httpserver.ConnectionLimit(cfg.MaxConnections)
-	a.inflight = inflight.New(inflight.Config{MaxBytes: cfg.MaxInflightBytes, MaxRequests: connections},
+	a.inflight = inflight.New(inflight.Config{MaxBytes: a.memory.Bytes(memory.Requests), MaxRequests: connections},
 		auth.ClientKey, a.logger("http"), a.reg)
 	a.http = httpserver.New(httpserver.Config{
 		ListenAddress: cfg.HTTPListenAddress, WebConfigFile: cfg.WebConfigFile, MaxConnections: connections,

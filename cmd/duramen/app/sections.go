@@ -55,9 +55,10 @@ func (c *serverConfig) RegisterFlags(f *flag.FlagSet) {
 		"Maximum number of open HTTP connections, and of requests in flight. At most half of the open file limit is "+
 			"used. At the limit, the longest idle connection is closed. One client may have half of the requests. "+
 			"Further requests are rejected with 503.")
-	bytesize.Var(f, &c.MaxInflightBytes, "server.max-inflight-bytes", 1<<30,
+	bytesize.Var(f, &c.MaxInflightBytes, "server.max-inflight-bytes", 0,
 		"Memory limit in bytes for the bodies of all HTTP requests in flight, including decoded write requests. One "+
-			"client may use half of it. Further requests are rejected with 503.")
+			"client may use half of it. Further requests are rejected with 503. If 0, it is derived from "+
+			"memory.limit_bytes, up to 1 GiB. Applies to distributors, queriers and rulers.")
 	f.StringVar(&c.WebConfigFile, "server.web-config-file", "",
 		"Path of a web configuration file in the format of Prometheus' --web.config.file. It configures TLS, basic "+
 			"authentication, response headers and a rate limit. It applies to every path, including /ready "+
@@ -97,8 +98,8 @@ func (c *serverConfig) Validate() error {
 	if c.MaxConnections < 16 {
 		errs = append(errs, fmt.Errorf("max_connections is %d; must be at least 16", c.MaxConnections))
 	}
-	if c.MaxInflightBytes < 2<<20 {
-		errs = append(errs, fmt.Errorf("max_inflight_bytes is %d; must be at least 2MiB", c.MaxInflightBytes))
+	if c.MaxInflightBytes != 0 && c.MaxInflightBytes < 2<<20 {
+		errs = append(errs, fmt.Errorf("max_inflight_bytes is %d; must be at least 2MiB, or 0", c.MaxInflightBytes))
 	}
 	if c.ShutdownDelay < 0 {
 		errs = append(errs, fmt.Errorf("shutdown_delay is %v; must not be negative", duration.Text(c.ShutdownDelay)))

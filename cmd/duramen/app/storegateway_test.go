@@ -90,7 +90,7 @@ func TestComponentOrderOfEachTarget(t *testing.T) {
 			list = append(list, p.name)
 		}
 		rest, ok := strings.CutPrefix(strings.Join(list, ", "),
-			"data directory, clock, credentials, http server, health, tracing, ")
+			"data directory, memory, clock, credentials, http server, health, tracing, ")
 		require.True(t, ok, rest)
 		return rest
 	}

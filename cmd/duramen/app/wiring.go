@@ -25,6 +25,7 @@ import (
 	"github.com/duramendb/duramen/distributor/pushgateway"
 	"github.com/duramendb/duramen/ingester"
 	"github.com/duramendb/duramen/internal/datadir"
+	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/internal/tracing"
 	"github.com/duramendb/duramen/internal/version"
@@ -68,9 +69,9 @@ func wiring(cfg Config) []component {
 	clustered, ingests, rules := cfg.clustered(), cfg.hasRole(roleIngester), cfg.hasRole(roleRuler)
 	distributes, queries := rules || cfg.hasRole(roleDistributor), rules || cfg.hasRole(roleQuerier)
 	gateway, compacts := cfg.hasRole(roleStoreGateway), cfg.hasRole(roleCompactor)
-	usesGateways := queries && (len(cfg.Querier.StoreGatewayAddresses) > 0 || clustered && !gateway)
 	return slices.DeleteFunc([]component{
 		{"data directory", true, buildDataDir, nil},
+		{"memory", true, buildMemoryPlan, (*App).checkMemoryPlan},
 		{"clock", true, buildClock, func(a *App, _ context.Context) error { return a.clock.Check(time.Now()) }},
 		{"credentials", true, buildGuard, func(a *App, ctx context.Context) error { return a.guard.Check(ctx) }},
 		{"http server", true, buildHTTP, nil},
@@ -88,8 +89,8 @@ func wiring(cfg Config) []component {
 		{"ingester", ingests, buildIngester, func(a *App, ctx context.Context) error { return a.ingester.Check(ctx) }},
 		{"ha voter", ingests, buildHAVoter, nil},
 		{"compactor", compacts, buildCompactor, nil},
-		{"store", gateway || queries && !usesGateways, buildStore, nil},
-		{"store-gateways", usesGateways, buildStoreGatewayClient, nil},
+		{"store", cfg.readsBlocks(), buildStore, nil},
+		{"store-gateways", queries && !cfg.readsBlocks(), buildStoreGatewayClient, nil},
 		{"fan-out", clustered && queries, buildFanout, nil},
 		{"metric usage", queries, buildMetricUsage, func(a *App, _ context.Context) error { return a.usage.Check() }},
 		{"querier", queries, buildQuerier, nil},
@@ -118,8 +119,8 @@ func buildDataDir(a *App) (_ *service.Service, err error) {
 }
 
 func buildManifests(a *App) (*service.Service, error) {
-	a.manifests = manifest.NewOwner(a.guardedBucket, time.Now, a.logger("manifest"), a.reg)
-	a.manifests.SetClockCheck(a.clock.Check)
+	opts := manifest.OwnerOptions{CacheBytes: a.memory.Bytes(memory.Manifests), ClockCheck: a.clock.Check}
+	a.manifests = manifest.NewOwnerWithOptions(opts, a.guardedBucket, time.Now, a.logger("manifest"), a.reg)
 	return nil, nil
 }
 
@@ -183,13 +184,19 @@ func buildHAVoter(a *App) (*service.Service, error) {
 }
 
 func buildStore(a *App) (_ *service.Service, err error) {
-	cfg, dir := a.cfg.Chunkstore, filepath.Join(a.dataDir.Path(), "chunkstore")
-	cfg.LocalBucket = a.cfg.Bucket.Backend == backend.Filesystem
-	if cfg.DiskCache.MaxBytes == cache.AutoDiskBytes && cfg.LocalBucket {
+	opts := bucketstore.Options{
+		Dir:                 filepath.Join(a.dataDir.Path(), "chunkstore"),
+		LocalBucket:         a.cfg.Bucket.Backend == backend.Filesystem,
+		DirectoryCacheBytes: a.memory.Bytes(memory.IndexDirectories),
+		PageCacheBytes:      a.memory.Bytes(memory.IndexPages),
+		ChunkBufferBytes:    a.memory.Bytes(memory.ChunkBuffers),
+	}
+	cfg := a.cfg.Chunkstore
+	if cfg.DiskCache.MaxBytes == cache.AutoDiskBytes && opts.LocalBucket {
 		cfg.DiskCache.MaxBytes = 0 // Caching a bucket that is on a local disk has no benefit.
 	}
 	cfg.DiskCache.MinFreeBytes = diskCacheMinFree(&a.cfg, a.dataDir.Path())
-	a.store, err = bucketstore.Open(cfg, dir, a.guardedBucket, a.manifests, a.limits, time.Now,
+	a.store, err = bucketstore.Open(cfg, opts, a.guardedBucket, a.manifests, a.limits, time.Now,
 		a.logger("chunkstore"), a.reg)
 	if err != nil {
 		return nil, err
@@ -227,7 +234,8 @@ func (a *App) recentData() recentSource {
 }
 
 func buildMetricUsage(a *App) (*service.Service, error) {
-	a.usage = metricusage.New(a.guardedBucket, a.manifests, a.recentData(), time.Now, a.logger("querier"), a.reg)
+	a.usage = metricusage.New(a.guardedBucket, a.manifests, a.recentData(), a.memory.Bytes(memory.MetricUsage),
+		time.Now, a.logger("querier"), a.reg)
 	return a.usage.Service(), nil
 }
 
@@ -241,11 +249,8 @@ func buildQuerier(a *App) (_ *service.Service, err error) {
 	cfg.Metadata = metricmetadata.New(a.guardedBucket, a.limits, time.Now, a.logger("querier"))
 	cfg.CORSOrigin, _ = a.cfg.Server.corsOrigin() // Validate has checked the pattern.
 
-	limit := float64(a.cfg.Chunkstore.Memory.Budgets().Limit)
-	cfg.MemoryBytes = int64(cfg.MemoryFraction * limit)
-	if a.cfg.hasRole(roleQuerier) { // A ruler runs no range queries, so it needs no result cache.
-		cfg.ResultCacheBytes = int64(cfg.ResultCacheShare * limit)
-	}
+	cfg.MemoryBytes = a.memory.APIQueryBytes()
+	cfg.ResultCacheBytes = a.memory.Bytes(memory.ResultCache)
 
 	if a.ring != nil {
 		cfg.Peers = split.NewPeers(a.instanceID, a.ring, a.peers)
@@ -260,13 +265,6 @@ func buildQuerier(a *App) (_ *service.Service, err error) {
 	return a.querier.Service(), nil
 }
 
-// seriesCacheLimit returns the memory limit, in bytes, for the two caches of recently written
-// series on the write path. The distributor has one cache, and the replicator, which forwards
-// writes to the ingesters, has the other.
-func (a *App) seriesCacheLimit() int64 {
-	return a.cfg.Distributor.SeriesCacheLimit(a.cfg.Chunkstore.Memory.Budgets().Limit)
-}
-
 func buildDistributor(a *App) (_ *service.Service, err error) {
 	var push distributor.Pusher = a.ingester
 	var limits distributor.Limits = a.limits
@@ -279,7 +277,7 @@ func buildDistributor(a *App) (_ *service.Service, err error) {
 	}
 
 	cfg := a.cfg.Distributor
-	cfg.SeriesCacheBytes = a.seriesCacheLimit()
+	cfg.SeriesCacheBytes = a.memory.Bytes(memory.SeriesCache)
 	a.distributor, err = distributor.New(cfg, push, limits, a.inflight, a.logger("distributor"), a.reg)
 	if err != nil {
 		return nil, err

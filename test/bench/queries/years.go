@@ -231,7 +231,7 @@ func (y *years) start(ctx context.Context, r *yearRow, name string, args ...stri
 			return nil, err
 		}
 		args = append(args, "-bucket.filesystem.directory="+y.bucketDir(r), "-compactor.interval=0",
-			fmt.Sprint("-chunkstore.memory.limit-bytes=", r.memoryBytes))
+			fmt.Sprint("-memory.limit-bytes=", r.memoryBytes))
 	}
 	if name == rawServer {
 		args = append(args, "-limits.rollup-interval=0")

@@ -133,7 +133,7 @@ type node struct {
 func startNode(t *testing.T, zone, ordinal int) *node {
 	t.Helper()
 	n := &node{Ingester: newIngester(t), zone: zone, ordinal: ordinal, address: "127.0.0.1:0"}
-	n.reads = rpc.NewReadServer(n.Ingester, nil, discardLogger, nil)
+	n.reads = rpc.NewReadServer(n.Ingester, nil, 256<<20, discardLogger, nil)
 	n.serve(t)
 	t.Cleanup(func() {
 		n.stop()

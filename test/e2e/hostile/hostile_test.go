@@ -57,7 +57,7 @@ func TestOneTenantQueriesEverything(t *testing.T) {
 	// The value that the server sets itself in a container with this limit.
 	t.Setenv("GOMEMLIMIT", strconv.FormatInt(*limit/10*9, 10))
 	p := processtest.Duramen(t, binary, dir, "-log.level=warn", "-querier.timeout=30s",
-		"-chunkstore.memory.limit-bytes="+strconv.FormatInt(*limit, 10), "-ingester.min-free-bytes=1")
+		"-memory.limit-bytes="+strconv.FormatInt(*limit, 10), "-ingester.min-free-bytes=1")
 	idle, err := p.Usage()
 	require.NoError(t, err)
 

@@ -122,9 +122,10 @@ func startNode(t testing.TB, dir string, bkt bucket.Bucket, c *clock, h *hooks) 
 	require.NoError(t, err)
 	var scfg bucketstore.Config
 	setDefaults(&scfg)
-	scfg.Memory.LimitBytes = 64 << 10 // Holds only part of the index data, which forces cache evictions.
+	// The caches hold only part of the index data, which forces evictions.
+	sopts := bucketstore.Options{Dir: filepath.Join(dir, "chunkstore"), DirectoryCacheBytes: 3200, PageCacheBytes: 6400}
 	scfg.DiskCache.MaxBytes = 0
-	n.store, err = bucketstore.Open(scfg, filepath.Join(dir, "chunkstore"), bkt, n.owner, limits, c.now, log, nil)
+	n.store, err = bucketstore.Open(scfg, sopts, bkt, n.owner, limits, c.now, log, nil)
 	require.NoError(t, err)
 	var qcfg querier.Config
 	setDefaults(&qcfg)

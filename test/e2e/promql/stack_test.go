@@ -78,7 +78,9 @@ func newStack(t testing.TB, startTimestamps bool, reads *atomic.Int64) *stack {
 	var scfg bucketstore.Config
 	setDefaults(t, &scfg)
 	scfg.DiskCache.MaxBytes = 0
-	s.store, err = bucketstore.Open(scfg, t.TempDir(), countingBucket{bkt, reads}, nil, limits, time.Now, log, nil)
+	s.store, err = bucketstore.Open(scfg, bucketstore.Options{
+		Dir: t.TempDir(), DirectoryCacheBytes: 64 << 20, PageCacheBytes: 128 << 20, ChunkBufferBytes: 256 << 20,
+	}, countingBucket{bkt, reads}, nil, limits, time.Now, log, nil)
 	require.NoError(t, err)
 
 	var qcfg querier.Config

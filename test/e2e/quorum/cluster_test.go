@@ -83,7 +83,7 @@ func (n *node) start() {
 	require.NoError(n.t, err)
 	n.service = n.ingester.Service()
 	require.NoError(n.t, n.service.Start(context.Background()))
-	n.server = rpc.NewServer(n.ingester, nil, nil, log, nil)
+	n.server = rpc.NewServer(n.ingester, nil, 64<<20, nil, log, nil)
 	n.grpc = grpc.NewServer(grpcpool.ServerOptions(insecure.NewCredentials())...)
 	n.server.Register(n.grpc)
 	l, err := (&net.ListenConfig{}).Listen(n.t.Context(), "tcp", "127.0.0.1:0")

@@ -1,0 +1,59 @@
+package app
+
+import (
+	"context"
+
+	"github.com/duramendb/duramen/chunkstore/bucket/backend"
+	"github.com/duramendb/duramen/chunkstore/bucket/cloud"
+	"github.com/duramendb/duramen/internal/health"
+	"github.com/duramendb/duramen/internal/memory"
+	"github.com/duramendb/duramen/internal/service"
+)
+
+// memoryPlan detects the memory limit, and divides it among the components of the configured roles.
+func (c *Config) memoryPlan() *memory.Plan {
+	process := memory.Process{
+		Distributor: c.hasRole(roleDistributor),
+		Ingester:    c.hasRole(roleIngester),
+		Querier:     c.hasRole(roleQuerier),
+		Ruler:       c.hasRole(roleRuler),
+		ReadsBlocks: c.readsBlocks(),
+		Clustered:   c.clustered(),
+	}
+	if c.hasRole(roleCompactor) {
+		process.CompactionJobs = c.Compactor.Concurrency
+	}
+	overrides := memory.Overrides{
+		Requests:         c.Server.MaxInflightBytes,
+		SeriesCache:      c.Distributor.SeriesCacheBytes,
+		APIQueries:       c.Querier.MemoryFraction,
+		ResultCache:      c.Querier.ResultCacheShare,
+		IndexDirectories: c.Chunkstore.Memory.DirectoriesFraction,
+		IndexPages:       c.Chunkstore.Memory.PagesFraction,
+		ChunkBuffers:     c.Chunkstore.Memory.ChunksFraction,
+		Compaction:       c.Compactor.MemoryFraction,
+	}
+
+	switch c.Bucket.Backend {
+	case backend.Filesystem:
+	case backend.S3:
+		process.UploadPartBytes = c.Bucket.S3.PartSizeBytes
+		overrides.Uploads = c.Bucket.S3.UploadBufferBytes
+	default:
+		process.UploadPartBytes = cloud.UploadBytes
+	}
+	return memory.NewPlan(memory.DetectLimit(c.Memory), process, overrides)
+}
+
+func buildMemoryPlan(a *App) (*service.Service, error) {
+	a.memory = a.cfg.memoryPlan()
+	a.memory.Log(a.logger("memory"))
+	return nil, nil
+}
+
+// checkMemoryPlan is a health check that warns if the budgets do not fit into the memory limit.
+func (a *App) checkMemoryPlan(context.Context) error { return health.AsWarning(a.memory.Check()) }
+
+// SetGoMemoryLimit sets the soft limit of the Go runtime according to the memory plan. It is not
+// part of New, because it affects the whole process. It must be called before Run.
+func (a *App) SetGoMemoryLimit() { a.memory.SetGoLimit() }
