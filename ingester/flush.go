@@ -173,7 +173,7 @@ func (inst *tsdbInstance) needsCompaction() bool {
 // range.
 //
 // Pushes continue during the compaction. compactHead waits for running queries that overlap the
-// compacted time range.
+// compacted time range, and cancels them after maxReadOverlap.
 func (inst *tsdbInstance) compactHead(ctx context.Context, upTo int64) (created []ulid.ULID, err error) {
 	ctx, span := inst.tenant.ing.cfg.Tracing.Task(ctx, "ingester.compact_head")
 	defer func() {
@@ -189,6 +189,7 @@ func (inst *tsdbInstance) compactHead(ctx context.Context, upTo int64) (created 
 	inst.compacting.Store(true)
 	defer inst.compacting.Store(false)
 	defer inst.tenant.ing.gc.begin()()
+	defer inst.limitReadOverlap()()
 
 	m := inst.tenant.ing.metrics
 	before := inst.db.Blocks()

@@ -3,6 +3,8 @@ package ingester
 import (
 	"context"
 	"math"
+	"runtime"
+	"sync"
 	"time"
 )
 
@@ -35,10 +37,23 @@ func runPeriodically(
 	}
 }
 
-// housekeep records each tenant's series count, runs the head compactions that are due, and closes
-// the TSDBs of idle tenants. It handles one tenant at a time, because many heads become due
-// together and would otherwise use all cores.
-func (i *Ingester) housekeep(ctx context.Context) {
+// compactionConcurrency returns the number of heads that are compacted concurrently. Many heads
+// become due together, and must not use all cores. A compaction can wait for a reader, so one is
+// not enough.
+func compactionConcurrency() int { return min(max(runtime.GOMAXPROCS(0)/2, 2), 4) }
+
+// housekeepingLoop runs rounds of housekeeping until ctx is canceled.
+func (i *Ingester) housekeepingLoop(ctx context.Context) error {
+	var compactions sync.WaitGroup
+	defer compactions.Wait()
+	return runPeriodically(ctx, housekeepingInterval, i.compactionWake, func(ctx context.Context) {
+		i.startHousekeeping(ctx, &compactions)
+	})
+}
+
+// startHousekeeping records each tenant's series count, closes the TSDBs of idle tenants, and starts
+// the head compactions that are due. It does not wait for them. Each tenant has at most one goroutine.
+func (i *Ingester) startHousekeeping(ctx context.Context, compactions *sync.WaitGroup) {
 	i.recordSeriesCounts()
 	for _, t := range i.tenants.all() {
 		if ctx.Err() != nil {
@@ -51,48 +66,88 @@ func (i *Ingester) housekeep(ctx context.Context) {
 		if inst == nil {
 			continue
 		}
-		i.compactIfDue(ctx, inst)
+		due := i.compactionDue(inst, i.now())
 		inst.release()
 
-		if err := t.closeIdle(inst, func() bool { return i.canClose(inst) }); err != nil {
-			i.log.Error("closing idle tenant's TSDB failed", "tenant", t.id, "err", err)
+		if !due {
+			i.closeIfIdle(inst)
+		} else if t.compactionRequests.Add(1) == 1 {
+			compactions.Go(func() { i.compactWhileDue(ctx, inst) })
 		}
 	}
 }
 
-// compactIfDue compacts a tenant's TSDB head into blocks if necessary. If the tenant is idle, it
-// compacts the whole head. Otherwise it compacts the oldest samples once the head spans more than
-// three hours.
-func (i *Ingester) compactIfDue(ctx context.Context, inst *tsdbInstance) {
-	now := i.now()
+// compactWhileDue serves the compaction requests of a tenant, including those that arrive meanwhile.
+func (i *Ingester) compactWhileDue(ctx context.Context, inst *tsdbInstance) {
+	t := inst.tenant
+	for n := t.compactionRequests.Load(); n > 0; n = t.compactionRequests.Add(-n) {
+		for more := true; more; {
+			more = i.compactOneRange(ctx, t)
+		}
+		i.closeIfIdle(inst)
+	}
+}
+
+// closeIfIdle closes the TSDB if its tenant is idle. The caller must have released inst.
+func (i *Ingester) closeIfIdle(inst *tsdbInstance) {
+	if err := inst.tenant.closeIdle(inst, func() bool { return i.canClose(inst) }); err != nil {
+		i.log.Error("closing idle tenant's TSDB failed", "tenant", inst.tenant.id, "err", err)
+	}
+}
+
+// compactionDue reports whether a head must be compacted now. That is the case if it spans more than
+// three hours, or if it holds samples of an idle tenant.
+func (i *Ingester) compactionDue(inst *tsdbInstance, now time.Time) bool {
 	idle := i.idle(inst, now) && inst.oldestInMemory() != everythingShipped
 	if !idle && !inst.needsCompaction() {
 		inst.compactionRetryAt.Store(0) // A flush may have done the work of a failed compaction.
-		return
+		return false
 	}
-	if now.UnixMilli() < inst.compactionRetryAt.Load() {
-		return
-	}
+	return now.UnixMilli() >= inst.compactionRetryAt.Load()
+}
 
-	// Clear the flag first, because a push may fill the head again during the compaction.
+// compactOneRange waits for a compaction slot, and compacts the oldest block range of a tenant's head
+// if that is due. It reports whether another range may be due. The tenant must then queue again, so
+// that its backlog does not delay other tenants.
+func (i *Ingester) compactOneRange(ctx context.Context, t *tenantDB) (more bool) {
+	select {
+	case i.compactionSlots <- struct{}{}:
+		defer func() { <-i.compactionSlots }()
+	case <-ctx.Done():
+		return false
+	}
+	inst := t.tryAcquire()
+	if inst == nil {
+		return false
+	}
+	defer inst.release()
+
+	// Clear the flag first, because a push may fill the head again during the compaction. Read the
+	// start of the head first, because a concurrent flush may advance it to a range that is not due.
 	inst.compactionWanted.Store(false)
-	var err error
-	if idle {
-		_, err = inst.compactHead(ctx, inst.flushEnd(now))
+	now, oldest := i.now(), inst.db.Head().MinTime()
+	if !i.compactionDue(inst, now) {
+		return false
 	}
-	for err == nil && !idle && inst.needsCompaction() {
-		_, err = inst.compactHead(ctx, rangeEnd(inst.db.Head().MinTime()))
+	end := inst.maxTime.Load()
+	if i.idle(inst, now) {
+		end = inst.flushEnd(now)
+	}
+	upTo := end
+	if oldest <= end {
+		upTo = min(end, rangeEnd(oldest))
 	}
 
-	if err == nil {
-		inst.compactionRetryAt.Store(0)
-		wake(i.shipWake)
-		return
+	if _, err := inst.compactHead(ctx, upTo); err != nil {
+		inst.compactionRetryAt.Store(now.Add(compactionRetryDelay).UnixMilli())
+		if ctx.Err() == nil {
+			i.log.Error("head compaction failed", "tenant", t.id, "err", err)
+		}
+		return false
 	}
-	inst.compactionRetryAt.Store(now.Add(compactionRetryDelay).UnixMilli())
-	if ctx.Err() == nil {
-		i.log.Error("head compaction failed", "tenant", inst.tenant.id, "err", err)
-	}
+	inst.compactionRetryAt.Store(0)
+	wake(i.shipWake)
+	return upTo < end
 }
 
 // idle reports whether the tenant has had no writes for Config.IdleTimeout. Opening the TSDB counts

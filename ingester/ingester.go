@@ -59,13 +59,15 @@ type Ingester struct {
 	log     *slog.Logger
 	metrics *metrics
 
-	blockLimit        int    // local blocks that a tenant can reach by writing old samples
-	minSnapshotSeries uint64 // the constant of the same name, except in tests
+	blockLimit        int           // local blocks that a tenant can reach by writing old samples
+	minSnapshotSeries uint64        // the constant of the same name, except in tests
+	maxReadOverlap    time.Duration // the constant of the same name, except in tests
 
 	tenants         *tenantSet
 	wal             *wal.Syncer
 	free            *freeSpaceGuard
 	shipper         *shipper.Shipper
+	compactionSlots chan struct{}
 	uploadSlots     chan struct{}
 	storedMetadata  *metricmetadata.Store
 	metadataFailing atomic.Bool // true if the last attempt to save metadata failed
@@ -98,8 +100,10 @@ func New(cfg Config, bkt bucket.Bucket, catalog Catalog, limits Limits, now func
 		cfg: cfg, catalog: catalog, limits: limits, now: now, log: log, metrics: newMetrics(reg),
 		blockLimit:        blockLimit(),
 		minSnapshotSeries: minSnapshotSeries,
+		maxReadOverlap:    maxReadOverlap,
 		free:              newFreeSpaceGuard(cfg.Dir, cfg.MinFreeBytes, now),
 		shipper:           shipper.New(bkt, catalog, cfg.Writer, cfg.Tracing, now, log, reg),
+		compactionSlots:   make(chan struct{}, compactionConcurrency()),
 		uploadSlots:       make(chan struct{}, uploadConcurrency),
 		storedMetadata:    metricmetadata.New(bkt, limits, now, log),
 		tenantDeletions:   newTenantDeletions(bkt),
@@ -152,7 +156,7 @@ func (i *Ingester) starting(ctx context.Context) error {
 func (i *Ingester) running(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return i.wal.Run(ctx) })
-	g.Go(func() error { return runPeriodically(ctx, housekeepingInterval, i.compactionWake, i.housekeep) })
+	g.Go(func() error { return i.housekeepingLoop(ctx) })
 	g.Go(func() error { return i.shipLoop(ctx) })
 	g.Go(func() error { return runPeriodically(ctx, metadataSaveInterval, nil, i.saveMetadata) })
 	g.Go(func() error { return i.tenantDeletionLoop(ctx) })

@@ -26,6 +26,7 @@ type metrics struct {
 	pushSeconds            prometheus.Histogram
 	openTenants            prometheus.Gauge
 	tenantLimitRejections  prometheus.Counter
+	canceledReads          prometheus.Counter
 	reopens                prometheus.Counter
 	headCompactions        *prometheus.CounterVec // outcome
 	snapshots              *prometheus.CounterVec // outcome
@@ -76,6 +77,8 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		reopens: counter("reopens_total",
 			"Total number of times that a TSDB was reopened because a write failed. Any increase means that a disk "+
 				"is failing or full."),
+		canceledReads: counter("canceled_reads_total",
+			"Total number of reads that were canceled because they overlapped a head compaction for 1 minute."),
 		headCompactions: vec("head_compactions_total",
 			"Total number of head compactions, by outcome. While compactions fail, memory usage and the WAL grow.",
 			"outcome"),

@@ -23,7 +23,8 @@ import (
 //
 // The caller must close the querier. An open querier delays head compaction, block deletion and the
 // closing of the TSDB. The querier is not safe for concurrent use, but its chunks may be decoded
-// concurrently. Strings and chunks are valid until Close.
+// concurrently. Strings and chunks are valid until Close. If the querier stays open for long during
+// a head compaction, the ingester cancels the request. See ingesterapi.WithReadCancel.
 //
 // Errors are classified as follows:
 //   - errkind.Unavailable: the ingester is starting, stopping or reopening the tenant's TSDB.
@@ -51,8 +52,10 @@ func (i *Ingester) ChunkQuerier(
 
 	current := inst.localState()
 	current.Stored = held.Stored
+	read := inst.reads.add(ctx)
 	return &releasingQuerier{q, sync.OnceValue(func() error {
 		defer inst.release()
+		inst.reads.remove(read)
 		return q.Close()
 	})}, current, nil
 }

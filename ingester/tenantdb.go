@@ -61,6 +61,8 @@ type tenantDB struct {
 	retentionAt atomic.Int64
 	// shipRequests counts the rounds of shipLoop that have not finished for this tenant.
 	shipRequests atomic.Int64
+	// compactionRequests counts the rounds of housekeeping whose head compaction has not finished.
+	compactionRequests atomic.Int64
 	// shippedUpTo caches the last result of oldestUnshipped. It is everythingShipped for a new
 	// tenant. It is 0 for a tenant with a WAL on disk, and after a failed write, until the TSDB is
 	// open.
@@ -93,6 +95,7 @@ type tsdbInstance struct {
 	db        *tsdb.DB
 	tsdbEpoch uint64
 	queriers  *tsdbquery.Opener
+	reads     openReads
 	blocks    *shipper.LocalBlocks
 	report    recovery.Report
 	// blocksAtOpen holds the blocks that the inventory (the list of expected files) contained when

@@ -274,6 +274,52 @@ func TestStalledClientIsDisconnected(t *testing.T) {
 	}
 }
 
+func TestStalledReadThatIngesterCancelsFails(t *testing.T) {
+	closed, cancels := make(chan struct{}), make(chan context.CancelCauseFunc, 1)
+	u := serveReads(t, &scriptedRecent{
+		onClose: func() { close(closed) },
+		next: func(ctx context.Context, i int) (storage.Series, error) {
+			if i > 0 {
+				return longSeries(i % 1000), nil
+			}
+			cancels <- ingesterapi.ReadCancelFunc(ctx)
+			// The connection cannot buffer this series, so the write that sends the headers blocks.
+			huge := labels.FromStrings("A", strings.Repeat("x", 15<<20))
+			return &storage.SeriesEntry{Lset: huge, SampleIteratorFn: longSeries(0).Iterator}, nil
+		},
+	}, time.Minute)
+	body := readRequest(t, []prompb.ReadRequest_ResponseType{streamed},
+		readQuery(defaultCut, now.UnixMilli(), matchAll))
+	resp, err := http.Post(u.String(), "", bytes.NewReader(body))
+	require.NoError(t, err)
+	defer resp.Body.Close()
+
+	(<-cancels)(ingesterapi.ErrReadCanceled)
+	select { // The client reads nothing.
+	case <-closed:
+	case <-time.After(20 * time.Second):
+		t.Fatal("a canceled read keeps the ingester querier open")
+	}
+	_, err = io.Copy(io.Discard, resp.Body)
+	require.Error(t, err)
+}
+
+func TestQueryThatIngesterCancelsIsRetryable(t *testing.T) {
+	u := serveReads(t, &scriptedRecent{next: func(ctx context.Context, _ int) (storage.Series, error) {
+		ingesterapi.ReadCancelFunc(ctx)(ingesterapi.ErrReadCanceled)
+		return nil, ctx.Err()
+	}}, time.Minute)
+	defer http.DefaultClient.CloseIdleConnections()
+	resp, err := http.Get(strings.TrimSuffix(u.String(), "read") + "query?query=up&time=" + querytest.Ago(0))
+	require.NoError(t, err)
+	defer resp.Body.Close()
+
+	text, err := io.ReadAll(resp.Body)
+	require.NoError(t, err)
+	require.Contains(t, string(text), "delayed a head compaction")
+	require.Equal(t, http.StatusServiceUnavailable, resp.StatusCode)
+}
+
 func TestErrorBeforeFirstFrameSetsStatus(t *testing.T) {
 	for name, err := range map[int]error{
 		http.StatusServiceUnavailable:  errkind.New(errkind.Unavailable, "bucket is unreachable"),

@@ -53,6 +53,7 @@ type countedIngester struct {
 	mu      sync.Mutex
 	queries int
 	series  int
+	cancel  context.CancelCauseFunc // of the last request
 }
 
 func (c *countedIngester) open() int {
@@ -76,6 +77,7 @@ func (c *countedIngester) ChunkQuerier(
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.queries++
+	c.cancel = ingesterapi.ReadCancelFunc(ctx)
 	return &countedQuerier{q, c}, held, err
 }
 
@@ -146,6 +148,23 @@ func TestStalledReaderIsDisconnected(t *testing.T) {
 	require.Less(t, n, all)
 	require.ErrorContains(t, s.Series.Err(), "client stopped reading the response")
 	require.Equal(t, errkind.Unavailable, errkind.Of(s.Series.Err()))
+}
+
+func TestReadThatIngesterCancelsFails(t *testing.T) {
+	counted := &countedIngester{Ingester: newIngester(t, false)}
+	fillWide(t, counted.Ingester)
+	w := startWire(t, counted, func(s *ReadServer) { s.rpc.FrameBytes = 4096 })
+	s, err := w.Select(t.Context(), "a", everything, 0, math.MaxInt64, nil, anyName())
+	require.NoError(t, err)
+	defer s.Close()
+	require.True(t, s.Series.Next())
+	require.Equal(t, 1, counted.open())
+
+	counted.cancel(ingesterapi.ErrReadCanceled)
+	require.Eventually(t, func() bool { return counted.open() == 0 }, 20*time.Second, time.Millisecond)
+	_, err = readSet(s.Series)
+	require.ErrorContains(t, err, "delayed a head compaction")
+	require.Equal(t, errkind.Unavailable, errkind.Of(err))
 }
 
 // TestConcurrentReadsAreLimited checks the overall and the per-tenant limit.

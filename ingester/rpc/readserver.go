@@ -11,6 +11,8 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/storage"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	"github.com/duramendb/duramen/internal/admission"
 	"github.com/duramendb/duramen/internal/errkind"
@@ -187,7 +189,15 @@ func (s *ReadServer) handler(work func(context.Context, *readCall) error) series
 		if r.sets, r.first, err = r.matchers(); err != nil {
 			return err
 		}
-		return work(ctx, r)
+
+		ctx, cancel := ingesterapi.WithReadCancel(ctx)
+		defer cancel(nil)
+		err = work(ctx, r)
+		if cause := context.Cause(ctx); err != nil && errors.Is(cause, ingesterapi.ErrReadCanceled) {
+			// Return a gRPC status, because a stalled client would not receive an error frame.
+			return status.Error(codes.Unavailable, cause.Error())
+		}
+		return err
 	}
 }
 

@@ -4,9 +4,11 @@ import (
 	"container/list"
 	"context"
 	"crypto/tls"
+	"errors"
 	"log/slog"
 	"net"
 	"net/http"
+	"os"
 	"runtime"
 	"sync"
 	"sync/atomic"
@@ -151,6 +153,16 @@ func (c *connection) Read(p []byte) (int, error) {
 	n, err := c.TCPConn.Read(p)
 	if c.handlers.Load() == 0 && !c.hasStreams.Load() && c.idleBytes.Add(int64(n)) > largeHeaderBytes {
 		c.markLarge()
+	}
+	return n, err
+}
+
+// Write implements net.Conn. After a write timeout, Close resets the connection. An HTTP/1.0 client
+// or proxy would take an orderly close for the end of a complete response.
+func (c *connection) Write(p []byte) (int, error) {
+	n, err := c.TCPConn.Write(p)
+	if errors.Is(err, os.ErrDeadlineExceeded) {
+		_ = c.SetLinger(0) // This fails only if the connection is closed.
 	}
 	return n, err
 }

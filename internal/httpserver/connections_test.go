@@ -10,6 +10,7 @@ import (
 	"net/http/httptest"
 	"os"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -174,4 +175,17 @@ func TestEndOfResponseToStalledClientTimesOut(t *testing.T) {
 		_, err := conn.Write([]byte("buffered"))
 		require.ErrorIs(t, err, os.ErrDeadlineExceeded)
 	})
+}
+
+func TestWriteTimeoutResetsConnection(t *testing.T) {
+	s := startServer(t, 16, func(w http.ResponseWriter, _ *http.Request) {
+		conn := http.NewResponseController(w)
+		io.WriteString(w, "first frame")
+		conn.Flush()
+		conn.SetWriteDeadline(time.Now().Add(-time.Second))
+		io.WriteString(w, "second frame")
+		conn.Flush()
+	})
+	_, err := io.ReadAll(dial(t, s, "GET /stream HTTP/1.0\r\n\r\n"))
+	require.ErrorIs(t, err, syscall.ECONNRESET)
 }

@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"runtime/debug"
 	"strconv"
+	"sync/atomic"
 	"time"
 
 	"github.com/duramendb/duramen/internal/servermetrics"
@@ -96,13 +97,13 @@ const writeTimeout = time.Minute
 type statusWriter struct {
 	http.ResponseWriter
 
-	status      int // 0 until the header is written
-	hasDeadline bool
+	status      int         // 0 until the header is written
+	hasDeadline atomic.Bool // another goroutine may set a deadline to interrupt a write
 }
 
 // SetWriteDeadline sets the handler's own deadline, for http.ResponseController.
 func (w *statusWriter) SetWriteDeadline(deadline time.Time) error {
-	w.hasDeadline = !deadline.IsZero()
+	w.hasDeadline.Store(!deadline.IsZero())
 	return http.NewResponseController(w.ResponseWriter).SetWriteDeadline(deadline)
 }
 
@@ -117,7 +118,7 @@ func (w *statusWriter) Write(p []byte) (int, error) {
 	if w.status == 0 {
 		w.status = http.StatusOK
 	}
-	if w.hasDeadline {
+	if w.hasDeadline.Load() {
 		return w.ResponseWriter.Write(p)
 	}
 

@@ -238,10 +238,12 @@ func (a *API) beginRequest(
 	a.metrics.requests.Inc()
 	// Allow one timeout to compute the response and one to send it.
 	clearDeadline := setWriteDeadline(w, 2*a.cfg.Timeout)
+	ctx, endReads := allowReadCancel(r.Context(), w)
 	// The timeout of the Prometheus engine does not cover the wait for a concurrency slot.
-	ctx, cancel := context.WithTimeout(r.Context(), a.cfg.Timeout)
+	ctx, cancel := context.WithTimeout(ctx, a.cfg.Timeout)
 	return r.WithContext(ctx), func() {
 		cancel()
+		endReads()
 		clearDeadline()
 		a.metrics.requests.Dec()
 		a.metrics.seconds.WithLabelValues(route).Observe(time.Since(start).Seconds())
@@ -257,6 +259,28 @@ func setWriteDeadline(w http.ResponseWriter, after time.Duration) (clearDeadline
 	controller := http.NewResponseController(w)
 	_ = controller.SetWriteDeadline(time.Now().Add(after))
 	return func() { _ = controller.SetWriteDeadline(time.Time{}) }
+}
+
+// canceledWriteTimeout is the time in which a request that an ingester has canceled can send its error.
+const canceledWriteTimeout = 2 * time.Second
+
+// allowReadCancel lets an ingester in this process cancel the request. A cancellation also ends a
+// write that waits for the client. The caller must call end before the handler returns.
+func allowReadCancel(ctx context.Context, w http.ResponseWriter) (_ context.Context, end func()) {
+	ctx, cancel := ingesterapi.WithReadCancel(ctx)
+	finished := make(chan struct{})
+	// A client that closes only its sending side also cancels ctx, and hides a later cancellation by the
+	// ingester. The deadline therefore applies to every cause.
+	stop := context.AfterFunc(ctx, func() {
+		defer close(finished)
+		setWriteDeadline(w, canceledWriteTimeout)
+	})
+	return ctx, func() {
+		if !stop() {
+			<-finished // w must not be used after the handler has returned.
+		}
+		cancel(nil)
+	}
 }
 
 // matchRoute maps a request path below /api/v1/ to its route pattern and to a short name for use in

@@ -10,6 +10,7 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/reader"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/querier/activity"
 	"github.com/duramendb/duramen/querier/tiered"
 	"github.com/duramendb/duramen/tenant"
@@ -93,8 +94,12 @@ func (e *Engine) needsBucket(scope tenant.Scope, mint int64) bool {
 func isBlockMissing(err error) bool { return errors.Is(Cause(err), reader.ErrGone) }
 
 // MarkStopped returns Prometheus' "query was canceled" error if the query failed because a user
-// stopped it through the API for running queries. Otherwise it returns err unchanged.
+// stopped it through the API for running queries. If an ingester has canceled the query, it returns
+// that retryable cause. Otherwise it returns err unchanged.
 func MarkStopped(ctx context.Context, err error) error {
+	if err != nil && errors.Is(context.Cause(ctx), ingesterapi.ErrReadCanceled) {
+		return ingesterapi.ErrReadCanceled
+	}
 	if err == nil || !errors.Is(context.Cause(ctx), activity.ErrStopped) {
 		return err
 	}
