@@ -221,7 +221,7 @@ func (c *Compactor) Run(ctx context.Context, tenantID string, wait bool) (Tenant
 		jobsChanged := c.jobsChanged
 		c.mu.Unlock()
 		if wait {
-			_ = waitFor(ctx, jobsChanged, longestWait) // ctx is checked next
+			_ = service.WaitOrWake(ctx, longestWait, jobsChanged) // ctx is checked next
 		}
 	}
 	if err := ctx.Err(); err != nil {

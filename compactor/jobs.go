@@ -80,20 +80,6 @@ func (c *Compactor) workLoop(ctx context.Context, p pool) error {
 // work, so this only guards against clock jumps.
 const longestWait = 10 * time.Minute
 
-// waitFor blocks until d has passed, wakeup is ready, or ctx is done. It returns an error only in
-// the last case.
-func waitFor(ctx context.Context, wakeup <-chan struct{}, d time.Duration) error {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-ctx.Done():
-		return ctx.Err()
-	case <-wakeup:
-	case <-t.C:
-	}
-	return nil
-}
-
 // take assigns the next compaction job to a worker in the given worker pool. It picks the first
 // runnable job of the tenant that has waited longest for a worker. loan is nil for a local worker.
 //
@@ -260,7 +246,7 @@ func (c *Compactor) mergeWatched(ctx context.Context, cancel context.CancelCause
 	go func() {
 		defer close(watched)
 		last, still := a.progress.Snapshot(), time.Duration(0)
-		for waitFor(watching, nil, stallCheck) == nil {
+		for service.Wait(watching, stallCheck) == nil {
 			next := a.progress.Snapshot()
 			if still += stallCheck; next != last {
 				last, still = next, 0

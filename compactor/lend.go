@@ -18,6 +18,7 @@ import (
 	"github.com/duramendb/duramen/compactor/plan"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/grpcpool"
+	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/ring"
 )
 
@@ -83,7 +84,7 @@ func (c *Compactor) lendLoop(ctx context.Context, p pool) error {
 	defer lent.Wait()
 	ended := make(chan struct{}, 1)
 
-	for waitFor(ctx, ended, lendInterval) == nil {
+	for service.WaitOrWake(ctx, lendInterval, ended) == nil {
 		for c.hasBacklog(p) {
 			loan := c.reserve(ctx, p)
 			if loan == nil {

@@ -16,6 +16,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/compactor/plan"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/internal/version"
 )
 
@@ -89,11 +90,11 @@ func (c *Compactor) scanLoop(ctx context.Context) error {
 	}
 	pause := jitter(min(c.cfg.Interval, firstScan))
 	for {
-		if err := waitFor(ctx, c.scanWakeup, pause); err != nil {
+		if err := service.WaitOrWake(ctx, pause, c.scanWakeup); err != nil {
 			return err
 		}
 		c.scanDue(ctx)
-		if err := waitFor(ctx, nil, roundPause); err != nil {
+		if err := service.Wait(ctx, roundPause); err != nil {
 			return err
 		}
 		pause = c.nextScan()

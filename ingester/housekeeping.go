@@ -6,6 +6,8 @@ import (
 	"runtime"
 	"sync"
 	"time"
+
+	"github.com/duramendb/duramen/internal/service"
 )
 
 const (
@@ -19,24 +21,6 @@ const (
 	firstRetentionCheck = time.Hour
 )
 
-// runPeriodically calls work at every interval and after every signal on wake, until ctx is
-// canceled.
-func runPeriodically(
-	ctx context.Context, interval time.Duration, wake <-chan struct{}, work func(context.Context),
-) error {
-	tick := time.NewTicker(interval)
-	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-wake:
-		case <-tick.C:
-		}
-		work(ctx)
-	}
-}
-
 // compactionConcurrency returns the number of heads that are compacted concurrently. Many heads
 // become due together, and must not use all cores. A compaction can wait for a reader, so one is
 // not enough.
@@ -46,9 +30,10 @@ func compactionConcurrency() int { return min(max(runtime.GOMAXPROCS(0)/2, 2), 4
 func (i *Ingester) housekeepingLoop(ctx context.Context) error {
 	var compactions sync.WaitGroup
 	defer compactions.Wait()
-	return runPeriodically(ctx, housekeepingInterval, i.compactionWake, func(ctx context.Context) {
+	for range service.Ticks(ctx, service.Schedule{Interval: housekeepingInterval, Wake: i.compactionWake}) {
 		i.startHousekeeping(ctx, &compactions)
-	})
+	}
+	return ctx.Err()
 }
 
 // startHousekeeping records each tenant's series count, closes the TSDBs of idle tenants, and starts

@@ -158,7 +158,12 @@ func (i *Ingester) running(ctx context.Context) error {
 	g.Go(func() error { return i.wal.Run(ctx) })
 	g.Go(func() error { return i.housekeepingLoop(ctx) })
 	g.Go(func() error { return i.shipLoop(ctx) })
-	g.Go(func() error { return runPeriodically(ctx, metadataSaveInterval, nil, i.saveMetadata) })
+	g.Go(func() error {
+		for range service.Ticks(ctx, service.Schedule{Interval: metadataSaveInterval}) {
+			i.saveMetadata(ctx)
+		}
+		return ctx.Err()
+	})
 	g.Go(func() error { return i.tenantDeletionLoop(ctx) })
 	return g.Wait()
 }

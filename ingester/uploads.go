@@ -9,6 +9,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/service"
 )
 
 const (
@@ -25,7 +26,7 @@ const (
 func (i *Ingester) shipLoop(ctx context.Context) error {
 	var g errgroup.Group
 	g.SetLimit(shipConcurrency)
-	err := runPeriodically(ctx, i.cfg.ShipInterval, i.shipWake, func(ctx context.Context) {
+	for range service.Ticks(ctx, service.Schedule{Interval: i.cfg.ShipInterval, Wake: i.shipWake}) {
 		for _, t := range i.tenants.all() {
 			if t.shipRequests.Add(1) > 1 {
 				continue // The tenant's running goroutine serves this request.
@@ -37,9 +38,9 @@ func (i *Ingester) shipLoop(ctx context.Context) error {
 				return nil
 			})
 		}
-	})
+	}
 	_ = g.Wait() // The goroutines log their errors and return nil.
-	return err
+	return ctx.Err()
 }
 
 // shipIfDue uploads the new blocks of an open tenant, unless it is backing off after a failed upload.

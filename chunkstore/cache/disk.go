@@ -23,6 +23,7 @@ import (
 
 	"github.com/duramendb/duramen/internal/bytesize"
 	"github.com/duramendb/duramen/internal/fsutil"
+	"github.com/duramendb/duramen/internal/service"
 )
 
 const (
@@ -235,15 +236,8 @@ func (d *Disk) close() error {
 func (d *Disk) run(ctx context.Context, maxBytes, free int64) {
 	d.load(ctx, maxBytes, free)
 
-	ticker := time.NewTicker(watchInterval)
-	defer ticker.Stop()
-	for {
-		select {
-		case <-ticker.C:
-			d.shrink()
-		case <-ctx.Done():
-			return
-		}
+	for range service.Ticks(ctx, service.Schedule{Interval: watchInterval}) {
+		d.shrink()
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/duramendb/duramen/deploy/demo/shop"
+	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/test/e2e/client"
 )
 
@@ -91,16 +92,10 @@ func (w *scenarioWriter) writeHistory(ctx context.Context) error {
 // failed write are sent again with the next write. It returns an error if writes have been failing
 // for more than a minute.
 func (w *scenarioWriter) writeContinuously(ctx context.Context) error {
-	tick := time.NewTicker(scrapeInterval)
-	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return context.Cause(ctx)
-		case now := <-tick.C:
-			if err := w.write(ctx, now, scrapeInterval); err != nil && now.Sub(w.written) > time.Minute {
-				return err
-			}
+	for now := range service.Ticks(ctx, service.Schedule{Interval: scrapeInterval}) {
+		if err := w.write(ctx, now, scrapeInterval); err != nil && now.Sub(w.written) > time.Minute {
+			return err
 		}
 	}
+	return context.Cause(ctx)
 }

@@ -84,9 +84,8 @@ func NewVoterService(
 
 // run does the periodic work of the voter until ctx ends.
 func (v *Voter) run(ctx context.Context) error {
-	tick := time.NewTicker(time.Second)
-	defer tick.Stop()
-	for n := 0; ; n++ {
+	n := 0
+	for range service.Ticks(ctx, service.Schedule{Interval: time.Second, AtStart: true}) {
 		err := v.keepSeat()
 		// A failed renewal is repeated every second, so it is logged only together with a sweep.
 		if n%sweepTicks == 0 {
@@ -94,12 +93,9 @@ func (v *Voter) run(ctx context.Context) error {
 				v.log.Error("saving HA leases failed", "err", err)
 			}
 		}
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-tick.C:
-		}
+		n++
 	}
+	return ctx.Err()
 }
 
 // ringHost is the voterHost of a real ingester.

@@ -104,14 +104,13 @@ func (names selectorCollector) Visit(node parser.Node, _ []parser.Node) (parser.
 func (r *Recent) Service(all, fallback prometheus.Gatherer, instance func() string, log *slog.Logger) *service.Service {
 	return service.NewService("recent metrics", service.Phases{Running: func(ctx context.Context) error {
 		target := labels.FromStrings(model.JobLabel, Tenant, model.InstanceLabel, instance())
-		tick := time.NewTicker(interval)
-		defer tick.Stop()
 		var gathering sync.WaitGroup
 		defer gathering.Wait()
 
 		// At most one Gather runs at a time. Its partial results are valid, and the writer logs its errors.
 		gathered := make(chan []*dto.MetricFamily, 1)
-		for hanging := false; ; {
+		hanging := false
+		for range service.Ticks(ctx, service.Schedule{Interval: interval, AtStart: true}) {
 			if !hanging {
 				gathering.Go(func() {
 					families, _ := all.Gather()
@@ -131,13 +130,8 @@ func (r *Recent) Service(all, fallback prometheus.Gatherer, instance func() stri
 				families, _ = fallback.Gather()
 			}
 			r.Record(time.Now(), target, families)
-
-			select {
-			case <-ctx.Done():
-				return ctx.Err()
-			case <-tick.C:
-			}
 		}
+		return ctx.Err()
 	}})
 }
 

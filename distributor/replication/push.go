@@ -8,6 +8,7 @@ import (
 
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/internal/service"
 )
 
 // maxPooledItems keeps the buffers of a very large write from staying in memory. A push whose
@@ -106,19 +107,15 @@ const ringPoll = 20 * time.Millisecond
 // zones.
 func (p *push) waitForRing(ctx context.Context) bool {
 	p.r.signalStaleRing()
-	tick := time.NewTicker(ringPoll)
-	defer tick.Stop()
-	for p.placement.snapshot == p.r.snapshot() {
-		if !time.Now().Before(p.deadline) {
-			return false
+	for range service.Ticks(ctx, service.Schedule{Interval: ringPoll, AtStart: true}) {
+		if p.placement.snapshot != p.r.snapshot() {
+			return true
 		}
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
-			return false
+		if !time.Now().Before(p.deadline) {
+			break
 		}
 	}
-	return true
+	return false
 }
 
 // send sends each ingester its part of a write, either for the first time or as a retry. The caller

@@ -121,17 +121,10 @@ func (m *Membership) starting(context.Context) error {
 }
 
 func (m *Membership) running(ctx context.Context) error {
-	tick := time.NewTicker(tickInterval)
-	defer tick.Stop()
-	for {
+	for range service.Ticks(ctx, service.Schedule{Interval: tickInterval, AtStart: true, Wake: m.wake}) {
 		m.tick(ctx)
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-m.wake:
-		case <-tick.C:
-		}
 	}
+	return ctx.Err()
 }
 
 // tick updates a timestamp in this ingester's ring entry: the time up to which its samples have

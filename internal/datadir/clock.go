@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/duramendb/duramen/internal/fsutil"
+	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/internal/wallclock"
 )
 
@@ -48,15 +49,9 @@ func (d *Dir) RecordClock(ctx context.Context, clock *wallclock.Clock, log *slog
 		}
 	}
 
-	tick := time.NewTicker(clockInterval)
-	defer tick.Stop()
-	for {
+	for range service.Ticks(ctx, service.Schedule{Interval: clockInterval, AtStart: true}) {
 		record()
-		select {
-		case <-ctx.Done():
-			record()
-			return ctx.Err()
-		case <-tick.C:
-		}
 	}
+	record()
+	return ctx.Err()
 }

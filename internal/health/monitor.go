@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/duramendb/duramen/internal/service"
 )
 
 const (
@@ -81,19 +83,11 @@ func (m *Monitor) Run(ctx context.Context) error {
 
 // repeat runs one check periodically. Each check has its own loop, so a slow check delays no other.
 func (m *Monitor) repeat(ctx context.Context, c *checker) {
-	tick := time.NewTicker(Period)
-	defer tick.Stop()
-
 	var last time.Time
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case now := <-tick.C:
-			if c.lastState() != OK || now.Sub(last) >= c.Interval {
-				last = now
-				m.check(ctx, c, backgroundTimeout)
-			}
+	for now := range service.Ticks(ctx, service.Schedule{Interval: Period}) {
+		if c.lastState() != OK || now.Sub(last) >= c.Interval {
+			last = now
+			m.check(ctx, c, backgroundTimeout)
 		}
 	}
 }

@@ -9,7 +9,6 @@ import (
 	"errors"
 	"fmt"
 	"sync"
-	"time"
 )
 
 // State is the lifecycle state of a Service. It is the only source of truth for whether the service
@@ -195,16 +194,4 @@ func (s *Service) run(ctx context.Context) {
 	if failed {
 		close(s.started)
 	}
-}
-
-// Wait sleeps for d or until ctx is done. It returns context.Cause(ctx), which is nil if ctx is
-// still active.
-func Wait(ctx context.Context, d time.Duration) error {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-	case <-ctx.Done():
-	}
-	return context.Cause(ctx) // cancellation wins if the timer has also fired
 }

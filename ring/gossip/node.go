@@ -381,14 +381,7 @@ func (n *Node) stopping(error) error {
 
 // tick calls runDueTasks periodically until ctx ends.
 func (n *Node) tick(ctx context.Context) {
-	ticker := time.NewTicker(min(tickInterval, n.cfg.HeartbeatInterval))
-	defer ticker.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-ticker.C:
-		}
+	for range service.Ticks(ctx, service.Schedule{Interval: min(tickInterval, n.cfg.HeartbeatInterval)}) {
 		n.runDueTasks()
 	}
 }

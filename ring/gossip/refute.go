@@ -12,6 +12,7 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
+	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/tenant"
 )
@@ -186,15 +187,7 @@ const duplicateCheckInterval = 5 * time.Second
 // runTasks performs the background work that needs network requests to other members, until ctx
 // ends.
 func (n *Node) runTasks(ctx context.Context) {
-	ticker := time.NewTicker(duplicateCheckInterval)
-	defer ticker.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-n.taskReady:
-		case <-ticker.C:
-		}
+	for range service.Ticks(ctx, service.Schedule{Interval: duplicateCheckInterval, Wake: n.taskReady}) {
 		n.resolveConflict()
 		n.sendReplaced()
 	}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/duramendb/duramen/internal/grpcpool"
+	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/ring/gossip"
 )
@@ -56,8 +57,6 @@ const syncInterval = time.Second
 // If a member has restarted, it resets the connection so that the reconnect does not wait for the
 // backoff.
 func (s *Syncer) syncConnections(ctx context.Context) error {
-	tick := time.NewTicker(syncInterval)
-	defer tick.Stop()
 	epochs := map[string]uint64{}
 	for {
 		changed := s.node.Changed()
@@ -75,10 +74,8 @@ func (s *Syncer) syncConnections(ctx context.Context) error {
 		}
 		s.conns.Keep(func(address string) bool { return addresses[address] })
 
-		select {
-		case <-changed: // Only changes of ingesters are signaled.
-		case <-tick.C:
-		case <-ctx.Done():
+		// Only changes of ingesters are signaled.
+		if service.WaitOrWake(ctx, syncInterval, changed) != nil {
 			return ctx.Err()
 		}
 	}

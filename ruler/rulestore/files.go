@@ -94,12 +94,10 @@ func (f *Files) Service() *service.Service {
 	return service.NewService("rule files", service.Phases{
 		Starting: func(context.Context) error { f.reload(); return nil },
 		Running: func(ctx context.Context) error {
-			for {
-				if err := service.Wait(ctx, filesInterval); err != nil {
-					return err
-				}
+			for range service.Ticks(ctx, service.Schedule{Interval: filesInterval}) {
 				f.reload()
 			}
+			return ctx.Err()
 		},
 	})
 }

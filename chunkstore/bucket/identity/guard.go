@@ -33,6 +33,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/gaugefunc"
+	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -223,10 +224,8 @@ const (
 // Run returns ErrNewerFormat if the bucket is too new and was never accepted. A process that does not
 // wait for the bucket at startup therefore exits as soon as it has read the format level.
 func (g *Guard) Run(ctx context.Context) error {
-	tick := time.NewTicker(announceInterval)
-	defer tick.Stop()
 	var checked time.Time
-	for {
+	for range service.Ticks(ctx, service.Schedule{Interval: announceInterval, AtStart: true}) {
 		if s := g.state.Load(); s != nil && s.began.After(checked) {
 			checked = s.began // Bucket operations trigger checks too.
 		}
@@ -240,12 +239,8 @@ func (g *Guard) Run(ctx context.Context) error {
 		if g.cfg.Announce != nil {
 			g.cfg.Announce(g.announcedID())
 		}
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-tick.C:
-		}
 	}
+	return ctx.Err()
 }
 
 // checkDue reports whether it is time to verify again that this process uses the right bucket, by
