@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"golang.org/x/time/rate"
 
 	"github.com/duramendb/duramen/distributor/hapair"
 	"github.com/duramendb/duramen/distributor/tenantcache"
@@ -41,8 +42,8 @@ type Config struct {
 const (
 	// defaultSeriesCacheBytes applies if the caller of New has no memory plan.
 	defaultSeriesCacheBytes = 256 << 20
-	// fullCacheLogMinutes is the minimum interval between warnings about a full series cache.
-	fullCacheLogMinutes = 10
+	// fullCacheLogInterval is the minimum interval between warnings about a full series cache.
+	fullCacheLogInterval = 10 * time.Minute
 )
 
 // RegisterFlags registers the distributor's flags with f and sets c to the defaults.
@@ -122,8 +123,8 @@ type Distributor struct {
 
 	haTracker *hapair.Tracker // nil if HA pairs are not deduplicated
 
-	budget          *tenantcache.Budget
-	fullCacheLogged atomic.Uint32 // minute of the last warning about a full cache
+	budget       *tenantcache.Budget
+	fullCacheLog rate.Sometimes
 
 	hasher   *hasher
 	tenants  *tenantcache.Caches[*tenantState]
@@ -151,7 +152,8 @@ func New(
 		now:    time.Now,
 		hasher: newHasher(),
 
-		inflight: memory,
+		inflight:     memory,
+		fullCacheLog: rate.Sometimes{Interval: fullCacheLogInterval},
 	}
 
 	d.budget = tenantcache.NewBudget(cmp.Or(cfg.SeriesCacheBytes, defaultSeriesCacheBytes))
@@ -170,11 +172,11 @@ func New(
 // shared limit. It logs a warning if they remain full. minute is the current time in minutes since
 // the Unix epoch.
 func (d *Distributor) reclaimCaches(minute uint32) {
-	stillFull := d.budget.Reclaim(minute) && d.budget.Full()
-	if stillFull && tenantcache.Expired(d.fullCacheLogged.Load(), minute, fullCacheLogMinutes) {
-		d.fullCacheLogged.Store(minute)
-		d.log.Warn("series cache is full, so writes of uncached series use more CPU", "limit_bytes", d.budget.Limit(),
-			"flag", "-distributor.series-cache-bytes")
+	if d.budget.Reclaim(minute) && d.budget.Full() {
+		d.fullCacheLog.Do(func() {
+			d.log.Warn("series cache is full, so writes of uncached series use more CPU",
+				"limit_bytes", d.budget.Limit(), "flag", "-distributor.series-cache-bytes")
+		})
 	}
 }
 

@@ -27,7 +27,7 @@ func provider(t testing.TB, ratio float64) *tracing.Provider {
 	if ratio < 0 {
 		cfg.OTLPEndpoint, cfg.SampleRatio = "", 0
 	}
-	p, err := tracing.New(cfg, tracing.Identity{}, time.Now, slog.New(slog.DiscardHandler), nil)
+	p, err := tracing.New(cfg, tracing.Identity{}, slog.New(slog.DiscardHandler), nil)
 	require.NoError(t, err)
 	return p
 }

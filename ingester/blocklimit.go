@@ -138,7 +138,7 @@ func (inst *tsdbInstance) beginBackfillCompaction(upTo int64) (succeeded func())
 
 // logBlockLimit logs a write that the limit on local blocks has rejected, at most once per minute.
 func (t *tenantDB) logBlockLimit(err error) {
-	if minute := t.ing.now().Unix() / 60; t.blockLimitLogged.Swap(minute) != minute {
+	t.blockLimitLog.Do(func() {
 		t.ing.log.Warn("write of old samples rejected by the local block limit", "tenant", t.id, "err", err)
-	}
+	})
 }

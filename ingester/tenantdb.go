@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/prometheus/prometheus/tsdb"
+	"golang.org/x/time/rate"
 
 	"github.com/duramendb/duramen/ingester/metadata"
 	"github.com/duramendb/duramen/ingester/recovery"
@@ -74,8 +75,8 @@ type tenantDB struct {
 	// switchingST is set while the TSDB is reopened to apply the limit start_timestamps, until the
 	// first attempt has ended.
 	switchingST atomic.Bool
-	// blockLimitLogged is the minute since the Unix epoch in which logBlockLimit last logged.
-	blockLimitLogged atomic.Int64
+	// blockLimitLog throttles logBlockLimit.
+	blockLimitLog rate.Sometimes
 
 	mu       sync.Mutex
 	changed  chan struct{} // closed when the fields below change; nil without waiters

@@ -12,10 +12,10 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/errgroup"
+	"golang.org/x/time/rate"
 
 	"github.com/duramendb/duramen/internal/fsutil"
 	"github.com/duramendb/duramen/tenant"
@@ -42,7 +42,7 @@ type tenantSet struct {
 
 	firstUse int64 // result of readFirstUse; set by start
 
-	rejectionLogged atomic.Int64 // minute of the last log line of recordRejected
+	rejectionLog rate.Sometimes // throttles the log of recordRejected
 
 	// toRefresh and refreshFailing are used only by prepareInventoryRefresh.
 	toRefresh      []*tenantDB
@@ -61,6 +61,7 @@ func newTenantSet(ing *Ingester) *tenantSet {
 	ctx, cancel := context.WithCancel(context.Background())
 	return &tenantSet{
 		ing: ing, ctx: ctx, cancel: cancel, byID: map[string]*tenantDB{}, replays: make(chan struct{}, openConcurrency),
+		rejectionLog: rate.Sometimes{Interval: time.Minute},
 	}
 }
 
@@ -101,10 +102,10 @@ func (s *tenantSet) getOrCreate(id string) (*tenantDB, error) {
 // recordRejected counts and logs a write that was rejected because of Config.MaxTenants.
 func (s *tenantSet) recordRejected(id string) {
 	s.ing.metrics.tenantLimitRejections.Inc()
-	if minute := s.ing.now().Unix() / 60; s.rejectionLogged.Swap(minute) != minute {
+	s.rejectionLog.Do(func() {
 		s.ing.log.Warn("write for a new tenant rejected by the tenant limit", "tenant", id,
 			"max_tenants", s.ing.cfg.MaxTenants)
-	}
+	})
 }
 
 func (s *tenantSet) count() int {
@@ -115,6 +116,7 @@ func (s *tenantSet) count() int {
 
 func (s *tenantSet) addLocked(id string) *tenantDB {
 	t := &tenantDB{id: id, dir: filepath.Join(s.ing.cfg.Dir, id), ing: s.ing}
+	t.blockLimitLog.Interval = time.Minute
 	t.inventory.path = filepath.Join(s.ing.cfg.InventoryDir, id+inventorySuffix)
 	t.shippedUpTo.Store(everythingShipped)
 	s.byID[id] = t

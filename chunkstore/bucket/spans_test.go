@@ -6,7 +6,6 @@ import (
 	"log/slog"
 	"net/http"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -28,7 +27,7 @@ func recordSpans(t *testing.T, work func(ctx context.Context)) map[string]tracec
 	require.NoError(t, err)
 	defer c.Stop()
 	cfg := tracing.Config{OTLPEndpoint: c.Address(), OTLPInsecure: true, ServiceName: "test", SampleRatio: 1}
-	p, err := tracing.New(cfg, tracing.Identity{}, time.Now, slog.New(slog.DiscardHandler), nil)
+	p, err := tracing.New(cfg, tracing.Identity{}, slog.New(slog.DiscardHandler), nil)
 	require.NoError(t, err)
 	s := p.Service()
 	require.NoError(t, s.Start(t.Context()))

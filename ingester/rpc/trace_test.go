@@ -35,7 +35,7 @@ func newRecorder(t *testing.T) *recorder {
 	f := flag.NewFlagSet("", flag.ContinueOnError)
 	cfg.RegisterFlags(f)
 	require.NoError(t, f.Parse([]string{"-tracing.otlp-endpoint=" + c.Address(), "-tracing.otlp-insecure"}))
-	p, err := tracing.New(cfg, tracing.Identity{}, time.Now, slog.New(slog.DiscardHandler), nil)
+	p, err := tracing.New(cfg, tracing.Identity{}, slog.New(slog.DiscardHandler), nil)
 	require.NoError(t, err)
 	s := p.Service()
 	require.NoError(t, s.Start(context.WithoutCancel(t.Context())))

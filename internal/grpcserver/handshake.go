@@ -35,7 +35,7 @@ type guardedCredentials struct {
 	pending  *connlimit.Limiter
 	failures prometheus.Counter
 	log      *slog.Logger
-	logLimit *rate.Limiter
+	logLimit *rate.Sometimes
 }
 
 // guardHandshakes wraps creds in guardedCredentials. It returns plaintext credentials unchanged,
@@ -57,7 +57,7 @@ func guardHandshakes(
 		pending:  connlimit.New(maxHandshakes, maxHandshakeBytes, func() {}),
 		failures: failures,
 		log:      log,
-		logLimit: rate.NewLimiter(rate.Every(handshakeLogInterval), 1),
+		logLimit: &rate.Sometimes{Interval: handshakeLogInterval},
 	}
 }
 
@@ -69,9 +69,9 @@ func (g *guardedCredentials) ServerHandshake(raw net.Conn) (net.Conn, credential
 	conn, info, err := g.TransportCredentials.ServerHandshake(tracked)
 	if err != nil && !errors.Is(err, io.EOF) { // A TCP health probe closes its connection without sending data.
 		g.failures.Inc()
-		if g.logLimit.Allow() {
+		g.logLimit.Do(func() {
 			g.log.Warn("gRPC handshake failed", "peer", raw.RemoteAddr().String(), "err", err)
-		}
+		})
 	}
 	return conn, info, err
 }

@@ -16,6 +16,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
+	"golang.org/x/time/rate"
 
 	"github.com/duramendb/duramen/internal/fsutil"
 )
@@ -52,16 +53,16 @@ func ConnectionLimit(configured int) int {
 // A limit per IP address would not work behind a proxy. Package inflight limits the connections
 // that one client can keep busy.
 type connectionSet struct {
-	limit   int
-	log     *slog.Logger
-	evicted prometheus.Counter
+	limit    int
+	log      *slog.Logger
+	evicted  prometheus.Counter
+	logLimit rate.Sometimes
 
-	mu       sync.Mutex
-	open     int
-	idle     list.List // of *connection, longest idle first
-	large    list.List // of the idle connections that have sent largeHeaderBytes, oldest first
-	charged  int64     // sum of connection.charged
-	loggedAt time.Time
+	mu      sync.Mutex
+	open    int
+	idle    list.List // of *connection, longest idle first
+	large   list.List // of the idle connections that have sent largeHeaderBytes, oldest first
+	charged int64     // sum of connection.charged
 }
 
 // connection is a member of a connectionSet.
@@ -91,7 +92,9 @@ func newConnectionSet(limit int, log *slog.Logger, reg prometheus.Registerer) *c
 		Help: "Total number of connections without a running request that were closed to make room for others. An " +
 			"increase means that server.max_connections is reached, or that many clients send large headers slowly.",
 	})
-	return &connectionSet{limit: limit, log: log, evicted: evicted}
+	return &connectionSet{
+		limit: limit, log: log, evicted: evicted, logLimit: rate.Sometimes{Interval: evictionLogInterval},
+	}
 }
 
 // limitedListener adds the connections that it accepts to a connectionSet.
@@ -134,18 +137,14 @@ func (s *connectionSet) evictOldest(from *list.List) {
 	}
 	c := from.Front().Value.(*connection) //nolint:forcetypeassert // The lists hold only connections.
 	c.remove()
-	logDue := time.Since(s.loggedAt) >= evictionLogInterval
-	if logDue {
-		s.loggedAt = time.Now()
-	}
 	s.mu.Unlock()
 
 	_ = c.TCPConn.Close() // The server may have closed the connection at the same time.
 	s.evicted.Inc()
-	if logDue {
+	s.logLimit.Do(func() {
 		s.log.Warn("idle connection evicted by a connection limit", "address", c.RemoteAddr().String(),
 			"unfinished_header_bytes", c.idleBytes.Load(), "max_connections", s.limit)
-	}
+	})
 }
 
 // Read implements net.Conn.

@@ -10,7 +10,6 @@ import (
 	"net/http/httptest"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/testutil"
@@ -77,7 +76,7 @@ func TestAbortedResponseFailsSpan(t *testing.T) {
 	require.NoError(t, f.Parse([]string{
 		"-tracing.otlp-endpoint=" + c.Address(), "-tracing.otlp-insecure", "-tracing.sample-ratio=1",
 	}))
-	p, err := tracing.New(cfg, tracing.Identity{}, time.Now, slog.New(slog.DiscardHandler), nil)
+	p, err := tracing.New(cfg, tracing.Identity{}, slog.New(slog.DiscardHandler), nil)
 	require.NoError(t, err)
 	s := p.Service()
 	require.NoError(t, s.Start(context.WithoutCancel(t.Context())))

@@ -13,11 +13,11 @@ import (
 	"log/slog"
 	"net/http"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
+	"golang.org/x/time/rate"
 
 	"github.com/duramendb/duramen/internal/admission"
 	"github.com/duramendb/duramen/internal/errkind"
@@ -62,7 +62,7 @@ type Limiter struct {
 	buffers          [pooledSizes]sync.Pool // of *[]byte; see newBuffer
 
 	rejected *prometheus.CounterVec
-	loggedAt atomic.Int64 // Unix time in nanoseconds of the last log line
+	logLimit rate.Sometimes
 }
 
 // New returns a Limiter. Requests for which clientKey returns the same key belong to one client.
@@ -85,6 +85,7 @@ func New(cfg Config, clientKey func(*http.Request) string, log *slog.Logger, reg
 
 	return &Limiter{
 		cfg: cfg, clientKey: clientKey, log: log, rejected: rejected,
+		logLimit: rate.Sometimes{Interval: logInterval},
 		memory:   newSemaphore(cfg.MaxBytes, held),
 		requests: newSemaphore(int64(cfg.MaxRequests), nil),
 	}
@@ -176,9 +177,8 @@ func headerBytes(r *http.Request) int64 {
 // retry. The error must not contain the client's key, because health checks show it to all tenants.
 func (l *Limiter) reject(reason, client string, cause error) error {
 	l.rejected.WithLabelValues(reason).Inc()
-	now, last := time.Now().UnixNano(), l.loggedAt.Load()
-	if time.Duration(now-last).Abs() >= logInterval && l.loggedAt.CompareAndSwap(last, now) {
+	l.logLimit.Do(func() {
 		l.log.Warn("request rejected to protect other clients", "client", client, "reason", reason, "err", cause)
-	}
+	})
 	return &errkind.Error{Kind: errkind.Unavailable, RetryAfter: time.Second, Err: cause}
 }

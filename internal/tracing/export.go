@@ -99,7 +99,6 @@ type exporter struct {
 	otlp      *otlptrace.Exporter
 	exportCtx context.Context //nolint:containedctx // Unlike the SDK's context, it is canceled after stopTimeout.
 	cancel    context.CancelFunc
-	loggedAt  time.Time
 }
 
 // starting loads the CA certificates and starts exporting trace spans in batches. It does not wait
@@ -136,10 +135,9 @@ func (e *exporter) ExportSpans(_ context.Context, batch []sdk.ReadOnlySpan) erro
 	}
 
 	e.metrics.dropped.WithLabelValues(droppedExport).Add(float64(len(batch)))
-	if now := e.now(); e.loggedAt.IsZero() || now.Sub(e.loggedAt) >= logPeriod {
+	e.failureLog.Do(func() {
 		e.log.Warn("span export failed", "endpoint", e.cfg.OTLPEndpoint, "spans", len(batch), "err", err)
-		e.loggedAt = now
-	}
+	})
 	return nil
 }
 

@@ -10,7 +10,6 @@ import (
 	"log/slog"
 	"math/rand/v2"
 	"net/http"
-	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"go.opentelemetry.io/otel/attribute"
@@ -18,6 +17,7 @@ import (
 	"go.opentelemetry.io/otel/sdk/resource"
 	sdk "go.opentelemetry.io/otel/sdk/trace"
 	"go.opentelemetry.io/otel/trace"
+	"golang.org/x/time/rate"
 
 	"github.com/duramendb/duramen/internal/service"
 )
@@ -31,12 +31,12 @@ type Identity struct {
 // Provider starts traces. A nil Provider, or a Provider without an endpoint, starts no traces. It
 // is safe for concurrent use.
 type Provider struct {
-	cfg     Config
-	log     *slog.Logger
-	now     func() time.Time
-	metrics *metrics
-	queue   *queue
-	tracer  trace.Tracer // nil if tracing is disabled
+	cfg        Config
+	log        *slog.Logger
+	failureLog rate.Sometimes
+	metrics    *metrics
+	queue      *queue
+	tracer     trace.Tracer // nil if tracing is disabled
 }
 
 // New validates cfg and returns a Provider. It starts no goroutines. Spans are dropped unless the
@@ -45,12 +45,12 @@ type Provider struct {
 // The environment variables OTEL_RESOURCE_ATTRIBUTES and OTEL_SERVICE_NAME add or override resource
 // attributes.
 func New(
-	cfg Config, id Identity, now func() time.Time, log *slog.Logger, reg prometheus.Registerer,
+	cfg Config, id Identity, log *slog.Logger, reg prometheus.Registerer,
 ) (*Provider, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
-	p := &Provider{cfg: cfg, log: log, now: now, metrics: newMetrics(reg)}
+	p := &Provider{cfg: cfg, log: log, failureLog: rate.Sometimes{Interval: logPeriod}, metrics: newMetrics(reg)}
 	if cfg.OTLPEndpoint == "" {
 		return p, nil
 	}

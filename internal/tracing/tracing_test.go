@@ -65,7 +65,7 @@ func start(t *testing.T, cfg Config) *node {
 	t.Helper()
 	n := &node{log: &bytes.Buffer{}}
 	log := slog.New(slog.NewTextHandler(n.log, nil))
-	p, err := New(cfg, Identity{"1.2.3", "instance-1"}, time.Now, log, prometheus.NewRegistry())
+	p, err := New(cfg, Identity{"1.2.3", "instance-1"}, log, prometheus.NewRegistry())
 	require.NoError(t, err)
 	n.Provider = p
 	s := p.Service()
@@ -214,7 +214,7 @@ func TestSamplingDecision(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			p, err := New(defaults(t, "-tracing.otlp-endpoint=localhost:1", "-tracing.sample-ratio", tc.ratio),
-				Identity{}, time.Now, slog.New(slog.DiscardHandler), nil)
+				Identity{}, slog.New(slog.DiscardHandler), nil)
 			require.NoError(t, err)
 			ctx, s := p.Request(t.Context(), tc.header, "r")
 			require.Equal(t, tc.want, s.Recording())
@@ -329,10 +329,9 @@ func TestQueuedSpansAreExportedAfterCollectorStarts(t *testing.T) {
 func TestRejectedExportsAreCountedAndLogIsRateLimited(t *testing.T) {
 	c := startCollector(t, nil)
 	c.SetExportHook(func() error { return status.Error(codes.PermissionDenied, "no such key") })
-	now := time.Unix(0, 0)
 	log := &bytes.Buffer{}
 	p, err := New(defaults(t, "-tracing.otlp-endpoint", c.Address(), "-tracing.otlp-insecure"), Identity{},
-		func() time.Time { return now }, slog.New(slog.NewTextHandler(log, nil)), nil)
+		slog.New(slog.NewTextHandler(log, nil)), nil)
 	require.NoError(t, err)
 	e := &exporter{Provider: p}
 	require.NoError(t, e.starting(t.Context()))
@@ -347,7 +346,8 @@ func TestRejectedExportsAreCountedAndLogIsRateLimited(t *testing.T) {
 	}
 	require.Equal(t, 1, strings.Count(log.String(), "span export failed"))
 	require.Contains(t, log.String(), "no such key")
-	now = now.Add(logPeriod)
+	require.Equal(t, logPeriod, p.failureLog.Interval)
+	p.failureLog.Interval = time.Nanosecond // The period has now passed.
 	export()
 	require.Equal(t, 2, strings.Count(log.String(), "span export failed"))
 	c.SetExportHook(nil)
@@ -393,7 +393,7 @@ func TestTLSWithCustomCA(t *testing.T) {
 				require.NoError(t, os.WriteFile(file, []byte(content), 0o600))
 			}
 			p, err := New(defaults(t, "-tracing.otlp-endpoint", c.Address(), "-tracing.otlp-ca-file", file), Identity{},
-				time.Now, slog.New(slog.DiscardHandler), nil)
+				slog.New(slog.DiscardHandler), nil)
 			require.NoError(t, err)
 			require.ErrorContains(t, p.Service().Start(t.Context()), "tracing.otlp_ca_file")
 		})
@@ -417,7 +417,7 @@ func TestValidate(t *testing.T) {
 		err := cfg.Validate()
 		require.ErrorContains(t, err, want)
 		require.NotContains(t, err.Error(), "hunter2")
-		_, err = New(cfg, Identity{}, time.Now, slog.New(slog.DiscardHandler), nil)
+		_, err = New(cfg, Identity{}, slog.New(slog.DiscardHandler), nil)
 		require.Error(t, err)
 	}
 	cfg := defaults(t, "-tracing.otlp-headers=authorization=hunter2")
@@ -446,7 +446,7 @@ func BenchmarkRequest(b *testing.B) {
 		"1":    {"-tracing.otlp-endpoint=localhost:1", "-tracing.sample-ratio=1"},
 	} {
 		b.Run(name, func(b *testing.B) {
-			p, err := New(defaults(b, args...), Identity{}, time.Now, slog.New(slog.DiscardHandler), nil)
+			p, err := New(defaults(b, args...), Identity{}, slog.New(slog.DiscardHandler), nil)
 			require.NoError(b, err)
 			header := http.Header{}
 			b.ReportAllocs()

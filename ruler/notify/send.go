@@ -204,14 +204,10 @@ func checkResponse(resp *http.Response) error {
 // Alertmanager, across all tenants.
 func (n *Notifier) warn(k queueKey, err error) {
 	p := k.endpoint
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if time.Since(p.warnedAt) < warnInterval {
-		return
-	}
-	p.warnedAt = time.Now()
-	n.log.Warn("failed to send alerts to alertmanager", "alertmanager", origin(p.url),
-		"address", p.address, "tenant", k.tenant, "err", err)
+	p.failureLog.Do(func() {
+		n.log.Warn("failed to send alerts to alertmanager", "alertmanager", origin(p.url),
+			"address", p.address, "tenant", k.tenant, "err", err)
+	})
 }
 
 func (p *endpoint) httpClient(connect func(*url.URL, string) (*http.Client, error)) (_ *http.Client, err error) {

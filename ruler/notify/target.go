@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/prometheus/common/config"
+	"golang.org/x/time/rate"
 )
 
 const (
@@ -45,13 +46,17 @@ type endpoint struct {
 	address  string
 	inFlight chan struct{}
 
-	mu       sync.Mutex
-	client   *http.Client // created on first use, because creating it reads files
-	warnedAt time.Time
+	mu     sync.Mutex
+	client *http.Client // created on first use, because creating it reads files
+
+	failureLog rate.Sometimes
 }
 
 func newEndpoint(u *url.URL, address string) *endpoint {
-	return &endpoint{url: u, address: address, inFlight: make(chan struct{}, maxRequests)}
+	return &endpoint{
+		url: u, address: address, inFlight: make(chan struct{}, maxRequests),
+		failureLog: rate.Sometimes{Interval: warnInterval},
+	}
 }
 
 // targetFor returns the target that tracks the addresses of the Alertmanager URL u, and creates it

@@ -305,7 +305,7 @@ func registerBuildInfo(reg prometheus.Registerer, b version.Info) {
 // components may create spans until they have stopped.
 func buildTracing(a *App) (_ *service.Service, err error) {
 	id := tracing.Identity{Version: a.build.Version, Instance: a.dataDir.StorageID()}
-	if a.tracing, err = tracing.New(a.cfg.Tracing, id, time.Now, a.logger("tracing"), a.reg); err != nil {
+	if a.tracing, err = tracing.New(a.cfg.Tracing, id, a.logger("tracing"), a.reg); err != nil {
 		return nil, err
 	}
 	return a.tracing.Service(), nil
