@@ -124,7 +124,7 @@ func (c *ClientConfig) Read() (*tls.Config, error) {
 		return nil, err
 	}
 	var err error
-	if config.RootCAs, err = loadCAs(c.CAFile); err != nil {
+	if config.RootCAs, err = addCAs(x509.NewCertPool(), c.CAFile); err != nil {
 		return nil, fmt.Errorf("ca_file: %w", err)
 	}
 	return config, nil
@@ -135,7 +135,7 @@ func (c *ServerConfig) read() (*tls.Config, error) {
 	if err := addKeyPair(config, c.CertFile, c.KeyFile); err != nil {
 		return nil, err
 	}
-	pool, err := loadCAs(c.ClientCAFile)
+	pool, err := addCAs(x509.NewCertPool(), c.ClientCAFile)
 	if err != nil {
 		return nil, fmt.Errorf("client_ca_file: %w", err)
 	}
@@ -157,8 +157,19 @@ func addKeyPair(config *tls.Config, cert, key string) error {
 	return nil
 }
 
-// loadCAs returns the CA certificates in a PEM file, or a nil pool if path is empty.
-func loadCAs(path string) (*x509.CertPool, error) {
+// SystemCAsWith returns the system's CA certificates together with those in a PEM file. If path is
+// empty, it returns nil, which selects the system's certificates in a tls.Config.
+func SystemCAsWith(path string) (*x509.CertPool, error) {
+	pool, err := x509.SystemCertPool()
+	if err != nil {
+		pool = x509.NewCertPool() // The file is sufficient on a system without certificates.
+	}
+	return addCAs(pool, path)
+}
+
+// addCAs adds the CA certificates in a PEM file to pool, and returns pool. It returns nil if path is
+// empty.
+func addCAs(pool *x509.CertPool, path string) (*x509.CertPool, error) {
 	if path == "" {
 		return nil, nil
 	}
@@ -166,7 +177,6 @@ func loadCAs(path string) (*x509.CertPool, error) {
 	if err != nil {
 		return nil, err
 	}
-	pool := x509.NewCertPool()
 	if !pool.AppendCertsFromPEM(data) {
 		return nil, fmt.Errorf("%s contains no certificate in PEM format", path)
 	}
@@ -205,4 +215,13 @@ func (f *Files) Current() *tls.Config {
 		f.log.Warn("changed TLS files are invalid, keeping the previous ones", "err", err)
 	}
 	return f.last.Load()
+}
+
+// ClientCertificate implements tls.Config.GetClientCertificate with the current files. Like package
+// tls, it presents no certificate that the server would not accept.
+func (f *Files) ClientCertificate(request *tls.CertificateRequestInfo) (*tls.Certificate, error) {
+	if certs := f.Current().Certificates; len(certs) > 0 && request.SupportsCertificate(&certs[0]) == nil {
+		return &certs[0], nil
+	}
+	return &tls.Certificate{}, nil
 }

@@ -96,7 +96,7 @@ func (c *Config) registerServer(f *flag.FlagSet) {
 	f.StringVar(&c.TLSCAFile, "bucket.s3.tls-ca-file", "",
 		"PEM file with CA certificates for verifying the S3 server, in addition to the system's root certificates.")
 	f.StringVar(&c.TLSCertFile, "bucket.s3.tls-cert-file", "",
-		"PEM file with the client certificate to present to the S3 server.")
+		"PEM file with the client certificate to present to the S3 server. It is reloaded for each new connection.")
 	f.StringVar(&c.TLSKeyFile, "bucket.s3.tls-key-file", "",
 		"PEM file with the private key of the S3 client certificate.")
 	f.BoolVar(&c.TLSInsecureSkipVerify, "bucket.s3.tls-insecure-skip-verify", false,

@@ -72,7 +72,7 @@ func New(cfg Config, log *slog.Logger, reg prometheus.Registerer) (*Bucket, erro
 		return nil, fmt.Errorf("open S3 bucket: %w", err)
 	}
 	cfg.UploadBufferBytes = cmp.Or(cfg.UploadBufferBytes, max(defaultUploadBufferBytes, cfg.PartSizeBytes))
-	transport, err := newTransport(cfg)
+	transport, err := newTransport(cfg, log)
 	if err != nil {
 		return nil, fmt.Errorf("open S3 bucket: %w", err)
 	}

@@ -54,13 +54,26 @@ func TestClientCertificate(t *testing.T) {
 	require.Error(t, err, "the proxy must require a client certificate")
 }
 
+func TestRotatedClientCertificateIsUsed(t *testing.T) {
+	t.Parallel()
+	ca := certtest.New(t)
+	s := startServer(t)
+	cert, key := certtest.New(t).Issue(t, "untrusted")
+	b := startProxy(t, s, ca).open(t, s, trusting(ca), func(c *Config) { c.TLSCertFile, c.TLSKeyFile = cert, key })
+
+	newCert, newKey := ca.Issue(t, "client")
+	require.NoError(t, os.Rename(newCert, cert))
+	require.NoError(t, os.Rename(newKey, key))
+	buckettest.Put(t, b, "t/object", "content")
+}
+
 func TestUnreadableCertificates(t *testing.T) {
 	empty := filepath.Join(t.TempDir(), "empty.pem")
 	require.NoError(t, os.WriteFile(empty, nil, 0o600))
 	for name, change := range map[string]func(*Config){
-		"tls_ca_file: no PEM certificate": func(c *Config) { c.TLSCAFile = empty },
-		"tls_ca_file: open":               func(c *Config) { c.TLSCAFile = empty + ".missing" },
-		"tls_cert_file ":                  func(c *Config) { c.TLSCertFile, c.TLSKeyFile = empty, empty },
+		"tls_ca_file: " + empty + " contains no": func(c *Config) { c.TLSCAFile = empty },
+		"tls_ca_file: open":                      func(c *Config) { c.TLSCAFile = empty + ".missing" },
+		"tls_cert_file ":                         func(c *Config) { c.TLSCertFile, c.TLSKeyFile = empty, empty },
 	} {
 		cfg := validConfig()
 		change(&cfg)

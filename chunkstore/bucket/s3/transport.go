@@ -4,19 +4,20 @@ import (
 	"bytes"
 	"context"
 	"crypto/tls"
-	"crypto/x509"
 	"encoding/xml"
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"net"
 	"net/http"
-	"os"
 	"strconv"
 	"strings"
 	"time"
 
 	"github.com/minio/minio-go/v7"
+
+	"github.com/duramendb/duramen/internal/tlsfiles"
 )
 
 // idleTimeout is how long an idle connection is kept open. It is below the one-minute idle timeout
@@ -61,13 +62,13 @@ func NewTransport(stallTimeout time.Duration) *http.Transport {
 	}
 }
 
-func newTransport(cfg Config) (*http.Transport, error) {
+func newTransport(cfg Config, log *slog.Logger) (*http.Transport, error) {
 	t := NewTransport(cfg.StallTimeout)
 	if cfg.Insecure {
 		return t, nil
 	}
 	var err error
-	t.TLSClientConfig, err = newTLSConfig(cfg)
+	t.TLSClientConfig, err = newTLSConfig(cfg, log)
 	return t, err
 }
 
@@ -76,38 +77,26 @@ func (c *Config) CheckFiles() error {
 	if c.Insecure {
 		return nil
 	}
-	_, err := newTLSConfig(*c)
+	_, err := newTLSConfig(*c, slog.New(slog.DiscardHandler))
 	return err
 }
 
-func newTLSConfig(cfg Config) (*tls.Config, error) {
-	c := &tls.Config{
-		MinVersion:         tls.VersionTLS12,
-		InsecureSkipVerify: cfg.TLSInsecureSkipVerify, //nolint:gosec // explicitly enabled by the operator
+// newTLSConfig returns a configuration that rereads the client certificate for each handshake.
+func newTLSConfig(cfg Config, log *slog.Logger) (*tls.Config, error) {
+	files, err := tlsfiles.OpenClient(tlsfiles.ClientConfig{CertFile: cfg.TLSCertFile, KeyFile: cfg.TLSKeyFile}, log)
+	if err != nil {
+		return nil, fmt.Errorf("tls_%w", err) // The error starts with "cert_file".
 	}
-	if cfg.TLSCAFile != "" {
-		roots, err := x509.SystemCertPool()
-		if err != nil {
-			roots = x509.NewCertPool()
-		}
-		pem, err := os.ReadFile(cfg.TLSCAFile)
-		if err != nil {
-			return nil, fmt.Errorf("tls_ca_file: %w", err)
-		}
-		if !roots.AppendCertsFromPEM(pem) {
-			return nil, fmt.Errorf("tls_ca_file: no PEM certificate in %s", cfg.TLSCAFile)
-		}
-		c.RootCAs = roots
+	roots, err := tlsfiles.SystemCAsWith(cfg.TLSCAFile)
+	if err != nil {
+		return nil, fmt.Errorf("tls_ca_file: %w", err)
 	}
-	if cfg.TLSCertFile != "" {
-		pair, err := tls.LoadX509KeyPair(cfg.TLSCertFile, cfg.TLSKeyFile)
-		if err != nil {
-			return nil, fmt.Errorf("tls_cert_file %s and tls_key_file %s are not a valid client certificate: %w",
-				cfg.TLSCertFile, cfg.TLSKeyFile, err)
-		}
-		c.Certificates = []tls.Certificate{pair}
-	}
-	return c, nil
+	return &tls.Config{
+		MinVersion:           tls.VersionTLS12,
+		RootCAs:              roots,
+		GetClientCertificate: files.ClientCertificate,
+		InsecureSkipVerify:   cfg.TLSInsecureSkipVerify, //nolint:gosec // explicitly enabled by the operator
+	}, nil
 }
 
 // stallConn is a net.Conn that fails if no bytes are transferred for the duration of the timeout.
