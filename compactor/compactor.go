@@ -74,6 +74,7 @@ type Cluster interface {
 // output is added to the tenant's list of blocks. The unused output is deleted later.
 type Compactor struct {
 	cfg       Config
+	opts      Options
 	bkt       bucket.Bucket
 	manifests *manifest.Owner
 	limits    Limits
@@ -87,12 +88,9 @@ type Compactor struct {
 	merge  func(ctx context.Context, tenantID string, job merge.Job, progress *merge.Progress) (*merge.Result, error)
 	repair func(ctx context.Context, m *manifest.Manifest, corrupt manifest.Block, cause error) error
 
-	problemSource ProblemSource // may be nil
-	scanWakeup    chan struct{}
-	listAt        time.Time // time of the next tenant listing; used only by scanLoop
+	scanWakeup chan struct{}
+	listAt     time.Time // time of the next tenant listing; used only by scanLoop
 
-	conns       *grpcpool.Pool
-	peers       func() []lending.Peer // nil on a single node
 	borrowing   *lending.Server[task]
 	idleWorkers [poolCount]atomic.Int64
 
@@ -113,17 +111,18 @@ type Compactor struct {
 // list of blocks and notifies the compactor when a list changes. All components of this process
 // must share that manifest.Owner, so that the compactor is notified of their changes.
 func New(
-	cfg Config, bkt bucket.Bucket, manifests *manifest.Owner, limits Limits, cluster Cluster, now func() time.Time,
-	log *slog.Logger, reg prometheus.Registerer,
+	cfg Config, opts Options, bkt bucket.Bucket, manifests *manifest.Owner, limits Limits, cluster Cluster,
+	now func() time.Time, log *slog.Logger, reg prometheus.Registerer,
 ) (*Compactor, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
-	if cfg.FormatLevel == nil {
-		cfg.FormatLevel = func() int { return 1 }
+	if opts.FormatLevel == nil {
+		opts.FormatLevel = func() int { return 1 }
 	}
 	c := &Compactor{
-		cfg: cfg, bkt: bkt, manifests: manifests, limits: limits, cluster: cluster, now: now, log: log,
+		cfg: cfg, opts: opts,
+		bkt: bkt, manifests: manifests, limits: limits, cluster: cluster, now: now, log: log,
 		plan: plan.Make, scanWakeup: make(chan struct{}, 1), jobsChanged: make(chan struct{}),
 		tenants: map[string]*tenantState{}, changed: map[string]struct{}{},
 		borrowing: lending.NewServer[task](int(poolCount)), peerFailedAt: map[string]time.Time{},
@@ -143,16 +142,16 @@ func (c *Compactor) Service() *service.Service {
 // starting removes the scratch files of interrupted jobs. A failure is only logged, because an
 // unwritable disk should fail jobs and not the startup.
 func (c *Compactor) starting(context.Context) error {
-	entries, err := os.ReadDir(c.cfg.Dir) // Keep the directory itself, which may be a symlink or a mount point.
+	entries, err := os.ReadDir(c.opts.Dir) // Keep the directory itself, which may be a symlink or a mount point.
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
 
 	for _, e := range entries {
-		err = errors.Join(err, os.RemoveAll(filepath.Join(c.cfg.Dir, e.Name())))
+		err = errors.Join(err, os.RemoveAll(filepath.Join(c.opts.Dir, e.Name())))
 	}
 	if err != nil {
-		c.log.Warn("failed to clean the compactor scratch directory", "dir", c.cfg.Dir, "err", err)
+		c.log.Warn("failed to clean the compactor scratch directory", "dir", c.opts.Dir, "err", err)
 	}
 	return nil
 }
@@ -163,7 +162,7 @@ func (c *Compactor) running(ctx context.Context) error {
 	for i := range c.cfg.Concurrency {
 		g.Go(func() error { return c.workLoop(ctx, pool(i%2)) })
 	}
-	if c.peers != nil {
+	if c.opts.Peers != nil {
 		for p := range poolCount {
 			g.Go(func() error { return c.lendLoop(ctx, p) })
 		}
@@ -249,45 +248,53 @@ func (c *Compactor) Stop(tenantID string) (stopped bool) {
 
 // Config holds the settings of the compactor.
 type Config struct {
-	// The application sets the following six fields, which are not operator settings.
-	//
-	// Dir is the scratch directory of jobs and is emptied at startup. BucketDir is the directory of
-	// a filesystem bucket, or empty for a remote bucket. Writer identifies this process in the
-	// blocks that it writes and starts with manifest.CompactorWriter. MinFreeBytes is the space
-	// that must stay free on the volume of Dir.
-	Dir          string `yaml:"-"`
-	BucketDir    string `yaml:"-"`
-	Writer       string `yaml:"-"`
-	MinFreeBytes int64  `yaml:"-"`
-
-	// BucketMinFreeBytes is the space that must stay free on the volume of BucketDir.
-	// ObjectDeleteDelay is the maximum time until the objects of a dropped block are deleted.
-	BucketMinFreeBytes int64         `yaml:"-"`
-	ObjectDeleteDelay  time.Duration `yaml:"-"`
-	// ClockCheck detects clock skew. It is consulted before any block or deletion is removed
-	// because of its age. The application sets it.
-	ClockCheck wallclock.Check `yaml:"-"`
-	// FormatLevel returns the finalized format level of the bucket. The application sets it. If it is
-	// nil, the level is 1.
-	FormatLevel func() int `yaml:"-"`
-	// Ordinals returns plan.Limits.Ordinals. The application sets it. It may be nil.
-	Ordinals func() map[string]int `yaml:"-"`
-	// MemoryBytes is the budget of all jobs together. If it is 0, the defaults of package merge apply.
-	MemoryBytes int64 `yaml:"-"`
-
 	Concurrency   int           `yaml:"concurrency"`
 	Interval      time.Duration `yaml:"interval"`
 	MaxIndexBytes int64         `yaml:"max_index_bytes"`
 	ShardSeries   int           `yaml:"shard_series"`
 
-	// MemoryFraction is an input of the memory plan, which determines MemoryBytes.
+	// MemoryFraction is an input of the memory plan, which determines Options.MemoryBytes.
 	MemoryFraction memory.Fraction `yaml:"memory_fraction"`
 
-	// RewriteDelay is the minimum age of a series deletion before blocks are rewritten only to apply
-	// it. RegisterFlags sets it, and only tests change it.
-	RewriteDelay time.Duration `yaml:"-"`
+	CorruptBlockRetention time.Duration `yaml:"corrupt_block_retention"`
+}
 
-	Repair repair.Config `yaml:",inline"`
+// Options holds the values and dependencies that the application provides to a Compactor.
+type Options struct {
+	// Dir is the scratch directory of jobs and is emptied at startup. BucketDir is the directory of
+	// a filesystem bucket, or empty for a remote bucket. Writer identifies this process in the
+	// blocks that it writes and starts with manifest.CompactorWriter. MinFreeBytes is the space
+	// that must stay free on the volume of Dir.
+	Dir          string
+	BucketDir    string
+	Writer       string
+	MinFreeBytes int64
+
+	// BucketMinFreeBytes is the space that must stay free on the volume of BucketDir.
+	// ObjectDeleteDelay is the maximum time until the objects of a dropped block are deleted.
+	BucketMinFreeBytes int64
+	ObjectDeleteDelay  time.Duration
+	// ClockCheck detects clock skew. It is consulted before any block or deletion is removed
+	// because of its age.
+	ClockCheck wallclock.Check
+	// FormatLevel returns the finalized format level of the bucket. If it is
+	// nil, the level is 1.
+	FormatLevel func() int
+	// Ordinals returns plan.Limits.Ordinals. It may be nil.
+	Ordinals func() map[string]int
+	// MemoryBytes is the budget of all jobs together. If it is 0, the defaults of package merge apply.
+	MemoryBytes int64
+
+	// RewriteDelay is the minimum age of a series deletion before blocks are rewritten only to apply it.
+	RewriteDelay time.Duration
+	// Problems reports blocks with missing objects, which the compactor repairs. It also reports that
+	// another system is deleting a tenant's blocks, which pauses compaction. It may be nil.
+	Problems ProblemSource
+
+	// Peers returns the other compactors, to which this compactor lends jobs over Conns. Both are nil
+	// on a single node.
+	Peers func() []lending.Peer
+	Conns *grpcpool.Pool
 }
 
 // RegisterFlags registers the flags and sets the defaults.
@@ -308,13 +315,17 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	memory.FractionVar(f, &c.MemoryFraction, "compactor.memory-fraction",
 		"Fraction of memory.limit_bytes for all compaction jobs together. A job fails if its label names and values "+
 			"do not fit into its part.")
-	c.RewriteDelay = plan.DefaultRewriteDelay
-	c.Repair.RegisterFlags(f)
+	duration.Var(f, &c.CorruptBlockRetention, "compactor.corrupt-block-retention", repair.DefaultKeep,
+		"Time for which the objects of a corrupt block stay in the bucket after a repaired block has replaced it.")
 }
 
 // Validate checks the configuration and returns all problems as one joined error.
 func (c *Config) Validate() error {
-	errs := []error{c.Repair.Validate()}
+	var errs []error
+	if c.CorruptBlockRetention < 0 {
+		errs = append(errs, fmt.Errorf("corrupt_block_retention is %v; must not be negative",
+			duration.Text(c.CorruptBlockRetention)))
+	}
 	if c.Concurrency < 2 {
 		errs = append(errs, fmt.Errorf("concurrency is %d; must be at least 2", c.Concurrency))
 	}
@@ -333,7 +344,7 @@ func (c *Config) Validate() error {
 	return errors.Join(errs...)
 }
 
-func (c *Config) mergeConfig() merge.Config {
-	cfg := merge.Config{Scratch: c.Dir, MaxIndexBytes: c.MaxIndexBytes, MinFreeBytes: c.MinFreeBytes}
-	return cfg.WithMemory(c.MemoryBytes / int64(c.Concurrency))
+func (c *Compactor) mergeConfig() merge.Config {
+	cfg := merge.Config{Scratch: c.opts.Dir, MaxIndexBytes: c.cfg.MaxIndexBytes, MinFreeBytes: c.opts.MinFreeBytes}
+	return cfg.WithMemory(c.opts.MemoryBytes / int64(max(c.cfg.Concurrency, 1)))
 }

@@ -434,7 +434,7 @@ func TestDeletedOutputIsNotCommitted(t *testing.T) {
 		w.add("acme", 2, midnight(), midnight().Add(2*time.Hour))
 		m := w.manifest("acme")
 		b := m.Blocks[0]
-		b.ULID, b.Level, b.Writer = newULID(time.Now().UnixMilli()), 2, w.cfg.Writer
+		b.ULID, b.Level, b.Writer = newULID(time.Now().UnixMilli()), 2, w.opts.Writer
 		b.Sources = append(slices.Clone(m.Blocks[0].Sources), m.Blocks[1].Sources...)
 		change := manifest.Change{Add: []manifest.Block{b}, Replace: []ulid.ULID{m.Blocks[0].ULID, m.Blocks[1].ULID}}
 		time.Sleep(25 * time.Hour)
@@ -453,7 +453,7 @@ func TestNothingExpiresDuringClockSkew(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
 		w := newFixture(t, bucket.NewInMemory())
 		end := time.Now().Add(time.Hour)
-		w.cfg.ClockCheck = func(now time.Time) error {
+		w.opts.ClockCheck = func(now time.Time) error {
 			if now.Before(end) {
 				return errors.New("the clock is ahead")
 			}

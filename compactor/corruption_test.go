@@ -120,14 +120,16 @@ func TestCorruptBlocksDoNotBlockCompaction(t *testing.T) {
 		}
 	}
 	cfg := Config{
-		Dir:           t.TempDir(),
-		Writer:        manifest.CompactorWriter + "test",
-		Concurrency:   2,
-		MaxIndexBytes: plan.DefaultMaxIndexBytes,
-		Repair:        repair.Config{CorruptBlockRetention: repair.DefaultKeep},
+		Concurrency:           2,
+		MaxIndexBytes:         plan.DefaultMaxIndexBytes,
+		CorruptBlockRetention: repair.DefaultKeep,
+	}
+	opts := Options{
+		Dir:    t.TempDir(),
+		Writer: manifest.CompactorWriter + "test",
 	}
 	reg := prometheus.NewRegistry()
-	c, err := New(cfg, bkt, owner, &fakeLimits{}, &fakeCluster{}, func() time.Time { return now },
+	c, err := New(cfg, opts, bkt, owner, &fakeLimits{}, &fakeCluster{}, func() time.Time { return now },
 		slog.New(slog.DiscardHandler), reg)
 	require.NoError(t, err)
 	s := c.Service()
@@ -268,7 +270,7 @@ func TestMissingMetaIsRewritten(t *testing.T) {
 	require.NoError(t, b.Put(t.Context(), bkt, "acme"))
 	_, err = w.owner.Add(t.Context(), "acme", b.Entry)
 	require.NoError(t, err)
-	w.SetProblemSource(missingObjects{b.Entry.ULID, blockgen.ULID(1, 1)})
+	w.opts.Problems = missingObjects{b.Entry.ULID, blockgen.ULID(1, 1)}
 	state := w.tenant("acme")
 	w.exclude(state, b.Entry.ULID, repairBlock, exclusionTime, "")
 	for _, scan := range []func(){
@@ -328,13 +330,12 @@ func TestRepairAfterSuspend(t *testing.T) {
 		require.NotZero(t, made)
 		require.NoError(t, block.Delete(t.Context(), inner, "acme", made))
 	}}
-	cfg := Config{
-		Dir:           t.TempDir(),
-		Writer:        manifest.CompactorWriter + "test",
-		Concurrency:   2,
-		MaxIndexBytes: plan.DefaultMaxIndexBytes,
+	cfg := Config{Concurrency: 2, MaxIndexBytes: plan.DefaultMaxIndexBytes}
+	opts := Options{
+		Dir:    t.TempDir(),
+		Writer: manifest.CompactorWriter + "test",
 	}
-	c, err := New(cfg, bkt, owner, &fakeLimits{}, &fakeCluster{}, func() time.Time { return now },
+	c, err := New(cfg, opts, bkt, owner, &fakeLimits{}, &fakeCluster{}, func() time.Time { return now },
 		slog.New(slog.DiscardHandler), nil)
 	require.NoError(t, err)
 	m, err := owner.Refresh(t.Context(), "acme")

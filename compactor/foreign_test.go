@@ -41,7 +41,7 @@ func TestForeignDeletionPausesCompaction(t *testing.T) {
 		w.add("acme", 3, midnight(), midnight().Add(4*time.Hour))
 		d := &deletions{}
 		d.set(map[ulid.ULID]string{w.manifest("acme").Blocks[0].ULID: "it bears a mark"})
-		w.SetProblemSource(d)
+		w.opts.Problems = d
 		w.start()
 		time.Sleep(time.Hour)
 		require.Empty(t, w.merger.done())

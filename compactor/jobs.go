@@ -304,7 +304,7 @@ func (c *Compactor) doJob(ctx context.Context, a *jobRun) error {
 		return err
 	}
 	result, err := c.execute(ctx, a, task{Tenant: id, Job: merge.Job{
-		ULID: output, Writer: c.cfg.Writer, Level: job.Level, Labels: job.Labels, Shard: job.Shard, Inputs: job.Inputs,
+		ULID: output, Writer: c.opts.Writer, Level: job.Level, Labels: job.Labels, Shard: job.Shard, Inputs: job.Inputs,
 		Deletions: job.Deletions, DeletedThrough: job.DeletedThrough, Expired: job.Expired, SplitInto: job.SplitInto,
 	}})
 	if err != nil {
@@ -355,7 +355,7 @@ func newBlockID(now time.Time) (ulid.ULID, error) {
 func (c *Compactor) mergeBlocks(
 	ctx context.Context, tenantID string, job merge.Job, p *merge.Progress,
 ) (*merge.Result, error) {
-	return merge.Run(ctx, c.cfg.mergeConfig(), c.bkt, tenantID, job, p)
+	return merge.Run(ctx, c.mergeConfig(), c.bkt, tenantID, job, p)
 }
 
 const (

@@ -17,9 +17,7 @@ import (
 	"github.com/duramendb/duramen/compactor/merge"
 	"github.com/duramendb/duramen/compactor/plan"
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/grpcpool"
 	"github.com/duramendb/duramen/internal/service"
-	"github.com/duramendb/duramen/ring"
 )
 
 const (
@@ -44,13 +42,6 @@ type task struct {
 type taskResult struct {
 	Merged merge.Result
 	Rollup manifest.Rollup
-}
-
-// EnableLending lets the ring member self lend jobs to the other compactors. It must be called before
-// the service starts.
-func (c *Compactor) EnableLending(conns *grpcpool.Pool, current func() *ring.Ring, self string) {
-	c.conns = conns
-	c.peers = func() []lending.Peer { return lending.Peers(current(), self) }
 }
 
 // Register lets other compactors lend jobs to this ring member. The server must call the returned
@@ -126,14 +117,16 @@ func (c *Compactor) hasBacklog(p pool) bool {
 
 // reserve returns an idle worker of a random peer, or nil.
 func (c *Compactor) reserve(ctx context.Context, p pool) *lending.Loan {
-	peers := slices.DeleteFunc(c.peers(), func(peer lending.Peer) bool { return c.conns.Failing(peer.Address) })
+	peers := slices.DeleteFunc(c.opts.Peers(), func(peer lending.Peer) bool {
+		return c.opts.Conns.Failing(peer.Address)
+	})
 	c.mu.Lock()
 	maps.DeleteFunc(c.peerFailedAt, func(_ string, at time.Time) bool { return time.Since(at) > peerPause })
 	peers = slices.DeleteFunc(peers, func(peer lending.Peer) bool { return !c.peerFailedAt[peer.ID].IsZero() })
 	c.mu.Unlock()
 
 	for _, i := range rand.Perm(len(peers))[:min(len(peers), peersPerSearch)] {
-		loan, err := lending.Reserve(ctx, c.conns, peers[i], int(p))
+		loan, err := lending.Reserve(ctx, c.opts.Conns, peers[i], int(p))
 		if err == nil {
 			return loan
 		}
@@ -188,7 +181,7 @@ func (c *Compactor) verifyOutputs(ctx context.Context, tenantID string, outputs 
 
 func (c *Compactor) runTask(ctx context.Context, t task, p *merge.Progress) (r taskResult, err error) {
 	if t.Rollup != nil {
-		r.Rollup, err = merge.Rollup(ctx, c.cfg.mergeConfig(), c.bkt, t.Tenant, *t.Rollup, t.Job.Inputs, p)
+		r.Rollup, err = merge.Rollup(ctx, c.mergeConfig(), c.bkt, t.Tenant, *t.Rollup, t.Job.Inputs, p)
 		return r, err
 	}
 	merged, err := c.merge(ctx, t.Tenant, t.Job, p)
@@ -224,6 +217,6 @@ func (c *Compactor) runBorrowed(ctx context.Context, t task, p *merge.Progress) 
 	defer c.recoverPanic("borrowed job panicked", t.Tenant, &err)
 	c.metrics.borrowedJobs.Inc()
 	c.log.Info("running a job of another compactor", "tenant", t.Tenant, "inputs", len(t.Job.Inputs))
-	t.Job.Writer = c.cfg.Writer
+	t.Job.Writer = c.opts.Writer
 	return c.runTask(ctx, t, p)
 }

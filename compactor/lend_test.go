@@ -26,7 +26,7 @@ func newLendingPair(t *testing.T, setup func(peer *fixture)) (owner, peer *fixtu
 	bkt := bucket.NewInMemory()
 	owner, peer = newRollupFixture(t, bkt), newRollupFixture(t, bkt)
 	owner.cfg.Concurrency = 0
-	peer.cfg.Writer = "compactor/peer"
+	peer.opts.Writer = "compactor/peer"
 	peer.fakeCluster.move("acme", true)
 	setup(peer)
 
@@ -39,12 +39,13 @@ func newLendingPair(t *testing.T, setup func(peer *fixture)) (owner, peer *fixtu
 	peer.start()
 	eventually(t, func() bool { return peer.idleWorkers[rangePool].Load() == 1 })
 
-	conns, err := grpcpool.New(grpcpool.Config{SilenceTimeout: 10 * time.Second}, slog.New(slog.DiscardHandler), nil)
+	conns, err := grpcpool.New(grpcpool.Config{SilenceTimeout: 10 * time.Second}, nil,
+		slog.New(slog.DiscardHandler), nil)
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, conns.Close()) })
 	address := listener.Addr().String()
-	owner.conns = conns
-	owner.peers = func() []lending.Peer { return []lending.Peer{{ID: "peer", Address: address}} }
+	owner.opts.Conns = conns
+	owner.opts.Peers = func() []lending.Peer { return []lending.Peer{{ID: "peer", Address: address}} }
 	return owner, peer
 }
 

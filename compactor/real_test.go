@@ -138,7 +138,7 @@ func TestMissingBlockIsRebuiltFromParents(t *testing.T) {
 			faketime.Test(t, func(t *testing.T) {
 				w := newRealFixture(t, bucket.NewInMemory())
 				listing := &missingBlock{}
-				w.SetProblemSource(listing)
+				w.opts.Problems = listing
 				w.ship("acme", 3, 5, midnight())
 				w.ship("acme", 3, 5, midnight().Add(2*time.Hour))
 				w.start()
@@ -173,7 +173,7 @@ func TestRepairDoesNotBlockOtherTenants(t *testing.T) {
 		w.cfg.Concurrency = 2
 		w.repair = blockingRepair
 		listing := &missingBlock{}
-		w.SetProblemSource(listing)
+		w.opts.Problems = listing
 		w.ship("acme", 3, 5, midnight())
 		w.start()
 		time.Sleep(time.Minute)

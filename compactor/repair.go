@@ -38,12 +38,12 @@ func (c *Compactor) repairBlock(ctx context.Context, m *manifest.Manifest, corru
 		return err
 	}
 
-	cfg := repair.Config{Merge: c.cfg.mergeConfig(), CorruptBlockRetention: c.cfg.Repair.CorruptBlockRetention}
+	cfg := repair.Config{Merge: c.mergeConfig(), CorruptBlockRetention: c.cfg.CorruptBlockRetention}
 	res, err := repair.Run(ctx, cfg, c.bkt, repair.Request{
 		Tenant:  m.Tenant,
 		Corrupt: corrupt,
 		Parents: parents,
-		Writer:  c.cfg.Writer,
+		Writer:  c.opts.Writer,
 		ULID:    id,
 		Cause:   cause.Error(),
 		Now:     now,
@@ -92,12 +92,6 @@ type ProblemSource interface {
 	ForeignDeletions(tenantID string) map[ulid.ULID]string
 }
 
-// SetProblemSource sets the component that reports problems with blocks in the bucket. The
-// compactor uses the reports to repair blocks with missing objects, and to pause a tenant's
-// compaction while another system is deleting the tenant's blocks. SetProblemSource must be called
-// before the service starts.
-func (c *Compactor) SetProblemSource(d ProblemSource) { c.problemSource = d }
-
 const (
 	// kindRepair is the kind of job that rebuilds a block whose index or chunk objects are missing
 	// from the bucket. Unlike the other kinds, these jobs are created by this package, not by
@@ -129,11 +123,11 @@ var errRepaired = errors.New("compaction job must be planned again because a cor
 func (c *Compactor) restoreJobs(
 	ctx context.Context, t *tenantState, m *manifest.Manifest, excluded map[ulid.ULID]string,
 ) (jobs []plan.Job, failed error) {
-	if c.problemSource == nil {
+	if c.opts.Problems == nil {
 		return nil, nil
 	}
 
-	incomplete := c.problemSource.IncompleteBlocks(m.Tenant)
+	incomplete := c.opts.Problems.IncompleteBlocks(m.Tenant)
 	for i := range m.Blocks {
 		b := &m.Blocks[i]
 		detail, ok := incomplete[b.ULID]

@@ -32,7 +32,7 @@ func (c *Compactor) expire(ctx context.Context, t *tenantState, before *manifest
 	if retention := c.limits.RetentionPeriod(t.id); retention > 0 {
 		retained = c.now().Add(-retention).UnixMilli()
 	}
-	mayDropEarly := c.cfg.BucketDir != "" && c.limits.RetentionRules(t.id) == nil
+	mayDropEarly := c.opts.BucketDir != "" && c.limits.RetentionRules(t.id) == nil
 	m, err := c.markExpired(ctx, t, before, retained, grace)
 	if err != nil {
 		return m, err
@@ -57,16 +57,16 @@ func (c *Compactor) expire(ctx context.Context, t *tenantState, before *manifest
 		return m, err
 	}
 
-	free, _, err := fsutil.Space(c.cfg.BucketDir)
+	free, _, err := fsutil.Space(c.opts.BucketDir)
 	if err != nil {
 		return m, err
 	}
-	if early = c.makeRoom(m, early, c.cfg.BucketMinFreeBytes-free); len(early) == 0 {
+	if early = c.makeRoom(m, early, c.opts.BucketMinFreeBytes-free); len(early) == 0 {
 		return m, nil
 	}
 
 	c.log.Warn("bucket disk is nearly full, dropping expired blocks before the end of limits.retention_grace_period",
-		"tenant", m.Tenant, "blocks", len(early), "free_bytes", free, "needed_bytes", c.cfg.BucketMinFreeBytes)
+		"tenant", m.Tenant, "blocks", len(early), "free_bytes", free, "needed_bytes", c.opts.BucketMinFreeBytes)
 	c.metrics.expiredEarly.Add(float64(len(early)))
 	return c.drop(ctx, m, early, 1)
 }
@@ -86,7 +86,7 @@ func (c *Compactor) markExpired(
 	t.expiryCheckedAt = now
 
 	notes, due := expiry(m, retained, t.expiryElapsed, grace)
-	if c.cfg.FormatLevel() >= version.LongRangesLevel {
+	if c.opts.FormatLevel() >= version.LongRangesLevel {
 		seriesNotes, seriesDue := seriesExpiry(m, c.limits.RetentionRules(t.id), now, t.expiryElapsed, grace)
 		notes, due = append(notes, seriesNotes...), due || seriesDue
 	}
@@ -155,7 +155,7 @@ func (c *Compactor) makeRoom(m *manifest.Manifest, early []*manifest.Block, miss
 	// block of this tenant is as large as the first candidate.
 	for i := range m.Removed {
 		if r := &m.Removed[i]; c.freedBytes == 0 && r.Dropped &&
-			now.Sub(time.UnixMilli(r.RemovedAt)) < c.cfg.ObjectDeleteDelay {
+			now.Sub(time.UnixMilli(r.RemovedAt)) < c.opts.ObjectDeleteDelay {
 			missing -= early[0].SizeBytes
 		}
 	}
@@ -163,7 +163,7 @@ func (c *Compactor) makeRoom(m *manifest.Manifest, early []*manifest.Block, miss
 	n := 0
 	for ; n < len(early) && missing > c.freedBytes; n++ {
 		c.freedBytes += early[n].SizeBytes
-		c.freedUntil = now.Add(c.cfg.ObjectDeleteDelay)
+		c.freedUntil = now.Add(c.opts.ObjectDeleteDelay)
 	}
 	return early[:n]
 }

@@ -139,9 +139,9 @@ func TestClockSkewDropsNoBlocks(t *testing.T) {
 func TestFullDiskEndsGracePeriod(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
 		w := withGrace(t, 72*time.Hour)
-		w.cfg.BucketDir = t.TempDir()
+		w.opts.BucketDir = t.TempDir()
 		w.add("acme", 1, midnight(), midnight().Add(4*time.Hour))
-		w.cfg.BucketMinFreeBytes = 1 << 60
+		w.opts.BucketMinFreeBytes = 1 << 60
 		w.limits.setRetention("acme", 24*time.Hour)
 		w.scanOnce("acme", false)
 		require.Len(t, w.manifest("acme").Blocks, 14,
@@ -155,7 +155,7 @@ func TestFullDiskEndsGracePeriod(t *testing.T) {
 func TestFullDiskDropsOnlyRequiredBlocks(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
 		w := withGrace(t, 72*time.Hour)
-		w.cfg.ObjectDeleteDelay = 3 * time.Hour
+		w.opts.ObjectDeleteDelay = 3 * time.Hour
 		m := &manifest.Manifest{Removed: []manifest.RemovedBlock{{Dropped: true, RemovedAt: time.Now().UnixMilli()}}}
 		blocks := func() []*manifest.Block {
 			return []*manifest.Block{
@@ -176,14 +176,14 @@ func TestFullDiskDropsOnlyRequiredBlocks(t *testing.T) {
 		require.Equal(t, []int64{20, 30}, sizes(21))
 		require.Empty(t, sizes(50), "enough space is already being freed")
 		require.Equal(t, []int64{20}, sizes(51), "of another tenant")
-		time.Sleep(w.cfg.ObjectDeleteDelay + time.Second)
+		time.Sleep(w.opts.ObjectDeleteDelay + time.Second)
 		require.Equal(t, []int64{20}, sizes(1))
 	})
 }
 
 func TestFullDiskKeepsGracePeriodOfRetentionRules(t *testing.T) {
 	testRules(t, func(t *testing.T, w *rulesFixture) {
-		w.cfg.BucketDir, w.cfg.BucketMinFreeBytes = t.TempDir(), 1<<60
+		w.opts.BucketDir, w.opts.BucketMinFreeBytes = t.TempDir(), 1<<60
 		w.setRules(oneHost, 24*time.Hour)
 		w.start()
 		require.Equal(t, 5, w.seriesAfter(11))

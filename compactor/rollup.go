@@ -13,7 +13,7 @@ import (
 
 // rollupInterval returns the interval of a tenant's new rollups, or 0 if none may be written.
 func (c *Compactor) rollupInterval(tenantID string) time.Duration {
-	if c.cfg.FormatLevel() < version.LongRangesLevel {
+	if c.opts.FormatLevel() < version.LongRangesLevel {
 		return 0
 	}
 	return c.limits.RollupInterval(tenantID)

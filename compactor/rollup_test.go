@@ -21,7 +21,7 @@ import (
 
 func newRollupFixture(t *testing.T, bkt bucket.Bucket) *fixture {
 	w := newRealFixture(t, bkt)
-	w.cfg.FormatLevel = func() int { return version.LongRangesLevel }
+	w.opts.FormatLevel = func() int { return version.LongRangesLevel }
 	w.limits.rollups.Store(int64(time.Hour))
 	return w
 }
@@ -44,7 +44,7 @@ func TestRollupLifecycle(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
 		w := newRollupFixture(t, bucket.NewInMemory())
 		var upgrades atomic.Int64
-		w.cfg.FormatLevel = func() int { return 1 + int(upgrades.Load()) }
+		w.opts.FormatLevel = func() int { return 1 + int(upgrades.Load()) }
 		afterScan := func() []manifest.Rollup {
 			time.Sleep(7 * time.Minute)
 			return w.manifest("acme").Rollups

@@ -207,7 +207,7 @@ func (c *Compactor) planTenant(ctx context.Context, t *tenantState) (_ *manifest
 	}
 
 	var expireErr, forgetErr error
-	if c.cfg.ClockCheck.Trusts(c.now()) && !m.Deleting() {
+	if c.opts.ClockCheck.Trusts(c.now()) && !m.Deleting() {
 		m, expireErr = c.expire(ctx, t, m)
 		m, forgetErr = c.forgetDeletions(ctx, m)
 	}
@@ -270,27 +270,27 @@ func (c *Compactor) planLimits(t *tenantState) plan.Limits {
 		RetentionGracePeriod: c.limits.RetentionGracePeriod(t.id),
 		Replicas:             c.cluster.Replicas(),
 		MaxIndexBytes:        c.cfg.MaxIndexBytes,
-		RewriteDelay:         c.cfg.RewriteDelay,
+		RewriteDelay:         c.opts.RewriteDelay,
 		RollupInterval:       c.rollupInterval(t.id),
 		Failed:               map[string]string{},
 		Excluded:             map[ulid.ULID]string{},
 	}
-	if c.cfg.FormatLevel() >= version.ShardsLevel {
+	if c.opts.FormatLevel() >= version.ShardsLevel {
 		l.ShardSeries = c.cfg.ShardSeries
 	}
-	if c.cfg.Ordinals != nil {
-		l.Ordinals = c.cfg.Ordinals()
+	if c.opts.Ordinals != nil {
+		l.Ordinals = c.opts.Ordinals()
 	}
-	if c.problemSource != nil {
-		l.Foreign = c.problemSource.ForeignDeletions(t.id)
+	if c.opts.Problems != nil {
+		l.Foreign = c.opts.Problems.ForeignDeletions(t.id)
 	}
 
 	now := c.now()
-	if rules := c.limits.RetentionRules(t.id); rules != nil && c.cfg.ClockCheck.Trusts(now) {
+	if rules := c.limits.RetentionRules(t.id); rules != nil && c.opts.ClockCheck.Trusts(now) {
 		l.RetentionRules = rules
-		l.NotFinalized = c.cfg.FormatLevel() < version.LongRangesLevel
+		l.NotFinalized = c.opts.FormatLevel() < version.LongRangesLevel
 	}
-	if l.RewriteDelay > 0 && !c.cfg.ClockCheck.Trusts(now) {
+	if l.RewriteDelay > 0 && !c.opts.ClockCheck.Trusts(now) {
 		// Postpone rewrites during clock skew. A deletion can be canceled until it is applied.
 		l.RewriteDelay = math.MaxInt64
 	}

@@ -64,7 +64,7 @@ func (c *Compactor) markIfUnaffected(ctx context.Context, a *jobRun, job *plan.J
 		found = job.Expired.Expires(lset)
 		return !found
 	}
-	if err := merge.Scan(ctx, c.cfg.mergeConfig(), c.bkt, a.tenant.id, b, a.progress, visit); err != nil || found {
+	if err := merge.Scan(ctx, c.mergeConfig(), c.bkt, a.tenant.id, b, a.progress, visit); err != nil || found {
 		return false, err
 	}
 

@@ -36,8 +36,8 @@ func testRules(t *testing.T, test func(t *testing.T, w *rulesFixture)) {
 	faketime.Test(t, func(t *testing.T) {
 		w := &rulesFixture{fixture: newRealFixture(t, bucket.NewInMemory())}
 		w.level.Store(version.LongRangesLevel)
-		w.cfg.FormatLevel = func() int { return int(w.level.Load()) }
-		w.cfg.ClockCheck = func(time.Time) error {
+		w.opts.FormatLevel = func() int { return int(w.level.Load()) }
+		w.opts.ClockCheck = func(time.Time) error {
 			if w.skewDetected.Load() {
 				return errors.New("clock skew")
 			}

@@ -15,7 +15,7 @@ import (
 // archiveSources removes the long source lists of old blocks from the manifest. It returns the latest
 // known manifest, even on error.
 func (c *Compactor) archiveSources(ctx context.Context, m *manifest.Manifest) (*manifest.Manifest, error) {
-	if m.Deleting() || c.cfg.FormatLevel() < version.LongRangesLevel {
+	if m.Deleting() || c.opts.FormatLevel() < version.LongRangesLevel {
 		return m, nil
 	}
 	mismatched, err := c.manifests.ArchiveSources(ctx, m)

@@ -17,7 +17,7 @@ func TestBlockWithArchivedSourcesIsRewritten(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
 		w := newRealFixture(t, bucket.NewInMemory())
 		var finalized atomic.Int64
-		w.cfg.FormatLevel = func() int { return 1 + int(finalized.Load()) }
+		w.opts.FormatLevel = func() int { return 1 + int(finalized.Load()) }
 		w.cfg.Interval = time.Hour
 		w.ship("acme", 200, 3, midnight().AddDate(0, 0, -10))
 		w.start()

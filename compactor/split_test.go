@@ -27,7 +27,7 @@ func TestShardLifecycle(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
 		w, day := newSplitFixture(t), weeksAgo(3)
 		var upgrades atomic.Int64
-		w.cfg.FormatLevel = func() int { return 1 + int(upgrades.Load()) }
+		w.opts.FormatLevel = func() int { return 1 + int(upgrades.Load()) }
 		expect := func(blocks, rollups int, seriesRanges uint64) {
 			t.Helper()
 			time.Sleep(3 * time.Hour)
@@ -71,7 +71,7 @@ func TestShardLifecycle(t *testing.T) {
 func TestMissingShardIsRebuiltFromUnsplitParents(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
 		w, listing := newSplitFixture(t), &missingBlock{}
-		w.SetProblemSource(listing)
+		w.opts.Problems = listing
 		w.ship("acme", 3, 30, midnight())
 		w.start()
 		time.Sleep(20 * time.Minute)
@@ -137,7 +137,7 @@ func TestEmptyShardIsRepairedWithoutLoss(t *testing.T) {
 	} {
 		faketime.Test(t, func(t *testing.T) {
 			w, listing := newSplitFixture(t), &missingBlock{}
-			w.SetProblemSource(listing)
+			w.opts.Problems = listing
 			sources := w.ship("acme", 2, 30, midnight())
 			_, err := w.owner.Delete(t.Context(), "acme", manifest.Deletion{
 				Selectors: []string{`up{instance!="host-001"}`}, MinTime: math.MinInt64, MaxTime: math.MaxInt64,

@@ -74,12 +74,12 @@ func TestTenantDeletionCancelsJobs(t *testing.T) {
 func TestStartEmptiesScratchDirectory(t *testing.T) {
 	w := newFixture(t, bucket.NewInMemory())
 	disk := t.TempDir()
-	w.cfg.Dir = filepath.Join(t.TempDir(), "scratch")
+	w.opts.Dir = filepath.Join(t.TempDir(), "scratch")
 	require.NoError(t, w.starting(t.Context()), "a missing directory is not an error")
-	require.NoError(t, os.Symlink(disk, w.cfg.Dir))
+	require.NoError(t, os.Symlink(disk, w.opts.Dir))
 	require.NoError(t, os.MkdirAll(filepath.Join(disk, "merge-x", "y"), 0o750))
 	require.NoError(t, w.starting(t.Context()))
-	left, err := os.ReadDir(w.cfg.Dir)
+	left, err := os.ReadDir(w.opts.Dir)
 	require.NoError(t, err)
 	require.Empty(t, left)
 }

@@ -49,11 +49,18 @@ func newFixture(t *testing.T, bkt bucket.Bucket) *fixture {
 	}
 	w.owner = manifest.NewOwner(bkt, w.clock, slog.New(slog.DiscardHandler), nil)
 	cfg := Config{
-		Dir: t.TempDir(), Writer: manifest.CompactorWriter + "test", Concurrency: 2, Interval: 5 * time.Minute,
-		MaxIndexBytes: plan.DefaultMaxIndexBytes, RewriteDelay: time.Hour,
+		Concurrency:   2,
+		Interval:      5 * time.Minute,
+		MaxIndexBytes: plan.DefaultMaxIndexBytes,
+	}
+	opts := Options{
+		Dir:          t.TempDir(),
+		Writer:       manifest.CompactorWriter + "test",
+		RewriteDelay: time.Hour,
 	}
 	var err error
-	w.Compactor, err = New(cfg, bkt, w.owner, w.limits, w.fakeCluster, w.clock, slog.New(slog.DiscardHandler), w.reg)
+	w.Compactor, err = New(cfg, opts, bkt, w.owner, w.limits, w.fakeCluster, w.clock,
+		slog.New(slog.DiscardHandler), w.reg)
 	require.NoError(t, err)
 	w.merger = &fakeMerger{}
 	w.merge, w.repair = w.merger.Merge, failingRepair

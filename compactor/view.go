@@ -29,8 +29,8 @@ func (c *Compactor) View(tenantID string) *View {
 		return nil
 	}
 	v := &View{Limits: c.planLimits(t), Failures: map[string]JobFailure{}}
-	if c.problemSource != nil {
-		v.Incomplete = c.problemSource.IncompleteBlocks(tenantID)
+	if c.opts.Problems != nil {
+		v.Incomplete = c.opts.Problems.IncompleteBlocks(tenantID)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -108,7 +108,7 @@ func (r *request) tooLarge(size string) error {
 // rate is the limit that this distributor enforces, in samples per second.
 func (r *request) rateLimited(rate float64, wait time.Duration) error {
 	share := ""
-	if r.d.clustered {
+	if r.d.opts.Clustered {
 		share = ", which is this distributor's share"
 	}
 	return &errkind.Error{Kind: errkind.Limited, RetryAfter: wait, Err: fmt.Errorf(

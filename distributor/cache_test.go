@@ -120,7 +120,7 @@ func TestCacheDropsUnusedEntriesFirst(t *testing.T) {
 func TestFullCacheEvictsOnlyInactiveSeries(t *testing.T) {
 	const budget, series = 256 << 10, 20_000
 	var logged bytes.Buffer
-	d, err := New(Config{SeriesCacheBytes: budget}, pusherFunc(acceptAll),
+	d, err := New(Config{SeriesCacheBytes: budget}, Options{}, pusherFunc(acceptAll),
 		permissiveLimits(), newLimiter(1<<30), slog.New(slog.NewTextHandler(&logged, nil)), nil)
 	require.NoError(t, err)
 	now := time.Now()

@@ -43,7 +43,7 @@ func TestFutureSamplesAreRetriedOnClockSkew(t *testing.T) {
 	nameless := &prompb.WriteRequest{Timeseries: []prompb.TimeSeries{at("up", now), at("", now)}}
 	clock := &testClock{checkErr: errors.New("it is not 1970")}
 	d, _ := newTestDistributor(t, pusherFunc(acceptAll), permissiveLimits())
-	d.SetClock(clock, false)
+	d.opts = Options{Clock: clock, Clustered: false}
 
 	response := post(t, d, ahead)
 	require.Equal(t, http.StatusServiceUnavailable, response.Code)
@@ -59,7 +59,7 @@ func TestFutureSamplesAreRetriedOnClockSkew(t *testing.T) {
 	clock.checkErr = nil
 	require.Equal(t, http.StatusBadRequest, post(t, d, ahead).Code, "the client's shard must not retry forever")
 
-	d.SetClock(clock, true)
+	d.opts = Options{Clock: clock, Clustered: true}
 	require.Equal(t, http.StatusServiceUnavailable, post(t, d, ahead).Code, "no other member has confirmed the clock")
 	clock.confirmed = true
 	require.Equal(t, http.StatusBadRequest, post(t, d, ahead).Code)
@@ -68,7 +68,7 @@ func TestFutureSamplesAreRetriedOnClockSkew(t *testing.T) {
 func TestOnlyRemoteClientClocksAreObserved(t *testing.T) {
 	clock := &testClock{}
 	d, _ := newTestDistributor(t, pusherFunc(acceptAll), permissiveLimits())
-	d.SetClock(clock, false)
+	d.opts = Options{Clock: clock, Clustered: false}
 	at := time.UnixMilli(time.Now().UnixMilli())
 	body := snappy.Encode(nil, marshal1(t, &prompb.WriteRequest{Timeseries: []prompb.TimeSeries{{
 		Labels: lset("__name__", "up"), Samples: []prompb.Sample{{Timestamp: at.UnixMilli()}},

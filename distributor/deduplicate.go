@@ -23,9 +23,6 @@ const (
 	batchBytes = 256
 )
 
-// SetHATracker enables the deduplication of HA pairs. It must be called before the first write.
-func (d *Distributor) SetHATracker(t *hapair.Tracker) { d.haTracker = t }
-
 // haState assigns the series of a request to the HA replicas that sent them. A request can mix any
 // number of replicas with series that have no HA labels.
 type haState struct {
@@ -239,7 +236,7 @@ func (r *request) measureBatches() {
 // would appear as a failure in the metrics and logs of a healthy pair.
 func (r *request) decide(ctx context.Context) error {
 	d, id := r.d, r.tenant.id
-	err := d.haTracker.Decide(ctx, id, r.ha.batches, 0)
+	err := d.opts.HATracker.Decide(ctx, id, r.ha.batches, 0)
 	if err == nil {
 		return nil
 	}
@@ -249,7 +246,7 @@ func (r *request) decide(ctx context.Context) error {
 	defer r.rate().refund(-r.chargedSamples())
 
 	began := d.now()
-	err = d.haTracker.Decide(ctx, id, r.ha.batches, r.reserveWait())
+	err = d.opts.HATracker.Decide(ctx, id, r.ha.batches, r.reserveWait())
 	r.ha.waited = d.now().Sub(began)
 	r.ha.standby = errors.Is(err, hapair.ErrStandby) || err != nil && ctx.Err() != nil
 	return err

@@ -33,7 +33,7 @@ func enableHA(t testing.TB, d *Distributor, l *testLimits, isDeleting func(strin
 	voter := hapair.NewVoterService(t.TempDir(), members, nil, isDeleting, l, slog.New(slog.DiscardHandler), nil)
 	require.NoError(t, voter.Start(t.Context()))
 	tracker := hapair.NewTracker(members, l, nil)
-	d.SetHATracker(tracker)
+	d.opts.HATracker = tracker
 	t.Cleanup(func() {
 		require.NoError(t, tracker.Close())
 		require.NoError(t, voter.Stop())

@@ -39,6 +39,18 @@ type Config struct {
 	SeriesCacheBytes int64 `yaml:"series_cache_bytes"`
 }
 
+// Options holds the optional dependencies of a Distributor.
+type Options struct {
+	// Clock detects a wrong system clock with the help of incoming sample timestamps. Samples too far
+	// in the future are normally rejected permanently. While the system clock is not trusted, the
+	// client gets a retryable error instead. If Clock is nil, the system clock is always trusted.
+	Clock Clock
+	// Clustered means that the system clock is trusted only after another ring member has confirmed it.
+	Clustered bool
+	// HATracker deduplicates HA pairs. If it is nil, they are not deduplicated.
+	HATracker *hapair.Tracker
+}
+
 const (
 	// defaultSeriesCacheBytes applies if the caller of New has no memory plan.
 	defaultSeriesCacheBytes = 256 << 20
@@ -112,16 +124,13 @@ type Limits interface {
 // closed.
 type Distributor struct {
 	cfg    Config
+	opts   Options
 	pusher Pusher
 	limits Limits
 	log    *slog.Logger
 	now    func() time.Time
-	clock  Clock // nil if the local clock is always trusted
-	// clustered is true if other ring members can confirm the local clock.
-	clustered       bool
-	clockObservedAt atomic.Int64 // Unix time in seconds of the last call of clock.Observe
 
-	haTracker *hapair.Tracker // nil if HA pairs are not deduplicated
+	clockObservedAt atomic.Int64 // Unix time in seconds of the last call of clock.Observe
 
 	budget       *tenantcache.Budget
 	fullCacheLog rate.Sometimes
@@ -138,7 +147,8 @@ type Distributor struct {
 // New validates cfg and returns a Distributor that forwards incoming samples to the given Pusher.
 // The memory of each request is charged to the "memory" limiter. reg may be nil.
 func New(
-	cfg Config, push Pusher, limits Limits, memory *inflight.Limiter, log *slog.Logger, reg prometheus.Registerer,
+	cfg Config, opts Options, push Pusher, limits Limits, memory *inflight.Limiter, log *slog.Logger,
+	reg prometheus.Registerer,
 ) (*Distributor, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
@@ -146,6 +156,7 @@ func New(
 
 	d := &Distributor{
 		cfg:    cfg,
+		opts:   opts,
 		pusher: push,
 		limits: limits,
 		log:    log,

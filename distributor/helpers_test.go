@@ -85,7 +85,7 @@ func acceptAll(_ context.Context, _ string, b *ingesterapi.Batch, r *ingesterapi
 func newTestDistributor(t testing.TB, p Pusher, l Limits) (*Distributor, *prometheus.Registry) {
 	t.Helper()
 	reg := prometheus.NewRegistry()
-	d, err := New(Config{SeriesCacheBytes: 64 << 20}, p, l, newLimiter(1<<30),
+	d, err := New(Config{SeriesCacheBytes: 64 << 20}, Options{}, p, l, newLimiter(1<<30),
 		slog.New(slog.DiscardHandler), reg)
 	require.NoError(t, err)
 	return d, reg

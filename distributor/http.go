@@ -201,20 +201,12 @@ type Clock interface {
 	Observe(name string, remote, now time.Time, sample bool)
 }
 
-// SetClock installs c, which detects a wrong system clock with the help of incoming sample
-// timestamps. It must be called before the first write request.
-//
-// Samples too far in the future are normally rejected permanently. While the system clock is not
-// trusted, the client gets a retryable error instead. Pass clustered=true to trust the system clock
-// only after another ring member has confirmed it.
-func (d *Distributor) SetClock(c Clock, clustered bool) { d.clock, d.clustered = c, clustered }
-
 // observeClientClock helps to detect that the local clock is wrong. It passes the timestamp of the
-// request's last float sample to the clock skew detector d.clock, at most once per second. It
+// request's last float sample to the clock skew detector d.opts.Clock, at most once per second. It
 // ignores clients on the same host, because they share the local clock.
 func (d *Distributor) observeClientClock(r *request, req *http.Request) {
 	local, _ := req.Context().Value(http.LocalAddrContextKey).(net.Addr)
-	if d.clock == nil || len(r.Batch.Floats) == 0 || local == nil {
+	if d.opts.Clock == nil || len(r.Batch.Floats) == 0 || local == nil {
 		return
 	}
 	now := d.now()
@@ -224,7 +216,7 @@ func (d *Distributor) observeClientClock(r *request, req *http.Request) {
 
 	localHost, _, _ := net.SplitHostPort(local.String())
 	if remoteHost, _, err := net.SplitHostPort(req.RemoteAddr); err == nil && remoteHost != localHost {
-		d.clock.Observe("senders", time.UnixMilli(r.Batch.Floats[len(r.Batch.Floats)-1].T), now, true)
+		d.opts.Clock.Observe("senders", time.UnixMilli(r.Batch.Floats[len(r.Batch.Floats)-1].T), now, true)
 	}
 }
 
@@ -232,14 +224,14 @@ func (d *Distributor) observeClientClock(r *request, req *http.Request) {
 // server's clock may be behind. Such samples may be valid, so the client should resend them instead
 // of dropping them. The retry also repeats samples that were already stored, which is harmless.
 func (r *request) checkFuture(now time.Time) error {
-	if !r.hasFutureSamples || r.d.clock == nil {
+	if !r.hasFutureSamples || r.d.opts.Clock == nil {
 		return nil
 	}
-	if err := r.d.clock.Check(now); err != nil && !r.d.clock.Ahead(now) {
+	if err := r.d.opts.Clock.Check(now); err != nil && !r.d.opts.Clock.Ahead(now) {
 		return errkind.Wrap(errkind.Unavailable,
 			fmt.Errorf("sample timestamps are ahead of the server clock, which may be wrong: %w", err))
 	}
-	if r.d.clustered && !r.d.clock.Confirmed(now) {
+	if r.d.opts.Clustered && !r.d.opts.Clock.Confirmed(now) {
 		return errkind.New(errkind.Unavailable,
 			"sample timestamps are in the future, but the distributor's clock may be wrong; retry after it has "+
 				"checked its clock against other instances")

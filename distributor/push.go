@@ -28,7 +28,7 @@ func (r *request) process(ctx context.Context, now time.Time) error {
 		r.minT = oldestUploadTimestamp
 	}
 	r.cache = r.tenant.cache(r.d.limits.Epoch(r.tenant.id))
-	if r.d.haTracker != nil && !r.fromRules {
+	if r.d.opts.HATracker != nil && !r.fromRules {
 		r.ha.clusterLabel, r.ha.replicaLabel = r.d.limits.HALabels(r.tenant.id)
 	}
 

@@ -18,7 +18,7 @@ import (
 
 func benchIngester(b *testing.B) *Ingester {
 	b.Helper()
-	i, err := New(testConfig(b.TempDir()), bucket.NewInMemory(), &testCatalog{
+	i, err := New(testConfig(), testOptions(b.TempDir()), bucket.NewInMemory(), &testCatalog{
 		manifests: map[string]*manifest.Manifest{},
 	}, &testLimits{window: 3 * time.Hour}, time.Now, slog.New(slog.DiscardHandler), prometheus.NewRegistry())
 	require.NoError(b, err)

@@ -59,32 +59,8 @@ const (
 	SyncCommit SyncMode = "commit"
 )
 
-// Config configures an Ingester. Operators set the fields that have a YAML name. The application
-// sets the remaining fields.
+// Config holds the operator settings of an Ingester.
 type Config struct {
-	// Dir holds one subdirectory per tenant. The application derives it from the data directory.
-	Dir string `yaml:"-"`
-	// InventoryDir holds the inventory, which lists the files that each tenant's directory must
-	// contain so that deleted data is detected. It must be outside of Dir.
-	InventoryDir string `yaml:"-"`
-	// ReportLoss is called before a tenant with lost samples serves queries. All lost samples are
-	// older than the timestamp before, in milliseconds since the Unix epoch. It is nil outside of a
-	// cluster.
-	ReportLoss func(before int64) error `yaml:"-"`
-	// Replicated means that other ingesters hold replicas of all acknowledged samples. If it is
-	// false, the time range of any lost samples is recorded in the tenant's manifest, so that
-	// queries over that range return a warning.
-	Replicated bool `yaml:"-"`
-	// Writer identifies this ingester in the meta.json of its blocks.
-	Writer string `yaml:"-"`
-	// Tracing starts the traces of head compactions and uploads. It may be nil.
-	Tracing *tracing.Provider `yaml:"-"`
-	// ClockCheck detects clock skew. While it reports skew, local blocks are not deleted, and
-	// samples far in the future are accepted.
-	ClockCheck wallclock.Check `yaml:"-"`
-	// VolumeSpace replaces fsutil.Space if it is set. Tests use it to simulate a full disk.
-	VolumeSpace func(dir string) (free, size int64, err error) `yaml:"-"`
-
 	WALSync              SyncMode      `yaml:"wal_sync"`
 	WALCompression       string        `yaml:"wal_compression"`
 	MinFreeBytes         uint64        `yaml:"min_free_bytes"`
@@ -92,6 +68,32 @@ type Config struct {
 	IdleTimeout          time.Duration `yaml:"idle_timeout"`
 	LocalRetentionPeriod time.Duration `yaml:"local_retention_period"`
 	ShipInterval         time.Duration `yaml:"ship_interval"`
+}
+
+// Options holds the values and dependencies that the application provides to an Ingester.
+type Options struct {
+	// Dir holds one subdirectory per tenant. The application derives it from the data directory.
+	Dir string
+	// InventoryDir holds the inventory, which lists the files that each tenant's directory must
+	// contain so that deleted data is detected. It must be outside of Dir.
+	InventoryDir string
+	// ReportLoss is called before a tenant with lost samples serves queries. All lost samples are
+	// older than the timestamp before, in milliseconds since the Unix epoch. It is nil outside of a
+	// cluster.
+	ReportLoss func(before int64) error
+	// Replicated means that other ingesters hold replicas of all acknowledged samples. If it is
+	// false, the time range of any lost samples is recorded in the tenant's manifest, so that
+	// queries over that range return a warning.
+	Replicated bool
+	// Writer identifies this ingester in the meta.json of its blocks.
+	Writer string
+	// Tracing starts the traces of head compactions and uploads. It may be nil.
+	Tracing *tracing.Provider
+	// ClockCheck detects clock skew. While it reports skew, local blocks are not deleted, and
+	// samples far in the future are accepted.
+	ClockCheck wallclock.Check
+	// VolumeSpace replaces fsutil.Space if it is set. Tests use it to simulate a full disk.
+	VolumeSpace func(dir string) (free, size int64, err error)
 }
 
 // RegisterFlags registers the ingester's flags with f, and sets the defaults.

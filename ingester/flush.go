@@ -175,7 +175,7 @@ func (inst *tsdbInstance) needsCompaction() bool {
 // Pushes continue during the compaction. compactHead waits for running queries that overlap the
 // compacted time range, and cancels them after maxReadOverlap.
 func (inst *tsdbInstance) compactHead(ctx context.Context, upTo int64) (created []ulid.ULID, err error) {
-	ctx, span := inst.tenant.ing.cfg.Tracing.Task(ctx, "ingester.compact_head")
+	ctx, span := inst.tenant.ing.opts.Tracing.Task(ctx, "ingester.compact_head")
 	defer func() {
 		span.String("tenant", inst.tenant.id)
 		span.Int("up_to_ms", upTo)

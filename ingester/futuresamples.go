@@ -50,7 +50,7 @@ func (p *pusher) checkFuture(t int64) error {
 
 	ing := p.instance.tenant.ing
 	now := ing.now()
-	if !ing.cfg.ClockCheck.Trusts(now) {
+	if !ing.opts.ClockCheck.Trusts(now) {
 		p.futureLimit = math.MaxInt64
 		p.instance.lastFarFuture = now
 		return nil
@@ -84,7 +84,7 @@ func (t *tenantDB) resetHead(inst *tsdbInstance) {
 	// hours after a clock correction on a single node. It is skipped only if future samples are
 	// also still arriving. The local clock may then be behind, and the next such sample would cause
 	// the same problem again.
-	if now.Sub(inst.lastFarFuture).Abs() < farFutureQuietPeriod && !t.ing.cfg.ClockCheck.Trusts(now) {
+	if now.Sub(inst.lastFarFuture).Abs() < farFutureQuietPeriod && !t.ing.opts.ClockCheck.Trusts(now) {
 		return
 	}
 

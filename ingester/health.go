@@ -18,14 +18,14 @@ func (i *Ingester) CheckSpace() error {
 	if err := i.free.check(); err != nil {
 		return err
 	}
-	free, size, err := i.free.space(i.cfg.Dir)
+	free, size, err := i.free.space(i.opts.Dir)
 	if err != nil {
 		return err
 	}
 	if reserve := i.free.requiredFree(size); float64(free-reserve) < lowSpaceFraction*float64(size) {
 		return health.AsWarning(fmt.Errorf(
 			"volume of %s has %d of %d bytes free; writes are rejected below %d (-ingester.min-free-bytes)",
-			i.cfg.Dir, free, size, reserve))
+			i.opts.Dir, free, size, reserve))
 	}
 	return nil
 }

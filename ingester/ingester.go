@@ -53,6 +53,7 @@ type Catalog interface {
 // Ingester stores the recent samples of all tenants. It is safe for concurrent use.
 type Ingester struct {
 	cfg     Config
+	opts    Options
 	catalog Catalog
 	limits  Limits
 	now     func() time.Time
@@ -86,23 +87,25 @@ type Ingester struct {
 
 // New validates cfg and returns an Ingester. The Ingester rejects all requests until its Service is
 // running.
-func New(cfg Config, bkt bucket.Bucket, catalog Catalog, limits Limits, now func() time.Time, log *slog.Logger,
-	reg prometheus.Registerer,
+func New(
+	cfg Config, opts Options, bkt bucket.Bucket, catalog Catalog, limits Limits, now func() time.Time,
+	log *slog.Logger, reg prometheus.Registerer,
 ) (*Ingester, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
-	if cfg.Dir == "" || cfg.InventoryDir == "" {
-		return nil, errors.New("invalid ingester config: the directories Dir and InventoryDir must be set")
+	if opts.Dir == "" || opts.InventoryDir == "" {
+		return nil, errors.New("invalid ingester options: the directories Dir and InventoryDir must be set")
 	}
 
 	i := &Ingester{
-		cfg: cfg, catalog: catalog, limits: limits, now: now, log: log, metrics: newMetrics(reg),
+		cfg: cfg, opts: opts,
+		catalog: catalog, limits: limits, now: now, log: log, metrics: newMetrics(reg),
 		blockLimit:        blockLimit(),
 		minSnapshotSeries: minSnapshotSeries,
 		maxReadOverlap:    maxReadOverlap,
-		free:              newFreeSpaceGuard(cfg.Dir, cfg.MinFreeBytes, now),
-		shipper:           shipper.New(bkt, catalog, cfg.Writer, cfg.Tracing, now, log, reg),
+		free:              newFreeSpaceGuard(opts.Dir, cfg.MinFreeBytes, now),
+		shipper:           shipper.New(bkt, catalog, opts.Writer, opts.Tracing, now, log, reg),
 		compactionSlots:   make(chan struct{}, compactionConcurrency()),
 		uploadSlots:       make(chan struct{}, uploadConcurrency),
 		storedMetadata:    metricmetadata.New(bkt, limits, now, log),
@@ -111,14 +114,14 @@ func New(cfg Config, bkt bucket.Bucket, catalog Catalog, limits Limits, now func
 		deletionWake: make(chan struct{}, 1),
 	}
 	i.shipper.Upload = i.upload
-	if cfg.VolumeSpace != nil {
-		i.free.space = cfg.VolumeSpace
+	if opts.VolumeSpace != nil {
+		i.free.space = opts.VolumeSpace
 	}
 
 	i.setUnavailable(errStarting)
 	i.tenants = newTenantSet(i)
 	i.wal = wal.NewSyncer(wal.SyncerOptions{
-		Dir:      cfg.Dir,
+		Dir:      opts.Dir,
 		OnCommit: cfg.WALSync == SyncCommit,
 		OnError:  i.syncFailed,
 		Observe:  i.tenants.prepareInventoryRefresh,
@@ -238,7 +241,7 @@ func (i *Ingester) Check(context.Context) error {
 	if err := i.checkServing(); err != nil {
 		return err
 	}
-	probe := filepath.Join(i.cfg.Dir, ".check")
+	probe := filepath.Join(i.opts.Dir, ".check")
 	if err := os.WriteFile(probe, []byte("writable\n"), 0o666); err != nil {
 		return errkind.Wrap(errkind.Unavailable,
 			fmt.Errorf("failed to write a test file to the ingester's data directory: %w", err))

@@ -29,7 +29,7 @@ func (f *fixture) backUp() (restore func()) {
 
 // crash stops the ingester and leaves its directory and its inventory as a SIGKILL would.
 func (f *fixture) crash() {
-	inventory := testConfig(f.dir).InventoryDir
+	inventory := testOptions(f.dir).InventoryDir
 	f.tenants.get("a").inventory.detach() // No refresh changes the inventory while it is copied.
 	records := tsdbtest.CrashImage(f.t, inventory)
 	restore := f.backUp()

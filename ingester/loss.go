@@ -31,11 +31,11 @@ const recordLossTimeout = 5 * time.Second
 // reportLoss handles samples that a tenant lost through WAL corruption or missing files. It runs
 // when the TSDB is opened, before the tenant's data can be queried.
 //
-// In a cluster, it calls Config.ReportLoss, so that queries read the affected time range from other
+// In a cluster, it calls Options.ReportLoss, so that queries read the affected time range from other
 // zones. Without replication, no other copy exists, so it arranges for queries over that range to
 // return a warning.
 func (inst *tsdbInstance) reportLoss() error {
-	cfg := &inst.tenant.ing.cfg
+	opts := &inst.tenant.ing.opts
 	var before int64
 	for i := range inst.report.LostWAL {
 		d := &inst.report.LostWAL[i]
@@ -44,15 +44,15 @@ func (inst *tsdbInstance) reportLoss() error {
 			return err
 		}
 		before = max(before, lost.MaxTime)
-		if !cfg.Replicated && !fsutil.Exists(filepath.Join(d.Backup, lossRecordedFile)) {
+		if !opts.Replicated && !fsutil.Exists(filepath.Join(d.Backup, lossRecordedFile)) {
 			inst.lossUnrecorded.Store(true)
 		}
 	}
 
-	if before == 0 || cfg.ReportLoss == nil {
+	if before == 0 || opts.ReportLoss == nil {
 		return nil
 	}
-	if err := cfg.ReportLoss(before); err != nil {
+	if err := opts.ReportLoss(before); err != nil {
 		return fmt.Errorf("failed to notify other ring members that this ingester lost samples: %w", err)
 	}
 	return nil

@@ -213,7 +213,7 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 	send(c.tenants, float64(c.ing.tenants.count()))
 	send(c.maxTenants, float64(c.ing.cfg.MaxTenants))
 
-	free, size, err := c.ing.free.space(c.ing.cfg.Dir)
+	free, size, err := c.ing.free.space(c.ing.opts.Dir)
 	if err != nil {
 		return
 	}

@@ -139,7 +139,7 @@ func (i *Ingester) FlushAll(ctx context.Context) error {
 // may be wrong.
 func (i *Ingester) LeaveFloor() int64 {
 	now := i.now()
-	end, trusted := now.UnixMilli(), i.cfg.ClockCheck.Trusts(now)
+	end, trusted := now.UnixMilli(), i.opts.ClockCheck.Trusts(now)
 	// Closed tenants have only older samples, so they are skipped.
 	for inst := range i.tenants.openInstances() {
 		for _, t := range []int64{inst.maxTime.Load(), inst.db.Head().MaxOOOTime()} {

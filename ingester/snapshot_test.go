@@ -86,7 +86,7 @@ func TestSnapshotIsDiscardedIfFilesChanged(t *testing.T) {
 		"snapshot removed":    func(f *fixture) { require.NoError(f.t, recovery.RemoveSnapshots(f.tenantDir())) },
 		"head chunks zeroed":  zeroFrom("chunks_head/*", 8),
 		"head chunks removed": func(f *fixture) { f.remove("a", wal.HeadChunksDirName) },
-		"inventory removed":   func(f *fixture) { require.NoError(f.t, os.RemoveAll(f.cfg.InventoryDir)) },
+		"inventory removed":   func(f *fixture) { require.NoError(f.t, os.RemoveAll(f.opts.InventoryDir)) },
 		"older copy restored": func(f *fixture) {
 			restore := f.backUp()
 			f.start()

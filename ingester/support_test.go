@@ -149,9 +149,9 @@ type fixture struct {
 	catalog    *testCatalog
 	clock      *testClock
 	bkt        bucket.Bucket   // holds the deletion marks; survives a restart
-	clockCheck wallclock.Check // Config.ClockCheck for the next start
-	// replicated is Config.Replicated for the next start. lostBefore is the last argument of
-	// Config.ReportLoss.
+	clockCheck wallclock.Check // Options.ClockCheck for the next start
+	// replicated is Options.Replicated for the next start. lostBefore is the last argument of
+	// Options.ReportLoss.
 	replicated bool
 	lostBefore atomic.Int64
 	log        slog.Handler
@@ -184,11 +184,12 @@ func newStoppedFixture(t testing.TB) *fixture {
 	return f
 }
 
-func testConfig(dir string) Config {
+func testOptions(dir string) Options {
+	return Options{Dir: dir, InventoryDir: dir + "-inventory", Writer: "test"}
+}
+
+func testConfig() Config {
 	return Config{
-		Dir:                  dir,
-		InventoryDir:         dir + "-inventory",
-		Writer:               "test",
 		WALSync:              SyncInterval,
 		WALCompression:       "none",
 		MinFreeBytes:         1,
@@ -200,15 +201,15 @@ func testConfig(dir string) Config {
 
 func (f *fixture) start() {
 	f.t.Helper()
-	cfg := testConfig(f.dir)
-	cfg.ClockCheck = f.clockCheck
+	opts := testOptions(f.dir)
+	opts.ClockCheck = f.clockCheck
 	f.lostBefore.Store(0)
-	cfg.Replicated = f.replicated
-	cfg.ReportLoss = func(before int64) error {
+	opts.Replicated = f.replicated
+	opts.ReportLoss = func(before int64) error {
 		f.lostBefore.Store(before)
 		return nil
 	}
-	i, err := New(cfg, f.bkt, f.catalog, f.limits, f.clock.now,
+	i, err := New(testConfig(), opts, f.bkt, f.catalog, f.limits, f.clock.now,
 		slog.New(f.log), prometheus.NewRegistry())
 	require.NoError(f.t, err)
 	i.shipper.Upload = fakeUpload

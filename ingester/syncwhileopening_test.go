@@ -40,7 +40,7 @@ func TestFailedSyncDuringOpenReopensTenant(t *testing.T) {
 	var opens atomic.Int64
 	f.log = replayHook{slog.DiscardHandler, func() {
 		if opens.Add(1) == 1 {
-			f.syncFailed([]string{filepath.Join(f.cfg.Dir, "a")}, errors.New("disk error"))
+			f.syncFailed([]string{filepath.Join(f.opts.Dir, "a")}, errors.New("disk error"))
 		}
 	}}
 	f.start()
@@ -58,7 +58,7 @@ func TestEmptyTenantDirectoryGetsCreationTime(t *testing.T) {
 	f.start()
 	tenant := f.tenants.get("a")
 	if tenant == nil {
-		tenant = &tenantDB{ing: f.Ingester, id: "a", dir: filepath.Join(f.cfg.Dir, "a")}
+		tenant = &tenantDB{ing: f.Ingester, id: "a", dir: filepath.Join(f.opts.Dir, "a")}
 	}
 	require.NoError(t, tenant.createDir())
 	at := createdAt(tenant.dir)

@@ -289,7 +289,7 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 	}
 
 	if t.blocks == nil {
-		blocks, err := shipper.OpenLocalBlocks(t.dir, ing.now, ing.cfg.ClockCheck, ing.cfg.LocalRetentionPeriod)
+		blocks, err := shipper.OpenLocalBlocks(t.dir, ing.now, ing.opts.ClockCheck, ing.cfg.LocalRetentionPeriod)
 		if err != nil {
 			return nil, fmt.Errorf("open the TSDB of tenant %s: %w", t.id, err)
 		}

@@ -267,7 +267,7 @@ func (s *tenantSet) remove(t *tenantDB) error {
 		s.ing.log.Warn("closing the TSDB of a deleted tenant failed", "tenant", t.id, "err", err)
 	}
 
-	to := filepath.Join(s.ing.cfg.Dir, deletedPrefix+t.id)
+	to := filepath.Join(s.ing.opts.Dir, deletedPrefix+t.id)
 	// Remove the inventory record first, so that the deletion is not reported as data loss.
 	err := errors.Join(fsutil.Remove(t.inventory.path), os.RemoveAll(to))
 	if err == nil {
@@ -276,7 +276,7 @@ func (s *tenantSet) remove(t *tenantDB) error {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	if err := fsutil.SyncDir(s.ing.cfg.Dir); err != nil {
+	if err := fsutil.SyncDir(s.ing.opts.Dir); err != nil {
 		return err
 	}
 

@@ -180,7 +180,8 @@ func TestIdleIngesterMakesTwoBucketRequestsPerMinute(t *testing.T) {
 		counted := faultbucket.New(bucket.NewInMemory(), nil)
 		log := slog.New(slog.DiscardHandler)
 		guard := identity.New(identity.Config{Create: true}, counted, time.Now, log, nil)
-		i, err := New(testConfig(f.dir), guard, f.catalog, f.limits, time.Now, log, prometheus.NewRegistry())
+		i, err := New(testConfig(), testOptions(f.dir), guard, f.catalog, f.limits, time.Now, log,
+			prometheus.NewRegistry())
 		require.NoError(t, err)
 		ctx, cancel := context.WithCancel(t.Context())
 		ended := make(chan error, 2)

@@ -115,9 +115,9 @@ func (s *tenantSet) count() int {
 }
 
 func (s *tenantSet) addLocked(id string) *tenantDB {
-	t := &tenantDB{id: id, dir: filepath.Join(s.ing.cfg.Dir, id), ing: s.ing}
+	t := &tenantDB{id: id, dir: filepath.Join(s.ing.opts.Dir, id), ing: s.ing}
 	t.blockLimitLog.Interval = time.Minute
-	t.inventory.path = filepath.Join(s.ing.cfg.InventoryDir, id+inventorySuffix)
+	t.inventory.path = filepath.Join(s.ing.opts.InventoryDir, id+inventorySuffix)
 	t.shippedUpTo.Store(everythingShipped)
 	s.byID[id] = t
 	s.listed = append(s.listed, id)
@@ -152,24 +152,24 @@ func (s *tenantSet) openInstances() iter.Seq[*tsdbInstance] {
 // whose directory lacks expected files. A TSDB that fails to open does not fail the startup. The
 // error is logged, and the next request for that tenant retries the open.
 func (s *tenantSet) start(ctx context.Context) error {
-	if err := os.MkdirAll(s.ing.cfg.Dir, 0o777); err != nil {
+	if err := os.MkdirAll(s.ing.opts.Dir, 0o777); err != nil {
 		return fmt.Errorf("create ingester directory: %w", err)
 	}
-	entries, err := os.ReadDir(s.ing.cfg.Dir)
+	entries, err := os.ReadDir(s.ing.opts.Dir)
 	if err != nil {
 		return fmt.Errorf("list tenants: %w", err)
 	}
 
 	for _, e := range entries {
 		if strings.HasPrefix(e.Name(), deletedPrefix) { // A crash has interrupted the removal.
-			err = errors.Join(err, os.RemoveAll(filepath.Join(s.ing.cfg.Dir, e.Name())))
+			err = errors.Join(err, os.RemoveAll(filepath.Join(s.ing.opts.Dir, e.Name())))
 		}
 	}
 	if err != nil {
 		return fmt.Errorf("failed to remove directories of deleted tenants: %w", err)
 	}
 
-	recorded, err := inventoryTenants(s.ing.cfg.InventoryDir)
+	recorded, err := inventoryTenants(s.ing.opts.InventoryDir)
 	if err != nil {
 		return err
 	}
@@ -249,7 +249,7 @@ func (s *tenantSet) readFirstUse() (int64, error) {
 	var state struct {
 		BornMs int64 `json:"born_ms"`
 	}
-	path := filepath.Join(s.ing.cfg.Dir, firstUseFileName)
+	path := filepath.Join(s.ing.opts.Dir, firstUseFileName)
 	err := fsutil.ReadJSON(path, &state)
 	switch {
 	case err == nil && state.BornMs != 0:

@@ -29,7 +29,8 @@ import (
 
 func TestRequestsFailBeforeStartAndAfterStop(t *testing.T) {
 	clock := &testClock{t: testStart}
-	i, err := New(testConfig(t.TempDir()), bucket.NewInMemory(), &testCatalog{}, &testLimits{}, clock.now,
+	i, err := New(testConfig(), testOptions(t.TempDir()), bucket.NewInMemory(), &testCatalog{}, &testLimits{},
+		clock.now,
 		slog.New(slog.DiscardHandler), prometheus.NewRegistry())
 	require.NoError(t, err)
 	requireUnavailable := func(reason error) {

@@ -160,7 +160,7 @@ func (r *Ruler) announce() {
 	// Save the progress even if none is announced yet. After a crash, it marks the start of the outage.
 	if now.Sub(a.savedAt) >= saveInterval {
 		a.savedAt = now
-		if err := a.save(r.cfg.Dir); err != nil {
+		if err := a.save(r.opts.Dir); err != nil {
 			r.log.Warn("failed to save the times of the last rule evaluations", "err", err)
 		}
 	}

@@ -32,7 +32,7 @@ const (
 func (r *Ruler) Service() *service.Service {
 	return service.NewService("ruler", service.Phases{
 		Starting: func(context.Context) error {
-			err := r.announced.load(r.cfg.Dir, r.now(), r.log)
+			err := r.announced.load(r.opts.Dir, r.now(), r.log)
 			r.savedProgress = later(r.announced.ownUpTo, r.announced.ingested)
 			return err
 		},
@@ -47,7 +47,7 @@ func (r *Ruler) Service() *service.Service {
 		Stopping: func(error) error {
 			r.stopGroups()
 			r.announce()
-			return r.announced.save(r.cfg.Dir)
+			return r.announced.save(r.opts.Dir)
 		},
 	})
 }
@@ -151,7 +151,7 @@ func (r *Ruler) updateRules(result pollResult) {
 
 	idle := r.announced.rulesLoaded
 	for tenantID, known := range r.rules {
-		idle = idle && (len(known.keys) == 0 || tenantID == r.cfg.SelfMonitoringTenant)
+		idle = idle && (len(known.keys) == 0 || tenantID == r.opts.SelfMonitoringTenant)
 	}
 	r.outages.setIdle(idle)
 }

@@ -148,7 +148,7 @@ func measureStart(tb testing.TB, groups int) (seconds, cpu, heap, stacks float64
 	w, dir := newStubBackend(tb, groups), tb.TempDir()
 	require.NoError(tb, (&announcedProgress{ownUpTo: time.Now().Add(-time.Hour)}).save(dir))
 	start, cpu := time.Now(), cputime.Used().Seconds()
-	r, err := New(Config{EvaluationInterval: time.Hour, Dir: dir}, w, w, w, w, w, time.Now,
+	r, err := New(Config{EvaluationInterval: time.Hour}, Options{Dir: dir}, w, w, w, w, w, time.Now,
 		slog.New(slog.DiscardHandler), nil)
 	require.NoError(tb, err)
 	s := r.Service()

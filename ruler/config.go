@@ -15,26 +15,28 @@ import (
 // change.
 type Config struct {
 	EvaluationInterval time.Duration `yaml:"evaluation_interval"`
+}
 
+// Options holds the values and dependencies that the application provides to a Ruler.
+type Options struct {
 	// Dir is the directory in which the evaluation progress is saved across restarts. If it is
-	// empty, recent evaluations are repeated after a restart. Dir and the following fields are set
-	// by the application, not by the operator.
-	Dir string `yaml:"-"`
+	// empty, recent evaluations are repeated after a restart.
+	Dir string
 	// SelfMonitoringTenant is the tenant whose rules never wait during or after a write outage, because
 	// they report the outage.
-	SelfMonitoringTenant string `yaml:"-"`
+	SelfMonitoringTenant string
 	// Parser parses rule expressions, and must accept the same syntax as the querier. If it is nil,
 	// Prometheus' default parser is used.
-	Parser parser.Parser `yaml:"-"`
+	Parser parser.Parser
 	// ExternalURL returns the URL of the web UI, which templates read as $externalURL. It is called
 	// only after the service has started. If it is nil, the URL is empty.
-	ExternalURL func() string `yaml:"-"`
+	ExternalURL func() string
 }
 
 // externalURL returns the parsed result of ExternalURL, or an empty URL if it is unset or invalid.
-func (c *Config) externalURL() *url.URL {
-	if c.ExternalURL != nil {
-		if u, err := url.Parse(c.ExternalURL()); err == nil {
+func (o *Options) externalURL() *url.URL {
+	if o.ExternalURL != nil {
+		if u, err := url.Parse(o.ExternalURL()); err == nil {
 			return u
 		}
 	}

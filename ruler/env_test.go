@@ -187,12 +187,15 @@ type member struct {
 func (w *testEnv) startMember(name, dir string) *member {
 	m := &member{testEnv: w, name: name, dir: dir, joined: time.Now()}
 	var err error
-	cfg := Config{
-		EvaluationInterval: time.Minute, Dir: dir, SelfMonitoringTenant: w.selfMonitoring, ExternalURL: func() string {
+	cfg := Config{EvaluationInterval: time.Minute}
+	opts := Options{
+		Dir:                  dir,
+		SelfMonitoringTenant: w.selfMonitoring,
+		ExternalURL: func() string {
 			return testURL
 		},
 	}
-	m.ruler, err = New(cfg, m, m, m, m, m, time.Now, slog.New(slog.DiscardHandler), nil)
+	m.ruler, err = New(cfg, opts, m, m, m, m, m, time.Now, slog.New(slog.DiscardHandler), nil)
 	require.NoError(w.t, err)
 	m.ruler.alerts.limit = cmp.Or(w.maxAlerts, maxAlerts)
 	m.service = m.ruler.Service()

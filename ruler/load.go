@@ -59,7 +59,7 @@ func (g *group) load(def definition) {
 	g.tasks = make([]*task, len(group.Rules))
 	for i, rule := range group.Rules {
 		t, expr := &task{}, exprText(rule.Expr)
-		if parsed, err := g.cfg.Parser.ParseExpr(rule.Expr); err == nil {
+		if parsed, err := g.opts.Parser.ParseExpr(rule.Expr); err == nil {
 			t.inputs, t.readsAll = outputs.inputRules(parsed)
 			if formatted := parsed.String(); formatted != rule.Expr {
 				expr = exprText(formatted)

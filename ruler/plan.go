@@ -252,7 +252,7 @@ func (g *group) checkInputs(i int, evalTime time.Time) (blocked, retryNow bool) 
 func (g *group) inputGroups(t *task) []string {
 	if all := g.definition.tenantRules; all != t.inputGroupsOf && all != nil {
 		t.inputGroups, t.inputGroupsOf = nil, all
-		if expr, err := g.cfg.Parser.ParseExpr(t.rule.Query().String()); err == nil {
+		if expr, err := g.opts.Parser.ParseExpr(t.rule.Query().String()); err == nil {
 			t.inputGroups = all.producers().inputGroups(expr, groupKey(g.tenant, g.definition.Group))
 		}
 	}

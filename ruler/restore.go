@@ -36,7 +36,7 @@ func (e *evaluation) restore(ctx context.Context, rule *rules.AlertingRule) (pro
 
 	states, err := e.readStates(ctx, rule)
 	// Self-monitoring alerts must fire while storage is unavailable, so they do not wait for their state.
-	if errkind.Of(err).Retry() && e.tenant != e.cfg.SelfMonitoringTenant {
+	if errkind.Of(err).Retry() && e.tenant != e.opts.SelfMonitoringTenant {
 		return nil, err
 	} else if err != nil {
 		e.log.Warn("failed to restore alert state", "tenant", e.tenant, "alert", rule.Name(), "err", err)

@@ -118,6 +118,7 @@ type Ruler struct {
 // deps holds the dependencies and state that all rule groups of a Ruler share.
 type deps struct {
 	cfg      Config
+	opts     Options
 	store    Store
 	notifier Notifier
 	limits   Limits
@@ -158,32 +159,32 @@ const (
 // New validates cfg and returns a Ruler. No rules are evaluated until the Ruler's Service is
 // started.
 func New(
-	cfg Config, source Source, cluster Cluster, store Store, notifier Notifier, limits Limits,
-	now func() time.Time, log *slog.Logger,
-	reg prometheus.Registerer,
+	cfg Config, opts Options, source Source, cluster Cluster, store Store, notifier Notifier, limits Limits,
+	now func() time.Time, log *slog.Logger, reg prometheus.Registerer,
 ) (*Ruler, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
-	if cfg.Parser == nil {
-		cfg.Parser = parser.NewParser(parser.Options{})
+	if opts.Parser == nil {
+		opts.Parser = parser.NewParser(parser.Options{})
 	}
 
 	return &Ruler{
 		deps: &deps{
-			cfg: cfg, store: store, notifier: notifier, limits: limits, now: now, log: log, metrics: newMetrics(reg),
+			cfg: cfg, opts: opts,
+			store: store, notifier: notifier, limits: limits, now: now, log: log, metrics: newMetrics(reg),
 			evalLimiter: admission.New(admission.Config{
 				Capacity: maxEvaluations, Reserve: reservedEvaluations,
 				LeastHeldFirst: true,
 			}),
 			throttledLimiter: admission.New(admission.Config{Capacity: maxThrottled, Reserve: 1, LeastHeldFirst: true}),
 			outages: &outageTracker{
-				exemptTenant: cfg.SelfMonitoringTenant, log: log,
+				exemptTenant: opts.SelfMonitoringTenant, log: log,
 				byTenant: map[string][]outage{},
 			},
 			alerts:      &tenantCounts{limit: maxAlerts, byTenant: map[string]int{}},
 			unwritten:   &tenantCounts{limit: maxUnwritten, byTenant: map[string]int{}},
-			externalURL: sync.OnceValue(cfg.externalURL),
+			externalURL: sync.OnceValue(opts.externalURL),
 			libraryLog:  slog.New(slog.DiscardHandler), libraryMetrics: newLibraryMetrics(),
 		},
 		source: source, cluster: cluster, changed: make(chan struct{}, 1), rules: map[string]*tenantRules{},

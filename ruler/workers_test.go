@@ -25,7 +25,7 @@ func TestWaitingGroupsHaveNoGoroutine(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
 		const groups = 100
 		before, w := runtime.NumGoroutine(), newStubBackend(t, groups)
-		r, err := New(Config{EvaluationInterval: time.Hour}, w, w, w, w, w, time.Now,
+		r, err := New(Config{EvaluationInterval: time.Hour}, Options{}, w, w, w, w, w, time.Now,
 			slog.New(slog.DiscardHandler), nil)
 		require.NoError(t, err)
 		s := r.Service()
@@ -45,7 +45,7 @@ func TestWaitingGroupsHaveNoGoroutine(t *testing.T) {
 func TestChangeAndStopAtEvaluationTime(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
 		w := newStubBackend(t, 100)
-		r, err := New(Config{EvaluationInterval: time.Minute}, w, w, w, w, w, time.Now,
+		r, err := New(Config{EvaluationInterval: time.Minute}, Options{}, w, w, w, w, w, time.Now,
 			slog.New(slog.DiscardHandler), nil)
 		require.NoError(t, err)
 		begin := time.Now()

@@ -40,6 +40,8 @@ type Options struct {
 	// Dir is a local directory that only this Store uses. It holds index files while they are being
 	// built and, by default, the disk cache.
 	Dir string
+	// MinFreeBytes is the space that the disk cache must leave free for other users of its volume.
+	MinFreeBytes int64
 	// LocalBucket is true if the bucket is a directory.
 	LocalBucket bool
 	// DirectoryCacheBytes and PageCacheBytes are the sizes of the caches for series indexes. 0
@@ -80,7 +82,7 @@ func Open(
 		if cfg.DiskCache.Dir == "" {
 			cfg.DiskCache.Dir = filepath.Join(opts.Dir, "cache")
 		}
-		if disk, err = cache.OpenDisk(cfg.DiskCache, log, reg); err != nil {
+		if disk, err = cache.OpenDisk(cfg.DiskCache, opts.MinFreeBytes, log, reg); err != nil {
 			return nil, err
 		}
 		s.closers = append(s.closers, disk.Close)

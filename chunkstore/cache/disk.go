@@ -61,11 +61,6 @@ type DiskConfig struct {
 	// MaxBytes is the maximum size of the cache. 0 disables the cache, and AutoDiskBytes derives
 	// the size from the volume's free space.
 	MaxBytes int64 `yaml:"max_bytes"`
-
-	// MinFreeBytes is the free space that other users of the volume need. Operators cannot set it.
-	// Regardless of this value, the cache leaves 5 GiB free, or 1/16 of a volume smaller than 80
-	// GiB.
-	MinFreeBytes int64 `yaml:"-"`
 }
 
 // RegisterFlags registers the flags and sets the defaults.
@@ -129,6 +124,8 @@ type diskEnv struct {
 	open func(path string, flag int) (fileHandle, error)
 	// volume returns the free space and total size, in bytes, of the volume that holds dir.
 	volume func(dir string) (free, size int64, err error)
+	// minFreeBytes is the free space that other users of the volume need.
+	minFreeBytes int64
 }
 
 // fileHandle is the subset of *os.File that the disk cache uses.
@@ -150,8 +147,13 @@ func realDisk() diskEnv {
 //
 // Existing cache files are listed in the background. Until that has finished, reads miss and writes
 // are dropped.
-func OpenDisk(cfg DiskConfig, log *slog.Logger, reg prometheus.Registerer) (*Disk, error) {
-	return openDisk(cfg, log, reg, realDisk())
+//
+// minFreeBytes is the free space that other users of the volume need. Regardless of this value, the
+// cache leaves 5 GiB free, or 1/16 of a volume smaller than 80 GiB.
+func OpenDisk(cfg DiskConfig, minFreeBytes int64, log *slog.Logger, reg prometheus.Registerer) (*Disk, error) {
+	env := realDisk()
+	env.minFreeBytes = minFreeBytes
+	return openDisk(cfg, log, reg, env)
 }
 
 func openDisk(cfg DiskConfig, log *slog.Logger, reg prometheus.Registerer, env diskEnv) (*Disk, error) {
@@ -175,7 +177,7 @@ func openDisk(cfg DiskConfig, log *slog.Logger, reg prometheus.Registerer, env d
 	}
 
 	d := &Disk{
-		dir: cfg.Dir, minFree: cfg.MinFreeBytes, env: env, log: log, lock: lock, loaded: make(chan struct{}),
+		dir: cfg.Dir, minFree: env.minFreeBytes, env: env, log: log, lock: lock, loaded: make(chan struct{}),
 		buffers: sync.Pool{New: func() any { return new([recordHeader + maxExtentBytes]byte) }},
 	}
 	d.metrics = newDiskMetrics(reg, d.disabled)

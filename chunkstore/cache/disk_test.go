@@ -402,7 +402,7 @@ func TestDiskDerivesSizeFromFreeSpace(t *testing.T) {
 func TestOpenDiskRejectsLockedDirectory(t *testing.T) {
 	dir := t.TempDir()
 	d := mustOpen(t, dir, 16<<20, largeVolume())
-	_, err := OpenDisk(DiskConfig{Dir: dir, MaxBytes: 16 << 20}, slog.New(slog.DiscardHandler), nil)
+	_, err := OpenDisk(DiskConfig{Dir: dir, MaxBytes: 16 << 20}, 0, slog.New(slog.DiscardHandler), nil)
 	require.ErrorIs(t, err, ErrLocked)
 	require.NoError(t, d.Close())
 	mustOpen(t, dir, 16<<20, largeVolume())
@@ -465,7 +465,7 @@ func TestDiskConfig(t *testing.T) {
 	for _, n := range []int64{-2, 1, minDiskBytes - 1} {
 		require.ErrorContains(t, (&DiskConfig{MaxBytes: n}).Validate(), "chunkstore.disk_cache.max_bytes")
 	}
-	_, err := OpenDisk(DiskConfig{Dir: t.TempDir()}, slog.New(slog.DiscardHandler), nil)
+	_, err := OpenDisk(DiskConfig{Dir: t.TempDir()}, 0, slog.New(slog.DiscardHandler), nil)
 	require.Error(t, err)
 	env := largeVolume()
 	env.volume = func(string) (int64, int64, error) { return 0, 0, errors.New("no volume") }

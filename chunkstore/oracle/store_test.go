@@ -57,7 +57,7 @@ func newStore(t testing.TB, bkt bucket.Bucket, s storeOptions) (st store, closeS
 	var disk *cache.Disk
 	if s.disk != "" {
 		var err error
-		disk, err = cache.OpenDisk(cache.DiskConfig{Dir: s.disk, MaxBytes: 32 << 20}, nopLog, nil)
+		disk, err = cache.OpenDisk(cache.DiskConfig{Dir: s.disk, MaxBytes: 32 << 20}, 0, nopLog, nil)
 		require.NoError(t, err)
 	}
 	local, err := reader.NewBucketSource(cfg, indexes.Bucket(), indexes, disk,

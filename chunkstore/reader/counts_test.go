@@ -42,7 +42,8 @@ func newGrid(t testing.TB, grid blockgen.Grid, days int) *gridFixture {
 
 func openDisk(t testing.TB) *cache.Disk {
 	t.Helper()
-	d, err := cache.OpenDisk(cache.DiskConfig{Dir: t.TempDir(), MaxBytes: 64 << 20}, slog.New(slog.DiscardHandler), nil)
+	d, err := cache.OpenDisk(cache.DiskConfig{Dir: t.TempDir(), MaxBytes: 64 << 20}, 0,
+		slog.New(slog.DiscardHandler), nil)
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, d.Close()) })
 	return d

@@ -408,7 +408,7 @@ type testClient struct {
 func newClient(t *testing.T, members Members) *testClient {
 	t.Helper()
 	log := slog.New(slog.DiscardHandler)
-	conns, err := grpcpool.New(grpcpool.Config{SilenceTimeout: 3 * time.Second}, log, nil)
+	conns, err := grpcpool.New(grpcpool.Config{SilenceTimeout: 3 * time.Second}, nil, log, nil)
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, conns.Close()) })
 	reg := prometheus.NewRegistry()

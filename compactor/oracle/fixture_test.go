@@ -159,16 +159,19 @@ func (w *fixture) start(t testing.TB, bkt bucket.Bucket, name string) *process {
 	t.Helper()
 	owner := manifest.NewOwner(bkt, w.clock.now, nopLog, nil)
 	cfg := compactor.Config{
-		Dir:           tempDir(t),
-		Writer:        manifest.CompactorWriter + name,
 		Concurrency:   2,
 		MaxIndexBytes: plan.DefaultMaxIndexBytes,
 		ShardSeries:   w.shardSeries,
-		FormatLevel:   func() int { return version.FormatLevel },
 	}
-	c, err := compactor.New(cfg, bkt, owner, limits{w: w}, singleProcess{w.clock}, w.clock.now, nopLog, nil)
+	opts := compactor.Options{
+		Dir:         tempDir(t),
+		Writer:      manifest.CompactorWriter + name,
+		FormatLevel: func() int { return version.FormatLevel },
+	}
+	c, err := compactor.New(cfg, opts, bkt, owner, limits{w: w}, singleProcess{w.clock}, w.clock.now, nopLog, nil)
 	require.NoError(t, err)
-	r, err := reconcile.New(reconcile.Config{DeletionDelay: 2 * time.Hour, BucketIndex: true}, bkt, owner,
+	r, err := reconcile.New(reconcile.Config{DeletionDelay: 2 * time.Hour, BucketIndex: true},
+		reconcile.Options{}, bkt, owner,
 		w.clock.now, nopLog, nil)
 	require.NoError(t, err)
 	p := &process{c, r, c.Service()}

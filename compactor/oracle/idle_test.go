@@ -56,12 +56,13 @@ func TestIdleTenantsCostLittle(t *testing.T) {
 		owner = manifest.NewOwner(bkt, time.Now, nopLog, nil)
 		var rc reconcile.Config
 		rc.RegisterFlags(flag.NewFlagSet("", flag.ContinueOnError))
-		r, err := reconcile.New(rc, bkt, owner, time.Now, nopLog, nil)
+		r, err := reconcile.New(rc, reconcile.Options{}, bkt, owner, time.Now, nopLog, nil)
 		require.NoError(t, err)
 		var cc compactor.Config
 		cc.RegisterFlags(flag.NewFlagSet("", flag.ContinueOnError))
-		cc.Dir, cc.Writer = dir, manifest.CompactorWriter+"a"
-		c, err := compactor.New(cc, bkt, owner, noLimits{}, singleProcess{&clock{t: time.Now()}}, time.Now, nopLog, nil)
+		opts := compactor.Options{Dir: dir, Writer: manifest.CompactorWriter + "a", RewriteDelay: time.Hour}
+		c, err := compactor.New(cc, opts, bkt, owner, noLimits{},
+			singleProcess{&clock{t: time.Now()}}, time.Now, nopLog, nil)
 		require.NoError(t, err)
 		sweeping, compacting := r.Service(), c.Service()
 		require.NoError(t, sweeping.Start(t.Context()))

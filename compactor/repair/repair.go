@@ -9,8 +9,6 @@ package repair
 import (
 	"cmp"
 	"context"
-	"errors"
-	"flag"
 	"fmt"
 	"maps"
 	"slices"
@@ -23,7 +21,6 @@ import (
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/compactor/merge"
-	"github.com/duramendb/duramen/internal/duration"
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
@@ -52,23 +49,9 @@ var ErrBlockMissing = errkind.New(errkind.NotFound, "the block's index and chunk
 type Config struct {
 	// Merge holds the scratch directory and the limits for writing the new block. Its
 	// MaxSymbolBytes also limits the memory of the repair itself.
-	Merge merge.Config `yaml:"-"`
+	Merge merge.Config
 	// CorruptBlockRetention is how long the objects of a corrupt block stay in the bucket after the repair.
-	CorruptBlockRetention time.Duration `yaml:"corrupt_block_retention"`
-}
-
-// RegisterFlags registers the flags and sets the defaults.
-func (c *Config) RegisterFlags(f *flag.FlagSet) {
-	duration.Var(f, &c.CorruptBlockRetention, "compactor.corrupt-block-retention", DefaultKeep,
-		"Time for which the objects of a corrupt block stay in the bucket after a repaired block has replaced it.")
-}
-
-// Validate returns an error if the configuration is invalid.
-func (c *Config) Validate() error {
-	if c.CorruptBlockRetention < 0 {
-		return errors.New("-compactor.corrupt-block-retention must not be negative")
-	}
-	return nil
+	CorruptBlockRetention time.Duration
 }
 
 // Request describes the repair of one corrupt block.

@@ -79,7 +79,7 @@ func newTest(
 	s := &store{samples: map[string][]ingesterapi.Float{}, metadata: map[string]ingesterapi.Metadata{}}
 	memory := inflight.New(inflight.Config{MaxBytes: 1 << 30, MaxRequests: 2}, tenant.ClientKey,
 		slog.New(slog.DiscardHandler), nil)
-	d, err := distributor.New(distributor.Config{SeriesCacheBytes: 1 << 20}, s, limits, memory,
+	d, err := distributor.New(distributor.Config{SeriesCacheBytes: 1 << 20}, distributor.Options{}, s, limits, memory,
 		slog.New(slog.DiscardHandler), nil)
 	require.NoError(t, err)
 	return s, New(gatherer, d, func() string { return "node:9009" }, slog.New(slog.NewTextHandler(log, nil)), reg)

@@ -51,7 +51,7 @@ func newWritePath(tb testing.TB, budget int64) *writePath {
 	limits.IngestionRate = 0
 	memory := inflight.New(inflight.Config{MaxBytes: 1 << 30, MaxRequests: 2}, tenant.ClientKey,
 		slog.New(slog.DiscardHandler), nil)
-	d, err := distributor.New(dcfg, w.replicator, tenant.StaticLimits(limits), memory,
+	d, err := distributor.New(dcfg, distributor.Options{}, w.replicator, tenant.StaticLimits(limits), memory,
 		slog.New(slog.DiscardHandler), nil)
 	require.NoError(tb, err)
 	w.handler = tenanttest.Middleware("t", d.Handler())

@@ -70,7 +70,7 @@ func newTest(t *testing.T, values tenant.Values) (*store, *Writer, *prometheus.R
 	reg := prometheus.NewRegistry()
 	memory := inflight.New(inflight.Config{MaxBytes: 1 << 30, MaxRequests: 2}, tenant.ClientKey,
 		slog.New(slog.DiscardHandler), nil)
-	d, err := distributor.New(distributor.Config{}, s, tenant.StaticLimits(values), memory,
+	d, err := distributor.New(distributor.Config{}, distributor.Options{}, s, tenant.StaticLimits(values), memory,
 		slog.New(slog.DiscardHandler), reg)
 	require.NoError(t, err)
 	return s, New(d), reg

@@ -65,7 +65,7 @@ func BenchmarkPushOverLoopback(bench *testing.B) {
 func benchmarkPush(bench *testing.B, senders, samples int, keys [][]byte) {
 	server := serveWithKeys(bench, nil, newIngester(bench, false), 0, "127.0.0.1:0", nil, keys)
 	reg := prometheus.NewRegistry()
-	conns, err := grpcpool.New(grpcpool.Config{SilenceTimeout: time.Second, ClusterKeys: keys},
+	conns, err := grpcpool.New(grpcpool.Config{SilenceTimeout: time.Second}, keys,
 		slog.New(slog.DiscardHandler), reg)
 	require.NoError(bench, err)
 	defer conns.Close()

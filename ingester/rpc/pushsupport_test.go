@@ -159,7 +159,7 @@ func pushClient(t testing.TB) *Client {
 
 func pushClientWithTimeout(t testing.TB, silence time.Duration) *Client {
 	t.Helper()
-	conns, err := grpcpool.New(grpcpool.Config{SilenceTimeout: silence}, slog.New(slog.DiscardHandler), nil)
+	conns, err := grpcpool.New(grpcpool.Config{SilenceTimeout: silence}, nil, slog.New(slog.DiscardHandler), nil)
 	require.NoError(t, err)
 	c := NewClient(conns)
 	t.Cleanup(func() {

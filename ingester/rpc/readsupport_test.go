@@ -77,9 +77,16 @@ var testStart = time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)
 func newIngester(t testing.TB, startTimestamps bool) *ingester.Ingester {
 	t.Helper()
 	i, err := ingester.New(ingester.Config{
-		Dir: filepath.Join(t.TempDir(), "ingester"), InventoryDir: t.TempDir(),
-		Writer: "test", WALSync: ingester.SyncInterval, WALCompression: "none",
-		MinFreeBytes: 1, IdleTimeout: time.Hour, LocalRetentionPeriod: 12 * time.Hour, ShipInterval: time.Hour,
+		WALSync:              ingester.SyncInterval,
+		WALCompression:       "none",
+		MinFreeBytes:         1,
+		IdleTimeout:          time.Hour,
+		LocalRetentionPeriod: 12 * time.Hour,
+		ShipInterval:         time.Hour,
+	}, ingester.Options{
+		Dir:          filepath.Join(t.TempDir(), "ingester"),
+		InventoryDir: t.TempDir(),
+		Writer:       "test",
 	}, bucket.NewInMemory(), &memoryManifests{m: map[string]*manifest.Manifest{}}, noLimits{startTimestamps},
 		func() time.Time { return testStart }, slog.New(slog.DiscardHandler), prometheus.NewRegistry())
 	require.NoError(t, err)

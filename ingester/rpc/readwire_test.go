@@ -107,7 +107,7 @@ func dialWire(t testing.TB, address string, silence time.Duration, reg prometheu
 	*grpcpool.Pool, *ReadClient, *Reader,
 ) {
 	t.Helper()
-	pool, err := grpcpool.New(grpcpool.Config{SilenceTimeout: silence}, slog.New(slog.DiscardHandler), nil)
+	pool, err := grpcpool.New(grpcpool.Config{SilenceTimeout: silence}, nil, slog.New(slog.DiscardHandler), nil)
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, pool.Close()) })
 	c := NewReadClient(pool, reg)

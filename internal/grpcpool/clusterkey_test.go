@@ -55,7 +55,7 @@ func TestClusterKeys(t *testing.T) {
 		{"", "a", false},
 		{"a", "", false},
 	} {
-		p := newPool(t, Config{SilenceTimeout: time.Minute, ClusterKeys: keysOf(c.client)})
+		p := newPool(t, Config{SilenceTimeout: time.Minute}, keysOf(c.client)...)
 		err := call(p, startEchoWithKeys(t, c.server).address)
 		require.Equal(t, c.connects, err == nil, "client %q, server %q: %v", c.client, c.server, err)
 	}

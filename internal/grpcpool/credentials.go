@@ -53,7 +53,7 @@ func (r *reloadingCredentials) OverrideServerName(name string) error {
 
 // clientCredentials returns the transport credentials for outgoing connections. Certificate files
 // take precedence over cluster keys. Without either, connections use plaintext.
-func clientCredentials(c Config, log *slog.Logger) (credentials.TransportCredentials, error) {
+func clientCredentials(c Config, clusterKeys [][]byte, log *slog.Logger) (credentials.TransportCredentials, error) {
 	switch {
 	case c.TLS.Enabled:
 		f, err := tlsfiles.OpenClient(c.TLS, log)
@@ -61,8 +61,8 @@ func clientCredentials(c Config, log *slog.Logger) (credentials.TransportCredent
 			return nil, fmt.Errorf("grpc_client.tls: %w", err)
 		}
 		return &reloadingCredentials{files: f}, nil
-	case len(c.ClusterKeys) > 0:
-		return clusterKeyCredentials(c.ClusterKeys)
+	case len(clusterKeys) > 0:
+		return clusterKeyCredentials(clusterKeys)
 	default:
 		return insecure.NewCredentials(), nil
 	}

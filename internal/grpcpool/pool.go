@@ -32,9 +32,6 @@ type Config struct {
 	// considered failing.
 	SilenceTimeout time.Duration         `yaml:"silence_timeout"`
 	TLS            tlsfiles.ClientConfig `yaml:"tls"`
-	// ClusterKeys are the keys of memberlist.encryption_keys. They authenticate and encrypt
-	// connections unless TLS is enabled. The application sets them.
-	ClusterKeys [][]byte `yaml:"-"`
 }
 
 // RegisterFlags registers the gRPC client flags and sets their defaults.
@@ -82,11 +79,14 @@ type Pool struct {
 }
 
 // New validates cfg, loads the TLS files and returns an empty pool. It opens no connections.
-func New(cfg Config, log *slog.Logger, reg prometheus.Registerer) (*Pool, error) {
+//
+// clusterKeys are the keys of memberlist.encryption_keys, if any. They authenticate and encrypt
+// connections unless TLS is enabled.
+func New(cfg Config, clusterKeys [][]byte, log *slog.Logger, reg prometheus.Registerer) (*Pool, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
-	creds, err := clientCredentials(cfg, log)
+	creds, err := clientCredentials(cfg, clusterKeys, log)
 	if err != nil {
 		return nil, err
 	}

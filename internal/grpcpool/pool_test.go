@@ -79,12 +79,12 @@ func (e *echo) stop() {
 	e.serving.Wait()
 }
 
-func newPool(t *testing.T, cfg Config) *Pool {
+func newPool(t *testing.T, cfg Config, keys ...[]byte) *Pool {
 	t.Helper()
 	if cfg.SilenceTimeout == 0 {
 		cfg.SilenceTimeout = 400 * time.Millisecond
 	}
-	p, err := New(cfg, slog.New(slog.DiscardHandler), nil)
+	p, err := New(cfg, keys, slog.New(slog.DiscardHandler), nil)
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, p.Close()) })
 	return p
@@ -321,7 +321,7 @@ func TestInvalidSettingsAreRejected(t *testing.T) {
 			SilenceTimeout: time.Second, TLS: tlsfiles.ClientConfig{Enabled: true, CAFile: "pool_test.go"},
 		},
 	} {
-		_, err := New(c, slog.New(slog.DiscardHandler), nil)
+		_, err := New(c, nil, slog.New(slog.DiscardHandler), nil)
 		require.Error(t, err, name)
 	}
 	_, err := ServerCredentials(tlsfiles.ServerConfig{CertFile: "/does/not/exist", KeyFile: "x"}, nil, nil)

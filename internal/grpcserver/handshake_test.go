@@ -41,7 +41,7 @@ func TestIdleConnectionsAreClosedAndDoNotLockOutMembers(t *testing.T) {
 		require.Less(t, <-lifetimes, handshakeTimeout, "connections above the limit must be closed immediately")
 	}
 
-	pool, err := grpcpool.New(grpcpool.Config{SilenceTimeout: time.Minute, ClusterKeys: keys}, log, nil)
+	pool, err := grpcpool.New(grpcpool.Config{SilenceTimeout: time.Minute}, keys, log, nil)
 	require.NoError(t, err)
 	defer pool.Close()
 	response, err := pool.Exchange(t.Context(), s.Address(), "/test/Echo", []byte("hello"))

@@ -42,7 +42,8 @@ func connect(t testing.TB, server *grpc.Server) (*Client, string) {
 	require.NoError(t, err)
 	var served sync.WaitGroup
 	served.Go(func() { _ = server.Serve(l) })
-	conns, err := grpcpool.New(grpcpool.Config{SilenceTimeout: 10 * time.Second}, slog.New(slog.DiscardHandler), nil)
+	conns, err := grpcpool.New(grpcpool.Config{SilenceTimeout: 10 * time.Second}, nil,
+		slog.New(slog.DiscardHandler), nil)
 	require.NoError(t, err)
 	t.Cleanup(func() {
 		require.NoError(t, conns.Close())

@@ -62,7 +62,7 @@ func TestAttemptsOfAPiece(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			log := slog.New(slog.DiscardHandler)
-			conns, err := grpcpool.New(grpcpool.Config{SilenceTimeout: time.Minute}, log, nil)
+			conns, err := grpcpool.New(grpcpool.Config{SilenceTimeout: time.Minute}, nil, log, nil)
 			require.NoError(t, err)
 			defer conns.Close()
 			s := New(1, NewPeers("self", nil, conns), c.local, time.Now, log, nil)

@@ -41,7 +41,7 @@ func TestClockSkewPreventsAutomaticForget(t *testing.T) {
 		w.at("c-0").clock.Store(-int64(time.Minute))
 		clock := &testClock{skewErr: errors.New("jumped"), ahead: map[string]time.Duration{}}
 		for _, name := range []string{"a-0", "b-0", "c-0"} {
-			w.at(name).start(func(c *Config, _ *Instance) { c.Clock = clock })
+			w.at(name).start(func(_ *Config, s *Instance) { s.Clock = clock })
 		}
 		for _, name := range []string{"a-0", "b-0", "c-0"} {
 			require.NoError(t, w.at(name).Activate(t.Context()))
@@ -66,7 +66,7 @@ func TestClockSkewPreventsAutomaticForget(t *testing.T) {
 func TestDeadMemberIsNotReportedAsSkewed(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
 		clock := &testClock{ahead: map[string]time.Duration{}}
-		h := newTestNetwork(t, "a-0").at("a-0").start(func(c *Config, _ *Instance) { c.Clock = clock })
+		h := newTestNetwork(t, "a-0").at("a-0").start(func(_ *Config, s *Instance) { s.Clock = clock })
 		dead := ring.Member{
 			ID: "b-0", RunID: "gone", Roles: []ring.Role{ring.RoleIngester}, State: ring.Active, Epoch: 1,
 		}

@@ -102,8 +102,8 @@ func (n *Node) chooseCluster(ctx context.Context, result *joinResult) bool {
 	for other, count := range result.byCluster {
 		confirmed = confirmed && (other == id || other == "" || count < result.byCluster[id])
 	}
-	if id != "" && own == "" && !confirmed && n.cfg.NewClusterID != nil {
-		bucket, err := n.cfg.NewClusterID(ctx)
+	if id != "" && own == "" && !confirmed && n.instance.NewClusterID != nil {
+		bucket, err := n.instance.NewClusterID(ctx)
 		confirmed = err == nil && bucket == id
 	}
 
@@ -186,11 +186,11 @@ func (n *Node) announceCluster() {
 // of a new cluster share the bucket, so they all get the same ID. On other ring members,
 // takeClusterID does nothing.
 func (n *Node) takeClusterID(ctx context.Context) error {
-	if n.cfg.NewClusterID == nil || !n.isIngester {
+	if n.instance.NewClusterID == nil || !n.isIngester {
 		return nil
 	}
 	for n.Cluster() == "" {
-		id, err := n.cfg.NewClusterID(ctx)
+		id, err := n.instance.NewClusterID(ctx)
 		if err == nil {
 			n.mtx.Lock()
 			if n.Cluster() == "" {
@@ -227,7 +227,7 @@ func (n *Node) bootstrapBlocker() string {
 	// ID does not end in an ordinal, it must wait even if it would not complete the quorum. The
 	// check is repeated after the ingester has sent its entry to the other members, so of two
 	// ingesters that start together, at least one sees the other.
-	exempt := n.cfg.NewClusterID == nil || !n.isIngester || n.id.Served || len(activeZones) >= r.Quorum() ||
+	exempt := n.instance.NewClusterID == nil || !n.isIngester || n.id.Served || len(activeZones) >= r.Quorum() ||
 		len(dataZones) < r.Quorum() && !n.claimsOrdinal
 	n.mtx.Unlock()
 

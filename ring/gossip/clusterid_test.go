@@ -16,9 +16,9 @@ import (
 // withBucket returns an option that sets the join list and the cluster ID that the bucket provides.
 // An empty ID makes the bucket fail.
 func withBucket(bucket string, join ...string) func(c *Config, s *Instance) {
-	return func(c *Config, _ *Instance) {
+	return func(c *Config, s *Instance) {
 		c.Join = join
-		c.NewClusterID = func(context.Context) (string, error) {
+		s.NewClusterID = func(context.Context) (string, error) {
 			if bucket == "" {
 				return "", errors.New("bucket unavailable")
 			}

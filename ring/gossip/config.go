@@ -1,7 +1,6 @@
 package gossip
 
 import (
-	"context"
 	"encoding/base64"
 	"errors"
 	"flag"
@@ -20,15 +19,6 @@ import (
 
 // Config holds the gossip settings, which form the memberlist section of the configuration file.
 type Config struct {
-	// Clock detects clock skew from the heartbeat times of other members. While it reports skew,
-	// unreachable members are not removed from the ring automatically. The application sets it. It
-	// may be nil in tests.
-	Clock Clock `yaml:"-"`
-	// NewClusterID returns the ID for a new cluster that starts with this ingester. The ID comes
-	// from the bucket, which all of the first ingesters share. The application sets it. It is nil
-	// for members without a bucket and in tests.
-	NewClusterID func(ctx context.Context) (string, error) `yaml:"-"`
-
 	Join              []string      `yaml:"join"`
 	BindAddress       string        `yaml:"bind_address"`
 	AdvertiseAddress  string        `yaml:"advertise_address"`

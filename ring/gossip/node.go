@@ -69,6 +69,13 @@ type Instance struct {
 	// Version and Features are announced as the fields of ring.Member with the same names.
 	Version  string
 	Features []version.Feature
+
+	// Clock detects clock skew from the heartbeat times of other members. While it reports skew,
+	// unreachable members are not removed from the ring automatically. It may be nil.
+	Clock Clock
+	// NewClusterID returns the ID for a new cluster that starts with this ingester. The ID comes
+	// from the bucket, which all of the first ingesters share. It is nil for other members.
+	NewClusterID func(ctx context.Context) (string, error)
 }
 
 // Node represents this process as a cluster member and holds its view of the ring. It is safe for
@@ -465,9 +472,9 @@ func (n *Node) merge(entries ...ring.Entry) {
 
 		// If the previous heartbeat of a running member arrived in time, this one was not delayed for long.
 		due := now.Add(-time.Duration(old.Member.Interval) * time.Millisecond)
-		if n.cfg.Clock != nil && e.ID() != n.instance.ID && n.nodes.live(&e.Member) &&
+		if n.instance.Clock != nil && e.ID() != n.instance.ID && n.nodes.live(&e.Member) &&
 			n.Ring().HeartbeatFresh(old.Member, due) {
-			n.cfg.Clock.Observe("member "+e.ID(), time.UnixMilli(e.Member.Heartbeat), now, false)
+			n.instance.Clock.Observe("member "+e.ID(), time.UnixMilli(e.Member.Heartbeat), now, false)
 		}
 
 		n.unsavedHeartbeats, n.unpublished = true, true

@@ -176,7 +176,7 @@ func (n *Node) Forget(_ context.Context, id string, acceptLoss bool) error {
 // the bucket. It does nothing while clock skew is detected. Every ring member runs it
 // independently, which is safe because they all gossip equivalent removal records.
 func (n *Node) forgetProven(now time.Time) {
-	if n.cfg.Clock != nil && n.cfg.Clock.Check(now) != nil {
+	if n.instance.Clock != nil && n.instance.Clock.Check(now) != nil {
 		return
 	}
 	n.mtx.Lock()

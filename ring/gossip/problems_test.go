@@ -79,8 +79,8 @@ func TestChangingProblemTextIsRateLimited(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
 		w := newTestNetwork(t, "a-0")
 		calls := 0
-		h := w.at("a-0").start(func(c *Config, _ *Instance) {
-			c.NewClusterID = func(context.Context) (string, error) {
+		h := w.at("a-0").start(func(_ *Config, s *Instance) {
+			s.NewClusterID = func(context.Context) (string, error) {
 				calls++
 				return "", fmt.Errorf("denied, request id %d", calls)
 			}

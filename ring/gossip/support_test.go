@@ -186,7 +186,7 @@ func (h *host) start(change ...func(c *Config, s *Instance)) *host {
 	n, err := New(cfg, h.w.rings, self, h.dir, now, slog.New(h.log), prometheus.NewPedanticRegistry())
 	require.NoError(h.w.t, err)
 	n.transport = &hostTransport{MockTransport: h.transport, h: h}
-	if cfg.NewClusterID == nil {
+	if self.NewClusterID == nil {
 		id := "cluster"
 		n.clusterID.Store(&id)
 	}

@@ -27,7 +27,7 @@ func TestWritersWhileTheServerDies(t *testing.T) {
 	done := make(chan struct{}, writers*each)
 	var wg sync.WaitGroup
 	open := func() *Store {
-		bkt, err := s3.New(cfg, discardLogger(), nil)
+		bkt, err := s3.New(cfg, nil, discardLogger(), nil)
 		require.NoError(t, err)
 		t.Cleanup(func() { require.NoError(t, bkt.Close()) })
 		return newStore(bkt)

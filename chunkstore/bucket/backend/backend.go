@@ -17,6 +17,7 @@ import (
 	"net/url"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
@@ -46,7 +47,11 @@ type Store struct {
 // New opens the object store that cfg selects. The filesystem backend uses defaultDir if cfg sets
 // no directory, and creates the directory if necessary. The other backends send no request, so
 // the object store does not have to be reachable yet.
-func New(cfg Config, defaultDir string, log *slog.Logger, reg prometheus.Registerer) (*Store, error) {
+//
+// If onDate is not nil, it receives the server time of each S3 response.
+func New(
+	cfg Config, defaultDir string, onDate func(time.Time), log *slog.Logger, reg prometheus.Registerer,
+) (*Store, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("open bucket: %w", err)
 	}
@@ -57,7 +62,7 @@ func New(cfg Config, defaultDir string, log *slog.Logger, reg prometheus.Registe
 	switch cfg.Backend {
 	case S3:
 		var server *s3.Bucket
-		server, err = s3.New(cfg.S3, log, reg)
+		server, err = s3.New(cfg.S3, onDate, log, reg)
 		b, s.close = server, server.Close
 	case GCS:
 		b, err = cloud.NewGCS(cfg.GCS)

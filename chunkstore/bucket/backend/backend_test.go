@@ -22,7 +22,7 @@ func defaults() Config {
 
 func open(t *testing.T, cfg Config, dir string, log *bytes.Buffer) *Store {
 	t.Helper()
-	s, err := New(cfg, dir, slog.New(slog.NewTextHandler(log, nil)), nil)
+	s, err := New(cfg, dir, nil, slog.New(slog.NewTextHandler(log, nil)), nil)
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, s.Close()) })
 	return s
@@ -40,7 +40,7 @@ func TestValidateIgnoresUnselectedBackend(t *testing.T) {
 	} {
 		require.ErrorContains(t, err, want)
 	}
-	_, err = New(cfg, t.TempDir(), slog.New(slog.DiscardHandler), nil)
+	_, err = New(cfg, t.TempDir(), nil, slog.New(slog.DiscardHandler), nil)
 	require.ErrorContains(t, err, "s3.bucket_name is empty")
 
 	cfg.Backend = "swift"

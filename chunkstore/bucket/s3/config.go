@@ -42,9 +42,6 @@ const (
 
 // Config holds the address, credentials and transfer limits of an S3 bucket.
 type Config struct {
-	// Date, if not nil, is called with the server time from the Date header of each response.
-	Date func(time.Time) `json:"-" yaml:"-"`
-
 	BucketName string `yaml:"bucket_name"`
 	Endpoint   string `yaml:"endpoint"`
 	Region     string `yaml:"region"`

@@ -55,7 +55,7 @@ func TestValidate(t *testing.T) {
 		cfg := validConfig()
 		change(&cfg)
 		require.ErrorContains(t, cfg.Validate(), want)
-		_, err := New(cfg, slog.New(slog.DiscardHandler), prometheus.NewRegistry())
+		_, err := New(cfg, nil, slog.New(slog.DiscardHandler), prometheus.NewRegistry())
 		require.ErrorContains(t, err, want)
 	}
 }

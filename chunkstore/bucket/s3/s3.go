@@ -67,7 +67,9 @@ type Bucket struct {
 
 // New validates cfg, loads its TLS files, and returns a client for the bucket. It sends no request.
 // Use bucket.Probe to test the connection.
-func New(cfg Config, log *slog.Logger, reg prometheus.Registerer) (*Bucket, error) {
+//
+// If onDate is not nil, it receives the server time from the Date header of each response.
+func New(cfg Config, onDate func(time.Time), log *slog.Logger, reg prometheus.Registerer) (*Bucket, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("open S3 bucket: %w", err)
 	}
@@ -93,7 +95,7 @@ func New(cfg Config, log *slog.Logger, reg prometheus.Registerer) (*Bucket, erro
 	client, err := minio.NewCore(cfg.Endpoint, &minio.Options{
 		Creds:        b.creds.Credentials,
 		Secure:       !cfg.Insecure,
-		Transport:    &responseChecker{transport, b.m, cfg.Date},
+		Transport:    &responseChecker{transport, b.m, onDate},
 		Region:       cfg.Region,
 		BucketLookup: lookups[cfg.Lookup],
 		MaxRetries:   1,

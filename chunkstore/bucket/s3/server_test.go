@@ -57,7 +57,7 @@ func openBucket(t *testing.T, cfg Config, change ...func(*Config)) *Bucket {
 	for _, c := range change {
 		c(&cfg)
 	}
-	b, err := New(cfg, slog.New(slog.DiscardHandler), prometheus.NewRegistry())
+	b, err := New(cfg, nil, slog.New(slog.DiscardHandler), prometheus.NewRegistry())
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, b.Close()) })
 	return b

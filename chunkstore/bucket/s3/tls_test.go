@@ -77,7 +77,7 @@ func TestUnreadableCertificates(t *testing.T) {
 	} {
 		cfg := validConfig()
 		change(&cfg)
-		_, err := New(cfg, nil, nil)
+		_, err := New(cfg, nil, nil, nil)
 		require.ErrorContains(t, err, name)
 	}
 }

@@ -12,29 +12,32 @@ import (
 )
 
 // Config holds the settings of a Reconciler, which keeps each tenant's list of blocks consistent
-// with the bucket. The callback fields are set in code, not in the configuration file.
+// with the bucket.
 type Config struct {
-	// Owns reports whether this process reconciles the tenant. If it is nil, this process
-	// reconciles all tenants. Owns is called at the start of each scan. A tenant should have one
-	// owner, but having none or two for a while is harmless.
-	Owns func(tenantID string) bool `yaml:"-"`
-	// Stop stops this process' writes for a tenant whose deletion grace period has ended, and
-	// reports whether all of them have stopped. The tenant is not purged until Stop returns true.
-	// Stop may be nil if the process has no other writers.
-	Stop func(tenantID string) (stopped bool) `yaml:"-"`
-	// PurgeExternalObjects deletes the objects of a deleted tenant that are outside its directory, such as
-	// rules. It may be nil.
-	PurgeExternalObjects func(ctx context.Context, tenantID string) error `yaml:"-"`
-	// ClockCheck is called at the start of each scan. If it detects clock skew, the scan deletes no
-	// objects and forgets no removed blocks.
-	ClockCheck wallclock.Check `yaml:"-"`
-
 	ReconcileInterval         time.Duration `yaml:"reconcile_interval"`
 	IdleReconcileInterval     time.Duration `yaml:"idle_reconcile_interval"`
 	DeletionDelay             time.Duration `yaml:"deletion_delay"`
 	BucketIndex               bool          `yaml:"bucket_index"`
 	IdleBucketIndexInterval   time.Duration `yaml:"idle_bucket_index_interval"`
 	TenantDeletionGracePeriod time.Duration `yaml:"tenant_deletion_grace_period"`
+}
+
+// Options holds the values and dependencies that the application provides to a Reconciler.
+type Options struct {
+	// Owns reports whether this process reconciles the tenant. If it is nil, this process
+	// reconciles all tenants. Owns is called at the start of each scan. A tenant should have one
+	// owner, but having none or two for a while is harmless.
+	Owns func(tenantID string) bool
+	// Stop stops this process' writes for a tenant whose deletion grace period has ended, and
+	// reports whether all of them have stopped. The tenant is not purged until Stop returns true.
+	// Stop may be nil if the process has no other writers.
+	Stop func(tenantID string) (stopped bool)
+	// PurgeExternalObjects deletes the objects of a deleted tenant that are outside its directory, such as
+	// rules. It may be nil.
+	PurgeExternalObjects func(ctx context.Context, tenantID string) error
+	// ClockCheck is called at the start of each scan. If it detects clock skew, the scan deletes no
+	// objects and forgets no removed blocks.
+	ClockCheck wallclock.Check
 }
 
 // RegisterFlags registers the flags and sets the defaults.

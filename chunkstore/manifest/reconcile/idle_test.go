@@ -49,7 +49,7 @@ func TestIdleTenantRequestBudget(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
 		bkt := idleTenantBucket(t, simulated)
 		owner := manifest.NewOwner(bkt, time.Now, discardLogger(), nil)
-		r, err := New(defaultConfig(), bkt, owner, time.Now, discardLogger(), nil)
+		r, err := New(defaultConfig(), Options{}, bkt, owner, time.Now, discardLogger(), nil)
 		require.NoError(t, err)
 		s := r.Service()
 		require.NoError(t, s.Start(t.Context()))
@@ -85,7 +85,7 @@ func newDefaultFixture(t *testing.T) (*fixture, *countbucket.Bucket) {
 	f := newFixture(t)
 	counted := countbucket.New(f.bkt)
 	o := newOwner(counted, f.clock)
-	r, err := New(defaultConfig(), counted, o, f.now, discardLogger(), nil)
+	r, err := New(defaultConfig(), Options{}, counted, o, f.now, discardLogger(), nil)
 	require.NoError(t, err)
 	f.o, f.r = o, r
 	return f, counted

@@ -67,6 +67,7 @@ const (
 // same objects for deletion.
 type Reconciler struct {
 	cfg     Config
+	opts    Options
 	bkt     bucket.Bucket
 	owner   *manifest.Owner
 	now     func() time.Time
@@ -110,14 +111,15 @@ type tenantState struct {
 // This process must make all manifest changes through the given manifest.Owner. That is how the
 // Reconciler learns of a change and updates the Cortex-compatible bucket index.
 func New(
-	cfg Config, bkt bucket.Bucket, owner *manifest.Owner, now func() time.Time, log *slog.Logger,
+	cfg Config, opts Options, bkt bucket.Bucket, owner *manifest.Owner, now func() time.Time, log *slog.Logger,
 	reg prometheus.Registerer,
 ) (*Reconciler, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
 	r := &Reconciler{
-		cfg: cfg, bkt: bkt, owner: owner, now: now, log: log, metrics: newMetrics(reg),
+		cfg: cfg, opts: opts,
+		bkt: bkt, owner: owner, now: now, log: log, metrics: newMetrics(reg),
 		marks:   tenantdeletion.NewMarkCache(bkt),
 		tenants: map[string]*tenantState{}, changed: map[string]struct{}{}, wakeup: make(chan struct{}, 1),
 	}
@@ -181,8 +183,8 @@ func (r *Reconciler) Scan(ctx context.Context, spread time.Duration) error {
 		return err
 	}
 
-	if r.cfg.Owns != nil {
-		tenants = slices.DeleteFunc(tenants, func(id string) bool { return !r.cfg.Owns(id) })
+	if r.opts.Owns != nil {
+		tenants = slices.DeleteFunc(tenants, func(id string) bool { return !r.opts.Owns(id) })
 	}
 	r.retainTenants(tenants)
 	rand.Shuffle(len(tenants), func(i, j int) { tenants[i], tenants[j] = tenants[j], tenants[i] })
@@ -214,7 +216,7 @@ type scanTime struct {
 // be old enough according to both clocks.
 func (r *Reconciler) currentScanTime(ctx context.Context) (scanTime, error) {
 	now := r.now()
-	skewed := !r.cfg.ClockCheck.Trusts(now)
+	skewed := !r.opts.ClockCheck.Trusts(now)
 	err := r.bkt.Put(ctx, clockKey, bytes.NewReader(nil), 0)
 	var o bucket.Object
 	if err == nil {

@@ -143,7 +143,7 @@ func TestConfig(t *testing.T) {
 	err := c.Validate()
 	require.ErrorContains(t, err, "reconcile_interval is 1ms")
 	require.ErrorContains(t, err, "deletion_delay is -1m")
-	_, err = New(c, nil, nil, nil, nil, nil)
+	_, err = New(c, Options{}, nil, nil, nil, nil, nil)
 	require.Error(t, err)
 }
 
@@ -152,7 +152,7 @@ func TestConfig(t *testing.T) {
 func TestScanSkipsTenantsOwnedElsewhere(t *testing.T) {
 	f := newFixture(t)
 	owned := "mine"
-	f.r.cfg.Owns = func(tenantID string) bool { return tenantID == owned }
+	f.r.opts.Owns = func(tenantID string) bool { return tenantID == owned }
 	f.put(spec{n: 0, tenant: "mine", writer: compactor})
 	f.put(spec{n: 0, tenant: "theirs", writer: compactor})
 	f.scan()
@@ -160,7 +160,7 @@ func TestScanSkipsTenantsOwnedElsewhere(t *testing.T) {
 	owned = "nobody's"
 	f.scan()
 	require.Zero(t, f.excludedCount(excludedUncovered))
-	f.r.cfg.Owns = nil
+	f.r.opts.Owns = nil
 	f.scan()
 	require.Equal(t, 2, f.excludedCount(excludedUncovered))
 }

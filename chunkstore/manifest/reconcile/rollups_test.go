@@ -47,9 +47,9 @@ func TestScanDeletesUnlistedRollups(t *testing.T) {
 	put(t, f.bkt, uploading+block.SegmentName(2), "chunks")
 	require.Equal(t, []int{2, 0, 2}, objectsAfter(time.Hour))
 
-	f.r.cfg.ClockCheck = func(time.Time) error { return errors.New("clock skew") }
+	f.r.opts.ClockCheck = func(time.Time) error { return errors.New("clock skew") }
 	require.Equal(t, []int{2, 0, 2}, objectsAfter(72*time.Hour))
-	f.r.cfg.ClockCheck = nil
+	f.r.opts.ClockCheck = nil
 	objectsAfter(time.Minute)
 	require.Equal(t, []int{2, 0, 0}, objectsAfter(2*time.Hour))
 

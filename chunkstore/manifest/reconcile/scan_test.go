@@ -43,7 +43,7 @@ func (f *fixture) reconciler(o *manifest.Owner) *Reconciler {
 		DeletionDelay:             2 * time.Hour,
 		BucketIndex:               true,
 	}
-	r, err := New(cfg, f.bkt, o, f.now, discardLogger(), nil)
+	r, err := New(cfg, Options{}, f.bkt, o, f.now, discardLogger(), nil)
 	require.NoError(f.t, err)
 	return r
 }

@@ -42,7 +42,7 @@ func (r *Reconciler) scanDeletedTenant(
 		t.purgeFinished = false
 		return true, r.advanceDeletion(ctx, tenantID, t, m, pending, now)
 	case !t.purgeFinished:
-		_, err = tenantdeletion.Purge(ctx, r.bkt, r.owner, tenantID, now.Time, r.cfg.PurgeExternalObjects, r.log)
+		_, err = tenantdeletion.Purge(ctx, r.bkt, r.owner, tenantID, now.Time, r.opts.PurgeExternalObjects, r.log)
 		t.purgeFinished = err == nil
 	}
 	return false, err
@@ -93,11 +93,11 @@ func (r *Reconciler) advanceDeletion(
 	if now.clockSkewed || now.UnixMilli() < m.TenantDeletion.GraceUntil {
 		return nil
 	}
-	if r.cfg.Stop != nil && !r.cfg.Stop(tenantID) {
+	if r.opts.Stop != nil && !r.opts.Stop(tenantID) {
 		r.log.Info("tenant purge is waiting for writes to stop before it deletes the tenant's data", "tenant", tenantID)
 		return nil
 	}
-	finished, err := tenantdeletion.Purge(ctx, r.bkt, r.owner, tenantID, now.Time, r.cfg.PurgeExternalObjects, r.log)
+	finished, err := tenantdeletion.Purge(ctx, r.bkt, r.owner, tenantID, now.Time, r.opts.PurgeExternalObjects, r.log)
 	if finished {
 		t.purgeFinished = true
 		r.metrics.purged.Inc()

@@ -73,7 +73,7 @@ func TestTenantDeletionCancelledByOtherProcess(t *testing.T) {
 func TestPurgeWaitsForWriters(t *testing.T) {
 	f := newFixture(t)
 	writing, stopCalls := true, 0
-	f.r.cfg.Stop = func(id string) bool { stopCalls++; return id == testTenant && !writing }
+	f.r.opts.Stop = func(id string) bool { stopCalls++; return id == testTenant && !writing }
 	f.add(spec{n: 0})
 	_, err := f.requests().Delete(t.Context(), testTenant)
 	require.NoError(t, err)
@@ -156,7 +156,7 @@ func TestRebuildExcludesLateBlockOfDeletedTenant(t *testing.T) {
 func TestNothingIsDeletedDuringClockSkew(t *testing.T) {
 	const jump = 400 * 24 * time.Hour
 	f := newFixture(t)
-	f.r.cfg.ClockCheck = func(now time.Time) error {
+	f.r.opts.ClockCheck = func(now time.Time) error {
 		if now.After(start.Add(jump)) {
 			return errors.New("jumped")
 		}
@@ -179,6 +179,6 @@ func TestNothingIsDeletedDuringClockSkew(t *testing.T) {
 	f.scan()
 	f.requireListed(1)
 
-	f.r.cfg.ClockCheck = nil // Trust the clock again.
+	f.r.opts.ClockCheck = nil // Trust the clock again.
 	require.NotZero(t, f.scan().TenantDeletion.FinishedAt)
 }

@@ -67,11 +67,11 @@ import (
 
 // App is a Duramen process with all its components. New builds it, and Run starts and stops it.
 type App struct {
+	environment
+
 	cfg       Config
 	log       *slog.Logger
 	level     *slog.LevelVar
-	reg       registry
-	build     version.Info
 	startTime time.Time
 
 	// The wiring table builds these components. A field is nil if no role of the process needs it.
@@ -139,6 +139,18 @@ type builtComponent struct {
 	service *service.Service
 }
 
+// environment holds the dependencies of an App that tests replace.
+type environment struct {
+	reg   registry
+	build version.Info
+	// volumeSpace reports the space on the ingester's volume. If it is nil, the real volume applies.
+	volumeSpace func(dir string) (free, size int64, err error)
+}
+
+func defaultEnvironment() environment {
+	return environment{reg: prometheus.NewRegistry(), build: version.Read()}
+}
+
 // registry is a Prometheus registry. It is an interface so that tests can observe registrations.
 type registry interface {
 	prometheus.Registerer
@@ -148,16 +160,16 @@ type registry interface {
 // New builds all components of the configured roles, without starting them. It locks the data
 // directory and opens the bucket. Log messages are written to logOutput.
 func New(cfg Config, logOutput io.Writer) (*App, error) {
-	return newApp(cfg, logOutput, prometheus.NewRegistry(), version.Read())
+	return newApp(cfg, logOutput, defaultEnvironment())
 }
 
-func newApp(cfg Config, logOutput io.Writer, reg registry, build version.Info) (*App, error) {
+func newApp(cfg Config, logOutput io.Writer, env environment) (*App, error) {
 	log, level, err := logging.New(cfg.Log, logOutput)
 	if err != nil {
 		return nil, err
 	}
 
-	a := &App{cfg: cfg, log: log, level: level, reg: reg, build: build, startTime: time.Now()}
+	a := &App{environment: env, cfg: cfg, log: log, level: level, startTime: time.Now()}
 	a.reg.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	registerBuildInfo(a.reg, a.build)
 	a.healthMetrics = prometheus.NewRegistry()

@@ -83,7 +83,7 @@ func startNode(t *testing.T, cfg Config) *node {
 func startBuild(t *testing.T, cfg Config, build version.Info) *node {
 	t.Helper()
 	log := &logBuffer{}
-	a, err := newApp(cfg, log, prometheus.NewRegistry(), build)
+	a, err := newApp(cfg, log, environment{reg: prometheus.NewRegistry(), build: build})
 	require.NoError(t, err)
 	ctx, cancel := context.WithCancel(t.Context())
 	n := &node{

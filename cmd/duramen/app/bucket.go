@@ -32,12 +32,14 @@ func buildBucket(a *App) (_ *service.Service, err error) {
 
 	cfg := a.cfg.Bucket
 	cfg.S3.UploadBufferBytes = a.memory.Bytes(memory.Uploads)
+
+	var onDate func(time.Time)
 	address, _ := netip.ParseAddrPort(cfg.S3.Endpoint)
 	// A local endpoint shares this host's clock.
 	if !address.Addr().IsLoopback() && !strings.HasPrefix(cfg.S3.Endpoint, "localhost") {
-		cfg.S3.Date = func(date time.Time) { a.clock.Observe("the bucket", date, time.Now(), false) }
+		onDate = func(date time.Time) { a.clock.Observe("the bucket", date, time.Now(), false) }
 	}
-	a.bucket, err = backend.New(cfg, a.cfg.bucketDir(), a.logger("bucket"), a.reg)
+	a.bucket, err = backend.New(cfg, a.cfg.bucketDir(), onDate, a.logger("bucket"), a.reg)
 	if err != nil {
 		return nil, err
 	}

@@ -40,19 +40,23 @@ func buildRing(a *App) (*service.Service, error) {
 	}
 
 	self := gossip.Instance{
-		ID: id, Zone: a.cfg.Ring.InstanceZone, StorageID: a.dataDir.StorageID(), Version: a.build.Version,
-		Features: a.build.Features(),
+		ID:        id,
+		Roles:     a.cfg.ringRoles(),
+		Zone:      a.cfg.Ring.InstanceZone,
+		StorageID: a.dataDir.StorageID(),
+		Version:   a.build.Version,
+		Features:  a.build.Features(),
+		Clock:     a.clock,
 	}
 	self.Address, self.HTTPAddress = a.addresses()
-	self.Roles = a.cfg.ringRoles()
-	cfg := a.cfg.Memberlist
-	cfg.Clock = a.clock
 	if a.cfg.hasRole(roleIngester) {
-		cfg.NewClusterID, self.BootID = a.newClusterID, a.bootID()
+		self.NewClusterID = a.newClusterID
+		self.BootID = a.bootID()
 	}
+
 	ringCfg := a.cfg.Ring.Config
 	ringCfg.OutOfOrderTimeWindow = a.cfg.Limits.OutOfOrderTimeWindow
-	a.ring, err = gossip.New(cfg, ringCfg, self, filepath.Join(a.dataDir.Path(), "ring"), time.Now,
+	a.ring, err = gossip.New(a.cfg.Memberlist, ringCfg, self, filepath.Join(a.dataDir.Path(), "ring"), time.Now,
 		a.logger("ring"), a.reg)
 	if err != nil {
 		return nil, err

@@ -9,6 +9,8 @@ import (
 	"github.com/duramendb/duramen/chunkstore/bucket/backend"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/compactor"
+	"github.com/duramendb/duramen/compactor/lending"
+	"github.com/duramendb/duramen/compactor/plan"
 	"github.com/duramendb/duramen/internal/fsutil"
 	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/internal/service"
@@ -19,29 +21,31 @@ import (
 // that component reports problems in the bucket to the compactor. It must also run after the
 // ingester is built, if this process has one.
 func buildCompactor(a *App) (_ *service.Service, err error) {
-	cfg := a.cfg.Compactor
-	cfg.Dir = filepath.Join(a.dataDir.Path(), "compactor")
-	cfg.Writer = manifest.CompactorWriter + a.dataDir.StorageID()
-	cfg.ClockCheck, cfg.ObjectDeleteDelay = a.clock.Check, a.cfg.Manifest.DeletionDelay+time.Hour
-	cfg.MemoryBytes = a.memory.Bytes(memory.Compaction)
-	cfg.FormatLevel = a.guardedBucket.FormatLevel
+	opts := compactor.Options{
+		Dir:               filepath.Join(a.dataDir.Path(), "compactor"),
+		Writer:            manifest.CompactorWriter + a.dataDir.StorageID(),
+		MinFreeBytes:      compactorMinFree(a.dataDir.Path(), a.cfg.Ingester.MinFreeBytes),
+		MemoryBytes:       a.memory.Bytes(memory.Compaction),
+		ObjectDeleteDelay: a.cfg.Manifest.DeletionDelay + time.Hour,
+		RewriteDelay:      plan.DefaultRewriteDelay,
+		ClockCheck:        a.clock.Check,
+		FormatLevel:       a.guardedBucket.FormatLevel,
+		Problems:          a.reconciler,
+	}
 	if a.ring != nil {
-		cfg.Ordinals = func() map[string]int { return a.ring.Ring().StorageOrdinals() }
+		opts.Ordinals = func() map[string]int { return a.ring.Ring().StorageOrdinals() }
+		opts.Peers = func() []lending.Peer { return lending.Peers(a.ring.Ring(), a.instanceID) }
+		opts.Conns = a.peers
 	}
 	if a.cfg.Bucket.Backend == backend.Filesystem {
-		cfg.BucketDir = cmp.Or(a.cfg.Bucket.Filesystem.Directory, a.cfg.bucketDir())
-		cfg.BucketMinFreeBytes = compactorMinFree(cfg.BucketDir, a.cfg.Ingester.MinFreeBytes)
+		opts.BucketDir = cmp.Or(a.cfg.Bucket.Filesystem.Directory, a.cfg.bucketDir())
+		opts.BucketMinFreeBytes = compactorMinFree(opts.BucketDir, a.cfg.Ingester.MinFreeBytes)
 	}
-	cfg.MinFreeBytes = compactorMinFree(a.dataDir.Path(), a.cfg.Ingester.MinFreeBytes)
 
-	a.compactor, err = compactor.New(
-		cfg, a.guardedBucket, a.manifests, a.limits, compactorCluster{a}, time.Now, a.logger("compactor"), a.reg)
+	a.compactor, err = compactor.New(a.cfg.Compactor, opts, a.guardedBucket, a.manifests, a.limits,
+		compactorCluster{a}, time.Now, a.logger("compactor"), a.reg)
 	if err != nil {
 		return nil, err
-	}
-	a.compactor.SetProblemSource(a.reconciler)
-	if a.ring != nil {
-		a.compactor.EnableLending(a.peers, a.ring.Ring, a.instanceID)
 	}
 	return a.compactor.Service(), nil
 }

@@ -247,18 +247,19 @@ func newDrill(t *testing.T, s3 *s3test.Server) *drill {
 		"-bucket.backend=s3", "-bucket.s3.endpoint="+d.bucket.Address(), "-bucket.s3.insecure",
 		"-bucket.s3.bucket-name="+s3.NewBucket(t), "-bucket.s3.region="+s3test.Region,
 		"-bucket.s3.access-key-id="+s3test.AccessKey, "-bucket.s3.secret-access-key="+s3test.SecretKey)
-	d.cfg.Ingester.VolumeSpace = func(string) (free, size int64, err error) {
+	return d
+}
+
+func (d *drill) start() {
+	env := defaultEnvironment()
+	env.volumeSpace = func(string) (free, size int64, err error) {
 		if d.diskFull.Load() {
 			return 0, 100 << 30, nil
 		}
 		return 50 << 30, 100 << 30, nil
 	}
-	return d
-}
-
-func (d *drill) start() {
 	var err error
-	d.App, err = New(d.cfg, d.log)
+	d.App, err = newApp(d.cfg, d.log, env)
 	require.NoError(d.t, err)
 	listener := slices.IndexFunc(d.components, func(p builtComponent) bool { return p.name == "http server" })
 	d.components[listener].service = service.NewService("http server", service.Phases{})

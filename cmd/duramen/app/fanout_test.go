@@ -61,9 +61,16 @@ func replicaIngester(t testing.TB, clock func() time.Time) *ingester.Ingester {
 	t.Helper()
 	objects, log := bucket.NewInMemory(), slog.New(slog.DiscardHandler)
 	i, err := ingester.New(ingester.Config{
-		Dir: filepath.Join(t.TempDir(), "ingester"), InventoryDir: t.TempDir(),
-		Writer: "test", WALSync: ingester.SyncInterval, WALCompression: "none",
-		MinFreeBytes: 1, IdleTimeout: time.Hour, LocalRetentionPeriod: 12 * time.Hour, ShipInterval: time.Hour,
+		WALSync:              ingester.SyncInterval,
+		WALCompression:       "none",
+		MinFreeBytes:         1,
+		IdleTimeout:          time.Hour,
+		LocalRetentionPeriod: 12 * time.Hour,
+		ShipInterval:         time.Hour,
+	}, ingester.Options{
+		Dir:          filepath.Join(t.TempDir(), "ingester"),
+		InventoryDir: t.TempDir(),
+		Writer:       "test",
 	}, objects, manifest.NewOwner(objects, clock, log, nil), fixedLimits{}, clock, log, prometheus.NewRegistry())
 	require.NoError(t, err)
 	s := i.Service()
@@ -137,7 +144,7 @@ func newReplicasPerZone(t testing.TB, clock func() time.Time, each int) *replica
 	r.ring = ring.New(ring.Config{}, entries, time.Now())
 	var conns grpcpool.Config
 	conns.RegisterFlags(flag.NewFlagSet("", flag.PanicOnError))
-	pool, err := grpcpool.New(conns, log, nil)
+	pool, err := grpcpool.New(conns, nil, log, nil)
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, pool.Close()) })
 	r.client = rpc.NewReadClient(pool, nil)

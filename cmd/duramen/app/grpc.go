@@ -71,12 +71,12 @@ func buildGRPC(a *App) (*service.Service, error) {
 }
 
 // openPeerPool creates the pool of gRPC connections to other processes.
-func (a *App) openPeerPool() (err error) {
-	cfg := a.cfg.GRPCClient
-	if cfg.ClusterKeys, err = a.cfg.Memberlist.Keys(); err != nil {
+func (a *App) openPeerPool() error {
+	keys, err := a.cfg.Memberlist.Keys()
+	if err != nil {
 		return err
 	}
-	if a.peers, err = grpcpool.New(cfg, a.logger("peers"), a.reg); err != nil {
+	if a.peers, err = grpcpool.New(a.cfg.GRPCClient, keys, a.logger("peers"), a.reg); err != nil {
 		return err
 	}
 	a.onClose(a.peers.Close)

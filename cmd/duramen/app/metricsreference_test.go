@@ -171,7 +171,7 @@ func registeredMetrics(cfg Config) (_ []metricInfo, err error) {
 	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
 	cfg.DataDir = dir
 	reg := &describingRegistry{Registry: prometheus.NewRegistry()}
-	a, err := newApp(cfg, io.Discard, reg, version.Read())
+	a, err := newApp(cfg, io.Discard, environment{reg: reg, build: version.Read()})
 	if err != nil {
 		return nil, err
 	}

@@ -20,13 +20,25 @@ import (
 // buildRuler builds the ruler. On a single node it evaluates all rule groups, and in a cluster the
 // groups that the ring assigns to it.
 func buildRuler(a *App) (_ *service.Service, err error) {
-	cfg := a.cfg.Ruler.Evaluation
-	cfg.Dir, cfg.Parser = filepath.Join(a.dataDir.Path(), "ruler"), a.querier.Parser()
-	cfg.ExternalURL, cfg.SelfMonitoringTenant = a.notifier.ExternalURL, ownmetrics.Tenant
-	store := rulerStore{a.querier, ruleresults.New(a.distributor), a.recentMetrics, ownmetrics.NewCommitGate()}
-	a.onClose(func() error { store.ownCommits.Wait(); return nil })
-	a.ruler, err = ruler.New(cfg, a.rules, a.rulerCluster, store, a.notifier, a.limits, time.Now,
-		a.logger("ruler"), a.reg)
+	opts := ruler.Options{
+		Dir:                  filepath.Join(a.dataDir.Path(), "ruler"),
+		SelfMonitoringTenant: ownmetrics.Tenant,
+		Parser:               a.querier.Parser(),
+		ExternalURL:          a.notifier.ExternalURL,
+	}
+	store := rulerStore{
+		Querier:    a.querier,
+		Writer:     ruleresults.New(a.distributor),
+		recent:     a.recentMetrics,
+		ownCommits: ownmetrics.NewCommitGate(),
+	}
+	a.onClose(func() error {
+		store.ownCommits.Wait()
+		return nil
+	})
+
+	a.ruler, err = ruler.New(a.cfg.Ruler.Evaluation, opts, a.rules, a.rulerCluster, store, a.notifier, a.limits,
+		time.Now, a.logger("ruler"), a.reg)
 	if err != nil {
 		return nil, err
 	}

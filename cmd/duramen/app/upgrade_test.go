@@ -34,7 +34,7 @@ func (n *node) upgradeStatus() (s admin.UpgradeStatus) {
 // requireRefusesToStart checks that a process exits because the bucket is too new.
 func requireRefusesToStart(t *testing.T, cfg Config, build version.Info) {
 	t.Helper()
-	a, err := newApp(cfg, io.Discard, prometheus.NewRegistry(), build)
+	a, err := newApp(cfg, io.Discard, environment{reg: prometheus.NewRegistry(), build: build})
 	require.NoError(t, err)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()

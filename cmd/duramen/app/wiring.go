@@ -124,34 +124,43 @@ func buildManifests(a *App) (*service.Service, error) {
 	return nil, nil
 }
 
-func buildReconciler(a *App) (*service.Service, error) {
-	cfg := a.cfg.Manifest
-	cfg.ClockCheck = a.clock.Check
-	cfg.Owns = func(id string) bool {
-		_, local := compactorCluster{a}.Owner(id)
-		return local
+func buildReconciler(a *App) (_ *service.Service, err error) {
+	opts := reconcile.Options{
+		Owns: func(id string) bool {
+			_, local := compactorCluster{a}.Owner(id)
+			return local
+		},
+		Stop:                 func(id string) bool { return a.compactor == nil || a.compactor.Stop(id) },
+		PurgeExternalObjects: a.purgeExternalObjects,
+		ClockCheck:           a.clock.Check,
 	}
-	cfg.Stop = func(id string) bool { return a.compactor == nil || a.compactor.Stop(id) }
-	// A compactor without the querier role has no rule store, so it gets its own. Purge needs
-	// neither limits nor a parser.
-	rules := rulestore.New(a.guardedBucket, nil, nil, time.Now, a.logger("rules"), nil)
-	cfg.PurgeExternalObjects = func(ctx context.Context, id string) error {
-		return errors.Join(rules.Purge(ctx, id), metricusage.Purge(ctx, a.guardedBucket, id),
-			pushgateway.Purge(ctx, a.guardedBucket, id), metricmetadata.Purge(ctx, a.guardedBucket, id))
-	}
-
-	r, err := reconcile.New(cfg, a.guardedBucket, a.manifests, time.Now, a.logger("reconciler"), a.reg)
+	a.reconciler, err = reconcile.New(a.cfg.Manifest, opts, a.guardedBucket, a.manifests, time.Now,
+		a.logger("reconciler"), a.reg)
 	if err != nil {
 		return nil, err
 	}
 
-	a.reconciler = r
-	a.tenantDeletions = tenantdeletion.NewRequests(a.guardedBucket, a.manifests, cfg.TenantDeletionGracePeriod, func() {
+	notifyIngester := func() {
 		if a.ingester != nil {
 			a.ingester.CheckTenantDeletions()
 		}
-	})
-	return r.Service(), nil
+	}
+	a.tenantDeletions = tenantdeletion.NewRequests(a.guardedBucket, a.manifests,
+		a.cfg.Manifest.TenantDeletionGracePeriod, notifyIngester)
+	return a.reconciler.Service(), nil
+}
+
+// purgeExternalObjects deletes the objects of a deleted tenant that are outside its directory.
+func (a *App) purgeExternalObjects(ctx context.Context, tenantID string) error {
+	// A compactor without the querier role has no rule store, so it gets its own. Purge needs
+	// neither limits nor a parser.
+	rules := rulestore.New(a.guardedBucket, nil, nil, time.Now, a.logger("rules"), nil)
+	return errors.Join(
+		rules.Purge(ctx, tenantID),
+		metricusage.Purge(ctx, a.guardedBucket, tenantID),
+		pushgateway.Purge(ctx, a.guardedBucket, tenantID),
+		metricmetadata.Purge(ctx, a.guardedBucket, tenantID),
+	)
 }
 
 func buildLimits(a *App) (_ *service.Service, err error) {
@@ -162,16 +171,23 @@ func buildLimits(a *App) (_ *service.Service, err error) {
 }
 
 func buildIngester(a *App) (_ *service.Service, err error) {
-	cfg := a.cfg.Ingester
-	cfg.Dir, cfg.InventoryDir = a.dataDir.IngesterDir(), filepath.Join(a.dataDir.Path(), "inventory")
-	cfg.Writer = "ingester/" + a.dataDir.StorageID()
-	cfg.Tracing, cfg.ClockCheck = a.tracing, a.clock.Check
+	opts := ingester.Options{
+		Dir:          a.dataDir.IngesterDir(),
+		InventoryDir: filepath.Join(a.dataDir.Path(), "inventory"),
+		Writer:       "ingester/" + a.dataDir.StorageID(),
+		Tracing:      a.tracing,
+		ClockCheck:   a.clock.Check,
+		VolumeSpace:  a.volumeSpace,
+	}
 	var limits ingester.Limits = a.limits
 	if a.ring != nil {
 		limits = locallimits.ForIngester(a.limits, a.ring, a.instanceID)
-		cfg.ReportLoss, cfg.Replicated = a.ring.ReportLoss, a.ring.Ring().Quorum() > 1
+		opts.ReportLoss = a.ring.ReportLoss
+		opts.Replicated = a.ring.Ring().Quorum() > 1
 	}
-	a.ingester, err = ingester.New(cfg, a.guardedBucket, a.manifests, limits, time.Now, a.logger("ingester"), a.reg)
+
+	a.ingester, err = ingester.New(a.cfg.Ingester, opts, a.guardedBucket, a.manifests, limits, time.Now,
+		a.logger("ingester"), a.reg)
 	if err != nil {
 		return nil, err
 	}
@@ -186,6 +202,7 @@ func buildHAVoter(a *App) (*service.Service, error) {
 func buildStore(a *App) (_ *service.Service, err error) {
 	opts := bucketstore.Options{
 		Dir:                 filepath.Join(a.dataDir.Path(), "chunkstore"),
+		MinFreeBytes:        diskCacheMinFree(&a.cfg, a.dataDir.Path()),
 		LocalBucket:         a.cfg.Bucket.Backend == backend.Filesystem,
 		DirectoryCacheBytes: a.memory.Bytes(memory.IndexDirectories),
 		PageCacheBytes:      a.memory.Bytes(memory.IndexPages),
@@ -195,7 +212,7 @@ func buildStore(a *App) (_ *service.Service, err error) {
 	if cfg.DiskCache.MaxBytes == cache.AutoDiskBytes && opts.LocalBucket {
 		cfg.DiskCache.MaxBytes = 0 // Caching a bucket that is on a local disk has no benefit.
 	}
-	cfg.DiskCache.MinFreeBytes = diskCacheMinFree(&a.cfg, a.dataDir.Path())
+
 	a.store, err = bucketstore.Open(cfg, opts, a.guardedBucket, a.manifests, a.limits, time.Now,
 		a.logger("chunkstore"), a.reg)
 	if err != nil {
@@ -276,16 +293,19 @@ func buildDistributor(a *App) (_ *service.Service, err error) {
 		push, limits = a.replicator, locallimits.ForDistributor(a.limits, a.ring, role)
 	}
 
+	opts := distributor.Options{
+		Clock:     a.clock,
+		Clustered: a.ring != nil,
+		HATracker: hapair.NewTracker(a.members, a.limits, a.reg),
+	}
+	a.onClose(opts.HATracker.Close)
+
 	cfg := a.cfg.Distributor
 	cfg.SeriesCacheBytes = a.memory.Bytes(memory.SeriesCache)
-	a.distributor, err = distributor.New(cfg, push, limits, a.inflight, a.logger("distributor"), a.reg)
+	a.distributor, err = distributor.New(cfg, opts, push, limits, a.inflight, a.logger("distributor"), a.reg)
 	if err != nil {
 		return nil, err
 	}
-	a.distributor.SetClock(a.clock, a.ring != nil)
-	tracker := hapair.NewTracker(a.members, a.limits, a.reg)
-	a.onClose(tracker.Close)
-	a.distributor.SetHATracker(tracker)
 	rulercluster.HandleWriteStatus(a.members, a.distributor.WriteStatus)
 	return service.NewService("distributor", service.Phases{Running: a.watchReadiness}), nil
 }

@@ -18,10 +18,12 @@ import (
 )
 
 // startWithoutListener starts a node that can run in a synctest bubble, and returns its stop function.
-func startWithoutListener(t *testing.T, cfg Config) (*node, func()) {
+func startWithoutListener(t *testing.T, cfg Config, volumeSpace func(string) (int64, int64, error)) (*node, func()) {
+	env := defaultEnvironment()
+	env.volumeSpace = volumeSpace
 	n := &node{t: t, log: &logBuffer{}, url: "http://localhost"}
 	var err error
-	n.App, err = New(cfg, n.log)
+	n.App, err = newApp(cfg, n.log, env)
 	require.NoError(t, err)
 	listener := slices.IndexFunc(n.components, func(p builtComponent) bool { return p.name == "http server" })
 	n.components[listener].service = service.NewService("http server", service.Phases{})
@@ -47,7 +49,7 @@ func TestRulesWaitForTheBacklog(t *testing.T) {
 				{record: heartbeats, expr: "sum(count_over_time(heartbeat[1m])) or vector(0)"}]}]`)
 			cfg := testConfig(t.TempDir(), "-ruler.rule-files="+file)
 			var diskFull atomic.Bool
-			cfg.Ingester.VolumeSpace = func(string) (free, size int64, err error) {
+			volumeSpace := func(string) (free, size int64, err error) {
 				if diskFull.Load() {
 					return 0, 100 << 30, nil
 				}
@@ -55,7 +57,7 @@ func TestRulesWaitForTheBacklog(t *testing.T) {
 			}
 
 			faketime.Test(t, func(t *testing.T) {
-				n, stop := startWithoutListener(t, cfg)
+				n, stop := startWithoutListener(t, cfg, volumeSpace)
 				defer func() { stop() }()
 				next := time.Now()
 				// send acts as a remote-write client for the duration d. It retries failed writes
@@ -73,7 +75,7 @@ func TestRulesWaitForTheBacklog(t *testing.T) {
 				if outage == "restart" {
 					stop()
 					time.Sleep(8 * time.Minute)
-					n, stop = startWithoutListener(t, cfg)
+					n, stop = startWithoutListener(t, cfg, volumeSpace)
 				} else {
 					diskFull.Store(true)
 					send(8 * time.Minute)

@@ -149,7 +149,7 @@ func open(
 		}
 	}
 	log := slog.New(slog.NewTextHandler(env.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn}))
-	store, err := backend.New(cfg, defaultDir, log, nil)
+	store, err := backend.New(cfg, defaultDir, nil, log, nil)
 	if err != nil {
 		return nil, err
 	}

@@ -62,7 +62,7 @@ type store struct {
 // query budget are fractions of memoryBytes.
 func newStore(bkt bucket.Bucket, dir string, memoryBytes, diskBytes int64) (*store, error) {
 	log := slog.New(slog.DiscardHandler)
-	disk, err := cache.OpenDisk(cache.DiskConfig{Dir: dir, MaxBytes: diskBytes}, log, nil)
+	disk, err := cache.OpenDisk(cache.DiskConfig{Dir: dir, MaxBytes: diskBytes}, 0, log, nil)
 	if err != nil {
 		return nil, err
 	}

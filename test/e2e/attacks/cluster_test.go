@@ -167,7 +167,7 @@ func tlsTunnel(t *testing.T, address, key string) string {
 // to a peer that has just failed.
 func plaintextPool(t *testing.T) *grpcpool.Pool {
 	t.Helper()
-	pool, err := grpcpool.New(grpcpool.Config{SilenceTimeout: time.Minute}, slog.New(slog.DiscardHandler), nil)
+	pool, err := grpcpool.New(grpcpool.Config{SilenceTimeout: time.Minute}, nil, slog.New(slog.DiscardHandler), nil)
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, pool.Close()) })
 	return pool

@@ -23,7 +23,7 @@ func (e emulator) open(t *testing.T, address string) bucket.Bucket {
 	t.Helper()
 	cfg, err := backend.ParseURL(e.url(address, e.newBucket(t)))
 	require.NoError(t, err)
-	store, err := backend.New(cfg, "", slog.New(slog.DiscardHandler), nil)
+	store, err := backend.New(cfg, "", nil, slog.New(slog.DiscardHandler), nil)
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, store.Close()) })
 	require.NoError(t, store.Probe(t.Context()))

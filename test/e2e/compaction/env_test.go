@@ -61,7 +61,7 @@ func newTestEnv(t *testing.T) *testEnv {
 	cfg.RegisterFlags(flag.NewFlagSet("", flag.ContinueOnError))
 	cfg.Endpoint, cfg.Insecure, cfg.Region, cfg.BucketName = w.server.Address(), true, s3test.Region, w.bucketName
 	cfg.AccessKeyID, cfg.SecretAccessKey = s3test.AccessKey, s3test.SecretKey
-	b, err := s3.New(cfg, slog.New(slog.DiscardHandler), nil)
+	b, err := s3.New(cfg, nil, slog.New(slog.DiscardHandler), nil)
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, b.Close()) })
 	w.bkt = b

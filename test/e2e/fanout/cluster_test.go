@@ -99,9 +99,16 @@ func newIngester(t *testing.T) *ingester.Ingester {
 		return now.Add(-24 * time.Hour)
 	}
 	i, err := ingester.New(ingester.Config{
-		Dir: filepath.Join(t.TempDir(), "ingester"), InventoryDir: t.TempDir(),
-		Writer: "test", WALSync: ingester.SyncInterval, WALCompression: "none",
-		MinFreeBytes: 1, IdleTimeout: time.Hour, LocalRetentionPeriod: 12 * time.Hour, ShipInterval: time.Hour,
+		WALSync:              ingester.SyncInterval,
+		WALCompression:       "none",
+		MinFreeBytes:         1,
+		IdleTimeout:          time.Hour,
+		LocalRetentionPeriod: 12 * time.Hour,
+		ShipInterval:         time.Hour,
+	}, ingester.Options{
+		Dir:          filepath.Join(t.TempDir(), "ingester"),
+		InventoryDir: t.TempDir(),
+		Writer:       "test",
 	}, bucket.NewInMemory(), &fakeManifest{m: &manifest.Manifest{Tenant: tenantID}}, noLimits{},
 		clock, discardLogger, prometheus.NewRegistry())
 	require.NoError(t, err)
@@ -195,7 +202,7 @@ func newCluster(t *testing.T) *cluster {
 	c.ring = ring.New(ring.Config{ReplicationFactor: zones}, entries, time.Now())
 	var settings grpcpool.Config
 	settings.RegisterFlags(flag.NewFlagSet("", flag.PanicOnError))
-	pool, err := grpcpool.New(settings, discardLogger, nil)
+	pool, err := grpcpool.New(settings, nil, discardLogger, nil)
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, pool.Close()) })
 	c.client = rpc.NewReadClient(pool, nil)

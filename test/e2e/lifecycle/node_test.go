@@ -114,11 +114,11 @@ func startNode(t testing.TB, dir string, bkt bucket.Bucket, c *clock, h *hooks) 
 	limits := tenant.StaticLimits(tenant.DefaultValues())
 	var icfg ingester.Config
 	setDefaults(&icfg)
-	icfg.InventoryDir = dir + "-inventory"
-	icfg.Dir, icfg.Writer, icfg.MinFreeBytes = dir, "lifecycle", 1
+	opts := ingester.Options{Dir: dir, InventoryDir: dir + "-inventory", Writer: "lifecycle"}
+	icfg.MinFreeBytes = 1
 	icfg.ShipInterval = time.Hour // Blocks are only uploaded on a flush or after a head compaction.
 	var err error
-	n.ingester, err = ingester.New(icfg, bkt, n.owner, limits, c.now, log, nil)
+	n.ingester, err = ingester.New(icfg, opts, bkt, n.owner, limits, c.now, log, nil)
 	require.NoError(t, err)
 	var scfg bucketstore.Config
 	setDefaults(&scfg)

@@ -73,7 +73,7 @@ func newS3Store(t testing.TB, seed uint64) (store, *faultproxy.Proxy) {
 	cfg.Endpoint, cfg.Insecure, cfg.Region = proxy.Address(), true, s3test.Region
 	cfg.BucketName, cfg.AccessKeyID, cfg.SecretAccessKey = server.NewBucket(t), s3test.AccessKey, s3test.SecretKey
 	cfg.StallTimeout, cfg.FirstBackoff = stallTimeout, time.Millisecond
-	b, err := s3.New(cfg, slog.New(slog.DiscardHandler), nil)
+	b, err := s3.New(cfg, nil, slog.New(slog.DiscardHandler), nil)
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, b.Close()) })
 	return store{b, func(s storeState) {

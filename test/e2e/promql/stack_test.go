@@ -68,9 +68,9 @@ func newStack(t testing.TB, startTimestamps bool, reads *atomic.Int64) *stack {
 
 	var icfg ingester.Config
 	setDefaults(t, &icfg)
-	icfg.Dir, icfg.InventoryDir = t.TempDir(), t.TempDir()
+	opts := ingester.Options{Dir: t.TempDir(), InventoryDir: t.TempDir()}
 	var err error
-	s.ingester, err = ingester.New(icfg, bkt, owner, limits, time.Now, log, nil)
+	s.ingester, err = ingester.New(icfg, opts, bkt, owner, limits, time.Now, log, nil)
 	require.NoError(t, err)
 	s.ingesterService = s.ingester.Service()
 	require.NoError(t, s.ingesterService.Start(context.Background()))
@@ -93,7 +93,7 @@ func newStack(t testing.TB, startTimestamps bool, reads *atomic.Int64) *stack {
 	setDefaults(t, &dcfg)
 	memory := inflight.New(inflight.Config{MaxBytes: 1 << 30, MaxRequests: 2}, tenant.ClientKey,
 		slog.New(slog.DiscardHandler), nil)
-	d, err := distributor.New(dcfg, s.ingester, limits, memory, log, nil)
+	d, err := distributor.New(dcfg, distributor.Options{}, s.ingester, limits, memory, log, nil)
 	require.NoError(t, err)
 	s.write = tenanttest.Middleware("", d.Handler())
 	t.Cleanup(func() { require.NoError(t, s.Close()) })

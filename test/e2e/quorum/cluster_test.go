@@ -75,10 +75,12 @@ func (n *node) start() {
 	bkt := bucket.NewInMemory()
 	var cfg ingester.Config
 	setDefaults(n.t, &cfg)
-	cfg.Dir, cfg.InventoryDir, cfg.MinFreeBytes = n.dir, n.dir+"-inventory", 1
+	cfg.MinFreeBytes = 1
+	opts := ingester.Options{Dir: n.dir, InventoryDir: n.dir + "-inventory"}
 	values := tenant.DefaultValues()
 	var err error
-	n.ingester, err = ingester.New(cfg, bkt, manifest.NewOwner(bkt, time.Now, log, nil), tenant.StaticLimits(values),
+	n.ingester, err = ingester.New(cfg, opts, bkt, manifest.NewOwner(bkt, time.Now, log, nil),
+		tenant.StaticLimits(values),
 		time.Now, log, prometheus.NewRegistry())
 	require.NoError(n.t, err)
 	n.service = n.ingester.Service()
@@ -156,7 +158,7 @@ func newCluster(t testing.TB, change func(*replication.Config)) *cluster {
 	}
 	c.updateRing()
 	var err error
-	c.pool, err = grpcpool.New(grpcpool.Config{SilenceTimeout: time.Second}, log, nil)
+	c.pool, err = grpcpool.New(grpcpool.Config{SilenceTimeout: time.Second}, nil, log, nil)
 	require.NoError(t, err)
 	cfg := replication.DefaultConfig()
 	if change != nil {
@@ -169,7 +171,7 @@ func newCluster(t testing.TB, change func(*replication.Config)) *cluster {
 	setDefaults(t, &dcfg)
 	memory := inflight.New(inflight.Config{MaxBytes: 1 << 30, MaxRequests: 2}, tenant.ClientKey,
 		slog.New(slog.DiscardHandler), nil)
-	d, err := distributor.New(dcfg, c.replicator, limits, memory, log, c.reg)
+	d, err := distributor.New(dcfg, distributor.Options{}, c.replicator, limits, memory, log, c.reg)
 	require.NoError(t, err)
 	c.distributor, c.results = tenanttest.Middleware("", d.Handler()), ruleresults.New(d)
 	t.Cleanup(c.close)
