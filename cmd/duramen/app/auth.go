@@ -19,9 +19,13 @@ func buildGuard(a *App) (*service.Service, error) {
 		return nil, err
 	}
 	a.guard = auth.NewGuard(a.cfg.Auth, auth.Options{
-		ReloadPeriod: a.cfg.Limits.ReloadPeriod, Now: time.Now, CheckClock: a.clock.Check,
-		ClusterKeys: keys, DefaultTenant: a.cfg.defaultTenant(),
-		AdminAPI: a.cfg.Server.adminEnabled, AdminAPISetting: a.cfg.Server.EnableAdminAPI.String(),
+		ReloadPeriod:    a.cfg.Limits.ReloadPeriod,
+		Now:             time.Now,
+		CheckClock:      a.clock.Check,
+		ClusterKeys:     keys,
+		DefaultTenant:   a.cfg.defaultTenant(),
+		AdminAPI:        a.cfg.Server.adminEnabled,
+		AdminAPISetting: a.cfg.Server.EnableAdminAPI.String(),
 	}, log, a.reg)
 	return a.guard.Service(), nil
 }

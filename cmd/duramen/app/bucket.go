@@ -71,8 +71,9 @@ func (a *App) probeBucket(ctx context.Context) error {
 	probe, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	err := a.verifyBucket(probe)
-	if err == nil || errors.Is(err, bucket.ErrUnconditional) || errors.Is(err, identity.ErrMismatch) ||
-		errors.Is(err, identity.ErrNewerFormat) || ctx.Err() != nil {
+	unusable := errors.Is(err, bucket.ErrUnconditional) || errors.Is(err, identity.ErrMismatch) ||
+		errors.Is(err, identity.ErrNewerFormat)
+	if err == nil || unusable || ctx.Err() != nil {
 		return err
 	}
 	a.logger("bucket").Error("bucket unavailable, starting without it; blocks stay on local disk until it recovers",
@@ -104,11 +105,14 @@ func (a *App) verifyBucket(ctx context.Context) error {
 // directory. Other cluster members learn it from the ingesters through the ring.
 func (a *App) bucketIdentity() (identity.Config, error) {
 	cfg := identity.Config{
-		Create: a.writesManifests(), Former: a.cfg.Bucket.AcceptNewIdentity, Setting: a.cfg.Bucket.LocationSetting(),
+		Create:      a.writesManifests(),
+		Former:      a.cfg.Bucket.AcceptNewIdentity,
+		Setting:     a.cfg.Bucket.LocationSetting(),
+		FormatLevel: a.build.FormatLevel,
 	}
-	cfg.FormatLevel = a.build.FormatLevel
 	if a.cfg.clustered() {
-		cfg.Cluster, cfg.Announce = a.clusterBucket, a.announceBucket
+		cfg.Cluster = a.clusterBucket
+		cfg.Announce = a.announceBucket
 	}
 	if a.cfg.clustered() && !a.writesManifests() {
 		return cfg, nil
@@ -144,7 +148,8 @@ func firstIngesterBucket(snapshot *ring.Ring, self string) (id, by string) {
 		if m.ID != self && m.BucketID == "" {
 			continue
 		}
-		if first.ID == "" || m.Registered < first.Registered || m.Registered == first.Registered && m.ID < first.ID {
+		joinedEarlier := m.Registered < first.Registered || m.Registered == first.Registered && m.ID < first.ID
+		if first.ID == "" || joinedEarlier {
 			first = m
 		}
 	}

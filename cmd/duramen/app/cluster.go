@@ -33,8 +33,8 @@ func buildRing(a *App) (*service.Service, error) {
 		return nil, err
 	}
 	if a.cfg.hasRole(roleIngester) {
-		if err := a.dataDir.CheckZoneOrdinal(a.cfg.Ring.InstanceZone, gossip.OrdinalFromID(id),
-			ingester.UnshippedOnDisk); err != nil {
+		err := a.dataDir.CheckZoneOrdinal(a.cfg.Ring.InstanceZone, gossip.OrdinalFromID(id), ingester.UnshippedOnDisk)
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -128,8 +128,9 @@ func buildMembership(a *App) (*service.Service, error) {
 // prepare-shutdown requests. It starts after the ingester is ACTIVE in the ring, and it stops
 // before all other services.
 func buildIngesterMembership(a *App) (*service.Service, error) {
-	a.membership = membership.New(a.dataDir.Path(), a.ingester, a.ring,
-		func() error { return a.dataDir.SetZoneOrdinal(nil) }, time.Now, a.logger("membership"))
+	releaseOrdinal := func() error { return a.dataDir.SetZoneOrdinal(nil) }
+	a.membership = membership.New(a.dataDir.Path(), a.ingester, a.ring, releaseOrdinal,
+		time.Now, a.logger("membership"))
 	if err := a.membership.LoadPrepared(); err != nil {
 		return nil, err
 	}

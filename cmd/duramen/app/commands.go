@@ -46,8 +46,8 @@ func checkConfig(cfg Config, stdout io.Writer) error {
 
 	// A server starts despite an invalid rule file, so checkFiles does not cover rule files.
 	ruleFiles := rulestore.CheckFiles(cfg.Ruler.RuleFiles, cfg.Querier.RuleParser(), log)
-	if err := errors.Join(cfg.checkFiles(), ruleFiles,
-		settings.InSection("ruler", cfg.Ruler.Notify.CheckFiles())); err != nil {
+	notifyFiles := settings.InSection("ruler", cfg.Ruler.Notify.CheckFiles())
+	if err := errors.Join(cfg.checkFiles(), ruleFiles, notifyFiles); err != nil {
 		return err
 	}
 
@@ -83,8 +83,12 @@ func (c *Config) checkFiles() error {
 // embedded Prometheus, because clients use the version to detect API features.
 func apiBuildInfo(b version.Info) querier.BuildInfo {
 	return querier.BuildInfo{
-		Version: b.Prometheus, Revision: b.Revision, Branch: "duramen-" + b.Version, BuildUser: "duramen",
-		BuildDate: b.Date, GoVersion: runtime.Version(),
+		Version:   b.Prometheus,
+		Revision:  b.Revision,
+		Branch:    "duramen-" + b.Version,
+		BuildUser: "duramen",
+		BuildDate: b.Date,
+		GoVersion: runtime.Version(),
 	}
 }
 

@@ -186,7 +186,9 @@ func allRoles() []string {
 // unknown.
 func expandTarget(name string) []string {
 	named := map[string][]string{
-		roleAll: allRoles(), roleWrite: {roleDistributor, roleIngester}, roleRead: {roleQuerier, roleStoreGateway},
+		roleAll:     allRoles(),
+		roleWrite:   {roleDistributor, roleIngester},
+		roleRead:    {roleQuerier, roleStoreGateway},
 		roleBackend: {roleStoreGateway, roleCompactor, roleRuler},
 	}
 	for _, role := range allRoles() {

@@ -101,3 +101,17 @@ func checkDescriptors(context.Context) error {
 	}
 	return nil
 }
+
+func (a *App) checkClock(context.Context) error { return a.clock.Check(time.Now()) }
+
+func (a *App) checkCredentials(ctx context.Context) error { return a.guard.Check(ctx) }
+
+func (a *App) checkManifests(context.Context) error { return a.manifests.Check() }
+
+func (a *App) checkPeers(context.Context) error { return a.peerSync.CheckPeers() }
+
+func (a *App) checkLimits(ctx context.Context) error { return a.limits.Check(ctx) }
+
+func (a *App) checkIngester(ctx context.Context) error { return a.ingester.Check(ctx) }
+
+func (a *App) checkMetricUsage(context.Context) error { return a.usage.Check() }

@@ -57,7 +57,9 @@ func (a *App) unlessRoleMissing(access httpserver.Middleware) httpserver.Middlew
 // does not run, or resembles a common mistake.
 func (a *App) notFound(w http.ResponseWriter, r *http.Request) {
 	path := r.URL.Path
-	hint, grpc := "see / for an overview", strings.HasPrefix(path, "/opentelemetry.proto.")
+	grpc := strings.HasPrefix(path, "/opentelemetry.proto.")
+
+	hint := "see / for an overview"
 	switch role, missing := a.roleOf(path); {
 	case missing:
 		hint = "this instance does not run the role " + role + "; send the request to an instance that does"

@@ -42,10 +42,12 @@ func (a *App) pageRoutes() []route {
 // serveAbout serves / on a process without the web UI. It shows the version, the roles, the
 // readiness and where to find the UI.
 func (a *App) serveAbout(w http.ResponseWriter, r *http.Request) {
-	state, pages := "ready", "any instance with the querier role"
+	state := "ready"
 	if err := a.notReady(r.Context()); err != nil {
 		state = "not ready: " + err.Error()
 	}
+
+	pages := "any instance with the querier role"
 	if a.ring != nil && !a.cfg.Auth.Enabled() { // This route needs no token, so it must hide internal addresses.
 		for _, m := range a.ring.Ring().Members(ring.RoleQuerier) {
 			pages = "http://" + m.HTTPAddress + "/"

@@ -37,8 +37,11 @@ func buildHTTP(a *App) (*service.Service, error) {
 	a.inflight = inflight.New(inflight.Config{MaxBytes: a.memory.Bytes(memory.Requests), MaxRequests: connections},
 		auth.ClientKey, a.logger("http"), a.reg)
 	a.http = httpserver.New(httpserver.Config{
-		ListenAddress: cfg.HTTPListenAddress, WebConfigFile: cfg.WebConfigFile, MaxConnections: connections,
-		ShutdownDelay: cfg.ShutdownDelay, ShutdownTimeout: cfg.ShutdownTimeout,
+		ListenAddress:   cfg.HTTPListenAddress,
+		WebConfigFile:   cfg.WebConfigFile,
+		MaxConnections:  connections,
+		ShutdownDelay:   cfg.ShutdownDelay,
+		ShutdownTimeout: cfg.ShutdownTimeout,
 	}, a.logger("http"), a.reg)
 	return a.http.Service(), nil
 }
@@ -186,7 +189,8 @@ func (a *App) processRoutes() []route {
 // queryRoutes returns the routes of the querier. The Prometheus API is served under apiPrefix, and
 // also at the root for clients whose URL lacks the prefix.
 func (a *App) queryRoutes() []route {
-	read, list := a.needs(auth.Read), a.ownTenantOrAll(auth.ListTenants)
+	read := a.needs(auth.Read)
+	list := a.ownTenantOrAll(auth.ListTenants)
 	table := []route{
 		newRoute("GET", "/api/v1/user_stats", read, admin.UserStatsHandler(a.recentData())),
 		newRoute("GET", "/api/v1/user_limits", read, handlerFunc(a.admin.ServeUserLimits)),
@@ -209,7 +213,8 @@ func (a *App) queryRoutes() []route {
 			api = a.withoutAlerts(api)
 		}
 		queries := newRoute("GET POST OPTIONS", prefix+"/api/v1/", a.unlessRoleMissing(scopedRead), api)
-		queries.ReadOnly, queries.MaxBodyBytes = true, queryapi.MaxFormBytes
+		queries.ReadOnly = true
+		queries.MaxBodyBytes = queryapi.MaxFormBytes
 		table = append(table,
 			queries,
 			newRoute("GET POST OPTIONS PUT DELETE", prefix+"/api/v1/admin/tsdb/", deletions, api),

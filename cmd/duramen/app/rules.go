@@ -21,7 +21,8 @@ import (
 // buildRules builds the rule sources and the rules API. The sources are the bucket, the rule files
 // and the built-in alerts. Rule expressions are parsed with the querier's PromQL parser.
 func buildRules(a *App) (*service.Service, error) {
-	log, parser := a.logger("rules"), a.querier.Parser()
+	log := a.logger("rules")
+	parser := a.querier.Parser()
 	a.ruleStore = rulestore.New(a.guardedBucket, a.limits, parser, time.Now, log, a.reg)
 	a.rulerCluster = rulercluster.New(a.ring, a.members, a.dataDir.StorageID())
 	a.onClose(a.rulerCluster.Close)
@@ -45,7 +46,8 @@ func buildRules(a *App) (*service.Service, error) {
 	a.ruleFiles = rulestore.NewFiles(a.cfg.defaultTenant(), a.cfg.Ruler.RuleFiles, parser, log, a.reg)
 	if len(a.cfg.Ruler.RuleFiles) > 0 {
 		a.ruleFiles.OnChange(wakeRuler)
-		fileWatcher, sources = a.ruleFiles.Service(), append(sources, a.ruleFiles)
+		fileWatcher = a.ruleFiles.Service()
+		sources = append(sources, a.ruleFiles)
 	}
 	if a.cfg.OwnMetrics.Enabled {
 		groups, err := a.builtInAlerts()

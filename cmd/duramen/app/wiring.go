@@ -66,33 +66,37 @@ type component struct {
 // A ruler needs a querier and a distributor for its own use. They serve external requests only if
 // the process also has these roles.
 func wiring(cfg Config) []component {
-	clustered, ingests, rules := cfg.clustered(), cfg.hasRole(roleIngester), cfg.hasRole(roleRuler)
-	distributes, queries := rules || cfg.hasRole(roleDistributor), rules || cfg.hasRole(roleQuerier)
-	gateway, compacts := cfg.hasRole(roleStoreGateway), cfg.hasRole(roleCompactor)
-	return slices.DeleteFunc([]component{
+	var (
+		clustered   = cfg.clustered()
+		ingests     = cfg.hasRole(roleIngester)
+		rules       = cfg.hasRole(roleRuler)
+		gateway     = cfg.hasRole(roleStoreGateway)
+		compacts    = cfg.hasRole(roleCompactor)
+		distributes = rules || cfg.hasRole(roleDistributor)
+		queries     = rules || cfg.hasRole(roleQuerier)
+	)
+
+	all := []component{
 		{"data directory", true, buildDataDir, nil},
 		{"memory", true, buildMemoryPlan, (*App).checkMemoryPlan},
-		{"clock", true, buildClock, func(a *App, _ context.Context) error { return a.clock.Check(time.Now()) }},
-		{"credentials", true, buildGuard, func(a *App, ctx context.Context) error { return a.guard.Check(ctx) }},
+		{"clock", true, buildClock, (*App).checkClock},
+		{"credentials", true, buildGuard, (*App).checkCredentials},
 		{"http server", true, buildHTTP, nil},
 		{"health", true, buildHealth, nil},
 		{"tracing", true, buildTracing, nil},
 		{"bucket", cfg.usesBucket(), buildBucket, (*App).checkBucket},
-		{
-			"manifests", cfg.usesBucket(), buildManifests,
-			func(a *App, _ context.Context) error { return a.manifests.Check() },
-		},
+		{"manifests", cfg.usesBucket(), buildManifests, (*App).checkManifests},
 		{"ring", clustered, buildRing, (*App).checkRing},
-		{"peers", clustered, buildPeers, func(a *App, _ context.Context) error { return a.peerSync.CheckPeers() }},
+		{"peers", clustered, buildPeers, (*App).checkPeers},
 		{"reconciler", compacts, buildReconciler, nil},
-		{"limits", true, buildLimits, func(a *App, ctx context.Context) error { return a.limits.Check(ctx) }},
-		{"ingester", ingests, buildIngester, func(a *App, ctx context.Context) error { return a.ingester.Check(ctx) }},
+		{"limits", true, buildLimits, (*App).checkLimits},
+		{"ingester", ingests, buildIngester, (*App).checkIngester},
 		{"ha voter", ingests, buildHAVoter, nil},
 		{"compactor", compacts, buildCompactor, nil},
 		{"store", cfg.readsBlocks(), buildStore, nil},
 		{"store-gateways", queries && !cfg.readsBlocks(), buildStoreGatewayClient, nil},
 		{"fan-out", clustered && queries, buildFanout, nil},
-		{"metric usage", queries, buildMetricUsage, func(a *App, _ context.Context) error { return a.usage.Check() }},
+		{"metric usage", queries, buildMetricUsage, (*App).checkMetricUsage},
 		{"querier", queries, buildQuerier, nil},
 		{"replicator", clustered && distributes, buildReplicator, nil},
 		{"distributor", distributes, buildDistributor, nil},
@@ -107,7 +111,8 @@ func wiring(cfg Config) []component {
 		{"ingester membership", clustered && ingests, buildIngesterMembership, nil},
 		{"usage series", rules && cfg.OwnMetrics.Enabled, buildUsageRecorder, nil},
 		{"own metrics", cfg.selfMonitoring(), buildSelfMonitoring, nil},
-	}, func(c component) bool { return !c.enabled })
+	}
+	return slices.DeleteFunc(all, func(c component) bool { return !c.enabled })
 }
 
 func buildDataDir(a *App) (_ *service.Service, err error) {
@@ -259,8 +264,10 @@ func buildMetricUsage(a *App) (*service.Service, error) {
 func buildQuerier(a *App) (_ *service.Service, err error) {
 	cfg := a.cfg.Querier.Config
 	cfg.EvaluationInterval = a.cfg.Ruler.Evaluation.EvaluationInterval
-	cfg.BuildInfo, cfg.AdminAPI = apiBuildInfo(a.build), a.cfg.Auth.Enabled() || a.cfg.Server.adminPossible()
-	cfg.ClockCheck, cfg.Rules = a.clock.Check, a.ruleEndpoints()
+	cfg.BuildInfo = apiBuildInfo(a.build)
+	cfg.AdminAPI = a.cfg.Auth.Enabled() || a.cfg.Server.adminPossible()
+	cfg.ClockCheck = a.clock.Check
+	cfg.Rules = a.ruleEndpoints()
 	cfg.Usage = a.usage
 	cfg.AcceptsWrites = a.cfg.hasRole(roleDistributor)
 	cfg.Metadata = metricmetadata.New(a.guardedBucket, a.limits, time.Now, a.logger("querier"))
@@ -290,7 +297,8 @@ func buildDistributor(a *App) (_ *service.Service, err error) {
 		if !a.cfg.hasRole(roleDistributor) {
 			role = ring.RoleRuler
 		}
-		push, limits = a.replicator, locallimits.ForDistributor(a.limits, a.ring, role)
+		push = a.replicator
+		limits = locallimits.ForDistributor(a.limits, a.ring, role)
 	}
 
 	opts := distributor.Options{
@@ -345,12 +353,27 @@ func buildClock(a *App) (*service.Service, error) {
 // newAdminAPI returns the status API. All components and the health monitor must have been built.
 func (a *App) newAdminAPI() *admin.API {
 	p := admin.Process{
-		Version: a.build.Version, Roles: a.cfg.ringRoles(), StartTime: a.startTime, DataDir: a.dataDir.Path(),
-		DeletionDelay: a.cfg.Manifest.DeletionDelay, FiringAlerts: a.firingBuiltInAlerts, QueryLog: a.logger("querier"),
+		Version:        a.build.Version,
+		Roles:          a.cfg.ringRoles(),
+		StartTime:      a.startTime,
+		DataDir:        a.dataDir.Path(),
+		DeletionDelay:  a.cfg.Manifest.DeletionDelay,
+		FiringAlerts:   a.firingBuiltInAlerts,
+		QueryLog:       a.logger("querier"),
 		RequiresTokens: a.cfg.Auth.Enabled(),
-		Members:        a.members, Monitor: a.monitor, Limits: a.limits, Cluster: compactorCluster{a},
-		Gossip: a.ring, Peers: a.peerSync, Bucket: a.guardedBucket, FormatLevel: a.build.FormatLevel,
-		Manifests: a.manifests, Ingester: a.ingester, Distributor: a.distributor, Compactor: a.compactor,
+
+		Members:     a.members,
+		Monitor:     a.monitor,
+		Limits:      a.limits,
+		Cluster:     compactorCluster{a},
+		Gossip:      a.ring,
+		Peers:       a.peerSync,
+		Bucket:      a.guardedBucket,
+		FormatLevel: a.build.FormatLevel,
+		Manifests:   a.manifests,
+		Ingester:    a.ingester,
+		Distributor: a.distributor,
+		Compactor:   a.compactor,
 	}
 	p.HTTPAddress = func() string {
 		_, address := a.addresses()
