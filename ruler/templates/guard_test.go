@@ -416,6 +416,40 @@ func BenchmarkHarmless(b *testing.B) {
 	}
 }
 
+// BenchmarkManyAlerts shows what metering adds to ordinary annotations. That cost is the reason why
+// Prometheus expands simple templates itself.
+func BenchmarkManyAlerts(b *testing.B) {
+	group := rulefmt.RuleGroup{Name: "g", Rules: []rulefmt.Rule{{
+		Alert: "Test", Expr: "firing", Labels: map[string]string{"severity": "page"},
+		Annotations: map[string]string{
+			"summary":     "{{ $labels.instance }} is down",
+			"description": "{{ $labels.pod }} of {{ $labels.job }} has {{ $value | humanize }} errors",
+		},
+	}}}
+	alerts := make(promql.Vector, 10_000)
+	for i := range alerts {
+		alerts[i].Metric = labels.FromStrings("instance", fmt.Sprint(i), "job", "api", "namespace", "shop",
+			"pod", fmt.Sprint("api-", i))
+	}
+
+	for _, metered := range []bool{false, true} {
+		b.Run(fmt.Sprintf("metered=%t", metered), func(b *testing.B) {
+			guard, rewritten := New(group, Options{
+				ExternalURL: externalURL,
+				QueryOffset: func() time.Duration { return 0 },
+				MaxAlerts:   func() int { return 0 },
+				MeterAll:    metered,
+			})
+			rule, query := load(b, rewritten), guard.Query(stubQuery(alerts))
+			b.ReportAllocs()
+			for b.Loop() {
+				_, err := rule.Eval(b.Context(), 0, time.Unix(1_800_000_000, 0), query, externalURL, 0)
+				require.NoError(b, err)
+			}
+		})
+	}
+}
+
 func BenchmarkWatched(b *testing.B) {
 	group := groupOf(
 		`{{ reReplaceAll ":.*" "" $labels.instance }}{{ range $k, $v := $labels }}{{ $k }}={{ $v }}{{ end }}`)
