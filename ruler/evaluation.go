@@ -84,7 +84,7 @@ func (e *evaluation) run(ctx context.Context) (out outcome) {
 
 	err := e.evaluateAndWrite(ctx, &out)
 	out.took = e.now().Sub(start)
-	if rule := e.task.rule; rule != nil && !errors.Is(err, templates.ErrMeterAll) {
+	if rule := e.task.rule; rule != nil {
 		health := rules.HealthGood
 		if err != nil {
 			health = rules.HealthBad
@@ -110,7 +110,7 @@ func (e *evaluation) evaluateAndWrite(ctx context.Context, out *outcome) error {
 		samples, err = e.restore(ctx, alerting)
 	}
 	if err != nil {
-		if errkind.Of(err).Retry() || ctx.Err() != nil || errors.Is(err, templates.ErrMeterAll) {
+		if errkind.Of(err).Retry() || ctx.Err() != nil {
 			out.retry = err
 		}
 		return err

@@ -49,7 +49,6 @@ type group struct {
 	schedule       schedule
 	tasks          []*task
 	externalLabels labels.Labels
-	meterAll       bool // see templates.Options.MeterAll
 	reload         bool // definition must be loaded again
 
 	// Worker and scheduling state. See workers.go and plan.go.

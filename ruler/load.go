@@ -49,7 +49,7 @@ func (g *group) load(def definition) {
 	g.sources = def.Sources()
 	queryOffset := func() time.Duration { return g.limits.RuleQueryOffset(g.tenant) }
 	guard, group := templates.New(def.RuleGroup, templates.Options{
-		ExternalURL: g.externalURL(), ExternalLabels: g.externalLabels, QueryOffset: queryOffset, MeterAll: g.meterAll,
+		ExternalURL: g.externalURL(), ExternalLabels: g.externalLabels, QueryOffset: queryOffset,
 		MaxAlerts: func() int { return g.limits.MaxAlertsPerRule(g.tenant) },
 	})
 	outputs := producers{}

@@ -7,8 +7,6 @@ import (
 	"time"
 
 	"github.com/prometheus/prometheus/model/labels"
-
-	"github.com/duramendb/duramen/ruler/templates"
 )
 
 // The caller of any group method in this file must hold the group's lock.
@@ -293,8 +291,6 @@ func (g *group) finish(e *evaluation, out outcome) {
 
 	switch {
 	case e.writeOnly:
-	case errors.Is(out.retry, templates.ErrMeterAll):
-		g.meterAll, g.reload = true, true
 	case out.retry != nil:
 		g.metrics.retries.Inc()
 		g.reason = out.retry.Error()

@@ -2,7 +2,6 @@ package ruler
 
 import (
 	"context"
-	"errors"
 	"time"
 
 	"github.com/prometheus/prometheus/model/labels"
@@ -13,7 +12,6 @@ import (
 	"github.com/prometheus/prometheus/tsdb/chunkenc"
 
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/ruler/templates"
 )
 
 // outageTolerance is the maximum age of an ALERTS_FOR_STATE sample from which the state of an alert
@@ -112,7 +110,7 @@ func (e *evaluation) findKeptAlerts(
 		evalTime = evalTime.Add(-e.group.Interval())
 		_, err := e.evaluate(ctx, evalTime)
 		switch {
-		case errkind.Of(err).Retry(), errors.Is(err, templates.ErrMeterAll):
+		case errkind.Of(err).Retry():
 			return found, err
 		case e.now().After(deadline):
 			e.log.Warn("timed out restoring keep_firing_for state", "tenant", e.tenant, "alert", rule.Name(),

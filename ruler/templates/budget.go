@@ -28,9 +28,11 @@ const (
 	// maxTemplates limits the number of labels and the number of annotations of a rule. Prometheus
 	// parses each template again for every alert, and parsing cannot be interrupted.
 	maxTemplates = 64
-	// simpleLabelBytes limits the estimated total size of a rule's label templates that Prometheus
-	// expands itself. Further label templates are expanded by this package, with resource limits.
-	simpleLabelBytes = 2 << 10
+	// maxPlainBytes limits the total size of a rule's labels, and of its annotations, that Prometheus
+	// copies into each alert without metering. Texts of up to maxScalarSize bytes do not count.
+	maxPlainBytes = 2 << 10
+	// maxScalarSize is the maximum length in bytes of a formatted number, time or duration.
+	maxScalarSize = 40
 )
 
 // These constants are upper estimates of the cost of template operations on a typical CPU core.

@@ -1,6 +1,7 @@
 package templates
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"strings"
@@ -16,16 +17,16 @@ import (
 // expansion expands either all label templates or all annotation templates of one alerting rule
 // evaluation. The templates share one budget of time, memory and queries.
 type expansion struct {
-	programs []*program
-	isLabels bool
-	options  *Options
-	at       time.Time
-	next     rules.QueryFunc
+	templates []*meteredTemplate
+	isLabels  bool
+	options   *Options
+	at        time.Time
+	next      rules.QueryFunc
 
 	budget costBudget
-	// unavailable holds the retryable query error of each program that had one. Further queries of
-	// such a program fail immediately, because each attempt could take seconds.
-	unavailable map[*program]error
+	// unavailable holds the retryable query error of each template that had one. Further queries of
+	// such a template fail immediately, because each attempt could take seconds.
+	unavailable map[*meteredTemplate]error
 }
 
 // run expands an alerting rule's templates for each alert. It stores each output in
@@ -33,15 +34,15 @@ type expansion struct {
 // template fails with a retryable error.
 func (e *expansion) run(ctx context.Context, alerts promql.Vector, texts map[string][]string) error {
 	e.budget = costBudget{time: ruleTime, bytes: ruleBytes, queries: ruleQueries}
-	e.unavailable = map[*program]error{}
+	e.unavailable = map[*meteredTemplate]error{}
 	queryCtx, cancel := context.WithTimeout(ctx, ruleQueryTime)
 	defer cancel()
 
-	for _, p := range e.programs {
+	for _, p := range e.templates {
 		texts[p.key] = make([]string, len(alerts))
 	}
 	for i, alert := range alerts {
-		for _, p := range e.programs {
+		for _, p := range e.templates {
 			texts[p.key][i] = e.expand(queryCtx, p, alert)
 			if err := ctx.Err(); err != nil {
 				return err
@@ -56,19 +57,20 @@ func (e *expansion) run(ctx context.Context, alerts promql.Vector, texts map[str
 
 // expand runs the template p for one alert. Unless a limit is exceeded, it returns the same text as
 // Prometheus, including error messages.
-func (e *expansion) expand(ctx context.Context, p *program, alert promql.Sample) string {
+func (e *expansion) expand(ctx context.Context, p *meteredTemplate, alert promql.Sample) string {
 	own := &costBudget{
 		parent: &e.budget, time: setupTime + expansionTime, bytes: expansionBytes, queries: expansionQueries,
 	}
 	var text string
-	err := own.spend(setupTime, 0)
+	compiled, compileErr := p.compile()
+	err := cmp.Or(own.spend(setupTime, 0), compileErr)
 	if err == nil {
 		data := template.AlertTemplateData(alert.Metric.Map(), e.options.ExternalLabels.Map(),
 			e.options.ExternalURL.String(), alert)
 		query := func(ctx context.Context, expr string, at time.Time) (promql.Vector, error) {
 			return e.query(ctx, p, own, expr, at)
 		}
-		text, err = p.run(data, functions(ctx, e.at, query, e.options.ExternalURL), own)
+		text, err = compiled.run(data, functions(ctx, e.at, query, e.options.ExternalURL), own)
 	}
 
 	switch {
@@ -77,7 +79,7 @@ func (e *expansion) expand(ctx context.Context, p *program, alert promql.Sample)
 		// rule. The series hash keeps them distinct.
 		return errorText(fmt.Errorf("series %x: %w", alert.Metric.Hash(), own.err))
 	case own.err != nil:
-		return errorText(fmt.Errorf("error executing template %.100s: %w", p.template.Name(), own.err))
+		return errorText(fmt.Errorf("error executing template %.100s: %w", p.name, own.err))
 	case err != nil:
 		text = strings.NewReplacer("{{"+iterationFunction+"}}", "", " | "+checkFunction, "").Replace(errorText(err))
 		if len(text) > maxText {
@@ -91,7 +93,7 @@ func (e *expansion) expand(ctx context.Context, p *program, alert promql.Sample)
 // query runs a PromQL query that an alert template has requested through its "query" function. It
 // deducts the query's cost from the template's resource budget.
 func (e *expansion) query(
-	ctx context.Context, p *program, own *costBudget, expr string, at time.Time,
+	ctx context.Context, p *meteredTemplate, own *costBudget, expr string, at time.Time,
 ) (promql.Vector, error) {
 	if err := own.query(); err != nil {
 		return nil, err
@@ -126,3 +128,13 @@ func (e *expansion) query(
 
 // errorText returns the text that Prometheus puts in place of a template that failed.
 func errorText(err error) string { return fmt.Sprintf("<error expanding template: %s>", err) }
+
+// inputSize estimates the size in bytes of a sample's labels and value when they are printed as
+// text in a template.
+func inputSize(s promql.Sample) int {
+	size := s.Metric.ByteSize() + maxScalarSize
+	if s.H != nil {
+		size += maxScalarSize * uint64(len(s.H.PositiveBuckets)+len(s.H.NegativeBuckets)+len(s.H.CustomValues)+4)
+	}
+	return int(size)
+}

@@ -2,9 +2,8 @@
 // These are Go templates that tenants write and that run inside the ruler, where they can loop, run
 // queries and build large strings.
 //
-// Nearly all templates are simple, which means that their cost can be bounded by static analysis.
-// Prometheus expands simple templates unchanged. All other templates are metered: this package
-// expands them to the same result, but within limits on time, memory and queries.
+// Every template with an action is metered: this package expands it to the same result as
+// Prometheus, but within limits on time, memory and queries.
 //
 // New prepares a rule group and returns its Guard. Package ruler evaluates the group with the query
 // function from Guard.Query.
@@ -13,14 +12,12 @@ package templates
 import (
 	"context"
 	"crypto/sha256"
-	"errors"
 	"fmt"
 	"maps"
-	"math"
 	"net/url"
 	"slices"
 	"strings"
-	texttemplate "text/template"
+	"sync"
 	"time"
 
 	"github.com/prometheus/common/model"
@@ -33,12 +30,6 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// ErrMeterAll means that a rule has so many alerts that expanding their annotation templates could
-// use too much memory. Simple templates normally run without resource limits. The caller must
-// enable the limits for them by reloading the rule group with Options.MeterAll set, and then repeat
-// the evaluation.
-var ErrMeterAll = errors.New("alert annotations may use too much memory and must be expanded with resource limits")
-
 // Options configures the template expansion for one rule group. The function fields are called at
 // each evaluation.
 type Options struct {
@@ -50,9 +41,6 @@ type Options struct {
 	QueryOffset func() time.Duration
 	// MaxAlerts returns the maximum number of alerts per rule. Zero means no limit.
 	MaxAlerts func() int
-	// MeterAll applies resource limits even to the cheap annotation templates that Prometheus would
-	// otherwise expand itself. See ErrMeterAll.
-	MeterAll bool
 }
 
 // Guard limits the cost of the templates of one rule group. A template that exceeds a limit expands
@@ -74,21 +62,17 @@ type ruleKey struct {
 // ruleTemplates holds the label and annotation templates of one alerting rule. This package expands
 // these templates in place of Prometheus, so that it can limit their resource use.
 type ruleTemplates struct {
-	labels, annotations []*program
-	// simpleBytes is the maximum total size of the annotations that Prometheus expands, for an
-	// alert of typicalInputSize.
-	simpleBytes int
+	labels, annotations []*meteredTemplate
 }
 
 // New prepares a rule group so that its templates run within resource limits. It returns a Guard,
-// which expands the expensive templates, and a copy of the group for Prometheus to load. In the
-// copy, each expensive template is replaced with a lookup of the Guard's output.
+// which expands the templates, and a copy of the group for Prometheus to load. In the
+// copy, each template is replaced with a lookup of the Guard's output.
 //
 // The result is deterministic. The original group is not modified, and is the version to show to
 // users.
 func New(definition rulefmt.RuleGroup, options Options) (*Guard, rulefmt.RuleGroup) {
 	g := &Guard{options: options, offset: definition.QueryOffset, rules: map[ruleKey]*ruleTemplates{}}
-	funcs := functions(context.Background(), time.Time{}, nil, options.ExternalURL)
 
 	group := definition
 	group.Rules = slices.Clone(definition.Rules)
@@ -104,13 +88,8 @@ func New(definition rulefmt.RuleGroup, options Options) (*Guard, rulefmt.RuleGro
 		}
 
 		texts := &ruleTemplates{}
-		budget := math.MaxInt
-		if options.MeterAll {
-			budget = 0
-		}
-		rule.Labels, texts.labels, _ = rewrite(rule.Alert, "label", rule.Labels, simpleLabelBytes, funcs)
-		rule.Annotations, texts.annotations, texts.simpleBytes = rewrite(rule.Alert, "annotation",
-			rule.Annotations, budget, funcs)
+		rule.Labels, texts.labels = rewrite(rule.Alert, "label", rule.Labels)
+		rule.Annotations, texts.annotations = rewrite(rule.Alert, "annotation", rule.Annotations)
 
 		key := ruleKey{rule.Alert, labels.FromMap(rule.Labels).Hash()}
 		if same := g.rules[key]; same != nil {
@@ -121,16 +100,13 @@ func New(definition rulefmt.RuleGroup, options Options) (*Guard, rulefmt.RuleGro
 	return g, group
 }
 
-// rewrite replaces the expensive label or annotation templates of an alerting rule with stubs,
+// rewrite replaces the label or annotation templates of an alerting rule with stubs,
 // because Prometheus would run them without resource limits. The Guard runs the originals with
 // limits, and each stub only fetches the output. The results are:
 //   - rewritten: a copy of texts that contains the stubs.
-//   - programs: the original templates, for the Guard to run.
-//   - size: the estimated output size, in bytes, of the templates that were not replaced. It
-//     ignores very small ones, and never exceeds the "budget" argument.
-func rewrite(
-	alert, kind string, texts map[string]string, budget int, funcs texttemplate.FuncMap,
-) (rewritten map[string]string, programs []*program, size int) {
+//   - metered: the original templates, for the Guard to run.
+func rewrite(alert, kind string, texts map[string]string) (rewritten map[string]string, metered []*meteredTemplate) {
+	plainBytes := 0
 	rewritten = maps.Clone(texts)
 	for i, name := range slices.Sorted(maps.Keys(texts)) {
 		if i >= maxTemplates {
@@ -144,27 +120,23 @@ func rewrite(
 			continue
 		}
 
-		p, estimate := analyze(alert, text, funcs)
-		if p == nil && (estimate <= maxScalarSize || size+estimate <= budget) {
-			if estimate > maxScalarSize {
-				size += estimate
-			}
+		plain := !strings.Contains(text, "{{")
+		if plain && len(text) <= maxScalarSize {
 			continue
 		}
-		if p == nil {
-			var err error
-			if p, err = compile(alert, text, funcs); err != nil {
-				rewritten[name] = errorText(errors.New("template cannot be parsed"))
-				continue
-			}
+		if plain && plainBytes+len(text) <= maxPlainBytes {
+			plainBytes += len(text)
+			continue
 		}
 
+		p := &meteredTemplate{name: "__alert_" + alert}
+		p.compile = sync.OnceValues(func() (*program, error) { return compile(p.name, text) })
 		p.key = fmt.Sprintf("%x", sha256.Sum256([]byte(kind+"\x00"+name+"\x00"+text)))[:32]
-		programs = append(programs, p)
+		metered = append(metered, p)
 		// The stub fetches the output from the Guard through the "query" template function.
 		rewritten[name] = fmt.Sprintf(`{{query (printf "%%s %%q" %q $labels) | first | label "text"}}`, p.key)
 	}
-	return rewritten, programs, size
+	return rewritten, metered
 }
 
 // join adds the annotation templates of another rule to r. It is used for rules that have the same
@@ -172,11 +144,10 @@ func rewrite(
 func (r *ruleTemplates) join(other *ruleTemplates) {
 	// Rules with the same key have the same labels.
 	for _, p := range other.annotations {
-		if !slices.ContainsFunc(r.annotations, func(own *program) bool { return own.key == p.key }) {
+		if !slices.ContainsFunc(r.annotations, func(own *meteredTemplate) bool { return own.key == p.key }) {
 			r.annotations = append(r.annotations, p)
 		}
 	}
-	r.simpleBytes = max(r.simpleBytes, other.simpleBytes)
 }
 
 // outputs holds the texts produced by expanding an alerting rule's templates in one evaluation.
@@ -187,7 +158,7 @@ type outputs struct {
 }
 
 // Query wraps the query function of a rule group. After an alerting rule's query returns, the
-// wrapper expands the rule's expensive templates for all alerts, within resource limits.
+// wrapper expands the rule's templates for all alerts, within resource limits.
 //
 // The wrapper fails with errkind.Unprocessable if the rule has too many alerts. It also fails if a
 // query inside a label template returns a retryable error. Otherwise, the error text would become
@@ -222,8 +193,7 @@ func (g *Guard) Query(next rules.QueryFunc) rules.QueryFunc {
 	}
 }
 
-// expand expands a rule's label and annotation templates for each alert in vector. It covers only
-// the templates that must run with time and memory limits.
+// expand expands a rule's label and annotation templates for each alert in vector.
 func (g *Guard) expand(
 	ctx context.Context, texts *ruleTemplates, vector promql.Vector, at time.Time, next rules.QueryFunc,
 ) (outputs, error) {
@@ -233,13 +203,6 @@ func (g *Guard) expand(
 				"result or select fewer series, or %s", len(vector), limit, tenant.RaiseHint)
 	}
 
-	simpleBytes := 0
-	for _, sample := range vector {
-		simpleBytes += texts.simpleBytes * max(1, (inputSize(sample)+typicalInputSize-1)/typicalInputSize)
-	}
-	if simpleBytes > ruleBytes {
-		return outputs{}, ErrMeterAll
-	}
 	if len(vector) == 0 || len(texts.labels)+len(texts.annotations) == 0 {
 		return outputs{}, nil
 	}
@@ -252,7 +215,7 @@ func (g *Guard) expand(
 		return outputs{}, rules.ErrDuplicateAlertLabelSet
 	}
 
-	for _, e := range []expansion{{programs: texts.labels, isLabels: true}, {programs: texts.annotations}} {
+	for _, e := range []expansion{{templates: texts.labels, isLabels: true}, {templates: texts.annotations}} {
 		e.options, e.at, e.next = &g.options, at, next
 		if err := e.run(ctx, vector, out.texts); err != nil {
 			return outputs{}, err

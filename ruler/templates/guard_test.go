@@ -2,7 +2,6 @@ package templates
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"net/url"
 	"regexp"
@@ -80,13 +79,7 @@ func evaluateGuarded(
 		MaxAlerts:   func() int { return maxAlerts },
 	}
 	guard, rewritten := New(group, options)
-	alerts, err := evaluateLoaded(tb, rewritten, guard.Query(query))
-	if errors.Is(err, ErrMeterAll) {
-		options.MeterAll = true
-		guard, rewritten = New(group, options)
-		return evaluateLoaded(tb, rewritten, guard.Query(query))
-	}
-	return alerts, err
+	return evaluateLoaded(tb, rewritten, guard.Query(query))
 }
 
 func evaluateLoaded(tb testing.TB, group rulefmt.RuleGroup, query rules.QueryFunc) ([]*rules.Alert, error) {
@@ -189,26 +182,9 @@ func requireSameTexts(tb testing.TB, text string) {
 			return // Prometheus might never finish expanding this template.
 		}
 	}
-	requireBounded(tb, text, got)
 	want, err := evaluate(tb, false, groupOf(text), someAlerts, 0)
 	require.NoError(tb, err)
 	require.Equal(tb, describe(want), describe(got), "%s", text)
-}
-
-// requireBounded checks that the output of a simple template does not exceed its estimate, which
-// the rule's cost is based on.
-func requireBounded(tb testing.TB, text string, alerts []*rules.Alert) {
-	tb.Helper()
-	p, size := analyze("Test", text, functions(tb.Context(), time.Time{}, nil, externalURL))
-	for _, alert := range alerts {
-		if result := alert.Annotations.Get("text"); p == nil && !strings.HasPrefix(result, "<error") {
-			input := 0
-			for _, sample := range someAlerts {
-				input = max(input, inputSize(sample))
-			}
-			require.LessOrEqual(tb, len(result), size*max(1, (input+typicalInputSize-1)/typicalInputSize), "%s", text)
-		}
-	}
 }
 
 func describe(alerts []*rules.Alert) map[string]string {
@@ -243,9 +219,8 @@ func FuzzText(f *testing.F) {
 	})
 }
 
-func TestSimpleTemplatesAreNotRewritten(t *testing.T) {
-	group := groupOf(`{{ $labels.instance }}{{ if gt $value 5.0 }}!{{ end }} {{ $value | humanize1024 }}B`)
-	group.Rules[0].Annotations["value"] = `{{ printf "%.2f" $value }}`
+func TestOnlyTemplatesWithActionsAreRewritten(t *testing.T) {
+	group := groupWithAnnotation("https://runbooks.example/alerts/this-text-has-no-action")
 	_, rewritten := New(group, Options{ExternalURL: externalURL})
 	require.Equal(t, group, rewritten)
 
@@ -416,8 +391,6 @@ func BenchmarkHarmless(b *testing.B) {
 	}
 }
 
-// BenchmarkManyAlerts shows what metering adds to ordinary annotations. That cost is the reason why
-// Prometheus expands simple templates itself.
 func BenchmarkManyAlerts(b *testing.B) {
 	group := rulefmt.RuleGroup{Name: "g", Rules: []rulefmt.Rule{{
 		Alert: "Test", Expr: "firing", Labels: map[string]string{"severity": "page"},
@@ -432,21 +405,16 @@ func BenchmarkManyAlerts(b *testing.B) {
 			"pod", fmt.Sprint("api-", i))
 	}
 
-	for _, metered := range []bool{false, true} {
-		b.Run(fmt.Sprintf("metered=%t", metered), func(b *testing.B) {
-			guard, rewritten := New(group, Options{
-				ExternalURL: externalURL,
-				QueryOffset: func() time.Duration { return 0 },
-				MaxAlerts:   func() int { return 0 },
-				MeterAll:    metered,
-			})
-			rule, query := load(b, rewritten), guard.Query(stubQuery(alerts))
-			b.ReportAllocs()
-			for b.Loop() {
-				_, err := rule.Eval(b.Context(), 0, time.Unix(1_800_000_000, 0), query, externalURL, 0)
-				require.NoError(b, err)
-			}
-		})
+	guard, rewritten := New(group, Options{
+		ExternalURL: externalURL,
+		QueryOffset: func() time.Duration { return 0 },
+		MaxAlerts:   func() int { return 0 },
+	})
+	rule, query := load(b, rewritten), guard.Query(stubQuery(alerts))
+	b.ReportAllocs()
+	for b.Loop() {
+		_, err := rule.Eval(b.Context(), 0, time.Unix(1_800_000_000, 0), query, externalURL, 0)
+		require.NoError(b, err)
 	}
 }
 

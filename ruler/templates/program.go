@@ -1,7 +1,9 @@
 package templates
 
 import (
+	"context"
 	"fmt"
+	"net/url"
 	"reflect"
 	"slices"
 	"strings"
@@ -27,10 +29,17 @@ const (
 	checkFunction     = "duramen_check" // receives the result of a method call with arguments
 )
 
+// meteredTemplate is a label or an annotation that the Guard expands.
+type meteredTemplate struct {
+	key  string
+	name string // the name that Prometheus uses in error messages
+	// compile parses the template on first use. Most rules never fire, and need no parse tree.
+	compile func() (*program, error)
+}
+
 // program is a parsed alert template, instrumented so that the time and memory it uses count
 // against resource limits while it runs.
 type program struct {
-	key      string
 	template *texttemplate.Template
 	// step is the cost of one pass through the template. It is charged for every loop iteration and
 	// template call, so no part of the template runs twice without being charged.
@@ -40,40 +49,14 @@ type program struct {
 	forbiddenMethod string // a disallowed method that the template calls, if any
 }
 
-// analyze decides whether an alert template could be expensive and must therefore be expanded under
-// resource limits. For an expensive template, it returns the compiled program and 0. For a cheap
-// template, it returns nil and an upper bound for the output size.
-func analyze(alert, text string, funcs texttemplate.FuncMap) (*program, int) {
-	if len(text) > maxText || !strings.Contains(text, "{{") {
-		return nil, len(text)
-	}
-
-	// Parsing is much faster without the function map. An unknown function counts as unbounded.
-	tree, trees := parse.New(""), map[string]*parse.Tree{}
-	tree.Mode = parse.SkipFuncCheck
-	if _, err := tree.Parse(declarations+text, "", "", trees); err == nil &&
-		len(text) <= maxSimpleText && len(trees) == 1 {
-		m := &sizeEstimator{variables: map[string]int{}, dot: typicalInputSize}
-		if size := m.list(tree.Root); size <= maxSimpleOutput {
-			return nil, size
-		}
-	}
-
-	p, err := compile(alert, text, funcs)
-	// Treat an invalid template as cheap, so that Prometheus' own code reports the error.
-	if err != nil {
-		return nil, len(text) + len(err.Error())
-	}
-	return p, 0
-}
-
 // compile parses an alert template, and inserts function calls into it that enforce resource limits
 // when the template is executed.
-func compile(alert, text string, funcs texttemplate.FuncMap) (*program, error) {
-	empty := texttemplate.New("__alert_" + alert).Option("missingkey=zero").Funcs(funcs)
+func compile(name, text string) (*program, error) {
+	funcs := functions(context.Background(), time.Time{}, nil, &url.URL{}) // The parser needs only their names.
+	empty := texttemplate.New(name).Option("missingkey=zero").Funcs(funcs)
 	parsed, err := empty.Parse(declarations + text)
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("error parsing template %v: %w", empty.Name(), err)
 	}
 
 	p := &program{template: parsed, step: iterationTime + time.Duration(len(text))*byteTime, used: map[string]bool{}}
