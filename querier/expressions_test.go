@@ -53,12 +53,12 @@ func TestEngineAppliesLimitsWithoutHTTP(t *testing.T) {
 		`x{a=~"(b.){1000}", c=~"(b.){1000}", ` + strings.Repeat(`d=~"(b.){1000}",`,
 			70) + `}`: "too large: repetitions",
 	} {
-		_, err := q.NewInstantQuery(t.Context(), q.Queryable(), nil, query, now)
+		_, err := q.NewQuery(engine.Options{}).NewInstantQuery(t.Context(), nil, query, now)
 		require.ErrorContains(t, err, wantErr)
-		_, err = q.NewRangeQuery(t.Context(), q.Queryable(), nil, query, now, now, time.Minute)
+		_, err = q.NewQuery(engine.Options{}).NewRangeQuery(t.Context(), nil, query, now, now, time.Minute)
 		require.ErrorContains(t, err, wantErr)
 	}
-	query, err := q.NewInstantQuery(tenantContext(t, tenantID), q.Queryable(), nil,
+	query, err := q.NewQuery(engine.Options{}).NewInstantQuery(tenantContext(t, tenantID), nil,
 		"max_over_time(vector(1)[40d:1ms])", now)
 	require.NoError(t, err)
 	defer query.Close()

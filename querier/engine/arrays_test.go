@@ -40,7 +40,7 @@ func TestArraysQueueForCoresByTenant(t *testing.T) {
 	}})
 
 	ctx := tenantContext(t, tenantID)
-	query, err := e.NewInstantQuery(ctx, e.Queryable(), nil, "sum(m)", now)
+	query, err := e.NewQuery(Options{}).NewInstantQuery(ctx, nil, "sum(m)", now)
 	require.NoError(t, err)
 	defer query.Close()
 	require.NoError(t, query.Exec(ctx).Err)

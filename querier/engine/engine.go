@@ -179,29 +179,3 @@ func (a queryable) Querier(mint, maxt int64) (storage.Querier, error) {
 func (a queryable) ChunkQuerier(mint, maxt int64) (storage.ChunkQuerier, error) {
 	return a.engine.NewQuery(Options{}).ChunkQuerier(mint, maxt)
 }
-
-// NewInstantQuery implements promql.QueryEngine. The query runs without a concurrency slot, unless
-// it exceeds the regular memory limit and must wait for a slot for large queries. It is evaluated
-// over arrays (package node) only if the storage argument is e.Queryable().
-func (e *Engine) NewInstantQuery(
-	ctx context.Context, from storage.Queryable, opts promql.QueryOpts, qs string, ts time.Time,
-) (promql.Query, error) {
-	return e.newQueryOver(from).NewInstantQuery(ctx, opts, qs, ts)
-}
-
-// NewRangeQuery implements promql.QueryEngine. It is like NewInstantQuery. The result cache is used
-// only if the storage argument is e.Queryable().
-func (e *Engine) NewRangeQuery(
-	ctx context.Context, from storage.Queryable, opts promql.QueryOpts, qs string, start, end time.Time,
-	step time.Duration,
-) (promql.Query, error) {
-	return e.newQueryOver(from).NewRangeQuery(ctx, opts, qs, start, end, step)
-}
-
-func (e *Engine) newQueryOver(from storage.Queryable) *Query {
-	q := e.NewQuery(Options{})
-	if from != e.Queryable() {
-		q.external = from
-	}
-	return q
-}

@@ -8,7 +8,6 @@ import (
 
 	"github.com/prometheus/prometheus/promql"
 	"github.com/prometheus/prometheus/promql/parser"
-	"github.com/prometheus/prometheus/storage"
 
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/tracing"
@@ -24,7 +23,7 @@ func (q *Query) NewInstantQuery(
 ) (promql.Query, error) {
 	q.startTimestamps = q.engine.UsesStartTimestamps(ctx)
 	query, err := q.prepare(qs, func(e *promql.Engine) (promql.Query, error) {
-		return e.NewInstantQuery(ctx, q.source(), opts, qs, ts)
+		return e.NewInstantQuery(ctx, q, opts, qs, ts)
 	})
 	if err != nil {
 		return nil, err
@@ -40,25 +39,14 @@ func (q *Query) NewRangeQuery(
 	q.startTimestamps = q.engine.UsesStartTimestamps(ctx)
 	part := func(start, end time.Time) (promql.Query, error) {
 		return q.prepare(qs, func(e *promql.Engine) (promql.Query, error) {
-			return e.NewRangeQuery(ctx, q.source(), opts, qs, start, end, step)
+			return e.NewRangeQuery(ctx, q, opts, qs, start, end, step)
 		})
 	}
 	whole, err := part(start, end)
 	if err != nil {
 		return nil, err
 	}
-	if q.external != nil {
-		return whole, nil
-	}
 	return q.observe(ctx, q.withCache(whole, part)), nil
-}
-
-// source returns the storage that PromQL reads from.
-func (q *Query) source() storage.Queryable {
-	if q.external != nil {
-		return q.external
-	}
-	return q
 }
 
 // prepare returns a PromQL query for the expression qs that can be retried, for example with a
@@ -87,7 +75,7 @@ func (q *Query) prepare(qs string, prepare prepareFunc) (promql.Query, error) {
 // reasonAgainstArrays returns why only the Prometheus engine may evaluate the query, or an empty string.
 func (q *Query) reasonAgainstArrays() string {
 	switch cfg := &q.engine.cfg; {
-	case q.external != nil || !cfg.Arrays || cfg.EnablePromQLDelayedNameRemoval:
+	case !cfg.Arrays || cfg.EnablePromQLDelayedNameRemoval:
 		return "disabled"
 	case q.startTimestamps: // They make a value depend on more than the samples in its window.
 		return "start timestamps"

@@ -4,8 +4,6 @@ import (
 	"context"
 	"time"
 
-	"github.com/prometheus/prometheus/storage"
-
 	"github.com/duramendb/duramen/querier/metricusage"
 	"github.com/duramendb/duramen/querier/node"
 	"github.com/duramendb/duramen/querier/tiered"
@@ -38,10 +36,9 @@ type Options struct {
 // series or labels. It implements storage.SampleAndChunkQueryable, and the queriers that it creates
 // enforce the query's limits. Only one goroutine may use a Query and its queriers.
 type Query struct {
-	engine   *Engine
-	opts     Options
-	began    time.Time
-	external storage.Queryable // if not nil, PromQL reads from it instead of the engine's storage
+	engine *Engine
+	opts   Options
+	began  time.Time
 	// startTimestamps is true if PromQL uses start timestamps. The limit is read only once, so that
 	// all parts and attempts of the query agree with each other and with the result cache.
 	startTimestamps bool

@@ -61,7 +61,7 @@ func (c *countingRecent) store(series int, at time.Time) {
 // queryRange evaluates a query from start to end with a step of one minute.
 func queryRange(t *testing.T, q *Engine, query string, start, end time.Time) *promql.Result {
 	t.Helper()
-	r, err := q.NewRangeQuery(tenantContext(t, tenantID), q.Queryable(), nil, query, start, end, time.Minute)
+	r, err := q.NewQuery(Options{}).NewRangeQuery(tenantContext(t, tenantID), nil, query, start, end, time.Minute)
 	require.NoError(t, err)
 	defer r.Close()
 	result := r.Exec(tenantContext(t, tenantID))
@@ -102,7 +102,7 @@ func TestCachedQueryHonorsTimeout(t *testing.T) {
 	for _, timeout := range []time.Duration{time.Minute, 0} {
 		ctx, cancel := context.WithTimeout(tenantContext(t, tenantID), timeout)
 		defer cancel()
-		r, err := q.NewRangeQuery(ctx, q.Queryable(), nil, "count(m)", now.Add(-time.Hour), now, time.Minute)
+		r, err := q.NewQuery(Options{}).NewRangeQuery(ctx, nil, "count(m)", now.Add(-time.Hour), now, time.Minute)
 		require.NoError(t, err)
 		defer r.Close()
 		require.Equal(t, timeout == 0, r.Exec(ctx).Err != nil)

@@ -6,7 +6,6 @@ import (
 	"testing"
 
 	"github.com/prometheus/prometheus/promql"
-	"github.com/prometheus/prometheus/storage"
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
@@ -59,7 +58,7 @@ func TestNoRetryAfterCancellation(t *testing.T) {
 // return the error of that step.
 func TestExecReturnsPrepareError(t *testing.T) {
 	q, _ := newEngineWithRecentSamples(t)
-	first, err := q.NewInstantQuery(t.Context(), noSeries{}, nil, "m", now)
+	first, err := q.NewQuery(Options{}).NewInstantQuery(t.Context(), nil, "m", now)
 	require.NoError(t, err)
 	state := q.NewQuery(Options{})
 	state.slot = &slot{lane: &q.lane, tenantID: tenantID, large: true}
@@ -70,10 +69,6 @@ func TestExecReturnsPrepareError(t *testing.T) {
 	result := r.Exec(tenantContext(t, tenantID))
 	require.EqualError(t, result.Err, "no such query")
 }
-
-type noSeries struct{}
-
-func (noSeries) Querier(int64, int64) (storage.Querier, error) { return storage.NoopQuerier(), nil }
 
 func TestNoRetryAfterResponseHasStarted(t *testing.T) {
 	q, _ := newEngineWithRecentSamples(t)

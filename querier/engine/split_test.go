@@ -80,7 +80,7 @@ func (f splitFixture) write(series int, at time.Time, value func(series int) flo
 // pieces evaluates a range query over the hour before end, and returns its number of pieces.
 func (f splitFixture) pieces(expr string, end time.Time, step time.Duration) (int64, error) {
 	ctx, cost := readcost.New(tenantContext(f.t, tenantID))
-	query, err := f.NewRangeQuery(ctx, f.Queryable(), nil, expr, end.Add(-time.Hour), end, step)
+	query, err := f.NewQuery(Options{}).NewRangeQuery(ctx, nil, expr, end.Add(-time.Hour), end, step)
 	require.NoError(f.t, err)
 	defer query.Close()
 	err = query.Exec(ctx).Err

@@ -58,7 +58,7 @@ func TestStartTimestampsDependOnQueriedTenants(t *testing.T) {
 		rate    float64
 	}{{[]string{"deltas"}, 1}, {[]string{"a", "deltas"}, 1}, {[]string{"a"}, 0}, {[]string{"a", "b"}, 0}} {
 		ctx := tenant.WithScope(t.Context(), tenant.Scope{Tenants: c.tenants})
-		query, err := e.NewInstantQuery(ctx, e.Queryable(), nil, expr, now)
+		query, err := e.NewQuery(Options{}).NewInstantQuery(ctx, nil, expr, now)
 		require.NoError(t, err)
 		got, err := query.Exec(ctx).Vector()
 		require.NoError(t, err)

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/querier"
+	"github.com/duramendb/duramen/querier/engine"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/faketime"
 	"github.com/duramendb/duramen/test/testseed"
@@ -59,7 +60,7 @@ func TestLeavesOverReplicas(t *testing.T) {
 // bucket.
 func (w *cluster) evaluate(q *querier.Querier, text string, end time.Time) (string, error) {
 	ctx := tenant.WithID(context.Background(), tenantID)
-	query, err := q.Engine.NewRangeQuery(ctx, q.Queryable(), nil, text, end.Add(-16*time.Hour), end, 7*time.Minute)
+	query, err := q.NewQuery(engine.Options{}).NewRangeQuery(ctx, nil, text, end.Add(-16*time.Hour), end, 7*time.Minute)
 	require.NoError(w.t, err)
 	defer query.Close()
 	result := query.Exec(ctx)

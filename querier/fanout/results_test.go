@@ -12,6 +12,7 @@ import (
 	"github.com/prometheus/prometheus/promql"
 	"github.com/stretchr/testify/require"
 
+	"github.com/duramendb/duramen/querier/engine"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/faketime"
 	"github.com/duramendb/duramen/test/testseed"
@@ -59,7 +60,7 @@ func (w *cluster) checkDashboard(desc string) {
 	const window, step = 10 * time.Minute, 5 * time.Minute
 	end := time.Now().Truncate(step)
 	ctx := tenant.WithID(context.Background(), tenantID)
-	q, err := w.querier.Engine.NewRangeQuery(ctx, w.querier.Queryable(), nil, "count_over_time(m[10m])",
+	q, err := w.querier.NewQuery(engine.Options{}).NewRangeQuery(ctx, nil, "count_over_time(m[10m])",
 		end.Add(-16*time.Hour), end, step)
 	require.NoError(w.t, err)
 	defer q.Close()

@@ -15,11 +15,11 @@ import (
 	"time"
 
 	"github.com/golang/snappy"
+	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/prometheus/model/histogram"
 	"github.com/prometheus/prometheus/model/labels"
 	writev2 "github.com/prometheus/prometheus/prompb/io/prometheus/write/v2"
 	"github.com/prometheus/prometheus/storage"
-	"github.com/prometheus/prometheus/util/annotations"
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
@@ -43,7 +43,13 @@ const tenantID = "promql"
 // the older half, flushes it to the bucket, and then writes the newer half. The querier's clock is
 // set so that it reads the older half from blocks and the newer half from the head.
 type stack struct {
-	storage.SampleAndChunkQueryable
+	storage.SampleAndChunkQueryable // nil, because scriptEngine does not read through it
+
+	querier         *querier.Querier
+	delayed         *querier.Querier // uses delayed name removal; nil if the script does not need it
+	settings        settings
+	metrics         *prometheus.Registry
+	totals          *totals
 	t               testing.TB
 	ingester        *ingester.Ingester
 	ingesterService *service.Service
@@ -53,17 +59,16 @@ type stack struct {
 	closed          bool
 }
 
-// newStack starts a stack, with start timestamps enabled or disabled. Each range read from the
-// bucket increments reads.
-func newStack(t testing.TB, startTimestamps bool, reads *atomic.Int64) *stack {
-	s := &stack{t: t}
+// newStack starts a stack, which adds its work to sum.
+func newStack(t testing.TB, set settings, sum *totals) *stack {
+	s := &stack{t: t, settings: set, metrics: prometheus.NewRegistry(), totals: sum}
 	log := slog.New(slog.DiscardHandler)
 	bkt := bucket.Bucket(bucket.NewInMemory())
 	owner := manifest.NewOwner(bkt, time.Now, log, nil)
 	values := tenant.DefaultValues()
 	// Scripts load the same series again from time zero without clearing the earlier samples.
 	values.OutOfOrderTimeWindow = 100 * 365 * 24 * time.Hour
-	values.StartTimestamps = startTimestamps
+	values.StartTimestamps = set.startTimestamps
 	limits := tenant.StaticLimits(values)
 
 	var icfg ingester.Config
@@ -80,14 +85,26 @@ func newStack(t testing.TB, startTimestamps bool, reads *atomic.Int64) *stack {
 	scfg.DiskCache.MaxBytes = 0
 	s.store, err = bucketstore.Open(scfg, bucketstore.Options{
 		Dir: t.TempDir(), DirectoryCacheBytes: 64 << 20, PageCacheBytes: 128 << 20, ChunkBufferBytes: 256 << 20,
-	}, countingBucket{bkt, reads}, nil, limits, time.Now, log, nil)
+	}, countingBucket{bkt, &sum.bucketReads}, nil, limits, time.Now, log, nil)
 	require.NoError(t, err)
 
 	var qcfg querier.Config
 	setDefaults(t, &qcfg)
-	q, err := querier.New(qcfg, s.ingester, s.ingester, s.store.Reader, owner, limits, s.queryClock, log, nil)
+	qcfg.EnablePromQLExperimentalFunctions = true
+	qcfg.EnablePromQLExtendedRangeSelectors = true
+	qcfg.EnablePromQLFillModifiers = true
+	if set.split {
+		qcfg.SplitSeries, qcfg.Peers = 1, s.startPeers(log)
+	}
+	s.querier, err = querier.New(qcfg, s.ingester, s.ingester, s.store.Reader, owner, limits, s.queryClock, log,
+		s.metrics)
 	require.NoError(t, err)
-	s.SampleAndChunkQueryable = tenantQueryable{q.Queryable()}
+	if set.delayedNames != nil {
+		qcfg.EnablePromQLDelayedNameRemoval = true
+		s.delayed, err = querier.New(qcfg, s.ingester, s.ingester, s.store.Reader, owner, limits, s.queryClock, log,
+			nil)
+		require.NoError(t, err)
+	}
 
 	var dcfg distributor.Config
 	setDefaults(t, &dcfg)
@@ -120,6 +137,7 @@ func (s *stack) Close() error {
 		return nil
 	}
 	s.closed = true
+	s.totals.add(s.t, s.metrics)
 	return errors.Join(s.ingesterService.Stop(), s.store.Close())
 }
 
@@ -162,6 +180,9 @@ func (l *loadAppender) Commit() error {
 		return nil
 	}
 	slices.SortStableFunc(l.samples, func(a, b bufferedSample) int { return int(a.t - b.t) })
+	if l.stack.settings.headOnly {
+		return l.stack.push(l.samples)
+	}
 	half := len(l.samples) / 2
 	for half < len(l.samples) && half > 0 && l.samples[half].t == l.samples[half-1].t {
 		half++ // Keep samples with equal timestamps in the same half.
@@ -215,35 +236,4 @@ func (s *stack) push(samples []bufferedSample) error {
 		return fmt.Errorf("remote write failed with status %d: %s", w.Code, w.Body)
 	}
 	return nil
-}
-
-// tenantQueryable adds the test tenant to the context of every query, because the scripts are not
-// aware of tenants.
-type tenantQueryable struct {
-	storage.SampleAndChunkQueryable
-}
-
-func (q tenantQueryable) Querier(mint, maxt int64) (storage.Querier, error) {
-	inner, err := q.SampleAndChunkQueryable.Querier(mint, maxt)
-	return tenantQuerier{inner}, err
-}
-
-type tenantQuerier struct{ storage.Querier }
-
-func (q tenantQuerier) Select(
-	ctx context.Context, sorted bool, hints *storage.SelectHints, ms ...*labels.Matcher,
-) storage.SeriesSet {
-	return q.Querier.Select(tenant.WithID(ctx, tenantID), sorted, hints, ms...)
-}
-
-func (q tenantQuerier) LabelValues(
-	ctx context.Context, name string, hints *storage.LabelHints, ms ...*labels.Matcher,
-) ([]string, annotations.Annotations, error) {
-	return q.Querier.LabelValues(tenant.WithID(ctx, tenantID), name, hints, ms...)
-}
-
-func (q tenantQuerier) LabelNames(
-	ctx context.Context, hints *storage.LabelHints, ms ...*labels.Matcher,
-) ([]string, annotations.Annotations, error) {
-	return q.Querier.LabelNames(tenant.WithID(ctx, tenantID), hints, ms...)
 }
