@@ -1,16 +1,20 @@
 package querier
 
 import (
+	"fmt"
 	"net/http"
 	"net/http/httptest"
 	"testing"
 
+	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/prompb"
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/querier/tiered"
+	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/querytest"
 )
 
@@ -53,7 +57,7 @@ func TestInterruptedIngesterReadIsRetried(t *testing.T) {
 		}
 		again(0)
 		plans := len(rec.Views)
-		for _, n := range []int{1, tiered.MaxAttempts - 1} {
+		for _, n := range []int{1, tiered.MaxTransientFailures - 1} {
 			w := again(n)
 			require.Equal(t, http.StatusOK, w.Code, "%s: %s", name, w.Body)
 			require.Equal(t, request(want).Body.Bytes(), w.Body.Bytes(), name)
@@ -66,4 +70,41 @@ func TestInterruptedIngesterReadIsRetried(t *testing.T) {
 		require.Equal(t, http.StatusServiceUnavailable, w.Code, "%s: %s", name, w.Body)
 		require.Contains(t, w.Body.String(), "ingester-1 stopped responding", name)
 	}
+}
+
+// The series of several tenants are sorted in memory, so a later query of a stream can need a large slot.
+func TestStreamedReadDoesNotRepeatEarlierQueries(t *testing.T) {
+	db := querytest.OpenDB(t)
+	app := db.Appender(t.Context())
+	for i := range 500 {
+		_, err := app.Append(0, labels.FromStrings("__name__", "m", "i", fmt.Sprint(i)), now.UnixMilli(), 1)
+		require.NoError(t, err)
+	}
+	require.NoError(t, app.Commit())
+	cfg := testConfig(t)
+	cfg.MaxConcurrent, cfg.MemoryBytes = 15, 4<<20
+	q, err := newStack(cfg, &querytest.TSDBRecent{DB: db}, nil, querytest.BrokenStore{},
+		querytest.FixedManifest{Manifest: &manifest.Manifest{Version: 1}}, noLimits, clock, nopLog)
+	require.NoError(t, err)
+
+	one := labels.MustNewMatcher(labels.MatchEqual, "i", "1")
+	body := readRequest(t, []prompb.ReadRequest_ResponseType{streamed},
+		readQuery(defaultCut, now.UnixMilli(), one), readQuery(defaultCut, now.UnixMilli(), matchAll))
+	w := read(t, withTenants(q.Handler("/prometheus"), "a", "b"), body)
+	require.Equal(t, http.StatusOK, w.Code, w.Body)
+	series, _, err := decodeFrames(t, w.Body)
+	require.NoError(t, err)
+	require.InDelta(t, 1, q.metric(t, "memory_retries_total"), 0)
+	var counts [2]int
+	for _, s := range series {
+		counts[s.query]++
+	}
+	require.Equal(t, [2]int{2, 1000}, counts)
+}
+
+// withTenants makes all requests read the given tenants.
+func withTenants(h http.Handler, ids ...string) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		h.ServeHTTP(w, r.WithContext(tenant.WithScope(r.Context(), tenant.Scope{Tenants: ids})))
+	})
 }

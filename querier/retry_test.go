@@ -235,7 +235,7 @@ func TestStreamedReadReplansLaterQuery(t *testing.T) {
 			manifests).Handler("/prometheus")
 		if deleted == 3 {
 			require.PanicsWithValue(t, http.ErrAbortHandler, func() { read(t, h, body) })
-			require.Len(t, rec.Opened, 1+tiered.MaxAttempts)
+			require.Len(t, rec.Opened, 1+tiered.MaxTransientFailures)
 		} else {
 			series, _, err := decodeFrames(t, read(t, h, body).Body)
 			require.NoError(t, err)

@@ -109,12 +109,11 @@ func (a *API) serveRead(out *readResponse, r *http.Request) error {
 		defer state.Release()
 	}
 
-	send := a.streamChunks
-	if !streamed {
-		send = a.sendSamples
+	if streamed {
+		return a.streamChunks(ctx, state, out, req.Queries)
 	}
 	return state.Retry(ctx, mint, func() bool { return out.sent == 0 }, func() error {
-		return send(ctx, state, out, req.Queries)
+		return a.sendSamples(ctx, state, out, req.Queries)
 	})
 }
 
@@ -256,7 +255,12 @@ func (a *API) streamChunks(ctx context.Context, state *engine.Query, out *readRe
 	out.w.Header().Set("Content-Type", "application/x-streamed-protobuf; proto=prometheus.ChunkedReadResponse")
 	frames, pool := remote.NewChunkedWriter(out, out), &sync.Pool{}
 	for i, query := range queries {
-		if err := a.streamQuery(ctx, state, frames, int64(i), query, pool); err != nil {
+		// Each query restarts alone, because the frames of the earlier queries must not be sent again.
+		sent := out.sent
+		err := state.Retry(ctx, query.StartTimestampMs, func() bool { return out.sent == sent }, func() error {
+			return a.streamQuery(ctx, state, frames, int64(i), query, pool)
+		})
+		if err != nil {
 			return err
 		}
 	}

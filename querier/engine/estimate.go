@@ -8,6 +8,7 @@ import (
 	"github.com/prometheus/prometheus/promql/parser"
 
 	"github.com/duramendb/duramen/chunkstore/reader"
+	"github.com/duramendb/duramen/chunkstore/rollup"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/querier/node"
 )
@@ -56,13 +57,14 @@ func (e *Engine) EstimateReads(
 	}
 
 	plan := node.NewPlan(statement, e.cfg.SubqueryStep)
-	if state.reasonAgainstArrays() == "" {
-		ctx = state.rollups.Begin(ctx)
-	}
 	parser.Inspect(statement.Expr, func(n parser.Node, _ []parser.Node) error {
 		if selector, ok := n.(*parser.VectorSelector); ok && err == nil {
+			var windows *rollup.Windows
+			if state.reasonAgainstArrays() == "" { // The Prometheus engine cannot read rollups.
+				windows = plan.WindowsOf(selector)
+			}
 			var one reader.Estimate
-			one, err = querier.tiers.Estimate(ctx, plan.WindowsOf(selector), selector.LabelMatchers...)
+			one, err = querier.tiers.Estimate(ctx, windows, selector.LabelMatchers...)
 			all.Add(one)
 		}
 		return nil

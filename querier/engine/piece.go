@@ -45,13 +45,14 @@ func (e *Engine) EvaluatePiece(ctx context.Context, r *split.Request, deliver fu
 	}
 	ctx, cancel := context.WithTimeout(tenant.WithScope(ctx, scope), e.cfg.Timeout)
 	defer cancel()
-	ctx, err = e.storage.WithPiece(ctx, tiered.Piece{Pins: r.Pins, Shard: r.Piece.Shard, Shards: r.Piece.Shards})
-	if err != nil {
+	piece := tiered.Piece{Pins: r.Pins, Shard: r.Piece.Shard, Shards: r.Piece.Shards}
+	if err := e.storage.AcceptPiece(piece); err != nil {
 		return err
 	}
 	ctx, spent := readcost.New(ctx)
 
 	q, pieceLane := e.NewQuery(Options{CarriesWarnings: r.CarriesWarnings}), &e.pieces
+	q.piece, q.restarts = piece, r.Restarts
 	if r.Rule {
 		pieceLane = &e.rulePieces
 	}
@@ -64,11 +65,11 @@ func (e *Engine) EvaluatePiece(ctx context.Context, r *split.Request, deliver fu
 	response, err := q.evaluatePiece(ctx, r)
 	worked()
 	if err == nil {
-		response.Cost = spent.Totals()
+		response.Cost, response.Restarts = spent.Totals(), q.reached
 		return deliver(response)
 	}
 	if rejection := split.RejectionOf(err); rejection != nil {
-		return deliver(&split.Response{Rejection: rejection})
+		return deliver(&split.Response{Rejection: rejection, Restarts: q.reached})
 	}
 	if errors.Is(err, ctx.Err()) {
 		return err
@@ -79,7 +80,7 @@ func (e *Engine) EvaluatePiece(ctx context.Context, r *split.Request, deliver fu
 	}
 }
 
-// evaluatePiece evaluates a piece with the same retries as a whole query.
+// evaluatePiece evaluates a piece in the same restart loop as a whole query.
 func (q *Query) evaluatePiece(ctx context.Context, r *split.Request) (response *split.Response, _ error) {
 	l, err := q.findLeaf(ctx, r)
 	if err == nil {
@@ -90,11 +91,9 @@ func (q *Query) evaluatePiece(ctx context.Context, r *split.Request) (response *
 	}
 
 	mint, _ := l.Windows().Times()
-	err = q.Retry(ctx, mint, nil, func() error {
-		return q.tryRollups(ctx, func(ctx context.Context) (err error) {
-			response, err = q.readPiece(ctx, r, l)
-			return err
-		})
+	err = q.Retry(ctx, mint, nil, func() (err error) {
+		response, err = q.readPiece(ctx, r, l)
+		return err
 	})
 	return response, err
 }
@@ -149,7 +148,7 @@ func (q *Query) readPiece(ctx context.Context, r *split.Request, l *leaf.Leaf) (
 	}
 
 	response.Cacheable = r.Cacheable && !q.cache.incomplete && querier.tiers.Cacheable()
-	for _, s := range q.rollups.Selectors {
+	for _, s := range q.attempt.Rollups.Selectors {
 		response.Days[s.Tenant] = s.Days
 	}
 	return response, nil

@@ -137,7 +137,7 @@ func (r *retryingQuery) Exec(ctx context.Context) *promql.Result {
 	}
 
 	var result *promql.Result
-	execOnce := func(ctx context.Context) error {
+	err := r.state.Retry(ctx, mint, nil, func() error {
 		if err := estimate.checkMemory(p.memoryLimit()); err != nil {
 			return err
 		}
@@ -155,18 +155,13 @@ func (r *retryingQuery) Exec(ctx context.Context) *promql.Result {
 			r.Close()
 			r.Query = next
 		}
-		result = r.evaluate(ctx, estimate)
-		return result.Err
-	}
-
-	err := r.state.Retry(ctx, mint, nil, func() error {
-		err := r.state.withRollups(ctx, execOnce)
-		if reason, fallback := needsFallback(err); fallback && r.useArrays {
-			r.state.engine.metrics.fallbacks.WithLabelValues(reason).Inc()
-			r.withoutArrays(reason)
-			err = execOnce(ctx)
+		a := r.state.attempt
+		if a.fallback != "" {
+			r.withoutArrays(a.fallback)
 		}
-		return err
+		result = r.evaluate(ctx, estimate)
+		a.usedArrays = r.useArrays
+		return result.Err
 	})
 
 	if result == nil { // The query failed before any evaluation.

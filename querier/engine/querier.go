@@ -87,7 +87,7 @@ func (q *Querier) plan(ctx context.Context) error {
 		return query.Retry(ctx, q.mint, nil, func() error { return q.plan(ctx) })
 	}
 	q.bindScope(ctx)
-	isNew, err := q.tiers.Plan(ctx, query.attempt)
+	isNew, err := q.tiers.Plan(ctx, &query.attempt.Attempt)
 	if err != nil {
 		return err
 	}
@@ -124,16 +124,15 @@ func (q *Querier) planSelect(ctx context.Context, hints *storage.SelectHints) er
 
 // readWithRetry selects the blocks and ingesters to query and then calls read. It repeats both
 // steps after a retryable failure. The callback must consume all of its data before it returns.
-func (q *Querier) readWithRetry(ctx context.Context, read func(context.Context) error) error {
+func (q *Querier) readWithRetry(ctx context.Context, read func() error) error {
 	series, bytes := q.use.series, q.use.bytes
-	attempt := func(ctx context.Context) error {
+	return q.query.Retry(ctx, q.mint, nil, func() error {
 		q.use.series, q.use.bytes = series, bytes // Do not count failed attempts.
 		if err := q.plan(ctx); err != nil {
 			return err
 		}
-		return read(ctx)
-	}
-	return q.query.Retry(ctx, q.mint, nil, func() error { return q.query.withRollups(ctx, attempt) })
+		return read()
+	})
 }
 
 // Select implements storage.Querier.
@@ -142,7 +141,7 @@ func (q *Querier) Select(
 ) storage.SeriesSet {
 	if tiered.ListsSeries(hints) {
 		var set storage.SeriesSet
-		err := q.readWithRetry(ctx, func(ctx context.Context) error {
+		err := q.readWithRetry(ctx, func() error {
 			set = q.tiers.Select(ctx, sorted, hints, matchers...)
 			return set.Err()
 		})
@@ -172,7 +171,7 @@ func (q *Querier) Select(
 func (q *Querier) LabelValues(
 	ctx context.Context, name string, hints *storage.LabelHints, matchers ...*labels.Matcher,
 ) (values []string, warnings annotations.Annotations, err error) {
-	err = q.readWithRetry(ctx, func(ctx context.Context) (err error) {
+	err = q.readWithRetry(ctx, func() (err error) {
 		values, warnings, err = q.tiers.LabelValues(ctx, name, hints, matchers...)
 		return err
 	})
@@ -183,7 +182,7 @@ func (q *Querier) LabelValues(
 func (q *Querier) LabelNames(
 	ctx context.Context, hints *storage.LabelHints, matchers ...*labels.Matcher,
 ) (names []string, warnings annotations.Annotations, err error) {
-	err = q.readWithRetry(ctx, func(ctx context.Context) (err error) {
+	err = q.readWithRetry(ctx, func() (err error) {
 		names, warnings, err = q.tiers.LabelNames(ctx, hints, matchers...)
 		return err
 	})

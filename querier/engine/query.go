@@ -43,16 +43,20 @@ type Query struct {
 	// all parts and attempts of the query agree with each other and with the result cache.
 	startTimestamps bool
 
-	slot       *slot           // nil until the query is admitted
-	attempt    *tiered.Attempt // nil outside of Retry
-	evaluation *evaluation     // nil unless an expression is being evaluated
-	cache      *cacheInputs    // nil unless this is a range query that qualifies for the result cache
+	slot       *slot        // nil until the query is admitted
+	attempt    *attempt     // nil outside of Retry
+	evaluation *evaluation  // nil unless an expression is being evaluated
+	cache      *cacheInputs // nil unless this is a range query that qualifies for the result cache
 
 	// text and parts describe the latest successful evaluation.
 	text  string
 	parts []node.Part
 
-	rollups   tiered.RollupUse
+	// restarts is the count with which each call of Retry starts. reached is the highest count of all calls.
+	restarts, reached tiered.Restarts
+
+	piece     tiered.Piece          // the zero value unless the query is a piece of a split query
+	rollups   tiered.RollupUse      // the rollups that earlier calls of Retry had to avoid
 	selectors []tiered.SelectorDays // of all successful evaluations
 }
 

@@ -16,6 +16,9 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
+// errNotRefreshed is the reason for evaluating all steps of a query that has a cached result.
+var errNotRefreshed = errors.New("failed to update the cached result")
+
 // cachedQuery is a range query that uses the result cache. It evaluates only the steps that are not
 // cached or whose samples have changed. Its result equals that of a full evaluation.
 type cachedQuery struct {
@@ -102,6 +105,9 @@ func (r *cachedQuery) Exec(ctx context.Context) *promql.Result {
 			return result
 		}
 		*s = cacheInputs{}
+		if r.state.restarts, err = r.state.reached.Next(errNotRefreshed); err != nil {
+			return &promql.Result{Err: err}
+		}
 	}
 
 	result := s.evaluate(ctx, r.Query)

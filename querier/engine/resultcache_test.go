@@ -307,8 +307,8 @@ func TestUncacheableResultIsNotCached(t *testing.T) {
 // uncacheableRecent is a tiered.ReplicatedRecent whose results must never be cached.
 type uncacheableRecent struct{ *countingRecent }
 
-func (d uncacheableRecent) StableChunkQuerier(
-	ctx context.Context, id string, v ingesterapi.PinnedManifest, mint, maxt int64,
+func (d uncacheableRecent) ReplicaQuerier(
+	ctx context.Context, _ tiered.ReplicaChoice, id string, v ingesterapi.PinnedManifest, mint, maxt int64,
 ) (
 	tiered.StableQuerier, ingesterapi.Coverage, error,
 ) {

@@ -16,18 +16,13 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// Retry runs a query by calling the do callback, and retries it after these failures:
-//   - The query exceeded the regular memory limit. It is retried once, with a higher limit.
-//   - A block was missing from the bucket. The query is retried with a fresh manifest (list of
-//     blocks). If that still lists the block, Retry returns an errkind.Corrupt error.
-//   - A read from ingesters was interrupted. The next attempt can use other ingesters.
+// Retry runs a query by calling the do callback. It is the only loop that restarts a query or a piece.
+// nextAttempt decides whether and how the query runs again, and tiered.Restarts limits the attempts.
 //
 // mint is the oldest timestamp that the query reads. The optional mayRetry callback must return
-// false once a part of the response has been sent.
+// false once do has sent a part of the response.
 func (q *Query) Retry(ctx context.Context, mint int64, mayRetry func() bool, do func() error) (err error) {
-	// In a nested call, leave retries to the outer call. No other code repeats a query, although
-	// tiered.Querier.Plan may select blocks and ingesters again before any data is read.
-	if q.attempt != nil {
+	if q.attempt != nil { // In a nested call, leave restarts to the outer call.
 		return do()
 	}
 	defer func() {
@@ -45,42 +40,70 @@ func (q *Query) Retry(ctx context.Context, mint int64, mayRetry func() bool, do 
 		}
 	}
 
-	for a := (&tiered.Attempt{Number: 1, Caller: q.caller()}); ; {
-		q.attempt = a
-		err := do()
-		if slot.memoryLimit() > 0 && isTooLarge(err) {
-			if slot.large {
-				return e.rejectTooLarge(slot.lane, err)
-			}
-			e.metrics.memoryRetries.Inc()
+	q.attempt = &attempt{large: slot != nil && slot.large, Attempt: tiered.Attempt{
+		Caller: q.caller(), Piece: q.piece, Restarts: q.restarts, Rollups: q.rollups,
+	}}
+	for {
+		f := failure{err: do(), memoryLimited: slot.memoryLimit() > 0}
+		q.reached.Include(q.attempt.reached())
+		q.rollups = q.attempt.Rollups.Reset()
+		if f.err == nil {
+			q.recordDays(q.attempt.Rollups.Selectors)
+			return nil
+		}
+
+		f.canceled = ctx.Err() != nil
+		f.responded = mayRetry != nil && !mayRetry()
+		next, reason, err := nextAttempt(q.attempt, f)
+		if err != nil {
+			return q.explainFailure(scope, err)
+		}
+		e.recordRestart(ctx, scope, next, reason, f.err)
+		if reason == restartLargeSlot {
 			if err := slot.exchange(ctx, slot.slow, true); err != nil {
 				return err
 			}
-			continue
 		}
+		q.attempt = next
+	}
+}
 
-		if a.FreshManifest && isBlockMissing(err) {
-			return errkind.Wrap(errkind.Corrupt, fmt.Errorf(
-				"tenant %s: the newest manifest (block list) includes a block that is missing from the bucket: %w",
-				scope.Name(), Cause(err)))
-		}
-		if err == nil || a.Number == tiered.MaxAttempts || ctx.Err() != nil || mayRetry != nil && !mayRetry() {
-			return err
-		}
+// explainFailure converts the error of the last attempt to the error for the client.
+func (q *Query) explainFailure(scope tenant.Scope, err error) error {
+	switch {
+	case q.slot.memoryLimit() > 0 && isTooLarge(err):
+		return q.engine.rejectTooLarge(q.slot.lane, err)
+	case q.attempt.FreshManifest && isBlockMissing(err):
+		return errkind.Wrap(errkind.Corrupt, fmt.Errorf(
+			"tenant %s: the newest manifest (block list) includes a block that is missing from the bucket: %w",
+			scope.Name(), Cause(err)))
+	}
+	return err
+}
 
-		next := &tiered.Attempt{Number: a.Number + 1, FreshManifest: true, Caller: a.Caller}
-		switch {
-		case errors.Is(Cause(err), tiered.ErrRetry):
-			e.metrics.interruptedReads.Inc()
-			next.FreshManifest, next.Interrupted = a.FreshManifest, true
-		case isBlockMissing(err):
-			e.metrics.missingBlocks.Inc()
-		default:
-			return err
-		}
-		a = next
-		e.log.WarnContext(ctx, "retrying query", "tenant", scope.Name(), "attempt", a.Number,
-			"fresh_manifest", a.FreshManifest, "err", Cause(err))
+// recordRestart counts a restart, and logs it if a fault caused it.
+func (e *Engine) recordRestart(
+	ctx context.Context, scope tenant.Scope, next *attempt, reason restartReason, cause error,
+) {
+	logRetry := func() {
+		e.log.WarnContext(ctx, "retrying query", "tenant", scope.Name(), "attempt", next.Restarts.Total+1,
+			"fresh_manifest", next.FreshManifest, "err", Cause(cause))
+	}
+	switch reason {
+	case noRestart, restartRollupValues: // recordDays counts the days that are read raw.
+	case restartRollupUnreadable:
+		e.log.WarnContext(ctx, "failed to read a rollup, repeating the query with raw samples",
+			"tenant", scope.Name(), "err", Cause(cause))
+	case restartWithoutArrays:
+		e.metrics.fallbacks.WithLabelValues(next.fallback).Inc()
+	case restartLargeSlot:
+		e.metrics.memoryRetries.Inc()
+	case restartMissingBlock:
+		e.metrics.missingBlocks.Inc()
+		logRetry()
+	case restartInterrupted:
+		e.metrics.interruptedReads.Inc()
+		logRetry()
 	}
 }
 

@@ -1,46 +1,19 @@
 package engine
 
 import (
-	"context"
 	"time"
 
 	"github.com/prometheus/prometheus/promql/parser"
 
 	"github.com/duramendb/duramen/chunkstore/rollup"
 	"github.com/duramendb/duramen/querier/tiered"
-	"github.com/duramendb/duramen/tenant"
 )
-
-// withRollups is like tryRollups, and records how a successful read used the bucket.
-func (q *Query) withRollups(ctx context.Context, read func(context.Context) error) error {
-	err := q.tryRollups(ctx, read)
-	if err == nil {
-		q.recordDays(q.rollups.Selectors)
-	}
-	return err
-}
-
-// tryRollups calls read with a context that allows the use of rollups. If a rollup causes read to fail,
-// tryRollups calls it again without that rollup. RollupUse.Avoid limits the number of attempts.
-func (q *Query) tryRollups(ctx context.Context, read func(context.Context) error) error {
-	for {
-		err := read(q.rollups.Begin(ctx))
-		if err == nil {
-			return nil
-		}
-		switch reason := q.rollups.Avoid(Cause(err)); reason {
-		case "":
-			return err
-		case tiered.RawUnreadable:
-			scope, _ := tenant.ScopeFromContext(ctx)
-			q.engine.log.WarnContext(ctx, "failed to read a rollup, repeating the query with raw samples",
-				"tenant", scope.Name(), "err", Cause(err))
-		}
-	}
-}
 
 // recordDays reports how selectors read the bucket, in a metric and to Query.DaysRead.
 func (q *Query) recordDays(selectors []tiered.SelectorDays) {
+	if q.slot != nil && q.slot.lane.forPieces { // The query of a piece reports its days.
+		return
+	}
 	for _, s := range selectors {
 		for _, d := range s.Days {
 			days := (d.Last-d.First)/rollup.Day + 1

@@ -30,7 +30,7 @@ func (e *Engine) Scan(
 
 	return query.Retry(ctx, mint, nil, func() error {
 		q := e.storage.NewQuerier(mint, maxt, &memoryUse{maxBytes: query.slot.memoryLimit()}, false)
-		_, err := q.Plan(ctx, query.attempt)
+		_, err := q.Plan(ctx, &query.attempt.Attempt)
 		if err == nil {
 			err = read(q.SelectAnyLength(ctx, m))
 		}

@@ -26,7 +26,7 @@ func (q *Querier) withSplitting(source leaf.Source, text string, s *parser.EvalS
 		return int(e.limits.MaxFetchedChunkBytesPerQuery(id))
 	})
 	query := &split.Query{
-		Splitter: e.splitter, Host: splitHost{q, source.Arena}, Scope: q.scope,
+		Splitter: e.splitter, Host: splitHost{q, source.Arena}, Scope: q.scope, Attempt: &q.query.attempt.Attempt,
 		MaxSeries: q.use.maxSeries, MaxBlockBytes: int64(maxChunkBytes),
 		Statement: split.Statement{
 			Query: text, Start: s.Start.UnixMilli(), End: s.End.UnixMilli(), Step: s.Interval,
@@ -57,7 +57,7 @@ func (h splitHost) Layouts(ctx context.Context, l *leaf.Leaf) ([]tiered.Layout, 
 func (h splitHost) Suspend() error { return h.tiers.Suspend() }
 
 func (h splitHost) Checkpoint() (restore func()) {
-	mark, use, rollups := h.arena.Mark(), h.use, &h.query.rollups
+	mark, use, rollups := h.arena.Mark(), h.use, &h.query.attempt.Rollups
 	selectors := len(rollups.Selectors)
 	return func() {
 		h.arena.ReleaseSince(mark)
@@ -75,7 +75,7 @@ func (h splitHost) Record(l *leaf.Leaf, p leaf.Piece, r *split.Response) {
 		return
 	}
 	for _, id := range slices.Sorted(maps.Keys(r.Days)) {
-		h.query.rollups.Selectors = append(h.query.rollups.Selectors,
+		h.query.attempt.Rollups.Selectors = append(h.query.attempt.Rollups.Selectors,
 			tiered.SelectorDays{Tenant: id, Matchers: l.Selector().LabelMatchers, Days: r.Days[id]})
 	}
 }

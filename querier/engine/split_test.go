@@ -28,8 +28,8 @@ type zonedRecent struct {
 	failover bool
 }
 
-func (z *zonedRecent) StableChunkQuerier(
-	ctx context.Context, id string, v ingesterapi.PinnedManifest, mint, maxt int64,
+func (z *zonedRecent) ReplicaQuerier(
+	ctx context.Context, _ tiered.ReplicaChoice, id string, v ingesterapi.PinnedManifest, mint, maxt int64,
 ) (tiered.StableQuerier, ingesterapi.Coverage, error) {
 	q, held, err := z.ChunkQuerier(ctx, id, v, mint, maxt)
 	return &zonedQuerier{ChunkQuerier: q, failover: z.failover && readcost.Of(ctx) != nil}, held, err
@@ -149,11 +149,11 @@ func TestPieceRejectsAnOlderManifest(t *testing.T) {
 
 	pin := layouts[0].Pin
 	pin.Version++
-	ctx, err = f.storage.WithPiece(ctx, tiered.Piece{Pins: map[string]tiered.Pin{tenantID: pin}})
-	require.NoError(t, err)
+	attempt := &tiered.Attempt{Piece: tiered.Piece{Pins: map[string]tiered.Pin{tenantID: pin}}}
+	require.NoError(t, f.storage.AcceptPiece(attempt.Piece))
 	piece := f.storage.NewQuerier(now.UnixMilli(), now.UnixMilli(), &memoryUse{}, false)
 	defer piece.Close()
-	_, err = piece.Plan(ctx, &tiered.Attempt{Number: 1})
+	_, err = piece.Plan(ctx, attempt)
 	require.ErrorContains(t, err, "version 2 of the manifest")
 	require.Equal(t, errkind.Unavailable, errkind.Of(err))
 }

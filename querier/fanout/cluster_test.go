@@ -29,6 +29,7 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/querier"
+	"github.com/duramendb/duramen/querier/tiered"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/tenant"
 )
@@ -158,14 +159,14 @@ type countingFanout struct {
 	w *cluster
 }
 
-func (f countingFanout) ChunkQuerier(
-	ctx context.Context, id string, view ingesterapi.PinnedManifest, mint, maxt int64,
-) (storage.ChunkQuerier, ingesterapi.Coverage, error) {
-	q, held, err := f.Fanout.ChunkQuerier(ctx, id, view, mint, maxt)
+func (f countingFanout) ReplicaQuerier(
+	ctx context.Context, choice tiered.ReplicaChoice, id string, view ingesterapi.PinnedManifest, mint, maxt int64,
+) (tiered.StableQuerier, ingesterapi.Coverage, error) {
+	q, held, err := f.Fanout.ReplicaQuerier(ctx, choice, id, view, mint, maxt)
 	f.w.mu.Lock()
 	defer f.w.mu.Unlock()
 	switch {
-	case err != nil:
+	case err != nil, choice.Stable:
 	case q.(*session).zones == nil:
 		f.w.unplannedSessions++
 	case q.(*session).empty:

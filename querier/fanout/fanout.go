@@ -3,7 +3,7 @@
 // zone fails or is slow, another zone is queried instead. If too few zones respond, the query fails.
 // It succeeds with a warning only if no unavailable ingester is known to hold the tenant.
 //
-// New returns a Fanout, and Fanout.ChunkQuerier opens a query. Package tiered combines the result
+// New returns a Fanout, and Fanout.ReplicaQuerier opens a query. Package tiered combines the result
 // with older samples from the bucket, and handles any gap between the two. See package ring for
 // zones and quorum, and ingesterapi.PinnedManifest for the samples that an ingester must return.
 package fanout
@@ -188,37 +188,36 @@ func (f *Fanout) combineHeld(r *ring.Ring, replies []ingesterapi.Coverage) inges
 	return all
 }
 
-// ChunkQuerier implements tiered.Recent. It requests from a quorum of zones which data they have
+// ReplicaQuerier implements tiered.ReplicatedRecent. It requests from a quorum of zones which data they have
 // for the time range, and returns a querier over these zones. It repeats the request if the ring
 // changes in the meantime, for example because an ingester knows additional members.
 //
 // A query that reads no blocks skips this request if the tenant has a recent plan. A query that
 // reads blocks always sends it, because the response usually makes all other requests unnecessary.
 // The request is also sent if a zone has lost samples in the time range, because the recent plan
-// may have relied on that zone.
-func (f *Fanout) ChunkQuerier(ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64) (
-	storage.ChunkQuerier, ingesterapi.Coverage, error,
-) {
-	caller := f.begin(ctx, tenantID)
+// may have relied on that zone. A stable choice needs the request for its write counts.
+func (f *Fanout) ReplicaQuerier(
+	ctx context.Context, choice tiered.ReplicaChoice, tenantID string, view ingesterapi.PinnedManifest,
+	mint, maxt int64,
+) (tiered.StableQuerier, ingesterapi.Coverage, error) {
+	choice.Caller = f.begin(ctx, choice.Caller, tenantID)
 	r := f.rings.Ring()
 	held, ok := f.plans.get(tenantID, r.Digest())
 	excluded := func(z ring.Zone) bool { return z.CompleteFrom > mint }
-	if !ok || mint < view.Cut || slices.ContainsFunc(r.ReadZones(), excluded) {
-		return asQuerier(f.open(ctx, caller, tenantID, view, mint, maxt, 0))
+	if choice.Stable || !ok || mint < view.Cut || slices.ContainsFunc(r.ReadZones(), excluded) {
+		return asQuerier(f.open(ctx, choice, tenantID, view, mint, maxt))
 	}
 	return &session{
 		f: f, tenantID: tenantID, view: view, mint: mint, maxt: maxt, ring: r, digests: []uint64{0, r.Digest()},
-		caller: caller, shardSize: f.shardSize(tenantID), uncacheable: true,
+		caller: choice.Caller, shardSize: f.shardSize(tenantID), uncacheable: true,
 	}, f.combineHeld(r, []ingesterapi.Coverage{held}), nil
 }
 
-// StableChunkQuerier implements tiered.ReplicatedRecent. The tenant ID determines the preferred zones.
-func (f *Fanout) StableChunkQuerier(
-	ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64,
-) (
-	tiered.StableQuerier, ingesterapi.Coverage, error,
+// ChunkQuerier implements tiered.Recent. It is like ReplicaQuerier with the default choice.
+func (f *Fanout) ChunkQuerier(ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64) (
+	storage.ChunkQuerier, ingesterapi.Coverage, error,
 ) {
-	return asQuerier(f.open(ctx, f.begin(ctx, tenantID), tenantID, view, mint, maxt, xxhash.Sum64String(tenantID)))
+	return f.ReplicaQuerier(ctx, tiered.ReplicaChoice{}, tenantID, view, mint, maxt)
 }
 
 // asQuerier converts the results of open. After an error, the returned interface value is nil.
@@ -230,20 +229,24 @@ func asQuerier(s *session, held ingesterapi.Coverage, err error) (tiered.StableQ
 }
 
 // open selects a quorum of ingesters for a query. It returns a storage querier that reads from
-// these ingesters, and a summary of the samples that they hold. Calls that pass the same nonzero
-// "rotation" argument prefer the same zones.
+// these ingesters, and a summary of the samples that they hold. For a stable choice, the tenant ID
+// determines the preferred zones.
 func (f *Fanout) open(
-	ctx context.Context, caller tiered.Caller, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64,
-	rotation uint64,
+	ctx context.Context, choice tiered.ReplicaChoice, tenantID string, view ingesterapi.PinnedManifest,
+	mint, maxt int64,
 ) (*session, ingesterapi.Coverage, error) {
 	began := time.Now()
 	defer func() { f.metrics.openSeconds.Observe(time.Since(began).Seconds()) }()
 
+	var rotation uint64
+	if choice.Stable {
+		rotation = xxhash.Sum64String(tenantID)
+	}
 	shardSize := f.shardSize(tenantID)
 	for range maxPlans {
 		got, err := gatherWithRetry(ctx, f, request[ingesterapi.Coverage]{
-			op: "plan", tenantID: tenantID, mint: mint, lightweight: true, rotation: rotation, caller: caller,
-			preferred: tiered.PreferredZones(ctx), shardSize: shardSize,
+			op: "plan", tenantID: tenantID, mint: mint, lightweight: true, rotation: rotation, caller: choice.Caller,
+			preferred: choice.Zones, shardSize: shardSize,
 			absent: func(ctx context.Context, m ring.Member, held ingesterapi.Coverage) (ingesterapi.Coverage, error) {
 				return held, f.syncRing(ctx, m, held.RingDigest)
 			},
@@ -289,7 +292,7 @@ func (f *Fanout) open(
 				empty:       !uncounted && !contributes && !warns,
 				uncacheable: warns || uncounted,
 				unverified:  got.unverified,
-				caller:      caller,
+				caller:      choice.Caller,
 				shardSize:   shardSize,
 			}, coverage, nil
 		}

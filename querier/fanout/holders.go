@@ -114,10 +114,9 @@ func gatherUnverified[T any](ctx context.Context, f *Fanout, q request[T], cause
 	return got, nil
 }
 
-// begin returns the caller of a query. It delays a rule that needs tenant lists until the next
+// begin returns caller with Began set. It delays a rule that needs tenant lists until the next
 // round. It returns early if ctx is done, in which case the first request fails.
-func (f *Fanout) begin(ctx context.Context, tenantID string) tiered.Caller {
-	caller := tiered.CallerOf(ctx)
+func (f *Fanout) begin(ctx context.Context, caller tiered.Caller, tenantID string) tiered.Caller {
 	if caller.Began.IsZero() {
 		caller.Began = time.Now()
 	}

@@ -327,7 +327,7 @@ func TestSelectReadsAllPlannedIngestersAfterTheShardShrinks(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
 		w := newShardedCluster(t, 1, 4)
 		defer w.end()
-		queued := tiered.Caller{Began: time.Now()}
+		queued := tiered.ReplicaChoice{Caller: tiered.Caller{Began: time.Now()}, Stable: true}
 		time.Sleep(time.Millisecond)
 		for range 2 { // Together, the requests update the lists of all zones.
 			_, err := w.fanout.UserStats(t.Context(), tenantID)
@@ -336,7 +336,7 @@ func TestSelectReadsAllPlannedIngestersAfterTheShardShrinks(t *testing.T) {
 		w.shardSize, w.fanout.Shards = 0, shardSize(0)
 		w.writeSeries(20)
 		now := time.Now().UnixMilli()
-		s, _, err := w.fanout.open(t.Context(), queued, tenantID, ingesterapi.PinnedManifest{}, now-1000, now, 1)
+		s, _, err := w.fanout.open(t.Context(), queued, tenantID, ingesterapi.PinnedManifest{}, now-1000, now)
 		require.NoError(t, err)
 		defer s.Close()
 

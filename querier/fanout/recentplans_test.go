@@ -38,7 +38,8 @@ func TestRecentPlanReplacesPlanCalls(t *testing.T) {
 			require.NoError(t, err)
 		}), "a range before the cut needs a plan")
 		require.Equal(t, 2, w.callsDuring(func() {
-			_, _, err := w.fanout.StableChunkQuerier(t.Context(), tenantID, ingesterapi.PinnedManifest{}, began, began)
+			_, _, err := w.fanout.ReplicaQuerier(t.Context(), tiered.ReplicaChoice{Stable: true}, tenantID,
+				ingesterapi.PinnedManifest{}, began, began)
 			require.NoError(t, err)
 		}), "the result cache needs current commit counts")
 

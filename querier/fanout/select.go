@@ -156,7 +156,7 @@ func gatherInSession[T any](ctx context.Context, s *session, q request[T]) (got 
 // planLate sends the Plan calls that the session skipped, and adopts the resulting ring and zones.
 // The session must not have returned any data. It is unchanged after an error.
 func (s *session) planLate(ctx context.Context) error {
-	planned, coverage, err := s.f.open(ctx, s.caller, s.tenantID, s.view, s.mint, s.maxt, 0)
+	planned, coverage, err := s.f.open(ctx, tiered.ReplicaChoice{Caller: s.caller}, s.tenantID, s.view, s.mint, s.maxt)
 	if err != nil {
 		return err
 	}

@@ -26,7 +26,7 @@ import (
 // each call. Only one goroutine may use it.
 type Querier struct {
 	sources  []*source       // one per tenant, sorted by tenant ID
-	attempt  *tiered.Attempt // the query's current attempt; nil before the first call of Plan
+	attempt  *tiered.Attempt // the query's current attempt
 	sessions reader.SessionGroup
 }
 
@@ -36,9 +36,6 @@ type source struct {
 
 	tiers      *tiered.Querier
 	accountant *accountant
-	// attempt is a copy of the query's attempt. Planning increments the number of the attempt, and
-	// the tenants must not use up each other's attempts.
-	attempt *tiered.Attempt
 }
 
 // NewQuerier returns a querier for the samples of a scope in [mint, maxt]. The tenants share the
@@ -46,12 +43,11 @@ type source struct {
 func NewQuerier(
 	s *tiered.Storage, scope tenant.Scope, mint, maxt int64, shared tiered.Accountant, cacheable bool,
 ) *Querier {
-	q := &Querier{}
+	q := &Querier{attempt: &tiered.Attempt{}}
 	for _, view := range Views(scope) {
 		a := &accountant{Accountant: shared, view: view}
 		q.sources = append(q.sources, &source{
 			View: view, accountant: a, tiers: s.NewQuerier(mint, maxt, a, cacheable && !scope.Several()),
-			attempt: &tiered.Attempt{Number: 1},
 		})
 	}
 	return q
@@ -63,17 +59,12 @@ func (q *Querier) several() bool { return len(q.sources) > 1 }
 // is then planned by the first read that selects it, so that a matcher on tenant.Label also saves
 // the requests for the other tenants.
 func (q *Querier) Plan(ctx context.Context, attempt *tiered.Attempt) (isNew bool, err error) {
-	if attempt != q.attempt {
-		q.attempt = attempt
-		for _, s := range q.sources {
-			s.attempt = new(*attempt)
-		}
-	}
+	q.attempt = attempt
 	if q.several() {
 		return false, nil
 	}
 	s := q.sources[0]
-	return s.tiers.Plan(tenant.WithID(ctx, s.Tenant), s.attempt)
+	return s.tiers.Plan(tenant.WithID(ctx, s.Tenant), q.attempt)
 }
 
 // selection is a read of one tenant.
@@ -96,7 +87,7 @@ func (q *Querier) selections(matchers []*labels.Matcher) (all []selection) {
 // open plans the tenant of a selection, and returns the context for reading it.
 func (q *Querier) open(ctx context.Context, s selection) (context.Context, error) {
 	ctx = tenant.WithID(q.sessions.Context(ctx), s.Tenant)
-	_, err := s.tiers.Plan(ctx, s.attempt)
+	_, err := s.tiers.Plan(ctx, q.attempt)
 	return ctx, err
 }
 

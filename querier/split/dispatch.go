@@ -2,6 +2,7 @@ package split
 
 import (
 	"context"
+	"errors"
 	"sync"
 	"sync/atomic"
 
@@ -61,7 +62,11 @@ func (q *Query) evaluatePieces(ctx context.Context, l *leaf.Leaf, source leaf.So
 			startNext()
 		}
 		r, err := await(ctx, responses[i])
+		if rejected, ok := errors.AsType[pieceError](err); ok {
+			q.restarts.Include(rejected.restarts)
+		}
 		if err == nil {
+			q.restarts.Include(r.Restarts)
 			err = q.count(&read, piece, r.Read)
 		}
 		if err == nil {
@@ -79,7 +84,7 @@ func (q *Query) evaluatePieces(ctx context.Context, l *leaf.Leaf, source leaf.So
 func (q *Query) newRequest(l *leaf.Leaf, layouts []tiered.Layout) Request {
 	r := Request{
 		Statement: q.Statement, Tenants: q.Scope.Tenants, Only: ingesterapi.Matchers(q.Scope.Only),
-		Leaf: l.ID(), Pins: map[string]tiered.Pin{},
+		Leaf: l.ID(), Pins: map[string]tiered.Pin{}, Restarts: q.restarts,
 	}
 	for i := range layouts {
 		r.Pins[layouts[i].Tenant] = layouts[i].Pin
@@ -113,7 +118,7 @@ func (q *Query) count(read *size, p leaf.Piece, n leaf.Size) error {
 // accept counts a response as pending. It returns an error if the response is a rejection, or is too large.
 func (d *dispatch) accept(p leaf.Piece, r *Response) error {
 	if r.Rejection != nil {
-		return pieceError{r.Rejection.err(), p}
+		return pieceError{r.Rejection.err(), p, r.Restarts}
 	}
 	return d.Host.CheckPending(d.pending.Add(r.bytes()))
 }

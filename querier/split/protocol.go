@@ -48,6 +48,8 @@ type Request struct {
 	// Leaf is a leaf.Leaf.ID.
 	Leaf  string     `json:"leaf"`
 	Piece leaf.Piece `json:"piece"`
+	// Restarts is the count of the leaf, which the piece continues.
+	Restarts tiered.Restarts `json:"restarts,omitzero"`
 }
 
 // Scope returns the series that the piece may read, or an errkind.Invalid error.
@@ -67,7 +69,9 @@ func (r *Request) Scope() (tenant.Scope, error) {
 
 // Response is the result of one piece. It is sent with encoding/gob.
 type Response struct {
-	// If Rejection is not nil, the other fields are meaningless.
+	// Restarts is the count that the piece has reached.
+	Restarts tiered.Restarts
+	// If Rejection is not nil, the following fields are meaningless.
 	Rejection *Rejection
 	Partials  []leaf.Partial
 
@@ -127,7 +131,8 @@ func (e limitError) Error() string { return string(e) }
 type pieceError struct {
 	error
 
-	piece leaf.Piece
+	piece    leaf.Piece
+	restarts tiered.Restarts
 }
 
 func (e pieceError) Unwrap() error { return e.error }

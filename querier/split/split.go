@@ -7,6 +7,7 @@
 package split
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -29,6 +30,9 @@ const largeBytes = 256 << 20
 
 // errLarge ends the local evaluation of a leaf that must be split.
 var errLarge = errors.New("the selector is large enough to be split")
+
+// errNeedlessShards is the reason for repeating a successful evaluation.
+var errNeedlessShards = errors.New("the selector no longer needs shards")
 
 // Evaluator evaluates a piece in this process. It passes the response to deliver while it still holds the
 // resources of the piece, and returns the error of deliver. The response stays valid afterwards.
@@ -79,13 +83,16 @@ type Query struct {
 	Host      Host
 	Scope     tenant.Scope
 	Statement Statement
+	// Attempt is the attempt of the query. The restarts of leaves and pieces count toward its limit.
+	Attempt *tiered.Attempt
 	// MaxSeries limits the series of each piece, and MaxBlockBytes the chunks that all leaves read from blocks.
 	// Zero means no limit.
 	MaxSeries     int
 	MaxBlockBytes int64
 
-	blockBytes int64 // of the leaves that have been evaluated
-	suspended  bool  // true once the stores have lost their own count of the bytes
+	restarts   tiered.Restarts // of the current leaf
+	blockBytes int64           // of the leaves that have been evaluated
+	suspended  bool            // true once the stores have lost their own count of the bytes
 }
 
 // size is the amount of data that a leaf has read.
@@ -103,11 +110,17 @@ func (s *Splitter) isLarge(read size) bool {
 
 // Evaluate implements leaf.Source.Split. It tries strategies until one succeeds. The last resort is a local
 // evaluation, so a memory limit that only pieces exceed does not fail the query.
+//
+// Only the leaf starts again. A restart of the query would repeat all earlier leaves for each large leaf.
 func (q *Query) Evaluate(ctx context.Context, l *leaf.Leaf, source leaf.Source) error {
 	key := q.Splitter.hints.key(q.Scope, q.Statement.Query, l)
 	s, restore := q.Splitter.hints.get(key), q.Host.Checkpoint()
+	q.restarts = q.Attempt.Restarts
+	defer func() { q.Attempt.Reached.Include(q.restarts) }()
+
 	for hinted := s.large; ; hinted = false {
 		read, pieces, err := q.attempt(ctx, l, source, s)
+		cause := cmp.Or(err, errNeedlessShards)
 		needlessShards := err == nil && s.minShards > 1 && read.largestRange <= q.MaxSeries
 		switch {
 		case hinted && needlessShards && l.Sharding() == leaf.ShardingInexact:
@@ -126,6 +139,9 @@ func (q *Query) Evaluate(ctx context.Context, l *leaf.Leaf, source leaf.Source) 
 
 		// If the query times out, the next one continues with this number of shards.
 		q.Splitter.hints.put(key, s.unrestricted())
+		if q.restarts, err = q.restarts.Next(cause); err != nil {
+			return err
+		}
 		if err := q.suspend(); err != nil {
 			return err
 		}

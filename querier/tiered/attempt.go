@@ -1,9 +1,10 @@
 package tiered
 
 import (
-	"context"
 	"errors"
 	"time"
+
+	"github.com/duramendb/duramen/internal/errkind"
 )
 
 // ErrRetry indicates that a response from the ingesters was incomplete, and that executing the
@@ -17,22 +18,60 @@ var ErrRetry = errors.New("read from ingesters was interrupted")
 // too old to list that block.
 var errOutdatedPlan = errors.New("the query used an outdated list of blocks and must be retried")
 
-// MaxAttempts is the maximum number of attempts for one query. Most queries need only one. Both
-// kinds of retry count as an attempt: planning the query again with a reloaded list of blocks, and
-// running the whole query again.
-const MaxAttempts = 5
+const (
+	// MaxAttempts limits how often a query starts the same work, for all reasons together. Most queries need one
+	// attempt. A selector that is divided into 64 shards needs up to 8, and its pieces may add to them.
+	MaxAttempts = 32
+	// MaxTransientFailures ends a query early if ingesters keep failing. Unlike other restarts, a restart after
+	// such a failure sends the same requests again, and adds load to ingesters that may be overloaded.
+	MaxTransientFailures = 5
+)
 
-// Attempt describes one execution of a query. The caller creates a new Attempt each time it retries
-// the query.
+// Restarts counts how often work has been repeated. The zero value describes a first attempt.
+//
+// Some parts of a query can be repeated alone: the plan of a tenant, a leaf and a piece. A part continues the
+// count of the enclosing work, and a restart of that work continues the highest count of its parts. Nested
+// restarts therefore add up instead of multiplying, and independent parts do not use up each other's attempts.
+type Restarts struct {
+	Total int `json:"total"`
+	// Transient counts the restarts after an interrupted read or an outdated plan.
+	Transient int `json:"transient"`
+}
+
+// Next returns the count for a restart after the failure cause. If no attempt is left, it returns the error of
+// the query. All code that repeats a query or a part of it must call Next.
+func (r Restarts) Next(cause error) (Restarts, error) {
+	next := Restarts{r.Total + 1, r.Transient}
+	if errors.Is(cause, ErrRetry) || errors.Is(cause, errOutdatedPlan) {
+		next.Transient++
+	}
+	switch {
+	case next.Transient >= MaxTransientFailures:
+		return r, cause
+	case next.Total >= MaxAttempts: // The error does not wrap cause, which would request another restart.
+		return r, errkind.New(errkind.Unavailable, "query failed after %d attempts: %s", MaxAttempts, cause.Error())
+	}
+	return next, nil
+}
+
+// Include raises r to the count that a part of the work has reached.
+func (r *Restarts) Include(part Restarts) {
+	r.Total, r.Transient = max(r.Total, part.Total), max(r.Transient, part.Transient)
+}
+
+// Attempt is the state of one execution of a query. The caller creates a new Attempt for each restart. The zero
+// value is a first attempt. It is not safe for concurrent use.
 type Attempt struct {
-	// Number starts at 1. Querier.Plan increments it each time it replaces an outdated plan.
-	Number int
+	// Caller and Piece are the same for all attempts of a query.
+	Caller Caller
+	Piece  Piece
+	// Restarts is the count at the start of the attempt. Reached is the highest count of its parts.
+	Restarts, Reached Restarts
 	// FreshManifest requires a manifest that is refreshed from the bucket for this attempt.
 	FreshManifest bool
 	// Interrupted is true if the previous attempt failed with ErrRetry.
 	Interrupted bool
-	// Caller is the same for all attempts of a query.
-	Caller Caller
+	Rollups     RollupUse
 }
 
 // Caller describes the origin of a query to a ReplicatedRecent. The zero value is always safe.
@@ -44,12 +83,4 @@ type Caller struct {
 	Rule bool
 	// CarriesWarnings is true if the client receives the warnings of the query.
 	CarriesWarnings bool
-}
-
-type callerKey struct{}
-
-// CallerOf returns the Caller of the query that opens a querier of a ReplicatedRecent with ctx.
-func CallerOf(ctx context.Context) Caller {
-	c, _ := ctx.Value(callerKey{}).(Caller)
-	return c
 }

@@ -24,7 +24,7 @@ func (q *Querier) Estimate(
 	from, err := q.currentPlan(ctx)
 	if err == nil && w != nil {
 		mint, maxt := w.Times()
-		from = q.withRollups(ctx, from, mint, maxt, w, matchers)
+		from = q.withRollups(from, mint, maxt, w, matchers)
 	}
 	blocks, ok := from.store.(estimator)
 	if err != nil || !ok {

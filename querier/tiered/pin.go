@@ -28,40 +28,24 @@ type Pin struct {
 	Borders       []uint64 `json:"borders"`
 }
 
-// Piece restricts the queriers of a context to one piece of a split query.
+// Piece restricts an Attempt to one piece of a split query. The zero value stands for a whole query.
 type Piece struct {
 	Pins map[string]Pin // by tenant ID
 	// If Shards is above 1, SelectWindows returns only the series whose labels.StableHash modulo Shards is Shard.
 	Shard, Shards int
 }
 
-type (
-	pieceKey struct{}
-	zonesKey struct{}
-)
-
-// WithPiece returns a context for reading p. It returns an errkind.Unavailable error if this process has other
+// AcceptPiece must be called before p is read. It returns an errkind.Unavailable error if this process has other
 // retention settings than the process that made the pins.
-func (s *Storage) WithPiece(ctx context.Context, p Piece) (context.Context, error) {
+func (s *Storage) AcceptPiece(p Piece) error {
 	for id, pin := range p.Pins {
 		if !slices.Equal(pin.Borders, s.borders(id, pin.RetentionTime)) {
-			return nil, errkind.New(errkind.Unavailable,
+			return errkind.New(errkind.Unavailable,
 				"the retention settings of tenant %s differ from those with which the query started", id)
 		}
 		s.manifests.source.NoteVersion(id, pin.Version)
 	}
-	return context.WithValue(ctx, pieceKey{}, p), nil
-}
-
-func pieceOf(ctx context.Context) Piece {
-	p, _ := ctx.Value(pieceKey{}).(Piece)
-	return p
-}
-
-// PreferredZones returns the zones that ReplicatedRecent.StableChunkQuerier should read, or nil.
-func PreferredZones(ctx context.Context) []string {
-	zones, _ := ctx.Value(zonesKey{}).([]string)
-	return zones
+	return nil
 }
 
 // borders returns the value of Pin.Borders.

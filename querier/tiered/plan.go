@@ -104,7 +104,7 @@ func (t tiers) Close() error {
 func (q *Querier) open(ctx context.Context, tenantID string, fresh bool) (_ tiers, err error) {
 	s, out := q.storage, tiers{recent: storage.NoopChunkedQuerier(), retentionTime: q.storage.retentionTime(tenantID)}
 	if q.pin != nil {
-		out.retentionTime, ctx = q.pin.RetentionTime, context.WithValue(ctx, zonesKey{}, q.pin.Zones)
+		out.retentionTime = q.pin.RetentionTime
 	}
 	out.retentionStart = s.retentionStartAt(tenantID, out.retentionTime)
 	mint, maxt := max(q.mint, out.retentionStart), q.maxt
@@ -170,14 +170,20 @@ func (q *Querier) openRecent(
 	ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64,
 ) (storage.ChunkQuerier, ingesterapi.Coverage, error) {
 	replicated, ok := q.storage.recent.(ReplicatedRecent)
-	if !ok || !q.cacheable {
+	if !ok {
 		return q.storage.recent.ChunkQuerier(ctx, tenantID, view, mint, maxt)
 	}
-	recent, coverage, err := replicated.StableChunkQuerier(ctx, tenantID, view, mint, maxt)
+	choice := ReplicaChoice{Caller: q.attempt.Caller, Stable: q.cacheable}
+	if q.pin != nil {
+		choice.Zones = q.pin.Zones
+	}
+	recent, coverage, err := replicated.ReplicaQuerier(ctx, choice, tenantID, view, mint, maxt)
 	if err != nil {
 		return nil, coverage, err
 	}
-	q.stable = append(q.stable, recent)
+	if q.cacheable {
+		q.stable = append(q.stable, recent)
+	}
 	return recent, coverage, nil
 }
 

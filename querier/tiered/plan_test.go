@@ -122,7 +122,7 @@ func TestRangeAboveTheCutNeedsNoManifest(t *testing.T) {
 	require.Equal(t, errkind.Corrupt, errkind.Of(selectError(t, q, 0, now.UnixMilli())))
 }
 
-func TestPlanningFailsAfterMaxAttempts(t *testing.T) {
+func TestPlanningFailsAfterMaxTransientFailures(t *testing.T) {
 	rec := &querytest.Recent{
 		TB: t,
 		Respond: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
@@ -134,7 +134,7 @@ func TestPlanningFailsAfterMaxAttempts(t *testing.T) {
 	q := newStorage(t, rec, &querytest.Store{TB: t}, &querytest.Manifests{Latest: m, Fresh: m})
 	err := selectError(t, q, 0, now.UnixMilli())
 	require.Equal(t, errkind.Unavailable, errkind.Of(err))
-	require.Len(t, rec.Views, MaxAttempts)
+	require.Len(t, rec.Views, MaxTransientFailures)
 	for _, o := range rec.Opened {
 		require.Equal(t, 1, o.Closed)
 	}
@@ -175,7 +175,7 @@ type blockLifecycle struct {
 	store    *querytest.Store
 	versions []*manifest.Manifest
 	known    int // index of the version that Current returns; Refresh returns the newest
-	steps    int // changes left in the current query; fewer than MaxAttempts
+	steps    int // changes left in the current query; fewer than MaxTransientFailures
 	held     ingesterapi.Coverage
 }
 
@@ -286,7 +286,7 @@ func TestQueriesSeeAllSamplesWhileBlocksMove(t *testing.T) {
 			for range r.IntN(4) {
 				l.step()
 			}
-			l.steps = MaxAttempts - 1
+			l.steps = MaxTransientFailures - 1
 			mint := now.UnixMilli() - r.Int64N(30*hour)
 			maxt := mint + r.Int64N(30*hour)
 			require.Equal(t, querytest.DumpPoints(t, l.all, mint, maxt), selectAll(t, q, mint, maxt),

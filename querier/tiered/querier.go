@@ -56,7 +56,9 @@ type Querier struct {
 	tenantID   string // set by the first successful plan
 	planned    bool   // true if tiers is open
 	tiers      tiers
-	attempt    *Attempt        // the attempt that tiers was planned for
+	attempt    *Attempt        // the argument of the latest call of Plan
+	restarts   Restarts        // the count of attempt, plus the plans that q has replaced
+	fresh      bool            // true if tiers was planned with Attempt.FreshManifest
 	olderPlans []tiers         // kept open until Close, because returned series may refer to them
 	stable     []StableQuerier // all opened stable queriers, including discarded plans
 	spans      []*tierSpan     // spans of the Select calls
@@ -90,33 +92,42 @@ func (q *Querier) Plan(ctx context.Context, attempt *Attempt) (isNew bool, err e
 		return false, ErrClosed
 	case q.tenantID != "" && q.tenantID != id:
 		return false, fmt.Errorf("cannot query tenant %s: %w", id, errOtherTenant)
+	}
+
 	// Keep the plan within one attempt. If a block was missing, also keep a plan that already uses
 	// a fresh manifest, because a new plan would be the same.
-	case q.planned && (attempt.Number == 1 || attempt == q.attempt || !attempt.Interrupted && q.attempt.FreshManifest):
+	outdated := attempt != q.attempt && (attempt.Interrupted || attempt.FreshManifest && !q.fresh)
+	if attempt != q.attempt {
+		q.attempt, q.restarts = attempt, attempt.Restarts
+	}
+	if q.planned && !outdated {
 		return false, nil
-	case q.planned:
+	}
+	if q.planned {
 		q.olderPlans, q.planned = append(q.olderPlans, q.tiers), false
 	}
 
-	if _, replicated := q.storage.recent.(ReplicatedRecent); replicated {
-		ctx = context.WithValue(ctx, callerKey{}, attempt.Caller)
-	}
-	if pin, ok := pieceOf(ctx).Pins[id]; ok {
+	if pin, ok := attempt.Piece.Pins[id]; ok {
 		q.pin = new(pin)
 	}
 	q.tiers, err = q.open(ctx, id, attempt.FreshManifest)
-	// If the ingesters report that the query's list of blocks is outdated, reload it and plan
-	// again.
-	for errors.Is(err, errOutdatedPlan) && attempt.Number < MaxAttempts && ctx.Err() == nil {
-		attempt.Number++
+	// Replace an outdated plan here, before any of its data is read. After an ingester has left, the plans of all
+	// tenants are outdated, so a query of many tenants would otherwise restart once for each of them.
+	for errors.Is(err, errOutdatedPlan) && ctx.Err() == nil {
+		cause := err
+		if q.restarts, err = q.restarts.Next(cause); err != nil {
+			return false, err
+		}
+		attempt.Reached.Include(q.restarts)
 		q.storage.metrics.replans.Inc()
-		q.storage.log.DebugContext(ctx, "planning query again", "tenant", id, "attempt", attempt.Number, "err", err)
+		q.storage.log.DebugContext(ctx, "planning query again", "tenant", id, "attempt", q.restarts.Total+1,
+			"err", cause)
 		q.tiers, err = q.open(ctx, id, true)
 	}
 	if err != nil {
 		return false, err
 	}
-	q.tenantID, q.planned, q.attempt = id, true, attempt
+	q.tenantID, q.planned, q.fresh = id, true, attempt.FreshManifest
 	return true, nil
 }
 
@@ -124,8 +135,8 @@ func (q *Querier) Plan(ctx context.Context, attempt *Attempt) (isNew bool, err e
 // If Plan has not been called yet, currentPlan calls it to open them.
 func (q *Querier) currentPlan(ctx context.Context) (tiers, error) {
 	attempt := q.attempt
-	if !q.planned {
-		attempt = &Attempt{Number: 1}
+	if attempt == nil {
+		attempt = &Attempt{}
 	}
 	_, err := q.Plan(ctx, attempt)
 	return q.tiers, err
@@ -197,7 +208,7 @@ func (q *Querier) mergeLabels(
 		return nil, nil, err
 	}
 
-	tiers = q.withRollups(ctx, tiers, q.mint, q.maxt, nil, nil)
+	tiers = q.withRollups(tiers, q.mint, q.maxt, nil, nil)
 	narrowed := q.accountant.LimitLabelHints(hints)
 	contexts := [2]context.Context{ctx, q.storeContext(ctx)}
 	recent, store := readBoth(ctx, tiers, func(of tier, querier storage.ChunkQuerier) (a result) {
@@ -302,15 +313,15 @@ func (q *Querier) CheckLength(ctx context.Context, hints *storage.SelectHints) e
 
 // SelectWindows returns the matching series from ingesters and blocks, merged but not sorted. It
 // does not trim chunks, so the caller must skip samples that are outside w.Times or older than
-// the tenant's retention period (see RetentionStart). If ctx has a RollupUse, the series may
+// the tenant's retention period (see RetentionStart). The series may
 // contain rollup chunks for the days that w.Fit accepts.
 func (q *Querier) SelectWindows(
 	ctx context.Context, w *rollup.Windows, matchers []*labels.Matcher,
 ) storage.ChunkSeriesSet {
 	mint, maxt := w.Times()
 	hints := &storage.SelectHints{Start: mint, End: maxt}
-	if p := pieceOf(ctx); p.Shards > 1 {
-		hints.ShardIndex, hints.ShardCount = uint64(p.Shard), uint64(p.Shards)
+	if a := q.attempt; a != nil && a.Piece.Shards > 1 {
+		hints.ShardIndex, hints.ShardCount = uint64(a.Piece.Shard), uint64(a.Piece.Shards)
 	}
 	if err := q.CheckLength(ctx, hints); err != nil {
 		return storage.ErrChunkSeriesSet(err)
@@ -345,7 +356,7 @@ func (q *Querier) selectBoth(
 	}
 
 	if w != nil || ListsSeries(hints) {
-		from = q.withRollups(ctx, from, max(wanted.Start, q.mint), wanted.End, w, matchers)
+		from = q.withRollups(from, max(wanted.Start, q.mint), wanted.End, w, matchers)
 	}
 
 	spans := q.startSelects(ctx, from.both, matchers)

@@ -157,17 +157,22 @@ func TestOnlyTheCauseOfAFailureIsAvoided(t *testing.T) {
 		{errors.New("too many series"), nil},
 	} {
 		u := RollupUse{used: []ulid.ULID{id}, last: "selector"}
-		require.Equal(t, c.want != nil, u.Avoid(c.err) != "", c.err)
-		require.Equal(t, c.want, u.avoided, c.err)
+		next, reason := u.Avoid(c.err)
+		require.Equal(t, c.want != nil, reason != "", c.err)
+		require.Equal(t, c.want, next.avoided, c.err)
 	}
 
 	u := RollupUse{used: []ulid.ULID{id}}
 	for range maxAvoided + 1 {
 		u.last += "x"
-		require.Equal(t, RawValues, u.Avoid(rollup.ErrNeedsSamples))
+		next, reason := u.Avoid(rollup.ErrNeedsSamples)
+		require.Equal(t, RawValues, reason)
+		require.Len(t, u.avoided, len(next.avoided)-1)
+		u.avoided = next.avoided
 	}
 	require.Contains(t, u.avoided, allRollups)
-	require.Empty(t, u.Avoid(rollup.ErrNeedsSamples))
+	_, reason := u.Avoid(rollup.ErrNeedsSamples)
+	require.Empty(t, reason)
 }
 
 func TestWeekWithAMissingRollupShardIsSplitByDay(t *testing.T) {

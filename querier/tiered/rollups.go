@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -16,14 +17,14 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// RollupUse allows the reads of one query to use rollups, and records how they did. A read that used a
+// RollupUse holds the rollups that an attempt must avoid, and records its reads. A read that used a
 // rollup may fail although the blocks can provide the result. The caller must therefore call Avoid after a
 // failure. The zero value is ready to use. It is not safe for concurrent use.
 type RollupUse struct {
-	// Selectors describes the calls of SelectWindows since Begin that covered at least a day and read blocks.
+	// Selectors describes the calls of SelectWindows that covered at least a day and read blocks.
 	Selectors []SelectorDays
 
-	used []ulid.ULID // the rollups that were read since Begin
+	used []ulid.ULID // the rollups that were read
 	last string      // the key of the last selector that read a rollup
 
 	// avoided maps the ULID of a rollup, the key of a selector or allRollups to the reason for reading raw.
@@ -44,21 +45,15 @@ const (
 	maxAvoided = 3
 )
 
-type rollupUseKey struct{}
+// Reset returns a RollupUse that avoids the same rollups as u, and has recorded no reads.
+func (u RollupUse) Reset() RollupUse { return RollupUse{avoided: u.avoided} }
 
-// Begin starts an attempt. With the returned context, SelectWindows and lists of series and labels may
-// use rollups.
-func (u *RollupUse) Begin(ctx context.Context) context.Context {
-	u.Selectors, u.used = nil, u.used[:0]
-	return context.WithValue(ctx, rollupUseKey{}, u)
-}
-
-// Avoid determines whether a rollup caused the attempt to fail with err. If so, it returns RawValues or
-// RawUnreadable, and later attempts read the affected week or selector raw. Otherwise, it returns an empty
-// string. It returns a reason at most four times.
-func (u *RollupUse) Avoid(err error) (reason string) {
+// Avoid determines whether a rollup caused the attempt to fail with err. If so, the reason is RawValues or
+// RawUnreadable, and next reads the affected week or selector raw. Otherwise, the reason is empty. A sequence
+// of attempts gets a reason at most four times. Avoid does not modify u.
+func (u RollupUse) Avoid(err error) (next RollupUse, reason string) {
 	if len(u.used) == 0 || u.avoided[allRollups] != "" || errors.Is(err, context.DeadlineExceeded) {
-		return ""
+		return u.Reset(), ""
 	}
 	// The errors of a reader.Session name the block. Only their text and kind pass through a store-gateway.
 	text, kind := err.Error(), errkind.Of(err)
@@ -74,28 +69,24 @@ func (u *RollupUse) Avoid(err error) (reason string) {
 	case named >= 0 && kind == errkind.Unavailable: // For example, a bucket policy denies access to rollups.
 		key = allRollups
 	default:
-		return ""
+		return u.Reset(), ""
 	}
 
-	if u.avoided == nil {
-		u.avoided = map[string]string{}
-	}
 	if len(u.avoided) == maxAvoided || u.avoided[key] != "" {
 		key = allRollups
 	}
-	u.avoided[key] = reason
-	return reason
+	next.avoided = map[string]string{key: reason}
+	maps.Copy(next.avoided, u.avoided)
+	return next, reason
 }
 
 // withRollups returns the tiers from which to read [mint, maxt]. Their store reads rollups where
 // possible. w is nil for a list of series or labels.
-func (q *Querier) withRollups(
-	ctx context.Context, from tiers, mint, maxt int64, w *rollup.Windows, matchers []*labels.Matcher,
-) tiers {
-	use, allowed := ctx.Value(rollupUseKey{}).(*RollupUse)
+func (q *Querier) withRollups(from tiers, mint, maxt int64, w *rollup.Windows, matchers []*labels.Matcher) tiers {
+	use := &q.attempt.Rollups
 	store, supported := from.store.(reader.PartReader)
 	// For less than a day, a rollup would save too little to justify the risk of a second attempt.
-	if !allowed || !supported || mint > from.storeMaxt || uint64(maxt)-uint64(mint) < uint64(rollup.Day-1) {
+	if !supported || mint > from.storeMaxt || uint64(maxt)-uint64(mint) < uint64(rollup.Day-1) {
 		return from
 	}
 

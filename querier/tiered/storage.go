@@ -40,16 +40,25 @@ type Recent interface {
 		storage.ChunkQuerier, ingesterapi.Coverage, error)
 }
 
-// ReplicatedRecent is an optional extension of [Recent] that reads from the same ingester replicas
-// for every query, if possible. It is used for queries whose result will be cached.
+// ReplicatedRecent is an optional extension of [Recent] that chooses among the replicas of a cluster.
 type ReplicatedRecent interface {
-	// StableChunkQuerier is like Recent.ChunkQuerier, but prefers the same replicas for every query of
-	// a tenant. A cached result stays valid only while the same replicas report the same write counts.
-	StableChunkQuerier(ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64) (
-		StableQuerier, ingesterapi.Coverage, error)
+	// ReplicaQuerier is like Recent.ChunkQuerier, but lets the query influence the choice.
+	ReplicaQuerier(
+		ctx context.Context, choice ReplicaChoice, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64,
+	) (StableQuerier, ingesterapi.Coverage, error)
 }
 
-// StableQuerier is a querier over ingesters that prefers the same replicas for every query of a
+// ReplicaChoice describes how a ReplicatedRecent chooses replicas. The zero value is always safe.
+type ReplicaChoice struct {
+	Caller Caller
+	// Stable prefers the same replicas for every query of a tenant. A cached result stays valid only while the
+	// same replicas report the same write counts.
+	Stable bool
+	// Zones are read first. The list may be empty.
+	Zones []string
+}
+
+// StableQuerier is a querier over ingesters that can prefer the same replicas for every query of a
 // tenant. This allows query results to be cached, because a cached result is validated against the
 // replicas that produced it. ReplicatedRecent provides such queriers.
 type StableQuerier interface {
