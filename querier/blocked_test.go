@@ -68,6 +68,6 @@ func TestBlockedSelectorIsRejectedOnEveryRoute(t *testing.T) {
 
 func TestRulesAreNotBlocked(t *testing.T) {
 	q, _ := newBlockingQuerier(t)
-	_, err := q.QueryRule(t.Context(), tenantID, nil, `big{a="1",b="2"}`, now)
+	_, _, err := q.QueryRule(t.Context(), tenantID, nil, `big{a="1",b="2"}`, now)
 	require.NoError(t, err)
 }

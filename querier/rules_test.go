@@ -19,7 +19,7 @@ func TestQueryRule(t *testing.T) {
 		{`1 + 1`, `{} => 2 @[1772366400000]`},
 		{`no_such_series`, ``},
 	} {
-		got, err := p.querier.QueryRule(t.Context(), tenantID, nil, c.expr, now)
+		got, _, err := p.querier.QueryRule(t.Context(), tenantID, nil, c.expr, now)
 		require.NoError(t, err, c.expr)
 		require.Equal(t, c.want, got.String())
 	}

@@ -73,7 +73,8 @@ func TestLostRangesCauseWarning(t *testing.T) {
 		}
 		require.InDelta(t, wantWarnings, q.metric(t, "lost_range_warnings_total"), 0)
 	}
-	require.Equal(t, http.StatusOK, read(t, h, readRequest(t, nil, readQuery(0, now.UnixMilli(), matchAll))).Code)
+	w := read(t, h, readRequest(t, nil, readQuery(0, now.UnixMilli(), matchAll)))
+	require.Equal(t, http.StatusServiceUnavailable, w.Code)
 	require.Contains(t, log.String(), "block 01ABC was corrupt", "remote read must log the warning")
 }
 
@@ -91,6 +92,8 @@ func TestUnknownDeletionsCauseWarning(t *testing.T) {
 		http.MethodGet, "query", querytest.Form("query=count(m)"))
 	require.Equal(t, http.StatusOK, w.Code, w.Body)
 	require.Contains(t, w.Body.String(), `"warnings":["deleted samples may be shown`)
+	w = getFederate(t.Context(), newQuerier(t, rec, querytest.BrokenStore{}, unavailable).Federate(), nil, "m")
+	require.Equal(t, http.StatusOK, w.Code, "federation must work during a bucket outage")
 }
 
 // A query that reads only from ingesters must still report the lost ranges in the known manifest.

@@ -71,11 +71,11 @@ func (w *stubBackend) WriteStatus(context.Context, bool) []writestatus.Report {
 // alerting rules.
 func (w *stubBackend) QueryRule(
 	ctx context.Context, _ string, _ []string, expr string, at time.Time,
-) (promql.Vector, error) {
+) (promql.Vector, []string, error) {
 	if rules.FromOriginContext(ctx).Kind == rules.KindAlerting && !strings.Contains(expr, `7",tenant=`) {
-		return nil, nil
+		return nil, nil, nil
 	}
-	return promql.Vector{{Metric: labels.FromStrings("job", "node"), T: at.UnixMilli(), F: 1}}, nil
+	return promql.Vector{{Metric: labels.FromStrings("job", "node"), T: at.UnixMilli(), F: 1}}, nil, nil
 }
 
 // Appender implements storage.Appendable.

@@ -62,6 +62,9 @@ type testEnv struct {
 	created        time.Time
 	statesFail     bool // Queryable fails, but QueryRule works
 
+	gaps     map[string][]string // by expression
+	stateGap error               // the warning of Queryable, or nil
+
 	mu              sync.Mutex
 	storeDown       bool // all queries and writes fail
 	writesFail      bool // only writes of rule results fail
@@ -310,22 +313,22 @@ func (m *member) storeError(ctx context.Context) error {
 // QueryRule implements Store.
 func (m *member) QueryRule(
 	ctx context.Context, _ string, _ []string, expr string, at time.Time,
-) (promql.Vector, error) {
+) (promql.Vector, []string, error) {
 	if err := m.storeError(ctx); err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	if expr == hangingExpr {
 		<-ctx.Done()
-		return nil, ctx.Err()
+		return nil, nil, ctx.Err()
 	}
 	m.mu.Lock()
 	unavailable := expr == failingExpr || expr == m.unavailableExpr
 	m.mu.Unlock()
 	if unavailable {
-		return nil, errkind.New(errkind.Unavailable, "no bucket")
+		return nil, nil, errkind.New(errkind.Unavailable, "no bucket")
 	}
 	result, err := rules.EngineQueryFunc(m.engine, m.db)(ctx, expr, at)
-	return result, errkind.Wrap(errkind.Unprocessable, err)
+	return result, m.gaps[expr], errkind.Wrap(errkind.Unprocessable, err)
 }
 
 // Queryable implements Store.
@@ -336,6 +339,9 @@ func (m *member) Queryable(string) storage.Queryable {
 		}
 		if m.statesFail {
 			return nil, errkind.New(errkind.Unavailable, "no bucket")
+		}
+		if m.stateGap != nil {
+			return warningQuerier{storage.NoopQuerier(), m.stateGap}, nil
 		}
 		return m.db.Querier(mint, maxt)
 	})

@@ -1,6 +1,7 @@
 package ruler
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -28,6 +29,10 @@ const (
 )
 
 var errTimeout = errors.New("rule evaluation timed out")
+
+// errIncomplete appears only in the health of a rule. The evaluation counts as successful, because a stopped alert
+// is worse than an inexact result.
+var errIncomplete = errors.New("the rule was evaluated with incomplete data")
 
 // evaluation is one attempt to evaluate one rule at one evaluation time. It runs without the
 // group's lock.
@@ -57,6 +62,10 @@ type evaluation struct {
 	// results.
 	repeated  bool
 	throttled bool
+
+	// gap is a warning that samples may be missing, or empty. It comes from the rule's expression, from a query in
+	// a template, or from the stored state of the alerts.
+	gap string
 }
 
 // outcome describes how one attempt to evaluate a rule ended.
@@ -83,6 +92,10 @@ func (e *evaluation) run(ctx context.Context) (out outcome) {
 	}
 
 	err := e.evaluateAndWrite(ctx, &out)
+	if e.gap != "" && out.succeeded {
+		e.metrics.incomplete.Inc()
+		err = cmp.Or(err, fmt.Errorf("%w: %s", errIncomplete, e.gap))
+	}
 	out.took = e.now().Sub(start)
 	if rule := e.task.rule; rule != nil {
 		health := rules.HealthGood
@@ -161,7 +174,10 @@ func (e *evaluation) query(ctx context.Context, expr string, at time.Time) (prom
 
 	ctx, cancel := context.WithTimeout(ctx, e.queryTimeout())
 	defer cancel()
-	result, err := e.store.QueryRule(ctx, e.tenant, e.sources, expr, at)
+	result, gaps, err := e.store.QueryRule(ctx, e.tenant, e.sources, expr, at)
+	if len(gaps) > 0 {
+		e.gap = gaps[0]
+	}
 	switch {
 	case err == nil:
 		return result, e.admitAlerts(ctx, expr, len(result))

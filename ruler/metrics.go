@@ -8,7 +8,7 @@ import (
 type metrics struct {
 	groups, waiting, behind                  prometheus.Gauge
 	evaluated, missed, retries, resentAlerts prometheus.Counter
-	discarded                                prometheus.Counter
+	discarded, incomplete                    prometheus.Counter
 	duration                                 prometheus.Histogram
 }
 
@@ -28,6 +28,8 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 				"clients catch up."),
 		discarded: counter("duramen_ruler_discarded_writes_total",
 			"Total number of writes of rule results in which samples were discarded."),
+		incomplete: counter("duramen_ruler_incomplete_evaluations_total",
+			"Total number of rule evaluations that continued although samples may be missing from their input."),
 		behind: gauge("duramen_ruler_evaluation_lag_seconds",
 			"Longest delay in seconds of a rule group evaluation. If there are several tenants, the tenant with the "+
 				"longest delay is ignored, so that one slow tenant does not raise the value."),

@@ -12,6 +12,7 @@ import (
 	"github.com/prometheus/prometheus/tsdb/chunkenc"
 
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/incomplete"
 )
 
 // outageTolerance is the maximum age of an ALERTS_FOR_STATE sample from which the state of an alert
@@ -165,7 +166,13 @@ func (e *evaluation) readStates(ctx context.Context, rule *rules.AlertingRule) (
 	if err != nil {
 		return nil, err
 	}
-	return lastStates(set)
+	states, err := lastStates(set)
+	for text := range set.Warnings() {
+		if incomplete.IsWarning(text) {
+			e.gap = text
+		}
+	}
+	return states, err
 }
 
 // lastStates returns the last sample of each ALERTS_FOR_STATE series in set, keyed by the labels

@@ -60,8 +60,9 @@ type Cluster interface {
 type Store interface {
 	// QueryRule runs expr as an instant query at the given time. Errors carry an errkind.Kind,
 	// which determines whether the evaluation is retried. If sources is not empty, expr reads these
-	// tenants instead of tenantID.
-	QueryRule(ctx context.Context, tenantID string, sources []string, expr string, at time.Time) (promql.Vector, error)
+	// tenants instead of tenantID. gaps holds the warnings about samples that may be missing.
+	QueryRule(ctx context.Context, tenantID string, sources []string, expr string, at time.Time) (
+		_ promql.Vector, gaps []string, _ error)
 	// Queryable returns the tenant's storage. The ruler uses it to restore the state of alerts.
 	Queryable(tenantID string) storage.Queryable
 	// Appendable returns the storage to which rule results are written. A non-retryable error from

@@ -77,6 +77,7 @@ type Values struct {
 	MaxTenantsPerQuery           int           `yaml:"max_tenants_per_query"`
 	MaxQueryLength               time.Duration `yaml:"max_query_length"`
 	MaxQueuedQueries             int           `yaml:"max_queued_queries"`
+	AllowIncompleteReads         bool          `yaml:"allow_incomplete_reads"`
 
 	BlockedQueries BlockedQueries `yaml:"blocked_queries"`
 
@@ -218,6 +219,9 @@ func (v *Values) registerQueryFlags(f *flag.FlagSet) {
 	f.IntVar(&v.MaxQueuedQueries, "limits.max-queued-queries", 2000,
 		"Maximum number of queued queries per tenant. Additional queries are rejected with 429 and Retry-After. "+
 			"Remote reads have a separate queue of the same size. 0 means no limit.")
+	f.BoolVar(&v.AllowIncompleteReads, "limits.allow-incomplete-reads", false,
+		"Let remote read and federation return the available samples if others may be missing, for example after "+
+			"data loss. These APIs cannot return a warning, so by default they fail with 503.")
 	f.Var(&v.BlockedQueries, "limits.blocked-queries",
 		"Queries and selectors to reject with 422. Each entry has a regular expression that matches any part of the "+
 			"query, and a reason for the user. Rules are not blocked. Flag syntax: [{pattern: slow_metric, reason: "+
@@ -444,6 +448,11 @@ func (l *limitsByTenant) MaxQueryLength(id string) time.Duration {
 	return l.forTenant(id).MaxQueryLength
 }
 func (l *limitsByTenant) MaxQueuedQueries(id string) int { return l.forTenant(id).MaxQueuedQueries }
+
+// AllowIncompleteReads reports whether remote read and federation succeed although samples may be missing.
+func (l *limitsByTenant) AllowIncompleteReads(id string) bool {
+	return l.forTenant(id).AllowIncompleteReads
+}
 
 func (l *limitsByTenant) RetentionGracePeriod(id string) time.Duration {
 	return l.forTenant(id).RetentionGracePeriod

@@ -389,6 +389,16 @@ groups:
             Queries fail because of a server-side fault, so dashboards and API clients receive errors. Run a failing
             query and read the error response, which identifies the cause.
 
+      - alert: DuramenReadsIncomplete
+        expr: increase(duramen_querier_incomplete_reads_total{outcome=~"continued|rejected"}[15m]) > 0
+        labels: {severity: warning}
+        annotations:
+          runbook_url: https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramenreadsincomplete
+          summary: Samples may be missing from reads on {{ $labels.instance }}.
+          description: >-
+            Rules use incomplete data, or remote read and federation fail. Search the log for "read is incomplete",
+            which reports the tenant and the cause.
+
       - alert: DuramenQueryPiecesFailing
         expr: rate(duramen_querier_pieces_total{outcome="failed"}[5m]) > 0
         for: 30m

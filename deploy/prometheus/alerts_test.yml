@@ -332,6 +332,20 @@ tests:
         eval_time: 14h
         exp_samples: [{labels: '{instance="a:9009"}', value: 1}]
 
+  - name: incomplete reads fire an alert, unless the client was warned or the tenant allows them
+    interval: 1m
+    input_series:
+      - {series: 'duramen_querier_incomplete_reads_total{outcome="warned"}', values: 0x5 1x30}
+      - {series: 'duramen_querier_incomplete_reads_total{outcome="allowed"}', values: 0x5 1x30}
+      - {series: 'duramen_querier_incomplete_reads_total{outcome="continued"}', values: 0x5 1x30}
+      - {series: 'duramen_querier_incomplete_reads_total{outcome="rejected"}', values: 0x5 1x30}
+    promql_expr_test:
+      - expr: count by (outcome) (ALERTS{alertname="DuramenReadsIncomplete", alertstate="firing"})
+        eval_time: 10m
+        exp_samples: [{labels: '{outcome="continued"}', value: 1}, {labels: '{outcome="rejected"}', value: 1}]
+      - expr: ALERTS{alertname="DuramenReadsIncomplete", alertstate="firing"}
+        eval_time: 30m
+
   - name: a rollup that keeps failing fires an alert, but a successful retry does not
     interval: 5m
     input_series:

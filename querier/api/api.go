@@ -223,7 +223,7 @@ func (a *API) Handler(prefix string) http.Handler {
 			return
 		}
 		if name != "read" && !strings.HasPrefix(pattern, "search/") { // These responses are streamed.
-			api = a.compressor.Handler(api)
+			api = a.compressor.Handler(withGaps(api))
 		}
 		api.ServeHTTP(timedWriter{w, readcost.Of(r.Context())}, r)
 	})

@@ -20,6 +20,7 @@ import (
 	"github.com/prometheus/prometheus/util/annotations"
 
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/incomplete"
 	"github.com/duramendb/duramen/internal/readcost"
 	"github.com/duramendb/duramen/querier/engine"
 	"github.com/duramendb/duramen/querier/tiered"
@@ -365,9 +366,13 @@ func (a *API) closeQuerier(ctx context.Context, querier io.Closer) {
 	}
 }
 
-// logWarnings logs the warnings of a route whose response format cannot carry them.
+// logWarnings logs the warnings of a route whose response format cannot carry them. Package tiered
+// has already handled the warnings about missing samples.
 func (a *API) logWarnings(ctx context.Context, route string, warnings annotations.Annotations) {
-	for _, w := range warnings {
+	for text, w := range warnings {
+		if incomplete.IsWarning(text) {
+			continue
+		}
 		scope, _ := tenant.ScopeFromContext(ctx)
 		a.log.Warn("query returned a warning", "tenant", scope.Name(), "route", route, "warning", w)
 	}

@@ -44,7 +44,7 @@ func TestArraysQueueForCoresByTenant(t *testing.T) {
 	require.NoError(t, err)
 	defer query.Close()
 	require.NoError(t, query.Exec(ctx).Err)
-	_, err = e.QueryRule(t.Context(), tenantID, nil, "sum(m)", now)
+	_, _, err = e.QueryRule(t.Context(), tenantID, nil, "sum(m)", now)
 	require.NoError(t, err)
 	require.Equal(t, []string{tenantID, "/" + tenantID}, slices.Compact(queues))
 }

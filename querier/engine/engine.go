@@ -165,7 +165,7 @@ func (e *Engine) Features() features.Collector { return e.features }
 
 // Queryable returns a Prometheus queryable for code that reads samples directly, without starting a
 // Query. Such reads have no concurrency limit and no memory limit. Each querier reads the data of
-// one tenant, which it takes from the context of its first call.
+// one tenant, which it takes from the context of its first call. The caller must check the warnings.
 func (e *Engine) Queryable() storage.SampleAndChunkQueryable { return queryable{e} }
 
 // queryable adapts an Engine to Prometheus' storage interface. Each querier that it returns counts
@@ -173,9 +173,9 @@ func (e *Engine) Queryable() storage.SampleAndChunkQueryable { return queryable{
 type queryable struct{ engine *Engine }
 
 func (a queryable) Querier(mint, maxt int64) (storage.Querier, error) {
-	return a.engine.NewQuery(Options{}).Querier(mint, maxt)
+	return a.engine.NewQuery(Options{acceptsGaps: true}).Querier(mint, maxt)
 }
 
 func (a queryable) ChunkQuerier(mint, maxt int64) (storage.ChunkQuerier, error) {
-	return a.engine.NewQuery(Options{}).ChunkQuerier(mint, maxt)
+	return a.engine.NewQuery(Options{acceptsGaps: true}).ChunkQuerier(mint, maxt)
 }

@@ -51,7 +51,7 @@ func (e *Engine) EvaluatePiece(ctx context.Context, r *split.Request, deliver fu
 	}
 	ctx, spent := readcost.New(ctx)
 
-	q, pieceLane := e.NewQuery(Options{CarriesWarnings: r.CarriesWarnings}), &e.pieces
+	q, pieceLane := e.NewQuery(Options{CarriesWarnings: r.CarriesWarnings, acceptsGaps: r.Rule}), &e.pieces
 	q.piece, q.restarts = piece, r.Restarts
 	if r.Rule {
 		pieceLane = &e.rulePieces

@@ -2,7 +2,11 @@ package engine
 
 import (
 	"context"
+	"maps"
+	"slices"
 	"time"
+
+	"github.com/prometheus/prometheus/util/annotations"
 
 	"github.com/duramendb/duramen/querier/metricusage"
 	"github.com/duramendb/duramen/querier/node"
@@ -30,6 +34,9 @@ type Options struct {
 	CarriesWarnings bool
 	// Rule marks a rule evaluation. See tiered.Caller.
 	Rule bool
+
+	// acceptsGaps is tiered.Caller.AcceptsGaps. It is unexported, so that no HTTP handler can set it.
+	acceptsGaps bool
 }
 
 // Query holds the state of one PromQL evaluation, remote read, federation request, or listing of
@@ -55,9 +62,10 @@ type Query struct {
 	// restarts is the count with which each call of Retry starts. reached is the highest count of all calls.
 	restarts, reached tiered.Restarts
 
-	piece     tiered.Piece          // the zero value unless the query is a piece of a split query
-	rollups   tiered.RollupUse      // the rollups that earlier calls of Retry had to avoid
-	selectors []tiered.SelectorDays // of all successful evaluations
+	piece     tiered.Piece            // the zero value unless the query is a piece of a split query
+	rollups   tiered.RollupUse        // the rollups that earlier calls of Retry had to avoid
+	selectors []tiered.SelectorDays   // of all successful evaluations
+	gaps      annotations.Annotations // of all successful attempts
 }
 
 // NewQuery returns a new Query with the given options. The query does not count against the limit
@@ -67,7 +75,18 @@ func (e *Engine) NewQuery(opts Options) *Query {
 }
 
 func (q *Query) caller() tiered.Caller {
-	return tiered.Caller{Began: q.began, Rule: q.opts.Rule, CarriesWarnings: q.opts.CarriesWarnings}
+	return tiered.Caller{
+		Began: q.began, Rule: q.opts.Rule, CarriesWarnings: q.opts.CarriesWarnings, AcceptsGaps: q.opts.acceptsGaps,
+	}
+}
+
+// Gaps returns the sorted warnings about samples that may be missing from the query's results so far. They come
+// directly from the storage, because Prometheus drops annotations in several places.
+func (q *Query) Gaps() []string {
+	if len(q.gaps) == 0 {
+		return nil
+	}
+	return slices.Sorted(maps.Keys(q.gaps))
 }
 
 // SeriesLimit returns the option of the same name.

@@ -266,7 +266,7 @@ func (r *cachedQuery) isSmall(matrix promql.Matrix) bool {
 // isCacheable reports whether a result is known to be complete, is valid for other ranges, and is
 // small enough to be cached.
 func (r *cachedQuery) isCacheable(s *cacheInputs, matrix promql.Matrix) bool {
-	return !s.incomplete && !s.dependsOnRange && s.content != nil && r.isSmall(matrix)
+	return !s.incomplete && len(r.state.gaps) == 0 && !s.dependsOnRange && s.content != nil && r.isSmall(matrix)
 }
 
 // store adds a range query result to the cache if it is cacheable. It returns the value to send to

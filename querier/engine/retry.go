@@ -48,6 +48,7 @@ func (q *Query) Retry(ctx context.Context, mint int64, mayRetry func() bool, do 
 		q.reached.Include(q.attempt.reached())
 		q.rollups = q.attempt.Rollups.Reset()
 		if f.err == nil {
+			q.gaps.Merge(q.attempt.Gaps)
 			q.recordDays(q.attempt.Rollups.Selectors)
 			return nil
 		}

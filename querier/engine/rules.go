@@ -41,14 +41,14 @@ func newRuleSlotPool(n int, m *metrics) *slotPool {
 // QueryRule evaluates a rule expression of a tenant at the given time. Rule queries have their own
 // concurrency slots, separate from API queries. expr must have been accepted by Parser. A scalar
 // result is converted to a vector. Every error has an errkind.Kind, which determines whether a
-// retry can succeed.
+// retry can succeed. The caller must report gaps, which is the result of Query.Gaps.
 //
 // If sources is not empty, the expression reads these tenants instead. They must be sorted and
 // distinct, and the caller must have checked that the rule may read them. The query is still queued
 // and listed under tenantID.
 func (e *Engine) QueryRule(
 	ctx context.Context, tenantID string, sources []string, expr string, at time.Time,
-) (promql.Vector, error) {
+) (_ promql.Vector, gaps []string, _ error) {
 	if len(sources) == 0 {
 		sources = []string{tenantID}
 	}
@@ -66,31 +66,32 @@ func (e *Engine) QueryRule(
 	})
 	defer end()
 
-	state := e.NewQuery(Options{Source: ruleSource(tenantID, group, sources), Rule: true})
+	state := e.NewQuery(Options{Source: ruleSource(tenantID, group, sources), Rule: true, acceptsGaps: true})
 	if err := state.admit(ctx, &e.rules, tenantID); err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	defer state.Release()
 
 	query, err := state.NewInstantQuery(ctx, nil, expr, at)
 	if err != nil {
-		return nil, errkind.Wrap(errkind.Invalid, err)
+		return nil, nil, errkind.Wrap(errkind.Invalid, err)
 	}
 	defer query.Close()
 	if s, ok := query.Statement().(*parser.EvalStmt); ok && s.Expr.Type() != parser.ValueTypeVector &&
 		s.Expr.Type() != parser.ValueTypeScalar {
-		return nil, errkind.New(errkind.Invalid,
+		return nil, nil, errkind.New(errkind.Invalid,
 			"a rule expression must return a vector or a scalar, not a %s", s.Expr.Type())
 	}
 
 	result := query.Exec(ctx)
 	if result.Err != nil {
-		return nil, errkind.Wrap(errorKind(result.Err), result.Err)
+		return nil, nil, errkind.Wrap(errorKind(result.Err), result.Err)
 	}
 	if s, ok := result.Value.(promql.Scalar); ok {
-		return promql.Vector{{T: s.T, F: s.V, Metric: labels.EmptyLabels()}}, nil
+		return promql.Vector{{T: s.T, F: s.V, Metric: labels.EmptyLabels()}}, state.Gaps(), nil
 	}
-	return result.Vector()
+	vector, err := result.Vector()
+	return vector, state.Gaps(), err
 }
 
 // ruleGroup returns the rule group that the Prometheus rules package stored in ctx, as "file/name".
@@ -147,10 +148,10 @@ func (p boundedParser) ParseExpr(text string) (parser.Expr, error) {
 }
 
 // QueryableOf returns a Queryable for one tenant. It ignores the tenant in the context of each
-// call.
+// call. The caller must report the warnings of its reads, because samples may be missing.
 func (e *Engine) QueryableOf(tenantID string) storage.Queryable {
 	return storage.QueryableFunc(func(mint, maxt int64) (storage.Querier, error) {
-		return &tenantQuerier{e.NewQuery(Options{}).NewQuerier(mint, maxt), tenantID}, nil
+		return &tenantQuerier{e.NewQuery(Options{acceptsGaps: true}).NewQuerier(mint, maxt), tenantID}, nil
 	})
 }
 

@@ -93,7 +93,7 @@ func TestQueryRuleErrorKinds(t *testing.T) {
 				}
 				manifests := &querytest.Manifests{Err: errkind.New(errkind.Unavailable, "the bucket is unreachable")}
 				q := newEngineWith(cfg, recent, querytest.BrokenStore{}, manifests, tenant.StaticLimits(limits))
-				vector, err := q.QueryRule(t.Context(), tenantID, nil, c.expr, now)
+				vector, _, err := q.QueryRule(t.Context(), tenantID, nil, c.expr, now)
 				require.Error(t, err, "%v", vector)
 				require.Equal(t, c.want, errkind.Of(err), "%v", err)
 				require.Nil(t, vector)
@@ -157,7 +157,7 @@ func TestRuleQueryAppearsInActivity(t *testing.T) {
 	}
 	ctx := promql.NewOriginContext(t.Context(),
 		map[string]any{"ruleGroup": map[string]string{"file": "team/a", "name": "latency"}})
-	_, err := q.QueryRule(ctx, tenantID, nil, "up", now)
+	_, _, err := q.QueryRule(ctx, tenantID, nil, "up", now)
 	require.Equal(t, errkind.Canceled, errkind.Of(err))
 	require.ErrorIs(t, err, activity.ErrStopped)
 	require.Zero(t, testutil.ToFloat64(q.metrics.rules))
@@ -206,7 +206,7 @@ func BenchmarkQueryRule(b *testing.B) {
 	type queryFunc = func(context.Context, string, []string, string, time.Time) (promql.Vector, error)
 	for _, expr := range []string{`vector(1)`, `x{instance="1"} > 0`, `sum by (job) (rate(x[5m]))`} {
 		for name, query := range map[string]queryFunc{
-			"engine": direct, "rule": q.QueryRule, "rule without leaves": plain.QueryRule,
+			"engine": direct, "rule": withoutGaps(q), "rule without leaves": withoutGaps(plain),
 		} {
 			b.Run(expr+"/"+name, func(b *testing.B) {
 				b.ReportAllocs()
@@ -218,5 +218,12 @@ func BenchmarkQueryRule(b *testing.B) {
 				}
 			})
 		}
+	}
+}
+
+func withoutGaps(e *Engine) func(context.Context, string, []string, string, time.Time) (promql.Vector, error) {
+	return func(ctx context.Context, id string, sources []string, expr string, at time.Time) (promql.Vector, error) {
+		result, _, err := e.QueryRule(ctx, id, sources, expr, at)
+		return result, err
 	}
 }

@@ -16,13 +16,14 @@ import (
 //
 // Scan is for Duramen's own reads, which a tenant cannot make smaller. It uses the concurrency slots
 // and the memory limit of rule queries. max_query_length does not apply, and
-// max_fetched_series_per_query applies only to blocks.
+// max_fetched_series_per_query applies only to blocks. If samples may be missing, Scan logs and counts
+// the gap and continues, because an error about lost samples would be permanent.
 func (e *Engine) Scan(
 	ctx context.Context, tenantID string, mint, maxt int64, m *labels.Matcher, read func(storage.SeriesSet) error,
 ) error {
 	ctx, cancel := context.WithTimeout(tenant.WithID(ctx, tenantID), e.cfg.Timeout)
 	defer cancel()
-	query := e.NewQuery(Options{})
+	query := e.NewQuery(Options{acceptsGaps: true})
 	if err := query.admit(ctx, &e.rules, tenantID); err != nil {
 		return err
 	}

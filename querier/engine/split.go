@@ -2,6 +2,7 @@ package engine
 
 import (
 	"context"
+	"errors"
 	"maps"
 	"slices"
 	"unicode/utf8"
@@ -9,6 +10,7 @@ import (
 	"github.com/prometheus/prometheus/promql/parser"
 	"github.com/prometheus/prometheus/storage"
 
+	"github.com/duramendb/duramen/internal/incomplete"
 	"github.com/duramendb/duramen/internal/readcost"
 	"github.com/duramendb/duramen/querier/array"
 	"github.com/duramendb/duramen/querier/leaf"
@@ -70,6 +72,13 @@ func (h splitHost) Record(l *leaf.Leaf, p leaf.Piece, r *split.Response) {
 	h.use.cost.Add(readcost.Pieces, 1)
 	if cache := h.query.cache; cache != nil && !r.Cacheable {
 		cache.incomplete = true
+	}
+	for i := range r.Partials { // The piece has already applied the rule for gaps.
+		for _, a := range r.Partials[i].Annotations {
+			if incomplete.IsWarning(a.Text) {
+				h.query.attempt.Gaps.Add(errors.New(a.Text))
+			}
+		}
 	}
 	if p.Shard > 0 { // All shards read the same days.
 		return

@@ -66,7 +66,7 @@ func TestStartTimestampsDependOnQueriedTenants(t *testing.T) {
 		query.Close()
 		require.Equal(t, c.rate == 0, leaves.Swap(0) > 0, "use of leaves by a query of %v", c.tenants)
 
-		got, err = e.QueryRule(t.Context(), "owner", c.tenants, expr, now)
+		got, _, err = e.QueryRule(t.Context(), "owner", c.tenants, expr, now)
 		require.NoError(t, err)
 		require.InDelta(t, c.rate, got[0].F, 1e-9, c.tenants)
 		require.Equal(t, c.rate == 0, leaves.Swap(0) > 0, "use of leaves by a rule over %v", c.tenants)

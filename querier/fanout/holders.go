@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/duramendb/duramen/internal/incomplete"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/querier/tiered"
@@ -27,7 +28,7 @@ const (
 )
 
 // errUnverified is the warning of a query that skipped unavailable ingesters.
-var errUnverified = errors.New("recent samples may be missing: too many zones have unavailable ingesters, " +
+var errUnverified = incomplete.Warning("recent samples", "too many zones have unavailable ingesters, "+
 	"although none of these ingesters is known to hold the tenant")
 
 // Shards provides the size of each tenant's shuffle shard. 0 means all ingesters.

@@ -216,7 +216,7 @@ func TestTwoZonesLackIngestersWithoutTheTenant(t *testing.T) {
 			}
 			require.Positive(t, testutil.ToFloat64(w.fanout.metrics.unverified))
 
-			_, err := w.querier.QueryRule(t.Context(), tenantID, nil, "m", time.Now())
+			_, _, err := w.querier.QueryRule(t.Context(), tenantID, nil, "m", time.Now())
 			require.Equal(t, errkind.Unavailable, errkind.Of(err), err)
 			require.Equal(t, 503, w.serve(w.querier.Federate(), http.MethodGet, "/federate?match[]=m", nil).Code)
 			read, err := (&prompb.ReadRequest{Queries: []*prompb.Query{{
@@ -258,7 +258,7 @@ func TestRulesThatStartOneByOneShareListCalls(t *testing.T) {
 		for range rules {
 			time.Sleep(4 * time.Millisecond)
 			running.Go(func() {
-				if got, err := w.querier.QueryRule(t.Context(), tenantID, nil, "m", time.Now()); len(got) != 6 {
+				if got, _, err := w.querier.QueryRule(t.Context(), tenantID, nil, "m", time.Now()); len(got) != 6 {
 					t.Error(got, err)
 				}
 			})

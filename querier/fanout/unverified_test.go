@@ -93,7 +93,7 @@ func TestSplitQueryKeepsTheWarning(t *testing.T) {
 			require.Contains(t, body, `"warnings":["`+errUnverified.Error())
 			require.Contains(t, body, `"6"`)
 		}
-		_, err := w.querier.QueryRule(t.Context(), tenantID, nil, "count(m)", time.Now())
+		_, _, err := w.querier.QueryRule(t.Context(), tenantID, nil, "count(m)", time.Now())
 		require.Equal(t, errkind.Unavailable, errkind.Of(err), err)
 
 		w.inject(healthy, down...)

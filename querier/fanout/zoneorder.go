@@ -9,6 +9,7 @@ import (
 
 	"github.com/prometheus/prometheus/util/annotations"
 
+	"github.com/duramendb/duramen/internal/incomplete"
 	"github.com/duramendb/duramen/ring"
 )
 
@@ -102,9 +103,9 @@ func tailLossWarnings(r *ring.Ring, zones []string, mint int64) (all annotations
 		}
 	}
 	if len(names) > 0 {
-		all.Add(fmt.Errorf("samples written shortly before %s may be missing: an ingester in zone %s stopped before "+
-			"it synced them to disk, and too few other zones are available", formatTime(before), strings.Join(names,
-			" and ")))
+		all.Add(incomplete.Warning("samples written shortly before "+formatTime(before), fmt.Sprintf(
+			"an ingester in zone %s stopped before it synced them to disk, and too few other zones are available",
+			strings.Join(names, " and "))))
 	}
 	return all
 }

@@ -4,6 +4,8 @@ import (
 	"errors"
 	"time"
 
+	"github.com/prometheus/prometheus/util/annotations"
+
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
@@ -72,9 +74,11 @@ type Attempt struct {
 	// Interrupted is true if the previous attempt failed with ErrRetry.
 	Interrupted bool
 	Rollups     RollupUse
+	// Gaps collects the warnings about samples that may be missing from the reads of the attempt.
+	Gaps annotations.Annotations
 }
 
-// Caller describes the origin of a query to a ReplicatedRecent. The zero value is always safe.
+// Caller describes the origin of a query. The zero value is always safe.
 type Caller struct {
 	// Began is the result of time.Now when this process received the query. The result must contain
 	// all samples that were acknowledged earlier. The zero time stands for the time of each read.
@@ -83,4 +87,7 @@ type Caller struct {
 	Rule bool
 	// CarriesWarnings is true if the client receives the warnings of the query.
 	CarriesWarnings bool
+	// AcceptsGaps is true if the caller must continue although samples may be missing. Unless this field or
+	// CarriesWarnings is true, a read with a gap fails.
+	AcceptsGaps bool
 }

@@ -8,6 +8,8 @@ import (
 type metrics struct {
 	replans, lost                                             prometheus.Counter
 	manifestRefreshes, manifestRefreshFailures, manifestStale prometheus.Counter
+
+	incomplete *prometheus.CounterVec
 }
 
 func newMetrics(reg prometheus.Registerer) *metrics {
@@ -15,7 +17,17 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	counter := func(name, help string) prometheus.Counter {
 		return f.NewCounter(prometheus.CounterOpts{Name: "duramen_querier_" + name + "_total", Help: help})
 	}
+	reads := f.NewCounterVec(prometheus.CounterOpts{
+		Name: "duramen_querier_incomplete_reads_total",
+		Help: "Total number of reads in which samples may be missing, by outcome: warned (the client received a " +
+			"warning), continued (a rule or the Pushgateway API used the available samples), allowed (by " +
+			"limits.allow_incomplete_reads) or rejected.",
+	}, []string{"outcome"})
+	for _, outcome := range []string{gapWarned, gapContinued, gapAllowed, gapRejected} {
+		reads.WithLabelValues(outcome)
+	}
 	return &metrics{
+		incomplete: reads,
 		replans: counter("replans",
 			"Total number of query retries caused by an outdated list of the tenant's blocks (the manifest)."),
 		lost: counter("lost_range_warnings",

@@ -15,6 +15,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/tombstone"
 	"github.com/duramendb/duramen/internal/duration"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/incomplete"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/readcost"
 	"github.com/duramendb/duramen/internal/tracing"
@@ -221,8 +222,8 @@ func (s *Storage) plan(
 	}
 	for _, r := range m.LostIn(mint, maxt) {
 		p.lost = true
-		p.warnings.Add(fmt.Errorf("samples from %s to %s may be missing because of data loss: %s",
-			formatTime(r.MinTime), formatTime(r.MaxTime), r.Reason))
+		samples := fmt.Sprintf("samples from %s to %s", formatTime(r.MinTime), formatTime(r.MaxTime))
+		p.warnings.Add(incomplete.Warning(samples, "of data loss: "+r.Reason))
 	}
 	return p, nil
 }

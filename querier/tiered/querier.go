@@ -67,6 +67,8 @@ type Querier struct {
 
 	pin      *Pin // nil unless the query is split
 	diverged bool // true if a plan differed from pin
+
+	gapReported bool // true once checkWarnings has counted this querier
 }
 
 // NewQuerier returns a querier for samples in [mint, maxt], in milliseconds since the Unix epoch.
@@ -229,6 +231,9 @@ func (q *Querier) mergeLabels(
 	}
 
 	warnings = mergeWarnings(mergeWarnings(recent.warnings, store.warnings), tiers.warnings)
+	if err := q.checkWarnings(ctx, warnings); err != nil {
+		return nil, nil, err
+	}
 	return union(copyStrings(recent.values), store.values, hints), warnings, nil
 }
 
@@ -366,6 +371,10 @@ func (q *Querier) selectBoth(
 			querier.Select(spans[of].ctx, sorted || from.both || q.cacheable, &hints, slices.Clone(matchers)...))
 	}, storage.ErrChunkSeriesSet)
 
+	// Check the known warnings before the first series, so that a streamed response can still report the reason.
+	if err := q.checkWarnings(ctx, mergeWarnings(from.warnings, merged.Warnings())); err != nil {
+		return storage.ErrChunkSeriesSet(err)
+	}
 	merged = from.deletions.FilterChunks(merged)
 	if from.both {
 		// Chunks are returned whole, so trim the chunks of blocks at the cut. After the cut only
@@ -374,7 +383,7 @@ func (q *Querier) selectBoth(
 		store = &trimmedSet{store, math.MinInt64, from.storeMaxt}
 		merged = samplemerge.Sets([]storage.ChunkSeriesSet{merged, store}, wanted.Limit)
 	}
-	return &checkedSet{ChunkSeriesSet: merged, ctx: ctx, check: count, warnings: from.warnings}
+	return &checkedSet{ChunkSeriesSet: merged, ctx: ctx, check: count, warnings: from.warnings, querier: q}
 }
 
 // Select implements storage.Querier. If ListsSeries(hints) is true, Select reads all series before

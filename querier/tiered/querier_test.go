@@ -140,7 +140,8 @@ func TestLabelValuesAreMergedSortedAndLimited(t *testing.T) {
 		Points: []querytest.Point{oldPoint(1, 1), oldPoint(3, 1)}, Warning: errors.New("one zone is away"),
 	}
 	q, _, _ := twoTiers(t, recent, []querytest.Point{oldPoint(2, 2), oldPoint(3, 3)})
-	sq, err := queryable{q}.Querier(0, now.UnixMilli())
+	sq := q.NewQuerier(0, now.UnixMilli(), unlimited{}, false)
+	_, err := sq.Plan(tenantContext(t, tenantID), &Attempt{Caller: Caller{CarriesWarnings: true}})
 	require.NoError(t, err)
 	values, warnings, err := sq.LabelValues(tenantContext(t, tenantID), "i", nil)
 	require.NoError(t, err)

@@ -16,6 +16,7 @@ type checkedSet struct {
 	check    func(storage.ChunkSeries) error
 	end      func(error) // if not nil, called with the set's error when the set ends
 	warnings annotations.Annotations
+	querier  *Querier // if not nil, checks the warnings when the set ends
 	err      error
 }
 
@@ -27,6 +28,9 @@ func (s *checkedSet) Next() bool {
 		if s.err = s.check(s.At()); s.err == nil {
 			return true
 		}
+	}
+	if s.querier != nil && s.Err() == nil {
+		s.err = s.querier.checkWarnings(s.ctx, s.Warnings())
 	}
 	if s.end != nil {
 		s.end(s.Err())

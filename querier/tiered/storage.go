@@ -17,6 +17,7 @@ import (
 	"github.com/oklog/ulid/v2"
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/prometheus/storage"
+	"golang.org/x/time/rate"
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/chunkstore/tombstone"
@@ -103,6 +104,8 @@ type Manifests interface {
 
 // Limits provides per-tenant limits. Zero means no limit. Limits may change at run time.
 type Limits interface {
+	// AllowIncompleteReads reports whether a read that cannot return warnings succeeds despite a gap.
+	AllowIncompleteReads(tenantID string) bool
 	// RollupInterval is 0 if queries must not read rollups.
 	RollupInterval(tenantID string) time.Duration
 	// MaxQueryLength is the longest time range that one selector may read.
@@ -133,6 +136,7 @@ type Storage struct {
 	now       func() time.Time
 	log       *slog.Logger
 	metrics   *metrics
+	gapLogs   map[string]*rate.Sometimes // by outcome
 }
 
 // New returns a Storage. It starts no goroutine.
@@ -144,6 +148,11 @@ func New(
 	return &Storage{
 		cfg: cfg, recent: recent, store: store, manifests: newManifestTracker(manifests, now, m), limits: limits,
 		now: now, log: log, metrics: m,
+		gapLogs: map[string]*rate.Sometimes{
+			gapContinued: {Interval: gapLogInterval},
+			gapAllowed:   {Interval: gapLogInterval},
+			gapRejected:  {Interval: gapLogInterval},
+		},
 	}
 }
 

@@ -127,7 +127,7 @@ func TestMetricUsageHidesOtherTenants(t *testing.T) {
 	n.pushMetrics("b", "both only_b ruled")
 	query := url.QueryEscape(`both or only_b{__tenant_id__="b"} or {job="secret"}`)
 	n.getAs("a|b", "/api/v1/query?query="+query, "X-Dashboard-Uid", "secret")
-	_, err := n.querier.QueryRule(t.Context(), "a", []string{"b"}, "ruled", time.Now())
+	_, _, err := n.querier.QueryRule(t.Context(), "a", []string{"b"}, "ruled", time.Now())
 	require.NoError(t, err)
 
 	const hidden = " (cross-tenant query)"

@@ -106,7 +106,7 @@ func (n *pushNode) send(method, group, body string) {
 // formatted as "name/job=value".
 func (n *pushNode) requireValues(want ...string) {
 	n.t.Helper()
-	result, err := n.querier.QueryRule(n.t.Context(), tenant.Anonymous, nil,
+	result, _, err := n.querier.QueryRule(n.t.Context(), tenant.Anonymous, nil,
 		`{push_group!="", __name__!="push_time_seconds"}`, time.Now())
 	require.NoError(n.t, err)
 	var got []string

@@ -68,13 +68,14 @@ type rulerStore struct {
 // still work if the disk is full or writes fail.
 func (s rulerStore) QueryRule(
 	ctx context.Context, tenantID string, sources []string, expr string, at time.Time,
-) (promql.Vector, error) {
+) (promql.Vector, []string, error) {
 	if s.recent != nil && tenantID == ownmetrics.Tenant && len(sources) == 0 && s.recent.Covers(expr, at) {
-		return s.recent.Query(ctx, expr, at)
+		result, err := s.recent.Query(ctx, expr, at)
+		return result, nil, err
 	}
-	result, err := s.Querier.QueryRule(ctx, tenantID, sources, expr, at)
+	result, gaps, err := s.Querier.QueryRule(ctx, tenantID, sources, expr, at)
 	pushgateway.ExportGroupLabel(result)
-	return result, err
+	return result, gaps, err
 }
 
 // Appendable implements ruler.Store. It returns the storage for a tenant's rule results. For the

@@ -62,7 +62,7 @@ func TestScaleCallsPerRuleQuery(t *testing.T) {
 		var g errgroup.Group
 		for n := range queries {
 			g.Go(func() error {
-				got, err := q.QueryRule(t.Context(), strconv.Itoa(n%tenants), nil, "m", at)
+				got, _, err := q.QueryRule(t.Context(), strconv.Itoa(n%tenants), nil, "m", at)
 				if err == nil && (len(got) != 1 || got[0].F != float64(n%tenants)) {
 					return fmt.Errorf("tenant %d: wrong result %v", n%tenants, got)
 				}

@@ -98,7 +98,7 @@ func TestRulerSendsPiecesOnlyToQueriersWithItsRetention(t *testing.T) {
 	now := time.Now()
 	all.writeNumbered("m", 100, now)
 
-	result, err := ruler.querier.QueryRule(t.Context(), "a", nil, "sum(m)", now)
+	result, _, err := ruler.querier.QueryRule(t.Context(), "a", nil, "sum(m)", now)
 	require.NoError(t, err)
 	require.InDelta(t, 5050, result[0].F, 0)
 	metrics := ruler.do("GET", "/metrics", nil).body

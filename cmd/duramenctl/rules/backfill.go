@@ -28,6 +28,7 @@ import (
 	"github.com/duramendb/duramen/cmd/duramenctl/cli"
 	"github.com/duramendb/duramen/cmd/duramenctl/target"
 	"github.com/duramendb/duramen/internal/duration"
+	"github.com/duramendb/duramen/internal/incomplete"
 	"github.com/duramendb/duramen/ruler"
 	"github.com/duramendb/duramen/ruler/rulestore"
 	"github.com/duramendb/duramen/tenant"
@@ -279,7 +280,7 @@ func (p *backfiller) fill(
 func (p *backfiller) evaluate(ctx context.Context, dir string, r *rules.Group, first, last time.Time) (err error) {
 	rule := r.Rules()[0]
 	seconds := func(ms int64) []string { return []string{strconv.FormatFloat(float64(ms)/1000, 'f', 3, 64)} }
-	found, err := queryMatrix(ctx, &p.sources, "query_range", url.Values{
+	found, err := p.queryMatrix(ctx, &p.sources, "query_range", url.Values{
 		"query": {rule.Query().String()}, "start": seconds(first.UnixMilli()), "end": seconds(last.UnixMilli()),
 		"step": seconds(r.Interval().Milliseconds()),
 	})
@@ -303,7 +304,7 @@ func (p *backfiller) evaluate(ctx context.Context, dir string, r *rules.Group, f
 	rule.Labels().Range(func(l labels.Label) {
 		selector = append(selector, strconv.Quote(l.Name)+"="+strconv.Quote(l.Value))
 	})
-	found, err = queryMatrix(ctx, p.server, "query", url.Values{
+	found, err = p.queryMatrix(ctx, p.server, "query", url.Values{
 		"query": {fmt.Sprintf("{%s}[%dms]", strings.Join(selector, ","), last.Sub(first).Milliseconds()+1)},
 		"time":  seconds(last.UnixMilli()),
 	})
@@ -346,10 +347,22 @@ type series struct {
 	Histograms []model.SampleHistogramPair
 }
 
-// queryMatrix sends a query to the given query API endpoint and returns the matrix result.
-func queryMatrix(ctx context.Context, server *cli.Server, path string, form url.Values) ([]series, error) {
-	var resp struct{ Data struct{ Result []series } }
+// queryMatrix sends a query to the given query API endpoint and returns the matrix result. If samples may be
+// missing, the backfill continues like a ruler, and reports the warning as a problem.
+func (p *backfiller) queryMatrix(
+	ctx context.Context, server *cli.Server, path string, form url.Values,
+) ([]series, error) {
+	var resp struct {
+		Data     struct{ Result []series }
+		Warnings []string
+	}
 	err := server.RequestJSON(ctx, "/prometheus/api/v1/"+path, form, &resp)
+	for _, text := range resp.Warnings {
+		known := slices.ContainsFunc(p.problems, func(problem error) bool { return problem.Error() == text })
+		if incomplete.IsWarning(text) && !known {
+			p.problems = append(p.problems, errors.New(text))
+		}
+	}
 	return resp.Data.Result, err
 }
 

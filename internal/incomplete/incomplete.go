@@ -1,0 +1,24 @@
+// Package incomplete creates and recognizes the warnings of a read that may lack acknowledged samples.
+//
+// Such a warning is called a gap. Its text identifies it, because only the text passes between processes and
+// reaches clients. Decision 0065 describes how each kind of read handles gaps.
+package incomplete
+
+import (
+	"fmt"
+	"strings"
+)
+
+// phrase is part of the HTTP API. Clients search warnings for it.
+const phrase = "may be missing"
+
+// Warning returns a gap. samples describes the affected samples, and reason follows the word "because".
+func Warning(samples, reason string) error {
+	return fmt.Errorf("%s %s because %s", samples, phrase, reason)
+}
+
+// IsWarning reports whether the text of an annotation is a gap. The annotations of PromQL never are, although
+// they can quote any label value.
+func IsWarning(text string) bool {
+	return strings.Contains(text, phrase) && !strings.HasPrefix(text, "PromQL ")
+}

@@ -1,0 +1,84 @@
+package tiered
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/prometheus/prometheus/util/annotations"
+
+	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/incomplete"
+)
+
+// gapLogInterval is the minimum time between two log lines about gaps with the same outcome.
+const gapLogInterval = 10 * time.Second
+
+// These are the values of the "outcome" label of duramen_querier_incomplete_reads_total.
+const (
+	gapWarned    = "warned"
+	gapContinued = "continued"
+	gapAllowed   = "allowed"
+	gapRejected  = "rejected"
+)
+
+// checkWarnings applies the rule for incomplete data (decision 0065) to the warnings of a read. All series and
+// labels of a Querier pass through it. It records the gaps in the attempt, and returns an error unless the caller
+// or the tenant accepts them.
+//
+// A warning counts as a gap unless it is known to be harmless, so a new warning cannot bypass the rule.
+func (q *Querier) checkWarnings(ctx context.Context, warnings annotations.Annotations) error {
+	if len(warnings) == 0 {
+		return nil
+	}
+	var gap error
+	for _, text := range slices.Sorted(maps.Keys(warnings)) {
+		switch w := warnings[text]; {
+		case errors.Is(w, errManifestBehind), errors.Is(w, errManifestUnknown): // The result may have extra samples.
+			continue
+		case incomplete.IsWarning(text):
+			gap = w
+		default:
+			gap = incomplete.Warning("samples", "of a storage warning: "+text)
+		}
+		q.attempt.Gaps.Add(gap)
+	}
+	if gap == nil {
+		return nil
+	}
+
+	outcome := q.gapOutcome()
+	if !q.gapReported {
+		q.gapReported = true
+		q.storage.reportGap(ctx, q.tenantID, outcome, gap)
+	}
+	if outcome != gapRejected {
+		return nil
+	}
+	return errkind.New(errkind.Unavailable, "tenant %s: %w; this API cannot return warnings, so request another "+
+		"time range, or set the limit allow_incomplete_reads to receive the available samples", q.tenantID, gap)
+}
+
+func (q *Querier) gapOutcome() string {
+	switch caller := q.attempt.Caller; {
+	case caller.CarriesWarnings:
+		return gapWarned
+	case caller.AcceptsGaps:
+		return gapContinued
+	case q.storage.limits.AllowIncompleteReads(q.tenantID):
+		return gapAllowed
+	}
+	return gapRejected
+}
+
+// reportGap counts a read with a gap, and logs it unless its client receives the warning.
+func (s *Storage) reportGap(ctx context.Context, tenantID, outcome string, gap error) {
+	s.metrics.incomplete.WithLabelValues(outcome).Inc()
+	if throttle := s.gapLogs[outcome]; throttle != nil {
+		throttle.Do(func() {
+			s.log.WarnContext(ctx, "read is incomplete", "tenant", tenantID, "outcome", outcome, "warning", gap)
+		})
+	}
+}
