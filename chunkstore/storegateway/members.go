@@ -34,18 +34,6 @@ func (m Member) String() string {
 // afterwards.
 type Members interface{ StoreGateways() []Member }
 
-// StaticMembers is a fixed list of store-gateway addresses. Each address is also the member's ID.
-type StaticMembers []string
-
-// StoreGateways implements Members.
-func (s StaticMembers) StoreGateways() []Member {
-	members := make([]Member, len(s))
-	for i, address := range s {
-		members[i] = Member{ID: address, Address: address}
-	}
-	return members
-}
-
 // RingMembers lists the store-gateways of the ring that the function returns.
 type RingMembers func() *ring.Ring
 

@@ -32,6 +32,8 @@ type Layers struct {
 	Settings *flag.FlagSet
 	// Commands has the flags that exist only on the command line, such as -version.
 	Commands *flag.FlagSet
+	// Removed maps the flag name of a former setting to advice for its users. Using the setting is an error.
+	Removed map[string]string
 }
 
 // ApplyFile reads the named YAML configuration file and applies its values to the settings. It does
@@ -46,7 +48,7 @@ func (l *Layers) ApplyFile(name string) error {
 	}
 	var doc yaml.Node
 	if err = Decode(data, &doc); err == nil {
-		err = Apply(l.Settings, "", &doc, "")
+		err = cmp.Or(l.findRemoved(&doc, ""), Apply(l.Settings, "", &doc, ""))
 	}
 	if err != nil {
 		return fmt.Errorf("config.file %s: %w", name, err)
@@ -72,6 +74,8 @@ func (l *Layers) ApplyEnvironment(environ []string) error {
 		case !strings.HasPrefix(name, envPrefix) || value == "" || flagName == ConfigFileFlag:
 		case ok:
 			errs = append(errs, Set(l.Settings, flagName, value, name))
+		case l.checkRemoved(name, name) != nil:
+			errs = append(errs, l.checkRemoved(name, name))
 		case !serviceLink.MatchString(name):
 			errs = append(errs, fmt.Errorf("%s: unknown environment variable%s", name,
 				suggestSetting(name, slices.Sorted(maps.Keys(known)))))
@@ -104,7 +108,8 @@ func (l *Layers) ApplyArgs(args []string) error {
 			add := func(f *flag.Flag) { names = append(names, "-"+f.Name) }
 			l.Settings.VisitAll(add)
 			l.Commands.VisitAll(add)
-			errs = append(errs, fmt.Errorf("-%s: unknown flag%s", name, suggestSetting("-"+name, names)))
+			unknown := fmt.Errorf("-%s: unknown flag%s", name, suggestSetting("-"+name, names))
+			errs = append(errs, cmp.Or(l.checkRemoved(EnvName(name), "-"+name), unknown))
 			if !hasValue && len(args) > 0 && !strings.HasPrefix(args[0], "-") {
 				args = args[1:] // Skip the argument, which is probably the value of the unknown flag.
 			}
@@ -152,4 +157,31 @@ func EnvValue(environ []string, flagName string) string {
 		}
 	}
 	return ""
+}
+
+// checkRemoved returns an error if the setting with the given environment variable is in l.Removed. source is the
+// name that the user wrote.
+func (l *Layers) checkRemoved(envName, source string) error {
+	for name, advice := range l.Removed {
+		if EnvName(name) == envName {
+			return fmt.Errorf("%s: this setting was removed; %s", source, advice)
+		}
+	}
+	return nil
+}
+
+// findRemoved returns an error if a YAML node contains a removed setting. prefix is the path of the node.
+func (l *Layers) findRemoved(node *yaml.Node, prefix string) error {
+	if node.Kind == yaml.DocumentNode {
+		node = node.Content[0]
+	}
+	for i := 0; node.Kind == yaml.MappingNode && i+1 < len(node.Content); i += 2 {
+		path := prefix + node.Content[i].Value
+		source := fmt.Sprintf("line %d: %s", node.Content[i].Line, path)
+		err := cmp.Or(l.checkRemoved(EnvName(path), source), l.findRemoved(node.Content[i+1], path+"."))
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }

@@ -47,9 +47,9 @@ func TestManyBlocks(t *testing.T) {
 	t.Logf("created %d blocks for %d tenants in %s", tenants*days, tenants, time.Since(begin).Round(time.Millisecond))
 
 	memory := fmt.Sprintf("-memory.limit-bytes=%d", limitBytes)
-	gateway, address := startGateway(t, dir, memory)
+	n, startGateway := startWithGateways(t, dir)
+	gateway := startGateway("gateway-a", memory)
 	requireNoBucketOperations(t, gateway)
-	n := startNode(t, t.TempDir(), "-bucket.filesystem.directory="+dir, "-querier.store-gateway-addresses="+address)
 
 	half := tenants / 2
 	queryTenants(t, n, grid, days, 0, half)
@@ -62,6 +62,7 @@ func TestManyBlocks(t *testing.T) {
 		require.Less(t, ready, time.Second)
 	}
 	requireNoBucketOperations(t, gateway)
+	awaitGateway(t, n, "gateway-a")
 
 	for from := 0; from < tenants; from += max(half, 1) {
 		begin = time.Now()

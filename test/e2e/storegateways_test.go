@@ -7,7 +7,9 @@ import (
 	"fmt"
 	"net/http"
 	"path/filepath"
+	"slices"
 	"strconv"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -20,17 +22,35 @@ import (
 	"github.com/duramendb/duramen/test/e2e/process"
 )
 
-// startGateway starts a store-gateway on a filesystem bucket. It returns the process and its gRPC
-// address.
-func startGateway(t *testing.T, bucket string, args ...string) (*node, string) {
+// startWithGateways starts a node that reads a filesystem bucket through store-gateways. The returned function
+// starts a store-gateway, and waits until the node knows it.
+func startWithGateways(t *testing.T, bucket string, args ...string) (*node, func(id string, args ...string) *node) {
 	t.Helper()
-	port, err := process.FreePort()
+	nodeFlags, gatewayFlags, err := process.GatewayRing()
 	require.NoError(t, err)
-	address := "127.0.0.1:" + strconv.Itoa(port)
-	args = append([]string{
-		"-target=store-gateway", "-bucket.filesystem.directory=" + bucket, "-server.grpc-listen-address=" + address,
-	}, args...)
-	return startNode(t, t.TempDir(), args...), address
+	bucketFlag := "-bucket.filesystem.directory=" + bucket
+	n := startNode(t, t.TempDir(), slices.Concat(nodeFlags, args, []string{bucketFlag})...)
+
+	return n, func(id string, args ...string) *node {
+		port, err := process.FreePort()
+		require.NoError(t, err)
+		gateway := startNode(t, t.TempDir(), slices.Concat(gatewayFlags, args, []string{
+			bucketFlag, "-ring.instance-id=" + id, "-server.grpc-listen-address=127.0.0.1:" + strconv.Itoa(port),
+		})...)
+		awaitGateway(t, n, id)
+		return gateway
+	}
+}
+
+// awaitGateway waits until the node can use a store-gateway.
+func awaitGateway(t *testing.T, n *node, id string) {
+	t.Helper()
+	c := client.Duramen(n.URL, "")
+	defer c.CloseIdle()
+	require.Eventually(t, func() bool {
+		status, err := c.Get(t.Context(), "/store-gateway/status")
+		return err == nil && strings.Contains(status.Body, id)
+	}, startTimeout, retryInterval)
 }
 
 // TestStoreGateways runs a node that reads blocks through two store-gateways. First one and then
@@ -39,13 +59,11 @@ func startGateway(t *testing.T, bucket string, args ...string) (*node, string) {
 func TestStoreGateways(t *testing.T) {
 	t.Parallel() // The test mostly waits.
 	bucket := filepath.Join(t.TempDir(), "bucket")
-	a, addressA := startGateway(t, bucket)
-	b, addressB := startGateway(t, bucket)
 	// Compaction is disabled so that there are enough blocks for both store-gateways at any time of
 	// day.
 	noCompaction := "-compactor.interval=0"
-	n := startNode(t, t.TempDir(), "-bucket.filesystem.directory="+bucket, noCompaction,
-		"-querier.store-gateway-addresses="+addressA+","+addressB)
+	n, startGateway := startWithGateways(t, bucket, noCompaction)
+	a, b := startGateway("gateway-a"), startGateway("gateway-b")
 	// Reads the same blocks without store-gateways.
 	standalone := startNode(t, t.TempDir(), "-bucket.filesystem.directory="+bucket, noCompaction)
 	c, direct := client.Duramen(n.URL, "far"), client.Duramen(standalone.URL, "far")

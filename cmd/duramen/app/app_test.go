@@ -280,10 +280,7 @@ func TestEveryTargetIsBuilt(t *testing.T) {
 	for _, args := range [][]string{
 		nil,
 		{"-target=store-gateway"},
-		{"-target=all,store-gateway"},
-		{"-querier.store-gateway-addresses=a:1"},
 		{"-memberlist.join=a:1"},
-		{"-memberlist.join=a:1", "-querier.store-gateway-addresses=a:1"},
 		{"-target=distributor"},
 		{"-target=ingester"},
 		{"-target=querier"},

@@ -85,18 +85,9 @@ func (r readMembers) Failing(m ring.Member) bool {
 	return (r.local == nil || m.Identity() != r.self) && r.peers.Failing(m.Address)
 }
 
-// buildStoreGatewayClient makes the querier read blocks through store-gateways. It uses the
-// configured addresses, or else the store-gateways of the ring.
+// buildStoreGatewayClient makes the querier read blocks through the store-gateways of the ring.
 func buildStoreGatewayClient(a *App) (*service.Service, error) {
-	var members storegateway.Members = storegateway.StaticMembers(a.cfg.Querier.StoreGatewayAddresses)
-	if a.ring != nil && len(a.cfg.Querier.StoreGatewayAddresses) == 0 {
-		members = storegateway.RingMembers(a.ring.Ring)
-	}
-	if a.peers == nil { // A single node with static addresses has no connection pool yet.
-		if err := a.openPeerPool(); err != nil {
-			return nil, err
-		}
-	}
+	members := storegateway.RingMembers(a.ring.Ring)
 	a.storeGatewayClient = storegateway.NewClient(members, a.peers, a.logger("gateway"), a.reg)
 	a.reader = reader.New(a.storeGatewayClient)
 	return nil, nil

@@ -3,20 +3,9 @@ package app
 import "errors"
 
 // clusterTrafficAuthenticated reports whether gossip and gRPC accept only authenticated peers. It
-// is true for a single node that uses neither protocol.
-func (c *Config) clusterTrafficAuthenticated() bool {
-	switch {
-	case c.Memberlist.HasKeys():
-		return true // validateGRPCAuthentication rejects the only setting that would bypass the keys.
-	case c.clustered():
-		return false // Only the keys can authenticate gossip.
-	case c.servesGRPC() && c.Server.GRPCTLS.ClientCAFile == "":
-		return false
-	default:
-		// Store-gateways that accept this querier without a certificate accept any client.
-		return len(c.Querier.StoreGatewayAddresses) == 0 || c.GRPCClient.TLS.CertFile != ""
-	}
-}
+// is true for a single node. Only the keys can authenticate gossip, and validateGRPCAuthentication
+// rejects the only setting that would bypass them.
+func (c *Config) clusterTrafficAuthenticated() bool { return !c.clustered() || c.Memberlist.HasKeys() }
 
 // validateGRPCAuthentication rejects a server certificate that would replace the cluster keys
 // without authenticating clients.

@@ -16,7 +16,6 @@ func TestClusterTrafficAuthenticated(t *testing.T) {
 		clientTLS = " -grpc-client.tls.enabled -grpc-client.tls.cert-file=c -grpc-client.tls.key-file=k"
 		member    = "-memberlist.join=a"
 		gateway   = "-target=store-gateway"
-		querier   = "-querier.store-gateway-addresses=a:9095"
 	)
 	parse := func(args string) *Config {
 		var c Config
@@ -33,14 +32,8 @@ func TestClusterTrafficAuthenticated(t *testing.T) {
 		member + serverTLS + clientCA + clientTLS:        false,
 		member + serverTLS + clientCA + clientTLS + keys: true,
 
-		gateway:                        false,
-		gateway + keys:                 true,
-		gateway + serverTLS:            false,
-		gateway + serverTLS + clientCA: true,
-
-		querier:             false,
-		querier + keys:      true,
-		querier + clientTLS: true,
+		gateway:        false,
+		gateway + keys: true,
 	} {
 		c := parse(args)
 		require.NoError(t, c.Validate(), args)

@@ -19,6 +19,7 @@ import (
 	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/internal/settings"
 	"github.com/duramendb/duramen/internal/tracing"
+	"github.com/duramendb/duramen/querier"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/ring/gossip"
 	"github.com/duramendb/duramen/ring/instance"
@@ -41,7 +42,7 @@ type Config struct {
 	Limits      tenant.LimitsConfig  `yaml:"limits"`
 	Distributor distributor.Config   `yaml:"distributor"`
 	Ingester    ingester.Config      `yaml:"ingester"`
-	Querier     querierConfig        `yaml:"querier"`
+	Querier     querier.Config       `yaml:"querier"`
 	Chunkstore  bucketstore.Config   `yaml:"chunkstore"`
 	Bucket      backend.Config       `yaml:"bucket"`
 	Manifest    reconcile.Config     `yaml:"manifest"`
@@ -120,7 +121,7 @@ func (c *Config) Validate() error {
 		errs = append(errs, errors.New("ruler.rule_files is not supported in a cluster, which stores rules in the "+
 			"bucket; use POST /prometheus/config/v1/rules"))
 	}
-	if c.Auth.Enabled() && c.servesGRPC() && !c.clusterTrafficAuthenticated() {
+	if c.Auth.Enabled() && !c.clusterTrafficAuthenticated() {
 		errs = append(errs, errors.New("auth.credentials_file is set, but any host that reaches the gRPC or gossip "+
 			"port could bypass it; set memberlist.encryption_keys to the same key on all members (create one with "+
 			"openssl rand -base64 32)"))
@@ -198,13 +199,12 @@ func expandTarget(name string) []string {
 }
 
 // roles returns the distinct roles that the -target flag selects, in display order. The target
-// "all" includes the store-gateway role only in a cluster, and only if
-// querier.store_gateway_addresses is empty.
+// "all" includes the store-gateway role only in a cluster.
 func (c *Config) roles() []string {
 	var named []string
 	for name := range strings.SplitSeq(c.Target, ",") {
 		roles := expandTarget(name)
-		if name == roleAll && (!c.clustered() || len(c.Querier.StoreGatewayAddresses) > 0) {
+		if name == roleAll && !c.clustered() {
 			roles = slices.DeleteFunc(roles, func(role string) bool { return role == roleStoreGateway })
 		}
 		named = append(named, roles...)
@@ -228,21 +228,17 @@ func (c *Config) usesBucket() bool {
 	return slices.ContainsFunc(c.roles(), func(role string) bool { return role != roleDistributor })
 }
 
-// servesGRPC reports whether this process needs a gRPC server, as ring members and store-gateways
-// do.
-func (c *Config) servesGRPC() bool { return c.clustered() || c.hasRole(roleStoreGateway) }
-
 // readsBlocks reports whether this process reads blocks from the bucket to serve queries.
 func (c *Config) readsBlocks() bool {
-	return c.hasRole(roleStoreGateway) || !c.clustered() && len(c.Querier.StoreGatewayAddresses) == 0
+	return c.hasRole(roleStoreGateway) || !c.clustered()
 }
 
 // clustered reports whether this process joins a ring. That is the case if memberlist.join is set,
-// if the replication factor is above 1, or if -target has an element other than "all" and
-// "store-gateway". Otherwise the process is a single node, or a store-gateway that queriers reach
-// at a static address.
+// if the replication factor is above 1, or if -target lists single roles. Otherwise the process is a
+// single node. validateTarget rejects a single node with the target "all,store-gateway", because a
+// silent change to a cluster would make its writes fail.
 func (c *Config) clustered() bool {
-	if len(c.Memberlist.Join) > 0 || c.Ring.ReplicationFactor > 1 {
+	if len(c.Memberlist.Join) > 0 || c.Ring.ReplicationFactor > 1 || c.Target == roleStoreGateway {
 		return true
 	}
 	for name := range strings.SplitSeq(c.Target, ",") {
@@ -261,9 +257,9 @@ func (c *Config) validateTarget() error {
 			return fmt.Errorf("target is %q: unknown role %q; %s", c.Target, name, validTargets)
 		}
 	}
-	if len(c.Querier.StoreGatewayAddresses) > 0 && c.hasRole(roleStoreGateway) {
-		return fmt.Errorf("target is %q, which includes a store-gateway, but querier.store_gateway_addresses is also "+
-			"set; remove one of the two", c.Target)
+	if c.hasRole(roleStoreGateway) && !c.clustered() {
+		return fmt.Errorf("target is %q, but a store-gateway must be a member of a cluster; set memberlist.join, "+
+			`or use the target "all" for a single node`, c.Target)
 	}
 	return nil
 }

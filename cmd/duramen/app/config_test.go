@@ -87,7 +87,6 @@ func TestEverySettingWorksInFileEnvironmentAndFlag(t *testing.T) {
 		"chunkstore.memory.pages_fraction":       "0.06",
 		"chunkstore.memory.chunks_fraction":      "0.06",
 		"chunkstore.memory.query_fraction":       "0.06",
-		"querier.store_gateway_addresses":        "a:1",
 		"compactor.memory_fraction":              "0.06",
 		"querier.memory_fraction":                "0.06",
 		"querier.result_cache_share":             "0.06",
@@ -269,9 +268,9 @@ func TestInvalidSettings(t *testing.T) {
 			want: []string{`target is "storage": unknown role "storage"; must be "all" or a list of`},
 		},
 		{
-			name: "store-gateway with store-gateway addresses",
-			args: []string{"-target=store-gateway", "-querier.store-gateway-addresses=a:1"},
-			want: []string{"includes a store-gateway"},
+			name: "store-gateway on a single node",
+			args: []string{"-target=all,store-gateway"},
+			want: []string{"a store-gateway must be a member of a cluster"},
 		},
 		{
 			name: "ring", args: []string{
@@ -283,12 +282,6 @@ func TestInvalidSettings(t *testing.T) {
 				`ring.instance_id is "a b"`, `ring.instance_zone is "x/y"`,
 				`ring.instance_addr is "0.0.0.0": wildcard address`,
 				"ring.replication-factor is -1, must be",
-			},
-		},
-		{
-			name: "addresses", args: []string{"-querier.store-gateway-addresses=a:1,b,:2,a:1"},
-			want: []string{
-				`address "b": missing port`, `address ":2": missing host`, `address "a:1": duplicate address`,
 			},
 		},
 		{
@@ -496,7 +489,7 @@ func TestTargets(t *testing.T) {
 		cfg := DefaultConfig()
 		cfg.Target = target
 		require.Equal(t, want, strings.Join(cfg.roles(), " "), target)
-		standalone := target == "all" || target == "store-gateway" || target == "all,store-gateway"
+		standalone := target == "all" || target == "all,store-gateway"
 		require.Equal(t, !standalone, cfg.clustered(), target)
 		require.Equal(t, !standalone, cfg.defaultTenant() == "", target)
 	}
@@ -506,8 +499,6 @@ func TestTargets(t *testing.T) {
 	require.True(t, cfg.hasRole(roleStoreGateway), "in a cluster, all includes the store-gateway")
 	require.NoError(t, cfg.Tenancy.HeaderRequired.Set("false"))
 	require.Equal(t, "anonymous", cfg.defaultTenant(), "an explicit value overrides auto")
-	cfg.Querier.StoreGatewayAddresses = []string{"b:9095"}
-	require.False(t, cfg.hasRole(roleStoreGateway))
 	cfg = DefaultConfig()
 	cfg.Ring.ReplicationFactor = 3
 	require.True(t, cfg.clustered())

@@ -47,16 +47,14 @@ func buildGRPC(a *App) (*service.Service, error) {
 		a.storeGatewayServer.Register(s.GRPC())
 		s.OnStopped(a.storeGatewayServer.Wait)
 	}
-	if a.ring != nil {
-		a.members.Register(s.GRPC())
-	}
-	if a.ring != nil && a.cfg.hasRole(roleQuerier) {
+	a.members.Register(s.GRPC())
+	if a.cfg.hasRole(roleQuerier) {
 		split.Register(s.GRPC(), a.querier.EvaluatePiece, a.logger("querier"))
 	}
-	if a.ring != nil && a.compactor != nil {
+	if a.compactor != nil {
 		s.OnDrain(a.compactor.Register(s.GRPC(), a.instanceID))
 	}
-	if a.ring != nil && a.ingester != nil {
+	if a.ingester != nil {
 		push := rpc.NewServer(a.ingester, a.ring, a.memory.Bytes(memory.ReceivedWrites), a.tracing,
 			a.logger("push"), a.reg)
 		read := rpc.NewReadServer(a.ingester, a.ring, a.memory.Bytes(memory.ReadStreams), a.logger("read"), a.reg)

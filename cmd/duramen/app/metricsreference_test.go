@@ -156,8 +156,8 @@ func inCluster() Config {
 
 // withGateways returns a configuration that registers the metrics of the store-gateway client.
 func withGateways() Config {
-	cfg := DefaultConfig()
-	cfg.Querier.StoreGatewayAddresses = []string{"localhost:9095"}
+	cfg := inCluster()
+	cfg.Target = roleQuerier
 	return cfg
 }
 

@@ -41,6 +41,10 @@ func newLayers() *layers {
 	l.Settings = flag.NewFlagSet("settings", flag.ContinueOnError)
 	l.Commands = flag.NewFlagSet("commands", flag.ContinueOnError)
 	l.cfg.RegisterFlags(l.Settings)
+	l.Removed = map[string]string{
+		"querier.store-gateway-addresses": "queriers find store-gateways in the ring, so delete the setting, and " +
+			"set memberlist.join on all queriers and store-gateways",
+	}
 	f := l.Commands
 	f.StringVar(&l.configFile, settings.ConfigFileFlag, "",
 		"Path of the YAML configuration file. Environment variables and flags override it.")

@@ -5,7 +5,6 @@ import (
 	"flag"
 	"fmt"
 	"net/http"
-	"slices"
 	"strings"
 	"time"
 
@@ -16,7 +15,6 @@ import (
 	"github.com/duramendb/duramen/internal/httpserver"
 	"github.com/duramendb/duramen/internal/settings"
 	"github.com/duramendb/duramen/internal/tlsfiles"
-	"github.com/duramendb/duramen/querier"
 	"github.com/duramendb/duramen/ruler"
 	"github.com/duramendb/duramen/ruler/notify"
 	"github.com/duramendb/duramen/tenant"
@@ -121,41 +119,6 @@ func (c *serverConfig) adminPossible() bool {
 // Checking the header keeps a web page from reaching the admin API through DNS rebinding.
 func (c *serverConfig) adminEnabled(r *http.Request) bool {
 	return c.EnableAdminAPI.Or(c.adminPossible() && httpserver.IsDirectLoopback(r))
-}
-
-// querierConfig is the querier section of the configuration. It adds the store-gateway addresses to
-// querier.Config.
-type querierConfig struct {
-	querier.Config `yaml:",inline"`
-
-	StoreGatewayAddresses []string `yaml:"store_gateway_addresses"`
-}
-
-func (c *querierConfig) RegisterFlags(f *flag.FlagSet) {
-	c.Config.RegisterFlags(f)
-	f.Var(settings.NewList(&c.StoreGatewayAddresses), "querier.store-gateway-addresses",
-		"Comma-separated host:port addresses of the store-gateways that read blocks for this querier. If empty, a "+
-			"querier in a cluster finds store-gateways in the ring, and a single node reads blocks itself. Must be "+
-			"empty if this process is a store-gateway.")
-}
-
-func (c *querierConfig) Validate() error {
-	errs := []error{c.Config.Validate()}
-	for i, address := range c.StoreGatewayAddresses {
-		err := settings.ValidateAddress(address)
-		switch {
-		case err == nil && strings.HasPrefix(address, ":"):
-			err = errors.New("missing host")
-		case err == nil && slices.Contains(c.StoreGatewayAddresses[:i], address):
-			err = errors.New("duplicate address")
-		}
-		if err != nil {
-			errs = append(errs, fmt.Errorf(
-				"store_gateway_addresses has the invalid address %q: %w; must be host:port, such as gateway-1:9095",
-				address, err))
-		}
-	}
-	return errors.Join(errs...)
 }
 
 // rulerConfig is the ruler section of the configuration. It combines rule evaluation, alert

@@ -2,6 +2,7 @@ package app
 
 import (
 	"net/http"
+	"os"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -10,20 +11,14 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func startGateway(t *testing.T, bucket string, args ...string) *node {
-	t.Helper()
-	return startNode(t, testConfig(t.TempDir(), append([]string{
-		"-target=store-gateway", "-server.grpc-listen-address=127.0.0.1:0", "-bucket.filesystem.directory=" + bucket,
-	}, args...)...))
-}
-
-// TestQuerierReadsBlocksThroughStoreGateway checks that a querier with a static store-gateway never
+// TestQuerierReadsBlocksThroughStoreGateway checks that a querier without the store-gateway role never
 // reads blocks itself.
 func TestQuerierReadsBlocksThroughStoreGateway(t *testing.T) {
-	bucket, old := filepath.Join(t.TempDir(), "bucket"), time.Now().Add(-20*time.Hour)
-	gateway := startGateway(t, bucket)
-	n := startNode(t, testConfig(t.TempDir(), "-bucket.filesystem.directory="+bucket,
-		"-querier.store-gateway-addresses="+gateway.grpc.Address()))
+	const unreplicated = "-ring.replication-factor=1"
+	c, old := newCluster(t), time.Now().Add(-20*time.Hour)
+	n := c.start("node-0", "a", "write,querier", unreplicated)
+	gateway := c.start("gateway", "a", roleStoreGateway, unreplicated)
+	c.waitActive()
 	require.Less(t, n.push("/api/v1/push", "team-a", "up", 7, old).status, 300)
 	require.Equal(t, http.StatusOK, n.do("POST", "/ingester/flush?wait=true", nil).status)
 	require.Equal(t, "7", n.query("team-a", "up", old))
@@ -38,14 +33,13 @@ func TestQuerierReadsBlocksThroughStoreGateway(t *testing.T) {
 	require.Contains(t, n.do("GET", "/store-gateway/status", nil).body, `"connection": "ready"`)
 	require.Equal(t, "{}\n", gateway.do("GET", "/store-gateway/status", nil).body)
 
-	address := gateway.grpc.Address()
 	gateway.stop()
 	res := n.do("GET", "/prometheus/api/v1/query?query=up&time="+old.Add(time.Second).UTC().Format(time.RFC3339), nil,
 		"X-Scope-OrgID", "team-a")
 	require.Equal(t, http.StatusServiceUnavailable, res.status, res.body)
-	require.Contains(t, res.body, "store-gateway "+address)
+	require.Contains(t, res.body, "store-gateway")
 	require.Equal(t, http.StatusOK, n.do("GET", "/ready", nil).status, "readiness depends only on local state")
-	startGateway(t, bucket, "-server.grpc-listen-address="+address)
+	c.start("gateway", "a", roleStoreGateway, unreplicated)
 	require.Eventually(t, func() bool {
 		res := n.do("GET", "/prometheus/api/v1/query?query=up&time="+old.Add(time.Second).UTC().Format(time.RFC3339),
 			nil, "X-Scope-OrgID", "team-a")
@@ -57,6 +51,7 @@ func TestQuerierReadsBlocksThroughStoreGateway(t *testing.T) {
 // of other roles.
 func TestStoreGatewayIsReadyWithoutBucket(t *testing.T) {
 	n := startNode(t, testConfig(t.TempDir(), "-target=store-gateway", "-server.grpc-listen-address=127.0.0.1:0",
+		"-memberlist.bind-address=127.0.0.1:0",
 		"-bucket.backend=s3", "-bucket.s3.bucket-name=b", "-bucket.s3.endpoint=127.0.0.1:1", "-bucket.s3.region=x",
 		"-bucket.s3.access-key-id=a", "-bucket.s3.secret-access-key=b"))
 	require.NotContains(t, n.do("GET", "/metrics", nil).body, "duramen_bucket_operations_total{")
@@ -69,18 +64,17 @@ func TestStoreGatewayIsReadyWithoutBucket(t *testing.T) {
 	require.NotContains(t, index, "remote_write")
 }
 
-// TestSingleNodeAsStoreGateway covers a node that runs all roles and also reads blocks for another
-// querier.
-func TestSingleNodeAsStoreGateway(t *testing.T) {
-	bucket, old := filepath.Join(t.TempDir(), "bucket"), time.Now().Add(-20*time.Hour)
-	n := startNode(t, testConfig(t.TempDir(), "-target=all,store-gateway", "-server.grpc-listen-address=127.0.0.1:0",
-		"-bucket.filesystem.directory="+bucket))
-	other := startNode(t, testConfig(t.TempDir(), "-bucket.filesystem.directory="+bucket,
-		"-querier.store-gateway-addresses="+n.grpc.Address()))
-	require.Less(t, n.push("/api/v1/push", "", "up", 7, old).status, 300)
-	require.Equal(t, http.StatusOK, n.do("POST", "/ingester/flush?wait=true", nil).status)
-	require.Equal(t, "7", n.query("", "up", old))
-	require.Equal(t, "7", other.query("", "up", old))
+func TestStoreGatewayAddressesAreRejected(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "config.yaml")
+	require.NoError(t, os.WriteFile(file, []byte("querier:\n  store_gateway_addresses: [a:1]\n"), 0o600))
+	for _, c := range []struct{ args, environ []string }{
+		{args: []string{"-config.file=" + file}},
+		{args: []string{"-querier.store-gateway-addresses", "a:1"}},
+		{environ: []string{"DURAMEN_QUERIER_STORE_GATEWAY_ADDRESSES=a:1"}},
+	} {
+		_, err := Parse(c.args, c.environ)
+		require.ErrorContains(t, err, "this setting was removed; queriers find store-gateways in the ring")
+	}
 }
 
 func TestComponentOrderOfEachTarget(t *testing.T) {
@@ -99,12 +93,8 @@ func TestComponentOrderOfEachTarget(t *testing.T) {
 			"compactor, store, metric usage, querier, distributor, rules, notifier, recent metrics, ruler, "+
 			"pushgateway, usage series, own metrics",
 		names("-own-metrics.enabled"))
-	require.Equal(t, "bucket, manifests, limits, store, store "+
-		"gateway, grpc server", names("-target=store-gateway"))
-	require.Equal(t,
-		"bucket, manifests, reconciler, limits, ingester, ha voter, "+
-			"compactor, store-gateways, metric usage, querier, distributor, rules, notifier, ruler, pushgateway",
-		names("-querier.store-gateway-addresses=a:1,b:1"))
+	require.Equal(t, "bucket, manifests, ring, peers, limits, store, store gateway, grpc server, membership",
+		names("-target=store-gateway"))
 	require.Equal(t,
 		"bucket, manifests, ring, peers, reconciler, limits, ingester, ha voter, "+
 			"compactor, store, fan-out, metric usage, querier, replicator, distributor, rules, notifier, ruler, "+

@@ -106,7 +106,7 @@ func wiring(cfg Config) []component {
 		{"ruler", rules, buildRuler, nil},
 		{"pushgateway", rules, buildPushgateway, nil},
 		{"store gateway", gateway, buildStoreGatewayServer, nil},
-		{"grpc server", cfg.servesGRPC(), buildGRPC, nil},
+		{"grpc server", clustered, buildGRPC, nil},
 		{"membership", clustered, buildMembership, nil},
 		{"ingester membership", clustered && ingests, buildIngesterMembership, nil},
 		{"usage series", rules && cfg.OwnMetrics.Enabled, buildUsageRecorder, nil},
@@ -262,7 +262,7 @@ func buildMetricUsage(a *App) (*service.Service, error) {
 }
 
 func buildQuerier(a *App) (_ *service.Service, err error) {
-	cfg := a.cfg.Querier.Config
+	cfg := a.cfg.Querier
 	cfg.EvaluationInterval = a.cfg.Ruler.Evaluation.EvaluationInterval
 	cfg.BuildInfo = apiBuildInfo(a.build)
 	cfg.AdminAPI = a.cfg.Auth.Enabled() || a.cfg.Server.adminPossible()

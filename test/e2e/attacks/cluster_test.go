@@ -16,7 +16,6 @@ import (
 	"math"
 	"net"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -33,7 +32,6 @@ import (
 	"github.com/duramendb/duramen/ring/memberrpc"
 	"github.com/duramendb/duramen/test/e2e/client"
 	"github.com/duramendb/duramen/test/e2e/cluster"
-	"github.com/duramendb/duramen/test/e2e/process"
 	"github.com/duramendb/duramen/test/e2e/processtest"
 )
 
@@ -367,32 +365,4 @@ func repeatUntilStopped(t *testing.T, request func() error) (stop func() error) 
 		cancel()
 		return <-result
 	}
-}
-
-// A store-gateway at a static address does not gossip, but must use the key as well.
-func TestClusterKeyProtectsStoreGatewayWithoutGossip(t *testing.T) {
-	t.Parallel()
-	bucket := "-bucket.filesystem.directory=" + t.TempDir()
-	port, err := process.FreePort()
-	require.NoError(t, err)
-	address := "127.0.0.1:" + strconv.Itoa(port)
-	processtest.Duramen(t, duramenBinary, t.TempDir(), bucket, "-target=store-gateway",
-		"-server.grpc-listen-address="+address, clusterKeysFlag(clusterKey))
-	startQuerier := func(keys ...string) *client.Client {
-		return victimClient(t, processtest.Duramen(t, duramenBinary, t.TempDir(), bucket, "-compactor.interval=0",
-			"-querier.store-gateway-addresses="+address, clusterKeysFlag(keys...)).URL)
-	}
-
-	member := startQuerier(clusterKey)
-	at := client.Now() - 30*time.Hour.Milliseconds() // Queries read samples of this age from the bucket.
-	require.NoError(t, writeSalary(t.Context(), member, at))
-	flushed, err := member.Post(t.Context(), "/ingester/flush?wait=true")
-	require.NoError(t, err)
-	require.True(t, flushed.OK(), flushed.Body)
-
-	series, err := startQuerier(clusterKey).Samples(t.Context(), "salary", at, 1000)
-	require.NoError(t, err)
-	require.Len(t, series, 1)
-	_, err = startQuerier().Samples(t.Context(), "salary", at, 1000)
-	require.ErrorContains(t, err, "status 503")
 }

@@ -179,15 +179,19 @@ func startRollupNode(t *testing.T, gateway bool, flags ...string) rollupNode {
 	}
 
 	args := append([]string{"-bucket.filesystem.directory=" + n.bucket}, flags...)
+	nodeFlags, gatewayFlags, err := process.GatewayRing()
+	require.NoError(t, err)
 	if gateway {
-		port, err := process.FreePort()
-		require.NoError(t, err)
-		address := fmt.Sprint("127.0.0.1:", port)
-		start(t, t.TempDir(), args[0], "-target=store-gateway", "-server.grpc-listen-address="+address)
-		args = append(args, "-querier.store-gateway-addresses="+address)
+		args = append(args, nodeFlags...)
 	}
 	n.url = start(t, dir, append(args, "-compactor.interval=0", "-auth.credentials-file="+credentials,
 		"-querier.result-cache-share=0", "-limits.out-of-order-time-window=30d")...).URL
+	if gateway {
+		start(t, t.TempDir(), append(gatewayFlags, args[0], "-ring.instance-id=gateway-a")...)
+		require.Eventually(t, func() bool {
+			return strings.Contains(string(n.do("GET", "/store-gateway/status", "")), "gateway-a")
+		}, time.Minute, 50*time.Millisecond)
+	}
 	return n
 }
 
