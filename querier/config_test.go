@@ -16,7 +16,6 @@ func TestConfig(t *testing.T) {
 	require.NoError(t, cfg.Validate())
 	require.Equal(t, Config{
 		Timeout: 2 * time.Minute, MaxSamples: 50_000_000, LookbackDelta: 5 * time.Minute, MaxConcurrent: 20,
-		RemoteReadSampleLimit: 50_000_000, RemoteReadConcurrentLimit: 10, RemoteReadMaxBytesInFrame: 40 << 20,
 		MemoryFraction: memory.Auto, EnableArrayEvaluation: true, ResultCacheShare: memory.Auto,
 		SplitSeries: 50_000,
 	}, cfg)
@@ -30,7 +29,7 @@ func TestConfig(t *testing.T) {
 	} {
 		bad := cfg
 		invalidate(&bad)
-		_, err := New(bad, nil, nil, nil, nil, nil, nil, nopLog, nil)
+		_, err := New(bad, Options{}, nil, nil, nil, nil, nil, nil, nopLog, nil)
 		require.ErrorContains(t, err, field)
 	}
 }

@@ -72,7 +72,7 @@ func newFederationDB(t *testing.T) *tsdb.DB {
 	return db
 }
 
-func newFederationHandler(t *testing.T, change func(*Config)) (http.Handler, *querytest.TSDBRecent, *stack) {
+func newFederationHandler(t *testing.T, change func(*testSetup)) (http.Handler, *querytest.TSDBRecent, *stack) {
 	t.Helper()
 	cfg := testConfig(t)
 	change(&cfg)
@@ -84,7 +84,7 @@ func newFederationHandler(t *testing.T, change func(*Config)) (http.Handler, *qu
 }
 
 func TestFederation(t *testing.T) {
-	h, recent, q := newFederationHandler(t, func(*Config) {})
+	h, recent, q := newFederationHandler(t, func(*testSetup) {})
 	for name, c := range map[string]struct {
 		match  []string
 		status int
@@ -174,7 +174,7 @@ custom_count{instance=""} 9 1772366340000
 }
 
 func TestFederationHonorsMaxSamples(t *testing.T) {
-	h, _, _ := newFederationHandler(t, func(cfg *Config) { cfg.MaxSamples = 1 })
+	h, _, _ := newFederationHandler(t, func(cfg *testSetup) { cfg.MaxSamples = 1 })
 	w := getFederate(t.Context(), h, nil, "up")
 	require.Equal(t, http.StatusUnprocessableEntity, w.Code)
 	require.Contains(t, w.Body.String(), "too many samples")

@@ -35,13 +35,18 @@ var noLimits = tenant.StaticLimits(tenant.Values{})
 
 func clock() time.Time { return now }
 
-func testConfig(t testing.TB) Config {
+// testSetup holds the first two arguments of New.
+type testSetup struct {
+	Config
+	Options
+}
+
+func testConfig(t testing.TB) testSetup {
 	t.Helper()
-	return Config{
+	return testSetup{Config: Config{
 		EnableArrayEvaluation: true,
 		Timeout:               time.Minute, MaxSamples: 50_000_000, LookbackDelta: 5 * time.Minute, MaxConcurrent: 4,
-		RemoteReadSampleLimit: 50_000_000, RemoteReadConcurrentLimit: 10, RemoteReadMaxBytesInFrame: 40 << 20,
-	}
+	}}
 }
 
 // These constants repeat unexported memory estimates of package engine and limits of package api.
@@ -59,11 +64,11 @@ type stack struct {
 
 // newStack is like New, with a new registry.
 func newStack(
-	cfg Config, recent tiered.Recent, extras api.Extras, store tiered.Store, manifests Manifests, limits Limits,
+	cfg testSetup, recent tiered.Recent, extras api.Extras, store tiered.Store, manifests Manifests, limits Limits,
 	now func() time.Time, log *slog.Logger,
 ) (*stack, error) {
 	reg := prometheus.NewRegistry()
-	q, err := New(cfg, recent, extras, store, manifests, limits, now, log, reg)
+	q, err := New(cfg.Config, cfg.Options, recent, extras, store, manifests, limits, now, log, reg)
 	return &stack{q, reg}, err
 }
 

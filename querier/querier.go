@@ -11,13 +11,33 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+	v1 "github.com/prometheus/prometheus/web/api/v1"
 	"golang.org/x/sync/errgroup"
 
 	"github.com/duramendb/duramen/internal/service"
+	"github.com/duramendb/duramen/internal/wallclock"
 	"github.com/duramendb/duramen/querier/api"
 	"github.com/duramendb/duramen/querier/engine"
 	"github.com/duramendb/duramen/querier/tiered"
 )
+
+// Config holds the settings that an operator can change. The engine and the API share it.
+type Config = engine.Config
+
+// Options hold the budgets and the optional dependencies of a Querier. The zero value is valid.
+type Options struct {
+	engine.Resources
+	api.Options
+
+	// ClockCheck detects a wrong system clock. Queries hide samples beyond the retention period
+	// only while it reports the clock as trustworthy.
+	ClockCheck wallclock.Check
+}
+
+// BuildInfo is the response of /api/v1/status/buildinfo. Clients such as Grafana use Version to
+// detect API features, so it must be the Prometheus version whose API is implemented. Duramen's own
+// version belongs in Revision or Branch.
+type BuildInfo = v1.PrometheusVersion
 
 // Manifests gives the querier access to each tenant's manifest, the list of its blocks in the
 // bucket. Requests to delete series are also recorded there.
@@ -45,16 +65,16 @@ type Querier struct {
 // New validates cfg and returns a Querier, which consists of the storage, the query engine and the
 // HTTP API. It starts no goroutine.
 func New(
-	cfg Config, recent tiered.Recent, extras api.Extras, store tiered.Store, manifests Manifests, limits Limits,
-	now func() time.Time, log *slog.Logger, reg prometheus.Registerer,
+	cfg Config, opts Options, recent tiered.Recent, extras api.Extras, store tiered.Store, manifests Manifests,
+	limits Limits, now func() time.Time, log *slog.Logger, reg prometheus.Registerer,
 ) (*Querier, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
-	promQL := cfg.newParser()
-	s := tiered.New(cfg.tieredConfig(), recent, store, manifests, limits, now, log, reg)
-	e := engine.New(cfg.engineConfig(), s, promQL, limits, now, log, reg)
-	a := api.New(cfg.apiConfig(), e, s, promQL, extras, manifests, limits, now, log, reg)
+	storageOpts := tiered.Options{LookbackDelta: cfg.LookbackDelta, ClockCheck: opts.ClockCheck}
+	s := tiered.New(storageOpts, recent, store, manifests, limits, now, log, reg)
+	e := engine.New(cfg, opts.Resources, s, limits, now, log, reg)
+	a := api.New(cfg, opts.Options, e, s, extras, manifests, limits, now, log, reg)
 	return &Querier{API: a, Engine: e, storage: s}, nil
 }
 

@@ -359,7 +359,7 @@ func testReadErrors(t *testing.T, p *serverPair) {
 }
 
 // withReads returns a querier over the given points. change can modify the remote read limits.
-func withReads(t testing.TB, points []querytest.Point, change func(*Config)) *stack {
+func withReads(t testing.TB, points []querytest.Point, change func(*testSetup)) *stack {
 	t.Helper()
 	cfg := testConfig(t)
 	change(&cfg)
@@ -382,7 +382,7 @@ func TestRemoteReadSampleLimitCoversAllQueries(t *testing.T) {
 		ok             bool
 	}{{0, 3, true}, {30, 3, true}, {29, 3, false}, {10, 1, true}, {9, 1, false}, {10, 2, false}, {1, 1, false}} {
 		h := withReads(t, querytest.RecentPoints(2, 5),
-			func(cfg *Config) { cfg.RemoteReadSampleLimit = c.limit }).Handler("/prometheus")
+			func(cfg *testSetup) { cfg.RemoteReadSampleLimit = c.limit }).Handler("/prometheus")
 		w := read(t, h, readRequest(t, nil, slices.Repeat([]*prompb.Query{q}, c.queries)...))
 		if c.ok {
 			require.Equal(t, http.StatusOK, w.Code, "%+v: %s", c, w.Body)
@@ -429,7 +429,8 @@ func TestRemoteReadQueueTimeoutIsRetryable(t *testing.T) {
 func TestSeriesAreSplitOnlyAboveFrameSize(t *testing.T) {
 	body := readRequest(t, []prompb.ReadRequest_ResponseType{streamed}, readQuery(0, now.UnixMilli(), matchAll))
 	count := func(bytes int) (int, []readSeries) {
-		q := withReads(t, querytest.RecentPoints(3, 600), func(cfg *Config) { cfg.RemoteReadMaxBytesInFrame = bytes })
+		q := withReads(t, querytest.RecentPoints(3, 600),
+			func(cfg *testSetup) { cfg.RemoteReadMaxBytesInFrame = bytes })
 		series, frames, err := decodeFrames(t, read(t, q.Handler("/prometheus"), body).Body)
 		require.NoError(t, err)
 		return frames, series

@@ -44,7 +44,7 @@ func (w observedWriter) Write(p []byte) (int, error) {
 }
 
 func TestFederationHoldsSlotUntilResponseIsSent(t *testing.T) {
-	h, _, q := newFederationHandler(t, func(*Config) {})
+	h, _, q := newFederationHandler(t, func(*testSetup) {})
 	running := 0.0
 	w := observedWriter{httptest.NewRecorder(), func() { running = q.metric(t, "running_queries") }}
 	r := httptest.NewRequestWithContext(tenantContext(t, tenantID), http.MethodGet, "/federate?match[]=up", nil)

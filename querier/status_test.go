@@ -49,7 +49,7 @@ func TestServerStatusEndpointsAreEmpty(t *testing.T) {
 	require.Equal(t, http.StatusNoContent, w.Code, "status 204 stops an EventSource from reconnecting")
 }
 
-// The handlers in Config.Rules must serve their endpoints in the Prometheus format, and the build
+// The handlers in Options.Rules must serve their endpoints in the Prometheus format, and the build
 // info must show Grafana that rules are editable.
 func TestRuleEndpointsUseConfiguredHandlers(t *testing.T) {
 	cfg := testConfig(t)

@@ -38,7 +38,6 @@ import (
 	"github.com/duramendb/duramen/internal/readcost"
 	"github.com/duramendb/duramen/internal/tracing"
 	"github.com/duramendb/duramen/querier/engine"
-	"github.com/duramendb/duramen/querier/metricusage"
 	"github.com/duramendb/duramen/querier/tiered"
 	"github.com/duramendb/duramen/tenant"
 )
@@ -112,25 +111,36 @@ type Limits interface {
 	DropSeries(tenantID string) *tenant.DropList
 }
 
-// Config holds the settings of the query HTTP API. Fields that also exist in querier.Config are
-// documented there.
-type Config struct {
-	Timeout, LookbackDelta, EvaluationInterval time.Duration
+// Options describe the process that serves the API. All fields are optional.
+type Options struct {
+	// RemoteReadSampleLimit limits the samples in a non-streamed remote read response. 0 means 50 million, as in
+	// Prometheus.
+	RemoteReadSampleLimit int
+	// RemoteReadMaxBytesInFrame limits the bytes of a series in one streamed frame. 0 means 40 MiB, because the
+	// Prometheus client needs each series in one frame (decision 0007).
+	RemoteReadMaxBytesInFrame int
 
-	MaxSamples, RemoteReadSampleLimit, RemoteReadMaxBytesInFrame int
-
-	AdminAPI, AcceptsWrites bool
-
+	// AdminAPI makes /api/v1/features report the admin API as enabled. It does not control access,
+	// which is the job of the HTTP server.
+	AdminAPI bool
+	// AcceptsWrites makes /api/v1/features report the remote-write and OTLP receivers as enabled. It
+	// is true if the same HTTP server has the routes of a distributor.
+	AcceptsWrites bool
+	// CORSOrigin matches the other origins whose web pages may read responses. nil allows none.
 	CORSOrigin *regexp.Regexp
-	Rules      map[string]func(r *http.Request, tenantID string) (v1.Response, error)
-	BuildInfo  v1.PrometheusVersion
-	Usage      *metricusage.Recorder
-	Metadata   *metricmetadata.Store
+	// Rules holds the handlers of the rules, alerts and alertmanagers endpoints, keyed by these
+	// names. If it is nil, the endpoints return empty lists and rules cannot be edited.
+	Rules map[string]func(r *http.Request, tenantID string) (v1.Response, error)
+	// BuildInfo is the response of /api/v1/status/buildinfo.
+	BuildInfo v1.PrometheusVersion
+	// Metadata provides the metric metadata in the bucket. If it is nil, only ingesters are queried.
+	Metadata *metricmetadata.Store
 }
 
 // API provides the HTTP handlers of a querier. It is safe for concurrent use.
 type API struct {
-	cfg     Config
+	cfg     engine.Config
+	opts    Options
 	engine  *engine.Engine
 	storage *tiered.Storage
 	parser  parser.Parser
@@ -148,15 +158,16 @@ type API struct {
 // New returns the Prometheus-compatible HTTP query API. It registers the features that the API
 // supports in e.Features().
 func New(
-	cfg Config, e *engine.Engine, store *tiered.Storage, promQL parser.Parser, extras Extras,
-	deleter Deleter, limits Limits,
-	now func() time.Time, log *slog.Logger, reg prometheus.Registerer,
+	cfg engine.Config, opts Options, e *engine.Engine, store *tiered.Storage, extras Extras, deleter Deleter,
+	limits Limits, now func() time.Time, log *slog.Logger, reg prometheus.Registerer,
 ) *API {
-	cfg.CORSOrigin = cmp.Or(cfg.CORSOrigin, noOrigin)
-	registerFeatures(e.Features(), cfg)
+	opts.CORSOrigin = cmp.Or(opts.CORSOrigin, noOrigin)
+	opts.RemoteReadSampleLimit = cmp.Or(opts.RemoteReadSampleLimit, 50_000_000)
+	opts.RemoteReadMaxBytesInFrame = cmp.Or(opts.RemoteReadMaxBytesInFrame, 40<<20)
+	registerFeatures(e.Features(), opts)
 	return &API{
-		cfg: cfg, engine: e, storage: store, parser: promQL, extras: extras, deleter: deleter, limits: limits,
-		now: now, log: log, metrics: newMetrics(reg), started: now().UTC(),
+		cfg: cfg, opts: opts, engine: e, storage: store, parser: cfg.NewParser(), extras: extras, deleter: deleter,
+		limits: limits, now: now, log: log, metrics: newMetrics(reg), started: now().UTC(),
 	}
 }
 
@@ -218,7 +229,7 @@ func (a *API) Handler(prefix string) http.Handler {
 		}
 		defer release()
 		if err := a.checkBlockedRequest(r, name); err != nil {
-			httputil.SetCORS(w, a.cfg.CORSOrigin, r) // A browser must be able to show the reason.
+			httputil.SetCORS(w, a.opts.CORSOrigin, r) // A browser must be able to show the reason.
 			a.respondError(w, err)
 			return
 		}
@@ -315,7 +326,7 @@ func (a *API) newPrometheusAPI() *v1.API {
 		nil,     // rules
 		0, 1, 0, // remote read
 		false, // agent
-		a.cfg.CORSOrigin,
+		a.opts.CORSOrigin,
 		nil,      // runtime information
 		nil,      // build information
 		nil, nil, // notifications

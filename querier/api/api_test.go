@@ -14,7 +14,6 @@ import (
 
 	"github.com/prometheus/prometheus/model/exemplar"
 	"github.com/prometheus/prometheus/model/labels"
-	"github.com/prometheus/prometheus/promql/parser"
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
@@ -98,16 +97,15 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 // newEmptyAPI returns an API over an empty TSDB. The tests of package querier cover APIs with data.
 func newEmptyAPI(t *testing.T) *API {
 	t.Helper()
-	log, limits, promQL := slog.New(slog.DiscardHandler), tenant.StaticLimits(tenant.Values{}),
-		parser.NewParser(parser.Options{})
+	log, limits := slog.New(slog.DiscardHandler), tenant.StaticLimits(tenant.Values{})
 	recent, manifests := &querytest.TSDBRecent{DB: querytest.OpenDB(t)},
 		&querytest.Manifests{Latest: &manifest.Manifest{Version: 1}}
-	store := tiered.New(tiered.Config{}, recent, querytest.BrokenStore{}, manifests, limits, querytest.Now, log, nil)
+	store := tiered.New(tiered.Options{}, recent, querytest.BrokenStore{}, manifests, limits, querytest.Now, log, nil)
 	cfg := engine.Config{
-		Timeout: time.Minute, SubqueryStep: time.Minute, MaxSamples: 1000, MaxConcurrent: 4, Arrays: true,
+		Timeout: time.Minute, MaxSamples: 1000, MaxConcurrent: 4, EnableArrayEvaluation: true,
 	}
-	e := engine.New(cfg, store, promQL, limits, querytest.Now, log, nil)
-	return New(Config{Timeout: time.Minute}, e, store, promQL, noExtras{}, manifests, limits, querytest.Now, log, nil)
+	e := engine.New(cfg, engine.Resources{}, store, limits, querytest.Now, log, nil)
+	return New(cfg, Options{}, e, store, noExtras{}, manifests, limits, querytest.Now, log, nil)
 }
 
 // noExtras is an ingester without exemplars, metadata or series.

@@ -79,7 +79,7 @@ func (a *API) endpoints() map[string]map[string]endpointFunc {
 		deletionPath + "*":            {http.MethodDelete: a.cancelDeletion, http.MethodPost: a.cancelDeletion},
 		"status/buildinfo":            get(a.buildInfo),
 	}
-	for path, handle := range a.cfg.Rules {
+	for path, handle := range a.opts.Rules {
 		endpoints[path] = get(func(r *http.Request, tenantID string) (any, error) {
 			response, err := handle(r, tenantID)
 			return unwrapped{response}, err
@@ -94,8 +94,8 @@ func (a *API) buildInfo(*http.Request, string) (any, error) {
 	info := struct {
 		v1.PrometheusVersion
 		Features map[string]string `json:"features,omitempty"`
-	}{PrometheusVersion: a.cfg.BuildInfo}
-	if a.cfg.Rules != nil {
+	}{PrometheusVersion: a.opts.BuildInfo}
+	if a.opts.Rules != nil {
 		info.Features = map[string]string{"ruler_config_api": "true"}
 	}
 	return info, nil
@@ -105,7 +105,7 @@ func (a *API) buildInfo(*http.Request, string) (any, error) {
 // headers, compresses the response and uses the standard JSON envelope.
 func (a *API) serveEndpoint(methods map[string]endpointFunc, support tenant.Support) http.Handler {
 	return a.compressor.Handler(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		httputil.SetCORS(w, a.cfg.CORSOrigin, r)
+		httputil.SetCORS(w, a.opts.CORSOrigin, r)
 		endpoint := methods[r.Method]
 		if endpoint == nil {
 			w.Header().Set("Allow", strings.Join(slices.Sorted(maps.Keys(methods)), ", "))
@@ -224,7 +224,7 @@ func (a *API) scopeMetadata(
 // They also reject a tenant that is being deleted.
 func (a *API) tenantMetadata(ctx context.Context, tenantID, family string) ([]ingesterapi.Metadata, error) {
 	found, err := a.extras.Metadata(ctx, tenantID, family)
-	if err != nil || a.cfg.Metadata == nil || family != "" && len(found) > 0 {
+	if err != nil || a.opts.Metadata == nil || family != "" && len(found) > 0 {
 		return found, err
 	}
 
@@ -232,7 +232,7 @@ func (a *API) tenantMetadata(ctx context.Context, tenantID, family string) ([]in
 	for _, m := range found {
 		recent[m.Family] = true
 	}
-	stored, err := a.cfg.Metadata.Load(ctx, tenantID)
+	stored, err := a.opts.Metadata.Load(ctx, tenantID)
 	for _, e := range stored {
 		if !recent[e.Family] && (family == "" || e.Family == family) {
 			found = append(found, e.Metadata)
@@ -316,7 +316,7 @@ func (a *API) runtimeInfo(_ *http.Request, tenantID string) (any, error) {
 func (a *API) assumedConfig() config.Config {
 	return config.Config{GlobalConfig: config.GlobalConfig{
 		ScrapeInterval:     config.DefaultGlobalConfig.ScrapeInterval,
-		EvaluationInterval: model.Duration(a.cfg.EvaluationInterval),
+		EvaluationInterval: model.Duration(a.engine.Resources().SubqueryStep),
 	}}
 }
 
@@ -329,7 +329,7 @@ func (a *API) features(r *http.Request, _ string) (any, error) {
 
 // registerFeatures records in r which optional Prometheus features, such as native histograms, this
 // API supports. It uses Prometheus' names for the features.
-func registerFeatures(r features.Collector, cfg Config) {
+func registerFeatures(r features.Collector, opts Options) {
 	for _, name := range []string{
 		"label_values_match", "query_stats", "query_warnings", "time_range_labels", "time_range_series",
 		"exclude_alerts", "search",
@@ -339,8 +339,8 @@ func registerFeatures(r features.Collector, cfg Config) {
 	}
 	r.Enable(features.TSDB, "exemplar_storage")
 	r.Enable(features.TSDB, "native_histograms")
-	r.Set(features.API, "admin", cfg.AdminAPI)
-	r.Set(features.API, "otlp_write_receiver", cfg.AcceptsWrites)
-	r.Set(features.API, "remote_write_receiver", cfg.AcceptsWrites)
+	r.Set(features.API, "admin", opts.AdminAPI)
+	r.Set(features.API, "otlp_write_receiver", opts.AcceptsWrites)
+	r.Set(features.API, "remote_write_receiver", opts.AcceptsWrites)
 	r.Disable(features.API, "lifecycle")
 }

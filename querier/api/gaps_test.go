@@ -20,7 +20,6 @@ import (
 	"github.com/golang/snappy"
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/prompb"
-	"github.com/prometheus/prometheus/promql/parser"
 	"github.com/prometheus/prometheus/storage"
 	"github.com/prometheus/prometheus/util/annotations"
 	"github.com/stretchr/testify/assert"
@@ -130,14 +129,14 @@ func newGapFixture(t *testing.T, warning error, allow bool) gapFixture {
 	}
 
 	limits := tenant.StaticLimits(tenant.Values{AllowIncompleteReads: allow, MaxFetchedSeriesPerQuery: 500})
-	log, promQL := slog.New(slog.DiscardHandler), parser.NewParser(parser.Options{EnableExperimentalFunctions: true})
-	s := tiered.New(tiered.Config{}, recent, querytest.BrokenStore{}, manifests, limits, querytest.Now, log, nil)
-	e := engine.New(engine.Config{
-		Arrays: true, Timeout: time.Minute, LookbackDelta: time.Minute, MaxSamples: 1e6, MaxConcurrent: 4,
-		SplitSeries: 1, ResultCacheBytes: 8 << 20,
-	}, s, promQL, limits, querytest.Now, log, nil)
-	a := New(Config{Timeout: time.Minute, LookbackDelta: time.Minute, MaxSamples: 1e6}, e, s, promQL, noExtras{},
-		manifests, limits, querytest.Now, log, nil)
+	log := slog.New(slog.DiscardHandler)
+	s := tiered.New(tiered.Options{}, recent, querytest.BrokenStore{}, manifests, limits, querytest.Now, log, nil)
+	cfg := engine.Config{
+		EnableArrayEvaluation: true, EnablePromQLExperimentalFunctions: true, Timeout: time.Minute,
+		LookbackDelta: time.Minute, MaxSamples: 1e6, MaxConcurrent: 4, SplitSeries: 1,
+	}
+	e := engine.New(cfg, engine.Resources{ResultCacheBytes: 8 << 20}, s, limits, querytest.Now, log, nil)
+	a := New(cfg, Options{}, e, s, noExtras{}, manifests, limits, querytest.Now, log, nil)
 	mux := http.NewServeMux()
 	mux.Handle("/", a.Handler(""))
 	mux.Handle("/api/v1/federate", a.Federate())

@@ -174,10 +174,7 @@ func parseSelection(query *prompb.Query) (readSelection, error) {
 // sendSamples builds one message with the samples of all queries in memory, and sends it. The
 // sample limit applies to all queries together.
 func (a *API) sendSamples(ctx context.Context, state *engine.Query, out *readResponse, queries []*prompb.Query) error {
-	remaining := a.cfg.RemoteReadSampleLimit
-	if remaining == 0 {
-		remaining = math.MaxInt
-	}
+	remaining := a.opts.RemoteReadSampleLimit
 	var body []byte
 	memory := state.NewSampleBudget() // shared by all queries
 	for _, query := range queries {
@@ -247,7 +244,7 @@ func (a *API) readSamples(
 
 func (a *API) errReadLimit() error {
 	return errkind.New(errkind.Invalid, "exceeded sample limit (%d), which is fixed; request less data or use "+
-		"streamed chunks", a.cfg.RemoteReadSampleLimit)
+		"streamed chunks", a.opts.RemoteReadSampleLimit)
 }
 
 // streamChunks streams the series of all queries as frames while it reads them. The series of each
@@ -284,7 +281,7 @@ func (a *API) streamQuery(
 	}
 	defer a.closeQuerier(ctx, querier)
 	set := querier.Select(ctx, true, s.hints, s.matchers...)
-	warnings, err := remote.StreamChunkedReadResponses(frames, index, set, nil, a.cfg.RemoteReadMaxBytesInFrame, pool)
+	warnings, err := remote.StreamChunkedReadResponses(frames, index, set, nil, a.opts.RemoteReadMaxBytesInFrame, pool)
 	a.logWarnings(ctx, "read", warnings)
 	return err
 }

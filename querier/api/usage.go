@@ -81,7 +81,7 @@ func (a *API) metricUsage(w http.ResponseWriter, r *http.Request) error {
 		req.Metrics, truncated = l.Values, l.Approximate || l.ValueCount > uint64(len(l.Values))
 	}
 	req.Dropped = a.limits.DropSeries(tenantID)
-	report, err := a.cfg.Usage.Report(ctx, tenantID, req)
+	report, err := a.engine.Resources().Usage.Report(ctx, tenantID, req)
 	if err != nil {
 		return engine.MarkStopped(ctx, err)
 	}

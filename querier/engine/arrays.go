@@ -35,7 +35,7 @@ func (r *retryingQuery) evaluateArrays(ctx context.Context, s *parser.EvalStmt, 
 	arena := array.NewArena(&e.pool, &querier.use)
 	defer arena.Release()
 
-	plan := node.NewPlan(s, e.cfg.SubqueryStep)
+	plan := node.NewPlan(s, e.res.SubqueryStep)
 	plan.OrderSensitive, running.plan, running.querier = running.orderSensitive, plan, querier
 	plan.MaxPadding = r.state.slot.lane.memoryClasses.large / 4
 	source := querier.withSplitting(querier.arraySource(ctx, arena), r.String(), s)

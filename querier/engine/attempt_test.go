@@ -124,7 +124,7 @@ func newFaultyEngine(t *testing.T, fault func(context.Context, *ingesterapi.Cove
 	f := newSplitFixture(t, cfg)
 	f.write(60, now, valueOne)
 	manifests := querytest.FixedManifest{Manifest: &manifest.Manifest{Tenant: tenantID, Version: 1}}
-	return newEngineWith(f.cfg, faultyRecent{f.recent, fault}, querytest.BrokenStore{}, manifests,
+	return newEngineWith(testSetup{f.cfg, f.res}, faultyRecent{f.recent, fault}, querytest.BrokenStore{}, manifests,
 		f.limits.(*tenant.Limits))
 }
 

@@ -9,6 +9,7 @@
 package engine
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"runtime"
@@ -49,27 +50,27 @@ type Limits interface {
 	StartTimestamps(tenantID string) bool
 }
 
-// Config holds the settings of an Engine. Fields that also exist in querier.Config are documented
-// there.
-type Config struct {
-	Timeout, LookbackDelta time.Duration
-	// SubqueryStep is the step of subqueries that do not specify one.
+// Resources are the budgets and the optional dependencies that the process gives an Engine.
+type Resources struct {
+	// MemoryBytes is MemoryFraction converted to bytes. 0 means no limit.
+	MemoryBytes int64
+	// ResultCacheBytes is ResultCacheShare converted to bytes. 0 disables the result cache.
+	ResultCacheBytes int64
+	// RemoteReadConcurrentLimit limits concurrent remote reads. 0 means 10, as in Prometheus.
+	RemoteReadConcurrentLimit int
+	// SubqueryStep is the step of subqueries that do not specify one. As in Prometheus, it is the evaluation
+	// interval of rules. 0 means one minute.
 	SubqueryStep time.Duration
-
-	MaxSamples, MaxConcurrent, RemoteReadConcurrentLimit int
-	MemoryBytes, ResultCacheBytes                        int64
-
-	Arrays, EnablePromQLDelayedNameRemoval bool
-
-	SplitSeries int
-	Peers       *split.Peers
-
+	// Usage records the metrics that queries read. If it is nil, nothing is recorded.
 	Usage *metricusage.Recorder
+	// Peers are the other queriers, which evaluate pieces of large queries. It is nil on a single node.
+	Peers *split.Peers
 }
 
 // Engine holds the resources that all queries share. It is safe for concurrent use.
 type Engine struct {
 	cfg      Config
+	res      Resources
 	storage  *tiered.Storage
 	limits   Limits
 	log      *slog.Logger
@@ -79,7 +80,7 @@ type Engine struct {
 
 	lane               // for API queries
 	rules    lane      // for rule queries, which neither wait for API queries nor delay them
-	reads    *slotPool // for remote reads; nil means no limit
+	reads    *slotPool // for remote reads
 	guard    *memoryGuard
 	activity *activity.Queries
 	results  *resultcache.Cache   // nil if the result cache is disabled
@@ -93,27 +94,28 @@ type Engine struct {
 
 // New returns an Engine that reads from store. It starts no goroutine.
 func New(
-	cfg Config, store *tiered.Storage, promQL parser.Parser, limits Limits, now func() time.Time,
+	cfg Config, res Resources, store *tiered.Storage, limits Limits, now func() time.Time,
 	log *slog.Logger, reg prometheus.Registerer,
 ) *Engine {
+	res.SubqueryStep = cmp.Or(res.SubqueryStep, time.Minute)
+	res.RemoteReadConcurrentLimit = cmp.Or(res.RemoteReadConcurrentLimit, 10)
+	promQL := cfg.NewParser()
 	m := newMetrics(reg)
 	e := &Engine{
-		cfg: cfg, storage: store, limits: limits, log: log, metrics: m, parser: promQL,
+		cfg: cfg, res: res, storage: store, limits: limits, log: log, metrics: m, parser: promQL,
 		features: features.NewRegistry(),
 		cores:    admission.New(admission.Config{Capacity: int64(runtime.GOMAXPROCS(0))}),
 		activity: activity.New(now),
 	}
 	promQL.RegisterFeatures(e.features)
 
-	if cfg.RemoteReadConcurrentLimit > 0 {
-		e.reads = newSlotPool("remote reads", cfg.RemoteReadConcurrentLimit, limits, m, m.reads)
-	}
+	e.reads = newSlotPool("remote reads", res.RemoteReadConcurrentLimit, limits, m, m.reads)
 	// With delayed name removal, series can collide across the whole time range.
-	if cfg.ResultCacheBytes > 0 && !cfg.EnablePromQLDelayedNameRemoval {
-		e.results = resultcache.New(cfg.ResultCacheBytes, m.resultsEvicted)
+	if res.ResultCacheBytes > 0 && !cfg.EnablePromQLDelayedNameRemoval {
+		e.results = resultcache.New(res.ResultCacheBytes, m.resultsEvicted)
 	}
 
-	budgets := memory.QueryBudgetsFor(cfg.MemoryBytes)
+	budgets := memory.QueryBudgetsFor(res.MemoryBytes)
 	e.lane = e.newLane(cfg.MaxConcurrent, budgets.API,
 		newSlotPool("queries", cfg.MaxConcurrent, limits, m, m.running),
 		func(n int) *slotPool { return newSlotPool("large queries", n, limits, m, m.large) })
@@ -124,7 +126,7 @@ func New(
 	e.rulePieces = e.newPieceLane(rules, budgets.RulePieces)
 	e.rules.forRules, e.rulePieces.forRules = true, true
 	e.pieces.forPieces, e.rulePieces.forPieces = true, true
-	e.splitter = split.New(cfg.SplitSeries, cfg.Peers, e.EvaluatePiece, now, log, reg)
+	e.splitter = split.New(cfg.SplitSeries, res.Peers, e.EvaluatePiece, now, log, reg)
 	e.guard = newMemoryGuard(e.memoryClasses.small, log, m.memoryAborts)
 	return e
 }
@@ -137,7 +139,7 @@ func (e *Engine) newPromQLEngine(bytes int64, startTimestamps bool) *promql.Engi
 		MaxSamples:               sampleLimit(bytes, e.cfg.MaxSamples),
 		Timeout:                  e.cfg.Timeout,
 		LookbackDelta:            e.cfg.LookbackDelta,
-		NoStepSubqueryIntervalFn: func(int64) int64 { return e.cfg.SubqueryStep.Milliseconds() },
+		NoStepSubqueryIntervalFn: func(int64) int64 { return e.res.SubqueryStep.Milliseconds() },
 		EnableAtModifier:         true,
 		EnableNegativeOffset:     true,
 		EnableDelayedNameRemoval: e.cfg.EnablePromQLDelayedNameRemoval,
@@ -156,6 +158,9 @@ func (e *Engine) UsesStartTimestamps(ctx context.Context) bool {
 
 // Run aborts the largest query whenever the process nears its memory limit, until ctx is done.
 func (e *Engine) Run(ctx context.Context) error { return e.guard.run(ctx) }
+
+// Resources returns the argument of New, with its defaults.
+func (e *Engine) Resources() Resources { return e.res }
 
 // Activity returns the tracker of this process's running and recent queries.
 func (e *Engine) Activity() *activity.Queries { return e.activity }

@@ -56,7 +56,7 @@ func (e *Engine) EstimateReads(
 		return all, err
 	}
 
-	plan := node.NewPlan(statement, e.cfg.SubqueryStep)
+	plan := node.NewPlan(statement, e.res.SubqueryStep)
 	parser.Inspect(statement.Expr, func(n parser.Node, _ []parser.Node) error {
 		if selector, ok := n.(*parser.VectorSelector); ok && err == nil {
 			var windows *rollup.Windows

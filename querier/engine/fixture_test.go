@@ -8,7 +8,6 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/testutil"
-	"github.com/prometheus/prometheus/promql/parser"
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
@@ -38,20 +37,26 @@ func tenantContext(t testing.TB, id string) context.Context {
 	return tenant.WithID(t.Context(), id)
 }
 
-func testConfig() Config {
-	return Config{
-		Arrays: true, Timeout: time.Minute, LookbackDelta: 5 * time.Minute, SubqueryStep: time.Minute,
-		MaxSamples: 50_000_000, MaxConcurrent: 4, RemoteReadConcurrentLimit: 10,
-	}
+// testSetup holds the first two arguments of New.
+type testSetup struct {
+	Config
+	Resources
+}
+
+func testConfig() testSetup {
+	return testSetup{Config: Config{
+		EnableArrayEvaluation: true, Timeout: time.Minute, LookbackDelta: 5 * time.Minute,
+		MaxSamples: 50_000_000, MaxConcurrent: 4,
+	}}
 }
 
 // newEngineWith returns an engine over a new Storage.
 func newEngineWith(
-	cfg Config, recent tiered.Recent, store tiered.Store, manifests tiered.Manifests, limits *tenant.Limits,
+	cfg testSetup, recent tiered.Recent, store tiered.Store, manifests tiered.Manifests, limits *tenant.Limits,
 ) *Engine {
-	s := tiered.New(tiered.Config{LookbackDelta: cfg.LookbackDelta}, recent, store, manifests, limits,
+	s := tiered.New(tiered.Options{LookbackDelta: cfg.LookbackDelta}, recent, store, manifests, limits,
 		clock, nopLog, nil)
-	return New(cfg, s, parser.NewParser(parser.Options{ExperimentalDurationExpr: true}), limits, clock, nopLog, nil)
+	return New(cfg.Config, cfg.Resources, s, limits, clock, nopLog, nil)
 }
 
 // newEngine returns an engine with testConfig that considers the manifest of tenantID up to date.

@@ -34,7 +34,7 @@ func newQuerier(t *testing.T, series int, onSelect func()) *querier.Querier {
 		LookbackDelta:         5 * time.Minute,
 		MaxConcurrent:         4,
 	}
-	q, err := querier.New(cfg, recent, nil, querytest.BrokenStore{}, querytest.FixedManifest{
+	q, err := querier.New(cfg, querier.Options{}, recent, nil, querytest.BrokenStore{}, querytest.FixedManifest{
 		Manifest: &manifest.Manifest{Version: 1},
 	}, tenant.StaticLimits(tenant.Values{}), querytest.Now, slog.New(slog.DiscardHandler), nil)
 	require.NoError(t, err)

@@ -75,7 +75,7 @@ func (q *Query) prepare(qs string, prepare prepareFunc) (promql.Query, error) {
 // reasonAgainstArrays returns why only the Prometheus engine may evaluate the query, or an empty string.
 func (q *Query) reasonAgainstArrays() string {
 	switch cfg := &q.engine.cfg; {
-	case !cfg.Arrays || cfg.EnablePromQLDelayedNameRemoval:
+	case !cfg.EnableArrayEvaluation || cfg.EnablePromQLDelayedNameRemoval:
 		return "disabled"
 	case q.startTimestamps: // They make a value depend on more than the samples in its window.
 		return "start timestamps"
@@ -115,7 +115,7 @@ func (r *retryingQuery) Close() {
 func (r *retryingQuery) Exec(ctx context.Context) *promql.Result {
 	estimate, mint := &cost{}, int64(math.MaxInt64)
 	if s, ok := r.Statement().(*parser.EvalStmt); ok {
-		estimate = estimateCost(s, r.state.engine.cfg.SubqueryStep)
+		estimate = estimateCost(s, r.state.engine.res.SubqueryStep)
 		if first, last := promql.FindMinMaxTime(s); last != 0 { // Both are 0 if the expression has no selector.
 			mint = first
 		}

@@ -118,9 +118,6 @@ func (q *Query) Release() { q.slot.release() }
 // AdmitRemoteRead waits for one of the slots that limit concurrent remote reads. mint is the oldest
 // timestamp of the request. If the error is nil, the caller must call release.
 func (e *Engine) AdmitRemoteRead(ctx context.Context, queue string, mint int64) (release func(), err error) {
-	if e.reads == nil {
-		return func() {}, nil
-	}
 	scope, _ := tenant.ScopeFromContext(ctx) // Planning reports a missing tenant.
 	return e.reads.acquire(ctx, queue, e.needsBucket(scope, mint))
 }

@@ -53,7 +53,7 @@ func (q *Query) withCache(whole promql.Query, part func(start, end time.Time) (p
 	if rangeOverflows || !isSplittable(whole.String(), s.Expr) {
 		return whole
 	}
-	if c := estimateCost(s, e.cfg.SubqueryStep); c.check(int64(e.maxSamples(&e.lane))) != nil ||
+	if c := estimateCost(s, e.res.SubqueryStep); c.check(int64(e.maxSamples(&e.lane))) != nil ||
 		c.checkMemory(e.memoryClasses.large) != nil {
 		return whole // The whole query must be rejected, even if its parts would be accepted.
 	}

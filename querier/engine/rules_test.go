@@ -27,7 +27,7 @@ func TestQueryRuleErrorKinds(t *testing.T) {
 	for _, c := range []struct {
 		name, expr string
 		recent     error
-		change     func(*Config, *tenant.Values)
+		change     func(*testSetup, *tenant.Values)
 		want       errkind.Kind
 	}{
 		{name: "syntax", expr: `sum(`, want: errkind.Invalid},
@@ -38,26 +38,26 @@ func TestQueryRuleErrorKinds(t *testing.T) {
 			name:   "series",
 			expr:   `m`,
 			want:   errkind.Unprocessable,
-			change: func(_ *Config, v *tenant.Values) { v.MaxFetchedSeriesPerQuery = 1 },
+			change: func(_ *testSetup, v *tenant.Values) { v.MaxFetchedSeriesPerQuery = 1 },
 		},
 		{
 			name:   "samples",
 			expr:   `m`,
 			want:   errkind.Unprocessable,
-			change: func(c *Config, _ *tenant.Values) { c.MaxSamples = 1 },
+			change: func(c *testSetup, _ *tenant.Values) { c.MaxSamples = 1 },
 		},
 		{
 			name:   "memory",
 			expr:   `m`,
 			want:   errkind.Unprocessable,
-			change: func(c *Config, _ *tenant.Values) { c.MemoryBytes = 400 },
+			change: func(c *testSetup, _ *tenant.Values) { c.MemoryBytes = 400 },
 		},
 		{name: "length", expr: `m[2d]`, want: errkind.Invalid},
 		{
 			name:   "length of a rate",
 			expr:   `rate(m[2d])`,
 			want:   errkind.Unprocessable,
-			change: func(_ *Config, v *tenant.Values) { v.MaxQueryLength = time.Hour },
+			change: func(_ *testSetup, v *tenant.Values) { v.MaxQueryLength = time.Hour },
 		},
 		{
 			name:   "no quorum",
@@ -74,7 +74,7 @@ func TestQueryRuleErrorKinds(t *testing.T) {
 		for _, leaves := range []bool{true, false} {
 			t.Run(fmt.Sprint(c.name, leaves), func(t *testing.T) {
 				cfg, limits := testConfig(), tenant.Values{}
-				cfg.Arrays = leaves
+				cfg.EnableArrayEvaluation = leaves
 				if c.change != nil {
 					c.change(&cfg, &limits)
 				}
@@ -200,7 +200,7 @@ func BenchmarkQueryRule(b *testing.B) {
 		defer query.Close()
 		return query.Exec(ctx).Vector()
 	}
-	cfg.Arrays = false
+	cfg.EnableArrayEvaluation = false
 	plain := newEngineWith(cfg, &querytest.TSDBRecent{DB: db}, querytest.BrokenStore{},
 		querytest.FixedManifest{Manifest: &manifest.Manifest{Version: 1}}, noLimits)
 	type queryFunc = func(context.Context, string, []string, string, time.Time) (promql.Vector, error)

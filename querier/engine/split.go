@@ -32,7 +32,7 @@ func (q *Querier) withSplitting(source leaf.Source, text string, s *parser.EvalS
 		MaxSeries: q.use.maxSeries, MaxBlockBytes: int64(maxChunkBytes),
 		Statement: split.Statement{
 			Query: text, Start: s.Start.UnixMilli(), End: s.End.UnixMilli(), Step: s.Interval,
-			Lookback: s.LookbackDelta, SubqueryStep: e.cfg.SubqueryStep, BlocksBefore: e.storage.BlocksBefore(),
+			Lookback: s.LookbackDelta, SubqueryStep: e.res.SubqueryStep, BlocksBefore: e.storage.BlocksBefore(),
 			Queue: slot.tenantID, Rule: slot.lane.forRules, Cacheable: q.query.cache != nil,
 			CarriesWarnings: q.query.opts.CarriesWarnings,
 		},

@@ -58,7 +58,7 @@ type splitFixture struct {
 	recent *zonedRecent
 }
 
-func newSplitFixture(t *testing.T, cfg Config) splitFixture {
+func newSplitFixture(t *testing.T, cfg testSetup) splitFixture {
 	recent := &zonedRecent{}
 	recent.DB, recent.Floor, cfg.SplitSeries = querytest.OpenDB(t), math.MinInt64, 1
 	manifests := querytest.FixedManifest{Manifest: &manifest.Manifest{Tenant: tenantID, Version: 1}}

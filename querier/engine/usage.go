@@ -45,7 +45,7 @@ func (q *Query) observe(ctx context.Context, query promql.Query) promql.Query {
 func (q *Query) observeSelector(ctx context.Context, matchers []*labels.Matcher, warnings *annotations.Annotations) {
 	source := q.opts.Source
 	observe := func(tenantID string, stored, compared []*labels.Matcher) {
-		if usage := q.engine.cfg.Usage; usage != nil && source.Kind != "" {
+		if usage := q.engine.res.Usage; usage != nil && source.Kind != "" {
 			usage.Record(tenantID, source, stored)
 		}
 		if warnings == nil {

@@ -211,14 +211,15 @@ func newCluster(t testing.TB, seed uint64, rf, zones, each int) *cluster {
 	}
 	w.gossip()
 	w.fanout = New(w, w, "zone-a", time.Now, nopLog, nil)
-	w.querier = w.newQuerier(querier.Config{EnableArrayEvaluation: true, ResultCacheBytes: 8 << 20})
+	w.querier = w.newQuerier(querier.Config{EnableArrayEvaluation: true}, 8<<20)
 	return w
 }
 
-func (w *cluster) newQuerier(cfg querier.Config) *querier.Querier {
+func (w *cluster) newQuerier(cfg querier.Config, resultCacheBytes int64) *querier.Querier {
 	cfg.Timeout, cfg.MaxSamples, cfg.LookbackDelta, cfg.MaxConcurrent = time.Minute, 50_000_000, 5*time.Minute, 4
-	cfg.RemoteReadSampleLimit, cfg.RemoteReadConcurrentLimit, cfg.RemoteReadMaxBytesInFrame = 50_000_000, 10, 40<<20
-	q, err := querier.New(cfg, countingFanout{w.fanout, w}, w.fanout, w, w,
+	var opts querier.Options
+	opts.ResultCacheBytes = resultCacheBytes
+	q, err := querier.New(cfg, opts, countingFanout{w.fanout, w}, w.fanout, w, w,
 		tenant.StaticLimits(w.limits), time.Now, nopLog, nil)
 	require.NoError(w.t, err)
 	return q

@@ -29,7 +29,6 @@ import (
 
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
-	"github.com/duramendb/duramen/querier/api"
 	"github.com/duramendb/duramen/querier/tiered"
 	"github.com/duramendb/duramen/ring"
 )
@@ -140,7 +139,6 @@ type Fanout struct {
 var (
 	_ tiered.Recent           = (*Fanout)(nil)
 	_ tiered.ReplicatedRecent = (*Fanout)(nil)
-	_ api.Extras              = (*Fanout)(nil)
 )
 
 // New returns a Fanout that reads from the ingesters in the ring. zone is the zone of this process,

@@ -23,7 +23,8 @@ func TestLeavesOverReplicas(t *testing.T) {
 		faketime.Test(t, func(t *testing.T) {
 			w := newCluster(t, seed, 3, 3, 1+int(seed%2))
 			defer w.end()
-			alone, together := w.newQuerier(querier.Config{}), w.newQuerier(querier.Config{EnableArrayEvaluation: true})
+			alone := w.newQuerier(querier.Config{}, 0)
+			together := w.newQuerier(querier.Config{EnableArrayEvaluation: true}, 0)
 			for step := range 40 {
 				w.step()
 				for range 20 {

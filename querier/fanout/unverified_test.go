@@ -35,7 +35,7 @@ func TestEveryExpressionKeepsTheWarning(t *testing.T) {
 		faketime.Test(t, func(t *testing.T) {
 			w := newShardedCluster(t, 1, 4)
 			defer w.end()
-			w.querier = w.newQuerier(querier.Config{EnableArrayEvaluation: arrays})
+			w.querier = w.newQuerier(querier.Config{EnableArrayEvaluation: arrays}, 0)
 			w.inject(refuses, w.hideSeries()...)
 			for _, format := range []string{
 				"%s", "-%s", "absent(%s)", "absent_over_time(%s[5m])", "scalar(%s)", "timestamp(%s)",
@@ -82,7 +82,7 @@ func TestSplitQueryKeepsTheWarning(t *testing.T) {
 		w := newShardedCluster(t, 1, 4)
 		defer w.end()
 		w.limits.MaxFetchedSeriesPerQuery = 5 // Only a split query can read all series.
-		w.querier = w.newQuerier(querier.Config{EnableArrayEvaluation: true, ResultCacheBytes: 8 << 20, SplitSeries: 1})
+		w.querier = w.newQuerier(querier.Config{EnableArrayEvaluation: true, SplitSeries: 1}, 8<<20)
 		down := w.hideSeries()
 		w.inject(refuses, down...)
 		time.Sleep(time.Minute)

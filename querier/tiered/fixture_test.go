@@ -40,7 +40,7 @@ func tenantContext(t testing.TB, id string) context.Context {
 // newStorage returns a Storage that considers the manifest of tenantID up to date.
 func newStorage(t testing.TB, recent Recent, store Store, manifests Manifests) *Storage {
 	t.Helper()
-	s := New(Config{}, recent, store, manifests, noLimits, clock, nopLog, nil)
+	s := New(Options{}, recent, store, manifests, noLimits, clock, nopLog, nil)
 	s.manifests.recordQuery(tenantID, now)
 	s.manifests.update(tenantID, func(k *manifestState) { k.refreshed, k.version = now, 1 })
 	return s

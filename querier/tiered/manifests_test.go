@@ -296,7 +296,7 @@ func testBlockVisibility(t *testing.T, polled, announced bool, maxDelay time.Dur
 	if announced {
 		writer.OnChange(reader.NoteVersion)
 	}
-	q := New(Config{}, querytest.EmptyRecent{TB: t}, store, reader, noLimits, time.Now, nopLog, nil)
+	q := New(Options{}, querytest.EmptyRecent{TB: t}, store, reader, noLimits, time.Now, nopLog, nil)
 	if polled {
 		s := service.NewService("poller", service.Phases{Running: q.Run})
 		require.NoError(t, s.Start(t.Context()))

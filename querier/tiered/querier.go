@@ -313,7 +313,7 @@ func (q *Querier) CheckLength(ctx context.Context, hints *storage.SelectHints) e
 	if err != nil {
 		return nil //nolint:nilerr // Plan reports the missing tenant.
 	}
-	return checkLength(q.storage.limits, id, q.storage.cfg.LookbackDelta, q.mint, q.maxt, hints)
+	return checkLength(q.storage.limits, id, q.storage.opts.LookbackDelta, q.mint, q.maxt, hints)
 }
 
 // SelectWindows returns the matching series from ingesters and blocks, merged but not sorted. It

@@ -21,7 +21,7 @@ const noRetention = math.MinInt64
 // the Unix epoch. It returns noRetention if there are no such periods, and while clock skew is detected.
 func (s *Storage) retentionTime(tenantID string) int64 {
 	if s.limits.RetentionPeriod(tenantID) > 0 || s.limits.RetentionRules(tenantID) != nil {
-		if now := s.now(); s.cfg.ClockCheck.Trusts(now) {
+		if now := s.now(); s.opts.ClockCheck.Trusts(now) {
 			return now.UnixMilli()
 		}
 	}

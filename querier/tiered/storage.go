@@ -116,8 +116,8 @@ type Limits interface {
 	RetentionRules(tenantID string) *tenant.RetentionRules
 }
 
-// Config holds the settings of a Storage.
-type Config struct {
+// Options are the optional arguments of New.
+type Options struct {
 	// LookbackDelta is added to Limits.MaxQueryLength, because PromQL adds it to every selector.
 	LookbackDelta time.Duration
 	// ClockCheck detects a wrong system clock. Queries hide samples beyond the retention period
@@ -128,7 +128,7 @@ type Config struct {
 // Storage creates queriers that merge samples from ingesters and from blocks in the bucket. It also
 // keeps the list of blocks of each queried tenant up to date. It is safe for concurrent use.
 type Storage struct {
-	cfg       Config
+	opts      Options
 	recent    Recent
 	store     Store
 	manifests *manifestTracker
@@ -141,12 +141,12 @@ type Storage struct {
 
 // New returns a Storage. It starts no goroutine.
 func New(
-	cfg Config, recent Recent, store Store, manifests Manifests, limits Limits, now func() time.Time,
+	opts Options, recent Recent, store Store, manifests Manifests, limits Limits, now func() time.Time,
 	log *slog.Logger, reg prometheus.Registerer,
 ) *Storage {
 	m := newMetrics(reg)
 	return &Storage{
-		cfg: cfg, recent: recent, store: store, manifests: newManifestTracker(manifests, now, m), limits: limits,
+		opts: opts, recent: recent, store: store, manifests: newManifestTracker(manifests, now, m), limits: limits,
 		now: now, log: log, metrics: m,
 		gapLogs: map[string]*rate.Sometimes{
 			gapContinued: {Interval: gapLogInterval},

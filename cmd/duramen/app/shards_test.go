@@ -53,7 +53,7 @@ func TestScaleCallsPerRuleQuery(t *testing.T) {
 			}
 		}
 	}
-	q, err := querier.New(testConfig(t.TempDir()).Querier, r.fanout, r.fanout, nil,
+	q, err := querier.New(testConfig(t.TempDir()).Querier, querier.Options{}, r.fanout, r.fanout, nil,
 		manifest.NewOwner(bucket.NewInMemory(), clock, log, nil), limits, clock, log, nil)
 	require.NoError(t, err)
 

@@ -262,27 +262,27 @@ func buildMetricUsage(a *App) (*service.Service, error) {
 }
 
 func buildQuerier(a *App) (_ *service.Service, err error) {
-	cfg := a.cfg.Querier
-	cfg.EvaluationInterval = a.cfg.Ruler.Evaluation.EvaluationInterval
-	cfg.BuildInfo = apiBuildInfo(a.build)
-	cfg.AdminAPI = a.cfg.Auth.Enabled() || a.cfg.Server.adminPossible()
-	cfg.ClockCheck = a.clock.Check
-	cfg.Rules = a.ruleEndpoints()
-	cfg.Usage = a.usage
-	cfg.AcceptsWrites = a.cfg.hasRole(roleDistributor)
-	cfg.Metadata = metricmetadata.New(a.guardedBucket, a.limits, time.Now, a.logger("querier"))
-	cfg.CORSOrigin, _ = a.cfg.Server.corsOrigin() // Validate has checked the pattern.
+	var opts querier.Options
+	opts.SubqueryStep = a.cfg.Ruler.Evaluation.EvaluationInterval
+	opts.BuildInfo = apiBuildInfo(a.build)
+	opts.AdminAPI = a.cfg.Auth.Enabled() || a.cfg.Server.adminPossible()
+	opts.ClockCheck = a.clock.Check
+	opts.Rules = a.ruleEndpoints()
+	opts.Usage = a.usage
+	opts.AcceptsWrites = a.cfg.hasRole(roleDistributor)
+	opts.Metadata = metricmetadata.New(a.guardedBucket, a.limits, time.Now, a.logger("querier"))
+	opts.CORSOrigin, _ = a.cfg.Server.corsOrigin() // Validate has checked the pattern.
 
-	cfg.MemoryBytes = a.memory.APIQueryBytes()
-	cfg.ResultCacheBytes = a.memory.Bytes(memory.ResultCache)
+	opts.MemoryBytes = a.memory.APIQueryBytes()
+	opts.ResultCacheBytes = a.memory.Bytes(memory.ResultCache)
 
 	if a.ring != nil {
-		cfg.Peers = split.NewPeers(a.instanceID, a.ring, a.peers)
+		opts.Peers = split.NewPeers(a.instanceID, a.ring, a.peers)
 	}
 
 	recent := a.recentData()
 	a.querier, err = querier.New(
-		cfg, recent, recent, a.reader, a.manifests, a.limits, time.Now, a.logger("querier"), a.reg)
+		a.cfg.Querier, opts, recent, recent, a.reader, a.manifests, a.limits, time.Now, a.logger("querier"), a.reg)
 	if err != nil {
 		return nil, err
 	}

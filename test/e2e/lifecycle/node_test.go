@@ -129,8 +129,8 @@ func startNode(t testing.TB, dir string, bkt bucket.Bucket, c *clock, h *hooks) 
 	require.NoError(t, err)
 	var qcfg querier.Config
 	setDefaults(&qcfg)
-	n.querier, err = querier.New(qcfg, hookedRecent{n.ingester, h}, n.ingester, n.store.Reader, n.owner,
-		limits, c.now, log, nil)
+	n.querier, err = querier.New(qcfg, querier.Options{}, hookedRecent{n.ingester, h}, n.ingester, n.store.Reader,
+		n.owner, limits, c.now, log, nil)
 	require.NoError(t, err)
 	n.service = n.ingester.Service()
 	require.NoError(t, n.service.Start(context.Background()))

@@ -82,9 +82,10 @@ func newCacheEnv(t *testing.T, w *testEnv) *cacheEnv {
 	}
 	var cfg querier.Config
 	setDefaults(&cfg)
-	cfg.ResultCacheBytes = 64 << 20
+	var opts querier.Options
+	opts.ResultCacheBytes = 64 << 20
 	api := func(reg prometheus.Registerer) http.Handler {
-		q, err := querier.New(cfg, d, w.node.ingester, nodeStore{w}, d.owner, d, w.clock.now, log, reg)
+		q, err := querier.New(cfg, opts, d, w.node.ingester, nodeStore{w}, d.owner, d, w.clock.now, log, reg)
 		require.NoError(t, err)
 		return q.Handler("")
 	}
