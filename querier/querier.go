@@ -3,6 +3,9 @@
 // Package api serves the Prometheus HTTP API. Package engine admits, evaluates and retries queries.
 // Package tiered reads samples from ingesters and blocks. Each layer imports only the layers below
 // it. New is the entry point. Decision 0036 explains the design.
+//
+// The package comments of tiered, engine, leaf and split define the terms of the read path, such as
+// coverage, lane, leaf and piece. docs/reference/glossary.md also lists them.
 package querier
 
 import (

@@ -4,6 +4,9 @@
 // expression while tracking its memory. It also caches results and retries queries. The Query type
 // holds all state of one query.
 //
+// A slot is the capacity to run one query, and determines its memory limit. A lane is a separate set
+// of slots. API queries, rule queries and the pieces of each (see package split) have their own lanes.
+//
 // Package tiered provides the samples, package node evaluates expressions over arrays, and package
 // api serves HTTP.
 package engine

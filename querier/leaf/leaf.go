@@ -6,6 +6,9 @@
 // each series as soon as it has been evaluated, so a leaf needs memory only for its result. Package
 // node evaluates the rest of the expression.
 //
+// Package split divides a large leaf into pieces. A partial is the result of one piece, and a Join
+// combines the partials.
+//
 // Results are bit-for-bit identical to the results of Prometheus' engine. If that cannot be
 // guaranteed, the evaluation fails with an array.FallbackError.
 package leaf

@@ -1,9 +1,12 @@
 // Package split evaluates the large leaves of a query on several queriers.
 //
+// A leaf is a selector with the function and the aggregation directly around it, such as sum(rate(m[5m])). A shard
+// is a subset of its series, selected by their hash. A piece is one shard over a range of the leaf's steps.
+//
 // A leaf starts in the querier that received the query. If it turns out to be large, Query.Evaluate starts it
-// again in pieces. A piece is a range of the leaf's steps and a shard of its series. Each series is whole within
-// its piece, so a piece reads and merges replicas like any other query. Package leaf evaluates and joins the
-// pieces, and Peers carries them between processes. Decision 0060 explains the design.
+// again in pieces. Each series is whole within its piece, so a piece reads and merges replicas like any other
+// query. Package leaf evaluates and joins the pieces, and Peers carries them between processes. Decision 0060
+// explains the design.
 package split
 
 import (

@@ -1,8 +1,17 @@
 // Package tiered reads a tenant's samples from two tiers: ingesters and blocks in the bucket.
 //
-// A Querier divides its time range between the tiers and merges their series. It uses one version
-// of the tenant's manifest (its list of blocks) for the whole query. It returns every acknowledged
-// sample exactly once, or an error.
+// A Querier divides its time range between the tiers and merges their series. It returns every
+// acknowledged sample exactly once, unless it reports a gap or an error.
+//
+// The package uses these terms:
+//   - The manifest is the list of a tenant's blocks and deletions.
+//   - The cut is the time that divides a query. Older samples come from blocks.
+//   - A plan is the choice of a cut, a manifest version and ingesters for one tenant.
+//   - Coverage is an ingester's report of the samples that it still holds. It includes the floor,
+//     the time from which the ingester has deleted no samples.
+//   - A pin holds the decisions of a plan that all pieces of a split query share (see package split).
+//   - An attempt is one execution of a query.
+//   - A gap is a warning that samples may be missing (see package incomplete).
 //
 // Package engine handles concurrency limits, memory limits and retries. See
 // ingesterapi.PinnedManifest for the contract with ingesters, and package chunkstore/reader for the
