@@ -9,14 +9,12 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strconv"
 	"strings"
-	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -222,32 +220,6 @@ func (p *Process) Resume() error { return p.cmd.Process.Signal(syscall.SIGCONT) 
 // SignalKill sends SIGKILL without waiting, so that a test can kill several processes at the same
 // moment. The caller must call Kill afterward to wait for the exit.
 func (p *Process) SignalKill() { _ = p.cmd.Process.Kill() }
-
-// FreePort allocates ports below the kernel's ephemeral range. Otherwise an outgoing connection
-// could take a port before the server listens on it. Each test binary starts at an offset derived
-// from its PID, so that concurrent binaries rarely collide.
-const (
-	firstPort = 12_000
-	numPorts  = 20_000
-)
-
-// portsTried counts the ports that FreePort has tried in this process.
-var portsTried atomic.Int64
-
-// FreePort returns a loopback port that is currently unused and that this process has not been
-// given before.
-func FreePort() (int, error) {
-	var err error
-	for range numPorts {
-		port := firstPort + int(int64(os.Getpid())*131+portsTried.Add(1))%numPorts
-		var l net.Listener
-		if l, err = (&net.ListenConfig{}).Listen(context.Background(), "tcp",
-			net.JoinHostPort("127.0.0.1", strconv.Itoa(port))); err == nil {
-			return port, l.Close()
-		}
-	}
-	return 0, err
-}
 
 // Build builds cmd/duramen as `make build` does, and returns the path of the binary. If race is true,
 // it enables the race detector. An up-to-date binary is not rebuilt.
