@@ -1,6 +1,6 @@
 // Package loadledger stores the outcome of every request of a load test in a file, the ledger.
 // Create and Resume return a Journal that appends to the file, and Read loads it for verification
-// by package loadverify.
+// by package loadverify. Memory holds the outcomes without a file.
 //
 // The ledger stays correct if the sender crashes. A request that may have been sent is never
 // reported as NeverSent, and a request is reported as Acknowledged only if that is certain.

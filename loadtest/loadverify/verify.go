@@ -293,6 +293,13 @@ type Part struct {
 	Tenant, FirstPod, LastPod, From, To int
 }
 
+func (p Part) window(plan *loadplan.Plan) window {
+	return window{
+		tenant: p.Tenant, firstPod: p.FirstPod, lastPod: p.LastPod, from: p.From, to: p.To,
+		mint: plan.Begin(p.From), maxt: plan.Begin(p.To) - 1,
+	}
+}
+
 // SpotCheck verifies part of a run with a single query and returns the differences and the server's
 // warnings. The run may still be in progress. Samples acknowledged before the query must be
 // present, and samples that are still NeverSent when the response arrives must be absent. If the
@@ -300,10 +307,7 @@ type Part struct {
 func SpotCheck(
 	ctx context.Context, plan *loadplan.Plan, outcomes Outcomes, server *Server, part Part,
 ) (differences []Difference, warnings []string, err error) {
-	w := window{
-		tenant: part.Tenant, firstPod: part.FirstPod, lastPod: part.LastPod, from: part.From, to: part.To,
-		mint: plan.Begin(part.From), maxt: plan.Begin(part.To) - 1,
-	}
+	w := part.window(plan)
 	cfg := plan.Config()
 	sel := selection{tenant: cfg.Tenants[w.tenant], run: cfg.Run(), mint: w.mint, maxt: w.maxt}
 	for pod := w.firstPod; pod < w.lastPod; pod++ {

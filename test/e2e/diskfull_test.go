@@ -12,8 +12,10 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/internal/fsutil"
+	"github.com/duramendb/duramen/loadtest/loadplan"
 	"github.com/duramendb/duramen/loadtest/seriesgen"
 	"github.com/duramendb/duramen/test/e2e/client"
+	"github.com/duramendb/duramen/test/e2e/ledger"
 )
 
 // defaultMinFreeBytes is the default of -ingester.min-free-bytes. The 160 MiB test disk has room
@@ -41,16 +43,17 @@ func testFullDisk(t *testing.T, keep int64, args []string) {
 	n := startNode(t, filepath.Join(disk, "node"), args...)
 	c := client.Duramen(n.URL, "full")
 	defer c.CloseIdle()
-	l := newLedger(t, seriesgen.Config{
+	l := ledger.New(t, loadplan.Config{
 		Seed:     newRand(t).Uint64(),
 		Series:   40 * seriesgen.SeriesPerPod,
 		Start:    client.Now() - 3_600_000,
 		Interval: time.Second,
-	}, 3000, 40)
+		Scrapes:  3000, PerRequest: 40 * seriesgen.SeriesPerPod,
+	})
 
 	next := 0
 	send := func() bool {
-		ok, err := l.pushOnce(t.Context(), c, next, 0)
+		ok, err := l.Push(t.Context(), c, next, 0)
 		require.NoError(t, err)
 		if ok {
 			next++
@@ -62,15 +65,15 @@ func testFullDisk(t *testing.T, keep int64, args []string) {
 	}
 	ballast := fillDisk(t, disk, keep)
 	for send() {
-		require.Less(t, next, l.scrapes-200, "writes are still acknowledged although the disk is full")
+		require.Less(t, next, l.Scrapes()-200, "writes are still acknowledged although the disk is full")
 	}
-	t.Logf("first rejection after %d of %d requests", next, l.scrapes)
+	t.Logf("first rejection after %d of %d requests", next, l.Scrapes())
 	rejected, err := c.Push(t.Context(), client.V1,
 		singleSampleRequest(t, map[string]string{"__name__": "x"}, client.Now(), 1))
 	require.NoError(t, err)
 	require.Equal(t, http.StatusServiceUnavailable, rejected.Status, rejected.Body)
 	require.NotEmpty(t, rejected.Header.Get("Retry-After"))
-	err = l.checkPod(t.Context(), c, 0, 0, l.scrapes-1, l.podOutcomes(0))
+	err = l.CheckPod(t.Context(), c, 0, 0, l.Scrapes()-1)
 	if queryErr := (*client.QueryError)(nil); keep > 0 || !errors.As(err, &queryErr) ||
 		queryErr.Status != http.StatusServiceUnavailable {
 		require.NoError(t, err, "reads while the disk is full")
@@ -80,10 +83,10 @@ func testFullDisk(t *testing.T, keep int64, args []string) {
 	for range 50 {
 		require.Eventually(t, send, startTimeout, retryInterval, "writes after the disk was freed")
 	}
-	l.verify(t, c, 4)
+	l.Verify(t, c, 4)
 	require.True(t, flush(t.Context(), c), "head compaction must succeed with the remaining disk space")
 	n.killAndRestart()
-	l.verify(t, c, 4)
+	l.Verify(t, c, 4)
 }
 
 // mountSmallDisk mounts a 160 MiB tmpfs and returns its path. It skips the test if the process

@@ -5,5 +5,5 @@
 // Most tests check query results against a ledger, which records the outcome of every write
 // request. An acknowledged sample must be returned exactly once. A sample whose request failed or
 // got no response may be returned at most once. A sample that was never sent must not be returned.
-// Read ledger_test.go first.
+// Read package ledger first.
 package e2e

@@ -16,6 +16,7 @@ import (
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/test/e2e/bucketcheck"
 	"github.com/duramendb/duramen/test/e2e/client"
+	"github.com/duramendb/duramen/test/e2e/ledger"
 	"github.com/duramendb/duramen/test/faultproxy"
 	"github.com/duramendb/duramen/test/s3test"
 )
@@ -81,11 +82,11 @@ func TestObjectStorageFaults(t *testing.T) {
 		forkRand(rnd), forkRand(rnd)
 	group.Go(func() error {
 		defer cancel()
-		return l.sendAll(ctx, c, sendRnd, *duration*3/4)
+		return sendAll(ctx, l, c, sendRnd, *duration*3/4)
 	})
 	group.Go(func() error {
 		for service.Wait(ctx, retryInterval) == nil {
-			if err := l.checkRandomPod(ctx, c, queryRnd, &queries); err != nil {
+			if err := checkRandomPod(ctx, l, c, queryRnd, &queries); err != nil {
 				return err
 			}
 		}
@@ -127,11 +128,11 @@ func TestObjectStorageFaults(t *testing.T) {
 	require.Positive(t, queries.succeeded)
 
 	store.proxy.SetPlan(nil)
-	l.verify(t, c, 1)
+	l.Verify(t, c, 1)
 	require.Eventually(t, func() bool { return flush(t.Context(), c) }, startTimeout, retryInterval)
-	l.verify(t, c, 3)
+	l.Verify(t, c, 3)
 	n.killAndRestart()
-	l.verify(t, c, 3)
+	l.Verify(t, c, 3)
 	r := store.check(t, "faults")
 	require.LessOrEqual(t, len(r.Unlisted), kills, "each kill may leave one block behind: %v", r.Unlisted)
 	checkBlocks(t, store.BucketDir(store.bucket)+"/faults", l)
@@ -143,11 +144,11 @@ type requestCounts struct{ attempted, succeeded int }
 // checkRandomPod queries all samples of a random pod and records the attempt in n. It returns an
 // error if the result contradicts the ledger or if the query fails with an unexpected status.
 // Transport errors, 503 responses and corrupt objects are tolerated.
-func (l *ledger) checkRandomPod(ctx context.Context, c *client.Client, rnd *rand.Rand, n *requestCounts) error {
-	pod := rnd.IntN(l.pods())
-	err := l.checkPod(ctx, c, pod, 0, l.scrapes-1, l.inFlightOutcomes(pod))
+func checkRandomPod(ctx context.Context, l *ledger.Ledger, c *client.Client, rnd *rand.Rand, n *requestCounts) error {
+	pod := rnd.IntN(l.Pods())
+	err := l.CheckPod(ctx, c, pod, 0, l.Scrapes()-1)
 	n.attempted++
-	var wrong *mismatchError
+	var wrong *ledger.MismatchError
 	var failed *client.QueryError
 	switch {
 	case err == nil:
@@ -159,16 +160,4 @@ func (l *ledger) checkRandomPod(ctx context.Context, c *client.Client, rnd *rand
 		return err
 	}
 	return nil
-}
-
-// inFlightOutcomes is like podOutcomes, but for queries that run concurrently with writes. It
-// reports unsent scrapes as unknown, because they may be stored by the time the query runs.
-func (l *ledger) inFlightOutcomes(pod int) []outcome {
-	outcomes := l.podOutcomes(pod)
-	for i, f := range outcomes {
-		if f == neverSent {
-			outcomes[i] = unknown
-		}
-	}
-	return outcomes
 }

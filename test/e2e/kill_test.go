@@ -13,8 +13,10 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/duramendb/duramen/internal/service"
+	"github.com/duramendb/duramen/loadtest/loadplan"
 	"github.com/duramendb/duramen/loadtest/seriesgen"
 	"github.com/duramendb/duramen/test/e2e/client"
+	"github.com/duramendb/duramen/test/e2e/ledger"
 )
 
 // historySpan is the time range covered by the generated samples in tests that kill the node. It
@@ -23,12 +25,14 @@ import (
 const historySpan = 14 * time.Hour
 
 // newHistoryLedger returns a ledger whose scrapes are spread evenly over the last historySpan.
-func newHistoryLedger(t *testing.T, rnd *rand.Rand, scrapes, pods int) *ledger {
+func newHistoryLedger(t *testing.T, rnd *rand.Rand, scrapes, pods int) *ledger.Ledger {
 	t.Helper()
-	return newLedger(t, seriesgen.Config{
+	return ledger.New(t, loadplan.Config{
 		Seed: rnd.Uint64(), Series: pods * seriesgen.SeriesPerPod, Histograms: true,
-		Start: time.Now().Add(-historySpan).UnixMilli(), Interval: historySpan / time.Duration(scrapes),
-	}, scrapes, 8)
+		Start:    time.Now().Add(-historySpan).UnixMilli(),
+		Interval: (historySpan / time.Duration(scrapes)).Truncate(time.Millisecond),
+		Scrapes:  scrapes, PerRequest: 8 * seriesgen.SeriesPerPod,
+	})
 }
 
 // TestKillUnderLoad writes samples while the node is killed and flushed at random times. Whenever
@@ -45,13 +49,13 @@ func TestKillUnderLoad(t *testing.T) {
 	kills, flushes := sendWithRestarts(t, l, c, rnd, func() { n.Kill() }, n.start)
 	require.Positive(t, kills)
 	t.Logf("%d kills, %d flushes", kills, flushes)
-	l.verify(t, c, 1)
+	l.Verify(t, c, 1)
 
 	// Verify again with all samples in the bucket, and again after a kill.
 	require.True(t, flush(t.Context(), c), "final flush")
-	l.verify(t, c, 3)
+	l.Verify(t, c, 3)
 	n.killAndRestart()
-	l.verify(t, c, 3)
+	l.Verify(t, c, 3)
 	checkBlocks(t, n.bucketDir("killed"), l)
 }
 
@@ -73,14 +77,14 @@ func TestSIGTERMUnderLoad(t *testing.T) {
 	for _, err := range exits {
 		require.NoError(t, err, "exit status after SIGTERM")
 	}
-	l.verify(t, c, 1)
+	l.Verify(t, c, 1)
 }
 
 // sendWithRestarts sends all requests of the ledger, spread over -e2e.duration. Meanwhile it stops,
 // restarts and flushes the node at random times. It returns the number of stops and of successful
 // flushes.
 func sendWithRestarts(
-	t *testing.T, l *ledger, c *client.Client, rnd *rand.Rand, stop func(), start func() error,
+	t *testing.T, l *ledger.Ledger, c *client.Client, rnd *rand.Rand, stop func(), start func() error,
 ) (stops, flushes int) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
@@ -89,7 +93,7 @@ func sendWithRestarts(
 	var group errgroup.Group
 	group.Go(func() error {
 		defer cancel()
-		return l.sendAll(ctx, c, sendRnd, *duration)
+		return sendAll(ctx, l, c, sendRnd, *duration)
 	})
 	group.Go(func() error {
 		for service.Wait(ctx, randomDuration(stopRnd, 500*time.Millisecond, 4*time.Second)) == nil {
@@ -126,7 +130,7 @@ var promtoolBlockLine = regexp.MustCompile(`(?m)^[0-9A-Z]{26} +\d+ +\d+ +\S+ +(\
 
 // checkBlocks checks that promtool can read the blocks in dir, and that they contain at least as
 // many samples as were acknowledged.
-func checkBlocks(t *testing.T, dir string, l *ledger) {
+func checkBlocks(t *testing.T, dir string, l *ledger.Ledger) {
 	t.Helper()
 	promtool := toolPath(t, "promtool")
 	out, err := exec.Command(promtool, "tsdb", "list", dir).CombinedOutput()
@@ -139,8 +143,7 @@ func checkBlocks(t *testing.T, dir string, l *ledger) {
 		require.NoError(t, err)
 		samples += n
 	}
-	chunkSeries := l.chunkPods * seriesgen.SeriesPerPod
-	require.GreaterOrEqual(t, samples, l.count(acknowledged)*chunkSeries,
+	require.GreaterOrEqual(t, samples, l.Acknowledged()*l.Config().PerRequest,
 		"promtool reports fewer samples than were acknowledged")
 
 	out, err = exec.Command(promtool, "tsdb", "analyze", dir).CombinedOutput()

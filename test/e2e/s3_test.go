@@ -53,9 +53,9 @@ func TestNewNodeServesShippedBlocksOnS3(t *testing.T) {
 	c := client.Duramen(old.URL, "team-a")
 	defer c.CloseIdle()
 	l := newHistoryLedger(t, rnd, 300, 16)
-	require.NoError(t, l.sendAll(t.Context(), c, rnd, 0))
+	require.NoError(t, sendAll(t.Context(), l, c, rnd, 0))
 	require.True(t, flush(t.Context(), c))
-	l.verify(t, c, 2)
+	l.Verify(t, c, 2)
 	checkBlocks(t, filepath.Join(server.BucketDir(bucket), "team-a"), l)
 	requireHealth(t, c, http.StatusOK, `"name": "bucket",`)
 	shipped, err := c.Metric(t.Context(), "duramen_bucket_tenant_transferred_bytes_total", `tenant="team-a"`,
@@ -74,7 +74,7 @@ func TestNewNodeServesShippedBlocksOnS3(t *testing.T) {
 	fresh := startNode(t, t.TempDir(), "-config.file="+file)
 	c2 := client.Duramen(fresh.URL, "team-a")
 	defer c2.CloseIdle()
-	l.verify(t, c2, 1)
+	l.Verify(t, c2, 1)
 
 	// The new node can add blocks to the same tenant.
 	now := client.Now()
@@ -86,7 +86,7 @@ func TestNewNodeServesShippedBlocksOnS3(t *testing.T) {
 	got, err := c2.Samples(t.Context(), "afterwards", now, 1000)
 	require.NoError(t, err)
 	require.Len(t, got, 1)
-	l.verify(t, c2, 4)
+	l.Verify(t, c2, 4)
 	for _, n := range []*node{old, fresh} {
 		require.NotContains(t, n.LogTail(1<<30), s3test.SecretKey)
 	}

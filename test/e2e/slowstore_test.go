@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/duramendb/duramen/test/e2e/client"
+	"github.com/duramendb/duramen/test/e2e/ledger"
 	"github.com/duramendb/duramen/test/faultproxy"
 )
 
@@ -30,9 +31,9 @@ func TestSlowObjectStorageKeepsMemoryBounded(t *testing.T) {
 	c := client.Duramen(n.URL, "slow")
 	defer c.CloseIdle()
 	l := newHistoryLedger(t, newRand(t), 150, concurrentQueries)
-	for scrape := range l.scrapes {
-		for chunk := range l.chunks() {
-			ok, err := l.pushOnce(t.Context(), c, scrape, chunk)
+	for scrape := range l.Scrapes() {
+		for chunk := range l.Chunks() {
+			ok, err := l.Push(t.Context(), c, scrape, chunk)
 			require.NoError(t, err)
 			require.True(t, ok)
 		}
@@ -66,18 +67,18 @@ func TestSlowObjectStorageKeepsMemoryBounded(t *testing.T) {
 	store.proxy.SetPlan(nil)
 	require.Eventually(t, func() bool { return store.proxy.Active() == 0 }, startTimeout, retryInterval,
 		"the node must cancel its S3 requests")
-	l.verify(t, c, 8)
+	l.Verify(t, c, 8)
 }
 
 // queryConcurrently runs concurrentQueries queries at once, each for all samples of one pod, and
 // returns the number that succeeded. Any error other than a 503 response fails the test.
-func queryConcurrently(t *testing.T, l *ledger, c *client.Client) (succeeded int) {
+func queryConcurrently(t *testing.T, l *ledger.Ledger, c *client.Client) (succeeded int) {
 	t.Helper()
 	results := make(chan error, concurrentQueries)
 	var group errgroup.Group
 	for i := range concurrentQueries {
 		group.Go(func() error {
-			err := l.checkPod(t.Context(), c, i%l.pods(), 0, l.scrapes-1, l.podOutcomes(i%l.pods()))
+			err := l.CheckPod(t.Context(), c, i%l.Pods(), 0, l.Scrapes()-1)
 			results <- err
 			var failed *client.QueryError
 			if errors.As(err, &failed) && failed.Status == http.StatusServiceUnavailable {

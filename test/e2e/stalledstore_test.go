@@ -14,8 +14,10 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/duramendb/duramen/internal/service"
+	"github.com/duramendb/duramen/loadtest/loadplan"
 	"github.com/duramendb/duramen/loadtest/seriesgen"
 	"github.com/duramendb/duramen/test/e2e/client"
+	"github.com/duramendb/duramen/test/e2e/ledger"
 	"github.com/duramendb/duramen/test/faultproxy"
 )
 
@@ -99,8 +101,8 @@ func TestStalledObjectStorage(t *testing.T) {
 	store.proxy.SetPlan(nil)
 	require.Eventually(t, func() bool { return flush(t.Context(), c) }, startTimeout, retryInterval)
 	c.OnWarning = nil
-	s.past.verify(t, c, 1)
-	s.present.verify(t, c, 1)
+	s.past.Verify(t, c, 1)
+	s.present.Verify(t, c, 1)
 	store.check(t, c.Tenant)
 }
 
@@ -109,7 +111,7 @@ func TestStalledObjectStorage(t *testing.T) {
 // bucket, because they may have been written to a disk that was lost. The past ledger lies entirely
 // in that range. The present ledger is written during the test.
 type stalledScenario struct {
-	past, present *ledger
+	past, present *ledger.Ledger
 	c             *client.Client
 	store         *s3Store
 	next          int          // Next scrape of the present ledger to send.
@@ -121,18 +123,19 @@ func newStalledScenario(t *testing.T, store *s3Store, c *client.Client) *stalled
 	t.Helper()
 	rnd := newRand(t)
 	s := &stalledScenario{past: newHistoryLedger(t, rnd, 100, 8), c: c, store: store}
-	for scrape := range s.past.scrapes {
-		ok, err := s.past.pushOnce(t.Context(), c, scrape, 0)
+	for scrape := range s.past.Scrapes() {
+		ok, err := s.past.Push(t.Context(), c, scrape, 0)
 		require.NoError(t, err)
 		require.True(t, ok)
 	}
 	require.True(t, flush(t.Context(), c))
 	require.Eventually(t, func() bool { // On a busy machine, a query may exceed the short timeout.
-		return s.past.checkPod(t.Context(), c, 0, 0, s.past.scrapes-1, s.past.podOutcomes(0)) == nil
+		return s.past.CheckPod(t.Context(), c, 0, 0, s.past.Scrapes()-1) == nil
 	}, startTimeout, retryInterval)
-	s.present = newLedger(t, seriesgen.Config{
+	s.present = ledger.New(t, loadplan.Config{
 		Seed: rnd.Uint64(), Series: 8 * seriesgen.SeriesPerPod, Start: client.Now(), Interval: writeInterval,
-	}, 100+int(3*stalledPhase()/writeInterval), 8)
+		Scrapes: 100 + int(3*stalledPhase()/writeInterval), PerRequest: 8 * seriesgen.SeriesPerPod,
+	})
 	return s
 }
 
@@ -141,12 +144,12 @@ func newStalledScenario(t *testing.T, store *s3Store, c *client.Client) *stalled
 func (s *stalledScenario) writeAndQuery(ctx context.Context) error {
 	begin, scrape := time.Now(), s.next
 	s.next++
-	ok, err := s.present.pushOnce(ctx, s.c, scrape, 0)
+	ok, err := s.present.Push(ctx, s.c, scrape, 0)
 	if err != nil || !ok {
 		return errors.Join(err, fmt.Errorf("scrape %d was not acknowledged", scrape))
 	}
-	pod := scrape % s.present.pods()
-	if err := s.present.checkPod(ctx, s.c, pod, max(0, scrape-10), scrape, s.present.podOutcomes(pod)); err != nil {
+	pod := scrape % s.present.Pods()
+	if err := s.present.CheckPod(ctx, s.c, pod, max(0, scrape-10), scrape); err != nil {
 		return err
 	}
 	if d := time.Since(begin); d > stalledTimeout {
@@ -187,7 +190,7 @@ func (s *stalledScenario) runPhase(t *testing.T, concurrent bool) error {
 // fails in time with 503.
 func (s *stalledScenario) queryOld(ctx context.Context) error {
 	begin := time.Now()
-	err := s.past.checkPod(ctx, s.c, 1, 0, s.past.scrapes-1, s.past.podOutcomes(1))
+	err := s.past.CheckPod(ctx, s.c, 1, 0, s.past.Scrapes()-1)
 	var failed *client.QueryError
 	switch took := time.Since(begin); {
 	case !errors.As(err, &failed) || failed.Status != http.StatusServiceUnavailable:

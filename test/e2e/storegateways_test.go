@@ -17,8 +17,10 @@ import (
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/duramendb/duramen/loadtest/loadplan"
 	"github.com/duramendb/duramen/loadtest/seriesgen"
 	"github.com/duramendb/duramen/test/e2e/client"
+	"github.com/duramendb/duramen/test/e2e/ledger"
 	"github.com/duramendb/duramen/test/e2e/process"
 )
 
@@ -72,19 +74,20 @@ func TestStoreGateways(t *testing.T) {
 
 	const scrapes, pods = 100, 16
 	start := time.Now().Add(-30 * time.Hour) // All samples are too old to be queried from ingesters.
-	l := newLedger(t, seriesgen.Config{
+	l := ledger.New(t, loadplan.Config{
 		Seed: newRand(t).Uint64(), Series: pods * seriesgen.SeriesPerPod, Histograms: true,
 		Start: start.UnixMilli(), Interval: 17 * time.Hour / scrapes,
-	}, scrapes, 8)
-	for scrape := range l.scrapes {
-		for chunk := range l.chunks() {
-			ok, err := l.pushOnce(t.Context(), c, scrape, chunk)
+		Scrapes: scrapes, PerRequest: 8 * seriesgen.SeriesPerPod,
+	})
+	for scrape := range l.Scrapes() {
+		for chunk := range l.Chunks() {
+			ok, err := l.Push(t.Context(), c, scrape, chunk)
 			require.NoError(t, err)
 			require.True(t, ok)
 		}
 	}
 	require.True(t, flush(t.Context(), c))
-	l.verify(t, c, 1)
+	l.Verify(t, c, 1)
 	requireSameResponses(t, c, direct, start, start.Add(17*time.Hour))
 	require.Positive(t, sentSeries(t, a))
 	require.Positive(t, sentSeries(t, b))
@@ -109,7 +112,7 @@ func TestStoreGateways(t *testing.T) {
 		requireSameResponses(t, c, direct, start, start.Add(17*time.Hour))
 		return sentSeries(t, a) > 0 && sentSeries(t, b) > 0
 	}, startTimeout, retryInterval, "both store-gateways must be used again")
-	l.verify(t, c, 2)
+	l.Verify(t, c, 2)
 }
 
 func sentSeries(t *testing.T, gateway *node) float64 {
@@ -151,7 +154,7 @@ type queryLoad struct {
 	succeeded, unavailable atomic.Int64
 }
 
-func startQueryLoad(t *testing.T, l *ledger, c *client.Client) *queryLoad {
+func startQueryLoad(t *testing.T, l *ledger.Ledger, c *client.Client) *queryLoad {
 	ctx, cancel := context.WithCancel(t.Context())
 	group, ctx := errgroup.WithContext(ctx)
 	q := &queryLoad{t: t, cancel: cancel, group: group, ctx: ctx}
@@ -159,8 +162,8 @@ func startQueryLoad(t *testing.T, l *ledger, c *client.Client) *queryLoad {
 	for i := range 4 {
 		group.Go(func() error {
 			for n := i; ctx.Err() == nil; n++ {
-				pod := n % l.pods()
-				err := l.checkPod(ctx, c, pod, 0, l.scrapes-1, l.podOutcomes(pod))
+				pod := n % l.Pods()
+				err := l.CheckPod(ctx, c, pod, 0, l.Scrapes()-1)
 				var failed *client.QueryError
 				switch {
 				case err == nil:

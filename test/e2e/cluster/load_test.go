@@ -54,7 +54,7 @@ type Load struct {
 
 	cfg      LoadConfig
 	plan     *loadplan.Plan
-	outcomes *outcomeTable
+	outcomes *loadledger.Memory
 	http     *http.Client
 
 	mu         sync.Mutex
@@ -88,7 +88,7 @@ func NewLoad(cfg LoadConfig, writeTo, queryFrom []string) (*Load, error) {
 	return &Load{
 		cfg:       cfg,
 		plan:      plan,
-		outcomes:  newOutcomeTable(plan.Chunks(), cfg.Scrapes),
+		outcomes:  &loadledger.Memory{},
 		writeTo:   writeTo,
 		queryFrom: queryFrom,
 		newest:    make([]int, plan.Chunks()),
@@ -244,7 +244,7 @@ func (l *Load) write(ctx context.Context, rnd *rand.Rand, chunk int) error {
 // push makes one attempt to send a write request, using the first target that accepts the
 // connection and has finished starting. It reports whether the write was acknowledged.
 func (l *Load) push(ctx context.Context, chunk, scrape int, body []byte) (done bool, err error) {
-	l.outcomes.set(chunk, scrape, loadledger.Unknown)
+	l.outcomes.Record(0, chunk, scrape, loadledger.Unknown)
 	var a Attempt
 	for _, target := range l.targets(&l.writeTo) {
 		c := writeclient.Client{
@@ -277,12 +277,12 @@ func (l *Load) push(ctx context.Context, chunk, scrape int, body []byte) (done b
 	l.Writes.add(a)
 	switch {
 	case a.OK:
-		l.outcomes.set(chunk, scrape, loadledger.Acknowledged)
+		l.outcomes.Record(0, chunk, scrape, loadledger.Acknowledged)
 		return true, nil
 	case a.Status == 0 || a.Status == http.StatusServiceUnavailable:
 		return false, nil
 	default:
-		l.outcomes.set(chunk, scrape, loadledger.Rejected)
+		l.outcomes.Record(0, chunk, scrape, loadledger.Rejected)
 		return false, fmt.Errorf("write scrape %d: %s", scrape, a)
 	}
 }
@@ -366,52 +366,9 @@ func (l *Load) Verify(ctx context.Context, url string) (*loadverify.Report, erro
 
 // Tally returns a one-line summary of the number of write requests per outcome.
 func (l *Load) Tally() string {
-	return fmt.Sprintf("%d requests acknowledged, %d unknown, %d rejected", l.outcomes.count(loadledger.Acknowledged),
-		l.outcomes.count(loadledger.Unknown), l.outcomes.count(loadledger.Rejected))
+	return fmt.Sprintf("%d requests acknowledged, %d unknown, %d rejected", l.outcomes.Count(loadledger.Acknowledged),
+		l.outcomes.Count(loadledger.Unknown), l.outcomes.Count(loadledger.Rejected))
 }
 
 // Close closes idle HTTP connections.
 func (l *Load) Close() { l.http.CloseIdleConnections() }
-
-// outcomeTable records the outcome of every write request of one tenant. It is safe for concurrent
-// use.
-type outcomeTable struct {
-	mu    sync.RWMutex
-	table [][]loadledger.Outcome // Indexed by chunk, then by scrape.
-}
-
-func newOutcomeTable(chunks, scrapes int) *outcomeTable {
-	f := &outcomeTable{table: make([][]loadledger.Outcome, chunks)}
-	for i := range f.table {
-		f.table[i] = make([]loadledger.Outcome, scrapes)
-	}
-	return f
-}
-
-// Outcome implements loadverify.Outcomes.
-func (f *outcomeTable) Outcome(_, chunk, scrape int) loadledger.Outcome {
-	f.mu.RLock()
-	defer f.mu.RUnlock()
-	return f.table[chunk][scrape]
-}
-
-func (f *outcomeTable) set(chunk, scrape int, outcome loadledger.Outcome) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.table[chunk][scrape] = outcome
-}
-
-// count returns the number of requests with the given outcome.
-func (f *outcomeTable) count(outcome loadledger.Outcome) int {
-	f.mu.RLock()
-	defer f.mu.RUnlock()
-	n := 0
-	for _, scrapes := range f.table {
-		for _, got := range scrapes {
-			if got == outcome {
-				n++
-			}
-		}
-	}
-	return n
-}

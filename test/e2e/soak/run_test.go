@@ -7,7 +7,6 @@ import (
 	"math/rand/v2"
 	"net/http"
 	"slices"
-	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -49,25 +48,11 @@ type soakRun struct {
 	tenantDeleted atomic.Bool // Set when deletedTenant is deleted, to stop writes to it.
 	queryRetries  atomic.Int64
 
-	mu       sync.Mutex
-	outcomes map[request]loadledger.Outcome
+	outcomes loadledger.Memory
 }
 
 // request identifies a write request: one scrape of one chunk (a group of series) of a tenant.
 type request struct{ tenant, chunk, scrape int }
-
-// Outcome implements loadverify.Outcomes.
-func (l *soakRun) Outcome(tenant, chunk, scrape int) loadledger.Outcome {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.outcomes[request{tenant, chunk, scrape}]
-}
-
-func (l *soakRun) recordOutcome(r request, f loadledger.Outcome) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.outcomes[r] = f
-}
 
 // start starts the server. A restarted server reuses its data directory.
 func (l *soakRun) start() {
@@ -127,11 +112,11 @@ func (l *soakRun) send(ctx context.Context, rnd *rand.Rand) error {
 func (l *soakRun) push(ctx context.Context, r request) error {
 	raw, version := l.plan.AppendRequest(nil, r.tenant, r.chunk, r.scrape), l.plan.Version(r.chunk, r.scrape)
 	for r.tenant != deletedTenant || !l.tenantDeleted.Load() {
-		l.recordOutcome(r, loadledger.Unknown)
+		l.outcomes.Record(r.tenant, r.chunk, r.scrape, loadledger.Unknown)
 		a, err := l.clients[r.tenant].Push(ctx, version, raw)
 		switch {
 		case err == nil && a.OK():
-			l.recordOutcome(r, loadledger.Acknowledged)
+			l.outcomes.Record(r.tenant, r.chunk, r.scrape, loadledger.Acknowledged)
 			return nil
 		case err == nil && a.Status == http.StatusGone && l.tenantDeleted.Load():
 			return nil
@@ -173,7 +158,7 @@ func (s retainedOutcomes) Outcome(tenant, chunk, scrape int) loadledger.Outcome 
 	case scrape < s.retainedFrom:
 		return loadledger.Unknown
 	}
-	return s.soakRun.Outcome(tenant, chunk, scrape)
+	return s.outcomes.Outcome(tenant, chunk, scrape)
 }
 
 // scrapeAt returns the index of the scrape interval that contains the given time.

@@ -99,15 +99,14 @@ func TestSoak(t *testing.T) {
 	l.requireDeleted()
 	w.requireHistoryWasRolledUp()
 	w.checkGrowth(periods / 3)
-	t.Logf("%d queries were retried; the ledger has %d requests", l.queryRetries.Load(), len(l.outcomes))
+	t.Logf("%d queries were retried; %d requests were acknowledged",
+		l.queryRetries.Load(), l.outcomes.Count(loadledger.Acknowledged))
 }
 
 func newSoakRun(t *testing.T) *soakRun {
 	binary, err := buildFastBinary(t.Context(), t.TempDir())
 	require.NoError(t, err)
-	l := &soakRun{
-		t: t, clock: fastClock{*speed, time.Now().Truncate(time.Second)}, outcomes: map[request]loadledger.Outcome{},
-	}
+	l := &soakRun{t: t, clock: fastClock{*speed, time.Now().Truncate(time.Second)}}
 	l.retention = [...]time.Duration{l.fractionOfRun(1. / 6), l.fractionOfRun(1. / 2), 10 * l.fractionOfRun(1)}
 	l.plan, err = loadplan.New(loadplan.Config{
 		Seed:       *seed,

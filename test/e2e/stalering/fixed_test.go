@@ -141,7 +141,7 @@ func TestDiskLostBeforeHeartbeat(t *testing.T) {
 	f.awaitReady(three...)
 	f.kill(three[1])
 	f.setTargets(three[2:], three)
-	s.waitFor("samples are acknowledged", startTimeout, func() bool { return f.acknowledged() > 0 })
+	s.waitFor("samples are acknowledged", startTimeout, func() bool { return f.ledger.Acknowledged() > 0 })
 	f.setTargets(nil, three)
 	f.kill(three[0])
 	require.NoError(t, os.RemoveAll(three[0].Data()))

@@ -2,19 +2,30 @@ package stalering
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"net/http"
 	"slices"
 	"strings"
 	"sync"
+	"testing"
 	"time"
 
+	"github.com/duramendb/duramen/loadtest/loadplan"
+	"github.com/duramendb/duramen/loadtest/seriesgen"
 	"github.com/duramendb/duramen/test/e2e/client"
 	"github.com/duramendb/duramen/test/e2e/cluster"
+	"github.com/duramendb/duramen/test/e2e/ledger"
 )
 
 const (
+	// writers is the number of concurrent writers per cluster. Each sends the samples of one pod, one
+	// request at a time.
+	writers = 4
+	// queriedSeries is the number of series per pod that queries select. Selecting all series would
+	// overload a small machine.
+	queriedSeries = 12
 	writeInterval = 200 * time.Millisecond
 	queryInterval = 50 * time.Millisecond
 	// queryConcurrency is the number of concurrent queries per cluster.
@@ -31,7 +42,8 @@ const (
 // load writes to and queries the members of a cluster, and checks every query result against the
 // ledger.
 type load struct {
-	*ledger
+	ledger  *ledger.Ledger
+	cluster string
 
 	begin int64
 	http  *http.Client
@@ -48,14 +60,20 @@ type load struct {
 	lastProblem                                   string
 }
 
-func startLoad(ctx context.Context, name string, rnd *rand.Rand) *load {
+// startLoad starts the load of a cluster. Each cluster needs a different seed, so that its series differ.
+func startLoad(t *testing.T, name string, seed uint64, rnd *rand.Rand) *load {
 	l := &load{
-		ledger: newLedger(name), begin: client.Now(), firstWrong: make(chan string, 1),
+		ledger: ledger.New(t, loadplan.Config{
+			Seed: seed, Series: writers * seriesgen.SeriesPerPod, PerRequest: seriesgen.SeriesPerPod,
+			Start: client.Now(), Interval: writeInterval, Scrapes: int(24 * time.Hour / writeInterval),
+		}),
+		cluster: name, begin: client.Now(), firstWrong: make(chan string, 1),
 		http: &http.Client{
 			Timeout: requestTimeout, Transport: &http.Transport{MaxIdleConnsPerHost: 8, DisableCompression: true},
 		},
 	}
-	ctx, l.cancel = context.WithCancel(ctx)
+	ctx, cancel := context.WithCancel(t.Context())
+	l.cancel = cancel
 	for w := range writers {
 		l.group.Go(func() { l.write(ctx, w) })
 	}
@@ -120,22 +138,22 @@ func wait(ctx context.Context, d time.Duration) bool {
 // as that member acknowledges writes. It retries a failed write on the next member.
 func (l *load) write(ctx context.Context, writer int) {
 	turn := writer
-	for last := int64(0); wait(ctx, writeInterval); {
-		last = max(last+1, client.Now())
-		raw := l.request(writer, last)
-		l.record(writer, last, false)
+	for scrape := 0; ; scrape++ {
+		// Skip the scrapes that passed during retries, so that each new sample has the current time.
+		scrape = max(scrape, l.ledger.ScrapeAfter(writer, client.Now()))
+		if !wait(ctx, time.Until(time.UnixMilli(l.ledger.Time(writer, scrape)))) {
+			return
+		}
 		for range maxAttempts {
 			n := l.pick(&l.writeTo, turn)
 			if n == nil {
 				break
 			}
-			a, err := l.client(n).Push(ctx, client.V1, raw)
-			if err == nil && a.OK() {
-				l.record(writer, last, true)
-				break
+			acknowledged, err := l.ledger.Push(ctx, l.client(n), scrape, writer)
+			if err != nil {
+				l.reportWrong(fmt.Sprintf("%s rejected samples permanently: %v", n.Name, err))
 			}
-			if err == nil && !a.Retryable() {
-				l.reportWrong(fmt.Sprintf("%s rejected samples permanently: %d %s", n.Name, a.Status, a.Body))
+			if acknowledged || err != nil {
 				break
 			}
 			turn++
@@ -161,26 +179,38 @@ func (l *load) runQueries(ctx context.Context, rnd *rand.Rand) {
 	}
 }
 
+// newQuery returns a query for the samples of one writer in (at-back, at]. It matches only the
+// number of the pod, so that samples of another cluster would appear in the result.
+func (l *load) newQuery(writer int, at, back int64) ledger.Query {
+	names := make([]string, queriedSeries)
+	for i := range names {
+		names[i] = l.ledger.Generator(0).Labels(i).Get("__name__")
+	}
+	return ledger.Query{
+		Selector: fmt.Sprintf(`{__name__=~%q,pod=~".*-0*%d"}`, strings.Join(names, "|"), writer),
+		Pod:      writer, Series: queriedSeries, At: at, Range: back,
+	}
+}
+
 // check sends one query to a member. It returns "" if the result is complete, and otherwise the
 // reason why it is not. An incomplete result without a warning is reported as wrong. Like a load
 // balancer, check does not query a member that is not ready.
-func (l *load) check(ctx context.Context, n *cluster.Node, q query) string {
+func (l *load) check(ctx context.Context, n *cluster.Node, q ledger.Query) string {
 	if a, err := l.client(n).Get(ctx, "/ready"); err != nil || a.Status != http.StatusOK {
 		return fmt.Sprintf("%s is not ready: %s %v", n.Name, a.Body, err)
 	}
 	c, warning := l.client(n), ""
 	c.OnWarning = func(text string) { warning = text }
-	result, err := c.Samples(ctx, q.selector(), q.at, q.back)
-	if err != nil {
+	err := l.ledger.Check(ctx, c, q)
+	var mismatch *ledger.MismatchError
+	if err != nil && !errors.As(err, &mismatch) {
 		l.count(&l.failedQueries, err.Error())
 		return fmt.Sprintf("%s: %v", n.Name, err)
 	}
-	wrong, missing := l.compare(q, result)
 	warned := strings.Contains(warning, "may be missing")
-	if wrong != "" || missing != "" && !warned {
-		l.reportWrong(fmt.Sprintf("%s at %s, query %s in (%d, %d]: %s%s (warnings: %q)", n.Name, n.Host.Address,
-			q.selector(), q.at-q.back, q.at, wrong, missing, warning))
-		return wrong + missing
+	if mismatch != nil && !(warned && mismatch.OnlyMissing()) {
+		l.reportWrong(fmt.Sprintf("%s at %s: %v (warnings: %q)", n.Name, n.Host.Address, mismatch, warning))
+		return mismatch.Error()
 	}
 	if warned {
 		l.count(&l.warnedResults, warning)
@@ -201,10 +231,10 @@ func (l *load) count(counter *int, text string) {
 
 // String summarizes the writes and queries so far.
 func (l *load) String() string {
-	acknowledged := l.acknowledged()
+	acknowledged := l.ledger.Acknowledged()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	text := fmt.Sprintf("%s: %d samples acknowledged; %d complete results, %d errors, %d results with a warning",
+	text := fmt.Sprintf("%s: %d requests acknowledged; %d complete results, %d errors, %d results with a warning",
 		l.cluster, acknowledged, l.completeResults, l.failedQueries, l.warnedResults)
 	if l.lastProblem != "" {
 		text += ", last problem: " + l.lastProblem[:min(len(l.lastProblem), 300)]

@@ -108,7 +108,7 @@ func (s *scenario) addCluster(name string, args ...string) *testCluster {
 		Binary: duramenBinary, Dir: filepath.Join(s.dir, name), Args: append(slices.Clone(s.settings), args...),
 	})
 	require.NoError(s.t, err)
-	f := &testCluster{Cluster: c, s: s, load: startLoad(s.t.Context(), name, s.rnd)}
+	f := &testCluster{Cluster: c, s: s, load: startLoad(s.t, name, uint64(len(s.clusters)), s.rnd)}
 	s.clusters = append(s.clusters, f)
 	return f
 }
