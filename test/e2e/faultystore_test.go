@@ -77,12 +77,20 @@ func TestObjectStorageFaults(t *testing.T) {
 	defer cancel()
 	var group errgroup.Group
 	var queries, flushes requestCounts
-	kills := 0
-	sendRnd, queryRnd, flushRnd, killRnd, storeRnd := forkRand(rnd), forkRand(rnd), forkRand(rnd),
-		forkRand(rnd), forkRand(rnd)
+	kills := max(1, *faultCount*2/5) // Uploads need more time between kills than in the other tests.
+	killNode := fault{kills, func(*rand.Rand) error {
+		n.Kill()
+		return n.start()
+	}}
+	killStore := fault{kills, func(rnd *rand.Rand) error {
+		store.Kill()
+		time.Sleep(randomDuration(rnd, 0, time.Second))
+		return store.Restart()
+	}}
+	sendRnd, queryRnd, flushRnd := forkRand(rnd), forkRand(rnd), forkRand(rnd)
 	group.Go(func() error {
 		defer cancel()
-		return sendAll(ctx, l, c, sendRnd, *duration*3/4)
+		return sendAll(ctx, l, c, sendRnd, loadDuration()*3/4, killNode, killStore)
 	})
 	group.Go(func() error {
 		for service.Wait(ctx, retryInterval) == nil {
@@ -97,26 +105,6 @@ func TestObjectStorageFaults(t *testing.T) {
 			flushes.attempted++
 			if flush(ctx, c) {
 				flushes.succeeded++
-			}
-		}
-		return nil
-	})
-	group.Go(func() error {
-		for service.Wait(ctx, randomDuration(killRnd, 2*time.Second, 8*time.Second)) == nil {
-			n.Kill()
-			kills++
-			if err := n.start(); err != nil {
-				return err
-			}
-		}
-		return nil
-	})
-	group.Go(func() error {
-		for service.Wait(ctx, randomDuration(storeRnd, 2*time.Second, 8*time.Second)) == nil {
-			store.Kill()
-			_ = service.Wait(ctx, randomDuration(storeRnd, 0, time.Second))
-			if err := store.Restart(); err != nil {
-				return err
 			}
 		}
 		return nil

@@ -2,6 +2,7 @@ package e2e
 
 import (
 	"context"
+	"fmt"
 	"math/rand/v2"
 	"os/exec"
 	"regexp"
@@ -46,9 +47,7 @@ func TestKillUnderLoad(t *testing.T) {
 	defer c.CloseIdle()
 	l := newHistoryLedger(t, rnd, 600, 32)
 
-	kills, flushes := sendWithRestarts(t, l, c, rnd, func() { n.Kill() }, n.start)
-	require.Positive(t, kills)
-	t.Logf("%d kills, %d flushes", kills, flushes)
+	sendWithRestarts(t, l, c, rnd, n, func() error { n.Kill(); return nil })
 	l.Verify(t, c, 1)
 
 	// Verify again with all samples in the bucket, and again after a kill.
@@ -69,42 +68,31 @@ func TestSIGTERMUnderLoad(t *testing.T) {
 	defer c.CloseIdle()
 	l := newHistoryLedger(t, rnd, 300, 16)
 
-	var exits []error
-	stops, flushes := sendWithRestarts(t, l, c, rnd,
-		func() { exits = append(exits, n.Terminate(startTimeout)) }, n.start)
-	require.Positive(t, stops)
-	t.Logf("%d stops, %d flushes", stops, flushes)
-	for _, err := range exits {
-		require.NoError(t, err, "exit status after SIGTERM")
-	}
+	sendWithRestarts(t, l, c, rnd, n, func() error { return n.Terminate(startTimeout) })
 	l.Verify(t, c, 1)
 }
 
-// sendWithRestarts sends all requests of the ledger, spread over -e2e.duration. Meanwhile it stops,
-// restarts and flushes the node at random times. It returns the number of stops and of successful
-// flushes.
-func sendWithRestarts(
-	t *testing.T, l *ledger.Ledger, c *client.Client, rnd *rand.Rand, stop func(), start func() error,
-) (stops, flushes int) {
+// sendWithRestarts sends all requests of the ledger, and stops and restarts the node -e2e.faults
+// times. It also flushes the node at random times.
+func sendWithRestarts(t *testing.T, l *ledger.Ledger, c *client.Client, rnd *rand.Rand, n *node, stop func() error) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	sendRnd, stopRnd, flushRnd := forkRand(rnd), forkRand(rnd), forkRand(rnd)
+	sendRnd, flushRnd := forkRand(rnd), forkRand(rnd)
+	var stops, flushes int
+	restart := fault{*faultCount, func(rnd *rand.Rand) error {
+		if err := stop(); err != nil {
+			return fmt.Errorf("stop the node: %w", err)
+		}
+		stops++
+		time.Sleep(randomDuration(rnd, 0, 300*time.Millisecond))
+		return n.start()
+	}}
+
 	var group errgroup.Group
 	group.Go(func() error {
 		defer cancel()
-		return sendAll(ctx, l, c, sendRnd, *duration)
-	})
-	group.Go(func() error {
-		for service.Wait(ctx, randomDuration(stopRnd, 500*time.Millisecond, 4*time.Second)) == nil {
-			stop()
-			stops++
-			_ = service.Wait(ctx, randomDuration(stopRnd, 0, 300*time.Millisecond))
-			if err := start(); err != nil {
-				return err
-			}
-		}
-		return nil
+		return sendAll(ctx, l, c, sendRnd, loadDuration(), restart)
 	})
 	group.Go(func() error {
 		for service.Wait(ctx, randomDuration(flushRnd, 0, 2*time.Second)) == nil {
@@ -115,7 +103,8 @@ func sendWithRestarts(
 		return nil
 	})
 	require.NoError(t, group.Wait())
-	return stops, flushes
+	require.Equal(t, max(1, *faultCount), stops)
+	t.Logf("%d stops, %d flushes", stops, flushes)
 }
 
 func forkRand(rnd *rand.Rand) *rand.Rand { return rand.New(rand.NewPCG(rnd.Uint64(), rnd.Uint64())) }

@@ -19,10 +19,12 @@ import (
 )
 
 var (
-	seedFlag = flag.Uint64("e2e.seed", testseed.Value(), "Seed for all random choices.")
-	duration = flag.Duration("e2e.duration", 8*time.Second, "Duration of each test that repeatedly kills the server.")
-	race     = flag.Bool("e2e.race", false, "Build the server with the race detector.")
+	faultCount = flag.Int("e2e.faults", 3, "Number of faults in each test that repeatedly stops the server.")
+	race       = flag.Bool("e2e.race", false, "Build the server with the race detector.")
 )
+
+// loadDuration returns the time over which a test with -e2e.faults faults spreads its writes.
+func loadDuration() time.Duration { return time.Duration(*faultCount) * 2700 * time.Millisecond }
 
 // duramenBinary is the path of the server binary, which TestMain builds once for all tests.
 var duramenBinary string
@@ -33,14 +35,14 @@ func TestMain(m *testing.M) {
 		fmt.Println("e2e: skipped in short mode")
 		return
 	}
-	if *duration < time.Minute {
+	if loadDuration() < time.Minute {
 		// With a short duration the tests mostly wait, so more of them can run in parallel.
 		if err := flag.Set("test.parallel", "3"); err != nil {
 			panic("BUG: set flag test.parallel: " + err.Error())
 		}
 	}
-	fmt.Printf("e2e: go test ./test/e2e -args -e2e.seed=%d -e2e.duration=%s -e2e.race=%t\n",
-		*seedFlag, *duration, *race)
+	fmt.Printf("e2e: TEST_SEED=%d go test ./test/e2e -args -e2e.faults=%d -e2e.race=%t\n",
+		testseed.Value(), *faultCount, *race)
 	var err error
 	if duramenBinary, err = process.Build(context.Background(), *race); err != nil {
 		fmt.Println(err)
@@ -49,14 +51,14 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m)
 }
 
-// newRand returns a random source derived from -e2e.seed and the test name. Each test has a
+// newRand returns a random source derived from TEST_SEED and the test name. Each test has a
 // separate source, so that tests do not affect each other's random choices.
 func newRand(t *testing.T) *rand.Rand {
 	var h uint64
 	for _, b := range []byte(t.Name()) {
 		h = h*31 + uint64(b)
 	}
-	return rand.New(rand.NewPCG(*seedFlag, h))
+	return rand.New(rand.NewPCG(testseed.Value(), h))
 }
 
 // node is a Duramen process that a test can kill and restart with the same address and data

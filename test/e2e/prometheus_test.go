@@ -41,7 +41,7 @@ func TestPrometheusCatchesUp(t *testing.T) {
 			return err == nil && len(got) == 1
 		}, startTimeout, 100*time.Millisecond, "first samples of %s", tenant)
 	}
-	for until := time.Now().Add(*duration); time.Now().Before(until); {
+	for range *faultCount {
 		require.NoError(t, service.Wait(t.Context(), randomDuration(rnd, time.Second, 5*time.Second)))
 		n.Kill()
 		require.NoError(t, service.Wait(t.Context(), randomDuration(rnd, 0, 1500*time.Millisecond)))

@@ -35,7 +35,7 @@ const (
 
 // stalledPhase returns the duration of each of the three phases in which TestStalledObjectStorage
 // runs traffic while the S3 server is stalled.
-func stalledPhase() time.Duration { return max(20*time.Second, *duration) / 8 }
+func stalledPhase() time.Duration { return max(20*time.Second, loadDuration()) / 8 }
 
 // TestStalledObjectStorage uses an S3 server that stops responding. Writes and queries for recent
 // samples must keep working while many other queries wait for the bucket. Each waiting query must

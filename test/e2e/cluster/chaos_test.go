@@ -12,7 +12,11 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestChaos injects random faults for -e2e.duration into a cluster of six ingesters in three zones,
+// loadPerFault is the duration of load that a chaos test plans for each fault. It is generous,
+// because the test fails if its load ends early.
+const loadPerFault = time.Minute
+
+// TestChaos injects -e2e.faults random faults into a cluster of six ingesters in three zones,
 // each on a separate simulated host. A fault that is limited to one zone must not fail any write or
 // query. Larger faults may fail requests, but must not cause wrong results. The cluster must
 // recover after each fault, and all acknowledged samples must be present at the end.
@@ -20,8 +24,8 @@ import (
 // A zone that has lost a disk does not count toward the read quorum for about 3 hours. For the rest
 // of the test, a fault in a different zone therefore affects two zones.
 func TestChaos(t *testing.T) {
-	if *duration == 0 {
-		t.Skip("requires -e2e.duration; run it with make chaos")
+	if *faultCount == 0 {
+		t.Skip("requires -e2e.faults")
 	}
 	if !enterNamespace(t) {
 		return
@@ -35,14 +39,14 @@ func TestChaos(t *testing.T) {
 	}
 	s := newScenario(t, nil, members...)
 	cfg := defaultLoad
-	cfg.Scrapes += 2 * int(*duration/cfg.Interval)
+	cfg.Scrapes += *faultCount * int(loadPerFault/cfg.Interval)
 	cfg.DropOneIn = 8
 	s.startLoad(cfg)
 	s.lenientPhase("warm-up", nil, 40, 20)
 	rnd := forkRand(newRand(t))
 	var diskLossZone string
 	faults := s.faults(&diskLossZone)
-	for begin, round := time.Now(), 0; time.Since(begin) < *duration; round++ {
+	for round := range *faultCount {
 		f := faults[rnd.IntN(len(faults))]
 		name := fmt.Sprintf("round %d, %s", round, f.name)
 		t.Log(name)

@@ -16,9 +16,8 @@ import (
 )
 
 var (
-	seedFlag = flag.Uint64("e2e.seed", testseed.Value(), "Seed for all random choices.")
-	duration = flag.Duration("e2e.duration", 0, "Duration of the chaos test. 0 skips the test.")
-	race     = flag.Bool("e2e.race", false, "Build the server with the race detector.")
+	faultCount = flag.Int("e2e.faults", 0, "Number of faults in each chaos test. 0 skips these tests.")
+	race       = flag.Bool("e2e.race", false, "Build the server with the race detector.")
 )
 
 // duramenBinary is the path of the server binary, which TestMain builds once for all tests.
@@ -30,8 +29,8 @@ func TestMain(m *testing.M) {
 		fmt.Println("e2e/cluster: skipped in short mode")
 		return
 	}
-	fmt.Printf("e2e/cluster: go test ./test/e2e/cluster -args -e2e.seed=%d -e2e.duration=%s -e2e.race=%t\n",
-		*seedFlag, *duration, *race)
+	fmt.Printf("e2e/cluster: TEST_SEED=%d go test ./test/e2e/cluster -args -e2e.faults=%d -e2e.race=%t\n",
+		testseed.Value(), *faultCount, *race)
 	var err error
 	if duramenBinary, err = process.Build(context.Background(), *race); err != nil {
 		fmt.Println(err)
@@ -40,22 +39,21 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m)
 }
 
-// newRand returns a random source derived from -e2e.seed and the test name. Each test has a
+// newRand returns a random source derived from TEST_SEED and the test name. Each test has a
 // separate source, so that tests do not affect each other's random choices.
 func newRand(t *testing.T) *rand.Rand {
 	var h uint64
 	for _, b := range []byte(t.Name()) {
 		h = h*31 + uint64(b)
 	}
-	return rand.New(rand.NewPCG(*seedFlag, h))
+	return rand.New(rand.NewPCG(testseed.Value(), h))
 }
 
 // enterNamespace calls RunInNamespace and passes the flags of this test binary on to the child
 // process.
 func enterNamespace(t *testing.T) bool {
 	t.Helper()
-	return RunInNamespace(t, "-e2e.seed="+fmt.Sprint(*seedFlag), "-e2e.duration="+duration.String(),
-		fmt.Sprintf("-e2e.race=%t", *race))
+	return RunInNamespace(t, fmt.Sprint("-e2e.faults=", *faultCount), fmt.Sprintf("-e2e.race=%t", *race))
 }
 
 const startTimeout = processtest.StartTimeout

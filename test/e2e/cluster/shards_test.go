@@ -4,19 +4,18 @@ import (
 	"fmt"
 	"path/filepath"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/internal/fsutil"
 )
 
-// TestChaosShardSizes changes a tenant's shard size under load for -e2e.duration, while ingesters
-// join, crash and leave. Each process has its own overrides file, so the processes disagree about
-// the size. No request may fail, although the tenant uses 80% of its series limit.
+// TestChaosShardSizes changes a tenant's shard size under load, while ingesters join, crash
+// -e2e.faults times and leave. Each process has its own overrides file, so the processes
+// disagree about the size. No request may fail, although the tenant uses 80% of its series limit.
 func TestChaosShardSizes(t *testing.T) {
-	if *duration == 0 {
-		t.Skip("requires -e2e.duration; run it with make chaos")
+	if *faultCount == 0 {
+		t.Skip("requires -e2e.faults")
 	}
 	dir := t.TempDir()
 	setSize := func(name string, size int) {
@@ -32,7 +31,7 @@ func TestChaosShardSizes(t *testing.T) {
 	s := newScenario(t, []string{"-limits.max-global-series-per-user=1000", "-limits.reload-period=100ms"},
 		members[:initial]...)
 	cfg := defaultLoad
-	cfg.Scrapes += 2 * int(*duration/cfg.Interval)
+	cfg.Scrapes += *faultCount * int(loadPerFault/cfg.Interval)
 	s.startLoad(cfg)
 	s.lenientPhase("warm-up", nil, 40, 20)
 	s.strictPhase("automatic shard", nil, 40, 20)
@@ -51,7 +50,7 @@ func TestChaosShardSizes(t *testing.T) {
 		s.strictPhase("shard sizes change", resize, 40, 20)
 	}
 	all := s.With("ingester")
-	for begin := time.Now(); time.Since(begin) < *duration; {
+	for range *faultCount {
 		n := all[rnd.IntN(len(all))]
 		s.strictPhase(n.Name+" is killed", func() { kill(n) }, 40, 20)
 		s.strictPhase("shard sizes change", resize, 40, 20)

@@ -192,14 +192,14 @@ func TestSplitQueriesMatchUnsplitQueries(t *testing.T) {
 	s.compare()
 }
 
-// TestChaosOfSplitQueries kills or freezes queriers during split queries for -e2e.duration. No query may fail.
+// TestChaosOfSplitQueries kills or freezes -e2e.faults queriers during split queries. No query may fail.
 func TestChaosOfSplitQueries(t *testing.T) {
-	if *duration == 0 {
-		t.Skip("requires -e2e.duration; run it with make chaos")
+	if *faultCount == 0 {
+		t.Skip("requires -e2e.faults")
 	}
 	rnd := newRand(t)
 	s := newSplitScenario(t, rnd)
-	for begin := time.Now(); time.Since(begin) < *duration; {
+	for range *faultCount {
 		victim := s.helpers[rnd.IntN(len(s.helpers))]
 		s.start = s.start.Truncate(splitInterval).Add(time.Duration(rnd.IntN(300)) * time.Second) // avoids the cache
 		switch rnd.IntN(3) {

@@ -23,6 +23,7 @@ import (
 	"github.com/duramendb/duramen/test/e2e/process"
 	"github.com/duramendb/duramen/test/faultproxy"
 	"github.com/duramendb/duramen/test/s3test"
+	"github.com/duramendb/duramen/test/testseed"
 )
 
 const (
@@ -52,7 +53,7 @@ type testEnv struct {
 func newTestEnv(t *testing.T) *testEnv {
 	t.Helper()
 	w := &testEnv{
-		t: t, rnd: rand.New(rand.NewPCG(*seedFlag, 1)), server: s3test.Start(t, s3test.Options{}),
+		t: t, rnd: rand.New(rand.NewPCG(testseed.Value(), 1)), server: s3test.Start(t, s3test.Options{}),
 		inputs: map[ulid.ULID]bool{}, dir: t.TempDir(),
 	}
 	w.bucketName = w.server.NewBucket(t)

@@ -110,15 +110,14 @@ func TestKillDuringCompaction(t *testing.T) {
 // TestChaos repeatedly kills the compactor after a random number of S3 requests, some of which
 // fail. Meanwhile, duplicates of the input blocks are uploaded. Query results must never change.
 func TestChaos(t *testing.T) {
-	if *duration == 0 {
-		t.Skip("requires -e2e.duration")
+	if *faultCount == 0 {
+		t.Skip("requires -e2e.faults")
 	}
 	w := newTestEnv(t)
 	want, err := w.queryAll(t.Context())
 	require.NoError(t, err)
 	stop := w.queryContinuously(want)
-	kills := 0
-	for begin := time.Now(); time.Since(begin) < *duration; kills++ {
+	for range *faultCount {
 		limit := w.rnd.IntN(150)
 		w.proxy.ClearFaults()
 		if w.rnd.IntN(2) == 0 {
@@ -143,6 +142,6 @@ func TestChaos(t *testing.T) {
 	output := w.awaitCompacted()
 	n, err := stop()
 	require.NoError(t, err)
-	t.Logf("%d queries while the compactor was killed %d times", n, kills)
+	t.Logf("%d queries while the compactor was killed %d times", n, *faultCount)
 	w.checkWithPromtool(output)
 }

@@ -37,8 +37,8 @@ func (w *testEnv) queryDays(days int) (results [][]string) {
 // TestChaosBorrowedJob lets three compactors work on one tenant, and kills one of them while a job runs on
 // a borrower. Each of the other two must complete at least a quarter of the jobs.
 func TestChaosBorrowedJob(t *testing.T) {
-	if *duration == 0 {
-		t.Skip("requires -e2e.duration")
+	if *faultCount == 0 {
+		t.Skip("requires -e2e.faults")
 	}
 	t.Run("borrower killed", func(t *testing.T) { killDuringBorrowedJob(t, false) })
 	t.Run("owner killed", func(t *testing.T) { killDuringBorrowedJob(t, true) })

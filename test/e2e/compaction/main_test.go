@@ -18,8 +18,7 @@ import (
 )
 
 var (
-	seedFlag = flag.Uint64("e2e.seed", testseed.Value(), "Seed for all random choices.")
-	duration = flag.Duration("e2e.duration", 0, "Duration of the chaos test. 0 skips the test.")
+	faultCount = flag.Int("e2e.faults", 0, "Number of faults in each chaos test. 0 skips these tests.")
 )
 
 // waitTimeout is a generous timeout for operations that normally take seconds.
@@ -33,8 +32,8 @@ func TestMain(m *testing.M) {
 		fmt.Println("e2e/compaction: skipped in short mode")
 		return
 	}
-	fmt.Printf("e2e/compaction: go test ./test/e2e/compaction -args -e2e.seed=%d -e2e.duration=%s\n",
-		*seedFlag, *duration)
+	fmt.Printf("e2e/compaction: TEST_SEED=%d go test ./test/e2e/compaction -args -e2e.faults=%d\n",
+		testseed.Value(), *faultCount)
 	var err error
 	if duramenBinary, err = process.Build(context.Background(), false); err != nil {
 		fmt.Println(err)

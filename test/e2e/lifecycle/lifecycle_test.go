@@ -173,20 +173,15 @@ func TestVisibilityWithConcurrentQueries(t *testing.T) {
 	}
 }
 
-// The flags have the same names as in package e2e, so that "make chaos" can pass the same arguments
-// to both.
-var (
-	seedFlag = flag.Uint64("e2e.seed", testseed.Value(),
-		"Seed of the first run against an S3 server. Later runs use consecutive seeds.")
-	duration = flag.Duration("e2e.duration", 0,
-		"How long to repeat runs against an S3 server. 0 performs two short runs.")
-)
+var faultCount = flag.Int("e2e.faults", 0,
+	"Number of fault sequences against an S3 server, with consecutive seeds. 0 runs two short sequences.")
 
 // TestVisibilityOnS3 is like TestVisibility, but uses a real S3 server behind a proxy that injects
 // all types of faults.
 func TestVisibilityOnS3(t *testing.T) {
-	if *duration > 0 {
-		for seed, end := *seedFlag, time.Now().Add(*duration); time.Now().Before(end); seed++ {
+	if *faultCount > 0 {
+		for i := range uint64(*faultCount) {
+			seed := testseed.Value() + i
 			t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) { runWithS3(t, seed, 120) })
 		}
 		return
@@ -194,7 +189,7 @@ func TestVisibilityOnS3(t *testing.T) {
 	for seed := range uint64(2) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			t.Parallel()
-			runWithS3(t, *seedFlag+seed, 50)
+			runWithS3(t, testseed.Value()+seed, 50)
 		})
 	}
 }

@@ -23,13 +23,13 @@ import (
 	"github.com/duramendb/duramen/test/e2e/client"
 	"github.com/duramendb/duramen/test/e2e/process"
 	"github.com/duramendb/duramen/test/e2e/processtest"
+	"github.com/duramendb/duramen/test/testseed"
 )
 
 var (
 	days  = flag.Float64("soak.days", 0, "Number of days to simulate. 0 skips the test.")
 	speed = flag.Int64("soak.speed", 170,
 		"Speed of the simulated clock relative to real time. Use a lower value on a busy machine.")
-	seed = flag.Uint64("soak.seed", 1, "Seed for all random choices.")
 	size = flag.Int("soak.series", 500, "Number of active series per tenant.")
 )
 
@@ -56,12 +56,12 @@ func TestSoak(t *testing.T) {
 	if *days == 0 {
 		t.Skip("requires -soak.days; run it with make soak")
 	}
-	t.Logf("-soak.days=%v -soak.speed=%d -soak.seed=%d -soak.series=%d", *days, *speed, *seed, *size)
+	t.Logf("TEST_SEED=%d -soak.days=%v -soak.speed=%d -soak.series=%d", testseed.Value(), *days, *speed, *size)
 	l := newSoakRun(t)
-	rnd := rand.New(rand.NewPCG(*seed, 1))
+	rnd := rand.New(rand.NewPCG(testseed.Value(), 1))
 	ctx, cancel := context.WithCancel(t.Context())
 	sent := make(chan error, 1)
-	go func() { sent <- l.send(ctx, rand.New(rand.NewPCG(*seed, 2))) }()
+	go func() { sent <- l.send(ctx, rand.New(rand.NewPCG(testseed.Value(), 2))) }()
 	defer func() { // Also stops the writer if the test fails early.
 		cancel()
 		<-sent
@@ -109,7 +109,7 @@ func newSoakRun(t *testing.T) *soakRun {
 	l := &soakRun{t: t, clock: fastClock{*speed, time.Now().Truncate(time.Second)}}
 	l.retention = [...]time.Duration{l.fractionOfRun(1. / 6), l.fractionOfRun(1. / 2), 10 * l.fractionOfRun(1)}
 	l.plan, err = loadplan.New(loadplan.Config{
-		Seed:       *seed,
+		Seed:       testseed.Value(),
 		Tenants:    []string{"short", "long", "doomed"},
 		Series:     *size,
 		PerRequest: 500,

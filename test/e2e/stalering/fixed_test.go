@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/test/e2e/cluster"
+	"github.com/duramendb/duramen/test/testseed"
 )
 
 // addPerZone adds one member with the given ordinal to each zone, on consecutive hosts starting at
@@ -29,7 +30,7 @@ func TestAddressReusedByOtherCluster(t *testing.T) {
 	if !enterNamespace(t) {
 		return
 	}
-	s := newScenario(t, 7, *seedFlag)
+	s := newScenario(t, 7, testseed.Value())
 	first, second := s.addCluster("first"), s.addCluster("second")
 	lost := first.addPerZone(0, 0)
 	first.start(lost...)
@@ -50,7 +51,7 @@ func TestAddressesExchanged(t *testing.T) {
 	if !enterNamespace(t) {
 		return
 	}
-	s := newScenario(t, 5, *seedFlag)
+	s := newScenario(t, 5, testseed.Value())
 	f := s.addCluster("first")
 	three, fourth := f.addPerZone(0, 0), f.addMember("a", 1, 3)
 	d := f.addMember("", 0, 4, "distributor")
@@ -80,7 +81,7 @@ func TestDuplicateInstanceName(t *testing.T) {
 	if !enterNamespace(t) {
 		return
 	}
-	s := newScenario(t, 4, *seedFlag)
+	s := newScenario(t, 4, testseed.Value())
 	f := s.addCluster("first")
 	three := f.addPerZone(0, 0)
 	f.start(three...)
@@ -110,7 +111,7 @@ func TestDiskRollback(t *testing.T) {
 	if !enterNamespace(t) {
 		return
 	}
-	s := newScenario(t, 3, *seedFlag)
+	s := newScenario(t, 3, testseed.Value())
 	f := s.addCluster("first")
 	three := f.addPerZone(0, 0)
 	f.start(three...)
@@ -133,7 +134,7 @@ func TestDiskLostBeforeHeartbeat(t *testing.T) {
 	if !enterNamespace(t) {
 		return
 	}
-	s := newScenario(t, 3, *seedFlag)
+	s := newScenario(t, 3, testseed.Value())
 	f := s.addCluster("first", "-memberlist.heartbeat-interval=5s", "-ring.heartbeat-timeout=20s")
 	three := f.addPerZone(0, 0)
 	f.launch(three...)
@@ -155,7 +156,7 @@ func TestQuerierWithoutGossip(t *testing.T) {
 	if !enterNamespace(t) {
 		return
 	}
-	s := newScenario(t, 7, *seedFlag)
+	s := newScenario(t, 7, testseed.Value())
 	f := s.addCluster("first")
 	three, q := f.addPerZone(0, 0), f.addMember("", 0, 6, "querier", "store-gateway")
 	f.start(append(slices.Clone(three), q)...)
@@ -184,7 +185,7 @@ func TestZoneReturnsAfterLongPartition(t *testing.T) {
 	if !enterNamespace(t) {
 		return
 	}
-	s := newScenario(t, 6, *seedFlag)
+	s := newScenario(t, 6, testseed.Value())
 	f := s.addCluster("first", "-memberlist.rejoin-interval=20s")
 	three, q := f.addPerZone(0, 0), f.addMember("", 0, 3, "querier", "store-gateway")
 	f.start(append(slices.Clone(three), q)...)
@@ -210,7 +211,7 @@ func TestPartitionedStartupMerges(t *testing.T) {
 	if !enterNamespace(t) {
 		return
 	}
-	s := newScenario(t, 6, *seedFlag)
+	s := newScenario(t, 6, testseed.Value())
 	f := s.addCluster("first")
 	var near, far []*cluster.Node
 	for i, zone := range zones {

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/duramendb/duramen/test/e2e/cluster"
+	"github.com/duramendb/duramen/test/testseed"
 )
 
 // TestDistributorCutOffWithForgottenIngester cuts a distributor and an ingester off from gossip, and
@@ -16,7 +17,7 @@ func TestDistributorCutOffWithForgottenIngester(t *testing.T) {
 	if !enterNamespace(t) {
 		return
 	}
-	s := newScenario(t, 5, *seedFlag)
+	s := newScenario(t, 5, testseed.Value())
 	f := s.addCluster("first")
 	three := f.addPerZone(0, 0)
 	a, b, c := three[0], three[1], three[2]

@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/test/testseed"
 )
 
 // TestWALRemoved removes the WAL of one ingester after another zone has missed samples. Queries
@@ -15,7 +17,7 @@ func TestWALRemoved(t *testing.T) {
 	if !enterNamespace(t) {
 		return
 	}
-	s := newScenario(t, 3, *seedFlag)
+	s := newScenario(t, 3, testseed.Value())
 	f := s.addCluster("first")
 	three := f.addPerZone(0, 0)
 	b, c := three[1], three[2]

@@ -12,13 +12,10 @@ import (
 
 	"github.com/duramendb/duramen/test/e2e/cluster"
 	"github.com/duramendb/duramen/test/e2e/process"
-	"github.com/duramendb/duramen/test/testseed"
 )
 
 var (
-	seedFlag = flag.Uint64("e2e.seed", testseed.Value(),
-		"Seed of the first random scenario. Later scenarios use consecutive seeds.")
-	scenarioCount = flag.Int("e2e.stories", 0, "Number of random scenarios to run.")
+	scenarioCount = flag.Int("e2e.stories", 0, "Number of random scenarios, with consecutive seeds from TEST_SEED.")
 	keep          = flag.String("e2e.keep", "", "Directory in which to keep the logs and data of all members.")
 )
 
@@ -53,6 +50,5 @@ func enterNamespace(t *testing.T) bool {
 	if !cluster.InNamespace() {
 		t.Parallel()
 	}
-	return cluster.RunInNamespace(t, "-e2e.seed="+strconv.FormatUint(*seedFlag, 10),
-		"-e2e.stories="+strconv.Itoa(*scenarioCount), "-e2e.keep="+*keep)
+	return cluster.RunInNamespace(t, "-e2e.stories="+strconv.Itoa(*scenarioCount), "-e2e.keep="+*keep)
 }

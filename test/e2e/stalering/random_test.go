@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/test/e2e/cluster"
+	"github.com/duramendb/duramen/test/testseed"
 )
 
 // TestRandomScenarios combines the faults of the fixed scenarios in random order, including
@@ -22,7 +23,7 @@ func TestRandomScenarios(t *testing.T) {
 		t.Skip("requires -e2e.stories; run it with make chaos")
 	}
 	for i := range *scenarioCount {
-		seed := *seedFlag + uint64(i)
+		seed := testseed.Value() + uint64(i)
 		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {
 			if enterNamespace(t) {
 				newRandomScenario(newScenario(t, 20, seed)).run()
