@@ -18,6 +18,7 @@ import (
 	"github.com/duramendb/duramen/compactor/lending"
 	"github.com/duramendb/duramen/compactor/merge"
 	"github.com/duramendb/duramen/internal/grpcpool"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 // newLendingPair returns the owner of tenant "acme", which has no workers, and a running peer. setup
@@ -37,7 +38,7 @@ func newLendingPair(t *testing.T, setup func(peer *fixture)) (owner, peer *fixtu
 	go func() { _ = server.Serve(listener) }()
 	t.Cleanup(server.Stop)
 	peer.start()
-	eventually(t, func() bool { return peer.idleWorkers[rangePool].Load() == 1 })
+	poll.Until(t, func() bool { return peer.idleWorkers[rangePool].Load() == 1 }, time.Minute, 5*time.Millisecond)
 
 	conns, err := grpcpool.New(grpcpool.Config{SilenceTimeout: 10 * time.Second}, nil,
 		slog.New(slog.DiscardHandler), nil)
@@ -49,11 +50,6 @@ func newLendingPair(t *testing.T, setup func(peer *fixture)) (owner, peer *fixtu
 	return owner, peer
 }
 
-func eventually(t *testing.T, condition func() bool) {
-	t.Helper()
-	require.Eventually(t, condition, time.Minute, 5*time.Millisecond)
-}
-
 // startLentJob plans one job and assigns it to the peer.
 func (w *fixture) startLentJob() (*jobRun, pool) {
 	w.ship("acme", 3, 5, weeksAgo(3))
@@ -61,7 +57,8 @@ func (w *fixture) startLentJob() (*jobRun, pool) {
 	require.NoError(w.t, err)
 	p := poolOf(&w.tenant("acme").jobs[0])
 	var loan *lending.Loan
-	eventually(w.t, func() bool { loan = w.reserve(w.t.Context(), p); return loan != nil })
+	poll.Until(w.t, func() bool { loan = w.reserve(w.t.Context(), p); return loan != nil },
+		time.Minute, 5*time.Millisecond)
 	w.t.Cleanup(loan.Close)
 	a, _, _ := w.take(p, loan)
 	require.NotNil(w.t, a)
@@ -103,7 +100,8 @@ func TestLentJobReportsProgressAndCanBeStopped(t *testing.T) {
 	a, p := owner.startLentJob()
 	result := make(chan error, 1)
 	go func() { result <- owner.runJob(t.Context(), a) }()
-	eventually(t, func() bool { return owner.status("acme").Running[0].Progress.BytesRead == 7 })
+	poll.Until(t, func() bool { return owner.status("acme").Running[0].Progress.BytesRead == 7 },
+		time.Minute, 5*time.Millisecond)
 	require.Equal(t, "peer", owner.status("acme").Running[0].Peer)
 	require.Nil(t, owner.reserve(t.Context(), p), "a busy peer must reject jobs")
 

@@ -23,6 +23,7 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/seriesrpc"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 // The client must return the same data as the source for any blocks, number of members and reading
@@ -115,12 +116,12 @@ func TestSmallSelectReadsAhead(t *testing.T) {
 		session := startClient(t, member).Session("t", blockList(2), 0, 1<<40)
 		_, err := session.Select(t.Context(), &storage.SelectHints{End: 1 << 40, Func: fn}, nameMatcher())
 		require.NoError(t, err)
-		eventually(t, "the server must send its chunks and wait for a command", func() bool {
+		poll.Until(t, func() bool {
 			_, chunks, _, _ := source.counts()
 			source.mu.Lock()
 			defer source.mu.Unlock()
 			return source.yields > 0 && chunks == want
-		})
+		}, 20*time.Second, time.Millisecond, "the server must send its chunks and wait for a command")
 		require.NoError(t, session.Close())
 	}
 }
@@ -133,11 +134,11 @@ func TestSelectWithManyChunksDoesNotReadAhead(t *testing.T) {
 	defer session.Close()
 	sets, err := session.Select(t.Context(), nil, nameMatcher())
 	require.NoError(t, err)
-	eventually(t, "the server must wait for the client", func() bool {
+	poll.Until(t, func() bool {
 		source.mu.Lock()
 		defer source.mu.Unlock()
 		return source.yields > 0
-	})
+	}, 20*time.Second, time.Millisecond, "the server must wait for the client")
 	_, chunks, _, _ := source.counts()
 	require.Zero(t, chunks)
 
@@ -159,11 +160,11 @@ func TestUnreadSelectIsBoundedByFlowControl(t *testing.T) {
 	session := c.Session("t", blockList(1), 0, 1<<40)
 	sets, err := session.Select(t.Context(), nil, nameMatcher())
 	require.NoError(t, err)
-	eventually(t, "the server must release its memory", func() bool {
+	poll.Until(t, func() bool {
 		source.mu.Lock()
 		defer source.mu.Unlock()
 		return source.yields > 0
-	})
+	}, 20*time.Second, time.Millisecond, "the server must release its memory")
 	for range 100 { // Further series arrive as they are read.
 		require.True(t, sets[0].Next())
 	}
@@ -192,11 +193,11 @@ func TestSlowReaderIsBoundedByFlowControl(t *testing.T) {
 			require.Len(t, s.chunks, 4)
 		}
 	}
-	eventually(t, "the blocked server must yield", func() bool {
+	poll.Until(t, func() bool {
 		source.mu.Lock()
 		defer source.mu.Unlock()
 		return source.yields > 0
-	})
+	}, 20*time.Second, time.Millisecond, "the blocked server must yield")
 	_, _, bytes, _ := source.counts()
 	require.LessOrEqual(t, bytes, 20*3*4*size+wireBytes)
 	got, err := readOneByOne(sets) // The remaining series must be complete.
@@ -314,7 +315,8 @@ func TestFailoverOnUnreachableMember(t *testing.T) {
 	require.ErrorContains(t, err, "of tenant t: all store-gateways failed")
 	require.NotErrorIs(t, err, reader.ErrGone)
 	a.listen(t, a.Address)
-	eventually(t, "the restarted member must be used again", func() bool { return queryAll() == nil })
+	poll.Until(t, func() bool { return queryAll() == nil }, 20*time.Second, time.Millisecond,
+		"the restarted member must be used again")
 }
 
 // If a member cannot reach the bucket, each other member is tried at most once.
@@ -538,10 +540,10 @@ func TestCancellationReachesServer(t *testing.T) {
 						err)
 				}
 				require.NoError(t, session.Close())
-				eventually(t, "the server's session is closed", func() bool {
+				poll.Until(t, func() bool {
 					_, _, _, open := source.counts()
 					return open == 0
-				})
+				}, 20*time.Second, time.Millisecond, "the server's session is closed")
 			})
 		}
 	}

@@ -597,12 +597,6 @@ func seeded(t *testing.T) *rand.Rand {
 	return rand.New(rand.NewPCG(seed, 1))
 }
 
-// eventually waits until ok returns true.
-func eventually(t *testing.T, msg string, ok func() bool) {
-	t.Helper()
-	require.Eventually(t, ok, 20*time.Second, time.Millisecond, msg)
-}
-
 var errBucketUnavailable = errkind.New(errkind.Unavailable, "bucket is unavailable")
 
 func requireKind(t *testing.T, err error, want errkind.Kind) {

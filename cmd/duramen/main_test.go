@@ -19,6 +19,8 @@ import (
 	"github.com/prometheus/prometheus/prompb"
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
+
+	"github.com/duramendb/duramen/test/poll"
 )
 
 // TestMain runs main instead of the tests if BE_DURAMEN is set. Tests use this to start the test
@@ -56,7 +58,7 @@ func waitReady(t *testing.T, log string) string {
 	t.Helper()
 	var url string
 	client := &http.Client{Transport: &http.Transport{DisableKeepAlives: true}, Timeout: time.Second}
-	require.Eventually(t, func() bool {
+	poll.Until(t, func() bool {
 		match := listening.FindStringSubmatch(readFile(t, log))
 		if match == nil {
 			return false

@@ -18,6 +18,7 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/rpcframe"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 // runRemoteAndLocal runs a test against an ingester over gRPC and against an ingester in the same
@@ -150,7 +151,8 @@ func TestQueuedSectionsAreCombined(t *testing.T) {
 		defer open()
 		before, _ := gate.counts()
 		held := sendBatch(t.Context(), s, "a", refBatch(first, at+1))
-		waitFor(t, "the push is blocked in the gate", func() bool { _, inside := gate.counts(); return inside == 1 })
+		poll.Until(t, func() bool { _, inside := gate.counts(); return inside == 1 },
+			20*time.Second, 2*time.Millisecond, "the push is blocked in the gate")
 
 		var all []*sendResult
 		for n := range 10 {
@@ -164,7 +166,8 @@ func TestQueuedSectionsAreCombined(t *testing.T) {
 			all = append(all, sendBatch(t.Context(), s, "a", b))
 		}
 		require.False(t, held.isDone())
-		waitFor(t, "all have arrived", func() bool { return gate.waiting() == 10 })
+		poll.Until(t, func() bool { return gate.waiting() == 10 }, 20*time.Second, 2*time.Millisecond,
+			"all have arrived")
 		open()
 		for n, v := range all {
 			r, err := v.wait(t)
@@ -233,15 +236,16 @@ func TestReferencesOfAnotherEpochAreStale(t *testing.T) {
 	r, err := sendBatch(t.Context(), p, "a", labeledBatch("m", 3, at)).wait(t)
 	require.NoError(t, err)
 	first.stop()
-	waitFor(t, "the peer is marked as failing", func() bool {
+	poll.Until(t, func() bool {
 		_, err := sendBatch(t.Context(), p, "a", refBatch(r, at+1)).wait(t)
 		require.Equal(t, errkind.Unavailable, errkind.Of(err))
 		return p.client.conns.Failing(p.address)
-	})
+	}, 20*time.Second, 2*time.Millisecond, "the peer is marked as failing")
 
 	again := newIngester(t, false)
 	servePushes(t, again, 0, first.address)
-	waitFor(t, "the peer is back", func() bool { return !p.client.conns.Failing(p.address) })
+	poll.Until(t, func() bool { return !p.client.conns.Failing(p.address) }, 20*time.Second, 2*time.Millisecond,
+		"the peer is back")
 	stale, err := sendBatch(t.Context(), p, "a", refBatch(r, at+1)).wait(t)
 	require.NoError(t, err)
 	require.Equal(t, []int{0, 1, 2}, stale.Stale)
@@ -345,7 +349,8 @@ func TestQueueTimeCountsAgainstDeadline(t *testing.T) {
 	require.NoError(t, server.server.buffer.Acquire(t.Context(), 1<<20))
 	frame = rawFrame(t.Context(), 0, labeledBatch("m", 1, testStartMillis()))
 	require.NoError(t, rawStream(t, pushClient(t).Peer(server.address, "")).SendMsg(&frame))
-	waitFor(t, "the section waits for buffer space", func() bool { return !server.server.buffer.TryAcquire(0) })
+	poll.Until(t, func() bool { return !server.server.buffer.TryAcquire(0) }, 20*time.Second, 2*time.Millisecond,
+		"the section waits for buffer space")
 	waited := time.Now()
 	server.server.buffer.Release(1 << 20)
 	require.LessOrEqual(t, (<-until).Sub(waited), time.Minute)
@@ -366,13 +371,15 @@ func TestBatchThatRequiresStartTimestampsFailsAlone(t *testing.T) {
 	runRemoteAndLocal(t, func(t *testing.T, s sender, gate *pushGate) {
 		open := gate.close()
 		first := sendBatch(t.Context(), s, "a", labeledBatch("first", 1, testStartMillis()))
-		waitFor(t, "the first push", func() bool { _, inside := gate.counts(); return inside == 1 })
+		poll.Until(t, func() bool { _, inside := gate.counts(); return inside == 1 },
+			20*time.Second, 2*time.Millisecond, "the first push")
 
 		b := labeledBatch("delta", 1, testStartMillis())
 		b.RequiresStartTimestamps = true
 		delta := sendBatch(t.Context(), s, "a", b)
 		plain := sendBatch(t.Context(), s, "a", labeledBatch("plain", 1, testStartMillis()))
-		waitFor(t, "two queued batches", func() bool { return gate.waiting() == 2 })
+		poll.Until(t, func() bool { return gate.waiting() == 2 }, 20*time.Second, 2*time.Millisecond,
+			"two queued batches")
 		open()
 
 		_, err := delta.wait(t)

@@ -22,6 +22,7 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/rpcframe"
 	"github.com/duramendb/duramen/test/faultproxy"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 // TestBrokenConnectionFailsPendingSectionsOnce also checks that the next section uses a new
@@ -41,11 +42,11 @@ func TestBrokenConnectionFailsPendingSectionsOnce(t *testing.T) {
 			all = append(all,
 				sendBatch(t.Context(), p, fmt.Sprint("t", n%5), labeledBatch("m", 5, at+int64(100*round+n))))
 		}
-		waitFor(t, "all sections are sent and a push is running", func() bool {
+		poll.Until(t, func() bool {
 			_, inside := server.gate.counts()
 			waiting, _ := unsent(p)
 			return inside > 0 && waiting == 0
-		})
+		}, 20*time.Second, 2*time.Millisecond, "all sections are sent and a push is running")
 		cable.Cut()
 		for _, v := range all {
 			_, err := v.wait(t)
@@ -53,10 +54,10 @@ func TestBrokenConnectionFailsPendingSectionsOnce(t *testing.T) {
 			require.ErrorContains(t, err, cable.Address())
 		}
 		open()
-		waitFor(t, "a section passes again", func() bool {
+		poll.Until(t, func() bool {
 			_, err := sendBatch(t.Context(), p, "a", labeledBatch("m", 1, at+int64(round)+1)).wait(t)
 			return err == nil
-		})
+		}, 20*time.Second, 2*time.Millisecond, "a section passes again")
 		for _, v := range all {
 			_, _ = v.wait(t) // wait checks that the callback still ran only once.
 		}
@@ -100,7 +101,8 @@ func TestUnresponsivePeerIsDetected(t *testing.T) {
 	require.ErrorIs(t, err, errUnreachable)
 
 	cable.Resume()
-	waitFor(t, "the peer recovers without a push", func() bool { return !p.client.conns.Failing(p.address) })
+	poll.Until(t, func() bool { return !p.client.conns.Failing(p.address) }, 20*time.Second, 2*time.Millisecond,
+		"the peer recovers without a push")
 	_, err = sendBatch(t.Context(), p, "a", labeledBatch("m", 1, at+2)).wait(t)
 	require.NoError(t, err)
 }
@@ -121,7 +123,8 @@ func TestSlowIngesterAppliesBackpressure(t *testing.T) {
 	for range 60 {
 		all = append(all, sendBatch(t.Context(), p, "a", large))
 	}
-	waitFor(t, "the buffer fills", func() bool { return testutil.ToFloat64(server.server.buffered) > 900<<10 })
+	poll.Until(t, func() bool { return testutil.ToFloat64(server.server.buffered) > 900<<10 },
+		20*time.Second, 2*time.Millisecond, "the buffer fills")
 	require.Never(t, func() bool { return testutil.ToFloat64(server.server.buffered) > 1<<20 },
 		50*time.Millisecond, 5*time.Millisecond)
 	require.False(t, p.client.conns.Failing(p.address), "a slow peer must not be marked as failing")
@@ -133,7 +136,8 @@ func TestSlowIngesterAppliesBackpressure(t *testing.T) {
 	metadata, err := i.Metadata(t.Context(), "a", "m")
 	require.NoError(t, err)
 	require.Len(t, metadata, 1)
-	waitFor(t, "the buffer is released", func() bool { return testutil.ToFloat64(server.server.buffered) == 0 })
+	poll.Until(t, func() bool { return testutil.ToFloat64(server.server.buffered) == 0 },
+		20*time.Second, 2*time.Millisecond, "the buffer is released")
 }
 
 // TestStalledClientDoesNotBlockOtherClients checks that the server stops reading from a client that
@@ -162,15 +166,15 @@ func TestStalledClientDoesNotBlockOtherClients(t *testing.T) {
 	for n := range int64(10) {
 		send()
 		if n < 2 { // gRPC accepts the first response regardless of its size and blocks on the second.
-			waitFor(t, "the response is queued", func() bool {
+			poll.Until(t, func() bool {
 				return rejected.Load() == n+1 && testutil.ToFloat64(server.server.buffered) == 0
-			})
+			}, 20*time.Second, 2*time.Millisecond, "the response is queued")
 		}
 	}
-	waitFor(t, "another client can push", func() bool { // A push fails if it is combined with a rejected section.
+	poll.Until(t, func() bool { // A push fails if it is combined with a rejected section.
 		_, err := sendBatch(t.Context(), p, "a", labeledBatch("m", 1, testStartMillis())).wait(t)
 		return err == nil
-	})
+	}, 20*time.Second, 2*time.Millisecond, "another client can push")
 	require.Never(t, func() bool { return rejected.Load() > 3 }, 50*time.Millisecond, 5*time.Millisecond)
 	for range 10 {
 		require.NoError(t, s.RecvMsg(new(rpcframe.Frame)))
@@ -196,9 +200,9 @@ func TestExpiredSectionsAreNotSent(t *testing.T) {
 	for range 100 {
 		late = append(late, sendBatch(ctx, p, "a", large("late")))
 	}
-	waitFor(t, "the server's buffer is full", func() bool {
+	poll.Until(t, func() bool {
 		return testutil.ToFloat64(server.server.buffered) > 900<<10
-	})
+	}, 20*time.Second, 2*time.Millisecond, "the server's buffer is full")
 	waiting, _ := unsent(p)
 	require.Positive(t, waiting)
 	cancel()
@@ -235,7 +239,8 @@ func TestBadSectionDoesNotFailCombinedPush(t *testing.T) {
 		defer open()
 		at := testStartMillis()
 		held := sendBatch(t.Context(), s, "a", labeledBatch("first", 1, at))
-		waitFor(t, "the push is blocked in the gate", func() bool { _, inside := gate.counts(); return inside == 1 })
+		poll.Until(t, func() bool { _, inside := gate.counts(); return inside == 1 },
+			20*time.Second, 2*time.Millisecond, "the push is blocked in the gate")
 		gate.failing(func(_ string, b *ingesterapi.Batch) error {
 			for i := range b.Series {
 				if b.Series[i].Labels.Get("poison") != "" {
@@ -338,21 +343,21 @@ func TestDrainCompletesReceivedSections(t *testing.T) {
 	for n := range 10 {
 		all = append(all, sendBatch(t.Context(), p, "a", labeledBatch("m", 2, at+int64(n))))
 	}
-	waitFor(t, "all have arrived", func() bool {
+	poll.Until(t, func() bool {
 		_, inside := server.gate.counts()
 		return inside == 1 && server.gate.series[0]/2+server.gate.waiting() == 10
-	})
+	}, 20*time.Second, 2*time.Millisecond, "all have arrived")
 	server.server.Drain()
 	open()
 	for _, v := range all {
 		_, err := v.wait(t)
 		require.NoError(t, err)
 	}
-	waitFor(t, "new sections are rejected", func() bool {
+	poll.Until(t, func() bool {
 		_, err := sendBatch(t.Context(), p, "b", labeledBatch("m", 2, at)).wait(t)
 		require.Equal(t, errkind.Unavailable, errkind.Of(err))
 		return strings.Contains(err.Error(), "shutting down")
-	})
+	}, 20*time.Second, 2*time.Millisecond, "new sections are rejected")
 	stopped := make(chan struct{})
 	go func() {
 		server.grpc.GracefulStop()
@@ -399,11 +404,11 @@ func TestIdleStreamIsClosed(t *testing.T) {
 	for range 3 {
 		_, err := sendBatch(t.Context(), p, "a", labeledBatch("m", 2, at)).wait(t)
 		require.NoError(t, err)
-		waitFor(t, "the stream is closed", func() bool {
+		poll.Until(t, func() bool {
 			p.mu.Lock()
 			defer p.mu.Unlock()
 			return p.stream == nil
-		})
+		}, 20*time.Second, 2*time.Millisecond, "the stream is closed")
 	}
 	c.working.Wait()
 }
@@ -435,12 +440,14 @@ func TestExpiredSectionsAreNotStored(t *testing.T) {
 		defer open()
 		at := testStartMillis()
 		held := sendBatch(t.Context(), s, "a", labeledBatch("m", 1, at))
-		waitFor(t, "the push is blocked in the gate", func() bool { _, inside := gate.counts(); return inside == 1 })
+		poll.Until(t, func() bool { _, inside := gate.counts(); return inside == 1 },
+			20*time.Second, 2*time.Millisecond, "the push is blocked in the gate")
 		const timeout = 30 * time.Millisecond
 		ctx, cancel := context.WithTimeout(t.Context(), timeout)
 		defer cancel()
 		late := sendBatch(deadlineOnly{ctx}, s, "a", labeledBatch("late", 1, at))
-		waitFor(t, "the push is queued", func() bool { return gate.waiting() == 1 })
+		poll.Until(t, func() bool { return gate.waiting() == 1 }, 20*time.Second, 2*time.Millisecond,
+			"the push is queued")
 		<-time.After(timeout + time.Millisecond) // The server rounds the timeout up and starts it on arrival.
 		open()
 		_, err := held.wait(t)

@@ -296,12 +296,6 @@ func contents(t testing.TB, i *ingester.Ingester, tenantID string) map[string][]
 	return out
 }
 
-// waitFor fails the test unless cond becomes true within 20 seconds.
-func waitFor(t testing.TB, description string, cond func() bool) {
-	t.Helper()
-	require.Eventually(t, cond, 20*time.Second, 2*time.Millisecond, description)
-}
-
 func ingesterOf(t testing.TB, gate *pushGate) *ingester.Ingester {
 	t.Helper()
 	i, ok := gate.Pusher.(*ingester.Ingester)

@@ -25,6 +25,7 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/rpcframe"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 // requireUnreachable asserts that err reports an unreachable ingester.
@@ -184,7 +185,7 @@ func fillExtras(t testing.TB, i *ingester.Ingester) {
 			Family: fmt.Sprintf("x%d", n), Type: "counter", Help: "help of \xff", Unit: "seconds",
 		})
 	}
-	require.Eventually(t, func() bool { // Exemplars can be dropped during a head compaction.
+	poll.Until(t, func() bool { // Exemplars can be dropped during a head compaction.
 		return push(t, i, b).Exemplars == 120
 	}, 10*time.Second, time.Millisecond)
 }

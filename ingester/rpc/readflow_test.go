@@ -18,6 +18,7 @@ import (
 	"github.com/duramendb/duramen/internal/admission"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 // TestClosingSelectionEndsCall checks that the ingester's querier is closed and that the client
@@ -34,7 +35,7 @@ func TestClosingSelectionEndsCall(t *testing.T) {
 	}
 	require.Error(t, s.Series.Err())
 	require.NotErrorIs(t, s.Series.Err(), ingesterapi.ErrUnreachable)
-	require.Eventually(t, func() bool { return counted.open() == 0 }, 10*time.Second, time.Millisecond)
+	poll.Until(t, func() bool { return counted.open() == 0 }, 10*time.Second, time.Millisecond)
 
 	ctx, cancel := context.WithCancel(t.Context())
 	s, err = w.Select(ctx, "a", everything, 0, math.MaxInt64, nil, anyName())
@@ -43,7 +44,7 @@ func TestClosingSelectionEndsCall(t *testing.T) {
 	for s.Series.Next() {
 	}
 	require.ErrorIs(t, s.Series.Err(), context.Canceled)
-	require.Eventually(t, func() bool { return counted.open() == 0 }, 10*time.Second, time.Millisecond)
+	poll.Until(t, func() bool { return counted.open() == 0 }, 10*time.Second, time.Millisecond)
 }
 
 // countedIngester counts open queriers and the series that were read.
@@ -137,7 +138,7 @@ func TestStalledReaderIsDisconnected(t *testing.T) {
 	require.NoError(t, err)
 	defer s.Close()
 	require.True(t, s.Series.Next())
-	require.Eventually(t, func() bool { return counted.open() == 0 }, 20*time.Second, time.Millisecond,
+	poll.Until(t, func() bool { return counted.open() == 0 }, 20*time.Second, time.Millisecond,
 		"the querier must be closed so that head compaction can proceed")
 	require.Less(t, counted.read(), all*3/4)
 	require.InDelta(t, 1, w.counterSum(t, "duramen_ingester_server_read_stalled_total"), 0)
@@ -200,7 +201,7 @@ func TestConcurrentReadsAreLimited(t *testing.T) {
 	require.Positive(t, errkind.RetryAfter(err))
 	close(held.leave)
 	work.Wait()
-	require.Eventually(t, func() bool {
+	poll.Until(t, func() bool {
 		_, err := w.UserStats(t.Context(), "b")
 		return err == nil
 	}, 10*time.Second, time.Millisecond)

@@ -12,6 +12,7 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/test/faketime"
 	"github.com/duramendb/duramen/test/faultproxy"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 // TestStoppedServerIsUnreachable covers a server that stops during a response, and later calls to
@@ -67,7 +68,7 @@ func TestUnresponsiveIngesterIsUnreachable(t *testing.T) {
 	_, err = r.Plan(t.Context(), "a", everything, 0, 1)
 	requireUnreachable(t, err)
 	cable.Resume()
-	require.Eventually(t, func() bool {
+	poll.Until(t, func() bool {
 		_, err = r.Plan(t.Context(), "a", everything, 0, 1)
 		return err == nil
 	}, 10*time.Second, time.Millisecond)

@@ -14,6 +14,7 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/tracing"
+	"github.com/duramendb/duramen/test/poll"
 	"github.com/duramendb/duramen/test/tracecollector"
 )
 
@@ -91,13 +92,15 @@ func TestTracesCrossToIngesters(t *testing.T) {
 
 			open := gate.close()
 			waits := send(t.Context(), "first")
-			waitFor(t, "a push waits", func() bool { _, inside := gate.counts(); return inside == 1 })
+			poll.Until(t, func() bool { _, inside := gate.counts(); return inside == 1 },
+				20*time.Second, 2*time.Millisecond, "a push waits")
 			ctx, one := r.begin()
 			v1 := send(ctx, "one")
 			ctx, two := r.begin()
 			v2 := send(ctx, "two")
 			v3 := send(t.Context(), "three")
-			waitFor(t, "sections wait together", func() bool { return gate.waiting() == 3 })
+			poll.Until(t, func() bool { return gate.waiting() == 3 }, 20*time.Second, 2*time.Millisecond,
+				"sections wait together")
 			open()
 			for _, v := range []*sendResult{waits, v1, v2, v3} {
 				_, err := v.wait(t)

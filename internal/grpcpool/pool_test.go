@@ -24,6 +24,7 @@ import (
 	"github.com/duramendb/duramen/internal/tlsfiles"
 	"github.com/duramendb/duramen/test/certtest"
 	"github.com/duramendb/duramen/test/faultproxy"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -125,11 +126,6 @@ func exchange(stream grpc.ClientStream) error {
 	return nil
 }
 
-func eventually(t *testing.T, description string, cond func() bool) {
-	t.Helper()
-	require.Eventually(t, cond, 10*time.Second, 5*time.Millisecond, description)
-}
-
 func TestOneConnectionServesAllCalls(t *testing.T) {
 	e := startEcho(t, insecure.NewCredentials())
 	p := newPool(t, Config{})
@@ -138,9 +134,9 @@ func TestOneConnectionServesAllCalls(t *testing.T) {
 		require.NoError(t, call(p, e.address))
 	}
 	// The state can change after the first calls have returned.
-	eventually(t, "the connection is ready", func() bool {
+	poll.Until(t, func() bool {
 		return p.State(e.address) == "ready" && testutil.ToFloat64(p.metrics.connects) > 0
-	})
+	}, 10*time.Second, 5*time.Millisecond, "the connection is ready")
 	require.False(t, p.Failing(e.address))
 	require.Equal(t, 1.0, testutil.ToFloat64(p.metrics.connects))
 	require.Positive(t, testutil.ToFloat64(p.metrics.sent))
@@ -152,15 +148,16 @@ func TestUnreachablePeerFailsFastAndRecovers(t *testing.T) {
 	p := newPool(t, Config{})
 	require.NoError(t, call(p, e.address))
 	e.stop()
-	eventually(t, "a failed call marks the peer as failing", func() bool {
+	poll.Until(t, func() bool {
 		_ = call(p, e.address)
 		return p.Failing(e.address)
-	})
+	}, 10*time.Second, 5*time.Millisecond, "a failed call marks the peer as failing")
 	require.Equal(t, "failing", p.State(e.address))
 	require.ErrorIs(t, call(p, e.address), ErrFailing)
 	require.Equal(t, 1.0, testutil.ToFloat64(p.metrics.failing))
 	e.start()
-	eventually(t, "the peer recovers without a call", func() bool { return !p.Failing(e.address) })
+	poll.Until(t, func() bool { return !p.Failing(e.address) }, 10*time.Second, 5*time.Millisecond,
+		"the peer recovers without a call")
 	require.NoError(t, call(p, e.address))
 	require.Zero(t, testutil.ToFloat64(p.metrics.failing))
 }
@@ -188,7 +185,7 @@ func TestUnresponsivePeerFailsOpenCalls(t *testing.T) {
 	require.True(t, p.Failing(address), "the peer must stay failing while it is unresponsive")
 
 	cable.Resume()
-	eventually(t, "the peer recovers", func() bool { return !p.Failing(address) })
+	poll.Until(t, func() bool { return !p.Failing(address) }, 10*time.Second, 5*time.Millisecond, "the peer recovers")
 	require.NoError(t, call(p, address))
 }
 
@@ -206,9 +203,9 @@ func TestSlowResponseDoesNotTimeOut(t *testing.T) {
 	require.NoError(t, exchange(stream))
 	passed := cable.BytesForwarded()
 	began := time.Now()
-	eventually(t, "probes pass", func() bool {
+	poll.Until(t, func() bool {
 		return cable.BytesForwarded() > passed+100 && time.Since(began) > 3*p.cfg.SilenceTimeout
-	})
+	}, 10*time.Second, 5*time.Millisecond, "probes pass")
 	require.NoError(t, exchange(stream))
 	require.False(t, c.Failing())
 	require.Zero(t, testutil.ToFloat64(p.metrics.silences))
@@ -223,14 +220,15 @@ func TestIdlePeerIsProbedOnlyAfterReset(t *testing.T) {
 	require.NoError(t, call(p, cable.Address()))
 	cable.Pause()
 	began := time.Now()
-	eventually(t, "time passes", func() bool { return time.Since(began) > 4*p.cfg.SilenceTimeout })
+	poll.Until(t, func() bool { return time.Since(began) > 4*p.cfg.SilenceTimeout }, 10*time.Second, 5*time.Millisecond,
+		"time passes")
 	require.False(t, p.Failing(cable.Address()))
 	// A pause of this process restarts the silence timeout, so a single probe can end without a result.
 	// Repeated calls must not postpone the detection.
-	eventually(t, "Reset probes the peer", func() bool {
+	poll.Until(t, func() bool {
 		p.Reset(cable.Address())
 		return p.Failing(cable.Address())
-	})
+	}, 10*time.Second, 5*time.Millisecond, "Reset probes the peer")
 }
 
 // TestWallClockChangeDoesNotAffectSilenceTimeout checks that the timeout uses the monotonic clock.
@@ -302,7 +300,8 @@ func TestChangedCertificateIsUsedForNextHandshake(t *testing.T) {
 	}
 	require.True(t, trusts(before))
 	after.Renew(t, cert, key)
-	eventually(t, "the new certificate is presented", func() bool { return trusts(after) })
+	poll.Until(t, func() bool { return trusts(after) }, 10*time.Second, 5*time.Millisecond,
+		"the new certificate is presented")
 	require.False(t, trusts(before))
 }
 

@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/test/e2e/client"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 // deletionStatus is the JSON response of the tenant deletion endpoints.
@@ -100,7 +101,7 @@ func TestTenantDeletion(t *testing.T) {
 	}
 	writeRejected := func() bool { return push("a", now-1000) == http.StatusGone }
 	within := func(condition string, f func() bool) {
-		require.Eventually(t, f, 40*time.Second, 50*time.Millisecond, condition)
+		poll.Until(t, f, 40*time.Second, 50*time.Millisecond, condition)
 	}
 
 	status, d := requestDeletionAPI(t.Context(), t, n, "a", http.MethodPost, "delete_tenant")

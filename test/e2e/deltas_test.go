@@ -21,6 +21,7 @@ import (
 	"github.com/duramendb/duramen/test/e2e/client"
 	"github.com/duramendb/duramen/test/e2e/cluster"
 	"github.com/duramendb/duramen/test/e2e/processtest"
+	"github.com/duramendb/duramen/test/poll"
 	"github.com/duramendb/duramen/test/testseed"
 )
 
@@ -174,7 +175,7 @@ func testDeltas(t *testing.T, send deltaSender) {
 	}
 	requireSameResults("after the flush")
 	require.Zero(t, c.cachedSteps())
-	require.Eventually(t, func() bool {
+	poll.Until(t, func() bool {
 		require.NotEqual(t, deltaRange(t, prom, resets, begin), deltaRange(t, c.plain, resets, begin))
 		return c.cachedSteps() > 0
 	}, 20*time.Second, 50*time.Millisecond, "the other tenant must use the result cache")
@@ -182,14 +183,14 @@ func testDeltas(t *testing.T, send deltaSender) {
 	// Compaction must keep start timestamps while the limit is disabled. The wrong results of that
 	// time are cached, and must not be returned afterwards.
 	c.setLimit(false)
-	require.Eventually(t, func() bool {
+	poll.Until(t, func() bool {
 		var status struct{ Blocks int }
 		body := c.post(c.deltas[0], "/compactor/run?tenant=deltas&wait=true")
 		require.NoError(t, json.Unmarshal([]byte(body), &status))
 		return status.Blocks == 1
 	}, 20*time.Second, 100*time.Millisecond, "the blocks must be compacted")
 	before := c.cachedSteps()
-	require.Eventually(t, func() bool {
+	poll.Until(t, func() bool {
 		require.NotEqual(t, deltaRange(t, prom, resets, begin), deltaRange(t, c.deltas[0], resets, begin))
 		return c.cachedSteps() > before
 	}, 20*time.Second, 50*time.Millisecond, "the tenant must use the result cache without the limit")
@@ -255,7 +256,7 @@ func (c *deltaCluster) setLimit(enabled bool) {
 	require.NoError(c.t, os.WriteFile(c.overrides+".new", text, 0o600))
 	require.NoError(c.t, os.Rename(c.overrides+".new", c.overrides))
 	for _, node := range c.deltas {
-		require.Eventually(c.t, func() bool {
+		poll.Until(c.t, func() bool {
 			var features map[string]map[string]bool
 			err := node.GetAPI(c.t.Context(), "/api/v1/features", &features)
 			return err == nil && features["tsdb"]["st_storage"] == enabled

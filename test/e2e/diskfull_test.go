@@ -16,6 +16,7 @@ import (
 	"github.com/duramendb/duramen/loadtest/seriesgen"
 	"github.com/duramendb/duramen/test/e2e/client"
 	"github.com/duramendb/duramen/test/e2e/ledger"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 // defaultMinFreeBytes is the default of -ingester.min-free-bytes. The 160 MiB test disk has room
@@ -61,7 +62,7 @@ func testFullDisk(t *testing.T, keep int64, args []string) {
 		return ok
 	}
 	for range 50 {
-		require.Eventually(t, send, startTimeout, retryInterval)
+		poll.Until(t, send, startTimeout, retryInterval)
 	}
 	ballast := fillDisk(t, disk, keep)
 	for send() {
@@ -81,7 +82,7 @@ func testFullDisk(t *testing.T, keep int64, args []string) {
 
 	require.NoError(t, os.Remove(ballast))
 	for range 50 {
-		require.Eventually(t, send, startTimeout, retryInterval, "writes after the disk was freed")
+		poll.Until(t, send, startTimeout, retryInterval, "writes after the disk was freed")
 	}
 	l.Verify(t, c, 4)
 	require.True(t, flush(t.Context(), c), "head compaction must succeed with the remaining disk space")

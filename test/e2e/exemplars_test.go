@@ -25,6 +25,7 @@ import (
 	"github.com/duramendb/duramen/test/e2e/client"
 	"github.com/duramendb/duramen/test/e2e/process"
 	"github.com/duramendb/duramen/test/e2e/processtest"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 // TestExemplarsAndMetadata runs a real Prometheus that scrapes exemplars in the OpenMetrics and
@@ -43,7 +44,7 @@ func TestExemplarsAndMetadata(t *testing.T) {
 	for _, c := range tenants {
 		defer c.CloseIdle()
 	}
-	require.Eventually(t, func() bool {
+	poll.Until(t, func() bool {
 		return strings.Count(fetchData(t, promClient, exemplarQueryPath(`{job=~".+"}`)), "trace_id") > 300
 	}, startTimeout, 100*time.Millisecond)
 	frozen.Store(true)
@@ -85,7 +86,7 @@ func awaitExemplars(t *testing.T, promClient *client.Client, tenants map[string]
 		`target_text_total / target_native_seconds`,
 	} {
 		for tenant, c := range tenants {
-			require.Eventually(t, func() bool {
+			poll.Until(t, func() bool {
 				want := fetchData(t, promClient, exemplarQueryPath(query))
 				return want != "[]" && want == fetchData(t, c, exemplarQueryPath(query))
 			}, startTimeout, 200*time.Millisecond, "%s %s", tenant, query)
@@ -98,7 +99,7 @@ func awaitExemplars(t *testing.T, promClient *client.Client, tenants map[string]
 func awaitMetadata(t *testing.T, promClient, c *client.Client) {
 	t.Helper()
 	var want, got map[string][]metadata.Metadata
-	require.Eventually(t, func() bool {
+	poll.Until(t, func() bool {
 		want, got = readMetadata(t, promClient), readMetadata(t, c) // Each is nil if the request fails.
 		return len(want["target_text_seconds"]) == 2 && reflect.DeepEqual(want, got)
 	}, startTimeout, 200*time.Millisecond, "%s", c.Tenant)

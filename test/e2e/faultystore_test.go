@@ -18,6 +18,7 @@ import (
 	"github.com/duramendb/duramen/test/e2e/client"
 	"github.com/duramendb/duramen/test/e2e/ledger"
 	"github.com/duramendb/duramen/test/faultproxy"
+	"github.com/duramendb/duramen/test/poll"
 	"github.com/duramendb/duramen/test/s3test"
 )
 
@@ -117,7 +118,7 @@ func TestObjectStorageFaults(t *testing.T) {
 
 	store.proxy.SetPlan(nil)
 	l.Verify(t, c, 1)
-	require.Eventually(t, func() bool { return flush(t.Context(), c) }, startTimeout, retryInterval)
+	poll.Until(t, func() bool { return flush(t.Context(), c) }, startTimeout, retryInterval)
 	l.Verify(t, c, 3)
 	n.killAndRestart()
 	l.Verify(t, c, 3)

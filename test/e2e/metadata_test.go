@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/test/e2e/client"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 // TestMetadataSurvivesKill sends metadata once, and kills the node after its periodic save.
@@ -26,7 +27,7 @@ func TestMetadataSurvivesKill(t *testing.T) {
 	require.NoError(t, err)
 	require.Less(t, res.Status, 300, res.Body)
 
-	require.Eventually(t, func() bool {
+	poll.Until(t, func() bool {
 		objects, _ := filepath.Glob(filepath.Join(bucketDir, "~duramen", "metadata", "a", "*"))
 		return len(objects) > 0
 	}, 30*time.Second, 50*time.Millisecond)

@@ -1,7 +1,6 @@
 package e2e
 
 import (
-	"context"
 	"fmt"
 	"net/http/httptest"
 	"testing"
@@ -15,6 +14,7 @@ import (
 	"github.com/duramendb/duramen/test/e2e/client"
 	"github.com/duramendb/duramen/test/e2e/process"
 	"github.com/duramendb/duramen/test/e2e/processtest"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 // TestPrometheusCatchesUp runs a real Prometheus that scrapes a target and itself. Prometheus
@@ -36,7 +36,7 @@ func TestPrometheusCatchesUp(t *testing.T) {
 	// startup timing.
 	for tenant, c := range versions {
 		defer c.CloseIdle()
-		require.Eventually(t, func() bool {
+		poll.Until(t, func() bool {
 			got, err := c.Samples(t.Context(), `up{job="target"}`, client.Now(), 60_000)
 			return err == nil && len(got) == 1
 		}, startTimeout, 100*time.Millisecond, "first samples of %s", tenant)
@@ -72,23 +72,18 @@ func TestPrometheusCatchesUp(t *testing.T) {
 // reports the difference.
 func awaitEqual(t *testing.T, c *client.Client, tenant, selector string, want []client.Series, end, back int64) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), startTimeout)
-	defer cancel()
-	var got []client.Series
-	for {
-		var err error
-		if got, err = c.Samples(ctx, selector, end, back); err == nil {
-			client.Sort(got)
-			if client.Difference(want, got) == "" {
-				t.Logf("%s %s: %d series and %d samples equal", tenant, selector, len(want), countPoints(want))
-				return
-			}
+	poll.Until(t, func() error {
+		got, err := c.Samples(t.Context(), selector, end, back)
+		if err != nil {
+			return err
 		}
-		if service.Wait(ctx, 200*time.Millisecond) != nil {
-			require.NoError(t, err)
-			require.Empty(t, client.Difference(want, got), "%s %s", tenant, selector)
+		client.Sort(got)
+		if difference := client.Difference(want, got); difference != "" {
+			return fmt.Errorf("%s %s: %s", c.Tenant, selector, difference)
 		}
-	}
+		return nil
+	}, startTimeout, 200*time.Millisecond)
+	t.Logf("%s %s: %d series and %d samples equal", tenant, selector, len(want), countPoints(want))
 }
 
 func countPoints(series []client.Series) (n int) {
@@ -113,7 +108,7 @@ func checkRemoteWriteQueue(t *testing.T, promClient *client.Client) {
 	require.NoError(t, err)
 	require.Positive(t, retried, "the kills caused no retries")
 	// Prometheus scrapes every second, so the queue is only empty between two scrapes.
-	require.Eventually(t, func() bool {
+	poll.Until(t, func() bool {
 		pending, err := promClient.Metric(t.Context(), "prometheus_remote_storage_samples_pending")
 		return err == nil && pending == 0
 	}, startTimeout, 20*time.Millisecond)

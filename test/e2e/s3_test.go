@@ -22,6 +22,7 @@ import (
 	"github.com/duramendb/duramen/test/certtest"
 	"github.com/duramendb/duramen/test/e2e/client"
 	"github.com/duramendb/duramen/test/faultproxy"
+	"github.com/duramendb/duramen/test/poll"
 	"github.com/duramendb/duramen/test/s3test"
 )
 
@@ -182,9 +183,9 @@ func TestS3ServerKilledDuringUpload(t *testing.T) {
 	requireReady(t, c)
 
 	require.NoError(t, server.Restart())
-	eventually(t, "the block is in the manifest", func() bool {
+	poll.Until(t, func() bool {
 		return len(findFiles(t, server.BucketDir(bucket), "manifest")) > 0
-	})
+	}, startTimeout, 20*time.Millisecond, "the block is in the manifest")
 	meta := findFiles(t, server.BucketDir(bucket), "meta.json")
 	require.Len(t, meta, 1, "expected exactly one block")
 	data.verify(t, c)
@@ -273,13 +274,13 @@ func TestS3UnavailableAtStartup(t *testing.T) {
 	requirePoints(c, 2, first, first+1) // The samples are now in a block on the local disk.
 
 	require.NoError(t, server.Restart())
-	eventually(t, "the block is in the manifest", func() bool {
+	poll.Until(t, func() bool {
 		return len(findFiles(t, server.BucketDir(bucket), "manifest")) > 0
-	})
-	eventually(t, "the node is healthy", func() bool {
+	}, startTimeout, 20*time.Millisecond, "the block is in the manifest")
+	poll.Until(t, func() bool {
 		a, err := c.Get(t.Context(), "/healthz")
 		return err == nil && a.Status == http.StatusOK
-	})
+	}, startTimeout, 20*time.Millisecond, "the node is healthy")
 	c.OnWarning = nil
 	requirePoints(c, 24*time.Hour.Milliseconds(), first, first+1)
 	fresh := startNode(t, t.TempDir(), s3Args(server.Address(), bucket)...)
@@ -314,7 +315,7 @@ func TestS3ServerHangs(t *testing.T) {
 	defer waiting.Wait()
 	waiting.Go(func() { _, _ = c.Samples(t.Context(), "x", client.Now(), 24*time.Hour.Milliseconds()) })
 	waiting.Go(func() { flush(t.Context(), c) })
-	eventually(t, "S3 requests are in flight", func() bool { return p.Active() > 0 })
+	poll.Until(t, func() bool { return p.Active() > 0 }, startTimeout, 20*time.Millisecond, "S3 requests are in flight")
 	data.verify(t, c)
 	requireReady(t, c)
 	require.NoError(t, n.Terminate(15*time.Second))
@@ -351,11 +352,6 @@ func requireReady(t *testing.T, c *client.Client) {
 	a, err := c.Get(t.Context(), "/ready")
 	require.NoError(t, err)
 	require.Equal(t, http.StatusOK, a.Status, a.Body)
-}
-
-func eventually(t *testing.T, condition string, ok func() bool) {
-	t.Helper()
-	require.Eventually(t, ok, startTimeout, 20*time.Millisecond, condition)
 }
 
 // findFiles returns the files under dir whose relative path contains one of names as an element. It

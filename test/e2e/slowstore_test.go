@@ -13,6 +13,7 @@ import (
 	"github.com/duramendb/duramen/test/e2e/client"
 	"github.com/duramendb/duramen/test/e2e/ledger"
 	"github.com/duramendb/duramen/test/faultproxy"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 // maxRSS is the memory that a node may use while many queries wait for faulty object storage.
@@ -65,7 +66,7 @@ func TestSlowObjectStorageKeepsMemoryBounded(t *testing.T) {
 		}
 	}
 	store.proxy.SetPlan(nil)
-	require.Eventually(t, func() bool { return store.proxy.Active() == 0 }, startTimeout, retryInterval,
+	poll.Until(t, func() bool { return store.proxy.Active() == 0 }, startTimeout, retryInterval,
 		"the node must cancel its S3 requests")
 	l.Verify(t, c, 8)
 }

@@ -19,6 +19,7 @@ import (
 	"github.com/duramendb/duramen/test/e2e/client"
 	"github.com/duramendb/duramen/test/e2e/ledger"
 	"github.com/duramendb/duramen/test/faultproxy"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 const (
@@ -69,7 +70,7 @@ func TestStalledObjectStorage(t *testing.T) {
 		require.True(t, concurrent || s.queueTimeouts.Load() == 0,
 			"the error of a query that was not queued does not name the bucket")
 	}
-	require.Eventually(t, func() bool {
+	poll.Until(t, func() bool {
 		c.CloseIdle()
 		after, err := c.Metric(t.Context(), "go_goroutines")
 		return err == nil && after < before+10
@@ -83,7 +84,7 @@ func TestStalledObjectStorage(t *testing.T) {
 		waiting.Go(func() error { _ = s.queryOld(ctx); return nil })
 	}
 	waiting.Go(func() error { flush(ctx, c); return nil })
-	require.Eventually(t, func() bool { return store.proxy.Active() > 1 }, startTimeout, retryInterval)
+	poll.Until(t, func() bool { return store.proxy.Active() > 1 }, startTimeout, retryInterval)
 	begin := time.Now()
 	require.NoError(t, n.Terminate(startTimeout))
 	t.Logf("stopped within %s", time.Since(begin))
@@ -99,7 +100,7 @@ func TestStalledObjectStorage(t *testing.T) {
 	}
 	require.NoError(t, s.runPhase(t, false))
 	store.proxy.SetPlan(nil)
-	require.Eventually(t, func() bool { return flush(t.Context(), c) }, startTimeout, retryInterval)
+	poll.Until(t, func() bool { return flush(t.Context(), c) }, startTimeout, retryInterval)
 	c.OnWarning = nil
 	s.past.Verify(t, c, 1)
 	s.present.Verify(t, c, 1)
@@ -129,7 +130,7 @@ func newStalledScenario(t *testing.T, store *s3Store, c *client.Client) *stalled
 		require.True(t, ok)
 	}
 	require.True(t, flush(t.Context(), c))
-	require.Eventually(t, func() bool { // On a busy machine, a query may exceed the short timeout.
+	poll.Until(t, func() bool { // On a busy machine, a query may exceed the short timeout.
 		return s.past.CheckPod(t.Context(), c, 0, 0, s.past.Scrapes()-1) == nil
 	}, startTimeout, retryInterval)
 	s.present = ledger.New(t, loadplan.Config{

@@ -11,6 +11,7 @@ import (
 
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/test/e2e/client"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 // vector is the result of an instant query.
@@ -52,7 +53,7 @@ func TestStartTimestampsFromPrometheus(t *testing.T) {
 	// start_timestamp drops the metric name, so the selected metrics must differ in their other
 	// labels.
 	const starts = `start_timestamp({__name__=~"target_native_seconds|target_scrapes_total"}) > 0`
-	require.Eventually(t, func() bool {
+	poll.Until(t, func() bool {
 		got, err := instantQuery(t, c, starts, client.Now())
 		return err == nil && len(got) >= 3
 	}, startTimeout, 100*time.Millisecond, "start timestamps arrive")
@@ -70,7 +71,7 @@ func TestStartTimestampsFromPrometheus(t *testing.T) {
 			require.NoError(t, err)
 			require.NotEmpty(t, want, expr)
 			var got vector
-			require.Eventually(t, func() bool {
+			poll.Until(t, func() bool {
 				got, err = instantQuery(t, c, expr, at)
 				return err == nil && len(got) == len(want)
 			}, startTimeout, 100*time.Millisecond, "%s: %s", when, expr)
@@ -92,7 +93,7 @@ func TestStartTimestampsFromPrometheus(t *testing.T) {
 	startPrometheus(t, off.URL, target, "--enable-feature=st-storage")
 	plain := client.Duramen(off.URL, "rw2")
 	defer plain.CloseIdle()
-	require.Eventually(t, func() bool {
+	poll.Until(t, func() bool {
 		got, err := instantQuery(t, plain, "target_scrapes_total", client.Now())
 		return err == nil && len(got) == 1
 	}, startTimeout, 100*time.Millisecond)

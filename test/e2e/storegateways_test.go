@@ -22,6 +22,7 @@ import (
 	"github.com/duramendb/duramen/test/e2e/client"
 	"github.com/duramendb/duramen/test/e2e/ledger"
 	"github.com/duramendb/duramen/test/e2e/process"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 // startWithGateways starts a node that reads a filesystem bucket through store-gateways. The returned function
@@ -108,7 +109,7 @@ func TestStoreGateways(t *testing.T) {
 	load.stop()
 	t.Logf("%d queries returned correct results, %d failed with 503", load.succeeded.Load(), load.unavailable.Load())
 
-	require.Eventually(t, func() bool {
+	poll.Until(t, func() bool {
 		requireSameResponses(t, c, direct, start, start.Add(17*time.Hour))
 		return sentSeries(t, a) > 0 && sentSeries(t, b) > 0
 	}, startTimeout, retryInterval, "both store-gateways must be used again")
@@ -190,7 +191,7 @@ func (q *queryLoad) awaitFailures() { q.awaitMore(&q.unavailable, 4) }
 func (q *queryLoad) awaitMore(count *atomic.Int64, n int64) {
 	q.t.Helper()
 	want := count.Load() + n
-	require.Eventually(q.t, func() bool { return count.Load() >= want || q.ctx.Err() != nil },
+	poll.Until(q.t, func() bool { return count.Load() >= want || q.ctx.Err() != nil },
 		startTimeout, time.Millisecond)
 	require.NoError(q.t, context.Cause(q.ctx))
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/duramendb/duramen/test/e2e/client"
 	"github.com/duramendb/duramen/test/e2e/cluster"
+	"github.com/duramendb/duramen/test/poll"
 	"github.com/duramendb/duramen/test/tracecollector"
 )
 
@@ -46,7 +47,7 @@ func TestWriteTraceSpansAllReplicas(t *testing.T) {
 	}
 	lset := map[string]string{"__name__": "up", "job": "x"}
 	at := client.Now()
-	require.Eventually(t, func() bool {
+	poll.Until(t, func() bool {
 		at++
 		a, err := front.Push(ctx, client.V1, singleSampleRequest(t, lset, at, 1))
 		if err != nil || !a.OK() {

@@ -12,6 +12,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/bucket/buckettest"
 	"github.com/duramendb/duramen/test/faultbucket"
+	"github.com/duramendb/duramen/test/poll"
 	"github.com/duramendb/duramen/test/testseed"
 )
 
@@ -43,7 +44,7 @@ func TestFaults(t *testing.T) {
 			go func() { failed <- put(ctx, b) }()
 			switch c.fault {
 			case faultbucket.StallAfter:
-				require.Eventually(t, func() bool {
+				poll.Until(t, func() bool {
 					_, err := inner.Stat(t.Context(), "t/a")
 					return err == nil
 				}, time.Minute, time.Millisecond)

@@ -21,6 +21,7 @@ import (
 
 	"github.com/duramendb/duramen/test/certtest"
 	"github.com/duramendb/duramen/test/faultproxy"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -106,7 +107,7 @@ func TestFaults(t *testing.T) {
 			if c.body != "" || !c.failed {
 				require.Equal(t, c.body, body)
 			}
-			require.Eventually(t, func() bool { return b.seen.Load() == c.applied }, time.Minute, time.Millisecond)
+			poll.Until(t, func() bool { return b.seen.Load() == c.applied }, time.Minute, time.Millisecond)
 			_, body, err = send(t.Context(), client, http.MethodPut, "http://"+p.Address()+"/bucket/t/key")
 			require.NoError(t, err, "a queued fault must affect only one request")
 			require.Equal(t, content, body)
@@ -115,7 +116,7 @@ func TestFaults(t *testing.T) {
 			first := p.Requests()[0]
 			require.Equal(t, c.fault.Name, first.Fault)
 			require.Equal(t, "t/key", first.Key)
-			require.Eventually(t, func() bool { return p.Active() == 0 }, time.Minute, time.Millisecond)
+			poll.Until(t, func() bool { return p.Active() == 0 }, time.Minute, time.Millisecond)
 		})
 	}
 }
@@ -133,7 +134,7 @@ func TestStall(t *testing.T) {
 		_, body, err := send(context.Background(), client, http.MethodGet, url)
 		responses <- fmt.Sprint(body, err)
 	}()
-	require.Eventually(t, func() bool { return p.Active() == 1 }, time.Minute, time.Millisecond)
+	poll.Until(t, func() bool { return p.Active() == 1 }, time.Minute, time.Millisecond)
 	require.Zero(t, b.seen.Load())
 	close(released)
 	require.Equal(t, content+"<nil>", <-responses)
@@ -144,7 +145,7 @@ func TestStall(t *testing.T) {
 		_, _, err := send(ctx, client, http.MethodGet, url)
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		cancel()
-		require.Eventually(t, func() bool { return p.Active() == 0 }, time.Minute, time.Millisecond,
+		poll.Until(t, func() bool { return p.Active() == 0 }, time.Minute, time.Millisecond,
 			"the proxy must detect the disconnect")
 	}
 	for range 2 { // A response without a body is complete, so the second request reuses the connection.
@@ -153,7 +154,7 @@ func TestStall(t *testing.T) {
 		require.NoError(t, err)
 		cancel()
 	}
-	require.Eventually(t, func() bool { return p.Active() == 0 }, time.Minute, time.Millisecond)
+	poll.Until(t, func() bool { return p.Active() == 0 }, time.Minute, time.Millisecond)
 }
 
 func TestUnreachableBackendClosesConnection(t *testing.T) {

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/test/poll"
 )
 
 // The time for which a request may fail before a retry succeeds.
@@ -99,13 +101,13 @@ func (r *release) step(t *testing.T, name string, allowedOutage time.Duration, o
 func (r *release) testFirstGraph(t *testing.T) {
 	start := time.Now()
 	run(t, r.helm("install", "duramen", file("chart"))...)
-	eventually(t, 3*time.Minute, func() error {
+	poll.Until(t, func() error {
 		out, err := try(t, "duramenctl", "query", "-url="+r.url("read"), "-tenant=duramen", "go_goroutines")
 		if err == nil && !strings.Contains(out, "go_goroutines{") {
 			err = fmt.Errorf("no data: %s", out)
 		}
 		return err
-	})
+	}, 3*time.Minute, pollInterval)
 	t.Logf("first query result %s after helm install", time.Since(start).Round(time.Second))
 	require.Less(t, time.Since(start), 3*time.Minute)
 	run(t, r.helm("test", "duramen", "--logs")...)
@@ -145,10 +147,10 @@ func (r *release) testUpgrade(t *testing.T, outage time.Duration) {
 	}
 	limits := func(t *testing.T) string {
 		var body string
-		eventually(t, outage, func() (err error) {
+		poll.Until(t, func() (err error) {
 			body, err = request(t.Context(), "GET", r.url("read")+"/api/v1/user_limits", "")
 			return err
-		})
+		}, outage, pollInterval)
 		return body
 	}
 
@@ -172,12 +174,12 @@ func (r *release) testUpgrade(t *testing.T, outage time.Duration) {
 	r.step(t, "change overrides without a restart", 0, func(t *testing.T) {
 		pods := r.get(t, "pods", "{.metadata.uid}")
 		r.upgrade(t, "overrides.test.max_global_series_per_user=1234567")
-		eventually(t, 3*time.Minute, func() error {
+		poll.Until(t, func() error {
 			if body := limits(t); !strings.Contains(body, "1234567") {
 				return fmt.Errorf("the override is not in effect: %s", body)
 			}
 			return nil
-		})
+		}, 3*time.Minute, pollInterval)
 		require.Equal(t, pods, r.get(t, "pods", "{.metadata.uid}"))
 	})
 }
@@ -270,10 +272,10 @@ func rollout(t *testing.T, args ...string) {
 		require.NoError(t, proxy.Process.Kill())
 		require.Error(t, proxy.Wait())
 	}()
-	eventually(t, time.Minute, func() error {
+	poll.Until(t, func() error {
 		_, err := try(t, "kubectl", "--kubeconfig=/dev/null", "--server="+url, "get", "--raw=/readyz")
 		return err
-	})
+	}, time.Minute, pollInterval)
 	run(t, append(append([]string{"duramenctl", "rollout"}, args...), "-kubernetes.url="+url)...)
 }
 
@@ -343,11 +345,11 @@ func testNodes(t *testing.T, releases ...*release) {
 			const zone = ingesters + ",duramen/zone=b"
 			r.kubectl(t, "delete", "persistentvolumeclaims", "--selector="+zone, "--wait=false")
 			r.kubectl(t, "delete", "pods", "--selector="+zone)
-			eventually(t, 3*time.Minute, func() error {
+			poll.Until(t, func() error {
 				ip := strings.Join(r.get(t, "pods", "{.status.podIP}", zone), "")
 				_, err := request(t.Context(), "GET", "http://"+ip+":9009/ready", "")
 				return err
-			})
+			}, 3*time.Minute, pollInterval)
 			r.waitSpareZones(t, 0)
 		}
 		listPods := []string{"kubectl", "get", "pods", "-A", "--selector=" + ingesters, "--output=jsonpath={..uid}"}

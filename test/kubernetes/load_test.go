@@ -18,6 +18,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/internal/service"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 // request sends a request of the tenant "test" on a new connection, so that it can reach any pod of a
@@ -52,7 +53,7 @@ func request(ctx context.Context, method, url, body string) (string, error) {
 func retry(ctx context.Context, timeout time.Duration, f func() error) error {
 	for start := time.Now(); ; {
 		err := f()
-		if err == nil || time.Since(start) > timeout || service.Wait(ctx, 500*time.Millisecond) != nil {
+		if err == nil || time.Since(start) > timeout || service.Wait(ctx, pollInterval) != nil {
 			return err
 		}
 	}
@@ -147,12 +148,12 @@ func (l *load) check(t *testing.T, allowedOutage time.Duration) {
 	}
 	// Four more successful requests include a write and a query that began after the step.
 	before := snapshot()
-	eventually(t, allowedOutage+time.Minute, func() error {
+	poll.Until(t, func() error {
 		if s := snapshot(); s.requests-s.retries < before.requests-before.retries+4 {
 			return fmt.Errorf("the probe makes no progress: %w", s.lastError)
 		}
 		return nil
-	})
+	}, allowedOutage+time.Minute, pollInterval)
 
 	l.mtx.Lock()
 	s := l.stats

@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/tenant/auth"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 // token is accepted for all requests by the releases that require a token.
@@ -47,11 +48,8 @@ func run(t *testing.T, args ...string) string {
 	return out
 }
 
-// eventually retries f until it succeeds.
-func eventually(t *testing.T, timeout time.Duration, f func() error) {
-	t.Helper()
-	require.NoError(t, retry(t.Context(), timeout, f))
-}
+// pollInterval is the delay between two attempts of a request or a command.
+const pollInterval = 500 * time.Millisecond
 
 // file returns the path of a file that the script "run" has prepared.
 func file(name string) string { return filepath.Join(os.Getenv("KUBERNETES_DIR"), name) }
@@ -159,13 +157,13 @@ func (r *release) health(t *testing.T) (spareZones, ingesters int) {
 		SpareZones int `json:"spare_zones"`
 		Members    []struct{ Roles []string }
 	}
-	eventually(t, time.Minute, func() error {
+	poll.Until(t, func() error {
 		body, err := request(t.Context(), "GET", r.url("read")+"/api/v1/cluster", "")
 		if err != nil {
 			return err
 		}
 		return json.Unmarshal([]byte(body), &health)
-	})
+	}, time.Minute, pollInterval)
 	for _, m := range health.Members {
 		if slices.Contains(m.Roles, "ingester") {
 			ingesters++
@@ -177,22 +175,22 @@ func (r *release) health(t *testing.T) (spareZones, ingesters int) {
 // waitSpareZones waits until the cluster has the given number of spare zones.
 func (r *release) waitSpareZones(t *testing.T, want int) {
 	t.Helper()
-	eventually(t, 5*time.Minute, func() error {
+	poll.Until(t, func() error {
 		if spare, _ := r.health(t); spare != want {
 			return fmt.Errorf("%s has %d spare zones", r.namespace, spare)
 		}
 		return nil
-	})
+	}, 5*time.Minute, pollInterval)
 }
 
 // waitReady waits until all pods of the StatefulSets exist and are ready.
 func (r *release) waitReady(t *testing.T) {
 	t.Helper()
-	eventually(t, 5*time.Minute, func() error {
+	poll.Until(t, func() error {
 		want, got := r.get(t, "statefulsets", "{.spec.replicas}"), r.get(t, "statefulsets", "{.status.readyReplicas}")
 		if !slices.Equal(want, got) {
 			return fmt.Errorf("%s has %v of %v ready pods", r.namespace, got, want)
 		}
 		return nil
-	})
+	}, 5*time.Minute, pollInterval)
 }

@@ -23,6 +23,7 @@ import (
 
 	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -97,9 +98,9 @@ func startBuild(t *testing.T, cfg Config, build version.Info) *node {
 			t.Log(log.String())
 		}
 	})
-	require.Eventually(t, func() bool { return a.http.Address() != "" }, 10*time.Second, time.Millisecond)
+	poll.Until(t, func() bool { return a.http.Address() != "" }, 10*time.Second, time.Millisecond)
 	n.url = "http://" + a.http.Address()
-	require.Eventually(t, func() bool { return n.do(http.MethodGet, "/ready", nil).status == http.StatusOK },
+	poll.Until(t, func() bool { return n.do(http.MethodGet, "/ready", nil).status == http.StatusOK },
 		10*time.Second, time.Millisecond)
 	return n
 }
@@ -266,7 +267,7 @@ func TestShutdownDuringStartup(t *testing.T) {
 	defer cancel()
 	exited := make(chan error, 1)
 	go func() { exited <- a.Run(ctx) }()
-	require.Eventually(t, func() bool {
+	poll.Until(t, func() bool {
 		return a.http.Address() != "" && a.ring.NotActive() != ""
 	}, time.Minute, time.Millisecond)
 	cancel()
@@ -318,11 +319,11 @@ func TestShutdownWaitsForRunningRequests(t *testing.T) {
 	}()
 	_, err := io.WriteString(send, "level=")
 	require.NoError(t, err)
-	require.Eventually(t, func() bool {
+	poll.Until(t, func() bool {
 		return strings.Contains(n.do(http.MethodGet, "/metrics", nil).body, "duramen_http_requests_in_flight 2")
 	}, 10*time.Second, 10*time.Millisecond)
 	n.cancel()
-	require.Eventually(t, n.draining.Load, 10*time.Second, time.Millisecond)
+	poll.Until(t, n.draining.Load, 10*time.Second, time.Millisecond)
 	_, err = io.WriteString(send, "info")
 	require.NoError(t, err)
 	require.NoError(t, send.Close())

@@ -19,6 +19,7 @@ import (
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/tenant/auth"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 var permissions = []string{"write", "read", "rules", "admin", "monitor", "operate"}
@@ -258,7 +259,7 @@ func TestClusterHealthReportsMemberWithoutCredentials(t *testing.T) {
 	c.start("b-0", "b", roleAll, key, writeCredentials(t))
 	c.start("c-0", "c", roleAll, key, writeCredentials(t))
 	c.waitActive()
-	require.Eventually(t, func() bool {
+	poll.Until(t, func() bool {
 		page := c.nodes["a-0"].clusterPage()
 		return page.Level == ring.LevelWarn && slices.ContainsFunc(page.Reasons,
 			func(reason string) bool { return strings.HasPrefix(reason, "a-0: auth.credentials_file is not set") })

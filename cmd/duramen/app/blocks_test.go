@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/admin"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 // TestInventory follows a sample from the head to a block in the bucket, and expects no warnings
@@ -37,7 +38,7 @@ func TestInventory(t *testing.T) {
 	require.NotEmpty(t, v.Blocks[0].Reason)
 	require.Zero(t, v.Unshipped[0].Memory)
 	require.Empty(t, blocks(fmt.Sprintf("?to=%d", at.Add(-24*time.Hour).UnixMilli())).Blocks)
-	require.Eventually(t, func() bool { return blocks("").Compared }, 30*time.Second, 20*time.Millisecond)
+	poll.Until(t, func() bool { return blocks("").Compared }, 30*time.Second, 20*time.Millisecond)
 
 	require.Empty(t, blocks("").Warnings)
 

@@ -15,6 +15,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/bucket/identity"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 // TestAcceptNewBucketIdentityAppliesOnce checks that bucket.accept_new_identity allows exactly one
@@ -106,7 +107,7 @@ func TestQuerierDetectsWrongBucketFromRing(t *testing.T) {
 	res := all.do(http.MethodPost, "/ingester/flush?tenant=team-a&wait=true", nil)
 	require.Equal(t, http.StatusOK, res.status, res.body)
 
-	require.Eventually(t, func() bool { // Wait for gossip to deliver the ingester's bucket ID.
+	poll.Until(t, func() bool { // Wait for gossip to deliver the ingester's bucket ID.
 		return strings.Contains(reader.do(http.MethodGet, "/healthz", nil).body, "found no identity")
 	}, 20*time.Second, 10*time.Millisecond)
 	res = reader.do(http.MethodGet, "/prometheus/api/v1/query?query=m&time="+old.UTC().Format(time.RFC3339Nano), nil,

@@ -16,6 +16,7 @@ import (
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/certtest"
 	"github.com/duramendb/duramen/test/e2e/process"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 // freePort returns an unused loopback address. The kernel does not assign its port to listeners on
@@ -67,7 +68,7 @@ func (c *cluster) start(name, zone, target string, args ...string) *node {
 func (c *cluster) waitActive() {
 	c.t.Helper()
 	for _, n := range c.nodes {
-		require.Eventually(c.t, func() bool {
+		poll.Until(c.t, func() bool {
 			active := 0
 			for _, e := range n.ring.Ring().Entries() {
 				if e.Forgotten == nil && e.Member.State == ring.Active {
@@ -158,7 +159,7 @@ func TestOneProcessPerRole(t *testing.T) {
 	require.Equal(t, "7", querier.query("team-a", "m", old))
 	res = ingester.do("POST", "/ingester/flush?wait=true", nil)
 	require.Equal(t, http.StatusOK, res.status, res.body)
-	require.Eventually(t, func() bool { // The manifest is refreshed every few seconds.
+	poll.Until(t, func() bool { // The manifest is refreshed every few seconds.
 		return querier.query("team-a", "m", old) == "7" &&
 			strings.Contains(c.nodes["store-gateway-0"].do("GET", "/metrics", nil).body,
 				"duramen_storegateway_sent_series_total 1")

@@ -18,6 +18,7 @@ import (
 	"github.com/duramendb/duramen/distributor/ownmetrics"
 	"github.com/duramendb/duramen/internal/health"
 	"github.com/duramendb/duramen/ring"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 // TestFaultDrillLostZone is the case of TestFaultDrill that needs a cluster. The members run in real
@@ -30,13 +31,13 @@ func TestFaultDrillLostZone(t *testing.T) {
 	c.waitActive()
 	n := c.nodes["a-0"]
 	awaitHealth := func(status string) {
-		require.Eventually(t, func() bool {
+		poll.Until(t, func() bool {
 			n.push("/api/v1/push", "team", "up", 1, time.Now())
 			return strings.Contains(n.do(http.MethodGet, "/healthz", nil).body, `"status": "`+status+`"`)
 		}, time.Minute, 10*time.Millisecond)
 	}
 	awaitPage := func(level ring.Level, zones string) {
-		require.Eventually(t, func() bool {
+		poll.Until(t, func() bool {
 			page := n.clusterPage()
 			checks := page.Members[0].Health.Checks
 			return page.Level == level && strings.Contains(checkErrors(checks), zones)

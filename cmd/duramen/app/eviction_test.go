@@ -9,12 +9,14 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/test/poll"
 )
 
 // awaitEvictionProbe waits until the response of /ready?for=eviction starts with want.
 func (n *node) awaitEvictionProbe(want string) {
 	n.t.Helper()
-	require.Eventually(n.t, func() bool {
+	poll.Until(n.t, func() bool {
 		res := n.do(http.MethodGet, "/ready?for=eviction", nil)
 		return strings.HasPrefix(res.body, want) && (res.status == http.StatusOK) == (want == "ready")
 	}, 20*time.Second, 10*time.Millisecond, "%s must respond with %q", n.instanceID, want)
@@ -59,6 +61,6 @@ func TestEvictionProbeIgnoresLossWithoutFaultTolerance(t *testing.T) {
 	c.start("b-0", "b", roleAll)
 	c.waitActive()
 	n := c.restart("b-0", true)
-	require.Eventually(t, func() bool { return n.ring.Ring().HoldsOnlyLoss("b-0") }, 20*time.Second, time.Millisecond)
+	poll.Until(t, func() bool { return n.ring.Ring().HoldsOnlyLoss("b-0") }, 20*time.Second, time.Millisecond)
 	n.awaitEvictionProbe("ready")
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/ring/memberrpc"
 	"github.com/duramendb/duramen/test/certtest"
+	"github.com/duramendb/duramen/test/poll"
 	"github.com/duramendb/duramen/web"
 )
 
@@ -58,7 +59,7 @@ func TestMemberCalls(t *testing.T) {
 	require.EqualError(t, err, "the address now belongs to member second")
 
 	second.stop()
-	require.Eventually(t, func() bool {
+	poll.Until(t, func() bool {
 		responded, missing := callAll(querier, ring.RoleCompactor)
 		return len(responded) == 1 && len(missing) == 0
 	}, 20*time.Second, 5*time.Millisecond, "a member that has left is not reported as missing")
@@ -75,10 +76,10 @@ func TestCompactorForwardingWithBasicAuth(t *testing.T) {
 		"tls_server_config: {cert_file: "+cert+", key_file: "+key+"}\nbasic_auth_users: {prom: "+hashOfSecret+"}\n")
 	b := runProtected(t, c.config("b", "", roleCompactor, "-server.web-config-file="+file))
 	// Member a owns every tenant until b is ACTIVE, so the tenant must be selected afterwards.
-	require.Eventually(t, b.started.Load, 30*time.Second, 5*time.Millisecond)
+	poll.Until(t, b.started.Load, 30*time.Second, 5*time.Millisecond)
 	require.Equal(t, ring.Active, b.ring.Self().State)
 	var tenantID string
-	require.Eventually(t, func() bool {
+	poll.Until(t, func() bool {
 		for i := range 100 {
 			tenantID = fmt.Sprint("tenant-", i)
 			m, ok := b.ring.Ring().Owner(ring.RoleCompactor, tenantID)
@@ -107,7 +108,7 @@ func TestCompactorForwardingWithBasicAuth(t *testing.T) {
 	require.Contains(t, body, "no blocks in the bucket", "only the owner returns this error")
 
 	owner.ring.Update(func(m *ring.Member) { m.Address = freePort(t) })
-	require.Eventually(t, func() bool {
+	poll.Until(t, func() bool {
 		status, body = run()
 		return status == http.StatusServiceUnavailable
 	}, 30*time.Second, 5*time.Millisecond)
@@ -131,7 +132,7 @@ func TestClusterHealthReportsZoneFailures(t *testing.T) {
 	for name, n := range c.nodes {
 		var page admin.ClusterHealth
 		// A member that was called before it listened becomes reachable after a backoff.
-		require.Eventually(t, func() bool {
+		poll.Until(t, func() bool {
 			page = getHealth(n)
 			return page.Level == ring.LevelOK
 		}, 20*time.Second, 5*time.Millisecond, "%s: %s", name, page.Reasons)
@@ -174,7 +175,7 @@ func TestClusterHealthRefreshesStaleRing(t *testing.T) {
 		b, _ := c.nodes[name].ring.Ring().Get("b")
 		return b.Floor
 	}
-	require.Eventually(t, func() bool { return floorAt("b") == 123 }, 10*time.Second, time.Millisecond)
+	poll.Until(t, func() bool { return floorAt("b") == 123 }, 10*time.Second, time.Millisecond)
 	require.Equal(t, http.StatusOK, c.nodes["a"].do(http.MethodGet, "/api/v1/cluster", nil).status)
 	require.EqualValues(t, 123, floorAt("a"))
 }

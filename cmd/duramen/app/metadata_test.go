@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 // pushHelp sends the metadata of a gauge for tenant "team-a".
@@ -57,7 +58,7 @@ func TestMetadataOutlivesClusterAndIsDeletedWithTenant(t *testing.T) {
 
 	res := n.do("POST", "/compactor/delete_tenant", nil, tenant.HeaderName, "team-a")
 	require.Less(t, res.status, http.StatusMultipleChoices, res.body)
-	require.Eventually(t, func() bool {
+	poll.Until(t, func() bool {
 		objects, _ := os.ReadDir(filepath.Join(bucketDir, "~duramen", "metadata", "team-a"))
 		return len(objects) == 0
 	}, 20*time.Second, 20*time.Millisecond)

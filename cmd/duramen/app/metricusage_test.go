@@ -19,6 +19,7 @@ import (
 	"github.com/duramendb/duramen/querier/engine"
 	"github.com/duramendb/duramen/querier/metricusage"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 // getAs sends a GET request for a tenant and requires status 200.
@@ -89,7 +90,7 @@ func TestMetricUsageCoversEveryReadPathAndSurvivesRestart(t *testing.T) {
 	n.getAs(id, "/api/v1/estimate?query=estimated&start=1&end=9&step=1")
 	n.getAs("invented", "/api/v1/query?query=up")
 
-	require.Eventually(t, func() bool { return len(n.metricUsers(id)) >= len(want)+3 }, 30*time.Second,
+	poll.Until(t, func() bool { return len(n.metricUsers(id)) >= len(want)+3 }, 30*time.Second,
 		20*time.Millisecond)
 	rule := n.metricUsers(id)["recorded"]
 	require.Regexp(t, "^rule .*/g$", rule)
@@ -168,7 +169,7 @@ func TestMetricUsageIsDeletedWithTenant(t *testing.T) {
 
 	n.query("a", "pending", time.Now())
 	require.Less(t, n.do(http.MethodPost, "/compactor/delete_tenant", nil, tenant.HeaderName, "a").status, 300)
-	require.Eventually(t, func() bool {
+	poll.Until(t, func() bool {
 		_ = n.reconciler.Scan(t.Context(), 0) // The status shows whether the purge has succeeded.
 		return strings.Contains(n.getAs("a", "/compactor/delete_tenant_status"), `"state":"deleted"`)
 	}, 30*time.Second, 50*time.Millisecond)

@@ -29,6 +29,7 @@ import (
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/faketime"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 var fullDay = flag.Bool("pushgateway.full", false, "Run the node during the whole simulated day, which is slow.")
@@ -555,7 +556,7 @@ func TestPushgatewayMarkerIsDeletedWithTenant(t *testing.T) {
 	require.Len(t, n.pushingTenants(), 1)
 
 	require.Less(t, n.do("POST", "/compactor/delete_tenant", nil).status, 300)
-	require.Eventually(t, func() bool {
+	poll.Until(t, func() bool {
 		_ = n.reconciler.Scan(t.Context(), 0) // The status shows whether the purge has succeeded.
 		return strings.Contains(n.do("GET", "/compactor/delete_tenant_status", nil).body, `"state":"deleted"`)
 	}, 30*time.Second, 50*time.Millisecond)

@@ -13,6 +13,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 const ruleGroup = "{name: g, interval: 1s, query_offset: 0s, rules: [{record: seven, expr: vector(7)}]}"
@@ -44,7 +45,7 @@ func TestDedicatedRuler(t *testing.T) {
 
 	stored := request(querier, "POST", "/prometheus/config/v1/rules/ns", ruleGroup)
 	require.Equal(t, http.StatusAccepted, stored.status, stored.body)
-	require.Eventually(t, func() bool { // The timeout is shorter than the ruler's polling interval.
+	poll.Until(t, func() bool { // The timeout is shorter than the ruler's polling interval.
 		return querier.query("team-a", "seven", time.Now()) == "7"
 	}, 30*time.Second, 10*time.Millisecond)
 	for _, n := range []*node{querier, ruler} {
@@ -62,7 +63,7 @@ func TestDedicatedRuler(t *testing.T) {
 func TestSingleNodeLoadsRuleFilesAndBuiltInAlerts(t *testing.T) {
 	file := writeFile(t, "groups: ["+ruleGroup+"]")
 	n := startNode(t, testConfig(t.TempDir(), "-ruler.rule-files="+file, "-own-metrics.enabled"))
-	require.Eventually(t, func() bool { return n.query("", "seven", time.Now()) == "7" }, 30*time.Second,
+	poll.Until(t, func() bool { return n.query("", "seven", time.Now()) == "7" }, 30*time.Second,
 		10*time.Millisecond)
 	require.Contains(t, n.do("GET", "/prometheus/api/v1/rules", nil).body, file)
 	own := n.do("GET", "/prometheus/api/v1/rules", nil, tenant.HeaderName, "duramen")
@@ -121,7 +122,7 @@ func TestSubqueryStepDefaultsToEvaluationInterval(t *testing.T) {
 	file := writeFile(t, `groups: [{name: g, interval: 1s, query_offset: 0s, rules: [
 		{record: steps, expr: 'count_over_time(vector(1)[10m:])'}]}]`)
 	n := startNode(t, testConfig(t.TempDir(), "-ruler.evaluation-interval=15s", "-ruler.rule-files="+file))
-	require.Eventually(t, func() bool {
+	poll.Until(t, func() bool {
 		return n.query("", "steps", time.Now()) == "40"
 	}, time.Minute, 10*time.Millisecond)
 	require.Equal(t, "40", n.query("", "count_over_time(sum(last_over_time(steps[1h]))[10m:])",
@@ -134,7 +135,7 @@ func TestTooOldResultsMakeTheRuleUnhealthy(t *testing.T) {
 	require.Equal(t, http.StatusOK, n.push("/api/v1/push", "", "up", 1, time.Now()).status)
 	group := "{name: g, interval: 1s, query_offset: 6h, rules: [{record: cost, expr: vector(1)}]}"
 	require.Equal(t, http.StatusAccepted, n.do("POST", "/api/v1/rules/ns", strings.NewReader(group)).status)
-	require.Eventually(t, func() bool {
+	poll.Until(t, func() bool {
 		body := n.do("GET", "/prometheus/api/v1/rules", nil).body
 		return strings.Contains(body, `"health":"err"`) && strings.Contains(body, "too_old")
 	}, time.Minute, 10*time.Millisecond)

@@ -2,6 +2,7 @@ package app
 
 import (
 	"encoding/json"
+	"fmt"
 	"io"
 	"net/http"
 	"testing"
@@ -11,6 +12,7 @@ import (
 
 	"github.com/duramendb/duramen/admin"
 	"github.com/duramendb/duramen/ring"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 // clusterPage returns the response of /api/v1/cluster.
@@ -32,7 +34,7 @@ func TestClusterPageReportsNoFailureDuringScaleUp(t *testing.T) {
 	}
 	c.waitActive()
 	observer := c.nodes["a-0"]
-	require.Eventually(t, func() bool { return observer.clusterPage().Level == ring.LevelOK },
+	poll.Until(t, func() bool { return observer.clusterPage().Level == ring.LevelOK },
 		time.Minute, 5*time.Millisecond)
 
 	for _, zone := range zones {
@@ -43,14 +45,12 @@ func TestClusterPageReportsNoFailureDuringScaleUp(t *testing.T) {
 		t.Cleanup(func() { require.NoError(t, <-ended) })
 	}
 
-	poll := time.NewTicker(10 * time.Millisecond)
-	defer poll.Stop()
-	for deadline := time.Now().Add(time.Minute); ; <-poll.C {
+	poll.Until(t, func() error {
 		page := observer.clusterPage()
 		require.NotEqual(t, ring.LevelBad, page.Level, page.Summary)
 		if page.Level == ring.LevelOK && len(observer.ring.Ring().Members(ring.RoleIngester)) == 2*len(zones) {
-			return
+			return nil
 		}
-		require.True(t, time.Now().Before(deadline), "the scale-up did not finish: %s", page.Reasons)
-	}
+		return fmt.Errorf("the scale-up did not finish: %s", page.Reasons)
+	}, time.Minute, 10*time.Millisecond)
 }

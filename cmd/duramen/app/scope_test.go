@@ -16,6 +16,7 @@ import (
 	"github.com/duramendb/duramen/querier/engine"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/tenant/auth"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 func TestAPIPathsOptInToScopes(t *testing.T) {
@@ -107,7 +108,7 @@ func TestSeveralTenantsKeepTheirLimits(t *testing.T) {
 	}
 
 	require.Less(t, n.do("POST", "/compactor/delete_tenant", nil, tenant.HeaderName, "deleted").status, 300)
-	require.Eventually(t, func() bool { return get("deleted", "/api/v1/query?query=m").status != http.StatusOK },
+	poll.Until(t, func() bool { return get("deleted", "/api/v1/query?query=m").status != http.StatusOK },
 		time.Minute, 10*time.Millisecond)
 	require.Equal(t, get("deleted", "/api/v1/query?query=m").status, get("a|deleted", "/api/v1/query?query=m").status,
 		"one failing tenant must fail the query")
@@ -128,7 +129,7 @@ func TestQueryOfSeveralTenantsIsHiddenFromEach(t *testing.T) {
 	defer end()
 
 	for _, path := range []string{"/api/v1/queries", "/api/v1/queries/heavy"} {
-		require.Eventually(t, func() bool {
+		poll.Until(t, func() bool {
 			return strings.Contains(scopeReader{n, "monitor", ""}.do("GET", path, nil).body, "secret_of_b")
 		}, 10*time.Second, time.Millisecond)
 		res := scopeReader{n, "read", "a"}.do("GET", path, nil)
@@ -151,7 +152,7 @@ func (r scopeReader) getQueued(path string) <-chan int {
 	r.n.t.Helper()
 	status := make(chan int, 1)
 	go func() { status <- r.do("GET", path, nil).status }()
-	require.Eventually(r.n.t, func() bool {
+	poll.Until(r.n.t, func() bool {
 		running := r.n.querier.Activity().Running(r.header, "")
 		return len(running) == 1 && running[0].State == "queued"
 	}, 10*time.Second, time.Millisecond)
@@ -190,7 +191,7 @@ func TestRulesReadSourceTenants(t *testing.T) {
 		return n.do("POST", path, strings.NewReader(group), tenant.HeaderName, tenantID)
 	}
 	get := func(path string) string { return n.do("GET", path, nil, tenant.HeaderName, "owner").body }
-	await := func(condition func() bool) { require.Eventually(t, condition, time.Minute, 10*time.Millisecond) }
+	await := func(condition func() bool) { poll.Until(t, condition, time.Minute, 10*time.Millisecond) }
 
 	require.Equal(t, http.StatusForbidden, store("owner", "[a, c]").status)
 	require.Equal(t, http.StatusForbidden, store("c", "[a]").status, "the limit is empty by default")

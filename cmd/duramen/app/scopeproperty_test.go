@@ -25,6 +25,7 @@ import (
 
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/tenant/auth"
+	"github.com/duramendb/duramen/test/poll"
 	"github.com/duramendb/duramen/test/testseed"
 )
 
@@ -359,7 +360,7 @@ func (s *scopeScenario) run(t *testing.T, querier *node, ingesters ...*node) {
 	s.deleteSeries(querier, `job="j1"`, old.Add(-10*time.Minute), now.Add(-10*time.Minute))
 
 	joined := scopeReader{querier, "root", strings.Join(s.cases[0].tenants, "|")}
-	require.Eventually(t, func() bool {
+	poll.Until(t, func() bool {
 		body := joined.do("GET", "/api/v1/query?stats=storage&query=count(m)&time="+unixText(old), nil).body
 		return strings.Contains(body, `"value"`) && !strings.Contains(body, `"blocks":0`)
 	}, 30*time.Second, 10*time.Millisecond, "the old samples must be read from blocks")

@@ -11,6 +11,7 @@ import (
 
 	"github.com/duramendb/duramen/distributor/ownmetrics"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 // TestSelfMonitoring checks that a single node serves its own metrics and their metadata right
@@ -31,7 +32,7 @@ func TestSelfMonitoring(t *testing.T) {
 				Result []struct{ Metric map[string]string }
 			}
 		}
-		require.Eventually(t, func() bool {
+		poll.Until(t, func() bool {
 			get(n, "query?query=up", &found)
 			return len(found.Data.Result) == 1
 		}, 10*time.Second, time.Millisecond)

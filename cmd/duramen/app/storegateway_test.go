@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/test/poll"
 )
 
 // TestQuerierReadsBlocksThroughStoreGateway checks that a querier without the store-gateway role never
@@ -40,7 +42,7 @@ func TestQuerierReadsBlocksThroughStoreGateway(t *testing.T) {
 	require.Contains(t, res.body, "store-gateway")
 	require.Equal(t, http.StatusOK, n.do("GET", "/ready", nil).status, "readiness depends only on local state")
 	c.start("gateway", "a", roleStoreGateway, unreplicated)
-	require.Eventually(t, func() bool {
+	poll.Until(t, func() bool {
 		res := n.do("GET", "/prometheus/api/v1/query?query=up&time="+old.Add(time.Second).UTC().Format(time.RFC3339),
 			nil, "X-Scope-OrgID", "team-a")
 		return res.status == http.StatusOK

@@ -14,6 +14,7 @@ import (
 	"github.com/duramendb/duramen/admin"
 	"github.com/duramendb/duramen/chunkstore/bucket/identity"
 	"github.com/duramendb/duramen/internal/version"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 // buildAt returns a build with the given version and format level.
@@ -96,7 +97,7 @@ func TestFinalizeWaitsForEveryRingMember(t *testing.T) {
 
 	cfg := c.config("a-0", "a", roleAll, "-memberlist.bind-address="+c.seed)
 	a := startBuild(t, cfg, newer)
-	require.Eventually(t, func() bool { return b.upgradeStatus().Blockers == nil }, time.Minute, 10*time.Millisecond)
+	poll.Until(t, func() bool { return b.upgradeStatus().Blockers == nil }, time.Minute, 10*time.Millisecond)
 	res = b.do(http.MethodPost, "/api/v1/upgrade/finalize?level=2", nil)
 	require.Equal(t, http.StatusOK, res.status, res.body)
 	require.Equal(t, 2, a.upgradeStatus().FinalizedLevel)

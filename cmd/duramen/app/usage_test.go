@@ -14,6 +14,7 @@ import (
 	"github.com/duramendb/duramen/admin/usageseries"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/faketime"
+	"github.com/duramendb/duramen/test/poll"
 	"github.com/duramendb/duramen/test/s3test"
 )
 
@@ -54,7 +55,7 @@ func TestClusterRecordsUsageOnceAndSkipsIncompleteMinutes(t *testing.T) {
 	for i := range 5 {
 		require.Equal(t, http.StatusOK, n.push("/api/v1/push", "team", fmt.Sprint("m", i), 1, time.Now()).status)
 	}
-	require.Eventually(t, func() bool {
+	poll.Until(t, func() bool {
 		owners := 0
 		for _, member := range c.nodes {
 			if member.usageSources().IsOwner() {

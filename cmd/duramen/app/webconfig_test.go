@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/test/certtest"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 // hashOfSecret is the bcrypt hash of "secret", with the minimum cost.
@@ -43,7 +44,7 @@ func TestWebConfigFileProtectsEveryPath(t *testing.T) {
 		require.NoError(t, res.Body.Close())
 		return res.StatusCode, res.Header
 	}
-	require.Eventually(t, func() bool {
+	poll.Until(t, func() bool {
 		status, header := get("/ready", "prom", "secret")
 		return status == http.StatusOK && header.Get("X-Frame-Options") == "deny"
 	}, 30*time.Second, 10*time.Millisecond)
@@ -85,7 +86,7 @@ func runProtected(t *testing.T, cfg Config) *App {
 		require.NoError(t, <-ended)
 	})
 	go func() { ended <- a.Run(ctx) }()
-	require.Eventually(t, func() bool { return a.http.Address() != "" }, 30*time.Second, time.Millisecond)
+	poll.Until(t, func() bool { return a.http.Address() != "" }, 30*time.Second, time.Millisecond)
 	return a
 }
 

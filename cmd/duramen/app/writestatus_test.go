@@ -15,6 +15,7 @@ import (
 	"github.com/duramendb/duramen/ruler/rulercluster"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/faketime"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 // startWithoutListener starts a node that can run in a synctest bubble, and returns its stop function.
@@ -32,7 +33,7 @@ func startWithoutListener(t *testing.T, cfg Config, volumeSpace func(string) (in
 	ctx, cancel := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
 	go func() { ended <- n.Run(ctx) }()
-	require.Eventually(t, n.started.Load, time.Minute, time.Second)
+	poll.Until(t, n.started.Load, time.Minute, time.Second)
 	return n, func() {
 		cancel()
 		require.NoError(t, <-ended)
@@ -102,7 +103,7 @@ func TestRulerWaitsWhileNoDistributorRuns(t *testing.T) {
 	ruler := c.nodes["ruler-0"]
 	cluster := rulercluster.New(ruler.ring, ruler.members, "")
 	require.Equal(t, http.StatusOK, c.nodes["distributor-0"].push("/api/v1/push", "team-a", "up", 1, time.Now()).status)
-	require.Eventually(t, func() bool {
+	poll.Until(t, func() bool {
 		reports := cluster.WriteStatus(t.Context(), true)
 		return len(reports) == 1 && reports[0].Uptime > 0 && reports[0].Tenants["team-a"].LastAccepted > 0
 	}, time.Minute, 10*time.Millisecond)
@@ -111,7 +112,7 @@ func TestRulerWaitsWhileNoDistributorRuns(t *testing.T) {
 	stored := ruler.do("POST", "/api/v1/rules/ns", strings.NewReader(ruleGroup), tenant.HeaderName, "team-a")
 	require.Equal(t, http.StatusAccepted, stored.status, stored.body)
 	var first time.Time
-	require.Eventually(t, func() bool { // Several evaluations leave time for a poll of the distributor.
+	poll.Until(t, func() bool { // Several evaluations leave time for a poll of the distributor.
 		groups := ruler.ruler.Groups("")
 		if len(groups) == 1 && first.IsZero() {
 			first = groups[0].EvaluatedUpTo
@@ -121,7 +122,7 @@ func TestRulerWaitsWhileNoDistributorRuns(t *testing.T) {
 	require.Len(t, cluster.GroupProgress(t.Context()), 1)
 
 	c.nodes["distributor-0"].stop()
-	require.Eventually(t, func() bool {
+	poll.Until(t, func() bool {
 		return strings.Contains(ruler.do("GET", "/api/v1/rule_groups", nil, tenant.HeaderName, "team-a").body,
 			"no distributor is accepting writes")
 	}, time.Minute, 10*time.Millisecond)

@@ -18,6 +18,7 @@ import (
 	"github.com/duramendb/duramen/test/certtest"
 	"github.com/duramendb/duramen/test/e2e/client"
 	"github.com/duramendb/duramen/test/e2e/processtest"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 // startAlertingNode starts a node on which the tenants "shared" and "own" have a firing alert. The
@@ -83,7 +84,7 @@ func TestAlertmanagerRedirectIsNotFollowed(t *testing.T) {
 
 	startAlertingNode(t, redirecting.URL+"/operator", redirecting.URL+"/own", "follow_redirects: true")
 	// A retry shows that the first request has ended, and that it counted as a failure.
-	require.Eventually(t, func() bool { return retried.Load() == 2 || followed.Load() }, time.Minute,
+	poll.Until(t, func() bool { return retried.Load() == 2 || followed.Load() }, time.Minute,
 		20*time.Millisecond)
 	require.False(t, followed.Load())
 }
@@ -146,7 +147,7 @@ func TestTenantSeesOnlySchemeAndHostOfAlertmanager(t *testing.T) {
 	for _, id := range []string{"shared", "own"} {
 		c := client.Duramen(url, id)
 		t.Cleanup(c.CloseIdle)
-		require.Eventually(t, func() bool {
+		poll.Until(t, func() bool {
 			failures, err := c.Metric(t.Context(), "duramen_ruler_notification_failures_total")
 			return err == nil && failures > 0
 		}, time.Minute, 20*time.Millisecond)

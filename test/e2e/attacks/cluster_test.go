@@ -33,6 +33,7 @@ import (
 	"github.com/duramendb/duramen/test/e2e/client"
 	"github.com/duramendb/duramen/test/e2e/cluster"
 	"github.com/duramendb/duramen/test/e2e/processtest"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 const (
@@ -78,7 +79,7 @@ func awaitSpareZone(t *testing.T, c *cluster.Cluster) {
 	t.Helper()
 	for _, n := range c.Nodes {
 		api := victimClient(t, n.URL())
-		require.Eventually(t, func() bool {
+		poll.Until(t, func() bool {
 			r, err := api.Get(t.Context(), "/api/v1/cluster")
 			return err == nil && strings.Contains(r.Body, `"spare_zones":1`)
 		}, processtest.StartTimeout, 50*time.Millisecond)
@@ -238,7 +239,7 @@ func requireGRPCAttacks(t *testing.T, n *cluster.Node, address, trusted string, 
 func storeSalary(t *testing.T, n *cluster.Node, trusted string) {
 	t.Helper()
 	require.NoError(t, writeSalary(t.Context(), victimClient(t, n.URL()), client.Now()))
-	require.Eventually(t, func() bool {
+	poll.Until(t, func() bool {
 		names, err := stealMetricNames(t, trusted)
 		return err == nil && slices.Contains(names, "salary")
 	}, time.Minute, 50*time.Millisecond)
@@ -264,7 +265,7 @@ func TestClusterWithoutKeysIsOpen(t *testing.T) {
 	storeSalary(t, n, n.RPC())
 
 	intruder := launchIntruder(t, c, "intruder-0")
-	require.Eventually(t, func() bool { return inRing(t, n, "intruder-0") }, time.Minute, 50*time.Millisecond)
+	poll.Until(t, func() bool { return inRing(t, n, "intruder-0") }, time.Minute, 50*time.Millisecond)
 	intruder.Kill()
 	requireGRPCAttacks(t, n, n.RPC(), n.RPC(), true)
 }
@@ -300,7 +301,7 @@ func TestClusterKeyStopsGRPCAndGossipAttacks(t *testing.T) {
 		before := dropped()
 		intruder := launchIntruder(t, c, name, keys...)
 		// After a second attempt, the first attempt has certainly ended.
-		require.Eventually(t, func() bool { return dropped() >= before+2 }, time.Minute, 50*time.Millisecond)
+		poll.Until(t, func() bool { return dropped() >= before+2 }, time.Minute, 50*time.Millisecond)
 		require.False(t, inRing(t, n, name))
 		intruder.Kill()
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/duramendb/duramen/test/e2e/client"
 	"github.com/duramendb/duramen/test/e2e/process"
 	"github.com/duramendb/duramen/test/e2e/processtest"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 // target is a single node that a resource attack is run against.
@@ -76,14 +77,12 @@ func (s target) metric(name string, fragments ...string) float64 {
 // awaitMetric waits until the value of a metric is in [low, high].
 func (s target) awaitMetric(name string, low, high float64) {
 	s.t.Helper()
-	timeout := time.After(8 * time.Second)
-	for v := s.metric(name); v < low || v > high; v = s.metric(name) {
-		select {
-		case <-timeout:
-			require.FailNow(s.t, "timeout", "%s is %v, want %v to %v", name, v, low, high)
-		case <-time.After(20 * time.Millisecond):
+	poll.Until(s.t, func() error {
+		if v := s.metric(name); v < low || v > high {
+			return fmt.Errorf("%s is %v, want %v to %v", name, v, low, high)
 		}
-	}
+		return nil
+	}, 8*time.Second, 20*time.Millisecond)
 }
 
 // dial opens a connection that is closed at the end of the test.

@@ -17,6 +17,7 @@ import (
 
 	"github.com/duramendb/duramen/test/e2e/process"
 	"github.com/duramendb/duramen/test/e2e/processtest"
+	"github.com/duramendb/duramen/test/poll"
 	"github.com/duramendb/duramen/test/tracecollector"
 )
 
@@ -88,14 +89,14 @@ remote_write:
 
 	httpConfig := write("http.yaml", "authorization: {credentials_file: reader}")
 	awaitOutput := func(want, name string, args ...string) {
-		for began, tick := time.Now(), time.Tick(200*time.Millisecond); ; <-tick {
+		poll.Until(t, func() error {
 			out, err := run(name, args...)
 			require.NoError(t, err, out)
-			if strings.Contains(out, want) {
-				return
+			if !strings.Contains(out, want) {
+				return fmt.Errorf("%s prints %s", name, out)
 			}
-			require.Less(t, time.Since(began), time.Minute, "%s prints %s", name, out)
-		}
+			return nil
+		}, time.Minute, 200*time.Millisecond)
 	}
 	awaitOutput(`job="duramen"`, ctl, "query", "-url", server.URL, "-token-file", "reader", "-tenant", "a",
 		`duramen_auth_rejected_requests_total{reason="tenant"} > 0`)

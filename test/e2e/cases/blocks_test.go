@@ -17,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/chunkstore/block"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 // TestSampleAtBlockMaxTime checks that a sample whose timestamp equals the block's MaxTime is
@@ -38,7 +39,7 @@ func TestSampleAtBlockMaxTime(t *testing.T) {
 	}
 	for n, want := range []int{2, 3} {
 		writeExternalBlock(t, filepath.Join(dir, "data", "bucket", "anonymous"), end, begin+int64(n), end)
-		require.Eventually(t, func() bool { return samples() == want }, time.Minute, 100*time.Millisecond,
+		poll.Until(t, func() bool { return samples() == want }, time.Minute, 100*time.Millisecond,
 			"%d samples", want)
 	}
 	a, err := c.Post(t.Context(), "/compactor/run?tenant=anonymous&wait=true")

@@ -13,6 +13,7 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/rollup"
 	"github.com/duramendb/duramen/test/e2e/client"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 // TestRetentionRulesApplyToRollups sets a rule, takes it back, and then lets it erase series.
@@ -28,7 +29,7 @@ func TestRetentionRulesApplyToRollups(t *testing.T) {
 			"overrides: {a: {max_deletions: %d, retention_by_selector: [%s], retention_grace_period: %s}}",
 			generation, rules, grace), 0o600))
 		require.NoError(t, os.Rename(overrides+".new", overrides))
-		require.Eventually(t, func() bool {
+		poll.Until(t, func() bool {
 			limits := string(n.do("GET", "/api/v1/user_limits", ""))
 			return strings.Contains(limits, fmt.Sprintf(`"max_deletions":%d,`, generation))
 		}, time.Minute, 10*time.Millisecond)

@@ -29,6 +29,7 @@ import (
 	"github.com/duramendb/duramen/querier/engine"
 	"github.com/duramendb/duramen/tenant/auth"
 	"github.com/duramendb/duramen/test/e2e/process"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 // TestRollupsNeverChangeResults follows two weeks through late data, a deletion, a rewrite and damage.
@@ -308,7 +309,11 @@ func (n rollupNode) damage(tenant, name string, damage func(path string) error) 
 	}
 	query := map[bool]string{false: "requests_total", true: "load"}[name == "duramen.idx"] // Its pages are not cached.
 	require.Equal(n.t, map[string]string{"a": "unreadable", "b": "rollup,unreadable"}[tenant], n.compare(query))
-	for deadline := time.Now().Add(time.Minute); n.compare(query) != "rollup"; n.compact() {
-		require.True(n.t, time.Now().Before(deadline), "the rollups were not rebuilt")
-	}
+	poll.Until(n.t, func() error {
+		if got := n.compare(query); got != "rollup" {
+			n.compact()
+			return fmt.Errorf("the rollups were not rebuilt: %s", got)
+		}
+		return nil
+	}, time.Minute, 0)
 }

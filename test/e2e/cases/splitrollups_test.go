@@ -12,6 +12,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/rollup"
 	"github.com/duramendb/duramen/test/e2e/client"
 	"github.com/duramendb/duramen/test/e2e/process"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 // startSplitNodes starts a node that splits all queries, and a second querier with the given target.
@@ -33,13 +34,14 @@ func startSplitNodes(t *testing.T, target string, flags ...string) (rollupNode, 
 // awaitPieces calls meanwhile until the query is split into the wanted number of pieces.
 func (n rollupNode) awaitPieces(query string, want int, meanwhile func()) {
 	path := "/api/v1/query_range?step=1h&stats=storage&" + n.times() + "&query=" + url.QueryEscape(query)
-	for deadline := time.Now().Add(time.Minute); ; meanwhile() {
+	poll.Until(n.t, func() error {
 		_, got, _ := strings.Cut(string(n.do("GET", path, "")), `"pieces":`)
-		if strings.HasPrefix(got, fmt.Sprint(want, "}")) {
-			return
+		if !strings.HasPrefix(got, fmt.Sprint(want, "}")) {
+			meanwhile()
+			return fmt.Errorf("want %d pieces, got %.100s", want, got)
 		}
-		require.True(n.t, time.Now().Before(deadline), "want %d pieces, got %.100s", want, got)
-	}
+		return nil
+	}, time.Minute, 0)
 }
 
 func TestSplitQueriesReadRollupsByWeek(t *testing.T) {

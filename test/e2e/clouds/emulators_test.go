@@ -20,6 +20,7 @@ import (
 
 	"github.com/duramendb/duramen/test/e2e/process"
 	"github.com/duramendb/duramen/test/e2e/processtest"
+	"github.com/duramendb/duramen/test/poll"
 	"github.com/duramendb/duramen/test/repo"
 )
 
@@ -71,7 +72,7 @@ func start(t *testing.T, program string, args ...string) string {
 
 	// Azurite has no path that returns 200 without credentials.
 	address := fmt.Sprintf("127.0.0.1:%d", port)
-	require.Eventually(t, func() bool {
+	poll.Until(t, func() bool {
 		conn, err := net.Dial("tcp", address)
 		return err == nil && conn.Close() == nil
 	}, processtest.StartTimeout, 50*time.Millisecond)

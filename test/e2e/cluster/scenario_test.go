@@ -14,6 +14,7 @@ import (
 	"github.com/duramendb/duramen/loadtest/loadledger"
 	"github.com/duramendb/duramen/loadtest/loadverify"
 	"github.com/duramendb/duramen/test/e2e/client"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 // zones lists the availability zones of the test clusters.
@@ -160,29 +161,25 @@ const pollInterval = 5 * time.Millisecond
 // in the meantime.
 func (s *scenario) waitFor(name string, cond func() bool) {
 	s.t.Helper()
-	deadline := time.Now().Add(awaitTimeout)
-	for !cond() {
-		var ended <-chan error
-		if s.cancel != nil {
-			ended = s.loadDone
+	begin, asleep := time.Now(), time.Now()
+	defer func() {
+		if s.t.Failed() && s.load != nil {
+			writes, queries := s.load.Writes.Since(begin), s.load.Queries.Since(begin)
+			s.t.Logf("writes: %s%s\nqueries: %s%s", writes, writes.First(), queries, queries.First())
 		}
-		asleep := time.Now()
-		select {
-		case err := <-ended:
-			s.cancel = nil
-			s.load.Close()
-			require.NoError(s.t, err, name)
+	}()
+	poll.Until(s.t, func() bool {
+		s.maxWakeDelay = max(s.maxWakeDelay, time.Since(asleep)-pollInterval)
+		if cond() {
+			return true
+		}
+		if s.cancel != nil && len(s.loadDone) > 0 {
+			s.stopLoad()
 			require.FailNow(s.t, "the load stopped", name)
-		case <-time.After(pollInterval):
-			s.maxWakeDelay = max(s.maxWakeDelay, time.Since(asleep)-pollInterval)
 		}
-		if time.Now().After(deadline) {
-			writes, queries := s.load.Writes.Since(deadline.Add(-awaitTimeout)),
-				s.load.Queries.Since(deadline.Add(-awaitTimeout))
-			require.FailNow(s.t, "timed out waiting for: "+name, "writes: %s%s\nqueries: %s%s",
-				writes, writes.First(), queries, queries.First())
-		}
-	}
+		asleep = time.Now()
+		return false
+	}, awaitTimeout, pollInterval, name)
 }
 
 // phaseResult summarizes the requests in one phase of a scenario.

@@ -15,6 +15,7 @@ import (
 
 	"github.com/duramendb/duramen/test/certtest"
 	"github.com/duramendb/duramen/test/e2e/client"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 // TestMutualTLSAndGossipEncryption runs three nodes that require client certificates for HTTP and
@@ -67,7 +68,7 @@ func TestMutualTLSAndGossipEncryption(t *testing.T) {
 	at := request.Timeseries[0].Samples[0].Timestamp
 	members := c.Nodes[:3]
 	for _, n := range members {
-		require.Eventually(t, func() bool { // Writes succeed once the node has discovered the other members.
+		poll.Until(t, func() bool { // Writes succeed once the node has discovered the other members.
 			a, err := clientFor(n).Push(ctx, client.V1, raw)
 			return err == nil && a.OK()
 		}, startTimeout, 20*time.Millisecond)
@@ -82,7 +83,7 @@ func TestMutualTLSAndGossipEncryption(t *testing.T) {
 		require.Error(t, noCertificate)
 		plain.CloseIdle()
 	}
-	require.Eventually(t, func() bool {
+	poll.Until(t, func() bool {
 		dropped, err := clientFor(members[0]).Metric(ctx, "duramen_ring_dropped_messages_total",
 			`reason="encryption_key"`)
 		return err == nil && dropped > 0

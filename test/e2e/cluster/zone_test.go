@@ -8,10 +8,10 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/test/e2e/client"
 	"github.com/duramendb/duramen/test/e2e/process"
 	"github.com/duramendb/duramen/test/e2e/processtest"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 // TestZoneOutageAndFullRestart runs two ingesters in each of three zones. It kills one zone and
@@ -84,20 +84,17 @@ func (p *prometheusWriter) verify() {
 	for i, n := range p.s.With("querier") {
 		c := client.Duramen(n.URL(), fmt.Sprintf("prometheus-%d", i))
 		defer c.CloseIdle()
-		var last string
-		deadline := time.Now().Add(awaitTimeout)
-		for {
+		poll.Until(t, func() error {
 			got, err := c.Samples(t.Context(), selector, end, end-p.begin)
-			last = fmt.Sprint(err)
-			if err == nil {
-				client.Sort(got)
-				if last = client.Difference(want, got); last == "" {
-					break
-				}
+			if err != nil {
+				return err
 			}
-			require.Less(t, time.Now(), deadline, "%s: %s", c.Tenant, last)
-			require.NoError(t, service.Wait(t.Context(), 100*time.Millisecond))
-		}
+			client.Sort(got)
+			if difference := client.Difference(want, got); difference != "" {
+				return fmt.Errorf("%s %s: %s", c.Tenant, selector, difference)
+			}
+			return nil
+		}, awaitTimeout, 100*time.Millisecond)
 	}
 	for _, name := range []string{
 		"prometheus_remote_storage_samples_failed_total", "prometheus_remote_storage_histograms_failed_total",

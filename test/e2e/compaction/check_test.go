@@ -17,6 +17,7 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/manifest"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 // checkWithPromtool checks that promtool can list, analyze and dump the block.
@@ -70,7 +71,7 @@ func (w *testEnv) checkCompatibilityFiles(b manifest.Block) {
 		} `json:"block_deletion_marks"`
 		UpdatedAt int64 `json:"updated_at"`
 	}
-	require.Eventually(t, func() bool {
+	poll.Until(t, func() bool {
 		index.Blocks, index.Deletions = nil, nil
 		data := w.readObject(t, tenantID+"/bucket-index.json.gz", true)
 		return data != nil && decodeStrict(t, data, &index) && len(index.Blocks) == 1 && index.Blocks[0].ID == b.ULID

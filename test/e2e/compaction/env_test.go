@@ -22,6 +22,7 @@ import (
 	"github.com/duramendb/duramen/test/e2e/client"
 	"github.com/duramendb/duramen/test/e2e/process"
 	"github.com/duramendb/duramen/test/faultproxy"
+	"github.com/duramendb/duramen/test/poll"
 	"github.com/duramendb/duramen/test/s3test"
 	"github.com/duramendb/duramen/test/testseed"
 )
@@ -197,7 +198,7 @@ func difference(want, got []string) string {
 func (w *testEnv) awaitCompacted() manifest.Block {
 	w.t.Helper()
 	var m *manifest.Manifest
-	require.Eventually(w.t, func() bool {
+	poll.Until(w.t, func() bool {
 		var err error
 		m, err = w.owner.Refresh(w.t.Context(), tenantID)
 		require.NoError(w.t, err)

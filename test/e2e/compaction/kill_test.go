@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/test/faultproxy"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 // holdPoint identifies an S3 request at which the proxy blocks a compaction job until the compactor
@@ -125,7 +126,7 @@ func TestChaos(t *testing.T) {
 		}
 		node := w.startCompactor()
 		deadline := time.Now().Add(3 * time.Second) // The compactor may have no work left.
-		require.Eventually(t, func() bool {
+		poll.Until(t, func() bool {
 			return w.proxy.Total() >= limit || time.Now().After(deadline)
 		}, waitTimeout, time.Millisecond)
 		node.Kill()

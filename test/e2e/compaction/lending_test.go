@@ -14,6 +14,7 @@ import (
 	"github.com/duramendb/duramen/test/e2e/cluster"
 	"github.com/duramendb/duramen/test/e2e/processtest"
 	"github.com/duramendb/duramen/test/faultproxy"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 // queryDays returns the results of queryAll for the given number of days from a new process, which reads
@@ -93,7 +94,7 @@ func killDuringBorrowedJob(t *testing.T, killOwner bool) {
 	}
 
 	isOwner := func(n *cluster.Node) bool { return metric(n, "borrowed_jobs_total") == 0 }
-	require.Eventually(t, func() bool {
+	poll.Until(t, func() bool {
 		return held.Load() >= 3 && len(slices.DeleteFunc(slices.Clone(c.Nodes), isOwner)) == 2
 	}, waitTimeout, 100*time.Millisecond, "two compactors must borrow a job")
 	victim := slices.IndexFunc(c.Nodes, func(n *cluster.Node) bool { return isOwner(n) == killOwner })
@@ -101,7 +102,7 @@ func killDuringBorrowedJob(t *testing.T, killOwner bool) {
 	close(killed)
 	survivors := slices.Delete(slices.Clone(c.Nodes), victim, victim+1)
 
-	require.Eventually(t, func() bool {
+	poll.Until(t, func() bool {
 		if killOwner { // A new owner would find the tenant only at its next listing of the bucket.
 			requestRun(t, survivors[0])
 		}

@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/test/e2e/client"
+	"github.com/duramendb/duramen/test/poll"
 	"github.com/duramendb/duramen/test/s3test"
 	"github.com/duramendb/duramen/test/testseed"
 )
@@ -107,7 +108,7 @@ func interruptCopy(t *testing.T, sig syscall.Signal, dst string, args ...string)
 	// Wait for two to five new objects. One block and its manifest are five objects.
 	enough := copied + 2 + rand.New(rand.NewPCG(testseed.New(t), uint64(copied))).IntN(4)
 	require.NoError(t, cmd.Start())
-	require.Eventually(t, func() bool { return len(objectsIn(t, dst)) >= enough }, time.Minute, time.Millisecond)
+	poll.Until(t, func() bool { return len(objectsIn(t, dst)) >= enough }, time.Minute, time.Millisecond)
 	require.NoError(t, cmd.Process.Signal(sig))
 	if err := cmd.Wait(); err == nil {
 		t.Logf("copy finished before it received signal %s", sig)

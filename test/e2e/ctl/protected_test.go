@@ -15,6 +15,7 @@ import (
 	"github.com/duramendb/duramen/test/e2e/client"
 	"github.com/duramendb/duramen/test/e2e/process"
 	"github.com/duramendb/duramen/test/e2e/processtest"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 // passwordHash is the bcrypt hash of "secret" with the minimum cost.
@@ -73,12 +74,12 @@ func TestServerWithTLSAndBasicAuth(t *testing.T) {
 			"query", "-url=" + n.URL, "-tenant=" + tenant, "-fail-empty", `up{job="prometheus"}`,
 		}, access...)...)
 	}
-	require.Eventually(t, func() bool { return query("right", access...).code == 0 }, 60*time.Second,
+	poll.Until(t, func() bool { return query("right", access...).code == 0 }, 60*time.Second,
 		200*time.Millisecond)
 	require.Contains(t, query("right", access...).out, `up{`)
 	prom := client.Prometheus(p.URL)
 	defer prom.CloseIdle()
-	require.Eventually(t, func() bool {
+	poll.Until(t, func() bool {
 		failed, err := prom.Metric(t.Context(), "prometheus_remote_storage_samples_failed_total", `remote_name="wrong"`)
 		return err == nil && failed > 0
 	}, 60*time.Second, 100*time.Millisecond)

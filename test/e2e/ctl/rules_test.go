@@ -14,6 +14,7 @@ import (
 
 	"github.com/duramendb/duramen/test/e2e/client"
 	"github.com/duramendb/duramen/test/e2e/process"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 // TestRuleFilesRoundTrip loads rule files into a server and reads them back. The names contain
@@ -233,7 +234,7 @@ func TestRulesBackfill(t *testing.T) {
 			At time.Time `json:"evaluated_up_to"`
 		}
 	}
-	require.Eventually(t, func() bool {
+	poll.Until(t, func() bool {
 		a, err := c.Get(t.Context(), "/api/v1/rule_groups")
 		return err == nil && json.Unmarshal([]byte(a.Body), &state) == nil && !state.Groups[0].At.IsZero()
 	}, time.Minute, 100*time.Millisecond)

@@ -28,6 +28,7 @@ import (
 
 	"github.com/duramendb/duramen/test/e2e/client"
 	"github.com/duramendb/duramen/test/e2e/process"
+	"github.com/duramendb/duramen/test/poll"
 	"github.com/duramendb/duramen/test/repo"
 )
 
@@ -92,7 +93,7 @@ func (term *terminal) text() string {
 // await waits until the command has printed want.
 func (term *terminal) await(t *testing.T, want string) {
 	t.Helper()
-	require.Eventually(t, func() bool {
+	poll.Until(t, func() bool {
 		select {
 		case <-term.done:
 			t.Errorf("command exited before it printed %q", want)
@@ -177,7 +178,7 @@ func TestMakeDemo(t *testing.T) {
 
 	shop := client.Duramen("http://"+duramen, "shop")
 	defer shop.CloseIdle()
-	require.Eventually(t, func() bool {
+	poll.Until(t, func() bool {
 		resp, err := shop.Get(t.Context(), "/prometheus/api/v1/query?stats=storage&query=increase(orders_total[1y])")
 		return err == nil && strings.Contains(resp.Body, `"source":"rollup"`)
 	}, time.Minute, 200*time.Millisecond, "the shop must get a history with rollups")

@@ -17,6 +17,7 @@ import (
 
 	"github.com/duramendb/duramen/test/e2e/client"
 	"github.com/duramendb/duramen/test/e2e/process"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 // composeFile holds the fields of a Compose file that the test checks. Decoding resolves YAML merge
@@ -134,7 +135,7 @@ func startCompose(t *testing.T, members map[string][]string) {
 		defer clients[name].CloseIdle()
 	}
 	for name, c := range clients {
-		require.Eventually(t, func() bool { return countActiveMembers(ctx, t, c) == 3 }, 30*time.Second,
+		poll.Until(t, func() bool { return countActiveMembers(ctx, t, c) == 3 }, 30*time.Second,
 			10*time.Millisecond, "%s must see three active ring members", name)
 	}
 	raw, err := (&prompb.WriteRequest{Timeseries: []prompb.TimeSeries{{

@@ -19,6 +19,7 @@ import (
 	"github.com/duramendb/duramen/test/e2e/client"
 	"github.com/duramendb/duramen/test/e2e/process"
 	"github.com/duramendb/duramen/test/e2e/processtest"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -154,10 +155,10 @@ func TestRemoteWriteExampleSendsSamplesAndMetadata(t *testing.T) {
 
 	c := client.Duramen(node.URL, "anonymous")
 	defer c.CloseIdle()
-	require.Eventually(t, func() bool {
+	poll.Until(t, func() bool {
 		return countSeries(ctx, t, c, `count_over_time(up{job="duramen"}[5m]) > 3`) > 0
 	}, time.Minute, 50*time.Millisecond)
-	require.Eventually(t, func() bool {
+	poll.Until(t, func() bool {
 		a, err := c.Get(ctx, "/prometheus/api/v1/metadata?metric=duramen_build_info")
 		return err == nil && strings.Contains(a.Body, `"type":"gauge"`) && strings.Contains(a.Body, `"help":"`)
 	}, time.Minute, 50*time.Millisecond)

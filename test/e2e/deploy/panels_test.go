@@ -2,6 +2,7 @@ package deploy
 
 import (
 	"context"
+	"errors"
 	"flag"
 	"fmt"
 	"math"
@@ -21,6 +22,7 @@ import (
 	"github.com/duramendb/duramen/test/e2e/cluster"
 	"github.com/duramendb/duramen/test/e2e/process"
 	"github.com/duramendb/duramen/test/e2e/processtest"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 var waitForUsage = flag.Bool("dashboards.usage", false,
@@ -105,18 +107,19 @@ func TestDashboardsShowAHealthyDeployment(t *testing.T) {
 	}
 
 	// A rate includes only the events after the first scrape.
-	waitUntil(t, time.Minute, func() []string {
+	poll.Until(t, func() error {
 		if scraped := countSeries(t.Context(), t, prometheus, "up == 1"); scraped < processes {
-			return []string{fmt.Sprintf("Prometheus has scraped %d of %d processes", scraped, processes)}
+			return fmt.Errorf("Prometheus has scraped %d of %d processes", scraped, processes)
 		}
 		return nil
-	})
+	}, time.Minute, 500*time.Millisecond)
 	for _, d := range deployments {
 		d.storeHistory(t)
 	}
 
 	dashboards := readDashboards(t)
-	waitUntil(t, 3*time.Minute, func() (problems []string) {
+	poll.Until(t, func() error {
+		var problems []string
 		for _, d := range deployments {
 			d.sendLoad(t)
 		}
@@ -127,21 +130,12 @@ func TestDashboardsShowAHealthyDeployment(t *testing.T) {
 				}
 			}
 		}
-		return append(problems, checkTotals(t, prometheus, deployments, dashboards["duramen-overview.json"])...)
-	})
-}
-
-// waitUntil calls check until it returns no problems. Unlike require.Eventually, it reports the last
-// problems, and check may fail the test.
-func waitUntil(t *testing.T, timeout time.Duration, check func() (problems []string)) {
-	t.Helper()
-	deadline := time.Now().Add(timeout)
-	tick := time.NewTicker(500 * time.Millisecond)
-	defer tick.Stop()
-	for problems := check(); len(problems) > 0; problems = check() {
-		require.True(t, time.Now().Before(deadline), strings.Join(problems, "\n"))
-		<-tick.C
-	}
+		problems = append(problems, checkTotals(t, prometheus, deployments, dashboards["duramen-overview.json"])...)
+		if len(problems) > 0 {
+			return errors.New(strings.Join(problems, "\n"))
+		}
+		return nil
+	}, 3*time.Minute, 500*time.Millisecond)
 }
 
 // create assigns the addresses of the deployment's processes, without starting them.
@@ -171,14 +165,14 @@ func post(t *testing.T, n *cluster.Node, statusClass int, path, body string) {
 	t.Helper()
 	c := client.Duramen(n.URL(), loadTenant)
 	defer c.CloseIdle()
-	waitUntil(t, time.Minute, func() []string {
+	poll.Until(t, func() error {
 		response, err := c.Post(t.Context(), path, body)
 		require.NoError(t, err)
 		if response.Status/100 != statusClass {
-			return []string{fmt.Sprintf("%s: %s: %d %s", n.Name, path, response.Status, response.Body)}
+			return fmt.Errorf("%s: %s: %d %s", n.Name, path, response.Status, response.Body)
 		}
 		return nil
-	})
+	}, time.Minute, 500*time.Millisecond)
 }
 
 // write writes one sample to each of the first n series of the load.

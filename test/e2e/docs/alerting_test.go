@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/test/e2e/rules/alertmanager"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 const alertingPage = "docs/tutorials/first-alert.md"
@@ -26,7 +27,7 @@ func TestRuleFiresAlertmanagerNotification(t *testing.T) {
 	require.NoError(t, os.WriteFile(filepath.Join(s.work, "rules.yml"), []byte(rules), 0o600))
 	s.startNode(s.config("http://localhost:9093", am.URL) + "limits:\n  rule_query_offset: 0s\n")
 	s.writeSeed(t, seed{"anonymous", `up{instance="a:9100"}`, "0"})
-	require.Eventually(t, func() bool { return len(am.Messages()) > 0 }, 30*time.Second, 100*time.Millisecond)
+	poll.Until(t, func() bool { return len(am.Messages()) > 0 }, 30*time.Second, 100*time.Millisecond)
 	notification := am.Messages()[0]
 	require.Equal(t, "firing", notification.Status)
 	require.Equal(t, "a:9100 is down.", notification.Annotations["summary"])

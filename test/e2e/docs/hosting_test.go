@@ -1,6 +1,7 @@
 package docs
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -11,6 +12,7 @@ import (
 
 	"github.com/duramendb/duramen/test/e2e/process"
 	"github.com/duramendb/duramen/test/e2e/processtest"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 const hostingPage = "docs/how-to/host-teams.md"
@@ -42,12 +44,11 @@ func TestHostTwoTeams(t *testing.T) {
 // repeatStepUntil runs the next shell block of the procedure until its output contains a text.
 func (s *procedure) repeatStepUntil(text string) {
 	s.t.Helper()
-	b, tick := s.next("sh"), time.Tick(250*time.Millisecond)
-	for began := time.Now(); ; <-tick {
-		output := s.run(s.t, s.page, b.text)
-		if strings.Contains(output, text) {
-			return
+	b := s.next("sh")
+	poll.Until(s.t, func() error {
+		if output := s.run(s.t, s.page, b.text); !strings.Contains(output, text) {
+			return fmt.Errorf("%s\nprints %s", b.text, output)
 		}
-		require.Less(s.t, time.Since(began), time.Minute, "%s\nprints %s", b.text, output)
-	}
+		return nil
+	}, time.Minute, 250*time.Millisecond)
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/test/e2e/client"
+	"github.com/duramendb/duramen/test/poll"
 	"github.com/duramendb/duramen/test/repo"
 )
 
@@ -34,7 +35,7 @@ func (s *procedure) startAndAwaitSeries(tenant string, n int) {
 	c := client.Duramen(s.duramen.URL, tenant)
 	defer c.CloseIdle()
 	have := 0
-	require.Eventually(s.t, func() bool {
+	poll.Until(s.t, func() bool {
 		var series []map[string]string
 		path := "/api/v1/series?start=2024-01-08T00:00:00Z&end=2024-01-08T04:00:00Z" +
 			"&match[]=%7B__name__%3D~%22.%2B%22%7D"

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/test/e2e/client"
+	"github.com/duramendb/duramen/test/poll"
 	"github.com/duramendb/duramen/test/s3test"
 )
 
@@ -45,7 +46,7 @@ func TestRecoverFromCorruptWAL(t *testing.T) {
 	s.onWarning = func(text string) { warning = text }
 	have := s.values()
 	require.Greater(t, len(have), 30, "samples before and after the corruption must survive")
-	require.Eventually(t, func() bool { s.values(); return warning != "" }, 30*time.Second, 50*time.Millisecond,
+	poll.Until(t, func() bool { s.values(); return warning != "" }, 30*time.Second, 50*time.Millisecond,
 		"queries must warn about the data loss recorded in the manifest")
 	require.Contains(t, warning, "may be missing because of data loss")
 	require.Less(t, len(have), 60)

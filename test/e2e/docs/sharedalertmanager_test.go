@@ -13,6 +13,7 @@ import (
 
 	"github.com/duramendb/duramen/test/e2e/client"
 	"github.com/duramendb/duramen/test/e2e/rules/alertmanager"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 const sharedAlertmanagerPage = "docs/how-to/shared-alertmanager.md"
@@ -74,9 +75,12 @@ func (s sharedAlertmanager) requireNotifications(want ...string) {
 		return slices.Compact(got)
 	}
 	want = slices.Sorted(slices.Values(want))
-	for began, tick := time.Now(), time.Tick(50*time.Millisecond); !slices.Equal(want, received()); <-tick {
-		require.Less(s.t, time.Since(began), 30*time.Second, "want %q, got %q", want, received())
-	}
+	poll.Until(s.t, func() error {
+		if got := received(); !slices.Equal(want, got) {
+			return fmt.Errorf("want %q, got %q", want, got)
+		}
+		return nil
+	}, 30*time.Second, 50*time.Millisecond)
 }
 
 func TestSharedAlertmanagerSeparatesTenants(t *testing.T) {

@@ -21,6 +21,7 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/querier/tiered"
+	"github.com/duramendb/duramen/test/poll"
 	"github.com/duramendb/duramen/test/samples"
 	"github.com/duramendb/duramen/test/testseed"
 )
@@ -231,7 +232,7 @@ func TestFanoutMatchesSingleIngester(t *testing.T) {
 			other.serve(t)
 		}
 		stopped.serve(t)
-		require.Eventually(t, func() bool { // Wait until the client has reconnected.
+		poll.Until(t, func() bool { // Wait until the client has reconnected.
 			_, err := c.client.Reader(stopped.address, stopped.storageID()).Plan(t.Context(), tenantID,
 				ingestersOnly, begin, begin+1)
 			return err == nil
@@ -287,7 +288,7 @@ func TestFanoutLabelsExemplarsAndMetadata(t *testing.T) {
 		require.Equal(t, []ingesterapi.Metadata{{Family: "x", Type: "gauge", Help: "an x"}}, metadata)
 		if z >= 0 {
 			c.zone(z)[0].serve(t)
-			require.Eventually(t, func() bool {
+			poll.Until(t, func() bool {
 				_, err := c.client.Reader(c.zone(z)[0].address, "").Plan(t.Context(), tenantID,
 					ingestersOnly, begin, begin+1)
 				return err == nil

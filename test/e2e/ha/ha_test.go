@@ -22,6 +22,7 @@ import (
 	"github.com/duramendb/duramen/test/e2e/cluster"
 	"github.com/duramendb/duramen/test/e2e/process"
 	"github.com/duramendb/duramen/test/e2e/processtest"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 var full = flag.Bool("ha.full", false, "Use scrape intervals of 15 and 60 seconds, and kill the leader every minute.")
@@ -156,7 +157,7 @@ func awaitLeaseLimits(t *testing.T, c *cluster.Cluster) {
 	for _, n := range c.Nodes {
 		member := client.Duramen(n.URL(), tenantID)
 		t.Cleanup(member.CloseIdle)
-		require.Eventually(t, func() bool {
+		poll.Until(t, func() bool {
 			response, err := member.Get(t.Context(), "/ring")
 			var page gossip.RingPage
 			if err != nil || json.Unmarshal([]byte(response.Body), &page) != nil {
@@ -176,7 +177,7 @@ func replaceDisk(t *testing.T, c *cluster.Cluster, n *cluster.Node) {
 	ctx, cancel := context.WithTimeout(t.Context(), processtest.StartTimeout)
 	defer cancel()
 	require.NoError(t, c.Start(ctx, n))
-	require.Eventually(t, func() bool { return strings.Contains(n.LogTail(1<<20), "replaces an HA voter") },
+	poll.Until(t, func() bool { return strings.Contains(n.LogTail(1<<20), "replaces an HA voter") },
 		processtest.StartTimeout, 100*time.Millisecond)
 }
 
@@ -199,7 +200,7 @@ func samples(t *testing.T, c *client.Client, begin int64) ([]client.Series, erro
 
 // awaitSamples waits until every target has a sample after the given time.
 func (s scenario) awaitSamples(t *testing.T, c *client.Client, begin, after int64) {
-	require.Eventually(t, func() bool {
+	poll.Until(t, func() bool {
 		all, err := samples(t, c, begin)
 		for _, series := range all {
 			if series.Values[len(series.Values)-1].T <= after {

@@ -27,6 +27,7 @@ import (
 	"github.com/duramendb/duramen/querier"
 	"github.com/duramendb/duramen/querier/tiered"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 const tenantID = "lifecycle"
@@ -152,7 +153,7 @@ func setDefaults(c interface{ RegisterFlags(f *flag.FlagSet) }) {
 // and copyTree retries.
 func copyTree(t testing.TB, from, to string) {
 	t.Helper()
-	require.Eventually(t, func() bool {
+	poll.Until(t, func() bool {
 		before, err := listTree(from)
 		if err != nil || os.RemoveAll(to) != nil || copyFiles(from, to) != nil {
 			return false

@@ -11,6 +11,8 @@ import (
 
 	"github.com/prometheus/prometheus/model/value"
 	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/test/poll"
 )
 
 // TestBackfill uploads blocks that promtool created from OpenMetrics text. Queries must return the
@@ -36,13 +38,13 @@ func TestBackfill(t *testing.T) {
 	awaitSeries(t, adopted, "mimir", want.seriesCount())
 	want.requireEqual(t, runQueries(t, adopted, begin, begin+span))
 	listed := ""
-	eventually(t, func() error { // Block markers are only read after the blocks have been added to the manifest.
+	poll.Until(t, func() error { // Block markers are only read after the blocks have been added to the manifest.
 		listed = run(t, ctlBinary, "manifest", "show", "-bucket="+bucket, "mimir")
 		if n := strings.Count(listed, "excluded from compaction: "); n != 2 {
 			return fmt.Errorf("%d blocks are excluded from compaction, want 2", n)
 		}
 		return nil
-	})
+	}, waitTimeout, pollInterval)
 	require.Equal(t, 6, strings.Count(listed, "shard "))
 	require.NotContains(t, listed, "_shard_id__")
 }

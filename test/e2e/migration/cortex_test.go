@@ -11,6 +11,7 @@ import (
 	"github.com/duramendb/duramen/test/e2e/client"
 	"github.com/duramendb/duramen/test/e2e/process"
 	"github.com/duramendb/duramen/test/e2e/processtest"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 // startCortex starts all Cortex components in one process, with local data under dir and a
@@ -60,13 +61,13 @@ func startCortexReader(t *testing.T, dir, bucket, tenant string, args ...string)
 	p := startCortex(t, dir, bucket,
 		append([]string{"-querier.query-ingesters-within=1h", "-compactor.enabled-tenants=nobody"}, args...)...)
 	c := newClient(t, p.URL+"/prometheus", tenant)
-	eventually(t, func() error {
+	poll.Until(t, func() error {
 		var got []client.Series
 		err := c.Query(t.Context(), `{__name__=~".+"}[6h]`, begin+span-1, &got)
 		if err == nil && len(got) == 0 {
 			err = fmt.Errorf("cortex returns no series for tenant %s", tenant)
 		}
 		return err
-	})
+	}, waitTimeout, pollInterval)
 	return c
 }

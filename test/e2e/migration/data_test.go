@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/test/e2e/client"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 // The test samples have fixed timestamps in the past, so that the recorded testdata stays valid.
@@ -100,12 +101,12 @@ func pushAll(t *testing.T, c *client.Client) {
 		}
 		raw, err := w.Marshal()
 		require.NoError(t, err)
-		eventually(t, func() error { // Thanos and Cortex may reject the first writes even after they report ready.
+		poll.Until(t, func() error { // Thanos and Cortex may reject the first writes even after they report ready.
 			a, err := c.Push(t.Context(), client.V1, raw)
 			if err == nil && !a.OK() {
 				err = fmt.Errorf("%d %s", a.Status, a.Body)
 			}
 			return err
-		})
+		}, waitTimeout, pollInterval)
 	}
 }

@@ -16,6 +16,7 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/block"
 	"github.com/duramendb/duramen/test/e2e/client"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 // The downsampling test has one sample per minute. Its times are minutes since historyStart.
@@ -117,13 +118,13 @@ func TestThanosDownsampledBlocks(t *testing.T) {
 
 	node := startDuramen(t, filepath.Join(dir, "duramen"), bucket, "-bucket.root-tenant=anonymous")
 	c := newClient(t, node.URL+"/prometheus", "anonymous")
-	eventually(t, func() error {
+	poll.Until(t, func() error {
 		got, err := c.Samples(t.Context(), "level", minuteTime(end), end*60_000)
 		if err == nil && (len(got) != 1 || len(got[0].Values) != 4*minutesPerDay) {
 			err = fmt.Errorf("the raw blocks are not queryable: got %d series", len(got))
 		}
 		return err
-	})
+	}, waitTimeout, pollInterval)
 	bucketFlag := "-bucket=file://" + bucket + "?root_tenant=anonymous"
 	upload := []string{"blocks", "upload", bucketFlag, "-url=" + node.URL, "-downsampled", "-confirm", bucket}
 	t.Log(run(t, ctlBinary, upload...))

@@ -12,6 +12,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/rollup"
 	"github.com/duramendb/duramen/test/e2e/client"
 	"github.com/duramendb/duramen/test/e2e/process"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 // fillDuramen starts a node, writes all test samples to two tenants, and flushes them to the
@@ -121,7 +122,8 @@ func TestCortexReadsDuramenBucket(t *testing.T) {
 	listing := startCortexReader(t, filepath.Join(dir, "listing"), bucket, "team-a",
 		"-blocks-storage.bucket-store.bucket-index.enabled=false")
 	require.Equal(t, len(sources()), requireSame(t, duramen, listing, begin, begin+span))
-	eventually(t, func() error { return checkFileCount(filepath.Join(bucket, "team-a", "bucket-index.json.gz"), 1) })
+	poll.Until(t, func() error { return checkFileCount(filepath.Join(bucket, "team-a", "bucket-index.json.gz"), 1) },
+		waitTimeout, pollInterval)
 	indexed := startCortexReader(t, filepath.Join(dir, "cortex"), bucket, "team-a")
 	require.Equal(t, len(sources()), requireSame(t, duramen, indexed, begin, begin+span))
 }

@@ -109,20 +109,11 @@ func copyBlocks(from, to string) error {
 	return nil
 }
 
-// eventually waits until ready returns nil. The timeout exceeds one minute, the interval at which
-// Cortex reloads a bucket index.
-func eventually(t *testing.T, ready func() error) {
-	t.Helper()
-	var err error
-	require.Eventually(t, func() bool { err = ready(); return err == nil }, 2*time.Minute, 50*time.Millisecond, "%v",
-		lazyError{&err})
-}
-
-// lazyError formats the value that an error variable has when it is printed, rather than when the
-// lazyError was created.
-type lazyError struct{ err *error }
-
-func (l lazyError) String() string { return fmt.Sprint(*l.err) }
+const (
+	// waitTimeout exceeds one minute, the interval at which Cortex reloads a bucket index.
+	waitTimeout  = 2 * time.Minute
+	pollInterval = 50 * time.Millisecond
+)
 
 // newClient returns a client for the Prometheus API at url. If tenant is not empty, the client
 // sends it in the tenant header.

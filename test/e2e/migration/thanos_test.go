@@ -12,6 +12,7 @@ import (
 	"github.com/duramendb/duramen/test/e2e/client"
 	"github.com/duramendb/duramen/test/e2e/process"
 	"github.com/duramendb/duramen/test/e2e/processtest"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 // objstoreFlag writes a Thanos configuration file for a filesystem bucket, and returns the flag
@@ -48,13 +49,13 @@ func startThanosReader(t *testing.T, dir, bucket, prefix string, queryArgs ...st
 		"--data-dir="+filepath.Join(dir, "store", "data"))
 	p, _ := startThanos(t, filepath.Join(dir, "query"), "query", append(queryArgs, "--endpoint="+grpc)...)
 	c := newClient(t, p.URL, "")
-	eventually(t, func() error {
+	poll.Until(t, func() error {
 		var got []client.Series
 		err := c.Query(t.Context(), `{__name__=~".+"}[6h]`, begin+span-1, &got)
 		if err == nil && len(got) == 0 {
 			err = errors.New("thanos query returns no series")
 		}
 		return err
-	})
+	}, waitTimeout, pollInterval)
 	return c
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/duramendb/duramen/test/e2e/client"
 	"github.com/duramendb/duramen/test/e2e/process"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 // openWithDuramen starts a node on a bucket that another system wrote. It waits until the node
@@ -27,14 +28,14 @@ func openWithDuramen(t *testing.T, dir, bucket, tenant string, series int, args 
 // awaitSeries waits until a query over querySpan returns at least the given number of series.
 func awaitSeries(t *testing.T, c *client.Client, tenant string, series int) {
 	t.Helper()
-	eventually(t, func() error {
+	poll.Until(t, func() error {
 		var got []client.Series
 		err := c.Query(t.Context(), fmt.Sprintf(`{__name__=~".+"}[%dms]`, querySpan), begin+querySpan-interval, &got)
 		if err == nil && len(got) < series {
 			err = fmt.Errorf("tenant %s has %d series instead of %d", tenant, len(got), series)
 		}
 		return err
-	})
+	}, waitTimeout, pollInterval)
 }
 
 // TestOpenThanosReceive opens a bucket that Thanos Receive wrote under a prefix. The prefix becomes
@@ -73,10 +74,11 @@ func TestOpenThanosSidecar(t *testing.T) {
 		c := client.Prometheus(p.URL)
 		pushAll(t, c)
 		c.CloseIdle()
-		eventually(t, func() error { return checkBlockCount(filepath.Join(promDir, "data"), 2) })
+		poll.Until(t, func() error { return checkBlockCount(filepath.Join(promDir, "data"), 2) },
+			waitTimeout, pollInterval)
 		sidecar, _ := startThanos(t, filepath.Join(dir, "sidecar-"+replica), "sidecar", "--prometheus.url="+p.URL,
 			"--tsdb.path="+filepath.Join(promDir, "data"), objstoreFlag(t, bucket, ""))
-		eventually(t, func() error { return checkBlockCount(bucket, 2*(i+1)) })
+		poll.Until(t, func() error { return checkBlockCount(bucket, 2*(i+1)) }, waitTimeout, pollInterval)
 		require.NoError(t, sidecar.Terminate(30*time.Second))
 	}
 	want := startThanosReader(t, dir, bucket, "")
@@ -100,10 +102,11 @@ func TestOpenCortex(t *testing.T) {
 	cortex := fillCortex(t, filepath.Join(dir, "fill"), bucket, "-compactor.block-ranges=2h,4h",
 		"-compactor.compaction-interval=1s", "-compactor.cleanup-interval=1s")
 	for _, tenant := range []string{"team-a", "team-b"} {
-		eventually(t, func() error {
+		poll.Until(t, func() error {
 			return checkFileCount(filepath.Join(bucket, tenant, "markers", "*-deletion-mark.json"), 2)
-		})
-		eventually(t, func() error { return checkFileCount(filepath.Join(bucket, tenant, "bucket-index.json.gz"), 1) })
+		}, waitTimeout, pollInterval)
+		poll.Until(t, func() error { return checkFileCount(filepath.Join(bucket, tenant, "bucket-index.json.gz"), 1) },
+			waitTimeout, pollInterval)
 	}
 	cortex.Kill()
 	want := startCortexReader(t, filepath.Join(dir, "ask"), bucket, "team-a")
@@ -175,7 +178,8 @@ func fillCortex(t *testing.T, dir, bucket string, args ...string) *process.Proce
 	require.NoError(t, err)
 	require.True(t, a.OK(), a)
 	for _, tenant := range []string{"team-a", "team-b"} {
-		eventually(t, func() error { return checkBlockCount(filepath.Join(bucket, tenant), 3) })
+		poll.Until(t, func() error { return checkBlockCount(filepath.Join(bucket, tenant), 3) },
+			waitTimeout, pollInterval)
 	}
 	return p
 }

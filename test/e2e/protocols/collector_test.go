@@ -13,6 +13,7 @@ import (
 	"github.com/duramendb/duramen/test/e2e/process"
 	"github.com/duramendb/duramen/test/e2e/processtest"
 	"github.com/duramendb/duramen/test/otlptest"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 // TestCollector runs a real OpenTelemetry Collector with the documented configuration, once for each
@@ -56,7 +57,7 @@ func TestCollector(t *testing.T) {
 			}
 			collector := processtest.Start(t, spec)
 			started := func() bool { return strings.Contains(collector.LogTail(1<<20), "Everything is ready") }
-			require.Eventually(t, started, time.Minute, 20*time.Millisecond)
+			poll.Until(t, started, time.Minute, 20*time.Millisecond)
 
 			const requests, series = 20, 1000
 			for request := range requests {

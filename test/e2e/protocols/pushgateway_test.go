@@ -20,6 +20,7 @@ import (
 	"github.com/duramendb/duramen/test/e2e/client"
 	"github.com/duramendb/duramen/test/e2e/cluster"
 	"github.com/duramendb/duramen/test/e2e/processtest"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 // pushgatewayCluster starts three zones of ingesters, and every other role in its own processes.
@@ -85,7 +86,7 @@ func TestPushgatewayInClusterWithSeparateRoles(t *testing.T) {
 	require.Empty(t, pushgatewayValues(t, reader, `{job="backup"}`))
 	require.Equal(t, []float64{9}, pushgatewayValues(t, clientOf(c.With("querier")[0].URL(), "team-b"), "x"))
 
-	require.Eventually(t, func() bool {
+	poll.Until(t, func() bool {
 		series, err := reader.Samples(t.Context(), "old", client.Now(), 3*60_000)
 		return err == nil && len(series) == 1 && series[0].Values[0].V == 7
 	}, 90*time.Second, 200*time.Millisecond, "no ruler has repeated the old value")

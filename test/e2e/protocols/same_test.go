@@ -18,6 +18,7 @@ import (
 
 	"github.com/duramendb/duramen/test/e2e/client"
 	"github.com/duramendb/duramen/test/otlptest"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 // TestAllProtocolsStoreTheSameSamples writes the same values in each protocol, each to its own tenant
@@ -97,7 +98,7 @@ func TestAllProtocolsStoreTheSameSamples(t *testing.T) {
 		require.Empty(t, client.Difference(want, got), id)
 
 		// The usage counts all replicas. A write skips the third replica until gossip has reported it as ACTIVE.
-		require.Eventually(t, func() bool {
+		poll.Until(t, func() bool {
 			send(t, http.MethodPost, url, r.body, "Content-Type", r.contentType, "Authorization", "Bearer "+tokenOf(id))
 			var stats struct{ NumSeries int }
 			usage, err := reader.Get(t.Context(), "/api/v1/user_stats")

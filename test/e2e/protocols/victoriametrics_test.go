@@ -23,6 +23,7 @@ import (
 
 	"github.com/duramendb/duramen/test/e2e/process"
 	"github.com/duramendb/duramen/test/e2e/processtest"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 var vmRecord = flag.Bool("protocols.record-export", false, "Record the export of VictoriaMetrics in testdata.")
@@ -135,7 +136,7 @@ func TestImportRecordedExport(t *testing.T) {
 	require.Equal(t, want, vmRead(t, server.URL, "vm"))
 	res := send(t, http.MethodPost, server.URL+"/compactor/run?tenant=anonymous", nil)
 	require.Less(t, res.status, 300, res.body)
-	require.Eventually(t, func() bool {
+	poll.Until(t, func() bool {
 		jobs, err := clientOf(server.URL, "").Metric(t.Context(), "duramen_compactor_jobs_total")
 		return err == nil && jobs >= 3
 	}, time.Minute, 100*time.Millisecond)

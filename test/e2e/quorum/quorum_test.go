@@ -14,6 +14,7 @@ import (
 
 	"github.com/duramendb/duramen/distributor/replication"
 	"github.com/duramendb/duramen/ring"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 // load sends write requests back to back and records the acknowledged samples.
@@ -82,7 +83,7 @@ func (l *load) requests() int {
 // awaitRequests waits until n more requests have completed.
 func (l *load) awaitRequests(n int) {
 	from := l.requests()
-	require.Eventually(l.c.t, func() bool { return l.requests() >= from+n }, 30*time.Second, 2*time.Millisecond)
+	poll.Until(l.c.t, func() bool { return l.requests() >= from+n }, 30*time.Second, 2*time.Millisecond)
 }
 
 // underLoad runs scenario while a load writes to the cluster. It then checks that every
@@ -236,7 +237,7 @@ func TestRejectionReportsReasonAndReplicas(t *testing.T) {
 	// The write returned after a quorum, so wait until the slowest replica has stored the new
 	// sample too.
 	for _, n := range c.nodes {
-		require.Eventually(t, func() bool {
+		poll.Until(t, func() bool {
 			return n.storedSamples()[seriesName(0).String()][now+1]
 		}, 5*time.Second, time.Millisecond)
 		require.Len(t, n.storedSamples()[seriesName(1).String()], 1)

@@ -15,6 +15,7 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/samplemerge"
+	"github.com/duramendb/duramen/test/poll"
 	"github.com/duramendb/duramen/test/samples"
 )
 
@@ -62,7 +63,7 @@ func (c *cluster) restart(n *node) {
 	begin := time.Now()
 	for i := range 2 {
 		at := begin.Add(time.Duration(i) * time.Second)
-		require.Eventually(c.t, func() bool {
+		poll.Until(c.t, func() bool {
 			return c.writeRuleResult("reached", at, 1) == nil && len(read(c.t, "reached", n)) == i+1
 		}, 10*time.Second, 10*time.Millisecond)
 	}
@@ -96,7 +97,7 @@ func TestRulerTakeoverKeepsExistingResults(t *testing.T) {
 			require.Equal(t, want, read(t, "r", pair...), when)
 		}
 	}
-	require.Eventually(t, func() bool { return len(read(t, "r", lagging)) == 5 }, 10*time.Second, 10*time.Millisecond)
+	poll.Until(t, func() bool { return len(read(t, "r", lagging)) == 5 }, 10*time.Second, 10*time.Millisecond)
 	requireUnchanged("before")
 	for i := range 10 {
 		require.NoError(t, c.writeRuleResult("r", evalTime(i), stale))
@@ -132,7 +133,7 @@ func TestRulerTakeoverWithLaggingIngester(t *testing.T) {
 	for i := range 10 {
 		if i == 3 {
 			// A quorum does not include the slowest replica, which could still lack the last result.
-			require.Eventually(t, func() bool { return len(read(t, "r", lagging)) == 3 }, 10*time.Second,
+			poll.Until(t, func() bool { return len(read(t, "r", lagging)) == 3 }, 10*time.Second,
 				10*time.Millisecond)
 			lagging.stop(true)
 		}
@@ -147,7 +148,7 @@ func TestRulerTakeoverWithLaggingIngester(t *testing.T) {
 		}
 		require.NoError(t, c.writeRuleResult("r", evalTime(i), v))
 	}
-	require.Eventually(t, func() bool { return len(read(t, "r", lagging)) == 8 }, 10*time.Second, 10*time.Millisecond)
+	poll.Until(t, func() bool { return len(read(t, "r", lagging)) == 8 }, 10*time.Second, 10*time.Millisecond)
 	for _, other := range c.nodes[:2] {
 		require.Equal(t, want, read(t, "r", other, lagging))
 		require.Equal(t, want, read(t, "r", other))

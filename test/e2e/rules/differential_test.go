@@ -20,6 +20,7 @@ import (
 	"github.com/duramendb/duramen/test/e2e/client"
 	"github.com/duramendb/duramen/test/e2e/process"
 	"github.com/duramendb/duramen/test/e2e/processtest"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 const (
@@ -144,7 +145,7 @@ func TestEqualsPrometheus(t *testing.T) {
 	wait := func(d time.Duration) { require.NoError(t, service.Wait(t.Context(), d)) }
 	await := func(description string, reached func() bool) {
 		t.Helper()
-		require.Eventually(t, reached, processtest.StartTimeout, 100*time.Millisecond, description)
+		poll.Until(t, reached, processtest.StartTimeout, 100*time.Millisecond, description)
 	}
 	// newest returns the timestamp of the latest result, or 0 until the results span at least 10
 	// seconds.

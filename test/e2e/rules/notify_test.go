@@ -18,6 +18,7 @@ import (
 	"github.com/duramendb/duramen/ruler/notify"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/e2e/rules/alertmanager"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -103,7 +104,7 @@ func TestReceiverIsNotifiedOnce(t *testing.T) {
 
 	send(one, true)
 	send(two, true)
-	require.Eventually(t, func() bool { return len(notified("resolved")) == alerts }, 30*time.Second,
+	poll.Until(t, func() bool { return len(notified("resolved")) == alerts }, 30*time.Second,
 		100*time.Millisecond)
 	for range 3 { // Wait long enough for a duplicate notification to arrive.
 		<-tick.C

@@ -23,6 +23,7 @@ import (
 	"github.com/duramendb/duramen/test/e2e/cluster"
 	"github.com/duramendb/duramen/test/e2e/process"
 	"github.com/duramendb/duramen/test/e2e/processtest"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 var outageDuration = flag.Duration("outage.duration", 0,
@@ -182,7 +183,7 @@ func runOutage(t *testing.T, members []cluster.Member, writeTo int, killed []int
 	// Prometheus writes no ALERTS samples in the first two evaluations after its start. With the query
 	// offset, their timestamps are within a minute of the start, so the comparison begins later.
 	begin := client.Now() + time.Minute.Milliseconds()
-	require.Eventually(t, func() bool { return len(got.notifications()) > 0 }, 5*time.Minute, time.Second)
+	poll.Until(t, func() bool { return len(got.notifications()) > 0 }, 5*time.Minute, time.Second)
 	wait(20 * time.Second)
 
 	var down []*cluster.Node
@@ -205,9 +206,9 @@ func runOutage(t *testing.T, members []cluster.Member, writeTo int, killed []int
 			return err == nil && len(newest) == 1 && newest[0].Value.V >= float64(end.Unix())
 		}
 	}
-	require.Eventually(t, caughtUp(recovered.Add(-time.Minute)), 5*time.Minute, time.Second)
+	poll.Until(t, caughtUp(recovered.Add(-time.Minute)), 5*time.Minute, time.Second)
 	t.Logf("rules caught up %s after the restart", time.Since(recovered).Round(time.Second))
-	require.Eventually(t, caughtUp(recovered.Add(time.Minute)), 5*time.Minute, time.Second)
+	poll.Until(t, caughtUp(recovered.Add(time.Minute)), 5*time.Minute, time.Second)
 
 	var wantSeries, gotSeries []client.Series
 	end := recovered.UnixMilli()

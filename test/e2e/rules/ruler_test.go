@@ -14,6 +14,7 @@ import (
 	"github.com/duramendb/duramen/test/e2e/cluster"
 	"github.com/duramendb/duramen/test/e2e/process"
 	"github.com/duramendb/duramen/test/e2e/processtest"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 // interval is the evaluation interval of the rule groups in these tests.
@@ -79,7 +80,7 @@ func TestRuleOnSingleNode(t *testing.T) {
 	c := client.Duramen(node.URL, "team-a")
 	defer c.CloseIdle()
 	store(t, c, "first", group("a"))
-	require.Eventually(t, func() bool {
+	poll.Until(t, func() bool {
 		count, _ := firing(t, c)
 		return count == 1
 	}, time.Minute, 50*time.Millisecond)
@@ -127,7 +128,7 @@ func TestTakeoverAfterRulerIsKilled(t *testing.T) {
 		count, complete := firing(t, c)
 		return complete && count == groups
 	}
-	require.Eventually(t, everythingFires, time.Minute, 50*time.Millisecond)
+	poll.Until(t, everythingFires, time.Minute, 50*time.Millisecond)
 	begin := client.Now()
 
 	killed := time.Now()
@@ -144,15 +145,15 @@ func TestTakeoverAfterRulerIsKilled(t *testing.T) {
 			return len(newest) == groups
 		}
 	}
-	require.Eventually(t, evaluated(killed), takeoverTimeout, 50*time.Millisecond)
+	poll.Until(t, evaluated(killed), takeoverTimeout, 50*time.Millisecond)
 	t.Logf("all groups resumed %s after the kill", time.Since(killed).Round(100*time.Millisecond))
 	require.NoError(t, all.Start(ctx, all.Nodes[2]))
 	back := time.Now()
-	require.Eventually(t, evaluated(back.Add(5*interval)), time.Minute, 50*time.Millisecond)
+	poll.Until(t, evaluated(back.Add(5*interval)), time.Minute, 50*time.Millisecond)
 
 	stopped := time.Now()
 	require.NoError(t, all.Nodes[1].Terminate(processtest.StartTimeout))
-	require.Eventually(t, evaluated(stopped), takeoverTimeout, 50*time.Millisecond)
+	poll.Until(t, evaluated(stopped), takeoverTimeout, 50*time.Millisecond)
 	t.Logf("all groups resumed %s after the graceful stop of another ruler",
 		time.Since(stopped).Round(100*time.Millisecond))
 

@@ -23,6 +23,7 @@ import (
 	"github.com/duramendb/duramen/test/e2e/client"
 	"github.com/duramendb/duramen/test/e2e/process"
 	"github.com/duramendb/duramen/test/e2e/processtest"
+	"github.com/duramendb/duramen/test/poll"
 	"github.com/duramendb/duramen/test/testseed"
 )
 
@@ -175,7 +176,7 @@ func (l *soakRun) deleteTenant() {
 	a, err := c.Post(l.t.Context(), "/compactor/delete_tenant")
 	require.NoError(l.t, err)
 	require.Equal(l.t, http.StatusOK, a.Status, a.Body)
-	require.Eventually(l.t, func() bool {
+	poll.Until(l.t, func() bool {
 		var queryErr *client.QueryError
 		err := c.Query(l.t.Context(), "up", l.clock.now().UnixMilli(), &struct{}{})
 		return errors.As(err, &queryErr) && queryErr.Status == http.StatusGone

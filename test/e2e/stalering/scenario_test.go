@@ -15,6 +15,7 @@ import (
 
 	"github.com/duramendb/duramen/test/e2e/client"
 	"github.com/duramendb/duramen/test/e2e/cluster"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 const (
@@ -117,10 +118,10 @@ func (s *scenario) addCluster(name string, args ...string) *testCluster {
 // detects a wrong response.
 func (s *scenario) waitFor(name string, limit time.Duration, cond func() bool) {
 	s.t.Helper()
-	for deadline := time.Now().Add(limit); !cond(); {
-		s.sleep(20 * time.Millisecond)
-		require.Less(s.t, time.Now(), deadline, "timed out after %s waiting for: %s", limit, name)
-	}
+	poll.Until(s.t, func() bool {
+		s.sleep(0)
+		return cond()
+	}, limit, 20*time.Millisecond, name)
 }
 
 // sleep waits for d while the loads keep running. It fails the test as soon as a load detects a
@@ -279,16 +280,16 @@ func (s *scenario) forEachHost(hosts []*cluster.Host, do func(*cluster.Host) err
 // warning about missing data.
 func (f *testCluster) awaitComplete() {
 	f.s.t.Helper()
-	begin, last := time.Now(), ""
+	begin := time.Now()
 	for _, n := range f.presentWithRole("querier") {
-		for time.Since(begin) < healTimeout {
-			if last = f.checkComplete(n); last == "" {
-				break
+		poll.Until(f.s.t, func() error {
+			problem := f.checkComplete(n)
+			f.s.sleep(0)
+			if problem != "" {
+				return fmt.Errorf("%s still returns incomplete results: %s", f.cluster, problem)
 			}
-			f.s.sleep(50 * time.Millisecond)
-		}
-		f.s.sleep(0)
-		require.Empty(f.s.t, last, "%s still returns incomplete results after %s", f.cluster, healTimeout)
+			return nil
+		}, healTimeout-time.Since(begin), 50*time.Millisecond)
 	}
 	f.s.logf("%s returns complete results after %s", f.cluster, time.Since(begin).Round(100*time.Millisecond))
 }

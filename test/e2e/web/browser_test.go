@@ -20,6 +20,8 @@ import (
 	"github.com/chromedp/chromedp"
 	"github.com/chromedp/chromedp/kb"
 	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/test/poll"
 )
 
 // waitTimeout bounds each wait for a condition. It is long so that tests pass on a busy machine.
@@ -185,20 +187,14 @@ func eval[T any](p *tab, expression string) T {
 func (p *tab) await(description, expression string) time.Duration {
 	p.t.Helper()
 	begin := time.Now()
-	for {
-		done, err := try[bool](p, "!!("+expression+")")
-		if done {
-			return time.Since(begin)
+	poll.Until(p.t, func() error {
+		require.NoError(p.t, p.ctx.Err(), description)
+		if done, err := try[bool](p, "!!("+expression+")"); !done {
+			return errors.Join(fmt.Errorf("%s: %s is false", description, expression), err)
 		}
-		if time.Since(begin) > waitTimeout || p.ctx.Err() != nil {
-			require.FailNow(p.t, "timed out waiting for "+description, "%s\n%v",
-				expression, errors.Join(err, p.ctx.Err()))
-		}
-		select {
-		case <-p.ctx.Done():
-		case <-time.After(10 * time.Millisecond):
-		}
-	}
+		return nil
+	}, waitTimeout, 10*time.Millisecond)
+	return time.Since(begin)
 }
 
 // awaitText waits until the page contains text and returns the elapsed time.
@@ -212,7 +208,7 @@ func (p *tab) settle() {
 	p.t.Helper()
 	p.await("a page", `all("main > *").length`)
 	const quiet = 150 * time.Millisecond
-	require.Eventually(p.t, func() bool {
+	poll.Until(p.t, func() bool {
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		return len(p.open) == 0 && time.Since(p.last) > quiet

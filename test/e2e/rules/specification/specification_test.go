@@ -18,6 +18,7 @@ import (
 	"github.com/duramendb/duramen/test/e2e/cluster"
 	"github.com/duramendb/duramen/test/e2e/process"
 	"github.com/duramendb/duramen/test/e2e/processtest"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 var fullTick = flag.Duration("specification.tick", 0,
@@ -161,7 +162,7 @@ func (w *runner) run(t *testing.T, am *alertmanager, tick time.Duration, ticks i
 	end := w.begin + int64(ticks)*tick.Milliseconds()
 	require.NoError(t, service.Wait(t.Context(), time.Until(time.UnixMilli(end))))
 	for _, g := range w.groups {
-		require.Eventually(t, func() bool {
+		poll.Until(t, func() bool {
 			_, c := w.server()
 			var newest []struct{ Value client.Point }
 			err := c.Query(t.Context(), fmt.Sprintf("timestamp(%s{of=%q})", marker, g.name), client.Now(), &newest)
@@ -192,32 +193,12 @@ func (w *runner) run(t *testing.T, am *alertmanager, tick time.Duration, ticks i
 		t.Logf("group %s: %d evaluations starting at tick %.1f, %d responses", g.name, len(evalTimes),
 			float64(evalTimes[0]-w.begin)/float64(tick.Milliseconds()), responses)
 	}
-	var mismatch error
-	if !assertEventually(t, func() bool {
-		mismatch = w.checkMessages(am.messages(), expected, end, b)
-		return mismatch == nil
-	}) {
-		t.Error(mismatch)
-	}
+	poll.Until(t, func() error { return w.checkMessages(am.messages(), expected, end, b) },
+		10*time.Second, 100*time.Millisecond)
 	t.Logf("%d alerts fired, and the Alertmanager received %d notifications", len(expected), len(am.messages()))
 	t.Logf("%d responses lacked the state of some rules, for up to %s", len(w.unknown), w.longest(w.unknown))
 	t.Logf("%d responses were stale, for up to %s", len(w.stale), w.longest(w.stale))
 	require.LessOrEqual(t, w.longest(w.stale), takeoverTimeout)
-}
-
-// assertEventually polls reached for about ten seconds, so that notifications have time to arrive.
-// It reports whether reached returned true.
-func assertEventually(t *testing.T, reached func() bool) bool {
-	t.Helper()
-	for range 100 {
-		if reached() {
-			return true
-		}
-		if service.Wait(t.Context(), 100*time.Millisecond) != nil {
-			return false
-		}
-	}
-	return false
 }
 
 // longest returns the duration of the longest run of the given observations without a gap of more
