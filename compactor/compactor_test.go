@@ -270,7 +270,7 @@ func TestFailedManifestWriteIsRetried(t *testing.T) {
 	for _, fault := range []faultbucket.Fault{faultbucket.After, faultbucket.Before} {
 		t.Run(fault.String(), func(t *testing.T) {
 			faketime.Test(t, func(t *testing.T) {
-				bkt := faultbucket.New(bucket.NewInMemory(), nil)
+				bkt := faultbucket.New(t, bucket.NewInMemory(), nil)
 				w := newFixture(t, bkt)
 				w.add("acme", 3, midnight(), midnight().Add(2*time.Hour))
 				failures := 3

@@ -98,7 +98,7 @@ func TestTenantMarkedForDeletionKeepsItsData(t *testing.T) {
 
 	// The bucket is unavailable during a restart, so the marker on disk must suffice.
 	working := f.bkt
-	f.bkt = faultbucket.New(working, faultbucket.On("List", faultbucket.Before))
+	f.bkt = faultbucket.New(t, working, faultbucket.On("List", faultbucket.Before))
 	f.restart()
 	f.requireGone()
 	f.bkt = working
@@ -143,7 +143,7 @@ func TestTenantDeletedWhileIngesterWasDown(t *testing.T) {
 	finished.FinishedAt = ms(testStart) + 90_000_000
 	require.NoError(t, tenantdeletion.WriteMark(t.Context(), f.bkt, "a", tenantdeletion.NewMark(finished)))
 	working := f.bkt
-	f.bkt = faultbucket.New(working, faultbucket.On("List", faultbucket.Before))
+	f.bkt = faultbucket.New(t, working, faultbucket.On("List", faultbucket.Before))
 	f.clock.advance(48 * time.Hour)
 	f.start()
 	require.True(t, missing(filepath.Join(f.dir, deletedPrefix+"z")))
@@ -162,7 +162,7 @@ func TestTenantDeletedWhileIngesterWasDown(t *testing.T) {
 // none.
 func TestReadingMarksTakesOneListRequest(t *testing.T) {
 	f := newStoppedFixture(t)
-	counted := faultbucket.New(bucket.NewInMemory(), nil)
+	counted := faultbucket.New(t, bucket.NewInMemory(), nil)
 	f.bkt = counted
 	f.start()
 	require.Eventually(t, func() bool { return f.tenantDeletions.marks.Load() != nil },
@@ -177,7 +177,7 @@ func TestReadingMarksTakesOneListRequest(t *testing.T) {
 func TestIdleIngesterMakesTwoBucketRequestsPerMinute(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
 		f := newStoppedFixture(t)
-		counted := faultbucket.New(bucket.NewInMemory(), nil)
+		counted := faultbucket.New(t, bucket.NewInMemory(), nil)
 		log := slog.New(slog.DiscardHandler)
 		guard := identity.New(identity.Config{Create: true}, counted, time.Now, log, nil)
 		i, err := New(testConfig(), testOptions(f.dir), guard, f.catalog, f.limits, time.Now, log,

@@ -117,7 +117,7 @@ func TestOpenSeriesIndexReportsBucketFailure(t *testing.T) {
 		method string
 		fault  faultbucket.Fault
 	}{{"Stat", faultbucket.Before}, {"GetRange", faultbucket.Before}, {"GetRange", faultbucket.Truncate}} {
-		bkt := faultbucket.New(inner, faultbucket.On(c.method, c.fault))
+		bkt := faultbucket.New(t, inner, faultbucket.On(c.method, c.fault))
 		_, _, err := OpenSeriesIndex(t.Context(), bkt, testTenant, b, nil)
 		require.Equal(t, errkind.Unavailable, errkind.Of(err), "%s %s: %v", c.method, c.fault, err)
 		require.NotErrorIs(t, err, ErrNoSeriesIndex)

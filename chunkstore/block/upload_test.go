@@ -211,7 +211,7 @@ func countMethods(b *faultbucket.Bucket, n int) map[string]int {
 }
 
 func TestUploadAgainOnlyVerifies(t *testing.T) {
-	dir, bkt := createBlock(t), faultbucket.New(bucket.NewInMemory(), nil)
+	dir, bkt := createBlock(t), faultbucket.New(t, bucket.NewInMemory(), nil)
 	first, err := Upload(t.Context(), bkt, testTenant, dir, testWriter)
 	require.NoError(t, err)
 	done := len(bkt.Ops())
@@ -230,7 +230,7 @@ func TestUploadAgainOnlyVerifies(t *testing.T) {
 // then retries the upload. meta.json must never exist without the other objects.
 func TestUploadRetrySucceedsAfterAnyFailure(t *testing.T) {
 	dir := createBlock(t)
-	clean := faultbucket.New(bucket.NewInMemory(), nil)
+	clean := faultbucket.New(t, bucket.NewInMemory(), nil)
 	want, err := Upload(t.Context(), clean, testTenant, dir, testWriter)
 	require.NoError(t, err)
 	operations := len(clean.Ops())
@@ -245,7 +245,7 @@ func TestUploadRetrySucceedsAfterAnyFailure(t *testing.T) {
 		failures := 0
 		for k := range operations {
 			inner := bucket.NewInMemory()
-			bkt := faultbucket.New(&metaLast{Bucket: inner, t: t}, nil)
+			bkt := faultbucket.New(t, &metaLast{Bucket: inner, t: t}, nil)
 			if err := uploadWithFault(t, bkt, dir, k, fault); err != nil {
 				failures++
 				require.Equal(t, kind, errkind.Of(err), "operation %d, %s: %v", k, fault, err)
@@ -266,7 +266,7 @@ func uploadWithFault(t *testing.T, bkt *faultbucket.Bucket, dir string, k int, f
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	bkt.SetPlan(func(op faultbucket.Op) faultbucket.Fault {
+	bkt.AllowUnusedPlans().SetPlan(func(op faultbucket.Op) faultbucket.Fault {
 		if op.N != k {
 			return faultbucket.None
 		}
@@ -330,7 +330,7 @@ func TestUploadDoesNotReplaceACompleteBlock(t *testing.T) {
 	require.Equal(t, index, buckettest.Get(t, bkt, Key(testTenant, blockID(t, dir), IndexName)))
 
 	// A truncated download of meta.json must not cause an overwrite either.
-	cut := faultbucket.New(bkt, faultbucket.On("Get", faultbucket.Truncate))
+	cut := faultbucket.New(t, bkt, faultbucket.On("Get", faultbucket.Truncate))
 	_, err = Upload(t.Context(), cut, testTenant, dir, testWriter)
 	require.Equal(t, errkind.Unavailable, errkind.Of(err), "%v", err)
 	require.Equal(t, index, buckettest.Get(t, bkt, Key(testTenant, blockID(t, dir), IndexName)))
@@ -410,7 +410,7 @@ func TestVerify(t *testing.T) {
 	require.NoError(t, err)
 	buckettest.Put(t, bkt, Key(testTenant, id, SegmentName(1)), "short")
 	require.ErrorIs(t, Verify(t.Context(), bkt, testTenant, id), ErrIncomplete)
-	failing := faultbucket.New(bkt, faultbucket.On("Stat", faultbucket.Before))
+	failing := faultbucket.New(t, bkt, faultbucket.On("Stat", faultbucket.Before))
 	require.Equal(t, errkind.Unavailable, errkind.Of(Verify(t.Context(), failing, testTenant, id)))
 }
 
@@ -434,7 +434,7 @@ func TestDeleteRemovesMetaFirst(t *testing.T) {
 		buckettest.Put(t, inner, Key(testTenant, id, "sparse-index-header"), "of another program")
 		buckettest.Put(t, inner, "acme/other", "x")
 
-		bkt := faultbucket.New(inner, faultbucket.At(k, faultbucket.Before))
+		bkt := faultbucket.New(t, inner, faultbucket.At(k, faultbucket.Before))
 		if err := Delete(t.Context(), bkt, testTenant, id); err != nil {
 			require.Equal(t, errkind.Unavailable, errkind.Of(err))
 			_, err := inner.Stat(t.Context(), Key(testTenant, id, MetaName))
@@ -443,7 +443,8 @@ func TestDeleteRemovesMetaFirst(t *testing.T) {
 					"the block must be complete as long as meta.json exists")
 			}
 		} else {
-			ops := bkt.Ops()
+			ops := bkt.AllowUnusedPlans().Ops()
+			require.LessOrEqual(t, len(ops), k, "Delete must not ignore a failed operation")
 			require.True(t, strings.HasSuffix(ops[len(ops)-1].Key, SegmentName(1)), "chunks must be deleted last")
 		}
 		bkt.SetPlan(nil)

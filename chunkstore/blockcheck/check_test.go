@@ -462,12 +462,12 @@ func TestCheckValidatesChunkReferences(t *testing.T) {
 func TestBucketFailureIsNotReportedAsFault(t *testing.T) {
 	inner, id := upload(t, writeBlock(t, t.TempDir(), blockSpec{series: 5, samples: 5, step: 1000}))
 	for _, fault := range []faultbucket.Fault{faultbucket.Before, faultbucket.Truncate} {
-		bkt := faultbucket.New(inner, faultbucket.On("GetRange", fault))
+		bkt := faultbucket.New(t, inner, faultbucket.On("GetRange", fault))
 		faults, _, err := CollectFaults(t.Context(), InBucket(bkt, tenantID, id), id, 10)
 		require.Error(t, err, fault)
 		require.Empty(t, faults)
 		for n := range 8 {
-			bkt := faultbucket.New(inner, faultbucket.At(n, fault))
+			bkt := faultbucket.New(t, inner, faultbucket.At(n, fault)).AllowUnusedPlans()
 			faults, _, err := CollectFaults(t.Context(), InBucket(bkt, tenantID, id), id, 10)
 			require.Empty(t, faults)
 			if n > 0 { // Operation 0 is the listing, which is not retried.

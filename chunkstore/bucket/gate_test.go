@@ -19,7 +19,7 @@ import (
 
 func TestGateOpensAfterFirstSuccessfulProbe(t *testing.T) {
 	inner := bucket.NewInMemory()
-	faulty := faultbucket.New(inner, faultbucket.On("PutIfAbsent", faultbucket.Before))
+	faulty := faultbucket.New(t, inner, faultbucket.On("PutIfAbsent", faultbucket.Before))
 	g := bucket.NewGate(faulty, false, slog.New(slog.DiscardHandler))
 	require.ErrorIs(t, g.Probe(t.Context()), faultbucket.ErrInjected)
 	require.ErrorIs(t, g.PutIfAbsent(t.Context(), "key", nil), faultbucket.ErrInjected)
@@ -74,7 +74,7 @@ func TestGateEmulatesPutIfAbsentForSingleWriter(t *testing.T) {
 // determine whether the key exists.
 func TestGateDoesNotWriteIfStatFails(t *testing.T) {
 	inner := bucket.NewInMemory()
-	faulty := faultbucket.New(unconditional{inner}, nil)
+	faulty := faultbucket.New(t, unconditional{inner}, nil)
 	g := bucket.NewGate(faulty, true, slog.New(slog.DiscardHandler))
 	require.NoError(t, g.Probe(t.Context()))
 	faulty.SetPlan(faultbucket.On("Stat", faultbucket.Before))

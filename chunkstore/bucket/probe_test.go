@@ -29,11 +29,11 @@ func TestProbeDetectsMissingConditionalPut(t *testing.T) {
 func TestProbeIsInconclusiveOnRequestFailure(t *testing.T) {
 	for _, fault := range []faultbucket.Fault{faultbucket.Before, faultbucket.After} {
 		for n := range 2 {
-			err := bucket.Probe(t.Context(), faultbucket.New(bucket.NewInMemory(), faultbucket.At(n, fault)))
+			err := bucket.Probe(t.Context(), faultbucket.New(t, bucket.NewInMemory(), faultbucket.At(n, fault)))
 			require.ErrorIs(t, err, faultbucket.ErrInjected)
 			require.NotErrorIs(t, err, bucket.ErrUnconditional)
 		}
-		err := bucket.Probe(t.Context(), faultbucket.New(bucket.NewInMemory(), faultbucket.On("Delete", fault)))
+		err := bucket.Probe(t.Context(), faultbucket.New(t, bucket.NewInMemory(), faultbucket.On("Delete", fault)))
 		require.NoError(t, err, "a failed cleanup must not fail the probe")
 	}
 }

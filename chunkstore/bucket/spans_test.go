@@ -43,7 +43,7 @@ func recordSpans(t *testing.T, work func(ctx context.Context)) map[string]tracec
 }
 
 func TestTracedSpans(t *testing.T) {
-	faulty := faultbucket.New(bucket.NewInMemory(), nil)
+	faulty := faultbucket.New(t, bucket.NewInMemory(), nil)
 	b := bucket.Observe(faulty, nil)
 	spans := recordSpans(t, func(ctx context.Context) {
 		buckettest.Put(t, faulty, "t/a", "0123456789")

@@ -180,7 +180,7 @@ func TestAddRejectsInvalidInput(t *testing.T) {
 }
 
 func TestConcurrentRefreshesShareTheirRequests(t *testing.T) {
-	bkt := faultbucket.New(bucket.NewInMemory(), nil)
+	bkt := faultbucket.New(t, bucket.NewInMemory(), nil)
 	o := newTestOwner(bkt, time.Now)
 	_, err := o.Current(t.Context(), "acme")
 	require.NoError(t, err)
@@ -261,7 +261,7 @@ func TestTenants(t *testing.T) {
 	tenants, err = o.Tenants(t.Context())
 	require.NoError(t, err)
 	require.Equal(t, []string{"a", "anonymous", "b"}, tenants)
-	failing := faultbucket.New(bkt, faultbucket.On("List", faultbucket.Before))
+	failing := faultbucket.New(t, bkt, faultbucket.On("List", faultbucket.Before))
 	faulty := newTestOwner(failing, time.Now)
 	for range 2 {
 		require.NoError(t, faulty.Check(), "a single failure must not fail the health check")

@@ -350,7 +350,7 @@ func failAndRetry(t *testing.T, change func(context.Context, *Owner) error, faul
 	o, _ := ownerWith(t, testBlock(0), testBlock(1), testBlock(2))
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	bkt := faultbucket.New(o.bkt, func(op faultbucket.Op) faultbucket.Fault {
+	bkt := faultbucket.New(t, o.bkt, func(op faultbucket.Op) faultbucket.Fault {
 		if op.N != k {
 			return faultbucket.None
 		}
@@ -358,7 +358,7 @@ func failAndRetry(t *testing.T, change func(context.Context, *Owner) error, faul
 			cancel()
 		}
 		return fault
-	})
+	}).AllowUnusedPlans()
 	faulty := newTestOwner(bkt, o.now)
 	if err := change(ctx, faulty); err != nil {
 		require.Contains(t, []errkind.Kind{errkind.Unavailable, errkind.Canceled}, errkind.Of(err), "%v", err)

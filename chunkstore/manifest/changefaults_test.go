@@ -37,7 +37,7 @@ func TestConcurrentChangesOnFaultyBucket(t *testing.T) {
 	swapped := 0
 	for round := range uint64(4) {
 		inner := bucket.NewInMemory()
-		bkt := faultbucket.New(inner, faultbucket.Seeded(seed+round, 0.2,
+		bkt := faultbucket.New(t, inner, faultbucket.Seeded(seed+round, 0.2,
 			faultbucket.Before, faultbucket.After, faultbucket.Truncate, faultbucket.StallAfter))
 		bkt.DelayListings(int(round)) //nolint:gosec // at most 3
 		d := &changeLedger{added: map[ulid.ULID]bool{}, dropped: map[ulid.ULID]bool{}, annotated: map[ulid.ULID]bool{}}

@@ -242,7 +242,8 @@ func TestCancelAndSwapRace(t *testing.T) {
 // responses.
 func TestConcurrentDeletesGetUniqueIDs(t *testing.T) {
 	inner := bucket.NewInMemory()
-	bkt := faultbucket.New(inner, faultbucket.Seeded(testseed.New(t), 0.2, faultbucket.After, faultbucket.Before))
+	bkt := faultbucket.New(t, inner, faultbucket.Seeded(testseed.New(t), 0.2,
+		faultbucket.After, faultbucket.Before)).AllowUnusedPlans()
 	var done sync.WaitGroup
 	var mu sync.Mutex
 	given := map[uint64]int64{}

@@ -28,7 +28,7 @@ func swaps(o *Owner, outcome string) int {
 // TestAddRecoversFromLostPutResponse makes each put of a manifest version succeed but return an
 // error.
 func TestAddRecoversFromLostPutResponse(t *testing.T) {
-	bkt := faultbucket.New(bucket.NewInMemory(), faultbucket.On("PutIfAbsent", faultbucket.After))
+	bkt := faultbucket.New(t, bucket.NewInMemory(), faultbucket.On("PutIfAbsent", faultbucket.After))
 	o := newTestOwner(bkt, time.Now)
 	for n := range 3 {
 		added, err := o.Add(t.Context(), "acme", testBlock(n))
@@ -84,7 +84,7 @@ func TestAddRetriesAfterConcurrentWrite(t *testing.T) {
 }
 
 func TestBucketFailureIsNotCached(t *testing.T) {
-	bkt := faultbucket.New(bucket.NewInMemory(), nil)
+	bkt := faultbucket.New(t, bucket.NewInMemory(), nil)
 	_, err := newTestOwner(bkt, time.Now).Add(t.Context(), "acme", testBlock(1))
 	require.NoError(t, err)
 	for _, method := range []string{"List", "Get"} {
@@ -142,7 +142,7 @@ func (b *flippingBucket) Get(ctx context.Context, key string) (io.ReadCloser, er
 }
 
 func TestCachedManifestSurvivesBucketFailure(t *testing.T) {
-	bkt := faultbucket.New(bucket.NewInMemory(), nil)
+	bkt := faultbucket.New(t, bucket.NewInMemory(), nil)
 	o := newTestOwner(bkt, time.Now)
 	_, err := o.Add(t.Context(), "acme", testBlock(1))
 	require.NoError(t, err)
@@ -203,7 +203,7 @@ func TestUnreadableNewestVersionIsNeverSkipped(t *testing.T) {
 
 func TestAddCanBeRetriedAfterAnyBucketFailure(t *testing.T) {
 	operations := func() int {
-		bkt := faultbucket.New(bucket.NewInMemory(), nil)
+		bkt := faultbucket.New(t, bucket.NewInMemory(), nil)
 		_, err := newTestOwner(bkt, time.Now).Add(t.Context(), "acme", testBlock(1))
 		require.NoError(t, err)
 		return len(bkt.Ops())
@@ -216,7 +216,7 @@ func TestAddCanBeRetriedAfterAnyBucketFailure(t *testing.T) {
 			_, err := newTestOwner(inner, time.Now).Add(t.Context(), "acme", testBlock(0))
 			require.NoError(t, err)
 			ctx, cancel := context.WithCancel(t.Context())
-			bkt := faultbucket.New(inner, func(op faultbucket.Op) faultbucket.Fault {
+			bkt := faultbucket.New(t, inner, func(op faultbucket.Op) faultbucket.Fault {
 				if op.N != k {
 					return faultbucket.None
 				}
@@ -224,7 +224,7 @@ func TestAddCanBeRetriedAfterAnyBucketFailure(t *testing.T) {
 					cancel()
 				}
 				return fault
-			})
+			}).AllowUnusedPlans()
 			o := newTestOwner(bkt, time.Now)
 			if _, err := o.Add(ctx, "acme", testBlock(1)); err != nil {
 				require.Contains(t, []errkind.Kind{errkind.Unavailable, errkind.Canceled}, errkind.Of(err), "%v", err)
@@ -270,7 +270,7 @@ func TestManyOwnersOnAFaultyBucket(t *testing.T) {
 	seed := testseed.New(t)
 	for round := range uint64(4) {
 		inner := bucket.NewInMemory()
-		bkt := faultbucket.New(inner, faultbucket.Seeded(seed+round, 0.25,
+		bkt := faultbucket.New(t, inner, faultbucket.Seeded(seed+round, 0.25,
 			faultbucket.Before, faultbucket.After, faultbucket.Truncate, faultbucket.StallAfter))
 		bkt.DelayListings(int(round)) //nolint:gosec // at most 3
 		var (

@@ -54,7 +54,7 @@ func TestOldVersionsAreDeleted(t *testing.T) {
 
 func TestFailureToDeleteOldVersionsIsNotFatal(t *testing.T) {
 	clock := &testClock{time.UnixMilli(1_700_000_000_000)}
-	bkt := faultbucket.New(bucket.NewInMemoryWithClock(clock.now), faultbucket.On("Delete", faultbucket.Before))
+	bkt := faultbucket.New(t, bucket.NewInMemoryWithClock(clock.now), faultbucket.On("Delete", faultbucket.Before))
 	o := newTestOwner(bkt, clock.now)
 	addVersions(t, o, clock, 0, 8, 3*time.Hour)
 	require.Len(t, listedVersions(t, bkt), 8)
@@ -132,7 +132,7 @@ func TestAddByPausedOwnerDoesNotForkHistory(t *testing.T) {
 // detect that it wrote a forked version. A retry must not treat that version as the newest.
 func TestForkIsDetectedAfterListingFailure(t *testing.T) {
 	clock := &testClock{time.UnixMilli(1_700_000_000_000)}
-	bkt := faultbucket.New(bucket.NewInMemoryWithClock(clock.now), nil)
+	bkt := faultbucket.New(t, bucket.NewInMemoryWithClock(clock.now), nil)
 	o := newTestOwner(bkt, clock.now)
 	addVersions(t, o, clock, 0, 2, time.Minute)
 	stopped := &testClock{clock.t}

@@ -67,7 +67,7 @@ func TestRestoreWithoutExistingVersions(t *testing.T) {
 func TestRestoreHandlesBucketFailures(t *testing.T) {
 	o, _ := ownerWith(t, testBlock(0))
 	buckettest.Put(t, o.bkt, Key("acme", 2), "broken")
-	bkt := faultbucket.New(o.bkt, faultbucket.On("Get", faultbucket.Before))
+	bkt := faultbucket.New(t, o.bkt, faultbucket.On("Get", faultbucket.Before))
 	faulty := newTestOwner(bkt, o.now)
 	_, err := faulty.Restore(t.Context(), "acme", Manifest{}, true)
 	require.Equal(t, errkind.Unavailable, errkind.Of(err), "a bucket failure must not be treated as corruption")

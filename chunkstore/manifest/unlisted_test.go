@@ -15,7 +15,7 @@ import (
 
 func TestFindUnlistedBlock(t *testing.T) {
 	clock := &testClock{time.UnixMilli(1_700_000_000_000)}
-	bkt := faultbucket.New(bucket.NewInMemoryWithClock(clock.now), nil)
+	bkt := faultbucket.New(t, bucket.NewInMemoryWithClock(clock.now), nil)
 	o := newTestOwner(bkt, clock.now)
 	id := testBlock(1).ULID
 	put := func(key string) { require.NoError(t, bkt.Put(t.Context(), key, strings.NewReader("x"), 1)) }

@@ -76,7 +76,7 @@ func TestTransientFault(t *testing.T) {
 			want, failures := w.queryReference(t, a), 0
 			for n := 0; ; n++ {
 				ctx, cancel := context.WithCancel(t.Context())
-				faulty := faultbucket.New(w.bkt, func(op faultbucket.Op) faultbucket.Fault {
+				faulty := faultbucket.New(t, w.bkt, func(op faultbucket.Op) faultbucket.Fault {
 					if op.N != n {
 						return faultbucket.None
 					}
@@ -84,7 +84,7 @@ func TestTransientFault(t *testing.T) {
 						cancel() // Simulate the query timeout.
 					}
 					return fault
-				})
+				}).AllowUnusedPlans()
 				disk := ""
 				if n%2 == 0 {
 					disk = t.TempDir()
@@ -153,7 +153,7 @@ func TestPersistentFault(t *testing.T) {
 	block := w.blocks[len(w.blocks)/2].ULID.String()
 	for fault, kind := range kinds {
 		for _, object := range []string{"duramen.idx", "chunks/000001"} {
-			faulty := faultbucket.New(w.bkt, func(op faultbucket.Op) faultbucket.Fault {
+			faulty := faultbucket.New(t, w.bkt, func(op faultbucket.Op) faultbucket.Fault {
 				if strings.Contains(op.Key, block) && strings.HasSuffix(op.Key, object) && op.Method != "Put" {
 					return fault
 				}
@@ -188,8 +188,9 @@ func TestSeededFaults(t *testing.T) {
 	failed, succeeded := 0, 0
 	for i := range uint64(12) {
 		w := newFixture(t, seed%1000+i)
-		faulty := faultbucket.New(w.bkt, faultbucket.Seeded(seed+i, 0.1,
+		faulty := faultbucket.New(t, w.bkt, faultbucket.Seeded(seed+i, 0.1,
 			faultbucket.Before, faultbucket.Truncate, faultbucket.BreakOff, faultbucket.Flip, faultbucket.Missing))
+		faulty.AllowUnusedPlans()
 		st, closeStore := newStore(t, faulty, storeOptions{noMemory: i%2 == 0})
 		r := rand.New(rand.NewPCG(seed, i))
 		for range 10 {
@@ -219,13 +220,13 @@ func TestBlockDeletedDuringQuery(t *testing.T) {
 		w := multiBlockFixture(t, uint64(n%3))
 		victim := w.blocks[n%len(w.blocks)].ULID.String()
 		deleted := false
-		faulty := faultbucket.New(w.bkt, func(op faultbucket.Op) faultbucket.Fault {
+		faulty := faultbucket.New(t, w.bkt, func(op faultbucket.Op) faultbucket.Fault {
 			if op.N == n {
 				deleted = true
 				deleteBlock(t, w.bkt, victim)
 			}
 			return faultbucket.None
-		})
+		}).AllowUnusedPlans()
 		a := w.queryAll(streaming)
 		want := w.queryReference(t, a)
 		st, closeStore := newStore(t, faulty, storeOptions{noMemory: true})
@@ -264,7 +265,7 @@ func TestDelayedListings(t *testing.T) {
 	for seed := range testseed.Each(t, 6) {
 		w := multiBlockFixture(t, seed)
 		inner := bucket.NewInMemory()
-		faulty := faultbucket.New(inner, nil)
+		faulty := faultbucket.New(t, inner, nil)
 		for i, b := range w.Blocks {
 			w.blocks[i].SeriesIndexBytes, w.blocks[i].DirectoryBytes = 0, 0
 			for _, f := range b.Files {

@@ -90,13 +90,13 @@ func TestInterruptedPurgeCanBeResumed(t *testing.T) {
 			w.fill("a")
 			w.fill("ab")
 			otherKeys := w.keys("ab/")
-			faulty := faultbucket.New(w.inner, nil)
+			faulty := faultbucket.New(t, w.inner, nil)
 			owner := w.newOwner(faulty)
 			_, err := NewRequests(w.inner, owner, time.Minute, nil).Delete(t.Context(), "a")
 			require.NoError(t, err)
 			w.at = w.at.Add(time.Minute)
 			calls := 0
-			faulty.SetPlan(func(faultbucket.Op) faultbucket.Fault {
+			faulty.AllowUnusedPlans().SetPlan(func(faultbucket.Op) faultbucket.Fault {
 				if calls++; calls >= n { // Simulate a crash by failing all later operations.
 					if calls == n {
 						return fault
@@ -128,10 +128,10 @@ func TestInterruptedRequestCanBeRetried(t *testing.T) {
 			w.fill("a")
 			require.NoError(t, w.inner.Delete(t.Context(), LegacyMarkKey("a")))
 			before := w.keys("a/0")
-			faulty := faultbucket.New(w.inner, nil)
+			faulty := faultbucket.New(t, w.inner, nil)
 			r := NewRequests(faulty, w.newOwner(faulty), time.Minute, nil)
 			calls := 0
-			faulty.SetPlan(func(faultbucket.Op) faultbucket.Fault {
+			faulty.AllowUnusedPlans().SetPlan(func(faultbucket.Op) faultbucket.Fault {
 				if calls++; calls == n {
 					return fault
 				}

@@ -81,7 +81,7 @@ func TestEachOperationFails(t *testing.T) {
 	w := replicas(t)
 	want, _ := w.naive(t)
 	cfg := Config{Scratch: t.TempDir(), SegmentBytes: 700}
-	counted := faultbucket.New(w.put(t), nil)
+	counted := faultbucket.New(t, w.put(t), nil)
 	_, err := Run(t.Context(), cfg, counted, tenantID, w.job(1), nil)
 	require.NoError(t, err)
 	ops := counted.Ops()
@@ -93,7 +93,7 @@ func TestEachOperationFails(t *testing.T) {
 		} {
 			inner := w.put(t)
 			ctx, cancel := context.WithCancel(t.Context())
-			bkt := faultbucket.New(inner, func(op faultbucket.Op) faultbucket.Fault {
+			bkt := faultbucket.New(t, inner, func(op faultbucket.Op) faultbucket.Fault {
 				if op.N != n {
 					return faultbucket.None
 				}
@@ -101,7 +101,7 @@ func TestEachOperationFails(t *testing.T) {
 					cancel()
 				}
 				return fault
-			})
+			}).AllowUnusedPlans()
 			j := w.job(1)
 			r, err := Run(ctx, cfg, bkt, tenantID, j, nil)
 			cancel()

@@ -26,8 +26,8 @@ type outage struct {
 
 // newOutage returns a bucket that fails for d, starting at the upload with the given number.
 // Uploads are counted from 1.
-func newOutage(inner bucket.Bucket, put int, d time.Duration) *outage {
-	o := &outage{Bucket: faultbucket.New(inner, nil)}
+func newOutage(t testing.TB, inner bucket.Bucket, put int, d time.Duration) *outage {
+	o := &outage{Bucket: faultbucket.New(t, inner, nil)}
 	puts := 0
 	o.SetPlan(func(op faultbucket.Op) faultbucket.Fault {
 		time.Sleep(time.Second)
@@ -66,7 +66,10 @@ func TestMergeResumesAfterBucketOutage(t *testing.T) {
 			want, _ := w.naive(t)
 			j, cfg := w.job(1), Config{Scratch: t.TempDir(), SegmentBytes: 700}
 			inner := w.put(t)
-			bkt := newOutage(inner, put, 3*time.Second)
+			bkt := newOutage(t, inner, put, 3*time.Second)
+			if put == 0 {
+				bkt.AllowUnusedPlans()
+			}
 			r, err := Run(t.Context(), cfg, bkt, tenantID, j, nil)
 			require.NoError(t, err)
 			require.Equal(t, want, dump(t, inner, j, r))

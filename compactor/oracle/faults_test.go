@@ -182,7 +182,7 @@ func withFault(t *testing.T, shards, n int, f faultbucket.Fault) (operations []f
 	defer w.close()
 	w.shardSeries = 3 * (shards - 1)
 	o := &watcher{t: t, w: w, changed: true}
-	fb := faultbucket.New(w.bkt, func(op faultbucket.Op) faultbucket.Fault {
+	fb := faultbucket.New(t, w.bkt, func(op faultbucket.Op) faultbucket.Fault {
 		o.before(op)
 		switch {
 		// A store that silently truncates uploads is out of scope.
@@ -191,7 +191,7 @@ func withFault(t *testing.T, shards, n int, f faultbucket.Fault) (operations []f
 		}
 		desc += " " + op.Method + " " + op.Key
 		return f
-	})
+	}).AllowUnusedPlans()
 	p := w.start(t, fb, "a")
 	defer p.stop(t)
 	if err := w.compactAll(t.Context(), p); n < 0 {

@@ -29,14 +29,14 @@ func TestTwoOwners(t *testing.T) {
 
 		var mu sync.Mutex
 		chance, failing := r.IntN(30), true
-		fb := faultbucket.New(w.bkt, func(faultbucket.Op) faultbucket.Fault {
+		fb := faultbucket.New(t, w.bkt, func(faultbucket.Op) faultbucket.Fault {
 			mu.Lock()
 			defer mu.Unlock()
 			if !failing || r.IntN(1000) >= chance {
 				return faultbucket.None
 			}
 			return []faultbucket.Fault{faultbucket.Before, faultbucket.After}[r.IntN(2)]
-		})
+		}).AllowUnusedPlans()
 		a, b := w.start(t, fb, "a"), w.start(t, fb, "b")
 		defer a.stop(t)
 		defer b.stop(t)

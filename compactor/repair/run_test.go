@@ -192,12 +192,12 @@ func TestBucketFails(t *testing.T) {
 	w.corrupt(t)
 	for n := 1; ; n += 3 {
 		count := 0
-		bkt := faultbucket.New(w.bkt, func(faultbucket.Op) faultbucket.Fault { // All operations from the n-th on fail.
+		bkt := faultbucket.New(t, w.bkt, func(faultbucket.Op) faultbucket.Fault { // Operations from the n-th on fail.
 			if count++; count >= n {
 				return faultbucket.Before
 			}
 			return faultbucket.None
-		})
+		}).AllowUnusedPlans()
 		r := w.request()
 		r.ULID = blockgen.ULID(1e12, uint64(n))
 		_, err := Run(t.Context(), Config{Merge: merge.Config{Scratch: w.dir}}, bkt, r)
@@ -215,12 +215,12 @@ func TestCorruptionInTransit(t *testing.T) {
 	w := newFixture(t, 5)
 	for n := 1; ; n++ {
 		count := 0
-		bkt := faultbucket.New(w.bkt, func(op faultbucket.Op) faultbucket.Fault {
+		bkt := faultbucket.New(t, w.bkt, func(op faultbucket.Op) faultbucket.Fault {
 			if count++; count == n {
 				return faultbucket.Flip
 			}
 			return faultbucket.None
-		})
+		}).AllowUnusedPlans()
 		r := w.request()
 		r.DryRun = true
 		res, err := Run(t.Context(), Config{Merge: merge.Config{Scratch: w.dir}}, bkt, r)
@@ -303,7 +303,7 @@ func TestRepeatedPassesAreIdentical(t *testing.T) {
 	w := &fixture{bkt: bucket.NewInMemory(), block: b}
 	w.replaceFiles(t, map[string][]byte{block.SegmentName(1): flipped(w.file(t, block.SegmentName(1)), segmentHeader)})
 
-	bkt := faultbucket.New(w.bkt, nil)
+	bkt := faultbucket.New(t, w.bkt, nil)
 	j := newJob(Config{}, bkt, w.request())
 	require.NoError(t, j.readAll(t.Context()))
 	var requests [2]int

@@ -161,7 +161,7 @@ func TestNamesWithSpecialCharacters(t *testing.T) {
 }
 
 func TestInvalidGroupsAreRejected(t *testing.T) {
-	s := newStore(faultbucket.New(bucket.NewInMemory(),
+	s := newStore(faultbucket.New(t, bucket.NewInMemory(),
 		func(faultbucket.Op) faultbucket.Fault { return faultbucket.Before }))
 	a := newAPI(t, s)
 	rule := "name: g\nrules:\n- record: r\n  expr: "

@@ -12,7 +12,7 @@ import (
 
 func TestJoin(t *testing.T) {
 	own := NewStatic("own", "alerts", []rulefmt.RuleGroup{{Name: "1"}, {Name: "2"}})
-	bkt := faultbucket.New(bucket.NewInMemory(), nil)
+	bkt := faultbucket.New(t, bucket.NewInMemory(), nil)
 	s := newStore(bkt)
 	j := Join(own, s)
 	set, err := j.Get(t.Context(), "own")

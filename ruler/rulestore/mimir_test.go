@@ -82,7 +82,7 @@ func TestReadMimirGroups(t *testing.T) {
 		"unknown field": {[]any{99, 1}, func(*Group) {}, "unknown field 99"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			bkt := faultbucket.New(bucket.NewInMemory(), nil)
+			bkt := faultbucket.New(t, bucket.NewInMemory(), nil)
 			b64 := base64.URLEncoding.EncodeToString
 			buckettest.Put(t, bkt, "rules/t/"+b64([]byte("n m"))+"/"+b64([]byte("g/h")),
 				string(message(append(common, c.fields...)...)))

@@ -27,7 +27,7 @@ import (
 )
 
 func TestStoredRulesAreVisibleToOtherStores(t *testing.T) {
-	bkt := faultbucket.New(bucket.NewInMemory(), nil)
+	bkt := faultbucket.New(t, bucket.NewInMemory(), nil)
 	a, b := newStore(bkt), newStore(bkt)
 	var notified []uint64
 	a.OnChange(func(id string, version uint64) {
@@ -99,7 +99,7 @@ func TestConcurrentWritersLoseNothing(t *testing.T) {
 func TestWaitingUpdatesAreBatched(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
 		inner := bucket.NewInMemory()
-		bkt := faultbucket.New(inner, faultbucket.On("List", faultbucket.Stall))
+		bkt := faultbucket.New(t, inner, faultbucket.On("List", faultbucket.Stall))
 		s := newStore(bkt)
 		cancelable, cancel := context.WithCancel(t.Context())
 		canceled := make(chan error, 2)
@@ -146,11 +146,12 @@ func TestFaultsAtEachStep(t *testing.T) {
 		for n, more := 0, true; more; n++ {
 			inner := bucket.NewInMemory()
 			store(t, newStore(inner), "t", group("n", "first", "up"))
-			bkt := faultbucket.New(inner, faultbucket.At(n, fault))
+			bkt := faultbucket.New(t, inner, faultbucket.At(n, fault)).AllowUnusedPlans()
 			s := newStore(bkt)
 			_, err := s.Update(t.Context(), "t", addGroup(group("n", "second", "up")))
 			more = len(bkt.Ops()) > n
-			known, getErr := newStore(faultbucket.New(inner, faultbucket.At(n, fault))).Get(t.Context(), "t")
+			readBucket := faultbucket.New(t, inner, faultbucket.At(n, fault)).AllowUnusedPlans()
+			known, getErr := newStore(readBucket).Get(t.Context(), "t")
 			if getErr == nil {
 				require.NotEmpty(t, known.Groups, "%s at %d", fault, n)
 			}
@@ -167,7 +168,7 @@ func TestFaultsAtEachStep(t *testing.T) {
 }
 
 func TestUnavailableBucketReturnsLastKnownRules(t *testing.T) {
-	bkt := faultbucket.New(bucket.NewInMemory(), nil)
+	bkt := faultbucket.New(t, bucket.NewInMemory(), nil)
 	s := newStore(bkt)
 	written := store(t, s, "t", group("n", "g", "up"))
 	bkt.SetPlan(func(faultbucket.Op) faultbucket.Fault { return faultbucket.Before })
@@ -211,7 +212,7 @@ func TestCorruptRulesAreNotTreatedAsEmpty(t *testing.T) {
 // A Store that has written a version or was notified of it must not return an older version. An
 // announced version that does not exist is forgotten.
 func TestStaleListing(t *testing.T) {
-	bkt := faultbucket.New(bucket.NewInMemory(), nil)
+	bkt := faultbucket.New(t, bucket.NewInMemory(), nil)
 	a, b := newStore(bkt), newStore(bkt)
 	store(t, a, "t", group("n", "1", "up"))
 	_, err := b.Get(t.Context(), "t")
@@ -271,12 +272,13 @@ func TestPausedWriterRetriesPrunedVersion(t *testing.T) {
 // A write must succeed even if another writer has already built a later version on top of it.
 func TestWriteSucceedsIfSupersededImmediately(t *testing.T) {
 	inner := bucket.NewInMemory()
-	bkt := faultbucket.New(inner, nil)
+	bkt := faultbucket.New(t, inner, nil)
 	lists := 0
 	bkt.SetPlan(func(op faultbucket.Op) faultbucket.Fault {
 		if op.Method == "List" {
 			if lists++; lists == 3 { // The third listing follows the upload.
 				store(t, newStore(inner), "t", group("n", "other", "up"))
+				return faultbucket.Custom
 			}
 		}
 		return faultbucket.None
@@ -354,7 +356,7 @@ func TestDeletedTenant(t *testing.T) {
 }
 
 func TestSets(t *testing.T) {
-	bkt, dir := faultbucket.New(bucket.NewInMemory(), nil), t.TempDir()
+	bkt, dir := faultbucket.New(t, bucket.NewInMemory(), nil), t.TempDir()
 	writer, s := newStore(bkt), newStore(bkt)
 	s.EnableLocalCache(filepath.Join(dir, "ruler"))
 	sets, err := s.Sets(t.Context())
@@ -451,7 +453,7 @@ func TestStoredFormat(t *testing.T) {
 }
 
 func TestInventedTenantsCannotStoreRulesWithoutBound(t *testing.T) {
-	s := newStore(faultbucket.New(bucket.NewInMemory(), nil))
+	s := newStore(faultbucket.New(t, bucket.NewInMemory(), nil))
 	s.maxTenants = 2
 	for _, id := range []string{"a", "a", "b", "b"} {
 		store(t, s, id, group("n", fmt.Sprint(len(s.known), id), "up"))

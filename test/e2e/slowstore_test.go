@@ -56,7 +56,11 @@ func TestSlowObjectStorageKeepsMemoryBounded(t *testing.T) {
 	} {
 		store.proxy.ClearFaults()
 		store.proxy.SetPlan(plan)
-		succeeded := queryConcurrently(t, l, c)
+		var succeeded int
+		poll.Until(t, func() bool { // On a busy machine, all queries can time out before they reach the fault.
+			succeeded = queryConcurrently(t, l, c)
+			return len(store.proxy.Faults()) > 0
+		}, startTimeout, retryInterval, name)
 		used, err := n.Usage()
 		require.NoError(t, err)
 		t.Logf("S3 server %s: %d of %d queries succeeded, %d S3 requests, peak RSS so far %d MiB",

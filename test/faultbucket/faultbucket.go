@@ -17,10 +17,12 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"testing"
 
 	"github.com/cespare/xxhash/v2"
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
+	"github.com/duramendb/duramen/test/faultrule"
 )
 
 // ErrInjected is wrapped by every error that an injected fault causes.
@@ -53,14 +55,32 @@ const (
 	// Missing makes Get, GetRange and Stat return bucket.ErrNotFound. Other operations run
 	// normally.
 	Missing
+	// Custom runs the operation normally. A plan returns it after it has caused a fault itself, such
+	// as a delay or a concurrent write.
+	Custom
 )
 
 var faultNames = [...]string{
-	"none", "before", "after", "stall", "stall after", "truncate", "break off", "flip", "missing",
+	"none", "before", "after", "stall", "stall after", "truncate", "break off", "flip", "missing", "custom",
 }
 
 // String returns the fault's name.
 func (f Fault) String() string { return faultNames[f] }
+
+// affects reports whether f changes the behavior of the named bucket method.
+func (f Fault) affects(method string) bool {
+	hasBody := method == "Get" || method == "GetRange"
+	switch f {
+	case Truncate:
+		return hasBody || method == "Put"
+	case BreakOff, Flip:
+		return hasBody
+	case Missing:
+		return hasBody || method == "Stat"
+	default:
+		return f != None
+	}
+}
 
 // Op describes one bucket operation, so that a Plan can select a fault for it.
 type Op struct {
@@ -79,19 +99,32 @@ type Plan func(Op) Fault
 
 // Bucket wraps a bucket.Bucket and injects the faults that its Plan selects.
 type Bucket struct {
-	bkt bucket.Bucket
+	bkt   bucket.Bucket
+	rules *faultrule.Set
 
 	mu   sync.Mutex
 	plan Plan
+	rule *faultrule.Rule // of plan
 	ops  []Op
 	lag  int            // number of listings that omit a new object
 	late map[string]int // remaining number of listings that omit each key
 }
 
 // New returns a Bucket that forwards operations to b and injects faults according to plan. A nil
-// plan injects no faults.
-func New(b bucket.Bucket, plan Plan) *Bucket {
-	return &Bucket{bkt: b, plan: plan, late: map[string]int{}}
+// plan injects no faults. The test fails at its end if any other plan has injected no fault.
+func New(t testing.TB, b bucket.Bucket, plan Plan) *Bucket {
+	faulty := &Bucket{bkt: b, rules: faultrule.NewSet(t), plan: plan, late: map[string]int{}}
+	if plan != nil {
+		faulty.rule = faulty.rules.Add()
+	}
+	return faulty
+}
+
+// AllowUnusedPlans lets the test pass even if a plan injects no fault, and returns b. It is for
+// random plans, and for tests that try every fault on every operation.
+func (b *Bucket) AllowUnusedPlans() *Bucket {
+	b.rules.AllowUnused()
+	return b
 }
 
 // SetPlan replaces the plan. A nil plan injects no faults.
@@ -99,6 +132,9 @@ func (b *Bucket) SetPlan(plan Plan) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.plan = plan
+	if plan != nil {
+		b.rule = b.rules.Add()
+	}
 }
 
 // DelayListings hides each object that is written after the call from the next n listings that
@@ -235,12 +271,20 @@ func (b *Bucket) begin(method, key string) (Op, Fault) {
 	b.mu.Lock()
 	op := Op{N: len(b.ops), Method: method, Key: key}
 	b.ops = append(b.ops, op)
-	plan := b.plan
+	plan, rule := b.plan, b.rule
 	b.mu.Unlock()
 	if plan == nil {
 		return op, None
 	}
-	return op, plan(op)
+
+	fault := plan(op)
+	if fault.affects(method) {
+		rule.MarkUsed()
+	}
+	if fault == Custom {
+		return op, None
+	}
+	return op, fault
 }
 
 // do runs an operation that has no response body, and injects the planned fault.

@@ -11,13 +11,16 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/bucket/buckettest"
+	"github.com/duramendb/duramen/test/expectfail"
 	"github.com/duramendb/duramen/test/faultbucket"
 	"github.com/duramendb/duramen/test/poll"
 	"github.com/duramendb/duramen/test/testseed"
 )
 
 func TestBucketAcceptanceWithoutFaults(t *testing.T) {
-	buckettest.RunAcceptance(t, func(*testing.T) bucket.Bucket { return faultbucket.New(bucket.NewInMemory(), nil) })
+	buckettest.RunAcceptance(t, func(t *testing.T) bucket.Bucket {
+		return faultbucket.New(t, bucket.NewInMemory(), nil)
+	})
 }
 
 func TestFaults(t *testing.T) {
@@ -38,7 +41,7 @@ func TestFaults(t *testing.T) {
 	} {
 		t.Run(c.fault.String(), func(t *testing.T) {
 			inner := bucket.NewInMemory()
-			b := faultbucket.New(inner, faultbucket.At(0, c.fault))
+			b := faultbucket.New(t, inner, faultbucket.At(0, c.fault)).AllowUnusedPlans()
 			ctx, cancel := context.WithCancel(t.Context())
 			failed := make(chan error)
 			go func() { failed <- put(ctx, b) }()
@@ -67,7 +70,7 @@ func TestFaults(t *testing.T) {
 }
 
 func TestTruncatedBody(t *testing.T) {
-	b := faultbucket.New(bucket.NewInMemory(), faultbucket.On("Get", faultbucket.Truncate))
+	b := faultbucket.New(t, bucket.NewInMemory(), faultbucket.On("Get", faultbucket.Truncate))
 	buckettest.Put(t, b, "t/a", "0123456789")
 	r, err := b.Get(t.Context(), "t/a")
 	require.NoError(t, err)
@@ -78,7 +81,7 @@ func TestTruncatedBody(t *testing.T) {
 }
 
 func TestDelayListings(t *testing.T) {
-	b := faultbucket.New(bucket.NewInMemory(), nil)
+	b := faultbucket.New(t, bucket.NewInMemory(), nil)
 	buckettest.Put(t, b, "t/early/1", "x")
 	b.DelayListings(2)
 	buckettest.Put(t, b, "t/early/2", "x")
@@ -105,7 +108,7 @@ func TestSeededIsRepeatable(t *testing.T) {
 }
 
 func TestReadFaults(t *testing.T) {
-	b := faultbucket.New(bucket.NewInMemory(), nil)
+	b := faultbucket.New(t, bucket.NewInMemory(), nil)
 	buckettest.Put(t, b, "t/a", "0123456789")
 	read := func(fault faultbucket.Fault) (string, error) {
 		b.SetPlan(faultbucket.On("GetRange", fault))
@@ -131,9 +134,23 @@ func TestReadFaults(t *testing.T) {
 	_, err = b.Stat(t.Context(), "t/a")
 	require.ErrorIs(t, err, bucket.ErrNotFound)
 	for _, fault := range []faultbucket.Fault{faultbucket.BreakOff, faultbucket.Flip, faultbucket.Missing} {
-		b.SetPlan(faultbucket.On("Put", fault))
+		b.AllowUnusedPlans().SetPlan(faultbucket.On("Put", fault))
 		buckettest.Put(t, b, "t/a", "0123456789")
 	}
 	b.SetPlan(nil)
 	require.Equal(t, "0123456789", buckettest.Get(t, b, "t/a"))
+}
+
+func TestPlanWithoutEffectFailsTheTest(t *testing.T) {
+	run := func(plan faultbucket.Plan) string {
+		return expectfail.Run(t, func(t testing.TB) {
+			b := faultbucket.New(t, bucket.NewInMemory(), plan)
+			_, err := b.Stat(t.Context(), "key")
+			require.Error(t, err)
+			b.SetPlan(nil)
+		})
+	}
+	require.Empty(t, run(faultbucket.On("Stat", faultbucket.Before)))
+	require.Contains(t, run(faultbucket.On("Get", faultbucket.Before)), "set up at faultbucket_test.go")
+	require.Contains(t, run(faultbucket.On("Stat", faultbucket.Flip)), "never happened")
 }

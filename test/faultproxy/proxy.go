@@ -17,8 +17,11 @@ import (
 	"net/http/httptest"
 	"net/http/httputil"
 	"net/url"
+	"slices"
 	"sync"
 	"testing"
+
+	"github.com/duramendb/duramen/test/faultrule"
 )
 
 // Proxy is an HTTP proxy in front of an S3 server that records requests and injects faults into
@@ -26,6 +29,7 @@ import (
 type Proxy struct {
 	address string
 	forward *httputil.ReverseProxy
+	rules   *faultrule.Set
 
 	serving sync.WaitGroup // running handlers, including handlers that hijacked their connection
 
@@ -36,6 +40,9 @@ type Proxy struct {
 	peak     map[Operation]int
 	script   map[Operation][]Fault
 	plan     Plan
+
+	scriptRules map[Operation]*faultrule.Rule
+	planRule    *faultrule.Rule
 }
 
 // Plan selects the fault to inject into a request. It is called with the proxy's lock held, so it
@@ -43,11 +50,13 @@ type Proxy struct {
 type Plan func(Request) Fault
 
 // Start starts a proxy in front of target, the host:port address of a plain HTTP server. If config
-// is not nil, the proxy serves TLS. The proxy stops when the test ends.
+// is not nil, the proxy serves TLS. The proxy stops when the test ends. The test then fails if a
+// call of FailNext or SetPlan has injected no fault.
 func Start(t testing.TB, target string, config *tls.Config) *Proxy {
 	t.Helper()
 	transport := &http.Transport{DisableCompression: true, MaxIdleConnsPerHost: 64}
 	p := &Proxy{
+		rules: faultrule.NewSet(t),
 		forward: &httputil.ReverseProxy{
 			Transport: transport,
 			Rewrite: func(r *httputil.ProxyRequest) {
@@ -59,6 +68,7 @@ func Start(t testing.TB, target string, config *tls.Config) *Proxy {
 			ErrorHandler: func(http.ResponseWriter, *http.Request, error) { panic(http.ErrAbortHandler) },
 		},
 		active: map[Operation]int{}, peak: map[Operation]int{}, script: map[Operation][]Fault{},
+		scriptRules: map[Operation]*faultrule.Rule{},
 	}
 
 	s := httptest.NewUnstartedServer(p)
@@ -96,6 +106,9 @@ func (p *Proxy) FailNext(op Operation, faults ...Fault) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.script[op] = faults
+	if slices.ContainsFunc(faults, func(f Fault) bool { return f.Serve != nil }) {
+		p.scriptRules[op] = p.rules.Add()
+	}
 }
 
 // SetPlan replaces the plan. A nil plan injects no faults. Requests in flight keep their faults.
@@ -103,7 +116,14 @@ func (p *Proxy) SetPlan(plan Plan) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.plan = plan
+	if plan != nil {
+		p.planRule = p.rules.Add()
+	}
 }
+
+// AllowUnusedPlans lets the test pass even if a plan or a queue injects no fault. It is for random
+// plans.
+func (p *Proxy) AllowUnusedPlans() { p.rules.AllowUnused() }
 
 // ClearFaults removes the plan and all queued faults, and discards the recorded requests. Requests
 // in flight keep their faults.
@@ -150,10 +170,15 @@ func (p *Proxy) record(r *http.Request, op Operation) (fault Fault) {
 	p.active[op]++
 	p.peak[op] = max(p.peak[op], p.active[op])
 
+	rule := p.planRule
 	if script := p.script[op]; len(script) > 0 {
 		fault, p.script[op] = script[0], script[1:]
+		rule = p.scriptRules[op]
 	} else if p.plan != nil {
 		fault = p.plan(req)
+	}
+	if fault.Serve != nil {
+		rule.MarkUsed()
 	}
 	req.Fault = fault.Name
 	p.requests = append(p.requests, req)

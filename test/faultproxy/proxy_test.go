@@ -20,6 +20,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/duramendb/duramen/test/certtest"
+	"github.com/duramendb/duramen/test/expectfail"
 	"github.com/duramendb/duramen/test/faultproxy"
 	"github.com/duramendb/duramen/test/poll"
 )
@@ -243,4 +244,15 @@ func TestPlanSelectsFaultByRangeHeader(t *testing.T) {
 	}
 	require.True(t, errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF), "%v", err)
 	require.Equal(t, "bytes=0-1", p.Requests()[0].Range)
+}
+
+func TestUnusedFaultFailsTheTest(t *testing.T) {
+	failures := expectfail.Run(t, func(t testing.TB) {
+		p, fault := faultproxy.Start(t, "127.0.0.1:1", nil), faultproxy.Respond(503, "")
+		p.SetPlan(faultproxy.Always(fault))
+		p.FailNext(faultproxy.PutObject, fault)
+		p.FailNext(faultproxy.GetObject, fault)
+		p.ServeHTTP(httptest.NewRecorder(), httptest.NewRequest(http.MethodGet, "/bucket/key", nil))
+	})
+	require.Equal(t, 2, strings.Count(failures, "set up at proxy_test.go"), failures)
 }

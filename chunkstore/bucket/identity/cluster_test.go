@@ -89,7 +89,7 @@ func TestNewMemberRejectsEmptyBucketDuringOutage(t *testing.T) {
 	ingester := newProcess()
 	require.NoError(t, ingester.guard(inner, time.Now).Verify(t.Context()))
 	empty := bucket.NewInMemory()
-	unreachable := faultbucket.New(inner, faultbucket.On("Get", faultbucket.Before))
+	unreachable := faultbucket.New(t, inner, faultbucket.On("Get", faultbucket.Before))
 	for name, b := range map[string]bucket.Bucket{"rejected": empty, "unreachable since startup": unreachable} {
 		g := ingester.guard(b, time.Now)
 		require.Error(t, g.Verify(t.Context()), name)
@@ -102,7 +102,7 @@ func TestNewMemberRejectsEmptyBucketDuringOutage(t *testing.T) {
 // TestRun checks how often Run reads the bucket and which identity it announces.
 func TestRun(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
-		ops := faultbucket.New(bucket.NewInMemory(), nil)
+		ops := faultbucket.New(t, bucket.NewInMemory(), nil)
 		var announced atomic.Value // Atomic, because Run writes it concurrently.
 		p := newProcess()
 		p.Announce = func(id string) { announced.Store(id) }

@@ -101,7 +101,7 @@ func TestGuardRejectsDifferentBucket(t *testing.T) {
 	require.NotEmpty(t, id)
 
 	for b, text := range map[bucket.Bucket]string{empty: "found no identity", other: "found identity " + otherID} {
-		ops := faultbucket.New(b, nil)
+		ops := faultbucket.New(t, b, nil)
 		g := p.guard(ops, time.Now)
 		for _, err := range tryAllOperations(t.Context(), g) {
 			requireMismatch(t, err, text, "bucket.filesystem.directory", "bucket.accept_new_identity="+id)
@@ -143,7 +143,7 @@ func TestFormerAcceptsOneNewBucket(t *testing.T) {
 func TestUnreachableBucketIsCheckedOnRecovery(t *testing.T) {
 	p := newProcess()
 	require.NoError(t, p.guard(bucket.NewInMemory(), time.Now).Verify(t.Context()))
-	unreachable := faultbucket.New(bucket.NewInMemory(), faultbucket.On("Get", faultbucket.Before))
+	unreachable := faultbucket.New(t, bucket.NewInMemory(), faultbucket.On("Get", faultbucket.Before))
 	g := p.guard(unreachable, time.Now)
 	require.ErrorIs(t, g.Verify(t.Context()), faultbucket.ErrInjected)
 	for _, err := range tryAllOperations(t.Context(), g) {
@@ -205,7 +205,7 @@ func TestMissingObjectInEmptiedBucketIsMismatch(t *testing.T) {
 func TestFullBucketIsUsedWithoutIdentity(t *testing.T) {
 	p, inner := newProcess(), bucket.NewInMemory()
 	buckettest.Put(t, inner, "t/a", "x")
-	full := faultbucket.New(inner, faultbucket.On("PutIfAbsent", faultbucket.Before))
+	full := faultbucket.New(t, inner, faultbucket.On("PutIfAbsent", faultbucket.Before))
 	g := p.guard(full, time.Now)
 	require.Equal(t, "x", buckettest.Get(t, g, "t/a"))
 	require.NoError(t, g.Verify(t.Context()))
@@ -244,7 +244,7 @@ func TestUsedProcessWritesNoIdentityToEmptyBucket(t *testing.T) {
 
 	p = newProcess()
 	p.Used = true
-	unlisted := faultbucket.New(bucket.NewInMemory(), faultbucket.On("List", faultbucket.Before))
+	unlisted := faultbucket.New(t, bucket.NewInMemory(), faultbucket.On("List", faultbucket.Before))
 	require.NoError(t, p.guard(unlisted, time.Now).Verify(t.Context()))
 	require.Empty(t, p.storedID, "no identity may be written if the listing fails")
 }

@@ -70,7 +70,7 @@ func TestFinalizingFencesOlderProcess(t *testing.T) {
 func TestFailedFinalizeKeepsLevel(t *testing.T) {
 	b := bucket.NewInMemory()
 	require.NoError(t, guardAt(1, b).Verify(t.Context()))
-	g := guardAt(2, faultbucket.New(b, faultbucket.On("Put", faultbucket.Before)))
+	g := guardAt(2, faultbucket.New(t, b, faultbucket.On("Put", faultbucket.Before)))
 	require.ErrorIs(t, g.Finalize(t.Context()), faultbucket.ErrInjected)
 	require.Equal(t, 1, g.FormatLevel())
 }

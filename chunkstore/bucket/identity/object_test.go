@@ -32,14 +32,14 @@ func TestCreate(t *testing.T) {
 // TestCreateRecoversFromLostResponse checks that Create succeeds if the put returns an error but
 // the object was written.
 func TestCreateRecoversFromLostResponse(t *testing.T) {
-	b := faultbucket.New(bucket.NewInMemory(), faultbucket.On("PutIfAbsent", faultbucket.After))
+	b := faultbucket.New(t, bucket.NewInMemory(), faultbucket.On("PutIfAbsent", faultbucket.After))
 	id, err := Create(t.Context(), b, 1, time.Now())
 	require.NoError(t, err)
 	found, err := Find(t.Context(), b)
 	require.NoError(t, err)
 	require.Equal(t, found, id)
 
-	b = faultbucket.New(bucket.NewInMemory(), faultbucket.On("PutIfAbsent", faultbucket.Before))
+	b = faultbucket.New(t, bucket.NewInMemory(), faultbucket.On("PutIfAbsent", faultbucket.Before))
 	_, err = Create(t.Context(), b, 1, time.Now())
 	require.ErrorIs(t, err, faultbucket.ErrInjected)
 }
@@ -67,7 +67,7 @@ func TestCopy(t *testing.T) {
 	require.Equal(t, []string{id, other}, []string{from, to}, "an existing identity must not be overwritten")
 
 	_, _, err = Copy(t.Context(), src,
-		faultbucket.New(bucket.NewInMemory(), faultbucket.On("PutIfAbsent", faultbucket.Before)))
+		faultbucket.New(t, bucket.NewInMemory(), faultbucket.On("PutIfAbsent", faultbucket.Before)))
 	require.ErrorIs(t, err, faultbucket.ErrInjected)
 }
 

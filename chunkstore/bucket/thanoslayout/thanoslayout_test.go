@@ -200,7 +200,7 @@ func TestListPropagatesErrors(t *testing.T) {
 	for _, prefix := range []string{"", "acme/"} {
 		for _, recursive := range []bool{false, true} {
 			for n := range 2 {
-				b := New(faultbucket.New(inner, faultbucket.At(n, faultbucket.Before)), "acme")
+				b := New(faultbucket.New(t, inner, faultbucket.At(n, faultbucket.Before)), "acme")
 				err := b.List(t.Context(), prefix, recursive, func(bucket.Object) error { return nil })
 				require.ErrorIs(t, err, faultbucket.ErrInjected, "%q %v %d", prefix, recursive, n)
 			}

@@ -30,7 +30,7 @@ func TestKeys(t *testing.T) {
 }
 
 func TestList(t *testing.T) {
-	bkt := faultbucket.New(bucket.NewInMemory(), nil)
+	bkt := faultbucket.New(t, bucket.NewInMemory(), nil)
 	for _, n := range []uint64{10, 9, 2} {
 		buckettest.Put(t, bkt, Key("a/", n), "x")
 	}

@@ -28,6 +28,7 @@ func TestReconcilersOnAFaultyBucket(t *testing.T) {
 		w := newSimulation(t, rand.New(rand.NewPCG(seed, round)))
 		for range 60 {
 			w.step()
+			w.bkt.AllowUnusedPlans()
 			w.bkt.SetPlan(faultbucket.Seeded(w.rand.Uint64(), 0.05, faultbucket.Before, faultbucket.After,
 				faultbucket.Truncate))
 			w.bkt.DelayListings(w.rand.IntN(3))

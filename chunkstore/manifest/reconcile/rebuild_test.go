@@ -173,19 +173,19 @@ func TestRebuildNeverReturnsPartialResult(t *testing.T) {
 		putBlock(t, inner, spec{n: n})
 	}
 	operations := func() int {
-		bkt := faultbucket.New(inner, nil)
+		bkt := faultbucket.New(t, inner, nil)
 		_, err := Rebuild(t.Context(), bkt, newOwner(bkt, c), testTenant, RebuildOptions{})
 		require.NoError(t, err)
 		return len(bkt.Ops())
 	}()
 	for _, fault := range []faultbucket.Fault{faultbucket.Before, faultbucket.After, faultbucket.Truncate} {
 		for k := range operations {
-			bkt := faultbucket.New(inner, func(op faultbucket.Op) faultbucket.Fault {
+			bkt := faultbucket.New(t, inner, func(op faultbucket.Op) faultbucket.Fault {
 				if op.N == k {
 					return fault
 				}
 				return faultbucket.None
-			})
+			}).AllowUnusedPlans()
 			r, err := Rebuild(t.Context(), bkt, newOwner(bkt, c), testTenant, RebuildOptions{})
 			if err != nil {
 				require.Equal(t, errkind.Unavailable, errkind.Of(err), "%v", err)

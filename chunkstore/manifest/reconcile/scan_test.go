@@ -28,7 +28,7 @@ type fixture struct {
 func newFixture(t *testing.T) *fixture {
 	t.Helper()
 	c := &clock{start}
-	bkt := faultbucket.New(bucket.NewInMemoryWithClock(c.now), nil)
+	bkt := faultbucket.New(t, bucket.NewInMemoryWithClock(c.now), nil)
 	f := &fixture{clock: c, t: t, bkt: bkt, o: newOwner(bkt, c)}
 	f.r = f.reconciler(f.o)
 	return f
@@ -519,6 +519,7 @@ func TestOrphanIsKeptIfUploadCompletes(t *testing.T) {
 		if !done && op.Method == "List" && op.Key == block.Prefix(testTenant, id(1)) {
 			done = true
 			put(t, f.bkt, block.Key(testTenant, id(1), block.MetaName), meta)
+			return faultbucket.Custom
 		}
 		return faultbucket.None
 	})
@@ -548,6 +549,7 @@ func TestScanRacesWithAddAndOtherScan(t *testing.T) {
 					if both {
 						require.NoError(t, other.Scan(t.Context(), 0))
 					}
+					return faultbucket.Custom
 				}
 				return faultbucket.None
 			})

@@ -73,7 +73,7 @@ func newFixture(t *testing.T) *fixture {
 	f := &fixture{
 		t: t, inner: bucket.NewInMemory(), annotator: &fakeAnnotator{annotations: map[ulid.ULID]manifest.Annotation{}},
 	}
-	f.bkt = faultbucket.New(f.inner, nil)
+	f.bkt = faultbucket.New(t, f.inner, nil)
 	f.now = time.UnixMilli(0)
 	f.b = f.add(tenantID)
 	f.key = block.Key(tenantID, f.b.ULID, block.SeriesIndexName)
@@ -197,6 +197,7 @@ func TestEnsureSharesBuildBetweenCallers(t *testing.T) {
 	f.bkt.SetPlan(func(op faultbucket.Op) faultbucket.Fault {
 		if strings.HasSuffix(op.Key, "/index") {
 			<-release
+			return faultbucket.Custom
 		}
 		return faultbucket.None
 	})
@@ -228,6 +229,7 @@ func TestEnsureReturnsOnContextCancel(t *testing.T) {
 		if strings.HasSuffix(op.Key, "/index") {
 			close(reading)
 			<-release
+			return faultbucket.Custom
 		}
 		return faultbucket.None
 	})
@@ -503,7 +505,7 @@ func TestEnsureUnderFaults(t *testing.T) {
 	for _, fault := range []faultbucket.Fault{faultbucket.Before, faultbucket.After, faultbucket.Truncate} {
 		for k := range operations {
 			f := newFixture(t)
-			f.bkt.SetPlan(faultbucket.At(k, fault))
+			f.bkt.AllowUnusedPlans().SetPlan(faultbucket.At(k, fault))
 			info, err := f.ensure()
 			if err != nil {
 				require.Equal(t, errkind.Unavailable, errkind.Of(err), "operation %d, %s: %v", k, fault, err)

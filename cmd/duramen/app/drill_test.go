@@ -233,6 +233,7 @@ func newDrill(t *testing.T, s3 *s3test.Server) *drill {
 		bucket:       faultproxy.Start(t, s3.Address(), nil),
 		alertmanager: &fakeAlertmanager{endsAt: map[string]time.Time{}},
 	}
+	d.bucket.AllowUnusedPlans() // The healthy state is a plan too. Each drill checks the symptoms of its fault.
 	d.interceptBucket(nil)
 	alertmanager := httptest.NewServer(d.alertmanager)
 	t.Cleanup(alertmanager.Close)

@@ -228,7 +228,7 @@ func TestCopyResumesAfterInterruption(t *testing.T) {
 		for n := 0; ; n++ {
 			dst := newTestBucket(t)
 			ctx, cancel := context.WithCancel(t.Context())
-			faulty := faultbucket.New(dst, func(op faultbucket.Op) faultbucket.Fault {
+			faulty := faultbucket.New(t, dst, func(op faultbucket.Op) faultbucket.Fault {
 				if op.N < n {
 					return faultbucket.None
 				}
@@ -237,7 +237,7 @@ func TestCopyResumesAfterInterruption(t *testing.T) {
 					return fault
 				}
 				return faultbucket.Before
-			})
+			}).AllowUnusedPlans()
 			watched := &writeHookBucket{Bucket: faulty, after: func() { requireConsistent(t, dst) }}
 			_, err := newCopier(src, watched, options{}).copyTenant(ctx, tenantID)
 			cancel()
@@ -286,7 +286,8 @@ func TestCopyRetriesTransientFaults(t *testing.T) {
 				return faultbucket.None
 			}
 		}
-		c := newCopier(faultbucket.New(src, first("src", "Get")), faultbucket.New(dst, first("dst", "Put")), options{})
+		c := newCopier(faultbucket.New(t, src, first("src", "Get")),
+			faultbucket.New(t, dst, first("dst", "Put")), options{})
 		_, err := c.copyTenant(t.Context(), tenantID)
 		require.NoError(t, err, fault)
 		require.Equal(t, contents(t, src), contents(t, dst))
@@ -433,9 +434,10 @@ func TestSeriesIndexIsOverwritten(t *testing.T) {
 	require.Equal(t, want, contents(t, dst))
 
 	other := newTestBucket(t)
-	without := faultbucket.New(src, func(op faultbucket.Op) faultbucket.Fault {
+	without := faultbucket.New(t, src, func(op faultbucket.Op) faultbucket.Fault {
 		if op.Method == "Get" && op.Key == key {
 			require.NoError(t, src.Delete(t.Context(), key)) // The object disappears after the listing.
+			return faultbucket.Custom
 		}
 		return faultbucket.None
 	})

@@ -118,6 +118,7 @@ func TestChaos(t *testing.T) {
 	want, err := w.queryAll(t.Context())
 	require.NoError(t, err)
 	stop := w.queryContinuously(want)
+	w.proxy.AllowUnusedPlans() // The compactor may be killed after a few requests.
 	for range *faultCount {
 		limit := w.rnd.IntN(150)
 		w.proxy.ClearFaults()

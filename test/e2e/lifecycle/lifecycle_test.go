@@ -121,7 +121,7 @@ func TestVisibility(t *testing.T) {
 	for seed := range uint64(8) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			t.Parallel()
-			w := newTestEnv(t, seed, newMemoryStore(seed))
+			w := newTestEnv(t, seed, newMemoryStore(t, seed))
 			w.runSteps(80)
 			w.finish()
 		})
@@ -134,7 +134,7 @@ func TestVisibilityWithConcurrentQueries(t *testing.T) {
 	for seed := range uint64(2) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			t.Parallel()
-			w := newTestEnv(t, 100+seed, newMemoryStore(seed))
+			w := newTestEnv(t, 100+seed, newMemoryStore(t, seed))
 			done := make(chan struct{})
 			var wg sync.WaitGroup
 			for i := range 2 {
@@ -201,5 +201,6 @@ func runWithS3(t *testing.T, seed uint64, steps int) {
 	w.runSteps(steps)
 	w.finish()
 	t.Logf("%d requests, %d of %d queries failed, faults: %v", proxy.Total(), w.failed, w.queries, proxy.Faults())
+	require.Positive(t, len(proxy.Faults())+w.failed, "no fault happened")
 	require.Less(t, w.failed, w.queries/2, "most queries must succeed for the test to be meaningful")
 }

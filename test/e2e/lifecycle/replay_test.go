@@ -10,7 +10,7 @@ import (
 // the first reference. In the next WAL replay, the record for the second reference must not replace
 // the out-of-order chunks that were written in between.
 func TestRestartKeepsOutOfOrderChunksOfRecreatedSeries(t *testing.T) {
-	w := newTestEnv(t, 0, newMemoryStore(0))
+	w := newTestEnv(t, 0, newMemoryStore(t, 0))
 	w.push([]point{{0, w.nowMs()}})
 	w.flush(true) // Removes the series from the head.
 	w.advance(time.Hour)
@@ -33,7 +33,7 @@ func TestRestartKeepsOutOfOrderChunksOfRecreatedSeries(t *testing.T) {
 // compacted and their files deleted. New out-of-order chunks must not be treated as already
 // compacted because their file has a lower number.
 func TestRestartKeepsChunkFileNumbersIncreasing(t *testing.T) {
-	w := newTestEnv(t, 0, newMemoryStore(0))
+	w := newTestEnv(t, 0, newMemoryStore(t, 0))
 	w.push([]point{{0, w.nowMs()}})
 	late := func(n int64) (ps []point) {
 		for i := range n {
@@ -57,7 +57,7 @@ func TestRestartKeepsChunkFileNumbersIncreasing(t *testing.T) {
 // longer has the samples that it uploaded earlier, so it must not report coverage of their time
 // range.
 func TestShippedSamplesVisibleAfterDiskLoss(t *testing.T) {
-	w := newTestEnv(t, 0, newMemoryStore(0))
+	w := newTestEnv(t, 0, newMemoryStore(t, 0))
 	w.push([]point{{0, w.nowMs() - 1000}, {1, w.nowMs()}})
 	w.flush(true)
 	w.advance(time.Minute)

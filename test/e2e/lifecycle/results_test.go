@@ -220,7 +220,7 @@ func TestResultsCacheConsistency(t *testing.T) {
 	for seed := range uint64(3) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			t.Parallel()
-			w := newTestEnv(t, 2000+seed, newMemoryStore(seed))
+			w := newTestEnv(t, 2000+seed, newMemoryStore(t, seed))
 			d := newCacheEnv(t, w)
 			steps := []step{
 				{30, (*testEnv).pushNew},

@@ -44,8 +44,8 @@ type store struct {
 }
 
 // newMemoryStore returns an in-memory store, which is much faster than an S3 server.
-func newMemoryStore(seed uint64) store {
-	b := faultbucket.New(bucket.NewInMemory(), nil)
+func newMemoryStore(t testing.TB, seed uint64) store {
+	b := faultbucket.New(t, bucket.NewInMemory(), nil).AllowUnusedPlans() // The next step may replace a plan.
 	return store{b, func(s storeState) {
 		switch s {
 		case healthy:
@@ -68,6 +68,7 @@ func newS3Store(t testing.TB, seed uint64) (store, *faultproxy.Proxy) {
 	t.Helper()
 	server := s3test.Start(t, s3test.Options{})
 	proxy := faultproxy.Start(t, server.Address(), nil)
+	proxy.AllowUnusedPlans() // The next step may replace a plan.
 	var cfg s3.Config
 	cfg.RegisterFlags(flag.NewFlagSet("", flag.ContinueOnError))
 	cfg.Endpoint, cfg.Insecure, cfg.Region = proxy.Address(), true, s3test.Region
