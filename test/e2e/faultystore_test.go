@@ -80,8 +80,7 @@ func TestObjectStorageFaults(t *testing.T) {
 	var queries, flushes requestCounts
 	kills := max(1, *faultCount*2/5) // Uploads need more time between kills than in the other tests.
 	killNode := fault{kills, func(*rand.Rand) error {
-		n.Kill()
-		return n.start()
+		return errors.Join(n.Crash(), n.start())
 	}}
 	killStore := fault{kills, func(rnd *rand.Rand) error {
 		store.Kill()
@@ -101,15 +100,7 @@ func TestObjectStorageFaults(t *testing.T) {
 		}
 		return nil
 	})
-	group.Go(func() error {
-		for service.Wait(ctx, randomDuration(flushRnd, 0, time.Second)) == nil {
-			flushes.attempted++
-			if flush(ctx, c) {
-				flushes.succeeded++
-			}
-		}
-		return nil
-	})
+	group.Go(func() error { return flushRandomly(ctx, c, flushRnd, time.Second, &flushes) })
 	require.NoError(t, group.Wait())
 	t.Logf("%d kills, %d of %d flushes succeeded, %d of %d queries succeeded, %d S3 requests; faults: %v",
 		kills, flushes.succeeded, flushes.attempted, queries.succeeded, queries.attempted, store.proxy.Total(),

@@ -13,7 +13,6 @@ import (
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/loadtest/loadplan"
 	"github.com/duramendb/duramen/loadtest/seriesgen"
 	"github.com/duramendb/duramen/test/e2e/client"
@@ -47,7 +46,7 @@ func TestKillUnderLoad(t *testing.T) {
 	defer c.CloseIdle()
 	l := newHistoryLedger(t, rnd, 600, 32)
 
-	sendWithRestarts(t, l, c, rnd, n, func() error { n.Kill(); return nil })
+	sendWithRestarts(t, l, c, rnd, n, func() error { return n.Crash() })
 	l.Verify(t, c, 1)
 
 	// Verify again with all samples in the bucket, and again after a kill.
@@ -79,7 +78,8 @@ func sendWithRestarts(t *testing.T, l *ledger.Ledger, c *client.Client, rnd *ran
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	sendRnd, flushRnd := forkRand(rnd), forkRand(rnd)
-	var stops, flushes int
+	var stops int
+	var flushes requestCounts
 	restart := fault{*faultCount, func(rnd *rand.Rand) error {
 		if err := stop(); err != nil {
 			return fmt.Errorf("stop the node: %w", err)
@@ -94,17 +94,10 @@ func sendWithRestarts(t *testing.T, l *ledger.Ledger, c *client.Client, rnd *ran
 		defer cancel()
 		return sendAll(ctx, l, c, sendRnd, loadDuration(), restart)
 	})
-	group.Go(func() error {
-		for service.Wait(ctx, randomDuration(flushRnd, 0, 2*time.Second)) == nil {
-			if flush(ctx, c) {
-				flushes++
-			}
-		}
-		return nil
-	})
+	group.Go(func() error { return flushRandomly(ctx, c, flushRnd, 2*time.Second, &flushes) })
 	require.NoError(t, group.Wait())
 	require.Equal(t, max(1, *faultCount), stops)
-	t.Logf("%d stops, %d flushes", stops, flushes)
+	t.Logf("%d stops, %d flushes", stops, flushes.succeeded)
 }
 
 func forkRand(rnd *rand.Rand) *rand.Rand { return rand.New(rand.NewPCG(rnd.Uint64(), rnd.Uint64())) }

@@ -136,7 +136,7 @@ func (s *loadScenario) killDuringLoadWithoutRetries(n int) string {
 		"-attempts=1", "-connections=4", "-samples-per-request=500", "-rate=20000")
 	s.awaitRecorded(l, ledger, 20)
 	s.recordUsage()
-	s.Kill()
+	require.NoError(s.t, s.Crash())
 	s.kills++
 	require.NoError(s.t, s.start())
 	code, out := l.wait()
@@ -228,7 +228,9 @@ func TestLoadAndVerify(t *testing.T) {
 	t.Logf("%d samples with unknown outcome in %d loads", unknown, len(interruptedLedgers))
 
 	// Verify again after a restart, with all samples in the bucket.
+	before := s.flushes
 	s.flush(tenants...)
+	require.Equal(t, before+len(tenants), s.flushes)
 	s.killAndRestart()
 	s.runCtl(exitOK, "verify", "-ledger="+s.path("ledger"), "-via=remote-read")
 

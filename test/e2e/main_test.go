@@ -96,7 +96,7 @@ func (n *node) start() error {
 // killAndRestart kills the node with SIGKILL and starts it again.
 func (n *node) killAndRestart() {
 	n.t.Helper()
-	n.Kill()
+	require.NoError(n.t, n.Crash())
 	require.NoError(n.t, n.start())
 }
 

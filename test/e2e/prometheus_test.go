@@ -43,7 +43,7 @@ func TestPrometheusCatchesUp(t *testing.T) {
 	}
 	for range *faultCount {
 		require.NoError(t, service.Wait(t.Context(), randomDuration(rnd, time.Second, 5*time.Second)))
-		n.Kill()
+		require.NoError(t, n.Crash())
 		require.NoError(t, service.Wait(t.Context(), randomDuration(rnd, 0, 1500*time.Millisecond)))
 		require.NoError(t, n.start())
 		if rnd.IntN(3) == 0 {

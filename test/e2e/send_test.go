@@ -120,3 +120,19 @@ func flush(ctx context.Context, c *client.Client) bool {
 	a, err := c.Post(ctx, "/ingester/flush?wait=true&tenant="+c.Tenant)
 	return err == nil && a.Status == http.StatusOK
 }
+
+// flushRandomly flushes the node after random pauses of up to limit, until ctx is done. Faults may
+// prevent a flush, but the node must not reject the request.
+func flushRandomly(ctx context.Context, c *client.Client, rnd *rand.Rand, limit time.Duration, n *requestCounts) error {
+	for service.Wait(ctx, randomDuration(rnd, 0, limit)) == nil {
+		ok, err := c.TryPost(ctx, "/ingester/flush?wait=true")
+		if err != nil {
+			return err
+		}
+		n.attempted++
+		if ok {
+			n.succeeded++
+		}
+	}
+	return nil
+}

@@ -30,6 +30,7 @@ func (c *cluster) restart(name string, loseDisk bool, args ...string) *node {
 	old := c.nodes[name]
 	old.stop()
 	if loseDisk {
+		require.DirExists(c.t, filepath.Join(c.dir, name))
 		require.NoError(c.t, os.RemoveAll(filepath.Join(c.dir, name)))
 	}
 	return c.start(name, old.cfg.Ring.InstanceZone, roleAll, args...)

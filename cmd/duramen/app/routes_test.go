@@ -412,6 +412,7 @@ func TestDegradedNodeIsReadyAndReportsFailedCheck(t *testing.T) {
 func TestReadinessFailsWithoutIngesterDirectory(t *testing.T) {
 	dir := t.TempDir()
 	n := startNode(t, testConfig(dir))
+	require.DirExists(t, filepath.Join(dir, "ingester"))
 	require.NoError(t, os.RemoveAll(filepath.Join(dir, "ingester")))
 	res := n.do("GET", "/ready", nil)
 	require.Equal(t, http.StatusServiceUnavailable, res.status)
@@ -426,6 +427,7 @@ func TestHealthReportsMissingBucketDirectory(t *testing.T) {
 	dir := t.TempDir()
 	n := startNode(t, testConfig(dir))
 	require.Equal(t, http.StatusOK, n.do("GET", "/healthz", nil).status)
+	require.DirExists(t, filepath.Join(dir, "bucket"))
 	require.NoError(t, os.RemoveAll(filepath.Join(dir, "bucket")))
 	res := n.do("GET", "/healthz", nil)
 	require.Equal(t, http.StatusServiceUnavailable, res.status)

@@ -30,7 +30,8 @@ func TestQuerierReadsBlocksThroughStoreGateway(t *testing.T) {
 	metrics := gateway.do("GET", "/metrics", nil).body
 	require.Contains(t, metrics, `duramen_storegateway_sent_series_total 1`)
 	require.Contains(t, metrics, `duramen_grpc_requests_total{code="`)
-	require.NotContains(t, n.do("GET", "/metrics", nil).body, "duramen_chunkstore_pool",
+	require.Contains(t, metrics, "duramen_chunk_pool_")
+	require.NotContains(t, n.do("GET", "/metrics", nil).body, "duramen_chunk_pool_",
 		"the querier must not read blocks itself")
 	require.Contains(t, n.do("GET", "/store-gateway/status", nil).body, `"connection": "ready"`)
 	require.Equal(t, "{}\n", gateway.do("GET", "/store-gateway/status", nil).body)

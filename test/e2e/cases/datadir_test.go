@@ -26,6 +26,7 @@ func TestVolumeSystemDirectoriesAreNotTenants(t *testing.T) {
 	require.NoError(t, p.Terminate(time.Minute))
 
 	ingester := filepath.Join(dir, "data", "ingester")
+	require.DirExists(t, ingester)
 	require.NoError(t, os.RemoveAll(ingester))
 	foreign := []string{"lost+found", "@eaDir", ".snapshot", ".Trash-1000"}
 	for _, name := range foreign {
@@ -61,8 +62,9 @@ func TestEmptyFiles(t *testing.T) {
 	now := time.Now().Add(10 * time.Millisecond)
 	a = pushAt(t, c, "kept", now, 1)
 	require.True(t, a.OK(), a.Body)
-	_, err := c.Post(t.Context(), "/ingester/flush?wait=true") // Creates a block but cannot upload it.
+	a, err := c.Post(t.Context(), "/ingester/flush?wait=true") // Creates a block but cannot upload it.
 	require.NoError(t, err)
+	require.Equal(t, http.StatusServiceUnavailable, a.Status, a.Body)
 	p.Kill()
 
 	data := filepath.Join(dir, "data")

@@ -100,6 +100,21 @@ func (c *Client) Post(ctx context.Context, path string, body ...string) (Respons
 	return c.do(req)
 }
 
+// TryPost sends an administrative request that an ongoing fault may prevent, and reports whether it
+// succeeded. It returns an error only for a permanent rejection such as 403, which means that the
+// operation can never happen in this test.
+func (c *Client) TryPost(ctx context.Context, path string) (bool, error) {
+	a, err := c.Post(ctx, path)
+	switch {
+	case err != nil || a.Retryable():
+		return false, nil
+	case a.OK():
+		return true, nil
+	default:
+		return false, fmt.Errorf("POST %s: status %d: %s", path, a.Status, a.Body)
+	}
+}
+
 // Get sends a GET request to a path of the server.
 func (c *Client) Get(ctx context.Context, path string) (Response, error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, c.BaseURL+path, nil)

@@ -110,7 +110,7 @@ func (s *scenario) faults(diskLossZone *string) []fault {
 	return []fault{
 		{"ingesters of a zone are killed", true, func(rnd *rand.Rand) faultAction {
 			nodes := pickIngesters(rnd)
-			return faultAction{func() { kill(nodes...) }, func() { s.start(nodes...) }, nodes[0].Zone}
+			return faultAction{func() { s.kill(nodes...) }, func() { s.start(nodes...) }, nodes[0].Zone}
 		}},
 		{"ingesters of a zone are paused", true, func(rnd *rand.Rand) faultAction {
 			nodes := pickIngesters(rnd)
@@ -143,7 +143,7 @@ func (s *scenario) faults(diskLossZone *string) []fault {
 			*diskLossZone = cmp.Or(*diskLossZone, pickIngesters(rnd)[0].Zone)
 			n := s.InZone(*diskLossZone, "ingester")[0]
 			return faultAction{func() {
-				kill(n)
+				s.kill(n)
 				s.wipe(n)
 				s.start(n)
 			}, func() {
@@ -164,14 +164,12 @@ func (s *scenario) faults(diskLossZone *string) []fault {
 		}},
 		{"a frontend is killed", false, func(rnd *rand.Rand) faultAction {
 			n := s.With("distributor")[rnd.IntN(len(s.With("distributor")))]
-			return faultAction{begin: func() { kill(n) }, end: func() { s.start(n) }}
+			return faultAction{begin: func() { s.kill(n) }, end: func() { s.start(n) }}
 		}},
 		{"the network is partitioned", false, func(rnd *rand.Rand) faultAction {
 			var partitioned []*Node
-			for _, n := range s.Nodes {
-				if rnd.IntN(2) == 0 {
-					partitioned = append(partitioned, n)
-				}
+			for len(partitioned) == 0 || len(partitioned) == len(s.Nodes) {
+				partitioned = slices.DeleteFunc(slices.Clone(s.Nodes), func(*Node) bool { return rnd.IntN(2) != 0 })
 			}
 			return faultAction{
 				begin: each(partitioned, func(n *Node) error { return n.Host.Partition() }),
@@ -179,7 +177,7 @@ func (s *scenario) faults(diskLossZone *string) []fault {
 			}
 		}},
 		{"all processes are killed", false, func(rnd *rand.Rand) faultAction {
-			return faultAction{begin: func() { kill(s.Nodes...) }, end: func() { s.start(s.Nodes...) }}
+			return faultAction{begin: func() { s.kill(s.Nodes...) }, end: func() { s.start(s.Nodes...) }}
 		}},
 	}
 }

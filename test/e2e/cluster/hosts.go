@@ -251,5 +251,10 @@ func RunInNamespace(t *testing.T, flags ...string) bool {
 		t.Fatalf("%s\n%s", err, out)
 	}
 	t.Logf("%s", out)
+
+	// The child also exits with code 0 if it has skipped the test, or has not found it.
+	if !strings.Contains(string(out), "--- PASS: "+t.Name()+" ") {
+		t.Fatal("the test did not run in the network namespace")
+	}
 	return false
 }

@@ -21,7 +21,7 @@ func TestIngesterOutage(t *testing.T) {
 	s.lenientPhase("warm-up", nil, 40, 20)
 	before := s.strictPhase("baseline", nil, 80, 40)
 
-	killed := s.strictPhase("one ingester is killed", func() { kill(b) }, 100, 50)
+	killed := s.strictPhase("one ingester is killed", func() { s.kill(b) }, 100, 50)
 	s.requireGap(maxGapOnKill, before, killed)
 	s.strictPhase("the ingester is restarted", func() { s.start(b) }, reconnectWrites, 20)
 
@@ -30,11 +30,11 @@ func TestIngesterOutage(t *testing.T) {
 	s.strictPhase("the ingester is resumed", func() { require.NoError(t, c.Resume()) }, reconnectWrites, 20)
 
 	s.strictPhase("one ingester loses its disk", func() {
-		kill(a)
+		s.kill(a)
 		s.wipe(a)
 		s.start(a)
 	}, reconnectWrites, 20)
-	lost := s.lenientPhase("a second zone is down", func() { kill(c) }, 80, 0)
+	lost := s.lenientPhase("a second zone is down", func() { s.kill(c) }, 80, 0)
 	require.Empty(t, lost.writes.Failed, lost.writes.First())
 	s.lenientPhase("the second zone is restarted", func() { s.start(c) }, 1, 10)
 	s.strictPhase("recovered", nil, 40, 20)

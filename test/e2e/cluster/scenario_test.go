@@ -262,9 +262,11 @@ func (s *scenario) verify(n *Node) {
 	}
 }
 
-// kill sends SIGKILL to all nodes at once, and then waits for them to exit.
-func kill(nodes ...*Node) {
+// kill sends SIGKILL to all nodes at once, and then waits for them to exit. The nodes must be running.
+func (s *scenario) kill(nodes ...*Node) {
+	s.t.Helper()
 	for _, n := range nodes {
+		require.True(s.t, n.Running(), "%s exited before it was killed", n.Name)
 		n.Process.SignalKill()
 	}
 	for _, n := range nodes {
@@ -275,6 +277,7 @@ func kill(nodes ...*Node) {
 // wipe deletes a node's data directory. The node must not be running.
 func (s *scenario) wipe(n *Node) {
 	s.t.Helper()
+	require.DirExists(s.t, n.Data())
 	require.NoError(s.t, os.RemoveAll(n.Data()))
 }
 

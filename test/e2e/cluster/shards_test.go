@@ -52,7 +52,7 @@ func TestChaosShardSizes(t *testing.T) {
 	all := s.With("ingester")
 	for range *faultCount {
 		n := all[rnd.IntN(len(all))]
-		s.strictPhase(n.Name+" is killed", func() { kill(n) }, 40, 20)
+		s.strictPhase(n.Name+" is killed", func() { s.kill(n) }, 40, 20)
 		s.strictPhase("shard sizes change", resize, 40, 20)
 		s.strictPhase(n.Name+" restarts", func() { s.start(n) }, reconnectWrites, 20)
 		s.strictPhase("shard sizes change", resize, 40, 20)

@@ -188,7 +188,7 @@ func TestSplitQueriesMatchUnsplitQueries(t *testing.T) {
 	s.write(rnd, s.end.Add(-splitInterval), s.end) // This invalidates the last cached step.
 	s.compare()
 
-	s.interrupt(s.helpers[0], kill)
+	s.interrupt(s.helpers[0], s.kill)
 	s.compare()
 }
 
@@ -204,14 +204,14 @@ func TestChaosOfSplitQueries(t *testing.T) {
 		s.start = s.start.Truncate(splitInterval).Add(time.Duration(rnd.IntN(300)) * time.Second) // avoids the cache
 		switch rnd.IntN(3) {
 		case 0:
-			s.interrupt(victim, kill)
+			s.interrupt(victim, s.kill)
 		case 1:
 			s.interrupt(victim, func(...*Node) {})
 		default:
 			time.AfterFunc(time.Duration(rnd.IntN(200))*time.Millisecond, victim.SignalKill)
 		}
 		s.compare()
-		kill(victim)
+		victim.Kill()
 		s.scenario.start(victim)
 	}
 }

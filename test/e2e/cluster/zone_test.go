@@ -26,7 +26,7 @@ func TestZoneOutageAndFullRestart(t *testing.T) {
 	before := s.strictPhase("baseline", nil, 80, 40)
 
 	zone := s.InZone("b", "ingester")
-	lost := s.strictPhase("a zone is killed", func() { kill(zone...) }, 100, 50)
+	lost := s.strictPhase("a zone is killed", func() { s.kill(zone...) }, 100, 50)
 	s.requireGap(maxGapOnKill, before, lost)
 	s.strictPhase("the zone is restarted", func() { s.start(zone...) }, reconnectWrites, 20)
 
@@ -39,7 +39,7 @@ func TestZoneOutageAndFullRestart(t *testing.T) {
 	}, 40, 20)
 
 	s.lenientPhase("all processes are killed and restarted", func() {
-		kill(s.Nodes...)
+		s.kill(s.Nodes...)
 		s.start(s.Nodes...)
 	}, 10, 10)
 	s.strictPhase("recovered", nil, 40, 20)

@@ -91,7 +91,7 @@ func TestKillDuringCompaction(t *testing.T) {
 		case <-time.After(waitTimeout):
 			t.Fatalf("no compaction job reached the hold point %s:\n%s", p.name, node.LogTail(3000))
 		}
-		node.Kill()
+		require.NoError(t, node.Crash())
 		w.proxy.ClearFaults()
 	}
 	node := w.startCompactor()
@@ -130,7 +130,7 @@ func TestChaos(t *testing.T) {
 		poll.Until(t, func() bool {
 			return w.proxy.Total() >= limit || time.Now().After(deadline)
 		}, waitTimeout, time.Millisecond)
-		node.Kill()
+		require.NoError(t, node.Crash())
 		w.shipDuplicate(w.rnd.IntN(len(w.shipped.Blocks)))
 	}
 

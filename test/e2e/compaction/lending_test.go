@@ -98,7 +98,7 @@ func killDuringBorrowedJob(t *testing.T, killOwner bool) {
 		return held.Load() >= 3 && len(slices.DeleteFunc(slices.Clone(c.Nodes), isOwner)) == 2
 	}, waitTimeout, 100*time.Millisecond, "two compactors must borrow a job")
 	victim := slices.IndexFunc(c.Nodes, func(n *cluster.Node) bool { return isOwner(n) == killOwner })
-	c.Nodes[victim].Kill()
+	require.NoError(t, c.Nodes[victim].Crash())
 	close(killed)
 	survivors := slices.Delete(slices.Clone(c.Nodes), victim, victim+1)
 
@@ -121,12 +121,8 @@ func killDuringBorrowedJob(t *testing.T, killOwner bool) {
 
 // requestRun requests a compaction of the tenant. The node forwards the request to the owner.
 func requestRun(t *testing.T, n *cluster.Node) {
-	url := n.URL() + "/compactor/run?tenant=" + tenantID
-	r, err := http.NewRequestWithContext(t.Context(), http.MethodPost, url, http.NoBody)
+	c := client.Duramen(n.URL(), tenantID)
+	defer c.CloseIdle()
+	_, err := c.TryPost(t.Context(), "/compactor/run?tenant="+tenantID)
 	require.NoError(t, err)
-	r.Header.Set("X-Scope-OrgID", tenantID)
-	r.Close = true
-	response, err := http.DefaultClient.Do(r)
-	require.NoError(t, err)
-	require.NoError(t, response.Body.Close())
 }

@@ -83,6 +83,7 @@ func TestBackupAndRestore(t *testing.T) {
 	s.step()
 	s.write(7) // after the backup
 	s.duramen.Kill()
+	require.DirExists(t, filepath.Join(s.work, "data"))
 	require.NoError(t, os.RemoveAll(filepath.Join(s.work, "data")))
 	s.step()
 	s.startNode(s.config())
@@ -111,11 +112,13 @@ func TestMoveBucketToS3(t *testing.T) {
 	s.stop()
 	s.steps = append([]block{copyStep}, s.steps...) // The page instructs the operator to repeat the copy command.
 	s.step(url...)
+	require.DirExists(t, filepath.Join(s.work, "data", "bucket"))
 	require.NoError(t, os.RemoveAll(filepath.Join(s.work, "data", "bucket")))
 	s.startNode(s.config("bucket_name: metrics", "bucket_name: "+bucketName,
 		"endpoint: s3.example.net:9000", "endpoint: "+server.Address()+"\n    insecure: true"))
 	s.requireAll(30)
 	s.stop()
+	require.DirExists(t, filepath.Join(s.work, "data", "ingester"))
 	require.NoError(t, os.RemoveAll(filepath.Join(s.work, "data", "ingester"))) // Queries must be served from S3 alone.
 	s.startNode(string(must(os.ReadFile(filepath.Join(s.dir, "duramen.yaml")))))
 	s.requireAll(30)
@@ -150,6 +153,7 @@ func TestRepairCorruptManifest(t *testing.T) {
 	}
 	s.stop()
 	// Queries must be served from the bucket alone.
+	require.DirExists(t, filepath.Join(s.work, "data", "ingester"))
 	require.NoError(t, os.RemoveAll(filepath.Join(s.work, "data", "ingester")))
 	manifestPath := filepath.Join(s.work, "data", "bucket", "team-a", "duramen", "manifest", "00000000000000000003")
 	require.NoError(t, os.Chmod(manifestPath, 0o644))

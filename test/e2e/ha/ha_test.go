@@ -173,6 +173,7 @@ func awaitLeaseLimits(t *testing.T, c *cluster.Cluster) {
 // leased time before.
 func replaceDisk(t *testing.T, c *cluster.Cluster, n *cluster.Node) {
 	n.Kill()
+	require.DirExists(t, n.Data())
 	require.NoError(t, os.RemoveAll(n.Data()))
 	ctx, cancel := context.WithTimeout(t.Context(), processtest.StartTimeout)
 	defer cancel()

@@ -153,6 +153,18 @@ func (p *Process) Kill() {
 	<-p.done
 }
 
+// Crash is like Kill, but returns an error if the process has already exited. Tests use it to inject
+// a fault, because the following restart would hide the unexpected exit.
+func (p *Process) Crash() error {
+	select {
+	case <-p.done:
+		return fmt.Errorf("%s exited before it was killed: %s", p.Name, p.cmd.ProcessState)
+	default:
+		p.Kill()
+		return nil
+	}
+}
+
 // Terminate sends SIGTERM and waits for the process to exit. It returns an error if the exit code
 // is not 0. If the process does not exit within timeout, Terminate kills it and returns an error.
 func (p *Process) Terminate(timeout time.Duration) error {

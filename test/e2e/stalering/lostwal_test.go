@@ -25,9 +25,10 @@ func TestWALRemoved(t *testing.T) {
 	f.awaitComplete()
 
 	f.kill(b)
-	s.sleep(time.Second)
+	f.writeFor(time.Second)
 	f.start(b)
 	f.kill(c)
+	require.DirExists(t, filepath.Join(c.Data(), "ingester", "team", "wal"))
 	require.NoError(t, os.RemoveAll(filepath.Join(c.Data(), "ingester", "team", "wal")))
 	f.start(c)
 

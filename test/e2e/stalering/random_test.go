@@ -380,8 +380,9 @@ func (m *randomScenario) restart() bool {
 func (m *randomScenario) flushAll() bool {
 	for _, n := range m.first.presentWithRole("ingester") {
 		if n.Running() {
-			_, err := m.first.client(n).Post(m.t.Context(), "/ingester/flush?wait=true")
-			m.logf("%s: %v", n.Name, err)
+			flushed, err := m.first.client(n).TryPost(m.t.Context(), "/ingester/flush?wait=true")
+			require.NoError(m.t, err)
+			m.logf("%s is flushed: %t", n.Name, flushed)
 		}
 	}
 	return true

@@ -276,10 +276,21 @@ func (s *scenario) forEachHost(hosts []*cluster.Host, do func(*cluster.Host) err
 	}
 }
 
+// writeFor lets the load write for at least d, and until a new write was acknowledged. A member that
+// is down has then certainly missed samples.
+func (f *testCluster) writeFor(d time.Duration) {
+	f.s.t.Helper()
+	earlier := f.ledger.Acknowledged() + writers // Each writer may have a request in flight.
+	f.s.sleep(d)
+	f.s.waitFor("new samples are acknowledged", healTimeout, func() bool { return f.ledger.Acknowledged() > earlier })
+}
+
 // awaitComplete waits until every present querier returns all acknowledged samples without a
 // warning about missing data.
 func (f *testCluster) awaitComplete() {
 	f.s.t.Helper()
+	// Without samples, every result would be complete.
+	f.s.waitFor("samples are acknowledged", healTimeout, func() bool { return f.ledger.Acknowledged() > 0 })
 	begin := time.Now()
 	for _, n := range f.presentWithRole("querier") {
 		poll.Until(f.s.t, func() error {
