@@ -94,6 +94,20 @@ func TestWrongRetentionCanBeReverted(t *testing.T) {
 	})
 }
 
+// Another compactor with outdated limits can mark a block after this compactor has read the manifest.
+func TestConcurrentExpiryMarkDoesNotDropRetainedBlock(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		w := withGrace(t, time.Hour)
+		before := w.manifest("acme")
+		require.NoError(t, w.Compactor.manifests.Annotate(t.Context(), "acme",
+			manifest.Annotation{ULID: before.Blocks[0].ULID, ExpiredFor: time.Hour.Milliseconds()}))
+
+		after, err := w.expire(t.Context(), w.tenants["acme"], before)
+		require.NoError(t, err)
+		require.Len(t, after.Blocks, len(before.Blocks))
+	})
+}
+
 // TestExpiredBlocksAreDroppedAfterGracePeriod checks that the grace period ends even if the process
 // restarts every day.
 func TestExpiredBlocksAreDroppedAfterGracePeriod(t *testing.T) {

@@ -193,6 +193,14 @@ func TestIdleTenantStateIsDropped(t *testing.T) {
 	}
 }
 
+// A cached series is not validated again, so it would escape the new limits.
+func TestResultIsNotCachedUnderNewerLimits(t *testing.T) {
+	tenant := newTenantCache(largeAccount())
+	outdated := tenant.cache(1)
+	require.NotNil(t, tenant.cacheForResult(tenant.cache(2), 10))
+	require.Nil(t, tenant.cacheForResult(outdated, 10))
+}
+
 func TestCacheFollowsLimitsAndTSDBEpoch(t *testing.T) {
 	used := largeAccount()
 	tenant := newTenantCache(used)

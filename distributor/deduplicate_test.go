@@ -192,6 +192,18 @@ func TestHAJudgesEachSampleAtFailover(t *testing.T) {
 	})
 }
 
+func TestHAKeepsNewLeaderInRequestWithStandbyOfOtherPair(t *testing.T) {
+	runHA(t, func(t *testing.T, f *haFixture) {
+		backlog := haSeries("prod", "b", 2)
+		f.requireStored([]string{prodSeries + " 1"}, haSeries("prod", "a", 1))
+		time.Sleep(time.Minute)
+		f.requireStored([]string{`{__name__="m", cluster="test"} 3`}, haSeries("test", "a", 3))
+
+		backlog.Samples = append(backlog.Samples, prompb.Sample{Value: 4, Timestamp: time.Now().UnixMilli()})
+		f.requireStored([]string{prodSeries + " 4"}, backlog, haSeries("test", "b", 5))
+	})
+}
+
 func TestHACountsDuplicatesAsWritten(t *testing.T) {
 	runHA(t, func(t *testing.T, f *haFixture) {
 		f.requireStored([]string{prodSeries + " 1"}, haSeries("prod", "a", 1))

@@ -145,6 +145,15 @@ func TestExpire(t *testing.T) {
 	require.Equal(t, []string{crashed.ID}, known(10*365*24*time.Hour), "a crashed ingester must never expire")
 }
 
+// Queriers need the floor of a departed ingester, which can be later than its last heartbeat.
+func TestLeftIngesterIsKeptUntilItsFloorIsOld(t *testing.T) {
+	left, floor := ingester("a", 0), start.Add(time.Hour)
+	left.State, left.Heartbeat, left.Floor = Left, ms(start), ms(floor)
+	e := MemberEntry(left)
+	require.False(t, Expired(&e, floor.Add(leftRetention)))
+	require.True(t, Expired(&e, floor.Add(leftRetention+time.Second)))
+}
+
 func TestHigherEpochReclaimsInstanceID(t *testing.T) {
 	self := Member{ID: "a", Epoch: 2, Counter: 7, LostBefore: 5}
 	for name, seen := range map[string]Entry{

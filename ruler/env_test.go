@@ -69,6 +69,7 @@ type testEnv struct {
 	storeDown       bool // all queries and writes fail
 	writesFail      bool // only writes of rule results fail
 	unavailableExpr string
+	rulesUnreadable bool
 	distributor     testDistributor
 	externalLabels  labels.Labels
 	set             *rulestore.Set
@@ -241,6 +242,9 @@ func (m *member) stop() {
 func (m *member) Sets(context.Context) (map[string]*rulestore.Set, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	if m.rulesUnreadable {
+		return nil, errors.New("bucket unavailable")
+	}
 	return map[string]*rulestore.Set{testTenant: m.set}, nil
 }
 

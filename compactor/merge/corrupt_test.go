@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"io"
+	"sync"
 	"testing"
 
 	"github.com/prometheus/prometheus/model/labels"
@@ -137,6 +139,33 @@ func TestEachOperationFails(t *testing.T) {
 	}
 }
 
+// An output that the bucket has corrupted without changing its size must be retried. It must not be
+// reported as a fault of the merge.
+func TestOutputCorruptedByBucketIsRetryable(t *testing.T) {
+	w := replicas(t)
+	inner, j := w.put(t), w.job(1)
+	key := block.Key(tenantID, j.ULID, "chunks/000001")
+	corrupt := sync.OnceFunc(func() {
+		body, err := inner.Get(t.Context(), key)
+		require.NoError(t, err)
+		data, err := io.ReadAll(body)
+		require.NoError(t, errors.Join(err, body.Close()))
+		data[len(data)-1] ^= 1
+		require.NoError(t, inner.Put(t.Context(), key, bytes.NewReader(data), int64(len(data))))
+	})
+	bkt := faultbucket.New(t, inner, func(op faultbucket.Op) faultbucket.Fault {
+		if op.Key != key || op.Method == "Put" {
+			return faultbucket.None
+		}
+		corrupt()
+		return faultbucket.Custom
+	})
+
+	_, err := Run(t.Context(), Config{Scratch: t.TempDir()}, bkt, tenantID, j, nil)
+	require.ErrorContains(t, err, "differs from the uploaded data")
+	require.Equal(t, errkind.Unavailable, errkind.Of(err))
+}
+
 // TestSalvagedSeriesWithUnknownSymbol checks that a label missing from the salvaged symbols causes
 // an error and is not mapped to a different symbol.
 func TestSalvagedSeriesWithUnknownSymbol(t *testing.T) {
@@ -147,4 +176,14 @@ func TestSalvagedSeriesWithUnknownSymbol(t *testing.T) {
 		}
 		require.Equal(t, errkind.Unavailable, errkind.Of(in.advance()), value)
 	}
+}
+
+// Reading the output back cannot detect a sample that the merger has read but never passed on.
+func TestUnaccountedInputSampleFailsTheMerge(t *testing.T) {
+	w := replicas(t)
+	bkt, j, cfg := w.put(t), w.job(1), Config{Scratch: t.TempDir()}
+	_, err := attempt(t.Context(), cfg, bkt, j, func(m *merger) { m.result.InputSamples++ })
+	var lost *OutputMismatch
+	require.ErrorAs(t, err, &lost)
+	requireNoOutput(t, bkt, j, cfg)
 }

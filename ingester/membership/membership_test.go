@@ -182,6 +182,26 @@ func TestScaleDown(t *testing.T) {
 	})
 }
 
+// A push that began before the ingester became read-only can add samples after a flush.
+func TestLeaveWaitsForRunningPush(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		s := newFixture(t)
+		s.ingester.pushes = 1
+		svc := s.Service()
+		require.NoError(t, svc.Start(t.Context()))
+		s.request(http.MethodPost)
+		time.AfterFunc(3*leaveInterval, func() {
+			s.ingester.set(func(f *fakeIngester) { f.tenants, f.pushes = []string{"late"}, 0 })
+		})
+
+		require.NoError(t, svc.Stop())
+		require.Equal(t, ring.Left, s.member.Self().State)
+		tenants, pushes := s.ingester.Unshipped()
+		require.Zero(t, pushes)
+		require.Empty(t, tenants)
+	})
+}
+
 // TestLeaveNeedsTheBucket checks that the member stays LEAVING during a bucket outage and resumes
 // draining after a restart.
 func TestLeaveNeedsTheBucket(t *testing.T) {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/oklog/ulid/v2"
 	"github.com/prometheus/client_golang/prometheus/testutil"
+	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/storage"
 	"github.com/stretchr/testify/require"
 
@@ -392,4 +393,16 @@ func TestRecentQueriesApplyDeletions(t *testing.T) {
 	// A deletion with an invalid selector must fail the query instead of being ignored.
 	manifests.Change(func(m *manifest.Manifest) { m.Deletions[0].Selectors = []string{"sum(m)"} })
 	require.Equal(t, errkind.Corrupt, errkind.Of(selectError(t, q, defaultCut, now.UnixMilli())))
+}
+
+func TestCachedDeletionsFollowTheManifest(t *testing.T) {
+	v := newManifestTracker(&flakyManifests{}, time.Now, newMetrics(nil))
+	v.recordQuery(tenantID, time.Now())
+	for _, name := range []string{"first", "second"} {
+		set, err := v.deletions(&manifest.Manifest{
+			Tenant: tenantID, Deletions: []manifest.Deletion{{ID: 1, Selectors: []string{name}, MaxTime: 10}},
+		}, 0, 10)
+		require.NoError(t, err)
+		require.NotEmpty(t, set.Intervals(labels.FromStrings("__name__", name)), name)
+	}
 }

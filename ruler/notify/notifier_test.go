@@ -351,3 +351,17 @@ func TestQueuesFollowAddressChanges(t *testing.T) {
 		require.Equal(t, []string{"10.0.0.2 am Third", "10.0.0.3 am Second", "10.0.0.3 am Third"}, delivered())
 	})
 }
+
+// The client file applies only to the default Alertmanagers.
+func TestOwnAlertmanagerGetsTenantDespiteCustomHeader(t *testing.T) {
+	withTestEnv(t, "http://2.2.2.2", func(t *testing.T, w *testEnv) {
+		w.customTenantHeader = true
+		for tenantID, want := range map[string]string{"own": "own", "other": ""} {
+			w.Notify(tenantID, "up", firing("A"))
+			time.Sleep(time.Second)
+			got := w.takeReceived()
+			require.Len(t, got, 1)
+			require.Equal(t, want, got[0].tenant)
+		}
+	})
+}
