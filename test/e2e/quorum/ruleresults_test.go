@@ -83,6 +83,8 @@ func TestRulerTakeoverKeepsExistingResults(t *testing.T) {
 	for i := range 10 {
 		switch i {
 		case 3:
+			// A quorum does not include the slowest replica, which could still lack the last result.
+			poll.Until(t, func() bool { return len(read(t, "r", lagging)) == 3 }, 10*time.Second, 10*time.Millisecond)
 			lagging.stop(true)
 		case 8:
 			c.restart(lagging)
