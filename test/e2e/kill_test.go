@@ -54,7 +54,9 @@ func TestKillUnderLoad(t *testing.T) {
 	l.Verify(t, c, 3)
 	n.killAndRestart()
 	l.Verify(t, c, 3)
-	checkBlocks(t, n.bucketDir("killed"), l)
+	if !testing.Short() { // `make test` does not build promtool.
+		checkBlocks(t, n.bucketDir("killed"), l)
+	}
 }
 
 // TestSIGTERMUnderLoad checks that on SIGTERM a node finishes in-flight requests, exits with code

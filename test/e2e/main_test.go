@@ -30,11 +30,7 @@ func loadDuration() time.Duration { return time.Duration(*faultCount) * 2700 * t
 var duramenBinary string
 
 func TestMain(m *testing.M) {
-	flag.Parse()
-	if testing.Short() {
-		fmt.Println("e2e: skipped in short mode")
-		return
-	}
+	processtest.SelectSmokeTests(TestKillUnderLoad)
 	if loadDuration() < time.Minute {
 		// With a short duration the tests mostly wait, so more of them can run in parallel.
 		if err := flag.Set("test.parallel", "3"); err != nil {

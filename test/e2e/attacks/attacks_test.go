@@ -4,7 +4,6 @@ package attacks
 
 import (
 	"context"
-	"flag"
 	"fmt"
 	"os"
 	"testing"
@@ -12,17 +11,14 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/duramendb/duramen/test/e2e/process"
+	"github.com/duramendb/duramen/test/e2e/processtest"
 )
 
 // duramenBinary is the path of the server binary, which TestMain builds once for all tests.
 var duramenBinary string
 
 func TestMain(m *testing.M) {
-	flag.Parse()
-	if testing.Short() {
-		fmt.Println("e2e/attacks: skipped in short mode")
-		return
-	}
+	processtest.SelectSmokeTests()
 	var err error
 	if duramenBinary, err = process.Build(context.Background(), false); err != nil {
 		fmt.Println(err)

@@ -17,6 +17,7 @@ import (
 var duramenBinary string
 
 func TestMain(m *testing.M) {
+	processtest.SelectSmokeTests()
 	var err error
 	if duramenBinary, err = process.Build(context.Background(), false); err != nil {
 		fmt.Println(err)

@@ -14,6 +14,16 @@ import (
 	"github.com/duramendb/duramen/test/poll"
 )
 
+// TestThreeZones runs one ingester in each of three zones, and kills one of them. No write or query may
+// fail, and all acknowledged samples must be present.
+func TestThreeZones(t *testing.T) {
+	s := newScenario(t, nil, append(append(ingesters(1), frontends(1)...), backend())...)
+	s.startLoad(defaultLoad)
+	s.lenientPhase("warm-up", nil, 40, 20)
+	s.strictPhase("a zone is killed", func() { s.kill(s.InZone("b", "ingester")...) }, 40, 20)
+	s.stopAndVerify()
+}
+
 // TestZoneOutageAndFullRestart runs two ingesters in each of three zones. It kills one zone and
 // then performs a rolling restart of all processes. No write or query may fail, and a real
 // Prometheus that writes to the cluster must lose no samples. Finally, all processes are killed at

@@ -28,11 +28,15 @@ import (
 
 	"github.com/duramendb/duramen/test/e2e/client"
 	"github.com/duramendb/duramen/test/e2e/process"
+	"github.com/duramendb/duramen/test/e2e/processtest"
 	"github.com/duramendb/duramen/test/poll"
 	"github.com/duramendb/duramen/test/repo"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) {
+	processtest.SelectSmokeTests()
+	goleak.VerifyTestMain(m)
+}
 
 // timeout is long because the first run builds Duramen.
 const timeout = 5 * time.Minute

@@ -22,7 +22,10 @@ import (
 	"github.com/duramendb/duramen/test/poll"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) {
+	processtest.SelectSmokeTests()
+	goleak.VerifyTestMain(m)
+}
 
 // repoRoot is the path of the repository root, relative to this package.
 const repoRoot = "../../.."
@@ -136,9 +139,6 @@ func TestDashboardsUseExistingMetrics(t *testing.T) {
 // TestRemoteWriteExampleSendsSamplesAndMetadata runs a real Prometheus with the example
 // configuration, which scrapes Duramen and writes to it.
 func TestRemoteWriteExampleSendsSamplesAndMetadata(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts servers")
-	}
 	t.Parallel() // The test mostly waits.
 	binary, err := process.Build(t.Context(), false)
 	require.NoError(t, err)

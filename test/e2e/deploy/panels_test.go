@@ -79,9 +79,6 @@ func newDeployments() []*deployment {
 // Prometheus that scrapes three loaded deployments. A result must have a number, unless the panel
 // states why it may be empty.
 func TestDashboardsShowAHealthyDeployment(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts servers")
-	}
 	t.Parallel()
 	alertmanager := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
 	t.Cleanup(alertmanager.Close)

@@ -36,6 +36,7 @@ const (
 var duramenBinary, ctlBinary string
 
 func TestMain(m *testing.M) {
+	processtest.SelectSmokeTests(TestREADME)
 	var errs [2]error
 	duramenBinary, errs[0] = process.Build(context.Background(), false)
 	ctlBinary, errs[1] = process.BuildCommand(context.Background(), "duramenctl", false)
@@ -46,14 +47,23 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m)
 }
 
-// TestPages runs the examples of every documentation page. Each page gets its own server.
+// TestREADME runs the examples of the README. With -short, it does not use promtool.
+func TestREADME(t *testing.T) {
+	root, err := repo.Root()
+	require.NoError(t, err)
+	p, err := readPage(filepath.Join(root, "README.md"), "README.md")
+	require.NoError(t, err)
+	runPage(t, p)
+}
+
+// TestPages runs the examples of every other documentation page. Each page gets its own server.
 func TestPages(t *testing.T) {
 	root, err := repo.Root()
 	require.NoError(t, err)
 	names, err := filepath.Glob(filepath.Join(root, "docs", "*", "*.md"))
 	require.NoError(t, err)
 	names = append(names, filepath.Join(root, "docs", "README.md"))
-	for _, path := range append(names, filepath.Join(root, "README.md"), filepath.Join(root, "CONTRIBUTING.md")) {
+	for _, path := range append(names, filepath.Join(root, "CONTRIBUTING.md")) {
 		name, err := filepath.Rel(root, path)
 		require.NoError(t, err)
 		t.Run(strings.ReplaceAll(name, "/", "_"), func(t *testing.T) {
@@ -126,9 +136,13 @@ func (w *environment) start(t *testing.T, p *page) {
 		w.prometheus = processtest.Prometheus(t, filepath.Join(w.dir, "prometheus"), "scrape_configs: []\n")
 	}
 	require.NoError(t, os.MkdirAll(filepath.Join(w.dir, "bin"), 0o755))
-	promtool, err := process.Tool("promtool")
-	require.NoError(t, err)
-	for name, path := range map[string]string{"duramen": duramenBinary, "duramenctl": ctlBinary, "promtool": promtool} {
+	programs := map[string]string{"duramen": duramenBinary, "duramenctl": ctlBinary}
+	if !testing.Short() {
+		promtool, err := process.Tool("promtool")
+		require.NoError(t, err)
+		programs["promtool"] = promtool
+	}
+	for name, path := range programs {
 		require.NoError(t, os.Symlink(path, filepath.Join(w.dir, "bin", name)))
 	}
 	for _, s := range p.seeds {
@@ -220,6 +234,9 @@ func checkYAML(t *testing.T, at string, b block) {
 	require.NoError(t, yaml.Unmarshal([]byte(b.text), &top), at)
 	if strings.HasPrefix(b.text, "#") || b.notRun != "" || b.procedure != "" {
 		return
+	}
+	if testing.Short() {
+		return // `make test` does not build promtool.
 	}
 	file := filepath.Join(t.TempDir(), "block.yml")
 	require.NoError(t, os.WriteFile(file, []byte(withTLSFiles(t, b.text)), 0o644))

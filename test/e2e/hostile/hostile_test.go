@@ -39,15 +39,15 @@ var (
 		"Minimum time for which hostile queries are sent. They continue until one is rejected.")
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) {
+	processtest.SelectSmokeTests()
+	goleak.VerifyTestMain(m)
+}
 
 // TestOneTenantQueriesEverything sends queries over all series and the entire time range. It checks
 // the server's peak memory and that rejections name the exceeded limit. It also logs the latency of
 // another tenant's small query.
 func TestOneTenantQueriesEverything(t *testing.T) {
-	if testing.Short() {
-		t.Skip("skipped in short mode")
-	}
 	binary, err := process.Build(t.Context(), false)
 	require.NoError(t, err)
 	dir := t.TempDir()

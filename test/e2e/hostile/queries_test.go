@@ -55,9 +55,6 @@ var allowedStatuses = []int{
 // selected samples. The server has a GOMEMLIMIT of 1 GiB. It must keep running with less than 1.5
 // GiB, and another tenant's dashboard query must return the correct result throughout.
 func TestNoQueryCrashesServer(t *testing.T) {
-	if testing.Short() {
-		t.Skip("skipped in short mode")
-	}
 	seed := testseed.New(t)
 	binary, err := process.Build(t.Context(), false)
 	require.NoError(t, err)

@@ -118,7 +118,7 @@ func (w *testEnv) finish() {
 // TestVisibility performs random steps with an in-memory bucket. After each step, queries must
 // return all acknowledged samples.
 func TestVisibility(t *testing.T) {
-	for seed := range uint64(8) {
+	for seed := range uint64(testseed.Count(8)) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			t.Parallel()
 			w := newTestEnv(t, seed, newMemoryStore(t, seed))
@@ -131,6 +131,10 @@ func TestVisibility(t *testing.T) {
 // TestVisibilityWithConcurrentQueries is like TestVisibility, but runs queries continuously so that
 // they overlap with head compactions, uploads and deletions. The node is not restarted.
 func TestVisibilityWithConcurrentQueries(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes several CPU-seconds")
+	}
+
 	for seed := range uint64(2) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			t.Parallel()

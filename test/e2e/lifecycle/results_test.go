@@ -217,6 +217,10 @@ func (d *cacheEnv) changeRetention() {
 // TestResultsCacheConsistency performs random steps. After each step, range queries must return the
 // same results with the results cache, without it, and with the plain Prometheus engine.
 func TestResultsCacheConsistency(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes several CPU-seconds")
+	}
+
 	for seed := range uint64(3) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			t.Parallel()

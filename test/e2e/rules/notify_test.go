@@ -17,11 +17,15 @@ import (
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/ruler/notify"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/test/e2e/processtest"
 	"github.com/duramendb/duramen/test/e2e/rules/alertmanager"
 	"github.com/duramendb/duramen/test/poll"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) {
+	processtest.SelectSmokeTests(TestRuleOnSingleNode)
+	goleak.VerifyTestMain(m)
+}
 
 // runningNotifier is a Notifier together with its started service.
 type runningNotifier struct {

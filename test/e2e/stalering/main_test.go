@@ -12,6 +12,7 @@ import (
 
 	"github.com/duramendb/duramen/test/e2e/cluster"
 	"github.com/duramendb/duramen/test/e2e/process"
+	"github.com/duramendb/duramen/test/e2e/processtest"
 )
 
 var (
@@ -23,11 +24,7 @@ var (
 var duramenBinary string
 
 func TestMain(m *testing.M) {
-	flag.Parse()
-	if testing.Short() {
-		fmt.Println("e2e/stalering: skipped in short mode")
-		return
-	}
+	processtest.SelectSmokeTests()
 	if *scenarioCount == 0 {
 		// The fixed scenarios mostly wait, so more of them can run in parallel.
 		if err := flag.Set("test.parallel", "6"); err != nil {

@@ -20,6 +20,7 @@ import (
 	"github.com/duramendb/duramen/deploy/demo/shop"
 	"github.com/duramendb/duramen/test/e2e/client"
 	"github.com/duramendb/duramen/test/e2e/process"
+	"github.com/duramendb/duramen/test/e2e/processtest"
 )
 
 var screenshotDir = flag.String("web.pictures", "", "Directory in which to save a screenshot of each page.")
@@ -34,11 +35,13 @@ var (
 // suite wraps testing.M to run the browser and the server for the duration of the tests.
 type suite struct{ m *testing.M }
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(suite{m}) }
+func TestMain(m *testing.M) {
+	processtest.SelectSmokeTests()
+	goleak.VerifyTestMain(suite{m})
+}
 
 // Run starts the browser and the server, runs the tests, and returns the exit code.
 func (w suite) Run() int {
-	flag.Parse()
 	code, err := w.run()
 	if err != nil {
 		fmt.Println("web:", err)
