@@ -59,7 +59,7 @@ SMOKE := ./test/e2e ./test/e2e/cluster ./test/e2e/rules ./test/e2e/docs
 SERIAL := /duramen/(test/bench|deploy|internal/ingesterapi|distributor/(remotewrite|exposition|influx|otlp|protocost)|internal/samplemerge|chunkstore/(block|blockcheck|rollup|seriesindex|oracle|tombstone)|compactor/(merge|oracle|plan|repair)|querier/(array|leaf|node)|ruler/templates|cmd/duramenctl/(backfill|blocks|compaction|downsampled|manifest|query|repair|target|tenants|vmimport)|loadtest/(loadledger|loadplan|procstat|seriesgen|writeclient))(/|$$)
 
 test: build ## run the short tests, and a smoke test with real processes
-	$(GOTEST) -count=1 -short $(SMOKE) $$($(IN_PROCESS))
+	packages=$$($(IN_PROCESS)); $(GOTEST) -count=1 -short $(SMOKE) $$packages
 
 check: build tools lint ## run the linters, the full tests with the race detector, and the end-to-end tests
 	$(GOTEST) $$($(IN_PROCESS) | grep -E '$(SERIAL)')

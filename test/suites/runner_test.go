@@ -120,6 +120,14 @@ func TestSuiteFailsIfItDidNotRun(t *testing.T) {
 	}
 }
 
+func TestShortInGOFLAGSHasNoEffect(t *testing.T) {
+	f := newFixture(t)
+	t.Setenv("GOFLAGS", os.Getenv("GOFLAGS")+" -short")
+	f.shell(`echo 'module example' >go.mod
+		echo 'package p; import "testing"; func TestA(t *testing.T) { if testing.Short() { t.Fail() } }' >p_test.go`)
+	require.NoError(t, f.run(newSuite("a", goTest, goTestQuiet)))
+}
+
 func TestIdleSuitesRunConcurrently(t *testing.T) {
 	f := newFixture(t)
 	// Opening a named pipe blocks until its other end is opened.

@@ -5,12 +5,12 @@ import (
 	"time"
 )
 
-// The timeout of the suite replaces the timeout of go test.
+// The timeout of the suite replaces the timeout of go test. Explicit flags override GOFLAGS.
 const (
 	// goTest is verbose, so a skipped test fails the suite. See checkLog.
-	goTest = "go test -vet=off -count=1 -timeout=0 -v "
+	goTest = "go test -vet=off -count=1 -timeout=0 -short=false -v "
 	// goTestQuiet is for commands that run whole trees of packages, in which some tests always skip.
-	goTestQuiet = "go test -vet=off -count=1 -timeout=0 "
+	goTestQuiet = "go test -vet=off -count=1 -timeout=0 -short=false "
 
 	withCgo = "CGO_ENABLED=1 " // The race detector requires cgo.
 )
