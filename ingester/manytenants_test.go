@@ -23,7 +23,7 @@ const manyTenantsEnv = "DURAMEN_TEST_MANY_TENANTS"
 // in a child process, so that other tests do not affect the peak memory.
 func TestThousandTenantsFitInAGiB(t *testing.T) {
 	if !testseed.Long() || tsdbtest.RaceDetector {
-		t.Skip("runs only in `make thorough`: it opens a thousand TSDBs and measures memory")
+		t.Skip("runs only in `make suites ONLY=thorough`: it opens a thousand TSDBs and measures memory")
 	}
 	if os.Getenv(manyTenantsEnv) != "" {
 		thousandTenants(t)

@@ -15,7 +15,7 @@ import (
 
 var largeClusterMembers = flag.Int("members", maxSmallCluster+2, "size of the cluster in TestLargeClusterLiveness")
 
-// TestLargeClusterLiveness runs a cluster with the default gossip settings. `make largecluster` runs
+// TestLargeClusterLiveness runs a cluster with the default gossip settings. `make suites ONLY=largecluster` runs
 // it with 300 members, which takes minutes.
 func TestLargeClusterLiveness(t *testing.T) {
 	if testing.Short() {

@@ -33,7 +33,7 @@ const (
 // TestManyBlocks runs a store-gateway on a bucket with many tenants and blocks. The store-gateway
 // must become ready without any bucket request, also after SIGKILL. It must serve queries over all
 // blocks and stay within its memory budget. The blocks are real, but all tenants share the files of
-// the first tenant. At full size (-e2e.tenants=1000 -e2e.blocks=100, as in "make manyblocks") the
+// the first tenant. At full size (-e2e.tenants=1000 -e2e.blocks=100, as in "make suites ONLY=manyblocks") the
 // test also checks the startup time.
 func TestManyBlocks(t *testing.T) {
 	tenants, days := *tenantsFlag, *blocksFlag

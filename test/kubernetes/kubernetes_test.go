@@ -33,7 +33,7 @@ const (
 // releases run side by side, so that each failure of a node tests all of them.
 func TestKubernetes(t *testing.T) {
 	if os.Getenv("KUBECONFIG") != file("state/kubeconfig") {
-		t.Skip(`run "make kubernetes"`)
+		t.Skip(`run "make suites ONLY=kubernetes"`)
 	}
 
 	// This release is installed first and alone, because the time until its first graph is measured.

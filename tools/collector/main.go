@@ -1,5 +1,5 @@
 // Command collector is an OpenTelemetry Collector with the OTLP receiver and the three exporters that
-// can write to Duramen. `make protocols` runs it. It has its own module, which keeps the Collector's
+// can write to Duramen. `make suites ONLY=protocols` runs it. It has its own module, which keeps the Collector's
 // dependencies out of the main go.mod.
 package main
 

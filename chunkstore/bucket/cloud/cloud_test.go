@@ -21,7 +21,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/bucket/buckettest"
 )
 
-// The tests in this file cover responses that the emulators do not send. `make clouds` runs the
+// The tests in this file cover responses that the emulators do not send. `make suites ONLY=clouds` runs the
 // acceptance suite.
 
 // open returns a client of the service whose requests go to handler, and a count of the requests.

@@ -21,7 +21,7 @@ import (
 	"github.com/duramendb/duramen/test/faketime"
 )
 
-// These tests cover the decisions in states that are hard to reach on purpose. "make kubernetes" runs
+// These tests cover the decisions in states that are hard to reach on purpose. "make suites ONLY=kubernetes" runs
 // the complete commands on a real cluster.
 
 // fixture serves one fixed state of a cluster, and records the requests that would change it.

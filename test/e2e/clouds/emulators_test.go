@@ -1,5 +1,5 @@
 // Package clouds tests the GCS and Azure backends against fake-gcs-server and Azurite. The tests
-// run only with -clouds.emulators, which `make clouds` sets after it has installed both.
+// run only with -clouds.emulators, which `make suites ONLY=clouds` sets after it has installed both.
 package clouds
 
 import (
@@ -50,7 +50,7 @@ func (e emulator) newBucket(t *testing.T) string {
 // forEachEmulator runs test once for each service.
 func forEachEmulator(t *testing.T, test func(*testing.T, emulator)) {
 	if !*useEmulators {
-		t.Skip("run `make clouds`")
+		t.Skip("run `make suites ONLY=clouds`")
 	}
 	t.Run("gcs", func(t *testing.T) { test(t, startGCS(t)) })
 	t.Run("azure", func(t *testing.T) { test(t, startAzurite(t)) })

@@ -112,7 +112,7 @@ func buildRevision(t *testing.T, revision string) (binary string) {
 // side of the gRPC protocols, so that both releases call each other.
 func TestUpgrade(t *testing.T) {
 	if *upgradeFrom == "" {
-		t.Skip("run `make upgrade`")
+		t.Skip("run `make suites ONLY=upgrade`")
 	}
 	previous := buildRevision(t, *upgradeFrom)
 	members := append(ingesters(1), frontends(len(zones))...)

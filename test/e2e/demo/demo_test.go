@@ -135,7 +135,7 @@ func TestMakeDemoBuildsPrometheus(t *testing.T) {
 	}
 
 	bin := t.TempDir()
-	term := startTerminal(t, "make", "demo", "BIN="+bin, "DEMOARGS=-h")
+	term := startTerminal(t, "make", "demo", "BIN="+bin, "ARGS=-h")
 	<-term.done
 	require.NoError(t, term.err, term.text())
 	require.FileExists(t, filepath.Join(bin, "prometheus"))
@@ -147,7 +147,7 @@ func TestMakeDemo(t *testing.T) {
 	_, err := process.Tool("prometheus")
 	require.NoError(t, err)
 	duramen, prometheus := freeAddress(t), freeAddress(t)
-	term := startTerminal(t, "make", "demo", "DEMOARGS=-duramen="+duramen+" -prometheus="+prometheus)
+	term := startTerminal(t, "make", "demo", "ARGS=-duramen="+duramen+" -prometheus="+prometheus)
 	term.await(t, "Press Ctrl-C to stop both servers")
 	text := term.text()
 

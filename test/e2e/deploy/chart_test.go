@@ -19,7 +19,7 @@ import (
 	"github.com/duramendb/duramen/test/e2e/process"
 )
 
-// These tests need no cluster. "make kubernetes" installs the chart on a real one.
+// These tests need no cluster. "make suites ONLY=kubernetes" installs the chart on a real one.
 
 // object holds the fields of a Kubernetes object that the tests check.
 type object struct {

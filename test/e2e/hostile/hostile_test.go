@@ -28,7 +28,7 @@ import (
 	"github.com/duramendb/duramen/test/e2e/processtest"
 )
 
-// The defaults are small enough for every test run. "make hostile" uses one year of data.
+// The defaults are small enough for every test run. "make suites ONLY=hostile" uses one year of data.
 var (
 	days        = flag.Int("hostile.days", 10, "Days of samples in the bucket.")
 	series      = flag.Int("hostile.series", 100, "Number of series of the hostile tenant.")

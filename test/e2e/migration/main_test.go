@@ -43,7 +43,7 @@ func TestMain(m *testing.M) {
 func thirdPartyBinary(t *testing.T, name string) string {
 	t.Helper()
 	if !*runThirdParty {
-		t.Skipf("requires %s, which is slow to build; run `make migration`", name)
+		t.Skipf("requires %s, which is slow to build; run `make suites ONLY=migration`", name)
 	}
 	return toolPath(t, name)
 }

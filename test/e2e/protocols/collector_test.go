@@ -20,7 +20,7 @@ import (
 // exporter and compression, against a cluster in which one zone is down.
 func TestCollector(t *testing.T) {
 	if !*full {
-		t.Skip("needs the Collector; run make protocols")
+		t.Skip("needs the Collector; run make suites ONLY=protocols")
 	}
 	binary, err := process.Tool("collector")
 	require.NoError(t, err)

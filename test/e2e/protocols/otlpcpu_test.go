@@ -20,7 +20,7 @@ import (
 // their CPU time.
 func TestOTLPCostsNoMoreThanInPrometheus(t *testing.T) {
 	if !*full {
-		t.Skip("measures CPU time; run make protocols")
+		t.Skip("measures CPU time; run make suites ONLY=protocols")
 	}
 	require.LessOrEqual(t, otlpCPURatio(t, "application/x-protobuf", 50), 1.0)
 	// JSON costs more than in Prometheus, whose decoder has no bound on its memory. The result is only printed.

@@ -131,7 +131,7 @@ func TestPushgatewayReplaysFlink(t *testing.T) {
 // longer than the heartbeat timeout, so that the other ruler takes over its tenants.
 func TestPushgatewaySurvivesKilledRulers(t *testing.T) {
 	if !*full {
-		t.Skip("takes more than 5 minutes; run `make protocols`")
+		t.Skip("takes more than 5 minutes; run `make suites ONLY=protocols`")
 	}
 	t.Parallel()
 	tenants := []string{"team-a", "team-b", "team-c", "team-d"}

@@ -121,7 +121,7 @@ scrape_configs:
 // the notifications and recorded series must match that Prometheus, which had no outage.
 func TestOutageEqualsPrometheus(t *testing.T) {
 	if *outageDuration == 0 {
-		t.Skip("takes 15 minutes; run make outage")
+		t.Skip("takes 15 minutes; run make suites ONLY=outage")
 	}
 	zones := func(target string) (members []cluster.Member) {
 		for _, zone := range []string{"a", "b", "c"} {

@@ -55,7 +55,7 @@ func (l *soakRun) gracePeriod() time.Duration { return l.fractionOfRun(1. / 24) 
 // A fourth tenant has rollups and retention by selector: see history.
 func TestSoak(t *testing.T) {
 	if *days == 0 {
-		t.Skip("requires -soak.days; run it with make soak")
+		t.Skip("requires -soak.days; run it with make suites ONLY=soak")
 	}
 	t.Logf("TEST_SEED=%d -soak.days=%v -soak.speed=%d -soak.series=%d", testseed.Value(), *days, *speed, *size)
 	l := newSoakRun(t)

@@ -63,7 +63,7 @@ func TestOneProcess(t *testing.T) {
 // TestRulersDie runs the scenario against three processes, and kills one of them every minute.
 func TestRulersDie(t *testing.T) {
 	if *fullTick == 0 {
-		t.Skip("takes 20 minutes: run `make alerts`")
+		t.Skip("takes 20 minutes: run `make suites ONLY=alerts`")
 	}
 	t.Parallel()
 	binary, err := process.Build(t.Context(), false)
