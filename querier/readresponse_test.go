@@ -304,13 +304,28 @@ func TestStalledReadThatIngesterCancelsFails(t *testing.T) {
 	require.Error(t, err)
 }
 
-func TestQueryThatIngesterCancelsIsRetryable(t *testing.T) {
+func TestIngesterCannotCancelPromQL(t *testing.T) {
+	u := serveReads(t, &scriptedRecent{next: func(ctx context.Context, _ int) (storage.Series, error) {
+		return nil, fmt.Errorf("cancelable: %t", ingesterapi.ReadCancelFunc(ctx) != nil)
+	}}, time.Minute)
+	defer http.DefaultClient.CloseIdleConnections()
+	at := querytest.Ago(0)
+	for _, path := range []string{"query?time=" + at, "query_range?step=1&start=" + at + "&end=" + at} {
+		resp, err := http.Get(strings.TrimSuffix(u.String(), "read") + path + "&query=up")
+		require.NoError(t, err)
+		text, err := io.ReadAll(resp.Body)
+		require.NoError(t, errors.Join(err, resp.Body.Close()))
+		require.Contains(t, string(text), "cancelable: false")
+	}
+}
+
+func TestSeriesRequestThatIngesterCancelsIsRetryable(t *testing.T) {
 	u := serveReads(t, &scriptedRecent{next: func(ctx context.Context, _ int) (storage.Series, error) {
 		ingesterapi.ReadCancelFunc(ctx)(ingesterapi.ErrReadCanceled)
 		return nil, ctx.Err()
 	}}, time.Minute)
 	defer http.DefaultClient.CloseIdleConnections()
-	resp, err := http.Get(strings.TrimSuffix(u.String(), "read") + "query?query=up&time=" + querytest.Ago(0))
+	resp, err := http.Get(strings.TrimSuffix(u.String(), "read") + "series?match[]=up&start=" + querytest.Ago(0))
 	require.NoError(t, err)
 	defer resp.Body.Close()
 

@@ -249,7 +249,13 @@ func (a *API) beginRequest(
 	a.metrics.requests.Inc()
 	// Allow one timeout to compute the response and one to send it.
 	clearDeadline := setWriteDeadline(w, 2*a.cfg.Timeout)
-	ctx, endReads := allowReadCancel(r.Context(), w)
+
+	// PromQL closes its queriers before it writes the response, so the timeout already bounds its reads.
+	ctx, endReads := r.Context(), func() {}
+	if route != "query" && route != "query_range" {
+		ctx, endReads = allowReadCancel(ctx, w)
+	}
+
 	// The timeout of the Prometheus engine does not cover the wait for a concurrency slot.
 	ctx, cancel := context.WithTimeout(ctx, a.cfg.Timeout)
 	return r.WithContext(ctx), func() {
