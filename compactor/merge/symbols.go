@@ -112,7 +112,8 @@ func mergeSymbols(inputs []*input, limit int64) (symbols []string, err error) {
 			return nil, &TooLarge{Subject: "the number of symbols exceeds the limit of the index format"}
 		}
 		if held += symbolBytes + 2*int64(len(smallest)); held > limit {
-			return nil, &TooLarge{Subject: "the in-memory table of label names and values", Bytes: held, Max: limit}
+			const subject = "the in-memory table of label names and values (see compactor.memory_fraction)"
+			return nil, &TooLarge{Subject: subject, Bytes: held, Max: limit}
 		}
 
 		symbol := string(smallest)
