@@ -16,6 +16,10 @@ var printSize = flag.Bool("size", false, "Print the lines of product code, by di
 // nonProductDirs hold code that only tests, benchmarks and deployment tools use.
 var nonProductDirs = []string{"test/", "loadtest/", "deploy/", "chunkstore/bucket/buckettest/"}
 
+func isProduct(file string) bool {
+	return !slices.ContainsFunc(nonProductDirs, func(dir string) bool { return strings.HasPrefix(file, dir) })
+}
+
 // largestPackages is the number of packages that the report lists.
 const largestPackages = 10
 
@@ -29,7 +33,7 @@ func productLines(t *testing.T) map[string]int {
 		if !strings.HasSuffix(file, ".go") || strings.HasSuffix(file, "_test.go") || isGenerated(data) {
 			return
 		}
-		if slices.ContainsFunc(nonProductDirs, func(dir string) bool { return strings.HasPrefix(file, dir) }) {
+		if !isProduct(file) {
 			return
 		}
 
