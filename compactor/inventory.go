@@ -88,8 +88,7 @@ func (t *Totals) add(b *manifest.Block) {
 // DispositionCorrupt is the state of a block with missing or unreadable objects.
 const DispositionCorrupt plan.DispositionState = "corrupt"
 
-// ListedBlock describes one block in a tenant's manifest (its list of live blocks), including the
-// block's compaction state.
+// ListedBlock describes one block in a tenant's manifest, including the block's compaction state.
 type ListedBlock struct {
 	plan.Disposition
 	ingesterapi.TimeRange
@@ -116,8 +115,8 @@ type ListedBlock struct {
 	Shard      string            `json:"shard,omitempty"`
 }
 
-// Removal describes blocks that were removed from a tenant's manifest (its list of live blocks) at
-// the same time and for the same reason.
+// Removal describes blocks that were removed from a tenant's manifest at the same time and for the same
+// reason.
 type Removal struct {
 	RemovedAt int64 `json:"removed_at"`
 	// ObjectsUntil is the earliest time at which the objects of the blocks are deleted.
@@ -279,8 +278,8 @@ func (k *InventoryInput) warnings(held []IngesterData) []string {
 	return warnings
 }
 
-// removed returns the blocks that were removed from the tenant's manifest (its list of blocks),
-// grouped by the time and reason of their removal. The most recent removal comes first.
+// removed returns the blocks that were removed from the tenant's manifest, grouped by the time and
+// reason of their removal. The most recent removal comes first.
 func (k *InventoryInput) removed() []Removal {
 	sources, swaps := map[ulid.ULID]*manifest.Block{}, map[int64]*manifest.Block{}
 	for i := range k.Manifest.Blocks {

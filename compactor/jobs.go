@@ -264,9 +264,9 @@ func (c *Compactor) mergeWatched(ctx context.Context, cancel context.CancelCause
 	return c.doJob(ctx, a)
 }
 
-// doJob runs one compaction job, unless the job has become obsolete. It merges the input blocks
-// into a new block, which then replaces them in the tenant's manifest (its list of blocks). Queries
-// see no change before that replacement.
+// doJob runs one compaction job, unless the job has become obsolete. It merges the input blocks into a
+// new block, which then replaces them in the tenant's manifest. Queries see no change before that
+// replacement.
 func (c *Compactor) doJob(ctx context.Context, a *jobRun) error {
 	id := a.tenant.id
 	if _, here := c.cluster.Owner(id); !here {
@@ -370,9 +370,9 @@ const (
 	sweptAfter = 12 * time.Hour
 )
 
-// swap applies a change to the tenant's manifest (its list of blocks). It retries transient errors
-// a limited number of times, and stops if the tenant is reassigned to another compactor. Retries
-// are safe because applying a change is idempotent.
+// swap applies a change to the tenant's manifest. It retries transient errors a limited number of
+// times, and stops if the tenant is reassigned to another compactor. Retries are safe because applying
+// a change is idempotent.
 func (c *Compactor) swap(ctx context.Context, tenantID string, change manifest.Change) error {
 	return c.updateManifest(ctx, tenantID, func() error {
 		err := c.checkOutputs(ctx, tenantID, change.Add)
@@ -399,8 +399,8 @@ func (c *Compactor) updateManifest(ctx context.Context, tenantID string, update 
 	}
 }
 
-// checkOutputs verifies that a compaction's output blocks are still in the bucket. It runs before
-// they are added to the tenant's manifest (its list of blocks).
+// checkOutputs verifies that a compaction's output blocks are still in the bucket. It runs before they
+// are added to the tenant's manifest.
 //
 // A periodic cleanup deletes old blocks that are not in the manifest. If the compaction was delayed
 // for a long time, for example by a suspended machine, the cleanup may have deleted its outputs.

@@ -81,8 +81,7 @@ func (s swapper) Swap(ctx context.Context, tenantID string, change manifest.Chan
 }
 
 // ProblemSource reports problems with a tenant's blocks in the bucket. It is implemented by the
-// reconciler, which compares each tenant's manifest (its list of blocks) with the bucket's
-// contents.
+// reconciler, which compares each tenant's manifest with the bucket's contents.
 type ProblemSource interface {
 	// IncompleteBlocks returns the blocks with missing objects, each with a description. It returns
 	// nil until the tenant has been checked.

@@ -20,9 +20,9 @@ import (
 // delays the deletion.
 const expirySteps = 12
 
-// expire enforces the tenant's retention period in two steps. First it marks a block as expired if
-// all of its samples are too old. After a grace period, it removes the block from the tenant's
-// manifest (its list of live blocks). It returns the latest known manifest, even on error.
+// expire enforces the tenant's retention period in two steps. First it marks a block as expired if all
+// of its samples are too old. After a grace period, it removes the block from the tenant's manifest. It
+// returns the latest known manifest, even on error.
 //
 // If the bucket is on a nearly full local disk, blocks marked by an earlier call may be removed
 // before the grace period ends. This does not apply to a tenant with retention rules, because one
@@ -71,10 +71,10 @@ func (c *Compactor) expire(ctx context.Context, t *tenantState, before *manifest
 	return c.drop(ctx, m, early, 1)
 }
 
-// markExpired marks blocks that are past the retention period in the tenant's manifest (its list of
-// blocks). The blocks are removed later, after a grace period, so each mark records how long its
-// block has been expired. markExpired clears the mark of a block that is no longer expired, for
-// example after a clock correction. It maintains the marks of retention by selector in the same way.
+// markExpired marks blocks that are past the retention period in the tenant's manifest. The blocks are
+// removed later, after a grace period, so each mark records how long its block has been expired.
+// markExpired clears the mark of a block that is no longer expired, for example after a clock
+// correction. It maintains the marks of retention by selector in the same way.
 func (c *Compactor) markExpired(
 	ctx context.Context, t *tenantState, m *manifest.Manifest, retained int64, grace time.Duration,
 ) (*manifest.Manifest, error) {
@@ -168,9 +168,9 @@ func (c *Compactor) makeRoom(m *manifest.Manifest, early []*manifest.Block, miss
 	return early[:n]
 }
 
-// drop removes blocks that are past retention from the tenant's manifest m (its list of live
-// blocks), and returns the latest known manifest. If any of the blocks has been expired for less
-// than minExpiredFor milliseconds, none is removed.
+// drop removes blocks that are past retention from the tenant's manifest m, and returns the latest
+// known manifest. If any of the blocks has been expired for less than minExpiredFor milliseconds, none
+// is removed.
 func (c *Compactor) drop(
 	ctx context.Context, m *manifest.Manifest, expired []*manifest.Block, minExpiredFor int64,
 ) (*manifest.Manifest, error) {

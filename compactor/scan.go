@@ -188,10 +188,10 @@ func (c *Compactor) scan(ctx context.Context, t *tenantState) {
 	}
 }
 
-// planTenant runs a tenant's maintenance steps, such as retention, and plans its compaction jobs.
-// It returns the tenant's latest manifest (its list of blocks) and the plan. The manifest is nil if
-// none is known, and the plan is nil if there is nothing to plan. If a step fails, the remaining
-// steps still run, and all errors are returned joined.
+// planTenant runs a tenant's maintenance steps, such as retention, and plans its compaction jobs. It
+// returns the tenant's latest manifest and the plan. The manifest is nil if none is known, and the plan
+// is nil if there is nothing to plan. If a step fails, the remaining steps still run, and all errors
+// are returned joined.
 func (c *Compactor) planTenant(ctx context.Context, t *tenantState) (_ *manifest.Manifest, _ *plan.Plan, err error) {
 	defer c.recoverPanic("scan panicked", t.id, &err)
 	limits := c.planLimits(t)
@@ -258,10 +258,10 @@ func (c *Compactor) known(m *manifest.Manifest) *manifest.Manifest {
 	return m
 }
 
-// planLimits returns the inputs of the compaction planner: the tenant's settings, and the time up
-// to which ingesters have uploaded their samples. It must be called before the tenant's manifest
-// (its list of blocks) is read. Otherwise the planner could assume that a time range is fully
-// uploaded while some of its blocks are missing from the list.
+// planLimits returns the inputs of the compaction planner: the tenant's settings, and the time up to
+// which ingesters have uploaded their samples. It must be called before the tenant's manifest is read.
+// Otherwise the planner could assume that a time range is fully uploaded while some of its blocks are
+// missing from the list.
 func (c *Compactor) planLimits(t *tenantState) plan.Limits {
 	l := plan.Limits{
 		ShippedUpTo:          c.cluster.ShippedUpTo(),

@@ -29,8 +29,7 @@ type FlushResult struct {
 
 // Flush compacts a tenant's head into blocks, up to the current time, and uploads them. If the wait
 // argument is true, Flush returns after these and all earlier blocks are in the bucket and in the
-// tenant's manifest (its list of blocks). Otherwise the upload runs in the background. It is safe to
-// retry Flush.
+// tenant's manifest. Otherwise the upload runs in the background. It is safe to retry Flush.
 //
 // It returns an errkind.NotFound error for an unknown tenant, and an errkind.Unavailable error if
 // the upload fails.
@@ -81,8 +80,8 @@ func (i *Ingester) Flush(ctx context.Context, tenantID string, wait bool) (Flush
 }
 
 // FlushHandler returns the handler for POST /ingester/flush. It flushes the tenant named by the
-// "tenant" parameter, or all tenants by default. With wait=true, the handler responds only after
-// the blocks are uploaded and added to the tenant's manifest (its list of blocks).
+// "tenant" parameter, or all tenants by default. With wait=true, the handler responds only after the
+// blocks are uploaded and added to the tenant's manifest.
 //
 // The response is {"results": [FlushResult, ...]}. If a flush of all tenants fails for some of
 // them, the "errors" field holds the error for each, and the HTTP status is the highest status of
@@ -135,9 +134,8 @@ type flushResponse struct {
 	Errors  map[string]string `json:"errors,omitempty"`
 }
 
-// ship uploads all local blocks of a tenant and adds them to the tenant's manifest (its list of
-// blocks in the bucket). Calls for the same tenant are serialized. Closing the tenant's TSDB
-// or stopping the ingester cancels the upload.
+// ship uploads all local blocks of a tenant and adds them to the tenant's manifest. Calls for the same
+// tenant are serialized. Closing the tenant's TSDB or stopping the ingester cancels the upload.
 func (i *Ingester) ship(ctx context.Context, inst *tsdbInstance) error {
 	if err := i.checkUploadAllowed(ctx, inst.tenant); err != nil {
 		return err

@@ -13,6 +13,8 @@
 //
 // Locks must be acquired in this order: tsdbInstance.compactLock, tsdbInstance.appendMu,
 // tenantDB.mu. A holder of appendMu may only try to acquire compactLock.
+//
+// A manifest is the versioned list of a tenant's blocks and series deletions in the bucket.
 package ingester
 
 import (

@@ -19,13 +19,13 @@ import (
 // therefore at most this old at the moment it is written to the WAL.
 const headSpan = 3 * time.Hour
 
-// lossRecordedFile is the name of a marker file in the backup of a corrupt WAL. The marker shows
-// that the data loss has been reported: the time range of the lost samples is stored in the
-// tenant's manifest (its list of blocks).
+// lossRecordedFile is the name of a marker file in the backup of a corrupt WAL. The marker shows that
+// the data loss has been reported: the time range of the lost samples is stored in the tenant's
+// manifest.
 const lossRecordedFile = "recorded"
 
-// recordLossTimeout is the timeout, at startup, for writing the time range of a tenant's lost
-// samples to its manifest (its list of blocks in the bucket).
+// recordLossTimeout is the timeout, at startup, for writing the time range of a tenant's lost samples
+// to its manifest.
 const recordLossTimeout = 5 * time.Second
 
 // reportLoss handles samples that a tenant lost through WAL corruption or missing files. It runs
@@ -58,9 +58,9 @@ func (inst *tsdbInstance) reportLoss() error {
 	return nil
 }
 
-// recordLossAtStart writes the time range of a tenant's lost samples to its manifest (its list of
-// blocks), so that queries over that range return a warning. It runs before the ingester serves
-// queries. A failed write is retried with each block upload.
+// recordLossAtStart writes the time range of a tenant's lost samples to its manifest, so that queries
+// over that range return a warning. It runs before the ingester serves queries. A failed write is
+// retried with each block upload.
 func (i *Ingester) recordLossAtStart(ctx context.Context, inst *tsdbInstance) {
 	if !inst.lossUnrecorded.Load() {
 		return
@@ -114,9 +114,9 @@ func (inst *tsdbInstance) checkUnrecordedLoss(mint, maxt int64) error {
 	return nil
 }
 
-// recordLoss records which time ranges may have lost samples through WAL corruption, so that
-// queries over them return a warning. The ranges are stored in the bucket, in the tenant's manifest
-// (its list of blocks). Each corruption is recorded only once.
+// recordLoss records which time ranges may have lost samples through WAL corruption, so that queries
+// over them return a warning. The ranges are stored in the bucket, in the tenant's manifest. Each
+// corruption is recorded only once.
 //
 // The "window" argument is the out-of-order window. mint and maxt are the inclusive bounds of the
 // head. For an empty head, mint is greater than maxt.

@@ -155,9 +155,8 @@ func (inst *tsdbInstance) lowestUnlisted(version uint64) int64 {
 // localState describes which of the tenant's samples this ingester still has on disk. Local blocks
 // are deleted some time after their upload, so older samples may be only in the bucket.
 //
-// The result also has version numbers of the tenant's manifest (its list of blocks in the bucket).
-// A querier uses them to check that its own copy of the manifest is recent enough to list the
-// locally deleted blocks.
+// The result also has version numbers of the tenant's manifest. A querier uses them to check that its
+// own copy of the manifest is recent enough to list the locally deleted blocks.
 func (inst *tsdbInstance) localState() ingesterapi.Coverage {
 	deleted := inst.blocks.Deleted()
 	return ingesterapi.Coverage{

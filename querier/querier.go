@@ -6,6 +6,8 @@
 //
 // The package comments of tiered, engine, leaf and split define the terms of the read path, such as
 // coverage, lane, leaf and piece. docs/reference/glossary.md also lists them.
+//
+// A manifest is the versioned list of a tenant's blocks and series deletions in the bucket.
 package querier
 
 import (
@@ -42,8 +44,8 @@ type Options struct {
 // version belongs in Revision or Branch.
 type BuildInfo = v1.PrometheusVersion
 
-// Manifests gives the querier access to each tenant's manifest, the list of its blocks in the
-// bucket. Requests to delete series are also recorded there.
+// Manifests gives the querier access to each tenant's manifest. Requests to delete series are also
+// recorded there.
 type Manifests interface {
 	tiered.Manifests
 	api.Deleter
@@ -81,10 +83,9 @@ func New(
 	return &Querier{API: a, Engine: e, storage: s}, nil
 }
 
-// Service returns the background service of the querier. The service polls the bucket for changes
-// to each queried tenant's manifest (its list of blocks). It also aborts the largest query if the
-// process nears its memory limit. If the service is not running, queries reload manifests
-// themselves and are never aborted.
+// Service returns the background service of the querier. The service polls the bucket for changes to
+// each queried tenant's manifest. It also aborts the largest query if the process nears its memory
+// limit. If the service is not running, queries reload manifests themselves and are never aborted.
 func (q *Querier) Service() *service.Service {
 	return service.NewService("querier", service.Phases{Running: func(ctx context.Context) error {
 		group, ctx := errgroup.WithContext(ctx)

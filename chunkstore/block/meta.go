@@ -222,8 +222,8 @@ func (m *Meta) sameContent(other *Meta) bool {
 		a.Compaction.FromOutOfOrder() == b.Compaction.FromOutOfOrder()
 }
 
-// ManifestBlock returns the entry that describes this block in the tenant's manifest (its list of
-// blocks). metaBytes is the size of meta.json.
+// ManifestBlock returns the entry that describes this block in the tenant's manifest. metaBytes is the
+// size of meta.json.
 func (m *Meta) ManifestBlock(metaBytes int64) manifest.Block {
 	b := manifest.Block{
 		ULID:       m.ULID,

@@ -5,6 +5,8 @@
 //
 // TakeInventory compares a tenant's objects in the bucket with the tenant's manifest. Package block
 // defines the layout of a block.
+//
+// A manifest is the versioned list of a tenant's blocks and series deletions in the bucket.
 package blockcheck
 
 import (

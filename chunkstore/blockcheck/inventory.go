@@ -16,8 +16,8 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// Inventory holds a tenant's manifest (its list of live blocks) together with a listing of the
-// objects that the tenant actually has in the bucket.
+// Inventory holds a tenant's manifest together with a listing of the objects that the tenant actually
+// has in the bucket.
 type Inventory struct {
 	// Manifest includes the archived sources, unless SourcesErr reports that some are unreadable.
 	Manifest   *manifest.Manifest
@@ -39,15 +39,14 @@ type Objects struct {
 	Newest time.Time
 }
 
-// Manifests loads a tenant's current manifest (its list of blocks). It is implemented by
-// manifest.Owner.
+// Manifests loads a tenant's current manifest. It is implemented by manifest.Owner.
 type Manifests interface {
 	Refresh(ctx context.Context, tenantID string) (*manifest.Manifest, error)
 }
 
-// TakeInventory lists a tenant's objects in the bucket, and then reads the tenant's manifest (its
-// list of blocks). A block that is added between the two steps appears to have no objects, so the
-// caller must recheck any block that appears lost.
+// TakeInventory lists a tenant's objects in the bucket, and then reads the tenant's manifest. A block
+// that is added between the two steps appears to have no objects, so the caller must recheck any block
+// that appears lost.
 //
 // If the manifest is corrupt, TakeInventory returns both an errkind.Corrupt error and an inventory
 // with an empty manifest.
@@ -115,9 +114,9 @@ func addObject(groups map[ulid.ULID]*Objects, id ulid.ULID, name string, o bucke
 	}
 }
 
-// Unlisted returns the blocks that have objects in the bucket but are not in the tenant's manifest
-// (its list of blocks), sorted by ULID. Such blocks are still being uploaded, were removed from the
-// manifest, or were written by another program.
+// Unlisted returns the blocks that have objects in the bucket but are not in the tenant's manifest,
+// sorted by ULID. Such blocks are still being uploaded, were removed from the manifest, or were written
+// by another program.
 func (inv *Inventory) Unlisted() (ids []ulid.ULID) {
 	for id := range inv.Blocks {
 		if _, listed := inv.Manifest.Find(id); !listed {
@@ -128,14 +127,13 @@ func (inv *Inventory) Unlisted() (ids []ulid.ULID) {
 	return ids
 }
 
-// Removed reports whether the tenant's manifest (its list of blocks) marks the given block as
-// removed.
+// Removed reports whether the tenant's manifest marks the given block as removed.
 func (inv *Inventory) Removed(id ulid.ULID) bool {
 	return slices.ContainsFunc(inv.Manifest.Removed, func(r manifest.RemovedBlock) bool { return r.ULID == id })
 }
 
-// Uncovered describes a block in the bucket that is missing from the tenant's manifest (its list of
-// blocks) and is not redundant. Some of its samples are in none of the listed blocks.
+// Uncovered describes a block in the bucket that is missing from the tenant's manifest and is not
+// redundant. Some of its samples are in none of the listed blocks.
 type Uncovered struct {
 	Block ulid.ULID `json:"block"`
 	// Removed is true if the manifest records the block as removed, although its samples were meant
@@ -196,8 +194,8 @@ func (inv *Inventory) Uncovered(ctx context.Context, bkt bucket.Bucket, tenantID
 	return found, nil
 }
 
-// covered returns two sets of blocks that may be absent from the tenant's manifest (its list of
-// blocks) without any data being lost:
+// covered returns two sets of blocks that may be absent from the tenant's manifest without any data
+// being lost:
 //   - covered: blocks whose samples are in a listed block, for example after a compaction.
 //   - dropped: blocks that were deleted on purpose.
 func (inv *Inventory) covered() (covered manifest.Coverage, dropped map[ulid.ULID]struct{}) {
@@ -235,9 +233,8 @@ func DuplicateSources(m *manifest.Manifest) []ulid.ULID {
 	return slices.Compact(found)
 }
 
-// CompareEntry compares a block's meta.json with the block's entry in the tenant's manifest (its
-// list of blocks). It returns one Fault for each field that differs. metaBytes is the size of
-// meta.json.
+// CompareEntry compares a block's meta.json with the block's entry in the tenant's manifest. It returns
+// one Fault for each field that differs. metaBytes is the size of meta.json.
 func CompareEntry(m *block.Meta, metaBytes int64, entry manifest.Block) (faults []Fault) {
 	own := m.ManifestBlock(metaBytes)
 	compare := func(field string, meta, listed any) {

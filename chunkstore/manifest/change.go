@@ -54,9 +54,9 @@ type Change struct {
 	KeepUntil map[ulid.ULID]int64
 }
 
-// Swap atomically adds and removes blocks in the tenant's manifest (its list of blocks), for
-// example after a compaction. It returns the number of a manifest version that contains the change.
-// The manifest remembers removed blocks, so that they cannot be added again.
+// Swap atomically adds and removes blocks in the tenant's manifest, for example after a compaction. It
+// returns the number of a manifest version that contains the change. The manifest remembers removed
+// blocks, so that they cannot be added again.
 //
 // Swap returns ErrConflict if the change cannot be applied to the newest manifest:
 //   - A block to remove is not in the manifest, or a block to add is already known.
@@ -92,16 +92,15 @@ func (o *Owner) Swap(ctx context.Context, tenantID string, change Change) (uint6
 	return version, nil
 }
 
-// changeEdit is a pending update of a tenant's manifest (its list of blocks). It validates a Change
-// and applies it to the new manifest before that is written to the bucket.
+// changeEdit is a pending update of a tenant's manifest. It validates a Change and applies it to the
+// new manifest before that is written to the bucket.
 type changeEdit struct {
 	Change
 	actions map[ulid.ULID]blockAction // Has an entry for every block in the change.
 	scope   sourceScope
 }
 
-// blockAction describes how an update of a tenant's manifest (its list of blocks) affects one
-// block.
+// blockAction describes how an update of a tenant's manifest affects one block.
 type blockAction uint8
 
 const (
@@ -220,7 +219,7 @@ func (e *changeEdit) apply(d *draft) error {
 }
 
 // alreadyApplied reports whether all block additions and removals of this change have already been
-// made. It checks them against k, a lookup table for the tenant's manifest (its list of blocks).
+// made. It checks them against k, a lookup table for the tenant's manifest.
 func (e *changeEdit) alreadyApplied(k *blockIndex) bool {
 	for id, f := range e.actions {
 		_, isListed := k.positions[id]
@@ -233,9 +232,8 @@ func (e *changeEdit) alreadyApplied(k *blockIndex) bool {
 	return true
 }
 
-// check verifies that replacing blocks, as a compaction does, neither loses nor invents samples.
-// The replacement must also respect the series deletion requests in m, the tenant's manifest (its
-// list of blocks and deletions).
+// check verifies that replacing blocks, as a compaction does, neither loses nor invents samples. The
+// replacement must also respect the series deletion requests in m, the tenant's manifest.
 //
 // The "out" argument lists the blocks to remove. The "after" argument describes the remaining
 // blocks, and check modifies it to include the new blocks (e.Add).
@@ -303,9 +301,8 @@ func checkOutput(b *Block, inputs []Block) error {
 	return nil
 }
 
-// write applies this change to d, a draft of the next version of the tenant's manifest (its list of
-// blocks). The change must already be validated. The "gone" argument lists the blocks that the
-// change removes.
+// write applies this change to d, a draft of the next version of the tenant's manifest. The change must
+// already be validated. The "gone" argument lists the blocks that the change removes.
 func (e *changeEdit) write(d *draft, gone []Block) {
 	if !e.NothingErased {
 		d.recordErased(e.Applied, gone)
@@ -348,9 +345,8 @@ func (e *changeEdit) write(d *draft, gone []Block) {
 	}
 }
 
-// recordRemoved adds the removed block r to the draft of the tenant's next manifest (its list of
-// blocks), and to the lookup table k. The caller must have cloned d.next.Removed, because the slice
-// is modified in place.
+// recordRemoved adds the removed block r to the draft of the tenant's next manifest, and to the lookup
+// table k. The caller must have cloned d.next.Removed, because the slice is modified in place.
 func (d *draft) recordRemoved(r RemovedBlock, k *blockIndex) {
 	wasDropped, remembered := k.removed[r.ULID]
 	// If the block was removed earlier, its entry changes only if its samples have now been deleted

@@ -17,10 +17,10 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// These constants identify the file formats of the manifest (a tenant's list of blocks). Decode
-// reads all formats from oldestFormat to formatVersion. Increase formatVersion for every new field.
-// Otherwise, an older release would silently drop the field when it updates the manifest. Set a new
-// field only after the upgrade is finalized: see docs/development/compatibility.md.
+// These constants identify the file formats of the manifest. Decode reads all formats from oldestFormat
+// to formatVersion. Increase formatVersion for every new field. Otherwise, an older release would
+// silently drop the field when it updates the manifest. Set a new field only after the upgrade is
+// finalized: see docs/development/compatibility.md.
 const (
 	formatVersion = 6
 	// level1Format is the newest format of format level 1.
@@ -45,8 +45,8 @@ func (m *Manifest) format() int {
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// compressionThreshold is the minimum JSON size, in bytes, at which a manifest (a tenant's list of
-// blocks) is stored compressed. Smaller manifests stay human-readable.
+// compressionThreshold is the minimum JSON size, in bytes, at which a manifest is stored compressed.
+// Smaller manifests stay human-readable.
 const compressionThreshold = 64 << 10
 
 // compressionWindow keeps the encoder small. With the default, clearing its memory dominates a manifest update.
@@ -89,8 +89,8 @@ func header(format int, payload []byte) []byte {
 		format, crc32.Checksum(payload, castagnoli), len(payload))
 }
 
-// Decode parses a stored manifest (a tenant's list of blocks) in the current or an older format. It
-// returns an errkind.Corrupt error if the data is corrupt or contains unknown fields.
+// Decode parses a stored manifest in the current or an older format. It returns an errkind.Corrupt
+// error if the data is corrupt or contains unknown fields.
 //
 // To save space, a manifest may omit the compaction sources of its blocks. Manifest.SourcesIn then
 // names an earlier version of the manifest that has them, and the caller must load them with
@@ -144,8 +144,8 @@ func decode(data []byte) (*Manifest, error) {
 	return m.withoutSources(), m.validate()
 }
 
-// headerFormat validates the header line of a manifest file (a tenant's list of blocks) and returns
-// the file's format version. The length and checksum in the header must match the payload.
+// headerFormat validates the header line of a manifest file and returns the file's format version. The
+// length and checksum in the header must match the payload.
 func headerFormat(head, payload []byte) (format int, _ error) {
 	var length int
 	var sum uint32
@@ -293,9 +293,9 @@ const (
 	minSourcesToOmit = 1000
 )
 
-// nextSourcesIn decides whether the next version of manifest m (a tenant's list of blocks) can save
-// space by omitting the compaction sources of its blocks. If so, it returns the number of an
-// earlier version that lists them. Otherwise it returns 0.
+// nextSourcesIn decides whether the next version of manifest m can save space by omitting the
+// compaction sources of its blocks. If so, it returns the number of an earlier version that lists them.
+// Otherwise it returns 0.
 func (m *Manifest) nextSourcesIn() uint64 {
 	if (m.Version+1)%allSourcesEvery == 0 {
 		return 0

@@ -147,8 +147,8 @@ func (m *Manifest) findDeletion(id uint64) *Deletion {
 	return nil
 }
 
-// Delete records a request to delete series in the tenant's manifest (its list of blocks). Queries
-// that use the updated manifest no longer return the deleted samples.
+// Delete records a request to delete series in the tenant's manifest. Queries that use the updated
+// manifest no longer return the deleted samples.
 //
 // Delete returns the request as stored. It assigns an ID, defaults CreatedAt to the current time,
 // and caps MaxTime at CreatedAt. It returns the same errors as Owner.Add.
@@ -189,8 +189,8 @@ func (o *Owner) Delete(ctx context.Context, tenantID string, d Deletion) (Deleti
 	return recorded, nil
 }
 
-// ForgetDeletions removes completed series deletion requests from the tenant's manifest (its list
-// of blocks and deletion requests). Unknown IDs are ignored.
+// ForgetDeletions removes completed series deletion requests from the tenant's manifest. Unknown IDs
+// are ignored.
 //
 // It returns ErrConflict if a request still applies to one of the tenant's blocks. It also returns
 // ErrConflict if a request is younger than the RememberDeletions period, because an affected block
@@ -216,8 +216,8 @@ func (o *Owner) ForgetDeletions(ctx context.Context, tenantID string, ids ...uin
 	})
 }
 
-// removeDeletions removes the series deletion requests with the given IDs from d, an edited copy of
-// a tenant's manifest (its list of blocks and deletion requests).
+// removeDeletions removes the series deletion requests with the given IDs from d, an edited copy of a
+// tenant's manifest.
 func (d *draft) removeDeletions(ids ...uint64) {
 	before := len(d.next.Deletions)
 	d.next.Deletions = slices.DeleteFunc(slices.Clone(d.next.Deletions),

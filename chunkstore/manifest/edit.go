@@ -21,9 +21,9 @@ func conflict(format string, args ...any) error {
 	return errkind.New(errkind.Unprocessable, "%w: %w", ErrConflict, fmt.Errorf(format, args...))
 }
 
-// edit is a function that modifies the draft of a tenant's next manifest (its list of blocks). An
-// edit must be idempotent, because it is applied again if a write is retried. An edit that returns
-// an error must leave the draft unchanged.
+// edit is a function that modifies the draft of a tenant's next manifest. An edit must be idempotent,
+// because it is applied again if a write is retried. An edit that returns an error must leave the draft
+// unchanged.
 type edit func(d *draft) error
 
 // draft is the next version of a tenant's manifest while it is being built. Changes are made to the
@@ -47,8 +47,8 @@ func (m *Manifest) draft(at int64, swapID string) *draft {
 	return &draft{base: m, at: at, next: &next}
 }
 
-// applyAll applies a sequence of changes to this draft of a tenant's manifest (its list of blocks).
-// It returns one error per change, which is nil if the change succeeded.
+// applyAll applies a sequence of changes to this draft of a tenant's manifest. It returns one error per
+// change, which is nil if the change succeeded.
 func (d *draft) applyAll(edits []edit) []error {
 	results := make([]error, len(edits))
 	for i, apply := range edits {
@@ -57,8 +57,8 @@ func (d *draft) applyAll(edits []edit) []error {
 	return results
 }
 
-// finish returns the tenant's manifest (its list of blocks) with all edits applied. If the edits
-// changed nothing, it returns the original manifest.
+// finish returns the tenant's manifest with all edits applied. If the edits changed nothing, it returns
+// the original manifest.
 func (d *draft) finish() *Manifest {
 	if !d.changed {
 		return d.base
@@ -68,8 +68,8 @@ func (d *draft) finish() *Manifest {
 	return d.next
 }
 
-// version returns the version number that the manifest (a tenant's list of blocks) will have after
-// the edits made so far. If the edits changed nothing, this is the current version number.
+// version returns the version number that the manifest will have after the edits made so far. If the
+// edits changed nothing, this is the current version number.
 func (d *draft) version() uint64 {
 	if d.changed {
 		return d.next.Version
@@ -77,8 +77,8 @@ func (d *draft) version() uint64 {
 	return d.base.Version
 }
 
-// addBlock adds b to the new version of the tenant's manifest (its list of blocks). It records in
-// the block's entry when and in which version the block was added.
+// addBlock adds b to the new version of the tenant's manifest. It records in the block's entry when and
+// in which version the block was added.
 func (d *draft) addBlock(b Block) {
 	b.AddedAt, b.AddedVersion = d.at, d.next.Version
 	d.next.Blocks = append(d.next.Blocks, b)
@@ -86,8 +86,8 @@ func (d *draft) addBlock(b Block) {
 	d.added++
 }
 
-// edit applies the change e to the tenant's manifest (its list of blocks) and waits for the result.
-// The operation argument names the change in error messages.
+// edit applies the change e to the tenant's manifest and waits for the result. The operation argument
+// names the change in error messages.
 func (o *Owner) edit(ctx context.Context, tenantID, operation string, e edit) error {
 	if err := o.submitWithBackoff(ctx, tenantID, e, maxEditBackoff); err != nil {
 		return fmt.Errorf("failed to %s in the block manifest of tenant %s: %w", operation, tenantID, err)
@@ -105,10 +105,10 @@ type AddResult struct {
 	Covered bool
 }
 
-// Add adds a fully uploaded block to the tenant's manifest (its list of blocks), and sets the
-// block's AddedAt and AddedVersion fields. If the block was already compacted into another block or
-// was removed, Add skips it and sets AddResult.Covered. Add is idempotent. Concurrent calls are
-// batched into one manifest write.
+// Add adds a fully uploaded block to the tenant's manifest, and sets the block's AddedAt and
+// AddedVersion fields. If the block was already compacted into another block or was removed, Add skips
+// it and sets AddResult.Covered. Add is idempotent. Concurrent calls are batched into one manifest
+// write.
 //
 // After an error, the block may or may not have been added, and the caller must retry. An invalid
 // block causes an errkind.Invalid error. See [Owner.Current] for the other errors.
@@ -129,9 +129,9 @@ func (o *Owner) Add(ctx context.Context, tenantID string, b Block) (AddResult, e
 	return added, nil
 }
 
-// addEdit returns a function that adds block b to the tenant's manifest (its list of blocks) and
-// stores the outcome in *added. The function skips b if it is already listed, was compacted into
-// another block, was removed, or belongs to a deleted tenant.
+// addEdit returns a function that adds block b to the tenant's manifest and stores the outcome in
+// *added. The function skips b if it is already listed, was compacted into another block, was removed,
+// or belongs to a deleted tenant.
 func addEdit(b Block, scope *sourceScope, added *AddResult) edit {
 	return func(d *draft) error {
 		status, known := d.next.blockStatus(b.ULID)
@@ -177,13 +177,13 @@ type Annotation struct {
 }
 
 // errUnlisted indicates that none of the blocks passed to Annotate is in the cached copy of the
-// tenant's manifest (its list of blocks). That copy may be outdated, so the error triggers a check
-// for a newer version in the bucket.
+// tenant's manifest. That copy may be outdated, so the error triggers a check for a newer version in
+// the bucket.
 var errUnlisted = errors.New("block is not listed in the manifest (the tenant's block list)")
 
-// Annotate atomically updates the metadata of blocks in the tenant's manifest (its list of blocks).
-// It ignores blocks that are not listed, and writes nothing if nothing changes. If two updates set
-// the same field of a block, the later update wins. Annotate returns the same errors as Owner.Add.
+// Annotate atomically updates the metadata of blocks in the tenant's manifest. It ignores blocks that
+// are not listed, and writes nothing if nothing changes. If two updates set the same field of a block,
+// the later update wins. Annotate returns the same errors as Owner.Add.
 func (o *Owner) Annotate(ctx context.Context, tenantID string, annotations ...Annotation) error {
 	if len(annotations) == 0 {
 		return nil

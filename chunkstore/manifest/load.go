@@ -38,12 +38,12 @@ const (
 	maxFollowed = 4
 )
 
-// errAbsent indicates that the requested version of a tenant's manifest (its list of blocks) does
-// not exist. An error that wraps errAbsent also wraps bucket.ErrNotFound.
+// errAbsent indicates that the requested version of a tenant's manifest does not exist. An error that
+// wraps errAbsent also wraps bucket.ErrNotFound.
 var errAbsent = errors.New("requested version of the tenant's block manifest not found")
 
-// load finds the newest version of a tenant's manifest (its list of blocks) by listing the bucket.
-// It caches and returns that version. The caller must hold the tenant's lock.
+// load finds the newest version of a tenant's manifest by listing the bucket. It caches and returns
+// that version. The caller must hold the tenant's lock.
 func (o *Owner) load(ctx context.Context, c *tenantState) (*Manifest, error) {
 	began := o.now()
 	m, found, err := o.newestListed(ctx, c)
@@ -63,9 +63,9 @@ func (o *Owner) load(ctx context.Context, c *tenantState) (*Manifest, error) {
 	return m, err
 }
 
-// newestListed finds the newest version of a tenant's manifest (its list of blocks) by listing the
-// bucket. It returns the manifest and the metadata of its file. The file is downloaded only if it
-// is not cached. The caller must hold the tenant's lock.
+// newestListed finds the newest version of a tenant's manifest by listing the bucket. It returns the
+// manifest and the metadata of its file. The file is downloaded only if it is not cached. The caller
+// must hold the tenant's lock.
 func (o *Owner) newestListed(ctx context.Context, c *tenantState) (*Manifest, Version, error) {
 	for range listAttempts {
 		entries, err := o.Versions(ctx, c.tenant)
@@ -89,8 +89,8 @@ func (o *Owner) newestListed(ctx context.Context, c *tenantState) (*Manifest, Ve
 			"from the bucket before it could be read", listAttempts)
 }
 
-// findNewest returns the newest version of the tenant's manifest (its list of blocks) in the
-// bucket. The caller must hold the lock of c.
+// findNewest returns the newest version of the tenant's manifest in the bucket. The caller must hold
+// the lock of c.
 func (o *Owner) findNewest(ctx context.Context, c *tenantState) (*Manifest, error) {
 	if !o.canProbe(c) {
 		return o.load(ctx, c)
@@ -98,10 +98,10 @@ func (o *Owner) findNewest(ctx context.Context, c *tenantState) (*Manifest, erro
 	return o.follow(ctx, c, c.current.Load(), o.now())
 }
 
-// canProbe reports whether a tenant's newest manifest (its list of blocks) can be found without
-// listing the bucket. Each manifest update is stored under the next version number, so a reader can
-// probe the numbers after its cached version until one is missing. Old versions are eventually
-// deleted, so probing is safe only if the cached version was recently known to be the newest.
+// canProbe reports whether a tenant's newest manifest can be found without listing the bucket. Each
+// manifest update is stored under the next version number, so a reader can probe the numbers after its
+// cached version until one is missing. Old versions are eventually deleted, so probing is safe only if
+// the cached version was recently known to be the newest.
 func (o *Owner) canProbe(c *tenantState) bool {
 	// A tenant deletion deletes all versions except the last at once.
 	if m := c.current.Load(); m != nil && m.Deleting() {
@@ -113,9 +113,8 @@ func (o *Owner) canProbe(c *tenantState) bool {
 	return c.current.Load() != nil && !c.confirmed.IsZero() && age >= 0 && age <= maxCachedAge
 }
 
-// follow finds, caches and returns the newest version of a tenant's manifest (its list of blocks).
-// Each update is stored under the next version number, so follow starts after m and reads versions
-// until one does not exist.
+// follow finds, caches and returns the newest version of a tenant's manifest. Each update is stored
+// under the next version number, so follow starts after m and reads versions until one does not exist.
 //
 // The "began" argument must be the start time of the lookup. The cached manifest's age is measured
 // from that time.
@@ -151,9 +150,9 @@ func (o *Owner) markNewest(c *tenantState, m *Manifest, at time.Time) {
 	o.recordPoll(c.tenant, m, at)
 }
 
-// invalidateIfCorrupt drops the cached copy of a tenant's manifest (its list of blocks) if err
-// reports corrupt data. Otherwise the cache would hide the corruption. Reads then fail until the
-// manifest is repaired. It always returns err unchanged.
+// invalidateIfCorrupt drops the cached copy of a tenant's manifest if err reports corrupt data.
+// Otherwise the cache would hide the corruption. Reads then fail until the manifest is repaired. It
+// always returns err unchanged.
 func (o *Owner) invalidateIfCorrupt(c *tenantState, err error) error {
 	if errkind.Of(err) == errkind.Corrupt {
 		o.metrics.corrupt.Inc()
@@ -162,9 +161,9 @@ func (o *Owner) invalidateIfCorrupt(c *tenantState, err error) error {
 	return err
 }
 
-// ReadVersion reads an exact version of a tenant's manifest (its list of blocks) from the bucket.
-// Each change to the manifest is stored as a new, numbered version. If the version does not exist,
-// the error wraps bucket.ErrNotFound. If it is corrupt, the error is classified as errkind.Corrupt.
+// ReadVersion reads an exact version of a tenant's manifest from the bucket. Each change to the
+// manifest is stored as a new, numbered version. If the version does not exist, the error wraps
+// bucket.ErrNotFound. If it is corrupt, the error is classified as errkind.Corrupt.
 func (o *Owner) ReadVersion(ctx context.Context, tenantID string, version uint64) (*Manifest, error) {
 	m, err := o.read(ctx, tenantID, version)
 	if err != nil {
@@ -173,9 +172,8 @@ func (o *Owner) ReadVersion(ctx context.Context, tenantID string, version uint64
 	return m, nil
 }
 
-// read downloads one version of the tenant's manifest (its list of blocks). It returns errAbsent if
-// that version does not exist. It retries once if the data is corrupt, because the corruption may
-// have happened in transit.
+// read downloads one version of the tenant's manifest. It returns errAbsent if that version does not
+// exist. It retries once if the data is corrupt, because the corruption may have happened in transit.
 func (o *Owner) read(ctx context.Context, tenantID string, version uint64) (*Manifest, error) {
 	m, err := o.readOnce(ctx, tenantID, version)
 	if errkind.Of(err) == errkind.Corrupt {
@@ -184,9 +182,9 @@ func (o *Owner) read(ctx context.Context, tenantID string, version uint64) (*Man
 	return m, err
 }
 
-// readOnce reads and decodes one version of a tenant's manifest (its list of blocks). To save
-// space, a stored version may refer to an earlier version for the Block.Sources fields. If these
-// fields cannot be loaded, readOnce returns both the incomplete manifest and the error.
+// readOnce reads and decodes one version of a tenant's manifest. To save space, a stored version may
+// refer to an earlier version for the Block.Sources fields. If these fields cannot be loaded, readOnce
+// returns both the incomplete manifest and the error.
 func (o *Owner) readOnce(ctx context.Context, tenantID string, version uint64) (*Manifest, error) {
 	key := Key(tenantID, version)
 	body, err := o.bkt.Get(ctx, key)
@@ -220,9 +218,9 @@ func (o *Owner) readOnce(ctx context.Context, tenantID string, version uint64) (
 	return m, nil
 }
 
-// readSources returns an earlier version of the manifest m (a tenant's list of blocks), so that the
-// caller can copy Block.Sources from it. To save space, m was stored without the Block.Sources
-// values that version number sourcesIn already contains.
+// readSources returns an earlier version of the manifest m, so that the caller can copy Block.Sources
+// from it. To save space, m was stored without the Block.Sources values that version number sourcesIn
+// already contains.
 func (o *Owner) readSources(ctx context.Context, m *Manifest, sourcesIn uint64) (*Manifest, error) {
 	// A cached version between sourcesIn and m serves equally well, and saves a bucket request.
 	if known := o.Known(m.Tenant); known != nil && sourcesIn <= known.Version && known.Version < m.Version {
@@ -253,18 +251,18 @@ func (o *Owner) checkObjectSize(ctx context.Context, key string, n int) error {
 // Prefix returns the object key prefix of a tenant's manifest versions.
 func Prefix(tenantID string) string { return tenantID + "/duramen/manifest/" }
 
-// Key returns the object storage key of one version of a tenant's manifest (its list of blocks).
+// Key returns the object storage key of one version of a tenant's manifest.
 func Key(tenantID string, version uint64) string { return versions.Key(Prefix(tenantID), version) }
 
-// ParseKey extracts the version number from the object key of a tenant's manifest (its list of
-// blocks). It returns false for any other key.
+// ParseKey extracts the version number from the object key of a tenant's manifest. It returns false for
+// any other key.
 func ParseKey(tenantID, key string) (uint64, bool) { return versions.ParseKey(Prefix(tenantID), key) }
 
-// Version describes one stored version of a tenant's manifest (its list of blocks). Each version is
-// a separate object in the bucket.
+// Version describes one stored version of a tenant's manifest. Each version is a separate object in the
+// bucket.
 type Version = versions.Version
 
-// Versions lists the stored versions of the tenant's manifest (its list of blocks), oldest first.
+// Versions lists the stored versions of the tenant's manifest, oldest first.
 func (o *Owner) Versions(ctx context.Context, tenantID string) ([]Version, error) {
 	list, err := versions.List(ctx, o.bkt, Prefix(tenantID))
 	if err != nil {
@@ -274,16 +272,14 @@ func (o *Owner) Versions(ctx context.Context, tenantID string) ([]Version, error
 	return list, nil
 }
 
-// maxAddDelay is the time allowed between uploading a block and adding it to the tenant's manifest
-// (its list of blocks).
+// maxAddDelay is the time allowed between uploading a block and adding it to the tenant's manifest.
 const maxAddDelay = time.Minute
 
 // errFound stops a bucket listing early.
 var errFound = errors.New("found")
 
-// FindUnlistedBlock checks whether a tenant that has no manifest (the list of blocks that queries
-// read) nevertheless has blocks in the bucket. That happens if another product wrote the blocks, or
-// if the manifest was lost.
+// FindUnlistedBlock checks whether a tenant that has no manifest nevertheless has blocks in the bucket.
+// That happens if another product wrote the blocks, or if the manifest was lost.
 //
 // It returns the ID of one such block. It returns the zero ULID if there is none, or if the
 // tenant's blocks have already been scanned (see [Owner.MarkCompared]). A bucket failure is an
@@ -357,9 +353,9 @@ func (m *Manifest) LastAddedAt() int64 {
 	return last
 }
 
-// pollState records when a tenant's manifest (its list of blocks) was last polled and when it last
-// changed. It also records whether the list was compared with the blocks in the bucket. This state
-// is kept even if the manifest is evicted from memory.
+// pollState records when a tenant's manifest was last polled and when it last changed. It also records
+// whether the list was compared with the blocks in the bucket. This state is kept even if the manifest
+// is evicted from memory.
 type pollState struct {
 	compared bool // True once the manifest has been compared with the blocks in the bucket.
 	// polledAt is when the newest version was last confirmed, or the zero time if it never was.
@@ -368,8 +364,8 @@ type pollState struct {
 	version             uint64
 }
 
-// pollStateFor returns the record of when a tenant's manifest (its list of blocks) was last checked
-// for changes. It creates the record if necessary. The caller must hold o.mu.
+// pollStateFor returns the record of when a tenant's manifest was last checked for changes. It creates
+// the record if necessary. The caller must hold o.mu.
 func (o *Owner) pollStateFor(tenantID string) *pollState {
 	s := o.pollStates[tenantID]
 	if s == nil {
@@ -379,18 +375,18 @@ func (o *Owner) pollStateFor(tenantID string) *pollState {
 	return s
 }
 
-// MarkCompared records that a bucket scan has compared the tenant's stored blocks with its manifest
-// (the list of blocks that queries read). After such a scan, any block that is still unlisted was
-// left out on purpose, so FindUnlistedBlock no longer reports blocks for this tenant.
+// MarkCompared records that a bucket scan has compared the tenant's stored blocks with its manifest.
+// After such a scan, any block that is still unlisted was left out on purpose, so FindUnlistedBlock no
+// longer reports blocks for this tenant.
 func (o *Owner) MarkCompared(tenantID string) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.pollStateFor(tenantID).compared = true
 }
 
-// Poll returns a tenant's manifest (its list of blocks), for callers that watch many tenants. It
-// reloads the manifest from the bucket at an interval between ten minutes (for a tenant that is
-// adding blocks) and two hours (for an idle tenant). All callers share this schedule.
+// Poll returns a tenant's manifest, for callers that watch many tenants. It reloads the manifest from
+// the bucket at an interval between ten minutes (for a tenant that is adding blocks) and two hours (for
+// an idle tenant). All callers share this schedule.
 //
 // Between reloads, Poll returns the cached manifest, or nil if it has been evicted from memory. The
 // cached manifest includes all changes made by this process. See [Owner.Current] for the errors.
@@ -412,7 +408,7 @@ func (o *Owner) Poll(ctx context.Context, tenantID string) (*Manifest, error) {
 }
 
 // recordPoll records that a check of the bucket at the given time found m to be the tenant's newest
-// manifest (its list of blocks). The record determines when the bucket is checked again.
+// manifest. The record determines when the bucket is checked again.
 func (o *Owner) recordPoll(tenantID string, m *Manifest, at time.Time) {
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -28,15 +28,15 @@ import (
 
 // These prefixes of Block.Writer identify the Duramen component that wrote a block.
 //
-// They help to recognize the output of an unfinished compaction. Such a block has the compactor
-// prefix, but is not in the tenant's manifest (its list of blocks).
+// They help to recognize the output of an unfinished compaction. Such a block has the compactor prefix,
+// but is not in the tenant's manifest.
 const (
 	IngesterWriter  = "ingester/"
 	CompactorWriter = "compactor/"
 )
 
-// Block describes one TSDB block in a tenant's manifest (its list of blocks). It has enough
-// metadata to plan queries and compactions without reading the block itself.
+// Block describes one TSDB block in a tenant's manifest. It has enough metadata to plan queries and
+// compactions without reading the block itself.
 type Block struct {
 	ULID ulid.ULID `json:"ulid"`
 	// MinTime and MaxTime are the block's half-open time range [MinTime, MaxTime), in milliseconds
@@ -225,8 +225,8 @@ type LostRange struct {
 	Reason string `json:"reason"`
 }
 
-// RemovedBlock records that a block was removed from a tenant's manifest (its list of live blocks).
-// The record prevents the block from being added again while its files are still in the bucket.
+// RemovedBlock records that a block was removed from a tenant's manifest. The record prevents the block
+// from being added again while its files are still in the bucket.
 type RemovedBlock struct {
 	ULID ulid.ULID `json:"ulid"`
 	// RemovedAt is the time of the removal, in milliseconds since the Unix epoch.
@@ -276,8 +276,7 @@ func (m *Manifest) LostIn(mint, maxt int64) (found []LostRange) {
 	return found
 }
 
-// Knows reports whether the manifest (a tenant's list of blocks) has any record of the given block.
-// That is true in three cases:
+// Knows reports whether the manifest has any record of the given block. That is true in three cases:
 //   - The block is currently listed.
 //   - The block was compacted into a listed block, or into hash shards that are all listed.
 //   - The block is recorded as removed.
@@ -321,9 +320,8 @@ func (m *Manifest) CompactedIn(source ulid.ULID) (version uint64, ok bool) {
 	return version, shardsCover(shards, "")
 }
 
-// blockIndex looks up blocks by ULID in a tenant's manifest (its list of blocks), without a linear
-// search. Besides the current blocks, it covers their compaction sources and the blocks that were
-// removed.
+// blockIndex looks up blocks by ULID in a tenant's manifest, without a linear search. Besides the
+// current blocks, it covers their compaction sources and the blocks that were removed.
 type blockIndex struct {
 	positions map[ulid.ULID]int // Index into Manifest.Blocks.
 	coverage  Coverage
@@ -350,9 +348,9 @@ func (m *Manifest) positions() map[ulid.ULID]int {
 	return positions
 }
 
-// knows reports whether a block is known to the tenant's manifest (its list of blocks). A known
-// block is in the list, was compacted into a block in the list, or is marked as removed. It is a
-// faster equivalent of Manifest.Knows.
+// knows reports whether a block is known to the tenant's manifest. A known block is in the list, was
+// compacted into a block in the list, or is marked as removed. It is a faster equivalent of
+// Manifest.Knows.
 func (k *blockIndex) knows(id ulid.ULID) bool {
 	_, listed := k.positions[id]
 	_, removed := k.removed[id]

@@ -72,8 +72,8 @@ type OwnerOptions struct {
 }
 
 // OnChange registers fn to be called whenever this Owner has written a new version of a tenant's
-// manifest (its list of blocks). Several callbacks can be registered. fn must not block or call the
-// Owner. OnChange must be called before the Owner is used.
+// manifest. Several callbacks can be registered. fn must not block or call the Owner. OnChange must be
+// called before the Owner is used.
 func (o *Owner) OnChange(fn func(tenantID string, version uint64)) {
 	o.onChange = append(o.onChange, fn)
 }
@@ -84,9 +84,9 @@ func (o *Owner) notifyChange(m *Manifest) {
 	}
 }
 
-// NoteVersion records that another process has updated a tenant's manifest (its list of blocks) to
-// the given version number. Later calls to NewestVersion return at least that number. NoteVersion
-// does nothing if the manifest is not cached.
+// NoteVersion records that another process has updated a tenant's manifest to the given version number.
+// Later calls to NewestVersion return at least that number. NoteVersion does nothing if the manifest is
+// not cached.
 func (o *Owner) NoteVersion(tenantID string, version uint64) {
 	if c := o.loaded(tenantID); c != nil {
 		for old := c.announced.Load(); old < version && !c.announced.CompareAndSwap(old, version); {
@@ -95,9 +95,9 @@ func (o *Owner) NoteVersion(tenantID string, version uint64) {
 	}
 }
 
-// NewestVersion returns the highest known version number of the tenant's manifest (its list of
-// blocks). This includes versions that other processes wrote, as recorded by NoteVersion. It
-// returns 0 if this process has not cached the tenant's manifest.
+// NewestVersion returns the highest known version number of the tenant's manifest. This includes
+// versions that other processes wrote, as recorded by NoteVersion. It returns 0 if this process has not
+// cached the tenant's manifest.
 func (o *Owner) NewestVersion(tenantID string) uint64 {
 	c := o.loaded(tenantID)
 	if c == nil {
@@ -110,8 +110,8 @@ func (o *Owner) NewestVersion(tenantID string) uint64 {
 	return newest
 }
 
-// tenantState holds the cached copy of one tenant's manifest (its list of blocks), and the changes
-// to that manifest that are waiting to be written.
+// tenantState holds the cached copy of one tenant's manifest, and the changes to that manifest that are
+// waiting to be written.
 type tenantState struct {
 	tenant string
 
@@ -141,9 +141,9 @@ type tenantState struct {
 	weight  int
 }
 
-// NewOwner returns an Owner, which reads, caches and updates the tenants' manifests (their lists of
-// blocks) in bkt. The cache starts empty. The "now" function is the clock for recorded timestamps
-// and for the age of cache entries.
+// NewOwner returns an Owner, which reads, caches and updates the tenants' manifests in bkt. The cache
+// starts empty. The "now" function is the clock for recorded timestamps and for the age of cache
+// entries.
 func NewOwner(bkt bucket.Bucket, now func() time.Time, log *slog.Logger, reg prometheus.Registerer) *Owner {
 	return NewOwnerWithOptions(OwnerOptions{}, bkt, now, log, reg)
 }
@@ -165,9 +165,9 @@ func NewOwnerWithOptions(
 	}
 }
 
-// Current returns a tenant's manifest (its list of blocks) from the cache, or from the bucket if it
-// is not cached. Use Refresh to see changes made by other processes. A tenant without a manifest
-// has version 0 and no blocks.
+// Current returns a tenant's manifest from the cache, or from the bucket if it is not cached. Use
+// Refresh to see changes made by other processes. A tenant without a manifest has version 0 and no
+// blocks.
 //
 // Current returns an errkind.Corrupt error if the manifest cannot be decoded, and an
 // errkind.Unavailable error if the bucket fails. Errors are not cached, so the next call tries
@@ -206,8 +206,8 @@ func (o *Owner) withLock(
 	return m, nil
 }
 
-// Known returns the cached copy of the tenant's manifest (its list of blocks), or nil if there is
-// none. It never waits for object storage.
+// Known returns the cached copy of the tenant's manifest, or nil if there is none. It never waits for
+// object storage.
 func (o *Owner) Known(tenantID string) *Manifest {
 	if c := o.loaded(tenantID); c != nil {
 		return c.current.Load()
@@ -215,16 +215,16 @@ func (o *Owner) Known(tenantID string) *Manifest {
 	return nil
 }
 
-// loaded returns the in-memory cache entry for a tenant's manifest (its list of blocks), or nil if
-// there is none. Unlike acquire, it never creates an entry.
+// loaded returns the in-memory cache entry for a tenant's manifest, or nil if there is none. Unlike
+// acquire, it never creates an entry.
 func (o *Owner) loaded(tenantID string) *tenantState {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return o.tenants[tenantID]
 }
 
-// Refresh reads the tenant's newest manifest (its list of blocks) from the bucket. If nothing has
-// changed, this usually costs one small request. Concurrent calls share requests.
+// Refresh reads the tenant's newest manifest from the bucket. If nothing has changed, this usually
+// costs one small request. Concurrent calls share requests.
 //
 // Refresh returns the same errors as [Owner.Current]. If it finds a corrupt manifest, later calls
 // to Owner.Current fail too.
@@ -290,8 +290,8 @@ func (o *Owner) Check() error {
 	return o.listErr
 }
 
-// acquire returns the in-memory cache entry for a tenant's manifest (its list of blocks), creating
-// the entry if necessary. The entry is not evicted until the caller passes it to release.
+// acquire returns the in-memory cache entry for a tenant's manifest, creating the entry if necessary.
+// The entry is not evicted until the caller passes it to release.
 func (o *Owner) acquire(tenantID string) (*tenantState, error) {
 	if err := tenant.ValidateID(tenantID); err != nil {
 		return nil, err
@@ -311,8 +311,8 @@ func (o *Owner) acquire(tenantID string) (*tenantState, error) {
 }
 
 // release is the counterpart of acquire: it signals that the caller has finished using the tenant's
-// cached manifest (its list of blocks). It also updates the size of the manifest cache. If the
-// cache is over its limit, release evicts the least recently used tenants that are not in use.
+// cached manifest. It also updates the size of the manifest cache. If the cache is over its limit,
+// release evicts the least recently used tenants that are not in use.
 func (o *Owner) release(c *tenantState) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -338,16 +338,15 @@ func (o *Owner) release(c *tenantState) {
 	}
 }
 
-// evict drops an unused tenant's manifest (its list of blocks) from memory. The caller must hold
-// o.mu.
+// evict drops an unused tenant's manifest from memory. The caller must hold o.mu.
 func (o *Owner) evict(c *tenantState) {
 	o.weight -= c.weight
 	o.recent.Remove(c.element)
 	delete(o.tenants, c.tenant)
 }
 
-// lock acquires the lock on one tenant's cached manifest (its list of blocks). It returns the
-// context's error if ctx is done first.
+// lock acquires the lock on one tenant's cached manifest. It returns the context's error if ctx is done
+// first.
 func (c *tenantState) lock(ctx context.Context) error {
 	if err := ctx.Err(); err != nil {
 		return err

@@ -10,14 +10,14 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// ErrReadable is returned by Owner.Restore if there is nothing to restore, because the newest
-// version of the tenant's manifest (its list of blocks) is intact. A forced restore skips this
-// check. Restore classifies the error as errkind.Invalid.
+// ErrReadable is returned by Owner.Restore if there is nothing to restore, because the newest version
+// of the tenant's manifest is intact. A forced restore skips this check. Restore classifies the error
+// as errkind.Invalid.
 var ErrReadable = errors.New("the newest version of the tenant's block list is not corrupt")
 
-// Restore replaces a tenant's corrupt manifest (its list of blocks) with m, and returns the
-// manifest as stored. If the existing manifest is intact, Restore returns ErrReadable, unless the
-// "force" argument is true. Restore also fails if another writer updates the manifest concurrently.
+// Restore replaces a tenant's corrupt manifest with m, and returns the manifest as stored. If the
+// existing manifest is intact, Restore returns ErrReadable, unless the "force" argument is true.
+// Restore also fails if another writer updates the manifest concurrently.
 func (o *Owner) Restore(ctx context.Context, tenantID string, m Manifest, force bool) (*Manifest, error) {
 	c, err := o.acquire(tenantID)
 	if err != nil {
@@ -90,9 +90,9 @@ func (o *Owner) buildRestored(tenantID string, version uint64, m Manifest) (*Man
 	return &m, m.validate()
 }
 
-// NewestReadable returns the newest version of a tenant's manifest (its list of blocks) that can
-// still be decoded. If there is none, it returns an empty manifest with version 0. It also returns
-// the highest version number in the bucket.
+// NewestReadable returns the newest version of a tenant's manifest that can still be decoded. If there
+// is none, it returns an empty manifest with version 0. It also returns the highest version number in
+// the bucket.
 //
 // The result may be outdated, so use it only to restore a manifest. A block's entry may lack the
 // IDs of the blocks that it was compacted from. The block's meta.json still has these IDs.

@@ -14,23 +14,22 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// request is a pending change to a tenant's manifest (its list of blocks), with a channel for the
-// result.
+// request is a pending change to a tenant's manifest, with a channel for the result.
 type request struct {
 	edit      edit
 	done      chan error // Buffered, and receives at most one result.
 	abandoned bool       // True if the caller has stopped waiting. Guarded by queue.mu.
 }
 
-// queue holds the pending changes to one tenant's manifest (its list of blocks). They are written
-// together as the next version of the manifest.
+// queue holds the pending changes to one tenant's manifest. They are written together as the next
+// version of the manifest.
 type queue struct {
 	mu      sync.Mutex
 	waiting []*request
 }
 
-// push queues requests to update a tenant's manifest (its list of blocks). It also drops every
-// queued request whose caller has stopped waiting.
+// push queues requests to update a tenant's manifest. It also drops every queued request whose caller
+// has stopped waiting.
 func (q *queue) push(rs ...*request) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -47,9 +46,9 @@ func (q *queue) abandon(r *request) {
 	q.push()
 }
 
-// submit applies the edit e to the tenant's manifest (its list of blocks) and waits for the result.
-// Concurrent edits are queued and written together as one new manifest version. The first waiting
-// goroutine to acquire the tenant's lock performs that write.
+// submit applies the edit e to the tenant's manifest and waits for the result. Concurrent edits are
+// queued and written together as one new manifest version. The first waiting goroutine to acquire the
+// tenant's lock performs that write.
 func (o *Owner) submit(ctx context.Context, tenantID string, e edit) error {
 	c, err := o.acquire(tenantID)
 	if err != nil {
@@ -71,10 +70,9 @@ func (o *Owner) submit(ctx context.Context, tenantID string, e edit) error {
 	}
 }
 
-// writeBatch applies the queued edits of all concurrent callers to a tenant's manifest (its list of
-// blocks), and writes it to the bucket once. r is this caller's edit, and writeBatch returns its
-// outcome. If another caller's batch already included r, nothing is written. The caller must hold
-// the tenant's lock.
+// writeBatch applies the queued edits of all concurrent callers to a tenant's manifest, and writes it
+// to the bucket once. r is this caller's edit, and writeBatch returns its outcome. If another caller's
+// batch already included r, nothing is written. The caller must hold the tenant's lock.
 func (o *Owner) writeBatch(ctx context.Context, c *tenantState, r *request) error {
 	select {
 	case err := <-r.done:
@@ -111,9 +109,9 @@ func (o *Owner) writeBatch(ctx context.Context, c *tenantState, r *request) erro
 	return <-r.done
 }
 
-// swap applies the edits to a tenant's newest manifest (its list of blocks) and stores the result
-// as a new version. If another writer creates that version first, swap lists the versions and retries.
-// If it loses again, it returns a *lostRace. The caller must hold the tenant's lock.
+// swap applies the edits to a tenant's newest manifest and stores the result as a new version. If
+// another writer creates that version first, swap lists the versions and retries. If it loses again, it
+// returns a *lostRace. The caller must hold the tenant's lock.
 //
 // It returns:
 //   - one error per edit, which is nil if that edit succeeded
@@ -161,8 +159,8 @@ func (o *Owner) swap(ctx context.Context, c *tenantState, edits []edit) ([]error
 	}
 }
 
-// create uploads a new version of a tenant's manifest (its list of blocks). It returns false if
-// another writer has already stored a version with the same number.
+// create uploads a new version of a tenant's manifest. It returns false if another writer has already
+// stored a version with the same number.
 func (o *Owner) create(ctx context.Context, c *tenantState, next *Manifest) (won bool, _ error) {
 	data, err := Encode(next)
 	if err != nil {
@@ -201,9 +199,9 @@ func (o *Owner) create(ctx context.Context, c *tenantState, next *Manifest) (won
 	return false, nil
 }
 
-// verifyHistory checks that a write to the tenant's manifest (its list of blocks) took effect. Each
-// write creates a numbered version. Readers use only the highest version, so the write is lost if a
-// higher version exists that lacks its edits.
+// verifyHistory checks that a write to the tenant's manifest took effect. Each write creates a numbered
+// version. Readers use only the highest version, so the write is lost if a higher version exists that
+// lacks its edits.
 //
 // The "results" slice has the final outcome of each edit, and "entries" lists the versions in the
 // bucket. If the write was lost, both are nil and there is no error. The caller must then apply the
@@ -253,10 +251,10 @@ func (o *Owner) verifyHistory(
 	return results, entries, nil
 }
 
-// forked reports whether the given version of a tenant's manifest (its list of blocks) was written
-// too late to take effect. Each change is stored as the next numbered version, and old versions are
-// deleted. A delayed writer can therefore recreate a deleted version number. Its change is then
-// missing from the higher versions, which already exist.
+// forked reports whether the given version of a tenant's manifest was written too late to take effect.
+// Each change is stored as the next numbered version, and old versions are deleted. A delayed writer
+// can therefore recreate a deleted version number. Its change is then missing from the higher versions,
+// which already exist.
 func forked(entries []Version, version uint64) bool {
 	i := slices.IndexFunc(entries, func(e Version) bool { return e.Number == version })
 	// Such a version has at least keepVersions higher versions, and was written after its
@@ -264,10 +262,9 @@ func forked(entries []Version, version uint64) bool {
 	return i >= 0 && i+keepVersions < len(entries) && entries[i+1].Written.Before(entries[i].Written)
 }
 
-// deleteFork deletes a fork of a tenant's manifest (its list of blocks). Each manifest update is
-// stored as a new, numbered version. A fork is a version that this process wrote without knowing
-// that higher versions already existed. If the deletion fails, no harm is done, because readers use
-// only the highest version.
+// deleteFork deletes a fork of a tenant's manifest. Each manifest update is stored as a new, numbered
+// version. A fork is a version that this process wrote without knowing that higher versions already
+// existed. If the deletion fails, no harm is done, because readers use only the highest version.
 func (o *Owner) deleteFork(ctx context.Context, tenantID string, forked, newest *Manifest) {
 	o.metrics.swaps.WithLabelValues(swapOutdated).Inc()
 	err := o.bkt.Delete(ctx, Key(tenantID, forked.Version))
@@ -284,8 +281,8 @@ const (
 	pruneAfter = versions.ReplaceableAfter
 )
 
-// prune deletes old versions of the tenant's manifest (its list of blocks) from the bucket once no
-// reader can need them. A failure is only logged, because the next manifest write prunes again.
+// prune deletes old versions of the tenant's manifest from the bucket once no reader can need them. A
+// failure is only logged, because the next manifest write prunes again.
 func (o *Owner) prune(ctx context.Context, tenantID string, entries []Version) {
 	keys := obsoleteKeys(tenantID, entries)
 	// The timestamps of a filesystem bucket come from the local clock.
@@ -298,9 +295,8 @@ func (o *Owner) prune(ctx context.Context, tenantID string, entries []Version) {
 	}
 }
 
-// obsoleteKeys decides which old versions of a tenant's manifest (its list of blocks) can be
-// deleted, and returns their object keys. The "entries" argument lists the stored versions and must
-// be sorted by version number.
+// obsoleteKeys decides which old versions of a tenant's manifest can be deleted, and returns their
+// object keys. The "entries" argument lists the stored versions and must be sorted by version number.
 func obsoleteKeys(tenantID string, entries []Version) (keys []string) {
 	kept := uint64(0) // The lowest version retained so far.
 	for i, e := range slices.Backward(entries) {

@@ -80,9 +80,9 @@ func (o *Owner) UndeleteTenant(ctx context.Context, tenantID string) error {
 	})
 }
 
-// DropAllBlocks permanently empties the manifest (the list of blocks) of a tenant that is being
-// deleted. It returns ErrConflict if the tenant is not marked for deletion, or if the deletion's
-// grace period has not ended according to the local clock.
+// DropAllBlocks permanently empties the manifest of a tenant that is being deleted. It returns
+// ErrConflict if the tenant is not marked for deletion, or if the deletion's grace period has not ended
+// according to the local clock.
 func (o *Owner) DropAllBlocks(ctx context.Context, tenantID string) error {
 	return o.edit(ctx, tenantID, "drop all blocks", func(d *draft) error {
 		t := d.next.TenantDeletion
@@ -114,9 +114,9 @@ func (o *Owner) DropAllBlocks(ctx context.Context, tenantID string) error {
 	})
 }
 
-// FinishTenantDeletion records that all data of a tenant has been deleted, so that the tenant ID
-// can be used again. The record goes into the tenant's manifest (its list of blocks). Earlier
-// records of removed blocks, data loss and series deletion requests are cleared.
+// FinishTenantDeletion records that all data of a tenant has been deleted, so that the tenant ID can be
+// used again. The record goes into the tenant's manifest. Earlier records of removed blocks, data loss
+// and series deletion requests are cleared.
 //
 // It returns ErrConflict if the tenant is not marked for deletion or still has blocks.
 func (o *Owner) FinishTenantDeletion(ctx context.Context, tenantID string) error {

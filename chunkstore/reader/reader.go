@@ -5,6 +5,8 @@
 //
 // Reader.ChunkQuerier is the entry point. It reads from a Source, which is either a BucketSource or
 // a store-gateway client. Package querier combines the result with recent data from ingesters.
+//
+// A manifest is the versioned list of a tenant's blocks and series deletions in the bucket.
 package reader
 
 import (
@@ -181,9 +183,9 @@ func (v *querier) chunkErrorWrapper(number int) errorWrapper {
 	}
 }
 
-// ErrGone is returned if a file of a queried block is missing from the bucket. The block may have
-// been deleted after the query started. The caller should reload the tenant's manifest (its list of
-// blocks) and retry once. If the block is still listed, the query must fail.
+// ErrGone is returned if a file of a queried block is missing from the bucket. The block may have been
+// deleted after the query started. The caller should reload the tenant's manifest and retry once. If
+// the block is still listed, the query must fail.
 //
 // The returned error is classified as errkind.Unavailable.
 var ErrGone = errors.New("block object is missing from the bucket")

@@ -23,8 +23,8 @@ var errBusy = errkind.New(errkind.Unavailable,
 	"deletion is incomplete because new objects keep appearing in the tenant's bucket directory")
 
 // Purge deletes a tenant's data from the bucket, once the grace period of the deletion request has
-// ended. It keeps only the tenant's latest manifest (its list of blocks) and deletion mark file, as
-// a record of the deletion. The "finished" result is true if the deletion is complete.
+// ended. It keeps only the tenant's latest manifest and deletion mark file, as a record of the
+// deletion. The "finished" result is true if the deletion is complete.
 //
 // Purge is idempotent, may be interrupted at any point, and may run in several processes at once.
 // If the deletion has already finished, Purge only repeats the last step. The steps are:
@@ -72,8 +72,8 @@ type purge struct {
 	purgeExternal func(ctx context.Context, tenantID string) error
 }
 
-// run deletes all of the tenant's objects from the bucket, except for its manifest (list of blocks)
-// files. It then records in the manifest that the deletion has finished.
+// run deletes all of the tenant's objects from the bucket, except for its manifest files. It then
+// records in the manifest that the deletion has finished.
 func (p *purge) run(ctx context.Context, m *manifest.Manifest) error {
 	// The sweep deletes a legacy mark in the tenant's directory. Write the global mark first, so
 	// that requests stay rejected.
@@ -139,8 +139,7 @@ func (p *purge) sweep(ctx context.Context) (n int, _ error) {
 }
 
 // finalize completes the deletion of a tenant. It records the completion in the tenant's deletion
-// marker file. It then deletes all but the newest version of the tenant's manifest (its list of
-// blocks).
+// marker file. It then deletes all but the newest version of the tenant's manifest.
 func (p *purge) finalize(ctx context.Context) error {
 	m, err := p.owner.Refresh(ctx, p.tenant)
 	if err != nil || m.TenantDeletion == nil || m.TenantDeletion.FinishedAt == 0 {

@@ -100,7 +100,7 @@ func (r *Requests) Undelete(ctx context.Context, tenantID string) (Status, error
 }
 
 // Status reports how far the deletion of a tenant has progressed. This is recorded in the newest
-// version of the tenant's manifest (its list of blocks).
+// version of the tenant's manifest.
 func (r *Requests) Status(ctx context.Context, tenantID string) (Status, error) {
 	m, err := r.owner.Refresh(ctx, tenantID)
 	if err != nil {

@@ -249,8 +249,8 @@ func (j *run) symbols(m *merger) error {
 }
 
 // account checks that a compaction has lost no data. Every input series, chunk and sample must have
-// been written, deduplicated or deleted. It also checks the counts read from each input block
-// against those in the tenant's manifest (its list of blocks).
+// been written, deduplicated or deleted. It also checks the counts read from each input block against
+// those in the tenant's manifest.
 func (j *run) account(m *merger) error {
 	r := &m.result
 	var reasons []string

@@ -14,9 +14,9 @@ import (
 	"github.com/duramendb/duramen/internal/duration"
 )
 
-// Make plans the compaction of the blocks in m, a tenant's manifest (its list of blocks). It does
-// not modify m, but the plan may share read-only data with m. The order of the blocks does not
-// matter. Planning takes about one microsecond per block (see BenchmarkMake).
+// Make plans the compaction of the blocks in m, a tenant's manifest. It does not modify m, but the plan
+// may share read-only data with m. The order of the blocks does not matter. Planning takes about one
+// microsecond per block (see BenchmarkMake).
 func Make(m *manifest.Manifest, now time.Time, l Limits) *Plan {
 	p := &planner{
 		manifest: m, now: now.UnixMilli(), limits: l.withDefaults(), skips: map[skipKey]*Skip{},

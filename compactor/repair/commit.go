@@ -19,8 +19,7 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// Manifests updates a tenant's manifest, the versioned list of its blocks. It is implemented by
-// manifest.Owner.
+// Manifests updates a tenant's manifest. It is implemented by manifest.Owner.
 type Manifests interface {
 	RecordLostRange(ctx context.Context, tenantID string, l manifest.LostRange) error
 	Swap(ctx context.Context, tenantID string, change manifest.Change) (version uint64, err error)
@@ -30,7 +29,7 @@ type Manifests interface {
 // steps:
 //  1. It uploads the repair report, and marks the corrupt block so that other systems do not
 //     compact it.
-//  2. It records the time ranges of lost samples in the tenant's manifest (its list of blocks), so
+//  2. It records the time ranges of lost samples in the tenant's manifest, so
 //     that queries return a warning.
 //  3. It replaces the corrupt block in the manifest, or only removes the block if nothing was
 //     readable.
@@ -103,8 +102,8 @@ func writeNoCompactMarks(ctx context.Context, bkt bucket.Bucket, r *Report) erro
 	return nil
 }
 
-// RewriteMeta recreates a block's missing meta.json from b, the block's entry in the tenant's
-// manifest (its list of blocks). It returns true and any write error if it tried to write the file.
+// RewriteMeta recreates a block's missing meta.json from b, the block's entry in the tenant's manifest.
+// It returns true and any write error if it tried to write the file.
 //
 // It returns false if meta.json exists, or if the block's other files do not have the sizes that b
 // implies. In the latter case, the block needs a full repair with [Run].

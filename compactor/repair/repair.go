@@ -4,6 +4,8 @@
 //
 // Run writes the new block and produces a Report of the lost data. Commit then replaces the corrupt
 // block in the tenant's manifest. Package chunkstore/blockcheck detects the corruption.
+//
+// A manifest is the versioned list of a tenant's blocks and series deletions in the bucket.
 package repair
 
 import (

@@ -119,9 +119,8 @@ func (r *Report) Marshal() ([]byte, error) {
 	return append(data, '\n'), nil
 }
 
-// LostRanges returns the time ranges in which the repair could not recover all samples. They are
-// meant to be stored in the tenant's manifest (its list of blocks), so that queries that overlap
-// them return a warning.
+// LostRanges returns the time ranges in which the repair could not recover all samples. They are meant
+// to be stored in the tenant's manifest, so that queries that overlap them return a warning.
 func (r *Report) LostRanges() (lost []manifest.LostRange) {
 	for _, x := range r.Ranges {
 		lost = append(lost, manifest.LostRange{

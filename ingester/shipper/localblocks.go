@@ -34,10 +34,10 @@ const (
 	maxReleased = 64
 )
 
-// LocalBlocks decides which of a tenant's blocks may be deleted from the ingester's disk. To do so,
-// it tracks which of them are in the tenant's manifest (the list of blocks in the bucket). It saves
-// a durable record of the deleted blocks (see State), so that queriers know which time range they
-// must read from the bucket. LocalBlocks is safe for concurrent use.
+// LocalBlocks decides which of a tenant's blocks may be deleted from the ingester's disk. To do so, it
+// tracks which of them are in the tenant's manifest. It saves a durable record of the deleted blocks
+// (see State), so that queriers know which time range they must read from the bucket. LocalBlocks is
+// safe for concurrent use.
 type LocalBlocks struct {
 	path      string
 	now       func() time.Time
@@ -74,8 +74,8 @@ type State struct {
 	DeletedVersion uint64 `json:"deleted_version"`
 }
 
-// listing records when an uploaded block was first seen in the tenant's manifest (its list of
-// blocks in the bucket), and in which version of the manifest.
+// listing records when an uploaded block was first seen in the tenant's manifest, and in which version
+// of the manifest.
 type listing struct {
 	// version is the first manifest version that is known to list the block.
 	version uint64
@@ -121,8 +121,8 @@ func OpenLocalBlocks(
 func (l *LocalBlocks) Corruption() error { return l.corruption }
 
 // Deletable returns the local blocks that Prometheus may delete. Such a block is older than the
-// retention, and has been in the tenant's manifest (its list of blocks in the bucket) for at least
-// an hour. Deletable is a tsdb.BlocksToDeleteFunc.
+// retention, and has been in the tenant's manifest for at least an hour. Deletable is a
+// tsdb.BlocksToDeleteFunc.
 //
 // Before returning, it records on disk that queries must read these blocks' time range from the
 // bucket. If that write fails, Deletable returns no blocks, and the next Shipper.Ship call reports
@@ -168,9 +168,8 @@ func (l *LocalBlocks) WasReleased(id ulid.ULID) bool {
 	return slices.Contains(l.released, id)
 }
 
-// oldEnough reports whether the local copy of an uploaded block is old enough to be deleted. The
-// block must have been in the tenant's manifest (its list of blocks) for at least
-// minListedDuration.
+// oldEnough reports whether the local copy of an uploaded block is old enough to be deleted. The block
+// must have been in the tenant's manifest for at least minListedDuration.
 func (g listing) oldEnough(now time.Time) bool {
 	// Check both when this process first saw the block in the manifest and the manifest's own
 	// timestamp, because the two times may come from different clocks.
@@ -206,9 +205,9 @@ func (l *LocalBlocks) err() error {
 	return l.writeErr
 }
 
-// setListed records that an uploaded local block appears in the given version of the tenant's
-// manifest (its list of blocks). If the block appears in several versions, only the earliest is
-// remembered. The "at" argument is the creation time stored in that version, or zero if unknown.
+// setListed records that an uploaded local block appears in the given version of the tenant's manifest.
+// If the block appears in several versions, only the earliest is remembered. The "at" argument is the
+// creation time stored in that version, or zero if unknown.
 func (l *LocalBlocks) setListed(id ulid.ULID, version uint64, at time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -232,9 +231,8 @@ func (l *LocalBlocks) overlapping(blocks []*tsdb.Block) func(*manifest.Block) bo
 	return func(b *manifest.Block) bool { return slices.ContainsFunc(local, b.MayShareSources) }
 }
 
-// updateListings determines which local blocks have been uploaded, according to the tenant's
-// manifest m (its list of blocks in the bucket). A block that has since been compacted or removed
-// in the bucket still counts as uploaded.
+// updateListings determines which local blocks have been uploaded, according to the tenant's manifest
+// m. A block that has since been compacted or removed in the bucket still counts as uploaded.
 func (l *LocalBlocks) updateListings(m *manifest.Manifest, blocks []*tsdb.Block) {
 	known := make(map[ulid.ULID]listing, len(m.Blocks))
 	record := func(id ulid.ULID, version uint64, at int64) {
@@ -352,8 +350,7 @@ func (l *LocalBlocks) Deleted() State {
 }
 
 // Unshipped returns the given blocks that may still need to be uploaded, in their original order. A
-// block counts as uploaded once it is known to be in the tenant's manifest (its list of blocks in
-// the bucket).
+// block counts as uploaded once it is known to be in the tenant's manifest.
 func (l *LocalBlocks) Unshipped(blocks []*tsdb.Block) []*tsdb.Block {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -2,6 +2,8 @@
 // copies may be deleted. Shipper uploads the blocks and adds them to the tenant's manifest.
 // LocalBlocks tracks the uploaded blocks of one tenant. It durably records the time range of
 // deleted blocks, so that queries read that range from the bucket.
+//
+// A manifest is the versioned list of a tenant's blocks and series deletions in the bucket.
 package shipper
 
 import (
@@ -38,10 +40,9 @@ type Catalog interface {
 	Add(ctx context.Context, tenant string, b manifest.Block) (manifest.AddResult, error)
 }
 
-// Shipper uploads local blocks to the bucket and adds them to the tenant's manifest (its list of
-// blocks). The manifest is the only record of finished uploads, so Shipper stores no state on disk.
-// A restart at any point repeats at most one upload. Calls for different tenants may run
-// concurrently.
+// Shipper uploads local blocks to the bucket and adds them to the tenant's manifest. The manifest is
+// the only record of finished uploads, so Shipper stores no state on disk. A restart at any point
+// repeats at most one upload. Calls for different tenants may run concurrently.
 type Shipper struct {
 	// Upload copies the block in dir to the bucket, meta.json last. It must be idempotent. New sets it
 	// to block.Upload, and the caller may replace it.
@@ -76,9 +77,9 @@ func New(bkt bucket.Bucket, catalog Catalog, writer string, tracer *tracing.Prov
 	}
 }
 
-// Ship uploads blocks to the bucket, oldest first, and adds them to the tenant's manifest (its list
-// of blocks). It skips blocks that are already listed, and records the uploads in the LocalBlocks
-// tracker l. If one block fails, Ship still tries the others and returns all errors joined.
+// Ship uploads blocks to the bucket, oldest first, and adds them to the tenant's manifest. It skips
+// blocks that are already listed, and records the uploads in the LocalBlocks tracker l. If one block
+// fails, Ship still tries the others and returns all errors joined.
 //
 // After an error, the caller should retry once the backoff has passed (see LocalBlocks.NextShip).
 // Calls for the same tenant must not overlap, and the blocks must stay open until Ship returns.

@@ -6,6 +6,8 @@
 // On the read path, [PinnedManifest] and [Coverage] let a querier verify that the ingesters and the
 // bucket together cover a query's time range. The package is independent of the transport, which
 // package ingester/rpc implements.
+//
+// A manifest is the versioned list of a tenant's blocks and series deletions in the bucket.
 package ingesterapi
 
 import (

@@ -15,10 +15,10 @@ import (
 // Errors that wrap ErrUnreachable are classified as errkind.Unavailable.
 var ErrUnreachable = errors.New("ingester is unreachable")
 
-// PinnedManifest describes how a query is split between the bucket and the ingesters. A query uses
-// one fixed version of the tenant's manifest, the list of blocks in the bucket. It reads samples
-// older than the timestamp Cut from these blocks. An ingester must return all samples from Cut on,
-// and also older samples that are not in these blocks.
+// PinnedManifest describes how a query is split between the bucket and the ingesters. A query uses one
+// fixed version of the tenant's manifest. It reads samples older than the timestamp Cut from these
+// blocks. An ingester must return all samples from Cut on, and also older samples that are not in these
+// blocks.
 type PinnedManifest struct {
 	// Version is the manifest version that the query uses. 0 means that no manifest is available,
 	// so the ingester must return all samples.

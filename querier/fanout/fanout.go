@@ -6,6 +6,8 @@
 // New returns a Fanout, and Fanout.ReplicaQuerier opens a query. Package tiered combines the result
 // with older samples from the bucket, and handles any gap between the two. See package ring for
 // zones and quorum, and ingesterapi.PinnedManifest for the samples that an ingester must return.
+//
+// A manifest is the versioned list of a tenant's blocks and series deletions in the bucket.
 package fanout
 
 import (
@@ -418,8 +420,8 @@ func (f *Fanout) Check(context.Context) error {
 // departures returns a hash of the set of ingesters that no longer serve samples that they once
 // held. Such an ingester has left the ring, was removed from it, or has lost data.
 //
-// Their samples must now be read from the bucket. When the hash changes, queries must therefore
-// reload the tenant's manifest (its list of blocks).
+// Their samples must now be read from the bucket. When the hash changes, queries must therefore reload
+// the tenant's manifest.
 func departures(r *ring.Ring) (sum uint64) {
 	// The ring keeps these entries for longer than queries depend on them. The hash includes the
 	// timestamp as well as the ID, because an instance may rejoin and leave again.

@@ -19,10 +19,10 @@ import (
 	"github.com/duramendb/duramen/ring"
 )
 
-// session is the storage.ChunkQuerier that reads from the ingesters for one query. All its results
-// use the same ring snapshot and the same version of the tenant's manifest (its list of blocks).
-// Each call picks a quorum of zones anew, so another zone can take over if an ingester fails
-// between calls. A session is not safe for concurrent use.
+// session is the storage.ChunkQuerier that reads from the ingesters for one query. All its results use
+// the same ring snapshot and the same version of the tenant's manifest. Each call picks a quorum of
+// zones anew, so another zone can take over if an ingester fails between calls. A session is not safe
+// for concurrent use.
 type session struct {
 	f          *Fanout
 	tenantID   string

@@ -15,9 +15,8 @@ import (
 // from ingesters, wrap this error.
 var ErrRetry = errors.New("read from ingesters was interrupted")
 
-// errOutdatedPlan means that a query must restart with a newer manifest (the tenant's list of
-// blocks). An ingester has uploaded a block and deleted its local copy, but the query's manifest is
-// too old to list that block.
+// errOutdatedPlan means that a query must restart with a newer manifest. An ingester has uploaded a
+// block and deleted its local copy, but the query's manifest is too old to list that block.
 var errOutdatedPlan = errors.New("the query used an outdated list of blocks and must be retried")
 
 const (

@@ -44,8 +44,8 @@ const (
 	maxTrackedTenants = 20_000
 )
 
-// These warnings are added to a query that could not read the tenant's newest manifest (its list of
-// blocks and deletion requests). The result of such a query may include series that were deleted.
+// These warnings are added to a query that could not read the tenant's newest manifest. The result of
+// such a query may include series that were deleted.
 var (
 	errManifestBehind = errors.New(
 		"recently deleted series may be shown: could not read the newest list of deletions from the bucket")
@@ -54,10 +54,9 @@ var (
 			"process started")
 )
 
-// manifestTracker keeps the manifests (block lists) of queried tenants up to date. A background
-// loop refreshes each manifest every pollInterval, and when another process reports a newer
-// version. If that loop is not running, a query refreshes an outdated manifest itself. The tracker
-// is safe for concurrent use.
+// manifestTracker keeps the manifests of queried tenants up to date. A background loop refreshes each
+// manifest every pollInterval, and when another process reports a newer version. If that loop is not
+// running, a query refreshes an outdated manifest itself. The tracker is safe for concurrent use.
 //
 // A tenant that has no manifest is not polled, so that queries for arbitrary tenant IDs cause no
 // background requests.
@@ -81,8 +80,8 @@ type manifestTracker struct {
 // of blocks. The list is certain to include those samples only if the reload started later.
 type sequence uint64
 
-// manifestState records when one tenant's manifest (its list of blocks) was last queried and
-// reloaded. A zero time means that the event has not happened yet.
+// manifestState records when one tenant's manifest was last queried and reloaded. A zero time means
+// that the event has not happened yet.
 type manifestState struct {
 	queried      time.Time
 	refreshed    time.Time // start of the last successful refresh
@@ -140,8 +139,8 @@ func (v *manifestTracker) cut(tenantID string, stable bool) (cut int64, departur
 }
 
 // recordCoverage records the ingesters' report of which samples they still hold. If they hold fewer
-// than before, because they deleted local blocks or left the ring, later queries reload the
-// tenant's manifest (its list of blocks) to find the other samples in the bucket.
+// than before, because they deleted local blocks or left the ring, later queries reload the tenant's
+// manifest to find the other samples in the bucket.
 func (v *manifestTracker) recordCoverage(tenantID string, coverage ingesterapi.Coverage) {
 	now := v.nextSequence()
 	v.update(tenantID, func(k *manifestState) {
@@ -179,10 +178,9 @@ func (v *manifestTracker) deletions(m *manifest.Manifest, mint, maxt int64) (*to
 	return set.InRange(mint, maxt), nil
 }
 
-// pin returns the tenant's manifest (its list of blocks) for a query to use. It returns the cached
-// manifest if that is recent and no newer version is known, and otherwise reloads it from the
-// bucket. If the reload fails, pin can fall back to a cached manifest that is at most
-// maxManifestAge old.
+// pin returns the tenant's manifest for a query to use. It returns the cached manifest if that is
+// recent and no newer version is known, and otherwise reloads it from the bucket. If the reload fails,
+// pin can fall back to a cached manifest that is at most maxManifestAge old.
 //
 // To require a manifest that was loaded after some event, call nextSequence at that event and pass
 // its result as the "since" argument.
@@ -215,9 +213,9 @@ func (v *manifestTracker) pin(ctx context.Context, tenantID string, since sequen
 	}
 }
 
-// peek returns the tenant's manifest (its list of blocks and series deletions) for a query that
-// reads only from ingesters. Such a query needs the manifest only to hide deleted series and to
-// warn about lost samples, so peek waits at most refreshWait for the bucket.
+// peek returns the tenant's manifest for a query that reads only from ingesters. Such a query needs the
+// manifest only to hide deleted series and to warn about lost samples, so peek waits at most
+// refreshWait for the bucket.
 //
 // If the bucket cannot be read, peek returns the cached manifest or an empty one. It also returns a
 // warning if the query might show deleted series as a result.
@@ -247,16 +245,15 @@ func (v *manifestTracker) peek(ctx context.Context, tenantID string) (m *manifes
 	return &manifest.Manifest{Tenant: tenantID}, errManifestUnknown
 }
 
-// behind reports whether this process's copy of the tenant's manifest (its list of blocks) is known
-// to be outdated, because another process has reported a newer version.
+// behind reports whether this process's copy of the tenant's manifest is known to be outdated, because
+// another process has reported a newer version.
 func (v *manifestTracker) behind(tenantID string) bool {
 	m := v.source.Known(tenantID)
 	return m != nil && m.Version < v.source.NewestVersion(tenantID)
 }
 
 // behindWarning returns the query warning errManifestBehind if the querier's copy of the tenant's
-// manifest (its list of blocks) is known to be outdated and the newer version cannot be read.
-// Otherwise it returns nil.
+// manifest is known to be outdated and the newer version cannot be read. Otherwise it returns nil.
 func (v *manifestTracker) behindWarning(tenantID string) error {
 	if now := v.now(); v.behind(tenantID) && v.recordQuery(tenantID, now).failing(now) {
 		return errManifestBehind
@@ -272,8 +269,7 @@ func (k manifestState) failing(now time.Time) bool {
 		!k.refreshStart.IsZero() && now.Sub(k.refreshStart) > refreshWait
 }
 
-// refresh reads the tenant's newest manifest (its list of blocks) from the bucket, and records
-// whether the read succeeded.
+// refresh reads the tenant's newest manifest from the bucket, and records whether the read succeeded.
 func (v *manifestTracker) refresh(ctx context.Context, tenantID string) (*manifest.Manifest, error) {
 	began, at := v.now(), v.nextSequence()
 	v.update(tenantID, func(k *manifestState) {
@@ -300,9 +296,8 @@ func (v *manifestTracker) refresh(ctx context.Context, tenantID string) (*manife
 	return m, nil
 }
 
-// checkUnlisted is called for a tenant that has no manifest (the list of blocks that queries read).
-// It returns an error if the bucket nevertheless holds blocks of that tenant, because query results
-// would be incomplete without them.
+// checkUnlisted is called for a tenant that has no manifest. It returns an error if the bucket
+// nevertheless holds blocks of that tenant, because query results would be incomplete without them.
 func (v *manifestTracker) checkUnlisted(ctx context.Context, tenantID string) error {
 	now := v.now()
 	if age := now.Sub(v.recordQuery(tenantID, now).seenEmpty); age >= 0 && age <= freshnessPeriod {
@@ -342,8 +337,8 @@ func (v *manifestTracker) recordQuery(tenantID string, now time.Time) manifestSt
 	return *k
 }
 
-// update calls f with the information that v keeps about the tenant's manifest (its list of
-// blocks). It holds v.mu during the call, and does nothing for an unknown tenant.
+// update calls f with the information that v keeps about the tenant's manifest. It holds v.mu during
+// the call, and does nothing for an unknown tenant.
 func (v *manifestTracker) update(tenantID string, f func(*manifestState)) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -367,7 +362,7 @@ func (v *manifestTracker) run(ctx context.Context) error {
 	}
 }
 
-// poll reloads the manifest (the list of blocks) of each tenant that is due for a periodic refresh.
+// poll reloads the manifest of each tenant that is due for a periodic refresh.
 func (v *manifestTracker) poll(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, pollTimeout)
 	defer cancel()
@@ -382,9 +377,9 @@ func (v *manifestTracker) poll(ctx context.Context) {
 	_ = refreshes.Wait() // The goroutines never return an error.
 }
 
-// due returns the tenants whose cached manifest (list of blocks) needs a background refresh. The
-// most recently queried tenant comes first. As a side effect, due stops tracking idle tenants whose
-// cached manifest has expired.
+// due returns the tenants whose cached manifest needs a background refresh. The most recently queried
+// tenant comes first. As a side effect, due stops tracking idle tenants whose cached manifest has
+// expired.
 func (v *manifestTracker) due() (tenants []string) {
 	v.mu.Lock()
 	defer v.mu.Unlock()

@@ -97,9 +97,9 @@ func (t tiers) Close() error {
 	return err
 }
 
-// open divides the query's time range between ingesters and blocks, and opens a querier for each
-// part. Samples outside the tenant's retention period are excluded. If the "fresh" argument is
-// true, open first reloads the tenant's manifest (its list of blocks) from the bucket.
+// open divides the query's time range between ingesters and blocks, and opens a querier for each part.
+// Samples outside the tenant's retention period are excluded. If the "fresh" argument is true, open
+// first reloads the tenant's manifest from the bucket.
 //
 // open returns errOutdatedPlan if the ingesters no longer hold all samples of their part.
 func (q *Querier) open(ctx context.Context, tenantID string, fresh bool) (_ tiers, err error) {
@@ -228,9 +228,9 @@ func (s *Storage) plan(
 	return p, nil
 }
 
-// pin returns the tenant's manifest (its list of blocks) for a query to use. It fails if the tenant
-// has blocks in the bucket but no manifest. The "since" argument limits how old a cached manifest
-// may be (see manifestTracker.pin). The "cut" timestamp is used only in error messages.
+// pin returns the tenant's manifest for a query to use. It fails if the tenant has blocks in the bucket
+// but no manifest. The "since" argument limits how old a cached manifest may be (see
+// manifestTracker.pin). The "cut" timestamp is used only in error messages.
 func (s *Storage) pin(ctx context.Context, tenantID string, cut int64, since sequence) (*manifest.Manifest, error) {
 	defer readcost.Of(ctx).Wait(readcost.BlocksReady)()
 	ctx, cancel := beforeDeadline(ctx)

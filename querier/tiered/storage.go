@@ -40,7 +40,7 @@ import (
 // The returned querier must provide:
 //   - every sample at or after the timestamp view.Cut, and
 //   - every older sample that is not in the blocks listed in version view.Version of the tenant's
-//     manifest (its list of blocks).
+//     manifest.
 //
 // Extra samples are harmless, because duplicates are removed later. The returned Coverage reports
 // whether the ingesters still hold all required samples. A single goroutine uses and closes the
@@ -180,16 +180,15 @@ func (s *Storage) NeedsBucket(tenantID string, mint int64) bool {
 }
 
 // Deletions returns the tenant's requests to delete series, limited to requests that overlap [mint,
-// maxt]. They are read from the tenant's manifest (its list of blocks and deletion requests). If
-// the bucket is unavailable, Deletions uses a cached copy of the manifest.
-// The result includes the tenant's retention rules.
+// maxt]. They are read from the tenant's manifest. If the bucket is unavailable, Deletions uses a
+// cached copy of the manifest. The result includes the tenant's retention rules.
 func (s *Storage) Deletions(ctx context.Context, tenantID string, mint, maxt int64) (*tombstone.Set, error) {
 	m, _ := s.manifests.peek(ctx, tenantID)
 	return s.hidden(tenantID, m, s.retentionTime(tenantID), mint, maxt)
 }
 
-// NewestManifest reads the tenant's newest manifest (its list of blocks and series deletions) from
-// the bucket. It returns an errkind.Gone error if the tenant is marked for deletion.
+// NewestManifest reads the tenant's newest manifest from the bucket. It returns an errkind.Gone error
+// if the tenant is marked for deletion.
 func (s *Storage) NewestManifest(ctx context.Context, tenantID string) (*manifest.Manifest, error) {
 	m, err := s.manifests.source.Refresh(ctx, tenantID)
 	if err == nil {
@@ -200,8 +199,8 @@ func (s *Storage) NewestManifest(ctx context.Context, tenantID string) (*manifes
 	return m, err
 }
 
-// CheckUnlisted returns an error if a tenant has blocks in the bucket but no manifest (list of
-// blocks). Queries would miss these blocks.
+// CheckUnlisted returns an error if a tenant has blocks in the bucket but no manifest. Queries would
+// miss these blocks.
 func (s *Storage) CheckUnlisted(ctx context.Context, tenantID string) error {
 	return s.manifests.checkUnlisted(ctx, tenantID)
 }

@@ -185,21 +185,19 @@ func (b *broadcast) Invalidates(other memberlist.Broadcast) bool {
 	return ok && o.name == b.name
 }
 
-// OnManifest registers fn to be called when another ring member reports a newer version of a
-// tenant's manifest (its list of blocks). fn must not block. OnManifest must be called before the
-// Node starts.
+// OnManifest registers fn to be called when another ring member reports a newer version of a tenant's
+// manifest. fn must not block. OnManifest must be called before the Node starts.
 func (n *Node) OnManifest(fn func(tenantID string, version uint64)) { n.onManifest = fn }
 
-// AnnounceManifest notifies the other instances by gossip that this process has written a new
-// version of a tenant's manifest (its list of blocks). It does not block. Delivery is not
-// guaranteed, so the other instances must also poll the bucket.
+// AnnounceManifest notifies the other instances by gossip that this process has written a new version
+// of a tenant's manifest. It does not block. Delivery is not guaranteed, so the other instances must
+// also poll the bucket.
 func (n *Node) AnnounceManifest(tenantID string, version uint64) {
 	n.broadcastManifest(tenantID, version)
 }
 
-// broadcastManifest gossips to the other members that a new version of the tenant's manifest (its
-// list of blocks) exists. It reports whether it queued a message. It queues none if this or a newer
-// version is already known.
+// broadcastManifest gossips to the other members that a new version of the tenant's manifest exists. It
+// reports whether it queued a message. It queues none if this or a newer version is already known.
 func (n *Node) broadcastManifest(tenantID string, version uint64) bool {
 	n.manifestMtx.Lock()
 	defer n.manifestMtx.Unlock()

@@ -7,6 +7,8 @@
 // until [Node.Activate] makes it ACTIVE. [Node.Ring] returns the current ring, and [Node.Update]
 // changes the node's own entry. The node saves its identity and a copy of the ring on disk, so that
 // it can detect replaced or rolled-back disks and duplicate instance IDs.
+//
+// A manifest is the versioned list of a tenant's blocks and series deletions in the bucket.
 package gossip
 
 import (

@@ -57,9 +57,9 @@ type indexMark struct {
 	DeletionTime int64     `json:"deletion_time"`
 }
 
-// makeIndex converts a tenant's manifest (its list of blocks) to the bucket index format of Cortex
-// and Mimir. It omits blocks that are past retention, because those systems do not know the
-// retention period configured in Duramen.
+// makeIndex converts a tenant's manifest to the bucket index format of Cortex and Mimir. It omits
+// blocks that are past retention, because those systems do not know the retention period configured in
+// Duramen.
 func makeIndex(m *manifest.Manifest, now time.Time) *bucketIndex {
 	x := &bucketIndex{Version: 1, Blocks: []indexBlock{}, DeletionMarks: []indexMark{}, UpdatedAt: now.Unix()}
 	for i := range m.Blocks {
@@ -81,7 +81,7 @@ func (x *bucketIndex) encode() ([]byte, error) {
 }
 
 // scheduleIndexWrite queues an update of the tenant's Cortex-style bucket index. It is called after
-// this process has changed the tenant's manifest (its list of blocks), and does not block.
+// this process has changed the tenant's manifest, and does not block.
 func (r *Reconciler) scheduleIndexWrite(tenantID string, _ uint64) {
 	r.mu.Lock()
 	r.changed[tenantID] = struct{}{}

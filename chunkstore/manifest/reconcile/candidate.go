@@ -14,8 +14,7 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// verdict classifies a block that exists in the bucket but is missing from the tenant's manifest
-// (its list of live blocks).
+// verdict classifies a block that exists in the bucket but is missing from the tenant's manifest.
 type verdict string
 
 const (
@@ -32,8 +31,7 @@ const (
 	verdictDownsampled verdict = "downsampled"
 )
 
-// candidate is a block that exists in the bucket but is unknown to the tenant's manifest (its list
-// of current and removed blocks).
+// candidate is a block that exists in the bucket but is unknown to the tenant's manifest.
 type candidate struct {
 	verdict verdict
 	reason  string // Human-readable reason why the block is not adopted.
@@ -104,8 +102,8 @@ func inspectBlock(
 	return c, nil
 }
 
-// reject records why a block found in the bucket cannot be added to the tenant's manifest (its list
-// of live blocks). It returns c.
+// reject records why a block found in the bucket cannot be added to the tenant's manifest. It returns
+// c.
 func (c *candidate) reject(v verdict, reason string, args ...any) *candidate {
 	c.verdict, c.reason = v, fmt.Sprintf(reason, args...)
 	return c

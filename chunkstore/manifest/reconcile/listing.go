@@ -194,9 +194,9 @@ func markDeleted(ctx context.Context, bkt bucket.Bucket, tenantID string, r mani
 	return nil
 }
 
-// Limits for the marker file that excludes a block from compaction. maxMarkBytes limits how much of
-// the file is read. maxReasonBytes limits the length of its "reason" text, which is copied to the
-// tenant's manifest (its list of blocks).
+// Limits for the marker file that excludes a block from compaction. maxMarkBytes limits how much of the
+// file is read. maxReasonBytes limits the length of its "reason" text, which is copied to the tenant's
+// manifest.
 const (
 	maxMarkBytes   = 64 << 10
 	maxReasonBytes = 200

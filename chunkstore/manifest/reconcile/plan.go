@@ -44,10 +44,9 @@ const (
 	foreignActiveFor = 24 * time.Hour
 )
 
-// These constants are the reasons why a block in the bucket is left out of the tenant's manifest
-// (its list of queryable blocks). They appear in the "reason" label of
-// duramen_reconcile_excluded_blocks. That label can also hold the result of a failed block
-// inspection: any verdict constant other than verdictComplete.
+// These constants are the reasons why a block in the bucket is left out of the tenant's manifest. They
+// appear in the "reason" label of duramen_reconcile_excluded_blocks. That label can also hold the
+// result of a failed block inspection: any verdict constant other than verdictComplete.
 const (
 	excludedCovered  = "covered"  // Its samples are in listed blocks, were dropped, or belong to a deleted tenant.
 	excludedMarked   = "marked"   // The block or its tenant is marked for deletion.
@@ -69,8 +68,8 @@ var excludedReasons = []string{
 	excludedRemoved, excludedKept,
 }
 
-// planInput is the data that makePlan needs to find differences between a tenant's manifest (its
-// list of blocks) and the blocks that are actually in the bucket.
+// planInput is the data that makePlan needs to find differences between a tenant's manifest and the
+// blocks that are actually in the bucket.
 type planInput struct {
 	manifest   *manifest.Manifest
 	listing    *listing
@@ -86,8 +85,7 @@ type planInput struct {
 	deleteDelay time.Duration
 }
 
-// plan holds the actions that bring a tenant's manifest (its list of blocks) and the contents of
-// the bucket into agreement.
+// plan holds the actions that bring a tenant's manifest and the contents of the bucket into agreement.
 type plan struct {
 	*planInput
 
@@ -124,16 +122,16 @@ type findings struct {
 }
 
 // foreignDeletion records that another system has deleted one of Duramen's blocks, or marked it for
-// deletion, while the tenant's manifest (its list of live blocks) still lists it. Duramen itself
-// always removes a block from that list first.
+// deletion, while the tenant's manifest still lists it. Duramen itself always removes a block from that
+// list first.
 type foreignDeletion struct {
 	since    time.Time // When the block was marked or first found missing.
 	evidence string
 }
 
-// makePlan decides how to bring a tenant's manifest (its list of blocks) and the bucket's content
-// into agreement. It selects the blocks to add to the manifest, to remove from the manifest, and to
-// delete from the bucket. It does no I/O.
+// makePlan decides how to bring a tenant's manifest and the bucket's content into agreement. It selects
+// the blocks to add to the manifest, to remove from the manifest, and to delete from the bucket. It
+// does no I/O.
 func makePlan(s *planInput) *plan {
 	p := &plan{planInput: s}
 	p.excluded, p.needsReview, p.foreign = map[string]int{}, map[ulid.ULID]string{}, map[ulid.ULID]foreignDeletion{}
@@ -211,8 +209,8 @@ func (c coverage) covers(b *manifest.Block) bool {
 // into shards by another product, c need not contain every shard.
 func (c coverage) replaced(b *manifest.Block) bool { return len(b.Sources) > 0 && c.HoldsAll(b) }
 
-// adopt decides which blocks to add to the tenant's manifest (its list of blocks). It sorts the
-// given slice in place and splits it into two results:
+// adopt decides which blocks to add to the tenant's manifest. It sorts the given slice in place and
+// splits it into two results:
 //   - adopted: the blocks to add. They are also recorded in c.
 //   - covered: redundant blocks, whose samples are in other blocks or were deleted on purpose.
 func (c coverage) adopt(blocks []manifest.Block) (adopted, covered []manifest.Block) {
@@ -233,8 +231,7 @@ func (c coverage) adopt(blocks []manifest.Block) (adopted, covered []manifest.Bl
 	return adopted, covered
 }
 
-// planManifestChange selects the blocks to add to and remove from the tenant's manifest, the list
-// of blocks that queries read.
+// planManifestChange selects the blocks to add to and remove from the tenant's manifest.
 func (p *plan) planManifestChange() {
 	covered := newCoverage(p.manifest.Removed)
 	var leaving []*manifest.Block
@@ -299,8 +296,8 @@ func (p *plan) recordForeignDeletion(id ulid.ULID) {
 	}
 }
 
-// exclusionReason explains why a block found in the bucket must not be added to the tenant's
-// manifest (its list of blocks). It returns "" if it finds no reason.
+// exclusionReason explains why a block found in the bucket must not be added to the tenant's manifest.
+// It returns "" if it finds no reason.
 //
 // It does not check whether other blocks already contain the same data. The caller must check that
 // with coverage.adopt before adding the block.
@@ -325,8 +322,8 @@ func (p *plan) exclusionReason(c *candidate, f *blockDir, covered coverage) stri
 	}
 }
 
-// sweep selects the blocks to delete from the bucket: leftovers of failed uploads or compactions,
-// and blocks that were removed from the tenant's manifest (its list of live blocks).
+// sweep selects the blocks to delete from the bucket: leftovers of failed uploads or compactions, and
+// blocks that were removed from the tenant's manifest.
 func (p *plan) sweep() {
 	// The sources of unlisted blocks. If such a source was dropped, its removal record must stay,
 	// or the block could be adopted.
@@ -416,7 +413,7 @@ func (p *plan) mayReplaceCorrupt(id ulid.ULID) bool {
 }
 
 // changesManifest reports whether applying p would add, replace or remove any entry in the tenant's
-// manifest (its list of blocks).
+// manifest.
 func (p *plan) changesManifest() bool {
 	c := &p.change
 	return len(c.Add)+len(c.Replace)+len(c.Unlist)+len(c.Forget) > 0

@@ -19,8 +19,7 @@ import (
 // marks.
 const metaFetches = 8
 
-// RebuildOptions controls whether Rebuild saves the manifest (a tenant's list of blocks) that it
-// has reconstructed.
+// RebuildOptions controls whether Rebuild saves the manifest that it has reconstructed.
 type RebuildOptions struct {
 	// AcceptLostTombstones confirms that block removals and series deletions made after the last
 	// readable version will be lost. If it is false, Rebuild performs a dry run.
@@ -29,8 +28,8 @@ type RebuildOptions struct {
 	Force bool
 }
 
-// RebuildResult describes the outcome of Rebuild, which recreates a tenant's manifest (its list of
-// blocks) from the contents of the bucket.
+// RebuildResult describes the outcome of Rebuild, which recreates a tenant's manifest from the contents
+// of the bucket.
 type RebuildResult struct {
 	// Manifest is the rebuilt manifest. Its Version is 0 after a dry run.
 	Manifest *manifest.Manifest `json:"manifest"`
@@ -53,8 +52,8 @@ type DamagedBlock struct {
 	Reason string    `json:"reason"`
 }
 
-// ExcludedBlock names a block that was left out when Rebuild recreated a tenant's manifest (its
-// list of blocks), and gives the reason.
+// ExcludedBlock names a block that was left out when Rebuild recreated a tenant's manifest, and gives
+// the reason.
 type ExcludedBlock struct {
 	ULID   ulid.ULID `json:"ulid"`
 	Reason string    `json:"reason"`
@@ -63,9 +62,9 @@ type ExcludedBlock struct {
 	Missing bool `json:"missing"`
 }
 
-// Rebuild reconstructs a tenant's manifest (its list of blocks) by scanning the bucket. Use it if
-// the manifest is corrupt or lost. The cluster can keep running, although attempts to add a block
-// fail and are retried until the rebuild is done.
+// Rebuild reconstructs a tenant's manifest by scanning the bucket. Use it if the manifest is corrupt or
+// lost. The cluster can keep running, although attempts to add a block fail and are retried until the
+// rebuild is done.
 //
 // The new manifest lists the complete blocks, and prefers a compacted block to its sources. It
 // omits blocks that:
@@ -151,8 +150,8 @@ func inspectBlocks(
 	return candidates, g.Wait()
 }
 
-// selectBlocks chooses the blocks to include when a tenant's manifest (its list of blocks) is
-// rebuilt from the contents of the bucket. It records the omitted blocks in r.Excluded.
+// selectBlocks chooses the blocks to include when a tenant's manifest is rebuilt from the contents of
+// the bucket. It records the omitted blocks in r.Excluded.
 func (r *RebuildResult) selectBlocks(l *listing, candidates map[ulid.ULID]*candidate) []manifest.Block {
 	exclude := func(id ulid.ULID, reason string, args ...any) {
 		r.Excluded = append(r.Excluded, ExcludedBlock{ULID: id, Reason: fmt.Sprintf(reason, args...)})

@@ -61,10 +61,9 @@ const (
 	maxLoggedBlocks = 10
 )
 
-// Reconciler keeps each tenant's manifest (its list of blocks) consistent with the objects in the
-// bucket. It periodically compares the two and repairs differences. Several Reconcilers can work on
-// one bucket at the same time, because manifest updates are atomic and all Reconcilers select the
-// same objects for deletion.
+// Reconciler keeps each tenant's manifest consistent with the objects in the bucket. It periodically
+// compares the two and repairs differences. Several Reconcilers can work on one bucket at the same
+// time, because manifest updates are atomic and all Reconcilers select the same objects for deletion.
 type Reconciler struct {
 	cfg     Config
 	opts    Options
@@ -105,8 +104,8 @@ type tenantState struct {
 	failed, deleting, isBlock bool
 }
 
-// New returns a Reconciler, which keeps each tenant's manifest (its list of blocks) consistent with
-// the objects in the bucket. The Reconciler does nothing until its Service is started.
+// New returns a Reconciler, which keeps each tenant's manifest consistent with the objects in the
+// bucket. The Reconciler does nothing until its Service is started.
 //
 // This process must make all manifest changes through the given manifest.Owner. That is how the
 // Reconciler learns of a change and updates the Cortex-compatible bucket index.
@@ -163,9 +162,9 @@ func (r *Reconciler) scanLoop(ctx context.Context) error {
 	}
 }
 
-// Scan compares each tenant's manifest (its list of blocks) with the bucket's contents and repairs
-// differences. It covers the tenants that are assigned to this process and due for a scan. The
-// scans start at even intervals over the "spread" duration.
+// Scan compares each tenant's manifest with the bucket's contents and repairs differences. It covers
+// the tenants that are assigned to this process and due for a scan. The scans start at even intervals
+// over the "spread" duration.
 //
 // An error in one tenant is only logged and counted. Scan returns only errors that affect all
 // tenants.
@@ -231,8 +230,8 @@ func (r *Reconciler) currentScanTime(ctx context.Context) (scanTime, error) {
 	return scanTime{now, skewed}, nil
 }
 
-// scanTenant compares a tenant's manifest (its list of blocks) with the bucket and resolves the
-// differences, if a scan of the tenant is due. It also records the result.
+// scanTenant compares a tenant's manifest with the bucket and resolves the differences, if a scan of
+// the tenant is due. It also records the result.
 func (r *Reconciler) scanTenant(
 	ctx context.Context, tenantID string, now scanTime, marks map[string]tenantdeletion.Mark,
 ) {

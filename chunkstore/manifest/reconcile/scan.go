@@ -27,8 +27,8 @@ const (
 	deletionsPerScan = 1000
 )
 
-// scan holds the state for comparing a tenant's manifest (its list of blocks) with the objects in
-// the bucket and resolving the differences. The tenant's lock, t.mu, must be held during the scan.
+// scan holds the state for comparing a tenant's manifest with the objects in the bucket and resolving
+// the differences. The tenant's lock, t.mu, must be held during the scan.
 type scan struct {
 	*Reconciler
 
@@ -37,8 +37,8 @@ type scan struct {
 	t      *tenantState
 }
 
-// run updates the tenant's manifest (its list of blocks) to match the bucket, and then deletes
-// obsolete and orphaned blocks. The result includes the updated manifest.
+// run updates the tenant's manifest to match the bucket, and then deletes obsolete and orphaned blocks.
+// The result includes the updated manifest.
 func (s *scan) run(ctx context.Context) (*plan, error) {
 	p, err := s.updateManifest(ctx)
 	if err != nil || p.listing.isBlock {
@@ -55,9 +55,8 @@ func (s *scan) run(ctx context.Context) (*plan, error) {
 	)
 }
 
-// updateManifest updates the tenant's manifest (its list of blocks) to match the blocks that are in
-// the bucket. If another writer changes the manifest in the meantime, updateManifest lists the
-// bucket again and retries.
+// updateManifest updates the tenant's manifest to match the blocks that are in the bucket. If another
+// writer changes the manifest in the meantime, updateManifest lists the bucket again and retries.
 func (s *scan) updateManifest(ctx context.Context) (*plan, error) {
 	for attempt := 1; ; attempt++ {
 		in, err := s.gather(ctx)
@@ -89,9 +88,8 @@ func (s *scan) updateManifest(ctx context.Context) (*plan, error) {
 	}
 }
 
-// gather collects the data needed to compare a tenant's manifest (its list of blocks) with the
-// bucket. It lists the tenant's directory, reloads the manifest, and inspects the blocks that are
-// not in the manifest.
+// gather collects the data needed to compare a tenant's manifest with the bucket. It lists the tenant's
+// directory, reloads the manifest, and inspects the blocks that are not in the manifest.
 //
 // The directory must be listed before the manifest is reloaded. Otherwise, a block added between
 // the two steps would wrongly appear to be missing from the manifest.
@@ -138,9 +136,9 @@ func (s *scan) gather(ctx context.Context) (*planInput, error) {
 	return in, s.loadSources(ctx, in)
 }
 
-// makePlan decides how to bring a tenant's manifest (its list of blocks) and the bucket into
-// agreement. A bucket listing can omit objects that exist, so makePlan verifies each block that
-// appears incomplete with direct requests to the bucket.
+// makePlan decides how to bring a tenant's manifest and the bucket into agreement. A bucket listing can
+// omit objects that exist, so makePlan verifies each block that appears incomplete with direct requests
+// to the bucket.
 func (s *scan) makePlan(ctx context.Context, in *planInput) (*plan, error) {
 	p := makePlan(in)
 	in.gone = map[ulid.ULID]time.Time{}
@@ -177,9 +175,9 @@ func (s *scan) makePlan(ctx context.Context, in *planInput) (*plan, error) {
 }
 
 // confirmGone checks that the blocks in c.Forget no longer exist in the bucket. These are deleted
-// blocks that the tenant's manifest (its list of blocks) is about to stop tracking. A block that
-// still has a meta.json is taken out of c.Forget. For the other blocks, confirmGone deletes the
-// leftover files under <tenant>/markers/.
+// blocks that the tenant's manifest is about to stop tracking. A block that still has a meta.json is
+// taken out of c.Forget. For the other blocks, confirmGone deletes the leftover files under
+// <tenant>/markers/.
 func (s *scan) confirmGone(ctx context.Context, c *manifest.Change) error {
 	var forget []ulid.ULID
 	for _, id := range c.Forget {
@@ -227,8 +225,8 @@ func (s *scan) report(c *manifest.Change) {
 	}
 }
 
-// annotate records in the tenant's manifest (its list of blocks) which blocks are newly excluded
-// from compaction by a no-compact marker file in the bucket.
+// annotate records in the tenant's manifest which blocks are newly excluded from compaction by a
+// no-compact marker file in the bucket.
 func (s *scan) annotate(ctx context.Context, p *plan) error {
 	var annotations []manifest.Annotation
 	for _, id := range p.noCompact {
@@ -259,8 +257,8 @@ func (s *scan) writeDeletionMarks(ctx context.Context, removed []manifest.Remove
 	return g.Wait()
 }
 
-// deleteRemoved deletes the files of blocks that were removed from the tenant's manifest (its list
-// of live blocks). It skips a block if the newest manifest no longer records that removal.
+// deleteRemoved deletes the files of blocks that were removed from the tenant's manifest. It skips a
+// block if the newest manifest no longer records that removal.
 func (s *scan) deleteRemoved(ctx context.Context, ids []ulid.ULID) error {
 	return s.deleteBlocks(ctx, ids, deletedRemoved, func(m *manifest.Manifest, id ulid.ULID) (bool, error) {
 		return slices.ContainsFunc(m.Removed, func(r manifest.RemovedBlock) bool { return r.ULID == id }), nil
@@ -284,10 +282,9 @@ func (s *scan) deleteOrphans(ctx context.Context, ids []ulid.ULID) error {
 	})
 }
 
-// deleteBlocks deletes the given blocks from the bucket, at most deletionsPerScan per call. Before
-// each deletion, it reloads the tenant's manifest (its list of live blocks). A block is skipped if
-// it is listed there, or if canDelete returns false. The "reason" argument is used in metrics and
-// logs.
+// deleteBlocks deletes the given blocks from the bucket, at most deletionsPerScan per call. Before each
+// deletion, it reloads the tenant's manifest. A block is skipped if it is listed there, or if canDelete
+// returns false. The "reason" argument is used in metrics and logs.
 func (s *scan) deleteBlocks(
 	ctx context.Context, ids []ulid.ULID, reason string, canDelete func(*manifest.Manifest, ulid.ULID) (bool, error),
 ) error {

@@ -53,7 +53,7 @@ func (r *Reconciler) scanDeletedTenant(
 // resolveMark schedules that deletion. A file left over from a canceled or finished deletion
 // schedules nothing.
 //
-// resolveMark returns the tenant's up-to-date manifest (its list of blocks).
+// resolveMark returns the tenant's up-to-date manifest.
 func (r *Reconciler) resolveMark(
 	ctx context.Context, tenantID string, m *manifest.Manifest, mark tenantdeletion.Mark,
 ) (*manifest.Manifest, error) {

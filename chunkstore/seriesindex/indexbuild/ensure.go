@@ -4,6 +4,8 @@
 // read-only bucket.
 //
 // The entry point is Ensurer.Ensure, which package reader calls.
+//
+// A manifest is the versioned list of a tenant's blocks and series deletions in the bucket.
 package indexbuild
 
 import (
@@ -57,8 +59,8 @@ type Config struct {
 	KeepBytes int64
 }
 
-// Annotator updates a tenant's manifest (its list of blocks) with the size of a block's series
-// index file. It is implemented by manifest.Owner.
+// Annotator updates a tenant's manifest with the size of a block's series index file. It is implemented
+// by manifest.Owner.
 type Annotator interface {
 	Annotate(ctx context.Context, tenant string, annotations ...manifest.Annotation) error
 }
@@ -192,8 +194,8 @@ func (m *Ensurer) join(key blockKey, b manifest.Block) (*job, error) {
 	return j, nil
 }
 
-// run finds or builds the series index of block b and passes the result to the callers that wait
-// for job j. It then records the size of the index in the tenant's manifest (its list of blocks).
+// run finds or builds the series index of block b and passes the result to the callers that wait for
+// job j. It then records the size of the index in the tenant's manifest.
 func (m *Ensurer) run(key blockKey, b manifest.Block, j *job) {
 	ctx, cancel := context.WithTimeout(m.ctx, jobTimeout)
 	defer cancel()

@@ -2,6 +2,8 @@
 // (Config, Parse), the components that each role runs, their start order, and the HTTP routes. New
 // builds the components, and App.Run starts and stops them. The logic of each component lives in
 // its own package.
+//
+// A manifest is the versioned list of a tenant's blocks and series deletions in the bucket.
 package app
 
 import (

@@ -20,7 +20,7 @@ import (
 //   - is not the one that was used before,
 //   - was finalized by a newer release, or
 //   - does not support conditional writes, unless bucket.single_writer is set. Updates of a
-//     tenant's manifest (its list of blocks) depend on such writes.
+//     tenant's manifest depend on such writes.
 //
 // If the bucket is unavailable or full, these checks are postponed and startup continues, because
 // ingestion and queries of recent data do not need the bucket.
@@ -55,8 +55,7 @@ func buildBucket(a *App) (_ *service.Service, err error) {
 	return service.NewService("bucket", phases), nil
 }
 
-// writesManifests reports whether this process writes manifests, the per-tenant lists of blocks in
-// the bucket. Ingesters and compactors do.
+// writesManifests reports whether this process writes manifests. Ingesters and compactors do.
 func (a *App) writesManifests() bool {
 	return a.cfg.hasRole(roleIngester) || a.cfg.hasRole(roleCompactor)
 }

@@ -2,6 +2,8 @@
 // Prometheus or promtool to a bucket. It rejects blocks that are corrupt or have tombstones. After
 // the upload, it can wait until a server returns samples from the new blocks. Command returns the
 // command, and Upload provides the same function to other commands.
+//
+// A manifest is the versioned list of a tenant's blocks and series deletions in the bucket.
 package backfill
 
 import (

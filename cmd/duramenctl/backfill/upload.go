@@ -144,8 +144,8 @@ func (u *uploader) uploadBlock(ctx context.Context, m *manifest.Manifest, l loca
 	return "already uploaded", nil
 }
 
-// addToManifest adds the uploaded block b to the tenant's manifest (the list of blocks that queries
-// read). It returns a description of the outcome.
+// addToManifest adds the uploaded block b to the tenant's manifest. It returns a description of the
+// outcome.
 func (u *uploader) addToManifest(ctx context.Context, l localBlock, b manifest.Block) (string, error) {
 	added, err := u.Manifests.Add(ctx, u.server.Tenant, b)
 	if err != nil {

@@ -2,6 +2,8 @@
 // and check commands are read-only: they compare the manifests with the objects in a bucket and
 // detect corrupt blocks. CheckOptions.Verify implements "duramenctl verify TENANT". The upload
 // command is in package backfill, and the checks themselves are in package chunkstore/blockcheck.
+//
+// A manifest is the versioned list of a tenant's blocks and series deletions in the bucket.
 package blocks
 
 import (
@@ -67,9 +69,8 @@ const (
 	Removed    = "removed"
 )
 
-// Status describes one block, combining its entry in the tenant's manifest (the list of live
-// blocks) with its state in the bucket. If the block has no such entry, the Block field holds only
-// the ULID.
+// Status describes one block, combining its entry in the tenant's manifest with its state in the
+// bucket. If the block has no such entry, the Block field holds only the ULID.
 type Status struct {
 	Tenant string `json:"tenant"`
 	State  string `json:"state"`
@@ -81,9 +82,8 @@ type Status struct {
 	ObjectBytes int64 `json:"object_bytes"`
 }
 
-// Compare compares a tenant's manifest (its list of blocks) with the objects in the bucket, and
-// returns the status of each block. Listed blocks come first, in the manifest's order. Unlisted
-// blocks follow, sorted by ULID.
+// Compare compares a tenant's manifest with the objects in the bucket, and returns the status of each
+// block. Listed blocks come first, in the manifest's order. Unlisted blocks follow, sorted by ULID.
 func Compare(inv *blockcheck.Inventory) (found []Status) {
 	add := func(state, note string, b manifest.Block) {
 		r := Status{Tenant: inv.Manifest.Tenant, State: state, Note: note, Block: b}

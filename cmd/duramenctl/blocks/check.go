@@ -281,9 +281,9 @@ func (c *checker) write(r *report) error {
 	})
 }
 
-// uploadGracePeriod is how long an uploaded block may be absent from the tenant's manifest (its
-// list of blocks) before Verify reports a problem. A block is normally listed within seconds of its
-// upload, and failed attempts to list it are retried.
+// uploadGracePeriod is how long an uploaded block may be absent from the tenant's manifest before
+// Verify reports a problem. A block is normally listed within seconds of its upload, and failed
+// attempts to list it are retried.
 const uploadGracePeriod = time.Hour
 
 // Verify implements "duramenctl verify TENANT", with the tenant ID in arg. It checks all blocks of

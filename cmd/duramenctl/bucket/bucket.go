@@ -6,6 +6,8 @@
 // By default, the command rejects a destination whose manifest history has diverged from the
 // source. It does not overwrite block data that differs from the source. See the copier type for
 // the order of operations.
+//
+// A manifest is the versioned list of a tenant's blocks and series deletions in the bucket.
 package bucket
 
 import (

@@ -87,10 +87,9 @@ type plan struct {
 // copier copies the data of tenants from one bucket to another. The copy is consistent even if the
 // source receives writes.
 //
-// The copier first reads the tenant's latest manifest (its list of blocks). It then copies these
-// blocks, which are immutable, and writes each block's meta.json last. Finally, it writes the
-// manifest. If a block is deleted from the source in the meantime, the copier starts over with the
-// tenant's newer manifest.
+// The copier first reads the tenant's latest manifest. It then copies these blocks, which are
+// immutable, and writes each block's meta.json last. Finally, it writes the manifest. If a block is
+// deleted from the source in the meantime, the copier starts over with the tenant's newer manifest.
 type copier struct {
 	src, dst                   bucket.Bucket
 	srcManifests, dstManifests *manifest.Owner
@@ -116,9 +115,9 @@ func newOwner(b bucket.Bucket) *manifest.Owner {
 // because a block stays in the bucket for hours after its removal from the manifest.
 const maxRestarts = 3
 
-// copyTenant copies a tenant's blocks, manifest (list of blocks) and rules to the destination
-// bucket. The destination is consistent at all times. After an error or a crash, another call
-// resumes the copy and skips existing objects.
+// copyTenant copies a tenant's blocks, manifest and rules to the destination bucket. The destination is
+// consistent at all times. After an error or a crash, another call resumes the copy and skips existing
+// objects.
 //
 // A problem with the stored data is reported as a contentError. If several blocks are incomplete or
 // differ between the buckets, their errors are joined. Any other error means that a bucket
@@ -154,8 +153,7 @@ func (c *copier) copyRules(ctx context.Context, tenantID string) error {
 	return err
 }
 
-// copyOnce makes one attempt to copy a tenant's blocks and its manifest (the list of those blocks)
-// to the destination bucket.
+// copyOnce makes one attempt to copy a tenant's blocks and its manifest to the destination bucket.
 func (c *copier) copyOnce(ctx context.Context, tenantID string) (p plan, err error) {
 	from, to, err := c.loadManifests(ctx, tenantID)
 	if from != nil {
@@ -302,9 +300,9 @@ func (c *copier) checkSource(ctx context.Context, j job) error {
 }
 
 // classifyNotFound determines why a file of a block is missing from the source bucket. It returns
-// errIncomplete if the tenant's latest manifest (its list of blocks) still includes the block.
-// Otherwise the block was removed during the copy, and it returns errSourceChanged. Errors other
-// than bucket.ErrNotFound are returned unchanged.
+// errIncomplete if the tenant's latest manifest still includes the block. Otherwise the block was
+// removed during the copy, and it returns errSourceChanged. Errors other than bucket.ErrNotFound are
+// returned unchanged.
 func (c *copier) classifyNotFound(ctx context.Context, j job, err error) error {
 	if !errors.Is(err, bucket.ErrNotFound) {
 		return err

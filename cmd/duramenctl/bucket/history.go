@@ -15,14 +15,13 @@ import (
 	"github.com/duramendb/duramen/internal/version"
 )
 
-// keepVersions is how many recent versions of a tenant's manifest (its list of blocks) are copied
-// at most. It equals the number of versions that manifest.Owner keeps in the bucket.
+// keepVersions is how many recent versions of a tenant's manifest are copied at most. It equals the
+// number of versions that manifest.Owner keeps in the bucket.
 const keepVersions = 5
 
-// loadManifests returns the tenant's latest manifest (list of blocks) from both the source and the
-// destination bucket. A missing manifest is returned as version 0. If the destination's manifest
-// was changed independently of the source, loadManifests returns errDiverged, unless the
-// -replace-diverged flag is set.
+// loadManifests returns the tenant's latest manifest from both the source and the destination bucket. A
+// missing manifest is returned as version 0. If the destination's manifest was changed independently of
+// the source, loadManifests returns errDiverged, unless the -replace-diverged flag is set.
 func (c *copier) loadManifests(ctx context.Context, tenantID string) (from, to *manifest.Manifest, err error) {
 	if from, err = c.srcManifests.Refresh(ctx, tenantID); err != nil {
 		return nil, nil, fmt.Errorf("source: %w", markCorrupt(err))
@@ -79,10 +78,10 @@ func markCorrupt(err error) error {
 	return err
 }
 
-// checkAncestor checks that the destination of a bucket copy has not been modified independently of
-// the source. The "from" and "to" arguments are a tenant's manifest (its versioned list of blocks)
-// in the source and in the destination. The destination's manifest must be a copy of the source's
-// current or earlier version. Otherwise checkAncestor returns errDiverged.
+// checkAncestor checks that the destination of a bucket copy has not been modified independently of the
+// source. The "from" and "to" arguments are a tenant's manifest in the source and in the destination.
+// The destination's manifest must be a copy of the source's current or earlier version. Otherwise
+// checkAncestor returns errDiverged.
 func (c *copier) checkAncestor(ctx context.Context, from, to *manifest.Manifest) error {
 	switch {
 	case to.Version == 0:
@@ -121,9 +120,9 @@ func (c *copier) checkAncestor(ctx context.Context, from, to *manifest.Manifest)
 	return nil
 }
 
-// copyManifests copies the recent versions of a tenant's manifest (its list of blocks) from the
-// source bucket to the destination, oldest first. It skips an older version if that version lists a
-// block that was not copied.
+// copyManifests copies the recent versions of a tenant's manifest from the source bucket to the
+// destination, oldest first. It skips an older version if that version lists a block that was not
+// copied.
 func (c *copier) copyManifests(ctx context.Context, from, to *manifest.Manifest) error {
 	for n := max(from.Version-min(from.Version, keepVersions-1), to.Version+1, 1); n < from.Version; n++ {
 		m, err := c.srcManifests.ReadVersion(ctx, from.Tenant, n)

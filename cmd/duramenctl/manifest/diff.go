@@ -54,9 +54,9 @@ duramenctl manifest diff -bucket=./data/bucket -format=json team-a 7 9`,
 	}
 }
 
-// diff prints the changes between two versions of a tenant's manifest (its list of blocks), from
-// numbers[0] to numbers[1]. If numbers[1] is 0, the latest version is used. If numbers[0] is 0,
-// diff instead compares the latest version with the objects in the bucket.
+// diff prints the changes between two versions of a tenant's manifest, from numbers[0] to numbers[1].
+// If numbers[1] is 0, the latest version is used. If numbers[0] is 0, diff instead compares the latest
+// version with the objects in the bucket.
 func diff(ctx context.Context, b *target.Bucket, tenantID string, numbers [2]uint64) error {
 	if _, err := b.Tenants(ctx, tenantID); err != nil {
 		return err
@@ -121,8 +121,7 @@ type removedBlock struct {
 	CoveredBy []ulid.ULID `json:"covered_by,omitempty"`
 }
 
-// compare returns the changes between two versions of a tenant's manifest (its list of blocks),
-// going from a to b.
+// compare returns the changes between two versions of a tenant's manifest, going from a to b.
 func compare(a, b *manifest.Manifest) versionDiff {
 	c := versionDiff{
 		Tenant: a.Tenant, From: a.Version, To: b.Version,

@@ -38,9 +38,9 @@ func Command() cli.Command {
 	}
 }
 
-// readVersion returns one version of a tenant's manifest (its list of blocks), and the list of all
-// versions in the bucket. The version number 0 selects the latest version. The error matches
-// cli.ErrCheckFailed if the version is corrupt, or if the latest was requested and there is none.
+// readVersion returns one version of a tenant's manifest, and the list of all versions in the bucket.
+// The version number 0 selects the latest version. The error matches cli.ErrCheckFailed if the version
+// is corrupt, or if the latest was requested and there is none.
 func readVersion(
 	ctx context.Context, b *target.Bucket, tenantID string, number uint64,
 ) (*manifest.Manifest, []manifest.Version, error) {

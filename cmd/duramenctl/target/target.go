@@ -4,6 +4,8 @@
 //
 // A bucket directory is created only if the caller requests it. A mistyped path is therefore
 // reported as an error instead of being treated as an empty bucket.
+//
+// A manifest is the versioned list of a tenant's blocks and series deletions in the bucket.
 package target
 
 import (
@@ -89,8 +91,8 @@ func (o *Output) Write(env cli.Env, v any, text func(w cli.Text), problems ...er
 	return cmp.Or(err, cli.CheckFailed(errors.Join(problems...)))
 }
 
-// Bucket holds what a duramenctl command needs to work on object storage: the open bucket, access
-// to the tenants' manifests (lists of blocks), and the output settings.
+// Bucket holds what a duramenctl command needs to work on object storage: the open bucket, access to
+// the tenants' manifests, and the output settings.
 type Bucket struct {
 	*backend.Store
 	Output
