@@ -4,7 +4,7 @@
 // response marks its own end, so a truncated response is always an error.
 //
 // The entry points are Client and Select on the querier side, and Server on the other side.
-// Packages ingester/rpc and chunkstore/storegateway define the two services that use the protocol.
+// Packages ingester/rpc and storegateway define the two services that use the protocol.
 package seriesrpc
 
 import (

@@ -103,7 +103,7 @@ func packageDoc(t *testing.T, p goPackage) string {
 
 // services lists the packages that must not import each other. They communicate through ingesterapi
 // and small interfaces.
-var services = []string{"distributor", "ingester", "querier", "compactor", "ruler", "chunkstore/storegateway"}
+var services = []string{"distributor", "ingester", "querier", "compactor", "ruler", "storegateway"}
 
 // layers lists the source directories from the highest layer to the lowest. A package may import
 // only from its own directory tree and from lower layers.

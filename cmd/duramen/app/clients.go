@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"github.com/duramendb/duramen/chunkstore/reader"
-	"github.com/duramendb/duramen/chunkstore/storegateway"
 	"github.com/duramendb/duramen/distributor/replication"
 	"github.com/duramendb/duramen/ingester/rpc"
 	"github.com/duramendb/duramen/internal/grpcpool"
@@ -15,6 +14,7 @@ import (
 	"github.com/duramendb/duramen/querier/fanout"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/ring/locallimits"
+	"github.com/duramendb/duramen/storegateway"
 )
 
 // buildReplicator builds the replicator, through which a distributor in a cluster writes to the
