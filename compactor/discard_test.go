@@ -12,8 +12,8 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/block"
 	"github.com/duramendb/duramen/chunkstore/manifest"
-	"github.com/duramendb/duramen/chunkstore/manifest/reconcile"
 	"github.com/duramendb/duramen/compactor/merge"
+	"github.com/duramendb/duramen/compactor/reconcile"
 )
 
 func TestRebuildIgnoresWithdrawnRewrite(t *testing.T) {

@@ -12,7 +12,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/block"
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/manifest"
-	"github.com/duramendb/duramen/chunkstore/manifest/reconcile"
+	"github.com/duramendb/duramen/compactor/reconcile"
 	"github.com/duramendb/duramen/test/faketime"
 )
 

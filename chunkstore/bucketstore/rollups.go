@@ -11,7 +11,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
 
-	"github.com/duramendb/duramen/chunkstore/seriesindex/indexbuild"
+	"github.com/duramendb/duramen/chunkstore/indexbuild"
 )
 
 // Manifests records what queries find out about the objects in the bucket. manifest.Owner implements it.

@@ -15,8 +15,8 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/cache"
+	"github.com/duramendb/duramen/chunkstore/indexbuild"
 	"github.com/duramendb/duramen/chunkstore/reader"
-	"github.com/duramendb/duramen/chunkstore/seriesindex/indexbuild"
 	"github.com/duramendb/duramen/internal/memory"
 )
 

@@ -12,8 +12,8 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/manifest"
-	"github.com/duramendb/duramen/chunkstore/manifest/reconcile"
 	"github.com/duramendb/duramen/compactor"
+	"github.com/duramendb/duramen/compactor/reconcile"
 	"github.com/duramendb/duramen/test/blockgen"
 	"github.com/duramendb/duramen/test/countbucket"
 	"github.com/duramendb/duramen/test/faketime"

@@ -7,9 +7,9 @@ import (
 	"fmt"
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
-	"github.com/duramendb/duramen/chunkstore/manifest/reconcile"
 	"github.com/duramendb/duramen/cmd/duramenctl/cli"
 	"github.com/duramendb/duramen/cmd/duramenctl/target"
+	"github.com/duramendb/duramen/compactor/reconcile"
 )
 
 func rebuildCommand() cli.Command {
