@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/duramendb/duramen/distributor/ownmetrics"
+	"github.com/duramendb/duramen/admin/selfmonitoring"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/health"
 	"github.com/duramendb/duramen/ring"
@@ -303,7 +303,7 @@ func (c *ClusterHealth) addFiringAlerts(names []string) {
 	if len(names) == 0 {
 		return
 	}
-	c.Reasons = append(c.Reasons, "firing alerts of the tenant "+ownmetrics.Tenant+": "+strings.Join(names, ", "))
+	c.Reasons = append(c.Reasons, "firing alerts of the tenant "+selfmonitoring.Tenant+": "+strings.Join(names, ", "))
 	if c.Level == ring.LevelOK {
 		c.Level = ring.LevelWarn
 		c.Summary = "Needs attention: self-monitoring alerts are firing. " + c.Summary

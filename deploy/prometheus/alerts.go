@@ -19,7 +19,7 @@ var alerts []byte
 var usageAlerts []byte
 
 // SelfMonitoringAlerts returns the alerting rules that a single node evaluates on its
-// self-monitoring metrics (see package distributor/ownmetrics). It omits DuramenDown, because a
+// self-monitoring metrics (see package admin/selfmonitoring). It omits DuramenDown, because a
 // process that is down cannot raise an alert.
 func SelfMonitoringAlerts() ([]rulefmt.RuleGroup, error) {
 	groups, err := parse(alerts)

@@ -22,6 +22,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/duramendb/duramen/admin"
+	"github.com/duramendb/duramen/admin/selfmonitoring"
 	"github.com/duramendb/duramen/chunkstore/bucket/backend"
 	"github.com/duramendb/duramen/chunkstore/bucket/identity"
 	"github.com/duramendb/duramen/chunkstore/bucketstore"
@@ -31,7 +32,6 @@ import (
 	"github.com/duramendb/duramen/compactor"
 	"github.com/duramendb/duramen/compactor/reconcile"
 	"github.com/duramendb/duramen/distributor"
-	"github.com/duramendb/duramen/distributor/ownmetrics"
 	"github.com/duramendb/duramen/distributor/pushgateway"
 	"github.com/duramendb/duramen/distributor/replication"
 	"github.com/duramendb/duramen/ingester"
@@ -106,7 +106,7 @@ type App struct {
 	ruler              *ruler.Ruler
 	rulerCluster       *rulercluster.Cluster
 	pushgateway        *pushgateway.Gateway
-	recentMetrics      *ownmetrics.Recent
+	recentMetrics      *selfmonitoring.Recent
 	reconciler         *reconcile.Reconciler
 	storeGatewayClient *storegateway.Client
 	storeGatewayServer *storegateway.Server

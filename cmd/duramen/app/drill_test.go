@@ -19,7 +19,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
 
-	"github.com/duramendb/duramen/distributor/ownmetrics"
+	"github.com/duramendb/duramen/admin/selfmonitoring"
 	"github.com/duramendb/duramen/internal/fsutil"
 	"github.com/duramendb/duramen/internal/health"
 	"github.com/duramendb/duramen/internal/service"
@@ -316,7 +316,7 @@ func (d *drill) recovered() error {
 
 // firingAlerts returns the names of the built-in alerts that the API shows as firing.
 func (d *drill) firingAlerts() (names []string) {
-	res := d.do(http.MethodGet, "/prometheus/api/v1/alerts", nil, tenant.HeaderName, ownmetrics.Tenant)
+	res := d.do(http.MethodGet, "/prometheus/api/v1/alerts", nil, tenant.HeaderName, selfmonitoring.Tenant)
 	require.Equal(d.t, http.StatusOK, res.status, res.body)
 	var response struct {
 		Data struct {

@@ -14,8 +14,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/admin"
+	"github.com/duramendb/duramen/admin/selfmonitoring"
 	alerts "github.com/duramendb/duramen/deploy/prometheus"
-	"github.com/duramendb/duramen/distributor/ownmetrics"
 	"github.com/duramendb/duramen/internal/health"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/test/poll"
@@ -73,7 +73,7 @@ func checkErrors(checks []health.Result) string {
 // externalMonitor evaluates the bundled alerts with Prometheus' rule code, over the metrics of one node.
 type externalMonitor struct {
 	node    *node
-	samples *ownmetrics.Recent
+	samples *selfmonitoring.Recent
 	rules   []*rules.AlertingRule
 	now     time.Time
 }
@@ -82,7 +82,7 @@ func newExternalMonitor(t *testing.T, n *node) *externalMonitor {
 	groups, err := alerts.SelfMonitoringAlerts()
 	require.NoError(t, err)
 	m := &externalMonitor{node: n, now: time.Now()}
-	m.samples, err = ownmetrics.NewRecent(groups)
+	m.samples, err = selfmonitoring.NewRecent(groups)
 	require.NoError(t, err)
 	for _, group := range groups {
 		for _, r := range group.Rules {

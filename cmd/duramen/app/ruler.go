@@ -8,7 +8,7 @@ import (
 	"github.com/prometheus/prometheus/promql"
 	"github.com/prometheus/prometheus/storage"
 
-	"github.com/duramendb/duramen/distributor/ownmetrics"
+	"github.com/duramendb/duramen/admin/selfmonitoring"
 	"github.com/duramendb/duramen/distributor/pushgateway"
 	"github.com/duramendb/duramen/distributor/ruleresults"
 	"github.com/duramendb/duramen/internal/service"
@@ -22,7 +22,7 @@ import (
 func buildRuler(a *App) (_ *service.Service, err error) {
 	opts := ruler.Options{
 		Dir:                  filepath.Join(a.dataDir.Path(), "ruler"),
-		SelfMonitoringTenant: ownmetrics.Tenant,
+		SelfMonitoringTenant: selfmonitoring.Tenant,
 		Parser:               a.querier.Parser(),
 		ExternalURL:          a.notifier.ExternalURL,
 	}
@@ -30,7 +30,7 @@ func buildRuler(a *App) (_ *service.Service, err error) {
 		Querier:    a.querier,
 		Writer:     ruleresults.New(a.distributor),
 		recent:     a.recentMetrics,
-		ownCommits: ownmetrics.NewCommitGate(),
+		ownCommits: selfmonitoring.NewCommitGate(),
 	}
 	a.onClose(func() error {
 		store.ownCommits.Wait()
@@ -59,8 +59,8 @@ type rulerStore struct {
 	*querier.Querier
 	*ruleresults.Writer
 
-	recent     *ownmetrics.Recent // nil without self-monitoring
-	ownCommits *ownmetrics.CommitGate
+	recent     *selfmonitoring.Recent // nil without self-monitoring
+	ownCommits *selfmonitoring.CommitGate
 }
 
 // QueryRule implements ruler.Store. It evaluates a rule expression at the given time. The built-in
@@ -69,7 +69,7 @@ type rulerStore struct {
 func (s rulerStore) QueryRule(
 	ctx context.Context, tenantID string, sources []string, expr string, at time.Time,
 ) (promql.Vector, []string, error) {
-	if s.recent != nil && tenantID == ownmetrics.Tenant && len(sources) == 0 && s.recent.Covers(expr, at) {
+	if s.recent != nil && tenantID == selfmonitoring.Tenant && len(sources) == 0 && s.recent.Covers(expr, at) {
 		result, err := s.recent.Query(ctx, expr, at)
 		return result, nil, err
 	}
@@ -82,7 +82,7 @@ func (s rulerStore) QueryRule(
 // self-monitoring tenant, the storage is wrapped so that a stalled write does not block the
 // evaluation of the built-in alerts.
 func (s rulerStore) Appendable(tenantID string) storage.Appendable {
-	if s.recent != nil && tenantID == ownmetrics.Tenant {
+	if s.recent != nil && tenantID == selfmonitoring.Tenant {
 		return s.ownCommits.Wrap(s.Writer.Appendable(tenantID))
 	}
 	return s.Writer.Appendable(tenantID)

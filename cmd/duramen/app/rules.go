@@ -9,7 +9,7 @@ import (
 
 	v1 "github.com/prometheus/prometheus/web/api/v1"
 
-	"github.com/duramendb/duramen/distributor/ownmetrics"
+	"github.com/duramendb/duramen/admin/selfmonitoring"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/ruler/notify"
 	"github.com/duramendb/duramen/ruler/rulercluster"
@@ -54,7 +54,7 @@ func buildRules(a *App) (*service.Service, error) {
 		if err != nil {
 			return nil, err
 		}
-		sources = append(sources, rulestore.NewStatic(ownmetrics.Tenant, "duramen", groups))
+		sources = append(sources, rulestore.NewStatic(selfmonitoring.Tenant, "duramen", groups))
 	}
 
 	a.rules = rulestore.Join(sources...)

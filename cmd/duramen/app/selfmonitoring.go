@@ -10,10 +10,10 @@ import (
 	"github.com/prometheus/prometheus/model/rulefmt"
 	"github.com/prometheus/prometheus/rules"
 
+	"github.com/duramendb/duramen/admin/selfmonitoring"
 	"github.com/duramendb/duramen/admin/usage"
 	"github.com/duramendb/duramen/admin/usageseries"
 	alerts "github.com/duramendb/duramen/deploy/prometheus"
-	"github.com/duramendb/duramen/distributor/ownmetrics"
 	"github.com/duramendb/duramen/distributor/ruleresults"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/ring"
@@ -42,7 +42,7 @@ func (c *Config) selfMonitoring() bool {
 }
 
 func buildSelfMonitoring(a *App) (*service.Service, error) {
-	return ownmetrics.New(a.reg, a.distributor, a.instanceLabel, a.logger("own metrics"), a.reg), nil
+	return selfmonitoring.New(a.reg, a.distributor, a.instanceLabel, a.logger("own metrics"), a.reg), nil
 }
 
 // builtInAlerts returns the rule groups of the system tenant.
@@ -85,7 +85,7 @@ func buildRecentMetrics(a *App) (*service.Service, error) {
 	if err != nil {
 		return nil, err
 	}
-	if a.recentMetrics, err = ownmetrics.NewRecent(groups); err != nil {
+	if a.recentMetrics, err = selfmonitoring.NewRecent(groups); err != nil {
 		return nil, err
 	}
 	return a.recentMetrics.Service(a.reg, a.healthMetrics, a.instanceLabel, a.logger("own metrics")), nil
@@ -97,7 +97,7 @@ func (a *App) firingBuiltInAlerts() (names []string) {
 	if a.ruler == nil || !a.cfg.selfMonitoring() {
 		return nil
 	}
-	for _, group := range a.ruler.Groups(ownmetrics.Tenant) {
+	for _, group := range a.ruler.Groups(selfmonitoring.Tenant) {
 		for _, rule := range group.Rules {
 			for _, alert := range rule.Alerts {
 				if a.recentMetrics.Covers(rule.Query, time.Now()) && alert.State == rules.StateFiring.String() {

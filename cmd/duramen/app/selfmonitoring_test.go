@@ -9,7 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/distributor/ownmetrics"
+	"github.com/duramendb/duramen/admin/selfmonitoring"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/poll"
 )
@@ -19,7 +19,7 @@ import (
 func TestSelfMonitoring(t *testing.T) {
 	dir := t.TempDir()
 	get := func(n *node, path string, response any) {
-		res := n.do("GET", "/prometheus/api/v1/"+path, nil, tenant.HeaderName, ownmetrics.Tenant)
+		res := n.do("GET", "/prometheus/api/v1/"+path, nil, tenant.HeaderName, selfmonitoring.Tenant)
 		require.Equal(t, http.StatusOK, res.status, res.body)
 		require.NoError(t, json.Unmarshal([]byte(res.body), response))
 	}

@@ -1,4 +1,4 @@
-package ownmetrics
+package selfmonitoring
 
 import (
 	"maps"
