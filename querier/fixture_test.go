@@ -14,7 +14,7 @@ import (
 
 	"github.com/duramendb/duramen/querier/api"
 	"github.com/duramendb/duramen/querier/engine"
-	"github.com/duramendb/duramen/querier/tiered"
+	"github.com/duramendb/duramen/querier/storage/tiered"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/querytest"
 )

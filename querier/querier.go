@@ -23,7 +23,7 @@ import (
 	"github.com/duramendb/duramen/internal/wallclock"
 	"github.com/duramendb/duramen/querier/api"
 	"github.com/duramendb/duramen/querier/engine"
-	"github.com/duramendb/duramen/querier/tiered"
+	"github.com/duramendb/duramen/querier/storage/tiered"
 )
 
 // Config holds the settings that an operator can change. The engine and the API share it.

@@ -20,7 +20,7 @@ func TestEverySpanIsDocumented(t *testing.T) {
 	var inCode []string
 	for _, dir := range []string{
 		"distributor", "distributor/replication", "ingester", "ingester/rpc", "ingester/shipper", "ingester/wal",
-		"querier/api", "querier/engine", "querier/tiered", "chunkstore/bucket", "storegateway",
+		"querier/api", "querier/engine", "querier/storage/tiered", "chunkstore/bucket", "storegateway",
 	} {
 		files, err := filepath.Glob(filepath.Join(root, dir, "*.go"))
 		require.NoError(t, err)

@@ -38,7 +38,7 @@ import (
 	"github.com/duramendb/duramen/internal/readcost"
 	"github.com/duramendb/duramen/internal/tracing"
 	"github.com/duramendb/duramen/querier/engine"
-	"github.com/duramendb/duramen/querier/tiered"
+	"github.com/duramendb/duramen/querier/storage/tiered"
 	"github.com/duramendb/duramen/tenant"
 )
 

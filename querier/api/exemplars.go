@@ -9,7 +9,7 @@ import (
 	"github.com/prometheus/prometheus/storage"
 	"github.com/prometheus/prometheus/tsdb/tombstones"
 
-	"github.com/duramendb/duramen/querier/scoped"
+	"github.com/duramendb/duramen/querier/storage/scoped"
 	"github.com/duramendb/duramen/tenant"
 )
 

@@ -23,7 +23,7 @@ import (
 	"github.com/duramendb/duramen/internal/incomplete"
 	"github.com/duramendb/duramen/internal/readcost"
 	"github.com/duramendb/duramen/querier/engine"
-	"github.com/duramendb/duramen/querier/tiered"
+	"github.com/duramendb/duramen/querier/storage/tiered"
 	"github.com/duramendb/duramen/tenant"
 )
 

@@ -16,9 +16,9 @@ import (
 	"github.com/duramendb/duramen/internal/admission"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/readcost"
-	"github.com/duramendb/duramen/querier/array"
-	"github.com/duramendb/duramen/querier/leaf"
-	"github.com/duramendb/duramen/querier/node"
+	"github.com/duramendb/duramen/querier/eval"
+	"github.com/duramendb/duramen/querier/eval/array"
+	"github.com/duramendb/duramen/querier/eval/leaf"
 )
 
 // evaluateArrays executes the statement s of the query. It evaluates as much as possible over arrays,
@@ -35,7 +35,7 @@ func (r *retryingQuery) evaluateArrays(ctx context.Context, s *parser.EvalStmt, 
 	arena := array.NewArena(&e.pool, &querier.use)
 	defer arena.Release()
 
-	plan := node.NewPlan(s, e.res.SubqueryStep)
+	plan := eval.NewPlan(s, e.res.SubqueryStep)
 	plan.OrderSensitive, running.plan, running.querier = running.orderSensitive, plan, querier
 	plan.MaxPadding = r.state.slot.lane.memoryClasses.large / 4
 	source := querier.withSplitting(querier.arraySource(ctx, arena), r.String(), s)
@@ -50,7 +50,7 @@ func (r *retryingQuery) evaluateArrays(ctx context.Context, s *parser.EvalStmt, 
 	}
 	r.Stats().Samples.UpdatePeak(plan.PeakSamples)
 	if r.parts = plan.Parts; matrix == nil {
-		r.useArrays = slices.ContainsFunc(plan.Parts, node.Part.OverArrays)
+		r.useArrays = slices.ContainsFunc(plan.Parts, eval.Part.OverArrays)
 		result := r.Query.Exec(ctx)
 		result.Err = r.asMemoryFallback(result.Err)
 		return result
@@ -58,7 +58,7 @@ func (r *retryingQuery) evaluateArrays(ctx context.Context, s *parser.EvalStmt, 
 
 	floats, samples := matrix.Count()
 	if samples > sampleLimit(r.state.slot.memoryLimit(), e.cfg.MaxSamples) {
-		return &promql.Result{Err: node.ErrTooManySamples}
+		return &promql.Result{Err: eval.ErrTooManySamples}
 	}
 	if s.Interval == 0 {
 		return &promql.Result{Value: matrix.InstantResult(), Warnings: matrix.Warnings}
@@ -87,7 +87,7 @@ func asEngineError(err error) error {
 	switch err {
 	case context.DeadlineExceeded:
 		return promql.ErrQueryTimeout("expression evaluation")
-	case node.ErrTooManySamples:
+	case eval.ErrTooManySamples:
 		return err
 	}
 	return fmt.Errorf("%s%w", readErrorPrefix, err)
@@ -141,7 +141,7 @@ func (q *Querier) arraySource(ctx context.Context, arena *array.Arena) leaf.Sour
 // withoutArrays makes the Prometheus engine evaluate the whole query, and records the reason.
 func (r *retryingQuery) withoutArrays(reason string) {
 	r.useArrays = false
-	r.parts = []node.Part{{Position: posrange.PositionRange{End: posrange.Pos(len(r.String()))}, Reason: reason}}
+	r.parts = []eval.Part{{Position: posrange.PositionRange{End: posrange.Pos(len(r.String()))}, Reason: reason}}
 }
 
 // recordParts reports how the query was evaluated, in a metric and to Query.Evaluation.
@@ -153,14 +153,14 @@ func (r *retryingQuery) recordParts() {
 
 // summarizeParts returns the share of a query that was evaluated over arrays, which is "all", "part"
 // or "none". Unless it is "all", summarizeParts also returns the first reason.
-func summarizeParts(parts []node.Part) (share, reason string) {
-	first := slices.IndexFunc(parts, func(p node.Part) bool { return !p.OverArrays() })
+func summarizeParts(parts []eval.Part) (share, reason string) {
+	first := slices.IndexFunc(parts, func(p eval.Part) bool { return !p.OverArrays() })
 	switch {
 	case len(parts) == 0:
 		return "none", "constant"
 	case first < 0:
 		return "all", ""
-	case slices.ContainsFunc(parts, node.Part.OverArrays):
+	case slices.ContainsFunc(parts, eval.Part.OverArrays):
 		return "part", parts[first].Reason
 	}
 	return "none", parts[first].Reason

@@ -3,7 +3,7 @@ package engine
 import (
 	"errors"
 
-	"github.com/duramendb/duramen/querier/tiered"
+	"github.com/duramendb/duramen/querier/storage/tiered"
 )
 
 // attempt is the state of one execution of a query.

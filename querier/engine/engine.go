@@ -7,7 +7,7 @@
 // A slot is the capacity to run one query, and determines its memory limit. A lane is a separate set
 // of slots. API queries, rule queries and the pieces of each (see package split) have their own lanes.
 //
-// Package tiered provides the samples, package node evaluates expressions over arrays, and package
+// Package tiered provides the samples, package eval evaluates expressions over arrays, and package
 // api serves HTTP.
 package engine
 
@@ -28,12 +28,12 @@ import (
 	"github.com/duramendb/duramen/internal/admission"
 	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/querier/activity"
-	"github.com/duramendb/duramen/querier/array"
-	"github.com/duramendb/duramen/querier/leaf"
+	"github.com/duramendb/duramen/querier/eval/array"
+	"github.com/duramendb/duramen/querier/eval/leaf"
 	"github.com/duramendb/duramen/querier/metricusage"
 	"github.com/duramendb/duramen/querier/resultcache"
 	"github.com/duramendb/duramen/querier/split"
-	"github.com/duramendb/duramen/querier/tiered"
+	"github.com/duramendb/duramen/querier/storage/tiered"
 	"github.com/duramendb/duramen/tenant"
 )
 

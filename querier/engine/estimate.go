@@ -10,7 +10,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/reader"
 	"github.com/duramendb/duramen/chunkstore/rollup"
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/querier/node"
+	"github.com/duramendb/duramen/querier/eval"
 )
 
 // estimateTimeout limits the time to estimate how much data a query would read. The estimate may
@@ -56,7 +56,7 @@ func (e *Engine) EstimateReads(
 		return all, err
 	}
 
-	plan := node.NewPlan(statement, e.res.SubqueryStep)
+	plan := eval.NewPlan(statement, e.res.SubqueryStep)
 	parser.Inspect(statement.Expr, func(n parser.Node, _ []parser.Node) error {
 		if selector, ok := n.(*parser.VectorSelector); ok && err == nil {
 			var windows *rollup.Windows

@@ -13,7 +13,7 @@ import (
 	"github.com/prometheus/prometheus/promql/parser"
 
 	"github.com/duramendb/duramen/internal/memory"
-	"github.com/duramendb/duramen/querier/node"
+	"github.com/duramendb/duramen/querier/eval"
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -42,7 +42,7 @@ type memoryGuard struct {
 // evaluation is one execution of a query.
 type evaluation struct {
 	// plan and querier are nil if the Prometheus engine evaluates the query alone.
-	plan    *node.Plan
+	plan    *eval.Plan
 	querier *Querier
 	// orderSensitive holds the aggregations that prevent caching unless the plan checks them.
 	orderSensitive map[*parser.AggregateExpr]bool

@@ -11,11 +11,11 @@ import (
 	"github.com/duramendb/duramen/internal/admission"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/readcost"
-	"github.com/duramendb/duramen/querier/array"
-	"github.com/duramendb/duramen/querier/leaf"
-	"github.com/duramendb/duramen/querier/node"
+	"github.com/duramendb/duramen/querier/eval"
+	"github.com/duramendb/duramen/querier/eval/array"
+	"github.com/duramendb/duramen/querier/eval/leaf"
 	"github.com/duramendb/duramen/querier/split"
-	"github.com/duramendb/duramen/querier/tiered"
+	"github.com/duramendb/duramen/querier/storage/tiered"
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -113,7 +113,7 @@ func (q *Query) findLeaf(ctx context.Context, r *split.Request) (_ *leaf.Leaf, e
 	defer query.Close()
 
 	if s, ok := query.Statement().(*parser.EvalStmt); ok {
-		if l := node.NewPlan(s, r.SubqueryStep).Leaf(r.Leaf); l != nil {
+		if l := eval.NewPlan(s, r.SubqueryStep).Leaf(r.Leaf); l != nil {
 			return l, nil
 		}
 	}

@@ -11,7 +11,7 @@ import (
 
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/tracing"
-	"github.com/duramendb/duramen/querier/node"
+	"github.com/duramendb/duramen/querier/eval"
 	"github.com/duramendb/duramen/querier/resultcache"
 	"github.com/duramendb/duramen/tenant"
 )
@@ -95,9 +95,9 @@ type retryingQuery struct {
 	promql.Query
 	state     *Query
 	prepare   prepareFunc
-	useArrays bool // true if package node may evaluate the query or parts of it
+	useArrays bool // true if package eval may evaluate the query or parts of it
 
-	parts         []node.Part // how the latest attempt was evaluated
+	parts         []eval.Part // how the latest attempt was evaluated
 	releaseResult func()      // frees a result that did not pass through the Prometheus engine; may be nil
 }
 

@@ -11,8 +11,8 @@ import (
 	"github.com/duramendb/duramen/chunkstore/rollup"
 	"github.com/duramendb/duramen/internal/readcost"
 	"github.com/duramendb/duramen/querier/resultcache"
-	"github.com/duramendb/duramen/querier/scoped"
-	"github.com/duramendb/duramen/querier/tiered"
+	"github.com/duramendb/duramen/querier/storage/scoped"
+	"github.com/duramendb/duramen/querier/storage/tiered"
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -36,7 +36,7 @@ type tierReader interface {
 
 // Querier is the storage.Querier for one query. It reads from ingesters and blocks through a
 // tiered.Querier. It adds retries and limits on series and memory. It also serves the placeholder
-// selectors of package node.
+// selectors of package eval.
 type Querier struct {
 	query      *Query
 	scope      tenant.Scope // set by the first read

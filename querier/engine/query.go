@@ -8,9 +8,9 @@ import (
 
 	"github.com/prometheus/prometheus/util/annotations"
 
+	"github.com/duramendb/duramen/querier/eval"
 	"github.com/duramendb/duramen/querier/metricusage"
-	"github.com/duramendb/duramen/querier/node"
-	"github.com/duramendb/duramen/querier/tiered"
+	"github.com/duramendb/duramen/querier/storage/tiered"
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -18,7 +18,7 @@ import (
 type Options struct {
 	// EngineStats requests the statistics of the Prometheus engine. They are correct only if that
 	// engine evaluates the whole query, so this option disables the evaluation over arrays
-	// (package node) and the result cache.
+	// (package eval) and the result cache.
 	EngineStats bool
 	// NoCache bypasses the result cache.
 	NoCache bool
@@ -57,7 +57,7 @@ type Query struct {
 
 	// text and parts describe the latest successful evaluation.
 	text  string
-	parts []node.Part
+	parts []eval.Part
 
 	// restarts is the count with which each call of Retry starts. reached is the highest count of all calls.
 	restarts, reached tiered.Restarts

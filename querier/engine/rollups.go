@@ -6,7 +6,7 @@ import (
 	"github.com/prometheus/prometheus/promql/parser"
 
 	"github.com/duramendb/duramen/chunkstore/rollup"
-	"github.com/duramendb/duramen/querier/tiered"
+	"github.com/duramendb/duramen/querier/storage/tiered"
 )
 
 // recordDays reports how selectors read the bucket, in a metric and to Query.DaysRead.

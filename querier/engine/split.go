@@ -12,10 +12,10 @@ import (
 
 	"github.com/duramendb/duramen/internal/incomplete"
 	"github.com/duramendb/duramen/internal/readcost"
-	"github.com/duramendb/duramen/querier/array"
-	"github.com/duramendb/duramen/querier/leaf"
+	"github.com/duramendb/duramen/querier/eval/array"
+	"github.com/duramendb/duramen/querier/eval/leaf"
 	"github.com/duramendb/duramen/querier/split"
-	"github.com/duramendb/duramen/querier/tiered"
+	"github.com/duramendb/duramen/querier/storage/tiered"
 )
 
 // withSplitting returns a source that evaluates the large leaves of the statement s in pieces.

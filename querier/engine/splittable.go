@@ -15,7 +15,7 @@ var orderSensitiveAggregations = []parser.ItemType{
 	parser.SUM, parser.AVG, parser.STDDEV, parser.STDVAR, parser.TOPK, parser.BOTTOMK, parser.LIMITK,
 }
 
-// checkedAggregations are the order-sensitive aggregations for which package node can check during
+// checkedAggregations are the order-sensitive aggregations for which package eval can check during
 // the evaluation that the order made no difference.
 var checkedAggregations = []parser.ItemType{parser.SUM, parser.TOPK, parser.BOTTOMK}
 

@@ -13,7 +13,7 @@ import (
 	"github.com/prometheus/prometheus/util/annotations"
 
 	"github.com/duramendb/duramen/querier/metricusage"
-	"github.com/duramendb/duramen/querier/scoped"
+	"github.com/duramendb/duramen/querier/storage/scoped"
 	"github.com/duramendb/duramen/tenant"
 )
 

@@ -13,7 +13,7 @@ import (
 
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/grpcpool"
-	"github.com/duramendb/duramen/querier/leaf"
+	"github.com/duramendb/duramen/querier/eval/leaf"
 	"github.com/duramendb/duramen/ring"
 )
 

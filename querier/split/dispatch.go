@@ -10,9 +10,9 @@ import (
 
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/readcost"
-	"github.com/duramendb/duramen/querier/leaf"
-	"github.com/duramendb/duramen/querier/scoped"
-	"github.com/duramendb/duramen/querier/tiered"
+	"github.com/duramendb/duramen/querier/eval/leaf"
+	"github.com/duramendb/duramen/querier/storage/scoped"
+	"github.com/duramendb/duramen/querier/storage/tiered"
 )
 
 // maxRunning limits the pieces of a query that have been started but not joined. Each piece holds a read slot

@@ -6,7 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/duramendb/duramen/querier/leaf"
+	"github.com/duramendb/duramen/querier/eval/leaf"
 	"github.com/duramendb/duramen/tenant"
 )
 

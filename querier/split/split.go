@@ -22,9 +22,9 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/reader"
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/querier/array"
-	"github.com/duramendb/duramen/querier/leaf"
-	"github.com/duramendb/duramen/querier/tiered"
+	"github.com/duramendb/duramen/querier/eval/array"
+	"github.com/duramendb/duramen/querier/eval/leaf"
+	"github.com/duramendb/duramen/querier/storage/tiered"
 	"github.com/duramendb/duramen/tenant"
 )
 

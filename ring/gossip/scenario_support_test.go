@@ -20,7 +20,7 @@ import (
 	"github.com/duramendb/duramen/distributor/replication"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
-	"github.com/duramendb/duramen/querier/fanout"
+	"github.com/duramendb/duramen/querier/storage/fanout"
 	"github.com/duramendb/duramen/ring"
 )
 

@@ -90,7 +90,7 @@ var repeatableSuites = []suite{
 		commands: []string{
 			"TEST_ROUNDS=250 " + goTestQuiet + "./chunkstore/oracle ./compactor/oracle ./compactor/plan " +
 				"./compactor/merge ./distributor/replication ./distributor/hapair",
-			"TEST_ROUNDS=50 " + goTest + "-run MatchPrometheus ./querier/node",
+			"TEST_ROUNDS=50 " + goTest + "-run MatchPrometheus ./querier/eval",
 		},
 	},
 	{

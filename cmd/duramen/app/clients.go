@@ -11,7 +11,7 @@ import (
 	"github.com/duramendb/duramen/internal/httpserver"
 	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/internal/service"
-	"github.com/duramendb/duramen/querier/fanout"
+	"github.com/duramendb/duramen/querier/storage/fanout"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/ring/locallimits"
 	"github.com/duramendb/duramen/storegateway"

@@ -34,7 +34,7 @@ import (
 	"github.com/duramendb/duramen/querier/api"
 	"github.com/duramendb/duramen/querier/metricusage"
 	"github.com/duramendb/duramen/querier/split"
-	"github.com/duramendb/duramen/querier/tiered"
+	"github.com/duramendb/duramen/querier/storage/tiered"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/ring/locallimits"
 	"github.com/duramendb/duramen/ruler/rulercluster"

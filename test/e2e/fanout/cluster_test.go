@@ -27,7 +27,7 @@ import (
 	"github.com/duramendb/duramen/internal/grpcpool"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/rpcframe"
-	"github.com/duramendb/duramen/querier/fanout"
+	"github.com/duramendb/duramen/querier/storage/fanout"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/tenant"
 )

@@ -20,7 +20,7 @@ import (
 
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
-	"github.com/duramendb/duramen/querier/tiered"
+	"github.com/duramendb/duramen/querier/storage/tiered"
 	"github.com/duramendb/duramen/test/poll"
 	"github.com/duramendb/duramen/test/samples"
 	"github.com/duramendb/duramen/test/testseed"

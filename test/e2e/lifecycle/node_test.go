@@ -25,7 +25,7 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/querier"
-	"github.com/duramendb/duramen/querier/tiered"
+	"github.com/duramendb/duramen/querier/storage/tiered"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/poll"
 )

@@ -1,0 +1,83 @@
+package leaf
+
+import (
+	"context"
+	"math"
+	"sync/atomic"
+	"testing"
+
+	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/storage"
+	"github.com/prometheus/prometheus/tsdb/chunks"
+	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/internal/samplemerge"
+	"github.com/duramendb/duramen/querier/eval/array"
+)
+
+// Evaluating a single series can take hours, so cancellation must also be checked within a series.
+func TestCancellationInterruptsLongWindows(t *testing.T) {
+	for _, function := range []string{"sum_over_time(x[15h])", "stddev_over_time(x[15h])"} {
+		set := &sameSet{count: 1, chunks: []chunks.Meta{chunkOf(t, begin, 5000, nil)}}
+		l := onlyLeaf(t, testQuery{text: function, start: begin + 15*hour, end: begin + 20*hour, step: scrape})
+		ctx, cancel := context.WithCancel(t.Context())
+		require.ErrorIs(t, set.evaluate(ctx, l, cancel), context.Canceled, function)
+	}
+}
+
+// cancelAfter is a context that is canceled from the second time that its cause is requested.
+type cancelAfter struct {
+	context.Context //nolint:containedctx // The type is a context.
+	checks          int
+}
+
+func (c *cancelAfter) Err() error {
+	if c.checks++; c.checks > 1 {
+		return context.Canceled
+	}
+	return nil
+}
+
+// After the last chunk, each step of rate still visits all counter resets in its window.
+func TestCancellationInterruptsRateWithManyResets(t *testing.T) {
+	l := onlyLeaf(t, testQuery{text: "rate(x[1d])", start: begin + 22*hour, end: begin + 22*hour + 5000, step: 1})
+	b := &batch{
+		spans: []array.Span{{End: l.grid.Steps()}},
+		runs:  []samplemerge.Run{{Meta: chunkOf(t, begin, 5000, nil)}}, ends: []int{1},
+		labels: []labels.Labels{labels.EmptyLabels()}, rows: make([]float64, l.grid.Steps()),
+	}
+	newEvaluator(&cancelAfter{Context: context.Background()}, l, math.MinInt64).evaluate(b)
+	require.ErrorIs(t, b.err, context.Canceled)
+}
+
+// panicking is a series set that panics after its second series.
+type panicking struct {
+	storage.ChunkSeriesSet
+	n      int
+	before func()
+}
+
+func (s *panicking) Next() bool {
+	if s.n++; s.n > 2 {
+		s.before()
+		panic("a fault in a source")
+	}
+	return s.ChunkSeriesSet.Next()
+}
+
+// The caller recovers from a panic and closes the querier, which may unmap its chunks. No worker may
+// still be reading them by then.
+func TestWorkersFinishBeforePanicPropagates(t *testing.T) {
+	l := onlyLeaf(t, testQuery{text: "sum_over_time(x[1h])", start: begin + hour, end: begin + hour + 40_000, step: 1})
+	reading, panics := atomic.Int64{}, make(chan struct{})
+	source := sourceOf(&panicking{
+		ChunkSeriesSet: &sameSet{count: 3, chunks: []chunks.Meta{chunkOf(t, begin, 5000, nil)}},
+		before:         func() { reading.Store(2); close(panics) },
+	}, nil)
+	source.AcquireCPU = func(context.Context) (func(), error) {
+		<-panics
+		return func() { reading.Add(-1) }, nil
+	}
+	require.Panics(t, func() { _, _ = l.Evaluate(t.Context(), source) })
+	require.Zero(t, reading.Load())
+}

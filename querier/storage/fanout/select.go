@@ -1,0 +1,351 @@
+package fanout
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+
+	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/storage"
+	"github.com/prometheus/prometheus/util/annotations"
+
+	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/internal/samplemerge"
+	"github.com/duramendb/duramen/querier/storage/tiered"
+	"github.com/duramendb/duramen/ring"
+)
+
+// session is the storage.ChunkQuerier that reads from the ingesters for one query. All its results use
+// the same ring snapshot and the same version of the tenant's manifest. Each call picks a quorum of
+// zones anew, so another zone can take over if an ingester fails between calls. A session is not safe
+// for concurrent use.
+type session struct {
+	f          *Fanout
+	tenantID   string
+	caller     tiered.Caller
+	view       ingesterapi.PinnedManifest
+	mint, maxt int64
+	ring       *ring.Ring
+	digestsMu  sync.Mutex // abandoned calls can read digests while planLate replaces it
+	digests    []uint64   // digests of the rings whose members are all in ring
+	// shardSize stays the same if the limits change. Select must read every ingester whose write counts
+	// are in the plan, because the result cache assumes that the result includes these writes.
+	shardSize int
+	// zones are queried first. They are the zones that took part in planning. If the query sent no
+	// Plan calls, they are the zones that served the first request, and nil before that.
+	zones      []string
+	tailLoss   bool // planning had to accept zones that lost their last unsynced samples
+	unverified bool // planning had to skip unavailable ingesters; see gatherUnverified
+	// empty is true if a quorum of zones reported during planning that it has no samples for the
+	// query. All samples that were acknowledged before the query are then in the pinned blocks, so
+	// Select sends no requests. This is the normal case for a time range that ends before the cut.
+	empty bool
+
+	open        []*selection
+	closed      bool
+	uncacheable bool
+}
+
+// Cacheable implements tiered.StableQuerier. It reports whether the query's result may be cached.
+// That requires that no queried zone has lost samples, and that all of them reported their write
+// counters, from which the cache detects new samples.
+func (s *session) Cacheable() bool { return !s.uncacheable }
+
+// Zones implements tiered.StableQuerier.
+func (s *session) Zones() []string { return s.zones }
+
+// Close closes all series sets that Select returned, even if they have not been read. Their series
+// become invalid. Close is idempotent.
+func (s *session) Close() error {
+	s.closed = true
+	for _, sel := range s.open {
+		sel.close()
+	}
+	s.open = nil
+	return nil
+}
+
+func (s *session) LabelValues(
+	ctx context.Context, name string, hints *storage.LabelHints, matchers ...*labels.Matcher,
+) ([]string, annotations.Annotations, error) {
+	return s.list(ctx, "label values", func(ctx context.Context, m member) ([]string, ingesterapi.Coverage, error) {
+		return m.LabelValues(ctx, s.tenantID, s.view, s.mint, s.maxt, name, hints, matchers...)
+	})
+}
+
+func (s *session) LabelNames(
+	ctx context.Context, hints *storage.LabelHints, matchers ...*labels.Matcher,
+) ([]string, annotations.Annotations, error) {
+	return s.list(ctx, "label names", func(ctx context.Context, m member) ([]string, ingesterapi.Coverage, error) {
+		return m.LabelNames(ctx, s.tenantID, s.view, s.mint, s.maxt, hints, matchers...)
+	})
+}
+
+// list returns the sorted, distinct label names or label values from the ingesters in a quorum of
+// zones. If the query's hints set a limit, each ingester returns an arbitrary subset of that size,
+// as a Prometheus TSDB head does.
+func (s *session) list(
+	ctx context.Context, op string, call func(context.Context, member) ([]string, ingesterapi.Coverage, error),
+) ([]string, annotations.Annotations, error) {
+	got, err := gatherInSession(ctx,
+		s, request[[]string]{op: op, call: func(ctx context.Context, m member) ([]string, error) {
+			values, held, err := call(ctx, m)
+			if err == nil {
+				err = s.check(held)
+			}
+			return values, err
+		}})
+	if err != nil {
+		return nil, nil, err
+	}
+
+	all := slices.Concat(got.responses...)
+	slices.Sort(all)
+	return slices.Compact(all), got.warnings(s.mint), nil
+}
+
+// warnings returns the reasons why the responses may lack samples after mint.
+func (g gathered[T]) warnings(mint int64) annotations.Annotations {
+	all := tailLossWarnings(g.ring, g.zones, mint)
+	if g.unverified {
+		all.Add(errUnverified)
+	}
+	return all
+}
+
+// gatherInSession sends a request to a quorum of ingester zones, using the ring snapshot from the
+// start of the query. If too few zones respond, the error wraps tiered.ErrRetry. The caller must
+// then restart the query, which uses the current ring and waits for unavailable ingesters.
+//
+// If the query skipped the Plan calls and its first request finds no quorum, gatherInSession sends
+// them and repeats the request once, with the current ring. Some callers, such as a streamed remote
+// read, cannot restart. This also applies to a rejection at a read limit, because only the Plan calls
+// wait for a quorum. An error of these calls is returned unchanged.
+func gatherInSession[T any](ctx context.Context, s *session, q request[T]) (got gathered[T], err error) {
+	if s.closed {
+		return got, tiered.ErrClosed
+	}
+	q.tenantID, q.shardSize, q.caller, q.unverified = s.tenantID, s.shardSize, s.caller, s.unverified
+	q.absent = func(_ context.Context, _ ring.Member, held ingesterapi.Coverage) (none T, _ error) {
+		return none, s.check(held)
+	}
+	q.mint, q.preferred, q.tailLoss = s.mint, s.zones, s.tailLoss
+	q.unplanned = s.zones == nil
+	got, err = gather(ctx, s.f, s.ring, q)
+	if q.unplanned && errors.As(err, new(*quorumError)) {
+		if err := s.planLate(ctx); err != nil {
+			return got, err
+		}
+		q.preferred, q.tailLoss, q.unplanned = s.zones, s.tailLoss, false
+		q.unverified = s.unverified
+		got, err = gather(ctx, s.f, s.ring, q)
+	}
+	if q.unplanned {
+		s.zones = got.zones
+	}
+	if errors.As(err, new(*quorumError)) {
+		err = errkind.New(errkind.Of(err), "%w: %w", tiered.ErrRetry, err)
+	}
+	return got, err
+}
+
+// planLate sends the Plan calls that the session skipped, and adopts the resulting ring and zones.
+// The session must not have returned any data. It is unchanged after an error.
+func (s *session) planLate(ctx context.Context) error {
+	planned, coverage, err := s.f.open(ctx, tiered.ReplicaChoice{Caller: s.caller}, s.tenantID, s.view, s.mint, s.maxt)
+	if err != nil {
+		return err
+	}
+	// The coverage includes the floor of ingesters that have left the ring, which no response
+	// reports. Coverage.Departures is irrelevant, because an unplanned query reads no blocks.
+	if !coverage.Fits(s.view, s.mint) {
+		return errkind.New(errkind.Unavailable, "%w: ingesters may no longer have samples older than %s",
+			tiered.ErrRetry, formatTime(coverage.Floor))
+	}
+
+	s.digestsMu.Lock()
+	defer s.digestsMu.Unlock()
+	s.ring, s.digests = planned.ring, planned.digests
+	s.zones, s.tailLoss, s.unverified = planned.zones, planned.tailLoss, planned.unverified
+	return nil
+}
+
+// check returns an error if an ingester's response may lack samples that the query needs. This can
+// happen if, since the query started, the ingester has deleted local blocks or its view of the ring
+// has changed. The "held" argument describes the samples that the ingester still has.
+func (s *session) check(held ingesterapi.Coverage) error {
+	s.digestsMu.Lock()
+	defer s.digestsMu.Unlock()
+
+	// A changed view of the ring may mean that the ingester restarted from an older copy of its
+	// disk.
+	if !slices.Contains(s.digests, held.RingDigest) {
+		return errkind.New(errkind.Unavailable,
+			"the ingester's view of the ring changed after the query was planned, so the ingester's response may "+
+				"lack samples")
+	}
+	if held.Fits(s.view, s.mint) {
+		return nil
+	}
+	return errkind.New(errkind.Unavailable,
+		"while the query was running, the ingester deleted its local copy of uploaded data older than %s; a retry "+
+			"must read that data from the bucket (block list version %d or later)", formatTime(held.Floor),
+		held.DeletedVersion)
+}
+
+// stream is one ingester's response to a Select. Its first series has already been received, so
+// that early errors lead to a failover. The first call of Next returns that series.
+type stream struct {
+	ingesterapi.Selection
+	member string
+	parent *selection // fails if this stream fails
+	begun  bool
+	first  bool // the response has at least one series
+}
+
+func (s *stream) Next() bool {
+	if !s.begun {
+		s.begun = true
+		return s.first
+	}
+	if s.parent.err != nil {
+		return false
+	}
+	more := s.Series.Next()
+	if !more {
+		s.parent.fail(s.member, s.Series.Err())
+	}
+	return more
+}
+
+func (s *stream) At() storage.ChunkSeries           { return s.Series.At() }
+func (s *stream) Err() error                        { return s.parent.err }
+func (s *stream) Warnings() annotations.Annotations { return s.Series.Warnings() }
+
+// selection is the series set that session.Select returns. It merges the sorted series streams from
+// a quorum of ingesters while they are being received, and removes the duplicate chunks that
+// replication causes. It is not safe for concurrent use.
+type selection struct {
+	storage.ChunkSeriesSet // the merged streams, before chunks are deduplicated
+
+	f        *Fanout
+	ctx      context.Context //nolint:containedctx // The series set outlives the call of Select.
+	streams  []*stream
+	end      func()
+	warnings annotations.Annotations
+	lister   samplemerge.Lister
+	at       storage.ChunkSeries
+	err      error
+}
+
+// Select returns the matching series from the ingesters in a quorum of zones. Chunks are returned
+// whole, so they may contain samples outside the query's time range. The series are always sorted
+// by labels, and are valid until Close.
+func (s *session) Select(
+	ctx context.Context, _ bool, hints *storage.SelectHints, matchers ...*labels.Matcher,
+) storage.ChunkSeriesSet {
+	if s.empty && !s.closed {
+		return storage.EmptyChunkSeriesSet()
+	}
+	sel, err := s.start(ctx, hints, matchers)
+	if err != nil {
+		return storage.ErrChunkSeriesSet(err)
+	}
+	return sel
+}
+
+// start opens a series stream to each ingester in a quorum of zones, and merges the streams.
+func (s *session) start(
+	ctx context.Context, hints *storage.SelectHints, matchers []*labels.Matcher,
+) (*selection, error) {
+	sel := &selection{f: s.f, ctx: ctx}
+	got, err := gatherInSession(ctx, s, request[*stream]{
+		op: "select",
+		drop: func(st *stream) {
+			if st != nil { // An ingester that does not hold the tenant has no stream.
+				st.Close()
+			}
+		},
+		call: func(ctx context.Context, m member) (*stream, error) {
+			found, err := m.Select(ctx, s.tenantID, s.view, s.mint, s.maxt, hints, matchers...)
+			if err != nil {
+				return nil, err
+			}
+			st := &stream{Selection: found, member: m.entry.ID, parent: sel, first: found.Series.Next()}
+			if err := cmp.Or(found.Series.Err(), s.check(found.Held)); err != nil {
+				st.Close()
+				return nil, err
+			}
+			return st, nil
+		},
+	})
+	if err != nil {
+		return nil, err
+	}
+
+	if slices.ContainsFunc(got.zones, func(zone string) bool { return !slices.Contains(s.zones, zone) }) {
+		s.uncacheable = true // The plan has no write counts for this zone.
+	}
+
+	sel.streams = slices.DeleteFunc(got.responses, func(st *stream) bool { return st == nil })
+	sel.end, sel.warnings = got.end, got.warnings(s.mint)
+	sets := make([]storage.ChunkSeriesSet, len(sel.streams))
+	for i, st := range sel.streams {
+		sets[i] = st
+	}
+	sel.ChunkSeriesSet = samplemerge.Sets(sets, 0)
+	s.open = append(s.open, sel)
+	return sel, nil
+}
+
+func (sel *selection) close() {
+	for _, st := range sel.streams {
+		st.Close()
+	}
+	sel.end()
+}
+
+// fail records the error that ended an ingester's stream. It does nothing if err is nil.
+func (sel *selection) fail(member string, err error) {
+	switch {
+	case err == nil:
+	case sel.ctx.Err() != nil:
+		sel.err = fmt.Errorf("ingester %s: %w", member, context.Cause(sel.ctx))
+	default:
+		sel.f.metrics.interrupted.Inc()
+		sel.f.avoid(member)
+		sel.err = interruptedStreamError(member, err)
+	}
+}
+
+// Next implements storage.ChunkSeriesSet. It returns false as soon as any ingester's stream fails.
+func (sel *selection) Next() bool {
+	if sel.err != nil || !sel.ChunkSeriesSet.Next() || sel.err != nil {
+		return false
+	}
+
+	var err error
+	if sel.at, err = sel.lister.List(sel.ChunkSeriesSet.At()); err != nil {
+		// Remote chunks arrive together with their series, so only the in-process ingester can fail
+		// here. It is the stream with the ring digest 0.
+		local := slices.IndexFunc(sel.streams, func(st *stream) bool { return st.Held.RingDigest == 0 })
+		sel.fail(sel.streams[max(local, 0)].member, err)
+	}
+	return sel.err == nil
+}
+
+func (sel *selection) At() storage.ChunkSeries { return sel.at }
+
+// Err implements storage.ChunkSeriesSet. It returns an error if any ingester's response was
+// incomplete.
+func (sel *selection) Err() error { return sel.err }
+
+func (sel *selection) Warnings() annotations.Annotations {
+	var all annotations.Annotations
+	all.Merge(sel.warnings)
+	return all.Merge(sel.ChunkSeriesSet.Warnings())
+}
