@@ -14,8 +14,8 @@ import (
 	"github.com/duramendb/duramen/compactor"
 	"github.com/duramendb/duramen/distributor"
 	"github.com/duramendb/duramen/ingester"
-	"github.com/duramendb/duramen/internal/duration"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/settings/duration"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/ring/memberrpc"
 )

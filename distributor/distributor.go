@@ -24,10 +24,10 @@ import (
 
 	"github.com/duramendb/duramen/distributor/hapair"
 	"github.com/duramendb/duramen/distributor/tenantcache"
-	"github.com/duramendb/duramen/internal/bytesize"
 	"github.com/duramendb/duramen/internal/health"
 	"github.com/duramendb/duramen/internal/inflight"
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/internal/settings/bytesize"
 	"github.com/duramendb/duramen/internal/writestatus"
 	"github.com/duramendb/duramen/tenant"
 )

@@ -15,8 +15,8 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/metricmetadata"
 	"github.com/duramendb/duramen/ingester/serieslimit"
-	"github.com/duramendb/duramen/internal/bytesize"
-	"github.com/duramendb/duramen/internal/duration"
+	"github.com/duramendb/duramen/internal/settings/bytesize"
+	"github.com/duramendb/duramen/internal/settings/duration"
 	"github.com/duramendb/duramen/internal/tracing"
 	"github.com/duramendb/duramen/internal/wallclock"
 )

@@ -18,9 +18,9 @@ import (
 	"github.com/prometheus/prometheus/tsdb/chunks"
 
 	"github.com/duramendb/duramen/ingester/serieslimit"
-	"github.com/duramendb/duramen/internal/duration"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/internal/settings/duration"
 	"github.com/duramendb/duramen/tenant"
 )
 

@@ -22,7 +22,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/duramendb/duramen/internal/duration"
+	"github.com/duramendb/duramen/internal/settings/duration"
 )
 
 // Ring is one process's snapshot of the cluster members. It is immutable and safe for concurrent

@@ -22,7 +22,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/reader"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
-	"github.com/duramendb/duramen/internal/seriesrpc"
+	"github.com/duramendb/duramen/internal/rpc/seriesrpc"
 	"github.com/duramendb/duramen/test/poll"
 )
 

@@ -4,7 +4,7 @@
 // other server.
 //
 // The client never returns a partial result. An incomplete response causes a failover or an error
-// that names the server. Package internal/seriesrpc defines the protocol.
+// that names the server. Package internal/rpc/seriesrpc defines the protocol.
 package storegateway
 
 import (
@@ -29,7 +29,7 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/readcost"
-	"github.com/duramendb/duramen/internal/seriesrpc"
+	"github.com/duramendb/duramen/internal/rpc/seriesrpc"
 	"github.com/duramendb/duramen/tenant"
 )
 

@@ -14,9 +14,9 @@ import (
 	"github.com/prometheus/prometheus/model/relabel"
 	"go.yaml.in/yaml/v3"
 
-	"github.com/duramendb/duramen/internal/duration"
-	"github.com/duramendb/duramen/internal/livefile"
 	"github.com/duramendb/duramen/internal/settings"
+	"github.com/duramendb/duramen/internal/settings/duration"
+	"github.com/duramendb/duramen/internal/settings/livefile"
 )
 
 // LimitsConfig holds the default limits of all tenants and the settings for the per-tenant

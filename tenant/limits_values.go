@@ -12,9 +12,9 @@ import (
 	"time"
 	"unicode/utf8"
 
-	"github.com/duramendb/duramen/internal/bytesize"
-	"github.com/duramendb/duramen/internal/duration"
-	"github.com/duramendb/duramen/internal/secret"
+	"github.com/duramendb/duramen/internal/settings/bytesize"
+	"github.com/duramendb/duramen/internal/settings/duration"
+	"github.com/duramendb/duramen/internal/settings/secret"
 )
 
 // AutoShardSize is the value of ingestion_tenant_shard_size that derives the size from the tenant's

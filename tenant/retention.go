@@ -12,8 +12,8 @@ import (
 	"github.com/prometheus/prometheus/promql/parser"
 	"go.yaml.in/yaml/v3"
 
-	"github.com/duramendb/duramen/internal/duration"
 	"github.com/duramendb/duramen/internal/settings"
+	"github.com/duramendb/duramen/internal/settings/duration"
 )
 
 // maxRetentionRules bounds the cost of queries, which compare each series of each old block with the rules.

@@ -6,8 +6,8 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/duramendb/duramen/internal/duration"
 	"github.com/duramendb/duramen/internal/memory"
+	"github.com/duramendb/duramen/internal/settings/duration"
 )
 
 // MemoryConfig configures the memory for reading blocks.

@@ -21,9 +21,9 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/sys/unix"
 
-	"github.com/duramendb/duramen/internal/bytesize"
 	"github.com/duramendb/duramen/internal/fsutil"
 	"github.com/duramendb/duramen/internal/service"
+	"github.com/duramendb/duramen/internal/settings/bytesize"
 )
 
 const (

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/duramendb/duramen/compactor/merge"
-	"github.com/duramendb/duramen/internal/rpcframe"
+	"github.com/duramendb/duramen/internal/rpc/rpcframe"
 )
 
 const (

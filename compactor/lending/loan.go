@@ -10,7 +10,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/duramendb/duramen/compactor/merge"
-	"github.com/duramendb/duramen/internal/grpcpool"
+	"github.com/duramendb/duramen/internal/rpc/grpcpool"
 	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/ring"
 )

@@ -2,7 +2,7 @@ package plan
 
 import (
 	"github.com/duramendb/duramen/chunkstore/manifest"
-	"github.com/duramendb/duramen/internal/duration"
+	"github.com/duramendb/duramen/internal/settings/duration"
 	"github.com/duramendb/duramen/tenant"
 )
 

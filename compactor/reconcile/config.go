@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/duramendb/duramen/internal/duration"
+	"github.com/duramendb/duramen/internal/settings/duration"
 	"github.com/duramendb/duramen/internal/wallclock"
 )
 

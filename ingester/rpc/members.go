@@ -12,8 +12,8 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
-	"github.com/duramendb/duramen/internal/grpcpool"
-	"github.com/duramendb/duramen/internal/rpcframe"
+	"github.com/duramendb/duramen/internal/rpc/grpcpool"
+	"github.com/duramendb/duramen/internal/rpc/rpcframe"
 )
 
 // Self gives the gRPC servers access to this process's ring state. It is implemented by

@@ -17,7 +17,7 @@ import (
 	"github.com/duramendb/duramen/internal/admission"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
-	"github.com/duramendb/duramen/internal/seriesrpc"
+	"github.com/duramendb/duramen/internal/rpc/seriesrpc"
 	"github.com/duramendb/duramen/tenant"
 )
 

@@ -23,9 +23,9 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/duramendb/duramen/ingester"
-	"github.com/duramendb/duramen/internal/grpcpool"
 	"github.com/duramendb/duramen/internal/ingesterapi"
-	"github.com/duramendb/duramen/internal/rpcframe"
+	"github.com/duramendb/duramen/internal/rpc/grpcpool"
+	"github.com/duramendb/duramen/internal/rpc/rpcframe"
 	"github.com/duramendb/duramen/internal/samplemerge"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/samples"

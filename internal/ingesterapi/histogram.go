@@ -6,7 +6,7 @@ import (
 
 	"github.com/prometheus/prometheus/model/histogram"
 
-	"github.com/duramendb/duramen/internal/rpcframe"
+	"github.com/duramendb/duramen/internal/rpc/rpcframe"
 )
 
 // appendHistogram appends the wire encoding of a native histogram to dst, without any timestamps.

@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/duramendb/duramen/internal/rpcframe"
+	"github.com/duramendb/duramen/internal/rpc/rpcframe"
 )
 
 // maxSeries and maxSamples are upper bounds for the numbers of series and samples in one encoded

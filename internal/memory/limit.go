@@ -9,7 +9,7 @@ import (
 
 	"github.com/KimMachineGun/automemlimit/memlimit"
 
-	"github.com/duramendb/duramen/internal/bytesize"
+	"github.com/duramendb/duramen/internal/settings/bytesize"
 )
 
 // assumedLimit is the memory limit in bytes if no limit is set or can be detected.

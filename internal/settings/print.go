@@ -11,9 +11,9 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
-	"github.com/duramendb/duramen/internal/duration"
-	"github.com/duramendb/duramen/internal/secret"
-	"github.com/duramendb/duramen/internal/yamltext"
+	"github.com/duramendb/duramen/internal/settings/duration"
+	"github.com/duramendb/duramen/internal/settings/secret"
+	"github.com/duramendb/duramen/internal/settings/yamltext"
 )
 
 // WriteYAML writes cfg as a configuration file. flags must contain the flags of cfg's settings.

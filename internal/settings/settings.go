@@ -20,7 +20,7 @@ import (
 	"github.com/prometheus/prometheus/util/strutil"
 	"go.yaml.in/yaml/v3"
 
-	"github.com/duramendb/duramen/internal/duration"
+	"github.com/duramendb/duramen/internal/settings/duration"
 )
 
 // Set sets the flag with the given name. The source argument is used in error messages to show

@@ -11,8 +11,8 @@ import (
 	"go.opentelemetry.io/otel/exporters/otlp/otlptrace/otlptracegrpc"
 	"google.golang.org/grpc/credentials"
 
-	"github.com/duramendb/duramen/internal/secret"
-	"github.com/duramendb/duramen/internal/tlsfiles"
+	"github.com/duramendb/duramen/internal/settings/secret"
+	"github.com/duramendb/duramen/internal/settings/tlsfiles"
 )
 
 // Config holds the tracing settings.

@@ -1,5 +1,5 @@
 // Package unitfmt formats sizes and counts with a unit prefix, for messages and command output. The
-// results are rounded and must not be parsed. Package internal/bytesize parses sizes in settings.
+// results are rounded and must not be parsed. Package internal/settings/bytesize parses sizes in settings.
 package unitfmt
 
 import "strconv"

@@ -8,7 +8,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/testutil"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/internal/secret"
+	"github.com/duramendb/duramen/internal/settings/secret"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/test/faketime"
 )

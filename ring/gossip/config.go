@@ -12,9 +12,9 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
-	"github.com/duramendb/duramen/internal/duration"
-	"github.com/duramendb/duramen/internal/secret"
 	"github.com/duramendb/duramen/internal/settings"
+	"github.com/duramendb/duramen/internal/settings/duration"
+	"github.com/duramendb/duramen/internal/settings/secret"
 )
 
 // Config holds the gossip settings, which form the memberlist section of the configuration file.

@@ -8,7 +8,7 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
-	"github.com/duramendb/duramen/internal/connlimit"
+	"github.com/duramendb/duramen/internal/rpc/connlimit"
 )
 
 // These constants limit all incoming gossip connections together. memberlist buffers a message of up

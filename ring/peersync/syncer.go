@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/duramendb/duramen/internal/grpcpool"
+	"github.com/duramendb/duramen/internal/rpc/grpcpool"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/ring/gossip"

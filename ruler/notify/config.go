@@ -12,8 +12,8 @@ import (
 
 	"github.com/prometheus/common/config"
 
-	"github.com/duramendb/duramen/internal/duration"
-	"github.com/duramendb/duramen/internal/secret"
+	"github.com/duramendb/duramen/internal/settings/duration"
+	"github.com/duramendb/duramen/internal/settings/secret"
 )
 
 // Config holds the settings for sending alerts to Alertmanagers. RegisterFlags documents each

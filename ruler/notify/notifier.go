@@ -24,8 +24,8 @@ import (
 	"github.com/prometheus/prometheus/model/relabel"
 	"github.com/prometheus/prometheus/rules"
 
-	"github.com/duramendb/duramen/internal/secret"
 	"github.com/duramendb/duramen/internal/service"
+	"github.com/duramendb/duramen/internal/settings/secret"
 )
 
 // alertsPath is the path of Alertmanager's API for posting alerts.

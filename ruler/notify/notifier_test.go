@@ -24,8 +24,8 @@ import (
 	"github.com/prometheus/prometheus/rules"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/internal/secret"
 	"github.com/duramendb/duramen/internal/service"
+	"github.com/duramendb/duramen/internal/settings/secret"
 	"github.com/duramendb/duramen/test/faketime"
 )
 

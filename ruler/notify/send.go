@@ -11,7 +11,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/duramendb/duramen/internal/secret"
+	"github.com/duramendb/duramen/internal/settings/secret"
 )
 
 const (

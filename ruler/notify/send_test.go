@@ -16,7 +16,7 @@ import (
 	"github.com/prometheus/prometheus/rules"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/internal/secret"
+	"github.com/duramendb/duramen/internal/settings/secret"
 	"github.com/duramendb/duramen/tenant"
 )
 

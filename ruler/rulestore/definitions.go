@@ -12,7 +12,7 @@ import (
 
 	"github.com/duramendb/duramen/internal/admission"
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/yamltext"
+	"github.com/duramendb/duramen/internal/settings/yamltext"
 	"github.com/duramendb/duramen/tenant"
 )
 

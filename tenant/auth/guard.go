@@ -22,7 +22,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/livefile"
+	"github.com/duramendb/duramen/internal/settings/livefile"
 )
 
 // Config is the auth section of the configuration.

@@ -12,9 +12,9 @@ import (
 	"github.com/minio/minio-go/v7"
 	"github.com/minio/minio-go/v7/pkg/credentials"
 
-	"github.com/duramendb/duramen/internal/bytesize"
-	"github.com/duramendb/duramen/internal/duration"
-	"github.com/duramendb/duramen/internal/secret"
+	"github.com/duramendb/duramen/internal/settings/bytesize"
+	"github.com/duramendb/duramen/internal/settings/duration"
+	"github.com/duramendb/duramen/internal/settings/secret"
 )
 
 const (

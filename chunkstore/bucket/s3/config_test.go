@@ -18,8 +18,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.yaml.in/yaml/v3"
 
-	"github.com/duramendb/duramen/internal/secret"
 	"github.com/duramendb/duramen/internal/settings"
+	"github.com/duramendb/duramen/internal/settings/secret"
 )
 
 func validConfig() Config {

@@ -17,7 +17,7 @@ import (
 
 	"github.com/minio/minio-go/v7"
 
-	"github.com/duramendb/duramen/internal/tlsfiles"
+	"github.com/duramendb/duramen/internal/settings/tlsfiles"
 )
 
 // idleTimeout is how long an idle connection is kept open. It is below the one-minute idle timeout

@@ -9,9 +9,9 @@ import (
 
 	"github.com/duramendb/duramen/compactor/lending"
 	"github.com/duramendb/duramen/ingester/rpc"
-	"github.com/duramendb/duramen/internal/grpcpool"
-	"github.com/duramendb/duramen/internal/grpcserver"
 	"github.com/duramendb/duramen/internal/memory"
+	"github.com/duramendb/duramen/internal/rpc/grpcpool"
+	"github.com/duramendb/duramen/internal/rpc/grpcserver"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/internal/tracing"
 	"github.com/duramendb/duramen/querier/split"

@@ -10,11 +10,11 @@ import (
 
 	"github.com/grafana/regexp"
 
-	"github.com/duramendb/duramen/internal/bytesize"
-	"github.com/duramendb/duramen/internal/duration"
 	"github.com/duramendb/duramen/internal/httpserver"
 	"github.com/duramendb/duramen/internal/settings"
-	"github.com/duramendb/duramen/internal/tlsfiles"
+	"github.com/duramendb/duramen/internal/settings/bytesize"
+	"github.com/duramendb/duramen/internal/settings/duration"
+	"github.com/duramendb/duramen/internal/settings/tlsfiles"
 	"github.com/duramendb/duramen/ruler"
 	"github.com/duramendb/duramen/ruler/notify"
 	"github.com/duramendb/duramen/tenant"

@@ -14,7 +14,7 @@ import (
 	"os"
 	"strings"
 
-	"github.com/duramendb/duramen/internal/tlsfiles"
+	"github.com/duramendb/duramen/internal/settings/tlsfiles"
 	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/tenant"
 )

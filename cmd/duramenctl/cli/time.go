@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/duramendb/duramen/internal/duration"
+	"github.com/duramendb/duramen/internal/settings/duration"
 )
 
 // maxSeconds is the largest accepted Unix timestamp, the end of the year 9999. Up to this limit, a

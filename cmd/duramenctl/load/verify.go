@@ -11,7 +11,7 @@ import (
 
 	"github.com/duramendb/duramen/cmd/duramenctl/blocks"
 	"github.com/duramendb/duramen/cmd/duramenctl/cli"
-	"github.com/duramendb/duramen/internal/duration"
+	"github.com/duramendb/duramen/internal/settings/duration"
 	"github.com/duramendb/duramen/loadtest/loadledger"
 	"github.com/duramendb/duramen/loadtest/loadplan"
 	"github.com/duramendb/duramen/loadtest/loadverify"

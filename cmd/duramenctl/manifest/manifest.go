@@ -22,8 +22,8 @@ import (
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/cmd/duramenctl/cli"
 	"github.com/duramendb/duramen/cmd/duramenctl/target"
-	"github.com/duramendb/duramen/internal/duration"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/settings/duration"
 	"github.com/duramendb/duramen/internal/unitfmt"
 	"github.com/duramendb/duramen/tenant"
 )

@@ -22,7 +22,7 @@ import (
 	"github.com/prometheus/common/model"
 
 	"github.com/duramendb/duramen/cmd/duramenctl/cli"
-	"github.com/duramendb/duramen/internal/duration"
+	"github.com/duramendb/duramen/internal/settings/duration"
 )
 
 const apiPath = "/prometheus/api/v1"

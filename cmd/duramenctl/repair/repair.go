@@ -22,8 +22,8 @@ import (
 	"github.com/duramendb/duramen/cmd/duramenctl/target"
 	"github.com/duramendb/duramen/compactor/merge"
 	"github.com/duramendb/duramen/compactor/repair"
-	"github.com/duramendb/duramen/internal/bytesize"
-	"github.com/duramendb/duramen/internal/duration"
+	"github.com/duramendb/duramen/internal/settings/bytesize"
+	"github.com/duramendb/duramen/internal/settings/duration"
 )
 
 // settings holds the flags of the repair command.

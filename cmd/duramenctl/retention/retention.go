@@ -17,7 +17,7 @@ import (
 	"github.com/duramendb/duramen/cmd/duramenctl/cli"
 	"github.com/duramendb/duramen/cmd/duramenctl/target"
 	"github.com/duramendb/duramen/compactor/merge"
-	"github.com/duramendb/duramen/internal/duration"
+	"github.com/duramendb/duramen/internal/settings/duration"
 	"github.com/duramendb/duramen/internal/unitfmt"
 	"github.com/duramendb/duramen/tenant"
 )

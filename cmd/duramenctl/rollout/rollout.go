@@ -17,8 +17,8 @@ import (
 	"time"
 
 	"github.com/duramendb/duramen/cmd/duramenctl/cli"
-	"github.com/duramendb/duramen/internal/duration"
 	"github.com/duramendb/duramen/internal/service"
+	"github.com/duramendb/duramen/internal/settings/duration"
 )
 
 const (

@@ -17,7 +17,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/duramendb/duramen/cmd/duramenctl/cli"
-	"github.com/duramendb/duramen/internal/yamltext"
+	"github.com/duramendb/duramen/internal/settings/yamltext"
 	"github.com/duramendb/duramen/ruler/rulestore"
 )
 

@@ -12,7 +12,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/duramendb/duramen/cmd/duramenctl/cli"
-	"github.com/duramendb/duramen/internal/yamltext"
+	"github.com/duramendb/duramen/internal/settings/yamltext"
 	"github.com/duramendb/duramen/ruler/rulestore"
 )
 

@@ -13,8 +13,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
-	"github.com/duramendb/duramen/internal/secret"
 	"github.com/duramendb/duramen/internal/service"
+	"github.com/duramendb/duramen/internal/settings/secret"
 	"github.com/duramendb/duramen/ruler/notify"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/e2e/processtest"

@@ -23,8 +23,8 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/grpcpool"
-	"github.com/duramendb/duramen/internal/rpcframe"
+	"github.com/duramendb/duramen/internal/rpc/grpcpool"
+	"github.com/duramendb/duramen/internal/rpc/rpcframe"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }

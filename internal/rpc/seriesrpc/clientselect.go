@@ -16,7 +16,7 @@ import (
 
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/readcost"
-	"github.com/duramendb/duramen/internal/rpcframe"
+	"github.com/duramendb/duramen/internal/rpc/rpcframe"
 )
 
 // seriesSlab and chunkSlab are the largest numbers of series and of chunks.Meta values that the

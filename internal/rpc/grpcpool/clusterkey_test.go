@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc/credentials"
 
-	"github.com/duramendb/duramen/internal/tlsfiles"
+	"github.com/duramendb/duramen/internal/settings/tlsfiles"
 )
 
 // keysOf returns one cluster key for each letter of names.

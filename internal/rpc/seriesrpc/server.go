@@ -16,7 +16,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/rpcframe"
+	"github.com/duramendb/duramen/internal/rpc/rpcframe"
 )
 
 // Server handles the calls of one Service. It keeps no state between calls and is safe for

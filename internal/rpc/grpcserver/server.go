@@ -1,6 +1,6 @@
 // Package grpcserver provides the gRPC listener of a Duramen process, with metrics, panic recovery
 // and a graceful shutdown. It defines no services; they register with the server that Server.GRPC
-// returns. See internal/grpcpool for the client side.
+// returns. See internal/rpc/grpcpool for the client side.
 package grpcserver
 
 import (
@@ -18,10 +18,10 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/duramendb/duramen/internal/grpcpool"
+	"github.com/duramendb/duramen/internal/rpc/grpcpool"
 	"github.com/duramendb/duramen/internal/servermetrics"
 	"github.com/duramendb/duramen/internal/service"
-	"github.com/duramendb/duramen/internal/tlsfiles"
+	"github.com/duramendb/duramen/internal/settings/tlsfiles"
 )
 
 // maxStreams is the maximum number of concurrent calls on one client connection.

@@ -20,8 +20,8 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/status"
 
-	"github.com/duramendb/duramen/internal/rpcframe"
-	"github.com/duramendb/duramen/internal/tlsfiles"
+	"github.com/duramendb/duramen/internal/rpc/rpcframe"
+	"github.com/duramendb/duramen/internal/settings/tlsfiles"
 	"github.com/duramendb/duramen/test/certtest"
 	"github.com/duramendb/duramen/test/faultproxy"
 	"github.com/duramendb/duramen/test/poll"

@@ -12,7 +12,7 @@ import (
 	"golang.org/x/time/rate"
 	"google.golang.org/grpc/credentials"
 
-	"github.com/duramendb/duramen/internal/connlimit"
+	"github.com/duramendb/duramen/internal/rpc/connlimit"
 )
 
 const (

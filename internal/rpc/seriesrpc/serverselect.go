@@ -15,8 +15,8 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/duramendb/duramen/internal/grpcpool"
-	"github.com/duramendb/duramen/internal/rpcframe"
+	"github.com/duramendb/duramen/internal/rpc/grpcpool"
+	"github.com/duramendb/duramen/internal/rpc/rpcframe"
 	"github.com/duramendb/duramen/internal/tracing"
 )
 

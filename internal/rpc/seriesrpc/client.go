@@ -16,9 +16,9 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/grpcpool"
 	"github.com/duramendb/duramen/internal/readcost"
-	"github.com/duramendb/duramen/internal/rpcframe"
+	"github.com/duramendb/duramen/internal/rpc/grpcpool"
+	"github.com/duramendb/duramen/internal/rpc/rpcframe"
 	"github.com/duramendb/duramen/internal/tracing"
 )
 

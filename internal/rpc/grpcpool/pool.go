@@ -22,8 +22,8 @@ import (
 	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/credentials"
 
-	"github.com/duramendb/duramen/internal/duration"
-	"github.com/duramendb/duramen/internal/tlsfiles"
+	"github.com/duramendb/duramen/internal/settings/duration"
+	"github.com/duramendb/duramen/internal/settings/tlsfiles"
 )
 
 // Config holds the settings for gRPC connections to other processes.

@@ -10,7 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/internal/grpcpool"
+	"github.com/duramendb/duramen/internal/rpc/grpcpool"
 )
 
 func TestIdleConnectionsAreClosedAndDoNotLockOutMembers(t *testing.T) {
