@@ -111,7 +111,6 @@ var layers = [][]string{
 	{"deploy"},
 	{"test"},
 	{"cmd"},
-	{"loadtest"},
 	{"admin"},
 	services,
 	{"ring", "chunkstore", "web", "deploy/prometheus"},

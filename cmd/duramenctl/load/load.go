@@ -21,14 +21,14 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/duramendb/duramen/cmd/duramenctl/cli"
+	"github.com/duramendb/duramen/internal/loadtest/loadgen"
+	"github.com/duramendb/duramen/internal/loadtest/loadledger"
+	"github.com/duramendb/duramen/internal/loadtest/loadplan"
+	"github.com/duramendb/duramen/internal/loadtest/procstat"
+	"github.com/duramendb/duramen/internal/loadtest/writeclient"
 	"github.com/duramendb/duramen/internal/settings/duration"
 	"github.com/duramendb/duramen/internal/unitfmt"
 	"github.com/duramendb/duramen/internal/version"
-	"github.com/duramendb/duramen/loadtest/loadgen"
-	"github.com/duramendb/duramen/loadtest/loadledger"
-	"github.com/duramendb/duramen/loadtest/loadplan"
-	"github.com/duramendb/duramen/loadtest/procstat"
-	"github.com/duramendb/duramen/loadtest/writeclient"
 )
 
 // loadFlags holds the flags of "duramenctl load".

@@ -25,7 +25,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/block"
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/compactor/merge"
-	"github.com/duramendb/duramen/loadtest/procstat"
+	"github.com/duramendb/duramen/internal/loadtest/procstat"
 	"github.com/duramendb/duramen/test/blockgen"
 )
 

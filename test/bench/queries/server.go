@@ -13,9 +13,9 @@ import (
 	"time"
 
 	"github.com/duramendb/duramen/ingester/shipper"
-	"github.com/duramendb/duramen/loadtest/loadgen"
-	"github.com/duramendb/duramen/loadtest/loadplan"
-	"github.com/duramendb/duramen/loadtest/procstat"
+	"github.com/duramendb/duramen/internal/loadtest/loadgen"
+	"github.com/duramendb/duramen/internal/loadtest/loadplan"
+	"github.com/duramendb/duramen/internal/loadtest/procstat"
 	"github.com/duramendb/duramen/test/e2e/client"
 	"github.com/duramendb/duramen/test/e2e/cluster"
 	"github.com/duramendb/duramen/test/e2e/process"

@@ -17,12 +17,12 @@ import (
 	"github.com/klauspost/compress/s2"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/duramendb/duramen/internal/loadtest/loadledger"
+	"github.com/duramendb/duramen/internal/loadtest/loadplan"
+	"github.com/duramendb/duramen/internal/loadtest/loadverify"
+	"github.com/duramendb/duramen/internal/loadtest/seriesgen"
+	"github.com/duramendb/duramen/internal/loadtest/writeclient"
 	"github.com/duramendb/duramen/internal/service"
-	"github.com/duramendb/duramen/loadtest/loadledger"
-	"github.com/duramendb/duramen/loadtest/loadplan"
-	"github.com/duramendb/duramen/loadtest/loadverify"
-	"github.com/duramendb/duramen/loadtest/seriesgen"
-	"github.com/duramendb/duramen/loadtest/writeclient"
 )
 
 // LoadConfig describes the writes and queries that a Load sends.

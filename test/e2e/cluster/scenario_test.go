@@ -11,8 +11,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/loadtest/loadledger"
-	"github.com/duramendb/duramen/loadtest/loadverify"
+	"github.com/duramendb/duramen/internal/loadtest/loadledger"
+	"github.com/duramendb/duramen/internal/loadtest/loadverify"
 	"github.com/duramendb/duramen/test/e2e/client"
 	"github.com/duramendb/duramen/test/poll"
 )

@@ -14,10 +14,10 @@ import (
 	"github.com/prometheus/common/model"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/loadtest/loadledger"
-	"github.com/duramendb/duramen/loadtest/loadplan"
-	"github.com/duramendb/duramen/loadtest/loadverify"
-	"github.com/duramendb/duramen/loadtest/seriesgen"
+	"github.com/duramendb/duramen/internal/loadtest/loadledger"
+	"github.com/duramendb/duramen/internal/loadtest/loadplan"
+	"github.com/duramendb/duramen/internal/loadtest/loadverify"
+	"github.com/duramendb/duramen/internal/loadtest/seriesgen"
 	"github.com/duramendb/duramen/test/e2e/client"
 )
 

@@ -12,8 +12,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/duramendb/duramen/loadtest/loadplan"
-	"github.com/duramendb/duramen/loadtest/seriesgen"
+	"github.com/duramendb/duramen/internal/loadtest/loadplan"
+	"github.com/duramendb/duramen/internal/loadtest/seriesgen"
 	"github.com/duramendb/duramen/test/e2e/client"
 	"github.com/duramendb/duramen/test/e2e/cluster"
 	"github.com/duramendb/duramen/test/e2e/ledger"

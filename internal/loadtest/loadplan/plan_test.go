@@ -9,8 +9,8 @@ import (
 	writev2 "github.com/prometheus/prometheus/prompb/io/prometheus/write/v2"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/loadtest/seriesgen"
-	"github.com/duramendb/duramen/loadtest/writeclient"
+	"github.com/duramendb/duramen/internal/loadtest/seriesgen"
+	"github.com/duramendb/duramen/internal/loadtest/writeclient"
 )
 
 func config() Config {

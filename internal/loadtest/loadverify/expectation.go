@@ -3,7 +3,7 @@ package loadverify
 import (
 	"github.com/prometheus/common/model"
 
-	"github.com/duramendb/duramen/loadtest/loadplan"
+	"github.com/duramendb/duramen/internal/loadtest/loadplan"
 )
 
 // Expectation verifies the result of a range selector that the caller sends, with the rules of

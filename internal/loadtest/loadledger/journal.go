@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/duramendb/duramen/internal/fsutil"
-	"github.com/duramendb/duramen/loadtest/loadplan"
+	"github.com/duramendb/duramen/internal/loadtest/loadplan"
 )
 
 // record is one line of a journal. A line consists of the hexadecimal CRC-32C of the JSON encoding,

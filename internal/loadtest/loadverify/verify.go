@@ -20,9 +20,9 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/duramendb/duramen/loadtest/loadledger"
-	"github.com/duramendb/duramen/loadtest/loadplan"
-	"github.com/duramendb/duramen/loadtest/seriesgen"
+	"github.com/duramendb/duramen/internal/loadtest/loadledger"
+	"github.com/duramendb/duramen/internal/loadtest/loadplan"
+	"github.com/duramendb/duramen/internal/loadtest/seriesgen"
 )
 
 // Read methods for Config.Methods.

@@ -20,11 +20,11 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
+	"github.com/duramendb/duramen/internal/loadtest/loadledger"
+	"github.com/duramendb/duramen/internal/loadtest/loadplan"
+	"github.com/duramendb/duramen/internal/loadtest/seriesgen"
+	"github.com/duramendb/duramen/internal/loadtest/writeclient"
 	"github.com/duramendb/duramen/internal/service"
-	"github.com/duramendb/duramen/loadtest/loadledger"
-	"github.com/duramendb/duramen/loadtest/loadplan"
-	"github.com/duramendb/duramen/loadtest/seriesgen"
-	"github.com/duramendb/duramen/loadtest/writeclient"
 	"github.com/duramendb/duramen/test/faketime"
 )
 

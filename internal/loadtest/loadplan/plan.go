@@ -18,8 +18,8 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/duramendb/duramen/loadtest/seriesgen"
-	"github.com/duramendb/duramen/loadtest/writeclient"
+	"github.com/duramendb/duramen/internal/loadtest/seriesgen"
+	"github.com/duramendb/duramen/internal/loadtest/writeclient"
 )
 
 // RunLabel is the label that every series of a load run carries. Its value is the name of the run.

@@ -22,9 +22,9 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
-	"github.com/duramendb/duramen/loadtest/loadplan"
-	"github.com/duramendb/duramen/loadtest/seriesgen"
-	"github.com/duramendb/duramen/loadtest/writeclient"
+	"github.com/duramendb/duramen/internal/loadtest/loadplan"
+	"github.com/duramendb/duramen/internal/loadtest/seriesgen"
+	"github.com/duramendb/duramen/internal/loadtest/writeclient"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }

@@ -9,7 +9,7 @@ package loadledger
 import (
 	"fmt"
 
-	"github.com/duramendb/duramen/loadtest/loadplan"
+	"github.com/duramendb/duramen/internal/loadtest/loadplan"
 )
 
 // Outcome is the known result of a remote write request. It determines whether the request's

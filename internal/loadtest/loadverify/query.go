@@ -22,7 +22,7 @@ import (
 	"github.com/prometheus/prometheus/storage/remote"
 	"github.com/prometheus/prometheus/tsdb/chunkenc"
 
-	"github.com/duramendb/duramen/loadtest/loadplan"
+	"github.com/duramendb/duramen/internal/loadtest/loadplan"
 )
 
 // selection identifies the samples to read: the series of some pods of a run, within [mint, maxt]

@@ -4,7 +4,7 @@ import (
 	"math"
 	"time"
 
-	"github.com/duramendb/duramen/loadtest/loadledger"
+	"github.com/duramendb/duramen/internal/loadtest/loadledger"
 )
 
 // Report holds the statistics of a load run.

@@ -20,10 +20,10 @@ import (
 	"github.com/klauspost/compress/s2"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/duramendb/duramen/internal/loadtest/loadledger"
+	"github.com/duramendb/duramen/internal/loadtest/loadplan"
+	"github.com/duramendb/duramen/internal/loadtest/writeclient"
 	"github.com/duramendb/duramen/internal/service"
-	"github.com/duramendb/duramen/loadtest/loadledger"
-	"github.com/duramendb/duramen/loadtest/loadplan"
-	"github.com/duramendb/duramen/loadtest/writeclient"
 )
 
 // Config controls the concurrency, rate and retries of a Sender.
