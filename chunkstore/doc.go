@@ -16,12 +16,11 @@
 //   - block/blockreader reads a block sequentially, for verification, compaction and repair.
 //   - blockcheck reads every byte of a block and reports each fault.
 //   - seriesindex is a second block index, designed for range requests to object storage.
-//   - seriesindex/indexbuild builds the series index for a block that has none.
+//   - indexbuild builds the series index for a block that has none.
 //   - rollup summarizes a day of a series, for exact queries over long time ranges.
 //
 // Tenant metadata:
 //   - manifest stores the list of a tenant's blocks as immutable, numbered versions.
-//   - manifest/reconcile resolves differences between a manifest and the objects in the bucket.
 //   - tombstone applies series deletions to blocks and to recent samples.
 //   - tenantdeletion marks tenants for deletion, and purges their data after the grace period.
 //   - objectset stores a mergeable value per tenant, for writers that do not coordinate.
@@ -31,7 +30,6 @@
 //   - reader selects series and chunks from the blocks in the bucket.
 //   - cache keeps values in memory and object ranges on local disk.
 //   - bucketstore assembles the reader, the series index, the cache and the chunk buffers in one process.
-//   - storegateway serves block reads to other processes over gRPC.
 //   - oracle holds only tests, which compare query results with Prometheus' block reader.
 //
 // See README.md for the guarantees and the bucket layout.

@@ -1,8 +1,8 @@
-// Package querier configures and assembles the read path, which has three layers.
+// Package querier configures and assembles the read path.
 //
 // Package api serves the Prometheus HTTP API. Package engine admits, evaluates and retries queries.
-// Package tiered reads samples from ingesters and blocks. Each layer imports only the layers below
-// it. New is the entry point. Decision 0036 explains the design.
+// Package eval computes PromQL over arrays. The packages in storage read samples from ingesters and
+// blocks. New is the entry point. Decision 0036 explains the design.
 //
 // The package comments of tiered, engine, leaf and split define the terms of the read path, such as
 // coverage, lane, leaf and piece. docs/reference/glossary.md also lists them.
