@@ -93,16 +93,16 @@ func newStack(t testing.TB, set settings, sum *totals) *stack {
 	qcfg.EnablePromQLExperimentalFunctions = true
 	qcfg.EnablePromQLExtendedRangeSelectors = true
 	qcfg.EnablePromQLFillModifiers = true
-	var opts querier.Options
+	var querierOpts querier.Options
 	if set.split {
-		qcfg.SplitSeries, opts.Peers = 1, s.startPeers(log)
+		qcfg.SplitSeries, querierOpts.Peers = 1, s.startPeers(log)
 	}
-	s.querier, err = querier.New(qcfg, opts, s.ingester, s.ingester, s.store.Reader, owner, limits, s.queryClock,
+	s.querier, err = querier.New(qcfg, querierOpts, s.ingester, s.ingester, s.store.Reader, owner, limits, s.queryClock,
 		log, s.metrics)
 	require.NoError(t, err)
 	if set.delayedNames != nil {
 		qcfg.EnablePromQLDelayedNameRemoval = true
-		s.delayed, err = querier.New(qcfg, opts, s.ingester, s.ingester, s.store.Reader, owner, limits, s.queryClock,
+		s.delayed, err = querier.New(qcfg, querierOpts, s.ingester, s.ingester, s.store.Reader, owner, limits, s.queryClock,
 			log, nil)
 		require.NoError(t, err)
 	}
