@@ -121,7 +121,7 @@ func peakMemory(t *testing.T) string {
 
 func TestReplayUsesAtMost150PercentOfMemoryBeforeCrash(t *testing.T) {
 	if !testseed.Long() || tsdbtest.RaceDetector {
-		t.Skip("runs only in `make suites ONLY=thorough`: it takes 30s, and the race detector would distort the memory usage")
+		t.Skip("runs only in `make suites ONLY=thorough`: it takes 30s, and measures memory")
 	}
 	if _, err := os.Stat("/proc/self/status"); err != nil {
 		t.Skip("needs /proc to measure memory")

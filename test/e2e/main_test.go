@@ -30,6 +30,7 @@ func loadDuration() time.Duration { return time.Duration(*faultCount) * 2700 * t
 var duramenBinary string
 
 func TestMain(m *testing.M) {
+	flag.Parse()
 	processtest.SelectSmokeTests(TestKillUnderLoad)
 	if loadDuration() < time.Minute {
 		// With a short duration the tests mostly wait, so more of them can run in parallel.

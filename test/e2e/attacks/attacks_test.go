@@ -4,6 +4,7 @@ package attacks
 
 import (
 	"context"
+	"flag"
 	"fmt"
 	"os"
 	"testing"
@@ -18,6 +19,7 @@ import (
 var duramenBinary string
 
 func TestMain(m *testing.M) {
+	flag.Parse()
 	processtest.SelectSmokeTests()
 	var err error
 	if duramenBinary, err = process.Build(context.Background(), false); err != nil {

@@ -2,6 +2,7 @@ package cases
 
 import (
 	"context"
+	"flag"
 	"fmt"
 	"os"
 	"testing"
@@ -17,6 +18,7 @@ import (
 var duramenBinary string
 
 func TestMain(m *testing.M) {
+	flag.Parse()
 	processtest.SelectSmokeTests()
 	var err error
 	if duramenBinary, err = process.Build(context.Background(), false); err != nil {

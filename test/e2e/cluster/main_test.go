@@ -24,6 +24,7 @@ var (
 var duramenBinary string
 
 func TestMain(m *testing.M) {
+	flag.Parse()
 	processtest.SelectSmokeTests(TestThreeZones)
 	fmt.Printf("e2e/cluster: TEST_SEED=%d go test ./test/e2e/cluster -args -e2e.faults=%d -e2e.race=%t\n",
 		testseed.Value(), *faultCount, *race)

@@ -27,6 +27,7 @@ const waitTimeout = 2 * time.Minute
 var duramenBinary string
 
 func TestMain(m *testing.M) {
+	flag.Parse()
 	processtest.SelectSmokeTests()
 	fmt.Printf("e2e/compaction: TEST_SEED=%d go test ./test/e2e/compaction -args -e2e.faults=%d\n",
 		testseed.Value(), *faultCount)

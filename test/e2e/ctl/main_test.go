@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"flag"
 	"fmt"
 	"maps"
 	"os"
@@ -25,6 +26,7 @@ import (
 var duramenBinary, ctlBinary string
 
 func TestMain(m *testing.M) {
+	flag.Parse()
 	processtest.SelectSmokeTests()
 	var errs [2]error
 	duramenBinary, errs[0] = process.Build(context.Background(), false)

@@ -34,6 +34,7 @@ import (
 )
 
 func TestMain(m *testing.M) {
+	flag.Parse()
 	processtest.SelectSmokeTests()
 	goleak.VerifyTestMain(m)
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"flag"
 	"fmt"
 	"os"
 	"os/exec"
@@ -36,6 +37,7 @@ const (
 var duramenBinary, ctlBinary string
 
 func TestMain(m *testing.M) {
+	flag.Parse()
 	processtest.SelectSmokeTests(TestREADME)
 	var errs [2]error
 	duramenBinary, errs[0] = process.Build(context.Background(), false)

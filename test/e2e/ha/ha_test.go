@@ -38,6 +38,7 @@ const (
 var duramenBinary string
 
 func TestMain(m *testing.M) {
+	flag.Parse()
 	processtest.SelectSmokeTests()
 	var err error
 	if duramenBinary, err = process.Build(context.Background(), false); err != nil {

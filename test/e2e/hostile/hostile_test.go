@@ -40,6 +40,7 @@ var (
 )
 
 func TestMain(m *testing.M) {
+	flag.Parse()
 	processtest.SelectSmokeTests()
 	goleak.VerifyTestMain(m)
 }

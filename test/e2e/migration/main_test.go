@@ -27,6 +27,7 @@ var runThirdParty = flag.Bool("e2e.peers", false,
 var duramenBinary, ctlBinary string
 
 func TestMain(m *testing.M) {
+	flag.Parse()
 	processtest.SelectSmokeTests()
 	var errs [2]error
 	duramenBinary, errs[0] = process.Build(context.Background(), false)

@@ -11,13 +11,12 @@ import (
 	"testing"
 )
 
-// SelectSmokeTests parses the flags, and restricts a run with -short to the given tests. Without tests,
-// it ends such a run. An explicit -run flag overrides the selection. TestMain must call it first.
+// SelectSmokeTests restricts a run with -short to the given tests. Without tests,
+// it ends such a run. An explicit -run flag overrides the selection. TestMain must call it after flag.Parse.
 //
 // A smoke test must need no program that `make test` does not build. Its package must be listed in the
 // variable SMOKE of the Makefile.
 func SelectSmokeTests(tests ...func(*testing.T)) {
-	flag.Parse()
 	run := flag.Lookup("test.run").Value
 	if !testing.Short() || run.String() != "" {
 		return

@@ -27,6 +27,7 @@ var full = flag.Bool("protocols.full", false, "Also run the tests that are slow 
 var duramenBinary string
 
 func TestMain(m *testing.M) {
+	flag.Parse()
 	processtest.SelectSmokeTests()
 	var err error
 	if duramenBinary, err = process.Build(context.Background(), false); err != nil {

@@ -23,6 +23,7 @@ import (
 )
 
 func TestMain(m *testing.M) {
+	flag.Parse()
 	processtest.SelectSmokeTests(TestRuleOnSingleNode)
 	goleak.VerifyTestMain(m)
 }

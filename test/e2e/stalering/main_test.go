@@ -24,6 +24,7 @@ var (
 var duramenBinary string
 
 func TestMain(m *testing.M) {
+	flag.Parse()
 	processtest.SelectSmokeTests()
 	if *scenarioCount == 0 {
 		// The fixed scenarios mostly wait, so more of them can run in parallel.

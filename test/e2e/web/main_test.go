@@ -36,6 +36,7 @@ var (
 type suite struct{ m *testing.M }
 
 func TestMain(m *testing.M) {
+	flag.Parse()
 	processtest.SelectSmokeTests()
 	goleak.VerifyTestMain(suite{m})
 }
