@@ -22,7 +22,6 @@ import (
 	"github.com/prometheus/prometheus/prompb"
 	"github.com/prometheus/prometheus/storage"
 	"github.com/prometheus/prometheus/util/annotations"
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
@@ -206,15 +205,15 @@ func TestNoReadHidesAGap(t *testing.T) {
 				if _, name := matchRoute(route); selectingRoutes[name] && slices.Contains(prometheusRoutes, route) {
 					want = []string{"warned"}
 				}
-				assert.Contains(t, want, f.outcome(t, gapRequest(route, "m"), tenants...), route)
+				require.Contains(t, want, f.outcome(t, gapRequest(route, "m"), tenants...), route)
 			}
 			for _, expr := range expressions {
 				for _, route := range []string{"query", "query_range", "query_range"} { // The last could be cached.
-					assert.Equal(t, "warned", f.outcome(t, gapRequest(route, expr), tenants...), "%s %s", route, expr)
+					require.Equal(t, "warned", f.outcome(t, gapRequest(route, expr), tenants...), "%s %s", route, expr)
 				}
 				_, gaps, err := f.engine.QueryRule(t.Context(), "a", tenants, expr, querytest.Now())
 				require.NoError(t, err, expr)
-				assert.Len(t, gaps, 1, expr)
+				require.Len(t, gaps, 1, expr)
 			}
 		}
 	}
@@ -232,12 +231,12 @@ func TestReadsWithoutWarningsFailUnlessTheTenantOptsOut(t *testing.T) {
 		{nil, true, "silent", "silent"},
 	} {
 		f := newGapFixture(t, c.warning, c.allow)
-		assert.Equal(t, c.whole, f.outcome(t, gapRequest("federate", ""), "a"))
-		assert.Equal(t, c.whole, f.outcome(t, gapRequest("federate", ""), "a", "b"))
-		assert.Equal(t, c.whole, f.outcome(t, gapReadRequest(t, prompb.ReadRequest_SAMPLES), "a"))
-		assert.Equal(t, c.streamed, f.outcome(t, gapReadRequest(t, prompb.ReadRequest_STREAMED_XOR_CHUNKS), "a"))
-		assert.Equal(t, c.whole, f.outcome(t, gapReadRequest(t, prompb.ReadRequest_STREAMED_XOR_CHUNKS), "a", "b"))
-		assert.Equal(t, "warned", f.outcome(t, gapRequest("query", "m"), "a"))
+		require.Equal(t, c.whole, f.outcome(t, gapRequest("federate", ""), "a"))
+		require.Equal(t, c.whole, f.outcome(t, gapRequest("federate", ""), "a", "b"))
+		require.Equal(t, c.whole, f.outcome(t, gapReadRequest(t, prompb.ReadRequest_SAMPLES), "a"))
+		require.Equal(t, c.streamed, f.outcome(t, gapReadRequest(t, prompb.ReadRequest_STREAMED_XOR_CHUNKS), "a"))
+		require.Equal(t, c.whole, f.outcome(t, gapReadRequest(t, prompb.ReadRequest_STREAMED_XOR_CHUNKS), "a", "b"))
+		require.Equal(t, "warned", f.outcome(t, gapRequest("query", "m"), "a"))
 	}
 }
 

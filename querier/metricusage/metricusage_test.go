@@ -76,6 +76,7 @@ func (*world) UserStats(_ context.Context, tenantID string) (stats ingesterapi.U
 }
 
 func (w *world) manifests() *manifest.Owner { return manifest.NewOwner(w.Bucket, w.now, nopLog, nil) }
+
 func (w *world) recorder() *Recorder {
 	return New(w, w.manifests(), w, memoryBytes, w.now, nopLog, nil)
 }

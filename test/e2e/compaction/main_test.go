@@ -17,9 +17,7 @@ import (
 	"github.com/duramendb/duramen/test/testseed"
 )
 
-var (
-	faultCount = flag.Int("e2e.faults", 0, "Number of faults in each chaos test. 0 skips these tests.")
-)
+var faultCount = flag.Int("e2e.faults", 0, "Number of faults in each chaos test. 0 skips these tests.")
 
 // waitTimeout is a generous timeout for operations that normally take seconds.
 const waitTimeout = 2 * time.Minute

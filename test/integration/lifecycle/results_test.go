@@ -93,8 +93,10 @@ func newCacheEnv(t *testing.T, w *testEnv) *cacheEnv {
 	cfg.EnableArrayEvaluation = false
 	d.referenceAPI = api(nil)
 	var err error
-	d.compactor, err = compactor.New(compactor.Config{Concurrency: 2,
-		MaxIndexBytes: plan.DefaultMaxIndexBytes}, compactor.Options{
+	d.compactor, err = compactor.New(compactor.Config{
+		Concurrency:   2,
+		MaxIndexBytes: plan.DefaultMaxIndexBytes,
+	}, compactor.Options{
 		Dir:    t.TempDir(),
 		Writer: manifest.CompactorWriter + "life",
 	}, w.store.bucket, d.owner, d, d, w.clock.now, log, nil)
