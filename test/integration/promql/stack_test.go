@@ -102,8 +102,8 @@ func newStack(t testing.TB, set settings, sum *totals) *stack {
 	require.NoError(t, err)
 	if set.delayedNames != nil {
 		qcfg.EnablePromQLDelayedNameRemoval = true
-		s.delayed, err = querier.New(qcfg, querierOpts, s.ingester, s.ingester, s.store.Reader, owner, limits, s.queryClock,
-			log, nil)
+		s.delayed, err = querier.New(qcfg, querierOpts, s.ingester, s.ingester, s.store.Reader, owner, limits,
+			s.queryClock, log, nil)
 		require.NoError(t, err)
 	}
 
