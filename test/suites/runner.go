@@ -152,9 +152,9 @@ func (r *runner) execute(ctx context.Context, command string, output *os.File) e
 
 	cmd := exec.CommandContext(ctx, "bash", "-euo", "pipefail", "-c", command)
 	cmd.Dir = r.root
-	// The caller's environment must not change the amount of work. With CI, a test fails instead of
+	// The caller's environment must not reduce the work or hide errors. With CI, a test fails instead of
 	// skipping if it lacks a program.
-	cmd.Env = append(os.Environ(), "TEST_SEED="+seed, "TEST_ROUNDS=", "SCALE_FULL=", "CI=true")
+	cmd.Env = append(os.Environ(), "TEST_SEED="+seed, "TEST_ROUNDS=", "SCALE_FULL=", "MAKEFLAGS=", "CI=true")
 	cmd.Stdout, cmd.Stderr = output, output
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	// SIGQUIT makes Go programs print their goroutines, which shows where a test hangs.

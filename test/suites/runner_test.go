@@ -105,6 +105,7 @@ func TestPassIsDiscardedIfCodeChanges(t *testing.T) {
 }
 
 func TestSuiteFailsIfItDidNotRun(t *testing.T) {
+	t.Setenv("MAKEFLAGS", "i") // The caller ignores errors, as in make -i.
 	f := newFixture(t)
 	f.shell(`echo 'module example' >go.mod
 		echo 'package p; import "testing"; func TestA(t *testing.T) { t.Run("b", (*testing.T).SkipNow) }' >p_test.go`)
