@@ -107,11 +107,19 @@ func (p Process) demands() demands {
 		Uploads:          row("uploads", usesBucket && p.UploadPartBytes > 0, 2, 10, p.UploadPartBytes, 64*mib),
 		Compaction:       row("compaction", compacts, 10, 100, int64(p.CompactionJobs)*minJobBytes, 0),
 	}
+	if p.Distributor {
+		ds[Requests].minBytes = minWriteRequestsBytes
+	}
 	if !writes && !queries {
 		ds[Requests].maxBytes = ds[Requests].minBytes // The process receives only administrative requests.
 	}
 	return ds
 }
+
+// minWriteRequestsBytes is the smallest Requests budget of a distributor. One client may use half of it.
+// That half must fit a default batch of the OpenTelemetry Collector, which has 8,192 points, because a
+// sender drops a batch that is rejected as too large.
+const minWriteRequestsBytes = 80 << 20
 
 // minJobBytes is the smallest budget of a compaction job.
 const minJobBytes = 32 << 20

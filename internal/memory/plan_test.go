@@ -107,3 +107,9 @@ func TestFractionParsing(t *testing.T) {
 		require.Error(t, f.Set(text), text)
 	}
 }
+
+func TestSmallDistributorHasRoomForOrdinaryWrite(t *testing.T) {
+	// One client may use half of the budget. A larger request gets 413, and its sender drops it.
+	p := NewPlan(limitOf(512<<20), singleNode, noOverrides)
+	require.GreaterOrEqual(t, p.Bytes(Requests)/2, int64(40<<20))
+}
