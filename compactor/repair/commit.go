@@ -126,15 +126,17 @@ func RewriteMeta(ctx context.Context, bkt bucket.Bucket, tenant string, b manife
 	for _, size := range segments {
 		missing -= size
 	}
-	if missing <= 0 || missing > maxMetaBytes(&b) {
+	if missing <= 0 || missing > maxMetaBytes(&b, len(files)) {
 		return false, nil
 	}
 	return true, putMeta(ctx, bkt, tenant, &b, files)
 }
 
-// maxMetaBytes returns an upper bound on the size of the block's meta.json. The size grows with the
-// number of blocks from which b was compacted, because the file may list each of them twice.
-func maxMetaBytes(b *manifest.Block) int64 { return 8<<10 + 256*int64(b.SourceCount()) }
+// maxMetaBytes returns an upper bound on the size of the block's meta.json. It lists each file of the
+// block, and may list each block from which b was compacted twice.
+func maxMetaBytes(b *manifest.Block, files int) int64 {
+	return 8<<10 + 256*int64(b.SourceCount()+files)
+}
 
 // putMeta builds the meta.json of a block from its manifest entry and the sizes of its objects,
 // uploads it, and reads it back.
@@ -172,7 +174,7 @@ func putMeta(ctx context.Context, bkt bucket.Bucket, tenant string, b *manifest.
 	for _, f := range m.Thanos.Files {
 		total += f.SizeBytes
 	}
-	if short := b.SizeBytes - total; short > 0 && short < maxMetaBytes(b) {
+	if short := b.SizeBytes - total; short > 0 && short < maxMetaBytes(b, len(sizes)) {
 		data = append(data, bytes.Repeat([]byte("\n"), int(short))...)
 	}
 

@@ -186,6 +186,28 @@ func TestRewriteMeta(t *testing.T) {
 	require.False(t, healed, "sizes differ")
 }
 
+// A compactor with little memory writes small segments, and meta.json lists each of them.
+func TestRewriteMetaOfBlockWithManySegments(t *testing.T) {
+	w := newFixture(t, 5)
+	entry, segment := w.block.Entry, w.file(t, block.SegmentName(1))
+	for n := 1; n <= 500; n++ {
+		key := block.Key(tenant, entry.ULID, block.SegmentName(n))
+		require.NoError(t, w.bkt.Put(t.Context(), key, newReader(segment), int64(len(segment))))
+	}
+	listing := blockcheck.InBucket(w.bkt, tenant, entry.ULID)
+	files, err := listing.List(t.Context())
+	require.NoError(t, err)
+	require.NoError(t, putMeta(t.Context(), w.bkt, tenant, &entry, files))
+	files, err = listing.List(t.Context())
+	require.NoError(t, err)
+	entry.SizeBytes = files[block.MetaName] + files[block.IndexName] + 500*int64(len(segment))
+
+	require.NoError(t, w.bkt.Delete(t.Context(), block.Key(tenant, entry.ULID, block.MetaName)))
+	healed, err := RewriteMeta(t.Context(), w.bkt, tenant, entry)
+	require.NoError(t, err)
+	require.True(t, healed)
+}
+
 // TestBucketFails checks that a bucket failure is reported as retryable and not as corruption.
 func TestBucketFails(t *testing.T) {
 	w := newFixture(t, 5)
