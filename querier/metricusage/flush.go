@@ -35,19 +35,12 @@ var errNoTenant = errors.New("tenant does not exist")
 func (r *Recorder) Service() *service.Service {
 	return service.NewService("metric usage", service.Phases{
 		Running: func(ctx context.Context) error {
-			ticker := time.NewTicker(flushInterval)
-			defer ticker.Stop()
-			for {
-				select {
-				case <-ctx.Done():
-					return nil
-				case <-ticker.C:
-				case <-r.flushEarly:
-				}
+			for range service.Ticks(ctx, service.Schedule{Interval: flushInterval, Wake: r.flushEarly}) {
 				if err := r.Flush(ctx); err != nil && ctx.Err() == nil {
 					r.log.Warn("saving metric usage failed, will retry", "err", err)
 				}
 			}
+			return nil
 		},
 		Stopping: func(error) error {
 			ctx, cancel := context.WithTimeout(context.Background(), shutdownTimeout)
