@@ -78,8 +78,8 @@ func TestLostRangesCauseWarning(t *testing.T) {
 	require.Contains(t, log.String(), "block 01ABC was corrupt", "remote read must log the warning")
 }
 
-// If the list of deletions could never be read, the response must carry a warning.
-func TestUnknownDeletionsCauseWarning(t *testing.T) {
+// A querier that could never read the manifest knows neither the deletions nor the lost ranges.
+func TestUnknownManifestIsGap(t *testing.T) {
 	rec := &querytest.Recent{
 		TB: t,
 		Respond: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
@@ -92,8 +92,9 @@ func TestUnknownDeletionsCauseWarning(t *testing.T) {
 		http.MethodGet, "query", querytest.Form("query=count(m)"))
 	require.Equal(t, http.StatusOK, w.Code, w.Body)
 	require.Contains(t, w.Body.String(), `"warnings":["deleted samples may be shown`)
+	require.Contains(t, w.Body.String(), "may be missing")
 	w = getFederate(t.Context(), newQuerier(t, rec, querytest.BrokenStore{}, unavailable).Federate(), nil, "m")
-	require.Equal(t, http.StatusOK, w.Code, "federation must work during a bucket outage")
+	require.Equal(t, http.StatusServiceUnavailable, w.Code, "federation cannot carry the warning")
 }
 
 // A query that reads only from ingesters must still report the lost ranges in the known manifest.

@@ -2,7 +2,6 @@ package tiered
 
 import (
 	"context"
-	"errors"
 	"maps"
 	"slices"
 	"time"
@@ -28,25 +27,17 @@ const (
 // labels of a Querier pass through it. It records the gaps in the attempt, and returns an error unless the caller
 // or the tenant accepts them.
 //
-// A warning counts as a gap unless it is known to be harmless, so a new warning cannot bypass the rule.
+// Every warning counts as a gap, so a new warning cannot bypass the rule.
 func (q *Querier) checkWarnings(ctx context.Context, warnings annotations.Annotations) error {
 	if len(warnings) == 0 {
 		return nil
 	}
 	var gap error
 	for _, text := range slices.Sorted(maps.Keys(warnings)) {
-		switch w := warnings[text]; {
-		case errors.Is(w, errManifestBehind), errors.Is(w, errManifestUnknown): // The result may have extra samples.
-			continue
-		case incomplete.IsWarning(text):
-			gap = w
-		default:
+		if gap = warnings[text]; !incomplete.IsWarning(text) {
 			gap = incomplete.Warning("samples", "of a storage warning: "+text)
 		}
 		q.attempt.Gaps.Add(gap)
-	}
-	if gap == nil {
-		return nil
 	}
 
 	outcome := q.gapOutcome()
@@ -57,8 +48,8 @@ func (q *Querier) checkWarnings(ctx context.Context, warnings annotations.Annota
 	if outcome != gapRejected {
 		return nil
 	}
-	return errkind.New(errkind.Unavailable, "tenant %s: %w; this API cannot return warnings, so request another "+
-		"time range, or set the limit allow_incomplete_reads to receive the available samples", q.tenantID, gap)
+	return errkind.New(errkind.Unavailable, "tenant %s: %w; this API cannot return warnings, so it returns the "+
+		"available samples only if the limit allow_incomplete_reads is set", q.tenantID, gap)
 }
 
 func (q *Querier) gapOutcome() string {

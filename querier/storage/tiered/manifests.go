@@ -14,7 +14,9 @@ import (
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/chunkstore/tombstone"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/incomplete"
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/internal/service"
 )
 
 const (
@@ -44,14 +46,15 @@ const (
 	maxTrackedTenants = 20_000
 )
 
-// These warnings are added to a query that could not read the tenant's newest manifest. The result of
-// such a query may include series that were deleted.
+// These warnings are added to a query that could not read the tenant's newest manifest. The query may
+// return deleted samples. It also cannot report lost ranges, so both warnings are gaps.
 var (
-	errManifestBehind = errors.New(
-		"recently deleted series may be shown: could not read the newest list of deletions from the bucket")
-	errManifestUnknown = errors.New(
-		"deleted samples may be shown: could not read the list of deletions from the bucket at any time since this " +
-			"process started")
+	errManifestBehind = fmt.Errorf("recently deleted series may be shown: could not read the newest list of "+
+		"deletions from the bucket; %w", errLossUnknown)
+	errManifestUnknown = fmt.Errorf("deleted samples may be shown: could not read the list of deletions from the "+
+		"bucket at any time since this process started; %w", errLossUnknown)
+
+	errLossUnknown = incomplete.Warning("samples", "that list also records data loss")
 )
 
 // manifestTracker keeps the manifests of queried tenants up to date. A background loop refreshes each
@@ -218,7 +221,7 @@ func (v *manifestTracker) pin(ctx context.Context, tenantID string, since sequen
 // refreshWait for the bucket.
 //
 // If the bucket cannot be read, peek returns the cached manifest or an empty one. It also returns a
-// warning if the query might show deleted series as a result.
+// warning if there is no cached manifest, or if it is known to be outdated.
 func (v *manifestTracker) peek(ctx context.Context, tenantID string) (m *manifest.Manifest, warning error) {
 	now := v.now()
 	k := v.recordQuery(tenantID, now)
@@ -350,16 +353,10 @@ func (v *manifestTracker) update(tenantID string, f func(*manifestState)) {
 // run polls the manifests of recently queried tenants until ctx is done. No refresh is running when
 // it returns.
 func (v *manifestTracker) run(ctx context.Context) error {
-	tick := time.NewTicker(pollInterval)
-	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-tick.C:
-			v.poll(ctx)
-		}
+	for range service.Ticks(ctx, service.Schedule{Interval: pollInterval}) {
+		v.poll(ctx)
 	}
+	return ctx.Err()
 }
 
 // poll reloads the manifest of each tenant that is due for a periodic refresh.

@@ -105,6 +105,7 @@ func TestRangeAboveTheCutNeedsNoManifest(t *testing.T) {
 	}
 	manifests := &querytest.Manifests{Err: errors.New("bucket: connection refused")}
 	q := newStorage(t, rec, &querytest.Store{TB: t}, manifests)
+	q.limits = tenant.StaticLimits(tenant.Values{AllowIncompleteReads: true}) // An unread manifest is a gap.
 	require.Equal(t, querytest.DumpPoints(t, recent, defaultCut, now.UnixMilli()),
 		selectAll(t, q, defaultCut, now.UnixMilli()))
 	require.Equal(t, []ingesterapi.PinnedManifest{{Version: 0, Cut: defaultCut}}, rec.Views)
@@ -117,6 +118,9 @@ func TestRangeAboveTheCutNeedsNoManifest(t *testing.T) {
 	require.Equal(t, errkind.Unavailable, errkind.Of(err))
 	require.ErrorContains(t, err, "bucket: connection refused")
 	require.ErrorContains(t, err, tenantID)
+
+	q.limits = noLimits
+	require.ErrorIs(t, selectError(t, q, defaultCut, now.UnixMilli()), errManifestUnknown)
 
 	manifests.Err = errkind.New(errkind.Corrupt, "manifest 3 is corrupt")
 	require.Equal(t, errkind.Corrupt, errkind.Of(selectError(t, q, 0, now.UnixMilli())))

@@ -20,7 +20,8 @@ func TestBucketOutageAndFullDisk(t *testing.T) {
 	s := newScenario(t, nil, append(append(members, frontends(2)...), backend())...)
 	a, b, c := s.Node("ingester-a-0"), s.Node("ingester-b-0"), s.Node("ingester-c-0")
 	load := defaultLoad
-	load.Warning = "recently deleted series may be shown: could not read the newest list of deletions from the bucket"
+	load.Warning = "recently deleted series may be shown: could not read the newest list of deletions from the " +
+		"bucket; samples may be missing because that list also records data loss"
 	s.startLoad(load)
 	s.lenientPhase("warm-up", nil, 40, 20)
 	s.strictPhase("baseline", nil, 40, 20)
