@@ -7,11 +7,14 @@ import (
 	"time"
 
 	"github.com/duramendb/duramen/internal/memory"
+	"github.com/duramendb/duramen/internal/settings/bytesize"
 	"github.com/duramendb/duramen/internal/settings/duration"
 )
 
 // MemoryConfig configures the memory for reading blocks.
 type MemoryConfig struct {
+	// FormerLimitBytes is the former name of memory.limit_bytes. This package does not use it.
+	FormerLimitBytes int64 `yaml:"limit_bytes"`
 	// These fractions are inputs of the memory plan. Open receives the resulting sizes in Options.
 	DirectoriesFraction memory.Fraction `yaml:"directories_fraction"`
 	PagesFraction       memory.Fraction `yaml:"pages_fraction"`
@@ -26,6 +29,7 @@ type MemoryConfig struct {
 
 // RegisterFlags registers the flags and sets the defaults.
 func (c *MemoryConfig) RegisterFlags(f *flag.FlagSet) {
+	bytesize.Var(f, &c.FormerLimitBytes, "chunkstore.memory.limit-bytes", 0, "Former name of memory.limit_bytes.")
 	memory.FractionVar(f, &c.DirectoriesFraction, "chunkstore.memory.directories-fraction",
 		"Fraction of memory.limit_bytes for caching the lookup tables that queries use to find the series "+
 			"of a metric in each block.")

@@ -10,10 +10,14 @@ import (
 	"github.com/KimMachineGun/automemlimit/memlimit"
 
 	"github.com/duramendb/duramen/internal/settings/bytesize"
+	"github.com/duramendb/duramen/internal/unitfmt"
 )
 
 // assumedLimit is the memory limit in bytes if no limit is set or can be detected.
 const assumedLimit = 1 << 30
+
+// minLimit is the smallest valid limit in bytes. A smaller number is a size whose unit was omitted.
+const minLimit = 1 << 20
 
 // Config is the memory section of the configuration.
 type Config struct {
@@ -27,13 +31,13 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 		"Memory in bytes that the process may use. It determines the size of all caches and buffers, and the soft "+
 			"limit of the garbage collector. If 0, it is the smallest of the container limit (cgroup v1 or v2), "+
 			"GOMEMLIMIT and physical memory.")
-	bytesize.Var(f, &c.LimitBytes, "chunkstore.memory.limit-bytes", 0, "Former name of memory.limit_bytes.")
 }
 
 // Validate returns an error if the limit is invalid.
 func (c *Config) Validate() error {
-	if c.LimitBytes < 0 {
-		return fmt.Errorf("limit_bytes is %d; must be positive, or 0 to detect the limit", c.LimitBytes)
+	if c.LimitBytes != 0 && c.LimitBytes < minLimit {
+		return fmt.Errorf("limit_bytes is %d; must be a size of at least 1MiB, such as 512MiB, or 0 to detect the "+
+			"limit", c.LimitBytes)
 	}
 	return nil
 }
@@ -46,6 +50,8 @@ type Limit struct {
 	// Available is the number of bytes above which the kernel kills the process, or math.MaxInt64 if
 	// that number is unknown.
 	Available int64
+
+	goLimit int64 // value of GOMEMLIMIT, or 0 if it is not set
 }
 
 // DetectLimit returns the configured limit. Without one, it returns the smallest of GOMEMLIMIT, the
@@ -64,6 +70,9 @@ func chooseLimit(configured, goLimit int64, cgroup, system func() (uint64, error
 	}
 	lower("cgroup", cgroup)
 	lower("physical memory", system)
+	if goLimit < math.MaxInt64 {
+		l.goLimit = goLimit
+	}
 
 	switch {
 	case configured > 0:
@@ -84,6 +93,19 @@ func (p *Plan) SetGoLimit() {
 	if os.Getenv("GOMEMLIMIT") == "" && p.Limit.Source != sourceAssumed {
 		debug.SetMemoryLimit(p.GoLimit)
 	}
+}
+
+// checkGoLimit returns an error if GOMEMLIMIT contradicts the plan.
+func (p *Plan) checkGoLimit() error {
+	switch set := p.Limit.goLimit; {
+	case set > p.Limit.Bytes:
+		return fmt.Errorf("GOMEMLIMIT is %s, which exceeds the limit of %s (%s), so garbage can exhaust the memory; "+
+			"unset GOMEMLIMIT", unitfmt.Bytes(set), unitfmt.Bytes(p.Limit.Bytes), p.Limit.Source)
+	case set > 0 && set < min(p.GoLimit, p.Total())/10*9: // The margin allows for a rounded value.
+		return fmt.Errorf("GOMEMLIMIT is %s, which is less than the memory budgets, so the garbage collector may run "+
+			"continuously; unset GOMEMLIMIT, or lower memory.limit_bytes", unitfmt.Bytes(set))
+	}
+	return nil
 }
 
 // CurrentGoLimit returns the soft limit of the Go runtime. If none is set, as with GOMEMLIMIT=off, it

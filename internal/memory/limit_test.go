@@ -35,7 +35,7 @@ func TestMemoryLimitReturnsSmallestLimit(t *testing.T) {
 }
 
 func TestConfiguredLimitOverridesDetectedLimit(t *testing.T) {
-	require.Equal(t, Limit{Bytes: 8 << 30, Source: "memory.limit_bytes", Available: 2 << 30},
+	require.Equal(t, Limit{Bytes: 8 << 30, Source: "memory.limit_bytes", Available: 2 << 30, goLimit: 1 << 30},
 		chooseLimit(8<<30, 1<<30, fixedLimit(2<<30), noLimit))
 	require.ErrorContains(t, (&Config{LimitBytes: -1}).Validate(), "limit_bytes is -1")
 }
@@ -57,4 +57,18 @@ func TestDetectLimitFindsHostLimit(t *testing.T) {
 	limit := DetectLimit(Config{})
 	require.Greater(t, limit.Bytes, int64(64<<20))
 	require.NotEqual(t, sourceAssumed, limit.Source)
+}
+
+func TestCheckReportsGoLimitThatContradictsPlan(t *testing.T) {
+	check := func(configured, goLimit int64) error {
+		return NewPlan(chooseLimit(configured, goLimit, fixedLimit(4<<30), noLimit), singleNode, noOverrides).Check()
+	}
+	require.ErrorContains(t, check(0, 8<<30), "GOMEMLIMIT is 8.00 GiB, which exceeds")
+	require.ErrorContains(t, check(1<<30, 2<<30), "GOMEMLIMIT is 2.00 GiB, which exceeds")
+	require.ErrorContains(t, check(2<<30, 1<<30), "GOMEMLIMIT is 1.00 GiB, which is less")
+
+	require.NoError(t, check(0, 1<<30))
+	require.NoError(t, check(0, 4<<30))
+	require.NoError(t, check(2e9, 18e8))
+	require.NoError(t, check(2e9, math.MaxInt64))
 }

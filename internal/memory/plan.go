@@ -74,7 +74,7 @@ func (p *Plan) Total() int64 { return sum(p.budgets) }
 
 // Check returns an error if the budgets allow the process to run out of memory.
 func (p *Plan) Check() error {
-	var errs []error
+	errs := []error{p.checkGoLimit()}
 	if p.Limit.Bytes > p.Limit.Available {
 		errs = append(errs, fmt.Errorf("memory.limit_bytes is %s, but only %s are available to the process",
 			unitfmt.Bytes(p.Limit.Bytes), unitfmt.Bytes(p.Limit.Available)))

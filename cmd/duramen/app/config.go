@@ -116,7 +116,9 @@ func DefaultConfig() Config {
 // Validate returns the joined errors of all invalid settings. Each error gives the path of the
 // setting, its value and the valid values.
 func (c *Config) Validate() error {
-	errs := []error{c.validateTarget(), c.validateSharedBucket(), c.validateGRPCAuthentication()}
+	errs := []error{
+		c.validateTarget(), c.validateSharedBucket(), c.validateGRPCAuthentication(), c.validateFormerMemoryLimit(),
+	}
 	if len(c.Ruler.RuleFiles) > 0 && c.clustered() {
 		errs = append(errs, errors.New("ruler.rule_files is not supported in a cluster, which stores rules in the "+
 			"bucket; use POST /prometheus/config/v1/rules"))

@@ -95,6 +95,9 @@ func TestEverySettingWorksInFileEnvironmentAndFlag(t *testing.T) {
 		"ring.instance_addr":                     "a:9095",
 		"grpc_client.silence_timeout":            "7s",
 		"compactor.max_index_bytes":              "2097152",
+		"server.max_inflight_bytes":              "2097152",
+		"memory.limit_bytes":                     "2097152",
+		"chunkstore.memory.limit_bytes":          "2097152",
 		"limits.alertmanager_urls":               "http://a:9093",
 		"limits.otlp_translation_strategy":       "NoTranslation",
 		"limits.rollup_interval":                 "30m",
@@ -120,9 +123,6 @@ func TestEverySettingWorksInFileEnvironmentAndFlag(t *testing.T) {
 			value, ok := special[s.Path]
 			if !ok {
 				value = values[s.Type]
-			}
-			if s.Path == "server.max_inflight_bytes" {
-				value = "2097152"
 			}
 			if strings.Contains(s.Path, "tls.") {
 				return // These settings depend on each other. See TestTLSSettings.
@@ -159,9 +159,6 @@ func TestEveryFlagIsASetting(t *testing.T) {
 		flags[s.Flag] = true
 	}
 	newLayers().Settings.VisitAll(func(f *flag.Flag) {
-		if f.Name == "chunkstore.memory.limit-bytes" {
-			return // A file may use this former name, but -config.print shows only memory.limit_bytes.
-		}
 		require.True(t, flags[f.Name], "-%s has no key in the configuration file", f.Name)
 	})
 }

@@ -1,13 +1,16 @@
 package app
 
 import (
+	"cmp"
 	"context"
+	"errors"
 
 	"github.com/duramendb/duramen/chunkstore/bucket/backend"
 	"github.com/duramendb/duramen/chunkstore/bucket/cloud"
 	"github.com/duramendb/duramen/internal/health"
 	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/internal/service"
+	"github.com/duramendb/duramen/internal/settings"
 )
 
 // memoryPlan detects the memory limit, and divides it among the components of the configured roles.
@@ -42,7 +45,18 @@ func (c *Config) memoryPlan() *memory.Plan {
 	default:
 		process.UploadPartBytes = cloud.UploadBytes
 	}
-	return memory.NewPlan(memory.DetectLimit(c.Memory), process, overrides)
+	configured := memory.Config{LimitBytes: cmp.Or(c.Memory.LimitBytes, c.Chunkstore.Memory.FormerLimitBytes)}
+	return memory.NewPlan(memory.DetectLimit(configured), process, overrides)
+}
+
+// validateFormerMemoryLimit checks chunkstore.memory.limit_bytes, the former name of memory.limit_bytes.
+func (c *Config) validateFormerMemoryLimit() error {
+	former := memory.Config{LimitBytes: c.Chunkstore.Memory.FormerLimitBytes}
+	if former.LimitBytes != 0 && c.Memory.LimitBytes != 0 && former != c.Memory {
+		return errors.New("memory.limit_bytes and its former name have different values; " +
+			"remove chunkstore.memory.limit_bytes")
+	}
+	return settings.InSection("chunkstore.memory", former.Validate())
 }
 
 func buildMemoryPlan(a *App) (*service.Service, error) {

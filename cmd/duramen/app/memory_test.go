@@ -105,3 +105,20 @@ func TestDocumentedMemoryBudgets(t *testing.T) {
 		t.Errorf("capacity-planning.md must contain these rows:\n%s", &table)
 	}
 }
+
+func TestBothNamesOfMemoryLimit(t *testing.T) {
+	// A file that an earlier version printed with -config.print has the former name with the value 0.
+	cmd, err := Parse([]string{"-memory.limit-bytes=1GiB", "-chunkstore.memory.limit-bytes=0"}, nil)
+	require.NoError(t, err)
+	require.EqualValues(t, 1<<30, cmd.Config.memoryPlan().Limit.Bytes)
+
+	_, err = Parse([]string{"-memory.limit-bytes=1GiB", "-chunkstore.memory.limit-bytes=2GiB"}, nil)
+	require.ErrorContains(t, err, "remove chunkstore.memory.limit_bytes")
+}
+
+func TestMemoryLimitWithoutUnitIsRejected(t *testing.T) {
+	for _, arg := range []string{"-memory.limit-bytes=512", "-chunkstore.memory.limit-bytes=65536"} {
+		_, err := Parse([]string{arg}, nil)
+		require.ErrorContains(t, err, "such as 512MiB", arg)
+	}
+}
