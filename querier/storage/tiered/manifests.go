@@ -37,6 +37,8 @@ const (
 	// refreshWait limits how long a query waits for a manifest refresh if it can fall back to the
 	// manifest in memory. pollTimeout limits one round of background refreshes.
 	refreshWait, pollTimeout = time.Second, 10 * time.Second
+	// slowBucketWait is how long a bucket that has not responded counts as slow instead of unavailable.
+	slowBucketWait = 5 * time.Second
 	// pollIdleTimeout is how long a tenant is polled after its last query.
 	pollIdleTimeout = 5 * time.Minute
 	// maxPolledTenants limits polling to the most recently queried tenants. pollConcurrency limits
@@ -91,6 +93,7 @@ type manifestState struct {
 	refreshedAt  sequence  // logical time of refreshed
 	failed       time.Time // time of the last failed refresh; zero after a success
 	refreshStart time.Time // start of the refresh in progress
+	slowUntil    time.Time // time at which awaitNewest stops waiting; zero after a successful refresh
 	seenEmpty    time.Time // last time that the tenant had neither a manifest nor a block
 	version      uint64    // result of the last refresh; 0 if the tenant has no manifest
 
@@ -248,6 +251,29 @@ func (v *manifestTracker) peek(ctx context.Context, tenantID string) (m *manifes
 	return &manifest.Manifest{Tenant: tenantID}, errManifestUnknown
 }
 
+// awaitNewest refreshes a manifest that is missing or known to be outdated. It waits longer than pin and
+// peek, so that a slow bucket causes no gap. All calls share one slowBucketWait until a refresh succeeds, so
+// an outage delays only the first reads.
+func (v *manifestTracker) awaitNewest(ctx context.Context, tenantID string) {
+	if v.source.Known(tenantID) != nil && !v.behind(tenantID) {
+		return
+	}
+	now, wait := v.now(), slowBucketWait
+	if until := v.recordQuery(tenantID, now).slowUntil; !until.IsZero() {
+		wait = until.Sub(now)
+	}
+	if deadline, ok := ctx.Deadline(); ok {
+		wait = min(wait, time.Until(deadline)/2) // A rule must still have time for its evaluation.
+	}
+	if wait <= 0 {
+		return
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, wait)
+	defer cancel()
+	_, _ = v.refresh(ctx, tenantID) // After a failure, pin or peek returns the error or a warning.
+}
+
 // behind reports whether this process's copy of the tenant's manifest is known to be outdated, because
 // another process has reported a newer version.
 func (v *manifestTracker) behind(tenantID string) bool {
@@ -279,17 +305,25 @@ func (v *manifestTracker) refresh(ctx context.Context, tenantID string) (*manife
 		if k.refreshStart.IsZero() {
 			k.refreshStart = began
 		}
+		if k.slowUntil.IsZero() {
+			k.slowUntil = began.Add(slowBucketWait)
+		}
 	})
 
 	v.metrics.manifestRefreshes.Inc()
 	m, err := v.source.Refresh(ctx, tenantID)
+	timedOut := ctx.Err() != nil
 	v.update(tenantID, func(k *manifestState) {
 		k.refreshStart = time.Time{}
 		switch {
 		case err == nil && k.refreshedAt < at:
 			k.refreshed, k.refreshedAt, k.failed, k.version = began, at, time.Time{}, m.Version
+			k.slowUntil = time.Time{}
 		case err != nil && k.refreshedAt < at && !errors.Is(err, context.Canceled):
 			k.failed = v.now()
+			if !timedOut {
+				k.slowUntil = k.failed
+			}
 		}
 	})
 	if err != nil {

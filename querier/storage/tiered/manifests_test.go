@@ -240,6 +240,37 @@ func TestTrackedTenantsAreLimited(t *testing.T) {
 	require.Len(t, v.due(), maxPolledTenants)
 }
 
+// delayedManifests has no cached manifest until a refresh has finished, which takes the given time.
+type delayedManifests struct {
+	*manifest.Owner
+	delay time.Duration
+}
+
+func (m delayedManifests) Refresh(ctx context.Context, tenantID string) (*manifest.Manifest, error) {
+	if err := service.Wait(ctx, m.delay); err != nil {
+		return nil, err
+	}
+	return m.Owner.Refresh(ctx, tenantID)
+}
+
+func TestReadWithoutWarningsWaitsOnlyForSlowBucket(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		open := func(delay time.Duration) *Storage {
+			source := delayedManifests{manifest.NewOwner(bucket.NewInMemory(), time.Now, nopLog, nil), delay}
+			return New(Options{}, querytest.EmptyRecent{TB: t}, &recordingStore{t: t}, source, noLimits, time.Now,
+				nopLog, nil)
+		}
+		at := time.Now().UnixMilli()
+		require.Empty(t, selectAll(t, open(3*refreshWait), at, at))
+
+		stalled, start := open(time.Hour), time.Now()
+		for range 10 {
+			require.ErrorIs(t, selectError(t, stalled, at, at), errManifestUnknown)
+		}
+		require.Equal(t, slowBucketWait, time.Since(start))
+	})
+}
+
 // slowBucket adds a random latency to each request.
 type slowBucket struct {
 	bucket.Bucket

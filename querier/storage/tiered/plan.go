@@ -121,6 +121,9 @@ func (q *Querier) open(ctx context.Context, tenantID string, fresh bool) (_ tier
 	} else if q.pin != nil {
 		cut = q.pin.Cut
 	}
+	if !q.attempt.Caller.CarriesWarnings { // A gap would fail the read, or the health of its rule.
+		s.manifests.awaitNewest(ctx, tenantID)
+	}
 	if out.plan, err = s.plan(ctx, tenantID, cut, mint, maxt, since); err != nil {
 		return out, err
 	}
