@@ -2,6 +2,7 @@ package tiered
 
 import (
 	"context"
+	"errors"
 	"maps"
 	"slices"
 	"time"
@@ -17,10 +18,11 @@ const gapLogInterval = 10 * time.Second
 
 // These are the values of the "outcome" label of duramen_querier_incomplete_reads_total.
 const (
-	gapWarned    = "warned"
-	gapContinued = "continued"
-	gapAllowed   = "allowed"
-	gapRejected  = "rejected"
+	gapWarned     = "warned"
+	gapContinued  = "continued"
+	gapUnverified = "unverified"
+	gapAllowed    = "allowed"
+	gapRejected   = "rejected"
 )
 
 // checkWarnings applies the rule for incomplete data (decision 0065) to the warnings of a read. All series and
@@ -32,17 +34,21 @@ func (q *Querier) checkWarnings(ctx context.Context, warnings annotations.Annota
 	if len(warnings) == 0 {
 		return nil
 	}
-	var gap error
+	var gap error // the gap to report; a known cause takes precedence over an unread manifest
 	for _, text := range slices.Sorted(maps.Keys(warnings)) {
-		if gap = warnings[text]; !incomplete.IsWarning(text) {
-			gap = incomplete.Warning("samples", "of a storage warning: "+text)
+		w := warnings[text]
+		if !incomplete.IsWarning(text) {
+			w = incomplete.Warning("samples", "of a storage warning: "+text)
 		}
-		q.attempt.Gaps.Add(gap)
+		q.attempt.Gaps.Add(w)
+		if gap == nil || !errors.Is(w, errLossUnknown) {
+			gap = w
+		}
 	}
 
-	outcome := q.gapOutcome()
-	if !q.gapReported {
-		q.gapReported = true
+	outcome := q.gapOutcome(gap)
+	if q.reportedOutcome != outcome {
+		q.reportedOutcome = outcome
 		q.storage.reportGap(ctx, q.tenantID, outcome, gap)
 	}
 	if outcome != gapRejected {
@@ -52,10 +58,12 @@ func (q *Querier) checkWarnings(ctx context.Context, warnings annotations.Annota
 		"available samples only if the limit allow_incomplete_reads is set", q.tenantID, gap)
 }
 
-func (q *Querier) gapOutcome() string {
+func (q *Querier) gapOutcome(gap error) string {
 	switch caller := q.attempt.Caller; {
 	case caller.CarriesWarnings:
 		return gapWarned
+	case caller.AcceptsGaps && errors.Is(gap, errLossUnknown):
+		return gapUnverified // It raises no alert, because the bucket outage has its own.
 	case caller.AcceptsGaps:
 		return gapContinued
 	case q.storage.limits.AllowIncompleteReads(q.tenantID):

@@ -258,10 +258,8 @@ func (v *manifestTracker) awaitNewest(ctx context.Context, tenantID string) {
 	if v.source.Known(tenantID) != nil && !v.behind(tenantID) {
 		return
 	}
-	now, wait := v.now(), slowBucketWait
-	if until := v.recordQuery(tenantID, now).slowUntil; !until.IsZero() {
-		wait = until.Sub(now)
-	}
+	now := v.now()
+	wait := v.recordQuery(tenantID, now).slowDeadline(now).Sub(now)
 	if deadline, ok := ctx.Deadline(); ok {
 		wait = min(wait, time.Until(deadline)/2) // A rule must still have time for its evaluation.
 	}
@@ -271,7 +269,21 @@ func (v *manifestTracker) awaitNewest(ctx context.Context, tenantID string) {
 
 	ctx, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()
-	_, _ = v.refresh(ctx, tenantID) // After a failure, pin or peek returns the error or a warning.
+	for range 3 { // Another version may be announced during a refresh.
+		// After a failure, pin or peek returns the error or a warning.
+		if _, err := v.refresh(ctx, tenantID); err != nil || !v.behind(tenantID) {
+			return
+		}
+	}
+}
+
+// slowDeadline returns the time at which a read that starts now stops waiting for the bucket. It ignores
+// old failures, because they say nothing about the current state of the bucket.
+func (k manifestState) slowDeadline(now time.Time) time.Time {
+	if k.slowUntil.IsZero() || k.refreshStart.IsZero() && now.Sub(k.failed) > 2*pollInterval {
+		return now.Add(slowBucketWait)
+	}
+	return k.slowUntil
 }
 
 // behind reports whether this process's copy of the tenant's manifest is known to be outdated, because
@@ -302,11 +314,9 @@ func (k manifestState) failing(now time.Time) bool {
 func (v *manifestTracker) refresh(ctx context.Context, tenantID string) (*manifest.Manifest, error) {
 	began, at := v.now(), v.nextSequence()
 	v.update(tenantID, func(k *manifestState) {
+		k.slowUntil = k.slowDeadline(began)
 		if k.refreshStart.IsZero() {
 			k.refreshStart = began
-		}
-		if k.slowUntil.IsZero() {
-			k.slowUntil = began.Add(slowBucketWait)
 		}
 	})
 

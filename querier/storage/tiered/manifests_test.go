@@ -268,6 +268,10 @@ func TestReadWithoutWarningsWaitsOnlyForSlowBucket(t *testing.T) {
 			require.ErrorIs(t, selectError(t, stalled, at, at), errManifestUnknown)
 		}
 		require.Equal(t, slowBucketWait, time.Since(start))
+
+		time.Sleep(time.Minute)
+		stalled.manifests.source = open(3 * refreshWait).manifests.source
+		require.Empty(t, selectAll(t, stalled, at, at), "an earlier outage must not shorten the wait")
 	})
 }
 

@@ -20,10 +20,11 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	reads := f.NewCounterVec(prometheus.CounterOpts{
 		Name: "duramen_querier_incomplete_reads_total",
 		Help: "Total number of reads in which samples may be missing, by outcome: warned (the client received a " +
-			"warning), continued (a rule or the Pushgateway API used the available samples), allowed (by " +
-			"limits.allow_incomplete_reads) or rejected.",
+			"warning), continued (a rule or the Pushgateway API used the available samples), unverified (like " +
+			"continued, but the only cause is an unreadable manifest), allowed (by limits.allow_incomplete_reads) " +
+			"or rejected.",
 	}, []string{"outcome"})
-	for _, outcome := range []string{gapWarned, gapContinued, gapAllowed, gapRejected} {
+	for _, outcome := range []string{gapWarned, gapContinued, gapUnverified, gapAllowed, gapRejected} {
 		reads.WithLabelValues(outcome)
 	}
 	return &metrics{

@@ -210,7 +210,7 @@ func (s *Storage) plan(
 		p = makePlan(m, cut, mint, maxt)
 	} else {
 		// A query of recent samples does not require a manifest, so it works while the bucket is
-		// unavailable.
+		// unavailable. It may then get a gap.
 		p = makePlan(nil, cut, mint, maxt)
 		m, warning = s.manifests.peek(ctx, tenantID)
 	}

@@ -68,7 +68,7 @@ type Querier struct {
 	pin      *Pin // nil unless the query is split
 	diverged bool // true if a plan differed from pin
 
-	gapReported bool // true once checkWarnings has counted this querier
+	reportedOutcome string // outcome under which checkWarnings last counted this querier
 }
 
 // NewQuerier returns a querier for samples in [mint, maxt], in milliseconds since the Unix epoch.

@@ -158,9 +158,10 @@ func New(
 		opts: opts, recent: recent, store: store, manifests: newManifestTracker(manifests, now, m), limits: limits,
 		now: now, log: log, metrics: m,
 		gapLogs: map[string]*rate.Sometimes{
-			gapContinued: {Interval: gapLogInterval},
-			gapAllowed:   {Interval: gapLogInterval},
-			gapRejected:  {Interval: gapLogInterval},
+			gapContinued:  {Interval: gapLogInterval},
+			gapUnverified: {Interval: gapLogInterval},
+			gapAllowed:    {Interval: gapLogInterval},
+			gapRejected:   {Interval: gapLogInterval},
 		},
 	}
 }
