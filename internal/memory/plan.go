@@ -108,7 +108,7 @@ func (p *Plan) Log(log *slog.Logger) {
 	log.Info("memory budgets", attrs...)
 
 	if err := p.Check(); err != nil {
-		log.Warn("memory is overcommitted", "err", err)
+		log.Warn("memory settings conflict", "err", err)
 	}
 }
 
