@@ -11,7 +11,7 @@ import (
 	"github.com/duramendb/duramen/test/testseed"
 )
 
-// scenarioCount is the default number of random scenarios. `make suites ONLY=chaos` runs 200.
+// scenarioCount is the default number of random scenarios. `make suites ONLY=membership` runs 200.
 const scenarioCount = 8
 
 // TestRandomFaultScenarios runs random fault scenarios on one cluster or on two adjacent clusters. The faults

@@ -181,7 +181,7 @@ func TestQuerierWithoutGossip(t *testing.T) {
 // querier is queried immediately after the partition heals.
 func TestZoneReturnsAfterLongPartition(t *testing.T) {
 	if *scenarioCount == 0 {
-		t.Skip("slow; requires -e2e.stories, run it with make suites ONLY=chaos")
+		t.Skip("slow; requires -e2e.stories, run it with make suites ONLY=membership")
 	}
 	if !enterNamespace(t) {
 		return

@@ -20,7 +20,7 @@ import (
 // zone. At the end, every querier must return complete results.
 func TestRandomScenarios(t *testing.T) {
 	if *scenarioCount == 0 {
-		t.Skip("requires -e2e.stories; run it with make suites ONLY=chaos")
+		t.Skip("requires -e2e.stories; run it with make suites ONLY=membership")
 	}
 	for i := range *scenarioCount {
 		seed := testseed.Value() + uint64(i)
