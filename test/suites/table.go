@@ -104,11 +104,14 @@ var repeatableSuites = []suite{
 		name: "chaos", timeout: 45 * time.Minute, programs: []string{"cc"},
 		targets: []string{"build", "bin/duramen-race", "tools"},
 		commands: []string{
-			withCgo + goTest + "-race -run OnS3 ./test/integration/lifecycle -args -e2e.faults=5",
 			goTest + "./test/e2e -args -e2e.faults=20 -e2e.race",
 			goTest + "-run TestChaos ./test/e2e/cluster -args -e2e.faults=20",
 			goTest + "-run TestChaos ./test/e2e/compaction -args -e2e.faults=20",
 		},
+	},
+	{
+		name: "s3faults", timeout: 30 * time.Minute, programs: []string{"cc"}, targets: []string{"tools"},
+		commands: []string{withCgo + goTest + "-race -run OnS3 ./test/integration/lifecycle -args -e2e.faults=5"},
 	},
 	{
 		name: "membership", timeout: 45 * time.Minute, targets: []string{"build"},
