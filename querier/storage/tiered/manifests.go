@@ -1,6 +1,7 @@
 package tiered
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -235,11 +236,13 @@ func (v *manifestTracker) peek(ctx context.Context, tenantID string) (m *manifes
 	}
 
 	if !k.failing(now) {
-		ctx, cancel := context.WithTimeout(ctx, refreshWait)
+		// A refresh that is already in progress has used a part of the wait.
+		ctx, cancel := context.WithTimeout(ctx, refreshWait-now.Sub(cmp.Or(k.refreshStart, now)))
 		defer cancel()
 		if m, err := v.refresh(ctx, tenantID); err == nil {
 			return m, nil
 		}
+		known = v.source.Known(tenantID) // The other refresh may have succeeded.
 	}
 
 	switch {

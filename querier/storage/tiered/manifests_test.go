@@ -275,6 +275,21 @@ func TestReadWithoutWarningsWaitsOnlyForSlowBucket(t *testing.T) {
 	})
 }
 
+func TestQueriesShareTheWaitForStalledRefresh(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		source := delayedManifests{manifest.NewOwner(bucket.NewInMemory(), time.Now, nopLog, nil), time.Hour}
+		v, start := newManifestTracker(source, time.Now, newMetrics(nil)), time.Now()
+		var first sync.WaitGroup
+		defer first.Wait()
+		first.Go(func() { _, _ = v.pin(t.Context(), tenantID, 0) })
+
+		time.Sleep(refreshWait - time.Millisecond)
+		_, warning := v.peek(t.Context(), tenantID)
+		require.ErrorIs(t, warning, errManifestUnknown)
+		require.Equal(t, refreshWait, time.Since(start))
+	})
+}
+
 // slowBucket adds a random latency to each request.
 type slowBucket struct {
 	bucket.Bucket
