@@ -62,8 +62,9 @@ type testEnv struct {
 	created        time.Time
 	statesFail     bool // Queryable fails, but QueryRule works
 
-	gaps     map[string][]string // by expression
-	stateGap error               // the warning of Queryable, or nil
+	gaps         map[string][]string // by expression
+	beforeStates func()              // called before the stored state of alerts is read
+	stateGap     error               // the warning of Queryable, or nil
 
 	mu              sync.Mutex
 	storeDown       bool // all queries and writes fail
@@ -340,6 +341,9 @@ func (m *member) Queryable(string) storage.Queryable {
 	return storage.QueryableFunc(func(mint, maxt int64) (storage.Querier, error) {
 		if err := m.storeError(m.t.Context()); err != nil {
 			return nil, err
+		}
+		if m.beforeStates != nil {
+			m.beforeStates()
 		}
 		if m.statesFail {
 			return nil, errkind.New(errkind.Unavailable, "no bucket")

@@ -26,8 +26,13 @@ func (g *group) state(now time.Time) (GroupState, bool) {
 		EvaluationTime: g.lastTook.Seconds(),
 		Waiting:        g.hold.reason,
 	}
-	for _, rule := range g.rules.Rules() {
-		state.Rules = append(state.Rules, ruleState(rule))
+	for _, t := range g.tasks {
+		switch {
+		case t.shown != nil:
+			state.Rules = append(state.Rules, *t.shown)
+		case t.rule != nil:
+			state.Rules = append(state.Rules, ruleState(t.rule))
+		}
 	}
 	return state, !g.definition.deleted
 }
@@ -47,6 +52,10 @@ func ruleState(rule rules.Rule) RuleState {
 
 	alerting, ok := rule.(*rules.AlertingRule)
 	if !ok {
+		return state
+	}
+	if !alerting.Restored() && alerting.ActiveAlertsCount() > 0 {
+		state.State = rules.StateUnknown.String() // The start times of the alerts are not known yet.
 		return state
 	}
 	state.State = alerting.State().String()

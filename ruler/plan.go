@@ -260,6 +260,9 @@ func (g *group) inputGroups(t *task) []string {
 // begin marks the rule t as running and prepares its evaluation at evalTime. The caller must run
 // the evaluation and pass the outcome to group.finish.
 func (g *group) begin(t *task, evalTime time.Time, s *scan) *evaluation {
+	if t.rule != nil {
+		t.shown = new(ruleState(t.rule))
+	}
 	t.busy = true
 	g.busy++
 	g.throttling = g.throttling || t.throttled
@@ -284,7 +287,7 @@ func (g *group) begin(t *task, evalTime time.Time, s *scan) *evaluation {
 // evaluation time or schedules a retry.
 func (g *group) finish(e *evaluation, out outcome) {
 	t, now := e.task, g.now()
-	t.busy, t.cancel = false, nil
+	t.busy, t.cancel, t.shown = false, nil, nil
 	g.busy--
 	g.throttling = g.throttling && !e.throttled
 	g.finishWrite(t, out, now)

@@ -53,7 +53,7 @@ type RuleState struct {
 	LastEvaluation time.Time `json:"last_evaluation,omitzero"`
 	EvaluationTime float64   `json:"evaluation_seconds"`
 	// State and Alerts are set only for alerting rules. State is unknown, inactive, pending or
-	// firing.
+	// firing. The alerts may be shared, so callers must not modify them.
 	State  string      `json:"state,omitempty"`
 	Alerts []*v1.Alert `json:"alerts,omitempty"`
 }

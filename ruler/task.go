@@ -59,6 +59,9 @@ type taskState struct {
 
 	busy   bool
 	cancel context.CancelFunc // cancels the running evaluation
+	// shown is the state that the API reports while the rule is busy. An evaluation changes the
+	// alerts and the health in several steps, and the states between these steps are inconsistent.
+	shown *RuleState
 
 	retry     backoff // backoff for the evaluation
 	timeouts  int
