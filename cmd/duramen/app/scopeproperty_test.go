@@ -340,6 +340,9 @@ func scopeFlags(t *testing.T, credentials string) []string {
 	return []string{
 		"-auth.credentials-file=" + writeFile(t, file), "-log.level=warn",
 		"-querier.enable-promql-experimental-functions",
+		// Deleted series stay in label lists until their block is rewritten, which happens at a different
+		// time in each tenant.
+		"-compactor.interval=0",
 	}
 }
 
