@@ -94,7 +94,7 @@ func (j *run) newLabeledWalk() (w *labeledWalk, err error) {
 // findDisplaced collects the displaced series of an input in an extra pass over its index.
 func (w *labeledWalk) findDisplaced(j *run, in *input) error {
 	// A second stream reads their chunks, so that the input's own stream stays sequential.
-	side := &input{Block: in.Block}
+	side := &input{Block: in.Block, number: in.number}
 	if err := j.openInput(side, minWindow, minWindow); err != nil {
 		return err
 	}

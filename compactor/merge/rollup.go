@@ -124,12 +124,9 @@ func (j *rollupRun) addSeries(copies []labeledSeries) (err error) {
 		}
 	}()
 
-	j.seriesBytes = 0
-	sources := make([][]chunks.Meta, len(copies))
-	for i, s := range copies {
-		if sources[i], err = j.readChunks(s); err != nil {
-			return err
-		}
+	sources, err := j.readSources(copies)
+	if err != nil {
+		return err
 	}
 	days, count, err := j.summarize(lset.Get(labels.MetricName), sources)
 	if err != nil {
@@ -162,7 +159,33 @@ func (j *rollupRun) addSeries(copies []labeledSeries) (err error) {
 	return j.out.series(lset)
 }
 
-// summarize encodes the samples of the week. sources holds the chunks of each copy of the series.
+// readSources returns the chunks of a series in each block. External labels can give several series of
+// one block the same labels. They are merged first, because a query gives each block one vote in a conflict.
+func (j *rollupRun) readSources(copies []labeledSeries) (sources [][]chunks.Meta, err error) {
+	j.seriesBytes = 0
+	byBlock := make([][]storage.ChunkSeries, len(j.inputs))
+	for _, s := range copies {
+		metas, err := j.readChunks(s)
+		if err != nil {
+			return nil, err
+		}
+		byBlock[s.in.number] = append(byBlock[s.in.number], listedChunks(metas...))
+	}
+
+	for _, series := range byBlock {
+		if len(series) == 0 {
+			continue
+		}
+		metas, err := storage.ExpandChunks(samplemerge.ChunkSeries(series...).Iterator(nil))
+		if err != nil {
+			return nil, fmt.Errorf("merge series %s: %w", copies[0].lset, err)
+		}
+		sources = append(sources, metas)
+	}
+	return sources, nil
+}
+
+// summarize encodes the samples of the week. sources holds the chunks of the series in each block.
 func (j *rollupRun) summarize(name string, sources [][]chunks.Meta) (days []chunks.Meta, count int, err error) {
 	if j.decodeFloats(sources) {
 		days, err = j.encoder.EncodeFloats(name, j.points)

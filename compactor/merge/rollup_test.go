@@ -104,7 +104,7 @@ func (w *fixture) queriedRollup(t *testing.T, bkt bucket.Bucket, r manifest.Roll
 func TestRollupEqualsQuery(t *testing.T) {
 	external := []map[string]string{nil, nil, {"zz": "1"}, {"i": "1"}, {"A": "x", "i": ""}, {"zz": "2", "b": "1"}}
 	var samples uint64
-	for seed := range testseed.Each(t, 40) {
+	for seed := range testseed.Each(t, 40, 170) {
 		r := rand.New(rand.NewPCG(seed, 7))
 		w := randomFixture(t, r)
 		for _, b := range w.blocks {
