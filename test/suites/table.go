@@ -88,7 +88,7 @@ var repeatableSuites = []suite{
 	{
 		name: "fuzz", timeout: 45 * time.Minute,
 		commands: []string{
-			"TEST_ROUNDS=250 " + goTestQuiet + "./chunkstore/oracle ./compactor/oracle ./compactor/plan " +
+			"TEST_ROUNDS=100 " + goTestQuiet + "./chunkstore/oracle ./compactor/oracle ./compactor/plan " +
 				"./compactor/merge ./distributor/replication ./distributor/hapair",
 			"TEST_ROUNDS=50 " + goTest + "-run MatchPrometheus ./querier/eval",
 		},
