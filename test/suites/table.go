@@ -13,6 +13,10 @@ const (
 	goTestQuiet = "go test -vet=off -count=1 -timeout=0 -short=false "
 
 	withCgo = "CGO_ENABLED=1 " // The race detector requires cgo.
+
+	// fuzzPackages get more seeds in the suite fuzz, so the suite thorough does not repeat them.
+	fuzzPackages = "./chunkstore/oracle ./compactor/oracle ./compactor/plan ./compactor/merge " +
+		"./distributor/replication ./distributor/hapair"
 )
 
 // table returns the suites in the order in which they run. docs/development/testing.md states the
@@ -88,15 +92,15 @@ var repeatableSuites = []suite{
 	{
 		name: "fuzz", timeout: 45 * time.Minute,
 		commands: []string{
-			"TEST_ROUNDS=100 " + goTestQuiet + "./chunkstore/oracle ./compactor/oracle ./compactor/plan " +
-				"./compactor/merge ./distributor/replication ./distributor/hapair",
+			"TEST_ROUNDS=100 " + goTestQuiet + fuzzPackages,
 			"TEST_ROUNDS=50 " + goTest + "-run MatchPrometheus ./querier/eval",
 		},
 	},
 	{
 		name: "thorough", timeout: 45 * time.Minute, programs: []string{"cc"}, targets: []string{"tools"},
 		commands: []string{
-			"TEST_ROUNDS=10 " + goTestQuiet + "$(go list ./... | grep -v -E '/test/(e2e|integration)')",
+			"TEST_ROUNDS=10 " + goTestQuiet + "$(go list ./... | grep -v -E '/test/(e2e|integration)' | " +
+				"grep -v -x -F -f <(go list " + fuzzPackages + " ))",
 			withCgo + goTestQuiet + "-race ./chunkstore/oracle ./compactor/oracle ./compactor/merge",
 		},
 	},
