@@ -74,11 +74,16 @@ func (a *API) alerts(r *http.Request, tenantID string) (v1.Response, error) {
 	if err != nil {
 		return v1.Response{}, err
 	}
-	active := []*v1.Alert{}
+	active, unrestored := []*v1.Alert{}, false
 	for i := range v.groups {
 		for _, rule := range v.groups[i].rules() {
 			active = append(active, rule.alerts()...)
+			unrestored = unrestored || rule.restoreFailed()
 		}
+	}
+	if unrestored {
+		v.warnings = append(v.warnings,
+			"alerts may be missing because their state could not be restored; /api/v1/rules shows the error")
 	}
 	return success(v1.AlertDiscovery{Alerts: active}, v.warnings), nil
 }

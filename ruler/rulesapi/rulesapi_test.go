@@ -10,6 +10,7 @@ import (
 	"net/url"
 	"slices"
 	"strconv"
+	"strings"
 	"testing"
 	"time"
 
@@ -504,4 +505,22 @@ func TestWarnsAboutUnownedGroups(t *testing.T) {
 	}
 	_, warnings = discovered(t, newAPI(&definitions{set: set}, nil))
 	require.Empty(t, warnings, "new groups must not cause a warning")
+}
+
+func TestOmittedAlertsCauseWarning(t *testing.T) {
+	for health, warns := range map[string]bool{"err": true, "unknown": false} {
+		set := testSet()
+		set.Groups = set.Groups[:1]
+		g := &set.Groups[0]
+		g.Rules = g.Rules[:1]
+		g.Rules[0].Record, g.Rules[0].Alert = "", "A"
+		states := []ruler.GroupState{{
+			Namespace: g.Namespace, Name: g.Name, Version: set.Version,
+			Rules: []ruler.RuleState{{Name: "A", Health: health, State: "unknown"}},
+		}}
+
+		status, body := get(t, newAPI(&definitions{set: set}, states), "alerts", nil)
+		require.Equal(t, http.StatusOK, status, body)
+		require.Equal(t, warns, strings.Contains(body, "may be missing"), body)
+	}
 }

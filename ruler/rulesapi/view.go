@@ -174,6 +174,12 @@ func (r rule) stateOrUnknown() *ruler.RuleState {
 	return cmp.Or(r.state, &ruler.RuleState{Health: string(rules.HealthUnknown), State: rules.StateUnknown.String()})
 }
 
+// restoreFailed reports whether the ruler omits the rule's alerts because it could not restore their state.
+func (r rule) restoreFailed() bool {
+	s := r.stateOrUnknown()
+	return s.State == rules.StateUnknown.String() && s.Health == string(rules.HealthBad)
+}
+
 // alerts returns the rule's active alerts. The result is never nil.
 func (r rule) alerts() []*v1.Alert { return append([]*v1.Alert{}, r.stateOrUnknown().Alerts...) }
 
