@@ -12,6 +12,7 @@ import (
 	"github.com/prometheus/prometheus/model/rulefmt"
 	"github.com/prometheus/prometheus/rules"
 
+	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/ruler/rulestore"
 	"github.com/duramendb/duramen/ruler/templates"
 )
@@ -185,6 +186,11 @@ func (t *task) inherit(old *task, oldSchedule schedule, changed time.Time) {
 	alerting, ok := t.rule.(*rules.AlertingRule)
 	if oldAlerting, wasAlerting := old.rule.(*rules.AlertingRule); ok && wasAlerting {
 		alerting.SetRestored(oldAlerting.Restored())
+		if err := oldAlerting.LastError(); !alerting.Restored() && errkind.Of(err).Retry() {
+			// The error tells the API that alerts may be missing.
+			alerting.SetHealth(rules.HealthBad)
+			alerting.SetLastError(err)
+		}
 	}
 }
 

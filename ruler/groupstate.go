@@ -7,6 +7,8 @@ import (
 
 	"github.com/prometheus/prometheus/rules"
 	v1 "github.com/prometheus/prometheus/web/api/v1"
+
+	"github.com/duramendb/duramen/internal/errkind"
 )
 
 // state returns a snapshot of the group's state for the API. The boolean is false if the group has
@@ -54,8 +56,9 @@ func ruleState(rule rules.Rule) RuleState {
 	if !ok {
 		return state
 	}
-	if !alerting.Restored() && alerting.ActiveAlertsCount() > 0 {
-		state.State = rules.StateUnknown.String() // The start times of the alerts are not known yet.
+	// Before the restore, alerts have wrong start times, and a temporary error can hide firing alerts.
+	if !alerting.Restored() && (alerting.ActiveAlertsCount() > 0 || errkind.Of(rule.LastError()).Retry()) {
+		state.State = rules.StateUnknown.String()
 		return state
 	}
 	state.State = alerting.State().String()

@@ -36,17 +36,42 @@ func TestStateHidesUnfinishedEvaluation(t *testing.T) {
 	})
 }
 
-// Until its state is restored, an alert has the wrong start time.
-func TestStateHidesAlertsThatAreNotRestored(t *testing.T) {
-	faketime.Test(t, func(t *testing.T) {
-		w := newTestEnv(t)
-		w.statesFail = true
-		state := startFiringRule(w)
-		w.sleep(3 * time.Minute)
+// Until the state of a rule is restored, its alerts are absent or have the wrong start time.
+func TestStateIsUnknownUntilAlertsAreRestored(t *testing.T) {
+	failQueries := func(w *testEnv) {
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		w.unavailableExpr = "vector(1)"
+	}
+	for name, inject := range map[string]func(*testEnv){
+		"first query":  failQueries,
+		"stored state": func(w *testEnv) { w.statesFail = true },
+		"second query": func(w *testEnv) { w.beforeStates = func() { failQueries(w) } },
+	} {
+		t.Run(name, func(t *testing.T) {
+			faketime.Test(t, func(t *testing.T) {
+				w := newTestEnv(t)
+				inject(w)
+				state := startFiringRule(w)
+				requireUnknown := func() {
+					t.Helper()
+					rule := state()
+					require.Equal(t, "err", rule.Health)
+					require.Contains(t, rule.LastError, "no bucket")
+					require.Equal(t, "unknown", rule.State)
+					require.Empty(t, rule.Alerts)
+				}
+				w.sleep(3 * time.Minute)
+				requireUnknown()
 
-		rule := state()
-		require.Contains(t, rule.LastError, "no bucket")
-		require.Equal(t, "unknown", rule.State)
-		require.Empty(t, rule.Alerts)
-	})
+				edited := outageGroups(w)[0]
+				edited.Rules = []rulefmt.Rule{{Alert: "A", Expr: "vector(1)", Annotations: map[string]string{"a": "b"}}}
+				w.define(edited)
+				for range 6000 {
+					w.sleep(10 * time.Millisecond)
+					requireUnknown()
+				}
+			})
+		})
+	}
 }

@@ -73,7 +73,13 @@ func (e *evaluation) restore(ctx context.Context, rule *rules.AlertingRule) (pro
 		return nil, err
 	}
 	rule.SetRestored(true)
-	return e.evaluate(ctx, e.evalTime)
+	samples, err := e.evaluate(ctx, e.evalTime)
+	if err != nil {
+		// The next evaluation restores again. It must not take a kept alert for one that the expression returns.
+		rule.SetRestored(false)
+		rule.ForEachActiveAlert(func(alert *rules.Alert) { alert.State = rules.StatePending })
+	}
+	return samples, err
 }
 
 // findKeptAlerts recovers, after a restart, the alerts that must keep firing because of
