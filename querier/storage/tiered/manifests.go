@@ -230,8 +230,7 @@ func (v *manifestTracker) peek(ctx context.Context, tenantID string) (m *manifes
 	now := v.now()
 	k := v.recordQuery(tenantID, now)
 	known := v.source.Known(tenantID)
-	// A tenant without a manifest is not polled, so its state expires.
-	if known != nil && !v.behind(tenantID) && (known.Version > 0 || now.Sub(k.refreshed) <= freshnessPeriod) {
+	if known != nil && !v.behind(tenantID) && !k.expired(known, now) {
 		return known, nil
 	}
 
@@ -252,6 +251,15 @@ func (v *manifestTracker) peek(ctx context.Context, tenantID string) (m *manifes
 		return known, nil
 	}
 	return &manifest.Manifest{Tenant: tenantID}, errManifestUnknown
+}
+
+// expired reports whether peek must try to refresh the cached manifest because the tenant is not polled. This
+// applies to idle tenants, and to tenants without a manifest.
+func (k manifestState) expired(known *manifest.Manifest, now time.Time) bool {
+	if known.Version == 0 {
+		return now.Sub(k.refreshed) > freshnessPeriod
+	}
+	return now.Sub(k.refreshed) > pollIdleTimeout && now.Sub(k.failed) > pollIdleTimeout
 }
 
 // awaitNewest refreshes a manifest that is missing or known to be outdated. It waits longer than pin and
@@ -316,7 +324,9 @@ func (k manifestState) failing(now time.Time) bool {
 // refresh reads the tenant's newest manifest from the bucket, and records whether the read succeeded.
 func (v *manifestTracker) refresh(ctx context.Context, tenantID string) (*manifest.Manifest, error) {
 	began, at := v.now(), v.nextSequence()
+	var previous sequence
 	v.update(tenantID, func(k *manifestState) {
+		previous = k.refreshedAt
 		k.slowUntil = k.slowDeadline(began)
 		if k.refreshStart.IsZero() {
 			k.refreshStart = began
@@ -332,6 +342,7 @@ func (v *manifestTracker) refresh(ctx context.Context, tenantID string) (*manife
 		case err == nil && k.refreshedAt < at:
 			k.refreshed, k.refreshedAt, k.failed, k.version = began, at, time.Time{}, m.Version
 			k.slowUntil = time.Time{}
+		case timedOut && k.refreshedAt != previous: // The bucket responded to a concurrent refresh.
 		case err != nil && k.refreshedAt < at && !errors.Is(err, context.Canceled):
 			k.failed = v.now()
 			if !timedOut {

@@ -290,6 +290,36 @@ func TestQueriesShareTheWaitForStalledRefresh(t *testing.T) {
 	})
 }
 
+// A query that joins a refresh has only the rest of refreshWait, so its timeout says nothing about the bucket.
+func TestShortWaitDoesNotMarkBucketAsFailing(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		source := delayedManifests{manifest.NewOwner(bucket.NewInMemory(), time.Now, nopLog, nil), refreshWait * 3 / 4}
+		v := newManifestTracker(source, time.Now, newMetrics(nil))
+		var first sync.WaitGroup
+		defer first.Wait()
+		first.Go(func() { _, _ = v.pin(t.Context(), tenantID, 0) })
+
+		time.Sleep(refreshWait / 2)
+		_, warning := v.peek(t.Context(), tenantID)
+		require.NoError(t, warning)
+		require.False(t, v.recordQuery(tenantID, time.Now()).failing(time.Now()))
+	})
+}
+
+// Announcements can be lost, and an idle tenant is not polled.
+func TestRecentQueryRefreshesManifestOfIdleTenant(t *testing.T) {
+	withTracker(t, true, func(t *testing.T, v *manifestTracker, m *flakyManifests) {
+		m.set(func(m *flakyManifests) { m.announced = 1 })
+		for i, idle := range []time.Duration{0, 3 * pollIdleTimeout, 24 * time.Hour} {
+			time.Sleep(idle)
+			m.set(func(m *flakyManifests) { m.newest = uint64(i + 1) })
+			got, warning := v.peek(t.Context(), "a")
+			require.NoError(t, warning)
+			require.EqualValues(t, i+1, got.Version)
+		}
+	})
+}
+
 // slowBucket adds a random latency to each request.
 type slowBucket struct {
 	bucket.Bucket
