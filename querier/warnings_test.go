@@ -95,6 +95,9 @@ func TestUnknownManifestIsGap(t *testing.T) {
 	require.Contains(t, w.Body.String(), "may be missing")
 	w = getFederate(t.Context(), newQuerier(t, rec, querytest.BrokenStore{}, unavailable).Federate(), nil, "m")
 	require.Equal(t, http.StatusServiceUnavailable, w.Code, "federation cannot carry the warning")
+
+	_, err := newQuerier(t, rec, querytest.BrokenStore{}, unavailable).storage.Deletions(t.Context(), tenantID, 0, 0)
+	require.Equal(t, errkind.Unavailable, errkind.Of(err), "the exemplars of deleted series would be shown")
 }
 
 // A query that reads only from ingesters must still report the lost ranges in the known manifest.

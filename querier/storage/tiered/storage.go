@@ -30,6 +30,7 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/chunkstore/tombstone"
+	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/wallclock"
 	"github.com/duramendb/duramen/tenant"
@@ -183,8 +184,15 @@ func (s *Storage) NeedsBucket(tenantID string, mint int64) bool {
 // Deletions returns the tenant's requests to delete series, limited to requests that overlap [mint,
 // maxt]. They are read from the tenant's manifest. If the bucket is unavailable, Deletions uses a
 // cached copy of the manifest. The result includes the tenant's retention rules.
+//
+// It returns an errkind.Unavailable error if there is no cached copy, or if that copy is known to be outdated.
 func (s *Storage) Deletions(ctx context.Context, tenantID string, mint, maxt int64) (*tombstone.Set, error) {
-	m, _ := s.manifests.peek(ctx, tenantID)
+	s.manifests.awaitNewest(ctx, tenantID)
+	m, warning := s.manifests.peek(ctx, tenantID)
+	if warning != nil {
+		return nil, errkind.New(errkind.Unavailable, "tenant %s: cannot read the list of deletions from the bucket",
+			tenantID)
+	}
 	return s.hidden(tenantID, m, s.retentionTime(tenantID), mint, maxt)
 }
 
