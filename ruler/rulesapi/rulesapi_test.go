@@ -433,7 +433,7 @@ func TestDefinitionsUnavailable(t *testing.T) {
 	states := evaluated(t, set).states(t, set.Version)
 	found, warnings := discovered(t, newAPI(&definitions{err: errBucket}, states))
 	require.Equal(t, []string{
-		"cannot read the stored rules, showing the rules that are being evaluated: bucket unavailable",
+		"cannot read the stored rules, so rules that no ruler evaluates may be missing: bucket unavailable",
 	}, warnings)
 	require.Len(t, found, 4)
 	require.Equal(t, "up == 0", found["é <latency>"][1]["query"])
@@ -441,8 +441,13 @@ func TestDefinitionsUnavailable(t *testing.T) {
 	require.Len(t, found["alerts"][0]["alerts"], 2)
 
 	found, warnings = discovered(t, newAPI(&definitions{set: set, err: errBucket}, states[:1]))
-	require.Equal(t, []string{"the rules shown may be outdated: bucket unavailable"}, warnings[:1])
+	require.Equal(t, []string{"rules may be missing or outdated: bucket unavailable"}, warnings[:1])
 	require.Len(t, found, 4)
+
+	older := testSet()
+	older.Groups = older.Groups[:1]
+	found, _ = discovered(t, newAPI(&definitions{set: older, err: errBucket}, states))
+	require.Len(t, found, 4, "the rulers may know groups that this process could not read")
 
 	status, body := get(t, newAPI(&definitions{err: errBucket}, nil, "ruler-1"), "rules", nil)
 	require.Equal(t, http.StatusServiceUnavailable, status, body)

@@ -56,12 +56,12 @@ func (a *API) view(ctx context.Context, tenantID string) (v view, err error) {
 		return v, errkind.Transient(fmt.Errorf("read rules of tenant %s: %w", tenantID, err))
 	case err != nil && set == nil:
 		v.warnings = append(v.warnings,
-			"cannot read the stored rules, showing the rules that are being evaluated: "+err.Error())
+			"cannot read the stored rules, so rules that no ruler evaluates may be missing: "+err.Error())
 	case err != nil:
-		v.warnings = append(v.warnings, "the rules shown may be outdated: "+err.Error())
+		v.warnings = append(v.warnings, "rules may be missing or outdated: "+err.Error())
 	}
 
-	v.groups = join(set, states)
+	v.groups = join(set, states, err != nil)
 	switch unowned := unevaluated(v.groups); {
 	case len(unreachable) > 0 && slices.ContainsFunc(v.groups,
 		func(g group) bool { return set == nil || g.state == nil }):
@@ -92,9 +92,9 @@ func unevaluated(groups []group) (unowned []group) {
 }
 
 // join pairs each rule group definition in the "set" argument with the evaluation state that the
-// rulers have reported for it. If that argument is nil, the result is built from the states alone.
-// The result is sorted by namespace and name.
-func join(set *rulestore.Set, states []ruler.GroupState) []group {
+// rulers have reported for it. If outdated is true, set may be nil, and the result also has the
+// groups that only the rulers know. The result is sorted by namespace and name.
+func join(set *rulestore.Set, states []ruler.GroupState, outdated bool) []group {
 	type key struct{ namespace, name string }
 	newest := make(map[key]*ruler.GroupState, len(states))
 	for i := range states {
@@ -110,8 +110,10 @@ func join(set *rulestore.Set, states []ruler.GroupState) []group {
 		for i := range set.Groups {
 			g := &set.Groups[i]
 			groups = append(groups, group{g.Namespace, g.Name, g, set.Version, newest[key{g.Namespace, g.Name}]})
+			delete(newest, key{g.Namespace, g.Name})
 		}
-	} else {
+	}
+	if outdated {
 		for _, s := range newest {
 			groups = append(groups, group{namespace: s.Namespace, name: s.Name, state: s})
 		}

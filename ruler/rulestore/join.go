@@ -80,7 +80,11 @@ func (j *Joined) Get(ctx context.Context, tenantID string) (*Set, error) {
 			parts = append(parts, set)
 		}
 	}
-	return j.join(tenantID, parts), errors.Join(errs...)
+	set := j.join(tenantID, parts)
+	if set.Version == 0 && len(parts) < len(j.sources) {
+		set = nil // The unread source may have rules.
+	}
+	return set, errors.Join(errs...)
 }
 
 // Sets implements Source. A failing source contributes its last known rules, so that its groups are

@@ -43,4 +43,8 @@ func TestJoin(t *testing.T) {
 	got, err := j.Get(t.Context(), "own")
 	require.ErrorIs(t, err, faultbucket.ErrInjected)
 	require.Same(t, set, got)
+
+	got, err = Join(own, newStore(bkt)).Get(t.Context(), "t")
+	require.ErrorIs(t, err, faultbucket.ErrInjected)
+	require.Nil(t, got, "unread rules must not look like an empty set")
 }
