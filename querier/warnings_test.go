@@ -96,8 +96,10 @@ func TestUnknownManifestIsGap(t *testing.T) {
 	w = getFederate(t.Context(), newQuerier(t, rec, querytest.BrokenStore{}, unavailable).Federate(), nil, "m")
 	require.Equal(t, http.StatusServiceUnavailable, w.Code, "federation cannot carry the warning")
 
-	_, err := newQuerier(t, rec, querytest.BrokenStore{}, unavailable).storage.Deletions(t.Context(), tenantID, 0, 0)
-	require.Equal(t, errkind.Unavailable, errkind.Of(err), "the exemplars of deleted series would be shown")
+	w = querytest.Do(t, newQuerier(t, rec, querytest.BrokenStore{}, unavailable).Handler("/prometheus"),
+		http.MethodGet, "query_exemplars", querytest.Form("query=m"))
+	require.Equal(t, http.StatusServiceUnavailable, w.Code, "the exemplars of deleted series would be shown")
+	require.Contains(t, w.Body.String(), "cannot read the list of deletions")
 }
 
 // A query that reads only from ingesters must still report the lost ranges in the known manifest.
