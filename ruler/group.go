@@ -187,7 +187,7 @@ func (t *task) inherit(old *task, oldSchedule schedule, changed time.Time) {
 	if oldAlerting, wasAlerting := old.rule.(*rules.AlertingRule); ok && wasAlerting {
 		alerting.SetRestored(oldAlerting.Restored())
 		if err := oldAlerting.LastError(); !alerting.Restored() && errkind.Of(err).Retry() {
-			// The error tells the API that alerts may be missing.
+			// The API needs the error to warn that alerts may be missing.
 			alerting.SetHealth(rules.HealthBad)
 			alerting.SetLastError(err)
 		}

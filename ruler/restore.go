@@ -75,7 +75,7 @@ func (e *evaluation) restore(ctx context.Context, rule *rules.AlertingRule) (pro
 	rule.SetRestored(true)
 	samples, err := e.evaluate(ctx, e.evalTime)
 	if err != nil {
-		// The next evaluation restores again. It must not take a kept alert for one that the expression returns.
+		// The next evaluation repeats the restore. It first removes pending alerts that the expression omits.
 		rule.SetRestored(false)
 		rule.ForEachActiveAlert(func(alert *rules.Alert) { alert.State = rules.StatePending })
 	}
