@@ -308,7 +308,14 @@ func (n rollupNode) damage(tenant, name string, damage func(path string) error) 
 		require.NoError(n.t, damage(path))
 	}
 	query := map[bool]string{false: "requests_total", true: "load"}[name == "duramen.idx"] // Its pages are not cached.
-	require.Equal(n.t, map[string]string{"a": "unreadable", "b": "rollup,unreadable"}[tenant], n.compare(query))
+
+	// The server drops a damaged rollup from the manifest in the background. If the drop finishes before the last
+	// attempt of the query, that attempt correctly reports that the week has no rollup.
+	want := map[string][]string{
+		"a": {"unreadable", "no rollup,unreadable", "no rollup"},
+		"b": {"rollup,unreadable", "no rollup,rollup"},
+	}
+	require.Contains(n.t, want[tenant], n.compare(query))
 	poll.Until(n.t, func() error {
 		if got := n.compare(query); got != "rollup" {
 			n.compact()
