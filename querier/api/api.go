@@ -199,6 +199,7 @@ func (a *API) Handler(prefix string) http.Handler {
 		if span := tracing.Current(r.Context()); span.Recording() {
 			span.Rename(r.Method + " " + base + "/" + name)
 		}
+		var api http.Handler = router() // Build the router before the timeout of the request starts.
 		r, done := a.beginRequest(w, r, name)
 		defer done()
 		w = retryAfterWriter{w, r, time.Now()}
@@ -221,7 +222,6 @@ func (a *API) Handler(prefix string) http.Handler {
 			return
 		}
 
-		var api http.Handler = router() // Build the router first, so that this time does not count towards the query.
 		r, release, err := a.admit(r, name)
 		if err != nil {
 			a.respondError(w, err)

@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"net/url"
+	"runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -90,6 +91,36 @@ func TestNoRetryAfterForCanceledRequest(t *testing.T) {
 	cancel()
 	retryAfterWriter{w, r.WithContext(ctx), time.Now()}.WriteHeader(http.StatusServiceUnavailable)
 	require.Empty(t, w.Header().Get("Retry-After"))
+}
+
+// allocationRecorder records the allocation count of the process each time the write deadline changes. The API
+// sets that deadline when the timeout of a request starts, and clears it when the request ends.
+type allocationRecorder struct {
+	*httptest.ResponseRecorder
+
+	counts []uint64
+}
+
+func (w *allocationRecorder) SetWriteDeadline(time.Time) error {
+	var stats runtime.MemStats
+	runtime.ReadMemStats(&stats)
+	w.counts = append(w.counts, stats.Mallocs)
+	return nil
+}
+
+// The first request builds the Prometheus router. Allocations measure this work, because elapsed time depends on
+// the load of the machine.
+func TestSetupDoesNotUseTimeoutOfFirstRequest(t *testing.T) {
+	allocations := func(h http.Handler) uint64 {
+		w, ctx := &allocationRecorder{ResponseRecorder: httptest.NewRecorder()}, tenant.WithID(t.Context(), "a")
+		h.ServeHTTP(w, httptest.NewRequestWithContext(ctx, http.MethodGet, "/api/v1/query?query=up", nil))
+		require.Equal(t, http.StatusOK, w.Code, w.Body)
+		require.Len(t, w.counts, 2)
+		return w.counts[1] - w.counts[0]
+	}
+	h := newEmptyAPI(t).Handler("")
+	first, second := allocations(h), allocations(h)
+	require.Less(t, first, 10*second)
 }
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }

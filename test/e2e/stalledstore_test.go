@@ -93,6 +93,9 @@ func TestStalledObjectStorage(t *testing.T) {
 	require.NoError(t, waiting.Wait())
 
 	require.NoError(t, n.start(), "the node must start without the bucket")
+	// The first API request builds the router, which can take a second with the race detector. The phase
+	// must measure only the wait for the bucket. This request reads no manifest.
+	require.NoError(t, c.GetAPI(t.Context(), "/api/v1/format_query?query=up", new(string)))
 	c.OnWarning = func(text string) {
 		if !strings.Contains(text, "deleted samples may be shown") {
 			t.Error(text)
