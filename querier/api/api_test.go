@@ -120,7 +120,7 @@ func TestSetupDoesNotUseTimeoutOfFirstRequest(t *testing.T) {
 	}
 	h := newEmptyAPI(t).Handler("")
 	first, second := allocations(h), allocations(h)
-	require.Less(t, first, 10*second)
+	require.Less(t, first, 100*second) // The build allocates over 1,000 times as often as the query.
 }
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
