@@ -28,6 +28,7 @@ import (
 	"github.com/prometheus/prometheus/model/exemplar"
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/storage"
+	"golang.org/x/time/rate"
 
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
@@ -111,9 +112,9 @@ type Fanout struct {
 	// Shards must be set before the first query. If it is nil, all tenants use all ingesters.
 	Shards Shards
 
-	lifetime         context.Context //nolint:containedctx // It ends the calls that several queries share.
-	stop             context.CancelFunc
-	unverifiedLogged atomic.Int64 // minute of the last log line of gatherUnverified
+	lifetime      context.Context //nolint:containedctx // It ends the calls that several queries share.
+	stop          context.CancelFunc
+	unverifiedLog rate.Sometimes // throttles the log of gatherUnverified
 
 	rings    Rings
 	members  Members
@@ -150,19 +151,20 @@ func New(
 ) *Fanout {
 	lifetime, stop := context.WithCancel(context.Background())
 	return &Fanout{
-		lifetime:     lifetime,
-		stop:         stop,
-		lists:        map[listKey]*tenantList{},
-		QuorumWait:   2 * time.Second,
-		rings:        rings,
-		members:      members,
-		zone:         zone,
-		now:          now,
-		log:          log,
-		metrics:      newMetrics(reg),
-		exchanging:   make(chan struct{}, 1),
-		digests:      map[uint64]bool{},
-		avoidedSince: map[string]time.Time{},
+		lifetime:      lifetime,
+		stop:          stop,
+		unverifiedLog: rate.Sometimes{Interval: time.Minute},
+		lists:         map[listKey]*tenantList{},
+		QuorumWait:    2 * time.Second,
+		rings:         rings,
+		members:       members,
+		zone:          zone,
+		now:           now,
+		log:           log,
+		metrics:       newMetrics(reg),
+		exchanging:    make(chan struct{}, 1),
+		digests:       map[uint64]bool{},
+		avoidedSince:  map[string]time.Time{},
 	}
 }
 

@@ -108,10 +108,10 @@ func gatherUnverified[T any](ctx context.Context, f *Fanout, q request[T], cause
 	}
 
 	f.metrics.unverified.Inc()
-	if minute := f.now().Unix() / 60; f.unverifiedLogged.Swap(minute) != minute {
+	f.unverifiedLog.Do(func() {
 		f.log.WarnContext(ctx, "query skipped unavailable ingesters that are not known to hold the tenant",
 			"tenant", q.tenantID, "err", cause)
-	}
+	})
 	return got, nil
 }
 
