@@ -71,6 +71,18 @@ func makePlan(m *manifest.Manifest, cut, mint, maxt int64) plan {
 	return p
 }
 
+// addGaps adds a warning for each lost range. It also adds manifestWarning, unless that is nil.
+func (p *plan) addGaps(lost []manifest.LostRange, manifestWarning error) {
+	if manifestWarning != nil {
+		p.warnings.Add(manifestWarning)
+	}
+	for _, r := range lost {
+		p.lost = true
+		samples := fmt.Sprintf("samples from %s to %s", formatTime(r.MinTime), formatTime(r.MaxTime))
+		p.warnings.Add(incomplete.Warning(samples, "of data loss: "+r.Reason))
+	}
+}
+
 // tiers holds the open queriers for the two sources of a query, ingesters and blocks, and the plan
 // that divides the time range between them.
 type tiers struct {
@@ -121,9 +133,7 @@ func (q *Querier) open(ctx context.Context, tenantID string, fresh bool) (_ tier
 	} else if q.pin != nil {
 		cut = q.pin.Cut
 	}
-	if !q.attempt.Caller.CarriesWarnings { // A gap would fail the read, or the health of its rule.
-		s.manifests.awaitNewest(ctx, tenantID)
-	}
+	q.awaitManifest(ctx, tenantID)
 	if out.plan, err = s.plan(ctx, tenantID, cut, mint, maxt, since); err != nil {
 		return out, err
 	}
@@ -153,6 +163,15 @@ func (q *Querier) open(ctx context.Context, tenantID string, fresh bool) (_ tier
 			tenantID, coverage.Floor, coverage.DeletedVersion, errOutdatedPlan)
 	}
 
+	// An ingester serves reads as soon as it has recorded a loss, so the lost ranges must come from a manifest
+	// that is as new as the ingester's. The rest of the plan stays valid. A new plan would be no solution,
+	// because a tenant with frequent uploads could outdate each attempt.
+	if coverage.NewestVersion > out.manifest.Version {
+		q.awaitManifest(ctx, tenantID)
+		newest, warning := s.manifests.peek(ctx, tenantID)
+		out.addGaps(newest.LostIn(mint, maxt), warning)
+	}
+
 	if err := q.checkPin(tenantID, &out); err != nil {
 		return out, errors.Join(err, out.recent.Close())
 	}
@@ -167,6 +186,13 @@ func (q *Querier) open(ctx context.Context, tenantID string, fresh bool) (_ tier
 		s.metrics.lost.Inc()
 	}
 	return out, nil
+}
+
+// awaitManifest waits for a slow bucket if an unread manifest would fail the read, or the health of its rule.
+func (q *Querier) awaitManifest(ctx context.Context, tenantID string) {
+	if !q.attempt.Caller.CarriesWarnings {
+		q.storage.manifests.awaitNewest(ctx, tenantID)
+	}
 }
 
 // openRecent opens the querier that reads recent samples from ingesters.
@@ -220,14 +246,7 @@ func (s *Storage) plan(
 		return p, err
 	}
 
-	if warning != nil {
-		p.warnings.Add(warning)
-	}
-	for _, r := range m.LostIn(mint, maxt) {
-		p.lost = true
-		samples := fmt.Sprintf("samples from %s to %s", formatTime(r.MinTime), formatTime(r.MaxTime))
-		p.warnings.Add(incomplete.Warning(samples, "of data loss: "+r.Reason))
-	}
+	p.addGaps(m.LostIn(mint, maxt), warning)
 	return p, nil
 }
 
