@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"testing"
 
+	"github.com/prometheus/client_golang/prometheus/testutil"
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
@@ -88,4 +89,12 @@ func TestFirstReadReportsUnannouncedLoss(t *testing.T) {
 func TestUnannouncedLossOutsideRangeIsNoGap(t *testing.T) {
 	s, _ := newUnannouncedLoss(t)
 	require.NoError(t, selectError(t, s, defaultCut, defaultCut+hour))
+}
+
+func TestUnknownDeletionsCountAsRejectedRead(t *testing.T) {
+	source := &querytest.Manifests{Err: errkind.New(errkind.Unavailable, "connection refused")}
+	s := newStorage(t, &querytest.Recent{TB: t}, querytest.BrokenStore{}, source)
+	_, err := s.Deletions(t.Context(), tenantID, 0, 0)
+	require.Equal(t, errkind.Unavailable, errkind.Of(err))
+	require.InDelta(t, 1, testutil.ToFloat64(s.metrics.incomplete.WithLabelValues(gapRejected)), 0)
 }

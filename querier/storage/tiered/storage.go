@@ -190,6 +190,7 @@ func (s *Storage) Deletions(ctx context.Context, tenantID string, mint, maxt int
 	s.manifests.awaitNewest(ctx, tenantID)
 	m, warning := s.manifests.peek(ctx, tenantID)
 	if warning != nil {
+		s.reportGap(ctx, tenantID, gapRejected, warning)
 		return nil, errkind.New(errkind.Unavailable, "tenant %s: cannot read the list of deletions from the bucket",
 			tenantID)
 	}
