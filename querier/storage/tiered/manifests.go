@@ -55,7 +55,7 @@ var (
 	errManifestBehind = fmt.Errorf("recently deleted series may be shown: could not read the newest list of "+
 		"deletions from the bucket; %w", errLossUnknown)
 	errManifestUnknown = fmt.Errorf("deleted samples may be shown: could not read the list of deletions from the "+
-		"bucket at any time since this process started; %w", errLossUnknown)
+		"bucket, and no copy is in memory; %w", errLossUnknown)
 
 	errLossUnknown = incomplete.Warning("samples", "that list also records data loss")
 )
@@ -262,15 +262,20 @@ func (k manifestState) expired(known *manifest.Manifest, now time.Time) bool {
 	return now.Sub(k.refreshed) > pollIdleTimeout && now.Sub(k.failed) > pollIdleTimeout
 }
 
-// awaitNewest refreshes a manifest that is missing or known to be outdated. It waits longer than pin and
-// peek, so that a slow bucket causes no gap. All calls share one slowBucketWait until a refresh succeeds, so
-// an outage delays only the first reads.
+// awaitNewest refreshes a manifest that is missing, is known to be outdated, or belongs to an idle tenant. It
+// waits longer than pin and peek, so that a slow bucket causes no gap. All calls share one slowBucketWait until a
+// refresh succeeds, so an outage delays only the first reads.
 func (v *manifestTracker) awaitNewest(ctx context.Context, tenantID string) {
-	if v.source.Known(tenantID) != nil && !v.behind(tenantID) {
+	now := v.now()
+	k := v.recordQuery(tenantID, now)
+	known := v.source.Known(tenantID)
+	// The state of a tenant without a manifest expires within seconds, so an outage would delay most of its reads.
+	idle := known != nil && known.Version > 0 && k.expired(known, now)
+	if known != nil && !v.behind(tenantID) && !idle {
 		return
 	}
-	now := v.now()
-	wait := v.recordQuery(tenantID, now).slowDeadline(now).Sub(now)
+
+	wait := k.slowDeadline(now).Sub(now)
 	if deadline, ok := ctx.Deadline(); ok {
 		wait = min(wait, time.Until(deadline)/2) // A rule must still have time for its evaluation.
 	}
@@ -304,10 +309,11 @@ func (v *manifestTracker) behind(tenantID string) bool {
 	return m != nil && m.Version < v.source.NewestVersion(tenantID)
 }
 
-// behindWarning returns the query warning errManifestBehind if the querier's copy of the tenant's
-// manifest is known to be outdated and the newer version cannot be read. Otherwise it returns nil.
-func (v *manifestTracker) behindWarning(tenantID string) error {
-	if now := v.now(); v.behind(tenantID) && v.recordQuery(tenantID, now).failing(now) {
+// behindWarning returns errManifestBehind if m, a result of pin, is older than the version that was announced
+// before that call. Otherwise it returns nil.
+func (v *manifestTracker) behindWarning(tenantID string, m *manifest.Manifest, announced uint64) error {
+	// A successful refresh lowers NewestVersion if the announced version does not exist in the bucket.
+	if m.Version < min(announced, v.source.NewestVersion(tenantID)) {
 		return errManifestBehind
 	}
 	return nil

@@ -134,19 +134,18 @@ func TestManifestIsUsedFor30MinutesWithoutBucket(t *testing.T) {
 // A query on an outdated manifest may return deleted series, so it must get a warning.
 func TestOutdatedManifestCausesWarning(t *testing.T) {
 	withTracker(t, false, func(t *testing.T, v *manifestTracker, m *flakyManifests) {
-		pin := func(version uint64) {
+		pin := func(version uint64) (warning error) {
 			got, err := v.pin(t.Context(), "a", 0)
 			require.NoError(t, err)
 			require.Equal(t, version, got.Version)
+			return v.behindWarning("a", got, m.announced)
 		}
-		pin(1)
+		require.NoError(t, pin(1))
 		m.announced, m.newest, m.err = 2, 2, querytest.ErrBroken
-		pin(1)
-		require.ErrorIs(t, v.behindWarning("a"), errManifestBehind)
+		require.ErrorIs(t, pin(1), errManifestBehind)
 		m.err = nil
 		time.Sleep(2 * refreshBackoff)
-		pin(2)
-		require.NoError(t, v.behindWarning("a"))
+		require.NoError(t, pin(2))
 	})
 }
 
@@ -485,4 +484,55 @@ func TestCachedDeletionsFollowTheManifest(t *testing.T) {
 		require.NoError(t, err)
 		require.NotEmpty(t, set.Intervals(labels.FromStrings("__name__", name)), name)
 	}
+}
+
+// overtakenRefresh is a manifest source whose next refresh first calls overtake, and then times out.
+type overtakenRefresh struct {
+	*flakyManifests
+
+	overtake func()
+}
+
+func (m *overtakenRefresh) Refresh(ctx context.Context, id string) (*manifest.Manifest, error) {
+	overtake := m.overtake
+	if overtake == nil {
+		return m.flakyManifests.Refresh(ctx, id)
+	}
+	m.overtake = nil
+	overtake()
+	<-ctx.Done()
+	return nil, ctx.Err()
+}
+
+// A poll that started before an announcement can succeed with the old version while a query waits for the new one.
+func TestSuccessfulPollDoesNotHideOutdatedManifest(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		source := &overtakenRefresh{flakyManifests: &flakyManifests{newest: 1, refreshes: map[string]int{}}}
+		s := New(Options{}, querytest.EmptyRecent{TB: t}, querytest.BrokenStore{}, source, noLimits, time.Now,
+			nopLog, nil)
+		_, err := s.manifests.pin(t.Context(), tenantID, 0)
+		require.NoError(t, err)
+
+		source.announced, source.overtake = 2, func() { s.manifests.poll(t.Context()) }
+		p, err := s.plan(t.Context(), tenantID, defaultCut, 0, defaultCut, 0)
+		require.NoError(t, err)
+		require.Equal(t, []error{errManifestBehind}, p.warnings.AsErrors())
+	})
+}
+
+func TestReadWithoutWarningsWaitsForManifestOfIdleTenant(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		b := bucket.NewInMemory()
+		writer := manifest.NewOwner(b, time.Now, nopLog, nil)
+		source := delayedManifests{manifest.NewOwner(b, time.Now, nopLog, nil), 3 * refreshWait}
+		s := New(Options{}, querytest.EmptyRecent{TB: t}, querytest.BrokenStore{}, source, noLimits, time.Now,
+			nopLog, nil)
+		for _, reason := range []string{"first loss", "second loss"} {
+			at := time.Now().UnixMilli()
+			require.NoError(t, writer.RecordLostRange(t.Context(), tenantID,
+				manifest.LostRange{MinTime: at, MaxTime: at + 1, Reason: reason}))
+			require.ErrorContains(t, selectError(t, s, at, at), reason)
+			time.Sleep(24 * time.Hour)
+		}
+	})
 }

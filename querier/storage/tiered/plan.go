@@ -228,11 +228,12 @@ func (s *Storage) plan(
 		warning error
 	)
 	if mint < cut {
+		announced := s.manifests.source.NewestVersion(tenantID)
 		// Reading blocks requires a manifest that was refreshed after the logical time "since".
 		if m, err = s.pin(ctx, tenantID, cut, since); err != nil {
 			return p, err
 		}
-		warning = s.manifests.behindWarning(tenantID)
+		warning = s.manifests.behindWarning(tenantID, m, announced)
 		p = makePlan(m, cut, mint, maxt)
 	} else {
 		// A query of recent samples does not require a manifest, so it works while the bucket is
