@@ -78,12 +78,12 @@ func (a *API) alerts(r *http.Request, tenantID string) (v1.Response, error) {
 	for i := range v.groups {
 		for _, rule := range v.groups[i].rules() {
 			active = append(active, rule.alerts()...)
-			unrestored = unrestored || rule.restoreFailed()
+			unrestored = unrestored || v.groups[i].unrestored(rule, a.interval)
 		}
 	}
 	if unrestored {
 		v.warnings = append(v.warnings,
-			"alerts may be missing because their state could not be restored; /api/v1/rules shows the error")
+			"alerts may be missing because their state has not been restored yet; /api/v1/rules shows any error")
 	}
 	return success(v1.AlertDiscovery{Alerts: active}, v.warnings), nil
 }

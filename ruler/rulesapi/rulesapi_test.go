@@ -393,7 +393,7 @@ func TestUnreachableRulers(t *testing.T) {
 	states := evaluated(t, set).states(t, set.Version)
 	found, warnings := discovered(t, newAPI(&definitions{set: set}, states[:2], "ruler-2", "ruler-3"))
 	require.Equal(t, []string{
-		"the state of some rules is unknown because these rulers did not respond: ruler-2, ruler-3",
+		"the state and alerts of some rules may be missing because these rulers did not respond: ruler-2, ruler-3",
 	}, warnings)
 	require.Len(t, found, 4)
 	require.Equal(t, "ok", found["alerts"][0]["health"])
@@ -513,19 +513,33 @@ func TestWarnsAboutUnownedGroups(t *testing.T) {
 }
 
 func TestOmittedAlertsCauseWarning(t *testing.T) {
-	for health, warns := range map[string]bool{"err": true, "unknown": false} {
+	for name, c := range map[string]struct {
+		health, state string        // empty if no ruler evaluates the group
+		age           time.Duration // of the definition
+		warns         bool
+	}{
+		"failed restore":  {"err", "unknown", 0, true},
+		"pending restore": {"unknown", "unknown", 24 * time.Hour, true},
+		"no ruler":        {"", "", 24 * time.Hour, true},
+		"new rule":        {"unknown", "unknown", 0, false},
+		"evaluated rule":  {"ok", "inactive", 24 * time.Hour, false},
+	} {
 		set := testSet()
 		set.Groups = set.Groups[:1]
 		g := &set.Groups[0]
 		g.Rules = g.Rules[:1]
 		g.Rules[0].Record, g.Rules[0].Alert = "", "A"
+		g.ChangedAt = time.Now().Add(-c.age).UnixMilli()
 		states := []ruler.GroupState{{
 			Namespace: g.Namespace, Name: g.Name, Version: set.Version,
-			Rules: []ruler.RuleState{{Name: "A", Health: health, State: "unknown"}},
+			Rules: []ruler.RuleState{{Name: "A", Health: c.health, State: c.state}},
 		}}
+		if c.health == "" {
+			states = nil
+		}
 
 		status, body := get(t, newAPI(&definitions{set: set}, states), "alerts", nil)
 		require.Equal(t, http.StatusOK, status, body)
-		require.Equal(t, warns, strings.Contains(body, "may be missing"), body)
+		require.Equal(t, c.warns, strings.Contains(body, "may be missing"), "%s: %s", name, body)
 	}
 }

@@ -66,12 +66,14 @@ func (a *API) view(ctx context.Context, tenantID string) (v view, err error) {
 	case len(unreachable) > 0 && slices.ContainsFunc(v.groups,
 		func(g group) bool { return set == nil || g.state == nil }):
 		v.warnings = append(v.warnings,
-			"the state of some rules is unknown because these rulers did not respond: "+strings.Join(unreachable, ", "))
+			"the state and alerts of some rules may be missing because these rulers did not respond: "+
+				strings.Join(unreachable, ", "))
 	case len(unowned) > 0:
 		v.warnings = append(v.warnings,
-			fmt.Sprintf("no ruler evaluates %d of %d rule groups, such as %q in %q; if a ruler has stopped, the "+
-				"remaining rulers take over within a few minutes; otherwise check that at least one process runs the "+
-				"ruler target", len(unowned), len(v.groups), unowned[0].name, unowned[0].namespace))
+			fmt.Sprintf("no ruler evaluates %d of %d rule groups, such as %q in %q, so alerts may be missing; if a "+
+				"ruler has stopped, the remaining rulers take over within a few minutes; otherwise check that at "+
+				"least one process runs the ruler target",
+				len(unowned), len(v.groups), unowned[0].name, unowned[0].namespace))
 	}
 	return v, nil
 }
@@ -176,10 +178,18 @@ func (r rule) stateOrUnknown() *ruler.RuleState {
 	return cmp.Or(r.state, &ruler.RuleState{Health: string(rules.HealthUnknown), State: rules.StateUnknown.String()})
 }
 
-// restoreFailed reports whether the ruler omits the rule's alerts because it could not restore their state.
-func (r rule) restoreFailed() bool {
-	s := r.stateOrUnknown()
-	return s.State == rules.StateUnknown.String() && s.Health == string(rules.HealthBad)
+// unrestored reports whether the ruler omits the alerts of r because their restore has failed or is pending. The
+// "interval" argument is used if the group sets no evaluation interval.
+func (g *group) unrestored(r rule, interval time.Duration) bool {
+	if r.state == nil || r.state.State != rules.StateUnknown.String() {
+		return false
+	}
+	if r.state.Health == string(rules.HealthBad) || g.definition == nil {
+		return true
+	}
+	// A new rule also has an unknown state until its first evaluation, but it has no alerts to restore.
+	firstEvaluation := startGracePeriod + cmp.Or(time.Duration(g.definition.Interval), interval)
+	return time.Since(time.UnixMilli(g.definition.ChangedAt)) > firstEvaluation
 }
 
 // alerts returns the rule's active alerts. The result is never nil.
