@@ -17,6 +17,7 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/readcost"
 	"github.com/duramendb/duramen/querier/eval/array"
+	"github.com/duramendb/duramen/querier/split"
 	"github.com/duramendb/duramen/querier/storage/tiered"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/querytest"
@@ -152,6 +153,31 @@ func TestLeavesAndPiecesShareTheAttemptsOfTheQuery(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, tiered.Restarts{Total: tiered.MaxAttempts - 1, Transient: 1}, state.reached)
 	}
+}
+
+func TestFailedPieceReportsItsAttempts(t *testing.T) {
+	e := newFaultyEngine(t, func(ctx context.Context, _ *ingesterapi.Coverage) error {
+		if isPiece := readcost.Of(ctx) != nil; isPiece {
+			return tiered.ErrRetry
+		}
+		return nil
+	})
+	var exhausted atomic.Bool
+	observe := func(ctx context.Context, r *split.Request, deliver func(*split.Response) error) error {
+		return e.EvaluatePiece(ctx, r, func(response *split.Response) error {
+			exhausted.CompareAndSwap(false, response.Rejection.Failure.Exhausted)
+			return deliver(response)
+		})
+	}
+	e.splitter = split.New(1, nil, observe, time.Now, e.log, nil)
+
+	ctx, state := tenantContext(t, tenantID), e.NewQuery(Options{})
+	query, err := state.NewInstantQuery(ctx, nil, "sum(m)", now)
+	require.NoError(t, err)
+	defer query.Close()
+	require.Equal(t, errkind.Unavailable, errkind.Of(Cause(query.Exec(ctx).Err)))
+	require.True(t, exhausted.Load(), "another querier must not repeat the piece")
+	require.Equal(t, tiered.MaxTransientFailures-1, state.reached.Transient)
 }
 
 func TestPlansAndResultCacheShareTheAttemptsOfTheQuery(t *testing.T) {

@@ -74,10 +74,12 @@ func (e *Engine) EvaluatePiece(ctx context.Context, r *split.Request, deliver fu
 	if errors.Is(err, ctx.Err()) {
 		return err
 	}
-	// The piece has used up its retries. Without the wrapped errors, the query does not retry it again.
-	return &errkind.Error{
-		Kind: errorKind(asEngineError(err)), RetryAfter: errkind.RetryAfter(err), Err: errors.New(err.Error()),
+
+	_, exhausted := q.reached.Next(Cause(err))
+	fault := &split.Failure{
+		Kind: errorKind(asEngineError(err)).String(), RetryAfter: errkind.RetryAfter(err), Exhausted: exhausted != nil,
 	}
+	return deliver(&split.Response{Rejection: &split.Rejection{Failure: fault, Text: err.Error()}, Restarts: q.reached})
 }
 
 // evaluatePiece evaluates a piece in the same restart loop as a whole query.

@@ -2,6 +2,7 @@ package split
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"sync"
 	"time"
@@ -16,6 +17,9 @@ const (
 	// stragglerFactor is how many times longer than the slowest finished piece a straggler has been running.
 	stragglerFactor = 4
 )
+
+// errStraggler is the cause of the concurrent attempt of a slow piece.
+var errStraggler = errors.New("a piece of the query is slow")
 
 // progress tracks the pieces of a leaf. It is safe for concurrent use.
 type progress struct {
@@ -48,6 +52,7 @@ func (p *progress) isStraggler(began time.Time) bool {
 
 // evaluate tries a piece on each of the queriers, and then in this process. The next attempt starts when the
 // previous ones have failed. A straggler gets one concurrent attempt. A piece has no side effects, so this is safe.
+// Each attempt continues the restart count of the previous ones.
 func (d *dispatch) evaluate(ctx context.Context, r *Request, queriers []ring.Member) (*Response, error) {
 	if self := slices.IndexFunc(queriers, d.Splitter.peers.isSelf); self >= 0 {
 		queriers = queriers[:self]
@@ -62,11 +67,13 @@ func (d *dispatch) evaluate(ctx context.Context, r *Request, queriers []ring.Mem
 		err      error
 	}
 	results, started, failed := make(chan result, len(queriers)+1), 0, 0
+	restarts := r.Restarts
 	startNext := func() {
-		remaining := queriers[started:]
+		remaining, request := queriers[started:], *r
+		request.Restarts = restarts
 		started++
 		attempts.Go(func() {
-			response, err := d.attemptOn(ctx, remaining, r)
+			response, err := d.attemptOn(ctx, remaining, &request)
 			results <- result{response, err}
 		})
 	}
@@ -77,7 +84,10 @@ func (d *dispatch) evaluate(ctx context.Context, r *Request, queriers []ring.Mem
 	for startNext(); ; {
 		select {
 		case <-check.C:
-			if started == failed+1 && started <= len(queriers) && d.progress.isStraggler(began) {
+			next, exhausted := restarts.Next(errStraggler)
+			mayStart := exhausted == nil && started == failed+1 && started <= len(queriers)
+			if mayStart && d.progress.isStraggler(began) {
+				restarts = next
 				d.Splitter.metrics.pieces.WithLabelValues(pieceSlow).Inc()
 				d.Splitter.log.InfoContext(ctx, "a piece of a query is slow, also starting it on another querier",
 					"tenant", d.Scope.Name(), "querier", queriers[0].ID)
@@ -85,20 +95,31 @@ func (d *dispatch) evaluate(ctx context.Context, r *Request, queriers []ring.Mem
 			}
 		case got := <-results:
 			if got.err == nil {
+				got.response.Restarts.Include(restarts)
 				return got.response, d.accept(r.Piece, got.response)
 			}
+			fault, _ := errors.AsType[faultError](got.err)
+			restarts.Include(fault.restarts)
 			if failed++; failed > len(queriers) || isFinal(ctx, got.err) {
-				return nil, got.err
+				return nil, pieceError{got.err, r.Piece, restarts}
 			}
-			if failed == started {
-				startNext()
+			if failed < started {
+				continue
 			}
+			var err error
+			if restarts, err = restarts.Next(got.err); err != nil {
+				return nil, pieceError{err, r.Piece, restarts}
+			}
+			startNext()
 		}
 	}
 }
 
 // isFinal reports whether another querier would fail in the same way, or would add load to overloaded storage.
 func isFinal(ctx context.Context, err error) bool {
+	if fault, _ := errors.AsType[faultError](err); fault.exhausted {
+		return true
+	}
 	kind := errkind.Of(err)
 	return ctx.Err() != nil || kind == errkind.Corrupt || kind == errkind.Gone || kind == errkind.Limited
 }
@@ -110,7 +131,7 @@ func (d *dispatch) attemptOn(ctx context.Context, queriers []ring.Member, r *Req
 		s.metrics.pieces.WithLabelValues(pieceLocal).Inc()
 		err = s.local(ctx, r, func(local *Response) error {
 			response = local
-			return nil
+			return local.failure()
 		})
 		return response, err
 	}
@@ -137,5 +158,8 @@ func (d *dispatch) call(ctx context.Context, m ring.Member, r *Request) (*Respon
 	case <-ctx.Done(): // ReadValue fails and closes the call.
 	}
 	response := &Response{}
-	return response, call.ReadValue(response)
+	if err := call.ReadValue(response); err != nil {
+		return nil, err
+	}
+	return response, response.failure()
 }

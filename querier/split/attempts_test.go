@@ -14,6 +14,7 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/rpc/grpcpool"
 	"github.com/duramendb/duramen/querier/eval/leaf"
+	"github.com/duramendb/duramen/querier/storage/tiered"
 	"github.com/duramendb/duramen/ring"
 )
 
@@ -29,6 +30,16 @@ func startQuerier(t *testing.T, evaluate Evaluator) ring.Member {
 	go func() { _ = server.Serve(listener) }()
 	t.Cleanup(server.Stop)
 	return ring.Member{ID: listener.Addr().String(), Address: listener.Addr().String()}
+}
+
+func newDispatch(t *testing.T, local Evaluator) *dispatch {
+	log := slog.New(slog.DiscardHandler)
+	conns, err := grpcpool.New(grpcpool.Config{SilenceTimeout: time.Minute}, nil, log, nil)
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, conns.Close()) })
+	s := New(1, NewPeers("self", nil, conns), local, time.Now, log, nil)
+	s.stragglerInterval = time.Millisecond
+	return &dispatch{Query: &Query{Splitter: s, Host: unlimitedHost{}}, receiving: make(chan struct{}, 1)}
 }
 
 func TestAttemptsOfAPiece(t *testing.T) {
@@ -61,13 +72,7 @@ func TestAttemptsOfAPiece(t *testing.T) {
 		"straggler and a failure": {hangs, unavailable, responds(3), 1, 3},
 	} {
 		t.Run(name, func(t *testing.T) {
-			log := slog.New(slog.DiscardHandler)
-			conns, err := grpcpool.New(grpcpool.Config{SilenceTimeout: time.Minute}, nil, log, nil)
-			require.NoError(t, err)
-			defer conns.Close()
-			s := New(1, NewPeers("self", nil, conns), c.local, time.Now, log, nil)
-			s.stragglerInterval = time.Millisecond
-			d := &dispatch{Query: &Query{Splitter: s, Host: unlimitedHost{}}, receiving: make(chan struct{}, 1)}
+			d := newDispatch(t, c.local)
 			d.progress.finished = c.finished
 
 			queriers := []ring.Member{startQuerier(t, c.first), startQuerier(t, c.second)}
@@ -78,6 +83,42 @@ func TestAttemptsOfAPiece(t *testing.T) {
 			}
 			require.NoError(t, err)
 			require.Equal(t, c.want, response.Read.Series)
+		})
+	}
+}
+
+func TestQueriersShareTheAttemptsOfAPiece(t *testing.T) {
+	const last = tiered.MaxAttempts - 1
+	for name, c := range map[string]struct {
+		start, used int // restarts before the piece, and on each querier
+		exhausted   bool
+		want        []int // the count that each querier receives
+	}{
+		"each querier is an attempt": {want: []int{0, 1, 2}},
+		"restarts add up":            {start: 1, used: 3, want: []int{1, 5, 9}},
+		"limit of the query":         {start: last - 1, want: []int{last - 1, last}},
+		"exhausted piece":            {used: 4, exhausted: true, want: []int{0}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			received := make(chan int, 3)
+			fails := func(_ context.Context, r *Request, deliver func(*Response) error) error {
+				received <- r.Restarts.Total
+				fault := &Failure{Kind: errkind.Unavailable.String(), Exhausted: c.exhausted}
+				return deliver(&Response{
+					Restarts:  tiered.Restarts{Total: r.Restarts.Total + c.used},
+					Rejection: &Rejection{Failure: fault, Text: "interrupted"},
+				})
+			}
+
+			queriers := []ring.Member{startQuerier(t, fails), startQuerier(t, fails)}
+			request := &Request{Tenants: []string{"a"}, Restarts: tiered.Restarts{Total: c.start}}
+			_, err := newDispatch(t, fails).evaluate(t.Context(), request, queriers)
+			require.ErrorContains(t, err, "interrupted")
+			require.Equal(t, errkind.Unavailable, errkind.Of(err))
+			require.Len(t, received, len(c.want))
+			for _, want := range c.want {
+				require.Equal(t, want, <-received)
+			}
 		})
 	}
 }

@@ -90,8 +90,22 @@ func (r *Response) bytes() (n int64) {
 	return n
 }
 
-// Rejection is a failure of a piece that another querier would repeat.
+// failure returns a faultError if r reports a Failure, and nil otherwise.
+func (r *Response) failure() error {
+	if r.Rejection == nil || r.Rejection.Failure == nil {
+		return nil
+	}
+	f := r.Rejection.Failure
+	err := &errkind.Error{Kind: errkind.Named(f.Kind), RetryAfter: f.RetryAfter, Err: errors.New(r.Rejection.Text)}
+	return faultError{err, r.Restarts, f.Exhausted}
+}
+
+// Rejection describes why a piece has no result. Unless Failure is set, another querier would return the same
+// Rejection.
 type Rejection struct {
+	// Failure is set if a fault caused the error. It is a part of Rejection, so that a querier that does not know
+	// the field cannot take the response for an empty result.
+	Failure *Failure
 	// NeedsOrder stands for array.ErrNeedsOrder.
 	NeedsOrder bool
 	// Fallback is the reason of an array.FallbackError, or empty.
@@ -100,7 +114,17 @@ type Rejection struct {
 	Text string
 }
 
-// RejectionOf returns the Rejection for the error of a piece. It returns nil if another querier may succeed.
+// Failure describes a fault that ended a piece. It is sent in a Response instead of as the error of the call,
+// because the next querier must continue Response.Restarts.
+type Failure struct {
+	// Kind is the name of an errkind.Kind.
+	Kind       string
+	RetryAfter time.Duration
+	// Exhausted is true if the piece has no attempt left.
+	Exhausted bool
+}
+
+// RejectionOf returns the Rejection for the error of a piece. It returns nil if a fault caused the error.
 func RejectionOf(err error) *Rejection {
 	r := &Rejection{NeedsOrder: errors.Is(err, array.ErrNeedsOrder), Text: err.Error()}
 	r.Fallback, _ = array.FallbackReason(err)
@@ -127,7 +151,17 @@ type limitError string
 
 func (e limitError) Error() string { return string(e) }
 
-// pieceError is the rejection of one piece.
+// faultError is the Failure of one piece on one querier.
+type faultError struct {
+	error
+
+	restarts  tiered.Restarts
+	exhausted bool
+}
+
+func (e faultError) Unwrap() error { return e.error }
+
+// pieceError is the final error of one piece.
 type pieceError struct {
 	error
 
