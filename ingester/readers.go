@@ -12,9 +12,9 @@ import (
 // maxReadOverlap is how long a read may stay open during a head compaction of its tenant.
 const maxReadOverlap = time.Minute
 
-// openReads tracks the open queriers of one TSDB whose requests can be canceled. Other reads, such
-// as those of rules, do not depend on a client and end at the query timeout. The zero value is ready
-// to use, and is safe for concurrent use.
+// openReads tracks the open queriers of one TSDB whose requests can be canceled. They include all gRPC
+// reads, because the remote querier can stall. PromQL queries and rules in this process end at the query timeout
+// instead. The zero value is ready to use, and is safe for concurrent use.
 type openReads struct {
 	mu    sync.Mutex
 	reads map[*openRead]struct{}
