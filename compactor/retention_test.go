@@ -14,6 +14,7 @@ import (
 	"github.com/duramendb/duramen/compactor/merge"
 	"github.com/duramendb/duramen/compactor/plan"
 	"github.com/duramendb/duramen/test/faketime"
+	"github.com/duramendb/duramen/test/testseed"
 )
 
 // TestRetentionNeedsNoMerge checks that exactly the expired blocks are dropped even if every merge
@@ -128,7 +129,7 @@ func TestExpiredBlocksAreDroppedAfterGracePeriod(t *testing.T) {
 // TestClockSkewDropsNoBlocks checks that clock jumps and restarts drop no block within the
 // retention, provided that the clock is corrected before the grace period ends.
 func TestClockSkewDropsNoBlocks(t *testing.T) {
-	for seed := range uint64(20) {
+	for seed := range testseed.Range(t, 20) {
 		faketime.Test(t, func(t *testing.T) {
 			r := rand.New(rand.NewPCG(seed, 1))
 			w := withGrace(t, 72*time.Hour)

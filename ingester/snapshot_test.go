@@ -21,6 +21,7 @@ import (
 	"github.com/duramendb/duramen/ingester/wal"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/test/cputime"
+	"github.com/duramendb/duramen/test/testseed"
 )
 
 func (f *fixture) loadedSnapshot() bool {
@@ -237,7 +238,7 @@ func (f *fixture) readWithoutResetHints() map[string][]sample {
 // TestRandomRestartsKeepSamples mixes restarts, crashes and head compactions with series of all sample
 // types that leave the head and return.
 func TestRandomRestartsKeepSamples(t *testing.T) {
-	for seed := range uint64(2) {
+	for seed := range testseed.Range(t, 2) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			f, random := newStoppedFixture(t), rand.New(rand.NewPCG(seed, 1))
 			f.limits.startTimestamps.Store(seed%2 == 1)

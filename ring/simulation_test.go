@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/test/testseed"
 )
 
 // simulation models a cluster with delayed and lost messages and skewed clocks. Simulated time
@@ -212,7 +214,7 @@ func (w *simulation) converged() bool {
 // disks, tombstones and clock skew. Afterwards, all tables must agree, include every running node
 // as announced, and list no departed node as a member.
 func TestSimulation(t *testing.T) {
-	for _, seed := range []uint64{1} {
+	for _, seed := range []uint64{testseed.New(t)} {
 		t.Run(fmt.Sprintf("seed %d", seed), func(t *testing.T) {
 			rnd := seeded(t, seed)
 			w := newSimulation(rnd, 300)

@@ -430,7 +430,7 @@ func TestDiskUnderConcurrency(t *testing.T) {
 	dir := t.TempDir()
 	d := mustOpen(t, dir, minDiskBytes, largeVolume())
 	var wg sync.WaitGroup
-	for seed := range uint64(6) {
+	for seed := range testseed.Range(t, 6) {
 		wg.Go(func() {
 			rnd := rand.New(rand.NewPCG(2, seed))
 			for range 80 {

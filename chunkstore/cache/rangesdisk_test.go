@@ -8,6 +8,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus/testutil"
 	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/test/testseed"
 )
 
 func TestRangesServeRepeatedReadsFromDisk(t *testing.T) {
@@ -88,7 +90,7 @@ func TestRangesUnderConcurrency(t *testing.T) {
 	d := mustOpen(t, t.TempDir(), minDiskBytes, largeVolume())
 	r := newRanges(s, d)
 	var wg sync.WaitGroup
-	for seed := range uint64(8) {
+	for seed := range testseed.Range(t, 8) {
 		rnd := rand.New(rand.NewPCG(4, seed))
 		wg.Go(func() {
 			for range 9 {

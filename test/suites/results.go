@@ -15,7 +15,7 @@ import (
 )
 
 // fixedSeeds is the seed value that leaves TEST_SEED unset. The tests then use their default seeds and
-// every seed that has failed before.
+// the seeds of fixed faults.
 const fixedSeeds = 0
 
 // result is the outcome of one run of a suite.

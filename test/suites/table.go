@@ -105,6 +105,10 @@ var repeatableSuites = []suite{
 		},
 	},
 	{
+		name: "integration", timeout: 30 * time.Minute, targets: []string{"tools"},
+		commands: []string{"TEST_ROUNDS=3 " + goTestQuiet + "./test/integration/..."},
+	},
+	{
 		name: "chaos", timeout: 45 * time.Minute, programs: []string{"cc"},
 		targets: []string{"build", "bin/duramen-race", "tools"},
 		commands: []string{

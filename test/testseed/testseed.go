@@ -74,6 +74,17 @@ func Every(stride int, seed uint64, n int) iter.Seq[int] {
 	}
 }
 
+// Range yields n consecutive seeds. They start at 0 by default, and TEST_SEED shifts them. Unlike Each, Range
+// suits parallel subtests, and tests whose number of seeds is fixed.
+func Range(t testing.TB, n int) iter.Seq[uint64] {
+	t.Helper()
+	first := New(t) - defaultSeed
+	return func(yield func(uint64) bool) {
+		for i := 0; i < n && yield(first+uint64(i)); i++ {
+		}
+	}
+}
+
 // Each yields Count(n) consecutive seeds, starting at Value. It stops when the test fails, and
 // logs the seed that failed.
 //

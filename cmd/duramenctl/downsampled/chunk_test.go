@@ -10,6 +10,8 @@ import (
 	"github.com/prometheus/prometheus/model/histogram"
 	"github.com/prometheus/prometheus/tsdb/chunkenc"
 	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/test/testseed"
 )
 
 // increaseUntil returns the increase that PromQL sees in the samples up to the timestamp end.
@@ -62,7 +64,7 @@ func convertValues(t *testing.T, values []float64, perInterval int) (raw, conver
 }
 
 func TestRestoredCounterHasTheRawIncrease(t *testing.T) {
-	for seed := range uint64(3000) {
+	for seed := range testseed.Range(t, 3000) {
 		rnd := rand.New(rand.NewPCG(seed, 0))
 		unit, perInterval := []float64{1, 0.01}[seed%2], 1+rnd.IntN(5)
 		resetEvery, events := 6*perInterval+rnd.IntN(100), rnd.IntN(100_000)
@@ -93,7 +95,7 @@ func TestRestoredCounterHasTheRawIncrease(t *testing.T) {
 }
 
 func TestGaugeWithCounterNameGetsOnlyRawValues(t *testing.T) {
-	for seed := range uint64(3000) {
+	for seed := range testseed.Range(t, 3000) {
 		rnd := rand.New(rand.NewPCG(seed, 0))
 		base, spread, perInterval := []int{0, 1000, -5}[seed%3], 2+rnd.IntN(50), 1+rnd.IntN(6)
 		values := make([]float64, 120)

@@ -118,7 +118,7 @@ func (w *testEnv) finish() {
 // TestVisibility performs random steps with an in-memory bucket. After each step, queries must
 // return all acknowledged samples.
 func TestVisibility(t *testing.T) {
-	for seed := range uint64(testseed.Count(8)) {
+	for seed := range testseed.Range(t, testseed.Count(8)) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			t.Parallel()
 			w := newTestEnv(t, seed, newMemoryStore(t, seed))
@@ -135,7 +135,7 @@ func TestVisibilityWithConcurrentQueries(t *testing.T) {
 		t.Skip("takes several CPU-seconds")
 	}
 
-	for seed := range uint64(2) {
+	for seed := range testseed.Range(t, 2) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			t.Parallel()
 			w := newTestEnv(t, 100+seed, newMemoryStore(t, seed))

@@ -223,7 +223,7 @@ func TestResultsCacheConsistency(t *testing.T) {
 		t.Skip("takes several CPU-seconds")
 	}
 
-	for seed := range uint64(3) {
+	for seed := range testseed.Range(t, 3) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			t.Parallel()
 			w := newTestEnv(t, 2000+seed, newMemoryStore(t, seed))
