@@ -207,6 +207,16 @@ func (inst *tsdbInstance) compactHead(ctx context.Context, upTo int64) (created 
 		inst.lastFlush.Store(inst.tenant.ing.now().UnixMilli())
 	}()
 
+	// A series that has left the head and returned has two references in the logs. After a replay, the WAL
+	// checkpoint of an in-order compaction drops the record of the second reference, even if the WBL still uses
+	// it. The next replay would ignore these samples, so they must be in a block before the first checkpoint.
+	if inst.oooReplayed {
+		if err := inst.compactOOO(ctx); err != nil {
+			return created, err
+		}
+		inst.oooReplayed = false
+	}
+
 	for more := true; more; {
 		if err := ctx.Err(); err != nil {
 			return created, err
@@ -215,13 +225,19 @@ func (inst *tsdbInstance) compactHead(ctx context.Context, upTo int64) (created 
 			return created, err
 		}
 	}
-	if inst.takeOOOPending() {
-		if err := inst.db.CompactOOOHead(ctx); err != nil {
-			inst.oooPending.Store(true)
-			return created, err
-		}
+	return created, inst.compactOOO(ctx)
+}
+
+// compactOOO compacts all out-of-order samples of the head into blocks, and removes them from the WBL.
+func (inst *tsdbInstance) compactOOO(ctx context.Context) error {
+	if !inst.takeOOOPending() {
+		return nil
 	}
-	return created, nil
+	err := inst.db.CompactOOOHead(ctx)
+	if err != nil {
+		inst.oooPending.Store(true)
+	}
+	return err
 }
 
 // compactRange compacts the oldest block range of the TSDB head into one block. It includes only

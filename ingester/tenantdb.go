@@ -132,6 +132,8 @@ type tsdbInstance struct {
 	// only during a head compaction.
 	compactLock chan struct{}
 	compacting  atomic.Bool
+	// oooReplayed is true while the head holds out-of-order samples from a replay. compactLock guards it.
+	oooReplayed bool
 	// shipLock is held while blocks are uploaded. Both locks are channels, so that a canceled
 	// context can end the wait.
 	shipLock chan struct{}
@@ -365,7 +367,8 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 	inst.closing, inst.beginClose = context.WithCancel(context.Background())
 	inst.lastAppend.Store(ing.now().UnixMilli())
 	inst.maxTime.Store(opened.DB.Head().MaxTime())
-	inst.oooPending.Store(opened.DB.Head().MaxOOOTime() != math.MinInt64)
+	inst.oooReplayed = opened.DB.Head().MaxOOOTime() != math.MinInt64
+	inst.oooPending.Store(inst.oooReplayed)
 	for _, b := range opened.DB.Blocks() {
 		if m := b.Meta(); !m.Compaction.FromOutOfOrder() {
 			inst.minValidTime = max(inst.minValidTime, m.MaxTime)
