@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/prometheus/prometheus/tsdb"
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/test/testseed"
@@ -54,10 +55,39 @@ func TestInterruptedCompactionKeepsOutOfOrderSamplesOfReturnedSeries(t *testing.
 	require.Equal(t, want, f.read())
 }
 
+// beginOOOCompaction performs the steps of an out-of-order compaction that precede its first block.
+func (f *fixture) beginOOOCompaction() {
+	_, err := tsdb.NewOOOCompactionHead(f.t.Context(), f.openInstance().db.Head())
+	require.NoError(f.t, err)
+}
+
+func TestWriteDuringUnfinishedOutOfOrderCompactionKeepsEarlierSamples(t *testing.T) {
+	for name, stop := range map[string]func(*fixture){
+		"crash":    (*fixture).crash,
+		"shutdown": func(f *fixture) { f.stop() },
+	} {
+		t.Run(name, func(t *testing.T) {
+			f, start := newFixture(t), ms(testStart)
+			f.push(new(batch).floats(named("x"), 1, start+30))
+			f.push(new(batch).floats(named("x"), 1, start+10))
+			f.beginOOOCompaction()
+			f.push(new(batch).floats(named("x"), 1, start+20))
+			want := f.read()
+
+			for range 2 {
+				stop(f)
+				f.start()
+				require.Equal(t, want, f.read())
+				require.Zero(t, f.lostBefore.Load(), "the repair of the WBL must not count as a loss")
+			}
+		})
+	}
+}
+
 // TestRandomInterruptionsKeepSamples mixes restarts, crashes and interrupted head compactions with out-of-order
 // samples of series that leave the head and return.
 func TestRandomInterruptionsKeepSamples(t *testing.T) {
-	for seed := range testseed.Each(t, 2, 3) {
+	for seed := range testseed.Each(t, 2, 3, 4) {
 		f, random := newFixture(t), rand.New(rand.NewPCG(seed, 1))
 		for step := range int64(40) {
 			f.clock.advance(time.Minute)
@@ -82,6 +112,8 @@ func TestRandomInterruptionsKeepSamples(t *testing.T) {
 			case 3:
 				f.interruptCompaction(upTo)
 				f.restart()
+			case 4:
+				f.beginOOOCompaction()
 			}
 			got := f.read()
 			for series, samples := range want {

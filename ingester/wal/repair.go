@@ -41,7 +41,8 @@ func (t *tenantLogs) repair(keepBackup, syncFailed bool) error {
 	for i, s := range t.segments {
 		// After a failed sync, a file looks complete while its pages are cached. The disk may not
 		// have the data, and no later sync would report that.
-		forceRewrite := syncFailed && !s.missing && (i+2 >= len(t.segments) || t.segments[i+2].log != s.log)
+		unsynced := syncFailed && !s.missing && (i+2 >= len(t.segments) || t.segments[i+2].log != s.log)
+		forceRewrite := unsynced || s.unsafeMarkers
 		var err error
 		switch {
 		case len(s.corrupt) == 0 && !forceRewrite:
@@ -61,7 +62,8 @@ func (t *tenantLogs) repair(keepBackup, syncFailed bool) error {
 	return nil
 }
 
-// rewrite atomically replaces a segment with a copy that contains only its readable records.
+// rewrite atomically replaces a segment with a copy that contains only its readable records. It also
+// disables zero markers.
 func (t *tenantLogs) rewrite(path string) error {
 	tmp := filepath.Join(t.dir, rewriteDirName)
 	w, err := wlog.NewSize(slog.New(slog.DiscardHandler), nil, tmp, rewriteSegmentSize, compression.None)
@@ -75,7 +77,7 @@ func (t *tenantLogs) rewrite(path string) error {
 			return err
 		}
 		if writeErr == nil {
-			writeErr = w.Log(rec)
+			writeErr = w.Log(t.refs.disableZeroMarkers(rec))
 		}
 		return nil
 	})

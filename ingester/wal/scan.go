@@ -50,6 +50,8 @@ type segmentScan struct {
 	// a log with such a gap.
 	missing bool
 	corrupt []corruptRange
+	// unsafeMarkers is true if the segment has zero markers that can make a replay lose samples.
+	unsafeMarkers bool
 }
 
 // corruptRange is a byte range [off, end) of a segment that contains no readable record.
@@ -121,9 +123,16 @@ func (t *tenantLogs) scan(ctx context.Context, log string, first int, deep bool)
 		s.corrupt, s.size, err = scanSegment(s.path, func(rec []byte) error {
 			kind := t.refs.dec.Type(rec)
 			t.hasExemplars = t.hasExemplars || kind == record.Exemplars
-			if deep || kind == record.Series && t.refs.history != nil {
-				return t.refs.read(rec)
+			decode := deep || kind == record.MmapMarkers || kind == record.Series && t.refs.history != nil
+			if !decode {
+				return nil
 			}
+			if err := t.refs.read(rec); err != nil {
+				return err
+			}
+			// Each out-of-order compaction starts a segment, and deletes the earlier ones when it has finished.
+			// The markers of the oldest segment therefore discard only samples that are in blocks.
+			s.unsafeMarkers = s.unsafeMarkers || n > numbers[0] && t.refs.hasZeroMarker(rec)
 			return nil
 		})
 		if err != nil {
