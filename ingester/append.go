@@ -125,18 +125,8 @@ func (i *Ingester) pushTo(ctx context.Context, t *tenantDB, b *ingesterapi.Batch
 	}
 
 	err = inst.append(ctx, b, r)
-	if errors.Is(err, errTruncating) {
-		// Part of the batch may be committed. Appending it again is safe, because stored samples
-		// count as a success.
-		wait, cancel := context.WithTimeout(ctx, truncationWait)
-		defer cancel()
-		select {
-		case inst.compactLock <- struct{}{}: // The head compaction has finished.
-			err = inst.append(ctx, b, r)
-			<-inst.compactLock
-		case <-wait.Done():
-			err = unavailable(err, time.Second)
-		}
+	if blockedByCompaction(err) {
+		err = inst.appendAgain(ctx, b, r, err)
 	}
 	if err != nil {
 		return err
@@ -151,6 +141,37 @@ func (i *Ingester) pushTo(ctx context.Context, t *tenantDB, b *ingesterapi.Batch
 		wake(i.compactionWake)
 	}
 	return nil
+}
+
+// blockedByCompaction reports whether an append failed only because of a running head compaction.
+func blockedByCompaction(err error) bool {
+	return errors.Is(err, errTruncating) || errors.Is(err, errSelectingOOO)
+}
+
+// appendAgain repeats an append that a head compaction has blocked with err. It waits at most truncationWait.
+// Part of the batch may be committed. Appending it again is safe, because stored samples count as a success.
+func (inst *tsdbInstance) appendAgain(
+	ctx context.Context, b *ingesterapi.Batch, r *ingesterapi.PushResult, err error,
+) error {
+	wait, cancel := context.WithTimeout(ctx, truncationWait)
+	defer cancel()
+	for errors.Is(err, errSelectingOOO) {
+		if inst.oooSelection.wait(wait); wait.Err() != nil {
+			return unavailable(err, time.Second)
+		}
+		err = inst.append(ctx, b, r)
+	}
+	if !errors.Is(err, errTruncating) {
+		return err
+	}
+
+	select {
+	case inst.compactLock <- struct{}{}: // The head compaction has finished.
+		defer func() { <-inst.compactLock }()
+		return inst.append(ctx, b, r)
+	case <-wait.Done():
+		return unavailable(err, time.Second)
+	}
 }
 
 // observePush updates the metrics for a successful push. storesST is true if start timestamps are

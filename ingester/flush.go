@@ -233,6 +233,7 @@ func (inst *tsdbInstance) compactOOO(ctx context.Context) error {
 	if !inst.takeOOOPending() {
 		return nil
 	}
+	defer inst.oooSelection.end() // The compaction may write no block.
 	err := inst.db.CompactOOOHead(ctx)
 	if err != nil {
 		inst.oooPending.Store(true)
@@ -306,13 +307,17 @@ func rangeEnd(t int64) int64 {
 	return t - (t%width+width)%width + width - 1 // The remainder of a negative t is negative.
 }
 
-// takeOOOPending reports whether the head has out-of-order samples to compact, and clears the
-// oooPending flag.
+// takeOOOPending reports whether the head has out-of-order samples to compact. If so, it clears the
+// oooPending flag and begins an oooSelection, which the caller must end.
 func (inst *tsdbInstance) takeOOOPending() bool {
 	// A push sets the flag and then commits, both under appendMu. If the flag were cleared between
 	// these two steps, the samples of that commit would be missed.
 	inst.appendMu.Lock()
 	defer inst.appendMu.Unlock()
 	inst.lowestSinceCompaction = math.MaxInt64
-	return inst.oooPending.Swap(false)
+	pending := inst.oooPending.Swap(false)
+	if pending {
+		inst.oooSelection.begin()
+	}
+	return pending
 }

@@ -211,6 +211,9 @@ func (p *pusher) appendOOO(pending []oooSample) (retry []oooSample, err error) {
 	if len(pending) == 0 {
 		return nil, nil
 	}
+	if p.instance.oooSelection.running() {
+		return nil, errSelectingOOO
+	}
 
 	p.openAppender()
 	for len(pending) > 0 {

@@ -3,7 +3,6 @@ package ingester
 import (
 	"cmp"
 	"context"
-	"errors"
 	"log/slog"
 	"math"
 	"path/filepath"
@@ -273,7 +272,7 @@ func (b *batch) end(s ingesterapi.Series) *batch {
 // compaction blocks the batch.
 func (f *fixture) send(b *batch, r *ingesterapi.PushResult) error {
 	err := f.Push(context.Background(), "a", &b.Batch, r)
-	for errors.Is(err, errTruncating) {
+	for blockedByCompaction(err) {
 		err = f.Push(context.Background(), "a", &b.Batch, r)
 	}
 	return err

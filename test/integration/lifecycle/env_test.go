@@ -89,12 +89,13 @@ func (w *testEnv) isExpectedError(err error) bool {
 }
 
 // send pushes a batch. Like a remote-write client, it retries if the ingester rejects the batch
-// during head truncation.
+// during a head compaction.
 func (w *testEnv) send(b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
 	for {
 		r.Reset()
 		err := w.node.ingester.Push(context.Background(), tenantID, b, r)
-		if err == nil || !strings.Contains(err.Error(), "head is being truncated") {
+		text := fmt.Sprint(err)
+		if !strings.Contains(text, "head is being truncated") && !strings.Contains(text, "head is starting") {
 			return err
 		}
 	}

@@ -1,0 +1,80 @@
+package ingester
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"sync/atomic"
+
+	"github.com/oklog/ulid/v2"
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/prometheus/tsdb"
+	"github.com/prometheus/prometheus/tsdb/chunkenc"
+)
+
+// errSelectingOOO means that a push must wait for the end of an oooSelection.
+var errSelectingOOO = errors.New(
+	"cannot append out-of-order samples while a compaction of the TSDB head is starting; retry later")
+
+// oooSelection tracks the first phase of an out-of-order compaction, in which Prometheus selects the series
+// and time ranges to compact. The zero value is ready to use, and is safe for concurrent use.
+//
+// No out-of-order sample may be appended in this phase. Prometheus visits each series once, but later drops all
+// chunks that are older than the newest selected chunk. A chunk that a series completes after its visit would
+// be dropped without being in a block.
+type oooSelection struct {
+	done atomic.Pointer[chan struct{}] // nil unless a selection is running
+}
+
+// begin starts a selection. The caller must hold appendMu, so that no append is running.
+func (s *oooSelection) begin() { s.done.Store(new(make(chan struct{}))) }
+
+// end ends the running selection, if there is one.
+func (s *oooSelection) end() {
+	if done := s.done.Swap(nil); done != nil {
+		close(*done)
+	}
+}
+
+func (s *oooSelection) running() bool { return s.done.Load() != nil }
+
+// wait returns when the running selection has ended or ctx is done.
+func (s *oooSelection) wait(ctx context.Context) {
+	if done := s.done.Load(); done != nil {
+		select {
+		case <-*done:
+		case <-ctx.Done():
+		}
+	}
+}
+
+// newCompactor implements tsdb.NewCompactorFunc. Prometheus does not report the end of a selection, so the
+// compactor ends it before it writes a block. Pushes can then continue during the slow part of the compaction.
+func (s *oooSelection) newCompactor(
+	ctx context.Context, reg prometheus.Registerer, log *slog.Logger, ranges []int64, pool chunkenc.Pool,
+	o *tsdb.Options,
+) (tsdb.Compactor, error) {
+	c, err := tsdb.NewLeveledCompactorWithOptions(ctx, reg, log, ranges, pool, tsdb.LeveledCompactorOptions{
+		MaxBlockChunkSegmentSize:    o.MaxBlockChunkSegmentSize,
+		EnableOverlappingCompaction: o.EnableOverlappingCompaction,
+		FloatChunkEncoding:          func() chunkenc.Encoding { return o.FloatChunkEncoding },
+	})
+	if err != nil {
+		return nil, err
+	}
+	return notifyingCompactor{c, s.end}, nil
+}
+
+// notifyingCompactor calls beforeWrite each time that it starts to write a block.
+type notifyingCompactor struct {
+	tsdb.Compactor
+
+	beforeWrite func()
+}
+
+func (c notifyingCompactor) Write(
+	dir string, b tsdb.BlockReader, mint, maxt int64, base *tsdb.BlockMeta,
+) ([]ulid.ULID, error) {
+	c.beforeWrite()
+	return c.Compactor.Write(dir, b, mint, maxt, base)
+}
