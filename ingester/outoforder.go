@@ -224,6 +224,14 @@ func (p *pusher) appendOOO(pending []oooSample) (retry []oooSample, err error) {
 		same := pending[:n]
 		pending = pending[n:]
 
+		// An out-of-order compaction rounds its start toward zero, so it would drop these samples.
+		if first.t < 0 {
+			for _, s := range same {
+				p.reject(s.sampleIndex, ingesterapi.ReasonTooOld, detailBeforeEpoch)
+			}
+			continue
+		}
+
 		t, st, v, h, fh := p.sampleFields(first.sampleIndex)
 		ref, err := p.app.Append(first.ref, p.b.Series[first.series].Labels, st, t, v, h, fh, storage.AOptions{})
 		if ref != 0 {
@@ -253,7 +261,10 @@ func (p *pusher) appendOOO(pending []oooSample) (retry []oooSample, err error) {
 	return retry, p.commit()
 }
 
-const detailDuplicate = "a different value is already stored at this timestamp"
+const (
+	detailDuplicate   = "a different value is already stored at this timestamp"
+	detailBeforeEpoch = "out-of-order samples with a timestamp before 1970 cannot be stored"
+)
 
 // rejectionReason converts Prometheus' error for a sample at t into a rejection reason and a
 // message for the client. The reason is empty if the error is not specific to the sample.
