@@ -206,14 +206,17 @@ func (l *losses) conclude(r *Report, block *manifest.Block, read Count) {
 		return
 	}
 
-	if len(l.ranges) == 0 {
-		l.ranges = []Range{{block.MinTime, block.MaxTime}}
+	// An index with chunks outside the block may belong to another block, so the times of the lost
+	// samples are unknown. Old Prometheus releases wrote samples at exactly MaxTime.
+	implausible := func(x Range) bool {
+		return x.MinTime < block.MinTime || x.MinTime >= min(x.MaxTime, block.MaxTime) || x.MaxTime-1 > block.MaxTime
+	}
+	if len(l.ranges) == 0 || slices.ContainsFunc(l.ranges, implausible) {
+		r.Ranges = []Range{{block.MinTime, max(block.MaxTime, block.MinTime+1)}}
+		return
 	}
 	for _, x := range mergeRanges(l.ranges, maxRanges) {
-		x.MinTime, x.MaxTime = max(x.MinTime, block.MinTime), min(x.MaxTime, block.MaxTime)
-		if x.MinTime < x.MaxTime {
-			r.Ranges = append(r.Ranges, x)
-		}
+		r.Ranges = append(r.Ranges, Range{x.MinTime, min(x.MaxTime, block.MaxTime)})
 	}
 }
 
