@@ -52,6 +52,8 @@ type Change struct {
 	// KeepUntil maps blocks that the change removes to the time until which their objects must stay
 	// in the bucket, in milliseconds since the Unix epoch.
 	KeepUntil map[ulid.ULID]int64
+	// RemoveLost lists entries to delete from Manifest.Lost. The ranges in AddLost are added afterwards.
+	RemoveLost, AddLost []LostRange
 }
 
 // Swap atomically adds and removes blocks in the tenant's manifest, for example after a compaction. It
@@ -165,6 +167,7 @@ func (e *changeEdit) apply(d *draft) error {
 	m, complete := e.scope.view(d.next)
 	k := m.buildIndex()
 	if e.alreadyApplied(k) {
+		e.writeLost(d)
 		return nil
 	}
 	// Retention does not record archived sources as dropped. A source that returns expires again.
@@ -215,7 +218,24 @@ func (e *changeEdit) apply(d *draft) error {
 		return err
 	}
 	e.write(d, out)
+	e.writeLost(d)
 	return nil
+}
+
+// writeLost applies RemoveLost and AddLost to d. It is idempotent.
+func (e *changeEdit) writeLost(d *draft) {
+	var lost []LostRange
+	for _, l := range d.next.Lost {
+		if !slices.Contains(e.RemoveLost, l) {
+			lost = append(lost, l)
+		}
+	}
+	for _, l := range e.AddLost {
+		lost = MergeLostRange(lost, l)
+	}
+	if !slices.Equal(lost, d.next.Lost) {
+		d.next.Lost, d.changed = lost, true
+	}
 }
 
 // alreadyApplied reports whether all block additions and removals of this change have already been

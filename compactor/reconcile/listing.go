@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"path"
 	"slices"
 	"strings"
 	"time"
@@ -17,6 +18,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/chunkstore/tenantdeletion"
+	"github.com/duramendb/duramen/compactor/repair"
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
@@ -24,6 +26,7 @@ import (
 type listing struct {
 	dirs    map[ulid.ULID]*blockDir
 	rollups blockcheck.RollupObjects
+	reports map[ulid.ULID]bucket.Object // Repair reports, by repaired block.
 	// tenantMark is true if the tenant's directory contains a tenant deletion mark, as older Cortex
 	// releases write it.
 	tenantMark bool
@@ -85,7 +88,9 @@ func (f *blockDir) dataBytes() (sum int64) {
 // directory of the tenant or of one block. Marker files under <tenant>/markers/ are included only
 // if the whole tenant is listed.
 func listBlocks(ctx context.Context, bkt bucket.Bucket, tenantID, prefix string) (*listing, error) {
-	l := &listing{dirs: map[ulid.ULID]*blockDir{}, rollups: blockcheck.RollupObjects{}}
+	l := &listing{
+		dirs: map[ulid.ULID]*blockDir{}, rollups: blockcheck.RollupObjects{}, reports: map[ulid.ULID]bucket.Object{},
+	}
 	err := bkt.List(ctx, prefix, true, func(o bucket.Object) error {
 		if !l.rollups.Add(tenantID, o) {
 			l.add(tenantID, o)
@@ -124,6 +129,12 @@ func (l *listing) add(tenantID string, o bucket.Object) {
 	}
 
 	if !inFolder {
+		repaired, err := ulid.ParseStrict(strings.TrimSuffix(path.Base(o.Key), ".json"))
+		if err == nil && o.Key == repair.ReportKey(tenantID, repaired) {
+			l.reports[repaired] = o
+			return
+		}
+
 		rest := strings.TrimPrefix(o.Key, tenantID+"/")
 		if rest == block.MetaName {
 			_, err := ulid.ParseStrict(tenantID)
@@ -132,7 +143,6 @@ func (l *listing) add(tenantID string, o bucket.Object) {
 		mark, ok := strings.CutPrefix(rest, block.MarksFolder)
 		l.tenantMark = l.tenantMark || ok && mark == tenantdeletion.MarkName
 		text, kind, _ := strings.Cut(mark, "-")
-		var err error
 		if id, err = ulid.ParseStrict(text); !ok || err != nil ||
 			kind != block.DeletionMarkName && kind != block.NoCompactMarkName {
 			return

@@ -74,6 +74,7 @@ type planInput struct {
 	manifest   *manifest.Manifest
 	listing    *listing
 	candidates map[ulid.ULID]*candidate // The blocks that are neither listed nor removed.
+	reports    map[ulid.ULID]reportedLoss
 	// gone holds the blocks that are in the manifest but whose meta.json is missing from the
 	// bucket, as confirmed by a direct request. The value is when the file was first found missing.
 	// It is the zero time if this process never saw the block intact, and so has no evidence of a
@@ -102,6 +103,7 @@ type plan struct {
 	// deletion. orphans holds the blocks to delete that were never in the manifest.
 	obsolete, orphans []ulid.ULID
 	withheld          bool // True if deletions were postponed because of clock skew.
+	unrecordedGaps    bool // True if the tenant has gaps, but no manifest that could record them.
 	// nextDue is the earliest time at which a postponed action, such as deleting a block after its
 	// deletion delay, becomes due. It is zero if no action is waiting.
 	nextDue time.Time
@@ -265,6 +267,7 @@ func (p *plan) planManifestChange() {
 	adopted, redundant := covered.adopt(eligible)
 	p.change.Add = adopted
 	p.excluded[excludedCovered] += len(redundant)
+	p.planGaps(covered)
 
 	for _, b := range leaving {
 		switch {
@@ -416,7 +419,7 @@ func (p *plan) mayReplaceCorrupt(id ulid.ULID) bool {
 // manifest.
 func (p *plan) changesManifest() bool {
 	c := &p.change
-	return len(c.Add)+len(c.Replace)+len(c.Unlist)+len(c.Forget) > 0
+	return len(c.Add)+len(c.Replace)+len(c.Unlist)+len(c.Forget)+len(c.AddLost)+len(c.RemoveLost) > 0
 }
 
 // needsRescan reports whether the tenant's objects in the bucket must be scanned again soon, even

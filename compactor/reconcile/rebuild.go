@@ -111,6 +111,10 @@ func rebuild(
 	if err != nil {
 		return nil, err
 	}
+	reports, err := readReports(ctx, bkt, l, nil)
+	if err != nil {
+		return nil, err
+	}
 
 	next := *last // Keep the removed blocks, lost ranges and deletions.
 	next.Version = 0
@@ -119,6 +123,7 @@ func rebuild(
 	next.Blocks = r.selectBlocks(l, candidates)
 	r.keepDamaged(l, candidates)
 	r.recordLosses(l, candidates)
+	next.Lost = withReportedLosses(withoutGaps(next.Lost), reports, next.Blocks)
 	slices.SortFunc(r.Excluded, func(a, b ExcludedBlock) int { return a.ULID.Compare(b.ULID) })
 	if o.AcceptLostTombstones {
 		r.Manifest, err = owner.Restore(ctx, tenantID, next, o.Force)

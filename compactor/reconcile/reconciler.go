@@ -85,8 +85,9 @@ type Reconciler struct {
 type tenantState struct {
 	mu sync.Mutex // Held during a scan and during a bucket index write.
 	// The following fields are guarded by mu.
-	candidates map[ulid.ULID]*candidate // Cached results of the last scan.
-	gone       map[ulid.ULID]time.Time  // See planInput.gone. Nil before the first scan.
+	candidates map[ulid.ULID]*candidate   // Cached results of the last scan.
+	gone       map[ulid.ULID]time.Time    // See planInput.gone. Nil before the first scan.
+	reports    map[ulid.ULID]reportedLoss // Cached repair reports.
 	// nextScan is when the tenant's directory must be listed again. It is listed earlier if the
 	// manifest's LastAddedAt no longer equals lastAdded.
 	nextScan  time.Time
@@ -269,7 +270,7 @@ func (r *Reconciler) scanTenant(
 		return
 	}
 	// A settling block is not excluded on purpose, because it may be adopted later.
-	if p != nil && p.excluded[excludedSettling] == 0 {
+	if p != nil && p.excluded[excludedSettling] == 0 && !p.unrecordedGaps {
 		r.owner.MarkCompared(tenantID)
 	}
 	if err == nil && !p.listing.isBlock {

@@ -133,6 +133,11 @@ func (s *scan) gather(ctx context.Context) (*planInput, error) {
 	}
 	maps.Copy(in.candidates, unchanged)
 	s.t.candidates = in.candidates
+
+	if in.reports, err = readReports(ctx, s.bkt, l, s.t.reports); err != nil {
+		return nil, err
+	}
+	s.t.reports = in.reports
 	return in, s.loadSources(ctx, in)
 }
 

@@ -1,0 +1,159 @@
+package reconcile
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+
+	"github.com/oklog/ulid/v2"
+
+	"github.com/duramendb/duramen/chunkstore/bucket"
+	"github.com/duramendb/duramen/chunkstore/manifest"
+	"github.com/duramendb/duramen/compactor/repair"
+	"github.com/duramendb/duramen/internal/errkind"
+)
+
+// A gap is a lost range that each scan derives from the bucket again. A scan cannot distinguish data
+// loss from an unfinished copy or deletion, so a gap ends with its cause.
+//
+// These reasons identify the gaps in stored manifests. They must never change.
+const (
+	unlistedBlockReason = "a block in the bucket is incomplete or is not in the manifest"
+	repairReportReason  = "a repair report in the bucket lists lost samples"
+)
+
+// maxReportBytes limits how much of a repair report is read. A report lists the sources of its block.
+const maxReportBytes = 64 << 20
+
+// reportedLoss holds the lost ranges of one repair report.
+type reportedLoss struct {
+	object bucket.Object
+	ranges []repair.Range
+}
+
+// readReports returns the losses of the listed repair reports, by repaired block. It reuses the
+// entries of cached whose object is unchanged, and skips malformed reports.
+func readReports(
+	ctx context.Context, bkt bucket.Bucket, l *listing, cached map[ulid.ULID]reportedLoss,
+) (map[ulid.ULID]reportedLoss, error) {
+	losses := map[ulid.ULID]reportedLoss{}
+	for id, o := range l.reports {
+		if cached[id].object == o {
+			losses[id] = cached[id]
+			continue
+		}
+
+		body, err := bkt.Get(ctx, o.Key)
+		if errors.Is(err, bucket.ErrNotFound) {
+			continue
+		}
+		var data []byte
+		if err == nil {
+			data, err = io.ReadAll(io.LimitReader(body, maxReportBytes))
+			err = errors.Join(err, body.Close())
+		}
+		if err == nil && int64(len(data)) < min(o.Size, maxReportBytes) {
+			err = io.ErrUnexpectedEOF
+		}
+		if err != nil {
+			return nil, fmt.Errorf("read repair report %s: %w", o.Key, errkind.Transient(err))
+		}
+
+		var r repair.Report
+		if json.Unmarshal(data, &r) != nil {
+			continue
+		}
+		if !r.Lossless && len(r.Ranges) == 0 { // Earlier releases could omit the range.
+			r.Ranges = []repair.Range{{MinTime: r.Block.MinTime, MaxTime: r.Block.MaxTime}}
+		}
+		losses[id] = reportedLoss{o, r.Ranges}
+	}
+	return losses, nil
+}
+
+// planGaps updates the gaps of the manifest. The "live" argument must include the blocks that p adopts.
+func (p *plan) planGaps(live coverage) {
+	m := p.manifest
+	if p.listing.tenantMark || m.Deleting() {
+		return
+	}
+
+	lost := withReportedLosses(withoutGaps(m.Lost), p.reports, m.Blocks, p.change.Add)
+	for id, c := range p.candidates {
+		b, f := &c.block, p.listing.dirs[id]
+		unadoptable := c.verdict == verdictIncomplete || c.verdict == verdictComplete && b.FromCompactor()
+		// An upload writes meta.json last, and a deletion removes it first. Without the file, b is zero.
+		if !unadoptable || b.Samples == 0 || !f.markedAt.IsZero() {
+			continue
+		}
+		if live.covers(b) || live.replaced(b) || m.PredatesTenantDeletion(b) {
+			continue
+		}
+
+		// A listing during an upload can miss the first objects, so a new block must settle. The first
+		// version cannot wait, because queries start to succeed with that version.
+		gap := manifest.LostRange{MinTime: b.MinTime, MaxTime: b.MaxTime, Reason: unlistedBlockReason}
+		recorded := slices.ContainsFunc(m.Lost, func(l manifest.LostRange) bool { return contains(l, gap) })
+		if m.Version == 0 || recorded || p.reachedAge(f.newest, settleTime) {
+			lost = withGap(lost, gap)
+			p.needsReview[id] = c.reason
+		}
+	}
+
+	// A manifest without blocks would make a running "duramenctl bucket copy" fail. Without a manifest,
+	// queries fail if the tenant has blocks.
+	if m.Version == 0 && len(p.change.Add) == 0 {
+		p.unrecordedGaps = len(lost) > 0
+		return
+	}
+	p.change.AddLost, p.change.RemoveLost = difference(lost, m.Lost), difference(m.Lost, lost)
+}
+
+// withReportedLosses adds a gap to lost for each range in reports. It skips the report of a listed block,
+// because that repair has not taken effect.
+func withReportedLosses(
+	lost []manifest.LostRange, reports map[ulid.ULID]reportedLoss, listed ...[]manifest.Block,
+) []manifest.LostRange {
+	if len(reports) == 0 {
+		return lost
+	}
+	m := manifest.Manifest{Blocks: slices.Concat(listed...)}
+	for id, report := range reports {
+		if _, ok := m.Find(id); ok {
+			continue
+		}
+		for _, r := range report.ranges {
+			lost = withGap(lost, manifest.LostRange{MinTime: r.MinTime, MaxTime: r.MaxTime, Reason: repairReportReason})
+		}
+	}
+	return lost
+}
+
+// withGap returns lost with gap added, unless gap is empty or lies within a permanent range.
+func withGap(lost []manifest.LostRange, gap manifest.LostRange) []manifest.LostRange {
+	redundant := slices.ContainsFunc(lost, func(l manifest.LostRange) bool { return !isGap(l) && contains(l, gap) })
+	if redundant || gap.MinTime >= gap.MaxTime {
+		return lost
+	}
+	return manifest.MergeLostRange(lost, gap)
+}
+
+func withoutGaps(lost []manifest.LostRange) []manifest.LostRange {
+	return slices.DeleteFunc(slices.Clone(lost), isGap)
+}
+
+func isGap(l manifest.LostRange) bool {
+	return l.Reason == unlistedBlockReason || l.Reason == repairReportReason
+}
+
+func contains(outer, inner manifest.LostRange) bool {
+	return outer.MinTime <= inner.MinTime && inner.MaxTime <= outer.MaxTime
+}
+
+// difference returns the elements of a that are not in b.
+func difference(a, b []manifest.LostRange) []manifest.LostRange {
+	return slices.DeleteFunc(slices.Clone(a), func(l manifest.LostRange) bool { return slices.Contains(b, l) })
+}

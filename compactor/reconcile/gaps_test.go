@@ -1,0 +1,115 @@
+package reconcile
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/chunkstore/block"
+	"github.com/duramendb/duramen/chunkstore/manifest"
+	"github.com/duramendb/duramen/compactor/repair"
+)
+
+func (f *fixture) removeFile(n int, name string) {
+	f.t.Helper()
+	require.NoError(f.t, f.bkt.Delete(f.t.Context(), block.Key(testTenant, id(n), name)))
+}
+
+func (f *fixture) putIncomplete(s spec) {
+	f.t.Helper()
+	f.put(s)
+	f.removeFile(s.n, block.SegmentName(1))
+}
+
+// lostHours returns the start and end of each lost range, in hours.
+func lostHours(m *manifest.Manifest) (hours []int64) {
+	for _, l := range m.Lost {
+		hours = append(hours, l.MinTime/hour, l.MaxTime/hour)
+	}
+	return hours
+}
+
+func TestScanRecordsGapWhileBlockIsIncomplete(t *testing.T) {
+	for name, resolve := range map[string]func(*fixture){
+		"copied":    func(f *fixture) { f.put(spec{n: 1}) },
+		"deleted":   func(f *fixture) { f.removeFile(1, block.MetaName) },
+		"marked":    func(f *fixture) { mark(f.t, f.bkt, 1) },
+		"compacted": func(f *fixture) { f.put(spec{n: 10, sources: []int{1, 2}}) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := newFixture(t)
+			f.put(spec{n: 0})
+			f.putIncomplete(spec{n: 1})
+			for range 2 {
+				m := f.scan()
+				require.Equal(t, []int64{2, 4}, lostHours(m))
+				require.EqualValues(t, 1, m.Version, "no version may lack the gap")
+			}
+
+			permanent := manifest.LostRange{MinTime: hour, MaxTime: 3 * hour, Reason: "corrupt WAL"}
+			require.NoError(t, f.o.RecordLostRange(t.Context(), testTenant, permanent))
+			resolve(f)
+			require.Equal(t, []manifest.LostRange{permanent}, f.scan().Lost)
+		})
+	}
+}
+
+func TestScanRecordsNoGapForUploadsOrRedundantBlocks(t *testing.T) {
+	f := newFixture(t)
+	f.add(spec{n: 0}, spec{n: 1})
+	f.put(spec{n: 10, sources: []int{0, 1}, writer: compactor})
+	f.putIncomplete(spec{n: 11, sources: []int{0, 1}})
+	f.put(spec{n: 2})
+	f.removeFile(2, block.MetaName)
+	f.putIncomplete(spec{n: 4})
+	require.Empty(t, f.scan().Lost)
+
+	f.advance(settleTime)
+	require.Equal(t, []int64{8, 10}, lostHours(f.scan()))
+}
+
+func TestScanRecordsGapForUnlistedOutputUntilRebuild(t *testing.T) {
+	f := newFixture(t)
+	f.put(spec{n: 10, sources: []int{0, 1}, writer: compactor})
+	require.Zero(t, f.scan().Version, "a manifest would make a bucket copy diverge")
+	require.False(t, isCompared(t, f), "queries must fail")
+
+	f.put(spec{n: 2})
+	require.Equal(t, []int64{0, 4}, lostHours(f.scan()))
+
+	r, err := Rebuild(t.Context(), f.bkt, f.o, testTenant, RebuildOptions{AcceptLostTombstones: true, Force: true})
+	require.NoError(t, err)
+	require.Empty(t, r.Manifest.Lost)
+	require.Empty(t, f.scan().Lost)
+}
+
+func TestScanRecoversLossFromRepairReports(t *testing.T) {
+	f := newFixture(t)
+	f.put(spec{n: 0})
+	for n, r := range map[int]repair.Report{
+		0: {}, // The repair has not replaced the block.
+		1: {Lossless: true},
+		2: {Ranges: []repair.Range{{MinTime: 4 * hour, MaxTime: 5 * hour}}},
+		4: {},
+	} {
+		r.Block = spec{n: n}.meta().ManifestBlock(0)
+		data, err := r.Marshal()
+		require.NoError(t, err)
+		put(t, f.bkt, repair.ReportKey(testTenant, id(n)), string(data))
+	}
+	put(t, f.bkt, repair.ReportKey(testTenant, id(5)), "{")
+	require.Equal(t, []int64{4, 5, 8, 10}, lostHours(f.scan()))
+
+	r, err := Rebuild(t.Context(), f.bkt, f.o, testTenant, RebuildOptions{Force: true})
+	require.NoError(t, err)
+	require.Equal(t, []int64{4, 5, 8, 10}, lostHours(r.Manifest))
+
+	recorded := manifest.LostRange{MinTime: 4 * hour, MaxTime: 5 * hour, Reason: "repaired"}
+	require.NoError(t, f.o.RecordLostRange(t.Context(), testTenant, recorded))
+	require.NoError(t, f.bkt.Delete(t.Context(), repair.ReportKey(testTenant, id(4))))
+	from := len(f.bkt.Ops())
+	require.Equal(t, []manifest.LostRange{recorded}, f.scan().Lost)
+	for _, op := range f.bkt.Ops()[from:] {
+		require.NotEqual(t, repair.ReportKey(testTenant, id(2)), op.Key, "a report must be read once")
+	}
+}
