@@ -36,6 +36,10 @@ const (
 	// maxFollowed is the number of consecutive versions that a reader downloads before it lists the
 	// versions and skips to the newest.
 	maxFollowed = 4
+
+	// maxProbes is the number of refreshes after which a reader lists the versions. A querier needs
+	// 5 minutes for them. A listing costs about as much as 12 probes.
+	maxProbes = 30
 )
 
 // errAbsent indicates that the requested version of a tenant's manifest does not exist. An error that
@@ -46,6 +50,7 @@ var errAbsent = errors.New("requested version of the tenant's block manifest not
 // that version. The caller must hold the tenant's lock.
 func (o *Owner) load(ctx context.Context, c *tenantState) (*Manifest, error) {
 	began := o.now()
+	c.probes.Store(0)
 	m, found, err := o.newestListed(ctx, c)
 	if err != nil {
 		return nil, o.invalidateIfCorrupt(c, err)
@@ -95,7 +100,40 @@ func (o *Owner) findNewest(ctx context.Context, c *tenantState) (*Manifest, erro
 	if !o.canProbe(c) {
 		return o.load(ctx, c)
 	}
-	return o.follow(ctx, c, c.current.Load(), o.now())
+
+	announced := c.announced.Load()
+	m, err := o.follow(ctx, c, c.current.Load(), o.now())
+	if err != nil || c.probes.Add(1) < maxProbes && m.Version >= announced {
+		return m, err
+	}
+	return o.checkHistory(ctx, c, m)
+}
+
+// checkHistory returns m, the result of a probe, unless a listing shows that another history has replaced
+// it. If all versions were lost, a new manifest does not continue their numbers, so no probe finds it.
+func (o *Owner) checkHistory(ctx context.Context, c *tenantState, m *Manifest) (*Manifest, error) {
+	entries, err := o.Versions(ctx, c.tenant)
+	if err != nil {
+		return nil, err
+	}
+	c.probes.Store(0)
+
+	// Without stored versions, m may be the last copy. The next write of this process saves it.
+	if len(entries) == 0 {
+		return m, nil
+	}
+	switch newest := entries[len(entries)-1]; {
+	case newest.Number < m.Version: // The listing may be outdated.
+		if _, err := o.bkt.Stat(ctx, Key(c.tenant, m.Version)); err == nil {
+			return m, nil
+		} else if !errors.Is(err, bucket.ErrNotFound) {
+			return nil, errkind.Transient(err)
+		}
+	case newest.Number == m.Version && newest == c.listed:
+		return m, nil
+	}
+	c.confirmed = time.Time{} // If the load fails, a probe must not confirm m again.
+	return o.load(ctx, c)
 }
 
 // canProbe reports whether a tenant's newest manifest can be found without listing the bucket. Each
@@ -320,6 +358,9 @@ func (o *Owner) FindUnlistedBlock(ctx context.Context, tenantID string) (ulid.UL
 	if err != nil && !errors.Is(err, errFound) {
 		return ulid.ULID{}, fmt.Errorf("tenant %s has no manifest yet, and listing its blocks in the bucket failed: %w",
 			tenantID, errkind.Transient(err))
+	}
+	if c := o.loaded(tenantID); c != nil && !found.IsZero() {
+		c.probes.Store(maxProbes) // Queries now fail, so the next refresh must find a rebuilt manifest.
 	}
 	return found, nil
 }

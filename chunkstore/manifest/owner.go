@@ -128,6 +128,8 @@ type tenantState struct {
 	listed Version
 	// announced is the highest version that other processes reported since the last refresh.
 	announced atomic.Uint64
+	// probes counts the lookups of the newest version since the last lookup that used a listing.
+	probes atomic.Int64
 	// refreshesBegun counts the refreshes that have started. lastRefresh is the number of the last
 	// refresh that succeeded.
 	refreshesBegun, lastRefresh atomic.Uint64

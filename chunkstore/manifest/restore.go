@@ -33,9 +33,12 @@ func (o *Owner) restore(ctx context.Context, c *tenantState, m Manifest, force b
 		return nil, err
 	}
 
-	highest := uint64(0)
+	// Running processes and the disks of ingesters remember the numbers of lost versions, and treat a lower
+	// number as older. The time in milliseconds exceeds all these numbers, even after a second loss.
+	version := uint64(max(1, o.now().UnixMilli())) //nolint:gosec // positive
 	if len(entries) > 0 {
-		highest = entries[len(entries)-1].Number
+		highest := entries[len(entries)-1].Number
+		version = highest + 1
 		switch _, err := o.read(ctx, c.tenant, highest); {
 		case err == nil && !force:
 			return nil, errkind.New(errkind.Invalid, "version %d: %w", highest, ErrReadable)
@@ -44,7 +47,7 @@ func (o *Owner) restore(ctx context.Context, c *tenantState, m Manifest, force b
 		}
 	}
 
-	next, err := o.buildRestored(c.tenant, highest+1, m)
+	next, err := o.buildRestored(c.tenant, version, m)
 	if err != nil {
 		return nil, err
 	}
@@ -56,6 +59,16 @@ func (o *Owner) restore(ctx context.Context, c *tenantState, m Manifest, force b
 		return nil, errkind.New(errkind.Unavailable,
 			"cannot restore the tenant's block list: manifest version %d was written concurrently by another process",
 			next.Version)
+	}
+
+	if len(entries) == 0 { // A concurrent writer uses another number, so the put has not detected it.
+		if entries, err = o.Versions(ctx, c.tenant); err != nil {
+			return nil, err
+		}
+		if len(entries) > 0 && entries[0].Number < version {
+			return nil, errkind.New(errkind.Unavailable, "manifest version %d may lack the changes of version %d, "+
+				"which was written concurrently: rebuild again with -force", version, entries[0].Number)
+		}
 	}
 
 	c.current.Store(next)

@@ -54,14 +54,15 @@ func TestRestore(t *testing.T) {
 }
 
 func TestRestoreWithoutExistingVersions(t *testing.T) {
-	o := newTestOwner(bucket.NewInMemory(), time.Now)
+	now := time.Now()
+	o := newTestOwner(bucket.NewInMemory(), func() time.Time { return now })
 	m, newest, err := o.NewestReadable(t.Context(), "acme")
 	require.NoError(t, err)
 	require.Zero(t, m.Version)
 	require.Zero(t, newest)
 	m, err = o.Restore(t.Context(), "acme", Manifest{Blocks: []Block{testBlock(1)}}, false)
 	require.NoError(t, err)
-	require.EqualValues(t, 1, m.Version)
+	require.EqualValues(t, now.UnixMilli(), m.Version)
 }
 
 func TestRestoreHandlesBucketFailures(t *testing.T) {
@@ -77,4 +78,98 @@ func TestRestoreHandlesBucketFailures(t *testing.T) {
 	m, err := faulty.Restore(t.Context(), "acme", Manifest{}, false)
 	require.NoError(t, err, "a lost put response must be recovered")
 	require.EqualValues(t, 3, m.Version)
+}
+
+// loseVersions returns an Owner that has cached version 3, after all versions were deleted.
+func loseVersions(t *testing.T) *Owner {
+	t.Helper()
+	o := newTestOwner(bucket.NewInMemory(), time.Now)
+	for n := range 3 {
+		_, err := o.Add(t.Context(), "acme", testBlock(n))
+		require.NoError(t, err)
+	}
+	require.NoError(t, o.bkt.Delete(t.Context(), Key("acme", 1), Key("acme", 2), Key("acme", 3)))
+	return o
+}
+
+// restoreElsewhere restores a manifest with block 7 through another Owner.
+func restoreElsewhere(t *testing.T, o *Owner) *Manifest {
+	t.Helper()
+	m, err := newTestOwner(o.bkt, o.now).Restore(t.Context(), "acme", Manifest{Blocks: []Block{testBlock(7)}}, false)
+	require.NoError(t, err)
+	return m
+}
+
+func refreshTimes(t *testing.T, o *Owner, times int) (m *Manifest) {
+	t.Helper()
+	for range times {
+		var err error
+		m, err = o.Refresh(t.Context(), "acme")
+		require.NoError(t, err)
+	}
+	return m
+}
+
+func TestRunningWriterContinuesRestoredManifest(t *testing.T) {
+	o := loseVersions(t)
+	restored := restoreElsewhere(t, o)
+	added, err := o.Add(t.Context(), "acme", testBlock(8))
+	require.NoError(t, err)
+	require.Equal(t, restored.Version+1, added.Version)
+	require.Equal(t, ids(7, 8), listed(current(t, newTestOwner(o.bkt, o.now))))
+}
+
+func TestRefreshFindsAnnouncedRestoredManifest(t *testing.T) {
+	o := loseVersions(t)
+	o.NoteVersion("acme", restoreElsewhere(t, o).Version)
+	require.Equal(t, ids(7), listed(refreshTimes(t, o, 1)))
+}
+
+func TestRefreshFindsUnannouncedManifest(t *testing.T) {
+	o := loseVersions(t)
+	require.Equal(t, ids(0, 1, 2), listed(refreshTimes(t, o, 2*maxProbes)), "the last copy must stay in memory")
+
+	_, err := newTestOwner(o.bkt, o.now).Add(t.Context(), "acme", testBlock(8))
+	require.NoError(t, err)
+	require.Equal(t, ids(8), listed(refreshTimes(t, o, maxProbes)))
+
+	require.NoError(t, o.bkt.Delete(t.Context(), Key("acme", 1)))
+	restoreElsewhere(t, o)
+	require.Equal(t, ids(7), listed(refreshTimes(t, o, maxProbes)))
+}
+
+func TestRefreshIgnoresOutdatedListing(t *testing.T) {
+	bkt := faultbucket.New(t, bucket.NewInMemory(), nil)
+	o := newTestOwner(bkt, time.Now)
+	for n := range 2 {
+		_, err := o.Add(t.Context(), "acme", testBlock(n))
+		require.NoError(t, err)
+		bkt.DelayListings(10 * maxProbes)
+	}
+	for range maxProbes {
+		require.EqualValues(t, 2, refreshTimes(t, o, 1).Version)
+	}
+}
+
+func TestRefreshFindsRestoredManifestOfUnlistedBlocks(t *testing.T) {
+	o := newTestOwner(bucket.NewInMemory(), func() time.Time { return time.Now().Add(time.Hour) })
+	buckettest.Put(t, o.bkt, "acme/"+testBlock(7).ULID.String()+"/meta.json", "{}")
+	require.Zero(t, refreshTimes(t, o, 1).Version)
+	_, err := o.FindUnlistedBlock(t.Context(), "acme")
+	require.NoError(t, err)
+	restoreElsewhere(t, o)
+	require.Equal(t, ids(7), listed(refreshTimes(t, o, 1)))
+}
+
+func TestRestoreReportsConcurrentWriterOfLostManifest(t *testing.T) {
+	o := loseVersions(t)
+	bkt := faultbucket.New(t, o.bkt, func(op faultbucket.Op) faultbucket.Fault {
+		if op.Method == "PutIfAbsent" {
+			_, err := o.Add(t.Context(), "acme", testBlock(8))
+			require.NoError(t, err)
+		}
+		return faultbucket.None
+	}).AllowUnusedPlans()
+	_, err := newTestOwner(bkt, o.now).Restore(t.Context(), "acme", Manifest{}, false)
+	require.ErrorContains(t, err, "concurrently")
 }

@@ -91,7 +91,7 @@ func TestRebuildWithoutManifest(t *testing.T) {
 	r, err := Rebuild(t.Context(), bkt, newOwner(bkt, c), testTenant, accepted())
 	require.NoError(t, err)
 	require.ElementsMatch(t, ids(2, 11, 13, 14, 5), listed(r.Manifest))
-	require.EqualValues(t, 1, r.Manifest.Version)
+	require.EqualValues(t, c.now().UnixMilli(), r.Manifest.Version)
 	require.Equal(t, r.Manifest, newest(t, bkt, c))
 	left := reasons(r)
 	for n, want := range map[int]string{

@@ -112,9 +112,12 @@ func (r *rebuildOutput) write(w cli.Text) {
 		w.Linef("damaged: %s: %s", b.ULID, b.Reason)
 	}
 
-	if r.Manifest.Version > 0 {
+	switch {
+	case r.Manifest.Version > 0:
 		w.Linef("wrote manifest version %d with %d blocks", r.Manifest.Version, len(r.Manifest.Blocks))
-	} else {
+	case r.Newest == 0:
+		w.Linef("dry run: use -accept-lost-tombstones to write a manifest with %d blocks", len(r.Manifest.Blocks))
+	default:
 		w.Linef("dry run: use -accept-lost-tombstones to write manifest version %d with %d blocks",
 			r.Newest+1, len(r.Manifest.Blocks))
 	}
