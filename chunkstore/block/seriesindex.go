@@ -136,13 +136,10 @@ func ReadDirectory(
 // file described by s. If the "segments" argument is not nil, d must also record the same chunk
 // file sizes.
 func CheckDirectory(d *seriesindex.Directory, s SeriesIndex, b manifest.Block, segments Segments) error {
-	mismatch := func(field string, got, want any) error {
-		return fmt.Errorf("the block's extra index file does not match its block: the series index has %s %v, "+
-			"expected %v", field, got, want)
+	if err := CheckDirectoryTimes(d, &b); err != nil {
+		return err
 	}
 	switch counted := b.Series > 0 || b.Chunks > 0; {
-	case d.MinTime != b.MinTime || d.MaxTime != b.MaxTime:
-		return mismatch("time range", []int64{d.MinTime, d.MaxTime}, []int64{b.MinTime, b.MaxTime})
 	case counted && (d.Series != b.Series || d.Chunks != b.Chunks):
 		return mismatch("series and chunk counts", []uint64{d.Series, d.Chunks}, []uint64{b.Series, b.Chunks})
 	case segments != nil && !slices.Equal(d.Segments, segments):
@@ -157,12 +154,31 @@ func CheckDirectory(d *seriesindex.Directory, s SeriesIndex, b manifest.Block, s
 	return nil
 }
 
+// CheckDirectoryTimes is the part of CheckDirectory that compares times. It also checks the pages, because
+// a series index that was built from the TSDB index of another block has the time range of b.
+func CheckDirectoryTimes(d *seriesindex.Directory, b *manifest.Block) error {
+	if d.MinTime != b.MinTime || d.MaxTime != b.MaxTime {
+		return mismatch("time range", []int64{d.MinTime, d.MaxTime}, []int64{b.MinTime, b.MaxTime})
+	}
+	for i := range d.Pages() {
+		if p := d.Page(i); p.Chunks > 0 && b.CannotContain(p.MinTime, p.MaxTime) {
+			return mismatch("chunks in time range", []int64{p.MinTime, p.MaxTime}, []int64{b.MinTime, b.MaxTime})
+		}
+	}
+	return nil
+}
+
+func mismatch(field string, got, want any) error {
+	return fmt.Errorf("the block's extra index file does not match its block: the series index has %s %v, "+
+		"expected %v", field, got, want)
+}
+
 // BuildSeriesIndex builds a block's series index, an additional file that queries use to find
 // series. It memory-maps the block's TSDB index at the path indexFile. It writes the result to the
 // file "out", which must be empty.
 //
-// Of b, only the ULID, the time range and the series and chunk counts are used. If the TSDB index
-// is corrupt or does not match these counts, the error is errkind.Corrupt. Other errors come from
+// Of b, only the ULID, the writer, the time range and the counts are used. If the TSDB index
+// is corrupt or does not match these values, the error is errkind.Corrupt. Other errors come from
 // the disk or from ctx.
 func BuildSeriesIndex(
 	ctx context.Context, out *os.File, indexFile string, b manifest.Block, segments Segments,

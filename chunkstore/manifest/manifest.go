@@ -118,6 +118,15 @@ func (b *Block) FromIngester() bool { return strings.HasPrefix(b.Writer, Ingeste
 // FromCompactor reports whether a Duramen compactor wrote the block.
 func (b *Block) FromCompactor() bool { return strings.HasPrefix(b.Writer, CompactorWriter) }
 
+// HasReliableTimes reports whether the block's time range, index and chunks are known to agree. An
+// imported block can have chunks outside its time range.
+func (b *Block) HasReliableTimes() bool { return b.FromIngester() || b.FromCompactor() }
+
+// CannotContain reports whether chunks in the closed interval [mint, maxt] must belong to another block.
+func (b *Block) CannotContain(mint, maxt int64) bool {
+	return (maxt < b.MinTime || mint > b.MaxTime) && b.HasReliableTimes()
+}
+
 // compareBlocks defines the sort order of Manifest.Blocks.
 func compareBlocks(a, b Block) int {
 	return cmp.Or(cmp.Compare(a.MinTime, b.MinTime), a.ULID.Compare(b.ULID))

@@ -174,8 +174,11 @@ func (b *blockSelection) chunks(dst []chunks.Meta, ordinal int) ([]chunks.Meta, 
 		size += int64(ref.Length)
 	}
 	buf := make([]byte, 0, size)
-	decode := func(record []byte) (chunkenc.Chunk, error) {
+	decode := func(ref seriesindex.Chunk, record []byte) (chunkenc.Chunk, error) {
 		data, enc, err := decodeRecord(record)
+		if err == nil && b.pages.reliableTimes {
+			err = checkFirstSample(ref, enc, data)
+		}
 		if err != nil {
 			return nil, err
 		}
@@ -188,11 +191,12 @@ func (b *blockSelection) chunks(dst []chunks.Meta, ordinal int) ([]chunks.Meta, 
 	}
 
 	for _, ref := range refs {
-		chunk, err := decode(win.bytes(ref))
+		chunk, err := decode(ref, win.bytes(ref))
 		if err != nil {
 			b.sel.s.l.metrics.refetches.Inc()
 			span := cache.Span{Offset: int64(ref.Offset), Length: int64(ref.Length)}
-			chunk, err = readChecked(b.sel.ctx, b.pages, b.segment(ref.Segment), span, nil, true, decode)
+			chunk, err = readChecked(b.sel.ctx, b.pages, b.segment(ref.Segment), span, nil, true,
+				func(record []byte) (chunkenc.Chunk, error) { return decode(ref, record) })
 		}
 		if err != nil {
 			return nil, fmt.Errorf("read chunk at byte %d of the chunk file: %w", ref.Offset, err)
@@ -227,6 +231,23 @@ func decodeRecord(buf []byte) (data []byte, enc chunkenc.Encoding, err error) {
 		return nil, 0, fmt.Errorf("%w: chunk checksum mismatch", ErrCorrupt)
 	}
 	return buf[dataStart:dataEnd:dataEnd], chunkenc.Encoding(buf[n]), nil
+}
+
+// checkFirstSample returns ErrCorrupt if a float chunk starts outside its time range in the index. A
+// chunk of another block has a valid checksum. Histogram chunks are not checked, because their first
+// timestamp follows the bucket layout, which is expensive to decode.
+func checkFirstSample(ref seriesindex.Chunk, enc chunkenc.Encoding, data []byte) error {
+	header := 2 // The sample count.
+	if enc == chunkenc.EncXOR2 {
+		header++ // The start timestamp flags.
+	} else if enc != chunkenc.EncXOR {
+		return nil
+	}
+	if t, n := binary.Varint(data[min(header, len(data)):]); n > 0 && !ref.Overlaps(t, t) {
+		return fmt.Errorf("%w: chunk starts at %d, but its range in the index is %d to %d",
+			ErrCorrupt, t, ref.MinTime, ref.MaxTime)
+	}
+	return nil
 }
 
 // newChunk wraps data in a chunk. It returns ErrCorrupt if the encoding is unknown or data is too

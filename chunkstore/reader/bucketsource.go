@@ -230,8 +230,19 @@ func (l *BucketSource) readDirectory(
 			return nil, err
 		}
 		parsed, err := seriesindex.ParseDirectory(l.dec, data)
+		if err == nil {
+			err = checkTimes(parsed, &b)
+		}
 		return &directory{parsed, obj, size, [seriesindex.FooterSize]byte(data[len(data)-seriesindex.FooterSize:])}, err
 	})
+}
+
+// checkTimes returns ErrCorrupt if the times in d show that it describes another block than b.
+func checkTimes(d *seriesindex.Directory, b *manifest.Block) error {
+	if err := block.CheckDirectoryTimes(d, b); err != nil {
+		return fmt.Errorf("%w: %w", ErrCorrupt, err)
+	}
+	return nil
 }
 
 // readChecked reads a byte range of an object and decodes it with the parse function. If decoding
@@ -292,10 +303,12 @@ type blockPages struct {
 	id     ulid.ULID
 	rollup bool
 	dir    *directory
+
+	reliableTimes bool // See manifest.Block.HasReliableTimes.
 }
 
 func (l *BucketSource) pagesOf(tenant string, b *manifest.Block) blockPages {
-	return blockPages{l: l, tenant: tenant, id: b.ULID, rollup: b.Rollup}
+	return blockPages{l: l, tenant: tenant, id: b.ULID, rollup: b.Rollup, reliableTimes: b.HasReliableTimes()}
 }
 
 func (p blockPages) key(number int) pageKey {

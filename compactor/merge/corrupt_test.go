@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"slices"
 	"sync"
 	"testing"
 
@@ -14,6 +15,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/block"
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/test/blockgen"
 	"github.com/duramendb/duramen/test/faultbucket"
 	"github.com/duramendb/duramen/test/testseed"
 )
@@ -186,4 +188,36 @@ func TestUnaccountedInputSampleFailsTheMerge(t *testing.T) {
 	var lost *OutputMismatch
 	require.ErrorAs(t, err, &lost)
 	requireNoOutput(t, bkt, j, cfg)
+}
+
+func TestFilesOfAnotherInputAreDetected(t *testing.T) {
+	for name, files := range map[string][]string{
+		"chunks": {block.SegmentName(1)},
+		"all":    {block.SegmentName(1), block.IndexName, block.SeriesIndexName},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := &fixture{}
+			for _, ts := range []int64{1000, 2000} {
+				o := blockgen.Options{ULID: blockgen.ULID(ts, 1), MinTime: ts, MaxTime: ts + 100}
+				b, err := blockgen.Build(o, []blockgen.Series{{
+					Labels: labels.FromStrings(labels.MetricName, "m"),
+					Chunks: []blockgen.Chunk{floats(t, []int64{ts}, []float64{1})},
+				}})
+				require.NoError(t, err)
+				b.Entry.Writer = "ingester/x"
+				w.blocks = append(w.blocks, b)
+			}
+			for i, f := range w.blocks[1].Files {
+				if slices.Contains(files, f.Name) {
+					w.blocks[0].Files[i] = f
+				}
+			}
+
+			_, err := Run(t.Context(), Config{Scratch: t.TempDir()}, w.put(t), tenantID, w.job(1), nil)
+			var d *CorruptInput
+			require.ErrorAs(t, err, &d)
+			require.Equal(t, w.blocks[0].Entry.ULID, d.ULID)
+			require.False(t, d.Unconfirmed)
+		})
+	}
 }

@@ -244,6 +244,12 @@ func (in *input) decode(off int64, b []byte) error {
 	if in.list, ok = d.Chunks(in.list[:0]); !ok || len(d.B) > 0 {
 		return in.corruption(block.IndexName, off, "malformed series entry")
 	}
+	for _, c := range in.list {
+		if in.CannotContain(c.MinTime, c.MaxTime) {
+			return in.corruption(block.IndexName, off, "chunk from %d to %d is outside the block's time range",
+				c.MinTime, c.MaxTime)
+		}
+	}
 	return nil
 }
 
