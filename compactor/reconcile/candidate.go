@@ -41,6 +41,8 @@ type candidate struct {
 	// is meta.json known to be the last object of the upload.
 	hasFileList bool
 	inspectedAs fingerprint // The state of the directory when the block was inspected.
+	// implausible is true for an incomplete block whose meta.json fails checkPlausible.
+	implausible bool
 }
 
 // futureTolerance is how far a block's time range may extend past the time at which the block was
@@ -96,9 +98,12 @@ func inspectBlock(
 		}
 	}
 
+	checked := *c
+	checked.checkPlausible(tenantID, m, object.LastModified)
 	if c.verdict == verdictComplete {
-		c.checkPlausible(tenantID, m, object.LastModified)
+		return &checked, nil
 	}
+	c.implausible = checked.verdict == verdictInvalidMeta // The verdict stays, so that a rebuild reports the block.
 	return c, nil
 }
 

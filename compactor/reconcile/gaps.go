@@ -86,7 +86,7 @@ func (p *plan) planGaps(live coverage) {
 		b, f := &c.block, p.listing.dirs[id]
 		unadoptable := c.verdict == verdictIncomplete || c.verdict == verdictComplete && b.FromCompactor()
 		// An upload writes meta.json last, and a deletion removes it first. Without the file, b is zero.
-		if !unadoptable || b.Samples == 0 || !f.markedAt.IsZero() {
+		if !unadoptable || c.implausible || b.Samples == 0 || !f.markedAt.IsZero() {
 			continue
 		}
 		if live.covers(b) || live.replaced(b) || m.PredatesTenantDeletion(b) {

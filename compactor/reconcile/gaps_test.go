@@ -113,3 +113,20 @@ func TestScanRecoversLossFromRepairReports(t *testing.T) {
 		require.NotEqual(t, repair.ReportKey(testTenant, id(2)), op.Key, "a report must be read once")
 	}
 }
+
+func TestImplausibleMetaCausesNoGap(t *testing.T) {
+	f := newFixture(t)
+	f.add(spec{n: 0})
+	f.putIncomplete(spec{n: 1, change: func(m *block.Meta) { m.MaxTime = 1e6 * hour }})
+	f.advance(settleTime)
+	require.Empty(t, f.scan().Lost, "all future queries would report a loss")
+}
+
+func TestMarkedBlockThatStaysListedCausesNoGap(t *testing.T) {
+	f := newFixture(t)
+	f.add(spec{n: 0, writer: "ingester/a"}, spec{n: 1, writer: "ingester/a"})
+	f.put(spec{n: 10, sources: []int{0, 1}, writer: compactor})
+	mark(t, f.bkt, 0)
+	f.advance(2 * settleTime)
+	require.Empty(t, f.scan().Lost)
+}

@@ -267,7 +267,6 @@ func (p *plan) planManifestChange() {
 	adopted, redundant := covered.adopt(eligible)
 	p.change.Add = adopted
 	p.excluded[excludedCovered] += len(redundant)
-	p.planGaps(covered)
 
 	for _, b := range leaving {
 		switch {
@@ -281,6 +280,11 @@ func (p *plan) planManifestChange() {
 			p.change.Unlist = append(p.change.Unlist, b.ULID)
 		}
 	}
+
+	for _, b := range leaving { // These blocks stay listed, are replaced, or were deleted on purpose.
+		covered.Add(b)
+	}
+	p.planGaps(covered)
 }
 
 // recordForeignDeletion records that another system, such as Mimir or Thanos, has deleted a block
