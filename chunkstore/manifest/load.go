@@ -106,34 +106,43 @@ func (o *Owner) findNewest(ctx context.Context, c *tenantState) (*Manifest, erro
 	if err != nil || c.probes.Add(1) < maxProbes && m.Version >= announced {
 		return m, err
 	}
-	return o.checkHistory(ctx, c, m)
+	return o.checkHistory(ctx, c, m, announced)
 }
 
-// checkHistory returns m, the result of a probe, unless a listing shows that another history has replaced
-// it. If all versions were lost, a new manifest does not continue their numbers, so no probe finds it.
-func (o *Owner) checkHistory(ctx context.Context, c *tenantState, m *Manifest) (*Manifest, error) {
+// checkHistory returns m, the result of a probe, unless a listing shows a higher version. If all versions were
+// lost, a rebuilt manifest does not continue their numbers, so no probe finds it.
+//
+// It never returns a lower version than m. The listing may be outdated, or m may be the last copy of the
+// tenant's deletions and lost ranges.
+func (o *Owner) checkHistory(ctx context.Context, c *tenantState, m *Manifest, announced uint64) (*Manifest, error) {
+	began := o.now()
+	c.probes.Store(0)
 	entries, err := o.Versions(ctx, c.tenant)
-	if err != nil {
+	if err != nil && m.Version < announced {
 		return nil, err
 	}
-	c.probes.Store(0)
+	if err != nil { // The probe has succeeded, and nothing indicates a rebuild.
+		o.log.WarnContext(ctx, "listing manifest versions failed", "tenant", c.tenant, "err", err)
+		return m, nil
+	}
 
-	// Without stored versions, m may be the last copy. The next write of this process saves it.
-	if len(entries) == 0 {
+	var newest uint64
+	if len(entries) > 0 {
+		newest = entries[len(entries)-1].Number
+	}
+	if newest < m.Version {
+		o.log.WarnContext(ctx, "cached manifest version is missing from the bucket listing", "tenant", c.tenant,
+			"cached", m.Version, "listed", newest)
+	}
+	if newest <= m.Version {
 		return m, nil
 	}
-	switch newest := entries[len(entries)-1]; {
-	case newest.Number < m.Version: // The listing may be outdated.
-		if _, err := o.bkt.Stat(ctx, Key(c.tenant, m.Version)); err == nil {
-			return m, nil
-		} else if !errors.Is(err, bucket.ErrNotFound) {
-			return nil, errkind.Transient(err)
-		}
-	case newest.Number == m.Version && newest == c.listed:
-		return m, nil
+
+	c.confirmed = time.Time{} // If the read fails, a probe must not confirm m again.
+	if m, err = o.read(ctx, c.tenant, newest); err != nil {
+		return nil, errkind.Transient(o.invalidateIfCorrupt(c, err))
 	}
-	c.confirmed = time.Time{} // If the load fails, a probe must not confirm m again.
-	return o.load(ctx, c)
+	return o.follow(ctx, c, m, began)
 }
 
 // canProbe reports whether a tenant's newest manifest can be found without listing the bucket. Each

@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
@@ -131,11 +132,31 @@ func TestRefreshFindsUnannouncedManifest(t *testing.T) {
 
 	_, err := newTestOwner(o.bkt, o.now).Add(t.Context(), "acme", testBlock(8))
 	require.NoError(t, err)
-	require.Equal(t, ids(8), listed(refreshTimes(t, o, maxProbes)))
+	require.Equal(t, ids(0, 1, 2), listed(refreshTimes(t, o, maxProbes)), "a new version 1 must not replace it")
 
 	require.NoError(t, o.bkt.Delete(t.Context(), Key("acme", 1)))
 	restoreElsewhere(t, o)
 	require.Equal(t, ids(7), listed(refreshTimes(t, o, maxProbes)))
+}
+
+func TestRefreshListsOncePerPeriodAndSurvivesItsFailure(t *testing.T) {
+	for _, fault := range []faultbucket.Fault{faultbucket.None, faultbucket.Before} {
+		polling, listings := false, 0
+		bkt := faultbucket.New(t, bucket.NewInMemory(), func(op faultbucket.Op) faultbucket.Fault {
+			if !polling || op.Method != "List" {
+				return faultbucket.None
+			}
+			listings++
+			return fault
+		}).AllowUnusedPlans()
+		o := newTestOwner(bkt, time.Now)
+		_, err := o.Add(t.Context(), "acme", testBlock(1))
+		require.NoError(t, err)
+
+		polling = true
+		require.Equal(t, ids(1), listed(refreshTimes(t, o, 2*maxProbes)))
+		assert.Equal(t, 2, listings)
+	}
 }
 
 func TestRefreshIgnoresOutdatedListing(t *testing.T) {
