@@ -106,7 +106,10 @@ var repeatableSuites = []suite{
 	},
 	{
 		name: "integration", timeout: 30 * time.Minute, targets: []string{"tools"},
-		commands: []string{"TEST_ROUNDS=3 " + goTestQuiet + "./test/integration/..."},
+		commands: []string{
+			"TEST_ROUNDS=3 " + goTestQuiet +
+				"./test/integration/fanout ./test/integration/lifecycle ./test/integration/quorum",
+		},
 	},
 	{
 		name: "chaos", timeout: 45 * time.Minute, programs: []string{"cc"},
