@@ -4,7 +4,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
@@ -155,7 +154,7 @@ func TestRefreshListsOncePerPeriodAndSurvivesItsFailure(t *testing.T) {
 
 		polling = true
 		require.Equal(t, ids(1), listed(refreshTimes(t, o, 2*maxProbes)))
-		assert.Equal(t, 2, listings)
+		require.Equal(t, 2, listings)
 	}
 }
 
