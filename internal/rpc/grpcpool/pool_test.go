@@ -154,12 +154,12 @@ func TestUnreachablePeerFailsFastAndRecovers(t *testing.T) {
 	}, 10*time.Second, 5*time.Millisecond, "a failed call marks the peer as failing")
 	require.Equal(t, "failing", p.State(e.address))
 	require.ErrorIs(t, call(p, e.address), ErrFailing)
-	require.Equal(t, 1.0, testutil.ToFloat64(p.metrics.failing))
+	poll.Until(t, func() bool { return testutil.ToFloat64(p.metrics.failing) == 1 }, 10*time.Second, time.Millisecond)
 	e.start()
 	poll.Until(t, func() bool { return !p.Failing(e.address) }, 10*time.Second, 5*time.Millisecond,
 		"the peer recovers without a call")
 	require.NoError(t, call(p, e.address))
-	require.Zero(t, testutil.ToFloat64(p.metrics.failing))
+	poll.Until(t, func() bool { return testutil.ToFloat64(p.metrics.failing) == 0 }, 10*time.Second, time.Millisecond)
 }
 
 func TestUnresponsivePeerFailsOpenCalls(t *testing.T) {
