@@ -66,6 +66,7 @@ func TestFlushIgnoresBlocksCreatedDuringItsUpload(t *testing.T) {
 		f.start()
 		defer close(allowAdd)
 		f.push(new(batch).floats(named("x"), 1, ms(f.clock.now())))
+		synctest.Wait() // Opening the TSDB wakes shipLoop, which would otherwise race the flush for the first block.
 		done := make(chan error, 1)
 		go func() {
 			_, err := f.Flush(t.Context(), "a", true)
@@ -80,6 +81,8 @@ func TestFlushIgnoresBlocksCreatedDuringItsUpload(t *testing.T) {
 		require.Len(t, later.Blocks, 1)
 
 		allowAdd <- struct{}{}
+		synctest.Wait()
+		require.Len(t, done, 1, "the flush must not wait for the later block")
 		require.NoError(t, <-done)
 	})
 }
