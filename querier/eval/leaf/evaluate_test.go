@@ -77,12 +77,13 @@ var oneBucket = &histogram.Histogram{
 // Each running batch may create one histogram per step before the query's memory limit covers it.
 // The number of concurrent batches must therefore be limited even on many cores.
 func TestInFlightBatchMemoryIsBounded(t *testing.T) {
-	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(8))
 	const maxSteps = maxInFlightBytes / histogramBytes
 	for steps, together := range map[int64]int64{maxSteps * 2 / 7: 3, maxSteps * 3 / 2: 1} {
 		set := &sameSet{count: 10, chunks: []chunks.Meta{chunkOf(t, begin, 1, oneBucket)}}
 		leaf := onlyLeaf(t, testQuery{text: "x", start: begin, end: begin + steps - 1, step: 1})
 		faketime.Test(t, func(t *testing.T) {
+			// This overrides the single thread of faketime.Test, which only bubbles with timers need.
+			defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(8))
 			proceed, done, waiting := make(chan struct{}), make(chan error), atomic.Int64{}
 			go func() { done <- set.evaluate(t.Context(), leaf, func() { waiting.Add(1); <-proceed }) }()
 			synctest.Wait()
