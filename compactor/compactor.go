@@ -208,7 +208,7 @@ func (c *Compactor) Run(ctx context.Context, tenantID string, wait bool) (Tenant
 	c.mu.Lock()
 	t := c.tenant(tenantID)
 	clear(t.failures)
-	t.dontWait = true
+	t.runRequested = true
 	c.mu.Unlock()
 	c.scan(ctx, t)
 

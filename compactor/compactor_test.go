@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/oklog/ulid/v2"
@@ -308,6 +309,33 @@ func TestIdleTenantsCostNothing(t *testing.T) {
 		ops := len(bkt.Ops())
 		t.Logf("%d operations a day for %d tenants", ops, tenants)
 		require.Less(t, ops, tenants*20+180)
+	})
+}
+
+func TestRunDuringScanSkipsDelays(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		w := newFixture(t, bucket.NewInMemory())
+		w.add("acme", 3, midnight(), midnight().Add(24*time.Hour))
+		dontWait := make(chan bool)
+		w.Compactor.plan = func(_ *manifest.Manifest, _ time.Time, l plan.Limits) *plan.Plan {
+			dontWait <- l.DontWait
+			return &plan.Plan{}
+		}
+		go w.scan(t.Context(), w.tenant("acme"))
+		synctest.Wait()
+		done := make(chan error, 1)
+		go func() {
+			_, err := w.Run(t.Context(), "acme", true)
+			done <- err
+		}()
+		synctest.Wait()
+
+		require.False(t, <-dontWait)
+		require.True(t, <-dontWait, "the earlier scan must not end the request")
+		require.NoError(t, <-done)
+
+		go w.scan(t.Context(), w.tenant("acme"))
+		require.False(t, <-dontWait, "the request ends when no jobs remain")
 	})
 }
 

@@ -66,7 +66,10 @@ type tenantState struct {
 	served   uint64 // value of Compactor.jobsBegun when the tenant last got a worker
 	lastRun  time.Time
 	jobErr   string // error of the last failed job; cleared when a job succeeds
-	dontWait bool   // true from an operator's run request until no jobs remain
+
+	// runRequested is true from an operator's run request until the next scan starts. dontWait is then
+	// true until no jobs remain. With a single flag, a scan that started earlier could end the request.
+	runRequested, dontWait bool
 }
 
 // tenant returns the compactor's record of a tenant's running jobs and failures. It creates the
@@ -183,6 +186,13 @@ func (c *Compactor) scan(ctx context.Context, t *tenantState) {
 		return
 	}
 	defer func() { <-t.scanLock }()
+
+	c.mu.Lock()
+	if t.runRequested {
+		t.runRequested, t.dontWait = false, true
+	}
+	c.mu.Unlock()
+
 	if m, p, err := c.planTenant(ctx, t); ctx.Err() == nil {
 		c.recordScan(t, m, p, err)
 	}
