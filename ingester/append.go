@@ -145,7 +145,7 @@ func (i *Ingester) pushTo(ctx context.Context, t *tenantDB, b *ingesterapi.Batch
 
 // blockedByCompaction reports whether an append failed only because of a running head compaction.
 func blockedByCompaction(err error) bool {
-	return errors.Is(err, errTruncating) || errors.Is(err, errSelectingOOO)
+	return errors.Is(err, errTruncating) || errors.Is(err, errOOOPaused)
 }
 
 // appendAgain repeats an append that a head compaction has blocked with err. It waits at most truncationWait.
@@ -155,8 +155,8 @@ func (inst *tsdbInstance) appendAgain(
 ) error {
 	wait, cancel := context.WithTimeout(ctx, truncationWait)
 	defer cancel()
-	for errors.Is(err, errSelectingOOO) {
-		if inst.oooSelection.wait(wait); wait.Err() != nil {
+	for errors.Is(err, errOOOPaused) {
+		if inst.oooPause.wait(wait); wait.Err() != nil {
 			return unavailable(err, time.Second)
 		}
 		err = inst.append(ctx, b, r)

@@ -233,7 +233,7 @@ func (inst *tsdbInstance) compactOOO(ctx context.Context) error {
 	if !inst.takeOOOPending() {
 		return nil
 	}
-	defer inst.oooSelection.end() // The compaction may write no block.
+	defer inst.oooPause.end() // The compaction may write no block.
 	err := inst.db.CompactOOOHead(ctx)
 	if err != nil {
 		inst.oooPending.Store(true)
@@ -308,7 +308,7 @@ func rangeEnd(t int64) int64 {
 }
 
 // takeOOOPending reports whether the head has out-of-order samples to compact. If so, it clears the
-// oooPending flag and begins an oooSelection, which the caller must end.
+// oooPending flag and begins an oooPause, which the caller must end.
 func (inst *tsdbInstance) takeOOOPending() bool {
 	// A push sets the flag and then commits, both under appendMu. If the flag were cleared between
 	// these two steps, the samples of that commit would be missed.
@@ -317,7 +317,7 @@ func (inst *tsdbInstance) takeOOOPending() bool {
 	inst.lowestSinceCompaction = math.MaxInt64
 	pending := inst.oooPending.Swap(false)
 	if pending {
-		inst.oooSelection.begin()
+		inst.oooPause.begin()
 	}
 	return pending
 }

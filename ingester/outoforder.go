@@ -211,8 +211,8 @@ func (p *pusher) appendOOO(pending []oooSample) (retry []oooSample, err error) {
 	if len(pending) == 0 {
 		return nil, nil
 	}
-	if p.instance.oooSelection.running() {
-		return nil, errSelectingOOO
+	if p.instance.oooPause.running() {
+		return nil, errOOOPaused
 	}
 
 	p.openAppender()

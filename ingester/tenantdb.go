@@ -133,8 +133,8 @@ type tsdbInstance struct {
 	compactLock chan struct{}
 	compacting  atomic.Bool
 	// oooReplayed is true while the head holds out-of-order samples from a replay. compactLock guards it.
-	oooReplayed  bool
-	oooSelection *oooSelection
+	oooReplayed bool
+	oooPause    *oooPause
 	// shipLock is held while blocks are uploaded. Both locks are channels, so that a canceled
 	// context can end the wait.
 	shipLock chan struct{}
@@ -327,8 +327,8 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 	storesST := limits.StartTimestamps(t.id)
 	options := ing.cfg.tsdbOptions(limits.OutOfOrderTimeWindow(t.id), exemplars, t.blocks.Deletable, limiter, storesST)
 	options.BlockChunkQuerierFunc = queriers.OpenBlock
-	selection := &oooSelection{}
-	options.NewCompactorFunc = selection.newCompactor
+	pause := &oooPause{}
+	options.NewCompactorFunc = pause.newCompactor
 	if maxSeries, _ := limits.ConfiguredSeriesLimits(t.id); maxSeries > 0 && maxSeries <= smallTenantSeries {
 		options.StripeSize = smallStripeSize
 	}
@@ -363,7 +363,7 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 		tenant: t, db: opened.DB, tsdbEpoch: opened.Epoch, report: opened.Report, blocks: t.blocks,
 		queriers: queriers, blocksAtOpen: recorded.Blocks, logID: walID, storesST: storesST,
 		counters: counters, limitsEpoch: epoch, hasExemplarStorage: opened.Exemplars && exemplars > 0,
-		minValidTime: math.MinInt64, lowestSinceCompaction: math.MaxInt64, oooSelection: selection,
+		minValidTime: math.MinInt64, lowestSinceCompaction: math.MaxInt64, oooPause: pause,
 		compactLock: make(chan struct{}, 1), shipLock: make(chan struct{}, 1),
 	}
 

@@ -51,13 +51,13 @@ func TestOnlyOutOfOrderSamplesWaitForSelection(t *testing.T) {
 	f.push(new(batch).floats(named("x"), 1, start))
 	inst, late := f.openInstance(), new(batch).floats(named("x"), 1, start-1)
 
-	inst.oooSelection.begin()
+	inst.oooPause.begin()
 	f.push(new(batch).floats(named("x"), 1, start+1))
 	err := f.Push(t.Context(), "a", &late.Batch, &ingesterapi.PushResult{})
-	require.ErrorIs(t, err, errSelectingOOO)
+	require.ErrorIs(t, err, errOOOPaused)
 	require.Equal(t, errkind.Unavailable, errkind.Of(err))
 
 	require.NoError(t, inst.db.CompactHead(tsdb.NewRangeHead(inst.db.Head(), start, start)))
-	require.False(t, inst.oooSelection.running(), "the write of a block must end the selection")
+	require.False(t, inst.oooPause.running(), "the write of a block must end the selection")
 	require.Equal(t, 1, f.push(late).Floats)
 }

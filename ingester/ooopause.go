@@ -12,35 +12,35 @@ import (
 	"github.com/prometheus/prometheus/tsdb/chunkenc"
 )
 
-// errSelectingOOO means that a push must wait for the end of an oooSelection.
-var errSelectingOOO = errors.New(
+// errOOOPaused means that a push must wait for the end of an oooPause.
+var errOOOPaused = errors.New(
 	"cannot append out-of-order samples while a compaction of the TSDB head is starting; retry later")
 
-// oooSelection tracks the first phase of an out-of-order compaction, in which Prometheus selects the series
+// oooPause tracks the first phase of an out-of-order compaction, in which Prometheus selects the series
 // and time ranges to compact. The zero value is ready to use, and is safe for concurrent use.
 //
 // No out-of-order sample may be appended in this phase. Prometheus visits each series once, but later drops all
 // chunks that are older than the newest selected chunk. A chunk that a series completes after its visit would
 // be dropped without being in a block.
-type oooSelection struct {
-	done atomic.Pointer[chan struct{}] // nil unless a selection is running
+type oooPause struct {
+	done atomic.Pointer[chan struct{}] // nil unless a pause is running
 }
 
-// begin starts a selection. The caller must hold appendMu, so that no append is running.
-func (s *oooSelection) begin() { s.done.Store(new(make(chan struct{}))) }
+// begin starts a pause. The caller must hold appendMu, so that no append is running.
+func (p *oooPause) begin() { p.done.Store(new(make(chan struct{}))) }
 
-// end ends the running selection, if there is one.
-func (s *oooSelection) end() {
-	if done := s.done.Swap(nil); done != nil {
+// end ends the running pause, if there is one.
+func (p *oooPause) end() {
+	if done := p.done.Swap(nil); done != nil {
 		close(*done)
 	}
 }
 
-func (s *oooSelection) running() bool { return s.done.Load() != nil }
+func (p *oooPause) running() bool { return p.done.Load() != nil }
 
-// wait returns when the running selection has ended or ctx is done.
-func (s *oooSelection) wait(ctx context.Context) {
-	if done := s.done.Load(); done != nil {
+// wait returns when the running pause has ended or ctx is done.
+func (p *oooPause) wait(ctx context.Context) {
+	if done := p.done.Load(); done != nil {
 		select {
 		case <-*done:
 		case <-ctx.Done():
@@ -49,8 +49,8 @@ func (s *oooSelection) wait(ctx context.Context) {
 }
 
 // newCompactor implements tsdb.NewCompactorFunc. Prometheus does not report the end of a selection, so the
-// compactor ends it before it writes a block. Pushes can then continue during the slow part of the compaction.
-func (s *oooSelection) newCompactor(
+// compactor ends the pause before it writes a block. Pushes can then continue during the slow part.
+func (p *oooPause) newCompactor(
 	ctx context.Context, reg prometheus.Registerer, log *slog.Logger, ranges []int64, pool chunkenc.Pool,
 	o *tsdb.Options,
 ) (tsdb.Compactor, error) {
@@ -62,7 +62,7 @@ func (s *oooSelection) newCompactor(
 	if err != nil {
 		return nil, err
 	}
-	return notifyingCompactor{c, s.end}, nil
+	return notifyingCompactor{c, p.end}, nil
 }
 
 // notifyingCompactor calls beforeWrite each time that it starts to write a block.
