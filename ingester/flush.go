@@ -261,6 +261,7 @@ func (inst *tsdbInstance) compactRange(upTo int64) (more bool, err error) {
 	inst.lowestSinceCompaction = math.MaxInt64
 	inst.appendMu.Unlock()
 
+	defer inst.guardChunkFiles()()
 	// The compaction needs no isolation, because all samples in the range are committed.
 	if err := inst.db.CompactHead(tsdb.NewRangeHeadWithIsolationDisabled(head, mint, maxt)); err != nil {
 		return false, err

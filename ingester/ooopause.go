@@ -14,12 +14,13 @@ import (
 
 // errOOOPaused means that a push must wait for the end of an oooPause.
 var errOOOPaused = errors.New(
-	"cannot append out-of-order samples while a compaction of the TSDB head is starting; retry later")
+	"cannot append out-of-order samples in this phase of a head compaction; retry later")
 
-// oooPause tracks the first phase of an out-of-order compaction, in which Prometheus selects the series
-// and time ranges to compact. The zero value is ready to use, and is safe for concurrent use.
+// oooPause tracks the two phases of a head compaction in which no out-of-order sample may be appended. The zero
+// value is ready to use, and is safe for concurrent use.
 //
-// No out-of-order sample may be appended in this phase. Prometheus visits each series once, but later drops all
+// guardChunkFiles describes one phase. In the other, an out-of-order compaction selects the series and time
+// ranges to compact. Prometheus visits each series once, but later drops all
 // chunks that are older than the newest selected chunk. A chunk that a series completes after its visit would
 // be dropped without being in a block.
 type oooPause struct {

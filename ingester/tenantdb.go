@@ -135,6 +135,9 @@ type tsdbInstance struct {
 	// oooReplayed is true while the head holds out-of-order samples from a replay. compactLock guards it.
 	oooReplayed bool
 	oooPause    *oooPause
+	onGC        *gcCallback
+	// chunkFileAtOpen is the result of newestChunkFile after the replay.
+	chunkFileAtOpen string
 	// shipLock is held while blocks are uploaded. Both locks are channels, so that a canceled
 	// context can end the wait.
 	shipLock chan struct{}
@@ -325,7 +328,8 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 	epoch, exemplars := limits.Epoch(t.id), limits.MaxExemplars(t.id)
 	queriers := &tsdbquery.Opener{}
 	storesST := limits.StartTimestamps(t.id)
-	options := ing.cfg.tsdbOptions(limits.OutOfOrderTimeWindow(t.id), exemplars, t.blocks.Deletable, limiter, storesST)
+	onGC := &gcCallback{SeriesLifecycleCallback: limiter}
+	options := ing.cfg.tsdbOptions(limits.OutOfOrderTimeWindow(t.id), exemplars, t.blocks.Deletable, onGC, storesST)
 	options.BlockChunkQuerierFunc = queriers.OpenBlock
 	pause := &oooPause{}
 	options.NewCompactorFunc = pause.newCompactor
@@ -353,6 +357,10 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 	if err == nil {
 		err = limiter.Start(ctx, opened.DB.Head())
 	}
+	var chunkFile string
+	if err == nil {
+		chunkFile, err = newestChunkFile(t.dir)
+	}
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("open tenant %s: %w", t.id, err), opened.DB.Close())
 	}
@@ -364,6 +372,7 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 		queriers: queriers, blocksAtOpen: recorded.Blocks, logID: walID, storesST: storesST,
 		counters: counters, limitsEpoch: epoch, hasExemplarStorage: opened.Exemplars && exemplars > 0,
 		minValidTime: math.MinInt64, lowestSinceCompaction: math.MaxInt64, oooPause: pause,
+		onGC: onGC, chunkFileAtOpen: chunkFile,
 		compactLock: make(chan struct{}, 1), shipLock: make(chan struct{}, 1),
 	}
 

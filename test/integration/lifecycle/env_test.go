@@ -95,7 +95,7 @@ func (w *testEnv) send(b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
 		r.Reset()
 		err := w.node.ingester.Push(context.Background(), tenantID, b, r)
 		text := fmt.Sprint(err)
-		if !strings.Contains(text, "head is being truncated") && !strings.Contains(text, "head is starting") {
+		if !strings.Contains(text, "head is being truncated") && !strings.Contains(text, "in this phase of") {
 			return err
 		}
 	}
