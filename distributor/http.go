@@ -62,7 +62,7 @@ func (d *Distributor) writeBody(
 	begin := d.now()
 	// The request gets its pooled buffers only after the upload, because a slow client could
 	// otherwise hold buffers that are not charged to it.
-	r := &request{d: d, format: f, memory: d.inflight.NewAccount(d.inflight.ClientKey(req))}
+	r := &request{d: d, format: f, memory: d.inflight.AccountFor(req)}
 	defer r.release()
 	if err = r.receive(w, req, begin); err == nil {
 		r.takeBuffers()

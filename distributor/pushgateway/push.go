@@ -57,7 +57,7 @@ func (g *Gateway) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 func (g *Gateway) serve(w http.ResponseWriter, req *http.Request) (err error) {
 	ctx := req.Context()
 	p := &push{
-		Gateway: g, method: req.Method, memory: g.inflight.NewAccount(g.inflight.ClientKey(req)),
+		Gateway: g, method: req.Method, memory: g.inflight.AccountFor(req),
 		pushed: map[string]bool{}, replaced: map[string]bool{},
 	}
 	defer p.memory.Close()

@@ -29,10 +29,13 @@ func (l *Lease) TryGrow(weight int64) bool {
 }
 
 // Release returns everything that the lease holds. It does nothing if the lease holds nothing.
-func (l *Lease) Release() {
-	if l.held > 0 {
-		l.semaphore.release(l.tenant, anyRequest, l.held)
-		l.held = 0
+func (l *Lease) Release() { l.Shrink(l.held) }
+
+// Shrink returns a part of the lease. The weight must not exceed Held.
+func (l *Lease) Shrink(weight int64) {
+	if weight > 0 {
+		l.semaphore.release(l.tenant, anyRequest, weight)
+		l.held -= weight
 	}
 }
 

@@ -10,7 +10,6 @@ import (
 	"os"
 	"time"
 
-	"github.com/duramendb/duramen/internal/admission"
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
@@ -47,53 +46,56 @@ func (e *BodyTooLargeError) Error() string {
 // must not be copied after its first use.
 type Account struct {
 	limiter *Limiter
-	client  string
-	lease   admission.Lease
+	sender  sender
+	lease   lease
 	buffer  *[]byte // holds the body; nil before the first read
 }
 
-// NewAccount returns an empty account for a request of the client. The caller must close it.
-func (l *Limiter) NewAccount(client string) Account {
-	return Account{limiter: l, client: client, lease: l.memory.NewLease(client)}
+// AccountFor returns an empty account for an HTTP request. The caller must close it.
+func (l *Limiter) AccountFor(r *http.Request) Account { return l.newAccount(l.senderOf(r)) }
+
+// NewAccount is like AccountFor, for a client inside the process.
+func (l *Limiter) NewAccount(client string) Account { return l.newAccount(sender{client, client}) }
+
+func (l *Limiter) newAccount(from sender) Account {
+	return Account{limiter: l, sender: from, lease: l.memory.newLease(from)}
 }
 
 // Bytes returns the memory that is charged to the account.
-func (a *Account) Bytes() int64 { return a.lease.Held() }
+func (a *Account) Bytes() int64 { return a.lease.held() }
 
 // Charge adds n bytes to the account. It returns an errkind.TooLarge error if the request alone
 // needs more than one client may hold, so that the client does not retry it. If other requests hold
 // the memory, it returns an errkind.Unavailable error that wraps ErrOverBudget.
 func (a *Account) Charge(n int64) error {
 	l := a.limiter
-	if needed := a.lease.Held() + n; needed > l.cfg.MaxBytes/2 {
+	if needed := a.lease.held() + n; needed > l.cfg.MaxBytes/2 {
 		return errkind.New(errkind.TooLarge, "request too large: it needs %d bytes of memory, and one client may use "+
 			"half of server.max_inflight_bytes, which is %d; the operator can raise this limit", needed, l.cfg.MaxBytes)
 	}
-	if n == 0 || a.lease.TryGrow(n) {
+	if n == 0 || a.lease.tryGrow(n) {
 		return nil
 	}
 
-	held, total := l.memory.Usage(a.client)
-	return l.reject(reasonMemory, a.client, fmt.Errorf("%w: this client uses %d bytes and all clients use %d; "+
-		"server.max_inflight_bytes is %d, and one client may use half of that; the operator can raise this limit",
-		ErrOverBudget, held, total, l.cfg.MaxBytes))
+	return l.reject(reasonMemory, a.sender, fmt.Errorf(
+		"%w: %s bytes; server.max_inflight_bytes is %d; %s; the operator can raise this limit",
+		ErrOverBudget, l.memory.usage(a.sender), l.cfg.MaxBytes, sharesText))
 }
 
-// HasHeadroom reports whether the account's client uses at most half of its share of each limit, and
+// HasHeadroom reports whether the account's client and tenant use at most a quarter of each limit, and
 // all clients use at most half of each limit. A request that would wait for a long time should fail
 // instead if there is no headroom, so that waiting requests do not displace working ones.
 func (a *Account) HasHeadroom() bool {
 	l := a.limiter
-	bytes, allBytes := l.memory.Usage(a.client)
-	requests, allRequests := l.requests.Usage(a.client)
-	return max(2*bytes, allBytes) <= l.cfg.MaxBytes/2 && max(2*requests, allRequests) <= int64(l.cfg.MaxRequests/2)
+	fits := func(u usage, limit int64) bool { return max(2*u.client, 2*u.tenant, u.total) <= limit/2 }
+	return fits(l.memory.usage(a.sender), l.cfg.MaxBytes) && fits(l.requests.usage(a.sender), int64(l.cfg.MaxRequests))
 }
 
 // Close releases the account's memory. The result of ReadBody must not be used afterwards. Closing
 // the zero Account has no effect.
 func (a *Account) Close() {
 	a.recycleBuffer()
-	a.lease.Release()
+	a.lease.release()
 }
 
 // ReadBody reads the body of r and charges its memory as it arrives. It must be called at most
@@ -191,7 +193,7 @@ func (a *Account) readError(r *http.Request, err error) error {
 	var netErr net.Error
 	switch {
 	case errors.Is(err, os.ErrDeadlineExceeded): // A timeout also cancels the context, so it comes first.
-		return a.limiter.reject(reasonBodyTimeout, a.client, fmt.Errorf("read request body: the client sent nothing "+
+		return a.limiter.reject(reasonBodyTimeout, a.sender, fmt.Errorf("read request body: the client sent nothing "+
 			"for %s or did not finish within %s: %w", BodyIdleTimeout, bodyTimeout, err))
 	case r.Context().Err() != nil:
 		return errkind.New(errkind.Canceled, "read request body: %w", err)

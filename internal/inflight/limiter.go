@@ -19,7 +19,6 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 	"golang.org/x/time/rate"
 
-	"github.com/duramendb/duramen/internal/admission"
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
@@ -44,12 +43,15 @@ const (
 	reasonBodyTimeout = "body_timeout"
 )
 
-// Config holds the limits of a Limiter. One client may use half of each limit.
+// Config holds the limits of a Limiter. One client may use half of each limit, and one tenant five eighths.
 type Config struct {
 	// MaxBytes limits the memory of all requests. It must be at least 2.
 	MaxBytes int64
 	// MaxRequests limits the number of requests. It must be at least 2.
 	MaxRequests int
+	// TenantKey returns the tenant that a request is charged to, in addition to its client. If it is nil,
+	// each client counts as a tenant.
+	TenantKey func(*http.Request) string
 }
 
 // Limiter tracks the requests in flight by client. It is safe for concurrent use.
@@ -58,7 +60,7 @@ type Limiter struct {
 	clientKey func(*http.Request) string
 	log       *slog.Logger
 
-	memory, requests *admission.Semaphore
+	memory, requests budget
 	buffers          [pooledSizes]sync.Pool // of *[]byte; see newBuffer
 
 	rejected *prometheus.CounterVec
@@ -86,27 +88,24 @@ func New(cfg Config, clientKey func(*http.Request) string, log *slog.Logger, reg
 	return &Limiter{
 		cfg: cfg, clientKey: clientKey, log: log, rejected: rejected,
 		logLimit: rate.Sometimes{Interval: logInterval},
-		memory:   newSemaphore(cfg.MaxBytes, held),
-		requests: newSemaphore(int64(cfg.MaxRequests), nil),
+		memory:   newBudget(cfg.MaxBytes, held),
+		requests: newBudget(int64(cfg.MaxRequests), nil),
 	}
 }
 
-// newSemaphore returns a semaphore of which one client may hold half. One eighth is reserved for
-// clients that hold little, so that two greedy clients cannot exclude all others.
-func newSemaphore(capacity int64, held prometheus.Gauge) *admission.Semaphore {
-	return admission.New(admission.Config{
-		Capacity: capacity, TenantCapacity: capacity / 2, Reserve: capacity / 8, Held: held,
-	})
+func (l *Limiter) senderOf(r *http.Request) sender {
+	client := l.clientKey(r)
+	if l.cfg.TenantKey == nil {
+		return sender{client, client}
+	}
+	return sender{client, l.cfg.TenantKey(r)}
 }
 
 // ClientKey returns the key of the client that sent r.
 func (l *Limiter) ClientKey(r *http.Request) string { return l.clientKey(r) }
 
 // HeldBytes returns the memory that is charged to all requests.
-func (l *Limiter) HeldBytes() int64 {
-	_, total := l.memory.Usage("")
-	return total
-}
+func (l *Limiter) HeldBytes() int64 { return l.memory.usage(sender{}).total }
 
 // HTTP2Bytes is charged for each HTTP/2 request. A running request protects its connection from
 // eviction, so it pays for the connection's buffers and for the headers of the other streams.
@@ -120,17 +119,16 @@ const HTTP2Bytes = 512 << 10
 // form, because http.Request.FormValue ignores read errors.
 func (l *Limiter) Handler(maxBodyBytes int64, next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		client := l.clientKey(r)
-		slot, account := l.requests.NewLease(client), l.NewAccount(client)
-		defer slot.Release()
+		from := l.senderOf(r)
+		slot, account := l.requests.newLease(from), l.newAccount(from)
+		defer slot.release()
 		defer account.Close()
 
 		var err error
-		if !slot.TryGrow(1) {
-			held, total := l.requests.Usage(client)
-			err = l.reject(reasonRequests, client, fmt.Errorf("too many requests in flight: this client has %d and "+
-				"all clients have %d; the limit is %d, and half of that for one client; the operator can raise "+
-				"server.max_connections and the open file limit", held, total, l.cfg.MaxRequests))
+		if !slot.tryGrow(1) {
+			err = l.reject(reasonRequests, from, fmt.Errorf("too many requests in flight: %s; the limit is %d; %s; "+
+				"the operator can raise server.max_connections and the open file limit",
+				l.requests.usage(from), l.cfg.MaxRequests, sharesText))
 		} else if r.ProtoMajor == 2 {
 			err = account.Charge(HTTP2Bytes)
 		} else if n := headerBytes(r); n > freeHeaderBytes {
@@ -175,10 +173,11 @@ func headerBytes(r *http.Request) int64 {
 
 // reject counts and logs a rejected request. It returns cause as an error that makes the client
 // retry. The error must not contain the client's key, because health checks show it to all tenants.
-func (l *Limiter) reject(reason, client string, cause error) error {
+func (l *Limiter) reject(reason string, from sender, cause error) error {
 	l.rejected.WithLabelValues(reason).Inc()
 	l.logLimit.Do(func() {
-		l.log.Warn("request rejected to protect other clients", "client", client, "reason", reason, "err", cause)
+		l.log.Warn("request rejected to protect other clients", "client", from.client, "tenant", from.tenant,
+			"reason", reason, "err", cause)
 	})
 	return &errkind.Error{Kind: errkind.Unavailable, RetryAfter: time.Second, Err: cause}
 }

@@ -156,7 +156,7 @@ func TestOneClientHoldsHalfOfTheRequests(t *testing.T) {
 		w := post(h, "a", nil)
 		require.Equal(t, http.StatusServiceUnavailable, w.Code)
 		require.Equal(t, "1", w.Header().Get("Retry-After"))
-		require.Contains(t, w.Body.String(), "this client has 8")
+		require.Contains(t, w.Body.String(), "this client uses 8")
 		require.Equal(t, http.StatusOK, post(h, "b", nil).Code)
 
 		close(finish)
@@ -184,4 +184,26 @@ func BenchmarkHandler(b *testing.B) {
 	for b.Loop() {
 		h.ServeHTTP(w, r)
 	}
+}
+
+func TestSharesDoNotGrowWithCredentialsOrTenants(t *testing.T) {
+	fill := func(l *Limiter, client, tenant string) int64 {
+		l.cfg.TenantKey = func(*http.Request) string { return tenant }
+		account := l.AccountFor(&http.Request{Header: http.Header{"Client": {client}}})
+		for account.Charge(10) == nil {
+			continue
+		}
+		return account.Bytes()
+	}
+
+	l := newLimiter(800, 100)
+	require.EqualValues(t, 400, fill(l, "a-read", "a"))
+	require.EqualValues(t, 100, fill(l, "a-write", "a"))
+	require.Zero(t, fill(l, "a-rules", "a"))
+	require.EqualValues(t, 500, l.HeldBytes())
+	require.EqualValues(t, 200, fill(l, "b-write", "b"))
+
+	l = newLimiter(800, 100)
+	require.EqualValues(t, 400, fill(l, "teams", "team-1"))
+	require.Zero(t, fill(l, "teams", "team-2"))
 }

@@ -3,6 +3,7 @@ package auth
 import (
 	"context"
 	"net/http"
+	"strings"
 
 	"github.com/prometheus/prometheus/model/labels"
 
@@ -62,4 +63,15 @@ func ClientKey(r *http.Request) string {
 	default:
 		return tenant.ClientKey(r)
 	}
+}
+
+// TenantKey identifies the tenant that an authorized request is charged to. A request for no tenant or for
+// several tenants is charged to the tenant list of its credential. All requests with the credentials of one
+// tenant therefore have the same key.
+func TenantKey(r *http.Request) string {
+	c := FromContext(r.Context())
+	if scope, _ := tenant.ScopeFromContext(r.Context()); c.Name == "" || len(scope.Tenants) == 1 {
+		return tenant.ClientKey(r)
+	}
+	return strings.Join(c.Tenants, tenant.Separator)
 }

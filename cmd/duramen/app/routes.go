@@ -34,8 +34,9 @@ func buildHTTP(a *App) (*service.Service, error) {
 	}
 
 	connections := httpserver.ConnectionLimit(cfg.MaxConnections)
-	a.inflight = inflight.New(inflight.Config{MaxBytes: a.memory.Bytes(memory.Requests), MaxRequests: connections},
-		auth.ClientKey, a.logger("http"), a.reg)
+	a.inflight = inflight.New(inflight.Config{
+		MaxBytes: a.memory.Bytes(memory.Requests), MaxRequests: connections, TenantKey: auth.TenantKey,
+	}, auth.ClientKey, a.logger("http"), a.reg)
 	a.http = httpserver.New(httpserver.Config{
 		ListenAddress:   cfg.HTTPListenAddress,
 		WebConfigFile:   cfg.WebConfigFile,
