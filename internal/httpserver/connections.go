@@ -31,7 +31,7 @@ const (
 	// yieldHeaderBytes is the size of the read buffer of net/http, which holds the headers of an
 	// ordinary request. See markLarge.
 	yieldHeaderBytes = 4 << 10
-	// evictionLogInterval is the minimum time between log lines about evicted connections.
+	// evictionLogInterval is the minimum time between log lines about evicted or slow connections.
 	evictionLogInterval = time.Minute
 )
 
@@ -57,6 +57,9 @@ type connectionSet struct {
 	log      *slog.Logger
 	evicted  prometheus.Counter
 	logLimit rate.Sometimes
+
+	timeouts        prometheus.Counter
+	timeoutLogLimit rate.Sometimes
 
 	mu      sync.Mutex
 	open    int
@@ -92,8 +95,13 @@ func newConnectionSet(limit int, log *slog.Logger, reg prometheus.Registerer) *c
 		Help: "Total number of connections without a running request that were closed to make room for others. An " +
 			"increase means that server.max_connections is reached, or that many clients send large headers slowly.",
 	})
+	timeouts := promauto.With(reg).NewCounter(prometheus.CounterOpts{
+		Name: "duramen_http_write_timeouts_total",
+		Help: "Total number of writes to a connection that timed out because the client read a response too slowly.",
+	})
 	return &connectionSet{
 		limit: limit, log: log, evicted: evicted, logLimit: rate.Sometimes{Interval: evictionLogInterval},
+		timeouts: timeouts, timeoutLogLimit: rate.Sometimes{Interval: evictionLogInterval},
 	}
 }
 
@@ -162,6 +170,10 @@ func (c *connection) Write(p []byte) (int, error) {
 	n, err := c.TCPConn.Write(p)
 	if errors.Is(err, os.ErrDeadlineExceeded) {
 		_ = c.SetLinger(0) // This fails only if the connection is closed.
+		c.set.timeouts.Inc()
+		c.set.timeoutLogLimit.Do(func() {
+			c.set.log.Warn("response aborted because the client read too slowly", "address", c.RemoteAddr().String())
+		})
 	}
 	return n, err
 }

@@ -139,7 +139,7 @@ func TestLargeHeadersOfUnauthenticatedRequestsAreLimited(t *testing.T) {
 		time.Millisecond)
 }
 
-// pipeWriter is a response writer whose client never reads.
+// pipeWriter is a response writer that writes to a pipe.
 type pipeWriter struct {
 	http.ResponseWriter
 	net.Conn
@@ -147,19 +147,34 @@ type pipeWriter struct {
 
 func (w pipeWriter) Write(p []byte) (int, error) { return w.Conn.Write(p) }
 
-func TestWriteToStalledClientTimesOut(t *testing.T) {
-	for _, own := range []time.Duration{0, 5 * time.Minute} {
+func TestWriteToSlowClientTimesOut(t *testing.T) {
+	for _, tc := range []struct{ own, readEvery, want time.Duration }{
+		{0, time.Hour, progressTimeout},
+		{5 * time.Minute, time.Hour, progressTimeout},
+		{time.Second, time.Hour, time.Second},
+		{0, 23 * time.Second, writeTimeout},
+		{5 * time.Minute, 23 * time.Second, 5 * time.Minute},
+	} {
 		faketime.Test(t, func(t *testing.T) {
-			conn, _ := net.Pipe()
-			w, begin, want := &statusWriter{ResponseWriter: pipeWriter{httptest.NewRecorder(), conn}}, time.Now(), own
-			if own == 0 {
-				want = writeTimeout
-			} else {
-				require.NoError(t, http.NewResponseController(w).SetWriteDeadline(begin.Add(own)))
+			conn, client := net.Pipe()
+			go func() {
+				for buf := make([]byte, progressBytes); ; {
+					select {
+					case <-time.After(tc.readEvery):
+						_, _ = client.Read(buf)
+					case <-t.Context().Done():
+						return
+					}
+				}
+			}()
+
+			w, begin := &progressWriter{ResponseWriter: pipeWriter{httptest.NewRecorder(), conn}}, time.Now()
+			if tc.own > 0 {
+				require.NoError(t, http.NewResponseController(w).SetWriteDeadline(begin.Add(tc.own)))
 			}
-			_, err := w.Write([]byte("response"))
+			_, err := w.Write(make([]byte, 20*progressBytes))
 			require.ErrorIs(t, err, os.ErrDeadlineExceeded)
-			require.Equal(t, want, time.Since(begin))
+			require.Equal(t, tc.want, time.Since(begin))
 		})
 	}
 }

@@ -6,7 +6,6 @@ import (
 	"net/http"
 	"runtime/debug"
 	"strconv"
-	"sync/atomic"
 	"time"
 
 	"github.com/duramendb/duramen/internal/servermetrics"
@@ -24,7 +23,7 @@ func observe(
 	seconds := m.Duration.WithLabelValues(route)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		m.InFlight.Inc()
-		began, s, span := time.Now(), &statusWriter{ResponseWriter: w}, tracing.Span{}
+		began, s, span := time.Now(), &statusWriter{ResponseWriter: &progressWriter{ResponseWriter: w}}, tracing.Span{}
 		if traces.Enabled() {
 			r, span = traceRequest(traces, r, route)
 		}
@@ -88,23 +87,11 @@ func methodLabel(method string) string {
 	}
 }
 
-// writeTimeout limits each write of a response, so that a client that stops reading cannot hold the
-// response in memory forever.
-const writeTimeout = time.Minute
-
-// statusWriter is an http.ResponseWriter that records the status code. It also applies
-// writeTimeout, unless the handler sets its own deadline.
+// statusWriter is an http.ResponseWriter that records the status code.
 type statusWriter struct {
 	http.ResponseWriter
 
-	status      int         // 0 until the header is written
-	hasDeadline atomic.Bool // another goroutine may set a deadline to interrupt a write
-}
-
-// SetWriteDeadline sets the handler's own deadline, for http.ResponseController.
-func (w *statusWriter) SetWriteDeadline(deadline time.Time) error {
-	w.hasDeadline.Store(!deadline.IsZero())
-	return http.NewResponseController(w.ResponseWriter).SetWriteDeadline(deadline)
+	status int // 0 until the header is written
 }
 
 func (w *statusWriter) WriteHeader(status int) {
@@ -118,15 +105,6 @@ func (w *statusWriter) Write(p []byte) (int, error) {
 	if w.status == 0 {
 		w.status = http.StatusOK
 	}
-	if w.hasDeadline.Load() {
-		return w.ResponseWriter.Write(p)
-	}
-
-	// Setting a deadline fails only for a closed connection or the response recorder of a test. The
-	// deadline is cleared again, because it could otherwise expire before a later flush.
-	conn := http.NewResponseController(w.ResponseWriter)
-	_ = conn.SetWriteDeadline(time.Now().Add(writeTimeout))
-	defer func() { _ = conn.SetWriteDeadline(time.Time{}) }()
 	return w.ResponseWriter.Write(p)
 }
 
