@@ -3,6 +3,7 @@ package querier
 import (
 	"compress/gzip"
 	"context"
+	"fmt"
 	"io"
 	"math"
 	"net/http"
@@ -157,8 +158,8 @@ custom_count{instance=""} 9 1772366340000
 
 	// Occupy all concurrency slots.
 	var taken []func()
-	for range testConfig(t).MaxConcurrent {
-		release, err := q.takeSlot(t.Context(), "other")
+	for i := range testConfig(t).MaxConcurrent {
+		release, err := q.takeSlot(t.Context(), fmt.Sprint("other-", i))
 		require.NoError(t, err)
 		taken = append(taken, release)
 	}

@@ -1,13 +1,21 @@
 package querier
 
 import (
+	"context"
+	"encoding/json"
+	"fmt"
 	"net/http"
 	"net/http/httptest"
+	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
+	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/querier/engine"
+	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/faketime"
 	"github.com/duramendb/duramen/test/querytest"
 )
@@ -17,8 +25,8 @@ func TestExpensiveRoutesWaitForSlot(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
 		manifests := querytest.FixedManifest{Manifest: &manifest.Manifest{Tenant: tenantID, Version: 1}}
 		q := newQuerier(t, querytest.EmptyRecent{TB: t}, querytest.BrokenStore{}, manifests)
-		for range testConfig(t).MaxConcurrent {
-			release, err := q.takeSlot(t.Context(), tenantID)
+		for i := range testConfig(t).MaxConcurrent {
+			release, err := q.takeSlot(t.Context(), fmt.Sprint("other-", i))
 			require.NoError(t, err)
 			defer release()
 		}
@@ -26,6 +34,12 @@ func TestExpensiveRoutesWaitForSlot(t *testing.T) {
 		h := q.Handler("/prometheus")
 		for _, path := range []string{"format_query", "parse_query", "query_exemplars", "status/tsdb", "metadata"} {
 			w := querytest.Do(t, h, http.MethodGet, path, querytest.Form("query=up"))
+			require.Contains(t, w.Body.String(), "timed out in the queue", path)
+		}
+		// The check of a pattern parses it, so even a rejection must wait for a slot.
+		selector := `{a=~"` + strings.Repeat("a{1000}", 200) + `"}`
+		for _, path := range []string{"query", "series", "rules", "cardinality/label_names"} {
+			w := querytest.Do(t, h, http.MethodGet, path, querytest.Form("match[]="+selector))
 			require.Contains(t, w.Body.String(), "timed out in the queue", path)
 		}
 	})
@@ -50,5 +64,72 @@ func TestFederationHoldsSlotUntilResponseIsSent(t *testing.T) {
 	r := httptest.NewRequestWithContext(tenantContext(t, tenantID), http.MethodGet, "/federate?match[]=up", nil)
 	h.ServeHTTP(w, r)
 	require.InDelta(t, 1, running, 0)
+	requireNoneRunning(t, q)
+}
+
+func TestOneTenantCannotTakeAllSlots(t *testing.T) {
+	for _, slots := range []int{2, 4, 7, 16, 20} {
+		faketime.Test(t, func(t *testing.T) {
+			cfg := testConfig(t)
+			cfg.MaxConcurrent, cfg.MemoryBytes = slots, 1<<30
+			q, err := newStack(cfg, querytest.EmptyRecent{TB: t}, &tsdbExtras{t: t}, querytest.BrokenStore{},
+				&querytest.Manifests{}, tenant.StaticLimits(tenant.DefaultValues()), clock, nopLog)
+			require.NoError(t, err)
+
+			pools := map[string]func(context.Context, string) (func(), error){
+				"regular": q.takeSlot,
+				"bucket": func(ctx context.Context, id string) (func(), error) {
+					query := q.NewQuery(engine.Options{})
+					return query.Release, query.AdmitBucketRead(ctx, id)
+				},
+			}
+			if slots >= 16 { // Smaller queriers have one large slot, and tenants take turns.
+				pools["large"] = q.takeLargeSlot
+			}
+			for name, take := range pools {
+				var releases []func()
+				try := func(id string) bool {
+					ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+					defer cancel()
+					release, err := take(ctx, id)
+					releases = append(releases, release)
+					return err == nil
+				}
+				for try("greedy") {
+					continue
+				}
+				require.True(t, try("other"), "%s slots of %d", name, slots)
+				for _, release := range releases {
+					release()
+				}
+			}
+		})
+	}
+}
+
+// longHelp returns metadata whose JSON form has 12 MB.
+type longHelp struct{ *tsdbExtras }
+
+func (longHelp) Metadata(context.Context, string, string) (all []ingesterapi.Metadata, _ error) {
+	for i := range 2000 {
+		all = append(all, ingesterapi.Metadata{Family: fmt.Sprint("m", i), Help: strings.Repeat("<", 1024)})
+	}
+	return all, nil
+}
+
+func TestMetadataIsStreamedWithinSlot(t *testing.T) {
+	q, err := newStack(testConfig(t), querytest.EmptyRecent{TB: t}, longHelp{}, querytest.BrokenStore{},
+		&querytest.Manifests{}, tenant.StaticLimits(tenant.DefaultValues()), clock, nopLog)
+	require.NoError(t, err)
+
+	recorder, writes := httptest.NewRecorder(), 0
+	w := observedWriter{recorder, func() {
+		writes++
+		require.InDelta(t, 1, q.metric(t, "running_queries"), 0)
+	}}
+	r := httptest.NewRequestWithContext(tenantContext(t, tenantID), http.MethodGet, "/api/v1/metadata", nil)
+	q.Handler("").ServeHTTP(w, r)
+	require.True(t, json.Valid(recorder.Body.Bytes()))
+	require.Greater(t, writes, 100)
 	requireNoneRunning(t, q)
 }

@@ -139,7 +139,7 @@ func New(cfg Config) *Semaphore {
 	return &Semaphore{
 		cfg: cfg, tenants: map[string]*tenant{},
 		capacity: [classes]int64{cfg.Capacity, cfg.Capacity - cfg.Capacity/slowReserve},
-		reserve:  [classes]int64{cfg.Reserve, cfg.Reserve * (slowReserve - 1) / slowReserve},
+		reserve:  [classes]int64{cfg.Reserve, max(cfg.Reserve*(slowReserve-1)/slowReserve, min(cfg.Reserve, 1))},
 	}
 }
 

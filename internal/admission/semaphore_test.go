@@ -56,7 +56,7 @@ func TestAcquireAndRelease(t *testing.T) {
 // capacities.
 func TestReserves(t *testing.T) {
 	for n, want := range map[int64]struct{ slow, oneTenant, slowOneTenant int }{
-		1: {1, 1, 1}, 2: {2, 2, 2}, 4: {3, 4, 3}, 8: {6, 7, 6}, 20: {15, 18, 14},
+		1: {1, 1, 1}, 2: {2, 2, 2}, 4: {3, 4, 3}, 8: {6, 7, 5}, 20: {15, 18, 14},
 	} {
 		fill := func(s *Semaphore, slow bool, tenants ...string) (releases []func()) {
 			for _, id := range tenants {

@@ -14,31 +14,41 @@ import (
 // are the values of the "route" metric label.
 var selectingRoutes = map[string]bool{
 	"query": true, "query_range": true, "series": true, "labels": true, "label_values": true,
-	"metric_names": true, "label_names": true, // under search/
+	"metric_names": true, "label_names": true, // under search/ or cardinality/
 }
 
-// parsingRoutes are the routes that select no series but parse a PromQL expression, which can take
-// a second of CPU time. They need a concurrency slot, but are not listed as running queries.
-var parsingRoutes = map[string]bool{"format_query": true, "parse_query": true, "query_exemplars": true}
+// otherSlotRoutes are the other routes that need a concurrency slot. They parse a PromQL expression, read a
+// tenant's whole index, or return many megabytes.
+var otherSlotRoutes = map[string]bool{
+	"format_query": true, "parse_query": true, "query_exemplars": true, "metadata": true, "tsdb": true,
+}
 
-// admit registers an HTTP request as a running query and waits until the concurrency limit allows
-// it to run. It returns a copy of r whose context holds the new engine.Query. If the route needs
-// no slot, admit returns r immediately. The caller must have called r.ParseForm.
+// maxUnlistedBytes is the length of the longest expression that a request without a selection can have without
+// being listed as a running query. Editors send short expressions while the user types.
+const maxUnlistedBytes = 1024
+
+// admit waits for a concurrency slot, and then checks that the request's expressions are cheap enough to parse.
+// It returns a copy of r whose context holds the new engine.Query. If the request needs no slot, admit
+// returns r immediately. The caller must have called r.ParseForm.
 //
 // If the error is nil, the caller must call release after it has sent the response. Until then, the
 // response counts as memory used by the query.
-func (a *API) admit(r *http.Request, route string) (admitted *http.Request, release func(), err error) {
-	scope, err := tenant.ScopeFromContext(r.Context())
-	if err == nil && parsingRoutes[route] {
-		query := a.engine.NewQuery(engine.Options{Source: usageSource(r)})
-		r = r.WithContext(context.WithValue(r.Context(), queryKey{}, query))
-		return r, query.Release, query.Admit(r.Context(), queueOf(r, scope))
+func (a *API) admit(r *http.Request, pattern, route string) (admitted *http.Request, release func(), err error) {
+	if !selectingRoutes[route] && !otherSlotRoutes[route] && !r.Form.Has("match[]") {
+		return r, func() {}, nil
 	}
-	if err != nil || !selectingRoutes[route] {
-		return r, func() {}, nil //nolint:nilerr // The handler reports a missing tenant.
+	scope, err := tenant.ScopeFromContext(r.Context())
+	if err != nil {
+		return r, func() {}, checkExpressions(r, route) // The handler reports a missing tenant.
 	}
 
-	ctx, end := a.engine.Activity().Begin(r.Context(), a.describeRequest(r, scope.Name(), route))
+	ctx, end, description := r.Context(), func() {}, a.describeRequest(r, scope.Name(), route)
+	if strings.HasPrefix(pattern, "cardinality/") {
+		description.Kind = "cardinality"
+	}
+	if selectingRoutes[route] || len(description.Query) > maxUnlistedBytes {
+		ctx, end = a.engine.Activity().Begin(ctx, description)
+	}
 	wait := ctx
 	if timeout, ok := timeoutParam(r); ok {
 		var cancel context.CancelFunc
@@ -47,14 +57,22 @@ func (a *API) admit(r *http.Request, route string) (admitted *http.Request, rele
 	}
 
 	query := a.engine.NewQuery(queryOptions(r))
-	if err := query.Admit(wait, queueOf(r, scope)); err != nil {
-		end()
-		return nil, nil, err
+	admit := query.Admit
+	if route == "metadata" || route == "delete_series" {
+		admit = query.AdmitBucketRead
 	}
-	return r.WithContext(context.WithValue(ctx, queryKey{}, query)), func() {
+	if err = admit(wait, queueOf(r, scope)); err == nil {
+		err = checkExpressions(r, route)
+	}
+	release = func() {
 		query.Release()
 		end()
-	}, nil
+	}
+	if err != nil {
+		release()
+		return nil, nil, err
+	}
+	return r.WithContext(context.WithValue(ctx, queryKey{}, query)), release, nil
 }
 
 // queryOptions extracts the query engine options, such as the series limit, from the parameters and

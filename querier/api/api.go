@@ -217,17 +217,19 @@ func (a *API) Handler(prefix string) http.Handler {
 			writeError(w, http.StatusBadRequest, "bad_data", err.Error())
 			return
 		}
-		if methods != nil && r.Method != http.MethodOptions {
-			a.serveEndpoint(methods, support).ServeHTTP(w, r)
-			return
-		}
 
-		r, release, err := a.admit(r, name)
+		admitted, release, err := a.admit(r, pattern, name)
 		if err != nil {
+			httputil.SetCORS(w, a.opts.CORSOrigin, r)
 			a.respondError(w, err)
 			return
 		}
 		defer release()
+		if r = admitted; methods != nil && r.Method != http.MethodOptions {
+			a.serveEndpoint(methods, support).ServeHTTP(w, r)
+			return
+		}
+
 		if err := a.checkBlockedRequest(r, name); err != nil {
 			httputil.SetCORS(w, a.opts.CORSOrigin, r) // A browser must be able to show the reason.
 			a.respondError(w, err)

@@ -21,8 +21,7 @@ const defaultCardinalityLimit, maxCardinalityLimit = 20, 500
 // the count is an estimate with a standard error of 0.3%.
 const maxValuesPerLabel = 100_000
 
-// cardinality runs a request to the Mimir-compatible cardinality API. It parses the request, waits
-// for a concurrency slot and queries the ingesters.
+// cardinality runs a request to the Mimir-compatible cardinality API.
 //
 // Only count_method=inmemory is supported. Counting just the series that still receive samples
 // would require reading every series.
@@ -47,13 +46,7 @@ func (a *API) cardinality(
 		return found, 0, err
 	}
 
-	ctx, end := a.engine.Activity().Begin(r.Context(), a.describeRequest(r, tenantID, "cardinality"))
-	defer end()
-	query := a.engine.NewQuery(engine.Options{})
-	if err := query.Admit(ctx, tenantID); err != nil {
-		return found, 0, err
-	}
-	defer query.Release()
+	ctx := r.Context()
 	if err := a.checkBlocked([]string{tenantID}, r.FormValue("selector")); err != nil {
 		return found, 0, err
 	}

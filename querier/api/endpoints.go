@@ -1,9 +1,12 @@
 package api
 
 import (
+	"bufio"
 	"cmp"
 	"context"
 	"encoding/json"
+	"fmt"
+	"io"
 	"maps"
 	"net/http"
 	"slices"
@@ -21,7 +24,6 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/settings/duration"
-	"github.com/duramendb/duramen/querier/engine"
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -129,6 +131,12 @@ func (a *API) serveEndpoint(methods map[string]endpointFunc, support tenant.Supp
 			return
 		}
 
+		if response, ok := data.(metadataResponse); ok && err == nil {
+			w.Header().Set("Content-Type", "application/json")
+			response.writeTo(w)
+			return
+		}
+
 		var body []byte
 		if err == nil {
 			if u, ok := data.(unwrapped); ok {
@@ -161,6 +169,25 @@ func intParam(r *http.Request, name string, fallback int) (int, error) {
 	return n, nil
 }
 
+// metadataResponse holds the metadata of each metric family.
+type metadataResponse map[string][]metadata.Metadata
+
+// writeTo sends the response one family at a time. JSON can be six times as large as the help texts, and a
+// client that reads slowly must not hold that much memory. It stops if the client has disconnected.
+func (m metadataResponse) writeTo(w io.Writer) {
+	out, separator := bufio.NewWriterSize(w, 64<<10), ""
+	_, _ = out.WriteString(`{"status":"success","data":{`)
+	for _, family := range slices.Sorted(maps.Keys(m)) {
+		object, _ := json.Marshal(metadataResponse{family: m[family]}) // Encoding strings cannot fail.
+		if _, err := fmt.Fprintf(out, "%s%s", separator, object[1:len(object)-1]); err != nil {
+			return
+		}
+		separator = ","
+	}
+	_, _ = out.WriteString("}}")
+	_ = out.Flush()
+}
+
 // metricMetadata handles the metadata endpoint. If the limits truncate the result, it keeps the
 // metrics that sort first, and the most recently received metadata of each metric. Prometheus
 // truncates at random.
@@ -174,22 +201,16 @@ func (a *API) metricMetadata(r *http.Request, _ string) (any, error) {
 		return nil, err
 	}
 
-	// The metadata of one tenant can have many megabytes, so the request needs a concurrency slot.
 	scope, err := tenant.ScopeFromContext(r.Context())
 	if err != nil {
 		return nil, err
 	}
-	query := a.engine.NewQuery(engine.Options{})
-	if err := query.AdmitBucketRead(r.Context(), queueOf(r, scope)); err != nil {
-		return nil, err
-	}
-	defer query.Release()
 	all, err := a.scopeMetadata(r.Context(), scope, r.FormValue("metric"))
 	if err != nil {
 		return nil, err
 	}
 
-	found := map[string][]metadata.Metadata{}
+	found := metadataResponse{}
 	for _, m := range all {
 		known, ok := found[m.Family]
 		tooManyMetrics := !ok && limit >= 0 && len(found) >= limit
@@ -255,12 +276,6 @@ func (a *API) tsdbStatus(r *http.Request, tenantID string) (any, error) {
 		return nil, errkind.New(errkind.Invalid, "limit must not exceed %d", maxTSDBLimit)
 	}
 
-	// The statistics are computed from the tenant's whole index, so they need a concurrency slot.
-	query := a.engine.NewQuery(engine.Options{})
-	if err := query.Admit(r.Context(), tenantID); err != nil {
-		return nil, err
-	}
-	defer query.Release()
 	s, err := a.extras.HeadStats(r.Context(), tenantID, limit)
 	if err != nil {
 		return nil, err

@@ -53,13 +53,6 @@ func (a *API) federate(w http.ResponseWriter, r *http.Request) error {
 	if err := r.ParseForm(); err != nil {
 		return errkind.New(errkind.Invalid, "error parsing form values: %w", err)
 	}
-	if err := engine.CheckExpressions("", 0, r.Form["match[]"]...); err != nil {
-		return err
-	}
-	selectors, err := a.parser.ParseMetricSelectors(r.Form["match[]"])
-	if err != nil {
-		return errkind.Wrap(errkind.Invalid, err)
-	}
 	format := expfmt.NegotiateAccept(r.Header, expfmt.NewFormat(expfmt.TypeProtoDelim),
 		expfmt.NewFormat(expfmt.TypeProtoText), expfmt.NewFormat(expfmt.TypeProtoCompact),
 		expfmt.NewFormat(expfmt.TypeTextPlain))
@@ -75,6 +68,13 @@ func (a *API) federate(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 	defer query.Release()
+	if err := engine.CheckExpressions("", r.Form["match[]"]...); err != nil {
+		return err
+	}
+	selectors, err := a.parser.ParseMetricSelectors(r.Form["match[]"])
+	if err != nil {
+		return errkind.Wrap(errkind.Invalid, err)
+	}
 	if err := a.checkBlocked(scope.Tenants, r.Form["match[]"]...); err != nil {
 		return err
 	}

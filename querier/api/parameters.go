@@ -11,9 +11,6 @@ import (
 )
 
 const (
-	// maxFormatOperators limits the operators for format_query, whose running time is cubic in
-	// their number.
-	maxFormatOperators = 300
 	// maxSearchBatchSize limits the parameter batch_size. The Prometheus search handlers allocate a
 	// whole batch, regardless of the number of results.
 	maxSearchBatchSize = 10_000
@@ -22,7 +19,7 @@ const (
 )
 
 // parseAndCheckForm parses the form of a request. It returns an error if the parameters are too
-// expensive to parse or are not supported. The error message is meant for the client.
+// large or are not supported. The error message is meant for the client.
 func parseAndCheckForm(w http.ResponseWriter, r *http.Request, route string) error {
 	if r.Body != nil {
 		r.Body = http.MaxBytesReader(w, r.Body, MaxFormBytes)
@@ -47,10 +44,7 @@ func parseAndCheckForm(w http.ResponseWriter, r *http.Request, route string) err
 		return fmt.Errorf(`invalid parameter "batch_size": %d exceeds the maximum of %d`, size, maxSearchBatchSize)
 	}
 
-	maxOperators := engine.MaxOperators
 	switch route {
-	case "format_query":
-		maxOperators = maxFormatOperators
 	case "query_range":
 		// The Prometheus engine divides by the step in milliseconds.
 		if step, err := strconv.ParseFloat(r.Form.Get("step"), 64); err == nil && step > 0 && step < 0.001 {
@@ -61,6 +55,17 @@ func parseAndCheckForm(w http.ResponseWriter, r *http.Request, route string) err
 			return errSearchMetadata
 		}
 	}
-	return engine.CheckExpressions(r.Form.Get("query"), maxOperators,
-		append(r.Form["selector"], r.Form["match[]"]...)...)
+	return nil
+}
+
+// checkExpressions returns an errkind.Invalid error if the PromQL parameters of a request are too expensive
+// to parse. The caller must hold a concurrency slot.
+func checkExpressions(r *http.Request, route string) error {
+	query := r.Form.Get("query")
+	if route == "format_query" {
+		if err := engine.CheckFormatting(query); err != nil {
+			return err
+		}
+	}
+	return engine.CheckExpressions(query, slices.Concat(r.Form["selector"], r.Form["match[]"])...)
 }

@@ -70,9 +70,6 @@ func (a *API) serveRead(out *readResponse, r *http.Request) error {
 	if err != nil {
 		return errkind.Wrap(errkind.Invalid, err)
 	}
-	if err := engine.CheckReadRegexes(req.Queries); err != nil {
-		return err
-	}
 
 	ctx := r.Context()
 	scope, err := tenant.ScopeFromContext(ctx)
@@ -93,6 +90,9 @@ func (a *API) serveRead(out *readResponse, r *http.Request) error {
 		return err
 	}
 	defer release()
+	if err := engine.CheckReadRegexes(req.Queries); err != nil {
+		return err
+	}
 	for i := range req.Queries {
 		if err := a.checkBlocked(scope.Tenants, formatSelectors(req.Queries[i:i+1])); err != nil {
 			return err

@@ -13,6 +13,7 @@ import (
 	"github.com/prometheus/prometheus/promql/parser"
 
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/regexcost"
 )
 
 const (
@@ -181,7 +182,7 @@ func (c *cost) addFunction(n *parser.Call, created createdLabels) createdLabels 
 		source, l := created.size(arg(3)), labelSize{bytes: float64(len(arg(2)))}
 		// The Prometheus engine rejects invalid patterns.
 		if re, err := syntax.Parse(arg(4), syntax.Perl|syntax.DotNL); err == nil {
-			size := estimateInstructions(re)
+			size := regexcost.Instructions(re)
 			c.groups = max(c.groups, size*re.MaxCap())
 			c.matching = c.matching.plus(source.times(size * (1 + re.MaxCap()/4)))
 			l = l.plus(source.times(maxSourceCopies(arg(2), re)))

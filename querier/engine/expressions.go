@@ -1,15 +1,12 @@
 package engine
 
 import (
-	"fmt"
-	"regexp/syntax"
-	"strings"
-
 	"github.com/prometheus/prometheus/prompb"
 	"github.com/prometheus/prometheus/promql/parser"
 	"github.com/prometheus/prometheus/util/strutil"
 
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/regexcost"
 )
 
 // MaxOperators limits the operators, parentheses and square brackets in a PromQL expression, and
@@ -17,49 +14,68 @@ import (
 //
 // The Prometheus parser, engine and printer recurse over an expression and copy its text at each
 // level. No timeout interrupts this, so 10 MB of parentheses would take hours and exhaust memory.
-// The limit keeps the cost below about a second, and is far above the size of real queries.
+// The limit is far above the size of real queries.
 const MaxOperators = 2000
 
-// These constants limit the total size of the regular expressions in a request, because the PromQL
-// parser compiles them before any other limit applies. Even a short expression can be expensive:
-// "(a.){1000}" compiles to thousands of instructions. Go's own limit of 128 MB is not enough,
-// because it applies per expression, and a request could contain thousands of expressions.
 const (
-	// maxRegexBytes limits the total length of the regular expressions. Each character becomes
-	// about one instruction, and a million instructions cost 1 to 2 seconds and 40 MB. A dashboard
-	// variable with 15,000 hosts that is used twice has 1.4 million characters.
-	maxRegexBytes = 2 << 20
-	// maxRegexOperators limits the total number of metacharacters. Each takes 150 bytes when
-	// parsed.
-	maxRegexOperators = 250_000
-	// maxRegexGrowth limits how much repetitions such as a{1000} may enlarge regular expressions.
-	// It is the number of compiled instructions that are allowed in addition to one per character.
-	maxRegexGrowth = 100_000
+	// maxFormatOperators replaces MaxOperators for formatting, whose running time is cubic in the depth.
+	maxFormatOperators = 300
+	// maxTokens limits the names, numbers, strings and punctuation marks of a request.
+	maxTokens = 200_000
+	// maxCopiedBytes limits the text that parsing, printing or formatting an expression copies.
+	maxCopiedBytes = 256 << 20
+	// parseErrorBytes is the cost of one error of the parser, without the names that it quotes.
+	parseErrorBytes = 1000
+	// quoteCost is how many times more it costs to quote a string than to copy it.
+	quoteCost = 16
 )
 
-// CheckExpressions returns an error if parsing a query or its additional selectors would be too
-// expensive. It limits the query to maxOperators operators, and limits the size of all regular
-// expressions. Call it before the PromQL parser.
-func CheckExpressions(query string, maxOperators int, selectors ...string) error {
-	if n := countOperators(query); n > maxOperators {
-		return fmt.Errorf(`invalid parameter "query": it has %d operators, parentheses and square brackets; at most `+
-			`%d are accepted`, n, maxOperators)
-	}
-
-	var c regexCost
+// CheckExpressions returns an error if parsing a query or its additional selectors, or applying their
+// matchers to one series, would be too expensive. Call it before the PromQL parser. It parses the regular
+// expressions, so the caller should hold a concurrency slot.
+func CheckExpressions(query string, selectors ...string) error {
+	var (
+		regexes        regexcost.Budget
+		tokens, copied int
+	)
 	for _, text := range append([]string{query}, selectors...) {
-		for item := range lex(text) {
-			if item.Typ != parser.STRING {
-				continue
-			}
-			// Treat every string as a regular expression, because the lexer cannot determine how it
-			// is used.
-			if pattern, err := strutil.Unquote(item.Val); err == nil {
-				c.add(pattern)
-			}
+		s := shapeOf(text)
+		if s.operators > MaxOperators {
+			return tooManyOperators(s.operators, MaxOperators)
+		}
+		if tokens += s.tokens; tokens > maxTokens {
+			return errkind.New(errkind.Invalid,
+				"query is too long: the request has more than %d names, numbers, strings and symbols", maxTokens)
+		}
+		if copied += s.depth*len(text) + s.errorBytes; copied > maxCopiedBytes {
+			return errkind.New(errkind.Invalid, "query is too complex: parsing it can copy %d bytes; at most %d are "+
+				"accepted, so use less nesting or shorter lists of labels", copied, maxCopiedBytes)
+		}
+		if err := chargeStrings(&regexes, text); err != nil {
+			return err
 		}
 	}
-	return c.err()
+	return nil
+}
+
+// CheckFormatting returns an error if formatting a query would be too expensive. The formatter prints
+// each subexpression once for each level above it.
+func CheckFormatting(query string) error {
+	s := shapeOf(query)
+	if s.operators > maxFormatOperators {
+		return tooManyOperators(s.operators, maxFormatOperators)
+	}
+	// Printing a token takes longer than copying its text, because the printer sorts matchers.
+	if s.depth*(s.depth*len(query)+quoteCost*(len(query)+quoteCost*s.tokens)) > maxCopiedBytes {
+		return errkind.New(errkind.Invalid, `invalid parameter "query": %d bytes in up to %d levels of nesting are `+
+			`too expensive to format; format its parts separately`, len(query), s.depth)
+	}
+	return nil
+}
+
+func tooManyOperators(n, limit int) error {
+	return errkind.New(errkind.Invalid, `invalid parameter "query": it has %d operators, parentheses and square `+
+		`brackets; at most %d are accepted`, n, limit)
 }
 
 // lex returns an iterator over the tokens of a PromQL expression. It stops at the first lexical
@@ -76,106 +92,114 @@ func lex(text string) func(yield func(parser.Item) bool) {
 	}
 }
 
-// countOperators counts the operators, opening parentheses and opening square brackets in a PromQL
-// query. Each of these can add a level of nesting to the parsed expression.
-func countOperators(query string) (n int) {
-	braces := false
-	for item := range lex(query) {
-		switch {
-		case item.Typ == parser.LEFT_BRACE:
-			braces = true
-		case item.Typ == parser.RIGHT_BRACE:
-			braces = false
-		case item.Typ == parser.LEFT_PAREN, item.Typ == parser.LEFT_BRACKET, item.Typ.IsOperator() && !braces:
-			n++
-		}
-	}
-	return n
+// shape holds the properties of a PromQL expression that determine the cost of parsing it.
+type shape struct {
+	tokens    int // The count stops just above maxTokens.
+	operators int // including opening parentheses and opening square brackets
+	depth     int // an upper bound on the levels of the syntax tree
+	// errorBytes bounds the errors that the parser collects. It can report one error for each pair of labels
+	// in on() and group_left(), and it can quote the metric name once for each matcher.
+	errorBytes int
 }
 
-// regexCost adds up the size and complexity of the regular expressions in one query request.
-type regexCost struct{ bytes, operators, growth int }
+func shapeOf(text string) (s shape) {
+	// level is the text inside a pair of parentheses. Each of its operators can add a level to the tree.
+	type level struct{ operators, below int }
+	var (
+		levels        = []level{{}}
+		inBraces      bool
+		previous      parser.Item
+		nameBytes     int             // of the token before the braces
+		list          parser.ItemType // the keyword of the open list of labels, or 0
+		matchingNames int             // in the latest on()
+	)
+	closeLevel := func() {
+		inner := levels[len(levels)-1]
+		levels = levels[:len(levels)-1]
+		outer := &levels[len(levels)-1]
+		outer.below = max(outer.below, 1+inner.operators+inner.below)
+	}
 
-// add adds the size and complexity of one regular expression to the totals. An invalid expression
-// is never compiled, so it adds nothing to the estimated size of the compiled programs.
-func (c *regexCost) add(pattern string) {
-	c.bytes += len(pattern)
-	operatorsBefore := c.operators
-	for i := 0; i < len(pattern); i++ {
-		if strings.IndexByte(`.[(|*+?{^$`, pattern[i]) >= 0 {
-			c.operators++
-		} else if pattern[i] == '\\' && i+1 < len(pattern) {
-			if i++; 'A' <= pattern[i] && pattern[i] <= 'z' {
-				c.operators++
+	for item := range lex(text) {
+		if s.tokens++; s.tokens > maxTokens {
+			break
+		}
+		switch typ := item.Typ; {
+		case typ == parser.COMMENT:
+			continue
+		case typ == parser.LEFT_BRACE:
+			inBraces, nameBytes = true, len(previous.Val)
+		case typ == parser.RIGHT_BRACE:
+			inBraces = false
+		case inBraces:
+			s.errorBytes += quoteCost * nameBytes
+		case typ == parser.LEFT_PAREN:
+			s.operators++
+			levels = append(levels, level{})
+			if list = previous.Typ; list == parser.ON {
+				matchingNames = 0
+			}
+		case typ == parser.RIGHT_PAREN && len(levels) > 1:
+			list = 0
+			closeLevel()
+		case typ == parser.LEFT_BRACKET, typ.IsOperator():
+			s.operators++
+			levels[len(levels)-1].operators++
+		}
+
+		// Commas count as names too. A name may be a keyword, so it can have almost any type.
+		if list == parser.ON {
+			matchingNames++
+		} else if list == parser.GROUP_LEFT || list == parser.GROUP_RIGHT {
+			s.errorBytes += matchingNames * (parseErrorBytes/4 + quoteCost*len(item.Val))
+		}
+		previous = item
+	}
+
+	for len(levels) > 1 {
+		closeLevel()
+	}
+	s.depth = 1 + levels[0].operators + levels[0].below
+	return s
+}
+
+// chargeStrings charges the strings of a PromQL expression to a budget.
+func chargeStrings(budget *regexcost.Budget, text string) error {
+	var previous parser.ItemType
+	for item := range lex(text) {
+		if item.Typ == parser.STRING {
+			// The lexer cannot determine how a function uses its arguments, so they all count as patterns.
+			charge := budget.Add
+			switch previous {
+			case parser.EQL_REGEX, parser.NEQ_REGEX:
+				charge = budget.AddMatcher
+			case parser.EQL, parser.NEQ:
+				charge = budget.AddLiteral
+			}
+			value, _ := strutil.Unquote(item.Val) // The parser reports an invalid string.
+			if err := charge(value); err != nil {
+				return err
 			}
 		}
-	}
-
-	if c.operators == operatorsBefore {
-		return // Most strings are literals, which compile to one instruction per character.
-	}
-	if c.bytes > maxRegexBytes || c.operators > maxRegexOperators {
-		return // A limit is already exceeded, and parsing would be expensive.
-	}
-	if re, err := syntax.Parse(pattern, syntax.Perl|syntax.DotNL); err == nil {
-		c.growth += max(0, estimateInstructions(re)-len(pattern))
-	}
-}
-
-// err returns a bad-request error (errkind.Invalid) if the regular expressions of a request are too
-// long or too complex in total.
-func (c *regexCost) err() error {
-	switch {
-	case c.bytes > maxRegexBytes:
-		return errkind.New(errkind.Invalid,
-			"query is too long: the request's strings and regular expressions have at least %d bytes; at most %d "+
-				"are accepted", c.bytes, maxRegexBytes)
-	case c.operators > maxRegexOperators:
-		return errkind.New(errkind.Invalid,
-			"query is too complex: the request's strings and regular expressions have at least %d regex operators; "+
-				"at most %d are accepted", c.operators, maxRegexOperators)
-	case c.growth > maxRegexGrowth:
-		return errkind.New(errkind.Invalid,
-			"regular expressions are too large: repetitions such as x{100} expand to %d extra compiled instructions; "+
-				"at most %d are accepted, so use smaller repeat counts", c.growth, maxRegexGrowth)
+		if item.Typ != parser.COMMENT {
+			previous = item.Typ
+		}
 	}
 	return nil
 }
 
-// estimateInstructions returns the approximate number of instructions that re compiles to.
-func estimateInstructions(re *syntax.Regexp) int {
-	below := 0
-	for _, sub := range re.Sub {
-		below += estimateInstructions(sub)
-	}
-	switch re.Op {
-	case syntax.OpLiteral:
-		return len(re.Rune)
-	case syntax.OpCharClass:
-		return 1 + len(re.Rune)/8 // The character ranges take additional memory.
-	case syntax.OpRepeat:
-		return max(re.Min, re.Max, 1) * (below + 1)
-	case syntax.OpAlternate:
-		return below + len(re.Sub) - 1
-	case syntax.OpConcat:
-		return below
-	case syntax.OpAnyChar, syntax.OpAnyCharNotNL:
-		return 1
-	default:
-		return below + 2
-	}
-}
-
-// CheckReadRegexes returns an error if the regular expressions of a remote read request would be
-// too expensive to compile.
+// CheckReadRegexes is like CheckExpressions, for the queries of a remote read request.
 func CheckReadRegexes(queries []*prompb.Query) error {
-	var c regexCost
+	var budget regexcost.Budget
 	for _, query := range queries {
 		for _, m := range query.Matchers {
-			if m.Type == prompb.LabelMatcher_RE || m.Type == prompb.LabelMatcher_NRE {
-				c.add(m.Value)
+			if m.Type != prompb.LabelMatcher_RE && m.Type != prompb.LabelMatcher_NRE {
+				continue
+			}
+			if err := budget.AddMatcher(m.Value); err != nil {
+				return err
 			}
 		}
 	}
-	return c.err()
+	return nil
 }

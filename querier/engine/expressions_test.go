@@ -1,41 +1,14 @@
 package engine
 
 import (
-	"fmt"
-	"regexp/syntax"
+	"runtime"
 	"strconv"
 	"strings"
 	"testing"
 
+	"github.com/prometheus/prometheus/promql/parser"
 	"github.com/stretchr/testify/require"
 )
-
-// The estimate must be within a factor of about two of the compiled program.
-func TestEstimateInstructions(t *testing.T) {
-	for _, pattern := range []string{
-		"abc", "(a|bc)*d+e?", "[a-z0-9_]{3,40}", "(a.){1000}", "((x{10}){10}y){10}", ".*foo.*", "(?i:abc)", "a{5,}", "",
-		strings.Repeat("host-1|", 1000) + "x",
-	} {
-		re, err := syntax.Parse(pattern, syntax.Perl|syntax.DotNL)
-		require.NoError(t, err)
-		estimate := estimateInstructions(re)
-		prog, err := syntax.Compile(re.Simplify())
-		require.NoError(t, err)
-		require.GreaterOrEqual(t, 2*estimate+10, len(prog.Inst), pattern)
-		require.LessOrEqual(t, estimate, 2*len(prog.Inst)+10, pattern)
-	}
-}
-
-// Unescaped dots in a long list of host names must not count as repetitions.
-func TestRegexCostAcceptsHostNamesWithDots(t *testing.T) {
-	var names strings.Builder // All names have different prefixes.
-	for n := range 40_000 {
-		fmt.Fprintf(&names, "%s.rack.zone.example|", strconv.FormatInt(int64(n)*7919%40_000, 36))
-	}
-	var c regexCost
-	c.add(names.String())
-	require.NoError(t, c.err())
-}
 
 func TestCountOperators(t *testing.T) {
 	for query, want := range map[string]int{
@@ -48,10 +21,48 @@ func TestCountOperators(t *testing.T) {
 		"x[5m:1m] @ 1":                 1,
 		"((":                           2,
 	} {
-		require.LessOrEqual(t, countOperators(query), want+1, query)
-		require.GreaterOrEqual(t, countOperators(query), want, query)
+		require.LessOrEqual(t, shapeOf(query).operators, want+1, query)
+		require.GreaterOrEqual(t, shapeOf(query).operators, want, query)
 	}
 	many := "x" + strings.Repeat(" or x", MaxOperators-1)
-	require.Less(t, countOperators(many), MaxOperators)
-	require.Zero(t, countOperators(`{__name__=~"`+strings.Repeat("a|", 100_000)+`b"}`))
+	require.Less(t, shapeOf(many).operators, MaxOperators)
+	require.Zero(t, shapeOf(`{__name__=~"`+strings.Repeat("a|", 100_000)+`b"}`).operators)
+}
+
+// Each expression grows until it is rejected. The test measures allocations, because they do not depend on
+// the machine, and because the parser and the printer spend their time on copying.
+func TestAcceptedExpressionsAreCheapToParseAndFormat(t *testing.T) {
+	repeat := strings.Repeat
+	for name, expression := range map[string]func(n int) string{
+		"nested name": func(n int) string { return repeat("(", 299) + repeat("x", n) + repeat(")", 299) },
+		"nested string": func(n int) string {
+			return repeat("sum(", 99) + `{a="` + repeat("x", n) + `"}` + repeat(")", 99)
+		},
+		"long operand":   func(n int) string { return repeat("x", n) + repeat("+1", 1999) },
+		"many matchers":  func(n int) string { return repeat("-", 50) + "x{" + repeat(`a!="",`, n) + "}" },
+		"repeated names": func(n int) string { return repeat("x", n) + "{" + repeat(`"y",`, n) + "}" },
+		"common labels": func(n int) string {
+			return "x * on # comment\n(" + repeat("or,", n) + ") group_left(" + repeat("or,", n) + ") y"
+		},
+	} {
+		for n := 1; CheckExpressions(expression(n)) == nil; n *= 4 {
+			var before, after runtime.MemStats
+			runtime.ReadMemStats(&before)
+			if expr, err := parser.NewParser(parser.Options{}).ParseExpr(expression(n)); err == nil {
+				require.NotEmpty(t, expr.String())
+				if CheckFormatting(expression(n)) == nil {
+					require.NotEmpty(t, parser.Prettify(expr))
+				}
+			}
+			runtime.ReadMemStats(&after)
+			require.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(3*maxCopiedBytes), "%s, size %d", name, n)
+		}
+	}
+}
+
+func TestMatcherCostIsChargedOnlyForMatchers(t *testing.T) {
+	slow := strconv.Quote(strings.Repeat("(?:.*.?){1000}", 3))
+	require.ErrorContains(t, CheckExpressions("m{v=~"+slow+"}"), "too expensive to match")
+	require.ErrorContains(t, CheckExpressions("", "m{v!~ # comment\n"+slow+"}"), "too expensive to match")
+	require.NoError(t, CheckExpressions("m{v="+slow+"}"))
 }

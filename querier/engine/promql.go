@@ -56,7 +56,7 @@ func (q *Query) prepare(qs string, prepare prepareFunc) (promql.Query, error) {
 	queryLane := &q.engine.lane
 	if p := q.slot; p != nil { // The API, or the code that stored the rule, has already checked the expression.
 		queryLane = p.lane
-	} else if err := CheckExpressions(qs, MaxOperators); err != nil {
+	} else if err := CheckExpressions(qs); err != nil {
 		return nil, err
 	}
 

@@ -141,7 +141,7 @@ type boundedParser struct{ parser.Parser }
 
 // ParseExpr implements parser.Parser.
 func (p boundedParser) ParseExpr(text string) (parser.Expr, error) {
-	if err := CheckExpressions(text, MaxOperators); err != nil {
+	if err := CheckExpressions(text); err != nil {
 		return nil, err
 	}
 	return p.Parser.ParseExpr(text)

@@ -1,0 +1,120 @@
+// Package regexcost bounds the CPU time and the memory that a client's regular expression can use.
+//
+// Neither compiling a pattern nor matching one value can be canceled, and the length of a pattern
+// does not bound either cost. The package therefore estimates both in advance. Budget is the entry
+// point. Decision 0068 explains the design.
+//
+// The cost of compiling is measured in work. One unit of work is about one nanosecond of CPU time,
+// or one allocated byte. The cost of matching is measured in steps. A step runs one instruction of
+// the compiled program at one position of the value.
+package regexcost
+
+import (
+	"regexp/syntax"
+
+	"github.com/duramendb/duramen/internal/errkind"
+)
+
+const (
+	// maxBytes limits the total length of the patterns. A dashboard variable with 15,000 hosts that is
+	// used twice has 1.4 million characters.
+	maxBytes = 2 << 20
+	// maxOperators limits the total number of metacharacters. Each takes 150 bytes when parsed.
+	maxOperators = 250_000
+	// maxGrowth limits the instructions that repetitions such as a{1000} add to the one per character.
+	maxGrowth = 100_000
+	// maxWork limits the work that is not proportional to the length of the patterns.
+	maxWork = 400_000_000
+
+	// ValueBytes is the length of the value for which steps are counted. It is the default of
+	// max_label_value_length.
+	ValueBytes = 4096
+	// MaxSteps limits the steps for one value.
+	MaxSteps = 20_000_000
+)
+
+// flags are the parser flags of Prometheus' label matchers.
+const flags = syntax.Perl | syntax.DotNL
+
+// Budget adds up the cost of the regular expressions in one request. Go's own size limit is not
+// enough, because a request can contain thousands of patterns. The zero value is ready to use.
+type Budget struct{ bytes, operators, growth, work, steps int }
+
+// Add charges the cost of compiling a pattern. It returns an errkind.Invalid error if the total
+// exceeds a limit. The caller must not compile the pattern in that case. Add does not report syntax
+// errors.
+func (b *Budget) Add(pattern string) error {
+	b.add(pattern)
+	return b.err()
+}
+
+// AddMatcher is like Add, and also charges the cost of matching the pattern against one label value.
+func (b *Budget) AddMatcher(pattern string) error {
+	if re := b.add(pattern); re != nil {
+		b.steps += matchCostOf(re).steps
+	}
+	return b.err()
+}
+
+// Work returns the work that is not proportional to the length of the patterns.
+func (b *Budget) Work() int { return b.work }
+
+// add returns the parsed pattern. It returns nil if the pattern is a literal, is invalid or exceeds a
+// limit. Each stage runs only if the previous stage has bounded its cost.
+func (b *Budget) add(pattern string) *syntax.Regexp {
+	if b.bytes += len(pattern); b.err() != nil {
+		return nil
+	}
+
+	text := scan(pattern)
+	b.operators += text.operators
+	b.work += text.work
+	if text.operators == 0 || b.err() != nil {
+		return nil
+	}
+
+	re, err := syntax.Parse(pattern, flags)
+	if err != nil {
+		return nil
+	}
+	b.growth += max(0, Instructions(re)-len(pattern))
+	b.work += printWork(re, text.foldsCase) + expansionOf(re).totalWork
+	if b.err() != nil {
+		return nil
+	}
+
+	b.work += onePassWork(re)
+	return re
+}
+
+func (b *Budget) err() error {
+	switch {
+	case b.bytes > maxBytes:
+		return errkind.New(errkind.Invalid,
+			"query is too long: the request's strings and regular expressions have at least %d bytes; at most %d "+
+				"are accepted", b.bytes, maxBytes)
+	case b.operators > maxOperators:
+		return errkind.New(errkind.Invalid,
+			"query is too complex: the request's strings and regular expressions have at least %d regex operators; "+
+				"at most %d are accepted", b.operators, maxOperators)
+	case b.growth > maxGrowth:
+		return errkind.New(errkind.Invalid,
+			"regular expressions are too large: repetitions such as x{100} expand to %d extra compiled instructions; "+
+				"at most %d are accepted, so use smaller repeat counts", b.growth, maxGrowth)
+	case b.work > maxWork:
+		return errkind.New(errkind.Invalid,
+			"regular expressions are too expensive to compile: the estimated cost is at least %d; at most %d is "+
+				"accepted, so use less nesting, and fewer negated or Unicode character classes", b.work, maxWork)
+	case b.steps > MaxSteps:
+		return errkind.New(errkind.Invalid,
+			"regular expressions are too expensive to match: one label value can take %d steps; at most %d are "+
+				"accepted, so use fewer wildcards such as .*", b.steps, MaxSteps)
+	}
+	return nil
+}
+
+// AddLiteral charges a string that is not compiled, such as the value of an equality matcher.
+func (b *Budget) AddLiteral(text string) error {
+	b.bytes += len(text)
+	return b.err()
+}
