@@ -14,6 +14,7 @@ import (
 	"github.com/prometheus/prometheus/tsdb"
 	"github.com/prometheus/prometheus/tsdb/index"
 
+	"github.com/duramendb/duramen/ingester/tsdbquery"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
@@ -149,7 +150,7 @@ func postingsLength(p index.Postings) (n uint64) {
 func (c *cardinalityCounter) countMatching(
 	names []string, matchers []*labels.Matcher,
 ) (out []ingesterapi.LabelCardinality, err error) {
-	p, err := tsdb.PostingsForMatchers(c.ctx, c.head, slices.Clone(matchers)...)
+	p, err := tsdbquery.Postings(c.ctx, c.head, matchers)
 	if err != nil {
 		return out, err
 	}

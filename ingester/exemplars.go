@@ -12,6 +12,7 @@ import (
 
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/internal/matchfilter"
 )
 
 // These are the values of the reason label for dropped exemplars. A dropped exemplar never fails a
@@ -121,11 +122,43 @@ func (i *Ingester) Exemplars(ctx context.Context, tenantID string, mint, maxt in
 	var found []exemplar.QueryResult
 	q, err := inst.db.ExemplarQuerier(ctx)
 	if err == nil {
-		found, err = q.Select(mint, maxt, matchers...)
+		found, err = q.Select(mint, maxt, preselection(matchers)...)
 	}
 	if err != nil {
 		return nil, errkind.Wrap(errkind.Unavailable,
 			fmt.Errorf("failed to query exemplars of tenant %s: %w", tenantID, err))
 	}
-	return found, nil // The result does not refer to memory-mapped files.
+
+	matching := found[:0]
+	for _, series := range found {
+		ok, err := matchfilter.MatchesAny(ctx, matchers, series.SeriesLabels)
+		if err != nil {
+			return nil, err
+		}
+		if ok {
+			matching = append(matching, series)
+		}
+	}
+	return matching, nil // The result does not refer to memory-mapped files.
+}
+
+// maxPreselectors limits the selectors that the exemplar storage receives.
+const maxPreselectors = 16
+
+// preselection returns cheap selectors that match at least the same series as the given selectors. The
+// exemplar storage runs matchers under a lock that blocks writes, and it cannot be canceled.
+func preselection(selectors [][]*labels.Matcher) [][]*labels.Matcher {
+	if len(selectors) > maxPreselectors {
+		return [][]*labels.Matcher{nil}
+	}
+	cheap := make([][]*labels.Matcher, len(selectors))
+	for n, selector := range selectors {
+		indexed, _ := matchfilter.Split(selector)
+		for _, m := range indexed {
+			if m.Type == labels.MatchEqual {
+				cheap[n] = append(cheap[n], m)
+			}
+		}
+	}
+	return cheap
 }

@@ -9,6 +9,8 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/model/rulefmt"
 	"github.com/prometheus/prometheus/promql/parser"
+
+	"github.com/duramendb/duramen/internal/matchfilter"
 )
 
 // maxInputs limits the number of dependencies that are stored for one rule. Without a limit, memory
@@ -44,6 +46,8 @@ func (p producers) add(group *rulefmt.RuleGroup, key string) {
 func (p producers) readBy(expr parser.Expr) iter.Seq[producer] {
 	return func(yield func(producer) bool) {
 		for _, selector := range parser.ExtractSelectors(expr) {
+			// Loading rules cannot be canceled. Fewer matchers can only add dependencies.
+			selector, _ = matchfilter.SplitCheap(selector)
 			names := maps.Keys(p)
 			isName := func(m *labels.Matcher) bool { return m.Name == labels.MetricName && m.Type == labels.MatchEqual }
 			if i := slices.IndexFunc(selector, isName); i >= 0 {
@@ -59,6 +63,10 @@ func (p producers) readBy(expr parser.Expr) iter.Seq[producer] {
 		}
 	}
 }
+
+// maxComparedBytes limits the values that mayMatch compares, because the cost of a regular expression grows
+// with their length.
+const maxComparedBytes = 256
 
 // mayMatch reports whether a PromQL selector could match the series that rule p writes under the
 // given metric name. It compares only the name and the labels that the rule sets to a constant,
@@ -77,7 +85,7 @@ func (p producer) mayMatch(name string, selector []*labels.Matcher) bool {
 		case !known:
 			value, known = p.group.Labels[m.Name]
 		}
-		if known && !strings.Contains(value, "{{") && !m.Matches(value) {
+		if known && len(value) <= maxComparedBytes && !strings.Contains(value, "{{") && !m.Matches(value) {
 			return false
 		}
 	}

@@ -74,12 +74,12 @@ type sortedSeries struct {
 // findCandidates determines which pages (groups of series) of the block's series index the query
 // must read. It decides from a summary of each page, so some of the chosen pages may turn out to
 // have no matching series.
-func (b *blockSelection) findCandidates() (err error) {
+func (b *blockSelection) findCandidates(ctx context.Context) (err error) {
 	defer func() { err = b.pages.wrapError(err) }()
 	defer recoverDecodePanic(&err)
 
 	dir := b.pages.dir
-	b.candidates, err = dir.Candidates(b.pages.l.dec, b.sel.mint, b.sel.maxt, b.matchers...)
+	b.candidates, err = dir.Candidates(ctx, b.pages.l.dec, b.sel.mint, b.sel.maxt, b.matchers...)
 	b.pages.updateDirectorySize()
 	b.prefetcher.b = b
 	if err != nil {
@@ -112,7 +112,7 @@ func (b *blockSelection) estimateMemory() (pages, chunks int64) {
 	switch {
 	case !b.sel.readsChunks():
 		chunks = 0
-	case nameOnly(b.matchers):
+	case b.nameOnly():
 		chunks = max(chunks, b.spanBytes())
 	default:
 		chunks = min(chunks, estimatedChunkBytes)
@@ -140,7 +140,7 @@ func (b *blockSelection) pick(ctx context.Context, fits bool) error {
 			// are read.
 			onlyBatch := len(rest) == 0 && len(b.picked) == 0
 			allChunks := b.sel.readsChunks() && b.sel.hints.ShardCount == 0 && b.sel.hints.Limit == 0
-			if fits && onlyBatch && allChunks && nameOnly(b.matchers) && b.spanBytes() <= maxSpeculativeBytes {
+			if fits && onlyBatch && allChunks && b.nameOnly() && b.spanBytes() <= maxSpeculativeBytes {
 				b.prefetcher.beginEarly(b.spans())
 			}
 		})
@@ -166,7 +166,7 @@ func (b *blockSelection) pick(ctx context.Context, fits bool) error {
 func (b *blockSelection) pickAll(ctx context.Context, numbers []int, pages []*seriesindex.Page) error {
 	defer readcost.Of(ctx).Work()()
 	for i, page := range pages {
-		if err := b.pickSeries(numbers[i], page); err != nil {
+		if err := b.pickSeries(ctx, numbers[i], page); err != nil {
 			return err
 		}
 	}
@@ -175,7 +175,7 @@ func (b *blockSelection) pickAll(ctx context.Context, numbers []int, pages []*se
 
 // pickSeries finds and records the query's matching series in one page (a batch of series) of the
 // block's series index. It returns an error if the query exceeds a limit.
-func (b *blockSelection) pickSeries(number int, page *seriesindex.Page) (err error) {
+func (b *blockSelection) pickSeries(ctx context.Context, number int, page *seriesindex.Page) (err error) {
 	defer func() { err = b.pages.wrapError(err) }()
 	defer recoverDecodePanic(&err)
 	b.sel.s.l.metrics.pages.Inc()
@@ -183,7 +183,11 @@ func (b *blockSelection) pickSeries(number int, page *seriesindex.Page) (err err
 	p := pickedPage{number: number, first: b.count}
 	var bytes, chunks int64
 	var buf [256]int // Keeps the matches of most pages on the stack.
-	for _, i := range page.Select(buf[:0], b.matchers) {
+	matches, err := b.selectSeries(ctx, buf[:0], page)
+	if err != nil {
+		return err
+	}
+	for _, i := range matches {
 		n, size := overlap(page.Chunks(i), b.sel.mint, b.sel.maxt)
 		if n == 0 || !b.inShard(page, i) {
 			continue

@@ -1,6 +1,7 @@
 package reader
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"math"
@@ -11,6 +12,7 @@ import (
 	"github.com/prometheus/prometheus/storage"
 
 	"github.com/duramendb/duramen/chunkstore/seriesindex"
+	"github.com/duramendb/duramen/internal/matchfilter"
 )
 
 // labelPageBytes is the estimated memory needed to read label names or values from one block. A
@@ -27,8 +29,8 @@ func (s *session) LabelValues(
 		if value := q.external.Get(name); value != "" {
 			return q.ifExternalMatch(ctx, func() { q.found[value] = struct{}{} })
 		}
-		if !slices.ContainsFunc(q.matchers, func(m *labels.Matcher) bool { return m.Name != name }) {
-			return q.addMatchingValues(name)
+		if q.matchesOnly(name) {
+			return q.addMatchingValues(ctx, name)
 		}
 		return q.eachPage(ctx, func(page *seriesindex.Page, at []int) bool {
 			for _, i := range at {
@@ -54,7 +56,7 @@ func (s *session) LabelNames(
 			return err
 		}
 
-		if len(q.matchers) == 0 {
+		if q.selectsAll() {
 			for _, name := range q.pages.dir.LabelNames() {
 				add(name)
 			}
@@ -70,9 +72,41 @@ func (s *session) LabelNames(
 // blockQuery holds the inputs for querying one block: its external labels, its series index, and
 // the query's matchers on all other labels.
 type blockQuery struct {
-	external labels.Labels     // External labels, added to every series of the block.
-	matchers []*labels.Matcher // Matchers for labels that are not external.
-	pages    blockPages        // pages.dir is nil if no series of the block can match.
+	external labels.Labels      // External labels, added to every series of the block.
+	matchers []*labels.Matcher  // Matchers for labels that are not external.
+	pages    blockPages         // pages.dir is nil if no series of the block can match.
+	filter   matchfilter.Filter // Applies to the series that the matchers select.
+}
+
+// selectsAll reports whether the query has no matchers to apply to the block's series.
+func (q *blockQuery) selectsAll() bool { return len(q.matchers) == 0 && len(q.filter) == 0 }
+
+// matchesOnly reports whether the index decides by the named label alone which series match.
+func (q *blockQuery) matchesOnly(name string) bool {
+	isOther := func(m *labels.Matcher) bool { return m.Name != name }
+	return len(q.filter) == 0 && !slices.ContainsFunc(q.matchers, isOther)
+}
+
+// selectSeries returns the positions of the matching series in a page. It overwrites buf.
+func (q *blockQuery) selectSeries(ctx context.Context, buf []int, page *seriesindex.Page) ([]int, error) {
+	at, err := page.Select(ctx, buf[:0], q.matchers)
+	if err != nil || len(q.filter) == 0 {
+		return at, err
+	}
+
+	matches := at[:0]
+	for _, i := range at {
+		ok, err := q.filter.Matches(ctx, func(name string) string {
+			return cmp.Or(q.external.Get(name), page.Value(i, name))
+		})
+		if err != nil {
+			return nil, err
+		}
+		if ok {
+			matches = append(matches, i)
+		}
+	}
+	return matches, nil
 }
 
 // open prepares to query the block s.blocks[i]. It first tests the matchers against the block's
@@ -83,6 +117,7 @@ func (s *session) open(ctx context.Context, i int, matchers []*labels.Matcher) (
 	q = blockQuery{
 		external: labels.FromMap(b.Labels).WithoutEmpty(), pages: s.l.pagesOf(s.tenant, &b),
 	}
+	matchers, q.filter = matchfilter.Split(matchers)
 	for _, m := range matchers {
 		switch value := q.external.Get(m.Name); {
 		case value == "":
@@ -156,14 +191,18 @@ func (s *session) union(
 // addMatchingValues adds the values of the named label that satisfy all matchers to the query's
 // result. It checks only the block's list of values and reads no series, so all matchers must be on
 // that label.
-func (q *labelQuery) addMatchingValues(name string) error {
+func (q *labelQuery) addMatchingValues(ctx context.Context, name string) error {
 	values, err := q.pages.dir.LabelValues(q.s.l.dec, name)
 	q.pages.updateDirectorySize()
 	if err != nil {
 		return err
 	}
 	for _, value := range values {
-		if !slices.ContainsFunc(q.matchers, func(m *labels.Matcher) bool { return !m.Matches(value) }) {
+		ok, err := matchfilter.Filter(q.matchers).Matches(ctx, func(string) string { return value })
+		if err != nil {
+			return err
+		}
+		if ok {
 			q.found[value] = struct{}{}
 		}
 	}
@@ -177,7 +216,7 @@ func (q *labelQuery) ifExternalMatch(ctx context.Context, fn func()) error {
 	if q.external.IsEmpty() {
 		return nil
 	}
-	if len(q.matchers) == 0 {
+	if q.selectsAll() {
 		if q.pages.dir.Series > 0 {
 			fn()
 		}
@@ -193,7 +232,7 @@ func (q *labelQuery) ifExternalMatch(ctx context.Context, fn func()) error {
 // in batches called pages. eachPage calls fn for each page that has matches, with the positions of
 // the matches in that page. It stops when fn returns false.
 func (q *labelQuery) eachPage(ctx context.Context, fn func(page *seriesindex.Page, at []int) bool) error {
-	rest, err := q.pages.dir.Candidates(q.s.l.dec, math.MinInt64, math.MaxInt64, q.matchers...)
+	rest, err := q.pages.dir.Candidates(ctx, q.s.l.dec, math.MinInt64, math.MaxInt64, q.matchers...)
 	q.pages.updateDirectorySize()
 	if err != nil {
 		return err
@@ -211,7 +250,10 @@ func (q *labelQuery) eachPage(ctx context.Context, fn func(page *seriesindex.Pag
 		}
 		for _, page := range pages {
 			q.s.l.metrics.pages.Inc()
-			if at = page.Select(at[:0], q.matchers); len(at) > 0 && !fn(page, at) {
+			if at, err = q.selectSeries(ctx, at, page); err != nil {
+				return err
+			}
+			if len(at) > 0 && !fn(page, at) {
 				return nil
 			}
 		}

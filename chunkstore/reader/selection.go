@@ -180,7 +180,7 @@ func (sel *selection) plan(ctx context.Context, i int) (err error) {
 	if b.blockQuery, err = sel.s.open(ctx, i, sel.matchers); err != nil || b.pages.dir == nil {
 		return err
 	}
-	return b.findCandidates()
+	return b.findCandidates(ctx)
 }
 
 // divideMemory splits the memory reserved for one Select call among the blocks that the call reads.
@@ -250,9 +250,7 @@ func (sel *selection) releaseData() {
 
 // nameOnly reports whether all matchers are on __name__. Such matchers can be evaluated against a
 // block's list of metric names, without reading individual series.
-func nameOnly(matchers []*labels.Matcher) bool {
-	return !slices.ContainsFunc(matchers, func(m *labels.Matcher) bool { return m.Name != labels.MetricName })
-}
+func (q *blockQuery) nameOnly() bool { return q.matchesOnly(labels.MetricName) }
 
 // session implements Session for a BucketSource.
 type session struct {
@@ -469,7 +467,7 @@ func (sel *selection) checkEstimate() error {
 
 	maxSeries, bytes := int64(0), sel.s.chunkBytes.Load()
 	for _, b := range sel.blocks {
-		if !nameOnly(b.matchers) {
+		if !b.nameOnly() {
 			continue
 		}
 		series := int64(0)

@@ -1,6 +1,7 @@
 package seriesindex
 
 import (
+	"context"
 	"encoding/binary"
 	"slices"
 	"strings"
@@ -10,15 +11,18 @@ import (
 
 // Candidates returns the numbers of the index pages (batches of series) that a query must read, in
 // ascending order. They include every page with a series that satisfies all matchers and has
-// samples in [mint, maxt]. They may also include pages without such a series.
-func (d *Directory) Candidates(dec *Decoder, mint, maxt int64, matchers ...*labels.Matcher) ([]int, error) {
+// samples in [mint, maxt]. They may also include pages without such a series. Candidates can be
+// canceled between any two label values.
+func (d *Directory) Candidates(
+	ctx context.Context, dec *Decoder, mint, maxt int64, matchers ...*labels.Matcher,
+) ([]int, error) {
 	candidates := pageSet(slices.Repeat([]bool{true}, len(d.pages)))
 	for _, m := range matchers {
 		find := d.labelPages
 		if m.Name == labels.MetricName {
 			find = d.metricPages
 		}
-		pages, err := find(dec, m)
+		pages, err := find(ctx, dec, m)
 		if err != nil {
 			return nil, err
 		}
@@ -38,7 +42,7 @@ func (d *Directory) Candidates(dec *Decoder, mint, maxt int64, matchers ...*labe
 }
 
 // metricPages returns the pages (groups of series) of the series index whose metric name matches m.
-func (d *Directory) metricPages(_ *Decoder, m *labels.Matcher) (pageSet, error) {
+func (d *Directory) metricPages(ctx context.Context, _ *Decoder, m *labels.Matcher) (pageSet, error) {
 	out := make(pageSet, len(d.pages))
 	add := func(x Metric) { out.add(pageRun{uint32(x.First), uint32(x.First + x.Pages)}) }
 	if names := literalValues(m); names != nil {
@@ -50,7 +54,11 @@ func (d *Directory) metricPages(_ *Decoder, m *labels.Matcher) (pageSet, error) 
 		}
 		return out, nil
 	}
+	done := ctx.Done()
 	for _, x := range d.metrics {
+		if isClosed(done) {
+			return nil, ctx.Err()
+		}
 		if m.Matches(x.Name) {
 			add(x)
 		}
@@ -60,7 +68,7 @@ func (d *Directory) metricPages(_ *Decoder, m *labels.Matcher) (pageSet, error) 
 
 // labelPages returns the index pages that may contain a series that matches m. A nil set means all
 // pages.
-func (d *Directory) labelPages(dec *Decoder, m *labels.Matcher) (pageSet, error) {
+func (d *Directory) labelPages(ctx context.Context, dec *Decoder, m *labels.Matcher) (pageSet, error) {
 	l, empty := d.label(m.Name), m.Matches("")
 	switch {
 	case l == nil && empty:
@@ -94,12 +102,27 @@ func (d *Directory) labelPages(dec *Decoder, m *labels.Matcher) (pageSet, error)
 		}
 		return out, nil
 	}
+	done := ctx.Done()
 	for i, name := range v.names {
+		if isClosed(done) {
+			return nil, ctx.Err()
+		}
 		if m.Matches(name) {
 			out.add(v.runs[v.starts[i]:v.starts[i+1]]...)
 		}
 	}
 	return out, nil
+}
+
+// isClosed reports whether the Done channel of a context is closed. Unlike Context.Err, it does not walk the
+// chain of parent contexts.
+func isClosed(done <-chan struct{}) bool {
+	select {
+	case <-done:
+		return true
+	default:
+		return false
+	}
 }
 
 // literalValues returns the values that m matches if they form a finite list of literals. Otherwise

@@ -2,6 +2,7 @@ package seriesindex
 
 import (
 	"bytes"
+	"context"
 	"fmt"
 	"hash/crc32"
 	"log/slog"
@@ -126,7 +127,7 @@ func (f *fixture) page(t testing.TB, number int) *Page {
 func (f *fixture) selectFromSeriesIndex(t testing.TB, matchers ...*labels.Matcher) []string {
 	t.Helper()
 	meta := f.block.Meta()
-	pages, err := f.directory.Candidates(f.dec, meta.MinTime, meta.MaxTime, matchers...)
+	pages, err := f.directory.Candidates(t.Context(), f.dec, meta.MinTime, meta.MaxTime, matchers...)
 	require.NoError(t, err)
 	type line struct {
 		lset labels.Labels
@@ -136,7 +137,8 @@ func (f *fixture) selectFromSeriesIndex(t testing.TB, matchers ...*labels.Matche
 	var b labels.ScratchBuilder
 	for _, number := range pages {
 		p := f.page(t, number)
-		at := p.Select(nil, matchers)
+		at, err := p.Select(t.Context(), nil, matchers)
+		require.NoError(t, err)
 		for _, i := range at {
 			lset := p.Labels(i, &b)
 			if labels.StableHash(lset) != p.Hash(i) {
@@ -295,7 +297,8 @@ func TestSeriesIndexOfAnEmptyBlock(t *testing.T) {
 	defer dec.Close()
 	d, err := ParseDirectory(dec, out.Bytes())
 	require.NoError(t, err)
-	pages, err := d.Candidates(dec, 0, 10, labels.MustNewMatcher(labels.MatchRegexp, labels.MetricName, ".*"))
+	pages, err := d.Candidates(t.Context(), dec, 0, 10,
+		labels.MustNewMatcher(labels.MatchRegexp, labels.MetricName, ".*"))
 	require.NoError(t, err)
 	require.Empty(t, pages)
 }
@@ -439,7 +442,7 @@ func FuzzParseDirectory(f *testing.F) {
 			require.ErrorIs(t, err, ErrCorrupt)
 			return
 		}
-		_, _ = d.Candidates(fix.dec, 0, 1<<40, matcher)
+		_, _ = d.Candidates(t.Context(), fix.dec, 0, 1<<40, matcher)
 		for _, name := range d.LabelNames() {
 			_, _ = d.LabelValues(fix.dec, name)
 		}
@@ -462,7 +465,9 @@ func FuzzDecodePage(f *testing.F) {
 			return
 		}
 		var b labels.ScratchBuilder
-		for _, i := range p.Select(nil, matchers) {
+		at, err := p.Select(t.Context(), nil, matchers)
+		require.NoError(t, err)
+		for _, i := range at {
 			p.Labels(i, &b)
 			for _, c := range p.Chunks(i) {
 				require.LessOrEqual(t, int64(c.Offset)+int64(c.Length), fix.segments[c.Segment])
@@ -485,7 +490,7 @@ func BenchmarkPage(b *testing.B) {
 		if err != nil {
 			b.Fatal(err)
 		}
-		at = p.Select(at[:0], m)
+		at, _ = p.Select(b.Context(), at[:0], m)
 	}
 	b.ReportMetric(float64(b.Elapsed().Nanoseconds())/float64(b.N)/float64(e.Series), "ns/series")
 	var size int64
@@ -498,4 +503,17 @@ func BenchmarkPage(b *testing.B) {
 	}))
 	b.ReportMetric(100*float64(len(f.object))/float64(size), "%block")
 	b.ReportMetric(float64(len(f.object))/10000, "B/series")
+}
+
+func TestMatchingFailsAfterCancellation(t *testing.T) {
+	f := newFixture(t, rand.New(rand.NewPCG(3, 3)), "plain", 40, 5)
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	for _, name := range []string{labels.MetricName, "pod"} {
+		m := labels.MustNewMatcher(labels.MatchRegexp, name, ".+1")
+		_, err := f.directory.Candidates(ctx, f.dec, 0, 1<<50, m)
+		require.ErrorIs(t, err, context.Canceled)
+		_, err = f.page(t, 0).Select(ctx, nil, []*labels.Matcher{m})
+		require.ErrorIs(t, err, context.Canceled)
+	}
 }

@@ -1,6 +1,7 @@
 package seriesindex
 
 import (
+	"context"
 	"encoding/binary"
 	"math"
 	"unsafe"
@@ -286,18 +287,22 @@ func (p *Page) LabelNames(indexes []int, fn func(string)) {
 
 // Select finds the series in p (one batch of a block's series) that satisfy all matchers. It
 // appends their positions in p to dst, in label order. Each matcher is evaluated only once per
-// distinct label value.
-func (p *Page) Select(dst []int, matchers []*labels.Matcher) []int {
+// distinct label value. The only possible error is that of ctx.
+func (p *Page) Select(ctx context.Context, dst []int, matchers []*labels.Matcher) ([]int, error) {
 	type filter struct {
 		column *pageColumn
 		pass   []bool // Indexed by value reference.
 	}
 	var filters []filter
+	done := ctx.Done()
 	for _, m := range matchers {
+		if isClosed(done) {
+			return nil, ctx.Err()
+		}
 		c := p.column(m.Name)
 		if c == nil || c.refs == nil { // All series have the same value.
 			if !m.Matches(p.Value(0, m.Name)) {
-				return dst
+				return dst, nil
 			}
 			continue
 		}
@@ -305,6 +310,9 @@ func (p *Page) Select(dst []int, matchers []*labels.Matcher) []int {
 		pass[0] = m.Matches("")
 		all := pass[0]
 		for i, v := range c.values {
+			if isClosed(done) {
+				return nil, ctx.Err()
+			}
 			pass[i+1] = m.Matches(v)
 			all = all && pass[i+1]
 		}
@@ -322,7 +330,7 @@ series:
 		}
 		dst = append(dst, i)
 	}
-	return dst
+	return dst, nil
 }
 
 func (p *Page) column(name string) *pageColumn {

@@ -36,10 +36,10 @@ func (q *blockQuerier) selectSeries(
 	ctx context.Context, hints *storage.SelectHints, lastLabels *labels.Labels, matchers []*labels.Matcher,
 ) storage.ChunkSeriesSet {
 	if q.files == nil {
-		return q.Select(ctx, true, hints, matchers...)
+		return selectFiltered(ctx, q, true, *hints, matchers)
 	}
 
-	p, err := tsdb.PostingsForMatchers(ctx, q.index, matchers...)
+	p, err := Postings(ctx, q.index, matchers)
 	if err != nil {
 		return storage.ErrChunkSeriesSet(err)
 	}

@@ -7,7 +7,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"sync"
 
 	"github.com/prometheus/prometheus/model/labels"
@@ -38,7 +37,7 @@ type Opener struct {
 // code. It returns an empty querier for them, so that the TSDB does not read them too. In all other
 // cases, including the head, it returns Prometheus' standard querier.
 func (o *Opener) OpenBlock(b tsdb.BlockReader, mint, maxt int64) (storage.ChunkQuerier, error) {
-	q, err := tsdb.NewBlockChunkQuerier(b, mint, maxt)
+	q, err := tsdb.NewBlockChunkQuerier(matchingBlock{b}, mint, maxt)
 	block, ok := b.(*tsdb.Block)
 	if err != nil || !ok || o.opening == nil {
 		return q, err
@@ -108,11 +107,11 @@ func (q *tsdbQuerier) Select(ctx context.Context, sorted bool, hints *storage.Se
 	selectHints.DisableTrimming = true
 
 	head := &headSeriesSet{
-		ChunkSeriesSet: q.head.Select(ctx, sorted || len(q.blocks) > 0, &selectHints, slices.Clone(matchers)...),
+		ChunkSeriesSet: selectFiltered(ctx, q.head, sorted || len(q.blocks) > 0, selectHints, matchers),
 	}
 	sets := []storage.ChunkSeriesSet{head}
 	for _, b := range q.blocks {
-		sets = append(sets, b.selectSeries(ctx, &selectHints, &head.lastLabels, slices.Clone(matchers)))
+		sets = append(sets, b.selectSeries(ctx, &selectHints, &head.lastLabels, matchers))
 	}
 	return samplemerge.Sets(sets, selectHints.Limit)
 }

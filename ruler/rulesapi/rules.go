@@ -2,6 +2,7 @@ package rulesapi
 
 import (
 	"cmp"
+	"context"
 	"crypto/sha256"
 	"encoding/hex"
 	"errors"
@@ -17,6 +18,8 @@ import (
 	v1 "github.com/prometheus/prometheus/web/api/v1"
 
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/matchfilter"
+	"github.com/duramendb/duramen/internal/regexcost"
 )
 
 // filter holds the query parameters of a request to the rules endpoint. An empty field matches
@@ -118,7 +121,10 @@ func (a *API) rules(r *http.Request, tenantID string) (v1.Response, error) {
 		if !started || !selected(f.groups, g.name) || !selected(f.files, g.namespace) {
 			continue
 		}
-		apiGroup := a.toAPIGroup(g, &f)
+		apiGroup, err := a.toAPIGroup(r.Context(), g, &f)
+		if err != nil {
+			return v1.Response{}, err
+		}
 		if len(apiGroup.Rules) == 0 {
 			continue
 		}
@@ -136,7 +142,7 @@ func (a *API) rules(r *http.Request, tenantID string) (v1.Response, error) {
 }
 
 // toAPIGroup converts g to its API representation, and includes only the rules that match f.
-func (a *API) toAPIGroup(g *group, f *filter) *v1.RuleGroup {
+func (a *API) toAPIGroup(ctx context.Context, g *group, f *filter) (*v1.RuleGroup, error) {
 	apiGroup := &v1.RuleGroup{Name: g.name, File: g.namespace, Rules: []v1.Rule{}}
 	if d := g.definition; d != nil {
 		apiGroup.Interval, apiGroup.Limit = cmp.Or(time.Duration(d.Interval), a.interval).Seconds(), d.Limit
@@ -151,7 +157,12 @@ func (a *API) toAPIGroup(g *group, f *filter) *v1.RuleGroup {
 			kind = "alert"
 		}
 		lset := g.labels(r)
-		if f.kind != "" && f.kind != kind || !selected(f.names, r.name()) || !matches(f.matchers, lset) {
+		if f.kind != "" && f.kind != kind || !selected(f.names, r.name()) {
+			continue
+		}
+		if ok, err := matches(ctx, f.matchers, lset); err != nil {
+			return nil, err
+		} else if !ok {
 			continue
 		}
 		if r.alerting() {
@@ -160,15 +171,27 @@ func (a *API) toAPIGroup(g *group, f *filter) *v1.RuleGroup {
 			apiGroup.Rules = append(apiGroup.Rules, a.recordingRule(r, lset))
 		}
 	}
-	return apiGroup
+	return apiGroup, nil
 }
 
 // matches reports whether lset satisfies all matchers of at least one set. It returns true if there
 // are no sets.
-func matches(sets [][]*labels.Matcher, lset labels.Labels) bool {
-	return len(sets) == 0 || slices.ContainsFunc(sets, func(all []*labels.Matcher) bool {
-		return !slices.ContainsFunc(all, func(m *labels.Matcher) bool { return !m.Matches(lset.Get(m.Name)) })
-	})
+func matches(ctx context.Context, sets [][]*labels.Matcher, lset labels.Labels) (bool, error) {
+	if len(sets) == 0 {
+		return true, nil
+	}
+	// The label of a rule can be longer than the values for which the request's patterns were checked.
+	for _, set := range sets {
+		for _, m := range set {
+			n := len(lset.Get(m.Name))
+			if n > regexcost.ValueBytes &&
+				regexcost.Steps(m.GetRegexString())*n > regexcost.MaxSteps*regexcost.ValueBytes {
+				return false, invalidParameter("match[]", fmt.Errorf(
+					"the regular expression for the label %.100q is too expensive for a value of %d bytes", m.Name, n))
+			}
+		}
+	}
+	return matchfilter.MatchesAny(ctx, sets, lset)
 }
 
 func (a *API) recordingRule(r rule, lset labels.Labels) v1.RecordingRule {

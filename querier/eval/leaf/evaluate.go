@@ -179,7 +179,7 @@ func (e *evaluation) run(ctx context.Context, set storage.ChunkSeriesSet) error 
 			return context.Cause(ctx)
 		}
 		for len(e.running) > cap(e.idle)+1 || len(e.running) > 0 && e.bytes+b.bytes > maxInFlightBytes {
-			if err := e.collect(); err != nil {
+			if err := e.collect(ctx); err != nil {
 				return err
 			}
 		}
@@ -198,7 +198,7 @@ func (e *evaluation) run(ctx context.Context, set storage.ChunkSeriesSet) error 
 	last()
 	waited()
 	for len(e.running) > 0 {
-		if err := e.collect(); err != nil {
+		if err := e.collect(ctx); err != nil {
 			return err
 		}
 	}
@@ -253,7 +253,7 @@ func (e *evaluation) start(ctx context.Context, b *batch) (evaluate func()) {
 
 // collect waits until the oldest batch of series in progress has been evaluated. It then adds the
 // batch's values to the results, and keeps its buffers for reuse.
-func (e *evaluation) collect() error {
+func (e *evaluation) collect(ctx context.Context) error {
 	b := e.running[0]
 	waited := e.cost.Wait(readcost.Evaluation)
 	<-b.done
@@ -275,10 +275,15 @@ func (e *evaluation) collect() error {
 			continue
 		}
 		for _, r := range e.results {
-			if !r.selects(lset) {
+			// Several leaves may share one read with a broader selector.
+			selected, err := r.extraMatchers.Matches(ctx, lset.Get)
+			if err != nil {
+				return context.Cause(ctx)
+			}
+			if !selected {
 				continue
 			}
-			err := r.add(row)
+			err = r.add(row)
 			if err == nil && r.leaf.shards > 0 {
 				err = r.noteOrigin(lset)
 			}

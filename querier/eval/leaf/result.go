@@ -10,13 +10,14 @@ import (
 	"github.com/prometheus/prometheus/util/annotations"
 
 	"github.com/duramendb/duramen/chunkstore/rollup"
+	"github.com/duramendb/duramen/internal/matchfilter"
 	"github.com/duramendb/duramen/querier/eval/array"
 )
 
 // result accumulates the output series of one PromQL subexpression (a Leaf) while it is evaluated.
 type result struct {
 	leaf          *Leaf
-	extraMatchers []*labels.Matcher // matchers of the leaf that the reader's selector does not apply
+	extraMatchers matchfilter.Filter // matchers of the leaf that the reader's selector does not apply
 	arena         *array.Arena
 	aggregation   *array.Aggregation // nil if the leaf has none
 	matrix        *array.Matrix
@@ -50,18 +51,6 @@ func newResult(l *Leaf, arena *array.Arena) *result {
 		r.seen = map[uint64]uint64{}
 	}
 	return r
-}
-
-// selects reports whether a series belongs to the PromQL subexpression that r is computed for.
-// Several subexpressions may share one storage read with a broader selector, so each must filter
-// the series with its own remaining matchers.
-func (r *result) selects(lset labels.Labels) bool {
-	for _, m := range r.extraMatchers {
-		if !m.Matches(lset.Get(m.Name)) {
-			return false
-		}
-	}
-	return true
 }
 
 // add adds one input series to the result. It neither modifies nor retains the row's values.
