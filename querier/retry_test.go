@@ -10,6 +10,7 @@ import (
 	"github.com/oklog/ulid/v2"
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/prompb"
+	"github.com/prometheus/prometheus/promql"
 	"github.com/prometheus/prometheus/storage"
 	"github.com/prometheus/prometheus/tsdb/chunks"
 	"github.com/stretchr/testify/require"
@@ -19,7 +20,9 @@ import (
 	"github.com/duramendb/duramen/chunkstore/tombstone"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/querier/engine"
 	"github.com/duramendb/duramen/querier/storage/tiered"
+	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/querytest"
 )
 
@@ -250,4 +253,18 @@ func TestStreamedReadReplansLaterQuery(t *testing.T) {
 			require.Equal(t, 1, o.Closed)
 		}
 	}
+}
+
+func TestRestrictedQueryDoesNotQuoteCorruptData(t *testing.T) {
+	q := newQuerier(t, querytest.EmptyRecent{TB: t}, querytest.BrokenStore{}, &querytest.Manifests{})
+	run := func(only ...*labels.Matcher) error {
+		ctx := tenant.WithScope(t.Context(), tenant.Scope{Tenants: []string{tenantID}, Only: only})
+		return q.NewQuery(engine.Options{}).Retry(ctx, now.UnixMilli(), nil, func() error {
+			return promql.ErrStorage{Err: errkind.New(errkind.Corrupt, `series {person="secret"} is out of order`)}
+		})
+	}
+	require.ErrorContains(t, run(), "secret")
+	err := run(labels.MustNewMatcher(labels.MatchEqual, "team", "shop"))
+	require.NotContains(t, err.Error(), "secret")
+	require.Equal(t, errkind.Corrupt, errkind.Of(err))
 }

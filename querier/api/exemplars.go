@@ -49,7 +49,7 @@ func (e exemplarQuerier) Select(mint, maxt int64, selectors ...[]*labels.Matcher
 
 		found, err := e.selectTenant(view.Tenant, mint, maxt, stored)
 		if err != nil {
-			return nil, err
+			return nil, e.api.engine.HideDetails(e.ctx, err)
 		}
 		for _, series := range found {
 			series.SeriesLabels = view.Labels(series.SeriesLabels)

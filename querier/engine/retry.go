@@ -57,7 +57,7 @@ func (q *Query) Retry(ctx context.Context, mint int64, mayRetry func() bool, do 
 		f.responded = mayRetry != nil && !mayRetry()
 		next, reason, err := nextAttempt(q.attempt, f)
 		if err != nil {
-			return q.explainFailure(scope, err)
+			return e.HideDetails(ctx, q.explainFailure(scope, err))
 		}
 		e.recordRestart(ctx, scope, next, reason, f.err)
 		if reason == restartLargeSlot {
@@ -80,6 +80,18 @@ func (q *Query) explainFailure(scope tenant.Scope, err error) error {
 			scope.Name(), Cause(err)))
 	}
 	return err
+}
+
+// HideDetails logs an error about unreadable data and replaces its text, if ctx belongs to a credential that
+// may read only some series. The text can quote the labels of hidden series. Other errors are unchanged.
+func (e *Engine) HideDetails(ctx context.Context, err error) error {
+	scope, _ := tenant.ScopeFromContext(ctx)
+	fault, ok := errors.AsType[*errkind.Error](Cause(err))
+	if !ok || !scope.Restricted() || fault.Kind != errkind.Corrupt && fault.Kind != errkind.Internal {
+		return err
+	}
+	e.log.WarnContext(ctx, "query with a restricted token failed", "tenant", scope.Name(), "err", Cause(err))
+	return errkind.New(fault.Kind, "stored data cannot be read; the querier's log has the details")
 }
 
 // recordRestart counts a restart, and logs it if a fault caused it.

@@ -7,6 +7,7 @@ import (
 	"github.com/prometheus/common/model"
 	"github.com/prometheus/prometheus/model/labels"
 
+	"github.com/duramendb/duramen/internal/matchfilter"
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -35,9 +36,9 @@ func Views(scope tenant.Scope) []View {
 }
 
 // Matchers converts a client's matchers to matchers for the stored labels, and adds the matchers of
-// the credential. selected is false if a matcher on tenant.Label excludes the tenant.
+// the credential. selected is false if a matcher on tenant.Label excludes the tenant. The caller must
+// keep the order of the result.
 func (v View) Matchers(visible []*labels.Matcher) (stored []*labels.Matcher, selected bool) {
-	stored = slices.Clone(v.only)
 	for _, m := range visible {
 		if v.labeled && m.Name == tenant.Label {
 			if !m.Matches(v.Tenant) {
@@ -52,12 +53,34 @@ func (v View) Matchers(visible []*labels.Matcher) (stored []*labels.Matcher, sel
 		stored = append(stored, m)
 	}
 
+	if len(v.only) > 0 {
+		return v.restrict(stored), true
+	}
+
 	// A selector with only tenant.Label selects all series of the tenant, but a TSDB returns no series
 	// for an empty list of matchers.
 	if len(stored) == 0 && len(visible) > 0 {
 		stored = append(stored, labels.MustNewMatcher(labels.MatchRegexp, model.MetricNameLabel, ".*"))
 	}
 	return stored, true
+}
+
+// restrict puts the client's matchers behind those of the credential and a barrier, so that they never run
+// against hidden series. Their errors and their running time would otherwise reveal hidden label values.
+//
+// One exact metric name stays before the barrier, because each query would otherwise read the index entries
+// of all visible series.
+func (v View) restrict(client []*labels.Matcher) []*labels.Matcher {
+	stored := slices.Clone(v.only)
+	isName := func(m *labels.Matcher) bool { return m.Name == model.MetricNameLabel && m.Type == labels.MatchEqual }
+	if i := slices.IndexFunc(client, isName); i >= 0 {
+		stored = append(stored, client[i])
+		client = slices.Delete(client, i, i+1)
+	}
+	if len(client) == 0 {
+		return stored
+	}
+	return append(append(stored, matchfilter.Barrier()), client...)
 }
 
 // Labels returns the labels that a client sees for a stored series.
