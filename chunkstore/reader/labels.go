@@ -94,9 +94,9 @@ func (q *blockQuery) selectSeries(ctx context.Context, buf []int, page *seriesin
 		return at, err
 	}
 
-	matches := at[:0]
+	matches, filter := at[:0], matchfilter.Cached{Filter: q.filter}
 	for _, i := range at {
-		ok, err := q.filter.Matches(ctx, func(name string) string {
+		ok, err := filter.Matches(ctx, func(name string) string {
 			return cmp.Or(q.external.Get(name), page.Value(i, name))
 		})
 		if err != nil {

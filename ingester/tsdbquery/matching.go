@@ -24,8 +24,9 @@ func Postings(ctx context.Context, ix tsdb.IndexReader, matchers []*labels.Match
 	}
 
 	var refs []storage.SeriesRef
+	cached := matchfilter.Cached{Filter: filter}
 	err = eachSeries(ctx, ix, p, func(lset labels.Labels) error {
-		ok, err := filter.Matches(ctx, lset.Get)
+		ok, err := cached.Matches(ctx, lset.Get)
 		if ok {
 			refs = append(refs, p.At())
 		}
@@ -54,6 +55,10 @@ func eachSeries(ctx context.Context, ix tsdb.IndexReader, p index.Postings, fn f
 	}
 	return errors.Join(p.Err(), ctx.Err())
 }
+
+// matchingQuerier marks a querier that reads a matchingBlock. If a query overlaps out-of-order samples, the TSDB
+// replaces the querier of the head with a querier that has its own index.
+type matchingQuerier struct{ storage.ChunkQuerier }
 
 // matchingBlock is a block or a head whose index is a matchingIndex.
 type matchingBlock struct{ tsdb.BlockReader }
@@ -130,19 +135,24 @@ func (ix matchingIndex) SortedLabelValues(
 	return values, nil
 }
 
-// selectFiltered calls the Select method of a Prometheus querier under the rules of package matchfilter. A
-// matchingIndex is not enough, because the TSDB reads out-of-order samples through an index of its own.
+// selectFiltered calls the Select method of a Prometheus querier under the rules of package matchfilter.
 func selectFiltered(
 	ctx context.Context, q storage.ChunkQuerier, sorted bool, hints storage.SelectHints, matchers []*labels.Matcher,
 ) storage.ChunkSeriesSet {
-	indexed, filter := matchfilter.SplitCheap(matchers)
+	split := matchfilter.SplitCheap
+	if _, ok := q.(matchingQuerier); ok {
+		split = matchfilter.Split
+	}
+	indexed, filter := split(matchers)
+	indexed = slices.Clone(indexed) // Prometheus sorts the matchers.
 	if len(filter) == 0 {
 		return q.Select(ctx, sorted, &hints, indexed...)
 	}
 	hints.Limit = 0 // The caller applies the limit to the filtered series.
+	cached := matchfilter.Cached{Filter: filter}
 	return &filteredSet{
 		ChunkSeriesSet: q.Select(ctx, sorted, &hints, indexed...),
-		matches:        func(lset labels.Labels) (bool, error) { return filter.Matches(ctx, lset.Get) },
+		matches:        func(lset labels.Labels) (bool, error) { return cached.Matches(ctx, lset.Get) },
 	}
 }
 

@@ -128,3 +128,12 @@ func TestMatchingStopsAfterCancellation(t *testing.T) {
 		}
 	}
 }
+
+// Without the mark, an expensive matcher would visit all series instead of all values.
+func TestHeadWithoutOutOfOrderSamplesUsesItsIndex(t *testing.T) {
+	db, opener := openDB(t, "")
+	q, err := opener.Open(db, 300, 400)
+	require.NoError(t, err)
+	require.NoError(t, q.Close())
+	require.IsType(t, matchingQuerier{}, q.(*tsdbQuerier).head)
+}

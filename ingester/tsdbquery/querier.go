@@ -38,9 +38,12 @@ type Opener struct {
 // cases, including the head, it returns Prometheus' standard querier.
 func (o *Opener) OpenBlock(b tsdb.BlockReader, mint, maxt int64) (storage.ChunkQuerier, error) {
 	q, err := tsdb.NewBlockChunkQuerier(matchingBlock{b}, mint, maxt)
+	if err != nil {
+		return nil, err
+	}
 	block, ok := b.(*tsdb.Block)
-	if err != nil || !ok || o.opening == nil {
-		return q, err
+	if !ok || o.opening == nil {
+		return matchingQuerier{q}, nil
 	}
 
 	direct := &blockQuerier{ChunkQuerier: q, block: block}

@@ -15,6 +15,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/prometheus/common/model"
 	"github.com/prometheus/prometheus/model/labels"
 
 	"github.com/duramendb/duramen/internal/regexcost"
@@ -44,15 +45,26 @@ func isBarrier(m *labels.Matcher) bool {
 // Split returns the matchers for the index, and the filter for the series that they select. The results
 // may share memory with the argument. If the filter is not empty, the first result is not empty either.
 func Split(matchers []*labels.Matcher) (indexed []*labels.Matcher, filter Filter) {
-	n := min(len(matchers), maxIndexed)
-	if i := slices.IndexFunc(matchers[:n], isBarrier); i >= 0 {
-		n = max(i, 1)
+	barrier := len(matchers)
+	if i := slices.IndexFunc(matchers, isBarrier); i >= 0 {
+		barrier = max(i, 1)
 	}
-	return matchers[:n:n], matchers[n:]
+	n := min(barrier, maxIndexed)
+	indexed = matchers[:n:n]
+	// The PromQL parser puts the metric name last, and the index needs it most.
+	if i := slices.IndexFunc(matchers[n:barrier], IsExactName); i >= 0 {
+		indexed = append(indexed, matchers[n+i])
+	}
+	return indexed, matchers[n:]
+}
+
+// IsExactName reports whether m is an equality matcher for the metric name.
+func IsExactName(m *labels.Matcher) bool {
+	return m.Name == model.MetricNameLabel && m.Type == labels.MatchEqual
 }
 
 // SplitCheap is like Split, for an index that cannot be canceled between two values. It also moves
-// expensive regular expressions to the filter. It may parse them, so call it once per request.
+// expensive regular expressions to the filter. It parses long patterns to estimate their cost.
 func SplitCheap(matchers []*labels.Matcher) (indexed []*labels.Matcher, filter Filter) {
 	candidates, rest := Split(matchers)
 	for _, m := range candidates {
@@ -93,6 +105,47 @@ func (f Filter) Matches(ctx context.Context, value func(name string) string) (bo
 		}
 	}
 	return true, nil
+}
+
+// Cached is a Filter that remembers the results of its regular expressions, because many series share a label
+// value. It is not safe for concurrent use.
+type Cached struct {
+	Filter Filter
+
+	results map[cacheKey]bool
+}
+
+type cacheKey struct {
+	matcher *labels.Matcher
+	value   string
+}
+
+// These constants bound the memory of a Cached.
+const maxCachedResults, maxCachedValueBytes = 1024, 256
+
+// Matches is like Filter.Matches.
+func (c *Cached) Matches(ctx context.Context, value func(name string) string) (bool, error) {
+	for _, m := range c.Filter {
+		if err := ctx.Err(); err != nil || !isBarrier(m) && !c.accepts(m, value(m.Name)) {
+			return false, err
+		}
+	}
+	return true, nil
+}
+
+func (c *Cached) accepts(m *labels.Matcher, value string) bool {
+	if m.GetRegexString() == "" || len(value) > maxCachedValueBytes {
+		return m.Matches(value)
+	}
+	ok, known := c.results[cacheKey{m, value}]
+	if !known {
+		if c.results == nil || len(c.results) == maxCachedResults {
+			c.results = map[cacheKey]bool{}
+		}
+		ok = m.Matches(value)
+		c.results[cacheKey{m, strings.Clone(value)}] = ok
+	}
+	return ok
 }
 
 // MatchesAny reports whether a series satisfies at least one of the selectors. The only possible error

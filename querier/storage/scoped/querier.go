@@ -17,6 +17,7 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/reader"
 	"github.com/duramendb/duramen/chunkstore/rollup"
+	"github.com/duramendb/duramen/internal/matchfilter"
 	"github.com/duramendb/duramen/querier/resultcache"
 	"github.com/duramendb/duramen/querier/storage/tiered"
 	"github.com/duramendb/duramen/tenant"
@@ -130,6 +131,9 @@ func (q *Querier) LabelValues(
 		[]string, annotations.Annotations, error,
 	) {
 		if !s.labeled || name != tenant.Label {
+			if len(s.only) > 0 { // An index would otherwise visit the hidden values of the label.
+				s.matchers = append(s.matchers, matchfilter.Barrier())
+			}
 			return s.tiers.LabelValues(ctx, s.storedName(name), hints, s.matchers...)
 		}
 		names, warnings, err := s.tiers.LabelNames(ctx, &storage.LabelHints{Limit: 1}, s.matchers...)

@@ -72,8 +72,7 @@ func (v View) Matchers(visible []*labels.Matcher) (stored []*labels.Matcher, sel
 // of all visible series.
 func (v View) restrict(client []*labels.Matcher) []*labels.Matcher {
 	stored := slices.Clone(v.only)
-	isName := func(m *labels.Matcher) bool { return m.Name == model.MetricNameLabel && m.Type == labels.MatchEqual }
-	if i := slices.IndexFunc(client, isName); i >= 0 {
+	if i := slices.IndexFunc(client, matchfilter.IsExactName); i >= 0 {
 		stored = append(stored, client[i])
 		client = slices.Delete(client, i, i+1)
 	}
