@@ -107,6 +107,7 @@ func TestExpensiveExpressionsAreRejected(t *testing.T) {
 		"sum_over_time(max_over_time(m[1d:1s])[1d:1s])": "max_over_time(m[1d:1s]) reads 7465132801 subquery steps",
 		"label_replace(vector(1), `a`, ``, `b`, `" + strings.Repeat("(.?)",
 			8000) + "`)": "which exceeds the limit of 4194304; use (?:…) for groups",
+		"label_replace(vector(1), `a`, ``, `b`, `)(?:" + strings.Repeat("(a?)", 2000) + "`)": "use (?:…) for groups",
 		doubleLabel(40, "vector(1)"):                           "bytes of memory, which exceeds the limit",
 		doubleLabel(20, "m"):                                   "bytes of memory, which exceeds the limit",
 		"topk by (a) (1e9, label_join(m, \"a\", \"\", \"n\"))": "",

@@ -78,7 +78,7 @@ func (a *Account) Charge(n int64) error {
 	}
 
 	return l.reject(reasonMemory, a.sender, fmt.Errorf(
-		"%w: %s bytes; server.max_inflight_bytes is %d; %s; the operator can raise this limit",
+		"%w: in bytes, %s; server.max_inflight_bytes is %d; %s; the operator can raise this limit",
 		ErrOverBudget, l.memory.usage(a.sender), l.cfg.MaxBytes, sharesText))
 }
 

@@ -40,19 +40,30 @@ const flags = syntax.Perl | syntax.DotNL
 // enough, because a request can contain thousands of patterns. The zero value is ready to use.
 type Budget struct{ bytes, operators, growth, work, steps int }
 
-// Add charges the cost of compiling a pattern. It returns an errkind.Invalid error if the total
-// exceeds a limit. The caller must not compile the pattern in that case. Add does not report syntax
+// Anchor returns the text that PromQL's label_replace compiles for a pattern. The result can be valid even if
+// the pattern is not, as for ")(".
+func Anchor(pattern string) string { return "^(?s:" + pattern + ")$" }
+
+// Add charges the cost of passing exactly this text to regexp.Compile. It returns an errkind.Invalid error if
+// the total exceeds a limit. The caller must not compile the pattern in that case. Add does not report syntax
 // errors.
 func (b *Budget) Add(pattern string) error {
 	b.add(pattern)
 	return b.err()
 }
 
-// AddMatcher is like Add, and also charges the cost of matching the pattern against one label value.
+// AddMatcher is like Add, for the pattern of a label matcher. It also charges the cost of matching one value.
 func (b *Budget) AddMatcher(pattern string) error {
-	if re := b.add(pattern); re != nil {
+	if re, foldsCase := b.add(pattern); re != nil {
+		b.work += printWork(re, foldsCase) + expansionOf(re).totalWork
 		b.steps += matchCostOf(re).steps
 	}
+	return b.err()
+}
+
+// AddLiteral charges a string that is not compiled, such as the value of an equality matcher.
+func (b *Budget) AddLiteral(text string) error {
+	b.bytes += len(text)
 	return b.err()
 }
 
@@ -61,30 +72,28 @@ func (b *Budget) Work() int { return b.work }
 
 // add returns the parsed pattern. It returns nil if the pattern is a literal, is invalid or exceeds a
 // limit. Each stage runs only if the previous stage has bounded its cost.
-func (b *Budget) add(pattern string) *syntax.Regexp {
-	if b.bytes += len(pattern); b.err() != nil {
-		return nil
+func (b *Budget) add(pattern string) (_ *syntax.Regexp, foldsCase bool) {
+	if b.AddLiteral(pattern) != nil {
+		return nil, false
 	}
 
 	text := scan(pattern)
 	b.operators += text.operators
 	b.work += text.work
 	if text.operators == 0 || b.err() != nil {
-		return nil
+		return nil, false
 	}
 
 	re, err := syntax.Parse(pattern, flags)
 	if err != nil {
-		return nil
+		return nil, false
 	}
-	b.growth += max(0, Instructions(re)-len(pattern))
-	b.work += printWork(re, text.foldsCase) + expansionOf(re).totalWork
-	if b.err() != nil {
-		return nil
+	if b.growth += max(0, Instructions(re)-len(pattern)); b.err() != nil {
+		return nil, false
 	}
 
 	b.work += onePassWork(re)
-	return re
+	return re, text.foldsCase
 }
 
 func (b *Budget) err() error {
@@ -111,10 +120,4 @@ func (b *Budget) err() error {
 				"accepted, so use fewer wildcards such as .*", b.steps, MaxSteps)
 	}
 	return nil
-}
-
-// AddLiteral charges a string that is not compiled, such as the value of an equality matcher.
-func (b *Budget) AddLiteral(text string) error {
-	b.bytes += len(text)
-	return b.err()
 }

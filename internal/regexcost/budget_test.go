@@ -67,6 +67,9 @@ func TestBudgetBoundsKnownAmplifications(t *testing.T) {
 		"long expansion":      func(n int) string { return "[a-p][a-p]" + repeat("(a)", n) },
 		"many expansions":     func(n int) string { return join(n, "@[a-p][a-p]", "|") },
 		"optional classes":    func(n int) string { return join(n, "@?", "") + `\p{Lu}` },
+		"overflow": func(n int) string {
+			return repeat("(?:(?:", 7) + "b" + repeat("){0}){1000}", 7) + repeat("a{1000}", n)
+		},
 		"wildcards":           func(n int) string { return repeat("(?:.*.?){100}", n) + "[#%]" },
 		"overlapping literal": func(n int) string { return ".*(" + join(n, "("+repeat("a", 200)+"@)", "|") + ")b*" },
 	} {
@@ -92,7 +95,7 @@ func TestBudgetBoundsGeneratedPatterns(t *testing.T) {
 		unit := randomPattern(r, r.IntN(3), "a", "@", ".", ".*", "[a-p]", "[@a]", `\pL`, `\S`, `\b`, "()", "a{30}")
 		open, end, separator := pick(r, "", "", "(?:", "("), "", pick(r, "", "|")
 		if open != "" {
-			end = pick(r, ")", ")?", "){1}", "|@)")
+			end = pick(r, ")", ")?", "){1}", "){0}", "){1000}", "|@)")
 		}
 		whole := pick(r, "X", "X|X", ".*(X)[#%]", "[a-p][a-p](X)", "(?i)X")
 		requireBounded(t, func(n int) string {
@@ -191,4 +194,11 @@ func TestBudgetAcceptsHostNamesWithDots(t *testing.T) {
 	}
 	var b Budget
 	require.NoError(t, b.AddMatcher(names.String()))
+}
+
+func TestNestedRepeatsDoNotOverflow(t *testing.T) {
+	for depth := 2; depth < 30; depth++ {
+		var b Budget
+		require.Error(t, b.Add(strings.Repeat("(?:(?:", depth)+"b"+strings.Repeat("){0}){1000}", depth)), depth)
+	}
 }

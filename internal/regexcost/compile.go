@@ -1,6 +1,10 @@
 package regexcost
 
-import "regexp/syntax"
+import (
+	"math"
+	"regexp/syntax"
+	"unicode"
+)
 
 // Instructions returns the approximate number of instructions that re compiles to.
 func Instructions(re *syntax.Regexp) int {
@@ -14,7 +18,8 @@ func Instructions(re *syntax.Regexp) int {
 	case syntax.OpCharClass:
 		return 1 + len(re.Rune)/8 // The character ranges take additional memory.
 	case syntax.OpRepeat:
-		return max(re.Min, re.Max, 1) * (below + 1)
+		// The parser does not limit the repetitions inside of x{0}, so the product could overflow.
+		return min(max(re.Min, re.Max, 1)*(below+1), math.MaxInt32)
 	case syntax.OpAlternate:
 		return below + len(re.Sub) - 1
 	case syntax.OpConcat:
@@ -33,7 +38,10 @@ func printWork(re *syntax.Regexp, foldsCase bool) (work int) {
 		for i := 0; i < len(re.Rune); i += 2 {
 			work += foldWork*foldable(re.Rune[i], re.Rune[i+1]) + rangeWork
 		}
-		if foldsCase {
+		// The parser visits the printed ranges again. For a negated class, these are the gaps.
+		if n := len(re.Rune); foldsCase && n > 0 && re.Rune[0] == 0 && re.Rune[n-1] == unicode.MaxRune {
+			work = max(work, foldWork*foldable(0, unicode.MaxRune))
+		} else if foldsCase {
 			work *= 2
 		}
 	}

@@ -181,7 +181,7 @@ func (c *cost) addFunction(n *parser.Call, created createdLabels) createdLabels 
 	case "label_replace":
 		source, l := created.size(arg(3)), labelSize{bytes: float64(len(arg(2)))}
 		// The Prometheus engine rejects invalid patterns.
-		if re, err := syntax.Parse(arg(4), syntax.Perl|syntax.DotNL); err == nil {
+		if re, err := syntax.Parse(regexcost.Anchor(arg(4)), syntax.Perl|syntax.DotNL); err == nil {
 			size := regexcost.Instructions(re)
 			c.groups = max(c.groups, size*re.MaxCap())
 			c.matching = c.matching.plus(source.times(size * (1 + re.MaxCap()/4)))

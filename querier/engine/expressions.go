@@ -1,6 +1,8 @@
 package engine
 
 import (
+	"regexp"
+
 	"github.com/prometheus/prometheus/prompb"
 	"github.com/prometheus/prometheus/promql/parser"
 	"github.com/prometheus/prometheus/util/strutil"
@@ -22,6 +24,9 @@ const (
 	maxFormatOperators = 300
 	// maxTokens limits the names, numbers, strings and punctuation marks of a request.
 	maxTokens = 200_000
+	// maxListItems limits the matchers, label names and arguments of a request. Evaluation compares some
+	// of these lists item by item.
+	maxListItems = 10_000
 	// maxCopiedBytes limits the text that parsing, printing or formatting an expression copies.
 	maxCopiedBytes = 256 << 20
 	// parseErrorBytes is the cost of one error of the parser, without the names that it quotes.
@@ -30,13 +35,16 @@ const (
 	quoteCost = 16
 )
 
+var errTooManyItems = errkind.New(errkind.Invalid,
+	"query is too long: the request has more than %d matchers, label names and arguments", maxListItems)
+
 // CheckExpressions returns an error if parsing a query or its additional selectors, or applying their
 // matchers to one series, would be too expensive. Call it before the PromQL parser. It parses the regular
 // expressions, so the caller should hold a concurrency slot.
 func CheckExpressions(query string, selectors ...string) error {
 	var (
-		regexes        regexcost.Budget
-		tokens, copied int
+		regexes               regexcost.Budget
+		tokens, items, copied int
 	)
 	for _, text := range append([]string{query}, selectors...) {
 		s := shapeOf(text)
@@ -46,6 +54,9 @@ func CheckExpressions(query string, selectors ...string) error {
 		if tokens += s.tokens; tokens > maxTokens {
 			return errkind.New(errkind.Invalid,
 				"query is too long: the request has more than %d names, numbers, strings and symbols", maxTokens)
+		}
+		if items += s.commas; items > maxListItems {
+			return errTooManyItems
 		}
 		if copied += s.depth*len(text) + s.errorBytes; copied > maxCopiedBytes {
 			return errkind.New(errkind.Invalid, "query is too complex: parsing it can copy %d bytes; at most %d are "+
@@ -95,6 +106,7 @@ func lex(text string) func(yield func(parser.Item) bool) {
 // shape holds the properties of a PromQL expression that determine the cost of parsing it.
 type shape struct {
 	tokens    int // The count stops just above maxTokens.
+	commas    int
 	operators int // including opening parentheses and opening square brackets
 	depth     int // an upper bound on the levels of the syntax tree
 	// errorBytes bounds the errors that the parser collects. It can report one error for each pair of labels
@@ -131,6 +143,8 @@ func shapeOf(text string) (s shape) {
 			inBraces, nameBytes = true, len(previous.Val)
 		case typ == parser.RIGHT_BRACE:
 			inBraces = false
+		case typ == parser.COMMA:
+			s.commas++
 		case inBraces:
 			s.errorBytes += quoteCost * nameBytes
 		case typ == parser.LEFT_PAREN:
@@ -168,16 +182,17 @@ func chargeStrings(budget *regexcost.Budget, text string) error {
 	var previous parser.ItemType
 	for item := range lex(text) {
 		if item.Typ == parser.STRING {
-			// The lexer cannot determine how a function uses its arguments, so they all count as patterns.
-			charge := budget.Add
-			switch previous {
-			case parser.EQL_REGEX, parser.NEQ_REGEX:
-				charge = budget.AddMatcher
-			case parser.EQL, parser.NEQ:
-				charge = budget.AddLiteral
-			}
 			value, _ := strutil.Unquote(item.Val) // The parser reports an invalid string.
-			if err := charge(value); err != nil {
+			var err error
+			switch {
+			case previous == parser.EQL_REGEX, previous == parser.NEQ_REGEX:
+				err = budget.AddMatcher(value)
+			case previous == parser.EQL, previous == parser.NEQ, regexp.QuoteMeta(value) == value:
+				err = budget.AddLiteral(value)
+			default: // The lexer cannot determine which argument is the pattern of label_replace.
+				err = budget.Add(regexcost.Anchor(value))
+			}
+			if err != nil {
 				return err
 			}
 		}
@@ -191,7 +206,11 @@ func chargeStrings(budget *regexcost.Budget, text string) error {
 // CheckReadRegexes is like CheckExpressions, for the queries of a remote read request.
 func CheckReadRegexes(queries []*prompb.Query) error {
 	var budget regexcost.Budget
+	matchers := 0
 	for _, query := range queries {
+		if matchers += len(query.Matchers); matchers > maxListItems {
+			return errTooManyItems
+		}
 		for _, m := range query.Matchers {
 			if m.Type != prompb.LabelMatcher_RE && m.Type != prompb.LabelMatcher_NRE {
 				continue

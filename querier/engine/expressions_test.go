@@ -66,3 +66,13 @@ func TestMatcherCostIsChargedOnlyForMatchers(t *testing.T) {
 	require.ErrorContains(t, CheckExpressions("", "m{v!~ # comment\n"+slow+"}"), "too expensive to match")
 	require.NoError(t, CheckExpressions("m{v="+slow+"}"))
 }
+
+func TestPatternOfLabelReplaceIsCheckedWithItsAnchors(t *testing.T) {
+	query := `label_replace(m, "a", "b", "c", ")(?:` + strings.Repeat("a{1000}", 500) + `")`
+	require.ErrorContains(t, CheckExpressions(query), "too large")
+}
+
+func TestListsAreLimited(t *testing.T) {
+	require.ErrorIs(t, CheckExpressions("x{"+strings.Repeat(`a="b",`, maxListItems+1)+"}"), errTooManyItems)
+	require.ErrorIs(t, CheckExpressions("sum by ("+strings.Repeat("a,", maxListItems+1)+") (x)"), errTooManyItems)
+}

@@ -54,10 +54,14 @@ func (q *Query) NewRangeQuery(
 // must use the engine that it receives, because that engine enforces the attempt's limit.
 func (q *Query) prepare(qs string, prepare prepareFunc) (promql.Query, error) {
 	queryLane := &q.engine.lane
-	if p := q.slot; p != nil { // The API, or the code that stored the rule, has already checked the expression.
-		queryLane = p.lane
-	} else if err := CheckExpressions(qs); err != nil {
-		return nil, err
+	if q.slot != nil {
+		queryLane = q.slot.lane
+	}
+	// The API has already checked its expressions. A rule may have been stored by a release with other limits.
+	if q.slot == nil || queryLane.forRules {
+		if err := CheckExpressions(qs); err != nil {
+			return nil, err
+		}
 	}
 
 	first, err := prepare(queryLane.small[q.startTimestamps])

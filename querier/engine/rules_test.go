@@ -173,6 +173,9 @@ func TestParserRejectsDeepExpression(t *testing.T) {
 	}
 	_, err = q.Parser().ParseExpr(deep)
 	require.ErrorContains(t, err, "operators")
+
+	_, _, err = q.QueryRule(t.Context(), tenantID, nil, deep, now)
+	require.ErrorContains(t, err, "operators", "an earlier release may have stored the rule")
 }
 
 // BenchmarkQueryRule compares QueryRule with a Prometheus engine that reads a TSDB directly.
