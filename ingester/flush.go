@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"slices"
 	"strconv"
+	"sync"
 
 	"github.com/oklog/ulid/v2"
 	"github.com/prometheus/prometheus/tsdb"
@@ -34,6 +35,32 @@ type FlushResult struct {
 // It returns an errkind.NotFound error for an unknown tenant, and an errkind.Unavailable error if
 // the upload fails.
 func (i *Ingester) Flush(ctx context.Context, tenantID string, wait bool) (FlushResult, error) {
+	return i.flush(ctx, tenantID, wait, nil)
+}
+
+// flushEach flushes one tenant at a time, but continues with the next tenant while a flush waits for
+// reads. It returns a result and an error for each ID.
+func (i *Ingester) flushEach(ctx context.Context, ids []string, wait bool) ([]FlushResult, []error) {
+	results, errs := make([]FlushResult, len(ids)), make([]error, len(ids))
+	pool := make(chan struct{}, 1)
+	var flushes sync.WaitGroup
+	for n, id := range ids {
+		slot := &compactionSlot{pool: pool}
+		if errs[n] = ctx.Err(); errs[n] == nil {
+			errs[n] = slot.acquire(ctx)
+		}
+		if errs[n] == nil {
+			flushes.Go(func() {
+				defer slot.release()
+				results[n], errs[n] = i.flush(ctx, id, wait, slot)
+			})
+		}
+	}
+	flushes.Wait()
+	return results, errs
+}
+
+func (i *Ingester) flush(ctx context.Context, tenantID string, wait bool, slot *compactionSlot) (FlushResult, error) {
 	res := FlushResult{Tenant: tenantID, Blocks: []ulid.ULID{}}
 	if err := i.checkServing(); err != nil {
 		return res, err
@@ -51,7 +78,7 @@ func (i *Ingester) Flush(ctx context.Context, tenantID string, wait bool) (Flush
 	defer inst.recordFlush()
 
 	upTo := inst.flushEnd(i.now())
-	created, err := inst.compactHead(ctx, upTo)
+	created, err := inst.compactHeadInSlot(ctx, upTo, slot)
 	res.Blocks = append(res.Blocks, created...) // Appending keeps the slice non-nil, so that JSON shows [].
 	if err != nil {
 		return res, fmt.Errorf("flush tenant %s: %w", tenantID, err)
@@ -112,8 +139,9 @@ func (i *Ingester) FlushHandler() http.Handler {
 		}
 
 		status, resp := http.StatusOK, flushResponse{Results: []FlushResult{}, Errors: map[string]string{}}
-		for _, id := range ids {
-			res, err := i.Flush(r.Context(), id, wait)
+		results, errs := i.flushEach(r.Context(), ids, wait)
+		for n, id := range ids {
+			res, err := results[n], errs[n]
 			switch {
 			case err == nil:
 				resp.Results = append(resp.Results, res)
@@ -172,7 +200,15 @@ func (inst *tsdbInstance) needsCompaction() bool {
 //
 // Pushes continue during the compaction. compactHead waits for running queries that overlap the
 // compacted time range, and cancels them after maxReadOverlap.
-func (inst *tsdbInstance) compactHead(ctx context.Context, upTo int64) (created []ulid.ULID, err error) {
+func (inst *tsdbInstance) compactHead(ctx context.Context, upTo int64) ([]ulid.ULID, error) {
+	return inst.compactHeadInSlot(ctx, upTo, nil)
+}
+
+// compactHeadInSlot is like compactHead, but acquires the slot for each step, and releases it while it
+// waits. The caller must release the slot afterwards.
+func (inst *tsdbInstance) compactHeadInSlot(
+	ctx context.Context, upTo int64, slot *compactionSlot,
+) (created []ulid.ULID, err error) {
 	ctx, span := inst.tenant.ing.opts.Tracing.Task(ctx, "ingester.compact_head")
 	defer func() {
 		span.String("tenant", inst.tenant.id)
@@ -182,12 +218,17 @@ func (inst *tsdbInstance) compactHead(ctx context.Context, upTo int64) (created 
 		span.End()
 	}()
 
-	inst.compactLock <- struct{}{}
+	select {
+	case inst.compactLock <- struct{}{}:
+	default:
+		slot.release() // The holder of the lock may be waiting for a read or for a slot.
+		inst.compactLock <- struct{}{}
+	}
 	defer func() { <-inst.compactLock }()
 	inst.compacting.Store(true)
 	defer inst.compacting.Store(false)
 	defer inst.tenant.ing.gc.begin()()
-	defer inst.limitReadOverlap()()
+	defer inst.watchCompaction(slot)()
 
 	m := inst.tenant.ing.metrics
 	before := inst.db.Blocks()
@@ -211,7 +252,7 @@ func (inst *tsdbInstance) compactHead(ctx context.Context, upTo int64) (created 
 	// checkpoint of an in-order compaction drops the record of the second reference, even if the WBL still uses
 	// it. The next replay would ignore these samples, so they must be in a block before the first checkpoint.
 	if inst.oooReplayed {
-		if err := inst.compactOOO(ctx); err != nil {
+		if err := inst.compactOOO(ctx, slot); err != nil {
 			return created, err
 		}
 		inst.oooReplayed = false
@@ -221,15 +262,26 @@ func (inst *tsdbInstance) compactHead(ctx context.Context, upTo int64) (created 
 		if err := ctx.Err(); err != nil {
 			return created, err
 		}
+		if inst.db.Head().MinTime() <= upTo { // Otherwise, there is no work to queue for.
+			if err := slot.acquire(ctx); err != nil {
+				return created, err
+			}
+		}
 		if more, err = inst.compactRange(upTo); err != nil {
 			return created, err
 		}
 	}
-	return created, inst.compactOOO(ctx)
+	return created, inst.compactOOO(ctx, slot)
 }
 
 // compactOOO compacts all out-of-order samples of the head into blocks, and removes them from the WBL.
-func (inst *tsdbInstance) compactOOO(ctx context.Context) error {
+func (inst *tsdbInstance) compactOOO(ctx context.Context, slot *compactionSlot) error {
+	if inst.oooPending.Load() {
+		if err := slot.acquire(ctx); err != nil {
+			return err
+		}
+	}
+	defer inst.progress.beginStep()()
 	if !inst.takeOOOPending() {
 		return nil
 	}
@@ -244,6 +296,7 @@ func (inst *tsdbInstance) compactOOO(ctx context.Context) error {
 // compactRange compacts the oldest block range of the TSDB head into one block. It includes only
 // in-order samples with timestamps up to upTo. It reports whether more ranges may need compaction.
 func (inst *tsdbInstance) compactRange(upTo int64) (more bool, err error) {
+	defer inst.progress.beginStep()()
 	head := inst.db.Head()
 	// No in-order sample may enter the range once the compaction has started to read it. The range
 	// is therefore chosen, and the head's minimum valid time raised, while no appender is open.

@@ -56,13 +56,15 @@ func newestChunkFile(tenantDir string) (name string, err error) {
 type gcCallback struct {
 	tsdb.SeriesLifecycleCallback
 
-	once atomic.Pointer[func()]
+	once     atomic.Pointer[func()]
+	progress *compactionProgress
 }
 
 // PostDeletion implements tsdb.SeriesLifecycleCallback. Prometheus calls it after each stripe of series, even
 // if it has deleted none. It holds no lock that an append needs.
 func (h *gcCallback) PostDeletion(deleted map[chunks.HeadSeriesRef]labels.Labels) {
 	h.SeriesLifecycleCallback.PostDeletion(deleted)
+	h.progress.busy.Store(true)
 	if f := h.once.Swap(nil); f != nil {
 		(*f)()
 	}

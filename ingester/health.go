@@ -33,14 +33,21 @@ func (i *Ingester) CheckSpace() error {
 // CheckWrites is the health check that fails if pushes keep failing or make no progress.
 func (i *Ingester) CheckWrites() error { return i.writes.Check() }
 
-// CheckBlocks is the health check of local blocks. It fails if a head compaction has failed, and
-// warns if a corrupt WAL or block was quarantined. A failed block upload is also only a warning,
-// because the usual cause is a bucket outage, which has its own health check.
+// CheckBlocks is the health check of local blocks. It fails if a head compaction has failed or is
+// stuck. It warns if reads block a head compaction, or if a corrupt WAL or block was quarantined.
+// A failed block upload is also only a warning, because the usual cause is a bucket outage, which
+// has its own health check.
 func (i *Ingester) CheckBlocks() error {
-	var uncompacted, unshipped, corrupt int
+	var uncompacted, stuck, blocked, unshipped, corrupt int
 	for inst := range i.tenants.openInstances() {
 		if inst.compactionRetryAt.Load() != 0 {
 			uncompacted++
+		}
+		if inst.progress.stuck() {
+			stuck++
+		}
+		if inst.progress.blocked() {
+			blocked++
 		}
 		if !inst.blocks.NextShip().IsZero() {
 			unshipped++
@@ -58,10 +65,12 @@ func (i *Ingester) CheckBlocks() error {
 	}
 	err := errors.Join(
 		describe("head compaction failed", uncompacted),
+		describe("head compaction is stuck", stuck),
+		describe("head compaction waits for open reads", blocked),
 		describe("block upload failed", unshipped),
 		describe("a corrupt WAL or block was quarantined", corrupt),
 	)
-	if uncompacted > 0 {
+	if uncompacted > 0 || stuck > 0 {
 		return err
 	}
 	return health.AsWarning(err)

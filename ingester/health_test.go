@@ -89,3 +89,23 @@ func TestCheckWritesCountsRejectionsButNotDraining(t *testing.T) {
 		require.ErrorContains(t, i.CheckWrites(), "0 bytes free")
 	})
 }
+
+func TestCheckBlocksReportsStuckCompaction(t *testing.T) {
+	f := newFixture(t)
+	f.pushAt("a", 4*time.Hour)
+	finish := f.holdRead(t.Context(), "a")
+	defer finish()
+	f.pushAt("a", 0)
+	inst := f.openInstance()
+	p := inst.progress
+	f.await(func() bool { return len(inst.db.Blocks()) == 1 && p.blockedSince.Load() != nil })
+	require.NoError(t, f.CheckBlocks())
+
+	p.blockedSince.Store(new(time.Now().Add(-blockedCompactionAge)))
+	require.Equal(t, health.Warning, health.StateOf(f.CheckBlocks()))
+	p.stepSince.Store(new(p.stepSince.Load().Add(-stuckCompactionAge)))
+	require.Equal(t, health.Failing, health.StateOf(f.CheckBlocks()))
+
+	finish()
+	f.await(func() bool { return f.CheckBlocks() == nil })
+}

@@ -22,16 +22,15 @@ const (
 )
 
 // compactionConcurrency returns the number of heads that are compacted concurrently. Many heads
-// become due together, and must not use all cores. A compaction can wait for a reader, so one is
-// not enough.
+// become due together, and must not use all cores. With a single slot, one large head would
+// delay all others.
 func compactionConcurrency() int { return min(max(runtime.GOMAXPROCS(0)/2, 2), 4) }
 
-// housekeepingLoop runs rounds of housekeeping until ctx is canceled.
+// housekeepingLoop runs rounds of housekeeping until ctx is canceled. It does not wait for its head
+// compactions, so that the shutdown can close the other tenants in the meantime.
 func (i *Ingester) housekeepingLoop(ctx context.Context) error {
-	var compactions sync.WaitGroup
-	defer compactions.Wait()
 	for range service.Ticks(ctx, service.Schedule{Interval: housekeepingInterval, Wake: i.compactionWake}) {
-		i.startHousekeeping(ctx, &compactions)
+		i.startHousekeeping(ctx, &i.compactions)
 	}
 	return ctx.Err()
 }
@@ -95,12 +94,11 @@ func (i *Ingester) compactionDue(inst *tsdbInstance, now time.Time) bool {
 // if that is due. It reports whether another range may be due. The tenant must then queue again, so
 // that its backlog does not delay other tenants.
 func (i *Ingester) compactOneRange(ctx context.Context, t *tenantDB) (more bool) {
-	select {
-	case i.compactionSlots <- struct{}{}:
-		defer func() { <-i.compactionSlots }()
-	case <-ctx.Done():
+	slot := &compactionSlot{pool: i.compactionSlots}
+	if slot.acquire(ctx) != nil {
 		return false
 	}
+	defer slot.release()
 	inst := t.tryAcquire()
 	if inst == nil {
 		return false
@@ -123,7 +121,7 @@ func (i *Ingester) compactOneRange(ctx context.Context, t *tenantDB) (more bool)
 		upTo = min(end, rangeEnd(oldest))
 	}
 
-	if _, err := inst.compactHead(ctx, upTo); err != nil {
+	if _, err := inst.compactHeadInSlot(ctx, upTo, slot); err != nil {
 		inst.compactionRetryAt.Store(now.Add(compactionRetryDelay).UnixMilli())
 		if ctx.Err() == nil {
 			i.log.Error("head compaction failed", "tenant", t.id, "err", err)

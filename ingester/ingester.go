@@ -24,6 +24,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -71,6 +72,7 @@ type Ingester struct {
 	free            *freeSpaceGuard
 	shipper         *shipper.Shipper
 	compactionSlots chan struct{}
+	compactions     sync.WaitGroup // started by housekeepingLoop
 	uploadSlots     chan struct{}
 	storedMetadata  *metricmetadata.Store
 	metadataFailing atomic.Bool // true if the last attempt to save metadata failed
@@ -173,11 +175,12 @@ func (i *Ingester) running(ctx context.Context) error {
 	return g.Wait()
 }
 
-// stopping rejects new requests, waits for running requests, and closes all TSDBs. It does not
+// stopping rejects new requests, cancels reads, waits for running requests, and closes all TSDBs. It does not
 // flush, because most stops are restarts and the WAL holds all samples that are not in a block.
 func (i *Ingester) stopping(error) error {
 	i.setUnavailable(errStopping)
 	err := errors.Join(i.tenants.stop(), i.wal.Close())
+	i.compactions.Wait()
 
 	// An unavailable bucket must not delay the shutdown for long.
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)

@@ -78,7 +78,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			"Total number of times that a TSDB was reopened because a write failed. Any increase means that a disk "+
 				"is failing or full."),
 		canceledReads: counter("canceled_reads_total",
-			"Total number of reads that were canceled because they overlapped a head compaction for 1 minute."),
+			"Total number of reads that were canceled because they delayed a head compaction or a TSDB close."),
 		headCompactions: vec("head_compactions_total",
 			"Total number of head compactions, by outcome. While compactions fail, memory usage and the WAL grow.",
 			"outcome"),

@@ -49,21 +49,23 @@ func (p *oooPause) wait(ctx context.Context) {
 	}
 }
 
-// newCompactor implements tsdb.NewCompactorFunc. Prometheus does not report the end of a selection, so the
-// compactor ends the pause before it writes a block. Pushes can then continue during the slow part.
-func (p *oooPause) newCompactor(
-	ctx context.Context, reg prometheus.Registerer, log *slog.Logger, ranges []int64, pool chunkenc.Pool,
-	o *tsdb.Options,
-) (tsdb.Compactor, error) {
-	c, err := tsdb.NewLeveledCompactorWithOptions(ctx, reg, log, ranges, pool, tsdb.LeveledCompactorOptions{
-		MaxBlockChunkSegmentSize:    o.MaxBlockChunkSegmentSize,
-		EnableOverlappingCompaction: o.EnableOverlappingCompaction,
-		FloatChunkEncoding:          func() chunkenc.Encoding { return o.FloatChunkEncoding },
-	})
-	if err != nil {
-		return nil, err
+// newCompactorFunc returns the constructor of a TSDB's compactor. Prometheus does not report the end of a selection,
+// so the compactor ends the pause before it writes a block. Pushes can then continue during the slow part.
+func newCompactorFunc(pause *oooPause, progress *compactionProgress) tsdb.NewCompactorFunc {
+	return func(
+		ctx context.Context, reg prometheus.Registerer, log *slog.Logger, ranges []int64, pool chunkenc.Pool,
+		o *tsdb.Options,
+	) (tsdb.Compactor, error) {
+		c, err := tsdb.NewLeveledCompactorWithOptions(ctx, reg, log, ranges, pool, tsdb.LeveledCompactorOptions{
+			MaxBlockChunkSegmentSize:    o.MaxBlockChunkSegmentSize,
+			EnableOverlappingCompaction: o.EnableOverlappingCompaction,
+			FloatChunkEncoding:          func() chunkenc.Encoding { return o.FloatChunkEncoding },
+		})
+		if err != nil {
+			return nil, err
+		}
+		return notifyingCompactor{c, pause.end, progress}, nil
 	}
-	return notifyingCompactor{c, p.end}, nil
 }
 
 // notifyingCompactor calls beforeWrite each time that it starts to write a block.
@@ -71,11 +73,14 @@ type notifyingCompactor struct {
 	tsdb.Compactor
 
 	beforeWrite func()
+	progress    *compactionProgress
 }
 
 func (c notifyingCompactor) Write(
 	dir string, b tsdb.BlockReader, mint, maxt int64, base *tsdb.BlockMeta,
 ) ([]ulid.ULID, error) {
 	c.beforeWrite()
+	c.progress.busy.Store(true)
+	defer c.progress.busy.Store(false)
 	return c.Compactor.Write(dir, b, mint, maxt, base)
 }

@@ -24,7 +24,8 @@ import (
 // The caller must close the querier. An open querier delays head compaction, block deletion and the
 // closing of the TSDB. The querier is not safe for concurrent use, but its chunks may be decoded
 // concurrently. Strings and chunks are valid until Close. If the querier stays open for long during
-// a head compaction, the ingester cancels the request. See ingesterapi.WithReadCancel.
+// a head compaction, or if the TSDB must close, the ingester cancels the request. See
+// ingesterapi.WithReadCancel.
 //
 // Errors are classified as follows:
 //   - errkind.Unavailable: the ingester is starting, stopping or reopening the tenant's TSDB.
@@ -53,6 +54,9 @@ func (i *Ingester) ChunkQuerier(
 	current := inst.localState()
 	current.Stored = held.Stored
 	read := inst.reads.add(ctx)
+	if inst.closing.Err() != nil { // The other reads may have been canceled before this one was added.
+		inst.interruptUsers()
+	}
 	return &releasingQuerier{q, sync.OnceValue(func() error {
 		defer inst.release()
 		inst.reads.remove(read)

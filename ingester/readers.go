@@ -6,33 +6,31 @@ import (
 	"time"
 
 	"github.com/duramendb/duramen/internal/ingesterapi"
-	"github.com/duramendb/duramen/internal/service"
 )
 
 // maxReadOverlap is how long a read may stay open during a head compaction of its tenant.
 const maxReadOverlap = time.Minute
 
-// openReads tracks the open queriers of one TSDB whose requests can be canceled. They include all gRPC
-// reads, because the remote querier can stall. PromQL queries and rules in this process end at the query timeout
-// instead. The zero value is ready to use, and is safe for concurrent use.
+// openReads tracks the open queriers of one TSDB. The zero value is ready to use, and is safe for
+// concurrent use.
+//
+// The ingester can only cancel a request, and must then wait until the reader closes its querier.
+// Code that waits for readers must therefore not hold a slot or a goroutine that other tenants need.
 type openReads struct {
 	mu    sync.Mutex
 	reads map[*openRead]struct{}
 }
 
 type openRead struct {
-	since  time.Time
+	since time.Time
+	// cancel is nil after a cancellation. It is also nil for PromQL queries and rules in this process,
+	// which end at the query timeout.
 	cancel context.CancelCauseFunc
 }
 
-// add registers a querier of the request of ctx. The caller must pass the result, which may be nil,
-// to remove.
+// add registers a querier of the request of ctx. The caller must pass the result to remove.
 func (o *openReads) add(ctx context.Context) *openRead {
-	cancel := ingesterapi.ReadCancelFunc(ctx)
-	if cancel == nil {
-		return nil
-	}
-	r := &openRead{since: time.Now(), cancel: cancel}
+	r := &openRead{since: time.Now(), cancel: ingesterapi.ReadCancelFunc(ctx)}
 
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -49,44 +47,49 @@ func (o *openReads) remove(r *openRead) {
 	delete(o.reads, r)
 }
 
-// takeOlder removes and returns the reads that have been open for at least the given time.
-func (o *openReads) takeOlder(age time.Duration) (old []*openRead) {
+// hasOlder reports whether a read has been open for at least the given time.
+func (o *openReads) hasOlder(age time.Duration) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	for r := range o.reads {
 		if time.Since(r.since) >= age {
-			old = append(old, r)
-			delete(o.reads, r)
+			return true
 		}
 	}
-	return old
+	return false
 }
 
-// limitReadOverlap cancels each read that overlaps the calling head compaction for too long, until
-// stop is called.
-//
-// Prometheus waits for readers before it truncates the head or the out-of-order head, and before it
-// deletes a block. These waits cannot be interrupted, and do not reveal the reader. All long reads
-// of the tenant are therefore canceled, also during shutdown.
-func (inst *tsdbInstance) limitReadOverlap() (stop func()) {
-	ing := inst.tenant.ing
-	ctx, cancel := context.WithCancel(context.Background())
-	var watching sync.WaitGroup
-	watching.Go(func() {
-		for wait := ing.maxReadOverlap; service.Wait(ctx, wait) == nil; wait = ing.maxReadOverlap / 10 {
-			old := inst.reads.takeOlder(ing.maxReadOverlap)
-			if len(old) == 0 {
-				continue
-			}
-			ing.metrics.canceledReads.Add(float64(len(old)))
-			ing.log.Warn("slow reads canceled during head compaction", "tenant", inst.tenant.id, "reads", len(old))
-			for _, r := range old {
-				r.cancel(ingesterapi.ErrReadCanceled)
-			}
+// takeCancels returns the cancel functions of the reads that have been open for at least the given
+// time. It returns each function only once.
+func (o *openReads) takeCancels(age time.Duration) (cancels []context.CancelCauseFunc) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	for r := range o.reads {
+		if r.cancel != nil && time.Since(r.since) >= age {
+			cancels = append(cancels, r.cancel)
+			r.cancel = nil
 		}
-	})
-	return func() {
-		cancel()
-		watching.Wait()
 	}
+	return cancels
+}
+
+// cancelReads cancels the reads that have been open for at least the given time.
+func (inst *tsdbInstance) cancelReads(age time.Duration, reason string) {
+	cancels := inst.reads.takeCancels(age)
+	if len(cancels) == 0 {
+		return
+	}
+	ing := inst.tenant.ing
+	ing.metrics.canceledReads.Add(float64(len(cancels)))
+	ing.log.Warn("open reads canceled", "tenant", inst.tenant.id, "reads", len(cancels), "reason", reason)
+	for _, cancel := range cancels {
+		cancel(ingesterapi.ErrReadCanceled)
+	}
+}
+
+// interruptUsers cancels all uploads and reads, because the TSDB must close. The caller must not hold
+// tenantDB.mu.
+func (inst *tsdbInstance) interruptUsers() {
+	inst.beginClose()
+	inst.cancelReads(0, "TSDB is closing")
 }

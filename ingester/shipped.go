@@ -120,17 +120,9 @@ func (i *Ingester) Unshipped() (tenants []string, pushes int) {
 // Samples with timestamps slightly in the future are not flushed. A tenant can therefore still have
 // data to upload (see Unshipped) after a successful call.
 func (i *Ingester) FlushAll(ctx context.Context) error {
-	var errs []error
 	tenants, _ := i.Unshipped()
-	for _, id := range tenants {
-		if err := ctx.Err(); err != nil {
-			return errors.Join(append(errs, err)...)
-		}
-		if _, err := i.Flush(ctx, id, true); err != nil {
-			errs = append(errs, err)
-		}
-	}
-	return errors.Join(errs...)
+	_, errs := i.flushEach(ctx, tenants, true)
+	return errors.Join(slices.CompactFunc(errs, errors.Is)...) // Report a cancellation only once.
 }
 
 // LeaveFloor returns the time, in Unix milliseconds, before which queries must read from the bucket

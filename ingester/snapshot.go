@@ -24,7 +24,8 @@ const (
 // the value for inventoryRecord.Snapshot. A failure is only logged, because the WAL has all samples.
 func (inst *tsdbInstance) writeSnapshot() (digest string) {
 	t := inst.tenant
-	shuttingDown := t.ing.tenants.ctx.Err() != nil
+	// An idle close can overlap the shutdown, and discards the files that a snapshot needs.
+	shuttingDown := t.ing.tenants.ctx.Err() != nil && t.currentState() != tenantClosing
 	// With out-of-order samples, the next open drops the head chunk files that a snapshot needs.
 	useful := inst.db.Head().NumSeries() >= t.ing.minSnapshotSeries && !inst.oooPending.Load()
 

@@ -132,6 +132,7 @@ type tsdbInstance struct {
 	// only during a head compaction.
 	compactLock chan struct{}
 	compacting  atomic.Bool
+	progress    *compactionProgress
 	// oooReplayed is true while the head holds out-of-order samples from a replay. compactLock guards it.
 	oooReplayed bool
 	oooPause    *oooPause
@@ -328,11 +329,12 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 	epoch, exemplars := limits.Epoch(t.id), limits.MaxExemplars(t.id)
 	queriers := &tsdbquery.Opener{}
 	storesST := limits.StartTimestamps(t.id)
-	onGC := &gcCallback{SeriesLifecycleCallback: limiter}
+	progress := &compactionProgress{}
+	onGC := &gcCallback{SeriesLifecycleCallback: limiter, progress: progress}
 	options := ing.cfg.tsdbOptions(limits.OutOfOrderTimeWindow(t.id), exemplars, t.blocks.Deletable, onGC, storesST)
 	options.BlockChunkQuerierFunc = queriers.OpenBlock
 	pause := &oooPause{}
-	options.NewCompactorFunc = pause.newCompactor
+	options.NewCompactorFunc = newCompactorFunc(pause, progress)
 	if maxSeries, _ := limits.ConfiguredSeriesLimits(t.id); maxSeries > 0 && maxSeries <= smallTenantSeries {
 		options.StripeSize = smallStripeSize
 	}
@@ -372,7 +374,7 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 		queriers: queriers, blocksAtOpen: recorded.Blocks, logID: walID, storesST: storesST,
 		counters: counters, limitsEpoch: epoch, hasExemplarStorage: opened.Exemplars && exemplars > 0,
 		minValidTime: math.MinInt64, lowestSinceCompaction: math.MaxInt64, oooPause: pause,
-		onGC: onGC, chunkFileAtOpen: chunkFile,
+		onGC: onGC, progress: progress, chunkFileAtOpen: chunkFile,
 		compactLock: make(chan struct{}, 1), shipLock: make(chan struct{}, 1),
 	}
 
@@ -425,7 +427,10 @@ func (t *tenantDB) restart(inst *tsdbInstance, closeOld func(context.Context) er
 	// open again.
 	t.shippedUpTo.Store(0)
 	inst.beginClose()
-	t.ing.tenants.spawn(func(ctx context.Context) { t.reopen(ctx, closeOld) })
+	t.ing.tenants.spawn(func(ctx context.Context) {
+		inst.interruptUsers()
+		t.reopen(ctx, closeOld)
+	})
 	return true
 }
 
@@ -496,15 +501,28 @@ func (t *tenantDB) closeIdle(inst *tsdbInstance, idle func() bool) error {
 	return err
 }
 
-// stop closes the tenant's TSDB permanently. New requests are rejected immediately. Before closing,
-// stop waits for requests in progress and for any attempt to open the TSDB. Samples that are not in
-// a block remain in the WAL.
-func (t *tenantDB) stop() error {
+// stopUsers permanently rejects new requests, and cancels reads and uploads. It then waits for requests
+// in progress and for any attempt to open the TSDB. It fails only if ctx is canceled first.
+func (t *tenantDB) stopUsers(ctx context.Context) error {
 	t.mu.Lock()
 	t.stopped = true
-	_ = t.await(context.Background(), func() bool {
+	inst := t.instance
+	t.mu.Unlock()
+	if inst != nil {
+		inst.interruptUsers()
+	}
+
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.await(ctx, func() bool {
 		return t.handles == 0 && (t.state == tenantOpen || t.state == tenantClosed)
 	})
+}
+
+// stop closes the tenant's TSDB permanently. stopUsers must have succeeded. Samples that are not in a
+// block remain in the WAL.
+func (t *tenantDB) stop() error {
+	t.mu.Lock()
 	inst := t.instance
 	t.mu.Unlock()
 

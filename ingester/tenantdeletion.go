@@ -3,6 +3,7 @@ package ingester
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io/fs"
 	"maps"
 	"os"
@@ -31,6 +32,9 @@ const (
 	// pendingInterval is how often the ingester rereads the tenant deletion marks in the bucket
 	// while a deletion is pending. It is short so that canceling a deletion takes effect quickly.
 	pendingInterval = 15 * time.Second
+	// removalWait is how long the requests of a deleted tenant can delay the deletion loop. It covers the
+	// time in which a canceled request sends its error.
+	removalWait = 3 * time.Second
 
 	// deletedPrefix starts the name of a tenant directory that is being removed. No valid tenant ID
 	// has this prefix.
@@ -230,6 +234,14 @@ func (i *Ingester) flushDeletedTenants(ctx context.Context) {
 			t.refreshShippedUpTo() == everythingShipped {
 			continue
 		}
+		if inst := t.tryAcquire(); inst != nil {
+			inst.cancelReads(0, "tenant deletion")
+			reading := inst.reads.hasOlder(0)
+			inst.release()
+			if reading {
+				continue // New reads are rejected, so a later round flushes the tenant without waiting.
+			}
+		}
 		if _, err := i.Flush(ctx, id, true); err != nil && ctx.Err() == nil {
 			i.log.Warn("failed to upload the in-memory samples of a tenant that is marked for deletion",
 				"tenant", id, "err", err)
@@ -254,14 +266,14 @@ func (i *Ingester) removeDeletedTenants() {
 	}
 }
 
-// remove waits for all running requests of a tenant, closes its TSDB, and durably removes its
-// directory.
+// remove closes a tenant's TSDB, and durably removes its directory. It fails if the tenant's requests do
+// not end within removalWait. The caller must then retry.
 func (s *tenantSet) remove(t *tenantDB) error {
-	t.mu.Lock()
-	if t.instance != nil {
-		t.instance.beginClose() // Abort uploads that wait for the bucket.
+	ctx, cancel := context.WithTimeout(context.Background(), removalWait)
+	defer cancel()
+	if err := t.stopUsers(ctx); err != nil {
+		return fmt.Errorf("wait for running requests: %w", err)
 	}
-	t.mu.Unlock()
 
 	if err := t.stop(); err != nil {
 		s.ing.log.Warn("closing the TSDB of a deleted tenant failed", "tenant", t.id, "err", err)

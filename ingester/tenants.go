@@ -221,15 +221,19 @@ func (s *tenantSet) stop() error {
 
 	all := s.all()
 	errs := make([]error, len(all))
-	var closing errgroup.Group
-	closing.SetLimit(4)
+	var closing sync.WaitGroup
+	slots := make(chan struct{}, 4)
 	for n, t := range all {
-		closing.Go(func() error {
+		closing.Go(func() {
+			if errs[n] = t.stopUsers(context.Background()); errs[n] != nil {
+				return
+			}
+			slots <- struct{}{}
+			defer func() { <-slots }()
 			errs[n] = t.stop()
-			return nil
 		})
 	}
-	_ = closing.Wait()
+	closing.Wait()
 
 	s.work.Wait()
 	return errors.Join(errs...)

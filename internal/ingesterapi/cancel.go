@@ -6,9 +6,11 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// ErrReadCanceled is the cause with which an ingester cancels a request that delays a head compaction.
+// ErrReadCanceled is the cause with which an ingester cancels a request that delays a head compaction
+// or the closing of a TSDB.
 var ErrReadCanceled = errkind.New(errkind.Unavailable,
-	"read canceled because it delayed a head compaction; retry it, and request less data or read the response faster")
+	"read canceled because it delayed a head compaction or the closing of a TSDB; retry it, and "+
+		"request less data or read the response faster")
 
 type readCancelKey struct{}
 
