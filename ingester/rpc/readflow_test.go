@@ -269,3 +269,15 @@ func TestSeriesWithoutChunks(t *testing.T) {
 		require.Empty(t, s.chunks)
 	}
 }
+
+// A querier can freeze between its request and its first command. The ingester cannot cancel that wait.
+func TestSelectOpensNoQuerierBeforeFirstCommand(t *testing.T) {
+	counted := &countedIngester{Ingester: newIngester(t, false)}
+	w := startWire(t, counted, nil)
+	_, err := w.rpc.Open(w.outgoing(t.Context(), "a"), w.address, methodSelect, newReadRequest(everything, 0, 1))
+	require.ErrorContains(t, err, "receive from the client")
+
+	counted.mu.Lock()
+	defer counted.mu.Unlock()
+	require.Nil(t, counted.cancel, "ChunkQuerier must not be called")
+}

@@ -103,6 +103,9 @@ func (s *ReadServer) Register(r grpc.ServiceRegistrar) {
 			return s.reply(r, held, nil, err)
 		}),
 		methodSelect: s.handler(func(ctx context.Context, r *readCall) error {
+			if err := r.AwaitStart(); err != nil {
+				return err
+			}
 			found, err := l.Select(ctx, r.tenant, r.Pinned, r.MinTime, r.MaxTime, r.SelectHints, r.first...)
 			if err != nil {
 				return err

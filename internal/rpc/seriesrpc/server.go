@@ -97,6 +97,7 @@ type ServerCall struct {
 	server  *Server
 	stream  grpc.ServerStream
 	request rpcframe.Frame
+	first   *command // set by AwaitStart
 }
 
 // DecodeRequest decodes the JSON request into v.

@@ -32,6 +32,19 @@ type Prefetcher interface {
 	Yield()
 }
 
+// AwaitStart waits for the command that starts a series stream. Only the client can end this wait. If
+// open series sets delay other work, the handler must call AwaitStart before it opens them.
+func (a *ServerCall) AwaitStart() error {
+	if a.first != nil {
+		return nil
+	}
+	first, err := a.receiveCommand()
+	if err == nil {
+		a.first = &first
+	}
+	return err
+}
+
 // SendSeries streams the series sets to the client. The client decides whether and when the chunks
 // of each series are sent. Each set must be sorted by labels.
 //
@@ -40,10 +53,10 @@ type Prefetcher interface {
 func (a *ServerCall) SendSeries(
 	ctx context.Context, opened Opened, sets []storage.ChunkSeriesSet, source Prefetcher,
 ) error {
-	first, err := a.receiveCommand()
-	if err != nil {
+	if err := a.AwaitStart(); err != nil {
 		return err
 	}
+	first := a.first
 
 	w := &seriesWriter{
 		call: a, sets: sets, source: source, chunks: first.Chunks, heads: make([]head, len(sets)),
