@@ -6,30 +6,40 @@ import (
 	"net/http"
 	"os"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/grafana/regexp"
 )
 
-// RejectDNSRebinding returns a handler that protects a loopback listener against DNS rebinding. In
+// RejectDNSRebinding returns a handler that protects loopback connections against DNS rebinding. In
 // that attack, a web page points its own host name at 127.0.0.1, so that the browser lets the page
 // read this server's responses.
 //
-// The handler responds with status 403 if the Host header names a public host and this listener's
-// port. Origins that match the "allowed" regexp are exempt.
-func (s *Server) RejectDNSRebinding(allowed *regexp.Regexp, next http.Handler) http.Handler {
+// The handler responds with status 403 if a request arrives at a loopback address, and its Host header
+// names a public host and this listener's port. Origins that match the "allowed" regexp are exempt.
+// Proxy headers are no exemption, because a web page can set them.
+func RejectDNSRebinding(allowed *regexp.Regexp, next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		// The listen address is irrelevant, because a wildcard listener accepts loopback connections too.
+		local, ok := r.Context().Value(http.LocalAddrContextKey).(*net.TCPAddr)
+		if !ok || !local.IP.IsLoopback() {
+			next.ServeHTTP(w, r)
+			return
+		}
+
 		// A local reverse proxy that forwards the Host header is not affected by the check below,
 		// because its clients use a different port.
 		host, port, err := net.SplitHostPort(r.Host)
 		if err != nil {
 			host, port = r.Host, "80"
 		}
-		_, listenPort, _ := net.SplitHostPort(s.Address())
+		ownPort := port == strconv.Itoa(local.Port)
 		// With TLS, the browser verifies the host name against the certificate.
-		if port == listenPort && r.TLS == nil && isPublicName(host) && !allowed.MatchString("http://"+r.Host) {
-			http.Error(w, fmt.Sprintf("host %s is not allowed on a loopback listener (DNS rebinding protection); use "+
-				"localhost, or add http://%s to server.cors_origin", host, r.Host), http.StatusForbidden)
+		if ownPort && r.TLS == nil && isPublicName(host) && !allowed.MatchString("http://"+r.Host) {
+			http.Error(w, fmt.Sprintf("host %s is not allowed on a loopback connection (DNS rebinding protection); "+
+				"use localhost, or, if a local proxy or sidecar forwards this host, add %s to server.cors_origin",
+				host, regexp.QuoteMeta("http://"+r.Host)), http.StatusForbidden)
 			return
 		}
 		next.ServeHTTP(w, r)
@@ -38,12 +48,12 @@ func (s *Server) RejectDNSRebinding(allowed *regexp.Regexp, next http.Handler) h
 
 // isPublicName reports whether a third party could control the DNS record of host. It returns false
 // for IP addresses, names without a dot, this machine's host name, and names in a domain reserved
-// for local use, such as host.docker.internal.
+// for local use, such as host.docker.internal or the name of a Kubernetes Service.
 func isPublicName(host string) bool {
 	host = strings.ToLower(strings.TrimSuffix(host, "."))
 	dot := strings.LastIndexByte(host, '.')
 	if dot < 0 || net.ParseIP(host) != nil ||
-		slices.Contains([]string{"localhost", "local", "internal"}, host[dot+1:]) {
+		slices.Contains([]string{"localhost", "local", "internal", "svc"}, host[dot+1:]) {
 		return false
 	}
 	machine, err := os.Hostname()

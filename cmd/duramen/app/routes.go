@@ -49,12 +49,10 @@ func buildHTTP(a *App) (*service.Service, error) {
 
 // newRouter returns the handler of all routes.
 func (a *App) newRouter() (http.Handler, error) {
+	allowed, _ := a.cfg.Server.corsOrigin() // Validate has checked the pattern.
 	opts := httpserver.RouterOptions{
 		Started: a.started.Load, Inflight: a.inflight, NotFound: a.notFound, Tracing: a.tracing,
-	}
-	if httpserver.IsLoopback(a.cfg.Server.HTTPListenAddress) {
-		allowed, _ := a.cfg.Server.corsOrigin() // Validate has checked the pattern.
-		opts.CheckHost = func(next http.Handler) http.Handler { return a.http.RejectDNSRebinding(allowed, next) }
+		CheckHost: func(next http.Handler) http.Handler { return httpserver.RejectDNSRebinding(allowed, next) },
 	}
 	a.routeTable = a.routes()
 	return httpserver.NewRouter(a.routeTable, opts, a.logger("http"), a.reg)
