@@ -22,11 +22,15 @@ bucket:
   existingSecret: ""
 
 # Any other section of the configuration file, such as {limits: {retention_period: 400d}}. A change
-# restarts the pods. The settings are visible in the pod annotations, so pass secrets in extraEnv.
+# restarts the pods. The settings are visible in the pod annotations, so the chart rejects secrets.
+# Pass them in extraEnv, with a secretKeyRef.
 settings: {}
 
 # Limits by tenant, such as {team-a: {max_global_series_per_user: 2000000}}. A change needs no restart.
 overrides: {}
+# Secret with a complete overrides file in its entry "overrides.yaml". Use it instead of "overrides" if
+# an Alertmanager URL contains a password or a token.
+overridesSecret: ""
 
 auth:
   # Secret that enables tokens. It has these entries:

@@ -72,7 +72,7 @@ env:
 {{- end }}
 {{- end }}
 
-{{/* The volumes of a server, except for "data" and "overrides". */}}
+{{/* The volumes of a server, except for "data" and for overrides from the values. */}}
 {{- define "duramen.volumes" -}}
 - {name: tmp, emptyDir: {}}
 - name: config
@@ -84,6 +84,12 @@ env:
   secret:
     secretName: {{ . | quote }}
     items: [{key: credentials.yaml, path: credentials.yaml}]
+{{- end }}
+{{- with .Values.overridesSecret }}
+- name: overrides
+  secret:
+    secretName: {{ . | quote }}
+    items: [{key: overrides.yaml, path: overrides.yaml}]
 {{- end }}
 {{- with .Values.extraVolumes }}
 {{ toYaml . }}
@@ -218,6 +224,8 @@ spec:
     {{- if not $w.storage }}
     - {name: data, emptyDir: {}}
     {{- end }}
+    {{- if not $.Values.overridesSecret }}
     - {name: overrides, configMap: {name: {{ include "duramen.name" $ }}-overrides}}
+    {{- end }}
     {{- include "duramen.volumes" $ | nindent 4 }}
 {{- end }}

@@ -41,10 +41,12 @@ spec:
         {{- end }}
       volumes:
         - {name: data, emptyDir: {}}
+        {{- if not .Values.overridesSecret }}
         - name: overrides
           downwardAPI:
             items:
               - {path: overrides.yaml, fieldRef: {fieldPath: "metadata.annotations['duramen/overrides']"}}
+        {{- end }}
         {{- include "duramen.volumes" . | nindent 8 }}
 ---
 # Step 2 creates or checks the cluster key, removes ingesters and grows volumes.

@@ -1,3 +1,4 @@
+{{- if not .Values.overridesSecret -}}
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -5,3 +6,4 @@ metadata:
 data:
   overrides.yaml: |
     {{- include "duramen.overrides" . | nindent 4 }}
+{{- end }}

@@ -44,3 +44,16 @@
     {{- end }}
   {{- end }}
 {{- end }}
+
+{{- /* Settings and overrides are stored in annotations and a ConfigMap, which more users can read than a Secret. */}}
+{{- $text := `"(secret.access.key|session.token|account.key|otlp.headers|encryption.keys)":\[?("[^"]|[-0-9])` }}
+{{- $urls := `"alertmanager.urls":(\[("[^"]*",)*)?"[^"]*[@?]` }}
+{{- $useEnv := "pass it as an environment variable, with bucket.existingSecret or a secretKeyRef in extraEnv" }}
+{{- range $advice, $values := dict $useEnv $config "use overridesSecret" .Values.overrides }}
+  {{- with regexFind (print $text "|" $urls) (toJson $values) }}
+    {{- fail (printf "%s contains a secret, and must not be in the values: %s" (index (splitList `"` .) 1) $advice) }}
+  {{- end }}
+{{- end }}
+{{- if and .Values.overrides .Values.overridesSecret }}
+  {{- fail "set only one of overrides and overridesSecret" }}
+{{- end }}

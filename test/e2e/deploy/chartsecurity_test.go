@@ -1,0 +1,59 @@
+package deploy
+
+import (
+	"reflect"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/cmd/duramen/app"
+	"github.com/duramendb/duramen/internal/settings/secret"
+)
+
+// secretValues returns Helm assignments of the secret "hunter2" for all secret settings in a section.
+func secretValues(path string, section reflect.Type) (values []string) {
+	switch {
+	case section == reflect.TypeFor[secret.Text]():
+		return []string{path + "=hunter2"}
+	case section == reflect.TypeFor[secret.URLs]():
+		return []string{path + `=http://a\,http://u:hunter2@b`, path + "={http://a,http://b?key=hunter2}"}
+	case section.Kind() == reflect.Struct:
+		for field := range section.Fields() {
+			if name, _, _ := strings.Cut(field.Tag.Get("yaml"), ","); name != "-" {
+				values = append(values, secretValues(strings.TrimSuffix(path+"."+name, "."), field.Type)...)
+			}
+		}
+	}
+	return values
+}
+
+// The list of settings comes from the configuration type, so a new secret cannot be forgotten.
+func TestChartRejectsSecretsInValues(t *testing.T) {
+	values := secretValues("settings", reflect.TypeFor[app.Config]())
+	require.Contains(t, values, "settings.bucket.s3.secret_access_key=hunter2")
+	elsewhere := strings.NewReplacer("settings.bucket.", "bucket.", "settings.limits.", "overrides.a.")
+	for _, value := range values {
+		if other := elsewhere.Replace(value); other != value {
+			values = append(values, other)
+		}
+	}
+	for _, value := range values {
+		_, err := template(t, value)
+		require.Error(t, err, value)
+		require.Regexp(t, "must not be in the values|is set by the chart", err.Error(), value)
+		require.NotContains(t, err.Error(), "hunter2")
+	}
+
+	render(t, "bucket.s3.session_token=,overrides.account_key.alertmanager_urls=http://a/alertmanager")
+}
+
+func TestChartReadsOverridesFromSecret(t *testing.T) {
+	out, err := template(t, "overridesSecret=limits")
+	require.NoError(t, err)
+	require.Equal(t, 2, strings.Count(string(out), `secretName: "limits"`), "the server and the check need the file")
+	require.NotContains(t, string(out), "duramen-overrides")
+
+	_, err = template(t, "overridesSecret=limits,overrides.a.ingestion_rate=1")
+	require.ErrorContains(t, err, "set only one")
+}
