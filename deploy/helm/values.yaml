@@ -38,6 +38,8 @@ auth:
   #   monitor-token     a token with the permission "monitor", if podMonitor is enabled
   #   test-token        a token that may read and write the tenant "helm-test", for "helm test"
   existingSecret: ""
+  # Allows ingress and httpRoute without tokens. Set it only if a proxy authenticates all clients.
+  exposeWithoutTokens: false
 
 clusterKey:
   # Secrets with the keys that encrypt the traffic between members, in their entry "key". Members
@@ -135,7 +137,7 @@ networkPolicy:
   # NetworkPolicy peers that may use the HTTP port, in addition to this release. If empty, all may.
   httpFrom: []
 
-# Serves all HTTP endpoints under one host name. Set auth.existingSecret before you expose it.
+# Serves all HTTP endpoints under one host name. It requires auth.existingSecret.
 ingress:
   enabled: false
   className: ""

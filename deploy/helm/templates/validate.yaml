@@ -57,3 +57,11 @@
 {{- if and .Values.overrides .Values.overridesSecret }}
   {{- fail "set only one of overrides and overridesSecret" }}
 {{- end }}
+
+{{- $ingress := .Values.ingress | default dict }}
+{{- $route := .Values.httpRoute | default dict }}
+{{- $exposed := or (and $ingress.enabled $ingress.host) (and $route.enabled $route.parentRefs) }}
+{{- if and $exposed (not .Values.auth.existingSecret) (not .Values.auth.exposeWithoutTokens) }}
+  {{- $advice := "set auth.existingSecret, or set auth.exposeWithoutTokens if a proxy authenticates the clients" }}
+  {{- fail (print "ingress or httpRoute would let every client read and write all data: " $advice) }}
+{{- end }}

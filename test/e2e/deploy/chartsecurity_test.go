@@ -57,3 +57,14 @@ func TestChartReadsOverridesFromSecret(t *testing.T) {
 	_, err = template(t, "overridesSecret=limits,overrides.a.ingestion_rate=1")
 	require.ErrorContains(t, err, "set only one")
 }
+
+func TestChartExposesNoServerWithoutTokens(t *testing.T) {
+	for kind, values := range map[string]string{
+		"Ingress":   "ingress.enabled=true,ingress.host=example.net",
+		"HTTPRoute": "httpRoute.enabled=true,httpRoute.parentRefs[0].name=gateway",
+	} {
+		_, err := template(t, values)
+		require.ErrorContains(t, err, "auth.existingSecret", kind)
+		require.Len(t, ofKind(render(t, values+",auth.exposeWithoutTokens=true"), kind), 1)
+	}
+}
