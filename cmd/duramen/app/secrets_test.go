@@ -42,6 +42,9 @@ func TestSecretsCanBeSetInEveryLayer(t *testing.T) {
 
 func TestSecretsAreMasked(t *testing.T) {
 	secrets := []string{"-bucket.s3.secret-access-key=" + secretKey, "-bucket.s3.session-token=" + token}
+	for _, section := range []string{"ruler", "limits"} {
+		secrets = append(secrets, "-"+section+".alertmanager-urls=http://u:hunter2@127.0.0.1:1/hunter2?key=hunter2")
+	}
 	args := append(s3Args(), secrets...)
 	requireMasked := func(where, text string) {
 		t.Helper()

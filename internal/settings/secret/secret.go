@@ -1,6 +1,6 @@
 // Package secret provides types for confidential settings, such as keys, passwords and headers with
-// tokens. Text masks its whole value in logs and in a printed configuration. URLs masks only the
-// credentials in a list of URLs. The package does not encrypt anything.
+// tokens. Text masks its whole value in logs and in a printed configuration. URLs shows only the
+// scheme and host of each URL. The package does not encrypt anything.
 package secret
 
 import (

@@ -36,7 +36,12 @@ func TestTextIsMasked(t *testing.T) {
 func TestURLsMaskCredentials(t *testing.T) {
 	for _, tt := range []struct{ given, shown string }{
 		{"", ""},
-		{"http://a:9093, https://b/x", "http://a:9093,https://b/x"},
+		{"http://a:9093, https://b/x", "http://a:9093,https://b/<secret>"},
+		{"http://a/", "http://a"},
+		{"http://a/hunter2/x", "http://a/<secret>"},
+		{"http://a?key=hunter2", "http://a/<secret>"},
+		{"http://[::1]:1/#hunter2", "http://[::1]:1/<secret>"},
+		{"http://a/<secret>", Masked},
 		{"http://me:hunter2@a:9093,http://b", "http://<secret>@a:9093,http://b"},
 		{"http://me:hunter2/@a", Masked},
 		{"http://me:%hunter2@a", Masked},

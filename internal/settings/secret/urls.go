@@ -6,8 +6,8 @@ import (
 	"strings"
 )
 
-// URLs is a comma-separated list of URLs that may contain user names and passwords. The credentials
-// are masked whenever the list is logged, printed or marshaled.
+// URLs is a comma-separated list of URLs that may contain secrets. All parts except the scheme and
+// the host are masked whenever the list is logged, printed or marshaled.
 type URLs string
 
 // Parse parses the list and checks that each entry is an HTTP or HTTPS URL with a host. Errors
@@ -15,6 +15,10 @@ type URLs string
 func (u URLs) Parse() ([]*url.URL, error) {
 	if strings.TrimSpace(string(u)) == "" {
 		return nil, nil
+	}
+
+	if strings.Contains(string(u), Masked) {
+		return nil, fmt.Errorf("a URL contains %s, the placeholder of a printed configuration; replace it", Masked)
 	}
 
 	parts := strings.Split(string(u), ",")
@@ -42,9 +46,13 @@ func (u URLs) String() string {
 
 	shown := make([]string, len(parsed))
 	for i, p := range parsed {
-		shown[i] = WithoutCredentials(p).String()
+		shown[i] = p.Scheme + "://"
 		if p.User != nil {
-			shown[i] = strings.Replace(shown[i], "://", "://"+Masked+"@", 1)
+			shown[i] += Masked + "@"
+		}
+		shown[i] += p.Host
+		if p.RequestURI() != "/" || p.Fragment != "" {
+			shown[i] += "/" + Masked
 		}
 	}
 	return strings.Join(shown, ",")
