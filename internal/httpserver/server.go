@@ -63,7 +63,7 @@ func New(cfg Config, log *slog.Logger, reg prometheus.Registerer) *Server {
 		ReadHeaderTimeout: readHeaderTimeout,
 		IdleTimeout:       idleTimeout,
 		MaxHeaderBytes:    maxHeaderBytes,
-		ErrorLog:          slog.NewLogLogger(log.Handler(), slog.LevelWarn),
+		ErrorLog:          newErrorLog(log),
 		BaseContext:       s.limitHTTP2,
 		ConnContext:       withConnection,
 		ConnState:         trackState,
