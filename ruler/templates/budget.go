@@ -3,6 +3,8 @@ package templates
 import (
 	"fmt"
 	"time"
+
+	"github.com/prometheus/prometheus/model/histogram"
 )
 
 // These constants limit the resources that alert templates may use: per template, per expansion and
@@ -13,6 +15,9 @@ const (
 	maxText    = 64 << 10 // bytes of a template, of its output, and of each intermediate value
 	maxNesting = 1000     // nesting depth of control structures and parentheses
 	maxDepth   = 20       // depth of nested template calls
+	// maxVariables limits the uses of variables in a template. The parser and the interpreter search
+	// all declarations for each use.
+	maxVariables = 1000
 
 	expansionTime    = time.Second
 	expansionBytes   = 16 << 20
@@ -43,6 +48,11 @@ const (
 	byteTime      = 40 * time.Nanosecond
 	// comparisonTime is the cost of comparing two values of maxText bytes.
 	comparisonTime = 5 * time.Microsecond
+	// variablePairTime, times the square of the uses of variables, is the cost of their lookups.
+	variablePairTime = time.Nanosecond
+	// bucketTime is the cost of visiting a bucket of a histogram, and bucketSize is its printed size.
+	bucketTime = 60 * time.Nanosecond
+	bucketSize = 2 * maxScalarSize
 	// sampleSize is the memory in bytes that a template's copy of a query result sample uses,
 	// excluding its labels.
 	sampleSize = 400
@@ -58,6 +68,23 @@ type costBudget struct {
 	bytes   int
 	queries int
 	err     error // first exceeded limit; all later operations fail with it
+
+	buckets     int // number of buckets of the largest histogram that the template has received
+	stringCalls int // see program.stringCalls
+}
+
+// receive records that the template has access to h, which may be nil.
+func (a *costBudget) receive(h *histogram.FloatHistogram) {
+	if h != nil {
+		a.buckets = max(a.buckets, len(h.PositiveBuckets)+len(h.NegativeBuckets))
+	}
+}
+
+// chargeStringCalls charges the String calls of one pass through the template in advance. Methods
+// cannot be wrapped like functions, so it assumes that each call prints the largest histogram.
+func (a *costBudget) chargeStringCalls() error {
+	size := a.stringCalls * a.buckets * bucketSize
+	return a.spend(time.Duration(size)*byteTime, size)
 }
 
 // spend counts the given time and memory against the limits for expanding an alert template. If it

@@ -61,6 +61,7 @@ func (e *expansion) expand(ctx context.Context, p *meteredTemplate, alert promql
 	own := &costBudget{
 		parent: &e.budget, time: setupTime + expansionTime, bytes: expansionBytes, queries: expansionQueries,
 	}
+	own.receive(alert.H)
 	var text string
 	compiled, compileErr := p.compile()
 	err := cmp.Or(own.spend(setupTime, 0), compileErr)
@@ -120,10 +121,11 @@ func (e *expansion) query(
 	size := 0
 	for _, sample := range vector {
 		size += inputSize(sample) + sampleSize
+		own.receive(sample.H)
 	}
 	// The result is freed after this expansion, so its memory is not charged to the rule's budget.
 	own.bytes -= size
-	return vector, own.spend(time.Duration(size)*byteTime, 0)
+	return vector, cmp.Or(own.spend(time.Duration(size)*byteTime, 0), own.chargeStringCalls())
 }
 
 // errorText returns the text that Prometheus puts in place of a template that failed.

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/prometheus/common/model"
+	"github.com/prometheus/prometheus/model/histogram"
 	"github.com/prometheus/prometheus/model/timestamp"
 	"github.com/prometheus/prometheus/template"
 )
@@ -131,7 +132,8 @@ func (a *costBudget) chargeResult(value reflect.Value) error {
 }
 
 // printedSize estimates the number of bytes that value has when printed. Nested pointers are not
-// followed, because fmt prints them as addresses.
+// followed, because fmt prints them as addresses. The exception is a histogram, which has a String
+// method.
 func printedSize(value reflect.Value, depth int) int {
 	size := valueSize
 	switch value.Kind() {
@@ -140,7 +142,7 @@ func printedSize(value reflect.Value, depth int) int {
 	case reflect.Interface:
 		return printedSize(value.Elem(), depth)
 	case reflect.Pointer:
-		if depth == 0 && !value.IsNil() {
+		if !value.IsNil() && (depth == 0 || value.Type() == reflect.TypeFor[*histogram.FloatHistogram]()) {
 			return printedSize(value.Elem(), 1)
 		}
 	case reflect.Struct:
@@ -152,7 +154,13 @@ func printedSize(value reflect.Value, depth int) int {
 			return value.Len()
 		}
 		for i := 0; i < value.Len() && size <= maxCallBytes; i++ {
-			size += printedSize(value.Index(i), depth)
+			element := value.Index(i)
+			if element.Kind() == reflect.Pointer && depth == 0 {
+				// Functions read only the labels of the samples in a query result.
+				size += 2*valueSize + printedSize(element.Elem().FieldByName("Labels"), 1)
+				continue
+			}
+			size += printedSize(element, depth)
 		}
 	case reflect.Map:
 		for entries := value.MapRange(); size <= maxCallBytes && entries.Next(); {

@@ -93,9 +93,14 @@ func New(definition rulefmt.RuleGroup, options Options) (*Guard, rulefmt.RuleGro
 
 		key := ruleKey{rule.Alert, labels.FromMap(rule.Labels).Hash()}
 		if same := g.rules[key]; same != nil {
-			texts.join(same)
+			// Rules with the same key have the same labels, but may have different annotations.
+			same.annotations = append(same.annotations, texts.annotations...)
+		} else {
+			g.rules[key] = texts
 		}
-		g.rules[key] = texts
+	}
+	for _, texts := range g.rules {
+		texts.removeDuplicates()
 	}
 	return g, group
 }
@@ -106,6 +111,7 @@ func New(definition rulefmt.RuleGroup, options Options) (*Guard, rulefmt.RuleGro
 //   - rewritten: a copy of texts that contains the stubs.
 //   - metered: the original templates, for the Guard to run.
 func rewrite(alert, kind string, texts map[string]string) (rewritten map[string]string, metered []*meteredTemplate) {
+	templateName := namePrefix + alert
 	plainBytes := 0
 	rewritten = maps.Clone(texts)
 	for i, name := range slices.Sorted(maps.Keys(texts)) {
@@ -114,9 +120,8 @@ func rewrite(alert, kind string, texts map[string]string) (rewritten map[string]
 			continue
 		}
 		text := texts[name]
-		if len(text) > maxText {
-			rewritten[name] = errorText(fmt.Errorf("template has %d bytes, which exceeds the limit of %d",
-				len(text), maxText))
+		if err := checkLength(text); err != nil {
+			rewritten[name] = errorText(err)
 			continue
 		}
 
@@ -129,7 +134,7 @@ func rewrite(alert, kind string, texts map[string]string) (rewritten map[string]
 			continue
 		}
 
-		p := &meteredTemplate{name: "__alert_" + alert}
+		p := &meteredTemplate{name: templateName}
 		p.compile = sync.OnceValues(func() (*program, error) { return compile(p.name, text) })
 		p.key = fmt.Sprintf("%x", sha256.Sum256([]byte(kind+"\x00"+name+"\x00"+text)))[:32]
 		metered = append(metered, p)
@@ -139,15 +144,14 @@ func rewrite(alert, kind string, texts map[string]string) (rewritten map[string]
 	return rewritten, metered
 }
 
-// join adds the annotation templates of another rule to r. It is used for rules that have the same
-// name and labels, because such rules cannot be told apart when their templates are expanded.
-func (r *ruleTemplates) join(other *ruleTemplates) {
-	// Rules with the same key have the same labels.
-	for _, p := range other.annotations {
-		if !slices.ContainsFunc(r.annotations, func(own *meteredTemplate) bool { return own.key == p.key }) {
-			r.annotations = append(r.annotations, p)
-		}
-	}
+// removeDuplicates keeps one copy of each annotation template that several rules share.
+func (r *ruleTemplates) removeDuplicates() {
+	seen := map[string]bool{}
+	r.annotations = slices.DeleteFunc(r.annotations, func(p *meteredTemplate) bool {
+		duplicate := seen[p.key]
+		seen[p.key] = true
+		return duplicate
+	})
 }
 
 // outputs holds the texts produced by expanding an alerting rule's templates in one evaluation.

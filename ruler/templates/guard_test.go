@@ -142,6 +142,8 @@ var texts = []string{
 	`{{ (toTime 1.5e9).Format "2006-01-02" }} {{ (toTime 1.5e9).Year }} {{ (toDuration 90).String }} {{ toTime "x" }}`,
 	`{{ $t := toTime 1e9 }}{{ "15:04" | $t.Format | printf "%q" }} {{ ($t.Add (toDuration 60 | printf "%d" | ` +
 		`len)).Foo }}`,
+	`{{ $value.String }} {{ $value.ZeroBucket.Upper }} {{ print . }}`,
+	`{{ ((toTime 1e9).Add (toDuration 60)).UTC.Weekday.String }} {{ ((toTime 9).Sub (toTime 1)).Seconds }}`,
 	`{{ $value.Sum }} {{ $value.Count }}`,
 	`{{ range $value.PositiveBuckets }}{{ . }},{{ end }}`,
 	`{{ $x := "a" }}{{ range 3 }}{{ $x = print $x $x }}{{ end }}{{ $x }}`,
@@ -168,7 +170,7 @@ var (
 	limitErrors = regexp.MustCompile(
 		`: (template ((execution time|memory|query) limit exceeded|(output|nesting) exceeds|calls ` +
 			`exceed)|intermediate value exceeds|` +
-			`(arguments|result|regular expression) of function \w+|method \w+ is)|template has \d+ bytes`)
+			`(arguments|result|regular expression) of function \w+|method \w+ is)|template has \d+ (bytes|uses)`)
 )
 
 // requireSameTexts checks that a template that stays within the limits expands to the same text as
@@ -241,7 +243,7 @@ func hostile() map[string]string {
 	return map[string]string{
 		"a loop":              `{{ range 9999999999999 }}{{ end }}`,
 		"loops in loops":      strings.Repeat("{{ range 1000 }}", 20) + strings.Repeat("{{ end }}", 20),
-		"a long loop body":    `{{ range 9999999999999 }}` + strings.Repeat("{{$x:=.}}", 6000) + `{{ end }}`,
+		"a long loop body":    `{{ range 9999999999999 }}` + strings.Repeat("{{if .}}{{end}}", 4000) + `{{ end }}`,
 		"printing forever":    `{{ range 9999999999999 }}some text{{ end }}`,
 		"doubling":            `{{ $x := "aaaa" }}` + strings.Repeat(`{{ $x = printf "%s%s" $x $x }}`, 40) + `{{ $x }}`,
 		"doubling by print":   `{{ $x := "aaaa" }}` + strings.Repeat(`{{ $x = print $x $x }}`, 40) + `{{ len $x }}`,
@@ -269,11 +271,11 @@ func hostile() map[string]string {
 		"sorting in a loop": `{{ $q := query "some" }}{{ range 99999999 }}{{ $q = sortByLabel "a" $q }}{{ end }}`,
 		"comparisons in a loop": `{{ $a := print "` + long + `" 1 }}{{ $b := print "` + long +
 			`" 2 }}{{ range 99999999 }}{{ if eq $a` +
-			strings.Repeat(" $b", 9000) + ` }}{{ end }}{{ end }}`,
+			strings.Repeat(" $b", 990) + ` }}{{ end }}{{ end }}`,
 		"maps in a loop": `{{ $m := args` + strings.Repeat(" 1",
 			1000) + ` }}{{ range 99999999 }}{{ range $m }}{{ break }}{{ end }}{{ end }}`,
 		"queries in a loop":     `{{ range 99999999 }}{{ $q := query "some" }}{{ end }}`,
-		"many values":           `{{ $x := "` + long + `" }}` + strings.Repeat(`{{$y:=print $x 1}}`, 2500),
+		"many values":           `{{with "` + long + `"}}` + strings.Repeat(`{{$y:=print . . .}}`, 990) + `{{end}}`,
 		"deep brackets":         `{{ ` + strings.Repeat("(", 9000) + `query "some"` + strings.Repeat(")", 9000) + ` }}`,
 		"deep branches":         strings.Repeat("{{if 1}}", 4000) + strings.Repeat("{{end}}", 4000),
 		"too long":              strings.Repeat("x", maxText+1),

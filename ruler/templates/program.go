@@ -1,17 +1,14 @@
 package templates
 
 import (
-	"context"
+	"cmp"
 	"fmt"
-	"net/url"
-	"reflect"
 	"slices"
+	"strconv"
 	"strings"
 	texttemplate "text/template"
 	"text/template/parse"
 	"time"
-
-	"github.com/prometheus/prometheus/model/histogram"
 )
 
 // declarations is the text that Prometheus prepends to every alert template. It must match
@@ -23,10 +20,11 @@ const declarations = "{{$labels := .Labels}}{{$externalLabels := .ExternalLabels
 // limits. Errors from text/template quote the surrounding code, so the inserted calls are removed
 // from error messages.
 const (
-	iterationFunction = "duramen_turn"  // called in each loop iteration
-	enterFunction     = "duramen_enter" // called at the start of a template
-	leaveFunction     = "duramen_leave" // called at the end of a template
-	checkFunction     = "duramen_check" // receives the result of a method call with arguments
+	iterationFunction = "duramen_turn"   // called in each loop iteration
+	enterFunction     = "duramen_enter"  // called at the start of a template
+	leaveFunction     = "duramen_leave"  // called at the end of a template
+	checkFunction     = "duramen_check"  // receives the result of a method call with arguments
+	labelsFunction    = "duramen_labels" // receives the receiver of a name from unlistedMembers
 )
 
 // meteredTemplate is a label or an annotation that the Guard expands.
@@ -43,23 +41,29 @@ type program struct {
 	template *texttemplate.Template
 	// step is the cost of one pass through the template. It is charged for every loop iteration and
 	// template call, so no part of the template runs twice without being charged.
-	step            time.Duration
-	used            map[string]bool // names of the functions that the template calls
-	nesting         int
-	forbiddenMethod string // a disallowed method that the template calls, if any
+	step        time.Duration
+	used        map[string]bool // names of the functions that the template calls
+	nesting     int
+	stringCalls int // number of places that may call a String method
 }
 
 // compile parses an alert template, and inserts function calls into it that enforce resource limits
 // when the template is executed.
 func compile(name, text string) (*program, error) {
-	funcs := functions(context.Background(), time.Time{}, nil, &url.URL{}) // The parser needs only their names.
-	empty := texttemplate.New(name).Option("missingkey=zero").Funcs(funcs)
-	parsed, err := empty.Parse(declarations + text)
+	trees, err := parseText(name, text)
 	if err != nil {
-		return nil, fmt.Errorf("error parsing template %v: %w", empty.Name(), err)
+		return nil, fmt.Errorf("error parsing template %v: %w", name, err)
+	}
+	parsed := texttemplate.New(name).Option("missingkey=zero")
+	for treeName, tree := range trees {
+		if _, err := parsed.AddParseTree(treeName, tree); err != nil {
+			return nil, fmt.Errorf("error parsing template %v: %w", name, err)
+		}
 	}
 
 	p := &program{template: parsed, step: iterationTime + time.Duration(len(text))*byteTime, used: map[string]bool{}}
+	variables := countVariables(text)
+	p.step += time.Duration(variables*variables) * variablePairTime
 	for _, t := range parsed.Templates() {
 		p.list(t.Root, 0)
 		t.Root.Nodes = append(slices.Insert(t.Root.Nodes, 0, parse.Node(action(enterFunction))), action(leaveFunction))
@@ -104,8 +108,8 @@ func (p *program) pipe(pipe *parse.PipeNode, depth int) {
 	p.nesting = max(p.nesting, depth)
 	commands := make([]*parse.CommandNode, 0, len(pipe.Cmds))
 	for i, command := range pipe.Cmds {
-		for _, argument := range command.Args {
-			p.argument(argument, depth)
+		for j, argument := range command.Args {
+			command.Args[j] = p.argument(argument, depth)
 		}
 		if function, ok := command.Args[0].(*parse.IdentifierNode); ok {
 			switch function.Ident {
@@ -116,56 +120,69 @@ func (p *program) pipe(pipe *parse.PipeNode, depth int) {
 			}
 		}
 		commands = append(commands, command)
-		if method := lastField(command.Args[0]); method != "" && (i > 0 || len(command.Args) > 1) {
+		if _, names := splitChain(command.Args[0]); len(names) > 0 && (i > 0 || len(command.Args) > 1) {
 			commands = append(commands, call(checkFunction))
-			// Histogram methods can allocate unbounded memory. For example, Compact can allocate
-			// all empty buckets between two populated buckets.
-			if _, bad := reflect.TypeFor[*histogram.FloatHistogram]().MethodByName(method); bad &&
-				method != "Add" && method != "Sub" {
-				p.forbiddenMethod = method
-			}
 		}
 	}
 	pipe.Cmds = commands
 }
 
-// lastField returns the last element of the field chain in node, which may be a method name. It
-// returns "" if node has no fields.
-func lastField(node parse.Node) string {
-	var path []string
-	switch node := node.(type) {
-	case *parse.FieldNode:
-		path = node.Ident
-	case *parse.ChainNode:
-		path = node.Field
-	case *parse.VariableNode:
-		path = node.Ident[1:]
-	}
-	if len(path) == 0 {
-		return ""
-	}
-	return path[len(path)-1]
-}
-
-func (p *program) argument(node parse.Node, depth int) {
+// argument instruments an operand, and returns the node that replaces it.
+func (p *program) argument(node parse.Node, depth int) parse.Node {
 	switch node := node.(type) {
 	case *parse.IdentifierNode:
 		p.used[node.Ident] = true
 	case *parse.PipeNode:
 		p.pipe(node, depth+1)
 	case *parse.ChainNode:
-		p.argument(node.Node, depth+1)
+		node.Node = p.argument(node.Node, depth+1)
 	}
+
+	receiver, names := splitChain(node)
+	for i, name := range names {
+		if name == "String" {
+			p.stringCalls++
+		}
+		if unlistedMembers()[name] {
+			// The remaining names need no check, because a label value has no fields or methods.
+			quoted := &parse.StringNode{NodeType: parse.NodeString, Quoted: strconv.Quote(name), Text: name}
+			return chain(action(labelsFunction, quoted, chain(receiver, names[:i])).Pipe, names[i:])
+		}
+	}
+	return node
 }
 
-func call(function string) *parse.CommandNode {
-	return &parse.CommandNode{NodeType: parse.NodeCommand, Args: []parse.Node{parse.NewIdentifier(function)}}
+// splitChain splits an operand such as $x.A.B into its receiver and the names that follow. Each name
+// may be a field, a method or a map key.
+func splitChain(node parse.Node) (receiver parse.Node, names []string) {
+	switch node := node.(type) {
+	case *parse.FieldNode:
+		return &parse.DotNode{NodeType: parse.NodeDot, Pos: node.Pos}, node.Ident
+	case *parse.VariableNode:
+		return &parse.VariableNode{NodeType: parse.NodeVariable, Pos: node.Pos, Ident: node.Ident[:1]}, node.Ident[1:]
+	case *parse.ChainNode:
+		return node.Node, node.Field
+	}
+	return node, nil
 }
 
-func action(function string) *parse.ActionNode {
+// chain is the inverse of splitChain.
+func chain(receiver parse.Node, names []string) parse.Node {
+	if len(names) == 0 {
+		return receiver
+	}
+	return &parse.ChainNode{NodeType: parse.NodeChain, Pos: receiver.Position(), Node: receiver, Field: names}
+}
+
+func call(function string, args ...parse.Node) *parse.CommandNode {
+	args = append([]parse.Node{parse.NewIdentifier(function)}, args...)
+	return &parse.CommandNode{NodeType: parse.NodeCommand, Args: args}
+}
+
+func action(function string, args ...parse.Node) *parse.ActionNode {
 	return &parse.ActionNode{
 		NodeType: parse.NodeAction,
-		Pipe:     &parse.PipeNode{NodeType: parse.NodePipe, Cmds: []*parse.CommandNode{call(function)}},
+		Pipe:     &parse.PipeNode{NodeType: parse.NodePipe, Cmds: []*parse.CommandNode{call(function, args...)}},
 	}
 }
 
@@ -184,21 +201,24 @@ func (p *program) run(data any, all texttemplate.FuncMap, a *costBudget) (text s
 	if p.nesting > maxNesting {
 		return "", a.fail("template nesting exceeds the limit of %d levels", maxNesting)
 	}
-	if p.forbiddenMethod != "" {
-		return "", a.fail("method %s is not allowed in templates", p.forbiddenMethod)
-	}
 
+	a.stringCalls = p.stringCalls
+	step := func() (string, error) { return "", cmp.Or(a.spend(p.step, 0), a.chargeStringCalls()) }
 	depth := 0
 	metered := texttemplate.FuncMap{
-		iterationFunction: func() (string, error) { return "", a.spend(p.step, 0) },
+		iterationFunction: step,
 		enterFunction: func() (string, error) {
 			if depth++; depth > maxDepth {
 				return "", a.fail("template calls exceed the depth limit of %d", maxDepth)
 			}
-			return "", a.spend(p.step, 0)
+			return step()
 		},
-		leaveFunction: func() string { depth--; return "" },
-		checkFunction: a.check,
+		leaveFunction: func() (string, error) {
+			depth--
+			return "", a.chargeStringCalls() // The caller continues, and a query may have found a larger histogram.
+		},
+		labelsFunction: a.requireLabels,
+		checkFunction:  a.check,
 	}
 	for name := range p.used {
 		if f, ok := all[name]; ok {
@@ -229,7 +249,9 @@ func (o *limitedWriter) Write(b []byte) (int, error) {
 	if o.text.Len()+len(b) > maxText {
 		return 0, o.budget.fail("template output exceeds the limit of %d bytes", maxText)
 	}
-	if err := o.budget.spend(time.Duration(len(b))*byteTime, len(b)); err != nil {
+	// The text may be a histogram, whose empty buckets take time but produce no output.
+	cost := time.Duration(len(b))*byteTime + time.Duration(o.budget.buckets)*bucketTime
+	if err := o.budget.spend(cost, len(b)); err != nil {
 		return 0, err
 	}
 	return o.text.Write(b)

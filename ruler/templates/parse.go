@@ -1,0 +1,46 @@
+package templates
+
+import (
+	"fmt"
+	"strings"
+	"text/template/parse"
+)
+
+// namePrefix precedes the name of the alert in the name that Prometheus gives to a template.
+const namePrefix = "__alert_"
+
+// Validate returns an error if a label or an annotation of the named alert is not a valid template.
+// Unlike Prometheus' validation, its cost is linear in the length of the text.
+func Validate(alert, text string) error {
+	if !strings.Contains(text, "{{") {
+		return nil
+	}
+	_, err := parseText(namePrefix+alert, text)
+	return err
+}
+
+// parseText returns the syntax trees of a template and of the templates that it defines. It rejects
+// functions that are not in allowedFunctions. The parser cannot be canceled, so parseText first
+// checks the limits that bound the parser's time and recursion.
+func parseText(name, text string) (map[string]*parse.Tree, error) {
+	if err := checkLength(text); err != nil {
+		return nil, err
+	}
+	if n := countVariables(text); n > maxVariables {
+		return nil, fmt.Errorf("template has %d uses of variables ($), which exceeds the limit of %d", n, maxVariables)
+	}
+	return parse.Parse(name, declarations+text, "", "", functionNames())
+}
+
+func checkLength(text string) error {
+	if len(text) > maxText {
+		return fmt.Errorf("template has %d bytes, which exceeds the limit of %d", len(text), maxText)
+	}
+	return nil
+}
+
+// countVariables returns an upper bound for the number of declarations and uses of variables.
+func countVariables(text string) int {
+	_, actions, _ := strings.Cut(text, "{{")
+	return strings.Count(actions, "$")
+}
