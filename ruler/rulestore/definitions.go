@@ -155,8 +155,7 @@ func (s *Store) readGroup(w http.ResponseWriter, r *http.Request, tenantID strin
 
 	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, MaxGroupBytes))
 	if tooLarge := (*http.MaxBytesError)(nil); errors.As(err, &tooLarge) {
-		return Spec{}, errkind.New(errkind.TooLarge,
-			"rule group exceeds the limit of %d bytes; split it into smaller groups", MaxGroupBytes)
+		return Spec{}, groupTooLarge(MaxGroupBytes, "bytes")
 	}
 	if err != nil {
 		return Spec{}, errkind.New(errkind.Invalid, "read rule group from the request body: %w", err)

@@ -19,13 +19,24 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/settings"
+	"github.com/duramendb/duramen/ruler/templates"
 	"github.com/duramendb/duramen/tenant"
 )
 
 // MaxGroupBytes limits the size of a rule group, both as YAML and after YAML aliases are expanded.
 // It is enough for about 5,000 rules.
 const MaxGroupBytes = 1 << 20
+
+const (
+	// maxCopiedBytes limits the result of copiedBytes.
+	maxCopiedBytes = 4 * MaxGroupBytes
+	// labelOverhead is the size in bytes of an entry in a map of labels, without the text.
+	labelOverhead = 32
+
+	// maxProblems and maxProblemBytes limit the error text for one rule group.
+	maxProblems     = 25
+	maxProblemBytes = 600
+)
 
 // maxInterval is the longest evaluation interval of a rule group. It ensures that multiples of the
 // interval do not overflow a time.Duration.
@@ -39,6 +50,15 @@ type postedGroup struct {
 	EvaluationDelay model.Duration `yaml:"evaluation_delay"`
 	Align           bool           `yaml:"align_evaluation_time_on_interval"`
 }
+
+// ruleNodes holds the YAML positions of the rules of a group. A null rule is nil, whereas the decoder
+// omits it from postedGroup.
+type ruleNodes struct {
+	Rules []*ruleNode `yaml:"rules"`
+}
+
+// ruleNode is the part of rulefmt.RuleNode that error messages need.
+type ruleNode struct{ Record, Alert, Expr yaml.Node }
 
 // checkSupported returns an error if a rule group sets a Cortex or Mimir option that Duramen does
 // not support. Silently ignoring such an option would produce results that the rule's author does
@@ -55,12 +75,12 @@ func (g *postedGroup) checkSupported() error {
 }
 
 // validate returns the joined errors of a group. nodes provides the YAML positions of the rules.
-func (g *postedGroup) validate(nodes []rulefmt.RuleNode, expressions parser.Parser) error {
+func (g *postedGroup) validate(nodes []*ruleNode, expressions parser.Parser) error {
 	var sourceErr error
 	for _, id := range g.SourceTenants {
 		if tenant.ValidateID(id) != nil || strings.HasSuffix(id, "*") {
-			sourceErr = fmt.Errorf("group %q: source_tenants has the invalid tenant ID %.150q; list each tenant by "+
-				"its exact ID", g.Name, id)
+			sourceErr = fmt.Errorf("group %.200q: source_tenants has the invalid tenant ID %.150q; list each tenant "+
+				"by its exact ID", g.Name, id)
 			break
 		}
 	}
@@ -69,26 +89,19 @@ func (g *postedGroup) validate(nodes []rulefmt.RuleNode, expressions parser.Pars
 
 // parseGroup parses and validates one rule group in YAML, as Prometheus does. An oversized group
 // causes an errkind.TooLarge error. An invalid group causes an errkind.Invalid error that lists
-// each problem with its position.
+// the problems with their positions.
 func parseGroup(body []byte, expressions parser.Parser) (Spec, error) {
 	var g postedGroup
-	var nodes rulefmt.RuleGroupNode
-	err := settings.Decode(body, &g)
-	if err == nil {
-		err = yaml.Unmarshal(body, &nodes)
-	}
-	// The decoder omits a null rule from a list of structs, but keeps it in a list of pointers.
-	var listed struct {
-		Rules []*struct{} `yaml:"rules"`
-	}
-	if err == nil {
-		err = yaml.Unmarshal(body, &listed)
-	}
+	root, err := decodeUntrusted(body, &g)
 	if err != nil {
+		return Spec{}, err
+	}
+	var nodes ruleNodes
+	if err := root.Decode(&nodes); err != nil {
 		return Spec{}, invalidYAML(err)
 	}
-	if i := slices.Index(listed.Rules, nil); i >= 0 {
-		return Spec{}, errkind.New(errkind.Invalid, "group %q: rule %d is empty", g.Name, i+1)
+	if i := slices.Index(nodes.Rules, nil); i >= 0 {
+		return Spec{}, errkind.New(errkind.Invalid, "group %.200q: rule %d is empty", g.Name, i+1)
 	}
 
 	size := textBytes(&g.RuleGroup)
@@ -96,9 +109,11 @@ func parseGroup(body []byte, expressions parser.Parser) (Spec, error) {
 		size += len(id)
 	}
 	if size > MaxGroupBytes { // YAML aliases can make the group larger than the body.
-		return Spec{}, errkind.New(errkind.TooLarge,
-			"rule group exceeds the limit of %d bytes after expanding YAML aliases; split it into smaller groups",
-			MaxGroupBytes)
+		return Spec{}, groupTooLarge(MaxGroupBytes, "bytes after expanding YAML aliases")
+	}
+	if copiedBytes(&g.RuleGroup) > maxCopiedBytes {
+		return Spec{}, groupTooLarge(maxCopiedBytes,
+			"bytes after copying the group labels to each rule, and the alert name to each template")
 	}
 	if err := g.validate(nodes.Rules, expressions); err != nil {
 		return Spec{}, errkind.Wrap(errkind.Invalid, err)
@@ -109,51 +124,100 @@ func parseGroup(body []byte, expressions parser.Parser) (Spec, error) {
 // invalidYAML converts a YAML decoding error into an Invalid error, and replaces Go type names with
 // terms that users know.
 func invalidYAML(err error) error {
+	var found problems
+	if typeErr := (*yaml.TypeError)(nil); errors.As(err, &typeErr) {
+		for i := 0; i < len(typeErr.Errors) && !found.full(); i++ {
+			found.addf("%s", typeErr.Errors[i])
+		}
+	} else {
+		found.addf("%v", err)
+	}
 	return errkind.New(errkind.Invalid, "%s", strings.NewReplacer(" in type rulestore.postedGroups", " in a rule file",
 		" in type rulestore.postedGroup", " in a rule group", " in type rulefmt.Rule",
-		" in a rule").Replace(err.Error()))
+		" in a rule").Replace(errors.Join(found...).Error()))
+}
+
+// problems collects validation errors. It limits their number and length, because each can quote the input.
+type problems []error
+
+func (p *problems) full() bool { return len(*p) > maxProblems }
+
+func (p *problems) addf(format string, args ...any) {
+	switch {
+	case p.full():
+	case len(*p) == maxProblems:
+		*p = append(*p, errors.New("further errors are omitted"))
+	default:
+		text := fmt.Sprintf(format, args...)
+		if half := maxProblemBytes / 2; len(text) > maxProblemBytes {
+			text = strings.ToValidUTF8(text[:half]+"..."+text[len(text)-half:], "")
+		}
+		*p = append(*p, errors.New(text))
+	}
 }
 
 // validateGroup checks a rule group with Prometheus' validation and Duramen's additional
-// restrictions, and returns all errors joined. nodes provides the YAML positions of the rules.
-func validateGroup(g *rulefmt.RuleGroup, nodes []rulefmt.RuleNode, expressions parser.Parser) error {
-	var errs []error
+// restrictions, and returns the errors joined. nodes provides the YAML positions of the rules.
+func validateGroup(g *rulefmt.RuleGroup, nodes []*ruleNode, expressions parser.Parser) error {
+	var found problems
 	// A group named "." or ".." could not be addressed in a URL path.
 	if g.Name == "" || g.Name == "." || g.Name == ".." {
-		errs = append(errs, errors.New(`rule group name must not be empty, "." or ".."`))
+		found.addf(`rule group name must not be empty, "." or ".."`)
 	}
 	if g.Interval > 0 && time.Duration(g.Interval) < time.Second {
-		errs = append(errs, fmt.Errorf("group %q: interval is %s; must be at least 1s", g.Name, g.Interval))
+		found.addf("group %.200q: interval is %s; must be at least 1s", g.Name, g.Interval)
 	}
 	for s := range groupStrings(g) {
 		// The YAML tag !!binary can produce such a string. JSON, the stored format, would alter it.
 		if !utf8.ValidString(s) {
-			errs = append(errs, fmt.Errorf("group %q: %.100q is not valid UTF-8", g.Name, s))
+			found.addf("group %.200q: %.100q is not valid UTF-8", g.Name, s)
 		}
 	}
 	for name, value := range g.Labels {
 		if !model.UTF8Validation.IsValidLabelName(name) || name == model.MetricNameLabel ||
 			!model.LabelValue(value).IsValid() {
-			errs = append(errs, errkind.New(errkind.Invalid,
-				"group %q: invalid label %q: %q (name and value must be valid UTF-8, and the name must not be empty "+
-					"or __name__)", g.Name, name, value))
+			found.addf("group %.200q: invalid label %q: %q (name and value must be valid UTF-8, and the name must "+
+				"not be empty or __name__)", g.Name, name, value)
 		}
 	}
-	for i := range g.Rules {
-		r, node := &g.Rules[i], rulefmt.RuleNode{}
+
+	groupName := fmt.Sprintf("%.200s", g.Name)
+	for i := 0; i < len(g.Rules) && !found.full(); i++ {
+		r, node := g.Rules[i], rulefmt.RuleNode{}
 		if i < len(nodes) {
-			node = nodes[i]
+			node = rulefmt.RuleNode{Record: nodes[i].Record, Alert: nodes[i].Alert, Expr: nodes[i].Expr}
+		}
+		ruleName := fmt.Sprintf("%.200s", r.Record+r.Alert)
+		if r.Alert != "" {
+			where := fmt.Sprintf("group %q, rule %d, %q: ", groupName, i+1, ruleName)
+			r.Labels = found.checkTemplates(where+"label", ruleName, r.Labels)
+			r.Annotations = found.checkTemplates(where+"annotation", ruleName, r.Annotations)
 		}
 		for _, ruleErr := range r.Validate(node, model.UTF8Validation, expressions) {
-			errs = append(errs, &rulefmt.Error{Group: g.Name, Rule: i + 1, RuleName: r.Record + r.Alert, Err: ruleErr})
+			found.addf("%v", &rulefmt.Error{Group: groupName, Rule: i + 1, RuleName: ruleName, Err: ruleErr})
 		}
 	}
-	return errors.Join(append(errs, validateInterval(g))...)
+	return errors.Join(append(found, validateInterval(g))...)
+}
+
+// checkTemplates validates the labels or annotations of an alerting rule in place of Prometheus, which
+// would parse them without limits. It returns the names that Prometheus may reject, with empty texts.
+func (p *problems) checkTemplates(where, alert string, texts map[string]string) map[string]string {
+	unchecked := map[string]string{}
+	for name, text := range texts {
+		if err := templates.Validate(alert, text); err != nil {
+			p.addf("%s %q: %v", where, name, err)
+		}
+		if !model.UTF8Validation.IsValidLabelName(name) || name == model.MetricNameLabel {
+			unchecked[name] = ""
+		}
+	}
+	return unchecked
 }
 
 func validateInterval(g *rulefmt.RuleGroup) error {
 	if g.Interval > maxInterval {
-		return fmt.Errorf("group %q: interval is %s; must be at most one year", g.Name, g.Interval)
+		return fmt.Errorf("group %.200q: interval is %s; must be at most one year", g.Name, g.Interval)
 	}
 	return nil
 }
@@ -162,6 +226,17 @@ func validateInterval(g *rulefmt.RuleGroup) error {
 func textBytes(g *rulefmt.RuleGroup) (n int) {
 	for s := range groupStrings(g) {
 		n += len(s)
+	}
+	return n
+}
+
+// copiedBytes returns the size of the strings that a group defines once, but that the ruler repeats.
+func copiedBytes(g *rulefmt.RuleGroup) (n int) {
+	for name, value := range g.Labels {
+		n += len(g.Rules) * (len(name) + len(value) + labelOverhead)
+	}
+	for _, r := range g.Rules {
+		n += len(r.Alert) * (len(g.Labels) + len(r.Labels) + len(r.Annotations))
 	}
 	return n
 }
@@ -187,7 +262,7 @@ func groupStrings(g *rulefmt.RuleGroup) iter.Seq[string] {
 
 // ParseFile parses a Prometheus rule file. Like Prometheus, it reads only the first YAML document
 // and logs a warning if there are more. If the file is invalid, the error lists every problem with
-// its position and is classified as errkind.Invalid.
+// its position and is classified as errkind.Invalid. The content must be trusted.
 func ParseFile(content []byte, expressions parser.Parser, log *slog.Logger) ([]rulefmt.RuleGroup, error) {
 	groups, errs := rulefmt.Parse(content, false, model.UTF8Validation, expressions, log)
 	// Prometheus parses the content twice, so a YAML syntax error is reported twice.
@@ -216,7 +291,7 @@ type postedGroups struct {
 // Prometheus' format get an empty namespace.
 //
 // Validation is the same as in the rule configuration API. If it fails, the errkind.Invalid error
-// lists every problem with its position in the file.
+// lists the problems with their positions in the file. The content must be trusted.
 func ParseNamespaces(content []byte, expressions parser.Parser) (found []Group, _ error) {
 	strict, located := yaml.NewDecoder(bytes.NewReader(content)), yaml.NewDecoder(bytes.NewReader(content))
 	strict.KnownFields(true)
@@ -224,7 +299,7 @@ func ParseNamespaces(content []byte, expressions parser.Parser) (found []Group, 
 	for {
 		var posted postedGroups
 		var nodes struct {
-			Groups []rulefmt.RuleGroupNode `yaml:"groups"`
+			Groups []ruleNodes `yaml:"groups"`
 		}
 		err := strict.Decode(&posted)
 		if errors.Is(err, io.EOF) {
@@ -236,7 +311,8 @@ func ParseNamespaces(content []byte, expressions parser.Parser) (found []Group, 
 		for i := range posted.Groups {
 			g := &posted.Groups[i]
 			found = append(found, g.In(posted.Namespace))
-			if err := g.validate(nodes.Groups[i].Rules, expressions); err != nil {
+			rules := slices.DeleteFunc(nodes.Groups[i].Rules, func(n *ruleNode) bool { return n == nil })
+			if err := g.validate(rules, expressions); err != nil {
 				errs = append(errs, errkind.Wrap(errkind.Invalid, err))
 			}
 		}
