@@ -34,6 +34,9 @@ func (r *Ruler) Service() *service.Service {
 		Starting: func(context.Context) error {
 			err := r.announced.load(r.opts.Dir, r.now(), r.log)
 			r.savedProgress = later(r.announced.ownUpTo, r.announced.ingested)
+			if err == nil {
+				r.crashes.Open()
+			}
 			return err
 		},
 		Running: func(ctx context.Context) error {
@@ -42,10 +45,12 @@ func (r *Ruler) Service() *service.Service {
 			group.Go(func() error { return r.poll(ctx, sets) })
 			group.Go(func() error { return r.watchWrites(ctx) })
 			group.Go(func() error { return r.assign(ctx, sets) })
+			group.Go(func() error { return r.crashes.Run(ctx) })
 			return group.Wait()
 		},
 		Stopping: func(error) error {
 			r.stopGroups()
+			r.crashes.Close()
 			r.announce()
 			return r.announced.save(r.opts.Dir)
 		},
@@ -102,7 +107,9 @@ func (r *Ruler) assign(ctx context.Context, results <-chan pollResult) error {
 		case <-ctx.Done():
 			return ctx.Err()
 		}
+		r.forgetCrashesOfDisabledTenants()
 		r.syncGroups(ctx)
+		r.reportSkippedGroups()
 		r.announce()
 	}
 }

@@ -55,6 +55,7 @@ func (w *stubBackend) Announce(time.Time)                      {}
 func (w *stubBackend) Notify(string, string, ...*rules.Alert)  {}
 func (w *stubBackend) RuleQueryOffset(string) time.Duration    { return time.Minute }
 func (w *stubBackend) CheckRuleSources(string, []string) error { return nil }
+func (w *stubBackend) RulesDisabled(string) bool               { return false }
 func (w *stubBackend) MaxAlertsPerRule(string) int             { return 1000 }
 func (w *stubBackend) Appendable(string) storage.Appendable    { return w }
 

@@ -9,6 +9,7 @@ import (
 	"github.com/prometheus/prometheus/promql/parser"
 
 	"github.com/duramendb/duramen/internal/settings/duration"
+	"github.com/duramendb/duramen/ruler/crashloop"
 )
 
 // Config holds the settings of the ruler. RegisterFlags documents the settings that operators can
@@ -22,6 +23,8 @@ type Options struct {
 	// Dir is the directory in which the evaluation progress is saved across restarts. If it is
 	// empty, recent evaluations are repeated after a restart.
 	Dir string
+	// Process provides the evidence of crashes.
+	Process crashloop.Process
 	// SelfMonitoringTenant is the tenant whose rules never wait during or after a write outage, because
 	// they report the outage.
 	SelfMonitoringTenant string

@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -29,6 +30,7 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/internal/writestatus"
+	"github.com/duramendb/duramen/ruler/crashloop"
 	"github.com/duramendb/duramen/ruler/rulestore"
 )
 
@@ -46,6 +48,8 @@ const (
 	hangingExpr = "vector(-1)"
 	// failingExpr is an expression whose query always fails with a retryable error.
 	failingExpr = "vector(-2)"
+	// crashingExpr is like hangingExpr, but also sets testEnv.lowMemory.
+	crashingExpr = "vector(-3)"
 )
 
 // testEnv simulates a cluster of rulers that share one store, in fake time. The TSDB, the PromQL
@@ -61,6 +65,9 @@ type testEnv struct {
 	selfMonitoring string
 	created        time.Time
 	statesFail     bool // Queryable fails, but QueryRule works
+
+	parser                   parser.Parser
+	lowMemory, rulesDisabled atomic.Bool
 
 	gaps         map[string][]string // by expression
 	beforeStates func()              // called before the stored state of alerts is read
@@ -195,6 +202,8 @@ func (w *testEnv) startMember(name, dir string) *member {
 	cfg := Config{EvaluationInterval: time.Minute}
 	opts := Options{
 		Dir:                  dir,
+		Parser:               w.parser,
+		Process:              crashloop.Process{LowMemory: w.lowMemory.Load},
 		SelfMonitoringTenant: w.selfMonitoring,
 		ExternalURL: func() string {
 			return testURL
@@ -322,7 +331,10 @@ func (m *member) QueryRule(
 	if err := m.storeError(ctx); err != nil {
 		return nil, nil, err
 	}
-	if expr == hangingExpr {
+	if expr == crashingExpr {
+		m.lowMemory.Store(true)
+	}
+	if expr == hangingExpr || expr == crashingExpr {
 		<-ctx.Done()
 		return nil, nil, ctx.Err()
 	}
@@ -469,6 +481,9 @@ func differences(want, got string) string {
 
 // MaxAlertsPerRule implements Limits.
 func (m *member) MaxAlertsPerRule(string) int { return 100 }
+
+// RulesDisabled implements Limits.
+func (m *member) RulesDisabled(string) bool { return m.rulesDisabled.Load() }
 
 // CheckRuleSources implements Limits.
 func (m *member) CheckRuleSources(string, []string) error { return nil }

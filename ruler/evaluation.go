@@ -16,6 +16,7 @@ import (
 	"github.com/prometheus/prometheus/storage"
 
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/ruler/crashloop"
 	"github.com/duramendb/duramen/ruler/templates"
 )
 
@@ -46,6 +47,10 @@ type evaluation struct {
 	task     *task // The evaluation may only access task.rule and task.results.
 	evalTime time.Time
 	offset   time.Duration
+
+	work crashloop.Work
+	// skip is the error with which the evaluation fails without running the rule, or nil.
+	skip error
 
 	// writeOnly is true if the attempt only retries the write of buffered results, without
 	// evaluating the rule.
@@ -157,6 +162,9 @@ func (e *evaluation) evaluateAndWrite(ctx context.Context, out *outcome) error {
 func (e *evaluation) evaluate(ctx context.Context, evalTime time.Time) (promql.Vector, error) {
 	if e.task.rule == nil {
 		return nil, nil
+	}
+	if e.skip != nil {
+		return nil, e.skip
 	}
 	origin := map[string]any{"ruleGroup": map[string]string{"file": e.group.File(), "name": e.group.Name()}}
 	return e.task.rule.Eval(promql.NewOriginContext(ctx, origin), e.offset, evalTime, e.guard.Query(e.query),

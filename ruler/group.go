@@ -51,6 +51,9 @@ type group struct {
 	tasks          []*task
 	externalLabels labels.Labels
 	reload         bool // definition must be loaded again
+	fingerprint    uint64
+	unloaded       error // the skipReason at the time of loading; if non-nil, rules is only an outline
+	crashLogged    bool
 
 	// Worker and scheduling state. See workers.go and plan.go.
 	timer         *time.Timer
@@ -153,7 +156,7 @@ func (g *group) apply(def definition) {
 	}
 	if len(orphans) > 0 {
 		if len(def.Rules) > 0 {
-			g.tasks = append(g.tasks, &task{readsAll: true, taskState: taskState{done: start}})
+			g.tasks = append(g.tasks, &task{index: len(g.tasks), readsAll: true, taskState: taskState{done: start}})
 		}
 		g.tasks[len(g.tasks)-1].results.series = orphans
 	}

@@ -6,10 +6,12 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/model/rulefmt"
 	"github.com/prometheus/prometheus/promql/parser"
 	"github.com/prometheus/prometheus/promql/parser/posrange"
 	"github.com/prometheus/prometheus/rules"
 
+	"github.com/duramendb/duramen/ruler/crashloop"
 	"github.com/duramendb/duramen/ruler/rulestore"
 	"github.com/duramendb/duramen/ruler/templates"
 )
@@ -47,19 +49,36 @@ func newDefinition(all *tenantRules, i int, now time.Time) definition {
 func (g *group) load(def definition) {
 	g.definition, g.externalLabels = def, g.limits.ExternalLabels(g.tenant)
 	g.sources = def.Sources()
+	g.fingerprint = fingerprint(def.Group)
+	if g.unloaded = g.skipReason(); g.unloaded != nil {
+		g.build(outline(def.RuleGroup))
+		for _, rule := range g.rules.Rules() {
+			rule.SetHealth(rules.HealthBad)
+			rule.SetLastError(g.unloaded)
+		}
+		return
+	}
+	g.track(crashloop.Work{Tenant: g.tenant, Group: g.fingerprint, Rule: crashloop.Loading}, func() bool {
+		g.build(def.RuleGroup)
+		return true
+	})
+}
+
+// build creates the rules, the tasks and the schedule of the group.
+func (g *group) build(spec rulefmt.RuleGroup) {
 	queryOffset := func() time.Duration { return g.limits.RuleQueryOffset(g.tenant) }
-	guard, group := templates.New(def.RuleGroup, templates.Options{
+	guard, group := templates.New(spec, templates.Options{
 		ExternalURL: g.externalURL(), ExternalLabels: g.externalLabels, QueryOffset: queryOffset,
 		MaxAlerts: func() int { return g.limits.MaxAlertsPerRule(g.tenant) },
 	})
 	outputs := producers{}
-	outputs.add(&def.RuleGroup, "")
+	outputs.add(&spec, "")
 
 	loaded := make([]rules.Rule, len(group.Rules))
 	g.tasks = make([]*task, len(group.Rules))
 	for i, rule := range group.Rules {
-		t, expr := &task{}, exprText(rule.Expr)
-		if parsed, err := g.opts.Parser.ParseExpr(rule.Expr); err == nil {
+		t, expr := &task{index: i}, exprText(rule.Expr)
+		if parsed, err := g.parseExpr(rule.Expr); err == nil {
 			t.inputs, t.readsAll = outputs.inputRules(parsed)
 			if formatted := parsed.String(); formatted != rule.Expr {
 				expr = exprText(formatted)
@@ -80,7 +99,7 @@ func (g *group) load(def definition) {
 
 	g.guard = guard
 	g.rules = rules.NewGroup(rules.GroupOptions{
-		Name: group.Name, File: File(g.tenant, def.Namespace),
+		Name: group.Name, File: File(g.tenant, g.definition.Namespace),
 		Interval: max(minInterval, cmp.Or(time.Duration(group.Interval), g.cfg.EvaluationInterval)),
 		Limit:    group.Limit, QueryOffset: (*time.Duration)(group.QueryOffset),
 		Rules: loaded,
@@ -90,6 +109,14 @@ func (g *group) load(def definition) {
 		},
 	})
 	g.schedule = scheduleOf(g.rules)
+}
+
+// parseExpr parses an expression of the group, unless the group is skipped.
+func (g *group) parseExpr(expr string) (parser.Expr, error) {
+	if g.unloaded != nil {
+		return nil, g.unloaded
+	}
+	return g.opts.Parser.ParseExpr(expr)
 }
 
 // File returns the file name to pass to Prometheus' rules package for the rule groups of a

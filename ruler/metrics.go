@@ -7,6 +7,7 @@ import (
 
 type metrics struct {
 	groups, waiting, behind                  prometheus.Gauge
+	skipped, disabled                        prometheus.Gauge
 	evaluated, missed, retries, resentAlerts prometheus.Counter
 	discarded, incomplete                    prometheus.Counter
 	duration                                 prometheus.Histogram
@@ -26,6 +27,10 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		waiting: gauge("duramen_ruler_waiting_groups",
 			"Number of rule groups whose evaluation is paused until an ingestion outage ends and remote-write "+
 				"clients catch up."),
+		skipped: gauge("duramen_ruler_skipped_groups",
+			"Number of rule groups that are not evaluated because they were running during repeated crashes."),
+		disabled: gauge("duramen_ruler_disabled_groups",
+			"Number of rule groups that are not evaluated because limits.rules_disabled is set for their tenant."),
 		discarded: counter("duramen_ruler_discarded_writes_total",
 			"Total number of writes of rule results in which samples were discarded."),
 		incomplete: counter("duramen_ruler_incomplete_evaluations_total",

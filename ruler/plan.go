@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/prometheus/prometheus/model/labels"
+
+	"github.com/duramendb/duramen/ruler/crashloop"
 )
 
 // The caller of any group method in this file must hold the group's lock.
@@ -44,6 +46,8 @@ func (g *group) plan() (*evaluation, time.Time) {
 			s.changeAt = later(g.changes[0].changed(), time.Unix(0, 1))
 		}
 		g.reload = g.reload || !labels.Equal(g.externalLabels, g.limits.ExternalLabels(g.tenant))
+		resumed := g.unloaded != nil && g.skipReason() == nil
+		g.reload = g.reload || resumed
 
 		for n := 0; n < len(g.tasks) && !g.reload; n++ {
 			if g.cursor >= len(g.tasks) {
@@ -250,7 +254,7 @@ func (g *group) checkInputs(i int, evalTime time.Time) (blocked, retryNow bool) 
 func (g *group) inputGroups(t *task) []string {
 	if all := g.definition.tenantRules; all != t.inputGroupsOf && all != nil {
 		t.inputGroups, t.inputGroupsOf = nil, all
-		if expr, err := g.opts.Parser.ParseExpr(t.rule.Query().String()); err == nil {
+		if expr, err := g.parseExpr(t.rule.Query().String()); err == nil {
 			t.inputGroups = all.producers().inputGroups(expr, groupKey(g.tenant, g.definition.Group))
 		}
 	}
@@ -272,6 +276,9 @@ func (g *group) begin(t *task, evalTime time.Time, s *scan) *evaluation {
 
 	return &evaluation{
 		deps: g.deps, tenant: g.tenant, sources: g.sources, group: g.rules, guard: g.guard, task: t, evalTime: evalTime,
+
+		work: crashloop.Work{Tenant: g.tenant, Group: g.fingerprint, Rule: t.index, EvalTime: evalTime.UnixMilli()},
+		skip: cmp.Or(g.skipReason(), g.unloaded),
 
 		offset:     g.rules.QueryOffset(),
 		deferWrite: t.writeRetry.next.After(s.now),

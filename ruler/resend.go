@@ -73,10 +73,15 @@ func (r *Ruler) handleLateGroups(now time.Time) {
 
 // lateSince returns the time at which the rule group's evaluation became overdue, and the reason.
 // It returns the zero time if the group is less than lateAlertDelay behind. Time spent deliberately
-// waiting for delayed samples after a write outage is not counted.
+// waiting for delayed samples after a write outage is not counted. A group that is skipped because of
+// crashes is always overdue.
 func (g *group) lateSince(now time.Time) (since time.Time, reason string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
+	if g.crashing() {
+		return g.created, fmt.Sprintf("%q in %q: %s", g.definition.Name, g.definition.Namespace, g.unloaded)
+	}
+
 	since = g.evaluatedAt
 	if !g.evaluated.IsZero() {
 		since = later(since, g.schedule.first(g.evaluated.Add(1))) // when the following evaluation was due

@@ -14,6 +14,7 @@ import (
 	"net/url"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -25,6 +26,7 @@ import (
 
 	"github.com/duramendb/duramen/internal/admission"
 	"github.com/duramendb/duramen/internal/writestatus"
+	"github.com/duramendb/duramen/ruler/crashloop"
 	"github.com/duramendb/duramen/ruler/rulestore"
 )
 
@@ -87,6 +89,8 @@ type Limits interface {
 	// MaxAlertsPerRule returns the maximum number of alerts that one rule may have at a time. Zero
 	// means no limit.
 	MaxAlertsPerRule(tenantID string) int
+	// RulesDisabled reports whether the operator has disabled the tenant's rules.
+	RulesDisabled(tenantID string) bool
 	// CheckRuleSources returns an error unless the rules of the owner may read the source tenants.
 	CheckRuleSources(owner string, sources []string) error
 	// ExternalLabels returns the value of $externalLabels in templates.
@@ -111,6 +115,8 @@ type Ruler struct {
 	announced       announcedProgress
 	lateAlertSentAt time.Time // when the alert lateAlertName was last sent
 
+	crashingGroups atomic.Int64 // number of groups that are skipped because of crashes
+
 	mu     sync.Mutex
 	groups map[string]*group // by groupKey
 	wg     sync.WaitGroup    // counts the groups that have not exited
@@ -127,6 +133,7 @@ type deps struct {
 	log      *slog.Logger
 	metrics  *metrics
 	outages  *outageTracker
+	crashes  *crashloop.Detector
 
 	// evalLimiter limits the number of concurrent rule evaluations, and throttledLimiter does the
 	// same for throttled rules. Both share their capacity fairly between tenants.
@@ -183,6 +190,7 @@ func New(
 				exemptTenant: opts.SelfMonitoringTenant, log: log,
 				byTenant: map[string][]outage{},
 			},
+			crashes:     crashloop.New(opts.Dir, opts.Process, log),
 			alerts:      &tenantCounts{limit: maxAlerts, byTenant: map[string]int{}},
 			unwritten:   &tenantCounts{limit: maxUnwritten, byTenant: map[string]int{}},
 			externalURL: sync.OnceValue(opts.externalURL),

@@ -36,7 +36,8 @@ const (
 // The group's mutex guards all fields, with one exception: while "busy" is true, "results" belongs
 // to the goroutine that evaluates the rule.
 type task struct {
-	rule rules.Rule
+	rule  rules.Rule
+	index int // position of the rule in its group
 	// inputs are the indexes of the tasks whose results the rule reads. readsAll stands for all tasks.
 	inputs   []int32
 	readsAll bool

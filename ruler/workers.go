@@ -2,6 +2,7 @@ package ruler
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"github.com/duramendb/duramen/internal/admission"
@@ -83,7 +84,15 @@ func (g *group) work(ctx context.Context) (last bool) {
 }
 
 // acquireAndRun waits until the ruler's concurrency limit admits the evaluation, and then runs it.
-func (g *group) acquireAndRun(ctx context.Context, e *evaluation) outcome {
+func (g *group) acquireAndRun(ctx context.Context, e *evaluation) (out outcome) {
+	if e.skip == nil {
+		release, err := g.crashes.Admit(ctx, &e.work)
+		if err != nil {
+			return outcome{retry: err}
+		}
+		defer release()
+	}
+
 	limiter := g.evalLimiter
 	if e.throttled {
 		limiter = g.throttledLimiter
@@ -96,7 +105,15 @@ func (g *group) acquireAndRun(ctx context.Context, e *evaluation) outcome {
 	}
 	defer release()
 	g.armHandOff()
-	return e.run(ctx)
+	if e.skip != nil {
+		return e.run(ctx)
+	}
+	g.track(e.work, func() bool {
+		out = e.run(ctx)
+		// After another retryable error, the rule may not have read its samples.
+		return !e.writeOnly && (out.retry == nil || errors.Is(out.retry, errTimeout))
+	})
+	return out
 }
 
 // armHandOff schedules another worker goroutine to start after handOffDelay, so that a slow rule

@@ -91,6 +91,7 @@ type Values struct {
 	MaxRuleGroupsPerTenant int           `yaml:"max_rule_groups_per_tenant"`
 	MaxRulesPerRuleGroup   int           `yaml:"max_rules_per_rule_group"`
 	MaxAlertsPerRule       int           `yaml:"max_alerts_per_rule"`
+	RulesDisabled          bool          `yaml:"rules_disabled"`
 	RuleQueryOffset        time.Duration `yaml:"rule_query_offset"`
 	RuleSourceTenants      NameList      `yaml:"rule_source_tenants"`
 	AlertmanagerURLs       secret.URLs   `yaml:"alertmanager_urls"`
@@ -186,6 +187,9 @@ func (v *Values) registerRuleFlags(f *flag.FlagSet) {
 	f.IntVar(&v.MaxAlertsPerRule, "limits.max-alerts-per-rule", 10_000,
 		"Maximum number of active alerts per alerting rule. 0 means no limit. If the expression returns more series, "+
 			"the evaluation fails and the rule keeps its previous alerts.")
+	f.BoolVar(&v.RulesDisabled, "limits.rules-disabled", false,
+		"Stop evaluating the tenant's rules. The rules can still be read, changed and deleted. Setting this also "+
+			"clears the record of the tenant's rule groups that are skipped after repeated crashes.")
 	duration.Var(f, &v.RuleQueryOffset, "limits.rule-query-offset", time.Minute,
 		"Offset into the past at which rules are evaluated, so that delayed samples have arrived. Alerts are delayed "+
 			"by the same duration. The query_offset of a rule group overrides this setting.")
@@ -473,6 +477,8 @@ func (l *limitsByTenant) MaxRulesPerRuleGroup(id string) int {
 }
 
 func (l *limitsByTenant) MaxAlertsPerRule(id string) int { return l.forTenant(id).MaxAlertsPerRule }
+
+func (l *limitsByTenant) RulesDisabled(id string) bool { return l.forTenant(id).RulesDisabled }
 
 func (l *limitsByTenant) PushgatewayKeep(id string) time.Duration {
 	return l.forTenant(id).PushgatewayKeep

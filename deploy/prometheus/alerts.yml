@@ -206,7 +206,7 @@ groups:
         expr: >-
           duramen_health_check_status{
             check!~"writes|ingester writes|disk space|file descriptors|bucket|bucket writes",
-            check!~"zones|peers|credentials|limits|tenant limits|rules|alertmanager"
+            check!~"zones|peers|credentials|limits|tenant limits|rules|rule groups|alertmanager"
           } > 0
           unless (
             duramen_health_check_status{check="metric metadata"}
@@ -636,6 +636,18 @@ groups:
             The ruler waits until writes succeed and clients have resent their samples. Alerts of these groups are
             delayed. Check that a distributor is ready and that writes succeed. /api/v1/rule_groups shows the reason for
             each group.
+
+      - alert: DuramenRuleGroupSkipped
+        expr: duramen_health_check_status{check="rule groups"} > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          runbook_url: >-
+            https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramenrulegroupskipped
+          summary: The ruler on {{ $labels.instance }} skips rule groups after repeated crashes.
+          description: >-
+            These groups raise no alerts and record no series. Check the log for the tenant and the group. Change or
+            delete the group.
 
       - alert: DuramenRuleFileNotLoaded
         expr: duramen_ruler_failed_rule_files > 0

@@ -451,6 +451,17 @@ tests:
         exp_samples:
           - {labels: '{instance="a:9009"}', value: 1}
 
+  - name: a skipped rule group fires only its own alert
+    interval: 1m
+    input_series:
+      - {series: 'duramen_health_check_status{check="rule groups", instance="a:9009"}', values: 1x10}
+      - {series: 'duramen_health_check_status{check="rule groups", instance="b:9009"}', values: 0x10}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{check="rule groups", alertstate="firing"})
+        eval_time: 7m
+        exp_samples:
+          - {labels: '{alertname="DuramenRuleGroupSkipped", instance="a:9009"}', value: 1}
+
   - name: a rule file that stays invalid fires an alert, but a quickly corrected file does not
     interval: 1m
     input_series:
@@ -652,6 +663,7 @@ tests:
       - {eval_time: 30m, alertname: DuramenTenantLimitNear}
       - {eval_time: 30m, alertname: DuramenQueriesFailing}
       - {eval_time: 30m, alertname: DuramenRuleEvaluationPaused}
+      - {eval_time: 30m, alertname: DuramenRuleGroupSkipped}
       - {eval_time: 30m, alertname: DuramenRuleFileNotLoaded}
       - {eval_time: 30m, alertname: DuramenPushgatewayRepetitionFailing}
 

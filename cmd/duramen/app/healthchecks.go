@@ -61,6 +61,7 @@ func (a *App) healthChecks() []health.Check {
 			add(admin.CheckWrites, a.distributor.CheckWrites)
 			add("tenant limits", a.distributor.CheckLimits)
 		case "ruler":
+			add("rule groups", a.ruler.CheckGroups)
 			checks = append(checks, health.Check{Name: "alertmanager", Run: c.whileRunning(a.notifier.HealthCheck())})
 		}
 	}

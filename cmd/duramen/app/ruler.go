@@ -2,7 +2,9 @@ package app
 
 import (
 	"context"
+	"os"
 	"path/filepath"
+	"runtime/debug"
 	"time"
 
 	"github.com/prometheus/prometheus/promql"
@@ -14,6 +16,7 @@ import (
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/querier"
 	"github.com/duramendb/duramen/ruler"
+	"github.com/duramendb/duramen/ruler/crashloop"
 	"github.com/duramendb/duramen/ruler/rulercluster"
 )
 
@@ -25,6 +28,10 @@ func buildRuler(a *App) (_ *service.Service, err error) {
 		SelfMonitoringTenant: selfmonitoring.Tenant,
 		Parser:               a.querier.Parser(),
 		ExternalURL:          a.notifier.ExternalURL,
+		Process: crashloop.Process{
+			SetCrashOutput: func(f *os.File) error { return debug.SetCrashOutput(f, debug.CrashOptions{}) },
+			LowMemory:      a.memory.Limit.NearKill,
+		},
 	}
 	store := rulerStore{
 		Querier:    a.querier,
