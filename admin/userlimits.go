@@ -25,6 +25,7 @@ type userLimits struct {
 	MaxLabelNamesPerSeries      int   `json:"max_label_names_per_series"`
 	MaxLabelNameLength          int   `json:"max_label_name_length"`
 	MaxLabelValueLength         int   `json:"max_label_value_length"`
+	MaxLabelBytesPerSeries      int   `json:"max_label_bytes_per_series"`
 	MaxNativeHistogramBuckets   int   `json:"max_native_histogram_buckets"`
 	MaxMetadata                 int   `json:"max_metadata_per_user"`
 	MaxQueuedQueries            int   `json:"max_queued_queries"`
@@ -63,6 +64,7 @@ func (a *API) ServeUserLimits(w http.ResponseWriter, r *http.Request) {
 		MaxLabelNamesPerSeries:      v.MaxLabelNamesPerSeries,
 		MaxLabelNameLength:          v.MaxLabelNameLength,
 		MaxLabelValueLength:         v.MaxLabelValueLength,
+		MaxLabelBytesPerSeries:      v.MaxLabelBytesPerSeries,
 		MaxNativeHistogramBuckets:   v.MaxNativeHistogramBuckets,
 		MaxMetadata:                 v.MaxMetadataPerUser,
 		MaxQueuedQueries:            v.MaxQueuedQueries,

@@ -101,6 +101,7 @@ type Limits interface {
 	IngestionRate(tenantID string) float64
 	IngestionBurstSize(tenantID string) int
 	MaxLabelNamesPerSeries(tenantID string) int
+	MaxLabelBytesPerSeries(tenantID string) int
 	// MaxLabelNameLength and MaxLabelValueLength are in bytes.
 	MaxLabelNameLength(tenantID string) int
 	MaxLabelValueLength(tenantID string) int

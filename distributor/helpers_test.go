@@ -43,6 +43,7 @@ func (l *testLimits) Epoch(string) uint64                      { return l.epoch 
 func (l *testLimits) IngestionRate(string) float64             { return l.rate }
 func (l *testLimits) IngestionBurstSize(string) int            { return l.burst }
 func (l *testLimits) MaxLabelNamesPerSeries(string) int        { return l.names }
+func (l *testLimits) MaxLabelBytesPerSeries(string) int        { return 0 }
 func (l *testLimits) MaxLabelNameLength(string) int            { return l.nameLength }
 func (l *testLimits) MaxLabelValueLength(string) int           { return l.valueLength }
 func (l *testLimits) MaxRequestBytes(string) int               { return l.requestBytes }

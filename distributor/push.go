@@ -255,7 +255,9 @@ func (r *request) buildSeries(indexes []int32, drop *tenant.DropList) error {
 
 func (r *request) labelLimits() labelLimits {
 	l, id := r.d.limits, r.tenant.id
-	return labelLimits{l.MaxLabelNamesPerSeries(id), l.MaxLabelNameLength(id), l.MaxLabelValueLength(id)}
+	return labelLimits{
+		l.MaxLabelNamesPerSeries(id), l.MaxLabelNameLength(id), l.MaxLabelValueLength(id), l.MaxLabelBytesPerSeries(id),
+	}
 }
 
 // store sends the request's samples to the ingester. Known series are sent with a cached numeric ID

@@ -25,7 +25,7 @@ const maxQuotedBytes = 128
 
 // labelLimits holds a tenant's limits on the number and length of labels, so that they are not read
 // again for each series. 0 means no limit.
-type labelLimits struct{ names, nameLength, valueLength int }
+type labelLimits struct{ names, nameLength, valueLength, bytes int }
 
 // violation describes why a series or sample failed validation.
 type violation struct {
@@ -64,6 +64,9 @@ func checkLabels(ls []labels.Label, limits labelLimits) ([]labels.Label, *violat
 // checkPairs sorts and validates labels like checkLabels, but does not require a metric name or
 // limit the number of labels. Exemplar labels get only this check.
 func checkPairs(ls []labels.Label, limits labelLimits) ([]labels.Label, *violation) {
+	if p := checkSizes(ls, limits); p != nil {
+		return nil, p
+	}
 	byName := func(a, b labels.Label) int { return strings.Compare(a.Name, b.Name) }
 	if !slices.IsSortedFunc(ls, byName) {
 		slices.SortStableFunc(ls, byName)
@@ -72,27 +75,43 @@ func checkPairs(ls []labels.Label, limits labelLimits) ([]labels.Label, *violati
 		if i > 0 && l.Name == ls[i-1].Name {
 			return nil, newViolation(ingesterapi.ReasonDuplicateLabel, "duplicate label %s", quote(l.Name))
 		}
-		if p := checkLabel(l, limits); p != nil {
+		if p := checkLabel(l); p != nil {
 			return nil, p
 		}
 	}
 	return slices.DeleteFunc(ls, func(l labels.Label) bool { return l.Value == "" }), nil
 }
 
-func checkLabel(l labels.Label, limits labelLimits) *violation {
+// checkSizes applies the limits on the bytes of each label and of all labels. It must run before any
+// check that reads the strings, because remote write 2.0 refers to a long string with a single byte.
+func checkSizes(ls []labels.Label, limits labelLimits) *violation {
 	nameLimit, valueLimit := effectiveLengthLimit(limits.nameLength), effectiveLengthLimit(limits.valueLength)
+	bytes := 0
+	for _, l := range ls {
+		switch {
+		case len(l.Name) > nameLimit:
+			return newLimitViolation(ingesterapi.ReasonLabelNameTooLong,
+				"label name %s has %d bytes, limit max_label_name_length is %d", quote(l.Name), len(l.Name), nameLimit)
+		case len(l.Value) > valueLimit:
+			return newLimitViolation(ingesterapi.ReasonLabelValueTooLong,
+				"value %s of label %s has %d bytes, limit max_label_value_length is %d",
+				quote(l.Value), quote(l.Name), len(l.Value), valueLimit)
+		}
+		bytes += len(l.Name) + len(l.Value)
+	}
+	if limits.bytes > 0 && bytes > limits.bytes {
+		return newLimitViolation(ingesterapi.ReasonLabelsTooLarge,
+			"labels have %d bytes, limit max_label_bytes_per_series is %d", bytes, limits.bytes)
+	}
+	return nil
+}
+
+func checkLabel(l labels.Label) *violation {
 	switch {
 	case l.Name == "":
 		return newViolation(ingesterapi.ReasonInvalidLabelName, "label with value %s has no name", quote(l.Value))
 	case !utf8.ValidString(l.Name):
 		return newViolation(ingesterapi.ReasonInvalidLabelName, "label name %s is not valid UTF-8", quote(l.Name))
-	case len(l.Name) > nameLimit:
-		return newLimitViolation(ingesterapi.ReasonLabelNameTooLong,
-			"label name %s has %d bytes, limit max_label_name_length is %d", quote(l.Name), len(l.Name), nameLimit)
-	case len(l.Value) > valueLimit:
-		return newLimitViolation(ingesterapi.ReasonLabelValueTooLong,
-			"value %s of label %s has %d bytes, limit max_label_value_length is %d",
-			quote(l.Value), quote(l.Name), len(l.Value), valueLimit)
 	case !utf8.ValidString(l.Value):
 		return newViolation(ingesterapi.ReasonInvalidLabelValue, "value %s of label %s is not valid UTF-8",
 			quote(l.Value), quote(l.Name))
@@ -119,19 +138,21 @@ func quote(s string) string {
 // resolution of h in place. A maxBuckets of 0 means no limit.
 func checkHistogram(h *ingesterapi.Histogram, maxBuckets int) *violation {
 	var err error
-	buckets := 0
+	var buckets, spans int
 	if h.H != nil {
 		if exceedsMaxResolution(h.H.Schema) {
 			err = h.H.ReduceResolution(histogram.ExponentialSchemaMax)
 		}
 		err = cmp.Or(err, h.H.Validate())
-		buckets = len(h.H.PositiveBuckets) + len(h.H.NegativeBuckets)
+		buckets = max(trim(&h.H.PositiveBuckets)+trim(&h.H.NegativeBuckets), trim(&h.H.CustomValues))
+		spans = trim(&h.H.PositiveSpans) + trim(&h.H.NegativeSpans)
 	} else {
 		if exceedsMaxResolution(h.FH.Schema) {
 			err = h.FH.ReduceResolution(histogram.ExponentialSchemaMax)
 		}
 		err = cmp.Or(err, h.FH.Validate())
-		buckets = len(h.FH.PositiveBuckets) + len(h.FH.NegativeBuckets)
+		buckets = max(trim(&h.FH.PositiveBuckets)+trim(&h.FH.NegativeBuckets), trim(&h.FH.CustomValues))
+		spans = trim(&h.FH.PositiveSpans) + trim(&h.FH.NegativeSpans)
 	}
 
 	if err != nil {
@@ -141,7 +162,21 @@ func checkHistogram(h *ingesterapi.Histogram, maxBuckets int) *violation {
 		return newLimitViolation(ingesterapi.ReasonHistogramTooLarge,
 			"histogram has %d buckets, limit max_native_histogram_buckets is %d", buckets, maxBuckets)
 	}
+	// Empty spans are valid, so the buckets do not bound the spans. Some clients begin each side with one.
+	if maxBuckets > 0 && spans-2 > maxBuckets {
+		return newLimitViolation(ingesterapi.ReasonHistogramTooLarge,
+			"histogram has %d spans, limit max_native_histogram_buckets is %d", spans, maxBuckets)
+	}
 	return nil
+}
+
+// trim frees the unused capacity of *s if it is large, and returns the length. The TSDB keeps the slices
+// of a histogram, and reducing or compacting a histogram in place leaves their capacity unchanged.
+func trim[E any](s *[]E) int {
+	if cap(*s) > 2*len(*s)+16 {
+		*s = append([]E(nil), *s...)
+	}
+	return len(*s)
 }
 
 func exceedsMaxResolution(schema int32) bool {
@@ -157,7 +192,7 @@ const reasonBadReference ingesterapi.Reason = "invalid_label_reference"
 var labelReasons = []ingesterapi.Reason{
 	ingesterapi.ReasonMissingName, ingesterapi.ReasonInvalidLabelName, ingesterapi.ReasonInvalidLabelValue,
 	ingesterapi.ReasonDuplicateLabel, ingesterapi.ReasonTooManyLabels, ingesterapi.ReasonLabelNameTooLong,
-	ingesterapi.ReasonLabelValueTooLong,
+	ingesterapi.ReasonLabelValueTooLong, ingesterapi.ReasonLabelsTooLarge,
 }
 
 // maxExample is the maximum length, in bytes, of the text that describes one rejected sample or

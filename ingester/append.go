@@ -14,6 +14,7 @@ import (
 	"github.com/prometheus/prometheus/storage"
 	"github.com/prometheus/prometheus/tsdb"
 
+	"github.com/duramendb/duramen/ingester/serieslimit"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/tracing"
@@ -434,7 +435,13 @@ func (p *pusher) appendSample(ref storage.SeriesRef, lset labels.Labels, at samp
 		}
 	}
 
-	newRef, err := p.app.Append(ref, lset, st, t, v, h, fh, storage.AOptions{RejectOutOfOrder: true})
+	var newRef storage.SeriesRef
+	var err error
+	if at.histogram {
+		newRef, err = p.appendLimited(ref, lset, st, t, v, h, fh, storage.AOptions{RejectOutOfOrder: true})
+	} else { // A float cannot enlarge its series.
+		newRef, err = p.app.Append(ref, lset, st, t, v, nil, nil, storage.AOptions{RejectOutOfOrder: true})
+	}
 	if err == nil && newRef == 0 {
 		err = errors.New("TSDB append returned no series reference")
 	}
@@ -449,6 +456,24 @@ func (p *pusher) appendSample(ref storage.SeriesRef, lset labels.Labels, at samp
 	p.queued = append(p.queued, at)
 	p.lowest, p.highest = min(p.lowest, t), max(p.highest, t)
 	return newRef, nil
+}
+
+// appendLimited is like p.app.Append, but counts the size of a histogram toward the series limit.
+func (p *pusher) appendLimited(
+	ref storage.SeriesRef, lset labels.Labels, st, t int64, v float64, h *histogram.Histogram,
+	fh *histogram.FloatHistogram, opts storage.AOptions,
+) (_ storage.SeriesRef, err error) {
+	grows := false
+	bytes := serieslimit.HistogramBytes(h, fh)
+	if bytes > 0 {
+		if grows, err = p.instance.limiter.CheckHistogram(ref, bytes); err != nil {
+			return 0, err
+		}
+	}
+	if ref, err = p.app.Append(ref, lset, st, t, v, h, fh, opts); err == nil && grows {
+		p.instance.limiter.GrowHistogram(ref, bytes)
+	}
+	return ref, err
 }
 
 func (p *pusher) sampleAt(at sampleIndex) sample {

@@ -233,7 +233,7 @@ func (p *pusher) appendOOO(pending []oooSample) (retry []oooSample, err error) {
 		}
 
 		t, st, v, h, fh := p.sampleFields(first.sampleIndex)
-		ref, err := p.app.Append(first.ref, p.b.Series[first.series].Labels, st, t, v, h, fh, storage.AOptions{})
+		ref, err := p.appendLimited(first.ref, p.b.Series[first.series].Labels, st, t, v, h, fh, storage.AOptions{})
 		if ref != 0 {
 			p.r.Refs[first.series] = uint64(ref)
 			p.queued = append(p.queued, first.sampleIndex)

@@ -150,6 +150,7 @@ type tsdbInstance struct {
 	push               pusher
 	backfill           backfillRanges
 	counters           *tsdbmetrics.Metrics
+	limiter            *serieslimit.Limiter
 	limitsEpoch        uint64
 	hasExemplarStorage bool // true if the exemplar storage is allocated
 	// minValidTime is the minimum timestamp for in-order samples. Unlike the head's own value, it
@@ -374,7 +375,7 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 		queriers: queriers, blocksAtOpen: recorded.Blocks, logID: walID, storesST: storesST,
 		counters: counters, limitsEpoch: epoch, hasExemplarStorage: opened.Exemplars && exemplars > 0,
 		minValidTime: math.MinInt64, lowestSinceCompaction: math.MaxInt64, oooPause: pause,
-		onGC: onGC, progress: progress, chunkFileAtOpen: chunkFile,
+		onGC: onGC, progress: progress, chunkFileAtOpen: chunkFile, limiter: limiter,
 		compactLock: make(chan struct{}, 1), shipLock: make(chan struct{}, 1),
 	}
 

@@ -195,6 +195,7 @@ func TestValidateChecksEveryField(t *testing.T) {
 		IngestionBurstSize:            -1,
 		MaxGlobalSeriesPerUser:        -1,
 		MaxNativeHistogramBuckets:     -1,
+		MaxLabelBytesPerSeries:        -1,
 		OutOfOrderTimeWindow:          -1,
 		CreationGracePeriod:           time.Hour,
 		MaxMetadataPerUser:            -1,

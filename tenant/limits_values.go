@@ -47,6 +47,7 @@ type Values struct {
 	MaxLabelNamesPerSeries    int           `yaml:"max_label_names_per_series"`
 	MaxLabelNameLength        int           `yaml:"max_label_name_length"`
 	MaxLabelValueLength       int           `yaml:"max_label_value_length"`
+	MaxLabelBytesPerSeries    int           `yaml:"max_label_bytes_per_series"`
 	MaxNativeHistogramBuckets int           `yaml:"max_native_histogram_buckets"`
 	OutOfOrderTimeWindow      time.Duration `yaml:"out_of_order_time_window"`
 	CreationGracePeriod       time.Duration `yaml:"creation_grace_period"`
@@ -114,8 +115,9 @@ func (v *Values) RegisterFlags(f *flag.FlagSet) {
 			"they are decompressed.")
 	f.IntVar(&v.MaxGlobalSeriesPerUser, "limits.max-global-series-per-user", 0,
 		"Maximum number of active series per tenant, before replication. 0 means no limit. Samples of additional "+
-			"series are rejected with 400 and reason series_limit. Existing series are not affected. In a cluster, "+
-			"the limit is divided among the ingesters.")
+			"series are rejected with 400 and reason series_limit. Series that average more than 3 KiB reach the "+
+			"limit earlier. Existing series are not affected, unless their native histograms keep growing. In a "+
+			"cluster, the limit is divided among the ingesters.")
 	f.IntVar(&v.MaxSeriesPerMetric, "limits.max-series-per-metric", 0,
 		"Maximum number of active series per metric name and tenant, before replication. 0 means no limit. Samples of "+
 			"additional series are rejected with 400 and reason per_metric_series_limit. Existing series are not "+
@@ -132,6 +134,9 @@ func (v *Values) RegisterFlags(f *flag.FlagSet) {
 	f.IntVar(&v.MaxLabelValueLength, "limits.max-label-value-length", 4096,
 		"Maximum length of a label value in bytes. Series with a longer value are rejected with 400 and reason "+
 			"label_value_too_long.")
+	bytesize.Var(f, &v.MaxLabelBytesPerSeries, "limits.max-label-bytes-per-series", 32<<10,
+		"Maximum total size in bytes of the label names and values of a series. 0 means no limit. Larger series are "+
+			"rejected with 400 and reason labels_too_large.")
 	f.IntVar(&v.MaxNativeHistogramBuckets, "limits.max-native-histogram-buckets", 1000,
 		"Maximum number of buckets per native histogram, counting negative, positive and custom buckets. 0 means no "+
 			"limit. Larger histograms are rejected with 400 and reason histogram_too_many_buckets.")
@@ -275,6 +280,7 @@ func (v *Values) Validate() error {
 	rejectIf(v.MaxLabelNameLength < 8, "max_label_name_length", v.MaxLabelNameLength,
 		"must be at least 8, the length of __name__")
 	rejectIf(v.MaxLabelValueLength < 1, "max_label_value_length", v.MaxLabelValueLength, "must be at least 1")
+	rejectIf(v.MaxLabelBytesPerSeries < 0, "max_label_bytes_per_series", v.MaxLabelBytesPerSeries, nonNegative)
 	rejectIf(v.MaxNativeHistogramBuckets < 0, "max_native_histogram_buckets", v.MaxNativeHistogramBuckets, nonNegative)
 	rejectIf(v.OutOfOrderTimeWindow < 0, "out_of_order_time_window", duration.Text(v.OutOfOrderTimeWindow),
 		"must be positive, such as 3h, or 0 to disable out-of-order ingestion")
@@ -400,6 +406,10 @@ func (l *limitsByTenant) MaxLabelNameLength(id string) int { return l.forTenant(
 
 func (l *limitsByTenant) MaxLabelValueLength(id string) int {
 	return l.forTenant(id).MaxLabelValueLength
+}
+
+func (l *limitsByTenant) MaxLabelBytesPerSeries(id string) int {
+	return l.forTenant(id).MaxLabelBytesPerSeries
 }
 
 func (l *limitsByTenant) MaxNativeHistogramBuckets(id string) int {

@@ -1,6 +1,7 @@
 // Package serieslimit enforces the limits on the active series of one tenant in one ingester. A
 // Limiter is the series callback of the tenant's TSDB. It counts the series of each metric, and
-// rejects new series that would exceed the limit of the tenant or of their metric.
+// rejects new series that would exceed the limit of the tenant or of their metric. The tenant's limit
+// also bounds the total size of the series.
 package serieslimit
 
 import (
@@ -15,6 +16,7 @@ import (
 
 	"github.com/prometheus/common/model"
 	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/storage"
 	"github.com/prometheus/prometheus/tsdb"
 	"github.com/prometheus/prometheus/tsdb/chunks"
 
@@ -67,6 +69,7 @@ type Limiter struct {
 	// pointers, because assigning to a map entry would replace the key with a part of a label set.
 	byMetric map[string]*int
 	series   int
+	size     headSize
 
 	head *tsdb.Head // set by Start
 	// owned counts the series in ownership, for the metrics that have reached their share of a limit.
@@ -86,6 +89,7 @@ type cause struct {
 	reason                    ingesterapi.Reason
 	metric, largest           string
 	series, limit, configured int
+	bytes                     int // size of the series, or 0 if their number is the cause
 }
 
 // New returns a Limiter for one open of a tenant's TSDB.
@@ -119,11 +123,15 @@ func (l *Limiter) Start(ctx context.Context, head *tsdb.Head) (err error) {
 		}
 		byMetric[strings.Clone(name)] = &n
 	}
+	size, err := measureHead(ctx, head, index)
+	if err != nil {
+		return fmt.Errorf("measure the size of the series: %w", err)
+	}
 
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.byMetric, l.series = byMetric, int(head.NumSeries())
-	l.head = head
+	l.head, l.size = head, size
 	return nil
 }
 
@@ -146,6 +154,7 @@ func (l *Limiter) PreCreation(series labels.Labels) error {
 		ofMetric.series = *n
 	}
 	ofTenant.series = l.series
+	inHead, bytes := l.series, l.size.bytes
 	l.mu.Unlock()
 
 	for _, c := range [...]*cause{&ofMetric, &ofTenant} {
@@ -156,6 +165,9 @@ func (l *Limiter) PreCreation(series labels.Labels) error {
 		if exceeds {
 			return l.reject(*c, now)
 		}
+	}
+	if exceedsSize(bytes, inHead, perTenant) {
+		return l.rejectSize(bytes, inHead, perTenant)
 	}
 	return nil
 }
@@ -183,6 +195,7 @@ func (l *Limiter) PostCreation(series labels.Labels) {
 	}
 
 	l.series++
+	l.size.addLabels(series, 1)
 	l.adjustOwned(series, metric, 1)
 	if n := l.byMetric[metric]; n != nil {
 		*n++
@@ -200,7 +213,8 @@ func (l *Limiter) PostDeletion(deleted map[chunks.HeadSeriesRef]labels.Labels) {
 	}
 
 	l.series -= len(deleted)
-	for _, series := range deleted {
+	for ref, series := range deleted {
+		l.size.remove(storage.SeriesRef(ref), series)
 		metric := series.Get(model.MetricNameLabel)
 		l.adjustOwned(series, metric, -1)
 		if n := l.byMetric[metric]; n != nil && *n > 1 {
@@ -250,6 +264,11 @@ func (c *cause) describe() string {
 	default:
 		share = fmt.Sprintf(" on one ingester, whose share of the limit is %d", c.limit)
 	}
-	return fmt.Sprintf("series limit exceeded: %s has %d active series%s, and %s is %d%s; %s",
-		subject, c.series, share, setting, c.configured, largest, tenant.RaiseHint)
+	size := ""
+	if c.bytes > 0 {
+		size = fmt.Sprintf(" that count as %d because of their size (labels and histogram buckets)",
+			(c.bytes-baseBytes)/bytesPerSeries)
+	}
+	return fmt.Sprintf("series limit exceeded: %s has %d active series%s%s, and %s is %d%s; %s",
+		subject, c.series, size, share, setting, c.configured, largest, tenant.RaiseHint)
 }

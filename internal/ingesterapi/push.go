@@ -131,16 +131,17 @@ type Histogram struct {
 }
 
 // Bytes returns the approximate memory size of h in bytes.
-func (h *Histogram) Bytes() int {
-	n := 256
+func (h *Histogram) Bytes() int { return 256 + 8*h.Elements() }
+
+// Elements returns the total number of buckets, spans and custom bounds of h.
+func (h *Histogram) Elements() (n int) {
 	if h.H != nil {
-		n += 8 * (len(h.H.PositiveSpans) + len(h.H.NegativeSpans) + len(h.H.PositiveBuckets) +
-			len(h.H.NegativeBuckets) + len(h.H.CustomValues))
+		n += len(h.H.PositiveSpans) + len(h.H.NegativeSpans) + len(h.H.PositiveBuckets) +
+			len(h.H.NegativeBuckets) + len(h.H.CustomValues)
 	}
 	if h.FH != nil {
-		n += 8 * (len(h.FH.PositiveSpans) + len(h.FH.NegativeSpans) + len(h.FH.PositiveBuckets) +
-			len(h.FH.NegativeBuckets) +
-			len(h.FH.CustomValues))
+		n += len(h.FH.PositiveSpans) + len(h.FH.NegativeSpans) + len(h.FH.PositiveBuckets) +
+			len(h.FH.NegativeBuckets) + len(h.FH.CustomValues)
 	}
 	return n
 }
@@ -294,6 +295,7 @@ const (
 	ReasonTooManyLabels     Reason = "too_many_labels"
 	ReasonLabelNameTooLong  Reason = "label_name_too_long"
 	ReasonLabelValueTooLong Reason = "label_value_too_long"
+	ReasonLabelsTooLarge    Reason = "labels_too_large"
 	ReasonTooFarInFuture    Reason = "too_far_in_future"
 	ReasonInvalidHistogram  Reason = "invalid_histogram"
 	ReasonHistogramTooLarge Reason = "histogram_too_many_buckets"

@@ -1,0 +1,85 @@
+package distributor
+
+import (
+	"fmt"
+	"reflect"
+	"strings"
+	"testing"
+
+	"github.com/prometheus/prometheus/model/histogram"
+	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/prompb"
+	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/distributor/remotewrite"
+	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/tenant"
+)
+
+func TestEveryEntryPointRejectsWideSeries(t *testing.T) {
+	d, _ := newTestDistributor(t, pusherFunc(acceptAll), tenant.StaticLimits(tenant.DefaultValues()))
+	pairs := []string{"__name__", "m"}
+	for i := range 9 {
+		require.Less(t, post(t, d, oneSample(pairs...)).Code, 300)
+		pairs = append(pairs, fmt.Sprint("l", i), strings.Repeat("v", 4000))
+	}
+	fill := func(r *remotewrite.Request) error {
+		return r.AddSample(&remotewrite.Sample{Labels: labels.FromStrings(pairs...)})
+	}
+	explain := func(result WriteResult, err error) string {
+		require.NoError(t, err)
+		return result.Explain()
+	}
+
+	for range 2 { // The second rejection comes from the cache.
+		for _, response := range []string{
+			post(t, d, oneSample(pairs...)).Body.String(),
+			post(t, d, toFormat2(oneSample(pairs...))).Body.String(),
+			explain(upload(d, "", nil, func(_ Input, r *remotewrite.Request) error { return fill(r) })),
+			explain(d.Write(t.Context(), "t", "test", fill)),
+			explain(d.WriteRuleResults(t.Context(), "t", fill)),
+		} {
+			require.Regexp(t, "labels_too_large: .* 36027 bytes, limit max_label_bytes_per_series is 32768", response)
+		}
+	}
+
+	response := post(t, d, oneSample("__name__", strings.Repeat("m", 40_000)))
+	require.Contains(t, response.Body.String(), "label_value_too_long", "the more specific reason")
+
+	w := oneSample("__name__", "m")
+	w.Timeseries[0].Exemplars = []prompb.Exemplar{{Labels: lset(pairs...)}, {Labels: lset("trace_id", "1")}}
+	require.Equal(t, "1", post(t, d, toFormat2(w)).Header().Get(headerExemplars))
+}
+
+// TestAcceptedHistogramHasNoLargeSlice finds the slices by reflection, so it also covers new fields.
+func TestAcceptedHistogramHasNoLargeSlice(t *testing.T) {
+	const large = 10_000
+	for _, typ := range []reflect.Type{
+		reflect.TypeFor[histogram.Histogram](), reflect.TypeFor[histogram.FloatHistogram](),
+	} {
+		for _, field := range reflect.VisibleFields(typ) {
+			if field.Type.Kind() != reflect.Slice {
+				continue
+			}
+			for _, schema := range []int64{0, 20, int64(histogram.CustomBucketsSchema)} {
+				for _, length := range []int{0, large} {
+					slice := reflect.MakeSlice(field.Type, length, large)
+					for i := 0; i < length && slice.Index(i).CanFloat(); i++ {
+						slice.Index(i).SetFloat(float64(i))
+					}
+					v := reflect.New(typ)
+					v.Elem().FieldByName("Schema").SetInt(schema)
+					v.Elem().FieldByIndex(field.Index).Set(slice)
+
+					var h ingesterapi.Histogram
+					h.H, _ = v.Interface().(*histogram.Histogram)
+					h.FH, _ = v.Interface().(*histogram.FloatHistogram)
+					if checkHistogram(&h, 100) == nil {
+						require.Less(t, v.Elem().FieldByIndex(field.Index).Cap(), large,
+							"%s.%s, schema %d, length %d", typ, field.Name, schema, length)
+					}
+				}
+			}
+		}
+	}
+}

@@ -1,0 +1,200 @@
+package serieslimit
+
+import (
+	"context"
+	"errors"
+	"hash/maphash"
+
+	"github.com/prometheus/common/model"
+	"github.com/prometheus/prometheus/model/histogram"
+	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/storage"
+	"github.com/prometheus/prometheus/tsdb"
+	"github.com/prometheus/prometheus/tsdb/chunkenc"
+	"github.com/prometheus/prometheus/tsdb/chunks"
+	"github.com/prometheus/prometheus/tsdb/index"
+
+	"github.com/duramendb/duramen/internal/ingesterapi"
+)
+
+// The tenant's series limit also limits the total size of its series. See
+// docs/decisions/0070-the-series-limit-counts-size.md.
+const (
+	// bytesPerSeries is the mean size up to which series can reach the limit on their number. It
+	// fits an Istio series with the labels of its pod.
+	bytesPerSeries = 3 << 10
+	// baseBytes is added for each tenant, because a few series share few labels.
+	baseBytes = 1 << 20
+)
+
+// These constants estimate the heap of a TSDB head. TestSeriesLimitBoundsHeap checks them.
+const (
+	postingBytes = 8   // for each label of each series
+	pairBytes    = 128 // for each distinct pair of label name and value
+	nameBytes    = 512 // for each distinct label name, which has its own map of values
+	// elementBytes applies to each bucket, span and custom bound of a native histogram. The head keeps
+	// the last sample, and the chunk encoder keeps two more words per bucket.
+	elementBytes = 24
+	// freeElements are not counted, so that most histogram samples need no lock and no lookup.
+	freeElements = 64
+)
+
+// headSize estimates the part of a head's memory that depends on the content of its series. It is
+// not safe for concurrent use.
+type headSize struct {
+	bytes int
+
+	// pairs counts the series of each label pair, and names counts the pairs of each label name. The
+	// keys are hashes, because a string would keep the labels of a deleted series in memory. A
+	// collision omits one entry from the estimate. The random seed keeps clients from causing one.
+	seed         maphash.Seed
+	pairs, names refCounts
+	// histograms holds the highest HistogramBytes of each series, unless that is 0.
+	histograms map[storage.SeriesRef]int
+}
+
+// refCounts holds a positive count for each key.
+type refCounts map[uint64]int32
+
+// add adds delta to the count of a key, and reports whether that has created or removed the key.
+func (c refCounts) add(key uint64, delta int) bool {
+	before := len(c)
+	if c[key] += int32(delta); delta < 0 && c[key] <= 0 {
+		delete(c, key)
+	}
+	return len(c) != before
+}
+
+// addLabels counts the labels of a series. delta is 1 for a new series, and -1 for a deleted series.
+func (s *headSize) addLabels(series labels.Labels, delta int) {
+	n := int(series.ByteSize())
+	series.Range(func(l labels.Label) {
+		n += postingBytes
+		if l.Name == model.MetricNameLabel {
+			n += len(l.Value) // Limiter.byMetric may hold a copy.
+		}
+		// The upper half of the key is the name, so that only pairs with the same name can collide.
+		name := maphash.String(s.seed, l.Name) << 32
+		if s.pairs.add(name|maphash.String(s.seed, l.Value)>>32, delta) {
+			n += pairBytes
+			if s.names.add(name, delta) {
+				n += nameBytes
+			}
+		}
+	})
+	s.bytes += delta * n
+}
+
+func (s *headSize) growHistogram(ref storage.SeriesRef, bytes int) {
+	if growth := bytes - s.histograms[ref]; growth > 0 {
+		s.histograms[ref] = bytes
+		s.bytes += growth
+	}
+}
+
+func (s *headSize) remove(ref storage.SeriesRef, series labels.Labels) {
+	s.addLabels(series, -1)
+	s.bytes -= s.histograms[ref]
+	delete(s.histograms, ref)
+}
+
+// measureHead returns the size of the series in a head. The head must not change during the call.
+func measureHead(ctx context.Context, head *tsdb.Head, reader tsdb.IndexReader) (s headSize, err error) {
+	s = headSize{
+		seed: maphash.MakeSeed(), pairs: refCounts{}, names: refCounts{}, histograms: map[storage.SeriesRef]int{},
+	}
+	name, value := index.AllPostingsKey()
+	postings, err := reader.Postings(ctx, name, value)
+	if err != nil {
+		return s, err
+	}
+	chunkReader, err := head.Chunks()
+	if err != nil {
+		return s, err
+	}
+	defer func() { err = errors.Join(err, chunkReader.Close()) }()
+
+	var builder labels.ScratchBuilder
+	var metas []chunks.Meta
+	for postings.Next() {
+		if err := reader.Series(postings.At(), &builder, &metas); errors.Is(err, storage.ErrNotFound) {
+			continue // The replay has deleted the series.
+		} else if err != nil {
+			return s, err
+		}
+		s.addLabels(builder.Labels(), 1)
+		if len(metas) == 0 {
+			continue
+		}
+		chunk, _, err := chunkReader.ChunkOrIterable(metas[len(metas)-1])
+		if err != nil {
+			return s, err
+		}
+		s.growHistogram(postings.At(), chunkHistogramBytes(chunk))
+	}
+	return s, postings.Err()
+}
+
+// chunkHistogramBytes returns the HistogramBytes of the samples of a chunk, which share one layout.
+// An undecodable chunk counts as 0. Queries report it, and it must not keep the TSDB from opening.
+func chunkHistogramBytes(chunk chunkenc.Chunk) int {
+	if chunk.Encoding() == chunkenc.EncXOR {
+		return 0
+	}
+	it := chunk.Iterator(nil)
+	if kind := it.Next(); kind == chunkenc.ValNone || kind == chunkenc.ValFloat {
+		return 0
+	}
+	_, fh := it.AtFloatHistogram(nil)
+	return HistogramBytes(nil, fh)
+}
+
+// HistogramBytes returns the size that a sample adds to its series. It is 0 for a small histogram,
+// and if both arguments are nil.
+func HistogramBytes(h *histogram.Histogram, fh *histogram.FloatHistogram) int {
+	sample := ingesterapi.Histogram{H: h, FH: fh}
+	return elementBytes * max(0, sample.Elements()-freeElements)
+}
+
+// CheckHistogram returns an *Error if a sample with the given HistogramBytes would enlarge its series,
+// and the tenant has no room for that. ref is 0 for a new series.
+//
+// Histograms may exceed the size limit by a quarter. The existing series of a tenant can therefore
+// still gain buckets while its new series are rejected.
+func (l *Limiter) CheckHistogram(ref storage.SeriesRef, bytes int) (grows bool, _ error) {
+	l.mu.Lock()
+	grows = bytes > l.size.histograms[ref]
+	series, used := l.series, l.size.bytes
+	l.mu.Unlock()
+	if !grows {
+		return false, nil
+	}
+
+	limit := l.limits.MaxSeries(l.tenantID)
+	if exceedsSize(used-used/5, series, limit) {
+		return true, l.rejectSize(used, series, limit)
+	}
+	return true, nil
+}
+
+// GrowHistogram counts an appended sample for which CheckHistogram has reported growth. It must be
+// called before the commit, while the series cannot leave the head.
+func (l *Limiter) GrowHistogram(ref storage.SeriesRef, bytes int) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.size.growHistogram(ref, bytes)
+}
+
+// exceedsSize reports whether the series of a head are too large for the ingester's series limit. A
+// head can have more series than that limit, after they have moved or the limit was lowered. These
+// series keep their allowance.
+func exceedsSize(bytes, series, limit int) bool {
+	return limit > 0 && (bytes-baseBytes)/bytesPerSeries >= max(limit, series)
+}
+
+func (l *Limiter) rejectSize(bytes, series, limit int) *Error {
+	configured, _ := l.limits.ConfiguredSeriesLimits(l.tenantID)
+	return l.reject(cause{
+		reason: ingesterapi.ReasonSeriesLimit, series: series, bytes: bytes, limit: limit, configured: configured,
+	}, l.now())
+}
