@@ -12,10 +12,14 @@ import (
 // sourceOverheadBytes estimates the memory of one source in a sourceTable, excluding its names.
 const sourceOverheadBytes = 128
 
+// maxSourceBytes limits the memory of a sourceTable, so that long names cannot fill the budget that all
+// tenants share.
+const maxSourceBytes = 16 << 20
+
 // sourceTable numbers the HA replicas whose series are in a series cache, so that a cache entry
 // needs only 16 bits to name its replica. The number 0 stands for a series without HA labels.
 //
-// Numbers are never reused, because entries may still refer to them. If the numbers run out, the
+// Numbers are never reused, because entries may still refer to them. If the table is full, the
 // whole cache is replaced. A sourceTable is safe for concurrent use.
 type sourceTable struct {
 	exhausted atomic.Bool
@@ -41,7 +45,7 @@ func (t *sourceTable) add(s hapair.Source, account *tenantcache.Account) uint16 
 	if n, ok := t.numbers[s]; ok {
 		return n
 	}
-	if len(t.sources) == math.MaxUint16 {
+	if len(t.sources) == math.MaxUint16 || t.bytes >= maxSourceBytes {
 		t.exhausted.Store(true)
 		return 0
 	}

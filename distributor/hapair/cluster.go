@@ -95,6 +95,9 @@ func (v *Voter) run(ctx context.Context) error {
 		}
 		n++
 	}
+	if err := v.sweep(); err != nil { // See dirStore.
+		v.log.Error("saving HA leases failed", "err", err)
+	}
 	return ctx.Err()
 }
 

@@ -32,6 +32,8 @@ const (
 	noFloor = math.MinInt64
 	// maxTerms limits the history of a pair, and thereby the number of replica names in it.
 	maxTerms = 16
+	// maxHistoryBytes limits the total length of these names. Names of up to 128 bytes never reach it.
+	maxHistoryBytes = maxTerms * 128
 	// MaxNameBytes limits the length of cluster and replica names, which voters keep in memory.
 	MaxNameBytes = 512
 )
@@ -129,7 +131,7 @@ func (h history) apply(c claim, now time.Time, floor int64, timeout time.Duratio
 		return h
 	}
 	return history{
-		Terms: appendBounded(h.Terms, term{c.Replica, from, until}), Renewed: now,
+		Terms: appendTerm(h.Terms, term{c.Replica, from, until}), Renewed: now,
 		Elected: now, Changes: appendBounded(h.Changes, now),
 	}
 }
@@ -142,13 +144,25 @@ func (h history) extend(until int64, now time.Time, floor int64) history {
 	case until <= max(last.Until, floor):
 		return h
 	case last.Until < floor:
-		h.Terms = appendBounded(h.Terms, term{last.Replica, floor + 1, until})
+		h.Terms = appendTerm(h.Terms, term{last.Replica, floor + 1, until})
 	default:
 		h.Terms = slices.Clone(h.Terms)
 		h.Terms[len(h.Terms)-1].Until = until
 	}
 	h.Renewed, h.Idle = now, false
 	return h
+}
+
+// appendTerm returns a new slice that ends with t. It omits the oldest terms that exceed maxTerms or
+// maxHistoryBytes.
+func appendTerm(terms []term, t term) []term {
+	from, bytes := len(terms), len(t.Replica)
+	for ; from > 0; from-- {
+		if bytes += len(terms[from-1].Replica); bytes > maxHistoryBytes {
+			break
+		}
+	}
+	return appendBounded(terms[from:], t)
 }
 
 // appendBounded returns a new slice with the last maxTerms elements of s followed by e.

@@ -66,6 +66,13 @@ func (s *memoryStore) saveTenant(id string, r tenantRecord) error {
 	return s.err
 }
 
+func (s *memoryStore) appendPairs(id string, r tenantRecord) error {
+	if s.err == nil {
+		maps.Copy(s.tenants[id].Pairs, r.Pairs)
+	}
+	return s.err
+}
+
 func (s *memoryStore) removeTenant(id string) error {
 	delete(s.tenants, id)
 	return nil

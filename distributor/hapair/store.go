@@ -1,7 +1,10 @@
 package hapair
 
 import (
+	"bytes"
+	"encoding/json"
 	"errors"
+	"fmt"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -15,6 +18,9 @@ type store interface {
 	load() (savedState, error)
 	saveTenure(t tenure) error
 	saveTenant(id string, r tenantRecord) error
+	// appendPairs adds or replaces the pairs of r in a tenant's record. The previous write for the tenant
+	// must have succeeded in this process.
+	appendPairs(id string, r tenantRecord) error
 	removeTenant(id string) error
 }
 
@@ -32,7 +38,11 @@ const (
 	tenantPrefix = "tenant-"
 )
 
-// dirStore is a store with one JSON file for the tenure and one per tenant.
+// dirStore is a store with one JSON file for the tenure and one per tenant. Each line of a tenant's
+// file is a tenantRecord, whose pairs replace the same pairs of earlier lines.
+//
+// Release 0.1.0 treats a file with several lines as corrupt, and then leases no earlier time. That is safe,
+// but loses samples. A Voter therefore merges the lines before it stops.
 type dirStore struct {
 	dir string
 	log *slog.Logger
@@ -52,7 +62,7 @@ func (s dirStore) load() (savedState, error) {
 		name := filepath.Join(s.dir, e.Name())
 		if id, ok := strings.CutPrefix(e.Name(), tenantPrefix); ok {
 			var r tenantRecord
-			if err = fsutil.ReadJSON(name, &r); err != nil || r.Pairs == nil {
+			if r, err = readTenant(name); err != nil || r.Pairs == nil {
 				r = tenantRecord{Pairs: map[string]history{}, Floor: noFloor} // Voter.sweep removes the file.
 			}
 			saved.tenants[id] = r
@@ -71,12 +81,52 @@ func (s dirStore) load() (savedState, error) {
 	return saved, nil
 }
 
+func readTenant(name string) (r tenantRecord, err error) {
+	data, err := os.ReadFile(name)
+	if err != nil {
+		return r, err
+	}
+	first, rest, _ := bytes.Cut(data, []byte("\n"))
+	err = json.Unmarshal(first, &r)
+	for line := range bytes.Lines(rest) {
+		r.fragmented = true
+		// A line without its end comes from an interrupted append, whose term was never granted.
+		if err == nil && bytes.HasSuffix(line, []byte("\n")) {
+			err = json.Unmarshal(line, &r)
+		}
+	}
+	if err != nil {
+		return r, fmt.Errorf("%w: %s: %w", fsutil.ErrCorrupt, name, err)
+	}
+	return r, nil
+}
+
 func (s dirStore) saveTenure(t tenure) error {
 	return fsutil.WriteJSON(filepath.Join(s.dir, tenureFile), t)
 }
 
 func (s dirStore) saveTenant(id string, r tenantRecord) error {
 	return fsutil.WriteJSON(filepath.Join(s.dir, tenantPrefix+id), r)
+}
+
+func (s dirStore) appendPairs(id string, r tenantRecord) (err error) {
+	f, err := os.OpenFile(filepath.Join(s.dir, tenantPrefix+id), os.O_WRONLY|os.O_APPEND, 0)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, f.Close()) }()
+	before, err := f.Stat()
+	if err != nil {
+		return err
+	}
+
+	if err = json.NewEncoder(f).Encode(r); err == nil {
+		err = f.Sync()
+	}
+	if err != nil { // The term is not granted, so it must not appear after a restart.
+		return errors.Join(err, f.Truncate(before.Size()))
+	}
+	return nil
 }
 
 func (s dirStore) removeTenant(id string) error {

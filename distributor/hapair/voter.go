@@ -41,14 +41,18 @@ type tenantRecord struct {
 	// Floor covers the terms of the expired pairs. A pair that returns is treated as new, and must
 	// not lease that time again.
 	Floor int64 `json:"floor"`
+
+	// fragmented is true if pairs were appended since the whole record was saved. The next sweep saves it.
+	fragmented bool
 }
 
 // voterTenant is a tenantRecord with its lock, which is held while the record is saved.
 type voterTenant struct {
 	tenantRecord
 
-	mu      sync.Mutex
-	removed bool
+	mu         sync.Mutex
+	removed    bool
+	appendable bool // true if store.appendPairs may be called
 }
 
 // voterHost connects a Voter to its ingester.
@@ -173,9 +177,7 @@ func (v *Voter) claim(c claim) (vote, error) {
 	case known && after.From == before.From && !old.Idle:
 		t.Pairs[c.Cluster] = h
 	default:
-		next := tenantRecord{Pairs: maps.Clone(t.Pairs), Floor: t.Floor}
-		next.Pairs[c.Cluster] = h
-		if err := v.saveTenant(c.Tenant, t, next); err != nil {
+		if err := v.savePair(c.Tenant, t, c.Cluster, h); err != nil {
 			return vote{}, err
 		}
 	}
@@ -261,15 +263,41 @@ func hasRoom(used, capacity, pairs int) bool {
 	return used < capacity
 }
 
+// savePair saves the history of one pair and then stores it in t. It normally writes only that pair,
+// because a single request can change all pairs of a tenant. The caller must hold t.mu.
+func (v *Voter) savePair(id string, t *voterTenant, cluster string, h history) error {
+	if !t.appendable {
+		next := tenantRecord{Pairs: maps.Clone(t.Pairs), Floor: t.Floor}
+		next.Pairs[cluster] = h
+		return v.saveTenant(id, t, next)
+	}
+
+	t.fragmented = true
+	if err := v.store.appendPairs(id, tenantRecord{Pairs: map[string]history{cluster: h}, Floor: t.Floor}); err != nil {
+		return v.saveFailed(t, err)
+	}
+	if _, known := t.Pairs[cluster]; !known {
+		v.records.Add(1)
+	}
+	t.Pairs[cluster] = h
+	return nil
+}
+
 // saveTenant saves next and then makes it the record of t. The caller must hold t.mu.
 func (v *Voter) saveTenant(id string, t *voterTenant, next tenantRecord) error {
 	if err := v.store.saveTenant(id, next); err != nil {
-		v.saveFailures.Inc()
-		return fmt.Errorf("save the HA leases: %w", err)
+		return v.saveFailed(t, err)
 	}
 	v.records.Add(int64(len(next.Pairs) - len(t.Pairs)))
-	t.tenantRecord = next
+	t.tenantRecord, t.appendable = next, true
 	return nil
+}
+
+// saveFailed records a failed write, after which the content of the tenant's file is unknown.
+func (v *Voter) saveFailed(t *voterTenant, err error) error {
+	t.appendable = false
+	v.saveFailures.Inc()
+	return fmt.Errorf("save the HA leases: %w", err)
 }
 
 // keepSeat renews the tenure between claims. A successor relies on the announced limit being
@@ -286,7 +314,7 @@ func (v *Voter) keepSeat() error {
 	return nil
 }
 
-// sweep marks and removes idle pairs, and updates the gauges.
+// sweep marks and removes idle pairs, saves fragmented records, and updates the gauges.
 func (v *Voter) sweep() error {
 	v.mu.Lock()
 	tenants := maps.Clone(v.tenants)
@@ -326,7 +354,7 @@ func (v *Voter) sweepTenant(id string, t *voterTenant, now time.Time, deleting b
 		return nil
 	}
 
-	next, changed := tenantRecord{Pairs: maps.Clone(t.Pairs), Floor: t.Floor}, false
+	next, changed := tenantRecord{Pairs: maps.Clone(t.Pairs), Floor: t.Floor}, t.fragmented
 	for cluster, h := range t.Pairs {
 		switch idle := now.Sub(h.Renewed); {
 		case deleting || idle >= pairRetention:
