@@ -91,6 +91,7 @@ func (r *request) decompress() error {
 	if err := r.reserve(int64(n)); err != nil {
 		return err
 	}
+	r.decodedBytes = n
 	if r.body, err = snappy.Decode(slices.Grow(r.body[:0], n)[:n], r.compressed); err != nil {
 		return errkind.New(errkind.Invalid, "decompress request body: invalid snappy block: %w", err)
 	}

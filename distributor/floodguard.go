@@ -21,6 +21,18 @@ type floodGuard struct {
 	second int64 // since the Unix epoch
 	// bytes and samples are the totals of the rejected requests that were decoded in that second.
 	bytes, samples int64
+	pausedUntil    time.Time // see pause
+}
+
+// pause extends by d the time in which no rate-limited request is decoded. It is called for expensive
+// bodies, whose compressed size does not reflect their cost.
+func (g *floodGuard) pause(now time.Time, d time.Duration) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.pausedUntil.Before(now) {
+		g.pausedUntil = now
+	}
+	g.pausedUntil = g.pausedUntil.Add(d)
 }
 
 // add records the compressed size and the number of samples of a rate-limited request. The totals
@@ -38,14 +50,15 @@ func (g *floodGuard) add(bytes, samples int, now time.Time) {
 // estimate guesses the number of samples in a rate-limited request from its compressed size (-1 if
 // unknown), so that a flood of rejected requests need not be decoded.
 //
-// It guesses only after the tenant has exceeded a per-second limit on decoded bytes, and then
-// returns the guess and true. Below that limit it returns 0 and false, and the caller must decode
+// It guesses only during a pause or above the per-second limit on decoded bytes, and then
+// returns the guess and true. Otherwise it returns 0 and false, and the caller must decode
 // the request to count the samples exactly.
 func (g *floodGuard) estimate(bytes int64, now time.Time) (samples int, exceeded bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if now.Unix() != g.second || g.bytes < countedBytesPerSecond {
+	flooding := now.Unix() == g.second && g.bytes >= countedBytesPerSecond
+	if !flooding && !now.Before(g.pausedUntil) {
 		return 0, false
 	}
-	return int(min(max(bytes, 0), hardMaxRequestBytes) * g.samples / g.bytes), true
+	return int(min(max(bytes, 0), hardMaxRequestBytes) * g.samples / max(g.bytes, 1)), true
 }

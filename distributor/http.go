@@ -67,6 +67,7 @@ func (d *Distributor) writeBody(
 	if err = r.receive(w, req, begin); err == nil {
 		r.takeBuffers()
 		result, err = r.write(req.Context(), func() error { return decode(r) })
+		r.chargeBody(err)
 		if errkind.Of(err) == errkind.Limited {
 			r.tenant.flood.add(len(r.compressed), result.Sent.Samples(), begin)
 		}

@@ -58,9 +58,10 @@ type request struct {
 	grants     int    // bytes granted to the decoder
 	reusable   bool   // true if release may return the request to the pool
 
-	builtBytes int // bytes of labels and metadata copied from the body
-	prefetched uint64
-	cacheHits  int // number of series that are pushed by reference
+	decodedBytes int // size of the decompressed body, or of its part before an error
+	builtBytes   int // bytes of labels and metadata copied from the body
+	prefetched   uint64
+	cacheHits    int // number of series that are pushed by reference
 	// newMetadata is the number of series with the disposition byRefNewMetadata.
 	newMetadata int
 	filtered    bool // true if filter has run, so series indexes must be mapped through origin

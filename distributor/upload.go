@@ -89,6 +89,7 @@ func (r *request) decodeContent(encoding string) ([]byte, error) {
 		if len(r.compressed) > r.maxBytes {
 			return nil, r.tooLarge(fmt.Sprintf("body has %d bytes", len(r.compressed)))
 		}
+		r.decodedBytes = len(r.compressed)
 		return r.compressed, nil
 	case "snappy":
 		err = r.decompress()
@@ -146,12 +147,14 @@ func (r *request) inflate(open func(io.Reader) (io.Reader, error)) error {
 		// Unlike io.ReadFull, a Buffer distinguishes the end of the stream from a truncated stream.
 		buffer := bytes.NewBuffer(slices.Grow(r.body, step+bytes.MinRead))
 		n, err := buffer.ReadFrom(io.LimitReader(stream, int64(step)))
+		r.decodedBytes += int(n)
 		if r.body = buffer.Bytes(); err != nil || int(n) < step {
 			return undecodable(err)
 		}
 	}
 
 	rest, err := io.CopyN(io.Discard, stream, int64(r.maxBytes-len(r.body)+1))
+	r.decodedBytes += int(rest)
 	if err == nil {
 		return r.tooLarge(fmt.Sprintf("decoded body has more than %d bytes", r.maxBytes))
 	}

@@ -1,0 +1,56 @@
+package distributor
+
+import (
+	"time"
+
+	"github.com/duramendb/duramen/internal/errkind"
+)
+
+// The rate limit counts samples, but the work for a request grows with its bytes. Bytes that the samples
+// do not account for therefore count as additional samples.
+const (
+	// freeRequestBytes covers the fixed parts of a request, such as OTLP resource attributes.
+	freeRequestBytes = 16 << 10
+	// freeSampleBytes covers a sample with the labels of an Istio series.
+	freeSampleBytes = 3 << 10
+	// bytesPerToken is the number of further bytes that count as one sample. It is about the size of a
+	// typical sample with its labels.
+	bytesPerToken = 512
+	// maxFloodPause keeps a tiny rate limit from overflowing a time.Duration.
+	maxFloodPause = 24 * time.Hour
+)
+
+// chargeBody counts the excess bytes of a finished request against the tenant's rate limit. err is the
+// result of the request. A failed request is charged too, because it has caused the same work.
+func (r *request) chargeBody(err error) {
+	// Converters and remote write 2.0 can expand a body. A series or exemplar can take only two bytes.
+	bytes := max(r.decodedBytes, len(r.Buf), r.builtBytes, bytesPerToken*max(len(r.Labels), len(r.Exemplars)))
+	excess := bytes - freeSampleBytes*r.sent.Samples()
+	// inflated is positive only for a body that is compressed unusually well.
+	inflated := r.decodedBytes - maxSnappyRatio*len(r.compressed)
+	kind := errkind.Of(err)
+	switch {
+	case err == nil:
+	case kind == errkind.Limited: // The samples were not charged.
+		excess = max(excess, inflated)
+	case kind.Retry() && r.sent == (Counts{}): // The samples are unknown, and an ordinary retry must not get 429.
+		excess = inflated
+	}
+	tokens := (excess - freeRequestBytes) / bytesPerToken
+	if tokens <= 0 {
+		return
+	}
+	rate := r.d.limits.IngestionRate(r.tenant.id)
+	if rate <= 0 {
+		return
+	}
+
+	now := r.d.now()
+	seconds := min(float64(tokens)/rate, maxFloodPause.Seconds())
+	r.tenant.flood.pause(now, time.Duration(seconds*float64(time.Second)))
+	// A rate-limited request takes no tokens. Its retries could otherwise keep the balance negative forever.
+	if kind != errkind.Limited {
+		r.rate().take(now, rate, float64(r.d.limits.IngestionBurstSize(r.tenant.id)), 0) // Refill first.
+		r.rate().refund(-tokens)
+	}
+}
