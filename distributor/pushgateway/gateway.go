@@ -24,6 +24,7 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/distributor"
+	"github.com/duramendb/duramen/internal/admission"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/inflight"
 	"github.com/duramendb/duramen/tenant"
@@ -49,6 +50,7 @@ type Gateway struct {
 	owns        func(key string) bool
 	log         *slog.Logger
 	failures    prometheus.Counter
+	slots       *admission.Semaphore // see maxConcurrent
 
 	// tenants holds the tenants that have a marker in the bucket. The map is never modified.
 	tenants atomic.Pointer[map[string]*tenantState]
@@ -74,6 +76,7 @@ func New(
 		Name: "duramen_pushgateway_repetition_failures_total",
 		Help: "Total number of failed attempts to repeat the pushed values of a tenant.",
 	})
+	g.slots = admission.New(admission.Config{Capacity: maxConcurrent, TenantCapacity: 1})
 	g.tenants.Store(&map[string]*tenantState{})
 	return g
 }

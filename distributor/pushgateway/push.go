@@ -13,6 +13,7 @@ import (
 	"github.com/duramendb/duramen/distributor/remotewrite"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/inflight"
+	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -71,7 +72,7 @@ func (g *Gateway) serve(w http.ResponseWriter, req *http.Request) (err error) {
 		return err
 	}
 	if req.Method == http.MethodDelete {
-		return g.write(ctx, p.tenantID, p.t, p.staleMarkers())
+		return g.write(ctx, p.tenantID, p.t, p.staleMarkers(), service.Wait)
 	}
 
 	result, err := g.distributor.WriteHTTP(w, req, distributor.Upload{
@@ -91,7 +92,7 @@ func (g *Gateway) serve(w http.ResponseWriter, req *http.Request) (err error) {
 
 	pushTime := timeSample(pushTimeMetric, p.t)
 	pushTime.Labels = p.group.labeler()(pushTime.Labels)
-	if err := g.write(ctx, p.tenantID, p.t, append(p.staleMarkers(), pushTime)); err != nil {
+	if err := g.write(ctx, p.tenantID, p.t, append(p.staleMarkers(), pushTime), service.Wait); err != nil {
 		return err
 	}
 	return g.register(ctx, p.tenantID)

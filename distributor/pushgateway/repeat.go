@@ -2,12 +2,14 @@ package pushgateway
 
 import (
 	"context"
+	"fmt"
 	"time"
 
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/model/value"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/duramendb/duramen/internal/admission"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/tenant"
@@ -23,10 +25,11 @@ const (
 	offset = time.Minute
 	// pollInterval is how often the Gateway retries failed repetitions and checks the ownership of tenants.
 	pollInterval = 5 * time.Second
-	// repeatTimeout bounds one repetition, including its waits for the ingestion rate limit. A slow
+	// repeatTimeout bounds one repetition, including its waits for a slot and the rate limit. A slow
 	// repetition can overlap with the next one, which is safe.
 	repeatTimeout = 2 * interval
-	// maxConcurrent is the number of tenants whose values are repeated concurrently.
+	// maxConcurrent is the number of tenants whose values are read or written concurrently. A repetition
+	// holds no slot while it waits for the rate limit of its tenant.
 	maxConcurrent = 16
 )
 
@@ -36,7 +39,6 @@ const (
 // have no backlog, because they get their timestamp on arrival.
 func (g *Gateway) Run(ctx context.Context) error {
 	var running errgroup.Group
-	running.SetLimit(1 + maxConcurrent)
 	running.Go(func() error { return g.watchTenants(ctx) })
 	for service.Wait(ctx, pollInterval) == nil {
 		// Missed repetitions are skipped, because the latest repetition makes the values visible again.
@@ -78,13 +80,31 @@ func (g *Gateway) attempt(ctx context.Context, tenantID string, state *tenantSta
 func (g *Gateway) repeat(ctx context.Context, tenantID string, state *tenantState, t int64) error {
 	ctx, cancel := context.WithTimeout(ctx, repeatTimeout)
 	defer cancel()
+	slot := admission.Request{Tenant: tenantID, Weight: 1}
+	release, err := g.slots.Acquire(ctx, slot)
+	if err != nil {
+		return fmt.Errorf("wait for a repetition slot: %w", err)
+	}
+	defer func() { release() }()
+	waitWithoutSlot := func(ctx context.Context, d time.Duration) error {
+		release()
+		if err := service.Wait(ctx, d); err != nil {
+			return err
+		}
+		next, err := g.slots.Acquire(ctx, slot)
+		if err == nil {
+			release = next
+		}
+		return err
+	}
+
 	stored, err := g.readPushed(ctx, tenantID, labels.MustNewMatcher(labels.MatchNotEqual, groupLabel, ""))
 	if err != nil {
 		return err
 	}
 
 	samples := repetition(stored, t, g.limits.PushgatewayKeep(tenantID), g.limits.DropSeries(tenantID))
-	if err := g.write(ctx, tenantID, t, samples); err != nil {
+	if err := g.write(ctx, tenantID, t, samples, waitWithoutSlot); err != nil {
 		return err
 	}
 	state.checkpoint.Store(t)
@@ -92,7 +112,7 @@ func (g *Gateway) repeat(ctx context.Context, tenantID string, state *tenantStat
 	if len(stored) == 0 {
 		return nil // Without writes, the ingesters can close the TSDB of an idle tenant.
 	}
-	return g.write(ctx, tenantID, t, []sample{timeSample(checkpointMetric, t)})
+	return g.write(ctx, tenantID, t, []sample{timeSample(checkpointMetric, t)}, waitWithoutSlot)
 }
 
 // repetition returns the samples to write at time t, given the latest samples of the pushed series.

@@ -15,7 +15,6 @@ import (
 	"github.com/duramendb/duramen/distributor/remotewrite"
 	"github.com/duramendb/duramen/distributor/ruleresults"
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -119,7 +118,11 @@ func (g *Gateway) checkpoint(ctx context.Context, tenantID string) (int64, error
 //
 // A sample that is newer than t is written again with its own timestamp. It may come from a failed push
 // and be on only one replica. Skipping it could leave a quorum without a sample since the checkpoint.
-func (g *Gateway) write(ctx context.Context, tenantID string, t int64, samples []sample) (discarded error) {
+//
+// If the tenant exceeds its rate limit, write calls wait and then continues.
+func (g *Gateway) write(
+	ctx context.Context, tenantID string, t int64, samples []sample, wait func(context.Context, time.Duration) error,
+) (discarded error) {
 	for i := range samples {
 		samples[i].T = max(samples[i].T, t)
 	}
@@ -127,7 +130,7 @@ func (g *Gateway) write(ctx context.Context, tenantID string, t int64, samples [
 	writer := ruleresults.New(g.distributor)
 	for batch := range slices.Chunk(samples, batchSize) {
 		err := writer.Write(ctx, tenantID, batch)
-		for errkind.Of(err) == errkind.Limited && service.Wait(ctx, errkind.RetryAfter(err)) == nil {
+		for errkind.Of(err) == errkind.Limited && wait(ctx, errkind.RetryAfter(err)) == nil {
 			err = writer.Write(ctx, tenantID, batch)
 		}
 		if errkind.Of(err).Retry() {
