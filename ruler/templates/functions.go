@@ -14,6 +14,8 @@ import (
 	"github.com/prometheus/prometheus/model/histogram"
 	"github.com/prometheus/prometheus/model/timestamp"
 	"github.com/prometheus/prometheus/template"
+
+	"github.com/duramendb/duramen/internal/regexcost"
 )
 
 const (
@@ -106,9 +108,11 @@ func (a *costBudget) chargeCall(name string, args []reflect.Value) error {
 		if name == "reReplaceAll" && 2*(len(text)+1)*(args[1].Len()+1) > maxCallBytes {
 			return a.fail("result of function %s could be too large", name)
 		}
-		if parsed, err := syntax.Parse(pattern, syntax.Perl); err == nil {
-			cost += time.Duration(regexpStates(parsed)) * (functionTime + time.Duration(len(text))*byteTime/2)
+		var compiling regexcost.Budget
+		if err := compiling.Add(pattern); err != nil {
+			return a.fail("function %s: %v", name, err)
 		}
+		cost += time.Duration(compiling.Work()) + matchTime(pattern, len(text), name == "reReplaceAll")
 	}
 	return a.spend(cost, 0)
 }
@@ -206,14 +210,20 @@ func maxFormattedSize(format string, args reflect.Value) int {
 	return len(format) + maxEscapeFactor*printedSize(args, 0) + verbs*(maxEscapeFactor*largest+widest*elements)
 }
 
-// regexpStates estimates the number of states in the compiled program of a regular expression.
-func regexpStates(re *syntax.Regexp) int {
-	n := 1 + len(re.Rune)
-	for _, sub := range re.Sub {
-		n += regexpStates(sub)
+// shortText is the length up to which the repeated searches of reReplaceAll are not charged.
+const shortText = 256
+
+// matchTime estimates the time to search a text of n bytes. If all is true, a search starts after each match.
+// With a pattern such as a*b|a, each of these searches reads the rest of the text.
+func matchTime(pattern string, n int, all bool) time.Duration {
+	parsed, err := syntax.Parse(pattern, syntax.Perl)
+	if err != nil {
+		return 0
 	}
-	if re.Op == syntax.OpRepeat {
-		n *= max(re.Min, re.Max, 1)
+	cost := time.Duration(1+regexcost.Instructions(parsed)) * (functionTime + time.Duration(n)*byteTime/2)
+	if all && n > shortText {
+		steps := regexcost.Steps(pattern) * n / regexcost.ValueBytes
+		cost += time.Duration(steps*n/2) * byteTime / 4
 	}
-	return n
+	return cost
 }
