@@ -126,3 +126,15 @@ func BenchmarkTrack(b *testing.B) {
 		d.Track(Work{Tenant: "team-a"}, func() bool { return true })
 	}
 }
+
+// The first suspect is never cleared, because its group was deleted. The tenant therefore stays isolated.
+func TestCrashesDuringRulesThatLaterCompleteDoNotSkipTheTenant(t *testing.T) {
+	var h history
+	h.recordCrash([]Work{{Group: 1}})
+	for range 3 * skipTenantAfter {
+		w := Work{Group: 2, Isolated: h.isolated()}
+		h.recordCrash([]Work{w})
+		require.False(t, h.skipsAll())
+		h.recordCompletion(w)
+	}
+}

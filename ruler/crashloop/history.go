@@ -35,7 +35,8 @@ type Work struct {
 type suspect struct {
 	Work
 
-	Crashes int `json:"crashes"`
+	Crashes         int `json:"crashes"`
+	IsolatedCrashes int `json:"isolated_crashes,omitempty"`
 }
 
 // history holds the crashes during the work of one tenant.
@@ -68,6 +69,7 @@ func (h *history) recordCrash(running []Work) {
 		skip := s.Crashes >= skipAfter && (w.Isolated || w.Rule == Loading)
 		if skip || w.Isolated {
 			h.IsolatedCrashes++
+			s.IsolatedCrashes++
 		}
 		if skip {
 			h.Skipped = append(h.Skipped[max(0, len(h.Skipped)-maxSkipped+1):], w.Group)
@@ -79,9 +81,11 @@ func (h *history) recordCrash(running []Work) {
 // recordCompletion records that w has completed, and reports whether that has changed the history.
 func (h *history) recordCompletion(w Work) bool {
 	// A restarted ruler repeats earlier evaluations. They may precede the samples that cause the crash.
-	return h.removeSuspects(func(s suspect) bool {
-		return s.Group == w.Group && s.Rule == w.Rule && w.EvalTime >= s.EvalTime
-	})
+	cleared := func(s suspect) bool { return s.Group == w.Group && s.Rule == w.Rule && w.EvalTime >= s.EvalTime }
+	if i := slices.IndexFunc(h.Suspects, cleared); i >= 0 {
+		h.IsolatedCrashes -= h.Suspects[i].IsolatedCrashes // These crashes had another cause.
+	}
+	return h.removeSuspects(cleared)
 }
 
 func (h *history) removeSuspects(match func(suspect) bool) (changed bool) {
