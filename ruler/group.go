@@ -117,11 +117,18 @@ func newGroup(d *deps, tenantID string, def definition, done, notBefore time.Tim
 	g.done = first
 	for _, t := range g.tasks {
 		t.done, t.outdatedAt = first, now
+	}
+	g.requireRestore()
+	return g
+}
+
+// requireRestore makes each alerting rule recover its state from samples at its next evaluation.
+func (g *group) requireRestore() {
+	for _, t := range g.tasks {
 		if alerting, ok := t.rule.(*rules.AlertingRule); ok {
 			alerting.SetRestored(false)
 		}
 	}
-	return g
 }
 
 // apply replaces the rule group's definition. Each new rule inherits the alerts and series of the
@@ -130,7 +137,11 @@ func newGroup(d *deps, tenantID string, def definition, done, notBefore time.Tim
 // running.
 func (g *group) apply(def definition) {
 	oldRules, oldTasks, oldSchedule := g.rules, g.tasks, g.schedule
+	wasOutline := g.unloaded != nil
 	g.load(def)
+	if wasOutline { // An outline has no labels, so its rules cannot pass on their state.
+		g.requireRestore()
+	}
 	g.rules.CopyState(oldRules)
 	g.cursor, g.reload = 0, false
 

@@ -28,10 +28,16 @@ func fingerprint(g *rulestore.Group) uint64 {
 // skipReason returns a non-retryable error if the group must be neither parsed nor evaluated. The
 // caller must hold g.mu.
 func (g *group) skipReason() error {
-	if g.limits.RulesDisabled(g.tenant) {
+	if g.disabled(g.tenant) {
 		return errkind.Wrap(errkind.Unprocessable, errDisabled)
 	}
 	return errkind.Wrap(errkind.Unprocessable, g.crashes.Skipped(g.tenant, g.fingerprint))
+}
+
+// disabled reports whether the operator has disabled a tenant's rules. The built-in alerts always run, because
+// the setting is meant for emergencies.
+func (d *deps) disabled(tenantID string) bool {
+	return tenantID != d.opts.SelfMonitoringTenant && d.limits.RulesDisabled(tenantID)
 }
 
 // crashing reports whether the group is skipped because of crashes. The caller must hold g.mu.
@@ -70,7 +76,7 @@ func (r *Ruler) reportSkippedGroups() {
 		g.mu.Unlock()
 
 		switch {
-		case r.limits.RulesDisabled(g.tenant):
+		case r.disabled(g.tenant):
 			disabled++
 		case isCrashing:
 			crashing++

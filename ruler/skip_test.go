@@ -141,3 +141,23 @@ func TestDisabledRulesAreNeitherParsedNorEvaluated(t *testing.T) {
 		require.Equal(t, before, w.results())
 	})
 }
+
+func TestResumedAlertKeepsItsStartTime(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		w, group := newTestEnv(t), singleRuleGroup("a", "vector(1)")
+		group.Rules[0].For = model.Duration(10 * time.Minute)
+		w.define(group)
+		m := w.startMember("m", w.dir())
+		w.sleep(15 * time.Minute)
+
+		w.rulesDisabled.Store(true)
+		m = m.killAndRestart()
+		w.sleep(time.Minute)
+		w.rulesDisabled.Store(false)
+		w.sleep(time.Minute)
+		require.Equal(t, "firing", m.ruler.Groups(testTenant)[0].Rules[0].Alerts[0].State)
+
+		w.rulesDisabled.Store(true)
+		require.False(t, m.ruler.disabled(m.ruler.opts.SelfMonitoringTenant))
+	})
+}
