@@ -50,7 +50,8 @@
 {{- $urls := `"alertmanager.urls":(\[("[^"]*",)*)?"[^"]*[@?]` }}
 {{- $useEnv := "pass it as an environment variable, with bucket.existingSecret or a secretKeyRef in extraEnv" }}
 {{- range $advice, $values := dict $useEnv $config "use overridesSecret" .Values.overrides }}
-  {{- with regexFind (print $text "|" $urls) (toJson $values) }}
+  {{- $withoutLabels := regexReplaceAll `"external_labels":\{[^}]*\}` (toJson $values) "" }}
+  {{- with regexFind (print $text "|" $urls) $withoutLabels }}
     {{- fail (printf "%s contains a secret, and must not be in the values: %s" (index (splitList `"` .) 1) $advice) }}
   {{- end }}
 {{- end }}

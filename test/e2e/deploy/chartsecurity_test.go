@@ -46,6 +46,7 @@ func TestChartRejectsSecretsInValues(t *testing.T) {
 	}
 
 	render(t, "bucket.s3.session_token=,overrides.account_key.alertmanager_urls=http://a/alertmanager")
+	render(t, "overrides.a.external_labels.account_key=prod")
 }
 
 func TestChartReadsOverridesFromSecret(t *testing.T) {
