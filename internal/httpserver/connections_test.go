@@ -150,7 +150,8 @@ func (w pipeWriter) Write(p []byte) (int, error) { return w.Conn.Write(p) }
 func TestWriteToSlowClientTimesOut(t *testing.T) {
 	for _, tc := range []struct{ own, readEvery, want time.Duration }{
 		{0, time.Hour, progressTimeout},
-		{5 * time.Minute, time.Hour, progressTimeout},
+		{4 * time.Minute, time.Hour, progressTimeout},
+		{40 * time.Minute, time.Hour, 5 * time.Minute},
 		{time.Second, time.Hour, time.Second},
 		{0, 23 * time.Second, writeTimeout},
 		{5 * time.Minute, 23 * time.Second, 5 * time.Minute},

@@ -10,8 +10,9 @@ const (
 	// writeTimeout limits each write of a response, so that a slow client cannot hold the response in
 	// memory forever. A handler's own deadline replaces it.
 	writeTimeout = time.Minute
-	// A client must accept progressBytes within progressTimeout, whatever the handler's deadline is. A stalled
-	// client would otherwise keep a concurrency slot for as long as the slowest valid request.
+	// A client must accept progressBytes within progressTimeout, or within an eighth of the time until the
+	// handler's deadline if that is longer. A stalled client would otherwise keep a concurrency slot for as
+	// long as the slowest valid request.
 	progressBytes   = 256 << 10
 	progressTimeout = 30 * time.Second
 )
@@ -39,7 +40,7 @@ func (w *progressWriter) Write(p []byte) (written int, _ error) {
 	defer w.applyDeadline(time.Time{})
 
 	for began := time.Now(); ; {
-		timeout := progressTimeout
+		timeout := w.progressTimeout()
 		if w.own.Load() == nil {
 			timeout = min(timeout, writeTimeout-time.Since(began))
 		}
@@ -55,12 +56,19 @@ func (w *progressWriter) Write(p []byte) (written int, _ error) {
 // FlushError sends the buffered part of the response, for http.ResponseController.
 func (w *progressWriter) FlushError() error {
 	defer w.applyDeadline(time.Time{})
-	w.applyDeadline(time.Now().Add(progressTimeout))
+	w.applyDeadline(time.Now().Add(w.progressTimeout()))
 	return http.NewResponseController(w.ResponseWriter).Flush()
 }
 
 // Unwrap returns the underlying writer, for http.ResponseController.
 func (w *progressWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
+
+func (w *progressWriter) progressTimeout() time.Duration {
+	if own := w.own.Load(); own != nil {
+		return max(progressTimeout, time.Until(*own)/8)
+	}
+	return progressTimeout
+}
 
 // applyDeadline sets the connection's deadline to limit or to the handler's deadline, whichever is earlier.
 // The zero time means no limit.
