@@ -1,6 +1,8 @@
 package httpserver
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"net"
 	"net/http"
@@ -36,7 +38,8 @@ func RejectDNSRebinding(allowed *regexp.Regexp, next http.Handler) http.Handler 
 		}
 		ownPort := port == strconv.Itoa(local.Port)
 		// With TLS, the browser verifies the host name against the certificate.
-		if ownPort && r.TLS == nil && isPublicName(host) && !allowed.MatchString("http://"+r.Host) {
+		exposed := ownPort && r.TLS == nil && isPublicName(host)
+		if exposed && !allowed.MatchString("http://"+r.Host) && !inHostsFile(r.Context(), host) {
 			http.Error(w, fmt.Sprintf("host %s is not allowed on a loopback connection (DNS rebinding protection); "+
 				"use localhost, or, if a local proxy or sidecar forwards this host, add %s to server.cors_origin",
 				host, regexp.QuoteMeta("http://"+r.Host)), http.StatusForbidden)
@@ -44,6 +47,16 @@ func RejectDNSRebinding(allowed *regexp.Regexp, next http.Handler) http.Handler 
 		}
 		next.ServeHTTP(w, r)
 	})
+}
+
+// inHostsFile reports whether this machine resolves host without DNS, so that a third party cannot change its
+// address. Many distributions map the machine's full name to a loopback address in that way.
+func inHostsFile(ctx context.Context, host string) bool {
+	withoutDNS := net.Resolver{PreferGo: true, Dial: func(context.Context, string, string) (net.Conn, error) {
+		return nil, errors.ErrUnsupported
+	}}
+	_, err := withoutDNS.LookupHost(ctx, host)
+	return err == nil
 }
 
 // isPublicName reports whether a third party could control the DNS record of host. It returns false

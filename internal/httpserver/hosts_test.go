@@ -36,3 +36,8 @@ func TestDNSRebindingCheckUsesLocalAddress(t *testing.T) {
 		require.Equal(t, tc.want, w.Code, "%+v", tc)
 	}
 }
+
+func TestInHostsFile(t *testing.T) {
+	require.True(t, inHostsFile(t.Context(), "localhost"))
+	require.False(t, inHostsFile(t.Context(), "example.com"))
+}

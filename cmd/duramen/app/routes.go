@@ -52,7 +52,10 @@ func (a *App) newRouter() (http.Handler, error) {
 	allowed, _ := a.cfg.Server.corsOrigin() // Validate has checked the pattern.
 	opts := httpserver.RouterOptions{
 		Started: a.started.Load, Inflight: a.inflight, NotFound: a.notFound, Tracing: a.tracing,
-		CheckHost: func(next http.Handler) http.Handler { return httpserver.RejectDNSRebinding(allowed, next) },
+	}
+	// A web page has no token. With tokens, the check would only reject the writes that a sidecar forwards.
+	if !a.cfg.Auth.Enabled() || httpserver.IsLoopback(a.cfg.Server.HTTPListenAddress) {
+		opts.CheckHost = func(next http.Handler) http.Handler { return httpserver.RejectDNSRebinding(allowed, next) }
 	}
 	a.routeTable = a.routes()
 	return httpserver.NewRouter(a.routeTable, opts, a.logger("http"), a.reg)
