@@ -10,6 +10,9 @@ import (
 // decodes at most this many compressed bytes per second for that purpose.
 const countedBytesPerSecond = 1 << 20
 
+// typicalSampleBytes is the approximate compressed size of a sample with Kubernetes labels in remote write.
+const typicalSampleBytes = 50
+
 // floodGuard limits the CPU and memory that a tenant above its rate limit can consume. It is safe
 // for concurrent use.
 //
@@ -57,8 +60,16 @@ func (g *floodGuard) estimate(bytes int64, now time.Time) (samples int, exceeded
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	flooding := now.Unix() == g.second && g.bytes >= countedBytesPerSecond
-	if !flooding && !now.Before(g.pausedUntil) {
+	paused := now.Before(g.pausedUntil)
+	if !flooding && !paused {
 		return 0, false
 	}
-	return int(min(max(bytes, 0), hardMaxRequestBytes) * g.samples / max(g.bytes, 1)), true
+
+	bytes = min(max(bytes, 0), hardMaxRequestBytes)
+	// During a pause, the totals are missing or describe the unusual body that has caused the pause.
+	guess := bytes / typicalSampleBytes
+	if !paused && g.samples > 0 {
+		guess = bytes * g.samples / g.bytes
+	}
+	return int(max(guess, 1)), true // Every rejection must appear in the metrics.
 }
