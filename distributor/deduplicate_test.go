@@ -30,7 +30,9 @@ import (
 // enableHA connects d to the voter of a single node.
 func enableHA(t testing.TB, d *Distributor, l *testLimits, isDeleting func(string) bool) {
 	members := memberrpc.NewStandalone()
-	voter := hapair.NewVoterService(t.TempDir(), members, nil, isDeleting, l, slog.New(slog.DiscardHandler), nil)
+	useFormat := func(int) (bool, error) { return true, nil }
+	voter := hapair.NewVoterService(t.TempDir(), members, nil, isDeleting, useFormat, l,
+		slog.New(slog.DiscardHandler), nil)
 	require.NoError(t, voter.Start(t.Context()))
 	tracker := hapair.NewTracker(members, l, nil)
 	d.opts.HATracker = tracker

@@ -58,14 +58,15 @@ func parseClaim(params url.Values) (c claim, err error) {
 
 // NewVoterService returns the service that runs an ingester's Voter, and registers its RPC handlers
 // with members. The voter keeps its state in dir. node is nil on a single node. isDeleting reports
-// whether a tenant is marked for deletion.
+// whether a tenant is marked for deletion. useFormat reports whether dir may receive files of a format
+// level. It is called for each claim.
 //
 // The service must be running before members serves requests.
 func NewVoterService(
 	dir string, members *memberrpc.Node, node *gossip.Node, isDeleting func(tenantID string) bool,
-	limits Limits, log *slog.Logger, reg prometheus.Registerer,
+	useFormat func(level int) (bool, error), limits Limits, log *slog.Logger, reg prometheus.Registerer,
 ) *service.Service {
-	v := newVoter(ringHost{node, isDeleting}, dirStore{dir, log}, limits, time.Now, log, reg)
+	v := newVoter(ringHost{node, isDeleting}, dirStore{dir, useFormat, log}, limits, time.Now, log, reg)
 	memberrpc.Handle(members, claimMethod, func(_ context.Context, params url.Values) (vote, error) {
 		c, err := parseClaim(params)
 		if err != nil {
@@ -94,9 +95,6 @@ func (v *Voter) run(ctx context.Context) error {
 			}
 		}
 		n++
-	}
-	if err := v.sweep(); err != nil { // See dirStore.
-		v.log.Error("saving HA leases failed", "err", err)
 	}
 	return ctx.Err()
 }

@@ -1,7 +1,6 @@
 package hapair
 
 import (
-	"context"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -61,23 +60,23 @@ func TestVoterSurvivesInterruptedAppend(t *testing.T) {
 	require.Len(t, v.status(simTenant), 2)
 }
 
-func TestStoppedVoterLeavesFilesThatPreviousReleaseReads(t *testing.T) {
-	for _, crash := range []bool{false, true} {
-		s := newDirStore(t)
-		v := newTestVoter(t, s)
-		v.claimAfter(0, "first", "a")
-		v.claimAfter(0, "second", "a")
-		if crash {
-			v.restart()
-		}
-		ctx, cancel := context.WithCancel(t.Context())
-		cancel()
-		require.ErrorIs(t, v.run(ctx), context.Canceled)
+func TestVoterWritesOldFormatUntilFinalized(t *testing.T) {
+	s, finalized := newDirStore(t), 1
+	s.useFormat = func(level int) (bool, error) { return level <= finalized, nil }
+	v := newTestVoter(t, s)
+	v.claimAfter(0, "first", "a")
+	v.claimAfter(0, "second", "a")
+	var r tenantRecord
+	name := filepath.Join(s.dir, tenantPrefix+simTenant)
+	require.NoError(t, fsutil.ReadJSON(name, &r), "release 0.1.0 must read the file after a crash")
+	require.Len(t, r.Pairs, 2)
 
-		var r tenantRecord
-		require.NoError(t, fsutil.ReadJSON(filepath.Join(s.dir, tenantPrefix+simTenant), &r))
-		require.Len(t, r.Pairs, 2)
-	}
+	finalized = 2
+	v.claimAfter(simTimeout, "second", "b")
+	r, err := readTenant(name)
+	require.NoError(t, err)
+	require.True(t, r.fragmented)
+	require.Equal(t, "b", r.Pairs["second"].last().Replica)
 }
 
 func TestVoterKeepsFewerTermsOfLongNames(t *testing.T) {

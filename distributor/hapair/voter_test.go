@@ -31,7 +31,9 @@ func newTestVoter(t *testing.T, s store) *testVoter {
 	return v
 }
 
-func newDirStore(t *testing.T) dirStore { return dirStore{t.TempDir(), slog.New(slog.DiscardHandler)} }
+func newDirStore(t *testing.T) dirStore {
+	return dirStore{t.TempDir(), func(int) (bool, error) { return true, nil }, slog.New(slog.DiscardHandler)}
+}
 
 func (v *testVoter) restart() {
 	host := ringHost{deleting: func(string) bool { return v.deleting }}

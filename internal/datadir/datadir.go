@@ -13,6 +13,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 
 	"golang.org/x/sys/unix"
 
@@ -27,8 +28,10 @@ const (
 // Dir is the data directory, which holds all local state. This process has exclusive use of it
 // until Close.
 type Dir struct {
-	path     string
-	lock     *os.File
+	path string
+	lock *os.File
+
+	mu       sync.Mutex // guards instance and its file, except for the constant StorageID
 	instance instance
 }
 

@@ -64,6 +64,27 @@ func (d *Dir) openInstance(log *slog.Logger) error {
 // StorageID returns the unique ID that the directory received when it was created.
 func (d *Dir) StorageID() string { return d.instance.StorageID }
 
+// UseFormat reports whether files of the given format level may be written, if the bucket is at the level
+// finalized. Before it returns true, it saves the level, so that older releases reject the directory.
+func (d *Dir) UseFormat(level, finalized int) (bool, error) {
+	if finalized < level {
+		return false, nil
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.instance.FormatLevel >= level {
+		return true, nil
+	}
+
+	next := d.instance
+	next.FormatLevel = level
+	if err := d.write(instanceName, next); err != nil {
+		return false, fmt.Errorf("save the format level of the data directory: %w", err)
+	}
+	d.instance.FormatLevel = level
+	return true, nil
+}
+
 // ZoneOrdinal is the position of an ingester in the ring: its zone and its number (ordinal) within
 // that zone. The ordinal determines which series the ingester holds. Each zone holds one replica of
 // these series.
@@ -89,7 +110,9 @@ func (p ZoneOrdinal) String() string {
 // A negative ordinal means that none is assigned yet. The listUnshipped callback must return the
 // tenants that have samples in dir that are not uploaded yet.
 func (d *Dir) CheckZoneOrdinal(zone string, ordinal int, listUnshipped func(dir string) ([]string, error)) error {
+	d.mu.Lock()
 	previous := d.instance.ZoneOrdinal
+	d.mu.Unlock()
 	if previous == nil || previous.Zone == zone && (ordinal < 0 || ordinal == previous.Ordinal) {
 		return nil
 	}
@@ -117,11 +140,13 @@ func (d *Dir) CheckZoneOrdinal(zone string, ordinal int, listUnshipped func(dir 
 // within that zone. The record ties the data directory to that position. Once all samples are in
 // the bucket, pass nil to let an ingester in any position reuse the directory.
 func (d *Dir) SetZoneOrdinal(p *ZoneOrdinal) error {
+	d.mu.Lock()
+	defer d.mu.Unlock()
 	next := d.instance
 	next.ZoneOrdinal = p
 	if err := d.write(instanceName, next); err != nil {
 		return fmt.Errorf("failed to save the ingester's zone and ordinal (its number in the zone): %w", err)
 	}
-	d.instance = next
+	d.instance.ZoneOrdinal = p
 	return nil
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/ingester"
+	"github.com/duramendb/duramen/internal/fsutil"
 	"github.com/duramendb/duramen/ring"
 )
 
@@ -34,6 +35,26 @@ func TestOpenRejectsNewerFormat(t *testing.T) {
 	require.NoError(t, os.WriteFile(filepath.Join(dir, instanceName), data, 0o644))
 	_, err := Open(dir, slog.New(slog.DiscardHandler))
 	require.ErrorContains(t, err, "has format level 1000")
+}
+
+func TestUseFormatSavesOnlyFinalizedLevel(t *testing.T) {
+	d, err := Open(t.TempDir(), slog.New(slog.DiscardHandler))
+	require.NoError(t, err)
+	defer func() { require.NoError(t, d.Close()) }()
+	savedLevel := func() int {
+		var i instance
+		require.NoError(t, fsutil.ReadJSON(filepath.Join(d.Path(), instanceName), &i))
+		return max(1, i.FormatLevel)
+	}
+
+	for _, finalized := range []int{1, 2} {
+		allowed, err := d.UseFormat(2, finalized)
+		require.NoError(t, err)
+		require.Equal(t, finalized == 2, allowed)
+		require.Equal(t, finalized, savedLevel())
+		require.NoError(t, d.SetZoneOrdinal(nil))
+		require.Equal(t, finalized, savedLevel())
+	}
 }
 
 // TestCheckZoneOrdinal checks that an ingester cannot change its zone or ordinal while it holds

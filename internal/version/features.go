@@ -13,6 +13,9 @@ const LongRangesLevel = 2
 // ShardsLevel is the format level that adds blocks that are split by series hash.
 const ShardsLevel = 2
 
+// AppendedLeasesLevel is the format level that adds appended lines to the files of HA leases.
+const AppendedLeasesLevel = 2
+
 // Feature names a call or a format level that a ring member supports. The name is gossiped, so it
 // must never change. Everything that 0.1.0 supports is available without a feature.
 type Feature string

@@ -200,8 +200,9 @@ func buildIngester(a *App) (_ *service.Service, err error) {
 }
 
 func buildHAVoter(a *App) (*service.Service, error) {
+	useFormat := func(level int) (bool, error) { return a.dataDir.UseFormat(level, a.guardedBucket.FormatLevel()) }
 	return hapair.NewVoterService(filepath.Join(a.dataDir.Path(), "ha"), a.members, a.ring, a.ingester.IsDeleting,
-		a.limits, a.logger("ha"), a.reg), nil
+		useFormat, a.limits, a.logger("ha"), a.reg), nil
 }
 
 func buildStore(a *App) (_ *service.Service, err error) {
