@@ -14,7 +14,6 @@ import (
 	"github.com/prometheus/prometheus/storage"
 	"github.com/prometheus/prometheus/tsdb"
 
-	"github.com/duramendb/duramen/ingester/serieslimit"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/tracing"
@@ -275,6 +274,7 @@ type pusher struct {
 	ooo []sampleIndex
 	// lowest and highest bound the in-order timestamps in the open appender.
 	lowest, highest int64
+	histograms      pendingHistograms
 
 	rejections map[rejectionKey]int // index of each entry in the push result
 	// appendedBefore and wblFailuresBefore are the values of the TSDB's counters when the appender
@@ -315,7 +315,7 @@ func (p *pusher) end() {
 
 	p.b, p.r = nil, nil
 	if p.queued, p.ooo = p.queued[:0], p.ooo[:0]; cap(p.queued)+cap(p.ooo) > maxPooledSamples {
-		p.queued, p.ooo = nil, nil
+		p.queued, p.ooo, p.histograms.samples = nil, nil, nil
 	}
 	clear(p.rejections)
 }
@@ -348,6 +348,7 @@ func (p *pusher) run() error {
 func (p *pusher) openAppender() {
 	p.app = p.instance.db.AppenderV2(context.Background())
 	p.seen.clear()
+	p.histograms.samples = p.histograms.samples[:0]
 	p.lowest, p.highest = math.MaxInt64, math.MinInt64
 	p.appendedBefore, p.wblFailuresBefore = p.instance.counters.Appended(), p.instance.counters.WBLFailures()
 }
@@ -415,9 +416,16 @@ func (p *pusher) appendSeries(i, floats, histograms int) error {
 // the TSDB's reference for the series. An error can mean either that only this sample was rejected,
 // or that the whole push has failed.
 func (p *pusher) appendSample(ref storage.SeriesRef, lset labels.Labels, at sampleIndex) (storage.SeriesRef, error) {
-	t, st, v, h, fh := p.sampleFields(at)
+	t, st, v, _, _ := p.sampleFields(at)
 	if err := p.checkFuture(t); err != nil {
 		return 0, err
+	}
+
+	if at.histogram && p.histograms.needsCommit(ref != 0 && p.seen.find(ref).epoch == p.seen.epoch) {
+		if err := p.commit(); err != nil {
+			return 0, err
+		}
+		p.openAppender()
 	}
 
 	var known *seenEntry
@@ -438,7 +446,7 @@ func (p *pusher) appendSample(ref storage.SeriesRef, lset labels.Labels, at samp
 	var newRef storage.SeriesRef
 	var err error
 	if at.histogram {
-		newRef, err = p.appendLimited(ref, lset, st, t, v, h, fh, storage.AOptions{RejectOutOfOrder: true})
+		newRef, err = p.appendHistogram(ref, lset, at.index)
 	} else { // A float cannot enlarge its series.
 		newRef, err = p.app.Append(ref, lset, st, t, v, nil, nil, storage.AOptions{RejectOutOfOrder: true})
 	}
@@ -456,24 +464,6 @@ func (p *pusher) appendSample(ref storage.SeriesRef, lset labels.Labels, at samp
 	p.queued = append(p.queued, at)
 	p.lowest, p.highest = min(p.lowest, t), max(p.highest, t)
 	return newRef, nil
-}
-
-// appendLimited is like p.app.Append, but counts the size of a histogram toward the series limit.
-func (p *pusher) appendLimited(
-	ref storage.SeriesRef, lset labels.Labels, st, t int64, v float64, h *histogram.Histogram,
-	fh *histogram.FloatHistogram, opts storage.AOptions,
-) (_ storage.SeriesRef, err error) {
-	grows := false
-	bytes := serieslimit.HistogramBytes(h, fh)
-	if bytes > 0 {
-		if grows, err = p.instance.limiter.CheckHistogram(ref, bytes); err != nil {
-			return 0, err
-		}
-	}
-	if ref, err = p.app.Append(ref, lset, st, t, v, h, fh, opts); err == nil && grows {
-		p.instance.limiter.GrowHistogram(ref, bytes)
-	}
-	return ref, err
 }
 
 func (p *pusher) sampleAt(at sampleIndex) sample {
@@ -538,6 +528,7 @@ func (p *pusher) commit() error {
 		return inst.fail(errWBL)
 	}
 
+	p.countMergedHistograms()
 	inst.lowestSinceCompaction = min(inst.lowestSinceCompaction, p.lowest)
 	inst.maxTime.Store(max(inst.maxTime.Load(), p.highest))
 

@@ -129,3 +129,64 @@ func TestHistogramsCanGrowWhileNewSeriesAreRejected(t *testing.T) {
 	require.Less(t, stored, sizeTestLimit)
 	require.Equal(t, stored, withBuckets(1000).push(f, 0, sizeTestLimit, t0+1))
 }
+
+// pushShifted writes one batch with the samples [from, to) of each of n series. Each sample is small, and
+// has different buckets. It returns the number of stored samples.
+func pushShifted(f *fixture, kind string, n, from, to int) int {
+	const buckets = 63
+	var b ingesterapi.Batch
+	for i := range n {
+		var samples []ingesterapi.Histogram
+		for k := from; k < to; k++ {
+			h := withBuckets(buckets).histogram
+			h.PositiveSpans[0].Offset = int32(k * buckets)
+			s := ingesterapi.Histogram{T: ms(testStart) + int64(k), H: h}
+			switch kind {
+			case "gauge":
+				h.CounterResetHint, h.Count, h.PositiveBuckets[0] = histogram.GaugeType, buckets, 1
+			case "negative float":
+				negative := histogram.Histogram{NegativeSpans: h.PositiveSpans, NegativeBuckets: h.PositiveBuckets}
+				s.H, s.FH = nil, negative.ToFloat(nil)
+			}
+			samples = append(samples, s)
+		}
+		b.Add(0, labels.FromStrings("__name__", "m", "i", strconv.Itoa(i)), nil, samples, nil)
+	}
+	var r ingesterapi.PushResult
+	require.NoError(f.t, f.Push(f.t.Context(), "a", &b, &r))
+	return r.Histograms
+}
+
+func TestSeriesLimitCountsMergedBuckets(t *testing.T) {
+	const series, samples = sizeTestLimit - 100, 10
+	for _, kind := range []string{"gauge", "empty counter", "negative float"} {
+		for _, perBatch := range []int{1, samples - 1} {
+			t.Run(fmt.Sprint(kind, perBatch), func(t *testing.T) {
+				f := newSizeFixture(t)
+				rejection := func() string {
+					var b ingesterapi.Batch
+					var r ingesterapi.PushResult
+					b.Add(0, labels.FromStrings("__name__", "new"), []ingesterapi.Float{{T: ms(testStart)}}, nil, nil)
+					require.NoError(t, f.Push(t.Context(), "a", &b, &r))
+					require.Len(t, r.Rejected, 1)
+					return r.Rejected[0].Detail
+				}
+				pushShifted(f, kind, series, 0, 1)
+				heap := heapAfterGC()
+				for k := 1; k < samples; k += perBatch {
+					pushShifted(f, kind, series, k, k+perBatch)
+				}
+				require.Less(t, (heapAfterGC()-heap)/sizeTestLimit, 10<<10)
+
+				before := rejection()
+				f.restart()
+				require.Equal(t, before, rejection(), "a restart must not change the size")
+				require.Equal(t, series, pushShifted(f, kind, series, 0, 1), "a retry must succeed")
+				if kind != "negative float" {
+					require.Equal(t, series, withBuckets(63).push(f, 0, series, ms(testStart)+samples),
+						"samples without new buckets must continue")
+				}
+			})
+		}
+	}
+}

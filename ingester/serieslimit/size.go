@@ -4,13 +4,13 @@ import (
 	"context"
 	"errors"
 	"hash/maphash"
+	"math"
 
 	"github.com/prometheus/common/model"
 	"github.com/prometheus/prometheus/model/histogram"
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/storage"
 	"github.com/prometheus/prometheus/tsdb"
-	"github.com/prometheus/prometheus/tsdb/chunkenc"
 	"github.com/prometheus/prometheus/tsdb/chunks"
 	"github.com/prometheus/prometheus/tsdb/index"
 
@@ -130,30 +130,35 @@ func measureHead(ctx context.Context, head *tsdb.Head, reader tsdb.IndexReader) 
 		if err != nil {
 			return s, err
 		}
-		s.growHistogram(postings.At(), chunkHistogramBytes(chunk))
+		s.growHistogram(postings.At(), HistogramBytes(nil, chunkLayout(chunk)))
 	}
 	return s, postings.Err()
-}
-
-// chunkHistogramBytes returns the HistogramBytes of the samples of a chunk, which share one layout.
-// An undecodable chunk counts as 0. Queries report it, and it must not keep the TSDB from opening.
-func chunkHistogramBytes(chunk chunkenc.Chunk) int {
-	if chunk.Encoding() == chunkenc.EncXOR {
-		return 0
-	}
-	it := chunk.Iterator(nil)
-	if kind := it.Next(); kind == chunkenc.ValNone || kind == chunkenc.ValFloat {
-		return 0
-	}
-	_, fh := it.AtFloatHistogram(nil)
-	return HistogramBytes(nil, fh)
 }
 
 // HistogramBytes returns the size that a sample adds to its series. It is 0 for a small histogram,
 // and if both arguments are nil.
 func HistogramBytes(h *histogram.Histogram, fh *histogram.FloatHistogram) int {
 	sample := ingesterapi.Histogram{H: h, FH: fh}
-	return elementBytes * max(0, sample.Elements()-freeElements)
+	return elementsToBytes(sample.Elements())
+}
+
+func elementsToBytes(n int) int { return elementBytes * max(0, n-freeElements) }
+
+// HistogramRoom returns the number of buckets, spans and custom bounds that the tenant's series can gain
+// before CheckHistogram rejects growth.
+func (l *Limiter) HistogramRoom() int {
+	limit := l.limits.MaxSeries(l.tenantID)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return histogramRoom(l.size.bytes, l.series, limit)
+}
+
+func histogramRoom(bytes, series, limit int) int {
+	if limit <= 0 || limit > math.MaxInt/(2*bytesPerSeries) {
+		return math.MaxInt
+	}
+	allowed := baseBytes + bytesPerSeries*max(limit, series)
+	return max(0, allowed+allowed/4-bytes) / elementBytes
 }
 
 // CheckHistogram returns an *Error if a sample with the given HistogramBytes would enlarge its series,
@@ -171,14 +176,14 @@ func (l *Limiter) CheckHistogram(ref storage.SeriesRef, bytes int) (grows bool, 
 	}
 
 	limit := l.limits.MaxSeries(l.tenantID)
-	if exceedsSize(used-used/5, series, limit) {
+	if histogramRoom(used, series, limit) == 0 {
 		return true, l.rejectSize(used, series, limit)
 	}
 	return true, nil
 }
 
-// GrowHistogram counts an appended sample for which CheckHistogram has reported growth. It must be
-// called before the commit, while the series cannot leave the head.
+// GrowHistogram raises the counted HistogramBytes of a series to bytes. The series must not leave the
+// head during the call.
 func (l *Limiter) GrowHistogram(ref storage.SeriesRef, bytes int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

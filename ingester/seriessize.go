@@ -1,0 +1,95 @@
+package ingester
+
+import (
+	"fmt"
+
+	"github.com/prometheus/prometheus/model/histogram"
+	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/storage"
+
+	"github.com/duramendb/duramen/ingester/serieslimit"
+)
+
+// minCommitElements is the number of histogram buckets, spans and bounds that one commit may always
+// hold. It keeps the commits of a tenant near its size limit from becoming tiny.
+const minCommitElements = 32 << 10
+
+// pendingHistograms describes the in-order histograms in the open appender. Their effect on the size of
+// their series is known only after the commit, which merges their buckets with those of the open chunks.
+type pendingHistograms struct {
+	samples  []pendingHistogram
+	elements int // sum over the samples, which bounds the growth of their series
+	room     int // serieslimit.Limiter.HistogramRoom before the first sample
+}
+
+type pendingHistogram struct {
+	ref   storage.SeriesRef
+	index int32 // in Batch.Histograms
+}
+
+// needsCommit reports whether the pending histograms must be counted before the next one is checked.
+// repeated is true if the appender already has a sample of the next histogram's series.
+func (h *pendingHistograms) needsCommit(repeated bool) bool {
+	if len(h.samples) == 0 {
+		return false
+	}
+	if h.room == 0 {
+		return repeated
+	}
+	return h.elements > max(h.room, minCommitElements)
+}
+
+// appendHistogram appends a histogram of the batch in order, unless it exceeds the size limit.
+func (p *pusher) appendHistogram(ref storage.SeriesRef, lset labels.Labels, index int32) (storage.SeriesRef, error) {
+	s, pending, limiter := &p.b.Histograms[index], &p.histograms, p.instance.limiter
+	if len(pending.samples) == 0 {
+		pending.elements, pending.room = 0, limiter.HistogramRoom()
+	}
+	if pending.room == 0 {
+		bytes, err := limiter.MergedBytes(ref, s)
+		if err != nil {
+			return 0, fmt.Errorf("read the histogram buckets of a series: %w", err)
+		}
+		if _, err := limiter.CheckHistogram(ref, bytes); err != nil {
+			return 0, err
+		}
+	}
+
+	ref, err := p.appendLimited(ref, lset, s.ST, s.T, 0, s.H, s.FH, storage.AOptions{RejectOutOfOrder: true})
+	if err == nil {
+		pending.samples = append(pending.samples, pendingHistogram{ref, index})
+		pending.elements += s.Elements()
+	}
+	return ref, err
+}
+
+// countMergedHistograms counts the size of the histograms that were just committed. Commit has extended
+// each histogram in place to the layout of its chunk. TestSeriesLimitCountsMergedBuckets checks that.
+//
+// The series are still in the head, because a compaction of their new samples needs appendMu to start.
+func (p *pusher) countMergedHistograms() {
+	for _, at := range p.histograms.samples {
+		s := &p.b.Histograms[at.index]
+		if bytes := serieslimit.HistogramBytes(s.H, s.FH); bytes > 0 {
+			p.instance.limiter.GrowHistogram(at.ref, bytes)
+		}
+	}
+}
+
+// appendLimited is like p.app.Append, but counts the size of a histogram toward the series limit.
+func (p *pusher) appendLimited(
+	ref storage.SeriesRef, lset labels.Labels, st, t int64, v float64, h *histogram.Histogram,
+	fh *histogram.FloatHistogram, opts storage.AOptions,
+) (_ storage.SeriesRef, err error) {
+	grows := false
+	bytes := serieslimit.HistogramBytes(h, fh)
+	if bytes > 0 {
+		if grows, err = p.instance.limiter.CheckHistogram(ref, bytes); err != nil {
+			return 0, err
+		}
+	}
+	if ref, err = p.app.Append(ref, lset, st, t, v, h, fh, opts); err == nil && grows {
+		p.instance.limiter.GrowHistogram(ref, bytes)
+	}
+	return ref, err
+}
