@@ -20,6 +20,16 @@ const (
 	maxFloodPause = 24 * time.Hour
 )
 
+// Refunded samples cost no tokens, so they cover only the bytes that real samples need.
+const (
+	// typicalRatio is the compression ratio up to which a body needs no other justification.
+	typicalRatio = 8
+	// labelOverhead is the size of labels in the most verbose format, OTLP JSON, relative to remote write.
+	labelOverhead = 4
+	// maxRealRatio is above the compression ratio of real series, which differ from each other.
+	maxRealRatio = 1000
+)
+
 // chargeBody counts the excess bytes of a finished request against the tenant's rate limit. err is the
 // result of the request. A failed request is charged too, because it has caused the same work.
 func (r *request) chargeBody(err error) {
@@ -29,6 +39,15 @@ func (r *request) chargeBody(err error) {
 	// inflated is positive only for a body that is compressed unusually well.
 	inflated := r.decodedBytes - maxSnappyRatio*len(r.compressed)
 	kind := errkind.Of(err)
+	refunded := r.listed.Samples() + r.deduplicated.Samples()
+	if err != nil && kind.Retry() {
+		refunded = r.sent.Samples()
+	}
+	if refunded > 0 {
+		covered := freeSampleBytes*(r.sent.Samples()-refunded) + r.refundedBytes(refunded)
+		excess = max(excess, r.decodedBytes-covered)
+	}
+
 	switch {
 	case err == nil:
 	case kind == errkind.Limited: // The samples were not charged.
@@ -53,4 +72,16 @@ func (r *request) chargeBody(err error) {
 		r.rate().take(now, rate, float64(r.d.limits.IngestionBurstSize(r.tenant.id)), 0) // Refill first.
 		r.rate().refund(-tokens)
 	}
+}
+
+// refundedBytes returns the size of the decompressed body that n refunded samples account for. A
+// compression ratio alone cannot decide that, because wide series compress almost as well as padding.
+func (r *request) refundedBytes(n int) int {
+	bytes := typicalRatio*len(r.compressed) + bytesPerToken*n
+	if r.format == format1 { // Remote write 2.0 does not repeat labels.
+		for _, labels := range r.Labels {
+			bytes += min(labelOverhead*labels.Len(), freeSampleBytes)
+		}
+	}
+	return min(bytes, maxRealRatio*len(r.compressed))
 }

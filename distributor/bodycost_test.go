@@ -2,6 +2,7 @@ package distributor
 
 import (
 	"bytes"
+	"context"
 	"fmt"
 	"net/http"
 	"slices"
@@ -9,11 +10,14 @@ import (
 	"testing"
 	"time"
 
+	"github.com/golang/snappy"
 	"github.com/prometheus/prometheus/prompb"
 	"github.com/stretchr/testify/require"
+	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/duramendb/duramen/distributor/remotewrite"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 // newRateLimited returns a distributor with a rate and burst of 1,000 samples, and its clock.
@@ -96,4 +100,71 @@ func TestOrdinaryRequestCostsOnlyItsSamples(t *testing.T) {
 		require.Equal(t, http.StatusOK, post(t, d, scrape(1, 0)).Code)
 		require.Equal(t, http.StatusTooManyRequests, post(t, d, scrape(1, 0)).Code)
 	}
+}
+
+// runRefunded runs send once for each reason to refund the samples of the series that it receives. It
+// then checks whether the tenant is rate-limited.
+func runRefunded(t *testing.T, limited bool, send func(*haFixture, prompb.TimeSeries)) {
+	for name, prepare := range map[string]func(*haFixture){
+		"standby":     func(f *haFixture) { f.send(haSeries("prod", "a", 1)) },
+		"drop_series": func(f *haFixture) { f.dropSeries("m") },
+		"outage": func(f *haFixture) {
+			f.pusher = pusherFunc(func(context.Context, string, *ingesterapi.Batch, *ingesterapi.PushResult) error {
+				return overloaded("down")
+			})
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runHA(t, func(t *testing.T, f *haFixture) {
+				f.limits.rate, f.limits.burst, f.limits.requestBytes = 1, 2, 4<<20
+				prepare(f)
+				send(f, haSeries("prod", "b", 1))
+				require.Equal(t, limited, f.send(currentSeries("__name__", "n")).Code == http.StatusTooManyRequests)
+			})
+		})
+	}
+}
+
+// uploadZstd sends a remote write 1.0 body with a higher compression ratio than snappy can reach.
+func (f *haFixture) uploadZstd(series []prompb.TimeSeries) {
+	body, err := (&prompb.WriteRequest{Timeseries: series}).Marshal()
+	require.NoError(f.t, err)
+	result, _ := upload(f.Distributor, "zstd", compress(f.t, "zstd", body),
+		func(_ Input, r *remotewrite.Request) error {
+			r.Buf = body
+			return remotewrite.Decode1(r)
+		})
+	require.Equal(f.t, len(series), result.Sent.Samples())
+}
+
+func TestRefundedSamplesDoNotCoverPadding(t *testing.T) {
+	runRefunded(t, true, func(f *haFixture, s prompb.TimeSeries) {
+		body, err := (&prompb.WriteRequest{Timeseries: slices.Repeat([]prompb.TimeSeries{s}, 1000)}).Marshal()
+		require.NoError(f.t, err)
+		body = protowire.AppendBytes(protowire.AppendTag(body, 15, protowire.BytesType), make([]byte, 2<<20))
+		postRaw(f.t, f.Distributor, mediaType, snappy.Encode(nil, body))
+	})
+}
+
+func TestRefundedSamplesDoNotCoverRepeatedSeries(t *testing.T) {
+	runRefunded(t, true, func(f *haFixture, s prompb.TimeSeries) {
+		s.Labels = append(s.Labels, lset("padding", strings.Repeat("x", 2000))...)
+		f.uploadZstd(slices.Repeat([]prompb.TimeSeries{s}, 1000))
+	})
+}
+
+func TestRefundedOrdinarySamplesAreFree(t *testing.T) {
+	runRefunded(t, false, func(f *haFixture, s prompb.TimeSeries) {
+		// The buckets of idle Istio histograms compress very well.
+		series := slices.Repeat([]prompb.TimeSeries{s}, 1000)
+		for i := range series {
+			labels := slices.Concat(s.Labels, lset("le", fmt.Sprint(i%20), "pod", fmt.Sprint(i/20)))
+			for j := range 35 {
+				labels = append(labels, lset(fmt.Sprint("source_workload_", j), "checkout-7d9f8b6c5d-x2x4z")...)
+			}
+			series[i].Labels = labels
+		}
+		f.send(series...)
+		f.uploadZstd(series)
+	})
 }
