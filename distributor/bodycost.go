@@ -22,7 +22,9 @@ const (
 
 // Refunded samples cost no tokens, so they cover only the bytes that real samples need.
 const (
-	// typicalRatio is the compression ratio up to which a body needs no other justification.
+	// extraSeriesBytes covers the metadata and symbols of a series.
+	extraSeriesBytes = 1 << 10
+	// typicalRatio bounds the compression ratio of metadata, symbols, histograms and exemplars.
 	typicalRatio = 8
 	// labelOverhead is the size of labels in the most verbose format, OTLP JSON, relative to remote write.
 	labelOverhead = 4
@@ -77,7 +79,8 @@ func (r *request) chargeBody(err error) {
 // refundedBytes returns the size of the decompressed body that n refunded samples account for. A
 // compression ratio alone cannot decide that, because wide series compress almost as well as padding.
 func (r *request) refundedBytes(n int) int {
-	bytes := typicalRatio*len(r.compressed) + bytesPerToken*n
+	extra := extraSeriesBytes*len(r.Labels) + freeSampleBytes*(r.sent.Histograms+r.sent.Exemplars)
+	bytes := bytesPerToken*n + min(extra, typicalRatio*len(r.compressed))
 	if r.format == format1 { // Remote write 2.0 does not repeat labels.
 		for _, labels := range r.Labels {
 			bytes += min(labelOverhead*labels.Len(), freeSampleBytes)

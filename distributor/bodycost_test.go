@@ -3,6 +3,7 @@ package distributor
 import (
 	"bytes"
 	"context"
+	"crypto/rand"
 	"fmt"
 	"net/http"
 	"slices"
@@ -138,12 +139,17 @@ func (f *haFixture) uploadZstd(series []prompb.TimeSeries) {
 }
 
 func TestRefundedSamplesDoNotCoverPadding(t *testing.T) {
-	runRefunded(t, true, func(f *haFixture, s prompb.TimeSeries) {
-		body, err := (&prompb.WriteRequest{Timeseries: slices.Repeat([]prompb.TimeSeries{s}, 1000)}).Marshal()
-		require.NoError(f.t, err)
-		body = protowire.AppendBytes(protowire.AppendTag(body, 15, protowire.BytesType), make([]byte, 2<<20))
-		postRaw(f.t, f.Distributor, mediaType, snappy.Encode(nil, body))
-	})
+	random := make([]byte, 2<<20)
+	_, err := rand.Read(random)
+	require.NoError(t, err)
+	for _, padding := range [][]byte{make([]byte, len(random)), random} {
+		runRefunded(t, true, func(f *haFixture, s prompb.TimeSeries) {
+			body, err := (&prompb.WriteRequest{Timeseries: slices.Repeat([]prompb.TimeSeries{s}, 1000)}).Marshal()
+			require.NoError(f.t, err)
+			body = protowire.AppendBytes(protowire.AppendTag(body, 15, protowire.BytesType), padding)
+			postRaw(f.t, f.Distributor, mediaType, snappy.Encode(nil, body))
+		})
+	}
 }
 
 func TestRefundedSamplesDoNotCoverRepeatedSeries(t *testing.T) {
