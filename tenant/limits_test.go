@@ -208,6 +208,7 @@ func TestValidateChecksEveryField(t *testing.T) {
 		RuleSourceTenants:             "*-prod",
 		MaxQueryLength:                -1,
 		MaxQueuedQueries:              -1,
+		MaxMemoryBytes:                512,
 		MaxSeriesPerMetric:            -1,
 		DropSeries:                    "[{}]",
 		OTLPPromoteResourceAttributes: "[{}]",

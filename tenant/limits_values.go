@@ -78,6 +78,7 @@ type Values struct {
 	MaxTenantsPerQuery           int           `yaml:"max_tenants_per_query"`
 	MaxQueryLength               time.Duration `yaml:"max_query_length"`
 	MaxQueuedQueries             int           `yaml:"max_queued_queries"`
+	MaxMemoryBytes               int64         `yaml:"max_memory_bytes"`
 	AllowIncompleteReads         bool          `yaml:"allow_incomplete_reads"`
 
 	BlockedQueries BlockedQueries `yaml:"blocked_queries"`
@@ -225,6 +226,9 @@ func (v *Values) registerQueryFlags(f *flag.FlagSet) {
 	duration.Var(f, &v.MaxQueryLength, "limits.max-query-length", 0,
 		"Maximum time range that a selector in a query can cover, not counting querier.lookback_delta. 0 means no "+
 			"limit. Longer queries are rejected with 422. The limit does not apply to series and label requests.")
+	bytesize.Var(f, &v.MaxMemoryBytes, "limits.max-memory-bytes", 0,
+		"Maximum memory in bytes that the tenant's requests, queries, rules, alerts and other state may hold in one "+
+			"process. Series have their own limit. If 0, it depends on the memory limit of the process.")
 	f.IntVar(&v.MaxQueuedQueries, "limits.max-queued-queries", 2000,
 		"Maximum number of queued queries per tenant. Additional queries are rejected with 429 and Retry-After. "+
 			"Remote reads have a separate queue of the same size. 0 means no limit.")
@@ -301,6 +305,8 @@ func (v *Values) Validate() error {
 		nonNegative)
 	rejectIf(v.MaxTenantsPerQuery < 0, "max_tenants_per_query", v.MaxTenantsPerQuery, nonNegative)
 	rejectIf(v.MaxQueryLength < 0, "max_query_length", duration.Text(v.MaxQueryLength), nonNegative)
+	rejectIf(v.MaxMemoryBytes != 0 && v.MaxMemoryBytes < 16<<20, "max_memory_bytes", v.MaxMemoryBytes,
+		"must be at least 16MiB, or 0 to derive it from the memory limit")
 	rejectIf(v.MaxQueuedQueries < 0, "max_queued_queries", v.MaxQueuedQueries, nonNegative)
 	rejectIf(v.RetentionPeriod < 0, "retention_period", duration.Text(v.RetentionPeriod),
 		"must be positive, such as 400d, or 0 to keep samples forever")
@@ -503,3 +509,5 @@ func (l *limitsByTenant) RuleQueryOffset(id string) time.Duration {
 func (l *limitsByTenant) AlertmanagerURLs(id string) secret.URLs {
 	return l.forTenant(id).AlertmanagerURLs
 }
+
+func (l *limitsByTenant) MaxMemoryBytes(id string) int64 { return l.forTenant(id).MaxMemoryBytes }

@@ -3,16 +3,16 @@ package memory
 // Consumer identifies a budget of a Plan.
 type Consumer int
 
-// The first three budgets are reservations: the plan keeps their memory free, but no component
+// The first two budgets are reservations: the plan keeps their memory free, but no component
 // enforces them.
 const (
 	// Base is for the program, connections, gossip and the index of the disk cache.
 	Base Consumer = iota
 	// Heads is for the active series of an ingester, which the series limits of the tenants bound.
 	Heads
-	// Alerts is for the alerts, templates and notification queues of a ruler, which have limits per tenant.
-	Alerts
 
+	// TenantState is for the rules, alerts, metadata and other state that package memaccount divides.
+	TenantState
 	// Requests is for the bodies of HTTP requests.
 	Requests
 	// SeriesCache is for the series caches of the distributor and the replicator.
@@ -90,8 +90,8 @@ func (p Process) demands() demands {
 	}
 	ds := demands{
 		Base:             row("base", true, 4, 10, 64*mib, 1024*mib),
-		Heads:            row("heads", p.Ingester, 25, 100, 0, 0),
-		Alerts:           row("alerts", p.Ruler, 1, 10, 0, 0),
+		Heads:            row("heads", p.Ingester, 26, 100, 0, 0),
+		TenantState:      row("tenant_state", writes || queries || p.Ingester, 4, 25, 24*mib, 0),
 		Requests:         row("requests", true, 7, 35, 32*mib, 1024*mib),
 		SeriesCache:      row("series_cache", writes, 4, 25, 0, 0),
 		Replication:      row("replication", writes && p.Clustered, 3, 20, 16*mib, 512*mib),

@@ -23,6 +23,8 @@ const minLimit = 1 << 20
 type Config struct {
 	// LimitBytes is the memory limit of the process. If it is 0, the limit is detected.
 	LimitBytes int64 `yaml:"limit_bytes"`
+	// TenantStateBytes is the TenantState budget. If it is 0, the plan computes it.
+	TenantStateBytes int64 `yaml:"tenant_state_bytes"`
 }
 
 // RegisterFlags registers the flags and sets the defaults.
@@ -31,13 +33,20 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 		"Memory in bytes that the process may use. It determines the size of all caches and buffers, and the soft "+
 			"limit of the garbage collector. If 0, it is the smallest of the container limit (cgroup v1 or v2), "+
 			"GOMEMLIMIT and physical memory.")
+	bytesize.Var(f, &c.TenantStateBytes, "memory.tenant-state-bytes", 0,
+		"Memory in bytes for the rules, alerts, templates, HA pairs, Pushgateway groups and metric metadata of all "+
+			"tenants. If 0, it depends on the memory limit and on the roles of the process.")
 }
 
-// Validate returns an error if the limit is invalid.
+// Validate returns an error if a size is invalid.
 func (c *Config) Validate() error {
 	if c.LimitBytes != 0 && c.LimitBytes < minLimit {
 		return fmt.Errorf("limit_bytes is %d; must be a size of at least 1MiB, such as 512MiB, or 0 to detect the "+
 			"limit", c.LimitBytes)
+	}
+	if c.TenantStateBytes != 0 && c.TenantStateBytes < minLimit {
+		return fmt.Errorf("tenant_state_bytes is %d; must be a size of at least 1MiB, or 0 to derive it from the "+
+			"limit", c.TenantStateBytes)
 	}
 	return nil
 }

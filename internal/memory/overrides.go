@@ -9,7 +9,7 @@ import (
 // Overrides holds the settings with which an operator can fix a budget. The plan computes the budget
 // if a size is 0, or if a fraction is Auto.
 type Overrides struct {
-	Requests, SeriesCache, Uploads int64
+	TenantState, Requests, SeriesCache, Uploads int64
 
 	APIQueries, ResultCache, IndexDirectories, IndexPages, ChunkBuffers, Compaction Fraction
 }
@@ -25,6 +25,7 @@ func (o Overrides) apply(ds *demands, limit int64) {
 	if ds[SeriesCache].active || ds[Queries].active {
 		fix(Requests, "server.max_inflight_bytes", o.Requests > 0, o.Requests)
 	}
+	fix(TenantState, "memory.tenant_state_bytes", o.TenantState > 0, o.TenantState)
 	fix(SeriesCache, "distributor.series_cache_bytes", o.SeriesCache > 0, o.SeriesCache)
 	fix(Uploads, "bucket.s3.upload_buffer_bytes", o.Uploads > 0, o.Uploads)
 	fix(Queries, "querier.memory_fraction", o.APIQueries != Auto, (o.APIQueries * queriesPerAPIByte).of(limit))

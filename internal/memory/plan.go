@@ -69,6 +69,13 @@ func (p *Plan) Bytes(c Consumer) int64 { return p.budgets[c] }
 // APIQueryBytes returns the part of the Queries budget that is for API queries. See QueryBudgetsFor.
 func (p *Plan) APIQueryBytes() int64 { return int64(float64(p.budgets[Queries]) / queriesPerAPIByte) }
 
+// TenantBytes returns the default limit of a tenant's memory account. It is three quarters of the budgets
+// that the account covers. The pools of these budgets give one tenant about the same part, so the
+// default does not restrict a process that has only one tenant.
+func (p *Plan) TenantBytes() int64 {
+	return (p.budgets[Requests]/4 + p.budgets[Queries]/4 + p.budgets[TenantState]/4) * 3
+}
+
 // Total returns the sum of all budgets.
 func (p *Plan) Total() int64 { return sum(p.budgets) }
 

@@ -42,6 +42,7 @@ import (
 	"github.com/duramendb/duramen/internal/httpserver"
 	"github.com/duramendb/duramen/internal/inflight"
 	"github.com/duramendb/duramen/internal/logging"
+	"github.com/duramendb/duramen/internal/memaccount"
 	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/internal/rpc/grpcpool"
 	"github.com/duramendb/duramen/internal/rpc/grpcserver"
@@ -79,6 +80,7 @@ type App struct {
 	// The wiring table builds these components. A field is nil if no role of the process needs it.
 	// A ruler has its own querier and distributor.
 	memory             *memory.Plan
+	accounts           *memaccount.Accounts
 	dataDir            *datadir.Dir
 	clock              *wallclock.Clock
 	tracing            *tracing.Provider

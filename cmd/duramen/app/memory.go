@@ -8,6 +8,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/bucket/backend"
 	"github.com/duramendb/duramen/chunkstore/bucket/cloud"
 	"github.com/duramendb/duramen/internal/health"
+	"github.com/duramendb/duramen/internal/memaccount"
 	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/internal/settings"
@@ -27,6 +28,7 @@ func (c *Config) memoryPlan() *memory.Plan {
 		process.CompactionJobs = c.Compactor.Concurrency
 	}
 	overrides := memory.Overrides{
+		TenantState:      c.Memory.TenantStateBytes,
 		Requests:         c.Server.MaxInflightBytes,
 		SeriesCache:      c.Distributor.SeriesCacheBytes,
 		APIQueries:       c.Querier.MemoryFraction,
@@ -52,7 +54,7 @@ func (c *Config) memoryPlan() *memory.Plan {
 // validateFormerMemoryLimit checks chunkstore.memory.limit_bytes, the former name of memory.limit_bytes.
 func (c *Config) validateFormerMemoryLimit() error {
 	former := memory.Config{LimitBytes: c.Chunkstore.Memory.FormerLimitBytes}
-	if former.LimitBytes != 0 && c.Memory.LimitBytes != 0 && former != c.Memory {
+	if former.LimitBytes != 0 && c.Memory.LimitBytes != 0 && former.LimitBytes != c.Memory.LimitBytes {
 		return errors.New("memory.limit_bytes and its former name have different values; " +
 			"remove chunkstore.memory.limit_bytes")
 	}
@@ -67,6 +69,17 @@ func buildMemoryPlan(a *App) (*service.Service, error) {
 
 // checkMemoryPlan is a health check that warns if the budgets do not fit into the memory limit.
 func (a *App) checkMemoryPlan(context.Context) error { return health.AsWarning(a.memory.Check()) }
+
+func buildAccounts(a *App) (*service.Service, error) {
+	a.accounts = memaccount.New(memaccount.Config{
+		StateBytes:   a.memory.Bytes(memory.TenantState),
+		DefaultLimit: a.memory.TenantBytes(),
+		Limit:        a.limits.MaxMemoryBytes,
+	}, a.logger("memory"), a.reg)
+	return nil, nil
+}
+
+func (a *App) checkAccounts(context.Context) error { return health.AsWarning(a.accounts.Check()) }
 
 // SetGoMemoryLimit sets the soft limit of the Go runtime according to the memory plan. It is not
 // part of New, because it affects the whole process. It must be called before Run.

@@ -20,7 +20,7 @@ func TestEveryComponentHasMemoryBudget(t *testing.T) {
 		"http server": memory.Requests, "manifests": memory.Manifests, "ingester": memory.Heads,
 		"compactor": memory.Compaction, "store": memory.ChunkBuffers, "querier": memory.Queries,
 		"metric usage": memory.MetricUsage, "replicator": memory.Replication, "distributor": memory.SeriesCache,
-		"ruler": memory.Alerts, "ingester membership": memory.ReadStreams,
+		"ingester membership": memory.ReadStreams,
 	}
 	targets := []string{roleAll}
 	for _, role := range allRoles() {
@@ -44,6 +44,8 @@ func TestEveryComponentHasMemoryBudget(t *testing.T) {
 		for name, consumer := range consumers {
 			require.Equal(t, built[name], plan.Bytes(consumer) > 0, "%s of target %s", name, target)
 		}
+		keepsState := built["ingester"] || built["distributor"] || built["rules"]
+		require.Equal(t, keepsState, plan.Bytes(memory.TenantState) > 0, target)
 	}
 }
 
@@ -82,7 +84,7 @@ func TestDocumentedMemoryBudgets(t *testing.T) {
 	var table strings.Builder
 	for consumer, title := range []string{
 		memory.Base: "Program and connections (reserved)", memory.Heads: "Active series (reserved)",
-		memory.Alerts: "Alerts (reserved)", memory.Requests: "Request bodies", memory.SeriesCache: "Series cache",
+		memory.TenantState: "Tenant state", memory.Requests: "Request bodies", memory.SeriesCache: "Series cache",
 		memory.Replication: "Writes to ingesters", memory.ReceivedWrites: "Writes from distributors",
 		memory.ReadStreams: "Responses to queriers", memory.Queries: "Queries, rules and pieces",
 		memory.ResultCache: "Result cache", memory.MetricUsage: "Metric usage",

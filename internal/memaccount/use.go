@@ -1,0 +1,59 @@
+package memaccount
+
+// Use is the purpose of charged memory.
+type Use int
+
+// The first two uses are working memory. The others are state.
+const (
+	// Requests is for request bodies and their decoded forms, and for responses other than query results.
+	Requests Use = iota
+	// Queries is for running queries, and for their results until they are sent.
+	Queries
+
+	// Rules is for rule definitions and their parsed forms.
+	Rules
+	// Alerts is for the alerts and results that rules keep between evaluations, and for queued notifications.
+	Alerts
+	// Templates is for parsed templates and for their expansion.
+	Templates
+	// HAPairs is for the elected replicas of HA pairs.
+	HAPairs
+	// Pushgateway is for pushed groups.
+	Pushgateway
+	// Metadata is for the types, help texts and units of metrics.
+	Metadata
+
+	useCount
+)
+
+var uses = [useCount]struct {
+	name string
+	// stateQuarters is the part of the available memory up to which the use may raise a tenant's
+	// state. It is 0 for working memory. Uses that a writer can grow at will stop earlier, so that they
+	// cannot displace the tenant's alerts or block its writes.
+	stateQuarters int64
+}{
+	Requests:    {"requests", 0},
+	Queries:     {"queries", 0},
+	Rules:       {"rules", 3},
+	Alerts:      {"alerts", 3},
+	Templates:   {"templates", 3},
+	HAPairs:     {"ha_pairs", 3},
+	Pushgateway: {"pushgateway", 2},
+	Metadata:    {"metadata", 2},
+}
+
+// String returns the name of the use in metrics and APIs.
+func (u Use) String() string { return uses[u].name }
+
+// balance holds a number of bytes for each use.
+type balance [useCount]int64
+
+func (b balance) total() (n int64) {
+	for _, bytes := range b {
+		n += bytes
+	}
+	return n
+}
+
+func (b balance) state() int64 { return b.total() - b[Requests] - b[Queries] }

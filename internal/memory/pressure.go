@@ -1,0 +1,70 @@
+package memory
+
+import "runtime/metrics"
+
+// Usage is the memory of the process as the Go runtime reports it.
+type Usage struct {
+	// Held is the number of bytes that the runtime has obtained from the kernel and not released.
+	Held int64
+	// Live is the number of bytes that were reachable at the last garbage collection, plus the stacks.
+	Live int64
+	// Collections is the number of completed garbage collections.
+	Collections uint64
+}
+
+// ReadUsage returns the current usage. It is cheap enough to be called once per request.
+func ReadUsage() Usage {
+	s := []metrics.Sample{
+		{Name: "/memory/classes/total:bytes"},
+		{Name: "/memory/classes/heap/released:bytes"},
+		{Name: "/gc/heap/live:bytes"},
+		{Name: "/memory/classes/heap/stacks:bytes"},
+		{Name: "/gc/cycles/total:gc-cycles"},
+	}
+	metrics.Read(s)
+	return Usage{
+		Held:        int64(s[0].Value.Uint64() - s[1].Value.Uint64()),
+		Live:        int64(s[2].Value.Uint64() + s[3].Value.Uint64()),
+		Collections: s[4].Value.Uint64(),
+	}
+}
+
+// Pressure states how close the live memory of a process is to its limit.
+type Pressure int
+
+const (
+	// NoPressure means that the process accepts all work.
+	NoPressure Pressure = iota
+	// HighPressure means that the process rejects large queries, and new series of its largest tenants.
+	HighPressure
+	// CriticalPressure means that the process also rejects the new series of all other tenants.
+	CriticalPressure
+)
+
+// These are the percentages of the limit at which the levels of Pressure begin. They leave the garbage
+// collector some room below usablePercent, and they leave room for the samples of existing series.
+const highPercent, criticalPercent = 72, 80
+
+// Pressure returns the current pressure. It ignores garbage, which fills the memory of every busy
+// process. It returns NoPressure if the limit is only assumed.
+func (l Limit) Pressure() Pressure { return l.pressureAt(ReadUsage().Live) }
+
+func (l Limit) pressureAt(live int64) Pressure {
+	switch percent := min(l.Bytes, l.Available) / 100; {
+	case l.Source == sourceAssumed || live < highPercent*percent:
+		return NoPressure
+	case live < criticalPercent*percent:
+		return HighPressure
+	default:
+		return CriticalPressure
+	}
+}
+
+// nearKillFraction leaves room for memory that the Go runtime does not count, and for the growth
+// between two calls of NearKill.
+const nearKillFraction = 0.8
+
+// NearKill reports whether the process holds so much memory that the kernel may soon kill it.
+func (l Limit) NearKill() bool {
+	return float64(ReadUsage().Held) > nearKillFraction*float64(l.Available)
+}
