@@ -118,7 +118,7 @@ func TestHangingStoreLeavesSlotForRecentQueries(t *testing.T) {
 				}
 			})
 		}
-		for range 3 {
+		for range 2 { // One slot is reserved for recent queries, and one for other tenants.
 			<-store.entered
 		}
 		for range 10 {
@@ -127,7 +127,7 @@ func TestHangingStoreLeavesSlotForRecentQueries(t *testing.T) {
 			require.Equal(t, http.StatusOK, w.Code, w.Body)
 		}
 		require.Less(t, time.Since(begin), timeout, "recent queries must not wait for the store")
-		require.Empty(t, store.entered, "the fourth slot is reserved for recent queries")
+		require.Empty(t, store.entered)
 		done.Wait()
 		require.Less(t, time.Since(begin), 2*timeout)
 	})
