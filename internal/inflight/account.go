@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/memaccount"
 )
 
 const (
@@ -48,17 +49,24 @@ type Account struct {
 	limiter *Limiter
 	sender  sender
 	lease   lease
-	buffer  *[]byte // holds the body; nil before the first read
+	charge  memaccount.Charge // mirrors the lease in the tenant's memory account
+	buffer  *[]byte           // holds the body; nil before the first read
 }
 
 // AccountFor returns an empty account for an HTTP request. The caller must close it.
 func (l *Limiter) AccountFor(r *http.Request) Account { return l.newAccount(l.senderOf(r)) }
 
-// NewAccount is like AccountFor, for a client inside the process.
-func (l *Limiter) NewAccount(client string) Account { return l.newAccount(sender{client, client}) }
+// NewAccount is like AccountFor, for a client inside the process. Such a client is not a tenant.
+func (l *Limiter) NewAccount(client string) Account {
+	from := sender{client, client}
+	return Account{limiter: l, sender: from, lease: l.memory.newLease(from)}
+}
 
 func (l *Limiter) newAccount(from sender) Account {
-	return Account{limiter: l, sender: from, lease: l.memory.newLease(from)}
+	return Account{
+		limiter: l, sender: from, lease: l.memory.newLease(from),
+		charge: l.cfg.Accounts.NewCharge(from.tenant, memaccount.Requests),
+	}
 }
 
 // Bytes returns the memory that is charged to the account.
@@ -69,14 +77,23 @@ func (a *Account) Bytes() int64 { return a.lease.held() }
 // the memory, it returns an errkind.Unavailable error that wraps ErrOverBudget.
 func (a *Account) Charge(n int64) error {
 	l := a.limiter
-	if needed := a.lease.held() + n; needed > l.cfg.MaxBytes/2 {
+	needed := a.lease.held() + n
+	if needed > l.cfg.MaxBytes/2 {
 		return errkind.New(errkind.TooLarge, "request too large: it needs %d bytes of memory, and one client may use "+
 			"half of server.max_inflight_bytes, which is %d; the operator can raise this limit", needed, l.cfg.MaxBytes)
+	}
+	if err := a.charge.Resize(needed); err != nil {
+		if limit := l.cfg.Accounts.Limit(a.sender.tenant); needed > limit {
+			return errkind.New(errkind.TooLarge, "request too large: it needs %d bytes of memory, and "+
+				"max_memory_bytes is %d; the operator can raise this limit", needed, limit)
+		}
+		return l.reject(reasonMemory, a.sender, fmt.Errorf("%w: %w", ErrOverBudget, err))
 	}
 	if n == 0 || a.lease.tryGrow(n) {
 		return nil
 	}
 
+	a.charge.Force(a.lease.held())
 	return l.reject(reasonMemory, a.sender, fmt.Errorf(
 		"%w: in bytes, %s; server.max_inflight_bytes is %d; %s; the operator can raise this limit",
 		ErrOverBudget, l.memory.usage(a.sender), l.cfg.MaxBytes, sharesText))
@@ -96,6 +113,7 @@ func (a *Account) HasHeadroom() bool {
 func (a *Account) Close() {
 	a.recycleBuffer()
 	a.lease.release()
+	a.charge.Release()
 }
 
 // ReadBody reads the body of r and charges its memory as it arrives. It must be called at most

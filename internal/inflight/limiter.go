@@ -20,6 +20,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/memaccount"
 )
 
 // Streamed is the body limit of a route whose handler reads the body with Account.ReadBody.
@@ -52,6 +53,8 @@ type Config struct {
 	// TenantKey returns the tenant that a request is charged to, in addition to its client. If it is nil,
 	// each client counts as a tenant.
 	TenantKey func(*http.Request) string
+	// Accounts is charged for the memory of each request. It may be nil.
+	Accounts *memaccount.Accounts
 }
 
 // Limiter tracks the requests in flight by client. It is safe for concurrent use.

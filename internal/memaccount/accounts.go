@@ -13,7 +13,9 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"math"
+	"slices"
 	"sync"
 	"time"
 
@@ -92,6 +94,14 @@ func (a *Accounts) Limit(tenantID string) int64 {
 	return cmp.Or(a.cfg.Limit(tenantID), a.cfg.DefaultLimit)
 }
 
+// Fraction returns the limit of the tenant's account divided by the default limit, but at most 1.
+func (a *Accounts) Fraction(tenantID string) float64 {
+	if a == nil {
+		return 1
+	}
+	return min(1, float64(a.Limit(tenantID))/float64(a.cfg.DefaultLimit))
+}
+
 // Available returns the size in bytes of the largest charge that would succeed now.
 func (a *Accounts) Available(tenantID string, use Use) int64 {
 	if a == nil {
@@ -107,6 +117,9 @@ func (a *Accounts) Available(tenantID string, use Use) int64 {
 // caller must hold a.mu.
 func (a *Accounts) room(b balance, use Use, limit int64) (inAccount, inBudget int64) {
 	inAccount = limit - b.total()
+	if use == QueryBuffers {
+		inAccount = min(inAccount, limit/4-b[use])
+	}
 	quarters := uses[use].stateQuarters
 	if quarters == 0 {
 		return inAccount, math.MaxInt64
@@ -181,6 +194,13 @@ func (a *Accounts) Usage(tenantID string) map[string]int64 {
 		}
 	}
 	return usage
+}
+
+// Tenants returns the tenants whose accounts hold memory, in no particular order.
+func (a *Accounts) Tenants() []string {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return slices.Collect(maps.Keys(a.tenants))
 }
 
 // Check returns an error if a charge was rejected in the last 5 minutes. The error names no tenant,

@@ -3,12 +3,15 @@ package memaccount
 // Use is the purpose of charged memory.
 type Use int
 
-// The first two uses are working memory. The others are state.
+// The first three uses are working memory. The others are state.
 const (
 	// Requests is for request bodies and their decoded forms, and for responses other than query results.
 	Requests Use = iota
-	// Queries is for running queries, and for their results until they are sent.
+	// Queries is for the concurrency slots of queries, which cover a result until it is sent.
 	Queries
+	// QueryBuffers is for queries without such a slot, which are waiting queries and streamed remote reads.
+	// No pool admits this memory, so it may take only a quarter of an account.
+	QueryBuffers
 
 	// Rules is for rule definitions and their parsed forms.
 	Rules
@@ -33,14 +36,15 @@ var uses = [useCount]struct {
 	// cannot displace the tenant's alerts or block its writes.
 	stateQuarters int64
 }{
-	Requests:    {"requests", 0},
-	Queries:     {"queries", 0},
-	Rules:       {"rules", 3},
-	Alerts:      {"alerts", 3},
-	Templates:   {"templates", 3},
-	HAPairs:     {"ha_pairs", 3},
-	Pushgateway: {"pushgateway", 2},
-	Metadata:    {"metadata", 2},
+	Requests:     {"requests", 0},
+	Queries:      {"queries", 0},
+	QueryBuffers: {"query_buffers", 0},
+	Rules:        {"rules", 3},
+	Alerts:       {"alerts", 3},
+	Templates:    {"templates", 3},
+	HAPairs:      {"ha_pairs", 3},
+	Pushgateway:  {"pushgateway", 2},
+	Metadata:     {"metadata", 2},
 }
 
 // String returns the name of the use in metrics and APIs.
@@ -56,4 +60,4 @@ func (b balance) total() (n int64) {
 	return n
 }
 
-func (b balance) state() int64 { return b.total() - b[Requests] - b[Queries] }
+func (b balance) state() int64 { return b.total() - b[Requests] - b[Queries] - b[QueryBuffers] }

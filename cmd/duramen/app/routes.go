@@ -36,6 +36,7 @@ func buildHTTP(a *App) (*service.Service, error) {
 	connections := httpserver.ConnectionLimit(cfg.MaxConnections)
 	a.inflight = inflight.New(inflight.Config{
 		MaxBytes: a.memory.Bytes(memory.Requests), MaxRequests: connections, TenantKey: auth.TenantKey,
+		Accounts: a.accounts,
 	}, auth.ClientKey, a.logger("http"), a.reg)
 	a.http = httpserver.New(httpserver.Config{
 		ListenAddress:   cfg.HTTPListenAddress,
