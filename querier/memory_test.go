@@ -92,7 +92,7 @@ func TestQueryIsRetriedWithLargeSlot(t *testing.T) {
 // still run.
 func TestWaitingLargeQueriesHoldNoSlot(t *testing.T) {
 	q, h := withMemory(t, 50, 8*50*61*sampleBytes/2)
-	release, err := q.takeLargeSlot(t.Context(), "other")
+	release, err := q.takeLargeSlot(t.Context(), tenantID)
 	require.NoError(t, err)
 	var wg sync.WaitGroup
 	for range 8 { // There are 4 regular slots.
@@ -141,7 +141,7 @@ func TestEncodedHistogramsCountTowardsMemoryLimit(t *testing.T) {
 		require.Equal(t, status, w.Code, w.Body)
 		if status != http.StatusOK {
 			require.Contains(t, w.Body.String(),
-				"the query needs at least 120000 bytes of memory, which exceeds the limit of 108000 (")
+				"the query needs at least 120030 bytes of memory, which exceeds the limit of 108000 (")
 		}
 		w = querytest.Do(t, q.Handler("/prometheus"), http.MethodGet, "query",
 			querytest.Form("query=histogram_count(m)", "time="+querytest.Ago(0)))

@@ -78,13 +78,11 @@ func TestOneTenantCannotTakeAllSlots(t *testing.T) {
 
 			pools := map[string]func(context.Context, string) (func(), error){
 				"regular": q.takeSlot,
+				"large":   q.takeLargeSlot,
 				"bucket": func(ctx context.Context, id string) (func(), error) {
 					query := q.NewQuery(engine.Options{})
 					return query.Release, query.AdmitBucketRead(ctx, id)
 				},
-			}
-			if slots >= 16 { // Smaller queriers have one large slot, and tenants take turns.
-				pools["large"] = q.takeLargeSlot
 			}
 			for name, take := range pools {
 				var releases []func()

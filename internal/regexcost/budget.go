@@ -26,6 +26,11 @@ const (
 	// maxWork limits the work that is not proportional to the length of the patterns.
 	maxWork = 400_000_000
 
+	// MemoryPerByte is the memory of the compiled instruction for one byte of a pattern.
+	MemoryPerByte = 50
+	// operatorBytes is the additional memory of a metacharacter.
+	operatorBytes = 150
+
 	// ValueBytes is the length of the value for which steps are counted. It is the default of
 	// max_label_value_length.
 	ValueBytes = 4096
@@ -69,6 +74,11 @@ func (b *Budget) AddLiteral(text string) error {
 
 // Work returns the work that is not proportional to the length of the patterns.
 func (b *Budget) Work() int { return b.work }
+
+// Memory returns the approximate number of bytes that the compiled patterns keep.
+func (b *Budget) Memory() int64 {
+	return MemoryPerByte*int64(b.bytes+b.growth) + operatorBytes*int64(b.operators)
+}
 
 // add returns the parsed pattern. It returns nil if the pattern is a literal, is invalid or exceeds a
 // limit. Each stage runs only if the previous stage has bounded its cost.

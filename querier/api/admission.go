@@ -6,6 +6,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/querier/engine"
 	"github.com/duramendb/duramen/tenant"
 )
@@ -39,7 +40,8 @@ func (a *API) admit(r *http.Request, pattern, route string) (admitted *http.Requ
 	}
 	scope, err := tenant.ScopeFromContext(r.Context())
 	if err != nil {
-		return r, func() {}, checkExpressions(r, route) // The handler reports a missing tenant.
+		// The handler reports a missing tenant.
+		return r, func() {}, checkExpressions(r, route, engine.CheckExpressions)
 	}
 
 	ctx, end, description := r.Context(), func() {}, a.describeRequest(r, scope.Name(), route)
@@ -62,7 +64,9 @@ func (a *API) admit(r *http.Request, pattern, route string) (admitted *http.Requ
 		admit = query.AdmitBucketRead
 	}
 	if err = admit(wait, queueOf(r, scope)); err == nil {
-		err = checkExpressions(r, route)
+		err = checkExpressions(r, route, func(text string, selectors ...string) error {
+			return query.AdmitExpressions(wait, text, selectors...)
+		})
 	}
 	release = func() {
 		query.Release()
@@ -73,6 +77,22 @@ func (a *API) admit(r *http.Request, pattern, route string) (admitted *http.Requ
 		return nil, nil, err
 	}
 	return r.WithContext(context.WithValue(ctx, queryKey{}, query)), release, nil
+}
+
+// query returns the query that admit has created for a request.
+func (a *API) query(ctx context.Context) *engine.Query { return adapter{engine: a.engine}.query(ctx) }
+
+// itemBytes is the memory of a list item in a response, without its texts.
+const itemBytes = 200
+
+// countBytes returns the memory that a response with the given lists needs.
+func countBytes(lists ...[]ingesterapi.Count) (n int64) {
+	for _, list := range lists {
+		for _, c := range list {
+			n += itemBytes + engine.TextBytes(c.Name)
+		}
+	}
+	return n
 }
 
 // queryOptions extracts the query engine options, such as the series limit, from the parameters and

@@ -50,8 +50,27 @@ func (a *API) cardinality(
 	if err := a.checkBlocked([]string{tenantID}, r.FormValue("selector")); err != nil {
 		return found, 0, err
 	}
-	found, err = a.extras.Cardinality(ctx, tenantID, names, maxValuesPerLabel, matchers...)
-	return found, limit, engine.MarkStopped(ctx, err)
+	found, err = engine.Hold(ctx, a.query(ctx), func() (_ ingesterapi.Cardinality, bytes int64, _ error) {
+		c, err := a.extras.Cardinality(ctx, tenantID, names, maxValuesPerLabel, matchers...)
+		for i := range c.Labels {
+			l := &c.Labels[i]
+			if names == nil {
+				l.Values = nil // The response lists only label names.
+			}
+			l.Values = largestCounts(l.Values, max(limit, 1))
+			bytes += itemBytes + engine.TextBytes(l.Name) + countBytes(l.Values)
+		}
+		return c, bytes, err
+	})
+	return found, limit, err
+}
+
+// largestCounts returns a copy of the n largest counts, in descending order. It sorts its argument.
+func largestCounts(counts []ingesterapi.Count, n int) []ingesterapi.Count {
+	slices.SortFunc(counts, func(a, b ingesterapi.Count) int {
+		return cmp.Or(cmp.Compare(b.Value, a.Value), cmp.Compare(a.Name, b.Name))
+	})
+	return slices.Clone(counts[:min(n, len(counts))])
 }
 
 type labelCount struct {
@@ -122,9 +141,6 @@ func (a *API) labelValuesCardinality(r *http.Request, tenantID string) (any, err
 			continue
 		}
 		label := labelSeries{labelCount: labelCountOf(&l), Series: l.Series, List: []valueCount{}}
-		slices.SortFunc(l.Values, func(a, b ingesterapi.Count) int {
-			return cmp.Or(cmp.Compare(b.Value, a.Value), cmp.Compare(a.Name, b.Name))
-		})
 		for _, v := range l.Values[:min(limit, len(l.Values))] {
 			label.List = append(label.List, valueCount{v.Name, v.Value})
 		}

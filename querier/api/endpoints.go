@@ -24,6 +24,7 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/settings/duration"
+	"github.com/duramendb/duramen/querier/engine"
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -205,7 +206,10 @@ func (a *API) metricMetadata(r *http.Request, _ string) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	all, err := a.scopeMetadata(r.Context(), scope, r.FormValue("metric"))
+	ctx := r.Context()
+	all, err := engine.Hold(ctx, a.query(ctx), func() ([]ingesterapi.Metadata, int64, error) {
+		return a.scopeMetadata(ctx, scope, r.FormValue("metric"))
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -225,19 +229,22 @@ func (a *API) metricMetadata(r *http.Request, _ string) (any, error) {
 	return found, nil
 }
 
-// scopeMetadata returns the metadata of all tenants of a scope, sorted by family.
+// scopeMetadata returns the metadata of all tenants of a scope, sorted by family, and its memory.
 func (a *API) scopeMetadata(
 	ctx context.Context, scope tenant.Scope, family string,
-) (all []ingesterapi.Metadata, _ error) {
+) (all []ingesterapi.Metadata, bytes int64, _ error) {
 	for _, id := range scope.Tenants {
 		found, err := a.tenantMetadata(ctx, id, family)
-		if err != nil {
-			return nil, err
+		for _, m := range found {
+			bytes += itemBytes + int64(len(m.Family)+len(m.Help)+len(m.Unit))
+		}
+		if err := cmp.Or(err, a.query(ctx).CheckMemory(bytes)); err != nil {
+			return nil, 0, err
 		}
 		all = append(all, found...)
 	}
 	slices.SortStableFunc(all, func(a, b ingesterapi.Metadata) int { return cmp.Compare(a.Family, b.Family) })
-	return all, nil
+	return all, bytes, nil
 }
 
 // tenantMetadata returns the metadata from the ingesters, followed by the stored metadata of the other
@@ -276,7 +283,11 @@ func (a *API) tsdbStatus(r *http.Request, tenantID string) (any, error) {
 		return nil, errkind.New(errkind.Invalid, "limit must not exceed %d", maxTSDBLimit)
 	}
 
-	s, err := a.extras.HeadStats(r.Context(), tenantID, limit)
+	ctx := r.Context()
+	s, err := engine.Hold(ctx, a.query(ctx), func() (ingesterapi.HeadStats, int64, error) {
+		s, err := a.extras.HeadStats(ctx, tenantID, limit)
+		return s, countBytes(s.SeriesByMetric, s.ValuesByLabel, s.BytesByLabel, s.SeriesByPair), err
+	})
 	if err != nil {
 		return nil, err
 	}

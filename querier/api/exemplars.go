@@ -9,6 +9,7 @@ import (
 	"github.com/prometheus/prometheus/storage"
 	"github.com/prometheus/prometheus/tsdb/tombstones"
 
+	"github.com/duramendb/duramen/querier/engine"
 	"github.com/duramendb/duramen/querier/storage/scoped"
 	"github.com/duramendb/duramen/tenant"
 )
@@ -30,11 +31,20 @@ type exemplarQuerier struct {
 
 // Select returns the exemplars in [mint, maxt] of the series that match any of the selectors.
 func (e exemplarQuerier) Select(mint, maxt int64, selectors ...[]*labels.Matcher) ([]exemplar.QueryResult, error) {
-	query := adapter{engine: e.api.engine}.query(e.ctx)
+	query := e.api.query(e.ctx)
 	for _, selector := range selectors {
 		query.RecordSelector(e.ctx, selector)
 	}
 
+	return engine.Hold(e.ctx, query, func() ([]exemplar.QueryResult, int64, error) {
+		return e.selectScope(mint, maxt, selectors)
+	})
+}
+
+// selectScope returns the matching exemplars of all tenants, and the memory that their response needs.
+func (e exemplarQuerier) selectScope(
+	mint, maxt int64, selectors [][]*labels.Matcher,
+) (_ []exemplar.QueryResult, bytes int64, _ error) {
 	all := []exemplar.QueryResult{}
 	for _, view := range scoped.Views(e.scope) {
 		var stored [][]*labels.Matcher
@@ -49,18 +59,22 @@ func (e exemplarQuerier) Select(mint, maxt int64, selectors ...[]*labels.Matcher
 
 		found, err := e.selectTenant(view.Tenant, mint, maxt, stored)
 		if err != nil {
-			return nil, e.api.engine.HideDetails(e.ctx, err)
+			return nil, 0, err
 		}
 		for _, series := range found {
 			series.SeriesLabels = view.Labels(series.SeriesLabels)
 			all = append(all, series)
+			bytes += engine.LabelBytes(series.SeriesLabels)
+			for _, x := range series.Exemplars {
+				bytes += itemBytes + engine.LabelBytes(x.Labels)
+			}
 		}
 	}
 	if e.scope.Several() {
 		slices.SortFunc(all,
 			func(a, b exemplar.QueryResult) int { return labels.Compare(a.SeriesLabels, b.SeriesLabels) })
 	}
-	return all, nil
+	return all, bytes, nil
 }
 
 // selectTenant returns the matching exemplars of one tenant. It omits exemplars that a series

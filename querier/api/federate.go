@@ -68,7 +68,7 @@ func (a *API) federate(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 	defer query.Release()
-	if err := engine.CheckExpressions("", r.Form["match[]"]...); err != nil {
+	if err := query.AdmitExpressions(ctx, "", r.Form["match[]"]...); err != nil {
 		return err
 	}
 	selectors, err := a.parser.ParseMetricSelectors(r.Form["match[]"])
@@ -88,7 +88,7 @@ func (a *API) federate(w http.ResponseWriter, r *http.Request) error {
 	err = query.Retry(ctx, mint, nil, func() error {
 		querier := query.NewQuerier(mint, maxt)
 		defer a.closeQuerier(ctx, querier)
-		samples, err := a.newestSamples(ctx, querier, &storage.SelectHints{Start: mint, End: maxt}, selectors)
+		samples, err := a.newestSamples(ctx, query, querier, &storage.SelectHints{Start: mint, End: maxt}, selectors)
 		if err != nil {
 			return err
 		}
@@ -115,7 +115,8 @@ func (a *API) federate(w http.ResponseWriter, r *http.Request) error {
 // by labels. The "hints" argument sets the time range. Series whose newest sample is a stale marker
 // are omitted. The returned labels and histograms are valid until the querier is closed.
 func (a *API) newestSamples(
-	ctx context.Context, querier storage.Querier, hints *storage.SelectHints, selectors [][]*labels.Matcher,
+	ctx context.Context, query *engine.Query, querier storage.Querier, hints *storage.SelectHints,
+	selectors [][]*labels.Matcher,
 ) ([]promql.Sample, error) {
 	sets := make([]storage.SeriesSet, len(selectors))
 	for i, matchers := range selectors {
@@ -124,8 +125,9 @@ func (a *API) newestSamples(
 	set := storage.NewMergeSeriesSet(sets, 0, storage.ChainedSeriesMerge)
 
 	var (
-		out []promql.Sample
-		it  chunkenc.Iterator
+		out  []promql.Sample
+		it   chunkenc.Iterator
+		held int64
 	)
 	for set.Next() {
 		series := set.At()
@@ -138,12 +140,27 @@ func (a *API) newestSamples(
 			continue
 		}
 		sample.Metric = series.Labels()
+		held += encodedBytes(&sample)
+		if err := query.CheckMemory(held); err != nil {
+			return nil, err
+		}
 		if out = append(out, sample); len(out) > a.cfg.MaxSamples {
 			return nil, errkind.Wrap(errkind.Unprocessable, promql.ErrTooManySamples("federation"))
 		}
 	}
 	a.logWarnings(ctx, "federate", set.Warnings())
 	return out, set.Err()
+}
+
+// encodedBytes returns the memory that a sample needs as a dto.Metric and in the response.
+func encodedBytes(s *promql.Sample) int64 {
+	const labelPairBytes = 100
+	line := itemBytes + engine.LabelBytes(s.Metric)
+	n := line + labelPairBytes*int64(s.Metric.Len()) + engine.HistogramBytes(s.H)
+	if s.H != nil { // The text format repeats the labels for each custom bucket.
+		n += line * int64(len(s.H.CustomValues))
+	}
+	return n
 }
 
 // lastSample returns the last sample of an iterator. ok is false if there is no sample, or if the

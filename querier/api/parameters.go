@@ -59,13 +59,13 @@ func parseAndCheckForm(w http.ResponseWriter, r *http.Request, route string) err
 }
 
 // checkExpressions returns an errkind.Invalid error if the PromQL parameters of a request are too expensive
-// to parse. The caller must hold a concurrency slot.
-func checkExpressions(r *http.Request, route string) error {
+// to parse. The check is either engine.CheckExpressions, or calls engine.Query.AdmitExpressions.
+func checkExpressions(r *http.Request, route string, check func(query string, selectors ...string) error) error {
 	query := r.Form.Get("query")
 	if route == "format_query" {
 		if err := engine.CheckFormatting(query); err != nil {
 			return err
 		}
 	}
-	return engine.CheckExpressions(query, slices.Concat(r.Form["selector"], r.Form["match[]"])...)
+	return check(query, slices.Concat(r.Form["selector"], r.Form["match[]"])...)
 }

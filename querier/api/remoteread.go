@@ -21,16 +21,20 @@ import (
 
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/incomplete"
+	"github.com/duramendb/duramen/internal/memaccount"
 	"github.com/duramendb/duramen/internal/readcost"
 	"github.com/duramendb/duramen/querier/engine"
 	"github.com/duramendb/duramen/querier/storage/tiered"
 	"github.com/duramendb/duramen/tenant"
 )
 
-// maxReadRequestBytes limits the uncompressed size of a remote read request. The limit is low
-// because decoding a malicious request can take about 50 times its size in memory. A normal request
-// from Prometheus has only a few hundred bytes.
-const maxReadRequestBytes = 1 << 20
+const (
+	// maxReadRequestBytes limits the uncompressed size of a remote read request. A normal request from
+	// Prometheus has only a few hundred bytes.
+	maxReadRequestBytes = 1 << 20
+	// readRequestCost is the memory that decoding can take for each byte of a malicious request.
+	readRequestCost = 50
+)
 
 // remoteRead handles the Prometheus remote read protocol.
 //
@@ -62,7 +66,19 @@ func (a *API) remoteRead(w http.ResponseWriter, r *http.Request) {
 // serveRead handles a remote read request. It decodes the request, waits for a concurrency slot,
 // and writes the response to out.
 func (a *API) serveRead(out *readResponse, r *http.Request) error {
-	req, err := decodeReadRequest(r.Body)
+	ctx := r.Context()
+	scope, err := tenant.ScopeFromContext(ctx)
+	if err != nil {
+		return err
+	}
+	accounts := a.engine.Resources().Accounts
+	decoded := accounts.NewCharge(queueOf(r, scope), memaccount.QueryBuffers)
+	defer decoded.Release()
+
+	req, err := decodeReadRequest(r.Body, &decoded)
+	if errors.Is(err, memaccount.ErrExhausted) {
+		return err
+	}
 	if err != nil {
 		return errkind.Wrap(errkind.Invalid, err)
 	}
@@ -71,11 +87,6 @@ func (a *API) serveRead(out *readResponse, r *http.Request) error {
 		return errkind.Wrap(errkind.Invalid, err)
 	}
 
-	ctx := r.Context()
-	scope, err := tenant.ScopeFromContext(ctx)
-	if err != nil {
-		return err
-	}
 	mint, description := int64(math.MaxInt64), a.describeRequest(r, scope.Name(), "read")
 	for _, query := range req.Queries {
 		mint = min(mint, query.StartTimestampMs)
@@ -90,7 +101,11 @@ func (a *API) serveRead(out *readResponse, r *http.Request) error {
 		return err
 	}
 	defer release()
-	if err := engine.CheckReadRegexes(req.Queries); err != nil {
+	regexBytes, err := engine.CheckReadRegexes(req.Queries)
+	if err == nil {
+		err = decoded.Grow(regexBytes)
+	}
+	if err != nil {
 		return err
 	}
 	for i := range req.Queries {
@@ -111,6 +126,8 @@ func (a *API) serveRead(out *readResponse, r *http.Request) error {
 	}
 
 	if streamed {
+		out.frames = accounts.NewCharge(queueOf(r, scope), memaccount.QueryBuffers)
+		defer out.frames.Release()
 		return a.streamChunks(ctx, state, out, req.Queries)
 	}
 	return state.Retry(ctx, mint, func() bool { return out.sent == 0 }, func() error {
@@ -118,8 +135,8 @@ func (a *API) serveRead(out *readResponse, r *http.Request) error {
 	})
 }
 
-// decodeReadRequest reads a snappy-compressed remote read request.
-func decodeReadRequest(body io.Reader) (*prompb.ReadRequest, error) {
+// decodeReadRequest reads a snappy-compressed remote read request, and charges its decoded form.
+func decodeReadRequest(body io.Reader, charge *memaccount.Charge) (*prompb.ReadRequest, error) {
 	maxCompressed := snappy.MaxEncodedLen(maxReadRequestBytes)
 	compressed, err := io.ReadAll(io.LimitReader(body, int64(maxCompressed)+1))
 	if err != nil {
@@ -133,6 +150,9 @@ func decodeReadRequest(body io.Reader) (*prompb.ReadRequest, error) {
 		return nil, fmt.Errorf("the remote read request exceeds the limit of %d bytes", maxReadRequestBytes)
 	}
 
+	if err := charge.Grow(readRequestCost * int64(size)); err != nil {
+		return nil, err
+	}
 	raw, err := snappy.Decode(nil, compressed)
 	if err != nil {
 		return nil, err
@@ -251,7 +271,7 @@ func (a *API) errReadLimit() error {
 // query are sorted by labels.
 func (a *API) streamChunks(ctx context.Context, state *engine.Query, out *readResponse, queries []*prompb.Query) error {
 	out.w.Header().Set("Content-Type", "application/x-streamed-protobuf; proto=prometheus.ChunkedReadResponse")
-	frames, pool := remote.NewChunkedWriter(out, out), &sync.Pool{}
+	frames, pool := chargedFrames{remote.NewChunkedWriter(out, out), &out.frames}, &sync.Pool{}
 	for i, query := range queries {
 		// Each query restarts alone, because the frames of the earlier queries must not be sent again.
 		sent := out.sent
@@ -263,6 +283,20 @@ func (a *API) streamChunks(ctx context.Context, state *engine.Query, out *readRe
 		}
 	}
 	return out.flush()
+}
+
+// chargedFrames charges each frame before it waits for the client.
+type chargedFrames struct {
+	frames io.Writer
+	charge *memaccount.Charge
+}
+
+func (w chargedFrames) Write(frame []byte) (int, error) {
+	const copies = 2 // the chunks, and the encoded message
+	if err := w.charge.Resize(max(w.charge.Bytes(), copies*int64(len(frame)))); err != nil {
+		return 0, err
+	}
+	return w.frames.Write(frame)
 }
 
 // streamQuery streams the result of one query of a remote read request. The index argument is the
@@ -290,8 +324,9 @@ func (a *API) streamQuery(
 // truncated response, because the streamed format does not announce the number of frames.
 type readResponse struct {
 	w        http.ResponseWriter
-	sent     int64 // bytes of the body written so far
-	complete bool  // true if the body is complete, or the status code reports an error
+	sent     int64             // bytes of the body written so far
+	complete bool              // true if the body is complete, or the status code reports an error
+	frames   memaccount.Charge // the largest frame so far, whose buffer is reused
 }
 
 // Write implements io.Writer.

@@ -8,6 +8,8 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/prompb"
 	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/internal/memaccount"
 )
 
 func FuzzDecodeReadRequest(f *testing.F) {
@@ -23,7 +25,7 @@ func FuzzDecodeReadRequest(f *testing.F) {
 	f.Add([]byte(nil))
 	f.Add(snappy.Encode(nil, make([]byte, 1<<20+1)))
 	f.Fuzz(func(t *testing.T, body []byte) {
-		req, err := decodeReadRequest(bytes.NewReader(body))
+		req, err := decodeReadRequest(bytes.NewReader(body), &memaccount.Charge{})
 		if err != nil {
 			require.Nil(t, req)
 			return

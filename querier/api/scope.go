@@ -1,7 +1,6 @@
 package api
 
 import (
-	"cmp"
 	"net/http"
 
 	"github.com/duramendb/duramen/tenant"
@@ -40,11 +39,11 @@ func (a *API) checkScope(r *http.Request, support tenant.Support) error {
 }
 
 // queueOf returns the name of the queue in which a request waits for a concurrency slot. The queries of
-// several tenants share one queue per credential. If they used the queue of one of their tenants, a
-// client could get any number of queues by joining invented tenants to a real one.
+// several tenants share one queue per tenant list of a credential. If they used the queue of one of their
+// tenants, a client could get any number of queues by joining invented tenants to a real one.
 func queueOf(r *http.Request, scope tenant.Scope) string {
 	if scope.Several() {
-		return cmp.Or(auth.ClientKey(r), scope.First())
+		return auth.TenantKey(r)
 	}
 	return scope.First()
 }

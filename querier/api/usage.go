@@ -10,6 +10,7 @@ import (
 	"github.com/prometheus/common/model"
 
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/querier/engine"
 	"github.com/duramendb/duramen/querier/metricusage"
 	"github.com/duramendb/duramen/tenant"
@@ -72,9 +73,15 @@ func (a *API) metricUsage(w http.ResponseWriter, r *http.Request) error {
 	}
 	defer query.Release()
 
-	found, err := a.extras.Cardinality(ctx, tenantID, []string{model.MetricNameLabel}, maxValuesPerLabel)
+	found, err := engine.Hold(ctx, query, func() (_ ingesterapi.Cardinality, bytes int64, _ error) {
+		c, err := a.extras.Cardinality(ctx, tenantID, []string{model.MetricNameLabel}, maxValuesPerLabel)
+		for _, l := range c.Labels {
+			bytes += countBytes(l.Values)
+		}
+		return c, bytes, err
+	})
 	if err != nil {
-		return engine.MarkStopped(ctx, err)
+		return err
 	}
 	truncated := false
 	for _, l := range found.Labels {

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
+	"sync"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -47,13 +49,9 @@ func (p *slotPool) acquire(ctx context.Context, tenantID string, slow bool) (rel
 		return release, nil
 	case errors.As(err, &full):
 		p.rejected.Inc()
-		owner := tenantID
-		if tenant.ValidateID(tenantID) == nil { // See Query.Admit for other names.
-			owner = "tenant " + tenantID
-		}
 		return nil, &errkind.Error{Kind: errkind.Limited, RetryAfter: queueFullRetryAfter, Err: fmt.Errorf(
-			"queue is full: %s has %d %s in the queue, and the limit is %d (max_queued_queries); %s",
-			owner, full.Waiting, p.name, full.Limit, tenant.RaiseHint)}
+			"queue is full: tenant %s has %d %s in the queue, and the limit is %d (max_queued_queries); %s",
+			tenantID, full.Waiting, p.name, full.Limit, tenant.RaiseHint)}
 	case errors.Is(err, context.DeadlineExceeded):
 		return nil, errkind.New(errkind.Unavailable, "timed out in the queue for %s: %w", p.name, err)
 	default:
@@ -97,77 +95,62 @@ func newMemoryClasses(memory int64, n int) memoryClasses {
 type lane struct {
 	forPieces     bool
 	forRules      bool
+	isReduced     bool // see laneFor
 	memoryClasses memoryClasses
 	queries       *slotPool
 	largeQueries  *slotPool
 	// small and large hold the engines with the sample limit of each memory class. The key is true
 	// for the engine that uses start timestamps.
 	small, large map[bool]*promql.Engine
+	// reduced holds the results of laneFor, by the number of steps of reduction.
+	reduced *sync.Map
 }
 
 // newLane creates the concurrency and memory limits for one class of queries (API or rule queries).
 // At most n queries run concurrently. The memory argument is the number of bytes that they may use
 // together, or 0 for no limit.
 func (e *Engine) newLane(n int, memory int64, queries *slotPool, large func(n int) *slotPool) lane {
-	l := lane{memoryClasses: newMemoryClasses(memory, n), queries: queries}
+	l := lane{memoryClasses: newMemoryClasses(memory, n), queries: queries, reduced: &sync.Map{}}
 	l.large = e.newPromQLEngines(l.memoryClasses.large)
 	l.small = l.large
 	// Without a memory limit, large queries get no separate concurrency limit.
 	if l.memoryClasses.small > 0 {
 		l.small = e.newPromQLEngines(l.memoryClasses.small)
-		l.largeQueries = large(l.memoryClasses.largeSlots)
+		// One tenant must not block the large queries of all others. A pool of one slot therefore gets a
+		// second slot, which only another tenant can take. The budget does not cover that slot, so the
+		// check of the memory pressure protects the process.
+		l.largeQueries = large(max(2, l.memoryClasses.largeSlots))
 	}
 	return l
+}
+
+// laneFor returns l with the memory limits for a query of the given tenants. If an account is smaller than
+// the default, the limits shrink in proportion, so that its tenant can still run as many queries.
+func (e *Engine) laneFor(l *lane, tenants []string) *lane {
+	fraction := 1.0
+	for _, id := range tenants {
+		fraction = min(fraction, e.res.Accounts.Fraction(id))
+	}
+	if fraction == 1 || l.memoryClasses.small == 0 {
+		return l
+	}
+
+	// Each limit needs its own Prometheus engines, so round down to a few distinct limits.
+	const stepsPerHalving = 4
+	steps := math.Ceil(-stepsPerHalving * math.Log2(fraction))
+	found, ok := l.reduced.Load(steps)
+	if !ok {
+		reduce := func(bytes int64) int64 { return max(1, int64(float64(bytes)*math.Exp2(-steps/stepsPerHalving))) }
+		r := *l
+		r.isReduced = true
+		r.memoryClasses.small, r.memoryClasses.large = reduce(l.memoryClasses.small), reduce(l.memoryClasses.large)
+		r.small, r.large = e.newPromQLEngines(r.memoryClasses.small), e.newPromQLEngines(r.memoryClasses.large)
+		found, _ = l.reduced.LoadOrStore(steps, &r)
+	}
+	return found.(*lane) //nolint:forcetypeassert // The map holds only lanes.
 }
 
 // newPromQLEngines returns one engine without start timestamps and one with them.
 func (e *Engine) newPromQLEngines(bytes int64) map[bool]*promql.Engine {
 	return map[bool]*promql.Engine{false: e.newPromQLEngine(bytes, false), true: e.newPromQLEngine(bytes, true)}
-}
-
-// slot is one query's place among the limited number of queries that may run concurrently. The
-// query's memory limit depends on the type of slot that it holds. A slot is not safe for concurrent
-// use.
-type slot struct {
-	lane        *lane
-	tenantID    string
-	slow, large bool
-	// Nil while no slot is held; a query that was not admitted takes a slot only when it becomes
-	// large.
-	releaseFunc func()
-}
-
-// release gives up the query's concurrency slot, so that another query can run. It does nothing if
-// no slot is held.
-func (p *slot) release() {
-	if p.releaseFunc != nil {
-		p.releaseFunc()
-	}
-}
-
-// memoryLimit returns the number of bytes that the query may hold, or 0 if there is no limit. The
-// receiver may be nil.
-func (p *slot) memoryLimit() int64 {
-	switch {
-	case p == nil:
-		return 0
-	case p.large:
-		return p.lane.memoryClasses.large
-	default:
-		return p.lane.memoryClasses.small
-	}
-}
-
-// exchange releases the query's concurrency slot and then waits for a slot of a different kind. The
-// "slow" argument requests a slot for a query that reads object storage. The "large" argument
-// requests a slot with the higher memory limit.
-func (p *slot) exchange(ctx context.Context, slow, large bool) (err error) {
-	p.release()
-	pool := p.lane.queries
-	if large {
-		pool = p.lane.largeQueries
-	}
-	p.slow, p.large = slow, large
-	p.releaseFunc, err = pool.acquire(ctx, p.tenantID, slow)
-	return err
 }

@@ -26,6 +26,7 @@ import (
 	"github.com/prometheus/prometheus/util/features"
 
 	"github.com/duramendb/duramen/internal/admission"
+	"github.com/duramendb/duramen/internal/memaccount"
 	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/querier/activity"
 	"github.com/duramendb/duramen/querier/eval/array"
@@ -68,6 +69,10 @@ type Resources struct {
 	Usage *metricusage.Recorder
 	// Peers are the other queriers, which evaluate pieces of large queries. It is nil on a single node.
 	Peers *split.Peers
+	// Accounts is charged for the memory of queries. It may be nil.
+	Accounts *memaccount.Accounts
+	// Pressure reports how close the process is to its memory limit. It may be nil.
+	Pressure func() memory.Pressure
 }
 
 // Engine holds the resources that all queries share. It is safe for concurrent use.
@@ -102,6 +107,9 @@ func New(
 ) *Engine {
 	res.SubqueryStep = cmp.Or(res.SubqueryStep, time.Minute)
 	res.RemoteReadConcurrentLimit = cmp.Or(res.RemoteReadConcurrentLimit, 10)
+	if res.Pressure == nil {
+		res.Pressure = func() memory.Pressure { return memory.NoPressure }
+	}
 	promQL := cfg.NewParser()
 	m := newMetrics(reg)
 	e := &Engine{

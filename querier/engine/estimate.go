@@ -32,7 +32,7 @@ func (e *Engine) EstimateReads(
 	}
 	defer state.Release()
 
-	if err := CheckExpressions(expr); err != nil {
+	if err := state.AdmitExpressions(ctx, expr); err != nil {
 		return all, errkind.Wrap(errkind.Invalid, err)
 	}
 	query, err := state.NewRangeQuery(ctx, nil, expr, start, end, step)

@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"context"
 	"regexp"
 
 	"github.com/prometheus/prometheus/prompb"
@@ -33,6 +34,8 @@ const (
 	parseErrorBytes = 1000
 	// quoteCost is how many times more it costs to quote a string than to copy it.
 	quoteCost = 16
+	// tokenBytes is the memory of a token in the syntax tree.
+	tokenBytes = 100
 )
 
 var errTooManyItems = errkind.New(errkind.Invalid,
@@ -42,6 +45,30 @@ var errTooManyItems = errkind.New(errkind.Invalid,
 // matchers to one series, would be too expensive. Call it before the PromQL parser. It parses the regular
 // expressions, so the caller should hold a concurrency slot.
 func CheckExpressions(query string, selectors ...string) error {
+	_, err := parsedBytes(query, selectors)
+	return err
+}
+
+// AdmitExpressions is like CheckExpressions, and also reserves the memory of the parsed expressions. It may wait
+// for a large slot. The query must have been admitted.
+func (q *Query) AdmitExpressions(ctx context.Context, query string, selectors ...string) error {
+	length := len(query)
+	for _, s := range selectors {
+		length += len(s)
+	}
+	// The check itself parses the patterns.
+	if err := q.slot.makeRoom(ctx, regexcost.MemoryPerByte*int64(length)); err != nil {
+		return err
+	}
+	bytes, err := parsedBytes(query, selectors)
+	if err != nil {
+		return err
+	}
+	return q.slot.holdParsed(ctx, bytes)
+}
+
+// parsedBytes implements CheckExpressions, and returns the memory of the parsed expressions.
+func parsedBytes(query string, selectors []string) (int64, error) {
 	var (
 		regexes               regexcost.Budget
 		tokens, items, copied int
@@ -49,24 +76,24 @@ func CheckExpressions(query string, selectors ...string) error {
 	for _, text := range append([]string{query}, selectors...) {
 		s := shapeOf(text)
 		if s.operators > MaxOperators {
-			return tooManyOperators(s.operators, MaxOperators)
+			return 0, tooManyOperators(s.operators, MaxOperators)
 		}
 		if tokens += s.tokens; tokens > maxTokens {
-			return errkind.New(errkind.Invalid,
+			return 0, errkind.New(errkind.Invalid,
 				"query is too long: the request has more than %d names, numbers, strings and symbols", maxTokens)
 		}
 		if items += s.commas; items > maxListItems {
-			return errTooManyItems
+			return 0, errTooManyItems
 		}
 		if copied += s.depth*len(text) + s.errorBytes; copied > maxCopiedBytes {
-			return errkind.New(errkind.Invalid, "query is too complex: parsing it can copy %d bytes; at most %d are "+
-				"accepted, so use less nesting or shorter lists of labels", copied, maxCopiedBytes)
+			return 0, errkind.New(errkind.Invalid, "query is too complex: parsing it can copy %d bytes; at most %d "+
+				"are accepted, so use less nesting or shorter lists of labels", copied, maxCopiedBytes)
 		}
 		if err := chargeStrings(&regexes, text); err != nil {
-			return err
+			return 0, err
 		}
 	}
-	return nil
+	return regexes.Memory() + tokenBytes*int64(tokens), nil
 }
 
 // CheckFormatting returns an error if formatting a query would be too expensive. The formatter prints
@@ -162,9 +189,10 @@ func shapeOf(text string) (s shape) {
 		}
 
 		// Commas count as names too. A name may be a keyword, so it can have almost any type.
-		if list == parser.ON {
+		switch list {
+		case parser.ON:
 			matchingNames++
-		} else if list == parser.GROUP_LEFT || list == parser.GROUP_RIGHT {
+		case parser.GROUP_LEFT, parser.GROUP_RIGHT:
 			s.errorBytes += matchingNames * (parseErrorBytes/4 + quoteCost*len(item.Val))
 		}
 		previous = item
@@ -204,21 +232,22 @@ func chargeStrings(budget *regexcost.Budget, text string) error {
 }
 
 // CheckReadRegexes is like CheckExpressions, for the queries of a remote read request.
-func CheckReadRegexes(queries []*prompb.Query) error {
+// It returns the memory of the parsed matchers.
+func CheckReadRegexes(queries []*prompb.Query) (int64, error) {
 	var budget regexcost.Budget
 	matchers := 0
 	for _, query := range queries {
 		if matchers += len(query.Matchers); matchers > maxListItems {
-			return errTooManyItems
+			return 0, errTooManyItems
 		}
 		for _, m := range query.Matchers {
 			if m.Type != prompb.LabelMatcher_RE && m.Type != prompb.LabelMatcher_NRE {
 				continue
 			}
 			if err := budget.AddMatcher(m.Value); err != nil {
-				return err
+				return 0, err
 			}
 		}
 	}
-	return nil
+	return budget.Memory(), nil
 }

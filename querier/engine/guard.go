@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
-	runtimemetrics "runtime/metrics"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -131,9 +130,9 @@ func (g *memoryGuard) run(ctx context.Context) error {
 				return ctx.Err()
 			case <-tick.C:
 			}
-			m := readProcessMemory()
-			if m.nearLimit(limit) && m.collected >= settled && g.abortLargest(m.used, limit) {
-				settled = m.collected + gcCyclesToFree
+			m := memory.ReadUsage()
+			if nearLimit(m, limit) && m.Collections >= settled && g.abortLargest(m.Held, limit) {
+				settled = m.Collections + gcCyclesToFree
 			}
 			g.mu.Lock()
 			busy = len(g.running) > 0
@@ -167,29 +166,8 @@ func (g *memoryGuard) abortLargest(used, limit int64) bool {
 	return true
 }
 
-// processMemory is the memory usage of the process as the Go runtime reports it.
-type processMemory struct {
-	used, live int64  // bytes obtained from the OS and not released; bytes reachable at the last GC
-	collected  uint64 // completed GC cycles
-}
-
 // nearLimit reports whether the process is running out of memory. That is the case if live memory
 // exceeds 90% of limit, where the garbage collector runs continuously. It is also the case if total
 // usage exceeds limit by more than about 3%. This margin allows for the inaccuracy of the Go
 // runtime's memory limit.
-func (m processMemory) nearLimit(limit int64) bool {
-	return m.used > limit/32*33 || m.live > limit/10*9
-}
-
-func readProcessMemory() processMemory {
-	s := []runtimemetrics.Sample{
-		{Name: "/memory/classes/total:bytes"},
-		{Name: "/memory/classes/heap/released:bytes"},
-		{Name: "/gc/heap/live:bytes"},
-		{Name: "/gc/cycles/total:gc-cycles"},
-	}
-	runtimemetrics.Read(s)
-	return processMemory{
-		int64(s[0].Value.Uint64() - s[1].Value.Uint64()), int64(s[2].Value.Uint64()), s[3].Value.Uint64(),
-	}
-}
+func nearLimit(m memory.Usage, limit int64) bool { return m.Held > limit/32*33 || m.Live > limit/10*9 }

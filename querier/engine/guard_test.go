@@ -9,17 +9,18 @@ import (
 	"github.com/prometheus/prometheus/tsdb/chunkenc"
 	"github.com/stretchr/testify/require"
 
+	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/test/faketime"
 	"github.com/duramendb/duramen/test/querytest"
 )
 
 func TestProcessMemoryNearLimit(t *testing.T) {
-	require.False(t, processMemory{used: 1001, live: 899}.nearLimit(1000), "the excess is garbage")
-	require.True(t, processMemory{used: 1100, live: 500}.nearLimit(1000), "allocation outpaces garbage collection")
-	require.True(t, processMemory{used: 1000, live: 901}.nearLimit(1000))
-	m := readProcessMemory()
-	require.Positive(t, m.live)
-	require.Greater(t, m.used, m.live)
+	require.False(t, nearLimit(memory.Usage{Held: 1001, Live: 899}, 1000), "the excess is garbage")
+	require.True(t, nearLimit(memory.Usage{Held: 1100, Live: 500}, 1000), "allocation outpaces garbage collection")
+	require.True(t, nearLimit(memory.Usage{Held: 1000, Live: 901}, 1000))
+	m := memory.ReadUsage()
+	require.Positive(t, m.Live)
+	require.Greater(t, m.Held, m.Live)
 }
 
 func TestGuardAbortsLargestQuery(t *testing.T) {

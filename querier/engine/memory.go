@@ -5,10 +5,8 @@ import (
 	"fmt"
 	"sync/atomic"
 
-	"github.com/prometheus/prometheus/model/histogram"
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/promql"
-	"github.com/prometheus/prometheus/promql/parser"
 	"github.com/prometheus/prometheus/storage"
 
 	"github.com/duramendb/duramen/internal/errkind"
@@ -28,8 +26,7 @@ const (
 	// labels.
 	seriesBytes, sourceBytes = 200, 120
 	// stringBytes is the estimated fixed memory of one string in a label names or label values
-	// response. Its text is counted three times in addition, for the copies in the storage result,
-	// the merged list and the response.
+	// response. Its text is counted in addition, once as a stored string and once by TextBytes.
 	stringBytes = 48
 	// bucketBytes is the cost of a native histogram bucket in a response: about 60 bytes of JSON,
 	// copied once. The Prometheus engine counts a bucket as only half a sample.
@@ -41,6 +38,8 @@ const (
 	// readHistogramBytes is the fixed cost of a native histogram in a non-streamed remote read.
 	// readBucketBytes is the cost of each of its spans and buckets.
 	readHistogramBytes, readBucketBytes = 600, 40
+	// minWorkingBytes is the memory for parsing and decoding that every query may use. A restart would cost more.
+	minWorkingBytes = 1 << 20
 )
 
 // sampleLimit returns the number of samples that fit into bytes, between 1 and maxSamples. If bytes
@@ -74,11 +73,11 @@ func (e *Engine) maxSamples(l *lane) int { return sampleLimit(l.memoryClasses.la
 
 // withinLimits reports whether the resource usage u is within the series, memory, sample and regex
 // limits that apply to one API query of the tenant.
-func (e *Engine) withinLimits(tenantID string, u resultcache.Usage) bool {
-	series, bytes := e.limits.MaxFetchedSeriesPerQuery(tenantID), e.memoryClasses.large
+func (q *Query) withinLimits(tenantID string, u resultcache.Usage) bool {
+	series, bytes := q.engine.limits.MaxFetchedSeriesPerQuery(tenantID), q.lane().memoryClasses.large
 	seriesOK := series <= 0 || u.Series <= series
 	bytesOK := bytes == 0 || u.Bytes <= bytes
-	return seriesOK && bytesOK && u.Samples <= e.maxSamples(&e.lane) && u.Matched <= maxVisits
+	return seriesOK && bytesOK && u.Samples <= q.engine.maxSamples(q.lane()) && u.Matched <= maxVisits
 }
 
 // isTooLarge reports whether a query failed because it exceeded its memory limit or sample limit.
@@ -104,35 +103,10 @@ func (e *Engine) rejectTooLarge(l *lane, err error) error {
 		}
 		err = fmt.Errorf("%w: %s", err, detail)
 	}
+	if l.isReduced {
+		err = fmt.Errorf("%w; max_memory_bytes lowers the limit for this tenant", err)
+	}
 	return errkind.New(errkind.Unprocessable, "%w; the operator can raise this limit", err)
-}
-
-// checkResponseSize returns a memoryLimitError if encoding the native histograms in result needs
-// more than limit bytes. A limit of 0 means no limit.
-func checkResponseSize(result parser.Value, limit int64) error {
-	buckets := 0
-	count := func(h *histogram.FloatHistogram) {
-		if h != nil {
-			buckets += len(h.PositiveBuckets) + len(h.NegativeBuckets)
-		}
-	}
-	switch v := result.(type) {
-	case promql.Vector:
-		for i := range v {
-			count(v[i].H)
-		}
-	case promql.Matrix:
-		for _, s := range v {
-			for _, p := range s.Histograms {
-				count(p.H)
-			}
-		}
-	}
-
-	if needs := int64(buckets) * bucketBytes; limit > 0 && needs > limit {
-		return memoryLimitError{needs: needs, limit: limit}
-	}
-	return nil
 }
 
 // memoryUse tracks the series and memory of one query, and enforces its limits. It implements
@@ -142,6 +116,7 @@ type memoryUse struct {
 	series, maxSeries int   // a limit of 0 means no limit
 	bytes, maxBytes   int64 // a limit of 0 means no limit
 	growth            growth
+	encodesLabels     bool          // true if the response lists all held series
 	total             *atomic.Int64 // publishes the usage to the memoryGuard; may be nil
 	cost              *readcost.Cost
 }
@@ -165,7 +140,11 @@ func (u *memoryUse) HoldSeries(series storage.ChunkSeries) error {
 		return err
 	}
 	sources, held := samplemerge.Cost(series)
-	return u.HoldRow(series.Labels(), int64(sources)*sourceBytes+int64(held))
+	bytes := int64(sources)*sourceBytes + int64(held)
+	if u.encodesLabels {
+		bytes += LabelBytes(series.Labels())
+	}
+	return u.HoldRow(series.Labels(), bytes)
 }
 
 // HoldRow adds one series to the query's memory usage, counting its labels plus the given number of
@@ -188,7 +167,7 @@ func (u *memoryUse) HoldStrings(recent, store []string) error {
 	for _, list := range [][]string{recent, store} {
 		needs += int64(len(list)) * stringBytes
 		for _, s := range list {
-			needs += 3 * int64(len(s))
+			needs += int64(len(s)) + TextBytes(s)
 		}
 	}
 	if u.maxBytes > 0 && needs > u.maxBytes {

@@ -17,6 +17,7 @@ type metrics struct {
 	waitSeconds                                    prometheus.Histogram
 	missingBlocks, interruptedReads, memoryRetries prometheus.Counter // retries
 	queueFull, tooLarge, memoryAborts              prometheus.Counter
+	pressureRejections                             prometheus.Counter
 	evaluations, fallbacks, steps, days            *prometheus.CounterVec
 	resultsEvicted                                 prometheus.Counter
 }
@@ -68,6 +69,8 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		tooLarge: counter("too_large_queries",
 			"Total number of queries rejected because they need more memory or computation than any single query may "+
 				"use (see querier.memory_fraction)."),
+		pressureRejections: counter("memory_pressure_rejections",
+			"Total number of large queries rejected with HTTP 503 because the process was near its memory limit."),
 		memoryAborts: counter("memory_aborts",
 			"Total number of queries aborted with HTTP 422 to free memory. When the process nears its memory limit, "+
 				"it aborts the largest query."),

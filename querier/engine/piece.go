@@ -84,6 +84,9 @@ func (e *Engine) EvaluatePiece(ctx context.Context, r *split.Request, deliver fu
 
 // evaluatePiece evaluates a piece in the same restart loop as a whole query.
 func (q *Query) evaluatePiece(ctx context.Context, r *split.Request) (response *split.Response, _ error) {
+	if err := q.AdmitExpressions(ctx, r.Query); err != nil {
+		return nil, err
+	}
 	l, err := q.findLeaf(ctx, r)
 	if err == nil {
 		err = l.Restrict(r.Piece)

@@ -8,6 +8,7 @@ import (
 
 	"github.com/prometheus/prometheus/promql"
 	"github.com/prometheus/prometheus/promql/parser"
+	"github.com/prometheus/prometheus/util/stats"
 
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/tracing"
@@ -53,18 +54,14 @@ func (q *Query) NewRangeQuery(
 // higher memory limit. The callback creates the underlying Prometheus query for each attempt. It
 // must use the engine that it receives, because that engine enforces the attempt's limit.
 func (q *Query) prepare(qs string, prepare prepareFunc) (promql.Query, error) {
-	queryLane := &q.engine.lane
-	if q.slot != nil {
-		queryLane = q.slot.lane
-	}
-	// The API has already checked its expressions. A rule may have been stored by a release with other limits.
-	if q.slot == nil || queryLane.forRules {
+	// An admitted query has already called AdmitExpressions.
+	if q.slot == nil {
 		if err := CheckExpressions(qs); err != nil {
 			return nil, err
 		}
 	}
 
-	first, err := prepare(queryLane.small[q.startTimestamps])
+	first, err := prepare(q.lane().small[q.startTimestamps])
 	if err != nil {
 		return nil, err
 	}
@@ -128,7 +125,8 @@ func (r *retryingQuery) Exec(ctx context.Context) *promql.Result {
 	p := r.state.slot
 	if p == nil { // The query was not admitted, but it still needs a slot if it turns out to be large.
 		scope, _ := tenant.ScopeFromContext(ctx) // Planning reports a missing tenant.
-		p = &slot{lane: &r.state.engine.lane, tenantID: scope.First(), slow: true}
+		p = r.state.engine.newSlot(ctx, &r.state.engine.lane, scope.First())
+		p.slow = true
 		r.state.slot = p
 		defer func() {
 			p.release()
@@ -139,6 +137,7 @@ func (r *retryingQuery) Exec(ctx context.Context) *promql.Result {
 		r.state.engine.metrics.tooLarge.Inc()
 		return &promql.Result{Err: err}
 	}
+	estimate.stepsOf, estimate.visitsOf = nil, nil // They would keep the series of a failed attempt.
 
 	var result *promql.Result
 	err := r.state.Retry(ctx, mint, nil, func() error {
@@ -165,6 +164,10 @@ func (r *retryingQuery) Exec(ctx context.Context) *promql.Result {
 		}
 		result = r.evaluate(ctx, estimate)
 		a.usedArrays = r.useArrays
+		if result.Err != nil { // The next attempt may wait for a slot, where nothing accounts for this memory.
+			result.Value = nil
+			r.discardSeries()
+		}
 		return result.Err
 	})
 
@@ -182,6 +185,27 @@ func (r *retryingQuery) Exec(ctx context.Context) *promql.Result {
 	}
 	return result
 }
+
+// discardSeries frees the result and the selected series of a failed attempt.
+func (r *retryingQuery) discardSeries() {
+	r.Close()
+	r.Query = failedQuery{text: r.String(), stats: r.Stats()}
+}
+
+// failedQuery replaces a closed query, whose statement refers to all series that it has selected.
+type failedQuery struct {
+	text  string
+	stats *stats.Statistics
+}
+
+func (failedQuery) Exec(context.Context) *promql.Result {
+	return &promql.Result{Err: errors.ErrUnsupported}
+}
+func (failedQuery) Close()                      {}
+func (failedQuery) Cancel()                     {}
+func (failedQuery) Statement() parser.Statement { return nil }
+func (q failedQuery) Stats() *stats.Statistics  { return q.stats }
+func (q failedQuery) String() string            { return q.text }
 
 // evaluate executes the query once, without retries. While the query runs, the engine monitors
 // memory usage and may abort the query.

@@ -126,6 +126,9 @@ func (q *Querier) planSelect(ctx context.Context, hints *storage.SelectHints) er
 // steps after a retryable failure. The callback must consume all of its data before it returns.
 func (q *Querier) readWithRetry(ctx context.Context, read func() error) error {
 	series, bytes := q.use.series, q.use.bytes
+	if slot := q.query.slot; slot != nil {
+		slot.listedBytes = bytes
+	}
 	return q.query.Retry(ctx, q.mint, nil, func() error {
 		q.use.series, q.use.bytes = series, bytes // Do not count failed attempts.
 		if err := q.plan(ctx); err != nil {
@@ -142,6 +145,7 @@ func (q *Querier) Select(
 	if tiered.ListsSeries(hints) {
 		var set storage.SeriesSet
 		err := q.readWithRetry(ctx, func() error {
+			q.use.encodesLabels = true
 			set = q.tiers.Select(ctx, sorted, hints, matchers...)
 			return set.Err()
 		})

@@ -95,21 +95,29 @@ func (q *Query) SeriesLimit() int { return q.opts.SeriesLimit }
 // Admit waits for a concurrency slot until ctx is done. If Admit returns nil, the caller must call
 // Release after it has sent the response, because the slot also accounts for the query's memory.
 //
-// queue is a tenant ID, or the description of another client, such as "credential grafana". Such a
-// client has the default limit on queued queries.
+// queue is a tenant ID, or the name of a list of tenants. Such a list has its own memory account, and
+// the default limits.
 func (q *Query) Admit(ctx context.Context, queue string) error {
 	return q.admit(ctx, &q.engine.lane, queue)
 }
 
 // AdmitBucketRead is like Admit, for a request that reads object storage without a call of Retry.
 func (q *Query) AdmitBucketRead(ctx context.Context, tenantID string) error {
-	q.slot = &slot{lane: &q.engine.lane, tenantID: tenantID}
+	q.slot = q.engine.newSlot(ctx, &q.engine.lane, tenantID)
 	return q.slot.exchange(ctx, true, false)
 }
 
 func (q *Query) admit(ctx context.Context, l *lane, tenantID string) error {
-	q.slot = &slot{lane: l, tenantID: tenantID}
+	q.slot = q.engine.newSlot(ctx, l, tenantID)
 	return q.slot.exchange(ctx, false, false)
+}
+
+// lane returns the lane that determines the memory limits of the query.
+func (q *Query) lane() *lane {
+	if q.slot == nil {
+		return &q.engine.lane
+	}
+	return q.slot.lane
 }
 
 // Release stops counting the query against the limit on concurrent queries. It undoes Admit.

@@ -53,8 +53,8 @@ func (q *Query) withCache(whole promql.Query, part func(start, end time.Time) (p
 	if rangeOverflows || !isSplittable(whole.String(), s.Expr) {
 		return whole
 	}
-	if c := estimateCost(s, e.res.SubqueryStep); c.check(int64(e.maxSamples(&e.lane))) != nil ||
-		c.checkMemory(e.memoryClasses.large) != nil {
+	if c := estimateCost(s, e.res.SubqueryStep); c.check(int64(e.maxSamples(q.lane()))) != nil ||
+		c.checkMemory(q.lane().memoryClasses.large) != nil {
 		return whole // The whole query must be rejected, even if its parts would be accepted.
 	}
 
@@ -147,7 +147,7 @@ func (r *cachedQuery) refresh(ctx context.Context, s *cacheInputs, old *resultca
 		used.Add(old.Used)
 	}
 	if evaluated > r.steps.Count()/2 &&
-		!(old.SplitsLongRanges(r.steps) && r.state.engine.withinLimits(r.key.Tenant, used)) {
+		!(old.SplitsLongRanges(r.steps) && r.state.withinLimits(r.key.Tenant, used)) {
 		return nil
 	}
 
@@ -174,7 +174,7 @@ func (r *cachedQuery) refresh(ctx context.Context, s *cacheInputs, old *resultca
 
 	s.used.Add(old.Used)
 	matrix := old.Join(r.steps, n.pieces)
-	if !r.state.engine.withinLimits(r.key.Tenant, s.used) || !r.isSmall(matrix) {
+	if !r.state.withinLimits(r.key.Tenant, s.used) || !r.isSmall(matrix) {
 		return nil // The whole query may exceed a limit or need a large slot.
 	}
 	r.state.engine.metrics.steps.WithLabelValues(stepEvaluated).Add(float64(evaluated))
@@ -259,7 +259,7 @@ func (r *cachedQuery) extractTimedAnnotations(warnings annotations.Annotations) 
 // isSmall reports whether a query result fits within the memory limit for small queries, which is
 // the lowest of the engine's per-query limits.
 func (r *cachedQuery) isSmall(matrix promql.Matrix) bool {
-	limit := r.state.engine.memoryClasses.small
+	limit := r.state.lane().memoryClasses.small
 	return limit == 0 || int64(matrix.TotalSamples())*sampleBytes <= limit && checkResponseSize(matrix, limit) == nil
 }
 

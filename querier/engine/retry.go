@@ -35,7 +35,7 @@ func (q *Query) Retry(ctx context.Context, mint int64, mayRetry func() bool, do 
 	// If mint is old enough to require the bucket, first wait for one of the concurrency slots that
 	// may read the bucket.
 	if slow := e.needsBucket(scope, mint); slow && slot != nil && !slot.slow {
-		if err := slot.exchange(ctx, true, false); err != nil {
+		if err := slot.exchange(ctx, true, slot.large); err != nil {
 			return err
 		}
 	}

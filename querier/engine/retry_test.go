@@ -61,7 +61,7 @@ func TestExecReturnsPrepareError(t *testing.T) {
 	first, err := q.NewQuery(Options{}).NewInstantQuery(t.Context(), nil, "m", now)
 	require.NoError(t, err)
 	state := q.NewQuery(Options{})
-	state.slot = &slot{lane: &q.lane, tenantID: tenantID, large: true}
+	state.slot = &slot{engine: q, lane: &q.lane, tenantID: tenantID, large: true}
 	r := &retryingQuery{Query: first, state: state, prepare: func(*promql.Engine) (promql.Query, error) {
 		return nil, errkind.New(errkind.Unprocessable, "no such query")
 	}}

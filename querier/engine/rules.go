@@ -72,6 +72,10 @@ func (e *Engine) QueryRule(
 	}
 	defer state.Release()
 
+	// The rule may have been stored by a release with other limits.
+	if err := state.AdmitExpressions(ctx, expr); err != nil {
+		return nil, nil, err
+	}
 	query, err := state.NewInstantQuery(ctx, nil, expr, at)
 	if err != nil {
 		return nil, nil, errkind.Wrap(errkind.Invalid, err)

@@ -129,7 +129,7 @@ func TestRuleAndAPILanesAreIndependent(t *testing.T) {
 		query := q.NewQuery(Options{})
 		require.NoError(t, query.admit(t.Context(), c.free, "a"))
 		query.Release()
-		p := &slot{lane: c.free, tenantID: "a"}
+		p := q.newSlot(t.Context(), c.free, "a")
 		require.NoError(t, p.exchange(t.Context(), false, true))
 		p.release()
 		for _, release := range releases {

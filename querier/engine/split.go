@@ -89,11 +89,6 @@ func (h splitHost) Record(l *leaf.Leaf, p leaf.Piece, r *split.Response) {
 	}
 }
 
-func (h splitHost) CheckPending(bytes int64) error {
-	if limit := h.query.slot.memoryLimit(); limit > 0 && bytes > limit {
-		return memoryLimitError{needs: bytes, limit: limit}
-	}
-	return nil
-}
+func (h splitHost) CheckPending(bytes int64) error { return h.query.CheckMemory(bytes) }
 
 func (h splitHost) OutOfMemory(err error) bool { return h.query.slot.large && isTooLarge(err) }

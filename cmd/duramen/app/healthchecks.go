@@ -27,6 +27,7 @@ func (a *App) healthChecks() []health.Check {
 	checks := []health.Check{
 		{Name: "startup", Run: a.checkStartup},
 		{Name: "file descriptors", Run: checkDescriptors},
+		{Name: "memory pressure", Run: a.checkMemoryPressure},
 	}
 	for _, c := range a.components {
 		add := func(name string, check func() error) {

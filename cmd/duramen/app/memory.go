@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 
 	"github.com/duramendb/duramen/chunkstore/bucket/backend"
 	"github.com/duramendb/duramen/chunkstore/bucket/cloud"
@@ -12,6 +13,7 @@ import (
 	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/internal/settings"
+	"github.com/duramendb/duramen/internal/unitfmt"
 )
 
 // memoryPlan detects the memory limit, and divides it among the components of the configured roles.
@@ -69,6 +71,18 @@ func buildMemoryPlan(a *App) (*service.Service, error) {
 
 // checkMemoryPlan is a health check that warns if the budgets do not fit into the memory limit.
 func (a *App) checkMemoryPlan(context.Context) error { return health.AsWarning(a.memory.Check()) }
+
+// checkMemoryPressure is a health check that warns while the process rejects work to stay within its memory limit.
+// It does not fail, because a restart would need more memory and would lose the caches.
+func (a *App) checkMemoryPressure(context.Context) error {
+	limit := a.memory.Limit
+	if limit.Pressure() == memory.NoPressure {
+		return nil
+	}
+	return health.AsWarning(fmt.Errorf("%s of the memory limit of %s (%s) are in use, so new series and large "+
+		"queries are rejected; add memory, or lower the series limits", unitfmt.Bytes(memory.ReadUsage().Live),
+		unitfmt.Bytes(limit.Bytes), limit.Source))
+}
 
 func buildAccounts(a *App) (*service.Service, error) {
 	a.accounts = memaccount.New(memaccount.Config{

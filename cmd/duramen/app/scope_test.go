@@ -160,8 +160,10 @@ func (r scopeReader) getQueued(path string) <-chan int {
 }
 
 func TestJoiningInventedTenantsGivesNoFurtherQueues(t *testing.T) {
-	credentials := writeFile(t, fmt.Sprintf(
-		"credentials: [{name: team, tenants: [a*], may: [read], secrets: [{token_sha256: %s}]}]", auth.HashToken("t")))
+	credentials := writeFile(t, fmt.Sprintf(`credentials: [
+		{name: team, tenants: [a*], may: [read], secrets: [{token_sha256: %s}]},
+		{name: second, tenants: [a*], may: [read], secrets: [{token_sha256: %s}]}]`,
+		auth.HashToken("t"), auth.HashToken("u")))
 	n := startNode(t, testConfig(t.TempDir(), "-auth.credentials-file="+credentials, "-querier.max-concurrent=1",
 		"-limits.max-queued-queries=1"))
 	running := n.querier.NewQuery(engine.Options{})
@@ -169,11 +171,11 @@ func TestJoiningInventedTenantsGivesNoFurtherQueues(t *testing.T) {
 
 	const path = "/api/v1/query?query=m&timeout=10s"
 	queued := scopeReader{n, "t", "a0|az"}.getQueued(path)
-	res := scopeReader{n, "t", "a1|az"}.do("GET", path, nil)
+	res := scopeReader{n, "u", "a1|az"}.do("GET", path, nil)
 	running.Release()
 
 	require.Equal(t, http.StatusTooManyRequests, res.status, res.body)
-	require.Contains(t, res.body, "queue is full: credential team has 1 ")
+	require.Contains(t, res.body, "queue is full: tenant a* has 1 ")
 	require.Equal(t, http.StatusOK, <-queued)
 }
 

@@ -276,6 +276,7 @@ func buildQuerier(a *App) (_ *service.Service, err error) {
 	opts.CORSOrigin, _ = a.cfg.Server.corsOrigin() // Validate has checked the pattern.
 
 	opts.MemoryBytes = a.memory.APIQueryBytes()
+	opts.Accounts, opts.Pressure = a.accounts, a.memory.Limit.Pressure
 	opts.ResultCacheBytes = a.memory.Bytes(memory.ResultCache)
 
 	if a.ring != nil {
