@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync/atomic"
 
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/promql"
@@ -135,7 +136,23 @@ func (q *Querier) arraySource(ctx context.Context, arena *array.Arena) leaf.Sour
 		worked := readcost.Of(ctx).Work()
 		return func() { worked(); free() }, nil
 	}
-	return leaf.Source{Select: selectSeries, Arena: arena, AcquireCPU: acquireCore, Buffers: &q.query.engine.buffers}
+	source := leaf.Source{Select: selectSeries, Arena: arena, AcquireCPU: acquireCore, Buffers: &q.query.engine.buffers}
+	if limit := q.query.slot.memoryLimit(); limit > 0 {
+		source.Working = workingBudget{limit: limit, held: q.use.total}
+	}
+	return source
+}
+
+// workingBudget implements leaf.WorkingBudget with the memory that the results of a query leave.
+type workingBudget struct {
+	limit int64
+	held  *atomic.Int64
+}
+
+func (b workingBudget) Free() int64 { return max(b.limit-b.held.Load(), minWorkingBytes) }
+
+func (b workingBudget) Exceeded(bytes int64) error {
+	return memoryLimitError{needs: b.held.Load() + bytes, limit: b.limit}
 }
 
 // withoutArrays makes the Prometheus engine evaluate the whole query, and records the reason.

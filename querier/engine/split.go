@@ -64,6 +64,7 @@ func (h splitHost) Checkpoint() (restore func()) {
 	return func() {
 		h.arena.ReleaseSince(mark)
 		h.use, rollups.Selectors = use, rollups.Selectors[:selectors]
+		h.use.total.Store(use.used().Bytes)
 	}
 }
 

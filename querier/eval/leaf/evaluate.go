@@ -18,8 +18,8 @@ const (
 	// its chunks and results, and its number of series. A batch may exceed batchBytes by one
 	// series.
 	batchBytes, batchSeries = 256 << 10, 512
-	// maxInFlightBytes limits the total memory of the batches that one evaluation has in flight,
-	// because the query's memory limit does not cover them yet. A single batch may exceed it.
+	// maxInFlightBytes limits the total memory of the batches that one evaluation has in flight.
+	// Source.Working lowers this limit. A single batch may exceed both.
 	maxInFlightBytes = 64 << 20
 	// histogramBytes is the estimated size of a native histogram that has not been decoded yet.
 	histogramBytes = 1 << 10
@@ -41,6 +41,8 @@ type Source struct {
 	Select func(w *rollup.Windows, matchers []*labels.Matcher) (_ storage.ChunkSeriesSet, from int64)
 	// Arena provides the memory of the result.
 	Arena *array.Arena
+	// Working limits the memory that the evaluation needs besides its result. It may be nil.
+	Working WorkingBudget
 	// AcquireCPU blocks until a batch of series may be evaluated, which takes a few milliseconds.
 	// It returns a function that releases the CPU slot. It must be safe for concurrent use.
 	AcquireCPU func(context.Context) (end func(), err error)
@@ -98,6 +100,9 @@ func (l *Leaf) read(ctx context.Context, source Source) ([]*result, error) {
 		observe: source.Observe, oldBefore: source.OldBefore,
 		idle: make(chan *evaluator, runtime.GOMAXPROCS(0)), buffers: source.Buffers,
 	}
+	if source.Working != nil {
+		e.memory = &workingMemory{budget: source.Working}
+	}
 	if e.buffers == nil {
 		e.buffers = &Buffers{}
 	}
@@ -136,6 +141,7 @@ type evaluation struct {
 	running []*batch // in series order
 	bytes   int      // total size of the running batches
 	buffers *Buffers
+	memory  *workingMemory
 }
 
 // run splits the series of set into batches, evaluates the batches concurrently, and collects their
@@ -178,7 +184,7 @@ func (e *evaluation) run(ctx context.Context, set storage.ChunkSeriesSet) error 
 		if err := ctx.Err(); err != nil {
 			return context.Cause(ctx)
 		}
-		for len(e.running) > cap(e.idle)+1 || len(e.running) > 0 && e.bytes+b.bytes > maxInFlightBytes {
+		for len(e.running) > cap(e.idle)+1 || len(e.running) > 0 && !e.hasRoomFor(b) {
 			if err := e.collect(ctx); err != nil {
 				return err
 			}
@@ -203,6 +209,11 @@ func (e *evaluation) run(ctx context.Context, set storage.ChunkSeriesSet) error 
 		}
 	}
 	return nil
+}
+
+// hasRoomFor reports whether b fits into memory beside the running batches.
+func (e *evaluation) hasRoomFor(b *batch) bool {
+	return int64(e.bytes+b.bytes) <= min(maxInFlightBytes, e.memory.free())
 }
 
 // measure returns the size of the chunks of one series, and calls Source.Observe.
@@ -235,6 +246,7 @@ func (e *evaluation) start(ctx context.Context, b *batch) (evaluate func()) {
 	waited()
 	if worker == nil {
 		worker = newEvaluator(ctx, e.leaf, e.from)
+		worker.memory, worker.window.size.memory, worker.mixed.size.memory = e.memory, e.memory, e.memory
 		e.buffers.equip(&worker.window)
 	}
 
@@ -259,6 +271,7 @@ func (e *evaluation) collect(ctx context.Context) error {
 	<-b.done
 	waited()
 	e.running, e.bytes = e.running[1:], e.bytes-b.bytes
+	e.memory.remove(b.histogramBytes)
 	if b.err != nil {
 		return b.err
 	}

@@ -36,6 +36,9 @@ type mixedWindow struct {
 	folded   holes             // see fold
 	expanded []samplemerge.Run // buffer of expandRollups
 	filled   promql.Series     // buffers of fillHoles
+
+	largest int       // bytes of the largest histogram so far, to which each reused histogram may have grown
+	size    highWater // of floats, histograms and unused
 }
 
 // histogramKernel is a stretch kernel that also evaluates the usual windows of native histograms.
@@ -92,8 +95,11 @@ func (w *mixedWindow) move(after, to int64) error {
 		} else if t, f := w.samples.At(); w.keepStale || !array.IsNoValue(f) {
 			w.floats = append(w.floats, promql.FPoint{T: t, F: f})
 		}
+		if err := w.size.reach(pointBytes*len(w.floats) + w.largest*(len(w.histograms)+len(w.unused))); err != nil {
+			return err
+		}
 		// The limit on visits bounds the time between two checks for cancellation.
-		if visits++; max(visits, len(w.floats)+len(w.histograms)*histogramBytes/16) > maxWindowPoints {
+		if visits++; max(visits, len(w.floats)+len(w.histograms)*histogramBytes/pointBytes) > maxWindowPoints {
 			return array.FallbackError{Reason: "long window"}
 		}
 	}
@@ -117,6 +123,7 @@ func (w *mixedWindow) addHistogram() {
 	if read != h { // read is owned by the chunk
 		read.CopyTo(h)
 	}
+	w.largest = max(w.largest, h.Size())
 	if !w.keepStale && array.IsNoValue(h.Sum) {
 		return
 	}
@@ -220,7 +227,9 @@ func (e *evaluator) applyMixed(
 			if histograms == nil {
 				histograms = make([]*histogram.FloatHistogram, len(row))
 			}
-			histograms[i] = h
+			if err := e.keepHistogram(histograms, i, h, b); err != nil {
+				return 0, nil, err
+			}
 		}
 		if h != nil || array.IsValue(row[i]) {
 			values++
@@ -229,6 +238,15 @@ func (e *evaluator) applyMixed(
 	}
 	e.in[0].Histograms = nil
 	return values, histograms, nil
+}
+
+// keepHistogram stores h as the result of step i, and counts its memory unless the previous step shares it.
+func (e *evaluator) keepHistogram(row []*histogram.FloatHistogram, i int, h *histogram.FloatHistogram, b *batch) error {
+	if row[i] = h; i > 0 && row[i-1] == h {
+		return nil
+	}
+	b.histogramBytes += h.Size()
+	return e.memory.add(h.Size())
 }
 
 // callMixed applies the range function to the current window, which must not be empty. at is the

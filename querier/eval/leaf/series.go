@@ -21,6 +21,7 @@ type evaluator struct {
 	ctx     context.Context //nolint:containedctx // The evaluator does not outlive the evaluation.
 	visited int             // samples processed since ctx was last checked
 	leaf    *Leaf
+	memory  *workingMemory
 	start   int64 // timestamp of the first step of the current row
 	window  window
 	mixed   mixedWindow // replaces window for series that contain histograms
@@ -60,6 +61,8 @@ type batch struct {
 	spans  []array.Span      // for each series, the steps of its row
 	steps  int               // total length of the spans
 	bytes  int               // approximate memory of the chunks and rows
+
+	histogramBytes int // of the results, as added to the workingMemory
 
 	rows []float64 // the rows of all series, concatenated
 	// Per series, one entry per step; nil for a series or step without histograms.

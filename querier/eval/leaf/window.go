@@ -12,9 +12,11 @@ import (
 )
 
 // maxWindowPoints is the maximum number of samples that are buffered for one range selector window,
-// such as [5m]. Each sample takes 16 bytes, which do not count toward the query's memory limit. A
-// query that needs more samples falls back to Prometheus' engine, which does count them.
+// such as [5m]. A query that needs more samples falls back to Prometheus' engine.
 const maxWindowPoints = 1 << 20
+
+// pointBytes is the size of a promql.FPoint.
+const pointBytes = 16
 
 // window is a time range that slides forward over the float samples of a series. It decodes chunks
 // on demand, and holds little more than the samples of the current range plus one chunk.
@@ -32,6 +34,7 @@ type window struct {
 
 	windows *rollup.Windows
 	holes   holes
+	size    highWater // of points
 
 	prevBegin, prevEnd int  // begin and end of the previous window
 	useReference       bool // set by a kernel if Prometheus' own function must compute this window
@@ -100,6 +103,9 @@ func (w *window) read(r *samplemerge.Run) (err error) {
 		err = w.decodeRollup(r)
 	} else {
 		w.points, err = w.decoder.appendRun(w.points, r)
+	}
+	if err == nil {
+		err = w.size.reach(pointBytes * len(w.points))
 	}
 	if err != nil {
 		return err
