@@ -3,6 +3,7 @@ package reader
 import (
 	"context"
 	"slices"
+	"sync/atomic"
 )
 
 // SessionGroup makes the sessions of one query share the memory limit of a query. A query of several
@@ -10,7 +11,13 @@ import (
 // it holds memory in the others, which can deadlock.
 //
 // The zero value is an empty group. The sessions of a group must not be used concurrently.
-type SessionGroup struct{ sessions []*session }
+type SessionGroup struct {
+	// MaxChunkBytes limits the chunks that all sessions return together. 0 means no limit.
+	MaxChunkBytes int64
+
+	chunkBytes atomic.Int64
+	sessions   []*session
+}
 
 type sessionGroupKey struct{}
 

@@ -158,7 +158,7 @@ func (v *querier) selectAll(
 	}
 
 	for i, set := range sets {
-		safe := &chunkSet{ChunkSeriesSet: set, wrapErr: v.chunkErrorWrapper(i), slabs: &v.slabs}
+		safe := &chunkSet{ChunkSeriesSet: withinGroupLimit(ctx, set), wrapErr: v.chunkErrorWrapper(i), slabs: &v.slabs}
 		if v.parts == nil {
 			sets[i] = v.deletions.ForBlock(&v.blocks[i]).FilterChunks(safe)
 		} else {

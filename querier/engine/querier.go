@@ -74,8 +74,17 @@ func (q *Querier) bindScope(ctx context.Context) {
 	}
 	q.scope, _ = tenant.ScopeFromContext(ctx) // Planning reports a missing tenant.
 	if !q.scope.Whole() {
-		q.tiers = scoped.NewQuerier(q.query.engine.storage, q.scope, q.mint, q.maxt, &q.use, q.query.cache != nil)
+		q.tiers = scoped.NewQuerier(q.query.engine.storage, q.scope, q.mint, q.maxt, &q.use, q.query.cache != nil,
+			q.maxChunkBytes())
 	}
+}
+
+// maxChunkBytes returns the smallest limit of the querier's tenants on chunks from blocks.
+func (q *Querier) maxChunkBytes() int64 {
+	limit, _ := q.scope.SmallestLimit(func(id string) int {
+		return int(q.query.engine.limits.MaxFetchedChunkBytesPerQuery(id))
+	})
+	return int64(limit)
 }
 
 // plan selects the blocks and ingesters that the query reads. Later calls reuse the selection until

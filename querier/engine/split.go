@@ -24,12 +24,9 @@ func (q *Querier) withSplitting(source leaf.Source, text string, s *parser.EvalS
 	if e.cfg.SplitSeries == 0 || !utf8.ValidString(text) { // JSON would alter invalid text.
 		return source
 	}
-	maxChunkBytes, _ := q.scope.SmallestLimit(func(id string) int {
-		return int(e.limits.MaxFetchedChunkBytesPerQuery(id))
-	})
 	query := &split.Query{
 		Splitter: e.splitter, Host: splitHost{q, source.Arena}, Scope: q.scope, Attempt: &q.query.attempt.Attempt,
-		MaxSeries: q.use.maxSeries, MaxBlockBytes: int64(maxChunkBytes),
+		MaxSeries: q.use.maxSeries, MaxBlockBytes: q.maxChunkBytes(),
 		Statement: split.Statement{
 			Query: text, Start: s.Start.UnixMilli(), End: s.End.UnixMilli(), Step: s.Interval,
 			Lookback: s.LookbackDelta, SubqueryStep: e.res.SubqueryStep, BlocksBefore: e.storage.BlocksBefore(),

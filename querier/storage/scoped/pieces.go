@@ -28,6 +28,7 @@ func (q *Querier) Layouts(ctx context.Context, matchers []*labels.Matcher) (all 
 
 // Suspend is like tiered.Querier.Suspend.
 func (q *Querier) Suspend() (err error) {
+	q.sessions.ResetChunkBytes()
 	for _, s := range q.sources {
 		err = errors.Join(err, s.tiers.Suspend())
 	}

@@ -40,11 +40,16 @@ type source struct {
 }
 
 // NewQuerier returns a querier for the samples of a scope in [mint, maxt]. The tenants share the
-// accountant. The other arguments are those of tiered.Storage.NewQuerier.
+// accountant, and maxChunkBytes for their chunks from blocks. The other arguments are those of
+// tiered.Storage.NewQuerier.
 func NewQuerier(
 	s *tiered.Storage, scope tenant.Scope, mint, maxt int64, shared tiered.Accountant, cacheable bool,
+	maxChunkBytes int64,
 ) *Querier {
 	q := &Querier{attempt: &tiered.Attempt{}}
+	if scope.Several() { // The stores enforce the limit of a single tenant.
+		q.sessions.MaxChunkBytes = maxChunkBytes
+	}
 	for _, view := range Views(scope) {
 		a := &accountant{Accountant: shared, view: view}
 		q.sources = append(q.sources, &source{
@@ -60,6 +65,9 @@ func (q *Querier) several() bool { return len(q.sources) > 1 }
 // is then planned by the first read that selects it, so that a matcher on tenant.Label also saves
 // the requests for the other tenants.
 func (q *Querier) Plan(ctx context.Context, attempt *tiered.Attempt) (isNew bool, err error) {
+	if attempt != q.attempt {
+		q.sessions.ResetChunkBytes()
+	}
 	q.attempt = attempt
 	if q.several() {
 		return false, nil
