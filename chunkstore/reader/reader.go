@@ -160,9 +160,9 @@ func (v *querier) selectAll(
 	for i, set := range sets {
 		safe := &chunkSet{ChunkSeriesSet: withinGroupLimit(ctx, set), wrapErr: v.chunkErrorWrapper(i), slabs: &v.slabs}
 		if v.parts == nil {
-			sets[i] = v.deletions.ForBlock(&v.blocks[i]).FilterChunks(safe)
+			sets[i] = v.deletions.ForBlock(&v.blocks[i]).FilterChunks(ctx, safe)
 		} else {
-			sets[i] = v.parts[i].Deletions.FilterChunks(tombstone.Without(safe, v.parts[i].Skip))
+			sets[i] = v.parts[i].Deletions.FilterChunks(ctx, tombstone.Without(safe, v.parts[i].Skip))
 		}
 	}
 	return samplemerge.Sets(sets, wanted.Limit)

@@ -1,6 +1,7 @@
 package tombstone
 
 import (
+	"context"
 	"slices"
 
 	"github.com/prometheus/prometheus/storage"
@@ -13,12 +14,13 @@ import (
 
 // FilterChunks returns a view of set without the deleted samples. It passes unaffected chunks
 // through, omits fully deleted chunks, and re-encodes partly deleted chunks. A series whose samples
-// are all deleted is still returned, with no chunks.
-func (s *Set) FilterChunks(set storage.ChunkSeriesSet) storage.ChunkSeriesSet {
+// are all deleted is still returned, with no chunks. The set ends with an error once ctx is done, because
+// matching the selectors can be slow.
+func (s *Set) FilterChunks(ctx context.Context, set storage.ChunkSeriesSet) storage.ChunkSeriesSet {
 	if s == nil {
 		return set
 	}
-	return &chunkSeriesSet{set, s}
+	return &chunkSeriesSet{ChunkSeriesSet: set, ctx: ctx, hidden: s}
 }
 
 // chunkSeriesSet wraps a storage.ChunkSeriesSet and filters out the samples that series deletion
@@ -26,7 +28,26 @@ func (s *Set) FilterChunks(set storage.ChunkSeriesSet) storage.ChunkSeriesSet {
 type chunkSeriesSet struct {
 	storage.ChunkSeriesSet
 
+	ctx    context.Context //nolint:containedctx // The set does not outlive the query.
 	hidden *Set
+	err    error
+}
+
+// Next implements storage.ChunkSeriesSet.
+func (s *chunkSeriesSet) Next() bool {
+	if !s.ChunkSeriesSet.Next() {
+		return false
+	}
+	s.err = s.ctx.Err()
+	return s.err == nil
+}
+
+// Err implements storage.ChunkSeriesSet.
+func (s *chunkSeriesSet) Err() error {
+	if s.err != nil {
+		return s.err
+	}
+	return s.ChunkSeriesSet.Err()
 }
 
 // At implements storage.ChunkSeriesSet.

@@ -1,6 +1,7 @@
 package tombstone
 
 import (
+	"context"
 	"math"
 	"math/rand/v2"
 	"testing"
@@ -93,7 +94,8 @@ func TestFilterChunksMatchesNaiveFilter(t *testing.T) {
 			n := min(len(rest), 7) // Each run of seven samples has one value type.
 			parts, rest = append(parts, rest[:n]), rest[n:]
 		}
-		shown := s.FilterChunks(&singleSeriesSet{ChunkSeries: storage.NewListChunkSeriesFromSamples(lset, parts...)})
+		shown := s.FilterChunks(t.Context(),
+			&singleSeriesSet{ChunkSeries: storage.NewListChunkSeriesFromSamples(lset, parts...)})
 		require.True(t, shown.Next())
 		var got []int64
 		metas := shown.At().Iterator(nil)
@@ -147,7 +149,7 @@ func TestUnaffectedChunksAreNotReencoded(t *testing.T) {
 	require.EqualValues(t, 20, got[1].MaxTime)
 	require.Same(t, metas[3].Chunk, got[2].Chunk)
 
-	other := set(t, deletion(1, 0, 99, "down")).FilterChunks(&singleSeriesSet{ChunkSeries: entry})
+	other := set(t, deletion(1, 0, 99, "down")).FilterChunks(t.Context(), &singleSeriesSet{ChunkSeries: entry})
 	require.True(t, other.Next())
 	require.Same(t, entry, other.At(), "a series that matches no deletion must be returned unchanged")
 }
@@ -165,7 +167,7 @@ func TestCounterResetHintsAfterDeletedSamples(t *testing.T) {
 		parts = append(parts, part)
 	}
 	hints := func(ds ...manifest.Deletion) (out []histogram.CounterResetHint) {
-		set := set(t, ds...).FilterChunks(&singleSeriesSet{
+		set := set(t, ds...).FilterChunks(t.Context(), &singleSeriesSet{
 			ChunkSeries: storage.NewListChunkSeriesFromSamples(lset, parts...),
 		})
 		require.True(t, set.Next())
@@ -191,3 +193,11 @@ func TestCostIncludesDeletedSamples(t *testing.T) {
 type fixedCostSeries struct{ storage.ChunkSeries }
 
 func (fixedCostSeries) Cost() (sources, held int) { return 3, 70 }
+
+func TestFilterChunksStopsWhenCanceled(t *testing.T) {
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	shown := set(t, deletion(1, 0, 99, "down")).FilterChunks(ctx, &singleSeriesSet{})
+	require.False(t, shown.Next())
+	require.ErrorIs(t, shown.Err(), context.Canceled)
+}

@@ -10,6 +10,7 @@
 package tombstone
 
 import (
+	"context"
 	"math"
 	"slices"
 
@@ -151,10 +152,13 @@ func (s *Set) Empty() bool { return s == nil }
 
 // SelectorsOf finds the series deletion requests that apply to any of the given series. It returns
 // the matching selectors of these requests, each as a list of matchers, without duplicates. The
-// caller must not modify the matchers.
-func (s *Set) SelectorsOf(series []labels.Labels) (out [][]*labels.Matcher) {
+// caller must not modify the matchers. The only error is that of ctx.
+func (s *Set) SelectorsOf(ctx context.Context, series []labels.Labels) (out [][]*labels.Matcher, _ error) {
 	seen := map[int]bool{}
 	for _, lset := range series {
+		if err := ctx.Err(); err != nil {
+			return nil, err
+		}
 		s.forEachMatch(lset, func(i int) {
 			matchers := s.selectors[i].matchers
 			if !seen[i] && !slices.ContainsFunc(out,
@@ -164,7 +168,7 @@ func (s *Set) SelectorsOf(series []labels.Labels) (out [][]*labels.Matcher) {
 			seen[i] = true
 		})
 	}
-	return out
+	return out, nil
 }
 
 func equal(a, b []*labels.Matcher) bool {

@@ -59,8 +59,13 @@ func TestSubsets(t *testing.T) {
 	require.Same(t, s, s.InRange(0, 100))
 	require.Nil(t, s.InRange(21, 29))
 	lset := labels.FromStrings("__name__", "a")
-	require.Len(t, s.InRange(20, 20).SelectorsOf([]labels.Labels{lset}), 1)
-	require.Len(t, s.SelectorsOf([]labels.Labels{lset, labels.FromStrings("__name__", "c")}), 2,
+	selectorsOf := func(s *Set, series ...labels.Labels) [][]*labels.Matcher {
+		selectors, err := s.SelectorsOf(t.Context(), series)
+		require.NoError(t, err)
+		return selectors
+	}
+	require.Len(t, selectorsOf(s.InRange(20, 20), lset), 1)
+	require.Len(t, selectorsOf(s, lset, labels.FromStrings("__name__", "c")), 2,
 		"the duplicate selector must be returned once")
 	require.Equal(t, tombstones.Intervals{{Mint: 30, Maxt: 40}}, s.InRange(21, 30).Intervals(lset))
 
@@ -77,7 +82,7 @@ func TestSubsets(t *testing.T) {
 	require.False(t, s.Empty())
 	require.Nil(t, none.ForBlock(&b))
 	require.Nil(t, none.InRange(0, 1))
-	require.Nil(t, none.SelectorsOf([]labels.Labels{lset}))
+	require.Nil(t, selectorsOf(none, lset))
 	require.Nil(t, none.Intervals(lset))
 }
 

@@ -15,6 +15,7 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/querier/engine"
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -54,6 +55,10 @@ func (a *API) deleteSeries(r *http.Request, tenantID string) (any, error) {
 			tenantID, len(m.Deletions), manifest.RememberDeletions, limit, tenant.RaiseHint)
 	}
 
+	if err := checkDeletionCost(append(slices.Clip(m.Deletions), d)); err != nil {
+		return nil, err
+	}
+
 	recorded, err := a.deleter.Delete(r.Context(), tenantID, d)
 	if err != nil {
 		return nil, err
@@ -61,6 +66,24 @@ func (a *API) deleteSeries(r *http.Request, tenantID string) (any, error) {
 	a.log.Info("series deletion recorded", "tenant", tenantID, "deletion", recorded.ID, "selectors", recorded.Selectors,
 		"min_time", recorded.MinTime, "max_time", recorded.MaxTime)
 	return nil, nil
+}
+
+// checkDeletionCost limits the regular expressions of all deletions together like those of one request.
+// Queries and compactions compile all of them, and apply them to each series.
+func checkDeletionCost(deletions []manifest.Deletion) error {
+	var selectors []string
+	for _, d := range deletions {
+		for _, s := range d.Selectors {
+			if strings.Contains(s, "~") {
+				selectors = append(selectors, s)
+			}
+		}
+	}
+	if err := engine.CheckExpressions("", selectors...); err != nil {
+		return errkind.New(errkind.Unprocessable, "this deletion and those that are pending or newer than %s are too "+
+			"expensive together; use equality matchers, or retry later: %w", manifest.RememberDeletions, err)
+	}
+	return nil
 }
 
 // parseDeletion parses the parameters of a delete_series request. It limits the end of the range to

@@ -76,8 +76,13 @@ func (q *Querier) withoutDeleted(
 
 	deletions := q.tiers.deletions.WithRetention(nil, 0)
 	var affected []labels.Labels
+	hidden := map[string]bool{} // keyed by the labels of the affected series
 	for _, s := range listed {
+		if err := ctx.Err(); err != nil {
+			return nil, err
+		}
 		if len(deletions.Intervals(s.Labels())) > 0 {
+			hidden[string(s.Labels().Bytes(nil))] = true
 			affected = append(affected, s.Labels())
 		}
 	}
@@ -85,14 +90,16 @@ func (q *Querier) withoutDeleted(
 		return listed, nil
 	}
 
-	selectors := deletions.SelectorsOf(affected)
+	selectors, err := deletions.SelectorsOf(ctx, affected)
+	if err != nil {
+		return nil, err
+	}
 	// With too many selectors, read all listed series in one selection instead.
 	if len(selectors) > maxDeletionSelectors {
 		selectors = [][]*labels.Matcher{nil}
 	}
 	read := *hints
 	read.Func, read.Limit = "", 0
-	shown := map[string]bool{} // keyed by the labels of the affected series
 	for _, selector := range selectors {
 		restore := q.accountant.Checkpoint() // These series were already counted when they were listed.
 		set := q.selectSamples(ctx, false, &read, slices.Concat(matchers, selector))
@@ -100,7 +107,7 @@ func (q *Querier) withoutDeleted(
 		for set.Next() {
 			it = set.At().Iterator(it)
 			if it.Next() != chunkenc.ValNone {
-				shown[string(set.At().Labels().Bytes(nil))] = true
+				delete(hidden, string(set.At().Labels().Bytes(nil)))
 			} else if err := it.Err(); err != nil {
 				return nil, err
 			}
@@ -112,7 +119,6 @@ func (q *Querier) withoutDeleted(
 	}
 
 	return slices.DeleteFunc(slices.Clone(listed), func(s storage.Series) bool {
-		lset := s.Labels()
-		return len(deletions.Intervals(lset)) > 0 && !shown[string(lset.Bytes(nil))]
+		return hidden[string(s.Labels().Bytes(nil))]
 	}), nil
 }
