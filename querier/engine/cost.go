@@ -22,6 +22,9 @@ const (
 	// for one series, summed over all windows. The Prometheus engine cannot be canceled within a
 	// series, and this many points take about 10 seconds, or 30 seconds if the function sorts.
 	maxVisits = 4e9
+	// cheapMatchSteps is the work of label_replace for one series that is comparable to reading the series.
+	// maxExcessSteps limits the work above that for all series together, because it cannot be canceled.
+	cheapMatchSteps, maxExcessSteps = 10_000, 40_000_000
 	// sortFactor multiplies the estimated work of range functions that sort each window, such as
 	// quantile_over_time.
 	sortFactor = 16
@@ -56,6 +59,11 @@ type cost struct {
 	// matching is the regex work of label_replace for one series: the input length multiplied by
 	// the number of instructions.
 	matching labelSize
+	// scanning is like matching, but counts only the instructions that can run at every position.
+	scanning labelSize
+	// sources holds the names of the labels that functions read. joined holds those that group_left and
+	// group_right copy from one series to many others.
+	sources, joined map[string]bool
 	// groups is the largest product of capture groups and instructions among the regular
 	// expressions of label_replace. Matching needs 16 bytes per unit.
 	groups int
@@ -116,7 +124,7 @@ func (c *cost) walk(e parser.Expr, g grid, held int64) (created createdLabels) {
 	case *parser.BinaryExpr:
 		if n.VectorMatching != nil {
 			for _, name := range n.VectorMatching.Include {
-				created = created.set(name, created.size(name))
+				created, c.joined = created.set(name, created.size(name)), withName(c.joined, name)
 			}
 		}
 	}
@@ -185,17 +193,30 @@ func (c *cost) addFunction(n *parser.Call, created createdLabels) createdLabels 
 			size := regexcost.Instructions(re)
 			c.groups = max(c.groups, size*re.MaxCap())
 			c.matching = c.matching.plus(source.times(size * (1 + re.MaxCap()/4)))
+			perByte := regexcost.Steps(regexcost.Anchor(arg(4))) / regexcost.ValueBytes
+			c.scanning = c.scanning.plus(source.times(perByte * (1 + re.MaxCap()/32)))
+			c.sources = withName(c.sources, arg(3))
 			l = l.plus(source.times(maxSourceCopies(arg(2), re)))
 		}
 		return created.set(arg(1), l)
 	case "label_join":
 		var l labelSize
 		for _, source := range n.Args[3:] {
+			c.sources = withName(c.sources, stringLiteral(source))
 			l = l.plus(created.size(stringLiteral(source))).plus(labelSize{bytes: float64(len(arg(2)))})
 		}
 		return created.set(arg(1), l)
 	}
 	return created
+}
+
+// withName adds a name to a set, which may be nil.
+func withName(set map[string]bool, name string) map[string]bool {
+	if set == nil {
+		set = map[string]bool{}
+	}
+	set[name] = true
+	return set
 }
 
 // addAggregation adds the working memory of a PromQL aggregation, such as the buffers of topk, to
@@ -410,6 +431,9 @@ type growth struct {
 	longest int                   // sum of the longest label value of each series, in bytes
 	groups  []map[uint64]struct{} // hashes of the groups of each groupBuffer
 	buf     []byte
+
+	shared      int     // length of the longest value that a join can copy to every series
+	excessSteps float64 // see maxExcessSteps
 }
 
 // newGrowth returns a cost estimate for a query that has not selected any series yet. The estimate
@@ -432,9 +456,22 @@ func (g *growth) add(lset labels.Labels) {
 	}
 
 	g.series++
-	longest := numberBytes
-	lset.Range(func(l labels.Label) { longest = max(longest, len(l.Value)) })
+	longest, source := numberBytes, 0
+	lset.Range(func(l labels.Label) {
+		if len(l.Value) <= numberBytes && g.excessStepsFor(len(l.Value)) == 0 {
+			return
+		}
+		longest = max(longest, len(l.Value))
+		isSource := g.cost.sources[l.Name]
+		if isSource {
+			source = max(source, len(l.Value))
+		}
+		if g.cost.joined[l.Name] || isSource && len(g.cost.joined) > 0 {
+			g.shared = max(g.shared, len(l.Value))
+		}
+	})
 	g.longest += longest
+	g.excessSteps += g.excessStepsFor(source)
 
 	for i, t := range g.cost.groupBuffers {
 		if g.groups[i] == nil {
@@ -450,29 +487,42 @@ func (g *growth) add(lset labels.Labels) {
 	}
 }
 
+// excessStepsFor returns the steps above cheapMatchSteps for a series whose source labels have n bytes.
+func (g *growth) excessStepsFor(n int) float64 {
+	return max(0, g.cost.scanning.copies*float64(n)+g.cost.scanning.bytes-cheapMatchSteps)
+}
+
+// valueBytes returns the total length of one label value per series, also after a join.
+func (g *growth) valueBytes() float64 {
+	return max(float64(g.longest), float64(g.series)*float64(g.shared))
+}
+
 // checkMatching returns an error if the regular expressions in the query's label_replace calls are
 // too expensive. It estimates their cost for the series selected so far. The limit is needed
 // because Prometheus' engine cannot be canceled while it matches a regular expression.
 func (g *growth) checkMatching() error {
 	if steps := g.matchSteps(); steps > maxVisits {
 		return errkind.New(errkind.Unprocessable,
-			"label_replace is too expensive: its regular expressions need at least %.0f matching steps, which "+
+			"label_replace is too expensive: its regular expressions have a cost of at least %.0f, which "+
 				"exceeds the limit of %.0f; simplify them or select fewer series", steps, float64(maxVisits))
 	}
 	return nil
 }
 
 // matchSteps estimates how many regular expression matching steps the query's label_replace calls
-// will take. The estimate is based on the series that the query has selected so far.
+// will take. The estimate is based on the series that the query has selected so far. Excess steps
+// are weighted, so that maxVisits limits them to maxExcessSteps.
 func (g *growth) matchSteps() float64 {
-	return g.cost.matching.copies*float64(g.longest) + g.cost.matching.bytes*float64(g.series)
+	all := g.cost.matching.copies*float64(g.longest) + g.cost.matching.bytes*float64(g.series)
+	excess := max(g.excessSteps, float64(g.series)*g.excessStepsFor(g.shared))
+	return max(all, excess*(maxVisits/maxExcessSteps))
 }
 
 // bytes estimates the extra memory that a query needs for the series that it has selected so far.
 // The estimate covers labels created by PromQL functions, and the buffers of aggregations such as
 // topk.
 func (g *growth) bytes() int64 {
-	total := g.cost.labels.copies*float64(g.longest) + g.cost.labels.bytes*float64(g.series)
+	total := g.cost.labels.copies*g.valueBytes() + g.cost.labels.bytes*float64(g.series)
 	for i, t := range g.cost.groupBuffers {
 		groups := len(g.groups[i])
 		if t.perSeries {

@@ -154,7 +154,7 @@ func TestLabelReplaceMatchingIsLimited(t *testing.T) {
 		if err := g.checkMatching(); ok {
 			require.NoError(t, err, query)
 		} else {
-			require.ErrorContains(t, err, "steps, which exceeds the limit of 4000000000")
+			require.ErrorContains(t, err, "which exceeds the limit of 4000000000")
 		}
 	}
 }
