@@ -21,6 +21,7 @@ import (
 	"github.com/duramendb/duramen/distributor"
 	"github.com/duramendb/duramen/ingester"
 	"github.com/duramendb/duramen/internal/health"
+	"github.com/duramendb/duramen/internal/memaccount"
 	"github.com/duramendb/duramen/querier/activity"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/ring/gossip"
@@ -48,10 +49,11 @@ type Process struct {
 	// FiringAlerts returns the names of the self-monitoring alerts that are firing.
 	FiringAlerts func() []string
 
-	Members *memberrpc.Node
-	Monitor *health.Monitor
-	Limits  *tenant.Limits
-	Cluster compactor.Cluster
+	Members  *memberrpc.Node
+	Monitor  *health.Monitor
+	Limits   *tenant.Limits
+	Accounts *memaccount.Accounts
+	Cluster  compactor.Cluster
 	// Gossip and Peers are nil on a single node.
 	Gossip *gossip.Node
 	Peers  *peersync.Syncer

@@ -53,7 +53,29 @@ func (a *API) reportTenantUsage(_ context.Context, params url.Values) (usage.Rep
 		report.Stored = slices.DeleteFunc(report.Stored,
 			func(s compactor.TenantSize) bool { return s.Tenant != tenantID })
 	}
+	report.Memory = a.memoryAccounts(params.Get("tenant"), report.Written)
 	return report, nil
+}
+
+// memoryAccounts returns the account of one tenant. If tenantID is empty, it returns the accounts that hold
+// memory, and those of the tenants that have written samples.
+func (a *API) memoryAccounts(tenantID string, written []ingester.TenantUsage) map[string]usage.Memory {
+	ids := []string{tenantID}
+	if tenantID == "" {
+		ids = a.proc.Accounts.Tenants()
+		for _, u := range written {
+			ids = append(ids, u.Tenant)
+		}
+	}
+	accounts := map[string]usage.Memory{}
+	for _, id := range ids {
+		m := usage.Memory{LimitBytes: a.proc.Accounts.Limit(id), Uses: a.proc.Accounts.Usage(id)}
+		for _, bytes := range m.Uses {
+			m.Bytes += bytes
+		}
+		accounts[id] = m
+	}
+	return accounts
 }
 
 // sinceParameter parses the URL parameter "since", the duration over which the growth of active

@@ -27,6 +27,24 @@ type Report struct {
 	Stored   []compactor.TenantSize         `json:"stored,omitempty"`
 	// Queries holds the query statistics of the last hour, by tenant ID.
 	Queries map[string]activity.TenantUse `json:"queries,omitempty"`
+	// Memory holds the memory accounts, by tenant ID.
+	Memory map[string]Memory `json:"memory,omitempty"`
+}
+
+// Memory is the memory account of a tenant in one process.
+type Memory struct {
+	// Instance is the ID of the process. Aggregate sets it.
+	Instance string `json:"instance,omitempty"`
+	// Bytes is the sum of Uses, which holds the bytes by the name of each memaccount.Use.
+	Bytes      int64            `json:"bytes"`
+	LimitBytes int64            `json:"limit_bytes"`
+	Uses       map[string]int64 `json:"uses,omitempty"`
+}
+
+// fullerThan orders accounts by the used part of their limit, and then by instance. other may be nil.
+func (m *Memory) fullerThan(other *Memory) bool {
+	used := func(m *Memory) float64 { return float64(m.Bytes) / float64(m.LimitBytes) }
+	return other == nil || cmp.Or(cmp.Compare(used(m), used(other)), cmp.Compare(other.Instance, m.Instance)) > 0
 }
 
 // Tenant is the cluster-wide usage of one tenant. A limit of 0 means unlimited.
@@ -57,6 +75,8 @@ type Tenant struct {
 	// LastWrite is the time of the last write, in milliseconds since the Unix epoch. It is 0 if the
 	// tenant has not written since the ingesters started.
 	LastWrite int64 `json:"last_write"`
+	// Memory is the fullest of the tenant's accounts. It is nil if no process has reported one.
+	Memory *Memory `json:"memory,omitempty"`
 
 	version uint64 // manifest version from which Blocks and SizeBytes were taken
 }
@@ -111,7 +131,13 @@ func Aggregate(
 		before[entry(u.Tenant)] += float64(u.SeriesBefore) * weight
 	})
 
-	for _, report := range reports {
+	for instance, report := range reports {
+		for id, account := range report.Memory {
+			account.Instance = instance
+			if t := byID[id]; t != nil && account.fullerThan(t.Memory) {
+				t.Memory = &account
+			}
+		}
 		for id, use := range report.Queries {
 			if t := byID[id]; t != nil { // A query alone does not create a tenant.
 				t.Queries += use.Count

@@ -198,6 +198,9 @@ func (a *Accounts) Usage(tenantID string) map[string]int64 {
 
 // Tenants returns the tenants whose accounts hold memory, in no particular order.
 func (a *Accounts) Tenants() []string {
+	if a == nil {
+		return nil
+	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return slices.Collect(maps.Keys(a.tenants))

@@ -368,6 +368,7 @@ func (a *App) newAdminAPI() *admin.API {
 		Members:     a.members,
 		Monitor:     a.monitor,
 		Limits:      a.limits,
+		Accounts:    a.accounts,
 		Cluster:     compactorCluster{a},
 		Gossip:      a.ring,
 		Peers:       a.peerSync,

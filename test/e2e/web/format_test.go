@@ -35,6 +35,7 @@ func TestNumbersOnTenantsPageDoNotWrap(t *testing.T) {
 
 	p := open(t, server.URL, "/tenants?open="+tenant, desktop)
 	p.await("the details", `all(".largest").length && all(".facts dd").length > 2`)
+	require.Regexp(t, `(?s)Memory.* of .*B.*max_memory_bytes`, eval[string](p, `all(".memory")[0].innerText`))
 	for _, l := range []viewport{desktop, {"laptop", 1080, 800, false}, phone} {
 		p.setViewport(l)
 		p.settle()

@@ -25,6 +25,15 @@ export interface TenantUsage {
   blocks: number;
   size_bytes: number;
   last_write: number;
+  memory?: MemoryAccount;
+}
+
+/** MemoryAccount is the memory of a tenant in the process where it is closest to its limit. */
+interface MemoryAccount {
+  instance?: string;
+  bytes: number;
+  limit_bytes: number;
+  uses?: Record<string, number>;
 }
 
 interface Count {
@@ -75,12 +84,14 @@ function LimitUsage({
   usage,
   limit,
   unit,
+  format = formatCompact,
 }: {
   label: string;
   setting: string;
   usage: number;
   limit: number;
   unit: string;
+  format?: (n: number) => string;
 }) {
   return (
     <div class="used">
@@ -92,12 +103,37 @@ function LimitUsage({
           <span class="dim">No limit</span>
         )}
         <span>
-          {formatCompact(usage)}
-          {limit > 0 && ` of ${formatCompact(limit)}`}
+          {format(usage)}
+          {limit > 0 && ` of ${format(limit)}`}
           {unit}
         </span>
       </div>
       <SettingName name={setting} />
+    </div>
+  );
+}
+
+/** MemoryUsage shows a memory account, and what holds its memory. */
+function MemoryUsage({ account }: { account: MemoryAccount }) {
+  const uses = Object.entries(account.uses ?? {})
+    .sort(([, a], [, b]) => b - a)
+    .map(([use, bytes]) => `${use.replace("_", " ")} ${formatBytes(bytes)}`);
+  return (
+    <div class="memory">
+      <LimitUsage
+        label="Memory"
+        setting="max_memory_bytes"
+        usage={account.bytes}
+        limit={account.limit_bytes}
+        unit=""
+        format={formatBytes}
+      />
+      {uses.length > 0 && (
+        <p class="dim">
+          {account.instance && `On ${account.instance}: `}
+          {uses.join(" · ")}
+        </p>
+      )}
     </div>
   );
 }
@@ -165,6 +201,7 @@ export function TenantDetails({ usage: t }: { usage: TenantUsage }) {
           limit={t.ingestion_rate}
           unit="/s"
         />
+        {t.memory && <MemoryUsage account={t.memory} />}
         <LimitUsage
           label="Series deletions"
           setting="max_deletions"
