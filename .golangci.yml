@@ -135,7 +135,7 @@ linters:
       - linters: [gochecknoglobals]
         source: '^\s*(var )?(Err|err)[A-Z]\w* +='
       - linters: [gochecknoglobals]
-        source: '= (\[\.\.\.\]|\[\]|map\[|\[\d+\]|regexp\.MustCompile|errors\.New|crc32\.MakeTable|labels\.)'
+        source: '= (\[\.\.\.\]|\[\]|map\[|\[\d+\]|regexp\.MustCompile|errors\.New|crc32\.MakeTable|labels\.|sync\.OnceValue)'
       - linters: [gochecknoglobals]
         source: '= (\[[a-zA-Z]+\]|func\(\) \*protocost\.Type)'
       - linters: [gochecknoglobals]

@@ -72,8 +72,8 @@ func TestAcceptedHistogramHasNoLargeSlice(t *testing.T) {
 					v.Elem().FieldByIndex(field.Index).Set(slice)
 
 					var h ingesterapi.Histogram
-					h.H, _ = v.Interface().(*histogram.Histogram)
-					h.FH, _ = v.Interface().(*histogram.FloatHistogram)
+					h.H, _ = reflect.TypeAssert[*histogram.Histogram](v)
+					h.FH, _ = reflect.TypeAssert[*histogram.FloatHistogram](v)
 					if checkHistogram(&h, 100) == nil {
 						require.Less(t, v.Elem().FieldByIndex(field.Index).Cap(), large,
 							"%s.%s, schema %d, length %d", typ, field.Name, schema, length)
