@@ -24,6 +24,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/gaugefunc"
 )
 
 const (
@@ -63,14 +64,13 @@ type Accounts struct {
 // New returns empty accounts. reg may be nil.
 func New(cfg Config, log *slog.Logger, reg prometheus.Registerer) *Accounts {
 	a := &Accounts{cfg: cfg, log: log, logLimit: rate.Sometimes{Interval: logInterval}, tenants: map[string]balance{}}
-	f := promauto.With(reg)
-	rejected := f.NewCounterVec(prometheus.CounterOpts{
+	rejected := promauto.With(reg).NewCounterVec(prometheus.CounterOpts{
 		Name: "duramen_memory_account_rejections_total",
 		Help: "Total number of times that a tenant was denied memory because its account was exhausted, by use.",
 	}, []string{"use"})
 	for use := range useCount {
 		a.rejected[use] = rejected.WithLabelValues(use.String())
-		f.NewGaugeFunc(prometheus.GaugeOpts{
+		gaugefunc.Register(reg, prometheus.GaugeOpts{
 			Name:        "duramen_memory_account_bytes",
 			Help:        "Memory in bytes that is charged to the accounts of all tenants, by use.",
 			ConstLabels: prometheus.Labels{"use": use.String()},

@@ -110,6 +110,9 @@ func (p Process) demands() demands {
 	if p.Distributor {
 		ds[Requests].minBytes = minWriteRequestsBytes
 	}
+	if !queries && !p.Ingester {
+		ds[TenantState].maxPercent = 2 // A distributor keeps only HA pairs.
+	}
 	if !writes && !queries {
 		ds[Requests].maxBytes = ds[Requests].minBytes // The process receives only administrative requests.
 	}

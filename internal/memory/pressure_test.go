@@ -10,3 +10,11 @@ func TestNearKillUsesTheLimitOfTheKernel(t *testing.T) {
 	require.True(t, Limit{Bytes: 1 << 50, Available: 1 << 10}.NearKill())
 	require.False(t, Limit{Bytes: 1 << 10, Available: 1 << 50}.NearKill())
 }
+
+func TestPressureFollowsTheSmallerLimit(t *testing.T) {
+	for live, want := range map[int64]Pressure{719: NoPressure, 720: HighPressure, 800: CriticalPressure} {
+		require.Equal(t, want, Limit{Bytes: 1000, Available: 5000}.pressureAt(live))
+		require.Equal(t, want, Limit{Bytes: 5000, Available: 1000}.pressureAt(live))
+		require.Equal(t, NoPressure, Limit{Bytes: 1000, Available: 5000, Source: sourceAssumed}.pressureAt(live))
+	}
+}
