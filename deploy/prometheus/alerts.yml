@@ -48,6 +48,30 @@ groups:
             Free space is below ingester.min_free_bytes plus 5% of the volume size. Below ingester.min_free_bytes,
             writes fail with HTTP 503. Enlarge the volume, and check that blocks are being uploaded.
 
+      - alert: DuramenMemoryNearLimit
+        expr: duramen_health_check_status{check="memory pressure"} > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          runbook_url: >-
+            https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramenmemorynearlimit
+          summary: Duramen on {{ $labels.instance }} is near its memory limit.
+          description: >-
+            New series and large queries fail with HTTP 503. Add memory, or limit the series of the tenant that has
+            grown. The Tenants page shows the growth.
+
+      - alert: DuramenTenantMemoryExhausted
+        expr: duramen_health_check_status{check="tenant memory"} > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          runbook_url: >-
+            https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramentenantmemoryexhausted
+          summary: A tenant has exhausted its memory account on {{ $labels.instance }}.
+          description: >-
+            Requests or rules of the tenant are failing. The log line "tenant denied memory" names the tenant and the
+            setting to raise.
+
       - alert: DuramenFileDescriptorsLow
         expr: duramen_health_check_status{check="file descriptors"} > 0
         for: 5m
@@ -206,6 +230,7 @@ groups:
         expr: >-
           duramen_health_check_status{
             check!~"writes|ingester writes|disk space|file descriptors|bucket|bucket writes",
+            check!~"memory pressure|tenant memory",
             check!~"zones|peers|credentials|limits|tenant limits|rules|rule groups|alertmanager"
           } > 0
           unless (

@@ -507,6 +507,8 @@ tests:
     input_series:
       - {series: 'duramen_health_check_status{check="writes", instance="a"}', values: 0x10 1x10}
       - {series: 'duramen_health_check_status{check="file descriptors", instance="a"}', values: 0x10 1x10}
+      - {series: 'duramen_health_check_status{check="memory pressure", instance="a"}', values: 0x10 1x10}
+      - {series: 'duramen_health_check_status{check="tenant memory", instance="a"}', values: 0x5 1x15}
       - {series: 'duramen_health_check_status{check="bucket writes", instance="a"}', values: 0x10 1x10}
       - {series: 'duramen_health_check_status{check="peers", instance="a"}', values: 0x10 1x10}
       - {series: 'duramen_health_check_status{check="limits", instance="a"}', values: 0x10 1x10}
@@ -516,6 +518,8 @@ tests:
     alert_rule_test:
       - {eval_time: 10m, alertname: DuramenWritesFailing}
       - {eval_time: 10m, alertname: DuramenFileDescriptorsLow}
+      - {eval_time: 10m, alertname: DuramenMemoryNearLimit}
+      - {eval_time: 10m, alertname: DuramenTenantMemoryExhausted}
       - {eval_time: 10m, alertname: DuramenBucketNotWritable}
       - {eval_time: 10m, alertname: DuramenMembersUnreachable}
       - {eval_time: 10m, alertname: DuramenOverridesNotLoaded}
@@ -528,6 +532,8 @@ tests:
         exp_samples:
           - {labels: '{alertname="DuramenWritesFailing", instance="a"}', value: 1}
           - {labels: '{alertname="DuramenFileDescriptorsLow", instance="a"}', value: 1}
+          - {labels: '{alertname="DuramenMemoryNearLimit", instance="a"}', value: 1}
+          - {labels: '{alertname="DuramenTenantMemoryExhausted", instance="a"}', value: 1}
           - {labels: '{alertname="DuramenBucketNotWritable", instance="a"}', value: 1}
           - {labels: '{alertname="DuramenMembersUnreachable"}', value: 1}
           - {labels: '{alertname="DuramenOverridesNotLoaded", instance="a"}', value: 1}
