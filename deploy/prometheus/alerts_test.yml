@@ -457,7 +457,7 @@ tests:
       - {series: 'duramen_health_check_status{check="rule groups", instance="a:9009"}', values: 1x10}
       - {series: 'duramen_health_check_status{check="rule groups", instance="b:9009"}', values: 0x10}
     promql_expr_test:
-      - expr: count by (alertname, instance) (ALERTS{check="rule groups", alertstate="firing"})
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
         eval_time: 7m
         exp_samples:
           - {labels: '{alertname="DuramenRuleGroupSkipped", instance="a:9009"}', value: 1}
