@@ -2,6 +2,7 @@ package distributor
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -158,7 +159,7 @@ func (r *request) write(ctx context.Context, decode func() error) (WriteResult, 
 	if err == nil {
 		write := r.d.writes.Begin()
 		err = r.push(ctx, now)
-		if r.ha.standby {
+		if r.ha.standby || errors.Is(err, ingesterapi.ErrDeferred) { // Neither is a fault of the write path.
 			write.Pause()
 		} else {
 			write.End(r.tenant.id, err)
@@ -193,6 +194,11 @@ func (r *request) push(ctx context.Context, now time.Time) error {
 		return err
 	}
 	err := r.process(ctx, now)
+	if deferred := r.takeDeferred(); err == nil && deferred != nil {
+		// The stored samples stay charged. One new series per request would otherwise lift the rate limit.
+		r.rate().refund(r.chargedSamples() - r.stored.Samples())
+		return deferred
+	}
 	if err == nil {
 		err = r.checkFuture(now)
 	}
@@ -209,4 +215,15 @@ func (r *request) push(ctx context.Context, now time.Time) error {
 		r.d.metrics.deduplicated.WithLabelValues(r.tenant.id).Add(float64(n))
 	}
 	return err
+}
+
+// takeDeferred removes the deferred samples from r.rejected. If there are any, it returns a retryable error.
+func (r *request) takeDeferred() error {
+	for i, f := range r.rejected {
+		if f.Reason == ingesterapi.ReasonDeferred {
+			r.rejected = slices.Delete(r.rejected, i, i+1)
+			return ingesterapi.DeferredError(fmt.Sprintf("%d samples, for example %s", f.Samples, f.Example))
+		}
+	}
+	return nil
 }

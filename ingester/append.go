@@ -103,6 +103,7 @@ func (i *Ingester) push(
 		rate = &t.ruleRate
 	}
 	rate.Add(r.Floats+r.Histograms, i.now())
+	t.recordDeferred(r)
 	i.metrics.observePush(b, r, i.limits.StartTimestamps(tenantID))
 	i.metrics.pushSeconds.Observe(time.Since(begin).Seconds())
 	return nil
@@ -181,8 +182,9 @@ func (m *metrics) observePush(b *ingesterapi.Batch, r *ingesterapi.PushResult, s
 	m.samples.WithLabelValues("histogram").Add(float64(r.Histograms))
 	m.exemplars.Add(float64(r.Exemplars))
 	for i := range r.Rejected {
-		m.rejected.WithLabelValues(string(r.Rejected[i].Reason)).
-			Add(float64(r.Rejected[i].Floats + r.Rejected[i].Histograms))
+		if f := &r.Rejected[i]; f.Reason != ingesterapi.ReasonDeferred {
+			m.rejected.WithLabelValues(string(f.Reason)).Add(float64(f.Floats + f.Histograms))
+		}
 	}
 
 	if storesST {
@@ -281,6 +283,9 @@ type pusher struct {
 	// was opened.
 	appendedBefore, wblFailuresBefore int64
 	futureLimit                       int64 // later timestamps are too far in the future
+
+	pressureChecked bool  // true if pressureErr is set for this push
+	pressureErr     error // see seriesGate
 }
 
 // rejectionKey groups the rejected samples in the response to a write. Samples are reported
@@ -293,6 +298,7 @@ type rejectionKey struct {
 // begin prepares the pusher for a new batch.
 func (p *pusher) begin(b *ingesterapi.Batch, r *ingesterapi.PushResult) {
 	p.b, p.r = b, r
+	p.pressureChecked = false
 	p.futureLimit = p.instance.tenant.ing.now().Add(maxClockSkew).UnixMilli()
 	p.seen.reserve(len(b.Series))
 	r.TSDBEpoch = p.instance.tsdbEpoch

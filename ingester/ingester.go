@@ -78,6 +78,7 @@ type Ingester struct {
 	metadataFailing atomic.Bool // true if the last attempt to save metadata failed
 	tenantDeletions *tenantDeletions
 	gc              gcLimiter
+	share           cachedShare
 	history         seriesHistory
 	unavailableErr  atomic.Pointer[error] // returned for all requests; nil while the ingester is serving
 

@@ -17,6 +17,7 @@ import (
 type metrics struct {
 	samples                *prometheus.CounterVec // type
 	rejected               *prometheus.CounterVec // reason
+	deferred               prometheus.Counter
 	silentDrops            prometheus.Counter
 	exemplars              prometheus.Counter
 	exemplarsDropped       *prometheus.CounterVec // reason
@@ -48,6 +49,8 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		rejected: vec("discarded_samples_total",
 			"Total number of samples that were permanently rejected, by reason. An increase means that clients are "+
 				"losing data.", "reason"),
+		deferred: counter("deferred_samples_total",
+			"Total number of samples that were rejected with a retryable error for lack of memory."),
 		silentDrops: counter("silent_drops_total",
 			"Total number of samples that the TSDB dropped without returning an error. Any increase is a bug."),
 		exemplars: counter("ingested_exemplars_total",

@@ -272,6 +272,9 @@ func (p *pusher) rejectionReason(t int64, err error) (ingesterapi.Reason, string
 	if exceeded, ok := errors.AsType[*serieslimit.Error](err); ok {
 		return exceeded.Reason, exceeded.Error()
 	}
+	if errors.Is(err, errMemoryPressure) {
+		return ingesterapi.ReasonDeferred, err.Error()
+	}
 
 	newest := p.instance.db.Head().MaxTime()
 	window := duration.Text(p.instance.tenant.ing.limits.OutOfOrderTimeWindow(p.instance.tenant.id))

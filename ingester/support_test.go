@@ -26,6 +26,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/internal/fsutil"
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/internal/wallclock"
 	"github.com/duramendb/duramen/test/samples"
 	"github.com/duramendb/duramen/test/tsdbtest"
@@ -153,6 +154,7 @@ type fixture struct {
 	// Options.ReportLoss.
 	replicated bool
 	lostBefore atomic.Int64
+	pressure   atomic.Int64 // result of Options.Pressure
 	log        slog.Handler
 	stop       func()
 }
@@ -202,6 +204,7 @@ func (f *fixture) start() {
 	f.t.Helper()
 	opts := testOptions(f.dir)
 	opts.ClockCheck = f.clockCheck
+	opts.Pressure = func() memory.Pressure { return memory.Pressure(f.pressure.Load()) }
 	f.lostBefore.Store(0)
 	opts.Replicated = f.replicated
 	opts.ReportLoss = func(before int64) error {

@@ -75,8 +75,8 @@ type tenantDB struct {
 	// switchingST is set while the TSDB is reopened to apply the limit start_timestamps, until the
 	// first attempt has ended.
 	switchingST atomic.Bool
-	// blockLimitLog throttles logBlockLimit.
-	blockLimitLog rate.Sometimes
+	// blockLimitLog throttles logBlockLimit, and deferredLog throttles recordDeferred.
+	blockLimitLog, deferredLog rate.Sometimes
 
 	mu       sync.Mutex
 	changed  chan struct{} // closed when the fields below change; nil without waiters
@@ -331,7 +331,8 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 	queriers := &tsdbquery.Opener{}
 	storesST := limits.StartTimestamps(t.id)
 	progress := &compactionProgress{}
-	onGC := &gcCallback{SeriesLifecycleCallback: limiter, progress: progress}
+	gate := &seriesGate{SeriesLifecycleCallback: limiter}
+	onGC := &gcCallback{SeriesLifecycleCallback: gate, progress: progress}
 	options := ing.cfg.tsdbOptions(limits.OutOfOrderTimeWindow(t.id), exemplars, t.blocks.Deletable, onGC, storesST)
 	options.BlockChunkQuerierFunc = queriers.OpenBlock
 	pause := &oooPause{}
@@ -390,6 +391,7 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 		}
 	}
 	inst.push.instance = inst
+	gate.push = &inst.push
 
 	if err := errors.Join(inst.reportLoss(), inst.recordOpen()); err != nil {
 		t.inventory.detach()

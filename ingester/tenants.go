@@ -116,7 +116,7 @@ func (s *tenantSet) count() int {
 
 func (s *tenantSet) addLocked(id string) *tenantDB {
 	t := &tenantDB{id: id, dir: filepath.Join(s.ing.opts.Dir, id), ing: s.ing}
-	t.blockLimitLog.Interval = time.Minute
+	t.blockLimitLog.Interval, t.deferredLog.Interval = time.Minute, time.Minute
 	t.inventory.path = filepath.Join(s.ing.opts.InventoryDir, id+inventorySuffix)
 	t.shippedUpTo.Store(everythingShipped)
 	s.byID[id] = t

@@ -114,7 +114,7 @@ func (r *Replicator) SeriesCacheBudget() *tenantcache.Budget { return r.budget }
 // Push writes each series of the batch b to a quorum of its replicas. If Push returns nil, res
 // reports one of three outcomes for every sample:
 //   - The sample is stored on a quorum of replicas.
-//   - The sample was rejected by so many replicas that it can never reach a quorum.
+//   - The sample was rejected or deferred by so many replicas that it cannot reach a quorum.
 //   - The reference of its series (a numeric ID that replaces the labels) is stale. The caller must
 //     resend the series with labels.
 //

@@ -41,11 +41,22 @@ func (it *item) samples() int {
 }
 
 // rejection records how many replicas rejected a sample, and the reason that the first of them
-// gave.
+// gave. A deferral is like a failure of the replica for this one sample, so it is counted separately.
 type rejection struct {
+	deferrals      uint8
+	deferralDetail string
+
 	replicas uint8
 	reason   ingesterapi.Reason
 	detail   string
+}
+
+// deferred returns the number of replicas that deferred the sample. r may be nil.
+func (r *rejection) deferred() int {
+	if r == nil {
+		return 0
+	}
+	return int(r.deferrals)
 }
 
 // tracker decides from the ingesters' responses whether each sample of a write succeeded. It does
@@ -155,10 +166,15 @@ func (l *tracker) recordRejection(i int32, b *ingesterapi.Batch, r *ingesterapi.
 		}
 		f := l.rejected[sample]
 		if f == nil {
-			f = &rejection{reason: r.Reason, detail: r.Detail}
+			f = &rejection{}
 			l.rejected[sample] = f
 		}
-		f.replicas++
+		if r.Reason == ingesterapi.ReasonDeferred {
+			f.deferrals++
+			f.deferralDetail = r.Detail
+		} else if f.replicas++; f.replicas == 1 {
+			f.reason, f.detail = r.Reason, r.Detail
+		}
 	}
 }
 
@@ -196,9 +212,11 @@ func (l *tracker) decide(it *item) {
 		done = int(it.responses) >= l.quorum || it.responses+it.failed == it.replicas
 	} else {
 		pending := int(it.replicas) - int(it.responses) - int(it.failed)
-		l.forEachSample(it, func(_ int32, stored, rejected int, _ *rejection) {
+		l.forEachSample(it, func(_ int32, stored, rejected int, r *rejection) {
 			switch ring.QuorumOutcome(stored, rejected, int(it.failed), pending, int(it.replicas), l.quorum) {
 			case ring.Stored, ring.Rejected:
+			case ring.NoQuorum: // The client retries a deferred sample. Memory does not return within the push timeout.
+				done = done && r.deferred() > 0
 			default:
 				done = false
 			}
@@ -210,14 +228,14 @@ func (l *tracker) decide(it *item) {
 }
 
 // forEachSample calls f for each sample of an item (one series of the batch). It passes the number
-// of replicas that stored the sample and the number that rejected it.
+// of replicas that stored the sample and the number that rejected it permanently.
 func (l *tracker) forEachSample(it *item, f func(sample int32, stored, rejected int, r *rejection)) {
 	visit := func(sample int32) {
 		r, rejected := l.rejected[sample], 0
 		if r != nil {
 			rejected = int(r.replicas)
 		}
-		f(sample, int(it.responses)-rejected, rejected, r)
+		f(sample, int(it.responses)-rejected-r.deferred(), rejected, r)
 	}
 	for n := it.floats; n < it.floatsEnd; n++ {
 		visit(n)
@@ -310,24 +328,28 @@ func (l *tracker) fillResultBySample(
 		replicas := int(it.replicas)
 		// Once a quorum has stored a sample, responses from the remaining replicas cannot change
 		// that.
-		switch ring.QuorumOutcome(stored, rejected, replicas-stored-rejected, 0, replicas, l.quorum) {
-		case ring.Stored:
+		switch outcome := ring.QuorumOutcome(stored, rejected, replicas-stored-rejected, 0, replicas, l.quorum); {
+		case outcome == ring.Stored:
 			if sample >= 0 {
 				res.Floats++
 			} else {
 				res.Histograms++
 			}
-		case ring.Rejected:
+		case outcome == ring.Rejected || r.deferred() > 0:
+			reason, detail := r.reason, r.detail
+			if outcome != ring.Rejected {
+				reason, detail = ingesterapi.ReasonDeferred, r.deferralDetail
+			}
 			// res.Rejected has one element per series and rejection reason. The indexes map holds
 			// the position of each element.
-			key := rejectionKey{it.series, r.reason}
+			key := rejectionKey{it.series, reason}
 			at, ok := indexes[key]
 			if !ok {
 				at = len(res.Rejected)
 				indexes[key] = at
 				res.Rejected = append(res.Rejected, ingesterapi.Rejection{
-					Series: int(it.series), Reason: r.reason, Timestamp: timeOf(b, sample),
-					Detail: fmt.Sprintf("%s; stored_replicas: %d of %d", r.detail, stored, replicas),
+					Series: int(it.series), Reason: reason, Timestamp: timeOf(b, sample),
+					Detail: fmt.Sprintf("%s; stored_replicas: %d of %d", detail, stored, replicas),
 				})
 			}
 			addRejected(&res.Rejected[at], b, sample)

@@ -23,6 +23,7 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
 	"github.com/duramendb/duramen/internal/errkind"
@@ -337,6 +338,7 @@ func (s *clientStream) exchange() error {
 	ctx, cancel := context.WithCancel(s.peer.client.ctx)
 	defer cancel()
 	desc := &grpc.StreamDesc{ServerStreams: true, ClientStreams: true}
+	ctx = metadata.AppendToOutgoingContext(ctx, deferralsKey, "1")
 	stream, err := s.conn.NewStream(withTarget(ctx, s.peer.identity), desc, s.peer.method)
 	if err != nil {
 		return simplifyGRPCError(err)

@@ -14,6 +14,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 	"golang.org/x/sync/semaphore"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
 	"github.com/duramendb/duramen/internal/errkind"
@@ -26,6 +27,10 @@ import (
 // maxUnread limits the bytes of responses queued for one client. Above the limit, the server stops
 // reading from that client's stream.
 const maxUnread = 1 << 20
+
+// deferralsKey is the gRPC metadata key with which a client states that it handles
+// ingesterapi.ReasonDeferred. Release 0.1.0 would discard these samples, so it gets an error instead.
+const deferralsKey = "duramen-deferrals"
 
 // Server receives batches of samples from distributors over gRPC streams and stores them in an
 // ingester. It stops reading while its buffer of received data is full, which
@@ -178,6 +183,7 @@ func (p *serverStream) sendResponses() {
 // client closes the stream. It blocks while the server's buffer is full.
 func (p *serverStream) receive() error {
 	s, ctx := p.server, p.stream.Context()
+	handlesDeferrals := len(metadata.ValueFromIncomingContext(ctx, deferralsKey)) > 0
 	for {
 		p.sent.L.Lock()
 		for p.unread > maxUnread {
@@ -209,6 +215,9 @@ func (p *serverStream) receive() error {
 			section.tsdbEpoch = binary.LittleEndian.Uint64(fixed[4:])
 		}
 		section.done = func(r *ingesterapi.PushResult, err error) {
+			if err == nil && !handlesDeferrals {
+				err = deferredError(r)
+			}
 			p.send(encodeResponse(number, r, err))
 			s.buffer.Release(weight)
 			s.buffered.Sub(float64(weight))
@@ -240,6 +249,16 @@ func (p *serverStream) check(section *queuedSection, err error) error {
 		return err
 	}
 	return p.server.self.CheckWritable()
+}
+
+// deferredError returns a retryable error if r has deferred samples.
+func deferredError(r *ingesterapi.PushResult) error {
+	for i := range r.Rejected {
+		if f := &r.Rejected[i]; f.Reason == ingesterapi.ReasonDeferred {
+			return ingesterapi.DeferredError(f.Detail)
+		}
+	}
+	return nil
 }
 
 // encodeResponse encodes the ingester's response to one batch of samples. The response holds the

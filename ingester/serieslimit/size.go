@@ -29,9 +29,10 @@ const (
 
 // These constants estimate the heap of a TSDB head. TestSeriesLimitBoundsHeap checks them.
 const (
-	postingBytes = 8   // for each label of each series
-	pairBytes    = 128 // for each distinct pair of label name and value
-	nameBytes    = 512 // for each distinct label name, which has its own map of values
+	seriesBytes  = 1024 // for each series; the size limit omits it
+	postingBytes = 8    // for each label of each series
+	pairBytes    = 128  // for each distinct pair of label name and value
+	nameBytes    = 512  // for each distinct label name, which has its own map of values
 	// elementBytes applies to each bucket, span and custom bound of a native histogram. The head keeps
 	// the last sample, and the chunk encoder keeps two more words per bucket.
 	elementBytes = 24
@@ -133,6 +134,13 @@ func measureHead(ctx context.Context, head *tsdb.Head, reader tsdb.IndexReader) 
 		s.growHistogram(postings.At(), HistogramBytes(nil, chunkLayout(chunk)))
 	}
 	return s, postings.Err()
+}
+
+// Bytes estimates the memory of the tenant's series.
+func (l *Limiter) Bytes() int64 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return int64(l.size.bytes) + seriesBytes*int64(l.series)
 }
 
 // HistogramBytes returns the size that a sample adds to its series. It is 0 for a small histogram,

@@ -12,10 +12,14 @@ package ingesterapi
 
 import (
 	"errors"
+	"fmt"
 	"slices"
+	"time"
 
 	"github.com/prometheus/prometheus/model/histogram"
 	"github.com/prometheus/prometheus/model/labels"
+
+	"github.com/duramendb/duramen/internal/errkind"
 )
 
 // Batch holds decoded series and samples from a remote-write request of one tenant.
@@ -177,8 +181,8 @@ type PushResult struct {
 	// Stale lists the indexes of the series whose reference the ingester does not know. None of
 	// their samples were stored, and the client must resend them with labels.
 	Stale []int
-	// Rejected lists the permanently rejected samples, with at most one entry per series and
-	// reason.
+	// Rejected lists the rejected samples, with at most one entry per series and reason. A
+	// rejection is permanent unless its reason is ReasonDeferred.
 	Rejected []Rejection
 	// Floats, Histograms and Exemplars are the numbers stored, including exact duplicates that the
 	// ingester already had.
@@ -264,7 +268,7 @@ func (f *Rejection) check(b *Batch, stale []int, seen map[int32]struct{}) bool {
 	return floats == f.Floats
 }
 
-// Rejection describes samples of one series that were permanently rejected for the same reason.
+// Rejection describes samples of one series that were rejected for the same reason.
 type Rejection struct {
 	// Series is the index of the series in Batch.Series.
 	Series int
@@ -282,7 +286,7 @@ type Rejection struct {
 	Detail string
 }
 
-// Reason is the cause of a permanent sample rejection. It is used as a metric label value, so only
+// Reason is the cause of a sample rejection. It is used as a metric label value, so only
 // the constants of this package are allowed.
 type Reason string
 
@@ -314,3 +318,20 @@ const (
 
 	ReasonPerMetricSeriesLimit Reason = "per_metric_series_limit"
 )
+
+// ReasonDeferred means that the ingester has no memory for the samples now. It is the only temporary
+// reason. A write with deferred samples must fail with DeferredError, after its other samples were stored.
+const ReasonDeferred Reason = "deferred"
+
+// deferredRetry is long, because each retry repeats the stored samples and counts them toward the rate limit.
+const deferredRetry = 10 * time.Second
+
+// ErrDeferred is wrapped by the result of DeferredError.
+var ErrDeferred = errors.New("some samples were not stored and must be sent again")
+
+// DeferredError returns the error for a write with deferred samples. Its kind is not errkind.Limited,
+// because Prometheus drops a request after status 429 by default.
+func DeferredError(detail string) error {
+	err := fmt.Errorf("%w: %s", ErrDeferred, detail)
+	return &errkind.Error{Kind: errkind.Unavailable, RetryAfter: deferredRetry, Err: err}
+}

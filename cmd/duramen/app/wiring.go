@@ -184,6 +184,7 @@ func buildIngester(a *App) (_ *service.Service, err error) {
 		Tracing:      a.tracing,
 		ClockCheck:   a.clock.Check,
 		VolumeSpace:  a.volumeSpace,
+		Pressure:     a.memory.Limit.Pressure,
 	}
 	var limits ingester.Limits = a.limits
 	if a.ring != nil {
