@@ -31,10 +31,10 @@ import (
 func enableHA(t testing.TB, d *Distributor, l *testLimits, isDeleting func(string) bool) {
 	members := memberrpc.NewStandalone()
 	useFormat := func(int) (bool, error) { return true, nil }
-	voter := hapair.NewVoterService(t.TempDir(), members, nil, isDeleting, useFormat, l,
+	voter := hapair.NewVoterService(t.TempDir(), members, nil, isDeleting, useFormat, l, nil,
 		slog.New(slog.DiscardHandler), nil)
 	require.NoError(t, voter.Start(t.Context()))
-	tracker := hapair.NewTracker(members, l, nil)
+	tracker := hapair.NewTracker(members, l, nil, nil)
 	d.opts.HATracker = tracker
 	t.Cleanup(func() {
 		require.NoError(t, tracker.Close())

@@ -8,10 +8,12 @@ import (
 	"net/url"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/duramendb/duramen/internal/memaccount"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/ring/gossip"
@@ -25,8 +27,10 @@ const claimMethod memberrpc.Method[vote] = "ha-claim"
 const sweepTicks = 30
 
 // NewTracker returns a Tracker that reaches the voters through members.
-func NewTracker(members *memberrpc.Node, limits Limits, reg prometheus.Registerer) *Tracker {
-	return newTracker(ringElectorate{members}, limits, reg)
+func NewTracker(
+	members *memberrpc.Node, limits Limits, accounts *memaccount.Accounts, reg prometheus.Registerer,
+) *Tracker {
+	return newTracker(ringElectorate{members}, limits, accounts, reg)
 }
 
 // ringElectorate finds the voters in the ring. A single node is its own voter.
@@ -52,6 +56,8 @@ func parseClaim(params url.Values) (c claim, err error) {
 	if c.Cluster == "" || c.Replica == "" || max(len(c.Cluster), len(c.Replica)) > MaxNameBytes {
 		return c, fmt.Errorf("cluster and replica names must have 1 to %d bytes", MaxNameBytes)
 	}
+	// The voter keeps the names, which must not keep the whole request in memory.
+	c.Cluster, c.Replica = strings.Clone(c.Cluster), strings.Clone(c.Replica)
 	c.Time, err = strconv.ParseInt(params.Get("time"), 10, 64)
 	return c, errors.Join(err, tenant.ValidateID(c.Tenant))
 }
@@ -64,9 +70,11 @@ func parseClaim(params url.Values) (c claim, err error) {
 // The service must be running before members serves requests.
 func NewVoterService(
 	dir string, members *memberrpc.Node, node *gossip.Node, isDeleting func(tenantID string) bool,
-	useFormat func(level int) (bool, error), limits Limits, log *slog.Logger, reg prometheus.Registerer,
+	useFormat func(level int) (bool, error), limits Limits, accounts *memaccount.Accounts, log *slog.Logger,
+	reg prometheus.Registerer,
 ) *service.Service {
 	v := newVoter(ringHost{node, isDeleting}, dirStore{dir, useFormat, log}, limits, time.Now, log, reg)
+	v.accounts = accounts
 	memberrpc.Handle(members, claimMethod, func(_ context.Context, params url.Values) (vote, error) {
 		c, err := parseClaim(params)
 		if err != nil {

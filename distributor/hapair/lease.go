@@ -34,6 +34,8 @@ const (
 	maxTerms = 16
 	// maxHistoryBytes limits the total length of these names. Names of up to 128 bytes never reach it.
 	maxHistoryBytes = maxTerms * 128
+	// maxTermsBytes is the memory of the longest list of terms.
+	maxTermsBytes = 2*maxTerms*32 + maxHistoryBytes
 	// MaxNameBytes limits the length of cluster and replica names, which voters keep in memory.
 	MaxNameBytes = 512
 )

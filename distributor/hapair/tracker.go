@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"strings"
 	"sync"
 	"time"
@@ -13,6 +12,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/memaccount"
 	"github.com/duramendb/duramen/ring"
 )
 
@@ -29,9 +29,10 @@ const (
 
 	// maxRounds limits the claims of one pair that are in flight.
 	maxRounds = 16
-	// maxTrackedPairs limits the pairs of all tenants. It exceeds the capacity of a voter, because a
-	// Tracker also caches the pairs that the voters reject.
-	maxTrackedPairs = 2 * maxRecords
+	// usualVoters is the number of voters for which a pair is charged until its first claim.
+	usualVoters = 3
+	// callBytes estimates the memory of one goroutine of a claim.
+	callBytes = 8 << 10
 	// ballotRetention is how long the votes on a pair stay cached without a write.
 	ballotRetention = 10 * time.Minute
 )
@@ -39,10 +40,6 @@ const (
 // ErrStandby is wrapped by the error of Tracker.Decide if the voters are reachable, but have not
 // leased the time of some samples yet. That is normal for a standby that is ahead of its leader.
 var ErrStandby = errors.New("the leader has neither reached these samples nor timed out")
-
-// errTrackerFull is not the verdict TooManyClusters, because other tenants can cause it. The client must
-// retry instead of dropping its samples.
-var errTrackerFull = errors.New("the distributor tracks too many HA pairs to add a pair to this tenant")
 
 // Batch describes the samples of one replica in a write request. Tracker.Decide sets their verdicts.
 type Batch struct {
@@ -83,6 +80,7 @@ type electorate interface {
 type Tracker struct {
 	electorate electorate
 	limits     Limits
+	accounts   *memaccount.Accounts
 	claims     *prometheus.CounterVec
 
 	ctx    context.Context //nolint:containedctx // A claim outlives the request that started it.
@@ -91,21 +89,21 @@ type Tracker struct {
 
 	mu      sync.Mutex // guards the following fields and all trackedPairs
 	tenants map[string]map[string]*trackedPair
-	pairs   int // number of pairs in tenants
-	swept   time.Time
+	sweeper *time.Timer // calls sweep; nil before the first pair
 }
 
 // trackedPair is a distributor's state of one pair.
 type trackedPair struct {
 	ballot
 
+	charge  memaccount.Charge
 	used    time.Time
 	rounds  int           // claims in flight
 	changed chan struct{} // closed and replaced when a voter responds
 }
 
-func newTracker(e electorate, limits Limits, reg prometheus.Registerer) *Tracker {
-	t := &Tracker{electorate: e, limits: limits, tenants: map[string]map[string]*trackedPair{}}
+func newTracker(e electorate, limits Limits, accounts *memaccount.Accounts, reg prometheus.Registerer) *Tracker {
+	t := &Tracker{electorate: e, limits: limits, accounts: accounts, tenants: map[string]map[string]*trackedPair{}}
 	t.ctx, t.cancel = context.WithCancel(context.Background())
 	t.claims = promauto.With(reg).NewCounterVec(prometheus.CounterOpts{
 		Name: "duramen_ha_claims_total",
@@ -120,6 +118,9 @@ func newTracker(e electorate, limits Limits, reg prometheus.Registerer) *Tracker
 func (t *Tracker) Close() error {
 	t.mu.Lock()
 	t.cancel()
+	if t.sweeper != nil {
+		t.sweeper.Stop()
+	}
 	t.mu.Unlock()
 	t.rounds.Wait()
 	return nil
@@ -160,21 +161,19 @@ func (t *Tracker) decideCached(tenantID string, batches []Batch, now time.Time) 
 		}
 
 		t.mu.Lock()
-		p, full := t.pair(tenantID, b.Cluster, maxClusters, now)
+		p, noMemory := t.pair(tenantID, b.Cluster, maxClusters, now)
 		if p == nil {
 			t.mu.Unlock()
-			if full {
-				return nil, errTrackerFull
+			if noMemory != nil {
+				return nil, noMemory
 			}
 			b.spans = append(b.spans[:0], span{verdict: TooManyClusters})
 			continue
 		}
 
 		claimTime, claims, decided := p.decide(b, now, timeout)
-		if claims && p.rounds < maxRounds && t.ctx.Err() == nil && p.admitClaim(b.Replica, claimTime, now) {
-			p.rounds++
-			c := claim{Source: b.Source, Tenant: tenantID, Time: claimTime}
-			t.rounds.Go(func() { t.run(p, c) })
+		if claims {
+			t.startClaim(p, claim{Source: b.Source, Tenant: tenantID, Time: claimTime}, now)
 		}
 		if !decided && err == nil {
 			changed, err = p.changed, p.undecidedError(b.Source)
@@ -184,38 +183,78 @@ func (t *Tracker) decideCached(tenantID string, batches []Batch, now time.Time) 
 	return changed, err
 }
 
-// pair returns the state of a pair, or nil if there are too many. full is true if the cause is the limit
-// across all tenants. The caller must hold t.mu.
-func (t *Tracker) pair(tenantID, cluster string, maxClusters int, now time.Time) (p *trackedPair, full bool) {
-	if now.Sub(t.swept) >= time.Minute {
-		t.swept, t.pairs = now, 0
-		maps.DeleteFunc(t.tenants, func(_ string, pairs map[string]*trackedPair) bool {
-			maps.DeleteFunc(pairs, func(_ string, p *trackedPair) bool { return now.Sub(p.used) >= ballotRetention })
-			t.pairs += len(pairs)
-			return len(pairs) == 0
-		})
+// pairBytes returns the most memory that a trackedPair can hold. A known pair therefore never needs more.
+func pairBytes(cluster string, voters int) int64 {
+	return int64(1<<10 + len(cluster) + maxClaimants*MaxNameBytes + voters*maxTermsBytes)
+}
+
+// startClaim sends a claim in the background, unless a recent claim covers it. The caller must hold t.mu.
+//
+// A pair can always have one claim in flight. Further claims must fit into the tenant's account.
+func (t *Tracker) startClaim(p *trackedPair, c claim, now time.Time) {
+	bytes := int64(1+len(p.voters)) * callBytes
+	if p.rounds >= maxRounds || p.rounds > 0 && t.accounts.Available(c.Tenant, memaccount.Requests) < bytes {
+		return
+	}
+	if t.ctx.Err() != nil || !p.admitClaim(c.Replica, c.Time, now) {
+		return
 	}
 
+	charge := t.accounts.NewCharge(c.Tenant, memaccount.Requests)
+	charge.Force(bytes)
+	p.rounds++
+	t.rounds.Go(func() {
+		defer charge.Release()
+		t.run(p, c)
+	})
+}
+
+// sweep removes the unused pairs. It runs every minute while there are pairs.
+func (t *Tracker) sweep() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for id, pairs := range t.tenants {
+		for cluster, p := range pairs {
+			if p.rounds == 0 && time.Since(p.used) >= ballotRetention {
+				p.charge.Release()
+				delete(pairs, cluster)
+			}
+		}
+		if len(pairs) == 0 {
+			delete(t.tenants, id)
+		}
+	}
+	if len(t.tenants) > 0 && t.ctx.Err() == nil {
+		t.sweeper.Reset(time.Minute)
+	}
+}
+
+// pair returns the state of a pair, or nil if the tenant has too many. It returns an error if a new pair
+// does not fit into the tenant's account. Other tenants can cause that, so the client must retry instead of
+// dropping its samples. The caller must hold t.mu.
+func (t *Tracker) pair(tenantID, cluster string, maxClusters int, now time.Time) (p *trackedPair, _ error) {
 	pairs := t.tenants[tenantID]
 	p = pairs[cluster]
 	if p == nil {
 		// The voters enforce the limit. The extra room is for the pairs that they reject.
 		if len(pairs)/2 >= maxClusters {
-			return nil, false
+			return nil, nil
 		}
-		if !hasRoom(t.pairs, maxTrackedPairs, len(pairs)) {
-			return nil, true
+		p = &trackedPair{changed: make(chan struct{}), charge: t.accounts.NewCharge(tenantID, memaccount.HAPairs)}
+		if err := p.charge.Grow(pairBytes(cluster, usualVoters)); err != nil {
+			return nil, err
+		}
+		if len(t.tenants) == 0 {
+			t.sweeper = time.AfterFunc(time.Minute, t.sweep)
 		}
 		if pairs == nil {
 			pairs = map[string]*trackedPair{}
 			t.tenants[tenantID] = pairs
 		}
-		p = &trackedPair{changed: make(chan struct{})}
 		pairs[cluster] = p
-		t.pairs++
 	}
 	p.used = now
-	return p, false
+	return p, nil
 }
 
 // undecidedError returns the reason why the samples of a replica are undecided.
@@ -257,6 +296,7 @@ func (t *Tracker) broadcast(p *trackedPair, c claim) (responses []vote, quorum i
 	}
 	t.mu.Lock()
 	p.setVoters(ids, quorum)
+	p.charge.Force(pairBytes(c.Cluster, len(ids)))
 	t.mu.Unlock()
 
 	var calls sync.WaitGroup

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
-	"strconv"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -14,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/memaccount"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/test/faketime"
 )
@@ -46,7 +46,7 @@ func newTestTracker(t *testing.T) (*Tracker, *localElectorate) {
 		e.byID[id] = newVoter(host, newMemoryStore(), limits, time.Now, slog.New(slog.DiscardHandler), nil)
 		require.NoError(t, e.byID[id].load())
 	}
-	tracker := newTracker(e, limits, nil)
+	tracker := newTracker(e, limits, newAccounts(), nil)
 	t.Cleanup(func() { require.NoError(t, tracker.Close()) })
 	return tracker, e
 }
@@ -141,35 +141,26 @@ func TestTrackerBoundsItsState(t *testing.T) {
 		require.Len(t, tracker.tenants[simTenant], 4)
 
 		time.Sleep(ballotRetention)
+		synctest.Wait()
 		requireVerdict(t, Store, tracker, "0", "a")
 		require.Len(t, tracker.tenants[simTenant], 1)
 	})
 }
 
-func TestTrackerBoundsItsStateAcrossTenants(t *testing.T) {
+func TestTrackerChargesPairs(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
 		tracker, _ := newTestTracker(t)
-		fill := func(prefix string, pairsPerTenant int) (added int) {
-			tracker.mu.Lock()
-			defer tracker.mu.Unlock()
-			for ; added <= maxTrackedPairs; added++ {
-				id := prefix + strconv.Itoa(added/pairsPerTenant)
-				if p, _ := tracker.pair(id, strconv.Itoa(added), 1000, time.Now()); p == nil {
-					break
-				}
-			}
-			return added
-		}
-
-		require.Equal(t, maxTrackedPairs*4/5+fewPairs, fill("large", 1000))
 		requireVerdict(t, Store, tracker, "known", "a")
-		require.Equal(t, maxTrackedPairs/5-fewPairs-1, fill("small", fewPairs))
-		requireVerdict(t, Store, tracker, "known", "a")
+		release := exhaust(tracker.accounts)
 		_, err := decideNow(t, tracker, "new", "a")
-		require.ErrorIs(t, err, errTrackerFull)
+		require.ErrorIs(t, err, memaccount.ErrExhausted)
 		require.Equal(t, errkind.Unavailable, errkind.Of(err))
+		time.Sleep(time.Minute)
+		requireVerdict(t, Store, tracker, "known", "b")
 
-		time.Sleep(ballotRetention)
+		release()
 		requireVerdict(t, Store, tracker, "new", "a")
+		time.Sleep(ballotRetention + time.Minute)
+		require.Empty(t, tracker.accounts.Usage(simTenant), "pairs must expire without further writes")
 	})
 }

@@ -7,11 +7,12 @@ import (
 	"log/slog"
 	"maps"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
+
+	"github.com/duramendb/duramen/internal/memaccount"
 )
 
 const (
@@ -22,10 +23,10 @@ const (
 	pairRetention = 6 * time.Hour
 	// floorRetention is how long a tenant without pairs is kept for the sake of its floor.
 	floorRetention = 24 * time.Hour
-	// maxRecords limits the sum of tenants and pairs, because clients may be able to invent tenants.
-	maxRecords = 100_000
-	// fewPairs is the number of pairs up to which a tenant may use the reserve. See hasRoom.
-	fewPairs = 10
+	// voterTenantBytes and voterPairBytes are charged to the tenant's account, the latter together with
+	// the cluster name. A pair is charged for a full history, so that a failover never needs more memory.
+	voterTenantBytes = 2 << 10
+	voterPairBytes   = 1<<10 + maxTermsBytes
 
 	// A pair is flapping if it had flappingChanges leaders within flappingWindow. A rolling update of
 	// a pair causes at most two changes.
@@ -51,6 +52,7 @@ type voterTenant struct {
 	tenantRecord
 
 	mu         sync.Mutex
+	charge     memaccount.Charge
 	removed    bool
 	appendable bool // true if the last write of the record succeeded in this process
 }
@@ -72,7 +74,7 @@ type Voter struct {
 	now    func() time.Time
 	log    *slog.Logger
 
-	records atomic.Int64 // number of tenants and pairs
+	accounts *memaccount.Accounts // may be nil
 
 	mu          sync.Mutex
 	tenure      tenure
@@ -136,8 +138,8 @@ func (v *Voter) load() error {
 				record.Pairs[cluster] = h
 			}
 		}
-		v.tenants[id] = &voterTenant{tenantRecord: record}
-		v.records.Add(int64(1 + len(record.Pairs)))
+		v.tenants[id] = &voterTenant{tenantRecord: record, charge: v.accounts.NewCharge(id, memaccount.HAPairs)}
+		v.tenants[id].chargeRecord()
 	}
 	return nil
 }
@@ -169,9 +171,15 @@ func (v *Voter) claim(c claim) (vote, error) {
 		if len(t.Pairs) >= maxClusters {
 			return vote{TooManyClusters: true}, nil
 		}
-		if err := v.checkCapacity(len(t.Pairs)); err != nil {
+		charged := t.charge.Bytes()
+		if err := t.charge.Grow(int64(voterPairBytes + len(c.Cluster))); err != nil {
 			return vote{}, err
 		}
+		defer func() {
+			if _, added := t.Pairs[c.Cluster]; !added {
+				t.charge.Force(charged)
+			}
+		}()
 		floor = max(floor, t.Floor)
 	}
 
@@ -232,13 +240,13 @@ func (v *Voter) lockTenant(id string) (*voterTenant, error) {
 		v.mu.Lock()
 		t := v.tenants[id]
 		if t == nil {
-			if err := v.checkCapacity(0); err != nil {
+			t = &voterTenant{tenantRecord: tenantRecord{Pairs: map[string]history{}, Floor: noFloor}}
+			t.charge = v.accounts.NewCharge(id, memaccount.HAPairs)
+			if err := t.charge.Grow(voterTenantBytes); err != nil {
 				v.mu.Unlock()
 				return nil, err
 			}
-			t = &voterTenant{tenantRecord: tenantRecord{Pairs: map[string]history{}, Floor: noFloor}}
 			v.tenants[id] = t
-			v.records.Add(1)
 		}
 		v.mu.Unlock()
 
@@ -250,22 +258,13 @@ func (v *Voter) lockTenant(id string) (*voterTenant, error) {
 	}
 }
 
-// checkCapacity returns an error if a tenant that has the given number of pairs cannot add a record.
-func (v *Voter) checkCapacity(pairs int) error {
-	if n := int(v.records.Load()); !hasRoom(n, maxRecords, pairs) {
-		return fmt.Errorf("the ingester tracks too many HA pairs and tenants (%d) to add a pair to this tenant", n)
+// chargeRecord sets the charge to the size of the record. The caller must hold t.mu.
+func (t *voterTenant) chargeRecord() {
+	bytes := voterTenantBytes
+	for cluster := range t.Pairs {
+		bytes += voterPairBytes + len(cluster)
 	}
-	return nil
-}
-
-// hasRoom reports whether a tenant that has the given number of pairs may add an entry to a table that
-// all tenants share. The last fifth of the table is reserved for tenants with few pairs, so that a few
-// large tenants cannot keep all others from adding a pair.
-func hasRoom(used, capacity, pairs int) bool {
-	if pairs >= fewPairs {
-		capacity -= capacity / 5
-	}
-	return used < capacity
+	t.charge.Force(int64(bytes))
 }
 
 // savePair saves the history of one pair and then stores it in t. It normally writes only that pair,
@@ -281,9 +280,6 @@ func (v *Voter) savePair(id string, t *voterTenant, cluster string, h history, m
 	if err := v.store.appendPairs(id, tenantRecord{Pairs: map[string]history{cluster: h}, Floor: t.Floor}); err != nil {
 		return v.saveFailed(t, err)
 	}
-	if _, known := t.Pairs[cluster]; !known {
-		v.records.Add(1)
-	}
 	t.Pairs[cluster] = h
 	return nil
 }
@@ -293,8 +289,8 @@ func (v *Voter) saveTenant(id string, t *voterTenant, next tenantRecord) error {
 	if err := v.store.saveTenant(id, next); err != nil {
 		return v.saveFailed(t, err)
 	}
-	v.records.Add(int64(len(next.Pairs) - len(t.Pairs)))
 	t.tenantRecord, t.appendable = next, true
+	t.chargeRecord()
 	return nil
 }
 
@@ -355,7 +351,7 @@ func (v *Voter) sweepTenant(id string, t *voterTenant, now time.Time, deleting b
 		delete(v.tenants, id)
 		v.mu.Unlock()
 		t.removed = true
-		v.records.Add(-1)
+		t.charge.Release()
 		return nil
 	}
 

@@ -13,6 +13,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus/testutil"
 	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/internal/memaccount"
 )
 
 // testVoter is the voter of a single node, with a clock that the test advances.
@@ -39,6 +41,7 @@ func (v *testVoter) restart() {
 	host := ringHost{deleting: func(string) bool { return v.deleting }}
 	v.Voter = newVoter(host, v.store, fixedLimits{simTimeout, 2}, func() time.Time { return v.now },
 		slog.New(slog.DiscardHandler), nil)
+	v.accounts = newAccounts()
 	require.NoError(v.t, v.load())
 }
 
@@ -141,7 +144,7 @@ func TestVoterBoundsItsState(t *testing.T) {
 	v.now = v.now.Add(2 * floorRetention)
 	require.NoError(t, v.sweep())
 	require.NoError(t, v.sweep())
-	require.Zero(t, v.records.Load())
+	require.Empty(t, v.accounts.Usage(simTenant))
 	require.NoFileExists(t, filepath.Join(s.dir, tenantPrefix+simTenant))
 }
 
@@ -181,22 +184,31 @@ func TestStatusNamesOnlyMajorityLeaders(t *testing.T) {
 	require.Equal(t, []Pair{{"agreed", "b", 3, 8}, {Cluster: "split"}}, got)
 }
 
-func TestVoterReservesRecordsForTenantsWithFewPairs(t *testing.T) {
-	v := newTestVoter(t, newMemoryStore())
-	v.limits = fixedLimits{simTimeout, 1000}
-	add := func(tenantID string, cluster int) error {
-		_, err := v.claim(claim{Source: Source{fmt.Sprint(cluster), "a"}, Tenant: tenantID, Time: v.now.UnixMilli()})
+func newAccounts() *memaccount.Accounts {
+	cfg := memaccount.Config{StateBytes: 1 << 30, DefaultLimit: 1 << 26}
+	return memaccount.New(cfg, slog.New(slog.DiscardHandler), nil)
+}
+
+// exhaust fills the account of simTenant.
+func exhaust(a *memaccount.Accounts) (release func()) {
+	charge := a.NewCharge(simTenant, memaccount.Rules)
+	charge.Force(a.Limit(simTenant))
+	return charge.Release
+}
+
+func TestVoterChargesPairs(t *testing.T) {
+	v := newTestVoter(t, newDirStore(t))
+	add := func(tenantID string) error {
+		_, err := v.claim(claim{Source: Source{"new", "a"}, Tenant: tenantID, Time: v.now.UnixMilli()})
 		return err
 	}
+	v.claimAfter(0, "known", "a")
+	usage := v.accounts.Usage(simTenant)
+	v.restart()
+	require.Equal(t, usage, v.accounts.Usage(simTenant))
 
-	v.records.Store(maxRecords * 4 / 5)
-	for cluster := range fewPairs {
-		require.NoError(t, add("large", cluster))
-	}
-	require.ErrorContains(t, add("large", fewPairs), "too many HA pairs")
-	require.NoError(t, add("small", 0))
-
-	v.records.Store(maxRecords)
-	require.ErrorContains(t, add("small", 1), "too many HA pairs")
-	require.NoError(t, add("large", 0), "a known pair needs no new record")
+	exhaust(v.accounts)
+	require.ErrorIs(t, add(simTenant), memaccount.ErrExhausted)
+	require.NoError(t, add("other"))
+	require.Len(t, v.claimAfter(time.Minute, "known", "b").Terms, 2, "a failover needs no new record")
 }

@@ -204,7 +204,7 @@ func buildIngester(a *App) (_ *service.Service, err error) {
 func buildHAVoter(a *App) (*service.Service, error) {
 	useFormat := func(level int) (bool, error) { return a.dataDir.UseFormat(level, a.guardedBucket.FormatLevel()) }
 	return hapair.NewVoterService(filepath.Join(a.dataDir.Path(), "ha"), a.members, a.ring, a.ingester.IsDeleting,
-		useFormat, a.limits, a.logger("ha"), a.reg), nil
+		useFormat, a.limits, a.accounts, a.logger("ha"), a.reg), nil
 }
 
 func buildStore(a *App) (_ *service.Service, err error) {
@@ -308,7 +308,7 @@ func buildDistributor(a *App) (_ *service.Service, err error) {
 	opts := distributor.Options{
 		Clock:     a.clock,
 		Clustered: a.ring != nil,
-		HATracker: hapair.NewTracker(a.members, a.limits, a.reg),
+		HATracker: hapair.NewTracker(a.members, a.limits, a.accounts, a.reg),
 	}
 	a.onClose(opts.HATracker.Close)
 
