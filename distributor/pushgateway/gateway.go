@@ -27,6 +27,7 @@ import (
 	"github.com/duramendb/duramen/internal/admission"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/inflight"
+	"github.com/duramendb/duramen/internal/memaccount"
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -47,6 +48,7 @@ type Gateway struct {
 	bkt         bucket.Bucket
 	limits      *tenant.Limits
 	inflight    *inflight.Limiter
+	accounts    *memaccount.Accounts
 	owns        func(key string) bool
 	log         *slog.Logger
 	failures    prometheus.Counter
@@ -69,9 +71,12 @@ type tenantState struct {
 // New returns a Gateway. The function owns must report whether the ring assigns a key to this ruler.
 func New(
 	d *distributor.Distributor, scan ScanFunc, bkt bucket.Bucket, limits *tenant.Limits, memory *inflight.Limiter,
-	owns func(key string) bool, log *slog.Logger, reg prometheus.Registerer,
+	accounts *memaccount.Accounts, owns func(key string) bool, log *slog.Logger, reg prometheus.Registerer,
 ) *Gateway {
-	g := &Gateway{distributor: d, scan: scan, bkt: bkt, limits: limits, inflight: memory, owns: owns, log: log}
+	g := &Gateway{
+		distributor: d, scan: scan, bkt: bkt, limits: limits, inflight: memory, accounts: accounts, owns: owns,
+		log: log,
+	}
 	g.failures = promauto.With(reg).NewCounter(prometheus.CounterOpts{
 		Name: "duramen_pushgateway_repetition_failures_total",
 		Help: "Total number of failed attempts to repeat the pushed values of a tenant.",

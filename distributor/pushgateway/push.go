@@ -99,19 +99,26 @@ func (g *Gateway) serve(w http.ResponseWriter, req *http.Request) (err error) {
 }
 
 // readGroup reads the group's series, and chooses a timestamp that is later than all their samples.
-func (p *push) readGroup(ctx context.Context) (err error) {
+func (p *push) readGroup(ctx context.Context) error {
 	inGroup := labels.MustNewMatcher(labels.MatchEqual, groupLabel, p.group.String())
-	if p.stored, err = p.readPushed(ctx, p.tenantID, inGroup); err != nil {
+	if err := p.readPushed(ctx, p.tenantID, inGroup, p); err != nil {
 		return err
 	}
 
-	var size int64
 	p.t = time.Now().UnixMilli()
 	for _, s := range p.stored {
 		p.t = max(p.t, s.T+1)
-		size += seriesBytes + int64(s.Labels.ByteSize())
 	}
-	return p.memory.Charge(size)
+	return nil
+}
+
+// reset implements collector. The samples of a failed attempt stay charged until the push ends.
+func (p *push) reset() { p.stored = nil }
+
+// add implements collector.
+func (p *push) add(s sample) error {
+	p.stored = append(p.stored, s)
+	return p.memory.Charge(sampleBytes(s))
 }
 
 // convert adds the samples of the body to r.

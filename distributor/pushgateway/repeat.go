@@ -1,8 +1,10 @@
 package pushgateway
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/prometheus/prometheus/model/labels"
@@ -98,18 +100,29 @@ func (g *Gateway) repeat(ctx context.Context, tenantID string, state *tenantStat
 		return err
 	}
 
-	stored, err := g.readPushed(ctx, tenantID, labels.MustNewMatcher(labels.MatchNotEqual, groupLabel, ""))
-	if err != nil {
-		return err
-	}
+	p, pushed := newPart(g.accounts, tenantID), labels.MustNewMatcher(labels.MatchNotEqual, groupLabel, "")
+	defer p.reset()
+	var discarded error
+	idle := true
+	for more := true; more; more = p.next() {
+		if err := g.readPushed(ctx, tenantID, pushed, p); err != nil {
+			return err
+		}
+		idle = idle && len(p.samples) == 0
 
-	samples := repetition(stored, t, g.limits.PushgatewayKeep(tenantID), g.limits.DropSeries(tenantID))
-	if err := g.write(ctx, tenantID, t, samples, waitWithoutSlot); err != nil {
-		return err
+		samples := repetition(p.samples, t, g.limits.PushgatewayKeep(tenantID), g.limits.DropSeries(tenantID))
+		err := g.write(ctx, tenantID, t, slices.DeleteFunc(samples, p.excludes), waitWithoutSlot)
+		if errkind.Of(err).Retry() {
+			return err
+		}
+		discarded = cmp.Or(discarded, err)
+	}
+	if discarded != nil {
+		return discarded
 	}
 	state.checkpoint.Store(t)
 
-	if len(stored) == 0 {
+	if idle {
 		return nil // Without writes, the ingesters can close the TSDB of an idle tenant.
 	}
 	return g.write(ctx, tenantID, t, []sample{timeSample(checkpointMetric, t)}, waitWithoutSlot)

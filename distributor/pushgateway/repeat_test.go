@@ -78,7 +78,7 @@ func TestRateLimitedTenantsDoNotDelayOtherTenants(t *testing.T) {
 			}
 			return f(&groupSet{storage.EmptySeriesSet(), batchSize + 1})
 		}
-		g := New(d, scan, bucket.NewInMemory(), limits, memory, func(string) bool { return true }, log, nil)
+		g := New(d, scan, bucket.NewInMemory(), limits, memory, nil, func(string) bool { return true }, log, nil)
 		require.NoError(t, g.register(t.Context(), "small"))
 		for i := range 2 * maxConcurrent {
 			require.NoError(t, g.register(t.Context(), strconv.Itoa(i)))

@@ -43,16 +43,32 @@ func staleMarker(s sample) sample {
 	return sample{Labels: s.Labels, V: math.Float64frombits(value.StaleNaN)}
 }
 
-// latest returns the latest sample of each matching series that has a value at or after mint. That
+// sampleBytes estimates the memory of a loaded sample.
+func sampleBytes(s sample) int64 {
+	bytes := seriesBytes + int64(s.Labels.ByteSize())
+	if s.FH != nil {
+		bytes += int64(s.FH.Size())
+	}
+	return bytes
+}
+
+// collector receives the samples of a read. It must limit their memory, because remote write can give
+// the labels of a group to any number of series.
+type collector interface {
+	// reset drops the collected samples. It is called before each attempt to read.
+	reset()
+	add(s sample) error
+}
+
+// latest passes to c the latest sample of each matching series that has a value at or after mint. That
 // sample can be a stale marker. It can also be in the future, because clocks differ.
 //
 // A push time is returned even if it has only stale markers, because a push must be later than the
 // DELETE that wrote them.
-func (g *Gateway) latest(ctx context.Context, tenantID string, mint int64, m *labels.Matcher) ([]sample, error) {
-	var samples []sample
+func (g *Gateway) latest(ctx context.Context, tenantID string, mint int64, m *labels.Matcher, c collector) error {
 	maxt := time.Now().Add(tenant.MaxFutureTolerance).UnixMilli()
 	err := g.scan(ctx, tenantID, mint, maxt, m, func(set storage.SeriesSet) error {
-		samples = nil
+		c.reset()
 		var it chunkenc.Iterator
 		for set.Next() {
 			s, wanted := sample{Labels: set.At().Labels().Copy()}, false
@@ -69,23 +85,39 @@ func (g *Gateway) latest(ctx context.Context, tenantID string, mint int64, m *la
 			if it.Err() != nil {
 				return it.Err()
 			}
-			if wanted {
-				samples = append(samples, s)
+			if !wanted {
+				continue
+			}
+			if err := c.add(s); err != nil {
+				return err
 			}
 		}
 		return set.Err()
 	})
-	return samples, errkind.Transient(err)
+	return errkind.Transient(err)
 }
 
-// readPushed returns the latest samples of the pushed series that match. It reads from the tenant's
+// readPushed collects the latest samples of the pushed series that match. It reads from the tenant's
 // checkpoint on, so the result is complete even if the repetition was interrupted.
-func (g *Gateway) readPushed(ctx context.Context, tenantID string, m *labels.Matcher) ([]sample, error) {
+func (g *Gateway) readPushed(ctx context.Context, tenantID string, m *labels.Matcher, c collector) error {
 	from, err := g.checkpoint(ctx, tenantID)
 	if err != nil {
-		return nil, err
+		return err
 	}
-	return g.latest(ctx, tenantID, from, m)
+	return g.latest(ctx, tenantID, from, m, c)
+}
+
+// checkpointFinder is the collector that finds the time of the checkpoint. The time is 0 if there is none.
+type checkpointFinder struct{ t int64 }
+
+func (f *checkpointFinder) reset() { f.t = 0 }
+
+func (f *checkpointFinder) add(s sample) error {
+	// A series with further labels is not a checkpoint. For example, it was federated from another server.
+	if s.Labels.Len() == 1 {
+		f.t = s.T
+	}
+	return nil
 }
 
 // checkpoint returns the time of a complete repetition, or the start of maxOutage if there was none
@@ -99,14 +131,13 @@ func (g *Gateway) checkpoint(ctx context.Context, tenantID string) (int64, error
 		if mint = now.Add(-age).UnixMilli(); known >= mint {
 			return known, nil
 		}
-		found, err := g.latest(ctx, tenantID, mint, byName)
-		if err != nil {
+		var found checkpointFinder
+		if err := g.latest(ctx, tenantID, mint, byName, &found); err != nil {
 			return 0, err
 		}
-		// A series with further labels is not a checkpoint. For example, it was federated from another server.
-		if i := slices.IndexFunc(found, func(s sample) bool { return s.Labels.Len() == 1 }); i >= 0 {
-			state.checkpoint.Store(found[i].T)
-			return found[i].T, nil
+		if found.t != 0 {
+			state.checkpoint.Store(found.t)
+			return found.t, nil
 		}
 	}
 	return mint, nil

@@ -312,7 +312,7 @@ func TestPushOvertakesRepetition(t *testing.T) {
 			}
 			return n.querier.Scan(ctx, id, mint, maxt, m, read)
 		}
-		gateway := pushgateway.New(n.distributor, scan, n.guardedBucket, n.limits, n.inflight,
+		gateway := pushgateway.New(n.distributor, scan, n.guardedBucket, n.limits, n.inflight, n.accounts,
 			func(string) bool { return true }, n.logger("pushgateway"), nil)
 		ctx, cancel := context.WithCancel(t.Context())
 		var running sync.WaitGroup

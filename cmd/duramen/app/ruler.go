@@ -55,7 +55,7 @@ func buildRuler(a *App) (_ *service.Service, err error) {
 
 // buildPushgateway builds the Pushgateway API. The ruler serves it, because it can both read and write.
 func buildPushgateway(a *App) (*service.Service, error) {
-	a.pushgateway = pushgateway.New(a.distributor, a.querier.Scan, a.guardedBucket, a.limits, a.inflight,
+	a.pushgateway = pushgateway.New(a.distributor, a.querier.Scan, a.guardedBucket, a.limits, a.inflight, a.accounts,
 		a.rulerCluster.Owns, a.logger("pushgateway"), a.reg)
 	return service.NewService("pushgateway", service.Phases{Running: a.pushgateway.Run}), nil
 }
