@@ -129,7 +129,12 @@ func (a *Accounts) room(b balance, use Use, limit int64) (inAccount, inBudget in
 	// that the tenant can still send the request that deletes the state.
 	state := b.state()
 	left := a.cfg.StateBytes - (a.all.state() - state)
-	return min(inAccount, limit/4*quarters-state), left/4*quarters - state
+	inBudget = left/4*quarters - state
+	if use == Metadata {
+		// Almost every tenant sends metadata. Half of the budget must remain for state that is not optional.
+		inBudget = min(inBudget, (a.cfg.StateBytes/2-(a.all[use]-b[use]))/4*3-b[use])
+	}
+	return min(inAccount, limit/4*quarters-state), inBudget
 }
 
 // tryAdd adds n bytes to an account if they fit.
