@@ -15,6 +15,7 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/metricmetadata"
 	"github.com/duramendb/duramen/ingester/serieslimit"
+	"github.com/duramendb/duramen/internal/memaccount"
 	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/internal/settings/bytesize"
 	"github.com/duramendb/duramen/internal/settings/duration"
@@ -93,6 +94,8 @@ type Options struct {
 	// ClockCheck detects clock skew. While it reports skew, local blocks are not deleted, and
 	// samples far in the future are accepted.
 	ClockCheck wallclock.Check
+	// Accounts is charged for metric metadata. It may be nil.
+	Accounts *memaccount.Accounts
 	// Pressure reports how close the process is to its memory limit. It may be nil.
 	Pressure func() memory.Pressure
 	// VolumeSpace replaces fsutil.Space if it is set. Tests use it to simulate a full disk.

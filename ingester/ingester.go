@@ -118,6 +118,7 @@ func New(
 		compactionWake:    make(chan struct{}, 1), shipWake: make(chan struct{}, 1),
 		deletionWake: make(chan struct{}, 1),
 	}
+	i.storedMetadata.Accounts = opts.Accounts
 	i.shipper.Upload = i.upload
 	if opts.VolumeSpace != nil {
 		i.free.space = opts.VolumeSpace

@@ -66,7 +66,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 				"is disabled."),
 		metadataDropped: counter("metadata_dropped_total",
 			"Total number of metadata entries that were dropped because the tenant's limit of metric families was "+
-				"reached. The metadata API does not return these families."),
+				"reached or its memory account was exhausted. The metadata API does not return these families."),
 		pushSeconds: f.NewHistogram(prometheus.HistogramOpts{
 			Name:    "duramen_ingester_push_duration_seconds",
 			Help:    "Time in seconds to append the samples of one write request, including the WAL sync.",

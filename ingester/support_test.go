@@ -26,6 +26,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/internal/fsutil"
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/internal/memaccount"
 	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/internal/wallclock"
 	"github.com/duramendb/duramen/test/samples"
@@ -155,6 +156,7 @@ type fixture struct {
 	replicated bool
 	lostBefore atomic.Int64
 	pressure   atomic.Int64 // result of Options.Pressure
+	accounts   *memaccount.Accounts
 	log        slog.Handler
 	stop       func()
 }
@@ -205,6 +207,7 @@ func (f *fixture) start() {
 	opts := testOptions(f.dir)
 	opts.ClockCheck = f.clockCheck
 	opts.Pressure = func() memory.Pressure { return memory.Pressure(f.pressure.Load()) }
+	opts.Accounts = f.accounts
 	f.lostBefore.Store(0)
 	opts.Replicated = f.replicated
 	opts.ReportLoss = func(before int64) error {

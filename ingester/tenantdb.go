@@ -54,7 +54,7 @@ const (
 type tenantDB struct {
 	id, dir  string
 	ing      *Ingester
-	metadata metadata.Families
+	metadata *metadata.Families
 	rate     perminute.Counter // samples from remote-write clients
 	ruleRate perminute.Counter // samples from rule evaluations
 	// retentionAt is the time at which the closed tenant is opened to delete expired blocks, in

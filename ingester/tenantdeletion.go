@@ -275,6 +275,7 @@ func (s *tenantSet) remove(t *tenantDB) error {
 		return fmt.Errorf("wait for running requests: %w", err)
 	}
 
+	t.metadata.Reset()
 	if err := t.stop(); err != nil {
 		s.ing.log.Warn("closing the TSDB of a deleted tenant failed", "tenant", t.id, "err", err)
 	}

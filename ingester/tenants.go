@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/time/rate"
 
+	"github.com/duramendb/duramen/ingester/metadata"
 	"github.com/duramendb/duramen/internal/fsutil"
 	"github.com/duramendb/duramen/tenant"
 )
@@ -117,6 +118,7 @@ func (s *tenantSet) count() int {
 func (s *tenantSet) addLocked(id string) *tenantDB {
 	t := &tenantDB{id: id, dir: filepath.Join(s.ing.opts.Dir, id), ing: s.ing}
 	t.blockLimitLog.Interval, t.deferredLog.Interval = time.Minute, time.Minute
+	t.metadata = metadata.NewFamilies(s.ing.opts.Accounts, id)
 	t.inventory.path = filepath.Join(s.ing.opts.InventoryDir, id+inventorySuffix)
 	t.shippedUpTo.Store(everythingShipped)
 	s.byID[id] = t

@@ -11,11 +11,13 @@ import (
 	"maps"
 	"math"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/objectset"
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/internal/memaccount"
 )
 
 const (
@@ -26,6 +28,11 @@ const (
 	// maxBytes limits an object after decompression. It fits 100,000 entries with the longest
 	// texts that the distributor accepts.
 	maxBytes = 256 << 20
+	// maxEntryBytes is the encoded size of an entry with these texts, if they need no escaping in JSON.
+	// Escaping can make a text six times as long, so trim limits the mean size to this value.
+	maxEntryBytes = 2400
+	// decodingFactor is the memory for reading and decoding an object, relative to its size.
+	decodingFactor = 4
 
 	// ResendInterval is the longest time after which an ingester receives the metadata of an active
 	// metric again. Remote write 1.0 clients resend it every minute. For 2.0, the distributor
@@ -63,6 +70,9 @@ func (o object) FormatVersion() int { return o.Version }
 
 // Store reads and writes the metadata of all tenants. It caches nothing, and is safe for concurrent use.
 type Store struct {
+	// Accounts is charged while objects are read. It may be set before the first use.
+	Accounts *memaccount.Accounts
+
 	objects objectset.Set[object]
 	limits  Limits
 	now     func() time.Time
@@ -71,13 +81,17 @@ type Store struct {
 // New returns a Store for the given bucket.
 func New(bkt bucket.Bucket, limits Limits, now func() time.Time, log *slog.Logger) *Store {
 	set := objectset.Set[object]{Bucket: bkt, Prefix: prefix, Version: formatVersion, MaxBytes: maxBytes, Log: log}
-	return &Store{set, limits, now}
+	return &Store{objects: set, limits: limits, now: now}
 }
 
-// Load returns the unexpired entries of a tenant, with the most recently received entry first.
+// Load returns the unexpired entries of a tenant, with the most recently received entry first. It
+// fails if the tenant's account has no room for decoding them.
 func (s *Store) Load(ctx context.Context, tenantID string) ([]Entry, error) {
 	all := map[string]Entry{}
-	_, err := s.objects.ReadComplete(ctx, tenantID, s.mergeInto(all))
+	objects, charge := s.objects, s.Accounts.NewCharge(tenantID, memaccount.Requests)
+	defer charge.Release()
+	objects.Admit = func(bytes int64) error { return charge.Grow(decodingFactor * bytes) }
+	_, err := objects.ReadComplete(ctx, tenantID, s.mergeInto(all))
 	return s.trim(tenantID, all, 0), err
 }
 
@@ -86,7 +100,13 @@ func (s *Store) Load(ctx context.Context, tenantID string) ([]Entry, error) {
 // objectset.ErrTenantDeleted while the tenant is being deleted.
 func (s *Store) Save(ctx context.Context, tenantID string, entries []Entry) error {
 	all := map[string]Entry{}
-	listing, err := s.objects.Read(ctx, tenantID, s.mergeInto(all))
+	objects, charge := s.objects, s.Accounts.NewCharge(tenantID, memaccount.Requests)
+	defer charge.Release()
+	objects.Admit = func(bytes int64) error {
+		charge.Force(max(charge.Bytes(), decodingFactor*bytes)) // The entries were acknowledged.
+		return nil
+	}
+	listing, err := objects.Read(ctx, tenantID, s.mergeInto(all))
 	if err != nil {
 		return err
 	}
@@ -153,5 +173,23 @@ func (s *Store) trim(tenantID string, all map[string]Entry, oldest int64) []Entr
 		return cmp.Or(cmp.Compare(b.SeenAt, a.SeenAt), cmp.Compare(a.Family, b.Family))
 	})
 	entries = slices.DeleteFunc(entries, func(e Entry) bool { return e.SeenAt < oldest })
-	return entries[:min(len(entries), s.limits.MaxMetadata(tenantID))]
+	limit, bytes := s.limits.MaxMetadata(tenantID), 0
+	for n, e := range entries {
+		if n >= limit || bytes/maxEntryBytes >= limit {
+			return entries[:n]
+		}
+		bytes += escapedLen(e.Family) + escapedLen(e.Help) + escapedLen(e.Unit)
+	}
+	return entries
+}
+
+// escapedLen returns an upper bound for the length of a text in JSON.
+func escapedLen(text string) int {
+	n := len(text)
+	for _, r := range text {
+		if r < ' ' || strings.ContainsRune("\"\\<>&\u2028\u2029\ufffd", r) {
+			n += 5
+		}
+	}
+	return n
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"strings"
 	"testing"
 	"time"
 
@@ -17,6 +18,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/objectset"
 	"github.com/duramendb/duramen/chunkstore/tenantdeletion"
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/internal/memaccount"
 )
 
 const day = 24 * time.Hour
@@ -153,4 +155,25 @@ func TestTenantDeletionDuringSaveLeavesNothing(t *testing.T) {
 	require.NoError(t, f.save("y", "of the deleted tenant", -time.Second))
 	require.NoError(t, f.save("z", "of the new tenant", time.Second))
 	require.Equal(t, []string{"z of the new tenant"}, f.load())
+}
+
+func TestStoredMetadataIsBoundedInBytes(t *testing.T) {
+	for char, want := range map[string]int{"x": 100, "<": 20, "\x00": 20} {
+		f, text := newFixture(t), strings.Repeat(char, 1000)
+		var entries []Entry
+		for n := range f.limit {
+			m := ingesterapi.Metadata{Family: fmt.Sprint(text, n), Help: text}
+			entries = append(entries, Entry{m, f.now.UnixMilli()})
+		}
+		require.NoError(t, f.store.Save(t.Context(), "a", entries))
+		loaded, err := f.store.Load(t.Context(), "a")
+		require.NoError(t, err)
+		require.Len(t, loaded, want)
+
+		f.store.Accounts = memaccount.New(memaccount.Config{DefaultLimit: 1 << 18}, slog.New(slog.DiscardHandler), nil)
+		_, err = f.store.Load(t.Context(), "a")
+		require.ErrorIs(t, err, memaccount.ErrExhausted)
+		require.NoError(t, f.store.Save(t.Context(), "a", entries))
+		require.Empty(t, f.store.Accounts.Usage("a"))
+	}
 }

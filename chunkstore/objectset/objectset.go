@@ -47,6 +47,9 @@ type Set[T Object] struct {
 	// MaxBytes limits an object after decompression.
 	MaxBytes int64
 	Log      *slog.Logger
+	// Admit receives the decompressed size of each object before it is decompressed. An error fails the
+	// read. Admit may be nil.
+	Admit func(bytes int64) error
 }
 
 // Listing describes the objects that a read has merged.
@@ -168,6 +171,16 @@ func (s Set[T]) readObject(ctx context.Context, key string, merge func(T) error)
 
 	var o T
 	r, err := gzip.NewReader(bytes.NewReader(data))
+	if err == nil && s.Admit != nil {
+		// The size in the gzip trailer may be corrupt, so measure it in a first pass.
+		var size int64
+		if size, err = io.Copy(io.Discard, io.LimitReader(r, s.MaxBytes)); err == nil {
+			if err := s.Admit(size); err != nil {
+				return err
+			}
+			err = r.Reset(bytes.NewReader(data))
+		}
+	}
 	if err == nil {
 		data, err = io.ReadAll(io.LimitReader(r, s.MaxBytes))
 	}

@@ -185,6 +185,7 @@ func buildIngester(a *App) (_ *service.Service, err error) {
 		ClockCheck:   a.clock.Check,
 		VolumeSpace:  a.volumeSpace,
 		Pressure:     a.memory.Limit.Pressure,
+		Accounts:     a.accounts,
 	}
 	var limits ingester.Limits = a.limits
 	if a.ring != nil {
@@ -274,6 +275,7 @@ func buildQuerier(a *App) (_ *service.Service, err error) {
 	opts.Usage = a.usage
 	opts.AcceptsWrites = a.cfg.hasRole(roleDistributor)
 	opts.Metadata = metricmetadata.New(a.guardedBucket, a.limits, time.Now, a.logger("querier"))
+	opts.Metadata.Accounts = a.accounts
 	opts.CORSOrigin, _ = a.cfg.Server.corsOrigin() // Validate has checked the pattern.
 
 	opts.MemoryBytes = a.memory.APIQueryBytes()
