@@ -125,8 +125,9 @@ func New(
 		bkt: bkt, manifests: manifests, limits: limits, cluster: cluster, now: now, log: log,
 		plan: plan.Make, scanWakeup: make(chan struct{}, 1), jobsChanged: make(chan struct{}),
 		tenants: map[string]*tenantState{}, changed: map[string]struct{}{},
-		borrowing: lending.NewServer[task](int(poolCount)), peerFailedAt: map[string]time.Time{},
+		peerFailedAt: map[string]time.Time{},
 	}
+	c.borrowing = lending.NewServer[task](int(poolCount), c.borrowableBytes)
 	c.merge, c.repair = c.mergeBlocks, c.repairBlock
 	c.metrics = newMetrics(reg, c)
 	manifests.OnChange(c.noteChange)
@@ -214,8 +215,8 @@ func (c *Compactor) Run(ctx context.Context, tenantID string, wait bool) (Tenant
 
 	for wait && ctx.Err() == nil {
 		c.mu.Lock()
-		rangeJob, _ := t.next(c.now(), rangePool, false)
-		otherJob, _ := t.next(c.now(), otherPool, false)
+		rangeJob, _ := t.next(c.now(), rangePool, nil)
+		otherJob, _ := t.next(c.now(), otherPool, nil)
 		wait = rangeJob != nil || otherJob != nil || len(t.running) > 0
 		jobsChanged := c.jobsChanged
 		c.mu.Unlock()
@@ -284,6 +285,8 @@ type Options struct {
 	Ordinals func() map[string]int
 	// MemoryBytes is the budget of all jobs together. If it is 0, the defaults of package merge apply.
 	MemoryBytes int64
+	// Pressure reports how close the process is to its memory limit. It may be nil.
+	Pressure func() memory.Pressure
 
 	// RewriteDelay is the minimum age of a series deletion before blocks are rewritten only to apply it.
 	RewriteDelay time.Duration

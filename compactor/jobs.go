@@ -94,7 +94,7 @@ func (c *Compactor) take(p pool, loan *lending.Loan) (_ *jobRun, jobsChanged <-c
 	var best *tenantState
 	var job *plan.Job
 	for _, t := range c.tenants {
-		next, wait := t.next(now, p, loan != nil)
+		next, wait := t.next(now, p, loan)
 		if wait > 0 {
 			pause = min(pause, wait)
 		}
@@ -126,8 +126,8 @@ func runsBefore(s *tenantState, a *plan.Job, t *tenantState, b *plan.Job) bool {
 
 // next returns the tenant's first compaction job that can start now in the worker pool p, or nil if
 // there is none. If the job is nil, the wait result is the time until a failed job can be retried,
-// or 0 if no retry is pending. The caller must hold Compactor.mu.
-func (t *tenantState) next(now time.Time, p pool, onPeer bool) (_ *plan.Job, wait time.Duration) {
+// or 0 if no retry is pending. loan is nil for a local worker. The caller must hold Compactor.mu.
+func (t *tenantState) next(now time.Time, p pool, loan *lending.Loan) (_ *plan.Job, wait time.Duration) {
 	busy := func(job *plan.Job) bool {
 		for _, a := range t.running {
 			if a.job.Kind == plan.KindRollup && job.Kind != plan.KindRollup {
@@ -142,7 +142,7 @@ func (t *tenantState) next(now time.Time, p pool, onPeer bool) (_ *plan.Job, wai
 
 	for i := range t.jobs {
 		job := &t.jobs[i]
-		if poolOf(job) != p || onPeer && !t.mayLend(job) || busy(job) {
+		if poolOf(job) != p || loan != nil && !t.mayLend(job, loan) || busy(job) {
 			continue
 		}
 		left := t.failures.wait(failureKey{job: job.ID}, now)

@@ -4,11 +4,13 @@ import (
 	"context"
 	"errors"
 	"maps"
+	"math"
 	"math/rand/v2"
 	"slices"
 	"sync"
 	"time"
 
+	"golang.org/x/time/rate"
 	"google.golang.org/grpc"
 
 	"github.com/duramendb/duramen/chunkstore/block"
@@ -17,6 +19,7 @@ import (
 	"github.com/duramendb/duramen/compactor/merge"
 	"github.com/duramendb/duramen/compactor/plan"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/internal/service"
 )
 
@@ -28,6 +31,8 @@ const (
 	// peerPause is the time for which a peer gets no jobs after a failure. A peer with a full disk is
 	// always idle, and would otherwise fail every waiting job once.
 	peerPause = 5 * time.Minute
+	// jobBytesPerSeries is the memory of a job for each series. See docs/evaluate/benchmarks.md.
+	jobBytesPerSeries = 720
 )
 
 // task is the part of a job that depends only on the bucket, so that any compactor can run it.
@@ -63,9 +68,32 @@ func (a *jobRun) peer() string {
 //
 // A failed job is retried locally, so the report of a peer never causes a repair or an exclusion. The
 // rules of retention by selector have no wire format.
-func (t *tenantState) mayLend(job *plan.Job) bool {
+func (t *tenantState) mayLend(job *plan.Job, loan *lending.Loan) bool {
 	f := t.failures[failureKey{job: job.ID}]
-	return job.Kind != kindRepair && job.Expired == nil && (f == nil || f.count == 0)
+	return job.Kind != kindRepair && job.Expired == nil && (f == nil || f.count == 0) &&
+		jobBytes(job) <= loan.MemoryBytes
+}
+
+// jobBytes estimates the memory of a job, without its buffers.
+func jobBytes(job *plan.Job) int64 {
+	series := job.EstimatedSeries
+	for i := range job.Inputs {
+		series = max(series, int64(job.Inputs[i].Series))
+	}
+	return series * jobBytesPerSeries
+}
+
+// borrowableBytes returns the largest jobBytes that a worker accepts from a peer. A job that is too large
+// can then crash only its owner, and not every compactor in turn.
+func (c *Compactor) borrowableBytes() int64 {
+	switch {
+	case c.opts.Pressure != nil && c.opts.Pressure() != memory.NoPressure:
+		return 0
+	case c.opts.MemoryBytes == 0:
+		return math.MaxInt64
+	}
+	buffers := c.mergeConfig()
+	return c.opts.MemoryBytes/int64(max(c.cfg.Concurrency, 1)) - 2*buffers.SegmentBytes - buffers.ReadBytes
 }
 
 // lendLoop starts the waiting jobs of a pool on idle peers. This process still plans each job and
@@ -74,6 +102,7 @@ func (c *Compactor) lendLoop(ctx context.Context, p pool) error {
 	var lent sync.WaitGroup
 	defer lent.Wait()
 	ended := make(chan struct{}, 1)
+	tooLargeLog := rate.Sometimes{Interval: peerPause}
 
 	for service.WaitOrWake(ctx, lendInterval, ended) == nil {
 		for c.hasBacklog(p) {
@@ -84,6 +113,12 @@ func (c *Compactor) lendLoop(ctx context.Context, p pool) error {
 			a, _, _ := c.take(p, loan)
 			if a == nil {
 				loan.Close()
+				if c.hasBacklog(p) {
+					tooLargeLog.Do(func() {
+						c.log.Info("waiting jobs need more memory than an idle compactor has", "peer", loan.Peer.ID,
+							"peer_bytes", loan.MemoryBytes)
+					})
+				}
 				break
 			}
 			lent.Go(func() {
@@ -104,11 +139,11 @@ func (c *Compactor) hasBacklog(p pool) bool {
 	if c.idleWorkers[p].Load() > 0 {
 		return false
 	}
-	now := c.now()
+	now, anyPeer := c.now(), &lending.Loan{MemoryBytes: math.MaxInt64}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, t := range c.tenants {
-		if job, _ := t.next(now, p, true); job != nil {
+		if job, _ := t.next(now, p, anyPeer); job != nil {
 			return true
 		}
 	}

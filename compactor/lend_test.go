@@ -5,6 +5,7 @@ import (
 	"errors"
 	"log/slog"
 	"net"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -17,6 +18,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/compactor/lending"
 	"github.com/duramendb/duramen/compactor/merge"
+	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/internal/rpc/grpcpool"
 	"github.com/duramendb/duramen/test/poll"
 )
@@ -181,4 +183,26 @@ func TestLentJobIsNotCommittedAfterOwnershipChange(t *testing.T) {
 	before := owner.manifest("acme")
 	require.ErrorIs(t, owner.runJob(t.Context(), a), errNotOwner)
 	require.Equal(t, before, owner.manifest("acme"))
+}
+
+func TestPeerGetsOnlyJobsThatFitItsMemory(t *testing.T) {
+	var pressure atomic.Int64
+	owner, _ := newLendingPair(t, func(peer *fixture) {
+		peer.opts.MemoryBytes = 1 << 30
+		peer.opts.Pressure = func() memory.Pressure { return memory.Pressure(pressure.Load()) }
+	})
+	pressure.Store(int64(memory.HighPressure))
+	require.Nil(t, owner.reserve(t.Context(), rangePool))
+	pressure.Store(int64(memory.NoPressure))
+
+	small, p := owner.startLentJob()
+	require.Positive(t, small.job.EstimatedSeries)
+	state := owner.tenant("acme")
+	clear(state.running)
+	state.jobs = state.jobs[:1]
+	state.jobs[0].EstimatedSeries = 1_000_000
+	lent, _, _ := owner.take(p, small.loan)
+	require.Nil(t, lent)
+	local, _, _ := owner.take(p, nil)
+	require.NotNil(t, local)
 }

@@ -42,6 +42,8 @@ type report struct {
 	Progress merge.Snapshot  `json:"progress"`
 	Result   json.RawMessage `json:"result,omitempty"`
 	Error    string          `json:"error,omitempty"`
+	// MemoryBytes is set in the confirmation. See Loan.MemoryBytes.
+	MemoryBytes int64 `json:"memory_bytes,omitempty"`
 }
 
 // stream is either end of a gRPC stream.

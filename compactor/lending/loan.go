@@ -16,7 +16,7 @@ import (
 )
 
 var (
-	// ErrBusy means that the peer has no idle worker.
+	// ErrBusy means that the peer has no idle worker, or no memory.
 	ErrBusy = errors.New("all workers are busy")
 
 	errSilent = errors.New("no response within the timeout")
@@ -38,6 +38,8 @@ func Peers(r *ring.Ring, self string) (peers []Peer) {
 // Loan is a reserved worker of a peer. It runs at most one task.
 type Loan struct {
 	Peer Peer
+	// MemoryBytes is the memory that the worker has for a task. The lender must not send a larger task.
+	MemoryBytes int64
 
 	conn   *grpcpool.Conn
 	stream grpc.ClientStream
@@ -66,6 +68,7 @@ func Reserve(ctx context.Context, conns *grpcpool.Pool, peer Peer, pool int) (*L
 		l.Close()
 		return nil, err
 	}
+	l.MemoryBytes = r.MemoryBytes
 	return l, nil
 }
 

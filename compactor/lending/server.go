@@ -16,13 +16,15 @@ import (
 // Server passes the tasks of other compactors to the idle workers of this process.
 type Server[Task any] struct {
 	offers   []chan *Offer[Task] // by pool; unbuffered, so that a send succeeds only if a worker is idle
+	memory   func() int64
 	draining chan struct{}
 	drain    sync.Once
 }
 
-// NewServer returns a Server for the given number of worker pools.
-func NewServer[Task any](pools int) *Server[Task] {
-	s := &Server[Task]{draining: make(chan struct{})}
+// NewServer returns a Server for the given number of worker pools. memory returns the current value for
+// Loan.MemoryBytes, or 0 to reject a loan.
+func NewServer[Task any](pools int, memory func() int64) *Server[Task] {
+	s := &Server[Task]{memory: memory, draining: make(chan struct{})}
 	for range pools {
 		s.offers = append(s.offers, make(chan *Offer[Task]))
 	}
@@ -57,13 +59,17 @@ func (s *Server[Task]) serve(stream grpc.ServerStream, member string) error {
 			member, req.Pool, req.Member)
 	}
 
+	bytes := s.memory()
+	if bytes <= 0 {
+		return send(stream, report{Busy: true})
+	}
 	o := &Offer[Task]{ctx: stream.Context(), task: make(chan Task, 1), done: make(chan report, 1)}
 	select {
 	case s.offers[req.Pool] <- o:
 	default:
 		return send(stream, report{Busy: true})
 	}
-	if err := send(stream, report{}); err != nil {
+	if err := send(stream, report{MemoryBytes: bytes}); err != nil {
 		return err
 	}
 	var task Task

@@ -25,6 +25,7 @@ func (p *planner) job(w *work) *Job {
 		Kind: w.kind, Reason: w.reason, MinTime: first.MinTime, MaxTime: first.MaxTime, Level: max(2, w.level),
 		Labels: first.Labels, Shard: first.Shard, Blocks: ids(w.inputs),
 		EstimatedIndexBytes: estimateIndex(w.inputs, p.limits.Replicas), SplitInto: w.splitInto,
+		EstimatedSeries: estimateSeries(w.inputs, p.limits.Replicas),
 	}
 	if j.SplitInto > 0 {
 		j.EstimatedIndexBytes /= int64(j.SplitInto / shardOf(first).Count)
@@ -121,6 +122,15 @@ func estimateIndex(inputs []*manifest.Block, replicas int) int64 {
 		largestRange = max(largestRange, slots[slot])
 	}
 	return max(lowerBound, largestRange+(sum-largestRange)/churn+chunks)
+}
+
+// estimateSeries estimates the distinct series of the inputs, with the assumptions of estimateIndex.
+func estimateSeries(inputs []*manifest.Block, replicas int) int64 {
+	onlySeries := make([]*manifest.Block, len(inputs))
+	for i, b := range inputs {
+		onlySeries[i] = &manifest.Block{Level: b.Level, MinTime: b.MinTime, Series: b.Series}
+	}
+	return estimateIndex(onlySeries, replicas) / seriesBytes
 }
 
 // planRewrites adds jobs that rewrite single blocks to remove deleted samples. It skips blocks that

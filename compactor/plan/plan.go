@@ -169,6 +169,8 @@ type Job struct {
 	InputBytes   int64  `json:"input_bytes"`
 	// EstimatedIndexBytes is a rough estimate of the index size of the output block.
 	EstimatedIndexBytes int64 `json:"estimated_index_bytes"`
+	// EstimatedSeries is a rough estimate of the series in all outputs. It is 0 for a rollup.
+	EstimatedSeries int64 `json:"-"`
 }
 
 // State is the compaction state of a time range.
