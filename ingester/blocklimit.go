@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"math"
+	"sync"
 	"time"
 
 	"github.com/duramendb/duramen/internal/errkind"
@@ -51,6 +52,73 @@ type backfillRanges struct {
 	compactions uint64
 }
 
+// oldBlockPool divides twice the block limit of one tenant among all tenants. It counts the blocks and
+// ranges of old samples, so that the ordinary blocks of many tenants do not prevent a backfill. The zero
+// value is ready to use, and is safe for concurrent use.
+type oldBlockPool struct {
+	mu    sync.Mutex
+	held  map[*tsdbInstance]oldBlocks // has no zero values
+	total int
+}
+
+// oldBlocks is the part of an oldBlockPool that one TSDB holds.
+type oldBlocks struct{ blocks, ranges int }
+
+// reserve sets the part of inst to want, if that is at most its share. A tenant's share is half of the
+// room that the others leave, so some room remains for the next tenant.
+func (p *oldBlockPool) reserve(inst *tsdbInstance, want oldBlocks) (share int, ok bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	others := p.total - p.held[inst].blocks - p.held[inst].ranges
+	share = max(0, (2*inst.tenant.ing.blockLimit-others)/2)
+	if ok = want.blocks+want.ranges <= share; ok {
+		p.setLocked(inst, want)
+	}
+	return share, ok
+}
+
+// set sets the part of inst regardless of its share.
+func (p *oldBlockPool) set(inst *tsdbInstance, n oldBlocks) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.setLocked(inst, n)
+}
+
+// recount updates the blocks of inst, and keeps its ranges. The TSDB deletes blocks without notice.
+func (p *oldBlockPool) recount(inst *tsdbInstance) {
+	blocks := inst.countOldBlocks()
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.setLocked(inst, oldBlocks{blocks, p.held[inst].ranges})
+}
+
+func (p *oldBlockPool) setLocked(inst *tsdbInstance, n oldBlocks) {
+	p.total += n.blocks + n.ranges - p.held[inst].blocks - p.held[inst].ranges
+	if p.held == nil {
+		p.held = map[*tsdbInstance]oldBlocks{}
+	}
+	if p.held[inst] = n; n == (oldBlocks{}) {
+		delete(p.held, inst)
+	}
+}
+
+// countOldBlocks returns the number of local blocks that a tenant with only current samples would not keep.
+func (inst *tsdbInstance) countOldBlocks() (n int) {
+	ing := inst.tenant.ing
+	now := ing.now()
+	for _, b := range inst.db.Blocks() {
+		// The blocks of all tenants expire at the same time, and their deletion takes a few minutes.
+		age := ing.cfg.LocalRetentionPeriod + blockRange/2
+		if m := b.Meta(); m.Compaction.FromOutOfOrder() {
+			age = backfillAge + blockRange/2
+		}
+		if b.MaxTime() < now.Add(-age).UnixMilli() {
+			n++
+		}
+	}
+	return n
+}
+
 // admitBackfill returns an error that wraps errBlockLimit if the old samples of b would take the
 // tenant over the limit on local blocks. Otherwise it reserves a block for each of their ranges.
 // The limit applies before the append, because acknowledged samples must always be able to leave
@@ -68,16 +136,20 @@ func (inst *tsdbInstance) admitBackfill(b *ingesterapi.Batch) error {
 
 	// Check the total even if no range is new, because out-of-order samples create another block for
 	// their range in every head compaction.
-	total := len(inst.db.Blocks()) + len(inst.backfill.pending)
+	pending := len(inst.backfill.pending)
 	for end := range ranges {
 		if _, ok := inst.backfill.pending[end]; !ok {
-			total++
+			pending++
 		}
 	}
-	if total > limit {
+	if total := len(inst.db.Blocks()) + pending; total > limit {
 		return unavailable(fmt.Errorf("%w: the old samples of the request would bring the tenant to %d blocks on "+
 			"this ingester, and the limit is %d; blocks are released an hour after their upload",
 			errBlockLimit, total, limit), blockLimitRetry)
+	}
+	if share, ok := inst.tenant.ing.oldBlocks.reserve(inst, oldBlocks{inst.countOldBlocks(), pending}); !ok {
+		return unavailable(fmt.Errorf("%w: the old samples of other tenants leave this tenant %d blocks on this "+
+			"ingester; blocks are released an hour after their upload", errBlockLimit, share), blockLimitRetry)
 	}
 
 	if inst.backfill.pending == nil {
@@ -133,6 +205,7 @@ func (inst *tsdbInstance) beginBackfillCompaction(upTo int64) (succeeded func())
 		maps.DeleteFunc(inst.backfill.pending, func(end int64, written uint64) bool {
 			return end <= rangeEnd(upTo) && written < started
 		})
+		inst.tenant.ing.oldBlocks.set(inst, oldBlocks{inst.countOldBlocks(), len(inst.backfill.pending)})
 	}
 }
 

@@ -72,3 +72,26 @@ func TestBlockLimitCoversOutOfOrderSamples(t *testing.T) {
 	f.requireBlockLimit(oldSamples(4, 1), errkind.Unavailable)
 	require.Equal(t, 1, f.push(new(batch).floats(named("x"), 1, ms(testStart)+1)).Floats)
 }
+
+func TestTenantsShareBlockLimit(t *testing.T) {
+	f := newFixture(t)
+	f.blockLimit = 4
+	backfill := func(id string) (ranges int) {
+		for ; ; ranges++ {
+			if err := f.Push(t.Context(), id, &oldSamples(ranges, 1).Batch, &ingesterapi.PushResult{}); err != nil {
+				require.ErrorIs(t, err, errBlockLimit)
+				require.Equal(t, errkind.Unavailable, errkind.Of(err))
+				return ranges
+			}
+			_, err := f.Flush(t.Context(), id, true)
+			require.NoError(t, err)
+		}
+	}
+	require.Equal(t, []int{4, 2, 1, 0}, []int{backfill("a"), backfill("b"), backfill("c"), backfill("d")})
+	f.restart()
+	f.blockLimit = 4
+	require.Zero(t, backfill("d"))
+
+	require.NoError(t, f.tenants.remove(f.tenants.get("a")))
+	require.Equal(t, 2, backfill("d"))
+}

@@ -50,6 +50,7 @@ func (i *Ingester) startHousekeeping(ctx context.Context, compactions *sync.Wait
 		if inst == nil {
 			continue
 		}
+		i.oldBlocks.recount(inst)
 		due := i.compactionDue(inst, i.now())
 		inst.release()
 

@@ -79,6 +79,7 @@ type Ingester struct {
 	tenantDeletions *tenantDeletions
 	gc              gcLimiter
 	share           cachedShare
+	oldBlocks       oldBlockPool
 	history         seriesHistory
 	unavailableErr  atomic.Pointer[error] // returned for all requests; nil while the ingester is serving
 

@@ -399,6 +399,7 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 		return nil, errors.Join(fmt.Errorf("open tenant %s: %w", t.id, err), opened.DB.Close())
 	}
 
+	ing.oldBlocks.recount(inst)
 	ing.metrics.openTenants.Inc()
 	if inst.report.HasCorruption() {
 		ing.metrics.corruptTenants.Inc()
@@ -541,6 +542,7 @@ func (t *tenantDB) stop() error {
 func (inst *tsdbInstance) close() error {
 	inst.tenant.inventory.detach()
 	inst.beginClose()
+	inst.tenant.ing.oldBlocks.set(inst, oldBlocks{})
 	inst.tenant.ing.metrics.openTenants.Dec()
 	if inst.report.HasCorruption() {
 		inst.tenant.ing.metrics.corruptTenants.Dec()
