@@ -298,7 +298,7 @@ type rejectionKey struct {
 // begin prepares the pusher for a new batch.
 func (p *pusher) begin(b *ingesterapi.Batch, r *ingesterapi.PushResult) {
 	p.b, p.r = b, r
-	p.pressureChecked = false
+	p.pressureChecked, p.histograms.deferred = false, nil
 	p.futureLimit = p.instance.tenant.ing.now().Add(maxClockSkew).UnixMilli()
 	p.seen.reserve(len(b.Series))
 	r.TSDBEpoch = p.instance.tsdbEpoch

@@ -14,6 +14,7 @@ import (
 	"github.com/oklog/ulid/v2"
 	"github.com/prometheus/prometheus/tsdb"
 
+	"github.com/duramendb/duramen/ingester/serieslimit"
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
@@ -244,6 +245,7 @@ func (inst *tsdbInstance) compactHeadInSlot(
 			return
 		}
 		releaseBackfill()
+		inst.releaseHistograms()
 		m.headCompactions.WithLabelValues("ok").Inc()
 		inst.lastFlush.Store(inst.tenant.ing.now().UnixMilli())
 	}()
@@ -369,6 +371,8 @@ func (inst *tsdbInstance) takeOOOPending() bool {
 	inst.appendMu.Lock()
 	defer inst.appendMu.Unlock()
 	inst.lowestSinceCompaction = math.MaxInt64
+	inst.histograms.compactingOOO += inst.histograms.ooo.Bytes
+	inst.histograms.ooo = serieslimit.OOOHistograms{}
 	pending := inst.oooPending.Swap(false)
 	if pending {
 		inst.oooPause.begin()

@@ -81,10 +81,10 @@ func (i *Ingester) closeIfIdle(inst *tsdbInstance) {
 }
 
 // compactionDue reports whether a head must be compacted now. That is the case if it spans more than
-// three hours, or if it holds samples of an idle tenant.
+// three hours, if it holds samples of an idle tenant, or if its histograms use too much memory.
 func (i *Ingester) compactionDue(inst *tsdbInstance, now time.Time) bool {
 	idle := i.idle(inst, now) && inst.oldestInMemory() != everythingShipped
-	if !idle && !inst.needsCompaction() {
+	if _, early := inst.reliefEnd(now); !early && !idle && !inst.needsCompaction() {
 		inst.compactionRetryAt.Store(0) // A flush may have done the work of a failed compaction.
 		return false
 	}
@@ -120,6 +120,14 @@ func (i *Ingester) compactOneRange(ctx context.Context, t *tenantDB) (more bool)
 	upTo := end
 	if oldest <= end {
 		upTo = min(end, rangeEnd(oldest))
+	}
+	if !inst.needsCompaction() && !i.idle(inst, now) {
+		var due bool
+		if end, due = inst.reliefEnd(now); !due {
+			return false
+		}
+		upTo = end
+		i.log.Info("compacting the head early to free the memory of native histograms", "tenant", t.id)
 	}
 
 	if _, err := inst.compactHeadInSlot(ctx, upTo, slot); err != nil {

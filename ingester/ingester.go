@@ -65,6 +65,7 @@ type Ingester struct {
 
 	blockLimit        int           // local blocks that a tenant can reach by writing old samples
 	minSnapshotSeries uint64        // the constant of the same name, except in tests
+	baseSampleBytes   int64         // the constant of the same name, except in tests
 	maxReadOverlap    time.Duration // the constant of the same name, except in tests
 
 	tenants         *tenantSet
@@ -109,6 +110,7 @@ func New(
 		catalog: catalog, limits: limits, now: now, log: log, metrics: newMetrics(reg),
 		blockLimit:        blockLimit(),
 		minSnapshotSeries: minSnapshotSeries,
+		baseSampleBytes:   baseSampleBytes,
 		maxReadOverlap:    maxReadOverlap,
 		free:              newFreeSpaceGuard(opts.Dir, cfg.MinFreeBytes, now),
 		shipper:           shipper.New(bkt, catalog, opts.Writer, opts.Tracing, now, log, reg),

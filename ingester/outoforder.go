@@ -232,8 +232,8 @@ func (p *pusher) appendOOO(pending []oooSample) (retry []oooSample, err error) {
 			continue
 		}
 
-		t, st, v, h, fh := p.sampleFields(first.sampleIndex)
-		ref, err := p.appendLimited(first.ref, p.b.Series[first.series].Labels, st, t, v, h, fh, storage.AOptions{})
+		t := first.t
+		ref, err := p.appendOOOSample(first)
 		if ref != 0 {
 			p.r.Refs[first.series] = uint64(ref)
 			p.queued = append(p.queued, first.sampleIndex)
@@ -261,6 +261,23 @@ func (p *pusher) appendOOO(pending []oooSample) (retry []oooSample, err error) {
 	return retry, p.commit()
 }
 
+// appendOOOSample appends one out-of-order sample, unless it exceeds a limit.
+func (p *pusher) appendOOOSample(s oooSample) (storage.SeriesRef, error) {
+	inst := p.instance
+	limited := s.histogram && inst.histograms.budget > 0
+	if limited {
+		if err := inst.admitHistograms(); err != nil {
+			return 0, err
+		}
+	}
+	t, st, v, h, fh := p.sampleFields(s.sampleIndex)
+	ref, err := p.appendLimited(s.ref, p.b.Series[s.series].Labels, st, t, v, h, fh, storage.AOptions{})
+	if limited && ref != 0 {
+		inst.histograms.ooo.Add(ref, &p.b.Histograms[s.index])
+	}
+	return ref, err
+}
+
 const (
 	detailDuplicate   = "a different value is already stored at this timestamp"
 	detailBeforeEpoch = "out-of-order samples with a timestamp before 1970 cannot be stored"
@@ -272,7 +289,7 @@ func (p *pusher) rejectionReason(t int64, err error) (ingesterapi.Reason, string
 	if exceeded, ok := errors.AsType[*serieslimit.Error](err); ok {
 		return exceeded.Reason, exceeded.Error()
 	}
-	if errors.Is(err, errMemoryPressure) {
+	if errors.Is(err, errMemoryPressure) || errors.Is(err, errHistogramsFull) {
 		return ingesterapi.ReasonDeferred, err.Error()
 	}
 

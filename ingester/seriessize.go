@@ -14,17 +14,27 @@ import (
 // hold. It keeps the commits of a tenant near its size limit from becoming tiny.
 const minCommitElements = 32 << 10
 
+// maxCommitHistograms limits the memory that one commit adds by extending small samples to the layout of
+// their chunks.
+const maxCommitHistograms = 1024
+
+// maxFreeGrowth is the number of elements that a small histogram of a batch may keep after that extension.
+const maxFreeGrowth = 64
+
 // pendingHistograms describes the in-order histograms in the open appender. Their effect on the size of
 // their series is known only after the commit, which merges their buckets with those of the open chunks.
 type pendingHistograms struct {
 	samples  []pendingHistogram
 	elements int // sum over the samples, which bounds the growth of their series
 	room     int // serieslimit.Limiter.HistogramRoom before the first sample
+	// deferred applies to all further histograms of the push, so that their retry is in order.
+	deferred error
 }
 
 type pendingHistogram struct {
-	ref   storage.SeriesRef
-	index int32 // in Batch.Histograms
+	ref      storage.SeriesRef
+	index    int32 // in Batch.Histograms
+	elements int32 // before the commit
 }
 
 // needsCommit reports whether the pending histograms must be counted before the next one is checked.
@@ -32,6 +42,9 @@ type pendingHistogram struct {
 func (h *pendingHistograms) needsCommit(repeated bool) bool {
 	if len(h.samples) == 0 {
 		return false
+	}
+	if len(h.samples) >= maxCommitHistograms {
+		return true
 	}
 	if h.room == 0 {
 		return repeated
@@ -42,8 +55,15 @@ func (h *pendingHistograms) needsCommit(repeated bool) bool {
 // appendHistogram appends a histogram of the batch in order, unless it exceeds the size limit.
 func (p *pusher) appendHistogram(ref storage.SeriesRef, lset labels.Labels, index int32) (storage.SeriesRef, error) {
 	s, pending, limiter := &p.b.Histograms[index], &p.histograms, p.instance.limiter
-	if len(pending.samples) == 0 {
+	if len(pending.samples) == 0 && pending.deferred == nil {
 		pending.elements, pending.room = 0, limiter.HistogramRoom()
+		if err := p.instance.measureHistograms(); err != nil {
+			return 0, err
+		}
+		pending.deferred = p.instance.admitHistograms()
+	}
+	if pending.deferred != nil {
+		return 0, pending.deferred
 	}
 	if pending.room == 0 {
 		bytes, err := limiter.MergedBytes(ref, s)
@@ -57,8 +77,9 @@ func (p *pusher) appendHistogram(ref storage.SeriesRef, lset labels.Labels, inde
 
 	ref, err := p.appendLimited(ref, lset, s.ST, s.T, 0, s.H, s.FH, storage.AOptions{RejectOutOfOrder: true})
 	if err == nil {
-		pending.samples = append(pending.samples, pendingHistogram{ref, index})
-		pending.elements += s.Elements()
+		elements := s.Elements()
+		pending.samples = append(pending.samples, pendingHistogram{ref, index, int32(elements)})
+		pending.elements += elements
 	}
 	return ref, err
 }
@@ -72,6 +93,17 @@ func (p *pusher) countMergedHistograms() {
 		s := &p.b.Histograms[at.index]
 		if bytes := serieslimit.HistogramBytes(s.H, s.FH); bytes > 0 {
 			p.instance.limiter.GrowHistogram(at.ref, bytes)
+		}
+		elements := s.Elements()
+		p.instance.histograms.unmeasured += int64(encodedSampleBytes + encodedElementBytes*elements)
+
+		// The request has paid only for the original size. The second copy drops the spare capacity.
+		switch {
+		case elements <= 2*int(at.elements)+maxFreeGrowth:
+		case s.H != nil:
+			s.H = s.H.Copy().Compact(0).Copy()
+		default:
+			s.FH = s.FH.Copy().Compact(0).Copy()
 		}
 	}
 }

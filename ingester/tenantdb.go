@@ -149,6 +149,7 @@ type tsdbInstance struct {
 	broken             error // error of a failed write; the instance then accepts no more writes
 	push               pusher
 	backfill           backfillRanges
+	histograms         histogramBuffers
 	counters           *tsdbmetrics.Metrics
 	limiter            *serieslimit.Limiter
 	limitsEpoch        uint64

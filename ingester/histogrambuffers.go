@@ -1,0 +1,145 @@
+package ingester
+
+import (
+	"errors"
+	"fmt"
+	"math"
+	"sync/atomic"
+	"time"
+
+	"github.com/duramendb/duramen/ingester/serieslimit"
+)
+
+const (
+	// baseSampleBytes is added to each tenant's budget for buffered histograms, so that the backlog of a
+	// small tenant does not cause tiny blocks.
+	baseSampleBytes = 32 << 20
+	// encodedSampleBytes and encodedElementBytes bound the chunk memory of a sample that starts a new chunk.
+	encodedSampleBytes, encodedElementBytes = 256, 10
+	// freeChunksPerSeries covers the chunks of an ordinary float series.
+	freeChunksPerSeries = 16
+	// mmapInterval is the interval at which Prometheus moves full chunks to disk, unless it is compacting.
+	mmapInterval = time.Minute
+	// keptSpan is the time range that reliefOldSamples leaves in the head.
+	keptSpan = 30 * time.Minute
+	// reliefDelayPerBlock is multiplied by the number of local blocks, and gives the time between two early
+	// head compactions. The blocks that they create are thereby limited.
+	reliefDelayPerBlock = 10 * time.Second
+)
+
+// These are the kinds of early head compactions. Each includes all out-of-order samples.
+const (
+	reliefNone int32 = iota
+	reliefOutOfOrder
+	reliefOldSamples
+	reliefFlush
+)
+
+// errHistogramsFull defers a histogram.
+var errHistogramsFull = errors.New("the tenant's recent native histograms use too much memory until the next " +
+	"head compaction; the operator can raise max_global_series_per_user")
+
+// histogramBuffers tracks the memory of a head's histogram samples, which the size of the series omits. See
+// docs/decisions/0074-ingesters-defer-samples-that-do-not-fit.md. appendMu guards all fields but relief.
+type histogramBuffers struct {
+	budget int64 // 0 if there is no limit
+
+	openChunks, chunkRefs int64     // in bytes, at measuredAt
+	measuredAt            time.Time // zero if a measurement is due
+	unmeasured            int64     // upper bound for the chunk bytes that were added since then
+
+	ooo serieslimit.OOOHistograms
+	// compactingOOO is the size of the out-of-order histograms whose compaction has not succeeded yet.
+	compactingOOO int64
+
+	relief atomic.Int32 // the early head compaction that is needed
+}
+
+// measureHistograms updates the budget, and measures the head after each quarter of it. The caller must
+// hold appendMu.
+func (inst *tsdbInstance) measureHistograms() (err error) {
+	h, ing := &inst.histograms, inst.tenant.ing
+	if h.budget = inst.limiter.SampleBudget(); h.budget == 0 {
+		h.relief.Store(reliefNone)
+		return nil
+	}
+	h.budget += ing.baseSampleBytes
+	if !h.measuredAt.IsZero() && h.unmeasured < h.budget/4 {
+		return nil
+	}
+
+	now := ing.now()
+	if h.unmeasured >= h.budget/4 && (now.Sub(h.measuredAt) < mmapInterval || inst.compacting.Load()) {
+		if inst.oooPause.running() { // No chunk may be written. See guardChunkFiles.
+			if h.unmeasured < h.budget {
+				return nil
+			}
+			return errOOOPaused
+		}
+		inst.db.ForceHeadMMap()
+	}
+	if h.openChunks, err = inst.limiter.OpenChunkBytes(); err != nil {
+		return fmt.Errorf("measure the open histogram chunks: %w", err)
+	}
+	chunks := inst.counters.HeadChunks() - freeChunksPerSeries*int64(inst.db.Head().NumSeries())
+	h.chunkRefs = max(0, chunks) * serieslimit.ChunkRefBytes
+	h.measuredAt, h.unmeasured = now, 0
+	return nil
+}
+
+// admitHistograms returns errHistogramsFull if the tenant has used its budget. It requests a head compaction
+// earlier than that, so that slow growth defers no sample. The caller must hold appendMu.
+func (inst *tsdbInstance) admitHistograms() error {
+	h := &inst.histograms
+	if h.budget == 0 {
+		return nil
+	}
+	ooo := h.ooo.Bytes + h.compactingOOO
+	used := h.openChunks + h.chunkRefs + ooo
+
+	relief := reliefNone
+	switch {
+	case used < h.budget/4*3:
+	case ooo > h.budget/4:
+		relief = reliefOutOfOrder
+	case used > h.budget:
+		relief = reliefFlush
+	case inst.db.Head().MinTime() < inst.maxTime.Load()-2*keptSpan.Milliseconds():
+		relief = reliefOldSamples
+	}
+	if h.relief.Swap(relief) < relief {
+		wake(inst.tenant.ing.compactionWake)
+	}
+
+	if used > h.budget {
+		return errHistogramsFull
+	}
+	return nil
+}
+
+// reliefEnd reports whether an early head compaction is due, and returns its last in-order timestamp.
+func (inst *tsdbInstance) reliefEnd(now time.Time) (end int64, due bool) {
+	relief := inst.histograms.relief.Load()
+	if relief == reliefNone {
+		return 0, false
+	}
+	delay := time.Duration(len(inst.db.Blocks())) * reliefDelayPerBlock
+	due = now.Sub(time.UnixMilli(inst.lastFlush.Load())).Abs() >= delay
+	switch relief {
+	case reliefFlush:
+		return inst.flushEnd(now), due
+	case reliefOldSamples:
+		return inst.flushEnd(now) - keptSpan.Milliseconds(), due
+	default:
+		return math.MinInt64, due
+	}
+}
+
+// releaseHistograms records that a head compaction has succeeded.
+func (inst *tsdbInstance) releaseHistograms() {
+	inst.appendMu.Lock()
+	defer inst.appendMu.Unlock()
+	h := &inst.histograms
+	h.compactingOOO, h.measuredAt = 0, time.Time{}
+	h.relief.Store(reliefNone)
+}
