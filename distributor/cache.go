@@ -327,6 +327,12 @@ func (t *tenantCache) Len() int { return t.current.Load().len() }
 // Evict implements tenantcache.Cache.
 func (t *tenantCache) Evict(minute uint32) int { return t.current.Load().evict(minute) }
 
+// Clear implements tenantcache.Cache.
+func (t *tenantCache) Clear() {
+	c := t.current.Load()
+	t.replace(c, c.limitsEpoch, c.tsdbEpoch)
+}
+
 // Close implements tenantcache.Cache.
 func (t *tenantCache) Close() {
 	t.mu.Lock()

@@ -250,6 +250,13 @@ func (t *seriesCache) reset() {
 	t.epoch = rand.Uint64() | 1
 }
 
+// Clear implements tenantcache.Cache.
+func (t *seriesCache) Clear() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.reset()
+}
+
 // Close implements tenantcache.Cache.
 func (t *seriesCache) Close() {
 	t.mu.Lock()

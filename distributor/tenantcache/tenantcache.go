@@ -8,6 +8,7 @@ package tenantcache
 
 import (
 	"container/list"
+	"maps"
 	"sync"
 	"sync/atomic"
 )
@@ -28,6 +29,8 @@ type Cache interface {
 	Len() int
 	// Evict drops the entries that were unused for more than EvictMinutes and returns their number.
 	Evict(minute uint32) int
+	// Clear drops all entries.
+	Clear()
 	// Close frees the cache. Requests that still reference the cache may keep using it, but it
 	// stores no new entries.
 	Close()
@@ -36,9 +39,9 @@ type Cache interface {
 // Caches holds a separate cache of recently written series for each tenant. It is safe for
 // concurrent use.
 type Caches[C Cache] struct {
-	account *Account
-	create  func(tenantID string, account *Account) C
-	swept   atomic.Uint32 // minute of the last search for idle tenants
+	budget *Budget
+	create func(tenantID string, account *Account) C
+	swept  atomic.Uint32 // minute of the last search for idle tenants
 
 	mu       sync.Mutex
 	byTenant map[string]*cached[C]
@@ -51,9 +54,10 @@ type Caches[C Cache] struct {
 // Caches.mu must not be held while a cache is created or closed, because both operations take locks
 // in other packages, such as the locks of metric vectors.
 type cached[C Cache] struct {
-	create sync.Once
-	ready  atomic.Bool // true once cache is set
-	cache  C
+	create  sync.Once
+	ready   atomic.Bool // true once cache is set
+	cache   C
+	account *Account
 
 	seen    uint32        // minute of the last Get
 	element *list.Element // in Caches.recent
@@ -65,11 +69,16 @@ type cached[C Cache] struct {
 func New[C Cache](
 	budget *Budget, create func(tenantID string, account *Account) C, evicted func(n float64),
 ) *Caches[C] {
-	c := &Caches[C]{account: budget.NewAccount(), create: create, byTenant: map[string]*cached[C]{}}
-	budget.register(func(minute uint32) {
-		for _, cache := range c.All() {
-			evicted(float64(cache.Evict(minute)))
+	c := &Caches[C]{budget: budget, create: create, byTenant: map[string]*cached[C]{}}
+	budget.register(func(minute uint32) (holders []holder) {
+		for id, t := range c.snapshot() {
+			evicted(float64(t.cache.Evict(minute)))
+			holders = append(holders, holder{id, t.account, func() {
+				evicted(float64(t.cache.Len()))
+				t.cache.Clear()
+			}})
 		}
+		return holders
 	})
 	return c
 }
@@ -101,7 +110,7 @@ func (c *Caches[C]) slot(tenantID string, minute uint32) (t *cached[C], closing 
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if t = c.byTenant[tenantID]; t == nil {
-		t = &cached[C]{element: c.recent.PushBack(tenantID)}
+		t = &cached[C]{element: c.recent.PushBack(tenantID), account: c.budget.NewAccount()}
 		c.byTenant[tenantID] = t
 	}
 	t.seen = minute
@@ -111,7 +120,7 @@ func (c *Caches[C]) slot(tenantID string, minute uint32) (t *cached[C], closing 
 
 func (c *Caches[C]) open(tenantID string, t *cached[C]) C {
 	t.create.Do(func() {
-		t.cache = c.create(tenantID, c.account)
+		t.cache = c.create(tenantID, t.account)
 		t.ready.Store(true)
 	})
 	return t.cache
@@ -179,7 +188,21 @@ func (c *Caches[C]) All() (caches []C) {
 }
 
 // Bytes returns the total memory that the per-tenant caches in c use.
-func (c *Caches[C]) Bytes() int64 { return c.account.Used() }
+func (c *Caches[C]) Bytes() (bytes int64) {
+	for _, t := range c.snapshot() {
+		bytes += t.account.Used()
+	}
+	return bytes
+}
+
+// snapshot returns the caches that have been created, by tenant.
+func (c *Caches[C]) snapshot() map[string]*cached[C] {
+	c.mu.Lock()
+	all := maps.Clone(c.byTenant)
+	c.mu.Unlock()
+	maps.DeleteFunc(all, func(_ string, t *cached[C]) bool { return !t.ready.Load() })
+	return all
+}
 
 // Count returns the number of tenants and the total number of entries in their caches.
 func (c *Caches[C]) Count() (tenants, entries int) {

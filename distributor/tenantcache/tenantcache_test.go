@@ -34,6 +34,8 @@ func (f *fake) Evict(uint32) int {
 	return n
 }
 
+func (f *fake) Clear() { f.add(-f.entries) }
+
 func (f *fake) Close() {
 	if f.onClose != nil {
 		f.onClose()
@@ -137,4 +139,36 @@ func TestTenantLimitClosesLeastRecentlyUsedCache(t *testing.T) {
 	require.True(t, idle.closed)
 	require.False(t, active.closed)
 	require.Len(t, caches.byTenant, maxTenants)
+}
+
+func TestLargestTenantYieldsToSmallerTenants(t *testing.T) {
+	budget, evicted := NewBudget(1000), 0.0
+	caches := New(budget, newFake, func(n float64) { evicted += n })
+	minute := uint32(10)
+	grow := func(id string, want int) int {
+		f := caches.Get(id, minute)
+		for f.entries < want && !f.bytes.Full() {
+			f.add(1)
+		}
+		return f.entries
+	}
+	run := func(smallWants int) (large, small int) {
+		for range 20 {
+			minute++
+			budget.Reclaim(minute)
+			large, small = grow("large", 5000), grow("small", smallWants)
+		}
+		return large, small
+	}
+
+	large, _ := run(0)
+	require.Equal(t, 1000, large)
+	require.Zero(t, evicted)
+	large, small := run(300)
+	require.Equal(t, []int{700, 300}, []int{large, small})
+
+	run(5000)
+	evicted = 0
+	run(5000)
+	require.Zero(t, evicted, "two large tenants must not displace each other")
 }
