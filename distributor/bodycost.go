@@ -32,6 +32,32 @@ const (
 	maxRealRatio = 1000
 )
 
+// Dropped samples are refunded, but they still cost CPU. They have their own, much larger allowance.
+const (
+	// droppedRateFactor is the rate of that allowance, relative to the ingestion rate limit.
+	droppedRateFactor = 100
+	// droppedBurst is the backlog that a standby at the full ingestion rate can send at once.
+	droppedBurst = 3 * time.Hour
+	// minDroppedBurst is in samples. It keeps a low rate limit from rejecting a few large requests.
+	minDroppedBurst = 1_000_000
+	// parsedSeriesCost is the cost of a series that is not in the cache, in samples.
+	parsedSeriesCost = 10
+)
+
+// chargeDropped takes back the refund for samples that were dropped or deferred, if the
+// tenant has used up its allowance for them.
+func (r *request) chargeDropped(now time.Time, samples int) {
+	if samples == 0 {
+		return
+	}
+	rate := r.d.limits.IngestionRate(r.tenant.id)
+	burst := max(rate*droppedBurst.Seconds(), minDroppedBurst)
+	cost := samples + parsedSeriesCost*min(samples, len(r.uncached))
+	if r.tenant.droppedRate.take(now, droppedRateFactor*rate, burst, cost) > 0 {
+		r.rate().refund(-samples)
+	}
+}
+
 // chargeBody counts the excess bytes of a finished request against the tenant's rate limit. err is the
 // result of the request. A failed request is charged too, because it has caused the same work.
 func (r *request) chargeBody(err error) {

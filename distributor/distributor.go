@@ -200,6 +200,7 @@ type tenantState struct {
 	id          string
 	rate        rateBucket
 	ruleRate    rateBucket // separate limiter for rule results
+	droppedRate rateBucket // see chargeDropped
 	received    prometheus.Counter
 	rejections  rejectionLog
 	writeStatus writestatus.Tracker // of client requests

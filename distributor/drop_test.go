@@ -86,3 +86,22 @@ func TestRuleResultsAreNotDropped(t *testing.T) {
 		require.Equal(t, Counts{Floats: 1}, written.Stored)
 	})
 }
+
+func TestFloodOfDroppedSamplesIsRateLimited(t *testing.T) {
+	for _, standby := range []bool{false, true} {
+		runHA(t, func(t *testing.T, f *haFixture) {
+			f.limits.rate, f.limits.burst = 0.01, 2
+			f.send(haSeries("prod", "a", 1))
+			if !standby {
+				f.dropSeries("m")
+			}
+			const left = 200
+			f.tenants.All()[0].droppedRate.take(time.Now(), 1, minDroppedBurst, minDroppedBurst-left)
+			accepted := 0
+			for accepted < 1000 && f.send(haSeries("prod", "b", 1)).Code != http.StatusTooManyRequests {
+				accepted++
+			}
+			require.InDelta(t, left, accepted, 2*parsedSeriesCost)
+		})
+	}
+}

@@ -194,9 +194,12 @@ func (r *request) push(ctx context.Context, now time.Time) error {
 		return err
 	}
 	err := r.process(ctx, now)
+	r.chargeDropped(now, r.listed.Samples()+r.deduplicated.Samples())
 	if deferred := r.takeDeferred(); err == nil && deferred != nil {
 		// The stored samples stay charged. One new series per request would otherwise lift the rate limit.
-		r.rate().refund(r.chargedSamples() - r.stored.Samples())
+		unstored := r.chargedSamples() - r.stored.Samples()
+		r.rate().refund(unstored)
+		r.chargeDropped(now, unstored-r.deduplicated.Samples())
 		return deferred
 	}
 	if err == nil {
