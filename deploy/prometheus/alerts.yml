@@ -60,6 +60,18 @@ groups:
             New series and large queries fail with HTTP 503. Add memory, or limit the series of the tenant that has
             grown. The Tenants page shows the growth.
 
+      - alert: DuramenSamplesDeferred
+        expr: rate(duramen_ingester_deferred_samples_total[5m]) > 0
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          runbook_url: >-
+            https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramensamplesdeferred
+          summary: Ingester {{ $labels.instance }} keeps rejecting samples for lack of memory.
+          description: >-
+            Senders retry these samples and fall behind. Prometheus drops them after about 2 hours. The log line
+            "samples deferred for lack of memory" names the tenant and the cause.
+
       - alert: DuramenTenantMemoryExhausted
         expr: duramen_health_check_status{check="tenant memory"} > 0
         for: 10m

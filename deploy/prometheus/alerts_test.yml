@@ -451,6 +451,19 @@ tests:
         exp_samples:
           - {labels: '{instance="a:9009"}', value: 1}
 
+  - name: lasting deferrals fire an alert, but a short burst does not
+    interval: 1m
+    input_series:
+      - {series: 'duramen_ingester_deferred_samples_total{instance="a"}', values: 0+10x15}
+      - {series: 'duramen_ingester_deferred_samples_total{instance="b"}', values: 0 100x14}
+    alert_rule_test:
+      - {eval_time: 9m, alertname: DuramenSamplesDeferred}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 13m
+        exp_samples:
+          - {labels: '{alertname="DuramenSamplesDeferred", instance="a"}', value: 1}
+
   - name: a skipped rule group fires only its own alert
     interval: 1m
     input_series:
