@@ -96,6 +96,8 @@ func TestEverySettingWorksInFileEnvironmentAndFlag(t *testing.T) {
 		"grpc_client.silence_timeout":            "7s",
 		"compactor.max_index_bytes":              "2097152",
 		"server.max_inflight_bytes":              "2097152",
+		"memory.tenant_state_bytes":              "2097152",
+		"limits.max_memory_bytes":                "33554432",
 		"memory.limit_bytes":                     "2097152",
 		"chunkstore.memory.limit_bytes":          "2097152",
 		"limits.alertmanager_urls":               "http://a:9093",

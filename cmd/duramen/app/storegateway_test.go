@@ -87,35 +87,35 @@ func TestComponentOrderOfEachTarget(t *testing.T) {
 			list = append(list, p.name)
 		}
 		rest, ok := strings.CutPrefix(strings.Join(list, ", "),
-			"data directory, memory, clock, credentials, http server, health, tracing, ")
+			"data directory, memory, clock, credentials, limits, tenant memory, http server, health, tracing, ")
 		require.True(t, ok, rest)
 		return rest
 	}
 	require.Equal(t,
-		"bucket, manifests, reconciler, limits, ingester, ha voter, "+
+		"bucket, manifests, reconciler, ingester, ha voter, "+
 			"compactor, store, metric usage, querier, distributor, rules, notifier, recent metrics, ruler, "+
 			"pushgateway, usage series, own metrics",
 		names("-own-metrics.enabled"))
-	require.Equal(t, "bucket, manifests, ring, peers, limits, store, store gateway, grpc server, membership",
+	require.Equal(t, "bucket, manifests, ring, peers, store, store gateway, grpc server, membership",
 		names("-target=store-gateway"))
 	require.Equal(t,
-		"bucket, manifests, ring, peers, reconciler, limits, ingester, ha voter, "+
+		"bucket, manifests, ring, peers, reconciler, ingester, ha voter, "+
 			"compactor, store, fan-out, metric usage, querier, replicator, distributor, rules, notifier, ruler, "+
 			"pushgateway, store gateway, grpc server, membership, ingester membership, usage series",
 		names("-memberlist.join=a:1", "-own-metrics.enabled"))
-	require.Equal(t, "ring, peers, limits, replicator, "+
+	require.Equal(t, "ring, peers, replicator, "+
 		"distributor, grpc server, membership", names("-target=distributor"))
-	require.Equal(t, "bucket, manifests, ring, peers, limits, "+
+	require.Equal(t, "bucket, manifests, ring, peers, "+
 		"store-gateways, fan-out, metric usage, querier, rules, notifier, grpc server, membership",
 		names("-target=querier"))
 	require.Equal(t, "bucket, manifests, ring, peers, "+
-		"reconciler, limits, compactor, grpc server, membership", names("-target=compactor"))
+		"reconciler, compactor, grpc server, membership", names("-target=compactor"))
 	require.Equal(t,
-		"bucket, manifests, ring, peers, limits, "+
+		"bucket, manifests, ring, peers, "+
 			"store-gateways, fan-out, metric usage, querier, replicator, distributor, rules, notifier, ruler, "+
 			"pushgateway, grpc server, membership", names("-target=ruler"))
 	require.Equal(t,
-		"bucket, manifests, ring, peers, reconciler, limits, "+
+		"bucket, manifests, ring, peers, reconciler, "+
 			"compactor, store, fan-out, metric usage, querier, replicator, distributor, rules, notifier, ruler, "+
 			"pushgateway, store gateway, grpc server, membership", names("-target=backend"))
 }
