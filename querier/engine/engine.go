@@ -138,7 +138,7 @@ func New(
 	e.rules.forRules, e.rulePieces.forRules = true, true
 	e.pieces.forPieces, e.rulePieces.forPieces = true, true
 	e.splitter = split.New(cfg.SplitSeries, res.Peers, e.EvaluatePiece, now, log, reg)
-	e.guard = newMemoryGuard(e.memoryClasses.small, log, m.memoryAborts)
+	e.guard = newMemoryGuard(e.memoryClasses.small, budgets.API, log, m.memoryAborts)
 	return e
 }
 

@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -30,6 +31,7 @@ const (
 // for queries that use more memory than was estimated for them.
 type memoryGuard struct {
 	minWeight int64 // queries of up to this weight are never aborted
+	budget    int64 // of all API queries; 0 if there is none
 	log       *slog.Logger
 	aborts    prometheus.Counter
 	started   chan struct{} // signals to run that an evaluation has started
@@ -50,6 +52,9 @@ type evaluation struct {
 	held   atomic.Int64 // bytes of the series selected so far
 	tenant string
 	cancel context.CancelCauseFunc
+	// leastLive is the lowest live memory of the process during the evaluation, or 0 before the first
+	// reading. The mutex of the guard protects it.
+	leastLive int64
 }
 
 // abortedError is the cancellation cause (see context.Cause) of a query that was aborted to free
@@ -62,9 +67,10 @@ func (e abortedError) Error() string {
 		"operator can add memory", e.used, e.limit, e.weight)
 }
 
-func newMemoryGuard(minWeight int64, log *slog.Logger, aborts prometheus.Counter) *memoryGuard {
+func newMemoryGuard(minWeight, budget int64, log *slog.Logger, aborts prometheus.Counter) *memoryGuard {
 	return &memoryGuard{
 		minWeight: minWeight,
+		budget:    budget,
 		log:       log,
 		aborts:    aborts,
 		started:   make(chan struct{}, 1),
@@ -131,7 +137,8 @@ func (g *memoryGuard) run(ctx context.Context) error {
 			case <-tick.C:
 			}
 			m := memory.ReadUsage()
-			if nearLimit(m, limit) && m.Collections >= settled && g.abortLargest(m.Held, limit) {
+			if m.Collections >= settled &&
+				(nearLimit(m, limit) && g.abortLargest(m.Held, limit) || g.abortRunaway(m, limit)) {
 				settled = m.Collections + gcCyclesToFree
 			}
 			g.mu.Lock()
@@ -158,12 +165,44 @@ func (g *memoryGuard) abortLargest(used, limit int64) bool {
 		return false
 	}
 
-	delete(g.running, largest)
-	largest.cancel(abortedError{used, limit, maxWeight})
-	g.aborts.Inc()
-	g.log.Warn("query aborted: process near its memory limit", "tenant", largest.tenant, "used_bytes", used,
-		"limit_bytes", limit, "query_bytes", maxWeight)
+	g.abort(largest, abortedError{used, limit, maxWeight})
 	return true
+}
+
+// abortRunaway aborts the largest query that can explain an unusual growth of the live memory since its
+// start, and reports whether there was one.
+//
+// The Prometheus engine reserves a whole row for a series with a single sample, and does not count that
+// memory. Only the samples show whether a query has many such series.
+func (g *memoryGuard) abortRunaway(m memory.Usage, limit int64) bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+
+	var largest *evaluation
+	for e := range g.running {
+		e.leastLive = min(cmp.Or(e.leastLive, m.Live), m.Live)
+		allowed := g.budget * 3 / 2 // Queries that stay within their slots cannot cause this growth.
+		if e.cost.seriesPerStep {
+			allowed = g.budget / 2 // The memory can double before the next reading, without any stored series.
+		}
+		if g.budget > 0 && min(e.weight(), m.Live-e.leastLive) > allowed &&
+			(largest == nil || e.weight() > largest.weight()) {
+			largest = e
+		}
+	}
+	if largest != nil {
+		g.abort(largest, abortedError{m.Held, limit, largest.weight()})
+	}
+	return largest != nil
+}
+
+// abort cancels an evaluation. The caller must hold g.mu.
+func (g *memoryGuard) abort(e *evaluation, cause abortedError) {
+	delete(g.running, e)
+	e.cancel(cause)
+	g.aborts.Inc()
+	g.log.Warn("query aborted to free memory", "tenant", e.tenant, "used_bytes", cause.used,
+		"limit_bytes", cause.limit, "query_bytes", cause.weight)
 }
 
 // nearLimit reports whether the process is running out of memory. That is the case if live memory

@@ -45,6 +45,28 @@ func TestGuardAbortsLargestQuery(t *testing.T) {
 	require.InDelta(t, 2, testutil.ToFloat64(q.metrics.memoryAborts), 0)
 }
 
+func TestGuardAbortsOnlyQueryThatExplainsGrowth(t *testing.T) {
+	q := newEngine(t, nil, querytest.BrokenStore{}, nil)
+	q.guard.budget = 100 << 20
+	enter := func(text string) context.Context {
+		e := &evaluation{cost: parseCost(t, text, 5000)}
+		ctx, leave := q.guard.enter(tenantContext(t, tenantID), e)
+		t.Cleanup(leave)
+		return ctx
+	}
+	abortsAt := func(mib int64) bool { return q.guard.abortRunaway(memory.Usage{Live: mib << 20}, 1<<40) }
+
+	small, values := enter("sum(up)"), enter(`count_values("v", up)`)
+	require.False(t, abortsAt(1000))
+	require.False(t, abortsAt(1040))
+	later := enter(`count_values("v", up)`)
+	require.True(t, abortsAt(1500))
+	require.False(t, abortsAt(1500))
+	require.Error(t, values.Err())
+	require.NoError(t, small.Err())
+	require.NoError(t, later.Err())
+}
+
 // The guard must stop whether or not an evaluation is running.
 func TestGuardStopsWhenContextIsDone(t *testing.T) {
 	for _, busy := range []bool{false, true} {
