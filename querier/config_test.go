@@ -15,7 +15,8 @@ func TestConfig(t *testing.T) {
 	cfg.RegisterFlags(flag.NewFlagSet("", flag.PanicOnError))
 	require.NoError(t, cfg.Validate())
 	require.Equal(t, Config{
-		Timeout: 2 * time.Minute, MaxSamples: 50_000_000, LookbackDelta: 5 * time.Minute, MaxConcurrent: 20,
+		Timeout: 2 * time.Minute, MaxSamples: 50_000_000,
+		MaxSubqueryReads: 100_000_000, LookbackDelta: 5 * time.Minute, MaxConcurrent: 20,
 		MemoryFraction: memory.Auto, EnableArrayEvaluation: true, ResultCacheShare: memory.Auto,
 		SplitSeries: 50_000,
 	}, cfg)

@@ -13,8 +13,10 @@ import (
 
 // Config holds the settings of the read path. RegisterFlags describes them.
 type Config struct {
-	Timeout                            time.Duration   `yaml:"timeout"`
-	MaxSamples                         int             `yaml:"max_samples"`
+	Timeout    time.Duration `yaml:"timeout"`
+	MaxSamples int           `yaml:"max_samples"`
+	// MaxSubqueryReads limits the subquery steps that a range function reads for one series. 0 means the default.
+	MaxSubqueryReads                   int             `yaml:"max_subquery_reads"`
 	LookbackDelta                      time.Duration   `yaml:"lookback_delta"`
 	MaxConcurrent                      int             `yaml:"max_concurrent"`
 	EnablePromQLExperimentalFunctions  bool            `yaml:"enable_promql_experimental_functions"`
@@ -46,6 +48,9 @@ func (c *Config) RuleParser() parser.Parser { return BoundedParser(c.NewParser()
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	duration.Var(f, &c.Timeout, "querier.timeout", 2*time.Minute,
 		"Maximum duration of a query, including the time in the queue.")
+	f.IntVar(&c.MaxSubqueryReads, "querier.max-subquery-reads", defaultSubqueryReads,
+		"Maximum number of subquery steps that a range function may read for one series, summed over all its "+
+			"windows. Functions that sort count each step 16 times. This work continues after a cancellation.")
 	f.IntVar(&c.MaxSamples, "querier.max-samples", 50_000_000,
 		"Maximum number of samples that one query may hold in memory. A query that exceeds it fails with HTTP 422.")
 	memory.FractionVar(f, &c.MemoryFraction, "querier.memory-fraction",
@@ -85,6 +90,8 @@ func (c *Config) Validate() error {
 	switch {
 	case c.Timeout <= 0:
 		return fmt.Errorf("querier.timeout is %s, must be positive (for example 2m)", duration.Text(c.Timeout))
+	case c.MaxSubqueryReads < 0:
+		return fmt.Errorf("querier.max_subquery_reads is %d, must not be negative", c.MaxSubqueryReads)
 	case c.MaxSamples <= 0:
 		return fmt.Errorf("querier.max_samples is %d, must be positive (for example 50000000)", c.MaxSamples)
 	case !c.MemoryFraction.Within(0.6):

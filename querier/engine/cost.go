@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"math"
 	"regexp"
 	"regexp/syntax"
@@ -17,11 +18,10 @@ import (
 )
 
 const (
-	// maxVisits limits the work of a range function over a subquery, such as
-	// max_over_time(x[1h:1s]). The work is the number of subquery points that the function reads
-	// for one series, summed over all windows. The Prometheus engine cannot be canceled within a
-	// series, and this many points take about 10 seconds, or 30 seconds if the function sorts.
-	maxVisits = 4e9
+	// defaultSubqueryReads is the default of Config.MaxSubqueryReads.
+	defaultSubqueryReads = 100_000_000
+	// maxMatchSteps limits the work of label_replace for all series together.
+	maxMatchSteps = 4e9
 	// cheapMatchSteps is the work of label_replace for one series that is comparable to reading the series.
 	// maxExcessSteps limits the work above that for all series together, because it cannot be canceled.
 	cheapMatchSteps, maxExcessSteps = 10_000, 40_000_000
@@ -242,17 +242,20 @@ func (c *cost) addAggregation(n *parser.AggregateExpr, created createdLabels) cr
 
 // check returns an error if the estimated cost of the expression is so high that the query must be
 // rejected. maxSteps limits the number of evaluation steps, including the steps of subqueries.
-func (c *cost) check(maxSteps int64) error {
+// maxVisits is Config.MaxSubqueryReads.
+func (c *cost) check(maxSteps int64, maxVisits int) error {
+	maxVisits = cmp.Or(maxVisits, defaultSubqueryReads)
 	switch {
 	case c.steps > maxSteps:
 		return errkind.New(errkind.Unprocessable,
 			"query too expensive: %s is evaluated at %d steps, but the limit is %d (querier.memory_fraction, "+
 				"querier.max_samples); increase the step or reduce the range, or the operator can raise this limit",
 			excerpt(c.stepsOf), c.steps, maxSteps)
-	case c.visits > maxVisits:
+	case c.visits > float64(maxVisits):
 		return errkind.New(errkind.Unprocessable,
-			"query too expensive: %s reads %.0f subquery steps per series, but the limit is %.0f; increase the step "+
-				"or reduce the range", excerpt(c.visitsOf), c.visits, float64(maxVisits))
+			"query too expensive: %s reads %.0f subquery steps per series, but the limit is %d "+
+				"(querier.max_subquery_reads); increase the step or reduce the range, or the operator can raise "+
+				"this limit", excerpt(c.visitsOf), c.visits, maxVisits)
 	case c.groups > maxGroups:
 		return errkind.New(errkind.Unprocessable,
 			"a regular expression of label_replace is too complex: its cost (size multiplied by capture groups) is "+
@@ -501,21 +504,21 @@ func (g *growth) valueBytes() float64 {
 // too expensive. It estimates their cost for the series selected so far. The limit is needed
 // because Prometheus' engine cannot be canceled while it matches a regular expression.
 func (g *growth) checkMatching() error {
-	if steps := g.matchSteps(); steps > maxVisits {
+	if steps := g.matchSteps(); steps > maxMatchSteps {
 		return errkind.New(errkind.Unprocessable,
 			"label_replace is too expensive: its regular expressions have a cost of at least %.0f, which "+
-				"exceeds the limit of %.0f; simplify them or select fewer series", steps, float64(maxVisits))
+				"exceeds the limit of %.0f; simplify them or select fewer series", steps, float64(maxMatchSteps))
 	}
 	return nil
 }
 
 // matchSteps estimates how many regular expression matching steps the query's label_replace calls
 // will take. The estimate is based on the series that the query has selected so far. Excess steps
-// are weighted, so that maxVisits limits them to maxExcessSteps.
+// are weighted, so that maxMatchSteps limits them to maxExcessSteps.
 func (g *growth) matchSteps() float64 {
 	all := g.cost.matching.copies*float64(g.longest) + g.cost.matching.bytes*float64(g.series)
 	excess := max(g.excessSteps, float64(g.series)*g.excessStepsFor(g.shared))
-	return max(all, excess*(maxVisits/maxExcessSteps))
+	return max(all, excess*(maxMatchSteps/maxExcessSteps))
 }
 
 // bytes estimates the extra memory that a query needs for the series that it has selected so far.

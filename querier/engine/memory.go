@@ -77,7 +77,7 @@ func (q *Query) withinLimits(tenantID string, u resultcache.Usage) bool {
 	series, bytes := q.engine.limits.MaxFetchedSeriesPerQuery(tenantID), q.lane().memoryClasses.large
 	seriesOK := series <= 0 || u.Series <= series
 	bytesOK := bytes == 0 || u.Bytes <= bytes
-	return seriesOK && bytesOK && u.Samples <= q.engine.maxSamples(q.lane()) && u.Matched <= maxVisits
+	return seriesOK && bytesOK && u.Samples <= q.engine.maxSamples(q.lane()) && u.Matched <= maxMatchSteps
 }
 
 // isTooLarge reports whether a query failed because it exceeded its memory limit or sample limit.

@@ -133,8 +133,9 @@ func (r *retryingQuery) Exec(ctx context.Context) *promql.Result {
 			r.state.slot = nil
 		}()
 	}
-	if err := estimate.check(int64(r.state.engine.maxSamples(p.lane))); err != nil {
-		r.state.engine.metrics.tooLarge.Inc()
+	e := r.state.engine
+	if err := estimate.check(int64(e.maxSamples(p.lane)), e.cfg.MaxSubqueryReads); err != nil {
+		e.metrics.tooLarge.Inc()
 		return &promql.Result{Err: err}
 	}
 	estimate.stepsOf, estimate.visitsOf = nil, nil // They would keep the series of a failed attempt.

@@ -53,7 +53,8 @@ func (q *Query) withCache(whole promql.Query, part func(start, end time.Time) (p
 	if rangeOverflows || !isSplittable(whole.String(), s.Expr) {
 		return whole
 	}
-	if c := estimateCost(s, e.res.SubqueryStep); c.check(int64(e.maxSamples(q.lane()))) != nil ||
+	c := estimateCost(s, e.res.SubqueryStep)
+	if c.check(int64(e.maxSamples(q.lane())), e.cfg.MaxSubqueryReads) != nil ||
 		c.checkMemory(q.lane().memoryClasses.large) != nil {
 		return whole // The whole query must be rejected, even if its parts would be accepted.
 	}
