@@ -167,8 +167,8 @@ func (e *evaluation) evaluate(ctx context.Context, evalTime time.Time) (promql.V
 		return nil, e.skip
 	}
 	origin := map[string]any{"ruleGroup": map[string]string{"file": e.group.File(), "name": e.group.Name()}}
-	return e.task.rule.Eval(promql.NewOriginContext(ctx, origin), e.offset, evalTime, e.guard.Query(e.query),
-		e.externalURL(), e.group.Limit())
+	return e.task.rule.Eval(promql.NewOriginContext(ctx, origin), e.offset, evalTime,
+		e.guard.Query(e.task.index, e.query), e.externalURL(), e.group.Limit())
 }
 
 func (e *evaluation) queryTimeout() time.Duration { return max(e.group.Interval(), minQueryTimeout) }

@@ -47,16 +47,8 @@ type Options struct {
 // to an error message, and its alert still fires. A Guard is safe for concurrent use.
 type Guard struct {
 	options Options
-	offset  *model.Duration // query offset of the group; nil selects the default
-	rules   map[ruleKey]*ruleTemplates
-}
-
-// ruleKey identifies an alerting rule by its name and labels, which Prometheus passes in the
-// context of the rule's query. It is used to look up the rule's templates while that query runs. If
-// several rules have the same key, evaluating one expands the templates of all.
-type ruleKey struct {
-	name   string
-	labels uint64 // hash of the rule's labels
+	offset  *model.Duration  // query offset of the group; nil selects the default
+	rules   []*ruleTemplates // by position in the group; nil for a recording rule
 }
 
 // ruleTemplates holds the label and annotation templates of one alerting rule. This package expands
@@ -72,7 +64,7 @@ type ruleTemplates struct {
 // The result is deterministic. The original group is not modified, and is the version to show to
 // users.
 func New(definition rulefmt.RuleGroup, options Options) (*Guard, rulefmt.RuleGroup) {
-	g := &Guard{options: options, offset: definition.QueryOffset, rules: map[ruleKey]*ruleTemplates{}}
+	g := &Guard{options: options, offset: definition.QueryOffset, rules: make([]*ruleTemplates, len(definition.Rules))}
 
 	group := definition
 	group.Rules = slices.Clone(definition.Rules)
@@ -90,17 +82,7 @@ func New(definition rulefmt.RuleGroup, options Options) (*Guard, rulefmt.RuleGro
 		texts := &ruleTemplates{}
 		rule.Labels, texts.labels = rewrite(rule.Alert, "label", rule.Labels)
 		rule.Annotations, texts.annotations = rewrite(rule.Alert, "annotation", rule.Annotations)
-
-		key := ruleKey{rule.Alert, labels.FromMap(rule.Labels).Hash()}
-		if same := g.rules[key]; same != nil {
-			// Rules with the same key have the same labels, but may have different annotations.
-			same.annotations = append(same.annotations, texts.annotations...)
-		} else {
-			g.rules[key] = texts
-		}
-	}
-	for _, texts := range g.rules {
-		texts.removeDuplicates()
+		g.rules[i] = texts
 	}
 	return g, group
 }
@@ -144,16 +126,6 @@ func rewrite(alert, kind string, texts map[string]string) (rewritten map[string]
 	return rewritten, metered
 }
 
-// removeDuplicates keeps one copy of each annotation template that several rules share.
-func (r *ruleTemplates) removeDuplicates() {
-	seen := map[string]bool{}
-	r.annotations = slices.DeleteFunc(r.annotations, func(p *meteredTemplate) bool {
-		duplicate := seen[p.key]
-		seen[p.key] = true
-		return duplicate
-	})
-}
-
 // outputs holds the texts produced by expanding an alerting rule's templates in one evaluation.
 // There is one text for each template and alert.
 type outputs struct {
@@ -161,15 +133,20 @@ type outputs struct {
 	texts  map[string][]string
 }
 
-// Query wraps the query function of a rule group. After an alerting rule's query returns, the
-// wrapper expands the rule's templates for all alerts, within resource limits.
+// Query wraps the query function of the rule with the given index. After an alerting rule's query
+// returns, the wrapper expands the rule's templates for all alerts, within resource limits.
 //
 // The wrapper fails with errkind.Unprocessable if the rule has too many alerts. It also fails if a
 // query inside a label template returns a retryable error. Otherwise, the error text would become
 // the label's value and create a different alert.
 //
 // The wrapper is not safe for concurrent use, so each concurrent evaluation needs its own.
-func (g *Guard) Query(next rules.QueryFunc) rules.QueryFunc {
+func (g *Guard) Query(rule int, next rules.QueryFunc) rules.QueryFunc {
+	texts := g.rules[rule]
+	if texts == nil {
+		return next
+	}
+
 	var out outputs
 	return func(ctx context.Context, query string, at time.Time) (promql.Vector, error) {
 		if key, alert, _ := strings.Cut(query, " "); out.texts[key] != nil {
@@ -177,13 +154,8 @@ func (g *Guard) Query(next rules.QueryFunc) rules.QueryFunc {
 		}
 
 		vector, err := next(ctx, query, at)
-		rule := rules.FromOriginContext(ctx)
-		if err != nil || rule.Kind != rules.KindAlerting {
-			return vector, err
-		}
-		texts := g.rules[ruleKey{rule.Name, rule.Labels.Hash()}]
-		if texts == nil {
-			return nil, fmt.Errorf("BUG: alerting rule %s does not belong to this rule group", rule.Name)
+		if err != nil {
+			return nil, err
 		}
 
 		offset := g.options.QueryOffset()

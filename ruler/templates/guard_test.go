@@ -79,7 +79,7 @@ func evaluateGuarded(
 		MaxAlerts:   func() int { return maxAlerts },
 	}
 	guard, rewritten := New(group, options)
-	return evaluateLoaded(tb, rewritten, guard.Query(query))
+	return evaluateLoaded(tb, rewritten, guard.Query(0, query))
 }
 
 func evaluateLoaded(tb testing.TB, group rulefmt.RuleGroup, query rules.QueryFunc) ([]*rules.Alert, error) {
@@ -412,7 +412,7 @@ func BenchmarkManyAlerts(b *testing.B) {
 		QueryOffset: func() time.Duration { return 0 },
 		MaxAlerts:   func() int { return 0 },
 	})
-	rule, query := load(b, rewritten), guard.Query(stubQuery(alerts))
+	rule, query := load(b, rewritten), guard.Query(0, stubQuery(alerts))
 	b.ReportAllocs()
 	for b.Loop() {
 		_, err := rule.Eval(b.Context(), 0, time.Unix(1_800_000_000, 0), query, externalURL, 0)
@@ -441,7 +441,7 @@ func benchmark(b *testing.B, group rulefmt.RuleGroup, guarded bool) {
 			QueryOffset: func() time.Duration { return 0 },
 			MaxAlerts:   func() int { return 1000 },
 		})
-		group, query = rewritten, guard.Query(query)
+		group, query = rewritten, guard.Query(0, query)
 	}
 	rule := load(b, group)
 	b.ReportAllocs()
@@ -450,4 +450,12 @@ func benchmark(b *testing.B, group rulefmt.RuleGroup, guarded bool) {
 			b.Fatal(err)
 		}
 	}
+}
+
+func TestRulesWithEqualNameAndLabelsHaveSeparateAnnotations(t *testing.T) {
+	group := groupWithAnnotation("{{ $labels.instance }}")
+	group.Rules = append(group.Rules, groupWithAnnotation("{{ range 9999999 }}{{ end }}").Rules...)
+	alerts, err := evaluate(t, true, group, manyAlerts(20), 0)
+	require.NoError(t, err)
+	require.Zero(t, failedAnnotations(alerts))
 }
