@@ -113,6 +113,15 @@ func (a *Accounts) Available(tenantID string, use Use) int64 {
 	return max(0, min(a.room(a.tenants[tenantID], use, limit)))
 }
 
+// Capacity returns the size in bytes of the largest charge that would succeed if all accounts were empty.
+func (a *Accounts) Capacity(tenantID string, use Use) int64 {
+	if a == nil {
+		return math.MaxInt64
+	}
+	empty := Accounts{cfg: a.cfg}
+	return empty.Available(tenantID, use)
+}
+
 // room returns how many bytes the limit of an account and the budget for state still allow. The
 // caller must hold a.mu.
 func (a *Accounts) room(b balance, use Use, limit int64) (inAccount, inBudget int64) {
