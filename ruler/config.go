@@ -8,6 +8,7 @@ import (
 
 	"github.com/prometheus/prometheus/promql/parser"
 
+	"github.com/duramendb/duramen/internal/memaccount"
 	"github.com/duramendb/duramen/internal/settings/duration"
 	"github.com/duramendb/duramen/ruler/crashloop"
 )
@@ -23,6 +24,8 @@ type Options struct {
 	// Dir is the directory in which the evaluation progress is saved across restarts. If it is
 	// empty, recent evaluations are repeated after a restart.
 	Dir string
+	// Accounts is charged for the memory of rules. If it is nil, that memory has no limit.
+	Accounts *memaccount.Accounts
 	// Process provides the evidence of crashes.
 	Process crashloop.Process
 	// SelfMonitoringTenant is the tenant whose rules never wait during or after a write outage, because

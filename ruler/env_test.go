@@ -28,6 +28,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/memaccount"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/internal/writestatus"
 	"github.com/duramendb/duramen/ruler/crashloop"
@@ -61,7 +62,7 @@ type testEnv struct {
 	start  time.Time
 	disks  string
 
-	maxAlerts      int // per-tenant alert limit; 0 selects the default
+	accounts       *memaccount.Accounts
 	selfMonitoring string
 	created        time.Time
 	statesFail     bool // Queryable fails, but QueryRule works
@@ -122,6 +123,8 @@ func newTestEnv(t *testing.T) *testEnv {
 		}
 	}
 	require.NoError(t, app.Commit())
+	w.accounts = newAccounts(1 << 30)
+	t.Cleanup(func() { require.Empty(t, w.accounts.Usage(testTenant), "stopped rulers must hold no memory") })
 	t.Cleanup(w.stopAll)
 	return w
 }
@@ -202,6 +205,7 @@ func (w *testEnv) startMember(name, dir string) *member {
 	cfg := Config{EvaluationInterval: time.Minute}
 	opts := Options{
 		Dir:                  dir,
+		Accounts:             w.accounts,
 		Parser:               w.parser,
 		Process:              crashloop.Process{LowMemory: w.lowMemory.Load},
 		SelfMonitoringTenant: w.selfMonitoring,
@@ -211,7 +215,6 @@ func (w *testEnv) startMember(name, dir string) *member {
 	}
 	m.ruler, err = New(cfg, opts, m, m, m, m, m, time.Now, slog.New(slog.DiscardHandler), nil)
 	require.NoError(w.t, err)
-	m.ruler.alerts.limit = cmp.Or(w.maxAlerts, maxAlerts)
 	m.service = m.ruler.Service()
 	w.mu.Lock()
 	if i := slices.IndexFunc(w.members, func(old *member) bool { return old.name == name }); i >= 0 {

@@ -16,7 +16,9 @@ import (
 	"github.com/prometheus/prometheus/storage"
 
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/memaccount"
 	"github.com/duramendb/duramen/ruler/crashloop"
+	"github.com/duramendb/duramen/ruler/rulememory"
 	"github.com/duramendb/duramen/ruler/templates"
 )
 
@@ -47,6 +49,12 @@ type evaluation struct {
 	task     *task // The evaluation may only access task.rule and task.results.
 	evalTime time.Time
 	offset   time.Duration
+
+	accounts   *memaccount.Accounts
+	scratch    rulememory.Scratch
+	inputBytes int64 // size of the result of the rule's expression
+	reserved   int64 // size of the results that the evaluation will keep
+	denied     error // the reason why new alerts were dropped, or nil
 
 	work crashloop.Work
 	// skip is the error with which the evaluation fails without running the rule, or nil.
@@ -97,6 +105,10 @@ func (e *evaluation) run(ctx context.Context) (out outcome) {
 	}
 
 	err := e.evaluateAndWrite(ctx, &out)
+	e.settle()
+	if err = cmp.Or(err, e.denied); errors.Is(err, memaccount.ErrExhausted) {
+		e.metrics.denied.Inc()
+	}
 	if e.gap != "" && out.succeeded {
 		e.metrics.incomplete.Inc()
 		err = cmp.Or(err, fmt.Errorf("%w: %s", errIncomplete, e.gap))
@@ -108,7 +120,7 @@ func (e *evaluation) run(ctx context.Context) (out outcome) {
 			health = rules.HealthBad
 		}
 		rule.SetHealth(health)
-		rule.SetLastError(err)
+		rule.SetLastError(e.keepError(err))
 		rule.SetEvaluationTimestamp(start)
 		rule.SetEvaluationDuration(out.took)
 	}
@@ -119,10 +131,6 @@ func (e *evaluation) run(ctx context.Context) (out outcome) {
 // outcome in out, and returns the error to report as the rule's last error.
 func (e *evaluation) evaluateAndWrite(ctx context.Context, out *outcome) error {
 	alerting, _ := e.task.rule.(*rules.AlertingRule)
-	if alerting != nil {
-		defer e.countAlerts(alerting)
-	}
-
 	samples, err := e.evaluate(ctx, e.evalTime)
 	if err == nil && alerting != nil && !alerting.Restored() {
 		samples, err = e.restore(ctx, alerting)
@@ -141,7 +149,7 @@ func (e *evaluation) evaluateAndWrite(ctx context.Context, out *outcome) error {
 		if err = e.write(ctx, samples); errkind.Of(err).Retry() {
 			out.retry = err
 		} else {
-			state.series = series
+			state.series, state.seriesBytes = series, e.reserved
 		}
 		return err
 	}
@@ -149,10 +157,9 @@ func (e *evaluation) evaluateAndWrite(ctx context.Context, out *outcome) error {
 	if !e.suppressNotify {
 		e.notify(alerting)
 	}
-	state.series = series
+	state.series, state.seriesBytes = series, e.reserved
 	if len(samples) > 0 {
 		state.unwritten = append(state.unwritten, batch{e.evalTime, samples})
-		e.unwritten.add(e.tenant, len(samples))
 	}
 	return e.writeAlertState(ctx, out)
 }
@@ -167,8 +174,66 @@ func (e *evaluation) evaluate(ctx context.Context, evalTime time.Time) (promql.V
 		return nil, e.skip
 	}
 	origin := map[string]any{"ruleGroup": map[string]string{"file": e.group.File(), "name": e.group.Name()}}
-	return e.task.rule.Eval(promql.NewOriginContext(ctx, origin), e.offset, evalTime,
-		e.guard.Query(e.task.index, e.query), e.externalURL(), e.group.Limit())
+	ctx = promql.NewOriginContext(ctx, origin)
+
+	var input promql.Vector
+	var queried bool
+	samples, err := e.evaluateWith(ctx, evalTime, func(ctx context.Context, expr string, at time.Time) (
+		_ promql.Vector, err error,
+	) {
+		input, err = e.query(ctx, expr, at)
+		queried = err == nil
+		return input, err
+	})
+	rule, ok := e.task.rule.(*rules.AlertingRule)
+	if !ok {
+		return samples, err
+	}
+
+	// Drop all new series if they do not fit. A part of them would leave no memory for the other rules.
+	state := &e.task.results
+	if queried && errors.Is(err, memaccount.ErrExhausted) && rule.Restored() {
+		e.denied = fmt.Errorf("%w: %w", errNewAlertsDropped, err)
+		input = slices.DeleteFunc(input, func(s promql.Sample) bool {
+			_, known := slices.BinarySearch(state.alertSeries, s.Metric.Hash())
+			return !known
+		})
+		samples, err = e.evaluateWith(ctx, evalTime, func(context.Context, string, time.Time) (promql.Vector, error) {
+			return input, nil
+		})
+	}
+	if err == nil {
+		state.alertSeries = make([]uint64, len(input))
+		for i := range input {
+			state.alertSeries[i] = input[i].Metric.Hash()
+		}
+		slices.Sort(state.alertSeries)
+	}
+	return samples, err
+}
+
+// evaluateWith evaluates the rule, and gets the result of its expression from input.
+func (e *evaluation) evaluateWith(
+	ctx context.Context, evalTime time.Time, input rules.QueryFunc,
+) (promql.Vector, error) {
+	inTemplate := false
+	query := func(ctx context.Context, expr string, at time.Time) (promql.Vector, error) {
+		if inTemplate {
+			return e.query(ctx, expr, at)
+		}
+		inTemplate = true
+		result, err := input(ctx, expr, at)
+		if err != nil {
+			return nil, err
+		}
+		e.inputBytes = vectorBytes(result)
+		if _, ok := e.task.rule.(*rules.RecordingRule); ok {
+			return result, e.admitSeries(result)
+		}
+		return result, nil
+	}
+	return e.task.rule.Eval(ctx, e.offset, evalTime, e.guard.Query(e.task.index, query, e), e.externalURL(),
+		e.group.Limit())
 }
 
 func (e *evaluation) queryTimeout() time.Duration { return max(e.group.Interval(), minQueryTimeout) }
@@ -188,7 +253,7 @@ func (e *evaluation) query(ctx context.Context, expr string, at time.Time) (prom
 	}
 	switch {
 	case err == nil:
-		return result, e.admitAlerts(ctx, expr, len(result))
+		return result, nil
 	case errors.Is(ctx.Err(), context.DeadlineExceeded), errors.As(err, new(promql.ErrQueryTimeout)):
 		return nil, errkind.New(errkind.Unavailable, "%w: %w", errTimeout, err)
 	default:
@@ -222,7 +287,7 @@ func (e *evaluation) notify(rule *rules.AlertingRule) {
 
 // writeAlertState writes the buffered ALERTS and ALERTS_FOR_STATE samples of an alerting rule. If
 // the write fails with a retryable error, the samples stay buffered for the next attempt. Samples
-// that are too old, or that exceed the tenant's buffer limit, are dropped.
+// that are too old, or that do not fit into the tenant's account, are dropped.
 func (e *evaluation) writeAlertState(ctx context.Context, out *outcome) (err error) {
 	state := &e.task.results
 	switch {
@@ -245,15 +310,16 @@ func (e *evaluation) writeAlertState(ctx context.Context, out *outcome) (err err
 	keep := errkind.Of(err).Retry()
 	for len(state.unwritten) > 0 {
 		first := state.unwritten[0]
-		if keep && !first.evalTime.Before(e.oldest) && e.unwritten.add(e.tenant, 0) <= e.unwritten.limit {
-			break
+		if keep && !first.evalTime.Before(e.oldest) && e.chargeUnwritten() {
+			return err
 		}
 		if keep {
 			out.dropped++
 		}
-		e.unwritten.add(e.tenant, -len(first.samples))
 		state.unwritten = slices.Delete(state.unwritten, 0, 1)
 	}
+	state.unwritten = nil
+	state.buffered.Release()
 	return err
 }
 

@@ -13,6 +13,8 @@ import (
 	"github.com/prometheus/prometheus/rules"
 
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/memaccount"
+	"github.com/duramendb/duramen/ruler/rulememory"
 	"github.com/duramendb/duramen/ruler/rulestore"
 	"github.com/duramendb/duramen/ruler/templates"
 )
@@ -44,6 +46,7 @@ type group struct {
 	changes    []definition // pending definitions, each effective from its ChangedAt
 
 	// Derived from definition.
+	accounts       *memaccount.Accounts // nil for the built-in alerts
 	rules          *rules.Group
 	sources        []string // the sorted source tenants
 	guard          *templates.Guard
@@ -159,17 +162,25 @@ func (g *group) apply(def definition) {
 	}
 
 	var orphans []labels.Labels
+	var orphanBytes int64
 	for _, tasks := range unmatched {
 		for _, old := range tasks {
-			orphans = append(orphans, old.results.series...)
-			g.release(old)
+			for _, lset := range old.results.series {
+				orphans = append(orphans, lset.Copy())
+				orphanBytes += seriesOverhead + rulememory.HeapBytes(lset.ByteSize())
+			}
+			old.results.release()
 		}
 	}
 	if len(orphans) > 0 {
 		if len(def.Rules) > 0 {
-			g.tasks = append(g.tasks, &task{index: len(g.tasks), readsAll: true, taskState: taskState{done: start}})
+			t := g.newTask(len(g.tasks))
+			t.readsAll, t.done = true, start
+			g.tasks = append(g.tasks, t)
 		}
-		g.tasks[len(g.tasks)-1].results.series = orphans
+		state := &g.tasks[len(g.tasks)-1].results
+		state.series, state.seriesBytes = orphans, orphanBytes
+		state.kept.Force(orphanBytes)
 	}
 	g.summarize()
 }
@@ -188,6 +199,7 @@ func ruleIdentity(rule rules.Rule) string {
 // time are still run, unless the edit changed the rule's expression.
 func (t *task) inherit(old *task, oldSchedule schedule, changed time.Time) {
 	t.taskState = old.taskState
+	t.results.peakAlerts = 0
 	overdue := oldSchedule.first(old.done).Before(changed)
 	if t.rule.Query() != old.rule.Query() {
 		overdue = false
@@ -205,15 +217,6 @@ func (t *task) inherit(old *task, oldSchedule schedule, changed time.Time) {
 			alerting.SetHealth(rules.HealthBad)
 			alerting.SetLastError(err)
 		}
-	}
-}
-
-// release frees the tenant quota that a removed rule was using. It subtracts the rule's alerts and
-// buffered samples from the tenant's totals.
-func (g *group) release(t *task) {
-	g.alerts.add(g.tenant, -t.results.alerts)
-	for _, b := range t.results.unwritten {
-		g.unwritten.add(g.tenant, -len(b.samples))
 	}
 }
 

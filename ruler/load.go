@@ -48,6 +48,10 @@ func newDefinition(all *tenantRules, i int, now time.Time) definition {
 // when it is evaluated.
 func (g *group) load(def definition) {
 	g.definition, g.externalLabels = def, g.limits.ExternalLabels(g.tenant)
+	g.accounts = g.opts.Accounts
+	if def.BuiltIn {
+		g.accounts = nil
+	}
 	g.sources = def.Sources()
 	g.fingerprint = fingerprint(def.Group)
 	if g.unloaded = g.skipReason(); g.unloaded != nil {
@@ -77,7 +81,7 @@ func (g *group) build(spec rulefmt.RuleGroup) {
 	loaded := make([]rules.Rule, len(group.Rules))
 	g.tasks = make([]*task, len(group.Rules))
 	for i, rule := range group.Rules {
-		t, expr := &task{index: i}, exprText(rule.Expr)
+		t, expr := g.newTask(i), exprText(rule.Expr)
 		if parsed, err := g.parseExpr(rule.Expr); err == nil {
 			t.inputs, t.readsAll = outputs.inputRules(parsed)
 			if formatted := parsed.String(); formatted != rule.Expr {
@@ -94,7 +98,7 @@ func (g *group) build(spec rulefmt.RuleGroup) {
 		loaded[i], g.tasks[i] = t.rule, t
 	}
 	if len(g.tasks) == 0 {
-		g.tasks = []*task{{}} // A task without a rule tracks the progress of an empty group.
+		g.tasks = []*task{g.newTask(0)} // A task without a rule tracks the progress of an empty group.
 	}
 
 	g.guard = guard
@@ -109,6 +113,10 @@ func (g *group) build(spec rulefmt.RuleGroup) {
 		},
 	})
 	g.schedule = scheduleOf(g.rules)
+}
+
+func (g *group) newTask(index int) *task {
+	return &task{index: index, taskState: taskState{results: newResults(g.accounts, g.tenant)}}
 }
 
 // parseExpr parses an expression of the group, unless the group is skipped.

@@ -9,7 +9,7 @@ type metrics struct {
 	groups, waiting, behind                  prometheus.Gauge
 	skipped, disabled                        prometheus.Gauge
 	evaluated, missed, retries, resentAlerts prometheus.Counter
-	discarded, incomplete                    prometheus.Counter
+	discarded, incomplete, denied            prometheus.Counter
 	duration                                 prometheus.Histogram
 }
 
@@ -35,6 +35,9 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			"Total number of writes of rule results in which samples were discarded."),
 		incomplete: counter("duramen_ruler_incomplete_evaluations_total",
 			"Total number of rule evaluations that continued although samples may be missing from their input."),
+		denied: counter("duramen_ruler_memory_denied_evaluations_total",
+			"Total number of rule evaluations that failed or dropped new alerts because the tenant's memory account "+
+				"was exhausted."),
 		behind: gauge("duramen_ruler_evaluation_lag_seconds",
 			"Longest delay in seconds of a rule group evaluation. If there are several tenants, the tenant with the "+
 				"longest delay is ignored, so that one slow tenant does not raise the value."),

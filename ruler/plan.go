@@ -8,7 +8,9 @@ import (
 
 	"github.com/prometheus/prometheus/model/labels"
 
+	"github.com/duramendb/duramen/internal/memaccount"
 	"github.com/duramendb/duramen/ruler/crashloop"
+	"github.com/duramendb/duramen/ruler/rulememory"
 )
 
 // The caller of any group method in this file must hold the group's lock.
@@ -280,6 +282,9 @@ func (g *group) begin(t *task, evalTime time.Time, s *scan) *evaluation {
 		work: crashloop.Work{Tenant: g.tenant, Group: g.fingerprint, Rule: t.index, EvalTime: evalTime.UnixMilli()},
 		skip: cmp.Or(g.skipReason(), g.unloaded),
 
+		accounts: g.accounts,
+		scratch:  rulememory.NewScratch(g.accounts, g.tenant, memaccount.Queries, memaccount.Templates),
+
 		offset:     g.rules.QueryOffset(),
 		deferWrite: t.writeRetry.next.After(s.now),
 		oldest:     g.schedule.oldest(s.horizon, false),
@@ -321,6 +326,7 @@ func (g *group) finish(e *evaluation, out outcome) {
 		}
 		g.took += out.took
 		if t.rule == nil && len(g.tasks) > 1 {
+			t.results.release()
 			g.tasks = g.tasks[:len(g.tasks)-1]
 		}
 	}

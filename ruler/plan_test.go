@@ -107,7 +107,7 @@ func TestFailedWriteDoesNotDelayAlerts(t *testing.T) {
 			w.sleep(3 * time.Minute)
 			w.setWritesFail(false)
 			w.sleep(2 * time.Minute)
-			require.Zero(t, m.ruler.unwritten.add(testTenant, 0))
+			require.Zero(t, m.unwrittenSamples())
 		}
 	}
 	require.Empty(t, differences(runScenario(t, scenario(false)), runScenario(t, scenario(true))),
@@ -121,10 +121,10 @@ func TestUnwrittenAlertStateIsBounded(t *testing.T) {
 		w.setWritesFail(true)
 		m := w.startMember("a", w.dir())
 		w.sleep(30 * time.Minute)
-		require.InDelta(t, 2*40, m.ruler.unwritten.add(testTenant, 0), 2, "two samples per evaluation for 10 minutes")
+		require.InDelta(t, 2*40, m.unwrittenSamples(), 2, "two samples per evaluation for 10 minutes")
 		require.Positive(t, testutil.ToFloat64(m.ruler.metrics.missed))
 		m.stop()
-		require.Empty(t, m.ruler.unwritten.byTenant)
+		require.Empty(t, w.accounts.Usage(testTenant))
 	})
 }
 

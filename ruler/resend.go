@@ -134,7 +134,8 @@ func (g *group) outdatedRules(now time.Time) (outdated []*rules.AlertingRule, un
 		late := now.Sub(g.schedule.first(t.done)) >= resendDelay && (age >= resendDelay || g.waitsForBacklog())
 		// The alert generator specification forbids sending the alerts of a rule with duplicate label sets.
 		failing := rule.Health() == rules.HealthBad && !errors.Is(rule.LastError(), rules.ErrDuplicateAlertLabelSet)
-		if late || failing && !errors.Is(rule.LastError(), errIncomplete) {
+		notified := errors.Is(rule.LastError(), errIncomplete) || errors.Is(rule.LastError(), errNewAlertsDropped)
+		if late || failing && !notified {
 			outdated = append(outdated, rule)
 			g.resentAt = now
 		}

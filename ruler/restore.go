@@ -13,6 +13,8 @@ import (
 
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/incomplete"
+	"github.com/duramendb/duramen/internal/memaccount"
+	"github.com/duramendb/duramen/ruler/rulememory"
 )
 
 // outageTolerance is the maximum age of an ALERTS_FOR_STATE sample from which the state of an alert
@@ -33,7 +35,9 @@ func (e *evaluation) restore(ctx context.Context, rule *rules.AlertingRule) (pro
 		return nil, nil
 	}
 
-	states, err := e.readStates(ctx, rule)
+	charge := e.accounts.NewCharge(e.tenant, memaccount.Queries)
+	defer charge.Release()
+	states, err := e.readStates(ctx, rule, &charge)
 	// Self-monitoring alerts must fire while storage is unavailable, so they do not wait for their state.
 	if errkind.Of(err).Retry() && e.tenant != e.opts.SelfMonitoringTenant {
 		return nil, err
@@ -161,7 +165,9 @@ func (s alertState) activeAt(sched schedule, at int64, hold time.Duration) time.
 }
 
 // readStates returns the last stored state of each alert of rule, keyed by the alert's labels.
-func (e *evaluation) readStates(ctx context.Context, rule *rules.AlertingRule) (map[string]alertState, error) {
+func (e *evaluation) readStates(
+	ctx context.Context, rule *rules.AlertingRule, charge *memaccount.Charge,
+) (map[string]alertState, error) {
 	at := e.evalTime.Add(-e.offset).UnixMilli()
 	q, err := e.store.Queryable(e.tenant).Querier(at-outageTolerance.Milliseconds(), at)
 	if err != nil {
@@ -172,7 +178,7 @@ func (e *evaluation) readStates(ctx context.Context, rule *rules.AlertingRule) (
 	if err != nil {
 		return nil, err
 	}
-	states, err := lastStates(set)
+	states, err := lastStates(set, charge)
 	for text := range set.Warnings() {
 		if incomplete.IsWarning(text) {
 			e.gap = text
@@ -183,7 +189,7 @@ func (e *evaluation) readStates(ctx context.Context, rule *rules.AlertingRule) (
 
 // lastStates returns the last sample of each ALERTS_FOR_STATE series in set, keyed by the labels
 // without the metric name. Series that end with a stale marker are omitted.
-func lastStates(set storage.SeriesSet) (map[string]alertState, error) {
+func lastStates(set storage.SeriesSet, charge *memaccount.Charge) (map[string]alertState, error) {
 	states := map[string]alertState{}
 	var it chunkenc.Iterator
 	for set.Next() {
@@ -197,7 +203,11 @@ func lastStates(set storage.SeriesSet) (map[string]alertState, error) {
 		}
 		if last.t != 0 && !value.IsStaleNaN(last.since) {
 			lset := set.At().Labels().DropReserved(func(name string) bool { return name == labels.MetricName })
-			states[lset.String()] = last
+			key := lset.String()
+			if err := charge.Grow(alertOverhead + rulememory.HeapBytes(len(key))); err != nil {
+				return nil, err
+			}
+			states[key] = last
 		}
 	}
 	return states, set.Err()

@@ -139,9 +139,6 @@ type deps struct {
 	// same for throttled rules. Both share their capacity fairly between tenants.
 	evalLimiter, throttledLimiter *admission.Semaphore
 
-	alerts    *tenantCounts // number of alerts, including recently resolved alerts
-	unwritten *tenantCounts // samples in results.unwritten
-
 	externalURL func() *url.URL // computed once and shared by all groups
 
 	// libraryLog is the logger for Prometheus' rules package, and discards all output. That package
@@ -191,8 +188,6 @@ func New(
 				byTenant: map[string][]outage{},
 			},
 			crashes:     crashloop.New(opts.Dir, opts.Process, log),
-			alerts:      &tenantCounts{limit: maxAlerts, byTenant: map[string]int{}},
-			unwritten:   &tenantCounts{limit: maxUnwritten, byTenant: map[string]int{}},
 			externalURL: sync.OnceValue(opts.externalURL),
 			libraryLog:  slog.New(slog.DiscardHandler), libraryMetrics: newLibraryMetrics(),
 		},

@@ -8,6 +8,8 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/promql"
 	"github.com/prometheus/prometheus/rules"
+
+	"github.com/duramendb/duramen/internal/memaccount"
 )
 
 const (
@@ -75,14 +77,20 @@ type taskState struct {
 }
 
 // results holds the data that a rule keeps from its earlier evaluations: the series that it last
-// wrote, the samples that still have to be written, and its number of alerts.
+// wrote, the samples that still have to be written, and the charges for their memory.
 type results struct {
 	series []labels.Labels // series of the last evaluation, which get stale markers when they disappear
 	// unwritten buffers the ALERTS and ALERTS_FOR_STATE samples whose write failed, oldest first.
 	// The evaluation itself is not repeated, because that would delay alerts, and would corrupt
 	// their state once later evaluations have run.
 	unwritten []batch
-	alerts    int // number of alerts counted in deps.alerts
+	// alertSeries holds the sorted hashes of the series that an alerting rule's expression last returned.
+	alertSeries []uint64
+
+	seriesBytes int64 // the reservation of the evaluation that produced series
+	peakAlerts  int
+	// kept covers the series and the alerts, and buffered covers the unwritten samples.
+	kept, buffered, lastError memaccount.Charge
 }
 
 // batch holds the samples of one evaluation.

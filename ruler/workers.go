@@ -78,7 +78,7 @@ func (g *group) work(ctx context.Context) (last bool) {
 	g.cancel()
 	g.summarize()
 	for _, t := range g.tasks {
-		g.release(t)
+		t.results.release()
 	}
 	return true
 }

@@ -22,11 +22,11 @@ type Source interface {
 // Static is a Source with a fixed set of rules for one tenant.
 type Static struct{ set *Set }
 
-// NewStatic returns a Source that provides groups to one tenant, all in the given namespace.
+// NewStatic returns a Source that provides built-in groups to one tenant, all in the given namespace.
 func NewStatic(tenantID, namespace string, groups []rulefmt.RuleGroup) Static {
 	set := &Set{Tenant: tenantID, Version: 1}
 	for _, g := range groups {
-		set.Groups = append(set.Groups, Group{Namespace: namespace, RuleGroup: g})
+		set.Groups = append(set.Groups, Group{Namespace: namespace, BuiltIn: true, RuleGroup: g})
 	}
 	return Static{set}
 }

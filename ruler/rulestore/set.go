@@ -36,6 +36,8 @@ type Group struct {
 	// SourceTenants lists the tenants that the rules read, as the client has sent them. If it is empty,
 	// the rules read their own tenant.
 	SourceTenants []string `json:"source_tenants,omitempty"`
+	// BuiltIn is true for a group that is part of the program. It is not charged to a memory account.
+	BuiltIn bool `json:"-"`
 
 	rulefmt.RuleGroup
 }

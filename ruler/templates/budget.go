@@ -24,7 +24,6 @@ const (
 	expansionQueries = 1000
 
 	ruleTime    = 10 * time.Second
-	ruleBytes   = 64 << 20
 	ruleQueries = 100_000
 	// ruleQueryTime bounds how long slow template queries can delay a rule's alerts. Unlike the
 	// other time limits, it is measured in wall-clock time.
@@ -63,7 +62,8 @@ const (
 // output on every ruler and under any load. This matters because templated labels identify an
 // alert.
 type costBudget struct {
-	parent  *costBudget // optional enclosing budget that is also charged
+	parent  *costBudget  // optional enclosing budget that is also charged
+	memory  *memoryMeter // if set, it replaces the limit in bytes
 	time    time.Duration
 	bytes   int
 	queries int
@@ -91,7 +91,11 @@ func (a *costBudget) chargeStringCalls() error {
 // returns an error, the expansion must stop.
 func (a *costBudget) spend(cost time.Duration, size int) error {
 	a.time -= cost
-	a.bytes -= size
+	if a.memory == nil {
+		a.bytes -= size
+	} else if a.err == nil {
+		a.err = a.memory.add(size)
+	}
 	if a.parent != nil && a.err == nil {
 		a.err = a.parent.spend(cost, size)
 	}

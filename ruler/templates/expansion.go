@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/prometheus/prometheus/promql"
@@ -22,6 +23,7 @@ type expansion struct {
 	options   *Options
 	at        time.Time
 	next      rules.QueryFunc
+	memory    *memoryMeter
 
 	budget costBudget
 	// unavailable holds the retryable query error of each template that had one. Further queries of
@@ -30,21 +32,29 @@ type expansion struct {
 }
 
 // run expands an alerting rule's templates for each alert. It stores each output in
-// texts[templateKey][alertIndex]. It returns an error if ctx is canceled, or if a query in a label
-// template fails with a retryable error.
+// texts[templateKey][alertIndex]. It returns an error if ctx is canceled, if memory is denied, or if
+// a query in a label template fails with a retryable error.
 func (e *expansion) run(ctx context.Context, alerts promql.Vector, texts map[string][]string) error {
-	e.budget = costBudget{time: ruleTime, bytes: ruleBytes, queries: ruleQueries}
+	e.budget = costBudget{time: ruleTime, memory: e.memory, queries: ruleQueries}
 	e.unavailable = map[*meteredTemplate]error{}
 	queryCtx, cancel := context.WithTimeout(ctx, ruleQueryTime)
 	defer cancel()
 
-	for _, p := range e.templates {
+	// The parsed templates are not kept, because they can be 100 times as large as their text.
+	programs := make([]func() (*program, error), len(e.templates))
+	for j, p := range e.templates {
+		if err := e.memory.add(p.parsedBytes()); err != nil {
+			return err
+		}
+		programs[j] = sync.OnceValues(func() (*program, error) { return compile(p.name, p.text) })
 		texts[p.key] = make([]string, len(alerts))
 	}
 	for i, alert := range alerts {
-		for _, p := range e.templates {
-			texts[p.key][i] = e.expand(queryCtx, p, alert)
-			if err := ctx.Err(); err != nil {
+		for j, p := range e.templates {
+			before := e.memory.used
+			texts[p.key][i] = e.expand(queryCtx, p, programs[j], alert)
+			e.memory.used = before // Only the output outlives the expansion.
+			if err := cmp.Or(ctx.Err(), e.memory.add(len(texts[p.key][i]))); err != nil {
 				return err
 			}
 			if err := e.unavailable[p]; err != nil && e.isLabels {
@@ -57,13 +67,15 @@ func (e *expansion) run(ctx context.Context, alerts promql.Vector, texts map[str
 
 // expand runs the template p for one alert. Unless a limit is exceeded, it returns the same text as
 // Prometheus, including error messages.
-func (e *expansion) expand(ctx context.Context, p *meteredTemplate, alert promql.Sample) string {
+func (e *expansion) expand(
+	ctx context.Context, p *meteredTemplate, parsed func() (*program, error), alert promql.Sample,
+) string {
 	own := &costBudget{
 		parent: &e.budget, time: setupTime + expansionTime, bytes: expansionBytes, queries: expansionQueries,
 	}
 	own.receive(alert.H)
 	var text string
-	compiled, compileErr := p.compile()
+	compiled, compileErr := parsed()
 	err := cmp.Or(own.spend(setupTime, 0), compileErr)
 	if err == nil {
 		data := template.AlertTemplateData(alert.Metric.Map(), e.options.ExternalLabels.Map(),
@@ -84,9 +96,8 @@ func (e *expansion) expand(ctx context.Context, p *meteredTemplate, alert promql
 	case err != nil:
 		text = strings.NewReplacer("{{"+iterationFunction+"}}", "", " | "+checkFunction, "").Replace(errorText(err))
 		if len(text) > maxText {
-			text = strings.ToValidUTF8(text[:maxText], "")
+			text = strings.Clone(strings.ToValidUTF8(text[:maxText], ""))
 		}
-		_ = e.budget.spend(0, len(text)) // The next expansion reports an exhausted budget.
 	}
 	return text
 }
@@ -123,9 +134,7 @@ func (e *expansion) query(
 		size += inputSize(sample) + sampleSize
 		own.receive(sample.H)
 	}
-	// The result is freed after this expansion, so its memory is not charged to the rule's budget.
-	own.bytes -= size
-	return vector, cmp.Or(own.spend(time.Duration(size)*byteTime, 0), own.chargeStringCalls())
+	return vector, cmp.Or(own.spend(time.Duration(size)*byteTime, size), own.chargeStringCalls())
 }
 
 // errorText returns the text that Prometheus puts in place of a template that failed.

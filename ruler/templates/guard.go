@@ -17,7 +17,6 @@ import (
 	"net/url"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/prometheus/common/model"
@@ -54,7 +53,9 @@ type Guard struct {
 // ruleTemplates holds the label and annotation templates of one alerting rule. This package expands
 // these templates in place of Prometheus, so that it can limit their resource use.
 type ruleTemplates struct {
-	labels, annotations []*meteredTemplate
+	alert                         string
+	labels, annotations           []*meteredTemplate
+	plainLabels, plainAnnotations labels.Labels
 }
 
 // New prepares a rule group so that its templates run within resource limits. It returns a Guard,
@@ -79,9 +80,11 @@ func New(definition rulefmt.RuleGroup, options Options) (*Guard, rulefmt.RuleGro
 			maps.Copy(rule.Labels, own)
 		}
 
-		texts := &ruleTemplates{}
+		texts := &ruleTemplates{alert: rule.Alert}
 		rule.Labels, texts.labels = rewrite(rule.Alert, "label", rule.Labels)
 		rule.Annotations, texts.annotations = rewrite(rule.Alert, "annotation", rule.Annotations)
+		texts.plainLabels = plainTexts(rule.Labels, texts.labels)
+		texts.plainAnnotations = plainTexts(rule.Annotations, texts.annotations)
 		g.rules[i] = texts
 	}
 	return g, group
@@ -116,8 +119,7 @@ func rewrite(alert, kind string, texts map[string]string) (rewritten map[string]
 			continue
 		}
 
-		p := &meteredTemplate{name: templateName}
-		p.compile = sync.OnceValues(func() (*program, error) { return compile(p.name, text) })
+		p := &meteredTemplate{name: templateName, field: name, text: text}
 		p.key = fmt.Sprintf("%x", sha256.Sum256([]byte(kind+"\x00"+name+"\x00"+text)))[:32]
 		metered = append(metered, p)
 		// The stub fetches the output from the Guard through the "query" template function.
@@ -141,7 +143,7 @@ type outputs struct {
 // the label's value and create a different alert.
 //
 // The wrapper is not safe for concurrent use, so each concurrent evaluation needs its own.
-func (g *Guard) Query(rule int, next rules.QueryFunc) rules.QueryFunc {
+func (g *Guard) Query(rule int, next rules.QueryFunc, memory Memory) rules.QueryFunc {
 	texts := g.rules[rule]
 	if texts == nil {
 		return next
@@ -162,16 +164,17 @@ func (g *Guard) Query(rule int, next rules.QueryFunc) rules.QueryFunc {
 		if g.offset != nil {
 			offset = time.Duration(*g.offset)
 		}
-		if out, err = g.expand(ctx, texts, vector, at.Add(offset), next); err != nil {
+		if out, err = g.expand(ctx, texts, vector, at.Add(offset), next, &memoryMeter{memory: memory}); err != nil {
 			return nil, err
 		}
-		return vector, nil
+		return vector, memory.Admit(texts.alerts(vector, out))
 	}
 }
 
 // expand expands a rule's label and annotation templates for each alert in vector.
 func (g *Guard) expand(
 	ctx context.Context, texts *ruleTemplates, vector promql.Vector, at time.Time, next rules.QueryFunc,
+	memory *memoryMeter,
 ) (outputs, error) {
 	if limit := g.options.MaxAlerts(); limit > 0 && len(vector) > limit {
 		return outputs{}, errkind.New(errkind.Unprocessable,
@@ -185,14 +188,18 @@ func (g *Guard) expand(
 
 	out := outputs{alerts: make(map[string]int, len(vector)), texts: map[string][]string{}}
 	for i, sample := range vector {
-		out.alerts[fmt.Sprintf("%q", sample.Metric.Map())] = i
+		key := fmt.Sprintf("%q", sample.Metric.Map())
+		if err := memory.add(len(key) + entryBytes*(1+len(texts.labels)+len(texts.annotations))); err != nil {
+			return outputs{}, err
+		}
+		out.alerts[key] = i
 	}
 	if len(out.alerts) < len(vector) {
 		return outputs{}, rules.ErrDuplicateAlertLabelSet
 	}
 
 	for _, e := range []expansion{{templates: texts.labels, isLabels: true}, {templates: texts.annotations}} {
-		e.options, e.at, e.next = &g.options, at, next
+		e.options, e.at, e.next, e.memory = &g.options, at, next, memory
 		if err := e.run(ctx, vector, out.texts); err != nil {
 			return outputs{}, err
 		}

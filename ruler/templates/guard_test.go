@@ -79,7 +79,12 @@ func evaluateGuarded(
 		MaxAlerts:   func() int { return maxAlerts },
 	}
 	guard, rewritten := New(group, options)
-	return evaluateLoaded(tb, rewritten, guard.Query(0, query))
+	memory := &testMemory{}
+	alerts, err := evaluateLoaded(tb, rewritten, guard.Query(0, query, memory))
+	for _, a := range alerts {
+		require.Equal(tb, a.Annotations.Hash(), memory.admitted[a.Labels.Hash()], "each alert must be admitted")
+	}
+	return alerts, err
 }
 
 func evaluateLoaded(tb testing.TB, group rulefmt.RuleGroup, query rules.QueryFunc) ([]*rules.Alert, error) {
@@ -341,7 +346,7 @@ func TestTemplateLimitsDoNotSuppressAlerts(t *testing.T) {
 		{"one query for each of many alerts", query, 1100, false},
 		{"many queries for one alert", strings.Repeat(query, 12), 1, false},
 		{"too many queries", `{{ range 2000 }}` + query + `{{ end }}`, 2, true},
-		{"too much text", strings.Repeat("x", 60_000), 1200, true},
+		{"too much text", strings.Repeat("x", 60_000), 2200, true},
 		{"too much time", "{{ range 10000 }}{{ end }}", 300, true},
 		{"storage unavailable", `{{ query "unavailable" | len }}`, 10, true},
 	} {
@@ -412,7 +417,7 @@ func BenchmarkManyAlerts(b *testing.B) {
 		QueryOffset: func() time.Duration { return 0 },
 		MaxAlerts:   func() int { return 0 },
 	})
-	rule, query := load(b, rewritten), guard.Query(0, stubQuery(alerts))
+	rule, query := load(b, rewritten), guard.Query(0, stubQuery(alerts), &testMemory{})
 	b.ReportAllocs()
 	for b.Loop() {
 		_, err := rule.Eval(b.Context(), 0, time.Unix(1_800_000_000, 0), query, externalURL, 0)
@@ -441,7 +446,7 @@ func benchmark(b *testing.B, group rulefmt.RuleGroup, guarded bool) {
 			QueryOffset: func() time.Duration { return 0 },
 			MaxAlerts:   func() int { return 1000 },
 		})
-		group, query = rewritten, guard.Query(0, query)
+		group, query = rewritten, guard.Query(0, query, &testMemory{})
 	}
 	rule := load(b, group)
 	b.ReportAllocs()

@@ -29,10 +29,10 @@ const (
 
 // meteredTemplate is a label or an annotation that the Guard expands.
 type meteredTemplate struct {
-	key  string
-	name string // the name that Prometheus uses in error messages
-	// compile parses the template on first use. Most rules never fire, and need no parse tree.
-	compile func() (*program, error)
+	key   string
+	name  string // the name that Prometheus uses in error messages
+	field string // the name of the label or annotation
+	text  string
 }
 
 // program is a parsed alert template, instrumented so that the time and memory it uses count
@@ -234,7 +234,7 @@ func (p *program) run(data any, all texttemplate.FuncMap, a *costBudget) (text s
 	if err := runnable.Funcs(metered).Execute(out, data); err != nil {
 		return "", fmt.Errorf("error executing template %v: %w", p.template.Name(), err)
 	}
-	return out.text.String(), nil
+	return strings.Clone(out.text.String()), nil // The builder has spare capacity.
 }
 
 // limitedWriter collects the output of a template, and counts it against the resource limits for

@@ -25,6 +25,7 @@ import (
 func buildRuler(a *App) (_ *service.Service, err error) {
 	opts := ruler.Options{
 		Dir:                  filepath.Join(a.dataDir.Path(), "ruler"),
+		Accounts:             a.accounts,
 		SelfMonitoringTenant: selfmonitoring.Tenant,
 		Parser:               a.querier.Parser(),
 		ExternalURL:          a.notifier.ExternalURL,
