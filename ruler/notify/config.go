@@ -127,7 +127,7 @@ const alertsPagePath = "/alerts?tenant={tenant}"
 // generatorURL returns the source link for the alerts of a rule with the expression expr. If expr
 // is empty, the link leads to the Alerts page.
 func (n *Notifier) generatorURL(expr, tenantID string) string {
-	if expr == "" {
+	if expr == "" || len(expr) > maxLinkedExpr {
 		return expandURL(n.ExternalURL()+alertsPagePath, "", tenantID)
 	}
 	return expandURL(cmp.Or(n.cfg.GeneratorURL, n.ExternalURL()+queryPagePath), expr, tenantID)

@@ -66,7 +66,7 @@ func TestClientFile(t *testing.T) {
 	c.ClientFile = filepath.Join(t.TempDir(), "client.yml")
 	create := func(text string) (*Notifier, error) {
 		require.NoError(t, os.WriteFile(c.ClientFile, []byte(text), 0o600))
-		return New(c, nil, nil, slog.New(slog.DiscardHandler), nil)
+		return New(c, nil, nil, nil, slog.New(slog.DiscardHandler), nil)
 	}
 	n, err := create("http_headers: {x-scope-orgid: {values: [all]}}\nproxy_url: http://proxy:3128\n")
 	require.NoError(t, err)

@@ -24,8 +24,11 @@ import (
 	"github.com/prometheus/prometheus/model/relabel"
 	"github.com/prometheus/prometheus/rules"
 
+	"github.com/duramendb/duramen/internal/memaccount"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/internal/settings/secret"
+	"github.com/duramendb/duramen/ruler/rulememory"
+	"github.com/duramendb/duramen/tenant"
 )
 
 // alertsPath is the path of Alertmanager's API for posting alerts.
@@ -33,6 +36,10 @@ const alertsPath = "api/v2/alerts"
 
 // stopTimeout bounds how long shutdown waits for queued alerts to be delivered.
 const stopTimeout = 5 * time.Second
+
+// maxLinkedExpr is the length of the longest expression that a generator URL contains. Each notification
+// has a copy of the URL, and browsers and proxies reject much longer URLs.
+const maxLinkedExpr = 16 << 10
 
 // Limits provides the per-tenant settings for sending alerts.
 type Limits interface {
@@ -53,6 +60,7 @@ type Notifier struct {
 	defaults   []*url.URL // parsed form of cfg.URLs
 	defaultURL func() string
 	limits     Limits
+	accounts   *memaccount.Accounts
 	log        *slog.Logger
 	metrics    *metrics
 
@@ -82,12 +90,13 @@ type queueKey struct {
 }
 
 // New validates cfg, loads the HTTP client settings for Alertmanager, and returns a Notifier. It
-// starts no goroutines.
+// starts no goroutines. Queued alerts are charged to accounts, which may be nil.
 //
 // If cfg.ExternalURL is empty, the Notifier gets its external URL from defaultURL. That function is
 // called only after the HTTP server has started listening.
 func New(
-	cfg Config, defaultURL func() string, limits Limits, log *slog.Logger, reg prometheus.Registerer,
+	cfg Config, defaultURL func() string, limits Limits, accounts *memaccount.Accounts, log *slog.Logger,
+	reg prometheus.Registerer,
 ) (*Notifier, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
@@ -106,6 +115,7 @@ func New(
 		defaults:   defaults,
 		defaultURL: defaultURL,
 		limits:     limits,
+		accounts:   accounts,
 		log:        log,
 		proxied:    client.Proxy() != nil,
 		lookup:     lookupHost,
@@ -203,21 +213,26 @@ func (n *Notifier) Notify(tenantID, expr string, alerts ...*rules.Alert) {
 
 	generatorURL := n.generatorURL(expr, tenantID)
 	// Enqueue in chunks, so that a tenant with many alerts does not block other tenants.
-	for chunk := range slices.Chunk(alerts, maxBatch) {
-		notifications := make([]notification, 0, len(chunk))
-		for _, a := range chunk {
-			lset, keep := n.outgoingLabels(tenantID, a.Labels)
-			if !keep {
-				continue
-			}
-			w, err := newNotification(a, lset, generatorURL, time.Now())
-			if err != nil {
-				n.log.Error("failed to encode alert as JSON", "tenant", tenantID, "labels", lset, "err", err)
-				continue
-			}
-			notifications = append(notifications, w)
+	var chunk []notification
+	chunkBytes := 0
+	for _, a := range alerts {
+		lset, keep := n.outgoingLabels(tenantID, a.Labels)
+		if !keep {
+			continue
 		}
-		n.enqueue(tenantID, urls, notifications)
+		w, err := newNotification(a, lset, generatorURL, time.Now())
+		if err != nil {
+			n.log.Error("failed to encode alert as JSON", "tenant", tenantID, "labels", lset, "err", err)
+			continue
+		}
+		chunk = append(chunk, w)
+		if chunkBytes += w.size(); len(chunk) == maxBatch || chunkBytes >= maxBatchBytes {
+			n.enqueue(tenantID, urls, chunk)
+			chunk, chunkBytes = chunk[:0], 0
+		}
+	}
+	if len(chunk) > 0 {
+		n.enqueue(tenantID, urls, chunk)
 	}
 }
 
@@ -268,6 +283,9 @@ func (n *Notifier) queueFor(k queueKey, s *target) *queue {
 	q := n.queues[k]
 	if q == nil {
 		q = newQueue()
+		if k.tenant != tenant.System { // The built-in alerts must be sent even if memory is scarce.
+			q.memory = rulememory.NewScratch(n.accounts, k.tenant, memaccount.Requests, memaccount.Alerts)
+		}
 		n.queues[k] = q
 		resolved := s.resolved
 		n.spawn(func(ctx context.Context) {
@@ -275,7 +293,15 @@ func (n *Notifier) queueFor(k queueKey, s *target) *queue {
 			n.drain(ctx, k, q)
 		})
 	}
+	// A notification is larger than its alert, because it has the generator URL.
+	q.credit = 2 * (rulememory.AlertBytes(n.accounts, k.tenant) - q.memory.StateBytes())
 	return q
+}
+
+// removeQueue deletes a queue and releases its memory. The caller must hold n.mu.
+func (n *Notifier) removeQueue(k queueKey) {
+	n.queues[k].memory.Shrink(0)
+	delete(n.queues, k)
 }
 
 func (n *Notifier) queued() float64 {

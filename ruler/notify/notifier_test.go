@@ -24,8 +24,10 @@ import (
 	"github.com/prometheus/prometheus/rules"
 	"github.com/stretchr/testify/require"
 
+	"github.com/duramendb/duramen/internal/memaccount"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/internal/settings/secret"
+	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/faketime"
 )
 
@@ -75,7 +77,7 @@ func withTestEnv(t *testing.T, urls string, test func(t *testing.T, w *testEnv))
 		cfg.URLs = secret.URLs(urls)
 		var err error
 		limits := tenantURLs{"own": "http://1.1.1.1"}
-		w.Notifier, err = New(cfg, func() string { return "http://d:9009" }, limits,
+		w.Notifier, err = New(cfg, func() string { return "http://d:9009" }, limits, nil,
 			slog.New(slog.NewTextHandler(w, nil)), w.reg)
 		require.NoError(t, err)
 		begin := time.Now()
@@ -363,5 +365,34 @@ func TestOwnAlertmanagerGetsTenantDespiteCustomHeader(t *testing.T) {
 			require.Len(t, got, 1)
 			require.Equal(t, want, got[0].tenant)
 		}
+	})
+}
+
+func TestQueuesAreChargedAndDeliverInFullAccount(t *testing.T) {
+	withTestEnv(t, "http://10.0.0.1", func(t *testing.T, w *testEnv) {
+		w.accounts = memaccount.New(memaccount.Config{StateBytes: 4 << 20, DefaultLimit: 1 << 30},
+			slog.New(slog.DiscardHandler), nil)
+		state := w.accounts.NewCharge("full", memaccount.Alerts)
+		state.Force(4 << 20)
+		alerts := make([]*rules.Alert, 200)
+		for i := range alerts {
+			alerts[i] = firing(fmt.Sprint("A", i))
+			alerts[i].Annotations = labels.FromStrings("description", strings.Repeat("x", 20_000))
+		}
+		dropped := w.metrics.dropped.WithLabelValues(droppedQueueFull)
+
+		w.respondWith(503)
+		w.Notify("full", strings.Repeat("x", 1<<20), alerts...)
+		w.Notify(tenant.System, "up", alerts...)
+		require.Zero(t, testutil.ToFloat64(dropped))
+		require.Greater(t, w.accounts.Usage("full")["requests"], int64(200*20_000))
+		w.Notify("without alerts", "up", alerts...)
+		require.InDelta(t, 150, testutil.ToFloat64(dropped), 5)
+
+		w.respondWith(200)
+		time.Sleep(time.Minute)
+		require.InDelta(t, 450, w.metric("notifications_sent_total"), 5)
+		state.Release()
+		require.Empty(t, w.accounts.Usage("full"))
 	})
 }

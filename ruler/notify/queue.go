@@ -7,6 +7,8 @@ import (
 
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/rules"
+
+	"github.com/duramendb/duramen/ruler/rulememory"
 )
 
 const (
@@ -87,6 +89,9 @@ type queue struct {
 	// order.
 	changed, repeated list.List
 	bytes             int
+	// memory covers bytes. See rulememory.Scratch for the credit.
+	memory rulememory.Scratch
+	credit int64
 	// batchSize is the maximum number of alerts in a request. It shrinks after a 413 response.
 	batchSize int
 }
@@ -101,8 +106,8 @@ func newQueue() *queue { return &queue{entries: map[string]*list.Element{}, batc
 func (q *queue) put(w notification) (dropped int) {
 	if old, ok := q.entries[w.key()]; ok {
 		previous := old.Value.(*notification)
-		if w.changed = w.changed ||
-			previous.changed; w.changed == previous.changed && q.bytes+w.size()-previous.size() <= maxQueueBytes {
+		w.changed = w.changed || previous.changed
+		if w.changed == previous.changed && q.makeRoom(w.size()-previous.size()) {
 			q.bytes += w.size() - previous.size()
 			delete(q.entries, w.key()) // The map key would keep the old text in memory.
 			old.Value, q.entries[w.key()] = &w, old
@@ -111,7 +116,7 @@ func (q *queue) put(w notification) (dropped int) {
 		q.remove(old)
 	}
 
-	for q.bytes+w.size() > maxQueueBytes {
+	for !q.makeRoom(w.size()) {
 		if !w.changed || q.repeated.Len() == 0 {
 			return dropped + 1
 		}
@@ -122,6 +127,11 @@ func (q *queue) put(w notification) (dropped int) {
 	q.bytes += w.size()
 	q.entries[w.key()] = q.listOf(&w).PushBack(&w)
 	return dropped
+}
+
+// makeRoom charges n more bytes, and reports whether they fit.
+func (q *queue) makeRoom(n int) bool {
+	return q.bytes+n <= maxQueueBytes && q.memory.Reserve(int64(q.bytes+n), q.credit) == nil
 }
 
 // next returns the next batch to send. The notifications stay queued until they are passed to ack.
@@ -142,6 +152,7 @@ func (q *queue) next(now time.Time) (batch []*notification, expired int) {
 			bytes += len(w.text)
 		}
 	}
+	q.memory.Shrink(int64(q.bytes))
 	return batch, expired
 }
 

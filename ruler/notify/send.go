@@ -116,7 +116,7 @@ func (n *Notifier) next(k queueKey, q *queue) []*notification {
 	batch, expired := q.next(time.Now())
 	n.metrics.drop(droppedExpired, expired)
 	if len(batch) == 0 {
-		delete(n.queues, k)
+		n.removeQueue(k)
 	}
 	return batch
 }
@@ -127,7 +127,7 @@ func (n *Notifier) dropQueue(k queueKey, q *queue) {
 	defer n.mu.Unlock()
 	if n.queues[k] == q {
 		n.metrics.drop(droppedStopped, len(q.entries))
-		delete(n.queues, k)
+		n.removeQueue(k)
 	}
 }
 

@@ -25,7 +25,7 @@ func notifyThrough(t *testing.T, proxy http.HandlerFunc, alerts ...*rules.Alert)
 	server := httptest.NewServer(proxy)
 	defer server.Close()
 	cfg := Config{URLs: secret.URLs(server.URL), Timeout: time.Minute}
-	n, err := New(cfg, func() string { return "" }, tenantURLs{}, slog.New(slog.DiscardHandler), nil)
+	n, err := New(cfg, func() string { return "" }, tenantURLs{}, nil, slog.New(slog.DiscardHandler), nil)
 	require.NoError(t, err)
 	s := n.Service()
 	require.NoError(t, s.Start(t.Context()))

@@ -116,7 +116,7 @@ func (n *Notifier) moveQueues(s *target, previous []*endpoint) {
 		if !slices.Contains(previous, k.endpoint) || slices.Contains(s.endpoints, k.endpoint) {
 			continue
 		}
-		delete(n.queues, k)
+		n.removeQueue(k)
 		for _, p := range s.endpoints {
 			if slices.Contains(previous, p) {
 				continue // An existing endpoint was given the same notifications.

@@ -74,7 +74,7 @@ func buildNotifier(a *App) (_ *service.Service, err error) {
 		// Without the label, one tenant could resolve an equal alert of another tenant.
 		cfg.TenantLabel = cmp.Or(cfg.TenantLabel, "tenant")
 	}
-	a.notifier, err = notify.New(cfg, ownURL, a.limits, a.logger("notifier"), a.reg)
+	a.notifier, err = notify.New(cfg, ownURL, a.limits, a.accounts, a.logger("notifier"), a.reg)
 	if err != nil {
 		return nil, err
 	}

@@ -40,7 +40,7 @@ func startNotifier(t *testing.T, url string) runningNotifier {
 	cfg.RegisterFlags(flag.NewFlagSet("", flag.PanicOnError))
 	cfg.URLs = secret.URLs(url)
 	n, err := notify.New(cfg, func() string { return "http://duramen.example" },
-		tenant.StaticLimits(tenant.DefaultValues()), slog.New(slog.NewTextHandler(t.Output(), nil)), nil)
+		tenant.StaticLimits(tenant.DefaultValues()), nil, slog.New(slog.NewTextHandler(t.Output(), nil)), nil)
 	require.NoError(t, err)
 	s := runningNotifier{n, n.Service()}
 	require.NoError(t, s.svc.Start(t.Context()))
