@@ -1,8 +1,15 @@
 package rulestore
 
 import (
+	"bufio"
+	"bytes"
+	"cmp"
+	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
+	"io"
+	"math"
 	"slices"
 
 	"github.com/klauspost/compress/zstd"
@@ -36,35 +43,61 @@ type object struct {
 // formatOf returns the oldest format that can hold a set. Older releases can therefore still read
 // the rules of tenants that use no newer field.
 func formatOf(set *Set) int {
-	if slices.ContainsFunc(set.Groups, func(g Group) bool { return len(g.SourceTenants) > 0 }) {
+	if slices.ContainsFunc(set.Groups, func(g Group) bool { return len(g.SourceTenants) > 0 || g.hasSources }) {
 		return formatVersion
 	}
 	return 1
 }
 
-func encode(o object) ([]byte, error) {
-	o.Format = formatOf(&o.Set)
-	data, err := json.Marshal(o)
-	if err != nil {
-		return nil, fmt.Errorf("encode rules: %w", err)
-	}
-	if len(data) > maxSetBytes {
-		return nil, errkind.New(errkind.Unprocessable,
-			"the tenant's rules would have a size of %d bytes, which exceeds the limit of %d bytes",
-			len(data), maxSetBytes)
-	}
-	return compress(data)
+func encode(ctx context.Context, o object) ([]byte, error) {
+	return compressed(func(w io.Writer) error { return writeObject(ctx, w, o) })
 }
+
+// writeObject writes o as JSON, one group at a time.
+func writeObject(ctx context.Context, w io.Writer, o object) error {
+	groups := o.Groups
+	o.Format, o.Groups = formatOf(&o.Set), []Group{}
+	text, err := json.Marshal(o)
+	if err != nil {
+		return fmt.Errorf("encode rules: %w", err)
+	}
+
+	const end = "]}" // The groups are the last field.
+	out, size := bufio.NewWriter(w), len(text)
+	_, _ = out.Write(text[:len(text)-len(end)]) // Flush returns the errors of all writes.
+	for i := range groups {
+		text, err := groups[i].MarshalJSON()
+		if err := cmp.Or(err, ctx.Err()); err != nil {
+			return fmt.Errorf("encode rules: %w", err)
+		}
+		if i > 0 {
+			size++
+			_ = out.WriteByte(',')
+		}
+		if size += len(text); size > maxSetBytes {
+			return errkind.New(errkind.Unprocessable, "the tenant's rules would exceed the size limit of %d bytes",
+				maxSetBytes)
+		}
+		_, _ = out.Write(text)
+	}
+	_, _ = out.WriteString(end)
+	return out.Flush()
+}
+
+// groupFilter returns the form in which a decoded group is kept. It may keep text, which is the group as JSON.
+type groupFilter func(g Group, text []byte) Group
 
 // decode parses a tenant's stored rule groups, as serialized by the encode function. It returns an
 // errkind.Corrupt error for invalid data, and an errkind.Unavailable error if the data is in the
 // format of a newer release.
-func decode(data []byte) (o object, _ error) {
-	data, err := decompress(data, maxSetBytes)
-	if err == nil {
-		err = json.Unmarshal(data, &o)
-	}
+func decode(ctx context.Context, data []byte, filter groupFilter) (o object, _ error) {
+	err := decompressed(data, maxSetBytes, func(d *json.Decoder) (err error) {
+		o, err = nextObject(ctx, d, func(string) groupFilter { return filter })
+		return err
+	})
 	switch {
+	case ctx.Err() != nil:
+		return object{}, ctx.Err()
 	case err != nil:
 		return object{}, errkind.New(errkind.Corrupt, "decode rules: %w", err)
 	case o.Format > formatVersion:
@@ -75,47 +108,119 @@ func decode(data []byte) (o object, _ error) {
 		return object{}, errkind.New(errkind.Corrupt,
 			"stored rule groups are corrupt: a required field (format, tenant, version or write ID) is missing")
 	}
-	o.writeID = o.WriteID
 	return o, nil
 }
 
-// encodeCache encodes the rules of all tenants for the cache file on local disk.
-func encodeCache(sets map[string]*Set) ([]byte, error) {
-	objects := make([]object, 0, len(sets))
-	for _, set := range sets {
-		objects = append(objects, object{Format: formatOf(set), WriteID: set.writeID, Set: *set})
+// nextObject decodes an object, one group at a time.
+func nextObject(ctx context.Context, d *json.Decoder, filterOf func(tenantID string) groupFilter) (object, error) {
+	var o object
+	fields := map[json.Token]any{
+		"format": &o.Format, "write_id": &o.WriteID, "after": &o.After, "tenant": &o.Tenant, "version": &o.Version,
 	}
-	data, err := json.Marshal(objects)
+	err := eachElement(d, '{', func() error {
+		name, err := d.Token()
+		if err != nil {
+			return err
+		}
+		if name != "groups" {
+			return d.Decode(cmp.Or[any](fields[name], new(json.RawMessage)))
+		}
+
+		filter := filterOf(o.Tenant)
+		return eachElement(d, '[', func() error {
+			var text json.RawMessage
+			if err := d.Decode(&text); err != nil {
+				return err
+			}
+			var g Group
+			if err := g.UnmarshalJSON(text); err != nil {
+				return err
+			}
+			o.Groups = append(o.Groups, filter(g, text))
+			return ctx.Err()
+		})
+	})
+	o.writeID = o.WriteID
+	return o, err
+}
+
+// eachElement calls read for each element of the next JSON array or object, which may be null.
+func eachElement(d *json.Decoder, open json.Delim, read func() error) error {
+	token, err := d.Token()
+	if err != nil || token == nil {
+		return err
+	}
+	if token != open {
+		return fmt.Errorf("expected %s before offset %d", open, d.InputOffset())
+	}
+	for d.More() {
+		if err := read(); err != nil {
+			return err
+		}
+	}
+	_, err = d.Token()
+	return err
+}
+
+// encodeCache encodes the rules of all tenants for the cache file on local disk, without omitted groups.
+func encodeCache(ctx context.Context, sets map[string]*Set) ([]byte, error) {
+	return compressed(func(w io.Writer) error {
+		out, separator := bufio.NewWriter(w), ""
+		_ = out.WriteByte('[') // Flush returns the errors of all writes.
+		for _, set := range sets {
+			o := object{WriteID: set.writeID, Set: *set}
+			if set.partial() {
+				o.WriteID = "" // The copy must never stand in for the stored version.
+				o.Groups = slices.DeleteFunc(slices.Clone(o.Groups), func(g Group) bool { return g.OmittedBytes > 0 })
+			}
+			_, _ = out.WriteString(separator)
+			if err := writeObject(ctx, out, o); err != nil {
+				return err
+			}
+			separator = ","
+		}
+		_ = out.WriteByte(']')
+		return out.Flush()
+	})
+}
+
+func decodeCache(ctx context.Context, data []byte, filterOf func(string) groupFilter) (sets []*Set, _ error) {
+	err := decompressed(data, math.MaxInt64-1, func(d *json.Decoder) error {
+		return eachElement(d, '[', func() error {
+			o, err := nextObject(ctx, d, filterOf)
+			sets = append(sets, &o.Set)
+			return err
+		})
+	})
+	return sets, err
+}
+
+// compressed returns the output of write as a zstd frame.
+func compressed(write func(io.Writer) error) ([]byte, error) {
+	var data bytes.Buffer
+	z, err := zstd.NewWriter(&data, zstd.WithEncoderConcurrency(1), zstd.WithWindowSize(MaxGroupBytes))
 	if err != nil {
 		return nil, err
 	}
-	return compress(data)
+	err = cmp.Or(write(z), z.Close())
+	return data.Bytes(), err
 }
 
-func decodeCache(data []byte) (objects []object, _ error) {
-	data, err := decompress(data, 1<<40) // The local file is trusted, so its size is effectively unlimited.
-	if err == nil {
-		err = json.Unmarshal(data, &objects)
-	}
-	for i := range objects {
-		objects[i].writeID = objects[i].WriteID
-	}
-	return objects, err
-}
-
-func compress(data []byte) ([]byte, error) {
-	z, err := zstd.NewWriter(nil, zstd.WithEncoderConcurrency(1))
+// decompressed passes up to limit bytes of a zstd frame to read, and then verifies the frame's checksum.
+func decompressed(data []byte, limit int64, read func(*json.Decoder) error) error {
+	z, err := zstd.NewReader(bytes.NewReader(data), zstd.WithDecoderConcurrency(1),
+		zstd.WithDecoderMaxWindow(maxSetBytes))
 	if err != nil {
-		return nil, err
-	}
-	return z.EncodeAll(data, nil), nil
-}
-
-func decompress(data []byte, limit uint64) ([]byte, error) {
-	z, err := zstd.NewReader(nil, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxMemory(limit))
-	if err != nil {
-		return nil, err
+		return err
 	}
 	defer z.Close()
-	return z.DecodeAll(data, nil)
+
+	d := json.NewDecoder(io.LimitReader(z, limit+1))
+	if err := read(d); err != nil {
+		return err
+	}
+	if _, err := d.Token(); !errors.Is(err, io.EOF) {
+		return cmp.Or(err, errors.New("unexpected data after the rules"))
+	}
+	return nil
 }

@@ -3,7 +3,9 @@ package rulestore
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
+	"maps"
 	"net/http"
 	"net/url"
 	"slices"
@@ -12,7 +14,7 @@ import (
 
 	"github.com/duramendb/duramen/internal/admission"
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/settings/yamltext"
+	"github.com/duramendb/duramen/internal/memaccount"
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -83,20 +85,20 @@ func (s *Store) serveGet(w http.ResponseWriter, r *http.Request, tenantID string
 		return err
 	}
 	if at := findByPath(set.Groups, names); at >= 0 {
-		return writeYAML(w, set.Groups[at].Spec())
+		g := set.Groups[at]
+		return s.respond(w, r, tenantID, []Group{g}, func(out *yamlStream) { out.group(&g, "", false) })
 	}
 
-	found := byNamespace(set.Groups)
-	if len(names) > 0 {
-		namespace := strings.Join(names, "/")
-		found = map[string][]Spec{namespace: found[namespace]}
-		if len(found[namespace]) == 0 {
-			found = nil
+	namespace := strings.Join(names, "/")
+	var found []Group // A slow client must not keep the other groups in memory.
+	for _, g := range set.Groups {
+		if len(names) == 0 || g.Namespace == namespace {
+			found = append(found, g)
 		}
 	}
 	switch {
 	case len(found) > 0:
-		return writeYAML(w, found)
+		return s.respond(w, r, tenantID, found, func(out *yamlStream) { out.namespaces(found, "") })
 	case len(names) > 1:
 		return errNoGroup
 	default:
@@ -104,12 +106,39 @@ func (s *Store) serveGet(w http.ResponseWriter, r *http.Request, tenantID string
 	}
 }
 
-func byNamespace(groups []Group) map[string][]Spec {
-	found := map[string][]Spec{}
-	for i := range groups {
-		found[groups[i].Namespace] = append(found[groups[i].Namespace], groups[i].Spec())
+// respond streams a YAML response with the given groups, and charges it until it is sent.
+func (s *Store) respond(
+	w http.ResponseWriter, r *http.Request, tenantID string, groups []Group, write func(*yamlStream),
+) error {
+	if err := checkComplete(groups); err != nil {
+		return err
 	}
-	return found
+	charge := s.accounts.NewCharge(tenantID, memaccount.Requests)
+	defer charge.Release()
+	if err := s.chargeRequest(&charge, tenantID, streamBytes(groups)); err != nil {
+		return err
+	}
+	s.streamYAML(r.Context(), w, write)
+	return nil
+}
+
+// checkComplete returns an error if a group is omitted. Tools would mistake a partial list for all rules.
+func checkComplete(groups []Group) error {
+	for i := range groups {
+		if err := groups[i].OmittedError(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// chargeRequest resizes the charge of a request. The error is not retryable if the request can never fit.
+func (s *Store) chargeRequest(charge *memaccount.Charge, tenantID string, n int64) error {
+	err := charge.Resize(n)
+	if n > s.accounts.Limit(tenantID) {
+		return errkind.Wrap(errkind.Unprocessable, err)
+	}
+	return err
 }
 
 func (s *Store) serveStore(w http.ResponseWriter, r *http.Request, tenantID, namespace string) error {
@@ -127,6 +156,9 @@ func (s *Store) serveStore(w http.ResponseWriter, r *http.Request, tenantID, nam
 	}
 	group := spec.In(namespace)
 	if err := s.limits.CheckRuleSources(tenantID, group.Sources()); err != nil {
+		return err
+	}
+	if err := s.checkLoadable(tenantID, &group); err != nil {
 		return err
 	}
 	return s.serveChange(w, r, tenantID, func(groups []Group) ([]Group, error) {
@@ -225,24 +257,21 @@ func (s *Store) serveAll(ctx context.Context, w http.ResponseWriter) error {
 	if err != nil {
 		return err
 	}
-	all := map[string]map[string][]Spec{}
+	maps.DeleteFunc(sets, func(_ string, set *Set) bool { return len(set.Groups) == 0 })
 	for id, set := range sets {
-		if len(set.Groups) > 0 {
-			all[id] = byNamespace(set.Groups)
+		if err := checkComplete(set.Groups); err != nil {
+			return fmt.Errorf("tenant %s: %w", id, err)
 		}
 	}
-	return writeYAML(w, all)
-}
-
-// writeYAML writes v as a YAML response. Unset fields are omitted, because Grafana rejects fields
-// that it does not know.
-func writeYAML(w http.ResponseWriter, v any) error {
-	data, err := yamltext.Marshal(v)
-	if err != nil {
-		return err
-	}
-	w.Header().Set("Content-Type", "application/yaml")
-	_, _ = w.Write(data) // An error means that the client has disconnected.
+	s.streamYAML(ctx, w, func(out *yamlStream) {
+		if len(sets) == 0 {
+			out.write(out.marshal(sets), "")
+		}
+		for _, id := range slices.Sorted(maps.Keys(sets)) {
+			out.key(id, "")
+			out.namespaces(sets[id].Groups, indentStep)
+		}
+	})
 	return nil
 }
 

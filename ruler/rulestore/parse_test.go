@@ -34,9 +34,10 @@ func FuzzParseGroup(f *testing.F) {
 		require.NoError(t, err)
 		again, err := parseGroup(encoded, p)
 		require.NoError(t, err, "%s", encoded)
-		data, err := encode(object{WriteID: "x", Set: Set{Tenant: "t", Version: 1, Groups: []Group{g.In("")}}})
+		data, err := encode(t.Context(),
+			object{WriteID: "x", Set: Set{Tenant: "t", Version: 1, Groups: []Group{g.In("")}}})
 		require.NoError(t, err)
-		o, err := decode(data)
+		o, err := decode(t.Context(), data, keepAll)
 		require.NoError(t, err)
 		for _, got := range []any{again, o.Groups[0].Spec()} {
 			encodedAgain, err := yaml.Marshal(got)

@@ -38,9 +38,21 @@ type Group struct {
 	SourceTenants []string `json:"source_tenants,omitempty"`
 	// BuiltIn is true for a group that is part of the program. It is not charged to a memory account.
 	BuiltIn bool `json:"-"`
+	// OmittedBytes is the size of a stored group that does not fit into the tenant's memory account, and
+	// otherwise 0. Such a Group has only its names and ChangedAt.
+	OmittedBytes int64 `json:"-"`
 
 	rulefmt.RuleGroup
+
+	// These fields let an omitted group be copied to the next version.
+	hasSources bool
+	storedText []byte
 }
+
+// groupID identifies a group within its tenant.
+type groupID struct{ namespace, name string }
+
+func (g *Group) id() groupID { return groupID{g.Namespace, g.Name} }
 
 // Spec is the part of a Group that a client defines, in the YAML format of the rule configuration API.
 type Spec struct {
@@ -99,6 +111,12 @@ type storedRule struct {
 
 // MarshalJSON implements json.Marshaler.
 func (g Group) MarshalJSON() ([]byte, error) {
+	if g.storedText != nil {
+		return g.storedText, nil
+	}
+	if err := g.OmittedError(); err != nil {
+		return nil, err
+	}
 	s := storedGroup{
 		Namespace: g.Namespace, ChangedAt: g.ChangedAt, SourceTenants: g.SourceTenants,
 		groupFields: groupFields(g.RuleGroup), Rules: []storedRule{},
@@ -142,16 +160,15 @@ func find(groups []Group, namespace, name string) int {
 // returns a copy of the updated list, sorted by namespace. New and modified groups get changedAt as
 // their modification time, and unchanged groups keep their previous time.
 func revise(old, next []Group, changedAt int64) []Group {
-	type key struct{ namespace, name string }
-	before := make(map[key]*Group, len(old))
+	before := make(map[groupID]*Group, len(old))
 	for i := range old {
-		before[key{old[i].Namespace, old[i].Name}] = &old[i]
+		before[old[i].id()] = &old[i]
 	}
 
 	next = slices.Clone(next)
 	for i := range next {
 		g := &next[i]
-		if previous := before[key{g.Namespace, g.Name}]; previous != nil &&
+		if previous := before[g.id()]; previous != nil &&
 			reflect.DeepEqual(previous.Spec(), g.Spec()) {
 			g.ChangedAt = previous.ChangedAt
 		} else {

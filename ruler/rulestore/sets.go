@@ -1,6 +1,7 @@
 package rulestore
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -18,6 +19,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/tenantdeletion"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/fsutil"
+	"github.com/duramendb/duramen/internal/memaccount"
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -56,7 +58,7 @@ func (s *Store) Sets(ctx context.Context) (map[string]*Set, error) {
 	}
 
 	if p.last == nil {
-		p.last = s.loadCache()
+		p.last = s.loadCache(ctx)
 	}
 	sets, err := s.poll(ctx)
 	if err != nil {
@@ -68,7 +70,7 @@ func (s *Store) Sets(ctx context.Context) (map[string]*Set, error) {
 
 	p.last = sets
 	if p.cachePath != "" && !maps.Equal(sets, p.saved) {
-		if err := saveCache(p.cachePath, sets); err != nil {
+		if err := saveCache(ctx, p.cachePath, sets); err != nil {
 			s.log.Warn("failed to cache rules on local disk, a restart during a bucket outage would use older rules",
 				"err", err)
 		} else {
@@ -154,15 +156,24 @@ func (s *Store) announcedTenants() map[string]uint64 {
 
 // loadCache reads the rules that were saved in the local cache file before the last restart. It
 // returns nil if the file is missing or unreadable.
-func (s *Store) loadCache() map[string]*Set {
+func (s *Store) loadCache(ctx context.Context) map[string]*Set {
 	if s.polls.cachePath == "" {
 		return nil
 	}
 
-	var objects []object
+	var sets []*Set
+	reserved := map[string]*memaccount.Charge{}
+	defer func() {
+		for _, charge := range reserved {
+			charge.Release()
+		}
+	}()
 	data, err := os.ReadFile(s.polls.cachePath)
 	if err == nil {
-		objects, err = decodeCache(data)
+		sets, err = decodeCache(ctx, data, func(id string) groupFilter {
+			reserved[id] = cmp.Or(reserved[id], new(s.accounts.NewCharge(id, memaccount.Rules)))
+			return s.keepFitting(id, s.newestKnown(id), reserved[id])
+		})
 	}
 	if err != nil {
 		if !errors.Is(err, fs.ErrNotExist) {
@@ -173,14 +184,20 @@ func (s *Store) loadCache() map[string]*Set {
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for i := range objects {
-		s.cached[objects[i].Tenant] = &objects[i].Set
+	loaded := map[string]*Set{}
+	for _, set := range sets {
+		loaded[set.Tenant] = cmp.Or(s.known[set.Tenant], set)
+		if s.known[set.Tenant] == nil {
+			s.cached[set.Tenant] = set
+			held, _ := definitionBytes(set.Groups)
+			s.setCharge(set.Tenant, held)
+		}
 	}
-	return maps.Clone(s.cached)
+	return loaded
 }
 
-func saveCache(name string, sets map[string]*Set) error {
-	data, err := encodeCache(sets)
+func saveCache(ctx context.Context, name string, sets map[string]*Set) error {
+	data, err := encodeCache(ctx, sets)
 	if err == nil {
 		err = os.MkdirAll(filepath.Dir(name), 0o777)
 	}

@@ -12,9 +12,9 @@ func TestOnlySourceTenantsNeedFormat2(t *testing.T) {
 	for format, sources := range map[int][]string{1: nil, 2: {"b", "a"}} {
 		g := group("n", "g", "up")
 		g.SourceTenants = sources
-		data, err := encode(object{WriteID: "w", Set: Set{Tenant: "t", Version: 1, Groups: []Group{g}}})
+		data, err := encode(t.Context(), object{WriteID: "w", Set: Set{Tenant: "t", Version: 1, Groups: []Group{g}}})
 		require.NoError(t, err)
-		decoded, err := decode(data)
+		decoded, err := decode(t.Context(), data, keepAll)
 		require.NoError(t, err)
 		require.Equal(t, format, decoded.Format)
 		require.Equal(t, []Group{g}, decoded.Groups)

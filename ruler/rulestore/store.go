@@ -1,6 +1,7 @@
 package rulestore
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -17,6 +18,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/tenantdeletion"
 	"github.com/duramendb/duramen/internal/admission"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/memaccount"
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -47,7 +49,9 @@ type Store struct {
 	log         *slog.Logger
 	metrics     *metrics
 	bodies      *admission.Semaphore // limits the bytes of request bodies that are being parsed
-	maxTenants  int                  // the constant maxTenants, except in tests
+	reads       *admission.Semaphore // admits one read of a new version per tenant
+	accounts    *memaccount.Accounts
+	maxTenants  int // the constant maxTenants, except in tests
 	onChange    []func(tenantID string, version uint64)
 
 	mu sync.Mutex
@@ -56,8 +60,10 @@ type Store struct {
 	// NoteVersion.
 	known     map[string]*Set
 	announced map[string]uint64
-	// cached holds the rules that were loaded from the local cache file.
+	// cached holds the rules that were loaded from the local cache file, until the bucket is read.
 	cached map[string]*Set
+	// charges covers known and cached.
+	charges map[string]memaccount.Charge
 	// queues holds the pending Update calls of this process, by tenant.
 	queues map[string]*queue
 
@@ -81,6 +87,8 @@ func New(
 		bodies: admission.New(admission.Config{
 			Capacity: 4 * MaxGroupBytes, Reserve: MaxGroupBytes, TenantCapacity: MaxGroupBytes,
 		}),
+		reads:     admission.New(admission.Config{Capacity: maxTenants, TenantCapacity: 1}),
+		charges:   map[string]memaccount.Charge{},
 		known:     map[string]*Set{},
 		announced: map[string]uint64{},
 		cached:    map[string]*Set{},
@@ -156,7 +164,7 @@ func (s *Store) newestOf(ctx context.Context, tenantID string, listed uint64) (*
 		newest = max(newest, known.Version)
 	}
 
-	if known != nil && known.Version == newest && newest == listed {
+	if known != nil && known.Version == newest && newest == listed && !s.canComplete(known) {
 		return known, nil
 	}
 	if newest > listed { // The listing is stale, or the bucket was restored to an earlier state.
@@ -180,18 +188,23 @@ func (s *Store) newestKnown(tenantID string) *Set {
 }
 
 // remember records set as the tenant's latest known rules, unless a newer version is already known.
-// It returns the latest known Set.
-func (s *Store) remember(set *Set) *Set {
+// It returns the latest known Set. It releases reserved, which must cover the growth until then.
+func (s *Store) remember(set *Set, reserved *memaccount.Charge) *Set {
+	held, _ := definitionBytes(set.Groups)
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	reserved.Release()
 	old := s.known[set.Tenant]
-	if old != nil && (old.Version > set.Version || old.Version == set.Version && old.writeID == set.writeID) {
+	if old != nil && old.Version > set.Version {
 		return old
 	}
-	if cached := s.cached[set.Tenant]; cached != nil && cached.writeID == set.writeID {
-		set = cached // Callers may hold this pointer, and compare pointers to detect changes.
+	if old = cmp.Or(old, s.cached[set.Tenant]); old != nil && old.writeID == set.writeID && !old.partial() {
+		set = old // Callers may hold this pointer, and compare pointers to detect changes.
+	} else {
+		s.setCharge(set.Tenant, held)
 	}
 	s.known[set.Tenant] = set
+	delete(s.cached, set.Tenant)
 	return set
 }
 
@@ -202,6 +215,7 @@ func (s *Store) forget(tenantID string, version uint64) {
 	defer s.mu.Unlock()
 	if known := s.known[tenantID]; known != nil && known.Version == version {
 		delete(s.known, tenantID)
+		s.setCharge(tenantID, 0)
 	}
 	if s.announced[tenantID] == version {
 		delete(s.announced, tenantID)
@@ -211,19 +225,38 @@ func (s *Store) forget(tenantID string, version uint64) {
 // read fetches one version of a tenant's rules from the bucket and keeps it in memory. If a newer
 // version is already in memory, it returns that version instead.
 func (s *Store) read(ctx context.Context, tenantID string, version uint64) (*Set, error) {
-	o, err := s.readObject(ctx, tenantID, version)
+	before := s.newestKnown(tenantID)
+	release, err := s.reads.Acquire(ctx, admission.Request{Tenant: tenantID})
 	if err != nil {
 		return nil, err
 	}
-	return s.remember(&o.Set), nil
+	defer release()
+
+	s.mu.Lock()
+	known, cached := s.known[tenantID], s.cached[tenantID]
+	s.mu.Unlock()
+	if known != nil && known != before && known.Version >= version {
+		return known, nil
+	}
+
+	reserved := s.accounts.NewCharge(tenantID, memaccount.Rules)
+	defer reserved.Release()
+	o, err := s.readObject(ctx, tenantID, version, s.keepFitting(tenantID, cmp.Or(known, cached), &reserved))
+	if err != nil {
+		return nil, err
+	}
+	if o.partial() {
+		s.log.Warn("stored rule groups omitted, the tenant's memory account is exhausted", "tenant", tenantID)
+	}
+	return s.remember(&o.Set, &reserved), nil
 }
 
 // readObject reads and decodes one version of a tenant's rules. A corrupt object is read a second
 // time, because the corruption may have happened in transit.
-func (s *Store) readObject(ctx context.Context, tenantID string, version uint64) (object, error) {
-	o, err := s.readOnce(ctx, tenantID, version)
+func (s *Store) readObject(ctx context.Context, tenantID string, version uint64, filter groupFilter) (object, error) {
+	o, err := s.readOnce(ctx, tenantID, version, filter)
 	if errkind.Of(err) == errkind.Corrupt {
-		o, err = s.readOnce(ctx, tenantID, version)
+		o, err = s.readOnce(ctx, tenantID, version, filter)
 	}
 	if errkind.Of(err) == errkind.Corrupt {
 		s.metrics.corrupt.Inc()
@@ -231,7 +264,7 @@ func (s *Store) readObject(ctx context.Context, tenantID string, version uint64)
 	return o, err
 }
 
-func (s *Store) readOnce(ctx context.Context, tenantID string, version uint64) (object, error) {
+func (s *Store) readOnce(ctx context.Context, tenantID string, version uint64, filter groupFilter) (object, error) {
 	key := versions.Key(tenantPrefix(tenantID), version)
 	body, err := s.bkt.Get(ctx, key)
 	if err != nil {
@@ -242,7 +275,7 @@ func (s *Store) readOnce(ctx context.Context, tenantID string, version uint64) (
 		return object{}, errkind.Transient(fmt.Errorf("read %s: %w", key, err))
 	}
 
-	o, err := decode(data)
+	o, err := decode(ctx, data, filter)
 	if err == nil && (o.Tenant != tenantID || o.Version != version) {
 		err = errkind.New(errkind.Corrupt,
 			"rules file in the bucket contains version %d of the rules of tenant %s, but its path has a different "+

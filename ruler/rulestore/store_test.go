@@ -198,13 +198,13 @@ func TestCorruptRulesAreNotTreatedAsEmpty(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, []string{"n/g"}, names(set), "the previous version applies again")
 
-	newer, err := encode(object{WriteID: "x", Set: Set{Tenant: "t", Version: 2}})
+	newer, err := encode(t.Context(), object{WriteID: "x", Set: Set{Tenant: "t", Version: 2}})
 	require.NoError(t, err)
 	plain, err := decompress(newer, maxSetBytes)
 	require.NoError(t, err)
 	newer, err = compress([]byte(strings.Replace(string(plain), `"format":1`, `"format":3`, 1)))
 	require.NoError(t, err)
-	_, err = decode(newer)
+	_, err = decode(t.Context(), newer, keepAll)
 	require.Equal(t, errkind.Unavailable, errkind.Of(err))
 	require.ErrorContains(t, err, "newer release")
 }

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/klauspost/compress/zstd"
 	"github.com/prometheus/common/model"
 	"github.com/prometheus/prometheus/model/rulefmt"
 	"github.com/prometheus/prometheus/promql/parser"
@@ -52,4 +53,24 @@ func names(set *Set) []string {
 		found = append(found, g.Namespace+"/"+g.Name)
 	}
 	return found
+}
+
+func keepAll(g Group, _ []byte) Group { return g }
+
+// compress and decompress process a whole object at once, as older releases do.
+func compress(data []byte) ([]byte, error) {
+	z, err := zstd.NewWriter(nil, zstd.WithEncoderConcurrency(1))
+	if err != nil {
+		return nil, err
+	}
+	return z.EncodeAll(data, nil), nil
+}
+
+func decompress(data []byte, limit uint64) ([]byte, error) {
+	z, err := zstd.NewReader(nil, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxMemory(limit))
+	if err != nil {
+		return nil, err
+	}
+	defer z.Close()
+	return z.DecodeAll(data, nil)
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/bucket/versions"
 	"github.com/duramendb/duramen/chunkstore/tenantdeletion"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/memaccount"
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -70,7 +71,10 @@ func (s *Store) Update(ctx context.Context, tenantID string, change func([]Group
 // applyBatch itself returns an error, that error applies to every update that has no error of its
 // own.
 func (s *Store) applyBatch(ctx context.Context, tenantID string, batch []*request) error {
+	reserved := s.accounts.NewCharge(tenantID, memaccount.Rules)
+	defer reserved.Release()
 	for {
+		reserved.Release()
 		old, err := s.newest(ctx, tenantID)
 		if err == nil {
 			err = tenantdeletion.CheckNotDeleting(ctx, s.bkt, tenantID)
@@ -79,15 +83,9 @@ func (s *Store) applyBatch(ctx context.Context, tenantID string, batch []*reques
 			return fmt.Errorf("failed to update the stored rules of tenant %s: %w", tenantID, err)
 		}
 
-		groups, changedAt := old.Groups, s.now().UnixMilli()
-		for _, r := range batch {
-			var next []Group
-			if next, r.err = r.change(slices.Clone(groups)); r.err == nil {
-				r.err = s.checkLimits(tenantID, groups, next)
-			}
-			if r.err == nil {
-				groups = revise(groups, next, changedAt)
-			}
+		groups, err := s.applyChanges(ctx, old, batch, &reserved)
+		if err != nil {
+			return err
 		}
 
 		next := old
@@ -95,7 +93,7 @@ func (s *Store) applyBatch(ctx context.Context, tenantID string, batch []*reques
 			if err := s.admitTenant(ctx, old); err != nil {
 				return err
 			}
-			if next, err = s.write(ctx, old, groups); err != nil {
+			if next, err = s.write(ctx, old, groups, &reserved); err != nil {
 				s.metrics.writes.WithLabelValues(outcomeFailed).Inc()
 				return fmt.Errorf("failed to update the stored rule groups of tenant %s: %w", tenantID, err)
 			}
@@ -111,6 +109,30 @@ func (s *Store) applyBatch(ctx context.Context, tenantID string, batch []*reques
 		}
 		return nil
 	}
+}
+
+// applyChanges returns the groups that result from the valid changes of a batch. It records the errors of the
+// other changes in their requests.
+func (s *Store) applyChanges(
+	ctx context.Context, old *Set, batch []*request, reserved *memaccount.Charge,
+) ([]Group, error) {
+	groups, changedAt := old.Groups, s.now().UnixMilli()
+	for _, r := range batch {
+		if err := ctx.Err(); err != nil {
+			return nil, err
+		}
+		var next []Group
+		if next, r.err = r.change(slices.Clone(groups)); r.err == nil {
+			r.err = s.checkLimits(old.Tenant, groups, next)
+		}
+		if r.err == nil {
+			r.err = s.reserveGrowth(old.Tenant, groups, next, reserved)
+		}
+		if r.err == nil {
+			groups = revise(groups, next, changedAt)
+		}
+	}
+	return groups, nil
 }
 
 // maxTenants limits the number of tenants that have stored rules. Every ruler keeps the rules of all
@@ -171,17 +193,25 @@ func (s *Store) checkLimits(tenantID string, old, next []Group) error {
 // write stores the given rule groups in the bucket as a new version of a tenant's rules. The new
 // version number is old.Version+1. If another writer has used that number first, write returns
 // (nil, nil), and the caller must retry the change.
-func (s *Store) write(ctx context.Context, old *Set, groups []Group) (*Set, error) {
+func (s *Store) write(ctx context.Context, old *Set, groups []Group, reserved *memaccount.Charge) (*Set, error) {
 	next := &Set{Tenant: old.Tenant, Version: old.Version + 1, Groups: groups, writeID: rand.Text()}
-	data, err := encode(object{WriteID: next.writeID, After: old.writeID, Set: *next})
+	working := s.accounts.NewCharge(old.Tenant, memaccount.Requests)
+	defer working.Release()
+	o := object{WriteID: next.writeID, After: old.writeID, Set: *next}
+	var err error
+	if o.Groups, err = s.withStoredText(ctx, old, groups, &working); err != nil {
+		return nil, err
+	}
+	data, err := encode(ctx, o)
 	if err != nil {
 		return nil, err
 	}
+	working.Force(int64(cap(data)))
 
 	if putErr := s.bkt.PutIfAbsent(ctx, versions.Key(tenantPrefix(next.Tenant), next.Version), data); putErr != nil {
 		// The upload may have succeeded even though it returned a conflict, an error or no
 		// response.
-		existing, err := s.readObject(ctx, next.Tenant, next.Version)
+		existing, err := s.readObject(ctx, next.Tenant, next.Version, omit)
 		switch {
 		// The version existed and has been pruned, so old is long outdated.
 		case errors.Is(err, bucket.ErrNotFound) && errors.Is(putErr, bucket.ErrExists):
@@ -192,7 +222,7 @@ func (s *Store) write(ctx context.Context, old *Set, groups []Group) (*Set, erro
 			return nil, fmt.Errorf("failed to check whether the rules were saved: %w (upload error: %w)", err, putErr)
 		case existing.WriteID != next.writeID:
 			s.metrics.writes.WithLabelValues(outcomeConflict).Inc()
-			s.remember(&existing.Set)
+			s.NoteVersion(existing.Tenant, existing.Version)
 			return nil, nil //nolint:nilnil // a nil Set requests a retry
 		}
 	}
@@ -208,7 +238,7 @@ func (s *Store) write(ctx context.Context, old *Set, groups []Group) (*Set, erro
 	}
 
 	s.metrics.writes.WithLabelValues(outcomeSuccess).Inc()
-	s.remember(next)
+	s.remember(next, reserved)
 	for _, fn := range s.onChange {
 		fn(next.Tenant, next.Version)
 	}
@@ -224,7 +254,7 @@ func (s *Store) isFollowed(ctx context.Context, set *Set) (bool, error) {
 	// An update can be lost if this process pauses for a long time before it writes version N.
 	// Meanwhile, another process may write its own version N, write newer versions, and delete
 	// version N again. The late write then succeeds, but no newer version includes it.
-	successor, err := s.readObject(ctx, set.Tenant, set.Version+1)
+	successor, err := s.readObject(ctx, set.Tenant, set.Version+1, omit)
 	if err == nil && successor.After == set.writeID {
 		return true, nil
 	}
@@ -272,7 +302,7 @@ func (s *Store) Purge(ctx context.Context, tenantID string) error {
 		}
 
 		newest := &Set{Tenant: tenantID, Version: list[len(list)-1].Number}
-		o, err := s.readObject(ctx, tenantID, newest.Version)
+		o, err := s.readObject(ctx, tenantID, newest.Version, omit)
 		switch {
 		case errors.Is(err, bucket.ErrNotFound):
 			continue
@@ -282,7 +312,7 @@ func (s *Store) Purge(ctx context.Context, tenantID string) error {
 			return err
 		}
 		if err != nil || len(newest.Groups) > 0 {
-			if _, err := s.write(ctx, newest, nil); err != nil {
+			if _, err := s.write(ctx, newest, nil, &memaccount.Charge{}); err != nil {
 				return fmt.Errorf("failed to purge rules of tenant %s: %w", tenantID, err)
 			}
 			continue
