@@ -1,6 +1,7 @@
 package ruler
 
 import (
+	"context"
 	"iter"
 	"maps"
 	"slices"
@@ -42,11 +43,11 @@ func (p producers) add(group *rulefmt.RuleGroup, key string) {
 }
 
 // readBy yields the rules whose output series the expression expr may select. A rule may be yielded
-// more than once.
-func (p producers) readBy(expr parser.Expr) iter.Seq[producer] {
+// more than once. The sequence ends early if ctx is done.
+func (p producers) readBy(ctx context.Context, expr parser.Expr) iter.Seq[producer] {
 	return func(yield func(producer) bool) {
 		for _, selector := range parser.ExtractSelectors(expr) {
-			// Loading rules cannot be canceled. Fewer matchers can only add dependencies.
+			// A single match cannot be canceled. Fewer matchers can only add dependencies.
 			selector, _ = matchfilter.SplitCheap(selector)
 			names := maps.Keys(p)
 			isName := func(m *labels.Matcher) bool { return m.Name == labels.MetricName && m.Type == labels.MatchEqual }
@@ -55,7 +56,7 @@ func (p producers) readBy(expr parser.Expr) iter.Seq[producer] {
 			}
 			for name := range names {
 				for _, rule := range p[name] {
-					if rule.mayMatch(name, selector) && !yield(rule) {
+					if ctx.Err() != nil || rule.mayMatch(name, selector) && !yield(rule) {
 						return
 					}
 				}
@@ -95,10 +96,10 @@ func (p producer) mayMatch(name string, selector []*labels.Matcher) bool {
 // inputRules returns the positions, within a rule group, of the rules whose output expr reads. The
 // receiver must contain the rules of that group only.
 //
-// If there are more than maxInputs such rules, "indexes" is nil and "all" is true. The caller must
-// then assume that expr depends on every rule.
-func (p producers) inputRules(expr parser.Expr) (indexes []int32, all bool) {
-	for rule := range p.readBy(expr) {
+// If there are more than maxInputs such rules, or if ctx is done, "indexes" is nil and "all" is true.
+// The caller must then assume that expr depends on every rule.
+func (p producers) inputRules(ctx context.Context, expr parser.Expr) (indexes []int32, all bool) {
+	for rule := range p.readBy(ctx, expr) {
 		if i := int32(rule.ruleIndex); !slices.Contains(indexes, i) {
 			if len(indexes) == maxInputs {
 				return nil, true
@@ -106,13 +107,16 @@ func (p producers) inputRules(expr parser.Expr) (indexes []int32, all bool) {
 			indexes = append(indexes, i)
 		}
 	}
+	if ctx.Err() != nil {
+		return nil, true
+	}
 	return indexes, false
 }
 
 // inputGroups returns the keys of the rule groups whose results expr reads, excluding ownKey. It
 // returns at most maxInputs keys.
-func (p producers) inputGroups(expr parser.Expr, ownKey string) (keys []string) {
-	for rule := range p.readBy(expr) {
+func (p producers) inputGroups(ctx context.Context, expr parser.Expr, ownKey string) (keys []string) {
+	for rule := range p.readBy(ctx, expr) {
 		if rule.groupKey != ownKey && !slices.Contains(keys, rule.groupKey) {
 			if keys = append(keys, rule.groupKey); len(keys) == maxInputs {
 				break

@@ -16,7 +16,6 @@ import (
 	"github.com/duramendb/duramen/internal/memaccount"
 	"github.com/duramendb/duramen/ruler/rulememory"
 	"github.com/duramendb/duramen/ruler/rulestore"
-	"github.com/duramendb/duramen/ruler/templates"
 )
 
 const (
@@ -45,18 +44,20 @@ type group struct {
 	definition definition
 	changes    []definition // pending definitions, each effective from its ChangedAt
 
-	// Derived from definition.
-	accounts       *memaccount.Accounts // nil for the built-in alerts
-	rules          *rules.Group
-	sources        []string // the sorted source tenants
-	guard          *templates.Guard
-	schedule       schedule
-	tasks          []*task
-	externalLabels labels.Labels
-	reload         bool // definition must be loaded again
-	fingerprint    uint64
-	unloaded       error // the skipReason at the time of loading; if non-nil, rules is only an outline
-	crashLogged    bool
+	denied *denial // the newest definition that was tried, if it did not fit
+	// superseded covers the pending definitions that the store has already replaced.
+	superseded  memaccount.Charge
+	tenantRules *tenantRules // nil if the group is deleted
+
+	loadedRules
+	reload                           bool // definition must be loaded again
+	crashLogged                      bool
+	hasInputGroups, needsInputGroups bool
+
+	// preparing is true during a preparation, which then owns the charges for loadedRules and task.inputGroups.
+	preparing           bool
+	memory, inputMemory memaccount.Charge
+	cancelLoad          context.CancelFunc // nil before the first load
 
 	// Worker and scheduling state. See workers.go and plan.go.
 	timer         *time.Timer
@@ -109,7 +110,11 @@ func newGroup(d *deps, tenantID string, def definition, done, notBefore time.Tim
 		suppressUntil: now.Add(maxNotifyDelay),
 		progress:      progress{evaluatedAt: now},
 	}
-	g.load(def)
+	empty := d.opts.Accounts.NewCharge(tenantID, memaccount.Rules)
+	g.superseded, g.memory, g.inputMemory = empty, empty, empty
+	g.tenantRules, def.tenantRules = def.tenantRules, nil
+	// The caller serves all tenants, so the group's first worker loads the rules.
+	g.definition, g.changes, g.loadedRules = def, []definition{def}, g.blankRules(def)
 
 	oldest := g.schedule.oldest(g.horizon(now), false)
 	first, skipped := g.schedule.takeOver(done, later(def.changed(), notBefore), now, oldest)
@@ -121,7 +126,6 @@ func newGroup(d *deps, tenantID string, def definition, done, notBefore time.Tim
 	for _, t := range g.tasks {
 		t.done, t.outdatedAt = first, now
 	}
-	g.requireRestore()
 	return g
 }
 
@@ -138,10 +142,12 @@ func (g *group) requireRestore() {
 // old rule with the same name and labels. If an old rule has no such successor, its series get
 // stale markers at the next evaluation. The caller must hold g.mu, and no rule evaluation may be
 // running.
-func (g *group) apply(def definition) {
+func (g *group) apply(def definition, l loadedRules) {
 	oldRules, oldTasks, oldSchedule := g.rules, g.tasks, g.schedule
-	wasOutline := g.unloaded != nil
-	g.load(def)
+	wasOutline := g.unloaded != nil || g.blank
+	g.definition, g.loadedRules = def, l
+	g.hasInputGroups = false
+	g.inputMemory.Release()
 	if wasOutline { // An outline has no labels, so its rules cannot pass on their state.
 		g.requireRestore()
 	}
@@ -174,7 +180,7 @@ func (g *group) apply(def definition) {
 	}
 	if len(orphans) > 0 {
 		if len(def.Rules) > 0 {
-			t := g.newTask(len(g.tasks))
+			t := g.newTask(g.tenant, len(g.tasks))
 			t.readsAll, t.done = true, start
 			g.tasks = append(g.tasks, t)
 		}
@@ -229,14 +235,24 @@ func (g *group) change(def definition) bool {
 	newest := &g.definition
 	if n := len(g.changes); n > 0 {
 		newest = &g.changes[n-1]
+	} else if g.denied != nil {
+		newest = &g.denied.definition
 	}
+	g.tenantRules, def.tenantRules = def.tenantRules, nil
+	g.hasInputGroups = false
+	if def.deleted && g.cancelLoad != nil {
+		g.cancelLoad()
+	}
+	sameKind := newest.deleted == def.deleted && newest.OmittedBytes == def.OmittedBytes
 
 	switch {
 	case g.stopped:
 		return false
 	case newest.deleted && def.deleted:
-	case !newest.deleted && !def.deleted && reflect.DeepEqual(newest.Spec(), def.Spec()):
+	case sameKind && reflect.DeepEqual(newest.Spec(), def.Spec()):
 		*newest = def // Only another group of the tenant has changed.
+	case len(g.changes) > 1 && g.superseded.Grow(newest.Bytes()) != nil:
+		*newest = def // The group skips a version that it has no memory to keep.
 	default:
 		g.changes = append(g.changes, def)
 		g.timer.Reset(0)

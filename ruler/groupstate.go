@@ -28,6 +28,9 @@ func (g *group) state(now time.Time) (GroupState, bool) {
 		EvaluationTime: g.lastTook.Seconds(),
 		Waiting:        g.hold.reason,
 	}
+	if g.denied != nil {
+		state.LoadError = g.denied.err.Error()
+	}
 	for _, t := range g.tasks {
 		switch {
 		case t.shown != nil:

@@ -2,6 +2,7 @@ package ruler
 
 import (
 	"cmp"
+	"context"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -11,6 +12,8 @@ import (
 	"github.com/prometheus/prometheus/promql/parser/posrange"
 	"github.com/prometheus/prometheus/rules"
 
+	"github.com/duramendb/duramen/internal/admission"
+	"github.com/duramendb/duramen/internal/memaccount"
 	"github.com/duramendb/duramen/ruler/crashloop"
 	"github.com/duramendb/duramen/ruler/rulestore"
 	"github.com/duramendb/duramen/ruler/templates"
@@ -22,7 +25,7 @@ type definition struct {
 	*rulestore.Group
 
 	version uint64
-	// tenantRules holds all rule groups of the tenant at the same version.
+	// tenantRules holds all rule groups of the tenant at the same version. A group keeps only the newest.
 	tenantRules *tenantRules
 	deleted     bool
 }
@@ -33,77 +36,108 @@ func (d definition) changed() time.Time { return time.UnixMilli(d.ChangedAt) }
 // newDefinition returns the tenant's i-th rule group, together with the version of the tenant's
 // rules that it comes from.
 func newDefinition(all *tenantRules, i int, now time.Time) definition {
-	group := &all.set.Groups[i]
+	group := new(all.set.Groups[i]) // A pointer into the set would keep all its groups in memory.
 	// A ChangedAt time in the future means that the clock of the instance that stored the group was
 	// ahead. The definition then takes effect immediately.
 	if time.UnixMilli(group.ChangedAt).After(now.Add(time.Minute)) {
-		group = new(*group)
 		group.ChangedAt = 0
 	}
 	return definition{Group: group, version: all.set.Version, tenantRules: all}
 }
 
-// load builds the group's recording and alerting rules from def. The new rules have no evaluation
-// history. An invalid PromQL expression does not prevent loading; only the affected rule fails,
-// when it is evaluated.
-func (g *group) load(def definition) {
-	g.definition, g.externalLabels = def, g.limits.ExternalLabels(g.tenant)
-	g.accounts = g.opts.Accounts
-	if def.BuiltIn {
-		g.accounts = nil
-	}
-	g.sources = def.Sources()
-	g.fingerprint = fingerprint(def.Group)
-	if g.unloaded = g.skipReason(); g.unloaded != nil {
-		g.build(outline(def.RuleGroup))
-		for _, rule := range g.rules.Rules() {
-			rule.SetHealth(rules.HealthBad)
-			rule.SetLastError(g.unloaded)
-		}
-		return
-	}
-	g.track(crashloop.Work{Tenant: g.tenant, Group: g.fingerprint, Rule: crashloop.Loading}, func() bool {
-		g.build(def.RuleGroup)
-		return true
-	})
+// loadedRules is the part of a group that is derived from its definition.
+type loadedRules struct {
+	accounts       *memaccount.Accounts // nil for the built-in alerts
+	rules          *rules.Group
+	sources        []string // the sorted source tenants
+	guard          *templates.Guard
+	schedule       schedule
+	tasks          []*task
+	externalLabels labels.Labels
+	fingerprint    uint64
+	unloaded       error // the skipReason at the time of loading; if non-nil, rules is only an outline
+	blank          bool  // true if no definition has been loaded yet
 }
 
-// build creates the rules, the tasks and the schedule of the group.
-func (g *group) build(spec rulefmt.RuleGroup) {
+// blankRules returns the schedule of def without its rules.
+func (g *group) blankRules(def definition) loadedRules {
+	l := g.build(def, rulefmt.RuleGroup{Name: def.Name, Interval: def.Interval, QueryOffset: def.QueryOffset}, nil)
+	l.blank = true
+	return l
+}
+
+// load builds the group's recording and alerting rules from def. The new rules have no evaluation
+// history. An invalid PromQL expression does not prevent loading; only the affected rule fails,
+// when it is evaluated. load fails only if ctx is canceled. The caller must not hold g.mu.
+func (g *group) load(ctx context.Context, def definition) (l loadedRules, _ error) {
+	if len(def.Rules) == 0 { // A deletion must not wait for the tenant's other groups.
+		return g.build(def, def.RuleGroup, nil), nil
+	}
+	release, err := g.loadLimiter.Acquire(ctx, admission.Request{Tenant: g.tenant})
+	if err != nil {
+		return l, err
+	}
+	defer release()
+
+	work := crashloop.Work{Tenant: g.tenant, Group: fingerprint(def.Group), Rule: crashloop.Loading}
+	if skip := g.skipReasonOf(work.Group); skip != nil {
+		l = g.build(def, outline(def.RuleGroup), nil)
+		l.fingerprint, l.unloaded = work.Group, skip
+		for _, rule := range l.rules.Rules() {
+			rule.SetHealth(rules.HealthBad)
+			rule.SetLastError(skip)
+		}
+		return l, nil
+	}
+
+	endIsolation, err := g.crashes.Admit(ctx, &work)
+	if err != nil {
+		return l, err
+	}
+	defer endIsolation()
+	g.track(work, func() bool {
+		l = g.build(def, def.RuleGroup, g.analyze(ctx, &def.RuleGroup))
+		return ctx.Err() == nil
+	})
+	l.fingerprint = work.Group
+	return l, ctx.Err()
+}
+
+// build creates the rules, the tasks and the schedule for spec, which is a part of def. analyses is nil or has
+// one entry per rule.
+func (g *group) build(def definition, spec rulefmt.RuleGroup, analyses []analysis) loadedRules {
+	l := loadedRules{
+		accounts: g.accountsOf(def), sources: def.Sources(), externalLabels: g.limits.ExternalLabels(g.tenant),
+	}
 	queryOffset := func() time.Duration { return g.limits.RuleQueryOffset(g.tenant) }
 	guard, group := templates.New(spec, templates.Options{
-		ExternalURL: g.externalURL(), ExternalLabels: g.externalLabels, QueryOffset: queryOffset,
+		ExternalURL: g.externalURL(), ExternalLabels: l.externalLabels, QueryOffset: queryOffset,
 		MaxAlerts: func() int { return g.limits.MaxAlertsPerRule(g.tenant) },
 	})
-	outputs := producers{}
-	outputs.add(&spec, "")
 
 	loaded := make([]rules.Rule, len(group.Rules))
-	g.tasks = make([]*task, len(group.Rules))
+	l.tasks = make([]*task, len(group.Rules))
 	for i, rule := range group.Rules {
-		t, expr := g.newTask(i), exprText(rule.Expr)
-		if parsed, err := g.parseExpr(rule.Expr); err == nil {
-			t.inputs, t.readsAll = outputs.inputRules(parsed)
-			if formatted := parsed.String(); formatted != rule.Expr {
-				expr = exprText(formatted)
-			}
+		t, expr := l.newTask(g.tenant, i), exprText(rule.Expr)
+		if analyses != nil {
+			t.inputs, t.readsAll, expr = analyses[i].inputs, analyses[i].readsAll, exprText(analyses[i].expr)
 		}
 		lset := rules.FromMaps(group.Labels, rule.Labels)
 		if rule.Alert == "" {
 			t.rule = rules.NewRecordingRule(rule.Record, expr, lset)
 		} else {
 			t.rule = rules.NewAlertingRule(rule.Alert, expr, time.Duration(rule.For), time.Duration(rule.KeepFiringFor),
-				lset, labels.FromMap(rule.Annotations), g.externalLabels, g.externalURL().String(), true, g.libraryLog)
+				lset, labels.FromMap(rule.Annotations), l.externalLabels, g.externalURL().String(), true, g.libraryLog)
 		}
-		loaded[i], g.tasks[i] = t.rule, t
+		loaded[i], l.tasks[i] = t.rule, t
 	}
-	if len(g.tasks) == 0 {
-		g.tasks = []*task{g.newTask(0)} // A task without a rule tracks the progress of an empty group.
+	if len(l.tasks) == 0 {
+		l.tasks = []*task{l.newTask(g.tenant, 0)} // A task without a rule tracks the progress of an empty group.
 	}
 
-	g.guard = guard
-	g.rules = rules.NewGroup(rules.GroupOptions{
-		Name: group.Name, File: File(g.tenant, g.definition.Namespace),
+	l.guard = guard
+	l.rules = rules.NewGroup(rules.GroupOptions{
+		Name: group.Name, File: File(g.tenant, def.Namespace),
 		Interval: max(minInterval, cmp.Or(time.Duration(group.Interval), g.cfg.EvaluationInterval)),
 		Limit:    group.Limit, QueryOffset: (*time.Duration)(group.QueryOffset),
 		Rules: loaded,
@@ -112,19 +146,19 @@ func (g *group) build(spec rulefmt.RuleGroup) {
 			DefaultRuleQueryOffset: queryOffset,
 		},
 	})
-	g.schedule = scheduleOf(g.rules)
+	l.schedule = scheduleOf(l.rules)
+	return l
 }
 
-func (g *group) newTask(index int) *task {
-	return &task{index: index, taskState: taskState{results: newResults(g.accounts, g.tenant)}}
+func (l *loadedRules) newTask(tenantID string, index int) *task {
+	return &task{index: index, taskState: taskState{results: newResults(l.accounts, tenantID)}}
 }
 
-// parseExpr parses an expression of the group, unless the group is skipped.
-func (g *group) parseExpr(expr string) (parser.Expr, error) {
-	if g.unloaded != nil {
-		return nil, g.unloaded
+func (d *deps) accountsOf(def definition) *memaccount.Accounts {
+	if def.BuiltIn {
+		return nil
 	}
-	return g.opts.Parser.ParseExpr(expr)
+	return d.opts.Accounts
 }
 
 // File returns the file name to pass to Prometheus' rules package for the rule groups of a

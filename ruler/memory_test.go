@@ -210,7 +210,11 @@ func TestChargesCoverLiveHeap(t *testing.T) {
 		}},
 		"small series": {rules: 10, series: 10_000, rule: rulefmt.Rule{Record: "a"}},
 		"wide series":  {rules: 2, series: 1000, rule: rulefmt.Rule{Record: "a", Labels: texts{"a": long}}},
-		"errors":       {rules: 300, labelBytes: 100_000, rule: rulefmt.Rule{Record: "a", Expr: "fails"}},
+		"many rules":   {rules: 2000, labelBytes: shortErrorBytes, rule: rulefmt.Rule{Alert: "A", Expr: "fails"}},
+		"many templates": {rules: 1000, rule: rulefmt.Rule{
+			Alert: "A", Labels: texts{"a": "{{1}}", "b": "{{1}}", "c": "{{1}}"}, Annotations: texts{"a": long},
+		}},
+		"errors": {rules: 300, labelBytes: 100_000, rule: rulefmt.Rule{Record: "a", Expr: "fails"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			const noise = 300_000
@@ -222,7 +226,7 @@ func TestChargesCoverLiveHeap(t *testing.T) {
 			budget := charged / 2
 			heap, _, state := s.run(t, budget)
 			require.Less(t, heap, budget+noise)
-			require.Equal(t, "err", state.Rules[s.rules-1].Health)
+			require.True(t, state.LoadError != "" || state.Rules[s.rules-1].Health == "err")
 		})
 	}
 }

@@ -7,7 +7,7 @@ import (
 
 type metrics struct {
 	groups, waiting, behind                  prometheus.Gauge
-	skipped, disabled                        prometheus.Gauge
+	skipped, disabled, deniedGroups          prometheus.Gauge
 	evaluated, missed, retries, resentAlerts prometheus.Counter
 	discarded, incomplete, denied            prometheus.Counter
 	duration                                 prometheus.Histogram
@@ -31,6 +31,8 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			"Number of rule groups that are not evaluated because they were running during repeated crashes."),
 		disabled: gauge("duramen_ruler_disabled_groups",
 			"Number of rule groups that are not evaluated because limits.rules_disabled is set for their tenant."),
+		deniedGroups: gauge("duramen_ruler_memory_denied_groups",
+			"Number of rule groups whose newest version is not loaded because the tenant's memory account is full."),
 		discarded: counter("duramen_ruler_discarded_writes_total",
 			"Total number of writes of rule results in which samples were discarded."),
 		incomplete: counter("duramen_ruler_incomplete_evaluations_total",

@@ -60,8 +60,10 @@ func TestRulesWaitOnlyForTenantsThatTheyRead(t *testing.T) {
 	}
 	newGroup := func(owner, sources string) *group {
 		return &group{
-			deps: &deps{outages: o}, tenant: owner, sources: strings.Fields(sources),
-			rules: rules.NewGroup(rules.GroupOptions{QueryOffset: new(time.Duration), Opts: &rules.ManagerOptions{}}),
+			deps: &deps{outages: o}, tenant: owner,
+			loadedRules: loadedRules{sources: strings.Fields(sources), rules: rules.NewGroup(rules.GroupOptions{
+				QueryOffset: new(time.Duration), Opts: &rules.ManagerOptions{},
+			})},
 		}
 	}
 

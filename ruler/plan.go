@@ -35,55 +35,57 @@ func (s *scan) wakeAt(t time.Time) {
 	}
 }
 
-// plan returns the next rule evaluation that the rule group can start. It also applies pending
-// changes to the group's definition once they are due.
+// plan returns the next rule evaluation that the rule group can start. If a pending change to the
+// group's definition is due, or the plan lacks information, it returns a preparation instead.
 //
-// If no rule can run now, plan returns nil and the time at which to try again. A zero time means
-// that the caller must wait for a running evaluation to finish.
-func (g *group) plan() (*evaluation, time.Time) {
-	for {
-		now := g.now()
-		s := scan{now: now, horizon: g.horizon(now)}
-		if len(g.changes) > 0 {
-			s.changeAt = later(g.changes[0].changed(), time.Unix(0, 1))
+// If there is no work now, plan returns the time at which to try again. A zero time means that the
+// caller must wait for a running evaluation to finish.
+func (g *group) plan() (*evaluation, preparation, time.Time) {
+	now := g.now()
+	s := scan{now: now, horizon: g.horizon(now)}
+	if g.retryDenied(); len(g.changes) > 0 {
+		if g.blank && g.busy == 0 {
+			return nil, g.loadChange, time.Time{}
 		}
-		g.reload = g.reload || !labels.Equal(g.externalLabels, g.limits.ExternalLabels(g.tenant))
-		resumed := g.unloaded != nil && g.skipReason() == nil
-		g.reload = g.reload || resumed
+		s.changeAt = later(g.changes[0].changed(), time.Unix(0, 1))
+	}
+	relabeled := !g.blank && !labels.Equal(g.externalLabels, g.limits.ExternalLabels(g.tenant))
+	resumed := g.unloaded != nil && g.skipReason() == nil
+	g.reload = g.reload || relabeled || resumed
 
-		for n := 0; n < len(g.tasks) && !g.reload; n++ {
-			if g.cursor >= len(g.tasks) {
-				g.cursor = 0
-				g.summarize()
-			}
-			g.cursor++
-			if e := g.planTask(g.cursor-1, &s); e != nil {
-				return e, time.Time{}
-			}
+	for n := 0; n < len(g.tasks) && !g.reload; n++ {
+		if g.cursor >= len(g.tasks) {
+			g.cursor = 0
+			g.summarize()
 		}
+		e := g.planTask(g.cursor, &s)
+		if e == nil && g.needsInputGroups && g.tenantRules != nil {
+			return nil, g.findInputGroups, time.Time{}
+		}
+		if g.cursor++; e != nil {
+			return e, nil, time.Time{}
+		}
+	}
 
-		g.cursor = 0
-		g.summarize()
-		g.hold = s.hold
-		if g.waitsForBacklog() {
-			g.suppressUntil = time.Time{}
-		} else if g.hold.reason != "" && now.Before(g.suppressUntil) {
-			g.suppressUntil = now.Add(maxNotifyDelay)
-		}
+	g.cursor = 0
+	g.summarize()
+	g.hold = s.hold
+	if g.waitsForBacklog() {
+		g.suppressUntil = time.Time{}
+	} else if g.hold.reason != "" && now.Before(g.suppressUntil) {
+		g.suppressUntil = now.Add(maxNotifyDelay)
+	}
 
-		switch {
-		case !g.reload && (len(g.changes) == 0 || s.unfinished):
-			return nil, s.wake
-		case g.busy > 0:
-			g.cancelRetries()
-			return nil, time.Time{}
-		case g.reload:
-			g.apply(g.definition)
-		default:
-			next := g.changes[0]
-			g.changes = g.changes[1:]
-			g.apply(next)
-		}
+	switch {
+	case !g.reload && (len(g.changes) == 0 || s.unfinished):
+		return nil, nil, s.wake
+	case g.busy > 0:
+		g.cancelRetries()
+		return nil, nil, time.Time{}
+	case g.reload:
+		return nil, g.reloadRules, time.Time{}
+	default:
+		return nil, g.loadChange, time.Time{}
 	}
 }
 
@@ -191,6 +193,9 @@ func (g *group) horizon(now time.Time) time.Time {
 // its schedule, nextEvalTime skips the oldest pending evaluations and records them as missed.
 func (g *group) nextEvalTime(t *task, s *scan) (evalTime, due time.Time) {
 	if g.definition.deleted {
+		if len(t.results.series) == 0 {
+			return g.definition.changed(), g.definition.changed()
+		}
 		// A renamed group may continue the series within two intervals. The stale markers are then dropped.
 		return g.definition.changed(), g.definition.changed().Add(2 * g.schedule.interval)
 	}
@@ -254,11 +259,9 @@ func (g *group) checkInputs(i int, evalTime time.Time) (blocked, retryNow bool) 
 
 // inputGroups returns the keys of the tenant's other rule groups whose results the rule t reads.
 func (g *group) inputGroups(t *task) []string {
-	if all := g.definition.tenantRules; all != t.inputGroupsOf && all != nil {
-		t.inputGroups, t.inputGroupsOf = nil, all
-		if expr, err := g.parseExpr(t.rule.Query().String()); err == nil {
-			t.inputGroups = all.producers().inputGroups(expr, groupKey(g.tenant, g.definition.Group))
-		}
+	if !g.hasInputGroups && g.tenantRules != nil && g.unloaded == nil {
+		g.needsInputGroups = true
+		return []string{""} // No group has this key, so the rule waits for findInputGroups.
 	}
 	return t.inputGroups
 }

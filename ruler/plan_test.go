@@ -205,7 +205,7 @@ func TestInputRules(t *testing.T) {
 	} {
 		parsed, err := parser.NewParser(parser.Options{}).ParseExpr(expr)
 		require.NoError(t, err)
-		got, all := outputs.inputRules(parsed)
+		got, all := outputs.inputRules(t.Context(), parsed)
 		require.False(t, all)
 		require.ElementsMatch(t, want, got, expr)
 	}

@@ -74,10 +74,13 @@ func (r *Ruler) handleLateGroups(now time.Time) {
 // lateSince returns the time at which the rule group's evaluation became overdue, and the reason.
 // It returns the zero time if the group is less than lateAlertDelay behind. Time spent deliberately
 // waiting for delayed samples after a write outage is not counted. A group that is skipped because of
-// crashes is always overdue.
+// crashes, or that lacks memory, is always overdue.
 func (g *group) lateSince(now time.Time) (since time.Time, reason string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
+	if g.denied != nil {
+		return g.created, fmt.Sprintf("%.200q in %.200q: %s", g.definition.Name, g.definition.Namespace, g.denied.err)
+	}
 	if g.crashing() {
 		return g.created, fmt.Sprintf("%q in %q: %s", g.definition.Name, g.definition.Namespace, g.unloaded)
 	}

@@ -11,6 +11,7 @@ import (
 	"context"
 	"log/slog"
 	"maps"
+	"math"
 	"net/url"
 	"slices"
 	"sync"
@@ -115,7 +116,8 @@ type Ruler struct {
 	announced       announcedProgress
 	lateAlertSentAt time.Time // when the alert lateAlertName was last sent
 
-	crashingGroups atomic.Int64 // number of groups that are skipped because of crashes
+	crashingGroups               atomic.Int64 // number of groups that are skipped because of crashes
+	disabledGroups, deniedGroups atomic.Int64
 
 	mu     sync.Mutex
 	groups map[string]*group // by groupKey
@@ -138,6 +140,8 @@ type deps struct {
 	// evalLimiter limits the number of concurrent rule evaluations, and throttledLimiter does the
 	// same for throttled rules. Both share their capacity fairly between tenants.
 	evalLimiter, throttledLimiter *admission.Semaphore
+	// loadLimiter lets each tenant load one group at a time. parseLimiter enforces maxParsers.
+	loadLimiter, parseLimiter *admission.Semaphore
 
 	externalURL func() *url.URL // computed once and shared by all groups
 
@@ -183,6 +187,8 @@ func New(
 				LeastHeldFirst: true,
 			}),
 			throttledLimiter: admission.New(admission.Config{Capacity: maxThrottled, Reserve: 1, LeastHeldFirst: true}),
+			loadLimiter:      admission.New(admission.Config{Capacity: math.MaxInt32, TenantCapacity: 1}),
+			parseLimiter:     admission.New(admission.Config{Capacity: maxParsers}),
 			outages: &outageTracker{
 				exemptTenant: opts.SelfMonitoringTenant, log: log,
 				byTenant: map[string][]outage{},

@@ -27,11 +27,13 @@ func fingerprint(g *rulestore.Group) uint64 {
 
 // skipReason returns a non-retryable error if the group must be neither parsed nor evaluated. The
 // caller must hold g.mu.
-func (g *group) skipReason() error {
+func (g *group) skipReason() error { return g.skipReasonOf(g.fingerprint) }
+
+func (g *group) skipReasonOf(fingerprint uint64) error {
 	if g.disabled(g.tenant) {
 		return errkind.Wrap(errkind.Unprocessable, errDisabled)
 	}
-	return errkind.Wrap(errkind.Unprocessable, g.crashes.Skipped(g.tenant, g.fingerprint))
+	return errkind.Wrap(errkind.Unprocessable, g.crashes.Skipped(g.tenant, fingerprint))
 }
 
 // disabled reports whether the operator has disabled a tenant's rules. The built-in alerts always run, because
@@ -67,12 +69,18 @@ func (d *deps) track(w crashloop.Work, run func() (completed bool)) {
 
 // reportSkippedGroups updates the metric and the health check, and logs newly skipped groups.
 func (r *Ruler) reportSkippedGroups() {
-	var crashing, disabled int64
+	var crashing, disabled, denied int64
 	for _, g := range r.groups {
 		g.mu.Lock()
 		isCrashing, logged := g.crashing(), g.crashLogged
 		def, reason := g.definition, g.unloaded
 		g.crashLogged = isCrashing
+		var newDenial error
+		if g.denied != nil {
+			if denied++; !g.denied.logged {
+				newDenial, g.denied.logged = g.denied.err, true
+			}
+		}
 		g.mu.Unlock()
 
 		switch {
@@ -81,12 +89,19 @@ func (r *Ruler) reportSkippedGroups() {
 		case isCrashing:
 			crashing++
 		}
+		if newDenial != nil {
+			r.log.Warn("rule group not loaded", "tenant", g.tenant, "namespace", def.Namespace, "group", def.Name,
+				"err", newDenial)
+		}
 		if isCrashing && !logged {
 			r.log.Error("rule group skipped after repeated crashes", "tenant", g.tenant, "namespace", def.Namespace,
 				"group", def.Name, "err", reason)
 		}
 	}
 	r.crashingGroups.Store(crashing)
+	r.disabledGroups.Store(disabled)
+	r.deniedGroups.Store(denied)
+	r.metrics.deniedGroups.Set(float64(denied))
 	r.metrics.skipped.Set(float64(crashing))
 	r.metrics.disabled.Set(float64(disabled))
 }
@@ -109,4 +124,17 @@ func (r *Ruler) CheckGroups() error {
 			"%d rule group(s) are skipped after repeated crashes; see the log for their names", n))
 	}
 	return nil
+}
+
+// CheckStoppedRules is like CheckGroups, for the groups that are disabled or that lack memory.
+func (r *Ruler) CheckStoppedRules() error {
+	var errs []error
+	if n := r.disabledGroups.Load(); n > 0 {
+		errs = append(errs, fmt.Errorf("%d rule group(s) are disabled by limits.rules_disabled", n))
+	}
+	if n := r.deniedGroups.Load(); n > 0 {
+		errs = append(errs, fmt.Errorf(
+			"%d rule group(s) do not fit into their tenant's memory account; see the log for their names", n))
+	}
+	return health.AsWarning(errors.Join(errs...))
 }

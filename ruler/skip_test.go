@@ -128,11 +128,13 @@ func TestDisabledRulesAreNeitherParsedNorEvaluated(t *testing.T) {
 		require.Empty(t, w.results())
 		require.Contains(t, m.ruler.Groups(testTenant)[0].Rules[0].LastError, "rules_disabled")
 		require.EqualValues(t, 1, testutil.ToFloat64(m.ruler.metrics.disabled))
+		require.ErrorContains(t, m.ruler.CheckStoppedRules(), "rules_disabled")
 		require.NoError(t, m.ruler.CheckGroups())
 
 		w.rulesDisabled.Store(false)
 		w.sleep(time.Minute)
 		require.Contains(t, w.results(), `a="42"`)
+		require.NoError(t, m.ruler.CheckStoppedRules())
 
 		w.rulesDisabled.Store(true)
 		w.sleep(time.Second)

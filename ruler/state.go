@@ -25,6 +25,9 @@ type GroupState struct {
 	// Waiting is the reason why evaluations are paused during or after a write outage. It is empty
 	// if they are not paused.
 	Waiting string `json:"waiting,omitempty"`
+	// LoadError is the reason why the newest version is not loaded. Rules is then empty or describes an
+	// older version.
+	LoadError string `json:"load_error,omitempty"`
 	// Missed lists the most recent ranges of skipped evaluations, oldest first.
 	Missed         []Missed    `json:"missed,omitempty"`
 	LastEvaluation time.Time   `json:"last_evaluation,omitzero"`

@@ -43,10 +43,9 @@ type task struct {
 	// inputs are the indexes of the tasks whose results the rule reads. readsAll stands for all tasks.
 	inputs   []int32
 	readsAll bool
-	// inputGroups are the keys of the other groups whose results the rule reads, computed from the
-	// rule set inputGroupsOf. They are only computed after a write outage.
-	inputGroups   []string
-	inputGroupsOf *tenantRules
+	// inputGroups are the keys of the other groups whose results the rule reads. They are only
+	// computed after a write outage.
+	inputGroups []string
 
 	taskState
 }

@@ -51,8 +51,14 @@ func (g *group) work(ctx context.Context) (last bool) {
 	}
 
 	g.workers++
-	for !g.stopped && ctx.Err() == nil {
-		e, wake := g.plan()
+	for !g.stopped && !g.preparing && ctx.Err() == nil {
+		e, prepare, wake := g.plan()
+		if prepare != nil {
+			g.preparing = true
+			prepare(ctx)
+			g.preparing = false
+			continue
+		}
 		if e == nil {
 			if !wake.IsZero() {
 				g.timer.Reset(wake.Sub(g.now()))
@@ -80,6 +86,9 @@ func (g *group) work(ctx context.Context) (last bool) {
 	for _, t := range g.tasks {
 		t.results.release()
 	}
+	g.superseded.Release()
+	g.memory.Release()
+	g.inputMemory.Release()
 	return true
 }
 

@@ -27,7 +27,7 @@ func open(t *testing.T, dir string, process Process) *Detector {
 }
 
 func TestCrashOfRealProcessCountsButKillDoesNot(t *testing.T) {
-	work := Work{Tenant: strings.Repeat("t", 150), Group: math.MaxUint64, Rule: Loading}
+	work := Work{Tenant: strings.Repeat("t", 150), Group: math.MaxUint64, Rule: Loading, Isolated: true}
 	if dir := os.Getenv("CRASH_DIR"); dir != "" {
 		setOutput := func(f *os.File) error { return debug.SetCrashOutput(f, debug.CrashOptions{}) }
 		d := open(t, dir, Process{SetCrashOutput: setOutput})

@@ -65,9 +65,8 @@ func (h *history) recordCrash(running []Work) {
 		s.Crashes++
 		s.EvalTime = max(s.EvalTime, w.EvalTime)
 
-		// Loading needs no isolation, because a starting ruler loads one group at a time.
-		skip := s.Crashes >= skipAfter && (w.Isolated || w.Rule == Loading)
-		if skip || w.Isolated {
+		skip := s.Crashes >= skipAfter && w.Isolated
+		if w.Isolated {
 			h.IsolatedCrashes++
 			s.IsolatedCrashes++
 		}

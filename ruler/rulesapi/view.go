@@ -31,6 +31,7 @@ type group struct {
 	definition      *rulestore.Group
 	version         uint64 // version of the rule set that contains the definition
 	state           *ruler.GroupState
+	omitted         error // if non-nil, this process has no memory for the definition
 }
 
 // rule pairs the definition of a recording or alerting rule with its evaluation state. Either field
@@ -62,6 +63,12 @@ func (a *API) view(ctx context.Context, tenantID string) (v view, err error) {
 	}
 
 	v.groups = join(set, states, err != nil)
+	for _, g := range v.groups {
+		if g.omitted != nil {
+			v.warnings = append(v.warnings, "rules may be missing: "+g.omitted.Error())
+			break
+		}
+	}
 	switch unowned := unevaluated(v.groups); {
 	case len(unreachable) > 0 && slices.ContainsFunc(v.groups,
 		func(g group) bool { return set == nil || g.state == nil }):
@@ -86,7 +93,8 @@ const startGracePeriod = 15 * time.Second
 // changed within the last startGracePeriod, because a ruler may not have started them yet.
 func unevaluated(groups []group) (unowned []group) {
 	for _, g := range groups {
-		if g.state == nil && time.Since(time.UnixMilli(g.definition.ChangedAt)) > startGracePeriod {
+		recent := g.definition != nil && time.Since(time.UnixMilli(g.definition.ChangedAt)) <= startGracePeriod
+		if g.state == nil && !recent {
 			unowned = append(unowned, g)
 		}
 	}
@@ -111,7 +119,11 @@ func join(set *rulestore.Set, states []ruler.GroupState, outdated bool) []group 
 	if set != nil {
 		for i := range set.Groups {
 			g := &set.Groups[i]
-			groups = append(groups, group{g.Namespace, g.Name, g, set.Version, newest[key{g.Namespace, g.Name}]})
+			joined := group{g.Namespace, g.Name, g, set.Version, newest[key{g.Namespace, g.Name}], g.OmittedError()}
+			if joined.omitted != nil {
+				joined.definition = nil
+			}
+			groups = append(groups, joined)
 			delete(newest, key{g.Namespace, g.Name})
 		}
 	}
@@ -143,16 +155,27 @@ func (g *group) rules() []rule {
 	}
 
 	all := make([]rule, len(g.definition.Rules))
-	same, taken := g.state != nil && g.state.Version == g.version && len(states) == len(all), make([]bool, len(states))
+	same := g.state != nil && g.state.Version == g.version && len(states) == len(all)
+	type key struct {
+		name     string
+		alerting bool
+	}
+	unmatched := map[key][]*ruler.RuleState{}
+	for i := 0; i < len(states) && !same; i++ {
+		k := key{states[i].Name, states[i].State != ""}
+		unmatched[k] = append(unmatched[k], &states[i])
+	}
 	for i := range all {
 		r := &all[i]
 		r.definition = &g.definition.Rules[i]
-		for n := range states {
-			s := &states[n]
-			if same && n == i || !same && !taken[n] && s.Name == r.name() && (s.State != "") == r.alerting() {
-				r.state, r.stateCurrent, taken[n] = s, same, true
-				break
-			}
+		if same {
+			r.state, r.stateCurrent = &states[i], true
+		} else if k := (key{r.name(), r.alerting()}); len(unmatched[k]) > 0 {
+			r.state, unmatched[k] = unmatched[k][0], unmatched[k][1:]
+		}
+		if g.state != nil && g.state.LoadError != "" {
+			r.state = new(*r.stateOrUnknown())
+			r.state.Health, r.state.LastError = string(rules.HealthBad), g.state.LoadError
 		}
 	}
 	return all

@@ -63,6 +63,7 @@ func (a *App) healthChecks() []health.Check {
 			add("tenant limits", a.distributor.CheckLimits)
 		case "ruler":
 			add("rule groups", a.ruler.CheckGroups)
+			add("stopped rules", a.ruler.CheckStoppedRules)
 			checks = append(checks, health.Check{Name: "alertmanager", Run: c.whileRunning(a.notifier.HealthCheck())})
 		}
 	}

@@ -24,6 +24,7 @@ func buildRules(a *App) (*service.Service, error) {
 	log := a.logger("rules")
 	parser := a.querier.Parser()
 	a.ruleStore = rulestore.New(a.guardedBucket, a.limits, parser, time.Now, log, a.reg)
+	a.ruleStore.ChargeTo(a.accounts)
 	a.rulerCluster = rulercluster.New(a.ring, a.members, a.dataDir.StorageID())
 	a.onClose(a.rulerCluster.Close)
 	a.ruleStore.OnChange(a.rulerCluster.BroadcastRulesChanged)

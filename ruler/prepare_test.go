@@ -1,0 +1,92 @@
+package ruler
+
+import (
+	"fmt"
+	"log/slog"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/prometheus/prometheus/model/rulefmt"
+	"github.com/prometheus/prometheus/promql/parser"
+	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/ruler/rulestore"
+	"github.com/duramendb/duramen/test/faketime"
+)
+
+func TestGroupWithoutMemoryFailsVisiblyAndRecovers(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		w := newTestEnv(t)
+		w.define(singleRuleGroup("a", "vector(1)"))
+		m := w.startMember("m", w.dir())
+		w.sleep(time.Minute)
+
+		release := w.fillBudget()
+		omitted := rulestore.Group{Namespace: "ns", OmittedBytes: 1, RuleGroup: rulefmt.RuleGroup{Name: "c"}}
+		w.define(singleRuleGroup("a", "vector(1000)"), singleRuleGroup("b", "vector(1)"), omitted)
+		w.sleep(2 * time.Minute)
+		groups := m.ruler.Groups(testTenant)
+		for _, g := range groups {
+			require.Contains(t, g.LoadError, "memory account")
+			require.Less(t, g.BehindSeconds, 1.0)
+		}
+		require.Equal(t, "firing", groups[0].Rules[0].State, "the previous version must continue")
+		require.ErrorContains(t, m.ruler.CheckStoppedRules(), "3 rule group(s)")
+
+		release()
+		w.sleep(time.Minute)
+		groups = m.ruler.Groups(testTenant)
+		require.Equal(t, "vector(1000)", groups[0].Rules[0].Query)
+		require.Equal(t, "firing", groups[1].Rules[0].State)
+
+		w.fillBudget()
+		w.define()
+		w.sleep(time.Minute)
+		require.Empty(t, w.accounts.Usage(testTenant))
+		require.NoError(t, m.ruler.CheckStoppedRules())
+	})
+}
+
+// slowParser needs one second for the expression "slow".
+type slowParser struct{ parser.Parser }
+
+func (p slowParser) ParseExpr(text string) (parser.Expr, error) {
+	if text == "slow" {
+		time.Sleep(time.Second)
+	}
+	return p.Parser.ParseExpr(text)
+}
+
+func TestSlowRulesDelayNoOtherTenant(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		w := newStubBackend(t, 100)
+		w.sets["slow"] = &rulestore.Set{}
+		for i := range 20 {
+			g := singleRuleGroup(fmt.Sprint(i), "slow")
+			g.Rules = slices.Repeat(g.Rules, 50)
+			w.sets["slow"].Groups = append(w.sets["slow"].Groups, g)
+		}
+		opts := Options{Parser: slowParser{parser.NewParser(parser.Options{})}}
+		r, err := New(Config{EvaluationInterval: time.Minute}, opts, w, w, w, w, w, time.Now,
+			slog.New(slog.DiscardHandler), nil)
+		require.NoError(t, err)
+		s := r.Service()
+		require.NoError(t, s.Start(t.Context()))
+		loaded := func() int {
+			return len(slices.DeleteFunc(r.Groups(""), func(g GroupState) bool { return len(g.Rules) == 0 }))
+		}
+		time.Sleep(time.Millisecond)
+		require.Equal(t, 100, loaded())
+		time.Sleep(maxAnalysisTime)
+		require.Equal(t, 101, loaded())
+
+		for _, g := range r.groups {
+			if g.tenant == "slow" && g.change(g.deletedDefinition()) {
+				defer func() { require.True(t, g.definition.deleted, "a deletion must not wait for the loading") }()
+			}
+		}
+		time.Sleep(2 * time.Second)
+		require.NoError(t, s.Stop())
+	})
+}
