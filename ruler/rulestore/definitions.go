@@ -10,12 +10,20 @@ import (
 	"net/url"
 	"slices"
 	"strings"
+	"time"
 	"unicode/utf8"
 
 	"github.com/duramendb/duramen/internal/admission"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/memaccount"
 	"github.com/duramendb/duramen/tenant"
+)
+
+const (
+	// maxParsedBodies limits the rule groups of all tenants that are parsed at a time.
+	maxParsedBodies = 4
+	// maxParseTime limits the time for which one group holds such a slot.
+	maxParseTime = 30 * time.Second
 )
 
 // Clients such as mimirtool and Grafana detect missing rule groups by these exact messages.
@@ -150,11 +158,16 @@ func (s *Store) serveStore(w http.ResponseWriter, r *http.Request, tenantID, nam
 		return errkind.New(errkind.Invalid, "namespace %q is not valid UTF-8", namespace)
 	}
 
-	spec, err := s.readGroup(w, r, tenantID)
+	charge := s.accounts.NewCharge(tenantID, memaccount.Requests)
+	defer charge.Release()
+	spec, err := s.readGroup(w, r, tenantID, &charge)
 	if err != nil {
 		return err
 	}
 	group := spec.In(namespace)
+	if err := s.chargeRequest(&charge, tenantID, group.Bytes()); err != nil {
+		return err
+	}
 	if err := s.limits.CheckRuleSources(tenantID, group.Sources()); err != nil {
 		return err
 	}
@@ -170,16 +183,12 @@ func (s *Store) serveStore(w http.ResponseWriter, r *http.Request, tenantID, nam
 	})
 }
 
-// readGroup reads and validates the rule group in a request body. Parsing YAML uses much more
-// memory than the input, so the total size of concurrently processed bodies is limited, both
-// overall and per tenant.
-func (s *Store) readGroup(w http.ResponseWriter, r *http.Request, tenantID string) (Spec, error) {
-	size := r.ContentLength
-	if size < 0 {
-		size = MaxGroupBytes
-	}
-	release, err := s.bodies.Acquire(r.Context(),
-		admission.Request{Tenant: tenantID, Weight: max(1, min(size, MaxGroupBytes))})
+// readGroup reads and validates the rule group in a request body, and adds the memory for that to charge.
+// A tenant parses one group at a time, because the size of a body does not bound its CPU time.
+func (s *Store) readGroup(
+	w http.ResponseWriter, r *http.Request, tenantID string, charge *memaccount.Charge,
+) (Spec, error) {
+	release, err := s.bodies.Acquire(r.Context(), admission.Request{Tenant: tenantID})
 	if err != nil {
 		return Spec{}, err
 	}
@@ -192,7 +201,16 @@ func (s *Store) readGroup(w http.ResponseWriter, r *http.Request, tenantID strin
 	if err != nil {
 		return Spec{}, errkind.New(errkind.Invalid, "read rule group from the request body: %w", err)
 	}
-	return parseGroup(body, s.expressions)
+
+	ctx, cancel := context.WithTimeoutCause(r.Context(), maxParseTime, errkind.New(errkind.Unprocessable,
+		"validating the rule group took more than %s; split it into smaller groups", maxParseTime))
+	defer cancel()
+	return parseGroup(body, s.expressions, func(bytes int64) error {
+		if ctx.Err() != nil {
+			return context.Cause(ctx)
+		}
+		return s.chargeRequest(charge, tenantID, charge.Bytes()+bytes)
+	})
 }
 
 func (s *Store) serveDelete(w http.ResponseWriter, r *http.Request, tenantID string, names []string) error {

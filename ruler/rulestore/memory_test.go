@@ -11,6 +11,7 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/prometheus/prometheus/promql/parser"
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
@@ -150,7 +151,40 @@ func TestStreamedListKeepsAllStrings(t *testing.T) {
 		}
 	}
 	var got map[string][]Spec
-	_, err := decodeUntrusted(serve(t, s, "GET", "/", "").Body.Bytes(), &got)
+	_, err := decodeUntrusted(serve(t, s, "GET", "/", "").Body.Bytes(), &got, admitAll)
 	require.NoError(t, err)
 	require.Equal(t, want, got)
+}
+
+func admitAll(int64) error { return nil }
+
+// hookedParser calls a function before each expression.
+type hookedParser struct {
+	parser.Parser
+
+	before func()
+}
+
+func (p hookedParser) ParseExpr(text string) (parser.Expr, error) {
+	p.before()
+	return p.Parser.ParseExpr(text)
+}
+
+func TestPostIsChargedAndStopsWhenCanceled(t *testing.T) {
+	for _, rule := range []string{"- {record: a, expr: b, labels: {a,b,c,d}}\n", "- *r\n"} {
+		s := chargedStore(bucket.NewInMemory(), 1<<30)
+		body := "name: g\nrules:\n- &r {record: a, expr: b, labels: {a,b}}\n" + strings.Repeat(rule, 3000)
+		ctx, cancel := context.WithCancel(t.Context())
+		before, calls := liveHeap(), 0
+		s.expressions = hookedParser{expressions(), func() {
+			if calls++; calls == 1 {
+				require.Less(t, liveHeap()-before, s.accounts.Usage("t")["requests"])
+			}
+			cancel()
+		}}
+		serveTo(ctx, httptest.NewRecorder(), s, "POST", "/n", body)
+		cancel()
+		require.Equal(t, 1, calls)
+		require.Empty(t, s.accounts.Usage("t"))
+	}
 }

@@ -19,6 +19,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/ruler/rulememory"
 	"github.com/duramendb/duramen/ruler/templates"
 	"github.com/duramendb/duramen/tenant"
 )
@@ -90,9 +91,9 @@ func (g *postedGroup) validate(nodes []*ruleNode, expressions parser.Parser) err
 // parseGroup parses and validates one rule group in YAML, as Prometheus does. An oversized group
 // causes an errkind.TooLarge error. An invalid group causes an errkind.Invalid error that lists
 // the problems with their positions.
-func parseGroup(body []byte, expressions parser.Parser) (Spec, error) {
+func parseGroup(body []byte, expressions parser.Parser, admit admitStep) (Spec, error) {
 	var g postedGroup
-	root, err := decodeUntrusted(body, &g)
+	root, err := decodeUntrusted(body, &g, admit)
 	if err != nil {
 		return Spec{}, err
 	}
@@ -115,10 +116,33 @@ func parseGroup(body []byte, expressions parser.Parser) (Spec, error) {
 		return Spec{}, groupTooLarge(maxCopiedBytes,
 			"bytes after copying the group labels to each rule, and the alert name to each template")
 	}
-	if err := g.validate(nodes.Rules, expressions); err != nil {
-		return Spec{}, errkind.Wrap(errkind.Invalid, err)
+	admitted := &admittedParser{Parser: expressions, admit: admit}
+	if err := g.validate(nodes.Rules, admitted); err != nil {
+		return Spec{}, cmp.Or(admitted.err, errkind.Wrap(errkind.Invalid, err))
 	}
 	return g.Spec, nil
+}
+
+// admittedParser treats each expression as a step. After a denial, it rejects all expressions.
+type admittedParser struct {
+	parser.Parser
+
+	admit   admitStep
+	largest int64 // Only one syntax tree exists at a time.
+	err     error
+}
+
+// ParseExpr implements parser.Parser.
+func (p *admittedParser) ParseExpr(text string) (parser.Expr, error) {
+	growth := max(0, rulememory.ParsedBytes(text)-p.largest)
+	p.largest += growth
+	if p.err == nil {
+		p.err = p.admit(growth)
+	}
+	if p.err != nil {
+		return nil, p.err
+	}
+	return p.Parser.ParseExpr(text)
 }
 
 // invalidYAML converts a YAML decoding error into an Invalid error, and replaces Go type names with

@@ -25,14 +25,14 @@ func FuzzParseGroup(f *testing.F) {
 	}
 	p := expressions()
 	f.Fuzz(func(t *testing.T, body []byte) {
-		g, err := parseGroup(body, p)
+		g, err := parseGroup(body, p, admitAll)
 		if err != nil {
 			require.Contains(t, []errkind.Kind{errkind.Invalid, errkind.TooLarge}, errkind.Of(err), err)
 			return
 		}
 		encoded, err := yaml.Marshal(g)
 		require.NoError(t, err)
-		again, err := parseGroup(encoded, p)
+		again, err := parseGroup(encoded, p, admitAll)
 		require.NoError(t, err, "%s", encoded)
 		data, err := encode(t.Context(),
 			object{WriteID: "x", Set: Set{Tenant: "t", Version: 1, Groups: []Group{g.In("")}}})
@@ -69,19 +69,19 @@ func TestFileAndGroupErrors(t *testing.T) {
 	long := "{name: g, interval: 290y, rules: [{record: r, expr: up}]}"
 	_, err = ParseFile([]byte("groups: ["+long+"]"), expressions(), discardLogger())
 	require.ErrorContains(t, err, "must be at most one year")
-	_, err = parseGroup([]byte(long), expressions())
+	_, err = parseGroup([]byte(long), expressions(), admitAll)
 	require.ErrorContains(t, err, "must be at most one year")
 	require.Equal(t, errkind.Invalid, errkind.Of(err))
 }
 
 func TestNullRuleIsRejected(t *testing.T) {
-	_, err := parseGroup([]byte("{name: g, rules: [{record: r, expr: up}, null]}"), expressions())
+	_, err := parseGroup([]byte("{name: g, rules: [{record: r, expr: up}, null]}"), expressions(), admitAll)
 	require.ErrorContains(t, err, "rule 2 is empty")
 	require.Equal(t, errkind.Invalid, errkind.Of(err))
 }
 
 func TestMinimumInterval(t *testing.T) {
-	_, err := parseGroup([]byte("{name: g, interval: 1ms, rules: [{record: r, expr: up}]}"), expressions())
+	_, err := parseGroup([]byte("{name: g, interval: 1ms, rules: [{record: r, expr: up}]}"), expressions(), admitAll)
 	require.Equal(t, errkind.Invalid, errkind.Of(err))
 	require.ErrorContains(t, err, "must be at least 1s")
 }

@@ -48,7 +48,7 @@ type Store struct {
 	now         func() time.Time
 	log         *slog.Logger
 	metrics     *metrics
-	bodies      *admission.Semaphore // limits the bytes of request bodies that are being parsed
+	bodies      *admission.Semaphore // limits the request bodies that are being parsed
 	reads       *admission.Semaphore // admits one read of a new version per tenant
 	accounts    *memaccount.Accounts
 	maxTenants  int // the constant maxTenants, except in tests
@@ -84,16 +84,14 @@ func New(
 		log:         log,
 		metrics:     newMetrics(reg),
 		maxTenants:  maxTenants,
-		bodies: admission.New(admission.Config{
-			Capacity: 4 * MaxGroupBytes, Reserve: MaxGroupBytes, TenantCapacity: MaxGroupBytes,
-		}),
-		reads:     admission.New(admission.Config{Capacity: maxTenants, TenantCapacity: 1}),
-		charges:   map[string]memaccount.Charge{},
-		known:     map[string]*Set{},
-		announced: map[string]uint64{},
-		cached:    map[string]*Set{},
-		queues:    map[string]*queue{},
-		polls:     pollState{marks: tenantdeletion.NewMarkCache(bkt), lock: make(chan struct{}, 1)},
+		bodies:      admission.New(admission.Config{Capacity: maxParsedBodies, TenantCapacity: 1}),
+		reads:       admission.New(admission.Config{Capacity: maxTenants, TenantCapacity: 1}),
+		charges:     map[string]memaccount.Charge{},
+		known:       map[string]*Set{},
+		announced:   map[string]uint64{},
+		cached:      map[string]*Set{},
+		queues:      map[string]*queue{},
+		polls:       pollState{marks: tenantdeletion.NewMarkCache(bkt), lock: make(chan struct{}, 1)},
 	}
 }
 

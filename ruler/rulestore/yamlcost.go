@@ -31,18 +31,37 @@ const (
 	maxYAMLBytes = 3 * MaxGroupBytes
 )
 
+// These constants estimate the memory of decoding, in bytes.
+const (
+	parsedEntryBytes = 500 // an entry in one tree
+	parsedByteCost   = 6   // a byte of text with its copies
+	decodedNodeBytes = 200 // a node after the expansion of aliases, as a Go value or an error
+)
+
+// admitStep is called before each step of parsing, with the additional memory that the step needs. Its error
+// ends the parsing, and is returned unchanged.
+type admitStep func(bytes int64) error
+
 // decodeUntrusted decodes one YAML document of a tenant, and rejects unknown fields. Its cost is
 // bounded for every body of up to MaxGroupBytes. It also returns the document's tree, which is safe to
 // decode again. Errors are of the kinds errkind.Invalid and errkind.TooLarge.
-func decodeUntrusted(body []byte, into any) (*yaml.Node, error) {
-	if err := checkYAMLText(body); err != nil {
+func decodeUntrusted(body []byte, into any, admit admitStep) (*yaml.Node, error) {
+	treeBytes, err := checkYAMLText(body)
+	if err != nil {
+		return nil, err
+	}
+	if err := admit(treeBytes); err != nil {
 		return nil, err
 	}
 	var root yaml.Node
 	if err := settings.Decode(body, &root); err != nil { // This expands no alias and compares no keys.
 		return nil, invalidYAML(err)
 	}
-	if err := new(expandedSize).add(&root, 0); err != nil {
+	var size expandedSize
+	if err := size.add(&root, 0); err != nil {
+		return nil, err
+	}
+	if err := admit(treeBytes + int64(decodedNodeBytes*size.nodes+size.bytes)); err != nil {
 		return nil, err
 	}
 
@@ -52,20 +71,20 @@ func decodeUntrusted(body []byte, into any) (*yaml.Node, error) {
 	if err := strict.Decode(into); err != nil && !errors.Is(err, io.EOF) {
 		return nil, invalidYAML(err)
 	}
-	return &root, nil
+	return &root, admit(0)
 }
 
 // checkYAMLText bounds the cost of parsing body into a tree. It does not recognize strings, so it
-// overestimates the cost of strings that contain punctuation.
-func checkYAMLText(body []byte) error {
+// overestimates the cost of strings that contain punctuation. It returns the memory of the tree.
+func checkYAMLText(body []byte) (int64, error) {
 	if !utf8.Valid(body) { // The parser also accepts UTF-16, which would evade this scan.
-		return errkind.New(errkind.Invalid, "rule group is not valid UTF-8")
+		return 0, errkind.New(errkind.Invalid, "rule group is not valid UTF-8")
 	}
 
 	var entries, comments, indentation int
 	for line := range bytes.FieldsFuncSeq(bytes.TrimLeft(body, "\ufeff"), isYAMLBreak) {
 		if bytes.HasPrefix(line, []byte("%TAG")) { // The parser copies the directive into each node.
-			return errkind.New(errkind.Invalid, "the YAML directive %%TAG is not supported")
+			return 0, errkind.New(errkind.Invalid, "the YAML directive %%TAG is not supported")
 		}
 		if bytes.ContainsRune(line, '#') {
 			comments++
@@ -75,13 +94,13 @@ func checkYAMLText(body []byte) error {
 	}
 
 	if entries+2*comments > maxYAMLEntries { // A comment takes about twice the memory of another entry.
-		return groupTooLarge(maxYAMLEntries, "YAML entries, estimated from its punctuation and comments")
+		return 0, groupTooLarge(maxYAMLEntries, "YAML entries, estimated from its punctuation and comments")
 	}
 	if comments > maxCommentScans/(indentation+1) {
-		return errkind.New(errkind.Invalid, "rule group has too many comments for an indentation of %d columns",
+		return 0, errkind.New(errkind.Invalid, "rule group has too many comments for an indentation of %d columns",
 			indentation)
 	}
-	return nil
+	return int64(parsedEntryBytes*(entries+2*comments) + parsedByteCost*len(body)), nil
 }
 
 func isYAMLBreak(r rune) bool {

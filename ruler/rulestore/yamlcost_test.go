@@ -67,7 +67,7 @@ func requireCheapParse(t *testing.T, body []byte) {
 	t.Helper()
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
-	if _, err := parseGroup(body, expressions()); err != nil {
+	if _, err := parseGroup(body, expressions(), admitAll); err != nil {
 		require.Contains(t, []errkind.Kind{errkind.Invalid, errkind.TooLarge}, errkind.Of(err))
 		require.Less(t, len(err.Error()), 20_000)
 	}
@@ -93,7 +93,7 @@ func TestExpensiveGroupsAreRejected(t *testing.T) {
 			repeat("- {record: r, expr: a}\n", 100),
 	} {
 		t.Run(want, func(t *testing.T) {
-			_, err := parseGroup([]byte(body), expressions())
+			_, err := parseGroup([]byte(body), expressions(), admitAll)
 			require.ErrorContains(t, err, want)
 		})
 	}
@@ -111,7 +111,7 @@ func TestLargeRealisticGroupsAreAccepted(t *testing.T) {
 		`{"name": "g", "rules": [` + numbered(`{"alert": "A%d", "expr": "up{a='b',c='d'} == 0", "for": "5m", `+
 			`"labels": {"a": "b", "c": "d"}, "annotations": {"a": "{{ $value }}", "b": "{{ $value }}"}},`, 5000) + "]}",
 	} {
-		g, err := parseGroup([]byte(body), expressions())
+		g, err := parseGroup([]byte(body), expressions(), admitAll)
 		require.NoError(t, err)
 		require.Len(t, g.Rules, 5000)
 	}
