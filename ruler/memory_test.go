@@ -2,6 +2,7 @@ package ruler
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
 	"log/slog"
 	"runtime"
@@ -244,4 +245,21 @@ func TestOversizedResultsAreNotAllocated(t *testing.T) {
 		require.Contains(t, state.Rules[0].LastError, "memory account")
 		require.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(1000*60_000))
 	}
+}
+
+func TestEncodedStateOmitsAlertsAboveTheLimit(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		w, large := newTestEnv(t), singleRuleGroup("a", "vector(1)")
+		large.Rules[0].Annotations = map[string]string{"a": strings.Repeat("<", 1000)}
+		w.define(large, singleRuleGroup("b", "vector(1)"))
+		m := w.startMember("a", w.dir())
+		w.sleep(time.Minute)
+		text, err := m.ruler.EncodeGroups(t.Context(), testTenant, 5000)
+		require.NoError(t, err)
+		require.Less(t, len(text), 5000)
+		var states []GroupState
+		require.NoError(t, json.Unmarshal(text, &states))
+		require.True(t, states[0].AlertsOmitted)
+		require.Len(t, states[1].Rules[0].Alerts, 1)
+	})
 }

@@ -107,6 +107,8 @@ type Ruler struct {
 	cluster Cluster
 	changed chan struct{} // signals that rules have changed; capacity 1
 
+	encodeLimiter *admission.Semaphore // admits one call of EncodeGroups per tenant
+
 	// savedProgress is the time before which the previous process had no reason to wait for ingestion.
 	// It is constant after the start.
 	savedProgress time.Time
@@ -198,7 +200,8 @@ func New(
 			libraryLog:  slog.New(slog.DiscardHandler), libraryMetrics: newLibraryMetrics(),
 		},
 		source: source, cluster: cluster, changed: make(chan struct{}, 1), rules: map[string]*tenantRules{},
-		groups: map[string]*group{},
+		groups:        map[string]*group{},
+		encodeLimiter: admission.New(admission.Config{Capacity: math.MaxInt32, TenantCapacity: 1}),
 	}, nil
 }
 

@@ -1,9 +1,16 @@
 package ruler
 
 import (
+	"context"
+	"encoding/json"
+	"fmt"
 	"time"
 
 	v1 "github.com/prometheus/prometheus/web/api/v1"
+
+	"github.com/duramendb/duramen/internal/admission"
+	"github.com/duramendb/duramen/internal/memaccount"
+	"github.com/duramendb/duramen/ruler/rulememory"
 )
 
 // GroupState is the evaluation state of a rule group, as reported by the ruler that owns the group.
@@ -28,6 +35,8 @@ type GroupState struct {
 	// LoadError is the reason why the newest version is not loaded. Rules is then empty or describes an
 	// older version.
 	LoadError string `json:"load_error,omitempty"`
+	// AlertsOmitted is true if some rules lack their alerts, because the response would be too large.
+	AlertsOmitted bool `json:"alerts_omitted,omitempty"`
 	// Missed lists the most recent ranges of skipped evaluations, oldest first.
 	Missed         []Missed    `json:"missed,omitempty"`
 	LastEvaluation time.Time   `json:"last_evaluation,omitzero"`
@@ -59,4 +68,65 @@ type RuleState struct {
 	// firing. The alerts may be shared, so callers must not modify them.
 	State  string      `json:"state,omitempty"`
 	Alerts []*v1.Alert `json:"alerts,omitempty"`
+}
+
+// These are the sizes of JSON objects in bytes, without their texts.
+const groupJSONBytes, ruleJSONBytes, alertJSONBytes = 350, 170, 190
+
+// JSONBytes estimates the size of the state as JSON, without its rules.
+func (s *GroupState) JSONBytes() int64 {
+	n := groupJSONBytes + rulememory.JSONBytes(s.Tenant, s.Namespace, s.Name, s.Waiting, s.LoadError)
+	for _, m := range s.Missed {
+		n += ruleJSONBytes + rulememory.JSONBytes(m.Reason)
+	}
+	return n
+}
+
+// AlertsJSONBytes estimates the size of alerts as JSON.
+func AlertsJSONBytes(alerts []*v1.Alert) (n int64) {
+	for _, a := range alerts {
+		n += alertJSONBytes + rulememory.LabelsJSONBytes(a.Labels, a.Annotations)
+	}
+	return n
+}
+
+// EncodeGroups returns the result of Groups as JSON of at most limit bytes. It omits the alerts of the rules
+// that do not fit. The calls for one tenant run one at a time, and are charged to its account.
+func (r *Ruler) EncodeGroups(ctx context.Context, tenantID string, limit int64) (json.RawMessage, error) {
+	release, err := r.encodeLimiter.Acquire(ctx, admission.Request{Tenant: tenantID})
+	if err != nil {
+		return nil, err
+	}
+	defer release()
+
+	states := r.Groups(tenantID)
+	var size int64
+	for i := range states {
+		size += states[i].JSONBytes()
+		for _, rule := range states[i].Rules {
+			size += ruleJSONBytes + rulememory.JSONBytes(rule.Name, rule.Query, rule.LastError)
+		}
+	}
+	if size > limit {
+		return nil, fmt.Errorf("the state of the rules has %d bytes, which exceeds the limit of %d", size, limit)
+	}
+
+	limit = min(limit, r.opts.Accounts.Available(tenantID, memaccount.Requests)/rulememory.ResponseCopies)
+	for i := range states {
+		for j := range states[i].Rules {
+			rule := &states[i].Rules[j]
+			if n := AlertsJSONBytes(rule.Alerts); n == 0 || size+n <= limit {
+				size += n
+			} else {
+				rule.Alerts, states[i].AlertsOmitted = nil, true
+			}
+		}
+	}
+
+	charge := r.opts.Accounts.NewCharge(tenantID, memaccount.Requests)
+	if err := charge.Resize(rulememory.ResponseCopies * size); err != nil {
+		return nil, err
+	}
+	defer charge.Release()
+	return json.Marshal(states)
 }

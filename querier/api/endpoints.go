@@ -39,6 +39,14 @@ type endpointFunc func(r *http.Request, tenantID string) (data any, err error)
 // Prometheus API. Mimir-specific endpoints use this format.
 type unwrapped struct{ data any }
 
+// release releases the memory that a handler of Options.Rules has charged for its response.
+func (u unwrapped) release() {
+	response, _ := u.data.(v1.Response)
+	if charged, ok := response.Data.(interface{ Release() }); ok {
+		charged.Release()
+	}
+}
+
 // targets returns the response of a Prometheus server that has no scrape targets.
 func targets(r *http.Request, _ string) (any, error) {
 	counts := "{}"
@@ -142,6 +150,7 @@ func (a *API) serveEndpoint(methods map[string]endpointFunc, support tenant.Supp
 		if err == nil {
 			if u, ok := data.(unwrapped); ok {
 				data = u.data
+				defer u.release()
 			} else {
 				data = v1.Response{Status: "success", Data: data}
 			}

@@ -28,8 +28,8 @@ const (
 	grpcService = "duramen.Questions"
 	grpcName    = "Ask"
 
-	// maxResponseBytes is far above the size of a response about 10,000 tenants.
-	maxResponseBytes = 16 << 20
+	// MaxResponseBytes is far above the size of a response about 10,000 tenants.
+	MaxResponseBytes = 16 << 20
 )
 
 // Method is the name of an RPC between cluster members. T is the type of its response. The name is
@@ -123,9 +123,9 @@ func (n *Node) serve(ctx context.Context, method string, params url.Values) ([]b
 
 func encodeResponse(method string, value any) ([]byte, error) {
 	body, err := json.Marshal(value)
-	if err == nil && len(body) > maxResponseBytes {
+	if err == nil && len(body) > MaxResponseBytes {
 		err = fmt.Errorf("response to the %s request is too large: %d bytes, which is above the limit of %d",
-			method, len(body), maxResponseBytes)
+			method, len(body), MaxResponseBytes)
 	}
 	return body, err
 }

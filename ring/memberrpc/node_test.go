@@ -14,7 +14,7 @@ func TestEncodeResponseRejectsOversizedResponse(t *testing.T) {
 		return err
 	}
 	require.NoError(t, encode(1))
-	require.ErrorContains(t, encode(maxResponseBytes), "above the limit")
+	require.ErrorContains(t, encode(MaxResponseBytes), "above the limit")
 }
 
 // TestRequestWireFormat pins the names that instances of other versions expect.

@@ -2,6 +2,7 @@ package rulercluster
 
 import (
 	"context"
+	"encoding/json"
 	"net/url"
 	"strconv"
 	"time"
@@ -70,8 +71,9 @@ func HandleRulesChanged(members *memberrpc.Node, changed func(tenantID string, v
 // HandleRuler registers the RPC handlers through which other instances query the local ruler. They
 // return the state of its rule groups and the time up to which the groups have been evaluated.
 func HandleRuler(members *memberrpc.Node, r *ruler.Ruler) {
-	memberrpc.Handle(members, ruleGroupsMethod, func(_ context.Context, params url.Values) ([]ruler.GroupState, error) {
-		return r.Groups(params.Get("tenant")), nil
+	encoded := memberrpc.Method[json.RawMessage](ruleGroupsMethod)
+	memberrpc.Handle(members, encoded, func(ctx context.Context, params url.Values) (json.RawMessage, error) {
+		return r.EncodeGroups(ctx, params.Get("tenant"), memberrpc.MaxResponseBytes)
 	})
 	memberrpc.Handle(members, ruleProgressMethod, func(context.Context, url.Values) (map[string]time.Time, error) {
 		return r.Progress(), nil

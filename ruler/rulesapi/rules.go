@@ -20,7 +20,13 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/matchfilter"
 	"github.com/duramendb/duramen/internal/regexcost"
+	"github.com/duramendb/duramen/ruler"
+	"github.com/duramendb/duramen/ruler/rulememory"
 )
+
+// These constants limit the formatting of the expressions that no ruler has loaded: the time per request, and
+// the length of one expression.
+const maxFormatTime, maxFormatBytes = 2 * time.Second, 16 << 10
 
 // filter holds the query parameters of a request to the rules endpoint. An empty field matches
 // everything.
@@ -31,6 +37,8 @@ type filter struct {
 	withoutAlerts        bool
 	limit                int // maximum number of groups per page
 	token                string
+	// formatUntil is the time after which expressions are returned as they are stored.
+	formatUntil time.Time
 }
 
 // parseFilter parses the query parameters of a request to the rules endpoint. Its error messages
@@ -109,21 +117,37 @@ func (a *API) rules(r *http.Request, tenantID string) (v1.Response, error) {
 	if err != nil {
 		return v1.Response{}, err
 	}
-	v, err := a.view(r.Context(), tenantID)
+	var found v1.RuleDiscovery
+	var warnings []string
+	memory, err := a.withView(r.Context(), tenantID, func(v view, memory *responseMemory) (err error) {
+		f.formatUntil, warnings = time.Now().Add(maxFormatTime), v.warnings
+		found, err = a.page(r.Context(), v, &f, memory)
+		return err
+	})
 	if err != nil {
 		return v1.Response{}, err
 	}
+	return success(struct {
+		v1.RuleDiscovery
+		*responseMemory
+	}{found, memory}, warnings), nil
+}
 
+// page returns the groups of v that f selects.
+func (a *API) page(ctx context.Context, v view, f *filter, memory *responseMemory) (v1.RuleDiscovery, error) {
 	found, started := v1.RuleDiscovery{RuleGroups: []*v1.RuleGroup{}}, f.token == ""
 	for i := range v.groups {
+		if err := ctx.Err(); err != nil {
+			return found, err
+		}
 		g := &v.groups[i]
 		started = started || f.token == g.token()
 		if !started || !selected(f.groups, g.name) || !selected(f.files, g.namespace) {
 			continue
 		}
-		apiGroup, err := a.toAPIGroup(r.Context(), g, &f)
+		apiGroup, err := a.toAPIGroup(ctx, g, f, memory)
 		if err != nil {
-			return v1.Response{}, err
+			return found, err
 		}
 		if len(apiGroup.Rules) == 0 {
 			continue
@@ -135,14 +159,14 @@ func (a *API) rules(r *http.Request, tenantID string) (v1.Response, error) {
 		found.RuleGroups = append(found.RuleGroups, apiGroup)
 	}
 	if !started {
-		return v1.Response{}, invalidParameter("group_next_token",
+		return found, invalidParameter("group_next_token",
 			fmt.Errorf("invalid group_next_token '%v'. were rule groups changed?", f.token))
 	}
-	return success(found, v.warnings), nil
+	return found, nil
 }
 
 // toAPIGroup converts g to its API representation, and includes only the rules that match f.
-func (a *API) toAPIGroup(ctx context.Context, g *group, f *filter) (*v1.RuleGroup, error) {
+func (a *API) toAPIGroup(ctx context.Context, g *group, f *filter, memory *responseMemory) (*v1.RuleGroup, error) {
 	apiGroup := &v1.RuleGroup{Name: g.name, File: g.namespace, Rules: []v1.Rule{}}
 	if d := g.definition; d != nil {
 		apiGroup.Interval, apiGroup.Limit = cmp.Or(time.Duration(d.Interval), a.interval).Seconds(), d.Limit
@@ -152,6 +176,9 @@ func (a *API) toAPIGroup(ctx context.Context, g *group, f *filter) (*v1.RuleGrou
 	}
 
 	for _, r := range g.rules() {
+		if err := ctx.Err(); err != nil {
+			return nil, err
+		}
 		kind := "record"
 		if r.alerting() {
 			kind = "alert"
@@ -165,13 +192,25 @@ func (a *API) toAPIGroup(ctx context.Context, g *group, f *filter) (*v1.RuleGrou
 		} else if !ok {
 			continue
 		}
-		if r.alerting() {
-			apiGroup.Rules = append(apiGroup.Rules, a.alertingRule(r, lset, f))
-		} else {
-			apiGroup.Rules = append(apiGroup.Rules, a.recordingRule(r, lset))
+		apiRule, size := a.toAPIRule(r, lset, f)
+		if err := memory.add(size); err != nil {
+			return nil, err
 		}
+		apiGroup.Rules = append(apiGroup.Rules, apiRule)
 	}
-	return apiGroup, nil
+	return apiGroup, memory.add(itemBytes + rulememory.JSONBytes(g.name, g.namespace))
+}
+
+// toAPIRule returns the API representation of r, and its size as JSON.
+func (a *API) toAPIRule(r rule, lset labels.Labels, f *filter) (v1.Rule, int64) {
+	size := itemBytes + rulememory.JSONBytes(r.name(), r.stateOrUnknown().LastError) + rulememory.LabelsJSONBytes(lset)
+	if !r.alerting() {
+		apiRule := a.recordingRule(r, lset, f)
+		return apiRule, size + rulememory.JSONBytes(apiRule.Query)
+	}
+	apiRule := a.alertingRule(r, lset, f)
+	size += rulememory.JSONBytes(apiRule.Query) + rulememory.LabelsJSONBytes(apiRule.Annotations)
+	return apiRule, size + ruler.AlertsJSONBytes(apiRule.Alerts)
 }
 
 // matches reports whether lset satisfies all matchers of at least one set. It returns true if there
@@ -194,10 +233,10 @@ func matches(ctx context.Context, sets [][]*labels.Matcher, lset labels.Labels) 
 	return matchfilter.MatchesAny(ctx, sets, lset)
 }
 
-func (a *API) recordingRule(r rule, lset labels.Labels) v1.RecordingRule {
+func (a *API) recordingRule(r rule, lset labels.Labels, f *filter) v1.RecordingRule {
 	s := r.stateOrUnknown()
 	return v1.RecordingRule{
-		Name: r.name(), Query: a.query(r), Labels: lset, Health: rules.RuleHealth(s.Health), LastError: s.LastError,
+		Name: r.name(), Query: a.query(r, f), Labels: lset, Health: rules.RuleHealth(s.Health), LastError: s.LastError,
 		EvaluationTime: s.EvaluationTime, LastEvaluation: s.LastEvaluation, Type: "recording",
 	}
 }
@@ -207,7 +246,7 @@ func (a *API) alertingRule(r rule, lset labels.Labels, f *filter) v1.AlertingRul
 	apiRule := v1.AlertingRule{
 		State:          s.State,
 		Name:           r.name(),
-		Query:          a.query(r),
+		Query:          a.query(r, f),
 		Labels:         lset,
 		Health:         rules.RuleHealth(s.Health),
 		LastError:      s.LastError,
@@ -227,9 +266,12 @@ func (a *API) alertingRule(r rule, lset labels.Labels, f *filter) v1.AlertingRul
 }
 
 // query returns the expression of a rule, formatted as Prometheus formats it.
-func (a *API) query(r rule) string {
+func (a *API) query(r rule, f *filter) string {
 	if r.definition == nil || r.stateCurrent && r.state.Query != "" {
 		return r.state.Query // Avoid parsing, which takes 250 ms for 10,000 rules.
+	}
+	if len(r.definition.Expr) > maxFormatBytes || time.Now().After(f.formatUntil) {
+		return r.definition.Expr
 	}
 	expr, err := a.parser.ParseExpr(r.definition.Expr)
 	if err != nil {

@@ -8,14 +8,18 @@
 package rulesapi
 
 import (
+	"cmp"
 	"context"
 	"net/http"
+	"slices"
+	"sync"
 	"time"
 
 	"github.com/prometheus/prometheus/promql/parser"
 	v1 "github.com/prometheus/prometheus/web/api/v1"
 
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/memaccount"
 	"github.com/duramendb/duramen/ruler"
 	"github.com/duramendb/duramen/ruler/rulestore"
 	"github.com/duramendb/duramen/tenant"
@@ -39,25 +43,28 @@ type API struct {
 	alertmanagers func(tenantID string) []string
 	interval      time.Duration
 	parser        parser.Parser
+	accounts      *memaccount.Accounts
+
+	mu    sync.Mutex
+	turns map[string]*turn // by tenant
 }
 
 // New returns an API. alertmanagers returns the URLs to which a tenant's alerts are sent. interval
-// is the default evaluation interval of rule groups.
+// is the default evaluation interval of rule groups. expressions must bound the cost of parsing. Responses
+// are charged to accounts, which may be nil.
 func New(
 	definitions Definitions, fetchStates StateFetcher, alertmanagers func(tenantID string) []string,
-	interval time.Duration,
+	interval time.Duration, expressions parser.Parser, accounts *memaccount.Accounts,
 ) *API {
-	// Enable all optional syntax that a stored rule may use.
-	return &API{definitions, fetchStates, alertmanagers, interval, parser.NewParser(parser.Options{
-		EnableExperimentalFunctions:  true,
-		EnableExtendedRangeSelectors: true,
-		EnableBinopFillModifiers:     true,
-		ExperimentalDurationExpr:     true,
-	})}
+	return &API{
+		definitions: definitions, fetchStates: fetchStates, alertmanagers: alertmanagers, interval: interval,
+		parser: expressions, accounts: accounts, turns: map[string]*turn{},
+	}
 }
 
 // Endpoints returns the handlers of the Prometheus-compatible endpoints, keyed by the last element
-// of the URL path. The request's form must be parsed before a handler is called.
+// of the URL path. The request's form must be parsed before a handler is called. If the data of a response
+// has a Release method, the caller must call it after sending the response.
 func (a *API) Endpoints() map[string]func(r *http.Request, tenantID string) (v1.Response, error) {
 	return map[string]func(r *http.Request, tenantID string) (v1.Response, error){
 		"rules": a.rules, "alerts": a.alerts, "alertmanagers": a.listAlertmanagers,
@@ -70,22 +77,29 @@ func success(data any, warnings []string) v1.Response {
 
 // alerts serves the alerts endpoint. It lists the tenant's pending and firing alerts.
 func (a *API) alerts(r *http.Request, tenantID string) (v1.Response, error) {
-	v, err := a.view(r.Context(), tenantID)
+	var warnings []string
+	active, unrestored := []*v1.Alert{}, false
+	memory, err := a.withView(r.Context(), tenantID, func(v view, memory *responseMemory) error {
+		warnings = slices.Clone(v.warnings)
+		for i := range v.groups {
+			for _, rule := range v.groups[i].rules() {
+				active = append(active, rule.alerts()...)
+				unrestored = unrestored || v.groups[i].unrestored(rule, a.interval)
+			}
+		}
+		return memory.add(ruler.AlertsJSONBytes(active))
+	})
 	if err != nil {
 		return v1.Response{}, err
 	}
-	active, unrestored := []*v1.Alert{}, false
-	for i := range v.groups {
-		for _, rule := range v.groups[i].rules() {
-			active = append(active, rule.alerts()...)
-			unrestored = unrestored || v.groups[i].unrestored(rule, a.interval)
-		}
-	}
 	if unrestored {
-		v.warnings = append(v.warnings,
+		warnings = append(warnings,
 			"alerts may be missing because their state has not been restored yet; /api/v1/rules shows any error")
 	}
-	return success(v1.AlertDiscovery{Alerts: active}, v.warnings), nil
+	return success(struct {
+		v1.AlertDiscovery
+		*responseMemory
+	}{v1.AlertDiscovery{Alerts: active}, memory}, warnings), nil
 }
 
 func (a *API) listAlertmanagers(_ *http.Request, tenantID string) (v1.Response, error) {
@@ -126,20 +140,27 @@ type groupProgress struct {
 // context, it returns the owning ruler and the evaluation progress.
 func (a *API) ServeGroups(w http.ResponseWriter, r *http.Request) {
 	id, err := tenant.FromContext(r.Context())
-	var v view
-	if err == nil {
-		v, err = a.view(r.Context(), id)
-	}
 	if err != nil {
 		errkind.WriteError(w, err)
 		return
 	}
 
-	resp := groupsResponse{
-		Groups: make([]groupProgress, len(v.groups)), Unreachable: v.unreachable, Warnings: v.warnings,
+	var resp groupsResponse
+	memory, err := a.withView(r.Context(), id, func(v view, memory *responseMemory) error {
+		resp = groupsResponse{
+			Groups: make([]groupProgress, len(v.groups)), Unreachable: v.unreachable, Warnings: v.warnings,
+		}
+		var size int64
+		for i, g := range v.groups {
+			resp.Groups[i] = g.progress(a.interval)
+			size += cmp.Or(g.state, &ruler.GroupState{Namespace: g.namespace, Name: g.name}).JSONBytes()
+		}
+		return memory.add(size)
+	})
+	if err != nil {
+		errkind.WriteError(w, err)
+		return
 	}
-	for i := range v.groups {
-		resp.Groups[i] = v.groups[i].progress(a.interval)
-	}
+	defer memory.Release()
 	errkind.WriteJSON(w, http.StatusOK, resp)
 }

@@ -238,7 +238,8 @@ func prometheus(groups retriever) http.Handler {
 
 func newAPI(d *definitions, states []ruler.GroupState, unreachable ...string) *API {
 	return New(d, func(context.Context, string) ([]ruler.GroupState, []string) { return states, unreachable },
-		func(string) []string { return []string{"http://alertmanager:9093/api/v2/alerts"} }, defaultInterval)
+		func(string) []string { return []string{"http://alertmanager:9093/api/v2/alerts"} }, defaultInterval,
+		parser.NewParser(parser.Options{}), nil)
 }
 
 // get calls an endpoint, and returns the status and body that the querier would write.
@@ -455,7 +456,8 @@ func TestDefinitionsUnavailable(t *testing.T) {
 
 func TestNoRules(t *testing.T) {
 	// The rulers must not be contacted.
-	a := New(&definitions{}, nil, func(string) []string { return nil }, defaultInterval)
+	a := New(&definitions{}, nil, func(string) []string { return nil }, defaultInterval,
+		parser.NewParser(parser.Options{}), nil)
 	for path, want := range map[string]string{
 		"rules":         `{"groups":[]}`,
 		"alerts":        `{"alerts":[]}`,

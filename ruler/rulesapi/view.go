@@ -69,6 +69,9 @@ func (a *API) view(ctx context.Context, tenantID string) (v view, err error) {
 			break
 		}
 	}
+	if slices.ContainsFunc(states, func(s ruler.GroupState) bool { return s.AlertsOmitted }) {
+		v.warnings = append(v.warnings, "some alerts are missing because they are too large to list; query ALERTS")
+	}
 	switch unowned := unevaluated(v.groups); {
 	case len(unreachable) > 0 && slices.ContainsFunc(v.groups,
 		func(g group) bool { return set == nil || g.state == nil }):
@@ -243,7 +246,7 @@ func (g *group) progress(interval time.Duration) groupProgress {
 		p.Ruler, p.BehindSeconds, p.Missed, p.EvaluationSeconds = s.Ruler, s.BehindSeconds, s.Missed, s.EvaluationTime
 		p.Waiting = s.Waiting
 		if !s.EvaluatedUpTo.IsZero() {
-			p.EvaluatedUpTo = &s.EvaluatedUpTo
+			p.EvaluatedUpTo = new(s.EvaluatedUpTo) // A pointer into s would keep all alerts in memory.
 		}
 	}
 	return p

@@ -59,6 +59,19 @@ func TestDedicatedRuler(t *testing.T) {
 		"rule queries appear among the top queries")
 }
 
+func TestRulesAndTheirResponsesAreChargedAndReleased(t *testing.T) {
+	n := startNode(t, testConfig(t.TempDir()))
+	require.Equal(t, http.StatusAccepted, n.do("POST", "/api/v1/rules/ns", strings.NewReader(ruleGroup)).status)
+	usage := func() map[string]int64 { return n.accounts.Usage(tenant.Anonymous) }
+	require.Positive(t, usage()["rules"])
+	poll.Until(t, func() bool { return usage()["alerts"] > 0 }, 30*time.Second, 10*time.Millisecond)
+	for _, path := range []string{"/prometheus/api/v1/rules", "/api/v1/rules", "/api/v1/rule_groups"} {
+		require.Equal(t, http.StatusOK, n.do("GET", path, nil).status)
+	}
+	require.Equal(t, http.StatusAccepted, n.do("DELETE", "/api/v1/rules/ns", nil).status)
+	poll.Until(t, func() bool { return len(usage()) == 0 }, 30*time.Second, 10*time.Millisecond)
+}
+
 // TestSingleNodeLoadsRuleFilesAndBuiltInAlerts also checks that a cluster rejects rule files.
 func TestSingleNodeLoadsRuleFilesAndBuiltInAlerts(t *testing.T) {
 	file := writeFile(t, "groups: ["+ruleGroup+"]")
