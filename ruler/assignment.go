@@ -52,6 +52,7 @@ func (r *Ruler) Service() *service.Service {
 			r.stopGroups()
 			r.crashes.Close()
 			r.announce()
+			r.wg.Wait() // announce may resend alerts.
 			return r.announced.save(r.opts.Dir)
 		},
 	})

@@ -63,6 +63,7 @@ type testEnv struct {
 	disks  string
 
 	accounts       *memaccount.Accounts
+	notifier       Notifier // replaces the recording of sent alerts
 	selfMonitoring string
 	created        time.Time
 	statesFail     bool // Queryable fails, but QueryRule works
@@ -213,7 +214,8 @@ func (w *testEnv) startMember(name, dir string) *member {
 			return testURL
 		},
 	}
-	m.ruler, err = New(cfg, opts, m, m, m, m, m, time.Now, slog.New(slog.DiscardHandler), nil)
+	m.ruler, err = New(cfg, opts, m, m, m, cmp.Or[Notifier](w.notifier, m), m, time.Now,
+		slog.New(slog.DiscardHandler), nil)
 	require.NoError(w.t, err)
 	m.service = m.ruler.Service()
 	w.mu.Lock()

@@ -230,7 +230,8 @@ func (g *group) checkInputs(i int, evalTime time.Time) (blocked, retryNow bool) 
 	}
 
 	for k := range n {
-		j := k
+		// A waiting rule usually waits for its predecessor. Starting there keeps a pass over the group linear.
+		j := (i - 1 - k + n) % n
 		if !t.readsAll {
 			j = int(t.inputs[k])
 		}

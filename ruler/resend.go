@@ -36,10 +36,11 @@ type lateGroups struct {
 // handleLateGroups handles rule groups whose evaluation is behind schedule. It resends their firing
 // alerts, logs skipped evaluations, and sends each affected tenant an alert about the delay.
 func (r *Ruler) handleLateGroups(now time.Time) {
+	r.startResending(now)
+
 	late := map[string]*lateGroups{}
 	for _, g := range r.groups {
 		g.logSkipped(now)
-		g.resendAlerts(now)
 		since, reason := g.lateSince(now)
 		if since.IsZero() {
 			continue
@@ -100,10 +101,31 @@ func (g *group) lateSince(now time.Time) (since time.Time, reason string) {
 		cmp.Or(g.reason, g.hold.reason, reasonNotRun))
 }
 
-// resendAlerts resends the firing alerts of rules whose evaluation is failing or delayed. Without
-// this, Alertmanager would consider the alerts resolved after a few minutes.
-func (g *group) resendAlerts(now time.Time) {
-	outdated, until := g.outdatedRules(now)
+// startResending resends the firing alerts of rules whose evaluation is failing or delayed. Without
+// this, Alertmanager would consider the alerts resolved after a few minutes. Encoding the alerts can take
+// seconds, so each tenant gets one goroutine.
+func (r *Ruler) startResending(now time.Time) {
+	due := map[string][]func(){}
+	for _, g := range r.groups {
+		if _, busy := r.resending.Load(g.tenant); busy {
+			continue
+		}
+		if outdated, until := g.outdatedRules(now); len(outdated) > 0 {
+			due[g.tenant] = append(due[g.tenant], func() { g.resendAlerts(outdated, until) })
+		}
+	}
+	for tenantID, resends := range due {
+		r.resending.Store(tenantID, true)
+		r.wg.Go(func() {
+			defer r.resending.Delete(tenantID)
+			for _, resend := range resends {
+				resend()
+			}
+		})
+	}
+}
+
+func (g *group) resendAlerts(outdated []*rules.AlertingRule, until time.Time) {
 	for _, rule := range outdated {
 		firing := slices.DeleteFunc(rule.ActiveAlerts(), func(alert *rules.Alert) bool {
 			return alert.State != rules.StateFiring

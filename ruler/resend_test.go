@@ -2,11 +2,13 @@ package ruler
 
 import (
 	"fmt"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/model/rulefmt"
+	"github.com/prometheus/prometheus/rules"
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/ruler/rulestore"
@@ -155,5 +157,31 @@ func TestAlertsOfFailingRuleKeepFiring(t *testing.T) {
 		always := w.firingSpans("Always")
 		require.Len(t, always, 1, "the alert must never resolve")
 		require.Greater(t, always[0][1], 30*time.Minute)
+	})
+}
+
+// slowNotifier needs 10 minutes for each call while slow is set.
+type slowNotifier struct{ slow atomic.Bool }
+
+func (n *slowNotifier) Notify(_, expr string, _ ...*rules.Alert) {
+	if n.slow.Load() && expr != "" {
+		time.Sleep(10 * time.Minute)
+	}
+}
+
+func TestResendingDoesNotDelayNewGroups(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		w, notifier := newTestEnv(t), &slowNotifier{}
+		w.notifier = notifier
+		w.define(singleRuleGroup("a", "vector(1)"))
+		m := w.startMember("m", w.dir())
+		w.sleep(time.Minute)
+		w.setUnavailableExpr("vector(1)")
+		w.sleep(time.Second)
+		notifier.slow.Store(true)
+		w.sleep(2 * time.Minute)
+		w.define(singleRuleGroup("a", "vector(1)"), singleRuleGroup("b", "none"))
+		w.sleep(time.Minute)
+		require.Len(t, m.ruler.Groups(testTenant), 2)
 	})
 }

@@ -123,7 +123,9 @@ type Ruler struct {
 
 	mu     sync.Mutex
 	groups map[string]*group // by groupKey
-	wg     sync.WaitGroup    // counts the groups that have not exited
+	wg     sync.WaitGroup    // counts the groups that have not exited, and the goroutines of startResending
+
+	resending sync.Map // the IDs of the tenants that have such a goroutine
 }
 
 // deps holds the dependencies and state that all rule groups of a Ruler share.
