@@ -74,11 +74,15 @@ func (m *member) unwrittenSamples() (n int) {
 	return n
 }
 
-// fillBudget lets another tenant hold the whole budget for state.
+// fillBudget lets two other tenants hold the whole budget for state. One tenant would not count.
 func (w *testEnv) fillBudget() (release func()) {
-	charge := w.accounts.NewCharge("other", memaccount.Alerts)
-	charge.Force(1 << 30)
-	return charge.Release
+	first, second := w.accounts.NewCharge("first", memaccount.Alerts), w.accounts.NewCharge("second", memaccount.Alerts)
+	first.Force(1 << 30)
+	second.Force(1 << 30)
+	return func() {
+		first.Release()
+		second.Release()
+	}
 }
 
 func (w *testEnv) lastSent() sentAlert {

@@ -32,6 +32,8 @@ const (
 	logInterval = 10 * time.Second
 	// warningPeriod is how long Check reports a rejected charge.
 	warningPeriod = 5 * time.Minute
+	// largeDivisor defines a large account as one with over 1/16 of the budget for state. Only few can exist.
+	largeDivisor = 16
 )
 
 // ErrExhausted is wrapped by the error for a charge that does not fit into its account.
@@ -57,13 +59,17 @@ type Accounts struct {
 
 	mu           sync.Mutex
 	tenants      map[string]balance // has no empty balances
+	large        map[string]bool    // see largeDivisor
 	all          balance
 	lastRejected [useCount]time.Time
 }
 
 // New returns empty accounts. reg may be nil.
 func New(cfg Config, log *slog.Logger, reg prometheus.Registerer) *Accounts {
-	a := &Accounts{cfg: cfg, log: log, logLimit: rate.Sometimes{Interval: logInterval}, tenants: map[string]balance{}}
+	a := &Accounts{
+		cfg: cfg, log: log, logLimit: rate.Sometimes{Interval: logInterval},
+		tenants: map[string]balance{}, large: map[string]bool{},
+	}
 	rejected := promauto.With(reg).NewCounterVec(prometheus.CounterOpts{
 		Name: "duramen_memory_account_rejections_total",
 		Help: "Total number of times that a tenant was denied memory because its account was exhausted, by use.",
@@ -110,7 +116,7 @@ func (a *Accounts) Available(tenantID string, use Use) int64 {
 	limit := a.Limit(tenantID)
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return max(0, min(a.room(a.tenants[tenantID], use, limit)))
+	return max(0, min(a.room(tenantID, use, limit)))
 }
 
 // Capacity returns the size in bytes of the largest charge that would succeed if all accounts were empty.
@@ -124,7 +130,8 @@ func (a *Accounts) Capacity(tenantID string, use Use) int64 {
 
 // room returns how many bytes the limit of an account and the budget for state still allow. The
 // caller must hold a.mu.
-func (a *Accounts) room(b balance, use Use, limit int64) (inAccount, inBudget int64) {
+func (a *Accounts) room(tenantID string, use Use, limit int64) (inAccount, inBudget int64) {
+	b := a.tenants[tenantID]
 	inAccount = limit - b.total()
 	if use == QueryBuffers {
 		inAccount = min(inAccount, limit/4-b[use])
@@ -136,14 +143,26 @@ func (a *Accounts) room(b balance, use Use, limit int64) (inAccount, inBudget in
 	// State cannot be taken back. A tenant therefore gets only a part of what the others leave, and
 	// some memory always remains for the next tenant. The same part of its own limit applies, so
 	// that the tenant can still send the request that deletes the state.
-	state := b.state()
-	left := a.cfg.StateBytes - (a.all.state() - state)
+	state, largest := b.state(), a.largestExcept(tenantID)
+	left := a.cfg.StateBytes - (a.all.state() - state - largest.state())
 	inBudget = left/4*quarters - state
 	if use == Metadata {
 		// Almost every tenant sends metadata. Half of the budget must remain for state that is not optional.
-		inBudget = min(inBudget, (a.cfg.StateBytes/2-(a.all[use]-b[use]))/4*3-b[use])
+		inBudget = min(inBudget, (a.cfg.StateBytes/2-(a.all[use]-b[use]-largest[use]))/4*3-b[use])
 	}
 	return min(inAccount, limit/4*quarters-state), inBudget
+}
+
+// largestExcept returns the account with the most state among the other large accounts, if there is one. That
+// account does not count against the tenant's share, so one hostile tenant cannot take memory from another.
+// The state of all tenants can therefore exceed its budget by one share. The caller must hold a.mu.
+func (a *Accounts) largestExcept(tenantID string) (largest balance) {
+	for id := range a.large {
+		if b := a.tenants[id]; id != tenantID && b.state() > largest.state() {
+			largest = b
+		}
+	}
+	return largest
 }
 
 // tryAdd adds n bytes to an account if they fit.
@@ -151,7 +170,7 @@ func (a *Accounts) tryAdd(tenantID string, use Use, n int64) error {
 	limit := a.Limit(tenantID)
 	a.mu.Lock()
 	b := a.tenants[tenantID]
-	inAccount, inBudget := a.room(b, use, limit)
+	inAccount, inBudget := a.room(tenantID, use, limit)
 	if n <= min(inAccount, inBudget) {
 		a.addLocked(tenantID, use, n)
 		a.mu.Unlock()
@@ -186,6 +205,11 @@ func (a *Accounts) addLocked(tenantID string, use Use, n int64) {
 	b := a.tenants[tenantID]
 	b[use] += n
 	a.all[use] += n
+	if b.state() > a.cfg.StateBytes/largeDivisor {
+		a.large[tenantID] = true
+	} else {
+		delete(a.large, tenantID)
+	}
 	if b == (balance{}) {
 		delete(a.tenants, tenantID)
 	} else {

@@ -44,7 +44,18 @@ func TestStateBudgetHasRoomForAnotherTenant(t *testing.T) {
 		require.Positive(t, held)
 		total += held
 	}
-	require.Less(t, total, int64(budget))
+	require.Less(t, total, int64(budget+budget/4*3))
+}
+
+func TestOneTenantDoesNotReduceTheShareOfAnother(t *testing.T) {
+	for hostile := range useCount {
+		for use := range useCount {
+			a := newAccounts(1<<30, 1<<40)
+			before := a.Available("other", use)
+			fill(t, a, "hostile", hostile)
+			require.Equal(t, before, a.Available("other", use), "%s after %s", use, hostile)
+		}
+	}
 }
 
 func TestRejectionIsRetryableAndReported(t *testing.T) {

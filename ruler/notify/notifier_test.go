@@ -374,6 +374,8 @@ func TestQueuesAreChargedAndDeliverInFullAccount(t *testing.T) {
 			slog.New(slog.DiscardHandler), nil)
 		state := w.accounts.NewCharge("full", memaccount.Alerts)
 		state.Force(4 << 20)
+		largest := w.accounts.NewCharge("largest", memaccount.Alerts) // It does not count against other tenants.
+		largest.Force(4 << 20)
 		alerts := make([]*rules.Alert, 200)
 		for i := range alerts {
 			alerts[i] = firing(fmt.Sprint("A", i))
@@ -393,6 +395,7 @@ func TestQueuesAreChargedAndDeliverInFullAccount(t *testing.T) {
 		time.Sleep(time.Minute)
 		require.InDelta(t, 450, w.metric("notifications_sent_total"), 5)
 		state.Release()
+		largest.Release()
 		require.Empty(t, w.accounts.Usage("full"))
 	})
 }
