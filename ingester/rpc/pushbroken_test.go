@@ -484,3 +484,34 @@ type deadlineOnly struct {
 
 func (deadlineOnly) Done() <-chan struct{} { return nil }
 func (deadlineOnly) Err() error            { return nil }
+
+// stalledPusher blocks the pushes of the tenant "stalled" until resume is closed.
+type stalledPusher struct {
+	Pusher
+
+	resume chan struct{}
+}
+
+func (p stalledPusher) Push(ctx context.Context, id string, b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
+	if id == "stalled" {
+		<-p.resume
+	}
+	return p.Pusher.Push(ctx, id, b, r)
+}
+
+func TestStalledTenantDoesNotBlockTheStream(t *testing.T) {
+	pusher := stalledPusher{newIngester(t, false), make(chan struct{})}
+	defer close(pusher.resume)
+	server := servePushes(t, pusher, 0, "127.0.0.1:0")
+	p := pushClient(t).Peer(server.address, "")
+	large := &ingesterapi.Batch{Metadata: []ingesterapi.Metadata{{Family: "m", Help: strings.Repeat("x", 1<<20)}}}
+	var last *sendResult
+	for range server.server.bufferLimit>>20 + 2 {
+		last = sendBatch(t.Context(), p, "stalled", large)
+	}
+
+	_, err := sendBatch(t.Context(), p, "a", labeledBatch("m", 1, testStartMillis())).wait(t)
+	require.NoError(t, err)
+	_, err = last.wait(t)
+	require.Equal(t, errkind.Unavailable, errkind.Of(err))
+}

@@ -17,6 +17,7 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
+	"github.com/duramendb/duramen/internal/admission"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/rpc/rpcframe"
@@ -32,6 +33,8 @@ const maxUnread = 1 << 20
 // ingesterapi.ReasonDeferred. Release 0.1.0 would discard these samples, so it gets an error instead.
 const deferralsKey = "duramen-deferrals"
 
+var errTenantShare = errors.New("too many writes of the tenant are waiting for this ingester")
+
 // Server receives batches of samples from distributors over gRPC streams and stores them in an
 // ingester. It stops reading while its buffer of received data is full, which
 // applies backpressure to the distributors. It is safe for concurrent use.
@@ -41,6 +44,7 @@ type Server struct {
 	buffer  *semaphore.Weighted // bytes of sections that wait for the ingester
 	// bufferLimit is the capacity of buffer in bytes.
 	bufferLimit int64
+	shares      *admission.Semaphore // limits the part of buffer that one tenant holds
 	buffered    prometheus.Gauge
 	traces      *tracing.Provider
 
@@ -67,6 +71,7 @@ func NewServer(
 		batcher:     newBatcher(pusher, log),
 		buffer:      semaphore.NewWeighted(bufferBytes),
 		bufferLimit: bufferBytes,
+		shares:      admission.New(admission.Config{Capacity: math.MaxInt64, TenantCapacity: bufferBytes / 4 * 3}),
 		traces:      traces,
 		buffered: promauto.With(reg).NewGauge(prometheus.GaugeOpts{
 			Name: "duramen_ingester_server_buffered_bytes",
@@ -199,14 +204,6 @@ func (p *serverStream) receive() error {
 		}
 
 		arrived := time.Now()
-		// Cap the weight, so that an oversized frame does not block forever.
-		weight := min(int64(len(f)), s.bufferLimit)
-		if err := s.buffer.Acquire(ctx, weight); err != nil {
-			return err
-		}
-		s.buffered.Add(float64(weight))
-		p.pending.Add(1)
-
 		d := rpcframe.NewDecoder(f)
 		number := d.Uvarint()
 		section := &queuedSection{queueKey: queueKey{inOrderOnly: p.inOrderOnly}}
@@ -214,22 +211,38 @@ func (p *serverStream) receive() error {
 			section.deadline = arrived.Add(time.Duration(binary.LittleEndian.Uint32(fixed)) * time.Millisecond)
 			section.tsdbEpoch = binary.LittleEndian.Uint64(fixed[4:])
 		}
+		var parent tracing.Parent
+		copy(parent[:], d.Text())
+		section.tenant = d.Text()
+		section.data = d.Rest()
+
+		// Cap the weight, so that an oversized frame does not block forever.
+		weight := min(int64(len(f)), s.bufferLimit)
+		// All tenants share the stream, so waiting for the backlog of one tenant would block the others.
+		share := s.shares.NewLease(section.tenant)
+		if !share.TryGrow(max(weight, 1)) {
+			p.send(encodeResponse(number, nil, errkind.Wrap(errkind.Unavailable, errTenantShare)))
+			continue
+		}
+		if err := s.buffer.Acquire(ctx, weight); err != nil {
+			share.Release()
+			return err
+		}
+		s.buffered.Add(float64(weight))
+		p.pending.Add(1)
+
 		section.done = func(r *ingesterapi.PushResult, err error) {
 			if err == nil && !handlesDeferrals {
 				err = deferredError(r)
 			}
+			share.Release()
 			p.send(encodeResponse(number, r, err))
 			s.buffer.Release(weight)
 			s.buffered.Sub(float64(weight))
 			p.pending.Done()
 		}
 
-		var parent tracing.Parent
-		copy(parent[:], d.Text())
 		_, section.span = s.traces.Continue(ctx, parent, "ingester.section")
-		section.tenant = d.Text()
-		section.data = d.Rest()
-
 		if err := p.check(section, d.Err()); err != nil {
 			section.complete(nil, err)
 		} else {
