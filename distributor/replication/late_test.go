@@ -99,3 +99,30 @@ func advanceClock(d time.Duration) {
 	defer timer.Stop()
 	<-timer.C
 }
+
+func TestSlowWritesOfOneTenantLeaveRoomForAnother(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		c := newCluster(t, 3, 1, "a", "b", "c")
+		cfg := testConfig()
+		cfg.MaxInflightBytes = 200 << 10
+		r := newTestReplicator(t, c, cfg)
+		for _, p := range c.peers {
+			hang(p)
+		}
+		var waiting sync.WaitGroup
+		for range 100 {
+			waiting.Go(func() { _ = r.Push(t.Context(), "slow", batch(0, 100, 1), &ingesterapi.PushResult{}) })
+		}
+		waiting.Wait()
+
+		for _, p := range c.peers {
+			p.serve = nil
+		}
+		err := r.Push(t.Context(), "t", batch(0, 100, 2), &ingesterapi.PushResult{})
+		require.NoError(t, r.Close())
+		require.NoError(t, err)
+		for id, p := range c.peers {
+			require.True(t, p.has(series(0).String(), 2), id)
+		}
+	})
+}

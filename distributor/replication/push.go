@@ -75,7 +75,8 @@ func (r *Replicator) attempt(
 		p.end()
 	}()
 
-	if r.inflight.Load() >= r.cfg.MaxInflightBytes {
+	p.cache = r.caches.Get(tenantID, p.minute)
+	if r.inflight.Load() >= r.cfg.MaxInflightBytes || p.cache.inflight.Load() >= r.tenantShare() {
 		return unavailable(errInflight)
 	}
 	if err := p.route(); err != nil {

@@ -38,7 +38,8 @@ var (
 	// errBehind means that a subrequest was not sent, because memory is low and the ingester has
 	// more in-flight bytes than the average member.
 	errBehind = errors.New("ingester has too many bytes in flight; skipping it until it catches up")
-	// errInflight means that the in-flight subrequests have reached Config.MaxInflightBytes.
+	// errInflight means that the in-flight subrequests have reached Config.MaxInflightBytes, or
+	// the share of their tenant.
 	errInflight = errors.New("too many bytes in flight to ingesters")
 	// errReroute means that the batch must be routed again, because the ring has changed or the
 	// series cache was reset. Push never returns this error.
@@ -52,7 +53,8 @@ type Config struct {
 	SeriesCacheBytes int64
 	// MaxInflightBytes limits the total size of subrequests that await a response, even if their
 	// write request has completed. Above half of the limit, the slowest ingesters receive no
-	// subrequests until they catch up, and the other replicas must form the quorum.
+	// subrequests until they catch up, and the other replicas must form the quorum. One tenant
+	// may use five eighths of the limit.
 	MaxInflightBytes int64
 	// PushTimeout is how long Push waits for a quorum. It must not exceed lateTimeout.
 	PushTimeout time.Duration
@@ -81,6 +83,8 @@ type Replicator struct {
 	subrequests sync.Pool // of *subrequest
 	metrics     *metrics
 	inflight    atomic.Int64 // bytes of subrequests that await a response
+	// heavy is the in-flight counter of the latest tenant that held over a quarter of the limit, or nil.
+	heavy atomic.Pointer[atomic.Int64]
 
 	staleRing chan struct{} // see StaleRing
 

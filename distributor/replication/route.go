@@ -92,18 +92,41 @@ func (s *subrequest) add(i int32, it *item, b *ingesterapi.Batch, ref uint64) {
 // send sends one ingester's share of a write to that ingester. The caller must not hold a lock.
 // s.batch must not be modified until handleResponse is called.
 func (s *subrequest) send() {
-	r, p := s.push.r, s.push
 	s.to.sends.Inc()
-	total, memberBytes := r.inflight.Add(s.bytes), s.to.inflight.Add(s.bytes)
-	// If more than half of the in-flight limit is used, skip members that have more in-flight bytes
-	// than the average until they catch up.
-	aboveAverage := memberBytes*int64(len(p.placement.snapshot.numbers)) > total
-	if total > r.cfg.MaxInflightBytes/2 && memberBytes > s.bytes && aboveAverage {
-		s.handleResponse(nil, unavailable(errBehind))
+	if err := s.admit(); err != nil {
+		s.handleResponse(nil, unavailable(err))
 		return
 	}
-	s.to.peer.Send(p.ctx, p.tenantID, &s.batch, s.done)
+	s.to.peer.Send(s.push.ctx, s.push.tenantID, &s.batch, s.done)
 }
+
+// admit counts s as in flight until handleResponse. It returns an error if s must not be sent now.
+func (s *subrequest) admit() error {
+	r, p := s.push.r, s.push
+	limit, own := r.cfg.MaxInflightBytes, &p.cache.inflight
+	total, memberBytes, tenantBytes := r.inflight.Add(s.bytes), s.to.inflight.Add(s.bytes), own.Add(s.bytes)
+	if tenantBytes-s.bytes >= r.tenantShare() {
+		return errInflight
+	}
+
+	// The backlog of another tenant does not show that a member is slow for this tenant.
+	var ignored int64
+	if heavy := r.heavy.Load(); tenantBytes > limit/4 {
+		r.heavy.Store(own)
+	} else if heavy != nil && heavy != own {
+		ignored = heavy.Load()
+	}
+	// If more than half of the remaining limit is used, skip members that have more in-flight bytes
+	// than the average until they catch up.
+	aboveAverage := memberBytes*int64(len(p.placement.snapshot.numbers)) > total
+	if total-ignored > (limit-ignored)/2 && memberBytes > s.bytes && aboveAverage {
+		return errBehind
+	}
+	return nil
+}
+
+// tenantShare returns the in-flight bytes at which a tenant may send no further subrequest.
+func (r *Replicator) tenantShare() int64 { return r.cfg.MaxInflightBytes / 8 * 5 }
 
 // handleResponse processes one ingester's response to a write, or the error if the write failed. It
 // validates the response, caches the series IDs that the ingester returned, and records the outcome
@@ -112,6 +135,7 @@ func (s *subrequest) handleResponse(res *ingesterapi.PushResult, err error) {
 	p, r := s.push, s.push.r
 	r.inflight.Add(-s.bytes)
 	s.to.inflight.Add(-s.bytes)
+	p.cache.inflight.Add(-s.bytes)
 
 	if err == nil {
 		if err = res.Check(&s.batch); err != nil {
@@ -188,7 +212,6 @@ type labeledSeries struct {
 func (p *push) route() error {
 	r := p.r
 	v := r.snapshot()
-	p.cache = r.caches.Get(p.tenantID, p.minute)
 	p.placement = p.cache.placementFor(v, r.limits.IngestionTenantShardSize(p.tenantID))
 
 	if n := len(v.members); len(p.filling) < n {

@@ -79,6 +79,8 @@ type slab struct {
 // lookups. Adding the same series again creates a second entry, and the unused entry expires. A
 // cache hit does not allocate.
 type seriesCache struct {
+	inflight atomic.Int64 // bytes of the tenant's subrequests that await a response
+
 	id          string
 	rf          int
 	account     *tenantcache.Account
