@@ -68,6 +68,9 @@ func (a *API) admit(r *http.Request, pattern, route string) (admitted *http.Requ
 			return query.AdmitExpressions(wait, text, selectors...)
 		})
 	}
+	if err == nil && route == "parse_query" {
+		err = query.AdmitSyntaxTree(wait, r.Form.Get("query"))
+	}
 	release = func() {
 		query.Release()
 		end()

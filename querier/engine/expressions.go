@@ -67,6 +67,13 @@ func (q *Query) AdmitExpressions(ctx context.Context, query string, selectors ..
 	return q.slot.holdParsed(ctx, bytes)
 }
 
+// AdmitSyntaxTree reserves the memory for encoding the syntax tree of a query, after AdmitExpressions. The
+// encoder keeps a copy of each subtree at every level above it.
+func (q *Query) AdmitSyntaxTree(ctx context.Context, query string) error {
+	s := shapeOf(query)
+	return q.slot.holdParsed(ctx, q.slot.parsedBytes+int64(s.depth)*(TextBytes(query)+tokenBytes*int64(s.tokens)))
+}
+
 // parsedBytes implements CheckExpressions, and returns the memory of the parsed expressions.
 func parsedBytes(query string, selectors []string) (int64, error) {
 	var (

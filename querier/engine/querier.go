@@ -140,6 +140,10 @@ func (q *Querier) readWithRetry(ctx context.Context, read func() error) error {
 	}
 	return q.query.Retry(ctx, q.mint, nil, func() error {
 		q.use.series, q.use.bytes = series, bytes // Do not count failed attempts.
+		// A handler may read thousands of selectors, also after an error.
+		if err := ctx.Err(); err != nil {
+			return err
+		}
 		if err := q.plan(ctx); err != nil {
 			return err
 		}

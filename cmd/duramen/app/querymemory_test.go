@@ -93,6 +93,7 @@ func TestRequestsAreBoundedByTheAccount(t *testing.T) {
 	}{
 		"body":         {"query", []byte("query=1&a=" + strings.Repeat("a", 5<<20)), http.StatusRequestEntityTooLarge},
 		"expression":   {"query", []byte(`query=m{a=~"` + strings.Repeat("a", 500_000) + `.*"}`), 429},
+		"syntax tree":  {"parse_query", []byte("query=m" + strings.Repeat("-m", 400)), http.StatusTooManyRequests},
 		"decoded read": {"read", snappy.Encode(nil, read), http.StatusTooManyRequests},
 	} {
 		t.Run(name, func(t *testing.T) {
