@@ -255,9 +255,21 @@ func (g *group) change(def definition) bool {
 		*newest = def // The group skips a version that it has no memory to keep.
 	default:
 		g.changes = append(g.changes, def)
+		if g.changes[0].deleted {
+			g.cancelEvaluations()
+		}
 		g.timer.Reset(0)
 	}
 	return true
+}
+
+// cancelEvaluations cancels the running rules, but not the writing of stale markers. The caller must hold g.mu.
+func (g *group) cancelEvaluations() {
+	for _, t := range g.tasks {
+		if t.busy && t.rule != nil {
+			t.cancel()
+		}
+	}
 }
 
 // deletedDefinition returns the definition that replaces this rule group when the group is deleted.
