@@ -194,10 +194,7 @@ func (e *evaluation) evaluate(ctx context.Context, evalTime time.Time) (promql.V
 	state := &e.task.results
 	if queried && errors.Is(err, memaccount.ErrExhausted) && rule.Restored() {
 		e.denied = fmt.Errorf("%w: %w", errNewAlertsDropped, err)
-		input = slices.DeleteFunc(input, func(s promql.Sample) bool {
-			_, known := slices.BinarySearch(state.alertSeries, s.Metric.Hash())
-			return !known
-		})
+		input = e.withoutNewAlerts(rule, input, activeAlertKeys(rule))
 		samples, err = e.evaluateWith(ctx, evalTime, func(context.Context, string, time.Time) (promql.Vector, error) {
 			return input, nil
 		})

@@ -267,3 +267,33 @@ func TestEncodedStateOmitsAlertsAboveTheLimit(t *testing.T) {
 		require.Len(t, states[1].Rules[0].Alerts, 1)
 	})
 }
+
+// The series of an alert can pause or change while the alert keeps its labels.
+func TestFullAccountDoesNotResolveActiveAlerts(t *testing.T) {
+	for name, rule := range map[string]rulefmt.Rule{
+		"pause":          {Expr: `$t < 120 or $t > 180`, KeepFiringFor: model.Duration(3 * time.Minute)},
+		"metric name":    {Expr: `$t < 180 or label_replace($t >= 180, "__name__", "b", "", "")`},
+		"replaced label": {Expr: `$t < 180 or label_replace($t >= 180, "severity", "b", "", "")`},
+	} {
+		t.Run(name, func(t *testing.T) {
+			faketime.Test(t, func(t *testing.T) {
+				w := newTestEnv(t)
+				group := singleRuleGroup("a", "")
+				rule.Alert, rule.Labels = "A", map[string]string{"severity": "page"}
+				rule.Expr = strings.ReplaceAll(`label_replace($t > 90, "new", "1", "", "") or `+rule.Expr, "$t",
+					fmt.Sprintf("vector(time() - %d)", w.start.Unix()))
+				group.Rules[0] = rule
+				w.define(group)
+				m := w.startMember("a", w.dir())
+				w.sleep(time.Minute)
+				w.fillBudget()
+				w.sleep(10 * time.Minute)
+
+				state := m.ruler.Groups(testTenant)[0].Rules[0]
+				require.Contains(t, state.LastError, errNewAlertsDropped.Error())
+				require.Len(t, state.Alerts, 1)
+				require.Equal(t, "firing", state.State)
+			})
+		})
+	}
+}
