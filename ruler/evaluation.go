@@ -192,9 +192,13 @@ func (e *evaluation) evaluate(ctx context.Context, evalTime time.Time) (promql.V
 
 	// Drop all new series if they do not fit. A part of them would leave no memory for the other rules.
 	state := &e.task.results
-	if queried && errors.Is(err, memaccount.ErrExhausted) && rule.Restored() {
+	if queried && errors.Is(err, memaccount.ErrExhausted) {
+		existing, readErr := e.existingAlertKeys(ctx, rule)
+		if readErr != nil {
+			return nil, readErr
+		}
 		e.denied = fmt.Errorf("%w: %w", errNewAlertsDropped, err)
-		input = e.withoutNewAlerts(rule, input, activeAlertKeys(rule))
+		input = e.withoutNewAlerts(rule, input, existing)
 		samples, err = e.evaluateWith(ctx, evalTime, func(context.Context, string, time.Time) (promql.Vector, error) {
 			return input, nil
 		})

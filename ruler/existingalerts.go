@@ -1,11 +1,14 @@
 package ruler
 
 import (
+	"context"
 	"slices"
 
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/promql"
 	"github.com/prometheus/prometheus/rules"
+
+	"github.com/duramendb/duramen/internal/memaccount"
 )
 
 // alertKeyFunc returns a hash function that has the same value for an alert and for its input series. It
@@ -22,15 +25,27 @@ func alertKeyFunc(rule *rules.AlertingRule) func(labels.Labels) uint64 {
 	}
 }
 
-// activeAlertKeys counts the pending and firing alerts of a rule by their key.
-func activeAlertKeys(rule *rules.AlertingRule) map[uint64]int {
-	counts, keyOf := map[uint64]int{}, alertKeyFunc(rule)
+// existingAlertKeys counts the pending and firing alerts of a rule by their key. If the rule is not restored
+// yet, it reads the alerts from their stored state.
+func (e *evaluation) existingAlertKeys(ctx context.Context, rule *rules.AlertingRule) (map[uint64]int, error) {
+	counts := map[uint64]int{}
+	if !rule.Restored() {
+		charge := e.accounts.NewCharge(e.tenant, memaccount.Queries)
+		defer charge.Release()
+		states, err := e.readStates(ctx, rule, &charge)
+		for _, s := range states {
+			counts[s.alertKey]++
+		}
+		return counts, err
+	}
+
+	keyOf := alertKeyFunc(rule)
 	rule.ForEachActiveAlert(func(a *rules.Alert) {
 		if a.State != rules.StateInactive {
 			counts[keyOf(a.Labels)]++
 		}
 	})
-	return counts
+	return counts, nil
 }
 
 // withoutNewAlerts removes the series that would create an alert. unmatched counts the existing alerts by

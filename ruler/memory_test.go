@@ -297,3 +297,27 @@ func TestFullAccountDoesNotResolveActiveAlerts(t *testing.T) {
 		})
 	}
 }
+
+func TestExistingAlertsAreRestoredIfNewAlertsDoNotFit(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		w := newTestEnv(t)
+		w.accounts = newAccounts(100_000)
+		group := singleRuleGroup("a", fmt.Sprintf(`vector(1) or label_replace(vector(time()) > %d, "new", "1", "", "")`,
+			w.start.Add(time.Minute).Unix()))
+		const large = `{{ if $labels.new }}{{ printf "%60000s" "" }}{{ end }}`
+		group.Rules[0].Annotations = map[string]string{"a": large, "b": large}
+		w.define(group)
+		m := w.startMember("a", w.dir())
+		w.sleep(30 * time.Minute) // A restart repeats recent evaluations.
+		before := m.ruler.Groups(testTenant)[0].Rules[0].Alerts
+		require.Len(t, before, 1)
+
+		m.stop()
+		m = w.startMember("a", m.dir)
+		w.sleep(10 * time.Minute)
+		after := m.ruler.Groups(testTenant)[0].Rules[0].Alerts
+		require.Len(t, after, 1)
+		require.WithinDuration(t, *before[0].ActiveAt, *after[0].ActiveAt, 0)
+		require.True(t, w.lastSent().ValidUntil.After(time.Now()))
+	})
+}

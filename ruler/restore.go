@@ -137,6 +137,8 @@ func (e *evaluation) findKeptAlerts(
 type alertState struct {
 	t     int64
 	since float64
+
+	alertKey uint64 // see alertKeyFunc
 }
 
 // wasFiring reports whether the alert was firing at the time of its last stored sample. The hold
@@ -178,7 +180,7 @@ func (e *evaluation) readStates(
 	if err != nil {
 		return nil, err
 	}
-	states, err := lastStates(set, charge)
+	states, err := lastStates(set, alertKeyFunc(rule), charge)
 	for text := range set.Warnings() {
 		if incomplete.IsWarning(text) {
 			e.gap = text
@@ -189,7 +191,9 @@ func (e *evaluation) readStates(
 
 // lastStates returns the last sample of each ALERTS_FOR_STATE series in set, keyed by the labels
 // without the metric name. Series that end with a stale marker are omitted.
-func lastStates(set storage.SeriesSet, charge *memaccount.Charge) (map[string]alertState, error) {
+func lastStates(
+	set storage.SeriesSet, keyOf func(labels.Labels) uint64, charge *memaccount.Charge,
+) (map[string]alertState, error) {
 	states := map[string]alertState{}
 	var it chunkenc.Iterator
 	for set.Next() {
@@ -207,6 +211,7 @@ func lastStates(set storage.SeriesSet, charge *memaccount.Charge) (map[string]al
 			if err := charge.Grow(alertOverhead + rulememory.HeapBytes(len(key))); err != nil {
 				return nil, err
 			}
+			last.alertKey = keyOf(lset)
 			states[key] = last
 		}
 	}
