@@ -66,3 +66,9 @@ func TestConcurrentRequestsShareAFetch(t *testing.T) {
 		require.Empty(t, a.turns)
 	})
 }
+
+func TestAlertsWarnWhileAGroupIsLoading(t *testing.T) {
+	a := newAPI(&definitions{set: testSet()}, []ruler.GroupState{{Namespace: "team/a", Name: "alerts"}})
+	_, body := get(t, a, "alerts", nil)
+	require.Contains(t, body, "their state has not been restored yet")
+}

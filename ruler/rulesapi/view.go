@@ -207,10 +207,11 @@ func (r rule) stateOrUnknown() *ruler.RuleState {
 // unrestored reports whether the ruler omits the alerts of r because their restore has failed or is pending. The
 // "interval" argument is used if the group sets no evaluation interval.
 func (g *group) unrestored(r rule, interval time.Duration) bool {
-	if r.state == nil || r.state.State != rules.StateUnknown.String() {
+	loading := g.state != nil && len(g.state.Rules) == 0 && r.alerting()
+	if !loading && (r.state == nil || r.state.State != rules.StateUnknown.String()) {
 		return false
 	}
-	if r.state.Health == string(rules.HealthBad) || g.definition == nil {
+	if r.stateOrUnknown().Health == string(rules.HealthBad) || g.definition == nil {
 		return true
 	}
 	// A new rule also has an unknown state until its first evaluation, but it has no alerts to restore.
