@@ -240,7 +240,8 @@ func (g *group) change(def definition) bool {
 	}
 	g.tenantRules, def.tenantRules = def.tenantRules, nil
 	g.hasInputGroups = false
-	if def.deleted && g.cancelLoad != nil {
+	// A canceled reload would start again, and the deletion would never take effect.
+	if def.deleted && g.cancelLoad != nil && !g.reload {
 		g.cancelLoad()
 	}
 	sameKind := newest.deleted == def.deleted && newest.OmittedBytes == def.OmittedBytes

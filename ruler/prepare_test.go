@@ -90,3 +90,26 @@ func TestSlowRulesDelayNoOtherTenant(t *testing.T) {
 		require.NoError(t, s.Stop())
 	})
 }
+
+func TestGroupIsDeletedDuringSlowReload(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		w, slow := newStubBackend(t, 0), singleRuleGroup("a", "slow")
+		slow.Rules = slices.Repeat(slow.Rules, 50)
+		opts := Options{Parser: slowParser{parser.NewParser(parser.Options{})}}
+		r, err := New(Config{EvaluationInterval: time.Minute}, opts, w, w, w, w, w, time.Now,
+			slog.New(slog.DiscardHandler), nil)
+		require.NoError(t, err)
+		g := newGroup(r.deps, testTenant, definition{Group: &slow}, time.Now(), time.Now(), true)
+		exited := make(chan struct{})
+		g.start(t.Context(), func() { close(exited) })
+		defer func() { g.stop(); <-exited }()
+		time.Sleep(time.Minute)
+
+		g.mu.Lock()
+		g.reload = true
+		g.mu.Unlock()
+		for start := time.Now(); g.change(g.deletedDefinition()); time.Sleep(syncInterval) { // like syncGroups
+			require.Less(t, time.Since(start), 5*time.Minute)
+		}
+	})
+}
