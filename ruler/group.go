@@ -179,7 +179,7 @@ func (g *group) apply(def definition, l loadedRules) {
 		}
 	}
 	if len(orphans) > 0 {
-		if len(def.Rules) > 0 {
+		if g.tasks[0].rule != nil {
 			t := g.newTask(g.tenant, len(g.tasks))
 			t.readsAll, t.done = true, start
 			g.tasks = append(g.tasks, t)

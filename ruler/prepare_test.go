@@ -113,3 +113,21 @@ func TestGroupIsDeletedDuringSlowReload(t *testing.T) {
 		}
 	})
 }
+
+func TestRecreatedGroupWithoutMemoryReleasesOldSeries(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		w, group := newTestEnv(t), singleRuleGroup("a", "vector(1)")
+		w.define(group)
+		m := w.startMember("m", w.dir())
+		w.sleep(time.Minute)
+		w.fillBudget()
+		w.define()
+		w.sleep(syncInterval)
+		group.Rules = slices.Repeat(group.Rules, 10)
+		w.define(group)
+		w.sleep(time.Minute)
+		require.NotEmpty(t, m.ruler.Groups(testTenant)[0].LoadError)
+		m.stop()
+		require.Empty(t, w.accounts.Usage(testTenant))
+	})
+}
