@@ -136,8 +136,8 @@ func (a *Accounts) room(tenantID string, use Use, limit int64) (inAccount, inBud
 	if use == QueryBuffers {
 		inAccount = min(inAccount, limit/4-b[use])
 	}
-	quarters := uses[use].stateQuarters
-	if quarters == 0 {
+	eighths := uses[use].stateEighths
+	if eighths == 0 {
 		return inAccount, math.MaxInt64
 	}
 	// State cannot be taken back. A tenant therefore gets only a part of what the others leave, and
@@ -145,12 +145,12 @@ func (a *Accounts) room(tenantID string, use Use, limit int64) (inAccount, inBud
 	// that the tenant can still send the request that deletes the state.
 	state, largest := b.state(), a.largestExcept(tenantID)
 	left := a.cfg.StateBytes - (a.all.state() - state - largest.state())
-	inBudget = left/4*quarters - state
+	inBudget = left/8*eighths - state
 	if use == Metadata {
 		// Almost every tenant sends metadata. Half of the budget must remain for state that is not optional.
 		inBudget = min(inBudget, (a.cfg.StateBytes/2-(a.all[use]-b[use]-largest[use]))/4*3-b[use])
 	}
-	return min(inAccount, limit/4*quarters-state), inBudget
+	return min(inAccount, limit/8*eighths-state), inBudget
 }
 
 // largestExcept returns the account with the most state among the other large accounts, if there is one. That

@@ -31,7 +31,8 @@ func TestAllUsesShareOneLimit(t *testing.T) {
 	a := newAccounts(1<<30, 1000)
 	require.EqualValues(t, 500, fill(t, a, "a", Metadata))
 	require.EqualValues(t, 250, fill(t, a, "a", Alerts), "a writer must leave room for alerts")
-	require.EqualValues(t, 250, fill(t, a, "a", Requests), "state must leave room for requests")
+	require.EqualValues(t, 125, fill(t, a, "a", HAPairs), "alerts must not block the writes of a pair")
+	require.EqualValues(t, 125, fill(t, a, "a", Requests), "state must leave room for requests")
 	require.Zero(t, fill(t, a, "a", Queries))
 	require.EqualValues(t, 250, fill(t, a, "b", QueryBuffers))
 }

@@ -31,20 +31,20 @@ const (
 
 var uses = [useCount]struct {
 	name string
-	// stateQuarters is the part of the available memory up to which the use may raise a tenant's
+	// stateEighths is the part of the available memory up to which the use may raise a tenant's
 	// state. It is 0 for working memory. Uses that a writer can grow at will stop earlier, so that they
-	// cannot displace the tenant's alerts or block its writes.
-	stateQuarters int64
+	// cannot displace the tenant's alerts. HA pairs stop last, because writes need them.
+	stateEighths int64
 }{
 	Requests:     {"requests", 0},
 	Queries:      {"queries", 0},
 	QueryBuffers: {"query_buffers", 0},
-	Rules:        {"rules", 3},
-	Alerts:       {"alerts", 3},
-	Templates:    {"templates", 3},
-	HAPairs:      {"ha_pairs", 3},
-	Pushgateway:  {"pushgateway", 2},
-	Metadata:     {"metadata", 2},
+	Rules:        {"rules", 6},
+	Alerts:       {"alerts", 6},
+	Templates:    {"templates", 6},
+	HAPairs:      {"ha_pairs", 7},
+	Pushgateway:  {"pushgateway", 4},
+	Metadata:     {"metadata", 4},
 }
 
 // String returns the name of the use in metrics and APIs.
