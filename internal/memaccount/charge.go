@@ -1,5 +1,11 @@
 package memaccount
 
+import (
+	"errors"
+
+	"github.com/duramendb/duramen/internal/errkind"
+)
+
 // Charge is the memory of one holder, such as a request or a rule. The holder must release it.
 //
 // A Charge is not safe for concurrent use, and must not be copied while it holds memory. The zero
@@ -47,3 +53,13 @@ func (c *Charge) Force(n int64) {
 
 // Release empties the charge. The holder may use it again.
 func (c *Charge) Release() { c.Force(0) }
+
+// ResizeOrReject is like Resize. If n bytes would not even fit into an empty account, the error is of kind
+// errkind.Unprocessable, so that the client does not retry.
+func (c *Charge) ResizeOrReject(n int64) error {
+	err := c.Resize(n)
+	if err != nil && n > c.accounts.Capacity(c.tenantID, c.use) {
+		return &errkind.Error{Kind: errkind.Unprocessable, Err: errors.Unwrap(err)}
+	}
+	return err
+}

@@ -103,7 +103,7 @@ func (a *API) serveRead(out *readResponse, r *http.Request) error {
 	defer release()
 	regexBytes, err := engine.CheckReadRegexes(req.Queries)
 	if err == nil {
-		err = decoded.Grow(regexBytes)
+		err = decoded.ResizeOrReject(decoded.Bytes() + regexBytes)
 	}
 	if err != nil {
 		return err
@@ -150,7 +150,7 @@ func decodeReadRequest(body io.Reader, charge *memaccount.Charge) (*prompb.ReadR
 		return nil, fmt.Errorf("the remote read request exceeds the limit of %d bytes", maxReadRequestBytes)
 	}
 
-	if err := charge.Grow(readRequestCost * int64(size)); err != nil {
+	if err := charge.ResizeOrReject(readRequestCost * int64(size)); err != nil {
 		return nil, err
 	}
 	raw, err := snappy.Decode(nil, compressed)
@@ -293,7 +293,7 @@ type chargedFrames struct {
 
 func (w chargedFrames) Write(frame []byte) (int, error) {
 	const copies = 2 // the chunks, and the encoded message
-	if err := w.charge.Resize(max(w.charge.Bytes(), copies*int64(len(frame)))); err != nil {
+	if err := w.charge.ResizeOrReject(max(w.charge.Bytes(), copies*int64(len(frame)))); err != nil {
 		return 0, err
 	}
 	return w.frames.Write(frame)

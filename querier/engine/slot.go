@@ -75,7 +75,7 @@ func (p *slot) exchange(ctx context.Context, slow, large bool) (err error) {
 	}
 
 	waiting := p.engine.res.Accounts.NewCharge(p.tenantID, memaccount.QueryBuffers)
-	if err := waiting.Resize(p.parsedBytes + p.listedBytes); err != nil {
+	if err := waiting.ResizeOrReject(p.parsedBytes + p.listedBytes); err != nil {
 		return err
 	}
 	p.releaseFunc, err = pool.acquire(ctx, p.tenantID, slow)
@@ -85,7 +85,7 @@ func (p *slot) exchange(ctx context.Context, slow, large bool) (err error) {
 		err = p.checkPressure() // It may have risen during the wait.
 	}
 	if err == nil {
-		err = p.charge.Resize(max(p.memoryLimit(), p.parsedBytes))
+		err = p.charge.ResizeOrReject(max(p.memoryLimit(), p.parsedBytes))
 	}
 	if err != nil {
 		p.release()
@@ -127,5 +127,5 @@ func (p *slot) holdParsed(ctx context.Context, bytes int64) error {
 		return err
 	}
 	p.parsedBytes = bytes
-	return p.charge.Resize(max(p.memoryLimit(), bytes))
+	return p.charge.ResizeOrReject(max(p.memoryLimit(), bytes))
 }

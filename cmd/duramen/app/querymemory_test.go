@@ -92,9 +92,9 @@ func TestRequestsAreBoundedByTheAccount(t *testing.T) {
 		status int
 	}{
 		"body":         {"query", []byte("query=1&a=" + strings.Repeat("a", 5<<20)), http.StatusRequestEntityTooLarge},
-		"expression":   {"query", []byte(`query=m{a=~"` + strings.Repeat("a", 500_000) + `.*"}`), 429},
-		"syntax tree":  {"parse_query", []byte("query=m" + strings.Repeat("-m", 400)), http.StatusTooManyRequests},
-		"decoded read": {"read", snappy.Encode(nil, read), http.StatusTooManyRequests},
+		"expression":   {"query", []byte(`query=m{a=~"` + strings.Repeat("a", 500_000) + `.*"}`), 422},
+		"syntax tree":  {"parse_query", []byte("query=m" + strings.Repeat("-m", 400)), 422},
+		"decoded read": {"read", snappy.Encode(nil, read), 422},
 	} {
 		t.Run(name, func(t *testing.T) {
 			for id, status := range map[string]int{"small": c.status, "large": http.StatusOK} {
