@@ -181,7 +181,7 @@ func (g *memoryGuard) abortRunaway(m memory.Usage, limit int64) bool {
 	var largest *evaluation
 	for e := range g.running {
 		e.leastLive = min(cmp.Or(e.leastLive, m.Live), m.Live)
-		allowed := g.budget * 3 / 2 // Queries that stay within their slots cannot cause this growth.
+		allowed := 2 * g.budget // This exceeds the slots of all lanes together.
 		if e.cost.seriesPerStep {
 			allowed = g.budget / 2 // The memory can double before the next reading, without any stored series.
 		}
