@@ -46,6 +46,12 @@ var repeatableSuites = []suite{
 		},
 	},
 	{
+		name: "amplification", timeout: 30 * time.Minute, targets: []string{"build"},
+		commands: []string{
+			goTest + "-run TestAmplification ./test/e2e/isolation -args -amplification.memory=1073741824",
+		},
+	},
+	{
 		name: "manyblocks", timeout: 30 * time.Minute, targets: []string{"build", "tools"},
 		commands: []string{goTest + "-run TestManyBlocks ./test/e2e -args -e2e.tenants=1000 -e2e.blocks=100"},
 	},
