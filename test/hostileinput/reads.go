@@ -26,7 +26,7 @@ func regexps() []shape {
 func selectors() []shape {
 	shapes := []shape{
 		widen("matchers", maxHeader, `{__name__=~".+"`, `,v!="§"`, "}"),
-		widen("regex-matchers", maxHeader, `{__name__="long"`, `,v!~".*#§.*"`, "}"),
+		widen("regex-matchers", maxHeader, `{__name__="long"`, `,v!~".*#§.*"`, `,v=~".*99"}`),
 	}
 	for _, s := range regexps() {
 		shapes = append(shapes, s.within("long{v=~`", "`}"))

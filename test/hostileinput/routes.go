@@ -36,12 +36,14 @@ type Traits struct {
 }
 
 // InputsAt returns the inputs for one pattern. An alias has the handler of the first pattern, so it
-// gets only the first of the specific inputs.
+// gets only the first of the specific inputs, in the smallest size.
 func (r Route) InputsAt(pattern string) []Input {
-	if pattern == r.Patterns[0] {
+	if pattern == r.Patterns[0] || len(r.Inputs) == 0 {
 		return slices.Concat(envelope(), r.Inputs)
 	}
-	return slices.Concat(envelope(), r.Inputs[:min(1, len(r.Inputs))])
+	first := r.Inputs[0]
+	first.Max = 1
+	return append(envelope(), first)
 }
 
 // Request returns the request of size n.
@@ -140,9 +142,9 @@ func queryRoutes() []Route {
 		route("parse-query", "POST ~/api/v1/parse_query", parsed).with("?query=e"),
 		route("estimate", "GET /api/v1/estimate", parsed).with(span),
 		route("series", "POST ~/api/v1/series", lists).with("?match[]=m"),
-		route("labels", "POST ~/api/v1/labels", lists).with("?match[]=names"),
+		route("labels", "POST ~/api/v1/labels", lists).with("?match[]=m"),
 		route("label-values", "GET ~/api/v1/label/*/values", lists).with("?match[]=m"),
-		route("search-metrics", "POST ~/api/v1/search/metric_names", search).with(fuzzy + "&include_metadata=true"),
+		route("search-metrics", "POST ~/api/v1/search/metric_names", search).with(fuzzy),
 		route("search-names", "POST ~/api/v1/search/label_names", search).with(fuzzy),
 		route("search-values", "POST ~/api/v1/search/label_values", search).with(fuzzy + "&label=v"),
 		route("cardinality-names", "POST ~/api/v1/cardinality/label_names", cardinality).with("?limit=500"),

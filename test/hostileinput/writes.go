@@ -117,6 +117,8 @@ func remoteWriteInputs() []Input {
 		repeat("shared-help", maxBody, symbols, message(5, references, sample(now), message(5, integer(3, 3))), ""),
 		repeat("references", maxBody, "\x01\x02", "\x02\x03", "").in(1).within("", sample(now)).in(5).
 			within(symbols, ""),
+		repeat("exemplar-references", maxBody, "", "\x02\x03", "").in(1, 4).within(references+sample(now), "").in(5).
+			within(symbols, "").malformed(),
 		repeat("exemplars", maxBody, references+sample(now), message(4, references), "").in(5).
 			within(symbols, "").malformed(),
 	)

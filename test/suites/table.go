@@ -52,6 +52,10 @@ var repeatableSuites = []suite{
 		},
 	},
 	{
+		name: "isolation", timeout: 30 * time.Minute, targets: []string{"build"},
+		commands: []string{goTest + "-run TestIsolation ./test/e2e/isolation -args -isolation.duration=10m"},
+	},
+	{
 		name: "manyblocks", timeout: 30 * time.Minute, targets: []string{"build", "tools"},
 		commands: []string{goTest + "-run TestManyBlocks ./test/e2e -args -e2e.tenants=1000 -e2e.blocks=100"},
 	},
