@@ -229,7 +229,7 @@ func (inst *tsdbInstance) append(ctx context.Context, b *ingesterapi.Batch, r *i
 	}
 
 	p := &inst.push
-	p.begin(b, r)
+	p.begin(ctx, b, r)
 	defer p.end()
 	err := p.run()
 	if err == nil {
@@ -265,6 +265,7 @@ type sampleIndex struct {
 // allocate. See BenchmarkPush.
 type pusher struct {
 	instance *tsdbInstance
+	ctx      context.Context //nolint:containedctx // It is set only during a push.
 	b        *ingesterapi.Batch
 	r        *ingesterapi.PushResult
 
@@ -296,7 +297,8 @@ type rejectionKey struct {
 }
 
 // begin prepares the pusher for a new batch.
-func (p *pusher) begin(b *ingesterapi.Batch, r *ingesterapi.PushResult) {
+func (p *pusher) begin(ctx context.Context, b *ingesterapi.Batch, r *ingesterapi.PushResult) {
+	p.ctx = ctx
 	p.b, p.r = b, r
 	p.pressureChecked, p.histograms.deferred = false, nil
 	p.futureLimit = p.instance.tenant.ing.now().Add(maxClockSkew).UnixMilli()
@@ -319,7 +321,7 @@ func (p *pusher) end() {
 		p.app = nil
 	}
 
-	p.b, p.r = nil, nil
+	p.ctx, p.b, p.r = nil, nil, nil
 	if p.queued, p.ooo = p.queued[:0], p.ooo[:0]; cap(p.queued)+cap(p.ooo) > maxPooledSamples {
 		p.queued, p.ooo, p.histograms.samples = nil, nil, nil
 	}
@@ -428,10 +430,9 @@ func (p *pusher) appendSample(ref storage.SeriesRef, lset labels.Labels, at samp
 	}
 
 	if at.histogram && p.histograms.needsCommit(ref != 0 && p.seen.find(ref).epoch == p.seen.epoch) {
-		if err := p.commit(); err != nil {
+		if err := p.commitPart(); err != nil {
 			return 0, err
 		}
-		p.openAppender()
 	}
 
 	var known *seenEntry
@@ -441,10 +442,9 @@ func (p *pusher) appendSample(ref storage.SeriesRef, lset labels.Labels, at samp
 			// sample that is not newer than its predecessor in the same appender. Commit may also
 			// convert a stale marker into a histogram, which moves it behind the other samples. In
 			// both cases, commit the earlier samples first.
-			if err := p.commit(); err != nil {
+			if err := p.commitPart(); err != nil {
 				return 0, err
 			}
-			p.openAppender()
 			known = p.seen.find(ref)
 		}
 	}
@@ -553,6 +553,30 @@ func (p *pusher) commit() error {
 	}
 	p.queued = p.queued[:0]
 	return nil
+}
+
+// commitPart commits the open appender and opens the next one, unless the push is canceled. A batch can
+// need one commit per sample, and can then take many seconds.
+func (p *pusher) commitPart() error {
+	if err := p.commit(); err != nil {
+		return err
+	}
+	if err := p.canceled(); err != nil {
+		return err
+	}
+	p.openAppender()
+	return nil
+}
+
+// maxUncancelableSamples is the size up to which a batch is so cheap that stopping it gains nothing.
+const maxUncancelableSamples = 64
+
+// canceled returns the error of the push's context, unless the batch is small.
+func (p *pusher) canceled() error {
+	if len(p.b.Floats)+len(p.b.Histograms) <= maxUncancelableSamples {
+		return nil
+	}
+	return p.ctx.Err()
 }
 
 // markStored increments the number of stored floats or histograms that the ingester reports for the

@@ -28,14 +28,19 @@ import (
 // The ref field is 0 if the head does not contain the sample's series.
 type oooSample struct {
 	sampleIndex
-	ref storage.SeriesRef
-	t   int64
+	ref      storage.SeriesRef
+	t        int64
+	position int // before sorting
 }
 
 // maxOOORounds is the maximum number of attempts to append an out-of-order sample. One attempt is
 // normally enough. More are needed only if the TSDB accepts the sample in Append but drops it in
 // Commit.
 const maxOOORounds = 3
+
+// maxOOOCommit limits the out-of-order samples in one commit, because a commit cannot be canceled. It is
+// above the batch size of common clients.
+const maxOOOCommit = 16 << 10
 
 // handleOOO stores the out-of-order samples of a write request. It runs after the in-order samples
 // are committed. If a sample already exists at the same timestamp, the new sample counts as a
@@ -117,13 +122,17 @@ func (p *pusher) resolveOOORefs(retry []oooSample) ([]oooSample, error) {
 		out = append(out, oooSample{sampleIndex: at, ref: ref, t: t})
 	}
 
-	slices.SortStableFunc(out, func(a, b oooSample) int {
+	// A stable sort of a large batch takes seconds, and cannot be canceled.
+	for i := range out {
+		out[i].position = i
+	}
+	slices.SortFunc(out, func(a, b oooSample) int {
 		byEntry := 0
 		// Series that are not in the head are distinguished by their position in the batch.
 		if a.ref == 0 && b.ref == 0 {
 			byEntry = cmp.Compare(a.series, b.series)
 		}
-		return cmp.Or(cmp.Compare(a.ref, b.ref), byEntry, cmp.Compare(a.t, b.t))
+		return cmp.Or(cmp.Compare(a.ref, b.ref), byEntry, cmp.Compare(a.t, b.t), a.position-b.position)
 	})
 	return out, nil
 }
@@ -174,6 +183,9 @@ func (p *pusher) filterStored(pending []oooSample) (missing []oooSample, err err
 	defer lookup.close()
 
 	for _, s := range pending {
+		if err := p.canceled(); err != nil {
+			return nil, err
+		}
 		if n := len(missing); n > 0 && sameSeriesAndTime(missing[n-1], s) {
 			missing = append(missing, s)
 			continue
@@ -216,7 +228,14 @@ func (p *pusher) appendOOO(pending []oooSample) (retry []oooSample, err error) {
 	}
 
 	p.openAppender()
-	for len(pending) > 0 {
+	for i := 1; len(pending) > 0; i++ {
+		if i%maxOOOCommit == 0 {
+			p.instance.oooPending.Store(true)
+			if err := p.commitPart(); err != nil {
+				return nil, err
+			}
+		}
+
 		first, n := pending[0], 1
 		for n < len(pending) && sameSeriesAndTime(first, pending[n]) {
 			n++
