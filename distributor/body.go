@@ -47,7 +47,14 @@ func (r *request) reserve(n int64) error {
 // Grant reserves at least n more bytes of memory for decoding the request, and returns the reserved
 // amount. The bytes count against the memory limit for in-flight requests. Grant returns an error
 // if decoding needs too much memory. It implements remotewrite.Memory.
+//
+// Grant also fails if the request is canceled. That stops the decoders of all formats, because they
+// charge memory as they proceed.
 func (r *request) Grant(n int) (int, error) {
+	if err := r.canceled(); err != nil {
+		return 0, err
+	}
+
 	const step = 256 << 10
 	n = max(n, step)
 	r.grants += n

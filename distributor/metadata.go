@@ -90,6 +90,9 @@ func (r *request) appendMetadata(b *ingesterapi.Batch, typ int32, family, help, 
 	if r.builtBytes += len(family) + len(help) + len(unit); r.builtBytes > r.maxBytes {
 		return r.tooLarge(fmt.Sprintf("labels and metadata have at least %d bytes", r.builtBytes))
 	}
+	if err := r.Charge(len(family) + len(help) + len(unit)); err != nil {
+		return err
+	}
 	m.Family, m.Help, m.Unit = strings.Clone(family), strings.Clone(help), strings.Clone(unit)
 	b.Metadata = append(b.Metadata, m)
 	return nil

@@ -233,6 +233,9 @@ func (r *request) buildSeries(indexes []int32, drop *tenant.DropList) error {
 	r.d.reclaimCaches(r.minute)
 	limits := r.labelLimits()
 	for _, i := range indexes {
+		if err := r.canceled(); err != nil {
+			return err
+		}
 		if drop != nil && r.dropIfListed(int(i), drop) {
 			continue
 		}

@@ -1,6 +1,8 @@
 package distributor
 
 import (
+	"context"
+
 	"github.com/prometheus/prometheus/model/labels"
 
 	"github.com/duramendb/duramen/distributor/remotewrite"
@@ -41,6 +43,7 @@ type request struct {
 	remotewrite.Request // the decoded body; its Batch is pushed to the ingester
 
 	d                *Distributor
+	ctx              context.Context //nolint:containedctx // Grant takes no context. It is nil before write.
 	format           format
 	fromRules        bool // true if the samples are rule results
 	tenant           *tenantState
@@ -120,6 +123,14 @@ func (d *Distributor) newRequest(f format) *request {
 	r.memory = d.inflight.NewAccount(internalClient)
 	r.reusable = true
 	return r
+}
+
+// canceled returns the error of the request's context.
+func (r *request) canceled() error {
+	if r.ctx == nil {
+		return nil
+	}
+	return r.ctx.Err()
 }
 
 // takeBuffers moves the buffers of a pooled request to r, which must not come from the pool.

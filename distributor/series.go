@@ -37,6 +37,9 @@ func (r *request) parseLabels(s remotewrite.Span) (ls []labels.Label, err error)
 func (r *request) buildLabels(i int, limits labelLimits) (lset labels.Labels, p *violation, err error) {
 	ls, err := r.parseLabels(r.Labels[i])
 	if err != nil {
+		if errors.Is(err, remotewrite.ErrTooManyLabels) {
+			return lset, &violation{ingesterapi.ReasonTooManyLabels, err.Error()}, nil
+		}
 		var badRef *remotewrite.BadRefError
 		if errors.As(err, &badRef) {
 			return lset, &violation{reasonBadReference, err.Error()}, nil
@@ -96,7 +99,7 @@ func (r *request) describe(i int) string {
 	}
 
 	var list []string
-	for _, l := range ls {
+	for _, l := range ls[:min(len(ls), maxExample/2)] { // Further labels would be cut off.
 		name := l.Name
 		if !model.LegacyValidation.IsValidLabelName(name) || len(name) > maxQuotedBytes {
 			name = quote(name)
@@ -285,6 +288,9 @@ func (r *request) rejectHistogram(i int, h *ingesterapi.Histogram, maxBuckets in
 // range is dropped and counted. It does not fail the request, because exemplars are stored on a
 // best-effort basis.
 func (r *request) addExemplar(e *remotewrite.Exemplar, limits labelLimits) error {
+	if err := r.canceled(); err != nil {
+		return err
+	}
 	lset, usable, err := r.exemplarLabels(e.Labels, limits)
 	if err != nil {
 		return err
@@ -300,9 +306,9 @@ func (r *request) addExemplar(e *remotewrite.Exemplar, limits labelLimits) error
 func (r *request) exemplarLabels(s remotewrite.Span, limits labelLimits) (lset labels.Labels, usable bool, err error) {
 	ls, err := r.parseLabels(s)
 	switch {
-	case err != nil && r.format == format1:
+	case err != nil && r.format == format1 && !errors.Is(err, remotewrite.ErrTooManyLabels):
 		return lset, false, r.malformed(err)
-	case err != nil: // A reference is outside the symbol table.
+	case err != nil: // A reference is outside the symbol table, or there are too many labels.
 		return lset, false, nil
 	}
 	ls, p := checkPairs(ls, limits)

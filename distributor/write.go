@@ -154,6 +154,7 @@ func (r *request) recordResult(format string, v *WriteResult, err error) {
 // labels.
 func (r *request) write(ctx context.Context, decode func() error) (WriteResult, error) {
 	ctx, span := tracing.Start(ctx, "distributor.push")
+	r.ctx = ctx
 	now := r.d.now()
 	err := decode()
 	if err == nil {

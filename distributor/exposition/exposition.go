@@ -54,6 +54,10 @@ type Sample struct {
 	HasTimestamp bool
 }
 
+// costStep is charged for each pass over a line. Empty lines and comments need no memory, but only a
+// charge detects that the request is canceled.
+const costStep = 1
+
 // Parse calls visit for each sample in body, and adds the metadata of the families to r. The Sample is
 // reused after visit returns, but its labels, strings and histograms stay valid. Parse charges its own
 // memory to r. It returns an errkind.Invalid error if the body is malformed, and the errors of visit.
@@ -66,7 +70,7 @@ func Parse(body []byte, contentType string, r *remotewrite.Request, visit func(*
 		return parseProtobuf(body, r, visit)
 	}
 
-	longest, err := checkLines(body)
+	longest, err := checkLines(body, r)
 	if err == nil {
 		err = r.Charge(lineExpansion * longest)
 	}
@@ -82,6 +86,9 @@ func Parse(body []byte, contentType string, r *remotewrite.Request, visit func(*
 	// The format allows indentation, but the parser would make it a part of the metric name.
 	text := make([]byte, 0, len(body)+1) // The parser appends a newline.
 	for line := range bytes.Lines(body) {
+		if err := r.Charge(costStep); err != nil {
+			return err
+		}
 		text = append(text, bytes.TrimLeft(line, " \t")...)
 	}
 	return parse(textparse.NewPromParser(text, labels.NewSymbolTable(), false), r, visit)
@@ -90,7 +97,7 @@ func Parse(body []byte, contentType string, r *remotewrite.Request, visit func(*
 // checkLines returns the length of the longest line. It rejects the input that the text parsers
 // mishandle: a NUL byte ends their input without an error, and an unclosed quote continues a series
 // on the next line, so that the length of a line would not limit their memory.
-func checkLines(body []byte) (longest int, err error) {
+func checkLines(body []byte, r *remotewrite.Request) (longest int, err error) {
 	// Without its newlines, a typical file is one comment, which would be accepted without any sample.
 	if !bytes.Contains(body, []byte("\n")) && (bytes.HasPrefix(body, []byte("# HELP ")) ||
 		bytes.HasPrefix(body, []byte("# TYPE "))) {
@@ -100,6 +107,9 @@ func checkLines(body []byte) (longest int, err error) {
 
 	number := 0
 	for line := range bytes.Lines(body) {
+		if err := r.Charge(costStep); err != nil {
+			return 0, err
+		}
 		number++
 		longest = max(longest, len(line))
 		switch {
@@ -223,6 +233,10 @@ func parse(p textparse.Parser, r *remotewrite.Request, visit func(*Sample) error
 		}
 		if err != nil {
 			return errkind.New(errkind.Invalid, "parse request body: %.500s", err.Error())
+		}
+
+		if err := r.Charge(costStep); err != nil {
+			return err
 		}
 
 		switch entry { // Comments are ignored.

@@ -10,6 +10,7 @@ package remotewrite
 
 import (
 	"encoding/binary"
+	"fmt"
 	"math"
 
 	"github.com/prometheus/prometheus/model/histogram"
@@ -21,6 +22,13 @@ import (
 // addresses its buffer with 32-bit offsets, which cover 4 GiB. Decoding may copy labels and thereby
 // double the buffer, so the body is limited to 2 GiB.
 const MaxBody = math.MaxInt32
+
+// maxLabels limits the labels of a series or exemplar, regardless of the tenant's limits. A label of
+// 2 bytes needs 32 bytes when it is parsed, and that memory is not charged.
+const maxLabels = 1 << 16
+
+// ErrTooManyLabels is returned by AppendLabels1 and AppendLabels2. It affects only one series or exemplar.
+var ErrTooManyLabels = fmt.Errorf("series has more than %d labels", maxLabels)
 
 // These constants estimate the bytes of memory used by each element of a decoded write request,
 // such as a series or a label. They include the distributor's own data per element (cache keys and

@@ -158,6 +158,9 @@ func decodeMetadata1(r *Request, b []byte, i int) error {
 func AppendLabels1(dst []labels.Label, buf []byte, s Span) ([]labels.Label, error) {
 	b := buf[:s.To]
 	for i := int(s.From); i < len(b); {
+		if len(dst) >= maxLabels {
+			return dst, ErrTooManyLabels
+		}
 		label, next, err := readField(b, i, seriesTypes1)
 		if err != nil {
 			return dst, err

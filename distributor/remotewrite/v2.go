@@ -144,11 +144,7 @@ func decodeOtherField2(
 	}
 	switch f.number {
 	case 1:
-		before := len(r.Refs)
-		r.Refs, err = appendRefs(r.Refs, b, f)
-		if err == nil {
-			err = r.Charge((len(r.Refs) - before) * costElement)
-		}
+		r.Refs, err = r.appendRefs(r.Refs, b, f)
 	case 2:
 		_, tag := uvarint(b, i)
 		_, err = r.decodeFloat(b, tag, sampleTypes)
@@ -166,10 +162,13 @@ func decodeOtherField2(
 }
 
 // appendRefs appends the symbol references in f to refs. f is either a packed list or a single
-// varint.
-func appendRefs(refs []uint32, b []byte, f field) ([]uint32, error) {
+// varint. It charges their memory.
+func (r *Request) appendRefs(refs []uint32, b []byte, f field) ([]uint32, error) {
 	if f.typ == wireVarint {
-		return append(refs, uint32(f.bits)), nil
+		return append(refs, uint32(f.bits)), r.Charge(costElement)
+	}
+	if err := r.Charge(f.Len() * costElement); err != nil {
+		return refs, err
 	}
 	for i := int(f.From); i < int(f.To); {
 		v, next := uvarint(b[:f.To], i)
@@ -188,7 +187,7 @@ func decodeExemplar2(r *Request, refs []uint32, b []byte, i int) ([]uint32, erro
 		switch f.number {
 		case 1:
 			if err == nil {
-				refs, err = appendRefs(refs, b, f)
+				refs, err = r.appendRefs(refs, b, f)
 			}
 		case 2:
 			e.V = math.Float64frombits(f.bits)
@@ -201,9 +200,6 @@ func decodeExemplar2(r *Request, refs []uint32, b []byte, i int) ([]uint32, erro
 		i = next
 	}
 	e.Labels.To = uint32(len(refs))
-	if err := r.Charge(e.Labels.Len() * costElement); err != nil {
-		return refs, err
-	}
 	return refs, r.AddExemplar(e)
 }
 
@@ -255,6 +251,9 @@ func AppendLabels2(dst []labels.Label, r *Request, s Span) ([]labels.Label, erro
 	refs := r.Refs[s.From:s.To]
 	if len(refs)%2 != 0 {
 		return dst, &BadRefError{Odd: true, Symbols: len(r.Symbols)}
+	}
+	if len(refs)/2 > maxLabels {
+		return dst, ErrTooManyLabels
 	}
 	for i := 0; i < len(refs); i += 2 {
 		for _, ref := range refs[i : i+2] {
