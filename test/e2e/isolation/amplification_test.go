@@ -40,6 +40,8 @@ const (
 	growthFactor = 16
 	// bisections narrows the largest size that a limit accepts to a factor of 16^(1/8), which is 1.4.
 	bisections = 3
+	// minGrowth is the smallest growth of live memory that is not a rounding error.
+	minGrowth = 2 << 20
 )
 
 // TestAmplification searches for a request that exceeds the memory account of its tenant, continues
@@ -187,11 +189,15 @@ func (s *search) run(t *testing.T, pattern string, input hostileinput.Input) {
 	}
 
 	if input.Stores {
-		// Repeat the largest accepted request while it leaves more memory behind.
+		// Repeat the largest accepted request while it leaves more memory behind. Released buffers can hide
+		// that growth, so every third request with growth excuses one without.
+		credit := 0
 		for before := s.baseline; accepted > 0 && !input.Evaluated; try(accepted) {
 			now := s.meter.baseline(t)
 			s.peak = max(s.peak, now-s.baseline)
-			if now-before < s.allowance/32 {
+			if now-before >= minGrowth {
+				credit++
+			} else if credit -= 3; credit < 0 {
 				break
 			}
 			before = now
