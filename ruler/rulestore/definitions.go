@@ -77,14 +77,27 @@ func pathNames(path string) ([]string, error) {
 
 // findByPath returns the index of the rule group that a URL path identifies, or -1. The "names"
 // argument holds the path's segments. Some clients and proxies do not escape the slashes in a name,
-// so findByPath tries every way to split the segments into a namespace and a group name.
+// so findByPath accepts every way to split the segments into a namespace and a group name. The shortest
+// namespace wins.
 func findByPath(groups []Group, names []string) int {
-	for end := 1; end < len(names); end++ {
-		if at := find(groups, strings.Join(names[:end], "/"), strings.Join(names[end:], "/")); at >= 0 {
-			return at
+	path := strings.Join(names, "/")
+	isSeparator := make([]bool, len(path)+1) // false for an escaped slash
+	end := -1
+	for _, name := range names {
+		end += len(name) + 1
+		isSeparator[end] = true
+	}
+
+	found := -1
+	for i := range groups {
+		g := &groups[i]
+		n := len(g.Namespace)
+		matches := n < len(path) && isSeparator[n] && path[:n] == g.Namespace && path[n+1:] == g.Name
+		if matches && (found < 0 || n < len(groups[found].Namespace)) {
+			found = i
 		}
 	}
-	return -1
+	return found
 }
 
 func (s *Store) serveGet(w http.ResponseWriter, r *http.Request, tenantID string, names []string) error {
