@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -25,7 +26,8 @@ var (
 )
 
 const (
-	measuredTenant = "search"
+	measuredTenant   = "search"
+	concurrentRoutes = 3
 
 	// Series are outside the account. Decision 0070 derives their size from the series limit.
 	seriesLimit = 10_000
@@ -50,6 +52,7 @@ func TestAmplification(t *testing.T) {
 	if *processBytes == 0 {
 		t.Skip("needs -amplification.memory")
 	}
+	build(t)
 	account := cmp.Or(*accountBytes, defaultAccount())
 	t.Logf("the account has %d MiB", account>>20)
 
@@ -60,21 +63,17 @@ func TestAmplification(t *testing.T) {
 	t.Setenv("GOMEMLIMIT", fmt.Sprint(allowance+idleBytes))
 	t.Setenv("GODEBUG", "gctrace=1")
 
+	// Each route has its own server, so routes do not affect each other's figures. t.Setenv rules out t.Parallel.
+	var wg sync.WaitGroup
+	slots := make(chan struct{}, concurrentRoutes)
 	for _, route := range hostileinput.Routes() {
-		t.Run(route.Name, func(t *testing.T) {
-			s := &search{route: route, allowance: allowance}
-			defer s.stop(t)
-			for i, pattern := range route.Patterns {
-				for _, input := range route.InputsAt(pattern) {
-					name := input.Name
-					if i > 0 {
-						name += "@" + strings.ReplaceAll(pattern[1:], "/", ".")
-					}
-					t.Run(name, func(t *testing.T) { s.run(t, pattern, input) })
-				}
-			}
+		slots <- struct{}{}
+		wg.Go(func() {
+			defer func() { <-slots }()
+			t.Run(route.Name, (&search{route: route, allowance: allowance}).runAll)
 		})
 	}
+	wg.Wait()
 }
 
 // defaultAccount returns the default of limits.max_memory_bytes on a single node.
@@ -139,6 +138,19 @@ func (s *search) stop(t *testing.T) {
 	if s.server != nil {
 		s.server.stop(t)
 		s.server = nil
+	}
+}
+
+func (s *search) runAll(t *testing.T) {
+	defer s.stop(t)
+	for i, pattern := range s.route.Patterns {
+		for _, input := range s.route.InputsAt(pattern) {
+			name := input.Name
+			if i > 0 {
+				name += "@" + strings.ReplaceAll(pattern[1:], "/", ".")
+			}
+			t.Run(name, func(t *testing.T) { s.run(t, pattern, input) })
+		}
 	}
 }
 

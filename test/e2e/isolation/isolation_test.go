@@ -46,6 +46,7 @@ func testIsolation(t *testing.T, zones int) {
 	if *duration == 0 {
 		t.Skip("needs -isolation.duration")
 	}
+	build(t)
 	d := deploy(t, zones, containerBytes, fmt.Sprint("-ingester.ship-interval=", min(time.Minute, *duration/10)))
 	defer d.stop(t)
 	v := victim{d, map[string]string{"search": "shop", "shop": "search"}[*attacker]}

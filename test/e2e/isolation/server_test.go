@@ -47,15 +47,21 @@ type deployment struct {
 	watchers sync.WaitGroup
 }
 
-// deploy starts one process in each zone, and kills a process that exceeds memoryLimit. The caller must
-// call stop.
-func deploy(t *testing.T, zones int, memoryLimit int64, args ...string) *deployment {
+// build provides the binary for deploy.
+func build(t *testing.T) {
 	t.Helper()
 	var err error
 	if *binary == "" {
 		*binary, err = process.Build(t.Context(), false)
 		require.NoError(t, err)
 	}
+}
+
+// deploy starts one process in each zone, and kills a process that exceeds memoryLimit. The caller must
+// call stop.
+func deploy(t *testing.T, zones int, memoryLimit int64, args ...string) *deployment {
+	t.Helper()
+	var err error
 	d := &deployment{}
 	d.dir, err = os.MkdirTemp("", "isolation") //nolint:usetesting // A deployment can outlive its subtest.
 	require.NoError(t, err)
