@@ -15,6 +15,9 @@ const (
 	maxText    = 64 << 10 // bytes of a template, of its output, and of each intermediate value
 	maxNesting = 1000     // nesting depth of control structures and parentheses
 	maxDepth   = 20       // depth of nested template calls
+	// maxLoops limits the nesting depth of loops. The interpreter reports an error with a panic, which each
+	// enclosing loop recovers and raises again. That takes quadratic time and cannot be canceled.
+	maxLoops = 40
 	// maxVariables limits the uses of variables in a template. The parser and the interpreter search
 	// all declarations for each use.
 	maxVariables = 1000
@@ -49,6 +52,8 @@ const (
 	comparisonTime = 5 * time.Microsecond
 	// variablePairTime, times the square of the uses of variables, is the cost of their lookups.
 	variablePairTime = time.Nanosecond
+	// unwindTime, times the depth of loops and the nesting depth, is the cost of an error. See maxLoops.
+	unwindTime = 10 * time.Microsecond
 	// bucketTime is the cost of visiting a bucket of a histogram, and bucketSize is its printed size.
 	bucketTime = 60 * time.Nanosecond
 	bucketSize = 2 * maxScalarSize

@@ -71,3 +71,23 @@ func TestHiddenWorkIsCharged(t *testing.T) {
 		})
 	}
 }
+
+func TestNestedLoopsAreLimited(t *testing.T) {
+	loops := func(n int, body string) string {
+		return strings.Repeat("{{range 1}}", n) + body + strings.Repeat("{{end}}", n)
+	}
+	require.Equal(t, strings.Repeat("x", 50), expandFor(t, someAlerts[0], strings.Repeat(loops(10, "x"), 50)))
+	require.Equal(t, "x", expandFor(t, someAlerts[0], "{{range 50}}{{range 1}}{{break}}{{end}}{{continue}}{{end}}x"))
+
+	for name, text := range map[string]string{
+		"bodies":        loops(50, "x"),
+		"else branches": strings.Repeat("{{range 0}}{{else}}", 50) + strings.Repeat("{{end}}", 50),
+		"recursion":     `{{block "t" 1}}` + loops(5, `{{template "t"}}`) + `{{end}}`,
+		"deep recursion": `{{block "t" 1}}` + strings.Repeat("{{if 1}}", 400) + `{{template "t"}}` +
+			strings.Repeat("{{end}}", 401),
+	} {
+		t.Run(name, func(t *testing.T) {
+			require.Contains(t, expandFor(t, someAlerts[0], text), "template nesting exceeds")
+		})
+	}
+}

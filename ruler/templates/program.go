@@ -44,6 +44,8 @@ type program struct {
 	step        time.Duration
 	used        map[string]bool // names of the functions that the template calls
 	nesting     int
+	loops       int // greatest nesting depth of loops
+	openLoops   int // loops around the node that is being instrumented
 	stringCalls int // number of places that may call a String method
 }
 
@@ -87,7 +89,10 @@ func (p *program) list(list *parse.ListNode, depth int) {
 		case *parse.WithNode:
 			p.branch(&node.BranchNode, depth+1)
 		case *parse.RangeNode:
+			p.openLoops++
+			p.loops = max(p.loops, p.openLoops)
 			p.branch(&node.BranchNode, depth+1)
+			p.openLoops--
 			node.List.Nodes = slices.Insert(node.List.Nodes, 0, parse.Node(action(iterationFunction)))
 		case *parse.TemplateNode:
 			p.pipe(node.Pipe, depth+1)
@@ -198,10 +203,6 @@ func (p *program) run(data any, all texttemplate.FuncMap, a *costBudget) (text s
 		}
 	}()
 
-	if p.nesting > maxNesting {
-		return "", a.fail("template nesting exceeds the limit of %d levels", maxNesting)
-	}
-
 	a.stringCalls = p.stringCalls
 	step := func() (string, error) { return "", cmp.Or(a.spend(p.step, 0), a.chargeStringCalls()) }
 	depth := 0
@@ -210,6 +211,10 @@ func (p *program) run(data any, all texttemplate.FuncMap, a *costBudget) (text s
 		enterFunction: func() (string, error) {
 			if depth++; depth > maxDepth {
 				return "", a.fail("template calls exceed the depth limit of %d", maxDepth)
+			}
+			// Assume that each call is at the deepest point of its caller.
+			if depth*p.nesting > maxNesting || depth*p.loops > maxLoops {
+				return "", a.fail("template nesting exceeds the limit of %d levels or %d loops", maxNesting, maxLoops)
 			}
 			return step()
 		},
@@ -232,6 +237,8 @@ func (p *program) run(data any, all texttemplate.FuncMap, a *costBudget) (text s
 	}
 	out := &limitedWriter{budget: a}
 	if err := runnable.Funcs(metered).Execute(out, data); err != nil {
+		unwinding := time.Duration(min(depth*p.loops, maxLoops)*min(depth*p.nesting, maxNesting)) * unwindTime
+		err = cmp.Or(a.spend(unwinding, 0), err)
 		return "", fmt.Errorf("error executing template %v: %w", p.template.Name(), err)
 	}
 	return strings.Clone(out.text.String()), nil // The builder has spare capacity.
