@@ -230,7 +230,16 @@ func (c *connection) beginHandler() {
 	c.unlist()
 }
 
-func (c *connection) endHandler() { c.restartIdle(1) }
+// endHandler charges the headers of the request to the connection again. The server retains them until it has
+// read the rest of the body and sent the response, and the client can delay both.
+func (c *connection) endHandler() {
+	received := c.idleBytes.Load()
+	c.restartIdle(1)
+	if received > largeHeaderBytes && !c.hasStreams.Load() {
+		c.idleBytes.Add(received)
+		c.markLarge()
+	}
+}
 
 // restartIdle records that the given number of handlers have ended. It then makes the connection the
 // last candidate for eviction, unless another handler protects it.

@@ -205,3 +205,17 @@ func TestWriteTimeoutResetsConnection(t *testing.T) {
 	_, err := io.ReadAll(dial(t, s, "GET /stream HTTP/1.0\r\n\r\n"))
 	require.ErrorIs(t, err, syscall.ECONNRESET)
 }
+
+// The server also retains the headers after it has rejected a request of a known client.
+func TestLargeHeadersOfRejectedRequestsAreLimited(t *testing.T) {
+	s := startServer(t, 1000, func(http.ResponseWriter, *http.Request) {})
+	const size = 64 << 10
+	dial(t, s, "GET /a HTTP/1.1\r\nHost: a\r\nClient: a\r\nContent-Length: 100000\r\nX: "+
+		strings.Repeat("x", size)+"\r\n\r\n")
+	require.Eventually(t, func() bool {
+		s.conns.mu.Lock()
+		defer s.conns.mu.Unlock()
+		first := s.conns.large.Front()
+		return first != nil && first.Value.(*connection).authorized && s.conns.charged > size
+	}, 5*time.Second, time.Millisecond)
+}
