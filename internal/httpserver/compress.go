@@ -3,10 +3,12 @@ package httpserver
 import (
 	"bufio"
 	"net/http"
+	"runtime"
 	"slices"
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 
 	"github.com/klauspost/compress/gzip"
 )
@@ -15,11 +17,16 @@ import (
 // about one network packet, so compression would cost CPU time and save no latency.
 const minCompressedBytes = 1400
 
+// maxCompressions returns how many responses may be compressed at a time. Further responses are sent
+// uncompressed, because each stream holds about 1 MiB until its client has read the response.
+func maxCompressions() int { return max(32, 8*runtime.GOMAXPROCS(0)) }
+
 // Compressor compresses HTTP responses with gzip. It uses the fastest level, which halves the CPU
 // time for query results and makes them about 10% larger. The zero value is ready to use. A
 // Compressor is safe for concurrent use.
 type Compressor struct {
-	streams sync.Pool // of *gzip.Writer, which have a fixed size
+	streams sync.Pool    // of *gzip.Writer, which have a fixed size
+	active  atomic.Int64 // number of streams in use
 }
 
 // Handler returns a handler that compresses the responses of next if the client accepts gzip.
@@ -35,10 +42,24 @@ func (c *Compressor) Handler(next http.Handler) http.Handler {
 		r = r.Clone(r.Context())
 		r.Header.Del("Accept-Encoding")
 
+		defer func() {
+			if writer.stream != nil {
+				c.active.Add(-1)
+			}
+		}()
 		next.ServeHTTP(writer, r)
 		// This call is not deferred, because a response must not look complete after a panic.
 		writer.finish()
 	})
+}
+
+// tryAcquire counts one more stream, unless maxCompressions is reached.
+func (c *Compressor) tryAcquire() bool {
+	if c.active.Add(1) > int64(maxCompressions()) {
+		c.active.Add(-1)
+		return false
+	}
+	return true
 }
 
 // acceptsGzip reports whether an Accept-Encoding header lists gzip with a weight above 0.
@@ -83,7 +104,7 @@ func (w *compressingWriter) start(size int) {
 	h := w.Header()
 	h["Vary"] = slices.Compact(h["Vary"]) // The Prometheus handlers also add Accept-Encoding.
 
-	if w.acceptsGzip && size >= minCompressedBytes {
+	if w.acceptsGzip && size >= minCompressedBytes && w.compressor.tryAcquire() {
 		h.Set("Content-Encoding", "gzip")
 		h.Del("Content-Length")
 		if w.stream, _ = w.compressor.streams.Get().(*gzip.Writer); w.stream == nil {

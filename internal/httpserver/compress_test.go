@@ -65,3 +65,31 @@ func TestCompressorNegotiatesEncoding(t *testing.T) {
 		}
 	}
 }
+
+func TestUnfinishedResponsesHoldFewCompressors(t *testing.T) {
+	var c Compressor
+	body := make([]byte, minCompressedBytes)
+	// serve keeps n responses unfinished at the same time, and returns how many were compressed.
+	var serve func(n int) int
+	serve = func(n int) (compressed int) {
+		r, w := httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/", nil), httptest.NewRecorder()
+		r.Header.Set("Accept-Encoding", "gzip")
+		c.Handler(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			if _, _ = w.Write(body); n == 0 {
+				panic(http.ErrAbortHandler)
+			} else if n > 1 {
+				compressed = serve(n - 1)
+			}
+		})).ServeHTTP(w, r)
+		if w.Header().Get("Content-Encoding") == "gzip" {
+			return compressed + 1
+		}
+		require.Equal(t, body, w.Body.Bytes())
+		return compressed
+	}
+
+	require.Panics(t, func() { serve(0) })
+	for range 2 {
+		require.Equal(t, maxCompressions(), serve(maxCompressions()+3))
+	}
+}
