@@ -12,6 +12,7 @@ import (
 	"io"
 	"log/slog"
 	"net/http"
+	"strings"
 	"sync"
 	"time"
 
@@ -30,6 +31,8 @@ const (
 	// parsedBodyCost is the memory that is charged for each byte of a body that Handler reads.
 	// Parsing a form makes up to three more copies of the body.
 	parsedBodyCost = 4
+	// entryBytes is added to the size of each header line and parameter, for its map entry and slice.
+	entryBytes = 64
 	// freeHeaderBytes is the size up to which headers are not charged, so that scrapes succeed while
 	// the memory budget is exhausted. The limit on the number of requests bounds this memory.
 	freeHeaderBytes = 8 << 10
@@ -133,7 +136,7 @@ func (l *Limiter) Handler(maxBodyBytes int64, next http.Handler) http.Handler {
 				"the operator can raise server.max_connections and the open file limit",
 				l.requests.usage(from), l.cfg.MaxRequests, sharesText))
 		} else if r.ProtoMajor == 2 {
-			err = account.Charge(HTTP2Bytes)
+			err = account.Charge(max(HTTP2Bytes, headerBytes(r)*parsedBodyCost))
 		} else if n := headerBytes(r); n > freeHeaderBytes {
 			err = account.Charge(n * parsedBodyCost)
 		}
@@ -154,6 +157,9 @@ func (l *Limiter) Handler(maxBodyBytes int64, next http.Handler) http.Handler {
 // closed.
 func bufferBody(w http.ResponseWriter, r *http.Request, account *Account, limit int64) (*http.Request, error) {
 	body, err := account.readBody(w, r, limit, parsedBodyCost)
+	if err == nil {
+		err = account.Charge(int64(formEntries(r, body)) * entryBytes * parsedBodyCost)
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -162,10 +168,21 @@ func bufferBody(w http.ResponseWriter, r *http.Request, account *Account, limit 
 	return &buffered, nil
 }
 
+// formEntries estimates the number of map entries that parsing the body of r as a form creates.
+func formEntries(r *http.Request, body []byte) int {
+	mediaType, _, _ := strings.Cut(r.Header.Get("Content-Type"), ";")
+	switch strings.TrimSpace(strings.ToLower(mediaType)) {
+	case "multipart/form-data":
+		return bytes.Count(body, []byte("\n"))
+	case "application/x-www-form-urlencoded":
+		return bytes.Count(body, []byte("&"))
+	}
+	return 0
+}
+
 // headerBytes estimates the memory of the URL and the headers of r.
 func headerBytes(r *http.Request) int64 {
-	const entryBytes = 64 // map entry and slice of a header line
-	n := len(r.RequestURI)
+	n := len(r.RequestURI) + entryBytes*strings.Count(r.URL.RawQuery, "&")
 	for name, values := range r.Header {
 		for _, value := range values {
 			n += entryBytes + len(name) + len(value)

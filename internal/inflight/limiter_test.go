@@ -2,10 +2,12 @@ package inflight
 
 import (
 	"bytes"
+	"fmt"
 	"io"
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
+	"runtime"
 	"strconv"
 	"strings"
 	"testing"
@@ -206,4 +208,39 @@ func TestSharesDoNotGrowWithCredentialsOrTenants(t *testing.T) {
 	l = newLimiter(800, 100)
 	require.EqualValues(t, 400, fill(l, "teams", "team-1"))
 	require.Zero(t, fill(l, "teams", "team-2"))
+}
+
+func TestChargeCoversParsedParameters(t *testing.T) {
+	var form, parts strings.Builder
+	for i := range 900 {
+		fmt.Fprintf(&form, "%x&-%[1]x&", i)
+		fmt.Fprintf(&parts, "--b\nContent-Disposition:form-data;name=%d;filename=a\n"+
+			"a:\nb:\nc:\nd:\ne:\nf:\ng:\nh:\n\n\n", i)
+	}
+	live := func() int64 {
+		var stats runtime.MemStats
+		runtime.GC()
+		runtime.GC() // The second cycle empties the pools.
+		runtime.ReadMemStats(&stats)
+		return int64(stats.HeapAlloc)
+	}
+	for name, c := range map[string]struct{ query, contentType, body string }{
+		"URL":       {query: form.String()},
+		"form":      {contentType: "Application/X-WWW-Form-Urlencoded", body: form.String()},
+		"multipart": {contentType: "multipart/form-data; boundary=b", body: parts.String() + "--b--\n"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			l := newLimiter(1<<30, 100)
+			r := httptest.NewRequest(http.MethodPost, "/?"+c.query, strings.NewReader(c.body))
+			r.Header.Set("Content-Type", c.contentType)
+			var used, charged int64
+			l.Handler(1<<20, http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+				before := live()
+				r.FormValue("query")
+				used, charged = live()-before, l.HeldBytes()
+				runtime.KeepAlive(r)
+			})).ServeHTTP(httptest.NewRecorder(), r)
+			require.Greater(t, charged, used)
+		})
+	}
 }
