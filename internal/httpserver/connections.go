@@ -80,6 +80,8 @@ type connection struct {
 	// hasStreams is true while an HTTP/2 connection has open streams. It is then charged a fixed amount
 	// instead of idleBytes, because HTTP/2 reads a body before the handler has authorized its request.
 	hasStreams atomic.Bool
+	// deadlinesToRequest counts down the calls of SetReadDeadline until the server parses the next request.
+	deadlinesToRequest atomic.Int64
 
 	// These fields are guarded by set.mu. An element is nil if the connection is not in that list.
 	idle, large   *list.Element
@@ -162,6 +164,16 @@ func (c *connection) Read(p []byte) (int, error) {
 		c.markLarge()
 	}
 	return n, err
+}
+
+// SetReadDeadline implements net.Conn. After a response, net/http sets one deadline to wait for the next request,
+// and another to parse it. If it has read nothing in between, the request was pipelined. Read has then not
+// counted its headers, which can fill the read buffer.
+func (c *connection) SetReadDeadline(t time.Time) error {
+	if c.deadlinesToRequest.Add(-1) == 0 && c.idleBytes.CompareAndSwap(0, yieldHeaderBytes) {
+		c.markLarge()
+	}
+	return c.TCPConn.SetReadDeadline(t)
 }
 
 // Write implements net.Conn. After a write timeout, Close resets the connection. An HTTP/1.0 client
@@ -311,6 +323,7 @@ func withConnection(ctx context.Context, conn net.Conn) context.Context {
 func trackState(conn net.Conn, state http.ConnState) {
 	if c, ok := withoutTLS(conn).(*connection); ok && state == http.StateIdle {
 		c.restartIdle(0)
+		c.deadlinesToRequest.Store(2)
 	}
 }
 

@@ -219,3 +219,14 @@ func TestLargeHeadersOfRejectedRequestsAreLimited(t *testing.T) {
 		return first != nil && first.Value.(*connection).authorized && s.conns.charged > size
 	}, 5*time.Second, time.Millisecond)
 }
+
+func TestHeadersOfPipelinedRequestsAreCounted(t *testing.T) {
+	s := startServer(t, 1000, func(http.ResponseWriter, *http.Request) {})
+	const request = "GET /a HTTP/1.1\r\nHost: a\r\n"
+	requireOK(t, dial(t, s, request+"\r\n"+request))
+	require.Eventually(t, func() bool {
+		s.conns.mu.Lock()
+		defer s.conns.mu.Unlock()
+		return s.conns.charged >= yieldHeaderBytes
+	}, 5*time.Second, time.Millisecond)
+}
