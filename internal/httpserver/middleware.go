@@ -48,7 +48,11 @@ const defaultMaxBodyBytes = 64 << 10
 // use up the budget of the authenticated clients. Its body is not read, and its connection can be
 // evicted at any time.
 func (r Route) limitClients(l *inflight.Limiter) http.Handler {
-	limited := l.Handler(cmp.Or(r.MaxBodyBytes, defaultMaxBodyBytes), r.Handler)
+	limited := r.Handler
+	if !r.HasQueue && !r.DuringStartup {
+		limited = l.QueueReads(limited)
+	}
+	limited = l.Handler(cmp.Or(r.MaxBodyBytes, defaultMaxBodyBytes), limited)
 	return http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
 		if l.ClientKey(req) == "" {
 			withoutBody := *req

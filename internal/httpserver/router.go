@@ -30,6 +30,9 @@ type Route struct {
 	// Other routes reject them. Cross-origin GET requests are always accepted, so GET must never
 	// change state.
 	ReadOnly bool
+	// HasQueue routes limit their concurrent requests themselves. The other routes, except for
+	// DuringStartup routes, get inflight.Limiter.QueueReads.
+	HasQueue bool
 	// MaxBodyBytes limits the request body. 0 means 64 KiB. It must be less than 32 MiB, above which
 	// http.Request.FormValue writes a multipart form to a temporary file. If it is inflight.Streamed,
 	// the handler must limit the body itself.

@@ -11,6 +11,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"math"
 	"net/http"
 	"strings"
 	"sync"
@@ -20,6 +21,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 	"golang.org/x/time/rate"
 
+	"github.com/duramendb/duramen/internal/admission"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/memaccount"
 )
@@ -148,6 +150,26 @@ func (l *Limiter) Handler(maxBodyBytes int64, next http.Handler) http.Handler {
 			errkind.SetRetryAfter(w.Header(), err)
 			http.Error(w, err.Error(), errkind.Of(err).HTTPStatus())
 			return
+		}
+		next.ServeHTTP(w, r)
+	})
+}
+
+// maxReads is the number of requests of one tenant that QueueReads serves at a time.
+const maxReads = 4
+
+// QueueReads returns a handler that serves only a few GET and HEAD requests of each tenant at a time. It
+// bounds the memory of responses that are not charged, which stay in memory until the client reads them.
+func (l *Limiter) QueueReads(next http.Handler) http.Handler {
+	slots := admission.New(admission.Config{Capacity: math.MaxInt32, TenantCapacity: maxReads})
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.Method == http.MethodGet || r.Method == http.MethodHead {
+			release, err := slots.Acquire(r.Context(), admission.Request{Tenant: l.senderOf(r).tenant})
+			if err != nil {
+				http.Error(w, err.Error(), errkind.Of(err).HTTPStatus())
+				return
+			}
+			defer release()
 		}
 		next.ServeHTTP(w, r)
 	})

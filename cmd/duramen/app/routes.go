@@ -218,10 +218,12 @@ func (a *App) queryRoutes() []route {
 		queries := newRoute("GET POST OPTIONS", prefix+"/api/v1/", a.unlessRoleMissing(scopedRead), api)
 		queries.ReadOnly = true
 		queries.MaxBodyBytes = queryapi.MaxFormBytes
+		federate := newRoute("GET", prefix+"/federate", scopedRead, a.querier.Federate())
+		queries.HasQueue, federate.HasQueue = true, true
 		table = append(table,
 			queries,
 			newRoute("GET POST OPTIONS PUT DELETE", prefix+"/api/v1/admin/tsdb/", deletions, api),
-			newRoute("GET", prefix+"/federate", scopedRead, a.querier.Federate()),
+			federate,
 		)
 	}
 	return table
