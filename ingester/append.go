@@ -231,9 +231,14 @@ func (inst *tsdbInstance) append(ctx context.Context, b *ingesterapi.Batch, r *i
 	p := &inst.push
 	p.begin(ctx, b, r)
 	defer p.end()
+	newest := inst.maxTime.Load()
 	err := p.run()
 	if err == nil {
-		inst.lastAppend.Store(inst.tenant.ing.now().UnixMilli())
+		// A sender repeats a deferred request and sends nothing newer, so the head never becomes full. The
+		// tenant must become idle instead, because only a head compaction frees its series.
+		if inst.maxTime.Load() > newest || !slices.ContainsFunc(r.Rejected, isDeferred) {
+			inst.lastAppend.Store(inst.tenant.ing.now().UnixMilli())
+		}
 		return nil
 	}
 

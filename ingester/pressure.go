@@ -75,6 +75,8 @@ func (i *Ingester) equalShare() int64 {
 	return i.share.bytes.Load()
 }
 
+func isDeferred(r ingesterapi.Rejection) bool { return r.Reason == ingesterapi.ReasonDeferred }
+
 // recordDeferred counts the deferred samples of a push, and logs them at most once per minute.
 func (t *tenantDB) recordDeferred(r *ingesterapi.PushResult) {
 	samples, cause := 0, ""

@@ -62,3 +62,24 @@ func TestPressureKeepsExistingSeries(t *testing.T) {
 	require.Equal(t, 4, f.push(b).Floats)
 	require.Len(t, f.read()[named("old").String()], 3)
 }
+
+// Only a head compaction frees series, and a sender that repeats one request never fills the head.
+func TestRetriesOfDeferredSamplesDoNotPreventCompaction(t *testing.T) {
+	for name, progress := range map[string]int64{"blocked sender": 0, "advancing sender": 1} {
+		t.Run(name, func(t *testing.T) {
+			f, t0 := newFixture(t), ms(testStart)
+			f.push(new(batch).floats(named("old"), 1, t0))
+			f.pressure.Store(int64(memory.CriticalPressure))
+			for n := range int64(2) {
+				f.clock.advance(f.Ingester.cfg.IdleTimeout / 2)
+				f.push(new(batch).floats(named("new"), 1, t0+5).floats(named("old"), 1, t0+n*progress))
+			}
+
+			var idle []bool
+			for inst := range f.tenants.openInstances() {
+				idle = append(idle, f.idle(inst, f.now()))
+			}
+			require.Equal(t, []bool{progress == 0}, idle)
+		})
+	}
+}
