@@ -26,6 +26,13 @@ const (
 	maxSelectorBytes = 16 << 10
 )
 
+// maxDeletionBytes limits the memory for parsing and encoding all deletions of a tenant. matcherBytes is the
+// size of a parsed matcher without its text.
+const (
+	maxDeletionBytes = 8 << 20
+	matcherBytes     = 100
+)
+
 // deletionPath is the URL path prefix for one series deletion request. The ID of the request
 // follows it.
 const deletionPath = "admin/tsdb/deletions/"
@@ -69,15 +76,22 @@ func (a *API) deleteSeries(r *http.Request, tenantID string) (any, error) {
 }
 
 // checkDeletionCost limits the regular expressions of all deletions together like those of one request.
-// Queries and compactions compile all of them, and apply them to each series.
+// Queries and compactions compile all of them, and apply them to each series. It also limits their total size.
 func checkDeletionCost(deletions []manifest.Deletion) error {
 	var selectors []string
+	var size int64
 	for _, d := range deletions {
 		for _, s := range d.Selectors {
+			size += engine.TextBytes(s) + matcherBytes*int64(1+strings.Count(s, ","))
 			if strings.Contains(s, "~") {
 				selectors = append(selectors, s)
 			}
 		}
+	}
+	if size > maxDeletionBytes {
+		return errkind.New(errkind.Unprocessable, "this deletion and those that are pending or newer than %s are too "+
+			"large together: they need %d bytes, and the fixed limit is %d; use fewer selectors, or retry later",
+			manifest.RememberDeletions, size, maxDeletionBytes)
 	}
 	if err := engine.CheckExpressions("", selectors...); err != nil {
 		return errkind.New(errkind.Unprocessable, "this deletion and those that are pending or newer than %s are too "+
