@@ -233,8 +233,12 @@ func (e *evaluation) evaluateWith(
 		}
 		return result, nil
 	}
-	return e.task.rule.Eval(ctx, e.offset, evalTime, e.guard.Query(e.task.index, query, e), e.externalURL(),
+	samples, err := e.task.rule.Eval(ctx, e.offset, evalTime, e.guard.Query(e.task.index, query, e), e.externalURL(),
 		e.group.Limit())
+	if errors.Is(err, rules.ErrDuplicateAlertLabelSet) {
+		err = cmp.Or(ctx.Err(), err) // See templates.Guard.Query.
+	}
+	return samples, err
 }
 
 func (e *evaluation) queryTimeout() time.Duration { return max(e.group.Interval(), minQueryTimeout) }

@@ -142,6 +142,8 @@ type outputs struct {
 // query inside a label template returns a retryable error. Otherwise, the error text would become
 // the label's value and create a different alert.
 //
+// After a cancellation, the rule's evaluation may fail with rules.ErrDuplicateAlertLabelSet.
+//
 // The wrapper is not safe for concurrent use, so each concurrent evaluation needs its own.
 func (g *Guard) Query(rule int, next rules.QueryFunc, memory Memory) rules.QueryFunc {
 	texts := g.rules[rule]
@@ -150,13 +152,20 @@ func (g *Guard) Query(rule int, next rules.QueryFunc, memory Memory) rules.Query
 	}
 
 	var out outputs
+	var vector promql.Vector
 	return func(ctx context.Context, query string, at time.Time) (promql.Vector, error) {
 		if key, alert, _ := strings.Cut(query, " "); out.texts[key] != nil {
-			return promql.Vector{{Metric: labels.FromStrings("text", out.texts[key][out.alerts[alert]])}}, nil
+			i := out.alerts[alert]
+			if ctx.Err() != nil && i+1 < len(vector) {
+				// Prometheus ignores ctx and the errors of templates, and its loop over the alerts can take a
+				// minute. Only a duplicate ends that loop, which leaves the rule's alerts unchanged.
+				vector[i+1] = vector[i]
+			}
+			return promql.Vector{{Metric: labels.FromStrings("text", out.texts[key][i])}}, nil
 		}
 
-		vector, err := next(ctx, query, at)
-		if err != nil {
+		var err error
+		if vector, err = next(ctx, query, at); err != nil {
 			return nil, err
 		}
 
