@@ -4,6 +4,7 @@ import (
 	"os"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus/testutil"
@@ -25,6 +26,7 @@ func singleRuleGroup(name, expr string) rulestore.Group {
 
 // killAndRestart starts a new ruler with the files that m has at this moment.
 func (m *member) killAndRestart() *member {
+	synctest.Wait() // The ruler may be renaming a file.
 	dir := m.testEnv.dir()
 	require.NoError(m.t, os.CopyFS(dir, os.DirFS(m.dir)))
 	m.kill()
