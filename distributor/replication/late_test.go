@@ -126,3 +126,16 @@ func TestSlowWritesOfOneTenantLeaveRoomForAnother(t *testing.T) {
 		}
 	})
 }
+
+func TestPushWaitsLongerForPendingResponsesThanForRetries(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		c, cfg := newCluster(t, 3, 1, "a", "b", "c"), DefaultConfig()
+		r := newTestReplicator(t, c, cfg)
+		defer r.Close()
+		hang(c.peers["ing-b-0"])
+		hang(c.peers["ing-c-0"])
+		began := time.Now()
+		require.ErrorContains(t, r.Push(t.Context(), "t", batch(0, 1, 1), &ingesterapi.PushResult{}), "within 9s")
+		require.Equal(t, cfg.PushTimeout+cfg.ResponseGrace, time.Since(began))
+	})
+}

@@ -56,14 +56,20 @@ type Config struct {
 	// subrequests until they catch up, and the other replicas must form the quorum. One tenant
 	// may use five eighths of the limit.
 	MaxInflightBytes int64
-	// PushTimeout is how long Push waits for a quorum. It must not exceed lateTimeout.
+	// PushTimeout is how long Push retries failed subrequests to reach a quorum.
 	PushTimeout time.Duration
+	// ResponseGrace is how much longer Push waits for the responses of busy ingesters. A retry by the client would
+	// add to their load, and the connection pool detects a dead ingester. The sum must not exceed lateTimeout.
+	ResponseGrace time.Duration
 }
 
 // DefaultConfig returns the default settings. The application replaces the sizes with the budgets of
 // its memory plan.
 func DefaultConfig() Config {
-	return Config{SeriesCacheBytes: 256 << 20, MaxInflightBytes: 512 << 20, PushTimeout: 2 * time.Second}
+	return Config{
+		SeriesCacheBytes: 256 << 20, MaxInflightBytes: 512 << 20,
+		PushTimeout: 2 * time.Second, ResponseGrace: 7 * time.Second,
+	}
 }
 
 // Replicator writes each series to a quorum of the ingesters that own the series. To the

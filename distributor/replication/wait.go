@@ -76,8 +76,13 @@ func (p *push) wait(ctx context.Context) error {
 func (p *push) dueRetries(now time.Time) (due []*subrequest, next time.Time, finished bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.tracker.undecided == 0 || !now.Before(p.deadline) {
+	if p.tracker.undecided == 0 {
 		return nil, next, true
+	}
+	if !now.Before(p.deadline) {
+		awaited := func(s *subrequest) bool { return s.inflight && s.err == nil && p.tracker.anyUndecided(s.items) }
+		next = p.deadline.Add(p.r.cfg.ResponseGrace)
+		return nil, next, !now.Before(next) || !slices.ContainsFunc(p.subrequests, awaited)
 	}
 
 	next, finished = p.deadline, true
@@ -179,7 +184,7 @@ func (p *push) failedMembers() (out []string) {
 		if s.err != nil {
 			text += ": " + s.err.Error()
 		} else {
-			text += ": no response within " + p.r.cfg.PushTimeout.String()
+			text += ": no response within " + (p.r.cfg.PushTimeout + p.r.cfg.ResponseGrace).String()
 		}
 		if len(text) > maxReason {
 			text = strings.ToValidUTF8(text[:maxReason], "") + "…"
