@@ -98,6 +98,8 @@ type Options struct {
 	Accounts *memaccount.Accounts
 	// Pressure reports how close the process is to its memory limit. It may be nil.
 	Pressure func() memory.Pressure
+	// Allocated is called with the approximate bytes of each new series, so that Pressure does not lag. It may be nil.
+	Allocated func(bytes int64)
 	// VolumeSpace replaces fsutil.Space if it is set. Tests use it to simulate a full disk.
 	VolumeSpace func(dir string) (free, size int64, err error)
 }

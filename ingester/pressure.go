@@ -16,6 +16,9 @@ import (
 // shareMaxAge is how long the result of equalShare is reused. Computing it visits all tenants.
 const shareMaxAge = time.Second
 
+// newSeriesBytes is the approximate memory of a new series without its labels.
+const newSeriesBytes = 1 << 10
+
 // errMemoryPressure defers the samples of a new series.
 var errMemoryPressure = errors.New("the ingester is near its memory limit and rejects new series")
 
@@ -37,6 +40,9 @@ func (g *seriesGate) PreCreation(series labels.Labels) error {
 	// earlier sample would be out of order.
 	if !p.pressureChecked {
 		p.pressureChecked, p.pressureErr = true, p.instance.checkPressure()
+	}
+	if allocated := p.instance.tenant.ing.opts.Allocated; allocated != nil && p.pressureErr == nil {
+		allocated(newSeriesBytes + 2*int64(series.ByteSize())) // The series cache has another copy of the labels.
 	}
 	return p.pressureErr
 }

@@ -1,6 +1,9 @@
 package memory
 
-import "runtime/metrics"
+import (
+	"runtime/metrics"
+	"sync/atomic"
+)
 
 // Usage is the memory of the process as the Go runtime reports it.
 type Usage struct {
@@ -45,9 +48,32 @@ const (
 // collector some room below usablePercent, and they leave room for the samples of existing series.
 const highPercent, criticalPercent = 72, 80
 
+// Gauge measures the Pressure of the process. It is safe for concurrent use.
+//
+// The live memory is known only after a garbage collection, and it can double until the next one. Code that
+// allocates much lasting memory therefore reports it with Add.
+type Gauge struct {
+	limit       Limit
+	collections atomic.Uint64 // at the latest reading
+	added       atomic.Int64  // since that collection
+}
+
+// NewGauge returns a Gauge for the given limit.
+func NewGauge(limit Limit) *Gauge { return &Gauge{limit: limit} }
+
+// Add counts bytes as live until the next garbage collection.
+func (g *Gauge) Add(bytes int64) { g.added.Add(bytes) }
+
 // Pressure returns the current pressure. It ignores garbage, which fills the memory of every busy
 // process. It returns NoPressure if the limit is only assumed.
-func (l Limit) Pressure() Pressure { return l.pressureAt(ReadUsage().Live) }
+func (g *Gauge) Pressure() Pressure { return g.pressureOf(ReadUsage()) }
+
+func (g *Gauge) pressureOf(u Usage) Pressure {
+	if g.collections.Swap(u.Collections) != u.Collections {
+		g.added.Store(0)
+	}
+	return g.limit.pressureAt(min(u.Live+g.added.Load(), u.Held))
+}
 
 func (l Limit) pressureAt(live int64) Pressure {
 	switch percent := min(l.Bytes, l.Available) / 100; {

@@ -18,3 +18,10 @@ func TestPressureFollowsTheSmallerLimit(t *testing.T) {
 		require.Equal(t, NoPressure, Limit{Bytes: 1000, Available: 5000, Source: sourceAssumed}.pressureAt(live))
 	}
 }
+
+func TestGaugeCountsAllocationsUntilTheNextCollection(t *testing.T) {
+	g := NewGauge(Limit{Bytes: 1000, Available: 1000})
+	g.Add(300)
+	require.Equal(t, HighPressure, g.pressureOf(Usage{Live: 450, Held: 900}))
+	require.Equal(t, NoPressure, g.pressureOf(Usage{Live: 600, Held: 900, Collections: 1}))
+}

@@ -80,6 +80,7 @@ type App struct {
 	// The wiring table builds these components. A field is nil if no role of the process needs it.
 	// A ruler has its own querier and distributor.
 	memory             *memory.Plan
+	pressure           *memory.Gauge
 	accounts           *memaccount.Accounts
 	dataDir            *datadir.Dir
 	clock              *wallclock.Clock

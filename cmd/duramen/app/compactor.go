@@ -26,7 +26,7 @@ func buildCompactor(a *App) (_ *service.Service, err error) {
 		Writer:            manifest.CompactorWriter + a.dataDir.StorageID(),
 		MinFreeBytes:      compactorMinFree(a.dataDir.Path(), a.cfg.Ingester.MinFreeBytes),
 		MemoryBytes:       a.memory.Bytes(memory.Compaction),
-		Pressure:          a.memory.Limit.Pressure,
+		Pressure:          a.pressure.Pressure,
 		ObjectDeleteDelay: a.cfg.Manifest.DeletionDelay + time.Hour,
 		RewriteDelay:      plan.DefaultRewriteDelay,
 		ClockCheck:        a.clock.Check,

@@ -65,6 +65,7 @@ func (c *Config) validateFormerMemoryLimit() error {
 
 func buildMemoryPlan(a *App) (*service.Service, error) {
 	a.memory = a.cfg.memoryPlan()
+	a.pressure = memory.NewGauge(a.memory.Limit)
 	a.memory.Log(a.logger("memory"))
 	return nil, nil
 }
@@ -76,7 +77,7 @@ func (a *App) checkMemoryPlan(context.Context) error { return health.AsWarning(a
 // It does not fail, because a restart would need more memory and would lose the caches.
 func (a *App) checkMemoryPressure(context.Context) error {
 	limit := a.memory.Limit
-	if limit.Pressure() == memory.NoPressure {
+	if a.pressure.Pressure() == memory.NoPressure {
 		return nil
 	}
 	return health.AsWarning(fmt.Errorf("%s of the memory limit of %s (%s) are in use, so new series and large "+

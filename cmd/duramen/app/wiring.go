@@ -184,7 +184,8 @@ func buildIngester(a *App) (_ *service.Service, err error) {
 		Tracing:      a.tracing,
 		ClockCheck:   a.clock.Check,
 		VolumeSpace:  a.volumeSpace,
-		Pressure:     a.memory.Limit.Pressure,
+		Allocated:    a.pressure.Add,
+		Pressure:     a.pressure.Pressure,
 		Accounts:     a.accounts,
 	}
 	var limits ingester.Limits = a.limits
@@ -279,7 +280,7 @@ func buildQuerier(a *App) (_ *service.Service, err error) {
 	opts.CORSOrigin, _ = a.cfg.Server.corsOrigin() // Validate has checked the pattern.
 
 	opts.MemoryBytes = a.memory.APIQueryBytes()
-	opts.Accounts, opts.Pressure = a.accounts, a.memory.Limit.Pressure
+	opts.Accounts, opts.Pressure = a.accounts, a.pressure.Pressure
 	opts.ResultCacheBytes = a.memory.Bytes(memory.ResultCache)
 
 	if a.ring != nil {
