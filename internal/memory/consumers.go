@@ -91,7 +91,7 @@ func (p Process) demands() demands {
 	ds := demands{
 		Base:             row("base", true, 4, 10, 64*mib, 1024*mib),
 		Heads:            row("heads", p.Ingester, 26, 100, 0, 0),
-		TenantState:      row("tenant_state", writes || queries || p.Ingester, 4, 25, 24*mib, 0),
+		TenantState:      row("tenant_state", writes || queries || p.Ingester, 4, 25, 32*mib, 0),
 		Requests:         row("requests", true, 7, 35, 32*mib, 1024*mib),
 		SeriesCache:      row("series_cache", writes, 4, 25, 0, 0),
 		Replication:      row("replication", writes && p.Clustered, 3, 20, 16*mib, 512*mib),
