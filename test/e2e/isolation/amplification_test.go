@@ -236,6 +236,9 @@ func (s *search) measure(t *testing.T, input hostileinput.Input, r request) (res
 				res.status = statusCanceled
 				s.afterCancel = max(s.afterCancel, s.meter.cpuUntilIdle(at))
 			} else if input.Stores && budget == lateCancel {
+				if res.status == http.StatusAccepted && !s.route.Writes {
+					s.awaitRuler(t)
+				}
 				s.meter.cpuUntilIdle(s.meter.cpu()) // Background work must not count for the next request.
 			}
 			if s.check(t, input); res.status != statusCanceled {
@@ -245,6 +248,19 @@ func (s *search) measure(t *testing.T, input hostileinput.Input, r request) (res
 	}
 	require.NotEqual(t, http.StatusInternalServerError, res.status, res.String())
 	return res
+}
+
+// awaitRuler waits until the ruler has noticed the stored groups, which takes up to a second. It stores one more
+// group, and waits for the first evaluation of that group.
+func (s *search) awaitRuler(t *testing.T) {
+	t.Helper()
+	name := fmt.Sprint("marker", time.Now().UnixNano())
+	marker := storeGroup(fmt.Sprintf(
+		"{name: marker, interval: 1s, query_offset: 0s, rules: [{record: %s, expr: '1'}]}", name))
+	s.caller.mustSend(t, marker)
+	poll.Until(t, func() bool {
+		return strings.Contains(s.caller.send(t.Context(), get(queryPath, "query", name)).body, name)
+	}, time.Minute, 100*time.Millisecond)
 }
 
 // evaluateAndDelete waits for the evaluation of a rule group, and cancels it by deleting the group.
