@@ -138,12 +138,17 @@ func TestTrackerBoundsItsState(t *testing.T) {
 			requireVerdict(t, want, tracker, fmt.Sprint(i), "a")
 			synctest.Wait()
 		}
-		require.Len(t, tracker.tenants[simTenant], 4)
+		tracked := func() int {
+			tracker.mu.Lock()
+			defer tracker.mu.Unlock()
+			return len(tracker.tenants[simTenant])
+		}
+		require.Equal(t, 4, tracked())
 
 		time.Sleep(ballotRetention)
 		synctest.Wait()
 		requireVerdict(t, Store, tracker, "0", "a")
-		require.Len(t, tracker.tenants[simTenant], 1)
+		require.Equal(t, 1, tracked())
 	})
 }
 
