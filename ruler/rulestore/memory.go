@@ -20,7 +20,7 @@ const (
 	ruleOverhead  = 110
 	mapOverhead   = 340 // a map of up to mapSlots entries
 	mapSlots      = 8
-	entryOverhead = 85 // an entry of a larger map, or a source tenant
+	entryOverhead = 112 // an entry of a larger map, or a source tenant
 
 	loadedRuleOverhead     = 1500
 	loadedTemplateOverhead = 300
