@@ -2,9 +2,11 @@ package ingester
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"runtime"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -12,6 +14,7 @@ import (
 
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/storage"
+	"github.com/prometheus/prometheus/tsdb"
 	"github.com/prometheus/prometheus/tsdb/chunkenc"
 	"github.com/stretchr/testify/require"
 
@@ -129,6 +132,8 @@ func (f *fixture) compareWithTSDB(t *testing.T, rnd *rand.Rand, begin, end int64
 		require.NoError(t, err)
 		theirs, err := f.openInstance().db.ChunkQuerier(mint, maxt)
 		require.NoError(t, err)
+		closeBoth := sync.OnceFunc(func() { require.NoError(t, errors.Join(ours.Close(), theirs.Close())) })
+		t.Cleanup(closeBoth) // After a failure, an open querier would block the shutdown.
 		got, want := selectSamples(t, ours, mint, maxt, hints, matchers...), selectSamples(t, theirs, mint, maxt,
 			hints, matchers...)
 		if n := hints.Limit; n > 0 { // Prometheus does not apply the limit if it reads only one block.
@@ -148,10 +153,16 @@ func (f *fixture) compareWithTSDB(t *testing.T, rnd *rand.Rand, begin, end int64
 			require.NoError(t, err)
 			b, _, err := theirs.LabelValues(t.Context(), name, nil, matchers...)
 			require.NoError(t, err)
-			require.Equal(t, b, a)
+			// Prometheus omits the labels of the head if the range has only its out-of-order samples.
+			if head := f.openInstance().db.Head(); mint <= head.MaxOOOTime() && head.MinOOOTime() <= maxt {
+				index := tsdb.NewHeadAndOOOIndexReader(head, mint, mint, maxt, 0)
+				late, err := index.LabelValues(t.Context(), name, nil, matchers...)
+				require.NoError(t, err)
+				b = slices.Compact(slices.Sorted(slices.Values(slices.Concat(b, late))))
+			}
+			require.True(t, slices.Equal(b, a), "%s: got %v, want %v", name, a, b)
 		}
-		require.NoError(t, ours.Close())
-		require.NoError(t, theirs.Close())
+		closeBoth()
 	}
 }
 

@@ -65,6 +65,7 @@ func (o *Opener) Open(db *tsdb.DB, mint, maxt int64) (storage.ChunkQuerier, erro
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	q := &tsdbQuerier{mint: mint, maxt: maxt}
+	late := overlapsOutOfOrder(db.Head(), mint, maxt) // A compaction can reset the range during the next call.
 	o.opening = q
 	head, err := db.ChunkQuerier(mint, maxt)
 	o.opening = nil
@@ -79,7 +80,11 @@ func (o *Opener) Open(db *tsdb.DB, mint, maxt int64) (storage.ChunkQuerier, erro
 	if err != nil {
 		return nil, err
 	}
-	q.head, q.ChunkQuerier = head, storage.NewMergeChunkQuerier(append(all, head), nil, samplemerge.ChunkSeries)
+	q.head = head
+	if late {
+		head = wholeHeadLabels{head, db.Head()}
+	}
+	q.ChunkQuerier = storage.NewMergeChunkQuerier(append(all, head), nil, samplemerge.ChunkSeries)
 	return q, nil
 }
 
