@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"math"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -55,6 +56,9 @@ type Duramen struct {
 	Version int `json:"version"`
 	// HashShard is true if the shard label in the "thanos" section describes a manifest.HashShard.
 	HashShard bool `json:"hash_shard,omitempty"`
+	// DeletedThrough is the value of manifest.Block.DeletedThrough when the block was written. A rebuild of
+	// the manifest and a repair need it.
+	DeletedThrough uint64 `json:"deleted_through,omitempty"`
 }
 
 // Thanos is the "thanos" section of meta.json, which Cortex and Mimir also use.
@@ -141,6 +145,8 @@ func (m *Meta) validate() error {
 		return fmt.Errorf("minTime %d is greater than maxTime %d", m.MinTime, m.MaxTime)
 	case m.Compaction.Level < 0:
 		return fmt.Errorf("compaction level %d must not be negative", m.Compaction.Level)
+	case m.Duramen != nil && m.Duramen.DeletedThrough > math.MaxInt64:
+		return fmt.Errorf("deletion ID %d is too large", m.Duramen.DeletedThrough)
 	}
 
 	if m.Thanos == nil {
@@ -252,9 +258,17 @@ func (m *Meta) ManifestBlock(metaBytes int64) manifest.Block {
 		}
 	}
 	if m.Duramen != nil {
-		b.Writer = m.Duramen.Writer
+		b.Writer, b.DeletedThrough = m.Duramen.Writer, m.Duramen.DeletedThrough
 	}
 	return b
+}
+
+// Renamed returns a shallow copy of m for a block that has the given ULID and is its own only source.
+func (m *Meta) Renamed(id ulid.ULID) *Meta {
+	renamed := *m
+	renamed.ULID = id
+	renamed.Compaction = tsdb.BlockMetaCompaction{Level: 1, Sources: []ulid.ULID{id}, Hints: m.Compaction.Hints}
+	return &renamed
 }
 
 // MetaOptions holds the values from which NewMeta builds a meta.json.
@@ -263,6 +277,8 @@ type MetaOptions struct {
 	TSDB tsdb.BlockMeta
 	// Writer is stored as duramen.writer.
 	Writer string
+	// DeletedThrough is stored as duramen.deleted_through.
+	DeletedThrough uint64
 	// Labels are the block's external labels. Shard identifies the subset of series that the block
 	// holds if a compactor split the data by series. Both have the same format as in
 	// manifest.Block.
@@ -278,6 +294,7 @@ func NewMeta(d MetaOptions) (*Meta, error) {
 	m := &Meta{BlockMeta: d.TSDB}
 	m.Version = metaVersion
 	m.setSections(d.Writer, d.Labels, d.Files)
+	m.Duramen.DeletedThrough = d.DeletedThrough
 	if err := m.setShard(d.Shard); err != nil {
 		return nil, err
 	}

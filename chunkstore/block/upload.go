@@ -44,6 +44,10 @@ func Upload(ctx context.Context, bkt bucket.Bucket, tenantID, dir, writer string
 type Options struct {
 	// Writer is stored as duramen.writer.
 	Writer string
+	// DeletedThrough is stored as duramen.deleted_through.
+	DeletedThrough uint64
+	// Rename, if not zero, is the ULID of the uploaded block. See Meta.Renamed.
+	Rename ulid.ULID
 	// Labels are the block's external labels. They apply to every series and are stored in
 	// meta.json.
 	Labels map[string]string
@@ -110,6 +114,10 @@ func newUpload(bkt bucket.Bucket, tenantID, dir string, o Options) (*upload, err
 	// A hash shard becomes a foreign shard, because the other shards may never be uploaded.
 	label := strings.TrimPrefix(meta.shard(), manifest.HashShardPrefix)
 	meta.setSections(o.Writer, o.Labels, files)
+	meta.Duramen.DeletedThrough = o.DeletedThrough
+	if !o.Rename.IsZero() {
+		meta = meta.Renamed(o.Rename)
+	}
 	if mimirShardRE.MatchString(label) {
 		if err := meta.setShard(label); err != nil {
 			return nil, errkind.Wrap(errkind.Corrupt, err)

@@ -19,9 +19,8 @@ const RememberDeletions = 30 * 24 * time.Hour
 // Deletion is a request to delete the samples of matching series in [MinTime, MaxTime]. Queries
 // hide the samples immediately, and compactors erase them from the blocks later.
 //
-// The request covers only samples that existed when it was made. This includes samples that were
-// still in ingesters at the time and are uploaded later. It excludes blocks that are backfilled
-// later.
+// The request covers the blocks that the manifest listed when it was made, and all samples that pass
+// through ingesters. It excludes blocks that are backfilled later. See Manifest.DeletionCursor.
 type Deletion struct {
 	// ID identifies the deletion within its tenant. IDs start at 1 and are never reused.
 	ID uint64 `json:"id"`
@@ -54,21 +53,7 @@ func (d *Deletion) Affects(b *Block) bool {
 	if d.RemainderOf != 0 && !(b.FromIngester() && b.AddedVersion >= d.CancelledIn) {
 		return false
 	}
-	// A block that Duramen did not write is affected only if one of its source blocks was created
-	// no later than the request.
-	return d.ID > b.DeletedThrough && b.Overlaps(d.MinTime, d.MaxTime) &&
-		(b.FromIngester() || b.FromCompactor() || b.createdNoLaterThan(d.CreatedAt))
-}
-
-// createdNoLaterThan reports whether any of the source blocks that b was compacted from was created
-// at or before t, in milliseconds since the Unix epoch. The creation time is taken from the ULID.
-// If b lists no sources, its own ULID is used.
-func (b *Block) createdNoLaterThan(t int64) bool {
-	before := func(id ulid.ULID) bool { return int64(id.Time()) <= t } //nolint:gosec // a ULID's time has 48 bits
-	if b.Archived.Count > 0 {
-		return before(b.Archived.Oldest)
-	}
-	return slices.ContainsFunc(b.Sources, before) || len(b.Sources) == 0 && before(b.ULID)
+	return d.ID > b.DeletedThrough && b.Overlaps(d.MinTime, d.MaxTime) && !b.importedAfter(d.CreatedAt)
 }
 
 // validate checks that a request to delete series has non-empty selectors and consistent time
@@ -177,7 +162,7 @@ func (o *Owner) Delete(ctx context.Context, tenantID string, d Deletion) (Deleti
 		}
 
 		recorded = d
-		recorded.ID = max(1, draft.next.NextDeletion)
+		recorded.ID = draft.next.LastDeletion() + 1
 		draft.next.NextDeletion = recorded.ID + 1
 		draft.next.Deletions = append(draft.next.Deletions, recorded)
 		draft.changed = true

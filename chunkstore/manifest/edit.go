@@ -149,6 +149,9 @@ func addEdit(b Block, scope *sourceScope, added *AddResult) edit {
 		case d.next.PredatesTenantDeletion(&b):
 			*added = AddResult{d.version(), true}
 		default:
+			if b.FromUpload() {
+				b.DeletedThrough = d.next.DeletionCursor(&b)
+			}
 			d.addBlock(b)
 			*added = AddResult{Version: d.next.Version}
 		}

@@ -33,6 +33,7 @@ import (
 const (
 	IngesterWriter  = "ingester/"
 	CompactorWriter = "compactor/"
+	UploadWriter    = "upload/"
 )
 
 // Block describes one TSDB block in a tenant's manifest. It has enough metadata to plan queries and
@@ -81,9 +82,8 @@ type Block struct {
 	// NoCompact is the reason why the block must not be compacted. It is empty if compaction is
 	// allowed.
 	NoCompact string `json:"no_compact,omitempty"`
-	// DeletedThrough is the ID up to which series deletions no longer apply to the block. Each of
-	// these deletions has either been applied to the block's data or did not affect the blocks that
-	// it was compacted from. It is 0 if no deletion has been applied.
+	// DeletedThrough is the block's deletion cursor: the ID up to which series deletions do not apply to it.
+	// Each of these deletions has been applied to the block's data, or is older than the arrival of that data.
 	DeletedThrough uint64 `json:"deleted,omitempty"`
 	// ExpiredFor is how long compactors have observed the whole block to be outside the tenant's
 	// retention period, in milliseconds. It is 0 while any sample is within retention. The block
@@ -117,6 +117,9 @@ func (b *Block) FromIngester() bool { return strings.HasPrefix(b.Writer, Ingeste
 
 // FromCompactor reports whether a Duramen compactor wrote the block.
 func (b *Block) FromCompactor() bool { return strings.HasPrefix(b.Writer, CompactorWriter) }
+
+// FromUpload reports whether an operator uploaded the block with duramenctl.
+func (b *Block) FromUpload() bool { return strings.HasPrefix(b.Writer, UploadWriter) }
 
 // HasReliableTimes reports whether the block's time range, index and chunks are known to agree. An
 // imported block can have chunks outside its time range.

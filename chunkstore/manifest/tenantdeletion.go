@@ -22,9 +22,10 @@ func (m *Manifest) tenantDeletionFinished() bool {
 
 // PredatesTenantDeletion reports whether block b is left over from a deleted tenant, as opposed to
 // belonging to a new tenant with the same ID. A leftover block was created before the deletion
-// finished, and has no samples newer than the end of the deletion's grace period.
+// finished, and has no samples newer than the end of the deletion's grace period. An operator's
+// upload is never a leftover, because uploads are rejected until the deletion has finished.
 func (m *Manifest) PredatesTenantDeletion(b *Block) bool {
-	return m.tenantDeletionFinished() &&
+	return m.tenantDeletionFinished() && !b.FromUpload() &&
 		ulid.Time(b.ULID.Time()).UnixMilli() < m.TenantDeletion.FinishedAt && b.MaxTime <= m.TenantDeletion.GraceUntil
 }
 

@@ -102,7 +102,7 @@ func TestUploadDirectoryIsIdempotent(t *testing.T) {
 	require.Contains(t, errs, "its most recent samples are only in the WAL")
 	m := w.manifest()
 	require.Len(t, m.Blocks, 2)
-	require.Equal(t, "duramenctl", m.Blocks[0].Writer)
+	require.Equal(t, "upload/duramenctl", m.Blocks[0].Writer)
 	require.Positive(t, m.Blocks[0].SeriesIndexBytes)
 	meta, err := block.FetchMeta(t.Context(), w.bkt, "team-a", first)
 	require.NoError(t, err)

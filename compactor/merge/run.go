@@ -305,12 +305,13 @@ func (j *run) complete(expected *outputTotals) (b manifest.Block, _ error) {
 
 	b = meta.ManifestBlock(int64(len(data)))
 	b.SeriesIndexBytes, b.DirectoryBytes = j.out.seriesIndex.Bytes, j.out.seriesIndex.DirectoryBytes
-	b.DeletedThrough = j.job.DeletedThrough
 	return b, nil
 }
 
 func (j *run) describe(expected *outputTotals) block.MetaOptions {
-	d := block.MetaOptions{Writer: j.job.Writer, Labels: j.job.Labels, Shard: j.out.shard}
+	d := block.MetaOptions{
+		Writer: j.job.Writer, DeletedThrough: j.job.DeletedThrough, Labels: j.job.Labels, Shard: j.out.shard,
+	}
 	d.TSDB.ULID, d.TSDB.MinTime, d.TSDB.MaxTime = j.out.id, j.mint, j.maxt
 	d.TSDB.Stats = tsdb.BlockStats{
 		NumSeries: expected.series, NumChunks: expected.chunks, NumSamples: expected.samples,

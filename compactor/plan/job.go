@@ -39,7 +39,7 @@ func (p *planner) job(w *work) *Job {
 		j.InputBytes += b.SizeBytes
 	}
 
-	j.DeletedThrough = max(1, p.manifest.NextDeletion) - 1
+	j.DeletedThrough = p.manifest.LastDeletion()
 	if j.Deletions = w.deletions; j.Deletions == nil {
 		// Applying these makes the output current with all deletions in the manifest.
 		j.Deletions = p.manifest.DeletionsOf(w.inputs...)

@@ -265,6 +265,9 @@ func (p *plan) planManifestChange() {
 		eligible = append(eligible, c.block)
 	}
 	adopted, redundant := covered.adopt(eligible)
+	for i := range adopted {
+		adopted[i].DeletedThrough = p.manifest.DeletionCursor(&adopted[i])
+	}
 	p.change.Add = adopted
 	p.excluded[excludedCovered] += len(redundant)
 

@@ -119,6 +119,12 @@ func rebuild(
 	next := *last // Keep the removed blocks, lost ranges and deletions.
 	next.Version = 0
 	next.Rollups = nil // The compactor rebuilds them.
+	// A lost deletion keeps its ID, because the blocks that reflect it would ignore a new deletion with that ID.
+	for _, c := range candidates {
+		if c.block.DeletedThrough > next.LastDeletion() {
+			next.NextDeletion = c.block.DeletedThrough + 1
+		}
+	}
 	r := &RebuildResult{Manifest: &next, Readable: last, Newest: newest, Excluded: []ExcludedBlock{}}
 	next.Blocks = r.selectBlocks(l, candidates)
 	r.keepDamaged(l, candidates)
@@ -194,6 +200,8 @@ func (r *RebuildResult) selectBlocks(l *listing, candidates map[ulid.ULID]*candi
 			if known.Archived.Matches(b.Sources) {
 				b.Archived = known.Archived
 			}
+		} else {
+			b.DeletedThrough = last.DeletionCursor(b)
 		}
 	}
 	return blocks

@@ -82,7 +82,7 @@ func (s *scan) updateManifest(ctx context.Context) (*plan, error) {
 			return nil, err
 		}
 
-		s.report(&p.change)
+		s.report(p.manifest, &p.change)
 		p.manifest, err = s.owner.Current(ctx, s.tenant)
 		return p, err
 	}
@@ -208,7 +208,7 @@ func (s *scan) confirmGone(ctx context.Context, c *manifest.Change) error {
 
 // report logs the blocks that a scan added to or removed from the manifest, and counts the added
 // blocks in a metric.
-func (s *scan) report(c *manifest.Change) {
+func (s *scan) report(before *manifest.Manifest, c *manifest.Change) {
 	for i := range c.Add {
 		b := &c.Add[i]
 		writer := "foreign"
@@ -219,6 +219,10 @@ func (s *scan) report(c *manifest.Change) {
 		s.log.Info("block adopted: found in the bucket and added to the manifest (the tenant's block list)",
 			"tenant", s.tenant, "block", b.ULID, "writer", b.Writer, "level", b.Level, "mint", b.MinTime,
 			"maxt", b.MaxTime, "bytes", b.SizeBytes)
+		if d := before.DeletionsIn(b.MinTime, b.MaxTime); len(d) > 0 && d[0].ID <= b.DeletedThrough {
+			s.log.Warn("an earlier series deletion does not cover an adopted block; repeat the deletion if it should",
+				"tenant", s.tenant, "block", b.ULID, "deletion", d[0].ID)
+		}
 	}
 	for action, ids := range map[string][]ulid.ULID{"replaced": c.Replace, "unlisted": c.Unlist} {
 		for _, id := range ids {

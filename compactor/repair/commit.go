@@ -143,7 +143,7 @@ func maxMetaBytes(b *manifest.Block, files int) int64 {
 func putMeta(ctx context.Context, bkt bucket.Bucket, tenant string, b *manifest.Block, sizes map[string]int64) error {
 	d := block.MetaOptions{
 		TSDB:   tsdb.BlockMeta{ULID: b.ULID, MinTime: b.MinTime, MaxTime: b.MaxTime},
-		Writer: b.Writer, Labels: b.Labels, Shard: b.Shard,
+		Writer: b.Writer, DeletedThrough: b.DeletedThrough, Labels: b.Labels, Shard: b.Shard,
 	}
 	d.TSDB.Stats = tsdb.BlockStats{NumSeries: b.Series, NumSamples: b.Samples, NumChunks: b.Chunks}
 	d.TSDB.Compaction.Level, d.TSDB.Compaction.Sources = b.Level, b.Sources

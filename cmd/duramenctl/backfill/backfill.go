@@ -39,7 +39,7 @@ type uploadFlags struct {
 	dryRun bool
 	show   int
 
-	downsampled, confirm, allowOverlap, skipBadSeries bool
+	asNew, downsampled, confirm, allowOverlap, skipBadSeries bool
 }
 
 func (s *uploadFlags) registerFlags(f *flag.FlagSet) {
@@ -53,6 +53,8 @@ func (s *uploadFlags) registerFlags(f *flag.FlagSet) {
 			"sample from each block.")
 	duration.Var(f, &s.wait, "wait", time.Minute, "Maximum time to wait for the blocks to become queryable at -url.")
 	f.BoolVar(&s.dryRun, "dry-run", false, "Check the blocks and print the result without uploading them.")
+	f.BoolVar(&s.asNew, "as-new", false,
+		"Upload the blocks under new ULIDs. This restores samples that were deleted after an earlier upload.")
 	f.BoolVar(&s.downsampled, "downsampled", false,
 		"Convert and upload only downsampled Thanos blocks, for the time ranges that no raw block covers.")
 	f.BoolVar(&s.confirm, "confirm", false, "Accept the reduced precision of -downsampled.")
@@ -99,6 +101,9 @@ a snapshot (POST /api/v1/admin/tsdb/snapshot).
 Uploaded samples become queryable once they are 11 hours old, because queries read more recent
 data only from ingesters.
 
+A series deletion does not cover later uploads. But samples that were deleted from a block stay
+deleted if you upload that block again, unless you add -as-new. The command warns in both cases.
+
 With -downsampled, the command converts Thanos blocks with a resolution of 5 minutes or 1 hour to
 ordinary blocks. It prints the planned conversions and their limitations, and requires -confirm.
 Upload all raw blocks first.`,
@@ -115,6 +120,9 @@ func (s *uploadFlags) run(ctx context.Context, env cli.Env, dirs []string) error
 	}
 	if err := target.CheckWritableTenant(s.server.Tenant); err != nil {
 		return err
+	}
+	if s.asNew && s.downsampled {
+		return cli.Usagef("-as-new cannot be combined with -downsampled")
 	}
 	if s.wait <= 0 {
 		return cli.Usagef("-wait must be positive, got %s", s.wait)
@@ -165,6 +173,8 @@ type localBlock struct {
 	*block.Meta
 	dir   string
 	bytes int64
+	// original is the ULID on disk if the block is uploaded under another ULID.
+	original ulid.ULID
 }
 
 // externalLabels returns the labels in the block's meta.json, overridden by the extra labels.

@@ -193,7 +193,7 @@ func (s *uploadFlags) planConversions(w io.Writer, local []localBlock, covering 
 		for _, gap := range gaps {
 			// Raw blocks often start at their first sample, which leaves short gaps between them.
 			if gap.MaxTime-gap.MinTime >= l.resolution() {
-				// The ULID is the same in each run. It keeps its time, on which series deletions depend.
+				// The ULID is the same in each run.
 				sum := sha256.Sum256(fmt.Appendln(nil, l.ULID, gap.MinTime, gap.MaxTime, labels.FromMap(gap.Labels)))
 				copy(gap.ULID[6:], sum[:])
 				plan = append(plan, conversion{l, gap})

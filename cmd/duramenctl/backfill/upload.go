@@ -1,6 +1,7 @@
 package backfill
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -30,7 +31,7 @@ import (
 
 // writer identifies this command as the origin of a block. It is stored in the field duramen.writer
 // of each uploaded block's meta.json.
-const writer = "duramenctl"
+const writer = manifest.UploadWriter + "duramenctl"
 
 // uploader holds the state and the totals of one run of "blocks upload".
 type uploader struct {
@@ -39,7 +40,8 @@ type uploader struct {
 
 	progress  *cli.Progress
 	writer    string
-	converted []extent // Uploaded blocks must not overlap these blocks.
+	converted []extent          // Uploaded blocks must not overlap these blocks.
+	stored    manifest.Coverage // The sources of the listed blocks.
 
 	listed                  []localBlock // blocks that the manifest lists under their own ULID
 	sent, existing, covered int
@@ -58,7 +60,13 @@ func (u *uploader) uploadAll(ctx context.Context, blocks []localBlock) error {
 	if err != nil {
 		return err
 	}
-	u.version = m.Version
+	if m.Deleting() {
+		return fmt.Errorf("tenant %s is being deleted, which would also delete the uploaded blocks", m.Tenant)
+	}
+	u.version, u.stored = m.Version, manifest.Coverage{}
+	for i := range m.Blocks {
+		u.stored.Add(&m.Blocks[i])
+	}
 	if !u.allowOverlap && !u.downsampled {
 		if err := u.loadConverted(ctx, m); err != nil {
 			return err
@@ -72,6 +80,9 @@ func (u *uploader) uploadAll(ctx context.Context, blocks []localBlock) error {
 	u.progress = cli.NewProgress(u.Env, "upload", total, "bytes")
 
 	for _, l := range blocks {
+		if u.asNew {
+			l = l.asNew(m)
+		}
 		outcome, err := u.uploadBlock(ctx, m, l)
 		done += 2 * l.bytes
 		u.progress.Set(done)
@@ -102,18 +113,32 @@ func interrupted(ctx context.Context, err error) bool {
 // uploadBlock checks and uploads one block, unless the tenant already has its samples. It returns a
 // description of the outcome for the user.
 func (u *uploader) uploadBlock(ctx context.Context, m *manifest.Manifest, l localBlock) (string, error) {
+	matching, err := u.matchingDeletions(ctx, m, l)
+	if err != nil {
+		return "", fmt.Errorf("compare block %s with the series deletions: %w", l.ULID, err)
+	}
 	_, listed := m.Find(l.ULID)
+	_, compacted := m.CompactedIn(l.ULID)
+	// Blocks with the same sources count as duplicates, so such a block cannot restore deleted samples.
+	entry := l.ManifestBlock(0)
+	compacted = !listed && (compacted || len(matching) > 0 && u.stored.HoldsAll(&entry))
+
+	outcome := "already compacted into another block"
+	if compacted {
+		u.covered++
+	} else if outcome, err = u.send(ctx, m, l, listed); err != nil {
+		return "", err
+	}
+	return strings.Join(append([]string{outcome}, deletionWarnings(m, l, matching, compacted)...), "\n  warning: "), nil
+}
+
+// send uploads the missing objects of a block, and adds the block to the manifest unless it is listed.
+func (u *uploader) send(ctx context.Context, m *manifest.Manifest, l localBlock, listed bool) (string, error) {
 	if !listed {
-		// A compacted block is also recorded as removed, although its samples still exist, so check
-		// for compaction first.
-		if _, compacted := m.CompactedIn(l.ULID); compacted {
-			u.covered++
-			return "already compacted into another block", nil
-		}
 		if i := slices.IndexFunc(m.Removed, func(r manifest.RemovedBlock) bool { return r.ULID == l.ULID }); i >= 0 {
 			return "",
 				fmt.Errorf("block %s was removed from the tenant on %s and cannot be uploaded again under the same "+
-					"ULID; use promtool to create a new block from its samples", l.ULID,
+					"ULID; add -as-new to upload its samples as a new block", l.ULID,
 					target.FormatTime(m.Removed[i].RemovedAt))
 		}
 		if err := u.check(ctx, l); err != nil {
@@ -127,8 +152,14 @@ func (u *uploader) uploadBlock(ctx context.Context, m *manifest.Manifest, l loca
 		return "would be uploaded", nil
 	}
 	if !u.dryRun {
-		b, err := block.UploadWithOptions(ctx, u, u.server.Tenant, l.dir,
-			block.Options{Writer: u.writer, Labels: l.externalLabels(u.labels), OnSent: u.progress.Add})
+		o := block.Options{
+			Writer: u.writer, DeletedThrough: m.LastDeletion(), Labels: l.externalLabels(u.labels),
+			OnSent: u.progress.Add,
+		}
+		if u.asNew {
+			o.Rename = l.ULID
+		}
+		b, err := block.UploadWithOptions(ctx, u, u.server.Tenant, l.dir, o)
 		if errors.Is(err, block.ErrDiffers) {
 			err = fmt.Errorf("%w: an existing block with the same ULID is never overwritten", err)
 		}
@@ -183,7 +214,7 @@ func (u *uploader) check(ctx context.Context, l localBlock) error {
 			fmt.Fprintf(u.Env.Stdout, "%s/%s\n", l.ULID, f)
 		}
 	}
-	_, err = blockcheck.Check(ctx, blockcheck.InDirectory(l.dir), l.ULID,
+	_, err = blockcheck.Check(ctx, blockcheck.InDirectory(l.dir), cmp.Or(l.original, l.ULID),
 		blockcheck.Options{Read: u.progress.Add}, report)
 	if err == nil && count > 0 {
 		err = fmt.Errorf("block %s has %d integrity errors and was not uploaded: %w", l.ULID, count, errFaults)

@@ -46,6 +46,7 @@ type importer struct {
 	progress *cli.Progress
 	identity string          // identifies the source and the selector
 	finished map[string]bool // keys of the days that the manifest lists
+	deleted  bool            // true if the tenant has ever deleted series
 }
 
 // Command returns the "import" command.
@@ -94,7 +95,7 @@ func (im *importer) run(ctx context.Context, env cli.Env, args []string) error {
 		if err != nil {
 			return err
 		}
-		im.bucket, im.finished = b, map[string]bool{}
+		im.bucket, im.finished, im.deleted = b, map[string]bool{}, m.LastDeletion() > 0
 		for _, listed := range m.Blocks {
 			for _, id := range listed.Sources { // Compaction preserves the ULIDs in Sources.
 				im.finished[string(id.Entropy())] = true
@@ -202,7 +203,7 @@ func (im *importer) store(ctx context.Context, export io.Reader, p period) (err 
 }
 
 // key returns the last 10 bytes of the ULID of the block for p. The first 6 bytes stay the time of
-// creation, because series deletions depend on that time.
+// creation, so that -force creates a new block.
 func (im *importer) key(p period) []byte {
 	// The key of a period that has not settled differs in each run.
 	settled := min(p.to.UnixMilli(), im.now.Add(-settleTime).UnixMilli())
@@ -215,7 +216,11 @@ func (im *importer) skip(p period) bool {
 	finished := !im.force && im.finished[string(im.key(p))]
 	if finished {
 		im.progress.Clear()
-		fmt.Fprintf(im.bucket.Env.Stdout, "%s: already imported\n", p.from.Format(time.DateOnly))
+		notice := "already imported"
+		if im.deleted {
+			notice += "; samples that were deleted since then stay deleted, unless you add -force"
+		}
+		fmt.Fprintf(im.bucket.Env.Stdout, "%s: %s\n", p.from.Format(time.DateOnly), notice)
 	}
 	return finished
 }

@@ -1,0 +1,93 @@
+package backfill
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"strings"
+
+	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/tsdb"
+	"github.com/prometheus/prometheus/tsdb/chunks"
+
+	"github.com/duramendb/duramen/chunkstore/manifest"
+	"github.com/duramendb/duramen/chunkstore/tombstone"
+)
+
+// asNew returns l with a ULID and a history that the tenant does not know. The ULID changes only with
+// the next deletion, so that an interrupted upload can be resumed.
+func (l localBlock) asNew(m *manifest.Manifest) localBlock {
+	id, sum := l.ULID, sha256.Sum256(fmt.Appendln(nil, l.ULID, m.LastDeletion()))
+	copy(id[6:], sum[:])
+	l.original, l.Meta = l.ULID, l.Renamed(id)
+	return l
+}
+
+// matchingDeletions returns the series deletions of m that overlap a chunk of a matching series in l.
+func (u *uploader) matchingDeletions(
+	ctx context.Context, m *manifest.Manifest, l localBlock,
+) (matching []manifest.Deletion, err error) {
+	deletions := m.DeletionsIn(l.MinTime, l.MaxTime)
+	set, err := tombstone.New(deletions)
+	if err != nil || set.Empty() {
+		return nil, err
+	}
+	b, err := tsdb.OpenBlock(slog.New(slog.DiscardHandler), l.dir, nil, nil)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { err = errors.Join(err, b.Close()) }()
+	index, err := b.Index()
+	if err != nil {
+		return nil, err
+	}
+	defer func() { err = errors.Join(err, index.Close()) }()
+
+	var stored labels.ScratchBuilder
+	var metas []chunks.Meta
+	matched, external := map[uint64]bool{}, labels.FromMap(l.externalLabels(u.labels))
+	all := tsdb.AllSortedPostings(ctx, index)
+	for ctx.Err() == nil && all.Next() {
+		if err := index.Series(all.At(), &stored, &metas); err != nil {
+			return nil, err
+		}
+		lset := labels.NewBuilder(stored.Labels())
+		external.Range(func(l labels.Label) { lset.Set(l.Name, l.Value) })
+		for _, i := range set.Matching(lset.Labels(), nil) {
+			d := &deletions[i]
+			matched[d.ID] = matched[d.ID] || slices.ContainsFunc(metas,
+				func(c chunks.Meta) bool { return c.OverlapsClosedInterval(d.MinTime, d.MaxTime) })
+		}
+	}
+	return slices.DeleteFunc(deletions, func(d manifest.Deletion) bool { return !matched[d.ID] }),
+		errors.Join(all.Err(), ctx.Err())
+}
+
+// deletionWarnings explains what the matching deletions mean for l. If compacted is true, other blocks
+// of m have replaced l.
+func deletionWarnings(m *manifest.Manifest, l localBlock, matching []manifest.Deletion, compacted bool) []string {
+	const advice = "add -as-new to upload them again"
+	var warnings []string
+	entry, listed := m.Find(l.ULID)
+	for _, d := range matching {
+		name := fmt.Sprintf("deletion %d (%s)", d.ID, strings.Join(d.Selectors, ", "))
+		switch {
+		case listed && d.Affects(entry):
+			warnings = append(warnings, name+" has deleted samples of this block, and they stay deleted; "+advice)
+		case compacted:
+			warnings = append(warnings, name+" matches samples of this block; they stay deleted if the deletion "+
+				"followed the first upload; "+advice)
+		default:
+			warnings = append(warnings, name+" matches samples of this block, but does not cover a later upload; "+
+				"repeat the deletion if they must not be queryable")
+		}
+	}
+	if compacted && len(warnings) == 0 && uint64(len(m.Deletions)) < m.LastDeletion() {
+		warnings = append(warnings,
+			"a deletion that is no longer listed may have erased samples of this block; "+advice)
+	}
+	return warnings
+}
