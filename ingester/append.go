@@ -133,6 +133,8 @@ func (i *Ingester) pushTo(ctx context.Context, t *tenantDB, b *ingesterapi.Batch
 		return err
 	}
 
+	inst.noteLateWrites(b, r)
+
 	// Sync even if all samples were duplicates, because their first copies may not be on disk yet.
 	if err := i.wal.Committed(ctx, t.dir); err != nil {
 		return err

@@ -48,6 +48,8 @@ type Catalog interface {
 	// RecordLostRange records a time range with lost samples, so that queries over it return a
 	// warning.
 	RecordLostRange(ctx context.Context, tenant string, l manifest.LostRange) error
+	// Refresh reads the newest manifest from the bucket.
+	Refresh(ctx context.Context, tenant string) (*manifest.Manifest, error)
 	// NewestVersion returns the newest manifest version that is known without reading the bucket,
 	// or 0.
 	NewestVersion(tenant string) uint64
@@ -87,9 +89,11 @@ type Ingester struct {
 	readOnly atomic.Bool
 	pushing  atomic.Int64 // number of running pushes
 	writes   health.WriteTracker
+	// lastDeletedWrite is when deletedWritesLoop last found hidden samples, in milliseconds since the Unix epoch.
+	lastDeletedWrite atomic.Int64
 
 	// These channels wake the background loops before their next tick.
-	compactionWake, shipWake, deletionWake chan struct{}
+	compactionWake, shipWake, deletionWake, lateWritesWake chan struct{}
 }
 
 // New validates cfg and returns an Ingester. The Ingester rejects all requests until its Service is
@@ -119,7 +123,7 @@ func New(
 		storedMetadata:    metricmetadata.New(bkt, limits, now, log),
 		tenantDeletions:   newTenantDeletions(bkt),
 		compactionWake:    make(chan struct{}, 1), shipWake: make(chan struct{}, 1),
-		deletionWake: make(chan struct{}, 1),
+		deletionWake: make(chan struct{}, 1), lateWritesWake: make(chan struct{}, 1),
 	}
 	i.storedMetadata.Accounts = opts.Accounts
 	i.shipper.Upload = i.upload
@@ -170,6 +174,7 @@ func (i *Ingester) running(ctx context.Context) error {
 	g.Go(func() error { return i.wal.Run(ctx) })
 	g.Go(func() error { return i.housekeepingLoop(ctx) })
 	g.Go(func() error { return i.shipLoop(ctx) })
+	g.Go(func() error { return i.deletedWritesLoop(ctx) })
 	g.Go(func() error {
 		for range service.Ticks(ctx, service.Schedule{Interval: metadataSaveInterval}) {
 			i.saveMetadata(ctx)

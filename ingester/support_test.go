@@ -81,6 +81,7 @@ type testCatalog struct {
 	manifests map[string]*manifest.Manifest
 	err       error
 	lost      []manifest.LostRange
+	announced atomic.Uint64                            // result of NewestVersion
 	beforeAdd func(ctx context.Context, tenant string) // may be nil
 }
 
@@ -102,7 +103,11 @@ func (c *testCatalog) Current(_ context.Context, tenant string) (*manifest.Manif
 	return &manifest.Manifest{Tenant: tenant}, c.err
 }
 
-func (c *testCatalog) NewestVersion(string) uint64 { return 0 }
+func (c *testCatalog) NewestVersion(string) uint64 { return c.announced.Load() }
+
+func (c *testCatalog) Refresh(ctx context.Context, tenantID string) (*manifest.Manifest, error) {
+	return c.Current(ctx, tenantID)
+}
 
 func (c *testCatalog) Add(ctx context.Context, tenant string, b manifest.Block) (manifest.AddResult, error) {
 	if c.beforeAdd != nil {

@@ -99,6 +99,8 @@ type tsdbInstance struct {
 	reads     openReads
 	blocks    *shipper.LocalBlocks
 	report    recovery.Report
+	// lateWrites has its own lock.
+	lateWrites lateWrites
 	// blocksAtOpen holds the blocks that the inventory (the list of expected files) contained when
 	// the TSDB was opened. It shows which blocks were already uploaded, until the manifest has been
 	// read.

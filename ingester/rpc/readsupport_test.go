@@ -57,6 +57,10 @@ func (c *memoryManifests) Current(_ context.Context, tenant string) (*manifest.M
 
 func (*memoryManifests) NewestVersion(string) uint64 { return 0 }
 
+func (c *memoryManifests) Refresh(ctx context.Context, tenantID string) (*manifest.Manifest, error) {
+	return c.Current(ctx, tenantID)
+}
+
 func (c *memoryManifests) Add(_ context.Context, tenant string, b manifest.Block) (manifest.AddResult, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -53,6 +53,7 @@ func (a *App) healthChecks() []health.Check {
 			add(admin.CheckZones, a.peerSync.CheckZones)
 		case "ingester":
 			add(admin.CheckDiskSpace, a.ingester.CheckSpace)
+			add("deleted ranges", a.ingester.CheckDeletedWrites)
 			add("local blocks", a.ingester.CheckBlocks)
 			add("metric metadata", a.ingester.CheckMetadata)
 			if a.ring != nil { // On a single node, the distributor's check covers the ingester.

@@ -79,6 +79,10 @@ func (c *fakeManifest) Current(context.Context, string) (*manifest.Manifest, err
 
 func (*fakeManifest) NewestVersion(string) uint64 { return 0 }
 
+func (c *fakeManifest) Refresh(ctx context.Context, tenantID string) (*manifest.Manifest, error) {
+	return c.Current(ctx, tenantID)
+}
+
 func (c *fakeManifest) Add(_ context.Context, _ string, b manifest.Block) (manifest.AddResult, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
