@@ -1,6 +1,8 @@
 package replication
 
 import (
+	"context"
+	"slices"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -137,5 +139,78 @@ func TestPushWaitsLongerForPendingResponsesThanForRetries(t *testing.T) {
 		began := time.Now()
 		require.ErrorContains(t, r.Push(t.Context(), "t", batch(0, 1, 1), &ingesterapi.PushResult{}), "within 9s")
 		require.Equal(t, cfg.PushTimeout+cfg.ResponseGrace, time.Since(began))
+	})
+}
+
+// respondAfter makes p store each subrequest after a delay. The subrequests for which fails is true fail at once.
+func respondAfter(p *peer, delay time.Duration, fails func() bool) {
+	p.serve = func(_ context.Context, b *ingesterapi.Batch, done func(*ingesterapi.PushResult, error)) {
+		if fails() {
+			done(nil, unavailable(errInflight))
+			return
+		}
+		time.AfterFunc(delay, func() { done(p.push(b)) })
+	}
+}
+
+func TestStalledMemberLeavesATenantHalfOfItsShare(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		c, cfg := newCluster(t, 3, 1, "a", "b", "c"), testConfig()
+		cfg.MaxInflightBytes = 1 << 20
+		r := newTestReplicator(t, c, cfg)
+		defer r.Close()
+		hang(c.peers["ing-c-0"])
+		for n := range int64(100) {
+			require.NoError(t, r.Push(t.Context(), "t", batch(0, 100, n), &ingesterapi.PushResult{}))
+		}
+		require.LessOrEqual(t, r.inflight.Load(), r.tenantShare()/2)
+	})
+}
+
+func TestRetriesContinueWhileAResponseIsPending(t *testing.T) {
+	for name, downFor := range map[string]time.Duration{"slow retry": time.Second, "late recovery": 3 * time.Second} {
+		t.Run(name, func(t *testing.T) {
+			faketime.Test(t, func(t *testing.T) {
+				c, began := newCluster(t, 3, 1, "a", "b", "c"), time.Now()
+				r := newTestReplicator(t, c, DefaultConfig())
+				defer r.Close()
+				if down(c.peers["ing-b-0"]); downFor > r.cfg.PushTimeout {
+					hang(c.peers["ing-b-0"])
+				}
+				respondAfter(c.peers["ing-c-0"], 3*time.Second, func() bool { return time.Since(began) < downFor })
+				require.NoError(t, r.Push(t.Context(), "t", batch(0, 1, 1), &ingesterapi.PushResult{}))
+			})
+		})
+	}
+}
+
+func TestRetryKeepsTheOrderOfASplitSeries(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		c := newCluster(t, 1, 1, "a")
+		r := newTestReplicator(t, c, DefaultConfig())
+		defer r.Close()
+		var attempts int
+		var starts []int64
+		c.peers["ing-a-0"].serve = func(
+			_ context.Context, b *ingesterapi.Batch, done func(*ingesterapi.PushResult, error),
+		) {
+			if attempts++; attempts == 1 {
+				time.AfterFunc(time.Millisecond, func() { done(nil, unavailable(errInflight)) })
+				return
+			}
+			starts = append(starts, b.Floats[0].T)
+			refs := slices.Repeat([]uint64{1}, len(b.Series))
+			done(&ingesterapi.PushResult{TSDBEpoch: 1, Floats: len(b.Floats), Refs: refs}, nil)
+		}
+
+		floats := make([]ingesterapi.Float, 5*fullSubrequest/floatBytes/2)
+		for i := range floats {
+			floats[i].T = int64(i)
+		}
+		b := &ingesterapi.Batch{}
+		b.Add(0, series(0), floats, nil, nil)
+		require.NoError(t, r.Push(t.Context(), "t", b, &ingesterapi.PushResult{}))
+		require.Len(t, starts, 3)
+		require.IsIncreasing(t, starts)
 	})
 }

@@ -37,6 +37,8 @@ type subrequest struct {
 	attempts int
 	retryAt  time.Time // time of the next attempt after a failure
 	err      error
+	// previous has earlier samples of the first series, and waiting waits for this response. Both may be nil.
+	previous, waiting *subrequest
 
 	done func(*ingesterapi.PushResult, error) // s.handleResponse, bound once to avoid an allocation per send
 }
@@ -97,8 +99,14 @@ func (s *subrequest) send() {
 		s.handleResponse(nil, unavailable(err))
 		return
 	}
-	s.to.peer.Send(s.push.ctx, s.push.tenantID, &s.batch, s.done)
+	if s.previous != nil {
+		s.transmitInOrder()
+		return
+	}
+	s.transmit()
 }
+
+func (s *subrequest) transmit() { s.to.peer.Send(s.push.ctx, s.push.tenantID, &s.batch, s.done) }
 
 // admit counts s as in flight until handleResponse. It returns an error if s must not be sent now.
 func (s *subrequest) admit() error {
@@ -117,9 +125,11 @@ func (s *subrequest) admit() error {
 		ignored = heavy.Load()
 	}
 	// If more than half of the remaining limit is used, skip members that have more in-flight bytes
-	// than the average until they catch up.
-	aboveAverage := memberBytes*int64(len(p.placement.snapshot.numbers)) > total
-	if total-ignored > (limit-ignored)/2 && memberBytes > s.bytes && aboveAverage {
+	// than the average until they catch up. A stalled member must not fill the share of a tenant either.
+	average := total / int64(len(p.placement.snapshot.numbers))
+	fillsLimit := total-ignored > (limit-ignored)/2 && memberBytes > average
+	fillsShare := tenantBytes > r.tenantShare()/2 && memberBytes > 2*average
+	if memberBytes > s.bytes && (fillsLimit || fillsShare) {
 		return errBehind
 	}
 	return nil
@@ -158,7 +168,8 @@ func (s *subrequest) handleResponse(res *ingesterapi.PushResult, err error) {
 	}
 
 	p.mu.Lock()
-	s.inflight = false
+	waiting := s.waiting
+	s.inflight, s.waiting = false, nil
 	if p.ended {
 		r.metrics.countLate(res, err)
 		s.release()
@@ -166,6 +177,9 @@ func (s *subrequest) handleResponse(res *ingesterapi.PushResult, err error) {
 		p.recordResponse(s, res, err)
 	}
 	p.mu.Unlock()
+	if waiting != nil {
+		go waiting.resume(err) // The peer must not be called from its own callback.
+	}
 	p.unref()
 }
 
@@ -430,7 +444,11 @@ func (p *push) add(i int32, replicas []replica, skipped uint8) {
 		for k := range replicas {
 			// If the ingester's numeric ID for the series is cached, it is sent in place of the
 			// labels.
-			p.subrequestFor(replicas[k].member).add(n, &it, p.b, replicas[k].ref)
+			if first {
+				p.subrequestFor(replicas[k].member).add(n, &it, p.b, replicas[k].ref)
+			} else {
+				p.continuationFor(replicas[k].member).add(n, &it, p.b, replicas[k].ref)
+			}
 		}
 	}
 }

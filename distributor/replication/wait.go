@@ -79,13 +79,14 @@ func (p *push) dueRetries(now time.Time) (due []*subrequest, next time.Time, fin
 	if p.tracker.undecided == 0 {
 		return nil, next, true
 	}
-	if !now.Before(p.deadline) {
-		awaited := func(s *subrequest) bool { return s.inflight && s.err == nil && p.tracker.anyUndecided(s.items) }
-		next = p.deadline.Add(p.r.cfg.ResponseGrace)
-		return nil, next, !now.Before(next) || !slices.ContainsFunc(p.subrequests, awaited)
+	next, finished = p.deadline, true
+	if !now.Before(next) {
+		next = next.Add(p.r.cfg.ResponseGrace)
+		if !now.Before(next) || !slices.ContainsFunc(p.subrequests, p.awaited) {
+			return nil, next, true
+		}
 	}
 
-	next, finished = p.deadline, true
 	for _, s := range p.subrequests {
 		switch {
 		case s.inflight:
@@ -103,6 +104,14 @@ func (p *push) dueRetries(now time.Time) (due []*subrequest, next time.Time, fin
 		}
 	}
 	return due, next, finished
+}
+
+// awaited reports whether the response to s is worth waiting for after the deadline. An item that skips a
+// replica does not wait, because it is resent to all replicas instead.
+func (p *push) awaited(s *subrequest) bool {
+	return s.inflight && slices.ContainsFunc(s.items, func(i int32) bool {
+		return !p.tracker.items[i].skipsReplica && p.tracker.anyUndecided([]int32{i})
+	})
 }
 
 // permanent reports whether a write to an ingester failed with an error that retrying cannot fix.
