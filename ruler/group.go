@@ -256,12 +256,17 @@ func (g *group) change(def definition) bool {
 		*newest = def // The group skips a version that it has no memory to keep.
 	default:
 		g.changes = append(g.changes, def)
-		if g.changes[0].deleted {
-			g.cancelEvaluations()
-		}
 		g.timer.Reset(0)
 	}
+	if g.deletionPending() {
+		g.cancelEvaluations()
+	}
 	return true
+}
+
+// deletionPending reports whether any waiting change deletes the group. The caller must hold g.mu.
+func (g *group) deletionPending() bool {
+	return slices.ContainsFunc(g.changes, func(d definition) bool { return d.deleted })
 }
 
 // cancelEvaluations cancels the running rules, but not the writing of stale markers. The caller must hold g.mu.

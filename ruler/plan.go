@@ -131,7 +131,7 @@ func (g *group) runnableEvalTime(i int, s *scan) (evalTime time.Time, ok bool) {
 		// A failing rule must not delay the next definition, which may fix the rule. As in Prometheus,
 		// a deletion skips the overdue evaluations, so that deleting an expensive group ends its load.
 		failing := t.retry.failures > 0 && !s.changeAt.After(s.now)
-		if g.definition.deleted || g.changes[0].deleted || failing || !evalTime.Before(s.changeAt) {
+		if g.definition.deleted || g.deletionPending() || failing || !evalTime.Before(s.changeAt) {
 			return evalTime, false
 		}
 	}

@@ -1,18 +1,22 @@
 package ruler
 
 import (
+	"context"
 	"fmt"
 	"log/slog"
 	"slices"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/prometheus/prometheus/model/rulefmt"
+	"github.com/prometheus/prometheus/promql"
 	"github.com/prometheus/prometheus/promql/parser"
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/ruler/rulestore"
 	"github.com/duramendb/duramen/test/faketime"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 func TestGroupWithoutMemoryFailsVisiblyAndRecovers(t *testing.T) {
@@ -111,6 +115,43 @@ func TestGroupIsDeletedDuringSlowReload(t *testing.T) {
 		for start := time.Now(); g.change(g.deletedDefinition()); time.Sleep(syncInterval) { // like syncGroups
 			require.Less(t, time.Since(start), 5*time.Minute)
 		}
+	})
+}
+
+// hangingStore counts its running queries, which end only when they are canceled.
+type hangingStore struct {
+	*stubBackend
+
+	running atomic.Int64
+}
+
+func (s *hangingStore) QueryRule(
+	ctx context.Context, _ string, _ []string, _ string, _ time.Time,
+) (promql.Vector, []string, error) {
+	s.running.Add(1)
+	defer s.running.Add(-1)
+	<-ctx.Done()
+	return nil, nil, ctx.Err()
+}
+
+func TestDeletionBehindAnEditCancelsEvaluations(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		w := &hangingStore{stubBackend: newStubBackend(t, 0)}
+		r, err := New(Config{EvaluationInterval: time.Minute}, Options{Parser: parser.NewParser(parser.Options{})},
+			w, w, w, w, w, time.Now, slog.New(slog.DiscardHandler), nil)
+		require.NoError(t, err)
+		first, edited := singleRuleGroup("a", "first"), singleRuleGroup("a", "edited")
+		g := newGroup(r.deps, testTenant, definition{Group: &first}, time.Now(), time.Now(), true)
+		exited := make(chan struct{})
+		g.start(t.Context(), func() { close(exited) })
+		defer func() { g.stop(); <-exited }()
+		poll.Until(t, func() bool { return w.running.Load() > 0 }, time.Hour, time.Second)
+
+		edited.ChangedAt = time.Now().UnixMilli()
+		g.change(definition{Group: &edited})
+		g.change(g.deletedDefinition())
+		time.Sleep(5 * time.Second)
+		require.Zero(t, w.running.Load())
 	})
 }
 
