@@ -3,6 +3,7 @@ package compactor
 import (
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"math"
 	"math/rand/v2"
@@ -14,6 +15,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/duramendb/duramen/chunkstore/block"
+	"github.com/duramendb/duramen/chunkstore/blockcheck"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/compactor/lending"
 	"github.com/duramendb/duramen/compactor/merge"
@@ -192,6 +194,8 @@ func (c *Compactor) execute(ctx context.Context, a *jobRun, t task) (r taskResul
 
 	if err = a.loan.Run(ctx, t, &r, a.progress); err == nil && t.Rollup == nil {
 		err = c.verifyOutputs(ctx, t.Tenant, r.Merged.Blocks())
+	} else if err == nil {
+		err = c.verifyRollup(ctx, t, &r.Rollup)
 	}
 	if err == nil {
 		c.metrics.lentJobs.WithLabelValues(loanDone).Inc()
@@ -212,6 +216,23 @@ func (c *Compactor) verifyOutputs(ctx context.Context, tenantID string, outputs 
 		}
 	}
 	return nil
+}
+
+// verifyRollup checks that a peer has built the requested rollup, and that the rollup is complete in the bucket
+// of this process.
+func (c *Compactor) verifyRollup(ctx context.Context, t task, got *manifest.Rollup) error {
+	want := t.Rollup
+	sameWeek := got.MinTime == want.MinTime && got.Interval == want.Interval && got.Shard == want.Shard
+	sameInputs := len(got.Blocks) == len(t.Job.Inputs) &&
+		!slices.ContainsFunc(t.Job.Inputs, func(b manifest.Block) bool { return !slices.Contains(got.Blocks, b.ULID) })
+	if got.ULID != want.ULID || !sameWeek || !sameInputs {
+		return fmt.Errorf("rollup %s does not match the job", got.ULID)
+	}
+	files, err := blockcheck.RollupInBucket(c.bkt, t.Tenant, got.ULID).List(ctx)
+	if err != nil {
+		return fmt.Errorf("list rollup %s: %w", got.ULID, err)
+	}
+	return blockcheck.CheckRollupSizes(files, got)
 }
 
 func (c *Compactor) runTask(ctx context.Context, t task, p *merge.Progress) (r taskResult, err error) {

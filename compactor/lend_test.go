@@ -206,3 +206,19 @@ func TestPeerGetsOnlyJobsThatFitItsMemory(t *testing.T) {
 	local, _, _ := owner.take(p, nil)
 	require.NotNil(t, local)
 }
+
+func TestOwnerRejectsRollupThatIsNotInItsBucket(t *testing.T) {
+	owner, _ := newLendingPair(t, func(*fixture) {})
+	a, _ := owner.startLentJob()
+	owner.work(t.Context(), a)
+	a.loan.Close()
+	var loan *lending.Loan
+	poll.Until(t, func() bool { loan = owner.reserve(t.Context(), otherPool); return loan != nil },
+		time.Minute, 5*time.Millisecond)
+	defer loan.Close()
+	a, _, _ = owner.take(otherPool, loan)
+
+	owner.Compactor.bkt = bucket.NewInMemory()
+	require.ErrorContains(t, owner.runJob(t.Context(), a), "have 0 and 0 bytes")
+	require.Empty(t, owner.manifest("acme").Rollups)
+}
