@@ -135,15 +135,38 @@ func fetchMeta(ctx context.Context, bkt bucket.Bucket, tenantID string, id ulid.
 		return nil, 0, errkind.Transient(err)
 	}
 
-	m, err := ParseMeta(data)
-	if err == nil && m.ULID != id {
-		err = errkind.New(errkind.Corrupt, "meta.json belongs to block %s, not to the requested block", m.ULID)
-	}
+	m, err := parseMetaOf(id, data)
 	if err != nil {
 		// Rule out a truncated download before reporting the object as corrupt.
 		return nil, 0, cmp.Or(verifyTransfer(ctx, bkt, Key(tenantID, id, MetaName), int64(len(data))), err)
 	}
 	return m, int64(len(data)), nil
+}
+
+// FetchConfirmedMeta is like FetchMeta, but uses bucket.ReadConfirmed. meta.json has no checksum, so the caller
+// must use this function if the result changes a manifest or deletes data.
+func FetchConfirmedMeta(ctx context.Context, bkt bucket.Bucket, tenantID string, id ulid.ULID) (m *Meta, _ error) {
+	data, err := bucket.ReadConfirmed(ctx, bkt, Key(tenantID, id, MetaName), MaxMetaBytes+1)
+	switch {
+	case errors.Is(err, bucket.ErrNotFound):
+		err = fmt.Errorf("%w: %w", ErrNoMeta, err)
+	case err != nil:
+		err = errkind.Transient(err)
+	default:
+		m, err = parseMetaOf(id, data)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("block %s: %w", id, err)
+	}
+	return m, nil
+}
+
+func parseMetaOf(id ulid.ULID, data []byte) (*Meta, error) {
+	m, err := ParseMeta(data)
+	if err == nil && m.ULID != id {
+		err = errkind.New(errkind.Corrupt, "meta.json belongs to block %s, not to the requested block", m.ULID)
+	}
+	return m, err
 }
 
 // Verify checks that every object listed in a block's meta.json exists in the bucket with the
@@ -158,6 +181,12 @@ func Verify(ctx context.Context, bkt bucket.Bucket, tenantID string, id ulid.ULI
 		return fmt.Errorf("failed to verify the block's files in the bucket: %w", err)
 	}
 
+	return m.VerifyFiles(ctx, bkt, tenantID)
+}
+
+// VerifyFiles is like Verify for a meta.json that the caller has already read.
+func (m *Meta) VerifyFiles(ctx context.Context, bkt bucket.Bucket, tenantID string) error {
+	id := m.ULID
 	files, complete := m.Files()
 	if !complete {
 		files = []File{{Name: IndexName, SizeBytes: -1}}

@@ -27,6 +27,9 @@ type Object struct {
 	// LastModified is the modification time according to the object store's clock. It is the zero
 	// time for a common prefix.
 	LastModified time.Time
+	// MD5 is the object store's own checksum of the content, in lowercase hexadecimal digits. Only Stat
+	// sets it. It is empty if the store has no such checksum for the object.
+	MD5 string
 }
 
 // Bucket is an object store. Keys are slash-separated paths that must pass ValidateKey.

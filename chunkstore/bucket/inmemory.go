@@ -59,7 +59,9 @@ func (b *InMemory) Stat(ctx context.Context, key string) (Object, error) {
 	if err != nil {
 		return Object{}, fmt.Errorf("stat %s: %w", key, err)
 	}
-	return o.entry(key), nil
+	entry := o.entry(key)
+	entry.MD5 = md5Of(o.data)
+	return entry, nil
 }
 
 // Put implements Bucket.

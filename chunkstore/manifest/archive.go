@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"slices"
 	"time"
 
@@ -154,12 +153,7 @@ func (m *Manifest) fetchArchived(ctx context.Context, bkt bucket.Bucket, a Archi
 
 // fetchSources returns the sources in a block's meta.json, or nil if the file is missing or invalid.
 func fetchSources(ctx context.Context, bkt bucket.Bucket, tenantID string, id ulid.ULID) ([]ulid.ULID, error) {
-	var data []byte
-	body, err := bkt.Get(ctx, tenantID+"/"+id.String()+"/meta.json")
-	if err == nil {
-		data, err = io.ReadAll(io.LimitReader(body, maxMetaBytes))
-		err = errors.Join(err, body.Close())
-	}
+	data, err := bucket.ReadConfirmed(ctx, bkt, tenantID+"/"+id.String()+"/meta.json", maxMetaBytes)
 	if err != nil && !errors.Is(err, bucket.ErrNotFound) {
 		return nil, errkind.Transient(fmt.Errorf("read the sources of block %s: %w", id, err))
 	}

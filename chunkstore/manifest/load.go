@@ -223,7 +223,7 @@ func (o *Owner) ReadVersion(ctx context.Context, tenantID string, version uint64
 // exist. It retries once if the data is corrupt, because the corruption may have happened in transit.
 func (o *Owner) read(ctx context.Context, tenantID string, version uint64) (*Manifest, error) {
 	m, err := o.readOnce(ctx, tenantID, version)
-	if errkind.Of(err) == errkind.Corrupt {
+	if errkind.Of(err) == errkind.Corrupt || errors.Is(err, bucket.ErrUnconfirmed) {
 		m, err = o.readOnce(ctx, tenantID, version)
 	}
 	return m, err
@@ -253,8 +253,8 @@ func (o *Owner) readOnce(ctx context.Context, tenantID string, version uint64) (
 				"version or tenant", m.Version, m.Tenant)
 	}
 	if err != nil {
-		// Rule out a truncated download before reporting the object as corrupt.
-		return nil, fmt.Errorf("read %s: %w", key, cmp.Or(o.checkObjectSize(ctx, key, len(data)), err))
+		// Rule out a faulty download before reporting the object as corrupt.
+		return nil, fmt.Errorf("read %s: %w", key, o.confirmCorrupt(ctx, key, data, err))
 	}
 
 	if err := m.AddSources(func(sourcesIn uint64) (*Manifest, error) {
@@ -281,18 +281,14 @@ func (o *Owner) readSources(ctx context.Context, m *Manifest, sourcesIn uint64) 
 	return found, err
 }
 
-// checkObjectSize verifies that a download of n bytes was complete, by comparing n with the size of
-// the object in the bucket. It returns an errkind.Unavailable error if the sizes differ.
-func (o *Owner) checkObjectSize(ctx context.Context, key string, n int) error {
-	e, err := o.bkt.Stat(ctx, key)
-	if err != nil {
-		return errkind.Transient(err)
+// confirmCorrupt returns decodeErr if data is the stored object, and an errkind.Unavailable error otherwise.
+func (o *Owner) confirmCorrupt(ctx context.Context, key string, data []byte, decodeErr error) error {
+	err := bucket.ConfirmRead(ctx, o.bkt, key, data)
+	if errors.Is(err, bucket.ErrChecksum) { // A rebuild must be possible after corruption within the store.
+		return fmt.Errorf("%w; the data also differs from the object store's checksum, so rule out a faulty proxy",
+			decodeErr)
 	}
-	if e.Size != int64(n) {
-		return errkind.New(errkind.Unavailable,
-			"incomplete download of the block manifest: received %d of %d bytes", n, e.Size)
-	}
-	return nil
+	return cmp.Or(errkind.Transient(err), decodeErr)
 }
 
 // Prefix returns the object key prefix of a tenant's manifest versions.

@@ -19,6 +19,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/tenantdeletion"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/memaccount"
+	"github.com/duramendb/duramen/test/faultbucket"
 )
 
 const day = 24 * time.Hour
@@ -175,5 +176,29 @@ func TestStoredMetadataIsBoundedInBytes(t *testing.T) {
 		require.ErrorIs(t, err, memaccount.ErrExhausted)
 		require.NoError(t, f.store.Save(t.Context(), "a", entries))
 		require.Empty(t, f.store.Accounts.Usage("a"))
+	}
+}
+
+func TestFaultyReadDoesNotDeleteMetadata(t *testing.T) {
+	for name, wrap := range map[string]func(bucket.Bucket) bucket.Bucket{
+		"same byte": func(b bucket.Bucket) bucket.Bucket {
+			return &faultbucket.Distorted{Bucket: b, Change: faultbucket.FlipInObject(30)}
+		},
+		"no checksums": func(b bucket.Bucket) bucket.Bucket {
+			return &faultbucket.Distorted{Bucket: b, Change: faultbucket.FlipInResponse(30), NoChecksums: true}
+		},
+		"not found": func(b bucket.Bucket) bucket.Bucket {
+			return faultbucket.New(t, b, faultbucket.On("Get", faultbucket.Missing))
+		},
+	} {
+		f := newFixture(t)
+		require.NoError(t, f.save("x", "old", 0))
+		healthy := f.Bucket
+		f.Bucket = wrap(healthy)
+		if err := f.save("y", "new", 0); err != nil {
+			require.ErrorIs(t, err, bucket.ErrUnconfirmed, name)
+		}
+		f.Bucket = healthy
+		require.Contains(t, f.load(), "x old", name)
 	}
 }

@@ -58,7 +58,8 @@ type Listing struct {
 	// HasCorrupt is true if an object was skipped because it is corrupt.
 	HasCorrupt bool
 
-	vanished bool // true if another writer replaced an object before it could be read
+	unread   []string // Keys that must not be deleted, because the objects may be intact.
+	vanished bool     // true if another writer replaced an object before it could be read
 }
 
 // Read passes each object of a tenant to merge. An object is logged and skipped if it is invalid, or
@@ -73,6 +74,10 @@ func (s Set[T]) Read(ctx context.Context, tenantID string, merge func(T) error) 
 		case err == nil:
 		case errors.Is(err, bucket.ErrNotFound):
 			l.vanished = true
+			l.unread = append(l.unread, key)
+		case errors.Is(err, bucket.ErrChecksum):
+			s.Log.Warn("skipping unreadable object", "key", key, "err", err)
+			l.unread = append(l.unread, key)
 		case errkind.Of(err) == errkind.Corrupt:
 			s.Log.Warn("skipping corrupt object", "key", key, "err", err)
 			l.HasCorrupt = true
@@ -133,10 +138,12 @@ func (s Set[T]) Replace(ctx context.Context, tenantID string, merged Listing, o 
 	if err != nil {
 		return cmp.Or(s.Bucket.Delete(ctx, key), err)
 	}
-	if len(merged.Keys) == 0 {
+	keys := slices.DeleteFunc(slices.Clone(merged.Keys),
+		func(k string) bool { return slices.Contains(merged.unread, k) })
+	if len(keys) == 0 {
 		return nil
 	}
-	return errkind.Transient(s.Bucket.Delete(ctx, merged.Keys...))
+	return errkind.Transient(s.Bucket.Delete(ctx, keys...))
 }
 
 // Purge deletes all objects of a tenant.
@@ -169,6 +176,14 @@ func (s Set[T]) readObject(ctx context.Context, key string, merge func(T) error)
 		return errkind.Transient(err)
 	}
 
+	err = s.decode(data, merge)
+	if errkind.Of(err) == errkind.Corrupt && int64(len(data)) < s.MaxBytes { // The next write deletes the object.
+		return cmp.Or(errkind.Transient(bucket.ConfirmRead(ctx, s.Bucket, key, data)), err)
+	}
+	return err
+}
+
+func (s Set[T]) decode(data []byte, merge func(T) error) error {
 	var o T
 	r, err := gzip.NewReader(bytes.NewReader(data))
 	if err == nil && s.Admit != nil {

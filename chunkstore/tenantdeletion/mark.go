@@ -104,7 +104,7 @@ func DecodeMark(data []byte) Mark {
 }
 
 // ReadMark returns the deletion mark of a tenant, and reports whether it exists. It sends one request
-// to the bucket, and returns an errkind.Unavailable error if that request fails.
+// if there is no mark. It returns an errkind.Unavailable error if a request fails.
 func ReadMark(ctx context.Context, bkt bucket.Bucket, tenantID string) (Mark, bool, error) {
 	return readMark(ctx, bkt, MarkKey(tenantID))
 }
@@ -120,7 +120,13 @@ func readMark(ctx context.Context, bkt bucket.Bucket, key string) (Mark, bool, e
 		return Mark{}, false, errkind.Transient(err)
 	}
 	data, err := io.ReadAll(io.LimitReader(body, maxMarkBytes))
-	if err := errors.Join(err, body.Close()); err != nil {
+	if err = errors.Join(err, body.Close()); err == nil && len(data) < maxMarkBytes {
+		err = bucket.ConfirmRead(ctx, bkt, key, data) // A faulty read could look like a new deletion.
+	}
+	if errors.Is(err, bucket.ErrNotFound) {
+		return Mark{}, false, nil
+	}
+	if err != nil {
 		return Mark{}, false, errkind.Transient(fmt.Errorf("read %s: %w", key, err))
 	}
 	return DecodeMark(data), true, nil

@@ -315,3 +315,10 @@ func TestPurgeDeletesExternalObjects(t *testing.T) {
 		require.Equal(t, 2, calls, "purgeOthers must not run after the deletion has finished")
 	}
 }
+
+func TestFaultyReadIsNotADeletionRequest(t *testing.T) {
+	bkt := &faultbucket.Distorted{Bucket: bucket.NewInMemory(), Change: faultbucket.FlipInObject(0)}
+	require.NoError(t, WriteMark(t.Context(), bkt, "a", Mark{DeletionTime: 1, FinishedTime: 2}))
+	_, _, err := ReadMark(t.Context(), bkt, "a")
+	require.ErrorIs(t, err, bucket.ErrUnconfirmed)
+}

@@ -119,6 +119,7 @@ func putAndGet(t *testing.T, b bucket.Bucket) {
 		require.NoError(t, err)
 		require.Equal(t, key, o.Key)
 		require.EqualValues(t, size, o.Size)
+		require.NoError(t, bucket.ConfirmRead(t.Context(), b, key, []byte(content)))
 		require.True(t, o.LastModified.After(before), "modified at %s", o.LastModified)
 	}
 }

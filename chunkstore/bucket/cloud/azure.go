@@ -3,6 +3,7 @@ package cloud
 import (
 	"cmp"
 	"context"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"io"
@@ -61,7 +62,9 @@ func (a azure) get(ctx context.Context, key string, off, length int64) (io.ReadC
 
 func (a azure) stat(ctx context.Context, key string) (bucket.Object, error) {
 	p, err := a.container.NewBlobClient(key).GetProperties(ctx, nil)
-	return bucket.Object{Key: key, Size: value(p.ContentLength), LastModified: value(p.LastModified)}, azureError(err)
+	o := bucket.Object{Key: key, Size: value(p.ContentLength), LastModified: value(p.LastModified)}
+	o.MD5 = hex.EncodeToString(p.ContentMD5)
+	return o, azureError(err)
 }
 
 func (a azure) put(ctx context.Context, key string, r io.Reader, _ int64, ifAbsent bool) error {

@@ -3,6 +3,8 @@ package cloud
 import (
 	"cmp"
 	"context"
+	"encoding/base64"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"io"
@@ -63,7 +65,10 @@ func (g gcs) stat(ctx context.Context, key string) (bucket.Object, error) {
 	if err != nil {
 		return bucket.Object{}, gcsError(err)
 	}
-	return gcsObject(o)
+	object, err := gcsObject(o)
+	sum, sumErr := base64.StdEncoding.DecodeString(o.Md5Hash)
+	object.MD5 = hex.EncodeToString(sum)
+	return object, errors.Join(err, sumErr)
 }
 
 func (g gcs) put(ctx context.Context, key string, r io.Reader, size int64, ifAbsent bool) error {

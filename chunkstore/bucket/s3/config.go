@@ -66,6 +66,7 @@ type Config struct {
 	PartSizeBytes     int64         `yaml:"part_size_bytes"`
 	UploadBufferBytes int64         `yaml:"upload_buffer_bytes"`
 	StallTimeout      time.Duration `yaml:"stall_timeout"`
+	IgnoreETag        bool          `yaml:"ignore_etag"`
 
 	// FirstBackoff is the mean delay before the first retry. The delay doubles with each further
 	// retry. If zero, 100 ms is used. Only tests set this field.
@@ -133,6 +134,9 @@ func (c *Config) registerTransfer(f *flag.FlagSet) {
 	duration.Var(f, &c.StallTimeout, "bucket.s3.stall-timeout", time.Minute,
 		"Maximum time without traffic in either direction before an S3 connection is closed. It limits the wait for "+
 			"a response, but not the duration of a transfer that makes progress.")
+	f.BoolVar(&c.IgnoreETag, "bucket.s3.ignore-etag", false,
+		"Do not use ETags to confirm reads. Set this if the server's ETags look like MD5 hashes, but are not the "+
+			"hashes of the objects.")
 }
 
 // Validate returns the joined errors of all invalid settings. Each error names the setting and the

@@ -2,6 +2,8 @@ package s3
 
 import (
 	"context"
+	"crypto/md5"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"io"
@@ -127,8 +129,19 @@ func (b *Bucket) stat(ctx context.Context, key string) (bucket.Object, error) {
 			err = fmt.Errorf("%w: the response describes an object without a length (no Content-Length header)",
 				ErrNotS3)
 		}
-		return bucket.Object{Key: key, Size: info.Size, LastModified: info.LastModified}, err
+		return bucket.Object{Key: key, Size: info.Size, LastModified: info.LastModified, MD5: b.md5Of(&info)}, err
 	})
+}
+
+// md5Of returns the ETag of an object if it is the MD5 hash of the content. That is not the case after a
+// multipart upload, or with encryption other than SSE-S3.
+func (b *Bucket) md5Of(info *minio.ObjectInfo) string {
+	sse := info.Metadata.Get("X-Amz-Server-Side-Encryption")
+	sum, err := hex.DecodeString(info.ETag)
+	if isHash := err == nil && len(sum) == md5.Size; !isHash || b.cfg.IgnoreETag || sse != "" && sse != "AES256" {
+		return ""
+	}
+	return hex.EncodeToString(sum)
 }
 
 // confirmMissing finds out why a HEAD request for key returned 404. A HEAD response has no body and

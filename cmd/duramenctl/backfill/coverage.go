@@ -5,9 +5,7 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/json"
-	"errors"
 	"fmt"
-	"io"
 	"maps"
 	"slices"
 
@@ -78,9 +76,9 @@ func readRecords(ctx context.Context, bkt bucket.Bucket, tenantID string) (all [
 	}
 	for _, key := range keys {
 		var extents []extent
-		r, err := bkt.Get(ctx, key)
+		data, err := bucket.ReadConfirmed(ctx, bkt, key, block.MaxMetaBytes)
 		if err == nil {
-			err = errors.Join(json.NewDecoder(io.LimitReader(r, block.MaxMetaBytes)).Decode(&extents), r.Close())
+			err = json.Unmarshal(data, &extents)
 		}
 		if err != nil {
 			return nil, fmt.Errorf("read conversion record %s: %w", key, err)
