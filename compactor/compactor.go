@@ -94,6 +94,8 @@ type Compactor struct {
 	borrowing   *lending.Server[task]
 	idleWorkers [poolCount]atomic.Int64
 
+	runningLossyRepairs atomic.Int64
+
 	mu          sync.Mutex
 	tenants     map[string]*tenantState
 	changed     map[string]struct{} // tenants whose manifest this process has changed since their last scan
@@ -258,6 +260,7 @@ type Config struct {
 	MemoryFraction memory.Fraction `yaml:"memory_fraction"`
 
 	CorruptBlockRetention time.Duration `yaml:"corrupt_block_retention"`
+	MaxLossyRepairs       int           `yaml:"max_lossy_repairs"`
 }
 
 // Options holds the values and dependencies that the application provides to a Compactor.
@@ -320,6 +323,9 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 			"do not fit into its part.")
 	duration.Var(f, &c.CorruptBlockRetention, "compactor.corrupt-block-retention", repair.DefaultKeep,
 		"Time for which the objects of a corrupt block stay in the bucket after a repaired block has replaced it.")
+	f.IntVar(&c.MaxLossyRepairs, "compactor.max-lossy-repairs", 3,
+		"Maximum number of block repairs that lost samples and await a review with duramenctl quarantine. At this "+
+			"limit, the compactor performs only lossless repairs. 0 disables automatic lossy repairs.")
 }
 
 // Validate checks the configuration and returns all problems as one joined error.
@@ -328,6 +334,9 @@ func (c *Config) Validate() error {
 	if c.CorruptBlockRetention < 0 {
 		errs = append(errs, fmt.Errorf("corrupt_block_retention is %v; must not be negative",
 			duration.Text(c.CorruptBlockRetention)))
+	}
+	if c.MaxLossyRepairs < 0 {
+		errs = append(errs, fmt.Errorf("max_lossy_repairs is %d; must not be negative", c.MaxLossyRepairs))
 	}
 	if c.Concurrency < 2 {
 		errs = append(errs, fmt.Errorf("concurrency is %d; must be at least 2", c.Concurrency))

@@ -123,6 +123,7 @@ func TestCorruptBlocksDoNotBlockCompaction(t *testing.T) {
 		Concurrency:           2,
 		MaxIndexBytes:         plan.DefaultMaxIndexBytes,
 		CorruptBlockRetention: repair.DefaultKeep,
+		MaxLossyRepairs:       corrupt + 1,
 	}
 	opts := Options{
 		Dir:    t.TempDir(),
@@ -330,7 +331,7 @@ func TestRepairAfterSuspend(t *testing.T) {
 		require.NotZero(t, made)
 		require.NoError(t, block.Delete(t.Context(), inner, "acme", made))
 	}}
-	cfg := Config{Concurrency: 2, MaxIndexBytes: plan.DefaultMaxIndexBytes}
+	cfg := Config{Concurrency: 2, MaxIndexBytes: plan.DefaultMaxIndexBytes, MaxLossyRepairs: 1}
 	opts := Options{
 		Dir:    t.TempDir(),
 		Writer: manifest.CompactorWriter + "test",

@@ -16,6 +16,7 @@ const (
 	repairDone       = "done"
 	repairFailed     = "failed"
 	repairImpossible = "impossible"
+	repairWithheld   = "withheld"
 )
 
 // Values of the outcome label of duramen_compactor_lent_jobs_total.
@@ -95,7 +96,7 @@ func newMetrics(reg prometheus.Registerer, c *Compactor) *metrics {
 			m.jobs.WithLabelValues(string(kind), string(o))
 		}
 	}
-	for _, o := range []string{repairDone, repairFailed, repairImpossible} {
+	for _, o := range []string{repairDone, repairFailed, repairImpossible, repairWithheld} {
 		m.repairs.WithLabelValues(o)
 	}
 	m.lentJobs.WithLabelValues(loanDone)
@@ -145,6 +146,10 @@ func (c *Compactor) registerGauges(reg prometheus.Registerer) {
 		"waiting for a retry.", nil, func(t *tenantState) int { return len(t.jobs) })
 	sum("duramen_compactor_pending_deletions", "Number of series deletion requests whose samples are hidden from "+
 		"queries but not yet erased from all blocks.", nil, func(t *tenantState) int { return t.sum.PendingDeletions })
+	sum("duramen_compactor_unreviewed_lossy_repairs", "Number of block repairs that lost samples and that no "+
+		"operator has undone or accepted.", nil, func(t *tenantState) int { return t.sum.lossyRepairs })
+	sum("duramen_compactor_withheld_repairs", "Number of unreadable blocks that are not repaired, because the "+
+		"corruption is unconfirmed or compactor.max_lossy_repairs is reached.", nil, (*tenantState).withheldRepairs)
 	sum("duramen_compactor_rollups", "Number of weekly rollups in the manifests.",
 		nil, func(t *tenantState) int { return t.sum.Rollups })
 	sum("duramen_compactor_failing_rollups", "Number of weeks whose last rollup job failed.",

@@ -38,6 +38,13 @@ func (c *Compactor) repairBlock(ctx context.Context, m *manifest.Manifest, corru
 		return err
 	}
 
+	var reserved int64
+	defer func() { c.runningLossyRepairs.Add(-reserved) }()
+	allowLoss := func(ctx context.Context) error {
+		reserved++
+		return c.allowLoss(ctx, m.Tenant, corrupt.ULID, int(c.runningLossyRepairs.Add(1)-reserved))
+	}
+
 	cfg := repair.Config{Merge: c.mergeConfig(), CorruptBlockRetention: c.cfg.CorruptBlockRetention}
 	res, err := repair.Run(ctx, cfg, c.bkt, repair.Request{
 		Tenant:  m.Tenant,
@@ -47,6 +54,9 @@ func (c *Compactor) repairBlock(ctx context.Context, m *manifest.Manifest, corru
 		ULID:    id,
 		Cause:   cause.Error(),
 		Now:     now,
+
+		RequireChecksum: c.opts.BucketDir == "", // No proxy can change the reads of a local directory.
+		AllowLoss:       allowLoss,
 	})
 	if err == nil {
 		err = repair.Commit(ctx, cfg, c.bkt, swapper{c.manifests, c}, res)
@@ -278,6 +288,10 @@ func (c *Compactor) repairInput(ctx context.Context, t *tenantState, id ulid.ULI
 		return fmt.Errorf("%w: %w", errRepaired, cause)
 	case errors.Is(err, manifest.ErrConflict), errors.Is(err, errStale), errors.Is(err, errNotOwner):
 		return err
+	case errors.Is(err, repair.ErrNeedsOperator):
+		c.metrics.repairs.WithLabelValues(repairWithheld).Inc()
+		c.exclude(t, id, withholdRepair, restoreInterval, err.Error())
+		return cause
 	case transient:
 		c.metrics.repairs.WithLabelValues(repairFailed).Inc()
 		return err
@@ -312,6 +326,7 @@ const (
 	repairBlock       blockAction = iota // repair a corrupt block
 	confirmCorruption                    // confirm corruption that a merge has encountered
 	rewriteMeta                          // recreate a missing meta.json
+	withholdRepair                       // wait for an operator, or for the end of faulty reads
 )
 
 // failure records how often a compaction job or an action on a block has failed, the last error,

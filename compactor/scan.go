@@ -15,6 +15,7 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/compactor/plan"
+	"github.com/duramendb/duramen/compactor/repair"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/internal/version"
@@ -250,7 +251,7 @@ func (c *Compactor) forgetDeletions(ctx context.Context, m *manifest.Manifest) (
 		}
 	}
 
-	if len(done) == 0 {
+	if len(done) == 0 || repair.NeedsDeletions(m) {
 		return m, nil
 	}
 	if err := c.manifests.ForgetDeletions(ctx, m.Tenant, done...); err != nil && !errors.Is(err, manifest.ErrConflict) {
@@ -343,6 +344,7 @@ func (c *Compactor) recordScan(t *tenantState, m *manifest.Manifest, p *plan.Pla
 				"set retention_period to the longest keep", "tenant", t.id)
 		}
 		t.sum, t.jobs = s, nil
+		t.forgetWithheldRepairs(m)
 		if s.Deleting {
 			t.stopJobs()
 		}

@@ -13,6 +13,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/compactor/merge"
 	"github.com/duramendb/duramen/compactor/plan"
+	"github.com/duramendb/duramen/compactor/repair"
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
@@ -33,7 +34,8 @@ type summary struct {
 	oldest  int64               // plan.Plan.OldestUncompacted
 	skipped map[plan.Reason]int // number of skipped blocks per reason
 
-	rollupJobs [][]string // IDs of the planned and failed rollup jobs of each week
+	lossyRepairs int        // number of lossy repairs that await a review
+	rollupJobs   [][]string // IDs of the planned and failed rollup jobs of each week
 }
 
 func summarize(m *manifest.Manifest, p *plan.Plan) summary {
@@ -45,7 +47,7 @@ func summarize(m *manifest.Manifest, p *plan.Plan) summary {
 		PendingDeletions: len(m.PendingDeletions()),
 		Deleting:         m.Deleting(),
 		Skips:            []plan.Skip{},
-	}, skipped: map[plan.Reason]int{}}
+	}, skipped: map[plan.Reason]int{}, lossyRepairs: len(repair.Unreviewed(m))}
 	for i := range m.Blocks {
 		s.Bytes += m.Blocks[i].SizeBytes
 		if m.Blocks[i].SeriesExpiry.Pending() {

@@ -49,9 +49,10 @@ func newFixture(t *testing.T, bkt bucket.Bucket) *fixture {
 	}
 	w.owner = manifest.NewOwner(bkt, w.clock, slog.New(slog.DiscardHandler), nil)
 	cfg := Config{
-		Concurrency:   2,
-		Interval:      5 * time.Minute,
-		MaxIndexBytes: plan.DefaultMaxIndexBytes,
+		Concurrency:     2,
+		MaxLossyRepairs: 3,
+		Interval:        5 * time.Minute,
+		MaxIndexBytes:   plan.DefaultMaxIndexBytes,
 	}
 	opts := Options{
 		Dir:          t.TempDir(),

@@ -47,6 +47,7 @@ func root() cli.Command {
 			vmimport.Command(),
 			manifest.Command(),
 			repair.Command(),
+			repair.QuarantineCommand(),
 			rules.Command(),
 			compaction.PlanCommand(),
 			compaction.StatusCommand(),

@@ -7,6 +7,8 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -179,4 +181,45 @@ func TestRepairUsage(t *testing.T) {
 	code, _, stderr := runRepair(t, "-bucket="+dir, "team-b")
 	require.Equal(t, cli.ExitFailed, code)
 	require.Contains(t, stderr, "team-b")
+}
+
+func TestQuarantine(t *testing.T) {
+	dir, b, owner := bucketToRepair(t)
+	run := func(want int, name string, args ...string) string {
+		t.Helper()
+		var out bytes.Buffer
+		args = slices.Concat(strings.Fields(name), []string{"-bucket=" + dir, "team-a"}, args)
+		require.Equal(t, want, cli.Main(t.Context(), root(), args, cli.Env{Stdout: &out, Stderr: &out}), &out)
+		return out.String()
+	}
+	current := func() *manifest.Manifest {
+		m, err := owner.Refresh(t.Context(), "team-a")
+		require.NoError(t, err)
+		return m
+	}
+	id := b.Entry.ULID.String()
+	flip := func() {
+		name := filepath.Join(dir, "team-a", id, "chunks", "000001")
+		data, err := os.ReadFile(name)
+		require.NoError(t, err)
+		data[13] ^= 1
+		require.NoError(t, os.WriteFile(name, data, 0o666))
+	}
+
+	flip()
+	run(cli.ExitCheckFailed, "repair -apply")
+	require.Contains(t, run(cli.ExitCheckFailed, "status"), "quarantine restore")
+	require.Contains(t, run(cli.ExitCheckFailed, "quarantine restore"), "the block is corrupt")
+	run(cli.ExitFailed, "quarantine accept", ulid.Make().String())
+	run(cli.ExitOK, "quarantine accept")
+	run(cli.ExitOK, "status")
+	require.NotEmpty(t, current().Lost)
+
+	flip()
+	for range 2 {
+		run(cli.ExitOK, "quarantine restore", id)
+		require.Empty(t, current().Lost)
+		require.Len(t, current().Blocks, 2)
+	}
+	run(cli.ExitOK, "verify")
 }

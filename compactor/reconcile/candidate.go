@@ -62,8 +62,11 @@ func inspectBlock(
 		return c.reject(verdictIncomplete, "meta.json is missing"), nil
 	}
 
-	m, err := block.FetchMeta(ctx, bkt, tenantID, id)
+	m, err := block.FetchConfirmedMeta(ctx, bkt, tenantID, id)
 	switch {
+	case errors.Is(err, bucket.ErrChecksum):
+		c.inspectedAs = fingerprint{} // The next scan must read the file again.
+		return c.reject(verdictInvalidMeta, "%s", err.Error()), nil
 	case errors.Is(err, block.ErrNoMeta):
 		return c.reject(verdictIncomplete, "meta.json disappeared after it was listed"), nil
 	case errkind.Of(err) == errkind.Corrupt:

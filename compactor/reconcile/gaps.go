@@ -2,11 +2,9 @@ package reconcile
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
-	"fmt"
-	"io"
 	"slices"
+	"strings"
 
 	"github.com/oklog/ulid/v2"
 
@@ -25,13 +23,11 @@ const (
 	repairReportReason  = "a repair report in the bucket lists lost samples"
 )
 
-// maxReportBytes limits how much of a repair report is read. A report lists the sources of its block.
-const maxReportBytes = 64 << 20
-
 // reportedLoss holds the lost ranges of one repair report.
 type reportedLoss struct {
-	object bucket.Object
-	ranges []repair.Range
+	object    bucket.Object
+	ranges    []repair.Range
+	keepUntil int64 // See repair.Report.KeepUntil.
 }
 
 // readReports returns the losses of the listed repair reports, by repaired block. It reuses the
@@ -46,30 +42,18 @@ func readReports(
 			continue
 		}
 
-		body, err := bkt.Get(ctx, o.Key)
-		if errors.Is(err, bucket.ErrNotFound) {
+		tenantID, _, _ := strings.Cut(o.Key, "/")
+		r, err := repair.ReadReport(ctx, bkt, tenantID, id)
+		if errors.Is(err, bucket.ErrNotFound) || errkind.Of(err) == errkind.Corrupt {
 			continue
-		}
-		var data []byte
-		if err == nil {
-			data, err = io.ReadAll(io.LimitReader(body, maxReportBytes))
-			err = errors.Join(err, body.Close())
-		}
-		if err == nil && int64(len(data)) < min(o.Size, maxReportBytes) {
-			err = io.ErrUnexpectedEOF
 		}
 		if err != nil {
-			return nil, fmt.Errorf("read repair report %s: %w", o.Key, errkind.Transient(err))
-		}
-
-		var r repair.Report
-		if json.Unmarshal(data, &r) != nil {
-			continue
+			return nil, err
 		}
 		if !r.Lossless && len(r.Ranges) == 0 { // Earlier releases could omit the range.
 			r.Ranges = []repair.Range{{MinTime: r.Block.MinTime, MaxTime: r.Block.MaxTime}}
 		}
-		losses[id] = reportedLoss{o, r.Ranges}
+		losses[id] = reportedLoss{o, r.Ranges, r.KeepUntil}
 	}
 	return losses, nil
 }

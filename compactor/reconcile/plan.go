@@ -217,10 +217,11 @@ func (c coverage) replaced(b *manifest.Block) bool { return len(b.Sources) > 0 &
 //   - covered: redundant blocks, whose samples are in other blocks or were deleted on purpose.
 func (c coverage) adopt(blocks []manifest.Block) (adopted, covered []manifest.Block) {
 	// Among blocks with the same data, prefer more source blocks, then a higher compaction level,
-	// then the newer block.
+	// then the block without a no-compact mark, then the newer block. A repair marks the corrupt block,
+	// whose ULID can be higher than that of its replacement.
 	slices.SortFunc(blocks, func(a, b manifest.Block) int {
 		return cmp.Or(cmp.Compare(len(b.Sources), len(a.Sources)), cmp.Compare(b.Level, a.Level),
-			b.ULID.Compare(a.ULID))
+			cmp.Compare(min(len(a.NoCompact), 1), min(len(b.NoCompact), 1)), b.ULID.Compare(a.ULID))
 	})
 	for _, b := range blocks {
 		if c.covers(&b) {
@@ -354,7 +355,9 @@ func (p *plan) sweep() {
 				orphan, age = true, settleTime
 			}
 		}
-		if orphan && len(f.files) > 0 && p.reachedAge(f.newest, age) {
+		// A rebuilt manifest may lack the removal record of a quarantined block.
+		quarantined := p.now.UnixMilli() < p.reports[id].keepUntil
+		if orphan && !quarantined && len(f.files) > 0 && p.reachedAge(f.newest, age) {
 			p.orphans = append(p.orphans, id)
 		}
 	}

@@ -186,7 +186,7 @@ func (r *RebuildResult) selectBlocks(l *listing, candidates map[ulid.ULID]*candi
 		}
 	}
 
-	blocks, covered := newCoverage(last.Removed).adopt(r.withoutUncommitted(complete, candidates))
+	blocks, covered := newCoverage(last.Removed).adopt(r.withoutUncommitted(l, complete, candidates))
 	for i := range covered {
 		exclude(covered[i].ULID, "its samples are in other blocks or were dropped")
 	}
@@ -210,20 +210,32 @@ func (r *RebuildResult) selectBlocks(l *listing, candidates map[ulid.ULID]*candi
 // withoutUncommitted removes from blocks each unlisted compactor output whose inputs are all still usable,
 // and records it in r.Excluded. Such an output can lack samples because of a deletion or a retention rule
 // that was withdrawn before the swap. If the swap did happen, the compactor only repeats the job.
+//
+// It also removes a redundant output whose swap the readable version rules out.
 func (r *RebuildResult) withoutUncommitted(
-	blocks []manifest.Block, candidates map[ulid.ULID]*candidate,
+	l *listing, blocks []manifest.Block, candidates map[ulid.ULID]*candidate,
 ) (kept []manifest.Block) {
 	usable := map[ulid.ULID]bool{}
+	live := newCoverage(r.Readable.Removed)
 	for i := range blocks {
-		// A repair gives the corrupt block a no-compact mark instead of a deletion mark.
-		usable[blocks[i].ULID] = blocks[i].NoCompact == ""
+		b := &blocks[i]
+		// A repair gives the corrupt block a report and a no-compact mark instead of a deletion mark.
+		_, repaired := l.reports[b.ULID]
+		usable[b.ULID] = b.NoCompact == "" || !repaired
+		if _, listed := r.Readable.Find(b.ULID); listed && usable[b.ULID] {
+			live.Add(b)
+		}
+	}
+	removed := func(id ulid.ULID) bool {
+		return slices.ContainsFunc(r.Readable.Removed, func(b manifest.RemovedBlock) bool { return b.ULID == id })
 	}
 
 	for _, b := range blocks {
 		_, listed := r.Readable.Find(b.ULID)
 		inputs := candidates[b.ULID].inputs
 		redundant := len(inputs) > 0 && !slices.ContainsFunc(inputs, func(id ulid.ULID) bool { return !usable[id] })
-		if redundant && b.FromCompactor() && !listed {
+		rejected := (r.Readable.Version == r.Newest || slices.ContainsFunc(inputs, removed)) && live.covers(&b)
+		if (redundant || rejected) && b.FromCompactor() && !listed {
 			r.Excluded = append(r.Excluded, ExcludedBlock{
 				ULID: b.ULID, Reason: "its compaction may not have finished, and its samples are in other blocks",
 			})

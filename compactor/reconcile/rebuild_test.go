@@ -1,6 +1,8 @@
 package reconcile
 
 import (
+	"fmt"
+	"strings"
 	"testing"
 
 	"github.com/oklog/ulid/v2"
@@ -9,7 +11,9 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/block"
 	"github.com/duramendb/duramen/chunkstore/bucket"
+	"github.com/duramendb/duramen/chunkstore/bucket/buckettest"
 	"github.com/duramendb/duramen/chunkstore/manifest"
+	"github.com/duramendb/duramen/compactor/repair"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/test/faultbucket"
 )
@@ -275,7 +279,11 @@ func TestRebuildPrefersInputsUntilOneIsRetired(t *testing.T) {
 		"input deleted": {func(f *fixture) error {
 			return block.Delete(t.Context(), f.bkt, testTenant, id(1))
 		}, []int{10}},
+		"input excluded from compaction": {func(f *fixture) error {
+			return f.bkt.PutIfAbsent(t.Context(), block.Key(testTenant, id(1), block.NoCompactMarkName), []byte("{}"))
+		}, []int{0, 1}},
 		"input repaired": {func(f *fixture) error {
+			put(t, f.bkt, repair.ReportKey(testTenant, id(1)), "{}")
 			return f.bkt.PutIfAbsent(t.Context(), block.Key(testTenant, id(1), block.NoCompactMarkName), []byte("{}"))
 		}, []int{10}},
 	} {
@@ -308,4 +316,65 @@ func TestRebuildReportsALostShardOfLateBlocks(t *testing.T) {
 	require.Len(t, r.Excluded, 1)
 	require.Equal(t, ulid.ULID{2}, r.Excluded[0].ULID)
 	require.True(t, r.Excluded[0].Missing)
+}
+
+func TestRebuildPrefersReplacementWithLowerULID(t *testing.T) {
+	f := newFixture(t)
+	f.put(spec{n: 20, sources: []int{0, 1}, writer: compactor})
+	f.put(spec{n: 10, sources: []int{0, 1}, writer: compactor})
+	put(t, f.bkt, block.Key(testTenant, id(20), block.NoCompactMarkName), "{}")
+	keepUntil := start.Add(repair.DefaultKeep).UnixMilli()
+	put(t, f.bkt, repair.ReportKey(testTenant, id(20)), fmt.Sprintf(`{"keep_until": %d}`, keepUntil))
+	r, err := Rebuild(t.Context(), f.bkt, f.o, testTenant, accepted())
+	require.NoError(t, err)
+	require.Equal(t, ids(10), listed(r.Manifest))
+
+	f.clock.advance(2 * orphanAge)
+	f.scan()
+	require.NoError(t, block.Verify(t.Context(), f.bkt, testTenant, id(20)), "the block is still quarantined")
+}
+
+// Two jobs have rewritten block 0. The manifest rejected the newer output, which may lack series.
+func TestRebuildIgnoresRejectedRewriteOfReplacedBlock(t *testing.T) {
+	f := newFixture(t)
+	_, err := f.o.Add(t.Context(), testTenant, putBlock(t, f.bkt, spec{n: 0, writer: ingester}))
+	require.NoError(t, err)
+	rewrite := func(n int) manifest.Block {
+		return putBlock(t, f.bkt, spec{n: n, sources: []int{0}, writer: compactor, change: func(m *block.Meta) {
+			m.Compaction.Parents = []tsdb.BlockDesc{{ULID: id(0)}}
+		}})
+	}
+	version, err := f.o.Swap(t.Context(), testTenant,
+		manifest.Change{Add: []manifest.Block{rewrite(10)}, Replace: ids(0)})
+	require.NoError(t, err)
+	rewrite(20)
+	put(t, f.bkt, manifest.Key(testTenant, version+1), "corrupt")
+
+	r, err := Rebuild(t.Context(), f.bkt, f.o, testTenant, accepted())
+	require.NoError(t, err)
+	require.Equal(t, ids(10), listed(r.Manifest))
+}
+
+func TestRebuildRejectsPlausibleFaultyMeta(t *testing.T) {
+	for _, noChecksums := range []bool{false, true} {
+		f := newFixture(t)
+		f.put(spec{n: 1, writer: ingester})
+		meta := buckettest.Get(t, f.bkt, block.Key(testTenant, id(1), block.MetaName))
+		flip := faultbucket.FlipInObject
+		if noChecksums {
+			flip = faultbucket.FlipInResponse
+		}
+		faulty := &faultbucket.Distorted{
+			Bucket: f.bkt, Keys: block.MetaName, NoChecksums: noChecksums,
+			Change: flip(int64(strings.Index(meta, "7200000") + 1)),
+		}
+		r, err := Rebuild(t.Context(), faulty, f.o, testTenant, accepted())
+		if noChecksums {
+			require.ErrorIs(t, err, bucket.ErrUnconfirmed)
+			continue
+		}
+		require.NoError(t, err)
+		require.Empty(t, r.Manifest.Blocks)
+		require.True(t, r.Excluded[0].Missing)
+	}
 }

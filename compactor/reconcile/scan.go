@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/duramendb/duramen/chunkstore/block"
+	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/internal/errkind"
 )
@@ -186,7 +187,7 @@ func (s *scan) makePlan(ctx context.Context, in *planInput) (*plan, error) {
 func (s *scan) confirmGone(ctx context.Context, c *manifest.Change) error {
 	var forget []ulid.ULID
 	for _, id := range c.Forget {
-		_, err := block.FetchMeta(ctx, s.bkt, s.tenant, id)
+		_, err := block.FetchConfirmedMeta(ctx, s.bkt, s.tenant, id)
 		switch {
 		case errors.Is(err, block.ErrNoMeta):
 			forget = append(forget, id)
@@ -286,6 +287,8 @@ func (s *scan) deleteOrphans(ctx context.Context, ids []ulid.ULID) error {
 		in.candidates, err = inspectBlocks(ctx, s.bkt, s.tenant, l.dirs)
 		if c := in.candidates[id]; err == nil && c != nil && c.verdict == verdictComplete {
 			in.manifest, err = m.WithSources(ctx, s.bkt, c.block.MayShareSources)
+		} else if err == nil && c != nil && l.dirs[id].files[block.MetaName].Key == "" {
+			err = bucket.ConfirmAbsent(ctx, s.bkt, block.Key(s.tenant, id, block.MetaName))
 		}
 		return err == nil && slices.Contains(makePlan(in).orphans, id), err
 	})

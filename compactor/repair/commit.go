@@ -48,6 +48,9 @@ func Commit(ctx context.Context, cfg Config, bkt bucket.Bucket, manifests Manife
 		}
 	}()
 
+	if !res.OnlyMeta {
+		r.KeepUntil = r.WrittenAt + cfg.CorruptBlockRetention.Milliseconds()
+	}
 	if err := putReport(ctx, bkt, r); err != nil || res.OnlyMeta {
 		return err
 	}
@@ -60,9 +63,7 @@ func Commit(ctx context.Context, cfg Config, bkt bucket.Bucket, manifests Manife
 		}
 	}
 
-	change := manifest.Change{
-		KeepUntil: map[ulid.ULID]int64{old: r.WrittenAt + cfg.CorruptBlockRetention.Milliseconds()},
-	}
+	change := manifest.Change{KeepUntil: map[ulid.ULID]int64{old: r.KeepUntil}}
 	if res.Empty {
 		change.Drop = []ulid.ULID{old}
 	} else {
@@ -128,6 +129,9 @@ func RewriteMeta(ctx context.Context, bkt bucket.Bucket, tenant string, b manife
 	}
 	if missing <= 0 || missing > maxMetaBytes(&b, len(files)) {
 		return false, nil
+	}
+	if err := bucket.ConfirmAbsent(ctx, bkt, block.Key(tenant, b.ULID, block.MetaName)); err != nil {
+		return false, errkind.Transient(err)
 	}
 	return true, putMeta(ctx, bkt, tenant, &b, files)
 }

@@ -97,9 +97,12 @@ func deletionsForgotten(m *manifest.Manifest, b *manifest.Block, now int64) bool
 func loadParent(
 	ctx context.Context, bkt bucket.Bucket, m *manifest.Manifest, b *manifest.Block, id ulid.ULID,
 ) (*manifest.Block, error) {
-	meta, err := block.FetchMeta(ctx, bkt, m.Tenant, id)
+	meta, err := block.FetchConfirmedMeta(ctx, bkt, m.Tenant, id)
 	if err == nil {
-		err = block.Verify(ctx, bkt, m.Tenant, id)
+		err = meta.VerifyFiles(ctx, bkt, m.Tenant)
+	}
+	if errors.Is(err, block.ErrIncomplete) { // One response must not exclude the last copy of the samples.
+		err = meta.VerifyFiles(ctx, bkt, m.Tenant)
 	}
 	if errors.Is(err, block.ErrNoMeta) || errkind.Of(err) == errkind.Corrupt {
 		return nil, nil //nolint:nilnil // not usable as a parent
@@ -145,10 +148,17 @@ func (j *job) write(ctx context.Context, res *Result) error {
 			return ErrBlockMissing // Otherwise every retry would upload a partial block and then discard it.
 		}
 
+		certainLoss := len(parents) == 0 && !j.report.Lossless
+		if certainLoss {
+			if err := j.approveLoss(ctx); err != nil {
+				return err
+			}
+		}
 		made, err := j.merge(ctx, id, parents)
 		var corrupt *merge.CorruptInput
 		switch {
 		case errors.As(err, &corrupt) && !corrupt.Unconfirmed && corrupt.ULID != j.Corrupt.ULID:
+			j.corruptParents = append(j.corruptParents, corrupt.ULID)
 			parents = slices.DeleteFunc(slices.Clone(parents),
 				func(b manifest.Block) bool { return b.ULID == corrupt.ULID })
 			continue
@@ -172,6 +182,12 @@ func (j *job) write(ctx context.Context, res *Result) error {
 		}
 		if !j.report.Lossless && !mayLose {
 			return ErrBlockMissing
+		}
+		if j.report.Lossless || certainLoss {
+			return nil
+		}
+		if err := j.approveLoss(ctx); err != nil {
+			return errors.Join(err, block.Delete(ctx, j.bkt, j.Tenant, id)) // A rebuild must not find the output.
 		}
 		return nil
 	}
@@ -198,8 +214,7 @@ func (j *job) reportParents(parents []manifest.Block, made *manifest.Block, whol
 	r.restoredFrom(parents)
 	r.Recovered = Count{Series: made.Series, Chunks: made.Chunks, Samples: made.Samples}
 	if made.Samples >= expected && (expected > 0 || whole) {
-		r.Lost, r.Ranges, r.LostSeries, r.Unnamed = Count{}, nil, nil, 0
-		r.SamplesExact, r.Lossless = true, true
+		r.clearLoss()
 		return
 	}
 	r.Lost.Series -= min(r.Lost.Series, made.Series-min(made.Series, j.read.Series))

@@ -3,7 +3,8 @@
 // it was compacted. Only data with a valid checksum is used.
 //
 // Run writes the new block and produces a Report of the lost data. Commit then replaces the corrupt
-// block in the tenant's manifest. Package chunkstore/blockcheck detects the corruption.
+// block in the tenant's manifest. Package chunkstore/blockcheck detects the corruption. An operator
+// reviews a lossy repair with Restore or Accept.
 //
 // A manifest is the versioned list of a tenant's blocks and series deletions in the bucket.
 package repair
@@ -66,7 +67,13 @@ type Request struct {
 	Parents Parents
 	// AcceptLoss allows the repair of a block that has no data in the bucket to lose samples.
 	// Without it, Run returns ErrBlockMissing unless the parents restore everything.
+	// It also accepts corrupt data that differs from the object store's checksum.
 	AcceptLoss bool
+	// RequireChecksum allows a loss only if the object store has a checksum of each corrupt object.
+	RequireChecksum bool
+	// AllowLoss is called at most once, when the loss of samples is confirmed. An error cancels the repair.
+	// It may be nil.
+	AllowLoss func(context.Context) error
 	// Writer is stored as duramen.writer of the new block and starts with manifest.CompactorWriter.
 	// ULID is the ID of the new block. Run may change its last byte.
 	Writer string
@@ -99,6 +106,7 @@ type Result struct {
 // replace the corrupt block in the tenant's manifest.
 //
 // Errors have the following meanings:
+//   - ErrNeedsOperator: the corruption could not be confirmed.
 //   - Kind Unavailable: the bucket or the disk failed. The caller may retry with a new ULID. The
 //     partial output is cleaned up later.
 //   - ErrBlockMissing: the block has no data in the bucket.
@@ -118,7 +126,9 @@ type job struct {
 	Request
 
 	cfg Config
-	bkt bucket.Bucket
+	bkt *recorder
+
+	corruptParents []ulid.ULID
 
 	report   *Report
 	sum      *blockcheck.Summary
@@ -132,7 +142,8 @@ type job struct {
 
 func newJob(cfg Config, bkt bucket.Bucket, r Request) *job {
 	cfg.Merge.MaxSymbolBytes = cmp.Or(cfg.Merge.MaxSymbolBytes, merge.DefaultSymbolBytes)
-	return &job{Request: r, cfg: cfg, bkt: bkt, report: &Report{
+	recorded := &recorder{Bucket: bkt, reads: map[string]map[bucket.Read]struct{}{}}
+	return &job{Request: r, cfg: cfg, bkt: recorded, report: &Report{
 		Version:   reportVersion,
 		Tenant:    r.Tenant,
 		Block:     r.Corrupt,
@@ -153,6 +164,9 @@ func (j *job) run(ctx context.Context, res *Result) error {
 		res.OnlyMeta = true
 		if j.DryRun {
 			return nil
+		}
+		if err := j.confirmFile(ctx, j.Corrupt.ULID, block.MetaName, j.sum.Files); err != nil {
+			return err
 		}
 		return putMeta(ctx, j.bkt, j.Tenant, &j.Corrupt, j.sum.Files)
 	case !j.DryRun:

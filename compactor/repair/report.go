@@ -2,6 +2,7 @@ package repair
 
 import (
 	"cmp"
+	"context"
 	"encoding/json"
 	"fmt"
 	"slices"
@@ -10,7 +11,9 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 
 	"github.com/duramendb/duramen/chunkstore/blockcheck"
+	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/manifest"
+	"github.com/duramendb/duramen/internal/errkind"
 )
 
 const reportVersion = 1
@@ -29,6 +32,23 @@ func ReportKey(tenant string, id ulid.ULID) string {
 	return fmt.Sprintf("%s/duramen/quarantine/%s.json", tenant, id)
 }
 
+// maxReportBytes limits how much of a report is read. A report lists the sources of its block.
+const maxReportBytes = 64 << 20
+
+// ReadReport returns the repair report of a block. The error wraps bucket.ErrNotFound if there is no report,
+// and has the kind errkind.Corrupt if the report is malformed.
+func ReadReport(ctx context.Context, bkt bucket.Bucket, tenant string, id ulid.ULID) (*Report, error) {
+	data, err := bucket.ReadConfirmed(ctx, bkt, ReportKey(tenant, id), maxReportBytes)
+	if err != nil {
+		return nil, fmt.Errorf("read repair report of block %s: %w", id, errkind.Transient(err))
+	}
+	var r Report
+	if err := json.Unmarshal(data, &r); err != nil {
+		return nil, errkind.New(errkind.Corrupt, "decode repair report of block %s: %w", id, err)
+	}
+	return &r, nil
+}
+
 // Report describes the faults of a corrupt block and which of its samples were recovered or lost.
 // All times are in milliseconds since the Unix epoch.
 type Report struct {
@@ -41,6 +61,11 @@ type Report struct {
 	// WrittenAt is the time of the repair, and Writer identifies the process that performed it.
 	WrittenAt int64  `json:"written_at"`
 	Writer    string `json:"writer"`
+	// KeepUntil is the end of the quarantine. It is 0 in the reports of release 0.1.0, which did not keep the
+	// series deletions that Restore needs.
+	KeepUntil int64 `json:"keep_until,omitempty"`
+	// Undone is true if Restore has recovered the lost samples.
+	Undone bool `json:"undone,omitempty"`
 	// Cause is a human-readable description of how the corruption was detected.
 	Cause string `json:"cause,omitempty"`
 	// Files lists the objects that have faults.
@@ -125,11 +150,15 @@ func (r *Report) LostRanges() (lost []manifest.LostRange) {
 	for _, x := range r.Ranges {
 		lost = append(lost, manifest.LostRange{
 			MinTime: x.MinTime, MaxTime: x.MaxTime,
-			Reason: fmt.Sprintf("block %s was corrupt and only partially repaired; its replicas may have the "+
-				"missing samples", r.Block.ULID),
+			Reason: reasonPrefix + r.Block.ULID.String() + unreviewedSuffix,
 		})
 	}
 	return lost
+}
+
+func (r *Report) clearLoss() {
+	r.Lost, r.Ranges, r.LostSeries, r.Unnamed = Count{}, nil, nil, 0
+	r.SamplesExact, r.Lossless = true, true
 }
 
 func (r *Report) addFault(f blockcheck.Fault) {

@@ -242,7 +242,7 @@ groups:
         expr: >-
           duramen_health_check_status{
             check!~"writes|ingester writes|disk space|file descriptors|bucket|bucket writes",
-            check!~"memory pressure|tenant memory",
+            check!~"memory pressure|tenant memory|block repairs",
             check!~"zones|peers|credentials|limits|tenant limits|rules|rule groups|alertmanager"
           } > 0
           unless (
@@ -480,6 +480,27 @@ groups:
             The manifest that lists the blocks of a tenant is corrupt. Queries for older samples of that tenant fail,
             and its new blocks stay on the local disk. Restore the manifest from a backup, or run
             "duramenctl manifest rebuild". Report the corruption with the log from that time.
+
+      - alert: DuramenLossyRepair
+        expr: duramen_compactor_unreviewed_lossy_repairs > 0
+        labels: {severity: critical}
+        annotations:
+          runbook_url: https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramenlossyrepair
+          summary: Duramen on {{ $labels.instance }} lost samples in the repair of {{ $value }} corrupt blocks.
+          description: >-
+            Queries over the lost samples return a warning. /healthz lists the tenants. Restore the blocks or accept
+            the loss with "duramenctl quarantine".
+
+      - alert: DuramenRepairWithheld
+        expr: duramen_compactor_withheld_repairs > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          runbook_url: https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramenrepairwithheld
+          summary: Duramen on {{ $labels.instance }} cannot read {{ $value }} blocks, and does not repair them.
+          description: >-
+            The reads may be faulty, or too many repairs have lost samples. The blocks are unchanged, but queries that
+            read them can fail. Check /compactor for the reason.
 
       - alert: DuramenBlockMissing
         expr: duramen_reconcile_corrupt_blocks > 0

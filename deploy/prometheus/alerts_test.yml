@@ -305,6 +305,21 @@ tests:
         eval_time: 200m
         exp_samples: [{labels: '{instance="c:9009"}', value: 1}]
 
+  - name: lossy and withheld repairs fire alerts until they are resolved
+    interval: 1m
+    input_series:
+      - {series: 'duramen_compactor_unreviewed_lossy_repairs{instance="a:9009"}', values: 1x10 0x10}
+      - {series: 'duramen_compactor_withheld_repairs{instance="a:9009"}', values: 9x10 0x10}
+      - {series: 'duramen_health_check_status{instance="a:9009", check="block repairs"}', values: 1x10 0x10}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertname=~".+Repair.*|DuramenHealthCheckFailing", alertstate="firing"})
+        eval_time: 8m
+        exp_samples:
+          - {labels: '{alertname="DuramenLossyRepair"}', value: 1}
+          - {labels: '{alertname="DuramenRepairWithheld"}', value: 1}
+      - expr: ALERTS{alertname=~".+Repair.*", alertstate="firing"}
+        eval_time: 15m
+
   - name: a lasting compaction backlog fires an alert, but a temporary backlog does not
     interval: 5m
     input_series:

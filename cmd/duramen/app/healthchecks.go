@@ -49,6 +49,8 @@ func (a *App) healthChecks() []health.Check {
 				run := bucket.NewWriteCheck(a.guardedBucket).Run
 				checks = append(checks, health.Check{Name: "bucket writes", Run: c.whileRunning(run)})
 			}
+		case "compactor":
+			add("block repairs", a.compactor.CheckRepairs)
 		case "peers":
 			add(admin.CheckZones, a.peerSync.CheckZones)
 		case "ingester":

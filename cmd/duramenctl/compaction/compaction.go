@@ -23,6 +23,7 @@ import (
 	"github.com/duramendb/duramen/cmd/duramenctl/target"
 	"github.com/duramendb/duramen/compactor"
 	"github.com/duramendb/duramen/compactor/plan"
+	"github.com/duramendb/duramen/compactor/repair"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/settings/bytesize"
 	"github.com/duramendb/duramen/internal/settings/duration"
@@ -274,6 +275,8 @@ type status struct {
 	Kept    []manifest.RemovedBlock `json:"kept"`
 	Reports []string                `json:"quarantine_reports"`
 	Lost    []manifest.LostRange    `json:"lost"`
+	// Unreviewed lists the blocks whose lossy repair no operator has undone or accepted.
+	Unreviewed []ulid.ULID `json:"unreviewed_lossy_repairs,omitempty"`
 	// TenantDeletion is set if the tenant is marked for deletion or has been deleted.
 	TenantDeletion *manifest.TenantDeletion `json:"tenant_deletion,omitempty"`
 }
@@ -295,6 +298,7 @@ func newStatus(ctx context.Context, bkt bucket.Bucket, m *manifest.Manifest, mad
 		Kept:           []manifest.RemovedBlock{},
 		Reports:        []string{},
 		Lost:           append([]manifest.LostRange{}, m.Lost...),
+		Unreviewed:     repair.Unreviewed(m),
 	}
 	for _, d := range m.Deletions {
 		st.Deletions = append(st.Deletions, deletion{d, append([]ulid.ULID{}, m.PendingBlocks(d.ID)...)})
@@ -326,6 +330,10 @@ func (st *status) problems(maxAge time.Duration) (wrong []error) {
 			wrong = append(wrong, fmt.Errorf("compaction skips %d blocks of tenant %s: %s",
 				len(s.Blocks), st.Tenant, s.Reason))
 		}
+	}
+	for _, id := range st.Unreviewed {
+		wrong = append(wrong, fmt.Errorf("the repair of block %s lost samples: run duramenctl quarantine restore, "+
+			"or duramenctl quarantine accept", id))
 	}
 	return wrong
 }

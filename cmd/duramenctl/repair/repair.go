@@ -1,7 +1,7 @@
 // Package repair implements the duramenctl command that replaces corrupt blocks with their
 // recoverable data. The compactor does the same automatically when it encounters a corrupt block,
 // but the command can show the outcome first. Command is the entry point, and package
-// compactor/repair performs the repair.
+// compactor/repair performs the repair. QuarantineCommand undoes or accepts a lossy repair.
 package repair
 
 import (
@@ -17,6 +17,7 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/block"
 	"github.com/duramendb/duramen/chunkstore/blockcheck"
+	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/cmd/duramenctl/cli"
 	"github.com/duramendb/duramen/cmd/duramenctl/target"
@@ -25,6 +26,9 @@ import (
 	"github.com/duramendb/duramen/internal/settings/bytesize"
 	"github.com/duramendb/duramen/internal/settings/duration"
 )
+
+// writer identifies the blocks that the commands write.
+const writer = manifest.CompactorWriter + "duramenctl"
 
 // settings holds the flags of the repair command.
 type settings struct {
@@ -53,8 +57,8 @@ duramenctl repair -bucket=./data/bucket -apply -accept-loss team-a 01KAH2V5X4S3P
 			f.StringVar(&s.cfg.Merge.Scratch, "scratch", os.TempDir(), "Directory for temporary files.")
 			f.BoolVar(&s.apply, "apply", false, "Write the repaired blocks and replace the corrupt blocks with them.")
 			f.BoolVar(&s.accept, "accept-loss", false,
-				"Remove the given blocks from the tenant's block list if they are missing from the bucket.\nTheir "+
-					"samples are lost.")
+				"Repair the given blocks even if they are missing from the bucket, or differ from the\nobject "+
+					"store's checksums. Their unreadable samples are lost.")
 			bytesize.Var(f, &s.cfg.Merge.MaxSymbolBytes, "max-memory-bytes", merge.DefaultSymbolBytes,
 				"Memory limit for the label names and values of a block. Each name or value takes about 200\nbytes "+
 					"plus twice its length. A block that needs more is not repaired.")
@@ -190,12 +194,15 @@ func (c *command) repairBlock(ctx context.Context, m *manifest.Manifest, b *mani
 		Corrupt:    *b,
 		Parents:    parents,
 		AcceptLoss: c.settings.accept,
-		Writer:     manifest.CompactorWriter + "duramenctl",
+		Writer:     writer,
 		ULID:       ulid.Make(),
 		Cause:      cause,
 		DryRun:     !c.settings.apply,
 		Now:        now,
 	})
+	if errors.Is(err, bucket.ErrChecksum) {
+		return fmt.Errorf("%w; if the stored object is corrupt, use -accept-loss with the block's ULID", err)
+	}
 	if errors.Is(err, repair.ErrBlockMissing) {
 		c.lossy++
 		_, err := fmt.Fprintf(c.Env.Stderr,
