@@ -131,8 +131,12 @@ func (w *testEnv) receive(r *http.Request, at time.Duration, address string) (*h
 	if err != nil {
 		return nil, err
 	}
+	body := "{}"
+	if status == http.StatusBadRequest {
+		body = `"invalid label set"`
+	}
 	return &http.Response{
-		StatusCode: status, Status: fmt.Sprint(status), Body: io.NopCloser(strings.NewReader("{}")), Request: r,
+		StatusCode: status, Status: fmt.Sprint(status), Body: io.NopCloser(strings.NewReader(body)), Request: r,
 	}, nil
 }
 

@@ -8,6 +8,7 @@ import (
 	"io"
 	"net/http"
 	"net/url"
+	"regexp"
 	"strings"
 	"time"
 
@@ -28,6 +29,11 @@ const (
 // errRejected means that an Alertmanager rejected an invalid alert. It has accepted the valid
 // alerts of the request.
 var errRejected = errors.New("the Alertmanager rejected an alert as invalid")
+
+// validationError matches the JSON string with which Alertmanager reports invalid alerts. Any other
+// response with status 400 does not show that the valid alerts have arrived. For example, a TLS
+// server returns that status to plain HTTP.
+var validationError = regexp.MustCompile(`^"(invalid (label|annotation)|at least one label|start time)`)
 
 // errTooLarge means that a proxy in front of the Alertmanager rejected a request as too large. None
 // of the request's alerts were delivered.
@@ -193,7 +199,7 @@ func checkResponse(resp *http.Response) error {
 			"a proxy: %s", resp.Status, body)
 	case resp.StatusCode/100 == 2:
 		return nil
-	case resp.StatusCode == http.StatusBadRequest:
+	case resp.StatusCode == http.StatusBadRequest && validationError.Match(body):
 		return fmt.Errorf("%w: %s", errRejected, body)
 	default:
 		return errors.Join(fmt.Errorf("status %s: %s", resp.Status, body), err)

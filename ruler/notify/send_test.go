@@ -54,6 +54,25 @@ func TestProxyResponseCountsAsFailure(t *testing.T) {
 	}
 }
 
+func TestOnlyValidationErrorAcknowledgesBatch(t *testing.T) {
+	for body, acknowledged := range map[string]bool{
+		`"invalid label set: invalid name \"a-b\""`:           true,
+		`"invalid annotations: invalid name \"a-b\""`:         true,
+		`"at least one label pair required"`:                  true,
+		`"start time must be before end time"`:                true,
+		"Client sent an HTTP request to an HTTPS server.":     false,
+		`{"code":400,"message":"parsing alerts body failed"}`: false,
+		`"Bad Request"`: false,
+		"":              false,
+	} {
+		m := notifyThrough(t, func(w http.ResponseWriter, _ *http.Request) {
+			http.Error(w, body, http.StatusBadRequest)
+		}, firing("Down"))
+		require.Equal(t, acknowledged, testutil.ToFloat64(m.failures) == 0, body)
+		require.Equal(t, acknowledged, testutil.ToFloat64(m.dropped.WithLabelValues(droppedRejected)) > 0, body)
+	}
+}
+
 func TestRequestTooLargeSplitsTheBatch(t *testing.T) {
 	const limit = 4000
 	alerts := make([]*rules.Alert, 300)
