@@ -32,6 +32,8 @@ type announcedProgress struct {
 	savedAt time.Time
 	// ingested is the last result of outageTracker.ingestedUpTo. It is saved, but not announced.
 	ingested time.Time
+	// restarted is true if an earlier process has used the directory, even if it saved no progress.
+	restarted bool
 	// rulesLoaded is true once the rules of all tenants have been read without an error. Until
 	// then, groups that this ruler owns may not be running, so the progress must not advance.
 	rulesLoaded bool
@@ -81,6 +83,7 @@ func (a *announcedProgress) hold(upTo, now time.Time) {
 
 // load restores the time up to which this ruler had evaluated its rules before the last restart. It
 // reads that time from a file in dir. An unreadable file is logged and treated as missing.
+// If there is no file, load creates it, so that the next process can detect even an immediate crash.
 func (a *announcedProgress) load(dir string, now time.Time, log *slog.Logger) error {
 	if dir != "" {
 		if err := os.MkdirAll(dir, 0o755); err != nil {
@@ -89,11 +92,14 @@ func (a *announcedProgress) load(dir string, now time.Time, log *slog.Logger) er
 
 		var file progressFile
 		err := fsutil.ReadJSON(filepath.Join(dir, "progress.json"), &file)
+		a.restarted = !errors.Is(err, fs.ErrNotExist)
 		if err == nil {
 			a.ownUpTo, a.ingested, a.moved = file.EvaluatedUpTo, file.IngestedUpTo, file.Held
-		} else if !errors.Is(err, fs.ErrNotExist) {
+		} else if a.restarted {
 			log.Warn("failed to read the times of the last rule evaluations, recent evaluations will be repeated",
 				"err", err)
+		} else if err := fsutil.WriteJSON(filepath.Join(dir, "progress.json"), file); err != nil {
+			log.Warn("failed to record the first start of the ruler", "err", err)
 		}
 	}
 
@@ -153,7 +159,7 @@ func (r *Ruler) announce() {
 
 	if !a.upTo.IsZero() {
 		r.cluster.Announce(a.upTo)
-	} else if r.clusterIsNew(now) {
+	} else if r.clusterIsNew(now) && a.ingested.IsZero() {
 		return // Progress from before the first distributor is ready would look like the start of an outage.
 	}
 

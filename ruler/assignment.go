@@ -34,6 +34,8 @@ func (r *Ruler) Service() *service.Service {
 		Starting: func(context.Context) error {
 			err := r.announced.load(r.opts.Dir, r.now(), r.log)
 			r.savedProgress = later(r.announced.ownUpTo, r.announced.ingested)
+			r.startedAt = r.now()
+			r.restarted = r.announced.restarted
 			if err == nil {
 				r.crashes.Open()
 			}

@@ -41,7 +41,7 @@ func TestDistributorStartDuringPollIsNoOutage(t *testing.T) {
 func TestFirstRuleAfterRestartDoesNotWait(t *testing.T) {
 	now := time.Now()
 	o := &outageTracker{log: slog.New(slog.DiscardHandler)}
-	o.assumeConfirmed(now.Add(-time.Minute))
+	o.assumeConfirmed(now.Add(-time.Minute), time.Time{})
 
 	o.setIdle(true)
 	o.setIdle(false)

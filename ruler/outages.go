@@ -40,6 +40,8 @@ const (
 
 	// clusterStartupTime is how long a new cluster may take to accept its first write.
 	clusterStartupTime = 30 * time.Second
+	// sameStartMargin is how long before a ruler a distributor may become ready if both start together.
+	sameStartMargin = 5 * time.Second
 )
 
 // outage is a period in which the cluster did not accept writes of samples.
@@ -182,11 +184,12 @@ func (o *outageTracker) horizon(tenantID string, now time.Time) time.Time {
 
 // assumeConfirmed makes the tracker assume that ingestion worked up to time t. It supplies an
 // initial value at startup, and has no effect once the distributors have been polled successfully.
-func (o *outageTracker) assumeConfirmed(t time.Time) {
+// A distributor that was ready at firstReadyBy counts as started for the first time.
+func (o *outageTracker) assumeConfirmed(t, firstReadyBy time.Time) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if !o.polled {
-		o.confirmed = t
+		o.confirmed, o.responded = t, firstReadyBy
 	}
 }
 
@@ -364,21 +367,26 @@ func (r *Ruler) watchWrites(ctx context.Context) error {
 // Rule evaluation pauses during a write outage, so the estimate is the time up to which rules had
 // been evaluated.
 //
-// It returns the zero time for a new installation, so that the first start is not mistaken for the
-// end of an outage.
-func (r *Ruler) progressBeforeStart() time.Time {
+// It returns the zero time for the first start of a new installation, which is not the end of an
+// outage. At a later start without known progress, writes may have stopped at any time since the
+// installation. firstReadyBy is then set for outageTracker.assumeConfirmed.
+func (r *Ruler) progressBeforeStart() (progress, firstReadyBy time.Time) {
 	peersUpTo := r.cluster.EvaluatedUpTo()
 	if !r.savedProgress.IsZero() {
-		return later(r.savedProgress, peersUpTo)
+		return later(r.savedProgress, peersUpTo), time.Time{}
 	}
 
 	if peersUpTo.IsZero() {
 		peersUpTo = r.now().Add(-catchUpTime) // Groups start here if no progress is known.
 	}
-	if r.clusterIsNew(peersUpTo) {
-		return time.Time{}
+	if !r.clusterIsNew(peersUpTo) {
+		return peersUpTo, time.Time{}
 	}
-	return peersUpTo
+	if !r.restarted && r.clusterIsNew(r.startedAt) {
+		return time.Time{}, time.Time{}
+	}
+	created := r.cluster.CreatedAt()
+	return created, earlier(created.Add(clusterStartupTime), r.startedAt.Add(-sameStartMargin))
 }
 
 // clusterIsNew reports whether the cluster may still have been starting for the first time at t.

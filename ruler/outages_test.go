@@ -565,3 +565,44 @@ func TestCrashDuringFirstStartIsNoOutage(t *testing.T) {
 		require.NotEqual(t, before, w.results(), "rules must not wait")
 	})
 }
+
+func TestCrashInFirstSecondsDoesNotResolveAlerts(t *testing.T) {
+	for name, c := range map[string]struct {
+		uptime, outage, rulerDelay time.Duration
+		loseDisk                   bool
+	}{
+		"before the first poll": {uptime: time.Second / 2, outage: 3 * time.Minute},
+		"short outage":          {uptime: time.Second / 2, outage: 25 * time.Second},
+		"after the first poll":  {uptime: 25 * time.Second, outage: 3 * time.Minute},
+		"late ruler":            {uptime: 7 * time.Second, outage: 20 * time.Second, rulerDelay: 10 * time.Second},
+		"lost disk":             {uptime: 25 * time.Second, outage: 3 * time.Minute, loseDisk: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			faketime.Test(t, func(t *testing.T) {
+				w := newTestEnv(t)
+				w.created = w.start
+				group := groupOf(rulefmt.Rule{Alert: "Present", Expr: "count_over_time(level[15s])"})
+				group.Interval = model.Duration(5 * time.Second)
+				w.define(group)
+				w.startClient("slow", 55*time.Second, time.Hour)
+				m := w.startMember("a", w.dir())
+				w.sleep(c.uptime)
+
+				m.kill()
+				w.setDistributor(false, false)
+				w.sleep(c.outage)
+				w.setDistributor(true, false)
+				w.sleep(c.rulerDelay)
+				dir := m.dir
+				if c.loseDisk {
+					dir = w.dir()
+				}
+				w.startMember("a", dir)
+				w.sleep(writestatus.MaxWait)
+
+				require.NotEmpty(t, w.firingSpans("Present"))
+				require.NotContains(t, distinctNotifications(w), "resolved")
+			})
+		})
+	}
+}

@@ -112,6 +112,9 @@ type Ruler struct {
 	// savedProgress is the time before which the previous process had no reason to wait for ingestion.
 	// It is constant after the start.
 	savedProgress time.Time
+	// startedAt and restarted are also constant. See announcedProgress.restarted.
+	startedAt time.Time
+	restarted bool
 
 	// These fields are accessed only by the service's goroutine.
 	rules           map[string]*tenantRules // by tenant
