@@ -41,7 +41,8 @@ func newRuleSlotPool(n int, m *metrics) *slotPool {
 // QueryRule evaluates a rule expression of a tenant at the given time. Rule queries have their own
 // concurrency slots, separate from API queries. expr must have been accepted by Parser. A scalar
 // result is converted to a vector. Every error has an errkind.Kind, which determines whether a
-// retry can succeed. The caller must report gaps, which is the result of Query.Gaps.
+// retry can succeed. The caller must report gaps, which is the result of Query.Gaps, followed by the
+// warnings about dropped series.
 //
 // If sources is not empty, the expression reads these tenants instead. They must be sorted and
 // distinct, and the caller must have checked that the rule may read them. The query is still queued
@@ -91,11 +92,18 @@ func (e *Engine) QueryRule(
 	if result.Err != nil {
 		return nil, nil, errkind.Wrap(errorKind(result.Err), result.Err)
 	}
+
+	gaps = state.Gaps()
+	for text, warning := range result.Warnings {
+		if errors.Is(warning, errDropped) {
+			gaps = append(gaps, text)
+		}
+	}
 	if s, ok := result.Value.(promql.Scalar); ok {
-		return promql.Vector{{T: s.T, F: s.V, Metric: labels.EmptyLabels()}}, state.Gaps(), nil
+		return promql.Vector{{T: s.T, F: s.V, Metric: labels.EmptyLabels()}}, gaps, nil
 	}
 	vector, err := result.Vector()
-	return vector, state.Gaps(), err
+	return vector, gaps, err
 }
 
 // ruleGroup returns the rule group that the Prometheus rules package stored in ctx, as "file/name".

@@ -2,6 +2,7 @@ package engine
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -16,6 +17,9 @@ import (
 	"github.com/duramendb/duramen/querier/storage/scoped"
 	"github.com/duramendb/duramen/tenant"
 )
+
+// errDropped starts the warning about a metric with dropped series.
+var errDropped = errors.New("the result may be incomplete, because the limit drop_series")
 
 // RecordSelector records a selector as a use of its metrics, if the query has an Options.Source. The
 // selectors of PromQL expressions are recorded without this call.
@@ -52,8 +56,7 @@ func (q *Query) observeSelector(ctx context.Context, matchers []*labels.Matcher,
 			return
 		}
 		if name := q.engine.limits.DropSeries(tenantID).AffectedMetric(compared); name != "" {
-			warnings.Add(fmt.Errorf("the result may be incomplete, because the limit drop_series of tenant %s drops "+
-				"new samples of metric %q", tenantID, name))
+			warnings.Add(fmt.Errorf("%w of tenant %s drops new samples of metric %q", errDropped, tenantID, name))
 		}
 	}
 

@@ -203,6 +203,18 @@ func TestCachedQueryOfDroppedMetricWarnsAndCounts(t *testing.T) {
 	require.Equal(t, "1", n.query("a", "m", time.Now().Add(time.Second)))
 }
 
+func TestRulesOnDroppedMetricReportIt(t *testing.T) {
+	file := writeFile(t, `groups: [{name: g, interval: 1s, rules: [
+		{alert: A, expr: m > 1}, {record: r, expr: scalar(m)}, {alert: B, expr: other > 1}]}]`)
+	n := startNode(t, testConfig(t.TempDir(), "-limits.drop-series=[m]", "-ruler.rule-files="+file))
+	var body string
+	poll.Until(t, func() bool {
+		body = n.do(http.MethodGet, "/prometheus/api/v1/rules", nil).body
+		return strings.Count(body, `"health":"ok"`)+strings.Count(body, `"health":"err"`) == 3
+	}, time.Minute, 10*time.Millisecond)
+	require.Equal(t, 2, strings.Count(body, "the limit drop_series"), body)
+}
+
 func TestDropWarningHidesDropListFromRestrictedCredential(t *testing.T) {
 	n := startNode(t, testConfig(t.TempDir(), writeCredentials(t),
 		`-limits.drop-series=[secret, 'm{customer="acme"}', 'of_y{team="y"}']`))
