@@ -57,6 +57,9 @@ func TestImport(t *testing.T) {
 		"form without a final newline": {"", formType, `temperature{room="kitchen"} 21.5`, []string{
 			`{__name__="temperature", room="kitchen"} 21.5 @9000`,
 		}},
+		"parameter timestamp": {"timestamp=7", "", "a 1\nb 2 5", []string{
+			`{__name__="a"} 1 @7`, `{__name__="b"} 2 @5`,
+		}},
 		"empty body": {"", "", "", nil},
 		"indented lines": {"", "", "  a 1\n\tb{c=\" d\"} 2\n ", []string{
 			`{__name__="a"} 1 @9000`, `{__name__="b", c=" d"} 2 @9000`,
@@ -109,6 +112,8 @@ func TestImportRejectsMalformedInput(t *testing.T) {
 		"use --data-binary":           {"", "", "# HELP a A.# TYPE a gaugea 1"},
 		"# EOF":                       {"", openMetrics, "a 1\n"},
 		"read delimited protobuf":     {"", protobufType, "\x05ab"},
+		"must be a Unix time":         {"timestamp=1.5", "", "a 1"},
+		"the same labels":             {"extra_label=k=v", "", "a{k=\"1\"} 1\na 1"},
 		"must have the form":          {"extra_label=a", "", "a 1"},
 		"parse URL parameters":        {"extra_label=a=b;c", "", "a 1"},
 		"extra_label is set more tha": {strings.Repeat("extra_label=a=b&", 65), "", "a 1"},

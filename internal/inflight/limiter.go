@@ -186,8 +186,21 @@ func bufferBody(w http.ResponseWriter, r *http.Request, account *Account, limit 
 		return nil, err
 	}
 	buffered := *r
-	buffered.Body = io.NopCloser(bytes.NewReader(body))
+	buffered.Body = bufferedBody{io.NopCloser(bytes.NewReader(body)), body}
 	return &buffered, nil
+}
+
+type bufferedBody struct {
+	io.ReadCloser
+
+	content []byte
+}
+
+// BufferedBody returns the body that Limiter.Handler has read, without consuming it. It returns nil
+// for a streamed body. The result is read-only, and is valid until the handler returns.
+func BufferedBody(r *http.Request) []byte {
+	body, _ := r.Body.(bufferedBody)
+	return body.content
 }
 
 // formEntries estimates the number of map entries that parsing the body of r as a form creates.

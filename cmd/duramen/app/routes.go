@@ -11,6 +11,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/reader"
 	"github.com/duramendb/duramen/distributor/hapair"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/foreignparams"
 	"github.com/duramendb/duramen/internal/httpserver"
 	"github.com/duramendb/duramen/internal/inflight"
 	"github.com/duramendb/duramen/internal/logging"
@@ -142,9 +143,23 @@ func (a *App) routes() (table []route) {
 		}
 		add(newRoute("POST", "/compactor/undelete_tenant", deletes, d.UndeleteHandler()))
 	}
+	for i, r := range table { // The remaining routes do not access the data of tenants.
+		table[i].Handler = foreignparams.Reject(bodyKind(r), apiPrefix, r.Handler)
+	}
 	add(duringStartup(a.processRoutes()...)...)
 	add(duringStartup(a.pageRoutes()...)...)
 	return table
+}
+
+func bodyKind(r route) foreignparams.Kind {
+	switch {
+	case strings.HasSuffix(r.Path, "/rules/"):
+		return foreignparams.Document
+	case r.MaxBodyBytes == inflight.Streamed:
+		return foreignparams.Write
+	default:
+		return foreignparams.Form
+	}
 }
 
 // processRoutes returns the routes that report on this process and its cluster. They are served

@@ -205,6 +205,9 @@ func (r scopeReader) do(method, path string, body io.Reader) response {
 // get returns the status and the body of a response. It sorts results whose order is unspecified.
 func (r scopeReader) get(path string, form url.Values) string {
 	r.n.t.Helper()
+	if strings.HasSuffix(path, "/federate") { // Federation rejects a time range.
+		form = url.Values{"match[]": form["match[]"]}
+	}
 	res := r.do("GET", path+"?"+form.Encode(), nil)
 	if res.status == http.StatusUnprocessableEntity { // The error quotes an arbitrary pair of series.
 		return "422"
