@@ -39,7 +39,7 @@ func (d *Distributor) serve(w http.ResponseWriter, req *http.Request) {
 	if err != nil {
 		d.metrics.requests.WithLabelValues("unknown", errkind.Of(err).String()).Inc()
 		d.logError(req.Context(), "unknown", err)
-		RespondError(w, err)
+		RespondError(w, withEndpointHint(err))
 		return
 	}
 
@@ -66,7 +66,13 @@ func (d *Distributor) writeBody(
 	defer r.release()
 	if err = r.receive(w, req, begin); err == nil {
 		r.takeBuffers()
-		result, err = r.write(req.Context(), func() error { return decode(r) })
+		result, err = r.write(req.Context(), func() error {
+			err := decode(r)
+			if len(r.Labels) == 0 { // A decoded series shows that the protocol is right.
+				return withEndpointHint(err)
+			}
+			return err
+		})
 		r.chargeBody(err)
 		if errkind.Of(err) == errkind.Limited {
 			r.tenant.flood.add(len(r.compressed), result.Sent.Samples(), begin)

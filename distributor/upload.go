@@ -58,6 +58,9 @@ type Input struct {
 // send the response, for example with RespondError.
 func (d *Distributor) WriteHTTP(w http.ResponseWriter, req *http.Request, u Upload) (WriteResult, error) {
 	result, err := d.writeBody(w, req, format1, u.Format, func(r *request) error {
+		if err := rejectRemoteWrite(req.Header); err != nil {
+			return err
+		}
 		encoding := req.Header.Get("Content-Encoding")
 		if u.Unframe != nil {
 			var err error

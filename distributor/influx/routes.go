@@ -109,7 +109,11 @@ func (h writeHandler) serve(w http.ResponseWriter, req *http.Request) {
 
 	h.textFields.Add(float64(c.textFields))
 	if len(result.Rejected) > 0 {
-		http.Error(w, h.partialPrefix+result.Explain(), errkind.Invalid.HTTPStatus())
+		message := h.partialPrefix + result.Explain()
+		if len(c.points) == 0 {
+			message += distributor.EndpointHint
+		}
+		http.Error(w, message, errkind.Invalid.HTTPStatus())
 		return
 	}
 	w.WriteHeader(http.StatusNoContent)

@@ -43,7 +43,8 @@ func (rc *Receiver) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 	media := mediaType(req)
 	if media != protobufType && media != jsonType {
 		distributor.RespondError(w, errkind.New(errkind.UnsupportedMedia,
-			"Content-Type %.100q is not supported; use %s or %s", media, protobufType, jsonType))
+			"Content-Type %.100q is not supported; use %s or %s; %s", media, protobufType, jsonType,
+			distributor.EndpointHint))
 		return
 	}
 
