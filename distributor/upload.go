@@ -26,6 +26,9 @@ const (
 	maxZstdWindow = 8 << 20
 )
 
+// ByteOrderMark starts the UTF-8 files of some Windows tools. Text formats must skip it.
+const ByteOrderMark = "\uFEFF"
+
 // Upload describes the body of a write request in a protocol other than remote write.
 type Upload struct {
 	// Format is the value of the label "format" in the request metrics.

@@ -8,18 +8,16 @@ import (
 	"errors"
 	"io"
 	"mime"
-	"slices"
-	"strings"
 
 	dto "github.com/prometheus/client_model/go"
 	"github.com/prometheus/common/model"
 	"github.com/prometheus/prometheus/model/exemplar"
 	"github.com/prometheus/prometheus/model/labels"
-	"github.com/prometheus/prometheus/model/metadata"
 	"github.com/prometheus/prometheus/model/textparse"
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/duramendb/duramen/distributor"
 	"github.com/duramendb/duramen/distributor/protocost"
 	"github.com/duramendb/duramen/distributor/remotewrite"
 	"github.com/duramendb/duramen/internal/errkind"
@@ -35,21 +33,14 @@ const (
 	maxNativeBuckets = 10_000
 )
 
-// suffixes lists the suffixes that the series of a metric family may add to its name.
-var suffixes = map[model.MetricType][]string{
-	model.MetricTypeCounter:        {"_total", "_created"},
-	model.MetricTypeHistogram:      {"_bucket", "_count", "_sum", "_created"},
-	model.MetricTypeGaugeHistogram: {"_bucket", "_count", "_sum", "_gcount", "_gsum"},
-	model.MetricTypeSummary:        {"_count", "_sum", "_created"},
-	model.MetricTypeInfo:           {"_info"},
-}
-
 // Sample is one parsed sample.
 type Sample struct {
 	remotewrite.Sample
 
 	// Family is the name of the sample's metric family. It is the metric name if no family is declared.
 	Family string
+	// Type is the type of the family, or empty if none is declared.
+	Type model.MetricType
 	// HasTimestamp reports whether the body sets T.
 	HasTimestamp bool
 }
@@ -70,6 +61,7 @@ func Parse(body []byte, contentType string, r *remotewrite.Request, visit func(*
 		return parseProtobuf(body, r, visit)
 	}
 
+	body = bytes.TrimPrefix(body, []byte(distributor.ByteOrderMark))
 	longest, err := checkLines(body, r)
 	if err == nil {
 		err = r.Charge(lineExpansion * longest)
@@ -77,19 +69,13 @@ func Parse(body []byte, contentType string, r *remotewrite.Request, visit func(*
 	if err != nil {
 		return err
 	}
-	if media == "application/openmetrics-text" {
-		return parse(textparse.NewOpenMetricsParser(body, labels.NewSymbolTable()), r, visit)
-	}
-	if err := r.Charge(len(body)); err != nil {
+	openMetrics := media == "application/openmetrics-text"
+	text, err := normalize(body, openMetrics, r)
+	if err != nil {
 		return err
 	}
-	// The format allows indentation, but the parser would make it a part of the metric name.
-	text := make([]byte, 0, len(body)+1) // The parser appends a newline.
-	for line := range bytes.Lines(body) {
-		if err := r.Charge(costStep); err != nil {
-			return err
-		}
-		text = append(text, bytes.TrimLeft(line, " \t")...)
+	if openMetrics {
+		return parse(textparse.NewOpenMetricsParser(text, labels.NewSymbolTable()), r, visit)
 	}
 	return parse(textparse.NewPromParser(text, labels.NewSymbolTable(), false), r, visit)
 }
@@ -201,35 +187,15 @@ func checkFamily(encoded []byte) error {
 	return nil
 }
 
-// family is the metric family that the latest HELP, TYPE or UNIT entry declares.
-type family struct {
-	name     string
-	metadata metadata.Metadata
-	added    bool // true if the request has the metadata
-}
-
-// declare returns the metadata of the family with the given name, which becomes the current family.
-func (f *family) declare(name []byte) *metadata.Metadata {
-	if f.name != string(name) {
-		*f = family{name: string(name)}
-	}
-	return &f.metadata
-}
-
-func (f *family) contains(metric string) bool {
-	suffix, ok := strings.CutPrefix(metric, f.name)
-	return ok && (suffix == "" || slices.Contains(suffixes[f.metadata.Type], suffix))
-}
-
 func parse(p textparse.Parser, r *remotewrite.Request, visit func(*Sample) error) error {
 	var (
-		current family
-		s       Sample
+		declared families
+		s        Sample
 	)
 	for {
 		entry, err := p.Next()
 		if errors.Is(err, io.EOF) {
-			return nil
+			return declared.addUsed(r)
 		}
 		if err != nil {
 			return errkind.New(errkind.Invalid, "parse request body: %.500s", err.Error())
@@ -242,24 +208,22 @@ func parse(p textparse.Parser, r *remotewrite.Request, visit func(*Sample) error
 		switch entry { // Comments are ignored.
 		case textparse.EntryHelp:
 			name, help := p.Help()
-			current.declare(name).Help = string(help)
+			declared.declare(name).Help = string(help)
+			err = r.Charge(costDeclaration + len(name) + len(help))
 		case textparse.EntryUnit:
 			name, unit := p.Unit()
-			current.declare(name).Unit = string(unit)
+			declared.declare(name).Unit = string(unit)
+			err = r.Charge(costDeclaration + len(name) + len(unit))
 		case textparse.EntryType:
 			name, typ := p.Type()
-			current.declare(name).Type = typ
+			declared.declare(name).Type = typ
+			err = r.Charge(costDeclaration + len(name))
 		case textparse.EntrySeries, textparse.EntryHistogram:
 			s.read(p, entry)
-			if current.contains(s.Family) {
-				s.Family = current.name
-				if !current.added {
-					current.added, err = true, r.AddFamily(current.name, current.metadata)
-				}
+			if f := declared.use(s.Family); f != nil {
+				s.Family, s.Type = f.name, f.metadata.Type
 			}
-			if err == nil {
-				err = visit(&s)
-			}
+			err = visit(&s)
 		}
 		if err != nil {
 			return err

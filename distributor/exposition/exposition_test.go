@@ -60,6 +60,13 @@ func TestImport(t *testing.T) {
 		"parameter timestamp": {"timestamp=7", "", "a 1\nb 2 5", []string{
 			`{__name__="a"} 1 @7`, `{__name__="b"} 2 @5`,
 		}},
+		"Windows": {"", "", "\uFEFF# TYPE a gauge\r\n# HELP a A.\r\n\r\na 1 5\r\na 2\r", []string{
+			`{__name__="a"} 1 @5`, `{__name__="a"} 2 @9000`, `metadata a type=2 help="A." unit=""`,
+		}},
+		"OpenMetrics from Windows": {"", openMetrics, "\uFEFFa 1\r\n# EOF\r\n", []string{`{__name__="a"} 1 @9000`}},
+		"declarations first": {"", "", "#TYPE \"A b\"  GAUGE \n# TYPE c counter\n{\"A b\"} 1", []string{
+			`{__name__="A b"} 1 @9000`, `metadata A b type=2 help="" unit=""`,
+		}},
 		"empty body": {"", "", "", nil},
 		"indented lines": {"", "", "  a 1\n\tb{c=\" d\"} 2\n ", []string{
 			`{__name__="a"} 1 @9000`, `{__name__="b", c=" d"} 2 @9000`,
