@@ -27,7 +27,9 @@ jobs:
           persist-credentials: false
       - name: Trust the checkout, which another user owns
         run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - run: apt-get update -q && apt-get install -y -q --no-install-recommends iproute2 nftables prometheus-alertmanager
+      - run: >-
+          apt-get update -q && apt-get install -y -q --no-install-recommends iproute2 nftables prometheus-alertmanager
+          prometheus-pushgateway
       - uses: actions/setup-node@v5
         with:
           node-version: "20"

@@ -32,7 +32,10 @@ type group map[string]string
 // parseGroup parses a path of the form /metrics/job/<job>{/<label>/<value>}. The path must still be
 // percent-encoded, because a value may contain an encoded slash.
 func parseGroup(path string) (group, error) {
-	parts := strings.Split(strings.TrimSuffix(strings.TrimPrefix(path, "/metrics/"), "/"), "/")
+	parts := strings.Split(strings.TrimPrefix(path, "/metrics/"), "/")
+	if last := len(parts) - 1; last%2 == 0 && parts[last] == "" { // After a name, a final slash is an empty value.
+		parts = parts[:last]
+	}
 	if len(parts)%2 != 0 {
 		return nil, errkind.New(errkind.Invalid, "the last label has no value; an empty value is LABEL@base64/=")
 	}
@@ -46,7 +49,9 @@ func parseGroup(path string) (group, error) {
 		if err != nil {
 			return nil, errkind.New(errkind.Invalid, "invalid label %.128q in the path: %w", pair[0], err)
 		}
-		g[name] = value
+		if _, repeated := g[name]; !repeated || name != model.JobLabel { // The first job wins, as in the Pushgateway.
+			g[name] = value
+		}
 	}
 	if g[model.JobLabel] == "" {
 		return nil, errkind.New(errkind.Invalid, "the job name in the path is empty")
@@ -58,8 +63,11 @@ func parsePair(rawName, rawValue string) (name, value string, err error) {
 	if value, err = url.PathUnescape(rawValue); err != nil {
 		return "", "", err
 	}
+	if name, err = url.PathUnescape(rawName); err != nil {
+		return "", "", err
+	}
 
-	name, encoded := strings.CutSuffix(rawName, base64Suffix)
+	name, encoded := strings.CutSuffix(name, base64Suffix)
 	if encoded {
 		decoded, err := base64.RawURLEncoding.DecodeString(strings.TrimRight(value, "="))
 		if err != nil {

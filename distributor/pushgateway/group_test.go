@@ -24,7 +24,7 @@ var validPaths = map[string]string{
 }
 
 var invalidPaths = map[string]string{
-	"job/":                               "has no value",
+	"job/":                               "job name in the path is empty",
 	"job/a/b":                            "has no value",
 	"job@base64/=":                       "job name in the path is empty",
 	"job/a/b@base64/!":                   "illegal base64",

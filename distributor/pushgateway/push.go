@@ -1,6 +1,7 @@
 package pushgateway
 
 import (
+	"cmp"
 	"context"
 	"net/http"
 	"slices"
@@ -125,8 +126,8 @@ func (p *push) add(s sample) error {
 func (p *push) convert(body []byte, contentType string, r *remotewrite.Request) error {
 	addLabels := p.group.labeler()
 	haCluster, haReplica := p.limits.HALabels(p.tenantID)
-	return exposition.Parse(body, contentType, r, func(s *exposition.Sample) error {
-		s.Labels, s.T = addLabels(s.Labels), p.t
+	add := func(s *exposition.Sample) error {
+		s.T = p.t
 		name, key := s.Labels.Get(labels.MetricName), string(s.Labels.Bytes(nil))
 		switch {
 		case name == pushTimeMetric:
@@ -152,6 +153,21 @@ func (p *push) convert(body []byte, contentType string, r *remotewrite.Request) 
 			return err
 		}
 		return r.AddSample(&s.Sample)
+	}
+
+	seen := distributions{}
+	err := exposition.Parse(body, contentType, r, func(s *exposition.Sample) error {
+		s.Labels = addLabels(s.Labels)
+		return cmp.Or(add(s), seen.observe(s, r))
+	})
+	if err != nil {
+		return err
+	}
+	return seen.complete(func(s *exposition.Sample) error {
+		if p.pushed[string(s.Labels.Bytes(nil))] { // The body has the series outside of its family.
+			return nil
+		}
+		return add(s)
 	})
 }
 

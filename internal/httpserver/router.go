@@ -104,5 +104,5 @@ func NewRouter(routes []Route, opts RouterOptions, log *slog.Logger, reg prometh
 		mux.Handle(r.Path, h)
 	}
 	mux.Handle("/", observe(otherRoute, opts.NotFound, metrics, nil, log))
-	return mux, nil
+	return rejectUncleanArguments(routes, mux), nil
 }

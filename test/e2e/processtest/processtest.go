@@ -6,6 +6,8 @@ package processtest
 
 import (
 	"context"
+	"os"
+	"os/exec"
 	"testing"
 	"time"
 
@@ -61,4 +63,21 @@ func Prometheus(t testing.TB, dir, config string, args ...string) *process.Proce
 	spec, err := process.Prometheus(binary, dir, config, args...)
 	require.NoError(t, err)
 	return Start(t, spec)
+}
+
+// Installed returns the path of a program of the Prometheus project, under its Debian name or its
+// upstream name. If the program is missing, the test is skipped, or fails if the variable CI is set.
+func Installed(t testing.TB, program string) string {
+	t.Helper()
+	for _, name := range []string{"prometheus-" + program, program} {
+		if path, err := exec.LookPath(name); err == nil {
+			return path
+		}
+	}
+	missing := program + " is not installed; run apt-get install -y --no-install-recommends prometheus-" + program
+	if os.Getenv("CI") != "" {
+		t.Fatal(missing)
+	}
+	t.Skip(missing)
+	return ""
 }

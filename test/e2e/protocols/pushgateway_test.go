@@ -121,6 +121,8 @@ func TestPushgatewayReplaysFlink(t *testing.T) {
 		if method == http.MethodPut {
 			require.Greater(t, want, 50)
 			want++ // push_time_seconds
+			// The summaries of Flink lack _sum, which the Pushgateway also adds.
+			want += strings.Count(string(body), `quantile="0.5"`)
 		}
 		require.Len(t, pushgatewayValues(t, client.Duramen(server.URL, ""),
 			`{job=~"flink.+", cluster="test", path="/data/in"}`), want)

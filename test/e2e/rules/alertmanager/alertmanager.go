@@ -8,7 +8,6 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -66,18 +65,7 @@ type Alertmanager struct {
 // CI is set.
 func Binary(t testing.TB) string {
 	t.Helper()
-	for _, name := range []string{"prometheus-alertmanager", "alertmanager"} {
-		if path, err := exec.LookPath(name); err == nil {
-			return path
-		}
-	}
-	const missing = "Alertmanager is not installed; run apt-get install -y --no-install-recommends " +
-		"prometheus-alertmanager"
-	if os.Getenv("CI") != "" {
-		t.Fatal(missing)
-	}
-	t.Skip(missing)
-	return ""
+	return processtest.Installed(t, "alertmanager")
 }
 
 // Start starts an Alertmanager on a free loopback port and waits until it is ready. The
