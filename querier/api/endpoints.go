@@ -250,6 +250,11 @@ func (a *API) scopeMetadata(
 		if err := cmp.Or(err, a.query(ctx).CheckMemory(bytes)); err != nil {
 			return nil, 0, err
 		}
+		if scope.Restricted() && len(found) > 0 {
+			if found, err = a.restrictMetadata(ctx, id, scope.Only, found); err != nil {
+				return nil, 0, err
+			}
+		}
 		all = append(all, found...)
 	}
 	slices.SortStableFunc(all, func(a, b ingesterapi.Metadata) int { return cmp.Compare(a.Family, b.Family) })

@@ -11,15 +11,12 @@ import (
 // is not listed serves only one whole tenant.
 func scopeSupport(pattern string) tenant.Support {
 	switch pattern {
-	case "query", "query_range", "query_exemplars", "series", "labels", "label/*/values", "read",
+	case "query", "query_range", "query_exemplars", "series", "labels", "label/*/values", "read", "metadata",
 		"search/metric_names", "search/label_names", "search/label_values":
 		return tenant.AnyScope()
 	case "format_query", "parse_query", "features", "status/buildinfo":
 		// These paths read no data of a tenant. Grafana and the web UI need them for their editors.
 		return tenant.AnyScope()
-	case "metadata":
-		// Metadata belongs to a metric family and has no labels that a restriction could match.
-		return tenant.Support{Several: true}
 	default:
 		return tenant.Support{}
 	}

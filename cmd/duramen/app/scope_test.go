@@ -39,7 +39,39 @@ func TestAPIPathsOptInToScopes(t *testing.T) {
 	for _, path := range []string{"status/buildinfo", "features", "format_query?query=1", "parse_query?query=1"} {
 		require.Equal(t, [2]int{200, 200}, statuses("/prometheus/api/v1/"+path), path)
 	}
-	require.Equal(t, [2]int{200, 403}, statuses("/prometheus/api/v1/metadata"))
+	require.Equal(t, [2]int{200, 200}, statuses("/prometheus/api/v1/metadata"))
+}
+
+func TestRestrictedMetadataOmitsHiddenWriters(t *testing.T) {
+	credentials := writeFile(t, fmt.Sprintf(`credentials: [
+		{name: write, tenants: [a, b], may: [write, admin], secrets: [{token_sha256: %s}]},
+		{name: part, tenants: [a, b], may: [read], only: '{team="x"}', secrets: [{token_sha256: %s}]}]`,
+		auth.HashToken("write"), auth.HashToken("part")))
+	n := startNode(t, testConfig(t.TempDir(), "-auth.credentials-file="+credentials, "-limits.max-query-length=1h",
+		"-limits.overrides-file="+writeFile(t, `overrides: {b: {drop_series: ['{team="y"}']}}`)))
+	n.token = "write"
+	write := func(tenantID, family, kind, help, series string) {
+		body := fmt.Sprintf("# TYPE %s %s\n# HELP %[1]s %[3]s\n%s\n", family, kind, help, series)
+		res := n.do("POST", "/api/v1/import/prometheus", strings.NewReader(body), tenant.HeaderName, tenantID)
+		require.Equal(t, http.StatusNoContent, res.status, res.body)
+	}
+	write("a", "old", "gauge", "Secret.", fmt.Sprint("old 1 ", time.Now().Add(-20*time.Hour).UnixMilli()))
+	write("a", "own", "histogram", "Own.", "own_bucket{team=\"x\"} 1\nold{team=\"x\"} 1")
+	write("a", "shared", "gauge", "Secret.", "shared{team=\"y\"} 1\nshared{team=\"x\"} 1")
+	write("a", "hidden", "summary", "Secret.", "hidden_sum{team=\"y\"} 1\nhidden_count{team=\"x\"} 1")
+	write("b", "own", "histogram", "Secret.", `own_bucket{team="z"} 1`)
+	write("b", "dropped", "gauge", "Secret.", "dropped{team=\"y\"} 1\ndropped{team=\"x\"} 1")
+
+	const typeOnly = `[{"type":"gauge","help":"","unit":""}]`
+	reader := scopeReader{n, "part", "a|b"}
+	require.JSONEq(t, `{"status":"success","data":{"own":[{"type":"histogram","help":"Own.","unit":""}],
+		"old":`+typeOnly+`,"shared":`+typeOnly+`,"dropped":`+typeOnly+`}}`,
+		reader.do("GET", "/api/v1/metadata", nil).body)
+	require.JSONEq(t, `{"status":"success","data":{}}`, reader.do("GET", "/api/v1/metadata?metric=hidden", nil).body)
+
+	res := scopeReader{n, "write", "a"}.do("POST", `/api/v1/admin/tsdb/delete_series?match[]={team="y"}`, nil)
+	require.Equal(t, http.StatusNoContent, res.status, res.body)
+	require.NotContains(t, reader.do("GET", "/api/v1/metadata", nil).body, "Secret")
 }
 
 func TestStatisticsOfRestrictedQueryOmitIndexReads(t *testing.T) {
