@@ -43,7 +43,7 @@ func (d *Distributor) serve(w http.ResponseWriter, req *http.Request) {
 		return
 	}
 
-	result, err := d.writeBody(w, req, f, f.String(), func(r *request) error {
+	result, err := d.writeBody(w, req, f, f.String(), nil, func(r *request) error {
 		err := r.decode()
 		if err == nil {
 			d.observeClientClock(r, req)
@@ -56,8 +56,10 @@ func (d *Distributor) serve(w http.ResponseWriter, req *http.Request) {
 
 // writeBody reads the body of req into r.compressed, calls decode to fill the request in the layout
 // f, and stores the samples. name is the value of the label "format" in the request metrics.
+// For stored, see Upload.Stored.
 func (d *Distributor) writeBody(
-	w http.ResponseWriter, req *http.Request, f format, name string, decode func(*request) error,
+	w http.ResponseWriter, req *http.Request, f format, name string,
+	stored func(*WriteResult), decode func(*request) error,
 ) (result WriteResult, err error) {
 	begin := d.now()
 	// The request gets its pooled buffers only after the upload, because a slow client could
@@ -73,6 +75,9 @@ func (d *Distributor) writeBody(
 			}
 			return err
 		})
+		if stored != nil && err == nil && result.Stored.Samples() > 0 {
+			stored(&result)
+		}
 		r.chargeBody(err)
 		if errkind.Of(err) == errkind.Limited {
 			r.tenant.flood.add(len(r.compressed), result.Sent.Samples(), begin)

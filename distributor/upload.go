@@ -43,6 +43,9 @@ type Upload struct {
 	// the memory that it allocates itself. If it returns an error, nothing is stored. The error must
 	// be of kind errkind.Invalid if the message is malformed.
 	Convert func(Input, *remotewrite.Request) error
+	// Stored may be nil. It is called if the request has stored samples and has not failed. The buffer
+	// of the converted request is still valid. Stored may add rejections to the result.
+	Stored func(*WriteResult)
 }
 
 // Input is the argument of Upload.Convert.
@@ -60,7 +63,7 @@ type Input struct {
 // memory is charged to the client. The request context must carry the tenant ID. The caller must
 // send the response, for example with RespondError.
 func (d *Distributor) WriteHTTP(w http.ResponseWriter, req *http.Request, u Upload) (WriteResult, error) {
-	result, err := d.writeBody(w, req, format1, u.Format, func(r *request) error {
+	result, err := d.writeBody(w, req, format1, u.Format, u.Stored, func(r *request) error {
 		if err := rejectRemoteWrite(req.Header); err != nil {
 			return err
 		}

@@ -213,6 +213,8 @@ func TestValidateChecksEveryField(t *testing.T) {
 		DropSeries:                    "[{}]",
 		OTLPPromoteResourceAttributes: "[{}]",
 		RetentionBySelector:           "[{}]",
+		InfluxDBLabel:                 "__name__",
+		InfluxDatabases:               "[a, b]",
 		BlockedQueries:                "[{}]",
 		RetentionPeriod:               -1,
 		RetentionGracePeriod:          -1,

@@ -55,6 +55,9 @@ type Values struct {
 	MaxExemplarsPerUser       int           `yaml:"max_exemplars_per_user"`
 	StartTimestamps           bool          `yaml:"start_timestamps"`
 	InfluxValueSuffix         bool          `yaml:"influx_value_suffix"`
+	InfluxUTF8Names           bool          `yaml:"influx_utf8_names"`
+	InfluxDBLabel             string        `yaml:"influx_db_label"`
+	InfluxDatabases           string        `yaml:"influx_databases"`
 
 	IngestionTenantShardSize int `yaml:"ingestion_tenant_shard_size"`
 
@@ -169,6 +172,13 @@ func (v *Values) RegisterFlags(f *flag.FlagSet) {
 			"instead of one series per bucket.")
 	f.BoolVar(&v.InfluxValueSuffix, "limits.influx-value-suffix", false,
 		"Store the Influx field \"value\" as MEASUREMENT_value, like VictoriaMetrics, instead of as MEASUREMENT.")
+	f.BoolVar(&v.InfluxUTF8Names, "limits.influx-utf8-names", false,
+		"Store the names of Influx measurements, fields and tags unchanged, instead of replacing special "+
+			"characters with underscores.")
+	f.StringVar(&v.InfluxDBLabel, "limits.influx-db-label", "",
+		"Name of a label that stores the database or bucket of an Influx write. If empty, no label is added.")
+	f.StringVar(&v.InfluxDatabases, "limits.influx-databases", "",
+		"Comma-separated names that the Influx statement SHOW DATABASES returns. Writes may use any database.")
 	f.IntVar(&v.IngestionTenantShardSize, "limits.ingestion-tenant-shard-size", AutoShardSize,
 		"Number of ingesters across all zones that store a tenant's series (shuffle sharding). 0 means all "+
 			"ingesters. -1 means one ingester per zone for every 500,000 of max_global_series_per_user, or all "+
@@ -327,6 +337,7 @@ func (v *Values) Validate() error {
 	if _, err := v.OTLPPromoteResourceAttributes.parse(); err != nil {
 		errs = append(errs, fmt.Errorf("otlp_promote_resource_attributes is invalid: the list %w", err))
 	}
+	errs = append(errs, v.validateInflux())
 	sources, err := v.RuleSourceTenants.parse()
 	if err := cmp.Or(err, Patterns(sources).Validate()); err != nil {
 		errs = append(errs, fmt.Errorf("rule_source_tenants is invalid: the list %w", err))
@@ -443,9 +454,6 @@ func (l *limitsByTenant) OTLPConvertHistogramsToNHCB(id string) bool {
 
 // StartTimestamps reports whether the tenant's start timestamps are stored and used in queries.
 func (l *limitsByTenant) StartTimestamps(id string) bool { return l.forTenant(id).StartTimestamps }
-
-// InfluxValueSuffix reports whether the Influx field "value" becomes a suffix of the metric name.
-func (l *limitsByTenant) InfluxValueSuffix(id string) bool { return l.forTenant(id).InfluxValueSuffix }
 
 func (l *limitsByTenant) CreationGracePeriod(id string) time.Duration {
 	return l.forTenant(id).CreationGracePeriod

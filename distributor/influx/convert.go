@@ -12,7 +12,9 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 	"github.com/influxdata/line-protocol/v2/lineprotocol"
+	"github.com/prometheus/common/model"
 
+	"github.com/duramendb/duramen/distributor"
 	"github.com/duramendb/duramen/distributor/remotewrite"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
@@ -32,11 +34,13 @@ const (
 
 // converter converts one request body.
 type converter struct {
-	r      *remotewrite.Request
-	body   []byte
-	now    time.Time     // timestamp of the lines that have none
-	unit   time.Duration // unit of the timestamps
-	suffix bool          // true if the field "value" also becomes a suffix of the metric name
+	r         *remotewrite.Request
+	body      []byte
+	now       time.Time     // timestamp of the lines that have none
+	unit      time.Duration // unit of the timestamps
+	suffix    bool          // true if the field "value" also becomes a suffix of the metric name
+	utf8Names bool          // true if names are stored unchanged
+	database  database
 
 	textFields int
 	points     []point
@@ -48,6 +52,7 @@ type converter struct {
 // convert adds the samples of the body to the request. It rejects invalid lines and converts the
 // others. It returns an error only if the request exceeds its memory limit.
 func (c *converter) convert() error {
+	c.body = bytes.TrimPrefix(c.body, []byte(distributor.ByteOrderMark))
 	longest := 0
 	for line := range bytes.Lines(c.body) {
 		longest = max(longest, len(line))
@@ -74,7 +79,10 @@ func (c *converter) convert() error {
 			return err
 		}
 	}
-	return addPoints(c.r, c.points)
+
+	var err error
+	c.points, err = addPoints(c.r, c.points)
+	return err
 }
 
 // convertLine appends one point for each field of a line that is not text. It returns a
@@ -84,11 +92,13 @@ func (c *converter) convertLine(d *lineprotocol.Decoder) error {
 	if err != nil {
 		return err
 	}
-	c.name = appendName(c.name[:0], measurement, true)
+	c.name = c.appendName(c.name[:0], measurement, true)
 	prefix, origin, first := len(c.name), xxhash.Sum64(measurement), len(c.points)
-	if err := c.encodeTags(d); err != nil {
+	renamed, err := c.encodeTags(d)
+	if err != nil {
 		return err
 	}
+	origin = 31*(31*origin+renamed) + c.database.hash
 
 	for tagBytes := len(c.encoded); ; {
 		key, kind, text, err := d.NextFieldBytes()
@@ -108,7 +118,7 @@ func (c *converter) convertLine(d *lineprotocol.Decoder) error {
 		}
 
 		if c.name = c.name[:prefix]; c.suffix || string(key) != "value" {
-			c.name = appendName(append(c.name, '_'), key, true)
+			c.name = c.appendName(append(c.name, '_'), key, true)
 		}
 		// Each field is charged for a copy of the tags, which also bounds the time for comparing them.
 		c.encoded = remotewrite.AppendLabel(c.encoded[:tagBytes], []byte("__name__"), c.name)
@@ -127,22 +137,28 @@ func (c *converter) convertLine(d *lineprotocol.Decoder) error {
 }
 
 // encodeTags sets c.encoded to the labels for the tags of a line. It sorts them, so that the encoded
-// labels identify the series.
-func (c *converter) encodeTags(d *lineprotocol.Decoder) error {
+// labels identify the series. It returns a hash of the keys that differ from their label names.
+func (c *converter) encodeTags(d *lineprotocol.Decoder) (renamed uint64, _ error) {
 	c.tags, c.scratch = c.tags[:0], c.scratch[:0]
 	key, value, err := d.NextTag()
 	for ; key != nil; key, value, err = d.NextTag() {
-		c.encoded = appendName(c.encoded[:0], key, false)
+		c.encoded = c.appendName(c.encoded[:0], key, false)
+		if string(c.encoded) == c.database.label {
+			c.encoded = append(append(c.encoded[:0], model.ExportedLabelPrefix...), c.database.label...)
+		}
+		if !bytes.Equal(c.encoded, key) {
+			renamed += xxhash.Sum64(key) // A sum does not depend on the order of the tags.
+		}
 		from := len(c.scratch)
 		c.scratch = remotewrite.AppendLabel(c.scratch, c.encoded, value)
 		c.tags = append(c.tags, c.scratch[from:])
 	}
 	slices.SortFunc(c.tags, bytes.Compare)
-	c.encoded = c.encoded[:0]
+	c.encoded = append(c.encoded[:0], c.database.encoded...)
 	for _, label := range c.tags {
 		c.encoded = append(c.encoded, label...)
 	}
-	return err
+	return renamed, err
 }
 
 // timestamp returns the timestamp of a line in nanoseconds since the Unix epoch.
@@ -187,8 +203,11 @@ func parseValue(kind lineprotocol.ValueKind, text []byte) (float64, error) {
 
 // appendName appends text to a name, and replaces each character that a classic Prometheus name
 // cannot have with an underscore. Only metric names can have colons. A name that would start with a
-// digit gets a leading underscore.
-func appendName(name, text []byte, metric bool) []byte {
+// digit gets a leading underscore. With c.utf8Names, text is appended unchanged.
+func (c *converter) appendName(name, text []byte, metric bool) []byte {
+	if c.utf8Names {
+		return append(name, text...)
+	}
 	if len(name) == 0 && '0' <= text[0] && text[0] <= '9' {
 		name = append(name, '_')
 	}

@@ -86,7 +86,7 @@ func TestConvert(t *testing.T) {
 		"the last value wins": {body: "m f=1 5\nm f=3,f=2 5\nm g=1\nm g=0", want: []string{"m_f{} 2@0", "m_g{} 0@99"}},
 		"one millisecond": {
 			body: "m f=2 1000002\nm f=1 1000001\nm g=1 1\nm g=1 2",
-			want: []string{"m_f{} 2@1", "m_g{} 1@0", "1 duplicate_timestamp: m_f" + lost},
+			want: []string{"m_f{} 2@1", "m_g{} 1@0", "2 duplicate_timestamp: m_f" + lost},
 		},
 		"colliding names": {
 			body: "m a.b=1,a-b=2\nm_a b=3\nm_a_b value=4",
@@ -96,6 +96,10 @@ func TestConvert(t *testing.T) {
 			body: "m,__name__=x f=1\nm,a.b=1,a-b=2 f=1",
 			want: []string{`m_f{__name__="x"} 1@99`, `m_f{a_b="1", a_b="2"} 1@99`},
 		},
+		"colliding tags": {
+			body: "m,位置=a f=1\nm,设备=a f=1", want: []string{`m_f{__="a"} 1@99`, "1 duplicate_timestamp: m_f" + lost},
+		},
+		"Windows":            {body: "\uFEFFm f=1 5\r\nn f=1i\r\n", want: []string{"m_f{} 1@0", "n_f{} 1@99"}},
 		"negative timestamp": {body: "m f=1 -1", precision: "u", want: []string{"m_f{} 1@-1"}},
 		"hours":              {body: "m f=1 2", precision: "h", want: []string{"m_f{} 1@7200000"}},
 		"overflow": {
@@ -243,11 +247,14 @@ func BenchmarkConvert(b *testing.B) {
 			"usage=%d.5 1740787200000000000\n", i%10, i/100, i/10, i)
 	}
 	r := &remotewrite.Request{}
+	h := history{current: map[uint64]entry{}}
 	b.ReportAllocs()
 	begin := cputime.Used()
 	for b.Loop() {
 		r.Reset(r.Buf[:0], 1<<30, nil)
-		require.NoError(b, (&converter{r: r, body: body, unit: 1}).convert())
+		c := converter{r: r, body: body, unit: 1}
+		require.NoError(b, c.convert())
+		h.record(r.Buf, c.points, time.Now())
 	}
 	b.ReportMetric(float64(cputime.Used()-begin)/float64(b.N*lines), "cpu-ns/sample")
 }

@@ -18,16 +18,24 @@ const collision = "%.200s: different fields or timestamps map to one series and 
 type point struct {
 	labels    remotewrite.Span
 	nameBytes int    // length of the metric name, with which the labels end
-	origin    uint64 // hash of the measurement and the field key, before their conversion to a name
+	origin    uint64 // hash of the database and of the names before their conversion
 	nanos     int64
 	value     float64
 }
 
+// name returns the metric name. buf is the buffer of the request.
+func (p point) name(buf []byte) []byte { return buf[int(p.labels.To)-p.nameBytes : p.labels.To] }
+
+// millis converts a timestamp from nanoseconds to milliseconds, and rounds down.
+func millis(nanos int64) int64 { return time.Unix(0, nanos).UnixMilli() }
+
 // addPoints adds the points to r, with one entry per series and its samples in time order.
+// It returns the added points in that order, in the memory of its argument.
 //
 // A series can store one sample per millisecond, and the last point wins. InfluxDB also overwrites
-// a point with the same names and timestamp. Any other lost value is reported as rejected.
-func addPoints(r *remotewrite.Request, points []point) error {
+// a point with the same names and timestamp. Any other lost point is reported as rejected, even if
+// its value is the same, because it may count an event.
+func addPoints(r *remotewrite.Request, points []point) ([]point, error) {
 	// Give all points of a series the same span. The keys refer to r.Buf, which no longer changes.
 	first := make(map[string]remotewrite.Span, len(points))
 	for i, p := range points {
@@ -38,21 +46,31 @@ func addPoints(r *remotewrite.Request, points []point) error {
 			first[key] = p.labels
 		}
 	}
-	slices.SortStableFunc(points, func(a, b point) int {
-		return cmp.Or(cmp.Compare(a.labels.From, b.labels.From), cmp.Compare(a.nanos, b.nanos))
-	})
-
-	var err error
-	for i := 0; i < len(points) && err == nil; i++ {
-		p, t := points[i], time.Unix(0, points[i].nanos).UnixMilli()
-		if i+1 == len(points) || points[i+1].labels != p.labels {
-			err = cmp.Or(r.AddFloat(ingesterapi.Float{T: t, V: p.value}), r.EndSeries(p.labels))
-		} else if next := points[i+1]; time.Unix(0, next.nanos).UnixMilli() != t {
-			err = r.AddFloat(ingesterapi.Float{T: t, V: p.value})
-		} else if next.value != p.value && (next.nanos != p.nanos || next.origin != p.origin) {
-			name := r.Buf[int(p.labels.To)-p.nameBytes : p.labels.To]
-			r.Reject(ingesterapi.ReasonDuplicate, 1, fmt.Sprintf(collision, name))
-		}
+	if len(first) < len(points) {
+		slices.SortStableFunc(points, func(a, b point) int {
+			return cmp.Or(cmp.Compare(a.labels.From, b.labels.From), cmp.Compare(a.nanos, b.nanos))
+		})
 	}
-	return err
+
+	added := points[:0]
+	for i, p := range points {
+		t := millis(p.nanos)
+		last := i+1 == len(points) || points[i+1].labels != p.labels
+		if !last && millis(points[i+1].nanos) == t {
+			if next := points[i+1]; next.nanos != p.nanos || next.origin != p.origin {
+				r.Reject(ingesterapi.ReasonDuplicate, 1, fmt.Sprintf(collision, p.name(r.Buf)))
+			}
+			continue
+		}
+
+		err := r.AddFloat(ingesterapi.Float{T: t, V: p.value})
+		if err == nil && last {
+			err = r.EndSeries(p.labels)
+		}
+		if err != nil {
+			return nil, err
+		}
+		added = append(added, p)
+	}
+	return added, nil
 }

@@ -4,6 +4,8 @@ package influx
 
 import (
 	"net/http"
+	"net/url"
+	"slices"
 	"strings"
 	"time"
 
@@ -15,21 +17,23 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/httpserver"
 	"github.com/duramendb/duramen/internal/inflight"
+	"github.com/duramendb/duramen/tenant"
 )
 
 // version is the InfluxDB version that the probes report. InfluxDB 1.8 has both write APIs.
 const version = "1.8-duramen"
 
 // Routes returns the routes for writes, and the routes that clients request before they write.
-// suffix returns a tenant's limit influx_value_suffix. mayWrite is the access check for the permission
-// to write.
+// mayWrite is the access check for the permission to write.
 func Routes(
-	d *distributor.Distributor, suffix func(string) bool, mayWrite httpserver.Middleware, reg prometheus.Registerer,
+	d *distributor.Distributor, detector *Detector, limits *tenant.Limits, mayWrite httpserver.Middleware,
+	reg prometheus.Registerer,
 ) (table []httpserver.Route) {
-	v1 := writeHandler{d: d, suffix: suffix, textFields: promauto.With(reg).NewCounter(prometheus.CounterOpts{
+	textFields := promauto.With(reg).NewCounter(prometheus.CounterOpts{
 		Name: "duramen_distributor_influx_skipped_text_fields_total",
 		Help: "Total number of text fields in Influx line protocol that were skipped, because samples are numbers.",
-	})}
+	})
+	v1 := writeHandler{d: d, detector: detector, limits: limits, textFields: textFields}
 	v2 := v1
 	v1.partialPrefix = "partial write: "
 
@@ -42,15 +46,15 @@ func Routes(
 		}
 	}
 	add("POST", v1.serve, writeErrorV1, inflight.Streamed, "/write", "/influx/write", "/api/v1/push/influx/write")
-	add("POST", v2.serve, writeErrorV2, inflight.Streamed, "/api/v2/write")
-	add("GET POST", serveQuery, writeErrorV1, 0, "/query", "/influx/query")
-	add("GET", servePing, writeErrorV1, 0, "/ping")
-	add("GET", serveHealth, writeErrorV2, 0, "/health")
+	add("POST", v2.serve, writeErrorV2, inflight.Streamed, "/api/v2/write", "/influx/api/v2/write")
+	add("GET POST", queryHandler{limits, mayWrite}.serve, writeErrorV1, 0, "/query", "/influx/query")
+	add("GET", servePing, writeErrorV1, 0, "/ping", "/influx/ping")
+	add("GET", serveHealth, writeErrorV2, 0, "/health", "/influx/health")
 	return table
 }
 
 // access returns the access check of all routes. GET requests need no token, because their responses
-// are constant, and because /query is also a link to the web UI.
+// have no data of a tenant, and because /query is also a link to the web UI.
 //
 // The parameters u and p become basic authentication, unless the request has an Authorization
 // header. They are removed from the URL, so that later handlers cannot log them.
@@ -63,9 +67,8 @@ func access(mayWrite httpserver.Middleware) httpserver.Middleware {
 				if r.Header.Get("Authorization") == "" {
 					r.SetBasicAuth(query.Get("u"), query.Get("p"))
 				}
-				query.Del("u")
-				query.Del("p")
-				r.URL.RawQuery = query.Encode()
+				// Encoding the parsed query would drop malformed parameters, which later handlers must reject.
+				r.URL.RawQuery = strings.Join(slices.DeleteFunc(strings.Split(r.URL.RawQuery, "&"), isCredential), "&")
 				r.RequestURI = r.URL.RequestURI()
 			}
 			if r.Method == http.MethodGet || r.Method == http.MethodHead {
@@ -77,10 +80,17 @@ func access(mayWrite httpserver.Middleware) httpserver.Middleware {
 	}
 }
 
+func isCredential(parameter string) bool {
+	encoded, _, _ := strings.Cut(parameter, "=")
+	name, err := url.QueryUnescape(encoded)
+	return err == nil && (name == "u" || name == "p")
+}
+
 // writeHandler serves the write API of one InfluxDB version.
 type writeHandler struct {
 	d          *distributor.Distributor
-	suffix     func(tenantID string) bool
+	detector   *Detector
+	limits     *tenant.Limits
 	textFields prometheus.Counter
 	// partialPrefix starts the error of a partly stored request. It must be empty for version 2,
 	// because the Go client ignores errors that contain "partial write".
@@ -89,18 +99,28 @@ type writeHandler struct {
 
 func (h writeHandler) serve(w http.ResponseWriter, req *http.Request) {
 	var c converter
+	var tenantID string
 	result, err := h.d.WriteHTTP(w, req, distributor.Upload{
 		Format:   "influx",
 		TimeUnit: "the unit of the parameter precision, which is nanoseconds by default",
 		Convert: func(in distributor.Input, r *remotewrite.Request) error {
 			// Request.FormValue would read a body that has the content type of a form.
-			unit, err := parsePrecision(req.URL.Query().Get("precision"))
-			if err != nil {
+			query, err := url.ParseQuery(req.URL.RawQuery)
+			if err != nil { // The error can quote a part of the password.
+				return errkind.New(errkind.Invalid, "the URL parameters have a semicolon or an invalid escape")
+			}
+			tenantID = in.Tenant
+			s := h.limits.Influx(tenantID)
+			c = converter{r: r, body: in.Body, now: in.Now, suffix: s.ValueSuffix, utf8Names: s.UTF8Names}
+			if c.unit, err = parsePrecision(query.Get("precision")); err != nil {
 				return err
 			}
-			c = converter{r: r, body: in.Body, now: in.Now, unit: unit, suffix: h.suffix(in.Tenant)}
+			if c.database, err = parseDatabase(query, s.DBLabel); err != nil {
+				return err
+			}
 			return c.convert()
 		},
+		Stored: func(result *distributor.WriteResult) { h.detector.observe(tenantID, &c, result) },
 	})
 	if err != nil {
 		distributor.RespondError(w, err)
@@ -130,18 +150,6 @@ func parsePrecision(text string) (time.Duration, error) {
 		return time.ParseDuration("1" + text)
 	}
 	return 0, errkind.New(errkind.Invalid, "precision is %.20q; must be ns, us, ms, s, m or h", text)
-}
-
-// serveQuery accepts the statements with which clients prepare a database. They have no effect.
-func serveQuery(w http.ResponseWriter, r *http.Request) {
-	switch q := strings.ToUpper(strings.TrimSpace(r.FormValue("q"))); {
-	case q == "" && r.Method != http.MethodPost && r.URL.Path == "/query":
-		httpserver.Redirect("graph").ServeHTTP(w, r)
-	case strings.HasPrefix(q, "CREATE DATABASE"), strings.HasPrefix(q, "SHOW DATABASES"):
-		errkind.WriteJSON(w, http.StatusOK, map[string]any{"results": []any{map[string]int{"statement_id": 0}}})
-	default:
-		http.Error(w, "only CREATE DATABASE and SHOW DATABASES are supported; use PromQL", http.StatusBadRequest)
-	}
 }
 
 func servePing(w http.ResponseWriter, _ *http.Request) {

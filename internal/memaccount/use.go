@@ -25,6 +25,8 @@ const (
 	Pushgateway
 	// Metadata is for the types, help texts and units of metrics.
 	Metadata
+	// Influx is for the history that detects collisions of Influx series.
+	Influx
 
 	useCount
 )
@@ -45,6 +47,7 @@ var uses = [useCount]struct {
 	HAPairs:      {"ha_pairs", 7},
 	Pushgateway:  {"pushgateway", 4},
 	Metadata:     {"metadata", 4},
+	Influx:       {"influx", 3},
 }
 
 // String returns the name of the use in metrics and APIs.

@@ -113,8 +113,8 @@ func writeRoutes() []Route {
 		route("import", "POST ~/api/v1/import/prometheus", expositionInputs(), []Input{inQuery}),
 		route("pushgateway", "POST /metrics/job/ /metrics/job@base64/", expositionInputs(), []Input{inPath}).
 			with("am9i"),
-		route("influx", "POST /write /influx/write /api/v1/push/influx/write /api/v2/write", influxInputs(),
-			parameters("db precision")),
+		route("influx", "POST /write /influx/write /api/v1/push/influx/write /api/v2/write /influx/api/v2/write",
+			influxInputs(), parameters("db precision")),
 		route("influx-query", "POST /query /influx/query", parameters("q")).with("?q=CREATE+DATABASE+a"),
 	)
 }
@@ -186,7 +186,7 @@ func statusRoutes() []Route {
 			~/api/v1/status/runtimeinfo ~/api/v1/status/walreplay ~/api/v1/status/buildinfo ~/api/v1/alertmanagers
 			~/api/v1/targets ~/api/v1/targets/metadata ~/api/v1/scrape_pools ~/api/v1/notifications
 			~/api/v1/notifications/live ~/api/v1/ ~/api/v1/admin/tsdb/`),
-		route("probes", "GET /ready /ping /health ~/-/ready ~/-/healthy ~/version"),
+		route("probes", "GET /ready /ping /health /influx/ping /influx/health ~/-/ready ~/-/healthy ~/version"),
 		route("pages", `GET ~/{$} /prometheus ~/graph ~/query /assets/ /alerts /cardinality /tenants /activity
 			/storage /cluster`),
 	}

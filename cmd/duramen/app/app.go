@@ -32,6 +32,7 @@ import (
 	"github.com/duramendb/duramen/compactor"
 	"github.com/duramendb/duramen/compactor/reconcile"
 	"github.com/duramendb/duramen/distributor"
+	"github.com/duramendb/duramen/distributor/influx"
 	"github.com/duramendb/duramen/distributor/pushgateway"
 	"github.com/duramendb/duramen/distributor/replication"
 	"github.com/duramendb/duramen/ingester"
@@ -109,6 +110,7 @@ type App struct {
 	ruler              *ruler.Ruler
 	rulerCluster       *rulercluster.Cluster
 	pushgateway        *pushgateway.Gateway
+	influx             *influx.Detector
 	recentMetrics      *selfmonitoring.Recent
 	reconciler         *reconcile.Reconciler
 	storeGatewayClient *storegateway.Client

@@ -121,3 +121,5 @@ func (a *App) checkLimits(ctx context.Context) error { return a.limits.Check(ctx
 func (a *App) checkIngester(ctx context.Context) error { return a.ingester.Check(ctx) }
 
 func (a *App) checkMetricUsage(context.Context) error { return a.usage.Check() }
+
+func (a *App) checkInflux(context.Context) error { return a.influx.Check() }

@@ -18,7 +18,8 @@ var rolePaths = []struct {
 }{
 	{roleRuler, regexp.MustCompile(`^/metrics/job`)},
 	{roleDistributor, regexp.MustCompile(
-		`/(write|push|import/prometheus|v1/metrics|[\w.]+\.MetricsService/Export)$|^/(ping|health|influx/query)$`)},
+		`/(write|push|import/prometheus|v1/metrics|[\w.]+\.MetricsService/Export)$|` +
+			`^(/influx)?/(ping|health)$|^/influx/query$`)},
 	{roleIngester, regexp.MustCompile(`^/ingester/`)},
 	{roleCompactor, regexp.MustCompile(`^/(compactor|purger)`)},
 	{roleQuerier, regexp.MustCompile(`^(/prometheus|/api/prom)?/(api/v1/|federate|rules|config/v1/|ruler/)`)},

@@ -117,7 +117,7 @@ func TestRoutes(t *testing.T) {
 		{"POST", "/api/v1/otlp/v1/metrics", nil, 415, "use application/x-protobuf"},
 		{"POST", "/otlp/v1/traces", nil, 404, "traces and logs are not supported"},
 		{"POST", "/opentelemetry.proto.collector.trace.v1.TraceService/Export", nil, 404, "no traces or logs"},
-		{"POST", "/influx/api/v2/write", nil, 404, "Influx line protocol at /write"},
+		{"POST", "/influxdb/api/v2/write", nil, 404, "Influx line protocol at /write"},
 		{"POST", "/api/v1/import", nil, 404, "text at /api/v1/import/prometheus"},
 		{"GET", "/ring", nil, 404, "not part of a cluster"},
 		{"GET", "/prometheus/api/v1/query?query=1%2B1", nil, 200, `"2"`},

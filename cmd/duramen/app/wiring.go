@@ -101,6 +101,7 @@ func wiring(cfg Config) []component {
 		{"querier", queries, buildQuerier, nil},
 		{"replicator", clustered && distributes, buildReplicator, nil},
 		{"distributor", distributes, buildDistributor, nil},
+		{"influx collisions", cfg.hasRole(roleDistributor), buildInfluxDetector, (*App).checkInflux},
 		{"rules", queries, buildRules, (*App).checkRules},
 		{"notifier", queries, buildNotifier, nil},
 		{"recent metrics", rules && cfg.selfMonitoring(), buildRecentMetrics, nil},

@@ -9,8 +9,14 @@ import (
 	"github.com/duramendb/duramen/distributor/otlp"
 	"github.com/duramendb/duramen/internal/httpserver"
 	"github.com/duramendb/duramen/internal/inflight"
+	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/tenant/auth"
 )
+
+func buildInfluxDetector(a *App) (*service.Service, error) {
+	a.influx = influx.NewDetector(a.members, a.accounts, a.logger("distributor"), a.reg)
+	return service.NewService("influx collisions", service.Phases{Running: a.influx.Run}), nil
+}
 
 // writeRoutes returns the routes of the distributor, in all protocols.
 func (a *App) writeRoutes() (table []route) {
@@ -31,7 +37,7 @@ func (a *App) writeRoutes() (table []route) {
 	add("POST", receiver, otlp.WriteHTTPError, "/v1/metrics", "/otlp/v1/metrics", "/opentelemetry/v1/metrics",
 		"/api/v1/otlp/v1/metrics", apiPrefix+"/api/v1/otlp/v1/metrics")
 	add("POST", handlerFunc(receiver.ServeGRPC), otlp.WriteGRPCError, otlp.GRPCPath)
-	return append(table, influx.Routes(a.distributor, a.limits.InfluxValueSuffix, a.needs(auth.Write), a.reg)...)
+	return append(table, influx.Routes(a.distributor, a.influx, a.limits, a.needs(auth.Write), a.reg)...)
 }
 
 // acceptProbes wraps the push handler so that GET requests receive status 200. Some remote-write

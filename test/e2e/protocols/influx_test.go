@@ -183,7 +183,7 @@ func TestInfluxResponses(t *testing.T) {
 		v1, v2                int
 		code, message         string
 	}{
-		{"p=token-of-a", "m value=1", "", 204, 204, "", ""},
+		{"p=token-of-a", fmt.Sprint("m value=1 ", time.Now().Add(-time.Second).UnixNano()), "", 204, 204, "", ""},
 		{"p=token-of-a", "", "", 204, 204, "", ""},
 		{"p=token-of-a", "m value=1 1700000000", "", 400, 400, "invalid", "the unit of the parameter precision"},
 		{"", "m value=1", "", 401, 401, "unauthorized", "missing token"},
@@ -218,7 +218,8 @@ func TestInfluxResponses(t *testing.T) {
 	}
 
 	require.Equal(t, http.StatusUnauthorized, post("/query", "q=SHOW+DATABASES").status)
-	require.JSONEq(t, `{"results":[{"statement_id":0}]}`, post("/influx/query?p=token-of-a", "q=show+databases").body)
+	require.JSONEq(t, `{"results":[{"statement_id":0,"series":[{"name":"databases","columns":["name"],"values":[]}]}]}`,
+		post("/influx/query?p=token-of-a", "q=show+databases").body)
 	require.Equal(t, http.StatusBadRequest, post("/query?p=token-of-a", "q=SELECT+1").status)
 	require.Contains(t, send(t, http.MethodGet, server.URL+"/query?g0.expr=up", nil).header.Get("Content-Type"), "html")
 	require.Equal(t, http.StatusUnauthorized, post("/api/v1/import/prometheus?p=token-of-a", "m 1").status)

@@ -1,0 +1,39 @@
+package influx
+
+import (
+	"cmp"
+	"net/url"
+	"strings"
+
+	"github.com/cespare/xxhash/v2"
+
+	"github.com/duramendb/duramen/distributor/remotewrite"
+	"github.com/duramendb/duramen/internal/errkind"
+)
+
+// maxDatabaseBytes limits the value of the database label, which is copied for each line.
+const maxDatabaseBytes = 512
+
+// database is the destination that the parameters of a write select in InfluxDB.
+type database struct {
+	hash    uint64 // of the name and the organization
+	label   string // the limit influx_db_label
+	encoded []byte // the label with the name as its value, or nil
+}
+
+// parseDatabase names a database as InfluxDB 1.8 names buckets: DB/RP, or DB with the default
+// retention policy.
+func parseDatabase(query url.Values, label string) (database, error) {
+	name := cmp.Or(query.Get("bucket"), query.Get("db")+"/"+query.Get("rp"))
+	name = strings.TrimSuffix(strings.TrimSuffix(name, "/autogen"), "/")
+	db := database{hash: xxhash.Sum64String(name + "\x00" + cmp.Or(query.Get("org"), query.Get("orgID"))), label: label}
+	if label == "" || name == "" {
+		return db, nil
+	}
+	if len(name) > maxDatabaseBytes {
+		return db, errkind.New(errkind.Invalid, "database name has %d bytes; the maximum is %d",
+			len(name), maxDatabaseBytes)
+	}
+	db.encoded = remotewrite.AppendLabel(nil, label, name)
+	return db, nil
+}
