@@ -299,12 +299,12 @@ func (r *request) countDropped(i int, verdict hapair.Verdict, n Counts) {
 	case hapair.Duplicate:
 		r.deduplicated = r.deduplicated.plus(n)
 	case hapair.TooManyClusters:
-		r.rejected.add(ingesterapi.ReasonTooManyHAClusters, n.Samples(), i, func() string {
+		r.reject(ingesterapi.ReasonTooManyHAClusters, n.Samples(), i, func() string {
 			return fmt.Sprintf("%s: the tenant has reached the limit max_ha_clusters of %d HA pairs; the operator "+
 				"can raise it", r.describe(i), r.d.limits.MaxHAClusters(r.tenant.id))
 		})
 	default:
-		r.rejected.add(ingesterapi.ReasonHALeaderUnknown, n.Samples(), i, func() string {
+		r.reject(ingesterapi.ReasonHALeaderUnknown, n.Samples(), i, func() string {
 			return r.describe(i) + ": no replica of the HA pair has a majority for the time of the sample"
 		})
 	}

@@ -206,8 +206,8 @@ type tenantState struct {
 	writeStatus writestatus.Tracker // of client requests
 	metrics     *metrics
 
-	rateLimit, seriesLimit, deltas limitHits
-	flood                          floodGuard
+	rateLimit, seriesLimit, deltas, warnings limitHits
+	flood                                    floodGuard
 }
 
 // Close implements tenantcache.Cache.

@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/duramendb/duramen/distributor/remotewrite"
 	"github.com/duramendb/duramen/internal/health"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
@@ -76,6 +77,20 @@ func (d *Distributor) recordDiscarded(t *tenantState, discarded []Rejection) {
 				d.log.Warn("deltas discarded because start_timestamps is disabled", "tenant", t.id, "samples", unlogged,
 					"example", shorten(f.Example, maxKeptExample))
 			}
+		}
+	}
+}
+
+// recordWarnings counts and logs the warnings of a request, because some clients ignore the response.
+func (d *Distributor) recordWarnings(t *tenantState, warnings []remotewrite.Warning) {
+	if len(warnings) == 0 {
+		return
+	}
+	_, due := t.warnings.add(1, d.now())
+	for _, w := range warnings {
+		d.metrics.warnings.WithLabelValues(w.Reason).Inc()
+		if due {
+			d.log.Warn("write accepted with a warning", "tenant", t.id, "reason", w.Reason, "warning", w.Text)
 		}
 	}
 }

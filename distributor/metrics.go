@@ -15,6 +15,7 @@ type metrics struct {
 
 	received  *prometheus.CounterVec
 	discarded *prometheus.CounterVec
+	warnings  *prometheus.CounterVec
 	dropped   *prometheus.CounterVec
 
 	rateLimited  *prometheus.CounterVec
@@ -84,6 +85,8 @@ func newMetrics(reg prometheus.Registerer, d *Distributor) *metrics {
 		dropped: vec("dropped_total",
 			"Total number of invalid exemplars and metadata entries that were dropped. The request does not fail "+
 				"because of them.", "type"),
+		warnings: vec("write_warnings_total",
+			"Total number of write requests that were accepted with a warning, by reason.", "reason"),
 		hits: counter("series_cache_hits_total",
 			"Total number of written series that were found in the distributor's series cache. A lower hit ratio "+
 				"means that writes cost more CPU."),

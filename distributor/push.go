@@ -328,7 +328,7 @@ func (r *request) pushBatch(
 	r.unconfirmedExemplars += res.UnconfirmedExemplars
 	for i := range res.Rejected {
 		f := &res.Rejected[i]
-		r.rejected.add(f.Reason, f.Floats+f.Histograms, series(f.Series), func() string {
+		r.reject(f.Reason, f.Floats+f.Histograms, series(f.Series), func() string {
 			return r.describe(series(f.Series)) + " at " + formatTimestamp(f.Timestamp) + ": " + f.Detail
 		})
 	}
@@ -389,7 +389,7 @@ func (r *request) buildRetryBatch() error {
 			return err
 		}
 		if p != nil { // The limits have changed since the series was cached.
-			r.rejected.add(p.reason, s.FloatsEnd-f+s.HistogramsEnd-h,
+			r.reject(p.reason, s.FloatsEnd-f+s.HistogramsEnd-h,
 				i, func() string { return r.describe(i) + ": " + p.text })
 			continue
 		}

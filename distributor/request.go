@@ -73,6 +73,9 @@ type request struct {
 	bareExemplars        bool
 	unconfirmedExemplars int
 
+	listRejected   bool // see Upload.ListRejected
+	rejectedSeries []int32
+
 	sent         Counts
 	stored       Counts
 	deduplicated Counts // dropped because they come from a standby HA replica

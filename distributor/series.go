@@ -109,11 +109,19 @@ func (r *request) describe(i int) string {
 	return shorten("{"+strings.Join(list, ", ")+"}", maxExample/2)
 }
 
+// reject records that samples of series i are rejected. See rejections.add.
+func (r *request) reject(reason ingesterapi.Reason, samples, i int, example func() string) {
+	r.rejected.add(reason, samples, i, example)
+	if r.listRejected && samples > 0 {
+		r.rejectedSeries = append(r.rejectedSeries, int32(i))
+	}
+}
+
 // rejectSeries records all samples of series i as rejected because of the series' labels.
 func (r *request) rejectSeries(i int, reason ingesterapi.Reason) {
 	floats, histograms, _ := r.Batch.Start(i)
 	s := &r.Batch.Series[i]
-	r.rejected.add(reason, s.FloatsEnd-floats+s.HistogramsEnd-histograms, i, func() string {
+	r.reject(reason, s.FloatsEnd-floats+s.HistogramsEnd-histograms, i, func() string {
 		detail := "the labels were rejected by a tenant limit that has since changed"
 		ls, err := r.parseLabels(r.Labels[i])
 		if err != nil {
@@ -170,19 +178,19 @@ func (r *request) rejectTimestamp(i int, t int64) bool {
 		if t > r.maxT {
 			reason = ingesterapi.ReasonTooFarInFuture
 		}
-		r.rejected.add(reason, 1, i, func() string {
+		r.reject(reason, 1, i, func() string {
 			return fmt.Sprintf("%s: the timestamp is in the year %d; send timestamps in %s",
 				r.describe(i), time.UnixMilli(t).UTC().Year(), r.timeUnit)
 		})
 	case t > r.maxT:
 		r.hasFutureSamples = true
-		r.rejected.add(ingesterapi.ReasonTooFarInFuture, 1, i, func() string {
+		r.reject(ingesterapi.ReasonTooFarInFuture, 1, i, func() string {
 			return fmt.Sprintf("%s: timestamp %s is too far in the future, the latest accepted timestamp is %s "+
 				"(limit creation_grace_period is %s); %s", r.describe(i), formatTimestamp(t), formatTimestamp(r.maxT),
 				duration.Text(r.d.limits.CreationGracePeriod(r.tenant.id)), tenant.RaiseHint)
 		})
 	case t < r.minT:
-		r.rejected.add(ingesterapi.ReasonTooOld, 1, i, func() string {
+		r.reject(ingesterapi.ReasonTooOld, 1, i, func() string {
 			return fmt.Sprintf("%s: timestamp %d ms is before the earliest supported timestamp, %d ms",
 				r.describe(i), t, int64(oldestTimestamp))
 		})
@@ -277,7 +285,7 @@ func (r *request) originOf(j int) int {
 func (r *request) rejectHistogram(i int, h *ingesterapi.Histogram, maxBuckets int) bool {
 	p := checkHistogram(h, maxBuckets)
 	if p != nil {
-		r.rejected.add(p.reason, 1, i, func() string {
+		r.reject(p.reason, 1, i, func() string {
 			return r.describe(i) + " at " + formatTimestamp(h.T) + ": " + p.text
 		})
 	}

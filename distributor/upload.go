@@ -36,6 +36,8 @@ type Upload struct {
 	// TimeUnit completes the advice "send timestamps in". If it is set, timestamps that appear to have
 	// another unit are rejected with that advice.
 	TimeUnit string
+	// ListRejected requests WriteResult.RejectedSeries.
+	ListRejected bool
 	// Unframe extracts the message from the body, and returns its content encoding. If Unframe is nil,
 	// the body is the message, and the Content-Encoding header applies.
 	Unframe func(body []byte) (message []byte, encoding string, err error)
@@ -81,6 +83,7 @@ func (d *Distributor) WriteHTTP(w http.ResponseWriter, req *http.Request, u Uplo
 
 		now := d.now()
 		r.timeUnit = u.TimeUnit
+		r.listRejected = u.ListRejected
 		r.Request.Reset(r.converted[:0], 0, r)
 		err = u.Convert(Input{Body: body, Tenant: r.tenant.id, Now: now, MaxTime: r.maxTime(now)}, &r.Request)
 		r.converted = r.Buf

@@ -36,6 +36,11 @@ type WriteResult struct {
 	Dropped Counts
 	// Rejected lists the permanently rejected samples, with one entry per reason.
 	Rejected []Rejection
+	// RejectedSeries holds the indexes of the series with rejected samples, in any order and possibly
+	// repeated. It is set only with Upload.ListRejected.
+	RejectedSeries []int32
+	// Warnings holds the warnings of the converter.
+	Warnings []remotewrite.Warning
 	// DroppedExemplars means that the ingesters did not store some valid exemplars. It is set only if the
 	// request has exemplars without samples and exemplar storage is enabled.
 	DroppedExemplars bool
@@ -144,6 +149,9 @@ func (r *request) recordResult(format string, v *WriteResult, err error) {
 		}
 		r.d.recordDiscarded(r.tenant, rejected)
 	}
+	if err == nil {
+		r.d.recordWarnings(r.tenant, v.Warnings)
+	}
 	r.d.metrics.requests.WithLabelValues(format, result).Inc()
 }
 
@@ -171,7 +179,7 @@ func (r *request) write(ctx context.Context, decode func() error) (WriteResult, 
 
 	v := WriteResult{
 		Sent: r.sent, Stored: r.stored, Deduplicated: r.deduplicated, Dropped: r.listed,
-		Rejected: slices.Clone(r.rejected),
+		Rejected: slices.Clone(r.rejected), RejectedSeries: r.rejectedSeries, Warnings: r.Warnings,
 	}
 	if err == nil && r.bareExemplars && r.d.limits.MaxExemplars(r.tenant.id) > 0 {
 		v.DroppedExemplars = r.stored.Exemplars+r.unconfirmedExemplars < len(r.Batch.Exemplars)

@@ -480,8 +480,8 @@ func (p *pusher) appendSample(ref storage.SeriesRef, lset labels.Labels, at samp
 }
 
 func (p *pusher) sampleAt(at sampleIndex) sample {
-	t, _, v, h, fh := p.sampleFields(at)
-	return sample{t: t, v: v, h: h, fh: fh}
+	t, st, v, h, fh := p.sampleFields(at)
+	return sample{t: t, st: st, v: v, h: h, fh: fh}
 }
 
 // sampleFields returns the timestamp, the start timestamp and the value of a sample of the batch.

@@ -298,7 +298,7 @@ func (p *pusher) appendOOOSample(s oooSample) (storage.SeriesRef, error) {
 }
 
 const (
-	detailDuplicate   = "a different value is already stored at this timestamp"
+	detailDuplicate   = "a different value is already stored at this timestamp, or the start timestamps differ"
 	detailBeforeEpoch = "out-of-order samples with a timestamp before 1970 cannot be stored"
 )
 
@@ -347,6 +347,7 @@ const (
 // sample is a float, histogram or float histogram sample. At most one of h and fh is set.
 type sample struct {
 	t  int64
+	st int64 // start timestamp of an incoming sample, or 0
 	v  float64
 	h  *histogram.Histogram
 	fh *histogram.FloatHistogram
@@ -488,7 +489,9 @@ func (k *sampleLookup) compareAt(it chunkenc.Iterator, s sample) (lookupResult, 
 	if it.AtT() != s.t {
 		return foundNone, nil
 	}
-	if equalSamples(sampleOf(it, kind), s) {
+	// A retry has the same start timestamp. Two deltas with equal values must not count as one.
+	otherStart := s.st != 0 && it.AtST() != 0 && it.AtST() != s.st && !s.isStale()
+	if !otherStart && equalSamples(sampleOf(it, kind), s) {
 		return foundEqual, nil
 	}
 	return foundDifferent, nil

@@ -126,12 +126,14 @@ func TestStartTimestampsAreKept(t *testing.T) {
 	f.requireStarts(want, "after a restart")
 
 	again, _ := batchWithStartTimestamps(t0)
+	r = f.push(again)
+	require.Equal(t, 33, r.Floats+r.Histograms, "a retry must count as stored")
 	for i := range again.Floats {
 		again.Floats[i].ST++
 	}
 	r = f.push(again)
-	require.Equal(t, 33, r.Floats+r.Histograms,
-		"a duplicate sample must count as stored, regardless of its start timestamp")
+	require.Equal(t, 2, r.Floats, "only the stale marker and the sample without a stored start can be retries")
+	require.Equal(t, ingesterapi.ReasonDuplicate, r.Rejected[0].Reason)
 	f.requireStarts(want, "after a retry: the first start timestamp stays")
 
 	res, err := f.Flush(context.Background(), "a", false)

@@ -82,8 +82,8 @@ type tenantLimits struct {
 	dropSeries      *DropList
 	retention       *RetentionRules
 
-	ruleSourceTenants  Patterns
-	promotedAttributes []string
+	ruleSourceTenants Patterns
+	otlp              OTLPSettings
 }
 
 // newTenantLimits prepares one tenant's limits for use by parsing the settings that v holds as
@@ -91,7 +91,7 @@ type tenantLimits struct {
 func newTenantLimits(v Values, epoch uint64) *tenantLimits {
 	t := &tenantLimits{Values: v, epoch: epoch}
 	t.ruleSourceTenants, _ = v.RuleSourceTenants.parse()
-	t.promotedAttributes, _ = v.OTLPPromoteResourceAttributes.parse()
+	t.otlp, _ = v.parseOTLP()
 	t.externalLabels, _ = v.ExternalLabels.parse()
 	t.alertRelabeling, _ = v.AlertRelabelConfigs.parse()
 	t.blockedQueries, _ = v.BlockedQueries.parse()

@@ -211,6 +211,8 @@ func TestValidateChecksEveryField(t *testing.T) {
 		MaxMemoryBytes:                512,
 		MaxSeriesPerMetric:            -1,
 		DropSeries:                    "[{}]",
+		OTLPIgnoreResourceAttributes:  "[{}]",
+		OTLPDropResourceAttributes:    "[{}]",
 		OTLPPromoteResourceAttributes: "[{}]",
 		RetentionBySelector:           "[{}]",
 		InfluxDBLabel:                 "__name__",
@@ -244,6 +246,16 @@ func TestValidateChecksEveryField(t *testing.T) {
 	require.ErrorContains(t, cfg.Validate(), "reload_period is 0s")
 	_, err = NewLimits(cfg, discard(), nil)
 	require.ErrorContains(t, err, "limits: reload_period")
+}
+
+func TestContradictoryOTLPLimits(t *testing.T) {
+	v := DefaultValues()
+	v.OTLPIgnoreResourceAttributes = "a"
+	require.ErrorContains(t, v.Validate(), "use otlp_drop_resource_attributes")
+	v.OTLPPromoteAllResourceAttributes = true
+	require.NoError(t, v.Validate())
+	v.OTLPPromoteResourceAttributes = "b"
+	require.ErrorContains(t, v.Validate(), "must be empty")
 }
 
 func TestIngestionBurst(t *testing.T) {

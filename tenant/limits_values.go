@@ -5,9 +5,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
-	"slices"
 	"strconv"
-	"strings"
 	"sync/atomic"
 	"time"
 	"unicode/utf8"
@@ -25,12 +23,6 @@ const AutoShardSize = -1
 // future advances the maximum time of the TSDB head, after which current samples are rejected as
 // too old. Other packages rely on this constant to bound the timestamps that an ingester can hold.
 const MaxFutureTolerance = 30 * time.Minute
-
-// translationStrategies lists the values of otlp_translation_strategy. The first is the default.
-var translationStrategies = []string{
-	"UnderscoreEscapingWithSuffixes", "UnderscoreEscapingWithoutSuffixes", "NoUTF8EscapingWithSuffixes",
-	"NoTranslation",
-}
 
 // RaiseHint ends the message of every rejection by a per-tenant limit. The client cannot change
 // limits, so it needs to know who can.
@@ -65,9 +57,16 @@ type Values struct {
 
 	DropSeries SelectorList `yaml:"drop_series"`
 
-	OTLPTranslationStrategy       string   `yaml:"otlp_translation_strategy"`
-	OTLPPromoteResourceAttributes NameList `yaml:"otlp_promote_resource_attributes"`
-	OTLPConvertHistogramsToNHCB   bool     `yaml:"otlp_convert_histograms_to_nhcb"`
+	OTLPTranslationStrategy                  string   `yaml:"otlp_translation_strategy"`
+	OTLPPromoteResourceAttributes            NameList `yaml:"otlp_promote_resource_attributes"`
+	OTLPConvertHistogramsToNHCB              bool     `yaml:"otlp_convert_histograms_to_nhcb"`
+	OTLPPromoteAllResourceAttributes         bool     `yaml:"otlp_promote_all_resource_attributes"`
+	OTLPIgnoreResourceAttributes             NameList `yaml:"otlp_ignore_resource_attributes"`
+	OTLPDropResourceAttributes               NameList `yaml:"otlp_drop_resource_attributes"`
+	OTLPKeepIdentifyingResourceAttributes    bool     `yaml:"otlp_keep_identifying_resource_attributes"`
+	OTLPPromoteScopeMetadata                 bool     `yaml:"otlp_promote_scope_metadata"`
+	OTLPLabelNameUnderscoreSanitization      bool     `yaml:"otlp_label_name_underscore_sanitization"`
+	OTLPLabelNamePreserveMultipleUnderscores bool     `yaml:"otlp_label_name_preserve_multiple_underscores"`
 
 	PushgatewayKeep time.Duration `yaml:"pushgateway_keep"`
 
@@ -161,15 +160,7 @@ func (v *Values) RegisterFlags(f *flag.FlagSet) {
 		"Store the start timestamps of samples and use them in PromQL functions such as rate, like the Prometheus "+
 			"features st-storage and use-start-timestamps. Deltas require this setting. The tenant's queries become "+
 			"slower. Prometheus before 3.14 and other tools may be unable to read the tenant's WAL and blocks.")
-	f.StringVar(&v.OTLPTranslationStrategy, "limits.otlp-translation-strategy", translationStrategies[0],
-		"How the names of OTLP metrics and attributes become metric and label names, as in Prometheus. One of "+
-			strings.Join(translationStrategies, ", ")+".")
-	f.Var(&v.OTLPPromoteResourceAttributes, "limits.otlp-promote-resource-attributes",
-		"OTLP resource attributes that become labels of every series, such as k8s.pod.name. Other resource "+
-			"attributes are only labels of target_info.")
-	f.BoolVar(&v.OTLPConvertHistogramsToNHCB, "limits.otlp-convert-histograms-to-nhcb", false,
-		"Store OTLP histograms with explicit buckets as native histograms with custom buckets, in one series "+
-			"instead of one series per bucket.")
+	v.registerOTLPFlags(f)
 	f.BoolVar(&v.InfluxValueSuffix, "limits.influx-value-suffix", false,
 		"Store the Influx field \"value\" as MEASUREMENT_value, like VictoriaMetrics, instead of as MEASUREMENT.")
 	f.BoolVar(&v.InfluxUTF8Names, "limits.influx-utf8-names", false,
@@ -301,8 +292,6 @@ func (v *Values) Validate() error {
 	rejectIf(v.CreationGracePeriod < 0 || v.CreationGracePeriod > MaxFutureTolerance, "creation_grace_period",
 		duration.Text(v.CreationGracePeriod),
 		"must be between 0s and 30m, because a sample from the far future makes current samples too old")
-	rejectIf(!slices.Contains(translationStrategies, v.OTLPTranslationStrategy), "otlp_translation_strategy",
-		strconv.Quote(v.OTLPTranslationStrategy), "must be one of "+strings.Join(translationStrategies, ", "))
 	rejectIf(v.MaxMetadataPerUser < 0, "max_metadata_per_user", v.MaxMetadataPerUser,
 		"must be positive, or 0 to disable metadata storage")
 	rejectIf(v.MaxExemplarsPerUser < 0, "max_exemplars_per_user", v.MaxExemplarsPerUser,
@@ -334,8 +323,8 @@ func (v *Values) Validate() error {
 	rejectIf(!utf8.ValidString(v.UsageLabel), "usage_label", strconv.Quote(v.UsageLabel), "must be valid UTF-8")
 
 	errs = append(errs, v.validateHA())
-	if _, err := v.OTLPPromoteResourceAttributes.parse(); err != nil {
-		errs = append(errs, fmt.Errorf("otlp_promote_resource_attributes is invalid: the list %w", err))
+	if _, err := v.parseOTLP(); err != nil {
+		errs = append(errs, err)
 	}
 	errs = append(errs, v.validateInflux())
 	sources, err := v.RuleSourceTenants.parse()
@@ -435,21 +424,6 @@ func (l *limitsByTenant) MaxNativeHistogramBuckets(id string) int {
 
 func (l *limitsByTenant) OutOfOrderTimeWindow(id string) time.Duration {
 	return l.forTenant(id).OutOfOrderTimeWindow
-}
-
-// OTLPTranslationStrategy returns a value of Prometheus' setting otlp.translation_strategy.
-func (l *limitsByTenant) OTLPTranslationStrategy(id string) string {
-	return l.forTenant(id).OTLPTranslationStrategy
-}
-
-// OTLPPromoteResourceAttributes returns the names of the resource attributes that become labels. The
-// caller must not modify the result.
-func (l *limitsByTenant) OTLPPromoteResourceAttributes(id string) []string {
-	return l.forTenant(id).promotedAttributes
-}
-
-func (l *limitsByTenant) OTLPConvertHistogramsToNHCB(id string) bool {
-	return l.forTenant(id).OTLPConvertHistogramsToNHCB
 }
 
 // StartTimestamps reports whether the tenant's start timestamps are stored and used in queries.

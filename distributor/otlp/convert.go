@@ -2,10 +2,9 @@ package otlp
 
 import (
 	"context"
+	"slices"
 	"time"
 
-	"github.com/prometheus/otlptranslator"
-	"github.com/prometheus/prometheus/config"
 	"github.com/prometheus/prometheus/model/histogram"
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/model/metadata"
@@ -19,73 +18,37 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// instanceAttribute is the resource attribute that becomes the label "instance".
-const instanceAttribute = "service.instance.id"
+// These are the reasons of warnings.
+const (
+	warningMerged   = "merged_streams"
+	warningResource = "resource_too_large"
+)
 
-// Limits provides the per-tenant settings of the conversion. They can change at runtime.
-type Limits interface {
-	// OTLPTranslationStrategy is a value of Prometheus' setting otlp.translation_strategy.
-	OTLPTranslationStrategy(tenantID string) string
-	OTLPPromoteResourceAttributes(tenantID string) []string
-	OTLPConvertHistogramsToNHCB(tenantID string) bool
-	// StartTimestamps reports whether start timestamps are stored, which deltas require.
-	StartTimestamps(tenantID string) bool
-}
-
-// settingsOf returns the converter settings of a tenant. Settings without a limit have Prometheus' defaults.
-func settingsOf(limits Limits, tenantID string) prometheusremotewrite.Settings {
-	strategy := otlptranslator.TranslationStrategyOption(limits.OTLPTranslationStrategy(tenantID))
-	return prometheusremotewrite.Settings{
-		AddMetricSuffixes: strategy.ShouldAddSuffixes(),
-		AllowUTF8:         !strategy.ShouldEscape(),
-		PromoteResourceAttributes: prometheusremotewrite.NewPromoteResourceAttributes(config.OTLPConfig{
-			PromoteResourceAttributes: limits.OTLPPromoteResourceAttributes(tenantID),
-		}),
-		ConvertHistogramsToNHCB:              limits.OTLPConvertHistogramsToNHCB(tenantID),
-		AllowDeltaTemporality:                limits.StartTimestamps(tenantID),
-		LabelNameUnderscoreSanitization:      true,
-		LabelNamePreserveMultipleUnderscores: true,
-	}
-}
+// noPoint marks a sample of target_info in summary.pointOf.
+const noPoint = -1
 
 // summary holds the facts about an export request that its response needs.
 type summary struct {
-	points int
+	// skipped is the number of points that the conversion has rejected.
+	skipped int
+	// pointOf holds a point number for each series of the write request. It is noPoint if the
+	// series has no point, or if skipped includes the point.
+	pointOf []int32
 	// anonymous is true if a resource lacks instanceAttribute.
 	anonymous bool
 }
 
-// convert decodes an export request and adds its samples, exemplars and metadata to r.
-func convert(
-	ctx context.Context, in distributor.Input, isJSON bool, settings prometheusremotewrite.Settings,
-	r *remotewrite.Request,
-) (summary, error) {
-	metrics, err := decode(in.Body, isJSON, r)
-	if err != nil {
-		return summary{}, err
+// rejectedPoints returns the number of points that were not stored completely, given the indexes of the
+// series that the distributor has rejected. It overwrites the argument.
+func (s *summary) rejectedPoints(series []int32) int {
+	points := series[:0]
+	for _, i := range series {
+		if s.pointOf[i] != noPoint {
+			points = append(points, s.pointOf[i])
+		}
 	}
-
-	s := summary{points: metrics.DataPointCount()}
-	f := filter{request: r, settings: &settings, latest: pcommon.NewTimestampFromTime(time.UnixMilli(in.MaxTime+1)) - 1}
-	metrics.ResourceMetrics().RemoveIf(func(rm pmetric.ResourceMetrics) bool {
-		_, identified := rm.Resource().Attributes().Get(instanceAttribute)
-		s.anonymous = s.anonymous || !identified
-		return !f.resource(rm)
-	})
-
-	// After an error of the appender, the converter continues with the next metric until ctx ends.
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-	a := &appender{request: r, keepStart: settings.AllowDeltaTemporality, fail: cancel, families: map[family]bool{}}
-	// The annotations report conditions that lose no data, such as attributes that share a label.
-	_, err = prometheusremotewrite.NewPrometheusConverter(a).FromMetrics(ctx, metrics, settings)
-	switch {
-	case ctx.Err() != nil:
-		return s, context.Cause(ctx)
-	case err != nil: // The filter prevents all known errors. The number of skipped points would be unknown.
-		return s, errkind.New(errkind.Invalid, "convert OTLP request: %.500s", err.Error())
-	}
-	return s, nil
+	slices.Sort(points)
+	return s.skipped + len(slices.Compact(points))
 }
 
 // family identifies the metadata of a metric family.
@@ -94,11 +57,27 @@ type family struct {
 	metadata metadata.Metadata
 }
 
-// appender is a storage.AppenderV2 that adds samples to a write request.
-type appender struct {
-	request   *remotewrite.Request
-	keepStart bool
-	fail      context.CancelCauseFunc
+// conversion holds the state of one export request. It is the storage.AppenderV2 of Prometheus' converter.
+type conversion struct {
+	summary
+
+	request  *remotewrite.Request
+	settings *settings
+	history  tenantHistory
+	fail     context.CancelCauseFunc
+
+	sent   int // number of points in the request
+	points []point
+	// The next sample belongs to points[current], which already has the given number of samples. After the
+	// points of a resource, the converter appends target_info.
+	current, appended int32
+	targetInfo        labels.Labels // of the current resource; empty before its first sample
+	targetInfoHash    uint64
+
+	series    map[uint64]firstSample // by the hash of the labels
+	samples   map[sampleKey]int32    // the points of the samples that are not in series
+	infos     map[sampleKey]bool     // the samples of target_info
+	collision string                 // example for rejectCollision
 
 	// families holds the metadata that the request already has, and last is its latest entry. A
 	// collector repeats the metadata for each resource.
@@ -106,31 +85,150 @@ type appender struct {
 	last     family
 }
 
+// convert decodes an export request and adds its samples, exemplars and metadata to r.
+func convert(
+	ctx context.Context, in distributor.Input, isJSON bool, s *settings, history *streamHistory, r *remotewrite.Request,
+) (summary, error) {
+	metrics, err := decode(in.Body, isJSON, r)
+	if err != nil {
+		return summary{}, err
+	}
+	sent := metrics.DataPointCount()
+	if err := r.Charge(sent * pointBytes); err != nil {
+		return summary{}, err
+	}
+
+	// After an error of the appender, the converter continues with the next metric until ctx ends.
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	c := &conversion{
+		request: r, settings: s, history: history.view(in.Tenant, in.Now), fail: cancel,
+		sent: sent, points: make([]point, 0, sent), series: make(map[uint64]firstSample, sent),
+		samples: map[sampleKey]int32{}, infos: map[sampleKey]bool{}, families: map[family]bool{},
+	}
+	f := filter{request: r, settings: s, latest: pcommon.NewTimestampFromTime(time.UnixMilli(in.MaxTime+1)) - 1}
+	converter := prometheusremotewrite.NewPrometheusConverter(c)
+
+	// Each resource is converted separately, because the number of its target_info samples is unknown.
+	single := pmetric.NewMetrics()
+	resource := single.ResourceMetrics().AppendEmpty()
+	for _, rm := range metrics.ResourceMetrics().All() {
+		rm.MoveTo(resource)
+		if err := c.prepare(resource, &f); err != nil {
+			return summary{}, err
+		}
+		if int(c.current) == len(c.points) {
+			continue
+		}
+
+		// The annotations report conditions that lose no data, such as attributes that share a label.
+		_, err = converter.FromMetrics(ctx, single, s.Settings)
+		switch {
+		case ctx.Err() != nil:
+			return summary{}, context.Cause(ctx)
+		case err != nil: // The filter prevents all known errors. The number of skipped points would be unknown.
+			return summary{}, errkind.New(errkind.Invalid, "convert OTLP request: %.500s", err.Error())
+		case int(c.current) != len(c.points):
+			return summary{}, errkind.New(errkind.Invalid, "convert OTLP request: the converter skipped data points")
+		}
+	}
+	c.skipped += sent - len(c.points)
+	return c.summary, nil
+}
+
+// prepare makes a resource ready for the converter, and lists its valid points.
+func (c *conversion) prepare(rm pmetric.ResourceMetrics, f *filter) error {
+	attributes := rm.Resource().Attributes()
+	_, identified := attributes.Get(instanceAttribute)
+	c.anonymous = c.anonymous || !identified
+	c.targetInfo = labels.EmptyLabels()
+
+	identity := hashMap(c.history.seed, attributes) // includes the attributes that are dropped
+	if err := c.trimResource(attributes); err != nil || !f.resource(rm) {
+		return err
+	}
+	c.listPoints(rm, identity)
+	return c.promoteHALabels(attributes, c.points[c.current:])
+}
+
 // Append implements storage.AppenderV2. It fails only if the request needs too much memory.
-func (a *appender) Append(
+//
+// It keeps the start timestamp even if the tenant does not store it, because ingesters use it to
+// detect series with several writers.
+func (c *conversion) Append(
 	_ storage.SeriesRef, lset labels.Labels, start, t int64, v float64, h *histogram.Histogram,
 	fh *histogram.FloatHistogram, opts storage.AOptions,
-) (storage.SeriesRef, error) {
-	if !a.keepStart {
-		start = 0
+) (_ storage.SeriesRef, err error) {
+	s := remotewrite.Sample{Labels: lset, ST: start, T: t, V: v, H: h, FH: fh, Exemplars: opts.Exemplars}
+	if int(c.current) < len(c.points) {
+		err = c.addPointSample(&s)
+	} else {
+		err = c.addTargetInfo(&s)
 	}
-	err := a.request.AddSample(&remotewrite.Sample{
-		Labels: lset, ST: start, T: t, V: v, H: h, FH: fh, Exemplars: opts.Exemplars,
-	})
-	f := family{opts.MetricFamilyName, opts.Metadata}
-	if err == nil && f != a.last && !a.families[f] {
-		a.families[f], err = true, a.request.AddFamily(f.name, f.metadata)
+	if err == nil {
+		err = c.addFamily(family{opts.MetricFamilyName, opts.Metadata})
 	}
-	// Replace even an equal family. Strings are compared in constant time only if they share their memory.
-	a.last = f
 	if err != nil {
-		a.fail(err)
+		c.fail(err)
 	}
 	return 0, err
 }
 
 // Commit implements storage.AppenderV2. The converter does not call it.
-func (*appender) Commit() error { return nil }
+func (*conversion) Commit() error { return nil }
 
 // Rollback implements storage.AppenderV2. The converter does not call it.
-func (*appender) Rollback() error { return nil }
+func (*conversion) Rollback() error { return nil }
+
+func (c *conversion) addPointSample(s *remotewrite.Sample) error {
+	number, p := c.current, &c.points[c.current]
+	c.appended++
+	isLast := c.appended == p.samples
+
+	// The sum, the count and the last bucket or quantile cover all metric names of a point.
+	if !p.rejected && (c.appended <= 2 || isLast) {
+		if err := c.checkCollision(s.Labels, s.ST, s.T); err != nil {
+			return err
+		}
+		if p.rejected {
+			c.skipped++
+			for i := range int(c.appended) - 1 {
+				c.pointOf[len(c.pointOf)-1-i] = noPoint
+			}
+		}
+	}
+	if isLast {
+		c.current, c.appended = number+1, 0
+	}
+
+	if p.rejected {
+		return c.rejectCollision(s.Labels)
+	}
+	c.pointOf = append(c.pointOf, number)
+	return c.request.AddSample(s)
+}
+
+// addTargetInfo adds a sample of target_info, unless an equal resource has already added it.
+func (c *conversion) addTargetInfo(s *remotewrite.Sample) error {
+	if c.targetInfo.IsEmpty() {
+		c.targetInfo = c.fitTargetInfo(s.Labels)
+		c.targetInfoHash = c.targetInfo.Hash()
+	}
+	key := sampleKey{c.targetInfoHash, s.T}
+	if err := c.request.Charge(entryBytes); err != nil || c.infos[key] {
+		return err
+	}
+	c.infos[key] = true
+	c.pointOf = append(c.pointOf, noPoint)
+	s.Labels = c.targetInfo
+	return c.request.AddSample(s)
+}
+
+func (c *conversion) addFamily(f family) (err error) {
+	if f != c.last && !c.families[f] {
+		c.families[f], err = true, c.request.AddFamily(f.name, f.metadata)
+	}
+	// Replace even an equal family. Strings are compared in constant time only if they share their memory.
+	c.last = f
+	return err
+}

@@ -10,7 +10,6 @@ import (
 	"time"
 	"unsafe"
 
-	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/model/metadata"
 	"github.com/prometheus/prometheus/storage"
 	"github.com/stretchr/testify/require"
@@ -23,6 +22,7 @@ import (
 	"github.com/duramendb/duramen/distributor/protocost"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/otlptest"
 	"github.com/duramendb/duramen/test/requesttest"
 	"github.com/duramendb/duramen/test/testseed"
@@ -30,17 +30,28 @@ import (
 
 var now = time.UnixMilli(1_000_000_000)
 
-// limits implements Limits.
+// limits holds the differences from the default limits.
 type limits struct {
 	strategy     string
 	promoted     []string
 	nhcb, deltas bool
+	change       func(*tenant.Values)
 }
 
-func (l limits) OTLPTranslationStrategy(string) string         { return l.strategy }
-func (l limits) OTLPPromoteResourceAttributes(string) []string { return l.promoted }
-func (l limits) OTLPConvertHistogramsToNHCB(string) bool       { return l.nhcb }
-func (l limits) StartTimestamps(string) bool                   { return l.deltas }
+func (l limits) settings() *settings {
+	v := tenant.DefaultValues()
+	v.OTLPTranslationStrategy = l.strategy
+	v.OTLPPromoteResourceAttributes = tenant.NameList(strings.Join(l.promoted, ","))
+	v.OTLPConvertHistogramsToNHCB = l.nhcb
+	v.StartTimestamps = l.deltas
+	if l.change != nil {
+		l.change(&v)
+	}
+	return settingsOf(tenant.StaticLimits(v), "")
+}
+
+// sharedHistory keeps the table out of the allocations that tests measure.
+var sharedHistory = newStreamHistory()
 
 var (
 	defaults   = limits{strategy: "UnderscoreEscapingWithSuffixes"}
@@ -50,7 +61,7 @@ var (
 func convertBody(body []byte, isJSON bool, l limits) (*requesttest.Request, error) {
 	r := requesttest.New(64 << 20)
 	in := distributor.Input{Body: body, MaxTime: now.Add(time.Minute).UnixMilli()}
-	_, err := convert(context.Background(), in, isJSON, settingsOf(l, ""), &r.Request)
+	_, err := convert(context.Background(), in, isJSON, l.settings(), sharedHistory, &r.Request)
 	return r, err
 }
 
@@ -75,10 +86,10 @@ func TestConvertsNamesExemplarsAndMetadata(t *testing.T) {
 
 	r := mustConvert(t, metrics, defaults)
 	require.Equal(t, []string{
-		`{__name__="sent_data_bytes_total", instance="1", job="s"} 5 @1000000000`,
+		`{__name__="sent_data_bytes_total", instance="1", job="s"} 5 @999999000..1000000000`,
 		`exemplar {span_id="0000000000000001"} 2 @1000000000`,
 		`{__name__="target_info", instance="1", job="s", k8s_pod="p"} 1 @1000000000`,
-		`{__name__="sent_data_bytes_total", instance="2", job="s"} 5 @1000000000`,
+		`{__name__="sent_data_bytes_total", instance="2", job="s"} 5 @999999000..1000000000`,
 		`exemplar {span_id="0000000000000001"} 2 @1000000000`,
 		`{__name__="target_info", instance="2", job="s", k8s_pod="p"} 1 @1000000000`,
 		`metadata sent_data_bytes_total type=1 help="Sent." unit="bytes"`,
@@ -102,11 +113,11 @@ func TestDeltas(t *testing.T) {
 	r := mustConvert(t, metrics, withDeltas)
 	require.Equal(t, []string{
 		`{__name__="a_total"} 1 @999999000..1000000000`, `{__name__="instant_total"} 2 @999999999..1000000000`,
-	}, r.Lines(t)[:2])
-	require.Len(t, r.Batch.Floats, 2)
+		`{__name__="unknown_total"} 3 @999999999..1000000000`, `{__name__="reversed_total"} 4 @999999999..1000000000`,
+	}, r.Lines(t)[:4])
+	require.Len(t, r.Batch.Floats, 4)
 	require.True(t, r.Batch.RequiresStartTimestamps)
-	require.Equal(t, 2, r.Skipped[0].Samples)
-	require.Contains(t, r.Skipped[0].Example, `"unknown" at 1970-01-12T13:46:40Z: a delta needs a start timestamp`)
+	require.Empty(t, r.Skipped)
 
 	r = mustConvert(t, metrics, defaults)
 	require.Empty(t, r.Lines(t))
@@ -231,14 +242,13 @@ func TestHostileBodies(t *testing.T) {
 	}
 }
 
-// The appender compares the metadata of each sample with that of the previous sample. The comparison
+// The conversion compares the metadata of each sample with that of the previous sample. The comparison
 // must not read a long description again for each sample.
 func TestEqualDescriptionsAreComparedOnce(t *testing.T) {
-	a := &appender{request: &requesttest.New(1 << 20).Request, families: map[family]bool{}}
+	a := &conversion{request: &requesttest.New(1 << 20).Request, families: map[family]bool{}}
 	for range 2 {
 		opts := storage.AOptions{MetricFamilyName: "m", Metadata: metadata.Metadata{Help: strings.Repeat("x", 100)}}
-		_, err := a.Append(0, labels.FromStrings("__name__", "m"), 0, 1, 1, nil, nil, opts)
-		require.NoError(t, err)
+		require.NoError(t, a.addFamily(family{opts.MetricFamilyName, opts.Metadata}))
 		require.Same(t, unsafe.StringData(opts.Metadata.Help), unsafe.StringData(a.last.metadata.Help))
 	}
 	require.Len(t, a.request.Metadata, 1)
@@ -318,7 +328,12 @@ func FuzzConvert(f *testing.F) {
 		f.Add(uint8(seed), otlptest.Encode(f, first, seed&1 == 1))
 	}
 	f.Fuzz(func(t *testing.T, options uint8, body []byte) {
-		l := limits{defaults.strategy, []string{"a.b"}, options&2 != 0, options&4 != 0}
+		l := limits{defaults.strategy, []string{"a.b"}, options&2 != 0, options&4 != 0, nil}
+		l.change = func(v *tenant.Values) {
+			v.OTLPPromoteScopeMetadata = options&16 != 0
+			v.OTLPLabelNameUnderscoreSanitization = options&32 == 0
+			v.OTLPLabelNamePreserveMultipleUnderscores = options&64 == 0
+		}
 		if options&8 != 0 {
 			l.strategy = "NoTranslation"
 		}
@@ -327,4 +342,27 @@ func FuzzConvert(f *testing.F) {
 			require.NotContains(t, err.Error(), "convert OTLP request", "the filter must remove all bad points")
 		}
 	})
+}
+
+func BenchmarkConvert(b *testing.B) {
+	metrics := pmetric.NewMetrics()
+	for r := range 10 {
+		list := otlptest.AddResource(metrics, "service.name", "shop", instanceAttribute, fmt.Sprint(r), "host", "h")
+		for m := range 20 {
+			first := otlptest.AddGauge(list, fmt.Sprint("http.server.m", m), now, 1)
+			for _, key := range []string{"http.method", "http.route", "url.scheme", "server.address"} {
+				first.Attributes().PutStr(key, "some value")
+			}
+			for i := range 9 {
+				p := list.At(m).Gauge().DataPoints().AppendEmpty()
+				first.CopyTo(p)
+				p.Attributes().PutStr("http.route", fmt.Sprint(i))
+			}
+		}
+	}
+	body := otlptest.Encode(b, metrics, false)
+	for b.Loop() {
+		_, err := convertBody(body, false, defaults)
+		require.NoError(b, err)
+	}
 }

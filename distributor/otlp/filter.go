@@ -53,7 +53,7 @@ type dataPoint interface {
 // rejected. The converter would stop at such a point and skip the rest of its metric.
 type filter struct {
 	request  *remotewrite.Request
-	settings *prometheusremotewrite.Settings
+	settings *settings
 	// latest is the latest accepted timestamp.
 	latest pcommon.Timestamp
 }
@@ -95,14 +95,18 @@ func (f *filter) resource(rm pmetric.ResourceMetrics) bool {
 	return true
 }
 
-// removePoints removes the data points that have a problem, and then the metrics without points.
+// removePoints removes the data points that have a problem, and then the metrics and scopes without points.
 // checker returns the check for the points of a metric.
 func (f *filter) removePoints(rm pmetric.ResourceMetrics, checker func(pmetric.Metric) func(dataPoint) problem) {
-	for _, scope := range rm.ScopeMetrics().All() {
+	rm.ScopeMetrics().RemoveIf(func(scope pmetric.ScopeMetrics) bool {
+		shared := f.checkScope(scope)
 		scope.Metrics().RemoveIf(func(m pmetric.Metric) bool {
 			check := checker(m)
 			reject := func(p dataPoint) bool {
-				found := check(p)
+				found := shared
+				if found.reason == "" {
+					found = check(p)
+				}
 				if found.reason != "" {
 					f.request.Reject(found.reason, 1, fmt.Sprintf("metric %.128q at %s: %s",
 						m.Name(), p.Timestamp().AsTime().Format(time.RFC3339), found.text))
@@ -124,7 +128,8 @@ func (f *filter) removePoints(rm pmetric.ResourceMetrics, checker func(pmetric.M
 			}
 			return true
 		})
-	}
+		return scope.Metrics().Len() == 0
+	})
 }
 
 // pointList is implemented by the lists of all types of data points.
@@ -139,17 +144,34 @@ func removeFrom[P dataPoint](list pointList[P], reject func(dataPoint) bool) boo
 	return list.Len() == 0
 }
 
+// checkScope checks that the scope can become labels, if the tenant promotes it.
+func (f *filter) checkScope(sm pmetric.ScopeMetrics) problem {
+	if !f.settings.PromoteScopeMetadata {
+		return problem{}
+	}
+	if len(sm.Scope().Name())+len(sm.Scope().Version())+len(sm.SchemaUrl()) > maxTextBytes {
+		return invalid("the name, version and schema URL of the scope have more than %d bytes", maxTextBytes)
+	}
+	return f.checkAttributes(sm.Scope().Attributes(), "scope")
+}
+
+// temporalityOf returns the temporality of m. Gauges and summaries count as cumulative.
+func temporalityOf(m pmetric.Metric) pmetric.AggregationTemporality {
+	switch m.Type() {
+	case pmetric.MetricTypeSum:
+		return m.Sum().AggregationTemporality()
+	case pmetric.MetricTypeHistogram:
+		return m.Histogram().AggregationTemporality()
+	case pmetric.MetricTypeExponentialHistogram:
+		return m.ExponentialHistogram().AggregationTemporality()
+	default:
+		return pmetric.AggregationTemporalityCumulative
+	}
+}
+
 // checkMetric returns the problem that all points of m have, and whether the points are deltas.
 func (f *filter) checkMetric(m pmetric.Metric) (_ problem, isDelta bool) {
-	temporality := pmetric.AggregationTemporalityCumulative
-	switch m.Type() { // The other types have no temporality.
-	case pmetric.MetricTypeSum:
-		temporality = m.Sum().AggregationTemporality()
-	case pmetric.MetricTypeHistogram:
-		temporality = m.Histogram().AggregationTemporality()
-	case pmetric.MetricTypeExponentialHistogram:
-		temporality = m.ExponentialHistogram().AggregationTemporality()
-	}
+	temporality := temporalityOf(m)
 	isDelta = temporality == pmetric.AggregationTemporalityDelta
 
 	switch {
@@ -181,10 +203,8 @@ func (f *filter) checkPoint(p dataPoint, isDelta bool) problem {
 	case end > f.latest:
 		return problem{ingesterapi.ReasonTooFarInFuture, fmt.Sprintf("the latest timestamp that creation_grace_period "+
 			"allows is %s; %s", f.latest.AsTime().Format(time.RFC3339), tenant.RaiseHint)}
-	case isDelta && (start < millisecond || start > end):
-		return invalid("a delta needs a start timestamp that is not after its timestamp")
-	case isDelta && start/millisecond == end/millisecond:
-		// PromQL ignores a start timestamp that equals the timestamp, and would treat the value as cumulative.
+	case isDelta && (start < millisecond || start/millisecond >= end/millisecond):
+		// Without a start timestamp before the timestamp, PromQL would treat the value as cumulative.
 		p.SetStartTimestamp(end - millisecond)
 	}
 
@@ -223,9 +243,8 @@ func (f *filter) checkAttributes(attributes pcommon.Map, owner string) problem {
 		if startsWithLetter(key) || key == model.MetricNameLabel {
 			continue
 		}
-		namer := otlptranslator.LabelNamer{UTF8Allowed: f.settings.AllowUTF8, PreserveMultipleUnderscores: true}
 		// The converter writes to the global logger if an attribute turns into the metric name.
-		if name, err := namer.Build(key); err != nil || name == model.MetricNameLabel {
+		if name, err := f.settings.labelName(key); err != nil || name == model.MetricNameLabel {
 			return invalid("attribute %.128q of the %s cannot be translated to a label name", key, owner)
 		}
 	}

@@ -2,7 +2,8 @@
 //
 // A request is checked and decoded (decode.go, json.go), its unusable data points are removed
 // (filter.go), and Prometheus' converter turns the other points into a write request (convert.go).
-// Names and labels are therefore the same as in Prometheus. See
+// Names and labels are therefore the same as in Prometheus. Streams that this translation merges
+// are reported (collisions.go, history.go). See
 // https://opentelemetry.io/docs/specs/otlp/ for the protocol.
 package otlp
 
@@ -33,10 +34,13 @@ const (
 type Receiver struct {
 	distributor *distributor.Distributor
 	limits      Limits
+	history     *streamHistory
 }
 
 // NewReceiver returns a Receiver that writes to d.
-func NewReceiver(d *distributor.Distributor, limits Limits) *Receiver { return &Receiver{d, limits} }
+func NewReceiver(d *distributor.Distributor, limits Limits) *Receiver {
+	return &Receiver{d, limits, newStreamHistory()}
+}
 
 // ServeHTTP serves OTLP/HTTP. It responds in the encoding of the request, protobuf or JSON.
 func (rc *Receiver) ServeHTTP(w http.ResponseWriter, req *http.Request) {
@@ -63,8 +67,9 @@ func (rc *Receiver) export(
 ) ([]byte, error) {
 	var s summary
 	u.TimeUnit = "nanoseconds"
+	u.ListRejected = true
 	u.Convert = func(in distributor.Input, r *remotewrite.Request) (err error) {
-		s, err = convert(req.Context(), in, isJSON, settingsOf(rc.limits, in.Tenant), r)
+		s, err = convert(req.Context(), in, isJSON, settingsOf(rc.limits, in.Tenant), rc.history, r)
 		return err
 	}
 	result, err := rc.distributor.WriteHTTP(w, req, u)
@@ -73,7 +78,7 @@ func (rc *Receiver) export(
 	}
 
 	response := pmetricotlp.NewExportResponse()
-	if len(result.Rejected) > 0 {
+	if len(result.Rejected)+len(result.Warnings) > 0 {
 		points, message := explain(&result, s)
 		response.PartialSuccess().SetRejectedDataPoints(int64(points))
 		response.PartialSuccess().SetErrorMessage(message)
@@ -84,20 +89,22 @@ func (rc *Receiver) export(
 	return response.MarshalProto()
 }
 
-// explain returns the fields of a partial success. The distributor counts samples, and one point of
-// a histogram or summary becomes several samples. So the number of points is an upper bound.
+// explain returns the fields of a partial success. A message without rejected points is a warning.
 func explain(result *distributor.WriteResult, s summary) (points int, message string) {
 	collision := false
 	for _, r := range result.Rejected {
-		points += r.Samples
 		collision = collision || s.anonymous && r.Superseded() && !strings.Contains(r.Example, " instance=")
 	}
 	message = result.Explain()
+	for _, w := range result.Warnings {
+		message += w.Reason + ": " + w.Text + "\n"
+		collision = collision && w.Reason != warningMerged // The warning has the same advice.
+	}
 	if collision {
 		message += fmt.Sprintf("several senders may be writing the same series; give each sender its own "+
 			"resource attribute %s", instanceAttribute)
 	}
-	return min(points, s.points), strings.ToValidUTF8(strings.TrimSpace(message), "")
+	return s.rejectedPoints(result.RejectedSeries), strings.ToValidUTF8(strings.TrimSpace(message), "")
 }
 
 // WriteHTTPError sends an error of OTLP/HTTP as a google.rpc.Status message. It is an

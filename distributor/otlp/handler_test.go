@@ -53,13 +53,16 @@ func TestExplain(t *testing.T) {
 		return explain(&distributor.WriteResult{
 			Sent:     distributor.Counts{Floats: 20},
 			Rejected: []distributor.Rejection{{Reason: ingesterapi.ReasonDuplicate, Samples: 12, Example: example}},
+
+			RejectedSeries: []int32{2, 0, 1},
 		}, s)
 	}
-	points, message := explainDuplicate(`{__name__="a"}`, summary{points: 2, anonymous: true})
+	points, message := explainDuplicate(`{__name__="a"}`, summary{pointOf: []int32{0, 1, 1}, anonymous: true})
 	require.Equal(t, 2, points)
 	require.Contains(t, message, instanceAttribute)
 
-	points, message = explainDuplicate(`{__name__="a", instance="b"}`, summary{points: 15, anonymous: true})
+	s := summary{skipped: 10, pointOf: []int32{0, 1, noPoint}, anonymous: true}
+	points, message = explainDuplicate(`{__name__="a", instance="b"}`, s)
 	require.Equal(t, 12, points)
 	require.NotContains(t, message, instanceAttribute)
 }

@@ -165,3 +165,20 @@ func (r *Request) Reject(reason ingesterapi.Reason, samples int, example string)
 	}
 	r.Skipped = append(r.Skipped, Skipped{reason, samples, example})
 }
+
+// Warning describes input that was accepted, but is not stored as the client may expect.
+type Warning struct {
+	// Reason is a constant, because it becomes the value of a metric label.
+	Reason string
+	Text   string
+}
+
+// Warn records a warning. It calls text only for the first warning with each reason.
+func (r *Request) Warn(reason string, text func() string) {
+	for _, w := range r.Warnings {
+		if w.Reason == reason {
+			return
+		}
+	}
+	r.Warnings = append(r.Warnings, Warning{reason, text()})
+}

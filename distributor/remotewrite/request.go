@@ -103,6 +103,8 @@ type Request struct {
 
 	// Skipped holds the input that a converter has rejected, with one entry per reason. See Reject.
 	Skipped []Skipped
+	// Warnings holds the warnings of a converter, with one entry per reason. See Warn.
+	Warnings []Warning
 
 	memory    Memory
 	remaining int

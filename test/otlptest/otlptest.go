@@ -72,6 +72,9 @@ func Random(rng *rand.Rand, id int, end time.Time) pmetric.Metrics {
 			"service.namespace", "team", "2nd-attribute", "é",
 		}
 		list := AddResource(metrics, resource[:2*(2+rng.IntN(4))]...)
+		scope := metrics.ResourceMetrics().At(r).ScopeMetrics().At(0).Scope()
+		scope.SetName("library")
+		scope.Attributes().PutInt("pool.id", int64(r))
 		for i := range 10 {
 			m := list.AppendEmpty()
 			name := pick(rng, "http.server.m%d.%d", "m%d_%d_total", "%d/m--%d", "größe.%d.%d")

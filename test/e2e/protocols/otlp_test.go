@@ -237,6 +237,9 @@ func TestOTLPEqualsPrometheus(t *testing.T) {
 		"default": "",
 		"utf8": "translation_strategy: NoUTF8EscapingWithSuffixes, convert_histograms_to_nhcb: true, " +
 			"promote_resource_attributes: [k8s.pod.name, 2nd-attribute]",
+		"all": "promote_all_resource_attributes: true, ignore_resource_attributes: [k8s.pod.name], " +
+			"keep_identifying_resource_attributes: true, promote_scope_metadata: true, " +
+			"label_name_underscore_sanitization: false, label_name_preserve_multiple_underscores: false",
 	}
 	if *full {
 		settings["unchanged"] = "translation_strategy: NoTranslation"
@@ -267,6 +270,7 @@ func TestOTLPEqualsPrometheus(t *testing.T) {
 			require.Equal(t, http.StatusOK, res.status, res.body)
 			require.Equal(t, contentType, res.header.Get("Content-Type"))
 			require.NotContains(t, res.body, "discarded")
+			require.NotContains(t, res.body, "merged_streams")
 		}
 
 		const all, hour = `{__name__=~".+"}`, 3_600_000

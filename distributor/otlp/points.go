@@ -1,0 +1,132 @@
+package otlp
+
+import (
+	"hash/maphash"
+	"math"
+
+	"go.opentelemetry.io/collector/pdata/pcommon"
+	"go.opentelemetry.io/collector/pdata/pmetric"
+)
+
+// pointBytes is the memory of a point and of its entry in conversion.series.
+const pointBytes = 96
+
+// point describes a data point that has passed the filter. Prometheus' converter does not report the
+// source of a sample, so the samples are assigned to the points by their order.
+type point struct {
+	attributes pcommon.Map
+	// origin is a hash of the identity of the resource, the scope and the metric.
+	origin uint64
+	// stream caches the result of streamOf. It is 0 before the first call.
+	stream uint64
+	// samples is the number of samples that the converter creates.
+	samples  int32
+	isDelta  bool
+	isGauge  bool
+	rejected bool
+}
+
+// listPoints appends the points of a resource to c.points, in the order of their conversion.
+func (c *conversion) listPoints(rm pmetric.ResourceMetrics, resourceHash uint64) {
+	seed := c.history.seed
+	for _, sm := range rm.ScopeMetrics().All() {
+		scope := sm.Scope()
+		scopeHash := maphash.Comparable(seed, [...]uint64{
+			resourceHash, hashMap(seed, scope.Attributes()),
+			maphash.Comparable(seed, [...]string{scope.Name(), scope.Version(), sm.SchemaUrl()}),
+		})
+		for _, m := range sm.Metrics().All() {
+			c.listMetric(m, scopeHash)
+		}
+	}
+}
+
+func (c *conversion) listMetric(m pmetric.Metric, scopeHash uint64) {
+	type identity struct {
+		scope                uint64
+		name, unit           string
+		kind                 pmetric.MetricType
+		isDelta, isMonotonic bool
+	}
+	isDelta := temporalityOf(m) == pmetric.AggregationTemporalityDelta
+	isMonotonic := m.Type() == pmetric.MetricTypeSum && m.Sum().IsMonotonic()
+	isGauge := m.Type() == pmetric.MetricTypeGauge || m.Type() == pmetric.MetricTypeSum && !isMonotonic && !isDelta
+	origin := maphash.Comparable(c.history.seed, identity{
+		scope: scopeHash, name: m.Name(), unit: m.Unit(), kind: m.Type(), isDelta: isDelta, isMonotonic: isMonotonic,
+	})
+	add := func(attributes pcommon.Map, n int) {
+		c.points = append(c.points, point{
+			attributes: attributes, origin: origin, samples: int32(n), isDelta: isDelta, isGauge: isGauge,
+		})
+	}
+
+	switch m.Type() { // The filter has removed the metrics without a type.
+	case pmetric.MetricTypeGauge:
+		for _, p := range m.Gauge().DataPoints().All() {
+			add(p.Attributes(), 1)
+		}
+	case pmetric.MetricTypeSum:
+		for _, p := range m.Sum().DataPoints().All() {
+			add(p.Attributes(), 1)
+		}
+	case pmetric.MetricTypeHistogram:
+		for _, p := range m.Histogram().DataPoints().All() {
+			add(p.Attributes(), c.histogramSamples(p))
+		}
+	case pmetric.MetricTypeExponentialHistogram:
+		for _, p := range m.ExponentialHistogram().DataPoints().All() {
+			add(p.Attributes(), 1)
+		}
+	case pmetric.MetricTypeSummary:
+		for _, p := range m.Summary().DataPoints().All() {
+			add(p.Attributes(), 2+p.QuantileValues().Len())
+		}
+	}
+}
+
+func (c *conversion) histogramSamples(p pmetric.HistogramDataPoint) int {
+	if c.settings.ConvertHistogramsToNHCB {
+		return 1
+	}
+	n := 2 + min(p.ExplicitBounds().Len(), p.BucketCounts().Len()) // with the count and the bucket +Inf
+	if p.HasSum() {
+		n++
+	}
+	return n
+}
+
+// streamOf returns a hash of all properties that identify the stream of a point in OpenTelemetry.
+func (c *conversion) streamOf(p *point) uint64 {
+	if p.stream == 0 {
+		p.stream = p.origin + hashMap(c.history.seed, p.attributes)
+	}
+	return p.stream
+}
+
+// hashMap returns a hash that does not depend on the order of the attributes.
+func hashMap(seed maphash.Seed, m pcommon.Map) (sum uint64) {
+	for key, value := range m.All() {
+		sum += hashValue(seed, maphash.String(seed, key), value)
+	}
+	return sum
+}
+
+// hashValue combines the hash prefix with the type and the content of v.
+func hashValue(seed maphash.Seed, prefix uint64, v pcommon.Value) uint64 {
+	var h uint64
+	switch v.Type() {
+	case pcommon.ValueTypeInt:
+		h = uint64(v.Int())
+	case pcommon.ValueTypeDouble:
+		h = math.Float64bits(v.Double())
+	case pcommon.ValueTypeMap:
+		h = hashMap(seed, v.Map())
+	case pcommon.ValueTypeSlice:
+		for _, element := range v.Slice().All() {
+			h = hashValue(seed, h, element)
+		}
+	default:
+		h = maphash.String(seed, v.AsString())
+	}
+	return maphash.Comparable(seed, [...]uint64{prefix, uint64(v.Type()), h})
+}
