@@ -148,7 +148,7 @@ type collector struct {
 
 	series, head, blocks, unshipped, age, logs, volumeFree, volume, minFree *prometheus.Desc
 
-	tenants, maxTenants *prometheus.Desc
+	tenants, maxTenants, severalWriters *prometheus.Desc
 }
 
 func newCollector(ing *Ingester) *collector {
@@ -176,6 +176,9 @@ func newCollector(ing *Ingester) *collector {
 		tenants: desc("tenants", "Number of tenants on the ingester, including idle tenants whose TSDB is closed. "+
 			"Further tenants are rejected once it reaches duramen_ingester_max_tenants."),
 		maxTenants: desc("max_tenants", "Value of ingester.max_tenants. 0 means no limit."),
+		severalWriters: prometheus.NewDesc("duramen_ingester_series_with_several_writers",
+			"Number of series to which several clients write. Tenants without such series are omitted.",
+			[]string{"tenant"}, nil),
 	}
 }
 
@@ -183,7 +186,7 @@ func newCollector(ing *Ingester) *collector {
 func (c *collector) Describe(ch chan<- *prometheus.Desc) {
 	for _, d := range []*prometheus.Desc{
 		c.series, c.head, c.blocks, c.unshipped, c.age, c.logs, c.volumeFree, c.volume, c.minFree,
-		c.tenants, c.maxTenants,
+		c.tenants, c.maxTenants, c.severalWriters,
 	} {
 		ch <- d
 	}
@@ -199,6 +202,9 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 	for inst := range c.ing.tenants.openInstances() {
 		head, local := inst.db.Head(), inst.db.Blocks()
 		series += int64(head.NumSeries())
+		if n := inst.writers.count(); n > 0 {
+			ch <- prometheus.MustNewConstMetric(c.severalWriters, prometheus.GaugeValue, float64(n), inst.tenant.id)
+		}
 		logBytes += head.Size()
 		if mint := head.MinTime(); mint != math.MaxInt64 {
 			longest = max(longest, head.MaxTime()-mint)

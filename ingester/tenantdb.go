@@ -150,6 +150,7 @@ type tsdbInstance struct {
 	appendMu           sync.Mutex
 	broken             error // error of a failed write; the instance then accepts no more writes
 	push               pusher
+	writers            *writerWatch
 	backfill           backfillRanges
 	histograms         histogramBuffers
 	counters           *tsdbmetrics.Metrics
@@ -394,6 +395,7 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 		}
 	}
 	inst.push.instance = inst
+	inst.writers = newWriterWatch(inst)
 	gate.push = &inst.push
 
 	if err := errors.Join(inst.reportLoss(), inst.recordOpen()); err != nil {
@@ -546,6 +548,7 @@ func (inst *tsdbInstance) close() error {
 	inst.tenant.inventory.detach()
 	inst.beginClose()
 	inst.tenant.ing.oldBlocks.set(inst, oldBlocks{})
+	inst.writers.detector.Close()
 	inst.tenant.ing.metrics.openTenants.Dec()
 	if inst.report.HasCorruption() {
 		inst.tenant.ing.metrics.corruptTenants.Dec()

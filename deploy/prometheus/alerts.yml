@@ -235,14 +235,14 @@ groups:
             Requests to at least one Alertmanager are failing, so notifications may be delayed or lost. Check the log
             for the Alertmanager and the error. Meanwhile, watch the Alerts page for firing alerts.
 
-      # This alert covers every health check that has no dedicated alert. The checks "tenant limits" and "rules" are
+      # This alert covers every health check that has no dedicated alert. Checks such as "tenant limits" are
       # excluded because their alerts use more detailed metrics. The check "metric metadata" is excluded while a
       # bucket alert reports the cause.
       - alert: DuramenHealthCheckFailing
         expr: >-
           duramen_health_check_status{
             check!~"writes|ingester writes|disk space|file descriptors|bucket|bucket writes",
-            check!~"memory pressure|tenant memory|block repairs",
+            check!~"memory pressure|tenant memory|series writers|block repairs",
             check!~"zones|peers|credentials|limits|tenant limits|rules|rule groups|alertmanager"
           } > 0
           unless (
@@ -572,6 +572,18 @@ groups:
             The cache misses on {{ $value | humanizePercentage }} of lookups. No samples are lost, but uncached series
             need several times as much CPU. Raise distributor.series_cache_bytes, or configure the load balancer to send
             each remote-write client to one distributor.
+
+      - alert: DuramenSeriesHaveSeveralWriters
+        expr: max by (cluster, namespace, job, tenant) (duramen_ingester_series_with_several_writers) > 0
+        for: 7m
+        labels: {severity: warning}
+        annotations:
+          runbook_url: >-
+            https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramenserieshaveseveralwriters
+          summary: At least {{ $value }} series of tenant {{ $labels.tenant }} have several writers.
+          description: >-
+            Their samples interleave, so rate and increase are wrong. Search the ingesters' logs for
+            "series have several writers", and give each writer its own instance label or service.instance.id.
 
       - alert: DuramenHAPairFlapping
         expr: max by (cluster, namespace, job) (duramen_ha_flapping_pairs) > 0

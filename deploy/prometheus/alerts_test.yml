@@ -439,6 +439,21 @@ tests:
           - {labels: '{alertname="DuramenHAPairFlapping"}', value: 1}
           - {labels: '{alertname="DuramenHAVotesFailing", instance="a:9009"}', value: 1}
 
+  - name: DuramenSeriesHaveSeveralWriters fires once per tenant, but not for a brief finding
+    interval: 1m
+    input_series:
+      - {series: 'duramen_ingester_series_with_several_writers{instance="a", tenant="lasting"}', values: 2x20}
+      - {series: 'duramen_ingester_series_with_several_writers{instance="b", tenant="lasting"}', values: 1x20}
+      - {series: 'duramen_ingester_series_with_several_writers{instance="a", tenant="brief"}', values: 1x6 stale}
+      - {series: 'duramen_health_check_status{instance="a", check="series writers"}', values: 1x20}
+    promql_expr_test:
+      - expr: ALERTS{alertname=~"DuramenSeriesHaveSeveralWriters|DuramenHealthCheckFailing", alertstate="firing"}
+        eval_time: 6m
+      - expr: count by (alertname, tenant) (ALERTS{alertname="DuramenSeriesHaveSeveralWriters", alertstate="firing"})
+        eval_time: 8m
+        exp_samples:
+          - {labels: '{alertname="DuramenSeriesHaveSeveralWriters", tenant="lasting"}', value: 1}
+
   - name: growing evaluation lag fires an alert, but brief lag after a takeover does not
     interval: 1m
     input_series:

@@ -27,6 +27,8 @@ const (
 	Metadata
 	// Influx is for the history that detects collisions of Influx series.
 	Influx
+	// Audits is for the series that are examined for merged or lost samples.
+	Audits
 
 	useCount
 )
@@ -48,6 +50,7 @@ var uses = [useCount]struct {
 	Pushgateway:  {"pushgateway", 4},
 	Metadata:     {"metadata", 4},
 	Influx:       {"influx", 3},
+	Audits:       {"audits", 3},
 }
 
 // String returns the name of the use in metrics and APIs.

@@ -118,6 +118,11 @@ func TestFaultDrill(t *testing.T) {
 			healthz: http.StatusOK, level: ring.LevelWarn,
 		},
 		{
+			name: "two writers", inject: (*drill).startTwoWriters,
+			check: "series writers", logged: "shared_total", alerts: []string{"DuramenSeriesHaveSeveralWriters"},
+			healthz: http.StatusOK, level: ring.LevelWarn,
+		},
+		{
 			name: "unreachable Alertmanager", inject: (*drill).stopAlertmanager,
 			check: "alertmanager", logged: "unreachable", alerts: []string{"DuramenAlertmanagerUnreachable"},
 			healthz: http.StatusOK, level: ring.LevelWarn,
@@ -224,6 +229,8 @@ type drill struct {
 
 	tenant  string // receives the writes
 	samples int
+	// faultyClient is called at each step, unless it is nil.
+	faultyClient func()
 }
 
 func newDrill(t *testing.T, s3 *s3test.Server) *drill {
@@ -283,6 +290,17 @@ func (d *drill) step() {
 	synctest.Wait()
 	d.samples++
 	d.push("/api/v1/push", d.tenant, fmt.Sprint("metric_", d.samples), 1, time.Now())
+	if d.faultyClient != nil {
+		d.faultyClient()
+	}
+}
+
+func (d *drill) startTwoWriters() (repair func()) {
+	d.faultyClient = func() {
+		d.push("/api/v1/push", d.tenant, "shared_total", float64(1000+d.samples), time.Now().Add(-time.Second))
+		d.push("/api/v1/push", d.tenant, "shared_total", float64(d.samples), time.Now())
+	}
+	return func() { d.faultyClient = nil }
 }
 
 // await steps until condition returns nil, and returns the time that this took.

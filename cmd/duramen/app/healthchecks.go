@@ -58,6 +58,7 @@ func (a *App) healthChecks() []health.Check {
 			add("deleted ranges", a.ingester.CheckDeletedWrites)
 			add("local blocks", a.ingester.CheckBlocks)
 			add("metric metadata", a.ingester.CheckMetadata)
+			add("series writers", a.ingester.CheckWriters)
 			if a.ring != nil { // On a single node, the distributor's check covers the ingester.
 				add(admin.CheckIngesterWrites, a.ingester.CheckWrites)
 			}

@@ -126,6 +126,19 @@ func TestOTLPStoresOrReportsEveryStream(t *testing.T) {
 		require.Contains(t, warnings, "overlap")
 	})
 
+	t.Run("replicas without an instance", func(t *testing.T) {
+		for i := range 8 {
+			metrics := pmetric.NewMetrics()
+			list := otlptest.AddResource(metrics, "service.name", "shop")
+			otlptest.AddDelta(list, "sales", ago(100+i%2), ago(10-i), float64(i%2))
+			list.At(0).Sum().SetAggregationTemporality(pmetric.AggregationTemporalityCumulative)
+			exportOTLP(t, plain, metrics)
+		}
+		series, err := plain.Metric(t.Context(), "duramen_ingester_series_with_several_writers")
+		require.NoError(t, err)
+		require.Equal(t, 1.0, series)
+	})
+
 	t.Run("features", func(t *testing.T) {
 		for c, deltas := range map[*client.Client]bool{plain: false, tuned: true} {
 			var features map[string]map[string]bool

@@ -1,0 +1,101 @@
+package ingester
+
+import (
+	"errors"
+	"fmt"
+	"sync/atomic"
+	"time"
+
+	"github.com/prometheus/common/model"
+	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/storage"
+
+	"github.com/duramendb/duramen/ingester/writers"
+	"github.com/duramendb/duramen/internal/health"
+	"github.com/duramendb/duramen/internal/ingesterapi"
+)
+
+// writersLogInterval is the minimum time between two log lines about a tenant's series with several writers.
+const writersLogInterval = 5 * time.Minute
+
+// writerWatch connects a TSDB to its writers.Detector, and reports the results. All methods except count
+// require appendMu.
+type writerWatch struct {
+	inst       *tsdbInstance
+	detector   *writers.Detector
+	builder    labels.ScratchBuilder
+	loggedAt   time.Time
+	series     atomic.Int64 // result of the last push
+	observedAt atomic.Int64 // time of that push, in milliseconds since the Unix epoch
+}
+
+func newWriterWatch(inst *tsdbInstance) *writerWatch {
+	w := &writerWatch{inst: inst}
+	w.detector = writers.New(w, inst.tenant.ing.opts.Accounts, inst.tenant.id)
+	return w
+}
+
+// observe examines a batch after it was appended. Rule results are skipped, because their names do not
+// indicate their type.
+func (w *writerWatch) observe(b *ingesterapi.Batch, r *ingesterapi.PushResult) {
+	if b.InOrderOnly {
+		return
+	}
+	t := w.inst.tenant
+	now := t.ing.now()
+	w.detector.Observe(b, r.Refs, now)
+	series, example := w.detector.Found()
+	w.series.Store(int64(series))
+	w.observedAt.Store(now.UnixMilli())
+	if series > 0 && now.Sub(w.loggedAt).Abs() >= writersLogInterval {
+		w.loggedAt = now
+		t.ing.log.Warn("series have several writers", "tenant", t.id, "series", series,
+			"example", fmt.Sprintf("%.500s", w.labels(example)),
+			"fix", "give each writer its own instance label or service.instance.id")
+	}
+}
+
+// count returns the number of series that currently have several writers.
+func (w *writerWatch) count() int64 {
+	if w.inst.tenant.ing.now().Sub(time.UnixMilli(w.observedAt.Load())) >= writers.Retention {
+		return 0
+	}
+	return w.series.Load()
+}
+
+// NumSeries implements writers.Head.
+func (w *writerWatch) NumSeries() int { return int(w.inst.db.Head().NumSeries()) }
+
+// MetricName implements writers.Head.
+func (w *writerWatch) MetricName(ref uint64) string { return w.labels(ref).Get(model.MetricNameLabel) }
+
+// labels returns the labels of a series. They are empty if the series has left the head.
+func (w *writerWatch) labels(ref uint64) labels.Labels {
+	index, err := w.inst.db.Head().Index()
+	if err == nil {
+		err = errors.Join(index.Series(storage.SeriesRef(ref), &w.builder, nil), index.Close())
+	}
+	if err == nil {
+		return w.builder.Labels()
+	}
+	if t := w.inst.tenant; !errors.Is(err, storage.ErrNotFound) {
+		t.ing.log.Error("reading the labels of a series failed", "tenant", t.id, "err", err)
+	}
+	return labels.EmptyLabels()
+}
+
+// CheckWriters is the health check that warns while series have several writers. It does not name the
+// tenants, because every tenant can see the result.
+func (i *Ingester) CheckWriters() error {
+	tenants := 0
+	for inst := range i.tenants.openInstances() {
+		if inst.writers.count() > 0 {
+			tenants++
+		}
+	}
+	if tenants == 0 {
+		return nil
+	}
+	return health.AsWarning(fmt.Errorf("series have several writers, so their rates are wrong (affected tenants: %d); "+
+		"see the log for examples", tenants))
+}

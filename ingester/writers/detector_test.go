@@ -1,0 +1,193 @@
+package writers
+
+import (
+	"fmt"
+	"log/slog"
+	"math"
+	"math/rand/v2"
+	"testing"
+	"time"
+
+	"github.com/prometheus/prometheus/model/histogram"
+	"github.com/prometheus/prometheus/model/labels"
+	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/internal/memaccount"
+)
+
+type testHead struct {
+	series int
+	name   string
+}
+
+func (h testHead) NumSeries() int           { return h.series }
+func (h testHead) MetricName(uint64) string { return h.name }
+
+type sample = ingesterapi.Float
+
+func millis(step int) int64 { return 1_800_000_000_000 + int64(step)*10_000 }
+
+func plain(step, v int) sample { return sample{T: millis(step), V: float64(v)} }
+
+func started(start, step, v int) sample {
+	return sample{ST: millis(start) - 1, T: millis(step), V: float64(v)}
+}
+
+func batchOf(series int, of func(series int) sample) (b *ingesterapi.Batch, refs []uint64) {
+	b = &ingesterapi.Batch{}
+	for i := range series {
+		refs = append(refs, uint64(i+1))
+		b.Add(refs[i], labels.EmptyLabels(), []sample{of(i)}, nil, nil)
+	}
+	return b, refs
+}
+
+// observe sends one sample for each series, and returns the number of reported series.
+func observe(d *Detector, step int, of func(series int) sample) int {
+	b, refs := batchOf(d.head.NumSeries(), of)
+	d.Observe(b, refs, time.UnixMilli(millis(step)))
+	n, _ := d.Found()
+	return n
+}
+
+func TestSeveralWritersAreReportedUntilOneRemains(t *testing.T) {
+	rng := rand.New(rand.NewPCG(1, 1))
+	for name, c := range map[string]struct {
+		within int
+		sample func(i int) sample
+	}{
+		"gauge":           {7, func(i int) sample { return started(-9-i%2, i, 1) }},
+		"lagging":         {7, func(i int) sample { return started(-99-i%2, i-i%2*20, i) }},
+		"fifty":           {160, func(i int) sample { return started(-9-i*7%50, i, 1) }},
+		"one start":       {7, func(i int) sample { return []sample{plain(i, 1), started(-9, i, 1)}[i%2] }},
+		"with deltas":     {7, func(i int) sample { return started(i%2*i, i, 1) }},
+		"distant_total":   {8, func(i int) sample { return plain(i, i%2*1000+i/2) }},
+		"scopes_bucket":   {8, func(i int) sample { return started(-9, i, i%2*1000+i/2) }},
+		"close_total":     {35, func(i int) sample { return plain(i, 1e12+i/2*10-i%2) }},
+		"idle_total":      {35, func(i int) sample { return plain(i, i%2*i) }},
+		"eight_total":     {42, func(i int) sample { return plain(i, (8-i%8)*1000+i) }},
+		"irregular_total": {100, func(i int) sample { return plain(i, rng.IntN(3)*1000+i) }},
+	} {
+		t.Run(name, func(t *testing.T) {
+			d := New(testHead{1, name}, nil, "")
+			for i := range 500 {
+				if n := observe(d, i, func(int) sample { return c.sample(i) }); i+1 >= c.within {
+					require.Equal(t, 1, n, "sample %d", i)
+				}
+			}
+			for i := 500; i < 540; i++ {
+				observe(d, i, func(int) sample { return plain(i, i) })
+			}
+			require.Empty(t, d.found)
+			require.Empty(t, d.watches)
+		})
+	}
+}
+
+func TestOneWriterIsNotReported(t *testing.T) {
+	var rng *rand.Rand
+	retried := func(i int) int { return i/4*2 + i%2 }
+	for name, of := range map[string]func(i int) sample{
+		"restarts_total":       func(i int) sample { return plain(i, i%50) },
+		"crash_loop_total":     func(i int) sample { return plain(i, i%3*100+rng.IntN(50)) },
+		"fast_crashes_total":   func(i int) sample { return plain(i, i%2*(1000+rng.IntN(9))) },
+		"started_loop_total":   func(i int) sample { return started(i/2*2, i, i%2*1000+i) },
+		"retries_total":        func(i int) sample { return plain(retried(i), retried(i)) },
+		"backlog_total":        func(i int) sample { return plain(i-i%2*5000, 5000+i-i%2*5000) },
+		"old_process_total":    func(i int) sample { return started(-i%2*5000, i-i%2*5000, i) },
+		"repeated_batch_total": func(i int) sample { return started(-9-i%2, i%2, 1) },
+		"clock_step_total":     func(i int) sample { return started(-i/100, i, i%100) },
+		"failovers_total":      func(i int) sample { return plain(i, 1e6+i-i/20*2) },
+		"deltas_total":         func(i int) sample { return started(retried(i)-1, retried(i), rng.IntN(9)) },
+		"overlaps_total":       func(i int) sample { return started(i-i%2*10, i, 1) },
+		"noise_total":          func(i int) sample { return plain(i, rng.IntN(1000)) },
+		"toggle_total":         func(i int) sample { return plain(i, i%2) },
+		"heap_bytes":           func(i int) sample { return plain(i, i%2*1000+i) },
+		"job:rate_total":       func(i int) sample { return plain(i, i%2*1000+i) },
+		"stale_total": func(i int) sample {
+			return []sample{started(0, i, i), {T: millis(i), V: math.NaN()}}[i%2]
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			rng = rand.New(rand.NewPCG(1, 1))
+			d := New(testHead{20, name}, nil, "")
+			for i := range 1000 {
+				require.Zero(t, observe(d, i, func(int) sample { return of(i) }), "sample %d", i)
+			}
+		})
+	}
+}
+
+func TestWrongFindingIsWithdrawn(t *testing.T) {
+	d := New(testHead{1, "m_total"}, nil, "")
+	for i := range 300 {
+		n := observe(d, i, func(int) sample { return plain(i, i%2*1000+min(i, 10)) })
+		if i == 120 || i == 299 {
+			require.Equal(t, i == 120, n == 1)
+		}
+	}
+}
+
+func TestNativeHistograms(t *testing.T) {
+	for hint, want := range map[histogram.CounterResetHint]int{histogram.NotCounterReset: 2, histogram.GaugeType: 0} {
+		d := New(testHead{2, "latency"}, nil, "")
+		for i := range 8 {
+			var b ingesterapi.Batch
+			h := &histogram.Histogram{CounterResetHint: hint, Count: uint64(i%2*1000 + i)}
+			b.Add(1, labels.EmptyLabels(), nil, []ingesterapi.Histogram{{T: millis(i), H: h}}, nil)
+			b.Add(2, labels.EmptyLabels(), nil, []ingesterapi.Histogram{{T: millis(i), FH: h.ToFloat(nil)}}, nil)
+			d.Observe(&b, []uint64{1, 2}, time.UnixMilli(millis(i)))
+		}
+		require.Len(t, d.found, want)
+	}
+}
+
+func TestOneSeriesIsFoundDuringARestartOfAllOthers(t *testing.T) {
+	const series = 20_000
+	accounts := memaccount.New(memaccount.Config{StateBytes: 1 << 30, DefaultLimit: 1 << 20},
+		slog.New(slog.DiscardHandler), nil)
+	d := New(testHead{series, "m_total"}, accounts, "a")
+	for i := range 48 {
+		observe(d, i, func(s int) sample {
+			if s == series-1 || i < 2 {
+				return plain(i, 10+i%2*1000+i)
+			}
+			return plain(i, i)
+		})
+		if i == 2 {
+			require.InDelta(t, 150<<10, accounts.Usage("a")["audits"], 100<<10)
+		}
+	}
+	n, example := d.Found()
+	require.Equal(t, 1, n)
+	require.EqualValues(t, series, example)
+	require.Empty(t, accounts.Usage("a"))
+}
+
+func TestChurnDoesNotGrowTheTable(t *testing.T) {
+	d := New(testHead{10, "m"}, nil, "")
+	b, _ := batchOf(1, func(int) sample { return plain(0, 0) })
+	for i := range uint64(10_000) {
+		d.Observe(b, []uint64{i * runLength}, time.Time{})
+	}
+	require.Len(t, d.table.slots, minSlots)
+}
+
+func BenchmarkObserve(b *testing.B) {
+	const series, size = 1_000_000, 2000
+	for _, shuffled := range []bool{false, true} {
+		b.Run(fmt.Sprint("shuffled=", shuffled), func(b *testing.B) {
+			d := New(testHead{series, "m_total"}, nil, "")
+			batch, refs := batchOf(series, func(int) sample { return plain(0, 1) })
+			d.Observe(batch, refs, time.Time{})
+			if shuffled {
+				rand.New(rand.NewPCG(1, 1)).Shuffle(series, func(i, j int) { refs[i], refs[j] = refs[j], refs[i] })
+			}
+			for i := 0; b.Loop(); i += size {
+				d.Observe(batch, refs[i%series:][:size], time.Time{})
+			}
+			b.ReportMetric(float64(b.Elapsed())/float64(b.N*size), "ns/sample")
+		})
+	}
+}

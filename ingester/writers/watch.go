@@ -1,0 +1,165 @@
+package writers
+
+import (
+	"slices"
+	"time"
+
+	"github.com/duramendb/duramen/internal/ingesterapi"
+)
+
+const (
+	// minReturns is how often the oldest writer must return after samples with other start timestamps.
+	minReturns = 2
+	// The values of a watch are examined when it has shortWindow and longWindow samples.
+	shortWindow = 6
+	longWindow  = 32
+	// minDecreases is the number of decreases that a long window must have.
+	minDecreases = 4
+	// maxIrregularWriters and maxRegularWriters are the numbers of counters that a long window distinguishes
+	// from noise, if their samples arrive in any order and in a fixed order.
+	maxIrregularWriters = 4
+	maxRegularWriters   = 10
+)
+
+type verdict uint8
+
+const (
+	undecided verdict = iota
+	oneWriter
+	severalWriters
+)
+
+// watch collects the evidence about one series.
+type watch struct {
+	began, decreasedAt time.Time
+
+	// oldest is the newest sample with the lowest start timestamp.
+	oldest    ingesterapi.Float
+	lastStart int64
+	returns   int
+
+	// times and values hold the n samples since the last change of the start timestamp. They are sorted
+	// and distinct, so that retries and backlogs have no effect.
+	times  [longWindow]int64
+	values [longWindow]float64
+	n      int
+}
+
+func newWatch(f ingesterapi.Float, now time.Time) *watch {
+	return &watch{began: now, oldest: f, lastStart: f.ST}
+}
+
+// add records a sample. It must not be called after it has returned a decision.
+func (w *watch) add(f ingesterapi.Float, counter bool) verdict {
+	if f.ST != w.lastStart {
+		w.n = 0
+	}
+	if w.addStart(f); w.returns >= minReturns {
+		return severalWriters
+	}
+
+	at, known := slices.BinarySearch(w.times[:w.n], f.T)
+	if known {
+		return undecided
+	}
+	copy(w.times[at+1:], w.times[at:w.n])
+	copy(w.values[at+1:], w.values[at:w.n])
+	w.times[at], w.values[at] = f.T, f.V
+	w.n++
+
+	switch values := w.values[:w.n]; {
+	case counter && w.n == shortWindow && areTwoDistantCounters(values):
+		return severalWriters
+	case w.n < longWindow:
+		return undecided
+	case counter && areInterleavedCounters(values):
+		return severalWriters
+	}
+	return oneWriter
+}
+
+// addStart counts the new samples that the oldest writer has taken after another writer had started.
+// The late samples of a process that was replaced precede the start of its successor.
+func (w *watch) addStart(f ingesterapi.Float) {
+	switch {
+	case f.ST < w.oldest.ST:
+		w.oldest, w.returns = f, 0
+	case f.ST == w.oldest.ST && f.T > w.oldest.T:
+		if f.ST != w.lastStart && f.T > w.lastStart {
+			w.returns++
+		}
+		w.oldest = f
+	}
+	w.lastStart = f.ST
+}
+
+// areTwoDistantCounters reports whether the values alternate between two counters that grow at every
+// step, and whose distance is far larger than their growth. A crash loop starts near 0 each time.
+func areTwoDistantCounters(v []float64) bool {
+	growth := 0.0
+	for i := 2; i < len(v); i++ {
+		if v[i] <= v[i-2] {
+			return false
+		}
+		growth = max(growth, v[i]-v[i-2])
+	}
+	return max(v[0]-v[1], v[1]-v[0]) > 20*growth
+}
+
+// areInterleavedCounters reports whether the values decrease often, but consist of a few sequences that
+// never decrease. The sequences must also grow. That excludes crash loops, and
+// gauges that switch between a few values.
+func areInterleavedCounters(v []float64) bool {
+	decreases := 0
+	for i := 1; i < len(v); i++ {
+		if v[i] < v[i-1] {
+			decreases++
+		}
+	}
+	if decreases < minDecreases {
+		return false
+	}
+	for period := 2; period <= maxRegularWriters; period++ {
+		if growsWithPeriod(v, period) {
+			return true
+		}
+	}
+	return countSequences(v) <= maxIrregularWriters && lowestGrows(v)
+}
+
+// growsWithPeriod reports whether no value is below the value one period earlier, and enough are above it.
+func growsWithPeriod(v []float64, period int) bool {
+	increases := 0
+	for i := period; i < len(v); i++ {
+		if v[i] < v[i-period] {
+			return false
+		}
+		if v[i] > v[i-period] {
+			increases++
+		}
+	}
+	return increases > period
+}
+
+// lowestGrows reports whether the minimum of each quarter of v is above that of the previous quarter.
+func lowestGrows(v []float64) bool {
+	for n, i := len(v)/4, 1; i < 4; i++ {
+		if slices.Min(v[i*n:][:n]) <= slices.Min(v[(i-1)*n:][:n]) {
+			return false
+		}
+	}
+	return true
+}
+
+// countSequences returns the lowest number of non-decreasing sequences into which v can be divided.
+func countSequences(v []float64) int {
+	ends := make([]float64, 0, longWindow) // in descending order
+	for _, x := range v {
+		if i := slices.IndexFunc(ends, func(end float64) bool { return end <= x }); i >= 0 {
+			ends[i] = x
+		} else {
+			ends = append(ends, x)
+		}
+	}
+	return len(ends)
+}
