@@ -188,7 +188,9 @@ func (r *request) deduplicate(ctx context.Context) error {
 		drops = drops || b.Uniform() && b.At(b.MinTime) != hapair.Store
 	}
 	if drops {
-		r.dropStandbySeries()
+		if err := r.dropStandbySeries(); err != nil {
+			return err
+		}
 	}
 
 	cached := len(r.uncached)
@@ -263,7 +265,9 @@ func (r *request) reserveWait() time.Duration {
 }
 
 // dropStandbySeries drops the series of the replicas from which no sample is stored.
-func (r *request) dropStandbySeries() {
+func (r *request) dropStandbySeries() error {
+	audit := standbyAudit{r: r, now: r.d.now()}
+	var previous *hapair.Batch
 	for i := range r.ha.sources {
 		b := r.batchOf(i)
 		if b == nil || !b.Uniform() || b.At(b.MinTime) == hapair.Store {
@@ -279,7 +283,18 @@ func (r *request) dropStandbySeries() {
 		if r.ha.sources[i] >= firstParsedSource && verdict == hapair.Duplicate {
 			r.cacheSeries(r.cache, i, 0, tagStale)
 		}
+
+		if b != previous {
+			audit.begin(b)
+			previous = b
+		}
+		if audit.selects(i) {
+			if err := audit.observe(i); err != nil {
+				return err
+			}
+		}
 	}
+	return nil
 }
 
 // dropStandbySample reports whether the sample or exemplar of series i with the timestamp t must be

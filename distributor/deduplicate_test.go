@@ -20,6 +20,7 @@ import (
 	writev2 "github.com/prometheus/prometheus/prompb/io/prometheus/write/v2"
 	"github.com/stretchr/testify/require"
 
+	"github.com/duramendb/duramen/distributor/haaudit"
 	"github.com/duramendb/duramen/distributor/hapair"
 	"github.com/duramendb/duramen/distributor/remotewrite"
 	"github.com/duramendb/duramen/internal/ingesterapi"
@@ -36,6 +37,7 @@ func enableHA(t testing.TB, d *Distributor, l *testLimits, isDeleting func(strin
 	require.NoError(t, voter.Start(t.Context()))
 	tracker := hapair.NewTracker(members, l, nil, nil)
 	d.opts.HATracker = tracker
+	d.opts.HAAuditor = haaudit.New(nil, l, nil, slog.New(slog.DiscardHandler), nil)
 	t.Cleanup(func() {
 		require.NoError(t, tracker.Close())
 		require.NoError(t, voter.Stop())

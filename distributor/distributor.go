@@ -22,6 +22,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/time/rate"
 
+	"github.com/duramendb/duramen/distributor/haaudit"
 	"github.com/duramendb/duramen/distributor/hapair"
 	"github.com/duramendb/duramen/distributor/tenantcache"
 	"github.com/duramendb/duramen/internal/health"
@@ -49,6 +50,8 @@ type Options struct {
 	Clustered bool
 	// HATracker deduplicates HA pairs. If it is nil, they are not deduplicated.
 	HATracker *hapair.Tracker
+	// HAAuditor receives a sample of the series that deduplication drops. It may be nil.
+	HAAuditor *haaudit.Auditor
 }
 
 const (

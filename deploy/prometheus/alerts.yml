@@ -242,7 +242,7 @@ groups:
         expr: >-
           duramen_health_check_status{
             check!~"writes|ingester writes|disk space|file descriptors|bucket|bucket writes",
-            check!~"memory pressure|tenant memory|series writers|block repairs",
+            check!~"memory pressure|tenant memory|ha pairs|series writers|block repairs",
             check!~"zones|peers|credentials|limits|tenant limits|rules|rule groups|alertmanager"
           } > 0
           unless (
@@ -575,7 +575,7 @@ groups:
 
       - alert: DuramenSeriesHaveSeveralWriters
         expr: max by (cluster, namespace, job, tenant) (duramen_ingester_series_with_several_writers) > 0
-        for: 7m
+        for: 6m
         labels: {severity: warning}
         annotations:
           runbook_url: >-
@@ -584,6 +584,18 @@ groups:
           description: >-
             Their samples interleave, so rate and increase are wrong. Search the ingesters' logs for
             "series have several writers", and give each writer its own instance label or service.instance.id.
+
+      - alert: DuramenHAPairLosesSeries
+        expr: max by (cluster, namespace, job, tenant) (duramen_ha_standbys_losing_series) > 0
+        for: 6m
+        labels: {severity: warning}
+        annotations:
+          runbook_url: >-
+            https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramenhapairlosesseries
+          summary: HA deduplication loses series of tenant {{ $labels.tenant }}.
+          description: >-
+            A standby sends series that are not stored from its leader. Usually, servers with different targets share
+            a cluster label. Find them in /api/v1/ha_pairs, and give each set of targets its own value.
 
       - alert: DuramenHAPairFlapping
         expr: max by (cluster, namespace, job) (duramen_ha_flapping_pairs) > 0

@@ -444,15 +444,30 @@ tests:
     input_series:
       - {series: 'duramen_ingester_series_with_several_writers{instance="a", tenant="lasting"}', values: 2x20}
       - {series: 'duramen_ingester_series_with_several_writers{instance="b", tenant="lasting"}', values: 1x20}
-      - {series: 'duramen_ingester_series_with_several_writers{instance="a", tenant="brief"}', values: 1x6 stale}
+      - {series: 'duramen_ingester_series_with_several_writers{instance="a", tenant="brief"}', values: 1x5 stale}
       - {series: 'duramen_health_check_status{instance="a", check="series writers"}', values: 1x20}
     promql_expr_test:
       - expr: ALERTS{alertname=~"DuramenSeriesHaveSeveralWriters|DuramenHealthCheckFailing", alertstate="firing"}
-        eval_time: 6m
+        eval_time: 5m
       - expr: count by (alertname, tenant) (ALERTS{alertname="DuramenSeriesHaveSeveralWriters", alertstate="firing"})
-        eval_time: 8m
+        eval_time: 6m
         exp_samples:
           - {labels: '{alertname="DuramenSeriesHaveSeveralWriters", tenant="lasting"}', value: 1}
+
+  - name: DuramenHAPairLosesSeries fires once per tenant, but not for a brief finding
+    interval: 1m
+    input_series:
+      - {series: 'duramen_ha_standbys_losing_series{instance="a", tenant="lasting"}', values: 2x20}
+      - {series: 'duramen_ha_standbys_losing_series{instance="b", tenant="lasting"}', values: 1x20}
+      - {series: 'duramen_ha_standbys_losing_series{instance="a", tenant="brief"}', values: 1x5 stale}
+      - {series: 'duramen_health_check_status{instance="a", check="ha pairs"}', values: 1x20}
+    promql_expr_test:
+      - expr: ALERTS{alertname=~"DuramenHAPairLosesSeries|DuramenHealthCheckFailing", alertstate="firing"}
+        eval_time: 5m
+      - expr: count by (alertname, tenant) (ALERTS{alertname="DuramenHAPairLosesSeries", alertstate="firing"})
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{alertname="DuramenHAPairLosesSeries", tenant="lasting"}', value: 1}
 
   - name: growing evaluation lag fires an alert, but brief lag after a takeover does not
     interval: 1m

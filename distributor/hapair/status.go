@@ -24,13 +24,15 @@ type Pair struct {
 	// last renewed its lease.
 	Elected int64 `json:"elected"`
 	Renewed int64 `json:"renewed"`
+	// Losses lists the standbys whose series are lost, sorted by replica.
+	Losses []Loss `json:"losses,omitempty"`
 }
 
 // Status is the response of GET /api/v1/ha_pairs.
 type Status struct {
 	// Pairs is sorted by cluster name.
 	Pairs []Pair `json:"pairs"`
-	// Missing lists the voters that did not respond.
+	// Missing lists the voters and distributors that did not respond.
 	Missing []memberrpc.Unreachable `json:"missing,omitempty"`
 }
 
@@ -54,11 +56,16 @@ func StatusHandler(members *memberrpc.Node) http.Handler {
 				reports[i], errs[i] = memberrpc.Call(ctx, members, m, statusMethod, url.Values{"tenant": {id}})
 			})
 		}
+		losses, unreachable := gatherLosses(ctx, members, id)
 		calls.Wait()
 
-		status := Status{Pairs: mergeReports(reports, quorum)}
+		status := Status{Pairs: mergeReports(reports, quorum), Missing: unreachable}
+		for i, p := range status.Pairs {
+			status.Pairs[i].Losses = losses[p.Cluster]
+		}
 		for i, m := range voters {
-			if errs[i] != nil {
+			listed := slices.ContainsFunc(unreachable, func(u memberrpc.Unreachable) bool { return u.Member == m.ID })
+			if errs[i] != nil && !listed {
 				missing := memberrpc.Unreachable{Member: m.ID, Zone: m.Zone, Reason: errs[i].Error()}
 				status.Missing = append(status.Missing, missing)
 			}

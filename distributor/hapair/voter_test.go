@@ -177,11 +177,11 @@ func TestParseClaimRejectsInvalidParameters(t *testing.T) {
 
 func TestStatusNamesOnlyMajorityLeaders(t *testing.T) {
 	got := mergeReports([][]Pair{
-		{{"split", "a", 1, 1}, {"agreed", "b", 5, 8}},
-		{{"split", "b", 1, 1}, {"agreed", "b", 3, 7}},
-		{{"agreed", "a", 1, 9}},
+		{{"split", "a", 1, 1, nil}, {"agreed", "b", 5, 8, nil}},
+		{{"split", "b", 1, 1, nil}, {"agreed", "b", 3, 7, nil}},
+		{{"agreed", "a", 1, 9, nil}},
 	}, 2)
-	require.Equal(t, []Pair{{"agreed", "b", 3, 8}, {Cluster: "split"}}, got)
+	require.Equal(t, []Pair{{"agreed", "b", 3, 8, nil}, {Cluster: "split"}}, got)
 }
 
 func newAccounts() *memaccount.Accounts {

@@ -30,10 +30,12 @@ const (
 	AutoShards Feature = "auto-shards"
 	// BorrowedJobs means that a compactor can run the jobs of other compactors.
 	BorrowedJobs Feature = "borrowed-jobs"
+	// HAAudit means that an ingester serves probes for series, and a distributor the findings of its HA audit.
+	HAAudit Feature = "ha-audit"
 )
 
 // calls returns the features of the calls and messages that were added after 0.1.0.
-func calls() []Feature { return []Feature{QueryPieces, TenantLists, AutoShards, BorrowedJobs} }
+func calls() []Feature { return []Feature{QueryPieces, TenantLists, AutoShards, BorrowedJobs, HAAudit} }
 
 // FormatFeature returns the feature of a member that supports the given format level.
 func FormatFeature(level int) Feature { return Feature("format-" + strconv.Itoa(level)) }

@@ -32,6 +32,7 @@ import (
 	"github.com/duramendb/duramen/compactor"
 	"github.com/duramendb/duramen/compactor/reconcile"
 	"github.com/duramendb/duramen/distributor"
+	"github.com/duramendb/duramen/distributor/haaudit"
 	"github.com/duramendb/duramen/distributor/influx"
 	"github.com/duramendb/duramen/distributor/pushgateway"
 	"github.com/duramendb/duramen/distributor/replication"
@@ -101,6 +102,7 @@ type App struct {
 	querier            *querier.Querier
 	usage              *metricusage.Recorder
 	distributor        *distributor.Distributor
+	haAuditor          *haaudit.Auditor
 	compactor          *compactor.Compactor
 	ruleStore          *rulestore.Store
 	ruleFiles          *rulestore.Files

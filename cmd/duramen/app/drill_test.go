@@ -123,6 +123,11 @@ func TestFaultDrill(t *testing.T) {
 			healthz: http.StatusOK, level: ring.LevelWarn,
 		},
 		{
+			name: "shards with one cluster label", inject: (*drill).startShards,
+			check: "ha pairs", logged: "cluster=prod-eu replica=b", alerts: []string{"DuramenHAPairLosesSeries"},
+			healthz: http.StatusOK, level: ring.LevelWarn,
+		},
+		{
 			name: "unreachable Alertmanager", inject: (*drill).stopAlertmanager,
 			check: "alertmanager", logged: "unreachable", alerts: []string{"DuramenAlertmanagerUnreachable"},
 			healthz: http.StatusOK, level: ring.LevelWarn,
@@ -293,6 +298,17 @@ func (d *drill) step() {
 	if d.faultyClient != nil {
 		d.faultyClient()
 	}
+}
+
+func (d *drill) startShards() (repair func()) {
+	d.faultyClient = func() {
+		for _, shard := range []string{"a", "b"} {
+			body := fmt.Sprintf("up{cluster=\"prod-eu\",__replica__=%q,instance=%[1]q} 1\n", shard)
+			res := d.do("POST", "/api/v1/import/prometheus", strings.NewReader(body), tenant.HeaderName, d.tenant)
+			require.Less(d.t, res.status, 300, res.body)
+		}
+	}
+	return func() { d.faultyClient = nil }
 }
 
 func (d *drill) startTwoWriters() (repair func()) {

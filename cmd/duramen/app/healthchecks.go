@@ -115,6 +115,8 @@ func (a *App) checkCredentials(ctx context.Context) error { return a.guard.Check
 
 func (a *App) checkManifests(context.Context) error { return a.manifests.Check() }
 
+func (a *App) checkHAPairs(context.Context) error { return a.haAuditor.Check() }
+
 func (a *App) checkPeers(context.Context) error { return a.peerSync.CheckPeers() }
 
 func (a *App) checkLimits(ctx context.Context) error { return a.limits.Check(ctx) }

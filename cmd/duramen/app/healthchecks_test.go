@@ -23,7 +23,9 @@ func TestEveryHealthCheckHasAnAlertAndIsDocumented(t *testing.T) {
 	require.NoError(t, err)
 
 	// The alerts of these checks use metrics with more detail.
-	covered := map[string]bool{"tenant limits": true, "rules": true, "series writers": true}
+	covered := map[string]bool{
+		"tenant limits": true, "rules": true, "ha pairs": true, "series writers": true, "block repairs": true,
+	}
 	for _, group := range groups {
 		for _, rule := range group.Rules {
 			expr, err := parser.NewParser(parser.Options{}).ParseExpr(rule.Expr)

@@ -93,17 +93,18 @@ func TestComponentOrderOfEachTarget(t *testing.T) {
 	}
 	require.Equal(t,
 		"bucket, manifests, reconciler, ingester, ha voter, "+
-			"compactor, store, metric usage, querier, distributor, influx collisions, "+
+			"compactor, store, metric usage, querier, ha pairs, distributor, influx collisions, "+
 			"rules, notifier, recent metrics, ruler, pushgateway, usage series, own metrics",
 		names("-own-metrics.enabled"))
 	require.Equal(t, "bucket, manifests, ring, peers, store, store gateway, grpc server, membership",
 		names("-target=store-gateway"))
 	require.Equal(t,
 		"bucket, manifests, ring, peers, reconciler, ingester, ha voter, "+
-			"compactor, store, fan-out, metric usage, querier, replicator, distributor, influx collisions, rules, "+
+			"compactor, store, fan-out, metric usage, querier, replicator, ha pairs, "+
+			"distributor, influx collisions, rules, "+
 			"notifier, ruler, pushgateway, store gateway, grpc server, membership, ingester membership, usage series",
 		names("-memberlist.join=a:1", "-own-metrics.enabled"))
-	require.Equal(t, "ring, peers, replicator, distributor, influx collisions, grpc server, membership",
+	require.Equal(t, "ring, peers, replicator, ha pairs, distributor, influx collisions, grpc server, membership",
 		names("-target=distributor"))
 	require.Equal(t, "bucket, manifests, ring, peers, "+
 		"store-gateways, fan-out, metric usage, querier, rules, notifier, grpc server, membership",
@@ -112,10 +113,12 @@ func TestComponentOrderOfEachTarget(t *testing.T) {
 		"reconciler, compactor, grpc server, membership", names("-target=compactor"))
 	require.Equal(t,
 		"bucket, manifests, ring, peers, "+
-			"store-gateways, fan-out, metric usage, querier, replicator, distributor, rules, notifier, ruler, "+
+			"store-gateways, fan-out, metric usage, querier, replicator, ha pairs, "+
+			"distributor, rules, notifier, ruler, "+
 			"pushgateway, grpc server, membership", names("-target=ruler"))
 	require.Equal(t,
 		"bucket, manifests, ring, peers, reconciler, "+
-			"compactor, store, fan-out, metric usage, querier, replicator, distributor, rules, notifier, ruler, "+
+			"compactor, store, fan-out, metric usage, querier, replicator, ha pairs, "+
+			"distributor, rules, notifier, ruler, "+
 			"pushgateway, store gateway, grpc server, membership", names("-target=backend"))
 }

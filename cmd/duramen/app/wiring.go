@@ -21,6 +21,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/tenantdeletion"
 	"github.com/duramendb/duramen/compactor/reconcile"
 	"github.com/duramendb/duramen/distributor"
+	"github.com/duramendb/duramen/distributor/haaudit"
 	"github.com/duramendb/duramen/distributor/hapair"
 	"github.com/duramendb/duramen/distributor/pushgateway"
 	"github.com/duramendb/duramen/ingester"
@@ -100,6 +101,7 @@ func wiring(cfg Config) []component {
 		{"metric usage", queries, buildMetricUsage, (*App).checkMetricUsage},
 		{"querier", queries, buildQuerier, nil},
 		{"replicator", clustered && distributes, buildReplicator, nil},
+		{"ha pairs", distributes, buildHAAuditor, (*App).checkHAPairs},
 		{"distributor", distributes, buildDistributor, nil},
 		{"influx collisions", cfg.hasRole(roleDistributor), buildInfluxDetector, (*App).checkInflux},
 		{"rules", queries, buildRules, (*App).checkRules},
@@ -206,8 +208,15 @@ func buildIngester(a *App) (_ *service.Service, err error) {
 
 func buildHAVoter(a *App) (*service.Service, error) {
 	useFormat := func(level int) (bool, error) { return a.dataDir.UseFormat(level, a.guardedBucket.FormatLevel()) }
+	haaudit.HandleProbes(a.members, a.ingester.Probe)
 	return hapair.NewVoterService(filepath.Join(a.dataDir.Path(), "ha"), a.members, a.ring, a.ingester.IsDeleting,
 		useFormat, a.limits, a.accounts, a.logger("ha"), a.reg), nil
+}
+
+func buildHAAuditor(a *App) (*service.Service, error) {
+	a.haAuditor = haaudit.New(haaudit.ProbeIngesters(a.members), a.limits, a.accounts, a.logger("ha"), a.reg)
+	hapair.HandleLosses(a.members, a.haAuditor.Losses)
+	return service.NewService("ha pairs", service.Phases{Running: a.haAuditor.Run}), nil
 }
 
 func buildStore(a *App) (_ *service.Service, err error) {
@@ -312,6 +321,7 @@ func buildDistributor(a *App) (_ *service.Service, err error) {
 	opts := distributor.Options{
 		Clock:     a.clock,
 		Clustered: a.ring != nil,
+		HAAuditor: a.haAuditor,
 		HATracker: hapair.NewTracker(a.members, a.limits, a.accounts, a.reg),
 	}
 	a.onClose(opts.HATracker.Close)

@@ -11,6 +11,8 @@ interface Pair {
   leader: string;
   elected: number;
   renewed: number;
+  /** losses lists the standbys whose series are not stored from the leader. */
+  losses?: { replica: string; example: string }[];
 }
 
 /** Status is the response of api/v1/ha_pairs. */
@@ -46,6 +48,14 @@ export function HAPairs({ tenant }: { tenant: string }) {
       <h2>HA pairs</h2>
       <ErrorMessage failure={failure} />
       <PartialResultWarning members={data.missing} />
+      {data.pairs.map(p =>
+        p.losses?.map(loss => (
+          <p key={`${p.cluster}/${loss.replica}`} class="rejected">
+            Series of replica <Text maxLength={80}>{loss.replica}</Text> in <Text maxLength={80}>{p.cluster}</Text> are
+            lost, such as <Text maxLength={200}>{loss.example}</Text>. Give each set of targets its own cluster label.
+          </p>
+        )),
+      )}
       <Table rows={data.pairs} columns={columns} id={p => p.cluster} sort="cluster" name="sort_pairs" />
     </section>
   );

@@ -1,0 +1,57 @@
+package haaudit
+
+import (
+	"fmt"
+	"log/slog"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/prometheus/prometheus/model/labels"
+	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/distributor/hapair"
+	"github.com/duramendb/duramen/internal/memaccount"
+	"github.com/duramendb/duramen/ring/memberrpc"
+	"github.com/duramendb/duramen/tenant"
+)
+
+func TestTenantsTakeTurnsWithinTheirMemory(t *testing.T) {
+	log, now := slog.New(slog.DiscardHandler), time.Now()
+	accounts := memaccount.New(memaccount.Config{StateBytes: 1 << 30, DefaultLimit: 1 << 20}, log, nil)
+	a := New(nil, tenant.StaticLimits(tenant.DefaultValues()), accounts, log, nil)
+	for id, standbys := range map[string]int{"large": 1000, "small": 2} {
+		for i := range standbys {
+			s := a.Standby(id, hapair.Source{Cluster: fmt.Sprint(i), Replica: "b"}, now)
+			for key := uint64(1); s != nil && key < 100; key++ {
+				s.Add(key, labels.FromStrings("a", strings.Repeat("x", 1000)), 1, now)
+			}
+		}
+	}
+	require.InDelta(t, 375<<10, accounts.Usage("large")["audits"], 20<<10)
+	require.Error(t, accounts.Check())
+
+	audits := map[string]int{}
+	for i := range time.Duration(4) {
+		s := a.next(now.Add(tolerance + i))
+		s.take(now.Add(tolerance))
+		audits[s.tenant]++
+	}
+	require.Equal(t, map[string]int{"large": 2, "small": 2}, audits)
+
+	require.Nil(t, a.next(now.Add(idleTime)))
+	require.Empty(t, a.tenants)
+	require.Empty(t, accounts.Tenants())
+}
+
+func TestUnreachableIngestersAreNoEvidence(t *testing.T) {
+	responses := []memberrpc.Response[[]bool]{{Value: []bool{true, false}}, {Value: []bool{false, false}}}
+	failed := []memberrpc.Unreachable{{Member: "1", Zone: "a"}, {Member: "2", Zone: "a"}, {Member: "3", Zone: "b"}}
+	found, err := mergeResponses(2, responses, failed[:2], 2)
+	require.NoError(t, err)
+	require.Equal(t, []bool{true, false}, found)
+	_, err = mergeResponses(2, responses, failed, 2)
+	require.Error(t, err)
+	_, err = mergeResponses(3, responses, nil, 2)
+	require.Error(t, err)
+}

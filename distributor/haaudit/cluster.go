@@ -1,0 +1,74 @@
+package haaudit
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/url"
+	"slices"
+
+	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/internal/version"
+	"github.com/duramendb/duramen/ring"
+	"github.com/duramendb/duramen/ring/memberrpc"
+)
+
+const probeMethod memberrpc.Method[[]bool] = "probe-series"
+
+// HandleProbes makes an ingester serve the probes of all distributors.
+func HandleProbes(members *memberrpc.Node, probe ProbeFunc) {
+	memberrpc.Handle(members, probeMethod, func(ctx context.Context, params url.Values) ([]bool, error) {
+		var probes []ingesterapi.Probe
+		if err := json.Unmarshal([]byte(params.Get("probes")), &probes); err != nil {
+			return nil, fmt.Errorf("decode probes: %w", err)
+		}
+		return probe(ctx, params.Get("tenant"), probes)
+	})
+}
+
+// ProbeIngesters returns a ProbeFunc that calls all ingesters.
+func ProbeIngesters(members *memberrpc.Node) ProbeFunc {
+	return func(ctx context.Context, tenantID string, probes []ingesterapi.Probe) ([]bool, error) {
+		quorum := 1
+		if r := members.Ring(); r != nil {
+			if len(r.Lacking(version.HAAudit, ring.RoleIngester)) > 0 {
+				return nil, errors.New("some ingesters are not upgraded yet")
+			}
+			quorum = r.Quorum()
+		}
+		encoded, err := json.Marshal(probes)
+		if err != nil {
+			return nil, fmt.Errorf("encode probes: %w", err)
+		}
+		params := url.Values{"tenant": {tenantID}, "probes": {string(encoded)}}
+		responses, failed := memberrpc.CallAll(ctx, members, probeMethod, params, ring.RoleIngester)
+		return mergeResponses(len(probes), responses, failed, quorum)
+	}
+}
+
+// mergeResponses combines the results of n probes. It returns an error if the failed ingesters could hold
+// all replicas of a sample that was not found.
+func mergeResponses(
+	n int, responses []memberrpc.Response[[]bool], failed []memberrpc.Unreachable, quorum int,
+) ([]bool, error) {
+	found := make([]bool, n)
+	for _, r := range responses {
+		if len(r.Value) != n {
+			return nil, fmt.Errorf("ingester %s returned %d results for %d probes", r.Member, len(r.Value), n)
+		}
+		for i := range found {
+			found[i] = found[i] || r.Value[i]
+		}
+	}
+
+	zones := map[string]bool{}
+	for _, f := range failed {
+		zones[cmp.Or(f.Zone, f.Member)] = true
+		if len(zones) >= quorum && slices.Contains(found, false) {
+			return nil, fmt.Errorf("probe ingester %s: %s", f.Member, f.Reason)
+		}
+	}
+	return found, nil
+}

@@ -1,0 +1,61 @@
+package hapair
+
+import (
+	"cmp"
+	"context"
+	"net/url"
+	"slices"
+
+	"github.com/duramendb/duramen/internal/version"
+	"github.com/duramendb/duramen/ring"
+	"github.com/duramendb/duramen/ring/memberrpc"
+)
+
+const lossesMethod memberrpc.Method[[]Loss] = "ha-losses"
+
+// maxReportedLosses limits the response of one distributor.
+const maxReportedLosses = 100
+
+// Loss reports that the dropped series of a standby are not stored from its leader.
+type Loss struct {
+	Cluster string `json:"cluster"`
+	Replica string `json:"replica"`
+	// Checked is the number of series in the last audit, of which Missing were not stored.
+	Checked int    `json:"checked"`
+	Missing int    `json:"missing"`
+	Example string `json:"example"`
+}
+
+func compareLosses(a, b Loss) int {
+	return cmp.Or(cmp.Compare(a.Cluster, b.Cluster), cmp.Compare(a.Replica, b.Replica))
+}
+
+// HandleLosses makes a distributor serve its findings to StatusHandler.
+func HandleLosses(members *memberrpc.Node, losses func(tenantID string) []Loss) {
+	memberrpc.Handle(members, lossesMethod, func(_ context.Context, params url.Values) ([]Loss, error) {
+		all := losses(params.Get("tenant"))
+		slices.SortFunc(all, compareLosses)
+		return all[:min(len(all), maxReportedLosses)], nil
+	})
+}
+
+// gatherLosses returns the findings of all distributors by cluster name, with one entry per standby.
+func gatherLosses(
+	ctx context.Context, members *memberrpc.Node, tenantID string,
+) (map[string][]Loss, []memberrpc.Unreachable) {
+	if r := members.Ring(); r != nil && len(r.Lacking(version.HAAudit, ring.RoleDistributor)) > 0 {
+		return nil, nil
+	}
+	params := url.Values{"tenant": {tenantID}}
+	responses, missing := memberrpc.CallAll(ctx, members, lossesMethod, params, ring.RoleDistributor)
+	byCluster := map[string][]Loss{}
+	for _, r := range responses {
+		for _, loss := range r.Value {
+			list := byCluster[loss.Cluster]
+			if i, known := slices.BinarySearchFunc(list, loss, compareLosses); !known {
+				byCluster[loss.Cluster] = slices.Insert(list, i, loss)
+			}
+		}
+	}
+	return byCluster, missing
+}

@@ -1,0 +1,26 @@
+package ingester
+
+import (
+	"testing"
+
+	"github.com/prometheus/prometheus/model/labels"
+	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/internal/ingesterapi"
+)
+
+func TestProbe(t *testing.T) {
+	f, at, series := newFixture(t), ms(testStart), labels.FromStrings("__name__", "m", "job", "j")
+	f.push(new(batch).floats(series, 1, at-10, at))
+	probes := []ingesterapi.Probe{
+		{Labels: series, MinTime: at, MaxTime: at},
+		{Labels: series, MinTime: at - 9, MaxTime: at - 1},
+		{Labels: named("m"), MaxTime: at},
+		{Labels: named("m"), MaxTime: at, Partial: true},
+	}
+	for id, want := range map[string][]bool{"a": {true, false, false, true}, "unknown": make([]bool, 4)} {
+		found, err := f.Probe(t.Context(), id, probes)
+		require.NoError(t, err)
+		require.Equal(t, want, found)
+	}
+}
