@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"time"
 	"unicode/utf8"
+	"unsafe"
 
 	"github.com/cespare/xxhash/v2"
 	"github.com/influxdata/line-protocol/v2/lineprotocol"
@@ -30,6 +31,8 @@ const (
 	costPoint = 192
 	// costError is the memory of an error. Charging it also limits the time spent on invalid lines.
 	costError = 512
+	// maxExpectedPoints limits the points that are allocated in advance. InfluxDB recommends this batch size.
+	maxExpectedPoints = 5000
 )
 
 // converter converts one request body.
@@ -53,8 +56,9 @@ type converter struct {
 // others. It returns an error only if the request exceeds its memory limit.
 func (c *converter) convert() error {
 	c.body = bytes.TrimPrefix(c.body, []byte(distributor.ByteOrderMark))
-	longest := 0
+	longest, lines := 0, 0
 	for line := range bytes.Lines(c.body) {
+		lines++
 		longest = max(longest, len(line))
 	}
 	// A text field can span lines. The decoder copies it if it has escapes, and quotes it in an error
@@ -62,9 +66,11 @@ func (c *converter) convert() error {
 	if !utf8.Valid(c.body) {
 		longest = len(c.body)
 	}
-	if err := c.r.Charge(costLineByte*longest + 2*len(c.body)); err != nil {
+	expected := min(lines, maxExpectedPoints)
+	if err := c.r.Charge(costLineByte*longest + 2*len(c.body) + expected*int(unsafe.Sizeof(point{}))); err != nil {
 		return err
 	}
+	c.points = make([]point, 0, expected)
 
 	for d := lineprotocol.NewDecoderWithBytes(c.body); d.Next(); {
 		first := len(c.points)
