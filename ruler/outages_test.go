@@ -584,6 +584,7 @@ func TestCrashInFirstSecondsDoesNotResolveAlerts(t *testing.T) {
 				group := groupOf(rulefmt.Rule{Alert: "Present", Expr: "count_over_time(level[15s])"})
 				group.Interval = model.Duration(5 * time.Second)
 				w.define(group)
+				w.scrape("slow", w.start) // The client sends its first sample only after a second.
 				w.startClient("slow", 55*time.Second, time.Hour)
 				m := w.startMember("a", w.dir())
 				w.sleep(c.uptime)
