@@ -2,15 +2,18 @@ package main
 
 import (
 	"bytes"
+	"flag"
 	"os"
 	"os/exec"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
 	"github.com/duramendb/duramen/cmd/duramenctl/cli"
+	"github.com/duramendb/duramen/tenant"
 )
 
 // TestMain runs main instead of the tests if BE_DURAMENCTL is set. This lets a test run its own
@@ -74,6 +77,36 @@ func TestEveryCommandHasHelp(t *testing.T) {
 		for _, next := range c.Commands {
 			walk(next, append(slices.Clip(path), next.Name))
 		}
+	}
+	walk(root(), nil)
+}
+
+// A command with both flags is assumed to add data to the tenant, unless this test lists it with nil arguments.
+func TestNoCommandWritesIntoReservedTenant(t *testing.T) {
+	arguments := map[string][]string{
+		"blocks upload":  {t.TempDir()},
+		"import":         {"-from=http://127.0.0.1:1", "-start=-48h"},
+		"rules backfill": {"node", "up"},
+		"rules import":   nil, // It reads the bucket, and writes through the server.
+		"verify":         nil,
+		"tenants":        nil,
+	}
+	var walk func(c cli.Command, path []string)
+	walk = func(c cli.Command, path []string) {
+		for _, next := range c.Commands {
+			walk(next, append(slices.Clip(path), next.Name))
+		}
+		f := flag.NewFlagSet("", flag.ContinueOnError)
+		if c.Flags != nil {
+			c.Flags(f)
+		}
+		args, known := arguments[strings.Join(path, " ")]
+		if f.Lookup("bucket") == nil || f.Lookup("tenant") == nil || known && args == nil {
+			return
+		}
+		args = append([]string{"-bucket=" + t.TempDir(), "-tenant=" + tenant.System}, args...)
+		_, _, errs := command(path...)(t, args...)
+		require.Contains(t, errs, "is reserved", path)
 	}
 	walk(root(), nil)
 }
