@@ -321,7 +321,7 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	memory.FractionVar(f, &c.MemoryFraction, "compactor.memory-fraction",
 		"Fraction of memory.limit_bytes for all compaction jobs together. A job fails if its label names and values "+
 			"do not fit into its part.")
-	duration.Var(f, &c.CorruptBlockRetention, "compactor.corrupt-block-retention", repair.DefaultKeep,
+	duration.RetentionVar(f, &c.CorruptBlockRetention, "compactor.corrupt-block-retention", repair.DefaultKeep,
 		"Time for which the objects of a corrupt block stay in the bucket after a repaired block has replaced it.")
 	f.IntVar(&c.MaxLossyRepairs, "compactor.max-lossy-repairs", 3,
 		"Maximum number of block repairs that lost samples and await a review with duramenctl quarantine. At this "+

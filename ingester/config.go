@@ -121,7 +121,7 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 			"for further tenants are rejected with 503. Existing tenants are not affected. 0 means no limit.")
 	duration.Var(f, &c.IdleTimeout, "ingester.idle-timeout", time.Hour,
 		"Time without writes after which a tenant is flushed to the bucket and its memory is released.")
-	duration.Var(f, &c.LocalRetentionPeriod, "ingester.local-retention-period", 12*time.Hour,
+	duration.RetentionVar(f, &c.LocalRetentionPeriod, "ingester.local-retention-period", 12*time.Hour,
 		"Minimum time that an ingester keeps a block on local disk. Must be at least 12h, because queries read "+
 			"recent data from ingesters. Blocks also stay on disk for at least 1h after they are uploaded.")
 	duration.Var(f, &c.ShipInterval, "ingester.ship-interval", time.Minute,

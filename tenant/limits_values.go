@@ -177,7 +177,7 @@ func (v *Values) RegisterFlags(f *flag.FlagSet) {
 	f.StringVar(&v.UsageLabel, "limits.usage-label", "",
 		"Name of a label, such as team, by which the tenant's active series are counted in the usage series "+
 			"duramen_usage_attributed_series. The 100 largest values are recorded. If empty, only totals are recorded.")
-	duration.Var(f, &v.PushgatewayKeep, "limits.pushgateway-keep", 35*24*time.Hour,
+	duration.RetentionVar(f, &v.PushgatewayKeep, "limits.pushgateway-keep", 35*24*time.Hour,
 		"Time after its last push at which a group of the Pushgateway API expires. Its series then end. 0 means that "+
 			"groups never expire.")
 	v.registerHAFlags(f)
@@ -240,7 +240,7 @@ func (v *Values) registerQueryFlags(f *flag.FlagSet) {
 		"Queries and selectors to reject with 422. Each entry has a regular expression that matches any part of the "+
 			"query, and a reason for the user. Rules are not blocked. Flag syntax: [{pattern: slow_metric, reason: "+
 			"Use the recording rule.}].")
-	duration.Var(f, &v.RetentionPeriod, "limits.retention-period", 0,
+	duration.RetentionVar(f, &v.RetentionPeriod, "limits.retention-period", 0,
 		"How long to keep samples. 0 means forever. Queries do not return expired samples. The compactor deletes a "+
 			"fully expired block after limits.retention_grace_period. Until then, increasing the retention period "+
 			"makes the samples visible again.")
@@ -248,7 +248,7 @@ func (v *Values) registerQueryFlags(f *flag.FlagSet) {
 		"Retention periods for the series that match a selector. The first matching rule applies, and other series "+
 			"have limits.retention_period. A keep of 0s means forever. The compactor erases expired series after "+
 			"limits.retention_grace_period. Flag syntax: [{match: '{env=\"dev\"}', keep: 14d}].")
-	duration.Var(f, &v.RetentionGracePeriod, "limits.retention-grace-period", 72*time.Hour,
+	duration.RetentionVar(f, &v.RetentionGracePeriod, "limits.retention-grace-period", 72*time.Hour,
 		"Time to keep samples in object storage after they exceed their retention period, so that a wrong retention "+
 			"period can be corrected without data loss. 0 means no grace period. A filesystem bucket that is nearly "+
 			"full does not wait for the grace period, unless the tenant has retention rules.")

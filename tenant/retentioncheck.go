@@ -2,16 +2,14 @@ package tenant
 
 import (
 	"fmt"
-	"regexp"
 	"slices"
 	"time"
 
 	"github.com/prometheus/common/model"
 	"github.com/prometheus/prometheus/model/labels"
-)
 
-// onlyMinutes matches a duration such as 6m, which is easily mistaken for months.
-var onlyMinutes = regexp.MustCompile(`^[\d.]+m$`)
+	"github.com/duramendb/duramen/internal/settings/duration"
+)
 
 // Validate returns the errors of Parse. It also rejects well-formed rules that are probably mistakes,
 // because such rules erase series that the operator wants to keep.
@@ -32,7 +30,7 @@ func (l RetentionList) Validate() error {
 			return fmt.Errorf("rule %d must not match the label %s; set the rules of a tenant in the overrides file",
 				i+1, Label)
 		case rule.KeepMillis == 0:
-		case onlyMinutes.MatchString(rule.keepText):
+		case duration.LooksLikeMonths(rule.keepText):
 			return fmt.Errorf("rule %d: keep is %q, but m means minutes; use h, d, w or y, such as 180d for 6 months",
 				i+1, rule.keepText)
 		case rule.KeepMillis < time.Hour.Milliseconds():

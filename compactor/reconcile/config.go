@@ -49,7 +49,7 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 		"Maximum interval between bucket scans for an idle tenant (one without new blocks). If 0, idle tenants are "+
 			"scanned as often as active tenants. Use 0 if Cortex, Mimir or Thanos occasionally write blocks to "+
 			"the bucket.")
-	duration.Var(f, &c.DeletionDelay, "manifest.deletion-delay", 2*time.Hour,
+	duration.RetentionVar(f, &c.DeletionDelay, "manifest.deletion-delay", 2*time.Hour,
 		"Delay before an obsolete block, such as one replaced by compaction, is deleted from the bucket. Values "+
 			"below 1h are treated as 1h. If Cortex, Mimir or Thanos read the same bucket, allow enough time for them "+
 			"to notice the block's deletion mark.")
@@ -59,7 +59,7 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 		"Interval between updates of the Cortex/Mimir bucket index for a tenant that has had no new blocks for a "+
 			"day. 0 means 20m, as for active tenants. Use 0 if Cortex or Mimir read this bucket, because they reject "+
 			"an index older than 1h.")
-	duration.Var(f, &c.TenantDeletionGracePeriod, "manifest.tenant-deletion-grace-period", 24*time.Hour,
+	duration.RetentionVar(f, &c.TenantDeletionGracePeriod, "manifest.tenant-deletion-grace-period", 24*time.Hour,
 		"Grace period during which a tenant deletion can be cancelled. During this time, the tenant's writes and "+
 			"queries are rejected and its data is kept. A new value does not affect deletions that are "+
 			"already scheduled.")

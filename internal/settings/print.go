@@ -24,9 +24,12 @@ func WriteYAML(w io.Writer, flags *flag.FlagSet, cfg any) error {
 		return fmt.Errorf("encode configuration: %w", err)
 	}
 	Walk(flags, doc, "", func(_ string, f *flag.Flag, value *yaml.Node) {
-		if _, ok := f.Value.(*duration.Value); ok {
-			d, _ := time.ParseDuration(value.Value) // The YAML encoder writes durations in Go's format.
+		d, _ := time.ParseDuration(value.Value) // The YAML encoder writes durations in Go's format.
+		switch f.Value.(type) {
+		case *duration.Value:
 			value.SetString(duration.Text(d))
+		case *duration.Retention:
+			value.SetString(duration.RetentionText(d))
 		}
 	})
 	e := yaml.NewEncoder(w)

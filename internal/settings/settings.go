@@ -40,6 +40,9 @@ func Set(f *flag.FlagSet, name, value, source string) error {
 // Expected describes the values that a flag accepts, for error messages and the configuration
 // reference.
 func Expected(f *flag.Flag) string {
+	if r, ok := f.Value.(*duration.Retention); ok {
+		return r.Expected()
+	}
 	if getter, ok := f.Value.(flag.Getter); ok {
 		switch getter.Get().(type) {
 		case bool:

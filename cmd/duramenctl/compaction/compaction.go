@@ -51,9 +51,9 @@ func (s *settings) registerFlags(f *flag.FlagSet) {
 			"block is assumed to be uploaded two hours after its end time.")
 	duration.Var(f, &s.limits.OutOfOrderTimeWindow, "out-of-order-time-window", 3*time.Hour,
 		"Maximum age of a sample that ingesters accept, relative to the tenant's newest sample.")
-	duration.Var(f, &s.limits.Retention, "retention", 0, "Retention period of the tenant. 0 means forever.")
+	duration.RetentionVar(f, &s.limits.Retention, "retention", 0, "Retention period of the tenant. 0 means forever.")
 	f.StringVar(&s.rules, "retention-by-selector", "", "The tenant's limits.retention_by_selector, as a YAML list.")
-	duration.Var(f, &s.limits.RetentionGracePeriod, "retention-grace-period",
+	duration.RetentionVar(f, &s.limits.RetentionGracePeriod, "retention-grace-period",
 		tenant.DefaultValues().RetentionGracePeriod,
 		"Time for which blocks are kept after they exceed the retention period. Set it to the\ntenant's "+
 			"limits.retention_grace_period.")

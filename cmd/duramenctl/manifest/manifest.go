@@ -94,7 +94,7 @@ If the latest version is corrupt, prints the error and the number of the latest 
 duramenctl manifest show -config=duramen.yaml -version=7 -format=json team-a`,
 		Flags: func(f *flag.FlagSet) {
 			s.RegisterFlags(f)
-			duration.Var(f, &grace, "retention-grace-period", tenant.DefaultValues().RetentionGracePeriod,
+			duration.RetentionVar(f, &grace, "retention-grace-period", tenant.DefaultValues().RetentionGracePeriod,
 				"Time for which blocks are kept after they exceed the retention period. Set it to the tenant's\n"+
 					"limits.retention_grace_period, so that the printed removal times are correct.")
 			f.Uint64Var(&number, "version", 0,

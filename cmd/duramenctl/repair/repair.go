@@ -62,7 +62,7 @@ duramenctl repair -bucket=./data/bucket -apply -accept-loss team-a 01KAH2V5X4S3P
 			bytesize.Var(f, &s.cfg.Merge.MaxSymbolBytes, "max-memory-bytes", merge.DefaultSymbolBytes,
 				"Memory limit for the label names and values of a block. Each name or value takes about 200\nbytes "+
 					"plus twice its length. A block that needs more is not repaired.")
-			duration.Var(f, &s.cfg.CorruptBlockRetention, "keep", repair.DefaultKeep,
+			duration.RetentionVar(f, &s.cfg.CorruptBlockRetention, "keep", repair.DefaultKeep,
 				"Time for which the objects of a corrupt block are kept in the bucket after the block is replaced.")
 		},
 		Run: func(ctx context.Context, env cli.Env, args []string) error {

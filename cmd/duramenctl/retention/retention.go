@@ -109,7 +109,8 @@ func (s *settings) parseRules() (*tenant.RetentionRules, error) {
 		return nil, cli.Usagef("-retention is required, even with -config: " +
 			"set it to the tenant's retention_period, or 0s for forever")
 	}
-	period, err := duration.Parse(s.period)
+	var period time.Duration
+	err := (*duration.Retention)(&period).Set(s.period)
 	if err != nil || period < 0 {
 		return nil, cli.Usagef("-retention is %q; must be a duration such as 400d, or 0s for forever", s.period)
 	}

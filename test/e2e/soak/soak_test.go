@@ -127,15 +127,16 @@ func newSoakRun(t *testing.T) *soakRun {
 	l.history = newHistory(l)
 	overrides := "overrides:\n" + l.history.overrides()
 	for tenant, name := range l.plan.Tenants() {
-		overrides += fmt.Sprintf("  %s: {retention_period: %s}\n", name, duration.Text(l.retention[tenant]))
+		overrides += fmt.Sprintf("  %s: {retention_period: %s}\n", name, duration.RetentionText(l.retention[tenant]))
 	}
 	file := filepath.Join(dir, "overrides.yaml")
 	require.NoError(t, os.WriteFile(file, []byte(overrides), 0o600))
 	// The fast clock shortens all timeouts in real time, so raise the configurable ones.
 	l.spec, err = process.Duramen(binary, dir, "-limits.overrides-file="+file, "-limits.reload-period=1h",
-		"-limits.retention-grace-period="+duration.Text(l.gracePeriod()),
-		"-manifest.deletion-delay="+duration.Text(deleteDelay),
-		"-manifest.tenant-deletion-grace-period="+duration.Text(l.fractionOfRun(1./12)), "-ingester.min-free-bytes=1",
+		"-limits.retention-grace-period="+duration.RetentionText(l.gracePeriod()),
+		"-manifest.deletion-delay="+duration.RetentionText(deleteDelay),
+		"-manifest.tenant-deletion-grace-period="+duration.RetentionText(l.fractionOfRun(1./12)),
+		"-ingester.min-free-bytes=1",
 		"-server.shutdown-timeout=2h", "-querier.timeout=2h", "-chunkstore.memory.max-wait=1h")
 	require.NoError(t, err)
 	for _, env := range l.clock.env() {
