@@ -138,11 +138,6 @@ func (s *Store) RefreshInterval(tenantID string) time.Duration {
 	return math.MaxInt64
 }
 
-// Purge deletes the stored metadata of a tenant.
-func Purge(ctx context.Context, bkt bucket.Bucket, tenantID string) error {
-	return objectset.Set[object]{Bucket: bkt, Prefix: prefix}.Purge(ctx, tenantID)
-}
-
 // mergeInto returns a function that adds the entries of an object to all.
 func (s *Store) mergeInto(all map[string]Entry) func(object) error {
 	return func(o object) error {

@@ -145,8 +145,7 @@ func TestTenantDeletionDuringSaveLeavesNothing(t *testing.T) {
 		owner := manifest.NewOwner(f.Bucket, f.clock, log, nil)
 		_, err := owner.MarkTenantDeleted(t.Context(), "a", 0)
 		require.NoError(t, err)
-		purge := func(ctx context.Context, id string) error { return Purge(ctx, f, id) }
-		_, err = tenantdeletion.Purge(t.Context(), f.Bucket, owner, "a", f.now, purge, log)
+		_, err = tenantdeletion.Purge(t.Context(), f.Bucket, owner, "a", f.now, nil, log)
 		require.NoError(t, err)
 	}
 	require.ErrorIs(t, f.save("y", "one", 0), objectset.ErrTenantDeleted)

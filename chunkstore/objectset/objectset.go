@@ -146,18 +146,6 @@ func (s Set[T]) Replace(ctx context.Context, tenantID string, merged Listing, o 
 	return errkind.Transient(s.Bucket.Delete(ctx, keys...))
 }
 
-// Purge deletes all objects of a tenant.
-func (s Set[T]) Purge(ctx context.Context, tenantID string) error {
-	keys, err := s.list(ctx, tenantID)
-	if err == nil && len(keys) > 0 {
-		err = errkind.Transient(s.Bucket.Delete(ctx, keys...))
-	}
-	if err != nil {
-		return fmt.Errorf("purge %s%s: %w", s.Prefix, tenantID, err)
-	}
-	return nil
-}
-
 func (s Set[T]) list(ctx context.Context, tenantID string) (keys []string, _ error) {
 	err := s.Bucket.List(ctx, s.Prefix+tenantID+"/", true, func(o bucket.Object) error {
 		keys = append(keys, o.Key)

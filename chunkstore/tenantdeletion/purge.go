@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
+	"github.com/duramendb/duramen/chunkstore/layout"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/internal/errkind"
 )
@@ -31,7 +32,7 @@ var errBusy = errkind.New(errkind.Unavailable,
 //  1. Drop all blocks from the manifest.
 //  2. Delete all meta.json files, so that no reader mistakes the remaining objects for blocks.
 //  3. Delete the other objects in the tenant's directory, except the manifest files.
-//  4. Call purgeExternal, if it is not nil, to delete objects outside that directory.
+//  4. Delete the layout.Kinds outside that directory, and call purgeExternal if it is not nil.
 //  5. Record in the manifest that the deletion has finished.
 //  6. Update the deletion mark and delete the older versions of the manifest.
 //
@@ -93,6 +94,9 @@ func (p *purge) run(ctx context.Context, m *manifest.Manifest) error {
 			continue
 		}
 
+		if err := layout.PurgeExternal(ctx, p.bkt, p.tenant); err != nil {
+			return err
+		}
 		if p.purgeExternal != nil {
 			if err := p.purgeExternal(ctx, p.tenant); err != nil {
 				return err

@@ -131,6 +131,23 @@ rollout:
   # Annotations of the hook and test pods, for example to disable a service mesh sidecar.
   podAnnotations: {}
 
+# A CronJob that copies the bucket. See docs/how-to/backup-and-restore.md.
+backup:
+  enabled: false
+  # A bucket URL, or a directory in extraVolumeMounts.
+  destination: ""
+  schedule: "17 3 * * *"
+  # The alert DuramenBackupTooOld fires if no backup succeeds for this long. A change restarts the pods.
+  maxAge: 36h
+  # "blocks" reads both buckets completely in each run. "sent" verifies only new objects.
+  verify: blocks
+  # Volumes of the backup pod, for the destination or for its credentials_file.
+  extraVolumes: []
+  extraVolumeMounts: []
+  resources:
+    requests: {cpu: 100m, memory: 512Mi}
+    limits: {memory: 2Gi}
+
 networkPolicy:
   # Restricts gRPC and gossip to the pods of this release.
   enabled: true

@@ -242,7 +242,7 @@ groups:
         expr: >-
           duramen_health_check_status{
             check!~"writes|ingester writes|disk space|file descriptors|bucket|bucket writes",
-            check!~"memory pressure|tenant memory|ha pairs|series writers|block repairs",
+            check!~"memory pressure|tenant memory|ha pairs|series writers|block repairs|backup",
             check!~"zones|peers|credentials|limits|tenant limits|rules|rule groups|alertmanager"
           } > 0
           unless (
@@ -480,6 +480,20 @@ groups:
             The manifest that lists the blocks of a tenant is corrupt. Queries for older samples of that tenant fail,
             and its new blocks stay on the local disk. Restore the manifest from a backup, or run
             "duramenctl manifest rebuild". Report the corruption with the log from that time.
+
+      - alert: DuramenBackupTooOld
+        expr: >-
+          count by (cluster, namespace, job) (
+            duramen_health_check_status{check="backup"} > 0
+            unless ignoring (check) duramen_health_check_status{check="bucket"} > 0
+          )
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          runbook_url: https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramenbackuptooold
+          summary: No backup of the Duramen bucket has succeeded within backup.max_age.
+          description: >-
+            A restore would lack the data since the last good backup. Check that the backup job runs, and read its log.
 
       - alert: DuramenLossyRepair
         expr: duramen_compactor_unreviewed_lossy_repairs > 0

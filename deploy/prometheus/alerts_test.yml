@@ -305,6 +305,17 @@ tests:
         eval_time: 200m
         exp_samples: [{labels: '{instance="c:9009"}', value: 1}]
 
+  - name: an old backup fires an alert until a backup succeeds
+    interval: 1m
+    input_series:
+      - {series: 'duramen_health_check_status{instance="a:9009", check="backup"}', values: 1x15 0x10}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertname=~"Duramen(BackupTooOld|HealthCheckFailing)", alertstate="firing"})
+        eval_time: 14m
+        exp_samples: [{labels: '{alertname="DuramenBackupTooOld"}', value: 1}]
+      - expr: ALERTS{alertname="DuramenBackupTooOld", alertstate="firing"}
+        eval_time: 20m
+
   - name: lossy and withheld repairs fire alerts until they are resolved
     interval: 1m
     input_series:

@@ -119,8 +119,3 @@ func (g *Gateway) refreshTenants(ctx context.Context) error {
 	}
 	return errkind.Transient(err)
 }
-
-// Purge deletes the marker of a deleted tenant from the bucket. It is idempotent.
-func Purge(ctx context.Context, bkt bucket.Bucket, tenantID string) error {
-	return errkind.Transient(bkt.Delete(ctx, markerPrefix+tenantID))
-}

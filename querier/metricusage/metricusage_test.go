@@ -269,8 +269,7 @@ func TestDeletionDuringWriteLeavesNothing(t *testing.T) {
 		owner := w.manifests()
 		_, err := owner.MarkTenantDeleted(t.Context(), "a", 0)
 		require.NoError(t, err)
-		purge := func(ctx context.Context, id string) error { return Purge(ctx, w, id) }
-		finished, err := tenantdeletion.Purge(t.Context(), w.Bucket, owner, "a", w.clock, purge, nopLog)
+		finished, err := tenantdeletion.Purge(t.Context(), w.Bucket, owner, "a", w.clock, nil, nopLog)
 		require.NoError(t, err)
 		require.True(t, finished)
 	}

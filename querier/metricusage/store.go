@@ -3,7 +3,6 @@ package metricusage
 import (
 	"context"
 
-	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/objectset"
 	"github.com/duramendb/duramen/internal/errkind"
 )
@@ -80,9 +79,4 @@ func (r *Recorder) read(ctx context.Context, tenantID string, read readFunc) (st
 		all.corrupt = max(all.corrupt, dayOf(r.now()))
 	}
 	return stored{all, listing}, err
-}
-
-// Purge deletes the stored metric usage of a tenant.
-func Purge(ctx context.Context, bkt bucket.Bucket, tenantID string) error {
-	return objectset.Set[object]{Bucket: bkt, Prefix: prefix}.Purge(ctx, tenantID)
 }

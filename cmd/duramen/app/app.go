@@ -23,6 +23,7 @@ import (
 
 	"github.com/duramendb/duramen/admin"
 	"github.com/duramendb/duramen/admin/selfmonitoring"
+	"github.com/duramendb/duramen/chunkstore/backup"
 	"github.com/duramendb/duramen/chunkstore/bucket/backend"
 	"github.com/duramendb/duramen/chunkstore/bucket/identity"
 	"github.com/duramendb/duramen/chunkstore/bucketstore"
@@ -104,6 +105,7 @@ type App struct {
 	distributor        *distributor.Distributor
 	haAuditor          *haaudit.Auditor
 	compactor          *compactor.Compactor
+	backups            *backup.Monitor
 	ruleStore          *rulestore.Store
 	ruleFiles          *rulestore.Files
 	rules              *rulestore.Joined

@@ -97,6 +97,7 @@ func startBuild(t *testing.T, cfg Config, build version.Info) *node {
 		if t.Failed() {
 			t.Log(log.String())
 		}
+		requireKnownObjects(t, cfg)
 	})
 	poll.Until(t, func() bool { return a.http.Address() != "" }, 10*time.Second, time.Millisecond)
 	n.url = "http://" + a.http.Address()

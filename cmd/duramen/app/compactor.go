@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/duramendb/duramen/chunkstore/backup"
 	"github.com/duramendb/duramen/chunkstore/bucket/backend"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/compactor"
@@ -48,6 +49,7 @@ func buildCompactor(a *App) (_ *service.Service, err error) {
 	if err != nil {
 		return nil, err
 	}
+	a.backups = backup.NewMonitor(a.cfg.Backup, a.guardedBucket, time.Now, a.reg)
 	return a.compactor.Service(), nil
 }
 

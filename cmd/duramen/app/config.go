@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/duramendb/duramen/chunkstore/backup"
 	"github.com/duramendb/duramen/chunkstore/bucket/backend"
 	"github.com/duramendb/duramen/chunkstore/bucketstore"
 	"github.com/duramendb/duramen/compactor"
@@ -47,6 +48,7 @@ type Config struct {
 	Bucket      backend.Config       `yaml:"bucket"`
 	Manifest    reconcile.Config     `yaml:"manifest"`
 	Compactor   compactor.Config     `yaml:"compactor"`
+	Backup      backup.Config        `yaml:"backup"`
 	Ruler       rulerConfig          `yaml:"ruler"`
 	Ring        instance.Config      `yaml:"ring"`
 	GRPCClient  grpcpool.Config      `yaml:"grpc_client"`
@@ -81,6 +83,7 @@ func (c *Config) sections() []section {
 		{"bucket", "Object storage", &c.Bucket},
 		{"manifest", "Block manifests and cleanup (compactor)", &c.Manifest},
 		{"compactor", "Compactor", &c.Compactor},
+		{"backup", "Backup monitoring (compactor)", &c.Backup},
 		{"ruler", "Ruler", &c.Ruler},
 		{"ring", "Ring", &c.Ring},
 		{"grpc_client", "gRPC client", &c.GRPCClient},

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/duramendb/duramen/admin"
+	"github.com/duramendb/duramen/chunkstore/backup"
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/internal/fsutil"
 	"github.com/duramendb/duramen/internal/health"
@@ -51,6 +52,8 @@ func (a *App) healthChecks() []health.Check {
 			}
 		case "compactor":
 			add("block repairs", a.compactor.CheckRepairs)
+			run := c.whileRunning(a.backups.Check)
+			checks = append(checks, health.Check{Name: "backup", Interval: backup.CheckInterval, Run: run})
 		case "peers":
 			add(admin.CheckZones, a.peerSync.CheckZones)
 		case "ingester":

@@ -3,7 +3,6 @@ package app
 import (
 	"cmp"
 	"context"
-	"errors"
 	"path/filepath"
 	"runtime"
 	"slices"
@@ -23,7 +22,6 @@ import (
 	"github.com/duramendb/duramen/distributor"
 	"github.com/duramendb/duramen/distributor/haaudit"
 	"github.com/duramendb/duramen/distributor/hapair"
-	"github.com/duramendb/duramen/distributor/pushgateway"
 	"github.com/duramendb/duramen/ingester"
 	"github.com/duramendb/duramen/internal/datadir"
 	"github.com/duramendb/duramen/internal/memory"
@@ -140,7 +138,7 @@ func buildReconciler(a *App) (_ *service.Service, err error) {
 			return local
 		},
 		Stop:                 func(id string) bool { return a.compactor == nil || a.compactor.Stop(id) },
-		PurgeExternalObjects: a.purgeExternalObjects,
+		PurgeExternalObjects: a.purgeRules,
 		ClockCheck:           a.clock.Check,
 	}
 	a.reconciler, err = reconcile.New(a.cfg.Manifest, opts, a.guardedBucket, a.manifests, time.Now,
@@ -159,17 +157,12 @@ func buildReconciler(a *App) (_ *service.Service, err error) {
 	return a.reconciler.Service(), nil
 }
 
-// purgeExternalObjects deletes the objects of a deleted tenant that are outside its directory.
-func (a *App) purgeExternalObjects(ctx context.Context, tenantID string) error {
+// purgeRules deletes the rules of a deleted tenant.
+func (a *App) purgeRules(ctx context.Context, tenantID string) error {
 	// A compactor without the querier role has no rule store, so it gets its own. Purge needs
 	// neither limits nor a parser.
 	rules := rulestore.New(a.guardedBucket, nil, nil, time.Now, a.logger("rules"), nil)
-	return errors.Join(
-		rules.Purge(ctx, tenantID),
-		metricusage.Purge(ctx, a.guardedBucket, tenantID),
-		pushgateway.Purge(ctx, a.guardedBucket, tenantID),
-		metricmetadata.Purge(ctx, a.guardedBucket, tenantID),
-	)
+	return rules.Purge(ctx, tenantID)
 }
 
 func buildLimits(a *App) (_ *service.Service, err error) {

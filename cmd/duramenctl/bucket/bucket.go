@@ -16,12 +16,15 @@ import (
 	"flag"
 	"fmt"
 	"io/fs"
+	"os"
 	"path/filepath"
 	"slices"
 
+	"github.com/duramendb/duramen/chunkstore/backup"
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/bucket/backend"
 	"github.com/duramendb/duramen/chunkstore/bucket/identity"
+	"github.com/duramendb/duramen/chunkstore/layout"
 	"github.com/duramendb/duramen/cmd/duramenctl/cli"
 	"github.com/duramendb/duramen/cmd/duramenctl/target"
 	"github.com/duramendb/duramen/internal/unitfmt"
@@ -43,8 +46,10 @@ const maxParallel = 64
 type copyFlags struct {
 	options
 
-	from, to    string
-	newIdentity bool
+	from, to     string
+	fromConfig   string
+	newIdentity  bool
+	recordBackup bool
 }
 
 func (s *copyFlags) registerFlags(f *flag.FlagSet) {
@@ -52,14 +57,21 @@ func (s *copyFlags) registerFlags(f *flag.FlagSet) {
 		"buckets use the same credentials, unless their URLs set credentials_file or profile.")
 	f.StringVar(&s.to, "to", "",
 		"Destination `bucket`. A missing directory is created. A remote bucket must already exist.")
-	f.StringVar(&s.verify, "verify", verifySent,
+	f.StringVar(&s.fromConfig, "from-config", "",
+		"Duramen configuration `file` of the source bucket. DURAMEN_BUCKET_* variables override it.\n"+
+			"Alternative to -from.")
+	f.BoolVar(&s.recordBackup, "record", false,
+		"After a successful copy of all tenants, store the time in the source, for backup.max_age.")
+	s.verify = verifySent
+	f.Var((*verifyFlag)(&s.verify), "verify",
 		"How to verify the copy. \"sizes\" only compares object sizes. \"sent\" also reads back each\ncopied object. "+
-			"\"all\" also compares the content of objects that were already in the\ndestination.")
+			"\"all\" also compares the content of objects that were already in the\ndestination. "+
+			"\"blocks\", or -verify without a value, also decodes every block.")
 	f.IntVar(&s.parallel, "parallel", 4, "Number of blocks to copy concurrently.")
 	f.BoolVar(&s.dryRun, "dry-run", false, "Print the amount of data to copy without copying it.")
 	f.BoolVar(&s.replaceDiverged, "replace-diverged", false,
-		"Overwrite a tenant's manifest (block list) in the destination if it has diverged from the\nsource. Blocks "+
-			"that exist only in the destination are then no longer queried. Stop all\nwriters to the "+
+		"Overwrite a tenant's manifest (block list) and rules in the destination if they have diverged\nfrom the "+
+			"source. Blocks that exist only in the destination are then no longer queried. Stop\nall writers to the "+
 			"destination first.")
 	f.BoolVar(&s.newIdentity, "new-identity", false,
 		"Do not copy the bucket ID, which a cluster uses to recognize its own bucket.\nSet this if the copy is for a "+
@@ -77,6 +89,7 @@ func copyCommand() cli.Command {
 		Long: `Copies each tenant's blocks first and its manifest (the list of its blocks) last, so the
 destination never references missing data. The source may receive writes during the copy.
 Run the command again to resume after an interruption or to copy new data.
+The copy includes rules, metric metadata and quarantined blocks.
 Rollups are not copied. A server that uses the destination rebuilds them.
 
 Each bucket stores a unique ID. If all tenants are copied and the destination has no ID yet, it gets
@@ -92,11 +105,15 @@ duramenctl bucket copy -from=./data/bucket -to=/mnt/backup/bucket -dry-run team-
 
 func (s *copyFlags) validate(tenants []string) error {
 	switch {
-	case !slices.Contains([]string{verifySent, verifySizes, verifyAll}, s.verify):
-		return cli.Usagef(`-verify must be "sent", "sizes" or "all", got %q`, s.verify)
+	case !slices.Contains([]string{verifySent, verifySizes, verifyAll, verifyBlocks}, s.verify):
+		return cli.Usagef(`-verify must be "sent", "sizes", "all" or "blocks", got %q`, s.verify)
 	case s.parallel < 1 || s.parallel > maxParallel:
 		return cli.Usagef("-parallel must be between 1 and %d, got %d", maxParallel, s.parallel)
-	case s.from == "" || s.to == "":
+	case s.recordBackup && (s.dryRun || s.acceptIncomplete || len(tenants) > 0):
+		return cli.Usagef("-record cannot be combined with -dry-run, -accept-incomplete or tenant IDs")
+	case s.from != "" && s.fromConfig != "":
+		return cli.Usagef("-from and -from-config are mutually exclusive")
+	case s.from+s.fromConfig == "" || s.to == "":
 		return cli.Usagef("-from and -to are required")
 	}
 
@@ -106,8 +123,13 @@ func (s *copyFlags) validate(tenants []string) error {
 		}
 	}
 
-	switch in, out := isInside(s.to, s.from), isInside(s.from, s.to); {
-	case s.from == s.to || in && out:
+	return checkSeparate(s.from, s.to)
+}
+
+// checkSeparate rejects two bucket locations that are equal or nested.
+func checkSeparate(from, to string) error {
+	switch in, out := isInside(to, from), isInside(from, to); {
+	case from == to || in && out:
 		return cli.Usagef("-from and -to refer to the same bucket")
 	case in:
 		return cli.Usagef("-to must not be inside -from: the copy would appear as a tenant or block of the source")
@@ -150,7 +172,7 @@ func (s *copyFlags) run(ctx context.Context, env cli.Env, tenants []string) (err
 	if err := s.validate(tenants); err != nil {
 		return err
 	}
-	src, err := target.OpenBucket(ctx, env, s.from, false)
+	src, err := s.openSource(ctx, env)
 	if err != nil {
 		return fmt.Errorf("-from: %w", err)
 	}
@@ -167,7 +189,27 @@ func (s *copyFlags) run(ctx context.Context, env cli.Env, tenants []string) (err
 		defer func() { err = errors.Join(err, dst.Close()) }()
 		c.dst = dst
 	}
-	return c.copyTenants(ctx, tenants)
+	if c.dst.Name() == src.Name() {
+		return cli.Usagef("-from and -to refer to the same bucket")
+	}
+	if err := c.copyTenants(ctx, tenants); err != nil || !s.recordBackup {
+		return err
+	}
+	return backup.Record(ctx, src)
+}
+
+func (s *copyFlags) openSource(ctx context.Context, env cli.Env) (*backend.Store, error) {
+	if s.fromConfig == "" {
+		return target.OpenBucket(ctx, env, s.from, false)
+	}
+	src, dir, err := target.OpenServerBucket(ctx, env, s.fromConfig, os.Environ())
+	if err != nil || dir == "" {
+		return src, err
+	}
+	if err := checkSeparate(dir, s.to); err != nil {
+		return nil, errors.Join(err, src.Close())
+	}
+	return src, nil
 }
 
 // copyRun holds the state of one run of "bucket copy".
@@ -182,20 +224,20 @@ type copyRun struct {
 // all tenants. If a tenant's stored data prevents the copy (a contentError), it continues with the
 // next tenant. Any other error stops the copy.
 func (c *copyRun) copyTenants(ctx context.Context, tenants []string) error {
-	named, found := len(tenants) > 0, false // found is true once a tenant with a manifest has been seen in the source.
+	named, found := len(tenants) > 0, false // found is true once a tenant with data has been seen in the source.
 	// Problems holds errors in the bucket contents that prevent a tenant from being copied. missing
 	// holds errors about tenants that have nothing to copy.
 	var problems, missing []error
 	if !named {
 		var err error
-		if tenants, err = newOwner(c.src).Tenants(ctx); err != nil {
+		if tenants, err = layout.Tenants(ctx, c.src); err != nil {
 			return fmt.Errorf("-from: %w", err)
 		}
 	}
 
 	for _, id := range tenants {
 		p, err := c.copyTenant(ctx, id)
-		found = found || p.from > 0 || errors.Is(err, errCorruptManifest)
+		found = found || p.from > 0 || p.otherObjects > 0 || errors.Is(err, errCorruptManifest)
 		switch {
 		case errors.As(err, new(contentError)) && ctx.Err() == nil:
 			problems = append(problems, err)
@@ -204,9 +246,9 @@ func (c *copyRun) copyTenants(ctx context.Context, tenants []string) error {
 				fmt.Errorf("copy stopped: %w (run the command again to resume)", err))...)
 		case p.from == 0 && p.unlisted > 0:
 			problems = append(problems,
-				fmt.Errorf("tenant %s has %d blocks but no manifest in %s; the tenant was skipped, because the "+
+				fmt.Errorf("tenant %s has %d blocks but no manifest in %s; its blocks were skipped, because the "+
 					"manifest lists the blocks to copy", id, p.unlisted, c.src.Name()))
-		case p.from == 0 && named:
+		case p.from == 0 && p.otherObjects == 0 && named:
 			missing = append(missing,
 				fmt.Errorf("tenant %s has no manifest in %s (the manifest lists the blocks to copy)", id, c.src.Name()))
 		default:
@@ -249,14 +291,14 @@ func (c *copyRun) copyTenant(ctx context.Context, id string) (plan, error) {
 	o := c.options
 	o.onPlan = func(p plan) {
 		total := p.bytes
-		if o.verify == verifyAll {
+		if o.comparesExisting() {
 			total += p.existingBytes
 		}
 		progress = cli.NewProgress(c.env, "copy "+id, total, "bytes")
 	}
 	o.onBytes = func(n int64) { progress.Add(n) }
 	p, err := newCopier(c.src, c.dst, o).copyTenant(ctx, id)
-	if progress != nil && !o.dryRun && (p.bytes > 0 || o.verify == verifyAll) {
+	if progress != nil && !o.dryRun && (p.bytes > 0 || o.comparesExisting()) {
 		progress.Done()
 	}
 	return p, err
@@ -272,6 +314,15 @@ func (p *plan) summary(dryRun bool) string {
 	if p.from > 0 {
 		text = fmt.Sprintf("%s version %d with %d blocks: %d objects, %s; %d objects, %s, already present", verb,
 			p.from, p.blocks, p.objects, unitfmt.Bytes(p.bytes), p.existingObjects, unitfmt.Bytes(p.existingBytes))
+	}
+	if p.otherObjects > 0 {
+		if p.from == 0 {
+			text = "no manifest"
+		}
+		text += fmt.Sprintf("; %s %d objects with rules and metadata", verb, p.otherObjects)
+	}
+	if p.healed > 0 {
+		text += fmt.Sprintf("; replaced %d corrupt blocks in the destination", p.healed)
 	}
 	if p.unlisted > 0 {
 		text += fmt.Sprintf("; skipped %d blocks that are not in the manifest", p.unlisted)

@@ -2,15 +2,19 @@ package bucket
 
 import (
 	"bytes"
+	"cmp"
 	"context"
+	"crypto/md5"
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"io"
 	"log/slog"
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/oklog/ulid/v2"
@@ -20,8 +24,6 @@ import (
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/ruler/rulestore"
-	"github.com/duramendb/duramen/tenant"
 )
 
 // contentError is a problem with the data in a bucket, as opposed to a failed request. It prevents
@@ -37,7 +39,7 @@ const (
 	// with replaceDiverged.
 	errDiverged contentError = "the destination manifest has diverged from the source"
 	// errIncomplete means that objects of a listed block are missing or truncated in the source.
-	// The tenant's manifest is then not copied, unless acceptIncomplete is set.
+	// The tenant's manifest is then copied only if the destination has the block, or acceptIncomplete is set.
 	errIncomplete contentError = "block is incomplete in the source"
 	// errDiffers means that an object has different contents in the source and the destination, so
 	// one of the two is corrupt. The user must check both blocks, delete the corrupt object and
@@ -46,7 +48,20 @@ const (
 	// errCorruptManifest means that a manifest version is corrupt and must be restored or deleted.
 	// If it is the latest version, no data of the tenant is copied.
 	errCorruptManifest contentError = "corrupt manifest"
+	// errUnreadable means that a block or another object fails its verification.
+	errUnreadable contentError = "corrupt data"
 )
+
+// isFatal reports whether err must stop the whole copy, in contrast to a contentError.
+func isFatal(err error) bool { return err != nil && !errors.As(err, new(contentError)) }
+
+// markUnreadable wraps err in errUnreadable if err concerns the content of one object.
+func markUnreadable(err error) error {
+	if errkind.Of(err) == errkind.Corrupt || errors.Is(err, bucket.ErrUnconfirmed) {
+		return fmt.Errorf("%w: %w", errUnreadable, err)
+	}
+	return err
+}
 
 // errSourceChanged means that a block was removed from the source bucket's list of blocks while the
 // block was being copied. Copying then restarts for that tenant.
@@ -54,9 +69,10 @@ var errSourceChanged = errors.New("the tenant's blocks in the source bucket chan
 
 // Values of the -verify flag. Object sizes are compared in every mode.
 const (
-	verifySent  = "sent"  // read back the copied objects (default)
-	verifySizes = "sizes" // read nothing back
-	verifyAll   = "all"   // also compare existing destination objects with the source
+	verifySent   = "sent"   // read back the copied objects (default)
+	verifySizes  = "sizes"  // read nothing back
+	verifyAll    = "all"    // also compare existing destination objects with the source
+	verifyBlocks = "blocks" // also decode each block in the destination
 )
 
 // options configures a copier. The zero value copies one block at a time and reads back each copied
@@ -82,6 +98,12 @@ type plan struct {
 
 	existingObjects int // number of objects already in the destination with the correct size
 	existingBytes   int64
+
+	otherObjects int   // number of rule sets and mirrored objects
+	healed       int64 // number of corrupt blocks in the destination that were replaced
+	// updatesUnrecordedCopy is true if the destination has an older manifest of the source, but no record.
+	// Release 0.1.0 wrote such copies.
+	updatesUnrecordedCopy bool
 }
 
 // copier copies the data of tenants from one bucket to another. The copy is consistent even if the
@@ -94,6 +116,9 @@ type copier struct {
 	src, dst                   bucket.Bucket
 	srcManifests, dstManifests *manifest.Owner
 	o                          options
+
+	record record // of the tenant that is being copied
+	healed atomic.Int64
 }
 
 func newCopier(src, dst bucket.Bucket, o options) *copier {
@@ -104,7 +129,7 @@ func newCopier(src, dst bucket.Bucket, o options) *copier {
 	if o.onBytes == nil {
 		o.onBytes = func(int64) {}
 	}
-	return &copier{src, dst, newOwner(src), newOwner(dst), o}
+	return &copier{src: src, dst: dst, srcManifests: newOwner(src), dstManifests: newOwner(dst), o: o}
 }
 
 func newOwner(b bucket.Bucket) *manifest.Owner {
@@ -115,7 +140,7 @@ func newOwner(b bucket.Bucket) *manifest.Owner {
 // because a block stays in the bucket for hours after its removal from the manifest.
 const maxRestarts = 3
 
-// copyTenant copies a tenant's blocks, manifest and rules to the destination bucket. The destination is
+// copyTenant copies all data of a tenant to the destination bucket. The destination is
 // consistent at all times. After an error or a crash, another call resumes the copy and skips existing
 // objects.
 //
@@ -123,34 +148,32 @@ const maxRestarts = 3
 // differ between the buckets, their errors are joined. Any other error means that a bucket
 // operation failed or ctx is done.
 func (c *copier) copyTenant(ctx context.Context, tenantID string) (p plan, err error) {
+	defer func() {
+		if err != nil {
+			err = fmt.Errorf("copy tenant %s: %w", tenantID, err)
+		}
+	}()
+	if err := c.loadRecord(ctx, tenantID); err != nil {
+		return p, err
+	}
 	for range maxRestarts {
 		if p, err = c.copyOnce(ctx, tenantID); !errors.Is(err, errSourceChanged) {
 			break
 		}
 	}
-	if err == nil && !c.o.dryRun {
-		err = c.copyRules(ctx, tenantID)
-	}
-	if err != nil {
-		return p, fmt.Errorf("copy tenant %s: %w", tenantID, err)
-	}
-	return p, nil
-}
+	p.healed = c.healed.Swap(0)
 
-// copyRules copies the tenant's rule groups to the destination bucket, unless that bucket already
-// has the same groups. The version number of the stored rules is not copied, because each bucket
-// has its own numbering.
-func (c *copier) copyRules(ctx context.Context, tenantID string) error {
-	rules := func(b bucket.Bucket) *rulestore.Store {
-		return rulestore.New(b, tenant.StaticLimits(tenant.Values{}), nil, time.Now, slog.New(slog.DiscardHandler), nil)
+	for _, step := range []func(context.Context, string, *plan) error{c.copyRules, c.mirror} {
+		if isFatal(err) || errors.Is(err, errDiverged) || errors.Is(err, errRulesDiverged) {
+			break
+		}
+		stepErr := step(ctx, tenantID, &p)
+		if isFatal(stepErr) {
+			return p, stepErr
+		}
+		err = errors.Join(err, stepErr)
 	}
-	set, err := rules(c.src).Get(ctx, tenantID)
-	if err != nil || set.Version == 0 {
-		return err
-	}
-	_, err = rules(c.dst).Update(ctx, tenantID,
-		func([]rulestore.Group) ([]rulestore.Group, error) { return set.Groups, nil })
-	return err
+	return p, err
 }
 
 // copyOnce makes one attempt to copy a tenant's blocks and its manifest to the destination bucket.
@@ -172,10 +195,19 @@ func (c *copier) copyOnce(ctx context.Context, tenantID string) (p plan, err err
 		return p, err
 	}
 
+	p.updatesUnrecordedCopy = c.record.stored == nil && 0 < to.Version && to.Version < from.Version
 	var jobs []job
 	for _, b := range from.Blocks {
-		j := job{tenant: tenantID, id: b.ULID, src: src[b.ULID], dst: dst[b.ULID]}
-		jobs = append(jobs, j)
+		_, listed := to.Find(b.ULID)
+		jobs = append(jobs, job{tenant: tenantID, id: b.ULID, src: src[b.ULID], dst: dst[b.ULID], listed: listed})
+	}
+	for _, b := range from.Removed {
+		if b.KeepUntil > 0 {
+			jobs = append(jobs,
+				job{tenant: tenantID, id: b.ULID, src: src[b.ULID], dst: dst[b.ULID], quarantined: true})
+		}
+	}
+	for _, j := range jobs {
 		for name, size := range j.src {
 			if have, ok := j.dst[name]; ok && have == size {
 				p.existingObjects++
@@ -185,17 +217,21 @@ func (c *copier) copyOnce(ctx context.Context, tenantID string) (p plan, err err
 				p.bytes += size
 			}
 		}
-		delete(src, b.ULID)
+		delete(src, j.id)
 	}
-	p.blocks, p.unlisted = len(jobs), len(src)
+	p.blocks, p.unlisted = len(from.Blocks), len(src)
 
 	if c.o.onPlan(p); c.o.dryRun || p.from == 0 {
 		return p, nil
 	}
-	if err := c.copyBlocks(ctx, jobs); err != nil {
+	complete, problems := c.copyBlocks(ctx, jobs)
+	if !complete {
+		return p, problems
+	}
+	if err := c.copyManifests(ctx, from, to); err != nil {
 		return p, err
 	}
-	return p, c.copyManifests(ctx, from, to)
+	return p, problems
 }
 
 // job is one block to copy. It records the block's objects in both buckets at the time the copy was
@@ -204,6 +240,17 @@ type job struct {
 	tenant   string
 	id       ulid.ULID
 	src, dst map[string]int64 // object sizes by file name
+
+	listed      bool // The manifest of the destination lists the block.
+	quarantined bool // The block is known to be corrupt, but an operator may still restore it.
+	overwrite   bool // The block is corrupt in the destination and intact in the source.
+}
+
+// unverified reports whether an interrupted copy may have left a faulty version of a file in the destination.
+// Each file is verified before meta.json is written, and meta.json is verified before the manifest is written.
+func (j *job) unverified(name string) bool {
+	_, hasMeta := j.dst[block.MetaName]
+	return !j.listed && (!hasMeta || name == block.MetaName && !j.quarantined)
 }
 
 // listBlockObjects returns the sizes of a tenant's block objects, by block ID and file name.
@@ -223,8 +270,9 @@ func listBlockObjects(ctx context.Context, bkt bucket.Bucket, tenantID string) (
 
 // copyBlocks copies blocks concurrently. If the content of a block is faulty (a contentError), the
 // other blocks are still copied and the error is returned at the end. Any other error stops the
-// copy.
-func (c *copier) copyBlocks(ctx context.Context, jobs []job) error {
+// copy. complete is true if the destination has all files that the manifest needs.
+func (c *copier) copyBlocks(ctx context.Context, jobs []job) (complete bool, _ error) {
+	complete = true
 	var mu sync.Mutex
 	var problems []error
 	g, ctx := errgroup.WithContext(ctx)
@@ -236,19 +284,21 @@ func (c *copier) copyBlocks(ctx context.Context, jobs []job) error {
 				return nil
 			}
 			err = fmt.Errorf("block %s: %w", j.id, err)
-			if !errors.As(err, new(contentError)) {
+			if isFatal(err) {
 				return err
 			}
+			usable := j.quarantined || block.Verify(ctx, c.dst, j.tenant, j.id) == nil
 			mu.Lock()
 			defer mu.Unlock()
 			problems = append(problems, err)
+			complete = complete && usable
 			return nil
 		})
 	}
 	if err := g.Wait(); err != nil {
-		return err
+		return false, err
 	}
-	return errors.Join(problems...)
+	return complete, errors.Join(problems...)
 }
 
 // accepts reports whether err is nil or is an error that the options allow the copier to ignore.
@@ -256,11 +306,25 @@ func (c *copier) accepts(err error) bool {
 	return err == nil || errors.Is(err, errIncomplete) && c.o.acceptIncomplete
 }
 
-// copyBlock copies all objects of a block, meta.json last.
+// copyBlock copies and verifies one block.
 func (c *copier) copyBlock(ctx context.Context, j job) error {
-	if err := c.checkSource(ctx, j); !c.accepts(err) {
-		return err
+	if j.quarantined {
+		return c.copyFiles(ctx, j)
 	}
+	incomplete := c.checkSource(ctx, j)
+	if !c.accepts(incomplete) {
+		return incomplete
+	}
+	j.listed = j.listed || incomplete != nil // A damaged source must not overwrite any file.
+	err := c.copyFiles(ctx, j)
+	if c.o.verify == verifyBlocks && incomplete == nil && (err == nil || errors.Is(err, errDiffers)) {
+		return c.verifyBlock(ctx, j, err)
+	}
+	return err
+}
+
+// copyFiles copies all objects of a block, meta.json last.
+func (c *copier) copyFiles(ctx context.Context, j job) error {
 	names := slices.DeleteFunc(slices.Sorted(maps.Keys(j.src)),
 		func(name string) bool { return name == block.MetaName })
 	if _, ok := j.src[block.MetaName]; ok {
@@ -268,6 +332,9 @@ func (c *copier) copyBlock(ctx context.Context, j job) error {
 	}
 	for _, name := range names {
 		err := c.copyObject(ctx, j, name)
+		if j.quarantined && (errors.Is(err, errDiffers) || errors.Is(err, bucket.ErrChecksum)) {
+			continue // The corruption is known, and the destination may have the intact file.
+		}
 		if name == block.SeriesIndexName && errors.Is(err, bucket.ErrNotFound) {
 			continue // The series index can be rebuilt. If the whole block is gone, copying meta.json fails.
 		}
@@ -324,7 +391,7 @@ func (c *copier) copyObject(ctx context.Context, j job, name string) error {
 	key, size := block.Key(j.tenant, j.id, name), j.src[name]
 	dstSize, ok := j.dst[name]
 	if ok && dstSize == size {
-		if c.o.verify != verifyAll && name != block.MetaName {
+		if !c.o.comparesExisting() && name != block.MetaName && !j.unverified(name) {
 			return nil
 		}
 		srcDigest, err := digest(ctx, c.src, key, size)
@@ -335,7 +402,7 @@ func (c *copier) copyObject(ctx context.Context, j job, name string) error {
 		if err != nil {
 			return err
 		}
-		if c.o.verify == verifyAll {
+		if c.o.comparesExisting() {
 			c.o.onBytes(size)
 		}
 		if bytes.Equal(srcDigest, dstDigest) {
@@ -343,10 +410,9 @@ func (c *copier) copyObject(ctx context.Context, j job, name string) error {
 		}
 	}
 
-	// Only a series index may be overwritten, because two valid builds of it can differ. Uploads
-	// are atomic, so a mismatch in any other object means corruption, and the corrupt object may be
-	// the one in the source.
-	if ok && name != block.SeriesIndexName {
+	// Two valid builds of a series index can differ. A mismatch in any other verified object means
+	// corruption, and the corrupt object may be the one in the source.
+	if ok && name != block.SeriesIndexName && !j.unverified(name) && !j.overwrite {
 		return fmt.Errorf("%w: object %s has a different size or content (%d bytes in the destination, %d in "+
 			"the source)", errDiffers, key, dstSize, size)
 	}
@@ -381,8 +447,8 @@ func (c *copier) sendOnce(ctx context.Context, key string, size int64) error {
 	if err != nil {
 		return err
 	}
-	h := sha256.New()
-	err = c.dst.Put(ctx, key, io.TeeReader(io.TeeReader(body, h), byteCounter(c.o.onBytes)), size)
+	h, sum, crc := sha256.New(), md5.New(), crc32.NewIEEE()
+	err = c.dst.Put(ctx, key, io.TeeReader(body, io.MultiWriter(h, sum, crc, byteCounter(c.o.onBytes))), size)
 	if err := errors.Join(err, body.Close()); err != nil {
 		return err
 	}
@@ -398,7 +464,14 @@ func (c *copier) sendOnce(ctx context.Context, key string, size int64) error {
 	if err == nil && !bytes.Equal(dstDigest, h.Sum(nil)) {
 		err = fmt.Errorf("object %s has a different checksum after the upload", key)
 	}
-	return fromDestination(err)
+	if err != nil {
+		return fromDestination(err)
+	}
+	err = c.confirmSource(ctx, key, bucket.Read{Length: size, CRC: crc.Sum32()}, sum.Sum(nil))
+	if errors.Is(err, bucket.ErrUnconfirmed) {
+		return cmp.Or(fromDestination(c.dst.Delete(ctx, key)), err)
+	}
+	return err
 }
 
 // fromDestination labels err as an error of the destination bucket. It deliberately does not wrap

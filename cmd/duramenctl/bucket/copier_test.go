@@ -78,12 +78,14 @@ func (p *testBucket) add() ulid.ULID {
 	return id
 }
 
-// contents returns all objects of a bucket.
+// contents returns all objects of a bucket, except for the records of copies.
 func contents(t *testing.T, b bucket.Bucket) map[string]string {
 	t.Helper()
 	all := map[string]string{}
 	err := b.List(context.WithoutCancel(t.Context()), "", true, func(o bucket.Object) error {
-		all[o.Key] = ""
+		if !strings.HasPrefix(o.Key, recordPrefix) {
+			all[o.Key] = ""
+		}
 		return nil
 	})
 	require.NoError(t, err)

@@ -103,9 +103,11 @@ func (c *copier) checkAncestor(ctx context.Context, from, to *manifest.Manifest)
 		return nil
 	case !errors.Is(err, bucket.ErrNotFound):
 		return fmt.Errorf("source: %w", markCorrupt(err))
+	case slices.Contains(c.record.SwapIDs, to.SwapID):
+		return nil
 	}
 
-	// The source has already deleted that version, which happens after a few hours. Its latest
+	// The source has already deleted that version, and no copy has recorded it. For two days, the latest
 	// version still has a record of every block that the deleted version listed.
 	if from, err = from.WithSources(ctx, c.src, nil); err != nil {
 		return fmt.Errorf("source: %w", err)
@@ -124,6 +126,7 @@ func (c *copier) checkAncestor(ctx context.Context, from, to *manifest.Manifest)
 // destination, oldest first. It skips an older version if that version lists a block that was not
 // copied.
 func (c *copier) copyManifests(ctx context.Context, from, to *manifest.Manifest) error {
+	var versions []*manifest.Manifest
 	for n := max(from.Version-min(from.Version, keepVersions-1), to.Version+1, 1); n < from.Version; n++ {
 		m, err := c.srcManifests.ReadVersion(ctx, from.Tenant, n)
 		if errors.Is(err, bucket.ErrNotFound) {
@@ -138,12 +141,24 @@ func (c *copier) copyManifests(ctx context.Context, from, to *manifest.Manifest)
 			copied = copied && listed
 		}
 		if copied {
-			if err := c.putManifest(ctx, *m); err != nil {
-				return err
-			}
+			versions = append(versions, m)
 		}
 	}
-	return c.putManifest(ctx, *from)
+	versions = append(versions, from)
+
+	c.record.SwapIDs = []string{to.SwapID}
+	for _, m := range versions {
+		c.record.SwapIDs = append(c.record.SwapIDs, m.SwapID)
+	}
+	if err := c.saveRecord(ctx, from.Tenant); err != nil {
+		return err
+	}
+	for _, m := range versions {
+		if err := c.putManifest(ctx, *m); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // putManifest writes m, one version of a tenant's list of blocks, to the destination bucket. The

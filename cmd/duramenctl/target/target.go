@@ -117,7 +117,7 @@ func (s *Flags) open(ctx context.Context, env cli.Env) (*backend.Store, error) {
 	case s.Bucket != "" && s.Config != "":
 		return nil, cli.Usagef("-bucket and -config are mutually exclusive")
 	case s.Config != "":
-		cfg, dir, err := readConfig(s.Config)
+		cfg, dir, err := readConfig(s.Config, nil)
 		if err != nil {
 			return nil, fmt.Errorf("-config %s: %w", s.Config, err)
 		}
@@ -138,6 +138,22 @@ func OpenBucket(ctx context.Context, env cli.Env, location string, create bool) 
 		return nil, cli.Usagef("%w", err)
 	}
 	return open(ctx, env, cfg, "", create)
+}
+
+// OpenServerBucket opens the bucket of a server with the given configuration file and environment variables.
+// dir is the directory of a filesystem bucket, and is empty for other backends.
+func OpenServerBucket(
+	ctx context.Context, env cli.Env, file string, environ []string,
+) (_ *backend.Store, dir string, _ error) {
+	cfg, defaultDir, err := readConfig(file, environ)
+	if err != nil {
+		return nil, "", fmt.Errorf("read %s: %w", file, err)
+	}
+	if cfg.Backend == backend.Filesystem {
+		dir = cmp.Or(cfg.Filesystem.Directory, defaultDir)
+	}
+	store, err := open(ctx, env, cfg, defaultDir, false)
+	return store, dir, err
 }
 
 // open opens a bucket. It rejects a bucket that a newer release has finalized. This build could report
@@ -163,7 +179,7 @@ func open(
 
 // readConfig reads the bucket section of a server configuration file. It also returns the directory
 // that the server uses if the section does not set one. The other sections are not validated.
-func readConfig(name string) (cfg backend.Config, defaultDir string, err error) {
+func readConfig(name string, environ []string) (cfg backend.Config, defaultDir string, err error) {
 	data, err := os.ReadFile(name)
 	if err != nil {
 		return cfg, "", err
@@ -178,6 +194,11 @@ func readConfig(name string) (cfg backend.Config, defaultDir string, err error) 
 	if err = yaml.Unmarshal(data, &file); err == nil {
 		err = settings.Apply(flags, "bucket", &file.Bucket, "bucket")
 	}
+	flags.VisitAll(func(f *flag.Flag) {
+		if value := settings.EnvValue(environ, f.Name); value != "" && err == nil {
+			err = settings.Set(flags, f.Name, value, settings.EnvName(f.Name))
+		}
+	})
 	if err == nil {
 		err = cfg.Validate()
 	}

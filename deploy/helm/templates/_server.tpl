@@ -10,6 +10,9 @@ thus makes the pods outdated, and a container that restarts during a rollout kee
 {{- /* Kubernetes routes requests to a pod for a few seconds after its termination has begun. */}}
 {{- $config := dict "server" (dict "shutdown_delay" "5s") }}
 {{- with $bucket }}{{ $config = set $config "bucket" . }}{{ end }}
+{{- if (.Values.backup | default dict).enabled }}
+  {{- $config = set $config "backup" (dict "max_age" .Values.backup.maxAge) }}
+{{- end }}
 {{- mergeOverwrite $config (deepCopy .Values.settings) | toYaml }}
 {{- end }}
 

@@ -56,6 +56,7 @@ type ingressPath struct {
 const allFeatures = "bucket.backend=s3,bucket.s3.endpoint=s3.example.net,bucket.s3.bucket_name=metrics," +
 	"auth.existingSecret=tokens,overrides.a.max_global_series_per_user=20000000,runAsUser=null," +
 	"ingress.enabled=true,ingress.host=example.net,httpRoute.enabled=true,httpRoute.parentRefs[0].name=gateway," +
+	"backup.enabled=true,backup.destination=gs://backups," +
 	"podMonitor.enabled=true,prometheusRule.enabled=true,dashboards.enabled=true," +
 	"distributor.autoscaling.enabled=true,querier.autoscaling.enabled=true"
 
@@ -177,6 +178,7 @@ func checkPodSettings(t *testing.T, objects []object, pod podTemplate) {
 func TestChartRejectsInvalidValues(t *testing.T) {
 	const cluster = "shape=cluster,bucket.backend=s3,"
 	for values, message := range map[string]string{
+		"backup.enabled=true":               "backup.destination is required",
 		"shape=large":                       "shape",
 		"shape=cluster":                     "needs a bucket",
 		"server.replicas=2":                 "replicas",
@@ -272,4 +274,21 @@ func TestManifestsAreGenerated(t *testing.T) {
 	got, err := os.ReadFile(repoPath(t, "deploy/kubernetes/duramen.yaml"))
 	require.NoError(t, err)
 	require.True(t, bytes.Equal(want, got), `run "make generate"`)
+}
+
+func TestChartSchedulesAndMonitorsBackups(t *testing.T) {
+	require.Empty(t, ofKind(render(t, "shape=single"), "CronJob"))
+	for values, mountsVolume := range map[string]bool{
+		allFeatures: false, "backup.enabled=true,backup.destination=gs://backups": true,
+	} {
+		objects := render(t, values)
+		require.Len(t, ofKind(objects, "CronJob"), 1)
+		server := ofKind(objects, "StatefulSet")[0]
+		require.Contains(t, server.Spec.Template.Metadata.Annotations["duramen/config"], "max_age: 36h")
+
+		out, err := template(t, values)
+		require.NoError(t, err)
+		require.Contains(t, string(out), "- -record\n")
+		require.Equal(t, mountsVolume, strings.Contains(string(out), "claimName: data-"+server.Metadata.Name+"-0"))
+	}
 }

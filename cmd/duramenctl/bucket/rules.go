@@ -1,0 +1,61 @@
+package bucket
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"reflect"
+	"slices"
+	"time"
+
+	"github.com/duramendb/duramen/chunkstore/bucket"
+	"github.com/duramendb/duramen/ruler/rulestore"
+	"github.com/duramendb/duramen/tenant"
+)
+
+// errRulesDiverged means that a copy would overwrite rules that exist only in the destination.
+const errRulesDiverged contentError = "the destination has rules that were not copied from the source; check the " +
+	"order of -from and -to, or use -replace-diverged"
+
+// copyRules copies the tenant's rule groups. Each bucket has its own version numbers for them.
+func (c *copier) copyRules(ctx context.Context, tenantID string, p *plan) error {
+	from, err := newRuleStore(c.src).Get(ctx, tenantID)
+	if err != nil || from.Version == 0 {
+		return markUnreadable(err)
+	}
+	p.otherObjects++
+	store := newRuleStore(c.dst)
+	to, err := store.Get(ctx, tenantID)
+	if err != nil {
+		return fmt.Errorf("destination: %w", markUnreadable(err))
+	}
+
+	equal := slices.EqualFunc(from.Groups, to.Groups, func(a, b rulestore.Group) bool {
+		a.ChangedAt = b.ChangedAt
+		return reflect.DeepEqual(a, b)
+	})
+	copied := to.Version <= c.record.RulesVersion || p.updatesUnrecordedCopy
+	switch {
+	case !equal && !copied && !c.o.replaceDiverged:
+		return errRulesDiverged
+	case c.o.dryRun:
+		return nil
+	case equal:
+		c.record.RulesVersion = to.Version
+		return c.saveRecord(ctx, tenantID)
+	}
+
+	c.record.RulesVersion = to.Version + 1
+	if err := c.saveRecord(ctx, tenantID); err != nil {
+		return err
+	}
+	_, err = store.Update(ctx, tenantID, func([]rulestore.Group) ([]rulestore.Group, error) { return from.Groups, nil })
+	if err == nil {
+		_, err = newRuleStore(c.dst).Get(ctx, tenantID) // A new store reads the object back.
+	}
+	return markUnreadable(err)
+}
+
+func newRuleStore(b bucket.Bucket) *rulestore.Store {
+	return rulestore.New(b, tenant.StaticLimits(tenant.Values{}), nil, time.Now, slog.New(slog.DiscardHandler), nil)
+}
