@@ -506,7 +506,9 @@ groups:
             the loss with "duramenctl quarantine".
 
       - alert: DuramenRepairWithheld
-        expr: duramen_compactor_withheld_repairs > 0
+        expr: >-
+          duramen_compactor_withheld_repairs > 0
+          and ignoring (check) duramen_health_check_status{check="block repairs"} > 0
         for: 5m
         labels: {severity: critical}
         annotations:
