@@ -122,6 +122,10 @@ var repeatableSuites = []suite{
 		},
 	},
 	{
+		name: "model", timeout: 45 * time.Minute, targets: []string{"build", "tools"},
+		commands: []string{goTest + "./test/e2e/model -args -model.seeds=200"},
+	},
+	{
 		name: "chaos", timeout: 45 * time.Minute, programs: []string{"cc"},
 		targets: []string{"build", "bin/duramen-race", "tools"},
 		commands: []string{

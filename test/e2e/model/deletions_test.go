@@ -1,0 +1,61 @@
+package model
+
+import (
+	"fmt"
+	"net/url"
+	"slices"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/test/e2e/client"
+)
+
+const adminPath = "/api/v1/admin/tsdb/"
+
+func (w *world) randomDeletion() *deletion {
+	d := &deletion{selector: selector{pick(w, "a", "a", "b", "h", ""), pick(w, "", "", "1")}}
+	d.mint = pick(w, w.past, w.past+20*hour, w.past+23*hour, w.recent) + w.rnd.Int64N(24)*5*minute
+	d.maxt = min(d.mint+pick(w, hour, 4*hour, 2*day, 30*day), w.recent+5*hour)
+	return d
+}
+
+func (w *world) delete(d *deletion) {
+	w.post(adminPath + "delete_series?match[]=" + url.QueryEscape(d.selector.String()) + "&" + timeRange(d.mint, d.maxt))
+	m := w.manifest()
+	d.id, w.requiredVersion = m.LastDeletion(), m.Version
+	w.deletions = append(w.deletions, d)
+}
+
+// cancel cancels a deletion. A range that the compactor has erased may keep some samples, so cancel
+// deletes that range again.
+func (w *world) cancel() {
+	open := slices.DeleteFunc(slices.Clone(w.deletions), func(d *deletion) bool { return d.final || d.canceled })
+	if len(open) == 0 {
+		return
+	}
+	d := pick(w, open...)
+	w.post(fmt.Sprint(adminPath, "deletions/", d.id))
+	m := w.manifest()
+	d.canceled, w.requiredVersion = true, m.Version
+	for _, r := range m.Deletions {
+		if r.RemainderOf == d.id {
+			require.True(w, d.compacted && d.mint <= r.MinTime && r.MaxTime <= d.maxt, "unexpected remainder %+v", r)
+			w.delete(&deletion{selector: d.selector, mint: r.MinTime, maxt: r.MaxTime, final: true})
+		}
+	}
+}
+
+// correct deletes old samples, and uploads other values for the same timestamps.
+func (w *world) correct() {
+	d := w.randomDeletion()
+	d.mint, d.maxt, d.final = w.past, w.past+pick(w, 23*hour, 2*day), true
+	corrected := slices.DeleteFunc(w.visible(), func(s sample) bool { return !d.covers(s) })
+	if len(corrected) == 0 {
+		return
+	}
+	w.delete(d)
+	for i := range corrected {
+		corrected[i].v += 1000
+	}
+	w.upload(corrected, client.Now()+1)
+}

@@ -1,0 +1,112 @@
+package model
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+
+	"github.com/prometheus/prometheus/model/histogram"
+	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/promql"
+	"github.com/prometheus/prometheus/storage"
+)
+
+// seriesID identifies a series by its metric name and the value of its label i. The metric h has histograms.
+type seriesID struct{ metric, i string }
+
+func (id seriesID) labels() labels.Labels {
+	return labels.FromStrings(labels.MetricName, id.metric, "i", id.i)
+}
+
+// selector matches the series that have its non-empty fields.
+type selector seriesID
+
+func (s selector) matches(id seriesID) bool {
+	return cmp.Or(s.metric, id.metric) == id.metric && cmp.Or(s.i, id.i) == id.i
+}
+
+func (s selector) String() string { return s.metric + `{i=~"` + cmp.Or(s.i, ".+") + `"}` }
+
+type sample struct {
+	series seriesID
+	t      int64
+	v      float64
+	// firstDeletion is the index of the first deletion of the ledger that can cover the sample.
+	firstDeletion int
+}
+
+type deletion struct {
+	id         uint64
+	selector   selector
+	mint, maxt int64 // inclusive
+	canceled   bool
+	final      bool // true if the test must not cancel the deletion
+	compacted  bool // true if the compactor has run since the request
+}
+
+func (d *deletion) covers(s sample) bool {
+	return !d.canceled && d.selector.matches(s.series) && d.mint <= s.t && s.t <= d.maxt
+}
+
+// ledger records the acknowledged samples, and the requests that remove samples.
+type ledger struct {
+	samples   []sample
+	deletions []*deletion
+	// The retention rule expires the samples of this selector before this time.
+	expired       selector
+	expiredBefore int64
+}
+
+// visible returns the samples that queries must return.
+func (l *ledger) visible() []sample {
+	return slices.DeleteFunc(slices.Clone(l.samples), func(s sample) bool {
+		return s.t < l.expiredBefore && l.expired.matches(s.series) ||
+			slices.ContainsFunc(l.deletions[s.firstDeletion:], func(d *deletion) bool { return d.covers(s) })
+	})
+}
+
+// toMatrix groups samples into series, sorted by labels and time.
+func toMatrix(samples []sample) promql.Matrix {
+	series := map[seriesID]promql.Series{}
+	for _, s := range slices.SortedFunc(slices.Values(samples), func(a, b sample) int { return cmp.Compare(a.t, b.t) }) {
+		one := series[s.series]
+		one.Metric = s.series.labels()
+		if s.series.metric == "h" {
+			one.Histograms = append(one.Histograms, promql.HPoint{T: s.t, H: &histogram.FloatHistogram{
+				Count: s.v, Sum: s.v, PositiveSpans: []histogram.Span{{Length: 1}}, PositiveBuckets: []float64{s.v},
+			}})
+		} else {
+			one.Floats = append(one.Floats, promql.FPoint{T: s.t, F: s.v})
+		}
+		series[s.series] = one
+	}
+	return slices.SortedFunc(maps.Values(series), compareSeries)
+}
+
+func compareSeries(a, b promql.Series) int { return labels.Compare(a.Metric, b.Metric) }
+
+// queryable lets Prometheus' engine read m.
+func queryable(m promql.Matrix) storage.Queryable {
+	selectSeries := func(_ bool, _ *storage.SelectHints, matchers ...*labels.Matcher) storage.SeriesSet {
+		return &matrixSet{SeriesSet: storage.EmptySeriesSet(), rest: slices.DeleteFunc(slices.Clone(m),
+			func(s promql.Series) bool { return !labels.Selector(matchers).Matches(s.Metric) })}
+	}
+	return &storage.MockQueryable{MockQuerier: &storage.MockQuerier{SelectMockFunction: selectSeries}}
+}
+
+type matrixSet struct {
+	storage.SeriesSet
+
+	current promql.Series
+	rest    promql.Matrix
+}
+
+func (s *matrixSet) At() storage.Series { return promql.NewStorageSeries(s.current) }
+
+func (s *matrixSet) Next() bool {
+	if len(s.rest) == 0 {
+		return false
+	}
+	s.current, s.rest = s.rest[0], s.rest[1:]
+	return true
+}

@@ -1,0 +1,121 @@
+package model
+
+import (
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/test/s3test"
+	"github.com/duramendb/duramen/test/testseed"
+)
+
+// story is a list of steps of the form OPERATION:SEED. Each step is valid in every state, so that
+// shrink can remove any of them.
+type story []string
+
+func randomStory(seed uint64) (s story) {
+	rnd := rand.New(rand.NewPCG(seed, 0))
+	var names []string
+	for _, name := range slices.Sorted(maps.Keys(operations)) {
+		if !slices.Contains(strings.Split(*omitted, ","), name) {
+			names = append(names, slices.Repeat([]string{name}, operations[name].weight)...)
+		}
+	}
+	for range *stepCount {
+		s = append(s, fmt.Sprintf("%s:%d", names[rnd.IntN(len(names))], rnd.IntN(100_000)))
+	}
+	return s
+}
+
+// play runs a story on a new server. If a step fails, it returns the steps up to that one, and the cause.
+func (s story) play(t *testing.T, store *s3test.Server) (played story, failure string) {
+	t.Helper()
+	w := newWorld(t, store)
+	done := make(chan struct{})
+	go func() { // A failed assertion ends this goroutine.
+		defer close(done)
+		defer w.stop()
+		w.start()
+		for _, step := range s {
+			played = append(played, step)
+			name, text, _ := strings.Cut(step, ":")
+			seed, err := strconv.ParseUint(text, 10, 64)
+			require.NoError(w, err)
+			require.Contains(w, operations, name)
+			w.rnd = rand.New(rand.NewPCG(seed, 0))
+			operations[name].run(w)
+			w.check()
+		}
+	}()
+	<-done
+	return played, w.failure
+}
+
+// shrink removes ever shorter runs of steps, for as long as the story still fails.
+func (s story) shrink(fails func(story) bool) story {
+	for size := len(s) / 2; size > 0; size /= 2 {
+		for i := 0; i+size <= len(s); {
+			if shorter := slices.Concat(s[:i], s[i+size:]); fails(shorter) {
+				s = shorter
+			} else {
+				i += size
+			}
+		}
+	}
+	return s
+}
+
+func TestShrink(t *testing.T) {
+	fails := func(s story) bool { return slices.Contains(s, "c") && slices.Contains(s, "f") }
+	require.Equal(t, story{"c", "f"}, story(strings.Split("abcdefg", "")).shrink(fails))
+}
+
+func TestRandomStories(t *testing.T) {
+	store := s3test.Start(t, s3test.Options{})
+	var shrunk atomic.Bool // Shrinking is slow, and further failures often have the same cause.
+	for seed := range testseed.Range(t, *seedCount) {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			t.Parallel()
+			played, failure := randomStory(seed).play(t, store)
+			if failure == "" {
+				return
+			}
+			t.Errorf("-model.story=%q fails:%s", strings.Join(played, " "), failure)
+			if !shrunk.Swap(true) {
+				played = played.shrink(func(s story) bool {
+					_, failure := s.play(t, store)
+					return failure != ""
+				})
+				t.Logf("shortest story: %q", strings.Join(played, " "))
+			}
+		})
+	}
+}
+
+// TestStories plays the stories that have found faults.
+func TestStories(t *testing.T) {
+	stories := map[string]string{
+		"upload after a deletion":    "delete:90742 upload:66017",
+		"rebuild after a correction": "upload:42221 compact:78124 correct:22284 compact:82970 rebuild:11625",
+		"labels of late samples":     "write:1 late:2 late:3",
+		"backup after a rebuild":     "upload:1 upload:2 rebuild:11625 restore:1",
+	}
+	if *replay != "" {
+		stories = map[string]string{"replay": *replay}
+	}
+	store := s3test.Start(t, s3test.Options{})
+	for name, text := range stories {
+		t.Run(name, func(t *testing.T) {
+			if played, failure := story(strings.Fields(text)).play(t, store); failure != "" {
+				t.Errorf("%v fails:%s", played, failure)
+			}
+		})
+	}
+}
