@@ -81,11 +81,6 @@ func TestFilteredMatchersSelectTheSameAsPrometheus(t *testing.T) {
 			return fmt.Sprint(q.LabelNames(t.Context(), nil, slices.Clone(matchers)...)) +
 				fmt.Sprint(q.LabelValues(t.Context(), name, nil, slices.Clone(matchers)...))
 		}
-		if times == timeRanges[1] { // Prometheus omits the labels of out-of-order samples. All ranges have the same.
-			require.NoError(t, reference.Close())
-			reference, err = db.Querier(timeRanges[2][0], timeRanges[2][1])
-			require.NoError(t, err)
-		}
 		want, got = append(want, lists(reference, plain)), append(got, lists(q, matchers))
 
 		require.NoError(t, reference.Close())
