@@ -13,6 +13,7 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/block"
 	"github.com/duramendb/duramen/chunkstore/manifest"
+	"github.com/duramendb/duramen/cmd/duramenctl/cli"
 	"github.com/duramendb/duramen/test/e2e/client"
 	"github.com/duramendb/duramen/test/faultproxy"
 )
@@ -41,6 +42,7 @@ var operations = map[string]struct {
 	"restore":                  {1, (*world).restore},
 	"rebuild":                  {3, (*world).rebuild},
 	"repair":                   {2, (*world).repair},
+	"quarantine":               {1, (*world).quarantine},
 }
 
 const compactPath = "/compactor/run?wait=true&tenant=" + tenantID
@@ -198,4 +200,23 @@ func (w *world) repair() {
 	w.flipByte(block.Key(tenantID, id, pick(w, block.SegmentName(1), block.IndexName, block.MetaName)))
 	w.ctl(0, "repair", "-bucket="+w.bucketURL(), "-apply", tenantID, id.String())
 	w.reloadManifest()
+}
+
+// quarantine causes a lossy repair, and undoes it after further changes.
+func (w *world) quarantine() {
+	id := w.upload(w.generateOld(), w.past)
+	key := block.Key(tenantID, id, block.SegmentName(1))
+	w.flipByte(key)
+	w.ctl(cli.ExitCheckFailed, "repair", "-bucket="+w.bucketURL(), "-apply", tenantID, id.String())
+	w.reloadManifest()
+	require.NotErrorIs(w, w.compareSamples(), errWrong)
+
+	if w.rnd.IntN(2) == 0 {
+		w.delete(w.randomDeletion())
+		w.compact()
+	}
+	w.flipByte(key)
+	w.ctl(0, "quarantine", "restore", "-bucket="+w.bucketURL(), tenantID)
+	w.reloadManifest()
+	w.requiredVersion = w.manifest().Version // A rebuild from an older version would report the loss again.
 }
