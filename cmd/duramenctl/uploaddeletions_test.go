@@ -3,12 +3,15 @@ package main
 import (
 	"log/slog"
 	"math"
+	"os"
+	"path/filepath"
 	"testing"
 	"time"
 
 	"github.com/oklog/ulid/v2"
 	"github.com/stretchr/testify/require"
 
+	"github.com/duramendb/duramen/chunkstore/block"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/cmd/duramenctl/cli"
 )
@@ -23,7 +26,8 @@ func TestUploadReportsDeletions(t *testing.T) {
 		require.NoError(t, err)
 	}
 	upload := func(flags ...string) string {
-		code, out, errs := runUpload(t, append(flags, w.bucketFlag, "-tenant=team-a", "-external-label=c=eu", w.local)...)
+		flags = append(flags, w.bucketFlag, "-tenant=team-a", "-external-label=c=eu", w.local)
+		code, out, errs := runUpload(t, flags...)
 		require.Equal(t, cli.ExitOK, code, errs)
 		return out
 	}
@@ -66,4 +70,28 @@ func TestUploadAfterTenantDeletion(t *testing.T) {
 	code, _, errs = runUpload(t, w.bucketFlag, "-tenant=team-a", w.local)
 	require.Equal(t, cli.ExitOK, code, errs)
 	require.Len(t, w.manifest().Blocks, 1)
+}
+
+func TestUploadRejectsBlockThatWasCompactedFromDeletedSamples(t *testing.T) {
+	w := newUploadFixture(t)
+	_, first := w.add(longAgo, time.Minute)
+	code, _, errs := runUpload(t, w.bucketFlag, "-tenant=team-a", w.local)
+	require.Equal(t, cli.ExitOK, code, errs)
+	_, err := manifest.NewOwner(w.bkt, time.Now, slog.New(slog.DiscardHandler), nil).Delete(t.Context(), "team-a",
+		manifest.Deletion{Selectors: []string{"m"}, MaxTime: math.MaxInt64})
+	require.NoError(t, err)
+
+	dir, _ := w.add(longAgo, time.Hour)
+	meta, err := block.ReadMeta(dir)
+	require.NoError(t, err)
+	meta.Compaction.Level, meta.Compaction.Sources = 2, []ulid.ULID{first, ulid.Make()}
+	data, err := meta.Marshal()
+	require.NoError(t, err)
+	require.NoError(t, os.WriteFile(filepath.Join(dir, block.MetaName), data, 0o644))
+
+	code, _, errs = runUpload(t, w.bucketFlag, "-tenant=team-a", dir)
+	require.Equal(t, cli.ExitCheckFailed, code)
+	require.Contains(t, errs, "may contain samples that were deleted")
+	code, _, errs = runUpload(t, w.bucketFlag, "-tenant=team-a", "-as-new", dir)
+	require.Equal(t, cli.ExitOK, code, errs)
 }

@@ -26,6 +26,22 @@ func (l localBlock) asNew(m *manifest.Manifest) localBlock {
 	return l
 }
 
+// withNewDeletions returns m, or the newest manifest if it has further deletions. A run can take hours.
+func (u *uploader) withNewDeletions(ctx context.Context, m *manifest.Manifest) (*manifest.Manifest, error) {
+	newest, err := u.Manifests.Refresh(ctx, m.Tenant)
+	if err != nil || newest.LastDeletion() == m.LastDeletion() {
+		return m, err
+	}
+	return newest.WithSources(ctx, u, nil)
+}
+
+// hasDeletedSources reports whether a matching deletion may cover a block from which l was compacted.
+func hasDeletedSources(m *manifest.Manifest, l localBlock, matching []manifest.Deletion) bool {
+	foreign := l.ManifestBlock(0)
+	foreign.Writer = ""
+	return len(matching) > 0 && matching[len(matching)-1].ID > m.DeletionCursor(&foreign)
+}
+
 // matchingDeletions returns the series deletions of m that overlap a chunk of a matching series in l.
 func (u *uploader) matchingDeletions(
 	ctx context.Context, m *manifest.Manifest, l localBlock,

@@ -40,8 +40,7 @@ type uploader struct {
 
 	progress  *cli.Progress
 	writer    string
-	converted []extent          // Uploaded blocks must not overlap these blocks.
-	stored    manifest.Coverage // The sources of the listed blocks.
+	converted []extent // Uploaded blocks must not overlap these blocks.
 
 	listed                  []localBlock // blocks that the manifest lists under their own ULID
 	sent, existing, covered int
@@ -63,10 +62,7 @@ func (u *uploader) uploadAll(ctx context.Context, blocks []localBlock) error {
 	if m.Deleting() {
 		return fmt.Errorf("tenant %s is being deleted, which would also delete the uploaded blocks", m.Tenant)
 	}
-	u.version, u.stored = m.Version, manifest.Coverage{}
-	for i := range m.Blocks {
-		u.stored.Add(&m.Blocks[i])
-	}
+	u.version = m.Version
 	if !u.allowOverlap && !u.downsampled {
 		if err := u.loadConverted(ctx, m); err != nil {
 			return err
@@ -113,15 +109,21 @@ func interrupted(ctx context.Context, err error) bool {
 // uploadBlock checks and uploads one block, unless the tenant already has its samples. It returns a
 // description of the outcome for the user.
 func (u *uploader) uploadBlock(ctx context.Context, m *manifest.Manifest, l localBlock) (string, error) {
+	m, err := u.withNewDeletions(ctx, m)
+	if err != nil {
+		return "", err
+	}
 	matching, err := u.matchingDeletions(ctx, m, l)
 	if err != nil {
 		return "", fmt.Errorf("compare block %s with the series deletions: %w", l.ULID, err)
 	}
 	_, listed := m.Find(l.ULID)
 	_, compacted := m.CompactedIn(l.ULID)
-	// Blocks with the same sources count as duplicates, so such a block cannot restore deleted samples.
-	entry := l.ManifestBlock(0)
-	compacted = !listed && (compacted || len(matching) > 0 && u.stored.HoldsAll(&entry))
+	compacted = compacted && !listed
+	if !listed && !compacted && hasDeletedSources(m, l, matching) {
+		return "", fmt.Errorf("block %s was not uploaded, because it may contain samples that were deleted after an "+
+			"earlier upload; add -as-new, and repeat the deletion if they must stay deleted", l.ULID)
+	}
 
 	outcome := "already compacted into another block"
 	if compacted {
@@ -129,7 +131,12 @@ func (u *uploader) uploadBlock(ctx context.Context, m *manifest.Manifest, l loca
 	} else if outcome, err = u.send(ctx, m, l, listed); err != nil {
 		return "", err
 	}
-	return strings.Join(append([]string{outcome}, deletionWarnings(m, l, matching, compacted)...), "\n  warning: "), nil
+
+	lines := append([]string{outcome}, deletionWarnings(m, l, matching, compacted)...)
+	if after := u.Manifests.Known(m.Tenant); after != nil && after.LastDeletion() > m.LastDeletion() {
+		lines = append(lines, "series were deleted during this upload; repeat the deletion if it must cover this block")
+	}
+	return strings.Join(lines, "\n  warning: "), nil
 }
 
 // send uploads the missing objects of a block, and adds the block to the manifest unless it is listed.
