@@ -59,6 +59,8 @@ type Duramen struct {
 	// DeletedThrough is the value of manifest.Block.DeletedThrough when the block was written. A rebuild of
 	// the manifest and a repair need it.
 	DeletedThrough uint64 `json:"deleted_through,omitempty"`
+	// ParentsDeletedThrough has the same value for each imported parent, whose own meta.json can lack it.
+	ParentsDeletedThrough map[ulid.ULID]uint64 `json:"parents_deleted_through,omitempty"`
 }
 
 // Thanos is the "thanos" section of meta.json, which Cortex and Mimir also use.

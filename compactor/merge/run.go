@@ -289,6 +289,12 @@ func (j *run) complete(expected *outputTotals) (b manifest.Block, _ error) {
 	if err != nil {
 		return b, errkind.Wrap(errkind.Invalid, err)
 	}
+	meta.Duramen.ParentsDeletedThrough = map[ulid.ULID]uint64{}
+	for _, in := range j.inputs {
+		if in.DeletedThrough > 0 && !in.FromCompactor() {
+			meta.Duramen.ParentsDeletedThrough[in.ULID] = in.DeletedThrough
+		}
+	}
 	data, err := meta.Marshal()
 	if err != nil {
 		return b, err

@@ -53,6 +53,10 @@ func FindParents(
 		}
 	}
 
+	if err := restoreCursors(ctx, bkt, m.Tenant, b, found.Inputs); err != nil {
+		return Parents{}, err
+	}
+
 	// The inputs of a split are much larger than the shard, so they are read only if no other parent has the samples.
 	inShard := manifest.Coverage{}
 	for i := range found.Inputs {
@@ -71,6 +75,29 @@ func FindParents(
 		}
 	}
 	return found, nil
+}
+
+// restoreCursors sets the deletion cursors that the imported parents of b had in the manifest. Without
+// an intact meta.json, too many deletions can apply to them. The repair then reports a loss.
+func restoreCursors(
+	ctx context.Context, bkt bucket.Bucket, tenantID string, b *manifest.Block, parents []manifest.Block,
+) error {
+	if b.DeletedThrough == 0 || len(parents) == 0 {
+		return nil
+	}
+	meta, err := block.FetchConfirmedMeta(ctx, bkt, tenantID, b.ULID)
+	if errors.Is(err, block.ErrNoMeta) || errors.Is(err, bucket.ErrChecksum) || errkind.Of(err) == errkind.Corrupt {
+		return nil
+	}
+	if err != nil || meta.Duramen == nil {
+		return err
+	}
+	for i := range parents {
+		if cursor, ok := meta.Duramen.ParentsDeletedThrough[parents[i].ULID]; ok {
+			parents[i].DeletedThrough = cursor
+		}
+	}
+	return nil
 }
 
 // deletionsForgotten reports whether rebuilding block b from its compaction inputs could bring
