@@ -3,6 +3,7 @@ package reconcile
 import (
 	"context"
 	"errors"
+	"math"
 	"slices"
 	"strings"
 
@@ -28,6 +29,9 @@ type reportedLoss struct {
 	object    bucket.Object
 	ranges    []repair.Range
 	keepUntil int64 // See repair.Report.KeepUntil.
+	undone    bool  // See repair.Report.Undone.
+	// unreadable is true if the report differs from its checksum. Its block and all earlier gaps then stay.
+	unreadable bool
 }
 
 // readReports returns the losses of the listed repair reports, by repaired block. It reuses the
@@ -44,6 +48,10 @@ func readReports(
 
 		tenantID, _, _ := strings.Cut(o.Key, "/")
 		r, err := repair.ReadReport(ctx, bkt, tenantID, id)
+		if errors.Is(err, bucket.ErrChecksum) {
+			losses[id] = reportedLoss{keepUntil: math.MaxInt64, unreadable: true}
+			continue
+		}
 		if errors.Is(err, bucket.ErrNotFound) || errkind.Of(err) == errkind.Corrupt {
 			continue
 		}
@@ -53,7 +61,7 @@ func readReports(
 		if !r.Lossless && len(r.Ranges) == 0 { // Earlier releases could omit the range.
 			r.Ranges = []repair.Range{{MinTime: r.Block.MinTime, MaxTime: r.Block.MaxTime}}
 		}
-		losses[id] = reportedLoss{o, r.Ranges, r.KeepUntil}
+		losses[id] = reportedLoss{object: o, ranges: r.Ranges, keepUntil: r.KeepUntil, undone: r.Undone}
 	}
 	return losses, nil
 }
@@ -65,7 +73,12 @@ func (p *plan) planGaps(live coverage) {
 		return
 	}
 
-	lost := withReportedLosses(withoutGaps(m.Lost), p.reports, m.Blocks, p.change.Add)
+	lost := withReportedLosses(withoutGaps(m.Lost, p.reports), p.reports, m.Blocks, p.change.Add)
+	for id, report := range p.reports {
+		if report.unreadable {
+			p.needsReview[id] = "its repair report differs from the object store's checksum"
+		}
+	}
 	for id, c := range p.candidates {
 		b, f := &c.block, p.listing.dirs[id]
 		unadoptable := c.verdict == verdictIncomplete || c.verdict == verdictComplete && b.FromCompactor()
@@ -125,8 +138,14 @@ func withGap(lost []manifest.LostRange, gap manifest.LostRange) []manifest.LostR
 	return manifest.MergeLostRange(lost, gap)
 }
 
-func withoutGaps(lost []manifest.LostRange) []manifest.LostRange {
-	return slices.DeleteFunc(slices.Clone(lost), isGap)
+// withoutGaps removes the gaps that can be derived again.
+func withoutGaps(lost []manifest.LostRange, reports map[ulid.ULID]reportedLoss) []manifest.LostRange {
+	unreadable := false
+	for _, report := range reports {
+		unreadable = unreadable || report.unreadable
+	}
+	return slices.DeleteFunc(slices.Clone(lost),
+		func(l manifest.LostRange) bool { return isGap(l) && !(unreadable && l.Reason == repairReportReason) })
 }
 
 func isGap(l manifest.LostRange) bool {

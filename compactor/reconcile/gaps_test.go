@@ -103,6 +103,7 @@ func TestScanRecoversLossFromRepairReports(t *testing.T) {
 	r, err := Rebuild(t.Context(), f.bkt, f.o, testTenant, RebuildOptions{Force: true})
 	require.NoError(t, err)
 	require.Equal(t, []int64{4, 5, 8, 10}, lostHours(r.Manifest))
+	require.Equal(t, ids(2, 4), repair.Unreviewed(r.Manifest))
 
 	recorded := manifest.LostRange{MinTime: 4 * hour, MaxTime: 5 * hour, Reason: "repaired"}
 	require.NoError(t, f.o.RecordLostRange(t.Context(), testTenant, recorded))

@@ -129,7 +129,8 @@ func rebuild(
 	next.Blocks = r.selectBlocks(l, candidates)
 	r.keepDamaged(l, candidates)
 	r.recordLosses(l, candidates)
-	next.Lost = withReportedLosses(withoutGaps(next.Lost), reports, next.Blocks)
+	r.recoverRepairs(reports)
+	next.Lost = withReportedLosses(withoutGaps(next.Lost, reports), reports, next.Blocks)
 	slices.SortFunc(r.Excluded, func(a, b ExcludedBlock) int { return a.ULID.Compare(b.ULID) })
 	if o.AcceptLostTombstones {
 		r.Manifest, err = owner.Restore(ctx, tenantID, next, o.Force)

@@ -7,6 +7,7 @@ import (
 	"github.com/oklog/ulid/v2"
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
+	"github.com/duramendb/duramen/compactor/repair"
 )
 
 // lostBlockReason is the reason of the lost ranges that Rebuild records. It names no block, so that
@@ -107,5 +108,24 @@ func (r *RebuildResult) recordLoss(id ulid.ULID, span *manifest.Block, reason st
 	if span.MinTime < span.MaxTime {
 		r.Manifest.Lost = manifest.MergeLostRange(r.Manifest.Lost,
 			manifest.LostRange{MinTime: span.MinTime, MaxTime: span.MaxTime, Reason: lostBlockReason})
+	}
+}
+
+// recoverRepairs records the lossy repairs and the restores that only the unreadable versions recorded.
+func (r *RebuildResult) recoverRepairs(reports map[ulid.ULID]reportedLoss) {
+	for id, report := range reports {
+		recorded := repair.LostRangesOf(r.Manifest, id)
+		_, listed := r.Manifest.Find(id)
+		switch {
+		case report.undone:
+			r.Manifest.Lost = difference(r.Manifest.Lost, recorded)
+		case !listed && len(recorded) == 0:
+			lossy := repair.Report{Block: manifest.Block{ULID: id}, Ranges: report.ranges}
+			for _, lost := range lossy.LostRanges() {
+				if lost.MinTime < lost.MaxTime {
+					r.Manifest.Lost = manifest.MergeLostRange(r.Manifest.Lost, lost)
+				}
+			}
+		}
 	}
 }

@@ -191,7 +191,7 @@ func (s *scan) confirmGone(ctx context.Context, c *manifest.Change) error {
 		switch {
 		case errors.Is(err, block.ErrNoMeta):
 			forget = append(forget, id)
-		case err != nil && errkind.Of(err) != errkind.Corrupt:
+		case err != nil && !errors.Is(err, bucket.ErrChecksum) && errkind.Of(err) != errkind.Corrupt:
 			return err
 		}
 	}

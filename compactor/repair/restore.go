@@ -50,7 +50,7 @@ func Restore(ctx context.Context, cfg merge.Config, bkt bucket.Bucket, owner *ma
 		return err
 	case m.Version == 0 || m.Deleting():
 		return errkind.New(errkind.Unprocessable, "tenant %s has no manifest or is being deleted", r.Tenant)
-	case report.Lossless && len(lostRangesOf(m, r.Block)) == 0:
+	case report.Lossless && len(LostRangesOf(m, r.Block)) == 0:
 		return nil
 	}
 
@@ -70,7 +70,7 @@ func Restore(ctx context.Context, cfg merge.Config, bkt bucket.Bucket, owner *ma
 	if err := putReport(ctx, bkt, report); err != nil {
 		return err
 	}
-	_, err = owner.Swap(ctx, r.Tenant, manifest.Change{RemoveLost: lostRangesOf(m, r.Block)})
+	_, err = owner.Swap(ctx, r.Tenant, manifest.Change{RemoveLost: LostRangesOf(m, r.Block)})
 	return err
 }
 

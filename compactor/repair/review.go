@@ -41,7 +41,7 @@ func restorable(m *manifest.Manifest) []ulid.ULID {
 // Accept records that an operator has reviewed the lossy repair of a block. Queries over the lost ranges still
 // return a warning. Accept is idempotent.
 func Accept(ctx context.Context, manifests Manifests, m *manifest.Manifest, id ulid.ULID) error {
-	change := manifest.Change{RemoveLost: lostRangesOf(m, id)}
+	change := manifest.Change{RemoveLost: LostRangesOf(m, id)}
 	if len(change.RemoveLost) == 0 {
 		return errkind.New(errkind.NotFound, "tenant %s has no lossy repair of block %s", m.Tenant, id)
 	}
@@ -64,8 +64,8 @@ func repairedBlocks(m *manifest.Manifest, suffix string) (ids []ulid.ULID) {
 	return slices.Compact(ids)
 }
 
-// lostRangesOf returns the accepted and the unreviewed ranges that the repair of a block has lost.
-func lostRangesOf(m *manifest.Manifest, id ulid.ULID) []manifest.LostRange {
+// LostRangesOf returns the accepted and the unreviewed ranges that the repair of a block has lost.
+func LostRangesOf(m *manifest.Manifest, id ulid.ULID) []manifest.LostRange {
 	return slices.DeleteFunc(slices.Clone(m.Lost), func(l manifest.LostRange) bool {
 		return !strings.HasPrefix(l.Reason, reasonPrefix+id.String()+unreviewedSuffix)
 	})
