@@ -127,9 +127,18 @@ func (l *DropList) DropsSeries(series []labels.Label) bool {
 }
 
 // DropsMetric reports whether a selector matches all series of a metric.
-func (l *DropList) DropsMetric(name string) bool {
+func (l *DropList) DropsMetric(name string) bool { return l.DropsSelection(name, nil) }
+
+// DropsSelection reports whether a selector matches all series of a metric that the query selects.
+func (l *DropList) DropsSelection(name string, query []*labels.Matcher) bool {
 	return l.anySelector(name, func(m *labels.Matcher) bool {
-		return m.Name == model.MetricNameLabel && m.Matches(name)
+		if m.Name == model.MetricNameLabel {
+			return m.Matches(name)
+		}
+		return slices.ContainsFunc(query, func(q *labels.Matcher) bool {
+			same := q.Type == m.Type && q.Value == m.Value
+			return q.Name == m.Name && (same || q.Type == labels.MatchEqual && m.Matches(q.Value))
+		})
 	})
 }
 

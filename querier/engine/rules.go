@@ -95,7 +95,8 @@ func (e *Engine) QueryRule(
 
 	gaps = state.Gaps()
 	for text, warning := range result.Warnings {
-		if errors.Is(warning, errDropped) {
+		// Dropping some series of a metric is a normal way to save cost, and must not fail its rules.
+		if dropped, ok := errors.AsType[droppedError](warning); ok && dropped.all {
 			gaps = append(gaps, text)
 		}
 	}

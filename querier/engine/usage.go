@@ -2,7 +2,6 @@ package engine
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -18,8 +17,16 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// errDropped starts the warning about a metric with dropped series.
-var errDropped = errors.New("the result may be incomplete, because the limit drop_series")
+// droppedError is the warning about a metric with dropped series.
+type droppedError struct {
+	tenantID, metric string
+	all              bool // true if the selector can return no new sample of the metric
+}
+
+func (e droppedError) Error() string {
+	return fmt.Sprintf("the result may be incomplete, because the limit drop_series of tenant %s drops "+
+		"new samples of metric %q", e.tenantID, e.metric)
+}
 
 // RecordSelector records a selector as a use of its metrics, if the query has an Options.Source. The
 // selectors of PromQL expressions are recorded without this call.
@@ -55,8 +62,12 @@ func (q *Query) observeSelector(ctx context.Context, matchers []*labels.Matcher,
 		if warnings == nil {
 			return
 		}
-		if name := q.engine.limits.DropSeries(tenantID).AffectedMetric(compared); name != "" {
-			warnings.Add(fmt.Errorf("%w of tenant %s drops new samples of metric %q", errDropped, tenantID, name))
+		drops := q.engine.limits.DropSeries(tenantID)
+		if name := drops.AffectedMetric(compared); name != "" {
+			warning := droppedError{tenantID, name, drops.DropsSelection(name, compared)}
+			if _, exists := (*warnings)[warning.Error()]; !exists || warning.all {
+				warnings.Add(warning)
+			}
 		}
 	}
 

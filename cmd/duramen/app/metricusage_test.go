@@ -206,7 +206,7 @@ func TestCachedQueryOfDroppedMetricWarnsAndCounts(t *testing.T) {
 func TestRulesOnDroppedMetricReportIt(t *testing.T) {
 	file := writeFile(t, `groups: [{name: g, interval: 1s, rules: [
 		{alert: A, expr: m > 1}, {record: r, expr: scalar(m)}, {alert: B, expr: other > 1}]}]`)
-	n := startNode(t, testConfig(t.TempDir(), "-limits.drop-series=[m]", "-ruler.rule-files="+file))
+	n := startNode(t, testConfig(t.TempDir(), `-limits.drop-series=[m, 'other{a="b"}']`, "-ruler.rule-files="+file))
 	var body string
 	poll.Until(t, func() bool {
 		body = n.do(http.MethodGet, "/prometheus/api/v1/rules", nil).body
