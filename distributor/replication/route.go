@@ -128,7 +128,7 @@ func (s *subrequest) admit() error {
 	// than the average until they catch up. A stalled member must not fill the share of a tenant either.
 	average := total / int64(len(p.placement.snapshot.numbers))
 	fillsLimit := total-ignored > (limit-ignored)/2 && memberBytes > average
-	fillsShare := tenantBytes > r.tenantShare()/2 && memberBytes > 2*average
+	fillsShare := tenantBytes > r.tenantShare()/2 && memberBytes*int64(len(p.placement.ring.Ingesters())) > 2*total
 	if memberBytes > s.bytes && (fillsLimit || fillsShare) {
 		return errBehind
 	}
