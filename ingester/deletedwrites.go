@@ -63,7 +63,7 @@ func (inst *tsdbInstance) noteLateWrites(b *ingesterapi.Batch, r *ingesterapi.Pu
 		before = min(before, w.deletedBefore)
 	}
 	w.mu.Unlock()
-	if before <= 0 {
+	if before <= 0 || b.InOrderOnly { // Rule results are always late, by their query offset.
 		return
 	}
 
