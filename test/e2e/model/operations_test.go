@@ -26,6 +26,7 @@ var operations = map[string]struct {
 	"write":                    {3, func(w *world) { w.write(w.generate(w.recent + w.rnd.Int64N(3)*hour)) }},
 	"late":                     {4, func(w *world) { w.write(w.generateOld()) }},
 	"upload":                   {4, func(w *world) { w.upload(w.generateOld(), w.past) }},
+	"adopt":                    {1, (*world).adopt},
 	"flush":                    {3, (*world).flush},
 	"compact":                  {4, (*world).compact},
 	"delete":                   {3, func(w *world) { w.delete(w.randomDeletion()) }},
@@ -218,5 +219,4 @@ func (w *world) quarantine() {
 	w.flipByte(key)
 	w.ctl(0, "quarantine", "restore", "-bucket="+w.bucketURL(), tenantID)
 	w.reloadManifest()
-	w.requiredVersion = w.manifest().Version // A rebuild from an older version would report the loss again.
 }

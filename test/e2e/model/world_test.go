@@ -109,6 +109,7 @@ func (w *world) start() {
 		"-bucket.s3.region=" + s3test.Region, "-bucket.s3.insecure",
 		"-bucket.s3.access-key-id=" + s3test.AccessKey, "-bucket.s3.secret-access-key=" + s3test.SecretKey,
 		"-server.enable-admin-api", "-compactor.interval=0", "-manifest.reconcile-interval=1s",
+		"-manifest.idle-reconcile-interval=1s",
 		"-limits.out-of-order-time-window=30d", "-limits.retention-grace-period=0s",
 	}, w.flags...)...)
 	require.NoError(w, err)

@@ -54,8 +54,8 @@ func (w *world) write(samples []sample) {
 	w.samples = append(w.samples, samples...)
 }
 
-// upload adds samples as a block whose ULID has the given time. Only later deletions cover them.
-func (w *world) upload(samples []sample, createdAt int64) ulid.ULID {
+// createBlock writes a local block whose ULID has the given time. Only later deletions cover its samples.
+func (w *world) createBlock(samples []sample, createdAt int64) (string, ulid.ULID) {
 	var series []storage.Series
 	for _, s := range toMatrix(samples) {
 		series = append(series, promql.NewStorageSeries(s))
@@ -69,13 +69,33 @@ func (w *world) upload(samples []sample, createdAt int64) ulid.ULID {
 	data, err := meta.Renamed(id).Marshal()
 	require.NoError(w, err)
 	require.NoError(w, os.WriteFile(filepath.Join(dir, block.MetaName), data, 0o644))
-	require.NoError(w, os.Rename(dir, filepath.Join(filepath.Dir(dir), id.String())))
+	renamed := filepath.Join(filepath.Dir(dir), id.String())
+	require.NoError(w, os.Rename(dir, renamed))
 
-	w.ctl(0, "blocks", "upload", "-bucket="+w.bucketURL(), filepath.Dir(dir))
 	for _, s := range samples {
 		s.firstDeletion = len(w.deletions)
 		w.samples = append(w.samples, s)
 	}
+	return renamed, id
+}
+
+func (w *world) upload(samples []sample, createdAt int64) ulid.ULID {
+	dir, id := w.createBlock(samples, createdAt)
+	w.ctl(0, "blocks", "upload", "-bucket="+w.bucketURL(), dir)
 	w.reloadManifest()
 	return id
+}
+
+// adopt copies a block of another system into the bucket, and waits until a scan has found it.
+func (w *world) adopt() {
+	dir, id := w.createBlock(w.generateOld(), w.past)
+	_, err := block.Upload(w.t.Context(), w.bkt, tenantID, dir, "")
+	require.NoError(w, err)
+	w.until(func() error {
+		if !w.manifest().Knows(id) {
+			return fmt.Errorf("block %s is not adopted", id)
+		}
+		return nil
+	})
+	w.reloadManifest()
 }
