@@ -33,11 +33,14 @@ const (
 
 // Reject returns a handler that responds with status 400 if a request has an unsupported parameter.
 // It must run inside inflight.Limiter.Handler. apiPrefix is the optional prefix of the Prometheus API.
-func Reject(kind Kind, apiPrefix string, next http.Handler) http.Handler {
+func (f *Filter) Reject(kind Kind, apiPrefix string, next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		path := strings.TrimPrefix(r.URL.Path, apiPrefix)
 		for name := range names(r, kind) {
 			if p, ok := parameters[name]; ok && p.rejectedAt(path, kind) {
+				if kind == Write {
+					f.reportWrite(r, name)
+				}
 				respond(w, kind, fmt.Sprintf("parameter %s is not supported by this endpoint; %s", name, p.advice))
 				return
 			}

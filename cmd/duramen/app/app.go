@@ -41,6 +41,7 @@ import (
 	"github.com/duramendb/duramen/ingester/membership"
 	"github.com/duramendb/duramen/ingester/rpc"
 	"github.com/duramendb/duramen/internal/datadir"
+	"github.com/duramendb/duramen/internal/foreignparams"
 	"github.com/duramendb/duramen/internal/health"
 	"github.com/duramendb/duramen/internal/httpserver"
 	"github.com/duramendb/duramen/internal/inflight"
@@ -94,6 +95,7 @@ type App struct {
 	bucket             *backend.Store
 	guardedBucket      *identity.Guard // the bucket with an identity check; all components must use this one
 	manifests          *manifest.Owner
+	parameters         *foreignparams.Filter
 	tenantDeletions    *tenantdeletion.Requests
 	limits             *tenant.Limits
 	ingester           *ingester.Ingester
@@ -186,6 +188,7 @@ func newApp(cfg Config, logOutput io.Writer, env environment) (*App, error) {
 	a.healthMetrics = prometheus.NewRegistry()
 
 	a.members = memberrpc.NewStandalone()
+	a.parameters = foreignparams.NewFilter(a.logger("http"), a.reg)
 	for _, c := range wiring(cfg) {
 		s, err := c.build(a)
 		if err != nil {

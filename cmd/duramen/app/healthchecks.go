@@ -67,6 +67,7 @@ func (a *App) healthChecks() []health.Check {
 			}
 		case "distributor":
 			add(admin.CheckWrites, a.distributor.CheckWrites)
+			add("write parameters", a.parameters.Check)
 			add("tenant limits", a.distributor.CheckLimits)
 		case "ruler":
 			add("rule groups", a.ruler.CheckGroups)

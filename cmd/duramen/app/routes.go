@@ -144,7 +144,7 @@ func (a *App) routes() (table []route) {
 		add(newRoute("POST", "/compactor/undelete_tenant", deletes, d.UndeleteHandler()))
 	}
 	for i, r := range table { // The remaining routes do not access the data of tenants.
-		table[i].Handler = foreignparams.Reject(bodyKind(r), apiPrefix, r.Handler)
+		table[i].Handler = a.parameters.Reject(bodyKind(r), apiPrefix, r.Handler)
 	}
 	add(duringStartup(a.processRoutes()...)...)
 	add(duringStartup(a.pageRoutes()...)...)
