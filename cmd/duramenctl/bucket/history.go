@@ -78,6 +78,12 @@ func markCorrupt(err error) error {
 	return err
 }
 
+// versionGone reports whether err means that a superseded manifest version is deleted or corrupt. A rebuild
+// leaves the corrupt version in the bucket.
+func versionGone(err error) bool {
+	return errors.Is(err, bucket.ErrNotFound) || errkind.Of(err) == errkind.Corrupt
+}
+
 // checkAncestor checks that the destination of a bucket copy has not been modified independently of the
 // source. The "from" and "to" arguments are a tenant's manifest in the source and in the destination.
 // The destination's manifest must be a copy of the source's current or earlier version. Otherwise
@@ -101,8 +107,8 @@ func (c *copier) checkAncestor(ctx context.Context, from, to *manifest.Manifest)
 			"destination", errDiverged, to.Version)
 	case err == nil:
 		return nil
-	case !errors.Is(err, bucket.ErrNotFound):
-		return fmt.Errorf("source: %w", markCorrupt(err))
+	case !versionGone(err):
+		return fmt.Errorf("source: %w", err)
 	case slices.Contains(c.record.SwapIDs, to.SwapID):
 		return nil
 	}
@@ -129,11 +135,11 @@ func (c *copier) copyManifests(ctx context.Context, from, to *manifest.Manifest)
 	var versions []*manifest.Manifest
 	for n := max(from.Version-min(from.Version, keepVersions-1), to.Version+1, 1); n < from.Version; n++ {
 		m, err := c.srcManifests.ReadVersion(ctx, from.Tenant, n)
-		if errors.Is(err, bucket.ErrNotFound) {
+		if versionGone(err) {
 			continue
 		}
 		if err != nil {
-			return fmt.Errorf("source: %w", markCorrupt(err))
+			return fmt.Errorf("source: %w", err)
 		}
 		copied := true // False if the version lists a block that has since been compacted or removed.
 		for _, b := range m.Blocks {
