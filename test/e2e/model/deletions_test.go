@@ -20,7 +20,8 @@ func (w *world) randomDeletion() *deletion {
 }
 
 func (w *world) delete(d *deletion) {
-	w.post(adminPath + "delete_series?match[]=" + url.QueryEscape(d.selector.String()) + "&" + timeRange(d.mint, d.maxt))
+	match := url.QueryEscape(d.selector.String())
+	w.post(adminPath + "delete_series?match[]=" + match + "&" + timeRange(d.mint, d.maxt))
 	m := w.manifest()
 	d.id, w.requiredVersion = m.LastDeletion(), m.Version
 	w.deletions = append(w.deletions, d)

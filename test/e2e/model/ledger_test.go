@@ -68,7 +68,8 @@ func (l *ledger) visible() []sample {
 // toMatrix groups samples into series, sorted by labels and time.
 func toMatrix(samples []sample) promql.Matrix {
 	series := map[seriesID]promql.Series{}
-	for _, s := range slices.SortedFunc(slices.Values(samples), func(a, b sample) int { return cmp.Compare(a.t, b.t) }) {
+	byTime := func(a, b sample) int { return cmp.Compare(a.t, b.t) }
+	for _, s := range slices.SortedFunc(slices.Values(samples), byTime) {
 		one := series[s.series]
 		one.Metric = s.series.labels()
 		if s.series.metric == "h" {

@@ -20,10 +20,10 @@ import (
 var (
 	seedCount = flag.Int("model.seeds", 3, "Number of random stories.")
 	stepCount = flag.Int("model.steps", 16, "Number of steps in a random story.")
-	replay    = flag.String("model.story", "", `Story that TestStories plays instead of its own, such as "late:1 kill:2".`)
+	replay    = flag.String("model.story", "", `Story for TestStories, such as "late:1 kill:2".`)
 	binDir    = flag.String("model.bin", "", "Directory with duramen and duramenctl. By default, the test builds them.")
 	omitted   = flag.String("model.omit", "", "Comma-separated operations that random stories do not use.")
-	noLabels  = flag.Bool("model.no-labels", false, "Skip the check of label lists, to find other faults of old binaries.")
+	noLabels  = flag.Bool("model.no-labels", false, "Ignore label lists, to find other faults of old binaries.")
 )
 
 func TestMain(m *testing.M) {

@@ -102,12 +102,12 @@ func TestRandomStories(t *testing.T) {
 // TestStories plays the stories that have found faults.
 func TestStories(t *testing.T) {
 	stories := map[string]string{
-		"upload after a deletion":                 "delete:90742 upload:66017",
-		"rebuild after a correction":              "upload:42221 compact:78124 correct:22284 compact:82970 rebuild:11625",
-		"labels of late samples":                  "write:1 late:2 late:3",
-		"repair from a foreign block":             "delete:90742 adopt:66017 upload:3 repair:1",
-		"rebuild after a restore from quarantine": "quarantine:1 rebuild:11625",
-		"backup after a rebuild":                  "upload:1 upload:2 rebuild:11625 restore:1",
+		"upload after a deletion":     "delete:90742 upload:66017",
+		"rebuild after a correction":  "upload:42221 compact:78124 correct:22284 compact:82970 rebuild:11625",
+		"labels of late samples":      "write:1 late:2 late:3",
+		"repair from a foreign block": "delete:90742 adopt:66017 upload:3 repair:1",
+		"rebuild after a quarantine":  "quarantine:1 rebuild:11625",
+		"backup after a rebuild":      "upload:1 upload:2 rebuild:11625 restore:1",
 	}
 	if *replay != "" {
 		stories = map[string]string{"replay": *replay}
