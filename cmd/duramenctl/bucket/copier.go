@@ -228,6 +228,9 @@ func (c *copier) copyOnce(ctx context.Context, tenantID string) (p plan, err err
 	if !complete {
 		return p, problems
 	}
+	if err := c.clearDeletionMarks(ctx, tenantID, jobs); err != nil {
+		return p, err
+	}
 	if err := c.copyManifests(ctx, from, to); err != nil {
 		return p, err
 	}
