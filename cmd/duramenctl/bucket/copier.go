@@ -101,9 +101,6 @@ type plan struct {
 
 	otherObjects int   // number of rule sets and mirrored objects
 	healed       int64 // number of corrupt blocks in the destination that were replaced
-	// updatesUnrecordedCopy is true if the destination has an older manifest of the source, but no record.
-	// Release 0.1.0 wrote such copies.
-	updatesUnrecordedCopy bool
 }
 
 // copier copies the data of tenants from one bucket to another. The copy is consistent even if the
@@ -195,7 +192,6 @@ func (c *copier) copyOnce(ctx context.Context, tenantID string) (p plan, err err
 		return p, err
 	}
 
-	p.updatesUnrecordedCopy = c.record.stored == nil && 0 < to.Version && to.Version < from.Version
 	var jobs []job
 	for _, b := range from.Blocks {
 		_, listed := to.Find(b.ULID)

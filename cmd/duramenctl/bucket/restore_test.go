@@ -30,3 +30,14 @@ func TestRestoreClearsDeletionMarks(t *testing.T) {
 		require.Equal(t, want, contents(t, live)[key] != "", key)
 	}
 }
+
+func TestNewerManifestDoesNotPermitOverwritingRules(t *testing.T) {
+	live, clone := newTestBucket(t), newTestBucket(t)
+	live.add()
+	setRules(t, live, "old")
+	require.NoError(t, copyWith(t, live, clone, options{}))
+	clone.add()
+	setRules(t, live, "new")
+	require.ErrorIs(t, copyWith(t, clone, live, options{}), errRulesDiverged)
+	requireRules(t, live, "new")
+}

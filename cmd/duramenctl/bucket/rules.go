@@ -34,7 +34,7 @@ func (c *copier) copyRules(ctx context.Context, tenantID string, p *plan) error 
 		a.ChangedAt = b.ChangedAt
 		return reflect.DeepEqual(a, b)
 	})
-	copied := to.Version <= c.record.RulesVersion || p.updatesUnrecordedCopy
+	copied := to.Version <= c.record.RulesVersion
 	switch {
 	case !equal && !copied && !c.o.replaceDiverged:
 		return errRulesDiverged
