@@ -19,6 +19,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 
 	"github.com/duramendb/duramen/chunkstore/backup"
 	"github.com/duramendb/duramen/chunkstore/bucket"
@@ -71,8 +72,8 @@ func (s *copyFlags) registerFlags(f *flag.FlagSet) {
 	f.BoolVar(&s.dryRun, "dry-run", false, "Print the amount of data to copy without copying it.")
 	f.BoolVar(&s.replaceDiverged, "replace-diverged", false,
 		"Overwrite a tenant's manifest (block list) and rules in the destination if they have diverged\nfrom the "+
-			"source. Blocks that exist only in the destination are then no longer queried. Stop\nall writers to the "+
-			"destination first.")
+			"source. Blocks that exist only in the destination are printed and kept, and a server\ncan add them "+
+			"to the manifest again. Stop all writers to the destination first.")
 	f.BoolVar(&s.newIdentity, "new-identity", false,
 		"Do not copy the bucket ID, which a cluster uses to recognize its own bucket.\nSet this if the copy is for a "+
 			"separate cluster.")
@@ -237,6 +238,9 @@ func (c *copyRun) copyTenants(ctx context.Context, tenants []string) error {
 
 	for _, id := range tenants {
 		p, err := c.copyTenant(ctx, id)
+		if _, printErr := fmt.Fprint(c.env.Stdout, p.notices(id)); printErr != nil {
+			return errors.Join(err, printErr)
+		}
 		found = found || p.from > 0 || p.otherObjects > 0 || errors.Is(err, errCorruptManifest)
 		switch {
 		case errors.As(err, new(contentError)) && ctx.Err() == nil:
@@ -302,6 +306,16 @@ func (c *copyRun) copyTenant(ctx context.Context, id string) (plan, error) {
 		progress.Done()
 	}
 	return p, err
+}
+
+// notices returns one line for each block that needs the attention of the operator.
+func (p *plan) notices(tenantID string) string {
+	var text strings.Builder
+	for _, id := range p.onlyInDestination {
+		fmt.Fprintf(&text, "%s: only the destination lists block %s; it is kept, and a server can query it again "+
+			"unless you move it out of the bucket\n", tenantID, id)
+	}
+	return text.String()
 }
 
 // summary returns the line of output that describes the copy of one tenant.

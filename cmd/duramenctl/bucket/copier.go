@@ -101,6 +101,8 @@ type plan struct {
 
 	otherObjects int   // number of rule sets and mirrored objects
 	healed       int64 // number of corrupt blocks in the destination that were replaced
+
+	onlyInDestination []string // IDs of the blocks that only a diverged manifest lists
 }
 
 // copier copies the data of tenants from one bucket to another. The copy is consistent even if the
@@ -175,7 +177,7 @@ func (c *copier) copyTenant(ctx context.Context, tenantID string) (p plan, err e
 
 // copyOnce makes one attempt to copy a tenant's blocks and its manifest to the destination bucket.
 func (c *copier) copyOnce(ctx context.Context, tenantID string) (p plan, err error) {
-	from, to, err := c.loadManifests(ctx, tenantID)
+	from, to, err := c.loadManifests(ctx, tenantID, &p)
 	if from != nil {
 		p.from = from.Version
 	}

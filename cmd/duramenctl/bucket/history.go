@@ -22,7 +22,7 @@ const keepVersions = 5
 // loadManifests returns the tenant's latest manifest from both the source and the destination bucket. A
 // missing manifest is returned as version 0. If the destination's manifest was changed independently of
 // the source, loadManifests returns errDiverged, unless the -replace-diverged flag is set.
-func (c *copier) loadManifests(ctx context.Context, tenantID string) (from, to *manifest.Manifest, err error) {
+func (c *copier) loadManifests(ctx context.Context, tenantID string, p *plan) (from, to *manifest.Manifest, err error) {
 	if from, err = c.srcManifests.Refresh(ctx, tenantID); err != nil {
 		return nil, nil, fmt.Errorf("source: %w", markCorrupt(err))
 	}
@@ -36,17 +36,39 @@ func (c *copier) loadManifests(ctx context.Context, tenantID string) (from, to *
 
 	err = c.checkAncestor(ctx, from, to)
 	if errors.Is(err, errDiverged) && c.o.replaceDiverged && from.Version > 0 {
-		// The source manifest becomes the next version in the destination, or keeps its version
-		// number if that is higher. In the second case, a server on the destination finds the
-		// manifest only after a restart, because it probes version numbers one by one. Blocks that
-		// only the destination has remain in the bucket, unlisted.
-		if next := *from; from.Version <= to.Version {
-			next.Version, next.SwapID = to.Version+1, rand.Text()
-			from = &next
+		for _, b := range to.Blocks {
+			if _, listed := from.Find(b.ULID); !listed {
+				p.onlyInDestination = append(p.onlyInDestination, b.ULID.String())
+			}
 		}
-		to, err = &manifest.Manifest{Version: from.Version}, nil
+		from = c.renumber(from, to)
+		return from, &manifest.Manifest{Version: from.Version}, nil
 	}
-	return from, to, err
+	if err != nil {
+		return from, to, err
+	}
+	return c.renumber(from, to), to, nil
+}
+
+// renumber returns the source manifest with the version that it gets in the destination. After -replace-diverged,
+// the numbers of the destination can be ahead. A higher number of the source is kept. A server on the destination
+// may then find the manifest only after a restart, because it probes version numbers one by one.
+func (c *copier) renumber(from, to *manifest.Manifest) *manifest.Manifest {
+	if from.Version > to.Version || from.Version == to.Version && from.SwapID == to.SwapID {
+		return from
+	}
+	next, source := *from, origin{Version: from.Version, SwapID: from.SwapID}
+	previous, renumbered := c.record.Origins[to.SwapID]
+	if previous == source {
+		next.Version, next.SwapID = to.Version, to.SwapID
+		return &next
+	}
+	next.Version, next.SwapID = to.Version+1, rand.Text()
+	c.record.Origins = map[string]origin{next.SwapID: source}
+	if renumbered { // The copy may be interrupted before it writes the manifest.
+		c.record.Origins[to.SwapID] = previous
+	}
+	return &next
 }
 
 // checkFormatLevel returns an error if m has hash shards, and the destination belongs to another cluster that may
@@ -89,6 +111,10 @@ func versionGone(err error) bool {
 // The destination's manifest must be a copy of the source's current or earlier version. Otherwise
 // checkAncestor returns errDiverged.
 func (c *copier) checkAncestor(ctx context.Context, from, to *manifest.Manifest) error {
+	source, renumbered := c.record.Origins[to.SwapID]
+	if renumbered {
+		to = &manifest.Manifest{Version: source.Version, SwapID: source.SwapID}
+	}
 	switch {
 	case to.Version == 0:
 		return nil
@@ -109,7 +135,7 @@ func (c *copier) checkAncestor(ctx context.Context, from, to *manifest.Manifest)
 		return nil
 	case !versionGone(err):
 		return fmt.Errorf("source: %w", err)
-	case slices.Contains(c.record.SwapIDs, to.SwapID):
+	case renumbered || slices.Contains(c.record.SwapIDs, to.SwapID):
 		return nil
 	}
 

@@ -23,12 +23,20 @@ type record struct {
 	Source string `json:"source"`
 	// SwapIDs identify the manifest versions that can be the newest version in the destination.
 	SwapIDs []string `json:"swap_ids,omitempty"`
+	// Origins holds the source version of each renumbered manifest, by its swap ID in the destination.
+	Origins map[string]origin `json:"origins,omitempty"`
 	// RulesVersion is the newest copied version of the rules, in the numbering of the destination.
 	RulesVersion uint64 `json:"rules_version,omitempty"`
 	// Keys are the mirrored objects.
 	Keys []string `json:"keys,omitempty"`
 
 	stored []byte // the content in the destination, or nil
+}
+
+// origin identifies a manifest version in the source.
+type origin struct {
+	Version uint64 `json:"version"`
+	SwapID  string `json:"swap_id"`
 }
 
 // loadRecord reads the tenant's record from the destination. A malformed record, or the record of another

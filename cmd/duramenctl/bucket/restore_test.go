@@ -1,6 +1,7 @@
 package bucket
 
 import (
+	"path/filepath"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -40,4 +41,45 @@ func TestNewerManifestDoesNotPermitOverwritingRules(t *testing.T) {
 	setRules(t, live, "new")
 	require.ErrorIs(t, copyWith(t, clone, live, options{}), errRulesDiverged)
 	requireRules(t, live, "new")
+}
+
+func TestReplaceDivergedNamesKeptBlocks(t *testing.T) {
+	from, to := t.TempDir(), t.TempDir()
+	addBlock(t, from, "a")
+	id := addBlock(t, to, "a").String()
+	code, out, errs := invoke(t, "-from="+from, "-to="+to, "-replace-diverged")
+	require.Zero(t, code, errs)
+	require.Contains(t, out, "a: only the destination lists block "+id)
+	require.FileExists(t, filepath.Join(to, "a", id, block.MetaName))
+}
+
+func TestPlainCopyFollowsReplaceDiverged(t *testing.T) {
+	src, dst := newTestBucket(t), newTestBucket(t)
+	src.add()
+	dst.add()
+	dst.add()
+	require.NoError(t, copyWith(t, src, dst, options{replaceDiverged: true}))
+	// In the last steps, the version numbers of the source overtake those of the destination.
+	for _, step := range []struct{ added, version int }{{0, 3}, {1, 4}, {0, 4}, {2, 5}, {3, 7}, {1, 8}} {
+		for range step.added {
+			src.add()
+		}
+		require.NoError(t, copyWith(t, src, dst, options{}))
+		got, err := newOwner(dst).Refresh(t.Context(), tenantID)
+		require.NoError(t, err)
+		require.EqualValues(t, step.version, got.Version)
+		require.EqualValues(t, src.n, len(got.Blocks))
+	}
+}
+
+func TestRenumberedManifestCanDivergeAgain(t *testing.T) {
+	src, dst, other := newTestBucket(t), newTestBucket(t), newTestBucket(t)
+	src.add()
+	dst.add()
+	other.add()
+	require.NoError(t, copyWith(t, src, dst, options{replaceDiverged: true}))
+	require.ErrorIs(t, copyWith(t, other, dst, options{}), errDiverged)
+	require.NoError(t, copyWith(t, src, dst, options{}))
+	dst.add()
+	require.ErrorIs(t, copyWith(t, src, dst, options{}), errDiverged)
 }

@@ -16,7 +16,7 @@ func TestCopyOfShardsNeedsFinalizedDestination(t *testing.T) {
 	_, err := src.owner.Add(t.Context(), tenantID, manifest.Block{ULID: ulid.Make(), Level: 2, Shard: "hash_1_of_2"})
 	require.NoError(t, err)
 	c := newCopier(src, newTestBucket(t), options{})
-	_, _, err = c.loadManifests(t.Context(), tenantID)
+	_, _, err = c.loadManifests(t.Context(), tenantID, &plan{})
 	require.NoError(t, err)
 
 	_, err = identity.Create(t.Context(), c.dst, 1, time.Now())
