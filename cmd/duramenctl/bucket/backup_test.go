@@ -210,3 +210,55 @@ func TestVerifyFindsCorruptBlockAndCopiesTheRest(t *testing.T) {
 	require.Contains(t, run(cli.ExitCheckFailed), "intact in the destination")
 	require.Equal(t, intact, contents(t, dst)[key])
 }
+
+func TestCorruptSeriesIndexDoesNotReplaceCopy(t *testing.T) {
+	from, src := newDirectory(t)
+	to, dst := newDirectory(t)
+	var key string
+	grid := blockgen.Grid{Metrics: 1, Series: 2, Interval: 600_000, Start: 20_000 * 86_400_000}
+	require.NoError(t, grid.Days(1, func(_ int, b *blockgen.Block) error {
+		key = block.Key(tenantID, b.Entry.ULID, block.SeriesIndexName)
+		_, err := newOwner(src).Add(t.Context(), tenantID, b.Entry)
+		return errors.Join(err, b.Put(t.Context(), src, tenantID))
+	}))
+	intact := contents(t, src)[key]
+	run := func(verify string) string {
+		code, out, errs := invoke(t, "-from="+from, "-to="+to, "-verify="+verify)
+		require.Equal(t, cli.ExitOK, code, errs)
+		require.Equal(t, intact, contents(t, dst)[key])
+		return out
+	}
+	run(verifySent)
+	flip(t, dst, key)
+	run(verifyBlocks)
+	flip(t, src, key)
+	require.Contains(t, run(verifyBlocks), "corrupt in the source")
+	buckettest.Put(t, src, key, intact[:10])
+	require.Contains(t, run(verifySent), "corrupt in the source")
+}
+
+func TestCorruptRulesInDestinationHeal(t *testing.T) {
+	src, dst := newTestBucket(t), newTestBucket(t)
+	for _, name := range []string{"first", "second"} {
+		setRules(t, src, name)
+		require.NoError(t, copyWith(t, src, dst, options{}))
+	}
+	corrupt := func() map[string]string {
+		for _, key := range buckettest.Keys(t, dst, rulestore.Prefix, true) {
+			dst.put(key, []byte("x"))
+		}
+		return contents(t, dst)
+	}
+	before := corrupt()
+	require.NoError(t, copyWith(t, src, dst, options{dryRun: true}))
+	require.Equal(t, before, contents(t, dst))
+	require.NoError(t, copyWith(t, src, dst, options{}))
+	requireRules(t, dst, "second")
+
+	setRules(t, dst, "own")
+	before = corrupt()
+	require.ErrorIs(t, copyWith(t, src, dst, options{}), errRulesDiverged)
+	require.Equal(t, before, contents(t, dst))
+	require.NoError(t, copyWith(t, src, dst, options{replaceDiverged: true}))
+	requireRules(t, dst, "second")
+}

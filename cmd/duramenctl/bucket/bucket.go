@@ -315,6 +315,10 @@ func (p *plan) notices(tenantID string) string {
 		fmt.Fprintf(&text, "%s: only the destination lists block %s; it is kept, and a server can query it again "+
 			"unless you move it out of the bucket\n", tenantID, id)
 	}
+	for _, id := range p.keptIndexes {
+		fmt.Fprintf(&text, "%s: the series index of block %s is corrupt in the source; kept the intact copy\n",
+			tenantID, id)
+	}
 	return text.String()
 }
 
@@ -337,6 +341,9 @@ func (p *plan) summary(dryRun bool) string {
 	}
 	if p.healed > 0 {
 		text += fmt.Sprintf("; replaced %d corrupt blocks in the destination", p.healed)
+	}
+	if p.healedRules {
+		text += "; replaced corrupt rules in the destination"
 	}
 	if p.unlisted > 0 {
 		text += fmt.Sprintf("; skipped %d blocks that are not in the manifest", p.unlisted)

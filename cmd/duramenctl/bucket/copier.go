@@ -103,6 +103,8 @@ type plan struct {
 	healed       int64 // number of corrupt blocks in the destination that were replaced
 
 	onlyInDestination []string // IDs of the blocks that only a diverged manifest lists
+	keptIndexes       []string // IDs of the blocks whose series index is intact only in the destination
+	healedRules       bool
 }
 
 // copier copies the data of tenants from one bucket to another. The copy is consistent even if the
@@ -118,6 +120,9 @@ type copier struct {
 
 	record record // of the tenant that is being copied
 	healed atomic.Int64
+
+	mu          sync.Mutex
+	keptIndexes []string // guarded by mu
 }
 
 func newCopier(src, dst bucket.Bucket, o options) *copier {
@@ -161,6 +166,7 @@ func (c *copier) copyTenant(ctx context.Context, tenantID string) (p plan, err e
 		}
 	}
 	p.healed = c.healed.Swap(0)
+	p.keptIndexes, c.keptIndexes = slices.Compact(slices.Sorted(slices.Values(c.keptIndexes))), nil
 
 	for _, step := range []func(context.Context, string, *plan) error{c.copyRules, c.mirror} {
 		if isFatal(err) || errors.Is(err, errDiverged) || errors.Is(err, errRulesDiverged) {
@@ -411,9 +417,11 @@ func (c *copier) copyObject(ctx context.Context, j job, name string) error {
 		}
 	}
 
-	// Two valid builds of a series index can differ. A mismatch in any other verified object means
-	// corruption, and the corrupt object may be the one in the source.
-	if ok && name != block.SeriesIndexName && !j.unverified(name) && !j.overwrite {
+	if ok && name == block.SeriesIndexName {
+		return c.replaceSeriesIndex(ctx, j)
+	}
+	// A mismatch in a verified object means corruption, and the corrupt object may be the one in the source.
+	if ok && !j.unverified(name) && !j.overwrite {
 		return fmt.Errorf("%w: object %s has a different size or content (%d bytes in the destination, %d in "+
 			"the source)", errDiffers, key, dstSize, size)
 	}

@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
+	"github.com/duramendb/duramen/chunkstore/bucket/versions"
+	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/ruler/rulestore"
 	"github.com/duramendb/duramen/tenant"
 )
@@ -26,6 +28,10 @@ func (c *copier) copyRules(ctx context.Context, tenantID string, p *plan) error 
 	p.otherObjects++
 	store := newRuleStore(c.dst)
 	to, err := store.Get(ctx, tenantID)
+	if errkind.Of(err) == errkind.Corrupt {
+		to, err = c.dropCorruptRules(ctx, tenantID, err)
+		p.healedRules = err == nil && !c.o.dryRun
+	}
 	if err != nil {
 		return fmt.Errorf("destination: %w", markUnreadable(err))
 	}
@@ -54,6 +60,31 @@ func (c *copier) copyRules(ctx context.Context, tenantID string, p *plan) error 
 		_, err = newRuleStore(c.dst).Get(ctx, tenantID) // A new store reads the object back.
 	}
 	return markUnreadable(err)
+}
+
+// dropCorruptRules deletes the newest versions of the destination's rules until one is readable, and returns it.
+// readErr is the error of the newest version. A version that no copy wrote needs -replace-diverged.
+func (c *copier) dropCorruptRules(ctx context.Context, tenantID string, readErr error) (*rulestore.Set, error) {
+	prefix := rulestore.Prefix + tenantID + "/"
+	list, err := versions.List(ctx, c.dst, prefix)
+	if err != nil {
+		return nil, err
+	}
+	for _, v := range slices.Backward(list) {
+		if v.Number > c.record.RulesVersion && !c.o.replaceDiverged {
+			return nil, fmt.Errorf("%w: %w", readErr, errRulesDiverged)
+		}
+		if c.o.dryRun {
+			return &rulestore.Set{}, nil
+		}
+		if err := c.dst.Delete(ctx, versions.Key(prefix, v.Number)); err != nil {
+			return nil, err
+		}
+		if set, err := newRuleStore(c.dst).Get(ctx, tenantID); errkind.Of(err) != errkind.Corrupt {
+			return set, err
+		}
+	}
+	return nil, readErr
 }
 
 func newRuleStore(b bucket.Bucket) *rulestore.Store {

@@ -68,6 +68,34 @@ func checkBlock(ctx context.Context, bkt bucket.Bucket, j job) (corrupt error) {
 	return cmp.Or(err, corrupt)
 }
 
+// replaceSeriesIndex overwrites a series index that differs from the source, unless only the destination is intact.
+// Two valid builds can differ, and the manifest describes the build of the source.
+func (c *copier) replaceSeriesIndex(ctx context.Context, j job) error {
+	inSource, err := seriesIndexCorrupt(ctx, c.src, j)
+	if err != nil {
+		return err
+	}
+	if inSource {
+		inDestination, err := seriesIndexCorrupt(ctx, c.dst, j)
+		if err != nil {
+			return fromDestination(err)
+		}
+		if !inDestination {
+			c.mu.Lock()
+			defer c.mu.Unlock()
+			c.keptIndexes = append(c.keptIndexes, j.id.String())
+			return nil
+		}
+	}
+	return c.send(ctx, block.Key(j.tenant, j.id, block.SeriesIndexName), j.src[block.SeriesIndexName])
+}
+
+func seriesIndexCorrupt(ctx context.Context, bkt bucket.Bucket, j job) (corrupt bool, _ error) {
+	_, err := blockcheck.Check(ctx, blockcheck.InBucket(bkt, j.tenant, j.id), j.id, blockcheck.Options{},
+		func(f blockcheck.Fault) { corrupt = corrupt || f.File == block.SeriesIndexName })
+	return corrupt, err
+}
+
 // confirmSource checks that the bytes that were sent, given by their checksums, are the object in the source.
 func (c *copier) confirmSource(ctx context.Context, key string, sent bucket.Read, sentMD5 []byte) error {
 	o, err := c.src.Stat(ctx, key)
