@@ -110,7 +110,8 @@ func (c *copier) deleteReplaced(ctx context.Context, tenantID string, keys []str
 		return err
 	}
 	for _, key := range existing {
-		if slices.Contains(keys, key) || !slices.Contains(c.record.Keys, key) {
+		_, inSource := slices.BinarySearch(keys, key)
+		if _, copied := slices.BinarySearch(c.record.Keys, key); inSource || !copied {
 			continue
 		}
 		if err := bucket.ConfirmAbsent(ctx, c.src, key); err != nil {

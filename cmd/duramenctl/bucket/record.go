@@ -27,7 +27,7 @@ type record struct {
 	Origins map[string]origin `json:"origins,omitempty"`
 	// RulesVersion is the newest copied version of the rules, in the numbering of the destination.
 	RulesVersion uint64 `json:"rules_version,omitempty"`
-	// Keys are the mirrored objects.
+	// Keys are the mirrored objects, in sorted order.
 	Keys []string `json:"keys,omitempty"`
 
 	stored []byte // the content in the destination, or nil
