@@ -20,19 +20,38 @@ import (
 )
 
 const (
-	// key is an empty object. The object store sets its time, so the clock of the backup job does not matter.
+	// key holds the duration of the backup. Its start is the time of the object minus this duration, so the clock
+	// of the backup job does not matter.
 	key = "~duramen/last-backup"
+	// maxBytes limits a read of key.
+	maxBytes = 64
 
 	// CheckInterval is the time between two runs of Monitor.Check, which sends billed requests.
 	CheckInterval = 5 * time.Minute
 )
 
-// Record notes in a bucket that a complete backup of this bucket has just succeeded.
-func Record(ctx context.Context, bkt bucket.Bucket) error {
-	if err := bkt.Put(ctx, key, strings.NewReader(""), 0); err != nil {
+// Record notes in a bucket that a complete backup of this bucket has just succeeded. The age of the backup counts
+// from its start, because it can lack later data.
+func Record(ctx context.Context, bkt bucket.Bucket, elapsed time.Duration) error {
+	text := elapsed.String()
+	if err := bkt.Put(ctx, key, strings.NewReader(text), int64(len(text))); err != nil {
 		return fmt.Errorf("record the backup in %s: %w", bkt.Name(), err)
 	}
 	return nil
+}
+
+// lastStart returns the start time of the last recorded backup.
+func lastStart(ctx context.Context, bkt bucket.Bucket) (time.Time, error) {
+	data, err := bucket.ReadConfirmed(ctx, bkt, key, maxBytes)
+	if err != nil {
+		return time.Time{}, err
+	}
+	elapsed, err := time.ParseDuration(string(data))
+	if err != nil {
+		return time.Time{}, fmt.Errorf("%s: %w", key, err)
+	}
+	o, err := bkt.Stat(ctx, key)
+	return o.LastModified.Add(-elapsed), err
 }
 
 // Config holds the settings of a Monitor.
@@ -77,18 +96,20 @@ func (m *Monitor) Check(ctx context.Context) error {
 	if m.cfg.MaxAge == 0 {
 		return nil
 	}
-	o, err := m.bkt.Stat(ctx, key)
+	since, err := lastStart(ctx, m.bkt)
 	if err == nil {
-		m.lastSuccess.Set(float64(o.LastModified.Unix()))
+		m.lastSuccess.Set(float64(since.Unix()))
 	} else if errors.Is(err, bucket.ErrNotFound) {
+		var o bucket.Object
 		o, err = m.bkt.Stat(ctx, identity.Key)
+		since = o.LastModified
 	}
 	if err != nil {
 		return health.AsWarning(fmt.Errorf("read the time of the last backup: %w", err))
 	}
-	if m.now().Sub(o.LastModified) > m.cfg.MaxAge {
+	if m.now().Sub(since) > m.cfg.MaxAge {
 		return health.AsWarning(fmt.Errorf("no backup has succeeded since %s, and backup.max_age is %s",
-			o.LastModified.UTC().Format(time.RFC3339), duration.Text(m.cfg.MaxAge)))
+			since.UTC().Format(time.RFC3339), duration.Text(m.cfg.MaxAge)))
 	}
 	return nil
 }

@@ -48,7 +48,7 @@ func TestMissingOrOldBackupIsReported(t *testing.T) {
 	require.NoError(t, check(t.Context()), "the bucket is new")
 	age(identity.Key)
 	require.ErrorContains(t, check(t.Context()), "no backup has succeeded")
-	require.NoError(t, backup.Record(t.Context(), n.bucket))
+	require.NoError(t, backup.Record(t.Context(), n.bucket, 0))
 	require.NoError(t, check(t.Context()))
 	age("~duramen/last-backup")
 	require.ErrorContains(t, check(t.Context()), "no backup has succeeded")

@@ -7,11 +7,13 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/oklog/ulid/v2"
 	"github.com/prometheus/prometheus/model/rulefmt"
 	"github.com/stretchr/testify/require"
 
+	"github.com/duramendb/duramen/chunkstore/backup"
 	"github.com/duramendb/duramen/chunkstore/block"
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/bucket/buckettest"
@@ -261,4 +263,19 @@ func TestCorruptRulesInDestinationHeal(t *testing.T) {
 	require.Equal(t, before, contents(t, dst))
 	require.NoError(t, copyWith(t, src, dst, options{replaceDiverged: true}))
 	requireRules(t, dst, "second")
+}
+
+func TestBackupAgeCountsFromStart(t *testing.T) {
+	from, src := newDirectory(t)
+	setRules(t, src, "g")
+	code, _, errs := invoke(t, "-from="+from, "-to="+t.TempDir(), "-record")
+	require.Equal(t, cli.ExitOK, code, errs)
+	elapsed, err := time.ParseDuration(contents(t, src)["~duramen/last-backup"])
+	require.NoError(t, err)
+	require.Positive(t, elapsed)
+
+	monitor := backup.NewMonitor(backup.Config{MaxAge: time.Hour}, src, time.Now, nil)
+	require.NoError(t, monitor.Check(t.Context()))
+	require.NoError(t, backup.Record(t.Context(), src, 2*time.Hour))
+	require.ErrorContains(t, monitor.Check(t.Context()), "no backup has succeeded")
 }

@@ -20,6 +20,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/duramendb/duramen/chunkstore/backup"
 	"github.com/duramendb/duramen/chunkstore/bucket"
@@ -62,7 +63,7 @@ func (s *copyFlags) registerFlags(f *flag.FlagSet) {
 		"Duramen configuration `file` of the source bucket. DURAMEN_BUCKET_* variables override it.\n"+
 			"Alternative to -from.")
 	f.BoolVar(&s.recordBackup, "record", false,
-		"After a successful copy of all tenants, store the time in the source, for backup.max_age.")
+		"After a successful copy of all tenants, store its start time in the source, for backup.max_age.")
 	s.verify = verifySent
 	f.Var((*verifyFlag)(&s.verify), "verify",
 		"How to verify the copy. \"sizes\" only compares object sizes. \"sent\" also reads back each\ncopied object. "+
@@ -193,10 +194,11 @@ func (s *copyFlags) run(ctx context.Context, env cli.Env, tenants []string) (err
 	if c.dst.Name() == src.Name() {
 		return cli.Usagef("-from and -to refer to the same bucket")
 	}
+	start := time.Now()
 	if err := c.copyTenants(ctx, tenants); err != nil || !s.recordBackup {
 		return err
 	}
-	return backup.Record(ctx, src)
+	return backup.Record(ctx, src, time.Since(start))
 }
 
 func (s *copyFlags) openSource(ctx context.Context, env cli.Env) (*backend.Store, error) {
