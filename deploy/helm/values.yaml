@@ -137,6 +137,8 @@ backup:
   # A bucket URL, or a directory in extraVolumeMounts.
   destination: ""
   schedule: "17 3 * * *"
+  # Ends a stuck job after 23 hours, because it would prevent all later backups.
+  activeDeadlineSeconds: 82800
   # The alert DuramenBackupTooOld fires if no backup succeeds for this long. A change restarts the pods.
   maxAge: 36h
   # "blocks" reads both buckets completely in each run. "sent" verifies only new objects.

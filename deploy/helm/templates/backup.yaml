@@ -16,6 +16,7 @@ spec:
   concurrencyPolicy: Forbid
   jobTemplate:
     spec:
+      activeDeadlineSeconds: {{ $backup.activeDeadlineSeconds | int64 }}
       backoffLimit: 2
       podFailurePolicy:
         rules:

@@ -289,6 +289,7 @@ func TestChartSchedulesAndMonitorsBackups(t *testing.T) {
 		out, err := template(t, values)
 		require.NoError(t, err)
 		require.Contains(t, string(out), "- -record\n")
+		require.Contains(t, string(out), "activeDeadlineSeconds: 82800\n")
 		require.Equal(t, mountsVolume, strings.Contains(string(out), "claimName: data-"+server.Metadata.Name+"-0"))
 	}
 }
