@@ -126,9 +126,11 @@ func (d *Detector) examine(ref uint64, s *slot, f ingesterapi.Float) {
 	if math.IsNaN(f.V) { // Stale markers have no start timestamp.
 		return
 	}
-	decreased := int32(uint32(f.ST)-s.start) < 0 && !math.IsInf(s.value, -1)
-	if uint32(f.ST) == s.start && f.V < s.value {
-		decreased = d.classify(ref, s)
+	var decreased bool
+	if start := uint32(f.ST); start != 0 && s.start != 0 && start != s.start {
+		decreased = int32(start-s.start) < 0
+	} else {
+		decreased = f.V < s.value && d.classify(ref, s)
 	}
 	s.start, s.value = uint32(f.ST), f.V
 	if !decreased && s.id&isWatched == 0 {

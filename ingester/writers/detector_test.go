@@ -60,7 +60,7 @@ func TestSeveralWritersAreReportedUntilOneRemains(t *testing.T) {
 		"gauge":           {7, func(i int) sample { return started(-9-i%2, i, 1) }},
 		"lagging":         {7, func(i int) sample { return started(-99-i%2, i-i%2*20, i) }},
 		"fifty":           {160, func(i int) sample { return started(-9-i*7%50, i, 1) }},
-		"one start":       {7, func(i int) sample { return []sample{plain(i, 1), started(-9, i, 1)}[i%2] }},
+		"one_start_total": {8, func(i int) sample { return []sample{plain(i, i), started(-9, i, 1000+i)}[i%2] }},
 		"with deltas":     {7, func(i int) sample { return started(i%2*i, i, 1) }},
 		"distant_total":   {8, func(i int) sample { return plain(i, i%2*1000+i/2) }},
 		"scopes_bucket":   {8, func(i int) sample { return started(-9, i, i%2*1000+i/2) }},
@@ -105,6 +105,12 @@ func TestOneWriterIsNotReported(t *testing.T) {
 		"toggle_total":         func(i int) sample { return plain(i, i%2) },
 		"heap_bytes":           func(i int) sample { return plain(i, i%2*1000+i) },
 		"job:rate_total":       func(i int) sample { return plain(i, i%2*1000+i) },
+		"rolling_upgrade_total": func(i int) sample { // Earlier distributors remove the start timestamp.
+			return []sample{started(i/50*50, i, i%50), plain(i, i%50)}[rng.IntN(2)]
+		},
+		"zero_at_each_start_total": func(i int) sample {
+			return []sample{plain(i, 0), started(i/5*5, i, i%5)}[min(i%5, 1)]
+		},
 		"stale_total": func(i int) sample {
 			return []sample{started(0, i, i), {T: millis(i), V: math.NaN()}}[i%2]
 		},

@@ -51,11 +51,14 @@ func newWatch(f ingesterapi.Float, now time.Time) *watch {
 
 // add records a sample. It must not be called after it has returned a decision.
 func (w *watch) add(f ingesterapi.Float, counter bool) verdict {
-	if f.ST != w.lastStart {
-		w.n = 0
-	}
-	if w.addStart(f); w.returns >= minReturns {
-		return severalWriters
+	// A missing start timestamp identifies no writer. Distributors of version 0.1 remove it from OTLP samples.
+	if f.ST != 0 {
+		if f.ST != w.lastStart && w.lastStart != 0 {
+			w.n = 0
+		}
+		if w.addStart(f); w.returns >= minReturns {
+			return severalWriters
+		}
 	}
 
 	at, known := slices.BinarySearch(w.times[:w.n], f.T)
@@ -82,7 +85,7 @@ func (w *watch) add(f ingesterapi.Float, counter bool) verdict {
 // The late samples of a process that was replaced precede the start of its successor.
 func (w *watch) addStart(f ingesterapi.Float) {
 	switch {
-	case f.ST < w.oldest.ST:
+	case f.ST < w.oldest.ST || w.oldest.ST == 0:
 		w.oldest, w.returns = f, 0
 	case f.ST == w.oldest.ST && f.T > w.oldest.T:
 		if f.ST != w.lastStart && f.T > w.lastStart {
