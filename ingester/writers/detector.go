@@ -33,6 +33,8 @@ const (
 	minWatches = 16
 	maxWatches = 4096
 	watchBytes = 768
+	// findingBytes is the memory of an entry in Detector.found, with room to grow.
+	findingBytes = 64
 )
 
 // Head provides the series of a tenant.
@@ -116,7 +118,7 @@ func (d *Detector) Observe(b *ingesterapi.Batch, refs []uint64, now time.Time) {
 		floats, histograms = series.FloatsEnd, series.HistogramsEnd
 	}
 
-	if bytes := int64(len(d.watches)) * watchBytes; bytes != d.charge.Bytes() {
+	if bytes := int64(len(d.watches)*watchBytes + len(d.found)*findingBytes); bytes != d.charge.Bytes() {
 		d.charge.Force(bytes)
 	}
 }
@@ -162,7 +164,7 @@ func (d *Detector) examine(ref uint64, s *slot, f ingesterapi.Float) {
 	delete(d.watches, ref)
 	s.id |= isResting // Series that decrease all the time must leave room for other series.
 	switch previous.misses++; {
-	case result == severalWriters:
+	case result == severalWriters && (reported || d.mayReport()):
 		d.found[ref] = finding{decreasedAt: w.decreasedAt.Unix()}
 	case reported && previous.misses < maxMisses:
 		d.found[ref] = previous
@@ -197,6 +199,11 @@ func (d *Detector) mayWatch(reported bool) bool {
 		return len(d.watches) < d.watchLimit/2
 	}
 	return len(d.watches) < d.watchLimit
+}
+
+// mayReport reports whether there is room for another finding. A full account must not suppress the alert.
+func (d *Detector) mayReport() bool {
+	return len(d.found) < minWatches || int64(len(d.found))*findingBytes < d.available()
 }
 
 // sweep removes the series that no longer decrease, and ends the rest of all series when that is due.

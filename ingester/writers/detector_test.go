@@ -168,7 +168,22 @@ func TestOneSeriesIsFoundDuringARestartOfAllOthers(t *testing.T) {
 	n, example := d.Found()
 	require.Equal(t, 1, n)
 	require.EqualValues(t, series, example)
+	require.Empty(t, d.watches)
+	d.Close()
 	require.Empty(t, accounts.Usage("a"))
+}
+
+func TestFindingsAreChargedAndBounded(t *testing.T) {
+	accounts := memaccount.New(memaccount.Config{StateBytes: 1 << 30, DefaultLimit: 64 << 10},
+		slog.New(slog.DiscardHandler), nil)
+	d := New(testHead{1000, "m"}, accounts, "a")
+	n := 0
+	for i := range 600 {
+		n = observe(d, i, func(int) sample { return started(-9-i%2, i, 1) })
+	}
+	require.Greater(t, n, 100)
+	require.Greater(t, accounts.Usage("a")["audits"], int64(n*24))
+	require.Less(t, accounts.Usage("a")["audits"], int64(40<<10))
 }
 
 func TestChurnDoesNotGrowTheTable(t *testing.T) {
