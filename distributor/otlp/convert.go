@@ -2,6 +2,7 @@ package otlp
 
 import (
 	"context"
+	"hash/maphash"
 	"slices"
 	"time"
 
@@ -63,7 +64,8 @@ type conversion struct {
 
 	request  *remotewrite.Request
 	settings *settings
-	history  tenantHistory
+	history  *tenantHistory
+	seed     maphash.Seed
 	fail     context.CancelCauseFunc
 
 	sent   int // number of points in the request
@@ -102,7 +104,7 @@ func convert(
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	c := &conversion{
-		request: r, settings: s, history: history.view(in.Tenant, in.Now), fail: cancel,
+		request: r, settings: s, history: history.of(in.Tenant), seed: history.seed, fail: cancel,
 		sent: sent, points: make([]point, 0, sent), series: make(map[uint64]firstSample, sent),
 		samples: map[sampleKey]int32{}, infos: map[sampleKey]bool{}, families: map[family]bool{},
 	}
@@ -143,7 +145,7 @@ func (c *conversion) prepare(rm pmetric.ResourceMetrics, f *filter) error {
 	c.anonymous = c.anonymous || !identified
 	c.targetInfo = labels.EmptyLabels()
 
-	identity := hashMap(c.history.seed, attributes) // includes the attributes that are dropped
+	identity := hashMap(c.seed, attributes) // includes the attributes that are dropped
 	if err := c.trimResource(attributes); err != nil || !f.resource(rm) {
 		return err
 	}

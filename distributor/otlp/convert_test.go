@@ -51,7 +51,7 @@ func (l limits) settings() *settings {
 }
 
 // sharedHistory keeps the table out of the allocations that tests measure.
-var sharedHistory = newStreamHistory()
+var sharedHistory = newStreamHistory(nil)
 
 var (
 	defaults   = limits{strategy: "UnderscoreEscapingWithSuffixes"}

@@ -22,6 +22,7 @@ import (
 	"github.com/duramendb/duramen/distributor"
 	"github.com/duramendb/duramen/distributor/remotewrite"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/memaccount"
 )
 
 const (
@@ -37,9 +38,9 @@ type Receiver struct {
 	history     *streamHistory
 }
 
-// NewReceiver returns a Receiver that writes to d.
-func NewReceiver(d *distributor.Distributor, limits Limits) *Receiver {
-	return &Receiver{d, limits, newStreamHistory()}
+// NewReceiver returns a Receiver that writes to d. accounts may be nil.
+func NewReceiver(d *distributor.Distributor, limits Limits, accounts *memaccount.Accounts) *Receiver {
+	return &Receiver{d, limits, newStreamHistory(accounts)}
 }
 
 // ServeHTTP serves OTLP/HTTP. It responds in the encoding of the request, protobuf or JSON.

@@ -85,14 +85,14 @@ func TestMergedStreamsAreReported(t *testing.T) {
 				addStream(metrics, 0)
 				addStream(metrics, 1)
 				change(addStream(metrics, second))
-				r, s := convertWith(t, newStreamHistory(), metrics, defaults)
+				r, s := convertWith(t, newStreamHistory(nil), metrics, defaults)
 				require.Equal(t, skipped, s.skipped)
 				require.Len(t, r.Skipped, skipped)
 				require.Len(t, r.Warnings, 1)
 				require.Contains(t, r.Warnings[0].Text, "m_seconds")
 			}
 
-			history := newStreamHistory()
+			history := newStreamHistory(nil)
 			for i := range 40 {
 				metrics := pmetric.NewMetrics()
 				if s := addStream(metrics, i); i%2 == 1 {
@@ -106,7 +106,7 @@ func TestMergedStreamsAreReported(t *testing.T) {
 }
 
 func TestRestartsAndRepeatedPointsAreNotReported(t *testing.T) {
-	history := newStreamHistory()
+	history := newStreamHistory(nil)
 	for i := range 20 {
 		metrics := pmetric.NewMetrics()
 		for _, keys := range [][]string{{"x", "y"}, {"y", "x"}} {
@@ -120,7 +120,7 @@ func TestRestartsAndRepeatedPointsAreNotReported(t *testing.T) {
 		require.Empty(t, r.Warnings)
 		require.Empty(t, r.Skipped)
 		require.Len(t, r.Batch.Floats, 3, "target_info must not be repeated")
-		require.False(t, history.view(fmt.Sprint(i%2), now).alternates(1, uint64(i%2)<<60), "tenants are separate")
+		require.False(t, history.of(fmt.Sprint(i%2)).alternates(1, uint64(i%2)<<60), "tenants are separate")
 	}
 }
 
@@ -130,7 +130,7 @@ func TestEqualDeltasInOneMillisecondAreReported(t *testing.T) {
 	for i := range time.Duration(5) {
 		otlptest.AddDelta(list, "d", now.Add(i), now.Add(i+1), 1)
 	}
-	r, s := convertWith(t, newStreamHistory(), metrics, withDeltas)
+	r, s := convertWith(t, newStreamHistory(nil), metrics, withDeltas)
 	require.Len(t, r.Batch.Floats, 1)
 	require.Equal(t, 4, s.rejectedPoints(nil))
 }
@@ -146,7 +146,7 @@ func TestEachPointIsCountedOnce(t *testing.T) {
 		m.SetName("s") // Its sum is added before its count collides with the gauge.
 		m.SetEmptySummary().DataPoints().AppendEmpty().SetTimestamp(pcommon.NewTimestampFromTime(now))
 
-		r, s := convertWith(t, newStreamHistory(), metrics, limits{strategy: defaults.strategy, nhcb: seed%2 == 0})
+		r, s := convertWith(t, newStreamHistory(nil), metrics, limits{strategy: defaults.strategy, nhcb: seed%2 == 0})
 		var all, infos []int32
 		for i, line := range r.Lines(t)[:len(r.Batch.Series)] {
 			all = append(all, int32(i))

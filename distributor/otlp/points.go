@@ -28,7 +28,7 @@ type point struct {
 
 // listPoints appends the points of a resource to c.points, in the order of their conversion.
 func (c *conversion) listPoints(rm pmetric.ResourceMetrics, resourceHash uint64) {
-	seed := c.history.seed
+	seed := c.seed
 	for _, sm := range rm.ScopeMetrics().All() {
 		scope := sm.Scope()
 		scopeHash := maphash.Comparable(seed, [...]uint64{
@@ -51,7 +51,7 @@ func (c *conversion) listMetric(m pmetric.Metric, scopeHash uint64) {
 	isDelta := temporalityOf(m) == pmetric.AggregationTemporalityDelta
 	isMonotonic := m.Type() == pmetric.MetricTypeSum && m.Sum().IsMonotonic()
 	isGauge := m.Type() == pmetric.MetricTypeGauge || m.Type() == pmetric.MetricTypeSum && !isMonotonic && !isDelta
-	origin := maphash.Comparable(c.history.seed, identity{
+	origin := maphash.Comparable(c.seed, identity{
 		scope: scopeHash, name: m.Name(), unit: m.Unit(), kind: m.Type(), isDelta: isDelta, isMonotonic: isMonotonic,
 	})
 	add := func(attributes pcommon.Map, n int) {
@@ -98,7 +98,7 @@ func (c *conversion) histogramSamples(p pmetric.HistogramDataPoint) int {
 // streamOf returns a hash of all properties that identify the stream of a point in OpenTelemetry.
 func (c *conversion) streamOf(p *point) uint64 {
 	if p.stream == 0 {
-		p.stream = p.origin + hashMap(c.history.seed, p.attributes)
+		p.stream = p.origin + hashMap(c.seed, p.attributes)
 	}
 	return p.stream
 }

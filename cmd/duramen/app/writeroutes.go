@@ -33,7 +33,7 @@ func (a *App) writeRoutes() (table []route) {
 	add("POST", exposition.ImportHandler(a.distributor), nil,
 		"/api/v1/import/prometheus", apiPrefix+"/api/v1/import/prometheus")
 
-	receiver := otlp.NewReceiver(a.distributor, a.limits)
+	receiver := otlp.NewReceiver(a.distributor, a.limits, a.accounts)
 	add("POST", receiver, otlp.WriteHTTPError, "/v1/metrics", "/otlp/v1/metrics", "/opentelemetry/v1/metrics",
 		"/api/v1/otlp/v1/metrics", apiPrefix+"/api/v1/otlp/v1/metrics")
 	add("POST", handlerFunc(receiver.ServeGRPC), otlp.WriteGRPCError, otlp.GRPCPath)

@@ -1,0 +1,52 @@
+package otlp
+
+import (
+	"log/slog"
+	"math/rand/v2"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/internal/memaccount"
+	"github.com/duramendb/duramen/test/faketime"
+)
+
+// alternate writes two streams to each of n series, and returns the reported series.
+func alternate(h *tenantHistory, n int) (reported []int) {
+	for request := range uint64(minSwitches + 1) {
+		hashes := rand.NewPCG(1, uint64(n))
+		for i := range n {
+			if h.alternates(hashes.Uint64(), request%2<<60) {
+				reported = append(reported, i)
+			}
+		}
+	}
+	return reported
+}
+
+func TestLargeTenantDoesNotHideMergedStreamsOfOthers(t *testing.T) {
+	h := newStreamHistory(nil)
+	require.InDelta(t, maxHistorySeries*3/4, len(alternate(h.of("large"), maxHistorySeries*3/2)), 5000)
+	require.Len(t, alternate(h.of("small"), 100), 100)
+}
+
+func TestHistoryIsChargedAndExpires(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		accounts := memaccount.New(memaccount.Config{StateBytes: 1 << 30, DefaultLimit: 1 << 20},
+			slog.New(slog.DiscardHandler), nil)
+		h := newStreamHistory(accounts)
+		old := h.of("a")
+		first := alternate(old, 20_000)
+		require.NotEmpty(t, first)
+		require.GreaterOrEqual(t, accounts.Usage("a")["audits"], int64(len(first))*historyEntryBytes)
+		require.NoError(t, accounts.Check(), "a large tenant is not a fault")
+
+		time.Sleep(historyPeriod + time.Second)
+		require.Empty(t, alternate(old, 100), "a slow request must not charge an expired history")
+		require.Empty(t, accounts.Usage("a"))
+		second := alternate(h.of("a"), 20_000)
+		require.NotEmpty(t, second)
+		require.NotEqual(t, first, second, "each period must cover another subset")
+	})
+}
