@@ -19,8 +19,7 @@ const (
 )
 
 const (
-	// runLength is the number of consecutive references that get adjacent slots. Series tend to arrive in
-	// the order of their creation, so this avoids most CPU cache misses.
+	// runLength is the number of consecutive references that stay adjacent after a collision.
 	runLength = 16
 	minSlots  = 64
 	// prefetchBlock is the number of slots that are prefetched together.
@@ -56,17 +55,15 @@ func (t *table) reset(series int) {
 	t.free = len(t.slots) / 4 * 3
 }
 
-// home returns the position of the first slot that a series can have.
-func (t *table) home(ref uint64) uint64 {
-	hash := ref / runLength * 0x9E3779B97F4A7C15
-	return hash>>bits.LeadingZeros64(uint64(len(t.slots)-1))&^(runLength-1) | ref%runLength
-}
+// home returns the first slot that a series can have. References are consecutive, and series tend to arrive
+// in the order of their creation. Using them without a hash therefore avoids most collisions and cache misses.
+func (t *table) home(ref uint64) *slot { return &t.slots[ref&uint64(len(t.slots)-1)] }
 
 // prefetch loads the slots of some series into the CPU cache. The CPU runs these loads in parallel.
 func (t *table) prefetch(refs []uint64) {
 	var sum uint32
 	for _, ref := range refs {
-		sum += t.slots[t.home(ref)].id
+		sum += t.home(ref).id
 	}
 	t.prefetched = sum
 }
@@ -74,7 +71,8 @@ func (t *table) prefetch(refs []uint64) {
 // find returns the slot of a series, and adds it if necessary. t.free must be positive.
 func (t *table) find(ref uint64) *slot {
 	id, mask := uint32(ref)<<flagBits|isUsed, uint64(len(t.slots)-1)
-	for i := t.home(ref); ; i += runLength + 1 { // An odd step visits every slot.
+	step := ref/runLength*0x9E3779B97F4A7C15>>32 | 1 // An odd step visits every slot.
+	for i := ref; ; i += step {
 		s := &t.slots[i&mask]
 		if s.id&^(isCounter|isGauge|isWatched|isResting) == id {
 			return s
