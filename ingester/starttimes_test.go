@@ -220,6 +220,12 @@ func TestTogglingStartTimestampsLosesNoSamples(t *testing.T) {
 func TestChangingStartTimestampsReopensTSDB(t *testing.T) {
 	f := newFixture(t)
 	want := map[string]map[int64]int64{}
+	retry := func(batches int) {
+		for i := range batches {
+			b, _ := batchWithStartTimestamps(ms(testStart.Add(time.Duration(i-30) * time.Minute)))
+			require.Empty(t, f.push(b).Rejected, "retry of batch %d of %d", i, batches)
+		}
+	}
 	for i, enabled := range []bool{false, true, false, true} {
 		f.limits.startTimestamps.Store(enabled)
 		b, starts := batchWithStartTimestamps(ms(testStart.Add(time.Duration(i-30) * time.Minute)))
@@ -243,9 +249,11 @@ func TestChangingStartTimestampsReopensTSDB(t *testing.T) {
 			maps.Copy(byTime, want[series])
 			want[series] = byTime
 		}
+		retry(i + 1)
 		f.requireStarts(want, fmt.Sprint("after change ", i))
 	}
 	f.kill()
+	retry(4)
 	f.requireStarts(want, "after a kill")
 }
 
