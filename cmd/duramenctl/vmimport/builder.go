@@ -29,6 +29,7 @@ type builder struct {
 	used, limit int // bytes
 	heads       []*tsdb.BlockWriter
 	parts       []string // directories
+	skipped     skipped
 }
 
 // add appends the sorted samples of one line. A head accepts the samples of a series only in order,
@@ -84,7 +85,7 @@ func (b *builder) flush(ctx context.Context) (err error) {
 // merge reads an export to its end, and returns one block with its samples in p. The block is nil
 // if there are no such samples. The caller must close the block.
 func (b *builder) merge(ctx context.Context, export io.Reader, p period) (*tsdb.Block, error) {
-	err := decode(export, p, func(lset labels.Labels, samples []sample) error {
+	err := decode(export, p, &b.skipped, func(lset labels.Labels, samples []sample) error {
 		if err := cmp.Or(ctx.Err(), b.add(ctx, lset, samples)); err != nil || b.used < b.limit {
 			return err
 		}

@@ -24,16 +24,24 @@ type sample struct {
 	v float64
 }
 
+// skipped counts the samples that decode has left out.
+type skipped struct{ outside, duplicates int }
+
 // decode reads the JSON lines of a VictoriaMetrics export and calls add for each line that has
 // samples in p. Their timestamps increase strictly. Several lines can belong to one series.
-func decode(r io.Reader, p period, add func(labels.Labels, []sample) error) error {
+func decode(r io.Reader, p period, skip *skipped, add func(labels.Labels, []sample) error) error {
 	lines := bufio.NewScanner(r)
 	lines.Buffer(make([]byte, 64<<10), maxLineBytes)
 	from, to := p.from.UnixMilli(), p.to.UnixMilli()
 	// After a read error, Scan still returns the incomplete last line.
 	for n := 1; lines.Scan() && lines.Err() == nil; n++ {
 		lset, samples, err := decodeLine(lines.Bytes())
+		decoded := len(samples)
 		samples = slices.DeleteFunc(samples, func(s sample) bool { return s.t < from || s.t >= to })
+		inside := len(samples)
+		samples = slices.CompactFunc(samples, func(a, b sample) bool { return a.t == b.t })
+		skip.outside += decoded - inside
+		skip.duplicates += inside - len(samples)
 		if len(samples) > 0 {
 			err = add(lset, samples)
 		}
@@ -70,7 +78,7 @@ func decodeLine(text []byte) (lset labels.Labels, _ []sample, _ error) {
 	// The largest value wins at a timestamp, as in the deduplication of VictoriaMetrics. A stale
 	// marker is a NaN, which cmp.Compare orders before all numbers.
 	slices.SortFunc(samples, func(a, b sample) int { return cmp.Or(cmp.Compare(a.t, b.t), cmp.Compare(b.v, a.v)) })
-	return lset, slices.CompactFunc(samples, func(a, b sample) bool { return a.t == b.t }), nil
+	return lset, samples, nil
 }
 
 // numbers is an array in an export. Its elements are numbers, "Infinity", "-Infinity" or null. A

@@ -46,7 +46,7 @@ type importer struct {
 	progress *cli.Progress
 	identity string          // identifies the source and the selector
 	finished map[string]bool // keys of the days that the manifest lists
-	deleted  bool            // true if the tenant has ever deleted series
+	deleted  bool            // true if the tenant has ever deleted or lost samples
 }
 
 // Command returns the "import" command.
@@ -66,7 +66,8 @@ func (im *importer) command() cli.Command {
 			f.StringVar(&im.match, "match", "", "Series `selector` for a URL. The default selects all series.")
 			f.StringVar(&im.start, "start", "", "Start `time`, such as 2026-01-01 or -30d.")
 			f.StringVar(&im.end, "end", "now", "End `time` (exclusive).")
-			f.BoolVar(&im.force, "force", false, "Also import the days that were imported before.")
+			f.BoolVar(&im.force, "force", false,
+				"Also import the days that were imported before. To replace stored values, delete them first.")
 		},
 		Run: im.run,
 	}
@@ -95,7 +96,7 @@ func (im *importer) run(ctx context.Context, env cli.Env, args []string) error {
 		if err != nil {
 			return err
 		}
-		im.bucket, im.finished, im.deleted = b, map[string]bool{}, m.LastDeletion() > 0
+		im.bucket, im.finished, im.deleted = b, map[string]bool{}, m.LastDeletion() > 0 || len(m.Lost) > 0
 		for _, listed := range m.Blocks {
 			for _, id := range listed.Sources { // Compaction preserves the ULIDs in Sources.
 				im.finished[string(id.Entropy())] = true
@@ -181,7 +182,10 @@ func (im *importer) store(ctx context.Context, export io.Reader, p period) (err 
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(b.dir)) }()
 	merged, err := b.merge(ctx, export, p)
-	if err != nil || merged == nil {
+	if err != nil {
+		return err
+	}
+	if err := im.reportSkipped(b.skipped, merged == nil); err != nil || merged == nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, merged.Close()) }()
@@ -202,6 +206,19 @@ func (im *importer) store(ctx context.Context, export io.Reader, p period) (err 
 	return nil
 }
 
+// reportSkipped prints the samples of an export that are not imported. It returns an error if none remain.
+func (im *importer) reportSkipped(s skipped, all bool) error {
+	if all && s.outside > 0 {
+		return fmt.Errorf("all %d samples are outside -start and -end; timestamps must be in milliseconds", s.outside)
+	}
+	if s != (skipped{}) {
+		im.progress.Clear()
+		fmt.Fprintf(im.bucket.Env.Stdout, "skipped %d samples outside -start and -end, and %d samples that have the "+
+			"timestamp of another sample in their line\n", s.outside, s.duplicates)
+	}
+	return nil
+}
+
 // key returns the last 10 bytes of the ULID of the block for p. The first 6 bytes stay the time of
 // creation, so that -force creates a new block.
 func (im *importer) key(p period) []byte {
@@ -218,7 +235,7 @@ func (im *importer) skip(p period) bool {
 		im.progress.Clear()
 		notice := "already imported"
 		if im.deleted {
-			notice += "; samples that were deleted since then stay deleted, unless you add -force"
+			notice += "; samples that were deleted or lost since then return only with -force"
 		}
 		fmt.Fprintf(im.bucket.Env.Stdout, "%s: %s\n", p.from.Format(time.DateOnly), notice)
 	}

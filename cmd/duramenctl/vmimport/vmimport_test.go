@@ -335,7 +335,7 @@ func FuzzDecode(f *testing.F) {
 	f.Add([]byte(line(`"__name__":"a","b":"","c":"\u00e4"`, `1.5,null,"-Infinity",2`, 3, 2, 2, -1)))
 	f.Add([]byte("\n{}\n"))
 	f.Fuzz(func(t *testing.T, data []byte) {
-		_ = decode(bytes.NewReader(data), period{time.Unix(0, 0), time.UnixMilli(march1)},
+		_ = decode(bytes.NewReader(data), period{time.Unix(0, 0), time.UnixMilli(march1)}, &skipped{},
 			func(lset labels.Labels, samples []sample) error {
 				require.False(t, lset.IsEmpty())
 				require.NotEmpty(t, samples)
@@ -347,4 +347,11 @@ func FuzzDecode(f *testing.F) {
 				return nil
 			})
 	})
+}
+
+func TestImportReportsSkippedSamples(t *testing.T) {
+	f := newFixture(t)
+	f.run(cli.ExitFailed, "-from="+f.file(line(`"a":"1"`, "1", march1/1000)))
+	out := f.run(cli.ExitOK, "-from="+f.file(line(`"a":"1"`, "1,2,3,4", 1, 2, march1, march1)))
+	require.Contains(t, out, "skipped 2 samples outside -start and -end, and 1 samples")
 }
