@@ -324,15 +324,24 @@ func TestUploadWaitsUntilQueryable(t *testing.T) {
 	s := newQueryServer(t, func(n int) (int, string) {
 		return []int{503, 200, 200}[n-1], []string{"later", emptyMatrix, fullMatrix}[n-1]
 	})
-	code, out, errs := runUpload(t, w.bucketFlag, "-tenant=team-a", "-external-label=i=external",
-		"-external-label=x y=z", "-url="+s.URL+"/", w.local)
+	metas, err := filepath.Glob(filepath.Join(w.local, "*", block.MetaName))
+	require.NoError(t, err)
+	for _, path := range metas { // The series also have the label i.
+		meta, err := block.ReadMeta(filepath.Dir(path))
+		require.NoError(t, err)
+		meta.Thanos = &block.Thanos{Labels: map[string]string{"i": "external"}}
+		data, err := meta.Marshal()
+		require.NoError(t, err)
+		require.NoError(t, os.WriteFile(path, data, 0o644))
+	}
+	code, out, errs := runUpload(t, w.bucketFlag, "-tenant=team-a", "-external-label=x y=z", "-url="+s.URL+"/", w.local)
 	require.Equal(t, cli.ExitOK, code, errs)
 	require.Contains(t, out, "queryable now: "+s.URL+" returned a sample from each of 1 blocks")
 	require.Equal(t, 3, s.requests)
 	require.Equal(t, "team-a", s.tenant)
 	require.Equal(t, "1740787200.000", s.form.Get("time"))
 	require.Equal(t, `{"__name__"="m","x y"="z"}[1ms]`, s.form.Get("query"))
-	_, err := parser.NewParser(parser.Options{}).ParseExpr(s.form.Get("query"))
+	_, err = parser.NewParser(parser.Options{}).ParseExpr(s.form.Get("query"))
 	require.NoError(t, err)
 }
 
@@ -424,4 +433,13 @@ func TestUploadSkipsAParentOnlyForAllOfItsShards(t *testing.T) {
 		_, listed := w.manifest().Find(parent)
 		require.Equal(t, wantParent, listed, "%d shards", shards)
 	}
+}
+
+func TestUploadRejectsExternalLabelThatMergesSeries(t *testing.T) {
+	w := newUploadFixture(t)
+	w.add(longAgo, time.Minute)
+	code, _, errs := runUpload(t, w.bucketFlag, "-tenant=team-a", "-external-label=i=0", w.local)
+	require.Equal(t, cli.ExitCheckFailed, code)
+	require.Contains(t, errs, "would merge several series")
+	require.Empty(t, w.manifest().Blocks)
 }

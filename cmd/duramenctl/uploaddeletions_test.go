@@ -49,6 +49,13 @@ func TestUploadReportsDeletions(t *testing.T) {
 	require.NoError(t, err)
 	require.Contains(t, upload(), "they stay deleted if the deletion followed the first upload; add -as-new")
 
+	_, _, errs := runUpload(t, w.bucketFlag, "-tenant=team-a", w.local)
+	require.Contains(t, errs, "with other external labels")
+	lost := manifest.LostRange{MinTime: output.MinTime, MaxTime: output.MaxTime, Reason: "repaired"}
+	require.NoError(t, owner.RecordLostRange(t.Context(), "team-a", lost))
+	_, _, errs = runUpload(t, w.bucketFlag, "-tenant=team-a", "-external-label=c=eu", w.local)
+	require.Contains(t, errs, "samples in its time range were lost")
+
 	require.Contains(t, upload("-as-new"), "1 blocks uploaded")
 	require.Contains(t, upload("-as-new"), "1 already uploaded")
 	require.Len(t, w.manifest().Blocks, 2)

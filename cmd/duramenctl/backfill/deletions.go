@@ -3,14 +3,11 @@ package backfill
 import (
 	"context"
 	"crypto/sha256"
-	"errors"
 	"fmt"
-	"log/slog"
 	"slices"
 	"strings"
 
 	"github.com/prometheus/prometheus/model/labels"
-	"github.com/prometheus/prometheus/tsdb"
 	"github.com/prometheus/prometheus/tsdb/chunks"
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
@@ -18,9 +15,10 @@ import (
 )
 
 // asNew returns l with a ULID and a history that the tenant does not know. The ULID changes only with
-// the next deletion, so that an interrupted upload can be resumed.
-func (l localBlock) asNew(m *manifest.Manifest) localBlock {
-	id, sum := l.ULID, sha256.Sum256(fmt.Appendln(nil, l.ULID, m.LastDeletion()))
+// the labels or with the next deletion or loss, so that an interrupted upload can be resumed.
+func (l localBlock) asNew(m *manifest.Manifest, external map[string]string) localBlock {
+	id := l.ULID
+	sum := sha256.Sum256(fmt.Appendln(nil, id, external, m.LastDeletion(), m.LostIn(l.MinTime, l.MaxTime-1)))
 	copy(id[6:], sum[:])
 	l.original, l.Meta = l.ULID, l.Renamed(id)
 	return l
@@ -51,35 +49,15 @@ func (u *uploader) matchingDeletions(
 	if err != nil || set.Empty() {
 		return nil, err
 	}
-	b, err := tsdb.OpenBlock(slog.New(slog.DiscardHandler), l.dir, nil, nil)
-	if err != nil {
-		return nil, err
-	}
-	defer func() { err = errors.Join(err, b.Close()) }()
-	index, err := b.Index()
-	if err != nil {
-		return nil, err
-	}
-	defer func() { err = errors.Join(err, index.Close()) }()
-
-	var stored labels.ScratchBuilder
-	var metas []chunks.Meta
-	matched, external := map[uint64]bool{}, labels.FromMap(l.externalLabels(u.labels))
-	all := tsdb.AllSortedPostings(ctx, index)
-	for ctx.Err() == nil && all.Next() {
-		if err := index.Series(all.At(), &stored, &metas); err != nil {
-			return nil, err
-		}
-		lset := labels.NewBuilder(stored.Labels())
-		external.Range(func(l labels.Label) { lset.Set(l.Name, l.Value) })
-		for _, i := range set.Matching(lset.Labels(), nil) {
+	matched := map[uint64]bool{}
+	err = l.eachSeries(ctx, l.externalLabels(u.labels), func(lset labels.Labels, metas []chunks.Meta) {
+		for _, i := range set.Matching(lset, nil) {
 			d := &deletions[i]
 			matched[d.ID] = matched[d.ID] || slices.ContainsFunc(metas,
 				func(c chunks.Meta) bool { return c.OverlapsClosedInterval(d.MinTime, d.MaxTime) })
 		}
-	}
-	return slices.DeleteFunc(deletions, func(d manifest.Deletion) bool { return !matched[d.ID] }),
-		errors.Join(all.Err(), ctx.Err())
+	})
+	return slices.DeleteFunc(deletions, func(d manifest.Deletion) bool { return !matched[d.ID] }), err
 }
 
 // deletionWarnings explains what the matching deletions mean for l. If compacted is true, other blocks

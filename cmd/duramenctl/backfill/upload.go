@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"math"
 	"net/url"
 	"slices"
@@ -77,7 +78,7 @@ func (u *uploader) uploadAll(ctx context.Context, blocks []localBlock) error {
 
 	for _, l := range blocks {
 		if u.asNew {
-			l = l.asNew(m)
+			l = l.asNew(m, u.labels)
 		}
 		outcome, err := u.uploadBlock(ctx, m, l)
 		done += 2 * l.bytes
@@ -127,6 +128,9 @@ func (u *uploader) uploadBlock(ctx context.Context, m *manifest.Manifest, l loca
 
 	outcome := "already compacted into another block"
 	if compacted {
+		if err := u.checkCompacted(m, l); err != nil {
+			return "", err
+		}
 		u.covered++
 	} else if outcome, err = u.send(ctx, m, l, listed); err != nil {
 		return "", err
@@ -137,6 +141,24 @@ func (u *uploader) uploadBlock(ctx context.Context, m *manifest.Manifest, l loca
 		lines = append(lines, "series were deleted during this upload; repeat the deletion if it must cover this block")
 	}
 	return strings.Join(lines, "\n  warning: "), nil
+}
+
+// checkCompacted returns an error if the blocks that have replaced l may not have its samples.
+func (u *uploader) checkCompacted(m *manifest.Manifest, l localBlock) error {
+	external := l.externalLabels(u.labels)
+	otherLabels := func(b manifest.Block) bool {
+		return slices.Contains(b.Sources, l.ULID) && !maps.Equal(b.Labels, external)
+	}
+	var problem string
+	switch {
+	case len(m.LostIn(l.MinTime, l.MaxTime-1)) > 0 && !u.asNew:
+		problem = "samples in its time range were lost"
+	case slices.ContainsFunc(m.Blocks, otherLabels):
+		problem = "with other external labels"
+	default:
+		return nil
+	}
+	return fmt.Errorf("block %s was uploaded before, but %s; add -as-new to upload it again", l.ULID, problem)
 }
 
 // send uploads the missing objects of a block, and adds the block to the manifest unless it is listed.
@@ -226,7 +248,10 @@ func (u *uploader) check(ctx context.Context, l localBlock) error {
 	if err == nil && count > 0 {
 		err = fmt.Errorf("block %s has %d integrity errors and was not uploaded: %w", l.ULID, count, errFaults)
 	}
-	return err
+	if err != nil {
+		return err
+	}
+	return u.checkDistinct(ctx, l)
 }
 
 // finish prints the summary of the upload. If a server URL is set, it then waits until the blocks
