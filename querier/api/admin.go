@@ -3,6 +3,7 @@ package api
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"math"
 	"net/http"
 	"slices"
@@ -117,6 +118,9 @@ func (a *API) parseDeletion(r *http.Request, now int64) (manifest.Deletion, erro
 				"invalid time value for '%s': cannot parse %q to a valid timestamp", name, r.FormValue(name)))
 		}
 	}
+	if err := checkDeletionRange(r, times); err != nil {
+		return none, err
+	}
 
 	size := 0
 	for _, s := range selectors {
@@ -140,6 +144,26 @@ func (a *API) parseDeletion(r *http.Request, now int64) (manifest.Deletion, erro
 	return manifest.Deletion{
 		Selectors: selectors, MinTime: times[0].UnixMilli(), MaxTime: min(times[1].UnixMilli(), now), CreatedAt: now,
 	}, nil
+}
+
+// checkDeletionRange rejects the mistakes that would silently widen the time range of a deletion.
+func checkDeletionRange(r *http.Request, times [2]time.Time) error {
+	const lastYear = 9999
+	for i, name := range []string{"start", "end"} {
+		switch values := r.Form[name]; {
+		case slices.Contains(values, "") || len(values) > 1:
+			return invalidParameter(name, errors.New("it must have exactly one value, or be omitted"))
+		case times[i].Year() > lastYear && !times[i].Equal(v1.MaxTime):
+			return invalidParameter(name, errors.New("the time is too large; use seconds instead of milliseconds"))
+		}
+	}
+	// Without a content type of a form, the body is ignored. With that type, JSON becomes a parameter name.
+	isJSON := func(name string) bool { return strings.HasPrefix(name, "{") }
+	names := slices.Collect(maps.Keys(r.PostForm))
+	if r.ContentLength > 0 && len(names) == 0 || slices.ContainsFunc(names, isJSON) {
+		return errkind.New(errkind.Invalid, "the request body must be a form; send the parameters in the URL")
+	}
+	return nil
 }
 
 // cleanTombstones handles admin/tsdb/clean_tombstones. It marks all series deletion requests as
