@@ -190,3 +190,13 @@ func undecodable(err error) error {
 	}
 	return errkind.New(errkind.Invalid, "decompress request body: %w", err)
 }
+
+// CheckNewlines returns an errkind.Invalid error for a text body that has lost its newlines and is now one
+// comment. Such a body would be accepted without any sample.
+func CheckNewlines(body []byte) error {
+	if !bytes.HasPrefix(body, []byte("#")) || bytes.Contains(body, []byte("\n")) || string(body) == "# EOF" {
+		return nil
+	}
+	return errkind.New(errkind.Invalid,
+		"request body is one comment without a newline; with curl, use --data-binary instead of -d")
+}

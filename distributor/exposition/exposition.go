@@ -84,11 +84,8 @@ func Parse(body []byte, contentType string, r *remotewrite.Request, visit func(*
 // mishandle: a NUL byte ends their input without an error, and an unclosed quote continues a series
 // on the next line, so that the length of a line would not limit their memory.
 func checkLines(body []byte, r *remotewrite.Request) (longest int, err error) {
-	// Without its newlines, a typical file is one comment, which would be accepted without any sample.
-	if !bytes.Contains(body, []byte("\n")) && (bytes.HasPrefix(body, []byte("# HELP ")) ||
-		bytes.HasPrefix(body, []byte("# TYPE "))) {
-		return 0, errkind.New(errkind.Invalid,
-			"request body is one comment without a newline; with curl, use --data-binary instead of -d")
+	if err := distributor.CheckNewlines(body); err != nil {
+		return 0, err
 	}
 
 	number := 0

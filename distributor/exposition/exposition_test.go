@@ -117,6 +117,7 @@ func TestImportRejectsMalformedInput(t *testing.T) {
 		"line 2 contains a NUL byte":  {"", "", "a 1\n\x00b 2\n"},
 		"line 1 has a quote":          {"", "", "a{b=\"\n\"} 1\n"},
 		"use --data-binary":           {"", "", "# HELP a A.# TYPE a gaugea 1"},
+		"one comment":                 {"", "", "# written by a scripta 1"},
 		"# EOF":                       {"", openMetrics, "a 1\n"},
 		"read delimited protobuf":     {"", protobufType, "\x05ab"},
 		"must be a Unix time":         {"timestamp=1.5", "", "a 1"},

@@ -56,6 +56,9 @@ type converter struct {
 // others. It returns an error only if the request exceeds its memory limit.
 func (c *converter) convert() error {
 	c.body = bytes.TrimPrefix(c.body, []byte(distributor.ByteOrderMark))
+	if err := distributor.CheckNewlines(c.body); err != nil {
+		return err
+	}
 	longest, lines := 0, 0
 	for line := range bytes.Lines(c.body) {
 		lines++
