@@ -177,7 +177,7 @@ func (v *Values) RegisterFlags(f *flag.FlagSet) {
 	f.StringVar(&v.UsageLabel, "limits.usage-label", "",
 		"Name of a label, such as team, by which the tenant's active series are counted in the usage series "+
 			"duramen_usage_attributed_series. The 100 largest values are recorded. If empty, only totals are recorded.")
-	duration.RetentionVar(f, &v.PushgatewayKeep, "limits.pushgateway-keep", 35*24*time.Hour,
+	duration.Var(f, &v.PushgatewayKeep, "limits.pushgateway-keep", 35*24*time.Hour,
 		"Time after its last push at which a group of the Pushgateway API expires. Its series then end. 0 means that "+
 			"groups never expire.")
 	v.registerHAFlags(f)

@@ -49,7 +49,7 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 		"Maximum interval between bucket scans for an idle tenant (one without new blocks). If 0, idle tenants are "+
 			"scanned as often as active tenants. Use 0 if Cortex, Mimir or Thanos occasionally write blocks to "+
 			"the bucket.")
-	duration.RetentionVar(f, &c.DeletionDelay, "manifest.deletion-delay", 2*time.Hour,
+	duration.Var(f, &c.DeletionDelay, "manifest.deletion-delay", 2*time.Hour,
 		"Delay before an obsolete block, such as one replaced by compaction, is deleted from the bucket. Values "+
 			"below 1h are treated as 1h. If Cortex, Mimir or Thanos read the same bucket, allow enough time for them "+
 			"to notice the block's deletion mark.")

@@ -444,7 +444,7 @@ func TestPushedGroupExpires(t *testing.T) {
 		require.Empty(t, n.value(`{__name__=~".+"}`), "a tenant without groups must become idle")
 		n.send("POST", "job/a", "y 3")
 		n.requireLasting("y/a=3")
-	}, "-limits.pushgateway-keep=600s")
+	}, "-limits.pushgateway-keep=10m")
 }
 
 func TestPushgatewayRepeatsHistograms(t *testing.T) {

@@ -17,17 +17,22 @@ import (
 // The test selects the settings by name, so it also covers future settings.
 func TestSettingsThatDeleteDataRejectMinutes(t *testing.T) {
 	deletesData := regexp.MustCompile(`retention|keep|deletion|expir|ttl`)
+	// These settings remove no queryable sample, and minutes are their natural unit.
+	harmless := map[string]bool{"limits.pushgateway-keep": true, "manifest.deletion-delay": true}
 	checked := 0
 	for _, s := range allSettings(t) {
 		name := s.Flag
-		if s.Type != "duration" || !deletesData.MatchString(name) {
+		if s.Type != "duration" || !deletesData.MatchString(name) || harmless[name] {
 			continue
 		}
 		checked++
 		section, key, _ := strings.Cut(s.Path, ".")
 		file := filepath.Join(t.TempDir(), "config.yaml")
 		require.NoError(t, os.WriteFile(file, fmt.Appendf(nil, "%s: {%s: 6m}", section, key), 0o600))
-		for _, arg := range []string{"-" + name + "=6m", "-" + name + "=1200m", "-config.file=" + file} {
+		for _, arg := range []string{
+			"-" + name + "=6m", "-" + name + "=1200m", "-" + name + "=1y6m",
+			"-config.file=" + file,
+		} {
 			_, err := Parse([]string{arg}, nil)
 			require.ErrorContains(t, err, "m means minutes", name)
 		}
@@ -40,7 +45,7 @@ func TestSettingsThatDeleteDataRejectMinutes(t *testing.T) {
 			require.ErrorContains(t, checkConfig(cfg, io.Discard), "m means minutes", name)
 		}
 	}
-	require.GreaterOrEqual(t, checked, 7)
+	require.GreaterOrEqual(t, checked, 5)
 }
 
 func TestShortRetentionIsPrintedInSeconds(t *testing.T) {

@@ -4,14 +4,15 @@ import (
 	"flag"
 	"fmt"
 	"regexp"
+	"strconv"
 	"time"
 )
 
-// onlyMinutes matches a duration such as 6m.
-var onlyMinutes = regexp.MustCompile(`^\+?[\d.]+m$`)
+// monthLike matches durations such as 6m, 6ms and 1y6m.
+var monthLike = regexp.MustCompile(`^\+?(\d+y)?[\d.]+ms?$`)
 
-// LooksLikeMonths reports whether s has only the unit m, which is easily mistaken for months.
-func LooksLikeMonths(s string) bool { return onlyMinutes.MatchString(s) }
+// LooksLikeMonths reports whether s has a unit that is easily mistaken for months.
+func LooksLikeMonths(s string) bool { return monthLike.MatchString(s) }
 
 // RetentionVar is like Var for a duration after which data is deleted.
 func RetentionVar(f *flag.FlagSet, p *time.Duration, name string, value time.Duration, usage string) {
@@ -27,7 +28,7 @@ func RetentionText(d time.Duration) string {
 	if text := Text(d); !LooksLikeMonths(text) {
 		return text
 	}
-	return fmt.Sprintf("%ds", d/time.Second)
+	return strconv.FormatFloat(d.Seconds(), 'f', -1, 64) + "s"
 }
 
 // String implements flag.Value.
