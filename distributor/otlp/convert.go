@@ -1,6 +1,7 @@
 package otlp
 
 import (
+	"bytes"
 	"context"
 	"hash/maphash"
 	"slices"
@@ -21,8 +22,9 @@ import (
 
 // These are the reasons of warnings.
 const (
-	warningMerged   = "merged_streams"
-	warningResource = "resource_too_large"
+	warningMerged        = "merged_streams"
+	warningResource      = "resource_too_large"
+	warningUnknownFields = "unknown_fields"
 )
 
 // noPoint marks a sample of target_info in summary.pointOf.
@@ -96,6 +98,12 @@ func convert(
 		return summary{}, err
 	}
 	sent := metrics.DataPointCount()
+	// The specification requires that unknown fields are ignored. Each point has a timestamp.
+	if isJSON && sent == 0 && bytes.Contains(in.Body, []byte(`"timeUnixNano"`)) {
+		r.Warn(warningUnknownFields, func() string {
+			return "no data point was found; check the spelling of fields such as scopeMetrics and dataPoints"
+		})
+	}
 	if err := r.Charge(sent * pointBytes); err != nil {
 		return summary{}, err
 	}

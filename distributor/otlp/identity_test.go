@@ -205,3 +205,11 @@ func TestPromotedScopesAreBounded(t *testing.T) {
 	l.change = func(v *tenant.Values) { v.OTLPPromoteScopeMetadata = true }
 	require.Equal(t, 2, mustConvert(t, metrics, l).Skipped[0].Samples)
 }
+
+func TestPointsInUnknownFieldsCauseAWarning(t *testing.T) {
+	r := requesttest.New(64 << 20)
+	body := `{"resourceMetrics":[{"scopeMetrics":[{"metrics":[{"gauge":{"datapoints":[{"timeUnixNano":"1"}]}}]}]}]}`
+	_, err := convert(t.Context(), distributor.Input{Body: []byte(body)}, true, defaults.settings(), nil, &r.Request)
+	require.NoError(t, err)
+	require.Len(t, r.Warnings, 1)
+}
