@@ -209,7 +209,8 @@ func TestPromotedScopesAreBounded(t *testing.T) {
 func TestPointsInUnknownFieldsCauseAWarning(t *testing.T) {
 	r := requesttest.New(64 << 20)
 	body := `{"resourceMetrics":[{"scopeMetrics":[{"metrics":[{"gauge":{"datapoints":[{"timeUnixNano":"1"}]}}]}]}]}`
-	_, err := convert(t.Context(), distributor.Input{Body: []byte(body)}, true, defaults.settings(), nil, &r.Request)
+	in := distributor.Input{Body: []byte(body)}
+	_, err := convert(t.Context(), in, true, defaults.settings(), newStreamHistory(nil), &r.Request)
 	require.NoError(t, err)
 	require.Len(t, r.Warnings, 1)
 }

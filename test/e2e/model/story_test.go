@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 
@@ -38,24 +39,27 @@ func randomStory(seed uint64) (s story) {
 func (s story) play(t *testing.T, store *s3test.Server) (played story, failure string) {
 	t.Helper()
 	w := newWorld(t, store)
-	done := make(chan struct{})
-	go func() { // A failed assertion ends this goroutine.
-		defer close(done)
+	var player sync.WaitGroup
+	player.Go(func() { // A failed assertion ends this goroutine.
 		defer w.stop()
 		w.start()
 		for _, step := range s {
 			played = append(played, step)
-			name, text, _ := strings.Cut(step, ":")
-			seed, err := strconv.ParseUint(text, 10, 64)
-			require.NoError(w, err)
-			require.Contains(w, operations, name)
-			w.rnd = rand.New(rand.NewPCG(seed, 0))
-			operations[name].run(w)
-			w.check()
+			w.playStep(step)
 		}
-	}()
-	<-done
+	})
+	player.Wait()
 	return played, w.failure
+}
+
+func (w *world) playStep(step string) {
+	name, text, _ := strings.Cut(step, ":")
+	seed, err := strconv.ParseUint(text, 10, 64)
+	require.NoError(w, err)
+	require.Contains(w, operations, name)
+	w.rnd = rand.New(rand.NewPCG(seed, 0))
+	operations[name].run(w)
+	w.check()
 }
 
 // shrink removes ever shorter runs of steps, for as long as the story still fails.

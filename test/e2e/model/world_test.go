@@ -160,7 +160,7 @@ func (w *world) until(check func() error) {
 	ctx, cancel := context.WithTimeout(w.t.Context(), waitTimeout)
 	defer cancel()
 	for err := check(); err != nil; err = check() {
-		require.NoError(w, service.Wait(ctx, 100*time.Millisecond), err)
+		require.NoError(w, service.Wait(ctx, 100*time.Millisecond), "last result: %v", err)
 	}
 }
 
