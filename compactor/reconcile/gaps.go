@@ -110,7 +110,8 @@ func (p *plan) planGaps(live coverage) {
 }
 
 // withReportedLosses adds a gap to lost for each range in reports. It skips the report of a listed block,
-// because that repair has not taken effect.
+// because that repair has not taken effect. It also skips that of a restored block, because a scan can see
+// a report that is older than the manifest.
 func withReportedLosses(
 	lost []manifest.LostRange, reports map[ulid.ULID]reportedLoss, listed ...[]manifest.Block,
 ) []manifest.LostRange {
@@ -119,7 +120,7 @@ func withReportedLosses(
 	}
 	m := manifest.Manifest{Blocks: slices.Concat(listed...)}
 	for id, report := range reports {
-		if _, ok := m.Find(id); ok {
+		if _, ok := m.Find(id); ok || m.Knows(repair.RestoredSource(id)) {
 			continue
 		}
 		for _, r := range report.ranges {

@@ -3,6 +3,7 @@ package reconcile
 import (
 	"testing"
 
+	"github.com/oklog/ulid/v2"
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/chunkstore/block"
@@ -130,4 +131,11 @@ func TestMarkedBlockThatStaysListedCausesNoGap(t *testing.T) {
 	mark(t, f.bkt, 0)
 	f.advance(2 * settleTime)
 	require.Empty(t, f.scan().Lost)
+}
+
+func TestOutdatedReportOfARestoredBlockCausesNoGap(t *testing.T) {
+	reports := map[ulid.ULID]reportedLoss{id(1): {ranges: []repair.Range{{MaxTime: hour}}}}
+	restored := manifest.Block{ULID: id(2), Sources: []ulid.ULID{repair.RestoredSource(id(1))}}
+	require.Len(t, withReportedLosses(nil, reports), 1)
+	require.Empty(t, withReportedLosses(nil, reports, []manifest.Block{restored}))
 }

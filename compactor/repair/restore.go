@@ -54,7 +54,7 @@ func Restore(ctx context.Context, cfg merge.Config, bkt bucket.Bucket, owner *ma
 		return nil
 	}
 
-	if !m.Knows(restoredSource(r.Block)) {
+	if !m.Knows(RestoredSource(r.Block)) {
 		restored, err := r.copyBlock(ctx, cfg, bkt, m, report)
 		if err != nil {
 			return err
@@ -94,7 +94,7 @@ func (r *RestoreRequest) copyBlock(
 
 	// The replacement has the sources of the quarantined block. With these sources, the copy would look redundant
 	// to a rebuild. With a shard, the other shards of the new source would look lost.
-	input.Sources, input.Archived = []ulid.ULID{restoredSource(r.Block)}, manifest.ArchivedSources{}
+	input.Sources, input.Archived = []ulid.ULID{RestoredSource(r.Block)}, manifest.ArchivedSources{}
 	input.Shard = ""
 	made, err := merge.Run(ctx, cfg, bkt, r.Tenant, merge.Job{
 		ULID: r.ULID, Writer: r.Writer, Level: 1, Inputs: []manifest.Block{input}, Labels: input.Labels,
@@ -106,9 +106,9 @@ func (r *RestoreRequest) copyBlock(
 	return made.Block, nil
 }
 
-// restoredSource returns the only source of the copy of a quarantined block. All attempts use the same source,
+// RestoredSource returns the only source of the copy of a quarantined block. All attempts use the same source,
 // so the bucket cleanup recognizes the output of an interrupted attempt as redundant.
-func restoredSource(id ulid.ULID) ulid.ULID {
+func RestoredSource(id ulid.ULID) ulid.ULID {
 	sum := sha256.Sum256(id[:])
 	copy(id[6:], sum[:]) // The first 6 bytes are the timestamp.
 	return id
