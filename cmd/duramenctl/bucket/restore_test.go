@@ -68,7 +68,7 @@ func TestPlainCopyFollowsReplaceDiverged(t *testing.T) {
 		got, err := newOwner(dst).Refresh(t.Context(), tenantID)
 		require.NoError(t, err)
 		require.EqualValues(t, step.version, got.Version)
-		require.EqualValues(t, src.n, len(got.Blocks))
+		require.Len(t, got.Blocks, int(src.n))
 	}
 }
 
