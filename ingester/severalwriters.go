@@ -21,12 +21,12 @@ const writersLogInterval = 5 * time.Minute
 // writerWatch connects a TSDB to its writers.Detector, and reports the results. All methods except count
 // require appendMu.
 type writerWatch struct {
-	inst       *tsdbInstance
-	detector   *writers.Detector
-	builder    labels.ScratchBuilder
-	loggedAt   time.Time
-	series     atomic.Int64 // result of the last push
-	observedAt atomic.Int64 // time of that push, in milliseconds since the Unix epoch
+	inst     *tsdbInstance
+	detector *writers.Detector
+	builder  labels.ScratchBuilder
+	loggedAt time.Time
+	series   atomic.Int64 // result of the last push
+	expiry   atomic.Int64 // Unix time at which that result is outdated
 }
 
 func newWriterWatch(inst *tsdbInstance) *writerWatch {
@@ -46,7 +46,7 @@ func (w *writerWatch) observe(b *ingesterapi.Batch, r *ingesterapi.PushResult) {
 	w.detector.Observe(b, r.Refs, now)
 	series, example := w.detector.Found()
 	w.series.Store(int64(series))
-	w.observedAt.Store(now.UnixMilli())
+	w.expiry.Store(w.detector.Expiry().Unix())
 	if series > 0 && now.Sub(w.loggedAt).Abs() >= writersLogInterval {
 		w.loggedAt = now
 		t.ing.log.Warn("series have several writers", "tenant", t.id, "series", series,
@@ -57,7 +57,7 @@ func (w *writerWatch) observe(b *ingesterapi.Batch, r *ingesterapi.PushResult) {
 
 // count returns the number of series that currently have several writers.
 func (w *writerWatch) count() int64 {
-	if w.inst.tenant.ing.now().Sub(time.UnixMilli(w.observedAt.Load())) >= writers.Retention {
+	if w.inst.tenant.ing.now().Unix() >= w.expiry.Load() {
 		return 0
 	}
 	return w.series.Load()

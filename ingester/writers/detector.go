@@ -19,11 +19,12 @@ import (
 )
 
 const (
-	// Retention is how long a series stays reported or watched after its last decrease.
-	Retention = 5 * time.Minute
-	// maxWatchTime ends a watch without a result. It covers a full window at an interval of 2 minutes.
-	maxWatchTime = 40 * time.Minute
-	// restTime is the longest time for which a series is not watched again after such a watch.
+	// minRetention is how long a series stays reported or watched after its last decrease, unless its
+	// writers are slow.
+	minRetention = 5 * time.Minute
+	// maxInterval is the longest wait for the next decrease. An idle series leaves the head at about this age.
+	maxInterval = 2 * time.Hour
+	// restTime is the longest time for which a series is not watched again after a watch has ended.
 	restTime = 10 * time.Minute
 	// maxMisses withdraws a finding. A single watch can fail because one of the writers has restarted.
 	maxMisses = 3
@@ -47,7 +48,8 @@ type Head interface {
 // finding is the state of a reported series.
 type finding struct {
 	decreasedAt int64 // Unix time of the last decrease
-	misses      int   // watches in a row that have not confirmed the finding
+	retention   int32 // seconds for which the finding lasts after a decrease
+	misses      int32 // watches in a row that have not confirmed the finding
 }
 
 // Detector finds the series with several writers in one TSDB. It is not safe for concurrent use.
@@ -59,6 +61,7 @@ type Detector struct {
 	table   table
 	watches map[uint64]*watch
 	found   map[uint64]finding
+	expiry  int64 // see Expiry
 
 	now, sweptAt, wokenAt time.Time
 	watchLimit            int // for the current batch, or 0 if it is not known yet
@@ -83,6 +86,9 @@ func (d *Detector) Found() (series int, example uint64) {
 	}
 	return 0, 0
 }
+
+// Expiry returns the time at which the result of Found is outdated if no further samples arrive.
+func (d *Detector) Expiry() time.Time { return time.Unix(d.expiry, 0) }
 
 // Observe examines the samples of a batch. refs holds the reference of each series, or 0 to skip it.
 // Observe is on the hot path. See BenchmarkObserve.
@@ -142,7 +148,7 @@ func (d *Detector) examine(ref uint64, s *slot, f ingesterapi.Float) {
 	previous, reported := d.found[ref]
 	if reported && decreased {
 		previous.decreasedAt = d.now.Unix()
-		d.found[ref] = previous
+		d.report(ref, previous)
 	}
 	w := d.watches[ref]
 	if w == nil {
@@ -154,23 +160,29 @@ func (d *Detector) examine(ref uint64, s *slot, f ingesterapi.Float) {
 	}
 	s.id |= isWatched
 	if decreased {
-		w.decreasedAt = d.now
+		w.noteDecrease(d.now)
 	}
 
 	result := w.add(f, s.id&isCounter != 0)
-	if result == undecided && d.now.Sub(w.began) < maxWatchTime {
+	if result == undecided {
 		return
 	}
 	delete(d.watches, ref)
 	s.id |= isResting // Series that decrease all the time must leave room for other series.
 	switch previous.misses++; {
 	case result == severalWriters && (reported || d.mayReport()):
-		d.found[ref] = finding{decreasedAt: w.decreasedAt.Unix()}
+		retention := max(minRetention, 2*min(w.interval, maxInterval))
+		d.report(ref, finding{decreasedAt: w.decreasedAt.Unix(), retention: int32(retention.Seconds())})
 	case reported && previous.misses < maxMisses:
 		d.found[ref] = previous
 	default:
 		delete(d.found, ref)
 	}
+}
+
+func (d *Detector) report(ref uint64, f finding) {
+	d.found[ref] = f
+	d.expiry = max(d.expiry, f.decreasedAt+int64(f.retention))
 }
 
 // classify reports whether the series is a counter. Metadata is optional and arrives separately, so the
@@ -191,14 +203,19 @@ func (d *Detector) classify(ref uint64, s *slot) bool {
 // mayWatch reports whether there is room for another watch. A reported series is watched again to
 // correct a wrong result, but may use only half of the room.
 func (d *Detector) mayWatch(reported bool) bool {
+	if reported {
+		return len(d.watches) < d.room()/2
+	}
+	return len(d.watches) < d.room()
+}
+
+// room returns the number of watches that the tenant may have.
+func (d *Detector) room() int {
 	if d.watchLimit == 0 {
 		affordable := int64(len(d.watches)) + d.available()/watchBytes/4 // The tenant's other state needs room too.
 		d.watchLimit = int(min(max(affordable, minWatches), maxWatches))
 	}
-	if reported {
-		return len(d.watches) < d.watchLimit/2
-	}
-	return len(d.watches) < d.watchLimit
+	return d.watchLimit
 }
 
 // mayReport reports whether there is room for another finding. A full account must not suppress the alert.
@@ -209,15 +226,37 @@ func (d *Detector) mayReport() bool {
 // sweep removes the series that no longer decrease, and ends the rest of all series when that is due.
 func (d *Detector) sweep() {
 	d.sweptAt = d.now
-	expired := func(at time.Time) bool { return d.now.Sub(at).Abs() >= Retention }
-	maps.DeleteFunc(d.watches, func(_ uint64, w *watch) bool { return expired(w.decreasedAt) })
-	maps.DeleteFunc(d.found, func(_ uint64, f finding) bool { return expired(time.Unix(f.decreasedAt, 0)) })
+	d.expireWatches()
+	maps.DeleteFunc(d.found, func(_ uint64, f finding) bool {
+		return d.now.Sub(time.Unix(f.decreasedAt, 0)).Abs().Seconds() >= float64(f.retention)
+	})
 	if len(d.watches)+len(d.found) == 0 { // Maps do not shrink.
 		d.watches, d.found = map[uint64]*watch{}, map[uint64]finding{}
 	}
 	if d.now.Sub(d.wokenAt).Abs() >= restTime {
 		d.wokenAt = d.now
 		d.table.wake(d.head.NumSeries())
+	}
+}
+
+// expireWatches ends the watches of series that no longer decrease. A series with few samples can have slow
+// writers, but can also have ended. Such series therefore keep at most a quarter of the room.
+func (d *Detector) expireWatches() {
+	spare := d.room() / 4
+	for _, w := range d.watches {
+		if w.slow {
+			spare--
+		}
+	}
+	for ref, w := range d.watches {
+		switch idle := d.now.Sub(w.decreasedAt).Abs(); {
+		case idle < minRetention:
+		case idle >= maxInterval || w.sinceDecrease > maxRegularWriters || !w.slow && spare <= 0:
+			delete(d.watches, ref)
+		case !w.slow:
+			w.slow = true
+			spare--
+		}
 	}
 }
 

@@ -52,7 +52,7 @@ func observe(d *Detector, step int, of func(series int) sample) int {
 }
 
 func TestSeveralWritersAreReportedUntilOneRemains(t *testing.T) {
-	rng := rand.New(rand.NewPCG(1, 1))
+	var rng *rand.Rand
 	for name, c := range map[string]struct {
 		within int
 		sample func(i int) sample
@@ -67,9 +67,12 @@ func TestSeveralWritersAreReportedUntilOneRemains(t *testing.T) {
 		"close_total":     {35, func(i int) sample { return plain(i, 1e12+i/2*10-i%2) }},
 		"idle_total":      {35, func(i int) sample { return plain(i, i%2*i) }},
 		"eight_total":     {42, func(i int) sample { return plain(i, (8-i%8)*1000+i) }},
+		"thirty_total":    {440, func(i int) sample { return plain(i, i*7%30*1000+i) }},
+		"unordered_total": {440, func(i int) sample { return plain(i, rng.IntN(12)*1000+i) }},
 		"irregular_total": {100, func(i int) sample { return plain(i, rng.IntN(3)*1000+i) }},
 	} {
 		t.Run(name, func(t *testing.T) {
+			rng = rand.New(rand.NewPCG(1, 1))
 			d := New(testHead{1, name}, nil, "")
 			for i := range 500 {
 				if n := observe(d, i, func(int) sample { return c.sample(i) }); i+1 >= c.within {
@@ -82,6 +85,30 @@ func TestSeveralWritersAreReportedUntilOneRemains(t *testing.T) {
 			require.Empty(t, d.found)
 			require.Empty(t, d.watches)
 		})
+	}
+}
+
+func TestSlowWritersAreReportedWithoutPause(t *testing.T) {
+	const hour = 360 // steps
+	for name, of := range map[string]func(i, step int) sample{
+		"gauge":       func(i, step int) sample { return started(-9-i%2, step, 1) },
+		"close_total": func(i, step int) sample { return plain(step, 1e12+i/2*10-i%2) },
+	} {
+		for _, interval := range []int{hour / 6, hour} {
+			d := New(testHead{1, name}, nil, "")
+			for step := range 40 * interval {
+				d.Observe(&ingesterapi.Batch{}, nil, time.UnixMilli(millis(step)))
+				if writer := step % interval; writer < 2 {
+					observe(d, step, func(int) sample { return of(step/interval*2+writer, step) })
+				}
+				if step > 18*interval {
+					require.Len(t, d.found, 1, "%s, interval %d, step %d", name, interval, step)
+					require.Greater(t, d.Expiry().UnixMilli(), millis(step))
+				}
+			}
+			d.Observe(&ingesterapi.Batch{}, nil, time.UnixMilli(millis(42*interval)))
+			require.Empty(t, d.found)
+		}
 	}
 }
 
@@ -171,6 +198,17 @@ func TestOneSeriesIsFoundDuringARestartOfAllOthers(t *testing.T) {
 	require.Empty(t, d.watches)
 	d.Close()
 	require.Empty(t, accounts.Usage("a"))
+}
+
+func TestEndedSeriesLeaveRoomForOtherWatches(t *testing.T) {
+	d := New(testHead{2 * maxWatches, "m_total"}, nil, "")
+	for i := range 2 {
+		observe(d, i, func(int) sample { return plain(i, 1-i) })
+	}
+	d.Observe(&ingesterapi.Batch{}, nil, d.now.Add(minRetention))
+	require.Len(t, d.watches, maxWatches/4)
+	d.Observe(&ingesterapi.Batch{}, nil, d.now.Add(maxInterval))
+	require.Empty(t, d.watches)
 }
 
 func TestFindingsAreChargedAndBounded(t *testing.T) {

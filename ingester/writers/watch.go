@@ -19,6 +19,9 @@ const (
 	// from noise, if their samples arrive in any order and in a fixed order.
 	maxIrregularWriters = 4
 	maxRegularWriters   = 10
+	// A window does not fill if its start timestamps keep changing. Its watch ends when it exceeds both limits.
+	maxSamples   = 2 * longWindow
+	maxWatchTime = 40 * time.Minute
 )
 
 type verdict uint8
@@ -32,6 +35,10 @@ const (
 // watch collects the evidence about one series.
 type watch struct {
 	began, decreasedAt time.Time
+	interval           time.Duration // longest time between two decreases
+	sinceDecrease      int           // samples since decreasedAt
+	sinceWindow        int           // samples since the last long window
+	slow               bool          // see Detector.expireWatches
 
 	// oldest is the newest sample with the lowest start timestamp.
 	oldest    ingesterapi.Float
@@ -43,14 +50,26 @@ type watch struct {
 	times  [longWindow]int64
 	values [longWindow]float64
 	n      int
+
+	envelope envelope // of the earlier long windows
 }
 
 func newWatch(f ingesterapi.Float, now time.Time) *watch {
-	return &watch{began: now, oldest: f, lastStart: f.ST}
+	return &watch{began: now, decreasedAt: now, oldest: f, lastStart: f.ST}
+}
+
+func (w *watch) noteDecrease(now time.Time) {
+	w.interval = max(w.interval, now.Sub(w.decreasedAt))
+	w.decreasedAt, w.sinceDecrease = now, 0
 }
 
 // add records a sample. It must not be called after it has returned a decision.
 func (w *watch) add(f ingesterapi.Float, counter bool) verdict {
+	w.sinceDecrease++
+	if w.sinceWindow++; w.sinceWindow > maxSamples && w.decreasedAt.Sub(w.began) >= maxWatchTime {
+		return oneWriter
+	}
+
 	// A missing start timestamp identifies no writer. Distributors of version 0.1 remove it from OTLP samples.
 	if f.ST != 0 {
 		if f.ST != w.lastStart && w.lastStart != 0 {
@@ -75,10 +94,13 @@ func (w *watch) add(f ingesterapi.Float, counter bool) verdict {
 		return severalWriters
 	case w.n < longWindow:
 		return undecided
-	case counter && areInterleavedCounters(values):
+	case !counter || countDecreases(values) < minDecreases:
+		return oneWriter
+	case areInterleavedCounters(values):
 		return severalWriters
 	}
-	return oneWriter
+	w.n, w.sinceWindow = 0, 0
+	return w.envelope.add(w.times[:], w.values[:])
 }
 
 // addStart counts the new samples that the oldest writer has taken after another writer had started.
@@ -109,19 +131,18 @@ func areTwoDistantCounters(v []float64) bool {
 	return max(v[0]-v[1], v[1]-v[0]) > 20*growth
 }
 
-// areInterleavedCounters reports whether the values decrease often, but consist of a few sequences that
-// never decrease. The sequences must also grow. That excludes crash loops, and
-// gauges that switch between a few values.
-func areInterleavedCounters(v []float64) bool {
-	decreases := 0
+func countDecreases(v []float64) (decreases int) {
 	for i := 1; i < len(v); i++ {
 		if v[i] < v[i-1] {
 			decreases++
 		}
 	}
-	if decreases < minDecreases {
-		return false
-	}
+	return decreases
+}
+
+// areInterleavedCounters reports whether the values consist of a few sequences that never decrease. The
+// sequences must also grow. That excludes crash loops, and gauges that switch between a few values.
+func areInterleavedCounters(v []float64) bool {
 	for period := 2; period <= maxRegularWriters; period++ {
 		if growsWithPeriod(v, period) {
 			return true
