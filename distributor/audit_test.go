@@ -62,6 +62,7 @@ func TestAuditReportsLostSeriesUntilTheLeaderSendsThem(t *testing.T) {
 		"shards":        {from: 60, to: 260, rounds: 4},
 		"tiny shard":    {from: 60, to: 61, rounds: 4},
 		"one target":    {to: 61, rounds: 250},
+		"one metric":    {to: 60, rounds: 380, further: []string{"x"}},
 		"other metrics": {to: 1, rounds: 4, further: []string{"x", "y"}},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -98,8 +99,21 @@ func TestAuditAcceptsHealthyPair(t *testing.T) {
 				f.sendTargets("a", 0, 10+round/4)
 			}
 			for range 3 {
-				f.sendTargets("b", 0, 10+(round+2)/4, "own")
+				f.sendTargets("b", 0, 10+(round+2)/4, "prometheus_own")
 			}
+			time.Sleep(9 * time.Second)
+			require.NoError(t, auditor.Check(), "round %d", round)
+		}
+	})
+}
+
+// The metrics of a replica about itself differ all the time. Other series differ briefly.
+func TestAuditAcceptsExpectedDifferences(t *testing.T) {
+	runHA(t, func(t *testing.T, f *haFixture) {
+		auditor := f.startAudit()
+		for round := range 400 {
+			f.sendTargets("a", 0, 20)
+			f.sendTargets("b", 0, 20, "prometheus_own", "ALERTS", fmt.Sprint("brief", round/50))
 			time.Sleep(9 * time.Second)
 			require.NoError(t, auditor.Check(), "round %d", round)
 		}

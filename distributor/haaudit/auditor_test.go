@@ -55,3 +55,14 @@ func TestUnreachableIngestersAreNoEvidence(t *testing.T) {
 	_, err = mergeResponses(3, responses, nil, 2)
 	require.Error(t, err)
 }
+
+func TestProbeCoversOneScrapeInterval(t *testing.T) {
+	const interval = 30 * 60_000
+	s := &Standby{salt: 1}
+	s.Add(1, labels.EmptyLabels(), 0, time.Now())
+	require.LessOrEqual(t, probeOf(s.sample[0]).MinTime, int64(-interval))
+	s.Observe(1, interval, time.Now())
+	require.EqualValues(t, -interval, probeOf(s.sample[0]).MinTime)
+	s.Observe(1, interval+1000, time.Now())
+	require.Equal(t, -tolerance.Milliseconds(), probeOf(s.sample[0]).MinTime)
+}

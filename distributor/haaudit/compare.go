@@ -1,9 +1,12 @@
 package haaudit
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
+	"strings"
+	"time"
 
 	"github.com/prometheus/common/model"
 
@@ -11,9 +14,15 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
-// lossFraction is the fraction of missing series that is reported even if their targets are stored. Healthy
-// replicas differ in a few series, such as their own metrics and alerts.
-const lossFraction = 0.25
+const (
+	// lossFraction is the fraction of missing series that is reported at once, even if their targets are stored.
+	lossFraction = 0.25
+	// lossTime is how long a single series must be missing. Healthy replicas differ briefly, for example
+	// while a new configuration reaches one after the other.
+	lossTime = 15 * time.Minute
+	// maxInterval is the longest scrape interval that an audit allows for.
+	maxInterval = time.Hour
+)
 
 // compare looks for the sample and the witness in the ingesters. It returns the finding, which is nil for a
 // healthy pair, and the next witness.
@@ -28,26 +37,21 @@ func (a *Auditor) compare(
 		Cluster: s.source.Cluster, Replica: s.source.Replica, Checked: len(sample), Missing: len(missing),
 	}
 
-	witness.first = witness.last
-	suspects := slices.DeleteFunc(append([]series{witness}, missing...), func(e series) bool {
-		return !e.labels.Has(model.InstanceLabel)
-	})
-	clusterLabel, _ := a.limits.HALabels(s.tenant)
-	targets, err := a.findMissing(ctx, s.tenant, suspects, func(e series) ingesterapi.Probe {
-		p := probeOf(e)
-		p.Labels, p.Partial = e.labels.MatchLabels(true, clusterLabel, model.JobLabel, model.InstanceLabel), true
-		return p
-	})
+	suspects := missing
+	if witness.key != 0 {
+		stillMissing, err := a.findMissing(ctx, s.tenant, []series{witness}, newestProbeOf)
+		if err != nil {
+			return nil, series{}, err
+		}
+		suspects = slices.Concat(stillMissing, missing)
+	}
+	next, lost, err := a.selectWitness(ctx, s.tenant, suspects)
 	if err != nil {
 		return nil, series{}, err
 	}
 
-	var next series
-	if len(targets) > 0 {
-		next = targets[0]
-	}
 	switch {
-	case next.scrapes >= minScrapes: // A short-lived target can end before the leader scrapes it.
+	case lost:
 		loss.Example = fmt.Sprintf("%.300s", next.labels)
 	case len(missing) > 0 && float64(len(missing)) >= lossFraction*float64(len(sample)):
 		loss.Example = fmt.Sprintf("%.300s", missing[0].labels)
@@ -61,9 +65,58 @@ func (a *Auditor) compare(
 	return loss, next, nil
 }
 
+// selectWitness returns the missing series that is the best evidence of a loss, and whether that evidence is
+// sufficient. It prefers the first series. The result is the zero value if all differences are expected.
+func (a *Auditor) selectWitness(ctx context.Context, tenantID string, missing []series) (_ series, lost bool, _ error) {
+	unexpected := slices.DeleteFunc(slices.Clone(missing), describesReplica)
+	if len(unexpected) > 0 {
+		if e := unexpected[0]; e.scrapes >= minScrapes && e.seenAt.Sub(e.added) >= lossTime {
+			return e, true, nil
+		}
+	}
+
+	scraped := slices.DeleteFunc(slices.Clone(missing), func(e series) bool {
+		return !e.labels.Has(model.InstanceLabel)
+	})
+	clusterLabel, _ := a.limits.HALabels(tenantID)
+	targets, err := a.findMissing(ctx, tenantID, scraped, func(e series) ingesterapi.Probe {
+		p := newestProbeOf(e)
+		p.Labels, p.Partial = e.labels.MatchLabels(true, clusterLabel, model.JobLabel, model.InstanceLabel), true
+		return p
+	})
+	switch {
+	case err != nil:
+		return series{}, false, err
+	case len(targets) > 0: // A short-lived target can end before the leader scrapes it.
+		return targets[0], targets[0].scrapes >= minScrapes, nil
+	case len(unexpected) > 0:
+		return unexpected[0], false, nil
+	}
+	return series{}, false, nil
+}
+
+// describesReplica reports whether a series is about the sender itself. Healthy replicas differ in such series.
+func describesReplica(e series) bool {
+	namespace, _, _ := strings.Cut(e.labels.Get(model.MetricNameLabel), "_")
+	switch namespace {
+	case "ALERTS", "prometheus", "promhttp", "go", "alloy", "otelcol", "vm", "vmagent":
+		return true
+	}
+	return false
+}
+
+// probeOf returns the probe for the first dropped sample of a series. The leader's last scrape can be a
+// whole interval older.
 func probeOf(e series) ingesterapi.Probe {
-	margin := tolerance.Milliseconds()
-	return ingesterapi.Probe{Labels: e.labels, MinTime: e.first - margin, MaxTime: e.first + margin}
+	margin, longest := tolerance.Milliseconds(), maxInterval.Milliseconds()
+	lookback := min(max(cmp.Or(e.interval, longest), margin), longest)
+	return ingesterapi.Probe{Labels: e.labels, MinTime: e.first - lookback, MaxTime: e.first + margin}
+}
+
+// newestProbeOf is like probeOf, for the newest dropped sample.
+func newestProbeOf(e series) ingesterapi.Probe {
+	e.first = e.last
+	return probeOf(e)
 }
 
 // findMissing returns the series whose probes find no sample.

@@ -36,6 +36,7 @@ type series struct {
 	labels labels.Labels
 	// first and last are the timestamps of the first and the newest of the dropped samples.
 	first, last   int64
+	interval      int64 // distance of the last two timestamps; 0 after the first sample
 	scrapes       int
 	added, seenAt time.Time
 }
@@ -66,8 +67,8 @@ type Standby struct {
 	salt   uint64
 	sample []series // sorted by rank
 	full   bool     // true if the memory account has no room for a larger sample
-	// witness is a series of a missing target, or the zero value. It is part of every audit, because the
-	// next sample is unlikely to contain the target again.
+	// witness is a missing series, or the zero value. It is part of every audit, because the next sample
+	// is unlikely to contain the series again.
 	witness series
 	// droppedAt is the time of the last dropped request. A new sample starts at resumeAt.
 	droppedAt, resumeAt time.Time
@@ -107,7 +108,7 @@ func (s *Standby) Observe(key uint64, t int64, now time.Time) bool {
 		e = &s.sample[i]
 	}
 	if t > e.last { // A retry is not another scrape.
-		e.last, e.seenAt = t, now
+		e.interval, e.last, e.seenAt = t-e.last, t, now
 		e.scrapes++
 	}
 	return true
