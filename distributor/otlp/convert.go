@@ -1,7 +1,6 @@
 package otlp
 
 import (
-	"bytes"
 	"context"
 	"hash/maphash"
 	"slices"
@@ -98,12 +97,6 @@ func convert(
 		return summary{}, err
 	}
 	sent := metrics.DataPointCount()
-	// The specification requires that unknown fields are ignored. Each point has a timestamp.
-	if isJSON && sent == 0 && bytes.Contains(in.Body, []byte(`"timeUnixNano"`)) {
-		r.Warn(warningUnknownFields, func() string {
-			return "no data point was found; check the spelling of fields such as scopeMetrics and dataPoints"
-		})
-	}
 	if err := r.Charge(sent * pointBytes); err != nil {
 		return summary{}, err
 	}

@@ -207,10 +207,22 @@ func TestPromotedScopesAreBounded(t *testing.T) {
 }
 
 func TestPointsInUnknownFieldsCauseAWarning(t *testing.T) {
-	r := requesttest.New(64 << 20)
-	body := `{"resourceMetrics":[{"scopeMetrics":[{"metrics":[{"gauge":{"datapoints":[{"timeUnixNano":"1"}]}}]}]}]}`
-	in := distributor.Input{Body: []byte(body)}
-	_, err := convert(t.Context(), in, true, defaults.settings(), newStreamHistory(nil), &r.Request)
-	require.NoError(t, err)
-	require.Len(t, r.Warnings, 1)
+	const (
+		known = `{"name":"timeUnixNano","future":1,"gauge":{"dataPoints":[` +
+			`{"timeUnixNano":"1","asInt":"1","exemplars":[{"timeUnixNano":"1","asInt":"1"}]}]}}`
+		unknown = `{"gauge":{"datapoints":[{"timeUnixNano":"1"}]}}`
+	)
+	for metrics, warnings := range map[string]int{
+		known:                 0,
+		unknown:               1,
+		known + "," + unknown: 1,
+		known + `,{"intSum":{"data_points":[{"time_unix_nano" :1}]}}`: 1,
+		`{"name":"m","summary":{"dataPoints":[{"timeUnixNano":1}]}}`:  0,
+	} {
+		r := requesttest.New(64 << 20)
+		in := distributor.Input{Body: []byte(`{"resourceMetrics":[{"scopeMetrics":[{"metrics":[` + metrics + `]}]}]}`)}
+		_, err := convert(t.Context(), in, true, defaults.settings(), newStreamHistory(nil), &r.Request)
+		require.NoError(t, err)
+		require.Len(t, r.Warnings, warnings, metrics)
+	}
 }

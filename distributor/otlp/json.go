@@ -1,6 +1,7 @@
 package otlp
 
 import (
+	"bytes"
 	"cmp"
 	"encoding/base64"
 	"encoding/hex"
@@ -35,23 +36,57 @@ func jsonToProtobuf(body []byte, r *remotewrite.Request) ([]byte, error) {
 	if err := (protojson.UnmarshalOptions{DiscardUnknown: true}).Unmarshal(body, &request); err != nil {
 		return nil, undecodable(err)
 	}
+	timestamps := 0 // of the decoded points and exemplars
 	for _, resource := range request.GetResourceMetrics() {
 		for _, scope := range resource.GetScopeMetrics() {
 			for _, m := range scope.GetMetrics() {
 				err = cmp.Or(err, decodeIDs(m.GetGauge().GetDataPoints()), decodeIDs(m.GetSum().GetDataPoints()),
 					decodeIDs(m.GetHistogram().GetDataPoints()), decodeIDs(m.GetExponentialHistogram().GetDataPoints()))
+				timestamps += countTimestamps(m.GetGauge().GetDataPoints()) +
+					countTimestamps(m.GetSum().GetDataPoints()) + countTimestamps(m.GetHistogram().GetDataPoints()) +
+					countTimestamps(m.GetExponentialHistogram().GetDataPoints()) + len(m.GetSummary().GetDataPoints())
 			}
 		}
 	}
 	if err != nil {
 		return nil, undecodable(err)
 	}
+
+	// The specification requires that unknown fields are ignored, even if they contain data.
+	if ignored := countKeys(body, `"timeUnixNano"`) + countKeys(body, `"time_unix_nano"`) - timestamps; ignored > 0 {
+		r.Warn(warningUnknownFields, func() string {
+			return fmt.Sprintf("%d data points or exemplars are in unknown fields; check the spelling of fields "+
+				"such as scopeMetrics and dataPoints", ignored)
+		})
+	}
 	return proto.Marshal(&request)
+}
+
+// exemplarHolder is a data point of any type except a summary.
+type exemplarHolder interface{ GetExemplars() []*metricspb.Exemplar }
+
+// countTimestamps returns the number of points and exemplars, each of which must have a timestamp.
+func countTimestamps[P exemplarHolder](points []P) int {
+	n := len(points)
+	for _, p := range points {
+		n += len(p.GetExemplars())
+	}
+	return n
+}
+
+// countKeys returns how often a quoted name is the key of an object in valid JSON.
+func countKeys(body []byte, name string) (n int) {
+	for rest := range bytes.SplitSeq(body, []byte(name)) {
+		if bytes.HasPrefix(bytes.TrimLeft(rest, " \t\r\n"), []byte(":")) {
+			n++
+		}
+	}
+	return n
 }
 
 // decodeIDs corrects the trace and span IDs of the exemplars. OTLP encodes them in hexadecimal, but
 // protojson has decoded that text as base64.
-func decodeIDs[P interface{ GetExemplars() []*metricspb.Exemplar }](points []P) (err error) {
+func decodeIDs[P exemplarHolder](points []P) (err error) {
 	for _, p := range points {
 		for _, e := range p.GetExemplars() {
 			for _, id := range []*[]byte{&e.TraceId, &e.SpanId} {
