@@ -29,6 +29,7 @@ type builder struct {
 	used, limit int // bytes
 	heads       []*tsdb.BlockWriter
 	parts       []string // directories
+	added       uint64   // samples in the heads and parts
 	skipped     skipped
 }
 
@@ -37,6 +38,7 @@ type builder struct {
 // line, and creates a head if necessary.
 func (b *builder) add(ctx context.Context, lset labels.Labels, samples []sample) error {
 	b.used += seriesCost + int(lset.ByteSize()) + sampleCost*len(samples) //nolint:gosec // a line is small
+	b.added += uint64(len(samples))
 	for _, head := range b.heads {
 		if appendAll(ctx, head, lset, samples) == nil {
 			return nil
@@ -103,7 +105,12 @@ func (b *builder) merge(ctx context.Context, export io.Reader, p period) (*tsdb.
 	if err != nil {
 		return nil, err
 	}
-	return tsdb.OpenBlock(nil, filepath.Join(b.dir, id[0].String()), nil, nil)
+	merged, err := tsdb.OpenBlock(nil, filepath.Join(b.dir, id[0].String()), nil, nil)
+	if err != nil {
+		return nil, err
+	}
+	b.skipped.duplicates += int(b.added - merged.Meta().Stats.NumSamples) //nolint:gosec // merging adds no samples
+	return merged, nil
 }
 
 // cut writes the samples of merged that are in p to a new block whose ULID ends in key. It returns

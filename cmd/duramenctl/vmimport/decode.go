@@ -24,7 +24,7 @@ type sample struct {
 	v float64
 }
 
-// skipped counts the samples that decode has left out.
+// skipped counts the samples of an export that are not imported.
 type skipped struct{ outside, duplicates int }
 
 // decode reads the JSON lines of a VictoriaMetrics export and calls add for each line that has

@@ -17,10 +17,12 @@ import (
 	"net/http"
 	"net/url"
 	"os"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/duramendb/duramen/chunkstore/block"
+	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/cmd/duramenctl/backfill"
 	"github.com/duramendb/duramen/cmd/duramenctl/cli"
 	"github.com/duramendb/duramen/cmd/duramenctl/target"
@@ -44,9 +46,10 @@ type importer struct {
 	now      time.Time
 	bucket   *target.Bucket
 	progress *cli.Progress
-	identity string          // identifies the source and the selector
-	finished map[string]bool // keys of the days that the manifest lists
-	deleted  bool            // true if the tenant has ever deleted or lost samples
+	identity string           // identifies the source and the selector
+	finished map[string]bool  // keys of the days that the manifest lists
+	stored   []manifest.Block // the blocks of the tenant before this run
+	deleted  bool             // true if the tenant has ever deleted or lost samples
 }
 
 // Command returns the "import" command.
@@ -97,6 +100,7 @@ func (im *importer) run(ctx context.Context, env cli.Env, args []string) error {
 			return err
 		}
 		im.bucket, im.finished, im.deleted = b, map[string]bool{}, m.LastDeletion() > 0 || len(m.Lost) > 0
+		im.stored = m.Blocks
 		for _, listed := range m.Blocks {
 			for _, id := range listed.Sources { // Compaction preserves the ULIDs in Sources.
 				im.finished[string(id.Entropy())] = true
@@ -197,6 +201,7 @@ func (im *importer) store(ctx context.Context, export io.Reader, p period) (err 
 		dir, err := b.cut(merged, d, im.key(d))
 		if err == nil && dir != "" {
 			im.progress.Clear()
+			im.warnOverlap(d)
 			err = backfill.Upload(ctx, im.bucket, &cli.Server{Tenant: im.tenant}, 0, dir)
 		}
 		if err != nil {
@@ -214,9 +219,18 @@ func (im *importer) reportSkipped(s skipped, all bool) error {
 	if s != (skipped{}) {
 		im.progress.Clear()
 		fmt.Fprintf(im.bucket.Env.Stdout, "skipped %d samples outside -start and -end, and %d samples that have the "+
-			"timestamp of another sample in their line\n", s.outside, s.duplicates)
+			"timestamp of another sample of their series\n", s.outside, s.duplicates)
 	}
 	return nil
+}
+
+// warnOverlap prints a warning if the samples of p can conflict with stored samples.
+func (im *importer) warnOverlap(p period) {
+	overlaps := func(b manifest.Block) bool { return b.MinTime < p.to.UnixMilli() && b.MaxTime > p.from.UnixMilli() }
+	if slices.ContainsFunc(im.stored, overlaps) {
+		fmt.Fprintf(im.bucket.Env.Stderr, "%s: warning: the tenant already has blocks for this time; series with "+
+			"equal labels are merged, and keep one value per timestamp\n", p.from.Format(time.DateOnly))
+	}
 }
 
 // key returns the last 10 bytes of the ULID of the block for p. The first 6 bytes stay the time of

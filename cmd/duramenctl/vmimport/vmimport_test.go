@@ -355,3 +355,14 @@ func TestImportReportsSkippedSamples(t *testing.T) {
 	out := f.run(cli.ExitOK, "-from="+f.file(line(`"a":"1"`, "1,2,3,4", 1, 2, march1, march1)))
 	require.Contains(t, out, "skipped 2 samples outside -start and -end, and 1 samples")
 }
+
+func TestImportReportsConflicts(t *testing.T) {
+	f := newFixture(t)
+	out := f.run(cli.ExitOK, "-from="+f.file(line(`"a":"b"`, `1,2`, march1, march1+1)+line(`"a":"b"`, `7`, march1)))
+	require.Contains(t, out, "1 samples that have the timestamp of another sample")
+	require.NotContains(t, out, "warning")
+
+	out = f.run(cli.ExitOK, "-from="+f.file(line(`"a":"b"`, `3,3`, march1, march1+dayMillis)))
+	require.Contains(t, out, "2025-03-01: warning: the tenant already has blocks")
+	require.NotContains(t, out, "2025-03-02: warning")
+}
