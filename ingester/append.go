@@ -673,9 +673,13 @@ func (s *seenTable) clear() {
 
 // find returns the hash table entry for a series. If the series is not in the table, find returns a
 // free entry, which the caller may fill. A free entry is valid only until another entry is filled.
+//
+// Series tend to arrive in the order of their references. The first probe uses the reference without a
+// hash, so that the CPU can prefetch the following entries.
 func (s *seenTable) find(ref storage.SeriesRef) *seenEntry {
 	mask := uint64(len(s.entries) - 1)
-	for i := uint64(ref) * 0x9E3779B97F4A7C15 >> 20 & mask; ; i = (i + 1) & mask {
+	step := uint64(ref)*0x9E3779B97F4A7C15>>32 | 1 // An odd step visits every entry.
+	for i := uint64(ref) & mask; ; i = (i + step) & mask {
 		// An entry is free if its epoch differs from that of the table.
 		if e := &s.entries[i]; e.epoch != s.epoch || e.ref == ref {
 			return e
