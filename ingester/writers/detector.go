@@ -249,9 +249,11 @@ func (d *Detector) expireWatches() {
 		}
 	}
 	for ref, w := range d.watches {
+		isFast := w.sinceDecrease > maxRegularWriters // Each writer has had its turn.
+		hasRoom := w.slow || spare > 0
 		switch idle := d.now.Sub(w.decreasedAt).Abs(); {
 		case idle < minRetention:
-		case idle >= maxInterval || w.sinceDecrease > maxRegularWriters || !w.slow && spare <= 0:
+		case idle >= maxInterval || isFast || !hasRoom:
 			delete(d.watches, ref)
 		case !w.slow:
 			w.slow = true

@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"math"
 	"math/rand/v2"
+	"slices"
 	"testing"
 	"time"
 
@@ -67,8 +68,6 @@ func TestSeveralWritersAreReportedUntilOneRemains(t *testing.T) {
 		"close_total":     {35, func(i int) sample { return plain(i, 1e12+i/2*10-i%2) }},
 		"idle_total":      {35, func(i int) sample { return plain(i, i%2*i) }},
 		"eight_total":     {42, func(i int) sample { return plain(i, (8-i%8)*1000+i) }},
-		"thirty_total":    {440, func(i int) sample { return plain(i, i*7%30*1000+i) }},
-		"unordered_total": {440, func(i int) sample { return plain(i, rng.IntN(12)*1000+i) }},
 		"irregular_total": {100, func(i int) sample { return plain(i, rng.IntN(3)*1000+i) }},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -149,6 +148,53 @@ func TestOneWriterIsNotReported(t *testing.T) {
 				require.Zero(t, observe(d, i, func(int) sample { return of(i) }), "sample %d", i)
 			}
 		})
+	}
+}
+
+func TestGaugesWithTheNameOfACounterAreNotReported(t *testing.T) {
+	const series, day = 20, 8640
+	var rng *rand.Rand
+	var walks [series]float64
+	for name, of := range map[string]func(s, i int) float64{
+		"daily wave": func(_, i int) float64 {
+			return 1000 + 500*math.Sin(2*math.Pi*float64(i)/day) + 10*rng.Float64()
+		},
+		"often zero": func(int, int) float64 { return max(0, rng.NormFloat64()) },
+		"random walk": func(s, _ int) float64 {
+			walks[s] += rng.NormFloat64()
+			return 1000 + walks[s]
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			rng = rand.New(rand.NewPCG(1, 1))
+			d := New(testHead{series, "connections_total"}, nil, "")
+			for i := range day {
+				require.Zero(t, observe(d, i, func(s int) sample { return sample{T: millis(i), V: of(s, i)} }), i)
+			}
+		})
+	}
+}
+
+func TestManyWritersAreReported(t *testing.T) {
+	for name, value := range map[string]func(writer, round int) int{
+		"distant":      func(writer, round int) int { return writer*1000 + round },
+		"almost equal": func(writer, round int) int { return writer + round*1000 },
+		"one is idle":  func(writer, round int) int { return writer * (1000 + round) },
+	} {
+		for _, writers := range []int{12, 30, 500} {
+			rng := rand.New(rand.NewPCG(1, 1))
+			order, offsets := rng.Perm(writers), rng.Perm(60_000)[:writers]
+			slices.Sort(offsets)
+			d := New(testHead{1, "errors_total"}, nil, "")
+			for minute := range 70 {
+				for i, writer := range order {
+					s := plain(6*minute, value(writer, minute))
+					s.T += int64(offsets[i])
+					observe(d, 6*minute, func(int) sample { return s })
+				}
+			}
+			require.Len(t, d.found, 1, "%s, %d writers", name, writers)
+		}
 	}
 }
 

@@ -19,6 +19,9 @@ const (
 	// from noise, if their samples arrive in any order and in a fixed order.
 	maxIrregularWriters = 4
 	maxRegularWriters   = 10
+	// minMatches is the number of long windows in a row that close and irregular counters need. A wandering
+	// gauge often resembles them for one window.
+	minMatches = 8
 	// A window does not fill if its start timestamps keep changing. Its watch ends when it exceeds both limits.
 	maxSamples   = 2 * longWindow
 	maxWatchTime = 40 * time.Minute
@@ -51,6 +54,7 @@ type watch struct {
 	values [longWindow]float64
 	n      int
 
+	matches  int      // long windows in a row that consist of interleaved counters
 	envelope envelope // of the earlier long windows
 }
 
@@ -96,11 +100,22 @@ func (w *watch) add(f ingesterapi.Float, counter bool) verdict {
 		return undecided
 	case !counter || countDecreases(values) < minDecreases:
 		return oneWriter
-	case areInterleavedCounters(values):
+	}
+	return w.endWindow()
+}
+
+// endWindow examines a long window with frequent decreases, and starts the next window.
+func (w *watch) endWindow() verdict {
+	values := w.values[:]
+	w.n, w.sinceWindow = 0, 0
+	if !areInterleavedCounters(values) {
+		w.matches = 0
+		return w.envelope.add(w.times[:], values)
+	}
+	if w.matches++; w.matches >= minMatches || areFarApart(values) || decreaseRegularly(values) {
 		return severalWriters
 	}
-	w.n, w.sinceWindow = 0, 0
-	return w.envelope.add(w.times[:], w.values[:])
+	return undecided
 }
 
 // addStart counts the new samples that the oldest writer has taken after another writer had started.
@@ -116,74 +131,4 @@ func (w *watch) addStart(f ingesterapi.Float) {
 		w.oldest = f
 	}
 	w.lastStart = f.ST
-}
-
-// areTwoDistantCounters reports whether the values alternate between two counters that grow at every
-// step, and whose distance is far larger than their growth. A crash loop starts near 0 each time.
-func areTwoDistantCounters(v []float64) bool {
-	growth := 0.0
-	for i := 2; i < len(v); i++ {
-		if v[i] <= v[i-2] {
-			return false
-		}
-		growth = max(growth, v[i]-v[i-2])
-	}
-	return max(v[0]-v[1], v[1]-v[0]) > 20*growth
-}
-
-func countDecreases(v []float64) (decreases int) {
-	for i := 1; i < len(v); i++ {
-		if v[i] < v[i-1] {
-			decreases++
-		}
-	}
-	return decreases
-}
-
-// areInterleavedCounters reports whether the values consist of a few sequences that never decrease. The
-// sequences must also grow. That excludes crash loops, and gauges that switch between a few values.
-func areInterleavedCounters(v []float64) bool {
-	for period := 2; period <= maxRegularWriters; period++ {
-		if growsWithPeriod(v, period) {
-			return true
-		}
-	}
-	return countSequences(v) <= maxIrregularWriters && lowestGrows(v)
-}
-
-// growsWithPeriod reports whether no value is below the value one period earlier, and enough are above it.
-func growsWithPeriod(v []float64, period int) bool {
-	increases := 0
-	for i := period; i < len(v); i++ {
-		if v[i] < v[i-period] {
-			return false
-		}
-		if v[i] > v[i-period] {
-			increases++
-		}
-	}
-	return increases > period
-}
-
-// lowestGrows reports whether the minimum of each quarter of v is above that of the previous quarter.
-func lowestGrows(v []float64) bool {
-	for n, i := len(v)/4, 1; i < 4; i++ {
-		if slices.Min(v[i*n:][:n]) <= slices.Min(v[(i-1)*n:][:n]) {
-			return false
-		}
-	}
-	return true
-}
-
-// countSequences returns the lowest number of non-decreasing sequences into which v can be divided.
-func countSequences(v []float64) int {
-	ends := make([]float64, 0, longWindow) // in descending order
-	for _, x := range v {
-		if i := slices.IndexFunc(ends, func(end float64) bool { return end <= x }); i >= 0 {
-			ends[i] = x
-		} else {
-			ends = append(ends, x)
-		}
-	}
-	return len(ends)
 }
