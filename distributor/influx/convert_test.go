@@ -247,7 +247,7 @@ func BenchmarkConvert(b *testing.B) {
 			"usage=%d.5 1740787200000000000\n", i%10, i/100, i/10, i)
 	}
 	r := &remotewrite.Request{}
-	h := history{current: map[uint64]entry{}}
+	h := history{}
 	b.ReportAllocs()
 	begin := cputime.Used()
 	for b.Loop() {

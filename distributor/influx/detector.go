@@ -176,9 +176,7 @@ func (d *Detector) state(tenantID string) *tenantState {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.tenants[tenantID] == nil {
-		d.tenants[tenantID] = &tenantState{history: history{
-			current: map[uint64]entry{}, charge: d.accounts.NewCharge(tenantID, memaccount.Influx),
-		}}
+		d.tenants[tenantID] = &tenantState{history: history{charge: d.accounts.NewCharge(tenantID, memaccount.Influx)}}
 	}
 	return d.tenants[tenantID]
 }

@@ -10,7 +10,7 @@ import (
 )
 
 const (
-	// entryBytes is the memory of an entry in a map that has just grown.
+	// entryBytes is the memory of an entry in a generation that has just grown.
 	entryBytes = 96
 	// chargeBytes is the step in which a history grows its charge.
 	chargeBytes = 64 * entryBytes
@@ -21,6 +21,7 @@ const (
 
 // entry describes the last request that wrote a series.
 type entry struct {
+	key         uint64 // hash of the labels
 	origin      uint64
 	first, last int64 // timestamps of its oldest and newest point, in nanoseconds
 	minute      int32 // time of its arrival
@@ -53,8 +54,8 @@ func (f *finding) add(p point) { *f = finding{f.count + 1, p} }
 // history holds an entry for each recent series of one tenant. It is safe for concurrent use.
 type history struct {
 	mu sync.Mutex
-	// The keys are hashes of the labels. Entries expire with their map, because a map never shrinks.
-	current, previous map[uint64]entry
+	// Entries expire with their generation, because a map never shrinks.
+	current, previous generation
 	charge            memaccount.Charge
 	closed            bool
 }
@@ -68,15 +69,15 @@ func (h *history) record(buf []byte, points []point, now time.Time) (merged, los
 	for full := h.closed; len(points) > 0; {
 		first := points[0]
 		key := xxhash.Sum64(buf[first.labels.From:first.labels.To])
-		old, inCurrent := h.current[key]
-		if !inCurrent {
-			var known bool
-			if old, known = h.previous[key]; !known {
-				old = entry{origin: first.origin, first: first.nanos, last: first.nanos}
-			}
+		old := entry{origin: first.origin, first: first.nanos, last: first.nanos}
+		current := h.current.find(key)
+		if current != nil {
+			old = *current
+		} else if previous := h.previous.find(key); previous != nil {
+			old = *previous
 		}
 
-		e := entry{origin: old.origin, first: old.storedAt(first.nanos), minute: minute}
+		e := entry{key: key, origin: old.origin, first: old.storedAt(first.nanos), minute: minute}
 		for ; len(points) > 0 && points[0].labels == first.labels; points = points[1:] {
 			p := points[0]
 			if p.origin != e.origin || old.contested {
@@ -88,26 +89,32 @@ func (h *history) record(buf []byte, points []point, now time.Time) (merged, los
 			}
 		}
 
-		if !inCurrent && !full && h.bytes() >= h.charge.Bytes() {
+		if current != nil {
+			*current = e
+			continue
+		}
+		if !full && h.bytes() >= h.charge.Bytes() {
 			full = h.charge.Grow(chargeBytes) != nil // The account reports the denial in its health check.
 		}
-		if inCurrent || !full {
-			h.current[key] = e
+		if !full {
+			h.current.add(e)
 		}
 	}
 	return merged, lost
 }
 
-func (h *history) bytes() int64 { return int64(len(h.current)+len(h.previous)) * entryBytes }
+func (h *history) bytes() int64 {
+	return int64(len(h.current.entries)+len(h.previous.entries)) * entryBytes
+}
 
 // rotate drops the entries that were not written since its last call. If no entry remains, it closes
 // the history and returns true.
 func (h *history) rotate() (closed bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.previous, h.current = h.current, map[uint64]entry{}
+	h.previous, h.current = h.current, generation{}
 	h.charge.Force(h.bytes())
-	h.closed = len(h.previous) == 0
+	h.closed = len(h.previous.entries) == 0
 	return h.closed
 }
 
@@ -116,11 +123,11 @@ func (h *history) sample(n int, now time.Time) map[uint64]uint64 {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	origins := map[uint64]uint64{}
-	for key, e := range h.current {
+	for key, i := range h.current.index {
 		if n--; n < 0 {
 			break
 		}
-		if e.active(now) {
+		if e := h.current.entries[i]; e.active(now) {
 			origins[key] = e.origin
 		}
 	}
@@ -133,9 +140,8 @@ func (h *history) compare(origins map[uint64]uint64, now time.Time) (merged int)
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for key, origin := range origins {
-		if e, ok := h.current[key]; ok && e.active(now) && e.origin != origin {
+		if e := h.current.find(key); e != nil && e.active(now) && e.origin != origin {
 			e.contested = true
-			h.current[key] = e
 			merged++
 		}
 	}

@@ -28,7 +28,7 @@ func TestHistoryIsChargedAndExpires(t *testing.T) {
 	const limit = 1 << 20
 	cfg := memaccount.Config{StateBytes: 1 << 30, DefaultLimit: limit}
 	accounts := memaccount.New(cfg, slog.New(slog.DiscardHandler), nil)
-	h := &history{current: map[uint64]entry{}, charge: accounts.NewCharge("a", memaccount.Influx)}
+	h := &history{charge: accounts.NewCharge("a", memaccount.Influx)}
 	require.Zero(t, recordSeries(t, h, "a.b", 20_000))
 	require.LessOrEqual(t, h.bytes(), accounts.Usage("a")["influx"])
 	require.Less(t, h.bytes(), int64(limit))
@@ -41,7 +41,7 @@ func TestHistoryIsChargedAndExpires(t *testing.T) {
 }
 
 func TestHistoriesCompareOnlyActiveSeries(t *testing.T) {
-	a, b := &history{current: map[uint64]entry{}}, &history{current: map[uint64]entry{}}
+	a, b := &history{}, &history{}
 	recordSeries(t, a, "a.b", 10)
 	recordSeries(t, b, "a-b", 10)
 	now, later := time.Now(), time.Now().Add(2*activeMinutes*time.Minute)
