@@ -65,11 +65,16 @@ func jsonToProtobuf(body []byte, r *remotewrite.Request) ([]byte, error) {
 // exemplarHolder is a data point of any type except a summary.
 type exemplarHolder interface{ GetExemplars() []*metricspb.Exemplar }
 
-// countTimestamps returns the number of points and exemplars, each of which must have a timestamp.
+// countTimestamps returns the number of points and of their exemplars with a timestamp. A point without
+// a timestamp is reported as rejected.
 func countTimestamps[P exemplarHolder](points []P) int {
 	n := len(points)
 	for _, p := range points {
-		n += len(p.GetExemplars())
+		for _, e := range p.GetExemplars() {
+			if e.GetTimeUnixNano() != 0 {
+				n++
+			}
+		}
 	}
 	return n
 }
