@@ -35,6 +35,9 @@ const day = 24 * time.Hour
 // A range that is imported earlier does not count as finished.
 const settleTime = time.Hour
 
+// uploadDelay is the age up to which samples are normally only in the ingesters.
+const uploadDelay = 4 * time.Hour
+
 // importer holds the flags and the state of one run of the command.
 type importer struct {
 	bucketFlags               target.Flags
@@ -227,8 +230,8 @@ func (im *importer) reportSkipped(s skipped, all bool) error {
 // warnOverlap prints a warning if the samples of p can conflict with stored samples.
 func (im *importer) warnOverlap(p period) {
 	overlaps := func(b manifest.Block) bool { return b.MinTime < p.to.UnixMilli() && b.MaxTime > p.from.UnixMilli() }
-	if slices.ContainsFunc(im.stored, overlaps) {
-		fmt.Fprintf(im.bucket.Env.Stderr, "%s: warning: the tenant already has blocks for this time; series with "+
+	if slices.ContainsFunc(im.stored, overlaps) || im.now.Sub(p.to) < uploadDelay {
+		fmt.Fprintf(im.bucket.Env.Stderr, "%s: warning: the tenant may have samples for this time; series with "+
 			"equal labels are merged, and keep one value per timestamp\n", p.from.Format(time.DateOnly))
 	}
 }

@@ -363,6 +363,6 @@ func TestImportReportsConflicts(t *testing.T) {
 	require.NotContains(t, out, "warning")
 
 	out = f.run(cli.ExitOK, "-from="+f.file(line(`"a":"b"`, `3,3`, march1, march1+dayMillis)))
-	require.Contains(t, out, "2025-03-01: warning: the tenant already has blocks")
+	require.Contains(t, out, "2025-03-01: warning: the tenant may have samples")
 	require.NotContains(t, out, "2025-03-02: warning")
 }
