@@ -1,10 +1,12 @@
 package main
 
 import (
+	"io"
 	"log/slog"
 	"math"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -101,4 +103,30 @@ func TestUploadRejectsBlockThatWasCompactedFromDeletedSamples(t *testing.T) {
 	require.Contains(t, errs, "may contain samples that were deleted")
 	code, _, errs = runUpload(t, w.bucketFlag, "-tenant=team-a", "-as-new", dir)
 	require.Equal(t, cli.ExitOK, code, errs)
+}
+
+// hookWriter calls its function with each write.
+type hookWriter func(text string)
+
+func (w hookWriter) Write(p []byte) (int, error) {
+	w(string(p))
+	return len(p), nil
+}
+
+func TestUploadNoticesADeletionBetweenItsBlocks(t *testing.T) {
+	w := newUploadFixture(t)
+	w.add(longAgo, time.Minute)
+	w.add(longAgo.Add(time.Hour), time.Minute)
+	var out string
+	stdout := hookWriter(func(text string) {
+		if strings.Contains(text, "uploaded") && !strings.Contains(out, "uploaded") {
+			_, err := manifest.NewOwner(w.bkt, time.Now, slog.New(slog.DiscardHandler), nil).Delete(t.Context(),
+				"team-a", manifest.Deletion{Selectors: []string{"m"}, MaxTime: math.MaxInt64})
+			require.NoError(t, err)
+		}
+		out += text
+	})
+	args := []string{"blocks", "upload", w.bucketFlag, "-tenant=team-a", w.local}
+	require.Equal(t, cli.ExitOK, cli.Main(t.Context(), root(), args, cli.Env{Stdout: stdout, Stderr: io.Discard}))
+	require.Contains(t, out, "deletion 1 (m) matches samples of this block")
 }

@@ -1,12 +1,15 @@
 package reconcile
 
 import (
+	"context"
+	"math"
 	"testing"
 
 	"github.com/oklog/ulid/v2"
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/chunkstore/block"
+	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/compactor/repair"
 )
@@ -114,6 +117,26 @@ func TestScanRecoversLossFromRepairReports(t *testing.T) {
 	for _, op := range f.bkt.Ops()[from:] {
 		require.NotEqual(t, repair.ReportKey(testTenant, id(2)), op.Key, "a report must be read once")
 	}
+}
+
+// wrongChecksums reports a checksum that no object has.
+type wrongChecksums struct{ bucket.Bucket }
+
+func (b wrongChecksums) Stat(ctx context.Context, key string) (bucket.Object, error) {
+	o, err := b.Bucket.Stat(ctx, key)
+	o.MD5 = "00"
+	return o, err
+}
+
+func TestUnreadableRepairReportKeepsItsBlockAndItsGap(t *testing.T) {
+	f, key := newFixture(t), repair.ReportKey(testTenant, id(1))
+	put(t, f.bkt, key, `{"lossless": true}`)
+	l := &listing{reports: map[ulid.ULID]bucket.Object{id(1): {Key: key}}}
+	reports, err := readReports(t.Context(), wrongChecksums{f.bkt}, l, nil)
+	require.NoError(t, err)
+	require.Equal(t, int64(math.MaxInt64), reports[id(1)].keepUntil)
+	gaps := []manifest.LostRange{{MaxTime: hour, Reason: repairReportReason}}
+	require.Len(t, withoutGaps(gaps, reports), 1)
 }
 
 func TestImplausibleMetaCausesNoGap(t *testing.T) {
