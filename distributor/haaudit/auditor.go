@@ -190,7 +190,7 @@ func (a *Auditor) audit(ctx context.Context, s *Standby) {
 	if s.record(loss, witness, now) {
 		a.log.Warn("series of an HA standby are lost", "tenant", s.tenant, "cluster", loss.Cluster,
 			"replica", loss.Replica, "checked", loss.Checked, "missing", loss.Missing, "example", loss.Example,
-			"fix", "give each set of targets its own cluster label")
+			"fix", "give each set of targets its own cluster label, and all replicas the same relabeling rules")
 	}
 }
 

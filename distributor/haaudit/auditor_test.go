@@ -1,6 +1,7 @@
 package haaudit
 
 import (
+	"context"
 	"fmt"
 	"log/slog"
 	"strings"
@@ -11,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/distributor/hapair"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/memaccount"
 	"github.com/duramendb/duramen/ring/memberrpc"
 	"github.com/duramendb/duramen/tenant"
@@ -65,4 +67,22 @@ func TestProbeCoversOneScrapeInterval(t *testing.T) {
 	require.EqualValues(t, -interval, probeOf(s.sample[0]).MinTime)
 	s.Observe(1, interval+1000, time.Now())
 	require.Equal(t, -tolerance.Milliseconds(), probeOf(s.sample[0]).MinTime)
+}
+
+func TestWitnessIsAnUnexpectedSeriesAndOutlastsNewTargets(t *testing.T) {
+	probe := func(_ context.Context, _ string, probes []ingesterapi.Probe) (found []bool, _ error) {
+		for _, p := range probes {
+			found = append(found, p.Labels.Get("instance") != "new")
+		}
+		return found, nil
+	}
+	a := New(probe, tenant.StaticLimits(tenant.DefaultValues()), nil, slog.New(slog.DiscardHandler), nil)
+	var missing []series
+	for _, instance := range []string{"localhost:9090", "[::1]:9090", "app:80", "new"} {
+		missing = append(missing, series{labels: labels.FromStrings("__name__", "go_sql", "instance", instance)})
+	}
+	witness, lost, err := a.selectWitness(t.Context(), "t", missing)
+	require.NoError(t, err)
+	require.False(t, lost)
+	require.Equal(t, "app:80", witness.labels.Get("instance"))
 }

@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"net"
+	"net/url"
 	"slices"
 	"strings"
 	"time"
@@ -87,10 +89,12 @@ func (a *Auditor) selectWitness(ctx context.Context, tenantID string, missing []
 	switch {
 	case err != nil:
 		return series{}, false, err
-	case len(targets) > 0: // A short-lived target can end before the leader scrapes it.
-		return targets[0], targets[0].scrapes >= minScrapes, nil
+	case len(targets) > 0 && targets[0].scrapes >= minScrapes: // A brief target can end before the leader scrapes it.
+		return targets[0], true, nil
 	case len(unexpected) > 0:
 		return unexpected[0], false, nil
+	case len(targets) > 0:
+		return targets[0], false, nil
 	}
 	return series{}, false, nil
 }
@@ -98,11 +102,8 @@ func (a *Auditor) selectWitness(ctx context.Context, tenantID string, missing []
 // describesReplica reports whether a series is about the sender itself. Healthy replicas differ in such series.
 func describesReplica(e series) bool {
 	namespace, _, _ := strings.Cut(e.labels.Get(model.MetricNameLabel), "_")
-	switch namespace {
-	case "ALERTS", "prometheus", "promhttp", "go", "alloy", "otelcol", "vm", "vmagent":
-		return true
-	}
-	return false
+	host := (&url.URL{Host: e.labels.Get(model.InstanceLabel)}).Hostname()
+	return namespace == "ALERTS" || namespace == "prometheus" || host == "localhost" || net.ParseIP(host).IsLoopback()
 }
 
 // probeOf returns the probe for the first dropped sample of a series. The leader's last scrape can be a

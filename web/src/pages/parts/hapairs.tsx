@@ -52,7 +52,8 @@ export function HAPairs({ tenant }: { tenant: string }) {
         p.losses?.map(loss => (
           <p key={`${p.cluster}/${loss.replica}`} class="rejected">
             Series of replica <Text maxLength={80}>{loss.replica}</Text> in <Text maxLength={80}>{p.cluster}</Text> are
-            lost, such as <Text maxLength={200}>{loss.example}</Text>. Give each set of targets its own cluster label.
+            lost, such as <Text maxLength={200}>{loss.example}</Text>. Give each set of targets its own cluster label,
+            and all replicas the same relabeling rules.
           </p>
         )),
       )}
