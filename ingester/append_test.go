@@ -6,6 +6,7 @@ import (
 
 	"github.com/prometheus/prometheus/model/histogram"
 	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/storage"
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/internal/ingesterapi"
@@ -205,4 +206,16 @@ func TestSeriesLimit(t *testing.T) {
 	f.limits.change(func(l *testLimits) { l.series = 1 })
 	f.restart()
 	require.Len(t, f.read(), 2, "a lower limit must not drop existing series")
+}
+
+func TestSeenTableSeparatesReferencesWithOneFirstProbe(t *testing.T) {
+	const series, stride = 1024, 1 << 20
+	var s seenTable
+	s.reserve(series)
+	for i := range storage.SeriesRef(series) {
+		*s.find(i * stride) = seenEntry{ref: i * stride, t: int64(i), epoch: s.epoch}
+	}
+	for i := range storage.SeriesRef(series) {
+		require.EqualValues(t, i, s.find(i*stride).t)
+	}
 }
