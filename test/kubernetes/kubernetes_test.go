@@ -57,6 +57,7 @@ func TestKubernetes(t *testing.T) {
 			single.step(t, "reject another shape", 0, func(t *testing.T) {
 				single.requireRejected(t, "cannot change", "shape=cluster", "bucket.filesystem.directory=/data/b")
 			})
+			single.testBackup(t, singleOutage, "/backup/bucket")
 			single.load.verify(t)
 			run(t, "kubectl", "delete", "namespace", single.namespace, "--wait=false")
 		},
@@ -64,6 +65,8 @@ func TestKubernetes(t *testing.T) {
 			cluster.testUpgrade(t, plannedOutage)
 			cluster.testScaling(t, "server")
 			cluster.testKeyRotation(t)
+			cluster.testBackup(t, plannedOutage,
+				"s3://metrics/backup?endpoint=10.210.0.1:9000&insecure=true&region=test")
 		},
 		"roles": func(t *testing.T) {
 			roles.testUpgrade(t, plannedOutage)
@@ -219,6 +222,26 @@ func (r *release) testKeyRotation(t *testing.T) {
 		r.upgrade(t, "clusterKey.secrets={new-key,duramen-key}")
 		r.values = append(r.values, "--set=clusterKey.secrets={new-key}")
 		r.upgrade(t)
+	})
+}
+
+// testBackup enables the backup CronJob, and runs it once.
+func (r *release) testBackup(t *testing.T, outage time.Duration, destination string) {
+	r.step(t, "back up the bucket", outage, func(t *testing.T) {
+		r.values = append(r.values, "--set=backup.enabled=true,backup.destination="+destination,
+			"--set=backup.resources.requests.cpu=10m",
+			`--set-json=backup.extraVolumes=[{"name": "backup", "emptyDir": {}}]`,
+			`--set-json=backup.extraVolumeMounts=[{"name": "backup", "mountPath": "/backup"}]`)
+		r.upgrade(t)
+		if outage == singleOutage { // The single node has no hook that waits for its restart.
+			r.kubectl(t, "rollout", "status", "statefulset/duramen")
+		}
+
+		r.kubectl(t, "create", "job", "backup", "--from=cronjob/duramen-backup")
+		_, err := try(t, "kubectl", "--namespace="+r.namespace, "wait", "job/backup", "--for=condition=complete",
+			"--timeout=2m")
+		require.NoError(t, err, r.kubectl(t, "logs", "job/backup"))
+		r.kubectl(t, "delete", "job", "backup")
 	})
 }
 
