@@ -66,7 +66,7 @@ func TestKubernetes(t *testing.T) {
 			cluster.testScaling(t, "server")
 			cluster.testKeyRotation(t)
 			cluster.testBackup(t, plannedOutage,
-				"s3://metrics/backup?endpoint=10.210.0.1:9000&insecure=true&region=test")
+				"s3://metrics/backup?endpoint=10.210.0.1:9000&insecure=true&region=test&credentials_file=/keys/s3")
 		},
 		"roles": func(t *testing.T) {
 			roles.testUpgrade(t, plannedOutage)
@@ -228,10 +228,14 @@ func (r *release) testKeyRotation(t *testing.T) {
 // testBackup enables the backup CronJob, and runs it once.
 func (r *release) testBackup(t *testing.T, outage time.Duration, destination string) {
 	r.step(t, "back up the bucket", outage, func(t *testing.T) {
+		r.kubectl(t, "create", "secret", "generic", "backup-keys",
+			"--from-literal=s3=[default]\naws_access_key_id=test-key\naws_secret_access_key=test-secret\n")
 		r.values = append(r.values, "--set=backup.enabled=true,backup.destination="+destination,
 			"--set=backup.resources.requests.cpu=10m",
 			`--set-json=backup.extraVolumes=[{"name": "backup", "emptyDir": {}}]`,
-			`--set-json=backup.extraVolumeMounts=[{"name": "backup", "mountPath": "/backup"}]`)
+			"--set=backup.extraVolumes[1].name=keys,backup.extraVolumes[1].secret.secretName=backup-keys",
+			"--set=backup.extraVolumeMounts[0].name=backup,backup.extraVolumeMounts[0].mountPath=/backup",
+			"--set=backup.extraVolumeMounts[1].name=keys,backup.extraVolumeMounts[1].mountPath=/keys")
 		r.upgrade(t)
 		if outage == singleOutage { // The single node has no hook that waits for its restart.
 			r.kubectl(t, "rollout", "status", "statefulset/duramen")
