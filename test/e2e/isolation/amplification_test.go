@@ -39,6 +39,9 @@ const (
 	earlyCancel = 100 * time.Millisecond
 	lateCancel  = time.Second
 
+	// rulerPollInterval is the minimum time between two rule changes that a ruler applies.
+	rulerPollInterval = 2 * time.Second
+
 	growthFactor = 16
 	// bisections narrows the largest size that a limit accepts to a factor of 16^(1/8), which is 1.4.
 	bisections = 3
@@ -275,6 +278,7 @@ func (s *search) evaluateAndDelete(t *testing.T, path string) {
 	})
 	s.server.requireAlive(t)
 	s.meter.collect(t)
+	time.Sleep(rulerPollInterval) // An earlier deletion would not cancel anything until this time has passed.
 	s.caller.mustSend(t, request{Method: http.MethodDelete, Path: path})
 	s.afterCancel = max(s.afterCancel, s.meter.cpuUntilIdle(s.meter.cpu()))
 }
