@@ -136,20 +136,19 @@ var familyType = func() *protocost.Type {
 // parseProtobuf parses each metric family with its own parser. One parser would recurse for each
 // family without metrics, and a few million of them would overflow the stack.
 func parseProtobuf(body []byte, r *remotewrite.Request, visit func(*Sample) error) error {
-	symbols, charged := labels.NewSymbolTable(), 0
+	symbols := labels.NewSymbolTable()
+	meter := protocost.Meter{Charge: r.Charge}
 	for len(body) > 0 {
 		family, n := protowire.ConsumeBytes(body)
 		if n < 0 {
 			return errkind.New(errkind.Invalid, "read delimited protobuf message: %w", protowire.ParseError(n))
 		}
-		cost, err := protocost.Estimate(family, familyType)
-		if err != nil {
+		if err := meter.Admit(family, familyType); err != nil {
 			return err
 		}
-		if err := r.Charge(parserBytes + max(cost-charged, 0)); err != nil { // Only one family is decoded at a time.
+		if err := r.Charge(parserBytes); err != nil {
 			return err
 		}
-		charged = max(charged, cost)
 		if err := checkFamily(family); err != nil {
 			return err
 		}

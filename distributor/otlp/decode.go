@@ -52,11 +52,10 @@ func decode(body []byte, isJSON bool, r *remotewrite.Request) (_ pmetric.Metrics
 		}
 	}
 
-	cost, err := protocost.Estimate(body, requestType)
-	if err != nil {
+	meter := protocost.Meter{Charge: r.Charge}
+	if err := meter.Admit(body, requestType); errkind.Of(err) == errkind.Invalid {
 		return pmetric.Metrics{}, undecodable(err)
-	}
-	if err := r.Charge(cost); err != nil {
+	} else if err != nil {
 		return pmetric.Metrics{}, err
 	}
 	request := pmetricotlp.NewExportRequest()

@@ -104,7 +104,7 @@ func decodeIDs[P exemplarHolder](points []P) (err error) {
 	return nil
 }
 
-// estimateJSON is like protocost.Estimate, for the JSON encoding. The decoder stops at the first syntax
+// estimateJSON returns the memory of a decoded JSON request. The decoder stops at the first syntax
 // error, so the estimate holds for invalid JSON too.
 func estimateJSON(body []byte) (int, error) {
 	cost, depth, inString := len(body), 0, false

@@ -2,7 +2,7 @@
 //
 // Generated decoders recurse once per nested message, and allocate hundreds of bytes for an empty
 // message of two bytes. A small request could therefore exhaust the memory, or overflow the stack,
-// which ends the process. Estimate limits the nesting and returns the memory to charge.
+// which ends the process. A Meter limits the nesting and charges the memory.
 package protocost
 
 import (
@@ -12,9 +12,9 @@ import (
 )
 
 const (
-	// MaxDepth is the deepest nesting of messages that Estimate accepts.
+	// MaxDepth is the deepest nesting of messages that a Meter accepts.
 	MaxDepth = 32
-	// MaxFieldBytes is the longest string or packed list that Estimate accepts. The labels package
+	// MaxFieldBytes is the longest string or packed list that a Meter accepts. The labels package
 	// panics if a string has 16 MiB.
 	MaxFieldBytes = 1 << 20
 	// maxExpansion limits the ratio of the decoded size to the encoded size, once the decoded size
@@ -22,6 +22,8 @@ const (
 	maxExpansion = 32
 	// numberBytes is the memory for one element of a list of numbers, with room for the list to grow.
 	numberBytes = 16
+	// chargeStep is the growth of the estimate after which a Meter charges it.
+	chargeStep = 256 << 10
 )
 
 // Type describes a message type.
@@ -35,15 +37,35 @@ type Type struct {
 	Varints bool
 }
 
-// Estimate returns the approximate memory in bytes that b takes after it is decoded as type t. It
-// does not allocate. It returns an errkind.Invalid error if b is malformed, is nested too deeply, has
-// an oversized field, or expands far more than real data does.
-func Estimate(b []byte, t *Type) (int, error) {
-	cost, err := estimate(b, t, 1)
-	if err == nil {
-		err = CheckExpansion(len(b), cost)
+// Meter charges the memory of messages that are decoded one after the other. The charges add up to the
+// memory of the largest message.
+type Meter struct {
+	// Charge receives additional bytes. The Meter calls it while it reads a message, so that a memory
+	// limit or a cancellation ends the reading.
+	Charge func(bytes int) error
+
+	charged       int
+	encoded, cost int // of the current message
+}
+
+// Admit charges the approximate memory that b takes after it is decoded as type t. It returns the errors
+// of Charge. It returns an errkind.Invalid error if b is malformed, is nested too deeply, has an
+// oversized field, or expands far more than real data does.
+func (m *Meter) Admit(b []byte, t *Type) error {
+	m.encoded, m.cost = len(b), 0
+	if err := m.read(b, t, 1); err != nil {
+		return err
 	}
-	return cost, err
+	return m.chargeGrowth()
+}
+
+func (m *Meter) chargeGrowth() error {
+	if err := CheckExpansion(m.encoded, m.cost); err != nil {
+		return err
+	}
+	growth := max(m.cost-m.charged, 0)
+	m.charged += growth
+	return m.Charge(growth)
 }
 
 // CheckExpansion returns an errkind.Invalid error if a message of the encoded size would take an
@@ -56,16 +78,22 @@ func CheckExpansion(encoded, decoded int) error {
 	return nil
 }
 
-func estimate(b []byte, t *Type, depth int) (int, error) {
+func (m *Meter) read(b []byte, t *Type, depth int) error {
 	if depth > MaxDepth {
-		return 0, errkind.New(errkind.Invalid, "protobuf messages are nested more than %d levels deep", MaxDepth)
+		return errkind.New(errkind.Invalid, "protobuf messages are nested more than %d levels deep", MaxDepth)
 	}
 
-	cost := t.Bytes
+	m.cost += t.Bytes
 	for len(b) > 0 {
+		if m.cost > m.charged+chargeStep {
+			if err := m.chargeGrowth(); err != nil {
+				return err
+			}
+		}
+
 		number, wireType, n := protowire.ConsumeTag(b)
 		if n < 0 || wireType == protowire.StartGroupType { // Skipping a group would need recursion.
-			return 0, errkind.New(errkind.Invalid, "invalid protobuf field tag")
+			return errkind.New(errkind.Invalid, "invalid protobuf field tag")
 		}
 		b = b[n:]
 
@@ -76,7 +104,7 @@ func estimate(b []byte, t *Type, depth int) (int, error) {
 			n = protowire.ConsumeFieldValue(number, wireType, b)
 		}
 		if n < 0 {
-			return 0, errkind.New(errkind.Invalid, "protobuf field %d: %w", number, protowire.ParseError(n))
+			return errkind.New(errkind.Invalid, "protobuf field %d: %w", number, protowire.ParseError(n))
 		}
 		b = b[n:]
 
@@ -86,19 +114,17 @@ func estimate(b []byte, t *Type, depth int) (int, error) {
 		}
 		switch {
 		case field != nil && !field.Varints:
-			nested, err := estimate(value, field, depth+1)
-			if err != nil {
-				return 0, err
+			if err := m.read(value, field, depth+1); err != nil {
+				return err
 			}
-			cost += nested
 		case len(value) > MaxFieldBytes:
-			return 0, errkind.New(errkind.Invalid, "protobuf field %d has %d bytes; the maximum is %d",
+			return errkind.New(errkind.Invalid, "protobuf field %d has %d bytes; the maximum is %d",
 				number, len(value), MaxFieldBytes)
 		case field != nil:
-			cost += numberBytes * max(len(value), 1)
+			m.cost += numberBytes * max(len(value), 1)
 		default:
-			cost += numberBytes + len(value)
+			m.cost += numberBytes + len(value)
 		}
 	}
-	return cost, nil
+	return nil
 }

@@ -2,6 +2,7 @@ package protocost
 
 import (
 	"bytes"
+	"context"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -28,6 +29,18 @@ func nested(depth int) (b []byte) {
 	return b
 }
 
+func estimate(b []byte) (total int, err error) {
+	m := Meter{Charge: func(n int) error { total += n; return nil }}
+	err = m.Admit(b, tree())
+	return total, err
+}
+
+func TestFailedChargeEndsTheReading(t *testing.T) {
+	malformedAtEnd := append(bytes.Repeat(field(3, make([]byte, 100)), 10_000), 0xff)
+	m := Meter{Charge: func(int) error { return context.Canceled }}
+	require.ErrorIs(t, m.Admit(malformedAtEnd, tree()), context.Canceled)
+}
+
 func TestEstimate(t *testing.T) {
 	for want, b := range map[int][]byte{
 		100:            nil,
@@ -36,7 +49,7 @@ func TestEstimate(t *testing.T) {
 		100 + 16 + 3:   field(3, []byte("abc")),
 		100 + 16:       {4 << 3, 1},
 	} {
-		got, err := Estimate(b, tree())
+		got, err := estimate(b)
 		require.NoError(t, err)
 		require.Equal(t, want, got)
 	}
@@ -50,7 +63,7 @@ func TestEstimateRejects(t *testing.T) {
 		"unexpected EOF":          field(1, []byte{3<<3 | 2, 5}),
 		"invalid protobuf field":  protowire.AppendTag(nil, 9, protowire.StartGroupType),
 	} {
-		_, err := Estimate(b, tree())
+		_, err := estimate(b)
 		require.ErrorContains(t, err, want)
 		require.Equal(t, errkind.Invalid, errkind.Of(err))
 	}

@@ -209,7 +209,9 @@ type histogramMessage interface {
 func (r *Request) decodeHistogram(b []byte, from int, m histogramMessage) error {
 	const maxUncharged = 64 << 10 // larger messages are charged before they are decoded
 	if n := len(b) - from; n > maxUncharged {
-		if err := r.Charge(8 * n); err != nil { // One encoded byte can expand to an 8-byte bucket.
+		// An empty span of 2 bytes decodes to 40 bytes, in a list that grows by copying.
+		const expansion = 56
+		if err := r.Charge(expansion * n); err != nil {
 			return err
 		}
 	}
