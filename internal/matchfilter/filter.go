@@ -11,7 +11,6 @@ package matchfilter
 
 import (
 	"context"
-	"regexp"
 	"slices"
 	"strings"
 
@@ -85,12 +84,7 @@ func isCheap(m *labels.Matcher) bool {
 	if len(pattern) <= maxShortPattern && !strings.Contains(pattern, "{") || len(m.SetMatches()) > 0 {
 		return true
 	}
-	for alternative := range strings.SplitSeq(pattern, "|") {
-		if regexp.QuoteMeta(alternative) != alternative {
-			return regexcost.Steps(pattern) <= maxCheapSteps
-		}
-	}
-	return true
+	return regexcost.IsLiteralList(pattern) || regexcost.Steps(pattern) <= maxCheapSteps
 }
 
 // Filter is a list of matchers. A matcher runs only if all previous matchers accept the series.

@@ -11,6 +11,7 @@ package regexcost
 
 import (
 	"regexp/syntax"
+	"strings"
 
 	"github.com/duramendb/duramen/internal/errkind"
 )
@@ -49,6 +50,10 @@ type Budget struct{ bytes, operators, growth, work, steps int }
 // the pattern is not, as for ")(".
 func Anchor(pattern string) string { return "^(?s:" + pattern + ")$" }
 
+// IsLiteralList reports whether a pattern has no metacharacter other than "|". A label matcher looks up
+// the alternatives of such a pattern in a set, without parsing or compiling it.
+func IsLiteralList(pattern string) bool { return !strings.ContainsAny(pattern, `\.+*?()[]{}^$`) }
+
 // Add charges the cost of passing exactly this text to regexp.Compile. It returns an errkind.Invalid error if
 // the total exceeds a limit. The caller must not compile the pattern in that case. Add does not report syntax
 // errors.
@@ -59,6 +64,10 @@ func (b *Budget) Add(pattern string) error {
 
 // AddMatcher is like Add, for the pattern of a label matcher. It also charges the cost of matching one value.
 func (b *Budget) AddMatcher(pattern string) error {
+	if IsLiteralList(pattern) {
+		b.operators += strings.Count(pattern, "|")
+		return b.AddLiteral(pattern)
+	}
 	if re, foldsCase := b.add(pattern); re != nil {
 		b.work += printWork(re, foldsCase) + expansionOf(re).totalWork
 		b.steps += matchCostOf(re).steps

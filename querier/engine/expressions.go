@@ -2,6 +2,7 @@ package engine
 
 import (
 	"context"
+	"errors"
 	"regexp"
 
 	"github.com/prometheus/prometheus/prompb"
@@ -62,6 +63,10 @@ func (q *Query) AdmitExpressions(ctx context.Context, query string, selectors ..
 	}
 	bytes, err := parsedBytes(query, selectors)
 	if err != nil {
+		return err
+	}
+	// The parser cannot be canceled. A timeout is left to the engine, which reports it as Prometheus does.
+	if err := ctx.Err(); errors.Is(err, context.Canceled) {
 		return err
 	}
 	return q.slot.holdParsed(ctx, bytes)
