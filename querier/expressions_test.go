@@ -105,7 +105,7 @@ func TestExpensiveExpressionsAreRejected(t *testing.T) {
 		"max_over_time(m[40d:1ms])":                     "m[40d:1ms] is evaluated at 3456000002 steps",
 		"sum_over_time(vector(1)[2y:1s])":               "vector(1)[2y:1s] is evaluated at 63072002 steps",
 		"sum_over_time(max_over_time(m[1h:1s])[1d:1s])": "querier.max_subquery_reads",
-		"sum_over_time(max_over_time(m[1d:1s])[1d:1s])": "max_over_time(m[1d:1s]) reads 7465132801 subquery steps",
+		"sum_over_time(max_over_time(m[1d:1s])[1d:1s])": "max_over_time(m[1d:1s]) reads 14930265602 subquery steps",
 		"label_replace(vector(1), `a`, ``, `b`, `" + strings.Repeat("(.?)",
 			8000) + "`)": "which exceeds the limit of 4194304; use (?:…) for groups",
 		"label_replace(vector(1), `a`, ``, `b`, `)(?:" + strings.Repeat("(a?)", 2000) + "`)": "use (?:…) for groups",

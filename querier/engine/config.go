@@ -50,7 +50,8 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 		"Maximum duration of a query, including the time in the queue.")
 	f.IntVar(&c.MaxSubqueryReads, "querier.max-subquery-reads", defaultSubqueryReads,
 		"Maximum number of subquery steps that a range function may read for one series, summed over all its "+
-			"windows. Functions that sort count each step 16 times. This work continues after a cancellation.")
+			"windows. A step counts between once (rate) and 128 times (mad_over_time). Also limits range selectors "+
+			"with an @ modifier. This work continues after a cancellation.")
 	f.IntVar(&c.MaxSamples, "querier.max-samples", 50_000_000,
 		"Maximum number of samples that one query may hold in memory. A query that exceeds it fails with HTTP 422.")
 	memory.FractionVar(f, &c.MemoryFraction, "querier.memory-fraction",

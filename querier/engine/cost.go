@@ -25,9 +25,6 @@ const (
 	// cheapMatchSteps is the work of label_replace for one series that is comparable to reading the series.
 	// maxExcessSteps limits the work above that for all series together, because it cannot be canceled.
 	cheapMatchSteps, maxExcessSteps = 10_000, 40_000_000
-	// sortFactor multiplies the estimated work of range functions that sort each window, such as
-	// quantile_over_time.
-	sortFactor = 16
 	// maxGroups limits the complexity of a regular expression in label_replace, measured as its
 	// capture groups times its compiled instructions.
 	maxGroups = 4 << 20
@@ -45,12 +42,15 @@ type cost struct {
 	steps   int64
 	stepsOf parser.Expr
 	// visits is the highest number of subquery points that one range function reads for one series,
-	// summed over all windows. visitsOf is that function call.
+	// summed over all windows and weighted by readsPerPoint. visitsOf is that function call.
 	visits   float64
 	visitsOf parser.Expr
 	// longWindow is true if a range selector is so long, and evaluated so often, that its iterators
 	// must check for cancellation.
 	longWindow bool
+	// fixedWindows holds the reads per sample of the range selectors that have an @ modifier, but are
+	// evaluated at several steps.
+	fixedWindows map[fixedWindow]float64
 	// seriesPerStep is true if count_values or histogram_quantiles can create new series at every
 	// step.
 	seriesPerStep bool
@@ -142,28 +142,6 @@ func (c *cost) subqueryGrid(g grid, n *parser.SubqueryExpr) grid {
 	return grid{max(0, g.span) + n.Range.Milliseconds(), interval}
 }
 
-// addWindows estimates how many points a function call reads from its range selector and subquery
-// arguments, and records the result in c.
-func (c *cost) addWindows(call *parser.Call, g grid) {
-	factor := 1.0
-	if call.Func.Name == "quantile_over_time" || call.Func.Name == "mad_over_time" {
-		factor = sortFactor
-	}
-	for _, arg := range call.Args {
-		switch n := arg.(type) {
-		case *parser.SubqueryExpr:
-			window := c.subqueryGrid(grid{}, n)
-			if visits := factor * float64(g.steps()) * float64(window.steps()); visits > c.visits {
-				c.visits, c.visitsOf = visits, call
-			}
-		case *parser.MatrixSelector:
-			// With one sample per second, 1e8 samples take about 100 ms between two cancellation
-			// checks.
-			c.longWindow = c.longWindow || factor*float64(g.steps())*n.Range.Seconds() > 1e8
-		}
-	}
-}
-
 // addFunction adds the estimated cost of a PromQL function call to c. If the function creates a
 // label, as label_replace does, that label is added to the given map. It returns the updated map.
 func (c *cost) addFunction(n *parser.Call, created createdLabels) createdLabels {
@@ -253,9 +231,9 @@ func (c *cost) check(maxSteps int64, maxVisits int) error {
 			excerpt(c.stepsOf), c.steps, maxSteps)
 	case c.visits > float64(maxVisits):
 		return errkind.New(errkind.Unprocessable,
-			"query too expensive: %s reads %.0f subquery steps per series, but the limit is %d "+
-				"(querier.max_subquery_reads); increase the step or reduce the range, or the operator can raise "+
-				"this limit", excerpt(c.visitsOf), c.visits, maxVisits)
+			"query too expensive: %s reads %.0f subquery steps per series, weighted by the cost of the function, "+
+				"but the limit is %d (querier.max_subquery_reads); increase the step or reduce the range, or the "+
+				"operator can raise this limit", excerpt(c.visitsOf), c.visits, maxVisits)
 	case c.groups > maxGroups:
 		return errkind.New(errkind.Unprocessable,
 			"a regular expression of label_replace is too complex: its cost (size multiplied by capture groups) is "+

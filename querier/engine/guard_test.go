@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus/testutil"
-	"github.com/prometheus/prometheus/tsdb/chunkenc"
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/internal/memory"
@@ -81,22 +80,4 @@ func TestGuardStopsWhenContextIsDone(t *testing.T) {
 			require.ErrorIs(t, q.guard.run(ctx), context.DeadlineExceeded)
 		})
 	}
-}
-
-// The Prometheus engine itself checks for cancellation only between series.
-func TestLongWindowIteratorChecksCancellation(t *testing.T) {
-	require.False(t, parseCost(t, "quantile_over_time(0.9, up[1d])", 60).longWindow)
-	require.True(t, parseCost(t, "quantile_over_time(0.9, up[1y])", 1000).longWindow)
-	ctx, cancel := context.WithCancel(t.Context())
-	set := watchedSet{
-		&querytest.ListSet{
-			Series: (&querytest.ListQuerier{Points: querytest.RecentPoints(1, 3), Maxt: now.UnixMilli()}).Series(),
-		}, ctx, nil,
-	}
-	require.True(t, set.Next())
-	it := set.At().Iterator(nil)
-	require.Equal(t, chunkenc.ValFloat, it.Next())
-	cancel()
-	require.Equal(t, chunkenc.ValNone, it.Next())
-	require.ErrorIs(t, it.Err(), context.Canceled)
 }

@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"context"
 
 	"github.com/prometheus/prometheus/model/labels"
@@ -178,8 +179,8 @@ func (q *Querier) Select(
 		return storage.ErrSeriesSet(err)
 	}
 	set := q.tiers.Select(ctx, sorted, hints, matchers...)
-	if e != nil && e.cost.longWindow {
-		return watchedSet{set, ctx, nil}
+	if e != nil {
+		return e.cost.watchWindows(ctx, set, hints, cmp.Or(q.query.engine.cfg.MaxSubqueryReads, defaultSubqueryReads))
 	}
 	return set
 }

@@ -9,12 +9,11 @@ import (
 )
 
 // watchedSet wraps a series set so that its iterators check for cancellation and count memory at
-// every sample. The Prometheus engine checks for cancellation only between series, and one series
-// can take hours if long windows are evaluated at many steps.
+// every sample.
 type watchedSet struct {
 	storage.SeriesSet
 	ctx    context.Context //nolint:containedctx // The set does not outlive the query.
-	memory *memoryUse      // nil disables memory accounting
+	memory *memoryUse
 }
 
 func (s watchedSet) At() storage.Series { return watchedSeries{s.SeriesSet.At(), s.ctx, s.memory} }
@@ -87,7 +86,7 @@ func (it *watchedIterator) spendHistogram(spans, buckets, bounds int) {
 }
 
 func (it *watchedIterator) spend(n int64) {
-	if it.memory != nil && it.err == nil {
+	if it.err == nil {
 		it.err = it.memory.Spend(n)
 	}
 }
