@@ -42,6 +42,8 @@ type Config struct {
 
 // Options holds the optional dependencies of a Distributor.
 type Options struct {
+	// Now is the wall clock. If it is nil, time.Now applies.
+	Now func() time.Time
 	// Clock detects a wrong system clock with the help of incoming sample timestamps. Samples too far
 	// in the future are normally rejected permanently. While the system clock is not trusted, the
 	// client gets a retryable error instead. If Clock is nil, the system clock is always trusted.
@@ -158,13 +160,16 @@ func New(
 		return nil, err
 	}
 
+	if opts.Now == nil {
+		opts.Now = time.Now
+	}
 	d := &Distributor{
 		cfg:    cfg,
 		opts:   opts,
 		pusher: push,
 		limits: limits,
 		log:    log,
-		now:    time.Now,
+		now:    opts.Now,
 		hasher: newHasher(),
 
 		inflight:     memory,

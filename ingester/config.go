@@ -4,6 +4,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"os"
 	"slices"
 	"strings"
 	"time"
@@ -102,6 +103,8 @@ type Options struct {
 	Allocated func(bytes int64)
 	// VolumeSpace replaces fsutil.Space if it is set. Tests use it to simulate a full disk.
 	VolumeSpace func(dir string) (free, size int64, err error)
+	// SyncVolume is wal.SyncerOptions.SyncVolume. Tests use it to simulate a power failure.
+	SyncVolume func(dir *os.File) error
 }
 
 // RegisterFlags registers the ingester's flags with f, and sets the defaults.

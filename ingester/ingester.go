@@ -134,10 +134,11 @@ func New(
 	i.setUnavailable(errStarting)
 	i.tenants = newTenantSet(i)
 	i.wal = wal.NewSyncer(wal.SyncerOptions{
-		Dir:      opts.Dir,
-		OnCommit: cfg.WALSync == SyncCommit,
-		OnError:  i.syncFailed,
-		Observe:  i.tenants.prepareInventoryRefresh,
+		Dir:        opts.Dir,
+		OnCommit:   cfg.WALSync == SyncCommit,
+		OnError:    i.syncFailed,
+		SyncVolume: opts.SyncVolume,
+		Observe:    i.tenants.prepareInventoryRefresh,
 	}, log, reg)
 
 	if reg != nil {

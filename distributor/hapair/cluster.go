@@ -70,10 +70,10 @@ func parseClaim(params url.Values) (c claim, err error) {
 // The service must be running before members serves requests.
 func NewVoterService(
 	dir string, members *memberrpc.Node, node *gossip.Node, isDeleting func(tenantID string) bool,
-	useFormat func(level int) (bool, error), limits Limits, accounts *memaccount.Accounts, log *slog.Logger,
-	reg prometheus.Registerer,
+	useFormat func(level int) (bool, error), limits Limits, accounts *memaccount.Accounts, now func() time.Time,
+	log *slog.Logger, reg prometheus.Registerer,
 ) *service.Service {
-	v := newVoter(ringHost{node, isDeleting}, dirStore{dir, useFormat, log}, limits, time.Now, log, reg)
+	v := newVoter(ringHost{node, isDeleting}, dirStore{dir, useFormat, log}, limits, now, log, reg)
 	v.accounts = accounts
 	memberrpc.Handle(members, claimMethod, func(_ context.Context, params url.Values) (vote, error) {
 		c, err := parseClaim(params)

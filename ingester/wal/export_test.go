@@ -27,6 +27,6 @@ func ReserveRefs(dir string, defined, used uint64) error {
 func OpenTestSyncer(t *testing.T, opts SyncerOptions, ticks <-chan time.Time, syncfs func(*os.File) error) *Syncer {
 	t.Helper()
 	w := openSyncer(t, opts.OnCommit, opts.Dir, opts.OnError)
-	w.ticks, w.syncfs = ticks, syncfs
+	w.ticks, w.opts.SyncVolume = ticks, syncfs
 	return w
 }

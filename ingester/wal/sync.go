@@ -33,6 +33,8 @@ type SyncerOptions struct {
 	// Observe, if set, is called before each periodic sync. It returns further tenant directories to
 	// sync, and a function to call once they are durable.
 	Observe func() (tenantDirs []string, synced func())
+	// SyncVolume replaces the system call that syncs the volume of Dir, if it is set.
+	SyncVolume func(dir *os.File) error
 }
 
 // Syncer makes the WALs of all tenants durable. Prometheus has no API to sync a WAL after a commit,
@@ -44,8 +46,7 @@ type SyncerOptions struct {
 type Syncer struct {
 	opts     SyncerOptions
 	log      *slog.Logger
-	syncfs   func(*os.File) error // replaced by tests
-	ticks    <-chan time.Time     // set by tests; if nil, Run uses a ticker of syncPeriod
+	ticks    <-chan time.Time // set by tests; if nil, Run uses a ticker of syncPeriod
 	seconds  prometheus.Histogram
 	failures prometheus.Counter
 
@@ -70,8 +71,11 @@ func newSyncRound() *syncRound { return &syncRound{tenants: map[string]struct{}{
 // NewSyncer returns a Syncer, which flushes WAL writes to disk. The caller must call Open before
 // the first TSDB commit, and must call Run after Open.
 func NewSyncer(opts SyncerOptions, log *slog.Logger, reg prometheus.Registerer) *Syncer {
+	if opts.SyncVolume == nil {
+		opts.SyncVolume = syncfs
+	}
 	return &Syncer{
-		opts: opts, log: log, syncfs: syncfs,
+		opts: opts, log: log,
 		seconds: promauto.With(reg).NewHistogram(prometheus.HistogramOpts{
 			Name:    "duramen_ingester_wal_sync_duration_seconds",
 			Help:    "Duration of WAL syncs in seconds.",
@@ -214,7 +218,7 @@ func (w *Syncer) sync() (ok bool) {
 	}
 
 	begin := time.Now()
-	err := w.syncfs(w.volume)
+	err := w.opts.SyncVolume(w.volume)
 	w.seconds.Observe(time.Since(begin).Seconds())
 	if err == nil {
 		return true

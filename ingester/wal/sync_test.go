@@ -38,7 +38,7 @@ func openSyncer(t *testing.T, onCommit bool, root string, onError func([]string,
 func TestCommitsShareASync(t *testing.T) {
 	w := openSyncer(t, syncOnCommit, t.TempDir(), nil)
 	began, finish := make(chan struct{}), make(chan struct{})
-	w.syncfs = func(*os.File) error { began <- struct{}{}; <-finish; return nil }
+	w.opts.SyncVolume = func(*os.File) error { began <- struct{}{}; <-finish; return nil }
 	var wg sync.WaitGroup
 	var acked atomic.Int32
 	commit := func(tenant string) {
@@ -95,7 +95,7 @@ func TestFailedSyncIsNeverRetried(t *testing.T) {
 		require.ErrorIs(t, err, failure)
 		reported = append(reported, dirs)
 	})
-	w.syncfs = func(*os.File) error {
+	w.opts.SyncVolume = func(*os.File) error {
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		w.next.tenants["meanwhile"] = struct{}{} // The pages of a concurrent commit may also be lost.
@@ -105,7 +105,7 @@ func TestFailedSyncIsNeverRetried(t *testing.T) {
 	require.ErrorIs(t, err, failure)
 	require.Equal(t, errkind.Unavailable, errkind.Of(err))
 
-	w.syncfs = func(*os.File) error { return nil }
+	w.opts.SyncVolume = func(*os.File) error { return nil }
 	for _, tenant := range []string{"a", "meanwhile"} {
 		require.ErrorIs(t, w.Committed(context.Background(), tenant), failure,
 			"a later successful sync must not clear the error")
@@ -142,7 +142,7 @@ func testPeriodicSync(t *testing.T) {
 		reported = append(reported, dirs...)
 	})
 	w.ticks = ticks
-	w.syncfs = func(*os.File) error { err := <-results; synced <- struct{}{}; return err }
+	w.opts.SyncVolume = func(*os.File) error { err := <-results; synced <- struct{}{}; return err }
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error)
 	go func() { done <- w.Run(ctx) }()
@@ -179,7 +179,7 @@ func TestCancelDuringSyncTriggersFinalSync(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	ticks, syncs := make(chan time.Time, 1), 0
 	w.ticks = ticks
-	w.syncfs = func(*os.File) error {
+	w.opts.SyncVolume = func(*os.File) error {
 		if syncs++; syncs == 1 {
 			cancel()
 			return w.Committed(t.Context(), "late")

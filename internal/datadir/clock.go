@@ -41,9 +41,9 @@ func (d *Dir) ClockHistory() (h wallclock.History) {
 // RecordClock periodically checks the wall clock for skew and saves the clock's history to disk,
 // for use after a restart. It runs immediately, then once a minute, and a last time when ctx is
 // done.
-func (d *Dir) RecordClock(ctx context.Context, clock *wallclock.Clock, log *slog.Logger) error {
+func (d *Dir) RecordClock(ctx context.Context, clock *wallclock.Clock, now func() time.Time, log *slog.Logger) error {
 	record := func() {
-		_ = clock.Check(time.Now()) // Check logs the error.
+		_ = clock.Check(now()) // Check logs the error.
 		if err := d.write(clockName, clock.History()); err != nil {
 			log.Warn("failed to save the clock readings used to detect clock skew", "err", err)
 		}

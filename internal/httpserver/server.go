@@ -32,6 +32,8 @@ const (
 
 // Config holds the settings of a Server.
 type Config struct {
+	// Listen replaces the network of the machine if it is set.
+	Listen        func(ctx context.Context, network, address string) (net.Listener, error)
 	ListenAddress string
 	// WebConfigFile is an optional exporter-toolkit file that configures TLS and basic authentication.
 	WebConfigFile string
@@ -106,7 +108,11 @@ func (s *Server) Address() string {
 }
 
 func (s *Server) listen(ctx context.Context) error {
-	l, err := new(net.ListenConfig).Listen(ctx, "tcp", s.cfg.ListenAddress)
+	listen := s.cfg.Listen
+	if listen == nil {
+		listen = new(net.ListenConfig).Listen
+	}
+	l, err := listen(ctx, "tcp", s.cfg.ListenAddress)
 	if err != nil {
 		return fmt.Errorf("server.http_listen_address: %w", err)
 	}

@@ -169,7 +169,7 @@ func (n *Node) joinAll(ctx context.Context, addresses []string, onResult func(ad
 // that of a pod that is not created yet, is skipped and does not count as a failure.
 func (n *Node) joinList(ctx context.Context) (addresses, unresolved []string) {
 	for _, name := range n.cfg.Join {
-		resolved, err := resolveAll(ctx, name)
+		resolved, err := n.resolveAll(ctx, name)
 		if err != nil {
 			n.log.Debug("resolving a join address failed", "address", name, "err", err)
 			var dns *net.DNSError
@@ -184,7 +184,7 @@ func (n *Node) joinList(ctx context.Context) (addresses, unresolved []string) {
 }
 
 // resolveAll resolves host:port to an IP:port address for each IP of the host.
-func resolveAll(ctx context.Context, name string) ([]string, error) {
+func (n *Node) resolveAll(ctx context.Context, name string) ([]string, error) {
 	host, port, err := splitAddress(name)
 	if err != nil {
 		return nil, err
@@ -194,7 +194,7 @@ func resolveAll(ctx context.Context, name string) ([]string, error) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, resolveTimeout)
 	defer cancel()
-	ips, err := net.DefaultResolver.LookupIP(ctx, "ip", host)
+	ips, err := n.instance.LookupIP(ctx, "ip", host)
 	if err != nil {
 		return nil, fmt.Errorf("resolve %s: %w", host, err)
 	}
@@ -224,7 +224,7 @@ func (n *Node) rememberPeers() {
 // process's own. A DNS name that does not resolve counts as another address.
 func (n *Node) expectsPeers(ctx context.Context) bool {
 	for _, name := range n.cfg.Join {
-		addresses, err := resolveAll(ctx, name)
+		addresses, err := n.resolveAll(ctx, name)
 		if err != nil || slices.ContainsFunc(addresses, func(a string) bool { return !n.isSelf(a) }) {
 			return true
 		}

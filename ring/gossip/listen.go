@@ -42,7 +42,7 @@ func (n *Node) memberlistConfig() (*memberlist.Config, error) {
 	n.mtx.Unlock()
 
 	c := memberlist.DefaultLANConfig()
-	c.Name, c.Label, c.Transport = n.name, n.cfg.ClusterLabel, n.transport
+	c.Name, c.Label, c.Transport = n.name, n.cfg.ClusterLabel, n.instance.Transport
 	c.BindAddr, c.BindPort = host, port
 	c.AdvertiseAddr, c.AdvertisePort = n.host, port
 	if _, text, err := net.SplitHostPort(n.cfg.AdvertiseAddress); err == nil {

@@ -78,6 +78,10 @@ type Instance struct {
 	// NewClusterID returns the ID for a new cluster that starts with this ingester. The ID comes
 	// from the bucket, which all of the first ingesters share. It is nil for other members.
 	NewClusterID func(ctx context.Context) (string, error)
+
+	// Transport and LookupIP replace the network and the resolver of the machine if they are set.
+	Transport memberlist.Transport
+	LookupIP  func(ctx context.Context, network, host string) ([]net.IP, error)
 }
 
 // Node represents this process as a cluster member and holds its view of the ring. It is safe for
@@ -94,8 +98,6 @@ type Node struct {
 	service       *service.Service
 	// onManifest is called with manifest versions that other members announce. It may be nil.
 	onManifest func(tenantID string, version uint64)
-	// transport replaces the network in tests. It is nil otherwise.
-	transport memberlist.Transport
 
 	ring  atomic.Pointer[ring.Ring]
 	list  atomic.Pointer[memberlist.Memberlist] // nil until the service has started
@@ -162,6 +164,9 @@ func New(cfg Config, rings ring.Config, self Instance, dir string, now func() ti
 	if self.ID == "" || self.StorageID == "" {
 		return nil, errors.New(
 			"cannot create ring member: the instance ID and the ID of the data directory must not be empty")
+	}
+	if self.LookupIP == nil {
+		self.LookupIP = net.DefaultResolver.LookupIP
 	}
 
 	n := &Node{

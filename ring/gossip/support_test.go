@@ -185,7 +185,7 @@ func (h *host) start(change ...func(c *Config, s *Instance)) *host {
 	now := func() time.Time { return time.Now().Add(time.Duration(h.clock.Load())) }
 	n, err := New(cfg, h.w.rings, self, h.dir, now, slog.New(h.log), prometheus.NewPedanticRegistry())
 	require.NoError(h.w.t, err)
-	n.transport = &hostTransport{MockTransport: h.transport, h: h}
+	n.instance.Transport = &hostTransport{MockTransport: h.transport, h: h}
 	if self.NewClusterID == nil {
 		id := "cluster"
 		n.clusterID.Store(&id)

@@ -56,7 +56,7 @@ func New(
 		return nil, fmt.Errorf("open bucket: %w", err)
 	}
 
-	s := &Store{Check: func() error { return nil }, close: func() error { return nil }}
+	s := newStore()
 	var b bucket.Bucket
 	var err error
 	switch cfg.Backend {
@@ -79,7 +79,20 @@ func New(
 	if err != nil {
 		return nil, err
 	}
+	return s.use(cfg, b, log, reg), nil
+}
 
+// Wrap is like New, but uses b instead of the backend that cfg selects. Close does not close b.
+func Wrap(cfg Config, b bucket.Bucket, log *slog.Logger, reg prometheus.Registerer) *Store {
+	return newStore().use(cfg, b, log, reg)
+}
+
+func newStore() *Store {
+	return &Store{Check: func() error { return nil }, close: func() error { return nil }}
+}
+
+// use adds the layers that all backends share to b, and returns s.
+func (s *Store) use(cfg Config, b bucket.Bucket, log *slog.Logger, reg prometheus.Registerer) *Store {
 	if prefix := cfg.KeyPrefix(); prefix != "" {
 		b = bucket.WithPrefix(b, prefix)
 	}
@@ -89,7 +102,7 @@ func New(
 
 	gate := bucket.NewGate(b, cfg.SingleWriter, log)
 	s.Bucket, s.Probe = bucket.Observe(gate, reg), gate.Probe
-	return s, nil
+	return s
 }
 
 // Close releases the store's resources. Operations in progress may fail, and the outcome of their

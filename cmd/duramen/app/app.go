@@ -156,8 +156,7 @@ type builtComponent struct {
 type environment struct {
 	reg   registry
 	build version.Info
-	// volumeSpace reports the space on the ingester's volume. If it is nil, the real volume applies.
-	volumeSpace func(dir string) (free, size int64, err error)
+	host  Host
 }
 
 func defaultEnvironment() environment {
@@ -173,7 +172,7 @@ type registry interface {
 // New builds all components of the configured roles, without starting them. It locks the data
 // directory and opens the bucket. Log messages are written to logOutput.
 func New(cfg Config, logOutput io.Writer) (*App, error) {
-	return newApp(cfg, logOutput, defaultEnvironment())
+	return NewOnHost(cfg, logOutput, Host{})
 }
 
 func newApp(cfg Config, logOutput io.Writer, env environment) (*App, error) {

@@ -1,8 +1,6 @@
 package app
 
 import (
-	"time"
-
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/tenant/auth"
 )
@@ -20,7 +18,7 @@ func buildGuard(a *App) (*service.Service, error) {
 	}
 	a.guard = auth.NewGuard(a.cfg.Auth, auth.Options{
 		ReloadPeriod:    a.cfg.Limits.ReloadPeriod,
-		Now:             time.Now,
+		Now:             a.now,
 		CheckClock:      a.clock.Check,
 		ClusterKeys:     keys,
 		DefaultTenant:   a.cfg.defaultTenant(),

@@ -37,15 +37,16 @@ func buildBucket(a *App) (_ *service.Service, err error) {
 	address, _ := netip.ParseAddrPort(cfg.S3.Endpoint)
 	// A local endpoint shares this host's clock.
 	if !address.Addr().IsLoopback() && !strings.HasPrefix(cfg.S3.Endpoint, "localhost") {
-		onDate = func(date time.Time) { a.clock.Observe("the bucket", date, time.Now(), false) }
+		onDate = func(date time.Time) { a.clock.Observe("the bucket", date, a.now(), false) }
 	}
-	a.bucket, err = backend.New(cfg, a.cfg.bucketDir(), onDate, a.logger("bucket"), a.reg)
-	if err != nil {
+	if a.host.Bucket != nil {
+		a.bucket = backend.Wrap(cfg, a.host.Bucket, a.logger("bucket"), a.reg)
+	} else if a.bucket, err = backend.New(cfg, a.cfg.bucketDir(), onDate, a.logger("bucket"), a.reg); err != nil {
 		return nil, err
 	}
 	a.onClose(a.bucket.Close)
 
-	a.guardedBucket = identity.New(identityCfg, a.bucket, time.Now, a.logger("bucket"), a.reg)
+	a.guardedBucket = identity.New(identityCfg, a.bucket, a.now, a.logger("bucket"), a.reg)
 	phases := service.Phases{Running: a.guardedBucket.Run}
 	if a.writesManifests() { // Other roles do not wait for the bucket.
 		// If postponed, the identity check runs before the first bucket operation, and the check

@@ -2,7 +2,6 @@ package app
 
 import (
 	"net/http"
-	"time"
 
 	"github.com/duramendb/duramen/chunkstore/reader"
 	"github.com/duramendb/duramen/distributor/replication"
@@ -30,7 +29,7 @@ func buildReplicator(a *App) (*service.Service, error) {
 	cfg := replication.DefaultConfig()
 	cfg.SeriesCacheBytes = a.memory.Bytes(memory.SeriesCache)
 	cfg.MaxInflightBytes = a.memory.Bytes(memory.Replication)
-	a.replicator = replication.New(cfg, a.ring, peers, locallimits.ForShards(a.limits, a.ring), time.Now, a.reg)
+	a.replicator = replication.New(cfg, a.ring, peers, locallimits.ForShards(a.limits, a.ring), a.now, a.reg)
 	return service.NewService("replicator", service.Phases{
 		Stopping: func(error) error { return a.replicator.Close() },
 	}), nil
@@ -58,7 +57,7 @@ func buildFanout(a *App) (*service.Service, error) {
 	if a.ingester != nil {
 		members.local = rpc.NewLocalReader(a.ingester)
 	}
-	a.fanout = fanout.New(a.peerSync, members, a.cfg.Ring.InstanceZone, time.Now, a.logger("fanout"), a.reg)
+	a.fanout = fanout.New(a.peerSync, members, a.cfg.Ring.InstanceZone, a.now, a.logger("fanout"), a.reg)
 	a.fanout.Shards = locallimits.ForShards(a.limits, a.ring)
 	a.onClose(a.fanout.Close)
 	return nil, nil
@@ -95,7 +94,7 @@ func buildStoreGatewayClient(a *App) (*service.Service, error) {
 
 // buildStoreGatewayServer builds the server that reads blocks on behalf of queriers.
 func buildStoreGatewayServer(a *App) (*service.Service, error) {
-	a.storeGatewayServer = storegateway.NewServer(a.store.Source, time.Now, a.logger("gateway"), a.reg)
+	a.storeGatewayServer = storegateway.NewServer(a.store.Source, a.now, a.logger("gateway"), a.reg)
 	return nil, nil
 }
 

@@ -9,7 +9,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/duramendb/duramen/ingester"
 	"github.com/duramendb/duramen/ingester/membership"
@@ -47,6 +46,8 @@ func buildRing(a *App) (*service.Service, error) {
 		Version:   a.build.Version,
 		Features:  a.build.Features(),
 		Clock:     a.clock,
+		Transport: a.host.Gossip,
+		LookupIP:  a.host.LookupIP,
 	}
 	self.Address, self.HTTPAddress = a.addresses()
 	if a.cfg.hasRole(roleIngester) {
@@ -56,7 +57,7 @@ func buildRing(a *App) (*service.Service, error) {
 
 	ringCfg := a.cfg.Ring.Config
 	ringCfg.OutOfOrderTimeWindow = a.cfg.Limits.OutOfOrderTimeWindow
-	a.ring, err = gossip.New(a.cfg.Memberlist, ringCfg, self, filepath.Join(a.dataDir.Path(), "ring"), time.Now,
+	a.ring, err = gossip.New(a.cfg.Memberlist, ringCfg, self, filepath.Join(a.dataDir.Path(), "ring"), a.now,
 		a.logger("ring"), a.reg)
 	if err != nil {
 		return nil, err
@@ -130,7 +131,7 @@ func buildMembership(a *App) (*service.Service, error) {
 func buildIngesterMembership(a *App) (*service.Service, error) {
 	releaseOrdinal := func() error { return a.dataDir.SetZoneOrdinal(nil) }
 	a.membership = membership.New(a.dataDir.Path(), a.ingester, a.ring, releaseOrdinal,
-		time.Now, a.logger("membership"))
+		a.now, a.logger("membership"))
 	if err := a.membership.LoadPrepared(); err != nil {
 		return nil, err
 	}
@@ -195,5 +196,5 @@ func (a *App) bootID() string {
 		return ""
 	}
 	id, _ := os.ReadFile("/proc/sys/kernel/random/boot_id") // The file exists only on Linux.
-	return strings.TrimSpace(string(id))
+	return cmp.Or(a.host.BootID, strings.TrimSpace(string(id)))
 }

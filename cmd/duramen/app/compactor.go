@@ -45,11 +45,11 @@ func buildCompactor(a *App) (_ *service.Service, err error) {
 	}
 
 	a.compactor, err = compactor.New(a.cfg.Compactor, opts, a.guardedBucket, a.manifests, a.limits,
-		compactorCluster{a}, time.Now, a.logger("compactor"), a.reg)
+		compactorCluster{a}, a.now, a.logger("compactor"), a.reg)
 	if err != nil {
 		return nil, err
 	}
-	a.backups = backup.NewMonitor(a.cfg.Backup, a.guardedBucket, time.Now, a.reg)
+	a.backups = backup.NewMonitor(a.cfg.Backup, a.guardedBucket, a.now, a.reg)
 	return a.compactor.Service(), nil
 }
 

@@ -63,7 +63,7 @@ type fault struct {
 
 // TestFaultDrill injects faults into a single node with default intervals, in fake time. Each fault must
 // show in the log, on the pages and as a notification, and must clear without a restart.
-// TestFaultDrillLostZone covers the fault that needs a cluster.
+// TestFaultDrillLostZone in test/simulation covers the fault that needs a cluster.
 func TestFaultDrill(t *testing.T) {
 	overrides := func(text string) func(*drill) func() {
 		return func(d *drill) func() {
@@ -265,7 +265,7 @@ func newDrill(t *testing.T, s3 *s3test.Server) *drill {
 
 func (d *drill) start() {
 	env := defaultEnvironment()
-	env.volumeSpace = func(string) (free, size int64, err error) {
+	env.host.VolumeSpace = func(string) (free, size int64, err error) {
 		if d.diskFull.Load() {
 			return 0, 100 << 30, nil
 		}

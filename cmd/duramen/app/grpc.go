@@ -31,6 +31,7 @@ func buildGRPC(a *App) (*service.Service, error) {
 	}
 
 	s, err := grpcserver.New(grpcserver.Config{
+		Listen:           a.host.Listen,
 		ListenAddress:    a.cfg.Server.GRPCListenAddress,
 		TLS:              a.cfg.Server.GRPCTLS,
 		ClusterKeys:      keys,
@@ -77,6 +78,7 @@ func (a *App) openPeerPool() error {
 	if a.peers, err = grpcpool.New(a.cfg.GRPCClient, keys, a.logger("peers"), a.reg); err != nil {
 		return err
 	}
+	a.peers.Dial = a.host.Dial
 	a.onClose(a.peers.Close)
 	return nil
 }

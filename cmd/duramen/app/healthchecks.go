@@ -113,7 +113,7 @@ func checkDescriptors(context.Context) error {
 	return nil
 }
 
-func (a *App) checkClock(context.Context) error { return a.clock.Check(time.Now()) }
+func (a *App) checkClock(context.Context) error { return a.clock.Check(a.now()) }
 
 func (a *App) checkCredentials(ctx context.Context) error { return a.guard.Check(ctx) }
 

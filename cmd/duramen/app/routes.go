@@ -40,6 +40,7 @@ func buildHTTP(a *App) (*service.Service, error) {
 		Accounts: a.accounts,
 	}, auth.ClientKey, a.logger("http"), a.reg)
 	a.http = httpserver.New(httpserver.Config{
+		Listen:          a.host.Listen,
 		ListenAddress:   cfg.HTTPListenAddress,
 		WebConfigFile:   cfg.WebConfigFile,
 		MaxConnections:  connections,

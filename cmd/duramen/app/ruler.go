@@ -46,7 +46,7 @@ func buildRuler(a *App) (_ *service.Service, err error) {
 	})
 
 	a.ruler, err = ruler.New(a.cfg.Ruler.Evaluation, opts, a.rules, a.rulerCluster, store, a.notifier, a.limits,
-		time.Now, a.logger("ruler"), a.reg)
+		a.now, a.logger("ruler"), a.reg)
 	if err != nil {
 		return nil, err
 	}

@@ -5,7 +5,6 @@ import (
 	"context"
 	"net/http"
 	"path/filepath"
-	"time"
 
 	v1 "github.com/prometheus/prometheus/web/api/v1"
 
@@ -23,7 +22,7 @@ import (
 func buildRules(a *App) (*service.Service, error) {
 	log := a.logger("rules")
 	parser := a.querier.Parser()
-	a.ruleStore = rulestore.New(a.guardedBucket, a.limits, parser, time.Now, log, a.reg)
+	a.ruleStore = rulestore.New(a.guardedBucket, a.limits, parser, a.now, log, a.reg)
 	a.ruleStore.ChargeTo(a.accounts)
 	a.rulerCluster = rulercluster.New(a.ring, a.members, a.dataDir.StorageID())
 	a.onClose(a.rulerCluster.Close)

@@ -127,7 +127,7 @@ func buildDataDir(a *App) (_ *service.Service, err error) {
 
 func buildManifests(a *App) (*service.Service, error) {
 	opts := manifest.OwnerOptions{CacheBytes: a.memory.Bytes(memory.Manifests), ClockCheck: a.clock.Check}
-	a.manifests = manifest.NewOwnerWithOptions(opts, a.guardedBucket, time.Now, a.logger("manifest"), a.reg)
+	a.manifests = manifest.NewOwnerWithOptions(opts, a.guardedBucket, a.now, a.logger("manifest"), a.reg)
 	return nil, nil
 }
 
@@ -141,7 +141,7 @@ func buildReconciler(a *App) (_ *service.Service, err error) {
 		PurgeExternalObjects: a.purgeRules,
 		ClockCheck:           a.clock.Check,
 	}
-	a.reconciler, err = reconcile.New(a.cfg.Manifest, opts, a.guardedBucket, a.manifests, time.Now,
+	a.reconciler, err = reconcile.New(a.cfg.Manifest, opts, a.guardedBucket, a.manifests, a.now,
 		a.logger("reconciler"), a.reg)
 	if err != nil {
 		return nil, err
@@ -161,7 +161,7 @@ func buildReconciler(a *App) (_ *service.Service, err error) {
 func (a *App) purgeRules(ctx context.Context, tenantID string) error {
 	// A compactor without the querier role has no rule store, so it gets its own. Purge needs
 	// neither limits nor a parser.
-	rules := rulestore.New(a.guardedBucket, nil, nil, time.Now, a.logger("rules"), nil)
+	rules := rulestore.New(a.guardedBucket, nil, nil, a.now, a.logger("rules"), nil)
 	return rules.Purge(ctx, tenantID)
 }
 
@@ -179,7 +179,8 @@ func buildIngester(a *App) (_ *service.Service, err error) {
 		Writer:       "ingester/" + a.dataDir.StorageID(),
 		Tracing:      a.tracing,
 		ClockCheck:   a.clock.Check,
-		VolumeSpace:  a.volumeSpace,
+		VolumeSpace:  a.host.VolumeSpace,
+		SyncVolume:   a.host.SyncVolume,
 		Allocated:    a.pressure.Add,
 		Pressure:     a.pressure.Pressure,
 		Accounts:     a.accounts,
@@ -191,7 +192,7 @@ func buildIngester(a *App) (_ *service.Service, err error) {
 		opts.Replicated = a.ring.Ring().Quorum() > 1
 	}
 
-	a.ingester, err = ingester.New(a.cfg.Ingester, opts, a.guardedBucket, a.manifests, limits, time.Now,
+	a.ingester, err = ingester.New(a.cfg.Ingester, opts, a.guardedBucket, a.manifests, limits, a.now,
 		a.logger("ingester"), a.reg)
 	if err != nil {
 		return nil, err
@@ -203,7 +204,7 @@ func buildHAVoter(a *App) (*service.Service, error) {
 	useFormat := func(level int) (bool, error) { return a.dataDir.UseFormat(level, a.guardedBucket.FormatLevel()) }
 	haaudit.HandleProbes(a.members, a.ingester.Probe)
 	return hapair.NewVoterService(filepath.Join(a.dataDir.Path(), "ha"), a.members, a.ring, a.ingester.IsDeleting,
-		useFormat, a.limits, a.accounts, a.logger("ha"), a.reg), nil
+		useFormat, a.limits, a.accounts, a.now, a.logger("ha"), a.reg), nil
 }
 
 func buildHAAuditor(a *App) (*service.Service, error) {
@@ -226,7 +227,7 @@ func buildStore(a *App) (_ *service.Service, err error) {
 		cfg.DiskCache.MaxBytes = 0 // Caching a bucket that is on a local disk has no benefit.
 	}
 
-	a.store, err = bucketstore.Open(cfg, opts, a.guardedBucket, a.manifests, a.limits, time.Now,
+	a.store, err = bucketstore.Open(cfg, opts, a.guardedBucket, a.manifests, a.limits, a.now,
 		a.logger("chunkstore"), a.reg)
 	if err != nil {
 		return nil, err
@@ -265,7 +266,7 @@ func (a *App) recentData() recentSource {
 
 func buildMetricUsage(a *App) (*service.Service, error) {
 	a.usage = metricusage.New(a.guardedBucket, a.manifests, a.recentData(), a.memory.Bytes(memory.MetricUsage),
-		time.Now, a.logger("querier"), a.reg)
+		a.now, a.logger("querier"), a.reg)
 	return a.usage.Service(), nil
 }
 
@@ -278,7 +279,7 @@ func buildQuerier(a *App) (_ *service.Service, err error) {
 	opts.Rules = a.ruleEndpoints()
 	opts.Usage = a.usage
 	opts.AcceptsWrites = a.cfg.hasRole(roleDistributor)
-	opts.Metadata = metricmetadata.New(a.guardedBucket, a.limits, time.Now, a.logger("querier"))
+	opts.Metadata = metricmetadata.New(a.guardedBucket, a.limits, a.now, a.logger("querier"))
 	opts.Metadata.Accounts = a.accounts
 	opts.CORSOrigin, _ = a.cfg.Server.corsOrigin() // Validate has checked the pattern.
 
@@ -292,7 +293,7 @@ func buildQuerier(a *App) (_ *service.Service, err error) {
 
 	recent := a.recentData()
 	a.querier, err = querier.New(
-		a.cfg.Querier, opts, recent, recent, a.reader, a.manifests, a.limits, time.Now, a.logger("querier"), a.reg)
+		a.cfg.Querier, opts, recent, recent, a.reader, a.manifests, a.limits, a.now, a.logger("querier"), a.reg)
 	if err != nil {
 		return nil, err
 	}
@@ -312,6 +313,7 @@ func buildDistributor(a *App) (_ *service.Service, err error) {
 	}
 
 	opts := distributor.Options{
+		Now:       a.now,
 		Clock:     a.clock,
 		Clustered: a.ring != nil,
 		HAAuditor: a.haAuditor,
@@ -356,8 +358,8 @@ func buildTracing(a *App) (_ *service.Service, err error) {
 func buildClock(a *App) (*service.Service, error) {
 	built, _ := time.Parse(time.RFC3339, a.build.Date) // A build without a date yields the zero time.
 	log := a.logger("clock")
-	a.clock = wallclock.New(a.dataDir.ClockHistory(), time.Now(), built, log, a.reg)
-	run := func(ctx context.Context) error { return a.dataDir.RecordClock(ctx, a.clock, log) }
+	a.clock = wallclock.New(a.dataDir.ClockHistory(), a.now(), built, log, a.reg)
+	run := func(ctx context.Context) error { return a.dataDir.RecordClock(ctx, a.clock, a.now, log) }
 	return service.NewService("clock", service.Phases{Running: run}), nil
 }
 

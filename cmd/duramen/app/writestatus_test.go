@@ -21,7 +21,7 @@ import (
 // startWithoutListener starts a node that can run in a synctest bubble, and returns its stop function.
 func startWithoutListener(t *testing.T, cfg Config, volumeSpace func(string) (int64, int64, error)) (*node, func()) {
 	env := defaultEnvironment()
-	env.volumeSpace = volumeSpace
+	env.host.VolumeSpace = volumeSpace
 	n := &node{t: t, log: &logBuffer{}, url: "http://localhost"}
 	var err error
 	n.App, err = newApp(cfg, n.log, env)

@@ -89,7 +89,11 @@ func (c *connection) dialOptions(creds credentials.TransportCredentials) []grpc.
 
 // dial opens the TCP connection for gRPC and wraps it to track received bytes.
 func (c *connection) dial(ctx context.Context, address string) (net.Conn, error) {
-	conn, err := (&net.Dialer{}).DialContext(ctx, "tcp", address)
+	dial := c.pool.Dial
+	if dial == nil {
+		dial = new(net.Dialer).DialContext
+	}
+	conn, err := dial(ctx, "tcp", address)
 	if err != nil {
 		return nil, err
 	}

@@ -13,6 +13,7 @@ import (
 	"flag"
 	"fmt"
 	"log/slog"
+	"net"
 	"sync"
 	"time"
 
@@ -65,6 +66,9 @@ var (
 // Pool holds one gRPC connection per address and dials it on first use. It is safe for concurrent
 // use.
 type Pool struct {
+	// Dial replaces the network of the machine. If it is used, it must be set before the first call.
+	Dial func(ctx context.Context, network, address string) (net.Conn, error)
+
 	cfg     Config
 	creds   credentials.TransportCredentials
 	log     *slog.Logger

@@ -29,6 +29,8 @@ const maxStreams = 10_000
 
 // Config holds the settings of a Server.
 type Config struct {
+	// Listen replaces the network of the machine if it is set.
+	Listen        func(ctx context.Context, network, address string) (net.Listener, error)
 	ListenAddress string
 	TLS           tlsfiles.ServerConfig
 	// ClusterKeys authenticate and encrypt connections unless TLS is enabled.
@@ -99,7 +101,11 @@ func (s *Server) Address() string {
 }
 
 func (s *Server) listen(ctx context.Context) error {
-	l, err := new(net.ListenConfig).Listen(ctx, "tcp", s.cfg.ListenAddress)
+	listen := s.cfg.Listen
+	if listen == nil {
+		listen = new(net.ListenConfig).Listen
+	}
+	l, err := listen(ctx, "tcp", s.cfg.ListenAddress)
 	if err != nil {
 		return fmt.Errorf("server.grpc_listen_address: %w", err)
 	}
