@@ -107,8 +107,7 @@ type healthEvaluator struct {
 func (v *healthEvaluator) checkReads() {
 	zones := v.ring.ReadZones()
 	v.spareReads = v.ring.MaxUnavailableZones()
-	// For each zone that lost more than an unsynced WAL tail, the time before which queries cannot
-	// use it.
+	// For each zone with a hard loss, the time before which queries cannot use it.
 	var lost []int64
 	for _, z := range zones {
 		v.zones = append(v.zones, z.Name)
@@ -133,8 +132,8 @@ func (v *healthEvaluator) checkReads() {
 
 		if z.CompleteFrom > math.MinInt64 {
 			v.lossy++
-			if z.TailLossFrom > math.MinInt64 {
-				lost = append(lost, z.TailLossFrom)
+			if z.HardLossFrom > math.MinInt64 {
+				lost = append(lost, z.HardLossFrom)
 			}
 			v.reasons = append(v.reasons,
 				fmt.Sprintf("zone %s may be missing samples before %s that the other zones have not uploaded yet",

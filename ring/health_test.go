@@ -14,7 +14,7 @@ import (
 func TestHealth(t *testing.T) {
 	set := func(state State) func(*Member) { return func(m *Member) { m.State = state } }
 	lost := func(m *Member) { m.LostBefore, m.ShippedUpTo = ms(start), 0 }
-	tail := func(m *Member) { lost(m); m.LostTailOnly = true }
+	tail := func(m *Member) { lost(m); m.SoftLoss = true }
 	fresh := func(m *Member) { m.State, m.Fresh = Joining, true }
 	with := func(members []Member, changes ...any) []Member {
 		for i := 0; i < len(changes); i += 2 {

@@ -88,9 +88,8 @@ type Member struct {
 	// This happens if the disk is new, rolled back or corrupt, or was temporarily replaced. 0 means
 	// no loss.
 	LostBefore int64 `json:"lost_before,omitempty"`
-	// LostTailOnly is true if the loss is limited to the samples that were not yet synced to disk
-	// when the machine crashed.
-	LostTailOnly bool `json:"lost_moment,omitempty"`
+	// SoftLoss is true if the loss in LostBefore is soft.
+	SoftLoss bool `json:"lost_moment,omitempty"`
 	// Floor is the timestamp below which queries must read the bucket. Older samples that earlier
 	// runs of this instance accepted are in the bucket and may be nowhere else. For a member that
 	// has Left, this covers all of its samples. 0 means no floor.

@@ -22,9 +22,8 @@ type Zone struct {
 	// CompleteFrom is the time, in Unix milliseconds, from which the zone has all of its samples. A
 	// disk in the zone may have lost earlier samples. It is math.MinInt64 if no disk lost data.
 	CompleteFrom int64
-	// TailLossFrom is like CompleteFrom, but ignores the loss of the last unsynced samples in a
-	// machine crash. It is never after CompleteFrom.
-	TailLossFrom int64
+	// HardLossFrom is like CompleteFrom, but ignores soft losses. It is never after CompleteFrom.
+	HardLossFrom int64
 }
 
 // ReadZones returns the zones whose ingesters a query can read for recent samples, sorted by name.
@@ -42,7 +41,7 @@ func (r *Ring) ReadZones() []Zone {
 		at, ok := slices.BinarySearchFunc(zones, name,
 			func(z Zone, name string) int { return strings.Compare(z.Name, name) })
 		if !ok {
-			zones = slices.Insert(zones, at, Zone{Name: name, CompleteFrom: math.MinInt64, TailLossFrom: math.MinInt64})
+			zones = slices.Insert(zones, at, Zone{Name: name, CompleteFrom: math.MinInt64, HardLossFrom: math.MinInt64})
 		}
 		z := &zones[at]
 		if m.HoldsData() {
@@ -51,8 +50,8 @@ func (r *Ring) ReadZones() []Zone {
 		if lost {
 			z.CompleteFrom = max(z.CompleteFrom, m.LostBefore)
 		}
-		if lost && !m.LostTailOnly {
-			z.TailLossFrom = max(z.TailLossFrom, m.LostBefore)
+		if lost && !m.SoftLoss {
+			z.HardLossFrom = max(z.HardLossFrom, m.LostBefore)
 		}
 	}
 
@@ -152,9 +151,9 @@ func (r *Ring) lossCleared(lost *Member) bool {
 			continue
 		}
 		// If another zone has also lost a disk, samples may be missing from both, and an operator
-		// must accept the loss. That does not apply if the other zone lost only its last unsynced
-		// samples in a crash. Such samples cannot be recovered, so waiting would not help.
-		if m.LostBefore > 0 && !m.LostTailOnly || m.HoldsData() && m.ShippedUpTo < need {
+		// must accept the loss. That does not apply to a soft loss in the other zone. Samples that
+		// both zones lack cannot be recovered, so waiting would not help.
+		if m.LostBefore > 0 && !m.SoftLoss || m.HoldsData() && m.ShippedUpTo < need {
 			return false
 		}
 		if m.HoldsData() {

@@ -8,6 +8,10 @@
 // hashing assigns each partition to one ingester per zone, based on the ingester's ordinal, its
 // number within the zone.
 //
+// A zone has a loss if it may lack samples that are not in the bucket. Queries never use a zone with a
+// hard loss, such as a replaced disk. They use a zone with a soft loss, such as a power failure, if too
+// few other zones are available, and the result then has a warning.
+//
 // The package uses no goroutines, network, disk or clock, so tests can simulate hundreds of
 // members. Callers pass in the current time. Package ring/gossip exchanges the entries between
 // processes.
@@ -207,7 +211,7 @@ func digestOf(entries []Entry) uint64 {
 		buf = append(buf[:0], m.ID...)
 		buf = binary.AppendVarint(append(buf, 0), floor)
 		buf = binary.AppendVarint(buf, m.LostBefore)
-		if m.LostTailOnly {
+		if m.SoftLoss {
 			buf = append(buf, 1)
 		}
 		if holds {

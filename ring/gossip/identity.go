@@ -41,11 +41,11 @@ type identity struct {
 	// ID does not end in a number. It is valid only in ClaimedZone.
 	Claimed     *int   `json:"claimed_ordinal,omitempty"`
 	ClaimedZone string `json:"claimed_zone,omitempty"`
-	// LostBefore and LostTailOnly are the values announced in ring.Member. LostEpoch is the last
+	// LostBefore and SoftLoss are the values announced in ring.Member. LostEpoch is the last
 	// epoch in which a different data directory was seen under this instance ID.
-	LostBefore   int64  `json:"lost_before,omitempty"`
-	LostTailOnly bool   `json:"lost_moment,omitempty"`
-	LostEpoch    uint64 `json:"lost_epoch,omitempty"`
+	LostBefore int64  `json:"lost_before,omitempty"`
+	SoftLoss   bool   `json:"lost_moment,omitempty"`
+	LostEpoch  uint64 `json:"lost_epoch,omitempty"`
 	// ClearedEpoch is the last epoch whose samples are known to be in the bucket, or whose loss an
 	// operator has accepted.
 	ClearedEpoch uint64 `json:"forgiven_epoch,omitempty"`
@@ -56,13 +56,13 @@ type identity struct {
 }
 
 // addLoss records that this ingester may have lost samples from its disk. The "before" argument is
-// the upper bound of their timestamps, in Unix milliseconds, or 0 if nothing was lost. tailOnly is
-// true if only the last, unsynced writes before a machine crash are affected.
-func (id *identity) addLoss(before int64, tailOnly bool) {
+// the upper bound of their timestamps, in Unix milliseconds, or 0 if nothing was lost. The result is a
+// soft loss only if all recorded losses are soft.
+func (id *identity) addLoss(before int64, soft bool) {
 	if before == 0 {
 		return
 	}
-	id.LostTailOnly = tailOnly && (id.LostBefore == 0 || id.LostTailOnly)
+	id.SoftLoss = soft && (id.LostBefore == 0 || id.SoftLoss)
 	id.LostBefore = max(id.LostBefore, before)
 }
 
@@ -229,7 +229,7 @@ func (n *Node) saveIdentity(change func(id *identity)) error {
 	if err := fsutil.WriteJSON(filepath.Join(n.dir, identityName), next); err != nil {
 		return fmt.Errorf("failed to save the state file of this ring member: %w", err)
 	}
-	n.id, n.member.LostBefore, n.member.LostTailOnly = next, next.LostBefore, next.LostTailOnly
+	n.id, n.member.LostBefore, n.member.SoftLoss = next, next.LostBefore, next.SoftLoss
 	return nil
 }
 

@@ -107,21 +107,21 @@ func (n *Node) learnFromOwnEntry(e *ring.Entry) {
 		// A member that is not ACTIVE must introduce itself again like a new member.
 		n.id.Served = n.member.State == ring.Active
 		if !alreadyApplied && n.id.LostEpoch <= n.id.ClearedEpoch {
-			n.id.LostBefore, n.id.LostTailOnly = 0, false
+			n.id.LostBefore, n.id.SoftLoss = 0, false
 		}
 	case m.StorageID == n.member.StorageID:
 		if m.Epoch <= n.knownEpoch {
 			return
 		}
 		n.knownEpoch = m.Epoch // The identity file was lost or rolled back.
-		n.id.addLoss(m.LostBefore, m.LostTailOnly)
+		n.id.addLoss(m.LostBefore, m.SoftLoss)
 		n.id.Activated = n.id.Activated || !m.Fresh
 		if m.Registered > 0 {
 			n.id.Registered = min(n.id.Registered, m.Registered)
 		}
 	case m.Epoch > max(n.id.ClearedEpoch, n.id.LostEpoch):
 		n.id.LostEpoch = max(n.id.LostEpoch, m.Epoch)
-		n.id.addLoss(m.LostBefore, m.LostTailOnly)
+		n.id.addLoss(m.LostBefore, m.SoftLoss)
 		// The other disk may have accepted samples after its last announced upload progress.
 		if m.Has(ring.RoleIngester) && m.HoldsData() {
 			n.addLossUntilNow("another disk was used under this instance ID and may hold samples that are not "+
@@ -165,7 +165,7 @@ func (n *Node) detectRollback(m *ring.Member) bool {
 	n.knownEpoch = max(n.knownEpoch, m.Epoch)
 	n.id.Runs = nil // This report covers all earlier runs, although peers know different entries of them.
 	if n.isIngester || m.Has(ring.RoleIngester) {
-		n.id.addLoss(m.LostBefore, m.LostTailOnly)
+		n.id.addLoss(m.LostBefore, m.SoftLoss)
 		n.addLossUntilNow("the disk was rolled back to an earlier state")
 	}
 	n.raiseEpoch(m.Epoch)
@@ -338,7 +338,7 @@ func (n *Node) clearLoss() {
 		return
 	}
 	before := n.member.LostBefore
-	if !n.recordDiskResult(n.saveIdentity(func(id *identity) { id.LostBefore, id.LostTailOnly = 0, false })) {
+	if !n.recordDiskResult(n.saveIdentity(func(id *identity) { id.LostBefore, id.SoftLoss = 0, false })) {
 		return
 	}
 	n.log.Info(
@@ -357,9 +357,8 @@ func (n *Node) ReportLoss(before int64) error {
 	n.mtx.Lock()
 	defer n.mtx.Unlock()
 	// There is nothing to report if the range is already read from the bucket or is already
-	// reported as lost. An earlier report that covers only the last unsynced samples is not
-	// sufficient.
-	known := before <= n.member.Floor || before <= n.member.LostBefore && !n.member.LostTailOnly
+	// reported as lost. An earlier soft loss is not sufficient.
+	known := before <= n.member.Floor || before <= n.member.LostBefore && !n.member.SoftLoss
 	if n.member.ID == "" || n.stopped || known {
 		return nil
 	}

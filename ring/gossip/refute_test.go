@@ -335,7 +335,7 @@ func TestDiskRollbackIsDetected(t *testing.T) {
 		h.restore(snapshot)
 		h.activate()
 		w.eventually("the loss is announced", func() bool {
-			return h.Self().LostBefore >= time.Now().UnixMilli() && !h.Self().LostTailOnly
+			return h.Self().LostBefore >= time.Now().UnixMilli() && !h.Self().SoftLoss
 		})
 	})
 }
@@ -574,17 +574,17 @@ func TestPowerFailureIsDetected(t *testing.T) {
 		h.kill()
 		h.activate(boot("3"))
 		require.GreaterOrEqual(t, h.Self().LostBefore, time.Now().UnixMilli())
-		require.True(t, h.Self().LostTailOnly)
+		require.True(t, h.Self().SoftLoss)
 		w.eventually("peers see the loss", func() bool {
 			m, _ := w.at("b-0").Ring().Get("a-0")
-			return m.LostTailOnly
+			return m.SoftLoss
 		})
 		require.NotEqual(t, before, w.at("b-0").Digest())
 
 		// WAL corruption is more than a tail loss, even if its time range is older.
 		before = w.at("b-0").Digest()
 		require.NoError(t, h.ReportLoss(time.Now().UnixMilli()))
-		require.False(t, h.Self().LostTailOnly)
+		require.False(t, h.Self().SoftLoss)
 		w.eventually("peers see the larger loss", func() bool { return w.at("b-0").Digest() != before })
 	})
 }

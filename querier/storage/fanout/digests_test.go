@@ -77,12 +77,12 @@ func TestIngesterRestartAfterPlanningCausesRetry(t *testing.T) {
 
 // A zone that lost its last unsynced samples is skipped while two other zones respond. Otherwise it
 // is used, with a warning.
-func TestZoneWithTailLossIsLastResort(t *testing.T) {
+func TestZoneWithSoftLossIsLastResort(t *testing.T) {
 	w := newCluster(t, 1, 3, 3, 1)
 	now := time.Now().UnixMilli()
 	w.write(key{1, now}, 1, func(*node) bool { return false })
 	b := w.member("b0")
-	b.m.LostBefore, b.m.LostTailOnly = now+1000, true
+	b.m.LostBefore, b.m.SoftLoss = now+1000, true
 	w.gossip()
 	query := func() (zones []string, warnings int, err error) {
 		s, _, err := w.fanout.ChunkQuerier(context.Background(), tenantID,
@@ -105,7 +105,7 @@ func TestZoneWithTailLossIsLastResort(t *testing.T) {
 	require.Equal(t, []string{"zone-a", "zone-b"}, zones)
 	require.Equal(t, 1, warnings)
 
-	b.m.LostTailOnly = false // the whole disk was lost
+	b.m.SoftLoss = false // the whole disk was lost
 	w.gossip()
 	_, _, err = query()
 	require.Equal(t, errkind.Unavailable, errkind.Of(err))

@@ -27,7 +27,7 @@ const retryAfter = 2 * time.Second
 // ingester's error cannot determine the status code of the query.
 type quorumError struct {
 	text      string
-	tailLoss  bool // an excluded zone lost only its last unsynced samples and could still be queried
+	softLoss  bool // an excluded zone has only a soft loss and could still be queried
 	onlyLists bool // no failed ingester is known to hold the tenant
 }
 
@@ -64,7 +64,7 @@ func noQuorum(r *ring.Ring, c candidates, failed []missing) *quorumError {
 	for _, m := range all {
 		text = append(text, "zone "+m.zone+": "+m.why)
 	}
-	return &quorumError{text: strings.Join(text, "; "), tailLoss: c.tailLoss}
+	return &quorumError{text: strings.Join(text, "; "), softLoss: c.softLoss}
 }
 
 func plural(n int, noun string) string {

@@ -277,7 +277,7 @@ func (f *Fanout) open(
 				}
 			}
 			coverage := f.combineHeld(got.ring, got.responses)
-			warns := got.tailLoss || got.unverified
+			warns := got.softLoss || got.unverified
 			if ringsAgree := len(digests) == 2; ringsAgree && !warns {
 				f.plans.add(tenantID, got.ring.Digest(), coverage)
 			}
@@ -290,7 +290,7 @@ func (f *Fanout) open(
 				ring:        got.ring,
 				digests:     digests,
 				zones:       got.zones,
-				tailLoss:    got.tailLoss,
+				softLoss:    got.softLoss,
 				empty:       !uncounted && !contributes && !warns,
 				uncacheable: warns || uncounted,
 				unverified:  got.unverified,

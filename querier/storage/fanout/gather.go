@@ -48,9 +48,9 @@ type request[T any] struct {
 	// nonzero value use the same order. With 0 and no preferred zones, the order changes with each
 	// request.
 	rotation uint64
-	// tailLoss also accepts zones that lost only their last unsynced samples in a crash. See
-	// ring.Zone.TailLossFrom.
-	tailLoss bool
+	// softLoss also accepts zones with a soft loss. See
+	// ring.Zone.HardLossFrom.
+	softLoss bool
 	// unverified skips unavailable ingesters that are not known to hold the tenant.
 	unverified bool
 	call       func(ctx context.Context, m member) (T, error)
@@ -74,7 +74,7 @@ type request[T any] struct {
 type gathered[T any] struct {
 	ring       *ring.Ring
 	zones      []string
-	tailLoss   bool // copied from the request
+	softLoss   bool // copied from the request
 	unverified bool // copied from the request
 	responses  []T
 	end        func() // cancels the contexts of the responses
@@ -91,10 +91,10 @@ func gatherWithRetry[T any](ctx context.Context, f *Fanout, q request[T]) (gathe
 			return got, err
 		}
 
-		// A zone normally does not count if one of its ingesters lost unsynced samples in a crash.
+		// A zone normally does not count if it has a soft loss.
 		// Use such a zone only if there is no quorum without it.
-		if quorumErr.tailLoss && !q.tailLoss {
-			q.tailLoss = true
+		if quorumErr.softLoss && !q.softLoss {
+			q.softLoss = true
 			continue
 		}
 		if quorumErr.onlyLists && q.caller.CarriesWarnings {
@@ -165,7 +165,7 @@ func gather[T any](ctx context.Context, f *Fanout, r *ring.Ring, q request[T]) (
 		request:   q,
 		f:         f,
 		ctx:       ctx,
-		c:         f.orderZones(r, q.mint, q.tailLoss, q.preferred, q.rotation),
+		c:         f.orderZones(r, q.mint, q.softLoss, q.preferred, q.rotation),
 		shard:     r.Shard(q.tenantID, q.shardSize),
 		responses: make(chan response[T]),
 		done:      make(chan struct{}),
@@ -343,7 +343,7 @@ func (g *gathering[T]) handleResponse(resp response[T]) error {
 // only if all of its ingesters have responded. The requests to the other zones are abandoned.
 func (g *gathering[T]) finish() gathered[T] {
 	var ends []context.CancelFunc
-	got := gathered[T]{tailLoss: g.tailLoss, unverified: g.unverified, end: func() {
+	got := gathered[T]{softLoss: g.softLoss, unverified: g.unverified, end: func() {
 		for _, end := range ends {
 			end()
 		}

@@ -83,10 +83,10 @@ func TestUnplannedQueryWaitsForQuorum(t *testing.T) {
 	})
 }
 
-func TestRecentPlanIsNotUsedBeforeTailLoss(t *testing.T) {
+func TestRecentPlanIsNotUsedBeforeSoftLoss(t *testing.T) {
 	withCluster(t, 3, 3, 1, func(t *testing.T, w *cluster, began int64) {
 		for _, n := range w.nodes[:2] {
-			n.m.LostBefore, n.m.LostTailOnly = began+1000, true
+			n.m.LostBefore, n.m.SoftLoss = began+1000, true
 		}
 		w.gossip()
 		w.requireExactWithoutRetry(began + 2000)

@@ -38,7 +38,7 @@ type session struct {
 	// zones are queried first. They are the zones that took part in planning. If the query sent no
 	// Plan calls, they are the zones that served the first request, and nil before that.
 	zones      []string
-	tailLoss   bool // planning had to accept zones that lost their last unsynced samples
+	softLoss   bool // planning had to accept zones with a soft loss
 	unverified bool // planning had to skip unavailable ingesters; see gatherUnverified
 	// empty is true if a quorum of zones reported during planning that it has no samples for the
 	// query. All samples that were acknowledged before the query are then in the pinned blocks, so
@@ -110,7 +110,7 @@ func (s *session) list(
 
 // warnings returns the reasons why the responses may lack samples after mint.
 func (g gathered[T]) warnings(mint int64) annotations.Annotations {
-	all := tailLossWarnings(g.ring, g.zones, mint)
+	all := softLossWarnings(g.ring, g.zones, mint)
 	if g.unverified {
 		all.Add(errUnverified)
 	}
@@ -133,14 +133,14 @@ func gatherInSession[T any](ctx context.Context, s *session, q request[T]) (got 
 	q.absent = func(_ context.Context, _ ring.Member, held ingesterapi.Coverage) (none T, _ error) {
 		return none, s.check(held)
 	}
-	q.mint, q.preferred, q.tailLoss = s.mint, s.zones, s.tailLoss
+	q.mint, q.preferred, q.softLoss = s.mint, s.zones, s.softLoss
 	q.unplanned = s.zones == nil
 	got, err = gather(ctx, s.f, s.ring, q)
 	if q.unplanned && errors.As(err, new(*quorumError)) {
 		if err := s.planLate(ctx); err != nil {
 			return got, err
 		}
-		q.preferred, q.tailLoss, q.unplanned = s.zones, s.tailLoss, false
+		q.preferred, q.softLoss, q.unplanned = s.zones, s.softLoss, false
 		q.unverified = s.unverified
 		got, err = gather(ctx, s.f, s.ring, q)
 	}
@@ -170,7 +170,7 @@ func (s *session) planLate(ctx context.Context) error {
 	s.digestsMu.Lock()
 	defer s.digestsMu.Unlock()
 	s.ring, s.digests = planned.ring, planned.digests
-	s.zones, s.tailLoss, s.unverified = planned.zones, planned.tailLoss, planned.unverified
+	s.zones, s.softLoss, s.unverified = planned.zones, planned.softLoss, planned.unverified
 	return nil
 }
 

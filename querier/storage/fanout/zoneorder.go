@@ -20,10 +20,9 @@ type candidates struct {
 	// need is the number of zones that must respond completely. If it exceeds len(zones), no quorum
 	// is possible.
 	need int
-	// missing lists the excluded zones. tailLoss is true if one of them lost only its last unsynced
-	// samples.
+	// missing lists the excluded zones. softLoss is true if one of them has only a soft loss.
 	missing  []missing
-	tailLoss bool
+	softLoss bool
 }
 
 // missing names an ingester zone that cannot return a complete response to a query, and the reason.
@@ -32,9 +31,9 @@ type missing struct{ zone, why string }
 // orderZones returns the ingester zones for a query that starts at mint, best first. Zones are
 // ordered by health, then by preference (the local zone by default), and then round-robin.
 //
-// A zone that may have lost samples in the query's time range is left out. If tailLoss is true, a
-// zone that lost only the unsynced end of its WAL in a crash is ordered last instead.
-func (f *Fanout) orderZones(r *ring.Ring, mint int64, tailLoss bool, preferred []string, rotation uint64) candidates {
+// A zone that may have lost samples in the query's time range is left out. If softLoss is true, a
+// zone with only a soft loss is ordered last instead.
+func (f *Fanout) orderZones(r *ring.Ring, mint int64, softLoss bool, preferred []string, rotation uint64) candidates {
 	zones, maxUnavailable := r.ReadZones(), r.MaxUnavailableZones()
 	c := candidates{need: len(zones) - maxUnavailable}
 	if maxUnavailable < 0 {
@@ -54,8 +53,8 @@ func (f *Fanout) orderZones(r *ring.Ring, mint int64, tailLoss bool, preferred [
 	var rest []ring.Zone
 	for _, z := range zones {
 		switch {
-		case z.CompleteFrom > mint && (!tailLoss || z.TailLossFrom > mint):
-			c.tailLoss = c.tailLoss || z.TailLossFrom <= mint
+		case z.CompleteFrom > mint && (!softLoss || z.HardLossFrom > mint):
+			c.softLoss = c.softLoss || z.HardLossFrom <= mint
 			// Leaving the zone out is safe, because every acknowledged sample is also in another
 			// zone or in the bucket.
 			c.missing = append(c.missing, missing{
@@ -75,7 +74,7 @@ func (f *Fanout) orderZones(r *ring.Ring, mint int64, tailLoss bool, preferred [
 	penalties := map[string]int{}
 	for _, z := range c.zones {
 		if z.CompleteFrom > mint {
-			// The zone lost the unsynced end of its WAL. A query that reads from it gets a warning.
+			// The zone has a soft loss. A query that reads from it gets a warning.
 			penalties[z.Name] = math.MaxInt
 			continue
 		}
@@ -92,9 +91,8 @@ func (f *Fanout) orderZones(r *ring.Ring, mint int64, tailLoss bool, preferred [
 	return c
 }
 
-// tailLossWarnings returns a query warning if any of the given zones may lack samples after mint,
-// because a machine crashed before it synced its last samples to disk.
-func tailLossWarnings(r *ring.Ring, zones []string, mint int64) (all annotations.Annotations) {
+// softLossWarnings returns a query warning if any of the given zones may lack samples after mint.
+func softLossWarnings(r *ring.Ring, zones []string, mint int64) (all annotations.Annotations) {
 	var names []string
 	before := int64(0)
 	for _, z := range r.ReadZones() {
