@@ -80,6 +80,11 @@ type Options struct {
 	// InventoryDir holds the inventory, which lists the files that each tenant's directory must
 	// contain so that deleted data is detected. It must be outside of Dir.
 	InventoryDir string
+	// InventoryCounter detects removed records of the inventory. It may be nil.
+	InventoryCounter InventoryCounter
+	// ReportSoftLoss is called if a record of the inventory is missing or corrupt, before the tenant serves
+	// queries. It is nil outside of a cluster.
+	ReportSoftLoss func() error
 	// ReportLoss is called before a tenant with lost samples serves queries. All lost samples are
 	// older than the timestamp before, in milliseconds since the Unix epoch. It is nil outside of a
 	// cluster.

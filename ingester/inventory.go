@@ -336,7 +336,12 @@ func (inst *tsdbInstance) recordOpen() (err error) {
 			return err
 		}
 	}
-	return inst.tenant.inventory.store(inst, r)
+
+	existed := fsutil.Exists(inst.tenant.inventory.path)
+	if err := inst.tenant.inventory.store(inst, r); err != nil || existed {
+		return err
+	}
+	return inst.tenant.ing.countInventoryRecords(1)
 }
 
 // recordLogs adds the WAL to the tenant's inventory (the list of expected files), so that a missing

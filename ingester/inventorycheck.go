@@ -40,10 +40,7 @@ func (t *tenantDB) lacksBlock(b inventoryBlock) bool {
 func (t *tenantDB) checkInventory(logID string) (*inventoryRecord, error) {
 	r, err := t.inventory.read()
 	if errors.Is(err, fsutil.ErrCorrupt) {
-		t.ing.log.Warn(
-			"saved list of the tenant's local files is corrupt, skipping the check for missing files and lost samples",
-			"tenant", t.id, "err", err)
-		return &inventoryRecord{}, nil
+		return &inventoryRecord{}, t.ing.reportUnverifiedDisk(err.Error())
 	}
 	if err != nil {
 		return nil, err
@@ -70,7 +67,7 @@ func (t *tenantDB) checkInventory(logID string) (*inventoryRecord, error) {
 	case len(losses) > 0:
 		r.Snapshot = ""
 		if err = t.writeLossReport(losses); err == nil {
-			err = fsutil.Remove(t.inventory.path) // A failed open must not report the same loss again.
+			err = t.removeInventoryRecord() // A failed open must not report the same loss again.
 		}
 	case len(r.Logs) > 0 && recovery.IsUnclean(t.dir):
 		// After an unclean shutdown, the WAL repair may truncate a torn record that the recorded

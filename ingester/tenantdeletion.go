@@ -282,7 +282,7 @@ func (s *tenantSet) remove(t *tenantDB) error {
 
 	to := filepath.Join(s.ing.opts.Dir, deletedPrefix+t.id)
 	// Remove the inventory record first, so that the deletion is not reported as data loss.
-	err := errors.Join(fsutil.Remove(t.inventory.path), os.RemoveAll(to))
+	err := errors.Join(t.removeInventoryRecord(), os.RemoveAll(to))
 	if err == nil {
 		err = os.Rename(t.dir, to)
 	}

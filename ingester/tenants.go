@@ -175,6 +175,9 @@ func (s *tenantSet) start(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	if err := s.ing.checkInventoryCount(len(recorded)); err != nil {
+		return err
+	}
 	ids := slices.Compact(slices.Sorted(slices.Values(append(tenantDirs(entries), recorded...))))
 	if s.firstUse, err = s.readFirstUse(); err != nil {
 		return err

@@ -31,7 +31,7 @@ type Dir struct {
 	path string
 	lock *os.File
 
-	mu       sync.Mutex // guards instance and its file, except for the constant StorageID
+	mu       sync.Mutex // guards instance and its file
 	instance instance
 }
 

@@ -26,6 +26,9 @@ type instance struct {
 	// FormatLevel is the newest format level of the files in the directory, or 0 for level 1. The level
 	// in the bucket does not protect these files, because a process can start during a bucket outage.
 	FormatLevel int `json:"format_level,omitempty"`
+	// InventoryRecords is the number of records in the ingester's inventory. It is stored here because it
+	// cannot be removed without the StorageID.
+	InventoryRecords int `json:"inventory_records,omitempty"`
 }
 
 // openInstance loads instance.json, which holds the unique ID of the data directory. It creates the
@@ -62,7 +65,39 @@ func (d *Dir) openInstance(log *slog.Logger) error {
 }
 
 // StorageID returns the unique ID that the directory received when it was created.
-func (d *Dir) StorageID() string { return d.instance.StorageID }
+func (d *Dir) StorageID() string { return d.current().StorageID }
+
+func (d *Dir) current() instance {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.instance
+}
+
+// update durably changes instance.json. After an error, the state in memory is unchanged.
+func (d *Dir) update(subject string, change func(*instance)) error {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	next := d.instance
+	if change(&next); next == d.instance {
+		return nil
+	}
+	if err := d.write(instanceName, next); err != nil {
+		return fmt.Errorf("save %s: %w", subject, err)
+	}
+	d.instance = next
+	return nil
+}
+
+// InventoryRecords implements ingester.InventoryCounter.
+func (d *Dir) InventoryRecords() int { return d.current().InventoryRecords }
+
+// AddInventoryRecords implements ingester.InventoryCounter.
+func (d *Dir) AddInventoryRecords(delta int) error {
+	return d.update("the number of inventory records", func(i *instance) { i.InventoryRecords += delta })
+}
+
+// IsInRing reports whether an ingester has joined a ring with this directory, and has not left it.
+func (d *Dir) IsInRing() bool { return d.current().ZoneOrdinal != nil }
 
 // UseFormat reports whether files of the given format level may be written, if the bucket is at the level
 // finalized. Before it returns true, it saves the level, so that older releases reject the directory.
@@ -70,19 +105,9 @@ func (d *Dir) UseFormat(level, finalized int) (bool, error) {
 	if finalized < level {
 		return false, nil
 	}
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if d.instance.FormatLevel >= level {
-		return true, nil
-	}
-
-	next := d.instance
-	next.FormatLevel = level
-	if err := d.write(instanceName, next); err != nil {
-		return false, fmt.Errorf("save the format level of the data directory: %w", err)
-	}
-	d.instance.FormatLevel = level
-	return true, nil
+	err := d.update("the format level of the data directory",
+		func(i *instance) { i.FormatLevel = max(i.FormatLevel, level) })
+	return err == nil, err
 }
 
 // ZoneOrdinal is the position of an ingester in the ring: its zone and its number (ordinal) within
@@ -110,9 +135,7 @@ func (p ZoneOrdinal) String() string {
 // A negative ordinal means that none is assigned yet. The listUnshipped callback must return the
 // tenants that have samples in dir that are not uploaded yet.
 func (d *Dir) CheckZoneOrdinal(zone string, ordinal int, listUnshipped func(dir string) ([]string, error)) error {
-	d.mu.Lock()
-	previous := d.instance.ZoneOrdinal
-	d.mu.Unlock()
+	previous := d.current().ZoneOrdinal
 	if previous == nil || previous.Zone == zone && (ordinal < 0 || ordinal == previous.Ordinal) {
 		return nil
 	}
@@ -140,13 +163,5 @@ func (d *Dir) CheckZoneOrdinal(zone string, ordinal int, listUnshipped func(dir 
 // within that zone. The record ties the data directory to that position. Once all samples are in
 // the bucket, pass nil to let an ingester in any position reuse the directory.
 func (d *Dir) SetZoneOrdinal(p *ZoneOrdinal) error {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	next := d.instance
-	next.ZoneOrdinal = p
-	if err := d.write(instanceName, next); err != nil {
-		return fmt.Errorf("failed to save the ingester's zone and ordinal (its number in the zone): %w", err)
-	}
-	d.instance.ZoneOrdinal = p
-	return nil
+	return d.update("the ingester's zone and ordinal", func(i *instance) { i.ZoneOrdinal = p })
 }

@@ -127,6 +127,12 @@ func (n *Node) load() error {
 	// The file is missing or belongs to another data directory. Keep only its epoch.
 	if id.StorageID != n.instance.StorageID {
 		id = identity{StorageID: n.instance.StorageID, Registered: now.UnixMilli(), Epoch: id.Epoch}
+		if n.instance.WasInRing { // The file may have recorded a loss.
+			id.Activated = true
+			id.addLoss(now.Add(tenant.MaxFutureTolerance).UnixMilli(), true)
+			n.log.Error("cannot check the ingester's files, acknowledged samples may be lost",
+				"reason", filepath.Join(n.dir, identityName)+" is missing or corrupt")
+		}
 	}
 
 	saved, err := readFile[tableFile](n, tableName)

@@ -65,6 +65,8 @@ type Instance struct {
 	// BootID identifies the current boot of the machine. It is set only for an ingester that can
 	// lose unsynced samples in a power failure.
 	BootID string
+	// WasInRing is true if an ingester has used the data directory, so the state files of the node must exist.
+	WasInRing bool
 	// Address and HTTPAddress are the gRPC and HTTP listen addresses. An empty or unspecified host
 	// is replaced by the advertised gossip host.
 	Address, HTTPAddress string

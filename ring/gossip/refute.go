@@ -353,7 +353,14 @@ func (n *Node) clearLoss() {
 // time (in Unix milliseconds), for example because of WAL corruption. Queries then read those
 // samples from the replicas in other zones, until the replicas have uploaded them to the bucket.
 // The report persists across restarts.
-func (n *Node) ReportLoss(before int64) error {
+func (n *Node) ReportLoss(before int64) error { return n.reportLoss(before, false) }
+
+// ReportSoftLoss is like ReportLoss, for a soft loss of any sample that was accepted so far.
+func (n *Node) ReportSoftLoss() error {
+	return n.reportLoss(n.now().Add(tenant.MaxFutureTolerance).UnixMilli(), true)
+}
+
+func (n *Node) reportLoss(before int64, soft bool) error {
 	n.mtx.Lock()
 	defer n.mtx.Unlock()
 	// There is nothing to report if the range is already read from the bucket or is already
@@ -362,7 +369,7 @@ func (n *Node) ReportLoss(before int64) error {
 	if n.member.ID == "" || n.stopped || known {
 		return nil
 	}
-	if err := n.saveIdentity(func(id *identity) { id.addLoss(before, false) }); err != nil {
+	if err := n.saveIdentity(func(id *identity) { id.addLoss(before, soft) }); err != nil {
 		return err
 	}
 	n.announce()

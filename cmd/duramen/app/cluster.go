@@ -53,6 +53,7 @@ func buildRing(a *App) (*service.Service, error) {
 	if a.cfg.hasRole(roleIngester) {
 		self.NewClusterID = a.newClusterID
 		self.BootID = a.bootID()
+		self.WasInRing = a.dataDir.IsInRing()
 	}
 
 	ringCfg := a.cfg.Ring.Config

@@ -174,21 +174,23 @@ func buildLimits(a *App) (_ *service.Service, err error) {
 
 func buildIngester(a *App) (_ *service.Service, err error) {
 	opts := ingester.Options{
-		Dir:          a.dataDir.IngesterDir(),
-		InventoryDir: filepath.Join(a.dataDir.Path(), "inventory"),
-		Writer:       "ingester/" + a.dataDir.StorageID(),
-		Tracing:      a.tracing,
-		ClockCheck:   a.clock.Check,
-		VolumeSpace:  a.host.VolumeSpace,
-		SyncVolume:   a.host.SyncVolume,
-		Allocated:    a.pressure.Add,
-		Pressure:     a.pressure.Pressure,
-		Accounts:     a.accounts,
+		Dir:              a.dataDir.IngesterDir(),
+		InventoryDir:     filepath.Join(a.dataDir.Path(), "inventory"),
+		InventoryCounter: a.dataDir,
+		Writer:           "ingester/" + a.dataDir.StorageID(),
+		Tracing:          a.tracing,
+		ClockCheck:       a.clock.Check,
+		VolumeSpace:      a.host.VolumeSpace,
+		SyncVolume:       a.host.SyncVolume,
+		Allocated:        a.pressure.Add,
+		Pressure:         a.pressure.Pressure,
+		Accounts:         a.accounts,
 	}
 	var limits ingester.Limits = a.limits
 	if a.ring != nil {
 		limits = locallimits.ForIngester(a.limits, a.ring, a.instanceID)
 		opts.ReportLoss = a.ring.ReportLoss
+		opts.ReportSoftLoss = a.ring.ReportSoftLoss
 		opts.Replicated = a.ring.Ring().Quorum() > 1
 	}
 

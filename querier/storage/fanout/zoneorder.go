@@ -101,8 +101,9 @@ func softLossWarnings(r *ring.Ring, zones []string, mint int64) (all annotations
 		}
 	}
 	if len(names) > 0 {
-		all.Add(incomplete.Warning("samples written shortly before "+formatTime(before), fmt.Sprintf(
-			"an ingester in zone %s stopped before it synced them to disk, and too few other zones are available",
+		all.Add(incomplete.Warning("recent samples before "+formatTime(before), fmt.Sprintf(
+			"an ingester in zone %s lost power, lost its state files or was forgotten, and too few other zones "+
+				"are available",
 			strings.Join(names, " and "))))
 	}
 	return all

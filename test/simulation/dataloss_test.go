@@ -1,0 +1,133 @@
+package simulation
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+// In these scenarios, zone c loses samples that zone b has missed. Only zone a still has them.
+
+// requireZoneANeeded checks that reads are complete with zone a, and report a problem without it.
+func (c *cluster) requireZoneANeeded() {
+	c.t.Helper()
+	c.awaitComplete()
+	require.Error(c.t, c.readWithout(c.members[0]))
+}
+
+func TestRemovedFiles(t *testing.T) {
+	for name, patterns := range map[string][]string{
+		"everything":             {"*"},
+		"WAL":                    {"ingester/*/wal"},
+		"tenant":                 {"ingester/" + tenantID},
+		"directories":            {"ingester", "inventory", "ring"},
+		"content of directories": {"*/*"},
+		"WAL and inventory":      {"ingester/*/wal", "inventory"},
+		"WAL and records":        {"ingester/*/wal", "inventory/*.json"},
+		"tenant and its record":  {"ingester/" + tenantID, "inventory/" + tenantID + ".json"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			simulate(t, func(w *world) {
+				cl, _, b, c := w.threeZones()
+				cl.missWrites(b)
+				require.True(w.t, c.removeFiles(patterns...))
+				cl.start(c)
+				cl.requireZoneANeeded()
+			})
+		})
+	}
+}
+
+func TestCorruptInventory(t *testing.T) {
+	simulate(t, func(w *world) {
+		cl, _, b, c := w.threeZones()
+		cl.missWrites(b)
+		require.True(w.t, c.removeFiles("ingester/*/wal"))
+		require.NoError(w.t, os.WriteFile(filepath.Join(c.dir, "inventory", tenantID+".json"), []byte("{"), 0o600))
+		cl.start(c)
+		cl.requireZoneANeeded()
+	})
+}
+
+// The ring directory holds the only record of the loss that the running members can find.
+func TestRecordOfLossRemoved(t *testing.T) {
+	simulate(t, func(w *world) {
+		cl, a, b, c := w.threeZones()
+		snapshot := c.snapshot()
+		b.stop()
+		cl.awaitWrite()
+		time.Sleep(20 * time.Second)
+		c.replaceDisk("the snapshot", snapshot)
+		cl.start(c)
+		time.Sleep(10 * time.Second)
+
+		a.stop()
+		require.True(w.t, c.removeFiles("ring"))
+		cl.launch(b, c)
+		time.Sleep(deadAfter)
+		cl.start(a, b, c)
+		cl.requireZoneANeeded()
+	})
+}
+
+func TestDiskLostBeforeHeartbeat(t *testing.T) {
+	simulate(t, func(w *world) {
+		cl, _, b, c := w.threeZones()
+		b.kill()
+		cl.awaitWrite()
+		c.loseDisk()
+		cl.start(b, c)
+		cl.requireZoneANeeded()
+	})
+}
+
+func TestRestoredDisk(t *testing.T) {
+	simulate(t, func(w *world) {
+		cl, _, b, c := w.threeZones()
+		snapshot := c.snapshot()
+		cl.missWrites(b)
+		c.replaceDisk("the snapshot", snapshot)
+		cl.start(c)
+		cl.requireZoneANeeded()
+	})
+}
+
+// No running member knows that zone c had more samples than its snapshot.
+func TestRestoreWithoutWitness(t *testing.T) {
+	simulate(t, func(w *world) {
+		w.openFault = true
+		cl, a, b, c := w.threeZones()
+		b.stop()
+		time.Sleep(10 * time.Second)
+		snapshot := c.snapshot()
+		time.Sleep(20 * time.Second)
+		c.replaceDisk("the snapshot", snapshot)
+		a.stop()
+		cl.launch(b, c)
+		time.Sleep(deadAfter)
+	})
+}
+
+// Remote read cannot carry a warning, so it must fail.
+func TestPowerFailure(t *testing.T) {
+	simulate(t, func(w *world) {
+		cl, a, b, c := w.threeZones()
+		b.kill()
+		time.Sleep(5500 * time.Millisecond)
+		cl.awaitWrite()
+		c.cutPower()
+		cl.start(b, c)
+		cl.awaitComplete()
+
+		a.kill()
+		time.Sleep(5 * time.Second)
+		require.ErrorContains(w.t, cl.read(b.running(), (*process).remoteRead, history), "may be missing")
+		result, warnings, err := b.running().query("m", history)
+		require.NoError(w.t, err)
+		require.NotEmpty(w.t, warnings)
+		require.Error(w.t, cl.ledger.check(result, cl.ledger.acknowledged()), "the power failure lost no sample")
+	})
+}
