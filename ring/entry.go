@@ -52,8 +52,11 @@ type Tombstone struct {
 	// LeasedUntil is the last known Member.LeasedUntil of the removed member.
 	LeasedUntil int64 `json:"leased_until,omitempty"`
 	// LossAccepted is true if an operator accepted the loss of the samples that only this member
-	// held. If the member returns, it no longer reports that loss in Member.LostBefore.
+	// held. If the member returns, it no longer reports a hard loss.
 	LossAccepted bool `json:"loss_accepted,omitempty"`
+	// LostBefore is like Member.LostBefore, for the soft loss that a forced removal leaves in the zone.
+	// Another zone may hold the only replica of a sample, so a query must not skip that zone silently.
+	LostBefore int64 `json:"lost_before,omitempty"`
 }
 
 // MemberEntry wraps m in an Entry, the form in which a member is gossiped and stored in the ring.
@@ -73,6 +76,14 @@ func (e *Entry) Epoch() uint64 {
 		return e.Forgotten.Epoch
 	}
 	return e.Member.Epoch
+}
+
+// LostBefore returns the end of the loss that the entry records, in Unix milliseconds, or 0.
+func (e *Entry) LostBefore() int64 {
+	if e.Forgotten != nil {
+		return e.Forgotten.LostBefore
+	}
+	return e.Member.LostBefore
 }
 
 // wireEntry is the JSON form of an Entry. It has the fields of Member and an optional "forgotten"
@@ -167,7 +178,10 @@ func Newer(a, b *Entry) bool {
 	if (a.Forgotten != nil) != (b.Forgotten != nil) {
 		return a.Forgotten != nil
 	}
-	// A remaining tie can only come from two processes with the same instance ID.
+	if a.Forgotten != nil && a.Forgotten.At != b.Forgotten.At {
+		return a.Forgotten.At > b.Forgotten.At
+	}
+	// A remaining tie can only come from two processes that wrote an entry for the same instance ID.
 	return bytes.Compare(a.bytes(), b.bytes()) > 0
 }
 

@@ -42,6 +42,38 @@ func (r *Ring) Forget(id string, now time.Time) (t Tombstone, reasons []string) 
 	return t, r.forgetBlockers(&m, now)
 }
 
+// AcceptLoss turns a tombstone for which Forget has returned reasons into that of a forced removal.
+func (r *Ring) AcceptLoss(t Tombstone) Tombstone {
+	t.LossAccepted = true
+	t.Counter = 0 // Cover the whole epoch, including announcements that this process has not received.
+
+	// With a quorum of 1 or too few zones, no upload could end the loss.
+	if m, _ := r.Get(t.ID); r.Quorum() > 1 && t.Zone != "" && len(r.ReadZones()) >= r.RF() {
+		t.LostBefore = max(t.Floor+1, t.At+tenant.MaxFutureTolerance.Milliseconds(), m.LostBefore)
+	}
+	return t
+}
+
+// ClearedTombstones returns a newer tombstone for each forced removal whose loss has ended, because the
+// other zones have uploaded their replicas. The caller must merge them. Otherwise the loss would return
+// whenever an ingester of another zone reports less progress, as it does while it starts.
+func (r *Ring) ClearedTombstones() (cleared []Tombstone) {
+	for _, t := range r.forced {
+		if r.lossCleared(t.loss()) {
+			next := *t
+			next.At++ // All members create the same entry.
+			next.Floor, next.LostBefore = t.LostBefore, 0
+			cleared = append(cleared, next)
+		}
+	}
+	return cleared
+}
+
+// loss describes the loss of a forced removal as that of an ingester that has left.
+func (t *Tombstone) loss() *Member {
+	return &Member{ID: t.ID, Zone: t.Zone, State: Left, LostBefore: t.LostBefore, SoftLoss: true}
+}
+
 // shippingMargin returns how far a sample's timestamp can differ from its arrival time, because
 // ingesters accept out-of-order and future samples. Callers add this margin when they check whether
 // all samples that arrived before a given time have been uploaded to the bucket.
@@ -85,6 +117,12 @@ func (r *Ring) forgetBlockers(m *Member, now time.Time) (reasons []string) {
 		}
 		if other.Registered <= m.Heartbeat {
 			otherZones[name] = true
+		}
+	}
+	for _, t := range r.forced {
+		if t.Zone != zone && !r.lossCleared(t.loss()) {
+			reasons = append(reasons, fmt.Sprintf("%s in zone %s was removed before it had uploaded its samples",
+				t.ID, t.Zone))
 		}
 	}
 

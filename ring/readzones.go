@@ -65,6 +65,9 @@ func (r *Ring) ReadZones() []Zone {
 			add(m)
 		}
 	}
+	for _, t := range r.forced {
+		add(t.loss())
+	}
 	return zones
 }
 
@@ -189,6 +192,8 @@ func (r *Ring) Floor(now time.Time) int64 {
 func (r *Ring) FloorOf(e *Entry) int64 {
 	m := &e.Member
 	switch {
+	case e.Forgotten != nil && e.LostBefore() > 0 && r.lossCleared(e.Forgotten.loss()):
+		return e.LostBefore()
 	case e.Forgotten != nil:
 		return e.Forgotten.Floor
 	case !m.Has(RoleIngester):

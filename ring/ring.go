@@ -38,8 +38,10 @@ type Ring struct {
 	members []Member // the entries that are not tombstones, sorted by ID
 	// forgotten holds the IDs of the tombstones, in order.
 	forgotten []string
-	layout    *layout
-	digest    uint64
+	// forced holds the tombstones that record a loss.
+	forced []*Tombstone
+	layout *layout
+	digest uint64
 	// autoShards is true if all ingesters have the feature version.AutoShards.
 	autoShards bool
 }
@@ -69,6 +71,9 @@ func build(cfg Config, entries []Entry, now time.Time, last *layout) *Ring {
 			r.members = append(r.members, entries[i].Member)
 		} else {
 			r.forgotten = append(r.forgotten, entries[i].ID())
+			if entries[i].LostBefore() > 0 {
+				r.forced = append(r.forced, entries[i].Forgotten)
+			}
 		}
 	}
 
@@ -204,13 +209,13 @@ func digestOf(entries []Entry) uint64 {
 			floor = e.Forgotten.Floor
 		}
 		holds := m.Has(RoleIngester) && m.HoldsData()
-		if !holds && m.LostBefore == 0 && floor == 0 {
+		if !holds && e.LostBefore() == 0 && floor == 0 {
 			continue
 		}
 
 		buf = append(buf[:0], m.ID...)
 		buf = binary.AppendVarint(append(buf, 0), floor)
-		buf = binary.AppendVarint(buf, m.LostBefore)
+		buf = binary.AppendVarint(buf, e.LostBefore())
 		if m.SoftLoss {
 			buf = append(buf, 1)
 		}

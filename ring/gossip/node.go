@@ -502,7 +502,7 @@ func movesPlacement(old, e *ring.Entry) bool {
 	a, b := old.Member, e.Member
 	return (old.Forgotten == nil) != (e.Forgotten == nil) || a.State != b.State || a.Epoch != b.Epoch ||
 		a.Fresh != b.Fresh || a.Ordinal != b.Ordinal || a.Zone != b.Zone || a.Address != b.Address ||
-		a.LostBefore != b.LostBefore || a.RunID != b.RunID
+		old.LostBefore() != e.LostBefore() || a.RunID != b.RunID
 }
 
 // publish rebuilds the ring snapshot that Node.Ring returns from the gossiped member entries. The

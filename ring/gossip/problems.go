@@ -163,8 +163,8 @@ func (n *Node) Forget(_ context.Context, id string, acceptLoss bool) error {
 			"member %q may hold samples that are not in the bucket: %s. To remove it from the ring anyway, set "+
 				"data-loss=accept", id, strings.Join(reasons, "; "))
 	}
-	if tombstone.LossAccepted = len(reasons) > 0; tombstone.LossAccepted {
-		tombstone.Counter = 0 // Cover the whole epoch, including announcements that this member has not received.
+	if len(reasons) > 0 {
+		tombstone = r.AcceptLoss(tombstone)
 	}
 	n.log.Warn("member forgotten (removed from the ring) on operator request", "member", id, "epoch", tombstone.Epoch,
 		"loss_accepted", tombstone.LossAccepted, "reasons", reasons)
@@ -182,6 +182,10 @@ func (n *Node) forgetProven(now time.Time) {
 	n.mtx.Lock()
 	defer n.mtx.Unlock()
 	r := n.Ring()
+	for _, t := range r.ClearedTombstones() {
+		n.log.Info("other zones have uploaded the samples of a forgotten ingester", "member", t.ID, "zone", t.Zone)
+		n.merge(ring.ForgetEntry(t))
+	}
 	for _, e := range r.Entries() {
 		if e.Forgotten != nil || e.ID() == n.instance.ID || !e.Member.Has(ring.RoleIngester) ||
 			e.Member.State == ring.Left ||

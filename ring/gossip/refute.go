@@ -52,7 +52,7 @@ func (n *Node) receiveOwnEntry(e *ring.Entry) {
 				"epoch", e.Epoch())
 			n.leaveActiveState()
 			n.raiseEpoch(e.Epoch())
-		} else if n.member.Floor != floor || n.id.ClearedEpoch != cleared {
+		} else if n.member.Floor != floor || n.id.ClearedEpoch != cleared || n.id.LostBefore != n.member.LostBefore {
 			// The member has restarted since. If it did not announce the change, an echo of its last
 			// announcement would look like another process, and would bring back a cleared loss.
 			n.recordDiskResult(n.saveIdentity(func(*identity) {}))
@@ -108,6 +108,9 @@ func (n *Node) learnFromOwnEntry(e *ring.Entry) {
 		n.id.Served = n.member.State == ring.Active
 		if !alreadyApplied && n.id.LostEpoch <= n.id.ClearedEpoch {
 			n.id.LostBefore, n.id.SoftLoss = 0, false
+		}
+		if e.LostBefore() > n.member.Floor { // This member's next entry replaces the tombstone.
+			n.id.addLoss(e.LostBefore(), true)
 		}
 	case m.StorageID == n.member.StorageID:
 		if m.Epoch <= n.knownEpoch {
@@ -287,8 +290,14 @@ func instanceOf(name string) string {
 // sendReplaced has delivered it. The caller must hold n.mtx.
 func (n *Node) noteReplaced(old, e *ring.Entry) {
 	a, b := &old.Member, &e.Member
-	if old.Forgotten != nil || e.Forgotten != nil || e.ID() == n.instance.ID ||
-		!a.HoldsData() || !a.Has(ring.RoleIngester) {
+	if e.Forgotten != nil || e.ID() == n.instance.ID {
+		return
+	}
+	if old.Forgotten != nil && old.LostBefore() > max(b.LostBefore, b.Floor) {
+		n.replaced[e.ID()] = *old // The ingester has returned without receiving the tombstone and its loss.
+		n.wake()
+	}
+	if !a.HoldsData() || !a.Has(ring.RoleIngester) {
 		return
 	}
 

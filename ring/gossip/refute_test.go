@@ -676,6 +676,6 @@ func TestAcceptedLossStaysCleared(t *testing.T) {
 		w.partition(0, "a-0")
 		w.eventually("it is ACTIVE", w.runAsync(a.Activate))
 		w.advance(time.Minute)
-		require.Zero(t, a.Self().LostBefore)
+		require.True(t, a.Self().SoftLoss, "only the soft loss of the tombstone remains")
 	})
 }
