@@ -114,9 +114,17 @@ func (r *Ring) RecentlyForgot(zone string, now time.Time) bool {
 func (r *Ring) MaxUnavailableZones() int {
 	zones := r.ReadZones()
 	usable := len(zones) - len(r.awaitedZones(zones))
+
+	quorum := r.Quorum()
+	for i := range r.layout.ingesters { // The factor of this process may be higher than that of the samples.
+		if m := &r.layout.ingesters[i]; m.ReplicationFactor > 0 && m.HoldsData() {
+			quorum = min(quorum, Config{ReplicationFactor: m.ReplicationFactor}.quorum())
+		}
+	}
+
 	// If the ring has fewer zones than the replication factor requires, the missing zones count as
 	// already down.
-	return r.Quorum() - 1 - max(0, r.RF()-usable)
+	return quorum - 1 - max(0, r.RF()-usable)
 }
 
 // AwaitedZones returns the zones whose ingesters are all Member.Unintroduced, if the other zones are

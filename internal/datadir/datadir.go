@@ -92,6 +92,9 @@ func (d *Dir) Path() string { return d.path }
 // IngesterDir returns the directory that contains the ingester's TSDBs, one per tenant.
 func (d *Dir) IngesterDir() string { return filepath.Join(d.path, "ingester") }
 
+// RingDir returns the directory that contains the state of a ring member.
+func (d *Dir) RingDir() string { return filepath.Join(d.path, "ring") }
+
 // write durably replaces the named file in the data directory with v, encoded as JSON.
 func (d *Dir) write(name string, v any) error {
 	return fsutil.WriteJSON(filepath.Join(d.path, name), v)

@@ -26,6 +26,8 @@ type instance struct {
 	// FormatLevel is the newest format level of the files in the directory, or 0 for level 1. The level
 	// in the bucket does not protect these files, because a process can start during a bucket outage.
 	FormatLevel int `json:"format_level,omitempty"`
+	// ReplicationFactor is the factor with which the samples were written. See also AnyFactor.
+	ReplicationFactor int `json:"replication_factor,omitempty"`
 	// InventoryRecords is the number of records in the ingester's inventory. It is stored here because it
 	// cannot be removed without the StorageID.
 	InventoryRecords int `json:"inventory_records,omitempty"`
@@ -46,6 +48,7 @@ func (d *Dir) openInstance(log *slog.Logger) error {
 	case err == nil && i.StorageID != "":
 		return nil
 	case errors.Is(err, os.ErrNotExist):
+		i.ReplicationFactor = AnyFactor
 		if err := d.initBucketFile(); err != nil {
 			return err
 		}
@@ -55,7 +58,7 @@ func (d *Dir) openInstance(log *slog.Logger) error {
 		// The zone and ordinal are saved again when the ingester joins the ring.
 		*i = instance{}
 		// This file may also be corrupt or missing.
-		_ = fsutil.ReadJSON(filepath.Join(d.path, "ring", "member.json"), i)
+		_ = fsutil.ReadJSON(filepath.Join(d.RingDir(), "member.json"), i)
 		log.Warn("file that stores the ID and zone of this data directory is corrupt, rewriting it", "file", name,
 			"err", err, "storage", i.StorageID)
 	}

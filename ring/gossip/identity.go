@@ -111,6 +111,19 @@ func readFile[T any](n *Node, name string) (v T, err error) {
 	return v, nil
 }
 
+// SavedReplicationFactor returns the factor with which the data directory holds samples, according to the
+// saved ring. It returns 0 if there is no such entry. It may be called before the node starts.
+func (n *Node) SavedReplicationFactor() int {
+	var saved tableFile
+	_ = fsutil.ReadJSON(filepath.Join(n.dir, tableName), &saved) // load handles an unreadable file.
+	for _, e := range saved.Entries {
+		if m := &e.Member; m.StorageID == n.instance.StorageID && m.Has(ring.RoleIngester) && m.HoldsData() {
+			return m.ReplicationFactor
+		}
+	}
+	return 0
+}
+
 // load reads this ring member's saved state from disk and increases its epoch (restart counter).
 func (n *Node) load() error {
 	if err := os.MkdirAll(n.dir, 0o755); err != nil {

@@ -89,19 +89,26 @@ func (n *Node) checkProblems(now time.Time) {
 	}
 }
 
-// replicationFactorProblem returns an error message if a live ring member has a different
-// replication factor than this member, and "" otherwise. With different factors, a query could skip
+// replicationFactorProblem returns an error message if a live member, or an ingester with samples,
+// has another replication factor, and "" otherwise. With different factors, a query could skip
 // the only zones that stored an acknowledged write. The caller must hold n.mtx.
 func (n *Node) replicationFactorProblem(now time.Time) string {
 	r := n.Ring()
 	for _, e := range r.Entries() {
 		m := e.Member
 		if e.Forgotten != nil || m.ID == n.member.ID || m.State == ring.Left || m.ReplicationFactor == 0 ||
-			m.ReplicationFactor == r.RF() || !r.Alive(m, now) {
+			m.ReplicationFactor == r.RF() {
 			continue
 		}
-		return fmt.Sprintf("%s at %s has replication factor %d, but this member has %d; set the same "+
-			"-ring.replication-factor on all members", m.ID, m.Address, m.ReplicationFactor, r.RF())
+		if r.Alive(m, now) {
+			return fmt.Sprintf("%s at %s has replication factor %d, but this member has %d; set the same "+
+				"-ring.replication-factor on all members", m.ID, m.Address, m.ReplicationFactor, r.RF())
+		}
+		if m.Has(ring.RoleIngester) && m.HoldsData() {
+			return fmt.Sprintf("%s is down and may hold samples with replication factor %d, but this member has %d; "+
+				"start all members with the previous factor, and POST /ingester/prepare-shutdown to all ingesters "+
+				"before you change it", m.ID, m.ReplicationFactor, r.RF())
+		}
 	}
 	return ""
 }

@@ -42,13 +42,17 @@ func TestReplicationFactorMismatch(t *testing.T) {
 	}
 }
 
-// TestReplicationFactorChanges checks that the replication factor can be changed while all members
-// are stopped.
+// TestReplicationFactorChanges checks that the replication factor can be changed after all ingesters
+// have left.
 func TestReplicationFactorChanges(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
 		w := newTestNetwork(t, "a-0", "b-0", "c-0")
 		activateThreeZones(w)
 		w.advance(2 * saveInterval)
+		for _, name := range []string{"a-0", "b-0", "c-0"} {
+			w.at(name).Update(func(m *ring.Member) { m.State = ring.Left })
+		}
+		w.advance(saveInterval)
 		for _, name := range []string{"a-0", "b-0", "c-0"} {
 			w.at(name).stop()
 		}

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"net"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 
@@ -58,10 +57,14 @@ func buildRing(a *App) (*service.Service, error) {
 
 	ringCfg := a.cfg.Ring.Config
 	ringCfg.OutOfOrderTimeWindow = a.cfg.Limits.OutOfOrderTimeWindow
-	a.ring, err = gossip.New(a.cfg.Memberlist, ringCfg, self, filepath.Join(a.dataDir.Path(), "ring"), a.now,
-		a.logger("ring"), a.reg)
+	a.ring, err = gossip.New(a.cfg.Memberlist, ringCfg, self, a.dataDir.RingDir(), a.now, a.logger("ring"), a.reg)
 	if err != nil {
 		return nil, err
+	}
+	if a.cfg.hasRole(roleIngester) {
+		if err := a.dataDir.CheckReplicationFactor(a.ring.Ring().RF(), a.ring.SavedReplicationFactor()); err != nil {
+			return nil, err
+		}
 	}
 
 	if a.manifests != nil {
@@ -130,9 +133,10 @@ func buildMembership(a *App) (*service.Service, error) {
 // prepare-shutdown requests. It starts after the ingester is ACTIVE in the ring, and it stops
 // before all other services.
 func buildIngesterMembership(a *App) (*service.Service, error) {
-	releaseOrdinal := func() error { return a.dataDir.SetZoneOrdinal(nil) }
-	a.membership = membership.New(a.dataDir.Path(), a.ingester, a.ring, releaseOrdinal,
-		a.now, a.logger("membership"))
+	release := func() error {
+		return errors.Join(a.dataDir.SetZoneOrdinal(nil), a.dataDir.SetReplicationFactor(datadir.AnyFactor))
+	}
+	a.membership = membership.New(a.dataDir.Path(), a.ingester, a.ring, release, a.now, a.logger("membership"))
 	if err := a.membership.LoadPrepared(); err != nil {
 		return nil, err
 	}
@@ -140,7 +144,7 @@ func buildIngesterMembership(a *App) (*service.Service, error) {
 }
 
 // join blocks until this instance is ACTIVE in the ring. An ingester then saves its ring position
-// (its zone and its number within the zone) in the data directory.
+// (its zone and its number within the zone) and the replication factor in the data directory.
 func (a *App) join(ctx context.Context) error {
 	address, httpAddress := a.addresses()
 	// Update fills in a missing host.
@@ -152,6 +156,9 @@ func (a *App) join(ctx context.Context) error {
 	self := a.ring.Self()
 	if self.Has(ring.RoleIngester) {
 		if err := a.dataDir.SetZoneOrdinal(&datadir.ZoneOrdinal{Zone: self.Zone, Ordinal: self.Ordinal}); err != nil {
+			return err
+		}
+		if err := a.dataDir.SetReplicationFactor(self.ReplicationFactor); err != nil {
 			return err
 		}
 	}

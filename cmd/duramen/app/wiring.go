@@ -192,6 +192,8 @@ func buildIngester(a *App) (_ *service.Service, err error) {
 		opts.ReportLoss = a.ring.ReportLoss
 		opts.ReportSoftLoss = a.ring.ReportSoftLoss
 		opts.Replicated = a.ring.Ring().Quorum() > 1
+	} else if err := a.dataDir.UseForSingleNode(); err != nil {
+		return nil, err
 	}
 
 	a.ingester, err = ingester.New(a.cfg.Ingester, opts, a.guardedBucket, a.manifests, limits, a.now,
