@@ -139,11 +139,8 @@ var repeatableSuites = []suite{
 		commands: []string{withCgo + goTest + "-race -run OnS3 ./test/integration/lifecycle -args -e2e.faults=5"},
 	},
 	{
-		name: "membership", timeout: 45 * time.Minute, targets: []string{"build"},
-		commands: []string{
-			"TEST_ROUNDS=25 " + goTestQuiet + "-run TestRandomFaultScenarios ./ring/gossip",
-			goTest + "./test/e2e/stalering -args -e2e.stories=20",
-		},
+		name: "membership", timeout: 45 * time.Minute,
+		commands: []string{"TEST_ROUNDS=10 " + goTest + "./test/simulation -args -simulation.seeds=100"},
 	},
 	{
 		name: "kubernetes", timeout: 45 * time.Minute, programs: []string{"micromamba", "nft", "ip", "openssl"},

@@ -125,9 +125,6 @@ func (h *Host) connect(i, n int) error {
 		{"link", "set", "eth0", "up"},
 		{"addr", "add", h.Service + "/30", "dev", "eth1"},
 		{"link", "set", "eth1", "up"},
-		{"link", "add", "nowhere", "type", "bridge"},
-		{"link", "set", "nowhere", "arp", "off", "up"},
-		{"route", "add", "default", "dev", "nowhere", "table", blackholeTable},
 	}
 	for j := 1; j <= n; j++ {
 		if j != i {
@@ -160,30 +157,6 @@ func (h *Host) Reconnect() error { return ip([]string{"link", "set", h.link, "ma
 
 // Partition moves the host to the second switch, where it can reach only other partitioned hosts.
 func (h *Host) Partition() error { return ip([]string{"link", "set", h.link, "master", secondSwitch}) }
-
-// blackholeTable is the ID of a routing table that discards all packets.
-const blackholeTable = "7946"
-
-// DropGossip drops all gossip packets that this host sends to the given hosts. As a result, TCP
-// connections to the gossip port fail in both directions. UDP packets from the given hosts still
-// arrive.
-func (h *Host) DropGossip(to ...*Host) error {
-	var rules [][]string
-	for _, other := range to {
-		for _, end := range []string{"sport", "dport"} {
-			for _, protocol := range []string{"tcp", "udp"} {
-				rules = append(rules, []string{
-					"rule", "add", "to", other.Address, "ipproto", protocol, end, strconv.Itoa(gossipPort),
-					"table", blackholeTable,
-				})
-			}
-		}
-	}
-	return h.ip(rules...)
-}
-
-// RestoreGossip undoes DropGossip.
-func (h *Host) RestoreGossip() error { return h.ip([]string{"rule", "flush", "table", blackholeTable}) }
 
 // wrap returns a command line that runs binary with args in the host's network namespace.
 func (h *Host) wrap(binary string, args []string) (string, []string) {

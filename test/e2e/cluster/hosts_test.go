@@ -21,7 +21,7 @@ func TestHosts(t *testing.T) {
 	w, err := NewNetwork(3)
 	require.NoError(t, err)
 	defer w.Close()
-	port := 9
+	const port = 9
 	reaches := func(from, to int) bool {
 		binary, args := w.Host(from).wrap("bash",
 			[]string{"-c", fmt.Sprintf("exec 3<>/dev/tcp/%s/%d; echo $?", w.Host(to).Address, port)})
@@ -46,15 +46,6 @@ func TestHosts(t *testing.T) {
 	require.NoError(t, w.Host(2).Reconnect())
 	require.True(t, reaches(2, 0))
 	require.True(t, reaches(0, 1))
-
-	require.NoError(t, w.Host(0).DropGossip(w.Host(1)))
-	require.True(t, reaches(0, 1))
-	port = gossipPort
-	require.False(t, reaches(0, 1))
-	require.False(t, reaches(1, 0), "the reply must be dropped")
-	require.True(t, reaches(0, 2))
-	require.NoError(t, w.Host(0).RestoreGossip())
-	require.True(t, reaches(1, 0))
 }
 
 func runWithin(d time.Duration, binary string, args ...string) error {
