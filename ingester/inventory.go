@@ -341,7 +341,8 @@ func (inst *tsdbInstance) recordOpen() (err error) {
 	if err := inst.tenant.inventory.store(inst, r); err != nil || existed {
 		return err
 	}
-	return inst.tenant.ing.countInventoryRecords(1)
+	inst.tenant.ing.countInventoryRecords(1)
+	return nil
 }
 
 // recordLogs adds the WAL to the tenant's inventory (the list of expected files), so that a missing

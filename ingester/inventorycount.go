@@ -9,7 +9,7 @@ import (
 // InventoryCounter durably counts the records of the inventory, outside of the inventory. Otherwise the
 // check for lost files would pass if a tenant's record was removed together with its files.
 //
-// Like a record, the count may lag, but must never be ahead.
+// Like a record, the count may lag. If it is ahead, it causes a false report.
 type InventoryCounter interface {
 	InventoryRecords() int
 	AddInventoryRecords(delta int) error
@@ -27,7 +27,8 @@ func (i *Ingester) checkInventoryCount(found int) error {
 			return err
 		}
 	}
-	return i.countInventoryRecords(found - expected)
+	i.countInventoryRecords(found - expected)
+	return nil
 }
 
 // reportUnverifiedDisk reports that the inventory cannot show whether samples were lost.
@@ -39,19 +40,21 @@ func (i *Ingester) reportUnverifiedDisk(reason string) error {
 	return i.opts.ReportSoftLoss()
 }
 
-func (i *Ingester) countInventoryRecords(delta int) error {
-	if i.opts.InventoryCounter == nil || delta == 0 {
-		return nil
+// countInventoryRecords only logs a failure, because a full disk must prevent neither a start nor the
+// deletion of a tenant. The next start corrects the count, and reports a soft loss if it is too high.
+func (i *Ingester) countInventoryRecords(delta int) {
+	if i.opts.InventoryCounter == nil {
+		return
 	}
-	return i.opts.InventoryCounter.AddInventoryRecords(delta)
+	if err := i.opts.InventoryCounter.AddInventoryRecords(delta); err != nil {
+		i.log.Warn("failed to update the count that is used to detect removed files", "err", err)
+	}
 }
 
 // removeInventoryRecord removes the record of a tenant whose TSDB is closed.
 func (t *tenantDB) removeInventoryRecord() error {
 	if fsutil.Exists(t.inventory.path) {
-		if err := t.ing.countInventoryRecords(-1); err != nil {
-			return err
-		}
+		t.ing.countInventoryRecords(-1)
 	}
 	return fsutil.Remove(t.inventory.path)
 }
