@@ -47,8 +47,8 @@ func (r *Ring) AcceptLoss(t Tombstone) Tombstone {
 	t.LossAccepted = true
 	t.Counter = 0 // Cover the whole epoch, including announcements that this process has not received.
 
-	// With a quorum of 1 or too few zones, no upload could end the loss.
-	if m, _ := r.Get(t.ID); r.Quorum() > 1 && t.Zone != "" && len(r.ReadZones()) >= r.RF() {
+	// With a quorum of 1, no other zone has a replica to upload.
+	if m, _ := r.Get(t.ID); r.Quorum() > 1 && t.Zone != "" {
 		t.LostBefore = max(t.Floor+1, t.At+tenant.MaxFutureTolerance.Milliseconds(), m.LostBefore)
 	}
 	return t

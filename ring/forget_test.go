@@ -1,6 +1,7 @@
 package ring
 
 import (
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -148,4 +149,42 @@ func TestForgetAllowsForStretchedInterval(t *testing.T) {
 	tomb, reasons := New(Config{}, entriesOf(members), now).Forget("ingester-a-0", now)
 	require.Empty(t, reasons)
 	require.Equal(t, plain.Floor+90_000, tomb.Floor)
+}
+
+// forceForget returns the ring after a forced removal, and the tombstone.
+func forceForget(r *Ring, id string) (*Ring, Tombstone) {
+	t, _ := r.Forget(id, start)
+	t = r.AcceptLoss(t)
+	table := NewTable()
+	Merge(table, start, r.Entries()...)
+	Merge(table, start, ForgetEntry(t))
+	return r.Next(table.Entries(), start), t
+}
+
+// A zone without ingesters would complete a quorum without any response.
+func TestForcedForgetLeavesNoEmptyZone(t *testing.T) {
+	r, _ := forceForget(ringOf(3, cluster(1, "a", "b", "c")...), "ingester-c-0")
+	require.Len(t, r.ReadZones(), 2)
+	require.Zero(t, r.MaxUnavailableZones())
+}
+
+func TestLossOfForcedForgetEndsWithUploads(t *testing.T) {
+	for _, zones := range [][]string{{"a", "b"}, {"a", "b", "c"}, {"a", "b", "c", "d"}} {
+		r, tombstone := forceForget(ringOf(3, cluster(2, zones...)...), "ingester-a-0")
+		require.Greater(t, r.ReadZones()[0].CompleteFrom, ms(start), zones)
+		require.Empty(t, r.ClearedTombstones())
+		_, reasons := r.Forget("ingester-b-0", start.Add(time.Hour))
+		require.Contains(t, reasons, "ingester-a-0 in zone a was removed before it had uploaded its samples")
+
+		entries := slices.Clone(r.Entries())
+		for i := range entries {
+			entries[i].Member.ShippedUpTo = ms(start.Add(4 * time.Hour))
+		}
+		r = r.Next(entries, start)
+		require.Negative(t, r.ReadZones()[0].CompleteFrom)
+		require.Equal(t, tombstone.LostBefore, r.Floor(start))
+		cleared := r.ClearedTombstones()[0]
+		require.Equal(t, tombstone.LostBefore, cleared.Floor)
+		require.True(t, Newer(new(ForgetEntry(cleared)), new(ForgetEntry(tombstone))))
+	}
 }

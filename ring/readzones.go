@@ -66,7 +66,10 @@ func (r *Ring) ReadZones() []Zone {
 		}
 	}
 	for _, t := range r.forced {
-		add(t.loss())
+		// A zone without ingesters must not appear, because it would count towards a quorum.
+		if slices.ContainsFunc(zones, func(z Zone) bool { return z.Name == t.Zone }) {
+			add(t.loss())
+		}
 	}
 	return zones
 }
@@ -170,6 +173,9 @@ func (r *Ring) lossCleared(lost *Member) bool {
 		if m.HoldsData() {
 			otherZones[name] = true
 		}
+	}
+	if lost.SoftLoss { // No operator action could end it in a cluster with fewer zones than replicas.
+		return len(otherZones) >= r.Quorum()-1
 	}
 	return len(otherZones) >= r.RF()-1
 }
