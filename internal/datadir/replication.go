@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/duramendb/duramen/internal/fsutil"
+	"github.com/duramendb/duramen/tenant"
 )
 
 // Queries skip as many zones as the configured replication factor allows, and a single node reads recent
@@ -31,7 +32,7 @@ func (d *Dir) CheckReplicationFactor(configured, inRing int) error {
 	switch recorded := d.current().ReplicationFactor; {
 	case recorded > 0:
 		previous = recorded
-	case recorded == singleNode, recorded == 0 && !d.wasClusterMember():
+	case d.isOfSingleNode():
 		previous = 1
 	}
 	if previous == 0 || previous == configured {
@@ -44,12 +45,15 @@ func (d *Dir) CheckReplicationFactor(configured, inRing int) error {
 }
 
 // UseForSingleNode records that a single node stores its samples in the directory. It returns an error if
-// the directory holds the samples of a cluster member.
-func (d *Dir) UseForSingleNode() error {
-	if d.current().ReplicationFactor != singleNode && d.wasClusterMember() {
+// the directory holds the samples of a cluster member, unless that member was the only ingester.
+func (d *Dir) UseForSingleNode(wasOnlyIngester bool) error {
+	if d.isOfSingleNode() {
+		return nil
+	}
+	if d.wasClusterMember() && !wasOnlyIngester {
 		err := d.checkNoTenants(fmt.Errorf("cannot start as a single node: data directory %s holds the samples of a "+
 			"cluster member, and queries would miss those of the other members. Set -memberlist.join, or drain all "+
-			"ingesters and use an empty directory. %s", d.path, replicationGuide))
+			"ingesters and then use an empty directory with the same bucket. %s", d.path, replicationGuide))
 		if err != nil {
 			return err
 		}
@@ -62,15 +66,21 @@ func (d *Dir) SetReplicationFactor(factor int) error {
 	return d.update("the replication factor", func(i *instance) { i.ReplicationFactor = factor })
 }
 
+func (d *Dir) isOfSingleNode() bool {
+	recorded := d.current().ReplicationFactor
+	return recorded == singleNode || recorded == 0 && !d.wasClusterMember()
+}
+
 func (d *Dir) wasClusterMember() bool { return d.IsInRing() || fsutil.Exists(d.RingDir()) }
 
 // checkNoTenants returns conflict if the ingester has the directory of any tenant.
 func (d *Dir) checkNoTenants(conflict error) error {
+	isTenant := func(e fs.DirEntry) bool { return e.IsDir() && tenant.ValidateID(e.Name()) == nil }
 	entries, err := os.ReadDir(d.IngesterDir())
 	switch {
 	case err != nil && !errors.Is(err, fs.ErrNotExist):
 		return fmt.Errorf("list tenants: %w", err)
-	case slices.ContainsFunc(entries, fs.DirEntry.IsDir):
+	case slices.ContainsFunc(entries, isTenant):
 		return conflict
 	}
 	return nil

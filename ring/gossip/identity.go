@@ -111,17 +111,32 @@ func readFile[T any](n *Node, name string) (v T, err error) {
 	return v, nil
 }
 
-// SavedReplicationFactor returns the factor with which the data directory holds samples, according to the
-// saved ring. It returns 0 if there is no such entry. It may be called before the node starts.
-func (n *Node) SavedReplicationFactor() int {
-	var saved tableFile
-	_ = fsutil.ReadJSON(filepath.Join(n.dir, tableName), &saved) // load handles an unreadable file.
-	for _, e := range saved.Entries {
-		if m := &e.Member; m.StorageID == n.instance.StorageID && m.Has(ring.RoleIngester) && m.HoldsData() {
-			return m.ReplicationFactor
+// SavedRing describes the ring in which a data directory was last used.
+type SavedRing struct {
+	// ReplicationFactor is the factor with which the directory holds samples, or 0 if it holds none.
+	ReplicationFactor int
+	// OnlyIngester is true if the ring shows no trace of another ingester.
+	OnlyIngester bool
+}
+
+// ReadSavedRing reads the state files in dir. It returns the zero value if they are missing or unreadable,
+// which a Node handles when it starts.
+func ReadSavedRing(dir, storageID string) SavedRing {
+	var file tableFile
+	if fsutil.ReadJSON(filepath.Join(dir, tableName), &file) != nil {
+		return SavedRing{}
+	}
+	saved := SavedRing{OnlyIngester: true}
+	for _, e := range file.Entries {
+		switch m := &e.Member; {
+		case e.Forgotten == nil && !m.Has(ring.RoleIngester):
+		case m.StorageID != storageID:
+			saved.OnlyIngester = false
+		case m.HoldsData():
+			saved.ReplicationFactor = m.ReplicationFactor
 		}
 	}
-	return 0
+	return saved
 }
 
 // load reads this ring member's saved state from disk and increases its epoch (restart counter).

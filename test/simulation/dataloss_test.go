@@ -15,7 +15,7 @@ import (
 func (c *cluster) requireZoneANeeded() {
 	c.t.Helper()
 	c.awaitComplete()
-	require.Error(c.t, c.readWithout(c.members[0]))
+	require.Regexp(c.t, "may be missing|may have lost samples", c.readWithout(c.members[0]))
 }
 
 func TestRemovedFiles(t *testing.T) {

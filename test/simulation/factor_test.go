@@ -64,8 +64,12 @@ func TestSingleNodeGrowsIntoCluster(t *testing.T) {
 		require.ErrorContains(w.t, a.launch(), "prepare-shutdown")
 
 		cl.flags = factor(1)
-		cl.start(a)
-		cl.awaitComplete()
+		for _, standalone := range []bool{false, true, false} { // This step can be undone.
+			a.stop()
+			a.standalone = standalone
+			cl.start(a)
+			cl.awaitComplete()
+		}
 		cl.drain(a)
 		cl.flags = nil
 		cl.start(a, cl.add("b"), cl.add("c"))

@@ -62,7 +62,7 @@ func buildRing(a *App) (*service.Service, error) {
 		return nil, err
 	}
 	if a.cfg.hasRole(roleIngester) {
-		if err := a.dataDir.CheckReplicationFactor(a.ring.Ring().RF(), a.ring.SavedReplicationFactor()); err != nil {
+		if err := a.dataDir.CheckReplicationFactor(a.ring.Ring().RF(), a.savedRing().ReplicationFactor); err != nil {
 			return nil, err
 		}
 	}
@@ -73,6 +73,10 @@ func buildRing(a *App) (*service.Service, error) {
 	}
 	a.instanceID = id
 	return a.ring.Service(), nil
+}
+
+func (a *App) savedRing() gossip.SavedRing {
+	return gossip.ReadSavedRing(a.dataDir.RingDir(), a.dataDir.StorageID())
 }
 
 // addresses returns the gRPC and HTTP addresses that this instance advertises. Once the servers are

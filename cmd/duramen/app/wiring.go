@@ -192,7 +192,7 @@ func buildIngester(a *App) (_ *service.Service, err error) {
 		opts.ReportLoss = a.ring.ReportLoss
 		opts.ReportSoftLoss = a.ring.ReportSoftLoss
 		opts.Replicated = a.ring.Ring().Quorum() > 1
-	} else if err := a.dataDir.UseForSingleNode(); err != nil {
+	} else if err := a.dataDir.UseForSingleNode(a.savedRing().OnlyIngester); err != nil {
 		return nil, err
 	}
 
