@@ -139,6 +139,10 @@ var repeatableSuites = []suite{
 		commands: []string{withCgo + goTest + "-race -run OnS3 ./test/integration/lifecycle -args -e2e.faults=5"},
 	},
 	{
+		name: "protocolmodel", timeout: 20 * time.Minute,
+		commands: []string{"GOMEMLIMIT=3GiB " + goTest + "./test/protocolmodel -args -protocolmodel.large"},
+	},
+	{
 		name: "membership", timeout: 45 * time.Minute,
 		commands: []string{"TEST_ROUNDS=10 " + goTest + "./test/simulation -args -simulation.seeds=100"},
 	},

@@ -1,0 +1,56 @@
+package protocolmodel
+
+// firstClusterRun is a run ID that no other step uses.
+const firstClusterRun = 255
+
+// isSingleNode reports whether the deployment is a single node that has not become a cluster.
+func (m *model) isSingleNode(s *state) bool {
+	return m.origin == singleNode && s.record.opened == 0
+}
+
+// runSingleNode adds the steps of a single node. It has no witnesses and never waits for the record.
+func (m *model) runSingleNode(s *state, d int) {
+	if !m.isSingleNode(s) {
+		return
+	}
+
+	switch i := &s.ingesters[d]; {
+	case i.phase == stopped:
+		next := &m.step(s, protocol, "the single node restarts on %s", d).ingesters[d]
+		next.phase = serving
+		next.stoppedCleanly = false
+	case i.phase == unused && s.ingesters[d-1].phase == destroyed:
+		next := &m.step(s, protocol, "the single node starts on the new disk %s", d).ingesters[d]
+		next.startFirstRun()
+		next.active = true
+	case i.phase != serving || m.bucketDown:
+		// The remaining steps write the record.
+	case s.record.entries[d].joined == 0:
+		next := m.step(s, protocol, "%s records itself as the only disk", d)
+		e := next.record.put()
+		for old := range s.record.members(s.record.latest).all {
+			next.record.entries[old].retired = e
+			next.record.entries[old].released = e
+		}
+		next.record.entries[d].joined = e
+		next.ingesters[d].storeRecord(e)
+	default:
+		// No witness knows the earlier runs, so the first run in a cluster is unproven.
+		next := m.step(s, operator, "%s restarts as a cluster and opens the record", d)
+		next.ingesters[d].becomeUnproven()
+		next.ingesters[d].run = firstClusterRun
+		m.storeRun(next, d, bucket)
+		next.putStartFence(d)
+		next.record.opened = next.record.latest
+	}
+}
+
+// partialLocalRead is partialRead for a single node, which queries only its own ingester.
+func (m *model) partialLocalRead(s *state) string {
+	for d := range len(m.zones) {
+		if i := &s.ingesters[d]; i.phase == serving && i.active && !i.hasSample {
+			return "a local query on " + m.name(d) + " lacks the sample and has no warning"
+		}
+	}
+	return ""
+}
