@@ -1,6 +1,7 @@
 package ring
 
 import (
+	"cmp"
 	"fmt"
 	"time"
 
@@ -29,6 +30,8 @@ func (r *Ring) Forget(id string, now time.Time) (t Tombstone, reasons []string) 
 		LeasedUntil: m.LeasedUntil,
 	}
 	switch {
+	case m.State == Left && m.LostBefore > 0:
+		return t, []string{"the ingester had lost data before it left"}
 	case m.State == Left:
 		return t, []string{
 			"the member left after uploading all samples, and its entry is kept so that queries read them " +
@@ -47,8 +50,8 @@ func (r *Ring) AcceptLoss(t Tombstone) Tombstone {
 	t.LossAccepted = true
 	t.Counter = 0 // Cover the whole epoch, including announcements that this process has not received.
 
-	// With a quorum of 1, no other zone has a replica to upload.
-	if m, _ := r.Get(t.ID); r.Quorum() > 1 && t.Zone != "" {
+	// With a factor of 1, no other zone has a replica to upload.
+	if m, _ := r.Get(t.ID); cmp.Or(m.ReplicationFactor, r.RF()) > 1 && t.Zone != "" {
 		t.LostBefore = max(t.Floor+1, t.At+tenant.MaxFutureTolerance.Milliseconds(), m.LostBefore)
 	}
 	return t

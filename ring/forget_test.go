@@ -188,3 +188,10 @@ func TestLossOfForcedForgetEndsWithUploads(t *testing.T) {
 		require.True(t, Newer(new(ForgetEntry(cleared)), new(ForgetEntry(tombstone))))
 	}
 }
+
+func TestForcedForgetUsesFactorOfForgottenIngester(t *testing.T) {
+	m := ingester("a", 0)
+	m.ReplicationFactor = 3
+	_, tombstone := forceForget(ringOf(1, m), m.ID)
+	require.Positive(t, tombstone.LostBefore)
+}

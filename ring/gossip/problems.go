@@ -156,7 +156,7 @@ func (n *Node) Forget(_ context.Context, id string, acceptLoss bool) error {
 	switch {
 	case !ok:
 		return errkind.New(errkind.NotFound, "member %q not found in the ring", id)
-	case m.State == ring.Left:
+	case m.State == ring.Left && m.LostBefore == 0:
 		return errkind.New(errkind.Unprocessable,
 			"member %q does not need to be removed: it has uploaded all samples and left, and its ring entry expires "+
 				"after a week", id)

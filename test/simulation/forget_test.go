@@ -84,6 +84,21 @@ func TestLossInTwoZonesAccepted(t *testing.T) {
 	})
 }
 
+// With factor 1, no upload ends the loss, so the operator must be able to accept it.
+func TestLossOfDrainedIngesterAccepted(t *testing.T) {
+	simulate(t, func(w *world) {
+		cl, a, b, c := w.threeZones()
+		c.loseDisk()
+		cl.start(c)
+		cl.drain(c, b, a)
+		cl.remove(c)
+		cl.flags = factor(1)
+		cl.start(a, b)
+		cl.forceForget(c, a)
+		cl.awaitComplete()
+	})
+}
+
 // The distributor must not count the forgotten ingester towards a quorum, because no query reads it.
 func TestDistributorCutOffWithForgottenIngester(t *testing.T) {
 	simulate(t, func(w *world) {
