@@ -26,7 +26,7 @@ type instance struct {
 	// FormatLevel is the newest format level of the files in the directory, or 0 for level 1. The level
 	// in the bucket does not protect these files, because a process can start during a bucket outage.
 	FormatLevel int `json:"format_level,omitempty"`
-	// ReplicationFactor is the factor with which the samples were written. See also AnyFactor.
+	// ReplicationFactor is the factor with which the samples were written. See also anyFactor.
 	ReplicationFactor int `json:"replication_factor,omitempty"`
 	// InventoryRecords is the number of records in the ingester's inventory. It is stored here because it
 	// cannot be removed without the StorageID.
@@ -48,7 +48,9 @@ func (d *Dir) openInstance(log *slog.Logger) error {
 	case err == nil && i.StorageID != "":
 		return nil
 	case errors.Is(err, os.ErrNotExist):
-		i.ReplicationFactor = AnyFactor
+		if !d.holdsSamples() {
+			i.ReplicationFactor = anyFactor
+		}
 		if err := d.initBucketFile(); err != nil {
 			return err
 		}
@@ -98,9 +100,6 @@ func (d *Dir) InventoryRecords() int { return d.current().InventoryRecords }
 func (d *Dir) AddInventoryRecords(delta int) error {
 	return d.update("the number of inventory records", func(i *instance) { i.InventoryRecords += delta })
 }
-
-// IsInRing reports whether an ingester has joined a ring with this directory, and has not left it.
-func (d *Dir) IsInRing() bool { return d.current().ZoneOrdinal != nil }
 
 // UseFormat reports whether files of the given format level may be written, if the bucket is at the level
 // finalized. Before it returns true, it saves the level, so that older releases reject the directory.
@@ -163,8 +162,7 @@ func (d *Dir) CheckZoneOrdinal(zone string, ordinal int, listUnshipped func(dir 
 }
 
 // SetZoneOrdinal durably records the ingester's position in the ring: its zone and its number
-// within that zone. The record ties the data directory to that position. Once all samples are in
-// the bucket, pass nil to let an ingester in any position reuse the directory.
+// within that zone. The record ties the data directory to that position until LeaveRing.
 func (d *Dir) SetZoneOrdinal(p *ZoneOrdinal) error {
 	return d.update("the ingester's zone and ordinal", func(i *instance) { i.ZoneOrdinal = p })
 }

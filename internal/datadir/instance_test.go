@@ -52,7 +52,7 @@ func TestUseFormatSavesOnlyFinalizedLevel(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, finalized == 2, allowed)
 		require.Equal(t, finalized, savedLevel())
-		require.NoError(t, d.SetZoneOrdinal(nil))
+		require.NoError(t, d.LeaveRing())
 		require.Equal(t, finalized, savedLevel())
 	}
 }
@@ -91,7 +91,7 @@ func TestCheckZoneOrdinal(t *testing.T) {
 	require.NoError(t, os.Mkdir(walDir, 0o755))
 	require.Error(t, d.CheckZoneOrdinal("b", 1, ingester.UnshippedOnDisk))
 
-	require.NoError(t, d.SetZoneOrdinal(nil))
+	require.NoError(t, d.LeaveRing())
 	require.NoError(t, d.Close())
 	d = open()
 	require.Equal(t, id, d.instance.StorageID)

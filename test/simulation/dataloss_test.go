@@ -131,3 +131,30 @@ func TestPowerFailure(t *testing.T) {
 		require.Error(w.t, cl.ledger.check(result, cl.ledger.acknowledged()), "the power failure lost no sample")
 	})
 }
+
+// The entry of the querier would replace the entry of the ingester.
+func TestIngesterDoesNotStartWithoutItsRole(t *testing.T) {
+	simulate(t, func(w *world) {
+		cl, _, _, c := w.threeZones()
+		cl.remove(c)
+		querier := cl.addStateless("querier", "store-gateway")
+		querier.id, querier.dir = c.id, c.dir
+		require.ErrorContains(w.t, querier.launch(), "without the ingester role")
+	})
+}
+
+// The loss counts for the new zone of the instance ID, although its old zone lacks the samples.
+func TestInstanceIDReusedInOtherZone(t *testing.T) {
+	simulate(t, func(w *world) {
+		w.openFault = true
+		cl, _, b, c := w.threeZones()
+		added := cl.add("c")
+		cl.start(added)
+		cl.drain(c)
+		cl.missWrites(b)
+		added.loseDisk()
+		added.zone = "a"
+		cl.start(added, cl.add("c"))
+		time.Sleep(deadAfter)
+	})
+}

@@ -62,6 +62,8 @@ func TestSingleNodeGrowsIntoCluster(t *testing.T) {
 		a.stop()
 		a.standalone = false
 		require.ErrorContains(w.t, a.launch(), "prepare-shutdown")
+		require.True(w.t, a.removeFiles("instance.json"))
+		require.ErrorContains(w.t, a.launch(), "prepare-shutdown")
 
 		cl.flags = factor(1)
 		for _, standalone := range []bool{false, true, false} { // This step can be undone.
@@ -99,4 +101,28 @@ func TestClusterShrinksToSingleNode(t *testing.T) {
 		cl.start(a)
 		cl.awaitComplete()
 	})
+}
+
+// Only the ring records that queries must read the drained samples from the bucket.
+func TestRingRemovedAfterDrain(t *testing.T) {
+	simulate(t, func(w *world) {
+		cl := raiseFactorWithout(w, "ring")
+		require.ErrorIs(w.t, cl.readAll(), errWarning)
+	})
+}
+
+func TestDrainedSamplesMayBeRemoved(t *testing.T) {
+	simulate(t, func(w *world) { raiseFactorWithout(w, "ingester", "inventory").awaitComplete() })
+}
+
+func raiseFactorWithout(w *world, files ...string) *cluster {
+	cl, _, _, _ := w.threeZones(factor(1)...)
+	cl.drain(cl.members...)
+	for _, m := range cl.members {
+		require.True(w.t, m.removeFiles(files...))
+	}
+	cl.flags = factor(3)
+	cl.start(cl.members...)
+	cl.awaitWrite()
+	return cl
 }

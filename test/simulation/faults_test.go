@@ -2,8 +2,13 @@ package simulation
 
 import (
 	"fmt"
+	"path/filepath"
 	"slices"
 	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/internal/fsutil"
 )
 
 // fault changes the cluster. It returns a function that ends the fault, or nil if there is no such step.
@@ -157,6 +162,12 @@ func removeFiles(s *randomScenario) func() {
 	}
 	m := s.pickForLoss()
 	m.removeFiles(pick(s, parts), pick(s, parts), pick(s, parts))
+	if !fsutil.Exists(filepath.Join(m.dir, "instance.json")) && !fsutil.Exists(filepath.Join(m.dir, "ring")) {
+		if err := m.launch(); err != nil { // The samples could be those of a single node.
+			require.ErrorContains(s.t, err, "replication factor")
+			m.loseDisk()
+		}
+	}
 	return s.relaunch(m)
 }
 

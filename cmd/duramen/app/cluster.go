@@ -31,10 +31,12 @@ func buildRing(a *App) (*service.Service, error) {
 		return nil, err
 	}
 	if a.cfg.hasRole(roleIngester) {
-		err := a.dataDir.CheckZoneOrdinal(a.cfg.Ring.InstanceZone, gossip.OrdinalFromID(id), ingester.UnshippedOnDisk)
-		if err != nil {
-			return nil, err
-		}
+		err = a.dataDir.CheckZoneOrdinal(a.cfg.Ring.InstanceZone, gossip.OrdinalFromID(id), ingester.UnshippedOnDisk)
+	} else {
+		err = a.dataDir.CheckWithoutIngester()
+	}
+	if err != nil {
+		return nil, err
 	}
 
 	self := gossip.Instance{
@@ -52,7 +54,7 @@ func buildRing(a *App) (*service.Service, error) {
 	if a.cfg.hasRole(roleIngester) {
 		self.NewClusterID = a.newClusterID
 		self.BootID = a.bootID()
-		self.WasInRing = a.dataDir.IsInRing()
+		self.WasInRing = a.dataDir.NeedsRingState()
 	}
 
 	ringCfg := a.cfg.Ring.Config
@@ -137,10 +139,8 @@ func buildMembership(a *App) (*service.Service, error) {
 // prepare-shutdown requests. It starts after the ingester is ACTIVE in the ring, and it stops
 // before all other services.
 func buildIngesterMembership(a *App) (*service.Service, error) {
-	release := func() error {
-		return errors.Join(a.dataDir.SetZoneOrdinal(nil), a.dataDir.SetReplicationFactor(datadir.AnyFactor))
-	}
-	a.membership = membership.New(a.dataDir.Path(), a.ingester, a.ring, release, a.now, a.logger("membership"))
+	a.membership = membership.New(a.dataDir.Path(), a.ingester, a.ring, a.dataDir.LeaveRing, a.now,
+		a.logger("membership"))
 	if err := a.membership.LoadPrepared(); err != nil {
 		return nil, err
 	}
