@@ -2,6 +2,7 @@ package engine
 
 import (
 	"context"
+	"slices"
 	"testing"
 	"time"
 
@@ -19,7 +20,7 @@ func TestLongWindowsStop(t *testing.T) {
 	for i := range int64(100_000) {
 		dense = append(dense, querytest.Point{Time: start.UnixMilli() - 100_000 + i, Value: float64(i * 7919 % 10_007)})
 	}
-	withGap := append(dense[:len(dense):len(dense)], querytest.Point{Time: now.UnixMilli()})
+	withGap := append(slices.Clip(dense), querytest.Point{Time: now.UnixMilli()})
 
 	for name, c := range map[string]struct {
 		query, want string
