@@ -1,7 +1,6 @@
 package engine
 
 import (
-	"cmp"
 	"math"
 	"regexp"
 	"regexp/syntax"
@@ -45,6 +44,8 @@ type cost struct {
 	// summed over all windows and weighted by readsPerPoint. visitsOf is that function call.
 	visits   float64
 	visitsOf parser.Expr
+	// visitsErr is the result of checkVisits for the whole statement. It applies if no arrays are used.
+	visitsErr error
 	// longWindow is true if a range selector is so long, and evaluated so often, that its iterators
 	// must check for cancellation.
 	longWindow bool
@@ -220,20 +221,13 @@ func (c *cost) addAggregation(n *parser.AggregateExpr, created createdLabels) cr
 
 // check returns an error if the estimated cost of the expression is so high that the query must be
 // rejected. maxSteps limits the number of evaluation steps, including the steps of subqueries.
-// maxVisits is Config.MaxSubqueryReads.
-func (c *cost) check(maxSteps int64, maxVisits int) error {
-	maxVisits = cmp.Or(maxVisits, defaultSubqueryReads)
+func (c *cost) check(maxSteps int64) error {
 	switch {
 	case c.steps > maxSteps:
 		return errkind.New(errkind.Unprocessable,
 			"query too expensive: %s is evaluated at %d steps, but the limit is %d (querier.memory_fraction, "+
 				"querier.max_samples); increase the step or reduce the range, or the operator can raise this limit",
 			excerpt(c.stepsOf), c.steps, maxSteps)
-	case c.visits > float64(maxVisits):
-		return errkind.New(errkind.Unprocessable,
-			"query too expensive: %s reads %.0f subquery steps per series, weighted by the cost of the function, "+
-				"but the limit is %d (querier.max_subquery_reads); increase the step or reduce the range, or the "+
-				"operator can raise this limit", excerpt(c.visitsOf), c.visits, maxVisits)
 	case c.groups > maxGroups:
 		return errkind.New(errkind.Unprocessable,
 			"a regular expression of label_replace is too complex: its cost (size multiplied by capture groups) is "+

@@ -189,7 +189,8 @@ func TestUpstreamQueriesAreWithinCostLimits(t *testing.T) {
 			}
 			n++
 			c := estimateCost(&parser.EvalStmt{Expr: expr, Start: start, End: end, Interval: times[2]}, time.Minute)
-			require.NoError(t, c.check(100_000, 0), m[0])
+			require.NoError(t, c.check(100_000), m[0])
+			require.NoError(t, c.checkVisits(0), m[0])
 			require.NoError(t, c.checkMemory(4<<20), m[0]) // the limit of a small query in a process with 512 MB
 		}
 	}
@@ -208,7 +209,7 @@ func BenchmarkLimits(b *testing.B) {
 	statement := parseStatement(b, panel, 61)
 	for b.Loop() {
 		c := estimateCost(statement, time.Minute)
-		require.NoError(b, c.check(1e6, 0))
+		require.NoError(b, c.check(1e6))
 		require.NoError(b, c.checkMemory(1<<30))
 		_, leave := q.guard.enter(b.Context(), &evaluation{cost: c})
 		h := memoryUse{maxBytes: 1 << 30, growth: newGrowth(c)}

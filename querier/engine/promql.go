@@ -134,10 +134,11 @@ func (r *retryingQuery) Exec(ctx context.Context) *promql.Result {
 		}()
 	}
 	e := r.state.engine
-	if err := estimate.check(int64(e.maxSamples(p.lane)), e.cfg.MaxSubqueryReads); err != nil {
+	if err := estimate.check(int64(e.maxSamples(p.lane))); err != nil {
 		e.metrics.tooLarge.Inc()
 		return &promql.Result{Err: err}
 	}
+	estimate.visitsErr = estimate.checkVisits(e.cfg.MaxSubqueryReads)
 	estimate.stepsOf, estimate.visitsOf = nil, nil // They would keep the series of a failed attempt.
 
 	var result *promql.Result
@@ -230,9 +231,15 @@ func (r *retryingQuery) evaluate(ctx context.Context, estimate *cost) *promql.Re
 	}
 
 	var result *promql.Result
-	if isEval && r.useArrays && ctx.Err() == nil { // The Prometheus engine reports an expired context.
+	switch {
+	case ctx.Err() != nil: // The Prometheus engine reports an expired context.
+		result = r.Query.Exec(ctx)
+	case isEval && r.useArrays:
 		result = r.evaluateArrays(ctx, s, running)
-	} else {
+	case estimate.visitsErr != nil:
+		r.state.engine.metrics.tooLarge.Inc()
+		result = &promql.Result{Err: estimate.visitsErr}
+	default:
 		result = r.Query.Exec(ctx)
 	}
 	if len(running.orderSensitive) > 0 && result.Err == nil {

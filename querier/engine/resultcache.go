@@ -54,9 +54,9 @@ func (q *Query) withCache(whole promql.Query, part func(start, end time.Time) (p
 		return whole
 	}
 	c := estimateCost(s, e.res.SubqueryStep)
-	if c.check(int64(e.maxSamples(q.lane())), e.cfg.MaxSubqueryReads) != nil ||
+	if c.check(int64(e.maxSamples(q.lane()))) != nil || c.checkVisits(e.cfg.MaxSubqueryReads) != nil ||
 		c.checkMemory(q.lane().memoryClasses.large) != nil {
-		return whole // The whole query must be rejected, even if its parts would be accepted.
+		return whole // The limits apply to the whole query, even if its parts would be accepted.
 	}
 
 	r := &cachedQuery{Query: whole, state: q, part: part, steps: resultcache.Steps{

@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"context"
 	"errors"
 
@@ -18,6 +19,9 @@ import (
 //   - The iterator of a range selector ends the evaluation after a cancellation.
 //   - The engine calls no iterator of the storage for the windows of a subquery, or for a window that
 //     an @ modifier fixes. Config.MaxSubqueryReads limits these windows.
+//
+// Package eval checks for cancellation between windows, so the limit does not apply to the subqueries
+// that it evaluates.
 
 // maxUnwatchedReads is the number of reads per series above which iterators check for cancellation.
 const maxUnwatchedReads = 1e8
@@ -70,6 +74,18 @@ func (c *cost) addWindows(call *parser.Call, g grid) {
 			}
 		}
 	}
+}
+
+// checkVisits returns an error if the Prometheus engine must not evaluate the subqueries of the statement.
+// limit is Config.MaxSubqueryReads.
+func (c *cost) checkVisits(limit int) error {
+	if limit = cmp.Or(limit, defaultSubqueryReads); c.visits <= float64(limit) {
+		return nil
+	}
+	return errkind.New(errkind.Unprocessable,
+		"query too expensive: %s reads %.0f subquery steps per series, weighted by the cost of the function, "+
+			"but the limit is %d (querier.max_subquery_reads); increase the step or reduce the range, or the "+
+			"operator can raise this limit", excerpt(c.visitsOf), c.visits, limit)
 }
 
 // watchWindows wraps the series of a selector if its windows can be expensive. Only the Prometheus

@@ -20,6 +20,7 @@ import (
 
 	"github.com/duramendb/duramen/querier/eval/array"
 	"github.com/duramendb/duramen/querier/eval/leaf"
+	"github.com/duramendb/duramen/test/testseed"
 )
 
 // plainDB returns a TSDB with the given number of series of x. Each has a sample every minute for an
@@ -96,7 +97,8 @@ func TestExpensiveOperatorsAreLeftToTheEngine(t *testing.T) {
 		"x * on (" + names + ") x":       "operator",
 		"sum by (" + names + ") (x * x)": "aggregation sum",
 		`label_replace(x, "a", "b", "n", "` + strings.Repeat("(a|b|c){0,999}", 70) + `")`: "function label_replace",
-		`label_replace(x, "a", "b", "n", "[0-9]{0,1000}")`:                                "",
+		"max_over_time(x[2d:1s])":                          "function max_over_time",
+		`label_replace(x, "a", "b", "n", "[0-9]{0,1000}")`: "",
 	} {
 		q := testQuery{text: text, start: begin, end: begin + hour, step: minute}
 		got := q.runOverArrays(engine, from, nil)
@@ -136,6 +138,7 @@ var operators = []string{
 	"x * 2", "x / x", "x > on (n) group_left () x", "x and x", "x or x", "sum(x or x)", "stddev by (n) (x or x)",
 	"topk(3, x)", "histogram_quantile(0.5, sum by (le) (x))", "x / scalar(x)", "x * (x @ start())",
 	`label_replace(x, "a", "$1$1", "n", "(.*)")`, "x + on () group_left () vector(1)", "x unless x > 30",
+	"max_over_time(x[1m:1s])",
 	"sum(" + strings.Repeat("abs(", 20) + "x" + strings.Repeat(")", 21),
 }
 
@@ -329,4 +332,25 @@ func TestNarrowedBucketsHaveTheSameQuantile(t *testing.T) {
 		}
 	}
 	require.Greater(t, narrowed, 50_000)
+}
+
+func TestFunctionsOverSubqueriesMatchPrometheus(t *testing.T) {
+	for seed := range testseed.Each(t, 2) {
+		r := rand.New(rand.NewPCG(seed, 1))
+		from, engine, generator := db{randomDB(t, r)}, newPrometheusEngine(), exprGenerator{r: r}
+		overArrays := 0
+		for range 200 {
+			q := testQuery{start: begin + r.Int64N(2*hour), step: r.Int64N(3) * 50_000}
+			q.end = q.start + q.step*r.Int64N(200)
+			q.text = generator.rangeFunction(generator.selector() +
+				generator.pick("[10m:1m]", "[1h:]", "[7m:50s]", "[20s:45s]", "[1m:1m]") +
+				generator.pick("", "", " offset 7m1s", " offset -3m"))
+			got := q.runOverArrays(engine, from, nil)
+			if len(got.plan.Parts) == 1 && got.plan.Parts[0].OverArrays() {
+				overArrays++
+				require.Equal(t, q.run(engine, from), got.text, "%+v", q)
+			}
+		}
+		require.Greater(t, overArrays, 100)
+	}
 }

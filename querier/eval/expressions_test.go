@@ -41,8 +41,12 @@ func (a exprGenerator) leaf() string {
 	if a.r.IntN(3) == 0 {
 		return a.selector() + a.timeModifier()
 	}
-	samples := a.selector() + a.pick("[1m]", "[2m]", "[5m]", "[5m]", "[7m13s]", "[1h]", "[15s]",
-		"[30s]") + a.timeModifier()
+	return a.rangeFunction(a.selector() + a.pick("[1m]", "[2m]", "[5m]", "[5m]", "[7m13s]", "[1h]", "[15s]",
+		"[30s]") + a.timeModifier())
+}
+
+// rangeFunction applies a random function to a range selector or subquery.
+func (a exprGenerator) rangeFunction(samples string) string {
 	switch f := a.pick("rate", "rate", "rate", "rate", "increase", "delta", "irate", "idelta", "sum_over_time",
 		"avg_over_time", "min_over_time", "max_over_time", "count_over_time", "last_over_time", "first_over_time",
 		"present_over_time", "stddev_over_time", "stdvar_over_time", "changes", "resets", "deriv", "quantile_over_time",
@@ -168,9 +172,8 @@ func (a exprGenerator) vector(levels int) string {
 	case 5:
 		return a.pick("timestamp", "absent", "sort", "+") + "(" + below + ")"
 	case 6:
-		return a.pick("max_over_time", "avg_over_time", "rate", "last_over_time",
-			"sum_over_time") + "((" + below + ")" +
-			a.pick("[10m:1m]", "[30m:]", "[7m:50s]") + a.timeModifier() + ")"
+		return a.rangeFunction("(" + below + ")" + a.pick("[10m:1m]", "[30m:]", "[7m:50s]", "[20s:45s]", "[1m:1m]") +
+			a.timeModifier())
 	case 7:
 		calls := []string{
 			"histogram_quantile(0.9, ", "histogram_count(", "histogram_sum(", "histogram_avg(", "histogram_stddev(",

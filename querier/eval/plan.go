@@ -155,6 +155,10 @@ func (p *planner) planOperator(n *node, inSubquery bool) {
 	case *parser.Call:
 		n.operator, n.histograms = planCall(e, g)
 		operands = replaceableArguments(e)
+		if c := p.planSubqueryCall(e, g); c != nil {
+			n.operator, n.sparse = c.apply, true
+			operands, g, inSubquery = []*parser.Expr{&c.subquery.Expr}, p.subquery(c.subquery, g), true
+		}
 	}
 	if o, operand := array.ParseOperation(*n.expr); o != nil && (*operand).Type() == parser.ValueTypeVector {
 		n.operator, operands, n.sparse = elementwise(o), []*parser.Expr{operand}, true

@@ -61,6 +61,7 @@ func evaluations() []shape {
 		seconds("windows-stddev", "sum_over_time(stddev_over_time(vector(time())[1h:1s])[%ds:1s])"),
 		seconds("windows-deriv", "sum_over_time(deriv(vector(time())[1h:1s])[%ds:1s])"),
 		seconds("windows-quantile", "sum_over_time(quantile_over_time(0.5, sin(vector(time()))[10m:1s])[%ds:1s])"),
+		seconds("windows-arrays", "sum_over_time(mad_over_time(sin(vector(1) * time())[36h:1s])[%ds:1s])"),
 		repeat("unions", 1<<14, "long", " or long", ""),
 		repeat("label-join", 1<<16, `label_join(long,"a",""`, `,"v"`, ")"),
 		repeat("label-replace", 1<<16, `label_replace(long,"a","`, "$1", `","v","(.*)")`),

@@ -6,6 +6,7 @@ import (
 	"github.com/prometheus/common/model"
 	"github.com/prometheus/prometheus/model/histogram"
 	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/promql/parser"
 	"github.com/prometheus/prometheus/schema"
 	"github.com/prometheus/prometheus/util/annotations"
 
@@ -42,7 +43,7 @@ func newResult(l *Leaf, arena *array.Arena) *result {
 		}
 	}
 
-	r.dropsName = l.call != nil && !keepsName[l.call.Func.Name] ||
+	r.dropsName = l.call != nil && !KeepsName(l.call) ||
 		slices.ContainsFunc(l.operations, (*array.Operation).DropsName)
 	if l.aggregate != nil {
 		r.aggregation = array.NewAggregation(l.aggregate, l.grid, arena)
@@ -115,9 +116,11 @@ func histogramRowBytes(row []*histogram.FloatHistogram) (n int64) {
 	return n
 }
 
-// keepsName is the set of range functions that keep the metric name, because they return a sample
-// of the series unchanged.
-var keepsName = map[string]bool{"first_over_time": true, "last_over_time": true}
+// KeepsName reports whether a range function keeps the metric name, because it returns a sample of the
+// series unchanged.
+func KeepsName(call *parser.Call) bool {
+	return call.Func.Name == "first_over_time" || call.Func.Name == "last_over_time"
+}
 
 // dropName removes the metric name, type and unit labels from lset. If two series could end up with
 // the same labels, it returns an array.FallbackError, so that Prometheus' engine evaluates the query
@@ -141,20 +144,28 @@ func dropName(lset labels.Labels, seen map[uint64]uint64) (labels.Labels, error)
 	return short, nil
 }
 
-// warnIfNotCounter adds Prometheus' info annotation if rate or increase is applied to a metric
-// whose name has no counter suffix.
+// warnIfNotCounter adds the annotation of NonCounterInfo for a series.
 func (r *result) warnIfNotCounter(lset labels.Labels) {
-	call := r.leaf.call
-	if call == nil || call.Func.Name != "rate" && call.Func.Name != "increase" {
+	if r.leaf.call == nil || !expectsCounter(r.leaf.call) {
 		return
 	}
-	name := lset.Get(labels.MetricName)
-	if name == "" || name == r.name {
-		return
+	if name := lset.Get(labels.MetricName); name != r.name {
+		r.name = name
+		if info := NonCounterInfo(r.leaf.call, name); info != nil {
+			r.matrix.Warnings.Add(info)
+		}
 	}
-	r.name = name
-	if rollup.IsCounterName(name) {
-		return
+}
+
+// NonCounterInfo returns Prometheus' info annotation if call applies rate or increase to a metric whose
+// name has no counter suffix. Otherwise it returns nil.
+func NonCounterInfo(call *parser.Call, name string) error {
+	if !expectsCounter(call) || name == "" || rollup.IsCounterName(name) {
+		return nil
 	}
-	r.matrix.Warnings.Add(annotations.NewPossibleNonCounterInfo(name, call.Args[0].PositionRange()))
+	return annotations.NewPossibleNonCounterInfo(name, call.Args[0].PositionRange())
+}
+
+func expectsCounter(call *parser.Call) bool {
+	return call.Func.Name == "rate" || call.Func.Name == "increase"
 }

@@ -87,8 +87,8 @@ func TestFindBlocksByMonth(t *testing.T) {
 func TestStopExpensiveQuery(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	// This query would take minutes of CPU time, but stays within querier.max_subquery_reads.
-	params := url.Values{"query": {`sum(quantile_over_time(0.5, (http_requests_total * 1.5)[2h:1s]))`}, "step": {"17"}}
+	// This query would take minutes of CPU time.
+	params := url.Values{"query": {`sum(quantile_over_time(0.5, (http_requests_total * 1.5)[2h:1s]))`}, "step": {"5"}}
 	params.Set("start", fmt.Sprint(time.Now().Add(-time.Hour).Unix()))
 	params.Set("end", fmt.Sprint(time.Now().Unix()))
 	r, err := http.NewRequestWithContext(ctx, http.MethodPost, server.URL+"/prometheus/api/v1/query_range",
