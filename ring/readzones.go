@@ -126,8 +126,24 @@ func (r *Ring) MaxUnavailableZones() int {
 	}
 
 	// If the ring has fewer zones than the replication factor requires, the missing zones count as
-	// already down.
-	return quorum - 1 - max(0, r.RF()-usable)
+	// already down. So do vanished zones, even if other zones have replaced them.
+	return quorum - 1 - max(r.RF()-usable, r.countVanishedZones(zones))
+}
+
+// countVanishedZones returns the number of zones whose last ingester was removed by force, and whose
+// samples the other zones have not uploaded yet. zones is the result of ReadZones.
+func (r *Ring) countVanishedZones(zones []Zone) int {
+	if r.Quorum() < 2 { // Queries already read all zones, and no upload would end the loss.
+		return 0
+	}
+	var vanished []string
+	for _, t := range r.forced {
+		readable := slices.ContainsFunc(zones, func(z Zone) bool { return z.Name == t.Zone })
+		if !readable && !slices.Contains(vanished, t.Zone) && !r.lossCleared(t.loss()) {
+			vanished = append(vanished, t.Zone)
+		}
+	}
+	return len(vanished)
 }
 
 // AwaitedZones returns the zones whose ingesters are all Member.Unintroduced, if the other zones are

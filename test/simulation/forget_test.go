@@ -60,6 +60,24 @@ func TestForcedForget(t *testing.T) {
 	}
 }
 
+// Zone d replaces zone c, so zones b and d form a majority without the only replica, which is in zone a.
+func TestForcedForgetOfWholeZone(t *testing.T) {
+	simulate(t, func(w *world) {
+		cl, a, b, c := w.threeZones()
+		cl.missWrites(b)
+		cl.remove(c)
+		cl.forceForget(c, a)
+		cl.start(cl.add("d"))
+		cl.awaitComplete()
+		require.Error(w.t, cl.checkSpareZone())
+		require.Error(w.t, cl.readWithout(a))
+
+		cl.uploadLater()
+		cl.await(cl.checkSpareZone)
+		require.NoError(w.t, cl.readWithout(a))
+	})
+}
+
 // The procedure for a loss in two zones must end the failures. Later uploads must end the warnings.
 func TestLossInTwoZonesAccepted(t *testing.T) {
 	simulate(t, func(w *world) {
