@@ -249,7 +249,8 @@ func (r *release) testBackup(t *testing.T, outage time.Duration, destination str
 	})
 }
 
-// testFailedUpgrade applies a setting that is valid, but with which no pod can join this cluster.
+// testFailedUpgrade applies a setting that is valid, but with which an ingester of this cluster exits
+// or stays JOINING.
 func (r *release) testFailedUpgrade(t *testing.T) {
 	r.step(t, "stop a failing upgrade after one zone", plannedOutage, func(t *testing.T) {
 		before := r.get(t, "pods", "{.metadata.uid}", ingesters)
