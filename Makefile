@@ -55,7 +55,7 @@ SMOKE := ./test/e2e ./test/e2e/cluster ./test/e2e/rules ./test/e2e/docs
 
 # SERIAL matches the packages that are tested without the race detector, which would make them ten
 # times slower. They are either single-threaded, or the tests of their callers run their goroutines
-# under the race detector.
+# under the race detector. The suite membership runs the simulation with the race detector.
 SERIAL := /duramen/(test/(bench|integration|protocolmodel|simulation)|deploy|internal/ingesterapi|distributor/(remotewrite|exposition|influx|otlp|protocost)|internal/(regexcost|samplemerge)|chunkstore/(block|blockcheck|rollup|seriesindex|oracle|tombstone)|compactor/(merge|oracle|plan|repair)|querier/eval|ruler/templates|cmd/duramenctl/(backfill|blocks|compaction|downsampled|manifest|query|repair|target|tenants|vmimport)|internal/loadtest/(loadledger|loadplan|procstat|seriesgen|writeclient))(/|$$)
 
 test: build ## run the short tests, and a smoke test with real processes

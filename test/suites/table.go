@@ -143,8 +143,11 @@ var repeatableSuites = []suite{
 		commands: []string{"GOMEMLIMIT=3GiB " + goTest + "./test/protocolmodel -args -protocolmodel.large"},
 	},
 	{
-		name: "membership", timeout: 45 * time.Minute,
-		commands: []string{"TEST_ROUNDS=10 " + goTest + "./test/simulation -args -simulation.seeds=100"},
+		name: "membership", timeout: 45 * time.Minute, programs: []string{"cc"},
+		commands: []string{
+			"TEST_ROUNDS=10 " + goTest + "./test/simulation -args -simulation.seeds=100",
+			withCgo + goTest + "-race -run TestRandomFaults ./test/simulation -args -simulation.seeds=2",
+		},
 	},
 	{
 		name: "kubernetes", timeout: 45 * time.Minute, programs: []string{"micromamba", "nft", "ip", "openssl"},
