@@ -9,6 +9,7 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/storage"
 	"github.com/prometheus/prometheus/tsdb/chunks"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/internal/samplemerge"
@@ -46,8 +47,29 @@ func TestCancellationInterruptsRateWithManyResets(t *testing.T) {
 		runs:  []samplemerge.Run{{Meta: chunkOf(t, begin, 5000, nil)}}, ends: []int{1},
 		labels: []labels.Labels{labels.EmptyLabels()}, rows: make([]float64, l.grid.Steps()),
 	}
-	newEvaluator(&cancelAfter{Context: context.Background()}, l, math.MinInt64).evaluate(b)
+	e, turns := newEvaluator(&cancelAfter{Context: context.Background()}, l, math.MinInt64), 0
+	e.acquireCPU = func(context.Context) (func(), error) { return func() { turns++ }, nil }
+	e.evaluate(b)
 	require.ErrorIs(t, b.err, context.Canceled)
+	require.Positive(t, turns)
+}
+
+// All tenants share the cores, so one series must not hold a core until it is done.
+func TestLongSeriesTakesTurns(t *testing.T) {
+	for _, function := range []string{"rate", "sum_over_time", "stddev_over_time"} {
+		l := onlyLeaf(t, testQuery{text: function + "(x[1d])", start: begin + 22*hour, end: begin + 22*hour + 5000, step: 1})
+		source := sourceOf(&sameSet{count: 1, chunks: []chunks.Meta{chunkOf(t, begin, 5000, nil)}}, nil)
+		held, turns := 0, 0
+		source.AcquireCPU = func(context.Context) (func(), error) {
+			assert.Zero(t, held)
+			held, turns = held+1, turns+1
+			return func() { held-- }, nil
+		}
+		_, err := l.Evaluate(t.Context(), source)
+		require.NoError(t, err)
+		require.Zero(t, held)
+		require.Greater(t, turns, 5, function)
+	}
 }
 
 // panicking is a series set that panics after its second series.
@@ -69,15 +91,18 @@ func (s *panicking) Next() bool {
 // still be reading them by then.
 func TestWorkersFinishBeforePanicPropagates(t *testing.T) {
 	l := onlyLeaf(t, testQuery{text: "sum_over_time(x[1h])", start: begin + hour, end: begin + hour + 40_000, step: 1})
-	reading, panics := atomic.Int64{}, make(chan struct{})
+	turns, reading, panics := atomic.Int64{}, atomic.Int64{}, make(chan struct{})
 	source := sourceOf(&panicking{
 		ChunkSeriesSet: &sameSet{count: 3, chunks: []chunks.Meta{chunkOf(t, begin, 5000, nil)}},
-		before:         func() { reading.Store(2); close(panics) },
+		before:         func() { close(panics) },
 	}, nil)
 	source.AcquireCPU = func(context.Context) (func(), error) {
 		<-panics
+		turns.Add(1)
+		reading.Add(1)
 		return func() { reading.Add(-1) }, nil
 	}
 	require.Panics(t, func() { _, _ = l.Evaluate(t.Context(), source) })
 	require.Zero(t, reading.Load())
+	require.EqualValues(t, 20, turns.Load(), "both series take 10 turns")
 }

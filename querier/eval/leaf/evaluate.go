@@ -43,7 +43,7 @@ type Source struct {
 	Arena *array.Arena
 	// Working limits the memory that the evaluation needs besides its result. It may be nil.
 	Working WorkingBudget
-	// AcquireCPU blocks until a batch of series may be evaluated, which takes a few milliseconds.
+	// AcquireCPU blocks until the caller may use a core for one turn, which takes a few milliseconds.
 	// It returns a function that releases the CPU slot. It must be safe for concurrent use.
 	AcquireCPU func(context.Context) (end func(), err error)
 	// Buffers recycles working memory between evaluations. It may be nil.
@@ -247,6 +247,7 @@ func (e *evaluation) start(ctx context.Context, b *batch) (evaluate func()) {
 	if worker == nil {
 		worker = newEvaluator(ctx, e.leaf, e.from)
 		worker.memory, worker.window.size.memory, worker.mixed.size.memory = e.memory, e.memory, e.memory
+		worker.acquireCPU = e.acquireCPU
 		e.buffers.equip(&worker.window)
 	}
 
@@ -255,11 +256,7 @@ func (e *evaluation) start(ctx context.Context, b *batch) (evaluate func()) {
 	return func() {
 		defer close(b.done)
 		defer func() { e.idle <- worker }()
-		var end func()
-		if end, b.err = e.acquireCPU(ctx); b.err == nil {
-			worker.evaluate(b)
-			end()
-		}
+		worker.evaluate(b)
 	}
 }
 

@@ -19,12 +19,15 @@ import (
 // at each query step. Only one goroutine may use it at a time.
 type evaluator struct {
 	ctx     context.Context //nolint:containedctx // The evaluator does not outlive the evaluation.
-	visited int             // samples processed since ctx was last checked
+	visited int             // samples processed in the current turn
 	leaf    *Leaf
 	memory  *workingMemory
 	start   int64 // timestamp of the first step of the current row
 	window  window
 	mixed   mixedWindow // replaces window for series that contain histograms
+	// acquireCPU begins a turn on a core that all tenants share. releaseCPU ends it, and is nil between turns.
+	acquireCPU func(context.Context) (func(), error)
+	releaseCPU func()
 	// keepsRows is true if a leaf without an aggregation uses the results. Its histograms outlive the batch.
 	keepsRows bool
 
@@ -78,6 +81,11 @@ type batch struct {
 // in b.rows and any error in b.err.
 func (e *evaluator) evaluate(b *batch) {
 	defer array.Recover(&b.err)
+	defer e.endTurn()
+	if b.err = e.nextTurn(); b.err != nil {
+		return
+	}
+
 	rows, begin := b.rows, 0
 	b.values, b.histograms = b.values[:0], b.histograms[:0]
 	for i, end := range b.ends {
@@ -148,22 +156,38 @@ func (e *evaluator) slide(row []float64, lset labels.Labels, annos *annotations.
 }
 
 const (
-	// samplesPerContextCheck is the number of samples to process between two checks for
-	// cancellation. That takes a few milliseconds, or ten times as long for functions that sort.
-	samplesPerContextCheck = 1 << 20
+	// samplesPerTurn is the number of samples to process before checking for cancellation and letting other
+	// queries use the core. That takes a few milliseconds, or ten times as long for functions that sort.
+	samplesPerTurn = 1 << 20
 	// histogramCost makes histograms trigger cancellation checks more often, because they are
 	// slower to process. One histogram counts as this many float samples.
 	histogramCost = 256
 )
 
-// countSamples counts processed samples and periodically checks for cancellation. It returns the
-// cause of the context if the query was canceled.
+// countSamples counts processed samples, and begins a new turn if the current one is used up. One series
+// can take minutes. It returns the cause of the context if the query was canceled.
 func (e *evaluator) countSamples(samples int) error {
-	if e.visited += samples; e.visited <= samplesPerContextCheck {
+	if e.visited += samples; e.visited <= samplesPerTurn {
 		return nil
 	}
-	e.visited = 0
-	return context.Cause(e.ctx)
+	return e.nextTurn()
+}
+
+// nextTurn releases the evaluator's core, if it has one, and waits for the next.
+func (e *evaluator) nextTurn() (err error) {
+	e.endTurn()
+	if err := context.Cause(e.ctx); err != nil {
+		return err
+	}
+	e.releaseCPU, err = e.acquireCPU(e.ctx)
+	return err
+}
+
+func (e *evaluator) endTurn() {
+	if e.releaseCPU != nil {
+		e.releaseCPU()
+	}
+	e.visited, e.releaseCPU = 0, nil
 }
 
 // apply evaluates a range function for one series by calling Prometheus' implementation for each

@@ -65,7 +65,7 @@ func (e *evaluator) fillStretches(row []float64) (values int, err error) {
 		}
 		// Each step of a counter visits the resets in its window. The kernel does not check for
 		// cancellation, so many steps or resets need several stretches.
-		steps = min(steps, max(1, samplesPerContextCheck/(1+len(w.resets))))
+		steps = min(steps, max(1, samplesPerTurn/(1+len(w.resets))))
 		if err := e.countSamples(len(w.points) + steps*(1+len(w.resets))); err != nil {
 			return 0, err
 		}
