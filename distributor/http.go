@@ -43,7 +43,7 @@ func (d *Distributor) serve(w http.ResponseWriter, req *http.Request) {
 		return
 	}
 
-	result, err := d.writeBody(w, req, f, f.String(), nil, func(r *request) error {
+	result, err := d.writeBody(w, req, f, Upload{Format: f.String()}, func(r *request) error {
 		err := r.decode()
 		if err == nil {
 			d.observeClientClock(r, req)
@@ -58,14 +58,16 @@ func (d *Distributor) serve(w http.ResponseWriter, req *http.Request) {
 // f, and stores the samples. name is the value of the label "format" in the request metrics.
 // For stored, see Upload.Stored.
 func (d *Distributor) writeBody(
-	w http.ResponseWriter, req *http.Request, f format, name string,
-	stored func(*WriteResult), decode func(*request) error,
+	w http.ResponseWriter, req *http.Request, f format, u Upload, decode func(*request) error,
 ) (result WriteResult, err error) {
 	begin := d.now()
 	// The request gets its pooled buffers only after the upload, because a slow client could
 	// otherwise hold buffers that are not charged to it.
 	r := &request{d: d, format: f, memory: d.inflight.AccountFor(req)}
 	defer r.release()
+	if u.Memory != nil {
+		r.memory.Pair(u.Memory)
+	}
 	if err = r.receive(w, req, begin); err == nil {
 		r.takeBuffers()
 		result, err = r.write(req.Context(), func() error {
@@ -75,8 +77,8 @@ func (d *Distributor) writeBody(
 			}
 			return err
 		})
-		if stored != nil && err == nil && result.Stored.Samples() > 0 {
-			stored(&result)
+		if u.Stored != nil && err == nil && result.Stored.Samples() > 0 {
+			u.Stored(&result)
 		}
 		r.chargeBody(err)
 		if errkind.Of(err) == errkind.Limited {
@@ -86,7 +88,7 @@ func (d *Distributor) writeBody(
 		result.Sent = r.sent
 	}
 
-	r.recordResult(name, &result, err)
+	r.recordResult(u.Format, &result, err)
 	r.recordWriteStatus(begin, err)
 	return result, err
 }

@@ -16,6 +16,7 @@ import (
 
 	"github.com/duramendb/duramen/distributor/remotewrite"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/inflight"
 )
 
 const (
@@ -38,6 +39,8 @@ type Upload struct {
 	TimeUnit string
 	// ListRejected requests WriteResult.RejectedSeries.
 	ListRejected bool
+	// Memory may be nil. It is the caller's own account for the request, which counts toward the size of the request.
+	Memory *inflight.Account
 	// Unframe extracts the message from the body, and returns its content encoding. If Unframe is nil,
 	// the body is the message, and the Content-Encoding header applies.
 	Unframe func(body []byte) (message []byte, encoding string, err error)
@@ -65,7 +68,7 @@ type Input struct {
 // memory is charged to the client. The request context must carry the tenant ID. The caller must
 // send the response, for example with RespondError.
 func (d *Distributor) WriteHTTP(w http.ResponseWriter, req *http.Request, u Upload) (WriteResult, error) {
-	result, err := d.writeBody(w, req, format1, u.Format, u.Stored, func(r *request) error {
+	result, err := d.writeBody(w, req, format1, u, func(r *request) error {
 		if err := rejectRemoteWrite(req.Header); err != nil {
 			return err
 		}

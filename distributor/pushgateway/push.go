@@ -77,7 +77,7 @@ func (g *Gateway) serve(w http.ResponseWriter, req *http.Request) (err error) {
 	}
 
 	result, err := g.distributor.WriteHTTP(w, req, distributor.Upload{
-		Format: "pushgateway",
+		Format: "pushgateway", Memory: &p.memory,
 		Convert: func(in distributor.Input, r *remotewrite.Request) error {
 			return p.convert(in.Body, req.Header.Get("Content-Type"), r)
 		},

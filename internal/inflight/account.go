@@ -51,6 +51,7 @@ type Account struct {
 	lease   lease
 	charge  memaccount.Charge // mirrors the lease in the tenant's memory account
 	buffer  *[]byte           // holds the body; nil before the first read
+	partner *Account          // see Pair; may be nil
 }
 
 // AccountFor returns an empty account for an HTTP request. The caller must close it.
@@ -69,6 +70,10 @@ func (l *Limiter) newAccount(from sender) Account {
 	}
 }
 
+// Pair records that a and b belong to the same request, until one of them is closed. Charge then compares
+// their sum with the limits of a single request.
+func (a *Account) Pair(b *Account) { a.partner, b.partner = b, a }
+
 // Bytes returns the memory that is charged to the account.
 func (a *Account) Bytes() int64 { return a.lease.held() }
 
@@ -78,14 +83,18 @@ func (a *Account) Bytes() int64 { return a.lease.held() }
 func (a *Account) Charge(n int64) error {
 	l := a.limiter
 	needed := a.lease.held() + n
-	if needed > l.cfg.MaxBytes/2 {
+	total := needed
+	if a.partner != nil {
+		total += a.partner.Bytes()
+	}
+	if total > l.cfg.MaxBytes/2 {
 		return errkind.New(errkind.TooLarge, "request too large: it needs %d bytes of memory, and one client may use "+
-			"half of server.max_inflight_bytes, which is %d; the operator can raise this limit", needed, l.cfg.MaxBytes)
+			"half of server.max_inflight_bytes, which is %d; the operator can raise this limit", total, l.cfg.MaxBytes)
 	}
 	if err := a.charge.Resize(needed); err != nil {
-		if limit := l.cfg.Accounts.Limit(a.sender.tenant); needed > limit {
+		if limit := l.cfg.Accounts.Limit(a.sender.tenant); total > limit {
 			return errkind.New(errkind.TooLarge, "request too large: it needs %d bytes of memory, and "+
-				"max_memory_bytes is %d; the operator can raise this limit", needed, limit)
+				"max_memory_bytes is %d; the operator can raise this limit", total, limit)
 		}
 		return l.reject(reasonMemory, a.sender, fmt.Errorf("%w: %w", ErrOverBudget, err))
 	}
@@ -111,6 +120,9 @@ func (a *Account) HasHeadroom() bool {
 // Close releases the account's memory. The result of ReadBody must not be used afterwards. Closing
 // the zero Account has no effect.
 func (a *Account) Close() {
+	if a.partner != nil {
+		a.partner.partner, a.partner = nil, nil
+	}
 	a.recycleBuffer()
 	a.lease.release()
 	a.charge.Release()

@@ -497,6 +497,21 @@ func TestIgnoredPushTimesAreCharged(t *testing.T) {
 	}, "-limits.max-request-bytes=100000")
 }
 
+// A push has two memory accounts. On an idle server, no size may get a status that asks for a retry.
+func TestPushThatNeverFitsIsNotRetried(t *testing.T) {
+	withPushNode(t, func(t *testing.T, n *pushNode) {
+		var body strings.Builder
+		for series, size, status := 0, 500, 0; status != http.StatusRequestEntityTooLarge; size += size / 4 {
+			for ; series < size; series++ {
+				fmt.Fprintf(&body, "x{i=\"%d\"} 1\n", series)
+			}
+			res := n.do("PUT", "/metrics/job/a", strings.NewReader(body.String()+"malformed"))
+			status = res.status
+			require.Contains(t, []int{http.StatusBadRequest, http.StatusRequestEntityTooLarge}, status, res.body)
+		}
+	}, "-limits.max-memory-bytes=16MiB")
+}
+
 func TestDropSeriesEndsPushedSeries(t *testing.T) {
 	withPushNode(t, func(t *testing.T, n *pushNode) {
 		n.send("PUT", "job/a", "x 1\ny 2")
