@@ -27,6 +27,8 @@ import (
 const (
 	// auditInterval is the minimum time between two audits of a distributor. It bounds the load on ingesters.
 	auditInterval = 2 * time.Second
+	// auditTimeout limits one audit, because the audits of all tenants wait for it.
+	auditTimeout = 10 * time.Second
 	// auditPause is the time between an audit and the start of the standby's next sample.
 	auditPause = 30 * time.Second
 	// idleTime is the time after which a standby or a witness without new samples is removed.
@@ -172,7 +174,9 @@ func (a *Auditor) next(now time.Time) (next *Standby) {
 func (a *Auditor) audit(ctx context.Context, s *Standby) {
 	now := time.Now()
 	sample, witness := s.take(now)
-	loss, witness, err := a.compare(ctx, s, sample, witness)
+	limited, cancel := context.WithTimeout(ctx, auditTimeout)
+	defer cancel()
+	loss, witness, err := a.compare(limited, s, sample, witness)
 	if err != nil { // The previous finding stays.
 		a.audits.WithLabelValues("failed").Inc()
 		if ctx.Err() == nil && now.Sub(a.failureLoggedAt) >= logInterval {

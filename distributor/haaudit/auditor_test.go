@@ -6,8 +6,10 @@ import (
 	"log/slog"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus/testutil"
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/stretchr/testify/require"
 
@@ -44,6 +46,23 @@ func TestTenantsTakeTurnsWithinTheirMemory(t *testing.T) {
 	require.Nil(t, a.next(now.Add(idleTime)))
 	require.Empty(t, a.tenants)
 	require.Empty(t, accounts.Tenants())
+}
+
+func TestBlockedProbeDoesNotStopTheAudits(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		blocked := func(ctx context.Context, _ string, _ []ingesterapi.Probe) ([]bool, error) {
+			<-ctx.Done()
+			return nil, ctx.Err()
+		}
+		log := slog.New(slog.DiscardHandler)
+		accounts := memaccount.New(memaccount.Config{StateBytes: 1 << 30, DefaultLimit: 1 << 20}, log, nil)
+		a := New(blocked, tenant.StaticLimits(tenant.DefaultValues()), accounts, log, nil)
+		s := a.Standby("a", hapair.Source{Cluster: "c", Replica: "b"}, time.Now())
+		s.Add(1, labels.FromStrings("a", "x"), 1, time.Now())
+		time.Sleep(tolerance)
+		a.audit(t.Context(), s)
+		require.Equal(t, 1.0, testutil.ToFloat64(a.audits.WithLabelValues("failed")))
+	})
 }
 
 func TestUnreachableIngestersAreNoEvidence(t *testing.T) {
