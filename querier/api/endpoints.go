@@ -250,7 +250,7 @@ func (a *API) scopeMetadata(
 		if err := cmp.Or(err, a.query(ctx).CheckMemory(bytes)); err != nil {
 			return nil, 0, err
 		}
-		if scope.Restricted() && len(found) > 0 {
+		if scope.Restricted() { // Skipping this for an empty list would reveal whether a hidden family exists.
 			if found, err = a.restrictMetadata(ctx, id, scope.Only, found); err != nil {
 				return nil, 0, err
 			}
