@@ -102,12 +102,14 @@ func TestMalformedParametersAreReported(t *testing.T) {
 func TestExpensiveExpressionsAreRejected(t *testing.T) {
 	q, h := withMemory(t, 50, 64<<20)
 	for query, wantErr := range map[string]string{
+		"max_over_time(m[1s:0.0001])":     "must be at least 1ms",
 		"max_over_time(m[40d:1ms])":       "m[40d:1ms] is evaluated at 3456000002 steps",
 		"sum_over_time(vector(1)[2y:1s])": "vector(1)[2y:1s] is evaluated at 63072002 steps",
 		// Only the Prometheus engine evaluates absent_over_time, timestamp and a varying parameter.
 		"sum_over_time(absent_over_time(vector(1)[1h:1s])[1d:1s])":       "querier.max_subquery_reads",
 		"sum_over_time(predict_linear(vector(1)[1h:1s], time())[1d:1s])": "querier.max_subquery_reads",
-		"sum_over_time(max_over_time(timestamp(m)[1d:1s])[1d:1s])":       "(m)[1d:1s]) reads 14930265602 subquery steps",
+		"sum_over_time(max_over_time(timestamp(m)[1d:1s])[1d:1s])":       "(m)[1d:1s]) reads 14973466102 subquery steps",
+		"count_over_time(histogram_quantile(time(), vector(1))[3d:1s])":  "bytes of memory, which exceeds the limit",
 		// The limit applies only to the part that the Prometheus engine evaluates.
 		"sum_over_time(quantile_over_time(0.5, vector(1)[1h:1s])[10m:1s])":         "",
 		"absent(sum_over_time(quantile_over_time(0.5, vector(1)[1h:1s])[10m:1s]))": "",

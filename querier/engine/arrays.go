@@ -51,7 +51,8 @@ func (r *retryingQuery) evaluateArrays(ctx context.Context, s *parser.EvalStmt, 
 	}
 	r.Stats().Samples.UpdatePeak(plan.PeakSamples)
 	if r.parts = plan.Parts; matrix == nil {
-		if running.cost.visitsErr != nil && estimateCost(s, e.res.SubqueryStep).checkVisits(e.cfg.MaxSubqueryReads) != nil {
+		running.remainder = estimateCost(s, e.res.SubqueryStep)
+		if running.remainder.checkVisits(e.cfg.MaxSubqueryReads) != nil {
 			// The next attempt returns visitsErr, which quotes the user's text instead of placeholders.
 			return &promql.Result{Err: asEngineError(array.FallbackError{Reason: "long subquery"})}
 		}

@@ -2,10 +2,8 @@ package engine
 
 import (
 	"math"
-	"regexp"
 	"regexp/syntax"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -46,15 +44,29 @@ type cost struct {
 	visitsOf parser.Expr
 	// visitsErr is the result of checkVisits for the whole statement. It applies if no arrays are used.
 	visitsErr error
-	// longWindow is true if a range selector is so long, and evaluated so often, that its iterators
-	// must check for cancellation.
-	longWindow bool
+	// histogramVisits is like visits, for the subqueries that may return native histograms.
+	histogramVisits float64
+	// repeatsWindows is true if a range selector is evaluated at several steps.
+	repeatsWindows bool
+	// tinyStep is a subquery whose step is below 1 ms, or nil. The Prometheus engine would divide by zero.
+	tinyStep parser.Expr
 	// fixedWindows holds the reads per sample of the range selectors that have an @ modifier, but are
 	// evaluated at several steps.
 	fixedWindows map[fixedWindow]float64
 	// seriesPerStep is true if count_values or histogram_quantiles can create new series at every
 	// step.
 	seriesPerStep bool
+	// ownSeries is the number of series that the expression creates without a selector, as vector(1) does.
+	ownSeries int
+	// variants is the highest resultShape.total of any subexpression. freeBytes is the least memory that the
+	// Prometheus engine needs for such a variant anyway.
+	variants, freeBytes float64
+	// histogramCopies is the highest resultShape.atStep of a join that can copy one native histogram to many series.
+	histogramCopies float64
+	// annotations is the number of distinct annotations that do not depend on the series.
+	annotations float64
+	// usesInfo is true if the function info can copy all labels of one series to many others.
+	usesInfo bool
 	// labels is the size of the labels, including their names, that functions add to one series.
 	labels labelSize
 	// matching is the regex work of label_replace for one series: the input length multiplied by
@@ -83,53 +95,90 @@ func (g grid) steps() int64 { return max(0, g.span)/max(1, g.interval) + 1 }
 
 // estimateCost returns the cost of a statement that the Prometheus engine has preprocessed.
 func estimateCost(s *parser.EvalStmt, subqueryStep time.Duration) *cost {
-	c := &cost{subqueryStep: subqueryStep}
+	c := &cost{subqueryStep: subqueryStep, variants: 1, freeBytes: math.MaxInt64}
 	// Convert the times as the Prometheus engine does, including any overflow of nanoseconds.
 	ms := int64(time.Millisecond)
 	g := grid{s.End.UnixNano()/ms - s.Start.UnixNano()/ms, s.Interval.Milliseconds()}
 	c.steps, c.stepsOf = g.steps(), s.Expr
-	for name, l := range c.walk(s.Expr, g, g.steps()) {
+	for name, l := range c.walk(s.Expr, g, g.steps()).created {
 		c.labels = c.labels.plus(l).plus(labelSize{bytes: float64(len(name))})
 	}
 	return c
 }
 
+// resultShape describes the result of a subexpression.
+type resultShape struct {
+	created createdLabels
+	// atStep and total bound the number of series that one selected series can turn into: at one step, and
+	// over all steps. These series are its variants. For example, count_values can create one at every step.
+	atStep, total float64
+	histograms    bool // true if the result may contain native histograms
+}
+
 // walk estimates the cost of evaluating the expression e at the timestamps in g, and adds it to c.
-// It returns the labels that functions such as label_replace create within e.
 //
 // The "held" argument is the number of evaluation steps that the enclosing query and subqueries
 // already keep in memory. A subquery in e adds its own steps to that number.
-func (c *cost) walk(e parser.Expr, g grid, held int64) (created createdLabels) {
+func (c *cost) walk(e parser.Expr, g grid, held int64) resultShape {
 	switch n := e.(type) {
 	case *parser.StepInvariantExpr:
 		g.span = 0
 	case *parser.SubqueryExpr:
+		if n.Step > 0 && n.Step < time.Millisecond {
+			c.tinyStep = n
+		}
 		g = c.subqueryGrid(g, n)
 		if held += g.steps(); held > c.steps {
 			c.steps, c.stepsOf = held, n
 		}
-	case *parser.Call:
-		c.addWindows(n, g)
 	}
 
+	s, lastHasHistograms, firstHasHistograms, isFirst := resultShape{atStep: 1, total: 1}, false, false, true
 	for child := range parser.ChildrenIter(e) {
 		//nolint:forcetypeassert // All children of an expression are expressions.
-		created = created.merge(c.walk(child.(parser.Expr), g, held))
+		in := c.walk(child.(parser.Expr), g, held)
+		s = resultShape{
+			s.created.merge(in.created), max(s.atStep, in.atStep), max(s.total, in.total),
+			s.histograms || in.histograms,
+		}
+		if lastHasHistograms = in.histograms; isFirst {
+			firstHasHistograms, isFirst = in.histograms, false
+		}
 	}
 
 	switch n := e.(type) {
+	case *parser.VectorSelector:
+		s.histograms = true
+	case *parser.SubqueryExpr:
+		s.atStep = s.total // A window contains the series of many steps.
 	case *parser.AggregateExpr:
-		return c.addAggregation(n, created)
+		c.addAggregation(n, &s, g)
 	case *parser.Call:
-		return c.addFunction(n, created)
+		c.addWindows(n, g, s.histograms)
+		c.addFunction(n, &s, g)
 	case *parser.BinaryExpr:
-		if n.VectorMatching != nil {
-			for _, name := range n.VectorMatching.Include {
-				created, c.joined = created.set(name, created.size(name)), withName(c.joined, name)
-			}
+		m := n.VectorMatching
+		if m == nil {
+			break
+		}
+		if m.Card == parser.CardManyToOne && lastHasHistograms || m.Card == parser.CardOneToMany && firstHasHistograms {
+			c.histogramCopies = max(c.histogramCopies, s.atStep)
+		}
+		for _, name := range m.Include {
+			s.created, c.joined = s.created.set(name, s.created.size(name)), withName(c.joined, name)
+			c.addVariantPerStep(&s, g)
 		}
 	}
-	return created
+	return s
+}
+
+// addVariantPerStep records that an operation can give a series other labels at each step of g.
+func (c *cost) addVariantPerStep(s *resultShape, g grid) {
+	if steps := g.steps(); steps > 1 {
+		s.total = min(s.atStep*float64(steps), math.MaxInt64)
+		c.freeBytes = min(c.freeBytes, float64(variantBytes+pointBytes*min(steps, maxReservedPoints)))
+	}
+	c.variants = max(c.variants, s.total)
 }
 
 // subqueryGrid returns the total duration and the step with which subquery n is evaluated. g holds
@@ -143,30 +192,48 @@ func (c *cost) subqueryGrid(g grid, n *parser.SubqueryExpr) grid {
 	return grid{max(0, g.span) + n.Range.Milliseconds(), interval}
 }
 
-// addFunction adds the estimated cost of a PromQL function call to c. If the function creates a
-// label, as label_replace does, that label is added to the given map. It returns the updated map.
-func (c *cost) addFunction(n *parser.Call, created createdLabels) createdLabels {
+// addFunction adds the estimated cost of a function call at the timestamps in g to c. It changes s from the
+// shape of the arguments to that of the result.
+func (c *cost) addFunction(n *parser.Call, s *resultShape, g grid) {
+	if strings.HasPrefix(n.Func.Name, "histogram_") || n.Type() == parser.ValueTypeScalar {
+		s.histograms = false
+	}
+	if slices.ContainsFunc(quantilesOf(n), varies) { // Each invalid value has its own annotation.
+		c.annotations += float64(g.steps()) * float64(len(quantilesOf(n)))
+	}
 	arg := func(i int) string { return stringLiteral(n.Args[i]) }
 	switch n.Func.Name {
-	case "histogram_quantiles":
-		for _, quantile := range n.Args[2:] {
-			c.seriesPerStep = c.seriesPerStep || math.IsInf(numberLiteral(quantile), 1)
+	case "vector":
+		c.ownSeries++
+	case "absent", "absent_over_time":
+		c.ownSeries++
+		for _, m := range matchersOf(n.Args[0]) {
+			if m.Type == labels.MatchEqual && m.Name != labels.MetricName {
+				s.created = s.created.set(m.Name, labelSize{bytes: float64(len(m.Value))})
+			}
 		}
-		return created.set(arg(1), labelSize{bytes: numberBytes})
+	case "histogram_quantiles":
+		quantiles := float64(len(quantilesOf(n)))
+		s.atStep, s.total = min(s.atStep*quantiles, math.MaxInt64), min(s.total*quantiles, math.MaxInt64)
+		c.variants, c.freeBytes = max(c.variants, s.total), min(c.freeBytes, variantBytes)
+		if slices.ContainsFunc(quantilesOf(n), varies) {
+			c.seriesPerStep = true
+			c.addVariantPerStep(s, g)
+		}
+		s.created = s.created.set(arg(1), labelSize{bytes: shortValueBytes})
 	case "info":
 		matchesManyNames := func(m *labels.Matcher) bool {
 			return m.Name == labels.MetricName && m.Type != labels.MatchEqual
 		}
-		if len(n.Args) > 1 { // info keeps a signature for each pair of series and info metric name.
-			if selector, ok := n.Args[1].(*parser.VectorSelector); ok && slices.ContainsFunc(selector.LabelMatchers,
-				matchesManyNames) {
-				c.groupBuffers = append(c.groupBuffers,
-					groupBuffer{k: math.Inf(1), size: infoBytes, labels: []string{labels.MetricName}})
-			}
+		// info keeps a signature for each pair of series and info metric name.
+		if len(n.Args) > 1 && slices.ContainsFunc(matchersOf(n.Args[1]), matchesManyNames) {
+			c.groupBuffers = append(c.groupBuffers,
+				groupBuffer{k: math.Inf(1), size: infoBytes, labels: []string{labels.MetricName}, copiesLabels: true})
 		}
-		return created.set("", labelSize{copies: infoLabels})
+		c.usesInfo = true
+		c.addVariantPerStep(s, g)
 	case "label_replace":
-		source, l := created.size(arg(3)), labelSize{bytes: float64(len(arg(2)))}
+		source, l := s.created.size(arg(3)), labelSize{bytes: float64(len(arg(2)))}
 		// The Prometheus engine rejects invalid patterns.
 		if re, err := syntax.Parse(regexcost.Anchor(arg(4)), syntax.Perl|syntax.DotNL); err == nil {
 			size := regexcost.Instructions(re)
@@ -177,16 +244,40 @@ func (c *cost) addFunction(n *parser.Call, created createdLabels) createdLabels 
 			c.sources = withName(c.sources, arg(3))
 			l = l.plus(source.times(maxSourceCopies(arg(2), re)))
 		}
-		return created.set(arg(1), l)
+		s.created = s.created.set(arg(1), l)
 	case "label_join":
 		var l labelSize
 		for _, source := range n.Args[3:] {
 			c.sources = withName(c.sources, stringLiteral(source))
-			l = l.plus(created.size(stringLiteral(source))).plus(labelSize{bytes: float64(len(arg(2)))})
+			l = l.plus(s.created.size(stringLiteral(source))).plus(labelSize{bytes: float64(len(arg(2)))})
 		}
-		return created.set(arg(1), l)
+		s.created = s.created.set(arg(1), l)
 	}
-	return created
+}
+
+// quantilesOf returns the arguments of a call that are quantiles.
+func quantilesOf(n *parser.Call) []parser.Expr {
+	switch n.Func.Name {
+	case "quantile_over_time", "histogram_quantile":
+		return n.Args[:1]
+	case "histogram_quantiles":
+		return n.Args[2:]
+	}
+	return nil
+}
+
+// varies reports whether a scalar may have another value at each step.
+func varies(e parser.Expr) bool { return math.IsInf(numberLiteral(e), 1) }
+
+// matchersOf returns the matchers of e if e is an instant or range selector, and nil otherwise.
+func matchersOf(e parser.Expr) []*labels.Matcher {
+	switch n := unwrapExpr(e).(type) {
+	case *parser.VectorSelector:
+		return n.LabelMatchers
+	case *parser.MatrixSelector:
+		return matchersOf(n.VectorSelector)
+	}
+	return nil
 }
 
 // withName adds a name to a set, which may be nil.
@@ -198,31 +289,36 @@ func withName(set map[string]bool, name string) map[string]bool {
 	return set
 }
 
-// addAggregation adds the working memory of a PromQL aggregation, such as the buffers of topk, to
-// the query's cost estimate. The "created" argument holds the labels that the query has added to
-// the input series, for example with label_replace. The result is the same set, plus the new label
-// if the aggregation is count_values.
-func (c *cost) addAggregation(n *parser.AggregateExpr, created createdLabels) createdLabels {
+// addAggregation is like addFunction, for an aggregation. It adds working memory, such as the buffers of topk.
+func (c *cost) addAggregation(n *parser.AggregateExpr, s *resultShape, g grid) {
 	switch n.Op { // Other aggregations keep one value per group.
 	case parser.COUNT_VALUES:
 		c.seriesPerStep = true
-		return created.set(stringLiteral(n.Param), labelSize{bytes: numberBytes})
+		c.addVariantPerStep(s, g)
+		l := labelSize{bytes: floatTextBytes}
+		if s.histograms {
+			l.perBucket, s.histograms = bucketTextBytes, false
+		}
+		s.created = s.created.set(stringLiteral(n.Param), l)
+	case parser.COUNT, parser.GROUP:
+		s.histograms = false
 	case parser.TOPK, parser.BOTTOMK, parser.LIMITK:
 		if k := numberLiteral(n.Param); k > maxUncountedK && (n.Without || len(n.Grouping) > 0) {
 			c.groupBuffers = append(c.groupBuffers, groupBuffer{
 				k: k, size: topBytes, without: n.Without, labels: slices.Sorted(slices.Values(n.Grouping)),
 				perSeries: slices.ContainsFunc(n.Grouping,
-					func(name string) bool { _, own := created[name]; return own }),
+					func(name string) bool { _, own := s.created[name]; return own }),
 			})
 		}
 	}
-	return created
 }
 
 // check returns an error if the estimated cost of the expression is so high that the query must be
 // rejected. maxSteps limits the number of evaluation steps, including the steps of subqueries.
 func (c *cost) check(maxSteps int64) error {
 	switch {
+	case c.tinyStep != nil:
+		return errkind.New(errkind.Unprocessable, "the step of the subquery %s must be at least 1ms", excerpt(c.tinyStep))
 	case c.steps > maxSteps:
 		return errkind.New(errkind.Unprocessable,
 			"query too expensive: %s is evaluated at %d steps, but the limit is %d (querier.memory_fraction, "+
@@ -287,223 +383,4 @@ func unwrapExpr(e parser.Expr) parser.Expr {
 		return unwrapExpr(n.Expr)
 	}
 	return e
-}
-
-const (
-	// maxUncountedK is the largest parameter k of topk, bottomk and limitk for which the memory
-	// estimate ignores the per-group buffers, because they are negligible.
-	maxUncountedK = 10
-	// topBytes is the memory that topk, bottomk and limitk reserve per series in each group, even
-	// if the group has fewer than k series.
-	topBytes = 72
-	// infoBytes is the memory that info needs for the identifying labels of one series and one info
-	// metric name.
-	infoBytes = 150
-	// infoLabels is the assumed number of labels that info adds to a series.
-	infoLabels = 16
-	// numberBytes is the assumed length of a label value that holds a formatted number, as in
-	// count_values.
-	numberBytes = 32
-)
-
-// labelSize is an upper bound for the size of a label that a function such as label_join creates.
-// The bound is copies*n + bytes, where n is the length of the longest label value of the input
-// series.
-type labelSize struct{ copies, bytes float64 }
-
-func (l labelSize) plus(m labelSize) labelSize {
-	return labelSize{l.copies + m.copies, l.bytes + m.bytes}
-}
-
-func (l labelSize) times(n int) labelSize {
-	if n == 0 {
-		return labelSize{}
-	}
-	return labelSize{l.copies * float64(n), l.bytes * float64(n)}
-}
-
-func (l labelSize) max(m labelSize) labelSize {
-	return labelSize{max(l.copies, m.copies), max(l.bytes, m.bytes)}
-}
-
-// createdLabels maps a label name to the label's estimated size, for labels that a query creates
-// with functions such as label_replace. All other labels keep the size that they have in the stored
-// series.
-type createdLabels map[string]labelSize
-
-func (m createdLabels) size(name string) labelSize {
-	if l, ok := m[name]; ok {
-		return l
-	}
-	return labelSize{copies: 1}
-}
-
-// set records the estimated size of a label that a PromQL function creates, and returns the updated
-// map. If the label is already in the map, the larger size is kept, because a function such as
-// label_replace may leave the old value in place.
-func (m createdLabels) set(name string, l labelSize) createdLabels {
-	if m == nil {
-		m = createdLabels{}
-	}
-	m[name] = m[name].max(l)
-	return m
-}
-
-func (m createdLabels) merge(other createdLabels) createdLabels {
-	if len(m) < len(other) {
-		m, other = other, m
-	}
-	for name, l := range other {
-		m = m.set(name, l)
-	}
-	return m
-}
-
-var templateReference = regexp.MustCompile(`\$(?:\$|([\pL\p{Nd}_]+)|\{([\pL\p{Nd}_]+)\})`)
-
-// maxSourceCopies returns the maximum number of times that a label_replace call can copy a byte of
-// the source label into its output. For example, the replacement "$1$1" yields 2.
-func maxSourceCopies(template string, re *syntax.Regexp) int {
-	references := map[string]int{}
-	for _, found := range templateReference.FindAllStringSubmatch(template, -1) {
-		references[found[1]+found[2]]++
-	}
-
-	// References to nested capture groups add up, because they repeat the same bytes. References to
-	// sibling groups do not.
-	var deepest func(re *syntax.Regexp) int
-	deepest = func(re *syntax.Regexp) (n int) {
-		for _, sub := range re.Sub {
-			n = max(n, deepest(sub))
-		}
-		if re.Op == syntax.OpCapture {
-			n += references[strconv.Itoa(re.Cap)]
-			if re.Name != "" {
-				n += references[re.Name]
-			}
-		}
-		return n
-	}
-	return references["0"] + deepest(re)
-}
-
-// groupBuffer describes the buffer that topk, bottomk or limitk allocates for each group, so that
-// the query's memory can be estimated. A buffer has k entries, as in topk(k, ...), but no more than
-// there are input series.
-type groupBuffer struct {
-	k, size   float64  // entries per group, and bytes per entry
-	labels    []string // grouping labels, sorted
-	without   bool
-	perSeries bool // true if a function creates a grouping label, so that each series may form its own group
-}
-
-// growth is a running estimate of the query costs that grow with each selected series. These are
-// the memory for labels that functions create, the buffers of operations such as topk, and the
-// regex work of label_replace.
-type growth struct {
-	cost    cost
-	series  int
-	longest int                   // sum of the longest label value of each series, in bytes
-	groups  []map[uint64]struct{} // hashes of the groups of each groupBuffer
-	buf     []byte
-
-	shared      int     // length of the longest value that a join can copy to every series
-	excessSteps float64 // see maxExcessSteps
-}
-
-// newGrowth returns a cost estimate for a query that has not selected any series yet. The estimate
-// grows with each selected series. Initially, it counts only the series that the expression creates
-// itself, as vector(1) does.
-func newGrowth(c *cost) growth {
-	g := growth{cost: *c, series: 1, groups: make([]map[uint64]struct{}, len(c.groupBuffers))}
-	if c.seriesPerStep {
-		g.series = int(c.steps)
-	}
-	g.longest = g.series * numberBytes
-	return g
-}
-
-// add updates the estimated memory and regex work of the query for one more selected series.
-func (g *growth) add(lset labels.Labels) {
-	// This also rules out label_replace, which always creates a label.
-	if g.cost.labels == (labelSize{}) && len(g.cost.groupBuffers) == 0 {
-		return
-	}
-
-	g.series++
-	longest, source := numberBytes, 0
-	lset.Range(func(l labels.Label) {
-		if len(l.Value) <= numberBytes && g.excessStepsFor(len(l.Value)) == 0 {
-			return
-		}
-		longest = max(longest, len(l.Value))
-		isSource := g.cost.sources[l.Name]
-		if isSource {
-			source = max(source, len(l.Value))
-		}
-		if g.cost.joined[l.Name] || isSource && len(g.cost.joined) > 0 {
-			g.shared = max(g.shared, len(l.Value))
-		}
-	})
-	g.longest += longest
-	g.excessSteps += g.excessStepsFor(source)
-
-	for i, t := range g.cost.groupBuffers {
-		if g.groups[i] == nil {
-			g.groups[i] = map[uint64]struct{}{}
-		}
-		var hash uint64
-		if t.without {
-			hash, g.buf = lset.HashWithoutLabels(g.buf, t.labels...)
-		} else {
-			hash, g.buf = lset.HashForLabels(g.buf, t.labels...)
-		}
-		g.groups[i][hash] = struct{}{}
-	}
-}
-
-// excessStepsFor returns the steps above cheapMatchSteps for a series whose source labels have n bytes.
-func (g *growth) excessStepsFor(n int) float64 {
-	return max(0, g.cost.scanning.copies*float64(n)+g.cost.scanning.bytes-cheapMatchSteps)
-}
-
-// valueBytes returns the total length of one label value per series, also after a join.
-func (g *growth) valueBytes() float64 {
-	return max(float64(g.longest), float64(g.series)*float64(g.shared))
-}
-
-// checkMatching returns an error if the regular expressions in the query's label_replace calls are
-// too expensive. It estimates their cost for the series selected so far. The limit is needed
-// because Prometheus' engine cannot be canceled while it matches a regular expression.
-func (g *growth) checkMatching() error {
-	if steps := g.matchSteps(); steps > maxMatchSteps {
-		return errkind.New(errkind.Unprocessable,
-			"label_replace is too expensive: its regular expressions have a cost of at least %.0f, which "+
-				"exceeds the limit of %.0f; simplify them or select fewer series", steps, float64(maxMatchSteps))
-	}
-	return nil
-}
-
-// matchSteps estimates how many regular expression matching steps the query's label_replace calls
-// will take. The estimate is based on the series that the query has selected so far. Excess steps
-// are weighted, so that maxMatchSteps limits them to maxExcessSteps.
-func (g *growth) matchSteps() float64 {
-	all := g.cost.matching.copies*float64(g.longest) + g.cost.matching.bytes*float64(g.series)
-	excess := max(g.excessSteps, float64(g.series)*g.excessStepsFor(g.shared))
-	return max(all, excess*(maxMatchSteps/maxExcessSteps))
-}
-
-// bytes estimates the extra memory that a query needs for the series that it has selected so far.
-// The estimate covers labels created by PromQL functions, and the buffers of aggregations such as
-// topk.
-func (g *growth) bytes() int64 {
-	total := g.cost.labels.copies*g.valueBytes() + g.cost.labels.bytes*float64(g.series)
-	for i, t := range g.cost.groupBuffers {
-		groups := len(g.groups[i])
-		if t.perSeries {
-			groups = g.series
-		}
-		total += float64(groups) * min(t.k, float64(g.series)) * t.size
-	}
-	return int64(min(total, 1<<60))
 }

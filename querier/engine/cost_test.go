@@ -73,18 +73,20 @@ func TestCostOfCreatedLabels(t *testing.T) {
 		labels labelSize
 	}{
 		{"up", labelSize{}},
-		{`label_replace(up, "a", "$1-x", "b", "(.*)")`, labelSize{1, 5}},
-		{`label_replace(up, "a", "$1$1$0", "b", "(.*)")`, labelSize{3, 7}},
-		{`label_replace(up, "a", "$1:$2", "b", "(.*):(.*)")`, labelSize{1, 6}}, // Sibling groups match different bytes.
-		{`label_replace(up, "a", "${x}$2$$", "b", "(?P<x>a(.*))")`, labelSize{2, 9}},
-		{`label_replace(label_replace(up, "a", "$1", "b", "(.*)"), "b", "$1", "a", "(.*)")`, labelSize{2, 8}},
-		{strings.ReplaceAll(join, "%", "up"), labelSize{2, 3}},
-		{strings.ReplaceAll(join, "%", strings.ReplaceAll(join, "%", "up")), labelSize{4, 7}},
-		{`label_join(up, "a", "-", "a", "a") or label_join(up, "a", "-", "a", "a")`, labelSize{2, 3}},
-		{"a * on (x) group_left (b, c) d", labelSize{2, 2}},
-		{`label_join(up, "a long name", "", "a")`, labelSize{1, 11}}, // Each series has its own copy of the name.
-		{`count_values("version", up)`, labelSize{0, numberBytes + 7}},
-		{`histogram_quantiles(up, "q", 0.5)`, labelSize{0, numberBytes + 1}},
+		{`label_replace(up, "a", "$1-x", "b", "(.*)")`, labelSize{1, 5, 0}},
+		{`label_replace(up, "a", "$1$1$0", "b", "(.*)")`, labelSize{3, 7, 0}},
+		{`label_replace(up, "a", "$1:$2", "b", "(.*):(.*)")`, labelSize{1, 6, 0}}, // Sibling groups match different bytes.
+		{`label_replace(up, "a", "${x}$2$$", "b", "(?P<x>a(.*))")`, labelSize{2, 9, 0}},
+		{`label_replace(label_replace(up, "a", "$1", "b", "(.*)"), "b", "$1", "a", "(.*)")`, labelSize{2, 8, 0}},
+		{strings.ReplaceAll(join, "%", "up"), labelSize{2, 3, 0}},
+		{strings.ReplaceAll(join, "%", strings.ReplaceAll(join, "%", "up")), labelSize{4, 7, 0}},
+		{`label_join(up, "a", "-", "a", "a") or label_join(up, "a", "-", "a", "a")`, labelSize{2, 3, 0}},
+		// The pattern may not match, so the label a may keep its stored value.
+		{`label_join(label_replace(up, "a", "", "b", "x"), "c", "", "a", "a")`, labelSize{2, 2, 0}},
+		{"a * on (x) group_left (b, c) d", labelSize{2, 2, 0}},
+		{`label_join(up, "a long name", "", "a")`, labelSize{1, 11, 0}}, // Each series has its own copy of the name.
+		{`count_values("version", up)`, labelSize{0, floatTextBytes + 7, bucketTextBytes}},
+		{`histogram_quantiles(up, "q", 0.5)`, labelSize{0, shortValueBytes + 1, 0}},
 	} {
 		require.Equal(t, c.labels, parseCost(t, c.query, 1).labels, c.query)
 	}
@@ -103,6 +105,7 @@ func TestCostDetectsSeriesPerStep(t *testing.T) {
 
 // The Prometheus engine reserves k entries per group, or one per series if there are fewer series.
 func TestGrowthCountsGroupBuffers(t *testing.T) {
+	largest := int64(labels.FromStrings("__name__", "x", "job", "a", "pod", "é").ByteSize())
 	for query, bytes := range map[string]int64{
 		// The extra series is the series that the expression can create itself.
 		"topk by (pod) (1e9, up)":               101 * 100 * topBytes,
@@ -114,9 +117,9 @@ func TestGrowthCountsGroupBuffers(t *testing.T) {
 		// Plus the label name x.
 		`topk by (x) (20, label_join(up, "x", ""))`: 101*20*topBytes + 101,
 		// One entry per selected metric name.
-		`info(up, {__name__=~".+_info"})`:   101*3*infoBytes + 101*infoLabels*numberBytes,
-		`info(up, {__name__="build_info"})`: 101 * infoLabels * numberBytes,
-		"info(up)":                          101 * infoLabels * numberBytes,
+		`info(up, {__name__=~".+_info"})`:   101*3*(infoBytes+largest) + 101*largest,
+		`info(up, {__name__="build_info"})`: 101 * largest,
+		"info(up)":                          101 * largest,
 	} {
 		g := newGrowth(parseCost(t, query, 1))
 		for i := range 100 {

@@ -48,6 +48,9 @@ type evaluation struct {
 	// orderSensitive holds the aggregations that prevent caching unless the plan checks them.
 	orderSensitive map[*parser.AggregateExpr]bool
 
+	// remainder is the cost of the part that the plan leaves to the Prometheus engine, or nil.
+	remainder *cost
+
 	cost   *cost
 	held   atomic.Int64 // bytes of the series selected so far
 	tenant string

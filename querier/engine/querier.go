@@ -43,7 +43,8 @@ type Querier struct {
 	scope      tenant.Scope // set by the first read
 	tiers      tierReader
 	mint, maxt int64
-	use        memoryUse // usage of all selections
+	use        memoryUse    // usage of all selections
+	watch      *engineWatch // nil until the Prometheus engine selects series
 	closed     bool
 }
 
@@ -170,19 +171,27 @@ func (q *Querier) Select(
 	}
 
 	e := q.query.evaluation
+	var set storage.SeriesSet
 	if e != nil && e.plan != nil {
-		if set := e.plan.Select(matchers); set != nil {
-			return set
+		set = e.plan.Select(matchers)
+	}
+	if set == nil {
+		if err := q.planSelect(ctx, hints); err != nil {
+			return storage.ErrSeriesSet(err)
+		}
+		set = q.tiers.Select(ctx, sorted, hints, matchers...)
+	}
+	if e == nil {
+		return set
+	}
+
+	if q.watch == nil {
+		q.watch = &engineWatch{
+			ctx: ctx, done: ctx.Done(), cost: cmp.Or(e.remainder, e.cost), use: &q.use,
+			maxReads: float64(cmp.Or(q.query.engine.cfg.MaxSubqueryReads, defaultSubqueryReads)),
 		}
 	}
-	if err := q.planSelect(ctx, hints); err != nil {
-		return storage.ErrSeriesSet(err)
-	}
-	set := q.tiers.Select(ctx, sorted, hints, matchers...)
-	if e != nil {
-		return e.cost.watchWindows(ctx, set, hints, cmp.Or(q.query.engine.cfg.MaxSubqueryReads, defaultSubqueryReads))
-	}
-	return set
+	return q.watch.wrap(set, hints)
 }
 
 // LabelValues implements storage.Querier. The values are sorted and stay valid after Close.

@@ -341,6 +341,9 @@ func TestFunctionsOverSubqueriesMatchPrometheus(t *testing.T) {
 		overArrays := 0
 		for range 200 {
 			q := testQuery{start: begin + r.Int64N(2*hour), step: r.Int64N(3) * 50_000}
+			if r.IntN(2) == 0 { // Steps of the subquery then lie on the borders of windows.
+				q.start -= q.start % minute
+			}
 			q.end = q.start + q.step*r.Int64N(200)
 			q.text = generator.rangeFunction(generator.selector() +
 				generator.pick("[10m:1m]", "[1h:]", "[7m:50s]", "[20s:45s]", "[1m:1m]") +

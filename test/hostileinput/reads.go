@@ -62,6 +62,18 @@ func evaluations() []shape {
 		seconds("windows-deriv", "sum_over_time(deriv(vector(time())[1h:1s])[%ds:1s])"),
 		seconds("windows-quantile", "sum_over_time(quantile_over_time(0.5, sin(vector(time()))[10m:1s])[%ds:1s])"),
 		seconds("windows-arrays", "sum_over_time(mad_over_time(sin(vector(1) * time())[36h:1s])[%ds:1s])"),
+		seconds("windows-histograms", "count_over_time(sum_over_time(last_over_time(sum(b)[5m:5s] @ end())[1m:1s])[%ds:1s])"),
+		seconds("windows-selector", "count_over_time(stddev_over_time(dense[1y])[%ds:1s] offset -1y)"),
+		grow("histogram-join", 200, func(n int) string {
+			return fmt.Sprintf("count(sum(b and on(v) topk(%d, m)) * on() group_right() m)", n)
+		}),
+		repeat("label-absent", maxForm, `m * on() group_left(a) absent(x{a="`, "a", `"})`),
+		repeat("label-hidden", 1<<16, `label_join(label_replace(long,"v","","v","x"),"a",""`, `,"v"`, ")"),
+		repeat("label-histogram", 1<<16, `label_join(count_values without()("v",b),"a",""`, `,"v"`, ")"),
+		repeat("label-variants", maxHeader, `label_replace(last_over_time(count_values without()("a",`+
+			`m @ end() * time())[50s:1s]),"b","`, "a", `","","")`),
+		seconds("warnings", "count_over_time(histogram_quantile(time(), vector(1))[%ds:1s])"),
+		seconds("windows-warnings", "count_over_time(quantile_over_time(time(), vector(1)[2s:1s])[%ds:1s])"),
 		repeat("unions", 1<<14, "long", " or long", ""),
 		repeat("label-join", 1<<16, `label_join(long,"a",""`, `,"v"`, ")"),
 		repeat("label-replace", 1<<16, `label_replace(long,"a","`, "$1", `","v","(.*)")`),

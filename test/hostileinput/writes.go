@@ -33,6 +33,14 @@ func histogram(millis, distance int) string {
 		integer(15, millis))
 }
 
+// wideHistogram returns a native histogram with 500 buckets. The buckets of different parts are disjoint.
+func wideHistogram(millis, part int) string {
+	const buckets = 500
+	span := message(11, integer(1, 2*part*buckets), integer(2, buckets))
+	return message(4, integer(1, buckets), double(3, 2), integer(4, 16), span,
+		message(12, "\x02"+strings.Repeat("\x00", buckets-1)), integer(15, millis))
+}
+
 func series(name string, n, valueBytes, millis int) string {
 	padding := strings.Repeat("a", valueBytes)
 	return join(n, func(i int) string {
@@ -77,6 +85,10 @@ func StoredData() []Request {
 		push(join(1000, func(i int) string {
 			return message(1, metricName("names"), label(strings.Repeat("n", 1000)+strconv.Itoa(i), "<"), sample(now))
 		})),
+		push(join(200, func(i int) string {
+			return message(1, metricName("b"), label("v", strconv.Itoa(i)), wideHistogram(now, i))
+		})),
+		push(message(1, metricName("dense"), join(5000, func(i int) string { return sample(now - 5000 + i) }))),
 		push(metadata(2000)),
 		push(haClusters(10)),
 	}
