@@ -318,7 +318,8 @@ func (c *cost) addAggregation(n *parser.AggregateExpr, s *resultShape, g grid) {
 func (c *cost) check(maxSteps int64) error {
 	switch {
 	case c.tinyStep != nil:
-		return errkind.New(errkind.Unprocessable, "the step of the subquery %s must be at least 1ms", excerpt(c.tinyStep))
+		return errkind.New(errkind.Unprocessable,
+			"the step of the subquery %s must be at least 1ms", excerpt(c.tinyStep))
 	case c.steps > maxSteps:
 		return errkind.New(errkind.Unprocessable,
 			"query too expensive: %s is evaluated at %d steps, but the limit is %d (querier.memory_fraction, "+

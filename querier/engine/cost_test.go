@@ -75,7 +75,8 @@ func TestCostOfCreatedLabels(t *testing.T) {
 		{"up", labelSize{}},
 		{`label_replace(up, "a", "$1-x", "b", "(.*)")`, labelSize{1, 5, 0}},
 		{`label_replace(up, "a", "$1$1$0", "b", "(.*)")`, labelSize{3, 7, 0}},
-		{`label_replace(up, "a", "$1:$2", "b", "(.*):(.*)")`, labelSize{1, 6, 0}}, // Sibling groups match different bytes.
+		// Sibling groups match different bytes.
+		{`label_replace(up, "a", "$1:$2", "b", "(.*):(.*)")`, labelSize{1, 6, 0}},
 		{`label_replace(up, "a", "${x}$2$$", "b", "(?P<x>a(.*))")`, labelSize{2, 9, 0}},
 		{`label_replace(label_replace(up, "a", "$1", "b", "(.*)"), "b", "$1", "a", "(.*)")`, labelSize{2, 8, 0}},
 		{strings.ReplaceAll(join, "%", "up"), labelSize{2, 3, 0}},

@@ -170,7 +170,9 @@ func (s engineSeries) Iterator(reuse chunkenc.Iterator) chunkenc.Iterator {
 	if !ok {
 		it = &engineIterator{}
 	}
-	*it = engineIterator{Iterator: s.Series.Iterator(it.Iterator), watch: s.set.watch, readsPerSample: s.set.readsPerSample}
+	*it = engineIterator{
+		Iterator: s.Series.Iterator(it.Iterator), watch: s.set.watch, readsPerSample: s.set.readsPerSample,
+	}
 	return it
 }
 

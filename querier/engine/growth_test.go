@@ -62,7 +62,8 @@ func amplifyingExpression(r *rand.Rand, depth int) string {
 	operand := func() string { return amplifyingExpression(r, depth-1) }
 	switch r.IntN(8) {
 	case 0:
-		return fmt.Sprintf(`label_join(%s, %q, ""%s)`, operand(), pick("v", "w"), strings.Repeat(pick(`, "v"`, `, "w"`), 5))
+		return fmt.Sprintf(`label_join(%s, %q, ""%s)`, operand(), pick("v", "w"),
+			strings.Repeat(pick(`, "v"`, `, "w"`), 5))
 	case 1:
 		return fmt.Sprintf(`label_replace(%s, %q, %q, "v", %q)`, operand(), pick("v", "w"), pick("", "$1$1$1", long),
 			pick("(.*)", "no match"))
@@ -71,7 +72,8 @@ func amplifyingExpression(r *rand.Rand, depth int) string {
 	case 3:
 		return fmt.Sprintf("(m * on () group_left (%s) topk(1, %s))", pick("", "v", "w"), operand())
 	case 4:
-		return fmt.Sprintf(pick("(sum(%s) * on () group_right () m)", "last_over_time((%s)[20m:1m])", "info(%s)"), operand())
+		return fmt.Sprintf(pick("(sum(%s) * on () group_right () m)", "last_over_time((%s)[20m:1m])", "info(%s)"),
+			operand())
 	case 5:
 		return "(" + operand() + " or " + operand() + ")"
 	}
@@ -125,13 +127,15 @@ func (q accountingQuerier) Select(
 // for the query, and the result.
 func evaluateAccounted(t *testing.T, db storage.Queryable, text string, maxBytes int64) (int64, *promql.Result) {
 	engine := promql.NewEngine(promql.EngineOpts{
-		MaxSamples: 1e7, Timeout: time.Minute, EnableAtModifier: true, Parser: parser.NewParser(promqltest.TestParserOpts),
+		MaxSamples: 1e7, Timeout: time.Minute, EnableAtModifier: true,
+		Parser: parser.NewParser(promqltest.TestParserOpts),
 	})
 	watch := &engineWatch{ctx: t.Context(), maxReads: defaultSubqueryReads}
-	query, err := engine.NewInstantQuery(t.Context(), storage.QueryableFunc(func(mint, maxt int64) (storage.Querier, error) {
+	accounting := storage.QueryableFunc(func(mint, maxt int64) (storage.Querier, error) {
 		q, err := db.Querier(mint, maxt)
 		return accountingQuerier{Querier: q, watch: watch}, err
-	}), nil, text, now)
+	})
+	query, err := engine.NewInstantQuery(t.Context(), accounting, nil, text, now)
 	if err != nil {
 		return 0, &promql.Result{Err: err}
 	}

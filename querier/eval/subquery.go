@@ -47,7 +47,8 @@ func (p *planner) planSubqueryCall(e *parser.Call, g array.Grid) *subqueryCall {
 	for _, arg := range e.Args {
 		if s, ok := arg.(*parser.SubqueryExpr); ok {
 			c.subquery = s
-			arg = &parser.MatrixSelector{Range: s.Range, VectorSelector: &parser.VectorSelector{Offset: s.OriginalOffset}}
+			selector := &parser.VectorSelector{Offset: s.OriginalOffset}
+			arg = &parser.MatrixSelector{Range: s.Range, VectorSelector: selector}
 		} else if f, ok := array.ConstantValue(arg); ok {
 			c.constants = append(c.constants, promql.Vector{{F: f}})
 		} else {

@@ -62,7 +62,8 @@ func evaluations() []shape {
 		seconds("windows-deriv", "sum_over_time(deriv(vector(time())[1h:1s])[%ds:1s])"),
 		seconds("windows-quantile", "sum_over_time(quantile_over_time(0.5, sin(vector(time()))[10m:1s])[%ds:1s])"),
 		seconds("windows-arrays", "sum_over_time(mad_over_time(sin(vector(1) * time())[36h:1s])[%ds:1s])"),
-		seconds("windows-histograms", "count_over_time(sum_over_time(last_over_time(sum(b)[5m:5s] @ end())[1m:1s])[%ds:1s])"),
+		seconds("windows-histograms",
+			"count_over_time(sum_over_time(last_over_time(sum(b)[5m:5s] @ end())[1m:1s])[%ds:1s])"),
 		seconds("windows-selector", "count_over_time(stddev_over_time(dense[1y])[%ds:1s] offset -1y)"),
 		grow("histogram-join", 200, func(n int) string {
 			return fmt.Sprintf("count(sum(b and on(v) topk(%d, m)) * on() group_right() m)", n)

@@ -57,7 +57,8 @@ func TestCancellationInterruptsRateWithManyResets(t *testing.T) {
 // All tenants share the cores, so one series must not hold a core until it is done.
 func TestLongSeriesTakesTurns(t *testing.T) {
 	for _, function := range []string{"rate", "sum_over_time", "stddev_over_time"} {
-		l := onlyLeaf(t, testQuery{text: function + "(x[1d])", start: begin + 22*hour, end: begin + 22*hour + 5000, step: 1})
+		const start = begin + 22*hour
+		l := onlyLeaf(t, testQuery{text: function + "(x[1d])", start: start, end: start + 5000, step: 1})
 		source := sourceOf(&sameSet{count: 1, chunks: []chunks.Meta{chunkOf(t, begin, 5000, nil)}}, nil)
 		held, turns := 0, 0
 		source.AcquireCPU = func(context.Context) (func(), error) {
