@@ -52,7 +52,7 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 		"Maximum number of subquery steps that a range function may read for one series, summed over all its "+
 			"windows. A step counts between once (rate) and 128 times (mad_over_time). Also limits range selectors "+
 			"with an @ modifier. Applies only to work that cannot be canceled, "+
-			"which excludes most subqueries of floats.")
+			"which excludes most subqueries.")
 	f.IntVar(&c.MaxSamples, "querier.max-samples", 50_000_000,
 		"Maximum number of samples that one query may hold in memory. A query that exceeds it fails with HTTP 422.")
 	memory.FractionVar(f, &c.MemoryFraction, "querier.memory-fraction",

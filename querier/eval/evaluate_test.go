@@ -170,7 +170,9 @@ func TestMemoryIsAccounted(t *testing.T) {
 	for _, text := range operators {
 		check(testQuery{text: text, start: begin, end: begin + hour, step: 2000}, floats)
 	}
-	for _, text := range []string{"rate(native[5m])", "sum by (pod) (native)", "sum(sum by (pod) (rate(native[5m])))"} {
+	for _, text := range []string{
+		"rate(native[5m])", "sum by (pod) (native)", "sum(sum by (pod) (rate(native[5m])))", "rate(native[5m:1m])",
+	} {
 		check(testQuery{text: text, start: begin + hour, end: begin + 2*hour, step: 2000}, native)
 	}
 	check(testQuery{text: nativeQuantile, start: begin + hour, end: begin + 2*hour, step: 400}, native)
@@ -345,6 +347,7 @@ func TestFunctionsOverSubqueriesMatchPrometheus(t *testing.T) {
 				q.start -= q.start % minute
 			}
 			q.end = q.start + q.step*r.Int64N(200)
+			generator.native = r.IntN(3) == 0
 			q.text = generator.rangeFunction(generator.selector() +
 				generator.pick("[10m:1m]", "[1h:]", "[7m:50s]", "[20s:45s]", "[1m:1m]") +
 				generator.pick("", "", " offset 7m1s", " offset -3m"))
@@ -355,5 +358,17 @@ func TestFunctionsOverSubqueriesMatchPrometheus(t *testing.T) {
 			}
 		}
 		require.Greater(t, overArrays, 100)
+	}
+}
+
+func TestMetadataLabelsInSubqueriesMatchPrometheus(t *testing.T) {
+	from, engine := plainDB(t, 3), newPrometheusEngine()
+	for _, inner := range []string{
+		"x > bool on (n) group_left (__name__) x",
+		`label_replace(-x, "__type__", "gauge", "", "")`,
+		`label_replace(-x, "__name__", "y", "", "")`,
+	} {
+		q := testQuery{text: "last_over_time((" + inner + ")[10m:1m])", start: begin, end: begin + hour, step: minute}
+		require.Equal(t, q.run(engine, from), q.runOverArrays(engine, from, nil).text, inner)
 	}
 }

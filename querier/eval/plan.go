@@ -153,10 +153,13 @@ func (p *planner) planOperator(n *node, inSubquery bool) {
 		n.operator, n.histograms = planAggregation(e), array.IsAggregation(e.Op)
 		n.sparse = array.IsAggregation(e.Op)
 	case *parser.Call:
+		if needsDropFlags(e) {
+			return
+		}
 		n.operator, n.histograms = planCall(e, g)
 		operands = replaceableArguments(e)
 		if c := p.planSubqueryCall(e, g); c != nil {
-			n.operator, n.sparse = c.apply, true
+			n.operator, n.sparse, n.histograms = c.apply, true, true
 			operands, g, inSubquery = []*parser.Expr{&c.subquery.Expr}, p.subquery(c.subquery, g), true
 		}
 	}

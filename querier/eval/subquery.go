@@ -1,11 +1,15 @@
 package eval
 
 import (
+	"math"
+	"slices"
 	"time"
 
+	"github.com/prometheus/prometheus/model/histogram"
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/promql"
 	"github.com/prometheus/prometheus/promql/parser"
+	"github.com/prometheus/prometheus/schema"
 	"github.com/prometheus/prometheus/util/annotations"
 
 	"github.com/duramendb/duramen/querier/eval/array"
@@ -18,8 +22,9 @@ const (
 	maxWindowSteps = 1 << 17
 	// sortCost is the work of a function that sorts its window, per point and measured in values.
 	sortCost = 16
-	// pointBytes is the size of a promql.FPoint.
-	pointBytes = 16
+	// pointBytes is the size of a promql.FPoint or promql.HPoint.
+	pointBytes   = 16
+	pointerBytes = 8
 )
 
 // subqueryCall is a range function over a subquery, such as max_over_time(x[1h:1m]). Prometheus' engine
@@ -75,6 +80,30 @@ func (p *planner) planSubqueryCall(e *parser.Call, g array.Grid) *subqueryCall {
 	return c
 }
 
+// needsDropFlags reports whether the result of e depends on the flags with which Prometheus' engine marks the
+// series whose name was dropped. Arrays have no such flags. They matter if a function keeps the name of a
+// subquery's series, and an operation in the subquery has added a metadata label after the drop.
+func needsDropFlags(e *parser.Call) (needs bool) {
+	if !leaf.KeepsName(e) {
+		return false
+	}
+	parser.Inspect(e, func(node parser.Node, _ []parser.Node) error {
+		switch n := node.(type) {
+		case *parser.BinaryExpr:
+			m := n.VectorMatching
+			needs = needs || m != nil && slices.ContainsFunc(m.Include, schema.IsMetadataLabel)
+		case *parser.Call:
+			if n.Func.Name == "label_replace" || n.Func.Name == "label_join" {
+				// Setting the name clears the flag.
+				target, ok := n.Args[1].(*parser.StringLiteral)
+				needs = needs || !ok || schema.IsMetadataLabel(target.Val) && target.Val != labels.MetricName
+			}
+		}
+		return nil
+	})
+	return needs
+}
+
 // apply is the operator of c. Its operand is the result of the subquery's inner expression.
 func (c *subqueryCall) apply(e *evaluation, in []*array.Matrix) (*array.Matrix, error) {
 	inner, longest := in[0], 0
@@ -84,7 +113,7 @@ func (c *subqueryCall) apply(e *evaluation, in []*array.Matrix) (*array.Matrix, 
 	if err := e.arena.Spend(pointBytes * int64(longest)); err != nil {
 		return nil, err
 	}
-	points := make([]promql.FPoint, 0, longest)
+	var series promql.Series
 	_, c.held = inner.Count()
 	c.in, c.helper.Out = make(promql.Matrix, 1), make(promql.Vector, 0, 1)
 	defer func() { c.in = nil }()
@@ -94,16 +123,10 @@ func (c *subqueryCall) apply(e *evaluation, in []*array.Matrix) (*array.Matrix, 
 		if err := e.pace(len(source.Values)); err != nil {
 			return nil, err
 		}
-		points = points[:0]
-		for i, f := range source.Values {
-			if array.IsValue(f) {
-				points = append(points, promql.FPoint{T: inner.Grid.At(source.First + i), F: f})
-			}
-		}
-		if len(points) == 0 {
+		if loadSeries(&series, source, inner.Grid); len(series.Floats)+len(series.Histograms) == 0 {
 			continue
 		}
-		row, err := c.slide(e, source.Labels, points, &m.Warnings)
+		row, err := c.slide(e, series, &m.Warnings)
 		if err != nil {
 			return nil, err
 		}
@@ -116,53 +139,128 @@ func (c *subqueryCall) apply(e *evaluation, in []*array.Matrix) (*array.Matrix, 
 	return c.finishLabels(e, m)
 }
 
-// slide applies the function to each window of one series. points must not be empty.
+// loadSeries replaces the content of s with the samples of a row.
+func loadSeries(s *promql.Series, row array.Row, g array.Grid) {
+	s.Metric, s.Floats, s.Histograms = row.Labels, s.Floats[:0], s.Histograms[:0]
+	for i, f := range row.Values {
+		if array.IsValue(f) {
+			s.Floats = append(s.Floats, promql.FPoint{T: g.At(row.First + i), F: f})
+		}
+	}
+	for i, h := range row.Histograms {
+		if h == nil {
+			continue
+		}
+		// A subquery skips and repeats samples, so Prometheus does not trust their hints about resets.
+		if h.CounterResetHint == histogram.CounterReset || h.CounterResetHint == histogram.NotCounterReset {
+			h = new(*h)
+			h.CounterResetHint = histogram.UnknownCounterReset
+		}
+		s.Histograms = append(s.Histograms, promql.HPoint{T: g.At(row.First + i), H: h})
+	}
+}
+
+// slidingWindow selects the samples of a series in a time range that moves forward.
+type slidingWindow struct {
+	series             promql.Series
+	floats, histograms array.Span // indexes of the selected samples
+	size               int        // of the selected samples, in the unit of the sample limit
+}
+
+// move selects the samples in (after, to].
+func (w *slidingWindow) move(after, to int64) promql.Series {
+	floats, histograms := w.series.Floats, w.series.Histograms
+	f, h := &w.floats, &w.histograms
+	for ; f.End < len(floats) && floats[f.End].T <= to; f.End++ {
+		w.size++
+	}
+	for ; f.First < f.End && floats[f.First].T <= after; f.First++ {
+		w.size--
+	}
+	for ; h.End < len(histograms) && histograms[h.End].T <= to; h.End++ {
+		w.size += array.HistogramSamples(histograms[h.End].H)
+	}
+	for ; h.First < h.End && histograms[h.First].T <= after; h.First++ {
+		w.size -= array.HistogramSamples(histograms[h.First].H)
+	}
+	return promql.Series{
+		Metric: w.series.Metric, Floats: floats[f.First:f.End:f.End], Histograms: histograms[h.First:h.End:h.End],
+	}
+}
+
+// timesOf returns the first and the last timestamp of a series that is not empty.
+func timesOf(s promql.Series) (first, last int64) {
+	first, last = math.MaxInt64, math.MinInt64
+	if n := len(s.Floats); n > 0 {
+		first, last = s.Floats[0].T, s.Floats[n-1].T
+	}
+	if n := len(s.Histograms); n > 0 {
+		first, last = min(first, s.Histograms[0].T), max(last, s.Histograms[n-1].T)
+	}
+	return first, last
+}
+
+// slide applies the function to each window of a series that is not empty.
 func (c *subqueryCall) slide(
-	e *evaluation, lset labels.Labels, points []promql.FPoint, annos *annotations.Annotations,
+	e *evaluation, s promql.Series, annos *annotations.Annotations,
 ) (row array.Row, err error) {
-	window, offset := c.subquery.Range.Milliseconds(), c.subquery.OriginalOffset.Milliseconds()
+	length, offset := c.subquery.Range.Milliseconds(), c.subquery.OriginalOffset.Milliseconds()
 	start := c.grid.Start - offset
-	span := c.grid.SpanFor((points[0].T-start)/c.grid.Step, (points[len(points)-1].T+window-start)/c.grid.Step+1)
-	row = array.Row{Labels: lset, First: span.First}
+	first, last := timesOf(s)
+	span := c.grid.SpanFor((first-start)/c.grid.Step, (last+length-start)/c.grid.Step+1)
+	row = array.Row{Labels: s.Metric, First: span.First}
 	if row.Values, err = e.arena.Repeat(array.NoValue(), span.Len()); err != nil {
 		return row, err
 	}
 
-	c.in[0].Metric = lset
-	begin, end := 0, 0
+	window := slidingWindow{series: s}
 	for i := range row.Values {
 		at := c.grid.At(span.First + i)
-		for end < len(points) && points[end].T <= at-offset {
-			end++
-		}
-		for begin < end && points[begin].T <= at-offset-window {
-			begin++
-		}
-		if err := e.pace(c.pointCost * (end - begin)); err != nil {
+		c.in[0], c.helper.Ts = window.move(at-offset-length, at-offset), at
+		if err := e.pace(c.pointCost * window.size); err != nil {
 			return row, err
 		}
-		if begin == end {
+		if window.size == 0 {
 			continue
 		}
-		if c.held+end-begin > e.maxSamples {
+		if c.held+window.size > e.maxSamples {
 			return row, ErrTooManySamples
 		}
 
-		c.in[0].Floats, c.helper.Ts = points[begin:end:end], at
 		out, stepAnnos := c.function(c.constants, c.in, c.call.Args, &c.helper)
 		annos.Merge(stepAnnos)
 		if c.helper.Out = out[:0]; len(out) > 0 {
-			row.Values[i] = out[0].F
-			c.held++
+			if err := c.store(e, &row, i, out[0]); err != nil {
+				return row, err
+			}
 		}
 	}
 	return row, nil
 }
 
+// store sets the value at index i of row.
+func (c *subqueryCall) store(e *evaluation, row *array.Row, i int, s promql.Sample) error {
+	if s.H == nil {
+		row.Values[i] = s.F
+		c.held++
+		return nil
+	}
+	if row.Histograms == nil {
+		if err := e.arena.Spend(pointerBytes * int64(len(row.Values))); err != nil {
+			return err
+		}
+		row.Histograms = make([]*histogram.FloatHistogram, len(row.Values))
+	}
+	row.Histograms[i] = s.H
+	c.held += array.HistogramSamples(s.H)
+	return e.arena.Spend(int64(s.H.Size()))
+}
+
 // finishLabels adds the annotations about the metric names of m, and then removes these names.
 func (c *subqueryCall) finishLabels(e *evaluation, m *array.Matrix) (*array.Matrix, error) {
 	for i := range m.Rows {
-		if info := leaf.NonCounterInfo(c.call, m.Rows[i].Labels.Get(labels.MetricName)); info != nil {
+		info := leaf.NonCounterInfo(c.call, m.Rows[i].Labels.Get(labels.MetricName))
+		if info != nil && slices.ContainsFunc(m.Rows[i].Values, array.IsValue) {
 			m.Warnings.Add(info)
 		}
 	}

@@ -94,12 +94,15 @@ func (m *Matrix) Count() (floats, samples int) {
 		}
 		for _, h := range r.Histograms {
 			if h != nil {
-				samples += (h.Size() + 8) / 16
+				samples += HistogramSamples(h)
 			}
 		}
 	}
 	return floats, samples + floats
 }
+
+// HistogramSamples returns the size of h in the unit of the engine's sample limit.
+func HistogramSamples(h *histogram.FloatHistogram) int { return (h.Size() + 8) / 16 }
 
 // RangeResult converts m to the result of a range query, which is sorted by labels. It stores the
 // floats in points, whose length must be at least the number of floats that Count returns.
