@@ -55,8 +55,7 @@ func (d *Distributor) serve(w http.ResponseWriter, req *http.Request) {
 }
 
 // writeBody reads the body of req into r.compressed, calls decode to fill the request in the layout
-// f, and stores the samples. name is the value of the label "format" in the request metrics.
-// For stored, see Upload.Stored.
+// f, and stores the samples. It uses only the fields Format, Memory and Stored of u.
 func (d *Distributor) writeBody(
 	w http.ResponseWriter, req *http.Request, f format, u Upload, decode func(*request) error,
 ) (result WriteResult, err error) {
