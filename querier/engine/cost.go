@@ -44,8 +44,8 @@ type cost struct {
 	visitsOf parser.Expr
 	// visitsErr is the result of checkVisits for the whole statement. It applies if no arrays are used.
 	visitsErr error
-	// histogramVisits is like visits, for the subqueries that may return native histograms.
-	histogramVisits float64
+	// selectors holds the selectors by their first matcher. The Prometheus engine passes it to the storage.
+	selectors map[*labels.Matcher]*selectorUse
 	// repeatsWindows is true if a range selector is evaluated at several steps.
 	repeatsWindows bool
 	// tinyStep is a subquery whose step is below 1 ms, or nil. The Prometheus engine would divide by zero.
@@ -61,8 +61,6 @@ type cost struct {
 	// variants is the highest resultShape.total of any subexpression. freeBytes is the least memory that the
 	// Prometheus engine needs for such a variant anyway.
 	variants, freeBytes float64
-	// histogramCopies is the highest resultShape.atStep of a join that can copy one native histogram to many series.
-	histogramCopies float64
 	// annotations is the number of distinct annotations that do not depend on the series.
 	annotations float64
 	// usesInfo is true if the function info can copy all labels of one series to many others.
@@ -112,7 +110,9 @@ type resultShape struct {
 	// atStep and total bound the number of series that one selected series can turn into: at one step, and
 	// over all steps. These series are its variants. For example, count_values can create one at every step.
 	atStep, total float64
-	histograms    bool // true if the result may contain native histograms
+	// selectors lists the selectors of the subexpression, and sources those whose native histograms can reach
+	// the result.
+	selectors, sources []*selectorUse
 }
 
 // walk estimates the cost of evaluating the expression e at the timestamps in g, and adds it to c.
@@ -133,43 +133,51 @@ func (c *cost) walk(e parser.Expr, g grid, held int64) resultShape {
 		}
 	}
 
-	s, lastHasHistograms, firstHasHistograms, isFirst := resultShape{atStep: 1, total: 1}, false, false, true
+	var operands []resultShape
+	s := resultShape{atStep: 1, total: 1}
 	for child := range parser.ChildrenIter(e) {
 		//nolint:forcetypeassert // All children of an expression are expressions.
 		in := c.walk(child.(parser.Expr), g, held)
-		s = resultShape{
-			s.created.merge(in.created), max(s.atStep, in.atStep), max(s.total, in.total),
-			s.histograms || in.histograms,
+		if operands = append(operands, in); len(operands) == 1 {
+			s = in // Copying its lists would take quadratic time in a chain of operators.
+			continue
 		}
-		if lastHasHistograms = in.histograms; isFirst {
-			firstHasHistograms, isFirst = in.histograms, false
-		}
+		s.created = s.created.merge(in.created)
+		s.atStep, s.total = max(s.atStep, in.atStep), max(s.total, in.total)
+		s.selectors, s.sources = append(s.selectors, in.selectors...), append(s.sources, in.sources...)
 	}
 
 	switch n := e.(type) {
 	case *parser.VectorSelector:
-		s.histograms = true
+		use := c.addSelector(n)
+		s.selectors, s.sources = []*selectorUse{use}, []*selectorUse{use}
 	case *parser.SubqueryExpr:
 		s.atStep = s.total // A window contains the series of many steps.
 	case *parser.AggregateExpr:
 		c.addAggregation(n, &s, g)
 	case *parser.Call:
-		c.addWindows(n, g, s.histograms)
+		c.addWindows(n, g, s.sources)
 		c.addFunction(n, &s, g)
 	case *parser.BinaryExpr:
-		m := n.VectorMatching
-		if m == nil {
-			break
-		}
-		if m.Card == parser.CardManyToOne && lastHasHistograms || m.Card == parser.CardOneToMany && firstHasHistograms {
-			c.histogramCopies = max(c.histogramCopies, s.atStep)
-		}
-		for _, name := range m.Include {
-			s.created, c.joined = s.created.set(name, s.created.size(name)), withName(c.joined, name)
-			c.addVariantPerStep(&s, g)
+		if n.VectorMatching != nil {
+			c.addJoin(n.VectorMatching, operands[0], operands[1], &s, g)
 		}
 	}
 	return s
+}
+
+// addJoin is like addFunction, for an operator between two vectors.
+func (c *cost) addJoin(m *parser.VectorMatching, left, right resultShape, s *resultShape, g grid) {
+	switch m.Card { // Other operators return at most one sample for each of their input samples.
+	case parser.CardManyToOne:
+		addHistogramJoin(left, right, c.ownSeries)
+	case parser.CardOneToMany:
+		addHistogramJoin(right, left, c.ownSeries)
+	}
+	for _, name := range m.Include {
+		s.created, c.joined = s.created.set(name, s.created.size(name)), withName(c.joined, name)
+		c.addVariantPerStep(s, g)
+	}
 }
 
 // addVariantPerStep records that an operation can give a series other labels at each step of g.
@@ -195,8 +203,8 @@ func (c *cost) subqueryGrid(g grid, n *parser.SubqueryExpr) grid {
 // addFunction adds the estimated cost of a function call at the timestamps in g to c. It changes s from the
 // shape of the arguments to that of the result.
 func (c *cost) addFunction(n *parser.Call, s *resultShape, g grid) {
-	if strings.HasPrefix(n.Func.Name, "histogram_") || n.Type() == parser.ValueTypeScalar {
-		s.histograms = false
+	if returnsOnlyFloats(n) {
+		s.sources = nil
 	}
 	if slices.ContainsFunc(quantilesOf(n), varies) { // Each invalid value has its own annotation.
 		c.annotations += float64(g.steps()) * float64(len(quantilesOf(n)))
@@ -296,12 +304,13 @@ func (c *cost) addAggregation(n *parser.AggregateExpr, s *resultShape, g grid) {
 		c.seriesPerStep = true
 		c.addVariantPerStep(s, g)
 		l := labelSize{bytes: floatTextBytes}
-		if s.histograms {
-			l.perBucket, s.histograms = bucketTextBytes, false
+		if len(s.sources) > 0 {
+			l.perBucket = bucketTextBytes
+			(&histogramUse{printed: true}).readsFrom(s.sources)
 		}
-		s.created = s.created.set(stringLiteral(n.Param), l)
+		s.created, s.sources = s.created.set(stringLiteral(n.Param), l), nil
 	case parser.COUNT, parser.GROUP:
-		s.histograms = false
+		s.sources = nil
 	case parser.TOPK, parser.BOTTOMK, parser.LIMITK:
 		if k := numberLiteral(n.Param); k > maxUncountedK && (n.Without || len(n.Grouping) > 0) {
 			c.groupBuffers = append(c.groupBuffers, groupBuffer{
@@ -339,6 +348,7 @@ func (c *cost) check(maxSteps int64) error {
 // in label_replace.
 func (c *cost) checkMemory(limit int64) error {
 	g := newGrowth(c)
+	g.setVariants(c) // They apply only to the series that the expression creates itself.
 	if err := g.checkMatching(); err != nil {
 		return err
 	}

@@ -3,9 +3,11 @@ package engine
 import (
 	"context"
 	"errors"
+	"math"
 	"slices"
 
 	"github.com/prometheus/prometheus/model/histogram"
+	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/promql"
 	"github.com/prometheus/prometheus/storage"
 	"github.com/prometheus/prometheus/tsdb/chunkenc"
@@ -14,11 +16,11 @@ import (
 )
 
 const (
-	// histogramReads is the cost of a native histogram in a window, in reads. Each bucket adds one read.
-	histogramReads = 16
+	// histogramReads is the cost of a native histogram in a window, in reads. Each bucket adds bucketReads.
+	histogramReads, bucketReads = 16, 2
 	// histogramBytes is the memory of a native histogram without buckets. Each bucket adds bucketValueBytes.
 	histogramBytes, bucketValueBytes = 200, 8
-	// bucketIDBytes is the memory of an entry in engineWatch.buckets.
+	// bucketIDBytes is the memory of an entry in engineSet.buckets.
 	bucketIDBytes = 32
 )
 
@@ -26,7 +28,7 @@ const (
 // evaluation after a cancellation, and before an operation for which the native histograms are too large.
 //
 // The engine reads all operands of an operation before it begins. A histogram that it computes has at most
-// the distinct buckets of all histograms that it has read. That number therefore bounds the operation.
+// the distinct buckets of the histograms that it was computed from. That number therefore bounds the operation.
 //
 // In a gap between two samples, the engine calls only iterator methods that cannot return an error. They
 // panic with the error instead. The engine raises its own errors in the same way, and returns them. Only
@@ -38,11 +40,7 @@ type engineWatch struct {
 	use      *memoryUse
 	maxReads float64 // Config.MaxSubqueryReads
 
-	series     int
-	histograms bool                  // true once the engine has read a histogram
-	buckets    map[bucketID]struct{} // of all these histograms
-	layout     bucketLayout          // of the latest histogram
-	spent      int64                 // bytes that were added to use
+	copied int64 // bytes of the largest join so far, as added to use
 }
 
 // bucketID identifies a bucket of a native histogram.
@@ -58,74 +56,48 @@ type bucketLayout struct {
 	positive, negative []histogram.Span
 }
 
-// dependsOnBuckets reports whether the size of native histograms can multiply the cost of the statement.
-func (c *cost) dependsOnBuckets() bool {
-	return c.histogramVisits > 0 || c.histogramCopies > 0 || c.labels.perBucket > 0 || c.fixedWindows != nil
-}
-
 // wrap returns the series of a selector as the engine must read them.
-func (w *engineWatch) wrap(set storage.SeriesSet, hints *storage.SelectHints) storage.SeriesSet {
-	isRange := hints != nil && hints.Range > 0
-	if !w.cost.dependsOnBuckets() && !(isRange && w.cost.repeatsWindows) {
+func (w *engineWatch) wrap(set storage.SeriesSet, hints *storage.SelectHints, first *labels.Matcher) storage.SeriesSet {
+	use := w.cost.selectors[first]
+	if use == nil { // The function info selects floats without a selector.
 		return set
 	}
-	wrapped := &engineSet{SeriesSet: set, watch: w}
+	isRange := hints != nil && hints.Range > 0
+	if len(use.buckets)+len(use.series) == 0 && !(isRange && w.cost.repeatsWindows) {
+		return set
+	}
+	wrapped := &engineSet{SeriesSet: set, watch: w, use: use}
 	if isSingleWindow := isRange && hints.End-hints.Start <= hints.Range; isSingleWindow {
 		wrapped.readsPerSample = w.cost.fixedWindows[fixedWindow{hints.Func, hints.Range}]
 	}
 	return wrapped
 }
 
-// observe adds the buckets of a histogram.
-func (w *engineWatch) observe(l bucketLayout) {
-	unchanged := w.histograms && l.schema == w.layout.schema && slices.Equal(l.positive, w.layout.positive) &&
-		slices.Equal(l.negative, w.layout.negative)
-	if unchanged || !w.cost.dependsOnBuckets() {
-		return
+// check returns an error if the series and buckets so far make an operation too expensive.
+func (w *engineWatch) check(u *histogramUse) error {
+	if u.buckets == 0 {
+		return nil
 	}
-	if !w.histograms {
-		w.histograms, w.buckets = true, map[bucketID]struct{}{}
-	}
-	w.layout = bucketLayout{
-		l.schema, append(w.layout.positive[:0], l.positive...), append(w.layout.negative[:0], l.negative...),
+	if u.visits*float64(histogramReads+bucketReads*u.buckets) > w.maxReads {
+		return w.tooManyReads("a subquery over native histograms")
 	}
 
-	for side, spans := range [][]histogram.Span{l.positive, l.negative} {
-		id := bucketID{schema: int8(l.schema), negative: side == 1} //nolint:gosec // Schemas lie between -53 and 52.
-		for _, span := range spans {
-			id.index += span.Offset
-			for range span.Length {
-				w.buckets[id] = struct{}{}
-				id.index++
-			}
-		}
+	size := float64(histogramBytes + bucketValueBytes*u.buckets)
+	if err := checkMemory(int64(min(u.rowLength*size, 1<<60)), w.use.maxBytes); err != nil {
+		return err
 	}
-	w.check()
+	if u.printed {
+		w.use.growth.buckets = max(w.use.growth.buckets, u.buckets)
+		return w.use.checkGrowth()
+	}
+	// After each step, the limit on samples covers the result of a join.
+	if copied := int64(min(u.copiesPerSeries*float64(u.series)*size, 1<<60)); copied > w.copied {
+		more := copied - w.copied
+		w.copied = copied
+		return w.use.Spend(more)
+	}
+	return nil
 }
-
-// check panics if the series and buckets so far make the statement too expensive.
-func (w *engineWatch) check() {
-	if !w.histograms {
-		return
-	}
-	if w.cost.histogramVisits*w.readsPerHistogram() > w.maxReads {
-		panic(w.tooManyReads("a subquery over native histograms"))
-	}
-
-	buckets := float64(len(w.buckets))
-	copies := w.cost.histogramCopies * float64(w.series+w.cost.ownSeries)
-	needs := int64(min(buckets*bucketIDBytes+copies*(histogramBytes+buckets*bucketValueBytes), 1<<60))
-	w.use.growth.buckets = len(w.buckets)
-	err := w.use.Spend(needs - w.spent)
-	if w.spent = needs; err == nil {
-		err = w.use.growth.checkMatching()
-	}
-	if err != nil {
-		panic(err)
-	}
-}
-
-func (w *engineWatch) readsPerHistogram() float64 { return float64(histogramReads + len(w.buckets)) }
 
 func (w *engineWatch) tooManyReads(what string) error {
 	return errkind.New(errkind.Unprocessable,
@@ -151,13 +123,60 @@ func (w *engineWatch) canceled() error {
 type engineSet struct {
 	storage.SeriesSet
 	watch          *engineWatch
+	use            *selectorUse
 	readsPerSample float64 // 0 unless an @ modifier fixes the window
+
+	buckets map[bucketID]struct{} // of all histograms so far; nil before the first
+	layout  bucketLayout          // of the latest histogram
 }
 
 func (s *engineSet) At() storage.Series {
-	s.watch.series++
-	s.watch.check()
+	for _, u := range s.use.series {
+		u.series++
+		abortOn(s.watch.check(u))
+	}
 	return engineSeries{s.SeriesSet.At(), s}
+}
+
+// observe adds the buckets of a histogram.
+func (s *engineSet) observe(l bucketLayout) {
+	unchanged := s.buckets != nil && l.schema == s.layout.schema && slices.Equal(l.positive, s.layout.positive) &&
+		slices.Equal(l.negative, s.layout.negative)
+	if unchanged || len(s.use.buckets) == 0 && s.readsPerSample == 0 {
+		return
+	}
+	before := len(s.buckets)
+	if s.buckets == nil {
+		s.buckets = map[bucketID]struct{}{{schema: math.MinInt8}: {}} // The zero bucket always exists.
+	}
+	s.layout = bucketLayout{
+		l.schema, append(s.layout.positive[:0], l.positive...), append(s.layout.negative[:0], l.negative...),
+	}
+	for side, spans := range [][]histogram.Span{l.positive, l.negative} {
+		id := bucketID{schema: int8(l.schema), negative: side == 1} //nolint:gosec // Schemas lie between -53 and 52.
+		for _, span := range spans {
+			id.index += span.Offset
+			for range span.Length {
+				s.buckets[id] = struct{}{}
+				id.index++
+			}
+		}
+	}
+
+	if added := len(s.buckets) - before; added > 0 {
+		abortOn(s.watch.use.Spend(bucketIDBytes * int64(added)))
+		for _, u := range s.use.buckets {
+			u.buckets += added
+			abortOn(s.watch.check(u))
+		}
+	}
+}
+
+// abortOn ends the evaluation in the Prometheus engine unless err is nil. See engineWatch.
+func abortOn(err error) {
+	if err != nil {
+		panic(err)
+	}
 }
 
 type engineSeries struct {
@@ -170,66 +189,58 @@ func (s engineSeries) Iterator(reuse chunkenc.Iterator) chunkenc.Iterator {
 	if !ok {
 		it = &engineIterator{}
 	}
-	*it = engineIterator{
-		Iterator: s.Series.Iterator(it.Iterator), watch: s.set.watch, readsPerSample: s.set.readsPerSample,
-	}
+	*it = engineIterator{Iterator: s.Series.Iterator(it.Iterator), set: s.set}
 	return it
 }
 
 // engineIterator checks for cancellation in each method that the Prometheus engine calls once per step.
 type engineIterator struct {
 	chunkenc.Iterator
-	watch                 *engineWatch
-	readsPerSample, reads float64
+	set     *engineSet
+	samples float64 // only counted in a fixed window
 }
 
 func (it *engineIterator) Next() chunkenc.ValueType {
 	typ := it.Iterator.Next()
-	if it.readsPerSample == 0 || typ == chunkenc.ValNone {
+	if it.set.readsPerSample == 0 || typ == chunkenc.ValNone {
 		return typ
 	}
-	it.reads += it.readsPerSample
-	reads := it.reads
+	it.samples++
+	reads := it.samples * it.set.readsPerSample
 	if typ != chunkenc.ValFloat {
-		reads *= it.watch.readsPerHistogram()
+		reads *= float64(histogramReads + bucketReads*len(it.set.buckets))
 	}
-	if reads > it.watch.maxReads {
-		panic(it.watch.tooManyReads("a range selector with an @ modifier"))
+	if reads > it.set.watch.maxReads {
+		abortOn(it.set.watch.tooManyReads("a range selector with an @ modifier"))
 	}
 	return typ
 }
 
 func (it *engineIterator) At() (int64, float64) {
-	it.abortIfCanceled()
+	abortOn(it.set.watch.canceled())
 	return it.Iterator.At()
 }
 
 func (it *engineIterator) AtT() int64 {
-	it.abortIfCanceled()
+	abortOn(it.set.watch.canceled())
 	return it.Iterator.AtT()
 }
 
 func (it *engineIterator) AtHistogram(fill *histogram.Histogram) (int64, *histogram.Histogram) {
 	t, h := it.Iterator.AtHistogram(fill)
-	it.watch.observe(bucketLayout{h.Schema, h.PositiveSpans, h.NegativeSpans})
+	it.set.observe(bucketLayout{h.Schema, h.PositiveSpans, h.NegativeSpans})
 	return t, h
 }
 
 func (it *engineIterator) AtFloatHistogram(fill *histogram.FloatHistogram) (int64, *histogram.FloatHistogram) {
 	t, h := it.Iterator.AtFloatHistogram(fill)
-	it.watch.observe(bucketLayout{h.Schema, h.PositiveSpans, h.NegativeSpans})
+	it.set.observe(bucketLayout{h.Schema, h.PositiveSpans, h.NegativeSpans})
 	return t, h
 }
 
 func (it *engineIterator) Err() error {
-	if err := it.watch.canceled(); err != nil {
+	if err := it.set.watch.canceled(); err != nil {
 		return err
 	}
 	return it.Iterator.Err()
-}
-
-func (it *engineIterator) abortIfCanceled() {
-	if err := it.watch.canceled(); err != nil {
-		panic(err)
-	}
 }

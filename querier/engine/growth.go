@@ -59,6 +59,7 @@ func newGrowth(c *cost) growth {
 		cost: *c, series: max(1, c.ownSeries), longestRead: shortValueBytes,
 		groups: make([]map[uint64]struct{}, len(c.groupBuffers)),
 	}
+	g.setVariants(nil)
 	g.longest = g.series * shortValueBytes
 	return g
 }
@@ -139,10 +140,18 @@ func (g *growth) checkMatching() error {
 func (g *growth) matchSteps() float64 {
 	all := g.sizeFor(g.cost.matching, float64(g.longest), g.series)
 	excess := max(g.excessSteps, float64(g.series)*g.excessStepsFor(g.shared))
-	if g.cost.variants > 1 {
-		excess += g.variants() * g.excessStepsFor(g.longestRead)
+	if g.cost.variants > 1 { // As in bytes, only variants that are far more expensive than usual count.
+		excess += g.variants() * max(0, g.excessStepsFor(g.longestRead)-3*cheapMatchSteps)
 	}
 	return max(all, excess*(maxMatchSteps/maxExcessSteps))
+}
+
+// setVariants makes g count the variants of c, which is the part of the query that the Prometheus engine
+// evaluates. Package eval accounts for each series that it creates, so it needs no estimate. c may be nil.
+func (g *growth) setVariants(c *cost) {
+	if g.cost.variants = 1; c != nil {
+		g.cost.variants, g.cost.freeBytes = c.variants, c.freeBytes
+	}
 }
 
 // variants returns the number of series that the query can create in addition to the selected series.

@@ -120,7 +120,8 @@ func (s accountingSet) At() storage.Series {
 func (q accountingQuerier) Select(
 	ctx context.Context, sorted bool, hints *storage.SelectHints, matchers ...*labels.Matcher,
 ) storage.SeriesSet {
-	return q.watch.wrap(accountingSet{q.Querier.Select(ctx, sorted, hints, matchers...), q.watch.use}, hints)
+	set := accountingSet{q.Querier.Select(ctx, sorted, hints, matchers...), q.watch.use}
+	return q.watch.wrap(set, hints, matchers[0])
 }
 
 // evaluateAccounted runs an instant query in the Prometheus engine. It returns the memory that was accounted
@@ -141,6 +142,7 @@ func evaluateAccounted(t *testing.T, db storage.Queryable, text string, maxBytes
 	}
 	watch.cost = estimateCost(query.Statement().(*parser.EvalStmt), time.Minute)
 	watch.use = &memoryUse{growth: newGrowth(watch.cost), maxBytes: maxBytes}
+	watch.use.growth.setVariants(watch.cost)
 	if err := watch.cost.checkMemory(maxBytes); err != nil {
 		return 0, &promql.Result{Err: err}
 	}
@@ -181,15 +183,21 @@ func abbreviate(text string) string {
 	return strings.ReplaceAll(text, strings.Repeat("q", 20_000), "LONG")
 }
 
-func TestWindowsOverLargeHistogramsAreLimited(t *testing.T) {
+func TestOnlyOperationsOnLargeHistogramsAreLimited(t *testing.T) {
 	db := amplifyingData(t)
 	for text, want := range map[string]string{
-		"sum_over_time(sum_over_time(h[5m:1s])[5m:1s])":                  "a subquery over native histograms",
-		"sum_over_time(predict_linear(h[1h] @ end(), time())[10m:1s])":   "a range selector with an @ modifier",
-		"sum_over_time(sum_over_time(m[5m:1s])[5m:1s])":                  "",
-		"sum_over_time(sum_over_time(histogram_count(h)[5m:1s])[5m:1s])": "",
+		"sum_over_time(count_over_time(h[5m:1s])[10m:1s])":             "a subquery over native histograms",
+		"sum_over_time(predict_linear(h[1h] @ end(), time())[10m:1s])": "a range selector with an @ modifier",
+		"count_over_time(count(last_over_time(h[1h]))[10s:1ms])":       "bytes of memory",
+		"sum(h) * on () group_right () m":                              "bytes of memory",
+		"h * on (i) group_left () m":                                   "",
+
+		// Histograms in another part of the query do not count.
+		"histogram_count(sum(h)) > scalar(sum_over_time(sum_over_time(sum(m)[5m:1s])[5m:1s]))": "",
+		"sum_over_time(sum_over_time(m[5m:1s])[5m:1s])":                                        "",
+		"sum_over_time(sum_over_time(histogram_count(h)[5m:1s])[5m:1s])":                       "",
 	} {
-		_, result := evaluateAccounted(t, db, text, 0)
+		_, result := evaluateAccounted(t, db, text, 300_000)
 		if want == "" {
 			require.NoError(t, result.Err, text)
 		} else {

@@ -48,7 +48,7 @@ type evaluation struct {
 	// orderSensitive holds the aggregations that prevent caching unless the plan checks them.
 	orderSensitive map[*parser.AggregateExpr]bool
 
-	// remainder is the cost of the part that the plan leaves to the Prometheus engine, or nil.
+	// remainder is the cost of the part that the Prometheus engine evaluates. It is nil until the engine starts.
 	remainder *cost
 
 	cost   *cost

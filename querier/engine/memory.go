@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"sync/atomic"
@@ -157,6 +158,9 @@ func (u *memoryUse) HoldRow(lset labels.Labels, bytes int64) error {
 	}
 	return u.Spend(seriesBytes + int64(lset.ByteSize()) + bytes)
 }
+
+// checkGrowth enforces the limits after a change of u.growth.
+func (u *memoryUse) checkGrowth() error { return cmp.Or(u.growth.checkMatching(), u.Spend(0)) }
 
 // HoldStrings counts the result of a query for label names or values against the query's memory
 // limit. The "recent" argument holds the strings from ingesters, and "store" holds the strings from

@@ -139,6 +139,7 @@ func (r *retryingQuery) Exec(ctx context.Context) *promql.Result {
 		return &promql.Result{Err: err}
 	}
 	estimate.visitsErr = estimate.checkVisits(e.cfg.MaxSubqueryReads)
+	estimate.selectors = nil
 	estimate.stepsOf, estimate.visitsOf = nil, nil // They would keep the series of a failed attempt.
 
 	var result *promql.Result
@@ -240,6 +241,9 @@ func (r *retryingQuery) evaluate(ctx context.Context, estimate *cost) *promql.Re
 		r.state.engine.metrics.tooLarge.Inc()
 		result = &promql.Result{Err: estimate.visitsErr}
 	default:
+		if isEval { // The estimate may belong to the statement of an earlier attempt.
+			running.remainder = estimateCost(s, r.state.engine.res.SubqueryStep)
+		}
 		result = r.Query.Exec(ctx)
 	}
 	if len(running.orderSensitive) > 0 && result.Err == nil {

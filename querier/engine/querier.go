@@ -181,17 +181,21 @@ func (q *Querier) Select(
 		}
 		set = q.tiers.Select(ctx, sorted, hints, matchers...)
 	}
-	if e == nil {
+	if e == nil || e.remainder == nil || len(matchers) == 0 {
 		return set
 	}
 
 	if q.watch == nil {
 		q.watch = &engineWatch{
-			ctx: ctx, done: ctx.Done(), cost: cmp.Or(e.remainder, e.cost), use: &q.use,
+			ctx: ctx, done: ctx.Done(), cost: e.remainder, use: &q.use,
 			maxReads: float64(cmp.Or(q.query.engine.cfg.MaxSubqueryReads, defaultSubqueryReads)),
 		}
+		q.use.growth.setVariants(e.remainder)
+		if err := q.use.checkGrowth(); err != nil {
+			return storage.ErrSeriesSet(err)
+		}
 	}
-	return q.watch.wrap(set, hints)
+	return q.watch.wrap(set, hints, matchers[0])
 }
 
 // LabelValues implements storage.Querier. The values are sorted and stay valid after Close.

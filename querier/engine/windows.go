@@ -46,8 +46,8 @@ type fixedWindow struct {
 }
 
 // addWindows estimates how many points a function call reads from its range selector and subquery
-// arguments, and records the result in c. histograms is true if the arguments may contain native histograms.
-func (c *cost) addWindows(call *parser.Call, g grid, histograms bool) {
+// arguments, and records the result in c. sources lists the selectors of their native histograms.
+func (c *cost) addWindows(call *parser.Call, g grid, sources []*selectorUse) {
 	reads := readsPerPoint(call.Func.Name) * float64(g.steps())
 	for _, arg := range call.Args {
 		switch n := unwrapExpr(arg).(type) {
@@ -56,12 +56,11 @@ func (c *cost) addWindows(call *parser.Call, g grid, histograms bool) {
 			if all := visits + readsPerWindow*float64(g.steps()); all > c.visits {
 				c.visits, c.visitsOf = all, call
 			}
-			if histograms {
-				c.histogramVisits = max(c.histogramVisits, visits)
-			}
+			addHistogramWindows(call, g, visits, sources)
 		case *parser.MatrixSelector:
 			millis := n.Range.Milliseconds()
 			c.repeatsWindows = c.repeatsWindows || g.steps() > 1
+			addHistogramWindows(call, g, 0, sources)
 
 			if selector, ok := n.VectorSelector.(*parser.VectorSelector); ok && selector.Timestamp != nil &&
 				g.steps() > 1 {

@@ -25,7 +25,7 @@ func regexps() []shape {
 
 func selectors() []shape {
 	shapes := []shape{
-		widen("matchers", maxHeader, `{__name__=~".+"`, `,v!="§"`, "}"),
+		widen("matchers", maxHeader, `{__name__=~".+",__name__!="b"`, `,v!="§"`, "}"),
 		widen("regex-matchers", maxHeader, `{__name__="long"`, `,v!~".*#§.*"`, `,v=~".*99"}`),
 	}
 	for _, s := range regexps() {
@@ -61,16 +61,17 @@ func evaluations() []shape {
 		seconds("windows-stddev", "sum_over_time(stddev_over_time(vector(time())[1h:1s])[%ds:1s])"),
 		seconds("windows-deriv", "sum_over_time(deriv(vector(time())[1h:1s])[%ds:1s])"),
 		seconds("windows-quantile", "sum_over_time(quantile_over_time(0.5, sin(vector(time()))[10m:1s])[%ds:1s])"),
-		seconds("windows-arrays", "sum_over_time(mad_over_time(sin(vector(1) * time())[36h:1s])[%ds:1s])"),
+		seconds("windows-arrays", "sum_over_time(quantile_over_time(0.5, sin(vector(1) * time())[36h:1s])[%ds:1s])"),
 		seconds("windows-histograms",
-			"count_over_time(sum_over_time(last_over_time(sum(b)[5m:5s] @ end())[1m:1s])[%ds:1s])"),
+			"count_over_time(count(sum_over_time(last_over_time(b{v='0'}[1d] @ end())[1m:1s]))[%ds:1s] @ end())"),
+		seconds("histogram-row", "count_over_time(timestamp(last_over_time(b{v='0'}[1d]))[%dms:1ms] @ end())"),
 		seconds("windows-selector", "count_over_time(stddev_over_time(dense[1y])[%ds:1s] offset -1y)"),
 		grow("histogram-join", 200, func(n int) string {
-			return fmt.Sprintf("count(sum(b and on(v) topk(%d, m)) * on() group_right() m)", n)
+			return fmt.Sprintf("count(sum(b{v=~'%s'} @ start()) * on() group_right() m @ start())", numbered("§|", n))
 		}),
 		repeat("label-absent", maxForm, `m * on() group_left(a) absent(x{a="`, "a", `"})`),
 		repeat("label-hidden", 1<<16, `label_join(label_replace(long,"v","","v","x"),"a",""`, `,"v"`, ")"),
-		repeat("label-histogram", 1<<16, `label_join(count_values without()("v",b),"a",""`, `,"v"`, ")"),
+		repeat("label-histogram", 1<<16, `label_join(count_values without()("v",b{v=~"."} @ start()),"a",""`, `,"v"`, ")"),
 		repeat("label-variants", maxHeader, `label_replace(last_over_time(count_values without()("a",`+
 			`m @ end() * time())[50s:1s]),"b","`, "a", `","","")`),
 		seconds("warnings", "count_over_time(histogram_quantile(time(), vector(1))[%ds:1s])"),
