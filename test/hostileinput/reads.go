@@ -71,7 +71,8 @@ func evaluations() []shape {
 		}),
 		repeat("label-absent", maxForm, `m * on() group_left(a) absent(x{a="`, "a", `"})`),
 		repeat("label-hidden", 1<<16, `label_join(label_replace(long,"v","","v","x"),"a",""`, `,"v"`, ")"),
-		repeat("label-histogram", 1<<16, `label_join(count_values without()("v",b{v=~"."} @ start()),"a",""`, `,"v"`, ")"),
+		repeat("label-histogram", 1<<16,
+			`label_join(count_values without()("v",b{v=~"."} @ start()),"a",""`, `,"v"`, ")"),
 		repeat("label-variants", maxHeader, `label_replace(last_over_time(count_values without()("a",`+
 			`m @ end() * time())[50s:1s]),"b","`, "a", `","","")`),
 		seconds("warnings", "count_over_time(histogram_quantile(time(), vector(1))[%ds:1s])"),
