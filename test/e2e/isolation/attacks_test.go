@@ -182,7 +182,7 @@ func knownAttacks(t *testing.T, tenant string) []*attack {
 	unfinished := request{Method: http.MethodPost, Path: queryPath, Body: make([]byte, 100), Header: http.Header{
 		"Expect": {"100-continue"}, "Content-Type": {formType},
 	}}
-	written := 0
+	written, windows := 0, 0
 	return []*attack{
 		storing("template-method", "evaluated-method", 1, processed...),
 		storing("alert-memory", "evaluated-annotations", 8, http.StatusAccepted),
@@ -196,7 +196,10 @@ func knownAttacks(t *testing.T, tenant string) []*attack {
 		sending("comments", writer, 1, generator(t, "import", "text-comments", 1<<20)),
 		sending("regex-parse", restricted, 40, generator(t, "query", "query-regex-folding", 5000)),
 		sending("regex-match", team, 4, generator(t, "query", "query-regex-match", 3000)),
-		sending("shared-cores", team, 2, generator(t, "query", "query-windows-selector", 200_000)),
+		sending("shared-cores", team, 2, func() request { // Only the short query ends before it is abandoned.
+			windows++
+			return generator(t, "query", "query-windows-selector", []int{200_000, 16}[windows%2])()
+		}),
 		sending("format-query", restricted, 4, generator(t, "format-query", "query-nested-name", 200_000)),
 		sending("hidden-labels", restricted, 1, func() request { return get(queryPath, "query", `{v=~"a.*",""=""}`) }),
 		sending("stored-data", writer, 1, func() request { // Keeps the series within the lookback of queries.
