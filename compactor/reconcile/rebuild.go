@@ -3,10 +3,12 @@ package reconcile
 import (
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"sync"
 
 	"github.com/oklog/ulid/v2"
+	"github.com/prometheus/prometheus/model/labels"
 	"golang.org/x/sync/errgroup"
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
@@ -188,8 +190,13 @@ func (r *RebuildResult) selectBlocks(l *listing, candidates map[ulid.ULID]*candi
 	}
 
 	blocks, covered := newCoverage(last.Removed).adopt(r.withoutUncommitted(l, complete, candidates))
-	for i := range covered {
-		exclude(covered[i].ULID, "its samples are in other blocks or were dropped")
+	replaced := r.replacedBy(blocks)
+	for _, b := range covered {
+		if replaced(&b) {
+			exclude(b.ULID, "its samples are in other blocks or were dropped")
+		} else {
+			blocks = append(blocks, b)
+		}
 	}
 
 	for i := range blocks {
@@ -206,6 +213,38 @@ func (r *RebuildResult) selectBlocks(l *listing, candidates map[ulid.ULID]*candi
 		}
 	}
 	return blocks
+}
+
+// replacedBy returns a function that reports whether the adopted blocks replace a block whose sources they
+// cover. Equal sources do not prove equal samples:
+//   - A restored block has samples that a deletion removed from its former successor. So only a manifest
+//     version that was lost can have replaced a listed block, and only with blocks that are not listed.
+//   - An uploaded block has other series if its external labels differ. Only the compactor moves these labels
+//     into the series.
+func (r *RebuildResult) replacedBy(adopted []manifest.Block) func(*manifest.Block) bool {
+	type kind struct {
+		listed bool
+		labels string
+	}
+	coverages := map[kind]coverage{}
+	return func(b *manifest.Block) bool {
+		_, listed := r.Readable.Find(b.ULID)
+		if listed && r.Readable.Version == r.Newest {
+			return false
+		}
+		k := kind{listed, labels.FromMap(b.Labels).String()}
+		if _, known := coverages[k]; !known {
+			coverages[k] = newCoverage(r.Readable.Removed)
+			for i := range adopted {
+				other := &adopted[i]
+				_, otherListed := r.Readable.Find(other.ULID)
+				if (!listed || !otherListed) && (other.FromCompactor() || maps.Equal(other.Labels, b.Labels)) {
+					coverages[k].Add(other)
+				}
+			}
+		}
+		return coverages[k].covers(b)
+	}
 }
 
 // withoutUncommitted removes from blocks each unlisted compactor output whose inputs are all still usable,

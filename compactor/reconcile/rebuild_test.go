@@ -334,6 +334,34 @@ func TestRebuildPrefersReplacementWithLowerULID(t *testing.T) {
 	require.NoError(t, block.Verify(t.Context(), f.bkt, testTenant, id(20)), "the block is still quarantined")
 }
 
+// Block 0 was restored from a backup. Its former successor lacks the samples of a deletion.
+func TestRebuildKeepsRestoredBlockBesideItsSuccessor(t *testing.T) {
+	f := newFixture(t)
+	_, err := f.o.Add(t.Context(), testTenant, putBlock(t, f.bkt, spec{n: 0, writer: ingester}))
+	require.NoError(t, err)
+	f.put(spec{n: 10, sources: []int{0, 1}, writer: compactor, change: func(m *block.Meta) {
+		m.Compaction.Parents = []tsdb.BlockDesc{{ULID: id(0)}, {ULID: id(1)}}
+	}})
+	r, err := Rebuild(t.Context(), f.bkt, f.o, testTenant, RebuildOptions{AcceptLostTombstones: true, Force: true})
+	require.NoError(t, err)
+	require.ElementsMatch(t, ids(0, 10), listed(r.Manifest))
+
+	corruptVersion(t, f.bkt, r.Manifest.Version+1)
+	r, err = Rebuild(t.Context(), f.bkt, f.o, testTenant, accepted())
+	require.NoError(t, err)
+	require.ElementsMatch(t, ids(0, 10), listed(r.Manifest))
+}
+
+func TestRebuildKeepsSourceWithOtherExternalLabels(t *testing.T) {
+	f := newFixture(t)
+	f.put(spec{n: 0, labels: map[string]string{"cluster": "eu"}})
+	f.put(spec{n: 1, labels: map[string]string{"cluster": "us"}})
+	f.put(spec{n: 10, sources: []int{0, 1}, labels: map[string]string{"cluster": "us"}})
+	r, err := Rebuild(t.Context(), f.bkt, f.o, testTenant, accepted())
+	require.NoError(t, err)
+	require.ElementsMatch(t, ids(0, 10), listed(r.Manifest))
+}
+
 // Two jobs have rewritten block 0. The manifest rejected the newer output, which may lack series.
 func TestRebuildIgnoresRejectedRewriteOfReplacedBlock(t *testing.T) {
 	f := newFixture(t)
