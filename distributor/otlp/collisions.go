@@ -32,14 +32,12 @@ type sampleKey struct {
 // Two streams with different timestamps cause only a warning, because one may be the successor of the
 // other. Within one millisecond, the later point is rejected. The ingester would take an equal value
 // for a retry, and report success.
-func (c *conversion) checkCollision(lset labels.Labels, start, t int64) error {
+func (c *conversion) checkCollision(lset labels.Labels, t int64) error {
 	p, series := &c.points[c.current], lset.Hash()
 	first, repeated := c.series[series]
 	if !repeated {
 		c.series[series] = firstSample{t, c.current}
-		// Ingesters compare the counters that have a start timestamp.
-		lacksStart := start == 0 || start >= t
-		if (lacksStart || p.isGauge) && c.history.alternates(series, c.streamOf(p)) {
+		if c.history.alternates(series, c.streamOf(p)) {
 			c.warnMerged(lset)
 		}
 		if len(c.series) <= c.sent {

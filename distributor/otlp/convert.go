@@ -190,7 +190,7 @@ func (c *conversion) addPointSample(s *remotewrite.Sample) error {
 
 	// The sum, the count and the last bucket or quantile cover all metric names of a point.
 	if !p.rejected && (c.appended <= 2 || isLast) {
-		if err := c.checkCollision(s.Labels, s.ST, s.T); err != nil {
+		if err := c.checkCollision(s.Labels, s.T); err != nil {
 			return err
 		}
 		if p.rejected {

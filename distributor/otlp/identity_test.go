@@ -105,6 +105,19 @@ func TestMergedStreamsAreReported(t *testing.T) {
 	}
 }
 
+// Ingesters take equal deltas for a retry, and cannot separate writers with one start timestamp.
+func TestEqualDeltasInSeparateRequestsAreReported(t *testing.T) {
+	history := newStreamHistory(nil)
+	for i := range 6 {
+		metrics := pmetric.NewMetrics()
+		list := otlptest.AddResource(metrics)
+		metrics.ResourceMetrics().At(0).Resource().Attributes().PutInt("host.id", int64(i%2))
+		otlptest.AddDelta(list, "d", now.Add(-time.Second), now, 1)
+		r, _ := convertWith(t, history, metrics, withDeltas)
+		require.Equal(t, i >= 3, len(r.Warnings) > 0, "request %d: %v", i, r.Warnings)
+	}
+}
+
 func TestRestartsAndRepeatedPointsAreNotReported(t *testing.T) {
 	history := newStreamHistory(nil)
 	for i := range 20 {

@@ -22,7 +22,6 @@ type point struct {
 	// samples is the number of samples that the converter creates.
 	samples  int32
 	isDelta  bool
-	isGauge  bool
 	rejected bool
 }
 
@@ -50,13 +49,12 @@ func (c *conversion) listMetric(m pmetric.Metric, scopeHash uint64) {
 	}
 	isDelta := temporalityOf(m) == pmetric.AggregationTemporalityDelta
 	isMonotonic := m.Type() == pmetric.MetricTypeSum && m.Sum().IsMonotonic()
-	isGauge := m.Type() == pmetric.MetricTypeGauge || m.Type() == pmetric.MetricTypeSum && !isMonotonic && !isDelta
 	origin := maphash.Comparable(c.seed, identity{
 		scope: scopeHash, name: m.Name(), unit: m.Unit(), kind: m.Type(), isDelta: isDelta, isMonotonic: isMonotonic,
 	})
 	add := func(attributes pcommon.Map, n int) {
 		c.points = append(c.points, point{
-			attributes: attributes, origin: origin, samples: int32(n), isDelta: isDelta, isGauge: isGauge,
+			attributes: attributes, origin: origin, samples: int32(n), isDelta: isDelta,
 		})
 	}
 
