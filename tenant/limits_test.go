@@ -113,6 +113,8 @@ func TestInvalidOverridesKeepPreviousLimits(t *testing.T) {
 			"one bad among good",
 			"overrides: {a: {max_global_series_per_user: 1}, b: {max_global_series_per_user: -1}}", "overrides.b",
 		},
+		{"blank retention", "overrides: {a: {retention_period: }}", "retention_period has no value"},
+		{"blank retention rules", "overrides: {a: {retention_by_selector: }}", "retention_by_selector has no value"},
 		{"emptied", "", "file is empty"},
 		{"not YAML", "overrides: {", "parse YAML"},
 	} {

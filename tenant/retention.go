@@ -38,6 +38,9 @@ func (*RetentionList) Expected() string { return "a YAML list" }
 // AcceptsYAML implements settings.Structured.
 func (*RetentionList) AcceptsYAML() {}
 
+// DeletesData implements settings.Irreversible.
+func (*RetentionList) DeletesData() {}
+
 // MarshalYAML implements yaml.Marshaler.
 func (l RetentionList) MarshalYAML() (any, error) { return SelectorList(l).MarshalYAML() }
 

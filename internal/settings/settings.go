@@ -153,8 +153,11 @@ func setNode(f *flag.Flag, node *yaml.Node, path string) error {
 	}
 	_, isList := f.Value.(*List)
 	_, isStructured := f.Value.(Structured)
+	_, isIrreversible := f.Value.(Irreversible)
 	value := node.Value
 	switch {
+	case node.Tag == "!!null" && isIrreversible:
+		return fmt.Errorf("line %d: %s has no value; set it, or remove the key to use the default", node.Line, path)
 	case node.Tag == "!!null":
 		return nil
 	case node.Kind != yaml.ScalarNode && isStructured:
@@ -183,6 +186,13 @@ func setNode(f *flag.Flag, node *yaml.Node, path string) error {
 		return fmt.Errorf("line %d: %s is %q; must be %s", node.Line, path, value, Expected(f))
 	}
 	return nil
+}
+
+// Irreversible is a flag.Value that decides when data is deleted. Its key in a file must have a value,
+// because an unset template variable would otherwise select the default.
+type Irreversible interface {
+	flag.Value
+	DeletesData()
 }
 
 // Structured is a flag.Value whose value in the configuration file may be a YAML mapping or list.

@@ -47,6 +47,9 @@ func (r *Retention) Set(s string) error {
 // Get implements flag.Getter.
 func (r *Retention) Get() any { return time.Duration(*r) }
 
+// DeletesData implements settings.Irreversible.
+func (*Retention) DeletesData() {}
+
 // Expected describes the accepted values.
 func (*Retention) Expected() string {
 	return Expected + "; m means minutes and is not accepted alone: use 180d for 6 months, or 360s for 6 minutes"
