@@ -183,7 +183,8 @@ func (n *Notifier) post(ctx context.Context, k queueKey, batch []*notification) 
 func checkResponse(resp *http.Response) error {
 	body, err := io.ReadAll(io.LimitReader(resp.Body, 500))
 	body = bytes.TrimSpace(body)
-	fromProxy := len(body) > 0 && strings.HasPrefix(resp.Header.Get("Content-Type"), "text/html")
+	isHTML := func(contentType string) bool { return strings.HasPrefix(strings.ToLower(contentType), "text/html") }
+	fromProxy := len(body) > 0 && (isHTML(resp.Header.Get("Content-Type")) || isHTML(http.DetectContentType(body)))
 	switch {
 	case resp.StatusCode == http.StatusRequestEntityTooLarge:
 		return fmt.Errorf("%w: status %s", errTooLarge, resp.Status)

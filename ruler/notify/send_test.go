@@ -54,6 +54,16 @@ func TestProxyResponseCountsAsFailure(t *testing.T) {
 	}
 }
 
+func TestLoginPageWithAnotherContentTypeCountsAsFailure(t *testing.T) {
+	for contentType, body := range map[string]string{"Text/HTML": "Please log in.", "text/plain": "<html>Log in."} {
+		m := notifyThrough(t, func(w http.ResponseWriter, _ *http.Request) {
+			w.Header().Set("Content-Type", contentType)
+			fmt.Fprint(w, body)
+		}, firing("Down"))
+		require.Zero(t, testutil.ToFloat64(m.sent), contentType)
+	}
+}
+
 func TestOnlyValidationErrorAcknowledgesBatch(t *testing.T) {
 	for body, acknowledged := range map[string]bool{
 		`"invalid label set: invalid name \"a-b\""`:           true,
