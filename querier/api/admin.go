@@ -163,6 +163,12 @@ func checkDeletionRange(r *http.Request, times [2]time.Time) error {
 	if r.ContentLength > 0 && len(names) == 0 || slices.ContainsFunc(names, isJSON) {
 		return errkind.New(errkind.Invalid, "the request body must be a form; send the parameters in the URL")
 	}
+	for name := range r.Form { // A client may rely on a parameter such as stop or dry_run.
+		if name != "match[]" && name != "start" && name != "end" {
+			return errkind.New(errkind.Invalid,
+				"unknown parameter %.100q; a deletion has only match[], start and end", name)
+		}
+	}
 	return nil
 }
 

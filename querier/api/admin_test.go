@@ -32,6 +32,8 @@ func TestDeletionRangeIsNeverWidened(t *testing.T) {
 		{"", "", "", true},
 		{"start=0", form, "end=9999999999", true},
 		{"end=1767225600000", "", "", false},
+		{"stop=5", "", "", false},
+		{"", form, "dry_run=true", false},
 		{"start=", "", "", false},
 		{"end=5", form, "end=9", false},
 		{"", "text/plain", "end=5", false},
