@@ -102,6 +102,7 @@ func TestEverySettingWorksInFileEnvironmentAndFlag(t *testing.T) {
 		"chunkstore.memory.limit_bytes":          "2097152",
 		"limits.alertmanager_urls":               "http://a:9093",
 		"limits.otlp_translation_strategy":       "NoTranslation",
+		"limits.retention_by_selector":           `[{"match": "m", "keep": "14d"}]`,
 		"limits.rollup_interval":                 "30m",
 		"ruler.alertmanager_urls":                "http://a:9093",
 		"ruler.external_url":                     "http://a",
