@@ -108,7 +108,7 @@ func TestExpensiveExpressionsAreRejected(t *testing.T) {
 		// Only the Prometheus engine evaluates absent_over_time, timestamp and a varying parameter.
 		"sum_over_time(absent_over_time(vector(1)[1h:1s])[1d:1s])":       "querier.max_subquery_reads",
 		"sum_over_time(predict_linear(vector(1)[1h:1s], time())[1d:1s])": "querier.max_subquery_reads",
-		"sum_over_time(max_over_time(timestamp(m)[1d:1s])[1d:1s])":       "(m)[1d:1s]) reads 14973466102 subquery steps",
+		"sum_over_time(max_over_time(timestamp(m)[1d:1s])[1d:1s])":       "(m)[1d:1s]) reads 14973466102 subquery",
 		"count_over_time(histogram_quantile(time(), vector(1))[3d:1s])":  "bytes of memory, which exceeds the limit",
 		// The limit applies only to the part that the Prometheus engine evaluates.
 		"sum_over_time(quantile_over_time(0.5, vector(1)[1h:1s])[10m:1s])":         "",

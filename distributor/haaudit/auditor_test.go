@@ -6,7 +6,6 @@ import (
 	"log/slog"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus/testutil"
@@ -18,6 +17,7 @@ import (
 	"github.com/duramendb/duramen/internal/memaccount"
 	"github.com/duramendb/duramen/ring/memberrpc"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/test/faketime"
 )
 
 func TestTenantsTakeTurnsWithinTheirMemory(t *testing.T) {
@@ -49,7 +49,7 @@ func TestTenantsTakeTurnsWithinTheirMemory(t *testing.T) {
 }
 
 func TestBlockedProbeDoesNotStopTheAudits(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
 		blocked := func(ctx context.Context, _ string, _ []ingesterapi.Probe) ([]bool, error) {
 			<-ctx.Done()
 			return nil, ctx.Err()
