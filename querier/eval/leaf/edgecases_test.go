@@ -9,7 +9,6 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/storage"
 	"github.com/prometheus/prometheus/tsdb/chunks"
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/internal/samplemerge"
@@ -62,7 +61,7 @@ func TestLongSeriesTakesTurns(t *testing.T) {
 		source := sourceOf(&sameSet{count: 1, chunks: []chunks.Meta{chunkOf(t, begin, 5000, nil)}}, nil)
 		held, turns := 0, 0
 		source.AcquireCPU = func(context.Context) (func(), error) {
-			assert.Zero(t, held)
+			require.Zero(t, held) // A single batch runs in this goroutine.
 			held, turns = held+1, turns+1
 			return func() { held-- }, nil
 		}
