@@ -57,7 +57,7 @@ type Plan struct {
 	// Parts is set by Evaluate. It lists the largest subexpressions that were evaluated over arrays,
 	// and the subexpressions that could not be, with the innermost first.
 	Parts []Part
-	// PeakSamples is set by Evaluate. It is an upper bound for the samples in the result of any node.
+	// PeakSamples is set by Evaluate. It is an upper bound for the samples that the limit of Evaluate applies to.
 	PeakSamples int
 
 	root         *node

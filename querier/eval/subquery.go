@@ -223,7 +223,7 @@ func (c *subqueryCall) slide(
 		if window.size == 0 {
 			continue
 		}
-		if c.held+window.size > e.maxSamples {
+		if e.PeakSamples = max(e.PeakSamples, c.held+window.size); e.PeakSamples > e.maxSamples {
 			return row, ErrTooManySamples
 		}
 
