@@ -188,7 +188,7 @@ func TestOnlyOperationsOnLargeHistogramsAreLimited(t *testing.T) {
 	for text, want := range map[string]string{
 		"sum_over_time(count_over_time(h[5m:1s])[10m:1s])":             "a subquery over native histograms",
 		"sum_over_time(predict_linear(h[1h] @ end(), time())[10m:1s])": "a range selector with an @ modifier",
-		"count_over_time(count(last_over_time(h[1h]))[10s:1ms])":       "bytes of memory",
+		"count_over_time(count(last_over_time(h[1h]))[1s:1ms])":        "bytes of memory",
 		"sum(h) * on () group_right () m":                              "bytes of memory",
 		"h * on (i) group_left () m":                                   "",
 
