@@ -24,6 +24,7 @@ import (
 
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/querytest"
 )
 
@@ -290,4 +291,24 @@ func TestTSDBStatusMatchesPrometheus(t *testing.T) {
 		`{"status":"success","data":{"headStats":{"numSeries":0,"numLabelPairs":0,"chunkCount":0,"minTime":0,`+
 			`"maxTime":0},"seriesCountByMetricName":[],"labelValueCountByLabelName":[],"memoryInBytesByLabelName":[],`+
 			`"seriesCountByLabelValuePair":[]}}`, w.Body.String(), "a tenant without data")
+}
+
+// The size in the error of the memory limit would describe the metadata of hidden series.
+func TestRestrictedMetadataErrorHasNoSize(t *testing.T) {
+	cfg := testConfig(t)
+	cfg.MemoryBytes = 8 << 20
+	hidden := slices.Repeat([]ingesterapi.Metadata{{Family: "hidden", Help: strings.Repeat("h", 1000)}}, 10_000)
+	q, err := newStack(cfg, nil, &tsdbExtras{t: t, metadata: hidden}, nil, nil, noLimits, clock, nopLog)
+	require.NoError(t, err)
+	h := q.Handler("/prometheus")
+	restricted := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		scope, err := tenant.ScopeFromContext(r.Context())
+		require.NoError(t, err)
+		scope.Only = []*labels.Matcher{labels.MustNewMatcher(labels.MatchEqual, "team", "shop")}
+		h.ServeHTTP(w, r.WithContext(tenant.WithScope(r.Context(), scope)))
+	})
+
+	w := querytest.Do(t, restricted, http.MethodGet, "metadata", nil)
+	require.Equal(t, http.StatusUnprocessableEntity, w.Code, w.Body)
+	require.NotRegexp(t, `\d`, w.Body.String())
 }

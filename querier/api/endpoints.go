@@ -219,6 +219,10 @@ func (a *API) metricMetadata(r *http.Request, _ string) (any, error) {
 	all, err := engine.Hold(ctx, a.query(ctx), func() ([]ingesterapi.Metadata, int64, error) {
 		return a.scopeMetadata(ctx, scope, r.FormValue("metric"))
 	})
+	if scope.Restricted() && errkind.Of(err) == errkind.Unprocessable { // Its figures include hidden series.
+		return nil, errkind.New(errkind.Unprocessable, "the metadata or the metric names of the tenant exceed the "+
+			"limits of a query; repeat the request with an unrestricted token to see the limit")
+	}
 	if err != nil {
 		return nil, err
 	}
