@@ -4,6 +4,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
 
+	"github.com/duramendb/duramen/distributor/remotewrite"
 	"github.com/duramendb/duramen/internal/gaugefunc"
 )
 
@@ -58,7 +59,7 @@ func newMetrics(reg prometheus.Registerer, d *Distributor) *metrics {
 			tenants, _ := d.tenants.Count()
 			return float64(tenants)
 		})
-	return &metrics{
+	m := &metrics{
 		requests: vec("requests_total", "Total number of write requests by format and result. A result other than ok "+
 			"means that some or all samples of the request were not stored.", "format", "result"),
 		seconds: f.NewHistogram(prometheus.HistogramOpts{
@@ -102,6 +103,10 @@ func newMetrics(reg prometheus.Registerer, d *Distributor) *metrics {
 			"Total number of write requests in which ingesters reported some samples as neither stored nor rejected. "+
 				"Any increase is a bug."),
 	}
+	// Initialize the series of alerts, so that the first warning shows as an increase.
+	m.warnings.WithLabelValues(remotewrite.WarningMergedStreams)
+	m.warnings.WithLabelValues(remotewrite.WarningSameMillisecond)
+	return m
 }
 
 // deleteTenant deletes the metric series of a tenant, given the reasons for which its samples were

@@ -601,6 +601,22 @@ groups:
             Their samples interleave, so rate and increase are wrong. Search the ingesters' logs for
             "series have several writers", and give each writer its own instance label or service.instance.id.
 
+      # A restarted client can cause a few warnings about merged streams, without any loss.
+      - alert: DuramenWritesCollide
+        expr: >-
+          sum by (cluster, namespace, job, reason)
+          (increase(duramen_distributor_write_warnings_total{reason="same_millisecond"}[15m])) > 0
+          or sum by (cluster, namespace, job, reason)
+          (increase(duramen_distributor_write_warnings_total{reason="merged_streams"}[15m])) > 10
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          runbook_url: https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramenwritescollide
+          summary: Accepted OTLP or text writes are merged or lost ({{ $labels.reason }}).
+          description: >-
+            Different streams become one series, or different points fall into one millisecond. Search the
+            distributors' logs for "write accepted with a warning" to find the tenant and the series.
+
       - alert: DuramenHAPairLosesSeries
         expr: max by (cluster, namespace, job, tenant) (duramen_ha_standbys_losing_series) > 0
         for: 6m

@@ -450,6 +450,21 @@ tests:
           - {labels: '{alertname="DuramenHAPairFlapping"}', value: 1}
           - {labels: '{alertname="DuramenHAVotesFailing", instance="a:9009"}', value: 1}
 
+  - name: DuramenWritesCollide fires for one lost point, and for streams that stay merged
+    interval: 1m
+    input_series:
+      - {series: 'duramen_distributor_write_warnings_total{reason="same_millisecond"}', values: 0x20 1x20}
+      - {series: 'duramen_distributor_write_warnings_total{reason="merged_streams"}', values: 0x9 3x10 4+2x20}
+      - {series: 'duramen_distributor_write_warnings_total{reason="unknown_fields"}', values: 0+9x40}
+    promql_expr_test:
+      - expr: ALERTS{alertname="DuramenWritesCollide"}
+        eval_time: 20m
+      - expr: count by (alertname, reason) (ALERTS{alertname="DuramenWritesCollide", alertstate="firing"})
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="DuramenWritesCollide", reason="same_millisecond"}', value: 1}
+          - {labels: '{alertname="DuramenWritesCollide", reason="merged_streams"}', value: 1}
+
   - name: DuramenSeriesHaveSeveralWriters fires once per tenant, but not for a brief finding
     interval: 1m
     input_series:

@@ -43,6 +43,11 @@ type Sample struct {
 	Type model.MetricType
 	// HasTimestamp reports whether the body sets T.
 	HasTimestamp bool
+
+	// seriesText is the name and the labels as the body spells them.
+	seriesText []byte
+	// timeText is the timestamp as OpenMetrics spells it, which can be finer than T. It is empty in other formats.
+	timeText []byte
 }
 
 // costStep is charged for each pass over a line. Empty lines and comments need no memory, but only a
@@ -75,9 +80,25 @@ func Parse(body []byte, contentType string, r *remotewrite.Request, visit func(*
 		return err
 	}
 	if openMetrics {
-		return parse(textparse.NewOpenMetricsParser(text, labels.NewSymbolTable()), r, visit)
+		return parse(textparse.NewOpenMetricsParser(text, labels.NewSymbolTable()), r, withTimeText(text, visit))
 	}
 	return parse(textparse.NewPromParser(text, labels.NewSymbolTable(), false), r, visit)
+}
+
+// withTimeText returns a visitor that sets Sample.timeText and then calls visit. The parser does not return that
+// text, but each line of OpenMetrics is either one sample or starts with "#".
+func withTimeText(text []byte, visit func(*Sample) error) func(*Sample) error {
+	return func(s *Sample) error {
+		line := []byte("#")
+		for bytes.HasPrefix(line, []byte("#")) {
+			line, text, _ = bytes.Cut(text, []byte("\n"))
+		}
+		if s.HasTimestamp {
+			_, afterValue := cutToken(bytes.TrimLeft(bytes.TrimPrefix(line, s.seriesText), blanks))
+			s.timeText, _ = cutToken(afterValue)
+		}
+		return visit(s)
+	}
 }
 
 // checkLines returns the length of the longest line. It rejects the input that the text parsers
@@ -232,9 +253,9 @@ func (s *Sample) read(p textparse.Parser, entry textparse.Entry) {
 	*s = Sample{Sample: remotewrite.Sample{Exemplars: s.Exemplars[:0]}}
 	var timestamp *int64
 	if entry == textparse.EntryHistogram {
-		_, timestamp, s.H, s.FH = p.Histogram()
+		s.seriesText, timestamp, s.H, s.FH = p.Histogram()
 	} else {
-		_, timestamp, s.V = p.Series()
+		s.seriesText, timestamp, s.V = p.Series()
 	}
 	if timestamp != nil {
 		s.T, s.HasTimestamp = *timestamp, true

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/duramendb/duramen/distributor"
+	"github.com/duramendb/duramen/distributor/collision"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/test/requesttest"
 )
@@ -30,7 +31,8 @@ func convert(query, contentType string, body []byte) (*requesttest.Request, erro
 	req := httptest.NewRequest(http.MethodPost, "/?"+query, nil)
 	req.Header.Set("Content-Type", contentType)
 	r := requesttest.New(64 << 20)
-	return r, convertImport(req, distributor.Input{Body: body, Now: time.UnixMilli(9000)}, &r.Request)
+	in := distributor.Input{Body: body, Now: time.UnixMilli(9000)}
+	return r, convertImport(req, in, collision.NewHistory(nil), &r.Request)
 }
 
 // histogramFamily returns a histogram with both classic and native buckets, as delimited protobuf.

@@ -1,15 +1,19 @@
 package exposition
 
 import (
+	"bytes"
 	"cmp"
+	"math/rand/v2"
 	"net/http"
 	"net/url"
 	"strconv"
 	"strings"
 
+	"github.com/cespare/xxhash/v2"
 	"github.com/prometheus/prometheus/model/labels"
 
 	"github.com/duramendb/duramen/distributor"
+	"github.com/duramendb/duramen/distributor/collision"
 	"github.com/duramendb/duramen/distributor/remotewrite"
 	"github.com/duramendb/duramen/internal/errkind"
 )
@@ -23,13 +27,13 @@ const costOriginal = 40
 // ImportHandler returns the handler of /api/v1/import/prometheus. It responds with 204 if all samples
 // were stored. Samples without a timestamp get the parameter timestamp, or else the time of arrival.
 // Each parameter extra_label=name=value sets a label on all series.
-func ImportHandler(d *distributor.Distributor) http.Handler {
+func ImportHandler(d *distributor.Distributor, history *collision.History) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
 		result, err := d.WriteHTTP(w, req, distributor.Upload{
 			Format:   "text",
 			TimeUnit: "milliseconds, or in seconds with OpenMetrics",
 			Convert: func(in distributor.Input, r *remotewrite.Request) error {
-				return convertImport(req, in, r)
+				return convertImport(req, in, history, r)
 			},
 		})
 		switch {
@@ -43,7 +47,7 @@ func ImportHandler(d *distributor.Distributor) http.Handler {
 	})
 }
 
-func convertImport(req *http.Request, in distributor.Input, r *remotewrite.Request) error {
+func convertImport(req *http.Request, in distributor.Input, history *collision.History, r *remotewrite.Request) error {
 	// Request.ParseForm would consume a body that has the content type of a form.
 	query, err := url.ParseQuery(req.URL.RawQuery)
 	if err != nil {
@@ -59,29 +63,84 @@ func convertImport(req *http.Request, in distributor.Input, r *remotewrite.Reque
 			query.Get("timestamp"))
 	}
 
-	builder := labels.NewBuilder(labels.EmptyLabels())
-	originals := map[uint64]uint64{} // hash of the labels in the body, by hash of the stored labels
-	return Parse(in.Body, req.Header.Get("Content-Type"), r, func(s *Sample) error {
-		if !s.HasTimestamp {
-			s.T = cmp.Or(timestamp, in.Now.UnixMilli())
-		}
-		if len(extra) == 0 {
-			return r.AddSample(&s.Sample)
-		}
+	collisions, err := history.NewChecker(in.Tenant, r, 0, "do not replace a distinguishing label with extra_label")
+	if err != nil {
+		return err
+	}
+	im := importer{
+		request: r, collisions: collisions, untimed: collision.Point{T: timestamp},
+		extra: extra, builder: labels.NewBuilder(labels.EmptyLabels()), originals: map[uint64]uint64{},
+	}
+	if timestamp == 0 { // A sample that gets the time of arrival never repeats a sample of another request.
+		im.untimed = collision.Point{T: in.Now.UnixMilli(), Instant: rand.Uint64()}
+	}
+	return Parse(in.Body, req.Header.Get("Content-Type"), r, im.add)
+}
 
-		original := s.Labels.WithoutEmpty().Hash()
-		builder.Reset(s.Labels)
-		for _, l := range extra {
-			builder.Set(l.Name, l.Value)
+// importer holds the state of one import request.
+type importer struct {
+	request    *remotewrite.Request
+	collisions *collision.Checker
+	untimed    collision.Point // the last sample without a timestamp
+
+	extra     []labels.Label
+	builder   *labels.Builder
+	originals map[uint64]uint64 // hash of the labels in the body, by hash of the stored labels
+}
+
+// add adds s to the request, or rejects it if an earlier line has taken its millisecond.
+func (im *importer) add(s *Sample) (err error) {
+	p := im.identify(s)
+	s.T = p.T
+	if p.Stream, err = im.setExtraLabels(s); err != nil {
+		return err
+	}
+
+	switch taken, err := im.collisions.Check(s.Labels.WithoutEmpty(), p); {
+	case err != nil:
+		return err
+	case taken:
+		return im.collisions.Reject(s.Labels)
+	}
+	return im.request.AddSample(&s.Sample)
+}
+
+// identify returns the identity of s without its stream. A line repeats an earlier line only if it has a
+// timestamp, and spells the series in the same way.
+func (im *importer) identify(s *Sample) collision.Point {
+	if !s.HasTimestamp {
+		im.untimed.Occurrence++
+		return im.untimed
+	}
+	p := collision.Point{T: s.T, Occurrence: xxhash.Sum64(s.seriesText)}
+	const millisecondDigits = 3
+	if _, fraction, _ := bytes.Cut(bytes.TrimRight(s.timeText, "0"), []byte(".")); len(fraction) > millisecondDigits {
+		p.Instant = xxhash.Sum64(fraction)
+	}
+	return p
+}
+
+// setExtraLabels applies the parameter extra_label to s. It returns a hash of the values that it has replaced.
+func (im *importer) setExtraLabels(s *Sample) (replaced uint64, _ error) {
+	if len(im.extra) == 0 {
+		return 0, nil
+	}
+	original := s.Labels.WithoutEmpty().Hash()
+	im.builder.Reset(s.Labels)
+	for _, l := range im.extra {
+		if old := s.Labels.Get(l.Name); old != "" && old != l.Value {
+			replaced += xxhash.Sum64String(l.Name + "=" + old)
 		}
-		s.Labels = builder.Labels()
-		stored := s.Labels.Hash()
-		if known, ok := originals[stored]; ok && known != original {
-			return errkind.New(errkind.Invalid, "extra_label gives different series the same labels: %.500s", s.Labels)
-		}
-		originals[stored] = original
-		return cmp.Or(r.Charge(costOriginal), r.AddSample(&s.Sample))
-	})
+		im.builder.Set(l.Name, l.Value)
+	}
+	s.Labels = im.builder.Labels()
+
+	stored := s.Labels.Hash()
+	if known, ok := im.originals[stored]; ok && known != original {
+		return 0, errkind.New(errkind.Invalid, "extra_label gives different series the same labels: %.500s", s.Labels)
+	}
+	im.originals[stored] = original
+	return replaced, im.request.Charge(costOriginal)
 }
 
 // extraLabels returns the labels of the parameter extra_label.

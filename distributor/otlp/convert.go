@@ -15,16 +15,22 @@ import (
 	"go.opentelemetry.io/collector/pdata/pmetric"
 
 	"github.com/duramendb/duramen/distributor"
+	"github.com/duramendb/duramen/distributor/collision"
 	"github.com/duramendb/duramen/distributor/remotewrite"
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
 // These are the reasons of warnings.
 const (
-	warningMerged        = "merged_streams"
 	warningResource      = "resource_too_large"
 	warningUnknownFields = "unknown_fields"
 )
+
+const collisionAdvice = "give each sender its own " + instanceAttribute + ", or keep the difference with " +
+	"otlp_promote_resource_attributes, otlp_promote_scope_metadata or otlp_translation_strategy"
+
+// infoBytes is the memory of an entry in conversion.infos, with room to grow.
+const infoBytes = 64
 
 // noPoint marks a sample of target_info in summary.pointOf.
 const noPoint = -1
@@ -59,28 +65,37 @@ type family struct {
 	metadata metadata.Metadata
 }
 
+// infoKey identifies a sample of target_info by the hash of its labels and its timestamp.
+type infoKey struct {
+	series uint64
+	t      int64
+}
+
+// streams holds the state that identifies streams across requests.
+type streams struct {
+	history *collision.History
+	seed    maphash.Seed // for the hashes of streams
+}
+
+func newStreams(history *collision.History) streams { return streams{history, maphash.MakeSeed()} }
+
 // conversion holds the state of one export request. It is the storage.AppenderV2 of Prometheus' converter.
 type conversion struct {
 	summary
 
-	request  *remotewrite.Request
-	settings *settings
-	history  *tenantHistory
-	seed     maphash.Seed
-	fail     context.CancelCauseFunc
+	request    *remotewrite.Request
+	settings   *settings
+	collisions *collision.Checker
+	seed       maphash.Seed
+	fail       context.CancelCauseFunc
 
-	sent   int // number of points in the request
 	points []point
 	// The next sample belongs to points[current], which already has the given number of samples. After the
 	// points of a resource, the converter appends target_info.
 	current, appended int32
 	targetInfo        labels.Labels // of the current resource; empty before its first sample
 	targetInfoHash    uint64
-
-	series    map[uint64]firstSample // by the hash of the labels
-	samples   map[sampleKey]int32    // the points of the samples that are not in series
-	infos     map[sampleKey]bool     // the samples of target_info
-	collision string                 // example for rejectCollision
+	infos             map[infoKey]bool // the samples of target_info
 
 	// families holds the metadata that the request already has, and last is its latest entry. A
 	// collector repeats the metadata for each resource.
@@ -90,7 +105,7 @@ type conversion struct {
 
 // convert decodes an export request and adds its samples, exemplars and metadata to r.
 func convert(
-	ctx context.Context, in distributor.Input, isJSON bool, s *settings, history *streamHistory, r *remotewrite.Request,
+	ctx context.Context, in distributor.Input, isJSON bool, s *settings, known streams, r *remotewrite.Request,
 ) (summary, error) {
 	metrics, err := decode(in.Body, isJSON, r)
 	if err != nil {
@@ -100,14 +115,17 @@ func convert(
 	if err := r.Charge(sent * pointBytes); err != nil {
 		return summary{}, err
 	}
+	collisions, err := known.history.NewChecker(in.Tenant, r, sent, collisionAdvice)
+	if err != nil {
+		return summary{}, err
+	}
 
 	// After an error of the appender, the converter continues with the next metric until ctx ends.
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	c := &conversion{
-		request: r, settings: s, history: history.of(in.Tenant), seed: history.seed, fail: cancel,
-		sent: sent, points: make([]point, 0, sent), series: make(map[uint64]firstSample, sent),
-		samples: map[sampleKey]int32{}, infos: map[sampleKey]bool{}, families: map[family]bool{},
+		request: r, settings: s, collisions: collisions, seed: known.seed, fail: cancel,
+		points: make([]point, 0, sent), infos: map[infoKey]bool{}, families: map[family]bool{},
 	}
 	f := filter{request: r, settings: s, latest: pcommon.NewTimestampFromTime(time.UnixMilli(in.MaxTime+1)) - 1}
 	converter := prometheusremotewrite.NewPrometheusConverter(c)
@@ -190,7 +208,8 @@ func (c *conversion) addPointSample(s *remotewrite.Sample) error {
 
 	// The sum, the count and the last bucket or quantile cover all metric names of a point.
 	if !p.rejected && (c.appended <= 2 || isLast) {
-		if err := c.checkCollision(s.Labels, s.T); err != nil {
+		var err error
+		if p.rejected, err = c.collisions.Check(s.Labels, c.identify(number, s.T)); err != nil {
 			return err
 		}
 		if p.rejected {
@@ -205,7 +224,7 @@ func (c *conversion) addPointSample(s *remotewrite.Sample) error {
 	}
 
 	if p.rejected {
-		return c.rejectCollision(s.Labels)
+		return c.collisions.Reject(s.Labels)
 	}
 	c.pointOf = append(c.pointOf, number)
 	return c.request.AddSample(s)
@@ -217,8 +236,8 @@ func (c *conversion) addTargetInfo(s *remotewrite.Sample) error {
 		c.targetInfo = c.fitTargetInfo(s.Labels)
 		c.targetInfoHash = c.targetInfo.Hash()
 	}
-	key := sampleKey{c.targetInfoHash, s.T}
-	if err := c.request.Charge(entryBytes); err != nil || c.infos[key] {
+	key := infoKey{c.targetInfoHash, s.T}
+	if err := c.request.Charge(infoBytes); err != nil || c.infos[key] {
 		return err
 	}
 	c.infos[key] = true

@@ -19,6 +19,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/duramendb/duramen/distributor"
+	"github.com/duramendb/duramen/distributor/collision"
 	"github.com/duramendb/duramen/distributor/protocost"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
@@ -50,8 +51,10 @@ func (l limits) settings() *settings {
 	return settingsOf(tenant.StaticLimits(v), "")
 }
 
+func noStreams() streams { return newStreams(collision.NewHistory(nil)) }
+
 // sharedHistory keeps the table out of the allocations that tests measure.
-var sharedHistory = newStreamHistory(nil)
+var sharedHistory = noStreams()
 
 var (
 	defaults   = limits{strategy: "UnderscoreEscapingWithSuffixes"}

@@ -3,7 +3,7 @@
 // A request is checked and decoded (decode.go, json.go), its unusable data points are removed
 // (filter.go), and Prometheus' converter turns the other points into a write request (convert.go).
 // Names and labels are therefore the same as in Prometheus. Streams that this translation merges
-// are reported (collisions.go, history.go). See
+// are reported by package collision. See
 // https://opentelemetry.io/docs/specs/otlp/ for the protocol.
 package otlp
 
@@ -20,9 +20,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/duramendb/duramen/distributor"
+	"github.com/duramendb/duramen/distributor/collision"
 	"github.com/duramendb/duramen/distributor/remotewrite"
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/memaccount"
 )
 
 const (
@@ -35,12 +35,12 @@ const (
 type Receiver struct {
 	distributor *distributor.Distributor
 	limits      Limits
-	history     *streamHistory
+	streams     streams
 }
 
-// NewReceiver returns a Receiver that writes to d. accounts may be nil.
-func NewReceiver(d *distributor.Distributor, limits Limits, accounts *memaccount.Accounts) *Receiver {
-	return &Receiver{d, limits, newStreamHistory(accounts)}
+// NewReceiver returns a Receiver that writes to d.
+func NewReceiver(d *distributor.Distributor, limits Limits, history *collision.History) *Receiver {
+	return &Receiver{d, limits, newStreams(history)}
 }
 
 // ServeHTTP serves OTLP/HTTP. It responds in the encoding of the request, protobuf or JSON.
@@ -70,7 +70,7 @@ func (rc *Receiver) export(
 	u.TimeUnit = "nanoseconds"
 	u.ListRejected = true
 	u.Convert = func(in distributor.Input, r *remotewrite.Request) (err error) {
-		s, err = convert(req.Context(), in, isJSON, settingsOf(rc.limits, in.Tenant), rc.history, r)
+		s, err = convert(req.Context(), in, isJSON, settingsOf(rc.limits, in.Tenant), rc.streams, r)
 		return err
 	}
 	result, err := rc.distributor.WriteHTTP(w, req, u)
@@ -92,16 +92,16 @@ func (rc *Receiver) export(
 
 // explain returns the fields of a partial success. A message without rejected points is a warning.
 func explain(result *distributor.WriteResult, s summary) (points int, message string) {
-	collision := false
+	advise := false
 	for _, r := range result.Rejected {
-		collision = collision || s.anonymous && r.Superseded() && !strings.Contains(r.Example, " instance=")
+		advise = advise || s.anonymous && r.Superseded() && !strings.Contains(r.Example, " instance=")
 	}
 	message = result.Explain()
 	for _, w := range result.Warnings {
 		message += w.Reason + ": " + w.Text + "\n"
-		collision = collision && w.Reason != warningMerged // The warning has the same advice.
+		advise = advise && w.Reason != remotewrite.WarningMergedStreams // The warning has the same advice.
 	}
-	if collision {
+	if advise {
 		message += fmt.Sprintf("several senders may be writing the same series; give each sender its own "+
 			"resource attribute %s", instanceAttribute)
 	}

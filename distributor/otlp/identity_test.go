@@ -14,13 +14,14 @@ import (
 	"go.opentelemetry.io/collector/pdata/pmetric"
 
 	"github.com/duramendb/duramen/distributor"
+	"github.com/duramendb/duramen/distributor/remotewrite"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/otlptest"
 	"github.com/duramendb/duramen/test/requesttest"
 	"github.com/duramendb/duramen/test/testseed"
 )
 
-func convertWith(t *testing.T, h *streamHistory, metrics pmetric.Metrics, l limits) (*requesttest.Request, summary) {
+func convertWith(t *testing.T, h streams, metrics pmetric.Metrics, l limits) (*requesttest.Request, summary) {
 	t.Helper()
 	r := requesttest.New(64 << 20)
 	in := distributor.Input{Body: otlptest.Encode(t, metrics, false), Now: now, MaxTime: now.Add(time.Hour).UnixMilli()}
@@ -85,14 +86,14 @@ func TestMergedStreamsAreReported(t *testing.T) {
 				addStream(metrics, 0)
 				addStream(metrics, 1)
 				change(addStream(metrics, second))
-				r, s := convertWith(t, newStreamHistory(nil), metrics, defaults)
+				r, s := convertWith(t, noStreams(), metrics, defaults)
 				require.Equal(t, skipped, s.skipped)
 				require.Len(t, r.Skipped, skipped)
 				require.Len(t, r.Warnings, 1)
 				require.Contains(t, r.Warnings[0].Text, "m_seconds")
 			}
 
-			history := newStreamHistory(nil)
+			history := noStreams()
 			for i := range 40 {
 				metrics := pmetric.NewMetrics()
 				if s := addStream(metrics, i); i%2 == 1 {
@@ -107,19 +108,19 @@ func TestMergedStreamsAreReported(t *testing.T) {
 
 // Ingesters take equal deltas for a retry, and cannot separate writers with one start timestamp.
 func TestEqualDeltasInSeparateRequestsAreReported(t *testing.T) {
-	history := newStreamHistory(nil)
+	history := noStreams()
 	for i := range 6 {
 		metrics := pmetric.NewMetrics()
 		list := otlptest.AddResource(metrics)
 		metrics.ResourceMetrics().At(0).Resource().Attributes().PutInt("host.id", int64(i%2))
 		otlptest.AddDelta(list, "d", now.Add(-time.Second), now, 1)
 		r, _ := convertWith(t, history, metrics, withDeltas)
-		require.Equal(t, i >= 3, len(r.Warnings) > 0, "request %d: %v", i, r.Warnings)
+		require.Equal(t, i == 1 || i >= 3, len(r.Warnings) > 0, "request %d: %v", i, r.Warnings)
 	}
 }
 
 func TestRestartsAndRepeatedPointsAreNotReported(t *testing.T) {
-	history := newStreamHistory(nil)
+	history := noStreams()
 	for i := range 20 {
 		metrics := pmetric.NewMetrics()
 		for _, keys := range [][]string{{"x", "y"}, {"y", "x"}} {
@@ -133,7 +134,6 @@ func TestRestartsAndRepeatedPointsAreNotReported(t *testing.T) {
 		require.Empty(t, r.Warnings)
 		require.Empty(t, r.Skipped)
 		require.Len(t, r.Batch.Floats, 3, "target_info must not be repeated")
-		require.False(t, history.of(fmt.Sprint(i%2)).alternates(1, uint64(i%2)<<60), "tenants are separate")
 	}
 }
 
@@ -143,7 +143,7 @@ func TestEqualDeltasInOneMillisecondAreReported(t *testing.T) {
 	for i := range time.Duration(5) {
 		otlptest.AddDelta(list, "d", now.Add(i), now.Add(i+1), 1)
 	}
-	r, s := convertWith(t, newStreamHistory(nil), metrics, withDeltas)
+	r, s := convertWith(t, noStreams(), metrics, withDeltas)
 	require.Len(t, r.Batch.Floats, 1)
 	require.Equal(t, 4, s.rejectedPoints(nil))
 }
@@ -159,7 +159,7 @@ func TestEachPointIsCountedOnce(t *testing.T) {
 		m.SetName("s") // Its sum is added before its count collides with the gauge.
 		m.SetEmptySummary().DataPoints().AppendEmpty().SetTimestamp(pcommon.NewTimestampFromTime(now))
 
-		r, s := convertWith(t, newStreamHistory(nil), metrics, limits{strategy: defaults.strategy, nhcb: seed%2 == 0})
+		r, s := convertWith(t, noStreams(), metrics, limits{strategy: defaults.strategy, nhcb: seed%2 == 0})
 		var all, infos []int32
 		for i, line := range r.Lines(t)[:len(r.Batch.Series)] {
 			all = append(all, int32(i))
@@ -206,7 +206,7 @@ func TestShortenedAttributesStayDifferent(t *testing.T) {
 	l.change = func(v *tenant.Values) { v.OTLPDropResourceAttributes = "args" }
 	r = mustConvert(t, metrics, l)
 	require.Len(t, r.Batch.Floats, 1)
-	require.Equal(t, warningMerged, r.Warnings[0].Reason)
+	require.Equal(t, remotewrite.WarningMergedStreams, r.Warnings[0].Reason)
 }
 
 func TestPromotedScopesAreBounded(t *testing.T) {
@@ -234,7 +234,7 @@ func TestPointsInUnknownFieldsCauseAWarning(t *testing.T) {
 	} {
 		r := requesttest.New(64 << 20)
 		in := distributor.Input{Body: []byte(`{"resourceMetrics":[{"scopeMetrics":[{"metrics":[` + metrics + `]}]}]}`)}
-		_, err := convert(t.Context(), in, true, defaults.settings(), newStreamHistory(nil), &r.Request)
+		_, err := convert(t.Context(), in, true, defaults.settings(), noStreams(), &r.Request)
 		require.NoError(t, err)
 		require.Len(t, r.Warnings, warnings, metrics)
 	}

@@ -6,10 +6,12 @@ import (
 
 	"go.opentelemetry.io/collector/pdata/pcommon"
 	"go.opentelemetry.io/collector/pdata/pmetric"
+
+	"github.com/duramendb/duramen/distributor/collision"
 )
 
-// pointBytes is the memory of a point and of its entry in conversion.series.
-const pointBytes = 96
+// pointBytes is the memory of a point.
+const pointBytes = 48
 
 // point describes a data point that has passed the filter. Prometheus' converter does not report the
 // source of a sample, so the samples are assigned to the points by their order.
@@ -17,8 +19,10 @@ type point struct {
 	attributes pcommon.Map
 	// origin is a hash of the identity of the resource, the scope and the metric.
 	origin uint64
-	// stream caches the result of streamOf. It is 0 before the first call.
+	// stream caches the hash of origin and the attributes. It is 0 before the first call of identify.
 	stream uint64
+	// instant is the value of collision.Point.Instant.
+	instant uint64
 	// samples is the number of samples that the converter creates.
 	samples  int32
 	isDelta  bool
@@ -52,32 +56,38 @@ func (c *conversion) listMetric(m pmetric.Metric, scopeHash uint64) {
 	origin := maphash.Comparable(c.seed, identity{
 		scope: scopeHash, name: m.Name(), unit: m.Unit(), kind: m.Type(), isDelta: isDelta, isMonotonic: isMonotonic,
 	})
-	add := func(attributes pcommon.Map, n int) {
-		c.points = append(c.points, point{
-			attributes: attributes, origin: origin, samples: int32(n), isDelta: isDelta,
-		})
+	isGauge := m.Type() == pmetric.MetricTypeGauge
+	add := func(attributes pcommon.Map, start, end pcommon.Timestamp, n int) {
+		p := point{attributes: attributes, origin: origin, samples: int32(n), isDelta: isDelta}
+		switch { // A cumulative point with an equal value is redundant, and ingesters reject any other value.
+		case isDelta:
+			p.instant = uint64(start%millisecond<<32 | end%millisecond)
+		case isGauge:
+			p.instant = uint64(end % millisecond)
+		}
+		c.points = append(c.points, p)
 	}
 
 	switch m.Type() { // The filter has removed the metrics without a type.
 	case pmetric.MetricTypeGauge:
 		for _, p := range m.Gauge().DataPoints().All() {
-			add(p.Attributes(), 1)
+			add(p.Attributes(), p.StartTimestamp(), p.Timestamp(), 1)
 		}
 	case pmetric.MetricTypeSum:
 		for _, p := range m.Sum().DataPoints().All() {
-			add(p.Attributes(), 1)
+			add(p.Attributes(), p.StartTimestamp(), p.Timestamp(), 1)
 		}
 	case pmetric.MetricTypeHistogram:
 		for _, p := range m.Histogram().DataPoints().All() {
-			add(p.Attributes(), c.histogramSamples(p))
+			add(p.Attributes(), p.StartTimestamp(), p.Timestamp(), c.histogramSamples(p))
 		}
 	case pmetric.MetricTypeExponentialHistogram:
 		for _, p := range m.ExponentialHistogram().DataPoints().All() {
-			add(p.Attributes(), 1)
+			add(p.Attributes(), p.StartTimestamp(), p.Timestamp(), 1)
 		}
 	case pmetric.MetricTypeSummary:
 		for _, p := range m.Summary().DataPoints().All() {
-			add(p.Attributes(), 2+p.QuantileValues().Len())
+			add(p.Attributes(), p.StartTimestamp(), p.Timestamp(), 2+p.QuantileValues().Len())
 		}
 	}
 }
@@ -93,12 +103,17 @@ func (c *conversion) histogramSamples(p pmetric.HistogramDataPoint) int {
 	return n
 }
 
-// streamOf returns a hash of all properties that identify the stream of a point in OpenTelemetry.
-func (c *conversion) streamOf(p *point) uint64 {
+// identify returns the identity of the point with the given number, whose samples have the timestamp t.
+func (c *conversion) identify(number int32, t int64) collision.Point {
+	p := &c.points[number]
 	if p.stream == 0 {
 		p.stream = p.origin + hashMap(c.seed, p.attributes)
 	}
-	return p.stream
+	identity := collision.Point{T: t, Stream: p.stream, Instant: p.instant}
+	if p.isDelta { // Two equal deltas in one request count twice.
+		identity.Occurrence = uint64(number)
+	}
+	return identity
 }
 
 // hashMap returns a hash that does not depend on the order of the attributes.

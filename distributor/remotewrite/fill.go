@@ -166,6 +166,12 @@ func (r *Request) Reject(reason ingesterapi.Reason, samples int, example string)
 	r.Skipped = append(r.Skipped, Skipped{reason, samples, example})
 }
 
+// These reasons of warnings mean that data was merged or lost. An alert selects them.
+const (
+	WarningMergedStreams   = "merged_streams"
+	WarningSameMillisecond = "same_millisecond"
+)
+
 // Warning describes input that was accepted, but is not stored as the client may expect.
 type Warning struct {
 	// Reason is a constant, because it becomes the value of a metric label.

@@ -4,6 +4,7 @@ import (
 	"io"
 	"net/http"
 
+	"github.com/duramendb/duramen/distributor/collision"
 	"github.com/duramendb/duramen/distributor/exposition"
 	"github.com/duramendb/duramen/distributor/influx"
 	"github.com/duramendb/duramen/distributor/otlp"
@@ -30,10 +31,12 @@ func (a *App) writeRoutes() (table []route) {
 
 	add("POST GET", acceptProbes(a.distributor.Handler()), nil,
 		"/api/v1/push", "/api/v1/write", "/api/prom/push", apiPrefix+"/api/v1/write")
-	add("POST", exposition.ImportHandler(a.distributor), nil,
+
+	history := collision.NewHistory(a.accounts)
+	add("POST", exposition.ImportHandler(a.distributor, history), nil,
 		"/api/v1/import/prometheus", apiPrefix+"/api/v1/import/prometheus")
 
-	receiver := otlp.NewReceiver(a.distributor, a.limits, a.accounts)
+	receiver := otlp.NewReceiver(a.distributor, a.limits, history)
 	add("POST", receiver, otlp.WriteHTTPError, "/v1/metrics", "/otlp/v1/metrics", "/opentelemetry/v1/metrics",
 		"/api/v1/otlp/v1/metrics", apiPrefix+"/api/v1/otlp/v1/metrics")
 	add("POST", handlerFunc(receiver.ServeGRPC), otlp.WriteGRPCError, otlp.GRPCPath)

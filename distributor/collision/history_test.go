@@ -1,4 +1,4 @@
-package otlp
+package collision
 
 import (
 	"log/slog"
@@ -17,7 +17,7 @@ func alternate(h *tenantHistory, n int) (reported []int) {
 	for request := range uint64(minSwitches + 1) {
 		hashes := rand.NewPCG(1, uint64(n))
 		for i := range n {
-			if h.alternates(hashes.Uint64(), request%2<<60) {
+			if alternates, _ := h.record(hashes.Uint64(), Point{Stream: request % 2}); alternates {
 				reported = append(reported, i)
 			}
 		}
@@ -26,7 +26,7 @@ func alternate(h *tenantHistory, n int) (reported []int) {
 }
 
 func TestLargeTenantDoesNotHideMergedStreamsOfOthers(t *testing.T) {
-	h := newStreamHistory(nil)
+	h := NewHistory(nil)
 	require.InDelta(t, maxHistorySeries*3/4, len(alternate(h.of("large"), maxHistorySeries*3/2)), 5000)
 	require.Len(t, alternate(h.of("small"), 100), 100)
 }
@@ -35,7 +35,7 @@ func TestHistoryIsChargedAndExpires(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
 		accounts := memaccount.New(memaccount.Config{StateBytes: 1 << 30, DefaultLimit: 1 << 20},
 			slog.New(slog.DiscardHandler), nil)
-		h := newStreamHistory(accounts)
+		h := NewHistory(accounts)
 		old := h.of("a")
 		first := alternate(old, 20_000)
 		require.NotEmpty(t, first)
@@ -49,4 +49,12 @@ func TestHistoryIsChargedAndExpires(t *testing.T) {
 		require.NotEmpty(t, second)
 		require.NotEqual(t, first, second, "each period must cover another subset")
 	})
+}
+
+func TestTenantsHaveSeparateHistories(t *testing.T) {
+	h := NewHistory(nil)
+	for i := range uint64(2 * minSwitches) {
+		alternates, taken := h.of([]string{"a", "b"}[i%2]).record(1, Point{Stream: i % 2})
+		require.False(t, alternates || taken)
+	}
 }

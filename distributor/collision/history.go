@@ -1,7 +1,6 @@
-package otlp
+package collision
 
 import (
-	"hash/maphash"
 	"maps"
 	"math"
 	"math/rand/v2"
@@ -18,26 +17,26 @@ const (
 	minHistorySeries = 32
 	maxHistorySeries = 1 << 17
 	// historyEntryBytes is the memory of a series in a tenantHistory, with room to grow.
-	historyEntryBytes = 48
+	historyEntryBytes = 80
 	// minSwitches is reached by the streams A, B, A, B. A restart followed by a retry has only two switches.
 	minSwitches = 3
 )
 
-// streamHistory finds series whose stream alternates between requests. It is safe for concurrent use.
-type streamHistory struct {
-	seed     maphash.Seed // for the hashes of streams
+// History holds the streams and the newest point of recently written series. It is safe for concurrent use.
+type History struct {
 	accounts *memaccount.Accounts
 
 	mu      sync.Mutex
 	tenants map[string]*tenantHistory
 }
 
-func newStreamHistory(accounts *memaccount.Accounts) *streamHistory {
-	return &streamHistory{seed: maphash.MakeSeed(), accounts: accounts, tenants: map[string]*tenantHistory{}}
+// NewHistory returns an empty History that charges its memory to accounts, which may be nil.
+func NewHistory(accounts *memaccount.Accounts) *History {
+	return &History{accounts: accounts, tenants: map[string]*tenantHistory{}}
 }
 
 // of returns the current history of a tenant. If the account has no room, that history records nothing.
-func (h *streamHistory) of(tenantID string) *tenantHistory {
+func (h *History) of(tenantID string) *tenantHistory {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if t := h.tenants[tenantID]; t != nil {
@@ -52,7 +51,7 @@ func (h *streamHistory) of(tenantID string) *tenantHistory {
 	if t.charge.Grow(minHistorySeries*historyEntryBytes) != nil { // The account logs and reports the rejection.
 		return t
 	}
-	t.series, t.capacity = map[uint64]switches{}, minHistorySeries
+	t.series, t.capacity = map[uint64]seriesHistory{}, minHistorySeries
 	h.tenants[tenantID] = t
 	time.AfterFunc(historyPeriod, func() {
 		h.mu.Lock()
@@ -63,9 +62,12 @@ func (h *streamHistory) of(tenantID string) *tenantHistory {
 	return t
 }
 
-// switches counts how often a series has switched away from or back to its first stream.
-type switches struct {
-	firstStream, count uint32
+// seriesHistory describes the earlier points of one series.
+type seriesHistory struct {
+	firstStream uint32 // fingerprint
+	switches    uint32 // number of switches away from or back to the first stream
+	newestT     int64
+	newestPoint uint32 // fingerprint of the first point with the timestamp newestT
 }
 
 // tenantHistory holds the series of one tenant for one period. If they do not fit, it holds a random subset.
@@ -75,35 +77,39 @@ type tenantHistory struct {
 
 	mu       sync.Mutex
 	charge   memaccount.Charge
-	series   map[uint64]switches // by rank; nil if nothing is recorded
+	series   map[uint64]seriesHistory // by rank; nil if nothing is recorded
 	capacity int
 	maxRank  uint64
 }
 
-// alternates records that a stream has written to a series. It reports whether this is a repeated switch
-// between streams.
-func (t *tenantHistory) alternates(series, stream uint64) bool {
+// record adds a point of a series. It reports whether the point is a repeated switch between streams, and
+// whether another point has taken its millisecond.
+func (t *tenantHistory) record(series uint64, p Point) (alternates, taken bool) {
+	stream, point := fingerprint(p.Stream), fingerprint(p.Stream, p.Instant)
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	rank := series * t.salt
 	if t.series == nil || rank > t.maxRank {
-		return false
+		return false, false
 	}
 	s, known := t.series[rank]
 	if !known {
-		t.series[rank] = switches{firstStream: uint32(stream >> 32)}
+		t.series[rank] = seriesHistory{firstStream: stream, newestT: p.T, newestPoint: point}
 		for len(t.series) >= t.capacity {
 			t.makeRoom()
 		}
-		return false
+		return false, false
 	}
 
-	if isFirst, wasFirst := uint32(stream>>32) == s.firstStream, s.count%2 == 0; isFirst == wasFirst {
-		return false
+	if isFirst, wasFirst := stream == s.firstStream, s.switches%2 == 0; isFirst != wasFirst {
+		s.switches++
+		alternates = s.switches >= minSwitches
 	}
-	s.count++
+	if p.T > s.newestT {
+		s.newestT, s.newestPoint = p.T, point
+	}
 	t.series[rank] = s
-	return s.count >= minSwitches
+	return alternates, p.T == s.newestT && point != s.newestPoint
 }
 
 // makeRoom doubles the capacity, or halves the subset. The caller must hold t.mu.
@@ -115,7 +121,7 @@ func (t *tenantHistory) makeRoom() {
 		return
 	}
 	t.maxRank /= 2
-	maps.DeleteFunc(t.series, func(rank uint64, _ switches) bool { return rank > t.maxRank })
+	maps.DeleteFunc(t.series, func(rank uint64, _ seriesHistory) bool { return rank > t.maxRank })
 }
 
 func (t *tenantHistory) close() {

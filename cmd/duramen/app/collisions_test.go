@@ -1,0 +1,115 @@
+package app
+
+import (
+	"bytes"
+	"fmt"
+	"net/http"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"go.opentelemetry.io/collector/pdata/pmetric"
+
+	"github.com/duramendb/duramen/test/otlptest"
+)
+
+// eventProtocol encodes events as points of one stream with the value 1.
+type eventProtocol struct {
+	path, contentType string
+	encode            func(t *testing.T, events []time.Time) []byte
+}
+
+func eventsAsLines(path, contentType, format, end string) eventProtocol {
+	return eventProtocol{path, contentType, func(_ *testing.T, events []time.Time) (body []byte) {
+		for _, at := range events {
+			body = fmt.Appendf(body, format, at.Unix(), at.Nanosecond())
+		}
+		return append(body, end...)
+	}}
+}
+
+func eventsAsOTLP(add func(pmetric.MetricSlice, time.Time)) eventProtocol {
+	return eventProtocol{"/v1/metrics", "application/x-protobuf", func(t *testing.T, events []time.Time) []byte {
+		metrics := pmetric.NewMetrics()
+		list := otlptest.AddResource(metrics)
+		for _, at := range events {
+			add(list, at)
+		}
+		return otlptest.Encode(t, metrics, false)
+	}}
+}
+
+// reportedLosses returns the number of rejected samples and of warnings.
+func (n *pushNode) reportedLosses() int {
+	return int(n.counter("duramen_distributor_discarded_samples_total") +
+		n.counter("duramen_distributor_write_warnings_total"))
+}
+
+// The table must list every protocol whose timestamps are finer than a millisecond.
+func TestEqualEventsInOneMillisecondAreReported(t *testing.T) {
+	for name, p := range map[string]eventProtocol{
+		"Influx": eventsAsLines("/influx/api/v2/write", "text/plain", "m value=1 %d%09d\n", ""),
+		"OpenMetrics": eventsAsLines("/api/v1/import/prometheus", "application/openmetrics-text",
+			"# HELP m M.\nm{a=\"b c\"} 1 %d.%09d\n", "# EOF\n"),
+		"OTLP gauge": eventsAsOTLP(func(to pmetric.MetricSlice, at time.Time) { otlptest.AddGauge(to, "m", at, 1) }),
+		"OTLP delta": eventsAsOTLP(func(to pmetric.MetricSlice, at time.Time) {
+			otlptest.AddDelta(to, "m", at.Add(-1), at, 1)
+		}),
+	} {
+		t.Run(name, func(t *testing.T) {
+			withPushNode(t, func(t *testing.T, n *pushNode) {
+				for _, request := range []struct {
+					micros []time.Duration
+					lost   int
+				}{
+					{[]time.Duration{100, 1100}, 0},
+					{[]time.Duration{100, 1100}, 0}, // a retry
+					{[]time.Duration{1200, 2100}, 1},
+					{[]time.Duration{3100, 3200}, 1},
+					{[]time.Duration{4100, 5100, 5200}, 1},
+					{[]time.Duration{6100}, 0},
+					{[]time.Duration{6200}, 1},
+					{[]time.Duration{6100}, 0}, // a retry
+				} {
+					var events []time.Time
+					for _, micros := range request.micros {
+						events = append(events, time.Now().Truncate(time.Minute).Add(micros*time.Microsecond))
+					}
+					before := n.reportedLosses()
+					res := n.do("POST", p.path, bytes.NewReader(p.encode(t, events)), "Content-Type", p.contentType)
+					require.Equal(t, request.lost, n.reportedLosses()-before, "%v: %s", request, res.body)
+				}
+				require.Equal(t, "7", n.value(`sum(count_over_time({__name__=~"m|m_total"}[1m]))`))
+			}, "-limits.start-timestamps")
+		})
+	}
+}
+
+func TestTextImportReportsCollisions(t *testing.T) {
+	withPushNode(t, func(t *testing.T, n *pushNode) {
+		send := func(query, body string, status, lost int) {
+			t.Helper()
+			before := n.reportedLosses()
+			res := n.do("POST", "/api/v1/import/prometheus?"+query, bytes.NewBufferString(body))
+			require.Equal(t, status, res.status, "%s: %s", body, res.body)
+			require.Equal(t, lost, n.reportedLosses()-before, body)
+		}
+		now := fmt.Sprint(time.Now().UnixMilli())
+		for _, pair := range [][2]string{{`h_bucket{le="1"}`, `h_bucket{le="1.0"}`}, {`e{a=""}`, `e`}} {
+			send("", fmt.Sprintf("# TYPE h histogram\n%s 1 %s\n%s 1 %[2]s", pair[0], now, pair[1]),
+				http.StatusBadRequest, 1)
+		}
+		send("", "events 1\nevents 1", http.StatusBadRequest, 1)
+		send("", "events 1", http.StatusNoContent, 1)
+		for range 2 {
+			send("", "repeated 1 "+now+"\nrepeated 1 "+now, http.StatusNoContent, 0)
+			send("timestamp="+now, "retried 1", http.StatusNoContent, 0)
+		}
+
+		for i, lost := range []int{0, 0, 0, 1} {
+			n.pass(time.Second)
+			send("extra_label=host=x", fmt.Sprintf(`merged{host="%d"} 1`, i%2), http.StatusNoContent, lost)
+			send("extra_label=host=x", []string{`same{host="x"} 1`, "same 1"}[i%2], http.StatusNoContent, 0)
+		}
+	})
+}

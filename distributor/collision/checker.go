@@ -1,0 +1,145 @@
+// Package collision finds the data that is lost when the points of a write protocol become samples.
+//
+// A stream is a sequence of points with one identity in its protocol. Streams collide if they get the same
+// labels. Points collide if they fall into one millisecond of a series. Ingesters cannot report points with
+// equal values, because the second sample looks like a retry.
+//
+// A Checker compares the points of one request with each other, and with the History of earlier requests.
+// See docs/decisions/0078-lost-and-merged-streams-are-reported.md.
+package collision
+
+import (
+	"fmt"
+
+	"github.com/prometheus/prometheus/model/labels"
+
+	"github.com/duramendb/duramen/distributor/remotewrite"
+	"github.com/duramendb/duramen/internal/ingesterapi"
+)
+
+const (
+	// entryBytes is the memory of an entry in a map of a Checker, with room to grow.
+	entryBytes = 64
+	// rejectionBytes is charged for a rejected sample, in addition to its labels.
+	rejectionBytes = 256
+)
+
+// Point holds the properties of a data point that its sample does not keep.
+type Point struct {
+	// T is the timestamp of the sample, in milliseconds since the Unix epoch.
+	T int64
+	// Stream is a hash of the point's identity in its protocol.
+	Stream uint64
+	// Instant distinguishes the points of a stream within one millisecond. A retry must have the same value.
+	Instant uint64
+	// Occurrence distinguishes otherwise equal points within one request. It may change in a retry.
+	Occurrence uint64
+}
+
+// fingerprint combines the values into a short hash.
+func fingerprint(values ...uint64) uint32 {
+	const multiplier = 0x9e3779b97f4a7c15 // Fibonacci hashing moves small differences into the high bits.
+	var h uint64
+	for _, v := range values {
+		h = (h ^ v) * multiplier
+	}
+	return uint32(h >> 32)
+}
+
+// firstSample is the first sample of a series in a request, with the fingerprints of its stream and point.
+type firstSample struct {
+	t             int64
+	stream, point uint32
+}
+
+// sampleKey identifies a sample by the hash of its labels and its timestamp.
+type sampleKey struct {
+	series uint64
+	t      int64
+}
+
+// Checker finds the collisions of one request. It charges its memory to that request, and returns only the
+// errors of these charges. It is not safe for concurrent use.
+type Checker struct {
+	request *remotewrite.Request
+	history *tenantHistory
+	advice  string
+
+	reserved int                    // number of entries of series that are already charged
+	series   map[uint64]firstSample // by the hash of the labels
+	samples  map[sampleKey]uint32   // the points of the samples that are not in series
+	example  string                 // for Reject
+}
+
+// NewChecker returns a Checker for the request r, with room for the given number of series. The advice explains
+// to the client how to keep its streams apart.
+func (h *History) NewChecker(tenantID string, r *remotewrite.Request, series int, advice string) (*Checker, error) {
+	if err := r.Charge(series * entryBytes); err != nil {
+		return nil, err
+	}
+	return &Checker{
+		request: r, history: h.of(tenantID), advice: advice,
+		reserved: series, series: make(map[uint64]firstSample, series), samples: map[sampleKey]uint32{},
+	}, nil
+}
+
+// Check records that p becomes a sample of the series lset. It reports whether another point of the request has
+// taken the millisecond. The caller must then pass the sample to Reject instead of adding it.
+//
+// All other collisions add a warning to the request. One stream may be the successor of the other, and an
+// earlier request may have failed, so a rejection could lose the only sample.
+func (c *Checker) Check(lset labels.Labels, p Point) (taken bool, _ error) {
+	series := lset.Hash()
+	s := firstSample{t: p.T, stream: fingerprint(p.Stream), point: fingerprint(p.Stream, p.Instant, p.Occurrence)}
+	first, repeated := c.series[series]
+	if !repeated {
+		c.series[series] = s
+		c.checkHistory(lset, series, p)
+		if len(c.series) <= c.reserved {
+			return false, nil
+		}
+		return false, c.request.Charge(entryBytes)
+	}
+
+	if s.stream != first.stream {
+		c.warnMerged(lset)
+	}
+	if s.t == first.t {
+		return s.point != first.point, nil
+	}
+	if other, ok := c.samples[sampleKey{series, s.t}]; ok {
+		return s.point != other, nil
+	}
+	c.samples[sampleKey{series, s.t}] = s.point
+	c.checkHistory(lset, series, p)
+	return false, c.request.Charge(entryBytes)
+}
+
+// Reject reports a sample of the series lset as rejected. The labels are charged although they are not kept,
+// because the memory limit also bounds the CPU time of a conversion.
+func (c *Checker) Reject(lset labels.Labels) error {
+	if c.example == "" {
+		c.example = fmt.Sprintf("%.300s: the request has another point for this series and millisecond", lset)
+	}
+	c.request.Reject(ingesterapi.ReasonDuplicate, 1, c.example)
+	return c.request.Charge(rejectionBytes + int(lset.ByteSize()))
+}
+
+func (c *Checker) checkHistory(lset labels.Labels, series uint64, p Point) {
+	alternates, taken := c.history.record(series, p)
+	if alternates {
+		c.warnMerged(lset)
+	}
+	if taken {
+		c.request.Warn(remotewrite.WarningSameMillisecond, func() string {
+			return fmt.Sprintf("another request had a different point for the series %.300s in the same millisecond, "+
+				"and only one is stored; aggregate such points, or give each sender its own labels", lset)
+		})
+	}
+}
+
+func (c *Checker) warnMerged(lset labels.Labels) {
+	c.request.Warn(remotewrite.WarningMergedStreams, func() string {
+		return fmt.Sprintf("several streams are translated to the series %.300s; %s", lset, c.advice)
+	})
+}
