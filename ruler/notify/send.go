@@ -35,6 +35,10 @@ var errRejected = errors.New("the Alertmanager rejected an alert as invalid")
 // server returns that status to plain HTTP.
 var validationError = regexp.MustCompile(`^"(invalid (label|annotation)|at least one label|start time)`)
 
+// confirmation matches the bodies that confirm a delivery. Alertmanager sends an empty body. The other forms come
+// from compatible servers.
+var confirmation = regexp.MustCompile(`(?i)^("?ok"?|null|\{\s*\})?$|"status"\s*:\s*"(success|ok)"`)
+
 // errTooLarge means that a proxy in front of the Alertmanager rejected a request as too large. None
 // of the request's alerts were delivered.
 var errTooLarge = errors.New("alertmanager request too large")
@@ -178,8 +182,8 @@ func (n *Notifier) post(ctx context.Context, k queueKey, batch []*notification) 
 	return checkResponse(resp)
 }
 
-// checkResponse returns nil if an Alertmanager accepted the request. Alertmanager never responds
-// with HTML, so an HTML page comes from a proxy. It may be a login page with status 200.
+// checkResponse returns nil if an Alertmanager accepted the request. Status 200 is not sufficient,
+// because proxies also use it for login pages and error messages.
 func checkResponse(resp *http.Response) error {
 	body, err := io.ReadAll(io.LimitReader(resp.Body, 500))
 	body = bytes.TrimSpace(body)
@@ -198,8 +202,11 @@ func checkResponse(resp *http.Response) error {
 	case fromProxy:
 		return fmt.Errorf("expected an Alertmanager response, but got status %s with an HTML page, probably from "+
 			"a proxy: %s", resp.Status, body)
-	case resp.StatusCode/100 == 2:
+	case resp.StatusCode == http.StatusAccepted, resp.StatusCode/100 == 2 && err == nil && confirmation.Match(body):
 		return nil
+	case resp.StatusCode/100 == 2:
+		return errors.Join(fmt.Errorf("expected an empty response from Alertmanager, but got status %s with a body; "+
+			"check the URL and the credentials: %s", resp.Status, body), err)
 	case resp.StatusCode == http.StatusBadRequest && validationError.Match(body):
 		return fmt.Errorf("%w: %s", errRejected, body)
 	default:

@@ -64,6 +64,31 @@ func TestLoginPageWithAnotherContentTypeCountsAsFailure(t *testing.T) {
 	}
 }
 
+func TestOnlyConfirmationAcknowledgesBatch(t *testing.T) {
+	for _, c := range []struct {
+		status       int
+		body         string
+		acknowledged bool
+	}{
+		{200, "", true},
+		{204, "", true},
+		{200, "OK\n", true},
+		{200, "{}", true},
+		{200, `{"status": "success"}`, true},
+		{202, `{"message":"alerts created"}`, true},
+		{200, "Please log in.", false},
+		{200, "not ok", false},
+		{200, `{"status":"error","error":"token expired"}`, false},
+		{203, `<?xml version="1.0"?><login/>`, false},
+	} {
+		m := notifyThrough(t, func(w http.ResponseWriter, _ *http.Request) {
+			w.WriteHeader(c.status)
+			fmt.Fprint(w, c.body)
+		}, firing("Down"))
+		require.Equal(t, c.acknowledged, testutil.ToFloat64(m.sent) == 1, c)
+	}
+}
+
 func TestOnlyValidationErrorAcknowledgesBatch(t *testing.T) {
 	for body, acknowledged := range map[string]bool{
 		`"invalid label set: invalid name \"a-b\""`:           true,
