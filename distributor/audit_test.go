@@ -90,6 +90,34 @@ func TestAuditReportsLostSeriesUntilTheLeaderSendsThem(t *testing.T) {
 	}
 }
 
+// The alert needs a finding that lasts for 6 minutes, and two scrapes that show it.
+func TestAuditReportsRareWritesLongEnoughForTheAlert(t *testing.T) {
+	const round = 10 * time.Second
+	for name, c := range map[string]struct{ writes, everyRounds int }{
+		"one write": {1, 1}, "one minute": {6, 1}, "every 7 minutes": {3, 42}, "every 20 minutes": {2, 120},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runHA(t, func(t *testing.T, f *haFixture) {
+				auditor := f.startAudit()
+				var reported, longest time.Duration
+				for i := range 240 {
+					f.sendTargets("a", 0, 5)
+					if i%c.everyRounds == 0 && i/c.everyRounds < c.writes {
+						f.sendTargets("b", 5, 6)
+					}
+					time.Sleep(round)
+					if reported += round; auditor.Check() == nil {
+						reported = 0
+					}
+					longest = max(longest, reported)
+				}
+				require.Greater(t, longest, 8*time.Minute)
+				require.NoError(t, auditor.Check(), "the finding must end")
+			})
+		})
+	}
+}
+
 // The standby finds each new target first, has a metric of its own, and retries. Then it becomes the leader.
 func TestAuditAcceptsHealthyPair(t *testing.T) {
 	runHA(t, func(t *testing.T, f *haFixture) {

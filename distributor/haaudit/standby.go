@@ -28,6 +28,9 @@ const (
 	// tolerance is the largest distance between a dropped sample and a stored sample that replaces it.
 	// It equals the default lookback delta of PromQL.
 	tolerance = 5 * time.Minute
+	// reportTime is how long a finding lasts at least if the standby stops writing. It must exceed the pending
+	// time of the alert DuramenHAPairLosesSeries.
+	reportTime = 10 * time.Minute
 )
 
 // series is a dropped series in the sample of a standby.
@@ -73,6 +76,7 @@ type Standby struct {
 	// droppedAt is the time of the last dropped request. A new sample starts at resumeAt.
 	droppedAt, resumeAt time.Time
 	finding             *hapair.Loss
+	foundAt             time.Time // of the first audit in a row with a finding
 	loggedAt            time.Time
 }
 
@@ -164,8 +168,10 @@ func (s *Standby) state(now time.Time) (due bool, began time.Time, idle bool) {
 			ready++
 		}
 	}
-	onlyWitness := len(s.sample) == 0 && s.witness.key != 0 && now.Sub(s.resumeAt) >= tolerance
-	return 2*ready > len(s.sample) || onlyWitness, s.resumeAt, now.Sub(s.droppedAt) >= idleTime
+	onlyWitness := len(s.sample) == 0 && s.witness.key != 0 && now.Sub(s.resumeAt) >= tolerance &&
+		!s.droppedAt.Before(s.resumeAt) // Without new requests, an audit has no evidence that the loss has ended.
+	idle = now.Sub(s.droppedAt) >= idleTime && now.Sub(s.foundAt) >= reportTime
+	return 2*ready > len(s.sample) || onlyWitness, s.resumeAt, idle
 }
 
 // take ends the sample, and returns its ready series and the witness.
@@ -187,6 +193,9 @@ func (s *Standby) take(now time.Time) (ready []series, witness series) {
 func (s *Standby) record(finding *hapair.Loss, witness series, now time.Time) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if s.finding == nil && finding != nil {
+		s.foundAt = now
+	}
 	s.finding = finding
 	if witness.key != s.witness.key {
 		s.witness = witness
@@ -199,13 +208,10 @@ func (s *Standby) record(finding *hapair.Loss, witness series, now time.Time) bo
 	return true
 }
 
-// loss returns the finding of the last audit, or nil if there is none or the loss has ended.
-func (s *Standby) loss(now time.Time) *hapair.Loss {
+// loss returns the finding of the last audit, or nil if there is none.
+func (s *Standby) loss() *hapair.Loss {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if now.Sub(s.droppedAt) > tolerance+auditPause {
-		return nil
-	}
 	return s.finding
 }
 
