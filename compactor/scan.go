@@ -60,6 +60,7 @@ type tenantState struct {
 	failedAt           time.Time // when scans began to fail; zero if the last scan succeeded
 	scanErr            string
 	sum                summary
+	suddenExpiries     int // see countSuddenExpiries
 
 	jobs     []plan.Job // jobs planned by the last scan
 	running  map[string]*jobRun
@@ -222,6 +223,7 @@ func (c *Compactor) planTenant(ctx context.Context, t *tenantState) (_ *manifest
 		m, expireErr = c.expire(ctx, t, m)
 		m, forgetErr = c.forgetDeletions(ctx, m)
 	}
+	c.reportSuddenExpiries(t, m, limits)
 
 	m, rollupErr := c.dropDisabledRollups(ctx, m)
 	m, archiveErr := c.archiveSources(ctx, m)

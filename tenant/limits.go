@@ -68,6 +68,7 @@ type limitsState struct {
 	defaults *tenantLimits
 	tenants  map[string]*tenantLimits
 	epoch    uint64 // highest epoch assigned so far
+	loaded   bool   // false until the overrides file has been read
 }
 
 // tenantLimits holds the limits of one tenant, together with their version number (epoch).
@@ -133,9 +134,27 @@ func (l *Limits) apply(data []byte) error {
 	if err != nil {
 		return err
 	}
-	l.state.Store(l.state.Load().with(overrides))
+	before := l.state.Load()
+	after := before.with(overrides)
+	l.state.Store(after)
+	if before.loaded {
+		l.logRetentionChanges(before, after)
+	}
 	l.log.Info("per-tenant limits loaded", "file", l.cfg.OverridesFile, "tenants", len(overrides))
 	return nil
+}
+
+// logRetentionChanges logs each tenant whose retention differs between two snapshots. The change is easy to
+// miss if a tenant is no longer in the file, and it deletes data.
+func (l *Limits) logRetentionChanges(before, after *limitsState) {
+	for id, now := range after.tenants {
+		was := before.forTenant(id)
+		rulesChanged := was.RetentionBySelector != now.RetentionBySelector
+		if rulesChanged || was.RetentionPeriod != now.RetentionPeriod {
+			l.log.Warn("retention of tenant changed", "tenant", id, "from", duration.Text(was.RetentionPeriod),
+				"to", duration.Text(now.RetentionPeriod), "rules_changed", rulesChanged)
+		}
+	}
 }
 
 // defaultsOf returns the limits of a tenant before overrides. The volume of the system tenant grows
@@ -195,7 +214,9 @@ func parseOverrides(data []byte, defaults Values) (map[string]Values, error) {
 // The with method returns a new snapshot of all tenants' limits that uses the given per-tenant
 // overrides. If a tenant's limits change, they get a new version number (epoch).
 func (s *limitsState) with(overrides map[string]Values) *limitsState {
-	next := &limitsState{defaults: s.defaults, tenants: make(map[string]*tenantLimits, len(overrides)), epoch: s.epoch}
+	next := &limitsState{
+		defaults: s.defaults, tenants: make(map[string]*tenantLimits, len(overrides)), epoch: s.epoch, loaded: true,
+	}
 	put := func(id string, v Values) {
 		current := s.forTenant(id)
 		if current.Values != v {

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -42,6 +43,19 @@ func TestOverridesChangeOneTenant(t *testing.T) {
 	require.Equal(t, DefaultValues().MaxLabelNamesPerSeries, l.MaxLabelNamesPerSeries("a"),
 		"omitted settings must have the default value")
 	require.Equal(t, DefaultValues(), l.Values("b"))
+}
+
+func TestReloadLogsChangedRetention(t *testing.T) {
+	l, write := newTestLimits(t, "overrides: {a: {retention_period: 1y}, b: {ingestion_rate: 5}}")
+	var log strings.Builder
+	l.log = slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelWarn}))
+	require.NoError(t, l.Reload())
+	require.Empty(t, log.String())
+
+	write("overrides:\n")
+	require.NoError(t, l.Reload())
+	require.Contains(t, log.String(), "tenant=a from=1y to=0s")
+	require.NotContains(t, log.String(), "tenant=b")
 }
 
 func TestSystemTenantIsExemptFromDefaultIngestionLimits(t *testing.T) {
