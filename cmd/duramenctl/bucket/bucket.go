@@ -73,8 +73,8 @@ func (s *copyFlags) registerFlags(f *flag.FlagSet) {
 	f.BoolVar(&s.dryRun, "dry-run", false, "Print the amount of data to copy without copying it.")
 	f.BoolVar(&s.replaceDiverged, "replace-diverged", false,
 		"Overwrite a tenant's manifest (block list) and rules in the destination if they have diverged\nfrom the "+
-			"source. Blocks that exist only in the destination are printed and kept, and a server\ncan add them "+
-			"to the manifest again. Stop all writers to the destination first.")
+			"source. Blocks that exist only in the destination are printed and kept.\n"+
+			"Stop all writers to the destination first.")
 	f.BoolVar(&s.newIdentity, "new-identity", false,
 		"Do not copy the bucket ID, which a cluster uses to recognize its own bucket.\nSet this if the copy is for a "+
 			"separate cluster.")
@@ -313,9 +313,13 @@ func (c *copyRun) copyTenant(ctx context.Context, id string) (plan, error) {
 // notices returns one line for each block that needs the attention of the operator.
 func (p *plan) notices(tenantID string) string {
 	var text strings.Builder
-	for _, id := range p.onlyInDestination {
-		fmt.Fprintf(&text, "%s: only the destination lists block %s; it is kept, and a server can query it again "+
-			"unless you move it out of the bucket\n", tenantID, id)
+	for _, b := range p.onlyInDestination {
+		outcome := "a server can query it again unless you move it out of the bucket"
+		if b.FromCompactor() { // A scan cannot distinguish this block from the output of a failed compaction.
+			outcome = `if it has additional samples, queries report a gap until you run "duramenctl manifest rebuild ` +
+				`-force" or move the block out of the bucket`
+		}
+		fmt.Fprintf(&text, "%s: only the destination lists block %s; it is kept, and %s\n", tenantID, b.ULID, outcome)
 	}
 	for _, id := range p.keptIndexes {
 		fmt.Fprintf(&text, "%s: the series index of block %s is corrupt in the source; kept the intact copy\n",

@@ -102,8 +102,8 @@ type plan struct {
 	otherObjects int   // number of rule sets and mirrored objects
 	healed       int64 // number of corrupt blocks in the destination that were replaced
 
-	onlyInDestination []string // IDs of the blocks that only a diverged manifest lists
-	keptIndexes       []string // IDs of the blocks whose series index is intact only in the destination
+	onlyInDestination []manifest.Block // the blocks that only a diverged manifest lists
+	keptIndexes       []string         // IDs of the blocks whose series index is intact only in the destination
 	healedRules       bool
 }
 

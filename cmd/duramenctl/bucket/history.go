@@ -38,7 +38,7 @@ func (c *copier) loadManifests(ctx context.Context, tenantID string, p *plan) (f
 	if errors.Is(err, errDiverged) && c.o.replaceDiverged && from.Version > 0 {
 		for _, b := range to.Blocks {
 			if _, listed := from.Find(b.ULID); !listed {
-				p.onlyInDestination = append(p.onlyInDestination, b.ULID.String())
+				p.onlyInDestination = append(p.onlyInDestination, b)
 			}
 		}
 		from = c.renumber(from, to)

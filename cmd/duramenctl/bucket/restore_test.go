@@ -4,9 +4,11 @@ import (
 	"path/filepath"
 	"testing"
 
+	"github.com/oklog/ulid/v2"
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/chunkstore/block"
+	"github.com/duramendb/duramen/chunkstore/manifest"
 )
 
 func TestRestoreClearsDeletionMarks(t *testing.T) {
@@ -51,6 +53,23 @@ func TestReplaceDivergedNamesKeptBlocks(t *testing.T) {
 	require.Zero(t, code, errs)
 	require.Contains(t, out, "a: only the destination lists block "+id)
 	require.FileExists(t, filepath.Join(to, "a", id, block.MetaName))
+}
+
+func TestReplaceDivergedExplainsHowToKeepCompactedBlocks(t *testing.T) {
+	src, dst := newTestBucket(t), newTestBucket(t)
+	src.add()
+	input := dst.add()
+	output := manifest.Block{
+		ULID: ulid.Make(), MinTime: 1, MaxTime: 2, Level: 2, Sources: []ulid.ULID{input},
+		Writer: manifest.CompactorWriter + "c",
+	}
+	_, err := dst.owner.Swap(t.Context(), tenantID,
+		manifest.Change{Add: []manifest.Block{output}, Replace: output.Sources})
+	require.NoError(t, err)
+
+	p, err := newCopier(src, dst, options{replaceDiverged: true}).copyTenant(t.Context(), tenantID)
+	require.NoError(t, err)
+	require.Regexp(t, output.ULID.String()+".*manifest rebuild -force", p.notices(tenantID))
 }
 
 func TestPlainCopyFollowsReplaceDiverged(t *testing.T) {
