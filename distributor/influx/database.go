@@ -24,8 +24,14 @@ type database struct {
 // parseDatabase names a database as InfluxDB 1.8 names buckets: DB/RP, or DB with the default
 // retention policy.
 func parseDatabase(query url.Values, label string) (database, error) {
-	name := cmp.Or(query.Get("bucket"), query.Get("db")+"/"+query.Get("rp"))
-	name = strings.TrimSuffix(strings.TrimSuffix(name, "/autogen"), "/")
+	trim := func(name string) string { return strings.TrimSuffix(strings.TrimSuffix(name, "/autogen"), "/") }
+	v1, v2 := trim(query.Get("db")+"/"+query.Get("rp")), trim(query.Get("bucket"))
+	if v1 != "" && v2 != "" && v1 != v2 {
+		return database{}, errkind.New(errkind.Invalid,
+			"the parameters db and rp select %.100q, but bucket selects %.100q; set only one of them", v1, v2)
+	}
+
+	name := cmp.Or(v2, v1)
 	db := database{hash: xxhash.Sum64String(name + "\x00" + cmp.Or(query.Get("org"), query.Get("orgID"))), label: label}
 	if label == "" || name == "" {
 		return db, nil
