@@ -40,6 +40,8 @@ type push struct {
 
 	pushed   map[string]bool // the series of the body, keyed by labels.Labels.Bytes
 	replaced map[string]bool // the metric names that a POST replaces
+	// replacedBuckets is like replaced, but only for series with the label le. A gauge can have the same name.
+	replacedBuckets map[string]bool
 }
 
 // ServeHTTP serves PUT, POST and DELETE /metrics/job/<job>{/<label>/<value>}. The request context must
@@ -60,7 +62,7 @@ func (g *Gateway) serve(w http.ResponseWriter, req *http.Request) (err error) {
 	ctx := req.Context()
 	p := &push{
 		Gateway: g, method: req.Method, memory: g.inflight.AccountFor(req),
-		pushed: map[string]bool{}, replaced: map[string]bool{},
+		pushed: map[string]bool{}, replaced: map[string]bool{}, replacedBuckets: map[string]bool{},
 	}
 	defer p.memory.Close()
 	if p.tenantID, err = tenant.FromContext(ctx); err != nil {
@@ -145,9 +147,10 @@ func (p *push) convert(body []byte, contentType string, r *remotewrite.Request) 
 		p.pushed[key], p.replaced[name] = true, true
 		if name != s.Family || s.H != nil || s.FH != nil {
 			// A histogram or summary replaces all series of its family, even those that it no longer has.
-			for _, suffix := range []string{"", "_bucket", "_count", "_sum"} {
+			for _, suffix := range []string{"", "_count", "_sum"} {
 				p.replaced[s.Family+suffix] = true
 			}
+			p.replacedBuckets[s.Family+"_bucket"] = true
 		}
 		if err := p.memory.Charge(seriesBytes + 2*int64(len(key))); err != nil {
 			return err
@@ -179,7 +182,8 @@ func (p *push) staleMarkers() (markers []sample) {
 	for _, s := range p.stored {
 		name := nameOf(s)
 		rewritten := p.pushed[string(s.Labels.Bytes(nil))] || name == pushTimeMetric && p.method != http.MethodDelete
-		if !rewritten && (p.method != http.MethodPost || p.replaced[name]) {
+		replaced := p.replaced[name] || p.replacedBuckets[name] && s.Labels.Has(labels.BucketLabel)
+		if !rewritten && (p.method != http.MethodPost || replaced) {
 			markers = append(markers, staleMarker(s))
 		}
 	}

@@ -172,6 +172,14 @@ func TestPushgatewayMethods(t *testing.T) {
 	})
 }
 
+func TestPushedSummaryReplacesBucketsButNoGauge(t *testing.T) {
+	withPushNode(t, func(_ *testing.T, n *pushNode) {
+		n.send("PUT", "job/a", "x_bucket 1\n# TYPE y histogram\ny_bucket{le=\"+Inf\"} 2\ny_sum 2\ny_count 2")
+		n.send("POST", "job/a", "# TYPE x summary\nx_sum 3\nx_count 4\n# TYPE y summary\ny_sum 5\ny_count 6")
+		n.requireValues("x_bucket/a=1", "x_sum/a=3", "x_count/a=4", "y_sum/a=5", "y_count/a=6")
+	})
+}
+
 func TestPushgatewayLabels(t *testing.T) {
 	withPushNode(t, func(t *testing.T, n *pushNode) {
 		n.send("PUT", "job/a/zone/z", `x{job="body", zone="body", instance="i", push_group="job/b"} 1`+
