@@ -169,6 +169,34 @@ func TestUploadSkipsInvalidBlocks(t *testing.T) {
 	}
 }
 
+func TestUploadReportsDifferentBlocksWithOneULID(t *testing.T) {
+	w := newUploadFixture(t)
+	first, id := w.add(longAgo, time.Minute)
+	other, _ := w.add(longAgo, time.Second)
+	copyAsID := func(from string) string {
+		meta, err := block.ReadMeta(from)
+		require.NoError(t, err)
+		meta.ULID, meta.Compaction.Sources = id, []ulid.ULID{id}
+		data, err := meta.Marshal()
+		require.NoError(t, err)
+		to := filepath.Join(t.TempDir(), id.String())
+		require.NoError(t, os.CopyFS(to, os.DirFS(from)))
+		require.NoError(t, os.WriteFile(filepath.Join(to, block.MetaName), data, 0o600))
+		return to
+	}
+
+	code, _, errs := runUpload(t, w.bucketFlag, "-tenant=team-a", first, copyAsID(first))
+	require.Equal(t, cli.ExitOK, code, errs)
+	other = copyAsID(other)
+	code, _, errs = runUpload(t, w.bucketFlag, "-tenant=team-a", first, other)
+	require.NotEqual(t, cli.ExitOK, code)
+	require.Contains(t, errs, other+" was not uploaded")
+
+	code, _, errs = runUpload(t, w.bucketFlag, "-tenant=team-a", "-as-new", other)
+	require.Equal(t, cli.ExitOK, code, errs)
+	require.Len(t, w.manifest().Blocks, 2)
+}
+
 // TestUploadSkipsCompactedParents covers the few minutes for which Prometheus keeps the parents of
 // a compacted block.
 func TestUploadSkipsCompactedParents(t *testing.T) {

@@ -189,7 +189,7 @@ func (l localBlock) externalLabels(extra map[string]string) map[string]string {
 type localBlocks struct {
 	blocks   []localBlock // sorted by MinTime
 	notes    []string     // notices for the user
-	problems []error      // one error per unreadable or downsampled block
+	problems []error      // one error per block that cannot be uploaded
 }
 
 // findBlocks returns the TSDB blocks in dirs. Each directory is either a block or contains blocks.
@@ -227,10 +227,10 @@ func findBlocks(dirs []string) (f localBlocks, _ error) {
 		}
 	}
 
+	f.dropCopies()
 	slices.SortFunc(f.blocks, func(a, b localBlock) int {
 		return cmp.Or(cmp.Compare(a.MinTime, b.MinTime), a.ULID.Compare(b.ULID))
 	})
-	f.blocks = slices.CompactFunc(f.blocks, func(a, b localBlock) bool { return a.ULID == b.ULID })
 	f.blocks = slices.DeleteFunc(f.blocks, func(b localBlock) bool {
 		obsolete := replaced.HoldsPart(b.ULID, b.ManifestBlock(0).Shard) || b.Compaction.Deletable
 		if d := time.Duration(b.MaxTime-b.MinTime) * time.Millisecond; obsolete {
