@@ -128,8 +128,9 @@ func (a *Auditor) Standby(tenantID string, source hapair.Source, now time.Time) 
 
 // Losses returns the current findings of a tenant, in no particular order.
 func (a *Auditor) Losses(tenantID string) (losses []hapair.Loss) {
+	now := time.Now()
 	for _, s := range a.standbys(tenantID) {
-		if loss := s.loss(); loss != nil {
+		if loss := s.loss(now); loss != nil {
 			losses = append(losses, *loss)
 		}
 	}

@@ -76,7 +76,7 @@ type Standby struct {
 	// droppedAt is the time of the last dropped request. A new sample starts at resumeAt.
 	droppedAt, resumeAt time.Time
 	finding             *hapair.Loss
-	foundAt             time.Time // of the first audit in a row with a finding
+	foundAt             time.Time // when the finding began, or when the standby resumed after a pause
 	loggedAt            time.Time
 }
 
@@ -86,6 +86,9 @@ func newSalt() uint64 { return rand.Uint64() | 1 }
 func (s *Standby) Filter(now time.Time) Filter {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if s.finding != nil && now.Sub(s.droppedAt) > tolerance {
+		s.foundAt = now
+	}
 	s.droppedAt = now
 	f := Filter{salt: s.salt, witness: s.witness.key}
 	switch {
@@ -208,10 +211,13 @@ func (s *Standby) record(finding *hapair.Loss, witness series, now time.Time) bo
 	return true
 }
 
-// loss returns the finding of the last audit, or nil if there is none.
-func (s *Standby) loss() *hapair.Loss {
+// loss returns the finding of the last audit, or nil if there is none or the loss has ended.
+func (s *Standby) loss(now time.Time) *hapair.Loss {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if now.Sub(s.droppedAt) > tolerance+auditPause && now.Sub(s.foundAt) >= reportTime {
+		return nil
+	}
 	return s.finding
 }
 
