@@ -159,7 +159,8 @@ func (c *Compactor) registerGauges(reg prometheus.Registerer) {
 	sum("duramen_compactor_retention_due_blocks", "Number of blocks whose rewrite for limits.retention_by_selector "+
 		"is due, because the grace period is over.", nil, func(t *tenantState) int { return t.sum.RetentionDue })
 	sum("duramen_compactor_suddenly_expired_blocks", "Number of blocks in the retention grace period that were "+
-		"already far past their retention when it started.", nil, func(t *tenantState) int { return t.suddenExpiries })
+		"already far past their retention when it started.",
+		nil, func(t *tenantState) int { return len(t.suddenExpiries) })
 	for _, reason := range plan.Reasons() {
 		sum("duramen_compactor_skipped_blocks",
 			`Number of blocks that compaction skips, by reason. The reason "expiring" means that retention will soon `+

@@ -60,7 +60,8 @@ type tenantState struct {
 	failedAt           time.Time // when scans began to fail; zero if the last scan succeeded
 	scanErr            string
 	sum                summary
-	suddenExpiries     int // see countSuddenExpiries
+	// suddenExpiries is the result of findSuddenExpiries. Only a scan replaces it.
+	suddenExpiries map[ulid.ULID]bool
 
 	jobs     []plan.Job // jobs planned by the last scan
 	running  map[string]*jobRun

@@ -3,53 +3,72 @@ package compactor
 import (
 	"time"
 
+	"github.com/oklog/ulid/v2"
+
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/compactor/plan"
+	"github.com/duramendb/duramen/tenant"
 )
 
 // suddenExpiryMargin is how late the grace period of a block may start without a report. It allows for
 // downtime of the compactor.
 const suddenExpiryMargin = 24 * time.Hour
 
-// countSuddenExpiries returns the number of blocks that were far past their retention when their current grace
-// period started. Normally, that period starts as soon as a block expires. A late start means that the retention
-// was shortened, or that the block was uploaded too late.
+// findSuddenExpiries returns the blocks that were far past their retention when their current grace period
+// started. Normally, that period starts as soon as a block expires. A late start means that the retention was
+// changed, or that the block was uploaded too late.
 //
-// The result follows from the manifest, so it does not matter how the setting changed, or whether the process
-// was running at that time.
-func countSuddenExpiries(m *manifest.Manifest, limits plan.Limits, now time.Time) (n int) {
+// The manifest is the evidence, so it does not matter how the setting changed, or whether the process was running
+// at that time. That evidence weakens with time, so a known block stays in the result for its whole grace period.
+func findSuddenExpiries(
+	m *manifest.Manifest, limits plan.Limits, now int64, known map[ulid.ULID]bool,
+) map[ulid.ULID]bool {
 	grace := limits.RetentionGracePeriod.Milliseconds()
 	margin := suddenExpiryMargin.Milliseconds() + grace/expirySteps
-	// Each restart loses some of the observed time, so that time counts twice.
-	startedLate := func(expectedStart, observed int64) bool {
-		return 0 < observed && observed < grace && now.UnixMilli()-expectedStart > 2*observed+margin
+	found := map[ulid.ULID]bool{}
+	check := func(b *manifest.Block, expectedAge, observed int64) {
+		// Each restart loses some of the observed time, so that time counts twice.
+		late := now-b.MaxTime-expectedAge > 2*observed+margin
+		if inGrace := 0 < observed && observed < grace; inGrace && (late || known[b.ULID]) {
+			found[b.ULID] = true
+		}
 	}
 
 	for i := range m.Blocks {
 		b := &m.Blocks[i]
-		sudden := limits.Retention > 0 && startedLate(b.MaxTime+limits.Retention.Milliseconds(), b.ExpiredFor)
-		// The grace period of a stage can wait for that of the previous stage.
-		stage := plan.NextStage(b, limits.RetentionRules, now.UnixMilli())
-		if stage != nil && b.SeriesExpiry.Pending() {
-			sudden = sudden || startedLate(b.MaxTime+stage.AgeMillis+grace, b.SeriesExpiry.ExpiredFor)
+		if limits.Retention > 0 {
+			check(b, limits.Retention.Milliseconds(), b.ExpiredFor)
 		}
-		if sudden {
-			n++
+		if stage := plan.NextStage(b, limits.RetentionRules, now); stage != nil && b.SeriesExpiry.Pending() {
+			check(b, graceStartAge(limits.RetentionRules, stage, grace), b.SeriesExpiry.ExpiredFor)
 		}
 	}
-	return n
+	return found
 }
 
-// reportSuddenExpiries updates the tenant's result of countSuddenExpiries, and logs an increase.
-func (c *Compactor) reportSuddenExpiries(t *tenantState, m *manifest.Manifest, limits plan.Limits) {
-	n := countSuddenExpiries(m, limits, c.now())
-	c.mu.Lock()
-	before := t.suddenExpiries
-	t.suddenExpiries = n
-	c.mu.Unlock()
-
-	if n > before {
-		c.log.Warn("old samples expired suddenly; if this is a mistake, correct the retention within the grace period",
-			"tenant", t.id, "blocks", n, "retention", limits.Retention, "grace_period", limits.RetentionGracePeriod)
+// graceStartAge returns the age of a block at which the grace period of a stage starts at the latest, in
+// milliseconds. That period waits for the grace period of the previous stage.
+func graceStartAge(rules *tenant.RetentionRules, stage *tenant.RetentionStage, grace int64) int64 {
+	var previousEnd int64
+	for _, earlier := range rules.Stages() {
+		if earlier.AgeMillis < stage.AgeMillis {
+			previousEnd = max(previousEnd, earlier.AgeMillis) + grace
+		}
 	}
+	return min(max(stage.AgeMillis, previousEnd), stage.AgeMillis+grace)
+}
+
+// reportSuddenExpiries updates the tenant's result of findSuddenExpiries, and logs an increase. The caller must
+// hold t.scanLock.
+func (c *Compactor) reportSuddenExpiries(t *tenantState, m *manifest.Manifest, limits plan.Limits) {
+	found := findSuddenExpiries(m, limits, c.now().UnixMilli(), t.suddenExpiries)
+	if len(found) > len(t.suddenExpiries) {
+		c.log.Warn("old samples expired suddenly; if this is a mistake, correct the retention within the grace period",
+			"tenant", t.id, "blocks", len(found), "retention", limits.Retention,
+			"grace_period", limits.RetentionGracePeriod)
+	}
+
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	t.suddenExpiries = found
 }

@@ -655,14 +655,14 @@ groups:
             the ingester with the lowest ordinal votes. Check that it is running, and search its log for "saving HA
             leases failed".
 
-      - alert: DuramenRetentionShortened
+      - alert: DuramenRetentionChanged
         expr: duramen_compactor_suddenly_expired_blocks > 0
         for: 1m
         labels: {severity: warning}
         annotations:
           runbook_url: >-
-            https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramenretentionshortened
-          summary: Samples in {{ $value }} old blocks expired suddenly, and will be deleted.
+            https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramenretentionchanged
+          summary: A change of retention may delete samples from {{ $value }} old blocks.
           description: >-
             Search the compactor's log for "old samples expired suddenly" to find the tenant. If its retention is
             wrong, correct it before limits.retention_grace_period ends.

@@ -450,17 +450,17 @@ tests:
           - {labels: '{alertname="DuramenHAPairFlapping"}', value: 1}
           - {labels: '{alertname="DuramenHAVotesFailing", instance="a:9009"}', value: 1}
 
-  - name: DuramenRetentionShortened fires for blocks that expire suddenly
+  - name: DuramenRetentionChanged fires for blocks that expire suddenly
     interval: 1m
     input_series:
       - {series: 'duramen_compactor_suddenly_expired_blocks', values: 0x5 300x5}
     promql_expr_test:
-      - expr: ALERTS{alertname="DuramenRetentionShortened"}
+      - expr: ALERTS{alertname="DuramenRetentionChanged"}
         eval_time: 5m
-      - expr: count by (alertname) (ALERTS{alertname="DuramenRetentionShortened", alertstate="firing"})
+      - expr: count by (alertname) (ALERTS{alertname="DuramenRetentionChanged", alertstate="firing"})
         eval_time: 7m
         exp_samples:
-          - {labels: '{alertname="DuramenRetentionShortened"}', value: 1}
+          - {labels: '{alertname="DuramenRetentionChanged"}', value: 1}
 
   - name: DuramenWritesCollide fires for one lost point, and for streams that stay merged
     interval: 1m
