@@ -83,13 +83,10 @@ func (d *Distributor) recordDiscarded(t *tenantState, discarded []Rejection) {
 
 // recordWarnings counts and logs the warnings of a request, because some clients ignore the response.
 func (d *Distributor) recordWarnings(t *tenantState, warnings []remotewrite.Warning) {
-	if len(warnings) == 0 {
-		return
-	}
-	_, due := t.warnings.add(1, d.now())
 	for _, w := range warnings {
 		d.metrics.warnings.WithLabelValues(w.Reason).Inc()
-		if due {
+		hits, _ := t.warnings.LoadOrStore(w.Reason, &limitHits{})
+		if _, due := hits.(*limitHits).add(1, d.now()); due {
 			d.log.Warn("write accepted with a warning", "tenant", t.id, "reason", w.Reason, "warning", w.Text)
 		}
 	}

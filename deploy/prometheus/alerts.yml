@@ -601,18 +601,20 @@ groups:
             Their samples interleave, so rate and increase are wrong. Search the ingesters' logs for
             "series have several writers", and give each writer its own instance label or service.instance.id.
 
-      # A restarted client can cause a few warnings about merged streams, without any loss.
+      # A restarted client can cause a warning about merged streams without any loss, so that warning must recur.
       - alert: DuramenWritesCollide
         expr: >-
           sum by (cluster, namespace, job, reason)
           (increase(duramen_distributor_write_warnings_total{reason="same_millisecond"}[15m])) > 0
           or sum by (cluster, namespace, job, reason)
-          (increase(duramen_distributor_write_warnings_total{reason="merged_streams"}[15m])) > 10
+          (increase(duramen_distributor_write_warnings_total{reason="merged_streams"}[15m])) > 0
+          and sum by (cluster, namespace, job, reason)
+          (increase(duramen_distributor_write_warnings_total{reason="merged_streams"}[10m] offset 15m)) > 0
         for: 1m
         labels: {severity: warning}
         annotations:
           runbook_url: https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramenwritescollide
-          summary: Accepted OTLP or text writes are merged or lost ({{ $labels.reason }}).
+          summary: Points of OTLP or text writes are merged or lost ({{ $labels.reason }}).
           description: >-
             Different streams become one series, or different points fall into one millisecond. Search the
             distributors' logs for "write accepted with a warning" to find the tenant and the series.

@@ -31,7 +31,7 @@ func convert(query, contentType string, body []byte) (*requesttest.Request, erro
 	req := httptest.NewRequest(http.MethodPost, "/?"+query, nil)
 	req.Header.Set("Content-Type", contentType)
 	r := requesttest.New(64 << 20)
-	in := distributor.Input{Body: body, Now: time.UnixMilli(9000)}
+	in := distributor.Input{Body: body, Now: time.UnixMilli(9000), MaxTime: 10_000}
 	return r, convertImport(req, in, collision.NewHistory(nil), &r.Request)
 }
 

@@ -24,8 +24,8 @@ const maxExtraLabels = 64
 // costOriginal is the memory of a map entry with two hashes.
 const costOriginal = 40
 
-// ImportHandler returns the handler of /api/v1/import/prometheus. It responds with 204 if all samples
-// were stored. Samples without a timestamp get the parameter timestamp, or else the time of arrival.
+// ImportHandler returns the handler of /api/v1/import/prometheus. It responds with 204 if no sample
+// was rejected. Samples without a timestamp get the parameter timestamp, or else the time of arrival.
 // Each parameter extra_label=name=value sets a label on all series.
 func ImportHandler(d *distributor.Distributor, history *collision.History) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
@@ -68,7 +68,7 @@ func convertImport(req *http.Request, in distributor.Input, history *collision.H
 		return err
 	}
 	im := importer{
-		request: r, collisions: collisions, untimed: collision.Point{T: timestamp},
+		request: r, collisions: collisions, untimed: collision.Point{T: timestamp}, maxTime: in.MaxTime,
 		extra: extra, builder: labels.NewBuilder(labels.EmptyLabels()), originals: map[uint64]uint64{},
 	}
 	if timestamp == 0 { // A sample that gets the time of arrival never repeats a sample of another request.
@@ -82,6 +82,7 @@ type importer struct {
 	request    *remotewrite.Request
 	collisions *collision.Checker
 	untimed    collision.Point // the last sample without a timestamp
+	maxTime    int64           // See distributor.Input.MaxTime.
 
 	extra     []labels.Label
 	builder   *labels.Builder
@@ -96,6 +97,9 @@ func (im *importer) add(s *Sample) (err error) {
 		return err
 	}
 
+	if s.T > im.maxTime { // The distributor rejects the sample, so it must not become the newest point of its series.
+		return im.request.AddSample(&s.Sample)
+	}
 	switch taken, err := im.collisions.Check(s.Labels.WithoutEmpty(), p); {
 	case err != nil:
 		return err

@@ -205,7 +205,8 @@ func (f *filter) checkPoint(p dataPoint, isDelta bool) problem {
 			"allows is %s; %s", f.latest.AsTime().Format(time.RFC3339), tenant.RaiseHint)}
 	case isDelta && (start < millisecond || start/millisecond >= end/millisecond):
 		// Without a start timestamp before the timestamp, PromQL would treat the value as cumulative.
-		p.SetStartTimestamp(end - millisecond)
+		// The fraction of a millisecond stays, because it distinguishes the point from others.
+		p.SetStartTimestamp((end/millisecond-1)*millisecond + start%millisecond)
 	}
 
 	switch p := p.(type) {

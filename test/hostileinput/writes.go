@@ -213,6 +213,13 @@ func expositionInputs() []Input {
 			widen("series", maxForm, "", "w§ 1\n", ""),
 			widen("long-series", maxBody, "", `w{a="§`+long+"\"} 1\n", ""),
 			repeat("duplicates", maxBody, "", "w 1\n", ""),
+			grow("repeated-lines", maxBody/18, func(n int) string {
+				return strings.Repeat("w 1 "+strconv.Itoa(nowMillis())+"\n", n)
+			}),
+			grow("timestamps", maxBody/18, func(n int) string {
+				first := nowMillis() - n
+				return join(n, func(i int) string { return "times 1 " + strconv.Itoa(first+i) + "\n" })
+			}),
 			repeat("comments", maxBody, "", "#\n", "w 1\n"),
 			widen("labels", maxForm, "w{", `a§="b",`, "} 1\n"),
 			widen("help", maxBody, "", "# HELP w§ "+long+"\nw§ 1\n", ""),

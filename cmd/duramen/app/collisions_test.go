@@ -52,6 +52,9 @@ func TestEqualEventsInOneMillisecondAreReported(t *testing.T) {
 		"OpenMetrics": eventsAsLines("/api/v1/import/prometheus", "application/openmetrics-text",
 			"# HELP m M.\nm{a=\"b c\"} 1 %d.%09d\n", "# EOF\n"),
 		"OTLP gauge": eventsAsOTLP(func(to pmetric.MetricSlice, at time.Time) { otlptest.AddGauge(to, "m", at, 1) }),
+		"OTLP deltas with one end": eventsAsOTLP(func(to pmetric.MetricSlice, at time.Time) {
+			otlptest.AddDelta(to, "m", at, at.Truncate(time.Millisecond).Add(time.Millisecond-1), 1)
+		}),
 		"OTLP delta": eventsAsOTLP(func(to pmetric.MetricSlice, at time.Time) {
 			otlptest.AddDelta(to, "m", at.Add(-1), at, 1)
 		}),
@@ -99,6 +102,7 @@ func TestTextImportReportsCollisions(t *testing.T) {
 			send("", fmt.Sprintf("# TYPE h histogram\n%s 1 %s\n%s 1 %[2]s", pair[0], now, pair[1]),
 				http.StatusBadRequest, 1)
 		}
+		send("", "events 1 "+now+"000", http.StatusBadRequest, 1) // too far in the future
 		send("", "events 1\nevents 1", http.StatusBadRequest, 1)
 		send("", "events 1", http.StatusNoContent, 1)
 		for range 2 {
@@ -111,5 +115,6 @@ func TestTextImportReportsCollisions(t *testing.T) {
 			send("extra_label=host=x", fmt.Sprintf(`merged{host="%d"} 1`, i%2), http.StatusNoContent, lost)
 			send("extra_label=host=x", []string{`same{host="x"} 1`, "same 1"}[i%2], http.StatusNoContent, 0)
 		}
+		require.Regexp(t, "(?s)reason=same_millisecond.*reason=merged_streams", n.log.String())
 	})
 }
