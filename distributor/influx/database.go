@@ -26,7 +26,9 @@ type database struct {
 func parseDatabase(query url.Values, label string) (database, error) {
 	trim := func(name string) string { return strings.TrimSuffix(strings.TrimSuffix(name, "/autogen"), "/") }
 	v1, v2 := trim(query.Get("db")+"/"+query.Get("rp")), trim(query.Get("bucket"))
-	if v1 != "" && v2 != "" && v1 != v2 {
+	bucketDB, bucketRP, _ := strings.Cut(v2, "/")
+	differs := func(parameter, part string) bool { return cmp.Or(query.Get(parameter), part) != part }
+	if v2 != "" && v1 != v2 && (differs("db", bucketDB) || differs("rp", cmp.Or(bucketRP, "autogen"))) {
 		return database{}, errkind.New(errkind.Invalid,
 			"the parameters db and rp select %.100q, but bucket selects %.100q; set only one of them", v1, v2)
 	}

@@ -61,7 +61,7 @@ func TestInfluxLimitsKeepStreamsApart(t *testing.T) {
 		n.writeInflux(http.StatusNoContent, "bucket=b", "m f=8")
 		n.writeInflux(http.StatusBadRequest, "p=x&db=a;b", "m f=9")
 		n.writeInflux(http.StatusBadRequest, "db=c&bucket=d", "m f=10")
-		n.writeInflux(http.StatusNoContent, "db=e&bucket=e/autogen", "m f=11")
+		n.writeInflux(http.StatusNoContent, "db=e&bucket=e/weekly", "m f=11")
 		n.pass(time.Second)
 		for i, selector := range []string{
 			`{"%"}`, `{"€"}`, `{"机房_温度","位置"="a"}`, `{"机房_湿度"}`, `m_f{db="",exported_db="a"}`,
