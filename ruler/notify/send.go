@@ -3,6 +3,7 @@ package notify
 import (
 	"bytes"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -34,10 +35,6 @@ var errRejected = errors.New("the Alertmanager rejected an alert as invalid")
 // response with status 400 does not show that the valid alerts have arrived. For example, a TLS
 // server returns that status to plain HTTP.
 var validationError = regexp.MustCompile(`^"(invalid (label|annotation)|at least one label|start time)`)
-
-// confirmation matches the bodies that confirm a delivery. Alertmanager sends an empty body. The other forms come
-// from compatible servers.
-var confirmation = regexp.MustCompile(`(?i)^("?ok"?|null|\{\s*\})?$|"status"\s*:\s*"(success|ok)"`)
 
 // errTooLarge means that a proxy in front of the Alertmanager rejected a request as too large. None
 // of the request's alerts were delivered.
@@ -202,16 +199,26 @@ func checkResponse(resp *http.Response) error {
 	case fromProxy:
 		return fmt.Errorf("expected an Alertmanager response, but got status %s with an HTML page, probably from "+
 			"a proxy: %s", resp.Status, body)
-	case resp.StatusCode == http.StatusAccepted, resp.StatusCode/100 == 2 && err == nil && confirmation.Match(body):
+	case resp.StatusCode == http.StatusAccepted, resp.StatusCode/100 == 2 && err == nil && isConfirmation(body):
 		return nil
-	case resp.StatusCode/100 == 2:
-		return errors.Join(fmt.Errorf("expected an empty response from Alertmanager, but got status %s with a body; "+
-			"check the URL and the credentials: %s", resp.Status, body), err)
+	case resp.StatusCode/100 == 2 && err == nil:
+		return fmt.Errorf("expected an empty response from Alertmanager, but got status %s with a body; check the "+
+			"URL and the credentials: %s", resp.Status, body)
 	case resp.StatusCode == http.StatusBadRequest && validationError.Match(body):
 		return fmt.Errorf("%w: %s", errRejected, body)
 	default:
 		return errors.Join(fmt.Errorf("status %s: %s", resp.Status, body), err)
 	}
+}
+
+// isConfirmation reports whether a response body confirms a delivery. Alertmanager sends an empty body. The other
+// forms come from compatible servers.
+func isConfirmation(body []byte) bool {
+	var fields map[string]any
+	if json.Unmarshal(body, &fields) != nil {
+		return len(body) == 0 || bytes.EqualFold(bytes.Trim(body, `"`), []byte("ok"))
+	}
+	return len(fields) == 0 || fields["status"] == "success" || fields["status"] == "ok"
 }
 
 // warn logs a failed request to an Alertmanager. It logs at most once per warnInterval for each

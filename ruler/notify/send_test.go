@@ -78,7 +78,7 @@ func TestOnlyConfirmationAcknowledgesBatch(t *testing.T) {
 		{202, `{"message":"alerts created"}`, true},
 		{200, "Please log in.", false},
 		{200, "not ok", false},
-		{200, `{"status":"error","error":"token expired"}`, false},
+		{200, `{"status":"error","proxy":{"status":"ok"}}`, false},
 		{203, `<?xml version="1.0"?><login/>`, false},
 	} {
 		m := notifyThrough(t, func(w http.ResponseWriter, _ *http.Request) {
