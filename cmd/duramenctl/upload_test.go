@@ -185,12 +185,20 @@ func TestUploadReportsDifferentBlocksWithOneULID(t *testing.T) {
 		return to
 	}
 
+	withDeletion, stones := copyAsID(first), tombstones.NewMemTombstones()
+	stones.AddInterval(1, tombstones.Interval{Maxt: 1 << 60})
+	_, err := tombstones.WriteFile(slog.New(slog.DiscardHandler), withDeletion, stones)
+	require.NoError(t, err)
+	_, _, errs := runUpload(t, w.bucketFlag, "-tenant=team-a", first, withDeletion)
+	require.Contains(t, errs, "clean_tombstones")
+	require.Empty(t, w.manifest().Blocks)
+
 	code, _, errs := runUpload(t, w.bucketFlag, "-tenant=team-a", first, copyAsID(first))
 	require.Equal(t, cli.ExitOK, code, errs)
 	other = copyAsID(other)
 	code, _, errs = runUpload(t, w.bucketFlag, "-tenant=team-a", first, other)
 	require.NotEqual(t, cli.ExitOK, code)
-	require.Contains(t, errs, other+" was not uploaded")
+	require.Contains(t, errs, other+" were not uploaded")
 
 	code, _, errs = runUpload(t, w.bucketFlag, "-tenant=team-a", "-as-new", other)
 	require.Equal(t, cli.ExitOK, code, errs)

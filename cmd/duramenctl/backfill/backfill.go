@@ -196,9 +196,6 @@ type localBlocks struct {
 // It omits duplicates, and obsolete blocks that Prometheus has already merged into another block.
 func findBlocks(dirs []string) (f localBlocks, _ error) {
 	note := func(format string, args ...any) { f.notes = append(f.notes, fmt.Sprintf(format, args...)) }
-	// replaced holds the parents of the blocks found. Prometheus deletes such blocks shortly after
-	// compacting them. A parent of hash shards is obsolete only if all shards are present.
-	replaced := manifest.Coverage{}
 	for _, dir := range dirs {
 		folders, err := blockDirs(dir)
 		if err != nil {
@@ -220,14 +217,20 @@ func findBlocks(dirs []string) (f localBlocks, _ error) {
 				f.problems = append(f.problems, err)
 				continue
 			}
-			for _, parent := range l.Compaction.Parents {
-				replaced[parent.ULID] = append(replaced[parent.ULID], l.ManifestBlock(0).Shard)
-			}
 			f.blocks = append(f.blocks, l)
 		}
 	}
 
 	f.dropCopies()
+
+	// replaced holds the parents of the blocks found. Prometheus deletes such blocks shortly after
+	// compacting them. A parent of hash shards is obsolete only if all shards are present.
+	replaced := manifest.Coverage{}
+	for _, l := range f.blocks {
+		for _, parent := range l.Compaction.Parents {
+			replaced[parent.ULID] = append(replaced[parent.ULID], l.ManifestBlock(0).Shard)
+		}
+	}
 	slices.SortFunc(f.blocks, func(a, b localBlock) int {
 		return cmp.Or(cmp.Compare(a.MinTime, b.MinTime), a.ULID.Compare(b.ULID))
 	})

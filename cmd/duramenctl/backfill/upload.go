@@ -228,12 +228,8 @@ func (u *uploader) check(ctx context.Context, l localBlock) error {
 	if err := u.checkOverlap(l); err != nil {
 		return err
 	}
-	stones, _, err := tombstones.ReadTombstones(l.dir)
-	if err != nil {
-		return fmt.Errorf("block %s: read tombstones: %w", l.ULID, err)
-	}
-	if stones.Total() > 0 || l.Stats.NumTombstones > 0 {
-		return fmt.Errorf("block %s: %w", l.ULID, errTombstones)
+	if err := l.checkTombstones(); err != nil {
+		return err
 	}
 
 	count := 0
@@ -243,7 +239,7 @@ func (u *uploader) check(ctx context.Context, l localBlock) error {
 			fmt.Fprintf(u.Env.Stdout, "%s/%s\n", l.ULID, f)
 		}
 	}
-	_, err = blockcheck.Check(ctx, blockcheck.InDirectory(l.dir), cmp.Or(l.original, l.ULID),
+	_, err := blockcheck.Check(ctx, blockcheck.InDirectory(l.dir), cmp.Or(l.original, l.ULID),
 		blockcheck.Options{Read: u.progress.Add}, report)
 	if err == nil && count > 0 {
 		err = fmt.Errorf("block %s has %d integrity errors and was not uploaded: %w", l.ULID, count, errFaults)
@@ -252,6 +248,18 @@ func (u *uploader) check(ctx context.Context, l localBlock) error {
 		return err
 	}
 	return u.checkDistinct(ctx, l)
+}
+
+// checkTombstones returns an error if samples of the block were deleted.
+func (l localBlock) checkTombstones() error {
+	stones, _, err := tombstones.ReadTombstones(l.dir)
+	if err != nil {
+		return fmt.Errorf("block %s: read tombstones: %w", l.ULID, err)
+	}
+	if stones.Total() > 0 || l.Stats.NumTombstones > 0 {
+		return fmt.Errorf("block %s: %w", l.ULID, errTombstones)
+	}
+	return nil
 }
 
 // finish prints the summary of the upload. If a server URL is set, it then waits until the blocks
