@@ -310,16 +310,11 @@ func (c *copyRun) copyTenant(ctx context.Context, id string) (plan, error) {
 	return p, err
 }
 
-// notices returns one line for each block that needs the attention of the operator.
+// notices returns one line for each block or deletion that needs the attention of the operator.
 func (p *plan) notices(tenantID string) string {
 	var text strings.Builder
-	for _, b := range p.onlyInDestination {
-		outcome := "a server can query it again unless you move it out of the bucket"
-		if b.FromCompactor() { // A scan cannot distinguish this block from the output of a failed compaction.
-			outcome = `if it has additional samples, queries report a gap until you run "duramenctl manifest rebuild ` +
-				`-force" or move the block out of the bucket`
-		}
-		fmt.Fprintf(&text, "%s: only the destination lists block %s; it is kept, and %s\n", tenantID, b.ULID, outcome)
+	for _, notice := range p.divergence {
+		fmt.Fprintf(&text, "%s: %s\n", tenantID, notice)
 	}
 	for _, id := range p.keptIndexes {
 		fmt.Fprintf(&text, "%s: the series index of block %s is corrupt in the source; kept the intact copy\n",

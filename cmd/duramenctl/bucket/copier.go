@@ -102,9 +102,9 @@ type plan struct {
 	otherObjects int   // number of rule sets and mirrored objects
 	healed       int64 // number of corrupt blocks in the destination that were replaced
 
-	onlyInDestination []manifest.Block // the blocks that only a diverged manifest lists
-	keptIndexes       []string         // IDs of the blocks whose series index is intact only in the destination
-	healedRules       bool
+	divergence  []string // result of describeDivergence
+	keptIndexes []string // IDs of the blocks whose series index is intact only in the destination
+	healedRules bool
 }
 
 // copier copies the data of tenants from one bucket to another. The copy is consistent even if the

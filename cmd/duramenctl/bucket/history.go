@@ -36,12 +36,11 @@ func (c *copier) loadManifests(ctx context.Context, tenantID string, p *plan) (f
 
 	err = c.checkAncestor(ctx, from, to)
 	if errors.Is(err, errDiverged) && c.o.replaceDiverged && from.Version > 0 {
-		for _, b := range to.Blocks {
-			if _, listed := from.Find(b.ULID); !listed {
-				p.onlyInDestination = append(p.onlyInDestination, b)
-			}
-		}
-		from = c.renumber(from, to)
+		p.divergence = describeDivergence(from, to)
+		// A kept block counts each ID that the destination has used as applied, so later deletions need higher IDs.
+		replacement := *from
+		replacement.NextDeletion = max(from.NextDeletion, to.NextDeletion)
+		from = c.renumber(&replacement, to)
 		return from, &manifest.Manifest{Version: from.Version}, nil
 	}
 	if err != nil {

@@ -72,6 +72,31 @@ func TestReplaceDivergedExplainsHowToKeepCompactedBlocks(t *testing.T) {
 	require.Regexp(t, output.ULID.String()+".*manifest rebuild -force", p.notices(tenantID))
 }
 
+func TestReplaceDivergedReportsDeletionsAndReusesNoID(t *testing.T) {
+	src, dst := newTestBucket(t), newTestBucket(t)
+	remove := func(b *testBucket, selector string) {
+		_, err := newOwner(b).Delete(t.Context(), tenantID, manifest.Deletion{Selectors: []string{selector}, MaxTime: 9})
+		require.NoError(t, err)
+	}
+	src.add()
+	remove(src, "shared")
+	require.NoError(t, copyWith(t, src, dst, options{}))
+	dst.add()
+	remove(src, "secret")
+	remove(dst, "first")
+	remove(dst, "second")
+
+	for _, dryRun := range []bool{true, false} {
+		p, err := newCopier(src, dst, options{replaceDiverged: true, dryRun: dryRun}).copyTenant(t.Context(), tenantID)
+		require.NoError(t, err)
+		require.Regexp(t, "destination has.*first.*\n.*destination has.*second.*\n.*source has.*secret", p.notices(tenantID))
+		require.NotContains(t, p.notices(tenantID), "shared")
+	}
+	got, err := newOwner(dst).Refresh(t.Context(), tenantID)
+	require.NoError(t, err)
+	require.EqualValues(t, 3, got.LastDeletion())
+}
+
 func TestPlainCopyFollowsReplaceDiverged(t *testing.T) {
 	src, dst := newTestBucket(t), newTestBucket(t)
 	src.add()
