@@ -200,9 +200,12 @@ func TestUploadReportsDifferentBlocksWithOneULID(t *testing.T) {
 	require.NotEqual(t, cli.ExitOK, code)
 	require.Contains(t, errs, other+" were not uploaded")
 
-	code, _, errs = runUpload(t, w.bucketFlag, "-tenant=team-a", "-as-new", other)
-	require.Equal(t, cli.ExitOK, code, errs)
-	require.Len(t, w.manifest().Blocks, 2)
+	third, _ := w.add(longAgo, 2*time.Second)
+	for _, dir := range []string{other, copyAsID(third), other} {
+		code, _, errs = runUpload(t, w.bucketFlag, "-tenant=team-a", "-as-new", dir)
+		require.Equal(t, cli.ExitOK, code, errs)
+	}
+	require.Len(t, w.manifest().Blocks, 3)
 }
 
 // TestUploadSkipsCompactedParents covers the few minutes for which Prometheus keeps the parents of

@@ -15,13 +15,18 @@ import (
 )
 
 // asNew returns l with a ULID and a history that the tenant does not know. The ULID changes only with
-// the labels or with the next deletion or loss, so that an interrupted upload can be resumed.
-func (l localBlock) asNew(m *manifest.Manifest, external map[string]string) localBlock {
+// the content, the labels or the next deletion or loss, so that an interrupted upload can be resumed.
+func (l localBlock) asNew(m *manifest.Manifest, external map[string]string) (localBlock, error) {
 	id := l.ULID
-	sum := sha256.Sum256(fmt.Appendln(nil, id, external, m.LastDeletion(), m.LostIn(l.MinTime, l.MaxTime-1)))
+	content, err := hashData(l.dir)
+	if err != nil {
+		return l, fmt.Errorf("read block %s: %w", id, err)
+	}
+	sum := sha256.Sum256(fmt.Appendln(nil,
+		id, content, l.externalLabels(external), m.LastDeletion(), m.LostIn(l.MinTime, l.MaxTime-1)))
 	copy(id[6:], sum[:])
 	l.original, l.Meta = l.ULID, l.Renamed(id)
-	return l
+	return l, nil
 }
 
 // withNewDeletions returns m, or the newest manifest if it has further deletions. A run can take hours.

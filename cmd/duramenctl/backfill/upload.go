@@ -78,7 +78,10 @@ func (u *uploader) uploadAll(ctx context.Context, blocks []localBlock) error {
 
 	for _, l := range blocks {
 		if u.asNew {
-			l = l.asNew(m, u.labels)
+			if l, err = l.asNew(m, u.labels); err != nil {
+				u.problems = append(u.problems, err)
+				continue
+			}
 		}
 		outcome, err := u.uploadBlock(ctx, m, l)
 		done += 2 * l.bytes
