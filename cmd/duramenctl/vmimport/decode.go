@@ -5,11 +5,13 @@ import (
 	"bytes"
 	"cmp"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"math"
 	"slices"
 	"strconv"
+	"strings"
 
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/model/value"
@@ -61,11 +63,17 @@ func decodeLine(text []byte) (lset labels.Labels, _ []sample, _ error) {
 	if err := json.Unmarshal(text, &line); err != nil {
 		return lset, nil, err
 	}
+	replacements := 0
 	for name, text := range line.Metric {
+		replacements += strings.Count(name, replacement) + strings.Count(text, replacement)
 		// Package labels panics at 16 MiB. VictoriaMetrics cannot store more than 64 KiB.
 		if name == "" || len(name)+len(text) > 1<<20 {
 			return lset, nil, fmt.Errorf("label %.50q has no name or exceeds 1 MiB", name)
 		}
+	}
+	if replacements > 0 && replacements > countReplacements(text) {
+		return lset, nil, errors.New("a label is not valid UTF-8, so different series could merge; correct or " +
+			"exclude the series")
 	}
 	if lset = labels.FromMap(line.Metric).WithoutEmpty(); lset.IsEmpty() || len(line.Values) != len(line.Timestamps) {
 		return lset, nil, fmt.Errorf("expected labels and %d timestamps", len(line.Values))
@@ -79,6 +87,14 @@ func decodeLine(text []byte) (lset labels.Labels, _ []sample, _ error) {
 	// marker is a NaN, which cmp.Compare orders before all numbers.
 	slices.SortFunc(samples, func(a, b sample) int { return cmp.Or(cmp.Compare(a.t, b.t), cmp.Compare(b.v, a.v)) })
 	return lset, samples, nil
+}
+
+// replacement is the character that package json substitutes for invalid UTF-8 and for unpaired surrogates.
+const replacement = "\uFFFD"
+
+// countReplacements returns how often JSON text spells out that character.
+func countReplacements(text []byte) int {
+	return bytes.Count(text, []byte(replacement)) + bytes.Count(bytes.ToLower(text), []byte(`\ufffd`))
 }
 
 // numbers is an array in an export. Its elements are numbers, "Infinity", "-Infinity" or null. A

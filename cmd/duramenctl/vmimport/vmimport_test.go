@@ -320,8 +320,9 @@ func TestImportRejectsInvalidInput(t *testing.T) {
 	}
 	require.Contains(t, f.run(cli.ExitUsage, "-from=http://a:secret@localhost"), `-from: "http://a:xxxxx@`)
 
-	good := line(`"a":"b"`, "1", march1)
+	good := line(`"a":"\uFFFD`+"\uFFFD"+`"`, "1", march1)
 	for _, bad := range []string{
+		line("\"a\":\"M\xfcnster\"", "1", march1), line(`"a\ud800":"b"`, "1", march1),
 		good[:30], line(`"a":"b"`, "1,2", march1), line(``, "1", march1), line(`"":"b"`, "1", march1),
 		line(`"a":"b"`, "true", march1), line(`"a":"`+strings.Repeat("x", 1<<20)+`"`, "1", march1),
 	} {
