@@ -17,6 +17,7 @@ import (
 	"github.com/duramendb/duramen/distributor/remotewrite"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/inflight"
+	"github.com/duramendb/duramen/tenant"
 )
 
 const (
@@ -62,6 +63,8 @@ type Input struct {
 	Now time.Time
 	// MaxTime is the latest timestamp that the distributor accepts, in milliseconds since the Unix epoch.
 	MaxTime int64
+	// Dropped selects the series that the distributor drops on purpose. It may be nil.
+	Dropped *tenant.DropList
 }
 
 // WriteHTTP reads, decompresses and converts the body of req, and stores the result like Write. The
@@ -88,7 +91,8 @@ func (d *Distributor) WriteHTTP(w http.ResponseWriter, req *http.Request, u Uplo
 		r.timeUnit = u.TimeUnit
 		r.listRejected = u.ListRejected
 		r.Request.Reset(r.converted[:0], 0, r)
-		err = u.Convert(Input{Body: body, Tenant: r.tenant.id, Now: now, MaxTime: r.maxTime(now)}, &r.Request)
+		in := Input{Body: body, Tenant: r.tenant.id, Now: now, MaxTime: r.maxTime(now), Dropped: r.dropList()}
+		err = u.Convert(in, &r.Request)
 		r.converted = r.Buf
 		return err
 	})

@@ -13,8 +13,10 @@ import (
 
 	"github.com/prometheus/prometheus/model/labels"
 
+	"github.com/duramendb/duramen/distributor"
 	"github.com/duramendb/duramen/distributor/remotewrite"
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/tenant"
 )
 
 const (
@@ -64,6 +66,8 @@ type Checker struct {
 	request *remotewrite.Request
 	history *tenantHistory
 	advice  string
+	maxTime int64
+	dropped *tenant.DropList
 
 	reserved int                    // number of entries of series that are already charged
 	series   map[uint64]firstSample // by the hash of the labels
@@ -73,12 +77,14 @@ type Checker struct {
 
 // NewChecker returns a Checker for the request r, with room for the given number of series. The advice explains
 // to the client how to keep its streams apart.
-func (h *History) NewChecker(tenantID string, r *remotewrite.Request, series int, advice string) (*Checker, error) {
+func (h *History) NewChecker(
+	in distributor.Input, r *remotewrite.Request, series int, advice string,
+) (*Checker, error) {
 	if err := r.Charge(series * entryBytes); err != nil {
 		return nil, err
 	}
 	return &Checker{
-		request: r, history: h.of(tenantID), advice: advice,
+		request: r, history: h.of(in.Tenant), advice: advice, maxTime: in.MaxTime, dropped: in.Dropped,
 		reserved: series, series: make(map[uint64]firstSample, series), samples: map[sampleKey]uint32{},
 	}, nil
 }
@@ -89,6 +95,10 @@ func (h *History) NewChecker(tenantID string, r *remotewrite.Request, series int
 // All other collisions add a warning to the request. One stream may be the successor of the other, and an
 // earlier request may have failed, so a rejection could lose the only sample.
 func (c *Checker) Check(lset labels.Labels, p Point) (taken bool, _ error) {
+	if p.T > c.maxTime { // The distributor rejects the sample, so it must not become the newest point of its series.
+		return false, nil
+	}
+
 	series := lset.Hash()
 	s := firstSample{t: p.T, stream: fingerprint(p.Stream), point: fingerprint(p.Stream, p.Instant, p.Occurrence)}
 	first, repeated := c.series[series]
@@ -101,14 +111,14 @@ func (c *Checker) Check(lset labels.Labels, p Point) (taken bool, _ error) {
 		return false, c.request.Charge(entryBytes)
 	}
 
-	if s.stream != first.stream {
+	if s.stream != first.stream && c.isStored(lset) {
 		c.warnMerged(lset)
 	}
 	if s.t == first.t {
-		return s.point != first.point, nil
+		return s.point != first.point && c.isStored(lset), nil
 	}
 	if other, ok := c.samples[sampleKey{series, s.t}]; ok {
-		return s.point != other, nil
+		return s.point != other && c.isStored(lset), nil
 	}
 	c.samples[sampleKey{series, s.t}] = s.point
 	c.checkHistory(lset, series, p)
@@ -127,15 +137,25 @@ func (c *Checker) Reject(lset labels.Labels) error {
 
 func (c *Checker) checkHistory(lset labels.Labels, series uint64, p Point) {
 	alternates, taken := c.history.record(series, p)
-	if alternates {
+	if alternates && c.isStored(lset) {
 		c.warnMerged(lset)
 	}
-	if taken {
+	if taken && c.isStored(lset) {
 		c.request.Warn(remotewrite.WarningSameMillisecond, func() string {
 			return fmt.Sprintf("another request had a different point for the series %.300s in the same millisecond, "+
 				"and only one is stored; aggregate such points, or give each sender its own labels", lset)
 		})
 	}
+}
+
+// isStored reports whether the tenant keeps the series. The collisions of other series lose no data.
+func (c *Checker) isStored(lset labels.Labels) bool {
+	if c.dropped == nil {
+		return true
+	}
+	list := make([]labels.Label, 0, lset.Len())
+	lset.Range(func(l labels.Label) { list = append(list, l) })
+	return !c.dropped.DropsSeries(list)
 }
 
 func (c *Checker) warnMerged(lset labels.Labels) {

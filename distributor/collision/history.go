@@ -16,13 +16,18 @@ const (
 	// The capacity of a tenantHistory doubles from minHistorySeries to maxHistorySeries.
 	minHistorySeries = 32
 	maxHistorySeries = 1 << 17
-	// historyEntryBytes is the memory of a series in a tenantHistory, with room to grow.
+	// historyEntryBytes is the memory of an entry in a tenantHistory, with room to grow.
 	historyEntryBytes = 80
-	// minSwitches is reached by the streams A, B, A, B. A restart followed by a retry has only two switches.
+	// minSwitches is reached by the streams A, B, A, B. A restart has only one switch.
 	minSwitches = 3
+	// burstMillis is the distance up to which a point is kept after its successor has arrived. Requests with such
+	// points often overlap. Keeping the points of all series would cost CPU time for each sample.
+	burstMillis = 1000
+	// maxOlderPoints limits tenantHistory.older, which is cleared when it is full.
+	maxOlderPoints = 4096
 )
 
-// History holds the streams and the newest point of recently written series. It is safe for concurrent use.
+// History holds the streams and the latest points of recently written series. It is safe for concurrent use.
 type History struct {
 	accounts *memaccount.Accounts
 
@@ -52,6 +57,7 @@ func (h *History) of(tenantID string) *tenantHistory {
 		return t
 	}
 	t.series, t.capacity = map[uint64]seriesHistory{}, minHistorySeries
+	t.older = map[sampleKey]uint32{}
 	h.tenants[tenantID] = t
 	time.AfterFunc(historyPeriod, func() {
 		h.mu.Lock()
@@ -64,10 +70,11 @@ func (h *History) of(tenantID string) *tenantHistory {
 
 // seriesHistory describes the earlier points of one series.
 type seriesHistory struct {
-	firstStream uint32 // fingerprint
-	switches    uint32 // number of switches away from or back to the first stream
-	newestT     int64
-	newestPoint uint32 // fingerprint of the first point with the timestamp newestT
+	firstStream  uint32 // fingerprint
+	switches     uint32 // number of switches away from or back to the first stream
+	newestT      int64
+	newestPoint  uint32 // fingerprint of the first point with the timestamp newestT
+	newestStream uint32 // fingerprint of its stream
 }
 
 // tenantHistory holds the series of one tenant for one period. If they do not fit, it holds a random subset.
@@ -80,9 +87,12 @@ type tenantHistory struct {
 	series   map[uint64]seriesHistory // by rank; nil if nothing is recorded
 	capacity int
 	maxRank  uint64
+	// older holds the fingerprints of some points that are not the newest of their series.
+	older         map[sampleKey]uint32
+	olderCapacity int
 }
 
-// record adds a point of a series. It reports whether the point is a repeated switch between streams, and
+// record adds a point of a series. It reports whether the point shows that streams interleave, and
 // whether another point has taken its millisecond.
 func (t *tenantHistory) record(series uint64, p Point) (alternates, taken bool) {
 	stream, point := fingerprint(p.Stream), fingerprint(p.Stream, p.Instant)
@@ -94,7 +104,7 @@ func (t *tenantHistory) record(series uint64, p Point) (alternates, taken bool) 
 	}
 	s, known := t.series[rank]
 	if !known {
-		t.series[rank] = seriesHistory{firstStream: stream, newestT: p.T, newestPoint: point}
+		t.series[rank] = seriesHistory{firstStream: stream, newestT: p.T, newestPoint: point, newestStream: stream}
 		for len(t.series) >= t.capacity {
 			t.makeRoom()
 		}
@@ -105,18 +115,48 @@ func (t *tenantHistory) record(series uint64, p Point) (alternates, taken bool) 
 		s.switches++
 		alternates = s.switches >= minSwitches
 	}
-	if p.T > s.newestT {
-		s.newestT, s.newestPoint = p.T, point
+	switch {
+	case p.T == s.newestT:
+		taken = point != s.newestPoint
+	case p.T < s.newestT:
+		taken = t.recordOlder(sampleKey{series, p.T}, point)
+		alternates = alternates || stream != s.newestStream
+	default:
+		if p.T-s.newestT < burstMillis {
+			t.recordOlder(sampleKey{series, s.newestT}, s.newestPoint)
+		}
+		s.newestT, s.newestPoint, s.newestStream = p.T, point, stream
 	}
 	t.series[rank] = s
-	return alternates, p.T == s.newestT && point != s.newestPoint
+	return alternates, taken
+}
+
+// recordOlder adds a point to t.older, and reports whether another point has its key. The caller must hold t.mu.
+func (t *tenantHistory) recordOlder(key sampleKey, point uint32) (taken bool) {
+	if other, known := t.older[key]; known {
+		return other != point
+	}
+	if len(t.older) >= t.olderCapacity {
+		if more := max(t.olderCapacity, minHistorySeries); t.olderCapacity < maxOlderPoints && t.reserve(more) {
+			t.olderCapacity += more
+		} else {
+			clear(t.older)
+		}
+	}
+	t.older[key] = point
+	return false
+}
+
+// reserve charges further entries, and reports whether they fit. The caller must hold t.mu.
+func (t *tenantHistory) reserve(entries int) bool {
+	bytes := int64(entries) * historyEntryBytes
+	affordable := bytes <= t.available()/4 // The tenant's other state needs room too.
+	return affordable && t.charge.Grow(bytes) == nil
 }
 
 // makeRoom doubles the capacity, or halves the subset. The caller must hold t.mu.
 func (t *tenantHistory) makeRoom() {
-	bytes := int64(t.capacity) * historyEntryBytes
-	affordable := bytes <= t.available()/4 // The tenant's other state needs room too.
-	if t.capacity < maxHistorySeries && affordable && t.charge.Grow(bytes) == nil {
+	if t.capacity < maxHistorySeries && t.reserve(t.capacity) {
 		t.capacity *= 2
 		return
 	}
@@ -127,6 +167,6 @@ func (t *tenantHistory) makeRoom() {
 func (t *tenantHistory) close() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.series = nil
+	t.series, t.older = nil, nil
 	t.charge.Release()
 }

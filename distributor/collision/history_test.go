@@ -58,3 +58,15 @@ func TestTenantsHaveSeparateHistories(t *testing.T) {
 		require.False(t, alternates || taken)
 	}
 }
+
+func TestOlderPointsAreChargedAndBounded(t *testing.T) {
+	h := NewHistory(memaccount.New(memaccount.Config{StateBytes: 1 << 30, DefaultLimit: 64 << 20},
+		slog.New(slog.DiscardHandler), nil)).of("a")
+	const last = 3*maxOlderPoints + 100
+	for i := range int64(last) {
+		h.record(1, Point{T: i})
+		require.LessOrEqual(t, len(h.older), min(maxOlderPoints, int(h.charge.Bytes()/historyEntryBytes)))
+	}
+	_, taken := h.record(1, Point{T: last - 50, Instant: 1})
+	require.True(t, taken)
+}

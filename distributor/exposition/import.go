@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"net/http"
 	"net/url"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -25,7 +26,7 @@ const maxExtraLabels = 64
 const costOriginal = 40
 
 // ImportHandler returns the handler of /api/v1/import/prometheus. It responds with 204 if no sample
-// was rejected. Samples without a timestamp get the parameter timestamp, or else the time of arrival.
+// was rejected or merged. Samples without a timestamp get the parameter timestamp, or else the time of arrival.
 // Each parameter extra_label=name=value sets a label on all series.
 func ImportHandler(d *distributor.Distributor, history *collision.History) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
@@ -36,11 +37,16 @@ func ImportHandler(d *distributor.Distributor, history *collision.History) http.
 				return convertImport(req, in, history, r)
 			},
 		})
+		merged := slices.IndexFunc(result.Warnings, func(w remotewrite.Warning) bool {
+			return w.Reason == remotewrite.WarningMergedStreams
+		})
 		switch {
 		case err != nil:
 			distributor.RespondError(w, err)
 		case len(result.Rejected) > 0:
 			http.Error(w, result.Explain(), errkind.Invalid.HTTPStatus())
+		case merged >= 0: // The alert needs recurring warnings, but an import may run only once.
+			http.Error(w, "the samples were stored, but "+result.Warnings[merged].Text, errkind.Invalid.HTTPStatus())
 		default:
 			w.WriteHeader(http.StatusNoContent)
 		}
@@ -63,12 +69,12 @@ func convertImport(req *http.Request, in distributor.Input, history *collision.H
 			query.Get("timestamp"))
 	}
 
-	collisions, err := history.NewChecker(in.Tenant, r, 0, "do not replace a distinguishing label with extra_label")
+	collisions, err := history.NewChecker(in, r, 0, "do not replace a distinguishing label with extra_label")
 	if err != nil {
 		return err
 	}
 	im := importer{
-		request: r, collisions: collisions, untimed: collision.Point{T: timestamp}, maxTime: in.MaxTime,
+		request: r, collisions: collisions, untimed: collision.Point{T: timestamp},
 		extra: extra, builder: labels.NewBuilder(labels.EmptyLabels()), originals: map[uint64]uint64{},
 	}
 	if timestamp == 0 { // A sample that gets the time of arrival never repeats a sample of another request.
@@ -82,7 +88,6 @@ type importer struct {
 	request    *remotewrite.Request
 	collisions *collision.Checker
 	untimed    collision.Point // the last sample without a timestamp
-	maxTime    int64           // See distributor.Input.MaxTime.
 
 	extra     []labels.Label
 	builder   *labels.Builder
@@ -97,9 +102,6 @@ func (im *importer) add(s *Sample) (err error) {
 		return err
 	}
 
-	if s.T > im.maxTime { // The distributor rejects the sample, so it must not become the newest point of its series.
-		return im.request.AddSample(&s.Sample)
-	}
 	switch taken, err := im.collisions.Check(s.Labels.WithoutEmpty(), p); {
 	case err != nil:
 		return err

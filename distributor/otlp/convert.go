@@ -115,7 +115,7 @@ func convert(
 	if err := r.Charge(sent * pointBytes); err != nil {
 		return summary{}, err
 	}
-	collisions, err := known.history.NewChecker(in.Tenant, r, sent, collisionAdvice)
+	collisions, err := known.history.NewChecker(in, r, sent, collisionAdvice)
 	if err != nil {
 		return summary{}, err
 	}

@@ -70,6 +70,7 @@ func TestEqualEventsInOneMillisecondAreReported(t *testing.T) {
 					{[]time.Duration{1200, 2100}, 1},
 					{[]time.Duration{3100, 3200}, 1},
 					{[]time.Duration{4100, 5100, 5200}, 1},
+					{[]time.Duration{4200}, 1},
 					{[]time.Duration{6100}, 0},
 					{[]time.Duration{6200}, 1},
 					{[]time.Duration{6100}, 0}, // a retry
@@ -112,9 +113,16 @@ func TestTextImportReportsCollisions(t *testing.T) {
 
 		for i, lost := range []int{0, 0, 0, 1} {
 			n.pass(time.Second)
-			send("extra_label=host=x", fmt.Sprintf(`merged{host="%d"} 1`, i%2), http.StatusNoContent, lost)
+			status := []int{http.StatusNoContent, http.StatusBadRequest}[lost]
+			send("extra_label=host=x", fmt.Sprintf(`merged{host="%d"} 1`, i%2), status, lost)
 			send("extra_label=host=x", []string{`same{host="x"} 1`, "same 1"}[i%2], http.StatusNoContent, 0)
 		}
 		require.Regexp(t, "(?s)reason=same_millisecond.*reason=merged_streams", n.log.String())
-	})
+
+		send("extra_label=host=x", `file{host="a"} 1`, http.StatusNoContent, 0)
+		send("extra_label=host=x", `file{host="b"} 1 `+now, http.StatusBadRequest, 1)
+		for range 2 {
+			send("", "junk 1\njunk 1", http.StatusNoContent, 0)
+		}
+	}, "-limits.drop-series=[junk]")
 }
