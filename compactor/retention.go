@@ -37,6 +37,7 @@ func (c *Compactor) expire(ctx context.Context, t *tenantState, before *manifest
 	if err != nil {
 		return m, err
 	}
+	c.reportSuddenExpiries(t, m)
 
 	var expired, early []*manifest.Block
 	limit := max(1, grace.Milliseconds())

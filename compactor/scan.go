@@ -61,7 +61,7 @@ type tenantState struct {
 	scanErr            string
 	sum                summary
 	// suddenExpiries is the result of findSuddenExpiries. Only a scan replaces it.
-	suddenExpiries map[ulid.ULID]bool
+	suddenExpiries map[ulid.ULID]int64
 
 	jobs     []plan.Job // jobs planned by the last scan
 	running  map[string]*jobRun
@@ -224,7 +224,6 @@ func (c *Compactor) planTenant(ctx context.Context, t *tenantState) (_ *manifest
 		m, expireErr = c.expire(ctx, t, m)
 		m, forgetErr = c.forgetDeletions(ctx, m)
 	}
-	c.reportSuddenExpiries(t, m, limits)
 
 	m, rollupErr := c.dropDisabledRollups(ctx, m)
 	m, archiveErr := c.archiveSources(ctx, m)

@@ -1,6 +1,7 @@
 package compactor
 
 import (
+	"cmp"
 	"time"
 
 	"github.com/oklog/ulid/v2"
@@ -14,26 +15,36 @@ import (
 // downtime of the compactor.
 const suddenExpiryMargin = 24 * time.Hour
 
+// suddenExpiryReportTime is how long a block is reported even if it is dropped at once, so that an alert can fire.
+const suddenExpiryReportTime = time.Hour
+
 // findSuddenExpiries returns the blocks that were far past their retention when their current grace period
 // started. Normally, that period starts as soon as a block expires. A late start means that the retention was
-// changed, or that the block was uploaded too late.
+// changed, or that the block was uploaded too late. The values are the times of the first findings. All times
+// are in milliseconds since the Unix epoch.
 //
 // The manifest is the evidence, so it does not matter how the setting changed, or whether the process was running
 // at that time. That evidence weakens with time, so a known block stays in the result for its whole grace period.
 func findSuddenExpiries(
-	m *manifest.Manifest, limits plan.Limits, now int64, known map[ulid.ULID]bool,
-) map[ulid.ULID]bool {
+	m *manifest.Manifest, limits plan.Limits, now int64, known map[ulid.ULID]int64,
+) map[ulid.ULID]int64 {
 	grace := limits.RetentionGracePeriod.Milliseconds()
 	margin := suddenExpiryMargin.Milliseconds() + grace/expirySteps
-	found := map[ulid.ULID]bool{}
+	found := map[ulid.ULID]int64{}
 	check := func(b *manifest.Block, expectedAge, observed int64) {
 		// Each restart loses some of the observed time, so that time counts twice.
 		late := now-b.MaxTime-expectedAge > 2*observed+margin
-		if inGrace := 0 < observed && observed < grace; inGrace && (late || known[b.ULID]) {
-			found[b.ULID] = true
+		inGrace := observed == 1 || 0 < observed && observed < grace // A new mark is 1, also without a grace period.
+		if inGrace && (late || known[b.ULID] != 0) {
+			found[b.ULID] = cmp.Or(known[b.ULID], now)
 		}
 	}
 
+	for _, r := range m.Removed {
+		if since, ok := known[r.ULID]; ok && now-since < suddenExpiryReportTime.Milliseconds() {
+			found[r.ULID] = since
+		}
+	}
 	for i := range m.Blocks {
 		b := &m.Blocks[i]
 		if limits.Retention > 0 {
@@ -60,7 +71,11 @@ func graceStartAge(rules *tenant.RetentionRules, stage *tenant.RetentionStage, g
 
 // reportSuddenExpiries updates the tenant's result of findSuddenExpiries, and logs an increase. The caller must
 // hold t.scanLock.
-func (c *Compactor) reportSuddenExpiries(t *tenantState, m *manifest.Manifest, limits plan.Limits) {
+func (c *Compactor) reportSuddenExpiries(t *tenantState, m *manifest.Manifest) {
+	limits := plan.Limits{
+		Retention: c.limits.RetentionPeriod(t.id), RetentionRules: c.limits.RetentionRules(t.id),
+		RetentionGracePeriod: c.limits.RetentionGracePeriod(t.id),
+	}
 	found := findSuddenExpiries(m, limits, c.now().UnixMilli(), t.suddenExpiries)
 	if len(found) > len(t.suddenExpiries) {
 		c.log.Warn("old samples expired suddenly; if this is a mistake, correct the retention within the grace period",

@@ -55,3 +55,16 @@ func TestStageThatWaitsForAnotherIsNotReported(t *testing.T) {
 		require.Empty(t, w.tenants["acme"].suddenExpiries)
 	})
 }
+
+func TestSuddenExpiryIsReportedWithoutGracePeriod(t *testing.T) {
+	testRules(t, func(t *testing.T, w *rulesFixture) {
+		w.limits.grace = 0
+		w.setRules("", 48*time.Hour)
+		for _, want := range []int{1, 1, 0} {
+			w.scanOnce("acme", false)
+			require.Empty(t, w.manifest("acme").Blocks)
+			require.Len(t, w.tenants["acme"].suddenExpiries, want)
+			time.Sleep(40 * time.Minute)
+		}
+	})
+}
