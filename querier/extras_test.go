@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/http"
+	"net/url"
 	"slices"
 	"strings"
 	"testing"
@@ -300,15 +301,37 @@ func TestRestrictedMetadataErrorHasNoSize(t *testing.T) {
 	hidden := slices.Repeat([]ingesterapi.Metadata{{Family: "hidden", Help: strings.Repeat("h", 1000)}}, 10_000)
 	q, err := newStack(cfg, nil, &tsdbExtras{t: t, metadata: hidden}, nil, nil, noLimits, clock, nopLog)
 	require.NoError(t, err)
+
+	w := querytest.Do(t, restrictedHandler(t, q), http.MethodGet, "metadata", nil)
+	require.Equal(t, http.StatusUnprocessableEntity, w.Code, w.Body)
+	require.NotRegexp(t, `\d`, w.Body.String())
+}
+
+// A failure of the storage must not reveal whether a hidden family exists.
+func TestRestrictedMetadataTreatsHiddenFamilyAsUnknown(t *testing.T) {
+	broken := &querytest.Recent{TB: t}
+	broken.Respond = func(ingesterapi.PinnedManifest, int64, int64) (
+		*querytest.ListQuerier, ingesterapi.Coverage, error,
+	) {
+		return nil, ingesterapi.Coverage{}, errkind.New(errkind.Unavailable, "no quorum")
+	}
+	extras := &tsdbExtras{t: t, metadata: []ingesterapi.Metadata{{Family: "hidden"}}}
+	q, err := newStack(testConfig(t), broken, extras, querytest.BrokenStore{}, &querytest.Manifests{}, noLimits,
+		clock, nopLog)
+	require.NoError(t, err)
+	for _, family := range []string{"hidden", "unknown"} {
+		w := querytest.Do(t, restrictedHandler(t, q), http.MethodGet, "metadata", url.Values{"metric": {family}})
+		require.Equal(t, http.StatusServiceUnavailable, w.Code, "%s: %s", family, w.Body)
+	}
+}
+
+// restrictedHandler serves the API of q to a token that can see only the series with team="shop".
+func restrictedHandler(t *testing.T, q *stack) http.Handler {
 	h := q.Handler("/prometheus")
-	restricted := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		scope, err := tenant.ScopeFromContext(r.Context())
 		require.NoError(t, err)
 		scope.Only = []*labels.Matcher{labels.MustNewMatcher(labels.MatchEqual, "team", "shop")}
 		h.ServeHTTP(w, r.WithContext(tenant.WithScope(r.Context(), scope)))
 	})
-
-	w := querytest.Do(t, restricted, http.MethodGet, "metadata", nil)
-	require.Equal(t, http.StatusUnprocessableEntity, w.Code, w.Body)
-	require.NotRegexp(t, `\d`, w.Body.String())
 }
