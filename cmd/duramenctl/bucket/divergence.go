@@ -22,7 +22,8 @@ func describeDivergence(from, to *manifest.Manifest) (notices []string) {
 				`-force -accept-lost-tombstones" or move the block out of the bucket`
 		}
 		kept = append(kept, b)
-		notices = append(notices, fmt.Sprintf("only the destination lists block %s; it is kept, and %s", b.ULID, outcome))
+		notices = append(notices,
+			fmt.Sprintf("only the destination lists block %s; it is kept, and %s", b.ULID, outcome))
 	}
 
 	for _, d := range deletionsOnlyIn(to, from) {
@@ -31,8 +32,8 @@ func describeDivergence(from, to *manifest.Manifest) (notices []string) {
 	}
 	for _, d := range deletionsOnlyIn(from, to) {
 		if slices.ContainsFunc(kept, func(b manifest.Block) bool { return b.Overlaps(d.MinTime, d.MaxTime) }) {
-			notices = append(notices, fmt.Sprintf("only the source has %s; it may not cover the kept blocks, so repeat "+
-				"it after they are listed again", describeDeletion(d)))
+			notices = append(notices, fmt.Sprintf("only the source has %s; it may not cover the kept blocks, so "+
+				"repeat it after they are listed again", describeDeletion(d)))
 		}
 	}
 	return notices

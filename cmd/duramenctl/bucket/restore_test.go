@@ -75,7 +75,8 @@ func TestReplaceDivergedExplainsHowToKeepCompactedBlocks(t *testing.T) {
 func TestReplaceDivergedReportsDeletionsAndReusesNoID(t *testing.T) {
 	src, dst := newTestBucket(t), newTestBucket(t)
 	remove := func(b *testBucket, selector string) {
-		_, err := newOwner(b).Delete(t.Context(), tenantID, manifest.Deletion{Selectors: []string{selector}, MaxTime: 9})
+		_, err := newOwner(b).Delete(t.Context(), tenantID,
+			manifest.Deletion{Selectors: []string{selector}, MaxTime: 9})
 		require.NoError(t, err)
 	}
 	src.add()
@@ -89,7 +90,8 @@ func TestReplaceDivergedReportsDeletionsAndReusesNoID(t *testing.T) {
 	for _, dryRun := range []bool{true, false} {
 		p, err := newCopier(src, dst, options{replaceDiverged: true, dryRun: dryRun}).copyTenant(t.Context(), tenantID)
 		require.NoError(t, err)
-		require.Regexp(t, "destination has.*first.*\n.*destination has.*second.*\n.*source has.*secret", p.notices(tenantID))
+		require.Regexp(t, "destination has.*first.*\n.*destination has.*second.*\n.*source has.*secret",
+			p.notices(tenantID))
 		require.NotContains(t, p.notices(tenantID), "shared")
 	}
 	got, err := newOwner(dst).Refresh(t.Context(), tenantID)
