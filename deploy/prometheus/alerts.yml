@@ -601,23 +601,32 @@ groups:
             Their samples interleave, so rate and increase are wrong. Search the ingesters' logs for
             "series have several writers", and give each writer its own instance label or service.instance.id.
 
-      # A restarted client can cause a warning about merged streams without any loss, so that warning must recur.
       - alert: DuramenWritesCollide
         expr: >-
-          sum by (cluster, namespace, job, reason)
+          sum by (cluster, namespace, job)
           (increase(duramen_distributor_write_warnings_total{reason="same_millisecond"}[15m])) > 0
-          or sum by (cluster, namespace, job, reason)
-          (increase(duramen_distributor_write_warnings_total{reason="merged_streams"}[15m])) > 0
-          and sum by (cluster, namespace, job, reason)
-          (increase(duramen_distributor_write_warnings_total{reason="merged_streams"}[10m] offset 15m)) > 0
         for: 1m
         labels: {severity: warning}
         annotations:
           runbook_url: https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramenwritescollide
-          summary: Points of OTLP or text writes are merged or lost ({{ $labels.reason }}).
+          summary: Points of OTLP or text writes are lost, because they fall into one millisecond.
           description: >-
-            Different streams become one series, or different points fall into one millisecond. Search the
-            distributors' logs for "write accepted with a warning" to find the tenant and the series.
+            Search the distributors' logs for "same_millisecond" to find the tenant and the series. Aggregate the
+            points in the client, or give each sender its own labels.
+
+      # A restarted client can cause one warning without any loss, so the warning must recur.
+      - alert: DuramenStreamsMerged
+        expr: >-
+          sum by (cluster, namespace, job)
+          (increase(duramen_distributor_write_warnings_total{reason="merged_streams"}[15m])) > 0
+        for: 20m
+        labels: {severity: warning}
+        annotations:
+          runbook_url: https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramenstreamsmerged
+          summary: Different streams of OTLP or text writes become one series.
+          description: >-
+            Their samples interleave. Search the distributors' logs for "merged_streams" to find the tenant, the series
+            and the fix.
 
       - alert: DuramenHAPairLosesSeries
         expr: max by (cluster, namespace, job, tenant) (duramen_ha_standbys_losing_series) > 0

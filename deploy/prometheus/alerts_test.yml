@@ -454,28 +454,29 @@ tests:
     interval: 1m
     input_series:
       - {series: 'duramen_compactor_suddenly_expired_blocks', values: 0x5 300x5}
+    alert_rule_test:
+      - {eval_time: 5m, alertname: DuramenRetentionChanged}
     promql_expr_test:
-      - expr: ALERTS{alertname="DuramenRetentionChanged"}
-        eval_time: 5m
       - expr: count by (alertname) (ALERTS{alertname="DuramenRetentionChanged", alertstate="firing"})
         eval_time: 7m
         exp_samples:
           - {labels: '{alertname="DuramenRetentionChanged"}', value: 1}
 
-  - name: DuramenWritesCollide fires for one lost point, and for streams that stay merged
+  - name: one lost point fires an alert, and so do streams that stay merged
     interval: 1m
     input_series:
-      - {series: 'duramen_distributor_write_warnings_total{reason="same_millisecond"}', values: 0x20 1x20}
-      - {series: 'duramen_distributor_write_warnings_total{reason="merged_streams"}', values: 0x9 3x10 4+2x20}
-      - {series: 'duramen_distributor_write_warnings_total{reason="unknown_fields"}', values: 0+9x40}
+      - {series: 'duramen_distributor_write_warnings_total{reason="same_millisecond"}', values: 0x45 1x10}
+      - {series: 'duramen_distributor_write_warnings_total{reason="merged_streams"}', values: 0 3x23 4x11 5x11 6x11}
+      - {series: 'duramen_distributor_write_warnings_total{reason="unknown_fields"}', values: 0+9x55}
+    alert_rule_test:
+      - {eval_time: 14m, alertname: DuramenStreamsMerged}
+      - {eval_time: 45m, alertname: DuramenWritesCollide}
     promql_expr_test:
-      - expr: ALERTS{alertname="DuramenWritesCollide"}
-        eval_time: 20m
-      - expr: count by (alertname, reason) (ALERTS{alertname="DuramenWritesCollide", alertstate="firing"})
-        eval_time: 30m
+      - expr: count by (alertname) (ALERTS{alertname=~"DuramenWritesCollide|DuramenStreamsMerged", alertstate="firing"})
+        eval_time: 50m
         exp_samples:
-          - {labels: '{alertname="DuramenWritesCollide", reason="same_millisecond"}', value: 1}
-          - {labels: '{alertname="DuramenWritesCollide", reason="merged_streams"}', value: 1}
+          - {labels: '{alertname="DuramenWritesCollide"}', value: 1}
+          - {labels: '{alertname="DuramenStreamsMerged"}', value: 1}
 
   - name: DuramenSeriesHaveSeveralWriters fires once per tenant, but not for a brief finding
     interval: 1m
