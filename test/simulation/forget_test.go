@@ -78,27 +78,51 @@ func TestForcedForgetOfWholeZone(t *testing.T) {
 	})
 }
 
-// The procedure for a loss in two zones must end the failures. Later uploads must end the warnings.
+// acceptLossInTwoZones destroys the disks of b and c, and follows the procedure for that loss. The procedure must
+// end the failures. Later uploads must end the warnings.
+func acceptLossInTwoZones(cl *cluster, a, b, c *member) {
+	for _, m := range []*member{b, c} {
+		m.loseDisk()
+		cl.start(m)
+	}
+	require.Error(cl.t, cl.readAll())
+
+	for _, m := range []*member{b, c} {
+		m.stop()
+		cl.forceForget(m, a)
+		cl.start(m)
+	}
+	time.Sleep(10 * time.Second)
+	require.ErrorIs(cl.t, cl.read(b.running(), (*process).query, history), errWarning)
+
+	cl.uploadLater()
+	cl.await(cl.checkSpareZone)
+	cl.awaitComplete()
+}
+
 func TestLossInTwoZonesAccepted(t *testing.T) {
 	simulate(t, func(w *world) {
-		cl, a, b, c := w.threeZones()
-		for _, m := range []*member{b, c} {
-			m.loseDisk()
-			cl.start(m)
-		}
-		require.Error(w.t, cl.readAll())
-
-		for _, m := range []*member{b, c} {
-			m.stop()
-			cl.forceForget(m, a)
-			cl.start(m)
-		}
+		// Zone a must hold every sample, but a write during the start can reach its quorum without that zone.
+		cl := w.newCluster()
+		all := cl.addPerZone()
+		cl.sendTo(nil, nil)
+		cl.start(all...)
 		time.Sleep(10 * time.Second)
-		require.ErrorIs(w.t, cl.read(b.running(), (*process).query, history), errWarning)
-
-		cl.uploadLater()
-		cl.await(cl.checkSpareZone)
+		cl.sendTo(all, all)
 		cl.awaitComplete()
+		time.Sleep(time.Second)
+		acceptLossInTwoZones(cl, all[0], all[1], all[2])
+	})
+}
+
+// The uploads of zone a end the warnings, although they lack the samples that only the lost disks had.
+func TestLossOfAllReplicasAccepted(t *testing.T) {
+	simulate(t, func(w *world) {
+		w.openFault = true
+		cl, a, b, c := w.threeZones()
+		cl.missWrites(a)
+		time.Sleep(10 * time.Second)
+		acceptLossInTwoZones(cl, a, b, c)
 	})
 }
 
