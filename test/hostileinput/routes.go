@@ -110,7 +110,7 @@ func writeRoutes() []Route {
 		route("otlp", "POST /v1/metrics /otlp/v1/metrics /opentelemetry/v1/metrics ~/api/v1/otlp/v1/metrics",
 			otlpInputs()),
 		route("otlp-grpc", "POST /opentelemetry.proto.collector.metrics.v1.MetricsService/Export", grpcInputs()),
-		route("import", "POST ~/api/v1/import/prometheus", expositionInputs(), []Input{inQuery}),
+		route("import", "POST ~/api/v1/import/prometheus", expositionInputs(), timestampedInputs(), []Input{inQuery}),
 		route("pushgateway", "POST /metrics/job/ /metrics/job@base64/", expositionInputs(), []Input{inPath}).
 			with("am9i"),
 		route("influx", "POST /write /influx/write /api/v1/push/influx/write /api/v2/write /influx/api/v2/write",

@@ -213,13 +213,6 @@ func expositionInputs() []Input {
 			widen("series", maxForm, "", "w§ 1\n", ""),
 			widen("long-series", maxBody, "", `w{a="§`+long+"\"} 1\n", ""),
 			repeat("duplicates", maxBody, "", "w 1\n", ""),
-			grow("repeated-lines", maxBody/18, func(n int) string {
-				return strings.Repeat("w 1 "+strconv.Itoa(nowMillis())+"\n", n)
-			}),
-			grow("timestamps", maxBody/18, func(n int) string {
-				first := nowMillis() - n
-				return join(n, func(i int) string { return "times 1 " + strconv.Itoa(first+i) + "\n" })
-			}),
 			repeat("comments", maxBody, "", "#\n", "w 1\n"),
 			widen("labels", maxForm, "w{", `a§="b",`, "} 1\n"),
 			widen("help", maxBody, "", "# HELP w§ "+long+"\nw§ 1\n", ""),
@@ -234,6 +227,19 @@ func expositionInputs() []Input {
 			family(2, repeat("quantiles", maxBody, "", message(3), "").in(4).within(label("a", long), "").in(4)),
 		),
 		bombs("text/plain"))
+}
+
+// timestampedInputs returns the text bodies with timestamps, which the Pushgateway API rejects.
+func timestampedInputs() []Input {
+	return bodies("text", "text/plain", "gzip",
+		grow("repeated-lines", maxBody/18, func(n int) string {
+			return strings.Repeat("w 1 "+strconv.Itoa(nowMillis())+"\n", n)
+		}),
+		grow("timestamps", maxBody/18, func(n int) string {
+			first := nowMillis() - n
+			return join(n, func(i int) string { return "times 1 " + strconv.Itoa(first+i) + "\n" })
+		}),
+	)
 }
 
 // sharedLabels returns an input whose URL adds n long labels to each of many series.
