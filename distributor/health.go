@@ -16,6 +16,8 @@ const (
 	// exceeded a limit. It is long enough that the warning does not flap if a client writes only
 	// once a minute.
 	limitWindow = 2 * time.Minute
+	// mergeWindow is how long CheckStreams keeps warning. It is long enough to fire an alert.
+	mergeWindow = 5 * time.Minute
 	// limitLogInterval is the minimum time between log lines for one tenant and limit.
 	limitLogInterval = time.Minute
 )
@@ -29,10 +31,10 @@ func (d *Distributor) CheckLimits() error {
 	now := d.now()
 	var rateLimited, seriesLimited int
 	for _, t := range d.tenants.All() {
-		if t.rateLimit.recent(now) {
+		if t.rateLimit.recent(now, limitWindow) {
 			rateLimited++
 		}
-		if t.seriesLimit.recent(now) {
+		if t.seriesLimit.recent(now, limitWindow) {
 			seriesLimited++
 		}
 	}
@@ -46,6 +48,23 @@ func (d *Distributor) CheckLimits() error {
 	}
 	return health.AsWarning(errors.Join(describe("ingestion_rate", rateLimited),
 		describe("max_global_series_per_user or max_series_per_metric", seriesLimited)))
+}
+
+// CheckStreams is the health check that warns after several streams were stored as one series. Like CheckLimits,
+// it does not name the tenants.
+func (d *Distributor) CheckStreams() error {
+	affected := 0
+	for _, t := range d.tenants.All() {
+		hits, ok := t.warnings.Load(ingesterapi.WarningMergedStreams)
+		if ok && hits.(*limitHits).recent(d.now(), mergeWindow) {
+			affected++
+		}
+	}
+	if affected == 0 {
+		return nil
+	}
+	return health.AsWarning(fmt.Errorf("different streams are stored as one series (affected tenants: %d); search "+
+		"the log for %s", affected, ingesterapi.WarningMergedStreams))
 }
 
 // recordRateLimited counts and logs a request that was rejected with 429.
@@ -115,8 +134,8 @@ func (h *limitHits) add(samples int, now time.Time) (unlogged int, due bool) {
 	return unlogged, true
 }
 
-func (h *limitHits) recent(now time.Time) bool {
+func (h *limitHits) recent(now time.Time, window time.Duration) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return now.Sub(h.last) < limitWindow
+	return now.Sub(h.last) < window
 }

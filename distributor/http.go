@@ -76,9 +76,6 @@ func (d *Distributor) writeBody(
 			}
 			return err
 		})
-		if u.Stored != nil && err == nil && result.Stored.Samples() > 0 {
-			u.Stored(&result)
-		}
 		r.chargeBody(err)
 		if errkind.Of(err) == errkind.Limited {
 			r.tenant.flood.add(len(r.compressed), result.Sent.Samples(), begin)

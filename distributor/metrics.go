@@ -4,8 +4,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
 
-	"github.com/duramendb/duramen/distributor/remotewrite"
 	"github.com/duramendb/duramen/internal/gaugefunc"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 // metrics holds the distributor's metrics. Series with a tenant label are deleted when the
@@ -104,8 +104,8 @@ func newMetrics(reg prometheus.Registerer, d *Distributor) *metrics {
 				"Any increase is a bug."),
 	}
 	// Initialize the series of alerts, so that the first warning shows as an increase.
-	m.warnings.WithLabelValues(remotewrite.WarningMergedStreams)
-	m.warnings.WithLabelValues(remotewrite.WarningSameMillisecond)
+	m.warnings.WithLabelValues(ingesterapi.WarningMergedStreams)
+	m.warnings.WithLabelValues(ingesterapi.WarningUnverifiedRetry)
 	return m
 }
 

@@ -299,6 +299,7 @@ func (r *request) pushBatch(
 	res.Reset()
 	b.InOrderOnly = r.fromRules
 	b.RequiresStartTimestamps = r.Batch.RequiresStartTimestamps // b may be the retry batch.
+	b.HasOrigins = r.Batch.HasOrigins
 	if err := r.d.pusher.Push(ctx, r.tenant.id, b, res); err != nil {
 		// The client did not cancel the request. Clients do not retry on the status of a
 		// cancellation.
@@ -332,8 +333,24 @@ func (r *request) pushBatch(
 			return r.describe(series(f.Series)) + " at " + formatTimestamp(f.Timestamp) + ": " + f.Detail
 		})
 	}
+	for _, w := range res.Warnings {
+		r.warnAbout(series(w.Series), w.Reason)
+	}
 	r.cacheRefs(b, res, series)
 	return nil
+}
+
+// warnAbout adds an ingester's warning about series i to the request.
+func (r *request) warnAbout(i int, reason string) {
+	switch reason {
+	case ingesterapi.WarningMergedStreams:
+		r.WarnMerged(func() string { return r.describe(i) })
+	case ingesterapi.WarningUnverifiedRetry:
+		r.Warn(reason, func() string {
+			return r.describe(i) + " already has an equal sample in the same millisecond; unless this request " +
+				"is a retry, one of the points is lost"
+		})
+	}
 }
 
 // cacheRefs caches the numeric series IDs that an ingester returned in res, so that later writes

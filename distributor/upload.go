@@ -49,9 +49,6 @@ type Upload struct {
 	// the memory that it allocates itself. If it returns an error, nothing is stored. The error must
 	// be of kind errkind.Invalid if the message is malformed.
 	Convert func(Input, *remotewrite.Request) error
-	// Stored may be nil. It is called if the request has stored samples and has not failed. The buffer
-	// of the converted request is still valid. Stored may add rejections to the result.
-	Stored func(*WriteResult)
 }
 
 // Input is the argument of Upload.Convert.

@@ -39,7 +39,7 @@ type WriteResult struct {
 	// RejectedSeries holds the indexes of the series with rejected samples, in any order and possibly
 	// repeated. It is set only with Upload.ListRejected.
 	RejectedSeries []int32
-	// Warnings holds the warnings of the converter.
+	// Warnings holds the warnings of the converter and of the ingesters.
 	Warnings []remotewrite.Warning
 	// DroppedExemplars means that the ingesters did not store some valid exemplars. It is set only if the
 	// request has exemplars without samples and exemplar storage is enabled.
@@ -149,7 +149,7 @@ func (r *request) recordResult(format string, v *WriteResult, err error) {
 		}
 		r.d.recordDiscarded(r.tenant, rejected)
 	}
-	if err == nil {
+	if err == nil || v.Stored.Samples() > 0 { // The retry of a stored sample does not repeat its warning.
 		r.d.recordWarnings(r.tenant, v.Warnings)
 	}
 	r.d.metrics.requests.WithLabelValues(format, result).Inc()

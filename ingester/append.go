@@ -236,6 +236,7 @@ func (inst *tsdbInstance) append(ctx context.Context, b *ingesterapi.Batch, r *i
 	newest := inst.maxTime.Load()
 	err := p.run()
 	if err == nil {
+		p.checkOrigins()
 		inst.writers.observe(b, r)
 		// A sender repeats a deferred request and sends nothing newer, so the head never becomes full. The
 		// tenant must become idle instead, because only a head compaction frees its series.
@@ -287,6 +288,7 @@ type pusher struct {
 	lowest, highest int64
 	histograms      pendingHistograms
 
+	outcomes   []outcome            // see outcomeOf; nil if all samples are new, or if the batch has no origins
 	rejections map[rejectionKey]int // index of each entry in the push result
 	// appendedBefore and wblFailuresBefore are the values of the TSDB's counters when the appender
 	// was opened.
@@ -329,7 +331,7 @@ func (p *pusher) end() {
 		p.app = nil
 	}
 
-	p.ctx, p.b, p.r = nil, nil, nil
+	p.ctx, p.b, p.r, p.outcomes = nil, nil, nil, nil
 	if p.queued, p.ooo = p.queued[:0], p.ooo[:0]; cap(p.queued)+cap(p.ooo) > maxPooledSamples {
 		p.queued, p.ooo, p.histograms.samples = nil, nil, nil
 	}
@@ -600,6 +602,7 @@ func (p *pusher) markStored(at sampleIndex) {
 // reject records in the push result that a sample was rejected. Rejections are grouped by series
 // and reason, and each group keeps only the first "detail" message.
 func (p *pusher) reject(at sampleIndex, reason ingesterapi.Reason, detail string) {
+	p.setOutcome(at, outcomeRejected)
 	key := rejectionKey{at.series, reason}
 	i, ok := p.rejections[key]
 	t, _, _, _, _ := p.sampleFields(at)

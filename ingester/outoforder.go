@@ -196,7 +196,7 @@ func (p *pusher) filterStored(pending []oooSample) (missing []oooSample, err err
 		}
 		switch found {
 		case foundEqual:
-			p.markStored(s.sampleIndex)
+			p.markRepeated(s)
 		case foundDifferent:
 			p.reject(s.sampleIndex, ingesterapi.ReasonDuplicate, detailDuplicate)
 		case foundNewer:

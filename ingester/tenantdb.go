@@ -14,6 +14,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/duramendb/duramen/ingester/metadata"
+	"github.com/duramendb/duramen/ingester/origins"
 	"github.com/duramendb/duramen/ingester/recovery"
 	"github.com/duramendb/duramen/ingester/serieslimit"
 	"github.com/duramendb/duramen/ingester/shipper"
@@ -147,10 +148,13 @@ type tsdbInstance struct {
 
 	// appendMu is held from AppenderV2 until Commit, and guards the fields below. With two
 	// concurrent appenders, Commit could drop samples that Append has accepted.
-	appendMu           sync.Mutex
-	broken             error // error of a failed write; the instance then accepts no more writes
-	push               pusher
-	writers            *writerWatch
+	appendMu sync.Mutex
+	broken   error // error of a failed write; the instance then accepts no more writes
+	push     pusher
+	writers  *writerWatch
+	// origins requires appendMu. It lacks the replayed samples, which end at maxTimeAtOpen.
+	origins            *origins.History
+	maxTimeAtOpen      int64
 	backfill           backfillRanges
 	histograms         histogramBuffers
 	counters           *tsdbmetrics.Metrics
@@ -396,6 +400,8 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 	}
 	inst.push.instance = inst
 	inst.writers = newWriterWatch(inst)
+	inst.origins = origins.New(inst.writers, ing.opts.Accounts, t.id)
+	inst.maxTimeAtOpen = opened.DB.Head().MaxTime()
 	gate.push = &inst.push
 
 	if err := errors.Join(inst.reportLoss(), inst.recordOpen()); err != nil {
@@ -549,6 +555,7 @@ func (inst *tsdbInstance) close() error {
 	inst.beginClose()
 	inst.tenant.ing.oldBlocks.set(inst, oldBlocks{})
 	inst.writers.detector.Close()
+	inst.origins.Close()
 	inst.tenant.ing.metrics.openTenants.Dec()
 	if inst.report.HasCorruption() {
 		inst.tenant.ing.metrics.corruptTenants.Dec()

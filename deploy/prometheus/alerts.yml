@@ -242,7 +242,7 @@ groups:
         expr: >-
           duramen_health_check_status{
             check!~"writes|ingester writes|disk space|file descriptors|bucket|bucket writes",
-            check!~"memory pressure|tenant memory|ha pairs|series writers|block repairs|backup",
+            check!~"memory pressure|tenant memory|ha pairs|series writers|merged streams|block repairs|backup",
             check!~"zones|peers|credentials|limits|tenant limits|rules|rule groups|alertmanager"
           } > 0
           unless (
@@ -601,29 +601,13 @@ groups:
             Their samples interleave, so rate and increase are wrong. Search the ingesters' logs for
             "series have several writers", and give each writer its own instance label or service.instance.id.
 
-      - alert: DuramenWritesCollide
-        expr: >-
-          sum by (cluster, namespace, job)
-          (increase(duramen_distributor_write_warnings_total{reason="same_millisecond"}[15m])) > 0
+      - alert: DuramenStreamsMerged
+        expr: max by (cluster, namespace, job) (duramen_health_check_status{check="merged streams"}) > 0
         for: 1m
         labels: {severity: warning}
         annotations:
-          runbook_url: https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramenwritescollide
-          summary: Points of OTLP or text writes are lost, because they fall into one millisecond.
-          description: >-
-            Search the distributors' logs for "same_millisecond" to find the tenant and the series. Aggregate the
-            points in the client, or give each sender its own labels.
-
-      # A restarted client can cause one warning without any loss, so the warning must recur.
-      - alert: DuramenStreamsMerged
-        expr: >-
-          sum by (cluster, namespace, job)
-          (increase(duramen_distributor_write_warnings_total{reason="merged_streams"}[15m])) > 0
-        for: 20m
-        labels: {severity: warning}
-        annotations:
           runbook_url: https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramenstreamsmerged
-          summary: Different streams of OTLP or text writes become one series.
+          summary: Different streams of OTLP, Influx or text writes become one series.
           description: >-
             Their samples interleave. Search the distributors' logs for "merged_streams" to find the tenant, the series
             and the fix.

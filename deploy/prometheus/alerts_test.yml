@@ -462,20 +462,17 @@ tests:
         exp_samples:
           - {labels: '{alertname="DuramenRetentionChanged"}', value: 1}
 
-  - name: one lost point fires an alert, and so do streams that stay merged
+  - name: merged streams fire only their own alert
     interval: 1m
     input_series:
-      - {series: 'duramen_distributor_write_warnings_total{reason="same_millisecond"}', values: 0x45 1x10}
-      - {series: 'duramen_distributor_write_warnings_total{reason="merged_streams"}', values: 0 3x23 4x11 5x11 6x11}
-      - {series: 'duramen_distributor_write_warnings_total{reason="unknown_fields"}', values: 0+9x55}
+      - {series: 'duramen_health_check_status{check="merged streams"}', values: 0x5 1x10}
     alert_rule_test:
-      - {eval_time: 14m, alertname: DuramenStreamsMerged}
-      - {eval_time: 45m, alertname: DuramenWritesCollide}
+      - {eval_time: 5m, alertname: DuramenStreamsMerged}
+      - {eval_time: 15m, alertname: DuramenHealthCheckFailing}
     promql_expr_test:
-      - expr: count by (alertname) (ALERTS{alertname=~"DuramenWritesCollide|DuramenStreamsMerged", alertstate="firing"})
-        eval_time: 50m
+      - expr: count by (alertname) (ALERTS{alertname="DuramenStreamsMerged", alertstate="firing"})
+        eval_time: 8m
         exp_samples:
-          - {labels: '{alertname="DuramenWritesCollide"}', value: 1}
           - {labels: '{alertname="DuramenStreamsMerged"}', value: 1}
 
   - name: DuramenSeriesHaveSeveralWriters fires once per tenant, but not for a brief finding

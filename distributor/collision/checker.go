@@ -1,11 +1,10 @@
 // Package collision finds the data that is lost when the points of a write protocol become samples.
 //
 // A stream is a sequence of points with one identity in its protocol. Streams collide if they get the same
-// labels. Points collide if they fall into one millisecond of a series. Ingesters cannot report points with
-// equal values, because the second sample looks like a retry.
+// labels. Points collide if they fall into one millisecond of a series.
 //
-// A Checker compares the points of one request with each other, and with the History of earlier requests.
-// See docs/decisions/0078-lost-and-merged-streams-are-reported.md.
+// A Checker compares the points of one request. Ingesters compare requests by the origins of their samples.
+// See docs/decisions/0084-samples-carry-their-origin.md.
 package collision
 
 import (
@@ -38,15 +37,11 @@ type Point struct {
 	Occurrence uint64
 }
 
+// Origin returns the origin of the sample of p.
+func (p Point) Origin() ingesterapi.Origin { return ingesterapi.NewOrigin(p.Stream, p.Instant) }
+
 // fingerprint combines the values into a short hash.
-func fingerprint(values ...uint64) uint32 {
-	const multiplier = 0x9e3779b97f4a7c15 // Fibonacci hashing moves small differences into the high bits.
-	var h uint64
-	for _, v := range values {
-		h = (h ^ v) * multiplier
-	}
-	return uint32(h >> 32)
-}
+func fingerprint(values ...uint64) uint32 { return uint32(ingesterapi.MixHashes(values...) >> 32) }
 
 // firstSample is the first sample of a series in a request, with the fingerprints of its stream and point.
 type firstSample struct {
@@ -64,8 +59,6 @@ type sampleKey struct {
 // errors of these charges. It is not safe for concurrent use.
 type Checker struct {
 	request *remotewrite.Request
-	history *tenantHistory
-	advice  string
 	maxTime int64
 	dropped *tenant.DropList
 
@@ -75,16 +68,13 @@ type Checker struct {
 	example  string                 // for Reject
 }
 
-// NewChecker returns a Checker for the request r, with room for the given number of series. The advice explains
-// to the client how to keep its streams apart.
-func (h *History) NewChecker(
-	in distributor.Input, r *remotewrite.Request, series int, advice string,
-) (*Checker, error) {
+// NewChecker returns a Checker for the request r, with room for the given number of series.
+func NewChecker(in distributor.Input, r *remotewrite.Request, series int) (*Checker, error) {
 	if err := r.Charge(series * entryBytes); err != nil {
 		return nil, err
 	}
 	return &Checker{
-		request: r, history: h.of(in.Tenant), advice: advice, maxTime: in.MaxTime, dropped: in.Dropped,
+		request: r, maxTime: in.MaxTime, dropped: in.Dropped,
 		reserved: series, series: make(map[uint64]firstSample, series), samples: map[sampleKey]uint32{},
 	}, nil
 }
@@ -92,10 +82,9 @@ func (h *History) NewChecker(
 // Check records that p becomes a sample of the series lset. It reports whether another point of the request has
 // taken the millisecond. The caller must then pass the sample to Reject instead of adding it.
 //
-// All other collisions add a warning to the request. One stream may be the successor of the other, and an
-// earlier request may have failed, so a rejection could lose the only sample.
+// Streams that collide only cause a warning, because one stream may be the successor of the other.
 func (c *Checker) Check(lset labels.Labels, p Point) (taken bool, _ error) {
-	if p.T > c.maxTime { // The distributor rejects the sample, so it must not become the newest point of its series.
+	if p.T > c.maxTime { // The distributor rejects the sample, so it collides with nothing.
 		return false, nil
 	}
 
@@ -104,7 +93,6 @@ func (c *Checker) Check(lset labels.Labels, p Point) (taken bool, _ error) {
 	first, repeated := c.series[series]
 	if !repeated {
 		c.series[series] = s
-		c.checkHistory(lset, series, p)
 		if len(c.series) <= c.reserved {
 			return false, nil
 		}
@@ -112,7 +100,7 @@ func (c *Checker) Check(lset labels.Labels, p Point) (taken bool, _ error) {
 	}
 
 	if s.stream != first.stream && c.isStored(lset) {
-		c.warnMerged(lset)
+		c.request.WarnMerged(lset.String)
 	}
 	if s.t == first.t {
 		return s.point != first.point && c.isStored(lset), nil
@@ -121,7 +109,6 @@ func (c *Checker) Check(lset labels.Labels, p Point) (taken bool, _ error) {
 		return s.point != other && c.isStored(lset), nil
 	}
 	c.samples[sampleKey{series, s.t}] = s.point
-	c.checkHistory(lset, series, p)
 	return false, c.request.Charge(entryBytes)
 }
 
@@ -135,19 +122,6 @@ func (c *Checker) Reject(lset labels.Labels) error {
 	return c.request.Charge(rejectionBytes + int(lset.ByteSize()))
 }
 
-func (c *Checker) checkHistory(lset labels.Labels, series uint64, p Point) {
-	alternates, taken := c.history.record(series, p)
-	if alternates && c.isStored(lset) {
-		c.warnMerged(lset)
-	}
-	if taken && c.isStored(lset) {
-		c.request.Warn(remotewrite.WarningSameMillisecond, func() string {
-			return fmt.Sprintf("another request had a different point for the series %.300s in the same millisecond, "+
-				"and only one is stored; aggregate such points, or give each sender its own labels", lset)
-		})
-	}
-}
-
 // isStored reports whether the tenant keeps the series. The collisions of other series lose no data.
 func (c *Checker) isStored(lset labels.Labels) bool {
 	if c.dropped == nil {
@@ -156,10 +130,4 @@ func (c *Checker) isStored(lset labels.Labels) bool {
 	list := make([]labels.Label, 0, lset.Len())
 	lset.Range(func(l labels.Label) { list = append(list, l) })
 	return !c.dropped.DropsSeries(list)
-}
-
-func (c *Checker) warnMerged(lset labels.Labels) {
-	c.request.Warn(remotewrite.WarningMergedStreams, func() string {
-		return fmt.Sprintf("several streams are translated to the series %.300s; %s", lset, c.advice)
-	})
 }

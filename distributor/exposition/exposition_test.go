@@ -15,7 +15,6 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/duramendb/duramen/distributor"
-	"github.com/duramendb/duramen/distributor/collision"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/test/requesttest"
 )
@@ -32,7 +31,7 @@ func convert(query, contentType string, body []byte) (*requesttest.Request, erro
 	req.Header.Set("Content-Type", contentType)
 	r := requesttest.New(64 << 20)
 	in := distributor.Input{Body: body, Now: time.UnixMilli(9000), MaxTime: 10_000}
-	return r, convertImport(req, in, collision.NewHistory(nil), &r.Request)
+	return r, convertImport(req, in, &r.Request)
 }
 
 // histogramFamily returns a histogram with both classic and native buckets, as delimited protobuf.

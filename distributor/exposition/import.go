@@ -17,6 +17,7 @@ import (
 	"github.com/duramendb/duramen/distributor/collision"
 	"github.com/duramendb/duramen/distributor/remotewrite"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 // maxExtraLabels limits the parameter extra_label, because its cost per sample is quadratic.
@@ -28,24 +29,24 @@ const costOriginal = 40
 // ImportHandler returns the handler of /api/v1/import/prometheus. It responds with 204 if no sample
 // was rejected or merged. Samples without a timestamp get the parameter timestamp, or else the time of arrival.
 // Each parameter extra_label=name=value sets a label on all series.
-func ImportHandler(d *distributor.Distributor, history *collision.History) http.Handler {
+func ImportHandler(d *distributor.Distributor) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
 		result, err := d.WriteHTTP(w, req, distributor.Upload{
 			Format:   "text",
 			TimeUnit: "milliseconds, or in seconds with OpenMetrics",
 			Convert: func(in distributor.Input, r *remotewrite.Request) error {
-				return convertImport(req, in, history, r)
+				return convertImport(req, in, r)
 			},
 		})
 		merged := slices.IndexFunc(result.Warnings, func(w remotewrite.Warning) bool {
-			return w.Reason == remotewrite.WarningMergedStreams
+			return w.Reason == ingesterapi.WarningMergedStreams
 		})
 		switch {
 		case err != nil:
 			distributor.RespondError(w, err)
 		case len(result.Rejected) > 0:
 			http.Error(w, result.Explain(), errkind.Invalid.HTTPStatus())
-		case merged >= 0: // The alert needs recurring warnings, but an import may run only once.
+		case merged >= 0: // Status 204 has no body for a warning.
 			http.Error(w, "the samples were stored, but "+result.Warnings[merged].Text, errkind.Invalid.HTTPStatus())
 		default:
 			w.WriteHeader(http.StatusNoContent)
@@ -53,7 +54,7 @@ func ImportHandler(d *distributor.Distributor, history *collision.History) http.
 	})
 }
 
-func convertImport(req *http.Request, in distributor.Input, history *collision.History, r *remotewrite.Request) error {
+func convertImport(req *http.Request, in distributor.Input, r *remotewrite.Request) error {
 	// Request.ParseForm would consume a body that has the content type of a form.
 	query, err := url.ParseQuery(req.URL.RawQuery)
 	if err != nil {
@@ -69,7 +70,8 @@ func convertImport(req *http.Request, in distributor.Input, history *collision.H
 			query.Get("timestamp"))
 	}
 
-	collisions, err := history.NewChecker(in, r, 0, "do not replace a distinguishing label with extra_label")
+	r.MergeAdvice = "do not replace a distinguishing label with extra_label"
+	collisions, err := collision.NewChecker(in, r, 0)
 	if err != nil {
 		return err
 	}
@@ -108,6 +110,7 @@ func (im *importer) add(s *Sample) (err error) {
 	case taken:
 		return im.collisions.Reject(s.Labels)
 	}
+	s.Origin = p.Origin()
 	return im.request.AddSample(&s.Sample)
 }
 

@@ -89,9 +89,7 @@ func (c *converter) convert() error {
 		}
 	}
 
-	var err error
-	c.points, err = addPoints(c.r, c.points)
-	return err
+	return addPoints(c.r, c.points)
 }
 
 // convertLine appends one point for each field of a line that is not text. It returns a
@@ -102,12 +100,12 @@ func (c *converter) convertLine(d *lineprotocol.Decoder) error {
 		return err
 	}
 	c.name = c.appendName(c.name[:0], measurement, true)
-	prefix, origin, first := len(c.name), xxhash.Sum64(measurement), len(c.points)
+	prefix, stream, first := len(c.name), xxhash.Sum64(measurement), len(c.points)
 	renamed, err := c.encodeTags(d)
 	if err != nil {
 		return err
 	}
-	origin = 31*(31*origin+renamed) + c.database.hash
+	stream = 31*(31*stream+renamed) + c.database.hash
 
 	for tagBytes := len(c.encoded); ; {
 		key, kind, text, err := d.NextFieldBytes()
@@ -135,7 +133,7 @@ func (c *converter) convertLine(d *lineprotocol.Decoder) error {
 		if err := cmp.Or(err, c.r.Charge(costPoint)); err != nil {
 			return err
 		}
-		c.points = append(c.points, point{lset, len(c.name), 31*origin + xxhash.Sum64(key), 0, v})
+		c.points = append(c.points, point{lset, len(c.name), 31*stream + xxhash.Sum64(key), 0, v})
 	}
 
 	nanos, err := c.timestamp(d)

@@ -247,14 +247,12 @@ func BenchmarkConvert(b *testing.B) {
 			"usage=%d.5 1740787200000000000\n", i%10, i/100, i/10, i)
 	}
 	r := &remotewrite.Request{}
-	h := history{}
 	b.ReportAllocs()
 	begin := cputime.Used()
 	for b.Loop() {
 		r.Reset(r.Buf[:0], 1<<30, nil)
 		c := converter{r: r, body: body, unit: 1}
 		require.NoError(b, c.convert())
-		h.record(r.Buf, c.points, time.Now())
 	}
 	b.ReportMetric(float64(cputime.Used()-begin)/float64(b.N*lines), "cpu-ns/sample")
 }

@@ -18,7 +18,7 @@ const collision = "%.200s: different fields or timestamps map to one series and 
 type point struct {
 	labels    remotewrite.Span
 	nameBytes int    // length of the metric name, with which the labels end
-	origin    uint64 // hash of the database and of the names before their conversion
+	stream    uint64 // hash of the database and of the names before their conversion
 	nanos     int64
 	value     float64
 }
@@ -30,12 +30,11 @@ func (p point) name(buf []byte) []byte { return buf[int(p.labels.To)-p.nameBytes
 func millis(nanos int64) int64 { return time.Unix(0, nanos).UnixMilli() }
 
 // addPoints adds the points to r, with one entry per series and its samples in time order.
-// It returns the added points in that order, in the memory of its argument.
 //
 // A series can store one sample per millisecond, and the last point wins. InfluxDB also overwrites
 // a point with the same names and timestamp. Any other lost point is reported as rejected, even if
 // its value is the same, because it may count an event.
-func addPoints(r *remotewrite.Request, points []point) ([]point, error) {
+func addPoints(r *remotewrite.Request, points []point) error {
 	// Give all points of a series the same span. The keys refer to r.Buf, which no longer changes.
 	first := make(map[string]remotewrite.Span, len(points))
 	for i, p := range points {
@@ -52,25 +51,25 @@ func addPoints(r *remotewrite.Request, points []point) ([]point, error) {
 		})
 	}
 
-	added := points[:0]
 	for i, p := range points {
 		t := millis(p.nanos)
 		last := i+1 == len(points) || points[i+1].labels != p.labels
 		if !last && millis(points[i+1].nanos) == t {
-			if next := points[i+1]; next.nanos != p.nanos || next.origin != p.origin {
+			if next := points[i+1]; next.nanos != p.nanos || next.stream != p.stream {
 				r.Reject(ingesterapi.ReasonDuplicate, 1, fmt.Sprintf(collision, p.name(r.Buf)))
 			}
 			continue
 		}
 
-		err := r.AddFloat(ingesterapi.Float{T: t, V: p.value})
+		// A restart does not change the names of a source, so every change of the stream is reported.
+		origin := ingesterapi.NewOrigin(p.stream, uint64(p.nanos%int64(time.Millisecond))).AsExclusive()
+		err := r.AddFloat(ingesterapi.Float{T: t, V: p.value, Origin: origin})
 		if err == nil && last {
 			err = r.EndSeries(p.labels)
 		}
 		if err != nil {
-			return nil, err
+			return err
 		}
-		added = append(added, p)
 	}
-	return added, nil
+	return nil
 }

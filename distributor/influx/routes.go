@@ -26,14 +26,14 @@ const version = "1.8-duramen"
 // Routes returns the routes for writes, and the routes that clients request before they write.
 // mayWrite is the access check for the permission to write.
 func Routes(
-	d *distributor.Distributor, detector *Detector, limits *tenant.Limits, mayWrite httpserver.Middleware,
+	d *distributor.Distributor, limits *tenant.Limits, mayWrite httpserver.Middleware,
 	reg prometheus.Registerer,
 ) (table []httpserver.Route) {
 	textFields := promauto.With(reg).NewCounter(prometheus.CounterOpts{
 		Name: "duramen_distributor_influx_skipped_text_fields_total",
 		Help: "Total number of text fields in Influx line protocol that were skipped, because samples are numbers.",
 	})
-	v1 := writeHandler{d: d, detector: detector, limits: limits, textFields: textFields}
+	v1 := writeHandler{d: d, limits: limits, textFields: textFields}
 	v2 := v1
 	v1.partialPrefix = "partial write: "
 
@@ -89,7 +89,6 @@ func isCredential(parameter string) bool {
 // writeHandler serves the write API of one InfluxDB version.
 type writeHandler struct {
 	d          *distributor.Distributor
-	detector   *Detector
 	limits     *tenant.Limits
 	textFields prometheus.Counter
 	// partialPrefix starts the error of a partly stored request. It must be empty for version 2,
@@ -99,7 +98,6 @@ type writeHandler struct {
 
 func (h writeHandler) serve(w http.ResponseWriter, req *http.Request) {
 	var c converter
-	var tenantID string
 	result, err := h.d.WriteHTTP(w, req, distributor.Upload{
 		Format:   "influx",
 		TimeUnit: "the unit of the parameter precision, which is nanoseconds by default",
@@ -109,8 +107,8 @@ func (h writeHandler) serve(w http.ResponseWriter, req *http.Request) {
 			if err != nil { // The error can quote a part of the password.
 				return errkind.New(errkind.Invalid, "the URL parameters have a semicolon or an invalid escape")
 			}
-			tenantID = in.Tenant
-			s := h.limits.Influx(tenantID)
+			r.MergeAdvice = "rename the source, or set the limit influx_utf8_names or influx_db_label"
+			s := h.limits.Influx(in.Tenant)
 			c = converter{r: r, body: in.Body, now: in.Now, suffix: s.ValueSuffix, utf8Names: s.UTF8Names}
 			if c.unit, err = parsePrecision(query.Get("precision")); err != nil {
 				return err
@@ -120,7 +118,6 @@ func (h writeHandler) serve(w http.ResponseWriter, req *http.Request) {
 			}
 			return c.convert()
 		},
-		Stored: func(result *distributor.WriteResult) { h.detector.observe(tenantID, &c, result) },
 	})
 	if err != nil {
 		distributor.RespondError(w, err)

@@ -2,7 +2,6 @@ package otlp
 
 import (
 	"context"
-	"hash/maphash"
 	"slices"
 	"time"
 
@@ -71,14 +70,6 @@ type infoKey struct {
 	t      int64
 }
 
-// streams holds the state that identifies streams across requests.
-type streams struct {
-	history *collision.History
-	seed    maphash.Seed // for the hashes of streams
-}
-
-func newStreams(history *collision.History) streams { return streams{history, maphash.MakeSeed()} }
-
 // conversion holds the state of one export request. It is the storage.AppenderV2 of Prometheus' converter.
 type conversion struct {
 	summary
@@ -86,7 +77,6 @@ type conversion struct {
 	request    *remotewrite.Request
 	settings   *settings
 	collisions *collision.Checker
-	seed       maphash.Seed
 	fail       context.CancelCauseFunc
 
 	points []point
@@ -105,7 +95,7 @@ type conversion struct {
 
 // convert decodes an export request and adds its samples, exemplars and metadata to r.
 func convert(
-	ctx context.Context, in distributor.Input, isJSON bool, s *settings, known streams, r *remotewrite.Request,
+	ctx context.Context, in distributor.Input, isJSON bool, s *settings, r *remotewrite.Request,
 ) (summary, error) {
 	metrics, err := decode(in.Body, isJSON, r)
 	if err != nil {
@@ -115,7 +105,8 @@ func convert(
 	if err := r.Charge(sent * pointBytes); err != nil {
 		return summary{}, err
 	}
-	collisions, err := known.history.NewChecker(in, r, sent, collisionAdvice)
+	r.MergeAdvice = collisionAdvice
+	collisions, err := collision.NewChecker(in, r, sent)
 	if err != nil {
 		return summary{}, err
 	}
@@ -124,7 +115,7 @@ func convert(
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	c := &conversion{
-		request: r, settings: s, collisions: collisions, seed: known.seed, fail: cancel,
+		request: r, settings: s, collisions: collisions, fail: cancel,
 		points: make([]point, 0, sent), infos: map[infoKey]bool{}, families: map[family]bool{},
 	}
 	f := filter{request: r, settings: s, latest: pcommon.NewTimestampFromTime(time.UnixMilli(in.MaxTime+1)) - 1}
@@ -164,7 +155,7 @@ func (c *conversion) prepare(rm pmetric.ResourceMetrics, f *filter) error {
 	c.anonymous = c.anonymous || !identified
 	c.targetInfo = labels.EmptyLabels()
 
-	identity := hashMap(c.seed, attributes) // includes the attributes that are dropped
+	identity := c.hashAttributes(attributes) // includes the attributes that are dropped
 	if err := c.trimResource(attributes); err != nil || !f.resource(rm) {
 		return err
 	}
@@ -208,8 +199,10 @@ func (c *conversion) addPointSample(s *remotewrite.Sample) error {
 
 	// The sum, the count and the last bucket or quantile cover all metric names of a point.
 	if !p.rejected && (c.appended <= 2 || isLast) {
+		identity := c.identify(number, s.T)
+		s.Origin = identity.Origin()
 		var err error
-		if p.rejected, err = c.collisions.Check(s.Labels, c.identify(number, s.T)); err != nil {
+		if p.rejected, err = c.collisions.Check(s.Labels, identity); err != nil {
 			return err
 		}
 		if p.rejected {

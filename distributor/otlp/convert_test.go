@@ -19,7 +19,6 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/duramendb/duramen/distributor"
-	"github.com/duramendb/duramen/distributor/collision"
 	"github.com/duramendb/duramen/distributor/protocost"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
@@ -51,11 +50,6 @@ func (l limits) settings() *settings {
 	return settingsOf(tenant.StaticLimits(v), "")
 }
 
-func noStreams() streams { return newStreams(collision.NewHistory(nil)) }
-
-// sharedHistory keeps the table out of the allocations that tests measure.
-var sharedHistory = noStreams()
-
 var (
 	defaults   = limits{strategy: "UnderscoreEscapingWithSuffixes"}
 	withDeltas = limits{strategy: defaults.strategy, deltas: true}
@@ -64,7 +58,7 @@ var (
 func convertBody(body []byte, isJSON bool, l limits) (*requesttest.Request, error) {
 	r := requesttest.New(64 << 20)
 	in := distributor.Input{Body: body, MaxTime: now.Add(time.Minute).UnixMilli()}
-	_, err := convert(context.Background(), in, isJSON, l.settings(), sharedHistory, &r.Request)
+	_, err := convert(context.Background(), in, isJSON, l.settings(), &r.Request)
 	return r, err
 }
 

@@ -20,9 +20,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/duramendb/duramen/distributor"
-	"github.com/duramendb/duramen/distributor/collision"
 	"github.com/duramendb/duramen/distributor/remotewrite"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 const (
@@ -35,12 +35,11 @@ const (
 type Receiver struct {
 	distributor *distributor.Distributor
 	limits      Limits
-	streams     streams
 }
 
 // NewReceiver returns a Receiver that writes to d.
-func NewReceiver(d *distributor.Distributor, limits Limits, history *collision.History) *Receiver {
-	return &Receiver{d, limits, newStreams(history)}
+func NewReceiver(d *distributor.Distributor, limits Limits) *Receiver {
+	return &Receiver{d, limits}
 }
 
 // ServeHTTP serves OTLP/HTTP. It responds in the encoding of the request, protobuf or JSON.
@@ -70,7 +69,7 @@ func (rc *Receiver) export(
 	u.TimeUnit = "nanoseconds"
 	u.ListRejected = true
 	u.Convert = func(in distributor.Input, r *remotewrite.Request) (err error) {
-		s, err = convert(req.Context(), in, isJSON, settingsOf(rc.limits, in.Tenant), rc.streams, r)
+		s, err = convert(req.Context(), in, isJSON, settingsOf(rc.limits, in.Tenant), r)
 		return err
 	}
 	result, err := rc.distributor.WriteHTTP(w, req, u)
@@ -99,7 +98,7 @@ func explain(result *distributor.WriteResult, s summary) (points int, message st
 	message = result.Explain()
 	for _, w := range result.Warnings {
 		message += w.Reason + ": " + w.Text + "\n"
-		advise = advise && w.Reason != remotewrite.WarningMergedStreams // The warning has the same advice.
+		advise = advise && w.Reason != ingesterapi.WarningMergedStreams // The warning has the same advice.
 	}
 	if advise {
 		message += fmt.Sprintf("several senders may be writing the same series; give each sender its own "+

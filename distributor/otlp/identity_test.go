@@ -14,18 +14,18 @@ import (
 	"go.opentelemetry.io/collector/pdata/pmetric"
 
 	"github.com/duramendb/duramen/distributor"
-	"github.com/duramendb/duramen/distributor/remotewrite"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/otlptest"
 	"github.com/duramendb/duramen/test/requesttest"
 	"github.com/duramendb/duramen/test/testseed"
 )
 
-func convertWith(t *testing.T, h streams, metrics pmetric.Metrics, l limits) (*requesttest.Request, summary) {
+func convertWith(t *testing.T, metrics pmetric.Metrics, l limits) (*requesttest.Request, summary) {
 	t.Helper()
 	r := requesttest.New(64 << 20)
 	in := distributor.Input{Body: otlptest.Encode(t, metrics, false), Now: now, MaxTime: now.Add(time.Hour).UnixMilli()}
-	s, err := convert(t.Context(), in, false, l.settings(), h, &r.Request)
+	s, err := convert(t.Context(), in, false, l.settings(), &r.Request)
 	require.NoError(t, err)
 	return r, s
 }
@@ -86,41 +86,36 @@ func TestMergedStreamsAreReported(t *testing.T) {
 				addStream(metrics, 0)
 				addStream(metrics, 1)
 				change(addStream(metrics, second))
-				r, s := convertWith(t, noStreams(), metrics, defaults)
+				r, s := convertWith(t, metrics, defaults)
 				require.Equal(t, skipped, s.skipped)
 				require.Len(t, r.Skipped, skipped)
 				require.Len(t, r.Warnings, 1)
 				require.Contains(t, r.Warnings[0].Text, "m_seconds")
 			}
 
-			history := noStreams()
-			for i := range 40 {
-				metrics := pmetric.NewMetrics()
-				if s := addStream(metrics, i); i%2 == 1 {
-					change(s)
-				}
-				r, _ := convertWith(t, history, metrics, defaults)
-				require.Equal(t, i >= 3, len(r.Warnings) > 0, "request %d", i)
-			}
+			first, second := pmetric.NewMetrics(), pmetric.NewMetrics()
+			addStream(first, 0)
+			change(addStream(second, 1))
+			require.NotEqual(t, originOf(t, first).Stream(), originOf(t, second).Stream())
 		})
 	}
 }
 
-// Ingesters take equal deltas for a retry, and cannot separate writers with one start timestamp.
-func TestEqualDeltasInSeparateRequestsAreReported(t *testing.T) {
-	history := noStreams()
-	for i := range 6 {
+func originOf(t *testing.T, metrics pmetric.Metrics) ingesterapi.Origin {
+	t.Helper()
+	return mustConvert(t, metrics, defaults).Batch.Floats[0].Origin
+}
+
+// During an upgrade, distributors of two releases must compute the same origin. So must the replicas of an HA pair.
+func TestOriginIsStable(t *testing.T) {
+	for _, replica := range []string{"a", "b"} {
 		metrics := pmetric.NewMetrics()
-		list := otlptest.AddResource(metrics)
-		metrics.ResourceMetrics().At(0).Resource().Attributes().PutInt("host.id", int64(i%2))
-		otlptest.AddDelta(list, "d", now.Add(-time.Second), now, 1)
-		r, _ := convertWith(t, history, metrics, withDeltas)
-		require.Equal(t, i == 1 || i >= 3, len(r.Warnings) > 0, "request %d: %v", i, r.Warnings)
+		addStream(metrics, 0).resource.PutStr("__replica__", replica)
+		require.Equal(t, ingesterapi.Origin(0xa37704be00000000), originOf(t, metrics))
 	}
 }
 
-func TestRestartsAndRepeatedPointsAreNotReported(t *testing.T) {
-	history := noStreams()
+func TestRepeatedPointsAreNotReported(t *testing.T) {
 	for i := range 20 {
 		metrics := pmetric.NewMetrics()
 		for _, keys := range [][]string{{"x", "y"}, {"y", "x"}} {
@@ -130,7 +125,7 @@ func TestRestartsAndRepeatedPointsAreNotReported(t *testing.T) {
 				s.point.PutStr(key, key)
 			}
 		}
-		r, _ := convertWith(t, history, metrics, defaults)
+		r, _ := convertWith(t, metrics, defaults)
 		require.Empty(t, r.Warnings)
 		require.Empty(t, r.Skipped)
 		require.Len(t, r.Batch.Floats, 3, "target_info must not be repeated")
@@ -143,7 +138,7 @@ func TestEqualDeltasInOneMillisecondAreReported(t *testing.T) {
 	for i := range time.Duration(5) {
 		otlptest.AddDelta(list, "d", now.Add(i), now.Add(i+1), 1)
 	}
-	r, s := convertWith(t, noStreams(), metrics, withDeltas)
+	r, s := convertWith(t, metrics, withDeltas)
 	require.Len(t, r.Batch.Floats, 1)
 	require.Equal(t, 4, s.rejectedPoints(nil))
 }
@@ -159,7 +154,7 @@ func TestEachPointIsCountedOnce(t *testing.T) {
 		m.SetName("s") // Its sum is added before its count collides with the gauge.
 		m.SetEmptySummary().DataPoints().AppendEmpty().SetTimestamp(pcommon.NewTimestampFromTime(now))
 
-		r, s := convertWith(t, noStreams(), metrics, limits{strategy: defaults.strategy, nhcb: seed%2 == 0})
+		r, s := convertWith(t, metrics, limits{strategy: defaults.strategy, nhcb: seed%2 == 0})
 		var all, infos []int32
 		for i, line := range r.Lines(t)[:len(r.Batch.Series)] {
 			all = append(all, int32(i))
@@ -206,7 +201,7 @@ func TestShortenedAttributesStayDifferent(t *testing.T) {
 	l.change = func(v *tenant.Values) { v.OTLPDropResourceAttributes = "args" }
 	r = mustConvert(t, metrics, l)
 	require.Len(t, r.Batch.Floats, 1)
-	require.Equal(t, remotewrite.WarningMergedStreams, r.Warnings[0].Reason)
+	require.Equal(t, ingesterapi.WarningMergedStreams, r.Warnings[0].Reason)
 }
 
 func TestPromotedScopesAreBounded(t *testing.T) {
@@ -234,7 +229,7 @@ func TestPointsInUnknownFieldsCauseAWarning(t *testing.T) {
 	} {
 		r := requesttest.New(64 << 20)
 		in := distributor.Input{Body: []byte(`{"resourceMetrics":[{"scopeMetrics":[{"metrics":[` + metrics + `]}]}]}`)}
-		_, err := convert(t.Context(), in, true, defaults.settings(), noStreams(), &r.Request)
+		_, err := convert(t.Context(), in, true, defaults.settings(), &r.Request)
 		require.NoError(t, err)
 		require.Len(t, r.Warnings, warnings, metrics)
 	}

@@ -1,13 +1,14 @@
 package otlp
 
 import (
-	"hash/maphash"
 	"math"
 
+	"github.com/cespare/xxhash/v2"
 	"go.opentelemetry.io/collector/pdata/pcommon"
 	"go.opentelemetry.io/collector/pdata/pmetric"
 
 	"github.com/duramendb/duramen/distributor/collision"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 // pointBytes is the memory of a point.
@@ -17,9 +18,9 @@ const pointBytes = 48
 // source of a sample, so the samples are assigned to the points by their order.
 type point struct {
 	attributes pcommon.Map
-	// origin is a hash of the identity of the resource, the scope and the metric.
-	origin uint64
-	// stream caches the hash of origin and the attributes. It is 0 before the first call of identify.
+	// owner is a hash of the identity of the resource, the scope and the metric.
+	owner uint64
+	// stream caches the hash of owner and the attributes. It is 0 before the first call of identify.
 	stream uint64
 	// instant is the value of collision.Point.Instant.
 	instant uint64
@@ -31,13 +32,10 @@ type point struct {
 
 // listPoints appends the points of a resource to c.points, in the order of their conversion.
 func (c *conversion) listPoints(rm pmetric.ResourceMetrics, resourceHash uint64) {
-	seed := c.seed
 	for _, sm := range rm.ScopeMetrics().All() {
 		scope := sm.Scope()
-		scopeHash := maphash.Comparable(seed, [...]uint64{
-			resourceHash, hashMap(seed, scope.Attributes()),
-			maphash.Comparable(seed, [...]string{scope.Name(), scope.Version(), sm.SchemaUrl()}),
-		})
+		scopeHash := ingesterapi.MixHashes(resourceHash, hashMap(scope.Attributes()), xxhash.Sum64String(scope.Name()),
+			xxhash.Sum64String(scope.Version()), xxhash.Sum64String(sm.SchemaUrl()))
 		for _, m := range sm.Metrics().All() {
 			c.listMetric(m, scopeHash)
 		}
@@ -45,20 +43,16 @@ func (c *conversion) listPoints(rm pmetric.ResourceMetrics, resourceHash uint64)
 }
 
 func (c *conversion) listMetric(m pmetric.Metric, scopeHash uint64) {
-	type identity struct {
-		scope                uint64
-		name, unit           string
-		kind                 pmetric.MetricType
-		isDelta, isMonotonic bool
+	temporality := temporalityOf(m)
+	owner := ingesterapi.MixHashes(scopeHash, xxhash.Sum64String(m.Name()), xxhash.Sum64String(m.Unit()),
+		uint64(m.Type()), uint64(temporality))
+	if m.Type() == pmetric.MetricTypeSum && m.Sum().IsMonotonic() {
+		owner++
 	}
-	isDelta := temporalityOf(m) == pmetric.AggregationTemporalityDelta
-	isMonotonic := m.Type() == pmetric.MetricTypeSum && m.Sum().IsMonotonic()
-	origin := maphash.Comparable(c.seed, identity{
-		scope: scopeHash, name: m.Name(), unit: m.Unit(), kind: m.Type(), isDelta: isDelta, isMonotonic: isMonotonic,
-	})
+	isDelta := temporality == pmetric.AggregationTemporalityDelta
 	isGauge := m.Type() == pmetric.MetricTypeGauge
 	add := func(attributes pcommon.Map, start, end pcommon.Timestamp, n int) {
-		p := point{attributes: attributes, origin: origin, samples: int32(n), isDelta: isDelta}
+		p := point{attributes: attributes, owner: owner, samples: int32(n), isDelta: isDelta}
 		switch { // A cumulative point with an equal value is redundant, and ingesters reject any other value.
 		case isDelta:
 			p.instant = uint64(start%millisecond<<32 | end%millisecond)
@@ -107,7 +101,7 @@ func (c *conversion) histogramSamples(p pmetric.HistogramDataPoint) int {
 func (c *conversion) identify(number int32, t int64) collision.Point {
 	p := &c.points[number]
 	if p.stream == 0 {
-		p.stream = p.origin + hashMap(c.seed, p.attributes)
+		p.stream = p.owner + c.hashAttributes(p.attributes)
 	}
 	identity := collision.Point{T: t, Stream: p.stream, Instant: p.instant}
 	if p.isDelta { // Two equal deltas in one request count twice.
@@ -116,16 +110,26 @@ func (c *conversion) identify(number int32, t int64) collision.Point {
 	return identity
 }
 
+// hashAttributes is like hashMap, but omits the replica label. The failover of an HA pair is not a new stream.
+func (c *conversion) hashAttributes(m pcommon.Map) uint64 {
+	sum := hashMap(m)
+	if key, replica := c.settings.findLabel(m, c.settings.replicaLabel); replica != "" {
+		value, _ := m.Get(key)
+		sum -= hashValue(xxhash.Sum64String(key), value)
+	}
+	return sum
+}
+
 // hashMap returns a hash that does not depend on the order of the attributes.
-func hashMap(seed maphash.Seed, m pcommon.Map) (sum uint64) {
+func hashMap(m pcommon.Map) (sum uint64) {
 	for key, value := range m.All() {
-		sum += hashValue(seed, maphash.String(seed, key), value)
+		sum += hashValue(xxhash.Sum64String(key), value)
 	}
 	return sum
 }
 
 // hashValue combines the hash prefix with the type and the content of v.
-func hashValue(seed maphash.Seed, prefix uint64, v pcommon.Value) uint64 {
+func hashValue(prefix uint64, v pcommon.Value) uint64 {
 	var h uint64
 	switch v.Type() {
 	case pcommon.ValueTypeInt:
@@ -133,13 +137,13 @@ func hashValue(seed maphash.Seed, prefix uint64, v pcommon.Value) uint64 {
 	case pcommon.ValueTypeDouble:
 		h = math.Float64bits(v.Double())
 	case pcommon.ValueTypeMap:
-		h = hashMap(seed, v.Map())
+		h = hashMap(v.Map())
 	case pcommon.ValueTypeSlice:
 		for _, element := range v.Slice().All() {
-			h = hashValue(seed, h, element)
+			h = hashValue(h, element)
 		}
 	default:
-		h = maphash.String(seed, v.AsString())
+		h = xxhash.Sum64String(v.AsString())
 	}
-	return maphash.Comparable(seed, [...]uint64{prefix, uint64(v.Type()), h})
+	return ingesterapi.MixHashes(prefix, uint64(v.Type()), h)
 }

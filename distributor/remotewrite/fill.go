@@ -2,6 +2,7 @@ package remotewrite
 
 import (
 	"encoding/binary"
+	"fmt"
 	"math/bits"
 
 	"github.com/prometheus/prometheus/model/exemplar"
@@ -47,6 +48,7 @@ func CopyToBuf[T string | []byte](r *Request, b T) (Span, error) {
 // completes.
 func (r *Request) AddFloat(s ingesterapi.Float) error {
 	r.Batch.Floats = append(r.Batch.Floats, s)
+	r.Batch.HasOrigins = r.Batch.HasOrigins || s.Origin != 0
 	return r.Charge(costFloat)
 }
 
@@ -55,6 +57,7 @@ func (r *Request) AddFloat(s ingesterapi.Float) error {
 // afterwards.
 func (r *Request) AddHistogram(h ingesterapi.Histogram) error {
 	r.Batch.Histograms = append(r.Batch.Histograms, h)
+	r.Batch.HasOrigins = r.Batch.HasOrigins || h.Origin != 0
 	return r.Charge(h.Bytes())
 }
 
@@ -99,10 +102,11 @@ func (r *Request) AddFamily(name string, m metadata.Metadata) error {
 type Sample struct {
 	Labels labels.Labels
 	// ST is the start timestamp, or 0 if it is unknown. ST and T are in milliseconds since the Unix epoch.
-	ST, T int64
-	V     float64
-	H     *histogram.Histogram
-	FH    *histogram.FloatHistogram
+	ST, T  int64
+	V      float64
+	H      *histogram.Histogram
+	FH     *histogram.FloatHistogram
+	Origin ingesterapi.Origin
 	// Exemplars without a timestamp get the timestamp T.
 	Exemplars []exemplar.Exemplar
 }
@@ -127,9 +131,9 @@ func (r *Request) AddSample(s *Sample) error {
 	switch {
 	case err != nil:
 	case s.H != nil || s.FH != nil:
-		err = r.AddHistogram(ingesterapi.Histogram{ST: s.ST, T: s.T, H: s.H, FH: s.FH})
+		err = r.AddHistogram(ingesterapi.Histogram{ST: s.ST, T: s.T, H: s.H, FH: s.FH, Origin: s.Origin})
 	default:
-		err = r.AddFloat(ingesterapi.Float{ST: s.ST, T: s.T, V: s.V})
+		err = r.AddFloat(ingesterapi.Float{ST: s.ST, T: s.T, V: s.V, Origin: s.Origin})
 	}
 	if err != nil {
 		return err
@@ -166,12 +170,6 @@ func (r *Request) Reject(reason ingesterapi.Reason, samples int, example string)
 	r.Skipped = append(r.Skipped, Skipped{reason, samples, example})
 }
 
-// These reasons of warnings mean that data was merged or lost. An alert selects them.
-const (
-	WarningMergedStreams   = "merged_streams"
-	WarningSameMillisecond = "same_millisecond"
-)
-
 // Warning describes input that was accepted, but is not stored as the client may expect.
 type Warning struct {
 	// Reason is a constant, because it becomes the value of a metric label.
@@ -187,4 +185,11 @@ func (r *Request) Warn(reason string, text func() string) {
 		}
 	}
 	r.Warnings = append(r.Warnings, Warning{reason, text()})
+}
+
+// WarnMerged records that several streams become one series. The callback describes that series.
+func (r *Request) WarnMerged(series func() string) {
+	r.Warn(ingesterapi.WarningMergedStreams, func() string {
+		return fmt.Sprintf("several streams are translated to the series %.300s; %s", series(), r.MergeAdvice)
+	})
 }

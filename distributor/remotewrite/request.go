@@ -35,7 +35,7 @@ var ErrTooManyLabels = fmt.Errorf("series has more than %d labels", maxLabels)
 // symbol hashes). The values are only used to limit memory, so they are rounded up.
 const (
 	costSeries   = 128
-	costFloat    = 24
+	costFloat    = 32
 	costExemplar = 96
 	costElement  = 8
 	costSymbol   = 32
@@ -105,6 +105,8 @@ type Request struct {
 	Skipped []Skipped
 	// Warnings holds the warnings of a converter, with one entry per reason. See Warn.
 	Warnings []Warning
+	// MergeAdvice explains to the client how to keep its streams apart. See WarnMerged.
+	MergeAdvice string
 
 	memory    Memory
 	remaining int

@@ -8,6 +8,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/ring"
 )
 
@@ -52,6 +53,8 @@ type member struct {
 	address  string
 	identity string // ring.Member.Identity
 	number   uint32
+	// acceptsOrigins is true if the member has the feature version.SampleOrigins.
+	acceptsOrigins bool
 	// run identifies one process lifetime of the member. It increases with each restart, and
 	// differs between members that have had the same number.
 	run  uint32
@@ -97,6 +100,8 @@ func (r *Replicator) newSnapshot(old *snapshot, latest *ring.Ring) *snapshot {
 	for _, m := range ingesters {
 		next := &member{
 			id: m.ID, epoch: m.Epoch, zone: latest.ZoneOf(m), address: m.Address, identity: m.Identity(),
+			acceptsOrigins: slices.Contains(m.Features, version.SampleOrigins),
+
 			sends: r.metrics.sends.WithLabelValues(m.ID), fails: r.metrics.fails.WithLabelValues(m.ID),
 		}
 		number := slices.IndexFunc(v.members, func(was *member) bool { return was != nil && was.id == m.ID })

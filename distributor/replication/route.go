@@ -18,7 +18,7 @@ const (
 	// returned to the pool.
 	maxPooledFloats = 16 << 10
 	// Memory in bytes that one series and one float sample use in a subrequest.
-	seriesBytes, floatBytes = 52, 24
+	seriesBytes, floatBytes = 52, 32
 )
 
 // subrequest is the part of a push that is sent to one ingester. Its batch shares no slices with
@@ -61,6 +61,7 @@ func (p *push) subrequestFor(number uint32) *subrequest {
 	s.tsdbEpoch = p.tsdbs[number]
 	s.batch.TSDBEpoch, s.batch.InOrderOnly = s.tsdbEpoch.epoch, p.b.InOrderOnly
 	s.batch.RequiresStartTimestamps = p.b.RequiresStartTimestamps
+	s.batch.HasOrigins = p.b.HasOrigins && s.to.acceptsOrigins
 	p.filling[number] = s
 	p.subrequests = append(p.subrequests, s)
 	return s

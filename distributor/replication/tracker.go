@@ -75,6 +75,8 @@ type tracker struct {
 	// is unordered and may contain duplicates. Stale series count as decided, because the
 	// distributor resends them to all replicas with labels.
 	stale []int32
+	// warnings needs no quorum, because only one replica may know an earlier sample.
+	warnings []ingesterapi.Warning
 }
 
 // begin starts counting replica responses. It sets the required quorum and marks the outcome of all
@@ -83,7 +85,7 @@ func (l *tracker) begin(quorum int) { l.quorum, l.undecided = quorum, len(l.item
 
 // reset clears the recorded state of a write request, and keeps the allocated buffers for reuse.
 func (l *tracker) reset() {
-	l.items, l.stale = l.items[:0], l.stale[:0]
+	l.items, l.stale, l.warnings = l.items[:0], l.stale[:0], nil
 	clear(l.rejected)
 }
 
@@ -95,6 +97,10 @@ func (l *tracker) reset() {
 func (l *tracker) recordResponse(items []int32, b *ingesterapi.Batch, res *ingesterapi.PushResult) {
 	for n := range res.Rejected {
 		l.recordRejection(items[res.Rejected[n].Series], b, &res.Rejected[n])
+	}
+	for _, w := range res.Warnings {
+		w.Series = int(l.items[items[w.Series]].series)
+		l.warnings = ingesterapi.AddWarning(l.warnings, w)
 	}
 
 	exemplars := len(b.Exemplars)
@@ -279,6 +285,7 @@ func (l *tracker) fillResult(b *ingesterapi.Batch, res *ingesterapi.PushResult) 
 	if l.undecided != 0 {
 		return errUndecided
 	}
+	res.Warnings = slices.Clone(l.warnings)
 	slices.Sort(l.stale)
 	l.stale = slices.Compact(l.stale)
 	for _, i := range l.stale {

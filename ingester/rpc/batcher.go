@@ -269,6 +269,7 @@ func (w *combinedPush) add(s *queuedSection) error {
 	}
 	w.batch.Metadata = append(w.batch.Metadata, s.batch.Metadata...)
 	w.batch.RequiresStartTimestamps = w.batch.RequiresStartTimestamps || s.batch.RequiresStartTimestamps
+	w.batch.HasOrigins = w.batch.HasOrigins || s.batch.HasOrigins
 
 	// The request comes from this process, so copy its histograms. The TSDB modifies and retains
 	// appended histograms, while the sender may still be encoding them for other replicas.

@@ -46,6 +46,8 @@ type Batch struct {
 	// deltas are. An ingester that would drop the start timestamps rejects the whole batch with
 	// errkind.Unavailable.
 	RequiresStartTimestamps bool
+	// HasOrigins is set if any sample has an origin. Otherwise, origins are not encoded.
+	HasOrigins bool
 	// Previous is set if the batch resends stale series with their labels. It is not encoded.
 	Previous PreviousRefs
 }
@@ -122,16 +124,18 @@ type Series struct {
 // Float is a float sample. The timestamp T and the start timestamp ST are in milliseconds since the
 // Unix epoch. ST is 0 if unknown.
 type Float struct {
-	T, ST int64
-	V     float64
+	T, ST  int64
+	V      float64
+	Origin Origin
 }
 
 // Histogram is a native histogram sample. Either H is set, for an integer histogram, or FH, for a
 // float histogram.
 type Histogram struct {
-	T, ST int64
-	H     *histogram.Histogram
-	FH    *histogram.FloatHistogram
+	T, ST  int64
+	H      *histogram.Histogram
+	FH     *histogram.FloatHistogram
+	Origin Origin
 }
 
 // Bytes returns the approximate memory size of h in bytes.
@@ -184,6 +188,8 @@ type PushResult struct {
 	// Rejected lists the rejected samples, with at most one entry per series and reason. A
 	// rejection is permanent unless its reason is ReasonDeferred.
 	Rejected []Rejection
+	// Warnings is empty unless the batch has origins.
+	Warnings []Warning
 	// Floats, Histograms and Exemplars are the numbers stored, including exact duplicates that the
 	// ingester already had.
 	Floats, Histograms, Exemplars int
@@ -233,7 +239,8 @@ func (r *PushResult) Check(b *Batch) error {
 		histograms += r.Rejected[i].Histograms
 	}
 
-	if floats != len(b.Floats) || histograms != len(b.Histograms) {
+	outside := func(w Warning) bool { return w.Series < 0 || w.Series >= len(b.Series) }
+	if floats != len(b.Floats) || histograms != len(b.Histograms) || slices.ContainsFunc(r.Warnings, outside) {
 		return ErrUnaccounted
 	}
 	return nil

@@ -47,6 +47,12 @@ func (r *PushResult) Part(b *Batch, from, to int) PushResult {
 		}
 	}
 
+	for _, w := range r.Warnings {
+		if w.Series >= from && w.Series < to {
+			p.Warnings = AddWarning(p.Warnings, Warning{w.Series - from, w.Reason})
+		}
+	}
+
 	for _, f := range r.Rejected {
 		if f.Series < from || f.Series >= to {
 			continue
@@ -71,7 +77,7 @@ func (r *PushResult) Part(b *Batch, from, to int) PushResult {
 // A series limit can reject thousands of series in a batch with the same long text.
 const repeatedDetail = "\x00"
 
-// AppendResult appends the wire encoding of r to dst. The details of rejected samples are rarely
+// AppendResult appends the wire encoding of r to dst. Rejections and warnings are rarely
 // present, so they are simply encoded with package gob.
 func AppendResult(dst []byte, r *PushResult) ([]byte, error) {
 	dst = binary.LittleEndian.AppendUint64(dst, r.TSDBEpoch)
@@ -89,7 +95,7 @@ func AppendResult(dst []byte, r *PushResult) ([]byte, error) {
 	dst = append(dst, 0) // Terminate the list of references.
 
 	dst = appendList(dst, r.Stale, func(dst []byte, i int) []byte { return binary.AppendUvarint(dst, uint64(i)) })
-	if len(r.Rejected) == 0 {
+	if len(r.Rejected)+len(r.Warnings) == 0 {
 		return dst, nil
 	}
 
@@ -100,7 +106,11 @@ func AppendResult(dst []byte, r *PushResult) ([]byte, error) {
 		}
 	}
 	w := bytes.NewBuffer(dst)
-	err := gob.NewEncoder(w).Encode(rejected)
+	encoder := gob.NewEncoder(w)
+	err := encoder.Encode(rejected)
+	if err == nil && len(r.Warnings) > 0 {
+		err = encoder.Encode(r.Warnings)
+	}
 	return w.Bytes(), err
 }
 
@@ -133,7 +143,11 @@ func DecodeResult(data []byte, r *PushResult) error {
 	err := d.Err()
 	if err == nil && d.More() {
 		r.Rejected = nil // gob does not reset fields that are absent from the input.
-		err = gob.NewDecoder(bytes.NewReader(d.Rest())).Decode(&r.Rejected)
+		rest := bytes.NewReader(d.Rest())
+		decoder := gob.NewDecoder(rest)
+		if err = decoder.Decode(&r.Rejected); err == nil && rest.Len() > 0 {
+			err = decoder.Decode(&r.Warnings)
+		}
 	}
 	if err != nil {
 		r.Reset()

@@ -39,6 +39,11 @@ const (
 	entryRequiresStart
 
 	kindMask = 7
+
+	// entryStream and entryInstant set one half of the origin of the following samples. They need the
+	// feature version.SampleOrigins.
+	entryStream  = entryRequiresStart | 1<<3
+	entryInstant = entryRequiresStart | 2<<3
 )
 
 // Flags in the first byte of an encoded sample. They use only the upper five bits. The lower three
@@ -60,6 +65,9 @@ type SectionEncoder struct {
 	buf     []byte
 	t, st   int64 // timestamps of the previous sample
 	symbols map[string]int
+
+	hasOrigins bool
+	origin     Origin // of the previous sample
 }
 
 // Append encodes batch b for sending to an ingester, and appends the result to dst. The field
@@ -69,6 +77,7 @@ type SectionEncoder struct {
 // allocates only to grow dst.
 func (e *SectionEncoder) Append(dst []byte, b *Batch) []byte {
 	e.buf, e.t, e.st = dst, 0, 0
+	e.hasOrigins, e.origin = b.HasOrigins, 0
 	if b.RequiresStartTimestamps {
 		e.buf = append(e.buf, entryRequiresStart)
 	}
@@ -92,6 +101,9 @@ func (e *SectionEncoder) Append(dst []byte, b *Batch) []byte {
 			e.float(entryFloat, 0, &b.Floats[f])
 		}
 		for ; h < s.HistogramsEnd; h++ {
+			if e.hasOrigins {
+				e.setOrigin(b.Histograms[h].Origin)
+			}
 			at := len(e.buf)
 			e.buf = append(e.buf, entryHistogram)
 			e.timestamps(at, b.Histograms[h].T, b.Histograms[h].ST)
@@ -126,6 +138,10 @@ func (e *SectionEncoder) Append(dst []byte, b *Batch) []byte {
 // type byte that starts the encoding. The type entryRefFloat also starts a new series, which is
 // identified by refDelta: its numeric ID minus the ID of the previous series.
 func (e *SectionEncoder) float(entry byte, refDelta int64, f *Float) {
+	if e.hasOrigins {
+		e.setOrigin(f.Origin)
+	}
+
 	// A small non-negative integer is written as a uvarint. Any other value is written without the
 	// low-order zero bytes of its IEEE 754 representation.
 	v, whole, n := math.Float64bits(f.V), int64(f.V), 0
@@ -147,6 +163,17 @@ func (e *SectionEncoder) float(entry byte, refDelta int64, f *Float) {
 	}
 	at = len(e.buf)
 	e.buf = binary.LittleEndian.AppendUint64(e.buf, v>>(64-8*n))[:at+n]
+}
+
+// setOrigin encodes the halves of o that differ from the previous sample.
+func (e *SectionEncoder) setOrigin(o Origin) {
+	if o.Stream() != e.origin.Stream() {
+		e.buf = binary.LittleEndian.AppendUint32(append(e.buf, entryStream), o.Stream())
+	}
+	if o.Instant() != e.origin.Instant() {
+		e.buf = binary.LittleEndian.AppendUint32(append(e.buf, entryInstant), o.Instant())
+	}
+	e.origin = o
 }
 
 // timestamps encodes a sample's timestamp t and start timestamp st as deltas from the previous
@@ -194,6 +221,7 @@ func (e *SectionEncoder) symbol(s string) {
 type SectionDecoder struct {
 	rpcframe.Decoder
 	t, st      int64
+	origin     Origin
 	symbols    []string // strings that point into the section's bytes
 	builder    labels.ScratchBuilder
 	labelBytes int
@@ -208,7 +236,7 @@ type SectionDecoder struct {
 // input size.
 func (d *SectionDecoder) Decode(section []byte, b *Batch) error {
 	d.Decoder = rpcframe.NewDecoder(section)
-	d.t, d.st, d.labelBytes = 0, 0, 0
+	d.t, d.st, d.origin, d.labelBytes = 0, 0, 0, 0
 	d.builder.SetUnsafeAdd(true)
 
 	before, ref := len(b.Series), uint64(0)
@@ -232,21 +260,19 @@ func (d *SectionDecoder) Decode(section []byte, b *Batch) error {
 		switch kind {
 		case entryRefFloat, entryFloat:
 			d.timestamps(first)
-			b.Floats = append(b.Floats, Float{T: d.t, ST: d.st, V: d.value(first >> lengthShift)})
+			b.Floats = append(b.Floats, Float{T: d.t, ST: d.st, V: d.value(first >> lengthShift), Origin: d.origin})
 		case entryHistogram:
 			d.timestamps(first)
 			b.Histograms = append(b.Histograms, readHistogram(&d.Decoder, first&flagFloat != 0))
-			b.Histograms[len(b.Histograms)-1].T, b.Histograms[len(b.Histograms)-1].ST = d.t, d.st
+			h := &b.Histograms[len(b.Histograms)-1]
+			h.T, h.ST, h.Origin = d.t, d.st, d.origin
 		case entryExemplar:
 			b.Exemplars = append(b.Exemplars,
 				Exemplar{T: d.t + d.Varint(), V: readFloat(&d.Decoder), Labels: d.labels()})
 		case entryMetadata:
 			b.Metadata = append(b.Metadata, Metadata{d.text(), d.text(), d.text(), d.text()})
 		case entryRequiresStart:
-			b.RequiresStartTimestamps = true
-			if first != entryRequiresStart {
-				d.Fail() // The flags are reserved for future requirements.
-			}
+			d.property(first, b)
 		}
 
 		if len(b.Series) > before {
@@ -265,6 +291,25 @@ func (d *SectionDecoder) Decode(section []byte, b *Batch) error {
 		return fmt.Errorf("failed to decode the series in a write request from a distributor: %w", err)
 	}
 	return nil
+}
+
+// property decodes an entry that has the type of entryRequiresStart.
+func (d *SectionDecoder) property(first byte, b *Batch) {
+	if first == entryRequiresStart {
+		b.RequiresStartTimestamps = true
+		return
+	}
+	var half [4]byte
+	copy(half[:], d.Bytes(len(half)))
+	switch value := Origin(binary.LittleEndian.Uint32(half[:])); first {
+	case entryStream:
+		d.origin = value<<32 | Origin(d.origin.Instant())
+	case entryInstant:
+		d.origin = Origin(d.origin.Stream())<<32 | value
+	default:
+		d.Fail() // The other flags are reserved for future requirements.
+	}
+	b.HasOrigins = b.HasOrigins || d.origin != 0
 }
 
 func (d *SectionDecoder) timestamps(first byte) {

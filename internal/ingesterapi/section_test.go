@@ -20,7 +20,7 @@ func bitwise(b *Batch) string {
 		text += fmt.Sprintln(s.Ref, s.Labels.String(), s.FloatsEnd, s.HistogramsEnd, s.ExemplarsEnd)
 	}
 	for _, f := range b.Floats {
-		text += fmt.Sprintln(f.T, f.ST, math.Float64bits(f.V))
+		text += fmt.Sprintln(f.T, f.ST, f.Origin, math.Float64bits(f.V))
 	}
 	bits := func(list []float64) (all []uint64) {
 		for _, v := range list {
@@ -29,7 +29,7 @@ func bitwise(b *Batch) string {
 		return all
 	}
 	for _, s := range b.Histograms {
-		text += fmt.Sprintln(s.T, s.ST)
+		text += fmt.Sprintln(s.T, s.ST, s.Origin)
 		if h := s.H; h != nil {
 			text += fmt.Sprintln("int", h.CounterResetHint, h.Schema, h.Count, h.ZeroCount, bits([]float64{
 				h.Sum, h.ZeroThreshold,
@@ -86,6 +86,10 @@ func randomTime(r *rand.Rand) int64 {
 	}
 }
 
+func randomOrigin(r *rand.Rand) Origin {
+	return []Origin{0, NewOrigin(r.Uint64N(2), r.Uint64N(2))}[r.IntN(2)]
+}
+
 func randomLabels(r *rand.Rand) labels.Labels {
 	b := labels.NewScratchBuilder(4)
 	for i := range r.IntN(5) {
@@ -116,7 +120,7 @@ func randomHistogram(r *rand.Rand) Histogram {
 		}
 		return list
 	}
-	s := Histogram{T: randomTime(r), ST: randomTime(r)}
+	s := Histogram{T: randomTime(r), ST: randomTime(r), Origin: randomOrigin(r)}
 	hint, schema := histogram.CounterResetHint(r.IntN(4)), []int32{histogram.CustomBucketsSchema, -4, 0, 8}[r.IntN(4)]
 	if r.IntN(2) == 0 {
 		s.H = &histogram.Histogram{
@@ -143,7 +147,7 @@ func randomHistogram(r *rand.Rand) Histogram {
 }
 
 func randomBatch(r *rand.Rand) *Batch {
-	b := &Batch{TSDBEpoch: r.Uint64()}
+	b := &Batch{TSDBEpoch: r.Uint64(), HasOrigins: true}
 	for range r.IntN(6) {
 		s := Series{}
 		if r.IntN(2) == 0 {
@@ -152,7 +156,8 @@ func randomBatch(r *rand.Rand) *Batch {
 			s.Labels = randomLabels(r)
 		}
 		for range r.IntN(3) {
-			b.Floats = append(b.Floats, Float{randomTime(r), []int64{0, randomTime(r)}[r.IntN(2)], randomValue(r)})
+			b.Floats = append(b.Floats,
+				Float{randomTime(r), []int64{0, randomTime(r)}[r.IntN(2)], randomValue(r), randomOrigin(r)})
 		}
 		if r.IntN(3) == 0 {
 			b.Histograms = append(b.Histograms, randomHistogram(r))
@@ -220,4 +225,13 @@ func TestValuesAreExact(t *testing.T) {
 	for range 100_000 {
 		check(randomValue(r))
 	}
+}
+
+// An ingester without the feature version.SampleOrigins cannot decode origins.
+func TestOriginsAreEncodedOnlyOnRequest(t *testing.T) {
+	var e SectionEncoder
+	b := &Batch{Series: []Series{{Ref: 1, FloatsEnd: 1}}, Floats: []Float{{V: 1}}}
+	plain := e.Append(nil, b)
+	b.Floats[0].Origin = NewOrigin(1, 1)
+	require.Equal(t, plain, e.Append(nil, b))
 }

@@ -25,8 +25,6 @@ const (
 	Pushgateway
 	// Metadata is for the types, help texts and units of metrics.
 	Metadata
-	// Influx is for the history that detects collisions of Influx series.
-	Influx
 	// Audits is for the series that are examined for merged or lost samples.
 	Audits
 
@@ -49,7 +47,6 @@ var uses = [useCount]struct {
 	HAPairs:      {"ha_pairs", 7},
 	Pushgateway:  {"pushgateway", 4},
 	Metadata:     {"metadata", 4},
-	Influx:       {"influx", 3},
 	Audits:       {"audits", 3},
 }
 

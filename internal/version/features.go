@@ -32,10 +32,14 @@ const (
 	BorrowedJobs Feature = "borrowed-jobs"
 	// HAAudit means that an ingester serves probes for series, and a distributor the findings of its HA audit.
 	HAAudit Feature = "ha-audit"
+	// SampleOrigins means that an ingester accepts the origins of samples in a push.
+	SampleOrigins Feature = "sample-origins"
 )
 
 // calls returns the features of the calls and messages that were added after 0.1.0.
-func calls() []Feature { return []Feature{QueryPieces, TenantLists, AutoShards, BorrowedJobs, HAAudit} }
+func calls() []Feature {
+	return []Feature{QueryPieces, TenantLists, AutoShards, BorrowedJobs, HAAudit, SampleOrigins}
+}
 
 // FormatFeature returns the feature of a member that supports the given format level.
 func FormatFeature(level int) Feature { return Feature("format-" + strconv.Itoa(level)) }

@@ -34,7 +34,6 @@ import (
 	"github.com/duramendb/duramen/compactor/reconcile"
 	"github.com/duramendb/duramen/distributor"
 	"github.com/duramendb/duramen/distributor/haaudit"
-	"github.com/duramendb/duramen/distributor/influx"
 	"github.com/duramendb/duramen/distributor/pushgateway"
 	"github.com/duramendb/duramen/distributor/replication"
 	"github.com/duramendb/duramen/ingester"
@@ -116,7 +115,6 @@ type App struct {
 	ruler              *ruler.Ruler
 	rulerCluster       *rulercluster.Cluster
 	pushgateway        *pushgateway.Gateway
-	influx             *influx.Detector
 	recentMetrics      *selfmonitoring.Recent
 	reconciler         *reconcile.Reconciler
 	storeGatewayClient *storegateway.Client

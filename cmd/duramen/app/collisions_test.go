@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.opentelemetry.io/collector/pdata/pmetric"
 
+	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/otlptest"
 )
 
@@ -45,9 +46,9 @@ func (n *pushNode) reportedLosses() int {
 		n.counter("duramen_distributor_write_warnings_total"))
 }
 
-// The table must list every protocol whose timestamps are finer than a millisecond.
-func TestEqualEventsInOneMillisecondAreReported(t *testing.T) {
-	for name, p := range map[string]eventProtocol{
+// eventProtocols must list every protocol whose timestamps are finer than a millisecond.
+func eventProtocols() map[string]eventProtocol {
+	return map[string]eventProtocol{
 		"Influx": eventsAsLines("/influx/api/v2/write", "text/plain", "m value=1 %d%09d\n", ""),
 		"OpenMetrics": eventsAsLines("/api/v1/import/prometheus", "application/openmetrics-text",
 			"# HELP m M.\nm{a=\"b c\"} 1 %d.%09d\n", "# EOF\n"),
@@ -58,7 +59,11 @@ func TestEqualEventsInOneMillisecondAreReported(t *testing.T) {
 		"OTLP delta": eventsAsOTLP(func(to pmetric.MetricSlice, at time.Time) {
 			otlptest.AddDelta(to, "m", at.Add(-1), at, 1)
 		}),
-	} {
+	}
+}
+
+func TestEqualEventsInOneMillisecondAreReported(t *testing.T) {
+	for name, p := range eventProtocols() {
 		t.Run(name, func(t *testing.T) {
 			withPushNode(t, func(t *testing.T, n *pushNode) {
 				for _, request := range []struct {
@@ -105,7 +110,7 @@ func TestTextImportReportsCollisions(t *testing.T) {
 		}
 		send("", "events 1 "+now+"000", http.StatusBadRequest, 1) // too far in the future
 		send("", "events 1\nevents 1", http.StatusBadRequest, 1)
-		send("", "events 1", http.StatusNoContent, 1)
+		send("", "events 1", http.StatusBadRequest, 1)
 		for range 2 {
 			send("", "repeated 1 "+now+"\nrepeated 1 "+now, http.StatusNoContent, 0)
 			send("timestamp="+now, "retried 1", http.StatusNoContent, 0)
@@ -117,7 +122,7 @@ func TestTextImportReportsCollisions(t *testing.T) {
 			send("extra_label=host=x", fmt.Sprintf(`merged{host="%d"} 1`, i%2), status, lost)
 			send("extra_label=host=x", []string{`same{host="x"} 1`, "same 1"}[i%2], http.StatusNoContent, 0)
 		}
-		require.Regexp(t, "(?s)reason=same_millisecond.*reason=merged_streams", n.log.String())
+		require.Contains(t, n.log.String(), "reason=merged_streams")
 
 		send("extra_label=host=x", `file{host="a"} 1`, http.StatusNoContent, 0)
 		send("extra_label=host=x", `file{host="b"} 1 `+now, http.StatusBadRequest, 1)
@@ -125,4 +130,56 @@ func TestTextImportReportsCollisions(t *testing.T) {
 			send("", "junk 1\njunk 1", http.StatusNoContent, 0)
 		}
 	}, "-limits.drop-series=[junk]")
+}
+
+// sendEvent writes one event, and returns the body of the response.
+func (p eventProtocol) sendEvent(t *testing.T, n *node, tenantID string, at time.Time) string {
+	t.Helper()
+	return n.do("POST", p.path, bytes.NewReader(p.encode(t, []time.Time{at})),
+		"Content-Type", p.contentType, tenant.HeaderName, tenantID).body
+}
+
+func TestCollisionsAcrossDistributors(t *testing.T) {
+	c := newCluster(t)
+	for _, zone := range []string{"a", "b", "c"} {
+		c.start(zone, zone, roleIngester+","+roleDistributor, "-limits.start-timestamps")
+	}
+	c.waitActive()
+	a, b, start := c.nodes["a"], c.nodes["b"], time.Now().Truncate(time.Second).Add(-5*time.Minute)
+
+	tenantID := ""
+	for name, p := range eventProtocols() {
+		tenantID += "t"
+		at := func(i int) time.Time { return start.Add(time.Duration(i)*10*time.Second + time.Microsecond) }
+		for i := range 10 {
+			require.NotContains(t, p.sendEvent(t, a, tenantID, at(i)), "sample", name)
+		}
+		for _, i := range []int{0, 4, 9} {
+			require.NotContains(t, p.sendEvent(t, b, tenantID, at(i)), "sample", "retry: %s", name)
+			require.Contains(t, p.sendEvent(t, b, tenantID, at(i).Add(100)), "has taken this millisecond", name)
+		}
+	}
+
+	require.NoError(t, b.distributor.CheckStreams())
+	a.writeInflux(http.StatusNoContent, "", fmt.Sprint("a.b f=1 ", start.UnixNano()))
+	b.writeInflux(http.StatusNoContent, "", "other f=1\na-b f=1")
+	require.Error(t, b.distributor.CheckStreams())
+	require.Contains(t, b.log.String(), "a_b_f")
+}
+
+func TestRepetitionAfterRestartCausesAWarning(t *testing.T) {
+	p, dir := eventProtocols()["OTLP gauge"], t.TempDir()
+	newest := time.Now().Truncate(time.Second).Add(time.Microsecond)
+	events := []time.Time{newest.Add(-time.Second), newest}
+	n := startNode(t, testConfig(dir))
+	for _, at := range events {
+		require.NotContains(t, p.sendEvent(t, n, "a", at), "sample")
+	}
+	n.stop()
+
+	n = startNode(t, testConfig(dir))
+	for _, at := range events {
+		require.Contains(t, p.sendEvent(t, n, "a", at.Add(1)), "unverified_retry")
+	}
+	require.NotContains(t, p.sendEvent(t, n, "a", newest.Add(time.Second)), "sample")
 }

@@ -123,6 +123,11 @@ func TestFaultDrill(t *testing.T) {
 			healthz: http.StatusOK, level: ring.LevelWarn,
 		},
 		{
+			name: "merged streams", inject: (*drill).startMergedStreams,
+			check: "merged streams", logged: "a_b_f", alerts: []string{"DuramenStreamsMerged"},
+			healthz: http.StatusOK, level: ring.LevelWarn,
+		},
+		{
 			name: "shards with one cluster label", inject: (*drill).startShards,
 			check: "ha pairs", logged: "cluster=prod-eu replica=b", alerts: []string{"DuramenHAPairLosesSeries"},
 			healthz: http.StatusOK, level: ring.LevelWarn,
@@ -315,6 +320,14 @@ func (d *drill) startTwoWriters() (repair func()) {
 	d.faultyClient = func() {
 		d.push("/api/v1/push", d.tenant, "shared_total", float64(1000+d.samples), time.Now().Add(-time.Second))
 		d.push("/api/v1/push", d.tenant, "shared_total", float64(d.samples), time.Now())
+	}
+	return func() { d.faultyClient = nil }
+}
+
+func (d *drill) startMergedStreams() (repair func()) {
+	d.faultyClient = func() {
+		body := fmt.Sprintf("a.b f=1 %d\na-b f=1", time.Now().Add(-time.Second).UnixNano())
+		d.do("POST", "/write", strings.NewReader(body), tenant.HeaderName, d.tenant)
 	}
 	return func() { d.faultyClient = nil }
 }

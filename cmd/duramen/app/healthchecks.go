@@ -68,6 +68,7 @@ func (a *App) healthChecks() []health.Check {
 		case "distributor":
 			add(admin.CheckWrites, a.distributor.CheckWrites)
 			add("write parameters", a.parameters.Check)
+			add("merged streams", a.distributor.CheckStreams)
 			add("tenant limits", a.distributor.CheckLimits)
 		case "ruler":
 			add("rule groups", a.ruler.CheckGroups)
@@ -128,5 +129,3 @@ func (a *App) checkLimits(ctx context.Context) error { return a.limits.Check(ctx
 func (a *App) checkIngester(ctx context.Context) error { return a.ingester.Check(ctx) }
 
 func (a *App) checkMetricUsage(context.Context) error { return a.usage.Check() }
-
-func (a *App) checkInflux(context.Context) error { return a.influx.Check() }

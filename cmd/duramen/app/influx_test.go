@@ -10,7 +10,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/tenant"
-	"github.com/duramendb/duramen/test/poll"
 )
 
 func (n *node) writeInflux(status int, query, body string) {
@@ -31,16 +30,16 @@ func TestInfluxCollisionWarnsWithoutRejecting(t *testing.T) {
 		} {
 			n.writeInflux(http.StatusBadRequest, c[2], c[3]+" 1") // A failed request leaves no history.
 			n.writeInflux(http.StatusNoContent, c[0], c[1])
-			require.NoError(t, n.influx.Check(), c)
+			require.NoError(t, n.distributor.CheckStreams(), c)
 			n.pass(time.Second)
 			n.writeInflux(http.StatusNoContent, c[2], c[3])
-			require.Error(t, n.influx.Check(), c)
+			require.Error(t, n.distributor.CheckStreams(), c)
 
 			n.pass(10 * time.Minute)
 			n.writeInflux(http.StatusNoContent, c[2], c[3])
-			require.NoError(t, n.influx.Check(), "the source was renamed: %v", c)
+			require.NoError(t, n.distributor.CheckStreams(), "the source was renamed: %v", c)
 		}
-		require.Contains(t, n.log.String(), "metric=a_b_c")
+		require.Contains(t, n.log.String(), "a_b_c")
 	})
 }
 
@@ -69,24 +68,8 @@ func TestInfluxLimitsKeepStreamsApart(t *testing.T) {
 		} {
 			require.Equal(t, fmt.Sprint(i+1), n.value(selector), selector)
 		}
-		require.NoError(t, n.influx.Check())
+		require.NoError(t, n.distributor.CheckStreams())
 	}, "-limits.influx-utf8-names", "-limits.influx-db-label=db")
-}
-
-func TestInfluxCollisionAcrossDistributors(t *testing.T) {
-	c := newCluster(t)
-	for name, role := range map[string]string{"i": roleIngester, "a": roleDistributor, "b": roleDistributor} {
-		c.start(name, "", role, "-ring.replication-factor=1")
-	}
-	c.waitActive()
-	a, now := c.nodes["a"], time.Now().Unix()
-	a.writeInflux(http.StatusNoContent, "precision=s", fmt.Sprint("a.b f=1 ", now-2))
-	c.nodes["b"].writeInflux(http.StatusNoContent, "precision=s", fmt.Sprint("a-b f=1 ", now-1))
-	poll.Until(t, func() bool {
-		return strings.Contains(a.do("GET", "/healthz", nil).body, "different Influx names")
-	}, time.Minute, 100*time.Millisecond)
-	a.writeInflux(http.StatusNoContent, "", "a.b f=1")
-	require.Contains(t, a.log.String(), "metric=a_b_f")
 }
 
 func TestInfluxProbes(t *testing.T) {

@@ -93,7 +93,7 @@ func TestComponentOrderOfEachTarget(t *testing.T) {
 	}
 	require.Equal(t,
 		"bucket, manifests, reconciler, ingester, ha voter, "+
-			"compactor, store, metric usage, querier, ha pairs, distributor, influx collisions, "+
+			"compactor, store, metric usage, querier, ha pairs, distributor, "+
 			"rules, notifier, recent metrics, ruler, pushgateway, usage series, own metrics",
 		names("-own-metrics.enabled"))
 	require.Equal(t, "bucket, manifests, ring, peers, store, store gateway, grpc server, membership",
@@ -101,10 +101,10 @@ func TestComponentOrderOfEachTarget(t *testing.T) {
 	require.Equal(t,
 		"bucket, manifests, ring, peers, reconciler, ingester, ha voter, "+
 			"compactor, store, fan-out, metric usage, querier, replicator, ha pairs, "+
-			"distributor, influx collisions, rules, "+
+			"distributor, rules, "+
 			"notifier, ruler, pushgateway, store gateway, grpc server, membership, ingester membership, usage series",
 		names("-memberlist.join=a:1", "-own-metrics.enabled"))
-	require.Equal(t, "ring, peers, replicator, ha pairs, distributor, influx collisions, grpc server, membership",
+	require.Equal(t, "ring, peers, replicator, ha pairs, distributor, grpc server, membership",
 		names("-target=distributor"))
 	require.Equal(t, "bucket, manifests, ring, peers, "+
 		"store-gateways, fan-out, metric usage, querier, rules, notifier, grpc server, membership",

@@ -101,7 +101,6 @@ func wiring(cfg Config) []component {
 		{"replicator", clustered && distributes, buildReplicator, nil},
 		{"ha pairs", distributes, buildHAAuditor, (*App).checkHAPairs},
 		{"distributor", distributes, buildDistributor, nil},
-		{"influx collisions", cfg.hasRole(roleDistributor), buildInfluxDetector, (*App).checkInflux},
 		{"rules", queries, buildRules, (*App).checkRules},
 		{"notifier", queries, buildNotifier, nil},
 		{"recent metrics", rules && cfg.selfMonitoring(), buildRecentMetrics, nil},

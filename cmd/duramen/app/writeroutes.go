@@ -4,20 +4,13 @@ import (
 	"io"
 	"net/http"
 
-	"github.com/duramendb/duramen/distributor/collision"
 	"github.com/duramendb/duramen/distributor/exposition"
 	"github.com/duramendb/duramen/distributor/influx"
 	"github.com/duramendb/duramen/distributor/otlp"
 	"github.com/duramendb/duramen/internal/httpserver"
 	"github.com/duramendb/duramen/internal/inflight"
-	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/tenant/auth"
 )
-
-func buildInfluxDetector(a *App) (*service.Service, error) {
-	a.influx = influx.NewDetector(a.members, a.accounts, a.logger("distributor"), a.reg)
-	return service.NewService("influx collisions", service.Phases{Running: a.influx.Run}), nil
-}
 
 // writeRoutes returns the routes of the distributor, in all protocols.
 func (a *App) writeRoutes() (table []route) {
@@ -32,15 +25,14 @@ func (a *App) writeRoutes() (table []route) {
 	add("POST GET", acceptProbes(a.distributor.Handler()), nil,
 		"/api/v1/push", "/api/v1/write", "/api/prom/push", apiPrefix+"/api/v1/write")
 
-	history := collision.NewHistory(a.accounts)
-	add("POST", exposition.ImportHandler(a.distributor, history), nil,
+	add("POST", exposition.ImportHandler(a.distributor), nil,
 		"/api/v1/import/prometheus", apiPrefix+"/api/v1/import/prometheus")
 
-	receiver := otlp.NewReceiver(a.distributor, a.limits, history)
+	receiver := otlp.NewReceiver(a.distributor, a.limits)
 	add("POST", receiver, otlp.WriteHTTPError, "/v1/metrics", "/otlp/v1/metrics", "/opentelemetry/v1/metrics",
 		"/api/v1/otlp/v1/metrics", apiPrefix+"/api/v1/otlp/v1/metrics")
 	add("POST", handlerFunc(receiver.ServeGRPC), otlp.WriteGRPCError, otlp.GRPCPath)
-	return append(table, influx.Routes(a.distributor, a.influx, a.limits, a.needs(auth.Write), a.reg)...)
+	return append(table, influx.Routes(a.distributor, a.limits, a.needs(auth.Write), a.reg)...)
 }
 
 // acceptProbes wraps the push handler so that GET requests receive status 200. Some remote-write

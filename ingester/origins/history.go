@@ -1,0 +1,134 @@
+// Package origins distinguishes a retry from another data point that becomes an equal sample. It also finds
+// the series into which several streams are merged.
+//
+// A History holds the ingesterapi.Origin of the stored samples of one TSDB. A run is a time range in which all
+// samples of a series have one origin. Most series need only one run. See
+// docs/decisions/0084-samples-carry-their-origin.md.
+package origins
+
+import (
+	"unsafe"
+
+	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/internal/memaccount"
+)
+
+const (
+	// A series keeps minRuns without a charge, because the series limit bounds that memory.
+	minRuns = 2
+	// maxRuns limits the runs of a series, because a late sample moves all later runs.
+	maxRuns = 4096
+	// maxChargedBytes limits the further runs of all series.
+	maxChargedBytes = 32 << 20
+	runBytes        = int64(unsafe.Sizeof(run{}))
+)
+
+// Head provides the series of a tenant.
+type Head interface {
+	NumSeries() int
+	// MetricName returns "" if the series does not exist.
+	MetricName(ref uint64) string
+}
+
+// Finding is the result of comparing a sample with a History.
+type Finding struct {
+	// Lost is true if another point has taken the millisecond of the sample.
+	Lost bool
+	// Warning is a value of ingesterapi.Warning.Reason, or empty.
+	Warning string
+}
+
+// History holds the origins of samples. If they do not fit, it forgets the oldest runs of the series that have the
+// most runs. It is not safe for concurrent use.
+type History struct {
+	head      Head
+	charge    memaccount.Charge
+	available func() int64
+
+	table  table
+	excess int64 // capacity of all series beyond minRuns
+	budget int64 // limit of excess
+}
+
+// New returns an empty History, which must be closed. accounts may be nil.
+func New(head Head, accounts *memaccount.Accounts, tenantID string) *History {
+	h := &History{
+		head: head, charge: accounts.NewCharge(tenantID, memaccount.Audits),
+		available: func() int64 { return accounts.Available(tenantID, memaccount.Audits) },
+	}
+	h.updateBudget()
+	return h
+}
+
+// Close releases the charged memory.
+func (h *History) Close() { h.charge.Release() }
+
+// Record adds a sample that the TSDB has accepted. ref is 0 if its series has left the head. t is in milliseconds
+// since the Unix epoch. repeated is true if the TSDB already had an equal sample. It may be false if that
+// sample is the newest recorded sample of its series.
+func (h *History) Record(ref uint64, t int64, o ingesterapi.Origin, repeated bool) Finding {
+	if ref == 0 {
+		return unverified(o)
+	}
+	s := h.table.get(ref)
+	before := s.excess()
+	f := s.record(t, o, repeated, h.runLimit)
+	if h.excess += s.excess() - before; h.excess > h.budget {
+		h.shrink()
+	}
+	return f
+}
+
+// EndBatch removes the series that have left the head, and updates the charge.
+func (h *History) EndBatch() {
+	if len(h.table.entries) == 0 {
+		return
+	}
+	if 2*len(h.table.entries) > 3*h.head.NumSeries() {
+		old := h.table.entries
+		h.table = table{}
+		for _, s := range old {
+			if h.head.MetricName(s.ref) != "" {
+				*h.table.get(s.ref) = s
+			} else {
+				h.excess -= s.excess()
+			}
+		}
+	}
+	if h.updateBudget(); h.excess > h.budget {
+		h.shrink()
+	}
+	h.charge.Force(h.excess * runBytes)
+}
+
+// updateBudget allows a quarter of the free memory, because the tenant's other state needs room too.
+func (h *History) updateBudget() {
+	h.budget = min(h.available()/4+h.charge.Bytes()/4, maxChargedBytes) / runBytes
+}
+
+// runLimit returns the capacity to which a series may grow. While half of the budget is free, a busy series may
+// exceed its share.
+func (h *History) runLimit() int {
+	if h.excess+maxRuns < h.budget/2 {
+		return maxRuns
+	}
+	return h.share()
+}
+
+// share returns the capacity of a series if all series divide a quarter of the budget equally.
+func (h *History) share() int {
+	return int(min(minRuns+h.budget/4/int64(len(h.table.entries)), maxRuns))
+}
+
+// shrink reduces all series to their share. That frees most of the budget, so it is rare.
+func (h *History) shrink() {
+	h.excess = 0
+	share := h.share()
+	for i := range h.table.entries {
+		s := &h.table.entries[i]
+		if cap(s.runs) > share {
+			s.resize(share)
+		}
+		h.excess += s.excess()
+	}
+}

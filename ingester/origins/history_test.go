@@ -1,0 +1,94 @@
+package origins
+
+import (
+	"log/slog"
+	"math/rand/v2"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/internal/memaccount"
+)
+
+// head has the series with the references 1 to its value.
+type head uint64
+
+func (h *head) NumSeries() int { return int(*h) }
+
+func (h *head) MetricName(ref uint64) string {
+	if ref > uint64(*h) {
+		return ""
+	}
+	return "m"
+}
+
+func TestLossesMatchAMapOfAllSamples(t *testing.T) {
+	for seed := range uint64(200) {
+		r, h := rand.New(rand.NewPCG(seed, 0)), New(new(head(3)), nil, "a")
+		stored := map[[2]int64]ingesterapi.Origin{}
+		for now := range int64(1000) {
+			key := [2]int64{1 + r.Int64N(3), now - r.Int64N(1+r.Int64N(50))}
+			o := ingesterapi.NewOrigin(r.Uint64N(1+seed%2), r.Uint64N(1+seed%3))
+			first, repeated := stored[key]
+			if !repeated {
+				stored[key] = o
+			}
+			f := h.Record(uint64(key[0]), key[1], o, repeated)
+			require.Equal(t, repeated && first != o, f.Lost, "seed %d, %v", seed, key)
+			require.True(t, f.Warning == "" || seed%2 == 1, "seed %d: %v", seed, f)
+			h.EndBatch()
+		}
+	}
+}
+
+func TestStreamsThatTakeTurnsAreReported(t *testing.T) {
+	for streams, want := range map[string]bool{
+		"abab": true, "aaabbbaaab": true, "abcabca": true, "xyabab": true, "xabcdefabcdefabcdefabcdef": true,
+		"aabb": false, "abcdefghijk": false, "aabbaacc": false,
+	} {
+		h, reported := New(new(head(1)), nil, "a"), false
+		for i, stream := range streams {
+			f := h.Record(1, int64(i)*30*60_000, ingesterapi.NewOrigin(uint64(stream), uint64(i)), false)
+			reported = reported || f.Warning == ingesterapi.WarningMergedStreams
+		}
+		require.Equal(t, want, reported, streams)
+	}
+}
+
+func TestLateSampleOfAReplacedStreamIsNotReported(t *testing.T) {
+	h := New(new(head(1)), nil, "a")
+	for _, s := range [][2]uint64{{'a', 1}, {'b', 3}, {'a', 2}, {'b', 4}} {
+		require.Zero(t, h.Record(1, int64(s[1]), ingesterapi.NewOrigin(s[0], s[1]), false))
+	}
+}
+
+func TestHistoryIsBoundedAndAdmitsWhatItForgot(t *testing.T) {
+	const limit, points = 4 << 20, 500
+	accounts := memaccount.New(memaccount.Config{StateBytes: 8 * limit, DefaultLimit: limit},
+		slog.New(slog.DiscardHandler), nil)
+	series := head(1000)
+	h := New(&series, accounts, "a")
+	for at := range int64(points) {
+		for ref := range uint64(series) {
+			require.Zero(t, h.Record(ref+1, at, ingesterapi.NewOrigin(1, uint64(at)), false))
+		}
+		h.EndBatch()
+	}
+	var held int64
+	for _, s := range h.table.entries {
+		held += s.excess() * runBytes
+	}
+	require.Positive(t, held)
+	require.LessOrEqual(t, held, int64(limit/4))
+	require.Equal(t, held, accounts.Usage("a")["audits"])
+
+	other := ingesterapi.NewOrigin(1, points)
+	require.True(t, h.Record(1000, points-2, other, true).Lost)
+	require.Equal(t, Finding{Warning: ingesterapi.WarningUnverifiedRetry}, h.Record(1000, 1, other, true))
+
+	series = 0
+	h.EndBatch()
+	require.Empty(t, h.table.entries)
+	require.Empty(t, accounts.Usage("a"))
+}

@@ -1,0 +1,108 @@
+package origins
+
+import (
+	"slices"
+	"sort"
+
+	"github.com/duramendb/duramen/internal/ingesterapi"
+)
+
+// run covers the timestamps [from, to].
+type run struct {
+	from, to int64
+	origin   ingesterapi.Origin
+}
+
+// series holds the origins of one series.
+type series struct {
+	ref     uint64
+	runs    []run        // sorted and disjoint
+	streams *alternation // nil until the stream changes
+}
+
+// record implements History.Record. limit returns the capacity to which s.runs may grow.
+func (s *series) record(t int64, o ingesterapi.Origin, repeated bool, limit func() int) (f Finding) {
+	n := len(s.runs)
+	i := n // the first run that does not end before t
+	if n > 0 && t <= s.runs[n-1].to {
+		repeated = repeated || t == s.runs[n-1].to
+		i = sort.Search(n, func(i int) bool { return t <= s.runs[i].to })
+	}
+	covered := i < n && s.runs[i].from <= t
+
+	var merged bool
+	switch {
+	case covered:
+		r := s.runs[i]
+		f.Lost, merged = repeated && r.origin != o, r.origin.Stream() != o.Stream()
+		if !repeated && r.origin != o {
+			s.runs[i] = run{t, t, o}
+			if r.from < t {
+				s.insert(run{r.from, t - 1, r.origin}, limit)
+			}
+			if t < r.to {
+				s.insert(run{t + 1, r.to, r.origin}, limit)
+			}
+		}
+	case repeated: // Recording o would turn the retry of the stored point into a loss.
+		return unverified(o)
+	case i > 0 && s.runs[i-1].origin == o:
+		s.runs[i-1].to = t
+	default:
+		merged = n > 0 && s.merges(i, t, o)
+		s.insert(run{t, t, o}, limit)
+	}
+	if merged {
+		f.Warning = ingesterapi.WarningMergedStreams
+	}
+	return f
+}
+
+// unverified returns the finding for a repeated sample whose first origin is unknown. A point without an
+// instant cannot count an event, so its repetition is redundant.
+func unverified(o ingesterapi.Origin) Finding {
+	if o.Instant() == 0 {
+		return Finding{}
+	}
+	return Finding{Warning: ingesterapi.WarningUnverifiedRetry}
+}
+
+// merges reports whether a new sample before s.runs[i] shows that several streams write the series.
+func (s *series) merges(i int, t int64, o ingesterapi.Origin) bool {
+	previous := s.runs[max(i-1, 0)].origin
+	switch {
+	case previous.Stream() == o.Stream():
+		return false
+	case i < len(s.runs): // A late sample must continue one of its neighbors.
+		return s.runs[i].origin.Stream() != o.Stream()
+	case o.IsExclusive():
+		return true
+	}
+	if s.streams == nil {
+		s.streams = &alternation{}
+	}
+	return s.streams.change(previous.Stream(), o.Stream(), t)
+}
+
+// insert adds a run. If s is full, it forgets the oldest runs.
+func (s *series) insert(r run, limit func() int) {
+	if n := len(s.runs); n == cap(s.runs) {
+		if capacity := min(max(2*n, 1), limit()); capacity > n {
+			s.resize(capacity)
+		} else {
+			s.runs = slices.Delete(s.runs, 0, max(n/4, 1))
+		}
+	}
+	i := len(s.runs)
+	if i > 0 && r.to < s.runs[i-1].from {
+		i = sort.Search(i, func(i int) bool { return r.to < s.runs[i].from })
+	}
+	s.runs = slices.Insert(s.runs, i, r)
+}
+
+// resize sets the capacity, and keeps the newest runs.
+func (s *series) resize(capacity int) {
+	s.runs = append(make([]run, 0, capacity), s.runs[max(len(s.runs)-capacity, 0):]...)
+}
+
+func (s *series) excess() int64 { return int64(max(cap(s.runs)-minRuns, 0)) }
