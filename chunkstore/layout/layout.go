@@ -51,6 +51,7 @@ func Kinds() []Kind {
 		{Name: "manifest", Pattern: "<tenant>/duramen/manifest/", Copy: Dedicated, Outlives: true},
 		{Name: "repair report", Pattern: "<tenant>/duramen/quarantine/"},
 		{Name: "conversion record", Pattern: "<tenant>/duramen/converted/"},
+		{Name: "hash of an uploaded block", Pattern: "<tenant>/duramen/uploaded/"},
 		{Name: "rollup", Pattern: "<tenant>/duramen/rollups/", Copy: Skipped},
 		{Name: "second copy of a block mark", Pattern: "<tenant>/markers/", Copy: Skipped},
 		{Name: "bucket index", Pattern: "<tenant>/bucket-index.json.gz", Copy: Skipped},

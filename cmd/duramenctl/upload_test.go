@@ -36,11 +36,12 @@ type uploadFixture struct {
 	local, dir string
 	bucketFlag string
 	bkt        *bucket.Filesystem
+	metric     string // of the next block
 }
 
 func newUploadFixture(t *testing.T) *uploadFixture {
 	t.Helper()
-	w := &uploadFixture{t: t, local: t.TempDir(), dir: t.TempDir()}
+	w := &uploadFixture{t: t, local: t.TempDir(), dir: t.TempDir(), metric: "m"}
 	w.bucketFlag = "-bucket=" + w.dir
 	var err error
 	w.bkt, err = bucket.NewFilesystem(w.dir)
@@ -65,7 +66,7 @@ func (w *uploadFixture) add(from time.Time, step time.Duration) (string, ulid.UL
 	require.NoError(w.t, err)
 	app := writer.AppenderV2(w.t.Context())
 	for i := range 3 {
-		lset := labels.FromStrings(labels.MetricName, "m", "i", fmt.Sprint(i))
+		lset := labels.FromStrings(labels.MetricName, w.metric, "i", fmt.Sprint(i))
 		for n := range 10 {
 			at := from.Add(time.Duration(n) * step).UnixMilli()
 			_, err := app.Append(0, lset, 0, at, float64(n), nil, nil, storage.AOptions{})
@@ -169,23 +170,69 @@ func TestUploadSkipsInvalidBlocks(t *testing.T) {
 	}
 }
 
+// copyWithID copies the block in the directory from, and returns the directory of the copy.
+func copyWithID(t *testing.T, id ulid.ULID, from string) string {
+	t.Helper()
+	meta, err := block.ReadMeta(from)
+	require.NoError(t, err)
+	meta.ULID, meta.Compaction.Sources = id, []ulid.ULID{id}
+	data, err := meta.Marshal()
+	require.NoError(t, err)
+	to := filepath.Join(t.TempDir(), id.String())
+	require.NoError(t, os.CopyFS(to, os.DirFS(from)))
+	require.NoError(t, os.WriteFile(filepath.Join(to, block.MetaName), data, 0o600))
+	return to
+}
+
+// Both blocks have equal file sizes and statistics.
+func TestLaterUploadOfAnotherBlockWithAKnownULID(t *testing.T) {
+	for _, c := range []struct{ byCommand, compacted bool }{{true, false}, {true, true}, {false, false}, {false, true}} {
+		t.Run(fmt.Sprintf("%+v", c), func(t *testing.T) {
+			w := newUploadFixture(t)
+			first, id := w.add(longAgo, time.Minute)
+			w.metric = "n"
+			other, _ := w.add(longAgo, time.Minute)
+			upload := func(status int, dir string) string {
+				code, out, errs := runUpload(t, w.bucketFlag, "-tenant=team-a", dir)
+				require.Equal(t, status, code, out+errs)
+				return out + errs
+			}
+
+			owner := manifest.NewOwner(w.bkt, time.Now, slog.New(slog.DiscardHandler), nil)
+			if c.byCommand {
+				upload(cli.ExitOK, first)
+			} else {
+				b, err := block.Upload(t.Context(), w.bkt, "team-a", first, "ingester/a")
+				require.NoError(t, err)
+				_, err = owner.Add(t.Context(), "team-a", b)
+				require.NoError(t, err)
+			}
+			if c.compacted {
+				m := *w.manifest()
+				m.Version++
+				m.Blocks[0].ULID, m.Blocks[0].Level, m.Blocks[0].Sources = ulid.Make(), 2, []ulid.ULID{id}
+				data, err := manifest.Encode(&m)
+				require.NoError(t, err)
+				require.NoError(t, w.bkt.PutIfAbsent(t.Context(), manifest.Key("team-a", m.Version), data))
+			}
+
+			other = copyWithID(t, id, other)
+			if c.compacted && !c.byCommand {
+				require.Contains(t, upload(cli.ExitOK, other), "could not be compared")
+				return
+			}
+			require.Contains(t, upload(cli.ExitCheckFailed, other), "-as-new")
+			require.NotContains(t, upload(cli.ExitOK, first), "warning")
+		})
+	}
+}
+
 func TestUploadReportsDifferentBlocksWithOneULID(t *testing.T) {
 	w := newUploadFixture(t)
 	first, id := w.add(longAgo, time.Minute)
 	other, _ := w.add(longAgo, time.Second)
-	copyAsID := func(from string) string {
-		meta, err := block.ReadMeta(from)
-		require.NoError(t, err)
-		meta.ULID, meta.Compaction.Sources = id, []ulid.ULID{id}
-		data, err := meta.Marshal()
-		require.NoError(t, err)
-		to := filepath.Join(t.TempDir(), id.String())
-		require.NoError(t, os.CopyFS(to, os.DirFS(from)))
-		require.NoError(t, os.WriteFile(filepath.Join(to, block.MetaName), data, 0o600))
-		return to
-	}
 
-	withDeletion, stones := copyAsID(first), tombstones.NewMemTombstones()
+	withDeletion, stones := copyWithID(t, id, first), tombstones.NewMemTombstones()
 	stones.AddInterval(1, tombstones.Interval{Maxt: 1 << 60})
 	_, err := tombstones.WriteFile(slog.New(slog.DiscardHandler), withDeletion, stones)
 	require.NoError(t, err)
@@ -193,15 +240,15 @@ func TestUploadReportsDifferentBlocksWithOneULID(t *testing.T) {
 	require.Contains(t, errs, "clean_tombstones")
 	require.Empty(t, w.manifest().Blocks)
 
-	code, _, errs := runUpload(t, w.bucketFlag, "-tenant=team-a", first, copyAsID(first))
+	code, _, errs := runUpload(t, w.bucketFlag, "-tenant=team-a", first, copyWithID(t, id, first))
 	require.Equal(t, cli.ExitOK, code, errs)
-	other = copyAsID(other)
+	other = copyWithID(t, id, other)
 	code, _, errs = runUpload(t, w.bucketFlag, "-tenant=team-a", first, other)
 	require.NotEqual(t, cli.ExitOK, code)
 	require.Contains(t, errs, other+" were not uploaded")
 
 	third, _ := w.add(longAgo, 2*time.Second)
-	for _, dir := range []string{other, copyAsID(third), other} {
+	for _, dir := range []string{other, copyWithID(t, id, third), other} {
 		code, _, errs = runUpload(t, w.bucketFlag, "-tenant=team-a", "-as-new", dir)
 		require.Equal(t, cli.ExitOK, code, errs)
 	}

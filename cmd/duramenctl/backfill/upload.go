@@ -130,16 +130,20 @@ func (u *uploader) uploadBlock(ctx context.Context, m *manifest.Manifest, l loca
 	}
 
 	outcome := "already compacted into another block"
+	var warnings []string
 	if compacted {
 		if err := u.checkCompacted(m, l); err != nil {
 			return "", err
+		}
+		if warnings, err = u.compareCompacted(ctx, l); err != nil {
+			return "", fmt.Errorf("block %s: %w", l.ULID, err)
 		}
 		u.covered++
 	} else if outcome, err = u.send(ctx, m, l, listed); err != nil {
 		return "", err
 	}
 
-	lines := append([]string{outcome}, deletionWarnings(m, l, matching, compacted)...)
+	lines := slices.Concat([]string{outcome}, warnings, deletionWarnings(m, l, matching, compacted))
 	if after := u.Manifests.Known(m.Tenant); after != nil && after.LastDeletion() > m.LastDeletion() {
 		lines = append(lines, "series were deleted during this upload; repeat the deletion if it must cover this block")
 	}
@@ -176,6 +180,11 @@ func (u *uploader) send(ctx context.Context, m *manifest.Manifest, l localBlock,
 		if err := u.check(ctx, l); err != nil {
 			return "", err
 		}
+	}
+
+	// A listed block was not checked, so its hash may be that of a corrupt copy.
+	if err := u.claimULID(ctx, l, !listed && !u.dryRun); err != nil {
+		return "", fmt.Errorf("block %s: %w", l.ULID, err)
 	}
 
 	if u.dryRun && !listed {
