@@ -227,6 +227,20 @@ func TestLaterUploadOfAnotherBlockWithAKnownULID(t *testing.T) {
 	}
 }
 
+func TestRejectedUploadDoesNotClaimTheULID(t *testing.T) {
+	w := newUploadFixture(t)
+	first, id := w.add(longAgo, time.Minute)
+	_, err := block.Upload(t.Context(), w.bkt, "team-a", first, "ingester/a")
+	require.NoError(t, err)
+	w.metric = strings.Repeat("long", 20)
+	other, _ := w.add(longAgo, time.Second)
+
+	code, _, errs := runUpload(t, w.bucketFlag, "-tenant=team-a", copyWithID(t, id, other))
+	require.Equal(t, cli.ExitCheckFailed, code, errs)
+	code, _, errs = runUpload(t, w.bucketFlag, "-tenant=team-a", first)
+	require.Equal(t, cli.ExitOK, code, errs)
+}
+
 func TestUploadReportsDifferentBlocksWithOneULID(t *testing.T) {
 	w := newUploadFixture(t)
 	first, id := w.add(longAgo, time.Minute)

@@ -67,8 +67,8 @@ func (u *uploader) compareCompacted(ctx context.Context, l localBlock) (warnings
 }
 
 // claimULID returns errOtherContent if l differs from an earlier upload with its ULID, which may be incomplete.
-// Otherwise it stores the hash of l if store is true.
-func (u *uploader) claimULID(ctx context.Context, l localBlock, store bool) error {
+// Otherwise it stores the hash of l, unless the upload may still find that the bucket has another block.
+func (u *uploader) claimULID(ctx context.Context, l localBlock, listed bool) error {
 	if u.derivesULIDs() {
 		return nil
 	}
@@ -79,7 +79,7 @@ func (u *uploader) claimULID(ctx context.Context, l localBlock, store bool) erro
 	if err := h.compare(ctx, u); !errors.Is(err, bucket.ErrNotFound) {
 		return err
 	}
-	if err := u.compareFiles(ctx, l); err != nil || !store {
+	if matches, err := u.compareFiles(ctx, l, listed); err != nil || !matches || u.dryRun {
 		return err
 	}
 	if err := u.PutIfAbsent(ctx, h.key, h.data); !errors.Is(err, bucket.ErrExists) {
@@ -89,31 +89,34 @@ func (u *uploader) claimULID(ctx context.Context, l localBlock, store bool) erro
 }
 
 // compareFiles compares the files of l with the objects of equal size in the bucket, which an upload would skip.
-func (u *uploader) compareFiles(ctx context.Context, l localBlock) error {
+// It returns false if an object has another size, or if a listed block lacks an object.
+func (u *uploader) compareFiles(ctx context.Context, l localBlock, listed bool) (matches bool, _ error) {
+	matches = true
 	for name, next := block.IndexName, 1; ; name, next = block.SegmentName(next), next+1 {
 		path, key := filepath.Join(l.dir, name), block.Key(u.server.Tenant, l.ULID, name)
 		file, err := os.Stat(path)
 		if errors.Is(err, os.ErrNotExist) {
-			return nil
+			return matches, nil
 		}
 		if err != nil {
-			return err
+			return false, err
 		}
 		object, err := u.Stat(ctx, key)
 		if errors.Is(err, bucket.ErrNotFound) || err == nil && object.Size != file.Size() {
+			matches = matches && err != nil && !listed
 			continue
 		}
 		if err != nil {
-			return err
+			return false, err
 		}
 
 		local, localErr := hashAndClose(os.Open(path))
 		remote, remoteErr := hashAndClose(u.Get(ctx, key))
 		if err := errors.Join(localErr, remoteErr); err != nil {
-			return err
+			return false, err
 		}
 		if local != remote {
-			return errOtherContent
+			return false, errOtherContent
 		}
 	}
 }

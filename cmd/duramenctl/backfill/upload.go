@@ -182,8 +182,7 @@ func (u *uploader) send(ctx context.Context, m *manifest.Manifest, l localBlock,
 		}
 	}
 
-	// A listed block was not checked, so its hash may be that of a corrupt copy.
-	if err := u.claimULID(ctx, l, !listed && !u.dryRun); err != nil {
+	if err := u.claimULID(ctx, l, listed); err != nil {
 		return "", fmt.Errorf("block %s: %w", l.ULID, err)
 	}
 
