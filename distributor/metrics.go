@@ -103,7 +103,7 @@ func newMetrics(reg prometheus.Registerer, d *Distributor) *metrics {
 			"Total number of write requests in which ingesters reported some samples as neither stored nor rejected. "+
 				"Any increase is a bug."),
 	}
-	// Initialize the series of alerts, so that the first warning shows as an increase.
+	// Initialize the series that can mean a loss, so that the first warning shows as an increase.
 	m.warnings.WithLabelValues(ingesterapi.WarningMergedStreams)
 	m.warnings.WithLabelValues(ingesterapi.WarningUnverifiedRetry)
 	return m

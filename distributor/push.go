@@ -291,10 +291,10 @@ func (r *request) store(ctx context.Context) error {
 // pushBatch sends the samples in b to the ingesters, and adds the numbers of stored and rejected
 // samples to the totals of the write request.
 //
-// On the first attempt, origin is nil. On a retry, b contains only some of the series, and
-// origin[i] is the index that series i had in the first attempt.
+// On the first attempt, positions is nil. On a retry, b contains only some of the series, and
+// positions[i] is the index that series i had in the first attempt.
 func (r *request) pushBatch(
-	ctx context.Context, b *ingesterapi.Batch, res *ingesterapi.PushResult, origin []int32,
+	ctx context.Context, b *ingesterapi.Batch, res *ingesterapi.PushResult, positions []int32,
 ) error {
 	res.Reset()
 	b.InOrderOnly = r.fromRules
@@ -318,8 +318,8 @@ func (r *request) pushBatch(
 	}
 
 	series := func(j int) int {
-		if origin != nil {
-			j = int(origin[j])
+		if positions != nil {
+			j = int(positions[j])
 		}
 		return r.originOf(j)
 	}

@@ -235,8 +235,8 @@ func (inst *tsdbInstance) append(ctx context.Context, b *ingesterapi.Batch, r *i
 	defer p.end()
 	newest := inst.maxTime.Load()
 	err := p.run()
+	p.checkOrigins()
 	if err == nil {
-		p.checkOrigins()
 		inst.writers.observe(b, r)
 		// A sender repeats a deferred request and sends nothing newer, so the head never becomes full. The
 		// tenant must become idle instead, because only a head compaction frees its series.
@@ -288,7 +288,7 @@ type pusher struct {
 	lowest, highest int64
 	histograms      pendingHistograms
 
-	outcomes   []outcome            // see outcomeOf; nil if all samples are new, or if the batch has no origins
+	outcomes   []outcome            // see outcomeOf; nil if the batch has no origins
 	rejections map[rejectionKey]int // index of each entry in the push result
 	// appendedBefore and wblFailuresBefore are the values of the TSDB's counters when the appender
 	// was opened.
@@ -316,6 +316,9 @@ func (p *pusher) begin(ctx context.Context, b *ingesterapi.Batch, r *ingesterapi
 	r.TSDBEpoch = p.instance.tsdbEpoch
 	r.Refs = slices.Grow(r.Refs[:0], len(b.Series))[:len(b.Series)]
 	clear(r.Refs)
+	if b.HasOrigins {
+		p.outcomes = make([]outcome, len(b.Floats)+len(b.Histograms))
+	}
 }
 
 // maxPooledSamples limits the capacity of the buffers that a pusher keeps between batches.
@@ -423,6 +426,7 @@ func (p *pusher) appendSeries(i, floats, histograms int) error {
 			return nil
 		}
 		if err := p.handleAppendError(at, err); err != nil {
+			p.r.Refs[i] = uint64(ref) // for checkOrigins
 			return err
 		}
 	}
@@ -592,6 +596,7 @@ func (p *pusher) canceled() error {
 // markStored increments the number of stored floats or histograms that the ingester reports for the
 // current write.
 func (p *pusher) markStored(at sampleIndex) {
+	p.setOutcome(at, outcomeNew)
 	if at.histogram {
 		p.r.Histograms++
 	} else {
@@ -602,7 +607,6 @@ func (p *pusher) markStored(at sampleIndex) {
 // reject records in the push result that a sample was rejected. Rejections are grouped by series
 // and reason, and each group keeps only the first "detail" message.
 func (p *pusher) reject(at sampleIndex, reason ingesterapi.Reason, detail string) {
-	p.setOutcome(at, outcomeRejected)
 	key := rejectionKey{at.series, reason}
 	i, ok := p.rejections[key]
 	t, _, _, _, _ := p.sampleFields(at)

@@ -22,6 +22,10 @@ func TestCanceledPushStopsAndCanBeRetried(t *testing.T) {
 			f := newFixture(t)
 			f.push(new(batch).floats(named("m"), 1, t0))
 			b := new(batch).floats(named("m"), 1, timestamps...)
+			b.HasOrigins = true
+			for i := range b.Floats {
+				b.Floats[i].Origin = ingesterapi.NewOrigin(1, 1)
+			}
 
 			ctx, cancel := context.WithCancel(t.Context())
 			cancel()
@@ -31,6 +35,7 @@ func TestCanceledPushStopsAndCanBeRetried(t *testing.T) {
 			require.NoError(t, f.send(b, &r))
 			require.Equal(t, len(timestamps), r.Floats)
 			require.Empty(t, r.Rejected)
+			require.Empty(t, r.Warnings, "the origins of the committed samples must be known")
 		})
 	}
 }

@@ -1,10 +1,6 @@
 package ingester
 
-import (
-	"slices"
-
-	"github.com/duramendb/duramen/internal/ingesterapi"
-)
+import "github.com/duramendb/duramen/internal/ingesterapi"
 
 const detailCollision = "another point with an equal value has taken this millisecond; aggregate such points, or " +
 	"give each sender its own labels"
@@ -13,20 +9,16 @@ const detailCollision = "another point with an equal value has taken this millis
 type outcome uint8
 
 const (
-	outcomeNew outcome = iota
+	outcomeNotStored outcome = iota
+	outcomeNew
 	outcomeRepeated
-	outcomeRejected
 )
 
 // setOutcome records the outcome of a sample for checkOrigins.
 func (p *pusher) setOutcome(at sampleIndex, o outcome) {
-	if !p.b.HasOrigins {
-		return
+	if p.outcomes != nil {
+		*p.outcomeOf(at) = o
 	}
-	if p.outcomes == nil {
-		p.outcomes = make([]outcome, len(p.b.Floats)+len(p.b.Histograms))
-	}
-	*p.outcomeOf(at) = o
 }
 
 func (p *pusher) outcomeOf(at sampleIndex) *outcome {
@@ -39,25 +31,21 @@ func (p *pusher) outcomeOf(at sampleIndex) *outcome {
 // markRepeated counts a sample that equals a stored sample as stored.
 func (p *pusher) markRepeated(s oooSample) {
 	p.markStored(s.sampleIndex)
-	// An appended sample has found either itself or the newest sample of its series. The history recognizes
-	// the second case, unless that sample precedes the history.
+	// Commit drops repetitions of the newest sample of a series without reporting which, so an appended sample
+	// may be new. The history recognizes these repetitions itself, except those of replayed samples.
 	if !s.appended || s.t <= p.instance.maxTimeAtOpen {
 		p.setOutcome(s.sampleIndex, outcomeRepeated)
 	}
 }
 
 // checkOrigins runs after the last commit. It rejects the samples that only look like a retry, and adds the
-// warnings to the result.
+// warnings to the result. It must also run after a failure, so that a retry finds the committed samples.
 func (p *pusher) checkOrigins() {
 	defer p.instance.origins.EndBatch()
 	if !p.b.HasOrigins {
 		return
 	}
-	slices.Sort(p.r.Stale)
 	for i := range p.b.Series {
-		if _, stale := slices.BinarySearch(p.r.Stale, i); stale {
-			continue
-		}
 		f, h, _ := p.b.Start(i)
 		for ; f < p.b.Series[i].FloatsEnd; f++ {
 			s := &p.b.Floats[f]
@@ -72,11 +60,8 @@ func (p *pusher) checkOrigins() {
 
 // checkOrigin checks one sample. stored is the count of the result that includes the sample.
 func (p *pusher) checkOrigin(at sampleIndex, t int64, origin ingesterapi.Origin, stored *int) {
-	o := outcomeNew
-	if p.outcomes != nil {
-		o = *p.outcomeOf(at)
-	}
-	if origin == 0 || o == outcomeRejected {
+	o := *p.outcomeOf(at)
+	if origin == 0 || o == outcomeNotStored {
 		return
 	}
 

@@ -66,6 +66,9 @@ func (w *writerWatch) count() int64 {
 // NumSeries implements writers.Head.
 func (w *writerWatch) NumSeries() int { return int(w.inst.db.Head().NumSeries()) }
 
+// MinTime implements origins.Head.
+func (w *writerWatch) MinTime() int64 { return w.inst.db.Head().MinTime() }
+
 // MetricName implements writers.Head.
 func (w *writerWatch) MetricName(ref uint64) string { return w.labels(ref).Get(model.MetricNameLabel) }
 

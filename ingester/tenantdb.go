@@ -400,8 +400,8 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 	}
 	inst.push.instance = inst
 	inst.writers = newWriterWatch(inst)
-	inst.origins = origins.New(inst.writers, ing.opts.Accounts, t.id)
 	inst.maxTimeAtOpen = opened.DB.Head().MaxTime()
+	inst.origins = origins.New(inst.writers, inst.maxTimeAtOpen, ing.opts.Accounts, t.id)
 	gate.push = &inst.push
 
 	if err := errors.Join(inst.reportLoss(), inst.recordOpen()); err != nil {

@@ -110,7 +110,7 @@ func (im *importer) add(s *Sample) (err error) {
 	case taken:
 		return im.collisions.Reject(s.Labels)
 	}
-	s.Origin = p.Origin()
+	s.Origin = p.Origin().AsExclusive()
 	return im.request.AddSample(&s.Sample)
 }
 

@@ -4,7 +4,10 @@ const (
 	// minReturns is reached by the streams A, B, A, B. A restart has no return, and a rollback has one.
 	minReturns = 2
 	// maxChangeInterval is the time in milliseconds after which earlier changes of the stream no longer count.
-	maxChangeInterval = 2 * 60 * 60 * 1000
+	// It covers a daily job.
+	maxChangeInterval = 25 * 60 * 60 * 1000
+	// maxTurn is the longest turn of a stream in milliseconds. A longer turn is a deployment.
+	maxTurn = 2 * 60 * 60 * 1000
 	// minPatience and maxPatience bound the number of changes within which a stream must return.
 	minPatience, maxPatience = 4, 4096
 )
@@ -14,7 +17,7 @@ const (
 type alternation struct {
 	changedAt int64  // timestamp of the last change
 	replaced  uint32 // the stream that the last change has ended
-	awaited   uint32 // It is replaced if it does not return within patience changes.
+	awaited   uint32 // an earlier stream, which has patience changes to return
 
 	waited, patience, returns int
 }
@@ -24,7 +27,7 @@ func (a *alternation) change(from, to uint32, t int64) bool {
 	if a.patience == 0 || t-a.changedAt > maxChangeInterval {
 		*a = alternation{awaited: from, patience: minPatience}
 	}
-	returned := to == a.awaited || to == a.replaced
+	returned := (to == a.awaited || to == a.replaced) && t-a.changedAt <= maxTurn
 	a.changedAt, a.replaced = t, from
 
 	if a.waited++; to == a.awaited {

@@ -7,6 +7,7 @@
 package origins
 
 import (
+	"math"
 	"unsafe"
 
 	"github.com/duramendb/duramen/internal/ingesterapi"
@@ -26,6 +27,8 @@ const (
 // Head provides the series of a tenant.
 type Head interface {
 	NumSeries() int
+	// MinTime returns the oldest in-order timestamp. It increases when a compaction removes series.
+	MinTime() int64
 	// MetricName returns "" if the series does not exist.
 	MetricName(ref uint64) string
 }
@@ -45,15 +48,20 @@ type History struct {
 	charge    memaccount.Charge
 	available func() int64
 
-	table  table
-	excess int64 // capacity of all series beyond minRuns
-	budget int64 // limit of excess
+	// unknownThrough is the initial value of series.unknownThrough.
+	unknownThrough int64
+
+	table   table
+	minTime int64 // of the head, after the previous batch
+	excess  int64 // capacity of all series beyond minRuns
+	budget  int64 // limit of excess
 }
 
-// New returns an empty History, which must be closed. accounts may be nil.
-func New(head Head, accounts *memaccount.Accounts, tenantID string) *History {
+// New returns an empty History, which must be closed. maxTime is the newest timestamp that the TSDB already has.
+// accounts may be nil.
+func New(head Head, maxTime int64, accounts *memaccount.Accounts, tenantID string) *History {
 	h := &History{
-		head: head, charge: accounts.NewCharge(tenantID, memaccount.Audits),
+		head: head, unknownThrough: maxTime, charge: accounts.NewCharge(tenantID, memaccount.Audits),
 		available: func() int64 { return accounts.Available(tenantID, memaccount.Audits) },
 	}
 	h.updateBudget()
@@ -68,9 +76,12 @@ func (h *History) Close() { h.charge.Release() }
 // sample is the newest recorded sample of its series.
 func (h *History) Record(ref uint64, t int64, o ingesterapi.Origin, repeated bool) Finding {
 	if ref == 0 {
-		return unverified(o)
+		return Finding{Warning: ingesterapi.WarningUnverifiedRetry}
 	}
 	s := h.table.get(ref)
+	if len(s.runs) == 0 {
+		s.unknownThrough = h.unknownThrough
+	}
 	before := s.excess()
 	f := s.record(t, o, repeated, h.runLimit)
 	if h.excess += s.excess() - before; h.excess > h.budget {
@@ -84,21 +95,34 @@ func (h *History) EndBatch() {
 	if len(h.table.entries) == 0 {
 		return
 	}
-	if 2*len(h.table.entries) > 3*h.head.NumSeries() {
-		old := h.table.entries
-		h.table = table{}
-		for _, s := range old {
-			if h.head.MetricName(s.ref) != "" {
-				*h.table.get(s.ref) = s
-			} else {
-				h.excess -= s.excess()
-			}
-		}
+	minTime := h.head.MinTime()
+	if minTime > h.minTime {
+		h.sweep(minTime)
+	}
+	h.minTime = minTime
+	if 2*len(h.table.entries) > 3*h.head.NumSeries() { // An out-of-order compaction has removed series.
+		h.sweep(math.MaxInt64)
 	}
 	if h.updateBudget(); h.excess > h.budget {
 		h.shrink()
 	}
 	h.charge.Force(h.excess * runBytes)
+}
+
+// sweep removes the series that have left the head. That check is slow, so it skips the series that have a sample
+// at or after activeFrom.
+func (h *History) sweep(activeFrom int64) {
+	old := h.table.entries
+	h.table = table{}
+	for _, s := range old {
+		if n := len(s.runs); n > 0 && s.runs[n-1].to >= activeFrom || h.head.MetricName(s.ref) != "" {
+			*h.table.get(s.ref) = s
+		} else {
+			h.excess -= s.excess()
+			s.forget(n)
+			h.unknownThrough = max(h.unknownThrough, s.unknownThrough)
+		}
+	}
 }
 
 // updateBudget allows a quarter of the free memory, because the tenant's other state needs room too.

@@ -18,6 +18,9 @@ type series struct {
 	ref     uint64
 	runs    []run        // sorted and disjoint
 	streams *alternation // nil until the stream changes
+	// unknownThrough is the latest possible timestamp of a sample that no run describes. A run must not grow
+	// across such a sample.
+	unknownThrough int64
 }
 
 // record implements History.Record. limit returns the capacity to which s.runs may grow.
@@ -45,8 +48,8 @@ func (s *series) record(t int64, o ingesterapi.Origin, repeated bool, limit func
 			}
 		}
 	case repeated: // Recording o would turn the retry of the stored point into a loss.
-		return unverified(o)
-	case i > 0 && s.runs[i-1].origin == o:
+		return Finding{Warning: ingesterapi.WarningUnverifiedRetry}
+	case i > 0 && s.runs[i-1].origin == o && s.runs[i-1].to >= s.unknownThrough:
 		s.runs[i-1].to = t
 	default:
 		merged = n > 0 && s.merges(i, t, o)
@@ -56,15 +59,6 @@ func (s *series) record(t int64, o ingesterapi.Origin, repeated bool, limit func
 		f.Warning = ingesterapi.WarningMergedStreams
 	}
 	return f
-}
-
-// unverified returns the finding for a repeated sample whose first origin is unknown. A point without an
-// instant cannot count an event, so its repetition is redundant.
-func unverified(o ingesterapi.Origin) Finding {
-	if o.Instant() == 0 {
-		return Finding{}
-	}
-	return Finding{Warning: ingesterapi.WarningUnverifiedRetry}
 }
 
 // merges reports whether a new sample before s.runs[i] shows that several streams write the series.
@@ -90,7 +84,7 @@ func (s *series) insert(r run, limit func() int) {
 		if capacity := min(max(2*n, 1), limit()); capacity > n {
 			s.resize(capacity)
 		} else {
-			s.runs = slices.Delete(s.runs, 0, max(n/4, 1))
+			s.forget(max(n/4, 1))
 		}
 	}
 	i := len(s.runs)
@@ -102,7 +96,16 @@ func (s *series) insert(r run, limit func() int) {
 
 // resize sets the capacity, and keeps the newest runs.
 func (s *series) resize(capacity int) {
-	s.runs = append(make([]run, 0, capacity), s.runs[max(len(s.runs)-capacity, 0):]...)
+	s.forget(len(s.runs) - capacity)
+	s.runs = append(make([]run, 0, capacity), s.runs...)
+}
+
+// forget removes the n oldest runs.
+func (s *series) forget(n int) {
+	if n > 0 {
+		s.unknownThrough = max(s.unknownThrough, s.runs[n-1].to)
+		s.runs = slices.Delete(s.runs, 0, n)
+	}
 }
 
 func (s *series) excess() int64 { return int64(max(cap(s.runs)-minRuns, 0)) }

@@ -46,7 +46,7 @@ type Batch struct {
 	// deltas are. An ingester that would drop the start timestamps rejects the whole batch with
 	// errkind.Unavailable.
 	RequiresStartTimestamps bool
-	// HasOrigins is set if any sample has an origin. Otherwise, origins are not encoded.
+	// HasOrigins enables the origins of the samples. Without it, they are neither encoded nor checked.
 	HasOrigins bool
 	// Previous is set if the batch resends stale series with their labels. It is not encoded.
 	Previous PreviousRefs

@@ -116,7 +116,7 @@ func TestTextImportReportsCollisions(t *testing.T) {
 			send("timestamp="+now, "retried 1", http.StatusNoContent, 0)
 		}
 
-		for i, lost := range []int{0, 0, 0, 1} {
+		for i, lost := range []int{0, 1, 1, 1} {
 			n.pass(time.Second)
 			status := []int{http.StatusNoContent, http.StatusBadRequest}[lost]
 			send("extra_label=host=x", fmt.Sprintf(`merged{host="%d"} 1`, i%2), status, lost)
