@@ -73,6 +73,18 @@ func UploadWithOptions(
 	return b, nil
 }
 
+// CheckUpload returns ErrDiffers if UploadWithOptions would find a different meta.json. It writes nothing.
+func CheckUpload(ctx context.Context, bkt bucket.Bucket, tenantID, dir string, o Options) error {
+	u, err := newUpload(bkt, tenantID, dir, o)
+	if err == nil {
+		_, _, err = u.existingMeta(ctx)
+	}
+	if err != nil {
+		return fmt.Errorf("check block %s: %w", filepath.Base(dir), err)
+	}
+	return nil
+}
+
 // upload holds the state of one block upload.
 type upload struct {
 	bkt    bucket.Bucket
@@ -171,16 +183,11 @@ func localFiles(dir string) ([]File, error) {
 
 // run uploads the objects that are missing from the bucket, with meta.json last.
 func (u *upload) run(ctx context.Context) error {
-	remote, size, err := fetchMeta(ctx, u.bkt, u.tenant, u.meta.ULID)
-	complete := err == nil // A complete block is only verified, but lost objects are uploaded again.
-	if complete {
-		err = u.compare(remote)
-	} else if errors.Is(err, ErrNoMeta) || errkind.Of(err) == errkind.Corrupt {
-		err = nil // A corrupt meta.json does not mark the block as complete. It is overwritten at the end.
-	}
+	remote, size, err := u.existingMeta(ctx)
 	if err != nil {
 		return err
 	}
+	complete := remote != nil // A complete block is only verified, but lost objects are uploaded again.
 
 	// Build the series index first, because doing so detects a corrupt local index. If the block in
 	// the bucket is already complete, local corruption does not matter.
@@ -213,6 +220,19 @@ func (u *upload) run(ctx context.Context) error {
 	}
 	u.metaBytes = int64(len(data))
 	return Put(ctx, u.bkt, Key(u.tenant, u.meta.ULID, MetaName), bytes.NewReader(data), u.metaBytes)
+}
+
+// existingMeta returns the block's meta.json in the bucket and its size, or nil if the block is incomplete there.
+// It returns the errors of compare.
+func (u *upload) existingMeta(ctx context.Context) (*Meta, int64, error) {
+	remote, size, err := fetchMeta(ctx, u.bkt, u.tenant, u.meta.ULID)
+	switch {
+	case err == nil:
+		return remote, size, u.compare(remote)
+	case errors.Is(err, ErrNoMeta) || errkind.Of(err) == errkind.Corrupt: // The upload overwrites a corrupt meta.json.
+		return nil, 0, nil
+	}
+	return nil, 0, err
 }
 
 // compare returns ErrDiffers if remote, the meta.json in the bucket, describes a different block

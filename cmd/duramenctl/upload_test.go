@@ -117,9 +117,11 @@ func TestUploadDirectoryIsIdempotent(t *testing.T) {
 	require.Contains(t, out, "1 blocks uploaded")
 	require.Len(t, w.manifest().Blocks, 3)
 
-	code, _, errs = runUpload(t, w.bucketFlag, "-tenant=team-a", w.local)
-	require.Equal(t, cli.ExitCheckFailed, code)
-	require.Contains(t, errs, "the block in the bucket has external labels map[cluster:eu n:1]")
+	for _, dryRun := range []string{"-dry-run", "-dry-run=false"} {
+		code, _, errs = runUpload(t, w.bucketFlag, "-tenant=team-a", dryRun, w.local)
+		require.Equal(t, cli.ExitCheckFailed, code)
+		require.Contains(t, errs, "the block in the bucket has external labels map[cluster:eu n:1]")
+	}
 }
 
 // TestUploadSkipsInvalidBlocks checks that an invalid block is reported and that the remaining

@@ -186,19 +186,24 @@ func (u *uploader) send(ctx context.Context, m *manifest.Manifest, l localBlock,
 		return "", fmt.Errorf("block %s: %w", l.ULID, err)
 	}
 
+	o := block.Options{
+		Writer: u.writer, DeletedThrough: m.LastDeletion(), Labels: l.externalLabels(u.labels),
+		OnSent: u.progress.Add,
+	}
+	if u.asNew {
+		o.Rename = l.ULID
+	}
+	if u.dryRun {
+		if err := block.CheckUpload(ctx, u, u.server.Tenant, l.dir, o); err != nil {
+			return "", err
+		}
+	}
 	if u.dryRun && !listed {
 		u.sent++
 		u.bytes += l.bytes
 		return "would be uploaded", nil
 	}
 	if !u.dryRun {
-		o := block.Options{
-			Writer: u.writer, DeletedThrough: m.LastDeletion(), Labels: l.externalLabels(u.labels),
-			OnSent: u.progress.Add,
-		}
-		if u.asNew {
-			o.Rename = l.ULID
-		}
 		b, err := block.UploadWithOptions(ctx, u, u.server.Tenant, l.dir, o)
 		if errors.Is(err, block.ErrDiffers) {
 			err = fmt.Errorf("%w: an existing block with the same ULID is never overwritten", err)
