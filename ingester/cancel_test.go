@@ -16,7 +16,10 @@ func TestCanceledPushStopsAndCanBeRetried(t *testing.T) {
 	for i := range older {
 		older[i] = t0 - 1 - int64(i)
 	}
-	cases := map[string][]int64{"out of order": older, "repeated": slices.Repeat([]int64{t0 + 1}, 100)}
+	cases := map[string][]int64{
+		"out of order": older, "repeated": slices.Repeat([]int64{t0 + 1}, 100),
+		"partly committed": append([]int64{t0 + 1}, slices.Repeat([]int64{t0 + 2}, 100)...),
+	}
 	for name, timestamps := range cases {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t)
