@@ -188,7 +188,8 @@ func copyWithID(t *testing.T, id ulid.ULID, from string) string {
 
 // Both blocks have equal file sizes and statistics.
 func TestLaterUploadOfAnotherBlockWithAKnownULID(t *testing.T) {
-	for _, c := range []struct{ byCommand, compacted bool }{{true, false}, {true, true}, {false, false}, {false, true}} {
+	cases := []struct{ byCommand, compacted bool }{{true, false}, {true, true}, {false, false}, {false, true}}
+	for _, c := range cases {
 		t.Run(fmt.Sprintf("%+v", c), func(t *testing.T) {
 			w := newUploadFixture(t)
 			first, id := w.add(longAgo, time.Minute)
