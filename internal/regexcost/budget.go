@@ -44,7 +44,11 @@ const flags = syntax.Perl | syntax.DotNL
 
 // Budget adds up the cost of the regular expressions in one request. Go's own size limit is not
 // enough, because a request can contain thousands of patterns. The zero value is ready to use.
-type Budget struct{ bytes, operators, growth, work, steps int }
+type Budget struct {
+	bytes, operators, growth, work, steps int
+
+	capturesErr error
+}
 
 // Anchor returns the text that PromQL's label_replace compiles for a pattern. The result can be valid even if
 // the pattern is not, as for ")(".
@@ -107,7 +111,9 @@ func (b *Budget) add(pattern string) (_ *syntax.Regexp, foldsCase bool) {
 	if err != nil {
 		return nil, false
 	}
-	if b.growth += max(0, Instructions(re)-len(pattern)); b.err() != nil {
+	instructions := Instructions(re)
+	b.capturesErr = checkCaptures(re, instructions)
+	if b.growth += max(0, instructions-len(pattern)); b.err() != nil {
 		return nil, false
 	}
 
@@ -138,5 +144,5 @@ func (b *Budget) err() error {
 			"regular expressions are too expensive to match: one label value can take %d steps; at most %d are "+
 				"accepted, so use fewer wildcards such as .*", b.steps, MaxSteps)
 	}
-	return nil
+	return b.capturesErr
 }

@@ -3,6 +3,7 @@ package regexcost
 import (
 	"fmt"
 	"math/rand/v2"
+	"regexp"
 	"regexp/syntax"
 	"runtime"
 	"slices"
@@ -66,6 +67,7 @@ func TestBudgetBoundsKnownAmplifications(t *testing.T) {
 		"nested classes":      func(n int) string { return repeat("(?:", n) + `\pL` + join(n, "|@)", "") },
 		"long expansion":      func(n int) string { return "[a-p][a-p]" + repeat("(a)", n) },
 		"many expansions":     func(n int) string { return join(n, "@[a-p][a-p]", "|") },
+		"capture groups":      func(n int) string { return "[a-p][a-p](" + join(n, "([a-p]|@)", "|") + ")" },
 		"optional classes":    func(n int) string { return join(n, "@?", "") + `\p{Lu}` },
 		"overflow": func(n int) string {
 			return repeat("(?:(?:", 7) + "b" + repeat("){0}){1000}", 7) + repeat("a{1000}", n)
@@ -74,6 +76,32 @@ func TestBudgetBoundsKnownAmplifications(t *testing.T) {
 		"overlapping literal": func(n int) string { return ".*(" + join(n, "("+repeat("a", 200)+"@)", "|") + ")b*" },
 	} {
 		t.Run(name, func(t *testing.T) { requireBounded(t, pattern) })
+	}
+}
+
+// Package regexp reuses the threads of one pattern for other patterns, with the room for its capture groups.
+func TestCaptureGroupsDoNotMultiplyThreads(t *testing.T) {
+	value := strings.Repeat("#", 1<<16) // A value below the shortest match starts no thread.
+	for _, threads := range []int{600, 5000, 10_000, 50_000} {
+		wide := "a*(?:" + join(threads, "@x", "|") + ")"
+		for groups := 4; groups <= 4096; groups *= 4 {
+			var accepted []*regexp.Regexp
+			for _, pattern := range []string{strings.Repeat("(b)", groups) + strings.Repeat("c+", threads), wide} {
+				if new(Budget).Add(pattern) == nil {
+					accepted = append(accepted, regexp.MustCompile(Anchor(pattern)))
+				}
+			}
+
+			var before, after runtime.MemStats
+			runtime.GC() // Two collections empty the pool of threads.
+			runtime.GC()
+			runtime.ReadMemStats(&before)
+			for _, re := range accepted {
+				re.MatchString(value)
+			}
+			runtime.ReadMemStats(&after)
+			require.Less(t, int(after.TotalAlloc-before.TotalAlloc), 64<<20, "%d threads, %d groups", threads, groups)
+		}
 	}
 }
 

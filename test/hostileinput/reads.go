@@ -19,6 +19,7 @@ func regexps() []shape {
 		}),
 		repeat("regex-wildcards", 1<<16, "", ".*a", ".*#"),
 		repeat("regex-product", 1<<16, "", "(a|bc)", ""),
+		widen("regex-captures", 1<<18, "", "(.§#)|", "a+"),
 		nest("regex-nesting", 1<<16, "(", "a", ")*"),
 	}
 }
