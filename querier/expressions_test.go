@@ -101,6 +101,14 @@ func TestMalformedParametersAreReported(t *testing.T) {
 // These queries must be rejected based on their expression, before or while series are selected.
 func TestExpensiveExpressionsAreRejected(t *testing.T) {
 	q, h := withMemory(t, 50, 64<<20)
+	replace := func(pattern string) string { return "label_replace(vector(1), `a`, ``, `b`, `" + pattern + "`)" }
+	for _, pattern := range []string{strings.Repeat("(.?)", 8000), ")(?:" + strings.Repeat("(a?)", 2000)} {
+		w := querytest.Do(t, h, http.MethodGet, "query", querytest.Form("query="+replace(pattern)))
+		require.Equal(t, http.StatusBadRequest, w.Code, w.Body)
+		require.Contains(t, w.Body.String(), "capture groups")
+	}
+
+	large := strings.Repeat("(.?)", 16) + strings.Repeat("a", 270_000)
 	for query, wantErr := range map[string]string{
 		"max_over_time(m[1s:0.0001])":     "must be at least 1ms",
 		"max_over_time(m[40d:1ms])":       "m[40d:1ms] is evaluated at 3456000002 steps",
@@ -113,11 +121,10 @@ func TestExpensiveExpressionsAreRejected(t *testing.T) {
 		// The limit applies only to the part that the Prometheus engine evaluates.
 		"sum_over_time(quantile_over_time(0.5, vector(1)[1h:1s])[10m:1s])":         "",
 		"absent(sum_over_time(quantile_over_time(0.5, vector(1)[1h:1s])[10m:1s]))": "",
-		"label_replace(vector(1), `a`, ``, `b`, `" + strings.Repeat("(.?)",
-			8000) + "`)": "which exceeds the limit of 4194304; use (?:…) for groups",
-		"label_replace(vector(1), `a`, ``, `b`, `)(?:" + strings.Repeat("(a?)", 2000) + "`)": "use (?:…) for groups",
-		doubleLabel(40, "vector(1)"):                           "bytes of memory, which exceeds the limit",
-		doubleLabel(20, "m"):                                   "bytes of memory, which exceeds the limit",
+		replace(large):               "which exceeds the limit of 4194304; use (?:…) for groups",
+		replace(")(?:" + large):      "use (?:…) for groups",
+		doubleLabel(40, "vector(1)"): "bytes of memory, which exceeds the limit",
+		doubleLabel(20, "m"):         "bytes of memory, which exceeds the limit",
 		"topk by (a) (1e9, label_join(m, \"a\", \"\", \"n\"))": "",
 	} {
 		w := querytest.Do(t, h, http.MethodGet, "query",
