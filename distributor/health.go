@@ -16,8 +16,8 @@ const (
 	// exceeded a limit. It is long enough that the warning does not flap if a client writes only
 	// once a minute.
 	limitWindow = 2 * time.Minute
-	// mergeWindow is how long CheckStreams keeps warning. It is long enough to fire an alert.
-	mergeWindow = 5 * time.Minute
+	// warningWindow is how long CheckStreams and CheckRetries warn. It is long enough to fire an alert.
+	warningWindow = 5 * time.Minute
 	// limitLogInterval is the minimum time between log lines for one tenant and limit.
 	limitLogInterval = time.Minute
 )
@@ -53,18 +53,28 @@ func (d *Distributor) CheckLimits() error {
 // CheckStreams is the health check that warns after several streams were stored as one series. Like CheckLimits,
 // it does not name the tenants.
 func (d *Distributor) CheckStreams() error {
+	return d.checkWarnings(ingesterapi.WarningMergedStreams, "different streams are stored as one series")
+}
+
+// CheckRetries is the health check that warns after a sample was taken for a retry without proof.
+func (d *Distributor) CheckRetries() error {
+	return d.checkWarnings(ingesterapi.WarningUnverifiedRetry,
+		"samples that equal a stored sample were taken for retries, but may be other points")
+}
+
+// checkWarnings returns a health warning about the problem if a recent request had a warning with the reason.
+func (d *Distributor) checkWarnings(reason, problem string) error {
 	affected := 0
 	for _, t := range d.tenants.All() {
-		hits, ok := t.warnings.Load(ingesterapi.WarningMergedStreams)
-		if ok && hits.(*limitHits).recent(d.now(), mergeWindow) {
+		hits, ok := t.warnings.Load(reason)
+		if ok && hits.(*limitHits).recent(d.now(), warningWindow) {
 			affected++
 		}
 	}
 	if affected == 0 {
 		return nil
 	}
-	return health.AsWarning(fmt.Errorf("different streams are stored as one series (affected tenants: %d); search "+
-		"the log for %s", affected, ingesterapi.WarningMergedStreams))
+	return health.AsWarning(fmt.Errorf("%s (affected tenants: %d); search the log for %s", problem, affected, reason))
 }
 
 // recordRateLimited counts and logs a request that was rejected with 429.

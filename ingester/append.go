@@ -234,6 +234,10 @@ func (inst *tsdbInstance) append(ctx context.Context, b *ingesterapi.Batch, r *i
 	p.begin(ctx, b, r)
 	defer p.end()
 	newest := inst.maxTime.Load()
+	if err := p.prepareOrigins(); err != nil {
+		r.Reset()
+		return err
+	}
 	err := p.run()
 	p.checkOrigins()
 	if err == nil {
@@ -288,7 +292,7 @@ type pusher struct {
 	lowest, highest int64
 	histograms      pendingHistograms
 
-	outcomes   []outcome            // see outcomeOf; nil if the batch has no origins
+	outcomes   []outcome            // see outcomeOf; nil if neither the batch nor the TSDB has origins
 	rejections map[rejectionKey]int // index of each entry in the push result
 	// appendedBefore and wblFailuresBefore are the values of the TSDB's counters when the appender
 	// was opened.
@@ -316,9 +320,6 @@ func (p *pusher) begin(ctx context.Context, b *ingesterapi.Batch, r *ingesterapi
 	r.TSDBEpoch = p.instance.tsdbEpoch
 	r.Refs = slices.Grow(r.Refs[:0], len(b.Series))[:len(b.Series)]
 	clear(r.Refs)
-	if b.HasOrigins {
-		p.outcomes = make([]outcome, len(b.Floats)+len(b.Histograms))
-	}
 }
 
 // maxPooledSamples limits the capacity of the buffers that a pusher keeps between batches.
@@ -374,6 +375,20 @@ func (p *pusher) openAppender() {
 	p.appendedBefore, p.wblFailuresBefore = p.instance.counters.Appended(), p.instance.counters.WBLFailures()
 }
 
+// refOf returns the reference of s, or 0 if s is a new series. It opens the appender if necessary.
+func (p *pusher) refOf(s *ingesterapi.Series) storage.SeriesRef {
+	if p.app == nil {
+		p.openAppender()
+	}
+	ref := storage.SeriesRef(s.Ref)
+	if ref == 0 {
+		if g, ok := p.app.(storage.GetRef); ok {
+			ref, _ = g.GetRef(s.Labels, s.Labels.Hash())
+		}
+	}
+	return ref
+}
+
 // appendSeries appends the samples of the batch's i-th series in timestamp order. The "floats"
 // argument is the index of the series' first sample in Batch.Floats, and "histograms" is the
 // corresponding index in Batch.Histograms.
@@ -384,17 +399,9 @@ func (p *pusher) appendSeries(i, floats, histograms int) error {
 		return nil
 	}
 
-	if p.app == nil {
-		p.openAppender()
-	}
-	ref := storage.SeriesRef(s.Ref)
-	if ref == 0 {
-		// The reference shows whether the series occurred earlier in this batch. It also saves
-		// Append from hashing the labels.
-		if g, ok := p.app.(storage.GetRef); ok {
-			ref, _ = g.GetRef(s.Labels, s.Labels.Hash())
-		}
-	}
+	// The reference shows whether the series occurred earlier in this batch. It also saves
+	// Append from hashing the labels.
+	ref := p.refOf(s)
 
 	oooBefore, appliedAny := len(p.ooo), false
 	for floats < s.FloatsEnd || histograms < s.HistogramsEnd {

@@ -1,6 +1,20 @@
 package ingester
 
-import "github.com/duramendb/duramen/internal/ingesterapi"
+import (
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/storage"
+	"github.com/prometheus/prometheus/tsdb"
+	"github.com/prometheus/prometheus/tsdb/chunks"
+
+	"github.com/duramendb/duramen/ingester/origins"
+	"github.com/duramendb/duramen/internal/ingesterapi"
+)
 
 const detailCollision = "another point with an equal value has taken this millisecond; aggregate such points, or " +
 	"give each sender its own labels"
@@ -13,6 +27,86 @@ const (
 	outcomeNew
 	outcomeRepeated
 )
+
+// openOrigins creates the history of a TSDB. An unreadable file must not make the tenant's samples unavailable.
+func (inst *tsdbInstance) openOrigins() {
+	t := inst.tenant
+	inst.origins = origins.New(inst.writers, t.dir, inst.db.Head().MaxTime(), t.ing.opts.Accounts, t.id)
+	if err := inst.origins.Load(); err != nil {
+		t.ing.log.Error("reading the streams of series failed, so their next change is not reported",
+			"tenant", t.id, "err", err)
+	}
+}
+
+// prepareOrigins runs before the first append. It adds the existing series that get their first origin to the history.
+func (p *pusher) prepareOrigins() error {
+	history := p.instance.origins
+	if p.b.HasOrigins || !history.IsEmpty() {
+		p.outcomes = make([]outcome, len(p.b.Floats)+len(p.b.Histograms))
+	}
+	if !p.b.HasOrigins {
+		return nil
+	}
+	if err := history.Save(); err != nil {
+		return unavailable(fmt.Errorf("save the streams of series: %w", err), time.Second)
+	}
+
+	for i := range p.b.Series {
+		s := &p.b.Series[i]
+		if s.Ref != 0 && p.b.TSDBEpoch != p.instance.tsdbEpoch || !p.hasOrigin(i) {
+			continue
+		}
+		ref := p.refOf(s)
+		if ref == 0 || history.Has(uint64(ref)) {
+			continue
+		}
+		if err := p.canceled(); err != nil {
+			return err
+		}
+		switch newest, err := newestTimestamp(p.instance.db.Head(), ref); {
+		case err == nil:
+			history.Adopt(uint64(ref), newest)
+		case !errors.Is(err, storage.ErrNotFound):
+			return fmt.Errorf("read the newest sample of a series: %w", err)
+		}
+	}
+	return nil
+}
+
+// hasOrigin reports whether a sample of the batch's i-th series has an origin.
+func (p *pusher) hasOrigin(i int) bool {
+	f, h, _ := p.b.Start(i)
+	floats, histograms := p.b.Floats[f:p.b.Series[i].FloatsEnd], p.b.Histograms[h:p.b.Series[i].HistogramsEnd]
+	return slices.ContainsFunc(floats, func(s ingesterapi.Float) bool { return s.Origin != 0 }) ||
+		slices.ContainsFunc(histograms, func(s ingesterapi.Histogram) bool { return s.Origin != 0 })
+}
+
+// newestTimestamp returns the time of the last in-order sample of a series, or storage.ErrNotFound.
+func newestTimestamp(head *tsdb.Head, ref storage.SeriesRef) (int64, error) {
+	index, err := head.Index()
+	if err != nil {
+		return 0, err
+	}
+	var metas []chunks.Meta
+	if err := errors.Join(index.Series(ref, &labels.ScratchBuilder{}, &metas), index.Close()); err != nil {
+		return 0, err
+	}
+	if len(metas) == 0 {
+		return 0, storage.ErrNotFound
+	}
+	last := metas[len(metas)-1]
+	if last.MaxTime != math.MaxInt64 {
+		return last.MaxTime, nil
+	}
+
+	// The index does not reveal the end of the open chunk.
+	reader, err := head.Chunks()
+	if err != nil {
+		return 0, err
+	}
+	_, _, newest, err := reader.(tsdb.ChunkReaderWithCopy).ChunkOrIterableWithCopy(last)
+	return newest, errors.Join(err, reader.Close())
+}
 
 // setOutcome records the outcome of a sample for checkOrigins.
 func (p *pusher) setOutcome(at sampleIndex, o outcome) {
@@ -32,8 +126,8 @@ func (p *pusher) outcomeOf(at sampleIndex) *outcome {
 func (p *pusher) markRepeated(s oooSample) {
 	p.markStored(s.sampleIndex)
 	// Commit drops repetitions of the newest sample of a series without reporting which, so an appended sample
-	// may be new. The history recognizes these repetitions itself, except those of replayed samples.
-	if !s.appended || s.t <= p.instance.maxTimeAtOpen {
+	// may be new. The history recognizes these repetitions itself.
+	if !s.appended {
 		p.setOutcome(s.sampleIndex, outcomeRepeated)
 	}
 }
@@ -42,7 +136,7 @@ func (p *pusher) markRepeated(s oooSample) {
 // warnings to the result. It must also run after a failure, so that a retry finds the committed samples.
 func (p *pusher) checkOrigins() {
 	defer p.instance.origins.EndBatch()
-	if !p.b.HasOrigins {
+	if p.outcomes == nil {
 		return
 	}
 	for i := range p.b.Series {
@@ -56,12 +150,20 @@ func (p *pusher) checkOrigins() {
 			p.checkOrigin(at, s.T, s.Origin, &p.r.Histograms)
 		}
 	}
+	if !p.b.HasOrigins {
+		return
+	}
+	// Failing this push would discard its findings. prepareOrigins fails the next push instead.
+	if err := p.instance.origins.Save(); err != nil {
+		t := p.instance.tenant
+		t.ing.log.Error("saving the streams of series failed", "tenant", t.id, "err", err)
+	}
 }
 
 // checkOrigin checks one sample. stored is the count of the result that includes the sample.
 func (p *pusher) checkOrigin(at sampleIndex, t int64, origin ingesterapi.Origin, stored *int) {
 	o := *p.outcomeOf(at)
-	if origin == 0 || o == outcomeNotStored {
+	if o == outcomeNotStored {
 		return
 	}
 

@@ -50,7 +50,7 @@ func (w *writerWatch) observe(b *ingesterapi.Batch, r *ingesterapi.PushResult) {
 	if series > 0 && now.Sub(w.loggedAt).Abs() >= writersLogInterval {
 		w.loggedAt = now
 		t.ing.log.Warn("series have several writers", "tenant", t.id, "series", series,
-			"example", fmt.Sprintf("%.500s", w.labels(example)),
+			"example", fmt.Sprintf("%.500s", w.Labels(example)),
 			"fix", "give each writer its own instance label or service.instance.id")
 	}
 }
@@ -70,10 +70,10 @@ func (w *writerWatch) NumSeries() int { return int(w.inst.db.Head().NumSeries())
 func (w *writerWatch) MinTime() int64 { return w.inst.db.Head().MinTime() }
 
 // MetricName implements writers.Head.
-func (w *writerWatch) MetricName(ref uint64) string { return w.labels(ref).Get(model.MetricNameLabel) }
+func (w *writerWatch) MetricName(ref uint64) string { return w.Labels(ref).Get(model.MetricNameLabel) }
 
-// labels returns the labels of a series. They are empty if the series has left the head.
-func (w *writerWatch) labels(ref uint64) labels.Labels {
+// Labels returns the labels of a series. They are empty if the series has left the head.
+func (w *writerWatch) Labels(ref uint64) labels.Labels {
 	index, err := w.inst.db.Head().Index()
 	if err == nil {
 		err = errors.Join(index.Series(storage.SeriesRef(ref), &w.builder, nil), index.Close())

@@ -148,13 +148,11 @@ type tsdbInstance struct {
 
 	// appendMu is held from AppenderV2 until Commit, and guards the fields below. With two
 	// concurrent appenders, Commit could drop samples that Append has accepted.
-	appendMu sync.Mutex
-	broken   error // error of a failed write; the instance then accepts no more writes
-	push     pusher
-	writers  *writerWatch
-	// origins requires appendMu. It lacks the replayed samples, which end at maxTimeAtOpen.
+	appendMu           sync.Mutex
+	broken             error // error of a failed write; the instance then accepts no more writes
+	push               pusher
+	writers            *writerWatch
 	origins            *origins.History
-	maxTimeAtOpen      int64
 	backfill           backfillRanges
 	histograms         histogramBuffers
 	counters           *tsdbmetrics.Metrics
@@ -400,8 +398,6 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 	}
 	inst.push.instance = inst
 	inst.writers = newWriterWatch(inst)
-	inst.maxTimeAtOpen = opened.DB.Head().MaxTime()
-	inst.origins = origins.New(inst.writers, inst.maxTimeAtOpen, ing.opts.Accounts, t.id)
 	gate.push = &inst.push
 
 	if err := errors.Join(inst.reportLoss(), inst.recordOpen()); err != nil {
@@ -410,6 +406,7 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 		return nil, errors.Join(fmt.Errorf("open tenant %s: %w", t.id, err), opened.DB.Close())
 	}
 
+	inst.openOrigins()
 	ing.oldBlocks.recount(inst)
 	ing.metrics.openTenants.Inc()
 	if inst.report.HasCorruption() {

@@ -130,6 +130,7 @@ func (im *importer) identify(s *Sample) collision.Point {
 }
 
 // setExtraLabels applies the parameter extra_label to s. It returns a hash of the values that it has replaced.
+// A missing label counts as an empty value.
 func (im *importer) setExtraLabels(s *Sample) (replaced uint64, _ error) {
 	if len(im.extra) == 0 {
 		return 0, nil
@@ -137,7 +138,7 @@ func (im *importer) setExtraLabels(s *Sample) (replaced uint64, _ error) {
 	original := s.Labels.WithoutEmpty().Hash()
 	im.builder.Reset(s.Labels)
 	for _, l := range im.extra {
-		if old := s.Labels.Get(l.Name); old != "" && old != l.Value {
+		if old := s.Labels.Get(l.Name); old != l.Value {
 			replaced += xxhash.Sum64String(l.Name + "=" + old)
 		}
 		im.builder.Set(l.Name, l.Value)

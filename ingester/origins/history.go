@@ -10,6 +10,8 @@ import (
 	"math"
 	"unsafe"
 
+	"github.com/prometheus/prometheus/model/labels"
+
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/memaccount"
 )
@@ -29,8 +31,8 @@ type Head interface {
 	NumSeries() int
 	// MinTime returns the oldest in-order timestamp. It increases when a compaction removes series.
 	MinTime() int64
-	// MetricName returns "" if the series does not exist.
-	MetricName(ref uint64) string
+	// Labels returns empty labels if the series does not exist.
+	Labels(ref uint64) labels.Labels
 }
 
 // Finding is the result of comparing a sample with a History.
@@ -52,16 +54,18 @@ type History struct {
 	unknownThrough int64
 
 	table   table
+	journal journal
 	minTime int64 // of the head, after the previous batch
 	excess  int64 // capacity of all series beyond minRuns
 	budget  int64 // limit of excess
 }
 
 // New returns an empty History, which must be closed. maxTime is the newest timestamp that the TSDB already has.
-// accounts may be nil.
-func New(head Head, maxTime int64, accounts *memaccount.Accounts, tenantID string) *History {
+// dir is an existing directory for the files of the History. accounts may be nil.
+func New(head Head, dir string, maxTime int64, accounts *memaccount.Accounts, tenantID string) *History {
 	h := &History{
 		head: head, unknownThrough: maxTime, charge: accounts.NewCharge(tenantID, memaccount.Audits),
+		journal:   journal{dir: dir, current: map[uint64]uint32{}},
 		available: func() int64 { return accounts.Available(tenantID, memaccount.Audits) },
 	}
 	h.updateBudget()
@@ -71,28 +75,75 @@ func New(head Head, maxTime int64, accounts *memaccount.Accounts, tenantID strin
 // Close releases the charged memory.
 func (h *History) Close() { h.charge.Release() }
 
+// Load reads the streams that Save has written. It must precede Record. After an error, h is still usable.
+func (h *History) Load() error {
+	defer h.updateCharge()
+	return h.journal.load()
+}
+
+// Save writes the new and changed exclusive streams. After an error, the caller must repeat it before recording
+// further origins, because the unsaved streams have no other bound.
+func (h *History) Save() error { return h.journal.save(h.head.NumSeries()) }
+
+// IsEmpty reports whether h has no series. Samples without an origin then need not be recorded.
+func (h *History) IsEmpty() bool { return len(h.table.entries) == 0 }
+
+// Has reports whether h has the series.
+func (h *History) Has(ref uint64) bool { return h.table.find(ref) != nil }
+
+// Adopt adds a series of the head that h does not have. newest is the timestamp of its newest sample.
+func (h *History) Adopt(ref uint64, newest int64) {
+	h.table.add(series{ref: ref, newest: newest, unknownThrough: max(h.unknownThrough, newest)})
+}
+
 // Record adds a sample that the TSDB has accepted. ref is 0 if its series has left the head. t is in milliseconds
-// since the Unix epoch. repeated is true if the TSDB already had an equal sample. It may be false if that
-// sample is the newest recorded sample of its series.
+// since the Unix epoch. o may be 0. repeated is true if the TSDB already had an equal sample. It may be false if that
+// sample is the newest of its series. A series with earlier samples must be adopted before its first origin.
 func (h *History) Record(ref uint64, t int64, o ingesterapi.Origin, repeated bool) Finding {
-	if ref == 0 {
+	s := h.table.find(ref)
+	switch {
+	case s == nil && o == 0:
+		return Finding{}
+	case ref == 0:
 		return Finding{Warning: ingesterapi.WarningUnverifiedRetry}
+	case s == nil:
+		s = h.table.add(series{ref: ref, newest: math.MinInt64, unknownThrough: h.unknownThrough})
 	}
-	s := h.table.get(ref)
-	if len(s.runs) == 0 {
-		s.unknownThrough = h.unknownThrough
-	}
+	hadRuns := len(s.runs) > 0
 	before := s.excess()
 	f := s.record(t, o, repeated, h.runLimit)
 	if h.excess += s.excess() - before; h.excess > h.budget {
 		h.shrink()
 	}
+	if o.IsExclusive() && !f.Lost {
+		if changed := h.journalStream(s, o.Stream()); changed && !hadRuns {
+			f.Warning = ingesterapi.WarningMergedStreams
+		}
+	}
 	return f
+}
+
+// journalStream passes the stream of s to the journal. It reports whether the journal had another stream.
+func (h *History) journalStream(s *series, stream uint32) (changed bool) {
+	mark := journalMark{stream, h.journal.generation}
+	if s.journaled == mark {
+		return false
+	}
+	if s.labelsHash == 0 {
+		lset := h.head.Labels(s.ref)
+		if lset.IsEmpty() {
+			return false
+		}
+		s.labelsHash = labels.StableHash(lset)
+	}
+	s.journaled = mark
+	former := h.journal.swap(s.labelsHash, stream)
+	return former != 0 && former != stream
 }
 
 // EndBatch removes the series that have left the head, and updates the charge.
 func (h *History) EndBatch() {
-	if len(h.table.entries) == 0 {
+	if h.IsEmpty() {
 		return
 	}
 	minTime := h.head.MinTime()
@@ -106,7 +157,11 @@ func (h *History) EndBatch() {
 	if h.updateBudget(); h.excess > h.budget {
 		h.shrink()
 	}
-	h.charge.Force(h.excess * runBytes)
+	h.updateCharge()
+}
+
+func (h *History) updateCharge() {
+	h.charge.Force(h.excess*runBytes + h.journal.excessBytes(h.head.NumSeries()))
 }
 
 // sweep removes the series that have left the head. That check is slow, so it skips the series that have a sample
@@ -115,12 +170,11 @@ func (h *History) sweep(activeFrom int64) {
 	old := h.table.entries
 	h.table = table{}
 	for _, s := range old {
-		if n := len(s.runs); n > 0 && s.runs[n-1].to >= activeFrom || h.head.MetricName(s.ref) != "" {
-			*h.table.get(s.ref) = s
+		if s.newest >= activeFrom || !h.head.Labels(s.ref).IsEmpty() {
+			h.table.add(s)
 		} else {
 			h.excess -= s.excess()
-			s.forget(n)
-			h.unknownThrough = max(h.unknownThrough, s.unknownThrough)
+			h.unknownThrough = max(h.unknownThrough, s.newest)
 		}
 	}
 }

@@ -3,8 +3,10 @@ package origins
 import (
 	"log/slog"
 	"math/rand/v2"
+	"strconv"
 	"testing"
 
+	"github.com/prometheus/prometheus/model/labels"
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/internal/ingesterapi"
@@ -18,16 +20,16 @@ func (h *head) NumSeries() int { return int(*h) }
 
 func (*head) MinTime() int64 { return 1 }
 
-func (h *head) MetricName(ref uint64) string {
+func (h *head) Labels(ref uint64) labels.Labels {
 	if ref > uint64(*h) {
-		return ""
+		return labels.EmptyLabels()
 	}
-	return "m"
+	return labels.FromStrings("ref", strconv.FormatUint(ref, 10))
 }
 
 func TestLossesMatchAMapOfAllSamples(t *testing.T) {
 	for seed := range uint64(200) {
-		r, h := rand.New(rand.NewPCG(seed, 0)), New(new(head(3)), -100, nil, "a")
+		r, h := rand.New(rand.NewPCG(seed, 0)), New(new(head(3)), "", -100, nil, "a")
 		stored := map[[2]int64]ingesterapi.Origin{}
 		for now := range int64(1000) {
 			key := [2]int64{1 + r.Int64N(3), now - r.Int64N(1+r.Int64N(50))}
@@ -46,11 +48,11 @@ func TestLossesMatchAMapOfAllSamples(t *testing.T) {
 
 func TestIncompleteHistoryIsNeverWrong(t *testing.T) {
 	accounts := memaccount.New(memaccount.Config{StateBytes: 1, DefaultLimit: 1}, slog.New(slog.DiscardHandler), nil)
-	r, h := rand.New(rand.NewPCG(1, 0)), New(new(head(1)), -100, accounts, "a")
+	r, h := rand.New(rand.NewPCG(1, 0)), New(new(head(1)), "", -100, accounts, "a")
 	stored := map[int64]ingesterapi.Origin{}
 	for now := range int64(100_000) {
 		if r.IntN(50) == 0 { // a restart
-			h = New(new(head(1)), now, accounts, "a")
+			h = New(new(head(1)), "", now, accounts, "a")
 		}
 		at, o := now-r.Int64N(8), ingesterapi.NewOrigin(1, r.Uint64N(2))
 		first, repeated := stored[at]
@@ -69,7 +71,7 @@ func TestStreamsThatTakeTurnsAreReported(t *testing.T) {
 		"abaaaaaaaaba": true, "aaaaabbbbbaaaaabbbbb": false,
 		"aabb": false, "abcdefghijk": false, "aabbaacc": false,
 	} {
-		h, reported := New(new(head(1)), -100, nil, "a"), false
+		h, reported := New(new(head(1)), "", -100, nil, "a"), false
 		for i, stream := range streams {
 			f := h.Record(1, int64(i)*30*60_000, ingesterapi.NewOrigin(uint64(stream), uint64(i)), false)
 			reported = reported || f.Warning == ingesterapi.WarningMergedStreams
@@ -79,7 +81,7 @@ func TestStreamsThatTakeTurnsAreReported(t *testing.T) {
 }
 
 func TestLateSampleOfAReplacedStreamIsNotReported(t *testing.T) {
-	h := New(new(head(1)), -100, nil, "a")
+	h := New(new(head(1)), "", -100, nil, "a")
 	for _, s := range [][2]uint64{{'a', 1}, {'b', 3}, {'a', 2}, {'b', 4}} {
 		require.Zero(t, h.Record(1, int64(s[1]), ingesterapi.NewOrigin(s[0], s[1]), false))
 	}
@@ -90,7 +92,7 @@ func TestHistoryIsBoundedAndAdmitsWhatItForgot(t *testing.T) {
 	accounts := memaccount.New(memaccount.Config{StateBytes: 8 * limit, DefaultLimit: limit},
 		slog.New(slog.DiscardHandler), nil)
 	series := head(1000)
-	h := New(&series, -100, accounts, "a")
+	h := New(&series, "", -100, accounts, "a")
 	for at := range int64(points) {
 		for ref := range uint64(series) {
 			require.Zero(t, h.Record(ref+1, at, ingesterapi.NewOrigin(1, uint64(at)), false))

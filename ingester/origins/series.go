@@ -21,31 +21,44 @@ type series struct {
 	// unknownThrough is the latest possible timestamp of a sample that no run describes. A run must not grow
 	// across such a sample.
 	unknownThrough int64
+	newest         int64 // timestamp of the newest sample, with or without an origin
+
+	labelsHash uint64 // 0 until the series is in the journal
+	journaled  journalMark
 }
+
+// journalMark is the last stream that a series has passed to the journal.
+type journalMark struct{ stream, generation uint32 }
 
 // record implements History.Record. limit returns the capacity to which s.runs may grow.
 func (s *series) record(t int64, o ingesterapi.Origin, repeated bool, limit func() int) (f Finding) {
+	repeated = repeated || t == s.newest
+	s.newest = max(s.newest, t)
+
 	n := len(s.runs)
 	i := n // the first run that does not end before t
 	if n > 0 && t <= s.runs[n-1].to {
-		repeated = repeated || t == s.runs[n-1].to
 		i = sort.Search(n, func(i int) bool { return t <= s.runs[i].to })
 	}
 	covered := i < n && s.runs[i].from <= t
 
 	var merged bool
 	switch {
+	case o == 0 && repeated: // Remote write must accept an equal sample.
+		if covered {
+			f.Warning = ingesterapi.WarningUnverifiedRetry
+		}
+	case o == 0:
+		s.unknownThrough = max(s.unknownThrough, t)
+		if covered {
+			s.exclude(i, t, limit)
+		}
 	case covered:
 		r := s.runs[i]
 		f.Lost, merged = repeated && r.origin != o, r.origin.Stream() != o.Stream()
 		if !repeated && r.origin != o {
-			s.runs[i] = run{t, t, o}
-			if r.from < t {
-				s.insert(run{r.from, t - 1, r.origin}, limit)
-			}
-			if t < r.to {
-				s.insert(run{t + 1, r.to, r.origin}, limit)
-			}
+			s.exclude(i, t, limit)
+			s.insert(run{t, t, o}, limit)
 		}
 	case repeated: // Recording o would turn the retry of the stored point into a loss.
 		return Finding{Warning: ingesterapi.WarningUnverifiedRetry}
@@ -76,6 +89,21 @@ func (s *series) merges(i int, t int64, o ingesterapi.Origin) bool {
 		s.streams = &alternation{}
 	}
 	return s.streams.change(previous.Stream(), o.Stream(), t)
+}
+
+// exclude removes the timestamp t from s.runs[i].
+func (s *series) exclude(i int, t int64, limit func() int) {
+	switch r := s.runs[i]; {
+	case r.from == r.to:
+		s.runs = slices.Delete(s.runs, i, i+1)
+	case t == r.from:
+		s.runs[i].from++
+	default:
+		s.runs[i].to = t - 1
+		if t < r.to {
+			s.insert(run{t + 1, r.to, r.origin}, limit)
+		}
+	}
 }
 
 // insert adds a run. If s is full, it forgets the oldest runs.

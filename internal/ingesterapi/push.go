@@ -188,7 +188,7 @@ type PushResult struct {
 	// Rejected lists the rejected samples, with at most one entry per series and reason. A
 	// rejection is permanent unless its reason is ReasonDeferred.
 	Rejected []Rejection
-	// Warnings is empty unless the batch has origins.
+	// Warnings concern only series that have had a sample with an origin.
 	Warnings []Warning
 	// Floats, Histograms and Exemplars are the numbers stored, including exact duplicates that the
 	// ingester already had.

@@ -120,7 +120,8 @@ func TestTextImportReportsCollisions(t *testing.T) {
 			n.pass(time.Second)
 			status := []int{http.StatusNoContent, http.StatusBadRequest}[lost]
 			send("extra_label=host=x", fmt.Sprintf(`merged{host="%d"} 1`, i%2), status, lost)
-			send("extra_label=host=x", []string{`same{host="x"} 1`, "same 1"}[i%2], http.StatusNoContent, 0)
+			send("extra_label=host=x", []string{`added{host="x"} 1`, "added 1"}[i%2], status, lost)
+			send([]string{"extra_label=host=x", ""}[i%2], `same{host="x"} 1`, http.StatusNoContent, 0)
 		}
 		require.Contains(t, n.log.String(), "reason=merged_streams")
 
@@ -182,4 +183,33 @@ func TestRepetitionAfterRestartCausesAWarning(t *testing.T) {
 		require.Contains(t, p.sendEvent(t, n, "a", at.Add(1)), "unverified_retry")
 	}
 	require.NotContains(t, p.sendEvent(t, n, "a", newest.Add(time.Second)), "sample")
+	require.Error(t, n.distributor.CheckRetries())
+}
+
+func TestChangeOfStreamAfterRestartIsReported(t *testing.T) {
+	dir, start := t.TempDir(), time.Now().Add(-time.Minute)
+	for i, name := range []string{"a.b", "a.b", "a-b", "a-b"} {
+		n := startNode(t, testConfig(dir))
+		n.writeInflux(http.StatusNoContent, "", fmt.Sprint(name, " f=1 ", start.UnixNano()+int64(i)*1e9))
+		require.Equal(t, i == 2, n.distributor.CheckStreams() != nil, "start %d", i)
+		n.stop()
+	}
+}
+
+func TestOTLPStreamsInSeparateRequestsAreReported(t *testing.T) {
+	withPushNode(t, func(t *testing.T, n *pushNode) {
+		send := func(host string) string {
+			metrics := pmetric.NewMetrics()
+			otlptest.AddDelta(otlptest.AddResource(metrics), "m", time.Now().Add(-time.Second), time.Now(), 1)
+			metrics.ResourceMetrics().At(0).Resource().Attributes().PutStr("host.name", host)
+			return n.do("POST", "/v1/metrics", bytes.NewReader(otlptest.Encode(t, metrics, false)),
+				"Content-Type", "application/x-protobuf").body
+		}
+		for _, host := range []string{"a", "b", "a"} {
+			require.NotContains(t, send(host), "merged_streams")
+			n.pass(time.Second)
+		}
+		require.Contains(t, send("b"), "merged_streams")
+		require.Contains(t, send("a"), "has taken this millisecond")
+	}, "-limits.start-timestamps")
 }

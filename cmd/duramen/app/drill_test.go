@@ -128,6 +128,11 @@ func TestFaultDrill(t *testing.T) {
 			healthz: http.StatusOK, level: ring.LevelWarn,
 		},
 		{
+			name: "equal samples from two protocols", inject: (*drill).startEqualSamples,
+			check: "unverified retries", logged: "unverified_retry", alerts: []string{"DuramenHealthCheckFailing"},
+			healthz: http.StatusOK, level: ring.LevelWarn,
+		},
+		{
 			name: "shards with one cluster label", inject: (*drill).startShards,
 			check: "ha pairs", logged: "cluster=prod-eu replica=b", alerts: []string{"DuramenHAPairLosesSeries"},
 			healthz: http.StatusOK, level: ring.LevelWarn,
@@ -328,6 +333,14 @@ func (d *drill) startMergedStreams() (repair func()) {
 	d.faultyClient = func() {
 		body := fmt.Sprintf("a.b f=1 %d\na-b f=1", time.Now().Add(-time.Second).UnixNano())
 		d.do("POST", "/write", strings.NewReader(body), tenant.HeaderName, d.tenant)
+	}
+	return func() { d.faultyClient = nil }
+}
+
+func (d *drill) startEqualSamples() (repair func()) {
+	d.faultyClient = func() {
+		d.do("POST", "/write", strings.NewReader("events value=1"), tenant.HeaderName, d.tenant)
+		d.push("/api/v1/push", d.tenant, "events", 1, time.Now())
 	}
 	return func() { d.faultyClient = nil }
 }

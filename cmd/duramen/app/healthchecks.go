@@ -69,6 +69,7 @@ func (a *App) healthChecks() []health.Check {
 			add(admin.CheckWrites, a.distributor.CheckWrites)
 			add("write parameters", a.parameters.Check)
 			add("merged streams", a.distributor.CheckStreams)
+			add("unverified retries", a.distributor.CheckRetries)
 			add("tenant limits", a.distributor.CheckLimits)
 		case "ruler":
 			add("rule groups", a.ruler.CheckGroups)
