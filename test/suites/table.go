@@ -101,10 +101,11 @@ var repeatableSuites = []suite{
 	},
 	{
 		name: "fuzz", timeout: 45 * time.Minute,
-		commands: []string{
-			"TEST_ROUNDS=100 " + goTestQuiet + fuzzPackages,
-			"TEST_ROUNDS=50 " + goTest + "-run MatchPrometheus ./querier/eval",
-		},
+		commands: []string{"TEST_ROUNDS=100 " + goTestQuiet + fuzzPackages},
+	},
+	{
+		name: "promql", timeout: 45 * time.Minute,
+		commands: []string{"TEST_ROUNDS=50 " + goTest + "-run MatchPrometheus ./querier/eval"},
 	},
 	{
 		name: "thorough", timeout: 45 * time.Minute, programs: []string{"cc"}, targets: []string{"tools"},
@@ -130,9 +131,12 @@ var repeatableSuites = []suite{
 		targets: []string{"build", "bin/duramen-race", "tools"},
 		commands: []string{
 			goTest + "./test/e2e -args -e2e.faults=20 -e2e.race",
-			goTest + "-run TestChaos ./test/e2e/cluster -args -e2e.faults=20",
 			goTest + "-run TestChaos ./test/e2e/compaction -args -e2e.faults=20",
 		},
+	},
+	{
+		name: "clusterchaos", timeout: 45 * time.Minute, targets: []string{"build", "tools"},
+		commands: []string{goTest + "-run TestChaos ./test/e2e/cluster -args -e2e.faults=20"},
 	},
 	{
 		name: "s3faults", timeout: 30 * time.Minute, programs: []string{"cc"}, targets: []string{"tools"},
