@@ -16,8 +16,10 @@ const (
 	// exceeded a limit. It is long enough that the warning does not flap if a client writes only
 	// once a minute.
 	limitWindow = 2 * time.Minute
-	// warningWindow is how long CheckStreams and CheckRetries warn. It is long enough to fire an alert.
-	warningWindow = 5 * time.Minute
+	// retryWindow is how long CheckRetries keeps warning. The retries after one crash must not fire an alert.
+	retryWindow = 2 * time.Minute
+	// mergeWindow is how long CheckStreams keeps warning. It is long enough to fire an alert.
+	mergeWindow = 5 * time.Minute
 	// limitLogInterval is the minimum time between log lines for one tenant and limit.
 	limitLogInterval = time.Minute
 )
@@ -53,21 +55,21 @@ func (d *Distributor) CheckLimits() error {
 // CheckStreams is the health check that warns after several streams were stored as one series. Like CheckLimits,
 // it does not name the tenants.
 func (d *Distributor) CheckStreams() error {
-	return d.checkWarnings(ingesterapi.WarningMergedStreams, "different streams are stored as one series")
+	return d.checkWarnings(ingesterapi.WarningMergedStreams, mergeWindow, "different streams are stored as one series")
 }
 
 // CheckRetries is the health check that warns after a sample was taken for a retry without proof.
 func (d *Distributor) CheckRetries() error {
-	return d.checkWarnings(ingesterapi.WarningUnverifiedRetry,
+	return d.checkWarnings(ingesterapi.WarningUnverifiedRetry, retryWindow,
 		"samples that equal a stored sample were taken for retries, but may be other points")
 }
 
 // checkWarnings returns a health warning about the problem if a recent request had a warning with the reason.
-func (d *Distributor) checkWarnings(reason, problem string) error {
+func (d *Distributor) checkWarnings(reason string, window time.Duration, problem string) error {
 	affected := 0
 	for _, t := range d.tenants.All() {
 		hits, ok := t.warnings.Load(reason)
-		if ok && hits.(*limitHits).recent(d.now(), warningWindow) {
+		if ok && hits.(*limitHits).recent(d.now(), window) {
 			affected++
 		}
 	}

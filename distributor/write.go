@@ -149,7 +149,7 @@ func (r *request) recordResult(format string, v *WriteResult, err error) {
 		}
 		r.d.recordDiscarded(r.tenant, rejected)
 	}
-	if err == nil || v.Stored.Samples() > 0 { // The retry of a stored sample does not repeat its warning.
+	if err == nil || v.Stored.Samples() > 0 { // The retry of a stored sample may not repeat its warning.
 		r.d.recordWarnings(r.tenant, v.Warnings)
 	}
 	r.d.metrics.requests.WithLabelValues(format, result).Inc()

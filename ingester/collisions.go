@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"math"
 	"slices"
-	"time"
 
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/storage"
@@ -13,11 +12,14 @@ import (
 	"github.com/prometheus/prometheus/tsdb/chunks"
 
 	"github.com/duramendb/duramen/ingester/origins"
+	"github.com/duramendb/duramen/internal/health"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 const detailCollision = "another point with an equal value has taken this millisecond; aggregate such points, or " +
 	"give each sender its own labels"
+
+var errOnlyOutOfOrder = errors.New("series has no in-order sample")
 
 // outcome is the result of appending a sample.
 type outcome uint8
@@ -28,14 +30,30 @@ const (
 	outcomeRepeated
 )
 
-// openOrigins creates the history of a TSDB. An unreadable file must not make the tenant's samples unavailable.
+// openOrigins creates the history of a TSDB.
 func (inst *tsdbInstance) openOrigins() {
 	t := inst.tenant
 	inst.origins = origins.New(inst.writers, t.dir, inst.db.Head().MaxTime(), t.ing.opts.Accounts, t.id)
-	if err := inst.origins.Load(); err != nil {
-		t.ing.log.Error("reading the streams of series failed, so their next change is not reported",
-			"tenant", t.id, "err", err)
+	inst.reportStreamFiles()
+}
+
+// reportStreamFiles publishes the error of the history. No sample depends on its files, so pushes continue.
+func (inst *tsdbInstance) reportStreamFiles() {
+	err := inst.origins.Err()
+	if failedBefore := inst.streamFilesFailing.Swap(err != nil); err != nil && !failedBefore {
+		inst.tenant.ing.log.Error("accessing the stream files failed", "tenant", inst.tenant.id, "err", err)
 	}
+}
+
+// CheckStreamFiles is the health check that warns if the streams of a tenant's series cannot be read or saved.
+func (i *Ingester) CheckStreamFiles() error {
+	for inst := range i.tenants.openInstances() {
+		if inst.streamFilesFailing.Load() {
+			return health.AsWarning(errors.New("accessing the stream files failed, so streams can merge without a " +
+				"warning after a restart; the log has the cause"))
+		}
+	}
+	return nil
 }
 
 // prepareOrigins runs before the first append. It adds the existing series that get their first origin to the history.
@@ -46,9 +64,6 @@ func (p *pusher) prepareOrigins() error {
 	}
 	if !p.b.HasOrigins {
 		return nil
-	}
-	if err := history.Save(); err != nil {
-		return unavailable(fmt.Errorf("save the streams of series: %w", err), time.Second)
 	}
 
 	for i := range p.b.Series {
@@ -65,7 +80,9 @@ func (p *pusher) prepareOrigins() error {
 		}
 		switch newest, err := newestTimestamp(p.instance.db.Head(), ref); {
 		case err == nil:
-			history.Adopt(uint64(ref), newest)
+			history.Adopt(uint64(ref), newest, newest)
+		case errors.Is(err, errOnlyOutOfOrder):
+			history.Adopt(uint64(ref), math.MinInt64, p.instance.db.Head().MaxOOOTime())
 		case !errors.Is(err, storage.ErrNotFound):
 			return fmt.Errorf("read the newest sample of a series: %w", err)
 		}
@@ -81,7 +98,8 @@ func (p *pusher) hasOrigin(i int) bool {
 		slices.ContainsFunc(histograms, func(s ingesterapi.Histogram) bool { return s.Origin != 0 })
 }
 
-// newestTimestamp returns the time of the last in-order sample of a series, or storage.ErrNotFound.
+// newestTimestamp returns the time of the last in-order sample of a series. The errors include
+// errOnlyOutOfOrder and storage.ErrNotFound.
 func newestTimestamp(head *tsdb.Head, ref storage.SeriesRef) (int64, error) {
 	index, err := head.Index()
 	if err != nil {
@@ -92,7 +110,7 @@ func newestTimestamp(head *tsdb.Head, ref storage.SeriesRef) (int64, error) {
 		return 0, err
 	}
 	if len(metas) == 0 {
-		return 0, storage.ErrNotFound
+		return 0, errOnlyOutOfOrder
 	}
 	last := metas[len(metas)-1]
 	if last.MaxTime != math.MaxInt64 {
@@ -135,10 +153,17 @@ func (p *pusher) markRepeated(s oooSample) {
 // checkOrigins runs after the last commit. It rejects the samples that only look like a retry, and adds the
 // warnings to the result. It must also run after a failure, so that a retry finds the committed samples.
 func (p *pusher) checkOrigins() {
-	defer p.instance.origins.EndBatch()
 	if p.outcomes == nil {
 		return
 	}
+	// A batch can combine several requests, so the first sample of a new series may have no origin.
+	history := p.instance.origins
+	for i, ref := range p.r.Refs {
+		if ref != 0 && p.b.HasOrigins && p.hasOrigin(i) && !history.Has(ref) {
+			history.Adopt(ref, math.MinInt64, math.MinInt64)
+		}
+	}
+
 	for i := range p.b.Series {
 		f, h, _ := p.b.Start(i)
 		for ; f < p.b.Series[i].FloatsEnd; f++ {
@@ -150,14 +175,8 @@ func (p *pusher) checkOrigins() {
 			p.checkOrigin(at, s.T, s.Origin, &p.r.Histograms)
 		}
 	}
-	if !p.b.HasOrigins {
-		return
-	}
-	// Failing this push would discard its findings. prepareOrigins fails the next push instead.
-	if err := p.instance.origins.Save(); err != nil {
-		t := p.instance.tenant
-		t.ing.log.Error("saving the streams of series failed", "tenant", t.id, "err", err)
-	}
+	history.EndBatch()
+	p.instance.reportStreamFiles()
 }
 
 // checkOrigin checks one sample. stored is the count of the result that includes the sample.

@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -53,17 +54,29 @@ func TestExactlyTheEqualSamplesWithAnotherOriginAreReported(t *testing.T) {
 	}
 }
 
-func TestUnsavedStreamsFailOnlyPushesWithOrigins(t *testing.T) {
+func TestUnsavedStreamsCauseAHealthWarning(t *testing.T) {
 	f, t0, o := newFixture(t), ms(testStart), ingesterapi.NewOrigin(1, 0).AsExclusive()
 	f.push(new(batch).point("m", t0, 0))
 	path := filepath.Join(f.tenants.all()[0].dir, "streams")
 	require.NoError(t, os.Mkdir(path, 0o700))
 	f.push(new(batch).point("m", t0+1, o))
-
-	require.ErrorContains(t, f.send(new(batch).point("m", t0+2, o), new(ingesterapi.PushResult)), "save the streams")
-	f.push(new(batch).point("m", t0+3, 0))
+	require.Error(t, f.CheckStreamFiles())
 
 	require.NoError(t, os.Remove(path))
 	f.push(new(batch).point("m", t0+4, o))
 	require.FileExists(t, path)
+	require.NoError(t, f.CheckStreamFiles())
+}
+
+func TestEqualSampleOfRemoteWriteIsFoundInAnySeries(t *testing.T) {
+	f, t0, o := newFixture(t), ms(testStart), ingesterapi.NewOrigin(1, 0)
+	var r ingesterapi.PushResult
+	require.NoError(t, f.send(new(batch).point("new", t0, 0).point("new", t0, o), &r))
+	require.Len(t, r.Warnings, 1)
+
+	old := t0 - (61 * time.Minute).Milliseconds() // The head takes only out-of-order samples at this time.
+	f.push(new(batch).point("late", old, 0))
+	f.push(new(batch).point("late", old-1, o).point("late", old+1, o))
+	require.NoError(t, f.send(new(batch).point("late", old, o), &r))
+	require.Len(t, r.Warnings, 1)
 }

@@ -146,6 +146,8 @@ type tsdbInstance struct {
 	// context can end the wait.
 	shipLock chan struct{}
 
+	streamFilesFailing atomic.Bool // see CheckStreamFiles
+
 	// appendMu is held from AppenderV2 until Commit, and guards the fields below. With two
 	// concurrent appenders, Commit could drop samples that Append has accepted.
 	appendMu           sync.Mutex

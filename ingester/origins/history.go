@@ -60,30 +60,25 @@ type History struct {
 	budget  int64 // limit of excess
 }
 
-// New returns an empty History, which must be closed. maxTime is the newest timestamp that the TSDB already has.
+// New returns a History, which must be closed. maxTime is the newest timestamp that the TSDB already has.
 // dir is an existing directory for the files of the History. accounts may be nil.
 func New(head Head, dir string, maxTime int64, accounts *memaccount.Accounts, tenantID string) *History {
 	h := &History{
 		head: head, unknownThrough: maxTime, charge: accounts.NewCharge(tenantID, memaccount.Audits),
-		journal:   journal{dir: dir, current: map[uint64]uint32{}},
+		journal:   journal{dir: dir},
 		available: func() int64 { return accounts.Available(tenantID, memaccount.Audits) },
 	}
 	h.updateBudget()
+	h.journal.load()
+	h.save()
 	return h
 }
 
 // Close releases the charged memory.
 func (h *History) Close() { h.charge.Release() }
 
-// Load reads the streams that Save has written. It must precede Record. After an error, h is still usable.
-func (h *History) Load() error {
-	defer h.updateCharge()
-	return h.journal.load()
-}
-
-// Save writes the new and changed exclusive streams. After an error, the caller must repeat it before recording
-// further origins, because the unsaved streams have no other bound.
-func (h *History) Save() error { return h.journal.save(h.head.NumSeries()) }
+// Err returns the error of the last access to the files. h is still usable, but forgets streams at a restart.
+func (h *History) Err() error { return h.journal.err }
 
 // IsEmpty reports whether h has no series. Samples without an origin then need not be recorded.
 func (h *History) IsEmpty() bool { return len(h.table.entries) == 0 }
@@ -91,9 +86,12 @@ func (h *History) IsEmpty() bool { return len(h.table.entries) == 0 }
 // Has reports whether h has the series.
 func (h *History) Has(ref uint64) bool { return h.table.find(ref) != nil }
 
-// Adopt adds a series of the head that h does not have. newest is the timestamp of its newest sample.
-func (h *History) Adopt(ref uint64, newest int64) {
-	h.table.add(series{ref: ref, newest: newest, unknownThrough: max(h.unknownThrough, newest)})
+// Adopt adds a series that h does not have. newest is the timestamp of its newest in-order sample. None of its
+// samples is later than maxTime. Both are math.MinInt64 if there is no such sample.
+func (h *History) Adopt(ref uint64, newest, maxTime int64) {
+	h.table.add(series{
+		ref: ref, newest: newest, mergedAt: math.MinInt64, unknownThrough: max(h.unknownThrough, maxTime),
+	})
 }
 
 // Record adds a sample that the TSDB has accepted. ref is 0 if its series has left the head. t is in milliseconds
@@ -107,18 +105,28 @@ func (h *History) Record(ref uint64, t int64, o ingesterapi.Origin, repeated boo
 	case ref == 0:
 		return Finding{Warning: ingesterapi.WarningUnverifiedRetry}
 	case s == nil:
-		s = h.table.add(series{ref: ref, newest: math.MinInt64, unknownThrough: h.unknownThrough})
+		h.Adopt(ref, math.MinInt64, math.MinInt64)
+		s = h.table.find(ref)
 	}
-	hadRuns := len(s.runs) > 0
+	hadRuns, isNewest := len(s.runs) > 0, t > s.newest
+	repeated = repeated || t == s.newest
+	s.newest = max(s.newest, t)
+
 	before := s.excess()
 	f := s.record(t, o, repeated, h.runLimit)
 	if h.excess += s.excess() - before; h.excess > h.budget {
 		h.shrink()
 	}
-	if o.IsExclusive() && !f.Lost {
+	if o.IsExclusive() && !repeated && (isNewest || !hadRuns) {
 		if changed := h.journalStream(s, o.Stream()); changed && !hadRuns {
 			f.Warning = ingesterapi.WarningMergedStreams
 		}
+	}
+	switch {
+	case !repeated && f.Warning == ingesterapi.WarningMergedStreams:
+		s.mergedAt = t
+	case t == s.mergedAt && f.Warning == "": // The response to the first attempt may not have arrived.
+		f.Warning = ingesterapi.WarningMergedStreams
 	}
 	return f
 }
@@ -141,7 +149,7 @@ func (h *History) journalStream(s *series, stream uint32) (changed bool) {
 	return former != 0 && former != stream
 }
 
-// EndBatch removes the series that have left the head, and updates the charge.
+// EndBatch removes the series that have left the head, saves the new streams, and updates the charge.
 func (h *History) EndBatch() {
 	if h.IsEmpty() {
 		return
@@ -157,10 +165,12 @@ func (h *History) EndBatch() {
 	if h.updateBudget(); h.excess > h.budget {
 		h.shrink()
 	}
-	h.updateCharge()
+	h.save()
 }
 
-func (h *History) updateCharge() {
+// save writes the journal, and updates the charge.
+func (h *History) save() {
+	h.journal.save(h.head.NumSeries(), h.budget*runBytes)
 	h.charge.Force(h.excess*runBytes + h.journal.excessBytes(h.head.NumSeries()))
 }
 
@@ -174,7 +184,7 @@ func (h *History) sweep(activeFrom int64) {
 			h.table.add(s)
 		} else {
 			h.excess -= s.excess()
-			h.unknownThrough = max(h.unknownThrough, s.newest)
+			h.unknownThrough = max(h.unknownThrough, s.unknownThrough, s.newest)
 		}
 	}
 }

@@ -18,6 +18,7 @@ const (
 	journalEntryBytes = 32
 	// minGenerationRecords lets a tenant with few series in the head remember its earlier imports.
 	minGenerationRecords = 16 << 10
+	minJournalBudget     = 4 * minGenerationRecords * journalEntryBytes
 )
 
 // journal holds the last exclusive stream of each series. It outlasts restarts and head compactions. Its size is
@@ -28,14 +29,15 @@ type journal struct {
 	generation        uint32
 	written           int    // number of records in currentFile
 	pending           []byte // records that are not written yet
+	err               error  // result of the last access to the files
 }
 
 // load reads both files. After an error, the journal is usable but incomplete.
-func (j *journal) load() error {
+func (j *journal) load() {
 	var previousErr, err error
 	j.previous, _, previousErr = readRecords(filepath.Join(j.dir, previousFile))
 	j.current, j.written, err = readRecords(filepath.Join(j.dir, currentFile))
-	return errors.Join(previousErr, err)
+	j.err = errors.Join(previousErr, err)
 }
 
 // readRecords returns the streams in a file and the number of its records. It ignores a torn last record.
@@ -66,31 +68,36 @@ func (j *journal) swap(hash uint64, stream uint32) uint32 {
 	return former
 }
 
-// save writes the pending records, and starts a new generation if the current one is full. It does not sync,
-// because a warning does not justify that latency.
-func (j *journal) save(headSeries int) error {
-	if len(j.pending) == 0 {
-		return nil
+// save writes the pending records. It starts a new generation if the current one is full, or while excessBytes
+// exceeds the budget. It does so even after an error, to bound the memory.
+func (j *journal) save(headSeries int, budget int64) {
+	if len(j.pending) > 0 {
+		j.err = j.write()
 	}
-	path := filepath.Join(j.dir, currentFile)
-	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE, 0o600)
+	for j.written+len(j.pending)/recordBytes >= max(2*headSeries, minGenerationRecords) ||
+		j.excessBytes(headSeries) > max(budget, minJournalBudget) {
+		if j.err = j.write(); j.err == nil {
+			j.err = os.Rename(filepath.Join(j.dir, currentFile), filepath.Join(j.dir, previousFile))
+		}
+		j.previous, j.current, j.written, j.pending = j.current, map[uint64]uint32{}, 0, nil
+		j.generation++
+	}
+}
+
+// write puts the pending records after the written records, and removes anything else from currentFile. It does
+// not sync, because a warning does not justify that latency.
+func (j *journal) write() error {
+	f, err := os.OpenFile(filepath.Join(j.dir, currentFile), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o666)
 	if err != nil {
 		return err
 	}
-	_, err = f.WriteAt(j.pending, int64(j.written)*recordBytes)
+	if err = f.Truncate(int64(j.written) * recordBytes); err == nil {
+		_, err = f.Write(j.pending)
+	}
 	if err := errors.Join(err, f.Close()); err != nil {
 		return err
 	}
-
-	written := j.written + len(j.pending)/recordBytes
-	if written >= max(2*headSeries, minGenerationRecords) {
-		if err := os.Rename(path, filepath.Join(j.dir, previousFile)); err != nil {
-			return err
-		}
-		j.previous, j.current, written = j.current, map[uint64]uint32{}, 0
-		j.generation++
-	}
-	j.written, j.pending = written, nil
+	j.written, j.pending = j.written+len(j.pending)/recordBytes, nil
 	return nil
 }
 

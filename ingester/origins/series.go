@@ -22,6 +22,7 @@ type series struct {
 	// across such a sample.
 	unknownThrough int64
 	newest         int64 // timestamp of the newest sample, with or without an origin
+	mergedAt       int64 // timestamp of the last sample that has revealed another stream
 
 	labelsHash uint64 // 0 until the series is in the journal
 	journaled  journalMark
@@ -32,9 +33,6 @@ type journalMark struct{ stream, generation uint32 }
 
 // record implements History.Record. limit returns the capacity to which s.runs may grow.
 func (s *series) record(t int64, o ingesterapi.Origin, repeated bool, limit func() int) (f Finding) {
-	repeated = repeated || t == s.newest
-	s.newest = max(s.newest, t)
-
 	n := len(s.runs)
 	i := n // the first run that does not end before t
 	if n > 0 && t <= s.runs[n-1].to {

@@ -339,7 +339,7 @@ func (d *drill) startMergedStreams() (repair func()) {
 
 func (d *drill) startEqualSamples() (repair func()) {
 	d.faultyClient = func() {
-		d.do("POST", "/write", strings.NewReader("events value=1"), tenant.HeaderName, d.tenant)
+		d.do("POST", "/write", strings.NewReader("events,job=test value=1"), tenant.HeaderName, d.tenant)
 		d.push("/api/v1/push", d.tenant, "events", 1, time.Now())
 	}
 	return func() { d.faultyClient = nil }
