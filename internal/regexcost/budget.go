@@ -47,6 +47,7 @@ const flags = syntax.Perl | syntax.DotNL
 type Budget struct {
 	bytes, operators, growth, work, steps int
 
+	threadBytes int64 // of the pattern that needs the most
 	capturesErr error
 }
 
@@ -88,9 +89,9 @@ func (b *Budget) AddLiteral(text string) error {
 // Work returns the work that is not proportional to the length of the patterns.
 func (b *Budget) Work() int { return b.work }
 
-// Memory returns the approximate number of bytes that the compiled patterns keep.
+// Memory returns the approximate number of bytes that the compiled patterns keep, and that one match needs.
 func (b *Budget) Memory() int64 {
-	return MemoryPerByte*int64(b.bytes+b.growth) + operatorBytes*int64(b.operators)
+	return MemoryPerByte*int64(b.bytes+b.growth) + operatorBytes*int64(b.operators) + b.threadBytes
 }
 
 // add returns the parsed pattern. It returns nil if the pattern is a literal, is invalid or exceeds a
@@ -117,6 +118,7 @@ func (b *Budget) add(pattern string) (_ *syntax.Regexp, foldsCase bool) {
 		return nil, false
 	}
 
+	b.threadBytes = max(b.threadBytes, captureBytes*int64(re.MaxCap())*int64(instructions))
 	b.work += onePassWork(re)
 	return re, text.foldsCase
 }

@@ -105,6 +105,21 @@ func TestCaptureGroupsDoNotMultiplyThreads(t *testing.T) {
 	}
 }
 
+func TestMemoryIncludesTheThreadsOfAMatch(t *testing.T) {
+	pattern := Anchor("a*(?:" + join(3000, "@x", "|") + ")" + strings.Repeat("(b)", 200))
+	var b Budget
+	require.NoError(t, b.Add(pattern))
+	re, value := regexp.MustCompile(pattern), strings.Repeat("#", 1<<16)
+
+	var before, after runtime.MemStats
+	runtime.GC() // Two collections empty the pool of threads.
+	runtime.GC()
+	runtime.ReadMemStats(&before)
+	re.MatchString(value)
+	runtime.ReadMemStats(&after)
+	require.Less(t, int64(after.TotalAlloc-before.TotalAlloc), b.Memory())
+}
+
 func pick(r *rand.Rand, options ...string) string { return options[r.IntN(len(options))] }
 
 func randomPattern(r *rand.Rand, depth int, atoms ...string) string {

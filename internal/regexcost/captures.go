@@ -10,6 +10,8 @@ import (
 // capture group, even if the caller needs no submatches. Programs of similar size share a pool of threads, so
 // the groups of one pattern also enlarge the threads of other patterns. The limits therefore apply per pool.
 const (
+	captureBytes = 16
+
 	// The two largest pools start at 2,048 and 16,384 instructions.
 	mediumProgram, maxMediumCaptures = 2000, 256
 	largeProgram, maxLargeCaptures   = 16_000, 16
