@@ -47,7 +47,9 @@ func TestExactlyTheEqualSamplesWithAnotherOriginAreReported(t *testing.T) {
 			got = append(got, rejection.Series)
 		}
 		for _, w := range r.Warnings {
-			got = append(got, w.Series)
+			if w.Reason == ingesterapi.WarningUnverifiedRetry {
+				got = append(got, w.Series)
+			}
 		}
 		slices.Sort(got)
 		require.Equal(t, want, got, "step %d", step)
@@ -56,7 +58,7 @@ func TestExactlyTheEqualSamplesWithAnotherOriginAreReported(t *testing.T) {
 
 func TestUnsavedStreamsCauseAHealthWarning(t *testing.T) {
 	f, t0, o := newFixture(t), ms(testStart), ingesterapi.NewOrigin(1, 0).AsExclusive()
-	f.push(new(batch).point("m", t0, 0))
+	f.push(new(batch).point("other", t0, 0))
 	path := filepath.Join(f.tenants.all()[0].dir, "streams")
 	require.NoError(t, os.Mkdir(path, 0o700))
 	f.push(new(batch).point("m", t0+1, o))

@@ -70,7 +70,7 @@ func convertImport(req *http.Request, in distributor.Input, r *remotewrite.Reque
 			query.Get("timestamp"))
 	}
 
-	r.MergeAdvice = "do not replace a distinguishing label with extra_label"
+	r.MergeAdvice = "lines with different labels must still differ after extra_label is applied"
 	collisions, err := collision.NewChecker(in, r, 0)
 	if err != nil {
 		return err

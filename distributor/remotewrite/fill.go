@@ -1,6 +1,7 @@
 package remotewrite
 
 import (
+	"cmp"
 	"encoding/binary"
 	"fmt"
 	"math/bits"
@@ -190,6 +191,7 @@ func (r *Request) Warn(reason string, text func() string) {
 // WarnMerged records that several streams become one series. The callback describes that series.
 func (r *Request) WarnMerged(series func() string) {
 	r.Warn(ingesterapi.WarningMergedStreams, func() string {
-		return fmt.Sprintf("several streams are translated to the series %.300s; %s", series(), r.MergeAdvice)
+		return fmt.Sprintf("several streams are translated to the series %.300s; %s", series(),
+			cmp.Or(r.MergeAdvice, "another protocol also writes it, so give each sender its own labels"))
 	})
 }

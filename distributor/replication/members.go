@@ -53,7 +53,7 @@ type member struct {
 	address  string
 	identity string // ring.Member.Identity
 	number   uint32
-	// acceptsOrigins is true if the member has the feature version.SampleOrigins.
+	// acceptsOrigins is the result of usesOrigins.
 	acceptsOrigins bool
 	// run identifies one process lifetime of the member. It increases with each restart, and
 	// differs between members that have had the same number.
@@ -81,6 +81,12 @@ func (r *Replicator) snapshot() *snapshot {
 	return r.current.Load()
 }
 
+// usesOrigins reports whether pushes may carry origins. An old ingester cannot decode them. The samples of an
+// old distributor have none, so they would look like another stream.
+func usesOrigins(r *ring.Ring) bool {
+	return len(r.Lacking(version.SampleOrigins, ring.RoleIngester, ring.RoleDistributor)) == 0
+}
+
 // newSnapshot builds the list of ingesters for a new version of the ring. An ingester that was in
 // the previous snapshot keeps its index in the list, because the series cache refers to ingesters
 // by index. The previous snapshot may be nil. The caller must hold r.snapshotMu.
@@ -97,10 +103,11 @@ func (r *Replicator) newSnapshot(old *snapshot, latest *ring.Ring) *snapshot {
 		}
 	}
 
+	acceptsOrigins := usesOrigins(latest)
 	for _, m := range ingesters {
 		next := &member{
 			id: m.ID, epoch: m.Epoch, zone: latest.ZoneOf(m), address: m.Address, identity: m.Identity(),
-			acceptsOrigins: slices.Contains(m.Features, version.SampleOrigins),
+			acceptsOrigins: acceptsOrigins,
 
 			sends: r.metrics.sends.WithLabelValues(m.ID), fails: r.metrics.fails.WithLabelValues(m.ID),
 		}

@@ -87,8 +87,9 @@ func (h *History) IsEmpty() bool { return len(h.table.entries) == 0 }
 func (h *History) Has(ref uint64) bool { return h.table.find(ref) != nil }
 
 // Adopt adds a series that h does not have. newest is the timestamp of its newest in-order sample. None of its
-// samples is later than maxTime. Both are math.MinInt64 if there is no such sample.
+// samples in the head is later than maxTime. Both are math.MinInt64 if there is no such sample.
 func (h *History) Adopt(ref uint64, newest, maxTime int64) {
+	maxTime = max(maxTime, h.head.MinTime()-1) // Blocks may have earlier samples of the series.
 	h.table.add(series{
 		ref: ref, newest: newest, mergedAt: math.MinInt64, unknownThrough: max(h.unknownThrough, maxTime),
 	})
@@ -108,45 +109,41 @@ func (h *History) Record(ref uint64, t int64, o ingesterapi.Origin, repeated boo
 		h.Adopt(ref, math.MinInt64, math.MinInt64)
 		s = h.table.find(ref)
 	}
-	hadRuns, isNewest := len(s.runs) > 0, t > s.newest
 	repeated = repeated || t == s.newest
 	s.newest = max(s.newest, t)
+	merged := !repeated && s.setsSource(t, o) && h.follow(s, t, o)
 
 	before := s.excess()
 	f := s.record(t, o, repeated, h.runLimit)
 	if h.excess += s.excess() - before; h.excess > h.budget {
 		h.shrink()
 	}
-	if o.IsExclusive() && !repeated && (isNewest || !hadRuns) {
-		if changed := h.journalStream(s, o.Stream()); changed && !hadRuns {
-			f.Warning = ingesterapi.WarningMergedStreams
-		}
-	}
 	switch {
-	case !repeated && f.Warning == ingesterapi.WarningMergedStreams:
-		s.mergedAt = t
+	case merged || !repeated && f.Warning == ingesterapi.WarningMergedStreams:
+		s.mergedAt, f.Warning = t, ingesterapi.WarningMergedStreams
 	case t == s.mergedAt && f.Warning == "": // The response to the first attempt may not have arrived.
 		f.Warning = ingesterapi.WarningMergedStreams
 	}
 	return f
 }
 
-// journalStream passes the stream of s to the journal. It reports whether the journal had another stream.
-func (h *History) journalStream(s *series, stream uint32) (changed bool) {
-	mark := journalMark{stream, h.journal.generation}
-	if s.journaled == mark {
-		return false
-	}
+// follow is like source.follow, and keeps the source of s in the journal.
+func (h *History) follow(s *series, t int64, o ingesterapi.Origin) bool {
+	journaled := s.source.stream
 	if s.labelsHash == 0 {
 		lset := h.head.Labels(s.ref)
-		if lset.IsEmpty() {
-			return false
+		if lset.IsEmpty() { // A compaction has just removed the series.
+			return s.source.follow(o, t)
 		}
 		s.labelsHash = labels.StableHash(lset)
+		s.source = h.journal.get(s.labelsHash)
 	}
-	s.journaled = mark
-	former := h.journal.swap(s.labelsHash, stream)
-	return former != 0 && former != stream
+	merged := s.source.follow(o, t)
+	if s.source.stream != journaled || s.generation != h.journal.generation {
+		h.journal.put(s.labelsHash, s.source)
+		s.generation = h.journal.generation
+	}
+	return merged
 }
 
 // EndBatch removes the series that have left the head, saves the new streams, and updates the charge.

@@ -2,6 +2,7 @@ package origins
 
 import (
 	"log/slog"
+	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"testing"
@@ -38,7 +39,7 @@ func TestJournalIsBoundedAndKeepsActiveSeries(t *testing.T) {
 	h := New(new(head(1)), dir, 0, nil, "a")
 	for batch := range uint64(batches) {
 		for i := range uint64(batchSeries) {
-			h.journal.swap(batch*batchSeries+i, 1)
+			h.journal.put(batch*batchSeries+i, source{stream: 1})
 		}
 		require.False(t, changes(t, h, 1, int64(batch), 1))
 	}
@@ -69,7 +70,7 @@ func TestJournalOfALargeImportShrinksWithTheHead(t *testing.T) {
 	j := journal{dir: t.TempDir()}
 	j.load()
 	for hash := range uint64(series) {
-		j.swap(hash, 1)
+		j.put(hash, source{stream: 1})
 	}
 	j.save(series, 0)
 	require.Len(t, j.current, series)
@@ -78,4 +79,40 @@ func TestJournalOfALargeImportShrinksWithTheHead(t *testing.T) {
 	j.load()
 	require.NoError(t, j.err)
 	require.Zero(t, j.excessBytes(0))
+}
+
+func TestChangesOfOneSeriesDoNotDisplaceOthers(t *testing.T) {
+	dir := t.TempDir()
+	h := New(new(head(2)), dir, 0, nil, "a")
+	require.False(t, changes(t, h, 1, 1, 1))
+	for i := range int64(2*minGenerationRecords + 10) {
+		changes(t, h, 2, i, uint64(i%2))
+	}
+	h = New(new(head(2)), dir, 0, nil, "a")
+	require.Less(t, h.journal.written, 20)
+	require.True(t, changes(t, h, 1, 2, 2))
+}
+
+func TestCorruptRecordIsReportedAndReplaced(t *testing.T) {
+	dir := t.TempDir()
+	require.NoError(t, os.WriteFile(filepath.Join(dir, currentFile), make([]byte, 3*recordBytes), 0o600))
+	h := New(new(head(1)), dir, 0, nil, "a")
+	require.ErrorContains(t, h.Err(), "corrupt")
+	require.False(t, changes(t, h, 1, 1, 1))
+	require.NoError(t, New(new(head(1)), dir, 0, nil, "a").Err())
+}
+
+func TestRestartsDoNotChangeTheWarnings(t *testing.T) {
+	r, dir, steady := rand.New(rand.NewPCG(1, 0)), t.TempDir(), New(new(head(1)), t.TempDir(), 0, nil, "a")
+	var now int64
+	for range 2000 {
+		o := ingesterapi.NewOrigin(r.Uint64N(5), 0)
+		if r.IntN(20) == 0 {
+			o = o.AsExclusive()
+		}
+		restarted := New(new(head(1)), dir, now, nil, "a")
+		now += 1 << r.IntN(28)
+		require.Equal(t, steady.Record(1, now, o, false), restarted.Record(1, now, o, false))
+		restarted.EndBatch()
+	}
 }

@@ -15,21 +15,24 @@ type run struct {
 
 // series holds the origins of one series.
 type series struct {
-	ref     uint64
-	runs    []run        // sorted and disjoint
-	streams *alternation // nil until the stream changes
+	ref  uint64
+	runs []run // sorted and disjoint
 	// unknownThrough is the latest possible timestamp of a sample that no run describes. A run must not grow
 	// across such a sample.
 	unknownThrough int64
 	newest         int64 // timestamp of the newest sample, with or without an origin
 	mergedAt       int64 // timestamp of the last sample that has revealed another stream
 
-	labelsHash uint64 // 0 until the series is in the journal
-	journaled  journalMark
+	source     source
+	labelsHash uint64 // 0 until the source is read from the journal
+	generation uint32 // of the journal, when it last got the source
 }
 
-// journalMark is the last stream that a series has passed to the journal.
-type journalMark struct{ stream, generation uint32 }
+// setsSource reports whether a new sample determines the source. Other samples are compared with their neighbors.
+func (s *series) setsSource(t int64, o ingesterapi.Origin) bool {
+	n := len(s.runs)
+	return n == 0 || t > s.runs[n-1].to || o == 0 && t > s.runs[0].from
+}
 
 // record implements History.Record. limit returns the capacity to which s.runs may grow.
 func (s *series) record(t int64, o ingesterapi.Origin, repeated bool, limit func() int) (f Finding) {
@@ -63,30 +66,14 @@ func (s *series) record(t int64, o ingesterapi.Origin, repeated bool, limit func
 	case i > 0 && s.runs[i-1].origin == o && s.runs[i-1].to >= s.unknownThrough:
 		s.runs[i-1].to = t
 	default:
-		merged = n > 0 && s.merges(i, t, o)
+		// A late sample must continue one of its neighbors.
+		merged = i < n && s.runs[max(i-1, 0)].origin.Stream() != o.Stream() && s.runs[i].origin.Stream() != o.Stream()
 		s.insert(run{t, t, o}, limit)
 	}
 	if merged {
 		f.Warning = ingesterapi.WarningMergedStreams
 	}
 	return f
-}
-
-// merges reports whether a new sample before s.runs[i] shows that several streams write the series.
-func (s *series) merges(i int, t int64, o ingesterapi.Origin) bool {
-	previous := s.runs[max(i-1, 0)].origin
-	switch {
-	case previous.Stream() == o.Stream():
-		return false
-	case i < len(s.runs): // A late sample must continue one of its neighbors.
-		return s.runs[i].origin.Stream() != o.Stream()
-	case o.IsExclusive():
-		return true
-	}
-	if s.streams == nil {
-		s.streams = &alternation{}
-	}
-	return s.streams.change(previous.Stream(), o.Stream(), t)
 }
 
 // exclude removes the timestamp t from s.runs[i].

@@ -23,12 +23,11 @@ func (t *table) find(ref uint64) *series {
 	return &t.entries[i]
 }
 
-// add inserts a series that has no entry yet, and returns its entry.
-func (t *table) add(s series) *series {
+// add inserts a series that has no entry yet.
+func (t *table) add(s series) {
 	if t.index == nil {
 		t.index = map[uint64]int{}
 	}
 	t.index[s.ref] = len(t.entries)
 	t.entries = append(t.entries, s)
-	return &t.entries[len(t.entries)-1]
 }

@@ -32,7 +32,7 @@ const (
 	BorrowedJobs Feature = "borrowed-jobs"
 	// HAAudit means that an ingester serves probes for series, and a distributor the findings of its HA audit.
 	HAAudit Feature = "ha-audit"
-	// SampleOrigins means that an ingester accepts the origins of samples in a push.
+	// SampleOrigins means that a distributor sends the origins of samples, and that an ingester accepts them.
 	SampleOrigins Feature = "sample-origins"
 )
 
