@@ -56,19 +56,17 @@ func (i *Ingester) CheckStreamFiles() error {
 	return nil
 }
 
-// prepareOrigins runs before the first append. It adds the existing series that get their first origin to the history.
+// prepareOrigins runs before the first append. It adds the converted series of the head to the history.
 func (p *pusher) prepareOrigins() error {
 	history := p.instance.origins
-	if p.b.HasOrigins || !history.IsEmpty() {
-		p.outcomes = make([]outcome, len(p.b.Floats)+len(p.b.Histograms))
-	}
-	if !p.b.HasOrigins {
+	if !p.b.HasOrigins && history.IsEmpty() {
 		return nil
 	}
+	p.outcomes = make([]outcome, len(p.b.Floats)+len(p.b.Histograms))
 
 	for i := range p.b.Series {
 		s := &p.b.Series[i]
-		if s.Ref != 0 && p.b.TSDBEpoch != p.instance.tsdbEpoch || !p.hasOrigin(i) {
+		if s.Ref != 0 && p.b.TSDBEpoch != p.instance.tsdbEpoch || !p.isConverted(i) {
 			continue
 		}
 		ref := p.refOf(s)
@@ -88,6 +86,13 @@ func (p *pusher) prepareOrigins() error {
 		}
 	}
 	return nil
+}
+
+// isConverted reports whether the batch's i-th series belongs in the history. A sender uses labels before it
+// uses a reference, so a series with a reference was already looked up.
+func (p *pusher) isConverted(i int) bool {
+	s := &p.b.Series[i]
+	return p.b.HasOrigins && p.hasOrigin(i) || s.Ref == 0 && p.instance.origins.WasConverted(s.Labels)
 }
 
 // hasOrigin reports whether a sample of the batch's i-th series has an origin.
@@ -159,7 +164,7 @@ func (p *pusher) checkOrigins() {
 	// A batch can combine several requests, so the first sample of a new series may have no origin.
 	history := p.instance.origins
 	for i, ref := range p.r.Refs {
-		if ref != 0 && p.b.HasOrigins && p.hasOrigin(i) && !history.Has(ref) {
+		if ref != 0 && p.isConverted(i) && !history.Has(ref) {
 			history.Adopt(ref, math.MinInt64, math.MinInt64)
 		}
 	}
@@ -186,7 +191,12 @@ func (p *pusher) checkOrigin(at sampleIndex, t int64, origin ingesterapi.Origin,
 		return
 	}
 
-	finding := p.instance.origins.Record(p.r.Refs[at.series], t, origin, o == outcomeRepeated)
+	var finding origins.Finding
+	if ref := p.r.Refs[at.series]; ref != 0 {
+		finding = p.instance.origins.Record(ref, t, origin, o == outcomeRepeated)
+	} else if origin != 0 || p.instance.origins.WasConverted(p.b.Series[at.series].Labels) {
+		finding.Warning = ingesterapi.WarningUnverifiedRetry // The equal sample is in a block.
+	}
 	if finding.Lost {
 		*stored--
 		p.reject(at, ingesterapi.ReasonDuplicate, detailCollision)

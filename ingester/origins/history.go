@@ -80,8 +80,15 @@ func (h *History) Close() { h.charge.Release() }
 // Err returns the error of the last access to the files. h is still usable, but forgets streams at a restart.
 func (h *History) Err() error { return h.journal.err }
 
-// IsEmpty reports whether h has no series. Samples without an origin then need not be recorded.
-func (h *History) IsEmpty() bool { return len(h.table.entries) == 0 }
+// IsEmpty reports whether h knows no series. Samples without an origin then need not be recorded.
+func (h *History) IsEmpty() bool {
+	return len(h.table.entries)+len(h.journal.current)+len(h.journal.previous) == 0
+}
+
+// WasConverted reports whether a series has had samples with an origin, even before a restart.
+func (h *History) WasConverted(lset labels.Labels) bool {
+	return h.journal.get(labels.StableHash(lset)).stream != 0
+}
 
 // Has reports whether h has the series.
 func (h *History) Has(ref uint64) bool { return h.table.find(ref) != nil }
@@ -90,21 +97,28 @@ func (h *History) Has(ref uint64) bool { return h.table.find(ref) != nil }
 // samples in the head is later than maxTime. Both are math.MinInt64 if there is no such sample.
 func (h *History) Adopt(ref uint64, newest, maxTime int64) {
 	maxTime = max(maxTime, h.head.MinTime()-1) // Blocks may have earlier samples of the series.
-	h.table.add(series{
-		ref: ref, newest: newest, mergedAt: math.MinInt64, unknownThrough: max(h.unknownThrough, maxTime),
-	})
+	s := series{
+		ref: ref, newest: newest, unknownThrough: max(h.unknownThrough, maxTime),
+		mergedAt: math.MinInt64, forgottenThrough: math.MinInt64, generation: h.journal.generation - 1,
+	}
+	if lset := h.head.Labels(ref); !lset.IsEmpty() {
+		s.labelsHash = labels.StableHash(lset)
+		s.source = h.journal.get(s.labelsHash)
+	}
+	if s.source.stream != 0 {
+		s.forgottenThrough = s.unknownThrough
+	}
+	h.table.add(s)
 }
 
-// Record adds a sample that the TSDB has accepted. ref is 0 if its series has left the head. t is in milliseconds
-// since the Unix epoch. o may be 0. repeated is true if the TSDB already had an equal sample. It may be false if that
+// Record adds a sample that the TSDB has accepted. t is in milliseconds since the Unix epoch. o may be 0.
+// repeated is true if the TSDB already had an equal sample. It may be false if that
 // sample is the newest of its series. A series with earlier samples must be adopted before its first origin.
 func (h *History) Record(ref uint64, t int64, o ingesterapi.Origin, repeated bool) Finding {
 	s := h.table.find(ref)
 	switch {
 	case s == nil && o == 0:
 		return Finding{}
-	case ref == 0:
-		return Finding{Warning: ingesterapi.WarningUnverifiedRetry}
 	case s == nil:
 		h.Adopt(ref, math.MinInt64, math.MinInt64)
 		s = h.table.find(ref)
@@ -130,16 +144,9 @@ func (h *History) Record(ref uint64, t int64, o ingesterapi.Origin, repeated boo
 // follow is like source.follow, and keeps the source of s in the journal.
 func (h *History) follow(s *series, t int64, o ingesterapi.Origin) bool {
 	journaled := s.source.stream
-	if s.labelsHash == 0 {
-		lset := h.head.Labels(s.ref)
-		if lset.IsEmpty() { // A compaction has just removed the series.
-			return s.source.follow(o, t)
-		}
-		s.labelsHash = labels.StableHash(lset)
-		s.source = h.journal.get(s.labelsHash)
-	}
 	merged := s.source.follow(o, t)
-	if s.source.stream != journaled || s.generation != h.journal.generation {
+	// A series that has moved to remote write is not renewed, so that it leaves the journal.
+	if s.labelsHash != 0 && (s.source.stream != journaled || o != 0 && s.generation != h.journal.generation) {
 		h.journal.put(s.labelsHash, s.source)
 		s.generation = h.journal.generation
 	}
@@ -148,7 +155,7 @@ func (h *History) follow(s *series, t int64, o ingesterapi.Origin) bool {
 
 // EndBatch removes the series that have left the head, saves the new streams, and updates the charge.
 func (h *History) EndBatch() {
-	if h.IsEmpty() {
+	if len(h.table.entries) == 0 {
 		return
 	}
 	minTime := h.head.MinTime()

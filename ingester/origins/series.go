@@ -20,11 +20,13 @@ type series struct {
 	// unknownThrough is the latest possible timestamp of a sample that no run describes. A run must not grow
 	// across such a sample.
 	unknownThrough int64
-	newest         int64 // timestamp of the newest sample, with or without an origin
-	mergedAt       int64 // timestamp of the last sample that has revealed another stream
+	// forgottenThrough is like unknownThrough, but only for samples that had an origin.
+	forgottenThrough int64
+	newest           int64 // timestamp of the newest sample, with or without an origin
+	mergedAt         int64 // timestamp of the last sample that has revealed another stream
 
 	source     source
-	labelsHash uint64 // 0 until the source is read from the journal
+	labelsHash uint64 // 0 if a compaction removed the series before its adoption
 	generation uint32 // of the journal, when it last got the source
 }
 
@@ -46,7 +48,7 @@ func (s *series) record(t int64, o ingesterapi.Origin, repeated bool, limit func
 	var merged bool
 	switch {
 	case o == 0 && repeated: // Remote write must accept an equal sample.
-		if covered {
+		if covered || t <= s.forgottenThrough {
 			f.Warning = ingesterapi.WarningUnverifiedRetry
 		}
 	case o == 0:
@@ -116,7 +118,8 @@ func (s *series) resize(capacity int) {
 // forget removes the n oldest runs.
 func (s *series) forget(n int) {
 	if n > 0 {
-		s.unknownThrough = max(s.unknownThrough, s.runs[n-1].to)
+		s.forgottenThrough = max(s.forgottenThrough, s.runs[n-1].to)
+		s.unknownThrough = max(s.unknownThrough, s.forgottenThrough)
 		s.runs = slices.Delete(s.runs, 0, n)
 	}
 }

@@ -51,7 +51,7 @@ type Warning struct {
 const (
 	// WarningMergedStreams means that several streams write the series.
 	WarningMergedStreams = "merged_streams"
-	// WarningUnverifiedRetry means that a sample equals a stored sample, but only one of their origins is known.
+	// WarningUnverifiedRetry means that a sample equals a stored sample, but their origins cannot be compared.
 	WarningUnverifiedRetry = "unverified_retry"
 )
 

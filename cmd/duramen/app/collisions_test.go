@@ -213,3 +213,19 @@ func TestOTLPStreamsInSeparateRequestsAreReported(t *testing.T) {
 		require.Contains(t, send("a"), "has taken this millisecond")
 	}, "-limits.start-timestamps")
 }
+
+func TestRemoteWriteIsComparedAfterRestartAndFlush(t *testing.T) {
+	dir, at := t.TempDir(), time.Now().Add(-time.Minute)
+	n := startNode(t, testConfig(dir))
+	n.writeInflux(http.StatusNoContent, "", fmt.Sprint("converted,job=test value=1 ", at.UnixNano()))
+	for range 2 {
+		n.push("/api/v1/push", "", "plain", 1, at)
+		n.stop()
+		n = startNode(t, testConfig(dir))
+		n.push("/api/v1/push", "", "plain", 1, at)
+		require.NoError(t, n.distributor.CheckRetries())
+		n.push("/api/v1/push", "", "converted", 1, at)
+		require.Error(t, n.distributor.CheckRetries())
+		require.Equal(t, http.StatusOK, n.do("POST", "/ingester/flush?wait=true", nil).status)
+	}
+}
