@@ -27,8 +27,12 @@ const (
 // that a repair removes. It hard-links the files into a new subdirectory, so no data is copied. It
 // returns the path of that subdirectory.
 func NewBackup(dir string) (backup string, err error) {
-	backup = filepath.Join(dir, fmt.Sprintf("%s%d", BackupPrefix, time.Now().UnixNano()))
-	if err := os.Mkdir(backup, 0o777); err != nil {
+	// A coarse clock can return the time of the previous backup.
+	for n := time.Now().UnixNano(); backup == "" || errors.Is(err, fs.ErrExist); n++ {
+		backup = filepath.Join(dir, fmt.Sprintf("%s%d", BackupPrefix, n))
+		err = os.Mkdir(backup, 0o777)
+	}
+	if err != nil {
 		return "", err
 	}
 	for _, name := range []string{DirName, wlog.WblDirName} {
