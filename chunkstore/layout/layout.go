@@ -66,6 +66,9 @@ func Kinds() []Kind {
 
 		{Name: "identity", Pattern: "~duramen/identity.json", Copy: Dedicated},
 		{Name: "time of the last backup", Pattern: "~duramen/last-backup", Copy: Skipped},
+		// A restored bucket must not wait for the disks of the old cluster. Running ingesters write the record back.
+		{Name: "membership record", Pattern: "~duramen/ring/", Copy: Skipped},
+		{Name: "run IDs of ingesters", Pattern: "~duramen/runs/", Copy: Skipped},
 		{Name: "clock", Pattern: "~duramen/clock", Copy: Skipped},
 		{Name: "write probe", Pattern: "~duramen/probe/", Copy: Skipped},
 	}
