@@ -50,7 +50,7 @@ func (r *rollout) prepare(ctx context.Context, env cli.Env, args []string) error
 	if err != nil {
 		return err
 	}
-	if err := checkWanted(in, wanted); err != nil {
+	if err := errors.Join(checkWanted(in, wanted), r.checkRelease(ctx, in)); err != nil {
 		return cli.CheckFailed(err)
 	}
 	keys, err := r.readKeys(ctx)
@@ -83,6 +83,20 @@ func (r *rollout) prepare(ctx context.Context, env cli.Env, args []string) error
 		return err
 	}
 	r.logf("the manifests can be applied")
+	return nil
+}
+
+// checkRelease returns an error if a pod runs release 0.1.0, which cannot be upgraded zone by zone. It
+// skips pods that do not respond, because the servers also refuse to form a mixed cluster.
+func (r *rollout) checkRelease(ctx context.Context, in *installation) error {
+	for _, p := range in.pods {
+		var build struct{ Version string }
+		if p.ready() && r.call(ctx, &p, http.MethodGet, "/version", &build) == nil && build.Version == "0.1.0" {
+			return fmt.Errorf("pod %s runs release 0.1.0, so the upgrade needs a full stop; delete the StatefulSets "+
+				"and Deployments of the installation, keep their volumes, and try again. See docs/how-to/upgrade.md",
+				p.Metadata.Name)
+		}
+	}
 	return nil
 }
 

@@ -33,6 +33,7 @@ type fixture struct {
 	silent   []string // pods that the API server cannot reach
 	keys     [][]byte // cluster keys of all pods
 	emptied  bool
+	release  string // of all pods
 	// leavesOnStop is true if a-1 leaves the ring when its StatefulSet is scaled down.
 	leavesOnStop bool
 	claims       []claim
@@ -119,6 +120,8 @@ func (f *fixture) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, "not ready: starting", http.StatusServiceUnavailable)
 	case podPath == "/api/v1/cluster":
 		respond(f.health)
+	case podPath == "/version":
+		respond(object{"version": f.release})
 	case podPath == shutdownPath:
 		respond(object{"emptied": f.emptied})
 	case podPath == "/api/v1/whoami":
@@ -385,4 +388,11 @@ func TestWaitRequiresStableSuccess(t *testing.T) {
 		require.Equal(t, 18*time.Second, time.Since(start))
 		require.ErrorIs(t, r.wait(t.Context(), 0, func() error { return io.EOF }), io.EOF)
 	})
+}
+
+func TestPrepareRejectsFirstRelease(t *testing.T) {
+	f := newFixture()
+	f.release = "0.1.0"
+	require.ErrorContains(t, f.connect(t).prepare(t.Context(), cli.Env{Stdout: io.Discard}, nil), "needs a full stop")
+	require.Empty(t, f.changes)
 }
