@@ -87,6 +87,7 @@ func New(p Process) *API {
 	memberrpc.Handle(p.Members, tenantUsageMethod, a.reportTenantUsage)
 	if p.Ingester != nil {
 		memberrpc.Handle(p.Members, unshippedMethod, a.reportUnshipped)
+		memberrpc.Handle(p.Members, levelMethod, a.reportLevel)
 	}
 	if p.Compactor != nil {
 		memberrpc.Handle(p.Members, compactionMethod, a.reportCompaction)

@@ -15,6 +15,7 @@ import (
 	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/ring/memberrpc"
+	"github.com/duramendb/duramen/ring/record"
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -116,19 +117,19 @@ func (a *API) collectBlockState(ctx context.Context, id string) (compactor.Inven
 	}
 
 	if a.proc.Gossip != nil {
-		missing = append(missing, forgottenWithDataLoss(a.proc.Gossip.Ring().Entries())...)
+		missing = append(missing, abandonedDisks(a.proc.Gossip.Ring().Record())...)
 	}
 	return known, append([]memberrpc.Unreachable{}, missing...)
 }
 
-// forgottenWithDataLoss returns the ingesters that an operator removed from the ring although they
-// may have held the only replica of some samples. The ring retains these entries for a week.
-func forgottenWithDataLoss(entries []ring.Entry) (missing []memberrpc.Unreachable) {
-	for _, e := range entries {
-		if f := e.Forgotten; f != nil && f.LossAccepted {
+// abandonedDisks returns the ingesters whose loss an operator has accepted, until the other zones have
+// uploaded their replicas.
+func abandonedDisks(rec *record.Record) (missing []memberrpc.Unreachable) {
+	for _, d := range rec.Disks {
+		if d.Abandoned != 0 {
 			missing = append(missing, memberrpc.Unreachable{
-				Member: e.ID(),
-				Zone:   f.Zone,
+				Member: d.Instance,
+				Zone:   d.Zone,
 				Reason: "the ingester was removed from the ring; samples that only it held are lost",
 			})
 		}

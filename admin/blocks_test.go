@@ -5,17 +5,17 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/ring"
+	"github.com/duramendb/duramen/ring/record"
 )
 
-// TestIngesterForgottenWithDataLossIsMissing checks that the inventory reports such an ingester,
+// TestAbandonedDiskIsMissing checks that the inventory reports such a disk,
 // because the extent of the loss is unknown.
-func TestIngesterForgottenWithDataLossIsMissing(t *testing.T) {
-	missing := forgottenWithDataLoss([]ring.Entry{
-		ring.MemberEntry(ring.Member{ID: "a-0"}),
-		ring.ForgetEntry(ring.Tombstone{ID: "b-0"}), // All its samples are in the bucket.
-		ring.ForgetEntry(ring.Tombstone{ID: "c-0", Zone: "c", LossAccepted: true}),
-	})
+func TestAbandonedDiskIsMissing(t *testing.T) {
+	missing := abandonedDisks(&record.Record{Disks: []record.Disk{
+		{Instance: "a-0"},
+		{Instance: "b-0", Retired: 2},
+		{Instance: "c-0", Zone: "c", Retired: 2, Abandoned: 3},
+	}})
 	require.Len(t, missing, 1)
 	require.Equal(t, []string{"c-0", "c"}, []string{missing[0].Member, missing[0].Zone})
 }

@@ -43,7 +43,7 @@ type ClusterMember struct {
 	// since the Unix epoch.
 	Alive    bool  `json:"alive"`
 	LastSeen int64 `json:"last_seen"`
-	// Fresh is true if the member has never been ACTIVE with its data directory.
+	// Fresh is true for an ingester whose disk is not in the membership record.
 	Fresh bool `json:"fresh,omitempty"`
 	// Ownership is the fraction of all series of which the ingester holds a replica, from 0 to 1.
 	Ownership float64 `json:"ownership"`
@@ -137,15 +137,15 @@ func (a *API) syncRing(ctx context.Context, responses []memberrpc.Response[Proce
 		return false
 	}
 
-	before := a.proc.Gossip.Digest()
+	before := versionText(a.proc.Gossip)
 	for _, s := range responses {
 		m, _ := a.proc.Gossip.Ring().Get(s.Member)
-		differs := s.Value.RingDigest != digestText(a.proc.Gossip)
+		differs := s.Value.RingVersion != versionText(a.proc.Gossip)
 		if m.Has(ring.RoleIngester) && m.ID != a.proc.Members.Self() && differs {
 			_ = a.proc.Peers.Exchange(ctx, m) // After a failure, the next request retries the exchange.
 		}
 	}
-	return a.proc.Gossip.Digest() != before
+	return versionText(a.proc.Gossip) != before
 }
 
 // singleNodeMember returns this process's entry in the cluster's member list. It is used in

@@ -31,9 +31,9 @@ func (a *API) CheckEviction(ctx context.Context) error {
 	if snapshot.MaxUnavailableZones() < 1 { // There is no fault tolerance to protect.
 		return nil
 	}
-	if snapshot.HoldsOnlyLoss(self.ID) {
+	if snapshot.HoldsOnlyGap(self.ID) {
 		return errors.New("this ingester's zone may be missing recent samples, so queries need the other zones " +
-			"until those have uploaded the samples, which takes about 3 hours")
+			"until those have uploaded the samples")
 	}
 
 	for _, name := range []string{CheckDiskSpace, CheckIngesterWrites} {

@@ -2,6 +2,7 @@ package admin
 
 import (
 	"context"
+	"fmt"
 	"net/http"
 	"net/url"
 	"slices"
@@ -46,8 +47,8 @@ type ProcessHealth struct {
 	RejectsWrites string `json:"rejects_writes,omitempty"`
 	// RequiresTokens is true if the instance has a credentials file.
 	RequiresTokens bool `json:"requires_tokens,omitempty"`
-	// RingDigest is the digest of the instance's view of the ring, in hexadecimal.
-	RingDigest string `json:"ring_digest,omitempty"`
+	// RingVersion identifies the instance's membership record and placement.
+	RingVersion string `json:"ring_version,omitempty"`
 }
 
 // callerTimeParam is the parameter of healthMethod that carries the caller's current time, in
@@ -61,7 +62,7 @@ func (a *API) reportHealth(ctx context.Context, params url.Values) (ProcessHealt
 		h.ClockAhead = time.Now().UnixMilli() - callerTime
 	}
 	if a.proc.Gossip != nil {
-		h.RingDigest = digestText(a.proc.Gossip)
+		h.RingVersion = versionText(a.proc.Gossip)
 	}
 	h.Checks = a.checks.get(ctx, a.proc.Monitor.CheckAll)
 
@@ -123,7 +124,10 @@ func (c *checkCache) get(ctx context.Context, run func(context.Context) []health
 	return c.results
 }
 
-func digestText(n *gossip.Node) string { return strconv.FormatUint(n.Digest(), 16) }
+func versionText(n *gossip.Node) string {
+	r := n.Ring()
+	return fmt.Sprintf("%d/%016x", r.Epoch(), r.Version())
+}
 
 // ServeHealth serves GET /healthz, which runs all health checks of this instance. The endpoint must
 // not be used as a Kubernetes probe. A restart fixes neither a full disk nor a bucket outage, and a

@@ -1,12 +1,16 @@
 package admin
 
 import (
+	"context"
 	"net/http"
+	"net/url"
 	"strconv"
 	"strings"
 
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/version"
+	"github.com/duramendb/duramen/ring"
+	"github.com/duramendb/duramen/ring/memberrpc"
 )
 
 // UpgradeStatus is the response of GET /api/v1/upgrade.
@@ -71,7 +75,46 @@ func (a *API) ServeFinalize(w http.ResponseWriter, r *http.Request) {
 		err = errkind.New(errkind.Unprocessable, "cannot finalize: these ring members do not support format level "+
 			"%d: %s; upgrade them or remove them from the ring", s.SupportedLevel, strings.Join(s.Blockers, ", "))
 	default:
-		err = a.proc.Bucket.Finalize(r.Context())
+		if err = a.checkIngesterLevels(r.Context()); err == nil {
+			err = a.proc.Bucket.Finalize(r.Context(), s.SupportedLevel)
+		}
 	}
 	a.writeUpgradeStatus(w, err)
+}
+
+// levelMethod returns the newest format level that an ingester supports.
+const levelMethod memberrpc.Method[levelResponse] = "format-level"
+
+type levelResponse struct {
+	Level int `json:"level"`
+	// Epoch is the epoch of the ingester's membership record.
+	Epoch uint64 `json:"epoch"`
+}
+
+func (a *API) reportLevel(context.Context, url.Values) (levelResponse, error) {
+	return levelResponse{Level: a.proc.FormatLevel, Epoch: a.proc.Members.Ring().Epoch()}, nil
+}
+
+// checkIngesterLevels returns an error unless each ingester in the membership record confirms that it
+// supports the level of this build. Gossip is not enough, because it can miss a join or a rollback.
+func (a *API) checkIngesterLevels(ctx context.Context) error {
+	r := a.proc.Members.Ring()
+	if r == nil {
+		return nil
+	}
+	if waits := r.Waits(); len(waits) > 0 {
+		return errkind.New(errkind.Unavailable, "cannot finalize while the ring changes: %s", waits[0])
+	}
+	responses, _ := memberrpc.CallAll(ctx, a.proc.Members, levelMethod, nil, ring.RoleIngester)
+	confirmed := map[string]bool{}
+	for _, response := range responses {
+		confirmed[response.Member] = response.Value.Level >= a.proc.FormatLevel && response.Value.Epoch <= r.Epoch()
+	}
+	for _, d := range r.Record().Disks {
+		if !confirmed[d.Instance] {
+			return errkind.New(errkind.Unavailable, "cannot finalize: ingester %s has not confirmed that it "+
+				"supports format level %d; start or upgrade it, and retry", d.Instance, a.proc.FormatLevel)
+		}
+	}
+	return nil
 }

@@ -82,17 +82,13 @@ type Options struct {
 	InventoryDir string
 	// InventoryCounter detects removed records of the inventory. It may be nil.
 	InventoryCounter InventoryCounter
-	// ReportSoftLoss is called if a record of the inventory is missing or corrupt, before the tenant serves
-	// queries. It is nil outside of a cluster.
-	ReportSoftLoss func() error
-	// ReportLoss is called before a tenant with lost samples serves queries. All lost samples are
-	// older than the timestamp before, in milliseconds since the Unix epoch. It is nil outside of a
-	// cluster.
-	ReportLoss func(before int64) error
-	// Replicated means that other ingesters hold replicas of all acknowledged samples. If it is
-	// false, the time range of any lost samples is recorded in the tenant's manifest, so that
-	// queries over that range return a warning.
-	Replicated bool
+	// ReportLoss is called before a tenant serves queries if it may have lost replicated samples, or if
+	// the inventory cannot show that it has not. It is nil outside of a cluster.
+	ReportLoss func(reason string) error
+	// Replicated reports whether other ingesters hold replicas of all acknowledged samples. If not, the
+	// time range of any lost samples is recorded in the tenant's manifest, so that queries over that
+	// range return a warning. It must be set together with ReportLoss.
+	Replicated func() bool
 	// Writer identifies this ingester in the meta.json of its blocks.
 	Writer string
 	// Tracing starts the traces of head compactions and uploads. It may be nil.

@@ -94,7 +94,8 @@ func TestFarFutureSamplesDoNotBlockTenant(t *testing.T) {
 				f.push(new(batch).floats(x, 3, now+30_000))
 				flush(f)
 				require.Len(t, f.read()[x.String()], len(want)+1)
-				require.Less(t, f.LeaveFloor(), future, "leaving the ring must not wait for far-future samples")
+				f.clock.advance(30 * time.Second)
+				require.Greater(t, f.uploadFloor(), future, "the upload covers far-future samples without waiting")
 			})
 		}
 	}
@@ -159,7 +160,6 @@ func TestFarFutureSamplesAreAcceptedIfClockIsUntrusted(t *testing.T) {
 	x, now, day := named("x"), ms(testStart), int64(24*3600_000)
 	untrusted.Store(true)
 	f.push(new(batch).floats(x, 1, now+day))
-	require.Greater(t, f.LeaveFloor(), now+day, "the floor must cover the sample, or queries would miss it")
 	r := &ingesterapi.PushResult{}
 	err := f.Push(t.Context(), "a", &new(batch).floats(x, 2, now).Batch, r)
 	require.Equal(t, errkind.Unavailable, errkind.Of(err))
@@ -169,7 +169,7 @@ func TestFarFutureSamplesAreAcceptedIfClockIsUntrusted(t *testing.T) {
 	f.push(new(batch).floats(x, 2, now))
 	untrusted.Store(false)
 	require.Equal(t, append(floatsOf(2, now), floatsOf(1, now+day)...), f.read()[x.String()])
-	require.Less(t, f.LeaveFloor(), now+day)
+	require.Greater(t, f.uploadFloor(), now+day)
 }
 
 // TestWritesResumeAfterClockCorrection uses the real clock check, which trusts a clock that is less

@@ -86,6 +86,9 @@ type Ingester struct {
 	history         seriesHistory
 	unavailableErr  atomic.Pointer[error] // returned for all requests; nil while the ingester is serving
 
+	stoppedCleanly atomic.Bool
+	reportedBlocks sync.Map // by ULID; see reportQuarantine
+
 	readOnly atomic.Bool
 	pushing  atomic.Int64 // number of running pushes
 	writes   health.WriteTracker
@@ -189,9 +192,11 @@ func (i *Ingester) running(ctx context.Context) error {
 // stopping rejects new requests, cancels reads, waits for running requests, and closes all TSDBs. It does not
 // flush, because most stops are restarts and the WAL holds all samples that are not in a block.
 func (i *Ingester) stopping(error) error {
+	served := i.checkServing() == nil
 	i.setUnavailable(errStopping)
 	err := errors.Join(i.tenants.stop(), i.wal.Close())
 	i.compactions.Wait()
+	i.stoppedCleanly.Store(served && err == nil)
 
 	// An unavailable bucket must not delay the shutdown for long.
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
@@ -199,6 +204,9 @@ func (i *Ingester) stopping(error) error {
 	i.saveMetadata(ctx)
 	return err
 }
+
+// StoppedCleanly reports whether the service has stopped after it had opened, synced and closed all WALs.
+func (i *Ingester) StoppedCleanly() bool { return i.stoppedCleanly.Load() }
 
 // tenantForRead returns the tenant for a read request, or nil if the tenant is unknown. It returns
 // an error if the ingester is not serving or the tenant is marked for deletion.

@@ -78,7 +78,7 @@ func TestWriteDuringUnfinishedOutOfOrderCompactionKeepsEarlierSamples(t *testing
 				stop(f)
 				f.start()
 				require.Equal(t, want, f.read())
-				require.Zero(t, f.lostBefore.Load(), "the repair of the WBL must not count as a loss")
+				f.requireNoLoss() // The repair of the WBL must not count as a loss.
 			}
 		})
 	}

@@ -6,6 +6,7 @@ import (
 	"math"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 	"time"
 
@@ -14,7 +15,6 @@ import (
 	"github.com/duramendb/duramen/ingester/wal"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
-	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/tsdbtest"
 )
 
@@ -141,17 +141,17 @@ func TestInventoryDetectsLostSamples(t *testing.T) {
 			f.clock.advance(24 * time.Hour)
 
 			f.start()
-			reported := f.lostBefore.Load()
-			require.Greater(t, reported, now-1000)
+			reported := slices.Clone(f.catalog.lost)
 			require.NotEmpty(t, f.catalog.lost, "the manifest must record the loss before the first query")
 			require.LessOrEqual(t, f.catalog.lost[0].MinTime, now-1000)
+			require.Greater(t, f.catalog.lost[0].MaxTime, now-1000)
 			held, err := f.plan(math.MinInt64, math.MaxInt64)
 			require.NoError(t, err)
 			require.Equal(t, ms(f.clock.now()), held.Floor, "shipped blocks may be missing too")
 
 			f.clock.advance(time.Hour)
 			f.restart()
-			require.Equal(t, reported, f.lostBefore.Load(), "the loss is detected once")
+			require.Equal(t, reported, f.catalog.lost, "the loss is detected once")
 		})
 	}
 }
@@ -212,7 +212,7 @@ func TestInventoryAcceptsIntendedRemovals(t *testing.T) {
 			f.start()
 			_, err := f.plan(math.MinInt64, math.MaxInt64)
 			require.NoError(t, err)
-			require.Zero(t, f.lostBefore.Load())
+			require.Equal(t, name == "corrupt record", f.lossReports.Load() > 0, "the disk cannot be checked")
 			require.Empty(t, f.catalog.lost)
 		})
 	}
@@ -234,7 +234,7 @@ func TestMissingShippedBlockRaisesFloor(t *testing.T) {
 	held, err := f.plan(math.MinInt64, math.MaxInt64)
 	require.NoError(t, err)
 	require.Equal(t, ms(f.clock.now())+1, held.Floor)
-	require.Zero(t, f.lostBefore.Load())
+	f.requireNoLoss()
 }
 
 func TestBlockRemovedWhileRunningRaisesFloor(t *testing.T) {
@@ -252,7 +252,7 @@ func TestBlockRemovedWhileRunningRaisesFloor(t *testing.T) {
 		held, err := f.plan(math.MinInt64, math.MaxInt64)
 		return err == nil && held.Floor == end+1
 	}, time.Minute, 10*time.Millisecond)
-	require.Zero(t, f.lostBefore.Load())
+	f.requireNoLoss()
 }
 
 func TestHeadIsRescuedWhenWALIsRemovedWhileRunning(t *testing.T) {
@@ -268,10 +268,10 @@ func TestHeadIsRescuedWhenWALIsRemovedWhileRunning(t *testing.T) {
 	f.crash()
 	f.start()
 	require.Equal(t, floatsOf(1, now-1000, now), f.read()[x.String()])
-	require.Zero(t, f.lostBefore.Load())
+	f.requireNoLoss()
 }
 
-func TestLossOfReplicatedSamplesIsReportedOnlyToRing(t *testing.T) {
+func TestLossOfReplicatedSamplesIsReportedOnceAndOnlyToRing(t *testing.T) {
 	f := newStoppedFixture(t)
 	f.replicated = true
 	f.start()
@@ -281,7 +281,10 @@ func TestLossOfReplicatedSamplesIsReportedOnlyToRing(t *testing.T) {
 
 	f.start()
 	f.flush(true)
-	require.Equal(t, ms(testStart.Add(tenant.MaxFutureTolerance))+1, f.lostBefore.Load())
+	require.EqualValues(t, 1, f.lossReports.Load())
+	f.restart()
+	f.flush(true)
+	require.Zero(t, f.lossReports.Load(), "each report makes the disk unproven again")
 	require.Empty(t, f.catalog.lost, "other zones have the samples, so queries need no permanent warning")
 }
 

@@ -34,14 +34,14 @@ func (i *Ingester) checkInventoryCount(found int) error {
 // reportUnverifiedDisk reports that the inventory cannot show whether samples were lost.
 func (i *Ingester) reportUnverifiedDisk(reason string) error {
 	i.log.Error("cannot check the ingester's files, acknowledged samples may be lost", "reason", reason)
-	if i.opts.ReportSoftLoss == nil {
+	if i.opts.ReportLoss == nil {
 		return nil
 	}
-	return i.opts.ReportSoftLoss()
+	return i.opts.ReportLoss(reason)
 }
 
 // countInventoryRecords only logs a failure, because a full disk must prevent neither a start nor the
-// deletion of a tenant. The next start corrects the count, and reports a soft loss if it is too high.
+// deletion of a tenant. The next start corrects the count, and reports a loss if it is too high.
 func (i *Ingester) countInventoryRecords(delta int) {
 	if i.opts.InventoryCounter == nil {
 		return

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"os"
 	"path/filepath"
 	"time"
@@ -20,8 +21,7 @@ import (
 const headSpan = 3 * time.Hour
 
 // lossRecordedFile is the name of a marker file in the backup of a corrupt WAL. The marker shows that
-// the data loss has been reported: the time range of the lost samples is stored in the tenant's
-// manifest.
+// the data loss has been reported, in the tenant's manifest or through Options.ReportLoss.
 const lossRecordedFile = "recorded"
 
 // recordLossTimeout is the timeout, at startup, for writing the time range of a tenant's lost samples
@@ -36,24 +36,42 @@ const recordLossTimeout = 5 * time.Second
 // return a warning.
 func (inst *tsdbInstance) reportLoss() error {
 	opts := &inst.tenant.ing.opts
-	var before int64
 	for i := range inst.report.LostWAL {
-		d := &inst.report.LostWAL[i]
-		lost, err := lostRange(d, 0, 1, 0)
+		recorded := filepath.Join(inst.report.LostWAL[i].Backup, lossRecordedFile)
+		if fsutil.Exists(recorded) {
+			continue
+		}
+		if opts.ReportLoss == nil || !opts.Replicated() {
+			inst.lossUnrecorded.Store(true)
+			continue
+		}
+
+		err := opts.ReportLoss("files of tenant " + inst.tenant.id + " are corrupt or missing")
+		if err == nil {
+			err = fsutil.WriteFile(recorded, []byte("The loss was reported to the cluster.\n"))
+		}
 		if err != nil {
+			return fmt.Errorf("failed to notify other ring members that this ingester lost samples: %w", err)
+		}
+	}
+	return nil
+}
+
+// reportQuarantine reports the corrupt blocks that may not be in the bucket as a loss, once per process. The
+// other zones then upload their replicas. Without replicas, it returns an error for such a block.
+func (inst *tsdbInstance) reportQuarantine() error {
+	t, opts := inst.tenant, &inst.tenant.ing.opts
+	if opts.ReportLoss == nil || !opts.Replicated() {
+		return inst.checkQuarantine(math.MinInt64, math.MaxInt64)
+	}
+	for _, q := range inst.blocks.Lost() {
+		if _, reported := t.ing.reportedBlocks.Load(q.ULID); reported {
+			continue
+		}
+		if err := opts.ReportLoss(fmt.Sprintf("block %s of tenant %s is corrupt", q.ULID, t.id)); err != nil {
 			return err
 		}
-		before = max(before, lost.MaxTime)
-		if !opts.Replicated && !fsutil.Exists(filepath.Join(d.Backup, lossRecordedFile)) {
-			inst.lossUnrecorded.Store(true)
-		}
-	}
-
-	if before == 0 || opts.ReportLoss == nil {
-		return nil
-	}
-	if err := opts.ReportLoss(before); err != nil {
-		return fmt.Errorf("failed to notify other ring members that this ingester lost samples: %w", err)
+		t.ing.reportedBlocks.Store(q.ULID, true)
 	}
 	return nil
 }

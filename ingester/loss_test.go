@@ -94,9 +94,7 @@ func TestLostRangeOfCheckpointOrMissingSegment(t *testing.T) {
 
 var _ Catalog = (*manifest.Owner)(nil)
 
-// TestLossIsReportedUntilBackupIsRemoved checks that an ingester with a corrupt WAL reports the
-// loss at every startup, until an operator removes the WAL backup.
-func TestLossIsReportedUntilBackupIsRemoved(t *testing.T) {
+func TestCorruptWALIsRecordedOnce(t *testing.T) {
 	origin := t.TempDir()
 	a := tsdbtest.Open(t, origin)
 	tsdbtest.Fill(t, a.DB, tsdbtest.Ledger{}, 200, 0, 200)
@@ -112,10 +110,11 @@ func TestLossIsReportedUntilBackupIsRemoved(t *testing.T) {
 		require.NoError(t, os.Chtimes(path, written, written))
 	}
 	f.start()
-	require.Equal(t, written.Add(tenant.MaxFutureTolerance).UnixMilli()+1, f.lostBefore.Load())
+	require.Len(t, f.catalog.lost, 1)
+	require.Equal(t, written.Add(tenant.MaxFutureTolerance).UnixMilli()+1, f.catalog.lost[0].MaxTime)
+	f.catalog.lost = nil
 	f.restart()
-	require.Equal(t, written.Add(tenant.MaxFutureTolerance).UnixMilli()+1, f.lostBefore.Load(),
-		"the reported time must not grow with each restart")
+	f.requireNoLoss()
 	f.stop()
 	backups, err := filepath.Glob(filepath.Join(dir, "*aside*"))
 	require.NoError(t, err)
@@ -124,5 +123,5 @@ func TestLossIsReportedUntilBackupIsRemoved(t *testing.T) {
 		require.NoError(t, os.RemoveAll(backup))
 	}
 	f.start()
-	require.Zero(t, f.lostBefore.Load())
+	f.requireNoLoss()
 }

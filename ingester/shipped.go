@@ -124,24 +124,3 @@ func (i *Ingester) FlushAll(ctx context.Context) error {
 	_, errs := i.flushEach(ctx, tenants, true)
 	return errors.Join(slices.CompactFunc(errs, errors.Is)...) // Report a cancellation only once.
 }
-
-// LeaveFloor returns the time, in Unix milliseconds, before which queries must read from the bucket
-// once this ingester has left the ring. This is the current time, or just after the ingester's
-// newest sample if that is later. Samples far in the future do not count, unless the local clock
-// may be wrong.
-func (i *Ingester) LeaveFloor() int64 {
-	now := i.now()
-	end, trusted := now.UnixMilli(), i.opts.ClockCheck.Trusts(now)
-	// Closed tenants have only older samples, so they are skipped.
-	for inst := range i.tenants.openInstances() {
-		for _, t := range []int64{inst.maxTime.Load(), inst.db.Head().MaxOOOTime()} {
-			// Ignore samples far in the future, because the ingester cannot delay leaving until
-			// then. If clock skew is suspected, they may not really be in the future, so they
-			// count.
-			if !trusted || !isFarFuture(t, now) {
-				end = max(end, t+1)
-			}
-		}
-	}
-	return end
-}

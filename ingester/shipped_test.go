@@ -47,10 +47,9 @@ func TestShippedUpTo(t *testing.T) {
 	require.Equal(t, now, f.ShippedUpTo(), "all samples are in the bucket")
 	tenants, _ = f.Unshipped()
 	require.Empty(t, tenants)
-	require.Equal(t, now, f.LeaveFloor())
+	require.Equal(t, t0+50*minute+1, f.uploadFloor())
 
 	f.push(new(batch).floats(named("m"), 1, now+minute))
-	require.Equal(t, now+minute+1, f.LeaveFloor(), "the floor must cover a sample in the near future")
 	require.LessOrEqual(t, f.ShippedUpTo(), now)
 	require.Greater(t, f.ShippedUpTo(), t0+50*minute, "uploaded samples must stay shipped")
 	require.NoError(t, f.FlushAll(t.Context()))
@@ -62,10 +61,10 @@ func TestShippedUpTo(t *testing.T) {
 	require.Empty(t, tenants)
 }
 
-// TestLeaveFloorIgnoresEndOfOutOfOrderBlock checks that a leaving ingester does not wait for the
+// TestUploadFloorIgnoresEndOfOutOfOrderBlock checks that a leaving ingester does not wait for the
 // end of an out-of-order block. Such a block ends with its block range, which may be hours after
 // its samples.
-func TestLeaveFloorIgnoresEndOfOutOfOrderBlock(t *testing.T) {
+func TestUploadFloorIgnoresEndOfOutOfOrderBlock(t *testing.T) {
 	f := newFixture(t)
 	// At least one of the two times is not at the end of a block range.
 	for _, passed := range []time.Duration{30 * time.Minute, time.Hour} {
@@ -74,7 +73,7 @@ func TestLeaveFloorIgnoresEndOfOutOfOrderBlock(t *testing.T) {
 		f.push(new(batch).floats(named("m"), 1, now))
 		f.push(new(batch).floats(named("m"), 1, now-60_000))
 		require.NoError(t, f.FlushAll(t.Context()))
-		require.Equal(t, now+1, f.LeaveFloor())
+		require.Equal(t, now+1, f.uploadFloor())
 	}
 }
 

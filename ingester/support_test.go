@@ -156,14 +156,14 @@ type fixture struct {
 	clock      *testClock
 	bkt        bucket.Bucket   // holds the deletion marks; survives a restart
 	clockCheck wallclock.Check // Options.ClockCheck for the next start
-	// replicated is Options.Replicated for the next start. lostBefore is the last argument of
-	// Options.ReportLoss.
-	replicated bool
-	lostBefore atomic.Int64
-	pressure   atomic.Int64 // result of Options.Pressure
-	accounts   *memaccount.Accounts
-	log        slog.Handler
-	stop       func()
+	// replicated is Options.Replicated for the next start. lossReports counts the calls of
+	// Options.ReportLoss since the last start.
+	replicated  bool
+	lossReports atomic.Int64
+	pressure    atomic.Int64 // result of Options.Pressure
+	accounts    *memaccount.Accounts
+	log         slog.Handler
+	stop        func()
 }
 
 // testStart is the initial time of the test clock. It lies on a block boundary.
@@ -213,10 +213,11 @@ func (f *fixture) start() {
 	opts.ClockCheck = f.clockCheck
 	opts.Pressure = func() memory.Pressure { return memory.Pressure(f.pressure.Load()) }
 	opts.Accounts = f.accounts
-	f.lostBefore.Store(0)
-	opts.Replicated = f.replicated
-	opts.ReportLoss = func(before int64) error {
-		f.lostBefore.Store(before)
+	f.lossReports.Store(0)
+	replicated := f.replicated
+	opts.Replicated = func() bool { return replicated }
+	opts.ReportLoss = func(string) error {
+		f.lossReports.Add(1)
 		return nil
 	}
 	i, err := New(testConfig(), opts, f.bkt, f.catalog, f.limits, f.clock.now,
@@ -335,3 +336,10 @@ func named(name string) labels.Labels { return labels.FromStrings("__name__", na
 func ms(t time.Time) int64 { return t.UnixMilli() }
 
 func (l *testLimits) StartTimestamps(string) bool { return l.startTimestamps.Load() }
+
+// requireNoLoss checks that neither the cluster nor the manifest has received a loss.
+func (f *fixture) requireNoLoss() {
+	f.t.Helper()
+	require.Zero(f.t, f.lossReports.Load())
+	require.Empty(f.t, f.catalog.lost)
+}

@@ -7,15 +7,15 @@ import (
 // BenchmarkNew measures rebuilding a ring of 300 ingesters, which happens about once per heartbeat.
 func BenchmarkNew(b *testing.B) {
 	entries := entriesOf(cluster(100, "a", "b", "c"))
-	r := New(Config{}, entries, start)
+	r := newRing(Config{}, entries, start)
 	b.Run("first", func(b *testing.B) {
 		for b.Loop() {
-			New(Config{}, entries, start)
+			New(Config{}, r.Record(), entries, start)
 		}
 	})
 	b.Run("next", func(b *testing.B) {
 		for b.Loop() {
-			r.Next(entries, start)
+			r.Next(r.Record(), entries, start)
 		}
 	})
 }
@@ -23,14 +23,14 @@ func BenchmarkNew(b *testing.B) {
 // BenchmarkTable measures computing the replica table, which happens on the first lookup after a
 // placement change.
 func BenchmarkTable(b *testing.B) {
-	l := New(Config{}, entriesOf(cluster(100, "a", "b", "c")), start).layout
+	l := newRing(Config{}, entriesOf(cluster(100, "a", "b", "c")), start).layout
 	for b.Loop() {
 		l.computeReplicaTable()
 	}
 }
 
 func BenchmarkReplicas(b *testing.B) {
-	r := New(Config{}, entriesOf(cluster(100, "a", "b", "c")), start)
+	r := newRing(Config{}, entriesOf(cluster(100, "a", "b", "c")), start)
 	for name, shard := range map[string]int{"all": 0, "shard of 30": 30} {
 		b.Run(name, func(b *testing.B) {
 			p := r.Placement("t", shard)
@@ -44,7 +44,7 @@ func BenchmarkReplicas(b *testing.B) {
 }
 
 func BenchmarkReadZones(b *testing.B) {
-	r := New(Config{}, entriesOf(cluster(100, "a", "b", "c")), start)
+	r := newRing(Config{}, entriesOf(cluster(100, "a", "b", "c")), start)
 	for b.Loop() {
 		r.ReadZones()
 	}

@@ -6,12 +6,15 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/ring/record"
 )
 
 func TestEntryRoundTrip(t *testing.T) {
 	m := ingester("a", 3)
 	m.Roles = []Role{RoleIngester, RoleQuerier}
-	m.HTTPAddress, m.State, m.Fresh, m.LostBefore, m.Floor, m.Version = "h:1", Leaving, true, 5, 6, "v1"
+	m.HTTPAddress, m.State, m.Fresh, m.Version = "h:1", Leaving, true, "v1"
+	m.Report = record.Report{Stored: 7, Active: true, Uploaded: 6, UploadedProven: 5, Floor: 4}
 	data, err := json.Marshal(MemberEntry(m))
 	require.NoError(t, err)
 	require.Contains(t, string(data), `"state":"LEAVING"`)
@@ -20,14 +23,6 @@ func TestEntryRoundTrip(t *testing.T) {
 	require.NoError(t, json.Unmarshal(data, &back))
 	m.Seen = 0
 	require.Equal(t, m, back.Member)
-	require.Nil(t, back.Forgotten)
-
-	tomb := Tombstone{ID: "x", Epoch: 3, At: 4, Zone: "a", Floor: 5, LossAccepted: true}
-	data, err = json.Marshal(ForgetEntry(tomb))
-	require.NoError(t, err)
-	require.NoError(t, json.Unmarshal(data, &back))
-	require.Equal(t, &tomb, back.Forgotten)
-	require.Equal(t, Member{ID: "x"}, back.Member)
 }
 
 // TestEntryPreservesUnknownFields checks that fields and states of a newer version are accepted and
@@ -54,7 +49,6 @@ func TestUnmarshalRejectsInvalidEntry(t *testing.T) {
 		"ordinal":           `{"id":"a","ordinal":70000}`,
 		"negative ordinal":  `{"id":"a","ordinal":-2}`,
 		"epoch":             `{"id":"a","epoch":18446744073709551615}`,
-		"forgotten epoch":   `{"id":"a","forgotten":{"epoch":18446744073709551615}}`,
 		"no JSON":           `{"id":`,
 		"size":              `{"id":"a","more":"` + strings.Repeat("a", maxEntryBytes) + `"}`,
 	} {
@@ -84,15 +78,14 @@ func FuzzEntry(f *testing.F) {
 		}
 		require.NoError(t, json.Unmarshal(out, &again))
 		require.Equal(t, e.Member, again.Member)
-		require.Equal(t, e.Forgotten, again.Forgotten)
 		table := NewTable()
 		Merge(table, start, e, again)
 		require.Equal(t, 1, table.Len())
-		r := New(Config{ReplicationFactor: 1}, table.Entries(), start)
+		r := newRing(Config{ReplicationFactor: 1}, table.Entries(), start)
 		if replicas := r.Placement("t", 1).Replicas(7); replicas.Err == nil {
 			require.Equal(t, []int32{0}, replicas.Members)
 		}
 		r.ReadZones()
-		r.Forget(e.ID(), start)
+		r.Waits()
 	})
 }

@@ -17,10 +17,9 @@ func TestLacking(t *testing.T) {
 	down.Seen, leaving.State, left.State = 0, Leaving, Left
 	querier := Member{ID: "querier", Roles: []Role{RoleQuerier}, State: Active}
 	stopped := Member{ID: "stopped", Roles: []Role{RoleQuerier}, State: Leaving}
-	entries := append(entriesOf([]Member{upgraded, down, leaving, left, querier, stopped}),
-		ForgetEntry(Tombstone{ID: "forgotten"}))
+	entries := entriesOf([]Member{upgraded, down, leaving, left, querier, stopped})
 
-	r := New(Config{}, entries, start)
+	r := newRing(Config{}, entries, start)
 	require.Equal(t, []Member{down, leaving}, r.Lacking(feature, RoleIngester))
 	require.Equal(t, []Member{down, leaving, querier}, r.Lacking(feature))
 	require.Empty(t, ringOf(3, upgraded, querier).Lacking(feature, RoleIngester))

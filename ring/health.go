@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 )
 
 // Condition is the health of a ring member as other members observe it. In contrast, State is what
@@ -107,15 +108,14 @@ type healthEvaluator struct {
 func (v *healthEvaluator) checkReads() {
 	zones := v.ring.ReadZones()
 	v.spareReads = v.ring.MaxUnavailableZones()
-	// For each zone with a hard loss, the time before which queries cannot use it.
-	var lost []int64
 	for _, z := range zones {
 		v.zones = append(v.zones, z.Name)
 		var unavailable []string
 		for _, m := range z.Members {
-			// A new ingester serves queries while it is still JOINING: it must introduce itself to all
-			// members before it accepts writes. During a scale-up, every zone has such an ingester.
-			if m.State == Joining && v.condition(m) != Unreachable && v.condition(m) != Starting {
+			// A new ingester serves queries while it is still JOINING: it must introduce itself before it
+			// accepts writes. During a scale-up, every zone has such an ingester.
+			isNew := m.State == Joining && m.Report.Stored > 0 && !m.Report.Active
+			if isNew && v.condition(m) != Unreachable && v.condition(m) != Starting {
 				v.otherProblems = append(v.otherProblems, m.ID+" "+v.unavailableReason(m))
 			} else if why := v.unavailableReason(m); why != "" {
 				unavailable = append(unavailable, m.ID+" "+why)
@@ -130,19 +130,16 @@ func (v *healthEvaluator) checkReads() {
 			v.available = append(v.available, z.Name)
 		}
 
-		if z.CompleteFrom > math.MinInt64 {
+		if z.Gap != "" {
 			v.lossy++
-			if z.HardLossFrom > math.MinInt64 {
-				lost = append(lost, z.HardLossFrom)
-			}
-			v.reasons = append(v.reasons,
-				fmt.Sprintf("zone %s may be missing samples before %s that the other zones have not uploaded yet",
-					z.Name, formatTime(z.CompleteFrom)))
+			v.reasons = append(v.reasons, fmt.Sprintf("zone %s may be missing samples, because %s", z.Name, z.Gap))
 		}
 	}
 
-	for _, zone := range v.ring.awaitedZones(zones) {
-		v.reasons = append(v.reasons, "zone "+zone+" has no ACTIVE ingester yet")
+	v.reasons = append(v.reasons, v.ring.Waits()...)
+	if lost := v.ring.record.Lost; lost.Start == math.MinInt64 {
+		v.otherProblems = append(v.otherProblems, fmt.Sprintf("queries before %s warn of lost samples; see "+
+			"DELETE /ring/lost-range", time.UnixMilli(lost.End).UTC().Format(time.RFC3339)))
 	}
 	if known := v.ring.RF(); len(v.zones) < known {
 		v.reasons = append(v.reasons,
@@ -150,12 +147,8 @@ func (v *healthEvaluator) checkReads() {
 				known, len(v.zones)))
 	}
 
-	slices.SortFunc(lost, func(a, b int64) int { return cmp.Compare(b, a) })
-	switch {
-	case v.spareReads < 0:
+	if degraded, _ := v.ring.ReadQuorum(); len(v.available) < degraded {
 		v.failing = append(v.failing, "queries")
-	case v.spareReads < len(lost):
-		v.failing = append(v.failing, "queries for data before "+formatTime(lost[v.spareReads]))
 	}
 }
 
@@ -163,7 +156,7 @@ func (v *healthEvaluator) checkReads() {
 // It returns "" if m is available.
 func (v *healthEvaluator) unavailableReason(m Member) string {
 	switch {
-	case v.condition(m) == Unreachable:
+	case v.condition(m) == Unreachable || m.Has(RoleIngester) && m.Address == "":
 		return "is unreachable"
 	case m.State == Joining:
 		return "is starting"
@@ -344,9 +337,9 @@ func (v *healthEvaluator) describeTolerance(spare int) string {
 		return "Do not restart another zone: " + why
 	case len(v.reasons) > 0:
 		return "Do not restart any zone: " + why
-	case v.spareReads > 0 && len(v.singlePoints) > 0:
+	case v.ring.RF() > 1 && len(v.singlePoints) > 0:
 		return strings.TrimSpace("Writes need all replicas and are delayed while a zone restarts" + but + ". " + why)
-	case v.spareReads > 0:
+	case v.ring.RF() > 1:
 		return strings.TrimSpace("Writes need all replicas and are delayed while a zone restarts. " + why)
 	default:
 		return strings.TrimSpace(

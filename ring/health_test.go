@@ -7,14 +7,15 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/ring/record"
 )
 
 // TestHealth checks the exact summary, because operators use it to decide whether to restart a
 // zone.
 func TestHealth(t *testing.T) {
 	set := func(state State) func(*Member) { return func(m *Member) { m.State = state } }
-	lost := func(m *Member) { m.LostBefore, m.ShippedUpTo = ms(start), 0 }
-	tail := func(m *Member) { lost(m); m.SoftLoss = true }
+	joined := func(m *Member) { m.State, m.Report.Stored = Joining, 1 }
 	fresh := func(m *Member) { m.State, m.Fresh = Joining, true }
 	with := func(members []Member, changes ...any) []Member {
 		for i := 0; i < len(changes); i += 2 {
@@ -33,6 +34,7 @@ func TestHealth(t *testing.T) {
 		unreachable []string
 		full        []string // members that reject writes
 		starting    []string
+		unproven    []string
 		level       Level
 		spare       int
 		want        string
@@ -60,7 +62,7 @@ func TestHealth(t *testing.T) {
 		},
 		"a scale-up adds an ingester to every zone": {
 			members: with(cluster(2, "a", "b", "c"),
-				"ingester-a-1", set(Joining), "ingester-b-1", set(Joining), "ingester-c-1", set(Joining)),
+				"ingester-a-1", joined, "ingester-b-1", joined, "ingester-c-1", joined),
 			level: LevelWarn, spare: 1,
 			want: "Zones a, b and c are available. Any one zone can fail or be restarted. ingester-a-1 is starting, " +
 				"ingester-b-1 is starting, and 1 more.",
@@ -104,22 +106,17 @@ func TestHealth(t *testing.T) {
 			want: "Degraded: only zone c is fully available. Queries and writes are failing: ingester-a-0 is " +
 				"unreachable, ingester-b-0 is unreachable.",
 		},
-		"lost disk not yet covered by uploads": {
-			members: with(three, "ingester-b-0", lost), level: LevelWarn,
-			want: "Zones a, b and c are available. Do not restart any zone: zone b may be missing samples before " +
-				"2026-03-01T12:00:00Z that the other zones have not uploaded yet.",
+		"unproven disk": {
+			members: three, unproven: []string{"ingester-b-0"}, level: LevelWarn,
+			want: "Zones a, b and c are available. Do not restart any zone: zone b may be missing samples, because " +
+				"ingester-b-0 may have lost samples, the unproven start of ingester-b-0 needs the uploads of the " +
+				"other zones; waiting for ingester-a-0, ingester-a-1, ingester-c-0, ingester-c-1: " +
+				record.Options + ".",
 		},
-		"lost disk and another zone down": {
-			members: with(three, "ingester-b-0", lost), unreachable: []string{"ingester-a-0"}, level: LevelBad,
-			want: "Degraded: only zones b and c are fully available. Queries for data before 2026-03-01T12:00:00Z " +
-				"are failing: ingester-a-0 is unreachable, zone b may be missing samples before 2026-03-01T12:00:00Z " +
-				"that the other zones have not uploaded yet.",
-		},
-		"lost WAL tail and another zone down": {
-			members: with(three, "ingester-b-0", tail), unreachable: []string{"ingester-a-0"}, level: LevelWarn,
+		"unproven disk and another zone down": {
+			members: three, unproven: []string{"ingester-b-0"}, unreachable: []string{"ingester-a-0"}, level: LevelWarn,
 			want: "Degraded: only zones b and c are fully available. Do not restart another zone: ingester-a-0 is " +
-				"unreachable, zone b may be missing samples before 2026-03-01T12:00:00Z that the other zones have " +
-				"not uploaded yet.",
+				"unreachable, zone b may be missing samples, because ingester-b-0 may have lost samples, and 1 more.",
 		},
 		"more zones than replicas": {
 			members: cluster(1, "a", "b", "c", "d"), level: LevelOK, spare: 1,
@@ -228,15 +225,15 @@ func TestHealth(t *testing.T) {
 			spare:   1,
 			want:    "Zones a, b and c are available. Any one zone can fail or be restarted.",
 		},
-		"lost disk, lost WAL tail and a zone down": {
+		"two unproven disks and a zone down": {
 			rf:          5,
-			members:     with(cluster(1, "a", "b", "c", "d", "e"), "ingester-a-0", lost, "ingester-b-0", tail),
+			members:     cluster(1, "a", "b", "c", "d", "e"),
+			unproven:    []string{"ingester-a-0", "ingester-b-0"},
 			unreachable: []string{"ingester-c-0"},
 			level:       LevelWarn,
 			want: "Degraded: only zones a, b, d and e are fully available. Do not restart another zone: zone " +
-				"a may be missing samples before 2026-03-01T12:00:00Z that the other zones have not uploaded yet, " +
-				"zone b may be missing samples before 2026-03-01T12:00:00Z that the other zones have not uploaded " +
-				"yet, and 1 more.",
+				"a may be missing samples, because ingester-a-0 may have lost samples, zone b may be missing " +
+				"samples, because ingester-b-0 may have lost samples, and 3 more.",
 		},
 		"five replicas and queriers in two zones": {
 			rf: 5,
@@ -271,7 +268,11 @@ func TestHealth(t *testing.T) {
 						role(string(of)+"-2", "", of))
 				}
 			}
-			r := New(Config{ReplicationFactor: c.rf}, entriesOf(members), start.Add(time.Second))
+			rec := recordOf(Config{ReplicationFactor: c.rf}, entriesOf(members))
+			for _, id := range c.unproven {
+				rec.MarkUnproven(rec.Holder(id), false, 0)
+			}
+			r := New(Config{}, rec, entriesOf(members), start.Add(time.Second))
 			h := r.Health(func(m Member) Condition { return conditions[m.ID] })
 			require.Equal(t, c.want, h.Summary)
 			require.Equal(t, c.level, h.Level)
@@ -302,7 +303,7 @@ func TestSpareZonesCanFail(t *testing.T) {
 			m := &members[rnd.IntN(len(members))]
 			m.State, conditions[m.ID] = State(rnd.IntN(6)), Condition(rnd.IntN(4))
 		}
-		r := New(Config{ReplicationFactor: 1 + rnd.IntN(5)}, entriesOf(members), start)
+		r := newRing(Config{ReplicationFactor: 1 + rnd.IntN(5)}, entriesOf(members), start)
 		before := r.Health(func(m Member) Condition { return conditions[m.ID] })
 		if before.SpareZones == 0 {
 			continue

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/duramendb/duramen/internal/version"
+	"github.com/duramendb/duramen/ring/record"
 )
 
 // Role is a component that a process runs, such as the ingester or the querier.
@@ -22,7 +23,7 @@ const (
 
 // NoOrdinal is the value of Member.Ordinal for a member that has no ordinal, the number that
 // determines which series an ingester stores. That applies to members that are not ingesters, and
-// to new ingesters that have not chosen a number yet.
+// to new ingesters that are not in the membership record yet.
 const NoOrdinal = -1
 
 // Member is the information that an instance announces about itself in the ring. Times are in
@@ -44,16 +45,15 @@ type Member struct {
 	Address     string `json:"address,omitempty"`
 	HTTPAddress string `json:"http_address,omitempty"`
 	State       State  `json:"state"`
-	// Fresh is true if this data directory has never been ACTIVE. A Joining member that is Fresh
-	// holds no samples.
+	// Fresh is true for an ingester whose disk is not in the membership record. The Ring derives Fresh,
+	// Generation and Ordinal from the record.
 	Fresh bool `json:"fresh,omitempty"`
-	// Unintroduced is true while a joining ingester has not yet sent its ring entry to enough zones
-	// for every query to find it. Queriers may not know such an ingester, so informing it does not
-	// help another new ingester to become known. It also cannot complete a read quorum: see
-	// Ring.AwaitedZones.
-	Unintroduced bool `json:"unintroduced,omitempty"`
+	// Generation is record.Disk.Generation of an ingester's disk.
+	Generation uint64 `json:"-"`
+	// Report is the evidence of an ingester for changes of the membership record.
+	Report record.Report `json:"report,omitzero"`
 	// Epoch increases with each start of the instance, and Counter with each announcement within an
-	// epoch. Together they order the instance's entries.
+	// epoch. Together they order the instance's entries. They are unrelated to the record's epoch.
 	Epoch   uint64 `json:"epoch"`
 	Counter uint64 `json:"counter"`
 	// Heartbeat is the time of this announcement by the member's own clock. It is displayed and
@@ -64,15 +64,7 @@ type Member struct {
 	Interval int64 `json:"interval,omitempty"`
 	// RunID identifies the process that made this announcement. It changes at every start.
 	RunID string `json:"life,omitempty"`
-	// SavedCounter is the highest Counter that the member had written to its disk at the time of
-	// this announcement. If the disk later holds a lower counter, it was rolled back.
-	SavedCounter uint64 `json:"saved,omitempty"`
-	// PreviousRunID and PreviousCounter identify the last announcement that the member found on its
-	// disk at startup. If a peer knows a later saved announcement, the disk was rolled back.
-	PreviousRunID   string `json:"previous_life,omitempty"`
-	PreviousCounter uint64 `json:"previous,omitempty"`
-	// Registered is the time of the first start with this data directory. If two ingesters claim
-	// the same ordinal, the earlier registration wins.
+	// Registered is the time of the first start with this data directory.
 	Registered int64 `json:"registered,omitempty"`
 	// ShippedUpTo is the ingester's upload progress. Every sample that it has accepted so far with
 	// an earlier timestamp is in the bucket.
@@ -83,28 +75,10 @@ type Member struct {
 	// LeasedUntil is a timestamp after which this instance has leased no sample time to a replica of
 	// an HA pair. It is 0 if the instance has never voted. See Ring.Voters.
 	LeasedUntil int64 `json:"leased_until,omitempty"`
-	// LostBefore marks possible data loss on the ingester's disk. Samples with earlier timestamps
-	// that were accepted under this instance ID may be missing from both the disk and the bucket.
-	// This happens if the disk is new, rolled back or corrupt, or was temporarily replaced. 0 means
-	// no loss.
-	LostBefore int64 `json:"lost_before,omitempty"`
-	// SoftLoss is true if the loss in LostBefore is soft.
-	SoftLoss bool `json:"lost_moment,omitempty"`
-	// Floor is the timestamp below which queries must read the bucket. Older samples that earlier
-	// runs of this instance accepted are in the bucket and may be nowhere else. For a member that
-	// has Left, this covers all of its samples. 0 means no floor.
-	Floor int64 `json:"floor,omitempty"`
 	// Version is the member's release. It is only displayed: decisions must use Features, which lists
 	// the calls and formats that the member supports. It can include names that this build does not know.
 	Version  string            `json:"version,omitempty"`
 	Features []version.Feature `json:"features,omitempty"`
-	// ReplicationFactor is the member's configured replication factor, or 0 if it is not announced.
-	// It must be the same on all members.
-	ReplicationFactor int `json:"replication_factor,omitempty"`
-
-	// BucketID is the identity of the bucket that the member uses. If the member finds a different
-	// bucket, BucketID remains the expected identity. It is empty if unknown or not announced.
-	BucketID string `json:"bucket_id,omitempty"`
 
 	// Seen is the local time at which this process last received a newer entry of the member. For
 	// the first entry of a member, it is the entry's Heartbeat, capped at the current time. It is
@@ -127,9 +101,8 @@ func (m *Member) Has(role Role) bool { return slices.Contains(m.Roles, role) }
 // check that the member is reachable.
 func (m *Member) Writable() bool { return m.State == Active && m.Ordinal >= 0 }
 
-// HoldsData reports whether the member may hold samples that exist nowhere else. It is false for a
-// new member that has never been ACTIVE, and for a member that has uploaded all samples and left
-// the ring.
+// HoldsData reports whether an ingester may hold samples that are not in the bucket, which is the case
+// while its disk is in the membership record.
 func (m *Member) HoldsData() bool {
 	switch m.State {
 	case Left:
@@ -141,23 +114,22 @@ func (m *Member) HoldsData() bool {
 	}
 }
 
-// State is the lifecycle state that a member announces. No other member can change it.
+// State is the lifecycle state that a member announces.
 type State uint8
 
 // The member states, in lifecycle order. Only Active members receive writes.
 const (
-	// Joining means that the member is starting, for example replaying its WAL or waiting for an
-	// ordinal. It accepts no writes.
+	// Joining means that the member is starting, for example replaying its WAL or waiting for other
+	// ingesters. It accepts no writes.
 	Joining State = iota
 	// Active means that the member accepts writes and serves queries.
 	Active
 	// ReadOnly means that the member is draining. It rejects writes and serves queries.
 	ReadOnly
-	// Leaving means that the member is being removed. It serves queries until all of its samples
-	// are in the bucket.
+	// Leaving means that the member is being removed. If an ingester runs, it serves queries until
+	// all of its samples are in the bucket.
 	Leaving
-	// Left means that the member is gone and all of its samples are in the bucket. Its entry stays
-	// in the ring, so that queries know to read these samples from the bucket.
+	// Left means that the member is gone and all of its samples are in the bucket.
 	Left
 	// Unknown stands for a state that only a newer version knows. Such a member receives no writes
 	// and may hold samples.

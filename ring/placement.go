@@ -6,19 +6,18 @@ import (
 	"fmt"
 	"hash/fnv"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/ring/record"
 )
 
 const (
 	// Partitions is the number of hash partitions into which each tenant's series are divided.
 	Partitions = 1 << 16
-	// MaxOrdinal is the largest valid ordinal, the number of an ingester within its zone. The limit
-	// keeps a mistyped number in an instance ID from being used as an ordinal.
-	MaxOrdinal = 1<<16 - 1
+	// MaxOrdinal is the largest valid ordinal, the number of an ingester within its zone.
+	MaxOrdinal = record.MaxOrdinal
 	// maxPlacements limits the number of cached per-tenant mappings from series to ingesters. A
 	// mapping uses a few hundred bytes and takes microseconds to recompute.
 	maxPlacements = 10_000
@@ -81,7 +80,7 @@ type zoneMember struct {
 	writable bool
 }
 
-func newLayout(cfg Config, members []Member) *layout {
+func newLayout(cfg Config, rec *record.Record, members []Member) *layout {
 	l := &layout{
 		rf: cfg.ReplicationFactor, quorum: cfg.quorum(), cache: &placementCache{tenants: map[tenantKey]*Placement{}},
 	}
@@ -95,7 +94,11 @@ func newLayout(cfg Config, members []Member) *layout {
 			cmp.Compare(a.ID, b.ID))
 	})
 
-	l.version = versionOf(cfg, l.ingesters)
+	l.version = versionOf(cfg, rec, l.ingesters)
+	if err := rec.CheckOpen(); err != nil {
+		l.err = errkind.Wrap(errkind.Unavailable, err)
+		return l
+	}
 	l.zones = zonesOf(cfg, l.ingesters)
 	if len(l.zones) < l.quorum {
 		l.err = l.noQuorumError(cfg)
@@ -106,12 +109,11 @@ func newLayout(cfg Config, members []Member) *layout {
 // zonesOf groups ingesters by zone, in preparation for assigning series to them. The input must be
 // sorted by zone. Zones in which no ingester accepts writes are omitted.
 func zonesOf(cfg Config, ingesters []Member) (zones []zone) {
-	owners := ordinalOwners(cfg, ingesters)
 	for i := range ingesters {
 		m := &ingesters[i]
-		// Skip ingesters that have never been ACTIVE or have no unique ordinal (number within the
-		// zone).
-		if m.Ordinal < 0 || m.State == Joining && m.Fresh || owners[zoneOrdinalOf(cfg, m)].ID != m.ID {
+		// Another ingester may have taken the ordinal of a retired disk.
+		succeeds := func(o Member) bool { return o.Zone == m.Zone && o.Ordinal == m.Ordinal && o.State != Leaving }
+		if m.Ordinal < 0 || m.State == Leaving && slices.ContainsFunc(ingesters, succeeds) {
 			continue
 		}
 
@@ -130,61 +132,12 @@ func zonesOf(cfg Config, ingesters []Member) (zones []zone) {
 	return slices.DeleteFunc(zones, func(z zone) bool { return len(z.members) == 0 })
 }
 
-// zoneOrdinal identifies an ingester's position in the ring by its zone and its number (ordinal)
-// within that zone. At most one ingester owns each position.
-type zoneOrdinal struct {
-	zone   string
-	number int
-}
-
-func zoneOrdinalOf(cfg Config, m *Member) zoneOrdinal {
-	return zoneOrdinal{zone: zoneOf(cfg, m), number: ordinalInZone(cfg, m)}
-}
-
-// ordinalOwners maps each ordinal to the ingester that owns it. An ordinal is an ingester's number
-// within its zone, and determines which series the ingester stores. If several ingesters claim the
-// same ordinal, the one that registered first owns it.
-func ordinalOwners(cfg Config, ingesters []Member) map[zoneOrdinal]*Member {
-	owners := map[zoneOrdinal]*Member{}
-	for i := range ingesters {
-		m := &ingesters[i]
-		if m.Ordinal < 0 || m.State == Left {
-			continue
-		}
-		o := zoneOrdinalOf(cfg, m)
-		if owner := owners[o]; owner == nil || winsOrdinal(m, owner) {
-			owners[o] = m
-		}
-	}
-	return owners
-}
-
-// winsOrdinal resolves a conflict between two ingesters that announce the same ordinal (number
-// within a zone). It reports whether a keeps the ordinal.
-func winsOrdinal(a, b *Member) bool {
-	if a.Registered != b.Registered {
-		return a.Registered < b.Registered
-	}
-	return a.ID < b.ID
-}
-
-// OrdinalOwner returns the ingester that has the given ordinal (number within a zone), or false if
-// no ingester has it. The zone is "" if zones are not configured. If several ingesters announce the
-// same ordinal, the one that registered first is returned.
-func (r *Ring) OrdinalOwner(zone string, number int) (Member, bool) {
-	probe := Member{Zone: zone, Ordinal: number}
-	owner, ok := ordinalOwners(r.cfg, r.layout.ingesters)[zoneOrdinalOf(r.cfg, &probe)]
-	if !ok {
-		return Member{}, false
-	}
-	return *owner, true
-}
-
-// versionOf computes the value of Ring.Version. It hashes the ingester fields that determine where
+// versionOf computes the value of Ring.Version. It hashes the fence, and the fields that determine where
 // series are placed or how an ingester is reached, and ignores heartbeats.
-func versionOf(cfg Config, ingesters []Member) uint64 {
+func versionOf(cfg Config, rec *record.Record, ingesters []Member) uint64 {
 	h := fnv.New64a()
-	var buf []byte
+	buf := binary.AppendUvarint([]byte(rec.Cluster+string(rec.Phase)), rec.Fence)
+	h.Write(buf)
 	for i := range ingesters {
 		m := &ingesters[i]
 		buf = buf[:0]
@@ -192,7 +145,6 @@ func versionOf(cfg Config, ingesters []Member) uint64 {
 			buf = append(binary.AppendUvarint(buf, uint64(len(s))), s...)
 		}
 		buf = binary.AppendVarint(buf, int64(m.Ordinal))
-		buf = binary.AppendVarint(buf, m.Registered)
 		buf = binary.AppendUvarint(buf, m.Epoch)
 		buf = append(buf, byte(m.State))
 		h.Write(buf)
@@ -289,10 +241,6 @@ func (p *Placement) Replicas(partition uint16) Replicas {
 	return Replicas{Members: l.cache.table[at : at+width : at+width]}
 }
 
-// virtualPrefix is the name prefix of virtual zones. If no availability zones are configured, the
-// ring makes up zones, and assigns each ingester to one of them by its ordinal number.
-const virtualPrefix = "virtual-"
-
 // zoneOf returns the member's configured zone. An ingester without one is assigned a virtual zone
 // based on its number (ordinal), so that consecutively numbered ingesters are in different zones.
 // zoneOf returns "" if the member has neither a zone nor an ordinal.
@@ -303,7 +251,7 @@ func zoneOf(cfg Config, m *Member) string {
 	if m.Ordinal < 0 {
 		return ""
 	}
-	return virtualPrefix + strconv.Itoa(m.Ordinal%cfg.ReplicationFactor)
+	return record.VirtualZone(m.Ordinal, cfg.ReplicationFactor)
 }
 
 // ordinalInZone returns an ingester's number within its zone. The number determines which series

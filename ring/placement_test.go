@@ -217,26 +217,19 @@ func TestNonWritableIngesterIsSubstituted(t *testing.T) {
 	}
 }
 
-// TestDuplicateOrdinal checks that the later of two ingesters with the same ordinal receives no
-// writes, and that queries read both.
+// TestDuplicateOrdinal checks that a retired disk whose ordinal was reused receives no writes, and
+// that queries read both disks.
 func TestDuplicateOrdinal(t *testing.T) {
 	members := cluster(2, "a", "b", "c")
 	twin := ingester("b", 1)
-	twin.ID, twin.Registered = "another", twin.Registered+1
-	r := ringOf(3, append(members, twin)...)
+	twin.ID, twin.StorageID = "another", "retired"
+	entries := entriesOf(append(members, twin))
+	rec := recordOf(Config{}, entries)
+	rec.Retire(rec.Find("retired"))
+	r := New(Config{}, rec, entries, start)
 	require.Equal(t, owners(t, ringOf(3, members...), "t", 0), owners(t, r, "t", 0))
 	require.Zero(t, ownedFractions(r)["another"])
-	owner, ok := r.OrdinalOwner("b", 1)
-	require.True(t, ok)
-	require.Equal(t, "ingester-b-1", owner.ID)
-	_, ok = r.OrdinalOwner("b", 2)
-	require.False(t, ok)
-	zone, _ := readZone(r.ReadZones(), "b")
-	require.Len(t, zone.Members, 3)
-
-	twin.Registered = members[0].Registered
-	owner, _ = ringOf(3, append(members, twin)...).OrdinalOwner("b", 1)
-	require.Equal(t, "another", owner.ID, "the ID must break a tie in registration time")
+	require.Len(t, r.ReadZones()[1].Members, 3)
 }
 
 // TestVirtualZones checks that consecutive ordinals are in different virtual zones, and that each
@@ -334,11 +327,11 @@ func TestVersion(t *testing.T) {
 	table := r.Placement("t", 0)
 	updated := change(t, members, id, func(m *Member) { m.Counter++; m.Heartbeat++; m.ShippedUpTo = 42; m.Seen++ })
 	querier := Member{ID: "q", Roles: []Role{RoleQuerier}, State: Active, Seen: ms(start)}
-	next := r.Next(entriesOf(append(updated, querier)), start)
+	next := r.Next(r.Record(), entriesOf(append(updated, querier)), start)
 	require.Equal(t, r.Version(), next.Version())
 	require.Equal(t, int64(42), next.Ingesters()[0].ShippedUpTo)
 	require.Same(t, table, next.Placement("t", 0))
-	moved := r.Next(entriesOf(change(t, members, id, func(m *Member) { m.State = Leaving })), start)
+	moved := r.Next(r.Record(), entriesOf(change(t, members, id, func(m *Member) { m.State = Leaving })), start)
 	require.NotEqual(t, r.Version(), moved.Version())
 	require.NotSame(t, table, moved.Placement("t", 0))
 }

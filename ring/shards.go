@@ -2,8 +2,6 @@ package ring
 
 import (
 	"slices"
-
-	"github.com/duramendb/duramen/internal/version"
 )
 
 // seriesPerShardMember is the part of a tenant's series limit for which an automatic shard has one
@@ -12,20 +10,11 @@ const seriesPerShardMember = 500_000
 
 // AutoShardSize returns the default size of the shuffle shard of a tenant with the given series
 // limit. It returns 0, which means all ingesters, for a tenant without a limit.
-//
-// It also returns 0 while any ingester runs a release without automatic shards. Such an ingester
-// divides the limit among all ingesters, so it would reject most of the series of a shard.
 func (r *Ring) AutoShardSize(maxSeries int) int {
-	if maxSeries <= 0 || !r.autoShards {
+	if maxSeries <= 0 {
 		return 0
 	}
 	return r.RF() * ((maxSeries-1)/seriesPerShardMember + 1)
-}
-
-func supportAutoShards(ingesters []Member) bool {
-	return !slices.ContainsFunc(ingesters, func(m Member) bool {
-		return !slices.Contains(m.Features, version.AutoShards)
-	})
 }
 
 // Shard returns the set of the IDs of the ingesters in the tenant's shuffle shard, including the

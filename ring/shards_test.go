@@ -8,31 +8,18 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
-
-	"github.com/duramendb/duramen/internal/version"
 )
 
-// upgradedCluster returns n ingesters with automatic shards in each of three zones.
-func upgradedCluster(n int) []Member {
-	members := cluster(n, "a", "b", "c")
-	for i := range members {
-		members[i].Features = []version.Feature{version.AutoShards}
-	}
-	return members
-}
-
 func TestAutoShardSizeFollowsSeriesLimit(t *testing.T) {
-	members := upgradedCluster(4)
+	members := cluster(4, "a", "b", "c")
 	r := ringOf(3, members...)
 	for limit, want := range map[int]int{0: 0, 1: 3, 500_000: 3, 500_001: 6, 100_000_000: 600} {
 		require.Equal(t, want, r.AutoShardSize(limit), limit)
 	}
-	members[5].Features = nil
-	require.Zero(t, r.Next(entriesOf(members), start).AutoShardSize(1), "an ingester was rolled back")
 }
 
 func TestShardIncludesSubstitutesAndZonesWithoutWritableIngesters(t *testing.T) {
-	members := upgradedCluster(4)
+	members := cluster(4, "a", "b", "c")
 	require.Nil(t, ringOf(3, members...).Shard("t", 12))
 	require.Nil(t, ringOf(3, members...).Shard("t", math.MaxInt))
 	shard := ringOf(3, members...).Shard("t", 3)
@@ -96,7 +83,7 @@ func TestScalePlacement(t *testing.T) {
 		{[]int{100_000_000}, 100, 1.1},
 		{[]int{1_000_000_000}, 334, 1.3},
 	} {
-		load := place(ringOf(3, upgradedCluster(c.perZone)...), c.limits)
+		load := place(ringOf(3, cluster(c.perZone, "a", "b", "c")...), c.limits)
 		tenants, series := average(load.tenants), average(load.series)
 		t.Logf("| %d | %.0f million | %d | %.0f | %.0f | %.2f million | %.2f million |",
 			len(c.limits), series*float64(c.perZone)/1e6, 3*c.perZone,
@@ -105,7 +92,7 @@ func TestScalePlacement(t *testing.T) {
 		require.Less(t, slices.Max(load.series), c.maxImbalance*series)
 	}
 
-	members := upgradedCluster(scale)
+	members := cluster(scale, "a", "b", "c")
 	for i := range scale / 2 {
 		members[i].State = Leaving
 	}

@@ -24,14 +24,14 @@ func TestPlacementShare(t *testing.T) {
 			for i := range c.each {
 				entries = append(entries, MemberEntry(Member{
 					ID: fmt.Sprintf("i-%d-%d", z, i), Zone: fmt.Sprint("z", z), Ordinal: i, Roles: []Role{RoleIngester},
-					State: Active, Epoch: 1, Counter: 1,
+					StorageID: fmt.Sprint(z, i), State: Active, Epoch: 1, Counter: 1,
 				}))
 			}
 		}
 		drained := Member{
 			ID: "drained", Zone: "z0", Ordinal: 9, Roles: []Role{RoleIngester}, State: ReadOnly, Epoch: 1, Counter: 1,
 		}
-		p := New(Config{ReplicationFactor: 3}, append(entries, MemberEntry(drained)),
+		p := newRing(Config{ReplicationFactor: 3}, append(entries, MemberEntry(drained)),
 			time.UnixMilli(0)).Placement("a", c.shard)
 		sum := 0.
 		for _, m := range p.Ingesters() {

@@ -80,7 +80,7 @@ func (w *simulation) learn(n *node, entries ...Entry) {
 	}
 	if seen, ok := n.table.Get(n.self.ID); ok {
 		if own := MemberEntry(n.self); Newer(&seen, &own) {
-			n.self.Epoch, n.self.Counter = seen.Epoch()+1, 0
+			n.self.Epoch, n.self.Counter = seen.Member.Epoch+1, 0
 			w.announce(n)
 		}
 	}
@@ -158,12 +158,13 @@ func (w *simulation) injectEvent() {
 		case 1: // The node restarts with an empty disk and has lost its epoch.
 			n.table, n.u, n.up = NewTable(), nil, true
 			n.self.Epoch, n.self.Counter, n.self.StorageID = 1, 0, n.self.StorageID+"*"
-			n.self.LostBefore = ms(w.now)
-		case 2: // A peer that knows the node's last epoch forgets the node.
+		case 2: // A peer that knows the node's last entry forgets the node.
 			for _, other := range w.nodes {
 				e, ok := other.table.Get(n.self.ID)
-				if other.up && ok && e.Forgotten == nil && e.Member.Epoch == n.self.Epoch {
-					w.learn(other, ForgetEntry(Tombstone{ID: n.self.ID, Epoch: e.Member.Epoch, At: ms(w.now)}))
+				if other.up && ok && e.Member.Epoch == n.self.Epoch && e.Member.Counter == n.self.Counter {
+					e.Member.State = Left
+					e.Member.Counter++
+					w.learn(other, MemberEntry(e.Member))
 					other.steady, n.gone = true, w.rnd.IntN(2) == 0
 					break
 				}
@@ -181,7 +182,7 @@ func (w *simulation) injectEvent() {
 		w.announce(n)
 	case 3: // The node leaves, and stops once a peer has received its entry.
 		if to := w.peer(n); to != nil {
-			n.self.State, n.self.Floor = Left, ms(w.now)
+			n.self.State = Left
 			w.announce(n)
 			w.learn(to, n.table.Entries()...)
 			to.steady, n.up, n.gone = true, false, true
@@ -211,7 +212,7 @@ func (w *simulation) converged() bool {
 }
 
 // TestSimulation runs 300 ingesters through lost and delayed messages, partitions, restarts, wiped
-// disks, tombstones and clock skew. Afterwards, all tables must agree, include every running node
+// disks, removals and clock skew. Afterwards, all tables must agree, include every running node
 // as announced, and list no departed node as a member.
 func TestSimulation(t *testing.T) {
 	for _, seed := range []uint64{testseed.New(t)} {
@@ -265,7 +266,7 @@ func (w *simulation) check(t *testing.T) {
 			continue
 		}
 		now := w.now.Add(n.skew)
-		r := New(w.cfg, n.table.Entries(), now)
+		r := newRing(w.cfg, n.table.Entries(), now)
 		if version == 0 {
 			version = r.Version()
 		}

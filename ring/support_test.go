@@ -1,12 +1,15 @@
 package ring
 
 import (
+	"cmp"
 	"fmt"
 	"math/rand/v2"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/ring/record"
 )
 
 // start is the initial time of the test clusters.
@@ -19,7 +22,8 @@ func ms(t time.Time) int64 { return t.UnixMilli() }
 func ingester(zone string, number int) Member {
 	return Member{
 		ID: fmt.Sprintf("ingester-%s-%d", zone, number), Roles: []Role{RoleIngester}, Zone: zone, Ordinal: number,
-		StorageID: "disk", Address: "127.0.0.1:1", State: Active, Epoch: 1, Counter: 1, Heartbeat: ms(start),
+		StorageID: fmt.Sprint("disk-", zone, number),
+		Address:   "127.0.0.1:1", State: Active, Epoch: 1, Counter: 1, Heartbeat: ms(start),
 		Registered: ms(start.Add(-24 * time.Hour)), ShippedUpTo: ms(start), Seen: ms(start),
 	}
 }
@@ -49,7 +53,25 @@ func change(t testing.TB, members []Member, id string, f func(*Member)) []Member
 }
 
 func ringOf(rf int, members ...Member) *Ring {
-	return New(Config{ReplicationFactor: rf}, entriesOf(members), start)
+	return newRing(Config{ReplicationFactor: rf}, entriesOf(members), start)
+}
+
+func newRing(cfg Config, entries []Entry, now time.Time) *Ring {
+	return New(cfg, recordOf(cfg, entries), entries, now)
+}
+
+// recordOf returns an open record that lists each ingester that holds data.
+func recordOf(cfg Config, entries []Entry) *record.Record {
+	rec := &record.Record{Cluster: "bucket/test", Epoch: 1, Phase: record.Open, Factor: cfg.ClusterFactor()}
+	for _, e := range entries {
+		if m := e.Member; m.Has(RoleIngester) && m.HoldsData() && m.Ordinal >= 0 {
+			rec.Disks = append(rec.Disks, record.Disk{
+				StorageID: m.StorageID, Instance: m.ID, Ordinal: m.Ordinal,
+				Zone: cmp.Or(m.Zone, record.VirtualZone(m.Ordinal, rec.Factor)), Virtual: m.Zone == "",
+			})
+		}
+	}
+	return rec
 }
 
 func entriesOf(members []Member) (entries []Entry) {

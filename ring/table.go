@@ -8,12 +8,9 @@ import (
 
 // These constants set how long a ring entry is kept after its last update.
 const (
-	// leftRetention is how long the ring remembers that a member was removed or that an ingester
-	// has LEFT. These entries are few and small.
-	//
-	// A process that is cut off from the network for longer can gossip the ingester's old entry
-	// again. The ingester then appears unreachable until an operator removes it from the ring.
-	leftRetention = 7 * 24 * time.Hour
+	// ingesterRetention is how long the entry of an ingester is kept after its last heartbeat. The entry
+	// holds the end of its HA leases. The membership record keeps its disk independently.
+	ingesterRetention = 7 * 24 * time.Hour
 	// statelessRetention is how long the entry of a non-ingester is kept after its last heartbeat.
 	// It is also the maximum tolerated clock skew of such a member.
 	statelessRetention = time.Hour
@@ -50,10 +47,7 @@ func Merge(into *Table, now time.Time, entries ...Entry) (changed []Entry) {
 // seenTime returns the time at which a member was last known to be alive, given its newly received
 // ring entry e and its previous entry. The result is normally the current time.
 func seenTime(e, old *Entry, now int64) int64 {
-	if e.Forgotten != nil {
-		return 0
-	}
-	if old != nil && old.Forgotten == nil {
+	if old != nil {
 		return now
 	}
 	// The first entry of a member may have been relayed long after it was written, so use its
@@ -70,7 +64,7 @@ func (t *Table) Get(id string) (Entry, bool) {
 	return *e, true
 }
 
-// Len returns the number of ring entries, including the tombstones that mark removed members.
+// Len returns the number of ring entries.
 func (t *Table) Len() int { return len(t.entries) }
 
 // Entries returns all entries sorted by ID. The caller owns the slice, but must not modify the data
@@ -99,14 +93,9 @@ func (t *Table) Expire(now time.Time) int {
 // Expired reports whether the ring entry e is obsolete and old enough for Table.Expire to remove
 // it.
 func Expired(e *Entry, now time.Time) bool {
-	switch {
-	case e.Forgotten != nil:
-		return e.Forgotten.At < now.Add(-leftRetention).UnixMilli()
-	case !e.Member.Has(RoleIngester):
-		return e.Member.Heartbeat < now.Add(-statelessRetention).UnixMilli()
-	case e.Member.State == Left:
-		return max(e.Member.Heartbeat, e.Member.Floor) < now.Add(-leftRetention).UnixMilli()
-	default:
-		return false
+	retention := statelessRetention
+	if e.Member.Has(RoleIngester) {
+		retention = ingesterRetention
 	}
+	return e.Member.Heartbeat < now.Add(-retention).UnixMilli()
 }

@@ -8,17 +8,12 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// randomEntries returns n announcements and tombstones with few distinct IDs, epochs and counters,
+// randomEntries returns n announcements with few distinct IDs, epochs and counters,
 // so that entries conflict.
 func randomEntries(rnd *rand.Rand, n int) (entries []Entry) {
 	for range n {
 		id := string(rune('a' + rnd.IntN(4)))
 		epoch, counter := uint64(rnd.IntN(3)), uint64(rnd.IntN(3))
-		if rnd.IntN(4) == 0 {
-			entries = append(entries,
-				ForgetEntry(Tombstone{ID: id, Epoch: epoch, At: int64(rnd.IntN(3)), LossAccepted: rnd.IntN(2) == 0}))
-			continue
-		}
 		entries = append(entries, MemberEntry(Member{
 			ID:        id,
 			Roles:     []Role{RoleIngester},
@@ -75,15 +70,10 @@ func TestMergeOrder(t *testing.T) {
 	entry := func(epoch, counter uint64, heartbeat time.Time) Entry {
 		return MemberEntry(Member{ID: "a", Epoch: epoch, Counter: counter, Heartbeat: ms(heartbeat)})
 	}
-	tomb := func(epoch uint64) Entry { return ForgetEntry(Tombstone{ID: "a", Epoch: epoch, At: ms(start)}) }
 	late := start.Add(24 * time.Hour)
 	for name, c := range map[string]struct{ wins, loses Entry }{
 		"higher counter wins regardless of clock":           {entry(1, 2, start), entry(1, 1, late)},
 		"higher epoch wins regardless of counter and clock": {entry(2, 0, start), entry(1, 9, late)},
-		"tombstone wins over its epoch":                     {tomb(2), entry(2, 9, late)},
-		"tombstone wins over an earlier epoch":              {tomb(2), entry(1, 9, late)},
-		"restart wins over a tombstone":                     {entry(3, 0, start), tomb(2)},
-		"later tombstone wins":                              {tomb(3), tomb(2)},
 	} {
 		t.Run(name, func(t *testing.T) {
 			for _, order := range [][]Entry{{c.wins, c.loses}, {c.loses, c.wins}} {
@@ -107,7 +97,7 @@ func TestSeen(t *testing.T) {
 			m := ingester("a", 0)
 			m.Heartbeat = ms(start.Add(skew))
 			Merge(table, start, MemberEntry(m))
-			first := New(cfg, table.Entries(), start)
+			first := newRing(cfg, table.Entries(), start)
 			require.Equal(t, skew >= 0, first.Alive(first.Ingesters()[0], start))
 
 			m.Counter++
@@ -116,7 +106,7 @@ func TestSeen(t *testing.T) {
 			require.Len(t, Merge(table, now, MemberEntry(m)), 1)
 			require.Empty(t, Merge(table, now.Add(time.Minute), MemberEntry(m)),
 				"a duplicate must not change the table")
-			r := New(cfg, table.Entries(), now)
+			r := newRing(cfg, table.Entries(), now)
 			seen := r.Ingesters()[0]
 			require.True(t, r.Alive(seen, now))
 			require.True(t, r.Alive(seen, now.Add(cfg.HeartbeatTimeout)))
@@ -127,10 +117,9 @@ func TestSeen(t *testing.T) {
 
 func TestExpire(t *testing.T) {
 	crashed, left, stateless := ingester("a", 0), ingester("a", 1), ingester("a", 2)
-	left.State, left.Floor = Left, ms(start)
+	left.State = Left
 	stateless.Roles, stateless.State = []Role{RoleQuerier}, Left
-	old := merged(entriesOf([]Member{crashed, left, stateless}),
-		[]Entry{ForgetEntry(Tombstone{ID: "f", At: ms(start)})})
+	old := merged(entriesOf([]Member{crashed, left, stateless}))
 	known := func(after time.Duration) (ids []string) {
 		old.Expire(start.Add(after))
 		for _, e := range old.Entries() {
@@ -138,41 +127,33 @@ func TestExpire(t *testing.T) {
 		}
 		return ids
 	}
-	require.Equal(t, []string{"f", crashed.ID, left.ID, stateless.ID}, known(statelessRetention))
-	require.Equal(t, []string{"f", crashed.ID, left.ID}, known(statelessRetention+time.Second))
-	require.Equal(t, []string{"f", crashed.ID, left.ID}, known(leftRetention))
-	require.Equal(t, []string{crashed.ID}, known(leftRetention+time.Second))
-	require.Equal(t, []string{crashed.ID}, known(10*365*24*time.Hour), "a crashed ingester must never expire")
-}
+	require.Equal(t, []string{crashed.ID, left.ID, stateless.ID}, known(statelessRetention))
+	require.Equal(t, []string{crashed.ID, left.ID}, known(statelessRetention+time.Second))
+	require.Equal(t, []string{crashed.ID, left.ID}, known(ingesterRetention))
+	rec := recordOf(Config{}, old.Entries())
+	require.Empty(t, known(ingesterRetention+time.Second))
 
-// Queriers need the floor of a departed ingester, which can be later than its last heartbeat.
-func TestLeftIngesterIsKeptUntilItsFloorIsOld(t *testing.T) {
-	left, floor := ingester("a", 0), start.Add(time.Hour)
-	left.State, left.Heartbeat, left.Floor = Left, ms(start), ms(floor)
-	e := MemberEntry(left)
-	require.False(t, Expired(&e, floor.Add(leftRetention)))
-	require.True(t, Expired(&e, floor.Add(leftRetention+time.Second)))
+	kept := New(Config{}, rec, old.Entries(), start.Add(10*365*24*time.Hour)).Ingesters()
+	require.Len(t, kept, 1, "a crashed ingester must stay in the ring without its entry")
+	require.Equal(t, crashed.ID, kept[0].ID)
 }
 
 func TestHigherEpochReclaimsInstanceID(t *testing.T) {
-	self := Member{ID: "a", Epoch: 2, Counter: 7, LostBefore: 5}
+	self := Member{ID: "a", Epoch: 2, Counter: 7}
 	for name, seen := range map[string]Entry{
 		"itself":               MemberEntry(self),
 		"earlier announcement": MemberEntry(Member{ID: "a", Epoch: 2, Counter: 6}),
-		"earlier tombstone":    ForgetEntry(Tombstone{ID: "a", Epoch: 1}),
 	} {
 		own := MemberEntry(self)
 		require.False(t, Newer(&seen, &own), name)
 	}
 	for name, seen := range map[string]Entry{
 		"later epoch of another disk": MemberEntry(Member{ID: "a", Epoch: 7, Counter: 1}),
-		"forgotten":                   ForgetEntry(Tombstone{ID: "a", Epoch: 7}),
 	} {
 		own := MemberEntry(self)
 		require.True(t, Newer(&seen, &own), name)
 		table := merged([]Entry{seen}, []Entry{MemberEntry(Member{ID: "a", Epoch: 8})})
 		e, _ := table.Get("a")
-		require.Nil(t, e.Forgotten, name)
 		require.Equal(t, uint64(8), e.Member.Epoch, name)
 	}
 }

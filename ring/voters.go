@@ -5,7 +5,7 @@ package ring
 //
 // The choice is designed to change rarely, because a new voter does not know the earlier decisions.
 // Scaling adds and removes the highest ordinals. A voter that restarts, drains or is unreachable
-// remains a voter until it has left the ring or is forgotten.
+// remains a voter until its disk is released.
 func (r *Ring) Voters() []Member {
 	var voters []Member
 	lastZone := ""
@@ -19,12 +19,4 @@ func (r *Ring) Voters() []Member {
 		}
 	}
 	return voters
-}
-
-// LeasedUntil returns Member.LeasedUntil of the instance, even if the instance has been forgotten.
-func (e *Entry) LeasedUntil() int64 {
-	if e.Forgotten != nil {
-		return e.Forgotten.LeasedUntil
-	}
-	return e.Member.LeasedUntil
 }

@@ -1,9 +1,7 @@
 package ring
 
 import (
-	"encoding/json"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 )
@@ -27,16 +25,4 @@ func TestVotersChangeOnlyWhenAVoterLeaves(t *testing.T) {
 	successor := []string{first[0], ingester("b", 1).ID, first[2]}
 	require.Equal(t, successor, ids(change(t, members, first[1], func(m *Member) { m.State = Left })))
 	require.Equal(t, successor, ids(change(t, members, first[1], func(m *Member) { m.State, m.Fresh = Joining, true })))
-}
-
-func TestTombstoneKeepsLeaseLimit(t *testing.T) {
-	m := ingester("a", 0)
-	m.LeasedUntil = 1234
-	tombstone, _ := ringOf(3, m).Forget(m.ID, time.Now())
-
-	data, err := json.Marshal(ForgetEntry(tombstone))
-	require.NoError(t, err)
-	var received Entry
-	require.NoError(t, json.Unmarshal(data, &received))
-	require.Equal(t, m.LeasedUntil, received.LeasedUntil())
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/duramendb/duramen/querier/activity"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/test/ringtest"
 )
 
 // ringOf returns a ring with the given number of zones and each ingesters per zone. Instance IDs
@@ -33,7 +34,7 @@ func ringOf(zones, each int) *ring.Ring {
 			}))
 		}
 	}
-	return ring.New(ring.Config{}, table.Entries(), now)
+	return ringtest.New(ring.Config{}, table.Entries(), now)
 }
 
 // TestSeriesCountOnce aggregates 1 to 5 zones, with and without an unreachable ingester.

@@ -4,14 +4,12 @@ import (
 	"context"
 	"errors"
 	"io"
-	"slices"
 	"time"
 
 	"google.golang.org/grpc"
 
 	"github.com/duramendb/duramen/compactor/merge"
 	"github.com/duramendb/duramen/internal/rpc/grpcpool"
-	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/ring"
 )
 
@@ -25,10 +23,10 @@ var (
 // Peer is another compactor.
 type Peer struct{ ID, Address string }
 
-// Peers returns the running compactors other than self whose release can borrow jobs.
+// Peers returns the running compactors other than self.
 func Peers(r *ring.Ring, self string) (peers []Peer) {
 	for _, m := range r.Members(ring.RoleCompactor) {
-		if m.ID != self && slices.Contains(m.Features, version.BorrowedJobs) {
+		if m.ID != self {
 			peers = append(peers, Peer{ID: m.ID, Address: m.Address})
 		}
 	}

@@ -4,13 +4,11 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"net/url"
 	"slices"
 
 	"github.com/duramendb/duramen/internal/ingesterapi"
-	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/ring/memberrpc"
 )
@@ -33,9 +31,6 @@ func ProbeIngesters(members *memberrpc.Node) ProbeFunc {
 	return func(ctx context.Context, tenantID string, probes []ingesterapi.Probe) ([]bool, error) {
 		quorum := 1
 		if r := members.Ring(); r != nil {
-			if len(r.Lacking(version.HAAudit, ring.RoleIngester)) > 0 {
-				return nil, errors.New("some ingesters are not upgraded yet")
-			}
 			quorum = r.Quorum()
 		}
 		encoded, err := json.Marshal(probes)

@@ -137,11 +137,11 @@ func seatIn(r *ring.Ring, self ring.Member) seat {
 
 	// A joining ingester may still have the ring from before its restart.
 	s := seat{voting: self.State != ring.Joining && isVoter(self.ID), own: self.LeasedUntil}
-	entries := r.Entries()
-	for i := range entries {
-		if until := entries[i].LeasedUntil(); until != 0 {
+	members := r.All()
+	for i := range members {
+		if until := members[i].LeasedUntil; until != 0 {
 			s.inUse = true
-			if !isVoter(entries[i].ID()) {
+			if !isVoter(members[i].ID) {
 				s.former = max(s.former, until)
 			}
 		}

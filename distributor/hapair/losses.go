@@ -6,7 +6,6 @@ import (
 	"net/url"
 	"slices"
 
-	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/ring/memberrpc"
 )
@@ -43,9 +42,6 @@ func HandleLosses(members *memberrpc.Node, losses func(tenantID string) []Loss) 
 func gatherLosses(
 	ctx context.Context, members *memberrpc.Node, tenantID string,
 ) (map[string][]Loss, []memberrpc.Unreachable) {
-	if r := members.Ring(); r != nil && len(r.Lacking(version.HAAudit, ring.RoleDistributor)) > 0 {
-		return nil, nil
-	}
 	params := url.Values{"tenant": {tenantID}}
 	responses, missing := memberrpc.CallAll(ctx, members, lossesMethod, params, ring.RoleDistributor)
 	byCluster := map[string][]Loss{}

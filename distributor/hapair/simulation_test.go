@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/duramendb/duramen/ring"
+	"github.com/duramendb/duramen/test/ringtest"
 )
 
 // This file simulates a cluster in one goroutine with a virtual clock. The decisions come from the
@@ -175,7 +176,7 @@ func (s *simulation) transmit(f func()) {
 
 func (s *simulation) publish(e ring.Entry) {
 	s.entries[e.ID()] = e
-	r := ring.New(ring.Config{ReplicationFactor: 3}, slices.Collect(maps.Values(s.entries)), s.now)
+	r := ringtest.New(ring.Config{ReplicationFactor: 3}, slices.Collect(maps.Values(s.entries)), s.now)
 	s.rings = append(s.rings, ringVersion{s.now, r})
 }
 
@@ -184,7 +185,7 @@ func (s *simulation) ringAt(at time.Time) *ring.Ring {
 	byTime := func(v ringVersion, at time.Time) int { return v.at.Compare(at) }
 	n, _ := slices.BinarySearchFunc(s.rings, at.Add(1), byTime)
 	if n == 0 {
-		return ring.New(ring.Config{ReplicationFactor: 3}, nil, at)
+		return ringtest.New(ring.Config{ReplicationFactor: 3}, nil, at)
 	}
 	return s.rings[n-1].ring
 }
@@ -239,9 +240,11 @@ func (i *simIngester) replace(how int) {
 	switch how % 3 {
 	case 0: // An ingester with a lower ordinal joins. The old voter keeps running.
 		s.addIngester(i.member.Zone, i.member.Ordinal-1)
-	case 1: // An operator forgets the voter, which keeps running until it receives the tombstone.
+	case 1: // An operator forgets the voter, which keeps running until it learns of its release.
 		i.forgotten = true
-		s.publish(ring.ForgetEntry(ring.Tombstone{ID: i.member.ID, LeasedUntil: i.member.LeasedUntil}))
+		released := i.member
+		released.State = ring.Left
+		s.publish(ring.MemberEntry(released))
 		s.addIngester(i.member.Zone, i.member.Ordinal)
 	default: // The voter restarts with an empty disk, and finds its old entry in an outdated ring.
 		old, _ := s.ringAt(s.now.Add(-i.lag)).Get(i.member.ID)

@@ -16,7 +16,9 @@ import (
 	"github.com/duramendb/duramen/distributor"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/ring"
+	"github.com/duramendb/duramen/ring/record"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/test/ringtest"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -205,13 +207,19 @@ func (c *cluster) add(zone string, ordinal int) *ring.Member {
 	return &c.members[len(c.members)-1]
 }
 
-// rebuildRing publishes a new ring that contains c.members.
-func (c *cluster) rebuildRing() {
+// rebuildRing publishes a new ring that contains c.members. Each change adds an epoch to its record.
+func (c *cluster) rebuildRing(changes ...func(*record.Record)) {
 	var entries []ring.Entry
 	for _, m := range c.members {
 		entries = append(entries, ring.MemberEntry(m))
 	}
-	c.current.Store(ring.New(ring.Config{ReplicationFactor: c.rf, HeartbeatTimeout: time.Hour}, entries, time.Now()))
+	cfg := ring.Config{ReplicationFactor: c.rf, HeartbeatTimeout: time.Hour}
+	rec, entries := ringtest.Record(cfg, entries)
+	for _, change := range changes {
+		rec = rec.Next()
+		change(rec)
+	}
+	c.current.Store(ring.New(cfg, rec, entries, time.Now()))
 }
 
 func (c *cluster) Ring() *ring.Ring { return c.current.Load() }

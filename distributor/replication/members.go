@@ -8,7 +8,6 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/duramendb/duramen/internal/ingesterapi"
-	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/ring"
 )
 
@@ -53,8 +52,6 @@ type member struct {
 	address  string
 	identity string // ring.Member.Identity
 	number   uint32
-	// acceptsOrigins is the result of usesOrigins.
-	acceptsOrigins bool
 	// run identifies one process lifetime of the member. It increases with each restart, and
 	// differs between members that have had the same number.
 	run  uint32
@@ -81,12 +78,6 @@ func (r *Replicator) snapshot() *snapshot {
 	return r.current.Load()
 }
 
-// usesOrigins reports whether pushes may carry origins. An old ingester cannot decode them. The samples of an
-// old distributor have none, so they would look like another stream.
-func usesOrigins(r *ring.Ring) bool {
-	return len(r.Lacking(version.SampleOrigins, ring.RoleIngester, ring.RoleDistributor)) == 0
-}
-
 // newSnapshot builds the list of ingesters for a new version of the ring. An ingester that was in
 // the previous snapshot keeps its index in the list, because the series cache refers to ingesters
 // by index. The previous snapshot may be nil. The caller must hold r.snapshotMu.
@@ -103,12 +94,9 @@ func (r *Replicator) newSnapshot(old *snapshot, latest *ring.Ring) *snapshot {
 		}
 	}
 
-	acceptsOrigins := usesOrigins(latest)
 	for _, m := range ingesters {
 		next := &member{
 			id: m.ID, epoch: m.Epoch, zone: latest.ZoneOf(m), address: m.Address, identity: m.Identity(),
-			acceptsOrigins: acceptsOrigins,
-
 			sends: r.metrics.sends.WithLabelValues(m.ID), fails: r.metrics.fails.WithLabelValues(m.ID),
 		}
 		number := slices.IndexFunc(v.members, func(was *member) bool { return was != nil && was.id == m.ID })

@@ -27,7 +27,6 @@ type metrics struct {
 	late        *prometheus.CounterVec
 	retries     *prometheus.CounterVec
 	unaccounted prometheus.Counter
-	staleRing   prometheus.Counter
 
 	sends     *prometheus.CounterVec
 	fails     *prometheus.CounterVec
@@ -68,9 +67,6 @@ func newMetrics(reg prometheus.Registerer, r *Replicator) *metrics {
 		unaccounted: counter("unaccounted_responses_total",
 			"Total number of ingester write responses whose sample counts did not match the request. Any "+
 				"increase is a bug."),
-		staleRing: counter("stale_ring_responses_total",
-			"Total number of write responses that the distributor ignored because its outdated copy of the ring "+
-				"still listed a removed ingester."),
 		sends: vec("subrequests_total",
 			"Total number of writes sent to ingesters, by ingester.", "member"),
 		fails: vec("subrequest_failures_total",

@@ -61,7 +61,8 @@ func (p *push) subrequestFor(number uint32) *subrequest {
 	s.tsdbEpoch = p.tsdbs[number]
 	s.batch.TSDBEpoch, s.batch.InOrderOnly = s.tsdbEpoch.epoch, p.b.InOrderOnly
 	s.batch.RequiresStartTimestamps = p.b.RequiresStartTimestamps
-	s.batch.HasOrigins = p.b.HasOrigins && s.to.acceptsOrigins
+	s.batch.HasOrigins = p.b.HasOrigins
+	s.batch.RecordEpoch = p.placement.snapshot.ring.Epoch()
 	p.filling[number] = s
 	p.subrequests = append(p.subrequests, s)
 	return s
@@ -153,9 +154,6 @@ func (s *subrequest) handleResponse(res *ingesterapi.PushResult, err error) {
 			r.metrics.unaccounted.Inc()
 			err = unavailable(err)
 		}
-	}
-	if err == nil {
-		err = r.checkForgotten(p.placement.snapshot.ring, res.Forgotten)
 	}
 
 	if err == nil {
@@ -307,6 +305,10 @@ func (p *push) updateCache() error {
 	t := p.cache
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	if rf := p.placement.snapshot.ring.RF(); rf > t.rf { // The entries have no room for more replicas.
+		t.reset()
+		t.rf = rf
+	}
 	if t.epoch != p.cacheEpoch {
 		return errReroute // The cache was reset, so the handles may belong to other series by now.
 	}

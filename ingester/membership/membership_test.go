@@ -4,20 +4,27 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"log/slog"
+	"flag"
 	"net/http"
 	"net/http/httptest"
 	"os"
-	"path/filepath"
 	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/hashicorp/memberlist"
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
+	"github.com/duramendb/duramen/chunkstore/bucket"
+	"github.com/duramendb/duramen/chunkstore/bucket/identity"
+	"github.com/duramendb/duramen/internal/datadir"
+	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/ring"
+	"github.com/duramendb/duramen/ring/gossip"
+	"github.com/duramendb/duramen/ring/memberrpc"
+	"github.com/duramendb/duramen/ring/record"
 	"github.com/duramendb/duramen/test/faketime"
 )
 
@@ -67,64 +74,67 @@ func (f *fakeIngester) FlushAll(context.Context) error {
 	return f.err
 }
 
-func (f *fakeIngester) LeaveFloor() int64 {
+func (f *fakeIngester) UploadAccepted(_ context.Context, _ bool, observe func(error)) (int64, error) {
 	f.mtx.Lock()
 	defer f.mtx.Unlock()
-	return max(f.end, time.Now().UnixMilli())
+	observe(f.err)
+	return f.end, f.err
 }
 
-// fakeMember is a Member that records its state changes.
-type fakeMember struct {
-	mtx    sync.Mutex
-	self   ring.Member
-	states []ring.State
-}
-
-func (f *fakeMember) Self() ring.Member {
-	f.mtx.Lock()
-	defer f.mtx.Unlock()
-	return f.self
-}
-
-func (f *fakeMember) Update(fn func(m *ring.Member)) {
-	f.mtx.Lock()
-	defer f.mtx.Unlock()
-	before := f.self.State
-	fn(&f.self)
-	if f.self.State != before {
-		f.states = append(f.states, f.self.State)
-	}
-}
-
-func (f *fakeMember) history() []ring.State {
-	f.mtx.Lock()
-	defer f.mtx.Unlock()
-	return f.states
-}
-
-// fixture is a Membership with fakes and a data directory.
+// fixture is the only ingester of a cluster, with a real gossip node and data directory.
 type fixture struct {
 	*Membership
 	t        *testing.T
-	dir      string
+	dir      *datadir.Dir
+	bucket   *identity.Guard
 	ingester *fakeIngester
-	member   *fakeMember
-	left     int
+	stop     func() error
 }
 
 func newFixture(t *testing.T) *fixture {
-	s := &fixture{t: t, dir: t.TempDir(), ingester: &fakeIngester{tenants: []string{"a", "b"}}}
+	s := &fixture{t: t, dir: openDir(t), bucket: newBucket(t), ingester: &fakeIngester{tenants: []string{"a", "b"}}}
+	s.open()
 	s.start()
 	return s
 }
 
-// start simulates a process start. It loads the shutdown marker and makes the member ACTIVE.
+func newBucket(t *testing.T) *identity.Guard {
+	bkt := bucket.NewInMemory()
+	_, err := identity.Create(t.Context(), bkt, version.RecordLevel, time.Now())
+	require.NoError(t, err)
+	guard := identity.New(identity.Config{FormatLevel: version.RecordLevel}, bkt, time.Now, discard, nil)
+	require.NoError(t, guard.Verify(t.Context()))
+	return guard
+}
+
+// open creates the components of a new process.
+func (s *fixture) open() {
+	disk := openDisk(s.t, s.dir, s.t.TempDir(), "boot")
+	var cfg gossip.Config
+	cfg.RegisterFlags(flag.NewFlagSet("", flag.PanicOnError))
+	cfg.BindAddress = "127.0.0.1:1"
+	node, err := gossip.New(cfg, ring.Config{ReplicationFactor: 1}, gossip.Instance{
+		ID: "i", Zone: "a", Roles: []ring.Role{ring.RoleIngester}, StorageID: s.dir.StorageID(),
+		Record: disk.Record(), Transport: new(memberlist.MockNetwork).NewTransport("i"),
+	}, s.dir.RingDir(), time.Now, discard, nil)
+	require.NoError(s.t, err)
+	s.Membership, err = New(Options{
+		Instance: "i", Zone: "a", Factor: 1, Disk: disk, Ingester: s.ingester, Bucket: s.bucket, Node: node,
+		Members: memberrpc.NewStandalone(), Now: time.Now, Log: discard,
+	})
+	require.NoError(s.t, err)
+}
+
 func (s *fixture) start() {
-	s.member = &fakeMember{self: ring.Member{ID: "i", Roles: []ring.Role{ring.RoleIngester}}}
-	s.Membership = New(s.dir, s.ingester, s.member, func() error { s.left++; return nil }, time.Now,
-		slog.New(slog.DiscardHandler))
-	require.NoError(s.t, s.LoadPrepared())
-	s.member.Update(func(m *ring.Member) { m.State = ring.Active })
+	svc, node, disk := s.Service(), s.node.Service(), s.disk
+	stop := sync.OnceValue(func() error { return errors.Join(svc.Stop(), node.Stop(), disk.Close(true)) })
+	s.stop = stop
+	s.t.Cleanup(func() { _ = stop() })
+	ctx, cancel := context.WithCancel(s.t.Context())
+	defer time.AfterFunc(time.Minute, cancel).Stop()
+	require.NoError(s.t, node.Start(ctx))
+	require.NoError(s.t, svc.Start(ctx))
+	synctest.Wait()
 }
 
 func (s *fixture) request(method string) Status {
@@ -142,9 +152,7 @@ func (s *fixture) request(method string) Status {
 func TestScaleDown(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
 		s := newFixture(t)
-		s.ingester.err = errors.New("bucket unavailable")
-		svc := s.Service()
-		require.NoError(t, svc.Start(t.Context()))
+		s.ingester.set(func(f *fakeIngester) { f.err = errors.New("bucket unavailable") })
 		synctest.Wait()
 		require.Zero(t, s.ingester.flushes, "the ingester must not flush before Prepare")
 		require.False(t, s.request(http.MethodGet).Prepared)
@@ -160,7 +168,7 @@ func TestScaleDown(t *testing.T) {
 		require.False(t, status.Emptied)
 
 		s.ingester.set(func(f *fakeIngester) { f.err, f.pushes = nil, 1 })
-		time.Sleep(2 * tickInterval)
+		time.Sleep(2 * drainInterval)
 		synctest.Wait()
 		require.False(t, s.request(http.MethodGet).Emptied, "a push in progress may add samples")
 		s.ingester.set(func(f *fakeIngester) { f.pushes = 0 })
@@ -168,37 +176,18 @@ func TestScaleDown(t *testing.T) {
 		require.True(t, status.Emptied)
 		require.Empty(t, status.Error)
 
-		// Leaving waits for samples with future timestamps.
+		// The floor covers samples with future timestamps.
 		end := time.Now().Add(90 * time.Second).UnixMilli()
 		s.ingester.set(func(f *fakeIngester) { f.end = end })
-		require.NoError(t, svc.Stop())
-		require.Equal(t, []ring.State{ring.Active, ring.ReadOnly, ring.Leaving, ring.Left}, s.member.history())
-		require.Equal(t, end, s.member.Self().Floor)
-		require.GreaterOrEqual(t, time.Now().UnixMilli(), end)
-		require.Equal(t, 1, s.left)
+		require.NoError(t, s.stop())
+		require.Equal(t, ring.Left, s.node.Self().State)
+		require.Equal(t, end, s.node.Ring().Floor())
+		require.Empty(t, s.node.Ring().Record().Disks)
+		require.False(t, s.dir.IsInRing())
 
+		s.open()
 		s.start()
 		require.False(t, s.request(http.MethodGet).Prepared, "the next start must not be prepared for shutdown")
-	})
-}
-
-// A push that began before the ingester became read-only can add samples after a flush.
-func TestLeaveWaitsForRunningPush(t *testing.T) {
-	faketime.Test(t, func(t *testing.T) {
-		s := newFixture(t)
-		s.ingester.pushes = 1
-		svc := s.Service()
-		require.NoError(t, svc.Start(t.Context()))
-		s.request(http.MethodPost)
-		time.AfterFunc(3*leaveInterval, func() {
-			s.ingester.set(func(f *fakeIngester) { f.tenants, f.pushes = []string{"late"}, 0 })
-		})
-
-		require.NoError(t, svc.Stop())
-		require.Equal(t, ring.Left, s.member.Self().State)
-		tenants, pushes := s.ingester.Unshipped()
-		require.Zero(t, pushes)
-		require.Empty(t, tenants)
 	})
 }
 
@@ -207,24 +196,21 @@ func TestLeaveWaitsForRunningPush(t *testing.T) {
 func TestLeaveNeedsTheBucket(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
 		s := newFixture(t)
-		s.ingester.err = errors.New("bucket unavailable")
-		svc := s.Service()
-		require.NoError(t, svc.Start(t.Context()))
+		s.ingester.set(func(f *fakeIngester) { f.err = errors.New("bucket unavailable") })
 		s.request(http.MethodPost)
-		require.ErrorContains(t, svc.Stop(), "bucket unavailable")
-		require.Equal(t, ring.Leaving, s.member.Self().State)
-		require.Zero(t, s.left)
+		require.ErrorContains(t, s.stop(), "bucket unavailable")
+		require.Equal(t, ring.Leaving, s.node.Self().State)
+		require.True(t, s.dir.IsInRing())
 
 		s.ingester.readOnly, s.ingester.err = false, nil
-		s.start()
+		s.open()
 		require.True(t, s.ingester.readOnly, "the ingester must be read-only before the service starts")
-		svc = s.Service()
-		require.NoError(t, svc.Start(t.Context()))
-		require.Equal(t, ring.ReadOnly, s.member.Self().State)
+		s.start()
+		require.Equal(t, ring.ReadOnly, s.node.Self().State)
 		synctest.Wait()
 		require.True(t, s.request(http.MethodGet).Emptied)
-		require.NoError(t, svc.Stop())
-		require.Equal(t, ring.Left, s.member.Self().State)
+		require.NoError(t, s.stop())
+		require.Equal(t, ring.Left, s.node.Self().State)
 	})
 }
 
@@ -235,17 +221,19 @@ func TestCancel(t *testing.T) {
 		s := newFixture(t)
 		require.NoError(t, s.Prepare())
 		require.NoError(t, s.Prepare(), "again")
+		s.scaleDown.preparedAt.Store(0) // Like a crash, this stop must not leave the ring.
+		require.NoError(t, s.stop())
+		s.open()
 		s.start()
-		svc := s.Service()
-		require.NoError(t, svc.Start(t.Context()))
 		status := s.request(http.MethodDelete)
 		require.False(t, status.Prepared)
 		require.Equal(t, ring.Active, status.State)
 		require.False(t, s.ingester.readOnly)
 		s.request(http.MethodDelete)
-		require.NoError(t, svc.Stop())
-		require.Equal(t, ring.Active, s.member.Self().State, "a restart keeps the entry")
-		require.Zero(t, s.left)
+		require.NoError(t, s.stop())
+		require.Equal(t, ring.Active, s.node.Self().State, "a restart keeps the entry")
+		require.True(t, s.dir.IsInRing())
+		s.open()
 		s.start()
 		require.False(t, s.request(http.MethodGet).Prepared)
 	})
@@ -255,24 +243,23 @@ func TestCancel(t *testing.T) {
 func TestUploadProgressIsAnnounced(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
 		s := newFixture(t)
-		svc := s.Service()
-		require.NoError(t, svc.Start(t.Context()))
-		require.Equal(t, int64(1), s.member.Self().ShippedUpTo)
+		require.Equal(t, int64(1), s.node.Self().ShippedUpTo)
 		s.ingester.set(func(f *fakeIngester) { f.tenants = nil })
 		time.Sleep(announceInterval - time.Second)
 		synctest.Wait()
-		require.Equal(t, int64(1), s.member.Self().ShippedUpTo)
-		time.Sleep(tickInterval)
+		require.Equal(t, int64(1), s.node.Self().ShippedUpTo)
+		time.Sleep(drainInterval)
 		synctest.Wait()
-		require.Greater(t, s.member.Self().ShippedUpTo, int64(1))
-		require.NoError(t, svc.Stop())
+		require.Greater(t, s.node.Self().ShippedUpTo, int64(1))
+		require.NoError(t, s.stop())
 	})
 }
 
 func TestInactiveStatesAndCorruptMarker(t *testing.T) {
-	s := newFixture(t)
-	for _, state := range []ring.State{ring.Joining, ring.Leaving, ring.Left} {
-		s.member.self.State = state
+	s := &fixture{t: t, dir: openDir(t), ingester: &fakeIngester{}}
+	s.open()
+	for _, state := range []ring.State{ring.Joining, ring.Leaving} {
+		s.scaleDown.leaving.Store(state == ring.Leaving)
 		require.Error(t, s.Prepare())
 		require.Error(t, s.Cancel())
 		w := httptest.NewRecorder()
@@ -280,7 +267,41 @@ func TestInactiveStatesAndCorruptMarker(t *testing.T) {
 		require.Equal(t, http.StatusServiceUnavailable, w.Code)
 		require.Contains(t, w.Body.String(), state.String())
 	}
-	require.NoError(t, os.WriteFile(filepath.Join(s.dir, markerName), []byte("{"), 0o666))
-	require.NoError(t, s.LoadPrepared(), "a corrupt marker must count as a prepared shutdown")
-	require.Equal(t, int64(1), s.preparedAt)
+	require.NoError(t, os.WriteFile(s.preparedPath(), []byte("{"), 0o666))
+	s.open()
+	require.Equal(t, int64(1), s.Status().SinceMs, "a corrupt marker must count as a prepared shutdown")
+}
+
+func TestMemberCannotChangePosition(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		opts := newFixture(t).opts
+		for id, zone := range map[string]string{"i": "b", "j": "a"} {
+			opts.Instance, opts.Zone, opts.Members = id, zone, memberrpc.NewStandalone()
+			_, err := New(opts)
+			require.ErrorContains(t, err, "prepare-shutdown")
+		}
+	})
+}
+
+func TestForgetNeedsAcceptedLoss(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		s := newFixture(t)
+		require.NoError(t, s.update(t.Context(), func(next *record.Record) error {
+			return next.Join(record.Disk{StorageID: "dead", Instance: "dead", Zone: "a", Ordinal: 1}, 1)
+		}))
+		forget := func(query string) int {
+			w := httptest.NewRecorder()
+			s.serveOperator(w, httptest.NewRequest(http.MethodPost, "/?operation=forget&instance="+query, nil))
+			return w.Code
+		}
+		require.Equal(t, http.StatusBadRequest, forget(""))
+		require.Equal(t, http.StatusBadRequest, forget("dead&data-loss=yes"))
+		require.Equal(t, http.StatusNotFound, forget("unknown&data-loss=accept"))
+		require.Equal(t, http.StatusUnprocessableEntity, forget("i&data-loss=accept"))
+		require.Equal(t, http.StatusUnprocessableEntity, forget("dead"))
+		require.Equal(t, http.StatusOK, forget("dead&data-loss=accept"))
+		time.Sleep(time.Minute)
+		require.Nil(t, s.disk.Record().Find("dead"))
+		require.NotZero(t, s.disk.Record().Lost)
+	})
 }

@@ -1,6 +1,7 @@
 package rpc
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"runtime/debug"
@@ -48,13 +49,14 @@ type queueKey struct {
 type queuedSection struct {
 	queueKey
 
-	data      []byte             // the encoded section, if it came over the network
-	batch     *ingesterapi.Batch // the batch itself, if the client is in this process
-	tsdbEpoch uint64
-	deadline  time.Time
-	span      tracing.Span // lasts from arrival to response
-	result    ingesterapi.PushResult
-	done      func(*ingesterapi.PushResult, error) // the result is valid only during the call
+	data        []byte             // the encoded section, if it came over the network
+	batch       *ingesterapi.Batch // the batch itself, if the client is in this process
+	tsdbEpoch   uint64
+	recordEpoch uint64
+	deadline    time.Time
+	span        tracing.Span // lasts from arrival to response
+	result      ingesterapi.PushResult
+	done        func(*ingesterapi.PushResult, error) // the result is valid only during the call
 }
 
 // size returns the size in bytes of a batch of samples that is waiting in the queue. For an encoded
@@ -96,6 +98,7 @@ func (s *queuedSection) complete(r *ingesterapi.PushResult, err error) {
 // queues are served concurrently.
 type batcher struct {
 	pusher    Pusher
+	self      Self // nil if the ingester is not in a cluster
 	log       *slog.Logger
 	pushSlots chan struct{}
 	pool      sync.Pool      // of *combinedPush
@@ -105,9 +108,10 @@ type batcher struct {
 	waiting map[queueKey][]*queuedSection
 }
 
-func newBatcher(pusher Pusher, log *slog.Logger) *batcher {
+func newBatcher(pusher Pusher, self Self, log *slog.Logger) *batcher {
 	return &batcher{
 		pusher:    pusher,
+		self:      self,
 		log:       log,
 		pushSlots: make(chan struct{}, maxConcurrentPushes),
 		waiting:   map[queueKey][]*queuedSection{},
@@ -118,6 +122,11 @@ func newBatcher(pusher Pusher, log *slog.Logger) *batcher {
 // put queues a batch of samples for the ingester and takes ownership of it. It never blocks, so the
 // caller must limit the amount of queued data.
 func (c *batcher) put(s *queuedSection) {
+	if err := c.admit(s); err != nil {
+		s.complete(nil, err)
+		return
+	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	waiting, running := c.waiting[s.queueKey]
@@ -128,6 +137,13 @@ func (c *batcher) put(s *queuedSection) {
 			}
 		})
 	}
+}
+
+func (c *batcher) admit(s *queuedSection) error {
+	if c.self == nil {
+		return nil
+	}
+	return c.self.CheckWrite(s.recordEpoch)
 }
 
 // pushWaiting stores all batches of samples that are waiting in queue q. If there are none, it
@@ -188,8 +204,12 @@ func (c *batcher) push(sections []*queuedSection) {
 		return
 	}
 
+	if err == nil && c.self != nil {
+		err = c.self.Committed()
+	}
 	for _, s := range sections {
-		if err != nil {
+		// The upload for a fence that has arrived in the meantime may lack these samples.
+		if err := cmp.Or(err, c.admit(s)); err != nil {
 			s.complete(nil, err)
 		} else {
 			s.complete(&s.result, nil)
@@ -309,8 +329,10 @@ func traceContext(sections []*queuedSection) context.Context {
 type Local struct{ batcher *batcher }
 
 // NewLocal returns a client for the ingester in the same process. The client passes samples to
-// pusher. NewLocal starts no goroutines.
-func NewLocal(pusher Pusher, log *slog.Logger) *Local { return &Local{newBatcher(pusher, log)} }
+// pusher if self, which may be nil, admits them. NewLocal starts no goroutines.
+func NewLocal(pusher Pusher, self Self, log *slog.Logger) *Local {
+	return &Local{newBatcher(pusher, self, log)}
+}
 
 // Send writes a batch of samples to the ingester that runs in this process, and passes the result
 // to the "done" callback. It is the in-process equivalent of [Peer.Send]. If the deadline of ctx
@@ -329,11 +351,12 @@ func (l *Local) Send(
 	}
 
 	s := &queuedSection{
-		batch:     b,
-		queueKey:  queueKey{tenantID, b.InOrderOnly},
-		tsdbEpoch: b.TSDBEpoch,
-		deadline:  deadlineOf(ctx),
-		done:      done,
+		batch:       b,
+		queueKey:    queueKey{tenantID, b.InOrderOnly},
+		tsdbEpoch:   b.TSDBEpoch,
+		recordEpoch: b.RecordEpoch,
+		deadline:    deadlineOf(ctx),
+		done:        done,
 	}
 	_, s.span = tracing.Start(ctx, "ingester.section")
 	l.batcher.put(s)

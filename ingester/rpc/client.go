@@ -16,14 +16,12 @@ import (
 	"maps"
 	"math"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
 	"github.com/duramendb/duramen/internal/errkind"
@@ -36,7 +34,7 @@ import (
 const (
 	// pushService includes the protocol version, so a server of another version rejects the call as
 	// unimplemented.
-	pushService, pushName, pushInOrderName = "duramen.v4.IngesterPush", "Push", "PushInOrder"
+	pushService, pushName, pushInOrderName = "duramen.v5.IngesterPush", "Push", "PushInOrder"
 	// PushMethod is the full gRPC method name of the stream that sends samples to an ingester. One
 	// stream carries the batches of many tenants, and each batch has its own tenant ID, which the
 	// server validates. An interceptor that requires a tenant in the metadata must exempt this
@@ -174,7 +172,7 @@ func (p *Peer) send(
 		return p.unreachable(errUnreachable)
 	}
 
-	frame := appendHeader(ctx, make([]byte, 0, 256+16*len(b.Floats)), s.next, tenantID, b.TSDBEpoch)
+	frame := appendHeader(ctx, make([]byte, 0, 256+16*len(b.Floats)), s.next, tenantID, b)
 	if frame = p.encoder.Append(frame, b); len(frame) > ingesterapi.MaxSectionBytes {
 		return errkind.New(errkind.TooLarge,
 			"push to ingester: encoded batch of %d bytes exceeds the limit of %d bytes",
@@ -228,12 +226,14 @@ func (p *Peer) unreachable(err error) error {
 // ingester. The header consists of:
 //   - the sequence number of the batch,
 //   - four bytes for the timeout, which setTimeout fills in later,
-//   - tsdbEpoch, which lets the ingester detect series IDs from before its TSDB was reopened,
+//   - b.TSDBEpoch, which lets the ingester detect series IDs from before its TSDB was reopened,
+//   - b.RecordEpoch,
 //   - the parent trace span, if the request is traced,
 //   - the tenant ID.
-func appendHeader(ctx context.Context, frame []byte, number uint64, tenantID string, tsdbEpoch uint64) []byte {
+func appendHeader(ctx context.Context, frame []byte, number uint64, tenantID string, b *ingesterapi.Batch) []byte {
 	frame = append(binary.AppendUvarint(frame, number), 0, 0, 0, 0)
-	frame = binary.LittleEndian.AppendUint64(frame, tsdbEpoch)
+	frame = binary.LittleEndian.AppendUint64(frame, b.TSDBEpoch)
+	frame = binary.AppendUvarint(frame, b.RecordEpoch)
 	if parent := tracing.Current(ctx).Parent(); parent != (tracing.Parent{}) {
 		frame = rpcframe.AppendText(frame, string(parent[:]))
 	} else {
@@ -338,7 +338,6 @@ func (s *clientStream) exchange() error {
 	ctx, cancel := context.WithCancel(s.peer.client.ctx)
 	defer cancel()
 	desc := &grpc.StreamDesc{ServerStreams: true, ClientStreams: true}
-	ctx = metadata.AppendToOutgoingContext(ctx, deferralsKey, "1")
 	stream, err := s.conn.NewStream(withTarget(ctx, s.peer.identity), desc, s.peer.method)
 	if err != nil {
 		return simplifyGRPCError(err)
@@ -416,7 +415,6 @@ func (s *clientStream) nextFrame() (rpcframe.Frame, bool) {
 // the reason why the stream ended.
 func (s *clientStream) receive(stream grpc.ClientStream) error {
 	var r ingesterapi.PushResult
-	var forgotten []string
 	for {
 		var f rpcframe.Frame
 		err := stream.RecvMsg(&f)
@@ -432,9 +430,7 @@ func (s *clientStream) receive(stream grpc.ClientStream) error {
 
 		d := rpcframe.NewDecoder(f)
 		number, kind := d.Uvarint(), d.Text()
-		if kind == forgottenKind {
-			forgotten = strings.FieldsFunc(string(d.Rest()), func(c rune) bool { return c == forgottenSeparator })
-		} else if kind != "" {
+		if kind != "" {
 			e := &errkind.Error{
 				Kind: errkind.Named(kind), RetryAfter: time.Duration(d.Number(math.MaxInt32)) * time.Millisecond,
 			}
@@ -443,7 +439,6 @@ func (s *clientStream) receive(stream grpc.ClientStream) error {
 		} else if err := ingesterapi.DecodeResult(d.Rest(), &r); err != nil {
 			return err
 		} else {
-			r.Forgotten = forgotten
 			s.complete(number, &r, nil)
 		}
 	}

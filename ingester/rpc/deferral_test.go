@@ -5,12 +5,10 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
-	"github.com/duramendb/duramen/internal/rpc/rpcframe"
 )
 
-func TestOnlyCurrentClientsReceiveDeferrals(t *testing.T) {
+func TestClientReceivesDeferrals(t *testing.T) {
 	server := servePushes(t, pusherFunc(func(_ *ingesterapi.Batch, r *ingesterapi.PushResult) error {
 		r.Floats, r.Refs = 1, []uint64{0, 1}
 		r.Rejected = []ingesterapi.Rejection{{Reason: ingesterapi.ReasonDeferred, Floats: 1, Samples: []int32{0}}}
@@ -20,12 +18,4 @@ func TestOnlyCurrentClientsReceiveDeferrals(t *testing.T) {
 	r, err := sendBatch(t.Context(), p, "a", b).wait(t)
 	require.NoError(t, err)
 	require.Equal(t, ingesterapi.ReasonDeferred, r.Rejected[0].Reason)
-
-	old := rawStream(t, p)
-	require.NoError(t, old.SendMsg(new(rawFrame(t.Context(), 0, b))))
-	var response rpcframe.Frame
-	require.NoError(t, old.RecvMsg(&response))
-	d := rpcframe.NewDecoder(response)
-	require.Zero(t, d.Uvarint())
-	require.Equal(t, errkind.Unavailable.String(), d.Text())
 }

@@ -2,10 +2,7 @@ package rpc
 
 import (
 	"context"
-	"encoding/binary"
 	"fmt"
-	"math"
-	"strings"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -13,23 +10,20 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/duramendb/duramen/internal/rpc/grpcpool"
-	"github.com/duramendb/duramen/internal/rpc/rpcframe"
 )
 
-// Self gives the gRPC servers access to this process's ring state. It is implemented by
-// *gossip.Node. Implementations must be safe for concurrent use.
+// Self admits the requests to the ingester of this process. See membership.Disk for the methods other
+// than Identity. Implementations must be safe for concurrent use.
 type Self interface {
-	// Identity returns a string that identifies this ingester by disk, instance ID and zone. See
-	// ring.Member.Identity.
+	// Identity returns the ring.Member.Identity of this ingester.
 	Identity() string
-	// CheckWritable returns an error if this ingester must not accept writes.
-	CheckWritable() error
-	// Forgotten returns the IDs of the members that were removed from the ring after becoming
-	// unreachable.
-	Forgotten() []string
-	// Digest returns a hash of this member's view of the ring, which queriers use to detect that
-	// their own view is outdated. See ring.Ring.Digest.
-	Digest() uint64
+	CheckRead() (epoch, generation uint64, _ error)
+	CheckWrite(epoch uint64) error
+	Committed() error
+}
+
+// Table is the local copy of the ring. It is implemented by *gossip.Node.
+type Table interface {
 	// LocalState returns the encoded ring table.
 	LocalState() []byte
 	// MergeRemoteState merges the LocalState of another member.
@@ -66,24 +60,6 @@ func checkTarget(ctx context.Context, self Self) error {
 	return nil
 }
 
-const (
-	// forgottenKind marks a message on the push stream in which the ingester lists the members that
-	// were removed from the ring. The distributor uses the list to detect that its ring is
-	// outdated. The list applies to all following responses.
-	forgottenKind = "forgotten"
-	// forgottenSeparator separates the instance IDs in an encoded list of removed ring members. An
-	// instance ID contains no control characters.
-	forgottenSeparator = '\n'
-)
-
-// forgottenFrame encodes a message that lists the IDs of members that were removed from the ring.
-// The message shares a gRPC stream with the responses to write requests. It carries a reserved
-// sequence number, so that the client can distinguish it from a response.
-func forgottenFrame(ids []string) rpcframe.Frame {
-	frame := rpcframe.AppendText(binary.AppendUvarint(nil, math.MaxUint64), forgottenKind)
-	return append(frame, strings.Join(ids, string(forgottenSeparator))...)
-}
-
 const membersService, exchangeName = "duramen.Members", "Exchange"
 
 // MembersMethod is the full name of the gRPC method with which two instances exchange their lists
@@ -93,7 +69,7 @@ const MembersMethod = "/" + membersService + "/" + exchangeName
 // RegisterMembers registers the gRPC handler with which two processes exchange their lists of ring
 // members. The handler merges the remote list into the local list, which the "self" argument
 // provides, and responds with the result.
-func RegisterMembers(r grpc.ServiceRegistrar, self Self) {
+func RegisterMembers(r grpc.ServiceRegistrar, self Table) {
 	grpcpool.RegisterExchange(r, membersService, exchangeName, func(_ context.Context, remote []byte) ([]byte, error) {
 		self.MergeRemoteState(remote) // Merge first, because the remote table may change this member's own entry.
 		return self.LocalState(), nil
@@ -101,7 +77,7 @@ func RegisterMembers(r grpc.ServiceRegistrar, self Self) {
 }
 
 // ExchangeMembers sends the local list of ring members to the member at address, and returns that
-// member's list. Both lists use the encoding of Self.LocalState. The responder's identity is not
+// member's list. Both lists use the encoding of Table.LocalState. The responder's identity is not
 // checked here, because a list from another cluster is rejected later, when it is merged.
 func ExchangeMembers(ctx context.Context, conns *grpcpool.Pool, address string, local []byte) ([]byte, error) {
 	remote, err := conns.Exchange(ctx, address, MembersMethod, local)

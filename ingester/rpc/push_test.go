@@ -30,7 +30,7 @@ func runRemoteAndLocal(t *testing.T, test func(t *testing.T, s sender, gate *pus
 	})
 	t.Run("local", func(t *testing.T) {
 		g := &pushGate{Pusher: newIngester(t, false)}
-		l := NewLocal(g, slog.New(slog.DiscardHandler))
+		l := NewLocal(g, nil, slog.New(slog.DiscardHandler))
 		g.waiting = waitingIn(l.batcher)
 		t.Cleanup(func() { require.NoError(t, l.Close()) })
 		test(t, l, g)
@@ -200,7 +200,7 @@ func TestQueuedSectionsAreCombined(t *testing.T) {
 func TestPushDoesNotModifyCallerHistograms(t *testing.T) {
 	server := servePushes(t, newIngester(t, false), 0, "127.0.0.1:0")
 	remote := pushClient(t).Peer(server.address, "")
-	local := NewLocal(newIngester(t, false), slog.New(slog.DiscardHandler))
+	local := NewLocal(newIngester(t, false), nil, slog.New(slog.DiscardHandler))
 	defer func() { require.NoError(t, local.Close()) }()
 	for n := range 50 {
 		h := &histogram.Histogram{
@@ -306,7 +306,7 @@ func rawStream(t *testing.T, p *Peer) grpc.ClientStream {
 
 // rawFrame returns a push frame for tenant "a" with a timeout of one minute.
 func rawFrame(ctx context.Context, number uint64, b *ingesterapi.Batch) rpcframe.Frame {
-	frame := new(ingesterapi.SectionEncoder).Append(appendHeader(ctx, nil, number, "a", 0), b)
+	frame := new(ingesterapi.SectionEncoder).Append(appendHeader(ctx, nil, number, "a", b), b)
 	setTimeout(frame, time.Now().Add(time.Minute))
 	return frame
 }

@@ -300,7 +300,7 @@ func TestPanicFailsOnlyItsSection(t *testing.T) {
 		require.NoError(t, err)
 	})
 
-	l := NewLocal(newIngester(t, false), slog.New(slog.DiscardHandler))
+	l := NewLocal(newIngester(t, false), nil, slog.New(slog.DiscardHandler))
 	defer func() { require.NoError(t, l.Close()) }()
 	good := new(ingesterapi.SectionEncoder).Append(nil, labeledBatch("m", 1, testStartMillis()))
 	// No known input makes the decoder panic, so use a slice that points to address 0.

@@ -22,7 +22,7 @@ import (
 // readService describes the gRPC service for reading from ingesters.
 func readService() seriesrpc.Service {
 	return seriesrpc.Service{
-		Name: "duramen.v3.IngesterRead", Unreachable: ingesterapi.ErrUnreachable, Tier: readcost.Ingesters,
+		Name: "duramen.v4.IngesterRead", Unreachable: ingesterapi.ErrUnreachable, Tier: readcost.Ingesters,
 	}
 }
 
@@ -195,7 +195,7 @@ func (r *Reader) Cardinality(
 }
 
 // Tenants returns the changes to the ingester's list of tenants since the given version, and the
-// coverage of all other tenants. The ingester must have the feature version.TenantLists.
+// coverage of all other tenants.
 func (r *Reader) Tenants(ctx context.Context, since ingesterapi.TenantListVersion) (
 	ingesterapi.TenantList, ingesterapi.Coverage, error,
 ) {
@@ -249,6 +249,7 @@ func (l *LocalReader) Select(
 	untrimmed.DisableTrimming = true // Trimming would re-encode up to two chunks per series.
 	return ingesterapi.Selection{
 		Held: held, Series: q.Select(ctx, true, &untrimmed, slices.Clone(matchers)...), Close: func() { _ = q.Close() },
+		Local: true,
 	}, nil
 }
 

@@ -52,7 +52,7 @@ func NewReadServer(
 ) *ReadServer {
 	const prefix = "duramen_ingester_server_read_"
 	s := &ReadServer{
-		rpc: seriesrpc.NewServer(readService(), log, prefix, reg), ingester: NewLocalReader(ingester),
+		rpc: seriesrpc.NewServer(readService(), log, prefix, reg), ingester: NewLocalReader(Admitted(ingester, self)),
 		readSlots: newReadSlots(int(memoryBytes/readBytes), promauto.With(reg).NewGauge(prometheus.GaugeOpts{
 			Name: prefix + "calls_in_flight",
 			Help: "Number of read requests from other processes that the ingester is serving.",
@@ -111,7 +111,7 @@ func (s *ReadServer) Register(r grpc.ServiceRegistrar) {
 				return err
 			}
 			defer found.Close()
-			return r.SendSeries(ctx, s.opened(found.Held), []storage.ChunkSeriesSet{found.Series}, nil)
+			return r.SendSeries(ctx, seriesrpc.Opened{Held: found.Held}, []storage.ChunkSeriesSet{found.Series}, nil)
 		}),
 		methodLabelValues: s.handler(func(ctx context.Context, r *readCall) error {
 			values, held, err := l.LabelValues(
@@ -163,7 +163,7 @@ func (s *ReadServer) listTenants(ctx context.Context, call *seriesrpc.ServerCall
 	if err != nil {
 		return err
 	}
-	return call.SendValue(s.opened(unlisted), list)
+	return call.SendValue(seriesrpc.Opened{Held: unlisted}, list)
 }
 
 // handler returns the RPC handler for one of the ingester's read methods. The handler checks the
@@ -204,21 +204,11 @@ func (s *ReadServer) handler(work func(context.Context, *readCall) error) series
 	}
 }
 
-// opened builds the first message of the response to a query. The message describes the samples
-// that the ingester still has. It also carries a hash of the ring as the ingester sees it, so that
-// the querier can detect that their views of the ring differ.
-func (s *ReadServer) opened(held ingesterapi.Coverage) seriesrpc.Opened {
-	if s.self != nil {
-		held.RingDigest = s.self.Digest()
-	}
-	return seriesrpc.Opened{Held: held}
-}
-
 // reply sends the given value to the client as the response to a read call. If err is not nil,
 // reply sends nothing and returns err.
 func (s *ReadServer) reply(r *readCall, held ingesterapi.Coverage, value any, err error) error {
 	if err != nil {
 		return err
 	}
-	return r.SendValue(s.opened(held), value)
+	return r.SendValue(seriesrpc.Opened{Held: held}, value)
 }

@@ -50,8 +50,13 @@ const wireStorage = "01M7Z96N6BCPS2611PX6YJJ3ZH"
 // startWire starts a read server for i. If change is not nil, it is applied to the server first.
 func startWire(t testing.TB, i Readable, change func(s *ReadServer)) *wire {
 	t.Helper()
+	return startWireAs(t, member(wireStorage), i, change)
+}
+
+func startWireAs(t testing.TB, self Self, i Readable, change func(s *ReadServer)) *wire {
+	t.Helper()
 	w := &wire{metrics: prometheus.NewRegistry()}
-	w.server = NewReadServer(i, member(wireStorage), 256<<20, slog.New(slog.DiscardHandler), w.metrics)
+	w.server = NewReadServer(i, self, 256<<20, slog.New(slog.DiscardHandler), w.metrics)
 	w.server.rpc.StallTimeout = 20 * time.Second // Make a hanging call fail the test quickly.
 	if change != nil {
 		change(w.server)

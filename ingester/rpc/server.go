@@ -1,12 +1,12 @@
 package rpc
 
 import (
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"io"
 	"log/slog"
 	"math"
-	"slices"
 	"sync"
 	"time"
 
@@ -14,7 +14,6 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 	"golang.org/x/sync/semaphore"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
 	"github.com/duramendb/duramen/internal/admission"
@@ -28,10 +27,6 @@ import (
 // maxUnread limits the bytes of responses queued for one client. Above the limit, the server stops
 // reading from that client's stream.
 const maxUnread = 1 << 20
-
-// deferralsKey is the gRPC metadata key with which a client states that it handles
-// ingesterapi.ReasonDeferred. Release 0.1.0 would discard these samples, so it gets an error instead.
-const deferralsKey = "duramen-deferrals"
 
 var errTenantShare = errors.New("too many writes of the tenant are waiting for this ingester")
 
@@ -68,7 +63,7 @@ func NewServer(
 ) *Server {
 	s := &Server{
 		self:        self,
-		batcher:     newBatcher(pusher, log),
+		batcher:     newBatcher(pusher, self, log),
 		buffer:      semaphore.NewWeighted(bufferBytes),
 		bufferLimit: bufferBytes,
 		shares:      admission.New(admission.Config{Capacity: math.MaxInt64, TenantCapacity: bufferBytes / 4 * 3}),
@@ -140,29 +135,13 @@ type serverStream struct {
 	sent      *sync.Cond // signaled after each sent response; its lock guards the following fields
 	responses []rpcframe.Frame
 	unread    int // total bytes in responses
-	// forgotten is the list of forgotten members that was last sent to the client.
-	forgotten []string
 }
 
 // send queues a response frame. It never blocks, so a client that does not read its responses
 // cannot delay the pushes of other clients.
 func (p *serverStream) send(f rpcframe.Frame) {
-	var forgotten []string
-	if p.server.self != nil {
-		forgotten = p.server.self.Forgotten()
-	}
-
 	p.sent.L.Lock()
 	defer p.sent.L.Unlock()
-	if !slices.Equal(forgotten, p.forgotten) {
-		p.forgotten = forgotten
-		p.enqueue(forgottenFrame(forgotten))
-	}
-	p.enqueue(f)
-}
-
-// enqueue appends a frame to the send queue. The caller must hold p.sent.L.
-func (p *serverStream) enqueue(f rpcframe.Frame) {
 	p.unread += len(f)
 	if p.responses = append(p.responses, f); len(p.responses) == 1 {
 		p.pending.Go(p.sendResponses)
@@ -188,7 +167,6 @@ func (p *serverStream) sendResponses() {
 // client closes the stream. It blocks while the server's buffer is full.
 func (p *serverStream) receive() error {
 	s, ctx := p.server, p.stream.Context()
-	handlesDeferrals := len(metadata.ValueFromIncomingContext(ctx, deferralsKey)) > 0
 	for {
 		p.sent.L.Lock()
 		for p.unread > maxUnread {
@@ -211,6 +189,7 @@ func (p *serverStream) receive() error {
 			section.deadline = arrived.Add(time.Duration(binary.LittleEndian.Uint32(fixed)) * time.Millisecond)
 			section.tsdbEpoch = binary.LittleEndian.Uint64(fixed[4:])
 		}
+		section.recordEpoch = d.Uvarint()
 		var parent tracing.Parent
 		copy(parent[:], d.Text())
 		section.tenant = d.Text()
@@ -232,9 +211,6 @@ func (p *serverStream) receive() error {
 		p.pending.Add(1)
 
 		section.done = func(r *ingesterapi.PushResult, err error) {
-			if err == nil && !handlesDeferrals {
-				err = deferredError(r)
-			}
 			share.Release()
 			p.send(encodeResponse(number, r, err))
 			s.buffer.Release(weight)
@@ -243,35 +219,12 @@ func (p *serverStream) receive() error {
 		}
 
 		_, section.span = s.traces.Continue(ctx, parent, "ingester.section")
-		if err := p.check(section, d.Err()); err != nil {
+		if err := cmp.Or(d.Err(), tenant.ValidateID(section.tenant)); err != nil {
 			section.complete(nil, err)
 		} else {
 			s.batcher.put(section)
 		}
 	}
-}
-
-// check returns an error if a received batch of samples must be rejected. The err argument is the
-// error from decoding the batch's header, and is returned if it is not nil. Otherwise, check fails
-// if the tenant ID is invalid or the ingester does not accept writes.
-func (p *serverStream) check(section *queuedSection, err error) error {
-	if err != nil {
-		return err
-	}
-	if err := tenant.ValidateID(section.tenant); err != nil || p.server.self == nil {
-		return err
-	}
-	return p.server.self.CheckWritable()
-}
-
-// deferredError returns a retryable error if r has deferred samples.
-func deferredError(r *ingesterapi.PushResult) error {
-	for i := range r.Rejected {
-		if f := &r.Rejected[i]; f.Reason == ingesterapi.ReasonDeferred {
-			return ingesterapi.DeferredError(f.Detail)
-		}
-	}
-	return nil
 }
 
 // encodeResponse encodes the ingester's response to one batch of samples. The response holds the

@@ -80,7 +80,7 @@ func TestTracesCrossToIngesters(t *testing.T) {
 				s, gate = pushClient(t).Peer(p.address, ""), p.gate
 			} else {
 				gate = &pushGate{Pusher: newIngester(t, false)}
-				l := NewLocal(gate, slog.New(slog.DiscardHandler))
+				l := NewLocal(gate, nil, slog.New(slog.DiscardHandler))
 				t.Cleanup(func() { require.NoError(t, l.Close()) })
 				s, gate.waiting = l, waitingIn(l.batcher)
 			}

@@ -10,10 +10,10 @@ import (
 	"github.com/prometheus/prometheus/tsdb"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/ring/locallimits"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/test/ringtest"
 )
 
 // testZone is a zone of four ingesters with real heads.
@@ -49,14 +49,13 @@ func (z *testZone) setLeaving(id string) {
 	for i := range 4 {
 		m := ring.Member{
 			ID: strconv.Itoa(i), Zone: "a", Ordinal: i, State: ring.Active, Roles: []ring.Role{ring.RoleIngester},
-			Features: []version.Feature{version.AutoShards},
 		}
 		if m.ID == id {
 			m.State = ring.Leaving
 		}
 		entries = append(entries, ring.MemberEntry(m))
 	}
-	z.ring = ring.New(ring.Config{ReplicationFactor: 1}, entries, time.Now())
+	z.ring = ringtest.New(ring.Config{ReplicationFactor: 1}, entries, time.Now())
 }
 
 func (z *testZone) configure(v tenant.Values, shardSize int) {

@@ -7,7 +7,6 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
-	"strings"
 
 	"github.com/oklog/ulid/v2"
 
@@ -22,12 +21,10 @@ type instance struct {
 	StorageID string `json:"storage_id"`
 	// ZoneOrdinal is the ring position of the ingester that uses this directory. It is nil before
 	// the ingester first joins and after it has left.
-	ZoneOrdinal *ZoneOrdinal `json:"place,omitempty"`
+	ZoneOrdinal *zoneOrdinal `json:"place,omitempty"`
 	// FormatLevel is the newest format level of the files in the directory, or 0 for level 1. The level
 	// in the bucket does not protect these files, because a process can start during a bucket outage.
 	FormatLevel int `json:"format_level,omitempty"`
-	// ReplicationFactor is the factor with which the samples were written. See also anyFactor.
-	ReplicationFactor int `json:"replication_factor,omitempty"`
 	// InventoryRecords is the number of records in the ingester's inventory. It is stored here because it
 	// cannot be removed without the StorageID.
 	InventoryRecords int `json:"inventory_records,omitempty"`
@@ -48,19 +45,17 @@ func (d *Dir) openInstance(log *slog.Logger) error {
 	case err == nil && i.StorageID != "":
 		return nil
 	case errors.Is(err, os.ErrNotExist):
-		if !d.holdsSamples() {
-			i.ReplicationFactor = anyFactor
-		}
 		if err := d.initBucketFile(); err != nil {
 			return err
 		}
 	case err != nil && !errors.Is(err, fsutil.ErrCorrupt):
 		return fmt.Errorf("failed to read the file that stores the data directory's unique ID: %w", err)
 	default:
-		// The zone and ordinal are saved again when the ingester joins the ring.
 		*i = instance{}
-		// This file may also be corrupt or missing.
-		_ = fsutil.ReadJSON(filepath.Join(d.RingDir(), "member.json"), i)
+		// Release 0.1.0 wrote the first file. Both may also be corrupt or missing.
+		for _, file := range []string{"member.json", "identity.json"} {
+			_ = fsutil.ReadJSON(filepath.Join(d.RingDir(), file), i)
+		}
 		log.Warn("file that stores the ID and zone of this data directory is corrupt, rewriting it", "file", name,
 			"err", err, "storage", i.StorageID)
 	}
@@ -110,59 +105,4 @@ func (d *Dir) UseFormat(level, finalized int) (bool, error) {
 	err := d.update("the format level of the data directory",
 		func(i *instance) { i.FormatLevel = max(i.FormatLevel, level) })
 	return err == nil, err
-}
-
-// ZoneOrdinal is the position of an ingester in the ring: its zone and its number (ordinal) within
-// that zone. The ordinal determines which series the ingester holds. Each zone holds one replica of
-// these series.
-type ZoneOrdinal struct {
-	Zone    string `json:"zone"`
-	Ordinal int    `json:"ordinal"`
-}
-
-// String formats the ingester's zone and its number within the zone for error messages, such as
-// "ordinal 3 of zone a".
-func (p ZoneOrdinal) String() string {
-	if p.Zone == "" {
-		return fmt.Sprintf("ordinal %d without a zone", p.Ordinal)
-	}
-	return fmt.Sprintf("ordinal %d of zone %s", p.Ordinal, p.Zone)
-}
-
-// CheckZoneOrdinal prevents an ingester from changing its ring position while its disk holds
-// samples that may not be uploaded yet. The position consists of the zone and the ordinal (the
-// ingester's number in that zone). After such a change, queriers would look for these samples on
-// the wrong ingester, so CheckZoneOrdinal returns an error.
-//
-// A negative ordinal means that none is assigned yet. The listUnshipped callback must return the
-// tenants that have samples in dir that are not uploaded yet.
-func (d *Dir) CheckZoneOrdinal(zone string, ordinal int, listUnshipped func(dir string) ([]string, error)) error {
-	previous := d.current().ZoneOrdinal
-	if previous == nil || previous.Zone == zone && (ordinal < 0 || ordinal == previous.Ordinal) {
-		return nil
-	}
-
-	unshipped, err := listUnshipped(d.IngesterDir())
-	if err != nil {
-		return fmt.Errorf("failed to check data directory %s for samples that are not uploaded yet: %w", d.path, err)
-	}
-	if len(unshipped) == 0 {
-		return nil
-	}
-
-	requested := "an unassigned ordinal of zone " + zone
-	if ordinal >= 0 {
-		requested = ZoneOrdinal{Zone: zone, Ordinal: ordinal}.String()
-	}
-	return fmt.Errorf("cannot change the ingester's zone or ordinal (number in the zone): data directory %s belongs "+
-		"to %s and holds samples of %d tenants that may not be in the bucket (%s), but the ingester is configured as "+
-		"%s. First start it with its previous zone and ordinal, POST /ingester/prepare-shutdown, and stop it once it "+
-		"has uploaded all samples", d.path, previous, len(unshipped), strings.Join(unshipped[:min(3, len(unshipped))],
-		", "), requested)
-}
-
-// SetZoneOrdinal durably records the ingester's position in the ring: its zone and its number
-// within that zone. The record ties the data directory to that position until LeaveRing.
-func (d *Dir) SetZoneOrdinal(p *ZoneOrdinal) error {
-	return d.update("the ingester's zone and ordinal", func(i *instance) { i.ZoneOrdinal = p })
 }

@@ -8,25 +8,28 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/ingester"
 	"github.com/duramendb/duramen/internal/fsutil"
-	"github.com/duramendb/duramen/ring"
 )
 
 // TestOpenRecoversStorageIDFromRingState covers an instance.json that a power failure has left
 // empty.
 func TestOpenRecoversStorageIDFromRingState(t *testing.T) {
-	dir := t.TempDir()
-	require.NoError(t, os.Mkdir(filepath.Join(dir, "ring"), 0o755))
-	require.NoError(t, os.WriteFile(filepath.Join(dir, "ring", "member.json"),
-		[]byte(`{"storage_id":"A","epoch":7}`), 0o644))
-	require.NoError(t, os.WriteFile(filepath.Join(dir, instanceName), nil, 0o644))
-	for range 2 {
-		d, err := Open(dir, slog.New(slog.DiscardHandler))
-		require.NoError(t, err)
-		require.Equal(t, instance{StorageID: "A"}, d.instance)
-		require.NoError(t, d.Close())
-		require.NoError(t, os.RemoveAll(filepath.Join(dir, "ring")))
+	// Release 0.1.0 writes member.json.
+	for _, name := range []string{"identity.json", "member.json"} {
+		t.Run(name, func(t *testing.T) {
+			dir := t.TempDir()
+			require.NoError(t, os.Mkdir(filepath.Join(dir, "ring"), 0o755))
+			require.NoError(t, os.WriteFile(filepath.Join(dir, "ring", name),
+				[]byte(`{"storage_id":"A","epoch":7}`), 0o644))
+			require.NoError(t, os.WriteFile(filepath.Join(dir, instanceName), nil, 0o644))
+			for range 2 {
+				d, err := Open(dir, slog.New(slog.DiscardHandler))
+				require.NoError(t, err)
+				require.Equal(t, instance{StorageID: "A"}, d.instance)
+				require.NoError(t, d.Close())
+				require.NoError(t, os.RemoveAll(filepath.Join(dir, "ring")))
+			}
+		})
 	}
 }
 
@@ -57,44 +60,26 @@ func TestUseFormatSavesOnlyFinalizedLevel(t *testing.T) {
 	}
 }
 
-// TestCheckZoneOrdinal checks that an ingester cannot change its zone or ordinal while it holds
-// samples that are not uploaded.
-func TestCheckZoneOrdinal(t *testing.T) {
-	path := t.TempDir()
-	open := func() *Dir {
-		d, err := Open(path, slog.New(slog.DiscardHandler))
+func TestRingMemberWithSamplesNeedsIngester(t *testing.T) {
+	d, err := Open(t.TempDir(), slog.New(slog.DiscardHandler))
+	require.NoError(t, err)
+	defer func() { require.NoError(t, d.Close()) }()
+	id := d.StorageID()
+	reopen := func() {
+		require.NoError(t, d.Close())
+		d, err = Open(d.Path(), slog.New(slog.DiscardHandler))
 		require.NoError(t, err)
-		t.Cleanup(func() { _ = d.Close() })
-		return d
+		require.Equal(t, id, d.StorageID())
 	}
-	d := open()
-	id := d.instance.StorageID
-	require.NoError(t, d.CheckZoneOrdinal("a", 1, ingester.UnshippedOnDisk), "a new directory accepts any position")
-	require.NoError(t, d.SetZoneOrdinal(&ZoneOrdinal{"a", 1}))
-	walDir := filepath.Join(d.IngesterDir(), "team-a", "wal")
-	require.NoError(t, os.MkdirAll(walDir, 0o755))
-	require.NoError(t, d.Close())
 
-	d = open()
-	require.Equal(t, id, d.instance.StorageID)
-	require.NoError(t, d.CheckZoneOrdinal("a", 1, ingester.UnshippedOnDisk))
-	require.NoError(t, d.CheckZoneOrdinal("a", ring.NoOrdinal, ingester.UnshippedOnDisk),
-		"the ingester recovers its claimed ordinal later")
-	for _, at := range []ZoneOrdinal{{"b", 1}, {"a", 2}, {"", 1}, {"b", ring.NoOrdinal}} {
-		err := d.CheckZoneOrdinal(at.Zone, at.Ordinal, ingester.UnshippedOnDisk)
-		require.ErrorContains(t, err, "ordinal 1 of zone a")
-		require.ErrorContains(t, err, "team-a")
-		require.ErrorContains(t, err, "prepare-shutdown")
-	}
-	require.NoError(t, os.Remove(walDir))
-	require.NoError(t, d.CheckZoneOrdinal("b", 1, ingester.UnshippedOnDisk), "all samples are uploaded")
-	require.NoError(t, os.Mkdir(walDir, 0o755))
-	require.Error(t, d.CheckZoneOrdinal("b", 1, ingester.UnshippedOnDisk))
+	require.NoError(t, d.JoinRing("a", 1))
+	reopen()
+	require.NoError(t, os.MkdirAll(filepath.Join(d.IngesterDir(), "lost+found"), 0o755))
+	require.NoError(t, d.CheckWithoutIngester())
+	require.NoError(t, os.Mkdir(filepath.Join(d.IngesterDir(), "team"), 0o755))
+	require.ErrorContains(t, d.CheckWithoutIngester(), "prepare-shutdown")
 
 	require.NoError(t, d.LeaveRing())
-	require.NoError(t, d.Close())
-	d = open()
-	require.Equal(t, id, d.instance.StorageID)
-	require.NoError(t, d.CheckZoneOrdinal("b", 1, ingester.UnshippedOnDisk),
-		"the ingester left after uploading all samples")
+	reopen()
+	require.NoError(t, d.CheckWithoutIngester())
 }

@@ -48,6 +48,8 @@ type Batch struct {
 	RequiresStartTimestamps bool
 	// HasOrigins enables the origins of the samples. Without it, they are neither encoded nor checked.
 	HasOrigins bool
+	// RecordEpoch is the epoch of the membership record with which the batch was routed.
+	RecordEpoch uint64
 	// Previous is set if the batch resends stale series with their labels. It is not encoded.
 	Previous PreviousRefs
 }
@@ -196,9 +198,6 @@ type PushResult struct {
 	// UnconfirmedExemplars counts the exemplars for which too few replicas responded. They may or may not
 	// be stored. Only a replicator sets it.
 	UnconfirmedExemplars int
-	// Forgotten lists the IDs of the members that are forgotten in the replica's ring. Package
-	// ingester/rpc sets it for replicas in other processes. The slice must not be modified.
-	Forgotten []string
 }
 
 // Reset empties r and keeps its allocated slices for reuse.

@@ -40,15 +40,15 @@ type Coverage struct {
 	// NewestVersion is the newest manifest version of the tenant that the ingester knows, or 0 if
 	// it knows none.
 	NewestVersion uint64
-	// RingDigest is the ring.Ring.Digest of the ingester's ring, or 0 if it is not reported.
-	RingDigest uint64
-	// Departures identifies the set of ingesters that are known to have left the ring. Their
-	// samples are in the bucket, but a manifest that was loaded before the last departure became
-	// known may not list them. The querier sets the field when it combines responses. It is 0 in
-	// the response of a single ingester.
+	// RecordEpoch is the epoch of the ingester's membership record, and Generation is the
+	// record.Disk.Generation of its disk. Both are 0 on a single node.
+	RecordEpoch, Generation uint64
+	// Departures changes whenever queries begin to rely on the bucket for the samples of a removed or
+	// unproven disk. A manifest that was loaded earlier may not list them. The querier sets the field
+	// when it combines responses. It is 0 in the response of a single ingester.
 	Departures uint64
 	// Stored has the commit counts of each TSDB that contributes to the response. It is nil if
-	// counts are not available, for example from an ingester of an earlier version.
+	// counts are not available.
 	//
 	// An empty, non-nil Stored guarantees that the ingester has no samples to return for the time
 	// range and the PinnedManifest. If a quorum reports that, the querier sends no Select calls.
@@ -112,6 +112,8 @@ type Selection struct {
 	// complete.
 	Series storage.ChunkSeriesSet
 	Close  func()
+	// Local is true if the ingester runs in this process.
+	Local bool
 }
 
 // UserStats holds a tenant's series count and ingestion rates on an ingester.

@@ -11,7 +11,6 @@ import (
 
 	"github.com/duramendb/duramen/internal/rpc/grpcpool"
 	"github.com/duramendb/duramen/internal/rpc/seriesrpc"
-	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/tenant"
 )
@@ -47,7 +46,7 @@ func (p *Peers) available() []ring.Member {
 		return nil
 	}
 	return slices.DeleteFunc(p.rings.Ring().Members(ring.RoleQuerier), func(m ring.Member) bool {
-		return !slices.Contains(m.Features, version.QueryPieces) || p.conns.Failing(m.Address)
+		return p.conns.Failing(m.Address)
 	})
 }
 

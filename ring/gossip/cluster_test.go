@@ -45,37 +45,6 @@ func (w *testNetwork) state(id string, state ring.State) bool {
 	})
 }
 
-// TestNewIngesterIsKnownBeforeItIsActive checks that all ingesters know that a new ingester may
-// hold samples before any distributor can write to it.
-func TestNewIngesterIsKnownBeforeItIsActive(t *testing.T) {
-	faketime.Test(t, func(t *testing.T) {
-		w := newTestNetwork(t, "a-0", "b-0", "c-0", "a-1")
-		activateThreeZones(w)
-		knownBy := make(chan int, 1)
-		go func() {
-			for {
-				active, known := 0, 0
-				for _, name := range []string{"a-0", "b-0", "c-0"} {
-					switch m, ok := w.at(name).Ring().Get("a-1"); {
-					case ok && m.State == ring.Active:
-						active++
-						known++
-					case ok && m.HoldsData():
-						known++
-					}
-				}
-				if active > 0 {
-					knownBy <- known
-					return
-				}
-				time.Sleep(time.Millisecond)
-			}
-		}()
-		w.at("a-1").activate()
-		require.Equal(t, 3, <-knownBy, "members that know the new ingester when it first appears as ACTIVE")
-	})
-}
-
 func TestTwelveMembersConverge(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
 		w := newTestNetwork(t, twelveHosts()...)
@@ -84,7 +53,7 @@ func TestTwelveMembersConverge(t *testing.T) {
 			w.at(name).activate()
 		}
 		w.eventually("the rings converge", func() bool { return w.agree(12) })
-		require.Less(t, time.Since(began), 15*time.Second, "time to introduce and activate the members sequentially")
+		require.Less(t, time.Since(began), 15*time.Second, "time to activate the members sequentially")
 
 		changed, version := w.at("c-3").Changed(), w.at("c-3").Ring().Version()
 		began = time.Now()
@@ -121,7 +90,7 @@ func TestManifestVersionsReachAll(t *testing.T) {
 			w.at(name).start()
 		}
 		w.eventually("the rings converge", func() bool {
-			return w.all(func(h *host) bool { return len(h.Ring().Entries()) == 12 })
+			return w.all(func(h *host) bool { return len(h.Ring().All()) == 12 })
 		})
 		version := w.at("c-3").Ring().Version()
 		for v := range uint64(3) {
@@ -218,10 +187,10 @@ func TestForeignMembersAreRejected(t *testing.T) {
 				w.at("a-1").activate(tc.them)
 				w.advance(15 * time.Second)
 				for _, name := range []string{"a-0", "b-0", "c-0"} {
-					require.Len(t, w.at(name).Ring().Entries(), 3)
+					require.Len(t, w.knownIDs(name), 3)
 					require.Equal(t, 3, w.at(name).size())
 				}
-				require.Len(t, w.at("a-1").Ring().Entries(), 1)
+				require.Len(t, w.knownIDs("a-1"), 1)
 				require.Positive(t, testutil.ToFloat64(w.at("a-0").metrics.dropped.WithLabelValues(tc.reason)))
 			})
 		})
@@ -260,34 +229,13 @@ func TestStop(t *testing.T) {
 	})
 }
 
-// TestIntroductionDoesNotWaitForCrashedMember checks that a new ingester does not wait until gossip
-// has declared a crashed member dead. During that wait, writes would lack two of three replicas.
-func TestIntroductionDoesNotWaitForCrashedMember(t *testing.T) {
-	faketime.Test(t, func(t *testing.T) {
-		w := newTestNetwork(t, "a-0", "b-0", "c-0")
-		w.at("a-0").activate()
-		w.at("b-0").activate()
-		w.eventually("two ingesters are ACTIVE", func() bool { return w.agree(2) })
-
-		w.at("b-0").kill()
-		began := time.Now()
-		w.at("c-0").activate()
-		require.Less(t, time.Since(began), 2*time.Second)
-	})
-}
-
-func TestFirstMemberIsNotReadyWhileActivating(t *testing.T) {
-	faketime.Test(t, func(t *testing.T) {
-		w := newTestNetwork(t, "a-0", "b-0", "c-0")
-		first := w.at("a-0").activate()
-		require.Empty(t, first.NotActive(),
-			"the first member must be ready while alone, so that the next member is started")
-
-		w.at("b-0").start()
-		w.eventually("the members meet", func() bool { return first.size() == 2 })
-		require.Equal(t, ring.Joining, first.Self().State)
-		require.NotEmpty(t, first.NotActive())
-		w.eventually("the first member is ready again", func() bool { return first.NotActive() == "" })
-		require.Equal(t, ring.Active, first.Self().State)
-	})
+func TestLoneMemberIsReadyPromptly(t *testing.T) {
+	for _, join := range [][]string{nil, {"127.0.0.1:1"}, {"127.0.0.1:1", "127.0.0.1:2"}} {
+		faketime.Test(t, func(t *testing.T) {
+			began := time.Now()
+			h := newTestNetwork(t, "a", "b").at("a").activate(withBucket("bucket", join...))
+			require.Less(t, time.Since(began), time.Second, join)
+			require.Empty(t, h.NotActive(), join)
+		})
+	}
 }

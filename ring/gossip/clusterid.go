@@ -1,8 +1,6 @@
 package gossip
 
 import (
-	"cmp"
-	"context"
 	"errors"
 	"fmt"
 	"strings"
@@ -11,9 +9,10 @@ import (
 	"github.com/hashicorp/memberlist"
 
 	"github.com/duramendb/duramen/ring"
+	"github.com/duramendb/duramen/ring/record"
 )
 
-// Each cluster has a cluster ID. The first ingesters take it from their bucket, and every other
+// Each cluster has a cluster ID. Ingesters take it from the membership record, and every other
 // member takes it from the members in its join list. memberlist carries the ID as node metadata,
 // and each gossip message starts with a hash of it. Two clusters therefore stay separate even if
 // they have the same label and an IP address moves from one to the other.
@@ -49,7 +48,7 @@ func (d *delegate) NotifyMerge(peers []*memberlist.Node) error {
 			other = id
 		}
 	}
-	if other != "" && d.n.Cluster() == "" {
+	if _, valid := record.FirstBucket(other); valid && d.n.Cluster() == "" {
 		d.n.mtx.Lock()
 		d.n.callers[other]++
 		d.n.mtx.Unlock()
@@ -81,56 +80,66 @@ func clusterFromJoinError(err error) (cluster string, ok bool) {
 	return strings.TrimSpace(strings.SplitN(id, "\n", 2)[0]), ok
 }
 
-// chooseCluster decides which cluster this member belongs to. Each cluster has a unique ID, which
-// the peers in -memberlist.join report. It returns true if the member adopted a new ID.
-//
-// An ID qualifies if at least half of the peers report it, or if it matches the ID stored in the
-// bucket. Fewer peers are not enough, because their addresses may now belong to another cluster.
-func (n *Node) chooseCluster(ctx context.Context, result *joinResult) bool {
-	own, id := n.Cluster(), ""
-	for other, count := range result.byCluster {
-		if other != own && other != "" && (id == "" || count > result.byCluster[id]) {
+const previousReleaseProblem = "-memberlist.join leads to a member of release 0.1.0, which cannot share a cluster " +
+	"with this release; stop all members of 0.1.0, and then start them with this release. See docs/how-to/upgrade.md"
+
+// otherCluster returns the most frequent cluster ID in the responses, apart from own. confirmed is true if
+// at least half of the addresses lead to it. Fewer are not enough, because addresses can be reassigned.
+func (r *joinResult) otherCluster(own string) (id string, confirmed bool) {
+	for other, count := range r.byCluster {
+		if _, valid := record.FirstBucket(other); valid && other != own && (id == "" || count > r.byCluster[id]) {
 			id = other
 		}
 	}
-	if id == "" && own == "" && result.byCluster[""] == result.total {
-		id = n.clusterOfCallers()
+	confirmed = id != "" && 2*r.byCluster[id] >= r.total-r.byCluster[""] // Members without an ID do not count.
+	for other, count := range r.byCluster {
+		confirmed = confirmed && (other == id || other == "" || count < r.byCluster[id])
 	}
+	return id, confirmed
+}
 
-	// Members without a cluster ID do not count.
-	confirmed := 2*result.byCluster[id] >= result.total-result.byCluster[""] || result.byCluster[id] == 0
-	for other, count := range result.byCluster {
-		confirmed = confirmed && (other == id || other == "" || count < result.byCluster[id])
+// foundPreviousRelease reports whether a member responded with the cluster ID of release 0.1.0.
+func (r *joinResult) foundPreviousRelease() bool {
+	for id := range r.byCluster {
+		if _, valid := record.FirstBucket(id); !valid && id != "" {
+			return true
+		}
 	}
-	if id != "" && own == "" && !confirmed && n.instance.NewClusterID != nil {
-		bucket, err := n.instance.NewClusterID(ctx)
-		confirmed = err == nil && bucket == id
+	return false
+}
+
+// chooseCluster compares the cluster ID with the responses of the join list. A member without an ingester
+// adopts their ID. It returns true if the ID has changed.
+func (n *Node) chooseCluster(result *joinResult) bool {
+	own := n.Cluster()
+	id, confirmed := result.otherCluster(own)
+	if own == "" && result.byCluster[""] == result.total {
+		id, confirmed = n.clusterOfCallers(), true
 	}
+	// The ingesters have founded a new cluster if the bucket was restored without its record.
+	ownBucket, _ := record.FirstBucket(own)
+	otherBucket, _ := record.FirstBucket(id)
+	adopts := !n.isIngester && (own == "" || ownBucket == otherBucket)
 
 	alone := n.size() < 2
 	n.mtx.Lock()
 	defer n.mtx.Unlock()
-	if n.founder && !alone {
-		n.founder, n.unsaved = false, true
-	}
-
-	problem, found := "", false
-	// A member that already has an ID keeps it, unless it took the ID from the bucket and has not
-	// met another member since.
+	problem := ""
 	switch {
-	case n.Cluster() != own || id == "" || own != "" && !(confirmed && alone):
-	case !confirmed:
+	case result.foundPreviousRelease() && id == "":
+		problem = previousReleaseProblem
+	case n.Cluster() != own || id == "":
+	case adopts && confirmed:
+		n.setCluster(id)
+	case adopts && own == "":
 		problem = fmt.Sprintf("only %d of %d addresses in -memberlist.join lead to cluster %s; at least half must do "+
 			"so before this member joins it", result.byCluster[id], result.total, id)
-	case own != "" && !n.founder:
+	case own != "" && confirmed && alone:
 		problem = fmt.Sprintf("the data directory belongs to cluster %s, but -memberlist.join leads to cluster %s; "+
 			"correct the join list, or use an empty data directory to move this member", own, id)
-	default:
-		n.setCluster(id)
-		found = true
 	}
 	n.setProblem(problemCluster, problem, 0)
-	return found
+	return n.Cluster() != own
 }
 
 // minCalls applies to a new member that infers its cluster ID from incoming gossip connections. At
@@ -142,7 +151,7 @@ const minCalls = 3
 // or too few connections were seen.
 //
 // A joining node normally gets the ID from an ingester. It uses this fallback if none of its join
-// addresses belongs to an ingester.
+// addresses leads to a member with a cluster ID.
 func (n *Node) clusterOfCallers() (id string) {
 	n.mtx.Lock()
 	defer n.mtx.Unlock()
@@ -161,17 +170,16 @@ func (n *Node) clusterOfCallers() (id string) {
 // setCluster makes this member part of the cluster with the given ID. If it belonged to a different
 // cluster before, it discards the members that it knew. The caller must hold n.mtx.
 func (n *Node) setCluster(id string) {
-	// The known members belong to another cluster.
-	if own := cmp.Or(n.Cluster(), n.leftCluster); own != "" && own != id {
+	if n.tableCluster != "" && n.tableCluster != id {
 		n.table, n.peers = ring.NewTable(), map[string]string{}
-		clear(n.replaced)
 	}
-	n.founder = false
+	n.tableCluster, n.record = id, nil
 	n.clusterID.Store(&id)
 	n.log.Info("cluster ID adopted", "cluster", id)
 	n.unsaved = true
 	n.announce()
 	n.publish()
+	signal(n.clusterChanged)
 }
 
 // announceCluster broadcasts the current cluster ID as memberlist node metadata.
@@ -181,66 +189,42 @@ func (n *Node) announceCluster() {
 	}
 }
 
-// takeClusterID sets the cluster ID, which distinguishes this cluster from other clusters. An
-// ingester that has not learned the ID through gossip reads it from the bucket. The first ingesters
-// of a new cluster share the bucket, so they all get the same ID. On other ring members,
-// takeClusterID does nothing.
-func (n *Node) takeClusterID(ctx context.Context) error {
-	if n.instance.NewClusterID == nil || !n.isIngester {
-		return nil
-	}
-	for n.Cluster() == "" {
-		id, err := n.instance.NewClusterID(ctx)
-		if err == nil {
-			n.mtx.Lock()
-			if n.Cluster() == "" {
-				n.setCluster(id)
-				n.founder = n.Ring().Quorum() > 1
-			}
-			n.mtx.Unlock()
-			n.announceCluster()
-			return nil
-		}
-		if err := n.postpone(ctx, "read the cluster ID from the bucket: "+err.Error()); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// bootstrapBlocker returns the reason why this new ingester must not become ACTIVE yet, or "" if it
-// may proceed. A new cluster starts only when more than half of the addresses in -memberlist.join
-// are reachable. Otherwise the unreachable members could start a second cluster (a split brain).
-func (n *Node) bootstrapBlocker() string {
-	n.mtx.Lock()
-	r := n.Ring()
-	activeZones, dataZones := map[string]bool{}, map[string]bool{r.ZoneOf(n.member): true}
-	for _, m := range r.Ingesters() {
-		if m.ID != n.instance.ID && m.State != ring.Joining {
-			activeZones[r.ZoneOf(m)] = true
-		}
-		if m.HoldsData() {
-			dataZones[r.ZoneOf(m)] = true
-		}
-	}
-	// The ingester must wait if it would complete the cluster's first write quorum. If its instance
-	// ID does not end in an ordinal, it must wait even if it would not complete the quorum. The
-	// check is repeated after the ingester has sent its entry to the other members, so of two
-	// ingesters that start together, at least one sees the other.
-	exempt := n.instance.NewClusterID == nil || !n.isIngester || n.id.Served || len(activeZones) >= r.Quorum() ||
-		len(dataZones) < r.Quorum() && !n.claimsOrdinal
-	n.mtx.Unlock()
-
+// ListedCluster returns the ID of another cluster to which the join list leads, or "". It returns an
+// error before the first attempt to reach that list, and while the list has a member of release 0.1.0.
+func (n *Node) ListedCluster() (string, error) {
 	result := n.lastJoin.Load()
 	switch {
-	case exempt:
-		return ""
 	case result == nil:
-		return "waiting for the first attempt to reach the addresses in -memberlist.join"
-	case result.total == 0 || 2*(result.byCluster[n.Cluster()]+result.byCluster[""]) > result.total:
-		return ""
+		return "", errors.New("waiting for the first attempt to reach the addresses in -memberlist.join")
+	case result.foundPreviousRelease():
+		return "", errors.New(previousReleaseProblem)
 	}
-	return "a new cluster starts only when more than half of the -memberlist.join addresses are reachable, to " +
-		"prevent a split brain; unreachable: " +
-		strings.Join(result.missing, ", ")
+	if id, confirmed := result.otherCluster(n.Cluster()); confirmed {
+		return id, nil
+	}
+	return "", nil
+}
+
+// SetRecord adopts a membership record that comes from the bucket or the local disk, together with its
+// cluster ID. It ignores an outdated record. The caller must not modify rec afterwards.
+func (n *Node) SetRecord(rec *record.Record) {
+	n.mtx.Lock()
+	defer n.mtx.Unlock()
+	if rec.Cluster != n.Cluster() {
+		n.setCluster(rec.Cluster)
+	}
+	n.mergeRecord(rec)
+}
+
+// mergeRecord adopts rec, which may be nil, if it is a newer record of this cluster. The caller must hold n.mtx.
+func (n *Node) mergeRecord(rec *record.Record) {
+	if rec == nil || rec.Cluster != n.Cluster() || n.record != nil && rec.Epoch <= n.record.Epoch {
+		return
+	}
+	if rec.Validate() != nil {
+		n.metrics.dropped.WithLabelValues(reasonMalformed).Inc()
+		return
+	}
+	n.record, n.unsaved = rec, true
+	n.publish()
 }

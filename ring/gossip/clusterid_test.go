@@ -1,8 +1,6 @@
 package gossip
 
 import (
-	"context"
-	"errors"
 	"strings"
 	"testing"
 	"time"
@@ -10,26 +8,28 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/ring"
+	"github.com/duramendb/duramen/ring/record"
 	"github.com/duramendb/duramen/test/faketime"
 )
 
 // withBucket returns an option that sets the join list and the cluster ID that the bucket provides.
-// An empty ID makes the bucket fail.
+// An empty ID leaves the member without a record.
 func withBucket(bucket string, join ...string) func(c *Config, s *Instance) {
 	return func(c *Config, s *Instance) {
 		c.Join = join
-		s.NewClusterID = func(context.Context) (string, error) {
-			if bucket == "" {
-				return "", errors.New("bucket unavailable")
-			}
-			return bucket, nil
+		s.Record = nil
+		if bucket != "" {
+			s.Record = firstRecord(bucket)
 		}
 	}
 }
 
-// knownIDs returns the instance IDs in the ring of the named host.
+// knownIDs returns the instance IDs in the table of the named host.
 func (w *testNetwork) knownIDs(name string) (ids []string) {
-	for _, e := range w.at(name).Ring().Entries() {
+	n := w.at(name).Node
+	n.mtx.Lock()
+	defer n.mtx.Unlock()
+	for _, e := range n.table.Entries() {
 		ids = append(ids, e.ID())
 	}
 	return ids
@@ -42,15 +42,11 @@ func TestReusedAddressDoesNotMergeClusters(t *testing.T) {
 		w := newTestNetwork(t, "a-0", "b-0", "c-0", "a-5", "b-5", "c-5", "query")
 		first, second := withBucket("first", "127.0.0.1:1", "127.0.0.1:2"), withBucket("second", "127.0.0.1:4",
 			"127.0.0.1:5", "127.0.0.1:6")
-		var done []func() bool
 		for _, name := range []string{"a-0", "b-0", "c-0"} {
-			done = append(done, w.runAsync(w.at(name).start(first).Activate))
+			w.at(name).activate(first)
 		}
 		for _, name := range []string{"a-5", "b-5", "c-5"} {
-			done = append(done, w.runAsync(w.at(name).start(second).Activate))
-		}
-		for _, d := range done {
-			w.eventually("all are ACTIVE", d)
+			w.at(name).activate(second)
 		}
 		w.advance(time.Minute)
 		require.Equal(t, []string{"a-0", "b-0", "c-0"}, w.knownIDs("b-0"))
@@ -60,7 +56,7 @@ func TestReusedAddressDoesNotMergeClusters(t *testing.T) {
 		w.at("c-0").wipe()
 		h := w.at("c-0").activate(second, func(_ *Config, s *Instance) { s.ID = "a-6" })
 		w.advance(5 * time.Minute)
-		require.Equal(t, "second", h.Cluster())
+		require.Equal(t, "second/1", h.Cluster())
 		require.Equal(t, []string{"a-0", "b-0", "c-0"}, w.knownIDs("b-0"))
 		require.Equal(t, []string{"a-5", "a-6", "b-5", "c-5"}, w.knownIDs("b-5"))
 		require.Equal(t, []string{"a-5", "a-6", "b-5", "c-5"}, w.knownIDs("c-0"))
@@ -78,7 +74,7 @@ func TestReusedAddressDoesNotMergeClusters(t *testing.T) {
 		w.at("query").wipe()
 		w.at("query").activate(withBucket("", "127.0.0.1:2"), querier)
 		w.eventually("the member adopts the cluster ID", func() bool {
-			return w.at("query").Cluster() == "first" && len(w.knownIDs("query")) == 4
+			return w.at("query").Cluster() == "first/1" && len(w.knownIDs("query")) == 4
 		})
 	})
 }
@@ -88,19 +84,15 @@ func TestReusedAddressDoesNotMergeClusters(t *testing.T) {
 func TestJoinListWithoutIngesters(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
 		w := newTestNetwork(t, "write", "query", "a-0", "b-0", "c-0")
-		var done []func() bool
 		for _, name := range []string{"write", "query", "a-0", "b-0", "c-0"} {
 			bucket, role := "bucket", ring.RoleIngester
 			if !strings.Contains(name, "-") {
 				bucket, role = "", ring.RoleQuerier
 			}
-			done = append(done, w.runAsync(w.at(name).start(withBucket(bucket, "127.0.0.1:1", "127.0.0.1:2"),
+			w.at(name).activate(withBucket(bucket, "127.0.0.1:1", "127.0.0.1:2"),
 				func(_ *Config, s *Instance) {
 					s.Roles = []ring.Role{role}
-				}).Activate))
-		}
-		for _, d := range done {
-			w.eventually("all are ACTIVE", d)
+				})
 		}
 		w.eventually("the rings converge", func() bool { return w.agree(3) && len(w.knownIDs("write")) == 5 })
 	})
@@ -121,55 +113,13 @@ func TestMinorityOfJoinListDoesNotSetClusterID(t *testing.T) {
 		require.NotEmpty(t, h.NotActive(), "the member must not be ready")
 		require.Contains(t, strings.Join(h.Problems(), "\n"),
 			"1 of 3 addresses in -memberlist.join lead to cluster other")
-		var done []func() bool
 		for _, name := range []string{"b-0", "c-0"} {
-			done = append(done, w.runAsync(w.at(name).start(withBucket("ours", "127.0.0.1:2", "127.0.0.1:3")).Activate))
-		}
-		for _, d := range done {
-			w.eventually("both are ACTIVE", d)
+			w.at(name).activate(withBucket("ours", "127.0.0.1:2", "127.0.0.1:3"))
 		}
 		w.eventually("the member joins the right cluster", func() bool {
-			return h.Cluster() == "ours" && len(w.knownIDs("write")) == 3
+			return h.Cluster() == "ours/1" && len(w.knownIDs("write")) == 3
 		})
 	})
-}
-
-// TestPartitionedBootstrapFormsOneCluster starts six new ingesters in two halves that cannot reach
-// each other.
-func TestPartitionedBootstrapFormsOneCluster(t *testing.T) {
-	for name, tc := range map[string]struct {
-		join   []string
-		active []int // minimum and maximum number of ACTIVE ingesters in the first half
-	}{
-		"the join list is in one half": {[]string{"127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"}, []int{3, 3}},
-		"the join list is in both": {[]string{
-			"127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3", "127.0.0.1:4", "127.0.0.1:5", "127.0.0.1:6",
-		}, []int{0, 1}},
-	} {
-		t.Run(name, func(t *testing.T) {
-			faketime.Test(t, func(t *testing.T) {
-				halves := [][]string{{"a-0", "b-0", "c-0"}, {"a-1", "b-1", "c-1"}}
-				w := newTestNetwork(t, append(halves[0], halves[1]...)...)
-				w.partition(1, halves[1]...)
-				var done []func() bool
-				for _, names := range halves {
-					for _, name := range names {
-						done = append(done, w.runAsync(w.at(name).start(withBucket("bucket", tc.join...)).Activate))
-					}
-				}
-				w.advance(5 * time.Minute)
-				active := len(w.at("a-0").Ring().Members(ring.RoleIngester))
-				require.True(t, tc.active[0] <= active && active <= tc.active[1], "%d are ACTIVE", active)
-				require.LessOrEqual(t, len(w.at("a-1").Ring().Members(ring.RoleIngester)), 1,
-					"the second half must not form a quorum")
-				w.partition(0, halves[1]...)
-				for _, d := range done {
-					w.eventually("all are ACTIVE", d)
-				}
-				w.eventually("the rings converge", func() bool { return w.agree(6) })
-			})
-		})
-	}
 }
 
 // TestSequentialBootstrap starts each of the first members only after Activate has returned for the
@@ -184,21 +134,46 @@ func TestSequentialBootstrap(t *testing.T) {
 	})
 }
 
-// TestNewIngesterWaitsForReadQuorum checks that a new ingester stays JOINING while two zones, a
-// full read quorum, do not know it.
-func TestNewIngesterWaitsForReadQuorum(t *testing.T) {
+func TestRecordSpreads(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
-		w := newTestNetwork(t, "a-0", "b-0", "c-0", "a-1")
+		w := newTestNetwork(t, "a-0", "b-0", "c-0")
 		activateThreeZones(w)
-		w.partition(1, "b-0", "c-0")
-		w.advance(time.Minute)
-		done := w.runAsync(w.at("a-1").start().Activate)
-		w.advance(10 * time.Minute)
-		require.False(t, done())
-		require.Contains(t, w.at("a-1").NotActive(), "2 zones are required")
-		require.Error(t, w.at("a-1").CheckWritable())
-		w.partition(0, "b-0", "c-0")
-		w.eventually("it is ACTIVE", done)
-		require.NoError(t, w.at("a-1").CheckWritable())
+		h := w.at("b-0")
+		old := h.Ring().Record()
+		next := old.Next()
+		w.at("a-0").SetRecord(next)
+		w.eventually("all members have the record", func() bool {
+			return w.all(func(h *host) bool { return h.Ring().Epoch() == next.Epoch })
+		})
+
+		foreign, invalid := next.Next(), next.Next()
+		foreign.Cluster, invalid.Factor = "other/1", 0
+		for name, rec := range map[string]*record.Record{"old": old, "foreign": foreign, "invalid": invalid} {
+			h.MergeRemoteState(h.encode(message{Record: rec}))
+			require.Equal(t, next, h.Ring().Record(), name)
+		}
+
+		h.stop()
+		w.partition(1, "b-0")
+		require.Equal(t, next, h.start().Ring().Record(), "the record must survive a restart")
 	})
+}
+
+func TestMemberOfPreviousReleaseIsRejected(t *testing.T) {
+	for _, role := range []ring.Role{ring.RoleIngester, ring.RoleQuerier} {
+		faketime.Test(t, func(t *testing.T) {
+			w := newTestNetwork(t, "old", "new")
+			w.at("old").start(func(_ *Config, s *Instance) { s.Record.Cluster = "bucket-without-suffix" })
+			h := w.at("new").start(withBucket("", "127.0.0.1:1"),
+				func(_ *Config, s *Instance) { s.Roles = []ring.Role{role} })
+			w.advance(time.Minute)
+
+			require.Empty(t, h.Cluster())
+			require.Equal(t, []string{"new"}, w.knownIDs("new"))
+			require.Equal(t, []string{"old"}, w.knownIDs("old"))
+			require.Contains(t, h.Problems(), previousReleaseProblem)
+			_, err := h.ListedCluster()
+			require.EqualError(t, err, previousReleaseProblem)
+		})
+	}
 }

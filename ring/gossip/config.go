@@ -44,9 +44,7 @@ const (
 // RegisterFlags registers the flags and sets the defaults.
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	f.Var(settings.NewList(&c.Join), "memberlist.join",
-		"Comma-separated addresses (host or host:port) of the cluster members to join. List only members that exist, "+
-			"because a new cluster rejects writes until more than half of them have joined. A single node "+
-			"needs no list.")
+		"Comma-separated addresses (host or host:port) of the cluster members to join. A single node needs no list.")
 	f.StringVar(&c.BindAddress, "memberlist.bind-address", ":"+defaultPort,
 		"TCP and UDP address to listen on for gossip, as IP:port, or :port for all interfaces. A single node does "+
 			"not gossip.")

@@ -13,20 +13,25 @@ import (
 
 // FuzzGossip feeds arbitrary gossip messages to a node.
 func FuzzGossip(f *testing.F) {
+	rec := firstRecord("bucket")
+	sender := &Node{}
+	sender.clusterID.Store(&rec.Cluster)
+	withRecord := sender.encode(message{Record: rec})
+	f.Add(withRecord)
+	tag := string(withRecord[:tagBytes])
+
 	member := ring.Member{
 		ID: "other", Roles: []ring.Role{ring.RoleIngester}, Zone: "z", StorageID: "s", Epoch: 3, Counter: 4,
 	}
 	self := member
 	self.ID, self.Epoch = "self", 1<<40
-	tombstone := ring.ForgetEntry(ring.Tombstone{ID: "self", Epoch: 7, At: time.Now().UnixMilli()})
-	for _, e := range []ring.Entry{ring.MemberEntry(member), ring.MemberEntry(self), tombstone} {
+	for _, e := range []ring.Entry{ring.MemberEntry(member), ring.MemberEntry(self)} {
 		for _, entries := range [][]receivedEntry{{{Entry: e}}, {{Entry: e}, {Entry: ring.MemberEntry(member)}}} {
 			msg, err := json.Marshal(message{Entries: entries})
 			require.NoError(f, err)
-			f.Add(append(make([]byte, tagBytes), msg...))
+			f.Add(append([]byte(tag), msg...))
 		}
 	}
-	tag := "\x00\x00\x00\x00\x00\x00\x00\x00"
 	for _, s := range []string{
 		"", "null", "{}", "[]", `{"tenant":"team-a","version":7}`, `{"tenant":"..","version":7}`, `{"entries":[{}]}`,
 		`{"entries":[null,3]}`,
@@ -40,6 +45,7 @@ func FuzzGossip(f *testing.F) {
 			slog.New(slog.DiscardHandler), nil)
 		require.NoError(t, err)
 		n.member = ring.Member{ID: "self", StorageID: "mine", Epoch: 5}
+		n.clusterID.Store(&rec.Cluster)
 		d := &delegate{n: n}
 		d.NotifyMsg(data)
 		d.MergeRemoteState(data, false)

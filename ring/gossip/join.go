@@ -45,11 +45,16 @@ func (n *Node) join(ctx context.Context) {
 		close(n.joined)
 	})
 
-	for {
-		result := n.joinMissing(ctx, joined)
-		if n.chooseCluster(ctx, result) {
+	for announced := n.Cluster(); ; {
+		// Members that were reached with another ID have dropped the messages in between.
+		changed := announced != n.Cluster()
+		if changed {
+			announced = n.Cluster()
 			n.announceCluster()
-			result = n.joinMissing(ctx, joined)
+		}
+		result := n.joinMissing(ctx, changed, joined)
+		if n.chooseCluster(result) {
+			continue
 		}
 		n.lastJoin.Store(result)
 		joined()
@@ -57,12 +62,12 @@ func (n *Node) join(ctx context.Context) {
 		n.rememberPeers()
 
 		pause := n.cfg.RejoinInterval
-		if n.size() > 1 && n.Cluster() != "" && n.writable.Load() {
+		if n.size() > 1 && n.Cluster() != "" && n.Self().State != ring.Joining {
 			backoff = minBackoff
 		} else {
 			pause, backoff = min(backoff, pause), min(2*backoff, maxBackoff)
 		}
-		if service.Wait(ctx, pause) != nil {
+		if service.WaitOrWake(ctx, pause, n.clusterChanged) != nil {
 			return
 		}
 	}
@@ -94,12 +99,12 @@ type joinResult struct {
 
 // joinMissing connects to peers that are not yet in this member's gossip cluster. It tries the
 // configured join addresses and the addresses saved by earlier runs. It calls the given callback
-// when it has reached another member.
-func (n *Node) joinMissing(ctx context.Context, joined func()) *joinResult {
+// when it has reached another member. If all is true, it also connects to the current members.
+func (n *Node) joinMissing(ctx context.Context, all bool, joined func()) *joinResult {
 	own := n.Cluster()
 	seen := map[string]bool{}
 	// Skip the current gossip members. While the cluster ID is unknown, connect to all addresses.
-	if own != "" {
+	if own != "" && !all {
 		for _, node := range n.nodes.all() {
 			seen[node.Address()] = true
 		}

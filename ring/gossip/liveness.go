@@ -46,7 +46,7 @@ func (n *Node) markReachable(entries []ring.Entry) []ring.Entry {
 	for i := range entries {
 		m := &entries[i].Member
 		// A member that advertises a longer heartbeat interval counts as part of a large cluster.
-		if entries[i].Forgotten != nil || !large && m.Interval == 0 {
+		if !large && m.Interval == 0 {
 			continue
 		}
 		if m.Reachable = n.nodes.live(m); !m.Reachable {

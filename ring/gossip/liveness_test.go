@@ -130,7 +130,7 @@ func TestLateHeartbeatDoesNotReviveUnreachableMember(t *testing.T) {
 	small := late
 	small.ID, small.Interval = "b", 0
 	entries := (&Node{}).markReachable([]ring.Entry{{Member: late}, {Member: small}})
-	r := ring.New(ring.Config{}, nil, now)
+	r := ring.New(ring.Config{}, nil, nil, now)
 	require.False(t, r.Alive(entries[0].Member, now))
 	require.True(t, r.Alive(entries[1].Member, now), "clock skew must not affect liveness in a small cluster")
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/hashicorp/memberlist"
 
 	"github.com/duramendb/duramen/ring"
+	"github.com/duramendb/duramen/ring/record"
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -30,6 +31,8 @@ const (
 type message struct {
 	// Entries holds one updated ring entry, or all entries in a full state exchange.
 	Entries []receivedEntry `json:"entries,omitempty"`
+	// Record is the membership record. Only a full state exchange has it.
+	Record *record.Record `json:"record,omitempty"`
 	// Tenant and Version announce a new version of a tenant's manifest.
 	Tenant  string `json:"tenant,omitempty"`
 	Version uint64 `json:"version,omitempty"`
@@ -48,15 +51,9 @@ func (r *receivedEntry) UnmarshalJSON(data []byte) error {
 	return nil
 }
 
-// clusterTag returns the hash of the ID that all members of this cluster share, or 0 if this member
-// does not know the ID yet. Every gossip message starts with this value. Members drop messages with
-// a different value, which keeps clusters separate.
-func (n *Node) clusterTag() uint64 {
-	if id := n.Cluster(); id != "" {
-		return xxhash.Sum64String(id)
-	}
-	return 0
-}
+// clusterTag returns the hash with which every gossip message starts. Members drop messages with a
+// different value, which keeps clusters separate. The prefix also excludes members of release 0.1.0.
+func (n *Node) clusterTag() uint64 { return xxhash.Sum64String("record:" + n.Cluster()) }
 
 func (n *Node) encode(m message) []byte {
 	data, err := json.Marshal(m)
@@ -94,21 +91,12 @@ func (d *delegate) GetBroadcasts(overhead, limit int) [][]byte {
 	return d.n.queue.fill(overhead, limit)
 }
 
-// LocalState implements memberlist.Delegate. It returns the encoded ring table, followed by the
-// entries that noteReplaced has kept. An ingester that gossip does not reach thus learns of its data
-// loss from a ring exchange. Other members ignore these entries, because the table supersedes them.
+// LocalState implements memberlist.Delegate. It returns the encoded ring table and membership record.
 func (d *delegate) LocalState(bool) []byte {
 	d.n.mtx.Lock()
-	entries := d.n.table.Entries()
-	for id, old := range d.n.replaced {
-		// Skip tombstones, LEFT members and non-ingesters. Their entries can expire at the receiver,
-		// which would then adopt the old entry.
-		if e, _ := d.n.table.Get(id); e.Forgotten == nil && e.Member.Has(ring.RoleIngester) && e.Member.HoldsData() {
-			entries = append(entries, old)
-		}
-	}
+	entries, rec := d.n.table.Entries(), d.n.record
 	d.n.mtx.Unlock()
-	m := message{Entries: make([]receivedEntry, len(entries))}
+	m := message{Entries: make([]receivedEntry, len(entries)), Record: rec}
 	for i, e := range entries {
 		m.Entries[i].Entry = e
 	}
@@ -150,6 +138,7 @@ func (n *Node) receive(msg []byte) {
 		}
 		n.merge(*e)
 	}
+	n.mergeRecord(m.Record) // The entries come first, because they have the addresses of new disks.
 }
 
 // broadcast queues a ring entry for gossip, replacing any queued entry of the same instance.

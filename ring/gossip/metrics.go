@@ -67,6 +67,10 @@ func newMetrics(reg prometheus.Registerer, n *Node) *metrics {
 		Help: "Number of members reachable by gossip, including this member. A drop while no member was stopped " +
 			"indicates a network partition.",
 	}, func() float64 { return float64(n.size()) })
+	gaugefunc.Register(reg, prometheus.GaugeOpts{
+		Name: "duramen_ring_record_epoch",
+		Help: "Version of the membership record that this instance uses. A routine restart does not change it.",
+	}, func() float64 { return float64(n.Ring().Epoch()) })
 	for _, reason := range []string{
 		reasonLabel, reasonCluster, reasonKey, reasonMalformed, reasonTooLarge, reasonOverload,
 	} {
@@ -82,18 +86,21 @@ const stateDead = "DEAD"
 // observe updates the gauges that are derived from the ring. It must not be called concurrently.
 func (m *metrics) observe(n *Node, r *ring.Ring, now time.Time) {
 	counts, oldest, skewed := map[string]int{}, now.UnixMilli(), 0
-	for _, e := range r.Entries() {
-		if e.Forgotten != nil || e.Member.State == ring.Left {
+	for _, member := range r.All() {
+		if member.State == ring.Left {
 			continue
 		}
-		if oldest = min(oldest, e.Member.Seen); n.skew(&e.Member) != 0 {
+		if member.Seen > 0 { // A disk in the record may have no entry.
+			oldest = min(oldest, member.Seen)
+		}
+		if n.skew(&member) != 0 {
 			skewed++
 		}
-		state := e.Member.State.String()
-		if !r.Alive(e.Member, now) {
+		state := member.State.String()
+		if !r.Alive(member, now) {
 			state = stateDead
 		}
-		for _, role := range e.Member.Roles {
+		for _, role := range member.Roles {
 			counts[string(role)+state]++
 		}
 	}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/duramendb/duramen/internal/settings/secret"
 	"github.com/duramendb/duramen/ring"
+	"github.com/duramendb/duramen/ring/record"
 )
 
 // TestOverLoopback uses real sockets, hostnames in the join list, and a peer that accepts
@@ -22,13 +23,17 @@ func TestOverLoopback(t *testing.T) {
 	unresponsive, err := (&net.ListenConfig{}).Listen(t.Context(), "tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	defer unresponsive.Close()
+	rec := firstRecord("bucket")
+	for _, id := range []string{"a", "b"} {
+		require.NoError(t, rec.Join(record.Disk{StorageID: id, Instance: id + "-0", Zone: id}, 3))
+	}
 	start := func(id string, join ...string) *Node {
 		cfg := defaults()
 		cfg.BindAddress, cfg.Join, cfg.EncryptionKeys = "127.0.0.1:0", join, secret.Text(testKey(32, "k"))
 		cfg.GossipInterval = 20 * time.Millisecond
 		self := Instance{
 			ID: id + "-0", Roles: []ring.Role{ring.RoleIngester}, Zone: id, StorageID: id, Address: ":9095",
-			HTTPAddress: "0.0.0.0:9009",
+			HTTPAddress: "0.0.0.0:9009", Record: rec,
 		}
 		n, err := New(cfg, ring.Config{}, self, t.TempDir(), time.Now, slog.New(slog.DiscardHandler),
 			prometheus.NewRegistry())
@@ -56,6 +61,9 @@ func TestOverLoopback(t *testing.T) {
 	second := start("b", unresponsive.Addr().String(), "localhost:"+port, "no-such-name.invalid:7946")
 	require.NoError(t, second.Activate(t.Context()))
 	require.Less(t, time.Since(began), streamTimeout, "an unresponsive peer must not delay joining")
+	for _, n := range []*Node{seed, second} {
+		n.Update(func(m *ring.Member) { m.State = ring.Active })
+	}
 	for {
 		changed := seed.Changed()
 		if len(seed.Ring().Members(ring.RoleIngester)) == 2 {
@@ -107,7 +115,7 @@ func TestSeedThatJoinsItself(t *testing.T) {
 	began, initial := time.Now(), n.lastJoin.Load()
 	require.NoError(t, n.Service().Start(t.Context()))
 	require.NoError(t, n.Activate(t.Context()))
-	require.Less(t, time.Since(began), claimTimeout)
+	require.Less(t, time.Since(began), streamTimeout)
 
 	// Check before Stop, which can cancel a join attempt. That attempt reports the address as missing.
 	require.Eventually(t, func() bool {

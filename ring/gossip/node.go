@@ -3,10 +3,9 @@
 // and uses them to assign series to ingesters. A member writes only its own entry, unless it is
 // marking another member as removed.
 //
-// [New] creates a [Node], which represents this process. Once started, the node is in state JOINING
-// until [Node.Activate] makes it ACTIVE. [Node.Ring] returns the current ring, and [Node.Update]
-// changes the node's own entry. The node saves its identity and a copy of the ring on disk, so that
-// it can detect replaced or rolled-back disks and duplicate instance IDs.
+// [New] creates a [Node], which represents this process. Once started, the node is in state JOINING.
+// [Node.Ring] returns the current ring, and [Node.Update] changes the node's own entry. The node also
+// passes on the membership record, which only package ingester/membership changes.
 //
 // A manifest is the versioned list of a tenant's blocks and series deletions in the bucket.
 package gossip
@@ -28,10 +27,10 @@ import (
 	"github.com/hashicorp/memberlist"
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/ring"
+	"github.com/duramendb/duramen/ring/record"
 )
 
 const (
@@ -39,14 +38,11 @@ const (
 	// published immediately and do not wait for a tick.
 	tickInterval = 250 * time.Millisecond
 	// saveInterval is the minimum time between routine writes of the ring entries to disk. The
-	// longer beatSaveInterval applies if only heartbeats have changed. After a restart, a saved
-	// heartbeat may be outdated by that much, which the check for removing a crashed member
-	// tolerates.
+	// longer beatSaveInterval applies if only heartbeats have changed.
 	saveInterval     = 5 * time.Second
 	beatSaveInterval = 15 * time.Second
-	// forgetInterval is how often the node checks whether unreachable members can be safely removed
-	// from the ring.
-	forgetInterval = time.Minute
+	// expireInterval is how often the node removes expired entries.
+	expireInterval = time.Minute
 	// streamTimeout is the timeout of gossip TCP connections.
 	streamTimeout = 5 * time.Second
 	leaveTimeout  = time.Second
@@ -62,11 +58,8 @@ type Instance struct {
 	Zone string
 	// StorageID identifies the data directory.
 	StorageID string
-	// BootID identifies the current boot of the machine. It is set only for an ingester that can
-	// lose unsynced samples in a power failure.
-	BootID string
-	// WasInRing is true if an ingester has used the data directory, so the state files of the node must exist.
-	WasInRing bool
+	// Record is the membership record that an ingester has stored, or nil.
+	Record *record.Record
 	// Address and HTTPAddress are the gRPC and HTTP listen addresses. An empty or unspecified host
 	// is replaced by the advertised gossip host.
 	Address, HTTPAddress string
@@ -74,12 +67,8 @@ type Instance struct {
 	Version  string
 	Features []version.Feature
 
-	// Clock detects clock skew from the heartbeat times of other members. While it reports skew,
-	// unreachable members are not removed from the ring automatically. It may be nil.
+	// Clock detects clock skew from the heartbeat times of other members. It may be nil.
 	Clock Clock
-	// NewClusterID returns the ID for a new cluster that starts with this ingester. The ID comes
-	// from the bucket, which all of the first ingesters share. It is nil for other members.
-	NewClusterID func(ctx context.Context) (string, error)
 
 	// Transport and LookupIP replace the network and the resolver of the machine if they are set.
 	Transport memberlist.Transport
@@ -89,15 +78,15 @@ type Instance struct {
 // Node represents this process as a cluster member and holds its view of the ring. It is safe for
 // concurrent use.
 type Node struct {
-	cfg           Config
-	instance      Instance
-	isIngester    bool // true for an ingester, which needs an ordinal
-	claimsOrdinal bool // true for an ingester whose instance ID does not end in an ordinal
-	dir           string
-	now           func() time.Time
-	log           *slog.Logger
-	metrics       *metrics
-	service       *service.Service
+	cfg        Config
+	instance   Instance
+	isIngester bool
+	factor     int // the configured replication factor
+	dir        string
+	now        func() time.Time
+	log        *slog.Logger
+	metrics    *metrics
+	service    *service.Service
 	// onManifest is called with manifest versions that other members announce. It may be nil.
 	onManifest func(tenantID string, version uint64)
 
@@ -108,8 +97,8 @@ type Node struct {
 	nodes nodes
 	// clusterID points to the cluster ID, which is "" while unknown. The pointer is never nil.
 	clusterID atomic.Pointer[string]
-	// writable is true if the member is past JOINING and its announcements are not suspended.
-	writable atomic.Bool
+	// suspended is true while notAnnounced is set.
+	suspended atomic.Bool
 	// lastJoin is the result of the latest join round. It is nil until the first round has
 	// finished.
 	lastJoin atomic.Pointer[joinResult]
@@ -120,10 +109,9 @@ type Node struct {
 	port    int    // gossip listen port, set by starting
 	address string // advertised gossip address, set by starting
 	// joined is closed when another member has been reached or the first join round has finished.
-	joined             chan struct{}
-	activationDeferred chan struct{} // closed to hand activation over to activateLater
-	taskReady          chan struct{} // wakes runTasks
-	rejoined           chan struct{} // wakes reactivate
+	joined         chan struct{}
+	taskReady      chan struct{} // wakes runTasks
+	clusterChanged chan struct{} // wakes join
 
 	manifestMtx sync.Mutex
 	manifests   map[string]uint64 // latest broadcast manifest version per tenant
@@ -134,24 +122,21 @@ type Node struct {
 	id           identity
 	host         string // advertised host
 	stopped      bool
-	notAnnounced string // reason why announcements are suspended, or ""
-	knownEpoch   uint64 // highest epoch of this data directory's earlier runs that is accounted for
-	rollbacks    int    // number of disk rollbacks detected in this run
-	founder      bool   // true if the cluster ID came from the bucket and no member has been met since
-	leftCluster  string // ID of the cluster that this data directory has left, or ""
+	notAnnounced string         // reason why announcements are suspended, or ""
+	tableCluster string         // ID of the cluster to which table belongs, or ""
+	record       *record.Record // nil if none is known
+	pendingSince time.Time      // since when the record has had pending changes, or zero
 	// conflicting is an unresolved entry of another run or process with this instance ID.
 	conflicting       *ring.Member
-	replaced          map[string]ring.Entry // undelivered evidence of data loss; see noteReplaced
 	peers             map[string]string
 	callers           map[string]int // incoming connections per cluster ID while clusterID is unknown
 	problems          map[string]problem
-	changed           chan struct{} // closed at the next placement change
-	urgent            bool          // a member that may hold samples has not been saved yet
+	changed           chan struct{} // see Changed
 	unsaved           bool          // the table has unsaved changes other than heartbeats
 	unsavedHeartbeats bool          // the table has unsaved heartbeats
+	newReports        bool          // the table has reports that the published ring lacks
 	unpublished       bool          // the table has changes that the published ring lacks
-	savedCounter      uint64        // highest Counter of the current epoch that is on disk
-	last              struct{ beat, save, forget, publish time.Time }
+	last              struct{ beat, save, expire, publish time.Time }
 }
 
 // New validates the configuration and returns a Node that stores its state files in dir. Until the
@@ -172,28 +157,26 @@ func New(cfg Config, rings ring.Config, self Instance, dir string, now func() ti
 	}
 
 	n := &Node{
-		cfg:                cfg,
-		instance:           self,
-		dir:                dir,
-		now:                now,
-		log:                log,
-		name:               self.ID + runSeparator + rand.Text()[:10],
-		joined:             make(chan struct{}),
-		activationDeferred: make(chan struct{}),
-		taskReady:          make(chan struct{}, 1),
-		rejoined:           make(chan struct{}, 1),
-		table:              ring.NewTable(),
-		peers:              map[string]string{},
-		callers:            map[string]int{},
-		manifests:          map[string]uint64{},
-		replaced:           map[string]ring.Entry{},
-		problems:           map[string]problem{},
-		changed:            make(chan struct{}),
+		cfg:            cfg,
+		instance:       self,
+		factor:         rings.ClusterFactor(),
+		dir:            dir,
+		now:            now,
+		log:            log,
+		name:           self.ID + runSeparator + rand.Text()[:10],
+		joined:         make(chan struct{}),
+		taskReady:      make(chan struct{}, 1),
+		clusterChanged: make(chan struct{}, 1),
+		table:          ring.NewTable(),
+		peers:          map[string]string{},
+		callers:        map[string]int{},
+		manifests:      map[string]uint64{},
+		problems:       map[string]problem{},
+		changed:        make(chan struct{}),
 	}
-	n.ring.Store(ring.New(rings, nil, now()))
+	n.ring.Store(ring.New(rings, nil, nil, now()))
 	n.clusterID.Store(new(string))
 	n.isIngester = slices.Contains(self.Roles, ring.RoleIngester)
-	n.claimsOrdinal = n.isIngester && OrdinalFromID(self.ID) == ring.NoOrdinal
 	n.queue = newQueues(n.size)
 	n.metrics = newMetrics(reg, n)
 	n.service = service.NewService("ring", service.Phases{
@@ -209,8 +192,8 @@ func (n *Node) Service() *service.Service { return n.service }
 // Ring returns this process's current view of the ring. It is never nil.
 func (n *Node) Ring() *ring.Ring { return n.ring.Load() }
 
-// Changed returns a channel that is closed when the assignment of series to ingesters next changes.
-// To avoid missing a change, call Changed first and Node.Ring second.
+// Changed returns a channel that is closed at the next change of the placement, the membership record
+// or the report of an ingester. To avoid missing a change, call Changed first and Node.Ring second.
 func (n *Node) Changed() <-chan struct{} {
 	n.mtx.Lock()
 	defer n.mtx.Unlock()
@@ -227,7 +210,7 @@ func (n *Node) Self() ring.Member {
 // Update calls fn to modify this member's ring entry, and gossips the result. It does nothing
 // unless the node's service is running.
 //
-// fn cannot change the fields that the node manages itself: Epoch, Counter, Fresh, LostBefore and
+// fn cannot change the fields that the node manages itself: Epoch, Counter and
 // the fields that identify the member.
 func (n *Node) Update(fn func(m *ring.Member)) {
 	n.mtx.Lock()
@@ -239,15 +222,15 @@ func (n *Node) Update(fn func(m *ring.Member)) {
 	m := n.member
 	fn(&m)
 	m.ID, m.StorageID, m.Registered = n.member.ID, n.member.StorageID, n.member.Registered
-	m.Epoch, m.Counter, m.Fresh, m.LostBefore = n.member.Epoch, n.member.Counter, n.member.Fresh, n.member.LostBefore
+	m.Epoch, m.Counter = n.member.Epoch, n.member.Counter
 	m.Address, m.HTTPAddress = withHost(m.Address, n.host), withHost(m.HTTPAddress, n.host)
 
-	resumes := m.State == ring.Active && n.member.State == ring.ReadOnly
+	changed := m.State != n.member.State || m.Report != n.member.Report
 	n.member = m
-	if resumes && !n.id.Served { // The cluster forgot this ingester while it was READ_ONLY.
-		n.leaveActiveState()
-	}
 	n.announce()
+	if changed { // Schedule an early heartbeat, because gossip occasionally misses a member.
+		n.last.beat = n.last.beat.Add(repeatAfter - n.beatInterval())
+	}
 }
 
 // Identity returns a string that changes if this ring member gets a different data directory,
@@ -257,23 +240,8 @@ func (n *Node) Identity() string {
 	return m.Identity()
 }
 
-// CheckWritable returns an error if this ingester must reject writes from other processes. That is
-// the case while it is JOINING, or while another process owns its instance ID. Queriers would not
-// read samples that it accepted in these states.
-func (n *Node) CheckWritable() error {
-	if n.writable.Load() {
-		return nil
-	}
-	return errkind.New(errkind.Unavailable, "ingester %s is not accepting writes: %s", n.instance.ID, n.NotActive())
-}
-
-// Forgotten returns the IDs of the members that were removed from the ring after becoming
-// unreachable.
-func (n *Node) Forgotten() []string { return n.Ring().Forgotten() }
-
-// Digest returns a hash of this member's view of the ring, which queriers use to detect that their
-// own view is outdated. See ring.Ring.Digest.
-func (n *Node) Digest() uint64 { return n.Ring().Digest() }
+// Suspended reports whether this process stays out of the ring, because another process has its instance ID.
+func (n *Node) Suspended() bool { return n.suspended.Load() }
 
 // LocalState returns the encoded ring table, which another member can pass to MergeRemoteState.
 func (n *Node) LocalState() []byte { return (&delegate{n: n}).LocalState(false) }
@@ -305,33 +273,6 @@ func (n *Node) Isolated() bool {
 	return hasPeers
 }
 
-// staleHeartbeatAge is how long an ingester's heartbeats may be missing before it is contacted
-// directly over gRPC. The ingester may be healthy even though gossip does not reach it. The value
-// must be well below 30 minutes, after which an unreachable ingester may be removed from the ring
-// automatically.
-const staleHeartbeatAge = 5 * time.Minute
-
-// StaleIngesters returns the writable ingesters whose last heartbeat arrived more than 5 minutes
-// ago. The caller must try to synchronize the ring with them over gRPC.
-//
-// Such an ingester may be cut off from gossip but still accept writes. Without the synchronization,
-// the cluster would remove it from the ring and overlook the samples that it accepted after its
-// last heartbeat.
-//
-// The result also includes the ingesters to which gossip has not delivered evidence of data loss.
-func (n *Node) StaleIngesters() (stale []ring.Member) {
-	n.mtx.Lock()
-	defer n.mtx.Unlock()
-	since := n.now().Add(-staleHeartbeatAge).UnixMilli()
-	for _, m := range n.Ring().Ingesters() {
-		_, undelivered := n.replaced[m.ID]
-		if undelivered || m.ID != n.instance.ID && m.Writable() && m.Seen < since {
-			stale = append(stale, m)
-		}
-	}
-	return stale
-}
-
 // starting loads the node's state files, opens the gossip listeners and announces the member as
 // JOINING. It does not wait for other members.
 func (n *Node) starting(ctx context.Context) error {
@@ -358,14 +299,14 @@ func (n *Node) starting(ctx context.Context) error {
 	n.mtx.Unlock()
 	n.log.Info("gossip started", "address", n.address, "instance", n.instance.ID, "epoch", n.Self().Epoch)
 
-	for _, work := range []func(context.Context){n.tick, n.join, n.runTasks, n.activateLater, n.reactivate} {
+	for _, work := range []func(context.Context){n.tick, n.join, n.runTasks} {
 		n.running.Go(func() { work(runCtx) })
 	}
 	return nil
 }
 
 // stopping saves the node's state and shuts down gossip. The node leaves the ring, unless it is an
-// ingester that still has samples on its disk.
+// ingester whose disk is in the membership record.
 func (n *Node) stopping(error) error {
 	list := n.list.Load()
 	if list == nil {
@@ -375,20 +316,14 @@ func (n *Node) stopping(error) error {
 	n.running.Wait()
 
 	n.mtx.Lock()
-	if n.notAnnounced == "" && n.member.State != ring.Left &&
-		(!n.member.Has(ring.RoleIngester) || !n.member.HoldsData()) {
+	if !n.isIngester || n.record.Find(n.instance.StorageID) == nil {
 		n.member.State = ring.Left
-		n.announce()
 	}
+	n.announce()
+	n.stopped = true
 	n.mtx.Unlock()
 
 	err := n.saveTable()
-	n.mtx.Lock()
-	n.announce() // Announce the updated SavedCounter.
-	n.stopped = true
-	err = errors.Join(err, n.saveIdentity(func(id *identity) { id.BootID = "" }))
-	n.mtx.Unlock()
-
 	if leaveErr := list.Leave(leaveTimeout); leaveErr != nil { // Pending messages are sent while Leave waits.
 		n.log.Debug("no member confirmed the leave message", "err", leaveErr)
 	}
@@ -403,26 +338,24 @@ func (n *Node) tick(ctx context.Context) {
 }
 
 // runDueTasks performs each periodic task whose interval has passed: sending a heartbeat, updating
-// the ring snapshot, removing dead members from the ring, and saving the ring entries to disk.
+// the ring snapshot, removing expired entries, and saving the ring entries to disk.
 func (n *Node) runDueTasks() {
 	now := n.now()
 	n.mtx.Lock()
-	beat := now.Sub(n.last.beat) >= n.beatInterval()
-	n.mtx.Unlock()
-	if beat {
-		n.heartbeat()
+	// A clock that was set back must not pause the periodic tasks.
+	due := func(last time.Time, interval time.Duration) bool { return now.Sub(last).Abs() >= interval }
+	if due(n.last.beat, n.beatInterval()) {
+		n.announce()
 	}
 
-	n.mtx.Lock()
 	// A large cluster has new heartbeats at every tick, and publishing costs time for each member.
-	if n.unpublished && n.table.Len() <= maxSmallCluster || now.Sub(n.last.publish) >= time.Second {
+	if n.unpublished && n.table.Len() <= maxSmallCluster || due(n.last.publish, time.Second) {
 		n.publish()
 	}
 	n.checkProblems(now)
 
-	forget := now.Sub(n.last.forget) >= forgetInterval
-	if forget {
-		n.last.forget = now
+	if due(n.last.expire, expireInterval) {
+		n.last.expire = now
 		n.unsaved = n.table.Expire(now) > 0 || n.unsaved
 		maps.DeleteFunc(n.peers, func(id, _ string) bool { // Drop the addresses of former members.
 			m, ok := n.Ring().Get(id)
@@ -430,14 +363,9 @@ func (n *Node) runDueTasks() {
 		})
 	}
 
-	n.clearLoss()
-	sinceSave := now.Sub(n.last.save)
-	save := n.urgent || n.unsaved && sinceSave >= saveInterval || n.unsavedHeartbeats && sinceSave >= beatSaveInterval
+	save := n.unsaved && due(n.last.save, saveInterval) || n.unsavedHeartbeats && due(n.last.save, beatSaveInterval)
 	n.mtx.Unlock()
 
-	if forget {
-		n.forgetProven(now)
-	}
 	if save {
 		if err := n.saveTable(); err != nil {
 			n.log.Error("saving the ring table (member list) to disk failed", "err", err)
@@ -449,14 +377,12 @@ func (n *Node) runDueTasks() {
 // sends nothing while an older process is using the same instance ID. The caller must hold n.mtx.
 func (n *Node) announce() {
 	n.last.beat = n.now()
-	n.writable.Store(n.notAnnounced == "" && n.member.State != ring.Joining)
+	n.suspended.Store(n.notAnnounced != "")
 	if n.notAnnounced != "" || n.stopped {
 		return
 	}
 
 	n.member.Counter++
-	n.member.Unintroduced = n.isIngester && !n.id.Served && n.member.State == ring.Joining
-	n.member.SavedCounter = n.savedCounter
 	n.member.Heartbeat = n.last.beat.UnixMilli()
 	n.member.Seen = n.member.Heartbeat
 	n.member.Interval = n.stretchedInterval().Milliseconds()
@@ -474,10 +400,9 @@ func (n *Node) merge(entries ...ring.Entry) {
 			continue
 		}
 
-		n.broadcast(e, !known || movesPlacement(&old, &e))
-		if known {
-			n.noteReplaced(&old, &e)
-		}
+		reported := old.Member.Report != e.Member.Report
+		n.newReports = n.newReports || reported
+		n.broadcast(e, !known || reported || movesPlacement(&old, &e))
 
 		// If the previous heartbeat of a running member arrived in time, this one was not delayed for long.
 		due := now.Add(-time.Duration(old.Member.Interval) * time.Millisecond)
@@ -489,20 +414,16 @@ func (n *Node) merge(entries ...ring.Entry) {
 		n.unsavedHeartbeats, n.unpublished = true, true
 		if !known || movesPlacement(&old, &e) {
 			n.unsaved = true
-			n.urgent = n.urgent || e.Member.HoldsData() && !(known && old.Member.HoldsData())
 			n.publish()
 		}
 	}
 }
 
 // movesPlacement reports whether the new ring entry e of a member changes how writes or queries are
-// routed, compared with its previous entry old. It returns false for a plain heartbeat. A new run
-// counts even if it reuses an epoch, because the ring digest and sendReplaced depend on the run ID.
+// routed, compared with its previous entry old. It returns false for a plain heartbeat.
 func movesPlacement(old, e *ring.Entry) bool {
 	a, b := old.Member, e.Member
-	return (old.Forgotten == nil) != (e.Forgotten == nil) || a.State != b.State || a.Epoch != b.Epoch ||
-		a.Fresh != b.Fresh || a.Ordinal != b.Ordinal || a.Zone != b.Zone || a.Address != b.Address ||
-		old.LostBefore() != e.LostBefore() || a.RunID != b.RunID
+	return a.State != b.State || a.Epoch != b.Epoch || a.Address != b.Address || a.RunID != b.RunID
 }
 
 // publish rebuilds the ring snapshot that Node.Ring returns from the gossiped member entries. The
@@ -510,9 +431,10 @@ func movesPlacement(old, e *ring.Entry) bool {
 func (n *Node) publish() {
 	n.unpublished, n.last.publish = false, n.now()
 	old := n.Ring()
-	next := old.Next(n.markReachable(n.table.Entries()), n.last.publish)
+	next := old.Next(n.record, n.markReachable(n.table.Entries()), n.last.publish)
 	n.ring.Store(next)
-	if old.Version() != next.Version() {
+	if old.Version() != next.Version() || old.Epoch() != next.Epoch() || n.newReports {
+		n.newReports = false
 		close(n.changed)
 		n.changed = make(chan struct{})
 	}

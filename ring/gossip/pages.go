@@ -10,18 +10,21 @@ import (
 
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/ring"
+	"github.com/duramendb/duramen/ring/record"
 )
 
 // RingPage is the response of GET /ring.
 type RingPage struct {
 	// Self is the instance ID of the member that served the request.
-	Self              string            `json:"self"`
-	Version           string            `json:"version"`
-	ReplicationFactor int               `json:"replication_factor"`
-	Quorum            int               `json:"quorum"`
-	Problems          []string          `json:"problems"`
-	Members           []RingMember      `json:"members"`
-	Forgotten         []ForgottenMember `json:"forgotten"`
+	Self              string       `json:"self"`
+	Version           string       `json:"version"`
+	ReplicationFactor int          `json:"replication_factor"`
+	Quorum            int          `json:"quorum"`
+	Problems          []string     `json:"problems"`
+	Members           []RingMember `json:"members"`
+	// Record is the membership record, and Waits describes its pending changes.
+	Record *record.Record `json:"record"`
+	Waits  []string       `json:"waits,omitempty"`
 }
 
 // RingMember is a member's ring entry together with values derived from the whole ring.
@@ -44,36 +47,25 @@ type RingMember struct {
 	NotForgotten []string `json:"not_forgotten,omitempty"`
 }
 
-// ForgottenMember is the tombstone of a member that was removed from the ring, with the member's
-// ID.
-type ForgottenMember struct {
-	ID string `json:"id"`
-	ring.Tombstone
-}
-
 // RingPage returns the data for the ring status page, which shows the ring as this member sees it.
 func (n *Node) RingPage() RingPage {
 	now, r := n.now(), n.Ring()
 	page := RingPage{
 		Self: n.instance.ID, Version: fmt.Sprintf("%016x", r.Version()), ReplicationFactor: r.RF(), Quorum: r.Quorum(),
-		Problems: append([]string{}, n.Problems()...), Members: []RingMember{}, Forgotten: []ForgottenMember{},
+		Problems: append([]string{}, n.Problems()...), Members: []RingMember{}, Record: r.Record(), Waits: r.Waits(),
 	}
-	for _, e := range r.Entries() {
-		if e.Forgotten != nil {
-			page.Forgotten = append(page.Forgotten, ForgottenMember{ID: e.ID(), Tombstone: *e.Forgotten})
-			continue
-		}
+	for _, member := range r.All() {
 		m := RingMember{
-			Member:        e.Member,
-			EffectiveZone: r.ZoneOf(e.Member),
-			Alive:         r.Alive(e.Member, now),
-			HeartbeatAge:  max(0, now.Sub(time.UnixMilli(e.Member.Seen)).Seconds()),
-			ClockSkew:     n.skew(&e.Member).Seconds(),
+			Member:        member,
+			EffectiveZone: r.ZoneOf(member),
+			Alive:         r.Alive(member, now),
+			HeartbeatAge:  max(0, now.Sub(time.UnixMilli(member.Seen)).Seconds()),
+			ClockSkew:     n.skew(&member).Seconds(),
 		}
 		if m.Has(ring.RoleIngester) && m.State != ring.Left {
 			m.Share = r.Placement("", 0).Share(m.ID)
-			if !m.Alive {
-				_, m.NotForgotten = r.Forget(m.ID, now)
+			if d := r.Record().Find(m.StorageID); d != nil && !m.Alive {
+				m.NotForgotten = r.Record().RemovalRisks(*d, r.Running)
 			}
 		}
 		page.Members = append(page.Members, m)
@@ -142,26 +134,4 @@ func (n *Node) MemberlistPage() MemberlistPage {
 // ServeMemberlist handles GET /memberlist and responds with a MemberlistPage as JSON.
 func (n *Node) ServeMemberlist(w http.ResponseWriter, _ *http.Request) {
 	errkind.WriteJSON(w, http.StatusOK, n.MemberlistPage())
-}
-
-// ServeForget handles POST /ring/forget?instance=ID, which removes a dead member from the ring. If
-// the member may hold samples that were never uploaded to the bucket, the operator must confirm the
-// removal with the parameter "data-loss=accept".
-func (n *Node) ServeForget(w http.ResponseWriter, r *http.Request) {
-	id, loss := r.FormValue("instance"), r.FormValue("data-loss")
-	var err error
-	switch {
-	case id == "":
-		err = errkind.New(errkind.Invalid, "missing parameter instance: set it to the ID of the member to forget")
-	case loss != "" && loss != "accept":
-		err = errkind.New(errkind.Invalid, `invalid parameter data-loss %q: the only valid value is "accept"`, loss)
-	default:
-		err = n.Forget(r.Context(), id, loss == "accept")
-	}
-	if err != nil {
-		http.Error(w, err.Error(), errkind.Of(err).HTTPStatus())
-		return
-	}
-	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
-	fmt.Fprintf(w, "member %q is forgotten (removed from the ring)\n", id)
 }

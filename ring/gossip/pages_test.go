@@ -11,6 +11,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/testutil"
 	"github.com/stretchr/testify/require"
 
+	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/test/faketime"
 )
@@ -21,57 +22,6 @@ func get(t *testing.T, handler http.HandlerFunc, method, target string) *httptes
 	w := httptest.NewRecorder()
 	handler(w, httptest.NewRequestWithContext(t.Context(), method, target, nil))
 	return w
-}
-
-// TestForgetting checks that a dead member is forgotten automatically only with proof, and
-// otherwise only if an operator accepts the loss.
-func TestForgetting(t *testing.T) {
-	faketime.Test(t, func(t *testing.T) {
-		w := newTestNetwork(t, "a-0", "b-0", "c-0", "a-1")
-		activateThreeZones(w)
-		w.at("a-1").activate()
-		w.eventually("four ingesters are ACTIVE", func() bool { return w.agree(4) })
-		forget := func(query string) *httptest.ResponseRecorder {
-			return get(t, w.at("b-0").ServeForget, http.MethodPost, "/ring/forget?"+query)
-		}
-		require.Equal(t, http.StatusBadRequest, forget("").Code)
-		require.Equal(t, http.StatusBadRequest, forget("instance=a-1&data-loss=yes").Code)
-		require.Equal(t, http.StatusNotFound, forget("instance=a-7&data-loss=accept").Code)
-		require.Equal(t, http.StatusUnprocessableEntity, forget("instance=a-1&data-loss=accept").Code,
-			"a live member must not be forgotten")
-
-		w.advance(10 * time.Second) // Send a heartbeat that is later than the registration of all members.
-		w.at("a-1").kill()
-		w.at("a-0").kill()
-		w.eventually("two are dead", func() bool { return w.agree(2) })
-		w.advance(2 * forgetInterval)
-		require.Len(t, w.at("b-0").Ring().Ingesters(), 4, "ingesters must not be forgotten without proof")
-		page := w.at("b-0").RingPage()
-		for _, m := range page.Members {
-			require.Equal(t, m.ID[0] == 'a', len(m.NotForgotten) > 0, m.ID)
-		}
-		response := forget("instance=a-1")
-		require.Equal(t, http.StatusUnprocessableEntity, response.Code)
-		require.Contains(t, response.Body.String(), "data-loss=accept")
-		require.Equal(t, http.StatusOK, forget("instance=a-1&data-loss=accept").Code)
-		w.eventually("one is forgotten", func() bool {
-			return w.all(func(h *host) bool { return len(h.Ring().Ingesters()) == 3 })
-		})
-		require.True(t, w.at("c-0").RingPage().Forgotten[0].LossAccepted)
-
-		for _, name := range []string{"b-0", "c-0"} {
-			w.at(name).Update(func(m *ring.Member) { m.ShippedUpTo = time.Now().Add(4 * time.Hour).UnixMilli() })
-		}
-		w.eventually("a-0 is forgotten automatically", func() bool {
-			return w.all(func(h *host) bool { return len(h.Ring().Ingesters()) == 2 })
-		})
-		w.advance(2 * saveInterval)
-		for _, name := range []string{"b-0", "c-0"} {
-			w.at(name).kill()
-		}
-		w.at("b-0").activate()
-		require.Len(t, w.at("b-0").RingPage().Forgotten, 2, "tombstones must survive a restart of all members")
-	})
 }
 
 func TestRingPage(t *testing.T) {
@@ -91,7 +41,7 @@ func TestRingPage(t *testing.T) {
 		require.Equal(t, "a-0", page.Self)
 		require.Equal(t, 3, page.ReplicationFactor)
 		require.Len(t, page.Members, 4)
-		require.Equal(t, 4, strings.Count(response.Body.String(), `"zone":"`),
+		require.Equal(t, 4+len(page.Record.Disks), strings.Count(response.Body.String(), `"zone":"`),
 			"every member must have a zone field, even if it is empty")
 		for _, m := range page.Members {
 			require.True(t, m.Alive, m.ID)
@@ -124,5 +74,37 @@ func TestRingPage(t *testing.T) {
 		w.eventually("it is dead", func() bool {
 			return testutil.ToFloat64(h.metrics.members.WithLabelValues("ingester", stateDead)) == 1
 		})
+	})
+}
+
+func TestForget(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		w := newTestNetwork(t, "a-0", "b-0", "c-0", "query")
+		activateThreeZones(w)
+		q := w.at("query").activate(func(_ *Config, s *Instance) { s.Roles = []ring.Role{ring.RoleQuerier} })
+		q.Update(func(m *ring.Member) { m.LeasedUntil = 1234 })
+		w.advance(time.Minute)
+		h := w.at("b-0")
+		require.Equal(t, errkind.NotFound, errkind.Of(h.Forget("unknown")))
+		require.Equal(t, errkind.Unprocessable, errkind.Of(h.Forget("query")), "the member is alive")
+
+		for _, name := range []string{"query", "a-0", "c-0"} {
+			w.at(name).kill()
+		}
+		w.advance(time.Minute)
+		for _, m := range h.RingPage().Members {
+			require.Equal(t, m.ID == "a-0" || m.ID == "c-0", len(m.NotForgotten) > 0, m.ID)
+		}
+		require.NoError(t, h.Forget("query"))
+		require.Error(t, h.Forget("a-0"))
+		require.Len(t, h.Ring().Ingesters(), 3, "only the record can remove a disk")
+
+		w.advance(2 * saveInterval)
+		h.kill()
+		h.activate()
+		w.at("c-0").activate()
+		w.eventually("the removal spreads", func() bool { return w.state("query", ring.Left) })
+		m, _ := w.at("c-0").Ring().Get("query")
+		require.EqualValues(t, 1234, m.LeasedUntil)
 	})
 }

@@ -1,7 +1,6 @@
 package gossip
 
 import (
-	"context"
 	"fmt"
 	"maps"
 	"slices"
@@ -10,18 +9,30 @@ import (
 
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/ring"
+	"github.com/duramendb/duramen/ring/record"
 )
 
 // Kinds of problems that need operator action. They are the values of the kind label of
 // duramen_ring_problem.
 const (
 	problemIdentity          = "identity"
-	problemInactive          = "inactive"
 	problemZones             = "zones"
 	problemDisk              = "disk"
 	problemReplicationFactor = "replication-factor"
 	problemIsolated          = "isolated"
 	problemCluster           = "cluster"
+	problemPending           = "pending-change"
+
+	// ProblemInactive is the reason why an ingester cannot become ACTIVE.
+	ProblemInactive = "inactive"
+	// ProblemState means that an ingester cannot save its membership state.
+	ProblemState = "state"
+	// ProblemRecord means that an ingester cannot read or change the membership record.
+	ProblemRecord = "record"
+	// ProblemMarker means that an ingester cannot write the marker that proves its disk after a crash.
+	ProblemMarker = "marker"
+	// ProblemUpload means that an ingester fails to upload its samples for a change of the record.
+	ProblemUpload = "upload"
 )
 
 const (
@@ -29,6 +40,8 @@ const (
 	// that is logged as a problem. The delay avoids false alarms while a cluster starts one zone at
 	// a time.
 	zonesGracePeriod = 30 * time.Second
+	// pendingGracePeriod is how long changes of the membership record may be pending. It allows for uploads.
+	pendingGracePeriod = 5 * time.Minute
 	// problemLogInterval is the minimum time between log messages for a problem whose text keeps
 	// changing, for example because it includes a request ID from the bucket.
 	problemLogInterval = time.Minute
@@ -64,6 +77,18 @@ func (n *Node) setProblem(kind, text string, logDelay time.Duration) {
 	n.metrics.problems.WithLabelValues(kind).Set(1)
 }
 
+// SetProblem reports err as a problem of the given kind in the health check, the log and the metrics of
+// the ring. A nil error ends the problem.
+func (n *Node) SetProblem(kind string, err error) {
+	text := ""
+	if err != nil {
+		text = err.Error()
+	}
+	n.mtx.Lock()
+	defer n.mtx.Unlock()
+	n.setProblem(kind, text, logAfter)
+}
+
 // Problems returns descriptions of the member's current problems that need operator action, for
 // status pages.
 func (n *Node) Problems() []string {
@@ -81,36 +106,29 @@ func (n *Node) Problems() []string {
 // checkProblems looks for cluster-wide faults, such as a wrong replication factor or zone setup,
 // and updates the problems that this member reports. The caller must hold n.mtx.
 func (n *Node) checkProblems(now time.Time) {
-	n.setProblem(problemReplicationFactor, n.replicationFactorProblem(now), 0)
+	n.setProblem(problemReplicationFactor, n.replicationFactorProblem(), 0)
 	n.setProblem(problemZones, zonesProblem(n.Ring()), zonesGracePeriod)
-	// Otherwise Activate or resolveConflict handles the blocker.
-	if n.member.State != ring.Joining && n.conflicting == nil {
-		n.setProblem(problemInactive, n.activationBlocker(), 0)
+
+	problem := ""
+	switch {
+	case n.record == nil || !n.record.Pending():
+		n.pendingSince = time.Time{}
+	case n.pendingSince.IsZero():
+		n.pendingSince = now
+	case now.Sub(n.pendingSince) > pendingGracePeriod:
+		problem = strings.Join(n.Ring().Waits(), ". ")
 	}
+	n.setProblem(problemPending, problem, 0)
 }
 
-// replicationFactorProblem returns an error message if a live member, or an ingester with samples,
-// has another replication factor, and "" otherwise. With different factors, a query could skip
-// the only zones that stored an acknowledged write. The caller must hold n.mtx.
-func (n *Node) replicationFactorProblem(now time.Time) string {
-	r := n.Ring()
-	for _, e := range r.Entries() {
-		m := e.Member
-		if e.Forgotten != nil || m.ID == n.member.ID || m.State == ring.Left || m.ReplicationFactor == 0 ||
-			m.ReplicationFactor == r.RF() {
-			continue
-		}
-		if r.Alive(m, now) {
-			return fmt.Sprintf("%s at %s has replication factor %d, but this member has %d; set the same "+
-				"-ring.replication-factor on all members", m.ID, m.Address, m.ReplicationFactor, r.RF())
-		}
-		if m.Has(ring.RoleIngester) && m.HoldsData() {
-			return fmt.Sprintf("%s is down and may hold samples with replication factor %d, but this member has %d; "+
-				"start all members with the previous factor, and POST /ingester/prepare-shutdown to all ingesters "+
-				"before you change it", m.ID, m.ReplicationFactor, r.RF())
-		}
+// replicationFactorProblem returns an error message if the configured factor is not in effect, and ""
+// otherwise. The caller must hold n.mtx.
+func (n *Node) replicationFactorProblem() string {
+	if n.record == nil || n.record.Phase != record.Open || n.record.Factor == n.factor {
+		return ""
 	}
-	return ""
+	return fmt.Sprintf("-ring.replication-factor is %d, but the cluster has replication factor %d; correct the "+
+		"setting, or POST /ring/replication-factor?factor=%[1]d", n.factor, n.record.Factor)
 }
 
 // zonesProblem returns an error message if the ingesters' zones are misconfigured, and ""
@@ -141,78 +159,28 @@ func zonesProblem(r *ring.Ring) string {
 	}
 }
 
-// Forget removes a dead member from the ring by gossiping a tombstone. It refuses to remove a live
-// member. A removed member that comes back later joins the ring again.
-//
-// If the member may hold acknowledged samples that are not yet in the bucket, Forget returns an
-// error that explains why. Set acceptLoss to remove the member anyway.
-func (n *Node) Forget(_ context.Context, id string, acceptLoss bool) error {
-	now := n.now()
+// Forget marks the entry of a dead member as LEFT. It rejects an ingester, which only the membership record
+// can remove. If the member still runs, it announces itself again.
+func (n *Node) Forget(id string) error {
 	n.mtx.Lock()
 	defer n.mtx.Unlock()
 	n.publish()
-	r := n.Ring()
-	m, ok := r.Get(id)
-	switch {
-	case !ok:
+	switch m, ok := n.Ring().Get(id); {
+	case !ok || m.State == ring.Left:
 		return errkind.New(errkind.NotFound, "member %q not found in the ring", id)
-	case m.State == ring.Left && m.LostBefore == 0:
-		return errkind.New(errkind.Unprocessable,
-			"member %q does not need to be removed: it has uploaded all samples and left, and its ring entry expires "+
-				"after a week", id)
-	case id == n.instance.ID || r.Alive(m, now):
+	case id == n.instance.ID || n.Ring().Alive(m, n.now()) || m.Has(ring.RoleIngester):
 		return errkind.New(errkind.Unprocessable, "member %q is alive; stop it first, then remove it from the ring", id)
-	}
-
-	tombstone, reasons := r.Forget(id, now)
-	if len(reasons) > 0 && !acceptLoss {
-		return errkind.New(errkind.Unprocessable,
-			"member %q may hold samples that are not in the bucket: %s. To remove it from the ring anyway, set "+
-				"data-loss=accept", id, strings.Join(reasons, "; "))
-	}
-	if len(reasons) > 0 {
-		tombstone = r.AcceptLoss(tombstone)
-	}
-	n.log.Warn("member forgotten (removed from the ring) on operator request", "member", id, "epoch", tombstone.Epoch,
-		"loss_accepted", tombstone.LossAccepted, "reasons", reasons)
-	n.merge(ring.ForgetEntry(tombstone))
-	return nil
-}
-
-// forgetProven removes dead ingesters from the ring once all of their samples are known to be in
-// the bucket. It does nothing while clock skew is detected. Every ring member runs it
-// independently, which is safe because they all gossip equivalent removal records.
-func (n *Node) forgetProven(now time.Time) {
-	if n.instance.Clock != nil && n.instance.Clock.Check(now) != nil {
-		return
-	}
-	n.mtx.Lock()
-	defer n.mtx.Unlock()
-	r := n.Ring()
-	for _, t := range r.ClearedTombstones() {
-		n.log.Info("other zones have uploaded the samples of a forgotten ingester", "member", t.ID, "zone", t.Zone)
-		n.merge(ring.ForgetEntry(t))
-	}
-	for _, e := range r.Entries() {
-		if e.Forgotten != nil || e.ID() == n.instance.ID || !e.Member.Has(ring.RoleIngester) ||
-			e.Member.State == ring.Left ||
-			r.Alive(e.Member, now) {
-			continue
-		}
-
-		tombstone, reasons := r.Forget(e.ID(), now)
-		if len(reasons) > 0 {
-			continue
-		}
-		n.log.Warn("unreachable ingester removed from the ring; all of its samples are in the bucket", "member", e.ID(),
-			"epoch", tombstone.Epoch, "last_heartbeat", time.UnixMilli(e.Member.Heartbeat).UTC())
-		n.merge(ring.ForgetEntry(tombstone))
+	default:
+		n.log.Warn("member forgotten (removed from the ring) on operator request", "member", id)
+		m.State = ring.Left
+		m.Counter++
+		n.merge(ring.MemberEntry(m))
+		return nil
 	}
 }
 
 // Clock is the subset of wallclock.Clock that the node uses to detect clock skew.
 type Clock interface {
-	Check(now time.Time) error
 	Observe(name string, theirs, now time.Time, sample bool)
 }
 

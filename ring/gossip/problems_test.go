@@ -1,7 +1,6 @@
 package gossip
 
 import (
-	"context"
 	"fmt"
 	"strings"
 	"testing"
@@ -13,8 +12,8 @@ import (
 	"github.com/duramendb/duramen/test/faketime"
 )
 
-// TestReplicationFactorMismatch checks that a member with a different replication factor stays
-// JOINING, for any role, and that both sides report it.
+// TestReplicationFactorMismatch checks that a member with a different replication factor uses
+// the factor of the record, for any role, and reports the mismatch.
 func TestReplicationFactorMismatch(t *testing.T) {
 	for _, role := range []ring.Role{ring.RoleIngester, ring.RoleDistributor} {
 		t.Run(string(role), func(t *testing.T) {
@@ -22,45 +21,21 @@ func TestReplicationFactorMismatch(t *testing.T) {
 				w := newTestNetwork(t, "a-0", "b-0", "c-0", "c-1")
 				activateThreeZones(w)
 				w.rings.ReplicationFactor = 5
-				late := w.at("c-1").start(func(_ *Config, s *Instance) { s.Roles = []ring.Role{role} })
-				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-				defer cancel()
-				require.ErrorContains(t, late.Activate(ctx), "has replication factor 3, but this member has 5")
-				require.Equal(t, ring.Joining, late.Self().State)
-				require.Contains(t, late.Problems()[0], "-ring.replication-factor")
-				require.Contains(t, w.at("a-0").Problems(), "c-1 at "+late.address+
-					" has replication factor 5, but this member has 3; set the same -ring.replication-factor on "+
-					"all members")
+				late := w.at("c-1").activate(func(_ *Config, s *Instance) { s.Roles = []ring.Role{role} })
+				w.advance(time.Minute)
+				require.Equal(t, 3, late.Ring().RF())
+				require.Contains(t, late.Problems()[0],
+					"-ring.replication-factor is 5, but the cluster has replication factor 3")
 				require.Positive(t, w.at("a-0").Ring().Placement("", 0).Share("c-0"))
 
 				late.stop()
 				w.rings.ReplicationFactor = 3
 				late.activate()
-				w.eventually("the problem is cleared", func() bool { return len(w.at("a-0").Problems()) == 0 })
+				w.advance(time.Minute)
+				require.Empty(t, late.Problems())
 			})
 		})
 	}
-}
-
-// TestReplicationFactorChanges checks that the replication factor can be changed after all ingesters
-// have left.
-func TestReplicationFactorChanges(t *testing.T) {
-	faketime.Test(t, func(t *testing.T) {
-		w := newTestNetwork(t, "a-0", "b-0", "c-0")
-		activateThreeZones(w)
-		w.advance(2 * saveInterval)
-		for _, name := range []string{"a-0", "b-0", "c-0"} {
-			w.at(name).Update(func(m *ring.Member) { m.State = ring.Left })
-		}
-		w.advance(saveInterval)
-		for _, name := range []string{"a-0", "b-0", "c-0"} {
-			w.at(name).stop()
-		}
-		w.rings.ReplicationFactor = 1
-		activateThreeZones(w)
-		w.eventually("no problem is reported", func() bool { return len(w.at("a-0").Problems()) == 0 })
-		require.Len(t, w.at("a-0").Ring().Ingesters(), 3)
-	})
 }
 
 // TestUnreachableJoinListIsReported checks the problem of a member that reaches none of its
@@ -82,16 +57,11 @@ func TestUnreachableJoinListIsReported(t *testing.T) {
 func TestChangingProblemTextIsRateLimited(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
 		w := newTestNetwork(t, "a-0")
-		calls := 0
-		h := w.at("a-0").start(func(_ *Config, s *Instance) {
-			s.NewClusterID = func(context.Context) (string, error) {
-				calls++
-				return "", fmt.Errorf("denied, request id %d", calls)
-			}
-		})
-		w.runAsync(h.Activate)
-		w.advance(90 * time.Second)
-		require.Greater(t, calls, 100)
+		h := w.at("a-0").start()
+		for i := range 360 {
+			h.SetProblem(ProblemRecord, fmt.Errorf("denied, request id %d", i))
+			w.advance(250 * time.Millisecond)
+		}
 		h.log.mtx.Lock()
 		defer h.log.mtx.Unlock()
 		require.Equal(t, 2, strings.Count(strings.Join(h.log.text, "\n"), "denied, request id"))
@@ -120,7 +90,7 @@ func TestMissingAddressesAreSorted(t *testing.T) {
 			c.Join = []string{"127.0.0.1:5", "127.0.0.1:6", "127.0.0.1:7", "127.0.0.1:8"}
 		})
 		for range 20 {
-			require.Equal(t, h.cfg.Join, h.joinMissing(t.Context(), nil).missing)
+			require.Equal(t, h.cfg.Join, h.joinMissing(t.Context(), false, nil).missing)
 		}
 	})
 }
@@ -132,7 +102,26 @@ func TestJoiningOwnAliasDoesNotCountAsJoined(t *testing.T) {
 		h := newTestNetwork(t, "a-0").at("a-0")
 		h.alias = "127.0.0.1:5"
 		h.start(func(c *Config, _ *Instance) { c.Join = []string{h.alias} })
-		met := h.joinMissing(t.Context(), func() { t.Error("joined was called although no other member exists") })
-		require.Equal(t, map[string]int{"cluster": 1}, met.byCluster)
+		met := h.joinMissing(t.Context(), false, func() { t.Error("joined was called without another member") })
+		require.Equal(t, map[string]int{"cluster/1": 1}, met.byCluster)
 	})
 }
+
+func TestZoneMisconfigurationIsReported(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		w := newTestNetwork(t, "a-0", "b-0", "a-1", "b-1")
+		w.at("a-0").activate()
+		w.at("b-0").activate()
+		require.False(t, zoneProblemLogged(w.at("a-0")), "the problem must not be logged during the grace period")
+		w.eventually("too few zones", func() bool { return zoneProblemLogged(w.at("a-0")) })
+		require.Contains(t, w.at("a-0").Problems()[0], "zone-a, zone-b")
+		w.at("a-1").activate(func(_ *Config, s *Instance) { s.Zone = "zone-c" })
+		w.eventually("three zones", func() bool { return len(w.at("a-0").Problems()) == 0 })
+		w.at("b-1").activate(func(_ *Config, s *Instance) { s.Zone = "" })
+		w.eventually("an ingester without a zone is reported", func() bool {
+			return len(w.at("a-0").Problems()) == 1 && w.at("a-0").Problems()[0] == zonesProblem(w.at("a-0").Ring())
+		})
+	})
+}
+
+func zoneProblemLogged(h *host) bool { return h.log.has("kind=zones") }

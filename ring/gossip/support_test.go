@@ -2,6 +2,7 @@ package gossip
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -22,6 +23,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/duramendb/duramen/ring"
+	"github.com/duramendb/duramen/ring/record"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -39,6 +41,8 @@ type testNetwork struct {
 	// noPackets drops all UDP packets. It must be set before the hosts start.
 	noPackets bool
 	host      map[string]*host // by address
+	// records stands for the buckets. It holds the latest record of each cluster.
+	records map[string]*record.Record
 }
 
 // all reports whether fn returns true for every running host.
@@ -73,7 +77,7 @@ type host struct {
 func newTestNetwork(t *testing.T, names ...string) *testNetwork {
 	w := &testNetwork{
 		t: t, rings: ring.Config{ReplicationFactor: 3, HeartbeatTimeout: 30 * time.Second}, up: map[string]bool{},
-		side: map[string]int{}, host: map[string]*host{},
+		side: map[string]int{}, host: map[string]*host{}, records: map[string]*record.Record{},
 	}
 	var network memberlist.MockNetwork
 	for i, name := range names {
@@ -172,6 +176,7 @@ func (h *host) self() Instance {
 	return Instance{
 		ID: h.name, Roles: []ring.Role{ring.RoleIngester}, Zone: "zone-" + h.name[:1],
 		StorageID: h.storage, Address: h.address, HTTPAddress: h.address, Version: "test",
+		Record: firstRecord("cluster"),
 	}
 }
 
@@ -186,10 +191,6 @@ func (h *host) start(change ...func(c *Config, s *Instance)) *host {
 	n, err := New(cfg, h.w.rings, self, h.dir, now, slog.New(h.log), prometheus.NewPedanticRegistry())
 	require.NoError(h.w.t, err)
 	n.instance.Transport = &hostTransport{MockTransport: h.transport, h: h}
-	if self.NewClusterID == nil {
-		id := "cluster"
-		n.clusterID.Store(&id)
-	}
 	n.OnManifest(func(tenantID string, version uint64) { h.manifests.Store(tenantID, version) })
 	h.Node = n
 	h.stopDraining()
@@ -200,12 +201,38 @@ func (h *host) start(change ...func(c *Config, s *Instance)) *host {
 	return h
 }
 
-// activate starts a node and calls Activate.
+// activate starts a node and makes it ACTIVE.
 func (h *host) activate(change ...func(c *Config, s *Instance)) *host {
 	h.w.t.Helper()
 	h.start(change...)
 	require.NoError(h.w.t, h.Activate(h.w.t.Context()))
+	if h.isIngester {
+		h.joinRecord()
+	}
 	return h
+}
+
+// firstRecord returns an open record without disks.
+func firstRecord(bucketID string) *record.Record {
+	return &record.Record{Cluster: record.NewClusterID(bucketID, "1"), Epoch: 1, Phase: record.Open, Factor: 3}
+}
+
+// joinRecord stands for the packages membership and peersync. It adds the host's disk to the record, passes
+// the record to the reachable members, and announces the state ACTIVE.
+func (h *host) joinRecord() {
+	rec := cmp.Or(h.w.records[h.Cluster()], h.instance.Record)
+	if rec.Find(h.storage) == nil {
+		rec = rec.Next()
+		d := record.Disk{StorageID: h.storage, Instance: h.instance.ID, Zone: h.instance.Zone, Ordinal: ring.NoOrdinal}
+		require.NoError(h.w.t, rec.Join(d, rec.Factor))
+		h.w.records[rec.Cluster] = rec
+	}
+	for _, peer := range h.w.host {
+		if h.w.reach(h.address, peer.address) && peer.Cluster() == rec.Cluster {
+			peer.SetRecord(rec)
+		}
+	}
+	h.Update(func(m *ring.Member) { m.State = ring.Active })
 }
 
 // kill stops the node with the same effect on peers and the disk as SIGKILL.
@@ -225,7 +252,7 @@ func (h *host) kill() {
 // snapshot is an empty disk.
 func (h *host) disk() map[string][]byte {
 	files := map[string][]byte{}
-	for _, name := range []string{identityName, tableName, heartbeatName} {
+	for _, name := range []string{identityName, tableName} {
 		if data, err := os.ReadFile(filepath.Join(h.dir, name)); err == nil {
 			files[name] = data
 		}
@@ -235,7 +262,7 @@ func (h *host) disk() map[string][]byte {
 
 func (h *host) restore(files map[string][]byte) {
 	h.w.t.Helper()
-	for _, name := range []string{identityName, tableName, heartbeatName} {
+	for _, name := range []string{identityName, tableName} {
 		require.NoError(h.w.t, os.RemoveAll(filepath.Join(h.dir, name)))
 	}
 	for name, data := range files {
@@ -302,23 +329,6 @@ func (w *testNetwork) eventually(description string, condition func() bool) {
 			w.t.Fatalf("timed out waiting until %s", description)
 		}
 		w.advance(50 * time.Millisecond)
-	}
-}
-
-// runAsync runs fn in a goroutine. The returned function returns true once, after fn has finished.
-func (w *testNetwork) runAsync(fn func(context.Context) error) (done func() bool) {
-	end := make(chan error, 1)
-	go func() { end <- fn(w.t.Context()) }()
-	return func() bool {
-		select {
-		case err := <-end:
-			if err != nil && !errors.Is(err, context.Canceled) {
-				w.t.Error(err)
-			}
-			return true
-		default:
-			return false
-		}
 	}
 }
 

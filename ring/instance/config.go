@@ -20,6 +20,7 @@ type Config struct {
 	InstanceID   string `yaml:"instance_id"`
 	InstanceZone string `yaml:"instance_zone"`
 	InstanceAddr string `yaml:"instance_addr"`
+	MarkerDir    string `yaml:"marker_dir"`
 
 	ring.Config `yaml:",inline"`
 }
@@ -37,6 +38,10 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 		"Address (host or host:port) at which other members reach the gRPC server of this instance. Defaults to the "+
 			"host of server.grpc_listen_address. If the server listens on all interfaces, the host advertised for "+
 			"gossip is used.")
+	f.StringVar(&c.MarkerDir, "ring.marker-dir", "",
+		"Directory for a small file with which an ingester proves after a crash that its disk was not restored. It "+
+			"must survive a restart of the process, and must not be restored with data_dir. Defaults to the "+
+			"temporary directory.")
 	c.Config.RegisterFlags(f)
 }
 

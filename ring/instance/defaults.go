@@ -4,7 +4,10 @@ import (
 	"cmp"
 	"errors"
 	"net"
+	"strconv"
 	"strings"
+
+	"github.com/duramendb/duramen/ring"
 )
 
 // defaultGRPCPort is the default port of the gRPC server. It is omitted from generated instance
@@ -52,4 +55,16 @@ func AdvertisedAddress(configured, listen, port string) string {
 		host = ""
 	}
 	return net.JoinHostPort(cmp.Or(strings.Trim(configured, "[]"), host), port)
+}
+
+// Ordinal returns the number after the last dash of an instance ID, such as 3 for "ingester-zone-a-3". It
+// determines which series an ingester stores. If the ID does not end in a valid number, Ordinal returns
+// ring.NoOrdinal, and the ingester receives a free number when it joins.
+func Ordinal(id string) int {
+	i := strings.LastIndexByte(id, '-')
+	n, err := strconv.ParseUint(id[i+1:], 10, 32)
+	if i < 0 || err != nil || n > ring.MaxOrdinal {
+		return ring.NoOrdinal
+	}
+	return int(n)
 }

@@ -4,6 +4,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/ring"
 )
 
 func TestDefaultIDsDifferOnOneHost(t *testing.T) {
@@ -37,5 +39,15 @@ func TestAdvertisedAddress(t *testing.T) {
 		{"", "[::]:9095", ":7"},
 	} {
 		require.Equal(t, c.want, AdvertisedAddress(c.set, c.listen, "7"), "%v", c)
+	}
+}
+
+func TestOrdinalFromID(t *testing.T) {
+	for id, want := range map[string]int{
+		"ingester-zone-a-3": 3, "a-0": 0, "a-007": 7, "node-65535": 65535,
+		"node-65536": ring.NoOrdinal, "node": ring.NoOrdinal, "node-": ring.NoOrdinal, "3": ring.NoOrdinal,
+		"host-3a": ring.NoOrdinal, "host--1": 1, "host-+1": ring.NoOrdinal,
+	} {
+		require.Equal(t, want, Ordinal(id), id)
 	}
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/test/ringtest"
 )
 
 // fixedRings is a RingSource whose ring a test can replace.
@@ -35,13 +36,14 @@ func ringOf(zones, each int) *ring.Ring {
 			}))
 		}
 	}
-	return ring.New(ring.Config{}, table.Entries(), now)
+	return ringtest.New(ring.Config{}, table.Entries(), now)
 }
 
 func TestLimitsAreDividedAmongInstances(t *testing.T) {
 	v := tenant.DefaultValues()
 	v.MaxGlobalSeriesPerUser, v.IngestionRate = 1000, 600
 	v.MaxSeriesPerMetric = 100
+	v.IngestionTenantShardSize = 0
 	limits := tenant.StaticLimits(v)
 	views := &fixedRings{ringOf(3, 1)}
 	series, rate := Ingester{limits, views, "i-0-0"}, Distributor{limits, views, ring.RoleDistributor}

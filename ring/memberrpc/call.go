@@ -88,7 +88,8 @@ func Call[T any](
 func (n *Node) callRemote(ctx context.Context, m ring.Member, method string, params url.Values) ([]byte, error) {
 	// A new member does not listen yet. A failed call would put the shared connection into backoff, and
 	// queries would then fail fast on a member that has become ready.
-	if m.State == ring.Joining && m.Fresh && time.Since(time.UnixMilli(m.Registered)).Abs() < newMemberGrace {
+	isNew := m.Fresh || !m.Has(ring.RoleIngester)
+	if m.State == ring.Joining && isNew && time.Since(time.UnixMilli(m.Registered)).Abs() < newMemberGrace {
 		return nil, errors.New("the ring member is starting and does not accept requests yet")
 	}
 

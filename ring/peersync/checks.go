@@ -56,6 +56,8 @@ func (s *Syncer) CheckZones() error {
 func (s *Syncer) unreachable(snapshot *ring.Ring, m ring.Member) string {
 	now := time.Now()
 	switch {
+	case m.Seen == 0:
+		return "is in the membership record, but its process is unknown"
 	case m.ID == s.self:
 		return ""
 	case !snapshot.Alive(m, now):

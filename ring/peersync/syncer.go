@@ -42,6 +42,7 @@ func (s *Syncer) Run(ctx context.Context, misdirected, stale <-chan struct{}) er
 	var refresh sync.WaitGroup
 	defer refresh.Wait()
 	refresh.Go(func() { s.refreshMembers(ctx, misdirected, stale) })
+	refresh.Go(func() { s.followRecord(ctx) })
 	return s.syncConnections(ctx)
 }
 
@@ -61,9 +62,8 @@ func (s *Syncer) syncConnections(ctx context.Context) error {
 	for {
 		changed := s.node.Changed()
 		addresses := map[string]bool{}
-		for _, e := range s.node.Ring().Entries() {
-			m := e.Member
-			if e.Forgotten != nil || m.State == ring.Left || m.Address == "" {
+		for _, m := range s.node.Ring().All() {
+			if m.State == ring.Left || m.Address == "" {
 				continue
 			}
 			addresses[m.Address] = true

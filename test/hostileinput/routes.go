@@ -209,5 +209,7 @@ func operatorRoutes() []Route {
 	), having(Traits{Privileged: true, Clustered: true},
 		route("ring", "GET /ring /memberlist /store-gateway/status /ingester/prepare-shutdown"),
 		route("forget", "POST /ring/forget", parameters("instance data-loss")),
+		route("replication factor", "POST /ring/replication-factor", parameters("factor")),
+		route("lost range", "DELETE /ring/lost-range", parameters("before data-loss")),
 	))
 }

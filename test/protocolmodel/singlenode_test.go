@@ -35,13 +35,12 @@ func (m *model) runSingleNode(s *state, d int) {
 		next.record.entries[d].joined = e
 		next.ingesters[d].storeRecord(e)
 	default:
-		// No witness knows the earlier runs, so the first run in a cluster is unproven.
+		// This is the first run in a cluster. A change of the replication factor may begin at once.
 		next := m.step(s, operator, "%s restarts as a cluster and opens the record", d)
-		next.ingesters[d].becomeUnproven()
+		next.ingesters[d].unproven = false
 		next.ingesters[d].run = firstClusterRun
-		m.storeRun(next, d, bucket)
-		next.putStartFence(d)
-		next.record.opened = next.record.latest
+		next.record.opened = next.record.put()
+		next.ingesters[d].storeRecord(next.record.opened)
 	}
 }
 

@@ -37,8 +37,11 @@ type cluster struct {
 	members   []*member
 	ordinals  map[string]int // the next number of each zone or role
 
-	bucket     bucket.Bucket
-	bucketDown atomic.Bool
+	bucket      bucket.Bucket
+	bucketDown  atomic.Bool
+	uploadsDown atomic.Bool
+	// lostResponses makes each put of the membership record fail after it has taken effect.
+	lostResponses atomic.Bool
 }
 
 // newCluster returns a cluster without members. Its clients send requests to all members that are up.
@@ -72,7 +75,7 @@ func (c *cluster) addStateless(roles ...string) *member {
 func (c *cluster) addMember(prefix, zone, target string) *member {
 	m := &member{
 		cluster: c, id: fmt.Sprint(prefix, "-", c.ordinals[prefix]), zone: zone, target: target,
-		ip: c.newIP(), dir: c.newDir(),
+		ip: c.newIP(), dir: c.newDir(), tmp: c.newDir(),
 	}
 	c.ordinals[prefix]++
 	c.setMembers(append(c.members, m))

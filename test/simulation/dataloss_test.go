@@ -11,11 +11,32 @@ import (
 
 // In these scenarios, zone c loses samples that zone b has missed. Only zone a still has them.
 
-// requireZoneANeeded checks that reads are complete with zone a, and report a problem without it.
+func (w *world) threeZonesWithoutUploads() (_ *cluster, a, b, c *member) {
+	cl, a, b, c := w.threeZones()
+	cl.setUploadsDown(true)
+	return cl, a, b, c
+}
+
+// requireZoneANeeded checks that reads are complete with zone a, and report a problem without it. After the
+// uploads have resumed, reads must be complete without zone a.
 func (c *cluster) requireZoneANeeded() {
 	c.t.Helper()
 	c.awaitComplete()
-	require.Regexp(c.t, "may be missing|may have lost samples", c.readWithout(c.members[0]))
+	spareZone, evictions := c.checkSpareZone(), c.checkEvictions()
+	require.ErrorIs(c.t, c.readWithout(c.members[0]), errWarning)
+	require.Error(c.t, spareZone)
+	require.Error(c.t, evictions)
+	c.requireRecovery()
+}
+
+// requireRecovery resumes the uploads, and checks that zone a can fail afterwards.
+func (c *cluster) requireRecovery() {
+	c.t.Helper()
+	c.setUploadsDown(false)
+	c.awaitHealthy()
+	c.await(c.checkSpareZone)
+	c.await(c.checkEvictions)
+	require.NoError(c.t, c.readWithout(c.members[0]))
 }
 
 func TestRemovedFiles(t *testing.T) {
@@ -31,7 +52,7 @@ func TestRemovedFiles(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			simulate(t, func(w *world) {
-				cl, _, b, c := w.threeZones()
+				cl, _, b, c := w.threeZonesWithoutUploads()
 				cl.missWrites(b)
 				require.True(w.t, c.removeFiles(patterns...))
 				cl.start(c)
@@ -43,7 +64,7 @@ func TestRemovedFiles(t *testing.T) {
 
 func TestCorruptInventory(t *testing.T) {
 	simulate(t, func(w *world) {
-		cl, _, b, c := w.threeZones()
+		cl, _, b, c := w.threeZonesWithoutUploads()
 		cl.missWrites(b)
 		require.True(w.t, c.removeFiles("ingester/*/wal"))
 		require.NoError(w.t, os.WriteFile(filepath.Join(c.dir, "inventory", tenantID+".json"), []byte("{"), 0o600))
@@ -55,7 +76,7 @@ func TestCorruptInventory(t *testing.T) {
 // The ring directory holds the only record of the loss that the running members can find.
 func TestRecordOfLossRemoved(t *testing.T) {
 	simulate(t, func(w *world) {
-		cl, a, b, c := w.threeZones()
+		cl, a, b, c := w.threeZonesWithoutUploads()
 		snapshot := c.snapshot()
 		b.stop()
 		cl.awaitWrite()
@@ -69,13 +90,13 @@ func TestRecordOfLossRemoved(t *testing.T) {
 		cl.launch(b, c)
 		time.Sleep(deadAfter)
 		cl.start(a, b, c)
-		cl.requireZoneANeeded()
+		cl.requireRecovery()
 	})
 }
 
 func TestDiskLostBeforeHeartbeat(t *testing.T) {
 	simulate(t, func(w *world) {
-		cl, _, b, c := w.threeZones()
+		cl, _, b, c := w.threeZonesWithoutUploads()
 		b.kill()
 		cl.awaitWrite()
 		c.loseDisk()
@@ -86,7 +107,7 @@ func TestDiskLostBeforeHeartbeat(t *testing.T) {
 
 func TestRestoredDisk(t *testing.T) {
 	simulate(t, func(w *world) {
-		cl, _, b, c := w.threeZones()
+		cl, _, b, c := w.threeZonesWithoutUploads()
 		snapshot := c.snapshot()
 		cl.missWrites(b)
 		c.replaceDisk("the snapshot", snapshot)
@@ -98,8 +119,7 @@ func TestRestoredDisk(t *testing.T) {
 // No running member knows that zone c had more samples than its snapshot.
 func TestRestoreWithoutWitness(t *testing.T) {
 	simulate(t, func(w *world) {
-		w.openFault = true
-		cl, a, b, c := w.threeZones()
+		cl, a, b, c := w.threeZonesWithoutUploads()
 		b.stop()
 		time.Sleep(10 * time.Second)
 		snapshot := c.snapshot()
@@ -108,13 +128,16 @@ func TestRestoreWithoutWitness(t *testing.T) {
 		a.stop()
 		cl.launch(b, c)
 		time.Sleep(deadAfter)
+		require.ErrorIs(w.t, cl.readAll(), errWarning)
+		cl.start(a)
+		cl.requireRecovery()
 	})
 }
 
 // Remote read cannot carry a warning, so it must fail.
 func TestPowerFailure(t *testing.T) {
 	simulate(t, func(w *world) {
-		cl, a, b, c := w.threeZones()
+		cl, a, b, c := w.threeZonesWithoutUploads()
 		b.kill()
 		time.Sleep(5500 * time.Millisecond)
 		cl.awaitWrite()
@@ -135,7 +158,7 @@ func TestPowerFailure(t *testing.T) {
 // The entry of the querier would replace the entry of the ingester.
 func TestIngesterDoesNotStartWithoutItsRole(t *testing.T) {
 	simulate(t, func(w *world) {
-		cl, _, _, c := w.threeZones()
+		cl, _, _, c := w.threeZonesWithoutUploads()
 		cl.remove(c)
 		querier := cl.addStateless("querier", "store-gateway")
 		querier.id, querier.dir = c.id, c.dir
@@ -143,18 +166,33 @@ func TestIngesterDoesNotStartWithoutItsRole(t *testing.T) {
 	})
 }
 
-// The loss counts for the new zone of the instance ID, although its old zone lacks the samples.
+// The loss must count for the old zone of the instance ID.
 func TestInstanceIDReusedInOtherZone(t *testing.T) {
 	simulate(t, func(w *world) {
-		w.openFault = true
 		cl, _, b, c := w.threeZones()
 		added := cl.add("c")
 		cl.start(added)
 		cl.drain(c)
+		cl.setUploadsDown(true)
 		cl.missWrites(b)
 		added.loseDisk()
 		added.zone = "a"
 		cl.start(added, cl.add("c"))
 		time.Sleep(deadAfter)
+		cl.requireRecovery()
+	})
+}
+
+// No operator has accepted this loss, so the uploads of zone a must not end the warnings.
+func TestWALRemovedInTwoZones(t *testing.T) {
+	simulate(t, func(w *world) {
+		cl, a, b, c := w.threeZones()
+		cl.missWrites(a)
+		require.True(w.t, b.removeFiles("ingester/*/wal"))
+		require.True(w.t, c.removeFiles("ingester/*/wal"))
+		cl.start(b, c)
+		cl.await(cl.checkSettled)
+		time.Sleep(10 * time.Second)
+		require.ErrorContains(w.t, cl.readAll(), "too many ingesters have lost data")
 	})
 }

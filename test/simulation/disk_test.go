@@ -27,17 +27,17 @@ func fastTempDir(t *testing.T) string {
 	return dir
 }
 
-// copyDisk returns an atomic copy of the data directory.
-func (m *member) copyDisk() string {
+// copyDir returns an atomic copy of a directory.
+func (m *member) copyDir(source string) string {
 	synctest.Wait()
 	dir := m.cluster.newDir()
-	require.NoError(m.cluster.t, os.CopyFS(dir, os.DirFS(m.dir)))
+	require.NoError(m.cluster.t, os.CopyFS(dir, os.DirFS(source)))
 	return dir
 }
 
 func (m *member) snapshot() string {
 	m.cluster.note("snapshot of %s", m)
-	return m.copyDisk()
+	return m.copyDir(m.dir)
 }
 
 // replaceDisk kills the member, and gives it another data directory. It returns the previous directory.

@@ -8,23 +8,36 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// These scenarios follow docs/how-to/change-replication.md, after an attempt that skips its steps.
+// These scenarios follow docs/how-to/change-replication.md.
 
 func TestReplicationFactorChanges(t *testing.T) {
 	for _, change := range [][2]int{{1, 3}, {3, 1}, {2, 3}} {
 		t.Run(fmt.Sprint(change[0], " to ", change[1]), func(t *testing.T) {
 			simulate(t, func(w *world) {
 				cl, a, _, _ := w.threeZones(factor(change[0])...)
-				a.stop()
+				path := fmt.Sprint("/ring/replication-factor?factor=", change[1])
+				require.ErrorContains(w.t, a.running().post("/ring/replication-factor?factor=5"), "only 3 zones")
+				if change[1] < change[0] {
+					require.ErrorContains(w.t, a.running().post(path), "first restart")
+				}
 				cl.flags = factor(change[1])
-				require.ErrorContains(w.t, a.launch(), "prepare-shutdown")
+				for _, m := range cl.members {
+					m.stop()
+					cl.start(m)
+					cl.awaitComplete()
+				}
+				time.Sleep(time.Minute)
+				page, err := a.running().clusterPage()
+				require.NoError(w.t, err)
+				require.Contains(w.t, fmt.Sprint(page.Reasons), path)
 
-				cl.flags = factor(change[0])
-				cl.start(a)
-				cl.drain(cl.members...)
-				cl.flags = factor(change[1])
-				cl.start(cl.members...)
-				cl.awaitComplete()
+				cl.strict.Store(true)
+				cl.setUploadsDown(true)
+				require.NoError(w.t, a.running().post(path))
+				time.Sleep(20 * time.Second)
+				cl.setUploadsDown(false)
+				cl.awaitHealthy()
+				require.Equal(w.t, change[1], cl.record().WriteFactor())
 				if change[1] == 3 {
 					require.NoError(w.t, cl.readWithout(a))
 				}
@@ -33,50 +46,67 @@ func TestReplicationFactorChanges(t *testing.T) {
 	}
 }
 
-// The ingester that was not drained has the only replica of its series.
+// The ingester that is down has the only replica of its series.
 func TestReplicationFactorRaisedWithoutOneIngester(t *testing.T) {
 	simulate(t, func(w *world) {
-		cl, a, b, c := w.threeZones(factor(1)...)
+		cl, a, b, _ := w.threeZones(factor(1)...)
 		a.stop()
-		cl.drain(b, c)
-		cl.flags = factor(3)
-		cl.launch(b, c)
+		require.NoError(w.t, b.running().post("/ring/replication-factor?factor=3"))
 		time.Sleep(2 * deadAfter)
-		require.ErrorContains(w.t, b.running().checkReady(), a.id)
-
-		b.stop()
-		c.stop()
-		cl.flags = factor(1)
-		cl.start(a, b, c)
-		cl.awaitComplete()
+		require.Error(w.t, cl.readAll())
+		cl.start(a)
+		cl.requireRecovery()
 	})
 }
 
 func TestSingleNodeGrowsIntoCluster(t *testing.T) {
-	simulate(t, func(w *world) {
-		cl := w.newCluster()
-		a := cl.add("a")
-		a.standalone = true
-		cl.start(a)
-		cl.awaitComplete()
-		a.stop()
-		a.standalone = false
-		require.ErrorContains(w.t, a.launch(), "prepare-shutdown")
-		require.True(w.t, a.removeFiles("instance.json"))
-		require.ErrorContains(w.t, a.launch(), "prepare-shutdown")
+	for name, zones := range map[string][]string{"zones": zones, "no zones": {"", "", ""}} {
+		t.Run(name, func(t *testing.T) {
+			simulate(t, func(w *world) {
+				cl := w.newCluster()
+				a := cl.add(zones[0])
+				a.standalone = true
+				cl.setBucketDown(true)
+				cl.start(a)
+				cl.awaitWrite()
+				cl.setBucketDown(false)
+				for _, standalone := range []bool{false, true} { // The first step can be undone.
+					a.stop()
+					a.standalone = standalone
+					cl.start(a)
+					time.Sleep(10 * time.Second)
+				}
+				cl.awaitComplete()
 
-		cl.flags = factor(1)
-		for _, standalone := range []bool{false, true, false} { // This step can be undone.
-			a.stop()
-			a.standalone = standalone
-			cl.start(a)
-			cl.awaitComplete()
-		}
-		cl.drain(a)
-		cl.flags = nil
-		cl.start(a, cl.add("b"), cl.add("c"))
-		cl.awaitComplete()
-		require.NoError(w.t, cl.readWithout(a))
+				b, c := cl.add(zones[1]), cl.add(zones[2])
+				cl.launch(b, c)
+				time.Sleep(deadAfter)
+				b.requireWaiting("waiting for single-node")
+
+				cl.setUploadsDown(true)
+				a.stop()
+				a.standalone = false
+				cl.start(a, b, c)
+				cl.awaitWrite()
+				require.Error(w.t, cl.readWithout(a))
+				cl.requireRecovery()
+			})
+		})
+	}
+}
+
+func TestSingleNodeReportsClusterInItsBucket(t *testing.T) {
+	simulate(t, func(w *world) {
+		cl, _, _, _ := w.threeZones()
+		before, single := cl.record(), cl.add("d")
+		single.standalone = true
+		cl.sendTo(nil, nil)
+		cl.start(single)
+		time.Sleep(time.Minute)
+		page, err := single.running().clusterPage()
+		require.NoError(w.t, err)
+		require.Regexp(w.t, "a cluster uses this bucket", page.Reasons)
+		require.Equal(w.t, before, cl.record())
 	})
 }
 
@@ -103,12 +133,9 @@ func TestClusterShrinksToSingleNode(t *testing.T) {
 	})
 }
 
-// Only the ring records that queries must read the drained samples from the bucket.
+// The record shows that queries must read the drained samples from the bucket.
 func TestRingRemovedAfterDrain(t *testing.T) {
-	simulate(t, func(w *world) {
-		cl := raiseFactorWithout(w, "ring")
-		require.ErrorIs(w.t, cl.readAll(), errWarning)
-	})
+	simulate(t, func(w *world) { raiseFactorWithout(w, "ring").requireRecovery() })
 }
 
 func TestDrainedSamplesMayBeRemoved(t *testing.T) {

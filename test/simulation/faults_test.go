@@ -2,13 +2,8 @@ package simulation
 
 import (
 	"fmt"
-	"path/filepath"
 	"slices"
 	"time"
-
-	"github.com/stretchr/testify/require"
-
-	"github.com/duramendb/duramen/internal/fsutil"
 )
 
 // fault changes the cluster. It returns a function that ends the fault, or nil if there is no such step.
@@ -21,6 +16,7 @@ var outages = []fault{stopMember, killMember, partitionMembers, stopBucket, stop
 var allFaults = slices.Concat(outages, []fault{
 	addIngesters, changeShardSize, exchangeAddresses, giveAddressToOtherCluster, skewClock,
 	cutPower, loseDisk, swapDisk, restoreDisk, removeFiles, replaceHost, forgetIngester,
+	stopUploads, loseMarker, restoreBackup, retireIngester, drainIngester, changeFactor, joinWithoutOldMembers,
 })
 
 // relaunch returns a function that starts m, unless m has been removed by then.
@@ -158,16 +154,10 @@ func restoreDisk(s *randomScenario) func() {
 func removeFiles(s *randomScenario) func() {
 	parts := []string{
 		"ingester", "ingester/" + tenantID, "ingester/*/wal", "inventory", "inventory/" + tenantID + ".json", "ring",
-		"ring/member.json", "ring/members.json", "ha", "instance.json", "*/*",
+		"ring/disk.json", "ring/gossip.json", "ring/counter", "ha", "instance.json", "*/*",
 	}
 	m := s.pickForLoss()
 	m.removeFiles(pick(s, parts), pick(s, parts), pick(s, parts))
-	if !fsutil.Exists(filepath.Join(m.dir, "instance.json")) && !fsutil.Exists(filepath.Join(m.dir, "ring")) {
-		if err := m.launch(); err != nil { // The samples could be those of a single node.
-			require.ErrorContains(s.t, err, "replication factor")
-			m.loseDisk()
-		}
-	}
 	return s.relaunch(m)
 }
 
@@ -192,4 +182,83 @@ func forgetIngester(s *randomScenario) func() {
 		s.note("%s forgets %s: %v", through, m, through.running().post("/ring/forget?data-loss=accept&instance="+m.id))
 	}
 	return s.relaunch(m)
+}
+
+func stopUploads(s *randomScenario) func() {
+	s.setUploadsDown(true)
+	return func() { s.setUploadsDown(false) }
+}
+
+// loseMarker recreates the pod of any member after a crash.
+func loseMarker(s *randomScenario) func() {
+	m := pick(s, s.members)
+	m.kill()
+	s.note("%s loses its marker", m)
+	m.tmp = s.newDir()
+	return s.relaunch(m)
+}
+
+func restoreBackup(s *randomScenario) func() {
+	m := s.pickForLoss()
+	m.stop()
+	backup := m.snapshot()
+	s.launch(m)
+	return func() {
+		m.replaceDisk("the backup", backup)
+		s.relaunch(m)()
+	}
+}
+
+// retireIngester removes a member that still runs, or that returns later.
+func retireIngester(s *randomScenario) func() {
+	m := pick(s, s.members)
+	s.partition([]*member{m}, gossipPort, grpcPort)
+	time.Sleep(deadAfter)
+	s.tryPost(pick(s, s.members), "/ring/forget?instance="+m.id)
+	return s.healNetwork
+}
+
+// drainIngester begins a scale-down, which may be interrupted. The member returns later.
+func drainIngester(s *randomScenario) func() {
+	m := pick(s, s.members)
+	if s.tryPost(m, "/ingester/prepare-shutdown") {
+		m.running().terminate()
+		time.Sleep(time.Duration(s.rnd.Int64N(int64(3 * time.Second))))
+		m.removeFiles("prepare-shutdown.json")
+	}
+	return s.relaunch(m)
+}
+
+// changeFactor alternates between the factors that keep two replicas of each sample.
+func changeFactor(s *randomScenario) func() {
+	m := pick(s, s.members)
+	m.kill()
+	s.flags = factor(2)
+	s.launch(m)
+	s.flags = factor(3)
+	time.Sleep(5 * time.Second)
+	s.tryPost(m, "/ring/replication-factor?factor=2")
+	return func() { s.tryPost(pick(s, s.members), "/ring/replication-factor?factor=3") }
+}
+
+// joinWithoutOldMembers starts new ingesters while all other members are down.
+func joinWithoutOldMembers(s *randomScenario) func() {
+	for _, m := range s.members {
+		m.kill()
+	}
+	heal := addIngesters(s)
+	return func() {
+		heal()
+		s.launch(s.members...)
+	}
+}
+
+// tryPost sends the request of an operator, and reports whether it has succeeded.
+func (s *randomScenario) tryPost(m *member, path string) bool {
+	if !m.isUp() {
+		return false
+	}
+	err := m.running().post(path)
+	s.note("POST %s to %s: %.200v", path, m, err)
+	return err == nil
 }

@@ -2,27 +2,13 @@ package simulation
 
 import (
 	"errors"
+	"fmt"
+	"net/http"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 )
-
-// uploadLater lets enough time pass for a loss to end, and uploads all samples. The members are down
-// meanwhile, which saves CPU time.
-func (c *cluster) uploadLater() {
-	c.t.Helper()
-	for _, m := range c.members {
-		m.stop()
-	}
-	time.Sleep(4 * time.Hour)
-	c.start(c.members...)
-	require.Error(c.t, c.checkSpareZone(), "time alone must not end a loss")
-	for range 2 { // The rulers catch up meanwhile, and write old samples.
-		c.await(c.flush)
-		time.Sleep(time.Minute)
-	}
-}
 
 // checkEvictions returns an error if a member blocks the drain of Kubernetes nodes.
 func (c *cluster) checkEvictions() (all error) {
@@ -41,20 +27,12 @@ func TestForcedForget(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			simulate(t, func(w *world) {
-				cl, a, b, c := w.threeZones()
+				cl, a, b, c := w.threeZonesWithoutUploads()
 				cl.missWrites(b)
 				cl.remove(c)
 				cl.forceForget(c, a)
 				refill(cl, c)
-				cl.awaitComplete()
-				require.ErrorIs(w.t, cl.readWithout(a), errWarning)
-				time.Sleep(10 * time.Second)
-				require.Error(w.t, cl.checkEvictions())
-
-				cl.uploadLater()
-				cl.await(cl.checkSpareZone)
-				cl.await(cl.checkEvictions)
-				require.NoError(w.t, cl.readWithout(a))
+				cl.requireZoneANeeded()
 			})
 		})
 	}
@@ -63,7 +41,7 @@ func TestForcedForget(t *testing.T) {
 // Zone d replaces zone c, so zones b and d form a majority without the only replica, which is in zone a.
 func TestForcedForgetOfWholeZone(t *testing.T) {
 	simulate(t, func(w *world) {
-		cl, a, b, c := w.threeZones()
+		cl, a, b, c := w.threeZonesWithoutUploads()
 		cl.missWrites(b)
 		cl.remove(c)
 		cl.forceForget(c, a)
@@ -71,73 +49,79 @@ func TestForcedForgetOfWholeZone(t *testing.T) {
 		cl.awaitComplete()
 		require.Error(w.t, cl.checkSpareZone())
 		require.Error(w.t, cl.readWithout(a))
+		cl.requireRecovery()
+	})
+}
 
-		cl.uploadLater()
+// The uploads of zone a lack the samples that only the lost disks had, so queries must warn for good.
+func TestLossOfAllReplicasAccepted(t *testing.T) {
+	for _, lostZones := range []int{2, 3} {
+		t.Run(fmt.Sprint(lostZones, " zones"), func(t *testing.T) {
+			simulate(t, func(w *world) {
+				cl, a, _, c := w.threeZones()
+				cl.missWrites(a)
+				lost := cl.members[3-lostZones:]
+				for _, m := range lost {
+					m.loseDisk()
+				}
+				cl.launch(lost...)
+				time.Sleep(deadAfter)
+				c.requireWaiting("data-loss=accept")
+				require.ErrorContains(w.t, a.running().post("/ring/forget?instance="+c.id), "is also unreachable")
+
+				for _, m := range lost {
+					cl.forceForget(m, a)
+				}
+				cl.start(lost...)
+				cl.await(cl.checkSpareZone)
+				cl.awaitWrite()
+				require.ErrorContains(w.t, cl.readAll(), "too many ingesters have lost data")
+			})
+		})
+	}
+}
+
+// The operator knows that the lost disk had uploaded its samples.
+func TestLostRangeCleared(t *testing.T) {
+	simulate(t, func(w *world) {
+		cl, _, _, c := w.threeZones(factor(1)...)
+		querier := cl.addStateless("querier", "store-gateway")
+		cl.start(querier)
+		cl.sendTo(nil, cl.members)
+		time.Sleep(5 * time.Second)
+		require.NoError(w.t, cl.flush())
+		cl.remove(c)
+		cl.forceForget(c, querier)
+		cl.await(cl.checkSettled)
+
+		remove := func(query string) error {
+			_, err := querier.running().call(http.MethodDelete, "/ring/lost-range"+query, nil)
+			return err
+		}
+		for _, query := range []string{"", "?data-loss=accept&before=", "?data-loss=accept&before=2026;"} {
+			require.ErrorContains(w.t, remove(query), "status 400")
+		}
+		require.NoError(w.t, remove("?data-loss=accept&before="+w.began.UTC().Format(time.RFC3339)))
+		require.Equal(w.t, w.began.UnixMilli(), cl.record().Lost.Start)
+		require.ErrorIs(w.t, cl.readAll(), errWarning)
+		require.NoError(w.t, remove("?data-loss=accept"))
+		cl.awaitComplete()
+	})
+}
+
+func TestDeadIngesterIsReplacedAndReturns(t *testing.T) {
+	simulate(t, func(w *world) {
+		cl, a, b, c := w.threeZones()
+		cl.missWrites(b)
+		c.kill()
+		cl.idle(58 * time.Minute)
+		require.NotNil(w.t, cl.record().Holder(c.id))
+		cl.idle(5 * time.Minute)
+		require.Len(w.t, cl.record().Disks, 2)
+
+		cl.start(c)
 		cl.await(cl.checkSpareZone)
 		require.NoError(w.t, cl.readWithout(a))
-	})
-}
-
-// acceptLossInTwoZones destroys the disks of b and c, and follows the procedure for that loss. The procedure must
-// end the failures. Later uploads must end the warnings.
-func acceptLossInTwoZones(cl *cluster, a, b, c *member) {
-	for _, m := range []*member{b, c} {
-		m.loseDisk()
-		cl.start(m)
-	}
-	require.Error(cl.t, cl.readAll())
-
-	for _, m := range []*member{b, c} {
-		m.stop()
-		cl.forceForget(m, a)
-		cl.start(m)
-	}
-	time.Sleep(10 * time.Second)
-	require.ErrorIs(cl.t, cl.read(b.running(), (*process).query, history), errWarning)
-
-	cl.uploadLater()
-	cl.await(cl.checkSpareZone)
-	cl.awaitComplete()
-}
-
-func TestLossInTwoZonesAccepted(t *testing.T) {
-	simulate(t, func(w *world) {
-		// Zone a must hold every sample, but a write during the start can reach its quorum without that zone.
-		cl := w.newCluster()
-		all := cl.addPerZone()
-		cl.sendTo(nil, nil)
-		cl.start(all...)
-		time.Sleep(10 * time.Second)
-		cl.sendTo(all, all)
-		cl.awaitComplete()
-		time.Sleep(time.Second)
-		acceptLossInTwoZones(cl, all[0], all[1], all[2])
-	})
-}
-
-// The uploads of zone a end the warnings, although they lack the samples that only the lost disks had.
-func TestLossOfAllReplicasAccepted(t *testing.T) {
-	simulate(t, func(w *world) {
-		w.openFault = true
-		cl, a, b, c := w.threeZones()
-		cl.missWrites(a)
-		time.Sleep(10 * time.Second)
-		acceptLossInTwoZones(cl, a, b, c)
-	})
-}
-
-// With factor 1, no upload ends the loss, so the operator must be able to accept it.
-func TestLossOfDrainedIngesterAccepted(t *testing.T) {
-	simulate(t, func(w *world) {
-		cl, a, b, c := w.threeZones()
-		c.loseDisk()
-		cl.start(c)
-		cl.drain(c, b, a)
-		cl.remove(c)
-		cl.flags = factor(1)
-		cl.start(a, b)
-		cl.forceForget(c, a)
-		cl.awaitComplete()
 	})
 }
 
@@ -149,19 +133,21 @@ func TestDistributorCutOffWithForgottenIngester(t *testing.T) {
 		cl.sendTo(nil, nil)
 		cl.start(forgotten, distributor)
 		time.Sleep(10 * time.Second)
-		cl.partition([]*member{forgotten, distributor}, gossipPort)
-		cl.forceForget(forgotten, a)
-		time.Sleep(5 * time.Second)
+		cl.partition([]*member{forgotten, distributor}, gossipPort, grpcPort)
+		forgotten.bucketDown.Store(true)
+		cl.await(func() error { return a.running().post("/ring/forget?instance=" + forgotten.id) })
+		cl.await(cl.checkSettled)
 
 		b.kill() // Each write now needs zone c.
+		cl.partition([]*member{a, c}, grpcPort)
 		cl.await(func() error { return cl.write(distributor.running()) })
+		cl.remove(forgotten)
+		cl.healNetwork()
 		cl.start(b)
 		a.kill()
 		cl.await(func() error {
 			result, _, err := c.running().query("m", history)
 			return errors.Join(err, cl.ledger.check(result, cl.ledger.acknowledged()))
 		})
-		time.Sleep(deadAfter)
-		require.Error(w.t, forgotten.running().checkReady(), "the ingester cannot introduce itself")
 	})
 }

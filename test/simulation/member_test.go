@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/cmd/duramen/app"
+	"github.com/duramendb/duramen/ingester/membership/recordstore"
 	"github.com/duramendb/duramen/test/faultbucket"
 )
 
@@ -20,12 +21,14 @@ type member struct {
 	id, zone string
 	target   string // the roles
 	ip, dir  string
+	tmp      string // holds the marker
 	boots    int
 	// standalone runs the member as a single node.
 	standalone bool
 
-	skew    atomic.Int64            // of the wall clock, in nanoseconds
-	process atomic.Pointer[process] // nil while the member is down
+	bucketDown atomic.Bool             // for this member only
+	skew       atomic.Int64            // of the wall clock, in nanoseconds
+	process    atomic.Pointer[process] // nil while the member is down
 }
 
 func (m *member) String() string { return m.id + "@" + m.ip }
@@ -47,7 +50,7 @@ func (m *member) flags() []string {
 	}
 	if !m.standalone {
 		flags = append(flags, "-ring.instance-id="+m.id, "-ring.instance-zone="+m.zone,
-			"-memberlist.join="+m.cluster.name, "-memberlist.advertise-address="+m.ip)
+			"-memberlist.join="+m.cluster.name, "-memberlist.advertise-address="+m.ip, "-ring.marker-dir="+m.tmp)
 	}
 	return slices.Concat(flags, m.cluster.flags)
 }
@@ -84,9 +87,13 @@ func (m *member) launch() error {
 
 func (m *member) host(p *process) app.Host {
 	c := m.cluster
-	outages := func(faultbucket.Op) faultbucket.Fault {
-		if p.isolated.Load() || c.bucketDown.Load() {
+	outages := func(op faultbucket.Op) faultbucket.Fault {
+		failedUpload := c.uploadsDown.Load() && strings.Contains(op.Key, "/chunks/")
+		if p.isolated.Load() || c.bucketDown.Load() || m.bucketDown.Load() || failedUpload {
 			return faultbucket.Before
+		}
+		if op.Method == "PutIfAbsent" && strings.HasPrefix(op.Key, recordstore.Prefix) && c.lostResponses.Load() {
+			return faultbucket.After
 		}
 		return faultbucket.None
 	}
@@ -118,7 +125,7 @@ func (m *member) stop() {
 func (m *member) kill() {
 	if p := m.process.Swap(nil); p != nil {
 		m.cluster.note("%s is killed", m)
-		m.dir = m.copyDisk()
+		m.dir, m.tmp = m.copyDir(m.dir), m.copyDir(m.tmp)
 		p.isolate()
 	}
 }
@@ -128,7 +135,7 @@ func (m *member) cutPower() {
 	p := m.running()
 	m.process.Store(nil)
 	m.cluster.note("%s loses power", m)
-	m.dir = m.copyDisk()
+	m.dir, m.tmp = m.copyDir(m.dir), m.copyDir(m.tmp)
 	require.NoError(m.cluster.t, p.volume.discardUnsynced(m.dir))
 	p.isolate()
 	m.boots++

@@ -1,22 +1,24 @@
 package simulation
 
 import (
+	"errors"
 	"flag"
 	"fmt"
 	"math/rand/v2"
+	"os"
+	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/duramendb/duramen/ring/record"
 	"github.com/duramendb/duramen/test/testseed"
 )
 
-var (
-	seeds  = flag.Int("simulation.seeds", 0, "Number of seeds of TestRandomFaults. TEST_SEED is the first seed.")
-	settle = flag.Bool("simulation.settle", false, "Continue TestRandomFaults until a zone can be restarted.")
-)
+var seeds = flag.Int("simulation.seeds", 0, "Number of seeds of TestRandomFaults. TEST_SEED is the first seed.")
 
 // faultDuration is the time in which a random scenario injects faults.
 const faultDuration = 5 * time.Minute
@@ -26,7 +28,6 @@ func TestRandomOutages(t *testing.T) {
 	forSeeds(t, testseed.Count(3), func(s *randomScenario) {
 		s.run(outages)
 		s.checkRule()
-		s.await(s.checkSpareZone)
 	})
 }
 
@@ -35,12 +36,7 @@ func TestRandomFaults(t *testing.T) {
 	if *seeds == 0 {
 		t.Skip("needs -simulation.seeds")
 	}
-	forSeeds(t, *seeds, func(s *randomScenario) {
-		s.run(allFaults)
-		for deadline := time.Now().Add(10 * time.Hour); *settle && s.checkSpareZone() != nil; s.idle(10 * time.Minute) {
-			require.True(s.t, time.Now().Before(deadline), s.checkSpareZone())
-		}
-	})
+	forSeeds(t, *seeds, func(s *randomScenario) { s.run(allFaults) })
 }
 
 type randomScenario struct {
@@ -70,7 +66,8 @@ func forSeeds(t *testing.T, n int, run func(s *randomScenario)) {
 	}
 }
 
-// run injects overlapping faults and ends them. The cluster must then serve again without an operator.
+// run injects overlapping faults and ends them. The cluster must then become healthy. It may need
+// an operator only for a loss that the protocol cannot rule out.
 func (s *randomScenario) run(faults []fault) {
 	const meanPause = 15 * time.Second
 	var pending []func()
@@ -89,9 +86,42 @@ func (s *randomScenario) run(faults []fault) {
 		end()
 	}
 	s.note("all faults have ended")
-	s.start(s.members...)
+	s.launch(s.members...)
+	s.await(s.operate)
+	s.await(s.checkSpareZone)
 	s.awaitComplete()
 	s.checkHAPair()
+}
+
+// operate takes the steps that the docs require of an operator. It returns an error until the cluster
+// has its original replication factor, no change is pending, and all members are ready.
+func (s *randomScenario) operate() error {
+	rec, through := s.record(), pick(s, s.members)
+	if rec.Factor != len(zones) && rec.PreviousFactor == 0 {
+		s.tryPost(through, "/ring/replication-factor?factor=3")
+		return errors.New("the replication factor is not restored")
+	}
+	for _, d := range rec.Disks {
+		unprovenPeer := slices.ContainsFunc(rec.Disks,
+			func(p record.Disk) bool { return p.Unproven && p.Zone != d.Zone })
+		if unprovenPeer && d.Abandoned == 0 && s.isDestroyed(d) {
+			s.tryPost(through, "/ring/forget?data-loss=accept&instance="+d.Instance)
+		}
+	}
+
+	err := s.checkSettled()
+	for _, m := range s.members {
+		err = errors.Join(err, m.running().checkReady())
+	}
+	return err
+}
+
+func (s *randomScenario) isDestroyed(d record.Disk) bool {
+	return !slices.ContainsFunc(s.members, func(m *member) bool {
+		data, err := os.ReadFile(filepath.Join(m.dir, "instance.json"))
+		require.NoError(s.t, err)
+		return strings.Contains(string(data), d.StorageID)
+	})
 }
 
 func pick[T any](s *randomScenario, from []T) T { return from[s.rnd.IntN(len(from))] }

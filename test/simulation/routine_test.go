@@ -3,6 +3,8 @@ package simulation
 import (
 	"testing"
 	"time"
+
+	"github.com/stretchr/testify/require"
 )
 
 // Routine operations must cause no failed request and no warning.
@@ -23,8 +25,10 @@ func TestRollingRestart(t *testing.T) {
 		cl.addRuleAndHAPair()
 		cl.checkHAPair()
 		cl.strict.Store(true)
+		before := cl.record()
 		cl.restartInTurn((*member).stop)
 		cl.restartInTurn((*member).kill)
+		require.Equal(w.t, before, cl.record())
 		cl.checkHAPair()
 		cl.checkRule()
 	})
@@ -63,6 +67,7 @@ func TestWritesContinueInRestartsWithoutBucket(t *testing.T) {
 		cl, _, _, _ := w.threeZones()
 		cl.sendTo(cl.members, nil)
 		cl.strict.Store(true)
+		before := cl.record()
 		cl.setBucketDown(true)
 		for _, m := range cl.members {
 			m.stop()
@@ -72,5 +77,26 @@ func TestWritesContinueInRestartsWithoutBucket(t *testing.T) {
 		}
 		cl.setBucketDown(false)
 		cl.awaitComplete()
+		require.Equal(w.t, before, cl.record())
+	})
+}
+
+// The querier keeps running, so it knows the tenant's deletions and lost ranges.
+func TestRecentQueriesContinueInRestartsWithoutBucket(t *testing.T) {
+	simulate(t, func(w *world) {
+		cl, a, b, c := w.threeZones()
+		querier := cl.addStateless("querier", "store-gateway")
+		cl.start(querier)
+		cl.awaitComplete()
+		time.Sleep(2 * time.Minute) // Queries read the time before a disk's first start from the bucket.
+		cl.sendTo(cl.members, nil)
+		cl.strict.Store(true)
+		cl.setBucketDown(true)
+		for _, m := range []*member{a, b, c} {
+			m.stop()
+			require.NoError(w.t, cl.read(querier.running(), (*process).query, time.Minute))
+			cl.start(m)
+			require.NoError(w.t, cl.read(querier.running(), (*process).query, time.Minute))
+		}
 	})
 }

@@ -65,7 +65,7 @@ func TestDuplicateInstanceID(t *testing.T) {
 		cl.remove(c)
 		cl.start(twin)
 		cl.awaitComplete()
-		require.Error(w.t, cl.readWithout(a))
+		cl.requireRecovery()
 	})
 }
 
@@ -120,7 +120,6 @@ func TestPartitionedStartupMerges(t *testing.T) {
 // The old pods wait for their volumes and have no address, so DNS lists only new pods.
 func TestSecondRing(t *testing.T) {
 	simulate(t, func(w *world) {
-		w.openFault = true
 		cl, _, _, _ := w.threeZones()
 		old := cl.members
 		for _, m := range old {
@@ -133,5 +132,19 @@ func TestSecondRing(t *testing.T) {
 		cl.setMembers(append(cl.members, old...))
 		cl.start(cl.members...)
 		cl.awaitComplete()
+	})
+}
+
+// The old ingesters learn nothing of the new ones, so the new ones must not acknowledge writes.
+func TestNewIngestersReachOnlyTheBucket(t *testing.T) {
+	simulate(t, func(w *world) {
+		cl, _, _, _ := w.threeZones(unsharded)
+		added := cl.addPerZone()
+		cl.partition(added, gossipPort, grpcPort)
+		cl.launch(added...)
+		time.Sleep(deadAfter)
+		cl.healNetwork()
+		cl.start(added...)
+		cl.awaitHealthy()
 	})
 }

@@ -48,8 +48,6 @@ type world struct {
 	clusters []*cluster
 	// goroutines holds the processes and the clients.
 	goroutines sync.WaitGroup
-	// openFault marks a scenario of a known fault that is not fixed. It must cause a violation.
-	openFault bool
 
 	mu         sync.Mutex
 	story      []string
@@ -91,11 +89,8 @@ func (w *world) end() {
 	w.goroutines.Wait()
 	time.Sleep(2 * time.Minute) // memberlist does not wait for its goroutines.
 
-	switch {
-	case w.violations > 0 && !w.openFault:
+	if w.violations > 0 {
 		w.t.Errorf("%d violations", w.violations)
-	case w.violations == 0 && w.openFault:
-		w.t.Error("the open fault did not occur; if it is fixed, remove the mark and its entry in the docs")
 	}
 	if w.t.Failed() {
 		w.t.Log("\n" + strings.Join(w.story, "\n"))

@@ -68,6 +68,10 @@ var repeatableSuites = []suite{
 		commands: []string{goTest + "-run TestUpgrade ./test/e2e/cluster -args -e2e.from=previous"},
 	},
 	{
+		name: "fullstop", timeout: 30 * time.Minute, targets: []string{"build"},
+		commands: []string{goTest + "-run TestFullStop ./test/e2e/cluster -args -e2e.fullstop"},
+	},
+	{
 		name: "clouds", timeout: 20 * time.Minute, programs: []string{"node", "npm"},
 		targets:  []string{"build", "emulators"},
 		commands: []string{goTest + "./test/e2e/clouds -args -clouds.emulators"},
@@ -152,6 +156,10 @@ var repeatableSuites = []suite{
 			"TEST_ROUNDS=10 " + goTest + "./test/simulation -args -simulation.seeds=100",
 			withCgo + goTest + "-race -run TestRandomFaults ./test/simulation -args -simulation.seeds=2",
 		},
+	},
+	{
+		name: "mutations", timeout: 30 * time.Minute,
+		commands: []string{goTest + "-run TestRuleIsNecessary ./test/simulation -args -simulation.mutations"},
 	},
 	{
 		name: "kubernetes", timeout: 45 * time.Minute, programs: []string{"micromamba", "nft", "ip", "openssl"},

@@ -3,7 +3,6 @@ package identity
 import (
 	"context"
 	"log/slog"
-	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -60,9 +59,7 @@ func TestIngesterBucketDiffersFromCluster(t *testing.T) {
 	wrongID := p.storedID
 	require.NotEmpty(t, wrongID)
 	announced = rightID
-	require.Empty(t, g.announcedID(), "a new identity must not be announced against the cluster's")
 	requireMismatch(t, g.Verify(t.Context()), "ingester a uses the bucket with ID "+rightID)
-	require.Empty(t, g.announcedID())
 	require.Empty(t, p.storedID)
 	require.NoError(t, p.guard(right, time.Now).Verify(t.Context()))
 	require.Equal(t, rightID, p.storedID)
@@ -70,7 +67,6 @@ func TestIngesterBucketDiffersFromCluster(t *testing.T) {
 	announced = wrongID
 	g = p.guard(right, time.Now)
 	requireMismatch(t, g.Verify(t.Context()), "ingester a uses the bucket with ID "+wrongID)
-	require.Equal(t, rightID, g.announcedID(), "a stored identity must still be announced")
 	requireMismatch(t, p.guard(wrong, time.Now).Verify(t.Context()), "found identity "+wrongID,
 		"the previously used bucket has ID "+rightID)
 	require.Equal(t, rightID, p.storedID)
@@ -82,36 +78,23 @@ func TestIngesterBucketDiffersFromCluster(t *testing.T) {
 	requireMismatch(t, fresh.guard(empty, time.Now).Verify(t.Context()), "found no identity")
 }
 
-// TestNewMemberRejectsEmptyBucketDuringOutage checks that an ingester announces its stored identity
-// while it cannot use the bucket, so that a starting member rejects an empty bucket.
-func TestNewMemberRejectsEmptyBucketDuringOutage(t *testing.T) {
-	inner := bucket.NewInMemory()
-	ingester := newProcess()
-	require.NoError(t, ingester.guard(inner, time.Now).Verify(t.Context()))
-	empty := bucket.NewInMemory()
-	unreachable := faultbucket.New(t, inner, faultbucket.On("Get", faultbucket.Before))
-	for name, b := range map[string]bucket.Bucket{"rejected": empty, "unreachable since startup": unreachable} {
-		g := ingester.guard(b, time.Now)
-		require.Error(t, g.Verify(t.Context()), name)
-		reader := Config{FormatLevel: 1, Cluster: func() (string, string) { return g.announcedID(), "ingester a" }}
-		err := New(reader, empty, time.Now, slog.New(slog.DiscardHandler), nil).Verify(t.Context())
-		requireMismatch(t, err, "ingester a uses the bucket with ID "+ingester.storedID)
-	}
-}
-
-// TestRun checks how often Run reads the bucket and which identity it announces.
+// TestRun checks how often Run reads the bucket and which identity it accepts.
 func TestRun(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
 		ops := faultbucket.New(t, bucket.NewInMemory(), nil)
-		var announced atomic.Value // Atomic, because Run writes it concurrently.
 		p := newProcess()
-		p.Announce = func(id string) { announced.Store(id) }
 		g := p.guard(ops, time.Now)
+		requireAccepted := func() {
+			id, err := g.State()
+			require.NoError(t, err)
+			require.NotEmpty(t, id)
+			require.Equal(t, p.storedID, id)
+		}
 		ctx, cancel := context.WithCancel(t.Context())
 		done := make(chan error, 1)
 		go func() { done <- g.Run(ctx) }()
 		synctest.Wait()
-		require.Equal(t, p.storedID, announced.Load())
+		requireAccepted()
 		before := len(ops.Ops())
 		time.Sleep(24 * time.Hour)
 		synctest.Wait()
@@ -120,15 +103,14 @@ func TestRun(t *testing.T) {
 		identity := buckettest.Get(t, ops, Key)
 		require.NoError(t, ops.Delete(t.Context(), Key))
 		requireMismatch(t, g.List(t.Context(), "t/", true, nil))
-		time.Sleep(announceInterval)
+		time.Sleep(compareInterval)
 		synctest.Wait()
-		require.Equal(t, p.storedID, announced.Load(), "the stored identity must still be announced")
 		_, mismatch := g.State()
 		requireMismatch(t, mismatch)
 		buckettest.Put(t, ops, Key, identity)
-		time.Sleep(retryInterval + announceInterval)
+		time.Sleep(retryInterval + compareInterval)
 		synctest.Wait()
-		require.Equal(t, p.storedID, announced.Load())
+		requireAccepted()
 		cancel()
 		require.ErrorIs(t, <-done, context.Canceled)
 	})

@@ -47,7 +47,7 @@ const checkTimeout = 10 * time.Second
 var ErrMismatch = errors.New("bucket identity mismatch")
 
 // Config configures a Guard. It provides the identity (a random ID stored in the bucket) that the
-// Guard expects, and callbacks to save that ID locally and to share it with the cluster.
+// Guard expects, and callbacks to save that ID locally and to obtain it from the cluster.
 type Config struct {
 	// Known is the identity that this process stored before its last restart, or "" if there is
 	// none.
@@ -65,12 +65,9 @@ type Config struct {
 	// Former is the ID of a previous bucket that the operator has agreed to replace. If the Guard
 	// expects this ID, it accepts a different bucket and expects that bucket from then on.
 	Former string
-	// Cluster returns the identity that the cluster uses and the member that announced it. id is ""
-	// if none was announced. Cluster is nil if the process is not part of a cluster.
+	// Cluster returns the identity that the cluster uses and a description of its source. id is ""
+	// if it is unknown. Cluster is nil if the process is not part of a cluster.
 	Cluster func() (id, by string)
-	// Announce publishes the identity that this process expects to the cluster, or "" if it is
-	// unknown. Guard.Run calls it periodically, even while the bucket is rejected. It may be nil.
-	Announce func(id string)
 	// Setting is the name of the setting that selects the bucket, for use in error messages.
 	Setting string
 	// FormatLevel is the newest format level that this build supports. A new bucket gets this level.
@@ -207,9 +204,9 @@ func (g *Guard) admit(ctx context.Context, maxAge time.Duration) error {
 }
 
 const (
-	// announceInterval is how often Run exchanges the bucket identity with the cluster. This needs
+	// compareInterval is how often Run compares the bucket identity with the cluster's. This needs
 	// no bucket request.
-	announceInterval = time.Second
+	compareInterval = time.Second
 	// checkInterval is how often Run checks whether a bucket without an identity has received one.
 	checkInterval = time.Minute
 	// retryInterval is how often Run rechecks a bucket that was rejected or could not be checked.
@@ -218,14 +215,13 @@ const (
 
 // Run is the Guard's background loop, and returns when ctx is done. It verifies that this process
 // uses the correct bucket, which is recognized by a unique ID stored in the bucket. A failed
-// verification is retried until it succeeds. Run also periodically sends the expected ID to the
-// other cluster members.
+// verification is retried until it succeeds.
 //
 // Run returns ErrNewerFormat if the bucket is too new and was never accepted. A process that does not
 // wait for the bucket at startup therefore exits as soon as it has read the format level.
 func (g *Guard) Run(ctx context.Context) error {
 	var checked time.Time
-	for range service.Ticks(ctx, service.Schedule{Interval: announceInterval, AtStart: true}) {
+	for range service.Ticks(ctx, service.Schedule{Interval: compareInterval, AtStart: true}) {
 		if s := g.state.Load(); s != nil && s.began.After(checked) {
 			checked = s.began // Bucket operations trigger checks too.
 		}
@@ -235,9 +231,6 @@ func (g *Guard) Run(ctx context.Context) error {
 		}
 		if _, err := g.State(); errors.Is(err, ErrNewerFormat) && !g.accepted.Load() {
 			return err
-		}
-		if g.cfg.Announce != nil {
-			g.cfg.Announce(g.announcedID())
 		}
 	}
 	return ctx.Err()
@@ -260,29 +253,6 @@ func (g *Guard) checkDue(sinceLastCheck time.Duration) bool {
 	default:
 		return s.id == "" && sinceLastCheck >= checkInterval
 	}
-}
-
-// announcedID returns the bucket ID that this process gossips to the other cluster members, or ""
-// if there is none. Members compare these IDs to detect a wrong or emptied bucket.
-func (g *Guard) announcedID() string {
-	if g.cfg.Remember == nil {
-		id, mismatch := g.State()
-		if mismatch != nil {
-			return ""
-		}
-		return id
-	}
-	// An ID stored on disk is published even while the bucket is rejected or unreachable, so that a
-	// member that starts in the meantime does not accept an empty bucket.
-	id := g.cfg.Known
-	if s := g.state.Load(); s != nil {
-		id = s.known
-	}
-	// Publish nothing if this process started without a stored ID and disagrees with the cluster.
-	if clusterID, _ := g.clusterID(); g.fresh && clusterID != "" && clusterID != id {
-		return ""
-	}
-	return id
 }
 
 // check verifies that the bucket is the expected one, by comparing the random ID stored in the
@@ -343,7 +313,10 @@ func (g *Guard) clusterID() (id, by string) {
 	if g.cfg.Cluster == nil {
 		return "", ""
 	}
-	return g.cfg.Cluster()
+	if id, by = g.cfg.Cluster(); id == g.cfg.Former { // The cluster is moving to another bucket.
+		return "", ""
+	}
+	return id, by
 }
 
 // create stores a new random ID in the bucket, so that the bucket can be recognized later, and
@@ -461,7 +434,7 @@ func (g *Guard) forget() {
 //   - by: the name of that ring member.
 func (g *Guard) mismatchError(found, clusterID, by string) error {
 	const causes = "possible causes are an unmounted volume, an emptied bucket or a wrong bucket name; check %s"
-	if clusterID != "" {
+	if clusterID != "" && clusterID != g.cfg.Known {
 		return errkind.New(errkind.Unavailable, "%w: %s: %s, but %s uses the bucket with ID %s; "+causes, ErrMismatch,
 			g.Name(), found, by, clusterID, g.cfg.Setting)
 	}

@@ -55,16 +55,16 @@ func CheckLevel(ctx context.Context, bkt bucket.Bucket, supported int) error {
 	return checkLevel(o.FormatLevel, supported)
 }
 
-// Finalize irreversibly raises the format level of the bucket to Config.FormatLevel. The caller must
+// Finalize irreversibly raises the format level of the bucket. The caller must
 // have verified that all users of the bucket support that level.
-func (g *Guard) Finalize(ctx context.Context) error {
+func (g *Guard) Finalize(ctx context.Context, level int) error {
 	if err := g.Verify(ctx); err != nil {
 		return err
 	}
-	if err := raiseLevel(ctx, g.inner, g.cfg.FormatLevel); err != nil {
-		return fmt.Errorf("finalize format level %d: %w", g.cfg.FormatLevel, err)
+	if err := raiseLevel(ctx, g.inner, level); err != nil {
+		return fmt.Errorf("finalize format level %d: %w", level, err)
 	}
-	g.log.Info("upgrade finalized", "format_level", g.cfg.FormatLevel)
+	g.log.Info("upgrade finalized", "format_level", level)
 	return g.Verify(ctx)
 }
 

@@ -47,7 +47,7 @@ func TestFinalizingFencesOlderProcess(t *testing.T) {
 
 		require.NoError(t, newer.Verify(t.Context()))
 		require.Equal(t, 1, newer.FormatLevel())
-		require.NoError(t, newer.Finalize(t.Context()))
+		require.NoError(t, newer.Finalize(t.Context(), 2))
 		require.Equal(t, 2, newer.FormatLevel())
 		after, _ := newer.State()
 		require.Equal(t, id, after)
@@ -58,7 +58,7 @@ func TestFinalizingFencesOlderProcess(t *testing.T) {
 			require.ErrorIs(t, err, ErrNewerFormat)
 			require.NotErrorIs(t, err, ErrMismatch)
 		}
-		require.ErrorIs(t, older.Finalize(t.Context()), ErrNewerFormat, "the level must never decrease")
+		require.ErrorIs(t, older.Finalize(t.Context(), 1), ErrNewerFormat, "the level must never decrease")
 		require.ErrorIs(t, CheckLevel(t.Context(), b, 1), ErrNewerFormat)
 		time.Sleep(time.Minute)
 		require.Empty(t, exited)
@@ -71,7 +71,7 @@ func TestFailedFinalizeKeepsLevel(t *testing.T) {
 	b := bucket.NewInMemory()
 	require.NoError(t, guardAt(1, b).Verify(t.Context()))
 	g := guardAt(2, faultbucket.New(t, b, faultbucket.On("Put", faultbucket.Before)))
-	require.ErrorIs(t, g.Finalize(t.Context()), faultbucket.ErrInjected)
+	require.ErrorIs(t, g.Finalize(t.Context(), 2), faultbucket.ErrInjected)
 	require.Equal(t, 1, g.FormatLevel())
 }
 
@@ -82,7 +82,7 @@ func TestCopyRaisesLevelOfBackupOnly(t *testing.T) {
 	_, _, err := Copy(t.Context(), src, backup)
 	require.NoError(t, err)
 
-	require.NoError(t, guardAt(2, src).Finalize(t.Context()))
+	require.NoError(t, guardAt(2, src).Finalize(t.Context(), 2))
 	for _, dst := range []bucket.Bucket{backup, unrelated} {
 		_, _, err = Copy(t.Context(), src, dst)
 		require.NoError(t, err)

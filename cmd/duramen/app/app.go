@@ -98,7 +98,9 @@ type App struct {
 	tenantDeletions    *tenantdeletion.Requests
 	limits             *tenant.Limits
 	ingester           *ingester.Ingester
-	membership         *membership.Membership // nil unless this is an ingester in a cluster
+	membership         *membership.Membership  // nil unless this is an ingester in a cluster
+	disk               *membership.Disk        // nil like membership
+	reservation        *membership.Reservation // nil unless this is a single node
 	store              *bucketstore.Store
 	reader             *reader.Reader // reads blocks through store or through storeGatewayClient
 	querier            *querier.Querier

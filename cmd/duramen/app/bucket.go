@@ -12,7 +12,6 @@ import (
 	"github.com/duramendb/duramen/chunkstore/bucket/identity"
 	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/internal/service"
-	"github.com/duramendb/duramen/ring"
 )
 
 // buildBucket opens the object storage bucket. An ingester or compactor refuses to start if the
@@ -102,7 +101,7 @@ func (a *App) verifyBucket(ctx context.Context) error {
 
 // bucketIdentity returns the configuration of the check that detects a wrong or replaced bucket by
 // the ID stored in it. Single nodes, ingesters and compactors keep the expected ID in their data
-// directory. Other cluster members learn it from the ingesters through the ring.
+// directory. Other cluster members learn it from the membership record.
 func (a *App) bucketIdentity() (identity.Config, error) {
 	cfg := identity.Config{
 		Create:      a.writesManifests(),
@@ -112,7 +111,6 @@ func (a *App) bucketIdentity() (identity.Config, error) {
 	}
 	if a.cfg.clustered() {
 		cfg.Cluster = a.clusterBucket
-		cfg.Announce = a.announceBucket
 	}
 	if a.cfg.clustered() && !a.writesManifests() {
 		return cfg, nil
@@ -126,59 +124,10 @@ func (a *App) bucketIdentity() (identity.Config, error) {
 	return cfg, nil
 }
 
-// clusterBucket returns the bucket ID that the cluster uses, and the name of the ingester that
-// announced it. Both are empty if the ID is unknown.
+// clusterBucket returns the bucket ID that the cluster uses, or "", and a description of its source.
 func (a *App) clusterBucket() (id, by string) {
 	if a.ring == nil { // The ring is built after the bucket.
 		return "", ""
 	}
-	return firstIngesterBucket(a.ring.Ring(), a.instanceID)
-}
-
-// firstIngesterBucket determines which bucket is the correct one if ingesters are configured with
-// different buckets. The ingester that joined the ring first decides. The id result is the unique
-// ID stored in its bucket, and the "by" result names that ingester for use in messages.
-//
-// The "self" argument is the ID of this instance. If this instance joined first, both results are
-// empty.
-func firstIngesterBucket(snapshot *ring.Ring, self string) (id, by string) {
-	var first ring.Member
-	for _, m := range snapshot.Members(ring.RoleIngester) {
-		// Ignore other ingesters that have not published a bucket ID.
-		if m.ID != self && m.BucketID == "" {
-			continue
-		}
-		joinedEarlier := m.Registered < first.Registered || m.Registered == first.Registered && m.ID < first.ID
-		if first.ID == "" || joinedEarlier {
-			first = m
-		}
-	}
-	if first.ID == self {
-		return "", ""
-	}
-	return first.BucketID, "ingester " + first.ID
-}
-
-// announceBucket publishes the ID of this instance's bucket in the ring.
-func (a *App) announceBucket(id string) {
-	if a.ring == nil {
-		return
-	}
-	if self := a.ring.Self(); self.ID != "" && self.BucketID != id {
-		a.ring.Update(func(m *ring.Member) { m.BucketID = id })
-	}
-}
-
-// newClusterID returns the ID for a new cluster. It is the bucket ID, because the first ingesters
-// of a cluster share their bucket.
-func (a *App) newClusterID(ctx context.Context) (string, error) {
-	if err := a.guardedBucket.Verify(ctx); err != nil {
-		return "", err
-	}
-	id, err := a.guardedBucket.State()
-	if id == "" && err == nil {
-		err = errors.New("cannot start a new cluster yet: a cluster is identified by a unique ID stored in its " +
-			"bucket, and the bucket has none")
-	}
-	return id, err
+	return a.ring.Ring().Record().Bucket, "the cluster"
 }

@@ -113,37 +113,13 @@ func TestQuerierDetectsWrongBucketFromRing(t *testing.T) {
 	res = reader.do(http.MethodGet, "/prometheus/api/v1/query?query=m&time="+old.UTC().Format(time.RFC3339Nano), nil,
 		tenant.HeaderName, "team-a")
 	require.Equal(t, http.StatusServiceUnavailable, res.status, res.body)
-	require.Contains(t, res.body, "ingester node-a-0")
-	require.Contains(t, reader.do(http.MethodGet, "/healthz", nil).body, "found no identity, but ingester")
+	require.Contains(t, res.body, "the cluster uses the bucket")
+	require.Contains(t, reader.do(http.MethodGet, "/healthz", nil).body, "found no identity, but the cluster")
 	require.Equal(t, http.StatusOK, reader.do(http.MethodGet, "/ready", nil).status)
 	require.Equal(t, "7", all.query("team-a", "m", old))
 	stored, _, err := reader.dataDir.BucketID(reader.logger("bucket"))
 	require.NoError(t, err)
 	require.Empty(t, stored)
-}
-
-func TestOldestLiveIngesterDeterminesClusterBucket(t *testing.T) {
-	now := time.Now()
-	member := func(id, bucket string, registered int64, age time.Duration) ring.Entry {
-		return ring.MemberEntry(ring.Member{
-			ID:         id,
-			Zone:       id,
-			State:      ring.Active,
-			Epoch:      1,
-			Roles:      []ring.Role{ring.RoleIngester},
-			Registered: registered,
-			BucketID:   bucket,
-			Seen:       now.Add(-age).UnixMilli(),
-		})
-	}
-	entries := []ring.Entry{
-		member("a", "X", 5, 0), member("b", "Y", 3, 0), member("c", "", 1, 0), member("d", "Z", 2, time.Hour),
-	}
-	view := ring.New(ring.Config{}, entries, now)
-	for self, want := range map[string]string{"a": "Y", "b": "", "c": "", "d": "Y", "querier": "Y"} {
-		id, _ := firstIngesterBucket(view, self)
-		require.Equal(t, want, id, self)
-	}
 }
 
 // TestClusterFormsAfterFirstStartWithoutBucket restarts a new cluster with corrected bucket settings.

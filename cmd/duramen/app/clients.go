@@ -23,7 +23,7 @@ func buildReplicator(a *App) (*service.Service, error) {
 	a.onClose(a.pushClient.Close)
 	peers := pushPeers{client: a.pushClient, self: a.ring.Identity()}
 	if a.ingester != nil {
-		peers.local = rpc.NewLocal(a.ingester, a.logger("push"))
+		peers.local = rpc.NewLocal(a.ingester, a.localIngester(), a.logger("push"))
 		a.onClose(peers.local.Close)
 	}
 	cfg := replication.DefaultConfig()
@@ -55,7 +55,7 @@ func (p pushPeers) Peer(m ring.Member) replication.Peer {
 func buildFanout(a *App) (*service.Service, error) {
 	members := readMembers{client: rpc.NewReadClient(a.peers, a.reg), peers: a.peers, self: a.ring.Identity()}
 	if a.ingester != nil {
-		members.local = rpc.NewLocalReader(a.ingester)
+		members.local = rpc.NewLocalReader(rpc.Admitted(a.ingester, a.localIngester()))
 	}
 	a.fanout = fanout.New(a.peerSync, members, a.cfg.Ring.InstanceZone, a.now, a.logger("fanout"), a.reg)
 	a.fanout.Shards = locallimits.ForShards(a.limits, a.ring)

@@ -7,34 +7,33 @@ import (
 	"net"
 	"os"
 	"slices"
-	"strings"
 
-	"github.com/duramendb/duramen/ingester"
-	"github.com/duramendb/duramen/ingester/membership"
 	"github.com/duramendb/duramen/ingester/rpc"
-	"github.com/duramendb/duramen/internal/datadir"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/ring/gossip"
 	"github.com/duramendb/duramen/ring/instance"
 	"github.com/duramendb/duramen/ring/memberrpc"
 	"github.com/duramendb/duramen/ring/peersync"
+	"github.com/duramendb/duramen/ring/record"
 )
 
 // buildRing creates the gossip node through which this process joins the ring. The process starts
 // in the JOINING state, and a later startup step makes it ACTIVE.
 func buildRing(a *App) (*service.Service, error) {
-	hostname, _ := os.Hostname() // Without a host name, instance.ID requires ring.instance_id.
-	listen := a.cfg.Server.GRPCListenAddress
-	id, err := instance.ID(a.cfg.Ring.InstanceID, hostname, listen, a.dataDir.StorageID())
-	if err != nil {
+	var stored *record.Record
+	configured := a.cfg.Ring.InstanceID
+	if a.disk != nil {
+		stored = a.disk.Record()
+		// The host name of a container can change, but the instance ID of a disk must not.
+		if d := stored.Find(a.dataDir.StorageID()); d != nil {
+			configured = cmp.Or(configured, d.Instance)
+		}
+	} else if err := a.dataDir.CheckWithoutIngester(); err != nil {
 		return nil, err
 	}
-	if a.cfg.hasRole(roleIngester) {
-		err = a.dataDir.CheckZoneOrdinal(a.cfg.Ring.InstanceZone, gossip.OrdinalFromID(id), ingester.UnshippedOnDisk)
-	} else {
-		err = a.dataDir.CheckWithoutIngester()
-	}
+	hostname, _ := os.Hostname() // Without a host name, instance.ID requires ring.instance_id.
+	id, err := instance.ID(configured, hostname, a.cfg.Server.GRPCListenAddress, a.dataDir.StorageID())
 	if err != nil {
 		return nil, err
 	}
@@ -44,6 +43,7 @@ func buildRing(a *App) (*service.Service, error) {
 		Roles:     a.cfg.ringRoles(),
 		Zone:      a.cfg.Ring.InstanceZone,
 		StorageID: a.dataDir.StorageID(),
+		Record:    stored,
 		Version:   a.build.Version,
 		Features:  a.build.Features(),
 		Clock:     a.clock,
@@ -51,22 +51,10 @@ func buildRing(a *App) (*service.Service, error) {
 		LookupIP:  a.host.LookupIP,
 	}
 	self.Address, self.HTTPAddress = a.addresses()
-	if a.cfg.hasRole(roleIngester) {
-		self.NewClusterID = a.newClusterID
-		self.BootID = a.bootID()
-		self.WasInRing = a.dataDir.NeedsRingState()
-	}
-
-	ringCfg := a.cfg.Ring.Config
-	ringCfg.OutOfOrderTimeWindow = a.cfg.Limits.OutOfOrderTimeWindow
-	a.ring, err = gossip.New(a.cfg.Memberlist, ringCfg, self, a.dataDir.RingDir(), a.now, a.logger("ring"), a.reg)
+	a.ring, err = gossip.New(a.cfg.Memberlist, a.cfg.Ring.Config, self, a.dataDir.RingDir(), a.now,
+		a.logger("ring"), a.reg)
 	if err != nil {
 		return nil, err
-	}
-	if a.cfg.hasRole(roleIngester) {
-		if err := a.dataDir.CheckReplicationFactor(a.ring.Ring().RF(), a.savedRing().ReplicationFactor); err != nil {
-			return nil, err
-		}
 	}
 
 	if a.manifests != nil {
@@ -75,10 +63,6 @@ func buildRing(a *App) (*service.Service, error) {
 	}
 	a.instanceID = id
 	return a.ring.Service(), nil
-}
-
-func (a *App) savedRing() gossip.SavedRing {
-	return gossip.ReadSavedRing(a.dataDir.RingDir(), a.dataDir.StorageID())
 }
 
 // addresses returns the gRPC and HTTP addresses that this instance advertises. Once the servers are
@@ -134,21 +118,7 @@ func buildMembership(a *App) (*service.Service, error) {
 	}), nil
 }
 
-// buildIngesterMembership builds the service that publishes the ingester's upload progress in the
-// ring, so that other members know which samples are in the bucket. The service also handles
-// prepare-shutdown requests. It starts after the ingester is ACTIVE in the ring, and it stops
-// before all other services.
-func buildIngesterMembership(a *App) (*service.Service, error) {
-	a.membership = membership.New(a.dataDir.Path(), a.ingester, a.ring, a.dataDir.LeaveRing, a.now,
-		a.logger("membership"))
-	if err := a.membership.LoadPrepared(); err != nil {
-		return nil, err
-	}
-	return a.membership.Service(), nil
-}
-
-// join blocks until this instance is ACTIVE in the ring. An ingester then saves its ring position
-// (its zone and its number within the zone) and the replication factor in the data directory.
+// join announces the addresses of this instance, and makes it ACTIVE unless it is an ingester.
 func (a *App) join(ctx context.Context) error {
 	address, httpAddress := a.addresses()
 	// Update fills in a missing host.
@@ -158,16 +128,7 @@ func (a *App) join(ctx context.Context) error {
 	}
 
 	self := a.ring.Self()
-	if self.Has(ring.RoleIngester) {
-		if err := a.dataDir.SetZoneOrdinal(&datadir.ZoneOrdinal{Zone: self.Zone, Ordinal: self.Ordinal}); err != nil {
-			return err
-		}
-		if err := a.dataDir.SetReplicationFactor(self.ReplicationFactor); err != nil {
-			return err
-		}
-	}
-	a.log.Info("joined the cluster", "instance", self.ID, "zone", a.ring.Ring().ZoneOf(self), "ordinal", self.Ordinal,
-		"address", self.Address, "replication_factor", a.ring.Ring().RF())
+	a.log.Info("joined the cluster", "instance", self.ID, "zone", self.Zone, "address", self.Address)
 	return nil
 }
 
@@ -197,16 +158,4 @@ func buildPeers(a *App) (*service.Service, error) {
 		}
 		return a.peerSync.Run(ctx, misdirected, stale)
 	}}), nil
-}
-
-// bootID returns the kernel's boot ID, which changes at every reboot. The ingester uses it to
-// detect a host crash, which may have lost WAL writes that were not yet synced to disk.
-//
-// It returns "" if the ID is unavailable, or is not needed because every commit syncs the WAL.
-func (a *App) bootID() string {
-	if a.cfg.Ingester.WALSync == ingester.SyncCommit {
-		return ""
-	}
-	id, _ := os.ReadFile("/proc/sys/kernel/random/boot_id") // The file exists only on Linux.
-	return cmp.Or(a.host.BootID, strings.TrimSpace(string(id)))
 }

@@ -70,8 +70,8 @@ func (c *cluster) waitActive() {
 	for _, n := range c.nodes {
 		poll.Until(c.t, func() bool {
 			active := 0
-			for _, e := range n.ring.Ring().Entries() {
-				if e.Forgotten == nil && e.Member.State == ring.Active {
+			for _, m := range n.ring.Ring().All() {
+				if m.State == ring.Active {
 					active++
 				}
 			}

@@ -36,6 +36,13 @@ func (c *cluster) restart(name string, loseDisk bool, args ...string) *node {
 	return c.start(name, old.cfg.Ring.InstanceZone, roleAll, args...)
 }
 
+// delayUploads keeps changes of the ring pending, because their uploads wait for future samples.
+func (c *cluster) delayUploads() {
+	c.waitActive()
+	res := c.nodes["a-0"].push("/api/v1/push", "team-a", "m", 1, time.Now().Add(9*time.Minute))
+	require.Less(c.t, res.status, 300, res.body)
+}
+
 func TestEvictionProbe(t *testing.T) {
 	const fullDisk = "-ingester.min-free-bytes=1000000000000000"
 	c := newCluster(t)
@@ -50,6 +57,7 @@ func TestEvictionProbe(t *testing.T) {
 	c.nodes["b-0"].awaitEvictionProbe("ready")
 	c.restart("c-0", false).awaitEvictionProbe("ready")
 
+	c.delayUploads()
 	c.restart("b-0", true).awaitEvictionProbe("not ready: this ingester's zone may be missing recent samples")
 	c.nodes["a-0"].awaitEvictionProbe("ready")
 	c.restart("c-0", true).awaitEvictionProbe("ready")
@@ -61,7 +69,8 @@ func TestEvictionProbeIgnoresLossWithoutFaultTolerance(t *testing.T) {
 	c.start("a-0", "a", roleAll)
 	c.start("b-0", "b", roleAll)
 	c.waitActive()
+	c.delayUploads()
 	n := c.restart("b-0", true)
-	poll.Until(t, func() bool { return n.ring.Ring().HoldsOnlyLoss("b-0") }, 20*time.Second, time.Millisecond)
+	poll.Until(t, func() bool { return n.ring.Ring().HoldsOnlyGap("b-0") }, 20*time.Second, time.Millisecond)
 	n.awaitEvictionProbe("ready")
 }

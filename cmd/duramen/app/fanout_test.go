@@ -31,12 +31,12 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/rpc/grpcpool"
 	"github.com/duramendb/duramen/internal/rpc/rpcframe"
-	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/querier/storage/fanout"
 	"github.com/duramendb/duramen/querier/storage/tiered"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/cputime"
+	"github.com/duramendb/duramen/test/ringtest"
 	"github.com/duramendb/duramen/test/samples"
 )
 
@@ -131,7 +131,6 @@ func newReplicasPerZone(t testing.TB, clock func() time.Time, each int) *replica
 			ID:        fmt.Sprint("ingester-", n),
 			Zone:      fmt.Sprint("zone-", n%3),
 			Ordinal:   n / 3,
-			Features:  version.Info{}.Features(),
 			State:     ring.Active,
 			Epoch:     1,
 			StorageID: fmt.Sprint("storage-", n),
@@ -141,7 +140,7 @@ func newReplicasPerZone(t testing.TB, clock func() time.Time, each int) *replica
 		}))
 		r.zones, r.servers = append(r.zones, i), append(r.servers, g)
 	}
-	r.ring = ring.New(ring.Config{}, entries, time.Now())
+	r.ring = ringtest.New(ring.Config{}, entries, time.Now())
 	var conns grpcpool.Config
 	conns.RegisterFlags(flag.NewFlagSet("", flag.PanicOnError))
 	pool, err := grpcpool.New(conns, nil, log, nil)
@@ -281,7 +280,7 @@ func BenchmarkReplicas(b *testing.B) {
 	}
 	view := ingesterapi.PinnedManifest{Cut: from - 1000}
 	matcher := labels.MustNewMatcher(labels.MatchEqual, labels.MetricName, "m")
-	one := ring.New(ring.Config{ReplicationFactor: 1}, r.ring.Entries()[:1], time.Now())
+	one := ringtest.New(ring.Config{ReplicationFactor: 1}, []ring.Entry{ring.MemberEntry(r.ring.All()[0])}, time.Now())
 	single := fanout.New(&replicas{ring: one, client: r.client}, &replicas{client: r.client}, "", time.Now,
 		slog.New(slog.DiscardHandler), nil)
 	defer func() { require.NoError(b, single.Close()) }()

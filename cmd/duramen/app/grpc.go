@@ -56,9 +56,10 @@ func buildGRPC(a *App) (*service.Service, error) {
 		s.OnDrain(a.compactor.Register(s.GRPC(), a.instanceID))
 	}
 	if a.ingester != nil {
-		push := rpc.NewServer(a.ingester, a.ring, a.memory.Bytes(memory.ReceivedWrites), a.tracing,
+		self := a.localIngester()
+		push := rpc.NewServer(a.ingester, self, a.memory.Bytes(memory.ReceivedWrites), a.tracing,
 			a.logger("push"), a.reg)
-		read := rpc.NewReadServer(a.ingester, a.ring, a.memory.Bytes(memory.ReadStreams), a.logger("read"), a.reg)
+		read := rpc.NewReadServer(a.ingester, self, a.memory.Bytes(memory.ReadStreams), a.logger("read"), a.reg)
 		push.Register(s.GRPC())
 		read.Register(s.GRPC())
 		rpc.RegisterMembers(s.GRPC(), a.ring)

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"strings"
 	"time"
 
 	"github.com/duramendb/duramen/admin"
@@ -39,7 +40,7 @@ func (a *App) notRunning() error {
 	}
 	for _, c := range a.components {
 		switch state := c.service.State(); {
-		case c.name == "membership" && state == service.Starting:
+		case strings.HasSuffix(c.name, "membership") && state == service.Starting:
 			return errors.New("joining the cluster: " + a.notActive())
 		case state != service.Running:
 			return fmt.Errorf("%s is %s", c.name, state)

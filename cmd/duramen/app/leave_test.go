@@ -28,7 +28,7 @@ func TestIngesterLeavesAfterPrepareShutdown(t *testing.T) {
 	require.Equal(t, ring.Active, n.ring.Self().State, "a plain shutdown keeps the member ACTIVE")
 
 	_, err := New(member("i-2"), n.log)
-	require.ErrorContains(t, err, "ordinal 1 of zone a")
+	require.ErrorContains(t, err, `belongs to -ring.instance-id="i-1"`)
 
 	n = startNode(t, member("i-1"))
 	require.Equal(t, http.StatusOK, n.do(http.MethodPost, path, nil).status)
@@ -36,10 +36,10 @@ func TestIngesterLeavesAfterPrepareShutdown(t *testing.T) {
 	n.stop()
 	self := n.ring.Self()
 	require.Equal(t, ring.Left, self.State)
-	require.Positive(t, self.Floor)
+	require.Positive(t, n.ring.Ring().Floor())
 
 	n = startNode(t, member("i-2"))
-	require.Equal(t, 2, n.ring.Self().Ordinal)
+	require.Equal(t, 2, n.ring.Ring().Record().Holder("i-2").Ordinal)
 	require.Less(t, n.push("/api/v1/push", "", "up", 3, time.Now()).status, 300)
 	require.Contains(t, n.do(http.MethodGet, path, nil).body, `"prepared":false`)
 }

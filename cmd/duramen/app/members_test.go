@@ -170,14 +170,11 @@ func TestClusterHealthRefreshesStaleRing(t *testing.T) {
 		c.nodes[zone] = startNode(t, cfg)
 	}
 	c.waitActive()
-	c.nodes["b"].ring.Update(func(m *ring.Member) { m.Floor = 123 })
-	floorAt := func(name string) int64 {
-		b, _ := c.nodes[name].ring.Ring().Get("b")
-		return b.Floor
-	}
-	poll.Until(t, func() bool { return floorAt("b") == 123 }, 10*time.Second, time.Millisecond)
+	next := c.nodes["b"].ring.Ring().Record().Next()
+	next.RaiseFloor(123)
+	c.nodes["b"].ring.SetRecord(next)
 	require.Equal(t, http.StatusOK, c.nodes["a"].do(http.MethodGet, "/api/v1/cluster", nil).status)
-	require.EqualValues(t, 123, floorAt("a"))
+	require.EqualValues(t, 123, c.nodes["a"].ring.Ring().Floor())
 }
 
 func TestSingleNodeHealth(t *testing.T) {

@@ -74,8 +74,8 @@ func (a *App) notFound(w http.ResponseWriter, r *http.Request) {
 		hint = "distributors receive OTLP metrics at /otlp/v1/metrics; traces and logs are not supported"
 	case strings.HasPrefix(path, "/api/v1/") || strings.HasPrefix(path, "/api/prom/api/v1/"):
 		hint = "the Prometheus API is at " + apiPrefix + "/api/v1/…"
-	case a.ring == nil &&
-		slices.Contains([]string{"/ring", "/ring/forget", "/memberlist", "/ingester/prepare-shutdown"}, path):
+	case a.ring == nil && (strings.HasPrefix(path, "/ring/") ||
+		slices.Contains([]string{"/ring", "/memberlist", "/ingester/prepare-shutdown"}, path)):
 		hint = "this instance is not part of a cluster"
 	}
 

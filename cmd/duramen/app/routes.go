@@ -10,6 +10,7 @@ import (
 	"github.com/duramendb/duramen/admin"
 	"github.com/duramendb/duramen/chunkstore/reader"
 	"github.com/duramendb/duramen/distributor/hapair"
+	"github.com/duramendb/duramen/ingester/membership"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/foreignparams"
 	"github.com/duramendb/duramen/internal/httpserver"
@@ -196,9 +197,14 @@ func (a *App) processRoutes() []route {
 		table = append(table, newRoute("GET", "/store-gateway/status", monitor, handlerFunc(a.serveStoreGatewayStatus)))
 	}
 	if a.ring != nil {
+		change := func(op membership.Operation) http.Handler {
+			return membership.OperatorHandler(op, a.ring, a.members)
+		}
 		table = append(table,
 			newRoute("GET", "/ring", monitor, handlerFunc(a.ring.ServeRing)),
-			newRoute("POST", "/ring/forget", operate, handlerFunc(a.ring.ServeForget)),
+			newRoute("POST", "/ring/forget", operate, change(membership.Forget)),
+			newRoute("POST", "/ring/replication-factor", operate, change(membership.ChangeFactor)),
+			newRoute("DELETE", "/ring/lost-range", operate, change(membership.ClearLostRange)),
 			newRoute("GET", "/memberlist", monitor, handlerFunc(a.ring.ServeMemberlist)),
 		)
 	}

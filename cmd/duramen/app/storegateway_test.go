@@ -92,14 +92,14 @@ func TestComponentOrderOfEachTarget(t *testing.T) {
 		return rest
 	}
 	require.Equal(t,
-		"bucket, manifests, reconciler, ingester, ha voter, "+
+		"bucket, manifests, single node, reconciler, ingester, ha voter, "+
 			"compactor, store, metric usage, querier, ha pairs, distributor, "+
 			"rules, notifier, recent metrics, ruler, pushgateway, usage series, own metrics",
 		names("-own-metrics.enabled"))
 	require.Equal(t, "bucket, manifests, ring, peers, store, store gateway, grpc server, membership",
 		names("-target=store-gateway"))
 	require.Equal(t,
-		"bucket, manifests, ring, peers, reconciler, ingester, ha voter, "+
+		"bucket, manifests, disk, ring, peers, reconciler, ingester, ha voter, "+
 			"compactor, store, fan-out, metric usage, querier, replicator, ha pairs, "+
 			"distributor, rules, "+
 			"notifier, ruler, pushgateway, store gateway, grpc server, membership, ingester membership, usage series",

@@ -3,6 +3,7 @@ package app
 import (
 	"context"
 	"encoding/json"
+	"fmt"
 	"io"
 	"net/http"
 	"testing"
@@ -41,7 +42,9 @@ func requireRefusesToStart(t *testing.T, cfg Config, build version.Info) {
 	defer cancel()
 	err = a.Run(ctx)
 	require.ErrorIs(t, err, identity.ErrNewerFormat)
-	require.ErrorContains(t, err, "finalized at format level 2, but this release of Duramen supports only level 1")
+	require.ErrorContains(t, err, fmt.Sprintf(
+		"finalized at format level %d, but this release of Duramen supports only level %d",
+		build.FormatLevel+1, build.FormatLevel))
 }
 
 func TestSingleNodeRollsBackUntilFinalized(t *testing.T) {
@@ -72,7 +75,7 @@ func TestSingleNodeRollsBackUntilFinalized(t *testing.T) {
 }
 
 func TestFinalizeWaitsForEveryRingMember(t *testing.T) {
-	c, older, newer := newCluster(t), buildAt("1.0.0", 1), buildAt("1.1.0", 2)
+	c, older, newer := newCluster(t), buildAt("1.0.0", 2), buildAt("1.1.0", 3)
 	start := func(zone string, build version.Info) *node {
 		name := zone + "-0"
 		if n := c.nodes[name]; n != nil {
@@ -83,24 +86,30 @@ func TestFinalizeWaitsForEveryRingMember(t *testing.T) {
 	}
 	start("a", older)
 	b := start("b", newer)
-	start("c", buildAt("1.2.0", 3)) // This member advertises a feature that the others do not know.
+	start("c", buildAt("1.2.0", 4)) // This member advertises a feature that the others do not know.
 	c.waitActive()
 	require.Equal(t, admin.UpgradeStatus{
-		FinalizedLevel: 1, SupportedLevel: 2, Blockers: []string{"a-0"},
+		FinalizedLevel: 2, SupportedLevel: 3, Blockers: []string{"a-0"},
 		Versions: map[string][]string{"1.0.0": {"a-0"}, "1.1.0": {"b-0"}, "1.2.0": {"c-0"}},
 	}, b.upgradeStatus())
 
 	c.nodes["a-0"].stop()
-	res := b.do(http.MethodPost, "/api/v1/upgrade/finalize?level=2", nil)
+	res := b.do(http.MethodPost, "/api/v1/upgrade/finalize?level=3", nil)
 	require.Equal(t, http.StatusUnprocessableEntity, res.status, res.body)
-	require.Contains(t, res.body, "do not support format level 2: a-0")
+	require.Contains(t, res.body, "do not support format level 3: a-0")
 
 	cfg := c.config("a-0", "a", roleAll, "-memberlist.bind-address="+c.seed)
 	a := startBuild(t, cfg, newer)
 	poll.Until(t, func() bool { return b.upgradeStatus().Blockers == nil }, time.Minute, 10*time.Millisecond)
-	res = b.do(http.MethodPost, "/api/v1/upgrade/finalize?level=2", nil)
-	require.Equal(t, http.StatusOK, res.status, res.body)
-	require.Equal(t, 2, a.upgradeStatus().FinalizedLevel)
+	c.nodes["c-0"].stop() // It could have been rolled back without any gossip.
+	res = b.do(http.MethodPost, "/api/v1/upgrade/finalize?level=3", nil)
+	require.Equal(t, http.StatusServiceUnavailable, res.status, res.body)
+
+	startBuild(t, c.config("c-0", "c", roleAll), newer)
+	poll.Until(t, func() bool {
+		return b.do(http.MethodPost, "/api/v1/upgrade/finalize?level=3", nil).status == http.StatusOK
+	}, time.Minute, 10*time.Millisecond)
+	require.Equal(t, 3, a.upgradeStatus().FinalizedLevel)
 
 	requireRefusesToStart(t, c.config("gateway", "a", roleStoreGateway), older)
 }
@@ -108,12 +117,12 @@ func TestFinalizeWaitsForEveryRingMember(t *testing.T) {
 // A member that has not found the cluster sees no blocking member.
 func TestFinalizeNeedsContactWithIngesters(t *testing.T) {
 	c := newCluster(t)
-	startBuild(t, c.config("a-0", "a", roleAll), buildAt("1.0.0", 1))
+	startBuild(t, c.config("a-0", "a", roleAll), buildAt("1.0.0", 2))
 	c.seed = freePort(t)
-	alone := startBuild(t, c.config("gateway", "a", roleStoreGateway), buildAt("1.1.0", 2))
+	alone := startBuild(t, c.config("gateway", "a", roleStoreGateway), buildAt("1.1.0", 3))
 
-	res := alone.do(http.MethodPost, "/api/v1/upgrade/finalize?level=2", nil)
+	res := alone.do(http.MethodPost, "/api/v1/upgrade/finalize?level=3", nil)
 	require.Equal(t, http.StatusServiceUnavailable, res.status, res.body)
 	require.Contains(t, res.body, "no contact with the ingesters")
-	require.Equal(t, 1, alone.upgradeStatus().FinalizedLevel)
+	require.Equal(t, 2, alone.upgradeStatus().FinalizedLevel)
 }

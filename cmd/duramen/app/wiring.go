@@ -87,6 +87,8 @@ func wiring(cfg Config) []component {
 		{"tracing", true, buildTracing, nil},
 		{"bucket", cfg.usesBucket(), buildBucket, (*App).checkBucket},
 		{"manifests", cfg.usesBucket(), buildManifests, (*App).checkManifests},
+		{"single node", !clustered, buildReservation, (*App).checkReservation},
+		{"disk", clustered && ingests, buildDisk, nil},
 		{"ring", clustered, buildRing, (*App).checkRing},
 		{"peers", clustered, buildPeers, (*App).checkPeers},
 		{"reconciler", compacts, buildReconciler, nil},
@@ -188,11 +190,8 @@ func buildIngester(a *App) (_ *service.Service, err error) {
 	var limits ingester.Limits = a.limits
 	if a.ring != nil {
 		limits = locallimits.ForIngester(a.limits, a.ring, a.instanceID)
-		opts.ReportLoss = a.ring.ReportLoss
-		opts.ReportSoftLoss = a.ring.ReportSoftLoss
-		opts.Replicated = a.ring.Ring().Quorum() > 1
-	} else if err := a.dataDir.UseForSingleNode(a.savedRing().OnlyIngester); err != nil {
-		return nil, err
+		opts.ReportLoss = a.disk.ReportLoss
+		opts.Replicated = func() bool { return !a.disk.Migrating() && a.ring.Ring().Record().GuaranteedReplicas() > 1 }
 	}
 
 	a.ingester, err = ingester.New(a.cfg.Ingester, opts, a.guardedBucket, a.manifests, limits, a.now,

@@ -141,6 +141,9 @@ func (p *Pool) Open(address string) (*Conn, error) {
 	if p.closed {
 		return nil, ErrClosed
 	}
+	if address == "" {
+		return nil, errors.New("the address of the member is unknown")
+	}
 
 	c, ok := p.open[address]
 	if !ok {

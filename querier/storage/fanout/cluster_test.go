@@ -31,7 +31,9 @@ import (
 	"github.com/duramendb/duramen/querier"
 	"github.com/duramendb/duramen/querier/storage/tiered"
 	"github.com/duramendb/duramen/ring"
+	"github.com/duramendb/duramen/ring/record"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/test/ringtest"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -131,7 +133,8 @@ type cluster struct {
 	r     *rand.Rand
 	cfg   ring.Config
 	nodes []*node
-	seen  *ring.Ring // the querier's view of the ring
+	rec   *record.Record // the latest record
+	seen  *ring.Ring     // the querier's view of the ring
 	// acked holds the samples that a result must contain. unacked holds the samples that it may
 	// contain.
 	acked, unacked samples
@@ -141,7 +144,7 @@ type cluster struct {
 	bucketDown     bool
 	shardSize      int        // size of the shard that receives writes, or 0 for all ingesters
 	late           int        // on average, one in this many samples is out of order
-	ringMu         sync.Mutex // guards seen and exchanges during a ring state exchange
+	ringMu         sync.Mutex // guards seen during a ring state exchange
 	exchanges      int
 	unresponsive   string // ID of the ingester that does not respond to Exchange
 	fanout         *Fanout
@@ -194,21 +197,23 @@ func newCluster(t testing.TB, seed uint64, rf, zones, each int) *cluster {
 				w:      w,
 				data:   samples{},
 				listed: map[key]uint64{},
-				held:   ingesterapi.Coverage{Floor: math.MinInt64},
+				held:   ingesterapi.Coverage{Floor: math.MinInt64, RecordEpoch: 1, Generation: 1},
 				stored: map[int64]uint32{},
 				delay:  func() time.Duration { return time.Millisecond },
 				m: ring.Member{
-					ID:      fmt.Sprintf("%c%d", 'a'+z, o),
-					Zone:    fmt.Sprintf("zone-%c", 'a'+z),
-					Ordinal: o,
-					State:   ring.Active,
-					Roles:   []ring.Role{ring.RoleIngester},
-					Epoch:   1,
-					Address: fmt.Sprintf("%c%d:1", 'a'+z, o),
+					ID:        fmt.Sprintf("%c%d", 'a'+z, o),
+					StorageID: fmt.Sprintf("disk-%c%d", 'a'+z, o),
+					Zone:      fmt.Sprintf("zone-%c", 'a'+z),
+					Ordinal:   o,
+					State:     ring.Active,
+					Roles:     []ring.Role{ring.RoleIngester},
+					Epoch:     1,
+					Address:   fmt.Sprintf("%c%d:1", 'a'+z, o),
 				},
 			})
 		}
 	}
+	w.rec, _ = ringtest.Record(w.cfg, entriesOf(w.nodes))
 	w.gossip()
 	w.fanout = New(w, w, "zone-a", time.Now, nopLog, nil)
 	w.querier = w.newQuerier(querier.Config{EnableArrayEvaluation: true}, 8<<20)
@@ -226,21 +231,44 @@ func (w *cluster) newQuerier(cfg querier.Config, resultCacheBytes int64) *querie
 }
 
 // gossip updates the querier's view of the ring to the current state.
-func (w *cluster) gossip() { w.gossipOf(w.nodes) }
+func (w *cluster) gossip() { w.setRing(ring.New(w.cfg, w.rec, entriesOf(w.nodes), time.Now())) }
 
+// gossipOf gives the querier a record with epoch 1 that lists only the given nodes.
 func (w *cluster) gossipOf(nodes []*node) {
-	w.ringMu.Lock()
-	defer w.ringMu.Unlock()
-	w.gossipLocked(nodes)
+	w.setRing(ringtest.New(w.cfg, entriesOf(nodes), time.Now()))
 }
 
-func (w *cluster) gossipLocked(nodes []*node) {
-	var entries []ring.Entry
+func (w *cluster) setRing(r *ring.Ring) {
+	w.ringMu.Lock()
+	defer w.ringMu.Unlock()
+	w.seen = r
+}
+
+func entriesOf(nodes []*node) (entries []ring.Entry) {
 	for _, n := range nodes {
-		n.m.Seen = time.Now().UnixMilli()
-		entries = append(entries, ring.MemberEntry(n.m))
+		m := n.m
+		m.Seen = time.Now().UnixMilli()
+		entries = append(entries, ring.MemberEntry(m))
 	}
-	w.seen = ring.New(w.cfg, entries, time.Now())
+	return entries
+}
+
+// nextEpoch returns a new record for the caller to modify. Only the given nodes report its epoch.
+func (w *cluster) nextEpoch(informed ...*node) *record.Record {
+	w.rec = w.rec.Next()
+	for _, n := range informed {
+		n.held.RecordEpoch = w.rec.Epoch
+	}
+	return w.rec
+}
+
+// settle uploads the samples of all nodes, and settles the unproven starts.
+func (w *cluster) settle() {
+	reports := record.Reports{}
+	for _, n := range w.nodes {
+		reports[n.m.StorageID] = record.Report{Uploaded: w.rec.Epoch, Floor: n.shipAll()}
+	}
+	w.nextEpoch(w.nodes...).Advance(reports, time.Now().UnixMilli())
 }
 
 func (w *cluster) Ring() *ring.Ring {
@@ -256,11 +284,13 @@ func (w *cluster) Exchange(ctx context.Context, m ring.Member) error {
 		return ctx.Err()
 	}
 	time.Sleep(time.Millisecond) // simulated network latency
-	w.ringMu.Lock()
-	defer w.ringMu.Unlock()
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if err := ctx.Err(); err != nil {
+		return err
+	}
 	w.exchanges++
-	w.gossipLocked(w.nodes)
-	w.member(m.ID).held.RingDigest = w.seen.Digest()
+	w.gossip()
 	return nil
 }
 
@@ -356,31 +386,38 @@ func (n *node) deleteLocal(t int64) {
 	}
 }
 
-// leave uploads all samples and leaves the ring, with a floor above the node's newest sample.
-func (n *node) leave() {
+// shipAll uploads all samples, and returns a floor above them.
+func (n *node) shipAll() int64 {
 	n.ship(math.MaxInt64)
-	floor := int64(0)
+	floor := max(0, n.held.Floor)
 	for k := range n.data {
 		floor = max(floor, k.t+1)
 	}
-	n.m.State, n.m.Floor, n.gone = ring.Left, floor, true
+	return floor
+}
+
+func (n *node) disk() *record.Disk { return n.w.rec.Find(n.m.StorageID) }
+
+// leave uploads all samples and releases the node's disk.
+func (n *node) leave() {
+	rec := n.w.nextEpoch()
+	rec.RaiseFloor(n.shipAll())
+	rec.Disks = slices.DeleteFunc(rec.Disks, func(d record.Disk) bool { return d.Instance == n.m.ID })
+	n.m.State, n.gone = ring.Left, true
 	n.m.Counter++
 }
 
-// loseDisk restarts the node with an empty disk, which loses all samples that were not uploaded.
+// loseDisk restarts the node without its TSDB, which loses all samples that were not uploaded.
 func (n *node) loseDisk() {
-	now := time.Now().UnixMilli()
-	lost := false
-	for k := range n.data {
-		if _, ok := n.listed[k]; !ok {
-			lost = true
-		}
-	}
-	n.data, n.listed, n.held, n.stored = samples{}, map[key]uint64{}, ingesterapi.Coverage{Floor: now},
-		map[int64]uint32{}
-	if lost {
-		n.m.LostBefore = now
-	}
+	n.data, n.listed, n.stored = samples{}, map[key]uint64{}, map[int64]uint32{}
+	n.held = ingesterapi.Coverage{Floor: time.Now().UnixMilli()}
+	n.startUnproven(true)
+}
+
+func (n *node) startUnproven(damaged bool) {
+	rec := n.w.nextEpoch(n)
+	rec.MarkUnproven(n.disk(), damaged, time.Now().UnixMilli()+1)
+	n.held.Generation = rec.Epoch
 	n.m.Epoch++
 }
 
@@ -488,7 +525,9 @@ func (n *node) Select(
 	if n.fault == breaks || n.fault == stalls {
 		set.breakAt = 1 + int(maxt&0xffff)%max(1, len(set.left)) // w.r may only be used by the test's goroutine
 	}
-	return ingesterapi.Selection{Held: n.held, Series: set, Close: func() { set.closed = true }}, nil
+	return ingesterapi.Selection{
+		Held: n.held, Series: set, Close: func() { set.closed = true }, Local: n.m.ID == "a0",
+	}, nil
 }
 
 // chunked splits each series into chunks of at most n samples.

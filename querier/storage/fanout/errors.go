@@ -18,6 +18,8 @@ import (
 // normally serves almost immediately.
 var errTooSlow = fmt.Errorf("ingester request timed out: %w", ingesterapi.ErrUnreachable)
 
+var errOtherGeneration = errors.New("the ingester's disk is not in the state that the membership record describes")
+
 // retryAfter is the retry delay that clients receive if a query finds no quorum. Remote-write
 // clients receive the same delay.
 const retryAfter = 2 * time.Second
@@ -26,9 +28,9 @@ const retryAfter = 2 * time.Second
 // response. It deliberately does not wrap the errors of individual ingesters, so that one
 // ingester's error cannot determine the status code of the query.
 type quorumError struct {
-	text      string
-	softLoss  bool // an excluded zone has only a soft loss and could still be queried
-	onlyLists bool // no failed ingester is known to hold the tenant
+	text       string
+	degradable bool // the remaining zones could give a result with a warning
+	onlyLists  bool // no failed ingester is known to hold the tenant
 }
 
 func (e *quorumError) Error() string { return e.text }
@@ -36,12 +38,10 @@ func (e *quorumError) Error() string { return e.text }
 // noQuorum returns the error for a query that cannot reach a quorum of ingester zones. The message
 // lists each unavailable zone with the reason.
 func noQuorum(r *ring.Ring, c candidates, failed []missing) *quorumError {
-	all := slices.Concat(c.missing, failed)
-	for _, zone := range r.AwaitedZones() {
-		if !slices.ContainsFunc(all, func(m missing) bool { return m.zone == zone }) {
-			all = append(all, missing{zone, "no ACTIVE ingester yet"})
-		}
+	if err := r.Record().CheckOpen(); err != nil {
+		return &quorumError{text: "no quorum of ingesters: " + err.Error()}
 	}
+	all := slices.Concat(c.missing, failed)
 	slices.SortStableFunc(all, func(a, b missing) int { return strings.Compare(a.zone, b.zone) })
 
 	known := len(c.zones) + len(c.missing)
@@ -56,7 +56,7 @@ func noQuorum(r *ring.Ring, c candidates, failed []missing) *quorumError {
 	if unavailable == 1 {
 		verb = "is"
 	}
-	if n := r.Quorum() - 1; n > 0 {
+	if n := total - c.need; n > 0 {
 		allowed = fmt.Sprintf("at most %d", n)
 	}
 	text := []string{fmt.Sprintf("no quorum of ingesters: %d of %s %s missing (%s allowed)",
@@ -64,7 +64,7 @@ func noQuorum(r *ring.Ring, c candidates, failed []missing) *quorumError {
 	for _, m := range all {
 		text = append(text, "zone "+m.zone+": "+m.why)
 	}
-	return &quorumError{text: strings.Join(text, "; "), softLoss: c.softLoss}
+	return &quorumError{text: strings.Join(text, "; "), degradable: c.degradable}
 }
 
 func plural(n int, noun string) string {

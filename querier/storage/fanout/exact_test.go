@@ -11,9 +11,11 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/storage"
 	"github.com/prometheus/prometheus/tsdb/chunkenc"
+	"github.com/prometheus/prometheus/util/annotations"
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/incomplete"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/querier/storage/tiered"
 	"github.com/duramendb/duramen/ring"
@@ -70,7 +72,7 @@ func (w *cluster) queryOnce(ctx context.Context, mint, maxt int64, asChunks bool
 				return nil, it.Err()
 			}
 		}
-		return got, set.Err()
+		return got, errors.Join(set.Err(), gapError(set.Warnings()))
 	}
 	q, err := w.querier.Queryable().Querier(mint, maxt)
 	require.NoError(w.t, err)
@@ -88,7 +90,19 @@ func (w *cluster) queryOnce(ctx context.Context, mint, maxt int64, asChunks bool
 			return nil, err
 		}
 	}
-	return got, nil
+	return got, gapError(set.Warnings())
+}
+
+var errGap = errors.New("the result has a warning")
+
+// gapError returns an error that wraps errGap if the result does not claim to be complete.
+func gapError(warnings annotations.Annotations) error {
+	for text := range warnings {
+		if incomplete.IsWarning(text) {
+			return errkind.New(errkind.Unavailable, "%w: %s", errGap, text)
+		}
+	}
+	return nil
 }
 
 // check verifies that got contains all acknowledged samples in [mint, maxt], and only samples that
@@ -120,8 +134,8 @@ func hasKey(s samples, k key) bool {
 func (w *cluster) locate(k key) (out string) {
 	for _, n := range w.nodes {
 		seen, _ := w.seen.Get(n.m.ID)
-		out += fmt.Sprintf("%s %s (seen %s): holds %t, listed in %d, %+v, lost before %d, fault %d\n",
-			n.m.ID, n.m.State, seen.State, hasKey(n.data, k), n.listed[k], n.held, n.m.LostBefore, n.fault)
+		out += fmt.Sprintf("%s %s (seen %s): holds %t, listed in %d, %+v, disk %+v, fault %d\n",
+			n.m.ID, n.m.State, seen.State, hasKey(n.data, k), n.listed[k], n.held, n.disk(), n.fault)
 	}
 	for _, b := range w.newest.Blocks {
 		if hasKey(w.blocks[b.ULID], k) {
@@ -159,7 +173,7 @@ func TestQueriesAreExactOrFail(t *testing.T) {
 				w.unplannedSessions, w.emptySessions = 0, 0
 				if step%4 == 3 {
 					// Pretend that all ingesters were complete a moment ago. A wrong plan may only cause a retry.
-					w.fanout.plans.add(tenantID, w.Ring().Digest(), ingesterapi.Coverage{Floor: math.MinInt64})
+					w.fanout.plans.add(tenantID, w.Ring().Epoch(), ingesterapi.Coverage{Floor: math.MinInt64})
 				}
 				got, err := w.query(mint, maxt, w.r.IntN(4) == 0)
 				if err != nil {
@@ -212,9 +226,10 @@ func (w *cluster) end() {
 }
 
 // mustSucceed reports whether a query that starts at mint must succeed. That is the case if the
-// bucket is available, the querier's ring is current, and a quorum of zones is healthy.
+// bucket is available, no samples are lost, the querier's ring is current, and
+// a quorum of zones is healthy.
 func (w *cluster) mustSucceed(mint int64) bool {
-	if w.bucketDown {
+	if w.bucketDown || w.rec.Lost.Overlaps(mint, math.MaxInt64) {
 		return false
 	}
 	bad := map[string]bool{}
@@ -228,7 +243,7 @@ func (w *cluster) mustSucceed(mint int64) bool {
 		}
 	}
 	for _, z := range w.seen.ReadZones() {
-		if z.CompleteFrom > mint {
+		if z.Gap != "" {
 			bad[z.Name] = true
 		}
 	}
@@ -273,10 +288,13 @@ func (w *cluster) step() {
 				w.gossip() // an ingester announces a lost disk before it accepts writes
 			}
 		case 8:
-			if w.r.IntN(3) == 0 && w.zonesLeft(n) >= w.seen.RF() {
+			if w.r.IntN(3) == 0 && !n.disk().Unproven && w.zonesLeft(n) >= w.seen.RF() {
 				n.leave()
 			}
 		}
+	}
+	if w.rec.Pending() && w.r.IntN(3) == 0 {
+		w.settle()
 	}
 	w.bucketDown = w.r.IntN(8) == 0
 	if w.r.IntN(3) > 0 {

@@ -22,10 +22,10 @@ func gatherCurrent[T any](
 	ctx context.Context, f *Fanout, tenantID, op string, lightweight bool,
 	call func(context.Context, member) (T, error),
 ) (gathered[T], error) {
-	// The request has no time range, so a zone that lost a disk earlier still counts as complete.
+	// The request reads no samples, so it may use a zone with a gap.
 	got, err := gatherWithRetry(ctx, f, request[T]{
 		op: op, tenantID: tenantID, shardSize: f.shardSize(tenantID), caller: tiered.Caller{Began: time.Now()},
-		mint: math.MaxInt64, lightweight: lightweight, call: call,
+		degraded: true, lightweight: lightweight, call: call,
 	})
 	if err != nil {
 		return got, fmt.Errorf("get %s of tenant %s from the ingesters: %w", op, tenantID, err)

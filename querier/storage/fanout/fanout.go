@@ -1,7 +1,8 @@
 // Package fanout reads recent samples from the ingesters of a cluster. It chooses a quorum of
 // zones, queries the ingesters in those zones that hold the tenant, and merges the responses. If a
 // zone fails or is slow, another zone is queried instead. If too few zones respond, the query fails.
-// It succeeds with a warning only if no unavailable ingester is known to hold the tenant.
+// It succeeds with a warning if it needs a zone that may have lost samples, or if no unavailable
+// ingester is known to hold the tenant.
 //
 // New returns a Fanout, and Fanout.ReplicaQuerier opens a query. Package tiered combines the result
 // with older samples from the bucket, and handles any gap between the two. See package ring for
@@ -12,6 +13,7 @@ package fanout
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"maps"
@@ -38,18 +40,14 @@ import (
 
 const (
 	// maxPlans is the maximum number of attempts to select the ingesters for a query while the
-	// ring's membership keeps changing. Two attempts are enough unless more ingesters join in the
-	// meantime.
-	maxPlans = 3
+	// ring's membership keeps changing. Each ingester of a scale-up can cause another attempt.
+	maxPlans = 10
 	// exchangeTimeout bounds how long query planning waits to exchange ring state with an ingester.
 	// Other zones can respond in the meantime.
 	exchangeTimeout = time.Second
 	// avoidDuration is how long queries prefer other zones after an ingester's response was
 	// interrupted or slow to start.
 	avoidDuration = 30 * time.Second
-	// maxDigests limits the number of ring digests (hashes of the ring membership) that a Fanout
-	// remembers. Each membership change produces a new digest.
-	maxDigests = 10_000
 )
 
 // Rings provides this process's view of the hash ring. Its Ring method never returns nil. Its
@@ -130,13 +128,10 @@ type Fanout struct {
 	// most ingesters have the same ring.
 	exchanging chan struct{}
 
-	mu sync.Mutex
-	// digests is the set of ring digests whose members are all known to this process. The set of
-	// known members only grows, so an entry never becomes invalid.
-	digests      map[uint64]bool
+	mu           sync.Mutex
 	avoidedSince map[string]time.Time // by ingester ID, the time of the last interrupted or hedged response
 	lists        map[listKey]*tenantList
-	listsDigest  uint64 // digest of the ring with which lists was last pruned
+	listsEpoch   uint64 // epoch of the record with which lists was last pruned
 }
 
 var (
@@ -163,7 +158,6 @@ func New(
 		log:           log,
 		metrics:       newMetrics(reg),
 		exchanging:    make(chan struct{}, 1),
-		digests:       map[uint64]bool{},
 		avoidedSince:  map[string]time.Time{},
 	}
 }
@@ -180,7 +174,7 @@ func (f *Fanout) Close() error {
 // which data to read from the bucket instead. It also accounts for ingesters that have left the
 // ring, whose samples are now only in the bucket.
 func (f *Fanout) combineHeld(r *ring.Ring, replies []ingesterapi.Coverage) ingesterapi.Coverage {
-	all := ingesterapi.Coverage{Floor: r.Floor(f.now()), Departures: departures(r)}
+	all := ingesterapi.Coverage{Floor: r.Floor(), Departures: r.Record().FloorEpoch}
 	for _, held := range replies {
 		all.Floor = max(all.Floor, held.Floor)
 		all.DeletedVersion = max(all.DeletedVersion, held.DeletedVersion)
@@ -196,21 +190,19 @@ func (f *Fanout) combineHeld(r *ring.Ring, replies []ingesterapi.Coverage) inges
 //
 // A query that reads no blocks skips this request if the tenant has a recent plan. A query that
 // reads blocks always sends it, because the response usually makes all other requests unnecessary.
-// The request is also sent if a zone has lost samples in the time range, because the recent plan
-// may have relied on that zone. A stable choice needs the request for its write counts.
+// A stable choice needs the request for its write counts.
 func (f *Fanout) ReplicaQuerier(
 	ctx context.Context, choice tiered.ReplicaChoice, tenantID string, view ingesterapi.PinnedManifest,
 	mint, maxt int64,
 ) (tiered.StableQuerier, ingesterapi.Coverage, error) {
 	choice.Caller = f.begin(ctx, choice.Caller, tenantID)
 	r := f.rings.Ring()
-	held, ok := f.plans.get(tenantID, r.Digest())
-	excluded := func(z ring.Zone) bool { return z.CompleteFrom > mint }
-	if choice.Stable || !ok || mint < view.Cut || slices.ContainsFunc(r.ReadZones(), excluded) {
+	held, ok := f.plans.get(tenantID, r.Epoch())
+	if choice.Stable || !ok || mint < view.Cut {
 		return asQuerier(f.open(ctx, choice, tenantID, view, mint, maxt))
 	}
 	return &session{
-		f: f, tenantID: tenantID, view: view, mint: mint, maxt: maxt, ring: r, digests: []uint64{0, r.Digest()},
+		f: f, tenantID: tenantID, view: view, mint: mint, maxt: maxt, ring: r,
 		caller: choice.Caller, shardSize: f.shardSize(tenantID), uncacheable: true,
 	}, f.combineHeld(r, []ingesterapi.Coverage{held}), nil
 }
@@ -247,15 +239,15 @@ func (f *Fanout) open(
 	shardSize := f.shardSize(tenantID)
 	for range maxPlans {
 		got, err := gatherWithRetry(ctx, f, request[ingesterapi.Coverage]{
-			op: "plan", tenantID: tenantID, mint: mint, lightweight: true, rotation: rotation, caller: choice.Caller,
+			op: "plan", tenantID: tenantID, lightweight: true, rotation: rotation, caller: choice.Caller,
 			preferred: choice.Zones, shardSize: shardSize,
-			absent: func(ctx context.Context, m ring.Member, held ingesterapi.Coverage) (ingesterapi.Coverage, error) {
-				return held, f.syncRing(ctx, m, held.RingDigest)
+			absent: func(ctx context.Context, m member, held ingesterapi.Coverage) (ingesterapi.Coverage, error) {
+				return held, f.syncRing(ctx, m.entry, held)
 			},
 			call: func(ctx context.Context, m member) (ingesterapi.Coverage, error) {
 				held, err := m.Plan(ctx, tenantID, view, mint, maxt)
 				if err == nil {
-					err = f.syncRing(ctx, m.entry, held.RingDigest)
+					err = f.syncRing(ctx, m.entry, held)
 				}
 				return held, err
 			},
@@ -265,39 +257,34 @@ func (f *Fanout) open(
 				fmt.Errorf("failed to select ingesters for the query: %w", err)
 		}
 
-		if f.rings.Ring().Digest() == got.ring.Digest() {
-			uncounted := slices.ContainsFunc(got.responses,
-				func(h ingesterapi.Coverage) bool { return h.Stored == nil })
-			contributes := slices.ContainsFunc(got.responses,
-				func(h ingesterapi.Coverage) bool { return len(h.Stored) > 0 })
-			digests := []uint64{0, got.ring.Digest()} // the in-process ingester reports the digest 0
-			for _, held := range got.responses {
-				if !slices.Contains(digests, held.RingDigest) {
-					digests = append(digests, held.RingDigest)
-				}
-			}
-			coverage := f.combineHeld(got.ring, got.responses)
-			warns := got.softLoss || got.unverified
-			if ringsAgree := len(digests) == 2; ringsAgree && !warns {
-				f.plans.add(tenantID, got.ring.Digest(), coverage)
-			}
-			return &session{
-				f:           f,
-				tenantID:    tenantID,
-				view:        view,
-				mint:        mint,
-				maxt:        maxt,
-				ring:        got.ring,
-				digests:     digests,
-				zones:       got.zones,
-				softLoss:    got.softLoss,
-				empty:       !uncounted && !contributes && !warns,
-				uncacheable: warns || uncounted,
-				unverified:  got.unverified,
-				caller:      choice.Caller,
-				shardSize:   shardSize,
-			}, coverage, nil
+		anyResponse := func(is func(ingesterapi.Coverage) bool) bool { return slices.ContainsFunc(got.responses, is) }
+		if anyResponse(func(h ingesterapi.Coverage) bool { return h.RecordEpoch > got.ring.Epoch() }) {
+			f.metrics.staleRings.Inc()
+			continue
 		}
+
+		uncounted := anyResponse(func(h ingesterapi.Coverage) bool { return h.Stored == nil })
+		contributes := anyResponse(func(h ingesterapi.Coverage) bool { return len(h.Stored) > 0 })
+		coverage := f.combineHeld(got.ring, got.responses)
+		warns := got.degraded || len(got.warnings(mint, maxt)) > 0
+		if !warns {
+			f.plans.add(tenantID, got.ring.Epoch(), coverage)
+		}
+		return &session{
+			f:           f,
+			tenantID:    tenantID,
+			view:        view,
+			mint:        mint,
+			maxt:        maxt,
+			ring:        got.ring,
+			zones:       got.zones,
+			degraded:    got.degraded,
+			empty:       !uncounted && !contributes && !warns,
+			uncacheable: warns || uncounted,
+			unverified:  got.unverified,
+			caller:      choice.Caller,
+			shardSize:   shardSize,
+		}, coverage, nil
 	}
 
 	return nil, ingesterapi.Coverage{Floor: math.MinInt64}, &errkind.Error{
@@ -307,27 +294,13 @@ func (f *Fanout) open(
 	}
 }
 
-// covers reports whether this process already knows every ring member that an ingester knows. If
-// so, there is no need to fetch that ingester's copy of the ring. The "theirs" argument is a hash
-// of the ingester's member list, and "ours" is a hash of the local list.
-func (f *Fanout) covers(theirs, ours uint64) bool {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if len(f.digests) >= maxDigests {
-		clear(f.digests)
+// syncRing fetches the membership record from ingester m if its response shows a newer epoch. It returns
+// an error if the fetch fails, or if m runs an outdated copy of its disk.
+func (f *Fanout) syncRing(ctx context.Context, m ring.Member, held ingesterapi.Coverage) error {
+	if held.RecordEpoch != 0 && held.Generation < m.Generation {
+		return errkind.Wrap(errkind.Unavailable, errOtherGeneration)
 	}
-	// Remember the local hash, so that an ingester that still has this member list is recognized
-	// later.
-	f.digests[ours] = true
-	return theirs == 0 || f.digests[theirs]
-}
-
-// syncRing fetches the list of ring members from ingester m, unless this process already knows all
-// members that m knows. It detects this from "theirs", a hash of m's list. A process can miss
-// members while it is paused or cut off from gossip. If the fetch fails, the error wraps
-// ingesterapi.ErrUnreachable.
-func (f *Fanout) syncRing(ctx context.Context, m ring.Member, theirs uint64) error {
-	if f.covers(theirs, f.rings.Ring().Digest()) {
+	if held.RecordEpoch <= f.rings.Ring().Epoch() {
 		return nil
 	}
 
@@ -337,24 +310,21 @@ func (f *Fanout) syncRing(ctx context.Context, m ring.Member, theirs uint64) err
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
-
-	ours := f.rings.Ring().Digest()
-	if f.covers(theirs, ours) { // another query completed an exchange in the meantime
+	if held.RecordEpoch <= f.rings.Ring().Epoch() { // Another query has fetched the record in the meantime.
 		return nil
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, exchangeTimeout)
+	// An outdated ring can make the other zones fail at once, which cancels ctx.
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), exchangeTimeout)
 	defer cancel()
-	if err := f.rings.Exchange(ctx, m); err != nil {
-		return errkind.New(errkind.Unavailable,
-			"%w: querier and ingester disagree about the ring, and failed to exchange its state: %w",
+	err := f.rings.Exchange(ctx, m)
+	if err == nil && held.RecordEpoch > f.rings.Ring().Epoch() {
+		err = errors.New("the ingester has not sent it")
+	}
+	if err != nil {
+		return errkind.New(errkind.Unavailable, "%w: failed to fetch a newer membership record: %w",
 			ingesterapi.ErrUnreachable, err)
 	}
-
-	if f.rings.Ring().Digest() != ours {
-		f.metrics.staleRings.Inc()
-	}
-	f.covers(0, theirs)
 	return nil
 }
 
@@ -410,29 +380,10 @@ func (f *Fanout) Check(context.Context) error {
 	if len(missing) <= r.MaxUnavailableZones() {
 		return nil
 	}
-	for _, zone := range r.AwaitedZones() {
-		problems = append(problems, "zone "+zone+" has no ACTIVE ingester yet")
-	}
 	if len(problems) == 0 {
 		problems = []string{fmt.Sprintf("the ring has ingesters in only %d of %d zones", len(r.ReadZones()), r.RF())}
 	}
 	return errkind.New(errkind.Unavailable, "no quorum of ingesters for queries: %s", strings.Join(problems, "; "))
-}
-
-// departures returns a hash of the set of ingesters that no longer serve samples that they once
-// held. Such an ingester has left the ring, was removed from it, or has lost data.
-//
-// Their samples must now be read from the bucket. When the hash changes, queries must therefore reload
-// the tenant's manifest.
-func departures(r *ring.Ring) (sum uint64) {
-	// The ring keeps these entries for longer than queries depend on them. The hash includes the
-	// timestamp as well as the ID, because an instance may rejoin and leave again.
-	for _, e := range r.Entries() {
-		if floor := r.FloorOf(&e); floor != 0 {
-			sum += xxhash.Sum64String(fmt.Sprint(e.ID(), " ", floor))
-		}
-	}
-	return sum
 }
 
 // These constants are the reasons why a zone's ingesters can be missing from a query. They are the
@@ -476,7 +427,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		missing: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_fanout_missing_zones_total",
 			Help: `Total number of times that a query could not use the ingesters of a zone. The reason is ` +
-				`"unreachable" (an ingester failed) or "lost_disk" (the zone lost samples in the queried time range).`,
+				`"unreachable" (an ingester failed) or "lost_disk" (the zone may have lost samples).`,
 		}, []string{"reason"}),
 		noQuorum: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_fanout_no_quorum_total",

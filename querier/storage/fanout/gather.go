@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
+	"slices"
 	"time"
 
 	"github.com/duramendb/duramen/internal/errkind"
@@ -29,6 +31,8 @@ const (
 type member struct {
 	Member
 	entry ring.Member
+	// maxEpoch is the newest epoch of the membership record with which a response counts.
+	maxEpoch uint64
 }
 
 // request describes a read RPC that the gather function sends to ingesters. The RPC goes to the
@@ -38,25 +42,24 @@ type request[T any] struct {
 	tenantID  string
 	shardSize int
 	caller    tiered.Caller // Began must be set
-	// mint is the start of the query's time range, in milliseconds. A zone that lost samples after
-	// mint does not count towards the quorum.
-	mint int64
 	// preferred lists the zones to query first. If it is empty, the zone of this process is
 	// preferred.
 	preferred []string
+	// confirmed lists the zones that have shown during this query that they know no newer record. Later
+	// epochs do not affect the samples that were acknowledged before.
+	confirmed []string
 	// rotation selects the order of the zones that are not preferred. Requests with the same
 	// nonzero value use the same order. With 0 and no preferred zones, the order changes with each
 	// request.
 	rotation uint64
-	// softLoss also accepts zones with a soft loss. See
-	// ring.Zone.HardLossFrom.
-	softLoss bool
+	// degraded accepts a result that needs a warning. See ring.Ring.ReadQuorum.
+	degraded bool
 	// unverified skips unavailable ingesters that are not known to hold the tenant.
 	unverified bool
 	call       func(ctx context.Context, m member) (T, error)
 	// absent replaces call for an ingester that does not hold the tenant. If it is nil, the response
 	// of such an ingester is the zero value.
-	absent func(ctx context.Context, m ring.Member, held ingesterapi.Coverage) (T, error)
+	absent func(ctx context.Context, m member, held ingesterapi.Coverage) (T, error)
 	// drop releases a response that is no longer needed. If drop is set, the contexts of the
 	// returned responses stay active until gathered.end is called.
 	drop func(T)
@@ -74,7 +77,7 @@ type request[T any] struct {
 type gathered[T any] struct {
 	ring       *ring.Ring
 	zones      []string
-	softLoss   bool // copied from the request
+	degraded   bool // copied from the request
 	unverified bool // copied from the request
 	responses  []T
 	end        func() // cancels the contexts of the responses
@@ -91,11 +94,12 @@ func gatherWithRetry[T any](ctx context.Context, f *Fanout, q request[T]) (gathe
 			return got, err
 		}
 
-		// A zone normally does not count if it has a soft loss.
-		// Use such a zone only if there is no quorum without it.
-		if quorumErr.softLoss && !q.softLoss {
-			q.softLoss = true
-			continue
+		if quorumErr.degradable && !q.degraded {
+			degraded := q
+			degraded.degraded = true
+			if got, err = gather(ctx, f, f.rings.Ring(), degraded); !errors.As(err, &quorumErr) {
+				return got, err
+			}
 		}
 		if quorumErr.onlyLists && q.caller.CarriesWarnings {
 			if got, err = gatherUnverified(ctx, f, q, err); !errors.As(err, &quorumErr) {
@@ -139,6 +143,7 @@ type gathering[T any] struct {
 	request[T]
 	f           *Fanout
 	ctx         context.Context //nolint:containedctx // A gathering lives only as long as the call of gather.
+	epoch       uint64
 	c           candidates
 	shard       map[string]bool // see ring.Ring.Shard
 	called      []*zoneCall[T]  // the zones called so far, in the order of c.zones
@@ -165,7 +170,8 @@ func gather[T any](ctx context.Context, f *Fanout, r *ring.Ring, q request[T]) (
 		request:   q,
 		f:         f,
 		ctx:       ctx,
-		c:         f.orderZones(r, q.mint, q.softLoss, q.preferred, q.rotation),
+		c:         f.orderZones(r, q.degraded, q.preferred, q.rotation),
+		epoch:     r.Epoch(),
 		shard:     r.Shard(q.tenantID, q.shardSize),
 		responses: make(chan response[T]),
 		done:      make(chan struct{}),
@@ -243,10 +249,14 @@ func (g *gathering[T]) callNextZone() bool {
 		ctx, z.end = context.WithCancel(g.ctx)
 	}
 
+	maxEpoch := g.epoch
+	if slices.Contains(g.confirmed, from.Name) {
+		maxEpoch = math.MaxUint64
+	}
 	for _, m := range from.Members {
 		z.waiting[m.ID] = true
 		g.f.calls.Go(func() {
-			value, err := g.callIfHolder(ctx, m)
+			value, err := g.callIfHolder(ctx, member{entry: m, maxEpoch: maxEpoch})
 			if cause := context.Cause(ctx); err != nil && cause != nil {
 				err = cause
 			}
@@ -343,7 +353,7 @@ func (g *gathering[T]) handleResponse(resp response[T]) error {
 // only if all of its ingesters have responded. The requests to the other zones are abandoned.
 func (g *gathering[T]) finish() gathered[T] {
 	var ends []context.CancelFunc
-	got := gathered[T]{softLoss: g.softLoss, unverified: g.unverified, end: func() {
+	got := gathered[T]{degraded: g.degraded, unverified: g.unverified, end: func() {
 		for _, end := range ends {
 			end()
 		}

@@ -72,9 +72,6 @@ func TestHungMemberCostsAtMostTheHedge(t *testing.T) {
 // replicas in other zones.
 func TestCorruptLocalChunksAreReadFromOtherZones(t *testing.T) {
 	withCluster(t, 3, 3, 1, func(t *testing.T, w *cluster, began int64) {
-		for _, n := range w.nodes[1:] {
-			n.held.RingDigest = w.seen.Digest()
-		}
 		w.member("a0").chunkErr = errors.New("checksum differs")
 		w.requireExact(began)
 		calls := w.member("a0").calls
@@ -210,18 +207,19 @@ func TestAllIngestersMustRespondWithoutReplication(t *testing.T) {
 	})
 }
 
-// New ingesters that cannot reach the existing cluster stay JOINING. They respond to queries, but have
+// New ingesters that cannot reach the membership record stay JOINING. They respond to queries, but have
 // none of the cluster's samples.
 func TestNewIngestersAloneAreNoQuorum(t *testing.T) {
 	withCluster(t, 3, 3, 1, func(t *testing.T, w *cluster, began int64) {
 		for _, n := range w.nodes {
-			n.m.State, n.m.Unintroduced, n.data = ring.Joining, true, samples{}
+			n.m.State, n.data = ring.Joining, samples{}
 		}
+		w.rec = nil
 		w.gossip()
 		_, err := w.query(began, began+10_000, false)
-		require.ErrorContains(t, err, "3 of 3 zones are missing (at most 1 allowed); zone zone-a: no ACTIVE ingester")
+		require.ErrorContains(t, err, "no quorum of ingesters: "+w.seen.Record().CheckOpen().Error())
 		require.Equal(t, errkind.Unavailable, errkind.Of(err))
-		require.ErrorContains(t, w.fanout.Check(t.Context()), "zone zone-a has no ACTIVE ingester yet")
+		require.ErrorContains(t, w.fanout.Check(t.Context()), "the ring has ingesters in only 0 of 3 zones")
 	})
 }
 
@@ -262,10 +260,10 @@ func TestZoneWithLostDiskCountsAsMissing(t *testing.T) {
 		require.Equal(t, calls, w.member("a0").calls)
 		w.setFault("b0", refuses)
 		_, err := w.query(began, began+10_000, false)
-		require.ErrorContains(t, err, "zone zone-a: a disk may have lost samples before")
-		require.ErrorContains(t, err, "zone zone-b: ingester b0")
-		_, err = w.query(time.Now().UnixMilli()+1, time.Now().UnixMilli()+10, false)
-		require.NoError(t, err, "the zone has all samples written after the loss")
+		require.ErrorIs(t, err, errGap)
+		require.ErrorContains(t, err, "zone zone-a: a0 may have lost samples")
+		w.settle()
+		w.requireExact(began)
 	})
 }
 

@@ -4,13 +4,11 @@ import (
 	"context"
 	"errors"
 	"math"
-	"slices"
 	"sync"
 	"time"
 
 	"github.com/duramendb/duramen/internal/incomplete"
 	"github.com/duramendb/duramen/internal/ingesterapi"
-	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/querier/storage/tiered"
 	"github.com/duramendb/duramen/ring"
 )
@@ -45,13 +43,14 @@ func (f *Fanout) shardSize(tenantID string) int {
 }
 
 // callIfHolder sends the request to ingester m, unless m does not hold the tenant.
-func (g *gathering[T]) callIfHolder(ctx context.Context, m ring.Member) (none T, _ error) {
-	holds, unlisted, err := g.holds(ctx, m)
+func (g *gathering[T]) callIfHolder(ctx context.Context, m member) (none T, _ error) {
+	holds, unlisted, err := g.holds(ctx, m.entry)
 	switch {
 	case err != nil:
 		return none, err
 	case holds:
-		return g.call(ctx, member{g.f.members.Member(m), m})
+		m.Member = g.f.members.Member(m.entry)
+		return g.call(ctx, m)
 	case g.absent != nil:
 		return g.absent(ctx, m, unlisted)
 	}
@@ -62,7 +61,7 @@ func (g *gathering[T]) callIfHolder(ctx context.Context, m ring.Member) (none T,
 // would report. That coverage can reveal a replaced disk, or members that this process has missed.
 func (g *gathering[T]) holds(ctx context.Context, m ring.Member) (bool, ingesterapi.Coverage, error) {
 	unknown := ingesterapi.Coverage{Floor: math.MinInt64}
-	if g.shard == nil || g.shard[m.ID] || !slices.Contains(m.Features, version.TenantLists) {
+	if g.shard == nil || g.shard[m.ID] {
 		return true, unknown, nil
 	}
 	list := g.f.listOf(m)
@@ -98,7 +97,7 @@ func (g *gathering[T]) holds(ctx context.Context, m ring.Member) (bool, ingester
 // gatherUnverified repeats a request that found no quorum because of ingesters that are not known
 // to hold the tenant. It skips these ingesters, and requires all other ingesters of all zones.
 func gatherUnverified[T any](ctx context.Context, f *Fanout, q request[T], cause error) (gathered[T], error) {
-	q.unverified = true
+	q.unverified, q.degraded = true, true
 	got, err := gather(ctx, f, f.rings.Ring(), q)
 	if errors.As(err, new(*quorumError)) {
 		return got, cause // It describes the regular quorum.

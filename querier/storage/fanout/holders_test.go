@@ -19,7 +19,6 @@ import (
 
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
-	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/querier/storage/tiered"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/faketime"
@@ -51,10 +50,6 @@ func (n *node) Tenants(ctx context.Context, since ingesterapi.TenantListVersion)
 // newShardedCluster returns a cluster of three zones in which the tenant has a shard of three.
 func newShardedCluster(t *testing.T, seed uint64, each int) *cluster {
 	w := newCluster(t, seed, 3, 3, each)
-	for _, n := range w.nodes {
-		n.m.Features = []version.Feature{version.TenantLists}
-	}
-	w.gossip()
 	w.shardSize, w.fanout.Shards = 3, shardSize(3)
 	w.writeSeries(6)
 	return w
@@ -138,23 +133,13 @@ func TestReadsSkipIngestersWithoutTheTenant(t *testing.T) {
 	})
 }
 
-func TestTenantListsAreNotRequestedWithoutNeedOrSupport(t *testing.T) {
-	for _, each := range []int{1, 4} {
-		faketime.Test(t, func(t *testing.T) {
-			w := newShardedCluster(t, 1, each)
-			defer w.end()
-			for _, n := range w.nodes {
-				if each > 1 {
-					n.m.Features = nil
-				}
-			}
-			w.gossip()
-			w.shardSize = 0
-			w.writeSeries(8)
-			w.requireRecentSamples()
-			require.Zero(t, testutil.ToFloat64(w.fanout.metrics.listCalls))
-		})
-	}
+func TestTenantListsAreNotRequestedWithoutNeed(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		w := newShardedCluster(t, 1, 1)
+		defer w.end()
+		w.requireRecentSamples()
+		require.Zero(t, testutil.ToFloat64(w.fanout.metrics.listCalls))
+	})
 }
 
 func TestListCallThatBeganBeforeQueryIsNotUsed(t *testing.T) {
@@ -177,11 +162,12 @@ func TestListCallThatBeganBeforeQueryIsNotUsed(t *testing.T) {
 	})
 }
 
-func TestIngestersWithoutTheTenantReportFloorAndDigest(t *testing.T) {
+func TestIngestersWithoutTheTenantReportFloorAndEpoch(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
 		w := newShardedCluster(t, 1, 4)
 		defer w.end()
-		w.pick("zone-a", false).held = ingesterapi.Coverage{Floor: 77, RingDigest: 5}
+		w.pick("zone-a", false).held.Floor = 77
+		w.nextEpoch(w.pick("zone-a", false))
 		_, held, err := w.fanout.ChunkQuerier(t.Context(), tenantID, ingesterapi.PinnedManifest{}, 0, 100)
 		require.NoError(t, err)
 		require.EqualValues(t, 77, held.Floor)
@@ -283,7 +269,7 @@ func TestQueriesAreExactWhileShardsChange(t *testing.T) {
 					w.inject(healthy, w.nodes...)
 				}
 				if step%2 == 0 {
-					w.fanout.plans.add(tenantID, w.Ring().Digest(), ingesterapi.Coverage{Floor: math.MinInt64})
+					w.fanout.plans.add(tenantID, w.Ring().Epoch(), ingesterapi.Coverage{Floor: math.MinInt64})
 				}
 				now, desc := time.Now().UnixMilli(), fmt.Sprintf("seed %d, step %d", seed, step)
 				mint := now - w.r.Int64N(20*time.Hour.Milliseconds())

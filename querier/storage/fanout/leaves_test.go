@@ -2,6 +2,7 @@ package fanout
 
 import (
 	"context"
+	"errors"
 	"testing"
 	"time"
 
@@ -65,5 +66,5 @@ func (w *cluster) evaluate(q *querier.Querier, text string, end time.Time) (stri
 	require.NoError(w.t, err)
 	defer query.Close()
 	result := query.Exec(ctx)
-	return result.String(), result.Err
+	return result.String(), errors.Join(result.Err, gapError(result.Warnings))
 }

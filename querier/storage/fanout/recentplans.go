@@ -17,14 +17,14 @@ const planLifetime = time.Second
 // query skip the Plan calls, which cost as much CPU as a small Select.
 //
 // A remembered coverage only predicts that the query will succeed. Correctness does not depend on
-// it, because session.check verifies the coverage and the ring digest in every response of the
+// it, because session.check verifies the coverage and the epoch in every response of the
 // quorum. If too few zones pass the check, session.planLate sends the Plan calls.
 //
 // The zero value is ready to use, and is safe for concurrent use.
 type recentPlans struct {
 	mu sync.Mutex
-	// All plans were made with the ring that has this digest, and all expire at the same time.
-	digest   uint64
+	// All plans were made with the ring that has this epoch, and all expire at the same time.
+	epoch    uint64
 	expires  time.Time
 	byTenant map[string]ingesterapi.Coverage
 
@@ -34,26 +34,26 @@ type recentPlans struct {
 	tenantSuspendedUntil [1024]time.Time
 }
 
-// add records the combined coverage of a quorum of ingesters whose rings have the given digest.
-func (p *recentPlans) add(tenantID string, digest uint64, held ingesterapi.Coverage) {
+// add records the combined coverage of a quorum of ingesters whose rings have the given epoch.
+func (p *recentPlans) add(tenantID string, epoch uint64, held ingesterapi.Coverage) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if now := time.Now(); digest != p.digest || !now.Before(p.expires) {
-		p.digest, p.expires = digest, now.Add(planLifetime)
+	if now := time.Now(); epoch != p.epoch || !now.Before(p.expires) {
+		p.epoch, p.expires = epoch, now.Add(planLifetime)
 		p.byTenant = map[string]ingesterapi.Coverage{}
 	}
 	held.Stored = nil // The next write makes the commit counts outdated.
 	p.byTenant[tenantID] = held
 }
 
-// get returns the tenant's coverage if it is recent and belongs to the ring with the given digest.
-func (p *recentPlans) get(tenantID string, digest uint64) (ingesterapi.Coverage, bool) {
+// get returns the tenant's coverage if it is recent and belongs to the ring with the given epoch.
+func (p *recentPlans) get(tenantID string, epoch uint64) (ingesterapi.Coverage, bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	held, ok := p.byTenant[tenantID]
 	now := time.Now()
 	suspended := now.Before(p.suspendedUntil) || now.Before(*p.suspensionOf(tenantID))
-	return held, ok && digest == p.digest && now.Before(p.expires) && !suspended
+	return held, ok && epoch == p.epoch && now.Before(p.expires) && !suspended
 }
 
 // suspend makes all queries send Plan calls for avoidDuration. It is called if an ingester fails or

@@ -48,19 +48,16 @@ func TestRecentPlanReplacesPlanCalls(t *testing.T) {
 	})
 }
 
-// The ingesters that the querier knows do not have all samples, but their ring digest reveals that.
+// The ingesters that the querier knows do not have all samples, but their epoch reveals that.
 func TestRecentPlanDoesNotHideNewIngesters(t *testing.T) {
 	withCluster(t, 3, 3, 2, func(t *testing.T, w *cluster, began int64) {
-		all := w.seen.Digest()
 		w.gossipOf([]*node{w.member("a0"), w.member("b0"), w.member("c0")})
 		_, err := w.query(began, began, false)
 		require.NoError(t, err)
-		_, ok := w.fanout.plans.get(tenantID, w.seen.Digest())
+		_, ok := w.fanout.plans.get(tenantID, w.seen.Epoch())
 		require.True(t, ok)
 
-		for _, n := range w.nodes {
-			n.held.RingDigest = all
-		}
+		w.nextEpoch(w.nodes...)
 		w.requireExactWithoutRetry(began)
 	})
 }
@@ -83,15 +80,17 @@ func TestUnplannedQueryWaitsForQuorum(t *testing.T) {
 	})
 }
 
-func TestRecentPlanIsNotUsedBeforeSoftLoss(t *testing.T) {
+func TestRecentPlanIsNotUsedWithUnprovenZones(t *testing.T) {
 	withCluster(t, 3, 3, 1, func(t *testing.T, w *cluster, began int64) {
+		w.requireExact(began)
 		for _, n := range w.nodes[:2] {
-			n.m.LostBefore, n.m.SoftLoss = began+1000, true
+			n.startUnproven(false)
 		}
 		w.gossip()
-		w.requireExactWithoutRetry(began + 2000)
-		w.requireExactWithoutRetry(began)
-		require.InDelta(t, 1, testutil.ToFloat64(w.fanout.metrics.noQuorum), 0, "only the first Plan attempt fails")
+		for i := range 2 {
+			w.requireWarning(began, "may have lost samples")
+			require.InDelta(t, i+1, testutil.ToFloat64(w.fanout.metrics.noQuorum), 0, "only one Plan attempt fails")
+		}
 	})
 }
 
@@ -157,13 +156,13 @@ func TestOnlyIngesterFailuresSuspendPlansOfOtherTenants(t *testing.T) {
 			require.Equal(t, cause == slow, err == nil, err)
 
 			for id, want := range map[string]bool{tenantID: false, "other": wantOther} {
-				w.fanout.plans.add(id, w.seen.Digest(), ingesterapi.Coverage{})
-				_, usable := w.fanout.plans.get(id, w.seen.Digest())
+				w.fanout.plans.add(id, w.seen.Epoch(), ingesterapi.Coverage{})
+				_, usable := w.fanout.plans.get(id, w.seen.Epoch())
 				require.Equal(t, want, usable, "fault %d, tenant %s", cause, id)
 			}
 			time.Sleep(avoidDuration)
-			w.fanout.plans.add(tenantID, w.seen.Digest(), ingesterapi.Coverage{})
-			_, usable := w.fanout.plans.get(tenantID, w.seen.Digest())
+			w.fanout.plans.add(tenantID, w.seen.Epoch(), ingesterapi.Coverage{})
+			_, usable := w.fanout.plans.get(tenantID, w.seen.Epoch())
 			require.True(t, usable, "the suspension must expire")
 		})
 	}

@@ -65,7 +65,7 @@ func (w *cluster) checkDashboard(desc string) {
 	require.NoError(w.t, err)
 	defer q.Close()
 	result := q.Exec(ctx)
-	if result.Err != nil {
+	if result.Err != nil || gapError(result.Warnings) != nil {
 		return // TestQueriesAreExactOrFail covers errors
 	}
 	got := map[key]int{}

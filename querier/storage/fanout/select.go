@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"sync"
 
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/storage"
@@ -30,15 +29,13 @@ type session struct {
 	view       ingesterapi.PinnedManifest
 	mint, maxt int64
 	ring       *ring.Ring
-	digestsMu  sync.Mutex // abandoned calls can read digests while planLate replaces it
-	digests    []uint64   // digests of the rings whose members are all in ring
 	// shardSize stays the same if the limits change. Select must read every ingester whose write counts
 	// are in the plan, because the result cache assumes that the result includes these writes.
 	shardSize int
 	// zones are queried first. They are the zones that took part in planning. If the query sent no
 	// Plan calls, they are the zones that served the first request, and nil before that.
 	zones      []string
-	softLoss   bool // planning had to accept zones with a soft loss
+	degraded   bool // planning had to accept a result with a warning
 	unverified bool // planning had to skip unavailable ingesters; see gatherUnverified
 	// empty is true if a quorum of zones reported during planning that it has no samples for the
 	// query. All samples that were acknowledged before the query are then in the pinned blocks, so
@@ -95,7 +92,7 @@ func (s *session) list(
 		s, request[[]string]{op: op, call: func(ctx context.Context, m member) ([]string, error) {
 			values, held, err := call(ctx, m)
 			if err == nil {
-				err = s.check(held)
+				err = s.check(m, held)
 			}
 			return values, err
 		}})
@@ -105,12 +102,12 @@ func (s *session) list(
 
 	all := slices.Concat(got.responses...)
 	slices.Sort(all)
-	return slices.Compact(all), got.warnings(s.mint), nil
+	return slices.Compact(all), got.warnings(s.mint, s.maxt), nil
 }
 
-// warnings returns the reasons why the responses may lack samples after mint.
-func (g gathered[T]) warnings(mint int64) annotations.Annotations {
-	all := softLossWarnings(g.ring, g.zones, mint)
+// warnings returns the reasons why the responses may lack samples in [mint, maxt].
+func (g gathered[T]) warnings(mint, maxt int64) annotations.Annotations {
+	all := gapWarnings(g.ring, g.zones, mint, maxt)
 	if g.unverified {
 		all.Add(errUnverified)
 	}
@@ -130,18 +127,20 @@ func gatherInSession[T any](ctx context.Context, s *session, q request[T]) (got 
 		return got, tiered.ErrClosed
 	}
 	q.tenantID, q.shardSize, q.caller, q.unverified = s.tenantID, s.shardSize, s.caller, s.unverified
-	q.absent = func(_ context.Context, _ ring.Member, held ingesterapi.Coverage) (none T, _ error) {
-		return none, s.check(held)
+	q.absent = func(_ context.Context, m member, held ingesterapi.Coverage) (none T, _ error) {
+		return none, s.check(m, held)
 	}
-	q.mint, q.preferred, q.softLoss = s.mint, s.zones, s.softLoss
+	q.preferred, q.degraded = s.zones, s.degraded
 	q.unplanned = s.zones == nil
+	q.confirmed = s.zones
 	got, err = gather(ctx, s.f, s.ring, q)
 	if q.unplanned && errors.As(err, new(*quorumError)) {
 		if err := s.planLate(ctx); err != nil {
 			return got, err
 		}
-		q.preferred, q.softLoss, q.unplanned = s.zones, s.softLoss, false
+		q.preferred, q.degraded, q.unplanned = s.zones, s.degraded, false
 		q.unverified = s.unverified
+		q.confirmed = s.zones
 		got, err = gather(ctx, s.f, s.ring, q)
 	}
 	if q.unplanned {
@@ -167,26 +166,19 @@ func (s *session) planLate(ctx context.Context) error {
 			tiered.ErrRetry, formatTime(coverage.Floor))
 	}
 
-	s.digestsMu.Lock()
-	defer s.digestsMu.Unlock()
-	s.ring, s.digests = planned.ring, planned.digests
-	s.zones, s.softLoss, s.unverified = planned.zones, planned.softLoss, planned.unverified
+	s.ring = planned.ring
+	s.zones, s.degraded, s.unverified = planned.zones, planned.degraded, planned.unverified
 	return nil
 }
 
-// check returns an error if an ingester's response may lack samples that the query needs. This can
-// happen if, since the query started, the ingester has deleted local blocks or its view of the ring
-// has changed. The "held" argument describes the samples that the ingester still has.
-func (s *session) check(held ingesterapi.Coverage) error {
-	s.digestsMu.Lock()
-	defer s.digestsMu.Unlock()
-
-	// A changed view of the ring may mean that the ingester restarted from an older copy of its
-	// disk.
-	if !slices.Contains(s.digests, held.RingDigest) {
-		return errkind.New(errkind.Unavailable,
-			"the ingester's view of the ring changed after the query was planned, so the ingester's response may "+
-				"lack samples")
+// check returns an error if the response of m may lack samples that the query needs. It reads only
+// constant fields of the session, because an abandoned call may run during planLate.
+func (s *session) check(m member, held ingesterapi.Coverage) error {
+	if held.RecordEpoch != 0 && held.Generation != m.entry.Generation {
+		return errkind.Wrap(errkind.Unavailable, errOtherGeneration)
+	}
+	if held.RecordEpoch > m.maxEpoch {
+		return errkind.New(errkind.Unavailable, "the ring changed after the query was planned")
 	}
 	if held.Fits(s.view, s.mint) {
 		return nil
@@ -276,7 +268,7 @@ func (s *session) start(
 				return nil, err
 			}
 			st := &stream{Selection: found, member: m.entry.ID, parent: sel, first: found.Series.Next()}
-			if err := cmp.Or(found.Series.Err(), s.check(found.Held)); err != nil {
+			if err := cmp.Or(found.Series.Err(), s.check(m, found.Held)); err != nil {
 				st.Close()
 				return nil, err
 			}
@@ -292,7 +284,7 @@ func (s *session) start(
 	}
 
 	sel.streams = slices.DeleteFunc(got.responses, func(st *stream) bool { return st == nil })
-	sel.end, sel.warnings = got.end, got.warnings(s.mint)
+	sel.end, sel.warnings = got.end, got.warnings(s.mint, s.maxt)
 	sets := make([]storage.ChunkSeriesSet, len(sel.streams))
 	for i, st := range sel.streams {
 		sets[i] = st
@@ -331,8 +323,8 @@ func (sel *selection) Next() bool {
 	var err error
 	if sel.at, err = sel.lister.List(sel.ChunkSeriesSet.At()); err != nil {
 		// Remote chunks arrive together with their series, so only the in-process ingester can fail
-		// here. It is the stream with the ring digest 0.
-		local := slices.IndexFunc(sel.streams, func(st *stream) bool { return st.Held.RingDigest == 0 })
+		// here.
+		local := slices.IndexFunc(sel.streams, func(st *stream) bool { return st.Local })
 		sel.fail(sel.streams[max(local, 0)].member, err)
 	}
 	return sel.err == nil

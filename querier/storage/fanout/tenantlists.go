@@ -48,8 +48,8 @@ func (f *Fanout) listOf(m ring.Member) *tenantList {
 	key, r := listKey{m.ID, m.StorageID}, f.rings.Ring()
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.listsDigest != r.Digest() {
-		f.listsDigest = r.Digest()
+	if f.listsEpoch != r.Epoch() {
+		f.listsEpoch = r.Epoch()
 		maps.DeleteFunc(f.lists, func(k listKey, _ *tenantList) bool {
 			current, ok := r.Get(k.id)
 			return !ok || current.StorageID != k.storageID || !current.HoldsData()

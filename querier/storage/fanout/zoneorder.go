@@ -2,7 +2,6 @@ package fanout
 
 import (
 	"cmp"
-	"fmt"
 	"math"
 	"slices"
 	"strings"
@@ -20,24 +19,25 @@ type candidates struct {
 	// need is the number of zones that must respond completely. If it exceeds len(zones), no quorum
 	// is possible.
 	need int
-	// missing lists the excluded zones. softLoss is true if one of them has only a soft loss.
-	missing  []missing
-	softLoss bool
+	// missing lists the excluded zones.
+	missing []missing
+	// degradable is true if a degraded request could use more zones, or would need fewer.
+	degradable bool
 }
 
 // missing names an ingester zone that cannot return a complete response to a query, and the reason.
 type missing struct{ zone, why string }
 
-// orderZones returns the ingester zones for a query that starts at mint, best first. Zones are
+// orderZones returns the ingester zones for a query, best first. Zones are
 // ordered by health, then by preference (the local zone by default), and then round-robin.
 //
-// A zone that may have lost samples in the query's time range is left out. If softLoss is true, a
-// zone with only a soft loss is ordered last instead.
-func (f *Fanout) orderZones(r *ring.Ring, mint int64, softLoss bool, preferred []string, rotation uint64) candidates {
-	zones, maxUnavailable := r.ReadZones(), r.MaxUnavailableZones()
-	c := candidates{need: len(zones) - maxUnavailable}
-	if maxUnavailable < 0 {
-		c.need = len(zones) + 1 // zones that are not in the ring hold samples that the known zones lack
+// A zone with a gap is left out. For a degraded request, it is ordered last instead.
+func (f *Fanout) orderZones(r *ring.Ring, degraded bool, preferred []string, rotation uint64) candidates {
+	zones := r.ReadZones()
+	fewest, complete := r.ReadQuorum()
+	c := candidates{need: complete, degradable: fewest < complete}
+	if degraded {
+		c.need = fewest
 	}
 
 	if len(preferred) == 0 {
@@ -53,14 +53,9 @@ func (f *Fanout) orderZones(r *ring.Ring, mint int64, softLoss bool, preferred [
 	var rest []ring.Zone
 	for _, z := range zones {
 		switch {
-		case z.CompleteFrom > mint && (!softLoss || z.HardLossFrom > mint):
-			c.softLoss = c.softLoss || z.HardLossFrom <= mint
-			// Leaving the zone out is safe, because every acknowledged sample is also in another
-			// zone or in the bucket.
-			c.missing = append(c.missing, missing{
-				z.Name, "a disk may have lost samples before " + formatTime(z.CompleteFrom) +
-					", and the bucket may not have all of them",
-			})
+		case z.Gap != "" && (!degraded || len(z.Members) == 0):
+			c.degradable = c.degradable || len(z.Members) > 0
+			c.missing = append(c.missing, missing{z.Name, z.Gap})
 		case slices.Contains(preferred, z.Name):
 			c.zones = append(c.zones, z)
 		default:
@@ -73,13 +68,9 @@ func (f *Fanout) orderZones(r *ring.Ring, mint int64, softLoss bool, preferred [
 
 	penalties := map[string]int{}
 	for _, z := range c.zones {
-		if z.CompleteFrom > mint {
-			// The zone has a soft loss. A query that reads from it gets a warning.
+		if z.Gap != "" {
 			penalties[z.Name] = math.MaxInt
 			continue
-		}
-		if r.RecentlyForgot(z.Name, f.now()) {
-			penalties[z.Name] = 1 // The other zones together hold every acknowledged sample.
 		}
 		for _, m := range z.Members {
 			penalties[z.Name] += f.penalty(r, m)
@@ -91,20 +82,25 @@ func (f *Fanout) orderZones(r *ring.Ring, mint int64, softLoss bool, preferred [
 	return c
 }
 
-// softLossWarnings returns a query warning if any of the given zones may lack samples after mint.
-func softLossWarnings(r *ring.Ring, zones []string, mint int64) (all annotations.Annotations) {
-	var names []string
-	before := int64(0)
+// gapWarnings returns the reasons why the given zones and the bucket may lack samples in [mint, maxt].
+func gapWarnings(r *ring.Ring, zones []string, mint, maxt int64) (all annotations.Annotations) {
+	if lost := r.Record().Lost; lost.Overlaps(mint, maxt) {
+		all.Add(incomplete.Warning("samples before "+formatTime(lost.End), "too many ingesters have lost data"))
+	}
+
+	_, need := r.ReadQuorum()
+	reasons := []string{"too few zones are available"}
 	for _, z := range r.ReadZones() {
-		if slices.Contains(zones, z.Name) && z.CompleteFrom > mint {
-			names, before = append(names, z.Name), max(before, z.CompleteFrom)
+		switch {
+		case !slices.Contains(zones, z.Name):
+		case z.Gap == "":
+			need--
+		default:
+			reasons = append(reasons, "zone "+z.Name+": "+z.Gap)
 		}
 	}
-	if len(names) > 0 {
-		all.Add(incomplete.Warning("recent samples before "+formatTime(before), fmt.Sprintf(
-			"an ingester in zone %s lost power, lost its state files or was forgotten, and too few other zones "+
-				"are available",
-			strings.Join(names, " and "))))
+	if need > 0 {
+		all.Add(incomplete.Warning("recent samples", strings.Join(reasons, "; ")))
 	}
 	return all
 }

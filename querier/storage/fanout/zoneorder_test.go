@@ -16,30 +16,21 @@ type reachableMembers struct{ Members }
 
 func (reachableMembers) Failing(ring.Member) bool { return false }
 
-func TestZoneWithRecentlyForgottenIngesterIsQueriedLast(t *testing.T) {
-	now := time.Now()
-	f := New(nil, reachableMembers{}, "c", func() time.Time { return now }, slog.New(slog.DiscardHandler), nil)
-	order := func(forgottenAgo time.Duration) (names []string) {
-		entries := []ring.Entry{
-			ring.ForgetEntry(ring.Tombstone{ID: "c-1", Zone: "c", Epoch: 1, At: now.Add(-forgottenAgo).UnixMilli()}),
+func TestZoneWithRemovedDiskIsQueriedLast(t *testing.T) {
+	withCluster(t, 3, 3, 2, func(t *testing.T, w *cluster, _ int64) {
+		order := func(degraded bool) (names []string) {
+			w.gossip()
+			for _, z := range w.fanout.orderZones(w.seen, degraded, nil, 2).zones {
+				names = append(names, z.Name)
+			}
+			return names
 		}
-		for _, zone := range []string{"a", "b", "c"} {
-			entries = append(entries, ring.MemberEntry(ring.Member{
-				ID:    zone + "-0",
-				Zone:  zone,
-				Roles: []ring.Role{ring.RoleIngester},
-				State: ring.Active,
-				Seen:  now.UnixMilli(),
-			}))
-		}
-		for _, z := range f.orderZones(ring.New(ring.Config{}, entries, now), 0, false, nil, 2).zones {
-			names = append(names, z.Name)
-		}
-		return names
-	}
-
-	require.Equal(t, []string{"a", "b", "c"}, order(time.Hour))
-	require.Equal(t, []string{"c", "a", "b"}, order(14*time.Hour), "the querier's own zone comes first again")
+		w.nextEpoch().Abandon(w.member("a1").disk(), 0)
+		require.Equal(t, []string{"zone-b", "zone-c"}, order(false))
+		require.Equal(t, []string{"zone-b", "zone-c", "zone-a"}, order(true))
+		w.member("a1").leave()
+		require.Equal(t, []string{"zone-a", "zone-b", "zone-c"}, order(false), "the local zone comes first again")
+	})
 }
 
 func TestAvoidRemovesExpiredEntries(t *testing.T) {

@@ -74,7 +74,7 @@ type manifestTracker struct {
 	mu           sync.Mutex
 	tenants      map[string]*manifestState
 	lastSequence sequence
-	// departures is a hash of the set of ingesters that have permanently left the ring, and
+	// departures identifies the set of ingesters that have left the ring or lost samples, and
 	// departedAt is when this process learned of it. The data of these ingesters exists only in the
 	// bucket, so queries must not use a manifest that was refreshed before departedAt.
 	departures uint64
@@ -127,7 +127,7 @@ func (v *manifestTracker) nextSequence() sequence {
 // steps of 30 minutes, so that cached query results stay valid longer.
 //
 // The other two results track samples that have moved from ingesters to the bucket:
-//   - departures: a hash that changes when an ingester leaves the ring.
+//   - departures: a number that changes when an ingester leaves the ring.
 //   - since: when this process last learned of such a move. The query must use a list of blocks
 //     that was loaded later, or it could miss these samples.
 func (v *manifestTracker) cut(tenantID string, stable bool) (cut int64, departures uint64, since sequence) {

@@ -245,10 +245,10 @@ func storeSalary(t *testing.T, n *cluster.Node, trusted string) {
 	}, time.Minute, 50*time.Millisecond)
 }
 
-// launchIntruder starts an ingester with its own bucket that tries to join c by gossip.
+// launchIntruder starts a member without access to the bucket that tries to join c by gossip.
 func launchIntruder(t *testing.T, c *cluster.Cluster, name string, keys ...string) *cluster.Node {
 	t.Helper()
-	n, err := c.Add(cluster.Member{Name: name, Target: "ingester", Zone: "x", Args: []string{
+	n, err := c.Add(cluster.Member{Name: name, Target: "distributor", Zone: "x", Args: []string{
 		clusterKeysFlag(keys...), "-bucket.filesystem.directory=" + t.TempDir(),
 	}})
 	require.NoError(t, err)

@@ -332,6 +332,11 @@ func (l *Load) query(ctx context.Context, rnd *rand.Rand) error {
 			}
 		}
 		warnings = slices.DeleteFunc(warnings, func(w string) bool { return w == l.cfg.Warning })
+		// Like an error, this warning reports that too few zones are complete. A strict phase allows neither.
+		if len(warnings) == 1 && strings.Contains(warnings[0], "too few zones are available") {
+			a.OK, a.Status, a.Text = false, 0, warnings[0]
+			break
+		}
 		if len(found) > 0 || len(warnings) > 0 {
 			return fmt.Errorf("wrong result from %s for pod %d, scrapes %d to %d: %v %v",
 				target, pod, from, to-1, found, warnings)

@@ -12,7 +12,7 @@ const reconnectWrites = 160
 
 // TestIngesterOutage runs one ingester in each of three zones. Under load, one ingester is killed,
 // then one is paused, and then one loses its disk. No write or query may fail in these phases. If a
-// second zone goes down after the disk loss, queries for the lost time range may fail, but must not
+// second zone goes down after the disk loss, queries for the lost time range may fail or warn, but must not
 // return wrong results.
 func TestIngesterOutage(t *testing.T) {
 	s := newScenario(t, nil, append(append(ingesters(1), frontends(2)...), backend())...)

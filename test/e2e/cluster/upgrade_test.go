@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"encoding/json"
 	"flag"
 	"fmt"
@@ -44,20 +45,22 @@ func output(t *testing.T, dir, name string, args ...string) string {
 	return strings.TrimSpace(string(out))
 }
 
-// previousRelease returns the tag of the newest release in the history of HEAD. Without such a tag,
-// it returns the last commit whose version file holds a release version.
-func previousRelease(t *testing.T, root string) string {
+// releaseBefore returns the tag of the newest release in the history of HEAD that is older than the given
+// version. If that release has no tag, it returns its last commit.
+func releaseBefore(t *testing.T, root, limit string) string {
 	t.Helper()
-	tags := strings.Fields(output(t, root, "git", "tag", "--list", "v*", "--merged", "HEAD", "--sort=-version:refname"))
-	if i := slices.IndexFunc(tags, releaseVersion.MatchString); i >= 0 {
-		return tags[i]
+	numbers := func(release string) []int {
+		n := make([]int, 3)
+		_, err := fmt.Sscanf(release, "v%d.%d.%d", &n[0], &n[1], &n[2])
+		require.NoError(t, err)
+		return n
 	}
-
 	// The last commit with a given version is HEAD or the parent of a commit that changes the file.
 	changes := output(t, root, "git", "log", "--first-parent", "--diff-filter=M", "--format=%H^", "--", versionFile)
 	for _, revision := range append([]string{"HEAD"}, strings.Fields(changes)...) {
-		if releaseVersion.MatchString(output(t, root, "git", "show", revision+":"+versionFile)) {
-			return revision
+		release := "v" + output(t, root, "git", "show", revision+":"+versionFile)
+		if releaseVersion.MatchString(release) && slices.Compare(numbers(release), numbers("v"+limit)) < 0 {
+			return cmp.Or(output(t, root, "git", "tag", "--list", release), revision)
 		}
 	}
 	require.FailNow(t, "the Git history has no release; fetch the full history, or set FROM")
@@ -76,17 +79,20 @@ func TestPreviousRelease(t *testing.T) {
 		git("commit", "--allow-empty", "--no-gpg-sign", "-m", version)
 		return git("rev-parse", "HEAD")
 	}
-	previous := func() string { return git("rev-parse", previousRelease(t, dir)) }
+	previous := func(limit string) string { return git("rev-parse", releaseBefore(t, dir, limit)) }
 
 	git("init")
 	first, last := commit("0.1.0"), commit("0.1.0")
-	require.Equal(t, last, previous())
+	require.Equal(t, last, previous("0.2.0"))
 	commit("0.2.0-dev")
 	commit("0.2.0-rc.1")
 	git("tag", "v0.2.0-rc.1")
-	require.Equal(t, last, previous())
+	require.Equal(t, last, previous("0.2.0"))
 	git("tag", "v0.1.0", first)
-	require.Equal(t, first, previous())
+	require.Equal(t, first, previous("0.2.0"))
+	release := commit("0.2.0")
+	require.Equal(t, first, previous("0.2.0"), "a release must not be compared with itself")
+	require.Equal(t, release, previous("0.3.0-dev"))
 }
 
 // buildRevision builds the server at a Git revision, with the same flags as process.Build.
@@ -94,9 +100,6 @@ func buildRevision(t *testing.T, revision string) (binary string) {
 	t.Helper()
 	root, err := repo.Root()
 	require.NoError(t, err)
-	if revision == "previous" {
-		revision = previousRelease(t, root)
-	}
 	t.Logf("upgrading from %s", output(t, root, "git", "log", "-1", "--oneline", revision))
 
 	dir := t.TempDir()
@@ -114,23 +117,18 @@ func TestUpgrade(t *testing.T) {
 	if *upgradeFrom == "" {
 		t.Skip("run `make suites ONLY=upgrade`")
 	}
-	previous := buildRevision(t, *upgradeFrom)
-	members := append(ingesters(1), frontends(len(zones))...)
-	for _, zone := range zones {
-		members = append(members, Member{Name: "back-" + zone, Target: "store-gateway,compactor,ruler", Zone: zone})
+	root, err := repo.Root()
+	require.NoError(t, err)
+	revision := *upgradeFrom
+	if revision == "previous" {
+		revision = releaseBefore(t, root, version.Read().Version)
 	}
-	args := []string{
-		"-limits.rule-query-offset=1s", // Each phase waits for new rule results.
-		"-limits.retention-grace-period=0s",
+	if output(t, root, "git", "show", revision+":"+versionFile) == "0.1.0" {
+		t.Log("release 0.1.0 needs a full stop (TestFullStopFromFirstRelease), so this run only restarts the zones")
+		revision = "HEAD"
 	}
-	u := &upgrade{scenario: newScenarioWith(t, previous, args, members...)}
-	u.archiveStart = time.Now().Add(-30 * time.Hour)
-	// Queries read up to the whole history, so defaultLoad would become too expensive for this long test.
-	u.startLoad(LoadConfig{
-		Tenant: "live", Pods: 8, PerRequest: 1, Interval: 500 * time.Millisecond, Scrapes: 3600, QueryConcurrency: 1,
-	})
-	u.lenientPhase("warm-up", u.awaitSpareZone, 40, 20)
-	u.phase("previous release", func() {})
+	previous := buildRevision(t, revision)
+	u := startUpgrade(t, previous, levelTwoFlags...)
 
 	for _, step := range []struct{ name, binary string }{
 		{"upgrade", duramenBinary}, {"rollback", previous}, {"second upgrade", duramenBinary},
@@ -148,13 +146,33 @@ func TestUpgrade(t *testing.T) {
 	}
 }
 
+// startUpgrade starts a cluster of the previous release, and stores data of every kind.
+func startUpgrade(t *testing.T, previous string, flags ...string) *upgrade {
+	members := append(ingesters(1), frontends(len(zones))...)
+	for _, zone := range zones {
+		members = append(members, Member{Name: "back-" + zone, Target: "store-gateway,compactor,ruler", Zone: zone})
+	}
+	args := []string{
+		"-limits.rule-query-offset=1s", // Each phase waits for new rule results.
+		"-limits.retention-grace-period=0s",
+	}
+	u := &upgrade{scenario: newScenarioWith(t, previous, append(args, flags...), members...)}
+	u.archiveStart = time.Now().Add(-30 * time.Hour)
+	// Queries read up to the whole history, so defaultLoad would become too expensive for this long test.
+	u.startLoad(LoadConfig{
+		Tenant: "live", Pods: 8, PerRequest: 1, Interval: 500 * time.Millisecond, Scrapes: 3600, QueryConcurrency: 1,
+	})
+	u.lenientPhase("warm-up", u.awaitSpareZone, 40, 20)
+	u.phase("previous release", func() {})
+	return u
+}
+
 // upgrade holds the state of TestUpgrade. Each phase adds data of every kind, and checks the data of
 // all phases so far.
 type upgrade struct {
 	*scenario
 
-	phases    int
-	finalized bool
+	phases int
 	// archives hold samples that are old enough to be read from the bucket.
 	archives     []*Load
 	archiveStart time.Time
@@ -181,22 +199,14 @@ func (u *upgrade) replaceZone(zone, binary string) {
 	nodes := slices.DeleteFunc(slices.Clone(u.Nodes), func(n *Node) bool { return n.Zone != zone })
 	for _, n := range nodes {
 		require.NoError(u.t, n.Terminate(startTimeout), n.Name)
-		setRelease(n, binary)
+		n.spec.Binary = binary
 	}
 	u.start(nodes...)
 	u.awaitSpareZone()
 }
 
-// setRelease selects the binary of a stopped node. Only the working tree gets a retention rule and a
-// shard size, because release 0.1.0 rejects the flags.
-func setRelease(n *Node, binary string) {
-	flags := []string{"-limits.retention-by-selector=[{match: expired, keep: 7d}]", "-compactor.shard-series=75"}
-	n.spec.Binary = binary
-	n.spec.Args = slices.DeleteFunc(n.spec.Args, func(arg string) bool { return slices.Contains(flags, arg) })
-	if binary == duramenBinary {
-		n.spec.Args = append(n.spec.Args, flags...)
-	}
-}
+// levelTwoFlags enable features of format level 2. Release 0.1.0 rejects them.
+var levelTwoFlags = []string{"-limits.retention-by-selector=[{match: expired, keep: 7d}]", "-compactor.shard-series=75"}
 
 // awaitSpareZone waits until every querier reports that a zone can be restarted.
 func (u *upgrade) awaitSpareZone() {
@@ -294,7 +304,7 @@ func (u *upgrade) flushAndCompact() {
 		require.NoError(u.t, json.Unmarshal([]byte(body), &status))
 		m, format5 := u.readManifest(archiveTenant, status.Version)
 		sharded := slices.ContainsFunc(m.Blocks, func(b manifest.Block) bool { return b.Shard != "" })
-		if u.finalized {
+		if u.finalizedLevel(compactor) >= version.ShardsLevel {
 			return sharded && !slices.ContainsFunc(m.Blocks, func(b manifest.Block) bool { return b.FromIngester() })
 		}
 		require.False(u.t, sharded)
@@ -383,6 +393,14 @@ func (u *upgrade) checkRetention(manifestVersion uint64, enabled bool) {
 	}
 }
 
+func (u *upgrade) finalizedLevel(n *Node) int {
+	var status struct {
+		Level int `json:"finalized_level"`
+	}
+	u.getJSON(n, "/api/v1/upgrade", &status)
+	return status.Level
+}
+
 func (u *upgrade) seriesFromBucket() (total float64) {
 	for _, n := range u.With("store-gateway") {
 		sent, err := u.client(n).Metric(u.t.Context(), "duramen_storegateway_sent_series_total")
@@ -412,7 +430,6 @@ func (u *upgrade) finalize() (raised bool) {
 		u.getJSON(n, "/api/v1/upgrade", &status)
 		require.Equal(u.t, status.Supported, status.Finalized, n.Name)
 	}
-	u.finalized = true
 	return raised
 }
 
@@ -420,7 +437,7 @@ func (u *upgrade) finalize() (raised bool) {
 func (u *upgrade) requireNoRollback(previous string) {
 	n := u.With("ingester")[0]
 	require.NoError(u.t, n.Terminate(startTimeout))
-	setRelease(n, previous)
+	n.spec.Binary = previous
 	require.NoError(u.t, u.Launch(n))
 	u.waitFor("the previous release exits", func() bool { return !n.Running() })
 	require.Contains(u.t, n.LogTail(3000), "bucket format is too new")

@@ -30,6 +30,7 @@ import (
 	"github.com/duramendb/duramen/querier/storage/fanout"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/test/ringtest"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -203,7 +204,7 @@ func newCluster(t *testing.T) *cluster {
 			}))
 		}
 	}
-	c.ring = ring.New(ring.Config{ReplicationFactor: zones}, entries, time.Now())
+	c.ring = ringtest.New(ring.Config{ReplicationFactor: zones}, entries, time.Now())
 	var settings grpcpool.Config
 	settings.RegisterFlags(flag.NewFlagSet("", flag.PanicOnError))
 	pool, err := grpcpool.New(settings, nil, discardLogger, nil)

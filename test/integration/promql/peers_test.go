@@ -11,9 +11,9 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/duramendb/duramen/internal/rpc/grpcpool"
-	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/querier/split"
 	"github.com/duramendb/duramen/ring"
+	"github.com/duramendb/duramen/test/ringtest"
 )
 
 // startPeers returns a ring of two queriers, because a single querier splits only the queries that exceed a
@@ -36,10 +36,10 @@ func (s *stack) startPeers(log *slog.Logger) *split.Peers {
 	for _, id := range []string{"self", "other"} {
 		entries = append(entries, ring.MemberEntry(ring.Member{
 			ID: id, Address: listener.Addr().String(), Roles: []ring.Role{ring.RoleQuerier}, State: ring.Active,
-			Features: []version.Feature{version.QueryPieces}, Reachable: true,
+			Reachable: true,
 		}))
 	}
-	return split.NewPeers("self", fixedRing{ring.New(ring.Config{}, entries, time.Now())}, conns)
+	return split.NewPeers("self", fixedRing{ringtest.New(ring.Config{}, entries, time.Now())}, conns)
 }
 
 type fixedRing struct{ ring *ring.Ring }

@@ -40,6 +40,7 @@ import (
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/test/ringtest"
 	"github.com/duramendb/duramen/test/samples"
 	"github.com/duramendb/duramen/test/tenanttest"
 )
@@ -213,7 +214,7 @@ func (c *cluster) updateRing() {
 	for _, n := range c.nodes {
 		entries = append(entries, ring.MemberEntry(n.member))
 	}
-	c.rings.Store(ring.New(ring.Config{ReplicationFactor: 3, HeartbeatTimeout: time.Hour}, entries, time.Now()))
+	c.rings.Store(ringtest.New(ring.Config{ReplicationFactor: 3, HeartbeatTimeout: time.Hour}, entries, time.Now()))
 }
 
 func (c *cluster) write(w *prompb.WriteRequest) *httptest.ResponseRecorder {

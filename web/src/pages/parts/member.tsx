@@ -161,12 +161,13 @@ function Actions({ member: m, singleNode, onChange }: { member: Member; singleNo
                 risks.length ? (
                   <>
                     <b>Samples may be lost.</b> This removes <Text>{m.member}</Text> from the ring. Queries no longer
-                    wait for data that only this instance has. Data at risk: <Text>{risks.join("; ")}</Text>.
+                    wait for data that only this instance has. Its disk must never run again. Data at risk:{" "}
+                    <Text>{risks.join("; ")}</Text>.
                   </>
                 ) : (
                   <>
                     This removes <Text>{m.member}</Text> from the ring.{" "}
-                    {isIngester ? "All its samples are in the bucket. " : ""}If the instance restarts, it rejoins the
+                    {isIngester ? "Other zones upload its samples first. " : ""}If the instance restarts, it rejoins the
                     ring.
                   </>
                 )

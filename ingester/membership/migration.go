@@ -1,0 +1,136 @@
+package membership
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io/fs"
+	"path/filepath"
+
+	"github.com/duramendb/duramen/internal/datadir"
+	"github.com/duramendb/duramen/internal/fsutil"
+	"github.com/duramendb/duramen/ring"
+	"github.com/duramendb/duramen/ring/record"
+)
+
+// These files in the ring directory hold the state of release 0.1.0.
+const (
+	legacyTableName     = "members.json"
+	legacyIdentityName  = "member.json"
+	legacyHeartbeatName = "heartbeat.json"
+)
+
+// previousRing describes a deployment that wrote samples without a record: a cluster of release 0.1.0,
+// or a single node, for which all fields are zero.
+type previousRing struct {
+	self    *record.Disk
+	others  []record.Disk
+	factor  int
+	floor   int64
+	damaged bool // true if this disk has a known loss
+}
+
+// legacyEntry is a ring entry of release 0.1.0.
+type legacyEntry struct {
+	ring.Member
+
+	Factor     int   `json:"replication_factor"`
+	Floor      int64 `json:"floor"`
+	LostBefore int64 `json:"lost_before"`
+	SoftLoss   bool  `json:"lost_moment"`
+	Forgotten  struct {
+		Floor int64 `json:"floor"`
+	} `json:"forgotten"`
+}
+
+// readLegacyRing returns nil unless the directory belongs to an ingester of release 0.1.0 that has joined.
+// A disk without a readable ring can still register after another disk has listed it.
+func readLegacyRing(dir *datadir.Dir) (*previousRing, error) {
+	var file struct{ Entries []legacyEntry }
+	err := fsutil.ReadJSON(filepath.Join(dir.RingDir(), legacyTableName), &file)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, fsutil.ErrCorrupt) {
+		return nil, fmt.Errorf("read the ring of release 0.1.0: %w", err)
+	}
+
+	var p previousRing
+	for _, e := range file.Entries {
+		p.floor = max(p.floor, e.Floor, e.Forgotten.Floor)
+		d := record.Disk{StorageID: e.StorageID, Instance: e.ID, Zone: e.Zone, Ordinal: e.Ordinal}
+		switch {
+		case !e.Has(ring.RoleIngester) || e.Fresh || e.Ordinal < 0:
+		case e.StorageID == dir.StorageID():
+			p.self, p.factor, p.damaged = &d, e.Factor, e.LostBefore > 0 && !e.SoftLoss
+		case e.HoldsData():
+			p.others = append(p.others, d)
+		}
+	}
+	if p.self == nil || err != nil {
+		return nil, nil
+	}
+	return &p, nil
+}
+
+// Migrating reports whether the disk still has the state of release 0.1.0.
+func (d *Disk) Migrating() bool {
+	return fsutil.Exists(filepath.Join(d.dir.RingDir(), legacyTableName))
+}
+
+func removeLegacyFiles(dir *datadir.Dir) (err error) {
+	for _, name := range []string{legacyTableName, legacyIdentityName, legacyHeartbeatName} {
+		err = errors.Join(err, fsutil.Remove(filepath.Join(dir.RingDir(), name)))
+	}
+	return err
+}
+
+// loadPrevious sets m.previous, unless the disk has been in a record.
+func (m *Membership) loadPrevious() (err error) {
+	if m.disk.state.Load().Generation != 0 {
+		return nil
+	}
+	if m.previous, err = readLegacyRing(m.disk.dir); m.previous == nil {
+		if !m.disk.dir.IsInRing() && m.disk.dir.HoldsSamples() {
+			m.previous = &previousRing{}
+		}
+		return err
+	}
+	if factor := m.previous.factor; factor != 0 && factor != m.opts.Factor {
+		return fmt.Errorf("cannot change the replication factor during the upgrade from 0.1.0; start with "+
+			"-ring.replication-factor=%d, and then follow docs/how-to/change-replication.md", factor)
+	}
+	return m.checkPosition(m.previous.self)
+}
+
+// registers reports whether this disk enters the record through record.Record.Register.
+func (m *Membership) registers(rec *record.Record) bool {
+	switch {
+	case rec.Phase == record.Open:
+		return false
+	case rec.Find(m.disk.dir.StorageID()) != nil:
+		return true
+	default: // The reservation of another single node must stay.
+		return m.previous != nil && rec.Phase != record.Reserved
+	}
+}
+
+// register adds this disk and the disks of its previous ring to next.
+func (m *Membership) register(next *record.Record) error {
+	if next.Epoch > 1 && !m.registers(next) {
+		return errors.New("the membership record has changed")
+	}
+	p := cmp.Or(m.previous, &previousRing{})
+	next.Register(*cmp.Or(p.self, new(m.position())), p.others, m.opts.Factor)
+	next.RaiseFloor(p.floor)
+	return nil
+}
+
+// carryOver adds the history of a registered disk to its state. p may be nil.
+func (p *previousRing) carryOver(s *state) {
+	if p == nil {
+		return
+	}
+	s.HadPeers = s.HadPeers || p.floor != 0
+	if p.damaged {
+		s.becomeUnproven("release 0.1.0 had detected a loss")
+		s.Losses++
+	}
+}
