@@ -252,9 +252,10 @@ func (r *release) testBackup(t *testing.T, outage time.Duration, destination str
 // testFailedUpgrade applies a setting that is valid, but with which an ingester of this cluster exits
 // or stays JOINING.
 func (r *release) testFailedUpgrade(t *testing.T) {
+	const stopsIngesters = "settings.ring.marker_dir=/data"
 	r.step(t, "stop a failing upgrade after one zone", plannedOutage, func(t *testing.T) {
 		before := r.get(t, "pods", "{.metadata.uid}", ingesters)
-		out, err := try(t, r.upgradeCommand("settings.ring.replication_factor=2", "rollout.timeout=45s")...)
+		out, err := try(t, r.upgradeCommand(stopsIngesters, "rollout.timeout=45s")...)
 		require.Error(t, err, out)
 		require.Contains(t, out, "stopped after waiting")
 		require.Equal(t, before[1:], r.get(t, "pods", "{.metadata.uid}", ingesters)[1:])
@@ -264,7 +265,7 @@ func (r *release) testFailedUpgrade(t *testing.T) {
 		r.waitSpareZones(t, 1)
 	})
 	r.step(t, "roll back a scale-up whose pods cannot join", plannedOutage, func(t *testing.T) {
-		out, err := try(t, r.upgradeCommand("ingester.replicasPerZone=2", "settings.ring.replication_factor=2",
+		out, err := try(t, r.upgradeCommand("ingester.replicasPerZone=2", stopsIngesters,
 			"rollout.timeout=30s")...)
 		require.Error(t, err, out)
 		run(t, r.helm("rollback", "duramen")...)
@@ -370,6 +371,11 @@ func testNodes(t *testing.T, releases ...*release) {
 	})
 	step("lose a volume, then try to drain", plannedOutage, func(t *testing.T) {
 		for _, r := range releases {
+			// The other zones would otherwise upload their samples, and allow the drain, within seconds.
+			_, err := request(t.Context(), "POST", r.url("write")+"/api/v1/import/prometheus",
+				fmt.Sprintf("future 1 %d\n", time.Now().Add(9*time.Minute).UnixMilli()))
+			require.NoError(t, err)
+
 			const zone = ingesters + ",duramen/zone=b"
 			r.kubectl(t, "delete", "persistentvolumeclaims", "--selector="+zone, "--wait=false")
 			r.kubectl(t, "delete", "pods", "--selector="+zone)
