@@ -148,3 +148,20 @@ func TestNewIngestersReachOnlyTheBucket(t *testing.T) {
 		cl.awaitHealthy()
 	})
 }
+
+// A member of another cluster has the address and the instance ID of b. It must not serve the calls for b, such as
+// the votes on an HA pair.
+func TestMemberOfOtherClusterRejectsCalls(t *testing.T) {
+	simulate(t, func(w *world) {
+		cl, a, b, _ := w.threeZones()
+		cl.remove(b)
+		other := w.newCluster(factor(1)...)
+		stranger := other.add(b.zone)
+		stranger.ip = b.ip
+		other.start(stranger)
+		time.Sleep(10 * time.Second)
+		body, err := a.running().get("/api/v1/ha_pairs")
+		require.NoError(w.t, err)
+		require.Contains(w.t, string(body), "belongs to another cluster")
+	})
+}

@@ -37,7 +37,9 @@ func buildGRPC(a *App) (*service.Service, error) {
 		ClusterKeys:      keys,
 		ShutdownTimeout:  a.cfg.Server.ShutdownTimeout,
 		LongLivedMethods: []string{rpc.PushMethod, rpc.PushInOrderMethod, lending.Method},
-		Interceptors:     []grpc.StreamServerInterceptor{requireStreamTenant, tracedStream(a.tracing)},
+		Interceptors: []grpc.StreamServerInterceptor{
+			grpcpool.RejectOtherClusters(a.ring.Cluster), requireStreamTenant, tracedStream(a.tracing),
+		},
 	}, a.logger("grpc"), a.reg)
 	if err != nil {
 		return nil, err
@@ -79,7 +81,7 @@ func (a *App) openPeerPool() error {
 	if a.peers, err = grpcpool.New(a.cfg.GRPCClient, keys, a.logger("peers"), a.reg); err != nil {
 		return err
 	}
-	a.peers.Dial = a.host.Dial
+	a.peers.Dial, a.peers.Cluster = a.host.Dial, a.ring.Cluster
 	a.onClose(a.peers.Close)
 	return nil
 }

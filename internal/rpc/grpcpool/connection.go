@@ -73,6 +73,7 @@ func (c *connection) dialOptions(creds credentials.TransportCredentials) []grpc.
 	retry := backoff.Config{BaseDelay: 100 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: reconnectAfter}
 	return []grpc.DialOption{
 		grpc.WithTransportCredentials(creds),
+		grpc.WithStreamInterceptor(c.pool.sendCluster),
 		grpc.WithContextDialer(c.dial),
 		grpc.WithConnectParams(grpc.ConnectParams{Backoff: retry, MinConnectTimeout: connectTimeout}),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: keepaliveTime, Timeout: keepaliveTimeout}),

@@ -68,6 +68,8 @@ var (
 type Pool struct {
 	// Dial replaces the network of the machine. If it is used, it must be set before the first call.
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
+	// Cluster returns the ID for RejectOtherClusters. Like Dial, it is optional.
+	Cluster func() string
 
 	cfg     Config
 	creds   credentials.TransportCredentials
