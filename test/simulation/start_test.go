@@ -123,3 +123,17 @@ func TestUnwritableMarkerIsReported(t *testing.T) {
 		require.Regexp(w.t, "ring.marker-dir", page.Reasons)
 	})
 }
+
+func TestBucketRecoversAfterClockIsSetBack(t *testing.T) {
+	simulate(t, func(w *world) {
+		cl, a, _, _ := w.threeZones()
+		cl.setBucketDown(true)
+		a.cutPower()
+		a.skew.Store(int64(time.Hour))
+		cl.launch(a)
+		time.Sleep(deadAfter)
+		a.skew.Store(0)
+		cl.setBucketDown(false)
+		cl.start(a)
+	})
+}

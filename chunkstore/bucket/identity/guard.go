@@ -151,10 +151,12 @@ func (g *Guard) Verify(ctx context.Context) error {
 	}
 	defer g.checking.Release(1)
 
-	if s := g.state.Load(); s != nil && s.began.After(called) {
+	// A time in the future means that the clock was set back.
+	duringCall := func(t time.Time) bool { return t.After(called) && !t.After(g.now()) }
+	if s := g.state.Load(); s != nil && duringCall(s.began) {
 		return s.err
 	}
-	if f := g.failed.Load(); f != nil && f.ended.After(called) {
+	if f := g.failed.Load(); f != nil && duringCall(f.ended) {
 		return f.err
 	}
 
