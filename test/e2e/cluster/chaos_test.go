@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"cmp"
 	"fmt"
 	"math/rand/v2"
 	"os"
@@ -10,6 +9,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/ring/record"
 )
 
 // loadPerFault is the duration of load that a chaos test plans for each fault. It is generous,
@@ -20,9 +21,6 @@ const loadPerFault = time.Minute
 // each on a separate simulated host. A fault that is limited to one zone must not fail any write or
 // query. Larger faults may fail requests, but must not cause wrong results. The cluster must
 // recover after each fault, and all acknowledged samples must be present at the end.
-//
-// A zone that has lost a disk does not count toward the read quorum for about 3 hours. For the rest
-// of the test, a fault in a different zone therefore affects two zones.
 func TestChaos(t *testing.T) {
 	if *faultCount == 0 {
 		t.Skip("requires -e2e.faults")
@@ -44,15 +42,13 @@ func TestChaos(t *testing.T) {
 	s.startLoad(cfg)
 	s.lenientPhase("warm-up", nil, 40, 20)
 	rnd := forkRand(newRand(t))
-	var diskLossZone string
-	faults := s.faults(&diskLossZone)
+	faults := s.faults()
 	for round := range *faultCount {
 		f := faults[rnd.IntN(len(faults))]
 		name := fmt.Sprintf("round %d, %s", round, f.name)
 		t.Log(name)
 		action := f.prepare(rnd)
-		secondZone := diskLossZone != "" && action.zone != "" && action.zone != diskLossZone
-		if f.tolerated && !secondZone {
+		if f.tolerated {
 			s.strictPhase(name, action.begin, 40+rnd.IntN(400), 20)
 			s.strictPhase(name+", reverted", action.end, reconnectWrites, 20)
 		} else {
@@ -78,6 +74,26 @@ func (s *scenario) healthy() bool {
 	return len(w.Failed)+len(q.Failed) == 0 && w.OK > 0 && q.OK > 0
 }
 
+// awaitSettled returns the membership record once no querier knows of a pending change.
+func (s *scenario) awaitSettled() (rec *record.Record) {
+	for _, n := range s.With("querier") {
+		s.waitFor("the record of "+n.Name+" settles", func() bool {
+			var page struct{ Record record.Record }
+			s.getJSON(n, "/ring", &page)
+			rec = &page.Record
+			return !rec.Pending()
+		})
+	}
+	return rec
+}
+
+// queryOnlyAfterFloor stops the queries that need the bucket because a disk was lost.
+func (s *scenario) queryOnlyAfterFloor() {
+	floor, cfg := time.UnixMilli(s.awaitSettled().Floor), s.load.cfg
+	s.load.skippedScrapes.Store(max(0, int64(floor.Sub(cfg.Start)/cfg.Interval)))
+	s.awaitRequests("earlier queries end", 0, 20)
+}
+
 // fault is a kind of failure that TestChaos can inject.
 type fault struct {
 	name      string
@@ -88,12 +104,10 @@ type fault struct {
 // faultAction is a fault whose targets have been chosen.
 type faultAction struct {
 	begin, end func() // begin injects the fault, and end reverts it.
-	zone       string // The zone whose ingesters become unavailable, if there is exactly one.
 }
 
-// faults returns all kinds of faults. The first lost disk sets diskLossZone. Later disks are lost in
-// the same zone, because lost disks in two zones could lose acknowledged samples.
-func (s *scenario) faults(diskLossZone *string) []fault {
+// faults returns all kinds of faults.
+func (s *scenario) faults() []fault {
 	pickIngesters := func(rnd *rand.Rand) []*Node { // Picks one or more ingesters of a random zone.
 		nodes := s.InZone(zones[rnd.IntN(len(zones))], "ingester")
 		return nodes[:1+rnd.IntN(len(nodes))]
@@ -110,56 +124,47 @@ func (s *scenario) faults(diskLossZone *string) []fault {
 	return []fault{
 		{"ingesters of a zone are killed", true, func(rnd *rand.Rand) faultAction {
 			nodes := pickIngesters(rnd)
-			return faultAction{func() { s.kill(nodes...) }, func() { s.start(nodes...) }, nodes[0].Zone}
+			return faultAction{func() { s.kill(nodes...) }, func() { s.start(nodes...) }}
 		}},
 		{"ingesters of a zone are paused", true, func(rnd *rand.Rand) faultAction {
 			nodes := pickIngesters(rnd)
 			return faultAction{
 				each(nodes, func(n *Node) error { return n.Pause() }),
 				each(nodes, func(n *Node) error { return n.Resume() }),
-				nodes[0].Zone,
 			}
 		}},
 		{"hosts of a zone are disconnected", true, func(rnd *rand.Rand) faultAction {
 			nodes := pickIngesters(rnd)
-			return faultAction{each(nodes, disconnect), each(nodes, reconnect), nodes[0].Zone}
+			return faultAction{each(nodes, disconnect), each(nodes, reconnect)}
 		}},
 		{"a process is restarted", true, func(rnd *rand.Rand) faultAction {
 			n := s.Nodes[rnd.IntN(len(s.Nodes))]
-			action := faultAction{
+			return faultAction{
 				begin: func() { require.NoError(s.t, n.Terminate(startTimeout)) },
 				end:   func() { s.start(n) },
 			}
-			if slices.Contains(s.With("ingester"), n) {
-				action.zone = n.Zone
-			}
-			return action
 		}},
 		{"an ingester is flushed", true, func(rnd *rand.Rand) faultAction {
 			n := s.With("ingester")[rnd.IntN(len(s.With("ingester")))]
 			return faultAction{begin: func() { require.True(s.t, s.flush(n)) }, end: func() {}}
 		}},
 		{"an ingester loses its disk", true, func(rnd *rand.Rand) faultAction {
-			*diskLossZone = cmp.Or(*diskLossZone, pickIngesters(rnd)[0].Zone)
-			n := s.InZone(*diskLossZone, "ingester")[0]
+			n := pickIngesters(rnd)[0]
 			return faultAction{func() {
 				s.kill(n)
 				s.wipe(n)
 				s.start(n)
-			}, func() {
-				// Upload all replicas, so that no sample depends on the lost disk.
-				for _, n := range s.With("ingester") {
-					require.True(s.t, s.flush(n))
-				}
-			}, n.Zone}
+			}, func() { s.awaitSettled() }}
 		}},
 		{"the bucket is unavailable", true, func(*rand.Rand) faultAction {
 			return faultAction{begin: func() {
+				s.queryOnlyAfterFloor()
 				require.NoError(s.t, os.Rename(s.Bucket(), s.Bucket()+".away"))
 				require.NoError(s.t, os.WriteFile(s.Bucket(), nil, 0o600))
 			}, end: func() {
 				require.NoError(s.t, os.Remove(s.Bucket()))
 				require.NoError(s.t, os.Rename(s.Bucket()+".away", s.Bucket()))
+				s.load.skippedScrapes.Store(0)
 			}}
 		}},
 		{"a frontend is killed", false, func(rnd *rand.Rand) faultAction {

@@ -63,6 +63,8 @@ type Load struct {
 	newest     []int           // By chunk: one past the newest scrape that a writer has started to send.
 	unready    map[string]bool // By URL: true if the last readiness probe failed.
 	roundRobin atomic.Int64
+	// skippedScrapes is added to firstQueriedScrape.
+	skippedScrapes atomic.Int64
 }
 
 // NewLoad validates cfg and returns a Load that writes to the base URLs in writeTo and queries the
@@ -307,12 +309,13 @@ func (l *Load) query(ctx context.Context, rnd *rand.Rand) error {
 	l.mu.Lock()
 	to := l.newest[l.plan.Chunk(pod)]
 	l.mu.Unlock()
-	if to <= firstQueriedScrape {
+	first := firstQueriedScrape + int(l.skippedScrapes.Load())
+	if to <= first {
 		return nil
 	}
-	from := max(firstQueriedScrape, to-recentScrapes)
+	from := max(first, to-recentScrapes)
 	if rnd.IntN(4) == 0 {
-		from = firstQueriedScrape + rnd.IntN(to-firstQueriedScrape)
+		from = first + rnd.IntN(to-first)
 	}
 	part := loadverify.Part{FirstPod: pod, LastPod: pod + 1, From: from, To: to}
 	var a Attempt

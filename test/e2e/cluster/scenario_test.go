@@ -2,7 +2,9 @@ package cluster
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
+	"net/http"
 	"os"
 	"slices"
 	"strings"
@@ -286,6 +288,14 @@ func (s *scenario) client(n *Node) *client.Client {
 	c := client.Duramen(n.URL(), s.load.cfg.Tenant)
 	s.t.Cleanup(c.CloseIdle)
 	return c
+}
+
+func (s *scenario) getJSON(n *Node, path string, v any) {
+	s.t.Helper()
+	res, err := s.client(n).Get(s.t.Context(), path)
+	require.NoError(s.t, err)
+	require.Equal(s.t, http.StatusOK, res.Status, "%s %s: %s", n.Name, path, res.Body)
+	require.NoError(s.t, json.Unmarshal([]byte(res.Body), v))
 }
 
 const (

@@ -222,14 +222,6 @@ func (u *upgrade) awaitSpareZone() {
 	}
 }
 
-func (u *upgrade) getJSON(n *Node, path string, v any) {
-	u.t.Helper()
-	res, err := u.client(n).Get(u.t.Context(), path)
-	require.NoError(u.t, err)
-	require.Equal(u.t, http.StatusOK, res.Status, "%s %s: %s", n.Name, path, res.Body)
-	require.NoError(u.t, json.Unmarshal([]byte(res.Body), v))
-}
-
 // post sends a request that must succeed, and returns the body of the response.
 func (u *upgrade) post(n *Node, tenant, path string, body ...string) string {
 	u.t.Helper()
