@@ -1,8 +1,10 @@
 package deploy
 
 import (
+	"os"
 	"os/exec"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -41,6 +43,15 @@ func TestSystemdUnit(t *testing.T) {
 		"--threshold=25", repoPath(t, "deploy/systemd/duramen.service"))
 	out, err := cmd.CombinedOutput()
 	require.NoError(t, err, "%s", out)
+}
+
+// systemd deletes the private /tmp and, by default, the runtime directory at each restart.
+func TestSystemdUnitKeepsMarker(t *testing.T) {
+	unit, err := os.ReadFile(repoPath(t, "deploy/systemd/duramen.service"))
+	require.NoError(t, err)
+	require.Subset(t, strings.Split(string(unit), "\n"), []string{
+		"Environment=DURAMEN_RING_MARKER_DIR=/run/duramen", "RuntimeDirectory=duramen", "RuntimeDirectoryPreserve=yes",
+	})
 }
 
 // repoPath returns the absolute path of a file that is named relative to the repository root.
