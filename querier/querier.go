@@ -37,6 +37,8 @@ type Options struct {
 	// ClockCheck detects a wrong system clock. Queries hide samples beyond the retention period
 	// only while it reports the clock as trustworthy.
 	ClockCheck wallclock.Check
+	// BucketGap is the value of tiered.Options.BucketGap.
+	BucketGap func(ctx context.Context, readsBlocks bool) (warning, err error)
 }
 
 // BuildInfo is the response of /api/v1/status/buildinfo. Clients such as Grafana use Version to
@@ -76,7 +78,9 @@ func New(
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
-	storageOpts := tiered.Options{LookbackDelta: cfg.LookbackDelta, ClockCheck: opts.ClockCheck}
+	storageOpts := tiered.Options{
+		LookbackDelta: cfg.LookbackDelta, ClockCheck: opts.ClockCheck, BucketGap: opts.BucketGap,
+	}
 	s := tiered.New(storageOpts, recent, store, manifests, limits, now, log, reg)
 	e := engine.New(cfg, opts.Resources, s, limits, now, log, reg)
 	a := api.New(cfg, opts.Options, e, s, extras, manifests, limits, now, log, reg)

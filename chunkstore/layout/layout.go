@@ -65,6 +65,7 @@ func Kinds() []Kind {
 		{Name: "tenant deletion mark", Pattern: "__markers__/<tenant>/", Copy: Skipped, Outlives: true},
 
 		{Name: "identity", Pattern: "~duramen/identity.json", Copy: Dedicated},
+		{Name: "receipt", Pattern: "~duramen/receipts/", Copy: Dedicated},
 		{Name: "time of the last backup", Pattern: "~duramen/last-backup", Copy: Skipped},
 		// A restored bucket must not wait for the disks of the old cluster. Running ingesters write the record back.
 		{Name: "membership record", Pattern: "~duramen/ring/", Copy: Skipped},

@@ -204,6 +204,7 @@ func (o *Owner) invalidateIfCorrupt(c *tenantState, err error) error {
 	if errkind.Of(err) == errkind.Corrupt {
 		o.metrics.corrupt.Inc()
 		c.current.Store(nil)
+		c.summary.Store(nil)
 	}
 	return err
 }

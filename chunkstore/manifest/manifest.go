@@ -11,9 +11,10 @@
 // block, and Swap replaces blocks after a compaction. Package reader reads the blocks that a
 // version lists.
 //
-// Two terms are used throughout. The sources of a block are the level 1 blocks from which it was
+// Three terms are used throughout. The sources of a block are the level 1 blocks from which it was
 // compacted. A foreign block is a block that Duramen did not write, for example a block from
-// Cortex, Mimir or Thanos.
+// Cortex, Mimir or Thanos. A summary is a version without its blocks, which suffices for a query that
+// reads only ingesters.
 package manifest
 
 import (

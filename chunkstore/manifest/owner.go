@@ -104,7 +104,7 @@ func (o *Owner) NewestVersion(tenantID string) uint64 {
 		return 0
 	}
 	newest := c.announced.Load()
-	if m := c.current.Load(); m != nil {
+	if m := c.currentOrSummary(); m != nil {
 		newest = max(newest, m.Version)
 	}
 	return newest
@@ -120,6 +120,8 @@ type tenantState struct {
 	lockCh chan struct{}
 	// current is the cached manifest, or nil if none is loaded. Writes require the tenant lock.
 	current atomic.Pointer[Manifest]
+	// summary is a value from OfferSummary, or nil.
+	summary atomic.Pointer[Manifest]
 	// confirmed is when current was last known to be the newest version, according to Owner.now.
 	// The zero time means unconfirmed. It is guarded by the tenant lock.
 	confirmed time.Time
@@ -319,7 +321,10 @@ func (o *Owner) release(c *tenantState) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	c.users--
-	m := c.current.Load()
+	if c.current.Load() != nil {
+		c.summary.Store(nil)
+	}
+	m := c.currentOrSummary()
 	if m == nil && c.users == 0 {
 		o.evict(c)
 		return

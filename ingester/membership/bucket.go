@@ -23,14 +23,25 @@ func (m *Membership) refresh(ctx context.Context) (*record.Record, error) {
 	defer cancel()
 	rec, err := recordstore.Latest(ctx, m.opts.Bucket, m.knownRecord())
 	// Queries through the other record would miss the samples of this disk, and the reverse.
-	s, diverged := m.disk.state.Load(), errors.Is(err, recordstore.ErrDiverged)
-	if (err == nil || diverged) && diverged != s.Diverged {
-		err = errors.Join(err, m.disk.update(func(s *state) { s.Diverged = diverged }))
+	if errors.Is(err, recordstore.ErrDiverged) && !m.disk.state.Load().Diverged {
+		err = errors.Join(err, m.disk.update(func(s *state) { s.Diverged = true }))
 	}
 	if err != nil {
 		return nil, err
 	}
 	return rec, m.adopt(rec)
+}
+
+// endDivergence lets the ingester serve again once the other record is gone. The samples of the other
+// cluster are only in the bucket, so the floor must cover them first.
+func (m *Membership) endDivergence(ctx context.Context) error {
+	if err := m.update(ctx, func(next *record.Record) error {
+		next.RaiseFloor(m.sampleHorizon())
+		return nil
+	}); err != nil {
+		return err
+	}
+	return m.disk.update(func(s *state) { s.Diverged = false })
 }
 
 // knownRecord returns the record from which the bucket's record must descend, or nil. An ingester that has
@@ -54,6 +65,14 @@ func (m *Membership) adopt(rec *record.Record) error {
 func (m *Membership) put(ctx context.Context, change func(*record.Record) error) (*record.Record, error) {
 	ctx, cancel := context.WithTimeout(ctx, bucketTimeout)
 	defer cancel()
+	err := m.shared.findUploads(ctx)
+	if errors.Is(err, errOtherBucket) { // Update would add a lost range.
+		err = m.confirmOutdatedBucket(ctx)
+	}
+	if err != nil {
+		return nil, err
+	}
+
 	return recordstore.Update(ctx, m.opts.Bucket, m.knownRecord(), func(next *record.Record) error {
 		if err := prepareRecord(next, m.opts.Bucket); err != nil {
 			return err

@@ -57,7 +57,7 @@ type state struct {
 	Witnessed map[string]string `json:"witnessed,omitempty"`
 	Unknown   string            `json:"unknown_run,omitempty"`
 
-	// Diverged is true while the bucket has a record that does not descend from Record.
+	// Diverged is set if the bucket has a record that does not descend from Record. endDivergence clears it.
 	Diverged bool `json:"diverged,omitempty"`
 
 	self *record.Disk // the entry in Record, or nil

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"time"
 
 	"github.com/duramendb/duramen/ring/gossip"
 	"github.com/duramendb/duramen/ring/instance"
@@ -93,6 +94,7 @@ func (m *Membership) beginFirstRun(ctx context.Context, rec *record.Record) erro
 // checkNeighbors returns an error if gossip shows that this process is misconfigured.
 func (m *Membership) checkNeighbors(latest *record.Record) error {
 	if address := m.node.FindDuplicate(); address != "" {
+		m.duplicateSeen = time.Now()
 		return fmt.Errorf("duplicate instance ID: the process at %s also uses %q; set a different "+
 			"-ring.instance-id on one of them", address, m.opts.Instance)
 	}
@@ -121,10 +123,8 @@ func (m *Membership) prepareJoin(ctx context.Context, latest *record.Record) (fu
 		if err := rec.CheckOpen(); err != nil {
 			return err
 		}
-		// Two processes that cannot see each other would otherwise replace each other forever.
-		if other := rec.Holder(m.opts.Instance); other != nil && other.Joined > *m.firstEpoch {
-			return fmt.Errorf("duplicate instance ID: another disk has joined as %q; stop this process, or stop the "+
-				"other one and restart this process", m.opts.Instance)
+		if err := m.checkReplaceable(rec.Holder(m.opts.Instance)); err != nil {
+			return err
 		}
 		return rec.CheckIntroduced(math.MaxUint64, func(d record.Disk) bool {
 			// With 2 zones, the disk that this disk replaces can be the only one of a required zone.
@@ -152,6 +152,25 @@ func (m *Membership) prepareJoin(ctx context.Context, latest *record.Record) (fu
 		}
 		return next.Join(m.position(), m.opts.Factor)
 	}, err
+}
+
+// duplicateWait is long enough for gossip to reveal a process with the same instance ID.
+const duplicateWait = 3 * time.Minute
+
+// checkReplaceable returns an error if other, which may be nil, has recently joined with this instance ID. Two
+// processes that have not yet seen each other would otherwise replace each other continuously.
+func (m *Membership) checkReplaceable(other *record.Disk) error {
+	if other == nil || other.Joined <= *m.firstEpoch {
+		return nil
+	}
+	if other.Joined != m.duplicateJoined {
+		m.duplicateJoined, m.duplicateSeen = other.Joined, time.Now()
+	}
+	if time.Since(m.duplicateSeen) >= duplicateWait {
+		return nil
+	}
+	return fmt.Errorf("duplicate instance ID: another disk has joined as %q; stop one of the two processes",
+		m.opts.Instance)
 }
 
 var errUploadsFirst = errors.New("the ingester uploads its earlier samples before it joins the ring")

@@ -23,6 +23,7 @@ import (
 	"time"
 
 	"github.com/duramendb/duramen/chunkstore/bucket/identity"
+	"github.com/duramendb/duramen/chunkstore/receipt"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/ring/gossip"
@@ -72,10 +73,12 @@ type Options struct {
 
 // Membership takes the steps of the protocol for one ingester. It is safe for concurrent use.
 type Membership struct {
-	opts Options
-	disk *Disk
-	node *gossip.Node
-	log  *slog.Logger
+	opts     Options
+	disk     *Disk
+	node     *gossip.Node
+	log      *slog.Logger
+	shared   *SharedBucketCheck
+	receipts *receipt.Sequence
 	// previous describes the samples that the disk received without a record, or is nil.
 	previous *previousRing
 
@@ -90,6 +93,9 @@ type Membership struct {
 	registered bool         // true if that attempt was a registration
 	lastPoll   time.Time
 	deadSince  map[string]time.Time // by storage ID
+	// These fields describe the latest other disk with this instance ID.
+	duplicateJoined uint64
+	duplicateSeen   time.Time
 
 	uploaded  atomic.Pointer[record.Report] // has only the fields about uploads
 	storedRun atomic.Pointer[record.StoredRun]
@@ -102,6 +108,8 @@ func New(opts Options) (*Membership, error) {
 	m := &Membership{
 		opts: opts, disk: opts.Disk, node: opts.Node, log: opts.Log, ready: make(chan struct{}),
 		scaleDown: scaleDown{wake: make(chan struct{}, 1)},
+		shared:    &SharedBucketCheck{Bucket: opts.Bucket, Node: opts.Node},
+		receipts:  newReceipts(opts.Disk.dir, opts.Bucket),
 	}
 	m.uploaded.Store(&record.Report{})
 	m.storedRun.Store(&record.StoredRun{})
@@ -122,7 +130,7 @@ func (m *Membership) starting(ctx context.Context) error {
 	// The loops must outlive ctx, because the ingester leaves the ring while it stops.
 	background, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	m.cancel = cancel
-	for _, loop := range []func(context.Context){m.storeRecords, m.takeSteps, m.uploadForChanges} {
+	for _, loop := range []func(context.Context){m.storeRecords, m.takeSteps, m.uploadForChanges, m.checkReceipts} {
 		m.loops.Go(func() { loop(background) })
 	}
 	select {
@@ -137,6 +145,7 @@ func (m *Membership) stopping(error) error {
 	left, err := m.leaveIfPrepared()
 	m.cancel()
 	m.loops.Wait()
+	finishReceipts(m.receipts, m.shared.findRuns, m.log)
 	if left {
 		return m.forgetCluster()
 	}
@@ -202,7 +211,7 @@ func (m *Membership) becomeWritable(ctx context.Context) (err error) {
 		case m.joining != nil:
 			err = m.beginFirstRun(ctx, s.Record)
 		case s.Diverged:
-			_, err = m.refresh(ctx)
+			err = m.endDivergence(ctx)
 		case m.checkPosition(s.self) != nil:
 			return m.checkPosition(s.self)
 		case s.Record.Phase != record.Open:
@@ -256,7 +265,7 @@ func (m *Membership) describe(self *ring.Member) {
 	// Until the witnesses have stored the run ID, a restore could erase a stored record unnoticed.
 	if s.Phase == running && s.Record != nil {
 		self.Report = *m.uploaded.Load()
-		self.Report.Run = *m.storedRun.Load()
+		self.Report.Run, self.Report.Receipt = *m.storedRun.Load(), m.receipts.Number()
 		self.Report.Stored, self.Report.Active = s.Record.Epoch, s.active()
 	}
 }

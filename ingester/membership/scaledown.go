@@ -126,7 +126,7 @@ func (m *Membership) retireSelf(next *record.Record) error {
 // forgetCluster lets a released disk join any cluster, with any instance ID and zone.
 func (m *Membership) forgetCluster() error {
 	m.log.Info("left the ring after uploading all samples")
-	return errors.Join(fsutil.Remove(m.preparedPath()), m.disk.dir.LeaveRing(),
+	return errors.Join(fsutil.Remove(m.preparedPath()), fsutil.Remove(m.receipts.Path), m.disk.dir.LeaveRing(),
 		m.disk.update(func(s *state) { s.Record, s.Introduced = nil, 0 }))
 }
 

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/duramendb/duramen/chunkstore/bucket/identity"
+	"github.com/duramendb/duramen/chunkstore/receipt"
 	"github.com/duramendb/duramen/ingester/membership/recordstore"
 	"github.com/duramendb/duramen/internal/datadir"
 	"github.com/duramendb/duramen/internal/service"
@@ -29,11 +30,15 @@ var errClusterUsesBucket = errors.New("a cluster uses this bucket, so neither th
 var errLostRange = errors.New("the cluster that used this bucket has lost samples, and a single node does not " +
 	"warn of that in queries; to accept this, delete " + recordstore.Prefix + " in the bucket")
 
+var errOutdatedBucket = errors.New("the bucket is an outdated copy, so queries can miss uploaded samples; see " +
+	"docs/how-to/backup-and-restore.md")
+
 // Reservation records in the background that a single node uses the bucket. No cluster can then start
 // without the samples of that node. It is safe for concurrent use.
 type Reservation struct {
 	storageID string
 	bucket    *identity.Guard
+	receipts  *receipt.Sequence
 	log       *slog.Logger
 	conflict  atomic.Pointer[error] // see Check
 }
@@ -61,27 +66,34 @@ func NewReservation(dir *datadir.Dir, bkt *identity.Guard, log *slog.Logger) (*R
 			"member, and queries would miss those of the other members. Set -memberlist.join, or drain all ingesters "+
 			"and then use an empty directory with the same bucket. See docs/how-to/change-replication.md", dir.Path())
 	}
-	return &Reservation{storageID: dir.StorageID(), bucket: bkt, log: log}, dir.RemoveRingState()
+	r := &Reservation{storageID: dir.StorageID(), bucket: bkt, receipts: newReceipts(dir, bkt), log: log}
+	return r, dir.RemoveRingState()
 }
 
-// Run writes the record once, and then waits until ctx is done.
+// Run writes the record once, and then checks the receipts in the bucket until ctx is done.
 func (r *Reservation) Run(ctx context.Context) error {
+	reserved := false
 	for range service.Ticks(ctx, service.Schedule{Interval: reserveInterval, AtStart: true}) {
 		if r.bucket.FormatLevel() < version.RecordLevel { // The level itself keeps new clusters out.
 			continue
 		}
 		attempt, cancel := context.WithTimeout(ctx, bucketTimeout)
-		_, err := recordstore.Update(attempt, r.bucket, nil, r.reserve)
+		var err error
+		if !reserved {
+			_, err = recordstore.Update(attempt, r.bucket, nil, r.reserve)
+		}
+		if reserved = err == nil; reserved {
+			err = r.receipts.Advance(attempt, func() error { return errOutdatedBucket })
+		}
 		cancel()
-		if err == nil || errors.Is(err, errClusterUsesBucket) || errors.Is(err, errLostRange) {
+
+		if err == nil || slices.Contains([]error{errClusterUsesBucket, errLostRange, errOutdatedBucket}, err) {
 			r.conflict.Store(&err)
+		} else if ctx.Err() == nil {
+			r.log.Warn("recording this single node in the bucket failed, retrying", "err", err)
 		}
-		if err == nil || ctx.Err() != nil {
-			break
-		}
-		r.log.Warn("recording this single node in the bucket failed, retrying", "err", err)
 	}
-	<-ctx.Done()
+	finishReceipts(r.receipts, func(context.Context) error { return nil }, r.log) //nolint:contextcheck // ctx is done.
 	return ctx.Err()
 }
 
@@ -100,7 +112,8 @@ func (r *Reservation) reserve(next *record.Record) error {
 	return err
 }
 
-// Check is a health check that fails if the record lists the ingesters or the losses of a cluster.
+// Check is a health check that fails if the record lists the ingesters or the losses of a cluster, or if the
+// bucket is an outdated copy.
 func (r *Reservation) Check() error {
 	if err := r.conflict.Load(); err != nil {
 		return *err

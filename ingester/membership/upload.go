@@ -53,7 +53,7 @@ func (m *Membership) upload(ctx context.Context, observe func(error)) error {
 		return err
 	}
 	// The record must not rely on blocks that queries cannot find.
-	if err := (&SharedBucketCheck{Bucket: m.opts.Bucket, Node: m.node}).Run(ctx); err != nil {
+	if err := m.shared.check(ctx); err != nil {
 		return err
 	}
 	before := m.disk.state.Load()

@@ -29,6 +29,8 @@ const (
 	ProblemState = "state"
 	// ProblemRecord means that an ingester cannot read or change the membership record.
 	ProblemRecord = "record"
+	// ProblemReceipts means that an ingester cannot check whether its bucket is an outdated copy.
+	ProblemReceipts = "receipts"
 	// ProblemMarker means that an ingester cannot write the marker that proves its disk after a crash.
 	ProblemMarker = "marker"
 	// ProblemUpload means that an ingester fails to upload its samples for a change of the record.

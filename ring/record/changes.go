@@ -15,6 +15,8 @@ type Report struct {
 	Floor          int64  `json:"floor,omitempty"`
 	// Run is the latest run ID that the ingester has stored in its bucket.
 	Run StoredRun `json:"run,omitzero"`
+	// Receipt is the number of the latest receipt that the ingester has found in its bucket.
+	Receipt uint64 `json:"receipt,omitempty"`
 }
 
 // StoredRun is a run ID together with its version in the bucket.

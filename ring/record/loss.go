@@ -37,10 +37,14 @@ func (r *Record) MarkUnproven(d *Disk, damaged bool, end int64) {
 	}
 }
 
-// recordLoss sets the lost range if a whole write quorum may have lost samples. The range has no start,
-// because ingesters can accept samples of any age.
+// recordLoss sets the lost range if a whole write quorum may have lost samples.
 func (r *Record) recordLoss(end int64) {
 	if r.countZones(func(d Disk) bool { return d.Abandoned != 0 || d.Damaged }) >= r.GuaranteedReplicas() {
-		r.Lost = Range{Start: math.MinInt64, End: max(r.Lost.End, end)}
+		r.LoseBefore(end)
 	}
+}
+
+// LoseBefore extends the lost range to all times before end, because ingesters can accept samples of any age.
+func (r *Record) LoseBefore(end int64) {
+	r.Lost = Range{Start: math.MinInt64, End: max(r.Lost.End, end)}
 }

@@ -13,7 +13,7 @@ import (
 // Manifests is a fake manifest source. Refresh replaces Latest with Fresh, if Fresh is set.
 // Calls counts the calls of Current and Refresh.
 type Manifests struct {
-	mu            sync.Mutex // guards Latest and Calls in Current, Known and Refresh
+	mu            sync.Mutex // guards Latest and Calls in Current, Summary and Refresh
 	Latest, Fresh *manifest.Manifest
 	UnlistedBlock ulid.ULID
 	Err           error
@@ -41,8 +41,8 @@ func (f *Manifests) FindUnlistedBlock(context.Context, string) (ulid.ULID, error
 	return f.UnlistedBlock, f.Err
 }
 
-// Known implements querier.Manifests.
-func (f *Manifests) Known(string) *manifest.Manifest {
+// Summary implements querier.Manifests.
+func (f *Manifests) Summary(string) *manifest.Manifest {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.Latest
@@ -134,8 +134,8 @@ func (FixedManifest) FindUnlistedBlock(context.Context, string) (ulid.ULID, erro
 	return ulid.ULID{}, nil
 }
 
-// Known implements querier.Manifests.
-func (f FixedManifest) Known(string) *manifest.Manifest { return f.Manifest }
+// Summary implements querier.Manifests.
+func (f FixedManifest) Summary(string) *manifest.Manifest { return f.Manifest }
 
 // Current implements querier.Manifests.
 func (f FixedManifest) Current(context.Context, string) (*manifest.Manifest, error) {

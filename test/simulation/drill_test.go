@@ -5,6 +5,8 @@ import (
 	"log/slog"
 	"maps"
 	"net/url"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -59,6 +61,52 @@ func TestFaultDrillLostZone(t *testing.T) {
 		require.Empty(t, monitor.advance(time.Minute))
 		requireHealth(ring.LevelOK, "ok")
 	})
+}
+
+// TestFaultDrillMembership checks that each waiting or misconfigured state raises an alert until it is repaired.
+func TestFaultDrillMembership(t *testing.T) {
+	// A fault returns the member that must report it. The key is a part of that member's log.
+	for logged, inject := range map[string]func(*cluster) (_ *member, repair func()){
+		"needs the uploads of the other zones": func(cl *cluster) (*member, func()) {
+			cl.setUploadsDown(true)
+			cl.members[0].cutPower()
+			cl.start(cl.members...)
+			return cl.members[0], func() { cl.setUploadsDown(false) }
+		},
+		"outdated copy": func(cl *cluster) (*member, func()) {
+			cl.drain(cl.members...)
+			single := cl.add("a")
+			single.standalone = true
+			cl.start(single)
+			copied := cl.copyBucket()
+			time.Sleep(time.Minute)
+			single.stop()
+			cl.bucket = copied
+			cl.start(single)
+			return single, func() { require.NoError(cl.t, os.Remove(filepath.Join(single.dir, "receipt.json"))) }
+		},
+		"a cluster uses this bucket": func(cl *cluster) (*member, func()) {
+			members := cl.members
+			single := cl.add("a")
+			cl.sendTo(nil, nil)
+			single.standalone = true
+			cl.start(single)
+			return single, func() { cl.drain(members...) }
+		},
+	} {
+		t.Run(logged, func(t *testing.T) {
+			simulate(t, func(w *world) {
+				cl, _, _, _ := w.threeZones("-memberlist.encryption-keys=" + strings.Repeat("A", 32))
+				cl.sparse.Store(true)
+				m, repair := inject(cl)
+				monitor := newExternalMonitor(w.t, m.running())
+				require.NotEmpty(w.t, monitor.advance(15*time.Minute))
+				require.Regexp(w.t, `msg="health check failed".*`+logged, m.running().logged())
+				repair()
+				require.Empty(w.t, monitor.advance(10*time.Minute))
+			})
+		})
+	}
 }
 
 // externalMonitor evaluates the bundled alerts with Prometheus' rule code, over the metrics of one process.

@@ -45,7 +45,19 @@ var mutations = []struct{ rule, scenario, file, code, replacement string }{
 	{"generation", "TestSnapshotReturnsToItsHost", "ring/record/record.go", "max(d.Joined, d.Started)", "d.Joined"},
 	{
 		"shared bucket", "TestIngesterUsesCopyOfBucket", "ingester/membership/sharedbucket.go",
-		"!r.Running(d)", "true",
+		`run.ID == ""`, "true",
+	},
+	{
+		"receipt in queries", "TestQuerierUsesCopyOfBucket", "ingester/membership/sharedbucket.go",
+		"return errBucketCopy, nil", "return nil, nil",
+	},
+	{
+		"receipt in the record", "TestClusterMovesToCopyOfBucket/floor", "ingester/membership/recordstore/floor.go",
+		"next.LoseBefore(latest.Floor)", "",
+	},
+	{
+		"second cluster", "TestSamplesOfSecondClusterAreKept", "ingester/membership/bucket.go",
+		"next.RaiseFloor(m.sampleHorizon())", "",
 	},
 	{"lost range", "TestWALRemovedInTwoZones", "ring/record/loss.go", ">= r.GuaranteedReplicas()", "< 0"},
 	{

@@ -8,7 +8,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
-	"github.com/duramendb/duramen/chunkstore/bucket/identity"
 	"github.com/duramendb/duramen/ingester/membership/recordstore"
 	"github.com/duramendb/duramen/ring/record"
 )
@@ -87,7 +86,10 @@ func TestClusterRestoredFromBucket(t *testing.T) {
 			m.loseDisk()
 		}
 		cl.deleteObjects(recordstore.Prefix)
+		cl.setBucketDown(true) // The querier's response counts only if most other addresses respond too.
 		cl.launch(a, b, c)
+		time.Sleep(deadAfter)
+		cl.setBucketDown(false)
 		time.Sleep(deadAfter)
 		a.requireWaiting("stop its members")
 		querier.stop()
@@ -205,30 +207,20 @@ func TestNewIngesterWithWrongBucket(t *testing.T) {
 	})
 }
 
-// An operator moves the cluster to a copy of the bucket with a rolling restart.
-func TestIngesterUsesCopyOfBucket(t *testing.T) {
+func TestIngesterReturnsAfterItsReplacementIsLost(t *testing.T) {
 	simulate(t, func(w *world) {
-		cl, a, b, c := w.threeZones()
-		original := cl.bucket
-		c.stop()
-		cl.bucket = bucket.NewInMemory()
-		_, _, err := identity.Copy(w.t.Context(), original, cl.bucket)
-		require.NoError(w.t, err)
-		cl.start(c)
-		cl.bucket = original
+		cl, a, _, _ := w.threeZones()
+		cl.partition([]*member{a}, gossipPort, grpcPort)
+		twin := cl.addTwin(a)
+		cl.start(twin)
+		cl.await(cl.checkSettled)
+		before := cl.record()
+		cl.healNetwork()
+		cl.idle(10 * time.Minute)
+		require.Equal(w.t, before, cl.record(), "two running processes must not replace each other")
 
-		cl.missWrites(b)
-		a.loseDisk()
+		cl.remove(twin)
 		cl.start(a)
-		time.Sleep(time.Minute)
-		cl.awaitComplete()
-		page, err := b.running().clusterPage()
-		require.NoError(w.t, err)
-		require.Regexp(w.t, "shared bucket: .*different copies", page.Reasons)
-
-		c.stop()
-		cl.start(c)
-		cl.forceForget(a, b) // The bucket has missed a run of c, so c is unproven.
-		cl.requireRecovery()
+		cl.awaitHealthy()
 	})
 }

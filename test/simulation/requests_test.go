@@ -13,6 +13,8 @@ import (
 
 const (
 	tenantID = "team"
+	// deleteSeries is a path that needs a selector at its end.
+	deleteSeries = "/prometheus/api/v1/admin/tsdb/delete_series?match[]="
 	// history is longer than any scenario.
 	history = 24 * time.Hour
 )

@@ -1,9 +1,11 @@
 package simulation
 
 import (
+	"strings"
 	"testing"
 	"time"
 
+	"github.com/prometheus/common/model"
 	"github.com/stretchr/testify/require"
 )
 
@@ -61,42 +63,111 @@ func TestShardSizeChanges(t *testing.T) {
 	})
 }
 
-// Queries may warn here, because a restarted querier has no manifest.
-func TestWritesContinueInRestartsWithoutBucket(t *testing.T) {
+// Each member learns the tenant's deletions from the members that restart after it, without a query.
+func TestRollingRestartWithoutBucket(t *testing.T) {
 	simulate(t, func(w *world) {
-		cl, _, _, _ := w.threeZones()
+		cl, a, _, _ := w.threeZones()
+		cl.start(cl.addStateless("querier", "store-gateway"))
+		time.Sleep(10 * time.Second)
+		require.NoError(w.t, a.running().push(sample("deleted", model.Now(), 1)))
+		time.Sleep(time.Minute) // Queries read the time before a disk's first start from the bucket.
+		require.NoError(w.t, a.running().post(deleteSeries+"deleted"))
+		since := time.Now().Add(-time.Minute - 2*time.Second)
+		time.Sleep(5 * time.Second)
+
 		cl.sendTo(cl.members, nil)
 		cl.strict.Store(true)
 		before := cl.record()
 		cl.setBucketDown(true)
-		for _, m := range cl.members {
-			m.stop()
-			cl.start(m)
-			time.Sleep(10 * time.Second)
-			_ = cl.readAll()
+		readRecent := func() {
+			for _, p := range processes(cl.members, "querier") {
+				require.NoError(w.t, cl.read(p, (*process).query, time.Minute))
+				require.NoError(w.t, cl.read(p, (*process).remoteRead, time.Minute))
+				deleted, _, err := p.query("deleted", time.Since(since).Round(time.Second))
+				require.NoError(w.t, err)
+				require.Empty(w.t, deleted)
+			}
 		}
+		for _, between := range []func(){func() {}, readRecent} {
+			for _, m := range cl.members {
+				m.stop()
+				between()
+				cl.start(m)
+				between()
+				time.Sleep(10 * time.Second)
+			}
+		}
+
+		querier := cl.members[3]
+		querier.stop()
+		cl.partition([]*member{querier}, grpcPort)
+		cl.launch(querier)
+		time.Sleep(20 * time.Second)
+		cl.healNetwork()
+		time.Sleep(deadAfter)
+		readRecent()
+
 		cl.setBucketDown(false)
 		cl.awaitComplete()
 		require.Equal(w.t, before, cl.record())
 	})
 }
 
-// The querier keeps running, so it knows the tenant's deletions and lost ranges.
-func TestRecentQueriesContinueInRestartsWithoutBucket(t *testing.T) {
+// The querier dies before it has gossiped a deletion. Its next process has read no manifest when the outage begins.
+func TestDeletionIsKnownWithoutBucket(t *testing.T) {
 	simulate(t, func(w *world) {
-		cl, a, b, c := w.threeZones()
+		cl, _, _, _ := w.threeZones()
 		querier := cl.addStateless("querier", "store-gateway")
 		cl.start(querier)
-		cl.awaitComplete()
-		time.Sleep(2 * time.Minute) // Queries read the time before a disk's first start from the bucket.
-		cl.sendTo(cl.members, nil)
-		cl.strict.Store(true)
-		cl.setBucketDown(true)
-		for _, m := range []*member{a, b, c} {
-			m.stop()
-			require.NoError(w.t, cl.read(querier.running(), (*process).query, time.Minute))
-			cl.start(m)
-			require.NoError(w.t, cl.read(querier.running(), (*process).query, time.Minute))
+		time.Sleep(2 * time.Minute)
+		cl.sendTo(nil, nil)
+		time.Sleep(5 * time.Second)
+		cl.partition([]*member{querier}, gossipPort)
+		require.NoError(w.t, querier.running().post(deleteSeries+"m"))
+		for _, m := range cl.members[:3] {
+			m.bucketDown.Store(true)
 		}
+		querier.kill()
+		cl.healNetwork()
+		cl.start(querier)
+
+		cl.setBucketDown(true)
+		for _, wantWarnings := range []int{1, 0} {
+			result, warnings, err := querier.running().query("m", time.Minute)
+			require.NoError(w.t, err)
+			require.LessOrEqual(w.t, len(warnings), wantWarnings)
+			require.True(w.t, len(result) == 0 || len(warnings) > 0, "deleted samples are shown without a warning")
+			time.Sleep(5 * time.Second)
+		}
+	})
+}
+
+// The uploads for one change must serve all ingesters that restart together.
+func TestZoneOfManyIngestersLosesPower(t *testing.T) {
+	const perZone = 10
+	simulate(t, func(w *world) {
+		cl := w.newCluster(unsharded)
+		var zoneA []*member
+		for range perZone {
+			for _, zone := range zones {
+				cl.addMember(zone, zone, "ingester")
+			}
+			zoneA = append(zoneA, cl.members[len(cl.members)-len(zones)])
+		}
+		cl.addStateless("distributor", "querier", "store-gateway")
+		cl.start(cl.members...)
+		w.t.Logf("%d ingesters were ready after %s", perZone*len(zones), time.Since(w.began))
+		cl.awaitHealthy()
+
+		cl.strict.Store(true)
+		for _, m := range zoneA {
+			m.cutPower()
+		}
+		began, epoch := time.Now(), cl.record().Epoch
+		cl.start(zoneA...)
+		cl.awaitHealthy()
+		w.t.Logf("the zone settled after %s and %d epochs", time.Since(began), cl.record().Epoch-epoch)
+		require.Less(w.t, time.Since(began), 30*time.Second)
+		require.LessOrEqual(w.t, strings.Count(cl.members[1].running().logged(), "uploading all samples"), 3)
 	})
 }

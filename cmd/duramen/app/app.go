@@ -56,6 +56,7 @@ import (
 	"github.com/duramendb/duramen/querier"
 	"github.com/duramendb/duramen/querier/metricusage"
 	"github.com/duramendb/duramen/querier/storage/fanout"
+	"github.com/duramendb/duramen/querier/storage/peermanifest"
 	"github.com/duramendb/duramen/ring/gossip"
 	"github.com/duramendb/duramen/ring/memberrpc"
 	"github.com/duramendb/duramen/ring/peersync"
@@ -101,6 +102,8 @@ type App struct {
 	membership         *membership.Membership  // nil unless this is an ingester in a cluster
 	disk               *membership.Disk        // nil like membership
 	reservation        *membership.Reservation // nil unless this is a single node
+	sharedBucket       *membership.SharedBucketCheck
+	peerManifests      *peermanifest.Manifests
 	store              *bucketstore.Store
 	reader             *reader.Reader // reads blocks through store or through storeGatewayClient
 	querier            *querier.Querier

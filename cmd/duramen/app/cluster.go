@@ -10,6 +10,7 @@ import (
 
 	"github.com/duramendb/duramen/ingester/rpc"
 	"github.com/duramendb/duramen/internal/service"
+	"github.com/duramendb/duramen/querier/storage/peermanifest"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/ring/gossip"
 	"github.com/duramendb/duramen/ring/instance"
@@ -151,6 +152,9 @@ func buildPeers(a *App) (*service.Service, error) {
 	}
 	a.peerSync = peersync.New(a.instanceID, a.ring, a.peers, rpc.ExchangeMembers)
 	a.members = memberrpc.New(a.instanceID, a.ring, a.peers)
+	if a.manifests != nil {
+		a.peerManifests = peermanifest.New(a.manifests, a.members, a.guardedBucket.Verify, a.logger("manifest"))
+	}
 	return service.NewService("peers", service.Phases{Running: func(ctx context.Context) error {
 		var misdirected, stale <-chan struct{}
 		if a.pushClient != nil {

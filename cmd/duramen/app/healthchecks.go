@@ -56,9 +56,6 @@ func (a *App) healthChecks() []health.Check {
 			checks = append(checks, health.Check{Name: "backup", Interval: backup.CheckInterval, Run: run})
 		case "peers":
 			add(admin.CheckZones, a.peerSync.CheckZones)
-			if a.guardedBucket != nil {
-				checks = append(checks, health.Check{Name: "shared bucket", Run: c.whileRunning(a.sharedBucketCheck())})
-			}
 		case "ingester":
 			add(admin.CheckDiskSpace, a.ingester.CheckSpace)
 			add("deleted ranges", a.ingester.CheckDeletedWrites)

@@ -3,10 +3,8 @@ package app
 import (
 	"cmp"
 	"context"
-	"errors"
 	"os"
 	"strings"
-	"time"
 
 	"github.com/duramendb/duramen/ingester/membership"
 	"github.com/duramendb/duramen/internal/errkind"
@@ -80,16 +78,10 @@ func (l localIngester) CheckWrite(epoch uint64) error {
 	return l.Disk.CheckWrite(epoch)
 }
 
-// sharedBucketCheck returns a health check that fails if this member uses a copy of the cluster's bucket.
-func (a *App) sharedBucketCheck() func(context.Context) error {
-	check := &membership.SharedBucketCheck{Bucket: a.guardedBucket, Node: a.ring}
-	return func(ctx context.Context) error {
-		// The check of the bucket reports a slow or unavailable bucket.
-		ctx, cancel := context.WithTimeout(ctx, time.Second)
-		defer cancel()
-		if err := check.Run(ctx); errors.Is(err, membership.ErrOtherBucket) {
-			return err
-		}
-		return nil
-	}
+// buildSharedBucket builds the service that detects that this member uses a copy of the cluster's bucket.
+func buildSharedBucket(a *App) (*service.Service, error) {
+	a.sharedBucket = &membership.SharedBucketCheck{Bucket: a.guardedBucket, Node: a.ring, Since: a.now()}
+	return service.NewService("shared bucket", service.Phases{Running: a.sharedBucket.Run}), nil
 }
+
+func (a *App) checkSharedBucket(context.Context) error { return a.sharedBucket.Problem() }

@@ -96,29 +96,31 @@ func TestComponentOrderOfEachTarget(t *testing.T) {
 			"compactor, store, metric usage, querier, ha pairs, distributor, "+
 			"rules, notifier, recent metrics, ruler, pushgateway, usage series, own metrics",
 		names("-own-metrics.enabled"))
-	require.Equal(t, "bucket, manifests, ring, peers, store, store gateway, grpc server, membership",
+	require.Equal(t, "bucket, manifests, ring, peers, shared bucket, "+
+		"store, store gateway, grpc server, membership",
 		names("-target=store-gateway"))
 	require.Equal(t,
-		"bucket, manifests, disk, ring, peers, reconciler, ingester, ha voter, "+
+		"bucket, manifests, disk, ring, peers, shared bucket, reconciler, ingester, ha voter, "+
 			"compactor, store, fan-out, metric usage, querier, replicator, ha pairs, "+
 			"distributor, rules, "+
-			"notifier, ruler, pushgateway, store gateway, grpc server, membership, ingester membership, usage series",
+			"notifier, ruler, pushgateway, store gateway, grpc server, membership, ingester membership, "+
+			"peer manifests, usage series",
 		names("-memberlist.join=a:1", "-own-metrics.enabled"))
 	require.Equal(t, "ring, peers, replicator, ha pairs, distributor, grpc server, membership",
 		names("-target=distributor"))
-	require.Equal(t, "bucket, manifests, ring, peers, "+
-		"store-gateways, fan-out, metric usage, querier, rules, notifier, grpc server, membership",
+	require.Equal(t, "bucket, manifests, ring, peers, shared bucket, "+
+		"store-gateways, fan-out, metric usage, querier, rules, notifier, grpc server, membership, peer manifests",
 		names("-target=querier"))
-	require.Equal(t, "bucket, manifests, ring, peers, "+
-		"reconciler, compactor, grpc server, membership", names("-target=compactor"))
+	require.Equal(t, "bucket, manifests, ring, peers, shared bucket, "+
+		"reconciler, compactor, grpc server, membership, peer manifests", names("-target=compactor"))
 	require.Equal(t,
-		"bucket, manifests, ring, peers, "+
+		"bucket, manifests, ring, peers, shared bucket, "+
 			"store-gateways, fan-out, metric usage, querier, replicator, ha pairs, "+
 			"distributor, rules, notifier, ruler, "+
-			"pushgateway, grpc server, membership", names("-target=ruler"))
+			"pushgateway, grpc server, membership, peer manifests", names("-target=ruler"))
 	require.Equal(t,
-		"bucket, manifests, ring, peers, reconciler, "+
+		"bucket, manifests, ring, peers, shared bucket, reconciler, "+
 			"compactor, store, fan-out, metric usage, querier, replicator, ha pairs, "+
 			"distributor, rules, notifier, ruler, "+
-			"pushgateway, store gateway, grpc server, membership", names("-target=backend"))
+			"pushgateway, store gateway, grpc server, membership, peer manifests", names("-target=backend"))
 }

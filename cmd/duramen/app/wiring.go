@@ -91,6 +91,7 @@ func wiring(cfg Config) []component {
 		{"disk", clustered && ingests, buildDisk, nil},
 		{"ring", clustered, buildRing, (*App).checkRing},
 		{"peers", clustered, buildPeers, (*App).checkPeers},
+		{"shared bucket", clustered && cfg.usesBucket(), buildSharedBucket, (*App).checkSharedBucket},
 		{"reconciler", compacts, buildReconciler, nil},
 		{"ingester", ingests, buildIngester, (*App).checkIngester},
 		{"ha voter", ingests, buildHAVoter, nil},
@@ -112,6 +113,7 @@ func wiring(cfg Config) []component {
 		{"grpc server", clustered, buildGRPC, nil},
 		{"membership", clustered, buildMembership, nil},
 		{"ingester membership", clustered && ingests, buildIngesterMembership, nil},
+		{"peer manifests", clustered && (ingests || queries || compacts), buildPeerManifests, nil},
 		{"usage series", rules && cfg.OwnMetrics.Enabled, buildUsageRecorder, nil},
 		{"own metrics", cfg.selfMonitoring(), buildSelfMonitoring, nil},
 	}
@@ -130,6 +132,11 @@ func buildManifests(a *App) (*service.Service, error) {
 	opts := manifest.OwnerOptions{CacheBytes: a.memory.Bytes(memory.Manifests), ClockCheck: a.clock.Check}
 	a.manifests = manifest.NewOwnerWithOptions(opts, a.guardedBucket, a.now, a.logger("manifest"), a.reg)
 	return nil, nil
+}
+
+// buildPeerManifests builds the service that lets a member start during a bucket outage without query warnings.
+func buildPeerManifests(a *App) (*service.Service, error) {
+	return a.peerManifests.Service(), nil
 }
 
 func buildReconciler(a *App) (_ *service.Service, err error) {
@@ -289,13 +296,16 @@ func buildQuerier(a *App) (_ *service.Service, err error) {
 	opts.Accounts, opts.Pressure = a.accounts, a.pressure.Pressure
 	opts.ResultCacheBytes = a.memory.Bytes(memory.ResultCache)
 
+	var manifests querier.Manifests = a.manifests
 	if a.ring != nil {
+		manifests = a.peerManifests
 		opts.Peers = split.NewPeers(a.instanceID, a.ring, a.peers)
+		opts.BucketGap = a.sharedBucket.Gap
 	}
 
 	recent := a.recentData()
 	a.querier, err = querier.New(
-		a.cfg.Querier, opts, recent, recent, a.reader, a.manifests, a.limits, a.now, a.logger("querier"), a.reg)
+		a.cfg.Querier, opts, recent, recent, a.reader, manifests, a.limits, a.now, a.logger("querier"), a.reg)
 	if err != nil {
 		return nil, err
 	}

@@ -1,8 +1,10 @@
 package bucket
 
 import (
+	"context"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"path/filepath"
 	"strings"
@@ -19,6 +21,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/bucket/buckettest"
 	"github.com/duramendb/duramen/chunkstore/layout"
 	"github.com/duramendb/duramen/chunkstore/manifest"
+	"github.com/duramendb/duramen/chunkstore/receipt"
 	"github.com/duramendb/duramen/cmd/duramenctl/cli"
 	"github.com/duramendb/duramen/ruler/rulestore"
 	"github.com/duramendb/duramen/test/blockgen"
@@ -79,7 +82,8 @@ func TestCopyIncludesEveryKindOfTenantsWithoutBlocks(t *testing.T) {
 			dedicated = append(dedicated, kind.Name)
 		}
 	}
-	require.Equal(t, []string{"block", "manifest", "rules", "identity"}, dedicated, "a kind has no copy procedure")
+	require.Equal(t, []string{"block", "manifest", "rules", "identity", "receipt"}, dedicated,
+		"a kind has no copy procedure")
 	want := contents(t, src)
 	setRules(t, src, "g")
 
@@ -278,4 +282,41 @@ func TestBackupAgeCountsFromStart(t *testing.T) {
 	require.NoError(t, monitor.Check(t.Context()))
 	require.NoError(t, backup.Record(t.Context(), src, 2*time.Hour))
 	require.ErrorContains(t, monitor.Check(t.Context()), "no backup has succeeded")
+}
+
+// listHook calls a function after each listing.
+type listHook struct {
+	bucket.Bucket
+	after func(prefix string)
+}
+
+func (b listHook) List(ctx context.Context, prefix string, recursive bool, f func(bucket.Object) error) error {
+	defer b.after(prefix)
+	return b.Bucket.List(ctx, prefix, recursive, f)
+}
+
+func TestOnlyCompleteCopyHasEarlierReceipts(t *testing.T) {
+	from, src := newDirectory(t)
+	_, dst := newDirectory(t)
+	addBlock(t, from, "a")
+	require.NoError(t, receipt.Put(t.Context(), src, "before"))
+	c := &copyRun{
+		copyFlags: &copyFlags{options: options{parallel: 1, verify: verifySent}},
+		env:       cli.Env{Stdout: io.Discard, Stderr: io.Discard}, src: src, dst: dst,
+	}
+	missingAfterCopy := func(tenants ...string) []string {
+		require.NoError(t, c.copyTenants(t.Context(), tenants))
+		missing, err := receipt.Missing(t.Context(), src, dst)
+		require.NoError(t, err)
+		return missing
+	}
+	require.Equal(t, []string{"before"}, missingAfterCopy("a"))
+
+	c.src = listHook{src, func(prefix string) {
+		if prefix == "" {
+			require.NoError(t, receipt.Put(t.Context(), src, "during"))
+		}
+	}}
+	require.Equal(t, []string{"during"}, missingAfterCopy())
+	require.Empty(t, missingAfterCopy())
 }

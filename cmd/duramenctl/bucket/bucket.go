@@ -27,6 +27,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/bucket/backend"
 	"github.com/duramendb/duramen/chunkstore/bucket/identity"
 	"github.com/duramendb/duramen/chunkstore/layout"
+	"github.com/duramendb/duramen/chunkstore/receipt"
 	"github.com/duramendb/duramen/cmd/duramenctl/cli"
 	"github.com/duramendb/duramen/cmd/duramenctl/target"
 	"github.com/duramendb/duramen/internal/unitfmt"
@@ -231,8 +232,12 @@ func (c *copyRun) copyTenants(ctx context.Context, tenants []string) error {
 	// Problems holds errors in the bucket contents that prevent a tenant from being copied. missing
 	// holds errors about tenants that have nothing to copy.
 	var problems, missing []error
+	var receipts []string
 	if !named {
 		var err error
+		if receipts, err = receipt.Missing(ctx, c.src, c.dst); err != nil {
+			return err
+		}
 		if tenants, err = layout.Tenants(ctx, c.src); err != nil {
 			return fmt.Errorf("-from: %w", err)
 		}
@@ -267,17 +272,7 @@ func (c *copyRun) copyTenants(ctx context.Context, tenants []string) error {
 	// Only a complete copy may take the place of the source, so only a complete copy gets its identity.
 	copiedAll := !named && found && len(problems) == 0
 	if copiedAll && !c.newIdentity && !c.dryRun {
-		from, to, err := identity.Copy(ctx, c.src, c.dst)
-		if err != nil {
-			return fmt.Errorf("failed to copy the source bucket's ID object to the destination bucket: %w (run the "+
-				"command again to resume)", err)
-		}
-		if from != "" && to != from {
-			_, err = fmt.Fprintf(c.env.Stdout,
-				"the destination keeps its existing bucket identity %s; to start a node of the source cluster on it, "+
-					"set bucket.accept_new_identity=%s\n", to, from)
-		}
-		if err != nil {
+		if err := c.markComplete(ctx, receipts); err != nil {
 			return err
 		}
 	}
@@ -289,6 +284,27 @@ func (c *copyRun) copyTenants(ctx context.Context, tenants []string) error {
 		return errors.Join(slices.Concat(problems, missing)...)
 	}
 	return cli.CheckFailed(errors.Join(problems...))
+}
+
+// markComplete copies the given receipts and the identity.
+func (c *copyRun) markComplete(ctx context.Context, receipts []string) error {
+	for _, name := range receipts {
+		if err := receipt.Put(ctx, c.dst, name); err != nil {
+			return fmt.Errorf("%w (run the command again to resume)", err)
+		}
+	}
+
+	from, to, err := identity.Copy(ctx, c.src, c.dst)
+	if err != nil {
+		return fmt.Errorf("failed to copy the source bucket's ID object to the destination bucket: %w (run the "+
+			"command again to resume)", err)
+	}
+	if from != "" && to != from {
+		_, err = fmt.Fprintf(c.env.Stdout,
+			"the destination keeps its existing bucket identity %s; to start a node of the source cluster on it, "+
+				"set bucket.accept_new_identity=%s\n", to, from)
+	}
+	return err
 }
 
 // copyTenant copies one tenant and prints the progress.

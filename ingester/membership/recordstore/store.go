@@ -81,6 +81,9 @@ func Latest(ctx context.Context, bkt bucket.Bucket, known *record.Record) (*reco
 // Update stores the next epoch and returns it. It calls change with a copy of the latest record, and again
 // after each conflict. If change returns ErrUnchanged, Update returns the latest record. After an error
 // of the bucket, the epoch may or may not have been stored. See Latest for known.
+//
+// As an exception, Update always stores an epoch if HasUploads is false. That epoch has a lost range, unless
+// change has set a new bucket.
 func Update(
 	ctx context.Context, bkt bucket.Bucket, known *record.Record, change func(next *record.Record) error,
 ) (*record.Record, error) {
@@ -89,14 +92,18 @@ func Update(
 		if err != nil {
 			return nil, err
 		}
+		complete, err := HasUploads(ctx, bkt, latest)
+		if err != nil {
+			return nil, err
+		}
 		next := latest.Next()
-		if err := change(next); errors.Is(err, ErrUnchanged) {
+		if err := change(next); errors.Is(err, ErrUnchanged) && complete {
 			return latest, nil
-		} else if err != nil {
+		} else if err != nil && !errors.Is(err, ErrUnchanged) {
 			return nil, err
 		}
 
-		if err = write(ctx, bkt, next); err == nil {
+		if err = writeNext(ctx, bkt, latest, next, complete); err == nil {
 			return next, nil
 		}
 		if !errors.Is(err, bucket.ErrExists) || service.Wait(ctx, rand.N(backoff)) != nil {

@@ -29,7 +29,7 @@ func (w *cluster) ChunkQuerier(
 	return &blockQuerier{all: all}, nil
 }
 
-func (w *cluster) Known(string) *manifest.Manifest { return w.known }
+func (w *cluster) Summary(string) *manifest.Manifest { return w.known }
 
 func (*cluster) Delete(context.Context, string, manifest.Deletion) (manifest.Deletion, error) {
 	return manifest.Deletion{}, errors.New("the test bucket does not support deletion")

@@ -85,7 +85,8 @@ func (f *Fanout) orderZones(r *ring.Ring, degraded bool, preferred []string, rot
 // gapWarnings returns the reasons why the given zones and the bucket may lack samples in [mint, maxt].
 func gapWarnings(r *ring.Ring, zones []string, mint, maxt int64) (all annotations.Annotations) {
 	if lost := r.Record().Lost; lost.Overlaps(mint, maxt) {
-		all.Add(incomplete.Warning("samples before "+formatTime(lost.End), "too many ingesters have lost data"))
+		all.Add(incomplete.Warning("samples before "+formatTime(lost.End),
+			"too many ingesters have lost data, or the bucket is an outdated copy"))
 	}
 
 	_, need := r.ReadQuorum()

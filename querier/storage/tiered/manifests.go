@@ -229,7 +229,7 @@ func (v *manifestTracker) pin(ctx context.Context, tenantID string, since sequen
 func (v *manifestTracker) peek(ctx context.Context, tenantID string) (m *manifest.Manifest, warning error) {
 	now := v.now()
 	k := v.recordQuery(tenantID, now)
-	known := v.source.Known(tenantID)
+	known := v.source.Summary(tenantID)
 	if known != nil && !v.behind(tenantID) && !k.expired(known, now) {
 		return known, nil
 	}
@@ -241,7 +241,7 @@ func (v *manifestTracker) peek(ctx context.Context, tenantID string) (m *manifes
 		if m, err := v.refresh(ctx, tenantID); err == nil {
 			return m, nil
 		}
-		known = v.source.Known(tenantID) // The other refresh may have succeeded.
+		known = v.source.Summary(tenantID) // The other refresh may have succeeded.
 	}
 
 	switch {
@@ -268,7 +268,7 @@ func (k manifestState) expired(known *manifest.Manifest, now time.Time) bool {
 func (v *manifestTracker) awaitNewest(ctx context.Context, tenantID string) {
 	now := v.now()
 	k := v.recordQuery(tenantID, now)
-	known := v.source.Known(tenantID)
+	known := v.source.Summary(tenantID)
 	// The state of a tenant without a manifest expires within seconds, so an outage would delay most of its reads.
 	idle := known != nil && known.Version > 0 && k.expired(known, now)
 	if known != nil && !v.behind(tenantID) && !idle {
@@ -305,7 +305,7 @@ func (k manifestState) slowDeadline(now time.Time) time.Time {
 // behind reports whether this process's copy of the tenant's manifest is known to be outdated, because
 // another process has reported a newer version.
 func (v *manifestTracker) behind(tenantID string) bool {
-	m := v.source.Known(tenantID)
+	m := v.source.Summary(tenantID)
 	return m != nil && m.Version < v.source.NewestVersion(tenantID)
 }
 

@@ -50,7 +50,7 @@ func (*flakyManifests) FindUnlistedBlock(context.Context, string) (ulid.ULID, er
 	return ulid.ULID{}, nil
 }
 
-func (m *flakyManifests) Known(string) *manifest.Manifest {
+func (m *flakyManifests) Summary(string) *manifest.Manifest {
 	if m.announced == 0 {
 		return nil
 	}

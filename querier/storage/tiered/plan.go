@@ -248,7 +248,17 @@ func (s *Storage) plan(
 	}
 
 	p.addGaps(m.LostIn(mint, maxt), warning)
-	return p, nil
+	err = s.addBucketGap(ctx, &p, mint < cut)
+	return p, err
+}
+
+func (s *Storage) addBucketGap(ctx context.Context, p *plan, readsBlocks bool) error {
+	warning, err := s.opts.BucketGap(ctx, readsBlocks)
+	if err != nil {
+		return fmt.Errorf("cannot query samples before %s from the bucket: %w", formatTime(p.view.Cut), err)
+	}
+	p.addGaps(nil, warning)
+	return nil
 }
 
 // pin returns the tenant's manifest for a query to use. It fails if the tenant has blocks in the bucket

@@ -226,7 +226,7 @@ func (*blockLifecycle) FindUnlistedBlock(context.Context, string) (ulid.ULID, er
 	return ulid.ULID{}, nil
 }
 
-func (l *blockLifecycle) Known(string) *manifest.Manifest { return l.versions[l.known] }
+func (l *blockLifecycle) Summary(string) *manifest.Manifest { return l.versions[l.known] }
 
 func (l *blockLifecycle) Current(context.Context, string) (*manifest.Manifest, error) {
 	l.step()

@@ -19,6 +19,7 @@
 package tiered
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"time"
@@ -94,8 +95,8 @@ type Store interface {
 // Manifests provides the manifests of tenants. A manifest lists a tenant's blocks and series
 // deletions.
 type Manifests interface {
-	// Known returns the manifest in memory, or nil. It performs no I/O.
-	Known(tenant string) *manifest.Manifest
+	// Summary returns the manifest in memory, or nil. It performs no I/O, and the result may lack its blocks.
+	Summary(tenant string) *manifest.Manifest
 	// FindUnlistedBlock checks whether a tenant without a manifest has blocks that still have to be
 	// added to one. It returns the ID of one such complete block, or the zero ULID if there is
 	// none.
@@ -133,6 +134,9 @@ type Options struct {
 	// ClockCheck detects a wrong system clock. Queries hide samples beyond the retention period
 	// only while it reports the clock as trustworthy.
 	ClockCheck wallclock.Check
+	// BucketGap returns a warning if the bucket may lack blocks or deletions. It may perform I/O only if
+	// readsBlocks is true.
+	BucketGap func(ctx context.Context, readsBlocks bool) (warning, err error)
 }
 
 // Storage creates queriers that merge samples from ingesters and from blocks in the bucket. It also
@@ -154,6 +158,9 @@ func New(
 	opts Options, recent Recent, store Store, manifests Manifests, limits Limits, now func() time.Time,
 	log *slog.Logger, reg prometheus.Registerer,
 ) *Storage {
+	if opts.BucketGap == nil {
+		opts.BucketGap = func(context.Context, bool) (warning, err error) { return nil, nil }
+	}
 	m := newMetrics(reg)
 	return &Storage{
 		opts: opts, recent: recent, store: store, manifests: newManifestTracker(manifests, now, m), limits: limits,
@@ -200,6 +207,10 @@ func (s *Storage) Deletions(ctx context.Context, tenantID string, mint, maxt int
 // NewestManifest reads the tenant's newest manifest from the bucket. It returns an errkind.Gone error
 // if the tenant is marked for deletion.
 func (s *Storage) NewestManifest(ctx context.Context, tenantID string) (*manifest.Manifest, error) {
+	// The other members would not see a deletion in a copy of the bucket.
+	if err := cmp.Or(s.opts.BucketGap(ctx, false)); err != nil {
+		return nil, errkind.New(errkind.Unavailable, "tenant %s: %w", tenantID, err)
+	}
 	m, err := s.manifests.source.Refresh(ctx, tenantID)
 	if err == nil {
 		// A series deletion that was recorded for a deleted tenant would take effect if the tenant

@@ -1,0 +1,131 @@
+package receipt
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+	"sync/atomic"
+	"time"
+
+	"github.com/duramendb/duramen/chunkstore/bucket"
+	"github.com/duramendb/duramen/chunkstore/bucket/identity"
+	"github.com/duramendb/duramen/chunkstore/bucket/versions"
+	"github.com/duramendb/duramen/internal/fsutil"
+)
+
+const (
+	// sequenceInterval must fit twice into the hour for which an ingester keeps an uploaded block. The ingester
+	// then knows a receipt that was written after the upload before it deletes the block.
+	sequenceInterval = 25 * time.Minute
+	// sequenceName is followed by the number of a receipt.
+	sequenceName = "sequence/"
+)
+
+// Sequence writes numbered receipts at regular intervals, and keeps the latest number on the local disk. A bucket
+// with a lower number is an outdated copy. All ingesters share the numbers. Only Number may be called
+// concurrently.
+type Sequence struct {
+	Bucket *identity.Guard
+	// Path is the name of the local file.
+	Path string
+
+	checked time.Time
+	number  atomic.Uint64
+}
+
+// position is the content of the local file.
+type position struct {
+	Bucket string `json:"bucket"`
+	Number uint64 `json:"number"`
+}
+
+// Advance compares and updates the numbers if that is due. Call it at least once per minute. If the bucket is an
+// outdated copy, Advance calls report, and continues the sequence only if report succeeds.
+func (s *Sequence) Advance(ctx context.Context, report func() error) error {
+	if time.Since(s.checked) < sequenceInterval {
+		return nil
+	}
+	return s.advance(ctx, report, false)
+}
+
+// Finish writes a receipt at once. It does nothing unless Advance has succeeded before.
+func (s *Sequence) Finish(ctx context.Context) error {
+	if s.checked.IsZero() {
+		return nil
+	}
+	return s.advance(ctx, func() error { return errors.New("the previous receipt is missing") }, true)
+}
+
+// Number returns the number of the latest receipt that this Sequence has found or written, or 0.
+func (s *Sequence) Number() uint64 { return s.number.Load() }
+
+// Reached reports whether the bucket has the receipt with the given number, or a later one.
+func Reached(ctx context.Context, bkt bucket.Bucket, number uint64) (bool, error) {
+	// The receipt is deleted only after later ones exist, so the listing must come second.
+	if exists, err := Exists(ctx, bkt, versions.Key(sequenceName, number)); exists || err != nil {
+		return exists, err
+	}
+	stored, err := versions.List(ctx, bkt, Prefix+sequenceName)
+	return len(stored) > 0 && stored[len(stored)-1].Number >= number, err
+}
+
+func (s *Sequence) advance(ctx context.Context, report func() error, force bool) error {
+	var known, found position
+	err := fsutil.ReadJSON(s.Path, &known)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, fsutil.ErrCorrupt) {
+		return err
+	}
+	stored, err := versions.List(ctx, s.Bucket, Prefix+sequenceName)
+	if err != nil {
+		return err
+	}
+	if len(stored) > 0 {
+		found.Number = stored[len(stored)-1].Number
+	}
+	if found.Bucket, err = s.Bucket.State(); err != nil {
+		return err
+	}
+	if found.Bucket != known.Bucket { // An operator has accepted a new bucket.
+		known.Number = 0
+	}
+
+	if found.Number < known.Number {
+		reached, err := Reached(ctx, s.Bucket, known.Number) // The listing may be outdated.
+		if err == nil && !reached {
+			err = report()
+		}
+		if err != nil {
+			return err
+		}
+	}
+	// A start must not raise the number of a copy before the other ingesters have compared theirs.
+	if force || found.Number < known.Number || found.Number == known.Number && !s.checked.IsZero() {
+		found.Number = max(found.Number, known.Number) + 1
+		if err := s.add(ctx, found.Number, stored); err != nil {
+			return err
+		}
+	}
+
+	if found.Number != known.Number {
+		if err := fsutil.WriteJSON(s.Path, found); err != nil {
+			return err
+		}
+	}
+	s.checked = time.Now()
+	s.number.Store(found.Number)
+	return nil
+}
+
+// add writes a receipt, and deletes the stored receipts that were replaced long ago.
+func (s *Sequence) add(ctx context.Context, number uint64, stored []versions.Version) error {
+	var keys []string
+	for i, v := range stored {
+		if versions.Replaced(stored, i, 1) {
+			keys = append(keys, versions.Key(Prefix+sequenceName, v.Number))
+		}
+	}
+	if err := Put(ctx, s.Bucket, versions.Key(sequenceName, number)); err != nil || len(keys) == 0 {
+		return err
+	}
+	return s.Bucket.Delete(ctx, keys...)
+}
