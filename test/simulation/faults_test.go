@@ -13,11 +13,24 @@ type fault func(s *randomScenario) (end func())
 // outages lose no data and change no member.
 var outages = []fault{stopMember, killMember, partitionMembers, stopBucket, stopDNS, flushIngesters}
 
-var allFaults = slices.Concat(outages, []fault{
+// changes lose no data.
+var changes = []fault{
 	addIngesters, changeShardSize, exchangeAddresses, giveAddressToOtherCluster, skewClock,
-	cutPower, loseDisk, swapDisk, restoreDisk, removeFiles, replaceHost, forgetIngester,
-	stopUploads, loseMarker, restoreBackup, retireIngester, drainIngester, changeFactor, joinWithoutOldMembers,
-})
+	stopUploads, loseMarker, retireIngester, drainIngester, changeFactor, joinWithoutOldMembers,
+}
+
+// evidentLosses must cause a warning even if they erase all replicas of a sample.
+var evidentLosses = []fault{loseDisk, swapDisk, removeFiles, replaceHost, forgetIngester}
+
+// rollbacks cannot be distinguished from a reboot. The protocol assumes that they leave one replica.
+var rollbacks = []fault{cutPower, restoreDisk, restoreBackup}
+
+// changeLossyZone lets another zone lose data as soon as the cluster reports a spare zone.
+func changeLossyZone(s *randomScenario) func() {
+	s.endFaults()
+	s.lossyZone = pick(s, zones)
+	return nil
+}
 
 // relaunch returns a function that starts m, unless m has been removed by then.
 func (s *randomScenario) relaunch(m *member) func() {

@@ -31,20 +31,30 @@ func TestRandomOutages(t *testing.T) {
 	})
 }
 
-// TestRandomFaults adds changes of members, wrong clocks, and the loss of data in one zone.
+// TestRandomFaults adds changes of members, wrong clocks, and the loss of data. One in four scenarios loses data
+// in several zones at once.
 func TestRandomFaults(t *testing.T) {
 	if *seeds == 0 {
 		t.Skip("needs -simulation.seeds")
 	}
-	forSeeds(t, *seeds, func(s *randomScenario) { s.run(allFaults) })
+	forSeeds(t, *seeds, func(s *randomScenario) {
+		if s.anyZone = s.rnd.IntN(4) == 0; s.anyZone {
+			s.run(slices.Concat(outages, changes, evidentLosses, evidentLosses))
+		} else {
+			s.run(slices.Concat(outages, changes, evidentLosses, rollbacks, []fault{changeLossyZone}))
+		}
+	})
 }
 
 type randomScenario struct {
 	*cluster
 
 	rnd *rand.Rand
-	// lossyZone is the only zone that loses data, so each acknowledged sample keeps a replica.
+	// lossyZone is the only zone that loses data, so each acknowledged sample keeps a replica. If anyZone is
+	// set, each loss selects a new zone.
 	lossyZone string
+	anyZone   bool
+	pending   []func()  // end the current faults
 	replaced  []*member // have a twin, and will be removed
 }
 
@@ -70,46 +80,66 @@ func forSeeds(t *testing.T, n int, run func(s *randomScenario)) {
 // an operator only for a loss that the protocol cannot rule out.
 func (s *randomScenario) run(faults []fault) {
 	const meanPause = 15 * time.Second
-	var pending []func()
 	for range int(faultDuration / meanPause) {
 		time.Sleep(time.Duration(s.rnd.Int64N(int64(2 * meanPause))))
-		if i := s.rnd.IntN(4); i < len(pending) {
+		if i := s.rnd.IntN(4); i < len(s.pending) {
 			s.writeToTwoZones()
-			pending[i]()
-			pending = slices.Delete(pending, i, i+1)
+			s.pending[i]()
+			s.pending = slices.Delete(s.pending, i, i+1)
 		} else if end := pick(s, faults)(s); end != nil {
-			pending = append(pending, end)
+			s.pending = append(s.pending, end)
 		}
 	}
+	s.endFaults()
+	s.checkHAPair()
+}
 
-	for _, end := range pending {
+// endFaults returns when the cluster is healthy.
+func (s *randomScenario) endFaults() {
+	for _, end := range s.pending {
 		end()
 	}
+	s.pending = nil
 	s.note("all faults have ended")
 	s.launch(s.members...)
 	s.await(s.operate)
 	s.await(s.checkSpareZone)
-	s.awaitComplete()
-	s.checkHAPair()
+	if s.anyZone && s.record().Lost != (record.Range{}) {
+		s.awaitWrite()
+		for _, p := range processes(s.members, "querier") {
+			s.await(func() error {
+				if err := s.read(p, (*process).query, history); !errors.Is(err, errWarning) {
+					return errors.Join(err, errors.New("the lost range causes no warning"))
+				}
+				return nil
+			})
+		}
+	} else {
+		s.awaitComplete()
+	}
 }
 
 // operate takes the steps that the docs require of an operator. It returns an error until the cluster
 // has its original replication factor, no change is pending, and all members are ready.
-func (s *randomScenario) operate() error {
+func (s *randomScenario) operate() (err error) {
 	rec, through := s.record(), pick(s, s.members)
 	if rec.Factor != len(zones) && rec.PreviousFactor == 0 {
 		s.tryPost(through, "/ring/replication-factor?factor=3")
-		return errors.New("the replication factor is not restored")
+		err = errors.New("the replication factor is not restored")
 	}
 	for _, d := range rec.Disks {
-		unprovenPeer := slices.ContainsFunc(rec.Disks,
-			func(p record.Disk) bool { return p.Unproven && p.Zone != d.Zone })
-		if unprovenPeer && d.Abandoned == 0 && s.isDestroyed(d) {
+		lossyPeer := slices.ContainsFunc(rec.Disks,
+			func(p record.Disk) bool { return p.Zone != d.Zone && (p.Unproven || s.isDestroyed(p)) })
+		// With 2 zones, no ingester can prove its start without the other zone.
+		onlyWitness := len(rec.Witnesses(d.Zone)) == 1 && slices.ContainsFunc(s.members, func(m *member) bool {
+			return strings.Contains(fmt.Sprint(m.running().checkReady()), "2 of 2 witnesses")
+		})
+		if (lossyPeer || onlyWitness) && d.Abandoned == 0 && s.isDestroyed(d) {
 			s.tryPost(through, "/ring/forget?data-loss=accept&instance="+d.Instance)
 		}
 	}
 
-	err := s.checkSettled()
+	err = errors.Join(err, s.checkSettled())
 	for _, m := range s.members {
 		err = errors.Join(err, m.running().checkReady())
 	}
@@ -142,6 +172,9 @@ func (s *randomScenario) writeToTwoZones() {
 }
 
 func (s *randomScenario) pickForLoss() *member {
+	if s.anyZone {
+		s.lossyZone = pick(s, zones)
+	}
 	s.writeToTwoZones()
 	return pick(s, slices.DeleteFunc(slices.Clone(s.members), func(m *member) bool {
 		return m.zone != s.lossyZone || slices.Contains(s.replaced, m)
