@@ -123,7 +123,7 @@ func (s *randomScenario) endFaults() {
 // has its original replication factor, no change is pending, and all members are ready.
 func (s *randomScenario) operate() (err error) {
 	rec, through := s.record(), pick(s, s.members)
-	if rec.Factor != len(zones) && rec.PreviousFactor == 0 {
+	if rec.Factor != len(zones) {
 		s.tryPost(through, "/ring/replication-factor?factor=3")
 		err = errors.New("the replication factor is not restored")
 	}
