@@ -102,6 +102,7 @@ func (s *randomScenario) endFaults() {
 	s.pending = nil
 	s.note("all faults have ended")
 	s.launch(s.members...)
+	s.awaitFutureSamples()
 	s.await(s.operate)
 	s.await(s.checkSpareZone)
 	if s.anyZone && s.record().Lost != (record.Range{}) {
@@ -116,6 +117,18 @@ func (s *randomScenario) endFaults() {
 		}
 	} else {
 		s.awaitComplete()
+	}
+}
+
+// awaitFutureSamples allows for the results of a ruler with a fast clock. Ingesters accept samples up to 40 minutes
+// ahead, and delay their uploads until that time.
+func (s *randomScenario) awaitFutureSamples() {
+	delayed := func(p *process) bool { return strings.Contains(p.logged(), "samples with future timestamps") }
+	for began := time.Now(); s.operate() != nil; time.Sleep(time.Second) {
+		waited := time.Since(began)
+		if waited > 40*time.Minute || waited > time.Minute && !slices.ContainsFunc(processes(s.members, ""), delayed) {
+			return
+		}
 	}
 }
 
