@@ -121,9 +121,7 @@ func (m *Membership) forget(ctx context.Context, id string, acceptLoss bool) (st
 	err := m.update(ctx, func(next *record.Record) error {
 		r := m.node.Ring()
 		found = false
-		// The replacement of a retired disk may be down only for a restart.
-		onlyRetired := slices.ContainsFunc(next.Disks,
-			func(d record.Disk) bool { return d.Instance == id && d.Retired != 0 && !r.Running(d) })
+		onlyRetired := sparesReplacement(next, id, r)
 		for i := range next.Disks {
 			d := &next.Disks[i]
 			runs := r.Running(*d) || d.StorageID == m.disk.dir.StorageID()
@@ -151,6 +149,16 @@ func (m *Membership) forget(ctx context.Context, id string, acceptLoss bool) (st
 		return fmt.Sprintf("member %q is forgotten as soon as the other zones have uploaded their samples", id), err
 	}
 	return forgotten, m.node.Forget(id)
+}
+
+// sparesReplacement reports whether a request to forget an instance applies only to its retired disks. Their
+// replacement may be down only for a restart, unless the instance already runs with a further disk.
+func sparesReplacement(rec *record.Record, id string, r *ring.Ring) bool {
+	hasFurtherDisk := slices.ContainsFunc(r.All(),
+		func(m ring.Member) bool { return m.ID == id && rec.Find(m.StorageID) == nil && r.Alive(m, time.Now()) })
+	return slices.ContainsFunc(rec.Disks, func(d record.Disk) bool {
+		return d.Instance == id && d.Retired != 0 && !r.Running(d) && (d.Abandoned == 0 || !hasFurtherDisk)
+	})
 }
 
 func (m *Membership) changeFactor(ctx context.Context, text string) (string, error) {

@@ -151,3 +151,23 @@ func TestDistributorCutOffWithForgottenIngester(t *testing.T) {
 		})
 	})
 }
+
+func TestForgetSecondLostDiskOfInstance(t *testing.T) {
+	simulate(t, func(w *world) {
+		cl, a, b, c := w.threeZonesWithoutUploads()
+		b.loseDisk()
+		cl.start(b)
+		second := cl.record().Holder(b.id).StorageID
+		a.kill() // The third disk cannot join, so it does not retire the second.
+		b.loseDisk()
+		time.Sleep(deadAfter)
+		cl.forceForget(b, c)
+		cl.forceForget(b, c)
+		require.Zero(w.t, cl.record().Find(second).Abandoned, "a retry must spare a disk that may be restarting")
+
+		cl.launch(b)
+		time.Sleep(deadAfter)
+		cl.forceForget(b, c)
+		require.NotZero(w.t, cl.record().Find(second).Abandoned)
+	})
+}
