@@ -182,6 +182,20 @@ func (n *node) query(tenantID, expr string, at time.Time) string {
 	return data.Data.Result[0].Value[1].(string)
 }
 
+// metricSum returns the sum of all series of one of the node's own counters or gauges.
+func (n *node) metricSum(name string) (sum float64) {
+	families, err := n.reg.Gather()
+	require.NoError(n.t, err)
+	for _, f := range families {
+		if f.GetName() == name {
+			for _, m := range f.GetMetric() {
+				sum += m.GetCounter().GetValue() + m.GetGauge().GetValue()
+			}
+		}
+	}
+	return sum
+}
+
 func TestSamplesSurviveFlushAndRestart(t *testing.T) {
 	dir, now := t.TempDir(), time.Now()
 	n := startNode(t, testConfig(dir))

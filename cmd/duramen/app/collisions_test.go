@@ -42,8 +42,8 @@ func eventsAsOTLP(add func(pmetric.MetricSlice, time.Time)) eventProtocol {
 
 // reportedLosses returns the number of rejected samples and of warnings.
 func (n *pushNode) reportedLosses() int {
-	return int(n.counter("duramen_distributor_discarded_samples_total") +
-		n.counter("duramen_distributor_write_warnings_total"))
+	return int(n.metricSum("duramen_distributor_discarded_samples_total") +
+		n.metricSum("duramen_distributor_write_warnings_total"))
 }
 
 // eventProtocols must list every protocol whose timestamps are finer than a millisecond.

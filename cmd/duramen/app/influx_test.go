@@ -49,7 +49,7 @@ func TestInfluxReportsEventsOfOneMillisecondAcrossRequests(t *testing.T) {
 		n.writeInflux(http.StatusNoContent, "", event(1)+event(5e6))
 		n.writeInflux(http.StatusBadRequest, "", event(2)+event(5e6+1))
 		n.writeInflux(http.StatusNoContent, "", event(1)+event(5e6)) // A retry is not a loss.
-		require.EqualValues(t, 2, n.counter("duramen_distributor_discarded_samples_total"))
+		require.EqualValues(t, 2, n.metricSum("duramen_distributor_discarded_samples_total"))
 	})
 }
 

@@ -132,20 +132,6 @@ func (n *pushNode) value(expr string) string {
 	return n.query("", expr, time.Now())
 }
 
-// counter returns the sum of all series of one of the node's counters.
-func (n *pushNode) counter(name string) (sum float64) {
-	families, err := n.reg.Gather()
-	require.NoError(n.t, err)
-	for _, f := range families {
-		if f.GetName() == name {
-			for _, m := range f.GetMetric() {
-				sum += m.GetCounter().GetValue()
-			}
-		}
-	}
-	return sum
-}
-
 const repetitionFailures = "duramen_pushgateway_repetition_failures_total"
 
 func TestPushgatewayMethods(t *testing.T) {
@@ -168,7 +154,7 @@ func TestPushgatewayMethods(t *testing.T) {
 		n.send("PUT", "job/a", "")
 		n.requireLasting()
 		require.Equal(t, "1", n.value(`count(push_time_seconds)`))
-		require.Zero(t, n.counter(repetitionFailures))
+		require.Zero(t, n.metricSum(repetitionFailures))
 	})
 }
 
@@ -262,7 +248,7 @@ func TestPushedValueLastsForADayWithRestarts(t *testing.T) {
 		if *fullDay {
 			require.Equal(t, "1440", n.value("sum_over_time(x[1d:1m])"), "the value must be visible in every minute")
 		}
-		require.Zero(t, n.counter(repetitionFailures))
+		require.Zero(t, n.metricSum(repetitionFailures))
 	})
 }
 
@@ -294,7 +280,7 @@ func TestPushgatewayAfterOutage(t *testing.T) {
 		n.restart(6*24*time.Hour, limits...)
 		n.pass(15 * time.Second)
 		n.requireLasting(want...)
-		require.Zero(t, n.counter(repetitionFailures))
+		require.Zero(t, n.metricSum(repetitionFailures))
 	}, limits...)
 }
 
@@ -332,8 +318,8 @@ func TestPushOvertakesRepetition(t *testing.T) {
 		require.Equal(t, "1", n.value("count_over_time(push_repetition_time_seconds[1h])"))
 		n.requireLasting("x/a=5", "x/c=4")
 		require.NotContains(t, n.log.String(), "failed to repeat")
-		require.Zero(t, n.counter("duramen_distributor_discarded_samples_total"))
-		require.Zero(t, n.counter("duramen_ruler_discarded_writes_total"))
+		require.Zero(t, n.metricSum("duramen_distributor_discarded_samples_total"))
+		require.Zero(t, n.metricSum("duramen_ruler_discarded_writes_total"))
 	})
 }
 
@@ -407,7 +393,7 @@ func TestRuleResultsDoNotJoinPushedGroups(t *testing.T) {
 
 		n.requireLasting("x/a=3")
 		require.Equal(t, "6", n.value(`doubled{exported_push_group="job/a"}`))
-		require.Zero(t, n.counter("duramen_ruler_discarded_writes_total"))
+		require.Zero(t, n.metricSum("duramen_ruler_discarded_writes_total"))
 	})
 }
 
@@ -491,7 +477,7 @@ func TestPushgatewayLimits(t *testing.T) {
 		n.pass(7 * time.Minute)
 		require.Equal(t, "1", n.value(`x{i="0"}`))
 		require.Equal(t, "1", n.value(`x{i="1199"}`))
-		require.Zero(t, n.counter(repetitionFailures))
+		require.Zero(t, n.metricSum(repetitionFailures))
 	}, "-limits.ingestion-rate=50", "-limits.max-fetched-series-per-query=10")
 }
 
@@ -537,7 +523,7 @@ func TestFailedRepetitionIsReportedAndValuesReturn(t *testing.T) {
 		n.restart(0, "-limits.max-label-names-per-series=4")
 		n.pass(20 * time.Minute)
 		n.requireValues("x/a=1")
-		require.InDelta(t, 20, n.counter(repetitionFailures), 1)
+		require.InDelta(t, 20, n.metricSum(repetitionFailures), 1)
 		require.Regexp(t, `failed to repeat pushed values.*tenant=anonymous.*too_many_labels`, n.log.String())
 
 		n.restart(0)
@@ -569,7 +555,7 @@ func TestTenantDeletionEndsRepetition(t *testing.T) {
 		require.Less(t, n.do("POST", "/compactor/delete_tenant", nil).status, 300)
 		n.pass(3 * time.Minute)
 		require.Equal(t, http.StatusGone, n.do("PUT", "/metrics/job/a", strings.NewReader("x 2")).status)
-		require.Zero(t, n.counter(repetitionFailures))
+		require.Zero(t, n.metricSum(repetitionFailures))
 	})
 }
 

@@ -186,7 +186,8 @@ func (r scopeReader) getQueued(path string) <-chan int {
 	go func() { status <- r.do("GET", path, nil).status }()
 	poll.Until(r.n.t, func() bool {
 		running := r.n.querier.Activity().Running(r.header, "")
-		return len(running) == 1 && running[0].State == "queued"
+		// The state changes just before the query enters the queue, and the gauge changes when it does.
+		return len(running) == 1 && running[0].State == "queued" && r.n.metricSum("duramen_querier_queued_queries") == 1
 	}, 10*time.Second, time.Millisecond)
 	return status
 }
