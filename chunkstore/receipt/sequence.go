@@ -22,8 +22,8 @@ const (
 )
 
 // Sequence writes numbered receipts at regular intervals, and keeps the latest number on the local disk. A bucket
-// with a lower number is an outdated copy. All ingesters share the numbers. Only Number may be called
-// concurrently.
+// with a lower number is an outdated copy. All ingesters share the numbers. Only Number and IsOutdated may be
+// called concurrently.
 type Sequence struct {
 	Bucket *identity.Guard
 	// Path is the name of the local file.
@@ -69,24 +69,44 @@ func Reached(ctx context.Context, bkt bucket.Bucket, number uint64) (bool, error
 	return len(stored) > 0 && stored[len(stored)-1].Number >= number, err
 }
 
-func (s *Sequence) advance(ctx context.Context, report func() error, force bool) error {
-	var known, found position
-	err := fsutil.ReadJSON(s.Path, &known)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, fsutil.ErrCorrupt) {
-		return err
+// IsOutdated reports whether the bucket is an outdated copy. It writes nothing.
+func (s *Sequence) IsOutdated(ctx context.Context) (bool, error) {
+	if err := s.Bucket.Verify(ctx); err != nil {
+		return false, err
 	}
+	known, err := s.known()
+	if err != nil || known.Number == 0 {
+		return false, err
+	}
+	reached, err := Reached(ctx, s.Bucket, known.Number)
+	return !reached && err == nil, err
+}
+
+// known returns the local position in the current bucket. An earlier request must have verified the bucket.
+func (s *Sequence) known() (p position, err error) {
+	err = fsutil.ReadJSON(s.Path, &p)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, fsutil.ErrCorrupt) {
+		return p, err
+	}
+	id, err := s.Bucket.State()
+	if id != p.Bucket { // An operator has accepted a new bucket.
+		p = position{Bucket: id}
+	}
+	return p, err
+}
+
+func (s *Sequence) advance(ctx context.Context, report func() error, force bool) error {
 	stored, err := versions.List(ctx, s.Bucket, Prefix+sequenceName)
 	if err != nil {
 		return err
 	}
-	if len(stored) > 0 {
-		found.Number = stored[len(stored)-1].Number
-	}
-	if found.Bucket, err = s.Bucket.State(); err != nil {
+	known, err := s.known()
+	if err != nil {
 		return err
 	}
-	if found.Bucket != known.Bucket { // An operator has accepted a new bucket.
-		known.Number = 0
+	found := position{Bucket: known.Bucket}
+	if len(stored) > 0 {
+		found.Number = stored[len(stored)-1].Number
 	}
 
 	if found.Number < known.Number {

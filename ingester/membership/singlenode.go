@@ -1,6 +1,7 @@
 package membership
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -13,6 +14,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/receipt"
 	"github.com/duramendb/duramen/ingester/membership/recordstore"
 	"github.com/duramendb/duramen/internal/datadir"
+	"github.com/duramendb/duramen/internal/incomplete"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/ring/record"
@@ -27,11 +29,15 @@ const reserveInterval = 30 * time.Second
 var errClusterUsesBucket = errors.New("a cluster uses this bucket, so neither this single node nor the cluster " +
 	"returns the recent samples of the other; see docs/how-to/change-replication.md")
 
-var errLostRange = errors.New("the cluster that used this bucket has lost samples, and a single node does not " +
-	"warn of that in queries; to accept this, delete " + recordstore.Prefix + " in the bucket")
+var errLostRange = errors.New("the cluster that used this bucket has lost samples; to accept this, delete " +
+	recordstore.Prefix + " in the bucket")
 
 var errOutdatedBucket = errors.New("the bucket is an outdated copy, so queries can miss uploaded samples; see " +
 	"docs/how-to/backup-and-restore.md")
+
+func isConflict(err error) bool {
+	return slices.Contains([]error{errClusterUsesBucket, errLostRange, errOutdatedBucket}, err)
+}
 
 // Reservation records in the background that a single node uses the bucket. No cluster can then start
 // without the samples of that node. It is safe for concurrent use.
@@ -41,6 +47,7 @@ type Reservation struct {
 	receipts  *receipt.Sequence
 	log       *slog.Logger
 	conflict  atomic.Pointer[error] // see Check
+	reserved  bool                  // only Run uses it
 }
 
 // NewReservation prepares a data directory for a single node. It returns an error if the directory holds
@@ -72,22 +79,21 @@ func NewReservation(dir *datadir.Dir, bkt *identity.Guard, log *slog.Logger) (*R
 
 // Run writes the record once, and then checks the receipts in the bucket until ctx is done.
 func (r *Reservation) Run(ctx context.Context) error {
-	reserved := false
 	for range service.Ticks(ctx, service.Schedule{Interval: reserveInterval, AtStart: true}) {
-		if r.bucket.FormatLevel() < version.RecordLevel { // The level itself keeps new clusters out.
-			continue
-		}
 		attempt, cancel := context.WithTimeout(ctx, bucketTimeout)
 		var err error
-		if !reserved {
-			_, err = recordstore.Update(attempt, r.bucket, nil, r.reserve)
-		}
-		if reserved = err == nil; reserved {
-			err = r.receipts.Advance(attempt, func() error { return errOutdatedBucket })
+		switch {
+		case r.bucket.FormatLevel() >= version.RecordLevel:
+			err = r.advance(attempt)
+		case r.Check() != nil:
+			err = r.findConflict(attempt)
+		default: // The level itself keeps new clusters out.
+			cancel()
+			continue
 		}
 		cancel()
 
-		if err == nil || slices.Contains([]error{errClusterUsesBucket, errLostRange, errOutdatedBucket}, err) {
+		if err == nil || isConflict(err) {
 			r.conflict.Store(&err)
 		} else if ctx.Err() == nil {
 			r.log.Warn("recording this single node in the bucket failed, retrying", "err", err)
@@ -97,19 +103,41 @@ func (r *Reservation) Run(ctx context.Context) error {
 	return ctx.Err()
 }
 
+func (r *Reservation) advance(ctx context.Context) error {
+	if !r.reserved {
+		rec, err := recordstore.Update(ctx, r.bucket, nil, r.reserve)
+		if err == nil {
+			err = r.checkRecord(rec) // Update itself can add a lost range.
+		}
+		if err != nil {
+			return err
+		}
+		r.reserved = true
+	}
+	return r.receipts.Advance(ctx, func() error { return errOutdatedBucket })
+}
+
 func (r *Reservation) reserve(next *record.Record) error {
-	isOther := func(d record.Disk) bool { return d.StorageID != r.storageID }
-	switch {
-	case next.Phase == record.Reserved && next.Find(r.storageID) != nil:
+	if err := r.checkRecord(next); err != nil {
+		return err
+	}
+	if next.Phase == record.Reserved && next.Find(r.storageID) != nil {
 		return recordstore.ErrUnchanged
-	case next.Phase != record.Reserved && slices.ContainsFunc(next.Disks, isOther):
-		return errClusterUsesBucket
-	case next.Lost != record.Range{}:
-		return errLostRange
 	}
 	err := prepareRecord(next, r.bucket)
 	next.Reserve(r.storageID, singleNode)
 	return err
+}
+
+func (r *Reservation) checkRecord(rec *record.Record) error {
+	isOther := func(d record.Disk) bool { return d.StorageID != r.storageID }
+	switch {
+	case rec.Phase != record.Reserved && slices.ContainsFunc(rec.Disks, isOther):
+		return errClusterUsesBucket
+	case rec.Lost != record.Range{}:
+		return errLostRange
+	}
+	return nil
 }
 
 // Check is a health check that fails if the record lists the ingesters or the losses of a cluster, or if the
@@ -119,4 +147,40 @@ func (r *Reservation) Check() error {
 		return *err
 	}
 	return nil
+}
+
+// Gap returns the warning for a query while Check fails, or nil. If readsBlocks is true, it needs the bucket
+// until the first check has completed.
+func (r *Reservation) Gap(ctx context.Context, readsBlocks bool) (warning, err error) {
+	if readsBlocks && r.conflict.Load() == nil {
+		attempt, cancel := context.WithTimeout(ctx, bucketTimeout)
+		defer cancel()
+		found := r.findConflict(attempt)
+		if found != nil && !isConflict(found) { // A corrupt record must not make all blocks unreadable.
+			return incomplete.Warning("samples", "the check of the bucket failed: "+found.Error()), ctx.Err()
+		}
+		r.conflict.CompareAndSwap(nil, &found)
+	}
+	// The node's own disk has all recent samples, unless a cluster receives some of them.
+	if conflict := r.Check(); conflict != nil && (readsBlocks || errors.Is(conflict, errClusterUsesBucket)) {
+		warning = incomplete.Warning("samples", conflict.Error())
+	}
+	return warning, nil
+}
+
+// findConflict makes the checks of Run without writing to the bucket.
+func (r *Reservation) findConflict(ctx context.Context) error {
+	rec, err := recordstore.Latest(ctx, r.bucket, nil)
+	if err != nil {
+		return err
+	}
+	complete, err := recordstore.HasUploads(ctx, r.bucket, rec)
+	if err != nil {
+		return err
+	}
+	outdated, err := r.receipts.IsOutdated(ctx)
+	if outdated || !complete {
+		err = errOutdatedBucket
+	}
+	return cmp.Or(r.checkRecord(rec), err)
 }

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -67,11 +68,8 @@ func TestStoreGateways(t *testing.T) {
 	noCompaction := "-compactor.interval=0"
 	n, startGateway := startWithGateways(t, bucket, noCompaction)
 	a, b := startGateway("gateway-a"), startGateway("gateway-b")
-	// Reads the same blocks without store-gateways.
-	standalone := startNode(t, t.TempDir(), "-bucket.filesystem.directory="+bucket, noCompaction)
-	c, direct := client.Duramen(n.URL, "far"), client.Duramen(standalone.URL, "far")
+	c := client.Duramen(n.URL, "far")
 	defer c.CloseIdle()
-	defer direct.CloseIdle()
 
 	const scrapes, pods = 100, 16
 	start := time.Now().Add(-30 * time.Hour) // All samples are too old to be queried from ingesters.
@@ -89,6 +87,16 @@ func TestStoreGateways(t *testing.T) {
 	}
 	require.True(t, flush(t.Context(), c))
 	l.Verify(t, c, 1)
+
+	// A single node reads the same blocks without store-gateways. It would warn in the bucket of a cluster.
+	var copied string
+	poll.Until(t, func() error { // The copy fails if the node renames a file meanwhile.
+		copied = t.TempDir()
+		return os.CopyFS(filepath.Join(copied, "far"), os.DirFS(filepath.Join(bucket, "far")))
+	}, startTimeout, retryInterval)
+	standalone := startNode(t, t.TempDir(), "-bucket.filesystem.directory="+copied, noCompaction)
+	direct := client.Duramen(standalone.URL, "far")
+	defer direct.CloseIdle()
 	requireSameResponses(t, c, direct, start, start.Add(17*time.Hour))
 	require.Positive(t, sentSeries(t, a))
 	require.Positive(t, sentSeries(t, b))

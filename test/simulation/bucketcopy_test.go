@@ -208,3 +208,26 @@ func TestOneIngesterUsesOutdatedCopyOfBucket(t *testing.T) {
 		cl.awaitHealthy()
 	})
 }
+
+func TestSingleNodeWarnsOfOutdatedCopy(t *testing.T) {
+	simulate(t, func(w *world) {
+		cl := w.newCluster()
+		single := cl.add("a")
+		single.standalone = true
+		cl.start(single)
+		cl.awaitWrite()
+		original, copied := cl.bucket, cl.copyBucket()
+		time.Sleep(time.Minute)
+
+		warningsWith := func(bkt bucket.Bucket) []string {
+			single.stop()
+			cl.bucket = bkt
+			cl.start(single)
+			_, warnings, err := single.running().query("up", 48*time.Hour)
+			require.NoError(w.t, err)
+			return warnings
+		}
+		require.Regexp(w.t, "outdated copy", warningsWith(copied))
+		require.Empty(w.t, warningsWith(original))
+	})
+}

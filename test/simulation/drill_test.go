@@ -103,7 +103,9 @@ func TestFaultDrillMembership(t *testing.T) {
 				require.NotEmpty(w.t, monitor.advance(15*time.Minute))
 				require.Regexp(w.t, `msg="health check failed".*`+logged, m.running().logged())
 				repair()
-				require.Empty(w.t, monitor.advance(10*time.Minute))
+				// DuramenReadsIncomplete reports the reads of the last 15 minutes.
+				require.Subset(w.t, []string{"DuramenReadsIncomplete"}, monitor.advance(10*time.Minute))
+				require.Empty(w.t, monitor.advance(7*time.Minute))
 			})
 		})
 	}

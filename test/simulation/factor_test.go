@@ -106,6 +106,7 @@ func TestSingleNodeReportsClusterInItsBucket(t *testing.T) {
 		page, err := single.running().clusterPage()
 		require.NoError(w.t, err)
 		require.Regexp(w.t, "a cluster uses this bucket", page.Reasons)
+		require.ErrorContains(w.t, cl.read(single.running(), (*process).query, history), "a cluster uses this bucket")
 		require.Equal(w.t, before, cl.record())
 	})
 }

@@ -301,6 +301,8 @@ func buildQuerier(a *App) (_ *service.Service, err error) {
 		manifests = a.peerManifests
 		opts.Peers = split.NewPeers(a.instanceID, a.ring, a.peers)
 		opts.BucketGap = a.sharedBucket.Gap
+	} else {
+		opts.BucketGap = a.reservation.Gap
 	}
 
 	recent := a.recentData()

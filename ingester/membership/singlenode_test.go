@@ -1,0 +1,77 @@
+package membership
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/chunkstore/bucket"
+	"github.com/duramendb/duramen/chunkstore/bucket/identity"
+	"github.com/duramendb/duramen/chunkstore/bucket/versions"
+	"github.com/duramendb/duramen/chunkstore/receipt"
+	"github.com/duramendb/duramen/ingester/membership/recordstore"
+	"github.com/duramendb/duramen/internal/version"
+	"github.com/duramendb/duramen/ring/record"
+)
+
+func newReservation(t *testing.T) *Reservation {
+	t.Helper()
+	cfg := identity.Config{Create: true, FormatLevel: version.RecordLevel}
+	r, err := NewReservation(openDir(t), identity.New(cfg, bucket.NewInMemory(), time.Now, discard, nil), discard)
+	require.NoError(t, err)
+	return r
+}
+
+// A single node serves queries before Reservation.Run has read the bucket.
+func TestFirstQueryOfSingleNodeChecksBucket(t *testing.T) {
+	ctx := t.Context()
+	for want, damage := range map[string]func(*Reservation) error{
+		"outdated copy": func(r *Reservation) error {
+			return r.bucket.Delete(ctx, versions.Key(receipt.Prefix+"sequence/", r.receipts.Number()))
+		},
+		"has lost samples": func(r *Reservation) error {
+			_, err := recordstore.Update(ctx, r.bucket, nil, func(next *record.Record) error {
+				err := r.reserve(next)
+				next.LoseBefore(1)
+				return err
+			})
+			return err
+		},
+		"check of the bucket failed": func(r *Reservation) error {
+			return r.bucket.Put(ctx, versions.Key(recordstore.Prefix, 1), strings.NewReader("{"), 1)
+		},
+	} {
+		t.Run(want, func(t *testing.T) {
+			r := newReservation(t)
+			require.NoError(t, r.receipts.Advance(ctx, nil))
+			require.NoError(t, r.receipts.Finish(ctx))
+			require.NoError(t, damage(r))
+
+			warning, err := r.Gap(ctx, true)
+			require.NoError(t, err)
+			require.ErrorContains(t, warning, want)
+			warning, err = r.Gap(ctx, false)
+			require.NoError(t, err)
+			require.NoError(t, warning, "the disk has the recent samples")
+		})
+	}
+}
+
+func TestSingleNodeReportsMissingUploadsOfCluster(t *testing.T) {
+	ctx, r := t.Context(), newReservation(t)
+	_, err := recordstore.Update(ctx, r.bucket, nil, func(next *record.Record) error {
+		err := r.reserve(next)
+		next.Floor, next.FloorEpoch = 1, next.Epoch
+		return err
+	})
+	require.NoError(t, err)
+	require.NoError(t, r.findConflict(ctx))
+
+	names, err := receipt.Missing(ctx, r.bucket, bucket.NewInMemory())
+	require.NoError(t, err)
+	require.NoError(t, r.bucket.Delete(ctx, receipt.Prefix+names[0]))
+	require.ErrorIs(t, r.findConflict(ctx), errOutdatedBucket)
+	require.ErrorIs(t, r.advance(ctx), errLostRange)
+}
