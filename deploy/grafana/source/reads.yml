@@ -76,8 +76,10 @@ rows:
         unit: short
         empty: No long queries
         queries:
-          - legend: "{{source}} {{reason}}"
-            expr: sum by (source, reason) (rate(duramen_querier_day_reads_total[]))
+          - legend: rollup
+            expr: sum(rate(duramen_querier_day_reads_total{source="rollup"}[]))
+          - legend: "raw: {{reason}}"
+            expr: sum by (reason) (rate(duramen_querier_day_reads_total{source="raw"}[]))
 
   - title: Recent data
     panels:
