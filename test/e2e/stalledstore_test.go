@@ -27,6 +27,8 @@ const (
 	// shutdown timeout.
 	stalledTimeout  = 2 * time.Second
 	stalledShutdown = 2 * time.Second
+	// lastWrites is the sum of the timeouts for the metric usage and the receipt, which a stopping node writes.
+	lastWrites = 4 * time.Second
 	// concurrentQueries is the number of queries that need object storage at the same time.
 	concurrentQueries = 64
 	// writeInterval is both the delay between writes and the interval between their samples, so
@@ -41,7 +43,7 @@ func stalledPhase() time.Duration { return max(20*time.Second, loadDuration()) /
 // TestStalledObjectStorage uses an S3 server that stops responding. Writes and queries for recent
 // samples must keep working while many other queries wait for the bucket. Each waiting query must
 // fail within its timeout, with a 503 that names the bucket. Goroutines must not accumulate,
-// SIGTERM must stop the node within the shutdown timeout, and the node must start without the
+// SIGTERM must stop the node within its timeouts, and the node must start without the
 // bucket. All data must be available once the server recovers.
 func TestStalledObjectStorage(t *testing.T) {
 	store := startStore(t)
@@ -88,7 +90,7 @@ func TestStalledObjectStorage(t *testing.T) {
 	begin := time.Now()
 	require.NoError(t, n.Terminate(startTimeout))
 	t.Logf("stopped within %s", time.Since(begin))
-	require.Less(t, time.Since(begin), stalledShutdown+5*time.Second)
+	require.Less(t, time.Since(begin), stalledShutdown+lastWrites+3*time.Second)
 	cancel()
 	require.NoError(t, waiting.Wait())
 
