@@ -84,7 +84,7 @@ func (c *connection) dialOptions(creds credentials.TransportCredentials) []grpc.
 		grpc.WithWriteBufferSize(ioBuffer),
 		grpc.WithDisableServiceConfig(),
 		grpc.WithDisableRetry(), // Retries would make gRPC retain sent messages.
-		grpc.WithIdleTimeout(0),
+		grpc.WithIdleTimeout(0), // Pool.Reset relies on this.
 	}
 }
 

@@ -239,10 +239,16 @@ func (p *Pool) find(address string) *connection {
 // Reset makes a failing connection to address reconnect immediately, and probes a connection that
 // appears healthy. Call it when the peer is known to have restarted.
 func (p *Pool) Reset(address string) {
-	if c := p.find(address); c != nil {
-		c.client.ResetConnectBackoff()
-		c.probeRequested.Store(true)
+	c := p.find(address)
+	if c == nil {
+		return
 	}
+	// ResetConnectBackoff reads gRPC's map of subchannels without a lock, so a concurrent write crashes the
+	// process. With one address and no idle timeout, the only write precedes the first connection attempt.
+	if c.client.GetState() == connectivity.TransientFailure {
+		c.client.ResetConnectBackoff()
+	}
+	c.probeRequested.Store(true)
 }
 
 // Keep closes each unused connection unless the callback returns true for its address. The callback

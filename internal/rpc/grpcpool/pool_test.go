@@ -6,8 +6,12 @@ import (
 	"io"
 	"log/slog"
 	"net"
+	"runtime"
 	"sync"
+	"sync/atomic"
+	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 	"unsafe"
 
@@ -23,6 +27,7 @@ import (
 	"github.com/duramendb/duramen/internal/rpc/rpcframe"
 	"github.com/duramendb/duramen/internal/settings/tlsfiles"
 	"github.com/duramendb/duramen/test/certtest"
+	"github.com/duramendb/duramen/test/faketime"
 	"github.com/duramendb/duramen/test/faultproxy"
 	"github.com/duramendb/duramen/test/poll"
 )
@@ -229,6 +234,46 @@ func TestIdlePeerIsProbedOnlyAfterReset(t *testing.T) {
 		p.Reset(cable.Address())
 		return p.Failing(cable.Address())
 	}, 10*time.Second, 5*time.Millisecond, "Reset probes the peer")
+}
+
+func TestResetSkipsReconnectBackoff(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		var dials atomic.Int64
+		p := newPool(t, Config{})
+		p.Dial = func(context.Context, string, string) (net.Conn, error) {
+			dials.Add(1)
+			return nil, syscall.ECONNREFUSED
+		}
+		require.Error(t, call(p, "peer:9095"))
+		synctest.Wait()
+		require.EqualValues(t, 1, dials.Load())
+
+		p.Reset("peer:9095")
+		synctest.Wait()
+		require.EqualValues(t, 2, dials.Load())
+	})
+}
+
+// TestResetDuringConnectAndClose relies on the race detector.
+func TestResetDuringConnectAndClose(t *testing.T) {
+	up := startEcho(t, insecure.NewCredentials())
+	for _, address := range []string{up.address, "127.0.0.1:1"} {
+		p := newPool(t, Config{})
+		ctx, cancel := context.WithCancel(t.Context())
+		var resets sync.WaitGroup
+		resets.Go(func() {
+			for ctx.Err() == nil {
+				p.Reset(address)
+				runtime.Gosched()
+			}
+		})
+		for range 200 {
+			_ = call(p, address) // Nothing listens at the second address.
+			p.Keep(func(string) bool { return false })
+		}
+		cancel()
+		resets.Wait()
+	}
 }
 
 // TestWallClockChangeDoesNotAffectSilenceTimeout checks that the timeout uses the monotonic clock.
