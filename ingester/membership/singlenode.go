@@ -47,6 +47,7 @@ type Reservation struct {
 	receipts  *receipt.Sequence
 	log       *slog.Logger
 	conflict  atomic.Pointer[error] // see Check
+	failure   atomic.Pointer[error] // why a query could not check the bucket; obsolete once conflict is set
 	reserved  bool                  // only Run uses it
 }
 
@@ -141,9 +142,9 @@ func (r *Reservation) checkRecord(rec *record.Record) error {
 }
 
 // Check is a health check that fails if the record lists the ingesters or the losses of a cluster, or if the
-// bucket is an outdated copy.
+// bucket is an outdated copy. It also fails while queries warn because the first check of the bucket has failed.
 func (r *Reservation) Check() error {
-	if err := r.conflict.Load(); err != nil {
+	if err := cmp.Or(r.conflict.Load(), r.failure.Load()); err != nil {
 		return *err
 	}
 	return nil
@@ -156,10 +157,14 @@ func (r *Reservation) Gap(ctx context.Context, readsBlocks bool) (warning, err e
 		attempt, cancel := context.WithTimeout(ctx, bucketTimeout)
 		defer cancel()
 		found := r.findConflict(attempt)
-		if found != nil && !isConflict(found) { // A corrupt record must not make all blocks unreadable.
-			return incomplete.Warning("samples", "the check of the bucket failed: "+found.Error()), ctx.Err()
+		switch {
+		case found == nil || isConflict(found):
+			r.conflict.CompareAndSwap(nil, &found)
+		case ctx.Err() != nil:
+			return nil, ctx.Err()
+		default: // A corrupt record must not make all blocks unreadable.
+			r.failure.Store(new(fmt.Errorf("the check of the bucket failed: %w", found)))
 		}
-		r.conflict.CompareAndSwap(nil, &found)
 	}
 	// The node's own disk has all recent samples, unless a cluster receives some of them.
 	if conflict := r.Check(); conflict != nil && (readsBlocks || errors.Is(conflict, errClusterUsesBucket)) {

@@ -1,6 +1,7 @@
 package membership
 
 import (
+	"context"
 	"strings"
 	"testing"
 	"time"
@@ -14,11 +15,12 @@ import (
 	"github.com/duramendb/duramen/ingester/membership/recordstore"
 	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/ring/record"
+	"github.com/duramendb/duramen/test/faketime"
 )
 
-func newReservation(t *testing.T) *Reservation {
+func newReservation(t *testing.T, level int) *Reservation {
 	t.Helper()
-	cfg := identity.Config{Create: true, FormatLevel: version.RecordLevel}
+	cfg := identity.Config{Create: true, FormatLevel: level}
 	r, err := NewReservation(openDir(t), identity.New(cfg, bucket.NewInMemory(), time.Now, discard, nil), discard)
 	require.NoError(t, err)
 	return r
@@ -44,7 +46,7 @@ func TestFirstQueryOfSingleNodeChecksBucket(t *testing.T) {
 		},
 	} {
 		t.Run(want, func(t *testing.T) {
-			r := newReservation(t)
+			r := newReservation(t, version.RecordLevel)
 			require.NoError(t, r.receipts.Advance(ctx, nil))
 			require.NoError(t, r.receipts.Finish(ctx))
 			require.NoError(t, damage(r))
@@ -52,6 +54,7 @@ func TestFirstQueryOfSingleNodeChecksBucket(t *testing.T) {
 			warning, err := r.Gap(ctx, true)
 			require.NoError(t, err)
 			require.ErrorContains(t, warning, want)
+			require.ErrorContains(t, r.Check(), want, "the operator must learn of each warning")
 			warning, err = r.Gap(ctx, false)
 			require.NoError(t, err)
 			require.NoError(t, warning, "the disk has the recent samples")
@@ -60,7 +63,7 @@ func TestFirstQueryOfSingleNodeChecksBucket(t *testing.T) {
 }
 
 func TestSingleNodeReportsMissingUploadsOfCluster(t *testing.T) {
-	ctx, r := t.Context(), newReservation(t)
+	ctx, r := t.Context(), newReservation(t, version.RecordLevel)
 	_, err := recordstore.Update(ctx, r.bucket, nil, func(next *record.Record) error {
 		err := r.reserve(next)
 		next.Floor, next.FloorEpoch = 1, next.Epoch
@@ -74,4 +77,29 @@ func TestSingleNodeReportsMissingUploadsOfCluster(t *testing.T) {
 	require.NoError(t, r.bucket.Delete(ctx, receipt.Prefix+names[0]))
 	require.ErrorIs(t, r.findConflict(ctx), errOutdatedBucket)
 	require.ErrorIs(t, r.advance(ctx), errLostRange)
+}
+
+func TestFailedCheckOfBucketIsRepeated(t *testing.T) {
+	for _, level := range []int{1, version.RecordLevel} {
+		faketime.Test(t, func(t *testing.T) {
+			r, key := newReservation(t, level), versions.Key(recordstore.Prefix, 1)
+			require.NoError(t, r.bucket.Put(t.Context(), key, strings.NewReader("{"), 1))
+			require.Equal(t, level, r.bucket.FormatLevel())
+			canceled, cancel := context.WithCancel(t.Context())
+			cancel()
+			_, err := r.Gap(canceled, true)
+			require.ErrorIs(t, err, context.Canceled)
+			require.NoError(t, r.Check(), "a client must not be able to fail the health check")
+
+			_, err = r.Gap(t.Context(), true)
+			require.NoError(t, err)
+			require.Error(t, r.Check())
+
+			require.NoError(t, r.bucket.Delete(t.Context(), key))
+			ctx, cancel := context.WithTimeout(t.Context(), reserveInterval)
+			defer cancel()
+			require.ErrorIs(t, r.Run(ctx), context.DeadlineExceeded)
+			require.NoError(t, r.Check())
+		})
+	}
 }
