@@ -106,6 +106,9 @@ func TestRollingRestartWithoutBucket(t *testing.T) {
 		cl.healNetwork()
 		time.Sleep(deadAfter)
 		readRecent()
+		metrics, err := querier.running().get("/metrics")
+		require.NoError(w.t, err)
+		require.Regexp(w.t, `duramen_manifest_peer_fetch_failures_total [1-9]`, string(metrics))
 
 		cl.setBucketDown(false)
 		cl.awaitComplete()

@@ -153,7 +153,7 @@ func buildPeers(a *App) (*service.Service, error) {
 	a.peerSync = peersync.New(a.instanceID, a.ring, a.peers, rpc.ExchangeMembers)
 	a.members = memberrpc.New(a.instanceID, a.ring, a.peers)
 	if a.manifests != nil {
-		a.peerManifests = peermanifest.New(a.manifests, a.members, a.guardedBucket.Verify, a.logger("manifest"))
+		a.peerManifests = peermanifest.New(a.manifests, a.members, a.guardedBucket.Verify, a.logger("manifest"), a.reg)
 	}
 	return service.NewService("peers", service.Phases{Running: func(ctx context.Context) error {
 		var misdirected, stale <-chan struct{}

@@ -16,6 +16,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promauto"
 	"golang.org/x/sync/errgroup"
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
@@ -48,6 +50,7 @@ type Manifests struct {
 	members     *memberrpc.Node
 	checkBucket func(context.Context) error
 	log         *slog.Logger
+	failures    prometheus.Counter
 
 	lacking chan struct{} // signals that a manifest is missing
 
@@ -59,6 +62,7 @@ type Manifests struct {
 // New returns a Manifests, and registers its handlers with members. checkBucket fails during an outage.
 func New(
 	owner *manifest.Owner, members *memberrpc.Node, checkBucket func(context.Context) error, log *slog.Logger,
+	reg prometheus.Registerer,
 ) *Manifests {
 	memberrpc.Handle(members, summariesMethod, func(ctx context.Context, _ url.Values) (response, error) {
 		return summarize(ctx, owner)
@@ -70,6 +74,11 @@ func New(
 	return &Manifests{
 		Owner: owner, members: members, checkBucket: checkBucket, log: log,
 		lacking: make(chan struct{}, 1), responded: map[string]time.Time{},
+		failures: promauto.With(reg).NewCounter(prometheus.CounterOpts{
+			Name: "duramen_manifest_peer_fetch_failures_total",
+			Help: "Total number of failed requests for the manifests of another member during a bucket outage. " +
+				"Queries of recent samples have a warning until a member provides the manifest of their tenant.",
+		}),
 	}
 }
 
@@ -174,6 +183,8 @@ func (p *Manifests) fetchAll(ctx context.Context) error {
 	for i, m := range awaited {
 		if errs[i] == nil {
 			p.responded[m.ID] = time.Now()
+		} else {
+			p.failures.Inc()
 		}
 	}
 	p.log.Warn("bucket unavailable, using the manifests of other members for recent queries",
