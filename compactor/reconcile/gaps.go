@@ -92,7 +92,7 @@ func (p *plan) planGaps(live coverage) {
 
 		// A listing during an upload can miss the first objects, so a new block must settle. The first
 		// version cannot wait, because queries start to succeed with that version.
-		gap := manifest.LostRange{MinTime: b.MinTime, MaxTime: b.MaxTime, Reason: unlistedBlockReason}
+		gap := unlistedGap(b)
 		recorded := slices.ContainsFunc(m.Lost, func(l manifest.LostRange) bool { return contains(l, gap) })
 		if m.Version == 0 || recorded || p.reachedAge(f.newest, settleTime) {
 			lost = withGap(lost, gap)
@@ -107,6 +107,22 @@ func (p *plan) planGaps(live coverage) {
 		return
 	}
 	p.change.AddLost, p.change.RemoveLost = difference(lost, m.Lost), difference(m.Lost, lost)
+}
+
+func unlistedGap(b *manifest.Block) manifest.LostRange {
+	return manifest.LostRange{MinTime: b.MinTime, MaxTime: b.MaxTime, Reason: unlistedBlockReason}
+}
+
+// LostAfterReplacing returns the lost ranges that m needs if it replaces a diverged manifest. Queries then warn about
+// the blocks that only the diverged manifest knows, until a scan or a rebuild lists them or finds them redundant.
+func LostAfterReplacing(m, diverged *manifest.Manifest) []manifest.LostRange {
+	lost := m.Lost
+	for _, b := range diverged.Blocks {
+		if !m.Knows(b.ULID) {
+			lost = withGap(lost, unlistedGap(&b))
+		}
+	}
+	return lost
 }
 
 // withReportedLosses adds a gap to lost for each range in reports. It skips the report of a listed block,

@@ -11,6 +11,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/bucket/identity"
 	"github.com/duramendb/duramen/chunkstore/manifest"
+	"github.com/duramendb/duramen/compactor/reconcile"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/version"
 )
@@ -40,6 +41,7 @@ func (c *copier) loadManifests(ctx context.Context, tenantID string, p *plan) (f
 		// A kept block counts each ID that the destination has used as applied, so later deletions need higher IDs.
 		replacement := *from
 		replacement.NextDeletion = max(from.NextDeletion, to.NextDeletion)
+		replacement.Lost = reconcile.LostAfterReplacing(from, to)
 		from = c.renumber(&replacement, to)
 		return from, &manifest.Manifest{Version: from.Version}, nil
 	}

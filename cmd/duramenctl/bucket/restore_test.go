@@ -129,3 +129,20 @@ func TestRenumberedManifestCanDivergeAgain(t *testing.T) {
 	dst.add()
 	require.ErrorIs(t, copyWith(t, src, dst, options{}), errDiverged)
 }
+
+// A server answers queries before its first scan, and a scan reports a compacted block only after a delay.
+func TestReplaceDivergedRecordsGapForKeptBlocks(t *testing.T) {
+	src, dst := newTestBucket(t), newTestBucket(t)
+	src.add()
+	require.NoError(t, copyWith(t, src, dst, options{}))
+	id := dst.add()
+	before, err := dst.owner.Refresh(t.Context(), tenantID)
+	require.NoError(t, err)
+	kept, _ := before.Find(id)
+
+	require.NoError(t, copyWith(t, src, dst, options{replaceDiverged: true}))
+	after, err := dst.owner.Refresh(t.Context(), tenantID)
+	require.NoError(t, err)
+	require.Len(t, after.Lost, 1)
+	require.Equal(t, []int64{kept.MinTime, kept.MaxTime}, []int64{after.Lost[0].MinTime, after.Lost[0].MaxTime})
+}
