@@ -17,6 +17,7 @@ import (
 func TestSequenceDetectsOnlyOutdatedCopy(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
 		ctx, dir, original := t.Context(), t.TempDir(), bucket.NewInMemory()
+		const owner = "cluster"
 		errOutdated := errors.New("outdated")
 		fail := func() error { return errOutdated }
 		start := func(bkt bucket.Bucket, disk string) *Sequence {
@@ -28,7 +29,7 @@ func TestSequenceDetectsOnlyOutdatedCopy(t *testing.T) {
 			for range minutes {
 				time.Sleep(time.Minute)
 				for _, s := range ingesters {
-					require.NoError(t, s.Advance(ctx, fail))
+					require.NoError(t, s.Advance(ctx, owner, fail))
 				}
 			}
 			copied := bucket.NewInMemory()
@@ -42,17 +43,27 @@ func TestSequenceDetectsOnlyOutdatedCopy(t *testing.T) {
 			require.NoError(t, err)
 			return copied
 		}
-		require.NoError(t, start(original, "restored").Advance(ctx, fail))
+		require.NoError(t, start(original, "restored").Advance(ctx, owner, fail))
 		outdated, current := runAndCopy(300), runAndCopy(59)
 
-		require.NoError(t, start(current, "a").Advance(ctx, fail))
-		require.NoError(t, start(current, "restored").Advance(ctx, fail))
-		for range 5 {
-			require.NoError(t, start(outdated, "new").Advance(ctx, fail))
-			require.ErrorIs(t, start(outdated, "a").Advance(ctx, fail), errOutdated)
+		require.NoError(t, start(current, "a").Advance(ctx, owner, fail))
+		require.NoError(t, start(current, "restored").Advance(ctx, owner, fail))
+		// A disk carries its evidence to a new owner, as when a single node becomes a cluster.
+		trial := start(outdated, "trial")
+		require.NoError(t, trial.Advance(ctx, "next", fail))
+		for range 100 {
+			require.NoError(t, trial.Finish(ctx))
 		}
-		require.NoError(t, start(outdated, "a").Advance(ctx, func() error { return nil }))
-		require.NoError(t, start(outdated, "b").Advance(ctx, fail), "the loss has been recorded")
-		require.NoError(t, start(bucket.NewInMemory(), "b").Advance(ctx, fail), "the bucket has a new identity")
+		require.ErrorIs(t, start(outdated, "restored").Advance(ctx, "next", fail), errOutdated)
+		require.NoError(t, start(current, "restored").Advance(ctx, "next", fail))
+		require.ErrorIs(t, start(original, "restored").Advance(ctx, "next", fail), errOutdated)
+
+		for range 5 {
+			require.NoError(t, start(outdated, "new").Advance(ctx, owner, fail))
+			require.ErrorIs(t, start(outdated, "a").Advance(ctx, owner, fail), errOutdated)
+		}
+		require.NoError(t, start(outdated, "a").Advance(ctx, owner, func() error { return nil }))
+		require.NoError(t, start(outdated, "b").Advance(ctx, owner, fail), "the loss has been recorded")
+		require.NoError(t, start(bucket.NewInMemory(), "b").Advance(ctx, owner, fail), "the identity is new")
 	})
 }

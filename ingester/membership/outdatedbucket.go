@@ -55,7 +55,7 @@ func (m *Membership) advanceReceipts(ctx context.Context) error {
 	if err := m.shared.findRuns(ctx); err != nil {
 		return err
 	}
-	return m.receipts.Advance(ctx, func() error {
+	return m.receipts.Advance(ctx, m.node.Ring().Record().Cluster, func() error {
 		if err := m.confirmOutdatedBucket(ctx); err != nil {
 			return err
 		}

@@ -39,7 +39,7 @@ type SharedBucketCheck struct {
 
 	found    atomic.Pointer[[]record.StoredRun]
 	uploaded atomic.Pointer[record.Record] // the latest record whose uploads were found
-	receipt  atomic.Uint64                 // the highest number that was found
+	receipt  atomic.Pointer[foundReceipt]  // the highest number that was found
 	problem  atomic.Pointer[error]
 }
 
@@ -86,18 +86,28 @@ func (c *SharedBucketCheck) check(ctx context.Context) error {
 	return c.findReceipt(ctx)
 }
 
+type foundReceipt struct {
+	cluster string
+	number  uint64
+}
+
 // findReceipt looks for the latest numbered receipt that the oldest ingesters know.
 func (c *SharedBucketCheck) findReceipt(ctx context.Context) error {
 	r := c.Node.Ring()
+	cluster, found := r.Record().Cluster, uint64(0)
+	if last := c.receipt.Load(); last != nil && last.cluster == cluster {
+		found = last.number
+	}
 	for _, d := range r.Record().Witnesses("") {
 		number := r.MemberOf(d).Report.Receipt
-		if number <= c.receipt.Load() || !c.isCurrent(r, d) {
+		if number <= found || !c.isCurrent(r, d) {
 			continue
 		}
-		if ok, err := receipt.Reached(ctx, c.Bucket, number); !ok || err != nil {
+		if ok, err := receipt.Reached(ctx, c.Bucket, cluster, number); !ok || err != nil {
 			return cmp.Or(err, c.lacksObjectOf(d))
 		}
-		c.receipt.Store(number)
+		found = number
+		c.receipt.Store(&foundReceipt{cluster, number})
 	}
 	return nil
 }

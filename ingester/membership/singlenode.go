@@ -32,7 +32,7 @@ var errClusterUsesBucket = errors.New("a cluster uses this bucket, so neither th
 var errLostRange = errors.New("the cluster that used this bucket has lost samples; to accept this, delete " +
 	recordstore.Prefix + " in the bucket")
 
-var errOutdatedBucket = errors.New("the bucket is an outdated copy, so queries can miss uploaded samples; see " +
+var errOutdatedBucket = errors.New("the bucket is an outdated copy, so it can lack samples and deletions; see " +
 	"docs/how-to/backup-and-restore.md")
 
 func isConflict(err error) bool {
@@ -46,8 +46,8 @@ type Reservation struct {
 	bucket    *identity.Guard
 	receipts  *receipt.Sequence
 	log       *slog.Logger
-	conflict  atomic.Pointer[error] // see Check
-	failure   atomic.Pointer[error] // why a query could not check the bucket; obsolete once conflict is set
+	conflict  atomic.Pointer[error] // result of the last complete check, which can be a nil error
+	failure   atomic.Pointer[error] // why a query could not check the bucket; ignored after a complete check
 	reserved  bool                  // only Run uses it
 }
 
@@ -115,7 +115,7 @@ func (r *Reservation) advance(ctx context.Context) error {
 		}
 		r.reserved = true
 	}
-	return r.receipts.Advance(ctx, func() error { return errOutdatedBucket })
+	return r.receipts.Advance(ctx, r.storageID, func() error { return errOutdatedBucket })
 }
 
 func (r *Reservation) reserve(next *record.Record) error {
@@ -166,8 +166,11 @@ func (r *Reservation) Gap(ctx context.Context, readsBlocks bool) (warning, err e
 			r.failure.Store(new(fmt.Errorf("the check of the bucket failed: %w", found)))
 		}
 	}
-	// The node's own disk has all recent samples, unless a cluster receives some of them.
-	if conflict := r.Check(); conflict != nil && (readsBlocks || errors.Is(conflict, errClusterUsesBucket)) {
+	// Recent samples are on the node's own disk. But a cluster can receive some of them, and a copy can lack
+	// their deletion.
+	conflict := r.Check()
+	affectsRecent := errors.Is(conflict, errClusterUsesBucket) || errors.Is(conflict, errOutdatedBucket)
+	if conflict != nil && (readsBlocks || affectsRecent) {
 		warning = incomplete.Warning("samples", conflict.Error())
 	}
 	return warning, nil

@@ -31,7 +31,7 @@ func TestFirstQueryOfSingleNodeChecksBucket(t *testing.T) {
 	ctx := t.Context()
 	for want, damage := range map[string]func(*Reservation) error{
 		"outdated copy": func(r *Reservation) error {
-			return r.bucket.Delete(ctx, versions.Key(receipt.Prefix+"sequence/", r.receipts.Number()))
+			return r.bucket.Delete(ctx, versions.Key(receipt.Prefix+"sequence/"+r.storageID+"/", r.receipts.Number()))
 		},
 		"has lost samples": func(r *Reservation) error {
 			_, err := recordstore.Update(ctx, r.bucket, nil, func(next *record.Record) error {
@@ -47,7 +47,7 @@ func TestFirstQueryOfSingleNodeChecksBucket(t *testing.T) {
 	} {
 		t.Run(want, func(t *testing.T) {
 			r := newReservation(t, version.RecordLevel)
-			require.NoError(t, r.receipts.Advance(ctx, nil))
+			require.NoError(t, r.receipts.Advance(ctx, r.storageID, nil))
 			require.NoError(t, r.receipts.Finish(ctx))
 			require.NoError(t, damage(r))
 
@@ -57,7 +57,7 @@ func TestFirstQueryOfSingleNodeChecksBucket(t *testing.T) {
 			require.ErrorContains(t, r.Check(), want, "the operator must learn of each warning")
 			warning, err = r.Gap(ctx, false)
 			require.NoError(t, err)
-			require.NoError(t, warning, "the disk has the recent samples")
+			require.Equal(t, want == "outdated copy", warning != nil, "recent queries need only the deletions")
 		})
 	}
 }
@@ -102,4 +102,22 @@ func TestFailedCheckOfBucketIsRepeated(t *testing.T) {
 			require.NoError(t, r.Check())
 		})
 	}
+}
+
+func TestTrialRunDoesNotHideOutdatedCopy(t *testing.T) {
+	ctx, original := t.Context(), newReservation(t, version.RecordLevel)
+	require.NoError(t, original.advance(ctx))
+	copied := bucket.NewInMemory()
+	_, _, err := identity.Copy(ctx, original.bucket, copied)
+	require.NoError(t, err)
+	require.NoError(t, original.receipts.Finish(ctx))
+
+	guard := identity.New(identity.Config{FormatLevel: version.RecordLevel}, copied, time.Now, discard, nil)
+	trial, err := NewReservation(openDir(t), guard, discard)
+	require.NoError(t, err)
+	require.NoError(t, trial.advance(ctx))
+	require.NoError(t, trial.receipts.Finish(ctx))
+
+	original.bucket, original.receipts.Bucket = guard, guard
+	require.ErrorIs(t, original.findConflict(ctx), errOutdatedBucket)
 }
