@@ -115,10 +115,20 @@ func unlistedGap(b *manifest.Block) manifest.LostRange {
 
 // LostAfterReplacing returns the lost ranges that m needs if it replaces a diverged manifest. Queries then warn about
 // the blocks that only the diverged manifest knows, until a scan or a rebuild lists them or finds them redundant.
+// Archived sources that are not loaded can cause further ranges, which also end with the next scan.
 func LostAfterReplacing(m, diverged *manifest.Manifest) []manifest.LostRange {
-	lost := m.Lost
+	lost, live := m.Lost, newCoverage(m.Removed)
+	for i := range m.Blocks {
+		live.Add(&m.Blocks[i])
+	}
+	for _, l := range diverged.Lost {
+		if l.Reason == unlistedBlockReason {
+			lost = withGap(lost, l)
+		}
+	}
 	for _, b := range diverged.Blocks {
-		if !m.Knows(b.ULID) {
+		redundant := b.Archived == manifest.ArchivedSources{} && live.replaced(&b)
+		if !m.Knows(b.ULID) && !redundant {
 			lost = withGap(lost, unlistedGap(&b))
 		}
 	}

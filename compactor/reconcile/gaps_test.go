@@ -162,3 +162,17 @@ func TestOutdatedReportOfARestoredBlockCausesNoGap(t *testing.T) {
 	require.Len(t, withReportedLosses(nil, reports), 1)
 	require.Empty(t, withReportedLosses(nil, reports, []manifest.Block{restored}))
 }
+
+func TestLostAfterReplacing(t *testing.T) {
+	newBlock := func(start int64, sources ...ulid.ULID) manifest.Block {
+		return manifest.Block{ULID: ulid.Make(), MinTime: start, MaxTime: start + 1, Sources: sources}
+	}
+	shared, own := ulid.Make(), ulid.Make()
+	m := &manifest.Manifest{Blocks: []manifest.Block{newBlock(10, shared)}}
+	redundant, kept, keptEarlier := newBlock(10, shared), newBlock(20, shared, own), newBlock(30)
+	diverged := &manifest.Manifest{
+		Blocks: []manifest.Block{redundant, kept}, Lost: []manifest.LostRange{unlistedGap(&keptEarlier)},
+	}
+	require.Equal(t,
+		[]manifest.LostRange{unlistedGap(&kept), unlistedGap(&keptEarlier)}, LostAfterReplacing(m, diverged))
+}
