@@ -228,6 +228,15 @@ func TestSingleNodeWarnsOfOutdatedCopy(t *testing.T) {
 			return warnings
 		}
 		require.Regexp(w.t, "outdated copy", warningsWith(copied))
+
+		// The deletion arrives before the node repeats its failed check of the bucket.
+		single.stop()
+		cl.setBucketDown(true)
+		cl.start(single)
+		time.Sleep(10 * time.Second)
+		cl.setBucketDown(false)
+		require.ErrorContains(w.t, single.running().post(deleteSeries+"up"), "outdated copy")
+
 		require.Empty(w.t, warningsWith(original))
 	})
 }

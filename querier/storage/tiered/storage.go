@@ -207,8 +207,10 @@ func (s *Storage) Deletions(ctx context.Context, tenantID string, mint, maxt int
 // NewestManifest reads the tenant's newest manifest from the bucket. It returns an errkind.Gone error
 // if the tenant is marked for deletion.
 func (s *Storage) NewestManifest(ctx context.Context, tenantID string) (*manifest.Manifest, error) {
-	// The other members would not see a deletion in a copy of the bucket.
-	if err := cmp.Or(s.opts.BucketGap(ctx, false)); err != nil {
+	// The other members would not see a deletion in a copy of the bucket. The first call completes a pending check.
+	// Its warning is ignored, because missing blocks alone must not prevent a deletion.
+	_, checkErr := s.opts.BucketGap(ctx, true)
+	if err := cmp.Or(checkErr, cmp.Or(s.opts.BucketGap(ctx, false))); err != nil {
 		return nil, errkind.New(errkind.Unavailable, "tenant %s: %w", tenantID, err)
 	}
 	m, err := s.manifests.source.Refresh(ctx, tenantID)
