@@ -23,8 +23,8 @@ func sequenceName(owner string) string { return "sequence/" + owner + "/" }
 // Sequence writes numbered receipts at regular intervals, and keeps the latest number on the local disk. A bucket
 // with a lower number is an outdated copy. Only Number and IsOutdated may be called concurrently.
 //
-// The numbers belong to an owner, which is the ID of a cluster or of a single node's disk. A trial run on a copy has
-// another owner, so it cannot make the copy look current.
+// The numbers belong to an owner, which is the ID of a cluster or of a single node's disk. A trial run with empty
+// disks has another owner, so it cannot make a copy look current.
 type Sequence struct {
 	Bucket *identity.Guard
 	// Path is the name of the local file.
@@ -124,7 +124,7 @@ func (s *Sequence) advance(ctx context.Context, report func() error, force bool)
 		}
 	}
 	// A start must not raise the number of a copy before the other ingesters have compared theirs.
-	if force || unconfirmed || found.Number == known.Number && !s.checked.IsZero() {
+	if force || unconfirmed || found.Number == 0 || found.Number == known.Number && !s.checked.IsZero() {
 		found.Number = max(found.Number, known.Number) + 1
 		if err := s.add(ctx, found.Number, stored); err != nil {
 			return err

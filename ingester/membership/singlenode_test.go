@@ -121,3 +121,13 @@ func TestTrialRunDoesNotHideOutdatedCopy(t *testing.T) {
 	original.bucket, original.receipts.Bucket = guard, guard
 	require.ErrorIs(t, original.findConflict(ctx), errOutdatedBucket)
 }
+
+func TestNewDiskDetectsEarlierCopyAfterCrash(t *testing.T) {
+	ctx, r, copied := t.Context(), newReservation(t, version.RecordLevel), bucket.NewInMemory()
+	require.NoError(t, r.advance(ctx))
+	_, _, err := identity.Copy(ctx, r.bucket, copied)
+	require.NoError(t, err)
+
+	r.receipts.Bucket = identity.New(identity.Config{FormatLevel: version.RecordLevel}, copied, time.Now, discard, nil)
+	require.ErrorIs(t, r.findConflict(ctx), errOutdatedBucket)
+}
