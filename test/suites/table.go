@@ -153,7 +153,8 @@ var repeatableSuites = []suite{
 	{
 		name: "membership", timeout: 45 * time.Minute, programs: []string{"cc"},
 		commands: []string{
-			"TEST_ROUNDS=10 " + goTest + "./test/simulation -args -simulation.seeds=100",
+			// The suite mutations runs TestRuleIsNecessary.
+			"TEST_ROUNDS=10 " + goTest + "-skip TestRuleIsNecessary ./test/simulation -args -simulation.seeds=100",
 			withCgo + goTest + "-race -run TestRandomFaults ./test/simulation -args -simulation.seeds=2",
 		},
 	},
