@@ -11,6 +11,7 @@ package cluster
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"fmt"
 	"net"
 	"os"
@@ -22,6 +23,8 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/duramendb/duramen/internal/service"
+	"github.com/duramendb/duramen/test/e2e/client"
 	"github.com/duramendb/duramen/test/e2e/process"
 )
 
@@ -201,6 +204,39 @@ func (c *Cluster) Start(ctx context.Context, nodes ...*Node) error {
 		}
 	}
 	return nil
+}
+
+// AwaitConnected waits until every node can call all other nodes. A node can be ready before the others
+// reach it. It then misses their notifications of new rules, and finds the rules up to a minute later.
+func (c *Cluster) AwaitConnected(ctx context.Context) error {
+	for _, n := range c.Nodes {
+		if err := n.awaitResponses(ctx, len(c.Nodes)); err != nil {
+			return fmt.Errorf("wait until %s reaches all nodes: %w", n.Name, err)
+		}
+	}
+	return nil
+}
+
+// awaitResponses waits until the node's ring has the given number of members, and all of them respond.
+func (n *Node) awaitResponses(ctx context.Context, members int) error {
+	c := client.Duramen(n.URL(), "")
+	defer c.CloseIdle()
+	for {
+		resp, err := c.Get(ctx, "/api/v1/cluster")
+		if err != nil {
+			return err
+		}
+		var health struct{ Members, Missing []json.RawMessage }
+		if err := json.Unmarshal([]byte(resp.Body), &health); err != nil {
+			return fmt.Errorf("decode %q: %w", resp.Body, err)
+		}
+		if len(health.Members) == members && len(health.Missing) == 0 {
+			return nil
+		}
+		if err := service.Wait(ctx, 50*time.Millisecond); err != nil {
+			return fmt.Errorf("%d members, of which %s are missing: %w", len(health.Members), health.Missing, err)
+		}
+	}
 }
 
 // Spec returns the process specification for starting n, including the gossip flags.

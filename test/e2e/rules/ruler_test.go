@@ -117,6 +117,7 @@ func TestTakeoverAfterRulerIsKilled(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), processtest.StartTimeout)
 	defer cancel()
 	require.NoError(t, all.Start(ctx, all.Nodes...))
+	require.NoError(t, all.AwaitConnected(ctx))
 
 	const groups = 12 // enough for every ruler to own some groups
 	c := client.Duramen(all.Nodes[0].URL(), "team-a")

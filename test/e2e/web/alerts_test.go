@@ -81,6 +81,7 @@ func TestAlertsPageWithUnreachableRulers(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 3*waitTimeout)
 	defer cancel()
 	require.NoError(t, c.Start(ctx, c.Nodes...))
+	require.NoError(t, c.AwaitConnected(ctx))
 	// Enough groups that each ruler owns some.
 	for _, name := range []string{"one", "two", "three", "four", "five", "six", "seven", "eight"} {
 		group, err := json.Marshal(map[string]any{"name": name, "interval": "5s", "rules": []any{

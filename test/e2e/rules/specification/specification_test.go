@@ -82,6 +82,7 @@ func TestRulersDie(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), processtest.StartTimeout)
 	defer cancel()
 	require.NoError(t, all.Start(ctx, all.Nodes...))
+	require.NoError(t, all.AwaitConnected(ctx))
 
 	active := &activeNode{}
 	active.set(t, all.Nodes[0])
