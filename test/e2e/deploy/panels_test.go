@@ -287,9 +287,14 @@ func (d *deployment) explainsEmptyResult(reason string) bool {
 	}
 }
 
+// selfMonitoringRate is the part of the panel "Samples per second" that is not load. Only a single node
+// stores its own metrics. On a slow machine, they can outweigh the load.
+const selfMonitoringRate = `(sum(rate(duramen_distributor_received_samples_total` +
+	`{job="$job", namespace="$namespace", tenant="duramen"}[$__rate_interval])) or vector(0))`
+
 // checkTotals checks that the totals of the overview count neither replicas nor another deployment.
-// All deployments get the same load. The tolerance allows for self-monitoring and rule results, but
-// not for a factor of 2.
+// All deployments get the same load. The tolerance allows for self-monitoring series and rule
+// results, but not for a factor of 2.
 func checkTotals(
 	t *testing.T, prometheus *client.Client, deployments []*deployment, overview dashboard,
 ) (problems []string) {
@@ -298,7 +303,11 @@ func checkTotals(
 		values, _ := d.selectVariables(t, prometheus, overview)
 		i := slices.IndexFunc(overview.Panels, func(p panel) bool { return p.Title == title })
 		require.GreaterOrEqual(t, i, 0, title)
-		result := queryNumbers(t, prometheus, expandVariables(overview.Panels[i].Targets[0].Expr, values))
+		expr := overview.Panels[i].Targets[0].Expr
+		if title == "Samples per second" {
+			expr += " - " + selfMonitoringRate
+		}
+		result := queryNumbers(t, prometheus, expandVariables(expr, values))
 		if len(result) != 1 {
 			return math.NaN()
 		}
