@@ -25,8 +25,19 @@ var rolePaths = []struct {
 	{roleQuerier, regexp.MustCompile(`^(/prometheus|/api/prom)?/(api/v1/|federate|rules|config/v1/|ruler/)`)},
 }
 
+// abbreviate returns the start of a long path. A client without a token can send a path of 1 MiB, which is too
+// expensive to match against rolePaths. Only subtree routes have long paths, and the start identifies them.
+func abbreviate(path string) string {
+	const maxBytes = 256
+	if len(path) <= maxBytes {
+		return path
+	}
+	return path[:maxBytes] + "…"
+}
+
 // roleOf returns the role that serves path, and whether this process lacks that role.
 func (a *App) roleOf(path string) (role string, missing bool) {
+	path = abbreviate(path)
 	for _, p := range rolePaths {
 		if p.paths.MatchString(path) {
 			return p.role, !a.cfg.hasRole(p.role)
@@ -83,5 +94,5 @@ func (a *App) notFound(w http.ResponseWriter, r *http.Request) {
 		otlp.WriteGRPCError(w, r, http.StatusNotFound, hint)
 		return
 	}
-	http.Error(w, "404 not found: "+path+"; "+hint, http.StatusNotFound)
+	http.Error(w, "404 not found: "+abbreviate(path)+"; "+hint, http.StatusNotFound)
 }

@@ -98,6 +98,7 @@ func TestRoutes(t *testing.T) {
 		{"POST", "/prometheus/api/v1/write", []string{"Content-Type", "text/plain"}, 415, ""},
 		{"POST", "/prometheus/api/v1/push", nil, 404, "remote write is at /api/v1/push"},
 		{"GET", "/nowhere", nil, 404, "see / for an overview"},
+		{"GET", strings.Repeat("/a", 1000), nil, 404, "/a…; see / for an overview"},
 		{"GET", "/api/v1/query?query=1%2B1", nil, 200, `"2"`},
 		{"GET", "/api/v1/status/buildinfo", nil, 200, `"version":"3.`},
 		{"DELETE", "/api/v1/query", nil, 405, "use GET or POST"},
