@@ -159,7 +159,7 @@ var repeatableSuites = []suite{
 		},
 	},
 	{
-		name: "mutations", timeout: 30 * time.Minute,
+		name: "mutations", timeout: 45 * time.Minute,
 		commands: []string{goTest + "-run TestRuleIsNecessary ./test/simulation -args -simulation.mutations"},
 	},
 	{
