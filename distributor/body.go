@@ -51,7 +51,7 @@ func (r *request) reserve(n int64) error {
 // Grant also fails if the request is canceled. That stops the decoders of all formats, because they
 // charge memory as they proceed.
 func (r *request) Grant(n int) (int, error) {
-	if err := r.canceled(); err != nil {
+	if err := r.canceled(); err != nil || n == 0 {
 		return 0, err
 	}
 

@@ -1,12 +1,17 @@
 package distributor
 
 import (
+	"bytes"
 	"context"
 	"net/http"
+	"slices"
 	"testing"
 
 	"github.com/prometheus/prometheus/prompb"
 	"github.com/stretchr/testify/require"
+	"google.golang.org/protobuf/encoding/protowire"
+
+	"github.com/duramendb/duramen/internal/errkind"
 )
 
 func TestParsingStopsAtTooManyLabels(t *testing.T) {
@@ -19,6 +24,19 @@ func TestParsingStopsAtTooManyLabels(t *testing.T) {
 		require.Contains(t, res.Body.String(), "too_many_labels")
 		require.Contains(t, res.Body.String(), "more than 65536 labels")
 	}
+}
+
+// canceledRequest returns a request that was canceled after its body had arrived.
+func canceledRequest(t *testing.T, f format, compressed []byte) *request {
+	d, _ := newTestDistributor(t, pusherFunc(acceptAll), permissiveLimits())
+	r := d.newRequest(f)
+	t.Cleanup(r.release)
+	r.begin("a", d.now())
+
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	r.ctx, r.compressed = ctx, compressed
+	return r
 }
 
 func TestCanceledRequestGetsNoMemory(t *testing.T) {
@@ -35,4 +53,51 @@ func TestCanceledRequestGetsNoMemory(t *testing.T) {
 		return err
 	})
 	require.ErrorIs(t, err, context.Canceled)
+}
+
+func TestCancellationStopsDecompression(t *testing.T) {
+	for _, encoding := range []string{"gzip", "zstd", "x-snappy-framed"} {
+		t.Run(encoding, func(t *testing.T) {
+			r := canceledRequest(t, format1, bytes.Repeat(compress(t, encoding, []byte("a")), 1000))
+			_, err := r.decodeContent(encoding)
+			require.Equal(t, errkind.Canceled, errkind.Of(err), err)
+			require.Zero(t, r.decodedBytes)
+		})
+	}
+}
+
+// Unknown fields need no memory. Each case puts them into one message of remote write.
+func TestCancellationStopsDecoding(t *testing.T) {
+	fields := bytes.Repeat([]byte{15 << 3, 0}, 100_000)
+	group := slices.Concat([]byte{15<<3 | 3}, fields, []byte{15<<3 | 4})
+	for name, c := range map[string]struct {
+		format format
+		path   []protowire.Number
+	}{
+		"1.0 request":  {format1, nil},
+		"1.0 series":   {format1, []protowire.Number{1}},
+		"1.0 label":    {format1, []protowire.Number{1, 1}},
+		"1.0 sample":   {format1, []protowire.Number{1, 2}},
+		"1.0 exemplar": {format1, []protowire.Number{1, 3}},
+		"1.0 metadata": {format1, []protowire.Number{3}},
+		"2.0 request":  {format2, nil},
+		"2.0 series":   {format2, []protowire.Number{5}},
+		"2.0 sample":   {format2, []protowire.Number{5, 2}},
+		"2.0 exemplar": {format2, []protowire.Number{5, 4}},
+		"2.0 metadata": {format2, []protowire.Number{5, 5}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			for _, body := range [][]byte{fields, group} {
+				for _, number := range slices.Backward(c.path) {
+					body = protowire.AppendBytes(protowire.AppendTag(nil, number, protowire.BytesType), body)
+				}
+				r := canceledRequest(t, c.format, compress(t, "snappy", body))
+				err := r.decode()
+				if err == nil && len(r.Labels) > 0 {
+					_, _, err = r.buildLabels(0, r.labelLimits())
+				}
+				require.Equal(t, errkind.Canceled, errkind.Of(err), err)
+			}
+		})
+	}
 }

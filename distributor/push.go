@@ -2,7 +2,6 @@ package distributor
 
 import (
 	"context"
-	"errors"
 	"slices"
 	"time"
 
@@ -105,11 +104,7 @@ func (r *request) decode() error {
 		err = remotewrite.Decode1(&r.Request)
 	}
 	if err != nil {
-		var bad *remotewrite.Error
-		if errors.As(err, &bad) {
-			return r.malformed(err)
-		}
-		return err // memory limit exceeded
+		return r.decodeError(err)
 	}
 
 	if len(r.body) > 0 && len(r.Labels)+len(r.Metadata)+len(r.Symbols) == 0 {

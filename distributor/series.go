@@ -25,7 +25,7 @@ func (r *request) parseLabels(s remotewrite.Span) (ls []labels.Label, err error)
 	if r.format == format2 {
 		ls, err = remotewrite.AppendLabels2(r.labels[:0], &r.Request, s)
 	} else {
-		ls, err = remotewrite.AppendLabels1(r.labels[:0], r.Buf, s)
+		ls, err = remotewrite.AppendLabels1(r.labels[:0], &r.Request, s)
 	}
 	r.labels = ls[:0]
 	return ls, err
@@ -44,7 +44,7 @@ func (r *request) buildLabels(i int, limits labelLimits) (lset labels.Labels, p 
 		if errors.As(err, &badRef) {
 			return lset, &violation{reasonBadReference, err.Error()}, nil
 		}
-		return lset, nil, r.malformed(err)
+		return lset, nil, r.decodeError(err)
 	}
 
 	ls, source, p := r.checkSeries(ls, limits)
@@ -82,7 +82,12 @@ func (r *request) build(ls []labels.Label) (labels.Labels, error) {
 	return r.builder.Labels(), nil
 }
 
-func (r *request) malformed(err error) error {
+// decodeError gives an encoding error the kind errkind.Invalid. A cancellation or an exceeded memory limit
+// keeps its kind, so that the client can retry.
+func (r *request) decodeError(err error) error {
+	if _, malformed := errors.AsType[*remotewrite.Error](err); !malformed {
+		return err
+	}
 	message := remotewrite.Message1
 	if r.format == format2 {
 		message = remotewrite.Message2
@@ -315,7 +320,7 @@ func (r *request) exemplarLabels(s remotewrite.Span, limits labelLimits) (lset l
 	ls, err := r.parseLabels(s)
 	switch {
 	case err != nil && r.format == format1 && !errors.Is(err, remotewrite.ErrTooManyLabels):
-		return lset, false, r.malformed(err)
+		return lset, false, r.decodeError(err)
 	case err != nil: // A reference is outside the symbol table, or there are too many labels.
 		return lset, false, nil
 	}

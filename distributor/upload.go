@@ -127,7 +127,7 @@ func (r *request) decodeContent(encoding string) ([]byte, error) {
 func (r *request) inflateZstd() error {
 	var header zstd.Header
 	if err := header.Decode(r.compressed); err != nil {
-		return undecodable(err)
+		return r.undecodable(err)
 	}
 	window := header.WindowSize
 	if header.SingleSegment {
@@ -148,9 +148,9 @@ func (r *request) inflateZstd() error {
 
 // inflate decompresses r.compressed into r.body. open returns a reader that decompresses a stream.
 func (r *request) inflate(open func(io.Reader) (io.Reader, error)) error {
-	stream, err := open(bytes.NewReader(r.compressed))
+	stream, err := open(r.compressedReader())
 	if err != nil {
-		return undecodable(err)
+		return r.undecodable(err)
 	}
 
 	r.body = r.body[:0]
@@ -165,7 +165,7 @@ func (r *request) inflate(open func(io.Reader) (io.Reader, error)) error {
 		n, err := buffer.ReadFrom(io.LimitReader(stream, int64(step)))
 		r.decodedBytes += int(n)
 		if r.body = buffer.Bytes(); err != nil || int(n) < step {
-			return undecodable(err)
+			return r.undecodable(err)
 		}
 	}
 
@@ -175,22 +175,43 @@ func (r *request) inflate(open func(io.Reader) (io.Reader, error)) error {
 		return r.tooLarge(fmt.Sprintf("decoded body has more than %d bytes", r.maxBytes))
 	}
 	if !errors.Is(err, io.EOF) {
-		return undecodable(err)
+		return r.undecodable(err)
 	}
 	if err := r.reserve(rest); err != nil {
 		return err
 	}
 	r.body = make([]byte, len(r.body)+int(rest))
-	if stream, err = open(bytes.NewReader(r.compressed)); err == nil {
+	if stream, err = open(r.compressedReader()); err == nil {
 		_, err = io.ReadFull(stream, r.body)
 	}
-	return undecodable(err)
+	return r.undecodable(err)
+}
+
+// compressedReader returns a reader of r.compressed that fails if the request is canceled. A check of the
+// decompressed stream would come too late, because one Read can consume millions of empty frames.
+func (r *request) compressedReader() io.Reader {
+	return cancelableReader{bytes.NewReader(r.compressed), r}
+}
+
+type cancelableReader struct {
+	from    io.Reader
+	request *request
+}
+
+func (c cancelableReader) Read(p []byte) (int, error) {
+	if err := c.request.canceled(); err != nil {
+		return 0, err
+	}
+	return c.from.Read(p)
 }
 
 // undecodable returns the error for a body that cannot be decompressed, or nil if err is nil.
-func undecodable(err error) error {
+func (r *request) undecodable(err error) error {
 	if err == nil {
 		return nil
+	}
+	if canceled := r.canceled(); canceled != nil {
+		return canceled
 	}
 	return errkind.New(errkind.Invalid, "decompress request body: %w", err)
 }

@@ -43,7 +43,7 @@ func describe(t *testing.T, r *remotewrite.Request) (lines []string) {
 	t.Helper()
 	from := 0
 	for i, s := range r.Batch.Series {
-		lset, err := remotewrite.AppendLabels1(nil, r.Buf, r.Labels[i])
+		lset, err := remotewrite.AppendLabels1(nil, r, r.Labels[i])
 		require.NoError(t, err)
 		line := lset[len(lset)-1].Value + labels.New(lset[:len(lset)-1]...).String()
 		for _, f := range r.Batch.Floats[from:s.FloatsEnd] {
@@ -218,7 +218,7 @@ func FuzzConvert(f *testing.F) {
 
 		from, known := 0, map[string]bool{}
 		for i, s := range r.Batch.Series {
-			lset, err := remotewrite.AppendLabels1(nil, r.Buf, r.Labels[i])
+			lset, err := remotewrite.AppendLabels1(nil, r, r.Labels[i])
 			require.NoError(t, err)
 			require.True(t, model.LegacyValidation.IsValidMetricName(lset[len(lset)-1].Value))
 			for _, l := range lset {

@@ -16,7 +16,8 @@ func TestAppendLabel(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, want, AppendLabel(AppendLabel(nil, l.Name, l.Value), l.Name, l.Value), n)
 	}
-	got, err := AppendLabels1(nil, AppendLabel(nil, "a", ""), Span{0, uint32(len(AppendLabel(nil, "a", "")))})
+	r := &Request{Buf: AppendLabel(nil, "a", "")}
+	got, err := AppendLabels1(nil, r, Span{0, uint32(len(r.Buf))})
 	require.NoError(t, err)
 	require.Equal(t, "a", got[0].Name)
 	require.Empty(t, got[0].Value)

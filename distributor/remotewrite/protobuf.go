@@ -89,7 +89,10 @@ type field struct {
 // readField decodes the protobuf field that starts at b[i]. It returns the field and the offset of
 // the next field. The "declared" argument lists the expected wire type of each field, starting with
 // field number 1. An unknown field is skipped and returned as the zero value.
-func readField(b []byte, i int, declared []int) (f field, next int, err error) {
+func (r *Request) readField(b []byte, i int, declared []int) (f field, next int, err error) {
+	if err := r.countField(); err != nil {
+		return f, 0, err
+	}
 	tag, next := uvarint(b, i)
 	f = field{number: int32(tag >> 3), typ: int(tag & 7), start: i}
 	switch {
@@ -102,7 +105,7 @@ func readField(b []byte, i int, declared []int) (f field, next int, err error) {
 	case f.number <= 0:
 		return f, 0, malformed(i, "field number must be at least 1")
 	case int(f.number) > len(declared) || declared[f.number-1] == undeclared:
-		next, err = skipField(b, i)
+		next, err = r.skipField(b, i)
 		return field{}, next, err
 	case f.typ != declared[f.number-1] && (declared[f.number-1] != packed || f.typ != wireBytes && f.typ != wireVarint):
 		return f, 0, malformed(i, fmt.Sprintf("field %d has unexpected wire type %d", f.number, f.typ))
@@ -129,20 +132,23 @@ func readField(b []byte, i int, declared []int) (f field, next int, err error) {
 // readMessage reads the protobuf field that starts at b[i]. It returns the field number, and the
 // position of the value as b[from:to]. It is a faster variant of readField for the hot path, for
 // messages that have only length-delimited fields.
-func readMessage(b []byte, i int, declared []int) (number int32, from, to int, err error) {
+func (r *Request) readMessage(b []byte, i int, declared []int) (number int32, from, to int, err error) {
 	if n := int(b[i] >> 3); b[i] < 0x80 && b[i]&7 == wireBytes && n > 0 && n <= len(declared) &&
 		declared[n-1] == wireBytes {
 		from, to, err = delimited(b, i+1)
 		return int32(n), from, to, err
 	}
-	f, next, err := readField(b, i, declared)
+	f, next, err := r.readField(b, i, declared)
 	return f.number, int(f.From), next, err
 }
 
 // skipField returns the index after the field whose tag starts at b[i]. A group is skipped as a
 // whole. Its contents are ignored, but must be well-formed.
-func skipField(b []byte, i int) (int, error) {
+func (r *Request) skipField(b []byte, i int) (int, error) {
 	for depth := 0; i < len(b); {
+		if err := r.countField(); err != nil {
+			return 0, err
+		}
 		start := i
 		tag, next := uvarint(b, i)
 		if next < 0 {

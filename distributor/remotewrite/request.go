@@ -72,7 +72,7 @@ type SeriesMetadata struct {
 // Memory limits the memory that a Request may use.
 type Memory interface {
 	// Grant requests n more bytes. It returns the number of bytes granted, which is at least n, or
-	// an error if a limit is exceeded.
+	// an error if a limit is exceeded or the request is canceled. Grant(0) only checks for cancellation.
 	Grant(n int) (int, error)
 }
 
@@ -110,6 +110,7 @@ type Request struct {
 
 	memory    Memory
 	remaining int
+	fields    int    // number of fields that were read since the last check for cancellation
 	scratch   []byte // reused by copyLabels
 }
 
@@ -142,6 +143,24 @@ func (r *Request) requestMemory() error {
 	}
 	r.remaining += granted
 	return nil
+}
+
+// countField checks for cancellation at intervals. Charge is not enough, because a body can have millions of
+// fields that need no memory. After a cancellation, all calls fail, so a second attempt to parse labels fails too.
+func (r *Request) countField() error {
+	const fieldsPerCheck = 1 << 16
+	if r.fields++; r.fields < fieldsPerCheck {
+		return nil
+	}
+	return r.checkCanceled()
+}
+
+func (r *Request) checkCanceled() error {
+	_, err := r.memory.Grant(0)
+	if err == nil {
+		r.fields = 0
+	}
+	return err
 }
 
 // sampleTypes holds the wire types of the fields of a Sample message. The last field, the start
@@ -180,7 +199,7 @@ func (r *Request) decodeFloat(b []byte, i int, declared []int) (int, error) {
 		}
 
 		var f field
-		if f, i, err = readField(b, i, declared); err != nil {
+		if f, i, err = r.readField(b, i, declared); err != nil {
 			return 0, err
 		}
 		switch f.number {

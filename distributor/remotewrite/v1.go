@@ -37,7 +37,7 @@ const (
 func Decode1(r *Request) error {
 	b := r.Buf
 	for i := 0; i < len(b); {
-		number, from, to, err := readMessage(b, i, requestTypes1)
+		number, from, to, err := r.readMessage(b, i, requestTypes1)
 		if err == nil && number == 1 {
 			err = decodeSeries1(r, b[:to], from)
 		} else if err == nil && number == 3 {
@@ -90,7 +90,7 @@ func decodeSeries1(r *Request, b []byte, i int) error {
 // decodeOtherField1 is the slow path for decoding a remote write 1.0 TimeSeries message. It decodes
 // the field at b[i], which may be of any type, and returns the index after it.
 func decodeOtherField1(r *Request, lset *Span, b []byte, i int) (int, error) {
-	f, next, err := readField(b, i, seriesTypes1)
+	f, next, err := r.readField(b, i, seriesTypes1)
 	if err != nil {
 		return 0, err
 	}
@@ -111,7 +111,7 @@ func decodeOtherField1(r *Request, lset *Span, b []byte, i int) (int, error) {
 func decodeExemplar1(r *Request, b []byte, i int) error {
 	var e Exemplar
 	for i < len(b) {
-		f, next, err := readField(b, i, exemplarTypes1)
+		f, next, err := r.readField(b, i, exemplarTypes1)
 		switch f.number {
 		case 1:
 			if err == nil {
@@ -133,7 +133,7 @@ func decodeExemplar1(r *Request, b []byte, i int) error {
 func decodeMetadata1(r *Request, b []byte, i int) error {
 	var m Metadata
 	for i < len(b) {
-		f, next, err := readField(b, i, metadataTypes1)
+		f, next, err := r.readField(b, i, metadataTypes1)
 		if err != nil {
 			return err
 		}
@@ -152,23 +152,23 @@ func decodeMetadata1(r *Request, b []byte, i int) error {
 	return r.AddMetadata(m)
 }
 
-// AppendLabels1 parses the remote write 1.0 label fields in buf[s.From:s.To] and appends the labels
-// to dst. The labels are neither sorted nor validated. Their strings point into buf and must not be
-// retained.
-func AppendLabels1(dst []labels.Label, buf []byte, s Span) ([]labels.Label, error) {
-	b := buf[:s.To]
+// AppendLabels1 parses the remote write 1.0 label fields in r.Buf[s.From:s.To] and appends the labels
+// to dst. The labels are neither sorted nor validated. Their strings point into r.Buf and must not be
+// retained. The error is an *Error, ErrTooManyLabels, or the cancellation that Memory.Grant has reported.
+func AppendLabels1(dst []labels.Label, r *Request, s Span) ([]labels.Label, error) {
+	b := r.Buf[:s.To]
 	for i := int(s.From); i < len(b); {
 		if len(dst) >= maxLabels {
 			return dst, ErrTooManyLabels
 		}
-		label, next, err := readField(b, i, seriesTypes1)
+		label, next, err := r.readField(b, i, seriesTypes1)
 		if err != nil {
 			return dst, err
 		}
 		var l labels.Label
 		for i = int(label.From); i < next; {
 			var f field
-			if f, i, err = readField(b[:next], i, labelTypes1); err != nil {
+			if f, i, err = r.readField(b[:next], i, labelTypes1); err != nil {
 				return dst, err
 			}
 			switch f.number {

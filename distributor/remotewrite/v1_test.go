@@ -49,13 +49,13 @@ func decodeActual1(body []byte) (*decoded1, error) {
 			d   decodedSeries1
 			err error
 		)
-		if d.Labels, err = AppendLabels1(nil, r.Buf, r.Labels[i]); err != nil {
+		if d.Labels, err = AppendLabels1(nil, &r, r.Labels[i]); err != nil {
 			return nil, err
 		}
 		d.Floats = append(d.Floats, r.Batch.Floats[f:s.FloatsEnd]...)
 		d.Histograms = append(d.Histograms, r.Batch.Histograms[h:s.HistogramsEnd]...)
 		for _, x := range r.Exemplars[e:s.ExemplarsEnd] {
-			ls, err := AppendLabels1(nil, r.Buf, x.Labels)
+			ls, err := AppendLabels1(nil, &r, x.Labels)
 			if err != nil {
 				return nil, err
 			}

@@ -41,7 +41,7 @@ const (
 func Decode2(r *Request) error {
 	b := r.Buf
 	for i := 0; i < len(b); {
-		number, from, to, err := readMessage(b, i, requestTypes2)
+		number, from, to, err := r.readMessage(b, i, requestTypes2)
 		if err == nil && number == 4 {
 			r.Symbols = append(r.Symbols, Span{uint32(from), uint32(to)})
 			err = r.Charge(costSymbol)
@@ -138,7 +138,7 @@ func decodePackedRefs(r *Request, b []byte, i int) (int, error) {
 func decodeOtherField2(
 	r *Request, exemplarRefs []uint32, meta *SeriesMetadata, b []byte, i int,
 ) (int, []uint32, error) {
-	f, next, err := readField(b, i, seriesTypes2)
+	f, next, err := r.readField(b, i, seriesTypes2)
 	if err != nil {
 		return 0, nil, err
 	}
@@ -156,7 +156,7 @@ func decodeOtherField2(
 	case 4:
 		exemplarRefs, err = decodeExemplar2(r, exemplarRefs, b[:next], int(f.From))
 	case 5:
-		err = decodeMetadata2(meta, b[:next], int(f.From))
+		err = decodeMetadata2(r, meta, b[:next], int(f.From))
 	}
 	return next, exemplarRefs, err
 }
@@ -183,7 +183,7 @@ func (r *Request) appendRefs(refs []uint32, b []byte, f field) ([]uint32, error)
 func decodeExemplar2(r *Request, refs []uint32, b []byte, i int) ([]uint32, error) {
 	e := Exemplar{Labels: Span{From: uint32(len(refs))}}
 	for i < len(b) {
-		f, next, err := readField(b, i, exemplarTypes2)
+		f, next, err := r.readField(b, i, exemplarTypes2)
 		switch f.number {
 		case 1:
 			if err == nil {
@@ -205,9 +205,9 @@ func decodeExemplar2(r *Request, refs []uint32, b []byte, i int) ([]uint32, erro
 
 // decodeMetadata2 decodes a remote write 2.0 Metadata message into m. Fields that the message omits
 // keep their values, because protobuf merges repeated occurrences of a message.
-func decodeMetadata2(m *SeriesMetadata, b []byte, i int) error {
+func decodeMetadata2(r *Request, m *SeriesMetadata, b []byte, i int) error {
 	for i < len(b) {
-		f, next, err := readField(b, i, metadataTypes2)
+		f, next, err := r.readField(b, i, metadataTypes2)
 		if err != nil {
 			return err
 		}

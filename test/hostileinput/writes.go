@@ -113,6 +113,8 @@ func remoteWriteInputs() []Input {
 		repeat("empty-series", maxBody, "", message(1), "").malformed(),
 		repeat("empty-metadata", maxBody, "", message(3), "").malformed(),
 		repeat("empty-labels", maxBody, sample(now), message(1), "").in(1).malformed(),
+		repeat("label-names", maxBody, "", message(1), "").in(1).within("", sample(now)).in(1).malformed(),
+		repeat("unknown-fields", maxBody, name, integer(15, 0), "").in(1).malformed(),
 		repeat("empty-samples", maxBody, name, message(2), "").in(1).malformed(),
 		repeat("empty-exemplars", maxBody, name, message(3), "").in(1).malformed(),
 		repeat("empty-histograms", maxBody, name, message(4), "").in(1).malformed(),

@@ -44,7 +44,7 @@ func (r *Request) Grant(n int) (int, error) {
 func (r *Request) Lines(t testing.TB) (lines []string) {
 	t.Helper()
 	lset := func(s remotewrite.Span) string {
-		ls, err := remotewrite.AppendLabels1(nil, r.Buf, s)
+		ls, err := remotewrite.AppendLabels1(nil, &r.Request, s)
 		require.NoError(t, err)
 		return labels.New(ls...).String()
 	}
