@@ -88,10 +88,7 @@ func TestCancellationStopsDecoding(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			for _, body := range [][]byte{fields, group} {
-				for _, number := range slices.Backward(c.path) {
-					body = protowire.AppendBytes(protowire.AppendTag(nil, number, protowire.BytesType), body)
-				}
-				r := canceledRequest(t, c.format, compress(t, "snappy", body))
+				r := canceledRequest(t, c.format, compress(t, "snappy", nest(body, c.path...)))
 				err := r.decode()
 				if err == nil && len(r.Labels) > 0 {
 					_, _, err = r.buildLabels(0, r.labelLimits())
@@ -100,4 +97,25 @@ func TestCancellationStopsDecoding(t *testing.T) {
 			}
 		})
 	}
+}
+
+// The decoder does not read these fields with its general method.
+func TestCancellationStopsSpecializedDecoders(t *testing.T) {
+	for name, series := range map[string][]byte{
+		"empty references": bytes.Repeat(nest(nil, 1), 100_000),
+		"histograms":       bytes.Repeat(nest(bytes.Repeat([]byte{15 << 3, 0}, 30_000), 3), 10),
+	} {
+		t.Run(name, func(t *testing.T) {
+			r := canceledRequest(t, format2, compress(t, "snappy", nest(series, 5)))
+			require.ErrorIs(t, r.decode(), context.Canceled)
+		})
+	}
+}
+
+// nest wraps body in protobuf messages. The path starts with the outermost field.
+func nest(body []byte, path ...protowire.Number) []byte {
+	for _, number := range slices.Backward(path) {
+		body = protowire.AppendBytes(protowire.AppendTag(nil, number, protowire.BytesType), body)
+	}
+	return body
 }

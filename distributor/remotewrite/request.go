@@ -152,10 +152,6 @@ func (r *Request) countField() error {
 	if r.fields++; r.fields < fieldsPerCheck {
 		return nil
 	}
-	return r.checkCanceled()
-}
-
-func (r *Request) checkCanceled() error {
 	_, err := r.memory.Grant(0)
 	if err == nil {
 		r.fields = 0
@@ -237,6 +233,7 @@ func (r *Request) decodeHistogram(b []byte, from int, m histogramMessage) error 
 		}
 	}
 
+	r.fields += (len(b) - from) / 2 // A field has at least 2 bytes.
 	if err := m.Unmarshal(b[from:]); err != nil {
 		return malformed(from, "histogram: "+err.Error())
 	}

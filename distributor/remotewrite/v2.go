@@ -100,7 +100,7 @@ func decodeSeries2(r *Request, b []byte, i int) error {
 func decodePackedRefs(r *Request, b []byte, i int) (int, error) {
 	i, end, err := delimited(b, i)
 	if err == nil {
-		err = r.Charge((end - i) * costElement)
+		err = r.Charge(max(end-i, 1) * costElement) // Empty lists must also lead to a check for cancellation.
 	}
 	if err != nil {
 		return 0, err

@@ -115,6 +115,9 @@ func remoteWriteInputs() []Input {
 		repeat("empty-labels", maxBody, sample(now), message(1), "").in(1).malformed(),
 		repeat("label-names", maxBody, "", message(1), "").in(1).within("", sample(now)).in(1).malformed(),
 		repeat("unknown-fields", maxBody, name, integer(15, 0), "").in(1).malformed(),
+		repeat("timestamps", maxBody, "", integer(2, 0), "").in(2).within(name, "").in(1).malformed(),
+		repeat("histogram-fields", maxBody, name, message(4, strings.Repeat(integer(15, 0), 30_000)), "").
+			in(1).malformed(),
 		repeat("empty-samples", maxBody, name, message(2), "").in(1).malformed(),
 		repeat("empty-exemplars", maxBody, name, message(3), "").in(1).malformed(),
 		repeat("empty-histograms", maxBody, name, message(4), "").in(1).malformed(),
@@ -131,6 +134,7 @@ func remoteWriteInputs() []Input {
 		repeat("shared-help", maxBody, symbols, message(5, references, sample(now), message(5, integer(3, 3))), ""),
 		repeat("references", maxBody, "\x01\x02", "\x02\x03", "").in(1).within("", sample(now)).in(5).
 			within(symbols, ""),
+		repeat("empty-references", maxBody, references+sample(now), message(1), "").in(5).within(symbols, ""),
 		repeat("exemplar-references", maxBody, "", "\x02\x03", "").in(1, 4).within(references+sample(now), "").in(5).
 			within(symbols, "").malformed(),
 		repeat("exemplars", maxBody, references+sample(now), message(4, references), "").in(5).
