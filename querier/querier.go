@@ -39,6 +39,8 @@ type Options struct {
 	ClockCheck wallclock.Check
 	// BucketGap is the value of tiered.Options.BucketGap.
 	BucketGap func(ctx context.Context, readsBlocks bool) (warning, err error)
+	// VerifyBucket is the value of tiered.Options.VerifyBucket.
+	VerifyBucket func(context.Context) error
 }
 
 // BuildInfo is the response of /api/v1/status/buildinfo. Clients such as Grafana use Version to
@@ -79,7 +81,8 @@ func New(
 		return nil, err
 	}
 	storageOpts := tiered.Options{
-		LookbackDelta: cfg.LookbackDelta, ClockCheck: opts.ClockCheck, BucketGap: opts.BucketGap,
+		LookbackDelta: cfg.LookbackDelta, ClockCheck: opts.ClockCheck,
+		BucketGap: opts.BucketGap, VerifyBucket: opts.VerifyBucket,
 	}
 	s := tiered.New(storageOpts, recent, store, manifests, limits, now, log, reg)
 	e := engine.New(cfg, opts.Resources, s, limits, now, log, reg)

@@ -176,6 +176,18 @@ func (r *Reservation) Gap(ctx context.Context, readsBlocks bool) (warning, err e
 	return warning, nil
 }
 
+// Verify returns an error if the bucket is an outdated copy, is used by a cluster, or cannot be checked. It does
+// not wait for Run. A lost range is no error, because missing samples must not prevent a series deletion.
+func (r *Reservation) Verify(ctx context.Context) error {
+	if _, err := r.Gap(ctx, true); err != nil {
+		return err
+	}
+	if err := r.Check(); !errors.Is(err, errLostRange) {
+		return err
+	}
+	return nil
+}
+
 // findConflict makes the checks of Run without writing to the bucket.
 func (r *Reservation) findConflict(ctx context.Context) error {
 	rec, err := recordstore.Latest(ctx, r.bucket, nil)

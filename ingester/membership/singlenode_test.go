@@ -58,6 +58,10 @@ func TestFirstQueryOfSingleNodeChecksBucket(t *testing.T) {
 			warning, err = r.Gap(ctx, false)
 			require.NoError(t, err)
 			require.Equal(t, want == "outdated copy", warning != nil, "recent queries need only the deletions")
+
+			r.conflict.Store(nil)
+			r.failure.Store(nil)
+			require.Equal(t, want == "has lost samples", r.Verify(ctx) == nil, "a deletion needs a complete check")
 		})
 	}
 }

@@ -110,6 +110,14 @@ func TestQuerierOnCopyOfBucketRejectsDeletions(t *testing.T) {
 		cl.idle(30 * time.Minute)
 		require.ErrorContains(w.t, cl.read(querier.running(), (*process).query, time.Minute), "different copies")
 		require.ErrorContains(w.t, querier.running().post(deleteSeries+"m"), "different copies")
+
+		// The deletion arrives before the querier repeats its failed check of the bucket.
+		querier.stop()
+		cl.setBucketDown(true)
+		cl.start(querier)
+		time.Sleep(12 * time.Second)
+		cl.setBucketDown(false)
+		require.ErrorContains(w.t, querier.running().post(deleteSeries+"m"), "different copies")
 	})
 }
 

@@ -300,9 +300,9 @@ func buildQuerier(a *App) (_ *service.Service, err error) {
 	if a.ring != nil {
 		manifests = a.peerManifests
 		opts.Peers = split.NewPeers(a.instanceID, a.ring, a.peers)
-		opts.BucketGap = a.sharedBucket.Gap
+		opts.BucketGap, opts.VerifyBucket = a.sharedBucket.Gap, a.sharedBucket.Verify
 	} else {
-		opts.BucketGap = a.reservation.Gap
+		opts.BucketGap, opts.VerifyBucket = a.reservation.Gap, a.reservation.Verify
 	}
 
 	recent := a.recentData()

@@ -19,7 +19,6 @@
 package tiered
 
 import (
-	"cmp"
 	"context"
 	"log/slog"
 	"time"
@@ -137,6 +136,8 @@ type Options struct {
 	// BucketGap returns a warning if the bucket may lack blocks or deletions. It may perform I/O only if
 	// readsBlocks is true.
 	BucketGap func(ctx context.Context, readsBlocks bool) (warning, err error)
+	// VerifyBucket returns an error if the bucket may be a copy. It may perform I/O.
+	VerifyBucket func(context.Context) error
 }
 
 // Storage creates queriers that merge samples from ingesters and from blocks in the bucket. It also
@@ -160,6 +161,9 @@ func New(
 ) *Storage {
 	if opts.BucketGap == nil {
 		opts.BucketGap = func(context.Context, bool) (warning, err error) { return nil, nil }
+	}
+	if opts.VerifyBucket == nil {
+		opts.VerifyBucket = func(context.Context) error { return nil }
 	}
 	m := newMetrics(reg)
 	return &Storage{
@@ -207,10 +211,8 @@ func (s *Storage) Deletions(ctx context.Context, tenantID string, mint, maxt int
 // NewestManifest reads the tenant's newest manifest from the bucket. It returns an errkind.Gone error
 // if the tenant is marked for deletion.
 func (s *Storage) NewestManifest(ctx context.Context, tenantID string) (*manifest.Manifest, error) {
-	// The other members would not see a deletion in a copy of the bucket. The first call completes a pending check.
-	// Its warning is ignored, because missing blocks alone must not prevent a deletion.
-	_, checkErr := s.opts.BucketGap(ctx, true)
-	if err := cmp.Or(checkErr, cmp.Or(s.opts.BucketGap(ctx, false))); err != nil {
+	// The other members would not see a deletion in a copy of the bucket.
+	if err := s.opts.VerifyBucket(ctx); err != nil {
 		return nil, errkind.New(errkind.Unavailable, "tenant %s: %w", tenantID, err)
 	}
 	m, err := s.manifests.source.Refresh(ctx, tenantID)
