@@ -139,7 +139,8 @@ func TestDistributorCutOffWithForgottenIngester(t *testing.T) {
 		cl.await(cl.checkSettled)
 
 		b.kill() // Each write now needs zone c.
-		cl.partition([]*member{a, c}, grpcPort)
+		// The write must begin before the partition ends, or the new record usually overtakes it.
+		time.AfterFunc(time.Millisecond, func() { cl.partition([]*member{a, c}, grpcPort) })
 		cl.await(func() error { return cl.write(distributor.running()) })
 		cl.remove(forgotten)
 		cl.healNetwork()
