@@ -283,7 +283,7 @@ spec:
               app.kubernetes.io/component: distributor
       containers:
         - name: duramen
-          image: "duramen:0.2.0"
+          image: "duramen:0.3.0-dev"
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
@@ -407,7 +407,7 @@ spec:
               app.kubernetes.io/component: querier
       containers:
         - name: duramen
-          image: "duramen:0.2.0"
+          image: "duramen:0.3.0-dev"
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
@@ -532,7 +532,7 @@ spec:
               app.kubernetes.io/component: querier
       containers:
         - name: duramen
-          image: "duramen:0.2.0"
+          image: "duramen:0.3.0-dev"
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
@@ -657,7 +657,7 @@ spec:
               app.kubernetes.io/component: querier
       containers:
         - name: duramen
-          image: "duramen:0.2.0"
+          image: "duramen:0.3.0-dev"
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
@@ -787,7 +787,7 @@ spec:
               app.kubernetes.io/component: compactor
       containers:
         - name: duramen
-          image: "duramen:0.2.0"
+          image: "duramen:0.3.0-dev"
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
@@ -915,7 +915,7 @@ spec:
               app.kubernetes.io/component: ruler
       containers:
         - name: duramen
-          image: "duramen:0.2.0"
+          image: "duramen:0.3.0-dev"
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
@@ -1043,7 +1043,7 @@ spec:
               app.kubernetes.io/component: store-gateway
       containers:
         - name: duramen
-          image: "duramen:0.2.0"
+          image: "duramen:0.3.0-dev"
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
@@ -1168,7 +1168,7 @@ spec:
                 matchExpressions: [{key: duramen/zone, operator: NotIn, values: ["a"]}]
       containers:
         - name: duramen
-          image: "duramen:0.2.0"
+          image: "duramen:0.3.0-dev"
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
@@ -1294,7 +1294,7 @@ spec:
                 matchExpressions: [{key: duramen/zone, operator: NotIn, values: ["b"]}]
       containers:
         - name: duramen
-          image: "duramen:0.2.0"
+          image: "duramen:0.3.0-dev"
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
@@ -1420,7 +1420,7 @@ spec:
                 matchExpressions: [{key: duramen/zone, operator: NotIn, values: ["c"]}]
       containers:
         - name: duramen
-          image: "duramen:0.2.0"
+          image: "duramen:0.3.0-dev"
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
