@@ -48,6 +48,9 @@ func TestDedicatedRuler(t *testing.T) {
 	poll.Until(t, func() bool { // The timeout is shorter than the ruler's polling interval.
 		return querier.query("team-a", "seven", time.Now()) == "7"
 	}, 30*time.Second, 10*time.Millisecond)
+	poll.Until(t, func() bool { // The ruler sets the health after the write has returned.
+		return !strings.Contains(request(ruler, "GET", "/prometheus/api/v1/rules", "").body, `"health":"unknown"`)
+	}, 30*time.Second, 10*time.Millisecond)
 	for _, n := range []*node{querier, ruler} {
 		require.Contains(t, request(n, "GET", "/api/v1/rules", "").body, "record: seven", n.instanceID)
 		state := request(n, "GET", "/prometheus/api/v1/rules", "")
