@@ -156,3 +156,31 @@ func TestFactorTwoWarnsIfOneZoneIsDown(t *testing.T) {
 		}
 	})
 }
+
+// Only a failed ingester may use up the few retries that protect overloaded ingesters.
+func TestChangeAfterPlanningIsNoFailure(t *testing.T) {
+	for name, c := range map[string]struct {
+		other    func(w *cluster, floor int64)
+		failures int
+	}{
+		"two floors":        {other: func(w *cluster, floor int64) { w.member("b0").held.Floor = floor }},
+		"floor and epoch":   {other: func(w *cluster, _ int64) { w.nextEpoch(w.nodes...) }},
+		"floor and failure": {other: func(w *cluster, _ int64) { w.setFault("b0", refuses) }, failures: 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, 3, 3, 1, func(t *testing.T, w *cluster, began int64) {
+				s, _, err := w.fanout.ChunkQuerier(t.Context(), tenantID, ingesterapi.PinnedManifest{}, began, began)
+				require.NoError(t, err)
+				defer s.Close()
+				w.member("a0").held.Floor = began + 1
+				c.other(w, began+1)
+
+				_, _, err = s.LabelNames(t.Context(), nil)
+				require.ErrorIs(t, err, tiered.ErrRetry)
+				restarts, err := tiered.Restarts{}.Next(err)
+				require.NoError(t, err)
+				require.Equal(t, tiered.Restarts{Total: 1, Transient: c.failures}, restarts)
+			})
+		})
+	}
+}

@@ -28,12 +28,18 @@ const retryAfter = 2 * time.Second
 // response. It deliberately does not wrap the errors of individual ingesters, so that one
 // ingester's error cannot determine the status code of the query.
 type quorumError struct {
-	text       string
-	degradable bool // the remaining zones could give a result with a warning
-	onlyLists  bool // no failed ingester is known to hold the tenant
+	text        string
+	degradable  bool // the remaining zones could give a result with a warning
+	onlyLists   bool // no failed ingester is known to hold the tenant
+	onlyChanges bool // each failure was a tiered.ErrIngestersChanged
 }
 
 func (e *quorumError) Error() string { return e.text }
+
+// Is matches tiered.ErrIngestersChanged if no zone has failed for another reason.
+func (e *quorumError) Is(target error) bool {
+	return e.onlyChanges && target == tiered.ErrIngestersChanged
+}
 
 // noQuorum returns the error for a query that cannot reach a quorum of ingester zones. The message
 // lists each unavailable zone with the reason.

@@ -162,8 +162,8 @@ func (s *session) planLate(ctx context.Context) error {
 	// The coverage includes the floor of ingesters that have left the ring, which no response
 	// reports. Coverage.Departures is irrelevant, because an unplanned query reads no blocks.
 	if !coverage.Fits(s.view, s.mint) {
-		return errkind.New(errkind.Unavailable, "%w: ingesters may no longer have samples older than %s",
-			tiered.ErrRetry, formatTime(coverage.Floor))
+		return errkind.New(errkind.Unavailable, "%w: %w: ingesters may no longer have samples older than %s",
+			tiered.ErrRetry, tiered.ErrIngestersChanged, formatTime(coverage.Floor))
 	}
 
 	s.ring = planned.ring
@@ -178,15 +178,15 @@ func (s *session) check(m member, held ingesterapi.Coverage) error {
 		return errkind.Wrap(errkind.Unavailable, errOtherGeneration)
 	}
 	if held.RecordEpoch > m.maxEpoch {
-		return errkind.New(errkind.Unavailable, "the ring changed after the query was planned")
+		return errkind.New(errkind.Unavailable, "%w: the ring has a newer epoch", tiered.ErrIngestersChanged)
 	}
 	if held.Fits(s.view, s.mint) {
 		return nil
 	}
 	return errkind.New(errkind.Unavailable,
-		"while the query was running, the ingester deleted its local copy of uploaded data older than %s; a retry "+
-			"must read that data from the bucket (block list version %d or later)", formatTime(held.Floor),
-		held.DeletedVersion)
+		"%w: the ingester may have no local copy of uploaded data older than %s; a retry must read that data from "+
+			"the bucket (block list version %d or later)",
+		tiered.ErrIngestersChanged, formatTime(held.Floor), held.DeletedVersion)
 }
 
 // stream is one ingester's response to a Select. Its first series has already been received, so

@@ -19,6 +19,10 @@ var ErrRetry = errors.New("read from ingesters was interrupted")
 // block and deleted its local copy, but the query's manifest is too old to list that block.
 var errOutdatedPlan = errors.New("the query used an outdated list of blocks and must be retried")
 
+// ErrIngestersChanged accompanies the cause of a restart if no ingester has failed, and the next plan will differ.
+// Each ingester that joins or leaves can cause such restarts, so only MaxAttempts limits them.
+var ErrIngestersChanged = errors.New("the ingesters changed during the query")
+
 const (
 	// MaxAttempts limits how often a query starts the same work, for all reasons together. Most queries need one
 	// attempt. A selector that is divided into 64 shards needs up to 8, and its pieces may add to them.
@@ -35,7 +39,7 @@ const (
 // restarts therefore add up instead of multiplying, and independent parts do not use up each other's attempts.
 type Restarts struct {
 	Total int `json:"total"`
-	// Transient counts the restarts after an interrupted read or an outdated plan.
+	// Transient counts the restarts after an interrupted read or an outdated plan, without ErrIngestersChanged.
 	Transient int `json:"transient"`
 }
 
@@ -43,7 +47,7 @@ type Restarts struct {
 // the query. All code that repeats a query or a part of it must call Next.
 func (r Restarts) Next(cause error) (Restarts, error) {
 	next := Restarts{r.Total + 1, r.Transient}
-	if errors.Is(cause, ErrRetry) || errors.Is(cause, errOutdatedPlan) {
+	if (errors.Is(cause, ErrRetry) || errors.Is(cause, errOutdatedPlan)) && !errors.Is(cause, ErrIngestersChanged) {
 		next.Transient++
 	}
 	switch {

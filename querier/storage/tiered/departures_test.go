@@ -85,3 +85,28 @@ func TestRaisedFloorRequiresFreshManifest(t *testing.T) {
 	l.manifests.Err = nil
 	require.Equal(t, querytest.DumpPoints(t, l.all, 0, now.UnixMilli()), selectAll(t, l.Storage, 0, now.UnixMilli()))
 }
+
+// Each ingester of a scale-up reports a later floor, and each ingester of a scale-down is a departure.
+func TestQuerySurvivesScalingOfManyIngesters(t *testing.T) {
+	for name, coverageAfter := range map[string]func(changes int) ingesterapi.Coverage{
+		"joins":      func(n int) ingesterapi.Coverage { return ingesterapi.Coverage{Floor: defaultCut + int64(n)} },
+		"departures": func(n int) ingesterapi.Coverage { return ingesterapi.Coverage{Departures: uint64(n)} },
+	} {
+		t.Run(name, func(t *testing.T) {
+			points := querytest.Points(defaultCut+hour, now.UnixMilli(), hour)
+			changes, lastChange := 0, MaxAttempts-1
+			rec := &querytest.Recent{TB: t, Respond: func(
+				ingesterapi.PinnedManifest, int64, int64,
+			) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+				changes = min(changes+1, lastChange)
+				return &querytest.ListQuerier{Points: points}, coverageAfter(changes), nil
+			}}
+			m := &manifest.Manifest{Version: 1}
+			s := newStorage(t, rec, &querytest.Store{TB: t}, &querytest.Manifests{Latest: m, Fresh: m})
+			require.Equal(t, querytest.DumpPoints(t, points, 0, now.UnixMilli()), selectAll(t, s, 0, now.UnixMilli()))
+
+			lastChange += MaxAttempts
+			require.ErrorContains(t, selectError(t, s, 0, now.UnixMilli()), "query failed after 32 attempts")
+		})
+	}
+}

@@ -152,15 +152,20 @@ func (q *Querier) open(ctx context.Context, tenantID string, fresh bool) (_ tier
 
 	// An ingester that has left the ring cannot report that the manifest is too old to list its
 	// blocks, so a new departure also invalidates the plan.
-	if !coverage.Fits(out.view, mint) || mint < cut && coverage.Departures != departures {
+	departed := mint < cut && coverage.Departures != departures
+	if departed || !coverage.Fits(out.view, mint) {
 		s.manifests.recordCoverage(tenantID, coverage)
 		if err := out.recent.Close(); err != nil {
 			return out, fmt.Errorf("close ingester querier for tenant %s: %w", tenantID, err)
 		}
+		cause := errOutdatedPlan
+		if departed || coverage.Floor > cut {
+			cause = fmt.Errorf("%w: %w", ErrIngestersChanged, cause)
+		}
 		return out, errkind.New(errkind.Unavailable,
 			"query of tenant %s may miss samples: ingesters may no longer have data before timestamp %d, and the "+
 				"querier needs an up-to-date block list (version %d or later) to find that data in the bucket; %w",
-			tenantID, coverage.Floor, coverage.DeletedVersion, errOutdatedPlan)
+			tenantID, coverage.Floor, coverage.DeletedVersion, cause)
 	}
 
 	// An ingester serves reads as soon as it has recorded a loss, so the lost ranges must come from a manifest

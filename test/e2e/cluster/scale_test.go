@@ -17,17 +17,35 @@ func TestScaleIngestersUpAndDown(t *testing.T) {
 	s.lenientPhase("warm-up", nil, 40, 20)
 	s.strictPhase("three ingesters", nil, 40, 20)
 
-	var more []*Node
-	for _, m := range ingesters(2)[len(zones):] {
+	for _, n := range s.scaleUp(2) {
+		s.strictPhase(n.Name+" leaves", func() { s.decommission(n) }, 40, 20)
+	}
+	s.strictPhase("three ingesters again", nil, 40, 20)
+	s.stopAndVerify()
+}
+
+// TestManyIngestersJoinAtOnce checks that a query succeeds although several joins outdate its plan in turn.
+func TestManyIngestersJoinAtOnce(t *testing.T) {
+	s := newScenario(t, nil, append(append(ingesters(1), frontends(2)...), backend())...)
+	s.startLoad(defaultLoad)
+	s.lenientPhase("warm-up", nil, 40, 20)
+	s.scaleUp(4)
+	s.stopAndVerify()
+}
+
+// scaleUp grows each zone from one ingester to perZone, and returns the new nodes. No request may fail.
+func (s *scenario) scaleUp(perZone int) (more []*Node) {
+	s.t.Helper()
+	for _, m := range ingesters(perZone)[len(zones):] {
 		n, err := s.Add(m)
-		require.NoError(t, err)
+		require.NoError(s.t, err)
 		more = append(more, n)
 	}
-	s.strictPhase("scale up to six ingesters", func() {
+	s.strictPhase("scale up", func() {
 		s.start(more...)
 		s.waitFor("all new ingesters receive samples", func() bool {
 			for _, n := range more {
-				if ingested, err := s.client(n).Metric(t.Context(),
+				if ingested, err := s.client(n).Metric(s.t.Context(),
 					"duramen_ingester_ingested_samples_total"); err != nil || ingested == 0 {
 					return false
 				}
@@ -35,12 +53,7 @@ func TestScaleIngestersUpAndDown(t *testing.T) {
 			return true
 		})
 	}, 80, 40)
-
-	for _, n := range more {
-		s.strictPhase(n.Name+" leaves", func() { s.decommission(n) }, 40, 20)
-	}
-	s.strictPhase("three ingesters again", nil, 40, 20)
-	s.stopAndVerify()
+	return more
 }
 
 // decommission removes an ingester permanently. It waits until the ingester has uploaded its
