@@ -157,6 +157,33 @@ func TestFactorTwoWarnsIfOneZoneIsDown(t *testing.T) {
 	})
 }
 
+// changingRings starts another epoch after each exchange, until the record reaches lastEpoch.
+type changingRings struct {
+	*cluster
+	lastEpoch uint64
+}
+
+func (r changingRings) Exchange(ctx context.Context, m ring.Member) error {
+	err := r.cluster.Exchange(ctx, m)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.rec.Epoch < r.lastEpoch {
+		r.nextEpoch(r.nodes...)
+	}
+	return err
+}
+
+func TestPlanSurvivesThirtyJoins(t *testing.T) {
+	withCluster(t, 3, 3, 1, func(t *testing.T, w *cluster, began int64) {
+		w.fanout.rings = changingRings{w, w.rec.Epoch + 30}
+		w.nextEpoch(w.nodes...)
+		s, _, err := w.fanout.ChunkQuerier(t.Context(), tenantID, ingesterapi.PinnedManifest{}, began, began)
+		require.NoError(t, err)
+		require.NoError(t, s.Close())
+		require.Equal(t, 30, w.exchanges)
+	})
+}
+
 // Only a failed ingester may use up the few retries that protect overloaded ingesters.
 func TestChangeAfterPlanningIsNoFailure(t *testing.T) {
 	for name, c := range map[string]struct {
@@ -165,11 +192,14 @@ func TestChangeAfterPlanningIsNoFailure(t *testing.T) {
 	}{
 		"two floors":        {other: func(w *cluster, floor int64) { w.member("b0").held.Floor = floor }},
 		"floor and epoch":   {other: func(w *cluster, _ int64) { w.nextEpoch(w.nodes...) }},
+		"failed spare zone": {other: func(w *cluster, _ int64) { w.setFault("c0", refuses) }},
 		"floor and failure": {other: func(w *cluster, _ int64) { w.setFault("b0", refuses) }, failures: 1},
 	} {
 		t.Run(name, func(t *testing.T) {
 			withCluster(t, 3, 3, 1, func(t *testing.T, w *cluster, began int64) {
-				s, _, err := w.fanout.ChunkQuerier(t.Context(), tenantID, ingesterapi.PinnedManifest{}, began, began)
+				planned := tiered.ReplicaChoice{Zones: []string{"zone-a", "zone-b"}}
+				s, _, err := w.fanout.ReplicaQuerier(t.Context(), planned, tenantID, ingesterapi.PinnedManifest{},
+					began, began)
 				require.NoError(t, err)
 				defer s.Close()
 				w.member("a0").held.Floor = began + 1

@@ -31,12 +31,12 @@ type quorumError struct {
 	text        string
 	degradable  bool // the remaining zones could give a result with a warning
 	onlyLists   bool // no failed ingester is known to hold the tenant
-	onlyChanges bool // each failure was a tiered.ErrIngestersChanged
+	onlyChanges bool // the planned zones failed only with tiered.ErrIngestersChanged
 }
 
 func (e *quorumError) Error() string { return e.text }
 
-// Is matches tiered.ErrIngestersChanged if no zone has failed for another reason.
+// Is matches tiered.ErrIngestersChanged if a new plan can succeed with the same zones.
 func (e *quorumError) Is(target error) bool {
 	return e.onlyChanges && target == tiered.ErrIngestersChanged
 }

@@ -41,7 +41,7 @@ import (
 const (
 	// maxPlans is the maximum number of attempts to select the ingesters for a query while the
 	// ring's membership keeps changing. Each ingester of a scale-up can cause another attempt.
-	maxPlans = 10
+	maxPlans = tiered.MaxAttempts
 	// exchangeTimeout bounds how long query planning waits to exchange ring state with an ingester.
 	// Other zones can respond in the meantime.
 	exchangeTimeout = time.Second

@@ -152,7 +152,8 @@ type gathering[T any] struct {
 	hedge       *time.Timer
 	failed      []missing
 	failedLists int // number of zones that failed with errNoTenantList
-	changed     int // number of zones that failed with tiered.ErrIngestersChanged
+	// failedConfirmed counts the failures of confirmed zones, and changed those with tiered.ErrIngestersChanged.
+	failedConfirmed, changed int
 	// limited is the number of zones that failed because an ingester reached its limit of
 	// concurrent reads. retryAfter is the longest retry delay that these ingesters requested.
 	limited    int
@@ -227,7 +228,7 @@ func (g *gathering[T]) quorumFailed(r *ring.Ring) error {
 	g.f.metrics.noQuorum.Inc()
 	err := noQuorum(r, g.c, g.failed)
 	err.onlyLists = g.failedLists > 0 && g.failedLists == len(g.failed)
-	err.onlyChanges = g.changed > 0 && g.changed == len(g.failed)
+	err.onlyChanges = g.changed > 0 && g.changed == g.failedConfirmed
 	if g.limited > 0 && g.limited == len(g.failed) {
 		return &errkind.Error{Kind: errkind.Limited, RetryAfter: g.retryAfter, Err: err}
 	}
@@ -338,8 +339,11 @@ func (g *gathering[T]) handleResponse(resp response[T]) error {
 	if errors.Is(resp.err, errNoTenantList) {
 		g.failedLists++
 	}
-	if errors.Is(resp.err, tiered.ErrIngestersChanged) {
-		g.changed++
+	if slices.Contains(g.confirmed, z.name) {
+		g.failedConfirmed++
+		if errors.Is(resp.err, tiered.ErrIngestersChanged) {
+			g.changed++
+		}
 	}
 	why := missing{z.name, fmt.Sprintf("ingester %s (%s): %s", resp.from.ID, resp.from.Address, resp.err)}
 	g.failed = append(g.failed, why)

@@ -178,7 +178,7 @@ func (s *session) check(m member, held ingesterapi.Coverage) error {
 		return errkind.Wrap(errkind.Unavailable, errOtherGeneration)
 	}
 	if held.RecordEpoch > m.maxEpoch {
-		return errkind.New(errkind.Unavailable, "%w: the ring has a newer epoch", tiered.ErrIngestersChanged)
+		return errkind.New(errkind.Unavailable, "the ring changed after the query was planned")
 	}
 	if held.Fits(s.view, s.mint) {
 		return nil

@@ -19,7 +19,7 @@ var ErrRetry = errors.New("read from ingesters was interrupted")
 // block and deleted its local copy, but the query's manifest is too old to list that block.
 var errOutdatedPlan = errors.New("the query used an outdated list of blocks and must be retried")
 
-// ErrIngestersChanged accompanies the cause of a restart if no ingester has failed, and the next plan will differ.
+// ErrIngestersChanged accompanies the cause of a restart if the ingesters respond, but need a different plan.
 // Each ingester that joins or leaves can cause such restarts, so only MaxAttempts limits them.
 var ErrIngestersChanged = errors.New("the ingesters changed during the query")
 
