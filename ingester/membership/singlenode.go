@@ -111,7 +111,7 @@ func (r *Reservation) advance(ctx context.Context) error {
 			err = r.checkRecord(rec) // Update itself can add a lost range.
 		}
 		if err != nil {
-			return err
+			return r.preferOutdated(ctx, err)
 		}
 		r.reserved = true
 	}
@@ -198,9 +198,21 @@ func (r *Reservation) findConflict(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	outdated, err := r.receipts.IsOutdated(ctx)
-	if outdated || !complete {
+	if !complete {
 		err = errOutdatedBucket
 	}
-	return cmp.Or(r.checkRecord(rec), err)
+	return r.preferOutdated(ctx, cmp.Or(r.checkRecord(rec), err))
+}
+
+// preferOutdated returns errOutdatedBucket if the bucket lacks the node's receipt, and "found" would permit a
+// series deletion. Otherwise it returns "found" or an error of the bucket.
+func (r *Reservation) preferOutdated(ctx context.Context, found error) error {
+	if found != nil && !errors.Is(found, errLostRange) {
+		return found
+	}
+	outdated, err := r.receipts.IsOutdated(ctx)
+	if outdated {
+		return errOutdatedBucket
+	}
+	return cmp.Or(err, found)
 }

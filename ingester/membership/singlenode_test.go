@@ -66,6 +66,23 @@ func TestFirstQueryOfSingleNodeChecksBucket(t *testing.T) {
 	}
 }
 
+func TestLostRangeDoesNotHideOutdatedCopy(t *testing.T) {
+	ctx, r := t.Context(), newReservation(t, version.RecordLevel)
+	require.NoError(t, r.receipts.Advance(ctx, r.storageID, nil))
+	require.NoError(t, r.receipts.Finish(ctx))
+	_, err := recordstore.Update(ctx, r.bucket, nil, func(next *record.Record) error {
+		err := r.reserve(next)
+		next.LoseBefore(1)
+		return err
+	})
+	require.NoError(t, err)
+	key := versions.Key(receipt.Prefix+"sequence/"+r.storageID+"/", r.receipts.Number())
+	require.NoError(t, r.bucket.Delete(ctx, key))
+
+	require.ErrorIs(t, r.Verify(ctx), errOutdatedBucket)
+	require.ErrorIs(t, r.advance(ctx), errOutdatedBucket)
+}
+
 func TestSingleNodeReportsMissingUploadsOfCluster(t *testing.T) {
 	ctx, r := t.Context(), newReservation(t, version.RecordLevel)
 	_, err := recordstore.Update(ctx, r.bucket, nil, func(next *record.Record) error {
