@@ -73,12 +73,9 @@ func (c *SharedBucketCheck) Gap(ctx context.Context, readsBlocks bool) (warning,
 	return nil, err
 }
 
-// Verify returns an error if the bucket is another copy, or cannot be checked. It does not wait for Run.
+// Verify returns an error if the bucket is another copy, or cannot be checked. It does not need Run.
 func (c *SharedBucketCheck) Verify(ctx context.Context) error {
-	err := c.Problem()
-	if err == nil {
-		err = c.check(ctx)
-	}
+	err := c.check(ctx)
 	if errors.Is(err, errOtherBucket) {
 		return errOtherBucket // The names of the bucket and the ingester are only for operators.
 	}

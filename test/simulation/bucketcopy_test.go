@@ -118,6 +118,14 @@ func TestQuerierOnCopyOfBucketRejectsDeletions(t *testing.T) {
 		time.Sleep(12 * time.Second)
 		cl.setBucketDown(false)
 		require.ErrorContains(w.t, querier.running().post(deleteSeries+"m"), "different copies")
+
+		// The deletion arrives before the next heartbeat of an ingester.
+		for range 5 {
+			querier.stop()
+			time.Sleep(time.Second)
+			cl.start(querier)
+			require.ErrorContains(w.t, querier.running().post(deleteSeries+"m"), "different copies")
+		}
 	})
 }
 

@@ -23,6 +23,7 @@ import (
 	"github.com/duramendb/duramen/distributor/haaudit"
 	"github.com/duramendb/duramen/distributor/hapair"
 	"github.com/duramendb/duramen/ingester"
+	"github.com/duramendb/duramen/ingester/membership"
 	"github.com/duramendb/duramen/internal/datadir"
 	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/internal/service"
@@ -300,7 +301,9 @@ func buildQuerier(a *App) (_ *service.Service, err error) {
 	if a.ring != nil {
 		manifests = a.peerManifests
 		opts.Peers = split.NewPeers(a.instanceID, a.ring, a.peers)
-		opts.BucketGap, opts.VerifyBucket = a.sharedBucket.Gap, a.sharedBucket.Verify
+		// A deletion also checks the reports from before this start, because there may be no others yet.
+		allReports := &membership.SharedBucketCheck{Bucket: a.guardedBucket, Node: a.ring}
+		opts.BucketGap, opts.VerifyBucket = a.sharedBucket.Gap, allReports.Verify
 	} else {
 		opts.BucketGap, opts.VerifyBucket = a.reservation.Gap, a.reservation.Verify
 	}
