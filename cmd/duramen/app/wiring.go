@@ -301,7 +301,7 @@ func buildQuerier(a *App) (_ *service.Service, err error) {
 	if a.ring != nil {
 		manifests = a.peerManifests
 		opts.Peers = split.NewPeers(a.instanceID, a.ring, a.peers)
-		// A deletion also checks the reports from before this start, because there may be no others yet.
+		// A deletion also checks the reports from before this start, because newer reports may not exist yet.
 		allReports := &membership.SharedBucketCheck{Bucket: a.guardedBucket, Node: a.ring}
 		opts.BucketGap, opts.VerifyBucket = a.sharedBucket.Gap, allReports.Verify
 	} else {

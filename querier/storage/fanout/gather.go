@@ -152,7 +152,7 @@ type gathering[T any] struct {
 	hedge       *time.Timer
 	failed      []missing
 	failedLists int // number of zones that failed with errNoTenantList
-	// failedConfirmed counts the failures of confirmed zones, and changed those with tiered.ErrIngestersChanged.
+	// failedConfirmed counts the confirmed zones that failed. changed counts only tiered.ErrIngestersChanged.
 	failedConfirmed, changed int
 	// limited is the number of zones that failed because an ingester reached its limit of
 	// concurrent reads. retryAfter is the longest retry delay that these ingesters requested.
