@@ -432,7 +432,8 @@ func TestHealthReportsMissingBucketDirectory(t *testing.T) {
 	n := startNode(t, testConfig(dir))
 	require.Equal(t, http.StatusOK, n.do("GET", "/healthz", nil).status)
 	require.DirExists(t, filepath.Join(dir, "bucket"))
-	require.NoError(t, os.RemoveAll(filepath.Join(dir, "bucket")))
+	// os.RemoveAll would fail if the node wrote an object at the same time.
+	require.NoError(t, os.Rename(filepath.Join(dir, "bucket"), filepath.Join(dir, "moved")))
 	res := n.do("GET", "/healthz", nil)
 	require.Equal(t, http.StatusServiceUnavailable, res.status)
 	require.Contains(t, res.body, "bucket directory "+filepath.Join(dir, "bucket"))
