@@ -1,7 +1,7 @@
 # Builds or fetches third-party programs into ./bin. The Makefile and the table in test/suites name
 # these targets as prerequisites. `make test` needs none of them.
 
-.PHONY: tools peers victoriametrics collector compliance-tester emulators
+.PHONY: tools amtool peers victoriametrics collector compliance-tester emulators
 
 # The tools have their own module, which keeps their dependencies out of the main go.mod. The name of
 # the stamp file contains a hash of that module and the Go version, so the tools are rebuilt only if
@@ -15,7 +15,14 @@ TOOLS      := $(BIN)/.tools-$(TOOLS_HASH)
 PEERS_HASH := $(shell { cat tools/peers/*/go.mod tools/peers/*/go.sum; $(GO) env GOVERSION; } | sha256sum | cut -c1-16)
 PEERS      := $(BIN)/.peers-$(PEERS_HASH)
 
-tools: $(TOOLS) $(BIN)/helm $(BIN)/actionlint
+tools: $(TOOLS) $(BIN)/helm $(BIN)/actionlint amtool
+
+# amtool comes from the main module, so it has the version of the built-in Alertmanager. It compares
+# that version with the server's only if the linker sets it.
+amtool:
+	version=$$($(GO) list -m -f '{{.Version}}' github.com/prometheus/alertmanager); \
+	$(GO) build -ldflags "-s -w -X github.com/prometheus/common/version.Version=$${version#v}" -o $(BIN)/ \
+		github.com/prometheus/alertmanager/cmd/amtool
 
 # These programs come from the PATH, or else from conda-forge. Tests that need a missing program are
 # skipped, except in CI.
