@@ -11,11 +11,11 @@ func TestOnlyReviewedCodeDecodesYAML(t *testing.T) {
 	decodes := regexp.MustCompile(`\b(yaml\.(Unmarshal|NewDecoder)|settings\.Decode|rulefmt\.Parse)\w*\(`)
 	// Except for yamlcost.go, this code reads only the files and flags of an operator.
 	reviewed := regexp.MustCompile(`^(cmd/duramenctl/|deploy/|test/|tools/|tenant/|internal/settings/|` +
-		`internal/httpserver/webconfig\.go|ruler/rulestore/(parse|yamlcost)\.go)`)
+		`internal/yamlcost/|internal/httpserver/webconfig\.go|ruler/rulestore/(parse|yamlcost)\.go)`)
 	forEachFile(t, func(path string, data []byte) {
 		isProgram := strings.HasSuffix(path, ".go") && !strings.HasSuffix(path, "_test.go")
 		if isProgram && !reviewed.MatchString(path) && decodes.Match(data) {
-			t.Errorf("%s decodes YAML; bound the input of a tenant as rulestore.decodeUntrusted does", path)
+			t.Errorf("%s decodes YAML; bound the input of a tenant with package yamlcost", path)
 		}
 	})
 }

@@ -4,38 +4,10 @@ import (
 	"bytes"
 	"errors"
 	"io"
-	"unicode/utf8"
 
 	"go.yaml.in/yaml/v3"
 
-	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/settings"
-)
-
-// These constants bound the cost of the YAML library, which cannot be canceled. They leave room for a
-// realistic rule group of MaxGroupBytes.
-const (
-	// maxYAMLEntries limits the keys, list items and comments. The parser allocates up to three
-	// nodes for an entry, even if the entry has only a few bytes.
-	maxYAMLEntries = 110_000
-	// maxCommentScans limits the comments times the indentation. The parser scans the preceding
-	// comments once for each level of indentation that ends.
-	maxCommentScans = 20_000_000
-
-	maxYAMLKeys  = 256    // per mapping; the decoder compares all pairs of keys
-	maxYAMLItems = 20_000 // per list; the decoder allocates a whole rule even for an empty item
-
-	// These limits apply after the expansion of aliases and merge keys.
-	maxYAMLDepth = 32
-	maxYAMLNodes = 300_000
-	maxYAMLBytes = 3 * MaxGroupBytes
-)
-
-// These constants estimate the memory of decoding, in bytes.
-const (
-	parsedEntryBytes = 500 // an entry in one tree
-	parsedByteCost   = 6   // a byte of text with its copies
-	decodedNodeBytes = 200 // a node after the expansion of aliases, as a Go value or an error
+	"github.com/duramendb/duramen/internal/yamlcost"
 )
 
 // admitStep is called before each step of parsing, with the additional memory that the step needs. Its error
@@ -46,22 +18,8 @@ type admitStep func(bytes int64) error
 // bounded for every body of up to MaxGroupBytes. It also returns the document's tree, which is safe to
 // decode again. Errors are of the kinds errkind.Invalid and errkind.TooLarge.
 func decodeUntrusted(body []byte, into any, admit admitStep) (*yaml.Node, error) {
-	treeBytes, err := checkYAMLText(body)
+	root, err := groupDocument().Parse(body, admit)
 	if err != nil {
-		return nil, err
-	}
-	if err := admit(treeBytes); err != nil {
-		return nil, err
-	}
-	var root yaml.Node
-	if err := settings.Decode(body, &root); err != nil { // This expands no alias and compares no keys.
-		return nil, invalidYAML(err)
-	}
-	var size expandedSize
-	if err := size.add(&root, 0); err != nil {
-		return nil, err
-	}
-	if err := admit(treeBytes + int64(decodedNodeBytes*size.nodes+size.bytes)); err != nil {
 		return nil, err
 	}
 
@@ -71,113 +29,13 @@ func decodeUntrusted(body []byte, into any, admit admitStep) (*yaml.Node, error)
 	if err := strict.Decode(into); err != nil && !errors.Is(err, io.EOF) {
 		return nil, invalidYAML(err)
 	}
-	return &root, admit(0)
+	return root, admit(0)
 }
 
-// checkYAMLText bounds the cost of parsing body into a tree. It does not recognize strings, so it
-// overestimates the cost of strings that contain punctuation. It returns the memory of the tree.
-func checkYAMLText(body []byte) (int64, error) {
-	if !utf8.Valid(body) { // The parser also accepts UTF-16, which would evade this scan.
-		return 0, errkind.New(errkind.Invalid, "rule group is not valid UTF-8")
+func groupDocument() yamlcost.Document {
+	return yamlcost.Document{
+		Name: "rule group", Advice: "split it into smaller groups", MaxBytes: MaxGroupBytes, SyntaxError: invalidYAML,
 	}
-
-	var entries, comments, indentation int
-	for line := range bytes.FieldsFuncSeq(bytes.TrimLeft(body, "\ufeff"), isYAMLBreak) {
-		if bytes.HasPrefix(line, []byte("%TAG")) { // The parser copies the directive into each node.
-			return 0, errkind.New(errkind.Invalid, "the YAML directive %%TAG is not supported")
-		}
-		if bytes.ContainsRune(line, '#') {
-			comments++
-		}
-		indentation = max(indentation, len(line)-len(bytes.TrimLeft(line, " \t-?:")))
-		entries += countEntries(line)
-	}
-
-	if entries+2*comments > maxYAMLEntries { // A comment takes about twice the memory of another entry.
-		return 0, groupTooLarge(maxYAMLEntries, "YAML entries, estimated from its punctuation and comments")
-	}
-	if comments > maxCommentScans/(indentation+1) {
-		return 0, errkind.New(errkind.Invalid, "rule group has too many comments for an indentation of %d columns",
-			indentation)
-	}
-	return int64(parsedEntryBytes*(entries+2*comments) + parsedByteCost*len(body)), nil
 }
 
-func isYAMLBreak(r rune) bool {
-	return r == '\n' || r == '\r' || r == '\u0085' || r == '\u2028' || r == '\u2029'
-}
-
-// countEntries returns an upper bound for the number of keys and list items that start in a line.
-func countEntries(line []byte) (n int) {
-	keyCounted := false
-	for i, c := range line {
-		beforeBlank := i+1 == len(line) || line[i+1] <= ' '
-		switch {
-		case c == ',' || c == '[' || c == '{':
-			n++
-			keyCounted = true
-		case beforeBlank && c == ':' && keyCounted:
-			keyCounted = false
-		case beforeBlank && (c == ':' || c == '-' || c == '?'):
-			n++
-		}
-	}
-	return n
-}
-
-// expandedSize is the size of a YAML tree in which each alias is replaced with its target.
-type expandedSize struct{ nodes, bytes int }
-
-// add counts node and its descendants. It stops at the first exceeded limit, which bounds its own cost.
-func (s *expandedSize) add(node *yaml.Node, depth int) error {
-	s.nodes++
-	s.bytes += len(node.Value) + len(node.Tag)
-	switch {
-	case depth > maxYAMLDepth:
-		return errkind.New(errkind.Invalid, "line %d: YAML nesting exceeds the limit of %d levels",
-			node.Line, maxYAMLDepth)
-	case s.nodes > maxYAMLNodes:
-		return groupTooLarge(maxYAMLNodes, "YAML nodes after expanding aliases")
-	case s.bytes > maxYAMLBytes:
-		return groupTooLarge(MaxGroupBytes, "bytes after expanding YAML aliases")
-	case node.Kind == yaml.AliasNode:
-		return s.add(node.Alias, depth+1)
-	case node.Kind == yaml.MappingNode:
-		if err := checkKeys(node); err != nil {
-			return err
-		}
-	case len(node.Content) > maxYAMLItems:
-		return groupTooLarge(maxYAMLItems, "items in a YAML list")
-	}
-
-	for _, child := range node.Content {
-		if err := s.add(child, depth+1); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// checkKeys rejects a mapping with too many keys or with equal keys. The decoder would build one
-// error for each pair of equal keys.
-func checkKeys(mapping *yaml.Node) error {
-	if len(mapping.Content) > 2*maxYAMLKeys {
-		return errkind.New(errkind.Invalid, "line %d: YAML mapping exceeds the limit of %d keys",
-			mapping.Line, maxYAMLKeys)
-	}
-	for i := 0; i < len(mapping.Content); i += 2 {
-		for j := 0; j < i; j += 2 {
-			key, first := mapping.Content[i], mapping.Content[j]
-			if key.Kind == first.Kind && key.Value == first.Value {
-				return errkind.New(errkind.Invalid, "line %d: mapping key %.100q already defined at line %d",
-					key.Line, key.Value, first.Line)
-			}
-		}
-	}
-	return nil
-}
-
-func groupTooLarge(limit int, unit string) error {
-	return errkind.New(errkind.TooLarge, "rule group exceeds the limit of %d %s; split it into smaller groups",
-		limit, unit)
-}
+func groupTooLarge(limit int, unit string) error { return groupDocument().TooLarge(limit, unit) }
