@@ -6,10 +6,12 @@ import (
 	"net/url"
 	"reflect"
 	"regexp/syntax"
+	"slices"
 	"strings"
 	texttemplate "text/template"
 	"time"
 
+	amtemplate "github.com/prometheus/alertmanager/template"
 	"github.com/prometheus/common/model"
 	"github.com/prometheus/prometheus/model/histogram"
 	"github.com/prometheus/prometheus/model/timestamp"
@@ -48,6 +50,11 @@ func functions(ctx context.Context, at time.Time, query template.QueryFunc, exte
 // template's resource budget. The wrapper has the same parameters and result as f, and always has
 // an additional error result.
 func (a *costBudget) meter(name string, f any) any {
+	return wrap(f, func(args []reflect.Value) error { return a.chargeCall(name, args) }, a.chargeResult)
+}
+
+// wrap returns a function that calls before, f and after, and that stops at the first error.
+func wrap(f any, before func(args []reflect.Value) error, after func(result reflect.Value) error) any {
 	function := reflect.ValueOf(f)
 	t := function.Type()
 	in := make([]reflect.Type, t.NumIn())
@@ -57,7 +64,7 @@ func (a *costBudget) meter(name string, f any) any {
 	out := []reflect.Type{t.Out(0), reflect.TypeFor[error]()}
 
 	metered := func(args []reflect.Value) []reflect.Value {
-		if err := a.chargeCall(name, args); err != nil {
+		if err := before(args); err != nil {
 			return []reflect.Value{reflect.Zero(out[0]), reflect.ValueOf(&err).Elem()}
 		}
 		var results []reflect.Value
@@ -69,7 +76,7 @@ func (a *costBudget) meter(name string, f any) any {
 		if len(results) == 2 && !results[1].IsNil() {
 			return results
 		}
-		err := a.chargeResult(results[0])
+		err := after(results[0])
 		return []reflect.Value{results[0], reflect.ValueOf(&err).Elem()}
 	}
 	return reflect.MakeFunc(reflect.FuncOf(in, out, t.IsVariadic()), metered).Interface()
@@ -135,9 +142,15 @@ func (a *costBudget) chargeResult(value reflect.Value) error {
 	return a.spend(time.Duration(size)*byteTime, size)
 }
 
+// followedPointers lists the nested pointers whose targets count as printed. A histogram has a String method.
+// Package fmt prints the other targets if the verb is not valid for a pointer.
+var followedPointers = []reflect.Type{
+	reflect.TypeFor[*histogram.FloatHistogram](), reflect.TypeFor[*amtemplate.Data](),
+	reflect.TypeFor[*time.Location](),
+}
+
 // printedSize estimates the number of bytes that value has when printed. Nested pointers are not
-// followed, because fmt prints them as addresses. The exception is a histogram, which has a String
-// method.
+// followed, because fmt prints them as addresses. The exceptions are in followedPointers.
 func printedSize(value reflect.Value, depth int) int {
 	size := valueSize
 	switch value.Kind() {
@@ -146,7 +159,7 @@ func printedSize(value reflect.Value, depth int) int {
 	case reflect.Interface:
 		return printedSize(value.Elem(), depth)
 	case reflect.Pointer:
-		if !value.IsNil() && (depth == 0 || value.Type() == reflect.TypeFor[*histogram.FloatHistogram]()) {
+		if !value.IsNil() && (depth == 0 || slices.Contains(followedPointers, value.Type())) {
 			return printedSize(value.Elem(), 1)
 		}
 	case reflect.Struct:
@@ -178,17 +191,20 @@ func printedSize(value reflect.Value, depth int) int {
 // format and args. It assumes that each verb may print any argument and pad each of its elements.
 func maxFormattedSize(format string, args reflect.Value) int {
 	largest, elements, widest := 0, 1, 0
+	hasStar := strings.Contains(format, "*")
 	for i := range args.Len() {
 		arg := args.Index(i).Elem()
-		size := printedSize(arg, 0)
+		size := printedSize(arg, 0) + nestedSampleSize(arg)
 		largest = max(largest, size)
 		switch arg.Kind() {
 		case reflect.Slice, reflect.Map, reflect.Pointer, reflect.Struct:
 			elements = max(elements, size)
-		case reflect.Int:
-			if strings.Contains(format, "*") {
-				widest = max(widest, int(min(max(arg.Int(), -arg.Int()), 1e6)))
-			}
+		}
+		switch { // An integer of any type can be a width.
+		case arg.CanInt() && hasStar:
+			widest = max(widest, int(min(max(arg.Int(), -arg.Int()), 1e6)))
+		case arg.CanUint() && hasStar:
+			widest = max(widest, int(min(arg.Uint(), 1e6)))
 		}
 	}
 
@@ -208,6 +224,23 @@ func maxFormattedSize(format string, args reflect.Value) int {
 		}
 	}
 	return len(format) + maxEscapeFactor*printedSize(args, 0) + verbs*(maxEscapeFactor*largest+widest*elements)
+}
+
+// nestedSampleSize returns the size of the samples in a map from the function args. Package fmt prints them instead
+// of their addresses if the verb is not valid for a pointer.
+func nestedSampleSize(m reflect.Value) (size int) {
+	if m.Kind() != reflect.Map || m.Type().Elem().Kind() != reflect.Interface {
+		return 0
+	}
+	for entries := m.MapRange(); size <= maxCallBytes && entries.Next(); {
+		switch value := entries.Value().Elem(); value.Kind() {
+		case reflect.Map:
+			size += valueSize + nestedSampleSize(value)
+		case reflect.Slice, reflect.Pointer:
+			size += printedSize(value, 0)
+		}
+	}
+	return size
 }
 
 // shortText is the length up to which the repeated searches of reReplaceAll are not charged.

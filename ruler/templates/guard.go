@@ -7,6 +7,8 @@
 //
 // New prepares a rule group and returns its Guard. Package ruler evaluates the group with the query
 // function from Guard.Query.
+//
+// Library and Renderer apply the same kinds of limits to the notification templates of Alertmanager.
 package templates
 
 import (

@@ -26,8 +26,8 @@ func parseText(name, text string) (map[string]*parse.Tree, error) {
 	if err := checkLength(text); err != nil {
 		return nil, err
 	}
-	if n := countVariables(text); n > maxVariables {
-		return nil, fmt.Errorf("template has %d uses of variables ($), which exceeds the limit of %d", n, maxVariables)
+	if err := checkVariables(text); err != nil {
+		return nil, err
 	}
 	return parse.Parse(name, declarations+text, "", "", functionNames())
 }
@@ -35,6 +35,13 @@ func parseText(name, text string) (map[string]*parse.Tree, error) {
 func checkLength(text string) error {
 	if len(text) > maxText {
 		return fmt.Errorf("template has %d bytes, which exceeds the limit of %d", len(text), maxText)
+	}
+	return nil
+}
+
+func checkVariables(text string) error {
+	if n := countVariables(text); n > maxVariables {
+		return fmt.Errorf("template has %d uses of variables ($), which exceeds the limit of %d", n, maxVariables)
 	}
 	return nil
 }
