@@ -133,6 +133,11 @@ func (a *Accounts) Capacity(tenantID string, use Use) int64 {
 func (a *Accounts) room(tenantID string, use Use, limit int64) (inAccount, inBudget int64) {
 	b := a.tenants[tenantID]
 	inAccount = limit - b.total()
+	if use.isAlerting() {
+		// A quarter of the account is reserved against queries. Queries may borrow it, so the account can
+		// exceed its limit until they end. The budget for state still applies.
+		inAccount += min(limit/4, b[Queries]+b[QueryBuffers])
+	}
 	if use == QueryBuffers {
 		inAccount = min(inAccount, limit/4-b[use])
 	}

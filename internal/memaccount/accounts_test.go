@@ -94,3 +94,12 @@ func TestReleasedChargesLeaveNothing(t *testing.T) {
 	require.Empty(t, a.Tenants())
 	require.Zero(t, a.all)
 }
+
+func TestQueriesCannotDisplaceAlerts(t *testing.T) {
+	for _, use := range []Use{Alerts, Templates, Alertmanager, Notifications} {
+		a := newAccounts(1<<30, 1000)
+		require.EqualValues(t, 1000, fill(t, a, "a", Queries))
+		require.EqualValues(t, 250, fill(t, a, "a", use))
+		require.Zero(t, fill(t, a, "a", Queries))
+	}
+}

@@ -27,6 +27,10 @@ const (
 	Metadata
 	// Audits is for the series that are examined for merged or lost samples.
 	Audits
+	// Alertmanager is for the configuration, alerts, silences and history of the built-in Alertmanager.
+	Alertmanager
+	// Notifications is for routing and sending what the built-in Alertmanager has accepted.
+	Notifications
 
 	useCount
 )
@@ -35,7 +39,8 @@ var uses = [useCount]struct {
 	name string
 	// stateEighths is the part of the available memory up to which the use may raise a tenant's
 	// state. It is 0 for working memory. Uses that a writer can grow at will stop earlier, so that they
-	// cannot displace the tenant's alerts. HA pairs stop last, because writes need them.
+	// cannot displace the tenant's alerts. HA pairs stop last, because writes need them. So do
+	// notifications, because accepted alerts need them.
 	stateEighths int64
 }{
 	Requests:     {"requests", 0},
@@ -48,10 +53,18 @@ var uses = [useCount]struct {
 	Pushgateway:  {"pushgateway", 4},
 	Metadata:     {"metadata", 4},
 	Audits:       {"audits", 3},
+
+	Alertmanager:  {"alertmanager", 6},
+	Notifications: {"notifications", 7},
 }
 
 // String returns the name of the use in metrics and APIs.
 func (u Use) String() string { return uses[u].name }
+
+// isAlerting reports whether an alert needs the use on its way from a rule to a receiver.
+func (u Use) isAlerting() bool {
+	return u == Alerts || u == Templates || u == Alertmanager || u == Notifications
+}
 
 // balance holds a number of bytes for each use.
 type balance [useCount]int64
