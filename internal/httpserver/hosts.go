@@ -77,8 +77,10 @@ func isPublicName(host string) bool {
 // through a reverse proxy. A proxy on the same machine makes remote clients look local, so a request
 // with one of the headers that proxies add does not count.
 func IsDirectLoopback(r *http.Request) bool {
-	proxied := slices.ContainsFunc([]string{"Forwarded", "X-Forwarded-For", "X-Forwarded-Host", "X-Real-Ip", "Via"},
-		func(name string) bool { return r.Header[name] != nil })
+	proxied := slices.ContainsFunc([]string{
+		"Forwarded", "X-Forwarded-For", "X-Forwarded-Host", "X-Forwarded-Port", "X-Forwarded-Proto", "X-Real-Ip",
+		"Via", "Cf-Connecting-Ip", "True-Client-Ip", "X-Envoy-Expected-Rq-Timeout-Ms",
+	}, func(name string) bool { return r.Header[name] != nil })
 	return IsLoopback(r.Host) && !proxied
 }
 
