@@ -1,0 +1,191 @@
+package delivery
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/netip"
+	"sync"
+	"sync/atomic"
+	"syscall"
+
+	"github.com/prometheus/alertmanager/notify/email"
+	commonconfig "github.com/prometheus/common/config"
+)
+
+// These limits apply to all connections of an attempt together, so redirects do not multiply them.
+const (
+	maxResponseBytes = 1 << 20
+	maxConnections   = 16
+)
+
+var (
+	// errBlocked omits the address, which would reveal internal DNS records.
+	errBlocked = errors.New("the receiver has an internal address; " +
+		"an operator can allow it with ruler.receiver_allowed_networks")
+	errLongResponse = fmt.Errorf("response exceeds the limit of %d bytes", maxResponseBytes)
+	errConnections  = fmt.Errorf("notification exceeds the limit of %d connections", maxConnections)
+)
+
+// network owns the connections of one attempt. The SMTP, Telegram and OAuth2 clients ignore their context,
+// so only closing their connections stops them.
+type network struct {
+	ctx      context.Context
+	cancel   context.CancelCauseFunc
+	allows   func(netip.Addr) bool
+	resolver *net.Resolver
+
+	// receive reserves the memory for bytes of a response. It is called with mu held, and not after abort.
+	receive func(bytes int64) error
+
+	received, dials atomic.Int64
+	running         sync.WaitGroup
+
+	mu   sync.Mutex
+	open []io.Closer
+}
+
+// abort ends the attempt. After it returns, no further byte is sent. The first cause is kept.
+func (n *network) abort(cause error) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.cancel(cause)
+	for _, c := range n.open {
+		c.Close()
+	}
+	n.open = nil
+}
+
+// own closes c at the end of the attempt. It fails if the attempt has already ended.
+func (n *network) own(c io.Closer) error {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if err := context.Cause(n.ctx); err != nil {
+		c.Close()
+		return err
+	}
+	n.open = append(n.open, c)
+	return nil
+}
+
+// dial checks each address after name resolution. Redirects, templated URLs and changing DNS records
+// therefore cannot avoid the firewall.
+func (n *network) dial(_ context.Context, protocol, address string) (_ net.Conn, err error) {
+	defer func() {
+		if err != nil && n.ctx.Err() != nil {
+			err = abortedError{err}
+		}
+	}()
+	if n.dials.Add(1) > maxConnections {
+		return nil, errConnections
+	}
+	var anyAllowed atomic.Bool
+	dialer := net.Dialer{Resolver: n.resolver, Control: func(_, resolved string, _ syscall.RawConn) error {
+		if target, err := netip.ParseAddrPort(resolved); err != nil || !n.allows(target.Addr()) {
+			return errBlocked
+		}
+		anyAllowed.Store(true)
+		return nil
+	}}
+
+	conn, err := dialer.DialContext(n.ctx, protocol, address)
+	var lookup *net.DNSError
+	switch {
+	case errors.Is(err, errBlocked) && anyAllowed.Load():
+		return nil, fmt.Errorf("cannot connect to the allowed addresses of %s", address)
+	case errors.Is(err, errBlocked):
+		n.abort(errBlocked)
+		return nil, errBlocked
+	case errors.As(err, &lookup): // The error contains the address of the DNS server.
+		return nil, fmt.Errorf("cannot resolve the host name %s", lookup.Name)
+	case err != nil:
+		return nil, err
+	}
+	if err := n.own(conn); err != nil {
+		return nil, err
+	}
+	return limitedConn{conn, n}, nil
+}
+
+// abortedError stops the AWS client, which fetches credentials in the background, from retrying after an attempt.
+type abortedError struct{ error }
+
+// CanceledError is the method by which the AWS client recognizes a final error.
+func (abortedError) CanceledError() bool { return true }
+
+// limitedConn enforces maxResponseBytes. Alertmanager reads responses without a limit.
+type limitedConn struct {
+	net.Conn
+
+	network *network
+}
+
+// Read implements io.Reader.
+func (c limitedConn) Read(p []byte) (int, error) {
+	left := maxResponseBytes - c.network.received.Load()
+	if left <= 0 {
+		return 0, errLongResponse
+	}
+	n, err := c.Conn.Read(p[:min(int64(len(p)), left)])
+	if err := c.network.charge(int64(n)); err != nil {
+		return 0, err
+	}
+	return n, err
+}
+
+func (n *network) charge(bytes int64) error {
+	n.received.Add(bytes)
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if n.ctx.Err() != nil {
+		return nil
+	}
+	return n.receive(bytes)
+}
+
+// relay connects to the SMTP server, and points c to a loopback port that forwards one connection to the
+// server. Alertmanager's SMTP client has no dial option. TLS remains end-to-end.
+func (n *network) relay(c *email.EmailConfig) error {
+	remote, err := n.dial(n.ctx, "tcp", c.Smarthost.String())
+	if err != nil {
+		return err
+	}
+	listener, err := new(net.ListenConfig).Listen(n.ctx, "tcp", "127.0.0.1:0")
+	if err != nil {
+		return err
+	}
+	if err := n.own(listener); err != nil {
+		return err
+	}
+	n.running.Go(func() {
+		local, err := listener.Accept()
+		if err == nil {
+			err = n.own(local)
+		}
+		if err != nil {
+			n.abort(err)
+			return
+		}
+		defer func() { _ = local.Close() }()
+		// The SMTP client reports a broken connection.
+		n.running.Go(func() { _, _ = io.Copy(remote, local) })
+		if _, err := io.Copy(local, remote); errors.Is(err, errLongResponse) {
+			n.abort(errLongResponse)
+		}
+	})
+
+	host := c.Smarthost.Host
+	c.ForceImplicitTLS = cmp.Or(c.ForceImplicitTLS, new(c.Smarthost.Port == "465"))
+	c.TLSConfig = cmp.Or(c.TLSConfig, &commonconfig.TLSConfig{})
+	c.TLSConfig.ServerName = cmp.Or(c.TLSConfig.ServerName, host)
+	c.Smarthost.Host, c.Smarthost.Port, err = net.SplitHostPort(listener.Addr().String())
+	if host != "localhost" && host != "127.0.0.1" && host != "::1" {
+		// Package net/smtp sends a password without TLS only to these three names. Another spelling of the
+		// loopback address keeps that protection.
+		c.Smarthost.Host = "::ffff:127.0.0.1"
+	}
+	return err
+}

@@ -1,0 +1,285 @@
+// Package delivery sends a notification through one of Alertmanager's integrations. It restricts the
+// addresses of receivers, bounds the cost of templates and responses, and removes secrets from errors.
+// Send is the entry point.
+package delivery
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"net/url"
+	"os"
+	"strings"
+	"time"
+
+	"github.com/prometheus/alertmanager/alert"
+	"github.com/prometheus/alertmanager/config/receiver"
+	"github.com/prometheus/alertmanager/dispatch"
+	"github.com/prometheus/alertmanager/nflog"
+	"github.com/prometheus/alertmanager/notify"
+	commonconfig "github.com/prometheus/common/config"
+	"github.com/prometheus/common/model"
+
+	"github.com/duramendb/duramen/ruler/alertmanager/amconfig"
+)
+
+const (
+	// Timeout limits one attempt.
+	Timeout = 30 * time.Second
+	// MaxReceiverDataBytes limits Result.ReceiverData.
+	MaxReceiverDataBytes = 256
+
+	maxRetryAfter = time.Hour
+)
+
+var (
+	errTimeout  = fmt.Errorf("notification timed out after %s", Timeout)
+	errCABundle = errors.New("SNS is not available to tenants, because the server runs with AWS_CA_BUNDLE")
+)
+
+// storeKeys lists the keys that integrations put into an nflog.Store, which cannot be enumerated.
+var storeKeys = []string{"threadTs", "channelId"}
+
+// Message is a notification for one integration.
+type Message struct {
+	Tenant       string
+	Config       *amconfig.Config
+	Integration  amconfig.Integration
+	Route        *dispatch.Route // provides the route labels; may be nil
+	GroupKey     string
+	GroupLabels  model.LabelSet
+	Reason       notify.NotifyReason
+	Alerts       alert.AlertSlice
+	ExternalURL  *url.URL
+	ReceiverData []byte // from the previous Result for the same group and integration
+}
+
+// Result is the outcome of one attempt. Its texts are redacted, are valid UTF-8, and have at most 300 characters.
+type Result struct {
+	Err        error // nil if the notification was delivered
+	Retry      bool
+	RetryAfter time.Duration // the delay that the receiver has requested, or zero
+	Warning    string        // set if a template failed and the default text was sent
+	// Summary describes Err, or else Warning, without addresses, templates or response bodies. With the
+	// operator's configuration, tenants must see only this text.
+	Summary      string
+	ReceiverData []byte // identifies a Slack thread
+	// Work estimates the CPU time of the attempt.
+	Work time.Duration
+}
+
+// attempt is the state of one call of Send.
+type attempt struct {
+	Message
+
+	network   network
+	memory    memory
+	secrets   secrets
+	warning   string
+	measured  time.Duration // spent on templates and redaction
+	signing   time.Duration // estimate for each connection
+	usesOAuth bool
+}
+
+// Send makes one attempt to deliver m. It closes its connections before it returns. The firewall does not
+// apply to the operator's configuration.
+//
+// Send calls reserve with the total memory as it grows, one call at a time. If reserve
+// fails, Result.Err is that error, and Result.Retry is true.
+func Send(ctx context.Context, m Message, f Firewall, reserve func(int64) error) Result {
+	return send(ctx, m, f, reserve, net.DefaultResolver)
+}
+
+func send(
+	ctx context.Context, m Message, f Firewall, reserve func(int64) error, resolver *net.Resolver,
+) (result Result) {
+	ctx, cancel := context.WithTimeoutCause(ctx, Timeout, errTimeout)
+	a := &attempt{Message: m, memory: memory{reserve: reserve}}
+	n := &a.network
+	n.resolver = resolver
+	n.receive = a.chargeResponse
+	n.allows = func(ip netip.Addr) bool { return m.Config.Operator || f.allows(ip) }
+	// The clients must not see the caller's trace, because they would record secret URLs in it.
+	n.ctx, n.cancel = context.WithCancelCause(context.Background())
+	if ctx.Err() != nil {
+		n.abort(context.Cause(ctx))
+	}
+	n.running.Go(func() {
+		<-ctx.Done()
+		n.abort(context.Cause(ctx))
+	})
+	defer func() { result.Work = a.work() }()
+	defer n.running.Wait()
+	defer cancel()
+
+	store := a.loadStore()
+	verdict := a.notify(store)
+	defer a.countTime(time.Now())
+	if verdict.Err() != nil {
+		return a.failure(verdict)
+	}
+	if a.redirected() {
+		a.warn("the receiver sent a redirect, which can drop the message; configure the final URL")
+	}
+	result.ReceiverData = a.saveStore(store)
+	if a.warning != "" {
+		result.Warning = a.secrets.redact(a.warning)
+		result.Summary = "the notification was sent, but a template or a thread failed, or it was redirected"
+	}
+	return result
+}
+
+func (a *attempt) countTime(begin time.Time) { a.measured += time.Since(begin) }
+
+// work returns Result.Work. Encoding and parsing take a time that is proportional to their memory.
+func (a *attempt) work() time.Duration {
+	return a.measured + time.Duration(a.network.dials.Load())*a.signing + time.Duration(a.memory.used)*yamlByteTime
+}
+
+// noteSetting records the settings that affect the number and the cost of connections.
+func (a *attempt) noteSetting(f amconfig.Field, text string) {
+	a.usesOAuth = a.usesOAuth || strings.Contains(f.Path, "oauth2.")
+	if strings.HasSuffix(f.Path, "key") && strings.Contains(text, "-----BEGIN") {
+		size := time.Duration(min(len(text), 10_000))
+		a.signing += size * size * size / 2000 // 140 ms for an RSA key of 8,192 bits
+	}
+}
+
+// redirected reports whether an integration that needs one request has sent more. After status 301 to 303, the
+// client sends no body, and a login page then responds with status 200.
+func (a *attempt) redirected() bool {
+	switch a.Integration.Kind {
+	case "jira", "opsgenie", "slack", "sns", "wechat":
+		return false
+	}
+	dials := a.network.dials.Load()
+	return dials > 2 || dials == 2 && !a.usesOAuth
+}
+
+// notify builds the client for this attempt only, so that an idle tenant holds none.
+func (a *attempt) notify(store *nflog.Store) (verdict notify.NotifyVerdict) {
+	defer func() {
+		if r := recover(); r != nil {
+			verdict = notify.Unrecoverable(fmt.Errorf("integration failed: %v", r), notify.DefaultReason)
+		}
+	}()
+	// With this variable, Alertmanager uses a client that ignores the dial option.
+	if a.Integration.Kind == "sns" && !a.Config.Operator && os.Getenv("AWS_CA_BUNDLE") != "" {
+		return notify.Unrecoverable(errCABundle, notify.ConfigErrorReason)
+	}
+
+	e, err := newExpander(a)
+	if err != nil {
+		return notify.Retry(0, err, notify.DefaultReason)
+	}
+	var addresses []string
+	for _, c := range e.settings.EmailConfigs {
+		server := c.Smarthost.String()
+		if err := a.network.relay(c); err != nil {
+			return notify.Retry(0, fmt.Errorf("connect to SMTP server: %w", err), notify.DefaultReason)
+		}
+		addresses = append(addresses, c.Smarthost.String(), server)
+	}
+	// HTTP/2 compresses headers, which would avoid the limit on responses.
+	built, err := receiver.BuildReceiverIntegrations(e.settings, e.template, nil, commonconfig.WithHTTP2Disabled(),
+		commonconfig.WithDialContextFunc(a.network.dial), commonconfig.WithKeepAlivesDisabled())
+	if err != nil {
+		return notify.Unrecoverable(err, notify.ConfigErrorReason)
+	}
+
+	ctx := notify.WithGroupKey(a.network.ctx, a.GroupKey)
+	ctx = notify.WithGroupLabels(ctx, a.GroupLabels)
+	ctx = notify.WithRouteLabels(ctx, e.labels)
+	ctx = notify.WithReceiverName(ctx, a.Integration.Receiver)
+	ctx = notify.WithNotificationReason(ctx, a.Reason)
+	verdict = built[0].Notify(notify.WithNflogStore(ctx, store), a.Alerts...)
+	if verdict.ShouldRetry() && addresses != nil { // The error names the relay instead of the server.
+		text := strings.NewReplacer(addresses...).Replace(verdict.Err().Error())
+		return notify.Retry(verdict.Delay(), errors.New(text), verdict.Reason())
+	}
+	return verdict
+}
+
+func (a *attempt) failure(verdict notify.NotifyVerdict) Result {
+	result := Result{
+		Retry:      verdict.ShouldRetry() || verdict.Reason() == notify.RateLimitedReason,
+		RetryAfter: min(verdict.Delay(), maxRetryAfter), ReceiverData: a.ReceiverData,
+		Summary: summarize(verdict.Reason()),
+	}
+	err := verdict.Err()
+	switch cause := context.Cause(a.network.ctx); {
+	case a.memory.denied() != nil:
+		result.Err, result.Retry, result.Summary = a.memory.denied(), true, "not enough memory for the notification"
+		return result
+	case errors.Is(cause, errBlocked):
+		err, result.Retry, result.Summary = cause, false, errBlocked.Error()
+	case errors.Is(cause, errAddress):
+		err, result.Retry, result.Summary = cause, false, errAddress.Error()
+	case cause != nil:
+		err, result.Retry, result.Summary = cause, true, "the notification timed out or was interrupted"
+	}
+	result.Err = errors.New(a.secrets.redact(err.Error()))
+	return result
+}
+
+func summarize(reason notify.Reason) string {
+	switch reason {
+	case notify.AuthErrorReason:
+		return "the receiver rejected the credentials"
+	case notify.RateLimitedReason:
+		return "the receiver's rate limit is exceeded"
+	case notify.ClientErrorReason:
+		return "the receiver rejected the notification"
+	case notify.ServerErrorReason:
+		return "the receiver returned a server error"
+	case notify.ConfigErrorReason, notify.FileReadErrorReason:
+		return "the receiver's configuration is invalid"
+	default:
+		return "the notification could not be delivered"
+	}
+}
+
+// warn records the first problem that does not prevent the delivery.
+func (a *attempt) warn(format string, args ...any) {
+	if a.warning == "" {
+		a.warning = fmt.Sprintf(format, args...)
+	}
+}
+
+func (a *attempt) loadStore() *nflog.Store {
+	store := nflog.NewStore(nil)
+	// As in Alertmanager, a group that fires again starts a new thread.
+	if len(a.ReceiverData) == 0 || a.Reason == notify.ReasonFirstNotification {
+		return store
+	}
+	var values map[string]string
+	if len(a.ReceiverData) > MaxReceiverDataBytes || json.Unmarshal(a.ReceiverData, &values) != nil {
+		a.warn("started a new thread, because the stored thread ID is invalid")
+		return store
+	}
+	for key, value := range values {
+		store.SetStr(key, value)
+	}
+	return store
+}
+
+func (a *attempt) saveStore(store *nflog.Store) []byte {
+	values := map[string]string{}
+	for _, key := range storeKeys {
+		if value, ok := store.GetStr(key); ok {
+			values[key] = value
+		}
+	}
+	if len(values) == 0 {
+		return nil
+	}
+	data, err := json.Marshal(values)
+	if err != nil || len(data) > MaxReceiverDataBytes {
+		a.warn("the receiver's thread ID exceeds the limit of %d bytes", MaxReceiverDataBytes)
+		return nil
+	}
+	return data
+}
