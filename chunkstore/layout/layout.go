@@ -57,6 +57,7 @@ func Kinds() []Kind {
 		{Name: "bucket index", Pattern: "<tenant>/bucket-index.json.gz", Copy: Skipped},
 
 		{Name: "rules", Pattern: "~duramen/rules/<tenant>/", Copy: Dedicated, Outlives: true},
+		{Name: "Alertmanager state", Pattern: "~duramen/alertmanager/<tenant>/"},
 		{Name: "metric metadata", Pattern: "~duramen/metadata/<tenant>/"},
 		{Name: "metric usage", Pattern: "~duramen/queried/<tenant>/"},
 		{Name: "Pushgateway marker", Pattern: "~duramen/pushgateway/<tenant>"},

@@ -62,6 +62,9 @@ type Listing struct {
 	vanished bool     // true if another writer replaced an object before it could be read
 }
 
+// Skipped reports whether the read lacks the content of a listed object.
+func (l Listing) Skipped() bool { return l.HasCorrupt || len(l.unread) > 0 }
+
 // Read passes each object of a tenant to merge. An object is logged and skipped if it is invalid, or
 // if merge returns an errkind.Corrupt error. Read may miss objects while another process writes.
 func (s Set[T]) Read(ctx context.Context, tenantID string, merge func(T) error) (l Listing, err error) {
