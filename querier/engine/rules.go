@@ -82,10 +82,8 @@ func (e *Engine) QueryRule(
 		return nil, nil, errkind.Wrap(errkind.Invalid, err)
 	}
 	defer query.Close()
-	if s, ok := query.Statement().(*parser.EvalStmt); ok && s.Expr.Type() != parser.ValueTypeVector &&
-		s.Expr.Type() != parser.ValueTypeScalar {
-		return nil, nil, errkind.New(errkind.Invalid,
-			"a rule expression must return a vector or a scalar, not a %s", s.Expr.Type())
+	if err := checkRuleType(query); err != nil {
+		return nil, nil, err
 	}
 
 	result := query.Exec(ctx)
@@ -105,6 +103,15 @@ func (e *Engine) QueryRule(
 	}
 	vector, err := result.Vector()
 	return vector, gaps, err
+}
+
+func checkRuleType(query promql.Query) error {
+	if s, ok := query.Statement().(*parser.EvalStmt); ok && s.Expr.Type() != parser.ValueTypeVector &&
+		s.Expr.Type() != parser.ValueTypeScalar {
+		return errkind.New(errkind.Invalid,
+			"a rule expression must return a vector or a scalar, not a %s", s.Expr.Type())
+	}
+	return nil
 }
 
 // ruleGroup returns the rule group that the Prometheus rules package stored in ctx, as "file/name".

@@ -123,6 +123,34 @@ func parseGroup(body []byte, expressions parser.Parser, admit admitStep) (Spec, 
 	return g.Spec, nil
 }
 
+// ParseAlertingRule parses one alerting rule of a tenant in YAML or JSON, and validates it like a stored rule.
+// The body must not exceed MaxGroupBytes. Before each step, admit receives the additional memory in bytes. Its
+// error is returned unchanged.
+func ParseAlertingRule(body []byte, expressions parser.Parser, admit func(bytes int64) error) (rulefmt.Rule, error) {
+	var rule rulefmt.Rule
+	root, err := decodeUntrusted(body, &rule, admit)
+	if err != nil {
+		return rule, err
+	}
+	if rule.Alert == "" {
+		return rule, errkind.New(errkind.Invalid, "rule must be one alerting rule with the fields alert and expr")
+	}
+	var node ruleNode
+	if err := root.Decode(&node); err != nil {
+		return rule, invalidYAML(err)
+	}
+
+	g := &rulefmt.RuleGroup{Name: "preview", Rules: []rulefmt.Rule{rule}}
+	if textBytes(g) > MaxGroupBytes || copiedBytes(g) > maxCopiedBytes {
+		return rule, groupTooLarge(MaxGroupBytes, "bytes after expanding YAML aliases and copying the alert name")
+	}
+	admitted := &admittedParser{Parser: expressions, admit: admit}
+	if err := validateGroup(g, []*ruleNode{&node}, admitted); err != nil {
+		return rule, cmp.Or(admitted.err, errkind.Wrap(errkind.Invalid, err))
+	}
+	return rule, nil
+}
+
 // admittedParser treats each expression as a step. After a denial, it rejects all expressions.
 type admittedParser struct {
 	parser.Parser
