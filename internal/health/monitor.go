@@ -41,8 +41,8 @@ type checker struct {
 	Check
 
 	mu      sync.Mutex
-	current *run  // nil if no run is in progress
-	state   State // the last state other than Pending; empty before the first
+	current *run   // nil if no run is in progress
+	last    Result // the last result other than Pending; zero before the first
 }
 
 // run is one execution of a health check. Callers that need the check at the same time share one
@@ -71,6 +71,16 @@ func NewMonitor(checks []Check, log *slog.Logger) *Monitor {
 // checks, so a slow check cannot delay a scrape.
 func (m *Monitor) Collector() prometheus.Collector { return m.status }
 
+// Latest returns the last result of each check that has had one other than Pending. It runs no checks.
+func (m *Monitor) Latest() (results []Result) {
+	for _, c := range m.checkers {
+		if r := c.lastResult(); r.State != "" {
+			results = append(results, r)
+		}
+	}
+	return results
+}
+
 // Run runs the checks in the background until ctx is done.
 func (m *Monitor) Run(ctx context.Context) error {
 	var loops sync.WaitGroup
@@ -85,7 +95,7 @@ func (m *Monitor) Run(ctx context.Context) error {
 func (m *Monitor) repeat(ctx context.Context, c *checker) {
 	var last time.Time
 	for now := range service.Ticks(ctx, service.Schedule{Interval: Period}) {
-		if c.lastState() != OK || now.Sub(last) >= c.Interval {
+		if c.lastResult().State != OK || now.Sub(last) >= c.Interval {
 			last = now
 			m.check(ctx, c, backgroundTimeout)
 		}
@@ -180,8 +190,8 @@ func (m *Monitor) record(c *checker, r Result) {
 	}
 	gauge := m.status.WithLabelValues(c.Name)
 	c.mu.Lock()
-	previous := c.state
-	c.state = r.State
+	previous := c.last.State
+	c.last = r
 	gauge.Set(map[State]float64{OK: 0, Warning: 1, Failing: 2}[r.State])
 	c.mu.Unlock()
 
@@ -196,8 +206,8 @@ func (m *Monitor) record(c *checker, r Result) {
 	}
 }
 
-func (c *checker) lastState() State {
+func (c *checker) lastResult() Result {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.state
+	return c.last
 }
