@@ -243,6 +243,8 @@ func TestValidateChecksEveryField(t *testing.T) {
 		MaxRuleGroupsPerTenant:        -1,
 		MaxRulesPerRuleGroup:          -1,
 		MaxAlertsPerRule:              -1,
+		AlertmanagerMaxAlerts:         -1,
+		AlertmanagerMaxSilences:       -1,
 		RuleQueryOffset:               -1,
 		ExternalLabels:                "north",
 		AlertRelabelConfigs:           "[null]",

@@ -92,13 +92,15 @@ type Values struct {
 
 	RollupInterval time.Duration `yaml:"rollup_interval"`
 
-	MaxRuleGroupsPerTenant int           `yaml:"max_rule_groups_per_tenant"`
-	MaxRulesPerRuleGroup   int           `yaml:"max_rules_per_rule_group"`
-	MaxAlertsPerRule       int           `yaml:"max_alerts_per_rule"`
-	RulesDisabled          bool          `yaml:"rules_disabled"`
-	RuleQueryOffset        time.Duration `yaml:"rule_query_offset"`
-	RuleSourceTenants      NameList      `yaml:"rule_source_tenants"`
-	AlertmanagerURLs       secret.URLs   `yaml:"alertmanager_urls"`
+	MaxRuleGroupsPerTenant  int           `yaml:"max_rule_groups_per_tenant"`
+	MaxRulesPerRuleGroup    int           `yaml:"max_rules_per_rule_group"`
+	MaxAlertsPerRule        int           `yaml:"max_alerts_per_rule"`
+	RulesDisabled           bool          `yaml:"rules_disabled"`
+	RuleQueryOffset         time.Duration `yaml:"rule_query_offset"`
+	RuleSourceTenants       NameList      `yaml:"rule_source_tenants"`
+	AlertmanagerURLs        secret.URLs   `yaml:"alertmanager_urls"`
+	AlertmanagerMaxAlerts   int           `yaml:"alertmanager_max_alerts"`
+	AlertmanagerMaxSilences int           `yaml:"alertmanager_max_silences"`
 
 	ExternalLabels      LabelSet       `yaml:"external_labels"`
 	AlertRelabelConfigs RelabelConfigs `yaml:"alert_relabel_configs"`
@@ -194,6 +196,11 @@ func (v *Values) registerRuleFlags(f *flag.FlagSet) {
 	f.IntVar(&v.MaxAlertsPerRule, "limits.max-alerts-per-rule", 10_000,
 		"Maximum number of active alerts per alerting rule. 0 means no limit. If the expression returns more series, "+
 			"the evaluation fails and the rule keeps its previous alerts.")
+	f.IntVar(&v.AlertmanagerMaxAlerts, "limits.alertmanager-max-alerts", 20_000,
+		"Maximum number of alerts in the built-in Alertmanager. Their total size is limited in proportion, to 32 MiB "+
+			"by default. 0 means no limit. Further alerts are rejected, and DuramenNotificationsFailing fires.")
+	f.IntVar(&v.AlertmanagerMaxSilences, "limits.alertmanager-max-silences", 1_000,
+		"Maximum number of active and pending silences in the built-in Alertmanager. 0 means no limit.")
 	f.BoolVar(&v.RulesDisabled, "limits.rules-disabled", false,
 		"Stop evaluating the tenant's rules. The rules can still be read, changed and deleted. Setting this also "+
 			"clears the record of the tenant's rule groups that are skipped after repeated crashes.")
@@ -318,6 +325,8 @@ func (v *Values) Validate() error {
 	rejectIf(v.MaxRuleGroupsPerTenant < 0, "max_rule_groups_per_tenant", v.MaxRuleGroupsPerTenant, nonNegative)
 	rejectIf(v.MaxRulesPerRuleGroup < 0, "max_rules_per_rule_group", v.MaxRulesPerRuleGroup, nonNegative)
 	rejectIf(v.MaxAlertsPerRule < 0, "max_alerts_per_rule", v.MaxAlertsPerRule, nonNegative)
+	rejectIf(v.AlertmanagerMaxAlerts < 0, "alertmanager_max_alerts", v.AlertmanagerMaxAlerts, nonNegative)
+	rejectIf(v.AlertmanagerMaxSilences < 0, "alertmanager_max_silences", v.AlertmanagerMaxSilences, nonNegative)
 	rejectIf(v.RuleQueryOffset < 0, "rule_query_offset", duration.Text(v.RuleQueryOffset),
 		"must be positive, such as 1m, or 0s for no offset")
 	rejectIf(!utf8.ValidString(v.UsageLabel), "usage_label", strconv.Quote(v.UsageLabel), "must be valid UTF-8")
@@ -475,6 +484,14 @@ func (l *limitsByTenant) MaxRulesPerRuleGroup(id string) int {
 }
 
 func (l *limitsByTenant) MaxAlertsPerRule(id string) int { return l.forTenant(id).MaxAlertsPerRule }
+
+func (l *limitsByTenant) AlertmanagerMaxAlerts(id string) int {
+	return l.forTenant(id).AlertmanagerMaxAlerts
+}
+
+func (l *limitsByTenant) AlertmanagerMaxSilences(id string) int {
+	return l.forTenant(id).AlertmanagerMaxSilences
+}
 
 func (l *limitsByTenant) RulesDisabled(id string) bool { return l.forTenant(id).RulesDisabled }
 

@@ -798,7 +798,9 @@ groups:
         expr: >-
           (
             increase(duramen_ruler_notification_failures_total[10m]) > 0
-            or sum without (reason) (increase(duramen_ruler_notifications_dropped_total{reason!="stopped"}[10m])) > 0
+            or sum without (reason) (
+              increase(duramen_ruler_notifications_dropped_total{reason!~"stopped|built_in"}[10m])
+            ) > 0
           )
           unless increase(duramen_ruler_notifications_sent_total[10m]) > 0
         for: 5m
@@ -811,3 +813,18 @@ groups:
             Notifications are failing or being dropped, and no Alertmanager has accepted any for 10 minutes. Operators
             are not notified of firing alerts. Check the log for the error from each Alertmanager. Meanwhile, watch the
             Alerts page.
+
+      # This variant is a warning, because any tenant can cause it with a broken receiver.
+      - alert: DuramenNotificationsFailing
+        expr: >-
+          duramen_alertmanager_failing_tenants{reason=~"delivery|routing|rejected"} > 0
+          or increase(duramen_ruler_notifications_dropped_total{reason="built_in"}[10m]) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          runbook_url: >-
+            https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramennotificationsfailing
+          summary: The built-in Alertmanager on {{ $labels.instance }} cannot deliver a tenant's notifications.
+          description: >-
+            The tenant is not notified of some firing alerts. Search the log for "tenant may miss notifications" to
+            find the tenant and the cause.

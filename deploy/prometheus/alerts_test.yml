@@ -596,6 +596,17 @@ tests:
           - {labels: '{instance="down:9009"}', value: 1}
           - {labels: '{instance="rejected:9009"}', value: 1}
 
+  - name: a lasting fault of the built-in Alertmanager fires an alert, but a short one does not
+    interval: 1m
+    input_series:
+      - {series: 'duramen_alertmanager_failing_tenants{instance="a:9009", reason="delivery"}', values: 1x10}
+      - {series: 'duramen_alertmanager_failing_tenants{instance="b:9009", reason="delivery"}', values: 0x4 1x5}
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="DuramenNotificationsFailing", alertstate="firing"})
+        eval_time: 7m
+        exp_samples:
+          - {labels: '{instance="a:9009"}', value: 1}
+
   - name: a health check with a dedicated alert fires only that alert, and only after it stops passing
     interval: 1m
     input_series:

@@ -33,7 +33,7 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	f.Var(&c.URLs, "ruler.alertmanager-urls",
 		"Comma-separated Alertmanager URLs, such as http://alertmanager:9093. Alerts are sent to every IP address of "+
 			"each host. For basic authentication, put user:password@ before the host. limits.alertmanager_urls "+
-			"overrides this list per tenant.")
+			"overrides this list per tenant. If both are empty, the built-in Alertmanager receives the alerts.")
 	f.StringVar(&c.ClientFile, "ruler.alertmanager-client-file", "",
 		"Path of a YAML file with HTTP client settings for Alertmanagers, in the format of Prometheus' alerting "+
 			"section: basic_auth, authorization, tls_config, http_headers, proxy_url. A tenant's own Alertmanager, "+

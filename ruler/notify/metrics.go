@@ -20,6 +20,7 @@ const (
 	droppedExpired   = "expired"
 	droppedRejected  = "rejected"
 	droppedStopped   = "stopped"
+	droppedBuiltIn   = "built_in"
 )
 
 func newMetrics(reg prometheus.Registerer, queued func() float64) *metrics {
@@ -32,17 +33,17 @@ func newMetrics(reg prometheus.Registerer, queued func() float64) *metrics {
 	m := &metrics{
 		sent: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_ruler_notifications_sent_total",
-			Help: "Total number of alerts that an Alertmanager accepted, including resent alerts. A rate of 0 means " +
-				"that no notifications are delivered.",
+			Help: "Total number of alerts that an external Alertmanager accepted, including resent alerts.",
 		}),
 		dropped: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_ruler_notifications_dropped_total",
 			Help: "Total number of alerts dropped before an Alertmanager accepted them, by reason: queue_full, " +
-				"expired (in the queue), rejected (by the Alertmanager) or stopped (ruler shutdown).",
+				"expired (in the queue), rejected (by the Alertmanager), stopped (ruler shutdown) or built_in (on " +
+				"the way to the built-in Alertmanager).",
 		}, []string{"reason"}),
 		failures: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_ruler_notification_failures_total",
-			Help: "Total number of requests to Alertmanagers that failed and will be retried.",
+			Help: "Total number of requests to external Alertmanagers that failed and will be retried.",
 		}),
 		duration: f.NewHistogram(prometheus.HistogramOpts{
 			Name: "duramen_ruler_notification_duration_seconds", Buckets: []float64{.005, .05, .5, 5, 30},
@@ -50,7 +51,7 @@ func newMetrics(reg prometheus.Registerer, queued func() float64) *metrics {
 				"overloaded.",
 		}),
 	}
-	for _, reason := range []string{droppedQueueFull, droppedExpired, droppedRejected, droppedStopped} {
+	for _, reason := range []string{droppedQueueFull, droppedExpired, droppedRejected, droppedStopped, droppedBuiltIn} {
 		m.dropped.WithLabelValues(reason)
 	}
 	return m

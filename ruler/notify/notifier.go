@@ -58,6 +58,7 @@ type Limits interface {
 type Notifier struct {
 	cfg        Config
 	defaults   []*url.URL // parsed form of cfg.URLs
+	builtIn    []*url.URL // key of the built-in Alertmanager in targets; see UseBuiltIn
 	defaultURL func() string
 	limits     Limits
 	accounts   *memaccount.Accounts
@@ -207,6 +208,9 @@ func (n *Notifier) alertmanagerURLs(tenantID string) []*url.URL {
 // expired is not sent, because Alertmanager would treat it as resolved.
 func (n *Notifier) Notify(tenantID, expr string, alerts ...*rules.Alert) {
 	urls := n.alertmanagerURLs(tenantID)
+	if len(urls) == 0 {
+		urls = n.builtIn
+	}
 	if len(alerts) == 0 || len(urls) == 0 {
 		return
 	}
@@ -216,7 +220,7 @@ func (n *Notifier) Notify(tenantID, expr string, alerts ...*rules.Alert) {
 	var chunk []notification
 	chunkBytes := 0
 	for _, a := range alerts {
-		lset, keep := n.outgoingLabels(tenantID, a.Labels)
+		lset, keep := n.OutgoingLabels(tenantID, a.Labels)
 		if !keep {
 			continue
 		}
@@ -236,9 +240,9 @@ func (n *Notifier) Notify(tenantID, expr string, alerts ...*rules.Alert) {
 	}
 }
 
-// outgoingLabels returns the labels with which an alert is sent, or false if relabeling drops the alert.
+// OutgoingLabels returns the labels with which an alert is sent, or false if relabeling drops the alert.
 // The tenant label is set last, so that relabeling cannot change it.
-func (n *Notifier) outgoingLabels(tenantID string, lset labels.Labels) (_ labels.Labels, keep bool) {
+func (n *Notifier) OutgoingLabels(tenantID string, lset labels.Labels) (_ labels.Labels, keep bool) {
 	b := labels.NewBuilder(lset)
 	n.limits.ExternalLabels(tenantID).Range(func(l labels.Label) {
 		if b.Get(l.Name) == "" {
@@ -246,6 +250,12 @@ func (n *Notifier) outgoingLabels(tenantID string, lset labels.Labels) (_ labels
 		}
 	})
 	keep = relabel.ProcessBuilder(b, n.limits.AlertRelabelConfigs(tenantID)...)
+	return n.WithTenantLabel(tenantID, b.Labels()), keep
+}
+
+// WithTenantLabel applies ruler.alertmanager_tenant_label.
+func (n *Notifier) WithTenantLabel(tenantID string, lset labels.Labels) labels.Labels {
+	b := labels.NewBuilder(lset)
 	if n.cfg.TenantLabel != "" {
 		// Alerts that differ only in their own value of the label must stay distinct.
 		if own := b.Get(n.cfg.TenantLabel); own != "" && own != tenantID {
@@ -253,7 +263,7 @@ func (n *Notifier) outgoingLabels(tenantID string, lset labels.Labels) (_ labels
 		}
 		b.Set(n.cfg.TenantLabel, tenantID)
 	}
-	return b.Labels(), keep
+	return b.Labels()
 }
 
 // enqueue queues a tenant's alert notifications for every Alertmanager instance that the given URLs
@@ -271,7 +281,7 @@ func (n *Notifier) enqueue(tenantID string, urls []*url.URL, notifications []not
 		for _, p := range s.endpoints {
 			q := n.queueFor(queueKey{tenantID, p}, s)
 			for _, w := range notifications {
-				n.metrics.drop(droppedQueueFull, q.put(w))
+				n.metrics.drop(p.dropReason(droppedQueueFull), q.put(w))
 			}
 		}
 	}

@@ -88,21 +88,29 @@ func (n *Notifier) sendBatch(ctx context.Context, k queueKey, q *queue) (int, er
 
 	begin := time.Now()
 	err := n.post(ctx, k, batch)
-	n.metrics.duration.Observe(time.Since(begin).Seconds())
+	// Successes of the built-in Alertmanager must not hide that all external ones fail.
+	external := k.endpoint.builtIn == nil
+	if external {
+		n.metrics.duration.Observe(time.Since(begin).Seconds())
+	}
 
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	switch {
 	case err == nil:
-		n.metrics.sent.Add(float64(len(batch)))
+		if external {
+			n.metrics.sent.Add(float64(len(batch)))
+		}
 	case errors.Is(err, errTooLarge) && len(batch) > 1:
 		q.batchSize = len(batch) / 2
 		return len(batch), nil // The alerts stay queued, and are retried without a pause.
 	case errors.Is(err, errRejected), errors.Is(err, errTooLarge):
-		n.metrics.drop(droppedRejected, 1) // At least one alert was rejected.
+		n.metrics.drop(k.endpoint.dropReason(droppedRejected), 1) // At least one alert was rejected.
 		n.warn(k, err)
 	default:
-		n.metrics.failures.Inc()
+		if external {
+			n.metrics.failures.Inc()
+		}
 		q.failing = true
 		q.requeue(batch)
 		return 0, err
@@ -121,7 +129,7 @@ func (n *Notifier) next(k queueKey, q *queue) []*notification {
 		return nil
 	}
 	batch, expired := q.next(time.Now())
-	n.metrics.drop(droppedExpired, expired)
+	n.metrics.drop(k.endpoint.dropReason(droppedExpired), expired)
 	if len(batch) == 0 {
 		n.removeQueue(k)
 	}
@@ -141,11 +149,6 @@ func (n *Notifier) dropQueue(k queueKey, q *queue) {
 // post sends a batch of alert notifications in one HTTP request. The key k identifies the
 // destination Alertmanager and the tenant.
 func (n *Notifier) post(ctx context.Context, k queueKey, batch []*notification) error {
-	client, err := k.endpoint.httpClient(n.connect)
-	if err != nil {
-		return err
-	}
-
 	texts := make([]string, len(batch))
 	for i, w := range batch {
 		texts[i] = w.text
@@ -153,9 +156,17 @@ func (n *Notifier) post(ctx context.Context, k queueKey, batch []*notification) 
 
 	ctx, cancel := context.WithTimeout(ctx, n.cfg.Timeout)
 	defer cancel()
+	body := "[" + strings.Join(texts, ",") + "]"
+	if k.endpoint.builtIn != nil {
+		return k.endpoint.builtIn(ctx, k.tenant, body)
+	}
+
+	client, err := k.endpoint.httpClient(n.connect)
+	if err != nil {
+		return err
+	}
 	postURL := secret.WithoutCredentials(k.endpoint.url).JoinPath(alertsPath).String()
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, postURL,
-		strings.NewReader("["+strings.Join(texts, ",")+"]"))
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, postURL, strings.NewReader(body))
 	if err != nil {
 		return err
 	}

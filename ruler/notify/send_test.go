@@ -146,11 +146,11 @@ func TestExternalLabelsAndRelabeling(t *testing.T) {
 		{action: drop, source_labels: [region], regex: test}]`
 	n := &Notifier{cfg: Config{TenantLabel: "tenant"}, limits: tenant.StaticLimits(values)}
 
-	got, keep := n.outgoingLabels("a", labels.FromStrings("alertname", "Down"))
+	got, keep := n.OutgoingLabels("a", labels.FromStrings("alertname", "Down"))
 	require.True(t, keep)
 	require.Equal(t, `{alertname="Down", region="north", tenant="a"}`, got.String())
-	got, _ = n.outgoingLabels("a", labels.FromStrings("region", "south"))
+	got, _ = n.OutgoingLabels("a", labels.FromStrings("region", "south"))
 	require.Equal(t, "south", got.Get("region"), "the alert's own label wins")
-	_, keep = n.outgoingLabels("a", labels.FromStrings("region", "test"))
+	_, keep = n.OutgoingLabels("a", labels.FromStrings("region", "test"))
 	require.False(t, keep)
 }

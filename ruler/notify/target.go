@@ -45,6 +45,8 @@ type endpoint struct {
 	// connection is opened.
 	address  string
 	inFlight chan struct{}
+	// builtIn replaces the HTTP request if the endpoint is the built-in Alertmanager.
+	builtIn func(ctx context.Context, tenantID, alerts string) error
 
 	mu     sync.Mutex
 	client *http.Client // created on first use, because creating it reads files

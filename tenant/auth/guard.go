@@ -96,7 +96,7 @@ func NewGuard(cfg Config, opts Options, log *slog.Logger, reg prometheus.Registe
 	f := promauto.With(reg)
 	g := &Guard{
 		cfg: cfg, opts: opts, log: log, rollout: rolloutCredentials(opts.ClusterKeys),
-		anonymous:         &Credential{Tenants: []string{"*"}, May: Write | Read | Rules | Monitor},
+		anonymous:         &Credential{Tenants: []string{"*"}, May: Write | Read | Rules | Silence | Monitor},
 		anonymousOperator: &Credential{Tenants: []string{"*"}, May: ^Permission(0)},
 		logLimit:          map[string]*rate.Limiter{},
 		rejected: f.NewCounterVec(prometheus.CounterOpts{

@@ -14,7 +14,10 @@ const (
 	// Read allows queries, and viewing the tenant's rules, limits, blocks and running queries.
 	Read
 	// Rules allows changing the tenant's rules. A rule can read and write all series of its tenant.
+	// It also allows reading and changing the Alertmanager configuration, and posting alerts.
 	Rules
+	// Silence allows creating, changing and expiring the tenant's silences.
+	Silence
 	// Admin allows deleting the tenant or its series, and canceling such a deletion.
 	Admin
 	// Monitor allows viewing the metrics and the health of the processes.
@@ -28,7 +31,7 @@ const (
 )
 
 // tenantPermissions apply only to the tenants that a credential covers.
-const tenantPermissions = Write | Read | Rules | Admin
+const tenantPermissions = Write | Read | Rules | Silence | Admin
 
 // permissionNames lists the names of the credentials file. "requires" is the permission that a
 // route requires under the name, and "implies" holds the permissions that come with it.
@@ -39,6 +42,7 @@ var permissionNames = [...]struct {
 	{"write", Write, 0},
 	{"read", Read, 0},
 	{"rules", Rules, 0},
+	{"silence", Silence, 0},
 	{"admin", Admin, 0},
 	{"monitor", Monitor, ListTenants},
 	{"operate", Operate, Monitor | ListTenants},

@@ -15,7 +15,7 @@ import (
 // Policy states which requests may use a route. The zero Policy admits every valid token,
 // except those of restricted credentials.
 type Policy struct {
-	// Needs is the required permission. If it is Write, Read, Rules or Admin, the request must select
+	// Needs is the required permission. If it is Write, Read, Rules, Silence or Admin, the request must select
 	// a tenant that the credential covers, and the handler finds the tenant in the context.
 	Needs Permission
 	// NeedsToChange, if set, replaces Needs for methods other than GET and HEAD.
@@ -108,7 +108,7 @@ func (g *Guard) authorize(r *http.Request, p Policy) (context.Context, error) {
 		return nil, err
 	}
 
-	if changes && needs&(Rules|Admin|Operate) != 0 {
+	if changes && needs&(Rules|Silence|Admin|Operate) != 0 {
 		g.log.InfoContext(r.Context(), "change authorized", append(requestAttrs(r), "query", loggable(r.URL.RawQuery),
 			"credential", c.Name, "permission", needs.String(), "tenant", loggable(scope.Name()))...)
 	}
@@ -136,13 +136,13 @@ func (g *Guard) require(r *http.Request, c client, needs Permission) error {
 	}
 }
 
-// protectSystemTenant rejects requests that could add false samples to the system tenant.
+// protectSystemTenant rejects requests that could add false samples to the system tenant, or mute its alerts.
 func (g *Guard) protectSystemTenant(r *http.Request, c client, needs Permission) error {
 	switch needs {
 	case Write:
 		return g.reject(r, reasonTenant, errkind.Forbidden,
 			"tenant %q is reserved for Duramen's own metrics and does not accept writes", tenant.System)
-	case Rules: // Recording rules write samples.
+	case Rules, Silence: // Recording rules write samples.
 		return g.require(r, c, Operate)
 	default:
 		return nil

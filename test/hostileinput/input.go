@@ -47,6 +47,8 @@ type Input struct {
 	Stores bool
 	// Evaluated is true for a rule group whose cost arises in its evaluation.
 	Evaluated bool
+	// Routed is true if the Alertmanager matches the stored state in the background, which no client can cancel.
+	Routed bool
 
 	apply func(r *Request, n int)
 }

@@ -17,6 +17,8 @@ type Route struct {
 	Patterns []string
 	// Inputs are specific to the operation. See also InputsAt.
 	Inputs []Input
+	// Setup returns the requests that store the state on which the inputs work. It may be nil.
+	Setup func() []Request
 	Traits
 
 	suffix string // completes a pattern that ends in a slash
@@ -27,7 +29,7 @@ type Route struct {
 type Traits struct {
 	// Writes is true if the route creates series.
 	Writes bool
-	// Privileged is true if the permissions read, write and rules do not suffice.
+	// Privileged is true if the permissions read, write, rules and silence do not suffice.
 	Privileged bool
 	// ReadsRules is true if the response grows with the rules and alerts of the tenant.
 	ReadsRules bool
@@ -71,7 +73,8 @@ func Patterns() (patterns []string) {
 
 // Routes returns all routes. Tests of the router and of the Prometheus API fail if a route is missing.
 func Routes() []Route {
-	return slices.Concat(writeRoutes(), queryRoutes(), ruleRoutes(), statusRoutes(), operatorRoutes())
+	return slices.Concat(writeRoutes(), queryRoutes(), ruleRoutes(), alertmanagerRoutes(), statusRoutes(),
+		operatorRoutes())
 }
 
 // route returns a route for a method and a list of patterns, such as "GET /a /b". A leading "~" stands
@@ -92,6 +95,11 @@ func route(name, spec string, inputs ...[]Input) Route {
 // with sets the rest of the path and the parameters of a valid request, such as "name?a=b".
 func (r Route) with(rest string) Route {
 	r.suffix, r.query, _ = strings.Cut(rest, "?")
+	return r
+}
+
+func (r Route) after(setup func() []Request) Route {
+	r.Setup = setup
 	return r
 }
 
@@ -141,6 +149,8 @@ func queryRoutes() []Route {
 		route("format-query", "POST ~/api/v1/format_query", parsed).with("?query=e"),
 		route("parse-query", "POST ~/api/v1/parse_query", parsed).with("?query=e"),
 		route("estimate", "GET /api/v1/estimate", parsed).with(span),
+		route("rule-preview", "POST /api/v1/rule_preview", previewInputs(),
+			parameters("start end interval query_offset")).with("?rule={alert:+A,expr:+e}&query_offset=0"),
 		route("series", "POST ~/api/v1/series", lists).with("?match[]=m"),
 		route("labels", "POST ~/api/v1/labels", lists).with("?match[]=m"),
 		route("label-values", "GET ~/api/v1/label/*/values", lists).with("?match[]=m"),

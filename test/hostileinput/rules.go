@@ -55,3 +55,35 @@ func ruleInputs() []Input {
 	}
 	return slices.Concat(stored, evaluated)
 }
+
+// previewInputs returns backtests with an expensive rule, or with many evaluations.
+func previewInputs() []Input {
+	const (
+		maxRule = 16 << 10 // The encoding of a form can triple the size.
+		alert   = "alert: A\nexpr: m\n"
+	)
+	label := func(s shape) shape { return s.within(alert+"labels: {a: '", "'}") }
+	shapes := []shape{
+		repeat("equal-keys", maxRule, "{", "a,", "}").malformed(),
+		nest("nesting", maxRule, "[", "", "]").malformed(),
+		widen("labels", maxRule, alert+"labels: {", `a§: '{{printf "%6000s" ""}}',`, "}"),
+		label(repeat("doubling", 1024, `{{$a := "a"}}`, "{{$a = print $a $a}}", "")),
+		label(nest("template-nesting", maxRule, "{{if 1}}", "", "{{end}}")),
+	}
+	for _, s := range syntax() {
+		shapes = append(shapes, s.within("alert: A\nexpr: '", "'"))
+	}
+
+	steps := func(name, rule string) Input {
+		return Input{Name: "steps-" + name, Max: 30 * 86400, apply: func(r *Request, n int) {
+			r.Query.Set("rule", "{alert: A, "+rule+"}")
+			r.Query.Set("interval", fmt.Sprint(30*86400/n))
+		}}
+	}
+	return append(parameter("rule", shapes...),
+		steps("flapping", "expr: 'sin(vector(time())) > 0'"),
+		steps("instant", "expr: e @ end()"),
+		steps("new-alerts", "expr: time(), labels: {a: '{{$value}}'}"),
+		steps("template-queries", `expr: time(), labels: {a: '{{query "e"}}'}`),
+	)
+}

@@ -61,6 +61,8 @@ import (
 	"github.com/duramendb/duramen/ring/memberrpc"
 	"github.com/duramendb/duramen/ring/peersync"
 	"github.com/duramendb/duramen/ruler"
+	"github.com/duramendb/duramen/ruler/alertmanager"
+	"github.com/duramendb/duramen/ruler/alertmanager/amapi"
 	"github.com/duramendb/duramen/ruler/notify"
 	"github.com/duramendb/duramen/ruler/rulercluster"
 	"github.com/duramendb/duramen/ruler/rulesapi"
@@ -117,6 +119,8 @@ type App struct {
 	rules              *rulestore.Joined
 	rulesAPI           *rulesapi.API
 	notifier           *notify.Notifier
+	alertmanager       *alertmanager.Manager
+	alertmanagerClient *amapi.Client
 	ruler              *ruler.Ruler
 	rulerCluster       *rulercluster.Cluster
 	pushgateway        *pushgateway.Gateway

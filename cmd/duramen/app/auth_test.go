@@ -22,7 +22,7 @@ import (
 	"github.com/duramendb/duramen/test/poll"
 )
 
-var permissions = []string{"write", "read", "rules", "admin", "monitor", "operate"}
+var permissions = []string{"write", "read", "rules", "silence", "admin", "monitor", "operate"}
 
 // writeCredentials writes a credentials file with one credential per permission, for the tenant a.
 // The name of the permission is also the token. The credentials "both" and "part" may read the

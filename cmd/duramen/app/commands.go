@@ -46,7 +46,8 @@ func checkConfig(cfg Config, stdout io.Writer) error {
 
 	// A server starts despite an invalid rule file, so checkFiles does not cover rule files.
 	ruleFiles := rulestore.CheckFiles(cfg.Ruler.RuleFiles, cfg.Querier.RuleParser(), log)
-	notifyFiles := settings.InSection("ruler", cfg.Ruler.Notify.CheckFiles())
+	notifyFiles := settings.InSection("ruler",
+		errors.Join(cfg.Ruler.Notify.CheckFiles(), cfg.Ruler.Alertmanager.CheckFiles()))
 	if err := errors.Join(cfg.checkFiles(), ruleFiles, notifyFiles); err != nil {
 		return err
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/hashicorp/memberlist"
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
+	"github.com/duramendb/duramen/ruler/alertmanager"
 )
 
 // Host replaces the machine of a process, so that test/simulation can run a cluster in one program.
@@ -26,6 +27,9 @@ type Host struct {
 	// Gossip carries the traffic of memberlist, and LookupIP resolves the names in memberlist.join.
 	Gossip   memberlist.Transport
 	LookupIP func(ctx context.Context, network, host string) ([]net.IP, error)
+
+	// Notify replaces the receivers of the built-in Alertmanager.
+	Notify alertmanager.SendFunc
 
 	// Bucket replaces the configured object store.
 	Bucket bucket.Bucket

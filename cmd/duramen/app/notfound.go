@@ -22,7 +22,8 @@ var rolePaths = []struct {
 			`^(/influx)?/(ping|health)$|^/influx/query$`)},
 	{roleIngester, regexp.MustCompile(`^/ingester/`)},
 	{roleCompactor, regexp.MustCompile(`^/(compactor|purger)`)},
-	{roleQuerier, regexp.MustCompile(`^(/prometheus|/api/prom)?/(api/v1/|federate|rules|config/v1/|ruler/)`)},
+	{roleQuerier, regexp.MustCompile(
+		`^(/prometheus|/api/prom)?/(api/v1/|federate|rules|config/v1/|ruler/)|^/alertmanager/`)},
 }
 
 // abbreviate returns the start of a long path. A client without a token can send a path of 1 MiB, which is too
@@ -85,6 +86,8 @@ func (a *App) notFound(w http.ResponseWriter, r *http.Request) {
 		hint = "distributors receive OTLP metrics at /otlp/v1/metrics; traces and logs are not supported"
 	case strings.HasPrefix(path, "/api/v1/") || strings.HasPrefix(path, "/api/prom/api/v1/"):
 		hint = "the Prometheus API is at " + apiPrefix + "/api/v1/…"
+	case strings.HasPrefix(path, "/api/v2/") || strings.HasPrefix(path, "/alertmanager"):
+		hint = "the Alertmanager API is at /alertmanager/api/v2/…"
 	case a.ring == nil && (strings.HasPrefix(path, "/ring/") ||
 		slices.Contains([]string{"/ring", "/memberlist", "/ingester/prepare-shutdown"}, path)):
 		hint = "this instance is not part of a cluster"

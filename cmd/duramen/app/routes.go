@@ -19,6 +19,7 @@ import (
 	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/internal/service"
 	queryapi "github.com/duramendb/duramen/querier/api"
+	"github.com/duramendb/duramen/ruler/alertmanager/amapi"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/tenant/auth"
 )
@@ -112,6 +113,7 @@ func (a *App) routes() (table []route) {
 	}
 	if a.rulesAPI != nil {
 		add(a.ruleRoutes()...)
+		add(a.alertmanagerRoutes()...)
 	}
 	if queries || a.compactor != nil {
 		add(newRoute("GET", "/api/v1/blocks", read, handlerFunc(a.admin.ServeBlocks)))
@@ -155,7 +157,8 @@ func (a *App) routes() (table []route) {
 
 func bodyKind(r route) foreignparams.Kind {
 	switch {
-	case strings.HasSuffix(r.Path, "/rules/"):
+	case strings.HasSuffix(r.Path, "/rules/"), strings.HasPrefix(r.Path, amapi.V2Path),
+		r.Path == amapi.ConfigPath, strings.HasPrefix(r.Path, amapi.NotificationsPath):
 		return foreignparams.Document
 	case r.MaxBodyBytes == inflight.Streamed:
 		return foreignparams.Write
@@ -222,6 +225,7 @@ func (a *App) queryRoutes() []route {
 		newRoute("GET", "/api/v1/ha_pairs", read, hapair.StatusHandler(a.members)),
 		newRoute("GET", "/api/v1/metric_usage", read, handlerFunc(a.querier.ServeMetricUsage)),
 		newRoute("GET", "/api/v1/estimate", read, handlerFunc(a.serveEstimate)),
+		a.backtestRoute(),
 		newRoute("GET", "/api/v1/tenants", list, admin.ScopedHandler(a.admin.Tenants)),
 		newRoute("GET", "/api/v1/queries", list, admin.ScopedHandler(a.admin.RunningQueries)),
 		newRoute("GET", "/api/v1/queries/heavy", list, admin.ScopedHandler(a.admin.TopQueries)),
@@ -234,9 +238,6 @@ func (a *App) queryRoutes() []route {
 	deletions := a.guard.Enforce(auth.Policy{Needs: auth.Read, NeedsToChange: auth.Admin})
 	for _, prefix := range []string{apiPrefix, ""} {
 		api := a.querier.Handler(prefix)
-		if prefix == "" {
-			api = a.withoutAlerts(api)
-		}
 		queries := newRoute("GET POST OPTIONS", prefix+"/api/v1/", a.unlessRoleMissing(scopedRead), api)
 		queries.ReadOnly = true
 		queries.MaxBodyBytes = queryapi.MaxFormBytes
@@ -249,19 +250,6 @@ func (a *App) queryRoutes() []route {
 		)
 	}
 	return table
-}
-
-// withoutAlerts wraps the Prometheus API so that /api/v1/alerts returns 404. In Cortex and Mimir,
-// that path serves the Alertmanager configuration. Their clients, such as mimirtool, would misread
-// Prometheus' list of alerts as such a configuration.
-func (a *App) withoutAlerts(api http.Handler) http.Handler {
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if first, _, _ := strings.Cut(strings.TrimPrefix(r.URL.Path, "/api/v1/"), "/"); first == "alerts" {
-			a.notFound(w, r)
-			return
-		}
-		api.ServeHTTP(w, r)
-	})
 }
 
 // serveEstimate serves GET /api/v1/estimate. It estimates how much block data a query would read.

@@ -78,6 +78,7 @@ func buildNotifier(a *App) (_ *service.Service, err error) {
 	if err != nil {
 		return nil, err
 	}
+	a.connectAlertmanager()
 	return a.notifier.Service(), nil
 }
 

@@ -16,6 +16,7 @@ import (
 	"github.com/duramendb/duramen/internal/settings/duration"
 	"github.com/duramendb/duramen/internal/settings/tlsfiles"
 	"github.com/duramendb/duramen/ruler"
+	"github.com/duramendb/duramen/ruler/alertmanager"
 	"github.com/duramendb/duramen/ruler/notify"
 	"github.com/duramendb/duramen/tenant"
 )
@@ -124,8 +125,9 @@ func (c *serverConfig) adminEnabled(r *http.Request) bool {
 // rulerConfig is the ruler section of the configuration. It combines rule evaluation, alert
 // notifications and rule files.
 type rulerConfig struct {
-	Evaluation ruler.Config  `yaml:",inline"`
-	Notify     notify.Config `yaml:",inline"`
+	Evaluation   ruler.Config        `yaml:",inline"`
+	Notify       notify.Config       `yaml:",inline"`
+	Alertmanager alertmanager.Config `yaml:",inline"`
 
 	RuleFiles []string `yaml:"rule_files"`
 }
@@ -133,6 +135,7 @@ type rulerConfig struct {
 func (c *rulerConfig) RegisterFlags(f *flag.FlagSet) {
 	c.Evaluation.RegisterFlags(f)
 	c.Notify.RegisterFlags(f)
+	c.Alertmanager.RegisterFlags(f)
 	f.Var(settings.NewList(&c.RuleFiles), "ruler.rule-files",
 		"Comma-separated paths or glob patterns of Prometheus rule files for the default tenant, such as "+
 			"rules/*.yml. Files are reloaded when they change. Supported only on a single node. In a cluster, upload "+
@@ -140,7 +143,7 @@ func (c *rulerConfig) RegisterFlags(f *flag.FlagSet) {
 }
 
 func (c *rulerConfig) Validate() error {
-	return errors.Join(c.Evaluation.Validate(), c.Notify.Validate())
+	return errors.Join(c.Evaluation.Validate(), c.Notify.Validate(), c.Alertmanager.Validate())
 }
 
 // tenancyConfig is the tenancy section of the configuration. It determines the tenant of requests

@@ -15,6 +15,7 @@ import (
 	"github.com/duramendb/duramen/admin/usageseries"
 	alerts "github.com/duramendb/duramen/deploy/prometheus"
 	"github.com/duramendb/duramen/distributor/ruleresults"
+	"github.com/duramendb/duramen/internal/health"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/tenant"
@@ -30,7 +31,7 @@ func (c *selfMonitoringConfig) RegisterFlags(f *flag.FlagSet) {
 	f.BoolVar(&c.Enabled, "own-metrics.enabled", true,
 		"Enable self-monitoring in the tenant "+tenant.System+". Duramen records the usage of all tenants every "+
 			"minute, and evaluates its built-in alerts. A single node also stores its own metrics every 15 seconds. "+
-			"In a cluster, scrape the instances with Prometheus.")
+			"In a cluster, each ruler alerts on its own health checks. Also scrape the instances with Prometheus.")
 }
 
 func (c *selfMonitoringConfig) Validate() error { return nil }
@@ -43,6 +44,20 @@ func (c *Config) selfMonitoring() bool {
 
 func buildSelfMonitoring(a *App) (*service.Service, error) {
 	return selfmonitoring.New(a.reg, a.distributor, a.instanceLabel, a.logger("own metrics"), a.reg), nil
+}
+
+// buildHealthAlerts builds the service with which a ruler in a cluster alerts on its own health checks. It sends
+// nothing to external Alertmanagers, whose users evaluate the bundled alerts in their own Prometheus.
+func buildHealthAlerts(a *App) (*service.Service, error) {
+	return service.NewService("health alerts", service.Phases{Running: func(ctx context.Context) error {
+		var state selfmonitoring.HealthAlerts
+		for range service.Ticks(ctx, service.Schedule{Interval: health.Period}) {
+			if len(a.alertmanagers(tenant.System)) == 0 {
+				a.notifier.Notify(tenant.System, "", state.Update(a.instanceID, a.monitor.Latest(), a.now())...)
+			}
+		}
+		return ctx.Err()
+	}}), nil
 }
 
 // builtInAlerts returns the rule groups of the system tenant.

@@ -94,7 +94,7 @@ func TestComponentOrderOfEachTarget(t *testing.T) {
 	require.Equal(t,
 		"bucket, manifests, single node, reconciler, ingester, ha voter, "+
 			"compactor, store, metric usage, querier, ha pairs, distributor, "+
-			"rules, notifier, recent metrics, ruler, pushgateway, usage series, own metrics",
+			"rules, built-in alertmanager, notifier, recent metrics, ruler, pushgateway, usage series, own metrics",
 		names("-own-metrics.enabled"))
 	require.Equal(t, "bucket, manifests, ring, peers, shared bucket, "+
 		"store, store gateway, grpc server, membership",
@@ -102,9 +102,9 @@ func TestComponentOrderOfEachTarget(t *testing.T) {
 	require.Equal(t,
 		"bucket, manifests, disk, ring, peers, shared bucket, reconciler, ingester, ha voter, "+
 			"compactor, store, fan-out, metric usage, querier, replicator, ha pairs, "+
-			"distributor, rules, "+
-			"notifier, ruler, pushgateway, store gateway, grpc server, membership, ingester membership, "+
-			"peer manifests, usage series",
+			"distributor, rules, built-in alertmanager, notifier, health alerts, "+
+			"ruler, pushgateway, store gateway, grpc server, membership, ingester membership, "+
+			"notification drain, peer manifests, usage series",
 		names("-memberlist.join=a:1", "-own-metrics.enabled"))
 	require.Equal(t, "ring, peers, replicator, ha pairs, distributor, grpc server, membership",
 		names("-target=distributor"))
@@ -116,11 +116,13 @@ func TestComponentOrderOfEachTarget(t *testing.T) {
 	require.Equal(t,
 		"bucket, manifests, ring, peers, shared bucket, "+
 			"store-gateways, fan-out, metric usage, querier, replicator, ha pairs, "+
-			"distributor, rules, notifier, ruler, "+
-			"pushgateway, grpc server, membership, peer manifests", names("-target=ruler"))
+			"distributor, rules, built-in alertmanager, notifier, ruler, "+
+			"pushgateway, grpc server, membership, notification drain, peer manifests",
+		names("-target=ruler"))
 	require.Equal(t,
 		"bucket, manifests, ring, peers, shared bucket, reconciler, "+
 			"compactor, store, fan-out, metric usage, querier, replicator, ha pairs, "+
-			"distributor, rules, notifier, ruler, "+
-			"pushgateway, store gateway, grpc server, membership, peer manifests", names("-target=backend"))
+			"distributor, rules, built-in alertmanager, notifier, ruler, "+
+			"pushgateway, store gateway, grpc server, membership, notification drain, peer manifests",
+		names("-target=backend"))
 }

@@ -34,6 +34,9 @@ const (
 	seriesBytes = (seriesLimit*3<<10 + 1<<20) * 5 / 4
 
 	maxCPUAfterCancel = 500 * time.Millisecond
+	// maxRoutingBurst is the CPU time after which the Alertmanager must pause a tenant's background work. It grants
+	// 5 seconds and a quarter of a core, which last for 6.7 seconds.
+	maxRoutingBurst = 8 * time.Second
 	// A request is canceled when it has used earlyCancel of CPU time. It is then sent again with
 	// lateCancel, so that it reaches its later stages.
 	earlyCancel = 100 * time.Millisecond
@@ -125,7 +128,10 @@ func (s *search) start(t *testing.T) {
 	node := s.server.Nodes[0]
 	s.meter, s.caller = meter{node: node}, callerFor(node, measuredTenant, s.route)
 
-	if !s.route.Writes && !s.route.Clustered {
+	if s.route.Setup != nil {
+		s.caller.mustSend(t, s.route.Setup()...)
+		s.meter.cpuUntilIdle(s.meter.cpu())
+	} else if !s.route.Writes && !s.route.Clustered {
 		as(node, measuredTenant, writer).mustSend(t, hostileinput.StoredData()...)
 	}
 	if s.route.ReadsRules {
@@ -227,14 +233,20 @@ const statusCanceled = 499
 // measure sends a request and checks its cost.
 func (s *search) measure(t *testing.T, input hostileinput.Input, r request) (res response) {
 	t.Helper()
-	if input.Evaluated {
+	if input.Routed {
+		start := s.meter.cpu()
+		res = s.caller.send(t.Context(), r)
+		require.Less(t, s.meter.cpuUntilPause(start, maxRoutingBurst), maxRoutingBurst, "routing does not pause")
+		s.meter.collect(t)
+		s.check(t, input)
+	} else if input.Evaluated {
 		if res = s.caller.send(t.Context(), r); res.ok() {
 			s.evaluateAndDelete(t, r.Path)
 		}
 		s.check(t, input)
 	} else {
 		for _, budget := range []time.Duration{earlyCancel, lateCancel} {
-			at := s.meter.cancelAfter(t.Context(), budget, func(ctx context.Context) { res = s.caller.send(ctx, r) })
+			at := s.meter.cancelAfter(t.Context(), budget, func(ctx context.Context) { res = s.sendPaced(ctx, r) })
 			if at > 0 && res.status == 0 {
 				res.status = statusCanceled
 				s.afterCancel = max(s.afterCancel, s.meter.cpuUntilIdle(at))
@@ -251,6 +263,15 @@ func (s *search) measure(t *testing.T, input hostileinput.Input, r request) (res
 	}
 	require.NotEqual(t, http.StatusInternalServerError, res.status, res.String())
 	return res
+}
+
+// sendPaced retries while the rate limit of test notifications keeps a request from reaching its templates.
+func (s *search) sendPaced(ctx context.Context, r request) response {
+	for ; ; time.Sleep(time.Second) {
+		if res := s.caller.send(ctx, r); !strings.Contains(res.body, "one test notification per second") {
+			return res
+		}
+	}
 }
 
 // awaitRuler waits until the ruler has noticed the stored groups, which takes up to a second. It stores one more

@@ -70,7 +70,7 @@ func pause(ctx context.Context, d time.Duration) {
 }
 
 // processed lists the statuses with which a handler accepts or rejects the content of a request.
-var processed = []int{200, 202, 204, 400, 422}
+var processed = []int{200, 201, 202, 204, 400, 422}
 
 // abandon sends a request, and disconnects if the response takes long.
 func (c caller) abandon(ctx context.Context, t *testing.T, r request) int {

@@ -86,10 +86,15 @@ func (m *meter) cancelAfter(ctx context.Context, budget time.Duration, run func(
 
 // cpuUntilIdle returns the CPU time since start, as soon as the process is idle or has used 3 seconds.
 func (m *meter) cpuUntilIdle(start time.Duration) time.Duration {
+	return m.cpuUntilPause(start, 3*time.Second)
+}
+
+// cpuUntilPause is like cpuUntilIdle with another limit.
+func (m *meter) cpuUntilPause(start, limit time.Duration) time.Duration {
 	for {
 		before := m.cpu()
 		time.Sleep(100 * time.Millisecond) // The length of one measurement.
-		if now := m.cpu(); now-before < 3*time.Millisecond || now-start > 3*time.Second {
+		if now := m.cpu(); now-before < 3*time.Millisecond || now-start > limit {
 			return now - start
 		}
 	}

@@ -1,0 +1,65 @@
+package app
+
+import (
+	"cmp"
+	"context"
+	"time"
+
+	"github.com/prometheus/prometheus/promql"
+
+	"github.com/duramendb/duramen/distributor/pushgateway"
+	"github.com/duramendb/duramen/ruler/alertmanager/amapi"
+	"github.com/duramendb/duramen/ruler/alertmanager/state"
+	"github.com/duramendb/duramen/ruler/backtest"
+	"github.com/duramendb/duramen/tenant/auth"
+)
+
+// backtestRoute returns the route that evaluates an alerting rule over past data.
+func (a *App) backtestRoute() route {
+	r := newRoute("POST", "/api/v1/rule_preview", a.needs(auth.Read), backtest.New(backtest.Options{
+		Query:       a.queryBacktest,
+		Limits:      a.limits,
+		Parser:      a.querier.Parser(),
+		Accounts:    a.accounts,
+		Interval:    a.cfg.Ruler.Evaluation.EvaluationInterval,
+		Timeout:     a.cfg.Querier.Timeout,
+		ExternalURL: func() string { return a.notifier.ExternalURL() },
+		Now:         a.now,
+
+		CountNotifications: a.countNotifications,
+	}))
+	r.HasQueue = true
+	return r
+}
+
+// queryBacktest implements backtest.QueryFunc. It changes the labels of a result as rulerStore.QueryRule does.
+func (a *App) queryBacktest(
+	ctx context.Context, tenantID, expr string, start, end time.Time, step time.Duration,
+	use func(promql.Matrix) error,
+) ([]string, error) {
+	return a.querier.QuerySteps(ctx, tenantID, expr, start, end, step, func(result promql.Matrix) error {
+		for i := range result {
+			sample := promql.Vector{{Metric: result[i].Metric}}
+			pushgateway.ExportGroupLabel(sample)
+			result[i].Metric = sample[0].Metric
+		}
+		return use(result)
+	})
+}
+
+// countNotifications returns the number of notifications per receiver that the alerts of a backtest cause.
+func (a *App) countNotifications(
+	ctx context.Context, tenantID string, alerts []backtest.Alert, end time.Time,
+) (map[string]int, error) {
+	if len(a.alertmanagers(tenantID)) > 0 {
+		return nil, nil
+	}
+	past := make([]amapi.RuleAlert, len(alerts))
+	for i, alert := range alerts {
+		past[i].Labels = alert.Labels.Map()
+		for _, p := range alert.Periods {
+			past[i].Periods = append(past[i].Periods, state.Period{Start: p.FiredAt, End: cmp.Or(p.ResolvedAt, end)})
+		}
+	}
+	return a.alertmanagerClient.CountNotifications(ctx, tenantID, past, end)
+}
