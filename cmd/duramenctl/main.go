@@ -10,6 +10,7 @@ import (
 	"os/signal"
 	"syscall"
 
+	"github.com/duramendb/duramen/cmd/duramenctl/alertmanager"
 	"github.com/duramendb/duramen/cmd/duramenctl/blocks"
 	"github.com/duramendb/duramen/cmd/duramenctl/bucket"
 	"github.com/duramendb/duramen/cmd/duramenctl/cli"
@@ -49,6 +50,7 @@ func root() cli.Command {
 			repair.Command(),
 			repair.QuarantineCommand(),
 			rules.Command(),
+			alertmanager.Command(),
 			compaction.PlanCommand(),
 			compaction.StatusCommand(),
 			retention.Command(),

@@ -27,6 +27,7 @@ type Server struct {
 	URLFlag string // name of the flag that sets URL; "url" if empty
 	URL     string
 	Tenant  string // If empty, no tenant header is sent, and a single node uses its default tenant.
+	IfMatch string // value of the If-Match header; not sent if empty
 
 	// Authentication and TLS settings.
 	TokenFile                 string
@@ -187,6 +188,9 @@ func (s *Server) Open(ctx context.Context, method, path, contentType string, bod
 	}
 	if s.Tenant != "" {
 		req.Header.Set(tenant.HeaderName, s.Tenant)
+	}
+	if s.IfMatch != "" {
+		req.Header.Set("If-Match", s.IfMatch)
 	}
 
 	return client.Do(req)

@@ -1,7 +1,7 @@
 // Package rules implements the "duramenctl rules" command group, which Command returns. The
 // commands validate rule files, manage the rule groups on a server, import rule groups from Cortex
-// and Mimir, and backfill recording rules. They change rule groups only through the server's API.
-// Package ruler/rulestore defines the accepted format.
+// and Mimir, backfill recording rules, and backtest alerting rules. They change rule groups only
+// through the server's API. Package ruler/rulestore defines the accepted format.
 package rules
 
 import (
@@ -23,7 +23,7 @@ func Command() cli.Command {
 		Example: "duramenctl rules load -url=http://localhost:9009 rules.yml",
 		Commands: []cli.Command{
 			checkCommand(), loadCommand(), diffCommand(), listCommand(), getCommand(), deleteCommand(), importCommand(),
-			backfillCommand(),
+			backfillCommand(), previewCommand(),
 		},
 	}
 }
