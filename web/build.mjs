@@ -11,11 +11,14 @@ process.chdir(root);
 
 // The "shared" plugin redirects imports of libraries and shared modules to main.js, so each is loaded only once.
 const libraries = ["preact", "preact/hooks", "preact/jsx-runtime", "uplot"];
+// Several pages draw line graphs, but the start page does not, so that module has its own bundle.
+const plot = "src/pages/parts/query/plot";
 const shared = {
   name: "shared",
   setup(build) {
     build.onResolve({ filter: /.*/ }, args => {
-      if (args.kind === "entry-point") return undefined;
+      if (args.kind === "entry-point" || relative(root, args.importer).startsWith("node_modules")) return undefined;
+      if (join(args.resolveDir, args.path) === join(root, plot)) return { path: "./plot.js", external: true };
       const isShared =
         args.path.startsWith(".") && relative("src/pages", join(args.resolveDir, args.path)).startsWith("..");
       return isShared || libraries.includes(args.path) ? { path: "./main.js", external: true } : undefined;
@@ -54,7 +57,7 @@ const pages = readdirSync("src/pages")
   .map(f => "src/pages/" + f);
 const builds = [
   { ...common, entryPoints: ["src/main.ts", "src/style.css"] },
-  { ...common, entryPoints: pages, plugins: [shared] },
+  { ...common, entryPoints: [...pages, plot + ".tsx"], entryNames: "[name]", plugins: [shared] },
   { ...common, entryPoints: ["src/editor.ts"], plugins: [unused] },
 ];
 

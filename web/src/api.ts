@@ -25,6 +25,10 @@ export interface RequestOptions {
   headers?: Record<string, string>;
   /** browsing marks a query that the UI has generated. It does not count as a use of the metrics that it reads. */
   browsing?: boolean;
+  /** json is sent as the request body. The parameters then go into the URL. */
+  json?: unknown;
+  /** allowNotFound returns a 404 response instead of throwing an error. */
+  allowNotFound?: boolean;
 }
 
 export type Params = Record<string, string | number | undefined> | [string, string][];
@@ -46,16 +50,19 @@ export function tenantHeaders(tenant = getParam("tenant")): Record<string, strin
   return tenant ? { "X-Scope-OrgID": tenant } : {};
 }
 
-async function send(path: string, params: Params, options: RequestOptions): Promise<Response> {
+/** send sends a request and returns the response. It throws a RequestError on failure. */
+export async function send(path: string, params: Params, options: RequestOptions): Promise<Response> {
   const form = toSearchParams(params);
   const method = options.method ?? "GET";
-  const paramsInBody = method === "POST";
+  const json = options.json === undefined ? null : JSON.stringify(options.json);
+  const paramsInBody = method === "POST" && !json;
   const query = form.toString();
   const token = storedToken();
   const headers: Record<string, string> = {
     ...(token && { Authorization: `Bearer ${token}` }),
     ...tenantHeaders(options.tenant),
     ...(options.browsing && { "X-Duramen-Browsing": "true" }),
+    ...(json && { "Content-Type": "application/json" }),
     ...options.headers,
   };
   if (/[^ -~]/.test(headers["X-Scope-OrgID"] ?? "")) {
@@ -68,20 +75,22 @@ async function send(path: string, params: Params, options: RequestOptions): Prom
       method,
       signal: options.signal ?? null,
       headers,
-      ...(paramsInBody ? { body: form } : {}),
+      body: paramsInBody ? form : json,
     });
   } catch (err) {
     if (options.signal?.aborted) throw err;
     throw new RequestError("The server is unreachable.", 0, 2);
   }
 
-  if (response.ok) return response;
+  if (response.ok || (options.allowNotFound && response.status === 404)) return response;
   if (response.headers.get("WWW-Authenticate") === "Bearer") dispatchEvent(new Event(loginEvent));
   const text = await response.text();
   const retry = Number(response.headers.get("Retry-After") ?? 0);
   let body: { error?: string; errorType?: string } = {};
   try {
-    body = JSON.parse(text);
+    // The Alertmanager API returns an error as a JSON string.
+    const parsed = JSON.parse(text);
+    body = typeof parsed === "string" ? { error: parsed } : { ...parsed };
   } catch {
     /* The body is plain text. */
   }

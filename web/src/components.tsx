@@ -1,8 +1,9 @@
 // Small components that all pages share.
-import type { ComponentChildren, JSX } from "preact";
+import type { ComponentChildren, ComponentType, JSX } from "preact";
 import { useEffect, useRef, useState } from "preact/hooks";
 import type { RequestError } from "./api";
 import { truncateMiddle, escapeInvisible } from "./format";
+import { useRequest } from "./request";
 import { formatRoughDuration } from "./time";
 
 /**
@@ -93,6 +94,13 @@ export function ErrorMessage({ failure, onRetry }: { failure?: RequestError | un
       {onRetry && <button onClick={onRetry}>Retry</button>}
     </p>
   );
+}
+
+/** LazyView loads the bundle of a file in pages/, and renders its default export with props. */
+export function LazyView<P extends object>({ bundle, props }: { bundle: string; props: P }) {
+  const file = `./${bundle}.js`;
+  const { data, failure } = useRequest(() => import(file) as Promise<{ default: ComponentType<P> }>, [file]);
+  return data ? <data.default {...props} /> : <ErrorMessage failure={failure} />;
 }
 
 /** PartialResultWarning lists the ring members that did not respond. Their data is missing from the page. */

@@ -52,6 +52,9 @@ export function whoami(): Promise<Whoami> {
   return cachedWhoami;
 }
 
+/** usePermission reports whether the client has a permission, such as rules. It is undefined until that is known. */
+export const usePermission = (name: string) => useRequest(whoami, []).data?.may.includes(name);
+
 /** coversTenant reports whether the client may select a tenant. */
 export const coversTenant = (identity: Whoami, id: string) =>
   identity.tenants.some(pattern => (pattern.endsWith("*") ? id.startsWith(pattern.slice(0, -1)) : pattern === id));

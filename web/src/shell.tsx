@@ -5,7 +5,7 @@ import { handleLinkClick, Header, pages, whoami, whyUnavailable } from "./header
 import { Login } from "./login";
 import { useRequest } from "./request";
 import { loginEvent } from "./token";
-import { currentPage, useURL } from "./url";
+import { currentPage, followAlertmanagerLink, useURL } from "./url";
 
 function Shell() {
   useURL();
@@ -50,5 +50,7 @@ function Shell() {
 /** start renders the app and intercepts clicks on internal links. */
 export function start() {
   addEventListener("click", handleLinkClick);
+  addEventListener("hashchange", followAlertmanagerLink);
+  followAlertmanagerLink();
   render(<Shell />, document.getElementById("app")!);
 }

@@ -62,3 +62,17 @@ export function useURL(): string {
 export function currentPage(): string {
   return location.pathname.slice(location.pathname.lastIndexOf("/") + 1);
 }
+
+/**
+ * followAlertmanagerLink replaces a link to Alertmanager's own UI, such as /#/silences/new?filter=…, with the
+ * corresponding view of the Alerts page. Notification templates generate these links.
+ */
+export function followAlertmanagerLink() {
+  const [, page, silence, query] = /^#\/(alerts|silences)(?:\/([\w-]*))?(?:\?(.*))?$/.exec(location.hash) ?? [];
+  if (!page) return;
+  const params = { ...Object.fromEntries(new URLSearchParams(query)), view: page === "alerts" ? "" : page, silence };
+  // A template appends "/#/…" to an external URL that ends with the tenant parameter.
+  const tenant = getParam("tenant").replace(/\/$/, "");
+  history.replaceState(null, "", pageURL("alerts", { tenant, ...params }));
+  dispatchEvent(new Event(changeEvent));
+}

@@ -33,7 +33,7 @@ func TestAlertsPageShowsFiringRule(t *testing.T) {
 	storeRuleGroup(t, server.URL, shop.Shop,
 		strings.Replace(shop.Rules, "interval: 15s", "interval: 5s\nquery_offset: 10s", 1))
 	p := open(t, server.URL, "/alerts?tenant="+shop.Shop, desktop)
-	p.awaitText("No Alertmanager is configured, so no notifications are sent")
+	p.awaitText("No receiver is configured, so no notifications are sent")
 	p.await("the alert", `all("button.alert", "SlowHandler")[0]?.matches(".firing")`)
 	p.click("button.alert", "SlowHandler")
 	p.awaitText("The p99 latency of " + shop.SlowHandler + " is")

@@ -244,6 +244,19 @@ func (p *tab) enter(text string) {
 	p.press(kb.Enter)
 }
 
+// fill replaces the text of the form field with the given label, as pasting does.
+func (p *tab) fill(label, text string) {
+	p.t.Helper()
+	p.await("the field "+label, field(label))
+	eval[bool](p, fmt.Sprintf(`(e => (e.focus(), e.select(), document.execCommand("insertText", false, %q)))(%s)`,
+		text, field(label)))
+}
+
+// field returns a JavaScript expression for the form field with the given label.
+func field(label string) string {
+	return fmt.Sprintf(`all("label").find(l => l.firstChild.textContent === %q)?.control`, label)
+}
+
 // drag drags the mouse across the first graph. from and to are fractions of the graph's width.
 func (p *tab) drag(from, to float64, options ...chromedp.MouseOption) {
 	p.t.Helper()

@@ -39,6 +39,12 @@ func TestAssetSizeAndLatencyBudgets(t *testing.T) {
 	t.Logf("all pages: %d bytes, budget 255,000", all)
 	require.Less(t, all, 255_000)
 
+	onDemand := eval[int](p, `(await Promise.all(["newalert", "notifications", "receivers"]`+
+		`.map(name => import("/assets/" + name + ".js"))), `+scripts+`)`) - all
+	t.Logf("alerting views: %d bytes, budget 55,000", onDemand)
+	require.Positive(t, onDemand)
+	require.Less(t, onDemand, 55_000)
+
 	p = open(t, server.URL, "/graph?tenant="+shop.Shop+"&g0.expr=sum+by+(handler)+(rate(http_requests_total[5m]))",
 		desktop)
 	p.await("the graph", `performance.getEntriesByName("graph").length`)

@@ -24,17 +24,24 @@ var pages = map[string]string{
 func TestEveryPageFitsEveryScreen(t *testing.T) {
 	for name, path := range pages {
 		t.Run(name, func(t *testing.T) {
-			p := open(t, server.URL, path, desktop)
-			for _, l := range []viewport{desktop, desktopDark, phone, phoneDark} {
-				p.setViewport(l)
-				p.settle()
-				p.screenshot(name + "-" + l.name)
-				require.LessOrEqual(t, eval[int64](p, `document.documentElement.scrollWidth`), l.width,
-					"%s: the page scrolls sideways", l.name)
-				require.Empty(t, eval[[]string](p, `all("button, a, input, select, textarea")
-					.filter(e => !(e.innerText || e.ariaLabel || e.title || e.placeholder || e.labels?.length)).map(e => e.outerHTML)`),
-					"controls without an accessible name")
-			}
+			open(t, server.URL, path, desktop).requireFitsEveryScreen(name)
 		})
+	}
+}
+
+// requireFitsEveryScreen checks the width and the accessible names of the current view in each
+// viewport, and takes screenshots. It ends in the desktop viewport.
+func (p *tab) requireFitsEveryScreen(name string) {
+	p.t.Helper()
+	for _, l := range []viewport{phone, phoneDark, desktopDark, desktop} {
+		p.setViewport(l)
+		p.settle()
+		p.screenshot(name + "-" + l.name)
+		require.LessOrEqual(p.t, eval[int64](p, `document.documentElement.scrollWidth`), l.width,
+			"%s: the page scrolls sideways", l.name)
+		require.Empty(p.t, eval[[]string](p, `all("button, a, input, select, textarea")
+			.filter(e => !(e.innerText || e.ariaLabel || e.title || e.placeholder || e.labels?.length))
+			.map(e => e.outerHTML)`),
+			"controls without an accessible name")
 	}
 }

@@ -13,7 +13,8 @@ import (
 )
 
 // TestPureFunctions runs the UI's parsing, formatting and query rewriting functions in the browser.
-// In the expressions, m is the main bundle, q is the editor bundle, and a is the Alerts bundle.
+// In the expressions, m is the main bundle, q is the editor bundle, and a has the exports of the
+// alerting bundles.
 func TestPureFunctions(t *testing.T) {
 	p := open(t, server.URL, "/tenants?tenant=team-a&sort=series", desktop)
 	require.NoError(t, chromedp.Do(p.ctx, chromedp.Func(func(ctx context.Context, target *chromedp.Target) error {
@@ -53,6 +54,23 @@ func TestPureFunctions(t *testing.T) {
 			},
 			{`m.formatAgo(0)`, `"never"`},
 			{`m.formatAgo(Date.now() - 7200_000)`, `"2 h ago"`},
+		},
+		"new alerts": {
+			{`a.splitComparison("5 >= x")`, `{"expr": "x", "operator": "<=", "bound": 5}`},
+			{`["absent(x)", "x == 0 and y", "sum(x > 0)", "x > bool y"].map(a.isCondition)`, `[true,true,false,false]`},
+			{`a.joinThreshold("x / y", ">", 0.5)`, `"x / y > 0.5"`},
+			{`a.joinThreshold("x or y", "<", -1)`, `"(x or y) < -1"`},
+			{`a.joinThreshold("x # note", ">", 1)`, `"x # note\n > 1"`},
+		},
+		"silence matchers": {
+			{`a.formatMatchers(a.parseMatchers('{a=b, "c.d" !~ "e,}",}'))`, `"a=\"b\", \"c.d\"!~\"e,}\""`},
+			{`a.parseMatchers('a=~"\\d\\b"')[0].value`, `"\\d\\b"`},
+			{`['a', 'a="b" c="d"', 'a="b', 'a=~', 'a==b'].map(a.parseMatchers)`, `[null, null, null, null, null]`},
+			{`['a!="b"', 'a=1, a=2', 'a=""'].map(a.parseLabels)`, `[null, null, {"a": ""}]`},
+			{
+				`a.parseLabels(a.formatMatchers([{name: "a", value: '"\\n\n\b\u202e'}]))`,
+				`{"a": "\"\\n\n\b\u202e"}`,
+			},
 		},
 		"steps": {
 			{`m.stepFor(3600, 1280)`, `10`},
@@ -246,7 +264,9 @@ func TestPureFunctions(t *testing.T) {
 				expressions = append(expressions, row[0])
 			}
 			got := eval[[]json.RawMessage](p, `await Promise.all([import("/assets/main.js"), `+
-				`import("/assets/editor.js"), import("/assets/alerts.js")]).then(([m, q, a]) => [`+
+				`import("/assets/editor.js"), Promise.all(["alerts", "newalert", "notifications"]`+
+				`.map(name => import("/assets/" + name + ".js"))).then(list => Object.assign({}, ...list))])`+
+				`.then(([m, q, a]) => [`+
 				strings.Join(expressions, ",\n")+`])`)
 			for i, row := range table {
 				require.JSONEq(t, row[1], string(got[i]), row[0])

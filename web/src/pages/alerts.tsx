@@ -1,16 +1,34 @@
-// The Alerts page. It shows the state of alerting rules and any problems with rule evaluation.
-import { useEffect } from "preact/hooks";
-import { useRequest } from "../request";
+// The Alerts page. It shows the state of alerting rules and any problems with rule evaluation. Its other views
+// manage the built-in Alertmanager.
+import { useEffect, useMemo, useState } from "preact/hooks";
+import { useRequest, type RequestState } from "../request";
 import { formatCount, formatExact, escapeInvisible } from "../format";
-import { ErrorMessage, SearchField, Text } from "../components";
+import { ErrorMessage, LazyView, SearchField, Text } from "../components";
 import { Table } from "../table";
 import { formatRoughDuration } from "../time";
-import { getParam, setParams, useURL } from "../url";
+import { getParam, pageURL, setParams, useURL } from "../url";
 import { NoRules } from "./parts/alerts/empty";
-import { RuleDetails, LabelChips } from "./parts/alerts/details";
+import { RuleDetails } from "./parts/alerts/details";
+import { LabelChips } from "./parts/alerts/labels";
+import { isMuted, matchAlerts, NoReceiver, OtherAlerts, type Routing } from "./parts/alerts/routing";
+import {
+  fetchAlertsWithMuting,
+  fetchStatus,
+  type RoutedAlert,
+  type Status,
+  type ViewProps,
+} from "./parts/notifications/api";
 import { fetchRules, rank, formatEventTime, type RulesOverview, type AlertingRuleEntry } from "./parts/alerts/rules";
 
 export { splitThreshold } from "./parts/alerts/threshold";
+
+const views: Record<string, string> = {
+  "": "Alerts",
+  silences: "Silences",
+  receivers: "Receivers",
+  route: "Route preview",
+  history: "History",
+};
 
 const levels = ["bad", "bad", "warn", "", "ok"];
 const maxRows = 200;
@@ -19,10 +37,11 @@ const maxListed = 8;
 /** truncateError keeps the start of a long error message, which is its most informative part. */
 const truncateError = (text: string) => (text.length > 90 ? text.slice(0, 89) + "…" : text);
 
-function RuleRow({ rule, open }: { rule: AlertingRuleEntry; open: boolean }) {
+function RuleRow({ rule, open, routing }: { rule: AlertingRuleEntry; open: boolean; routing?: Routing }) {
   const position = rank(rule);
   const n = rule.alerts?.length ?? 0;
   const summary = rule.alerts?.[0]?.annotations?.summary;
+  const muted = rule.alerts?.filter(a => isMuted(routing?.byAlert.get(a))).length ?? 0;
 
   return (
     <>
@@ -44,6 +63,7 @@ function RuleRow({ rule, open }: { rule: AlertingRuleEntry; open: boolean }) {
             <>
               {" "}
               · {formatCount(n, "series", "series")} · since {formatEventTime(rule.since)}
+              {muted > 0 && ` · ${formatExact(muted)} muted`}
             </>
           )}
         </span>
@@ -58,7 +78,7 @@ function RuleRow({ rule, open }: { rule: AlertingRuleEntry; open: boolean }) {
           </span>
         )}
       </button>
-      {open && <RuleDetails rule={rule} />}
+      {open && <RuleDetails rule={rule} routing={routing} />}
     </>
   );
 }
@@ -142,12 +162,38 @@ function RecordingRules({ rules }: { rules: RulesOverview["recording"] }) {
   );
 }
 
-export default function Alerts() {
-  useURL();
+function AlertList({ status, builtIn }: { status: RequestState<Status>; builtIn: boolean }) {
+  const receiver = getParam("receiver");
   const search = getParam("find");
   const open = getParam("open");
   const { data, failure, reload } = useRequest(fetchRules, [getParam("tenant")], d => (d.alerts.length ? 15 : 3));
   const rules = data?.alerts ?? [];
+
+  // The rules do not wait for this request, so they are shown even if the Alertmanager fails.
+  const routed = useRequest(async signal => (builtIn ? fetchAlertsWithMuting(signal) : undefined), [builtIn], 15);
+  const routing = useMemo(
+    () =>
+      routed.data && !routed.failure
+        ? matchAlerts(
+            rules.flatMap(r => r.alerts ?? []),
+            routed.data,
+          )
+        : undefined,
+    [data, routed.data, routed.failure],
+  );
+  const hasReceiver = (a?: RoutedAlert) => a?.receivers.some(r => r.name === receiver);
+  const routingFailure = routed.failure ?? (builtIn || data?.alertmanagers === 0 ? status.failure : undefined);
+  const notices = (
+    <>
+      {routingFailure && (
+        <p class="warning">
+          Receivers and silences are unavailable: <Text maxLength={300}>{routingFailure.message}</Text>
+        </p>
+      )}
+      {status.data?.source === "none" && <NoReceiver />}
+    </>
+  );
+
   const countInState = (state: string) => rules.filter(r => r.state === state).length;
   const failing = rules.filter(r => rank(r) === 0);
   const firing = countInState("firing");
@@ -162,14 +208,24 @@ export default function Alerts() {
     const text = [r.name, r.group.name, r.group.file, ...Object.entries(r.labels ?? {}).map(l => l.join("="))]
       .join(" ")
       .toLowerCase();
-    return r.id === open || words.every(w => text.includes(w));
+    const isRouted = !receiver || !routing || r.alerts?.some(a => hasReceiver(routing.byAlert.get(a)));
+    return r.id === open || (isRouted && words.every(w => text.includes(w)));
+  });
+  const others = (routing?.others ?? []).filter(a => {
+    const text = Object.entries(a.labels)
+      .map(l => l.join("="))
+      .join(" ")
+      .toLowerCase();
+    return (!receiver || hasReceiver(a)) && words.every(w => text.includes(w));
   });
 
-  if (data && !rules.length && !data.recording.length && !data.warnings.length) {
+  const hasNoRules = data && !rules.length && !data.recording.length && !data.warnings.length;
+  if (hasNoRules && !routing?.others.length) {
     return (
       <>
         <ErrorMessage failure={failure} onRetry={reload} />
-        <NoRules />
+        {notices}
+        <NoRules builtIn={builtIn} />
       </>
     );
   }
@@ -182,6 +238,11 @@ export default function Alerts() {
           <span role="status">
             <b class={firing ? "bad" : ""}>{formatExact(firing)} firing</b> · {formatExact(pending)} pending ·{" "}
             {formatExact(inactive)} inactive ·{" "}
+            {!!routing?.others.length && (
+              <>
+                <b class="bad">{formatExact(routing.others.length)} other firing</b> ·{" "}
+              </>
+            )}
             {unknown > 0 && (
               <>
                 <b class="warn">{formatExact(unknown)} unknown</b> ·{" "}
@@ -203,15 +264,19 @@ export default function Alerts() {
           {escapeInvisible(w)}
         </p>
       ))}
-      {data && !data.alertmanagers && rules.length > 0 && (
-        <p class="warning">
-          No Alertmanager is configured, so no notifications are sent. Set{" "}
-          <code>-ruler.alertmanager-urls=http://…:9093</code>.
+      {notices}
+      {receiver && routing && (
+        <p>
+          Showing the alerts of the receiver{" "}
+          <b>
+            <Text maxLength={60}>{receiver}</Text>
+          </b>
+          . <a href={pageURL("alerts")}>Show all</a>
         </p>
       )}
       {data && <EvaluationProblems groups={data.late} />}
       {found.slice(0, maxRows).map(r => (
-        <RuleRow key={r.id} rule={r} open={r.id === open} />
+        <RuleRow key={r.id} rule={r} open={r.id === open} routing={routing} />
       ))}
       {found.length > maxRows && (
         <p class="dim">{formatExact(found.length - maxRows)} more not shown. Use the search to find them.</p>
@@ -219,7 +284,60 @@ export default function Alerts() {
       {data && !found.length && (
         <p class="dim">{rules.length ? "No alerts match the search." : "No alerting rules."}</p>
       )}
+      {(data || failure) && <OtherAlerts alerts={others} />}
       {data && <RecordingRules rules={data.recording} />}
     </>
   );
+}
+
+function TenantAlerts({ view }: { view: string }) {
+  const status = useRequest(fetchStatus, [view], view === "history" ? 5 : 15);
+  const external = status.data?.source === "external";
+  const builtIn = !!status.data && !external;
+  // The receivers stay mounted after the first visit, so that a look at another view keeps unsaved input.
+  const [visited] = useState(new Set<string>());
+  visited.add(view);
+  useEffect(() => {
+    if (view) document.title = `${views[view]} – Duramen`;
+  }, [view]);
+
+  return (
+    <>
+      {(builtIn || view) && (
+        <nav class="views" aria-label="Alerting">
+          {Object.entries(views).map(([v, name]) => (
+            <a key={v} href={pageURL("alerts", { view: v })} aria-current={v === view ? "page" : undefined}>
+              {name}
+            </a>
+          ))}
+        </nav>
+      )}
+      {external && view && (
+        <p class="warning">
+          This tenant's rules use an external Alertmanager. The settings on this page do not apply to their alerts.
+        </p>
+      )}
+      {builtIn &&
+        status.data?.problems?.map(p => (
+          <p key={p} class="error">
+            <Text>{p}</Text>
+          </p>
+        ))}
+      {view && view !== "history" && <ErrorMessage failure={status.failure} />}
+      {!view && <AlertList status={status} builtIn={builtIn} />}
+      {view && view !== "receivers" && <LazyView<ViewProps> bundle="notifications" props={{ view, status }} />}
+      {visited.has("receivers") && (
+        <div hidden={view !== "receivers"}>
+          <LazyView<ViewProps> bundle="receivers" props={{ view, status }} />
+        </div>
+      )}
+    </>
+  );
+}
+
+export default function Alerts() {
+  useURL();
+  const view = getParam("view");
+  // The key discards data and unsaved forms when the tenant changes, so they cannot be saved to another tenant.
+  return <TenantAlerts key={getParam("tenant")} view={Object.hasOwn(views, view) ? view : ""} />;
 }

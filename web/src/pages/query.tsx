@@ -58,7 +58,9 @@ export default function Query() {
           onRemove={panels.length > 1 ? () => savePanels(panels.filter((_, i) => i !== n)) : undefined}
         />
       ))}
-      <button onClick={() => savePanels([...panels, { ...panels.at(-1)!, expr: "" }])}>+ Add query</button>
+      <button onClick={() => savePanels([...panels, { ...panels.at(-1)!, expr: "", alert: false }])}>
+        + Add query
+      </button>
       {toast && (
         <p class="toast" role="status">
           {toast}

@@ -1,59 +1,18 @@
 // The expanded view of an alerting rule: its graph, active alerts, annotations and definition.
 import { parseValue } from "../../../api";
-import type { Labels } from "../../../api";
 import { formatExact, formatCompact, escapeInvisible } from "../../../format";
 import { seriesColor } from "../../../graph";
 import { PropertyList, Text } from "../../../components";
 import { formatRoughDuration, formatAgo, formatDuration } from "../../../time";
 import { pageURL } from "../../../url";
 import { RuleGraph } from "./graph";
+import { Annotations, LabelChips } from "./labels";
+import { AlertRouting, type Routing } from "./routing";
 import { formatEventTime, type AlertingRuleEntry } from "./rules";
-
-/** LabelChips shows labels as name=value pairs. It omits the pairs that are also in without. */
-export function LabelChips({ labels = {}, without = {} }: { labels?: Labels | undefined; without?: Labels }) {
-  return (
-    <>
-      {Object.entries(labels)
-        .filter(([l, v]) => without[l] !== v)
-        .map(([l, v]) => (
-          <span key={l} class="label">
-            <Text maxLength={40}>{l}</Text>=<Text maxLength={60}>{v}</Text>
-          </span>
-        ))}
-    </>
-  );
-}
-
-/** priorityAnnotations are shown before all other annotations, in reverse order of this list. */
-const priorityAnnotations = ["description", "summary"];
-
-/** Annotations shows the annotations of a rule or an alert. HTTP and HTTPS URLs become links. */
-function Annotations({ annotations = {} }: { annotations?: Labels | undefined }) {
-  return (
-    <>
-      {Object.entries(annotations)
-        .sort(([a], [b]) => priorityAnnotations.indexOf(b) - priorityAnnotations.indexOf(a))
-        .map(([name, v]) => (
-          <p key={name} class="note">
-            <span class="dim">
-              <Text maxLength={40}>{name}</Text>
-            </span>{" "}
-            {/^https?:\/\/\S+$/.test(v) ? (
-              <a href={v} target="_blank" rel="noreferrer">
-                <Text>{v}</Text>
-              </a>
-            ) : (
-              <Text>{v}</Text>
-            )}
-          </p>
-        ))}
-    </>
-  );
-}
 
 const maxAlerts = 50;
 
-export function RuleDetails({ rule }: { rule: AlertingRuleEntry }) {
+export function RuleDetails({ rule, routing }: { rule: AlertingRuleEntry; routing?: Routing }) {
   const alerts = rule.alerts ?? [];
   const ruleLabels = { ...rule.labels, alertname: rule.name };
   const evaluated = Date.parse(rule.lastEvaluation);
@@ -76,6 +35,7 @@ export function RuleDetails({ rule }: { rule: AlertingRuleEntry }) {
             </span>
           </p>
           <Annotations annotations={a.annotations} />
+          {routing && <AlertRouting labels={a.labels} routed={routing.byAlert.get(a)} />}
         </section>
       ))}
       {alerts.length > maxAlerts && <p class="dim">and {formatExact(alerts.length - maxAlerts)} more</p>}

@@ -1,7 +1,8 @@
 // The empty state of the Alerts page.
 import { useState } from "preact/hooks";
 import { ButtonGroup, Copy } from "../../../components";
-import { getParam } from "../../../url";
+import { usePermission } from "../../../header";
+import { getParam, pageURL } from "../../../url";
 
 const methods = { post: "curl", file: "Rule file", mimirtool: "mimirtool", grafana: "Grafana" };
 
@@ -14,8 +15,9 @@ rules:
 /** shellQuote quotes an argument for a POSIX shell. The tenant comes from the URL, so it is untrusted. */
 const shellQuote = (text: string) => (/^[\w.-]+$/.test(text) ? text : `'${text.replace(/'/g, "'\\''")}'`);
 
-/** NoRules explains how to create a first rule. */
-export function NoRules() {
+/** NoRules explains how to create a first rule. builtIn is true if the tenant uses the built-in Alertmanager. */
+export function NoRules({ builtIn }: { builtIn: boolean }) {
+  const mayEdit = usePermission("rules");
   const [method, setMethod] = useState<keyof typeof methods>("post");
   const base = new URL("prometheus", location.href);
   const url = base.origin + base.pathname;
@@ -24,7 +26,7 @@ export function NoRules() {
   const address = new URL(".", location.href).href;
   const text = {
     post: `curl ${headerFlag}${url}/config/v1/rules/first --data-binary '\n${exampleGroup}'`,
-    file: "duramen -ruler.rule-files=rules.yml -ruler.alertmanager-urls=http://localhost:9093",
+    file: "duramen -ruler.rule-files=rules.yml" + (builtIn ? "" : " -ruler.alertmanager-urls=http://localhost:9093"),
     mimirtool: `mimirtool rules load rules.yml --address=${address} --id=${shellQuote(tenant || "anonymous")}`,
     grafana: url,
   }[method];
@@ -40,6 +42,11 @@ export function NoRules() {
     <section class="welcome panel">
       <h1>No rules{tenant && " for this tenant"} yet</h1>
       <p>An alerting rule evaluates a query at regular intervals and fires while the query returns series.</p>
+      {builtIn && mayEdit && (
+        <p>
+          <a href={pageURL("graph")}>Run a query</a> and select <b>Create alert</b>, or use one of these methods:
+        </p>
+      )}
       <ButtonGroup choices={methods} value={method} onSelect={setMethod} label="Setup method" />
       <p class="dim">{instructions}</p>
       <Copy key={method} text={text} />

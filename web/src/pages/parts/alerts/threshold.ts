@@ -20,11 +20,36 @@ function parseConstant(text: string): number {
     );
 }
 
-/**
- * splitThreshold splits a top-level comparison with a constant into the expression and the threshold. It
- * returns any other expression whole, without a bound.
- */
+/** joinThreshold returns a query that compares the whole of expr with a constant. */
+export function joinThreshold(expr: string, operator: string, bound: number): string {
+  const all = [...expr.matchAll(tokens)].map(([t]) => t);
+  if (all.at(-1)?.startsWith("#")) expr += "\n";
+  // Only the set operators have a lower precedence than a comparison.
+  return `${all.some(t => /^(and|or|unless)$/i.test(t)) ? `(${expr})` : expr} ${operator} ${bound}`;
+}
+
+/** isCondition reports whether a query filters its result, so that it probably needs no threshold. */
+export function isCondition(expr: string): boolean {
+  let depth = 0;
+  for (const [t] of expr.matchAll(tokens)) {
+    if (")]}".includes(t)) depth--;
+    else if ("([{".includes(t)) depth++;
+    else if (!depth && /^(absent(_over_time)?|and|unless|[<>]=?|[=!]=)$/i.test(t)) return !/\bbool\b/i.test(expr);
+  }
+  return false;
+}
+
+/** splitThreshold is splitComparison without the operator. */
 export function splitThreshold(text: string): { expr: string; bound?: number } {
+  const { expr, bound } = splitComparison(text);
+  return { expr, bound };
+}
+
+/**
+ * splitComparison splits a top-level comparison with a constant into the form "expr operator bound". It
+ * returns any other expression whole, without an operator and a bound.
+ */
+export function splitComparison(text: string): { expr: string; operator?: string; bound?: number } {
   const unchanged = { expr: text.trim() };
   let depth = 0;
   let topLevelGroups = 0;
@@ -46,11 +71,13 @@ export function splitThreshold(text: string): { expr: string; bound?: number } {
   }
 
   if (!topLevelTokens && topLevelGroups === 1 && /^\(.*\)$/s.test(unchanged.expr)) {
-    return splitThreshold(unchanged.expr.slice(1, -1));
+    return splitComparison(unchanged.expr.slice(1, -1));
   }
   if (!comparison) return unchanged;
   const left = text.slice(0, comparison.index).trim();
   const right = text.slice(comparison.index + comparison[0].length).trim();
-  if (!isNaN(parseConstant(right))) return { expr: left, bound: parseConstant(right) };
-  return isNaN(parseConstant(left)) ? unchanged : { expr: right, bound: parseConstant(left) };
+  const [operator] = comparison;
+  if (!isNaN(parseConstant(right))) return { expr: left, operator, bound: parseConstant(right) };
+  const mirrored = operator.replace(/[<>]/, c => (c === "<" ? ">" : "<"));
+  return isNaN(parseConstant(left)) ? unchanged : { expr: right, operator: mirrored, bound: parseConstant(left) };
 }

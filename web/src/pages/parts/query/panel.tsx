@@ -2,8 +2,10 @@
 import { useCallback, useEffect, useRef, useState } from "preact/hooks";
 import type { Editor, CompletionSource } from "../../../editor";
 import { escapeInvisible } from "../../../format";
-import { ErrorMessage, useKeys } from "../../../components";
+import { ErrorMessage, LazyView, useKeys } from "../../../components";
+import { isTenantList, usePermission } from "../../../header";
 import { pageURL, navigate, getParam } from "../../../url";
+import type { NewAlertProps } from "../../newalert";
 import { QueryCost } from "./cost";
 import { loadEditor, QueryField } from "./field";
 import { Hints, EmptyResult } from "./hints";
@@ -45,6 +47,8 @@ export function Panel({ panel, n, names, generation, onRerun, onRemove }: PanelP
   );
 
   const { data: result, failure } = run;
+  const mayCreateAlert = usePermission("rules") && !isTenantList();
+  const creatingAlert = mayCreateAlert && panel.alert;
   const busy = useDelayedFlag(run.busy && expr.trim() !== "");
   useEffect(() => setSelection(""), [panel.expr]);
   useEffect(() => setHidden(old => (old.size ? new Set() : old)), [result?.expr]);
@@ -100,13 +104,19 @@ export function Panel({ panel, n, names, generation, onRerun, onRemove }: PanelP
         )}
       </div>
       <div class="row display-options">
-        <DisplayOptions
-          panel={panel}
-          n={n}
-          expr={result?.expr ?? ""}
-          names={names}
-          onGroupBy={label => void onLabel("by", label, "")}
-        />
+        {!creatingAlert && (
+          <DisplayOptions
+            panel={panel}
+            n={n}
+            expr={result?.expr ?? ""}
+            names={names}
+            onGroupBy={label => void onLabel("by", label, "")}
+          />
+        )}
+        {mayCreateAlert && !panel.alert && result && (
+          <button onClick={() => updatePanel(n, { alert: true, view: "graph" })}>Create alert</button>
+        )}
+        {creatingAlert && <b>New alert</b>}
         <span class="grow" />
         {busy && <Progress key={run.id} id={run.id} since={run.since} />}
         {!busy && !failure && result && <QueryCost result={result} />}
@@ -131,7 +141,20 @@ export function Panel({ panel, n, names, generation, onRerun, onRemove }: PanelP
         {!panel.expr && n === 0 && <EmptyPanel onRun={runQuery} />}
         {result && <Hints result={result} names={names} onRun={runQuery} />}
         {result?.response && <ResponseJSON response={result.response} />}
+        {creatingAlert && (
+          <LazyView<NewAlertProps>
+            key={getParam("tenant")}
+            bundle="newalert"
+            props={{
+              result: result ?? undefined,
+              outdated: result?.expr !== expr,
+              onSelectRange,
+              onClose: () => updatePanel(n, { alert: false }),
+            }}
+          />
+        )}
         {result &&
+          !creatingAlert &&
           !result.response &&
           (result.hasData ? (
             <ResultView

@@ -46,6 +46,8 @@ export interface PlotProps {
   underlay?: (u: uPlot) => void;
   /** bound is a value that the value axis must include. */
   bound?: number | undefined;
+  /** height is in pixels. By default it depends on the width of the window. */
+  height?: number;
   exemplars?: Exemplar[] | undefined;
   /** format formats a value in the unit of the result. */
   format: (v: number | null | undefined) => string;
@@ -232,6 +234,7 @@ export function Plot({
   format,
   underlay,
   bound,
+  height,
 }: PlotProps) {
   const [hover, setHover] = useState<Hover | null>(null);
   const latest = useRef(onSelectRange);
@@ -257,7 +260,7 @@ export function Plot({
       const u = new uPlot(
         {
           width: container.clientWidth,
-          height: plotHeight(),
+          height: height ?? plotHeight(),
           legend: { show: false },
           axes: makeAxes(format),
           padding: [12, 20, 0, 0],

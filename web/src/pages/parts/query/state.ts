@@ -19,6 +19,8 @@ export interface PanelState {
   /** before is the offset of the dashed comparison lines, such as 1w. It is empty if there is no comparison. */
   before: string;
   exemplars: boolean;
+  /** alert is true if the form for a new alerting rule replaces the result. */
+  alert: boolean;
 }
 
 /** maxRange keeps the start of the range after 1970 when the user zooms out. */
@@ -53,6 +55,7 @@ export function readPanels(): PanelState[] {
       before: parseDuration(get("before")) > 0 ? get("before") : "",
       stacked: get("stacked") === "1" || get("display_mode") === "stacked",
       exemplars: get("show_exemplars") === "1",
+      alert: get("alert") === "1",
     });
   }
   return panels;
@@ -76,6 +79,7 @@ export function savePanels(
     set("step_input", step !== undefined && String(step));
     set("stacked", panel.stacked && "1");
     set("show_exemplars", panel.exemplars && "1");
+    set("alert", panel.alert && "1");
     set("before", panel.before);
   });
   setParams(params, entry);
