@@ -166,13 +166,20 @@ func (d *demo) launch(
 	if err := writer.write(ctx, time.Now(), scrapeInterval); err != nil {
 		return err
 	}
+	webhook, err := d.startWebhook(running, cancelDemo)
+	if err != nil {
+		return err
+	}
+	if err := configureNotifications(ctx, node.URL, webhook, reused); err != nil {
+		return fmt.Errorf("configure notifications: %w", err)
+	}
 	if err := writer.storeRules(ctx); err != nil {
 		return fmt.Errorf("store rules: %w", err)
 	}
 	d.background.Go(func() { cancelDemo(writer.writeContinuously(running)) })
 	fmt.Fprintf(d.out, `
   %[1]s/?tenant=%[2]s         metrics of a web shop with a latency problem and a year of history
-  %[1]s/alerts?tenant=%[2]s   the shop's firing alerts
+  %[1]s/alerts?tenant=%[2]s   the shop's firing alerts, a silence and the notification history
   %[1]s/tenants              tenant usage: one tenant has doubled its active series
 
 `, node.URL, shop.Shop)

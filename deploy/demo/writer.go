@@ -47,7 +47,9 @@ func (w *scenarioWriter) write(ctx context.Context, until time.Time, interval ti
 func (w *scenarioWriter) storeRules(ctx context.Context) error {
 	c := client.Duramen(w.url, shop.Shop)
 	defer c.CloseIdle()
-	resp, err := c.Post(ctx, "/prometheus/config/v1/rules/demo", shop.Rules)
+	// The default offset would delay the first alert by a minute.
+	group := fmt.Sprintf("query_offset: %s\n%s", scrapeInterval, shop.Rules)
+	resp, err := c.Post(ctx, "/prometheus/config/v1/rules/demo", group)
 	if err == nil && !resp.OK() {
 		err = fmt.Errorf("status %d: %s", resp.Status, resp.Body)
 	}

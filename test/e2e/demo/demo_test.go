@@ -187,6 +187,16 @@ func TestMakeDemo(t *testing.T) {
 		resp, err := shop.Get(t.Context(), "/prometheus/api/v1/query?stats=storage&query=increase(orders_total[1y])")
 		return err == nil && strings.Contains(resp.Body, `"source":"rollup"`)
 	}, time.Minute, 200*time.Millisecond, "the shop must get a history with rollups")
+	for path, want := range map[string]string{
+		"/alertmanager/api/v2/alerts":   `"alertname":"SlowHandler"`,
+		"/alertmanager/api/v2/silences": `"state":"active"`,
+		"/api/v1/notifications":         `"receiver":"on-call"`,
+	} {
+		poll.Until(t, func() bool {
+			resp, err := shop.Get(t.Context(), path)
+			return err == nil && strings.Contains(resp.Body, want) && !strings.Contains(resp.Body, `"error"`)
+		}, 2*time.Minute, 200*time.Millisecond, path+" must return "+want)
+	}
 
 	dir := regexp.MustCompile(`(?m)^Data +(\S+),`).FindStringSubmatch(text)
 	require.NotNil(t, dir)
