@@ -104,6 +104,37 @@ rows:
               sum(rate(duramen_ruler_notification_duration_seconds_sum[]))
               / sum(rate(duramen_ruler_notification_duration_seconds_count[]))
 
+  - title: Built-in Alertmanager
+    panels:
+      - title: Deliveries
+        description: >-
+          Attempts per minute to notify a receiver. warning means that a notification was delivered although its
+          template failed.
+        unit: opm
+        queries:
+          - legend: "{{result}}"
+            expr: 60 * sum by (result) (rate(duramen_alertmanager_notification_attempts_total[]))
+      - title: Failing tenants
+        description: Tenants that may miss notifications, by reason, on the ruler that has the most of them.
+        unit: none
+        queries:
+          - legend: "{{reason}}"
+            expr: max by (reason) (duramen_alertmanager_failing_tenants)
+
+  - panels:
+      - title: Received alerts
+        description: Alerts per minute, including resent alerts. A rejected alert is invalid or exceeds a limit.
+        unit: opm
+        queries:
+          - legend: "{{result}}"
+            expr: 60 * sum by (result) (rate(duramen_alertmanager_alerts_received_total[]))
+      - title: State failures
+        description: Failures per minute to read or update a tenant's state in the bucket, on disk or on a replica.
+        unit: opm
+        queries:
+          - legend: "{{copy}}"
+            expr: 60 * sum by (copy) (rate(duramen_alertmanager_state_failures_total[]))
+
   - title: Rule storage and Pushgateway API
     panels:
       - title: Rule changes
