@@ -32,6 +32,11 @@ overrides: {}
 # an Alertmanager URL contains a password or a token.
 overridesSecret: ""
 
+# Secret with the operator's configuration of the built-in Alertmanager in its entry "alertmanager.yml".
+# Other entries, such as templates, become files in the same directory. After a change of the Secret,
+# "helm upgrade" validates it and restarts the rulers.
+alertmanagerSecret: ""
+
 auth:
   # Secret that enables tokens. It has these entries:
   #   credentials.yaml  the credentials file

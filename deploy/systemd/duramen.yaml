@@ -10,6 +10,7 @@ memberlist:
   join: [duramen-a.internal:7946, duramen-b.internal:7946, duramen-c.internal:7946]
   cluster_label: production
 ruler:
+  # To use the built-in Alertmanager, remove this setting. See docs/how-to/notifications.md.
   alertmanager_urls: http://alertmanager.internal:9093
 bucket:
   backend: s3

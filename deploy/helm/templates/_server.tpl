@@ -20,6 +20,11 @@ thus makes the pods outdated, and a container that restarts during a rollout kee
 {{ dict "overrides" .Values.overrides | toYaml }}
 {{- end }}
 
+{{/* The Secret with alertmanager.yml, if a workload needs it. The arguments are the root context and the workload. */}}
+{{- define "duramen.alertmanagerSecret" -}}
+{{- if has (last .).component (list "server" "ruler") }}{{ (first .).Values.alertmanagerSecret | default "" }}{{ end }}
+{{- end }}
+
 {{/* The flags of a server. The arguments are the root context and the workload. */}}
 {{- define "duramen.args" -}}
 {{- $ := first . }}
@@ -29,6 +34,9 @@ thus makes the pods outdated, and a container that restarts during a rollout kee
 - -limits.overrides-file=/etc/duramen/overrides/overrides.yaml
 {{- if $.Values.auth.existingSecret }}
 - -auth.credentials-file=/etc/duramen/auth/credentials.yaml
+{{- end }}
+{{- if include "duramen.alertmanagerSecret" . }}
+- -ruler.alertmanager-config-file=/etc/duramen/alertmanager/alertmanager.yml
 {{- end }}
 - -data-dir=/data
 - -server.http-listen-address=:9009
@@ -164,6 +172,11 @@ metadata:
     duramen/bucket-secret-checksum: {{ list .metadata.uid .data | toJson | sha256sum | quote }}
     {{- end }}
     {{- end }}
+    {{- with include "duramen.alertmanagerSecret" . }}
+    {{- with lookup "v1" "Secret" $.Release.Namespace . }}
+    duramen/alertmanager-secret-checksum: {{ list .metadata.uid .data | toJson | sha256sum | quote }}
+    {{- end }}
+    {{- end }}
     {{- with $.Values.podAnnotations }}
     {{- toYaml . | nindent 4 }}
     {{- end }}
@@ -223,7 +236,13 @@ spec:
         {{- toYaml $w.resources | nindent 8 }}
       volumeMounts:
         {{- include "duramen.volumeMounts" $ | nindent 8 }}
+        {{- if include "duramen.alertmanagerSecret" . }}
+        - {name: alertmanager, mountPath: /etc/duramen/alertmanager, readOnly: true}
+        {{- end }}
   volumes:
+    {{- with include "duramen.alertmanagerSecret" . }}
+    - {name: alertmanager, secret: {secretName: {{ . | quote }}}}
+    {{- end }}
     {{- if not $w.storage }}
     - {name: data, emptyDir: {}}
     {{- end }}

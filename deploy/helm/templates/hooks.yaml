@@ -37,6 +37,9 @@ spec:
             {{- end }}
           volumeMounts:
             {{- include "duramen.volumeMounts" $ | nindent 12 }}
+            {{- if include "duramen.alertmanagerSecret" (list $ $w) }}
+            - {name: alertmanager, mountPath: /etc/duramen/alertmanager, readOnly: true}
+            {{- end }}
         {{- end }}
         {{- end }}
       volumes:
@@ -46,6 +49,9 @@ spec:
           downwardAPI:
             items:
               - {path: overrides.yaml, fieldRef: {fieldPath: "metadata.annotations['duramen/overrides']"}}
+        {{- end }}
+        {{- with .Values.alertmanagerSecret }}
+        - {name: alertmanager, secret: {secretName: {{ . | quote }}}}
         {{- end }}
         {{- include "duramen.volumes" . | nindent 8 }}
 ---

@@ -37,6 +37,7 @@
 {{- $fixed = set $fixed "server" (list "http_listen_address" "grpc_listen_address") }}
 {{- $fixed = set $fixed "ring" (list "instance_id" "instance_addr" "instance_zone") }}
 {{- $fixed = set $fixed "memberlist" (list "join" "bind_address" "advertise_address" "cluster_label" "encryption_keys") }}
+{{- if .Values.alertmanagerSecret }}{{ $fixed = set $fixed "ruler" (list "alertmanager_config_file") }}{{ end }}
 {{- range $section, $keys := $fixed }}
   {{- range $keys }}
     {{- if hasKey (get $config $section | default dict) . }}

@@ -59,6 +59,24 @@ func TestChartReadsOverridesFromSecret(t *testing.T) {
 	require.ErrorContains(t, err, "set only one")
 }
 
+func TestChartPassesAlertmanagerSecretOnlyToRulers(t *testing.T) {
+	// The counts include the hook that checks the configuration.
+	for shape, pods := range map[string]int{"single": 2, "cluster": 4, "roles": 2} {
+		out, err := template(t, "alertmanagerSecret=receivers,bucket.backend=s3,shape="+shape)
+		require.NoError(t, err)
+		for _, text := range []string{
+			`{name: alertmanager, secret: {secretName: "receivers"}}`,
+			"{name: alertmanager, mountPath: /etc/duramen/alertmanager,",
+			"-ruler.alertmanager-config-file=/etc/duramen/alertmanager/alertmanager.yml",
+		} {
+			require.Equal(t, pods, strings.Count(string(out), text), "%s: %s", shape, text)
+		}
+	}
+
+	_, err := template(t, "alertmanagerSecret=receivers,settings.ruler.alertmanager_config_file=other.yml")
+	require.ErrorContains(t, err, "is set by the chart")
+}
+
 func TestChartExposesNoServerWithoutTokens(t *testing.T) {
 	for kind, values := range map[string]string{
 		"Ingress":   "ingress.enabled=true,ingress.host=example.net",
