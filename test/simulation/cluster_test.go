@@ -37,6 +37,8 @@ type cluster struct {
 	members   []*member
 	ordinals  map[string]int // the next number of each zone or role
 
+	alerting alerting
+
 	bucket      bucket.Bucket
 	bucketDown  atomic.Bool
 	uploadsDown atomic.Bool

@@ -12,6 +12,7 @@ import (
 
 	"github.com/duramendb/duramen/cmd/duramen/app"
 	"github.com/duramendb/duramen/ingester/membership/recordstore"
+	"github.com/duramendb/duramen/ruler/alertmanager/delivery"
 	"github.com/duramendb/duramen/test/faultbucket"
 )
 
@@ -107,6 +108,9 @@ func (m *member) host(p *process) app.Host {
 		Bucket:      faultbucket.New(c.t, c.bucket, outages).AllowUnusedPlans(),
 		VolumeSpace: func(string) (free, size int64, err error) { return 50 << 30, 100 << 30, nil },
 		SyncVolume:  p.volume.sync,
+		Notify: func(_ context.Context, n delivery.Message, _ delivery.Firewall, _ func(int64) error) delivery.Result {
+			return c.receive(p, n)
+		},
 	}
 }
 

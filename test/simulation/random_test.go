@@ -26,8 +26,11 @@ const faultDuration = 5 * time.Minute
 // TestRandomOutages checks that outages leave no trace after they end.
 func TestRandomOutages(t *testing.T) {
 	forSeeds(t, testseed.Count(3), func(s *randomScenario) {
+		stop := s.startAlerting()
+		defer stop()
 		s.run(outages)
 		s.checkRule()
+		s.checkAlerting()
 	})
 }
 
