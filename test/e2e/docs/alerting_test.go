@@ -1,37 +1,45 @@
 package docs
 
 import (
-	"os"
-	"path/filepath"
+	"io"
+	"net/http"
+	"net/http/httptest"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/test/e2e/rules/alertmanager"
 	"github.com/duramendb/duramen/test/poll"
 )
 
 const alertingPage = "docs/tutorials/first-alert.md"
 
-// TestRuleFiresAlertmanagerNotification follows the alerting page from a rule file to a
-// notification. It shortens the page's wait times.
-func TestRuleFiresAlertmanagerNotification(t *testing.T) {
-	alertmanager.Binary(t)
+// TestFirstAlertReachesWebhook runs the commands of the alerting tutorial with shorter wait times.
+// The browser tests cover the steps in the web UI.
+func TestFirstAlertReachesWebhook(t *testing.T) {
+	var last atomic.Pointer[string]
+	webhook := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		if body, err := io.ReadAll(r.Body); err == nil {
+			text := string(body)
+			last.Store(&text)
+		}
+	}))
+	t.Cleanup(webhook.Close)
 	s := newProcedure(t, alertingPage, "message")
-	am := alertmanager.StartWith(t,
-		s.config("https://chat.example.net/alerts", alertmanager.Receiver, "group_wait: 10s", "group_wait: 0s"))
-	rules := s.config("for: 1m", "for: 0s", "- name: machines", "- name: machines\n    interval: 1s")
-	require.NoError(t, os.MkdirAll(s.work, 0o755))
-	require.NoError(t, os.WriteFile(filepath.Join(s.work, "rules.yml"), []byte(rules), 0o600))
-	s.startNode(s.config("http://localhost:9093", am.URL) + "limits:\n  rule_query_offset: 0s\n")
-	s.writeSeed(t, seed{"anonymous", `up{instance="a:9100"}`, "0"})
-	poll.Until(t, func() bool { return len(am.Messages()) > 0 }, 30*time.Second, 100*time.Millisecond)
-	notification := am.Messages()[0]
-	require.Equal(t, "firing", notification.Status)
-	require.Equal(t, "a:9100 is down.", notification.Annotations["summary"])
-	require.True(t, strings.HasSuffix(notification.GeneratorURL, "/query?g0.expr=up+%3D%3D+0&tenant=anonymous"),
-		notification.GeneratorURL)
-	require.Contains(t, s.step(), `"alertname":"TargetDown"`)
+	s.startNode("limits:\n  rule_query_offset: 0s\n")
+
+	s.step("https://chat.example.net", webhook.URL, "group_wait: 10s", "group_wait: 0s")
+	require.NotNil(t, last.Load(), "the test notification")
+
+	s.step()
+	s.step("interval: 30s", "interval: 1s")
+	history := s.next("sh").text
+	poll.Until(t, func() bool { return strings.Contains(s.run(t, alertingPage, history), "RoomTooHot") },
+		30*time.Second, 200*time.Millisecond)
+	require.Contains(t, *last.Load(), `"status":"firing"`)
+	require.Contains(t, *last.Load(), "The kitchen is too hot.")
+	require.Contains(t, *last.Load(), `/query?g0.expr=temperature+%3E+30\u0026tenant=anonymous"`)
+	s.step()
 }
