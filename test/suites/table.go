@@ -89,7 +89,15 @@ var repeatableSuites = []suite{
 		targets: []string{"build", "tools", "collector", "victoriametrics"},
 		commands: []string{
 			goTest + "./test/e2e/protocols -args -protocols.full",
+			goTest + "-run TestBacktestEqualsRuler ./cmd/duramen/app -args -backtest.length=24h",
 			goTest + "-run TestPushedValueLastsForADay ./cmd/duramen/app -args -pushgateway.full",
+		},
+	},
+	{
+		name: "alertmanager", timeout: 30 * time.Minute, targets: []string{"build", "amtool"},
+		commands: []string{
+			goTest + "-parallel 4 ./test/e2e/alertmanager -args -alertmanager.full",
+			"TEST_ROUNDS=2 " + goTest + "./ruler/alertmanager",
 		},
 	},
 	{

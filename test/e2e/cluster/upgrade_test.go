@@ -136,10 +136,14 @@ func TestUpgrade(t *testing.T) {
 		for _, zone := range zones {
 			u.phase(step.name+" of zone "+zone, func() { u.replaceZone(zone, step.binary) })
 		}
+		if step.binary == duramenBinary {
+			u.checkAlertmanager()
+		}
 	}
 
 	var raised bool
 	u.phase("finalize", func() { raised = u.finalize() })
+	u.checkAlertmanager()
 	u.stopAndVerify()
 	if raised {
 		u.requireNoRollback(previous)
