@@ -260,6 +260,17 @@ func field(label string) string {
 // drag drags the mouse across the first graph. from and to are fractions of the graph's width.
 func (p *tab) drag(from, to float64, options ...chromedp.MouseOption) {
 	p.t.Helper()
+	eval[bool](p, `!!(window.dragged = {graph: all(".u-over")[0], url: location.href})`)
+	p.dragOnce(from, to, options...)
+	// The page replaces the graph when the unit of the metric arrives, which cancels a drag.
+	if eval[bool](p, `!dragged.graph.isConnected && dragged.url === location.href`) {
+		p.settle()
+		p.dragOnce(from, to, options...)
+	}
+}
+
+func (p *tab) dragOnce(from, to float64, options ...chromedp.MouseOption) {
+	p.t.Helper()
 	at := eval[[]float64](p,
 		`(r => [r.left, r.width, r.top + r.height / 2])(all(".u-over")[0].getBoundingClientRect())`)
 	mouse := func(kind input.DispatchMouseEventType, fraction float64) chromedp.Action[chromedp.Void] {
