@@ -44,7 +44,7 @@ type Config struct {
 	Templates      templates.Library
 	// ReceiverLabels holds the labels of each receiver, including "name".
 	ReceiverLabels map[string]model.LabelSet
-	// Warning describes a setting that has no effect, or is empty.
+	// Warning describes the settings that have no effect, or is empty.
 	Warning string
 
 	redacted string
@@ -87,7 +87,7 @@ func newConfig(parsed *config.Config) *Config {
 		ReceiverLabels: map[string]model.LabelSet{},
 	}
 	if !reflect.ValueOf(parsed.TracingConfig).IsZero() { // Upstream's example has this section.
-		c.Warning = "the section tracing is ignored"
+		c.warn("the section tracing is ignored")
 	}
 	for _, rule := range parsed.InhibitRules {
 		c.Inhibitions = append(c.Inhibitions, inhibit.NewInhibitRule(rule))
@@ -103,6 +103,8 @@ func newConfig(parsed *config.Config) *Config {
 	}
 	return c
 }
+
+func (c *Config) warn(text string) { c.Warning = strings.TrimPrefix(c.Warning+"; "+text, "; ") }
 
 // Redacted returns a valid configuration with the routes, inhibit rules, time intervals and receiver names.
 // It omits the settings of integrations, because any URL, header or payload can contain a secret.

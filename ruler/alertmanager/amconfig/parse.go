@@ -198,9 +198,9 @@ func (c *Config) addTemplates(patterns []string, files map[string]string, root *
 	}
 
 	if len(selected) < len(files) {
-		c.Warning = "a template file is ignored, because no pattern in templates selects it"
+		c.warn("a template file is ignored, because no pattern in templates selects it")
 	} else if len(patterns) > 0 && len(files) == 0 {
-		c.Warning = "templates selects no file; upload the files in template_files"
+		c.warn("templates selects no file; upload the files in template_files")
 	}
 	for _, name := range selected {
 		if err := memory.borrow(c.Templates.Bytes() + templates.ParseBytes(files[name])); err != nil {
