@@ -48,15 +48,14 @@ func TestRuleNotifiesOnceAcrossKill(t *testing.T) {
 	killed := time.Now()
 	processtest.Start(t, node.Spec)
 
-	// After an outage, rules wait for current samples. A repetition would be due before the new rule notifies.
-	a.addRule("AfterKill")
 	poll.Until(t, func() bool {
+		// After an outage, rules wait for current samples.
 		a.send(http.StatusNoContent, http.MethodPost, "/api/v1/import/prometheus", "up 1\n")
-		return len(webhook.containing("AfterKill")) > 0
-	}, 2*timeout, pollInterval)
-	alerts := getV2[models.GettableAlerts](a, "/alerts?filter=alertname%3DBeforeKill")
-	require.Len(t, alerts, 1)
-	require.Greater(t, time.Time(*alerts[0].UpdatedAt), killed, "the ruler must have resent the alert")
+		alerts := getV2[models.GettableAlerts](a, "/alerts?filter=alertname%3DBeforeKill")
+		require.Len(t, alerts, 1)
+		return time.Time(*alerts[0].UpdatedAt).After(killed)
+	}, 2*timeout, pollInterval, "the ruler must resend the alert")
+	a.addRule("AfterKill") // A repetition would be due before the new rule notifies.
 	for _, in := range []*inbox{webhook, mail} {
 		in.await(t, 1, "AfterKill")
 		require.Len(t, in.containing("BeforeKill"), 1)
