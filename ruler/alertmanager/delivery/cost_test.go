@@ -41,12 +41,3 @@ func TestRedactionIsCharged(t *testing.T) {
 	result := send(t.Context(), m, onlyTestServers, unlimited, s.resolver)
 	require.Greater(t, result.Work, (cputime.Used()-before)/4)
 }
-
-func TestRedirectCausesAWarning(t *testing.T) {
-	s := newServers(t, func(w http.ResponseWriter, r *http.Request) {
-		if r.URL.Path != "/login" {
-			http.Redirect(w, r, "/login", http.StatusFound)
-		}
-	})
-	require.Contains(t, s.send(t, s.message(t, "webhook", "url: $URL")).Warning, "redirect")
-}

@@ -3,6 +3,7 @@ package delivery
 import (
 	"compress/gzip"
 	"context"
+	"fmt"
 	"io"
 	"net/http"
 	"net/netip"
@@ -68,6 +69,31 @@ func TestFirewallCoversIndirectRequests(t *testing.T) {
 	requireBlocked(t, send(t.Context(), m, Firewall{}, unlimited, s.resolver))
 	t.Setenv("AWS_CA_BUNDLE", "/bundle")
 	require.EqualError(t, s.send(t, m).Err, errCABundle.Error())
+}
+
+func TestRedirectThatDropsTheMessageIsReported(t *testing.T) {
+	for status, drops := range map[int]bool{http.StatusFound: true, http.StatusTemporaryRedirect: false} {
+		s := newServers(t, func(w http.ResponseWriter, r *http.Request) {
+			switch {
+			case r.URL.Path != "/final":
+				http.Redirect(w, r, "/final", status)
+			case drops && strings.HasSuffix(r.Referer(), "/sendMessage"):
+				io.WriteString(w, "<html>Log in</html>") // Telegram's success response repeats the message.
+			default:
+				accept(w, r)
+			}
+		})
+		for kind, settings := range integrations {
+			if kind == "email" {
+				continue
+			}
+			t.Run(fmt.Sprint(kind, status), func(t *testing.T) {
+				result := s.send(t, s.message(t, kind, settings))
+				lost := drops || kind == "sns" // The AWS client does not resend a body.
+				require.Equal(t, lost, result.Err != nil || strings.Contains(result.Warning, "redirect"), result)
+			})
+		}
+	}
 }
 
 func TestResponsesAreBounded(t *testing.T) {

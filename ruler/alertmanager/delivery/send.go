@@ -81,7 +81,7 @@ type attempt struct {
 	warning   string
 	measured  time.Duration // spent on templates and redaction
 	signing   time.Duration // estimate for each connection
-	usesOAuth bool
+	redirects redirectWatch
 }
 
 // Send makes one attempt to deliver m. It closes its connections before it returns. The firewall does not
@@ -121,7 +121,7 @@ func send(
 	if verdict.Err() != nil {
 		return a.failure(verdict)
 	}
-	if a.redirected() {
+	if a.redirects.dropped.Load() {
 		a.warn("the receiver sent a redirect, which can drop the message; configure the final URL")
 	}
 	result.ReceiverData = a.saveStore(store)
@@ -139,24 +139,12 @@ func (a *attempt) work() time.Duration {
 	return a.measured + time.Duration(a.network.dials.Load())*a.signing + time.Duration(a.memory.used)*yamlByteTime
 }
 
-// noteSetting records the settings that affect the number and the cost of connections.
+// noteSetting records the settings that affect the cost of connections.
 func (a *attempt) noteSetting(f amconfig.Field, text string) {
-	a.usesOAuth = a.usesOAuth || strings.Contains(f.Path, "oauth2.")
 	if strings.HasSuffix(f.Path, "key") && strings.Contains(text, "-----BEGIN") {
 		size := time.Duration(min(len(text), 10_000))
 		a.signing += size * size * size / 2000 // 140 ms for an RSA key of 8,192 bits
 	}
-}
-
-// redirected reports whether an integration that needs one request has sent more. After status 301 to 303, the
-// client sends no body, and a login page then responds with status 200.
-func (a *attempt) redirected() bool {
-	switch a.Integration.Kind {
-	case "jira", "opsgenie", "slack", "sns", "wechat":
-		return false
-	}
-	dials := a.network.dials.Load()
-	return dials > 2 || dials == 2 && !a.usesOAuth
 }
 
 // notify builds the client for this attempt only, so that an idle tenant holds none.
@@ -190,7 +178,7 @@ func (a *attempt) notify(store *nflog.Store) (verdict notify.NotifyVerdict) {
 		return notify.Unrecoverable(err, notify.ConfigErrorReason)
 	}
 
-	ctx := notify.WithGroupKey(a.network.ctx, a.GroupKey)
+	ctx := notify.WithGroupKey(a.redirects.watch(a.network.ctx), a.GroupKey)
 	ctx = notify.WithGroupLabels(ctx, a.GroupLabels)
 	ctx = notify.WithRouteLabels(ctx, e.labels)
 	ctx = notify.WithReceiverName(ctx, a.Integration.Receiver)
