@@ -238,6 +238,9 @@ func (e *evaluation) evaluateWith(
 	if errors.Is(err, rules.ErrDuplicateAlertLabelSet) {
 		err = cmp.Or(ctx.Err(), err) // See templates.Guard.Query.
 	}
+	if rule, ok := e.task.rule.(*rules.AlertingRule); ok {
+		templates.RemoveStubs(rule, samples)
+	}
 	return samples, err
 }
 

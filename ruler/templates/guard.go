@@ -125,9 +125,28 @@ func rewrite(alert, kind string, texts map[string]string) (rewritten map[string]
 		p.key = fmt.Sprintf("%x", sha256.Sum256([]byte(kind+"\x00"+name+"\x00"+text)))[:32]
 		metered = append(metered, p)
 		// The stub fetches the output from the Guard through the "query" template function.
-		rewritten[name] = fmt.Sprintf(`{{query (printf "%%s %%q" %q $labels) | first | label "text"}}`, p.key)
+		rewritten[name] = fmt.Sprintf(`%s%q $labels) | first | label "text"}}`, stubPrefix, p.key)
 	}
 	return rewritten, metered
+}
+
+const stubPrefix = `{{query (printf "%s %q" `
+
+// RemoveStubs corrects the samples of an evaluation in place. If a label expands to nothing, Prometheus omits it
+// from the alert, but writes its unexpanded template to ALERTS and ALERTS_FOR_STATE. The alert could not be restored
+// from such a series.
+func RemoveStubs(rule *rules.AlertingRule, samples promql.Vector) {
+	for i, sample := range samples {
+		var names []string
+		sample.Metric.Range(func(l labels.Label) {
+			if strings.HasPrefix(l.Value, stubPrefix) && l.Value == rule.Labels().Get(l.Name) {
+				names = append(names, l.Name)
+			}
+		})
+		if names != nil {
+			samples[i].Metric = labels.NewBuilder(sample.Metric).Del(names...).Labels()
+		}
+	}
 }
 
 // outputs holds the texts produced by expanding an alerting rule's templates in one evaluation.

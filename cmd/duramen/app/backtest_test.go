@@ -67,6 +67,7 @@ func TestBacktestEqualsRuler(t *testing.T) {
 		`expr: load > 40, for: 150s, keep_firing_for: 2m`,
 		`expr: 'avg by (zone) (avg_over_time(load[5m])) > 50', for: 3m`,
 		`expr: load > 30, for: 1m, labels: {level: '{{ if gt $value 70.0 }}high{{ else }}low{{ end }}'}`,
+		`expr: load > 40, labels: {level: '{{ if gt $value 70.0 }}high{{ end }}'}`,
 		`expr: load > 80, labels: {n: '{{ query "count(load > 50)" | first | value }}'}`,
 		`expr: load @ end() > load @ start() offset 3m, keep_firing_for: 90s`,
 		`expr: 'max_over_time(delta(load[2m])[5m:]) > 60'`,
