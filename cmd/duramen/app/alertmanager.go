@@ -2,7 +2,9 @@ package app
 
 import (
 	"context"
+	"errors"
 	"net/http"
+	"os"
 	"path/filepath"
 
 	"github.com/duramendb/duramen/internal/httpserver"
@@ -56,7 +58,7 @@ func (a *App) checkAlertmanager(context.Context) error { return a.alertmanager.C
 // connectAlertmanager lets the HTTP routes and the notifier reach the replicas of the built-in Alertmanager.
 func (a *App) connectAlertmanager() {
 	cluster := amcluster.New(a.members)
-	a.alertmanagerClient = &amapi.Client{Forward: cluster.Forward, IsLocal: a.cfg.isLocalClient, Accounts: a.accounts}
+	a.alertmanagerClient = &amapi.Client{Forward: cluster.Forward, IsLocal: a.isLocalClient, Accounts: a.accounts}
 	if a.alertmanager != nil {
 		cluster.Serve(a.alertmanager, amapi.New(a.alertmanager, a.notifier), a.accounts)
 		a.notifier.UseBuiltIn(a.alertmanagerClient.PostRuleAlerts)
@@ -69,10 +71,20 @@ func (c *Config) localOnly() bool {
 	return httpserver.IsLoopback(c.Server.HTTPListenAddress) && c.Server.adminPossible() && !c.Auth.Enabled()
 }
 
-// isLocalClient reports whether a client may add receivers at private addresses. nginx can forward a request
-// without adding a header, but then uses HTTP/1.0.
-func (c *Config) isLocalClient(r *http.Request) bool {
-	return c.localOnly() && httpserver.IsDirectLoopback(r) && r.ProtoAtLeast(1, 1)
+// isLocalClient reports whether a client may add receivers at private addresses. A proxy can forward a request
+// without adding a header. However, it usually runs as another user, and older versions of nginx use HTTP/1.0.
+func (a *App) isLocalClient(r *http.Request) bool {
+	if !a.cfg.localOnly() || !httpserver.IsDirectLoopback(r) || !r.ProtoAtLeast(1, 1) {
+		return false
+	}
+	uid, err := httpserver.ClientUser(r)
+	if errors.Is(err, errors.ErrUnsupported) {
+		return true
+	} else if err != nil {
+		a.logger("alertmanager").Debug("treating a loopback client as remote", "err", err)
+		return false
+	}
+	return uid == os.Geteuid()
 }
 
 // alertmanagerRoutes returns the routes of the built-in Alertmanager, for a querier or ruler.

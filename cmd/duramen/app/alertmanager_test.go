@@ -3,16 +3,20 @@ package app
 import (
 	"encoding/json"
 	"fmt"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"net/http/httputil"
 	"net/url"
 	"os"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"sync/atomic"
+	"syscall"
 	"testing"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"go.yaml.in/yaml/v3"
 
@@ -83,6 +87,19 @@ func TestOnlyLocalClientsReachPrivateReceivers(t *testing.T) {
 	defer proxy.Close()
 	n.url = proxy.URL
 	require.Zero(t, reached(n))
+
+	if runtime.GOOS == "linux" && os.Geteuid() == 0 { // Only root can give a socket to another user.
+		dialer := net.Dialer{Control: func(_, _ string, socket syscall.RawConn) error {
+			return socket.Control(func(fd uintptr) { assert.NoError(t, syscall.Fchown(int(fd), 65534, -1)) })
+		}}
+		withoutHeaders := httptest.NewServer(&httputil.ReverseProxy{
+			Rewrite:   func(r *httputil.ProxyRequest) { r.SetURL(target) },
+			Transport: &http.Transport{DialContext: dialer.DialContext, DisableKeepAlives: true},
+		})
+		defer withoutHeaders.Close()
+		n.url = withoutHeaders.URL
+		require.Zero(t, reached(n))
+	}
 
 	const noAdmin = "-server.enable-admin-api=false"
 	require.Zero(t, reached(startNode(t, testConfig(t.TempDir(), noAdmin))))

@@ -22,7 +22,7 @@ const maxParameterBytes = 64 << 10
 type Client struct {
 	// Forward calls API.Serve on a replica, at most once.
 	Forward func(ctx context.Context, request Request, memory *memaccount.Charge) (Response, error)
-	// IsLocal returns Request.Local.
+	// IsLocal returns Request.Local. It can be slow, so it is called only for requests that define receivers.
 	IsLocal func(*http.Request) bool
 	// Accounts may be nil.
 	Accounts *memaccount.Accounts
@@ -35,7 +35,10 @@ func (c *Client) Handler(path string) http.Handler {
 		request := Request{
 			Tenant: id, Operation: strings.Replace(r.Method, http.MethodHead, http.MethodGet, 1) + " " + path,
 			ID: r.PathValue("id"), Query: r.URL.RawQuery, IfMatch: strings.Join(r.Header.Values("If-Match"), ","),
-			Body: inflight.BufferedBody(r), Local: c.IsLocal(r),
+			Body: inflight.BufferedBody(r),
+		}
+		if r.Method == http.MethodPost && (path == ConfigPath || path == NotificationsPath+"/test") {
+			request.Local = c.IsLocal(r)
 		}
 		if n := len(request.ID) + len(request.Query) + len(request.IfMatch); n > maxParameterBytes {
 			err = errkind.New(errkind.Invalid, "the parameters have %d bytes; the limit is %d", n, maxParameterBytes)
