@@ -122,10 +122,10 @@ func (g *group) build(def definition, spec rulefmt.RuleGroup, analyses []analysi
 		if analyses != nil {
 			t.inputs, t.readsAll, expr = analyses[i].inputs, analyses[i].readsAll, exprText(analyses[i].expr)
 		}
-		lset := rules.FromMaps(group.Labels, rule.Labels)
 		if rule.Alert == "" {
-			t.rule = rules.NewRecordingRule(rule.Record, expr, lset)
+			t.rule = rules.NewRecordingRule(rule.Record, expr, rules.FromMaps(group.Labels, rule.Labels))
 		} else {
+			lset := labels.FromMap(rule.Labels) // The group's labels would bypass the guard.
 			t.rule = rules.NewAlertingRule(rule.Alert, expr, time.Duration(rule.For), time.Duration(rule.KeepFiringFor),
 				lset, labels.FromMap(rule.Annotations), l.externalLabels, g.externalURL().String(), true, g.libraryLog)
 		}

@@ -186,6 +186,29 @@ func TestTemplatesFollowExternalLabels(t *testing.T) {
 	})
 }
 
+// Prometheus expands templates without limits, so it must receive no template of a tenant.
+func TestLoadedRulesContainNoTenantTemplate(t *testing.T) {
+	for _, count := range []int{1, 100} {
+		faketime.Test(t, func(t *testing.T) {
+			texts := func(prefix string) map[string]string {
+				m := map[string]string{}
+				for i := range count {
+					m[fmt.Sprint(prefix, i)] = `{{ "unmetered" }}`
+				}
+				return m
+			}
+			w := newTestEnv(t)
+			g := &group{deps: w.startMember("a", w.dir()).ruler.deps, tenant: testTenant}
+			def := definition{Group: new(groupOf())}
+			loaded := g.build(def, rulefmt.RuleGroup{Labels: texts("group"), Rules: []rulefmt.Rule{
+				{Alert: "A", Expr: "vector(1)", Labels: texts("own"), Annotations: texts("own")},
+			}}, nil)
+			require.NotContains(t, loaded.tasks[0].rule.String(), "unmetered")
+			require.True(t, loaded.tasks[0].rule.Labels().Has("group0"))
+		})
+	}
+}
+
 func TestInputRules(t *testing.T) {
 	outputs := producers{}
 	outputs.add(&rulefmt.RuleGroup{Labels: map[string]string{"team": "a"}, Rules: []rulefmt.Rule{

@@ -242,6 +242,9 @@ func validateGroup(g *rulefmt.RuleGroup, nodes []*ruleNode, expressions parser.P
 		ruleName := fmt.Sprintf("%.200s", r.Record+r.Alert)
 		if r.Alert != "" {
 			where := fmt.Sprintf("group %q, rule %d, %q: ", groupName, i+1, ruleName)
+			if err := templates.ValidateCount(g.Labels, r); err != nil {
+				found.addf("%s%v", where, err)
+			}
 			r.Labels = found.checkTemplates(where+"label", ruleName, r.Labels)
 			r.Annotations = found.checkTemplates(where+"annotation", ruleName, r.Annotations)
 		}

@@ -1,6 +1,7 @@
 package rulestore
 
 import (
+	"fmt"
 	"reflect"
 	"strings"
 	"testing"
@@ -84,4 +85,27 @@ func TestMinimumInterval(t *testing.T) {
 	_, err := parseGroup([]byte("{name: g, interval: 1ms, rules: [{record: r, expr: up}]}"), expressions(), admitAll)
 	require.Equal(t, errkind.Invalid, errkind.Of(err))
 	require.ErrorContains(t, err, "must be at least 1s")
+}
+
+// The ruler would drop the further labels and annotations.
+func TestTooManyTemplatesAreRejected(t *testing.T) {
+	var full strings.Builder
+	for i := range 64 {
+		fmt.Fprintf(&full, "a%d: b, ", i)
+	}
+	for format, valid := range map[string]bool{
+		"rules: [{alert: A, expr: up, labels: {%[1]s}, annotations: {%[1]s}}]": true,
+		"rules: [{alert: A, expr: up, labels: {%[1]s}}], labels: {%[1]s}":      true,
+		"rules: [{record: r, expr: up, labels: {%s z: b}}]":                    true,
+		"rules: [{alert: A, expr: up, labels: {%s z: b}}]":                     false,
+		"rules: [{alert: A, expr: up, annotations: {%s z: b}}]":                false,
+		"rules: [{alert: A, expr: up, labels: {z: b}}], labels: {%s}":          false,
+	} {
+		_, err := parseGroup(fmt.Appendf(nil, "{name: g, "+format+"}", &full), expressions(), admitAll)
+		if valid {
+			require.NoError(t, err, format)
+		} else {
+			require.ErrorContains(t, err, "at most 64", format)
+		}
+	}
 }

@@ -98,7 +98,7 @@ func load(tb testing.TB, group rulefmt.RuleGroup) *rules.AlertingRule {
 	tb.Helper()
 	expr, err := parser.NewParser(parser.Options{}).ParseExpr(group.Rules[0].Expr)
 	require.NoError(tb, err)
-	return rules.NewAlertingRule(group.Rules[0].Alert, expr, 0, 0, rules.FromMaps(group.Labels, group.Rules[0].Labels),
+	return rules.NewAlertingRule(group.Rules[0].Alert, expr, 0, 0, labels.FromMap(group.Rules[0].Labels),
 		labels.FromMap(group.Rules[0].Annotations), externalLabels, externalURL.String(), true, promslog.NewNopLogger())
 }
 

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"strings"
 	"text/template/parse"
+
+	"github.com/prometheus/prometheus/model/rulefmt"
 )
 
 // namePrefix precedes the name of the alert in the name that Prometheus gives to a template.
@@ -17,6 +19,21 @@ func Validate(alert, text string) error {
 	}
 	_, err := parseText(namePrefix+alert, text)
 	return err
+}
+
+// ValidateCount returns an error if New would drop labels or annotations of an alerting rule.
+func ValidateCount(groupLabels map[string]string, rule rulefmt.Rule) error {
+	count := len(groupLabels)
+	for name := range rule.Labels {
+		if _, overrides := groupLabels[name]; !overrides {
+			count++
+		}
+	}
+	if max(count, len(rule.Annotations)) > maxTemplates {
+		return fmt.Errorf("the rule has %d labels, including those of its group, and %d annotations; "+
+			"it may have at most %d of each", count, len(rule.Annotations), maxTemplates)
+	}
+	return nil
 }
 
 // parseText returns the syntax trees of a template and of the templates that it defines. It rejects
