@@ -66,7 +66,7 @@ type testEnv struct {
 	notifier       Notifier // replaces the recording of sent alerts
 	selfMonitoring string
 	created        time.Time
-	statesFail     bool // Queryable fails, but QueryRule works
+	statesErr      error // Queryable returns it, but QueryRule works
 
 	parser                   parser.Parser
 	lowMemory, rulesDisabled atomic.Bool
@@ -362,8 +362,8 @@ func (m *member) Queryable(string) storage.Queryable {
 		if m.beforeStates != nil {
 			m.beforeStates()
 		}
-		if m.statesFail {
-			return nil, errkind.New(errkind.Unavailable, "no bucket")
+		if m.statesErr != nil {
+			return nil, m.statesErr
 		}
 		if m.stateGap != nil {
 			return warningQuerier{storage.NoopQuerier(), m.stateGap}, nil
@@ -502,3 +502,5 @@ func (m *member) ExternalLabels(string) labels.Labels {
 
 // CreatedAt implements Cluster.
 func (m *member) CreatedAt() time.Time { return m.created }
+
+var errNoBucket = errkind.New(errkind.Unavailable, "no bucket")

@@ -45,7 +45,7 @@ func TestStateIsUnknownUntilAlertsAreRestored(t *testing.T) {
 	}
 	for name, inject := range map[string]func(*testEnv){
 		"first query":  failQueries,
-		"stored state": func(w *testEnv) { w.statesFail = true },
+		"stored state": func(w *testEnv) { w.statesErr = errNoBucket },
 		"second query": func(w *testEnv) { w.beforeStates = func() { failQueries(w) } },
 	} {
 		t.Run(name, func(t *testing.T) {

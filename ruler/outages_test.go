@@ -399,7 +399,7 @@ func TestSelfMonitoringNeverWaits(t *testing.T) {
 func TestSelfMonitoringDoesNotWaitForStoredAlertState(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
 		w := newTestEnv(t)
-		w.selfMonitoring, w.statesFail = testTenant, true
+		w.selfMonitoring, w.statesErr = testTenant, errNoBucket
 		w.define(outageGroups(w)...)
 		w.startMember("a", w.dir())
 		w.sleep(3 * time.Minute)

@@ -43,6 +43,9 @@ func (e *evaluation) restore(ctx context.Context, rule *rules.AlertingRule) (pro
 		return nil, err
 	} else if err != nil {
 		e.log.Warn("failed to restore alert state", "tenant", e.tenant, "alert", rule.Name(), "err", err)
+		if e.tenant != e.opts.SelfMonitoringTenant {
+			e.gap = "the alerts start again, because their stored state cannot be read: " + err.Error()
+		}
 	}
 
 	sched, hold := scheduleOf(e.group), rule.HoldDuration()

@@ -5,10 +5,12 @@ import (
 	"testing"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus/testutil"
 	"github.com/prometheus/common/model"
 	"github.com/prometheus/prometheus/model/rulefmt"
 	"github.com/stretchr/testify/require"
 
+	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/test/faketime"
 )
 
@@ -46,4 +48,16 @@ func TestAlertKeepsFiringAcrossRestartWithAnyLabel(t *testing.T) {
 			})
 		}
 	}
+}
+
+func TestUnreadableAlertStateIsReported(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		w := newTestEnv(t)
+		w.statesErr = errkind.New(errkind.Unprocessable, "too many series")
+		w.define(groupOf(rulefmt.Rule{Alert: "A", Expr: "vector(1)"}))
+		m := w.startMember("a", w.dir())
+		w.sleep(3 * time.Minute)
+		require.Len(t, w.firingSpans("A"), 1)
+		require.Positive(t, testutil.ToFloat64(m.ruler.metrics.incomplete))
+	})
 }
