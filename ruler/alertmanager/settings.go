@@ -65,6 +65,9 @@ func (t *Tenant) MaySee(config *amconfig.Config) bool {
 	return !config.Operator || t.id == tenant.System
 }
 
+const lostPrivateWarning = "this edit is not from the server's own machine and user, so receivers at private " +
+	"addresses now need ruler.receiver_allowed_networks"
+
 // SetDefinition validates and stores a configuration. A nil d deletes it. See state.Config for private. If
 // ifMatch is not nil, it must contain the current version, or "*" if there is a configuration. Otherwise, the error
 // is ErrConfigChanged. A warning reports that the change is not in the bucket yet, or that a setting is ignored.
@@ -99,6 +102,9 @@ func (t *Tenant) SetDefinition(
 			if !slices.Contains(ifMatch, t.configVersion()) && !(old.Exists() && slices.Contains(ifMatch, "*")) {
 				return change, ErrConfigChanged
 			}
+		}
+		if d != nil && old.Exists() && old.Private && !private && t.m.opts.LocalOnly {
+			warning = strings.Trim(warning+"; "+lostPrivateWarning, "; ")
 		}
 		record.UpdatedAt, record.Since = now, now
 		if old.Exists() && t.hasUndelivered(now) { // The edit may repair the receiver.

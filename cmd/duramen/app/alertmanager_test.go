@@ -81,6 +81,8 @@ func TestOnlyLocalClientsReachPrivateReceivers(t *testing.T) {
 	n := startNode(t, testConfig(t.TempDir(), "-server.enable-admin-api=true"))
 	require.Equal(t, 2, reached(n))
 	require.Zero(t, reached(n, "X-Forwarded-Proto", "https"))
+	remoteEdit := n.expect(201, "POST", amapi.ConfigPath, document, tenant.HeaderName, "t1", "Via", "1.1 proxy")
+	require.Contains(t, remoteEdit.header.Get("Warning"), "receiver_allowed_networks")
 	target, err := url.Parse(n.url)
 	require.NoError(t, err)
 	proxy := httptest.NewServer(httputil.NewSingleHostReverseProxy(target))
