@@ -143,6 +143,12 @@ func TestFaultDrill(t *testing.T) {
 			healthz: http.StatusOK, level: ring.LevelWarn,
 		},
 		{
+			name: "unwritable Alertmanager state", inject: (*drill).denyAlertmanagerState,
+			check: "built-in alertmanager", logged: "tenant may miss notifications",
+			alerts:  []string{"DuramenHealthCheckFailing"},
+			healthz: http.StatusOK, level: ring.LevelWarn,
+		},
+		{
 			name: "broken rule file",
 			inject: func(d *drill) func() {
 				d.replaceFile("rules.yaml", "groups: [")
@@ -426,9 +432,21 @@ func (d *drill) invalidateCredentials() func() {
 	})
 }
 
-func (d *drill) makeBucketReadOnly() func() {
+func (d *drill) makeBucketReadOnly() func() { return d.denyWrites("") }
+
+// denyAlertmanagerState stands for a bucket policy that lists only the prefixes of an earlier release.
+func (d *drill) denyAlertmanagerState() func() {
+	repair := d.denyWrites("/alertmanager/")
+	const config = "alertmanager_config: '{route: {receiver: r}, receivers: [{name: r}]}'"
+	res := d.do(http.MethodPost, "/api/v1/alerts", strings.NewReader(config), tenant.HeaderName, d.tenant)
+	require.Equal(d.t, http.StatusCreated, res.status, res.body)
+	return repair
+}
+
+// denyWrites rejects changes to the objects whose path contains a text.
+func (d *drill) denyWrites(text string) (repair func()) {
 	return d.interceptBucket(func(w http.ResponseWriter, r *http.Request, forward http.Handler) {
-		if r.Method == http.MethodGet || r.Method == http.MethodHead {
+		if r.Method == http.MethodGet || r.Method == http.MethodHead || !strings.Contains(r.URL.Path, text) {
 			forward.ServeHTTP(w, r)
 			return
 		}
