@@ -63,7 +63,7 @@ type ruleTemplates struct {
 // New prepares a rule group so that its templates run within resource limits. It returns a Guard,
 // which expands the templates, and a copy of the group for Prometheus to load. In the
 // copy, each template is replaced with a lookup of the Guard's output. Its alerting rules already
-// include the group's labels. The caller must not add those again, because they are not rewritten.
+// include the group's labels. The caller must not add them again, because they are not rewritten.
 //
 // The result is deterministic. The original group is not modified, and is the version to show to
 // users.

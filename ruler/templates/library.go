@@ -84,7 +84,7 @@ func (l *Library) Add(name, text string) error {
 	if err := checkVariables(text); err != nil {
 		return err
 	}
-	trees, err := parse.Parse(name, text, "", "", notificationFunctionNames())
+	trees, err := parseTrees(name, text, notificationFunctionNames())
 	if err != nil {
 		return err
 	}

@@ -30,7 +30,7 @@ func ValidateCount(groupLabels map[string]string, rule rulefmt.Rule) error {
 		}
 	}
 	if max(count, len(rule.Annotations)) > maxTemplates {
-		return fmt.Errorf("the rule has %d labels, including those of its group, and %d annotations; "+
+		return fmt.Errorf("the rule has %d labels, including the group's labels, and %d annotations; "+
 			"it may have at most %d of each", count, len(rule.Annotations), maxTemplates)
 	}
 	return nil
@@ -46,7 +46,20 @@ func parseText(name, text string) (map[string]*parse.Tree, error) {
 	if err := checkVariables(text); err != nil {
 		return nil, err
 	}
-	return parse.Parse(name, declarations+text, "", "", functionNames())
+	return parseTrees(name, declarations+text, functionNames())
+}
+
+// parseTrees must be used instead of parse.Parse. The parser and the executor insert the name into the format of
+// their errors, where a name such as "%9999999v" would allocate megabytes without metering.
+func parseTrees(name, text string, functions map[string]any) (map[string]*parse.Tree, error) {
+	escaped := strings.ReplaceAll(name, "%", "%%")
+	trees, err := parse.Parse(escaped, text, "", "", functions)
+	if err == nil && trees[name] == nil {
+		trees[name] = trees[escaped]
+		trees[name].Name = name
+		delete(trees, escaped)
+	}
+	return trees, err
 }
 
 func checkLength(text string) error {

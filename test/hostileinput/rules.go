@@ -44,6 +44,9 @@ func ruleInputs() []Input {
 	}
 	evaluated := bodies("evaluated", yamlType, "",
 		rules("annotations", `{alert: A§, expr: m, annotations: {a: '{{printf "%60000s" ""}}'}}`),
+		repeat("name-as-format", 1024, active+"- {alert: '", "%9999999[1]v", "', expr: h, labels: {a: '{{.X}}'}}"),
+		widen("group-labels", 1024, "labels: {", "a§: b,",
+			"z: '{{range 9999999999}}a{{end}}'}\n"+active+"- {alert: A, expr: h}"),
 		rules("alerts", "{alert: A§, expr: long}"),
 		rules("records", "{record: r§, expr: long}"),
 		template("h", repeat("method", 64, "", "{{len $value.TestExpression}}", "")).malformed(),
