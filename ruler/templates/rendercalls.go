@@ -33,6 +33,9 @@ const (
 	// These constants are the cost of loading a time zone from its file.
 	zoneTime  = 100 * time.Microsecond
 	zoneBytes = 4 << 10
+
+	// A time counts as a small value, but toDate and tz accept zone names of any length.
+	maxZoneAbbreviation, maxZoneName = 8, 48
 )
 
 func (r *Renderer) meteredFunctions() map[string]any {
@@ -116,6 +119,12 @@ func (r *Renderer) chargeResult(v reflect.Value) error {
 		size += v.Cap() * int(v.Type().Elem().Size())
 	case reflect.Map:
 		size += max(2*v.Len(), 8) * entryBytes
+	case reflect.Struct:
+		t, _ := reflect.TypeAssert[time.Time](v)
+		short, _ := t.Zone()
+		if len(short) > maxZoneAbbreviation || t.Location() != time.Local && len(t.Location().String()) > maxZoneName {
+			return errors.New("the name of the time zone is too long")
+		}
 	}
 	return r.spend(time.Duration(size)*scanTime, size)
 }

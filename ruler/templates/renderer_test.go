@@ -82,6 +82,8 @@ func TestRenderStopsExpensiveTemplates(t *testing.T) {
 		"Join":          {big + `{{$x := .CommonLabels.Names.Join (print $s $s)}}`, "arguments of join"},
 		"Format":        {`{{$s := "1"}}{{range 99}}{{$s = now.Format (print $s $s)}}{{end}}`, "limit"},
 		"Remove":        {big + `{{$k := stringSlice $s}}{{range 999}}{{$x := $.CommonLabels.Remove $k}}{{end}}`, "time"},
+		"zone name":     {`{{date "` + repeat("MST", 99) + `" (toDate "MST" (printf "GMT+%09999d" 0))}}`, "time zone"},
+		"zone path":     {`{{tz "` + repeat("./", 99) + `UTC" now}}`, "time zone"},
 		"comparison":    {big + `{{range 999}}{{if eq $s $s}}{{end}}{{end}}`, "time limit"},
 		"sorting":       {big + `{{$m := dict $s 1}}{{range 999}}{{range $m}}{{break}}{{end}}{{end}}`, "time limit"},
 		"width":         {`{{printf "` + repeat("%999999[1]d", 9) + `" 1}}`, "too large"},
