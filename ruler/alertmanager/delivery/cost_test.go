@@ -7,6 +7,7 @@ import (
 	"runtime"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -40,4 +41,27 @@ func TestRedactionIsCharged(t *testing.T) {
 	before := cputime.Used()
 	result := send(t.Context(), m, onlyTestServers, unlimited, s.resolver)
 	require.Greater(t, result.Work, (cputime.Used()-before)/4)
+}
+
+func TestSMTPMechanismsAreBoundedAndCharged(t *testing.T) {
+	s := newServers(t, nil)
+	for mechanisms, want := range map[int]string{10_000: "auth mechanism", 40_000: "exceed the limit"} {
+		t.Run(want, func(t *testing.T) {
+			server := listen(t)
+			go func() {
+				if conn, err := server.Accept(); err == nil {
+					defer conn.Close()
+					io.WriteString(conn, "220 a\r\n250-a\r\n250 AUTH "+strings.Repeat(" ", mechanisms)+"a\r\n221 a\r\n")
+					io.Copy(io.Discard, conn)
+				}
+			}()
+			m := s.message(t, "email", fmt.Sprintf(
+				"to: a@b, from: a@b, smarthost: %s, require_tls: false, auth_username: user", server.Addr()))
+			result := send(t.Context(), m, onlyTestServers, unlimited, s.resolver)
+			require.ErrorContains(t, result.Err, want)
+			if mechanisms == 10_000 { // The client copies 1.25 GB.
+				require.Greater(t, result.Work, time.Second)
+			}
+		})
+	}
 }

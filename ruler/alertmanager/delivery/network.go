@@ -20,6 +20,8 @@ import (
 const (
 	maxResponseBytes = 1 << 20
 	maxConnections   = 16
+	// maxSMTPBytes is lower, because the SMTP client needs quadratic time for a list of authentication mechanisms.
+	maxSMTPBytes = 32 << 10
 )
 
 var (
@@ -27,6 +29,7 @@ var (
 	errBlocked = errors.New("the receiver has an internal address; " +
 		"an operator can allow it with ruler.receiver_allowed_networks")
 	errLongResponse = fmt.Errorf("response exceeds the limit of %d bytes", maxResponseBytes)
+	errLongSMTP     = fmt.Errorf("the responses of the SMTP server exceed the limit of %d bytes", maxSMTPBytes)
 	errConnections  = fmt.Errorf("notification exceeds the limit of %d connections", maxConnections)
 )
 
@@ -172,8 +175,8 @@ func (n *network) relay(c *email.EmailConfig) error {
 		defer func() { _ = local.Close() }()
 		// The SMTP client reports a broken connection.
 		n.running.Go(func() { _, _ = io.Copy(remote, local) })
-		if _, err := io.Copy(local, remote); errors.Is(err, errLongResponse) {
-			n.abort(errLongResponse)
+		if _, err := io.CopyN(local, remote, maxSMTPBytes); err == nil {
+			n.abort(errLongSMTP)
 		}
 	})
 

@@ -65,7 +65,8 @@ func TestFirewallCoversIndirectRequests(t *testing.T) {
 		requireBlocked(t, send(t.Context(), s.message(t, "webhook", settings), onlyTestServers, unlimited, s.resolver))
 	}
 
-	m := s.message(t, "sns", "topic_arn: a, sigv4: {region: r, access_key: $SECRET, secret_key: $SECRET, role_arn: a}")
+	m := s.message(t, "sns",
+		"topic_arn: a, sigv4: {region: eu-west-1, access_key: $SECRET, secret_key: $SECRET, role_arn: a}")
 	requireBlocked(t, send(t.Context(), m, Firewall{}, unlimited, s.resolver))
 	t.Setenv("AWS_CA_BUNDLE", "/bundle")
 	require.EqualError(t, s.send(t, m).Err, errCABundle.Error())
@@ -183,5 +184,5 @@ func TestRelayKeepsTheSecurityOfSMTP(t *testing.T) {
 			conn.Close()
 		}
 	}()
-	require.EqualError(t, try("$SMTP", flooding.Addr().String()), errLongResponse.Error())
+	require.EqualError(t, try("$SMTP", flooding.Addr().String()), errLongSMTP.Error())
 }

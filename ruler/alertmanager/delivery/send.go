@@ -79,7 +79,7 @@ type attempt struct {
 	memory    memory
 	secrets   secrets
 	warning   string
-	measured  time.Duration // spent on templates and redaction
+	measured  time.Duration // spent on templates and errors
 	signing   time.Duration // estimate for each connection
 	redirects redirectWatch
 }
@@ -186,6 +186,8 @@ func (a *attempt) notify(store *nflog.Store) (verdict notify.NotifyVerdict) {
 	verdict = built[0].Notify(notify.WithNflogStore(ctx, store), a.Alerts...)
 	if verdict.ShouldRetry() && addresses != nil { // The error names the relay instead of the server.
 		text := strings.NewReplacer(addresses...).Replace(verdict.Err().Error())
+		// The client joins one error per unknown mechanism, and copies the text so far for each line.
+		a.measured += time.Duration(strings.Count(text, "\n")*len(text)/2) * time.Nanosecond
 		return notify.Retry(verdict.Delay(), errors.New(text), verdict.Reason())
 	}
 	return verdict
