@@ -17,6 +17,7 @@ const (
 	maxIntegrations         = 2000
 	maxReceiverIntegrations = 32
 	maxURLBytes             = 16 << 10
+	maxReceiverLabelBytes   = 4 << 10     // The cost estimate of a regular expression assumes this size.
 	minInterval             = time.Second // for group_interval and repeat_interval
 
 	// These limits apply to a route together with its ancestors. The key of each group contains the matchers.
@@ -134,6 +135,10 @@ func (s *costScan) scalar(path, value string) error {
 		s.retained += zoneBytes
 	case value == common.SecretToken:
 		return errors.New("replace the placeholder <secret> with the secret")
+	case section == "receivers" && key == "labels" && len(value) > maxReceiverLabelBytes:
+		return fmt.Errorf("the value exceeds the limit of %d bytes", maxReceiverLabelBytes)
+	case strings.HasSuffix(path, "tls_config.ca") && section != "route" && !fieldAt(path).IsTemplate():
+		return checkRoots(value)
 	case !strings.Contains(value, "{{"):
 	case section == "route" && key == "labels", fieldAt(path).IsTemplate():
 		if err := s.memory.borrow(templates.ParseBytes(value)); err != nil {

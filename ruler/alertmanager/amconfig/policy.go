@@ -5,11 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"reflect"
+	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/prometheus/alertmanager/config"
 	"github.com/prometheus/alertmanager/notify/sns"
+	commonconfig "github.com/prometheus/common/config"
 	"go.yaml.in/yaml/v3"
 )
 
@@ -68,6 +70,10 @@ func checkSettings(parsed *config.Config, root *yaml.Node) error {
 			return atLine(child(c.node, "sns_configs"),
 				errors.New("sns_configs requires sigv4.access_key and sigv4.secret_key"))
 		}
+		if slices.ContainsFunc(receiver.SNSConfigs, divertsRoleRequest) {
+			return atLine(child(c.node, "sns_configs"),
+				errors.New("sigv4.role_arn requires an AWS region and the default http_config"))
+		}
 		if total += c.values; total > maxTotalValues {
 			return atLine(c.node, document().TooLarge(maxTotalValues, "values, including inherited settings"))
 		}
@@ -77,6 +83,15 @@ func checkSettings(parsed *config.Config, root *yaml.Node) error {
 
 func usesServerIdentity(c *sns.SNSConfig) bool {
 	return c.Sigv4.AccessKey == "" || c.Sigv4.SecretKey == ""
+}
+
+var awsRegion = regexp.MustCompile(`^([a-z]{2,4}(-[a-z]+)+-\d+)?$`)
+
+// divertsRoleRequest reports whether a tenant could influence the response of AWS' Security Token Service. After a
+// response without credentials, the AWS client panics in its own goroutine, which ends the process.
+func divertsRoleRequest(c *sns.SNSConfig) bool {
+	return c.Sigv4.RoleARN != "" && (!awsRegion.MatchString(c.Sigv4.Region) ||
+		!reflect.DeepEqual(c.HTTPConfig, &commonconfig.DefaultHTTPClientConfig))
 }
 
 // settingsCheck checks one receiver, or the section global.

@@ -1,8 +1,13 @@
 package amconfig
 
 import (
+	"crypto/ed25519"
+	"crypto/rsa"
+	"crypto/x509"
+	"encoding/pem"
 	"fmt"
 	"maps"
+	"math/big"
 	"net/url"
 	"os"
 	"reflect"
@@ -74,4 +79,46 @@ func TestTenantCannotUseTheServer(t *testing.T) {
 		t.Run(want, func(t *testing.T) { require.Regexp(t, `^line \d+: .*`+want, rejection(t, withReceiver(settings))) })
 	}
 	mustParse(t, withReceiver("pagerduty_configs: [{routing_key: a, details: {log_file: b, proxy: [null]}}]"))
+}
+
+func TestRoleNeedsTheRealSecurityTokenService(t *testing.T) {
+	role := func(region, more string) string {
+		return withReceiver("sns_configs: [{topic_arn: a, sigv4: {access_key: a, secret_key: b, role_arn: c, region: " +
+			region + "}, " + more + "}]")
+	}
+	for _, region := range []string{"''", "eu-west-1", "us-gov-east-1", "eusc-de-east-1"} {
+		mustParse(t, role(region, ""))
+		mustParse(t, role(region, "http_config: {}"))
+	}
+	for _, text := range []string{
+		role("lb.us-east-1.elb", ""), role("s3-website-us-east-1", ""),
+		role("eu-west-1", "http_config: {tls_config: {insecure_skip_verify: true}}"),
+		role("eu-west-1", "") + "\nglobal: {http_config: {http_headers: {Accept: {values: [application/json]}}}}",
+	} {
+		require.Contains(t, rejection(t, text), "role_arn requires")
+	}
+}
+
+func TestHugeCertificateKeyIsRejected(t *testing.T) {
+	ca := func(bits uint) string {
+		template := &x509.Certificate{SerialNumber: big.NewInt(1)}
+		der, err := x509.CreateCertificate(nil, template, template,
+			&rsa.PublicKey{N: new(big.Int).Lsh(big.NewInt(1), bits-1), E: 3},
+			ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize)))
+		require.NoError(t, err)
+		return string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}))
+	}
+	for _, format := range []string{
+		"webhook_configs: [{url: 'http://a', http_config: {tls_config: {<<: {ca: %q}}}}]",
+		"webhook_configs: [{url: 'http://a', http_config: " +
+			"{oauth2: {client_id: a, token_url: b, tls_config: {ca: %q}}}}]",
+		"labels: {}\nglobal: {smtp_tls_config: {ca: %q}}",
+	} {
+		mustParse(t, withReceiver(fmt.Sprintf(format, ca(8192))))
+		require.Contains(t, rejection(t, withReceiver(fmt.Sprintf(format, ca(2048)+ca(8193)))), "8192 bits")
+	}
+}
+
+func TestLongReceiverLabelIsRejected(t *testing.T) {
+	require.Contains(t, rejection(t, withReceiver("labels: {a: "+strings.Repeat("a", 4097)+"}")), "4096 bytes")
 }
