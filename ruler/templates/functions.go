@@ -107,6 +107,8 @@ func (a *costBudget) chargeCall(name string, args []reflect.Value) error {
 		if maxFormattedSize(args[0].String(), args[1]) > maxCallBytes {
 			return a.fail("result of function %s could be too large", name)
 		}
+		// Package fmt searches the rest of the format for the end of each index.
+		cost += time.Duration(strings.Count(args[0].String(), "[")*args[0].Len()) * time.Nanosecond
 	case "match", "reReplaceAll":
 		pattern, text := args[0].String(), args[len(args)-1].String()
 		if len(pattern) > maxPattern {
@@ -177,7 +179,7 @@ func printedSize(value reflect.Value, depth int) int {
 				size += 2*valueSize + printedSize(element.Elem().FieldByName("Labels"), 1)
 				continue
 			}
-			size += printedSize(element, depth)
+			size += max(1, printedSize(element, depth))
 		}
 	case reflect.Map:
 		for entries := value.MapRange(); size <= maxCallBytes && entries.Next(); {
@@ -190,6 +192,7 @@ func printedSize(value reflect.Value, depth int) int {
 // maxFormattedSize returns an upper bound for the number of bytes that fmt.Sprintf produces for
 // format and args. It assumes that each verb may print any argument and pad each of its elements.
 func maxFormattedSize(format string, args reflect.Value) int {
+	const verbBytes = 640 // the digits of the largest complex number, or the error texts of a malformed verb
 	largest, elements, widest := 0, 1, 0
 	hasStar := strings.Contains(format, "*")
 	for i := range args.Len() {
@@ -197,7 +200,7 @@ func maxFormattedSize(format string, args reflect.Value) int {
 		size := printedSize(arg, 0) + nestedSampleSize(arg)
 		largest = max(largest, size)
 		switch arg.Kind() {
-		case reflect.Slice, reflect.Map, reflect.Pointer, reflect.Struct:
+		case reflect.Slice, reflect.Map, reflect.Pointer, reflect.Struct, reflect.Complex128:
 			elements = max(elements, size)
 		}
 		switch { // An integer of any type can be a width.
@@ -211,11 +214,11 @@ func maxFormattedSize(format string, args reflect.Value) int {
 	verbs, width, inVerb := 0, 0, false
 	for _, c := range []byte(format) {
 		switch {
-		case c == '%' && !inVerb:
+		case c == '%': // In a malformed format, the previous verb may have ended earlier.
 			inVerb, width = true, 0
 			verbs++
 		case inVerb && c >= '0' && c <= '9':
-			width = min(width*10+int(c-'0'), 1e6)
+			width = min(width*10+int(c-'0'), 1e8)
 			widest = max(widest, width)
 		case inVerb && strings.IndexByte("+-# .*[]", c) >= 0:
 			width = 0
@@ -223,7 +226,8 @@ func maxFormattedSize(format string, args reflect.Value) int {
 			inVerb = false
 		}
 	}
-	return len(format) + maxEscapeFactor*printedSize(args, 0) + verbs*(maxEscapeFactor*largest+widest*elements)
+	return len(format) + maxEscapeFactor*printedSize(args, 0) +
+		verbs*(verbBytes+maxEscapeFactor*largest+widest*elements)
 }
 
 // nestedSampleSize returns the size of the samples in a map from the function args. Package fmt prints them instead

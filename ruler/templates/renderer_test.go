@@ -87,6 +87,8 @@ func TestRenderStopsExpensiveTemplates(t *testing.T) {
 		"comparison":    {big + `{{range 999}}{{if eq $s $s}}{{end}}{{end}}`, "time limit"},
 		"sorting":       {big + `{{$m := dict $s 1}}{{range 999}}{{range $m}}{{break}}{{end}}{{end}}`, "time limit"},
 		"width":         {`{{printf "` + repeat("%999999[1]d", 9) + `" 1}}`, "too large"},
+		"empty strings": {`{{printf "%9999s" (stringSlice` + repeat(` ""`, 500) + `)}}`, "too large"},
+		"open brackets": {`{{range 9}}{{$x := printf "` + repeat("%[a", 2000) + repeat("a", 2e5) + `"}}{{end}}`, "time"},
 		"int64 width":   {`{{printf "` + repeat("%[1]*[1]d", 9) + `" (index .Alerts 0).StartsAt.Unix}}`, "too large"},
 		"nested data":   {`{{printf "%9999s" (dict "a" .)}}`, "too large"},
 		"pattern":       {`{{match "` + repeat("a{1000}", 140) + `" ""}}`, "too large"},
