@@ -1,6 +1,8 @@
 package delivery
 
 import (
+	"compress/gzip"
+	"context"
 	"fmt"
 	"io"
 	"net/http"
@@ -9,13 +11,14 @@ import (
 	"testing"
 	"time"
 
+	"github.com/prometheus/common/model"
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/test/cputime"
 )
 
 func TestDecodedResponsesAreCharged(t *testing.T) {
-	list := "[" + strings.Repeat("0,", 100_000) + "0]"
+	list := "[" + strings.Repeat("0,", maxResponseBytes/2-1000) + "0]"
 	s := newServers(t, func(w http.ResponseWriter, _ *http.Request) {
 		io.WriteString(w, `{"ok":true,"result":{"new_chat_members":`+list+"}}")
 	})
@@ -64,4 +67,71 @@ func TestSMTPMechanismsAreBoundedAndCharged(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestTimeInLibrariesIsCharged(t *testing.T) {
+	var host strings.Builder // Punycode takes quadratic time for distinct characters.
+	for r := range rune(3000) {
+		host.WriteRune(0x4E00 + r)
+	}
+	s := newServers(t, func(w http.ResponseWriter, r *http.Request) {
+		if strings.HasPrefix(r.URL.Path, "/redirect") {
+			w.Header().Set("Location", "http://"+host.String())
+			w.WriteHeader(http.StatusFound)
+		}
+	})
+	const oauth = "url: $URL, http_config: {oauth2: {client_id: a, token_url: $URL/redirect}}"
+	annotated := s.message(t, "webhook", "url: $URL")
+	annotated.Alerts = newAlerts(2000)
+	for i := range 5000 {
+		annotated.Alerts[0].Annotations[model.LabelName(fmt.Sprint("a", i))] = ""
+	}
+	for name, m := range map[string]Message{
+		"redirect":    s.message(t, "webhook", "url: $URL/redirect"),
+		"OAuth2":      s.message(t, "webhook", oauth),
+		"truncation":  s.message(t, "webex", integrations["webex"]+", message: "+strings.Repeat("\U0001F525", 7500)),
+		"annotations": annotated,
+	} {
+		t.Run(name, func(t *testing.T) {
+			before := cputime.Used()
+			result := send(t.Context(), m, onlyTestServers, unlimited, s.resolver)
+			require.Greater(t, result.Work, (cputime.Used()-before)/3)
+		})
+	}
+}
+
+func TestWaitingIsNotCharged(t *testing.T) {
+	s := newServers(t, func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() })
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
+	defer cancel()
+	result := send(ctx, s.message(t, "webhook", "url: $URL"), onlyTestServers, unlimited, s.resolver)
+	require.Less(t, result.Work, 1500*time.Millisecond)
+}
+
+func TestCompressedTokenIsCharged(t *testing.T) {
+	var before, during runtime.MemStats
+	measured := make(chan struct{})
+	s := newServers(t, func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path != "/token" {
+			runtime.GC()
+			runtime.ReadMemStats(&during)
+			close(measured)
+			return
+		}
+		w.Header().Set("Content-Type", "application/json")
+		w.Header().Set("Content-Encoding", "gzip")
+		compressed := gzip.NewWriter(w)
+		io.WriteString(compressed, `{"access_token":"a","b":[`+strings.Repeat(`{"":0},`, 149_000)+"0]}")
+		compressed.Close()
+	})
+	m := s.message(t, "webhook", "url: $URL, http_config: {oauth2: {client_id: a, token_url: $URL/token}}")
+	var reserved int64
+	runtime.GC()
+	runtime.ReadMemStats(&before)
+	requireDelivered(t, send(t.Context(), m, onlyTestServers, func(n int64) error {
+		reserved = n
+		return nil
+	}, s.resolver))
+	<-measured
+	require.Greater(t, reserved, int64(during.HeapAlloc)-int64(before.HeapAlloc))
 }

@@ -16,10 +16,14 @@ import (
 	commonconfig "github.com/prometheus/common/config"
 )
 
-// These limits apply to all connections of an attempt together, so redirects do not multiply them.
 const (
-	maxResponseBytes = 1 << 20
-	maxConnections   = 16
+	maxConnections = 16 // of an attempt
+	// maxResponseBytes limits a connection. The HTTP client needs quadratic time for the host name in a redirect,
+	// and cannot be canceled meanwhile.
+	maxResponseBytes = 64 << 10
+	// maxTrustedBytes applies instead to the operator's receivers, and to Slack's API, which repeats the message.
+	maxTrustedBytes = 1 << 20
+	slackAPI        = "slack.com:443"
 	// maxSMTPBytes is lower, because the SMTP client needs quadratic time for a list of authentication mechanisms.
 	maxSMTPBytes = 32 << 10
 )
@@ -28,9 +32,8 @@ var (
 	// errBlocked omits the address, which would reveal internal DNS records.
 	errBlocked = errors.New("the receiver has an internal address; " +
 		"an operator can allow it with ruler.receiver_allowed_networks")
-	errLongResponse = fmt.Errorf("response exceeds the limit of %d bytes", maxResponseBytes)
-	errLongSMTP     = fmt.Errorf("the responses of the SMTP server exceed the limit of %d bytes", maxSMTPBytes)
-	errConnections  = fmt.Errorf("notification exceeds the limit of %d connections", maxConnections)
+	errLongSMTP    = fmt.Errorf("the responses of the SMTP server exceed the limit of %d bytes", maxSMTPBytes)
+	errConnections = fmt.Errorf("notification exceeds the limit of %d connections", maxConnections)
 )
 
 // network owns the connections of one attempt. The SMTP, Telegram and OAuth2 clients ignore their context,
@@ -40,6 +43,8 @@ type network struct {
 	cancel   context.CancelCauseFunc
 	allows   func(netip.Addr) bool
 	resolver *net.Resolver
+	trusted  bool
+	waiting  waitClock
 
 	// receive reserves the memory for bytes of a response. It is called with mu held, and not after abort.
 	receive func(bytes int64) error
@@ -94,7 +99,9 @@ func (n *network) dial(_ context.Context, protocol, address string) (_ net.Conn,
 		return nil
 	}}
 
+	n.waiting.add(1)
 	conn, err := dialer.DialContext(n.ctx, protocol, address)
+	n.waiting.add(-1)
 	var lookup *net.DNSError
 	switch {
 	case errors.Is(err, errBlocked) && anyAllowed.Load():
@@ -110,7 +117,11 @@ func (n *network) dial(_ context.Context, protocol, address string) (_ net.Conn,
 	if err := n.own(conn); err != nil {
 		return nil, err
 	}
-	return limitedConn{conn, n}, nil
+	limited := &limitedConn{Conn: conn, network: n, limit: maxResponseBytes}
+	if n.trusted || address == slackAPI {
+		limited.limit = maxTrustedBytes
+	}
+	return limited, nil
 }
 
 // abortedError stops the AWS client, which fetches credentials in the background, from retrying after an attempt.
@@ -119,20 +130,25 @@ type abortedError struct{ error }
 // CanceledError is the method by which the AWS client recognizes a final error.
 func (abortedError) CanceledError() bool { return true }
 
-// limitedConn enforces maxResponseBytes. Alertmanager reads responses without a limit.
+// limitedConn limits the received bytes. Alertmanager reads responses without a limit.
 type limitedConn struct {
 	net.Conn
 
-	network *network
+	network  *network
+	limit    int64
+	received atomic.Int64
 }
 
 // Read implements io.Reader.
-func (c limitedConn) Read(p []byte) (int, error) {
-	left := maxResponseBytes - c.network.received.Load()
+func (c *limitedConn) Read(p []byte) (int, error) {
+	left := c.limit - c.received.Load()
 	if left <= 0 {
-		return 0, errLongResponse
+		return 0, fmt.Errorf("response exceeds the limit of %d bytes", c.limit)
 	}
+	c.network.waiting.add(1)
 	n, err := c.Conn.Read(p[:min(int64(len(p)), left)])
+	c.network.waiting.add(-1)
+	c.received.Add(int64(n))
 	if err := c.network.charge(int64(n)); err != nil {
 		return 0, err
 	}

@@ -116,14 +116,14 @@ func TestResponsesAreBounded(t *testing.T) {
 			flood(compressed)
 			compressed.Close()
 		case "/chain":
-			w.Header().Set("Padding", strings.Repeat("a", 400<<10))
+			w.Header().Set("Padding", strings.Repeat("a", 70<<10))
 			fallthrough
 		default:
 			http.Redirect(w, r, r.URL.Path, http.StatusTemporaryRedirect)
 		}
 	})
 	for settings, requests := range map[string]int{
-		"url: $URL/long": 1, "url: $URL/gzip": 1, "url: $URL/chain": 3, "url: $URL/loop": 10,
+		"url: $URL/long": 1, "url: $URL/gzip": 1, "url: $URL/chain": 1, "url: $URL/loop": 10,
 		"url: $URL, http_config: {oauth2: {client_id: a, token_url: $URL/gzip}}": 2,
 		"url: $URL, http_config: {oauth2: {client_id: a, token_url: $URL/loop}}": maxConnections,
 	} {
@@ -135,6 +135,11 @@ func TestResponsesAreBounded(t *testing.T) {
 		require.Len(t, s.take(), requests, settings)
 		require.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(32<<20), settings)
 	}
+}
+
+func TestLongSuccessResponseOfWebhookIsIgnored(t *testing.T) {
+	s := newServers(t, func(w http.ResponseWriter, _ *http.Request) { w.Write(make([]byte, 2*maxResponseBytes)) })
+	requireDelivered(t, s.send(t, s.message(t, "webhook", "url: $URL")))
 }
 
 func TestCancellationEndsClientsThatIgnoreIt(t *testing.T) {

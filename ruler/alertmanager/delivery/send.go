@@ -33,6 +33,7 @@ const (
 	MaxReceiverDataBytes = 256
 
 	maxRetryAfter = time.Hour
+	lookupTime    = 50 * time.Nanosecond
 )
 
 var (
@@ -82,6 +83,8 @@ type attempt struct {
 	measured  time.Duration // spent on templates and errors
 	signing   time.Duration // estimate for each connection
 	redirects redirectWatch
+	// tokenMemory is reserved for an OAuth2 response, but rarely used.
+	tokenMemory int64
 }
 
 // Send makes one attempt to deliver m. It closes its connections before it returns. The firewall does not
@@ -99,7 +102,7 @@ func send(
 	ctx, cancel := context.WithTimeoutCause(ctx, Timeout, errTimeout)
 	a := &attempt{Message: m, memory: memory{reserve: reserve}}
 	n := &a.network
-	n.resolver = resolver
+	n.resolver, n.trusted = resolver, m.Config.Operator
 	n.receive = a.chargeResponse
 	n.allows = func(ip netip.Addr) bool { return m.Config.Operator || f.allows(ip) }
 	// The clients must not see the caller's trace, because they would record secret URLs in it.
@@ -111,7 +114,7 @@ func send(
 		<-ctx.Done()
 		n.abort(context.Cause(ctx))
 	})
-	defer func() { result.Work = a.work() }()
+	defer func(begin time.Time) { result.Work = a.work(time.Since(begin)) }(time.Now())
 	defer n.running.Wait()
 	defer cancel()
 
@@ -134,9 +137,22 @@ func send(
 
 func (a *attempt) countTime(begin time.Time) { a.measured += time.Since(begin) }
 
-// work returns Result.Work. Encoding and parsing take a time that is proportional to their memory.
-func (a *attempt) work() time.Duration {
-	return a.measured + time.Duration(a.network.dials.Load())*a.signing + time.Duration(a.memory.used)*yamlByteTime
+// work returns Result.Work, which is the larger of a measurement and an estimate. The measurement misses work
+// that overlaps a read, such as all work of the SMTP client.
+func (a *attempt) work(elapsed time.Duration) time.Duration {
+	busy := elapsed - a.network.waiting.add(0)
+	if a.Integration.Kind == "sns" { // The AWS client sleeps between retries. Small responses cost little.
+		bytes := a.network.received.Load()
+		busy = min(busy, time.Duration(bytes*bytes))
+	}
+
+	// Encoding and parsing take a time that is proportional to their memory.
+	estimate := a.measured + time.Duration(a.network.dials.Load())*a.signing +
+		time.Duration(a.memory.used-a.tokenMemory)*yamlByteTime
+	if len(a.Alerts) > 0 { // Alertmanager looks up each annotation of the first alert in all other alerts.
+		estimate += time.Duration(len(a.Alerts[0].Annotations)*len(a.Alerts)) * lookupTime
+	}
+	return max(busy, estimate)
 }
 
 // noteSetting records the settings that affect the cost of connections.
