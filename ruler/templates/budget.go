@@ -54,6 +54,8 @@ const (
 	variablePairTime = time.Nanosecond
 	// unwindTime, times the depth of loops and the nesting depth, is the cost of an error. See maxLoops.
 	unwindTime = 10 * time.Microsecond
+	// jumpTime is like unwindTime for the actions break and continue, which also panic.
+	jumpTime = time.Microsecond
 	// bucketTime is the cost of visiting a bucket of a histogram, and bucketSize is its printed size.
 	bucketTime = 60 * time.Nanosecond
 	bucketSize = 2 * maxScalarSize

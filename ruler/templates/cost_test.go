@@ -50,6 +50,10 @@ func TestLabelMayHaveTheNameOfAnUnlistedMethod(t *testing.T) {
 		`{{ with $labels }}{{ .Copy }}{{ end }}{{ (args $labels).arg0.Copy }}{{ toUpper $labels.Copy }}`))
 }
 
+// Each loop recovers the panic of the continue action, and panics again.
+var deepContinue = strings.Repeat("{{range 0}}{{else}}", 38) + strings.Repeat("{{if 1}}", 100) + "{{continue}}" +
+	strings.Repeat("{{end}}", 138)
+
 func TestHiddenWorkIsCharged(t *testing.T) {
 	const buckets = 5000
 	alert := promql.Sample{H: &histogram.FloatHistogram{
@@ -63,6 +67,8 @@ func TestHiddenWorkIsCharged(t *testing.T) {
 		"String repeated":    strings.Repeat(`{{ $x := $value.String }}`, 200),
 		"printed histogram":  `{{ range 4000 }}{{ $value }}{{ end }}`,
 		"nested histograms":  `{{ args` + strings.Repeat(" .", 100) + ` }}`,
+		"method chain":       `{{ $t := toTime 0 }}{{ range 200 }}{{ $x := $t` + strings.Repeat(".UTC", 9999) + `}}{{end}}`,
+		"continue":           `{{ range 500 }}` + deepContinue + `{{ end }}`,
 		"variable lookups":   `{{ range 2000 }}` + strings.Repeat(`{{$x:=$}}`, 490) + `{{ end }}`,
 		"too many variables": strings.Repeat(`{{$x:=$}}`, 600),
 	} {

@@ -3,6 +3,7 @@ package templates
 import (
 	"context"
 	"fmt"
+	"math"
 	"net/url"
 	"reflect"
 	"regexp/syntax"
@@ -140,6 +141,13 @@ func (a *costBudget) chargeResult(value reflect.Value) error {
 		if size > maxText && value.Kind() != reflect.Slice || size > maxCallBytes {
 			return a.fail("intermediate value exceeds the limit of %d bytes", maxText)
 		}
+		// The error of a comparison prints its operands without metering.
+		const maxNested = maxCallBytes / maxEscapeFactor
+		nested := nestedSampleSize(value)
+		if nested > maxNested {
+			return a.fail("intermediate value exceeds the limit of %d bytes", maxNested)
+		}
+		return a.spend(time.Duration(size+nested)*byteTime, size)
 	}
 	return a.spend(time.Duration(size)*byteTime, size)
 }
@@ -226,8 +234,8 @@ func maxFormattedSize(format string, args reflect.Value) int {
 			inVerb = false
 		}
 	}
-	return len(format) + maxEscapeFactor*printedSize(args, 0) +
-		verbs*(verbBytes+maxEscapeFactor*largest+widest*elements)
+	perVerb := min(verbBytes+maxEscapeFactor*largest+widest*elements, math.MaxInt32) // The product must not overflow.
+	return len(format) + maxEscapeFactor*printedSize(args, 0) + verbs*perVerb
 }
 
 // nestedSampleSize returns the size of the samples in a map from the function args. Package fmt prints them instead

@@ -29,6 +29,20 @@ func TestFormattedSizeCoversNestedSamples(t *testing.T) {
 	result := call.Call([]reflect.Value{reflect.ValueOf("up")})[0].Interface()
 	args := []any{map[string]any{"arg0": map[string]any{"arg0": result}}}
 	require.GreaterOrEqual(t, maxFormattedSize("%999s", reflect.ValueOf(args)), len(fmt.Sprintf("%999s", args...)))
+
+	// The error of a comparison prints its operands in the same way, without metering.
+	shared := map[string]any{}
+	for i := range 1000 {
+		shared[fmt.Sprint(i)] = reflect.ValueOf(result).Index(0).Interface()
+	}
+	budget := costBudget{time: expansionTime, bytes: expansionBytes}
+	require.NoError(t, budget.chargeResult(reflect.ValueOf(args[0])))
+	require.Error(t, budget.chargeResult(reflect.ValueOf(shared)))
+}
+
+func TestFormattedSizeDoesNotOverflow(t *testing.T) {
+	args := reflect.ValueOf([]any{[]string{strings.Repeat("a", 3e6)}})
+	require.Greater(t, maxFormattedSize(strings.Repeat("%", 38_000)+"%100000000d", args), maxCallBytes)
 }
 
 // The test tries each short format, including the malformed ones.

@@ -161,6 +161,8 @@ func (d *definition) list(list *parse.ListNode, depth, loops int) (cost time.Dur
 			body := d.list(node.List, depth, loops+1)
 			node.Pipe.Cmds = append(node.Pipe.Cmds, call(rangeFunction))
 			node.List.Nodes = slices.Insert(node.List.Nodes, 0, silentCall(iterationFunction, int(head+body)))
+		case *parse.BreakNode, *parse.ContinueNode:
+			cost += time.Duration(loops*depth) * jumpTime
 		case *parse.TemplateNode:
 			d.calls = append(d.calls, node.Name)
 			cost += d.pipe(node.Pipe, depth) + time.Duration(len(node.Name))

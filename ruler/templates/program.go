@@ -94,6 +94,8 @@ func (p *program) list(list *parse.ListNode, depth int) {
 			p.branch(&node.BranchNode, depth+1)
 			p.openLoops--
 			node.List.Nodes = slices.Insert(node.List.Nodes, 0, parse.Node(action(iterationFunction)))
+		case *parse.BreakNode, *parse.ContinueNode:
+			p.step += time.Duration(p.openLoops*depth) * jumpTime
 		case *parse.TemplateNode:
 			p.pipe(node.Pipe, depth+1)
 		}
@@ -144,6 +146,7 @@ func (p *program) argument(node parse.Node, depth int) parse.Node {
 	}
 
 	receiver, names := splitChain(node)
+	p.step += time.Duration(len(names)) * functionTime // Each name may be a method.
 	for i, name := range names {
 		if name == "String" {
 			p.stringCalls++

@@ -73,6 +73,7 @@ func TestRenderStopsExpensiveTemplates(t *testing.T) {
 	const big = `{{$s := "aaaaaaaa"}}{{range 17}}{{$s = print $s $s}}{{end}}` // 1 MiB
 	for name, c := range map[string]struct{ text, want string }{
 		"loop":          {`{{range 10000000}}{{end}}`, "time limit"},
+		"continue":      {`{{range 500}}` + deepContinue + `{{end}}`, "time limit"},
 		"recursion":     {`{{define "a"}}{{template "a"}}{{end}}{{template "a"}}`, "depth limit"},
 		"doubling":      {big + `{{range 6}}{{$s = print $s $s}}{{end}}`, "limit"},
 		"output":        {`{{range 999}}` + repeat("a", 1e5) + `{{end}}`, "limit"},
