@@ -125,6 +125,14 @@ func (in Integration) Default(path string) (text string) {
 	return text
 }
 
+// HTTPConfig returns the HTTP settings in a result of Rewrite, or nil for email.
+func HTTPConfig(receiver *config.Receiver) *commonconfig.HTTPClientConfig {
+	if field := integrationList(receiver).Index(0).Elem().FieldByName("HTTPConfig"); field.IsValid() {
+		return field.Interface().(*commonconfig.HTTPClientConfig)
+	}
+	return nil
+}
+
 // withSubject adds the default subject, which Alertmanager adds only when it creates its client.
 func withSubject(c email.EmailConfig) *email.EmailConfig {
 	headers := map[string]string{"Subject": email.DefaultEmailSubject}

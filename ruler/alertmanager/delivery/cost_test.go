@@ -1,7 +1,6 @@
 package delivery
 
 import (
-	"compress/gzip"
 	"context"
 	"fmt"
 	"io"
@@ -106,32 +105,4 @@ func TestWaitingIsNotCharged(t *testing.T) {
 	defer cancel()
 	result := send(ctx, s.message(t, "webhook", "url: $URL"), onlyTestServers, unlimited, s.resolver)
 	require.Less(t, result.Work, 1500*time.Millisecond)
-}
-
-func TestCompressedTokenIsCharged(t *testing.T) {
-	var before, during runtime.MemStats
-	measured := make(chan struct{})
-	s := newServers(t, func(w http.ResponseWriter, r *http.Request) {
-		if r.URL.Path != "/token" {
-			runtime.GC()
-			runtime.ReadMemStats(&during)
-			close(measured)
-			return
-		}
-		w.Header().Set("Content-Type", "application/json")
-		w.Header().Set("Content-Encoding", "gzip")
-		compressed := gzip.NewWriter(w)
-		io.WriteString(compressed, `{"access_token":"a","b":[`+strings.Repeat(`{"":0},`, 149_000)+"0]}")
-		compressed.Close()
-	})
-	m := s.message(t, "webhook", "url: $URL, http_config: {oauth2: {client_id: a, token_url: $URL/token}}")
-	var reserved int64
-	runtime.GC()
-	runtime.ReadMemStats(&before)
-	requireDelivered(t, send(t.Context(), m, onlyTestServers, func(n int64) error {
-		reserved = n
-		return nil
-	}, s.resolver))
-	<-measured
-	require.Greater(t, reserved, int64(during.HeapAlloc)-int64(before.HeapAlloc))
 }

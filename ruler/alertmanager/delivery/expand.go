@@ -104,8 +104,6 @@ func newExpander(a *attempt) (_ *expander, err error) {
 		a.noteSetting(f, text)
 		if a.Config.Operator {
 			a.secrets.addFile(f, text)
-		} else if f.Path == "http_config.oauth2.token_url" {
-			a.tokenMemory = tokenBytes
 		}
 		mayBeHTML := f.Path == "html" || f.Path == "message" // Even constant HTML is expensive to analyze.
 		needsLimits := strings.Contains(text, "{{") || mayBeHTML || f.IsStructured() && !f.Key || isOpsgenieList(f)
@@ -116,7 +114,7 @@ func newExpander(a *attempt) (_ *expander, err error) {
 		return fmt.Sprintf("{{%s %d .}}", stubFunction, len(e.stubs)-1)
 	})
 	e.expandRouteLabels()
-	return e, a.memory.add(int64(textCopies*settingsBytes) + a.tokenMemory)
+	return e, a.memory.add(int64(textCopies * settingsBytes))
 }
 
 // expandRouteLabels omits a label whose template fails, as Alertmanager does.

@@ -16,8 +16,6 @@ const (
 	smallResponseBytes = 16 << 10
 	// responseCopies covers decoding the remainder. Telegram's client turns two bytes into a large struct.
 	responseCopies, telegramResponseCopies = 50, 400
-	// tokenBytes covers an OAuth2 response. The client decompresses up to 1 MiB, and decodes it into maps.
-	tokenBytes = 56 << 20
 	// These constants are the size of an alert and of a label as text, without names and values.
 	alertBytes, labelBytes = 300, 24
 	// textCopies is the number of copies that an integration makes while it truncates and encodes a text.

@@ -32,8 +32,9 @@ var (
 	// errBlocked omits the address, which would reveal internal DNS records.
 	errBlocked = errors.New("the receiver has an internal address; " +
 		"an operator can allow it with ruler.receiver_allowed_networks")
-	errLongSMTP    = fmt.Errorf("the responses of the SMTP server exceed the limit of %d bytes", maxSMTPBytes)
-	errConnections = fmt.Errorf("notification exceeds the limit of %d connections", maxConnections)
+	errLongResponse = errors.New("response exceeds the limit")
+	errLongSMTP     = fmt.Errorf("the responses of the SMTP server exceed the limit of %d bytes", maxSMTPBytes)
+	errConnections  = fmt.Errorf("notification exceeds the limit of %d connections", maxConnections)
 )
 
 // network owns the connections of one attempt. The SMTP, Telegram and OAuth2 clients ignore their context,
@@ -77,6 +78,14 @@ func (n *network) own(c io.Closer) error {
 	}
 	n.open = append(n.open, c)
 	return nil
+}
+
+// clientOptions restrict an HTTP client to n. HTTP/2 compresses headers, which would avoid the limit on responses.
+func (n *network) clientOptions() []commonconfig.HTTPClientOption {
+	return []commonconfig.HTTPClientOption{
+		commonconfig.WithDialContextFunc(n.dial), commonconfig.WithHTTP2Disabled(),
+		commonconfig.WithKeepAlivesDisabled(),
+	}
 }
 
 // dial checks each address after name resolution. Redirects, templated URLs and changing DNS records
@@ -143,7 +152,7 @@ type limitedConn struct {
 func (c *limitedConn) Read(p []byte) (int, error) {
 	left := c.limit - c.received.Load()
 	if left <= 0 {
-		return 0, fmt.Errorf("response exceeds the limit of %d bytes", c.limit)
+		return 0, fmt.Errorf("%w of %d bytes", errLongResponse, c.limit)
 	}
 	c.network.waiting.add(1)
 	n, err := c.Conn.Read(p[:min(int64(len(p)), left)])

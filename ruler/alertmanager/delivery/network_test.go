@@ -137,9 +137,14 @@ func TestResponsesAreBounded(t *testing.T) {
 	}
 }
 
-func TestLongSuccessResponseOfWebhookIsIgnored(t *testing.T) {
+// A retry would repeat the message. Slack and Rocket.Chat return the whole message in their response.
+func TestLongSuccessResponseCountsAsDelivered(t *testing.T) {
 	s := newServers(t, func(w http.ResponseWriter, _ *http.Request) { w.Write(make([]byte, 2*maxResponseBytes)) })
-	requireDelivered(t, s.send(t, s.message(t, "webhook", "url: $URL")))
+	for kind, warns := range map[string]bool{"webhook": false, "slack": true, "rocketchat": true} {
+		result := s.send(t, s.message(t, kind, integrations[kind]))
+		require.NoError(t, result.Err, kind)
+		require.Equal(t, warns, result.Warning != "", kind)
+	}
 }
 
 func TestCancellationEndsClientsThatIgnoreIt(t *testing.T) {

@@ -20,7 +20,6 @@ import (
 	"github.com/prometheus/alertmanager/dispatch"
 	"github.com/prometheus/alertmanager/nflog"
 	"github.com/prometheus/alertmanager/notify"
-	commonconfig "github.com/prometheus/common/config"
 	"github.com/prometheus/common/model"
 
 	"github.com/duramendb/duramen/ruler/alertmanager/amconfig"
@@ -83,8 +82,6 @@ type attempt struct {
 	measured  time.Duration // spent on templates and errors
 	signing   time.Duration // estimate for each connection
 	redirects redirectWatch
-	// tokenMemory is reserved for an OAuth2 response, but rarely used.
-	tokenMemory int64
 }
 
 // Send makes one attempt to deliver m. It closes its connections before it returns. The firewall does not
@@ -121,7 +118,9 @@ func send(
 	store := a.loadStore()
 	verdict := a.notify(store)
 	defer a.countTime(time.Now())
-	if verdict.Err() != nil {
+	if isLongSuccess(verdict.Err()) {
+		a.warn("the receiver returned a success status, but its response is too long to check")
+	} else if verdict.Err() != nil {
 		return a.failure(verdict)
 	}
 	if a.redirects.dropped.Load() {
@@ -130,9 +129,14 @@ func send(
 	result.ReceiverData = a.saveStore(store)
 	if a.warning != "" {
 		result.Warning = a.secrets.redact(a.warning)
-		result.Summary = "the notification was sent, but a template or a thread failed, or it was redirected"
+		result.Summary = "the notification was sent, but a template or a thread failed, or the response was unusual"
 	}
 	return result
+}
+
+// isLongSuccess recognizes the error that Slack's and Rocket.Chat's clients return only after a success status.
+func isLongSuccess(err error) bool {
+	return errors.Is(err, errLongResponse) && strings.Contains(err.Error(), "could not read response body")
 }
 
 func (a *attempt) countTime(begin time.Time) { a.measured += time.Since(begin) }
@@ -147,8 +151,7 @@ func (a *attempt) work(elapsed time.Duration) time.Duration {
 	}
 
 	// Encoding and parsing take a time that is proportional to their memory.
-	estimate := a.measured + time.Duration(a.network.dials.Load())*a.signing +
-		time.Duration(a.memory.used-a.tokenMemory)*yamlByteTime
+	estimate := a.measured + time.Duration(a.network.dials.Load())*a.signing + time.Duration(a.memory.used)*yamlByteTime
 	if len(a.Alerts) > 0 { // Alertmanager looks up each annotation of the first alert in all other alerts.
 		estimate += time.Duration(len(a.Alerts[0].Annotations)*len(a.Alerts)) * lookupTime
 	}
@@ -187,9 +190,10 @@ func (a *attempt) notify(store *nflog.Store) (verdict notify.NotifyVerdict) {
 		}
 		addresses = append(addresses, c.Smarthost.String(), server)
 	}
-	// HTTP/2 compresses headers, which would avoid the limit on responses.
-	built, err := receiver.BuildReceiverIntegrations(e.settings, e.template, nil, commonconfig.WithHTTP2Disabled(),
-		commonconfig.WithDialContextFunc(a.network.dial), commonconfig.WithKeepAlivesDisabled())
+	if err := a.fetchToken(amconfig.HTTPConfig(&e.settings)); err != nil {
+		return notify.Retry(0, fmt.Errorf("fetch OAuth2 token: %w", err), notify.DefaultReason)
+	}
+	built, err := receiver.BuildReceiverIntegrations(e.settings, e.template, nil, a.network.clientOptions()...)
 	if err != nil {
 		return notify.Unrecoverable(err, notify.ConfigErrorReason)
 	}
