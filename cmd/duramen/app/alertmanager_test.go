@@ -2,6 +2,7 @@ package app
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net"
 	"net/http"
@@ -16,7 +17,6 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"go.yaml.in/yaml/v3"
 
@@ -92,7 +92,9 @@ func TestOnlyLocalClientsReachPrivateReceivers(t *testing.T) {
 
 	if runtime.GOOS == "linux" && os.Geteuid() == 0 { // Only root can give a socket to another user.
 		dialer := net.Dialer{Control: func(_, _ string, socket syscall.RawConn) error {
-			return socket.Control(func(fd uintptr) { assert.NoError(t, syscall.Fchown(int(fd), 65534, -1)) })
+			var chownErr error
+			err := socket.Control(func(fd uintptr) { chownErr = syscall.Fchown(int(fd), 65534, -1) })
+			return errors.Join(err, chownErr)
 		}}
 		withoutHeaders := httptest.NewServer(&httputil.ReverseProxy{
 			Rewrite:   func(r *httputil.ProxyRequest) { r.SetURL(target) },
