@@ -48,16 +48,20 @@ func TestRuleNotifiesOnceAcrossKill(t *testing.T) {
 	killed := time.Now()
 	processtest.Start(t, node.Spec)
 
+	// For several minutes after an outage, each evaluation waits for current samples.
+	write := func() { a.send(http.StatusNoContent, http.MethodPost, "/api/v1/import/prometheus", "up 1\n") }
 	poll.Until(t, func() bool {
-		// After an outage, rules wait for current samples.
-		a.send(http.StatusNoContent, http.MethodPost, "/api/v1/import/prometheus", "up 1\n")
+		write()
 		alerts := getV2[models.GettableAlerts](a, "/alerts?filter=alertname%3DBeforeKill")
 		require.Len(t, alerts, 1)
 		return time.Time(*alerts[0].UpdatedAt).After(killed)
 	}, 2*timeout, pollInterval, "the ruler must resend the alert")
 	a.addRule("AfterKill") // A repetition would be due before the new rule notifies.
 	for _, in := range []*inbox{webhook, mail} {
-		in.await(t, 1, "AfterKill")
+		poll.Until(t, func() bool {
+			write()
+			return len(in.containing("AfterKill")) > 0
+		}, timeout, pollInterval)
 		require.Len(t, in.containing("BeforeKill"), 1)
 		require.Empty(t, in.containing("Muted"))
 	}
