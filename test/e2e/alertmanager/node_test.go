@@ -49,7 +49,11 @@ func TestRuleNotifiesOnceAcrossKill(t *testing.T) {
 	processtest.Start(t, node.Spec)
 
 	// For several minutes after an outage, each evaluation waits for current samples.
-	write := func() { a.send(http.StatusNoContent, http.MethodPost, "/api/v1/import/prometheus", "up 1\n") }
+	series := 0
+	write := func() {
+		series++ // Two samples of one series could get the same timestamp.
+		a.send(http.StatusNoContent, http.MethodPost, "/api/v1/import/prometheus", fmt.Sprintf("up%d 1\n", series))
+	}
 	poll.Until(t, func() bool {
 		write()
 		alerts := getV2[models.GettableAlerts](a, "/alerts?filter=alertname%3DBeforeKill")
