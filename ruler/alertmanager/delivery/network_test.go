@@ -9,6 +9,7 @@ import (
 	"net/netip"
 	"runtime"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -93,6 +94,32 @@ func TestRedirectThatDropsTheMessageIsReported(t *testing.T) {
 				lost := drops || kind == "sns" // The AWS client does not resend a body.
 				require.Equal(t, lost, result.Err != nil || strings.Contains(result.Warning, "redirect"), result)
 			})
+		}
+	}
+}
+
+func TestRedirectOfAnyRequestIsReported(t *testing.T) {
+	for kind, c := range map[string]struct {
+		settings string
+		methods  []string
+	}{
+		"opsgenie": {"update_alerts: true", []string{"POST", "PUT", "PUT"}},
+		"jira":     {"reopen_transition: open", []string{"POST", "PUT", "GET", "POST"}},
+	} {
+		for redirected, method := range append(c.methods, "GET") { // The last run has no redirect.
+			var requests atomic.Int64
+			s := newServers(t, func(w http.ResponseWriter, r *http.Request) {
+				if r.URL.Path != "/final" && requests.Add(1) == int64(redirected+1) && method != "GET" {
+					http.Redirect(w, r, "/final", http.StatusFound)
+					return
+				}
+				io.WriteString(w, `{"total": 1, "transitions": [{"id": "1", "name": "open"}],
+					"issues": [{"key": "K", "fields": {"status": {"statusCategory": {"key": "done"}}}}]}`)
+			})
+			result := s.send(t, s.message(t, kind, integrations[kind]+", "+c.settings))
+			require.NoError(t, result.Err)
+			require.EqualValues(t, len(c.methods), requests.Load())
+			require.Equal(t, method != "GET", strings.Contains(result.Warning, "redirect"), "%s %d", kind, redirected)
 		}
 	}
 }
