@@ -113,6 +113,9 @@ func (e *evaluation) run(ctx context.Context) (out outcome) {
 		e.metrics.incomplete.Inc()
 		err = cmp.Or(err, fmt.Errorf("%w: %s", errIncomplete, e.gap))
 	}
+	if truncation := e.guard.Truncation(e.task.index); err == nil && truncation != nil {
+		err = fmt.Errorf("%w: labels or annotations were dropped: %w", errIncomplete, truncation)
+	}
 	out.took = e.now().Sub(start)
 	if rule := e.task.rule; rule != nil {
 		health := rules.HealthGood

@@ -2,6 +2,7 @@ package ruler
 
 import (
 	"context"
+	"fmt"
 	"testing"
 	"time"
 
@@ -65,4 +66,27 @@ func TestRulesContinueWithIncompleteDataAndReportIt(t *testing.T) {
 			require.Contains(t, rule.LastError, gap.Error(), source)
 		})
 	}
+}
+
+// Version 0.2.0 stored rules with any number of labels.
+func TestRuleWithTooManyLabelsFiresAndReportsThem(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		w := newTestEnv(t)
+		group := outageGroups(w)[0]
+		group.Labels = map[string]string{}
+		for i := range 64 {
+			group.Labels[fmt.Sprint("l", i)] = "v"
+		}
+		group.Rules = []rulefmt.Rule{
+			{Alert: "A", Expr: "vector(1)", Labels: map[string]string{"z": "v"}}, {Alert: "B", Expr: "vector(1)"},
+		}
+		w.define(group)
+		m := w.startMember("a", w.dir())
+		w.sleep(3 * time.Minute)
+
+		require.Len(t, w.firingSpans("A"), 1)
+		rules := m.ruler.Groups(testTenant)[0].Rules
+		require.Contains(t, rules[0].LastError, "65 labels")
+		require.Equal(t, []string{"err", "ok"}, []string{rules[0].Health, rules[1].Health})
+	})
 }

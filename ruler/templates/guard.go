@@ -58,6 +58,7 @@ type ruleTemplates struct {
 	alert                         string
 	labels, annotations           []*meteredTemplate
 	plainLabels, plainAnnotations labels.Labels
+	truncation                    error
 }
 
 // New prepares a rule group so that its templates run within resource limits. It returns a Guard,
@@ -83,7 +84,7 @@ func New(definition rulefmt.RuleGroup, options Options) (*Guard, rulefmt.RuleGro
 			maps.Copy(rule.Labels, own)
 		}
 
-		texts := &ruleTemplates{alert: rule.Alert}
+		texts := &ruleTemplates{alert: rule.Alert, truncation: ValidateCount(nil, *rule)}
 		rule.Labels, texts.labels = rewrite(rule.Alert, "label", rule.Labels)
 		rule.Annotations, texts.annotations = rewrite(rule.Alert, "annotation", rule.Annotations)
 		texts.plainLabels = plainTexts(rule.Labels, texts.labels)
@@ -91,6 +92,14 @@ func New(definition rulefmt.RuleGroup, options Options) (*Guard, rulefmt.RuleGro
 		g.rules[i] = texts
 	}
 	return g, group
+}
+
+// Truncation returns an error if New dropped labels or annotations of the rule with the given index.
+func (g *Guard) Truncation(rule int) error {
+	if rule >= len(g.rules) || g.rules[rule] == nil {
+		return nil
+	}
+	return g.rules[rule].truncation
 }
 
 // rewrite replaces the label or annotation templates of an alerting rule with stubs,
