@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/duramendb/duramen/test/e2e/cluster"
+	"github.com/duramendb/duramen/test/e2e/clustertest"
 	"github.com/duramendb/duramen/test/e2e/processtest"
 	"github.com/duramendb/duramen/test/poll"
 )
@@ -29,18 +30,9 @@ func threeZones() (members []cluster.Member) {
 }
 
 func startCluster(t *testing.T, members []cluster.Member, args ...string) *cluster.Cluster {
-	c, err := cluster.New(cluster.Config{Binary: duramenBinary, Dir: t.TempDir(), Members: members, Args: args})
-	require.NoError(t, err)
-	t.Cleanup(func() {
-		for _, n := range c.Nodes {
-			if n.Process != nil {
-				processtest.Cleanup(t, n.Process)
-			}
-		}
-	})
+	c := clustertest.Start(t, cluster.Config{Binary: duramenBinary, Dir: t.TempDir(), Members: members, Args: args})
 	ctx, cancel := context.WithTimeout(t.Context(), processtest.StartTimeout)
 	defer cancel()
-	require.NoError(t, c.Start(ctx, c.Nodes...))
 	if len(members) > 1 {
 		require.NoError(t, c.AwaitConnected(ctx))
 	}

@@ -20,6 +20,7 @@ import (
 
 	"github.com/duramendb/duramen/test/e2e/client"
 	"github.com/duramendb/duramen/test/e2e/cluster"
+	"github.com/duramendb/duramen/test/e2e/clustertest"
 	"github.com/duramendb/duramen/test/e2e/process"
 	"github.com/duramendb/duramen/test/e2e/processtest"
 	"github.com/duramendb/duramen/test/poll"
@@ -139,20 +140,12 @@ func TestDashboardsShowAHealthyDeployment(t *testing.T) {
 func (d *deployment) create(t *testing.T, alertmanagerURL string) {
 	binary, err := process.Build(t.Context(), false)
 	require.NoError(t, err)
-	d.Cluster, err = cluster.New(cluster.Config{
+	d.Cluster = clustertest.New(t, cluster.Config{
 		Binary: binary, Dir: t.TempDir(), Members: d.members,
 		Args: []string{
 			"-own-metrics.enabled", "-ruler.alertmanager-urls=" + alertmanagerURL, "-limits.usage-label=team",
 			"-limits.max-global-series-per-user=1000000", "-limits.ingestion-rate=1000000",
 		},
-	})
-	require.NoError(t, err)
-	t.Cleanup(func() {
-		for _, n := range d.Nodes {
-			if n.Process != nil {
-				processtest.Cleanup(t, n.Process)
-			}
-		}
 	})
 }
 

@@ -20,6 +20,7 @@ import (
 	"github.com/duramendb/duramen/ring/gossip"
 	"github.com/duramendb/duramen/test/e2e/client"
 	"github.com/duramendb/duramen/test/e2e/cluster"
+	"github.com/duramendb/duramen/test/e2e/clustertest"
 	"github.com/duramendb/duramen/test/e2e/process"
 	"github.com/duramendb/duramen/test/e2e/processtest"
 	"github.com/duramendb/duramen/test/poll"
@@ -129,7 +130,7 @@ func (s scenario) run(t *testing.T) {
 
 // startCluster starts three ingesters and two distributors. The first distributor is also the querier.
 func startCluster(t *testing.T) *cluster.Cluster {
-	c, err := cluster.New(cluster.Config{
+	return clustertest.Start(t, cluster.Config{
 		Binary: duramenBinary, Dir: t.TempDir(),
 		Members: []cluster.Member{
 			{Name: "a-0", Target: "ingester", Zone: "a"},
@@ -139,18 +140,6 @@ func startCluster(t *testing.T) *cluster.Cluster {
 			{Name: "writer", Target: "distributor"},
 		},
 	})
-	require.NoError(t, err)
-	t.Cleanup(func() {
-		for _, n := range c.Nodes {
-			if n.Process != nil {
-				processtest.Cleanup(t, n.Process)
-			}
-		}
-	})
-	ctx, cancel := context.WithTimeout(t.Context(), processtest.StartTimeout)
-	defer cancel()
-	require.NoError(t, c.Start(ctx, c.Nodes...))
-	return c
 }
 
 // awaitLeaseLimits waits until every member knows a lease limit of every voter. One gossip message can

@@ -17,6 +17,7 @@ import (
 	"github.com/duramendb/duramen/tenant/auth"
 	"github.com/duramendb/duramen/test/e2e/client"
 	"github.com/duramendb/duramen/test/e2e/cluster"
+	"github.com/duramendb/duramen/test/e2e/clustertest"
 	"github.com/duramendb/duramen/test/e2e/process"
 	"github.com/duramendb/duramen/test/e2e/processtest"
 )
@@ -48,22 +49,10 @@ func startZones(t *testing.T, args ...string) *cluster.Cluster {
 
 // startCluster starts the members with the given flags, and waits until all are ready.
 func startCluster(t *testing.T, members []cluster.Member, args ...string) *cluster.Cluster {
-	c, err := cluster.New(cluster.Config{
+	return clustertest.Start(t, cluster.Config{
 		Binary: duramenBinary, Dir: t.TempDir(), Members: members,
 		Args: append(args, "-memberlist.encryption-keys="+strings.Repeat("A", 43)+"="), // Tokens require a key.
 	})
-	require.NoError(t, err)
-	t.Cleanup(func() {
-		for _, n := range c.Nodes {
-			if n.Process != nil {
-				processtest.Cleanup(t, n.Process)
-			}
-		}
-	})
-	ctx, cancel := context.WithTimeout(t.Context(), processtest.StartTimeout)
-	defer cancel()
-	require.NoError(t, c.Start(ctx, c.Nodes...))
-	return c
 }
 
 // writeFile writes a temporary file and returns its path.
