@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/duramendb/duramen/internal/fsutil"
+	"github.com/duramendb/duramen/internal/timecmp"
 )
 
 const (
@@ -70,7 +71,7 @@ func (a *announcedProgress) takeoverStart(peersUpTo time.Time) time.Time {
 	if a.upTo.IsZero() || peersUpTo.IsZero() {
 		return a.upTo
 	}
-	return earlier(a.upTo, peersUpTo)
+	return timecmp.Earlier(a.upTo, peersUpTo)
 }
 
 // hold prevents skipped evaluations when a rule group moves to another ruler. The new ruler resumes
@@ -117,7 +118,7 @@ func (a *announcedProgress) applyHolds(upTo, now time.Time) time.Time {
 	a.moved = slices.DeleteFunc(a.moved, func(h progressHold) bool { return !now.Before(h.Until) })
 	for _, h := range append(slices.Clone(a.moved), a.previous) {
 		if now.Before(h.Until) {
-			upTo = earlier(upTo, h.UpTo)
+			upTo = timecmp.Earlier(upTo, h.UpTo)
 		}
 	}
 	return upTo
@@ -145,13 +146,13 @@ func (r *Ruler) announce() {
 		upTo = r.outages.confirmedUpTo(now) // Other rulers infer from this that there was no outage.
 	}
 	for _, g := range r.groups {
-		upTo = earlier(upTo, g.upTo(now))
+		upTo = timecmp.Earlier(upTo, g.upTo(now))
 	}
 	r.updateGauges(now)
 
 	if a.rulesLoaded {
 		if len(r.groups) > 0 {
-			a.previous.Until = earlier(a.previous.Until, now.Add(holdTime))
+			a.previous.Until = timecmp.Earlier(a.previous.Until, now.Add(holdTime))
 		}
 		a.ownUpTo, a.upTo = upTo, a.applyHolds(upTo, now)
 		a.ingested = r.outages.ingestedUpTo(now)
@@ -222,8 +223,8 @@ func (g *group) upTo(limit time.Time) time.Time {
 	upTo := g.done
 	for _, t := range g.tasks {
 		if !t.broken() {
-			upTo = earlier(upTo, t.written())
+			upTo = timecmp.Earlier(upTo, t.written())
 		}
 	}
-	return earlier(limit, g.schedule.first(upTo))
+	return timecmp.Earlier(limit, g.schedule.first(upTo))
 }

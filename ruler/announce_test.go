@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/internal/timecmp"
 )
 
 // If a ruler is killed every minute, its announced progress must not fall further behind with each
@@ -16,7 +18,7 @@ func TestRepeatedRestartsDoNotHoldBackProgress(t *testing.T) {
 		var a announcedProgress
 		require.NoError(t, a.load(dir, now, slog.New(slog.DiscardHandler)))
 		now = now.Add(time.Minute) // The ruler has caught up.
-		a.previous.Until = earlier(a.previous.Until, now.Add(holdTime))
+		a.previous.Until = timecmp.Earlier(a.previous.Until, now.Add(holdTime))
 		a.ownUpTo, a.upTo = now, a.applyHolds(now, now)
 		require.NoError(t, a.save(dir))
 	}

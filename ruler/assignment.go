@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/duramendb/duramen/internal/service"
+	"github.com/duramendb/duramen/internal/timecmp"
 	"github.com/duramendb/duramen/ruler/rulestore"
 )
 
@@ -33,7 +34,7 @@ func (r *Ruler) Service() *service.Service {
 	return service.NewService("ruler", service.Phases{
 		Starting: func(context.Context) error {
 			err := r.announced.load(r.opts.Dir, r.now(), r.log)
-			r.savedProgress = later(r.announced.ownUpTo, r.announced.ingested)
+			r.savedProgress = timecmp.Later(r.announced.ownUpTo, r.announced.ingested)
 			r.startedAt = r.now()
 			r.restarted = r.announced.restarted
 			if err == nil {

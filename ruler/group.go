@@ -14,6 +14,7 @@ import (
 
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/memaccount"
+	"github.com/duramendb/duramen/internal/timecmp"
 	"github.com/duramendb/duramen/ruler/rulememory"
 	"github.com/duramendb/duramen/ruler/rulestore"
 )
@@ -117,7 +118,7 @@ func newGroup(d *deps, tenantID string, def definition, done, notBefore time.Tim
 	g.definition, g.changes, g.loadedRules = def, []definition{def}, g.blankRules(def)
 
 	oldest := g.schedule.oldest(g.horizon(now), false)
-	first, skipped := g.schedule.takeOver(done, later(def.changed(), notBefore), now, oldest)
+	first, skipped := g.schedule.takeOver(done, timecmp.Later(def.changed(), notBefore), now, oldest)
 	if skipped > 0 && alone {
 		g.recordSkipped(first.Add(-time.Duration(skipped)*g.schedule.interval), first, reasonNotRun)
 	}
@@ -156,7 +157,7 @@ func (g *group) apply(def definition, l loadedRules) {
 
 	start, unmatched := def.changed(), map[string][]*task{}
 	for _, old := range oldTasks {
-		start = later(start, old.done)
+		start = timecmp.Later(start, old.done)
 		unmatched[ruleIdentity(old.rule)] = append(unmatched[ruleIdentity(old.rule)], old)
 	}
 	for _, t := range g.tasks {
@@ -212,7 +213,7 @@ func (t *task) inherit(old *task, oldSchedule schedule, changed time.Time) {
 		t.retry, t.timeouts, t.throttled, t.avgDuration = backoff{}, 0, false, 0
 	}
 	if !overdue {
-		t.done = later(t.done, changed)
+		t.done = timecmp.Later(t.done, changed)
 	}
 
 	alerting, ok := t.rule.(*rules.AlertingRule)
@@ -311,7 +312,7 @@ func (g *group) summarize() {
 		if first {
 			g.done, evaluated, first = t.done, t.evaluated, false
 		}
-		g.done, evaluated = earlier(g.done, t.done), earlier(evaluated, t.evaluated)
+		g.done, evaluated = timecmp.Earlier(g.done, t.done), timecmp.Earlier(evaluated, t.evaluated)
 	}
 	if !failing {
 		g.reason = ""
@@ -330,7 +331,7 @@ func (g *group) summarize() {
 // recordSkipped records that at least one rule skipped the evaluations in [from, to). The caller
 // must hold g.mu.
 func (g *group) recordSkipped(from, to time.Time, reason string) {
-	from = later(from, g.skippedUpTo)
+	from = timecmp.Later(from, g.skippedUpTo)
 	n := int(to.Sub(from) / g.schedule.interval)
 	if n <= 0 {
 		return

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/duramendb/duramen/internal/service"
+	"github.com/duramendb/duramen/internal/timecmp"
 	"github.com/duramendb/duramen/internal/writestatus"
 )
 
@@ -133,7 +134,7 @@ func (o *outageTracker) confirmedUpTo(now time.Time) time.Time {
 	o.mu.RLock()
 	defer o.mu.RUnlock()
 	if o.unconfirmed(now) {
-		return earlier(now, o.confirmed)
+		return timecmp.Earlier(now, o.confirmed)
 	}
 	return now
 }
@@ -152,7 +153,7 @@ func (o *outageTracker) ingestedUpTo(now time.Time) time.Time {
 	upTo := o.confirmed
 	for _, out := range recent {
 		if now.Sub(out.end) < writestatus.MaxWait {
-			upTo = earlier(upTo, out.start)
+			upTo = timecmp.Earlier(upTo, out.start)
 		}
 	}
 	return upTo
@@ -177,7 +178,7 @@ func (o *outageTracker) horizon(tenantID string, now time.Time) time.Time {
 	horizon := now
 	// An outage can move the horizon back to the start of that outage, but no further.
 	for _, out := range recent {
-		horizon = earlier(horizon, later(out.start, out.end.Add(catchUpTime-maxOutageReplay)))
+		horizon = timecmp.Earlier(horizon, timecmp.Later(out.start, out.end.Add(catchUpTime-maxOutageReplay)))
 	}
 	return horizon
 }
@@ -266,7 +267,7 @@ func (o *outageTracker) updateUptime(now time.Time, uptime time.Duration) (out o
 	// outage for all tenants.
 	out = outage{o.confirmed, now.Add(-uptime)}
 	o.confirmed, o.polled = now, true
-	if detected = !out.start.IsZero() && out.end.After(later(out.start, o.responded)); detected {
+	if detected = !out.start.IsZero() && out.end.After(timecmp.Later(out.start, o.responded)); detected {
 		o.all = append(o.all, out)
 	}
 	return out, detected
@@ -280,7 +281,7 @@ func (o *outageTracker) pollEnded(at time.Time) {
 	defer o.mu.Unlock()
 	if !o.down {
 		// A slow poll, or a suspended process, must not hide a real outage.
-		o.responded = earlier(at, o.confirmed.Add(minStatusInterval))
+		o.responded = timecmp.Earlier(at, o.confirmed.Add(minStatusInterval))
 	}
 }
 
@@ -295,7 +296,7 @@ func (o *outageTracker) updateTenants(now time.Time, tenants map[string]writesta
 		}
 		out, known := outage{time.UnixMilli(t.OutageStart), time.UnixMilli(t.OutageEnd)}, o.byTenant[id]
 		if last := len(known) - 1; last >= 0 && !out.start.After(known[last].end) {
-			known[last].end = later(known[last].end, out.end)
+			known[last].end = timecmp.Later(known[last].end, out.end)
 			continue
 		}
 		o.byTenant[id], added[id] = append(known, out), out
@@ -315,7 +316,7 @@ func dropExpired(known []outage, now time.Time) []outage {
 	// If the clock was set back, an outage may end in the future. End it now, so that rules do not
 	// wait indefinitely.
 	for i := range known {
-		known[i].end = earlier(known[i].end, now)
+		known[i].end = timecmp.Earlier(known[i].end, now)
 	}
 	return slices.DeleteFunc(known, func(out outage) bool { return now.Sub(out.end) > writestatus.MaxWait+catchUpTime })
 }
@@ -373,7 +374,7 @@ func (r *Ruler) watchWrites(ctx context.Context) error {
 func (r *Ruler) progressBeforeStart() (progress, firstReadyBy time.Time) {
 	peersUpTo := r.cluster.EvaluatedUpTo()
 	if !r.savedProgress.IsZero() {
-		return later(r.savedProgress, peersUpTo), time.Time{}
+		return timecmp.Later(r.savedProgress, peersUpTo), time.Time{}
 	}
 
 	if peersUpTo.IsZero() {
@@ -386,7 +387,7 @@ func (r *Ruler) progressBeforeStart() (progress, firstReadyBy time.Time) {
 		return time.Time{}, time.Time{}
 	}
 	created := r.cluster.CreatedAt()
-	return created, earlier(created.Add(clusterStartupTime), r.startedAt.Add(-sameStartMargin))
+	return created, timecmp.Earlier(created.Add(clusterStartupTime), r.startedAt.Add(-sameStartMargin))
 }
 
 // clusterIsNew reports whether the cluster may still have been starting for the first time at t.

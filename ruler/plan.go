@@ -9,6 +9,7 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 
 	"github.com/duramendb/duramen/internal/memaccount"
+	"github.com/duramendb/duramen/internal/timecmp"
 	"github.com/duramendb/duramen/ruler/crashloop"
 	"github.com/duramendb/duramen/ruler/rulememory"
 )
@@ -47,7 +48,7 @@ func (g *group) plan() (*evaluation, preparation, time.Time) {
 		if g.blank && g.busy == 0 {
 			return nil, g.loadChange, time.Time{}
 		}
-		s.changeAt = later(g.changes[0].changed(), time.Unix(0, 1))
+		s.changeAt = timecmp.Later(g.changes[0].changed(), time.Unix(0, 1))
 	}
 	relabeled := !g.blank && !labels.Equal(g.externalLabels, g.limits.ExternalLabels(g.tenant))
 	resumed := g.unloaded != nil && g.skipReason() == nil
@@ -143,7 +144,7 @@ func (g *group) runnableEvalTime(i int, s *scan) (evalTime time.Time, ok bool) {
 	s.unfinished = true
 
 	if !retryNow {
-		due = later(due, t.retry.next)
+		due = timecmp.Later(due, t.retry.next)
 	}
 	if due.After(s.now) {
 		s.wakeAt(due)
@@ -184,7 +185,7 @@ func (g *group) checkOutages(t *task, evalTime, now time.Time) (h hold) {
 func (g *group) horizon(now time.Time) time.Time {
 	horizon := g.outages.horizon(g.tenant, now)
 	for _, id := range g.sources {
-		horizon = earlier(horizon, g.outages.horizon(id, now))
+		horizon = timecmp.Earlier(horizon, g.outages.horizon(id, now))
 	}
 	return horizon
 }
@@ -327,7 +328,7 @@ func (g *group) finish(e *evaluation, out outcome) {
 		t.done, t.evaluated = e.evalTime.Add(1), e.evalTime
 		t.avgDuration += (min(out.took, 2*g.schedule.interval) - t.avgDuration) / 8
 		if out.succeeded {
-			t.outdatedAt = later(now, e.evalTime.Add(g.schedule.interval))
+			t.outdatedAt = timecmp.Later(now, e.evalTime.Add(g.schedule.interval))
 		}
 		g.took += out.took
 		if t.rule == nil && len(g.tasks) > 1 {

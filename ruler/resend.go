@@ -9,6 +9,8 @@ import (
 
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/rules"
+
+	"github.com/duramendb/duramen/internal/timecmp"
 )
 
 const (
@@ -88,7 +90,7 @@ func (g *group) lateSince(now time.Time) (since time.Time, reason string) {
 
 	since = g.evaluatedAt
 	if !g.evaluated.IsZero() {
-		since = later(since, g.schedule.first(g.evaluated.Add(1))) // when the following evaluation was due
+		since = timecmp.Later(since, g.schedule.first(g.evaluated.Add(1))) // when the following evaluation was due
 	}
 	if g.hold.reason != "" {
 		now = g.hold.outageEnd

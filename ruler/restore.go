@@ -14,6 +14,7 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/incomplete"
 	"github.com/duramendb/duramen/internal/memaccount"
+	"github.com/duramendb/duramen/internal/timecmp"
 	"github.com/duramendb/duramen/ruler/rulememory"
 )
 
@@ -73,7 +74,8 @@ func (e *evaluation) restore(ctx context.Context, rule *rules.AlertingRule) (pro
 			alert.ActiveAt = since
 		}
 		if _, ok := kept[key]; ok && err == nil {
-			alert.State, alert.FiredAt = rules.StateFiring, earlier(e.evalTime, sched.first(alert.ActiveAt.Add(hold)))
+			alert.State = rules.StateFiring
+			alert.FiredAt = timecmp.Earlier(e.evalTime, sched.first(alert.ActiveAt.Add(hold)))
 		}
 	})
 	if err != nil {

@@ -1,6 +1,10 @@
 package ruler
 
-import "time"
+import (
+	"time"
+
+	"github.com/duramendb/duramen/internal/timecmp"
+)
 
 const (
 	// A rule group may lag by catchUpTime or by catchUpIntervals intervals, whichever is longer.
@@ -75,23 +79,9 @@ func (s schedule) takeOver(done, changed, now, oldest time.Time) (first time.Tim
 		// Repeat the last completed evaluation. Its samples are dropped as duplicates, but the
 		// repetition restores the group's set of series and alerts.
 		first = s.last(done.Add(-1))
-		if missed := s.first(later(done, changed)); missed.Before(oldest) {
+		if missed := s.first(timecmp.Later(done, changed)); missed.Before(oldest) {
 			skipped = int(oldest.Sub(missed) / s.interval)
 		}
 	}
-	return s.first(later(first, later(oldest, changed))), skipped
-}
-
-func later(a, b time.Time) time.Time {
-	if a.After(b) {
-		return a
-	}
-	return b
-}
-
-func earlier(a, b time.Time) time.Time {
-	if a.Before(b) {
-		return a
-	}
-	return b
+	return s.first(timecmp.Later(first, timecmp.Later(oldest, changed))), skipped
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/prometheus/prometheus/rules"
 	"github.com/stretchr/testify/require"
 
+	"github.com/duramendb/duramen/internal/timecmp"
 	"github.com/duramendb/duramen/test/testseed"
 )
 
@@ -117,7 +118,8 @@ func TestScheduleMatchesPrometheus(t *testing.T) {
 			require.Equal(t, evalTime, group.EvalTimestamp(evalTime.UnixNano()))
 			require.Equal(t, evalTime, s.first(done).Add(time.Duration(skipped)*interval))
 			require.LessOrEqual(t, now.Sub(evalTime), max(catchUpTime, catchUpIntervals*interval))
-			done, now = evalTime.Add(1), later(now, evalTime).Add(time.Duration(random.Int64N(int64(3*interval))))
+			done = evalTime.Add(1)
+			now = timecmp.Later(now, evalTime).Add(time.Duration(random.Int64N(int64(3*interval))))
 		}
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/prometheus/prometheus/rules"
 
 	"github.com/duramendb/duramen/internal/memaccount"
+	"github.com/duramendb/duramen/internal/timecmp"
 )
 
 const (
@@ -109,7 +110,7 @@ func (t *task) written() time.Time {
 	if t.unwrittenFrom.IsZero() || t.writeRetry.duration() >= maxFailingTime {
 		return t.done
 	}
-	return earlier(t.done, t.unwrittenFrom)
+	return timecmp.Earlier(t.done, t.unwrittenFrom)
 }
 
 // backoff tracks consecutive failures. The zero value means that the last attempt succeeded.

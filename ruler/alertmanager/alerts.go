@@ -11,6 +11,7 @@ import (
 
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/memaccount"
+	"github.com/duramendb/duramen/internal/timecmp"
 	"github.com/duramendb/duramen/ruler/alertmanager/plan"
 	"github.com/duramendb/duramen/ruler/alertmanager/state"
 	"github.com/duramendb/duramen/tenant"
@@ -40,7 +41,7 @@ func (t *Tenant) PutAlerts(alerts []model.Alert, fromRuler bool) error {
 	var firstErr error
 	rejected, lasting := 0, fromRuler
 	for _, a := range alerts {
-		a.StartsAt = cmp.Or(a.StartsAt, state.Earlier(cmp.Or(a.EndsAt, now), now))
+		a.StartsAt = cmp.Or(a.StartsAt, timecmp.Earlier(cmp.Or(a.EndsAt, now), now))
 		if a.EndsAt.IsZero() {
 			a.EndsAt = now.Add(t.planner().Config().ResolveTimeout)
 		}

@@ -7,7 +7,7 @@ import (
 
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/service"
-	"github.com/duramendb/duramen/ruler/alertmanager/state"
+	"github.com/duramendb/duramen/internal/timecmp"
 )
 
 const (
@@ -27,7 +27,7 @@ var errBusy = &errkind.Error{Kind: errkind.Limited, RetryAfter: maxQueueTime, Er
 type pacer struct{ until time.Time }
 
 func (p *pacer) spend(d time.Duration) {
-	p.until = state.Later(p.until, time.Now().Add(-paceFactor*paceBurst)).Add(paceFactor * d)
+	p.until = timecmp.Later(p.until, time.Now().Add(-paceFactor*paceBurst)).Add(paceFactor * d)
 }
 
 // delay returns how long the next work must wait.

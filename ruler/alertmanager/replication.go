@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/duramendb/duramen/internal/timecmp"
 	"github.com/duramendb/duramen/ruler/alertmanager/state"
 )
 
@@ -107,7 +108,7 @@ func (t *Tenant) notePlacement(p Placement) {
 	if t.isolatedSince.IsZero() {
 		t.isolatedSince = time.Now()
 	}
-	t.holdUntil = state.Earlier(time.Now().Add(holdTime), t.isolatedSince.Add(maxIsolation))
+	t.holdUntil = timecmp.Earlier(time.Now().Add(holdTime), t.isolatedSince.Add(maxIsolation))
 }
 
 // hold returns the end of the last hold on the wall clock. The caller must hold t.mu.

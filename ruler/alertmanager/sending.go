@@ -14,6 +14,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/duramendb/duramen/internal/memaccount"
+	"github.com/duramendb/duramen/internal/timecmp"
 	"github.com/duramendb/duramen/ruler/alertmanager/amconfig"
 	"github.com/duramendb/duramen/ruler/alertmanager/delivery"
 	"github.com/duramendb/duramen/ruler/alertmanager/plan"
@@ -290,13 +291,13 @@ func (t *Tenant) deliver(ctx context.Context, a *attempt, n plan.Notification, c
 
 	entry := n.Entry
 	entry.SentAt, entry.ReceiverData = t.m.now(), result.ReceiverData
-	entry.Tick = state.Earlier(entry.Tick, entry.SentAt) // The clock may have been corrected meanwhile.
+	entry.Tick = timecmp.Earlier(entry.Tick, entry.SentAt) // The clock may have been corrected meanwhile.
 	if last := t.store.Log.Get(a.key); last != nil {
 		entry.SentAt = state.After(last.SentAt, entry.SentAt)
 	}
 	change := state.State{Log: map[string]*state.Entry{a.key: &entry}}
 	if row != nil {
-		entry.SentAt = state.Later(entry.SentAt, row.At)
+		entry.SentAt = timecmp.Later(entry.SentAt, row.At)
 		change.History = map[string]*state.Delivery{fmt.Sprintf("%s/%d", a.key, row.At.UnixNano()): row}
 	}
 	t.accept(change)

@@ -13,6 +13,7 @@ import (
 
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/regexcost"
+	"github.com/duramendb/duramen/internal/timecmp"
 	"github.com/duramendb/duramen/ruler/alertmanager/amconfig"
 	"github.com/duramendb/duramen/ruler/alertmanager/state"
 	"github.com/duramendb/duramen/tenant"
@@ -42,7 +43,7 @@ func (t *Tenant) PutSilence(ctx context.Context, id string, s state.Silence) (_,
 	validate := func() error { return errkind.Wrap(errkind.Invalid, measureMatchers(&s)) }
 	warning, err = t.commit(ctx, validate, func(now time.Time) (state.State, error) {
 		change := state.State{Silences: map[string]*state.Silence{}}
-		if !s.EndsAt.After(state.Later(s.StartsAt, now)) {
+		if !s.EndsAt.After(timecmp.Later(s.StartsAt, now)) {
 			return change, errkind.New(errkind.Invalid, "endsAt must be after startsAt and in the future")
 		}
 		old, err := t.findSilence(id)
@@ -55,12 +56,12 @@ func (t *Tenant) PutSilence(ctx context.Context, id string, s state.Silence) (_,
 
 		s.UpdatedAt, s.KeepUntil = now, s.EndsAt
 		if old != nil && keepsPast(old, &s, now) {
-			s.UpdatedAt, s.KeepUntil = state.After(old.UpdatedAt, now), state.Later(old.KeepUntil, s.EndsAt)
+			s.UpdatedAt, s.KeepUntil = state.After(old.UpdatedAt, now), timecmp.Later(old.KeepUntil, s.EndsAt)
 		} else {
 			if old != nil {
 				change.Silences[id] = expired(*old, now)
 			}
-			id, s.StartsAt = uuid.NewString(), state.Later(s.StartsAt, now)
+			id, s.StartsAt = uuid.NewString(), timecmp.Later(s.StartsAt, now)
 		}
 		change.Silences[id] = &s
 		return change, t.reserveSetting(s.Bytes())
@@ -155,7 +156,7 @@ func keepsPast(old, s *state.Silence, now time.Time) bool {
 }
 
 func expired(s state.Silence, now time.Time) *state.Silence {
-	s.StartsAt, s.EndsAt = state.Earlier(s.StartsAt, now), state.Earlier(s.EndsAt, now)
+	s.StartsAt, s.EndsAt = timecmp.Earlier(s.StartsAt, now), timecmp.Earlier(s.EndsAt, now)
 	s.UpdatedAt = state.After(s.UpdatedAt, now)
 	return &s
 }

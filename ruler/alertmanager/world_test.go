@@ -23,6 +23,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/internal/memaccount"
 	"github.com/duramendb/duramen/internal/service"
+	"github.com/duramendb/duramen/internal/timecmp"
 	"github.com/duramendb/duramen/ruler/alertmanager/amconfig"
 	"github.com/duramendb/duramen/ruler/alertmanager/delivery"
 	"github.com/duramendb/duramen/ruler/alertmanager/state"
@@ -419,7 +420,7 @@ func replay(a model.Alert, periods []state.Period, resolvedFor time.Duration, po
 		}
 		until := p.End.Add(resolvedFor)
 		if i+1 < len(periods) {
-			until = state.Earlier(until, periods[i+1].Start)
+			until = timecmp.Earlier(until, periods[i+1].Start)
 		}
 		for at := p.End; at.Before(until); at = at.Add(time.Minute) {
 			time.Sleep(time.Until(at))

@@ -15,9 +15,9 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/timecmp"
 	"github.com/duramendb/duramen/ruler/alertmanager"
 	"github.com/duramendb/duramen/ruler/alertmanager/plan"
-	"github.com/duramendb/duramen/ruler/alertmanager/state"
 )
 
 // decodeBody decodes the JSON in the body of the request.
@@ -37,7 +37,7 @@ func fromAPITime(t strfmt.DateTime) time.Time {
 	if time.Time(t).Unix() <= 0 {
 		return time.Time{}
 	}
-	return state.Earlier(time.Time(t).UTC(), time.Date(9999, time.December, 31, 23, 59, 59, 0, time.UTC))
+	return timecmp.Earlier(time.Time(t).UTC(), time.Date(9999, time.December, 31, 23, 59, 59, 0, time.UTC))
 }
 
 func toLabelSet(lset map[string]string) model.LabelSet {

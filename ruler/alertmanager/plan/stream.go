@@ -9,6 +9,7 @@ import (
 	"github.com/prometheus/alertmanager/notify"
 	"github.com/prometheus/common/model"
 
+	"github.com/duramendb/duramen/internal/timecmp"
 	"github.com/duramendb/duramen/ruler/alertmanager/amconfig"
 	"github.com/duramendb/duramen/ruler/alertmanager/state"
 )
@@ -81,7 +82,7 @@ func (v *View) Notification(key string) (Notification, bool) {
 		for _, fp := range fps {
 			record := v.store.Alerts.Get(fp)
 			a := alert.New(record.Alert, record.UpdatedAt, false)
-			a.EndsAt = state.Earlier(a.EndsAt, v.now)
+			a.EndsAt = timecmp.Earlier(a.EndsAt, v.now)
 			if firing { // Integrations derive the status from EndsAt.
 				a.EndsAt = time.Time{}
 			}
@@ -166,7 +167,7 @@ func (e *examination) findTicks() bool {
 				e.ticks.first = p.Start // The alert has already waited at its sender.
 			}
 		}
-		end = state.Later(end, e.ticks.after(p.End.Add(-1)))
+		end = timecmp.Later(end, e.ticks.after(p.End.Add(-1)))
 		if end.After(e.now) || e.owes(p.alert, p.Period) {
 			return true
 		}
@@ -176,7 +177,7 @@ func (e *examination) findTicks() bool {
 
 // owes reports whether an alert was due in a period, given that no notification has reported it.
 func (e *examination) owes(a *indexedAlert, p state.Period) bool {
-	tick := e.ticks.upTo(state.Earlier(p.End.Add(-1), e.now))
+	tick := e.ticks.upTo(timecmp.Earlier(p.End.Add(-1), e.now))
 	if tick.Before(p.Start) {
 		return false
 	}
@@ -197,7 +198,7 @@ func (e *examination) owes(a *indexedAlert, p state.Period) bool {
 // compare returns the content of the notification for a tick, and the reason to send it.
 func (e *examination) compare(tick time.Time) (state.Entry, notify.NotifyReason) {
 	entry, g := state.Entry{Tick: tick, ReceiverData: e.last.ReceiverData}, e.stream.group
-	previous := state.Later(e.start, tick.Add(-e.ticks.interval))
+	previous := timecmp.Later(e.start, tick.Add(-e.ticks.interval))
 	var added, resolved, confirmed bool
 	for a := range g.alerts {
 		// A silence also stops a notification that is being retried.

@@ -6,6 +6,7 @@ import (
 
 	"github.com/prometheus/common/model"
 
+	"github.com/duramendb/duramen/internal/timecmp"
 	"github.com/duramendb/duramen/ruler/rulememory"
 )
 
@@ -45,7 +46,7 @@ func (a *Alert) End(hold time.Time) time.Time {
 	if !a.EndedAt.IsZero() {
 		return a.EndedAt
 	}
-	return Later(a.EndsAt, hold)
+	return timecmp.Later(a.EndsAt, hold)
 }
 
 // Periods returns the past periods and the current one. See End for hold.
@@ -83,10 +84,10 @@ func mergeAlerts(own, other *Alert) *Alert {
 	resent := older.EndedAt.IsZero() && older.StartsAt.Equal(newer.StartsAt)
 	resolvedAgain := !older.EndedAt.IsZero() && !newer.EndedAt.IsZero() && older.EndsAt.Equal(newer.EndsAt)
 	if overlaps || resent || resolvedAgain {
-		merged.StartsAt = Earlier(older.StartsAt, newer.StartsAt)
-		merged.FirstSeen = Earlier(older.FirstSeen, newer.FirstSeen)
+		merged.StartsAt = timecmp.Earlier(older.StartsAt, newer.StartsAt)
+		merged.FirstSeen = timecmp.Earlier(older.FirstSeen, newer.FirstSeen)
 		if resolvedAgain {
-			merged.EndedAt = Earlier(older.EndedAt, newer.EndedAt)
+			merged.EndedAt = timecmp.Earlier(older.EndedAt, newer.EndedAt)
 		}
 		if len(newer.Past) == 0 {
 			merged.Past = older.Past

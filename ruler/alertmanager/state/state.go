@@ -14,6 +14,7 @@ import (
 
 	"github.com/prometheus/common/model"
 
+	"github.com/duramendb/duramen/internal/timecmp"
 	"github.com/duramendb/duramen/ruler/alertmanager/amconfig"
 	"github.com/duramendb/duramen/ruler/rulememory"
 )
@@ -146,21 +147,5 @@ func LabelBytes(lset model.LabelSet) (n int64) {
 // replaces its predecessor, even if the clocks of two replicas differ. The instant is random, so that
 // concurrent edits do not tie.
 func After(previous, now time.Time) time.Time {
-	return Later(now, previous.Add(1+rand.N(100*time.Microsecond)))
-}
-
-// Later returns the later of two times.
-func Later(a, b time.Time) time.Time {
-	if a.After(b) {
-		return a
-	}
-	return b
-}
-
-// Earlier returns the earlier of two times.
-func Earlier(a, b time.Time) time.Time {
-	if a.Before(b) {
-		return a
-	}
-	return b
+	return timecmp.Later(now, previous.Add(1+rand.N(100*time.Microsecond)))
 }
