@@ -417,7 +417,11 @@ func BenchmarkAuthorize(b *testing.B) {
 
 	b.ReportAllocs()
 	for b.Loop() {
-		if _, err := g.authorize(r, Policy{Needs: Write}); err != nil {
+		c, err := g.authenticate(r)
+		if err == nil {
+			_, err = g.authorize(r, c, Policy{Needs: Write})
+		}
+		if err != nil {
 			b.Fatal(err)
 		}
 	}

@@ -10,6 +10,15 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
+// Expectation is the write pattern of a credential. If it is empty, the pattern is learned from the writes.
+type Expectation string
+
+// The values of the key "expect" in the credentials file.
+const (
+	Continuous   Expectation = "continuous"
+	Intermittent Expectation = "intermittent"
+)
+
 // Credential describes a client: its name, its tenants and its permissions. A Credential must not
 // be modified.
 type Credential struct {
@@ -22,6 +31,8 @@ type Credential struct {
 	// Only is the selector of the series that the credential may read, or "" for all series. If it is
 	// set, May is Read.
 	Only string
+	// Expect states whether a pause in the credential's writes is a fault.
+	Expect Expectation
 
 	only []*labels.Matcher // the matchers of Only
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/grafana/regexp"
@@ -33,6 +34,7 @@ type credentialEntry struct {
 	Tenants []string      `yaml:"tenants"`
 	May     []string      `yaml:"may"`
 	Secrets []secretEntry `yaml:"secrets"`
+	Expect  Expectation   `yaml:"expect"`
 	// Only is a node, so that a key without a value differs from a missing key. An unset variable in a
 	// template must not grant access to all series.
 	Only yaml.Node `yaml:"only"`
@@ -46,7 +48,8 @@ type secretEntry struct {
 // secret is one token of a credential.
 type secret struct {
 	credential *Credential
-	until      time.Time // the zero time means that the token does not expire
+	until      time.Time     // the zero time means that the token does not expire
+	lastUse    *atomic.Int64 // in Unix seconds; shared by all versions of the file
 }
 
 // secrets holds the tokens of one version of the credentials file.
@@ -110,7 +113,7 @@ func (s secrets) add(entry credentialEntry) error {
 		if other, ok := s[hash]; ok {
 			return fmt.Errorf("token_sha256 is already used by the credential %q", other.credential.Name)
 		}
-		s[hash] = secret{credential, until}
+		s[hash] = secret{credential, until, new(atomic.Int64)}
 	}
 	return nil
 }
@@ -131,6 +134,10 @@ func (e credentialEntry) credential() (*Credential, error) {
 			return nil, err
 		}
 		c.May |= granted
+	}
+
+	if c.Expect = e.Expect; c.Expect != "" && c.Expect != Continuous && c.Expect != Intermittent {
+		return nil, fmt.Errorf("expect is %.20q; must be %s or %s", c.Expect, Continuous, Intermittent)
 	}
 
 	switch forTenants := c.May & tenantPermissions; {

@@ -53,6 +53,8 @@ type Options struct {
 	CheckClock func(time.Time) error
 	// ClusterKeys are the decoded keys of memberlist.encryption_keys. Each key has a RolloutToken.
 	ClusterKeys [][]byte
+	// OnRejectedWrite is called for each rejected request to a route that needs Write. It may be nil.
+	OnRejectedWrite func(RejectedWrite)
 
 	// The remaining fields apply only without a credentials file.
 
@@ -83,6 +85,7 @@ type Guard struct {
 	log     *slog.Logger
 	secrets atomic.Pointer[secrets]
 	rollout map[TokenHash]*Credential
+	removed removedTokens
 
 	// The credentials of all clients if there is no credentials file.
 	anonymous, anonymousOperator *Credential
@@ -136,6 +139,7 @@ func (g *Guard) apply(data []byte) error {
 	if err != nil {
 		return err
 	}
+	g.carryOver(*g.secrets.Load(), parsed)
 	g.secrets.Store(&parsed)
 	g.log.Info("credentials loaded", "file", g.cfg.CredentialsFile, "tokens", len(parsed))
 	return nil
@@ -174,12 +178,9 @@ func (g *Guard) authenticate(r *http.Request) (client, error) {
 	if !ok {
 		return client{}, g.reject(r, reasonUnknownToken, errkind.Unauthenticated, "unknown token")
 	}
-	if s.until.IsZero() {
-		return client{s.credential, user}, nil
-	}
-
 	now := g.opts.Now()
-	if now.Before(s.until) {
+	if s.until.IsZero() || now.Before(s.until) {
+		s.recordUse(now)
 		return client{s.credential, user}, nil
 	}
 	// Prometheus drops its samples after a 401, so a wrong clock must cause a 503 instead.
@@ -198,7 +199,7 @@ func (g *Guard) reject(r *http.Request, reason string, kind errkind.Kind, format
 		g.log.WarnContext(r.Context(), "request rejected by access control",
 			append(requestAttrs(r), "reason", reason, "err", loggable(err.Error()))...)
 	}
-	return err
+	return rejection{err, reason}
 }
 
 // requestAttrs returns the log attributes that describe a request and its sender.

@@ -48,8 +48,15 @@ func (g *Guard) Enforce(p Policy) func(next http.Handler) http.Handler {
 				return
 			}
 
-			ctx, err := g.authorize(r, p)
+			var ctx context.Context
+			c, err := g.authenticate(r)
+			if err == nil {
+				ctx, err = g.authorize(r, c, p)
+			}
 			if err != nil {
+				if p.Needs == Write {
+					g.reportRejectedWrite(r, c.Credential, err)
+				}
 				kind := errkind.Of(err)
 				if kind == errkind.Unauthenticated && g.cfg.Enabled() {
 					// With the scheme Basic, a browser would store the token and attach it to the
@@ -65,12 +72,7 @@ func (g *Guard) Enforce(p Policy) func(next http.Handler) http.Handler {
 }
 
 // authorize checks a request against a policy. It returns the context for the handler.
-func (g *Guard) authorize(r *http.Request, p Policy) (context.Context, error) {
-	c, err := g.authenticate(r)
-	if err != nil {
-		return nil, err
-	}
-
+func (g *Guard) authorize(r *http.Request, c client, p Policy) (_ context.Context, err error) {
 	changes := r.Method != http.MethodGet && r.Method != http.MethodHead
 	needs := p.Needs
 	if changes {
