@@ -10,6 +10,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"unicode"
 
 	"go.yaml.in/yaml/v3"
 )
@@ -138,10 +139,23 @@ func (l *Layers) nextLayer() {
 	})
 }
 
-// suggestSetting returns a hint to append to the error for an unknown setting. The hint suggests a
-// similar name if there is one, and running "duramen -h" otherwise.
+// maxSuggestions limits the names in a hint.
+const maxSuggestions = 4
+
+// suggestSetting returns a hint to append to the error for an unknown setting. The hint suggests the shortest
+// names that contain the unknown name, or else a similar name, or else running "duramen -h".
 func suggestSetting(wrong string, names []string) string {
-	return cmp.Or(DidYouMean(wrong, names), "; duramen -h lists all settings")
+	words := func(name string) string {
+		name = strings.ToLower(strings.TrimPrefix(name, envPrefix))
+		return " " + strings.Join(strings.FieldsFunc(name, unicode.IsPunct), " ") + " "
+	}
+	longer := slices.DeleteFunc(slices.Clone(names),
+		func(name string) bool { return !strings.Contains(words(name), words(wrong)) })
+	if len(longer) == 0 {
+		return cmp.Or(DidYouMean(wrong, names), "; duramen -h lists all settings")
+	}
+	slices.SortStableFunc(longer, func(a, b string) int { return len(a) - len(b) })
+	return "; did you mean " + strings.Join(longer[:min(len(longer), maxSuggestions)], " or ") + "?"
 }
 
 func isBool(f *flag.Flag) bool {

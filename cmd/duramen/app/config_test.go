@@ -190,6 +190,7 @@ func TestInvalidSettings(t *testing.T) {
 			name: "unknown flag", args: []string{"-log.levle=info"},
 			want: []string{"-log.levle: unknown flag; did you mean -log.level?"},
 		},
+		{name: "part of a name", args: []string{"-retention=30d"}, want: []string{"mean -limits.retention-period or"}},
 		{name: "an action", args: []string{"-config.chekc"}, want: []string{"did you mean -config.check?"}},
 		{
 			name: "unknown flag with a value", args: []string{"-zzz", "7"},
