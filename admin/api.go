@@ -38,6 +38,8 @@ type Process struct {
 	Roles     []ring.Role
 	StartTime time.Time
 	DataDir   string
+	// MemoryLimit is the memory limit of the process, in bytes.
+	MemoryLimit int64
 	// FormatLevel is the newest format level that this build supports.
 	FormatLevel int
 	// RequiresTokens is true if the process has a credentials file.
@@ -88,6 +90,8 @@ func New(p Process) *API {
 	if p.Ingester != nil {
 		memberrpc.Handle(p.Members, unshippedMethod, a.reportUnshipped)
 		memberrpc.Handle(p.Members, levelMethod, a.reportLevel)
+		memberrpc.Handle(p.Members, flushMethod,
+			memberrpc.HTTPHandler(http.MethodPost, p.Ingester.FlushHandler().ServeHTTP))
 	}
 	if p.Compactor != nil {
 		memberrpc.Handle(p.Members, compactionMethod, a.reportCompaction)

@@ -35,6 +35,19 @@ func (a *API) reportCompaction(_ context.Context, params url.Values) (*compactor
 	return a.proc.Compactor.View(params.Get("tenant")), nil
 }
 
+// IngestersMayHold reports whether an ingester has data of a tenant that is not uploaded yet, or has not
+// responded.
+func (a *API) IngestersMayHold(ctx context.Context, tenantID string) bool {
+	responses, missing := memberrpc.CallAll(ctx, a.proc.Members, unshippedMethod, url.Values{"tenant": {tenantID}},
+		ring.RoleIngester)
+	for _, r := range responses {
+		if r.Value.Series > 0 || len(r.Value.Blocks) > 0 || len(r.Value.Corrupt) > 0 {
+			return true
+		}
+	}
+	return len(missing) > 0
+}
+
 // Inventory is the response of GET /api/v1/blocks. It lists a tenant's blocks and the data that
 // ingesters have not uploaded yet.
 type Inventory struct {

@@ -13,6 +13,7 @@ import (
 	"github.com/duramendb/duramen/internal/fsutil"
 	"github.com/duramendb/duramen/internal/health"
 	"github.com/duramendb/duramen/internal/httpserver"
+	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/ring/gossip"
 	"github.com/duramendb/duramen/ring/memberrpc"
 )
@@ -43,6 +44,11 @@ type ProcessHealth struct {
 	// unknown.
 	DiskFree int64 `json:"disk_free_bytes"`
 	DiskSize int64 `json:"disk_size_bytes"`
+	// MemoryLive is the memory that garbage collection cannot free, MemoryHeld is all memory of the Go
+	// runtime, and MemoryLimit is the limit of the process. Release 0.2.0 does not report these bytes.
+	MemoryLive  int64 `json:"memory_live_bytes,omitempty"`
+	MemoryHeld  int64 `json:"memory_held_bytes,omitempty"`
+	MemoryLimit int64 `json:"memory_limit_bytes,omitempty"`
 	// RejectsWrites is the reason why the ingester rejects writes, or "" if it accepts them.
 	RejectsWrites string `json:"rejects_writes,omitempty"`
 	// RequiresTokens is true if the instance has a credentials file.
@@ -64,6 +70,8 @@ func (a *API) reportHealth(ctx context.Context, params url.Values) (ProcessHealt
 	if a.proc.Gossip != nil {
 		h.RingVersion = versionText(a.proc.Gossip)
 	}
+	used := memory.ReadUsage()
+	h.MemoryLive, h.MemoryHeld, h.MemoryLimit = used.Live, used.Held, a.proc.MemoryLimit
 	h.Checks = a.checks.get(ctx, a.proc.Monitor.CheckAll)
 
 	// On a single node, the writes check covers the ingester.

@@ -34,6 +34,7 @@ func (a *API) reportTenantUsage(_ context.Context, params url.Values) (usage.Rep
 	if a.proc.Ingester != nil {
 		since, written := a.proc.Ingester.Usage(lookback)
 		report.Since, report.Written = since.UnixMilli(), written
+		report.Deleting = a.proc.Ingester.DeletingTenants()
 	}
 	if a.proc.Distributor != nil {
 		report.Rejected = a.proc.Distributor.Rejections()

@@ -19,7 +19,8 @@ import (
 // TenantStats describes one tenant in the response of GET /ingester/tenants.
 type TenantStats struct {
 	Tenant string `json:"tenant"`
-	// State is closed, opening, open, reopening or closing.
+	// State is closed, opening, open, reopening or closing. It is deleting for a tenant that is marked
+	// for deletion.
 	State string `json:"state"`
 	// Corrupt is true if the tenant has a corrupt WAL or a quarantined block. The log and the
 	// tenant's directory have the details.
@@ -47,7 +48,11 @@ func (i *Ingester) TenantStats() []TenantStats {
 	all := i.tenants.all()
 	out := make([]TenantStats, 0, len(all))
 	for _, t := range all {
-		out = append(out, t.stats(i.now()))
+		s := t.stats(i.now())
+		if i.tenantDeletions.checkNotDeleted(t.id) != nil {
+			s.State = "deleting"
+		}
+		out = append(out, s)
 	}
 	slices.SortFunc(out, func(a, b TenantStats) int { return cmp.Compare(a.Tenant, b.Tenant) })
 	return out

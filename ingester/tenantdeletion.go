@@ -70,6 +70,14 @@ func newTenantDeletions(bkt bucket.Bucket) *tenantDeletions {
 	return d
 }
 
+// DeletingTenants returns the tenants that are marked for deletion, in any order.
+func (i *Ingester) DeletingTenants() (ids []string) {
+	for id := range *i.tenantDeletions.pending.Load() {
+		ids = append(ids, id)
+	}
+	return ids
+}
+
 // checkNotDeleted returns an errkind.Gone error (HTTP 410) if the tenant is marked for deletion.
 func (d *tenantDeletions) checkNotDeleted(tenantID string) error {
 	if m, ok := (*d.pending.Load())[tenantID]; ok {

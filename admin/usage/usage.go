@@ -25,6 +25,8 @@ type Report struct {
 	Written  []ingester.TenantUsage         `json:"written,omitempty"`
 	Rejected []distributor.TenantRejections `json:"rejected,omitempty"`
 	Stored   []compactor.TenantSize         `json:"stored,omitempty"`
+	// Deleting lists the tenants that are marked for deletion.
+	Deleting []string `json:"deleting,omitempty"`
 	// Queries holds the query statistics of the last hour, by tenant ID.
 	Queries map[string]activity.TenantUse `json:"queries,omitempty"`
 	// Memory holds the memory accounts, by tenant ID.
@@ -75,6 +77,8 @@ type Tenant struct {
 	// LastWrite is the time of the last write, in milliseconds since the Unix epoch. It is 0 if the
 	// tenant has not written since the ingesters started.
 	LastWrite int64 `json:"last_write"`
+	// Deleting is true if the tenant is marked for deletion.
+	Deleting bool `json:"deleting,omitempty"`
 	// Memory is the fullest of the tenant's accounts. It is nil if no process has reported one.
 	Memory *Memory `json:"memory,omitempty"`
 
@@ -136,6 +140,11 @@ func Aggregate(
 			account.Instance = instance
 			if t := byID[id]; t != nil && account.fullerThan(t.Memory) {
 				t.Memory = &account
+			}
+		}
+		for _, id := range report.Deleting {
+			if t := byID[id]; t != nil {
+				t.Deleting = true
 			}
 		}
 		for id, use := range report.Queries {

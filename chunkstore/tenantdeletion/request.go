@@ -124,17 +124,24 @@ func (r *Requests) Status(ctx context.Context, tenantID string) (Status, error) 
 
 // DeleteHandler serves POST /compactor/delete_tenant, which requests the deletion of the calling
 // tenant. Like Cortex and Mimir, it responds with 200 once the request is recorded. The response
-// body is a Status.
-func (r *Requests) DeleteHandler() http.Handler { return handler(r.Delete) }
+// body is a Status. An unknown tenant gets 404.
+func (r *Requests) DeleteHandler(p Presence) http.Handler { return handler(r.ifKnown(p, r.Delete)) }
+
+// PreviewHandler serves GET /compactor/delete_tenant_preview. It is like StatusHandler, but rejects the same
+// tenants as DeleteHandler.
+func (r *Requests) PreviewHandler(p Presence) http.Handler { return handler(r.ifKnown(p, r.Status)) }
 
 // UndeleteHandler serves POST /compactor/undelete_tenant, which cancels the pending deletion of a
 // tenant. It responds with 200 on success, and with 410 if it is too late to cancel.
-func (r *Requests) UndeleteHandler() http.Handler { return handler(r.Undelete) }
+func (r *Requests) UndeleteHandler(p Presence) http.Handler { return handler(r.ifKnown(p, r.Undelete)) }
 
 // StatusHandler serves GET /compactor/delete_tenant_status. The response body is a Status.
 func (r *Requests) StatusHandler() http.Handler { return handler(r.Status) }
 
-func handler(do func(context.Context, string) (Status, error)) http.Handler {
+// operation is a method of Requests.
+type operation func(ctx context.Context, tenantID string) (Status, error)
+
+func handler(do operation) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		tenantID, err := tenant.FromContext(r.Context())
 		var s Status

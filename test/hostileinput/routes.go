@@ -207,7 +207,8 @@ func operatorRoutes() []Route {
 		route("delete-series", "POST ~/api/v1/admin/tsdb/delete_series", storing(matchInputs())).with("?match[]=e"),
 		route("deletions", `POST ~/api/v1/admin/tsdb/clean_tombstones ~/api/v1/admin/tsdb/deletions/*
 			/ruler/delete_tenant_config /compactor/delete_tenant /purger/delete_tenant /compactor/undelete_tenant`),
-		route("flush", "POST /ingester/flush", parameters("tenant wait")),
+		route("flush", "POST /ingester/flush /api/v1/flush", parameters("tenant wait")),
+		route("deletion-preview", "GET /compactor/delete_tenant_preview"),
 		route("compact", "POST /compactor/run", parameters("tenant wait")),
 		route("finalize", "POST /api/v1/upgrade/finalize", parameters("level")),
 		route("log-level", "POST /log-level", parameters("level for")),

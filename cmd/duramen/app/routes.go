@@ -9,6 +9,7 @@ import (
 
 	"github.com/duramendb/duramen/admin"
 	"github.com/duramendb/duramen/chunkstore/reader"
+	"github.com/duramendb/duramen/chunkstore/tenantdeletion"
 	"github.com/duramendb/duramen/distributor/hapair"
 	"github.com/duramendb/duramen/ingester/membership"
 	"github.com/duramendb/duramen/internal/errkind"
@@ -19,7 +20,9 @@ import (
 	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/internal/service"
 	queryapi "github.com/duramendb/duramen/querier/api"
+	"github.com/duramendb/duramen/ruler/alertmanager"
 	"github.com/duramendb/duramen/ruler/alertmanager/amapi"
+	"github.com/duramendb/duramen/ruler/rulestore"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/tenant/auth"
 )
@@ -124,6 +127,7 @@ func (a *App) routes() (table []route) {
 			newRoute("POST", "/api/v1/upgrade/finalize", operate, handlerFunc(a.admin.ServeFinalize)),
 		)
 	}
+	add(newRoute("POST", "/api/v1/flush", operate, handlerFunc(a.admin.ServeFlush)))
 	if a.membership != nil {
 		add(newRoute("GET POST DELETE", "/ingester/prepare-shutdown", operate, a.membership))
 	}
@@ -139,13 +143,19 @@ func (a *App) routes() (table []route) {
 		add(newRoute("POST", "/compactor/run", operate, handlerFunc(a.admin.ServeCompactorRun)))
 	}
 	if d := a.tenantDeletions; d != nil { // Any compactor serves these routes, even if it does not own the tenant.
+		presence := tenantdeletion.Presence{
+			InIngesters: a.admin.IngestersMayHold, Prefixes: []string{rulestore.Prefix, alertmanager.ObjectPrefix},
+		}
 		for _, prefix := range []string{"/compactor", "/purger"} {
 			add(
-				newRoute("POST", prefix+"/delete_tenant", deletes, d.DeleteHandler()),
+				newRoute("POST", prefix+"/delete_tenant", deletes, d.DeleteHandler(presence)),
 				newRoute("GET", prefix+"/delete_tenant_status", read, d.StatusHandler()),
 			)
 		}
-		add(newRoute("POST", "/compactor/undelete_tenant", deletes, d.UndeleteHandler()))
+		add(
+			newRoute("GET", "/compactor/delete_tenant_preview", deletes, d.PreviewHandler(presence)),
+			newRoute("POST", "/compactor/undelete_tenant", deletes, d.UndeleteHandler(presence)),
+		)
 	}
 	for i, r := range table { // The remaining routes do not access the data of tenants.
 		table[i].Handler = a.parameters.Reject(bodyKind(r), apiPrefix, r.Handler)

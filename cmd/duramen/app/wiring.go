@@ -390,6 +390,7 @@ func (a *App) newAdminAPI() *admin.API {
 		Roles:          a.cfg.ringRoles(),
 		StartTime:      a.startTime,
 		DataDir:        a.dataDir.Path(),
+		MemoryLimit:    a.memory.Limit.Bytes,
 		DeletionDelay:  a.cfg.Manifest.DeletionDelay,
 		FiringAlerts:   a.firingBuiltInAlerts,
 		QueryLog:       a.logger("querier"),
