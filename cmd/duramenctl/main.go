@@ -14,7 +14,10 @@ import (
 	"github.com/duramendb/duramen/cmd/duramenctl/blocks"
 	"github.com/duramendb/duramen/cmd/duramenctl/bucket"
 	"github.com/duramendb/duramen/cmd/duramenctl/cli"
+	"github.com/duramendb/duramen/cmd/duramenctl/cluster"
 	"github.com/duramendb/duramen/cmd/duramenctl/compaction"
+	"github.com/duramendb/duramen/cmd/duramenctl/completion"
+	"github.com/duramendb/duramen/cmd/duramenctl/contexts"
 	"github.com/duramendb/duramen/cmd/duramenctl/load"
 	"github.com/duramendb/duramen/cmd/duramenctl/manifest"
 	"github.com/duramendb/duramen/cmd/duramenctl/query"
@@ -22,6 +25,7 @@ import (
 	"github.com/duramendb/duramen/cmd/duramenctl/retention"
 	"github.com/duramendb/duramen/cmd/duramenctl/rollout"
 	"github.com/duramendb/duramen/cmd/duramenctl/rules"
+	"github.com/duramendb/duramen/cmd/duramenctl/series"
 	"github.com/duramendb/duramen/cmd/duramenctl/tenants"
 	"github.com/duramendb/duramen/cmd/duramenctl/token"
 	"github.com/duramendb/duramen/cmd/duramenctl/upgrade"
@@ -42,6 +46,14 @@ func root() cli.Command {
 		Example: "duramenctl query 'up'",
 		Commands: []cli.Command{
 			query.Command(),
+			contexts.Command(),
+			cluster.HealthCommand(),
+			rules.AlertsCommand(),
+			tenants.UsageCommand(),
+			tenants.LimitsCommand(),
+			cluster.FlushCommand(),
+			series.Command(),
+			tenants.GroupCommand(),
 			tenants.Command(),
 			token.Command(),
 			blocks.Command(),
@@ -59,6 +71,7 @@ func root() cli.Command {
 			bucket.Command(),
 			rollout.Command(),
 			upgrade.Command(),
+			completion.Command(root),
 			versionCommand(),
 		},
 	}
@@ -67,6 +80,7 @@ func root() cli.Command {
 func versionCommand() cli.Command {
 	return cli.Command{
 		Name: "version", Summary: "print the version", Example: "duramenctl version",
+		Aliases: []string{"-version", "--version"},
 		Run: func(_ context.Context, env cli.Env, args []string) error {
 			if len(args) > 0 {
 				return cli.Usagef("this command takes no arguments")

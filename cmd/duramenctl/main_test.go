@@ -55,6 +55,8 @@ func TestVersion(t *testing.T) {
 	code, out, errs := runProcess(t, "version")
 	require.Equal(t, cli.ExitOK, code, errs)
 	require.Contains(t, out, "duramenctl ")
+	_, alias, _ := runProcess(t, "--version")
+	require.Equal(t, out, alias)
 	code, _, errs = runProcess(t, "version", "please")
 	require.Equal(t, cli.ExitUsage, code)
 	require.Contains(t, errs, "this command takes no arguments")

@@ -39,8 +39,8 @@ func Command() cli.Command {
 	const example = "duramenctl alertmanager import -from.url=http://localhost:9093 -config-file=alertmanager.yml"
 	var i importer
 	return cli.Command{
-		Name: "alertmanager", Summary: "migrate to the built-in Alertmanager", Example: example,
-		Commands: []cli.Command{{
+		Name: "alertmanager", Summary: "configure and test the built-in Alertmanager", Example: example,
+		Commands: []cli.Command{loadCommand(), testCommand(), {
 			Name: "import", Args: "-from.url=URL [flags]",
 			Summary: "copy the configuration and silences from Alertmanager, Cortex or Mimir",
 			Long: `Copies the unexpired silences of one tenant, then its configuration, and verifies both. The old
@@ -54,7 +54,7 @@ in its API, so it requires -config-file.`,
 func (i *importer) registerFlags(f *flag.FlagSet) {
 	i.to.RegisterFlags(f)
 	var source flag.FlagSet
-	i.from.RegisterURL(&source, "", "Base URL, without an API path. Required.")
+	i.from.RegisterConnection(&source, "", "Base URL, without an API path. Required.")
 	source.StringVar(&i.from.Tenant, "tenant", "", "Tenant ID. Default: the value of -tenant.")
 	source.StringVar(&i.prefix, "prefix", "",
 		"Path before /api/v2. Default: /alertmanager, or no path if -config-file is set.")

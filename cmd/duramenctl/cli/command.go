@@ -31,6 +31,8 @@ type Command struct {
 	Long    string // optional detailed description
 	Example string // at least one complete command line
 
+	Aliases []string // other spellings of Name, which the help omits
+
 	// Flags registers the command's flags and their defaults on a new flag set.
 	Flags func(f *flag.FlagSet)
 	// Run executes the command with the positional arguments args. It must return when ctx is
@@ -45,12 +47,24 @@ type Env struct {
 	Stdout, Stderr io.Writer
 	Terminal       bool // true if Stderr is a terminal
 	Width          int  // width of Stdout in columns, or 0 if it is not a terminal
+	// Variables holds the environment variables, in the format of os.Environ.
+	Variables []string
+}
+
+// Getenv returns the value of an environment variable, or "".
+func (e Env) Getenv(name string) string {
+	for _, variable := range e.Variables {
+		if value, ok := strings.CutPrefix(variable, name+"="); ok {
+			return value
+		}
+	}
+	return ""
 }
 
 // ProcessEnv returns an Env with the standard output, standard error and terminal properties of the
 // current process.
 func ProcessEnv() Env {
-	env := Env{Stdout: os.Stdout, Stderr: os.Stderr}
+	env := Env{Stdout: os.Stdout, Stderr: os.Stderr, Variables: os.Environ()}
 	if size, err := unix.IoctlGetWinsize(int(os.Stdout.Fd()), unix.TIOCGWINSZ); err == nil {
 		env.Width = int(size.Col)
 	}
@@ -95,6 +109,9 @@ func run(ctx context.Context, c Command, path string, args []string, env Env) (s
 		case err != nil:
 			return path, markedError{err, ErrUsage}
 		}
+		if err := applyContext(f, env); err != nil {
+			return path, err
+		}
 		return path, c.Run(ctx, env, rest)
 	}
 
@@ -113,7 +130,7 @@ func run(ctx context.Context, c Command, path string, args []string, env Env) (s
 	name := args[0]
 	names := make([]string, len(c.Commands))
 	for i, next := range c.Commands {
-		if next.Name == name {
+		if next.Name == name || slices.Contains(next.Aliases, name) {
 			return run(ctx, next, path+" "+name, args[1:], env)
 		}
 		names[i] = next.Name

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"text/tabwriter"
 	"time"
+	"unicode"
 
 	"github.com/duramendb/duramen/internal/unitfmt"
 )
@@ -23,6 +24,17 @@ func (t Text) Linef(format string, args ...any) { fmt.Fprintf(t, format+"\n", ar
 
 // Row writes a table row with one column per cell.
 func (t Text) Row(cells ...any) { t.Linef(strings.Repeat("%v\t", len(cells)-1)+"%v", cells...) }
+
+// Printable replaces control characters with spaces. Labels and error messages can contain the text of a
+// tenant, which must not control the operator's terminal.
+func Printable(text string) string {
+	return strings.Map(func(r rune) rune {
+		if unicode.IsControl(r) {
+			return ' '
+		}
+		return r
+	}, text)
+}
 
 // Minimum intervals between progress updates. On a terminal, each update overwrites the previous
 // line. Otherwise, each update is a new line.

@@ -33,19 +33,38 @@ type Server struct {
 	TokenFile                 string
 	Username, PasswordFile    string
 	CAFile, CertFile, KeyFile string
+
+	// NoDefaultContext keeps the current context and DURAMENCTL_URL from selecting the server.
+	NoDefaultContext bool
+
+	token         string // from the environment or a context
+	contextTenant bool   // true if a context supplies the default of Tenant
 }
 
 // RegisterFlags registers the -url, -tenant, authentication and TLS flags on f.
 func (s *Server) RegisterFlags(f *flag.FlagSet) {
-	s.RegisterURL(f, DefaultURL, "Base URL of the Duramen server, without an API path.")
+	s.RegisterDefaultURL(f)
+	s.contextTenant = true
 	f.StringVar(&s.Tenant, "tenant", "",
 		"Tenant ID, sent in the X-Scope-OrgID header. If empty, the server uses the only tenant of the token, or "+
 			"its default tenant. A query can read several tenants, such as 'a|b'.")
 }
 
 // RegisterURL registers the same flags as RegisterFlags, except -tenant. value and usage are the
-// default and the help text of -url.
+// default and the help text of -url. If value is empty, the command has a server only if a flag selects it.
 func (s *Server) RegisterURL(f *flag.FlagSet, value, usage string) {
+	s.RegisterConnection(f, value, usage)
+	f.Var(&contextFlag{server: s}, "context", "Saved context to use, by `name`. See \"duramenctl context\".")
+}
+
+// RegisterDefaultURL calls RegisterURL for a command that always needs a server.
+func (s *Server) RegisterDefaultURL(f *flag.FlagSet) {
+	s.RegisterURL(f, DefaultURL, "Base URL of the Duramen server, without an API path.")
+}
+
+// RegisterConnection is like RegisterURL, but neither contexts nor environment variables apply. Use it for
+// another system, which must not receive a token of Duramen.
+func (s *Server) RegisterConnection(f *flag.FlagSet, value, usage string) {
 	f.StringVar(&s.URL, cmp.Or(s.URLFlag, "url"), value, usage)
 	f.StringVar(&s.TokenFile, "token-file", "", "File with the token for the server. A trailing newline is ignored.")
 	f.StringVar(&s.Username, "basic-auth.username", "", "Username for HTTP basic authentication.")
@@ -115,6 +134,8 @@ func (s *Server) Transport(base *http.Transport) (http.RoundTripper, error) {
 		password, err := readSecret("-basic-auth.password-file", s.PasswordFile)
 		encoded := base64.StdEncoding.EncodeToString([]byte(s.Username + ":" + password))
 		return &authTransport{base, to, "Basic " + encoded}, err
+	case s.token != "":
+		return &authTransport{base, to, "Bearer " + s.token}, nil
 	default:
 		return base, nil
 	}
@@ -223,6 +244,21 @@ func (s *Server) RequestJSON(ctx context.Context, path string, form url.Values, 
 	}
 	if err := json.Unmarshal(res.Body, v); err != nil {
 		return fmt.Errorf("unexpected response from %s%s (check -url): %w", s.URL, path, err)
+	}
+	return nil
+}
+
+// ResolveTenant sets an empty s.Tenant to the tenant that the server would select.
+func (s *Server) ResolveTenant(ctx context.Context) error {
+	if s.Tenant != "" {
+		return nil
+	}
+	var client struct{ Tenant string }
+	if err := s.RequestJSON(ctx, "/api/v1/whoami", nil, &client); err != nil {
+		return err
+	}
+	if s.Tenant = client.Tenant; s.Tenant == "" {
+		return Usagef("-tenant is required, because the server has no default tenant for this client")
 	}
 	return nil
 }

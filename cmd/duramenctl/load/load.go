@@ -44,6 +44,7 @@ type loadFlags struct {
 }
 
 func (s *loadFlags) registerFlags(f *flag.FlagSet) {
+	s.server.NoDefaultContext = true // Synthetic series must not reach a production server by default.
 	s.server.RegisterFlags(f)
 	s.run.register(f)
 	f.StringVar(&s.pushPath, "push-path", "/api/v1/push",

@@ -30,6 +30,7 @@ type verifyFlags struct {
 }
 
 func (s *verifyFlags) registerFlags(f *flag.FlagSet) {
+	s.server.NoDefaultContext = true // The default must match "duramenctl load".
 	s.server.RegisterFlags(f)
 	s.run.register(f)
 	f.StringVar(&s.prefix, "prefix", "/prometheus",

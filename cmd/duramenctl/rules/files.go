@@ -105,7 +105,7 @@ use unsupported features are reported and skipped. The bucket is not modified.`,
 			"-bucket='s3://rules/?endpoint=localhost:9000&region=us-east-1&insecure=true' -dry-run",
 		Flags: func(f *flag.FlagSet) {
 			bucket.RegisterBucket(f)
-			l.server.RegisterURL(f, cli.DefaultURL, "Base URL of the Duramen server, without an API path.")
+			l.server.RegisterDefaultURL(f)
 			f.StringVar(&prefix, "prefix", "rules/", "Object name prefix of the rule groups in the bucket.")
 			f.BoolVar(&l.dryRun, "dry-run", false, `Print the changes without applying them, like "rules diff".`)
 		},

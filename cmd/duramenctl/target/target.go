@@ -44,11 +44,16 @@ type Flags struct {
 // RegisterFlags registers -bucket, -config and -format on f.
 func (s *Flags) RegisterFlags(f *flag.FlagSet) {
 	s.RegisterBucket(f)
+	s.RegisterFormat(f)
+}
+
+// RegisterFormat registers -format on f.
+func (o *Output) RegisterFormat(f *flag.FlagSet) {
 	f.Func("format", "Output `format`: table (default) or json.", func(text string) error {
 		if text != "table" && text != "json" {
 			return fmt.Errorf("unknown format %q: must be table or json", text)
 		}
-		s.JSON = text == "json"
+		o.JSON = text == "json"
 		return nil
 	})
 }

@@ -1,6 +1,3 @@
-// Package tenants implements the "duramenctl tenants" command, which Command returns. By default,
-// the command lists the tenants that a server holds in memory and on its local disk. If a bucket is
-// given, it lists the tenants from the manifests in the bucket instead. It never opens a block.
 package tenants
 
 import (
@@ -21,14 +18,14 @@ func Command() cli.Command {
 	var bucket target.Flags
 	var server cli.Server
 	return cli.Command{
-		Name: "tenants", Args: "[flags]", Summary: "list the tenants on a server or in a bucket",
+		Name: "tenants", Args: "[flags]", Summary: "list the tenants of one ingester or in a bucket",
 		Long: `Lists the tenants on the server, with their active series, ingestion rate and the number of
 blocks that are not yet uploaded. With -bucket or -config, lists the tenants in the bucket
-instead, like "duramenctl manifest show".`,
+instead, like "duramenctl manifest show". For a whole cluster, use "duramenctl tenant list".`,
 		Example: `duramenctl tenants
 duramenctl tenants -bucket=./data/bucket -format=json`,
 		Flags: func(f *flag.FlagSet) {
-			server.RegisterURL(f, cli.DefaultURL, "Base URL of the Duramen server, without an API path.")
+			server.RegisterDefaultURL(f)
 			bucket.RegisterFlags(f)
 		},
 		Run: func(ctx context.Context, env cli.Env, args []string) error {

@@ -35,7 +35,7 @@ token_sha256. The command does not contact a server.`,
 				_, err := fmt.Fprintf(env.Stdout, "token: %s\ntoken_sha256: %s\n", token, auth.HashToken(token))
 				return err
 			}
-			if err := writeToken(output, token); err != nil {
+			if err := WriteFile(output, token); err != nil {
 				return fmt.Errorf("-output: %w", err)
 			}
 			_, err := fmt.Fprintln(env.Stdout, auth.HashToken(token))
@@ -44,9 +44,9 @@ token_sha256. The command does not contact a server.`,
 	}
 }
 
-// writeToken creates a file that only its owner can read. It fails if the file exists, because the
+// WriteFile creates a file that only its owner can read. It fails if the file exists, because the
 // token in that file could not be recovered.
-func writeToken(path, token string) error {
+func WriteFile(path, token string) error {
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return err

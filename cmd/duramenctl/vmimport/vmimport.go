@@ -67,7 +67,8 @@ func (im *importer) command() cli.Command {
 		Flags: func(f *flag.FlagSet) {
 			im.bucketFlags.RegisterBucket(f)
 			im.source.URLFlag = "from"
-			im.source.RegisterURL(f, "", "Base URL of VictoriaMetrics, or a file with the output of its export API.")
+			im.source.RegisterConnection(f, "",
+				"Base URL of VictoriaMetrics, or a file with the output of its export API.")
 			f.StringVar(&im.tenant, "tenant", "anonymous", "Tenant to import the samples for.")
 			f.StringVar(&im.match, "match", "", "Series `selector` for a URL. The default selects all series.")
 			f.StringVar(&im.start, "start", "", "Start `time`, such as 2026-01-01 or -30d.")

@@ -178,7 +178,7 @@ func (w *environment) run(t *testing.T, at, text string) string {
 	if w.duramen != nil {
 		text = strings.ReplaceAll(text, documentedDuramenAddr, strings.TrimPrefix(w.duramen.URL, "http://"))
 		// duramenctl has the documented address as its default.
-		text = strings.ReplaceAll(text, " -token-file ", " -url "+w.duramen.URL+" -token-file ")
+		text = "export DURAMENCTL_URL=" + w.duramen.URL + "\n" + text
 	}
 	if w.prometheus != nil {
 		text = strings.ReplaceAll(text, documentedPrometheusAddr, strings.TrimPrefix(w.prometheus.URL, "http://"))
@@ -193,7 +193,8 @@ func (w *environment) run(t *testing.T, at, text string) string {
 	work := filepath.Join(w.dir, "work")
 	require.NoError(t, os.MkdirAll(work, 0o755))
 	cmd.Dir = work
-	cmd.Env = append(os.Environ(), "PATH="+filepath.Join(w.dir, "bin")+":"+os.Getenv("PATH"), "HOME="+work)
+	cmd.Env = append(os.Environ(), "PATH="+filepath.Join(w.dir, "bin")+":"+os.Getenv("PATH"), "HOME="+work,
+		"XDG_CONFIG_HOME=", "DURAMENCTL_URL=", "DURAMENCTL_TOKEN=")
 	var out, errs strings.Builder
 	cmd.Stdout, cmd.Stderr = &out, &errs
 	require.NoError(t, cmd.Run(), "%s\n%s\n%s%s", at, text, out.String(), errs.String())

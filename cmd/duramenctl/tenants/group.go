@@ -1,0 +1,19 @@
+// Package tenants implements the duramenctl commands that manage tenants and report on them.
+package tenants
+
+import (
+	"github.com/duramendb/duramen/cmd/duramenctl/cli"
+)
+
+// GroupCommand returns the "tenant" command group.
+func GroupCommand() cli.Command {
+	return cli.Command{
+		Name: "tenant", Summary: "create, list and delete tenants", Example: "duramenctl tenant list",
+		Commands: []cli.Command{
+			listCommand(),
+			createCommand(),
+			deleteCommand(),
+			undeleteCommand(),
+		},
+	}
+}
