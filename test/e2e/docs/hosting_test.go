@@ -2,9 +2,13 @@ package docs
 
 import (
 	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -19,12 +23,20 @@ const hostingPage = "docs/how-to/host-teams.md"
 
 // TestHostTwoTeams follows the hosting guide with a real Prometheus. It shortens the page's intervals.
 func TestHostTwoTeams(t *testing.T) {
+	var notified atomic.Bool
+	webhook := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		if body, _ := io.ReadAll(r.Body); strings.Contains(string(body), "checkout is down.") {
+			notified.Store(true)
+		}
+	}))
+	t.Cleanup(webhook.Close)
 	s := newProcedure(t, hostingPage, "host teams")
-	s.step()
-	require.Contains(t, s.step(), "configuration is valid")
+	s.step("networks: []", "networks: [127.0.0.1/32]", "limits:", "limits:\n  rule_query_offset: 0s")
+	require.Contains(t, s.step(), "shop-prometheus.token")
 	config, err := os.ReadFile(filepath.Join(s.work, "duramen.yaml"))
 	require.NoError(t, err)
-	s.startNode(string(config) + "  rule_query_offset: 0s\n")
+	s.startNode(string(config))
+	s.step()
 
 	prometheus := s.config("15s", "1s", "http://"+documentedDuramenAddr, s.duramen.URL, "localhost:9999", "127.0.0.1:1")
 	binary, err := process.Tool("prometheus")
@@ -34,11 +46,11 @@ func TestHostTwoTeams(t *testing.T) {
 	require.NoError(t, err)
 	processtest.Start(t, spec)
 
-	s.repeatStepUntil(`job="checkout"`)
-	require.Contains(t, s.failingStep(1), `credential "search-team" does not cover tenant "shop"`)
-	s.step("15s", "1s")
-	s.repeatStepUntil(`"summary":"checkout is down."},"state":"firing"`)
-	require.Regexp(t, `"tenant":"shop".*"max_series":500000`, s.step())
+	require.Contains(t, s.step("15s", "1s", "5s", "0s", "https://chat.example.net", webhook.URL), ": sent")
+	s.repeatStepUntil("checkout is down.")
+	poll.Until(t, notified.Load, time.Minute, 100*time.Millisecond)
+	require.Contains(t, s.failingStep(1), `credential "shop-team" does not cover tenant "search"`)
+	require.Regexp(t, `shop +active .* 500000 `, s.step())
 }
 
 // repeatStepUntil runs the next shell block of the procedure until its output contains a text.

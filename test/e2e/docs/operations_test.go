@@ -182,7 +182,7 @@ func TestDeleteSeries(t *testing.T) {
 	s.write(5)
 	s.requireAll(15)
 	list := s.step()
-	require.Contains(t, list, `"match":["m"]`)
+	require.Regexp(t, `(?m)^\d+ +first sample .* m$`, list)
 	require.Empty(t, s.values(), "samples must be deleted from both the head and the bucket")
 	s.stop()
 	s.startNode("")
