@@ -200,6 +200,18 @@ groups:
             The file is unreadable or invalid. The previous credentials still apply, so revoked tokens are still
             accepted and new tokens are rejected. Check /healthz for the error, and correct the file.
 
+      - alert: DuramenIssuerKeysUnavailable
+        expr: duramen_health_check_status{check="issuer keys"} > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          runbook_url: >-
+            https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramenissuerkeysunavailable
+          summary: Duramen on {{ $labels.instance }} cannot update the signing keys of a JWT issuer.
+          description: >-
+            JWTs with a new key get status 503, withdrawn keys are still accepted, and logins may fail. Check /healthz
+            for the issuer and the error.
+
       - alert: DuramenInstanceWithoutCredentials
         expr: duramen_auth_credentials_hash == 0 and on (cluster, namespace, job) duramen_auth_credentials_hash != 0
         for: 15m
@@ -243,7 +255,7 @@ groups:
           duramen_health_check_status{
             check!~"writes|ingester writes|disk space|file descriptors|bucket|bucket writes",
             check!~"memory pressure|tenant memory|ha pairs|series writers|merged streams|block repairs|backup",
-            check!~"zones|peers|credentials|limits|tenant limits|rules|rule groups|alertmanager"
+            check!~"zones|peers|credentials|issuer keys|limits|tenant limits|rules|rule groups|alertmanager"
           } > 0
           unless (
             duramen_health_check_status{check="metric metadata"}

@@ -618,6 +618,7 @@ tests:
       - {series: 'duramen_health_check_status{check="peers", instance="a"}', values: 0x10 1x10}
       - {series: 'duramen_health_check_status{check="limits", instance="a"}', values: 0x10 1x10}
       - {series: 'duramen_health_check_status{check="credentials", instance="a"}', values: 0x10 1x10}
+      - {series: 'duramen_health_check_status{check="issuer keys", instance="a"}', values: 0x10 1x10}
       - {series: 'duramen_health_check_status{check="alertmanager", instance="a"}', values: 0x10 1x10}
       - {series: 'duramen_health_check_status{check="ingester writes", instance="b"}', values: 0x10 2x10}
     alert_rule_test:
@@ -629,6 +630,7 @@ tests:
       - {eval_time: 10m, alertname: DuramenMembersUnreachable}
       - {eval_time: 10m, alertname: DuramenOverridesNotLoaded}
       - {eval_time: 10m, alertname: DuramenCredentialsNotLoaded}
+      - {eval_time: 12m, alertname: DuramenIssuerKeysUnavailable}
       - {eval_time: 10m, alertname: DuramenAlertmanagerUnreachable}
       - {eval_time: 20m, alertname: DuramenHealthCheckFailing}
     promql_expr_test:
@@ -643,6 +645,7 @@ tests:
           - {labels: '{alertname="DuramenMembersUnreachable"}', value: 1}
           - {labels: '{alertname="DuramenOverridesNotLoaded", instance="a"}', value: 1}
           - {labels: '{alertname="DuramenCredentialsNotLoaded", instance="a"}', value: 1}
+          - {labels: '{alertname="DuramenIssuerKeysUnavailable", instance="a"}', value: 1}
           - {labels: '{alertname="DuramenAlertmanagerUnreachable", instance="a"}', value: 1}
           - {labels: '{alertname="DuramenWritesFailing", instance="b"}', value: 1}
 

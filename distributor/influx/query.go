@@ -25,7 +25,8 @@ type queryHandler struct {
 }
 
 func (h queryHandler) serve(w http.ResponseWriter, r *http.Request) {
-	identified := r.Header.Get("Authorization") != "" || r.Header.Get(tenant.HeaderName) != ""
+	hasCertificate := r.TLS != nil && len(r.TLS.VerifiedChains) > 0
+	identified := hasCertificate || r.Header.Get("Authorization") != "" || r.Header.Get(tenant.HeaderName) != ""
 	switch q := strings.TrimSpace(r.FormValue("q")); {
 	case q == "" && r.Method != http.MethodPost && r.URL.Path == "/query":
 		httpserver.Redirect("graph").ServeHTTP(w, r)

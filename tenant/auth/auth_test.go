@@ -356,6 +356,7 @@ func TestLogsAreBoundedAndContainNoToken(t *testing.T) {
 
 func FuzzCredentialsFile(f *testing.F) {
 	f.Add([]byte(testFile))
+	f.Add([]byte("issuers: [{name: i, url: 'https://i', audiences: [a]}]\n" + identityFile))
 	f.Add([]byte("credentials: [&a {name: x, secrets: [{until: 2030-01-01T00:00:00Z}]}, *a, ~]"))
 	f.Add([]byte("credentials:\n" + entry("x", "[a]", `[read], only: 'up{a=~"b|c", "d.e"!=""}'`)))
 	f.Fuzz(func(t *testing.T, data []byte) {
@@ -363,8 +364,8 @@ func FuzzCredentialsFile(f *testing.F) {
 		if err != nil {
 			return
 		}
-		require.NotContains(t, parsed, HashToken(""))
-		for _, s := range parsed {
+		require.NotContains(t, parsed.secrets, HashToken(""))
+		for _, s := range parsed.secrets {
 			require.NotEmpty(t, s.credential.Name)
 			require.NotZero(t, s.credential.May)
 			require.Equal(t, s.credential.Only == "", len(s.credential.only) == 0)
@@ -417,7 +418,7 @@ func BenchmarkAuthorize(b *testing.B) {
 
 	b.ReportAllocs()
 	for b.Loop() {
-		c, err := g.authenticate(r)
+		c, err := g.authenticate(r, Policy{Needs: Write})
 		if err == nil {
 			_, err = g.authorize(r, c, Policy{Needs: Write})
 		}

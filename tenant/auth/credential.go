@@ -34,7 +34,10 @@ type Credential struct {
 	// Expect states whether a pause in the credential's writes is a fault.
 	Expect Expectation
 
-	only []*labels.Matcher // the matchers of Only
+	only     []*labels.Matcher // the matchers of Only
+	position int               // in the credentials file
+	// tenantFrom is the claim that holds the tenant ID, or "". A request gets a copy that has only this tenant.
+	tenantFrom string
 }
 
 // Covers reports whether the credential's permissions apply to a tenant.
@@ -69,6 +72,8 @@ func ClientKey(r *http.Request) string {
 	switch c, ok := r.Context().Value(contextKey{}).(*Credential); {
 	case !ok:
 		return ""
+	case c.tenantFrom != "": // The issuer assigns the tenant, and one tenant must not use the share of others.
+		return "credential " + c.Name + " " + c.Tenants[0]
 	case c.Name != "":
 		return "credential " + c.Name // A tenant ID has no spaces, so the keys cannot collide.
 	default:

@@ -16,6 +16,7 @@ import (
 
 	"github.com/duramendb/duramen/internal/settings"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/tenant/auth/oidc"
 )
 
 // maxNameLength limits the name of a credential, in bytes.
@@ -26,6 +27,7 @@ var unquotedStar = regexp.MustCompile(`[\[\s,]\*[\]\s,]`)
 
 // credentialsFile is the YAML structure of the credentials file.
 type credentialsFile struct {
+	Issuers     []oidc.Config      `yaml:"issuers"`
 	Credentials *[]credentialEntry `yaml:"credentials"`
 }
 
@@ -38,6 +40,10 @@ type credentialEntry struct {
 	// Only is a node, so that a key without a value differs from a missing key. An unset variable in a
 	// template must not grant access to all series.
 	Only yaml.Node `yaml:"only"`
+
+	Identities []identityEntry `yaml:"identities"`
+	// TenantFrom is a node for the same reason. Without it, the credential has all of Tenants.
+	TenantFrom yaml.Node `yaml:"tenant_from"`
 }
 
 type secretEntry struct {
@@ -55,8 +61,15 @@ type secret struct {
 // secrets holds the tokens of one version of the credentials file.
 type secrets map[TokenHash]secret
 
+// parsedFile is one version of the credentials file.
+type parsedFile struct {
+	secrets    secrets
+	issuers    []oidc.Config
+	identities identities
+}
+
 // parseFile parses and validates a credentials file. It returns the errors of all entries.
-func parseFile(data []byte) (secrets, error) {
+func parseFile(data []byte) (*parsedFile, error) {
 	// The errors of the YAML decoder quote the file, and they appear in logs and in /healthz.
 	if line := lineWithToken(data); line > 0 {
 		return nil, fmt.Errorf("line %d contains a token; the file must contain only its hash, as token_sha256", line)
@@ -72,10 +85,11 @@ func parseFile(data []byte) (secrets, error) {
 		return nil, errors.New(`the top-level key "credentials" is missing or has no list`)
 	}
 
-	all, names := secrets{}, map[string]bool{}
-	var errs []error
+	all := &parsedFile{secrets{}, file.Issuers, newIdentities(file.Issuers)}
+	names := map[string]bool{}
+	errs := []error{oidc.Validate(file.Issuers)}
 	for i, entry := range *file.Credentials {
-		err := all.add(entry)
+		err := all.add(entry, i)
 		if err == nil && names[entry.Name] {
 			err = errors.New("name is used by another credential")
 		}
@@ -95,25 +109,32 @@ func lineWithToken(data []byte) int {
 	return 0
 }
 
-// add validates an entry of the file and adds its tokens.
-func (s secrets) add(entry credentialEntry) error {
+// add validates an entry of the file and adds its tokens and identities.
+func (f *parsedFile) add(entry credentialEntry, position int) error {
 	credential, err := entry.credential()
 	if err != nil {
 		return err
 	}
-	if len(entry.Secrets) == 0 {
-		return errors.New("secrets is empty; create a token with duramenctl token, or remove the credential")
+	credential.position = position
+	if len(entry.Secrets)+len(entry.Identities) == 0 {
+		return errors.New("secrets is empty; create a token with duramenctl token, add identities, or remove the " +
+			"credential")
 	}
 
+	for i, e := range entry.Identities {
+		if err := f.identities.add(e, credential); err != nil {
+			return fmt.Errorf("identity %d: %w", i+1, err)
+		}
+	}
 	for _, e := range entry.Secrets {
 		hash, until, err := e.parse()
 		if err != nil {
 			return err
 		}
-		if other, ok := s[hash]; ok {
+		if other, ok := f.secrets[hash]; ok {
 			return fmt.Errorf("token_sha256 is already used by the credential %q", other.credential.Name)
 		}
-		s[hash] = secret{credential, until, new(atomic.Int64)}
+		f.secrets[hash] = secret{credential, until, new(atomic.Int64)}
 	}
 	return nil
 }
@@ -140,10 +161,19 @@ func (e credentialEntry) credential() (*Credential, error) {
 		return nil, fmt.Errorf("expect is %.20q; must be %s or %s", c.Expect, Continuous, Intermittent)
 	}
 
+	if !e.TenantFrom.IsZero() {
+		if e.TenantFrom.Decode(&c.tenantFrom) != nil || c.tenantFrom == "" {
+			return nil, errors.New("tenant_from must be the name of a claim, or a JSON pointer")
+		}
+		if len(e.Secrets) > 0 {
+			return nil, errors.New("tenant_from cannot be combined with secrets, which have no claims")
+		}
+	}
+
 	switch forTenants := c.May & tenantPermissions; {
 	case c.May == 0:
 		return nil, fmt.Errorf("may is empty; must list one or more of %s", ^Permission(0))
-	case forTenants != 0 && len(c.Tenants) == 0:
+	case forTenants != 0 && len(c.Tenants) == 0 && c.tenantFrom == "":
 		return nil, fmt.Errorf("tenants is empty; must list the tenants for which the credential has %s", forTenants)
 	case e.Only.IsZero():
 		return c, nil

@@ -4,16 +4,19 @@
 // lists tenants and permissions. A Guard wraps each route with a check for the route's permission,
 // and adds the credential and the tenant to the request context.
 //
+// A JWT or a client certificate identifies a Principal instead, who can match several credentials.
+//
 // Without a credentials file, every client may read and write every tenant. The remaining
 // permissions then depend on the setting server.enable_admin_api.
 package auth
 
 import (
+	"context"
 	"flag"
-	"fmt"
 	"log/slog"
 	"net/http"
-	"strings"
+	"path/filepath"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -21,8 +24,9 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 	"golang.org/x/time/rate"
 
-	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/internal/settings/livefile"
+	"github.com/duramendb/duramen/tenant/auth/oidc"
 )
 
 // Config is the auth section of the configuration.
@@ -53,6 +57,8 @@ type Options struct {
 	CheckClock func(time.Time) error
 	// ClusterKeys are the decoded keys of memberlist.encryption_keys. Each key has a RolloutToken.
 	ClusterKeys [][]byte
+	// KeysDir stores the last keys of the JWT issuers. If it is empty, they are not saved.
+	KeysDir string
 	// OnRejectedWrite is called for each rejected request to a route that needs Write. It may be nil.
 	OnRejectedWrite func(RejectedWrite)
 
@@ -66,15 +72,6 @@ type Options struct {
 	AdminAPISetting string
 }
 
-// Values of the reason label of the metric for rejected requests.
-const (
-	reasonNoToken      = "no_token"
-	reasonUnknownToken = "unknown_token"
-	reasonExpiredToken = "expired_token"
-	reasonPermission   = "permission"
-	reasonTenant       = "tenant"
-)
-
 // Guard authenticates and authorizes HTTP requests. It is safe for concurrent use.
 type Guard struct {
 	// File reloads the credentials file. The Guard rejects all tokens until the first load.
@@ -86,6 +83,9 @@ type Guard struct {
 	secrets atomic.Pointer[secrets]
 	rollout map[TokenHash]*Credential
 	removed removedTokens
+
+	issuers   *oidc.Manager
+	directory atomic.Pointer[directory]
 
 	// The credentials of all clients if there is no credentials file.
 	anonymous, anonymousOperator *Credential
@@ -108,13 +108,15 @@ func NewGuard(cfg Config, opts Options, log *slog.Logger, reg prometheus.Registe
 				"their tenant.",
 		}, []string{"reason"}),
 	}
-	for _, reason := range []string{
-		reasonNoToken, reasonUnknownToken, reasonExpiredToken, reasonPermission, reasonTenant,
-	} {
+	for _, reason := range reasons {
 		g.rejected.WithLabelValues(reason)
 		g.logLimit[reason] = rate.NewLimiter(rate.Every(10*time.Second), 10)
 	}
 
+	g.issuers = oidc.NewManager(oidc.Options{
+		ConfigDir: filepath.Dir(cfg.CredentialsFile), KeysDir: opts.KeysDir, Now: opts.Now,
+	}, log, reg)
+	g.directory.Store(newDirectory(identities{}, g.issuers.Configure(nil)))
 	g.secrets.Store(&secrets{})
 	g.File = livefile.New(livefile.Options{
 		Path: cfg.CredentialsFile, Setting: "auth.credentials_file", Period: opts.ReloadPeriod,
@@ -139,80 +141,31 @@ func (g *Guard) apply(data []byte) error {
 	if err != nil {
 		return err
 	}
-	g.carryOver(*g.secrets.Load(), parsed)
-	g.secrets.Store(&parsed)
-	g.log.Info("credentials loaded", "file", g.cfg.CredentialsFile, "tokens", len(parsed))
+	g.carryOver(*g.secrets.Load(), parsed.secrets)
+	g.directory.Store(newDirectory(parsed.identities, g.issuers.Configure(parsed.issuers)))
+	g.secrets.Store(&parsed.secrets)
+	g.log.Info("credentials loaded", "file", g.cfg.CredentialsFile, "tokens", len(parsed.secrets),
+		"issuers", len(parsed.issuers))
 	return nil
 }
 
-// client is an authenticated request's credential, and its user name if it uses basic authentication.
-type client struct {
-	*Credential
-
-	user string
+// Service returns a service that loads the credentials file, and then keeps the file and the keys of
+// its issuers up to date. An unreachable issuer does not delay the start.
+func (g *Guard) Service() *service.Service {
+	return service.NewService("auth.credentials_file", service.Phases{
+		Starting: func(context.Context) error { return g.Reload() },
+		Running: func(ctx context.Context) error {
+			var wg sync.WaitGroup
+			defer wg.Wait()
+			wg.Go(func() { g.issuers.Run(ctx) })
+			return g.Run(ctx)
+		},
+	})
 }
 
-// authenticate returns the client that sent r. It does not read the body.
-func (g *Guard) authenticate(r *http.Request) (client, error) {
-	if token := r.Header.Get(RolloutHeader); token != "" {
-		if c, ok := g.rollout[HashToken(token)]; ok {
-			return client{Credential: c}, nil
-		}
-		return client{}, g.reject(r, reasonUnknownToken, errkind.Unauthenticated,
-			"the rollout token does not match a key in memberlist.encryption_keys")
-	}
-	if !g.cfg.Enabled() {
-		if g.opts.AdminAPI(r) {
-			return client{Credential: g.anonymousOperator}, nil
-		}
-		return client{Credential: g.anonymous}, nil
-	}
+// CheckKeys is the health check of the keys of all issuers.
+func (g *Guard) CheckKeys() error { return g.issuers.Check() }
 
-	token, user := requestToken(r)
-	if token == "" {
-		return client{}, g.reject(r, reasonNoToken, errkind.Unauthenticated,
-			`missing token: send it in the header "Authorization: Bearer TOKEN", or as the basic auth password`)
-	}
-	// The lookup time depends only on the hash, which reveals nothing about a valid token.
-	s, ok := (*g.secrets.Load())[HashToken(token)]
-	if !ok {
-		return client{}, g.reject(r, reasonUnknownToken, errkind.Unauthenticated, "unknown token")
-	}
-	now := g.opts.Now()
-	if s.until.IsZero() || now.Before(s.until) {
-		s.recordUse(now)
-		return client{s.credential, user}, nil
-	}
-	// Prometheus drops its samples after a 401, so a wrong clock must cause a 503 instead.
-	if err := g.opts.CheckClock(now); err != nil {
-		return client{}, errkind.New(errkind.Unavailable, "cannot check the expiry of the token: %w", err)
-	}
-	return client{}, g.reject(r, reasonExpiredToken, errkind.Unauthenticated,
-		"the token of credential %q expired at %s", s.credential.Name, s.until.Format(time.RFC3339))
-}
-
-// reject counts a rejected request, logs it unless there are too many, and returns its error.
-func (g *Guard) reject(r *http.Request, reason string, kind errkind.Kind, format string, args ...any) error {
-	err := errkind.New(kind, format, args...)
-	g.rejected.WithLabelValues(reason).Inc()
-	if g.logLimit[reason].Allow() {
-		g.log.WarnContext(r.Context(), "request rejected by access control",
-			append(requestAttrs(r), "reason", reason, "err", loggable(err.Error()))...)
-	}
-	return rejection{err, reason}
-}
-
-// requestAttrs returns the log attributes that describe a request and its sender.
-func requestAttrs(r *http.Request) []any {
-	attrs := []any{"method", r.Method, "path", loggable(r.URL.Path), "client", r.RemoteAddr}
-	if forwarded := r.Header.Values("X-Forwarded-For"); len(forwarded) > 0 {
-		attrs = append(attrs, "forwarded_for", loggable(strings.Join(forwarded, ", ")))
-	}
-	return attrs
-}
-
-// loggable shortens text that a client controls. It also removes tokens, because a misconfigured
-// client may send its token as a tenant ID or in the URL.
-func loggable(text string) string {
-	return fmt.Sprintf("%.500s", tokenPattern.ReplaceAllString(text, "<token>"))
-}
+// CheckIssuerFiles loads the files that the issuers refer to. A reload does not depend on these files,
+// because a missing file must not block the revocation of a token.
+func (g *Guard) CheckIssuerFiles(ctx context.Context) error { return g.issuers.CheckFiles(ctx) }

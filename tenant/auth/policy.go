@@ -3,6 +3,8 @@ package auth
 import (
 	"cmp"
 	"context"
+	"errors"
+	"fmt"
 	"net/http"
 	"slices"
 	"strings"
@@ -49,13 +51,17 @@ func (g *Guard) Enforce(p Policy) func(next http.Handler) http.Handler {
 			}
 
 			var ctx context.Context
-			c, err := g.authenticate(r)
+			c, err := g.authenticate(r, p)
 			if err == nil {
 				ctx, err = g.authorize(r, c, p)
 			}
 			if err != nil {
+				g.recordRejection(r, c.principal, err)
+				if errors.Is(err, errStaleConnection) {
+					w.Header().Set("Connection", "close")
+				}
 				if p.Needs == Write {
-					g.reportRejectedWrite(r, c.Credential, err)
+					g.reportRejectedWrite(r, c, err)
 				}
 				kind := errkind.Of(err)
 				if kind == errkind.Unauthenticated && g.cfg.Enabled() {
@@ -72,7 +78,40 @@ func (g *Guard) Enforce(p Policy) func(next http.Handler) http.Handler {
 }
 
 // authorize checks a request against a policy. It returns the context for the handler.
-func (g *Guard) authorize(r *http.Request, c client, p Policy) (_ context.Context, err error) {
+func (g *Guard) authorize(r *http.Request, c client, p Policy) (context.Context, error) {
+	if c.principal == nil {
+		return g.authorizeCredential(r, c, p)
+	}
+
+	// A credential for one tenant must not narrow a list that another credential may see in full.
+	candidates := c.principal.Credentials
+	seesAll := func(c *Credential) bool { return p.AllTenants != 0 && c.May.Has(p.AllTenants) }
+	if i := slices.IndexFunc(candidates, seesAll); i >= 0 {
+		candidates = candidates[i : i+1]
+	}
+
+	var closest error // of the first credential that has the permission, if any
+	for _, c.Credential = range candidates {
+		ctx, err := g.authorizeCredential(r, c, p)
+		if err == nil {
+			return context.WithValue(ctx, principalKey{}, c.principal), nil
+		}
+		if errkind.Of(err) != errkind.Forbidden { // The request is invalid with any credential.
+			return nil, err
+		}
+		if closest == nil || reasonOf(closest) == reasonPermission && reasonOf(err) != reasonPermission {
+			closest = err
+		}
+	}
+	if len(candidates) > 1 {
+		closest = fmt.Errorf("none of the %d credentials of the subject permits the whole request: %w",
+			len(candidates), closest)
+	}
+	return nil, closest
+}
+
+// authorizeCredential is like authorize, but grants only the permissions and tenants of c.Credential.
+func (g *Guard) authorizeCredential(r *http.Request, c client, p Policy) (_ context.Context, err error) {
 	changes := r.Method != http.MethodGet && r.Method != http.MethodHead
 	needs := p.Needs
 	if changes {
@@ -90,7 +129,7 @@ func (g *Guard) authorize(r *http.Request, c client, p Policy) (_ context.Contex
 			scope.Tenants, err = []string{parameter}, tenant.ValidateID(parameter)
 		}
 	} else {
-		err = g.require(r, c, needs)
+		err = g.require(c, needs)
 	}
 
 	var supports tenant.Support
@@ -98,21 +137,22 @@ func (g *Guard) authorize(r *http.Request, c client, p Policy) (_ context.Contex
 		supports = p.Supports
 	}
 	if err == nil && scope.Restricted() && !supports.Restricted {
-		err = g.reject(r, reasonPermission, errkind.Forbidden, "credential %q: %w", c.Name, supports.Check(scope))
+		err = reject(reasonPermission, errkind.Forbidden, "credential %q: %w", c.Name, supports.Check(scope))
 	}
 	if err == nil && needs&tenantPermissions != 0 {
-		scope.Tenants, err = g.selectTenants(r, c, parameter, supports)
+		scope.Tenants, err = g.selectTenants(r, c, needs, parameter, supports)
 	}
 	if err == nil && slices.Contains(scope.Tenants, tenant.System) {
-		err = g.protectSystemTenant(r, c, needs)
+		err = g.protectSystemTenant(c, needs)
 	}
 	if err != nil {
 		return nil, err
 	}
 
 	if changes && needs&(Rules|Silence|Admin|Operate) != 0 {
-		g.log.InfoContext(r.Context(), "change authorized", append(requestAttrs(r), "query", loggable(r.URL.RawQuery),
-			"credential", c.Name, "permission", needs.String(), "tenant", loggable(scope.Name()))...)
+		g.log.InfoContext(r.Context(), "change authorized", append(requestAttrs(r, c.principal),
+			"query", loggable(r.URL.RawQuery), "credential", c.Name, "permission", needs.String(),
+			"tenant", loggable(scope.Name()))...)
 	}
 
 	ctx := context.WithValue(r.Context(), contextKey{}, c.Credential)
@@ -124,28 +164,28 @@ func (g *Guard) authorize(r *http.Request, c client, p Policy) (_ context.Contex
 }
 
 // require returns an errkind.Forbidden error unless the client has a permission.
-func (g *Guard) require(r *http.Request, c client, needs Permission) error {
+func (g *Guard) require(c client, needs Permission) error {
 	switch {
 	case c.May.Has(needs):
 		return nil
 	case g.cfg.Enabled():
-		return g.reject(r, reasonPermission, errkind.Forbidden,
+		return reject(reasonPermission, errkind.Forbidden,
 			"credential %q lacks the permission %q; it has: %s", c.Name, needs, c.May)
 	default:
-		return g.reject(r, reasonPermission, errkind.Forbidden,
+		return reject(reasonPermission, errkind.Forbidden,
 			"this request requires the admin API (server.enable_admin_api is %s); true enables it for all requests, "+
 				"auto only for direct requests to a loopback listener", g.opts.AdminAPISetting)
 	}
 }
 
 // protectSystemTenant rejects requests that could add false samples to the system tenant, or mute its alerts.
-func (g *Guard) protectSystemTenant(r *http.Request, c client, needs Permission) error {
+func (g *Guard) protectSystemTenant(c client, needs Permission) error {
 	switch needs {
 	case Write:
-		return g.reject(r, reasonTenant, errkind.Forbidden,
+		return reject(reasonTenant, errkind.Forbidden,
 			"tenant %q is reserved for Duramen's own metrics and does not accept writes", tenant.System)
 	case Rules, Silence: // Recording rules write samples.
-		return g.require(r, c, Operate)
+		return g.require(c, Operate)
 	default:
 		return nil
 	}
@@ -166,8 +206,10 @@ func (g *Guard) DefaultTenant(c *Credential) string {
 
 // selectTenants returns the sorted tenants of a request. parameter is the URL parameter "tenant", or
 // "" if the route has none. The result does not depend on whether the tenants exist.
-func (g *Guard) selectTenants(r *http.Request, c client, parameter string, supports tenant.Support) ([]string, error) {
-	text, err := g.requestedTenants(r, c, parameter)
+func (g *Guard) selectTenants(
+	r *http.Request, c client, needs Permission, parameter string, supports tenant.Support,
+) ([]string, error) {
+	text, err := g.requestedTenants(r, c, needs, parameter)
 	if err != nil {
 		return nil, err
 	}
@@ -179,14 +221,14 @@ func (g *Guard) selectTenants(r *http.Request, c client, parameter string, suppo
 		return nil, err
 	}
 	if id := c.firstUncovered(ids); id != "" {
-		return nil, g.reject(r, reasonTenant, errkind.Forbidden, "credential %q does not cover tenant %q", c.Name, id)
+		return nil, reject(reasonTenant, errkind.Forbidden, "credential %q does not cover tenant %q", c.Name, id)
 	}
 	return ids, nil
 }
 
 // requestedTenants returns the tenant ID or the joined IDs that a request selects with its header,
 // its user name or its URL parameter. The caller must validate and authorize the result.
-func (g *Guard) requestedTenants(r *http.Request, c client, parameter string) (string, error) {
+func (g *Guard) requestedTenants(r *http.Request, c client, needs Permission, parameter string) (string, error) {
 	id, err := tenant.HeaderValue(r.Header)
 	if err != nil {
 		return "", err
@@ -197,35 +239,42 @@ func (g *Guard) requestedTenants(r *http.Request, c client, parameter string) (s
 		if id = cmp.Or(id, g.opts.DefaultTenant); id == "" || parameter == "" || parameter == id {
 			return id, nil
 		}
-		return "", g.require(r, c, Operate)
+		return "", g.require(c, Operate)
 	}
 
 	// Some clients support only basic authentication. They select the tenant with the user name.
 	if c.userSelectsTenants() {
 		if id != "" && id != c.user {
-			return "", g.reject(r, reasonTenant, errkind.Forbidden,
+			return "", reject(reasonTenant, errkind.Forbidden,
 				"the basic auth user name selects tenant %.150q, but header %s is %.150q; send only one of the two",
 				c.user, tenant.HeaderName, id)
 		}
 		id = c.user
 	}
 	if id != "" && parameter != "" && id != parameter {
-		return "", g.reject(r, reasonTenant, errkind.Forbidden,
+		return "", reject(reasonTenant, errkind.Forbidden,
 			"the request is for tenant %.150q, but parameter tenant is %.150q", id, parameter)
 	}
 
+	if id == "" && parameter == "" && c.principal != nil {
+		if id = c.principal.DefaultTenant(needs); id == "" {
+			return "", reject(reasonTenant, errkind.Invalid,
+				"missing tenant ID: the subject has several tenants, so set the header %s", tenant.HeaderName)
+		}
+	}
 	if id = cmp.Or(id, parameter, g.DefaultTenant(c.Credential)); id == "" {
-		return "", g.reject(r, reasonTenant, errkind.Invalid,
+		return "", reject(reasonTenant, errkind.Invalid,
 			"missing tenant ID: credential %q covers several tenants, so set the header %s", c.Name, tenant.HeaderName)
 	}
 	return id, nil
 }
 
-// userSelectsTenants reports whether the user name consists of tenants that the credential covers.
+// userSelectsTenants reports whether the user name consists of tenants that the client's credentials cover.
 func (c client) userSelectsTenants() bool {
 	if c.user == "" {
 		return false
 	}
 	ids, err := tenant.SplitIDs(c.user)
-	return err == nil && c.firstUncovered(ids) == ""
+	foreign := func(id string) bool { return !c.Covers(id) && !c.principal.covers(id) }
+	return err == nil && !slices.ContainsFunc(ids, foreign)
 }

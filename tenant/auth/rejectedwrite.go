@@ -2,7 +2,6 @@ package auth
 
 import (
 	"cmp"
-	"errors"
 	"net/http"
 
 	"github.com/duramendb/duramen/internal/errkind"
@@ -26,41 +25,42 @@ type RejectedWrite struct {
 	Reason string
 }
 
-// rejection is an error with the reason under which it was counted.
-type rejection struct {
-	error
-
-	reason string
-}
-
-func (r rejection) Unwrap() error { return r.error }
-
-// reportRejectedWrite calls Options.OnRejectedWrite. c is nil if the request was not authenticated.
+// reportRejectedWrite calls Options.OnRejectedWrite.
 // The tenant header alone never attributes a request, because any client could then raise a tenant's alerts.
-func (g *Guard) reportRejectedWrite(r *http.Request, c *Credential, err error) {
+func (g *Guard) reportRejectedWrite(r *http.Request, sender client, err error) {
 	if g.opts.OnRejectedWrite == nil || r.Method == http.MethodGet || errkind.Of(err) == errkind.Unavailable {
 		return
 	}
-	w := RejectedWrite{Reason: reasonTenant} // A malformed tenant ID is not counted as a rejection.
-	if counted := (rejection{}); errors.As(err, &counted) {
-		w.Reason = counted.reason
-	}
+	w := RejectedWrite{Reason: cmp.Or(reasonOf(err), reasonTenant)} // A malformed tenant ID has no reason.
 
 	token, user := requestToken(r)
-	if c == nil {
-		hash := HashToken(token)
-		if s, ok := (*g.secrets.Load())[hash]; ok {
-			c = s.credential
-		} else if c = g.removed.find(hash); c != nil {
+	c, claimed := sender.Credential, cmp.Or(r.Header.Get(tenant.HeaderName), user)
+	if sender.principal != nil {
+		c = sender.principal.likelyWriter(claimed)
+	} else if c == nil {
+		if c = g.removed.find(HashToken(token)); c != nil {
 			w.Reason = reasonRemovedToken
 		}
 	}
 	if c != nil && c.Name != "" {
 		w.Credential, w.Tenant = c.Name, g.DefaultTenant(c)
-		claimed := cmp.Or(r.Header.Get(tenant.HeaderName), user)
 		if w.Tenant == "" && tenant.ValidateID(claimed) == nil && c.Covers(claimed) {
 			w.Tenant, w.Claimed = claimed, true
 		}
 	}
 	g.opts.OnRejectedWrite(w)
+}
+
+// likelyWriter returns the credential that comes closest to permitting a write to a tenant, or nil.
+func (p *Principal) likelyWriter(tenantID string) (best *Credential) {
+	for _, c := range p.Credentials {
+		writes := c.May.Has(Write)
+		if writes && c.Covers(tenantID) {
+			return c
+		}
+		if best == nil || writes && !best.May.Has(Write) {
+			best = c
+		}
+	}
+	return best
 }

@@ -33,6 +33,8 @@ type Traits struct {
 	Privileged bool
 	// ReadsRules is true if the response grows with the rules and alerts of the tenant.
 	ReadsRules bool
+	// Anonymous is true if the inputs attack the authentication, so that status 401 is expected.
+	Anonymous bool
 	// Clustered is true if only a member of a cluster has the route.
 	Clustered bool
 }
@@ -74,7 +76,7 @@ func Patterns() (patterns []string) {
 // Routes returns all routes. Tests of the router and of the Prometheus API fail if a route is missing.
 func Routes() []Route {
 	return slices.Concat(writeRoutes(), queryRoutes(), ruleRoutes(), alertmanagerRoutes(), statusRoutes(),
-		operatorRoutes())
+		operatorRoutes(), identityRoutes())
 }
 
 // route returns a route for a method and a list of patterns, such as "GET /a /b". A leading "~" stands

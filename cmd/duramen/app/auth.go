@@ -1,6 +1,8 @@
 package app
 
 import (
+	"path/filepath"
+
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/tenant/auth"
 )
@@ -20,6 +22,7 @@ func buildGuard(a *App) (*service.Service, error) {
 		ReloadPeriod:    a.cfg.Limits.ReloadPeriod,
 		Now:             a.now,
 		CheckClock:      a.clock.Check,
+		KeysDir:         filepath.Join(a.dataDir.Path(), "issuer-keys"),
 		ClusterKeys:     keys,
 		DefaultTenant:   a.cfg.defaultTenant(),
 		AdminAPI:        a.cfg.Server.adminEnabled,

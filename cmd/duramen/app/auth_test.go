@@ -149,7 +149,9 @@ func forEachRequest(t *testing.T, args []string, check func(h http.Handler, meth
 		}, args...)...), io.Discard)
 		require.NoError(t, err)
 		t.Cleanup(func() { require.NoError(t, a.close()) })
-		require.NoError(t, a.guard.Reload())
+		guard := a.guard.Service()
+		require.NoError(t, guard.Start(t.Context()))
+		t.Cleanup(func() { require.NoError(t, guard.Stop()) })
 
 		h := accessOnly(t, a)
 		for _, route := range a.routeTable {

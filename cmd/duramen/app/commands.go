@@ -1,6 +1,7 @@
 package app
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -57,7 +58,7 @@ func checkConfig(cfg Config, stdout io.Writer) error {
 		return err
 	}
 	guard := auth.NewGuard(cfg.Auth, auth.Options{}, slog.New(slog.DiscardHandler), nil)
-	if err := errors.Join(limits.Reload(), guard.Reload()); err != nil {
+	if err := errors.Join(limits.Reload(), guard.Reload(), guard.CheckIssuerFiles(context.Background())); err != nil {
 		return err
 	}
 

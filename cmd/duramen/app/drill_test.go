@@ -28,6 +28,7 @@ import (
 	"github.com/duramendb/duramen/tenant/auth"
 	"github.com/duramendb/duramen/test/faketime"
 	"github.com/duramendb/duramen/test/faultproxy"
+	"github.com/duramendb/duramen/test/issuertest"
 	"github.com/duramendb/duramen/test/s3test"
 )
 
@@ -167,6 +168,12 @@ func TestFaultDrill(t *testing.T) {
 			healthz: http.StatusServiceUnavailable, level: ring.LevelWarn,
 		},
 		{
+			name: "unreachable issuer", inject: (*drill).stopIssuer,
+			check: "issuer keys", logged: "fetch of issuer keys failed",
+			alerts:  []string{"DuramenIssuerKeysUnavailable"},
+			healthz: http.StatusOK, level: ring.LevelWarn,
+		},
+		{
 			name: "broken overrides file", inject: overrides("overrides: ["),
 			check: "limits", logged: "file reload failed", alerts: []string{"DuramenOverridesNotLoaded"},
 			healthz: http.StatusServiceUnavailable, level: ring.LevelWarn,
@@ -246,6 +253,7 @@ type drill struct {
 	cfg          Config
 	bucket       *faultproxy.Proxy
 	alertmanager *fakeAlertmanager
+	issuer       *issuertest.Issuer
 	diskFull     atomic.Bool
 
 	tenant  string // receives the writes
@@ -263,6 +271,7 @@ func newDrill(t *testing.T, s3 *s3test.Server) *drill {
 	}
 	d.bucket.AllowUnusedPlans() // The healthy state is a plan too. Each drill checks the symptoms of its fault.
 	d.interceptBucket(nil)
+	d.issuer = issuertest.Start(t)
 	alertmanager := httptest.NewServer(d.alertmanager)
 	t.Cleanup(alertmanager.Close)
 	d.replaceFile("overrides.yaml", validOverrides)
@@ -467,6 +476,19 @@ func (d *drill) interceptBucket(serve func(http.ResponseWriter, *http.Request, h
 	}
 	d.bucket.SetPlan(faultproxy.Always(faultproxy.Func("drill", intercept)))
 	return func() { d.interceptBucket(nil) }
+}
+
+// stopIssuer stops the issuer just after a fetch, when the detection takes longest. Writes must continue.
+func (d *drill) stopIssuer() func() {
+	d.replaceFile("credentials.yaml", "issuers: ["+d.issuer.Entry("i")+"]\n"+
+		strings.Replace(validCredentials, "secrets:", "identities: [{issuer: i, claims: {sub: ada}}], secrets:", 1))
+	d.step()
+	d.issuer.Intercept(func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) })
+	d.faultyClient = func() {
+		d.token = d.issuer.Token(nil)
+		require.Less(d.t, d.push("/api/v1/push", d.tenant, "with_jwt", 1, time.Now()).status, 300)
+	}
+	return func() { d.issuer.Intercept(nil) }
 }
 
 func (d *drill) stopAlertmanager() func() {

@@ -50,6 +50,10 @@ func (a *App) healthChecks() []health.Check {
 				run := bucket.NewWriteCheck(a.guardedBucket).Run
 				checks = append(checks, health.Check{Name: "bucket writes", Run: c.whileRunning(run)})
 			}
+		case "credentials":
+			if a.cfg.Auth.Enabled() {
+				add("issuer keys", a.guard.CheckKeys)
+			}
 		case "compactor":
 			add("block repairs", a.compactor.CheckRepairs)
 			run := c.whileRunning(a.backups.Check)

@@ -15,7 +15,8 @@ import (
 
 // TestEveryHealthCheckHasAnAlertAndIsDocumented also fails if an alert selects a check that does not exist.
 func TestEveryHealthCheckHasAnAlertAndIsDocumented(t *testing.T) {
-	a, err := New(testConfig(t.TempDir(), "-memberlist.join=a:1"), io.Discard)
+	a, err := New(testConfig(t.TempDir(), "-memberlist.join=a:1", writeCredentials(t),
+		"-memberlist.encryption-keys=AAAAAAAAAAAAAAAAAAAAAA=="), io.Discard)
 	require.NoError(t, err)
 	checks := a.healthChecks()
 	require.NoError(t, a.close())

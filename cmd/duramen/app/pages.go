@@ -25,6 +25,7 @@ func (a *App) pageRoutes() []route {
 	table := []route{
 		newRoute("GET", "/{$}", auth.Open, web.StartPage()),
 		newRoute("GET", "/assets/", auth.Open, web.Assets()),
+		newRoute("GET POST", "/api/v1/login", auth.Open, handlerFunc(a.guard.ServeLogin)),
 		newRoute("GET", apiPrefix+"/graph", auth.Open, httpserver.Redirect("../graph")),
 		newRoute("GET", apiPrefix+"/query", auth.Open, httpserver.Redirect("../graph")),
 	}
@@ -32,7 +33,7 @@ func (a *App) pageRoutes() []route {
 		table = append(table, newRoute("GET", "/query", auth.Open, httpserver.Redirect("graph")))
 	}
 	document := web.Page()
-	paths := []string{"/graph", "/alerts", "/cardinality", "/tenants", "/activity", "/storage", "/cluster"}
+	paths := []string{"/graph", "/alerts", "/cardinality", "/tenants", "/activity", "/storage", "/cluster", "/login"}
 	for _, path := range paths {
 		table = append(table, newRoute("GET", path, auth.Open, document))
 	}

@@ -17,6 +17,7 @@ import (
 
 	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/test/hostileinput"
+	"github.com/duramendb/duramen/test/issuertest"
 	"github.com/duramendb/duramen/test/poll"
 )
 
@@ -71,12 +72,13 @@ func TestAmplification(t *testing.T) {
 
 	// Each route has its own server, so routes do not affect each other's figures. t.Setenv rules out t.Parallel.
 	var wg sync.WaitGroup
+	issuer := startIssuer(t)
 	slots := make(chan struct{}, concurrentRoutes)
 	for _, route := range hostileinput.Routes() {
 		slots <- struct{}{}
 		wg.Go(func() {
 			defer func() { <-slots }()
-			t.Run(route.Name, (&search{route: route, allowance: allowance}).runAll)
+			t.Run(route.Name, (&search{route: route, allowance: allowance, issuer: issuer}).runAll)
 		})
 	}
 	wg.Wait()
@@ -99,6 +101,7 @@ func defaultAccount() int64 {
 type search struct {
 	route     hostileinput.Route
 	allowance int64
+	issuer    *issuertest.Issuer
 
 	server   *deployment
 	meter    meter
@@ -124,11 +127,14 @@ func (s *search) start(t *testing.T) {
 	if s.route.Clustered {
 		zones = 3
 	}
-	s.server = deploy(t, zones, *processBytes, args...)
+	s.server = deploy(t, s.issuer, zones, *processBytes, args...)
 	node := s.server.Nodes[0]
 	s.meter, s.caller = meter{node: node}, callerFor(node, measuredTenant, s.route)
 
-	if s.route.Setup != nil {
+	if s.route.Anonymous {
+		s.caller.token = s.issuer.Token(issuertest.Claims{"groups": []string{"shop", "search"}})
+		s.caller.mustSend(t, get(queryPath, "query", "1"))
+	} else if s.route.Setup != nil {
 		s.caller.mustSend(t, s.route.Setup()...)
 		s.meter.cpuUntilIdle(s.meter.cpu())
 	} else if !s.route.Writes && !s.route.Clustered {
@@ -191,7 +197,8 @@ func (s *search) run(t *testing.T, pattern string, input hostileinput.Input) {
 	}
 
 	last := try(1)
-	wrongRequest := last.status == http.StatusUnauthorized || last.status == http.StatusMethodNotAllowed
+	wrongRequest := last.status == http.StatusUnauthorized && !s.route.Anonymous ||
+		last.status == http.StatusMethodNotAllowed
 	if wrongRequest || !input.Invalid && !last.ok() && last.status != statusCanceled {
 		t.Fatalf("the smallest request does not reach its target: %s", last)
 	}

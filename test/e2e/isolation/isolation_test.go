@@ -47,7 +47,8 @@ func testIsolation(t *testing.T, zones int) {
 		t.Skip("needs -isolation.duration")
 	}
 	build(t)
-	d := deploy(t, zones, containerBytes, fmt.Sprint("-ingester.ship-interval=", min(time.Minute, *duration/10)))
+	d := deploy(t, startIssuer(t), zones, containerBytes,
+		fmt.Sprint("-ingester.ship-interval=", min(time.Minute, *duration/10)))
 	defer d.stop(t)
 	v := victim{d, map[string]string{"search": "shop", "shop": "search"}[*attacker]}
 	attacks := append(knownAttacks(t, *attacker), generatedAttacks(t, *attacker)...)

@@ -25,6 +25,7 @@ import (
 	"github.com/duramendb/duramen/test/e2e/process"
 	"github.com/duramendb/duramen/test/e2e/processtest"
 	"github.com/duramendb/duramen/test/hostileinput"
+	"github.com/duramendb/duramen/test/issuertest"
 )
 
 type request = hostileinput.Request
@@ -57,9 +58,17 @@ func build(t *testing.T) {
 	}
 }
 
+func startIssuer(t *testing.T) *issuertest.Issuer {
+	t.Helper()
+	i := issuertest.Start(t)
+	i.Key.ID = hostileinput.IssuerKeyID
+	i.Publish(i.Key)
+	return i
+}
+
 // deploy starts one process in each zone, and kills a process that exceeds memoryLimit. The caller must
 // call stop.
-func deploy(t *testing.T, zones int, memoryLimit int64, args ...string) *deployment {
+func deploy(t *testing.T, issuer *issuertest.Issuer, zones int, memoryLimit int64, args ...string) *deployment {
 	t.Helper()
 	var err error
 	d := &deployment{}
@@ -76,7 +85,7 @@ func deploy(t *testing.T, zones int, memoryLimit int64, args ...string) *deploym
 	d.Cluster, err = cluster.New(cfg)
 	require.NoError(t, err)
 	for _, n := range d.Nodes {
-		writeConfiguration(t, n.Dir())
+		writeConfiguration(t, n.Dir(), issuer)
 	}
 
 	ctx, cancel := context.WithTimeout(t.Context(), processtest.StartTimeout)
@@ -91,8 +100,8 @@ func deploy(t *testing.T, zones int, memoryLimit int64, args ...string) *deploym
 	return d
 }
 
-// writeConfiguration writes the files of the guide, and adds a label-restricted token for each team.
-func writeConfiguration(t *testing.T, dir string) {
+// writeConfiguration writes the files of the guide, and adds a label-restricted token and a login for each team.
+func writeConfiguration(t *testing.T, dir string, issuer *issuertest.Issuer) {
 	t.Helper()
 	guide, err := os.ReadFile("../../../docs/how-to/host-teams.md")
 	require.NoError(t, err)
@@ -110,7 +119,12 @@ func writeConfiguration(t *testing.T, dir string) {
 			const entry = `  - {name: %s, tenants: [%s], may: [read], only: '{v="1"}', secrets: [token_sha256: %s]}`
 			for _, id := range []string{"shop", "search"} {
 				text += fmt.Sprintf(entry+"\n", id+restricted, id, hash(id+restricted))
+				text += fmt.Sprintf("  - {name: %s-login, tenants: [%[1]s], may: [read], "+
+					"identities: [{issuer: %s, claims: {groups: %[1]s}}]}\n", id, hostileinput.LoginIssuer)
 			}
+			text += fmt.Sprintf("issuers: [%s, {name: %s, url: %q, audiences: [duramen], jwks_url: %q, "+
+				"http_client_file: %q}]\n", issuer.Entry(hostileinput.LoginIssuer), hostileinput.IssuerName,
+				hostileinput.IssuerURL, issuer.URL+"/keys", issuer.ClientFile)
 		}
 		require.NoError(t, os.WriteFile(filepath.Join(dir, file[1]), []byte(text), 0o600))
 	}
