@@ -27,7 +27,7 @@ export interface Whoami {
   /** may lists the client's permissions, such as read and monitor. */
   may: string[];
   /** only is the selector of the series that the client may read. It is missing if the client may read all series. */
-  only?: string;
+  only?: string | undefined;
   /** tenant is the tenant that the server uses if the page selects none. It is empty if there is no default. */
   tenant: string;
   tenant_required?: boolean;
@@ -35,6 +35,25 @@ export interface Whoami {
   admin_api_enabled: boolean;
   version: string;
   trace_url?: string;
+  /** user and credentials are set after single sign-on. Unrestricted credentials come first. */
+  user?: string;
+  credentials?: Pick<Whoami, "name" | "tenants" | "may" | "only">[];
+}
+
+/** forSelectedTenant lists all tenants of a user, and the permissions that apply to the selected tenant. */
+function forSelectedTenant(identity: Whoami): Whoami {
+  const all = identity.credentials;
+  if (!all) return identity;
+  const ids = (getParam("tenant") || identity.tenant).split("|");
+  const covering = all.filter(c => ids.every(id => !id || coversTenant(c, id)));
+  const may = all.flatMap(c => c.may.filter(p => covering.includes(c) || p === "monitor" || p === "operate"));
+  return {
+    ...identity,
+    name: identity.user ?? identity.name ?? "",
+    tenants: [...new Set(all.flatMap(c => c.tenants))],
+    may: [...new Set(may)],
+    only: covering.find(c => c.may.includes("read"))?.only,
+  };
 }
 
 let cachedWhoami: Promise<Whoami> | undefined;
@@ -49,14 +68,14 @@ export function whoami(): Promise<Whoami> {
     }
     throw err;
   });
-  return cachedWhoami;
+  return cachedWhoami.then(forSelectedTenant);
 }
 
 /** usePermission reports whether the client has a permission, such as rules. It is undefined until that is known. */
 export const usePermission = (name: string) => useRequest(whoami, []).data?.may.includes(name);
 
 /** coversTenant reports whether the client may select a tenant. */
-export const coversTenant = (identity: Whoami, id: string) =>
+export const coversTenant = (identity: Pick<Whoami, "tenants">, id: string) =>
   identity.tenants.some(pattern => (pattern.endsWith("*") ? id.startsWith(pattern.slice(0, -1)) : pattern === id));
 
 /** isTenantList reports whether the value of the tenant field names several tenants, as in a|b. */
@@ -90,13 +109,13 @@ export async function selectableTenants(identity: Whoami, limit: number, signal:
   return [...new Set([...named, ...listed])].slice(0, limit);
 }
 
-/** Account shows the name of the credential. It offers logout unless a proxy supplies the token. */
+/** Account shows the name of the user or credential. It offers logout unless a proxy supplies the token. */
 function Account({ identity }: { identity: Whoami }) {
   const restriction = identity.only ? `, only ${identity.only}` : "";
   return (
     <span class="account">
       <span class="dim" title={`Permissions: ${identity.may.join(", ")}${restriction}`}>
-        {identity.name}
+        {escapeInvisible(identity.name ?? "")}
       </span>
       {storedToken() && <button onClick={logOut}>Log out</button>}
     </span>
