@@ -43,6 +43,16 @@ auth:
   #   monitor-token     a token with the permission "monitor", if podMonitor is enabled
   #   test-token        a token that may read and write the tenant "helm-test", for "helm test"
   existingSecret: ""
+  # The two lists of the credentials file, as an alternative to existingSecret. See docs/how-to/single-sign-on.md.
+  credentials: []
+  issuers: []
+  # Adds the issuer "kubernetes", which accepts service-account tokens with the audience "duramen". Set it to
+  # the "issuer" in the output of: kubectl get --raw /.well-known/openid-configuration
+  # With existingSecret, the chart only mounts /etc/duramen/kubernetes/client.yaml, and your file lists the issuer.
+  serviceAccountIssuer: ""
+  # Secret whose entries become files in /etc/duramen/auth-files, such as the client secret of an issuer.
+  # Without existingSecret, it also holds monitor-token and test-token.
+  filesSecret: ""
   # Allows ingress and httpRoute without tokens. Set it only if a proxy authenticates all clients.
   exposeWithoutTokens: false
 
@@ -161,7 +171,7 @@ networkPolicy:
   # NetworkPolicy peers that may use the HTTP port, in addition to this release. If empty, all may.
   httpFrom: []
 
-# Serves all HTTP endpoints under one host name. It requires auth.existingSecret.
+# Serves all HTTP endpoints under one host name. It requires auth.existingSecret or auth.credentials.
 ingress:
   enabled: false
   className: ""

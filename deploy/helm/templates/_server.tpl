@@ -32,7 +32,7 @@ thus makes the pods outdated, and a container that restarts during a rollout kee
 - -target={{ eq $w.component "server" | ternary "all" $w.component }}
 - -config.file=/etc/duramen/config/duramen.yaml
 - -limits.overrides-file=/etc/duramen/overrides/overrides.yaml
-{{- if $.Values.auth.existingSecret }}
+{{- if include "duramen.authEnabled" $ }}
 - -auth.credentials-file=/etc/duramen/auth/credentials.yaml
 {{- end }}
 {{- if include "duramen.alertmanagerSecret" . }}
@@ -75,15 +75,21 @@ env:
 - {name: tmp, mountPath: /tmp}
 - {name: config, mountPath: /etc/duramen/config, readOnly: true}
 - {name: overrides, mountPath: /etc/duramen/overrides, readOnly: true}
-{{- if .Values.auth.existingSecret }}
+{{- if include "duramen.authEnabled" . }}
 - {name: auth, mountPath: /etc/duramen/auth, readOnly: true}
+{{- end }}
+{{- if .Values.auth.filesSecret }}
+- {name: auth-files, mountPath: /etc/duramen/auth-files, readOnly: true}
+{{- end }}
+{{- if .Values.auth.serviceAccountIssuer }}
+- {name: kubernetes, mountPath: /etc/duramen/kubernetes, readOnly: true}
 {{- end }}
 {{- with .Values.extraVolumeMounts }}
 {{ toYaml . }}
 {{- end }}
 {{- end }}
 
-{{/* The volumes of a server, except for "data" and for overrides from the values. */}}
+{{/* The volumes of a server, except for "data" and for overrides and credentials from the values. */}}
 {{- define "duramen.volumes" -}}
 - {name: tmp, emptyDir: {}}
 - name: config
@@ -96,6 +102,7 @@ env:
     secretName: {{ . | quote }}
     items: [{key: credentials.yaml, path: credentials.yaml}]
 {{- end }}
+{{- include "duramen.issuerVolumes" . }}
 {{- with .Values.overridesSecret }}
 - name: overrides
   secret:
@@ -177,6 +184,9 @@ metadata:
     duramen/alertmanager-secret-checksum: {{ list .metadata.uid .data | toJson | sha256sum | quote }}
     {{- end }}
     {{- end }}
+    {{- if $.Values.auth.serviceAccountIssuer }}
+    {{- include "duramen.kubernetesClient" $ | nindent 4 }}
+    {{- end }}
     {{- with $.Values.podAnnotations }}
     {{- toYaml . | nindent 4 }}
     {{- end }}
@@ -248,6 +258,9 @@ spec:
     {{- end }}
     {{- if not $.Values.overridesSecret }}
     - {name: overrides, configMap: {name: {{ include "duramen.name" $ }}-overrides}}
+    {{- end }}
+    {{- if $.Values.auth.credentials }}
+    - {name: auth, configMap: {name: {{ include "duramen.name" $ }}-credentials}}
     {{- end }}
     {{- include "duramen.volumes" $ | nindent 4 }}
 {{- end }}

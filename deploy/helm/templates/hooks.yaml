@@ -16,6 +16,13 @@ spec:
           {{- include "duramen.config" . | nindent 10 }}
         duramen/overrides: |
           {{- include "duramen.overrides" . | nindent 10 }}
+        {{- if .Values.auth.credentials }}
+        duramen/credentials: |
+          {{- include "duramen.credentials" . | nindent 10 }}
+        {{- end }}
+        {{- if .Values.auth.serviceAccountIssuer }}
+        {{- include "duramen.kubernetesClient" . | nindent 8 }}
+        {{- end }}
     spec:
       restartPolicy: Never
       automountServiceAccountToken: false
@@ -49,6 +56,12 @@ spec:
           downwardAPI:
             items:
               - {path: overrides.yaml, fieldRef: {fieldPath: "metadata.annotations['duramen/overrides']"}}
+        {{- end }}
+        {{- if .Values.auth.credentials }}
+        - name: auth
+          downwardAPI:
+            items:
+              - {path: credentials.yaml, fieldRef: {fieldPath: "metadata.annotations['duramen/credentials']"}}
         {{- end }}
         {{- with .Values.alertmanagerSecret }}
         - {name: alertmanager, secret: {secretName: {{ . | quote }}}}

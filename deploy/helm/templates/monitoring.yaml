@@ -13,7 +13,7 @@ spec:
       {{- include "duramen.serverLabels" . | nindent 6 }}
   podMetricsEndpoints:
     - port: http
-      {{- with .Values.auth.existingSecret }}
+      {{- with include "duramen.tokenSecret" . }}
       authorization:
         credentials: {name: {{ . | quote }}, key: monitor-token}
       {{- end }}

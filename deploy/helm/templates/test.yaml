@@ -23,18 +23,18 @@ spec:
       args:
         - -url=http://{{ include "duramen.name" $ }}-{{ $service }}.{{ $.Release.Namespace }}.svc:9009
         - -ledger=/data/ledger
-        {{- if $.Values.auth.existingSecret }}
+        {{- if include "duramen.tokenSecret" $ }}
         - -token-file=/etc/duramen/auth/test-token
         {{- end }}
       volumeMounts:
         - {name: data, mountPath: /data}
-        {{- if $.Values.auth.existingSecret }}
+        {{- if include "duramen.tokenSecret" $ }}
         - {name: auth, mountPath: /etc/duramen/auth, readOnly: true}
         {{- end }}
   {{- end }}
   volumes:
     - {name: data, emptyDir: {}}
-    {{- with .Values.auth.existingSecret }}
+    {{- with include "duramen.tokenSecret" . }}
     - name: auth
       secret:
         secretName: {{ . | quote }}

@@ -60,10 +60,25 @@
   {{- fail "set only one of overrides and overridesSecret" }}
 {{- end }}
 
+{{- with .Values.auth }}
+  {{- if and .existingSecret (or .credentials .issuers) }}
+    {{- fail "auth.existingSecret has the whole credentials file: remove it, or auth.credentials and auth.issuers" }}
+  {{- end }}
+  {{- if and (or .issuers .serviceAccountIssuer .filesSecret) (not (include "duramen.authEnabled" $)) }}
+    {{- fail "auth.credentials is empty, so every client could read and write all data" }}
+  {{- end }}
+  {{- if regexMatch `dmn_[a-z2-7]{52}|"client_secret":` (toJson .) }}
+    {{- fail "auth contains a secret, and must not be in the values: use token_sha256 and client_secret_file" }}
+  {{- end }}
+  {{- if and .credentials $.Values.podMonitor.enabled (not .filesSecret) }}
+    {{- fail "podMonitor needs a token: set auth.filesSecret to a Secret with the entry monitor-token" }}
+  {{- end }}
+{{- end }}
+
 {{- $ingress := .Values.ingress | default dict }}
 {{- $route := .Values.httpRoute | default dict }}
 {{- $exposed := or (and $ingress.enabled $ingress.host) (and $route.enabled $route.parentRefs) }}
-{{- if and $exposed (not .Values.auth.existingSecret) (not .Values.auth.exposeWithoutTokens) }}
+{{- if and $exposed (not (include "duramen.authEnabled" .)) (not .Values.auth.exposeWithoutTokens) }}
   {{- $advice := "set auth.existingSecret, or set auth.exposeWithoutTokens if a proxy authenticates the clients" }}
   {{- fail (print "ingress or httpRoute would let every client read and write all data: " $advice) }}
 {{- end }}

@@ -87,3 +87,24 @@ func TestChartExposesNoServerWithoutTokens(t *testing.T) {
 		require.Len(t, ofKind(render(t, values+",auth.exposeWithoutTokens=true"), kind), 1)
 	}
 }
+
+// The suite sso runs the rendered credentials against a real API server.
+func TestChartRejectsUnsafeSingleSignOn(t *testing.T) {
+	const credential = "auth.credentials[0].name=a,"
+	for values, want := range map[string]string{
+		"auth.serviceAccountIssuer=x":                        "auth.credentials is empty",
+		"auth.issuers[0].name=x":                             "auth.credentials is empty",
+		credential + "auth.existingSecret=x":                 "has the whole credentials file",
+		credential + "podMonitor.enabled=true":               "podMonitor needs a token",
+		credential + "auth.issuers[0].login.client_secret=x": "contains a secret",
+	} {
+		_, err := template(t, values)
+		require.ErrorContains(t, err, want, values)
+	}
+
+	out, err := template(t, credential+"auth.filesSecret=f,podMonitor.enabled=true,ingress.enabled=true,ingress.host=h")
+	require.NoError(t, err)
+	require.Equal(t, 2, strings.Count(string(out), "-auth.credentials-file="), "the server and the check")
+	require.Contains(t, string(out), `{name: "f", key: monitor-token}`)
+	require.NotContains(t, string(out), "serviceAccountToken:")
+}
