@@ -1,7 +1,7 @@
 # Builds or fetches third-party programs into ./bin. The Makefile and the table in test/suites name
 # these targets as prerequisites. `make test` needs none of them.
 
-.PHONY: tools amtool peers victoriametrics collector compliance-tester emulators
+.PHONY: tools amtool peers victoriametrics collector compliance-tester emulators issuers
 
 # The tools have their own module, which keeps their dependencies out of the main go.mod. The name of
 # the stamp file contains a hash of that module and the Go version, so the tools are rebuilt only if
@@ -28,7 +28,9 @@ amtool:
 # skipped, except in CI.
 $(BIN)/helm: PACKAGE := kubernetes-helm=4
 $(BIN)/actionlint: PACKAGE := actionlint
-$(BIN)/helm $(BIN)/actionlint:
+$(BIN)/kube-apiserver: PACKAGE := kubernetes-server=1.34
+$(BIN)/etcd: PACKAGE := etcd
+$(BIN)/helm $(BIN)/actionlint $(BIN)/kube-apiserver $(BIN)/etcd:
 	@mkdir -p $(BIN)
 	@if path=$$(command -v $(@F)); then ln -sf "$$path" $@; \
 	elif command -v micromamba >/dev/null; then \
@@ -67,3 +69,8 @@ emulators:
 	cd tools/clouds && $(GO) build -ldflags '-s -w' -o $(BIN)/ tool
 	mkdir -p $(BIN)/.azurite && cp tools/clouds/{.npmrc,package.json,package-lock.json} $(BIN)/.azurite
 	cd $(BIN)/.azurite && npm ci --ignore-scripts --loglevel=error
+
+# These programs issue real JWTs: an OpenID provider, and the Kubernetes API server with its database.
+issuers: $(BIN)/kube-apiserver $(BIN)/etcd
+	mkdir -p $(BIN)/.oidc && cp tools/sso/{.npmrc,package.json,package-lock.json,provider.mjs} $(BIN)/.oidc
+	cd $(BIN)/.oidc && npm ci --ignore-scripts --loglevel=error

@@ -77,6 +77,14 @@ var repeatableSuites = []suite{
 		commands: []string{goTest + "./test/e2e/clouds -args -clouds.emulators"},
 	},
 	{
+		name: "sso", timeout: 20 * time.Minute, programs: []string{"node", "npm", "chromium"},
+		targets: []string{"build", "tools", "issuers"},
+		commands: []string{
+			goTest + "-run TestServiceAccount ./test/e2e/auth -args -auth.kubernetes",
+			goTest + "-run TestSingleSignOn ./test/e2e/web -args -web.provider",
+		},
+	},
+	{
 		name: "demo", timeout: 20 * time.Minute, targets: []string{"build"},
 		commands: []string{goTest + "-run TestMakeDemoBuildsPrometheus ./test/e2e/demo -args -demo.build"},
 	},

@@ -35,7 +35,7 @@ func startBrowser() (context.Context, context.CancelFunc, error) {
 	}
 	options := append(chromedp.DefaultExecAllocatorOptions[:], chromedp.ExecPath(path), chromedp.DisableGPU,
 		chromedp.Flag("disable-quic", true), chromedp.Flag("disable-component-update", true),
-		chromedp.Flag("no-sandbox", os.Geteuid() == 0))
+		chromedp.Flag("no-sandbox", os.Geteuid() == 0), chromedp.Flag("ignore-certificate-errors", *withProvider))
 	allocator, stopAllocator := chromedp.NewExecAllocator(context.Background(), options...)
 	ctx, cancel := chromedp.NewContext(allocator)
 	if err := chromedp.Do(ctx); err != nil {
@@ -71,6 +71,7 @@ type tab struct {
 	expected []string
 
 	mu       sync.Mutex
+	issuer   string // a second origin, which the browser visits to log in
 	problems []string
 	open     map[network.RequestID]bool // requests in flight
 	last     time.Time                  // when a request last started or finished
@@ -131,7 +132,9 @@ func (p *tab) handleEvent(event any) {
 	case *log.EventEntryAdded:
 		p.recordProblem(e.Entry.Text + " " + e.Entry.URL)
 	case *network.EventRequestWillBeSent:
-		if url := e.Request.URL; !strings.HasPrefix(url, p.site+"/") && !strings.HasPrefix(url, "data:") {
+		url := e.Request.URL
+		atIssuer := p.issuer != "" && strings.HasPrefix(url, p.issuer+"/")
+		if !atIssuer && !strings.HasPrefix(url, p.site+"/") && !strings.HasPrefix(url, "data:") {
 			p.problems = append(p.problems, "request to another origin: "+url)
 		}
 		p.open[e.RequestID], p.last = true, time.Now()
