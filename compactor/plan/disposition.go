@@ -44,9 +44,13 @@ func (p *Plan) Dispositions(m *manifest.Manifest, l Limits) []Disposition {
 		if p.Skips[i].Reason == SkipForeignCompactor {
 			paused = p.Skips[i].Detail
 		}
+		state := DispositionSkipped
+		if p.Skips[i].Reason == SkipSpansDays { // These blocks are already longer than any result of compaction.
+			state = DispositionDone
+		}
 		for _, id := range p.Skips[i].Blocks {
 			if _, worse := known[id]; !worse {
-				known[id] = Disposition{State: DispositionSkipped, Reason: p.Skips[i].Detail}
+				known[id] = Disposition{State: state, Reason: p.Skips[i].Detail}
 			}
 		}
 	}

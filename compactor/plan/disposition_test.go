@@ -14,6 +14,7 @@ import (
 // and no skip.
 func TestDispositions(t *testing.T) {
 	w := new(fixture)
+	week := w.add(-216, -48, wholeDay)
 	done := w.add(-48, -24, wholeDay)
 	marked := w.add(-24, 0, func(b *manifest.Block) { b.NoCompact = "by hand" })
 	beside := w.add(-24, 0, wholeDay)
@@ -30,6 +31,7 @@ func TestDispositions(t *testing.T) {
 		fates[w.m.Blocks[i].ULID.String()] = f
 	}
 	require.Equal(t, DispositionDone, fates[done.String()].State)
+	require.Equal(t, DispositionDone, fates[week.String()].State)
 	require.Equal(t, DispositionSkipped, fates[marked.String()].State)
 	require.Contains(t, fates[marked.String()].Reason, "by hand")
 	require.Equal(t, DispositionDone, fates[beside.String()].State, "a skipped block is not a merge candidate")
