@@ -56,6 +56,8 @@ type Source struct {
 	Dashboard string `json:"dashboard,omitempty"`
 	Panel     string `json:"panel,omitempty"`
 	UserAgent string `json:"user_agent,omitempty"`
+	// Browsing is true if the client claims that a user interface has generated the query.
+	Browsing bool `json:"browsing,omitempty"`
 }
 
 // Running describes a query that is executing or queued, and its cost so far.

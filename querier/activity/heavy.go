@@ -20,9 +20,12 @@ const (
 
 // heavyKey identifies a query in the statistics of expensive queries. All executions with the same
 // key count as one query, and their costs are summed.
-type heavyKey struct{ tenant, kind, query string }
+type heavyKey struct {
+	tenant, kind, query string
+	browsing            bool
+}
 
-func keyOf(r *Request) heavyKey { return heavyKey{r.Tenant, r.Kind, r.Query} }
+func keyOf(r *Request) heavyKey { return heavyKey{r.Tenant, r.Kind, r.Query, r.Source.Browsing} }
 
 // Heavy is an entry in the list of the most expensive queries. It sums the resource usage of all
 // executions of one query in the last hour. The embedded Request describes the latest execution.

@@ -32,6 +32,7 @@ func (a *API) describeRequest(r *http.Request, tenantID, route string) activity.
 		Query: cmp.Or(r.Form.Get("query"), strings.Join(r.Form["match[]"], " or "), r.Form.Get("selector")),
 		Source: activity.Source{
 			Dashboard: r.Header.Get("X-Dashboard-Uid"), Panel: r.Header.Get("X-Panel-Id"), UserAgent: r.UserAgent(),
+			Browsing: r.Header.Get(browsingHeader) == "true",
 		},
 	}
 	if id := r.Header.Get(queryIDHeader); queryIDPattern.MatchString(id) {
