@@ -2,6 +2,7 @@
 apiVersion: 1
 datasources:
   - name: Duramen
+    uid: duramen-self # The dashboards select this UID.
     type: prometheus
     access: proxy
     url: http://duramen:9009/prometheus

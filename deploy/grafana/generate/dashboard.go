@@ -50,8 +50,22 @@ func (d dashboard) model(uid string) object {
 			{"type": "dashboards", "title": "Duramen", "tags": []string{tag}, "includeVars": true, "keepTime": true},
 			{"type": "link", "title": "Runbooks", "url": runbooksURL, "icon": "doc", "targetBlank": true},
 		},
-		"templating": object{"list": d.variables()},
-		"panels":     d.panels(),
+		"annotations": object{"list": []object{d.restarts()}},
+		"templating":  object{"list": d.variables()},
+		"panels":      d.panels(),
+	}
+}
+
+// restarts returns the annotation that marks the start of each process.
+func (d dashboard) restarts() object {
+	matchers := instanceMatchers
+	if d.Tenant {
+		matchers = clusterMatchers
+	}
+	return object{
+		"name": "Restarts", "datasource": dataSource("datasource"), "enable": true, "iconColor": "orange",
+		"expr": expand("1000 * process_start_time_seconds", matchers), "useValueForTime": true,
+		"titleFormat": "Process started", "textFormat": "{{instance}}",
 	}
 }
 
@@ -94,7 +108,10 @@ func (d dashboard) panels() (panels []object) {
 // cluster and namespace have a single value, so that no panel adds up different clusters.
 func (d dashboard) variables() []object {
 	variables := []object{
-		{"type": "datasource", "name": "datasource", "label": "Data source", "query": "prometheus"},
+		{
+			"type": "datasource", "name": "datasource", "label": "Data source", "query": "prometheus",
+			"current": object{"text": "Duramen self-monitoring", "value": "duramen-self"},
+		},
 		labelVariable("job", "Job", "duramen_build_info"),
 		labelVariable("cluster", "Cluster", `duramen_build_info{job="$job"}`),
 		labelVariable("namespace", "Namespace", `duramen_build_info{job="$job", cluster="$cluster"}`),

@@ -66,6 +66,9 @@ func convert(path, uid string) ([]byte, error) {
 	if err := decoder.Decode(&d); err != nil {
 		return nil, err
 	}
+	if err := d.lint(); err != nil {
+		return nil, err
+	}
 
 	var out bytes.Buffer
 	encoder := json.NewEncoder(&out)

@@ -35,3 +35,15 @@ func TestExpandAddsMatchersToEverySelector(t *testing.T) {
 		`rate(duramen_a{j="$j", code=~"5.."}[$__rate_interval]) / on (group) up{j="$j"}`,
 		expand(`rate(duramen_a{code=~"5.."}[]) / on (group) up`, `j="$j"`))
 }
+
+func TestLintRejectsMisleadingPanels(t *testing.T) {
+	for want, panels := range map[string][]panel{
+		"has 5 panels":  make([]panel, 5),
+		"unknown unit":  {{Unit: "seconds"}},
+		"use none":      {{Unit: "s", Empty: "All checks pass"}},
+		"hides missing": {{Unit: "s", Queries: []query{{Expr: "up or vector(0)"}}}},
+		"needs rate":    {{Unit: "s", Queries: []query{{Expr: `sum(duramen_a_total{b="c"})`}}}},
+	} {
+		require.ErrorContains(t, dashboard{Rows: []row{{Panels: panels}}}.lint(), want)
+	}
+}

@@ -16,10 +16,24 @@ type panel struct {
 	Queries                  []query
 	Latency                  *latency
 	Empty                    string
+	None                     *none
 	Red                      *float64
 }
 
 type query struct{ Legend, Expr string }
+
+// none is a line at 0 that states the absence of problems. It requires a series of the metric If, because
+// an empty result alone can also mean that the data source lacks Duramen's metrics.
+type none struct{ Legend, If string }
+
+// query returns a query that has a result only while the other queries have none.
+func (n none) query(others []query) query {
+	parts := []string{"0 * count(" + n.If + ")"}
+	for _, q := range others {
+		parts = append(parts, "("+q.Expr+")")
+	}
+	return query{n.Legend, strings.Join(parts, " unless on () ")}
+}
 
 // latency is the shorthand for the quantiles of a classic histogram.
 type latency struct{ Of, By string }
@@ -41,16 +55,22 @@ func (p panel) model(stat bool, source object, matchers string) object {
 		p.Unit = "s"
 	}
 	var targets []object
-	for i, q := range p.Queries {
+	add := func(id string, q query) {
 		targets = append(targets, object{
-			"refId": string(rune('A' + i)), "expr": expand(q.Expr, matchers), "legendFormat": cmp.Or(q.Legend, p.Title),
+			"refId": id, "expr": expand(q.Expr, matchers), "legendFormat": cmp.Or(q.Legend, p.Title),
 			"instant": stat, "range": !stat,
 		})
+	}
+	for i, q := range p.Queries {
+		add(string(rune('A'+i)), q)
+	}
+	if p.None != nil {
+		add("none", p.None.query(p.Queries))
 	}
 
 	defaults := object{"unit": p.Unit}
 	if p.Empty != "" {
-		defaults["noValue"] = p.Empty
+		defaults["noValue"] = "No data. " + p.Empty
 	}
 	model := object{
 		"title": p.Title, "description": p.Description, "datasource": source, "targets": targets,
@@ -58,9 +78,10 @@ func (p panel) model(stat bool, source object, matchers string) object {
 	}
 
 	if stat {
+		// Grafana shows an empty result in the base color, which therefore must not be green.
 		steps := []object{{"color": "text", "value": nil}}
 		if p.Red != nil {
-			steps = []object{{"color": "green", "value": nil}, {"color": "red", "value": *p.Red}}
+			steps = append(steps, object{"color": "green", "value": 0}, object{"color": "red", "value": *p.Red})
 		}
 		defaults["thresholds"] = object{"mode": "absolute", "steps": steps}
 		defaults["color"] = object{"mode": "thresholds"}

@@ -31,7 +31,9 @@ rows:
         description: Requests to the Prometheus API. Rule queries are not included.
         unit: short
         queries:
-          - expr: sum(rate(duramen_querier_request_duration_seconds_count[])) or vector(0)
+          - expr: >-
+              sum(rate(duramen_querier_request_duration_seconds_count[]))
+              or 0 * count(duramen_querier_running_queries)
       - title: Tenants
         description: Tenants on the ingester that has the most tenants, including idle tenants.
         unit: none
@@ -45,7 +47,7 @@ rows:
           Bundled alerts that fire, with the number of instances or tenants. The data source must have the ALERTS series
           of the Prometheus server that evaluates them.
         unit: none
-        empty: No firing alerts
+        empty: Either no alert fires, or this data source lacks the alerts
         queries:
           - legend: "{{alertname}}"
             expr: count by (alertname) (ALERTS{alertstate="firing", alertname=~"Duramen.+"})
@@ -53,7 +55,7 @@ rows:
         description: >-
           Checks that do not pass. 1 is a warning and 2 is a failure. /healthz of the instance returns the error.
         unit: none
-        empty: All checks pass
+        none: {legend: All checks pass, if: duramen_health_check_status}
         queries:
           - legend: "{{instance}} {{check}}"
             expr: duramen_health_check_status > 0
@@ -63,6 +65,36 @@ rows:
         queries:
           - legend: "{{version}}"
             expr: count by (version) (duramen_build_info)
+
+  - title: Data loss
+    panels:
+      - title: Samples lost on arrival
+        description: Samples per second that are discarded, or rate-limited. Only the latter can be retried.
+        unit: short
+        none: {legend: No discarded samples, if: duramen_distributor_received_samples_total}
+        queries:
+          - legend: discarded
+            expr: sum(rate(duramen_distributor_discarded_samples_total[]))
+          - legend: rate-limited
+            expr: >-
+              sum(rate(duramen_distributor_rate_limited_samples_total[]))
+              or 0 * count(rate(duramen_distributor_discarded_samples_total[]))
+      - title: Samples lost in storage
+        description: Causes of lost samples. The Storage page of the web UI shows the affected time ranges.
+        unit: none
+        queries:
+          - legend: lossy repairs to review
+            expr: sum(duramen_compactor_unreviewed_lossy_repairs)
+          - legend: missing blocks
+            expr: sum(duramen_reconcile_corrupt_blocks)
+          - legend: corrupt tenants
+            expr: max(duramen_ingester_corrupt_tenants)
+      - title: Queries over lost samples
+        description: Queries that return a warning, because samples in their time range are known to be lost.
+        unit: reqps
+        queries:
+          - legend: queries
+            expr: sum(rate(duramen_querier_lost_range_warnings_total[]))
 
   - title: Writes
     panels:
@@ -93,7 +125,9 @@ rows:
           - legend: requests
             expr: sum(rate(duramen_querier_request_duration_seconds_count[]))
           - legend: server errors
-            expr: sum(rate(duramen_querier_errors_total{kind=~"unavailable|corrupt|internal"}[])) or vector(0)
+            expr: >-
+              sum(rate(duramen_querier_errors_total{kind=~"unavailable|corrupt|internal"}[]))
+              or 0 * count(duramen_querier_running_queries)
       - title: Query latency
         description: Duration of Prometheus API requests, including the time in the queue.
         latency: {of: duramen_querier_request_duration_seconds}
@@ -124,6 +158,13 @@ rows:
         queries:
           - legend: "{{instance}}"
             expr: process_resident_memory_bytes
+      - title: Memory limit usage
+        description: >-
+          Heap memory in use, including garbage, as a fraction of the soft limit of the Go runtime.
+        unit: percentunit
+        queries:
+          - legend: "{{instance}}"
+            expr: go_memstats_heap_inuse_bytes / go_gc_gomemlimit_bytes
       - title: Go heap
         description: Heap memory in use. Unlike memory-mapped files, the kernel cannot evict it.
         unit: bytes

@@ -15,7 +15,7 @@ rows:
       - title: Errors
         description: Failed requests. The kinds unavailable, corrupt and internal are server-side faults.
         unit: reqps
-        empty: No errors
+        none: {legend: No errors, if: duramen_querier_running_queries}
         queries:
           - legend: "{{kind}}"
             expr: sum by (kind) (rate(duramen_querier_errors_total[]))
@@ -46,6 +46,8 @@ rows:
             expr: sum(rate(duramen_querier_memory_aborts_total[]))
           - legend: blocked
             expr: sum(rate(duramen_querier_blocked_queries_total[]))
+
+  - panels:
       - title: Pieces of split queries
         description: Pieces of large queries per second, by outcome. A failed piece is retried on another querier.
         unit: reqps
@@ -65,7 +67,7 @@ rows:
           Queries that were not evaluated entirely over arrays, by reason. They need more CPU time. Run a query with
           stats=storage to see which part is affected.
         unit: reqps
-        empty: All queries use arrays
+        none: {legend: All queries use arrays, if: duramen_querier_running_queries}
         queries:
           - legend: "{{reason}}"
             expr: sum by (reason) (rate(duramen_querier_evaluations_total{arrays!="all"}[]))
@@ -74,7 +76,7 @@ rows:
           Days per second that selectors read from rollups, and raw by reason. Raw days need more CPU time. Run a query
           with stats=storage to see its days.
         unit: short
-        empty: No long queries
+        none: {legend: No long queries, if: duramen_querier_running_queries}
         queries:
           - legend: rollup
             expr: sum(rate(duramen_querier_day_reads_total{source="rollup"}[]))
@@ -112,7 +114,7 @@ rows:
       - title: Store-gateway calls
         description: Calls from queriers to store-gateways, by outcome. With -target=all, queriers read blocks directly.
         unit: reqps
-        empty: No store-gateways
+        empty: Store-gateways only
         queries:
           - legend: "{{outcome}}"
             expr: sum by (outcome) (rate(duramen_storegateway_client_calls_total[]))

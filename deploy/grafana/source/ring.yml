@@ -53,7 +53,8 @@ rows:
       - title: Ring problems
         description: Problems that need operator action. The /ring page of the instance describes them.
         unit: none
-        empty: No problems
+        none: {legend: No problems, if: duramen_ring_members}
+        empty: Clusters only
         queries:
           - legend: "{{instance}} {{kind}}"
             expr: duramen_ring_problem > 0

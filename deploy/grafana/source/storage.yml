@@ -73,7 +73,7 @@ rows:
       - title: Bucket failures
         description: Failed operations. Missing objects, conflicts and canceled requests do not count.
         unit: ops
-        empty: No failures
+        none: {legend: No failures, if: duramen_bucket_operations_total}
         queries:
           - legend: "{{operation}}"
             expr: sum by (operation) (rate(duramen_bucket_operation_failures_total[]))
@@ -130,7 +130,7 @@ rows:
       - title: Skipped blocks
         description: Blocks that compaction skips. The Storage page of the web UI explains each block.
         unit: none
-        empty: No skipped blocks
+        none: {legend: No skipped blocks, if: duramen_compactor_pending_jobs}
         queries:
           - legend: "{{reason}}"
             expr: sum by (reason) (duramen_compactor_skipped_blocks) > 0

@@ -15,14 +15,14 @@ rows:
         description: >-
           Samples per second that are rejected with 400, by reason. The Tenants page of the web UI shows examples.
         unit: short
-        empty: No discarded samples
+        none: {legend: No discarded samples, if: duramen_distributor_received_samples_total}
         queries:
           - legend: "{{reason}}"
             expr: sum by (reason) (rate(duramen_distributor_discarded_samples_total[]))
       - title: Rate-limited samples
         description: Samples per second that are rejected with 429. They are lost unless the client retries.
         unit: short
-        empty: No rate-limited samples
+        none: {legend: No rate-limited samples, if: duramen_distributor_received_samples_total}
         queries:
           - legend: rejected
             expr: sum(rate(duramen_distributor_rate_limited_samples_total[]))
@@ -30,7 +30,7 @@ rows:
         description: >-
           Samples per second from the standby replica of an HA pair, and samples that match limits.drop_series.
         unit: short
-        empty: No dropped samples
+        none: {legend: No dropped samples, if: duramen_distributor_received_samples_total}
         queries:
           - legend: HA standby
             expr: sum(rate(duramen_distributor_deduplicated_samples_total[]))
@@ -102,7 +102,7 @@ rows:
       - title: Bucket failures
         description: Failed object storage operations for the tenant.
         unit: ops
-        empty: No failures
+        none: {legend: No failures, if: duramen_bucket_tenant_operations_total}
         queries:
           - legend: "{{operation}}"
             expr: sum by (operation) (rate(duramen_bucket_tenant_operation_failures_total[]))

@@ -32,14 +32,14 @@ rows:
       - title: Discarded samples
         description: Samples per second that are rejected with 400, by reason. Clients do not retry them.
         unit: short
-        empty: No discarded samples
+        none: {legend: No discarded samples, if: duramen_distributor_received_samples_total}
         queries:
           - legend: "{{reason}}"
             expr: sum by (reason) (rate(duramen_distributor_discarded_samples_total[]))
       - title: Rate-limited samples
         description: Samples per second that are rejected with 429. They are lost unless the client retries.
         unit: short
-        empty: No rate-limited samples
+        none: {legend: No rate-limited samples, if: duramen_distributor_received_samples_total}
         queries:
           - legend: "{{tenant}}"
             expr: sum by (tenant) (rate(duramen_distributor_rate_limited_samples_total[]))

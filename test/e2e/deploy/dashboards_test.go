@@ -47,7 +47,7 @@ type panel struct {
 		// NoValue is the text that Grafana shows for an empty result. It states why the result may be empty.
 		Defaults struct{ Unit, NoValue string }
 	}
-	Targets []struct{ Expr, LegendFormat string }
+	Targets []struct{ RefID, Expr, LegendFormat string }
 }
 
 // readDashboards returns the dashboards by the name of their file, without section headers.

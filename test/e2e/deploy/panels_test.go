@@ -1,6 +1,7 @@
 package deploy
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -240,14 +241,30 @@ func (d *deployment) check(t *testing.T, prometheus *client.Client, board dashbo
 
 	values, problems := d.selectVariables(t, prometheus, board)
 	for _, p := range board.Panels {
-		source, mayBeEmpty := prometheus, d.explainsEmptyResult(p.FieldConfig.Defaults.NoValue)
+		reason, last := strings.TrimPrefix(p.FieldConfig.Defaults.NoValue, "No data. "), p.Targets[len(p.Targets)-1]
+		if last.RefID == "none" {
+			reason = cmp.Or(reason, last.LegendFormat)
+		}
+		source, mayBeEmpty := prometheus, d.explainsEmptyResult(reason)
 		if p.Datasource.UID == "${usage}" {
 			source, mayBeEmpty = usage, !*waitForUsage
 		}
 
+		lines := 0
 		for _, target := range p.Targets {
+			absent := map[string]string{"job": "absent", "tenant": "absent"}
+			require.Empty(t, queryNumbers(t, source, expandVariables(target.Expr, absent)),
+				"panel %q must be empty without metrics", p.Title)
+
 			result := queryNumbers(t, source, expandVariables(target.Expr, values))
-			if len(result) == 0 && !mayBeEmpty {
+			lines += len(result)
+			required := !mayBeEmpty
+			if target.RefID == "none" { // This line must appear if the panel has no other line.
+				required = lines == 0 && (!mayBeEmpty || reason == last.LegendFormat && source == prometheus)
+			} else if last.RefID == "none" {
+				required = !d.explainsEmptyResult(last.LegendFormat)
+			}
+			if len(result) == 0 && required {
 				problems = append(problems, fmt.Sprintf("panel %q has no result for %q", p.Title, target.LegendFormat))
 			}
 			legends := map[string]bool{}
@@ -271,7 +288,7 @@ func (d *deployment) explainsEmptyResult(reason string) bool {
 		return false
 	case "Clusters only":
 		return len(d.Nodes) == 1
-	case "No store-gateways":
+	case "Store-gateways only":
 		return !slices.ContainsFunc(d.members, func(m cluster.Member) bool { return m.Target == "store-gateway" })
 	case "No errors", "No discarded samples": // The load causes both.
 		return false
