@@ -23,7 +23,10 @@ export interface RequestOptions {
   /** tenant overrides the tenant in the page URL. */
   tenant?: string;
   headers?: Record<string, string>;
-  /** browsing marks a query that the UI has generated. It does not count as a use of the metrics that it reads. */
+  /**
+   * browsing must be false for a query that the user has entered. Other requests do not count as a use of their
+   * metrics, and the Activity page lists them separately.
+   */
   browsing?: boolean;
   /** json is sent as the request body. The parameters then go into the URL. */
   json?: unknown;
@@ -61,7 +64,7 @@ export async function send(path: string, params: Params, options: RequestOptions
   const headers: Record<string, string> = {
     ...(token && { Authorization: `Bearer ${token}` }),
     ...tenantHeaders(options.tenant),
-    ...(options.browsing && { "X-Duramen-Browsing": "true" }),
+    ...(options.browsing !== false && { "X-Duramen-Browsing": "true" }),
     ...(json && { "Content-Type": "application/json" }),
     ...options.headers,
   };

@@ -146,8 +146,18 @@ export function Copy({ text, shown = text }: { text: string; shown?: string }) {
 }
 
 /** UsageBar shows a fraction as a meter. It has the warning color from 0.8 and the error color from 0.95. */
-export function UsageBar({ fraction, children }: { fraction: number; children?: ComponentChildren }) {
-  const level = fraction >= 0.95 ? "bad" : fraction >= 0.8 ? "warn" : "";
+export function UsageBar({
+  fraction,
+  warn = 0.8,
+  bad = 0.95,
+  children,
+}: {
+  fraction: number;
+  warn?: number;
+  bad?: number;
+  children?: ComponentChildren;
+}) {
+  const level = fraction >= bad ? "bad" : fraction >= warn ? "warn" : "";
   return (
     <span class="share">
       <meter class={level} min={0} max={1} value={Math.min(1, fraction)} />

@@ -18,6 +18,9 @@ export const pages: Record<string, string> = {
   cluster: "Cluster",
 };
 
+/** docsURL is the reference of the web UI. It has one section for each page, with the page's title. */
+const docsURL = "https://github.com/duramendb/duramen/blob/main/docs/reference/web-ui.md";
+
 /** Whoami is the response of api/v1/whoami. It describes the client's tenant and permissions. */
 export interface Whoami {
   /** name is the name of the credential. It is missing if the server requires no token. */
@@ -212,6 +215,15 @@ export function Header({ identity }: { identity: Whoami | undefined }) {
       {identity && monitors && <HealthIndicator />}
       {identity && <TenantSelector identity={identity} />}
       {identity?.name && <Account identity={identity} />}
+      <a
+        class="docs"
+        href={`${docsURL}#${pages[current]?.toLowerCase()}`}
+        title={`Documentation of the ${pages[current]} page`}
+        target="_blank"
+        rel="noreferrer"
+      >
+        Docs
+      </a>
       <ThemeToggle />
     </header>
   );

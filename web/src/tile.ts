@@ -80,8 +80,32 @@ function kindOf(name: string, type = "", nameSet: Set<string>): Kind {
 
 type Filters = Record<string, string>;
 
+/** lookback is the number of seconds for which a selector without a range returns a sample. */
+export const lookback = 300;
+
 /** rateWindow returns the range of rate() in seconds: 5 minutes, or the step if that is longer. */
-const rateWindow = (step: number) => Math.max(300, step);
+const rateWindow = (step: number) => Math.max(lookback, step);
+
+/** coverStep returns an expression for a selector that also finds the series between two steps. */
+export const coverStep = (selector: string, step: number) =>
+  step > lookback ? `last_over_time(${selector}[${formatDuration(step)}])` : selector;
+
+/** fitWindows adapts all ranges in a query of this module to another step. It skips quoted strings. */
+export const fitWindows = (query: string, step: number) =>
+  query.replace(/("(?:\\.|[^"\\])*")|\[\w+\]/g, (_, quoted) => quoted ?? `[${formatDuration(rateWindow(step))}]`);
+
+/** cpuModeLabels lists the CPU counters whose modes add up to a constant, with the label of the mode. */
+const cpuModeLabels = new Map([
+  ["node_cpu_seconds_total", "mode"],
+  ["windows_cpu_time_total", "mode"],
+  ["system_cpu_time_seconds_total", "state"],
+]);
+
+/** idleMatchers returns the matchers that exclude the idle time of a CPU counter, unless a filter selects the mode. */
+export function idleMatchers(name: string, filters: Filters): string[] {
+  const label = cpuModeLabels.get(name);
+  return label && !(label in filters) ? [formatMatcher(label, "idle", "!=")] : [];
+}
 
 /**
  * rateLag returns the delay in seconds with which a change appears in a metric's graph. A rate lags by half
@@ -93,13 +117,14 @@ export const rateLag = ({ kind }: Metric, step: number) =>
 /** queryBuilders returns functions that build the selector and the rate() expression of a metric for a name suffix. */
 function queryBuilders({ name }: Metric, filters: Filters, step: number) {
   const matchers = Object.entries(filters).map(([label, value]) => formatMatcher(label, value));
-  const select = (suffix = "") => formatSelector(name + suffix, matchers);
+  const select = (suffix = "") => formatSelector(name + suffix, [...matchers, ...idleMatchers(name, filters)]);
   return { of: select, rate: (suffix = "") => `rate(${select(suffix)}[${formatDuration(rateWindow(step))}])` };
 }
 
 /** defaultQuery returns the query that graphs a metric. filters holds required label values, and step is in seconds. */
 export function defaultQuery(metric: Metric, filters: Filters = {}, step = 0): string {
   const { of: select, rate } = queryBuilders(metric, filters, step);
+  const last = coverStep(select(), step);
   switch (metric.kind) {
     case "counter":
     case "native":
@@ -107,20 +132,22 @@ export function defaultQuery(metric: Metric, filters: Filters = {}, step = 0): s
     case "classic":
       return `sum by (le) (${rate("_bucket")})`;
     case "summary":
-      return `avg by (quantile) (${select()})`;
+      return `avg by (quantile) (${last})`;
     case "mean":
       return `sum(${rate("_sum")}) / sum(${rate("_count")})`;
     case "info":
-      return `count(${select()})`;
+      // A whole step would count a replaced series and its successor, so it is only the fallback.
+      return `count(${select()})` + (step > lookback ? ` or count(${last})` : "");
     case "gauge":
       return metric.series === 1
-        ? select()
-        : ["avg", "min", "max"].map(f => `label_replace(${f}(${select()}), "of", "${f}", "", "")`).join(" or ");
+        ? last
+        : ["avg", "min", "max"].map(f => `label_replace(${f}(${last}), "of", "${f}", "", "")`).join(" or ");
   }
 }
 
 /**
- * tileQuery returns the query that a tile draws. It differs from defaultQuery only for counters.
+ * tileQuery returns the query that a tile draws. It always aggregates a gauge, because the series count omits
+ * the series that have ended.
  *
  * rate() divides by the whole window even if the samples cover only a part of it, so a new counter with a
  * constant rate appears to ramp up. Until the metric is one window old, the tile draws irate() instead. The
@@ -128,7 +155,7 @@ export function defaultQuery(metric: Metric, filters: Filters = {}, step = 0): s
  * would both be counted for one window.
  */
 export function tileQuery(metric: Metric, filters: Filters = {}, step = 0): string {
-  const query = defaultQuery(metric, filters, step);
+  const query = defaultQuery({ ...metric, series: undefined }, filters, step);
   if (metric.kind !== "counter") return query;
   const { of: select } = queryBuilders(metric, filters, step);
   const window = formatDuration(rateWindow(step));
@@ -150,13 +177,13 @@ export function breakdownQuery(metric: Metric, label: string, filters: Filters =
     case "classic":
       return `histogram_quantile(${tileQuantile}, sum by (${by}, le) (${rate("_bucket")}))`;
     case "summary":
-      return `max by (${by}) (${select()})`;
+      return `max by (${by}) (${coverStep(select(), step)})`;
     case "mean":
       return `sum by (${by}) (${rate("_sum")}) / sum by (${by}) (${rate("_count")})`;
     case "info":
       return `count by (${by}) (${select()})`;
     case "gauge":
-      return `avg by (${by}) (${select()})`;
+      return `avg by (${by}) (${coverStep(select(), step)})`;
   }
 }
 

@@ -34,8 +34,8 @@ func TestNumbersOnTenantsPageDoNotWrap(t *testing.T) {
 	push(t, tenant, &r)
 
 	p := open(t, server.URL, "/tenants?open="+tenant, desktop)
-	p.await("the details", `all(".largest").length && all(".facts dd").length > 2`)
-	require.Regexp(t, `(?s)Memory.* of .*B.*max_memory_bytes`, eval[string](p, `all(".memory")[0].innerText`))
+	p.await("the details", `all(".largest").length && all(".limits tr").length > 8`)
+	require.Regexp(t, `(?s)max_memory_bytes.*B.*B`, eval[string](p, `all(".limits tr", "Memory")[0].innerText`))
 	for _, l := range []viewport{desktop, {"laptop", 1080, 800, false}, phone} {
 		p.setViewport(l)
 		p.settle()

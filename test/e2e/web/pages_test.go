@@ -1,6 +1,8 @@
 package web
 
 import (
+	"os"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -24,7 +26,14 @@ var pages = map[string]string{
 func TestEveryPageFitsEveryScreen(t *testing.T) {
 	for name, path := range pages {
 		t.Run(name, func(t *testing.T) {
-			open(t, server.URL, path, desktop).requireFitsEveryScreen(name)
+			p := open(t, server.URL, path, desktop)
+			p.requireFitsEveryScreen(name)
+
+			_, link, _ := strings.Cut(eval[string](p, `all("a.docs")[0].href`), "/blob/main/")
+			file, section, _ := strings.Cut(link, "#")
+			text, err := os.ReadFile("../../../" + file)
+			require.NoError(t, err)
+			require.Contains(t, strings.ToLower(string(text)), "\n## "+section+"\n")
 		})
 	}
 }

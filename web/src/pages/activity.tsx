@@ -21,11 +21,14 @@ interface QueryList<T> {
   missing?: { member: string; reason: string }[];
 }
 
+/** Any client can mark its queries as generated, so they are hidden only below this total CPU time. */
+const maxHiddenCPUSeconds = 60;
+
 /** summarize returns the status line for the running and queued queries. */
-function summarize(queries: RunningQuery[]): string {
+function summarize({ queries, missing }: QueryList<RunningQuery>): string {
   const waiting = queries.filter(q => q.state === "queued").length;
   const running = queries.length - waiting;
-  if (!queries.length) return "No running queries.";
+  if (!queries.length) return missing?.length ? "Running queries are unknown." : "No running queries.";
   const oldest = Math.max(...queries.map(q => q.seconds));
   const queued = waiting ? `, ${waiting} queued` : "";
   const age = formatRoughDuration(oldest);
@@ -50,7 +53,7 @@ export default function Activity() {
     signal =>
       fetchJSON<QueryList<TopQuery>>(
         "api/v1/queries/heavy",
-        { tenant, sort: sortParams[order], limit: 100 },
+        { tenant, sort: sortParams[order], limit: 500 },
         { signal },
       ),
     [tenant, order],
@@ -73,12 +76,17 @@ export default function Activity() {
     stop(q).catch((err: unknown) => setFailure(err instanceof RequestError ? err : new RequestError(String(err), 0)));
   const queries = running.data?.queries ?? [];
 
+  const generated = top.data?.queries.filter(q => q.source.browsing) ?? [];
+  const generatedCPU = generated.reduce((sum, q) => sum + q.cpu_seconds, 0);
+  const showGenerated = getParam("ui") ? getParam("ui") === "1" : generatedCPU > maxHiddenCPUSeconds;
+  const topQueries = top.data?.queries.filter(q => showGenerated || !q.source.browsing).slice(0, 100) ?? [];
+
   return (
     <>
       <div class="row headline">
         <h1>Activity</h1>
         <span class="dim" role="status">
-          {running.data && summarize(queries)}
+          {running.data && !running.failure && summarize(running.data)}
         </span>
         <span class="grow" />
         {identity?.admin_api_enabled && currentTenant && (
@@ -107,14 +115,21 @@ export default function Activity() {
       <h2>Top queries in the last hour</h2>
       <ErrorMessage failure={top.failure} onRetry={top.reload} />
       <PartialResultWarning members={top.data?.missing} />
+      {generated.length > 0 && (
+        <label class="dim">
+          <input type="checkbox" checked={showGenerated} onChange={() => setParams({ ui: showGenerated ? 0 : 1 })} />{" "}
+          Include {formatCount(generated.length, "query", "queries")} that the web UI generated (
+          {formatRoughDuration(generatedCPU)} of CPU time)
+        </label>
+      )}
       {top.data && (
         <Table
-          rows={top.data.queries}
-          columns={topQueryColumns(top.data.queries)}
-          id={q => `${q.tenant} ${q.kind} ${q.query}`}
+          rows={topQueries}
+          columns={topQueryColumns(topQueries)}
+          id={q => `${q.tenant} ${q.kind} ${q.source.browsing} ${q.query}`}
           name="heavy"
           sort="CPU"
-          empty="No queries in the last hour."
+          empty={top.data.missing?.length ? "Top queries are unknown." : "No queries of users in the last hour."}
         />
       )}
     </>

@@ -219,7 +219,8 @@ function AlertList({ status, builtIn }: { status: RequestState<Status>; builtIn:
     return (!receiver || hasReceiver(a)) && words.every(w => text.includes(w));
   });
 
-  const hasNoRules = data && !rules.length && !data.recording.length && !data.warnings.length;
+  const incomplete = !!failure || !!data?.warnings.length;
+  const hasNoRules = data && !rules.length && !data.recording.length && !incomplete;
   if (hasNoRules && !routing?.others.length) {
     return (
       <>
@@ -236,6 +237,7 @@ function AlertList({ status, builtIn }: { status: RequestState<Status>; builtIn:
         <h1>Alerts</h1>
         {data && (
           <span role="status">
+            {incomplete && <b class="warn">{failure ? "Outdated" : "Incomplete"}: </b>}
             <b class={firing ? "bad" : ""}>{formatExact(firing)} firing</b> · {formatExact(pending)} pending ·{" "}
             {formatExact(inactive)} inactive ·{" "}
             {!!routing?.others.length && (
@@ -282,7 +284,9 @@ function AlertList({ status, builtIn }: { status: RequestState<Status>; builtIn:
         <p class="dim">{formatExact(found.length - maxRows)} more not shown. Use the search to find them.</p>
       )}
       {data && !found.length && (
-        <p class="dim">{rules.length ? "No alerts match the search." : "No alerting rules."}</p>
+        <p class="dim">
+          {rules.length ? "No alerts match the search." : incomplete ? "The rules are unknown." : "No alerting rules."}
+        </p>
       )}
       {(data || failure) && <OtherAlerts alerts={others} />}
       {data && <RecordingRules rules={data.recording} />}

@@ -4,7 +4,7 @@ import { useRequest } from "../request";
 import { formatPercent } from "../format";
 import { ErrorMessage, Text } from "../components";
 import { getParam, setParams, useURL } from "../url";
-import { SingleInstance, memberStatus, MemberDetails, DiskUsage, type Member } from "./parts/member";
+import { SingleInstance, memberStatus, MemberDetails, DiskUsage, MemoryUsage, type Member } from "./parts/member";
 
 interface ClusterHealth {
   level: string;
@@ -49,6 +49,9 @@ function MemberRow({ member, isSelf, open }: { member: Member; isSelf: boolean; 
       <span class="member-info">
         {text ? <span class={level}>{text}</span> : <DiskUsage health={member.health} compact />}
       </span>
+      <span class="member-info">
+        <MemoryUsage health={member.health} compact />
+      </span>
     </button>
   );
 }
@@ -61,10 +64,11 @@ export default function Cluster() {
     10,
   );
 
-  if (!data) {
+  // After a failed refresh, the previous response would claim a health that is no longer known.
+  if (!data || failure) {
     return (
       <>
-        <h1>Cluster</h1>
+        <h1>{failure ? "The health of the cluster is unknown." : "Cluster"}</h1>
         <ErrorMessage failure={failure} onRetry={reload} />
         {!failure && <p class="dim">Loading cluster status…</p>}
       </>
@@ -98,7 +102,6 @@ export default function Cluster() {
           </p>
         )}
       </section>
-      <ErrorMessage failure={failure} />
       {otherReasons.length > 0 && (
         <ul class="reasons">
           {otherReasons.map(r => (

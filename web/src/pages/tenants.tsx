@@ -46,6 +46,7 @@ const columns: Column<TenantUsage>[] = [
     render: t => (
       <b>
         <Text maxLength={48}>{t.tenant}</Text>
+        {t.deleting && <span class="warn"> (deleting)</span>}
       </b>
     ),
   },
@@ -207,7 +208,13 @@ export default function Tenants() {
           columns={columns}
           id={t => t.tenant}
           sort="series"
-          empty={text ? "No tenants match the search." : "No tenant has written samples yet."}
+          empty={
+            data.missing?.length
+              ? "The instances that responded report no tenants."
+              : text
+                ? "No tenants match the search."
+                : "No tenant has written samples yet."
+          }
           onRowClick={t => setParams({ open: t.tenant === open ? "" : t.tenant })}
           renderDetails={t => (t.tenant === open || t.tenant === onlyTenant ? <TenantDetails usage={t} /> : undefined)}
         />

@@ -20,6 +20,9 @@ export interface Health {
   clock_ahead_ms: number;
   disk_free_bytes: number;
   disk_size_bytes: number;
+  memory_live_bytes?: number;
+  memory_held_bytes?: number;
+  memory_limit_bytes?: number;
   rejects_writes?: string;
 }
 
@@ -74,10 +77,32 @@ export function DiskUsage({ health, compact }: { health?: Health | undefined; co
     <span title={`${formatBytes(health.disk_free_bytes)} of ${formatBytes(health.disk_size_bytes)} disk space free`}>
       <UsageBar fraction={usedFraction}>
         <span class="dim">
-          {formatBytes(health.disk_free_bytes)} free{!compact && ` of ${formatBytes(health.disk_size_bytes)}`}
+          {formatBytes(health.disk_free_bytes)} free{compact ? " on disk" : ` of ${formatBytes(health.disk_size_bytes)}`}
         </span>
       </UsageBar>
     </span>
+  );
+}
+
+/** MemoryBar compares the live memory with the limit. The process restricts work from 72%, and more from 80%. */
+function MemoryBar({ health: h, children }: { health: Health; children: ComponentChildren }) {
+  return (
+    <span title={`Live memory. The process holds ${formatBytes(h.memory_held_bytes!)}, including garbage.`}>
+      <UsageBar fraction={h.memory_live_bytes! / h.memory_limit_bytes!} warn={0.72} bad={0.8}>
+        <span class="dim">{children}</span>
+      </UsageBar>
+    </span>
+  );
+}
+
+/** MemoryUsage shows the memory of an instance and its limit. Release 0.2.0 reports neither. */
+export function MemoryUsage({ health, compact }: { health?: Health | undefined; compact?: boolean }) {
+  if (!health?.memory_limit_bytes) return null;
+  return (
+    <MemoryBar health={health}>
+      {formatBytes(health.memory_live_bytes!)} of {formatBytes(health.memory_limit_bytes)}
+      {compact && " RAM"}
+    </MemoryBar>
   );
 }
 
@@ -180,7 +205,7 @@ function Actions({ member: m, singleNode, onChange }: { member: Member; singleNo
       {m.health && isIngester && (
         <>
           <Action name="Flush to object storage">
-            <Copy text={`curl -X POST '${base}ingester/flush?wait=true'`} />
+            <Copy text={`duramenctl flush -local -url='${base}'`} />
           </Action>
           {!singleNode && (
             <Action name="Prepare for scale-down">
@@ -255,6 +280,9 @@ export function SingleInstance({ member: m, onChange }: { member: Member; onChan
         >
           {formatBytes(h.disk_free_bytes)}
         </StatCard>
+        <StatCard name="Memory" footer={<MemoryBar health={h}>of {formatBytes(h.memory_limit_bytes!)}</MemoryBar>}>
+          {formatBytes(h.memory_live_bytes!)}
+        </StatCard>
         <StatCard name="Health checks" footer={<CheckSummary checks={h.checks} />}>
           {passing} of {h.checks.length}
         </StatCard>
@@ -308,6 +336,7 @@ export function MemberDetails({
                 <span title={formatTime(h.started / 1000)}>{formatRoughDuration((Date.now() - h.started) / 1000)}</span>
               ),
               Disk: h && <DiskUsage health={h} />,
+              Memory: h?.memory_limit_bytes && <MemoryUsage health={h} />,
               State: m.state.toLowerCase().replace("_", "-"),
               "Series ownership": m.ownership > 0 && formatPercent(m.ownership),
               "Uploaded up to": m.shipped_up_to ? formatTime(m.shipped_up_to / 1000) : null,

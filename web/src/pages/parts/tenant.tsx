@@ -2,10 +2,11 @@
 import type { ComponentChildren } from "preact";
 import { fetchJSON, fetchPrometheus } from "../../api";
 import { useRequest } from "../../request";
-import { formatBytes, formatCount, formatExact, formatPercent, formatSelector, formatCompact } from "../../format";
-import { UsageBar, PropertyList, ErrorMessage, Text } from "../../components";
+import { formatBytes, formatCount, formatExact, formatSelector, formatCompact } from "../../format";
+import { PropertyList, ErrorMessage, Text } from "../../components";
 import { HAPairs } from "./hapairs";
-import { formatAgo, formatDuration } from "../../time";
+import { LimitsTable, type Limits } from "./limits";
+import { formatAgo } from "../../time";
 import { pageURL } from "../../url";
 
 /** TenantUsage is one tenant in the response of api/v1/tenants. */
@@ -25,6 +26,7 @@ export interface TenantUsage {
   blocks: number;
   size_bytes: number;
   last_write: number;
+  deleting?: boolean;
   memory?: MemoryAccount;
 }
 
@@ -51,91 +53,6 @@ interface Deletion {
   id: number;
   match: string[];
   pending_blocks: number;
-}
-
-type Limits = Record<string, number>;
-
-/** SettingName shows the name under which a limit is set in the limits section or in the overrides file. */
-function SettingName({ name }: { name: string }) {
-  return (
-    <code class="setting" title={`Setting: limits.${name}`}>
-      {name}
-    </code>
-  );
-}
-
-/** Limit shows the value of a limit and the name of its setting. It renders nothing until the value has loaded. */
-function Limit({ label, setting, value }: { label: string; setting: string; value: string | number | undefined }) {
-  if (value === undefined) return null;
-  return (
-    <>
-      <dt>
-        {label} <SettingName name={setting} />
-      </dt>
-      <dd>{value}</dd>
-    </>
-  );
-}
-
-/** LimitUsage shows the current usage of a limit and the name of its setting. */
-function LimitUsage({
-  label,
-  setting,
-  usage,
-  limit,
-  unit,
-  format = formatCompact,
-}: {
-  label: string;
-  setting: string;
-  usage: number;
-  limit: number;
-  unit: string;
-  format?: (n: number) => string;
-}) {
-  return (
-    <div class="used">
-      <span class="dim">{label}</span>
-      <div>
-        {limit > 0 ? (
-          <UsageBar fraction={usage / limit}>{formatPercent(usage / limit)}</UsageBar>
-        ) : (
-          <span class="dim">No limit</span>
-        )}
-        <span>
-          {format(usage)}
-          {limit > 0 && ` of ${format(limit)}`}
-          {unit}
-        </span>
-      </div>
-      <SettingName name={setting} />
-    </div>
-  );
-}
-
-/** MemoryUsage shows a memory account, and what holds its memory. */
-function MemoryUsage({ account }: { account: MemoryAccount }) {
-  const uses = Object.entries(account.uses ?? {})
-    .sort(([, a], [, b]) => b - a)
-    .map(([use, bytes]) => `${use.replace("_", " ")} ${formatBytes(bytes)}`);
-  return (
-    <div class="memory">
-      <LimitUsage
-        label="Memory"
-        setting="max_memory_bytes"
-        usage={account.bytes}
-        limit={account.limit_bytes}
-        unit=""
-        format={formatBytes}
-      />
-      {uses.length > 0 && (
-        <p class="dim">
-          {account.instance && `On ${account.instance}: `}
-          {uses.join(" · ")}
-        </p>
-      )}
-    </div>
-  );
 }
 
 function TopList({
@@ -176,7 +93,6 @@ export function TenantDetails({ usage: t }: { usage: TenantUsage }) {
     signal => fetchPrometheus<Deletion[]>("admin/tsdb/deletions", {}, { ...options, signal, method: "GET" }),
     [t.tenant],
   );
-  const l = limits.data ?? {};
   const head = status.data?.data;
   const deleted = deletions.data?.data ?? [];
   const running = deleted.filter(d => d.pending_blocks > 0);
@@ -187,56 +103,7 @@ export function TenantDetails({ usage: t }: { usage: TenantUsage }) {
     <div class="columns">
       <section>
         <h2>Limits</h2>
-        <LimitUsage
-          label="Active series"
-          setting="max_global_series_per_user"
-          usage={t.series}
-          limit={t.max_series}
-          unit=""
-        />
-        <LimitUsage
-          label="Ingestion rate"
-          setting="ingestion_rate"
-          usage={t.samples_per_second}
-          limit={t.ingestion_rate}
-          unit="/s"
-        />
-        {t.memory && <MemoryUsage account={t.memory} />}
-        <LimitUsage
-          label="Series deletions"
-          setting="max_deletions"
-          usage={deleted.length}
-          limit={l.max_deletions ?? 0}
-          unit=""
-        />
-        <dl class="facts limits">
-          <Limit
-            label="Retention"
-            setting="retention_period"
-            value={
-              l.compactor_blocks_retention_period_seconds
-                ? formatDuration(l.compactor_blocks_retention_period_seconds)
-                : "forever"
-            }
-          />
-          <Limit label="Retention rules" setting="retention_by_selector" value={l.retention_by_selector_rules} />
-          <Limit
-            label="Series per query"
-            setting="max_fetched_series_per_query"
-            value={l.max_fetched_series_per_query && formatCompact(l.max_fetched_series_per_query)}
-          />
-          <Limit
-            label="Chunk bytes per query"
-            setting="max_fetched_chunk_bytes_per_query"
-            value={l.max_fetched_chunk_bytes_per_query && formatBytes(l.max_fetched_chunk_bytes_per_query)}
-          />
-          <Limit label="Labels per series" setting="max_label_names_per_series" value={l.max_label_names_per_series} />
-          <Limit
-            label="Out-of-order window"
-            setting="out_of_order_time_window"
-            value={l.out_of_order_time_window_seconds && formatDuration(l.out_of_order_time_window_seconds)}
-          />
-        </dl>
+        <LimitsTable usage={t} limits={limits.data} deletions={deletions.data?.data.length} />
         <PropertyList
           items={{
             "Pending deletions":

@@ -14,7 +14,7 @@ interface Query {
   start: number;
   end: number;
   step?: number;
-  source: { rule_group?: string; dashboard?: string; panel?: string; user_agent?: string };
+  source: { rule_group?: string; dashboard?: string; panel?: string; user_agent?: string; browsing?: boolean };
   seconds: number;
   cpu_seconds: number;
   series: number;
@@ -102,7 +102,7 @@ function renderSource({ source }: Query) {
   }
 
   if (!source.dashboard && source.user_agent?.startsWith("Mozilla/")) {
-    return <span title={escapeInvisible(source.user_agent)}>Browser</span>;
+    return <span title={escapeInvisible(source.user_agent)}>{source.browsing ? "Web UI" : "Browser"}</span>;
   }
   if (!source.dashboard) return <Text maxLength={40}>{source.user_agent || "–"}</Text>;
 

@@ -7,6 +7,7 @@ import { formatMatcher, formatCompact } from "../../../format";
 import { resolveColor, type QueryRange } from "../../../graph";
 import { ErrorMessage } from "../../../components";
 import { formatDuration, now, stepFor } from "../../../time";
+import { coverStep } from "../../../tile";
 import { navigate, pageURL } from "../../../url";
 import { formatURLTime } from "../query/state";
 import { Plot, type Line } from "../query/plot";
@@ -23,11 +24,11 @@ const graphRange = (since: number) =>
  * firingQuery returns a query for the ALERTS series of a rule. It skips templated labels, because their
  * values differ between alerts.
  */
-function firingQuery({ name, labels = {} }: AlertingRuleEntry): string {
+function firingQuery({ name, labels = {} }: AlertingRuleEntry, step: number): string {
   const fixed = Object.entries({ ...labels, alertname: name, alertstate: "firing" }).filter(
     ([, v]) => !v.includes("{{"),
   );
-  return `count(ALERTS{${fixed.map(([l, v]) => formatMatcher(l, v))}})`;
+  return `count(${coverStep(`ALERTS{${fixed.map(([l, v]) => formatMatcher(l, v))}}`, step)})`;
 }
 
 /** drawOverlay returns a uPlot hook that shades the steps at which the rule fired and draws the threshold. */
@@ -98,7 +99,7 @@ export function RuleGraph({ rule }: { rule: AlertingRuleEntry }) {
       const span = { start: end - Math.floor(range / step) * step, end, step };
       const query = (query: string) =>
         fetchPrometheus<RangeResult>("query_range", { ...span, query, limit: 100 }, { signal });
-      const [lines, fired] = await Promise.all([query(expr), query(firingQuery(rule))]);
+      const [lines, fired] = await Promise.all([query(expr), query(firingQuery(rule, step))]);
       return { span, rows: lines.data.result, fired: fired.data.result[0], receivedAt: performance.now() };
     },
     [expr, range],

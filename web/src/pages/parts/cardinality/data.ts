@@ -27,10 +27,13 @@ export interface Cardinality {
   labels: LabelCount[];
   /** focus is the label whose values are shown. It is undefined if the series have no labels. */
   focus: LabelCount | undefined;
+  /** day is the UTC day whose series are counted, such as 2026-03-01. It is undefined for the active series. */
+  day?: string;
+  warnings?: string[];
 }
 
 /** maxRows is the largest limit that the cardinality API accepts. */
-const maxRows = 500;
+export const maxRows = 500;
 /** detailedLabels is the number of labels whose series are counted. Each label costs a pass over its series. */
 const detailedLabels = 10;
 
@@ -109,7 +112,7 @@ export async function fetchGrowth(
     const { data } = await fetchPrometheus<{ result: { metric: Labels; value: [number, string] }[] }>(
       "query",
       { query, time },
-      { signal, browsing: true },
+      { signal },
     );
     return new Map(data.result.map(s => [s.metric[key] ?? "", parseValue(s.value[1])]));
   };

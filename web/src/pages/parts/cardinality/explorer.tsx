@@ -8,6 +8,7 @@ import { getParam, pageURL, setParams } from "../../../url";
 import { Increase, increase, LastQueried, Share } from "./cells";
 import { fetchCardinality, fetchGrowth, withMatcher } from "./data";
 import type { Cardinality, Change, Growth, LabelCount, MetricUsage, ValueCount } from "./data";
+import { fetchDay } from "./day";
 
 const periods = { "1h": "1 hour", "1d": "1 day", "1w": "1 week" };
 const periodSeconds = { "1h": 3600, "1d": 86400, "1w": 604800 };
@@ -19,17 +20,22 @@ const maxAutomaticSeries = 50_000;
 export function Explorer({ usage }: { usage: MetricUsage | undefined }) {
   const selector = getParam("match");
   const focus = getParam("label");
+  const day = getParam("day");
   const period = getParam("since") in periods ? (getParam("since") as keyof typeof periods) : "1h";
   const counts = useRequest(
-    async signal => ({ selector, ...(await fetchCardinality(selector, focus, signal)) }),
-    [selector, focus],
+    async signal => ({
+      selector,
+      ...(await (day ? fetchDay(day, selector, focus, signal) : fetchCardinality(selector, focus, signal))),
+    }),
+    [selector, focus, day],
   );
 
   const [confirmed, setConfirmed] = useState<string>();
   const data = counts.data;
-  const expensive = data && data.series > maxAutomaticSeries && confirmed !== data.selector;
+  const expensive = data && !data.day && data.series > maxAutomaticSeries && confirmed !== data.selector;
   const growth = useRequest(
-    async signal => (data && !expensive ? fetchGrowth(data.selector, data, periodSeconds[period], signal) : undefined),
+    async signal =>
+      data && !data.day && !expensive ? fetchGrowth(data.selector, data, periodSeconds[period], signal) : undefined,
     [data, period, expensive],
   );
   const changes = growth.busy ? undefined : growth.data;
@@ -47,8 +53,20 @@ export function Explorer({ usage }: { usage: MetricUsage | undefined }) {
           onChange={e => setParams({ match: e.currentTarget.value.trim() })}
         />
         {selector && <button onClick={() => setParams({ match: "", label: "" })}>Clear</button>}
+        <label>
+          <span class="dim">Day (UTC) </span>
+          <input
+            type="date"
+            value={day}
+            min="2000-01-01"
+            max={new Date().toISOString().slice(0, 10)}
+            onChange={e => e.currentTarget.validity.valid && setParams({ day: e.currentTarget.value })}
+          />
+        </label>
+        {day && <button onClick={() => setParams({ day: "" })}>Now</button>}
+        {day && counts.busy && <span class="dim">Counting…</span>}
         <span class="grow" />
-        <span>
+        <span hidden={!!day}>
           <span class="dim">Growth over </span>
           <ButtonGroup
             choices={periods}
@@ -60,6 +78,11 @@ export function Explorer({ usage }: { usage: MetricUsage | undefined }) {
       </div>
       <ErrorMessage failure={counts.failure} onRetry={counts.reload} />
       <ErrorMessage failure={growth.failure} onRetry={growth.reload} />
+      {data?.warnings?.map(w => (
+        <p key={w} class="warning">
+          <Text>{w}</Text>
+        </p>
+      ))}
       {data && <Summary data={data} growth={changes} period={periods[period]} />}
       {expensive && (
         <p class="dim">
@@ -75,11 +98,12 @@ export function Explorer({ usage }: { usage: MetricUsage | undefined }) {
 const sum = (counts: Map<string, number>) => [...counts.values()].reduce((a, b) => a + b, 0);
 
 function Summary({ data, growth, period }: { data: Cardinality; growth: Growth | undefined; period: string }) {
-  if (!data.series) return <p class="dim">No active series match.</p>;
+  const noun = data.day ? `series on ${data.day}` : "active series";
+  if (!data.series) return <p class="dim">No {noun} match.</p>;
   const receiving = growth ? sum(growth.metrics.now) : 0;
   return (
     <p role="status">
-      <b>{formatCount(data.series, "active series", "active series")}</b> in{" "}
+      <b>{formatCount(data.series, noun, noun)}</b> in{" "}
       {formatCount(data.metrics.label_values_count, "metric")}, with {formatCount(data.labels.length, "label")}.{" "}
       {growth &&
         `${formatCompact(receiving)} receive samples now. ` +
@@ -159,6 +183,8 @@ function Tables({ selector, data, growth, usage }: TablesProps) {
     if (v.series_count === data.series) return; // The matcher would change nothing.
     setParams({ match: withMatcher(selector, formatMatcher(label.label_name, v.label_value)), label: "" });
   };
+  // A past day has only names and counts.
+  const available = <T,>(columns: Column<T>[]) => (data.day ? columns.slice(0, 2) : columns);
   const uses = new Map(usage?.metrics.map(m => [m.name, m]));
   const lastQueried: Column<ValueCount> = {
     name: "last queried",
@@ -174,7 +200,7 @@ function Tables({ selector, data, growth, usage }: TablesProps) {
         <Heading title="Metrics" label={metrics} selector={selector} />
         <Table
           rows={metrics.cardinality ?? []}
-          columns={[...valueColumns("metric", data.series, growth?.metrics), lastQueried]}
+          columns={available([...valueColumns("metric", data.series, growth?.metrics), lastQueried])}
           id={v => v.label_value}
           name="metrics"
           sort="series"
@@ -186,7 +212,7 @@ function Tables({ selector, data, growth, usage }: TablesProps) {
         <h2>Labels</h2>
         <Table
           rows={data.labels}
-          columns={labelColumns(data, growth)}
+          columns={available(labelColumns(data, growth))}
           id={l => l.label_name}
           name="labels"
           sort="values"
@@ -200,7 +226,7 @@ function Tables({ selector, data, growth, usage }: TablesProps) {
           <Heading title={`Values of ${focus.label_name}`} label={focus} selector={selector} />
           <Table
             rows={focus.cardinality ?? []}
-            columns={valueColumns("value", data.series, growth?.values)}
+            columns={available(valueColumns("value", data.series, growth?.values))}
             id={v => v.label_value}
             name="values"
             sort="series"
@@ -216,13 +242,15 @@ function Tables({ selector, data, growth, usage }: TablesProps) {
 /** Heading names a table of label values, and links to a graph of their series counts. */
 function Heading({ title, label, selector }: { title: string; label: LabelCount; selector: string }) {
   const shown = label.cardinality?.length ?? 0;
+  const day = getParam("day");
+  const range = { "g0.range_input": day ? "1d" : "6h", "g0.end_input": day && `${day} 23:59:59` };
   const expr = `topk(10, count by (${formatLabelName(label.label_name)}) (${selector || '{__name__!=""}'}))`;
   return (
     <h2>
       <Text maxLength={60}>{title}</Text>{" "}
       <small class="dim">
         {shown < label.label_values_count && `largest ${shown} of ${formatCompact(label.label_values_count)} · `}
-        <a href={pageURL("graph", { "g0.expr": expr, "g0.range_input": "6h" })}>Graph</a>
+        <a href={pageURL("graph", { "g0.expr": expr, ...range })}>Graph</a>
       </small>
     </h2>
   );

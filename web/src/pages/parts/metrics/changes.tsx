@@ -1,5 +1,6 @@
 // The "Most changed" view of the start page. It ranks metrics by how much they changed in a time range.
 import { useEffect, useMemo, useRef, useState } from "preact/hooks";
+import { LazyView } from "../../../components";
 import { formatExact } from "../../../format";
 import { rateLag, type Metric } from "../../../tile";
 import { formatTime, formatDuration, now, stepFor } from "../../../time";
@@ -9,7 +10,7 @@ import { loadTile, maxAutoLoadSeries, type TileContext } from "./load";
 import { changeOf, minScore, type Change } from "./change";
 import { Grid } from "./grid";
 import { usePalette } from "./palette";
-import { Breakdown } from "./breakdown";
+import type { BreakdownProps } from "../../breakdown";
 import { Tile } from "./tile";
 import { Limiter } from "./limiter";
 
@@ -134,9 +135,19 @@ export function Changes({
         {busy && <button onClick={stop}>Stop</button>}
         <button onClick={() => setParams({ changed: "" })}>All metrics</button>
       </div>
-      {!busy && !found.length && <p class="dim">No significant changes in this time range.</p>}
+      {!busy && !found.length && (
+        <p class="dim">
+          {done > 0 && done === all.length
+            ? "No significant changes in this time range."
+            : "No changes were found, but not all metrics were compared."}
+        </p>
+      )}
       {open && (
-        <Breakdown key={open.name} metric={open} context={context} range={range} onClose={() => setOpen(null)} />
+        <LazyView<BreakdownProps>
+          key={open.name}
+          bundle="breakdown"
+          props={{ metric: open, context, range, onClose: () => setOpen(null) }}
+        />
       )}
       <Grid tileCount={found.length} name={n => found[n]!.metric.name}>
         {(n, inView) => (

@@ -54,7 +54,7 @@ function FilterInput({
 
   const { data: suggestions = [] } = useRequest(
     async signal => {
-      const options = { signal, method: "GET" as const, browsing: true };
+      const options = { signal, method: "GET" as const };
       const match: [string, string][] = activeMatchers.length ? [["match[]", `{${activeMatchers}}`]] : [];
       if (!label) {
         return (await fetchPrometheus<string[]>("labels", match, options)).data

@@ -1,5 +1,5 @@
 // Loading and caching of the data that tiles draw.
-import { fetchPrometheus, type RangeResult } from "../../../api";
+import { fetchPrometheus, type RangeResult, type Series } from "../../../api";
 import type { QueryRange } from "../../../graph";
 import { tileQuery, type Kind, type Metric } from "../../../tile";
 import type { Palette } from "./palette";
@@ -15,6 +15,8 @@ export const maxAutoLoadSeries = 1000;
 /** TileContext holds the state that all tiles of a page share. */
 export interface TileContext {
   span: QueryRange;
+  /** latest is the time of an additional last point. A span with a long step can end days before the present. */
+  latest?: number | undefined;
   filters: Record<string, string>;
   tenant?: string | undefined;
   limiter: Limiter;
@@ -26,7 +28,7 @@ export interface TileContext {
 }
 
 /** TileData is the graph data of a tile, and the metric kind that the query result revealed. */
-export type TileData = Drawing & { kind: Kind };
+export type TileData = Drawing & { kind: Kind; end: number };
 
 /** cacheKey returns the cache key of a tile. It includes the length of the time range, but not its end. */
 export const cacheKey = (metric: Metric, { tenant, filters, span }: TileContext) =>
@@ -37,34 +39,45 @@ export const cacheKey = (metric: Metric, { tenant, filters, span }: TileContext)
  * histogram, it runs the histogram query as well.
  */
 export async function loadTile(metric: Metric, context: TileContext, signal: AbortSignal): Promise<TileData> {
-  const { span, filters, tenant, limiter, cache } = context;
+  const { span, latest, filters, tenant, limiter, cache } = context;
   const key = cacheKey(metric, context);
 
-  const run = (m: Metric) =>
-    limiter.run(
-      () =>
-        fetchPrometheus<RangeResult>(
-          "query_range",
-          {
-            query: tileQuery(m, filters, span.step),
-            start: span.start,
-            end: span.end,
-            step: span.step,
-          },
-          { signal, browsing: true, ...(tenant === undefined ? {} : { tenant }) },
-        ),
-      signal,
-    );
+  const request = async (query: string, range: QueryRange) => {
+    const options = { signal, ...(tenant === undefined ? {} : { tenant }) };
+    const send = () => fetchPrometheus<RangeResult>("query_range", { query, ...range }, options);
+    return (await limiter.run(send, signal)).data;
+  };
+  const drawn = latest ? { ...span, end: span.end + span.step } : span;
+  const run = async (m: Metric) => {
+    const query = tileQuery(m, filters, span.step);
+    const data = await request(query, span);
+    if (!latest) return data;
+    const point = { start: latest, end: latest, step: 1 };
+    let last = await request(tileQuery(m, filters), point);
+    if (!last.result.length && !data.result.length) last = await request(query, point);
+    appendPoints(data.result, last.result, drawn.end);
+    return data;
+  };
 
   let { kind } = metric;
-  let { data } = await run(metric);
+  let data = await run(metric);
   if (kind !== "native" && data.result.some(row => row.histograms)) {
     kind = "native";
-    ({ data } = await run({ ...metric, kind }));
+    data = await run({ ...metric, kind });
   }
-  const tileData = { ...toDrawing(kind, data, span), kind };
+  const tileData = { ...toDrawing(kind, data, drawn), kind, end: latest ?? span.end };
   cache.delete(key);
   cache.set(key, tileData);
   if (cache.size > 600) cache.delete(cache.keys().next().value!);
   return tileData;
+}
+
+/** appendPoints adds series with one point to the rows that have the same labels, at the given time. */
+function appendPoints(rows: Series[], points: Series[], time: number) {
+  for (const { metric, values, histograms } of points) {
+    let row = rows.find(r => JSON.stringify(r.metric) === JSON.stringify(metric));
+    if (!row) rows.push((row = { metric }));
+    if (values) (row.values ??= []).push([time, values[0]![1]]);
+    if (histograms) (row.histograms ??= []).push([time, histograms[0]![1]]);
+  }
 }

@@ -39,6 +39,7 @@ export function toDrawing(kind: Kind, { result }: RangeResult, span: QueryRange)
   );
   // Averages and quantiles are NaN while there are no observations. Show NaN only if there is no other value.
   const line = data[1] ?? [];
+  if (kind === "gauge" && data[2]?.every((min, i) => Object.is(min, data[3]?.[i]))) data.splice(2); // No band to draw.
   const numbers = line.map(v => (Number.isNaN(v) ? null : v));
   return { span, data: toPlotData(data), level: numbers.some(v => v !== null) ? numbers : line };
 }

@@ -3,7 +3,7 @@ import type { ComponentChildren } from "preact";
 import { useEffect, useState } from "preact/hooks";
 import { RequestError } from "../../../api";
 import { formatCount, truncateMiddle, escapeInvisible } from "../../../format";
-import { defaultQuery, valueLabels, type Metric } from "../../../tile";
+import { defaultQuery, idleMatchers, valueLabels, type Metric } from "../../../tile";
 import { formatTime, formatDuration, now } from "../../../time";
 import { formatValue } from "../../../unit";
 import { pageURL } from "../../../url";
@@ -24,6 +24,7 @@ export interface TileProps {
 
 export function Tile({ metric, context, inView, note, children }: TileProps) {
   const { span, filters, tenant, palette, cache, highlight } = context;
+  const end = context.latest ?? span.end;
   const key = cacheKey(metric, context);
   const [data, setData] = useState(cache.get(key));
   const [failure, setFailure] = useState("");
@@ -31,7 +32,7 @@ export function Tile({ metric, context, inView, note, children }: TileProps) {
   const [loadAllowed, setLoadAllowed] = useState((metric.series ?? 0) <= maxAutoLoadSeries || cache.has(key));
 
   useEffect(() => {
-    if (!inView || !loadAllowed || cache.get(key)?.span.end === span.end) return;
+    if (!inView || !loadAllowed || cache.get(key)?.end === end) return;
     const controller = new AbortController();
     loadTile(metric, context, controller.signal)
       .then(result => {
@@ -44,23 +45,26 @@ export function Tile({ metric, context, inView, note, children }: TileProps) {
         setFailure(err instanceof RequestError ? err.message : String(err));
       });
     return () => controller.abort();
-  }, [inView, loadAllowed, key, span.end]);
+  }, [inView, loadAllowed, key, end]);
 
   const kind = data?.kind ?? metric.kind;
-  const query = defaultQuery({ ...metric, kind }, filters);
+  const query = defaultQuery({ ...metric, kind }, filters, span.step);
   const length = span.end - span.start;
   const last = data ? lastValueIndex(data.level) : -1;
   const value = data && last >= 0 ? (data.level[point ?? last] ?? null) : undefined;
-  const time = data ? data.span.start + (point ?? last) * data.span.step : 0;
-  const ended = data && data.span.end - time > 2 * data.span.step && `until ${formatClock(time, length)}`;
-  const caption = point !== null ? `at ${formatClock(time, length)}` : (note ?? (ended || describe(metric, kind)));
+  const time = data ? Math.min(data.end, data.span.start + (point ?? last) * data.span.step) : 0;
+  const tolerance = context.latest ? 0 : 2 * span.step;
+  const ended = data && last >= 0 && data.end - time > tolerance && `until ${formatClock(time, length)}`;
+  const meaning = describe(metric, kind, filters);
+  const caption = point !== null ? `at ${formatClock(time, length)}` : (note ?? (ended || meaning));
   const title = escapeInvisible(metric.name) + (metric.help && "\n" + escapeInvisible(metric.help));
   const valueText = value === undefined ? "" : formatValue(value, metric.unit, kind === "counter");
   const href = pageURL("graph", {
     ...(tenant && { tenant }),
     "g0.expr": query,
+    "g0.fit": 1,
     "g0.range_input": formatDuration(length),
-    "g0.end_input": span.end < now() - 2 * span.step ? formatURLTime(span.end) : "",
+    "g0.end_input": end < now() - 2 * span.step ? formatURLTime(end) : "",
   });
 
   return (
@@ -105,7 +109,8 @@ const formatClock = (time: number, length: number) =>
 const rateKinds = { counter: 1, classic: 1, native: 1, mean: 1 };
 
 /** describe returns the default caption of a tile: the meaning of the value and the series count. */
-function describe({ series }: Metric, kind: Metric["kind"]): string {
+function describe({ name, series }: Metric, kind: Metric["kind"], filters: Record<string, string>): string {
+  if (idleMatchers(name, filters).length) return "rate without idle time";
   const label = kind === "gauge" && series === 1 ? "gauge" : valueLabels[kind];
   return series ? `${label} · ${formatCount(series, "series", "series")}` : label;
 }

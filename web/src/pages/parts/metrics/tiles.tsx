@@ -1,6 +1,6 @@
 // A grid of metric tiles that refreshes as time advances.
 import { useEffect, useRef, useState } from "preact/hooks";
-import type { Metric } from "../../../tile";
+import { lookback, type Metric } from "../../../tile";
 import { now, stepFor } from "../../../time";
 import type { TileContext } from "./load";
 import { Grid, type Section } from "./grid";
@@ -43,7 +43,7 @@ export function Tiles({
   tenant?: string;
 }) {
   const step = stepFor(range, 340);
-  const time = useClock(Math.max(range > 300 ? 15 : 5, step));
+  const time = useClock(Math.max(range > 300 ? 15 : 5, Math.min(step, lookback)));
   const palette = usePalette();
   const end = Math.floor((fixedEnd || time) / step) * step;
   const limiter = useRef(new Limiter(4));
@@ -51,6 +51,7 @@ export function Tiles({
 
   const context: TileContext = {
     span: { start: end - Math.floor(range / step) * step, end, step },
+    latest: step > lookback && (fixedEnd || time) > end ? fixedEnd || time : undefined,
     filters: labels,
     tenant,
     limiter: limiter.current,

@@ -65,7 +65,7 @@ export function History({ status }: Pick<ViewProps, "status">) {
     <>
       <div class="row headline">
         <h1>History</h1>
-        {status.data && (
+        {deliveries.length > 0 && !status.failure && (
           <span role="status">
             {deliveries.length - failed} delivered · <span class={failed ? "bad" : ""}>{failed} failed</span>
           </span>
@@ -77,7 +77,7 @@ export function History({ status }: Pick<ViewProps, "status">) {
       {found.map((d, i) => (
         <DeliveryCard key={i} delivery={d} />
       ))}
-      {status.data && !found.length && (
+      {status.data && !status.failure && !found.length && (
         <p class="dim">{deliveries.length ? "No deliveries match the search." : "No notifications were sent yet."}</p>
       )}
     </>

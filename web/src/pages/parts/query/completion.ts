@@ -43,7 +43,6 @@ export function newCompletionSource(tenant: string): CompletionSource {
     const response = fetchPrometheus<T>(path, path === "metadata" ? params : { start, ...params }, {
       tenant,
       method: "GET",
-      browsing: true,
     }).then(a => a.data);
     cache.set(key, { at: Date.now(), response });
     return response.catch(() => {

@@ -53,21 +53,23 @@ export function Panel({ panel, n, names, generation, onRerun, onRemove }: PanelP
   useEffect(() => setSelection(""), [panel.expr]);
   useEffect(() => setHidden(old => (old.size ? new Set() : old)), [result?.expr]);
 
-  const submit = (typed: string, isSelection: boolean) => {
+  const submit = (typed: string, isSelection: boolean, fit = false) => {
     const text = typed.trim();
     addToHistory(text);
     setSelection(isSelection ? text : "");
-    if (!isSelection && text !== panel.expr) updatePanel(n, { expr: text });
+    if (!isSelection && text !== panel.expr) updatePanel(n, { expr: text, fit });
     else onRerun();
   };
 
   const runQuery = (text: string) => submit(text, false);
+  // If the query has no range yet, the hint writes all of its ranges.
+  const applyHint = (text: string) => submit(text, false, panel.fit || !expr.includes("["));
   const onLabel = async (action: LabelAction, label: string, value: string) => {
     const { addMatcher, groupBy } = await loadEditor();
     const text = field.current?.text() ?? panel.expr;
     const next =
       action === "by" ? groupBy(text, label) : addMatcher(text, label, value, action === "only" ? "=" : "!=");
-    if (next) runQuery(next);
+    if (next) submit(next, false, panel.fit && text === panel.expr);
   };
 
   const onSelectRange = useCallback((start: number, end: number, shift: boolean) => {
@@ -139,7 +141,7 @@ export function Panel({ panel, n, names, generation, onRerun, onRemove }: PanelP
       )}
       <div ref={resultElement} class={busy || failure ? "result old" : "result"}>
         {!panel.expr && n === 0 && <EmptyPanel onRun={runQuery} />}
-        {result && <Hints result={result} names={names} onRun={runQuery} />}
+        {result && <Hints result={result} names={names} onRun={applyHint} />}
         {result?.response && <ResponseJSON response={result.response} />}
         {creatingAlert && (
           <LazyView<NewAlertProps>

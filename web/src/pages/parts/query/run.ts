@@ -13,6 +13,7 @@ import { readsWholeTenant } from "../../../header";
 import { useRequest, type RequestState } from "../../../request";
 import { formatBytes, formatCount } from "../../../format";
 import type { QueryRange } from "../../../graph";
+import { lookback } from "../../../tile";
 import { formatRoughDuration, formatDuration, now, parseDuration, stepFor } from "../../../time";
 import { getParam } from "../../../url";
 import type { PanelState, TimeSettings } from "./state";
@@ -175,16 +176,16 @@ async function runRange(
   options: { signal: AbortSignal },
   confirmed: boolean,
 ): Promise<Omit<QueryResult, "elapsedMs" | "receivedAt" | "hasData">> {
-  const span = alignRange(times, width);
+  let span = alignRange(times, width);
   const offset = parseDuration(before) || 0;
   if (!confirmed) await checkCost(expr, span, options);
 
-  const queryAt = (shift: number): Promise<APIResponse<RangeResult>> =>
+  const queryAt = (shift: number, start = span.start): Promise<APIResponse<RangeResult>> =>
     fetchPrometheus<RangeResult>(
       "query_range",
       {
         query: expr,
-        start: span.start - shift,
+        start: start - shift,
         end: span.end - shift,
         step: span.step,
         limit: maxSeries,
@@ -197,6 +198,15 @@ async function runRange(
     queryAt(0),
     offset ? queryAt(offset) : undefined,
   ]);
+  if (!data.result.length && !shifted?.data.result.length && span.step > lookback) {
+    // A new series can begin after the last step. An unaligned query of the whole range could not use rollups.
+    const end = Math.floor(times.end ?? now());
+    span = { ...span, start: span.start + end - span.end, end };
+    const last = await queryAt(0, end);
+    data.result = last.data.result;
+    if (!data.result.length) span = alignRange(times, width);
+    warnings.push(...(last.warnings ?? []).filter(w => !warnings.includes(w)));
+  }
   const earlier = shifted?.data.result.map(row => ({
     ...row,
     ...(row.values ? { values: row.values.map(([t, v]): [number, string] => [t + offset, v]) } : {}),
@@ -253,6 +263,7 @@ export function useQuery(
       const options = {
         signal: AbortSignal.any([signal, attempt.stop.signal]),
         headers: { "X-Duramen-Query": attempt.id },
+        browsing: false,
       };
 
       try {

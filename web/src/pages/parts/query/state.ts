@@ -1,5 +1,6 @@
 // The URL state of the Query page. It uses the parameter names of the Prometheus UI, so Prometheus links work here.
-import { formatDuration, parseTime, now, parseDuration } from "../../../time";
+import { fitWindows } from "../../../tile";
+import { formatDuration, parseTime, now, parseDuration, stepFor } from "../../../time";
 import { getParam, setParams } from "../../../url";
 
 /** TimeSettings is the time range that all queries on the page share, in seconds. */
@@ -14,6 +15,8 @@ export interface TimeSettings {
 /** PanelState holds a query and its display options. */
 export interface PanelState {
   expr: string;
+  /** fit is true if the UI has written the query. Its ranges then follow the step, until the user edits it. */
+  fit?: boolean;
   view: "graph" | "table" | "json";
   stacked: boolean;
   /** before is the offset of the dashed comparison lines, such as 1w. It is empty if there is no comparison. */
@@ -51,6 +54,7 @@ export function readPanels(): PanelState[] {
     const get = (name: string) => getParam(`g${i}.${name}`);
     panels.push({
       expr: get("expr").trim(),
+      fit: get("fit") === "1",
       view: ["1", "table"].includes(get("tab")) ? "table" : get("tab") === "json" ? "json" : "graph",
       before: parseDuration(get("before")) > 0 ? get("before") : "",
       stacked: get("stacked") === "1" || get("display_mode") === "stacked",
@@ -58,7 +62,13 @@ export function readPanels(): PanelState[] {
       alert: get("alert") === "1",
     });
   }
-  return panels;
+  return panels.map(p => (p.fit ? { ...p, expr: fitWindows(p.expr, longestStep(p)) } : p));
+}
+
+/** longestStep returns an upper bound for the step of a panel. The graph is narrower than the page by its margins. */
+function longestStep({ view, alert }: PanelState): number {
+  const { range, step } = readTimeSettings();
+  return view !== "graph" || alert ? 0 : (step ?? stepFor(range, Math.min(innerWidth, 1560) - 100));
 }
 
 /** savePanels writes the queries and the time settings to the URL. */
@@ -77,6 +87,7 @@ export function savePanels(
     set("range_input", formatDuration(range));
     set("end_input", end !== undefined && formatURLTime(end));
     set("step_input", step !== undefined && String(step));
+    set("fit", panel.fit && "1");
     set("stacked", panel.stacked && "1");
     set("show_exemplars", panel.exemplars && "1");
     set("alert", panel.alert && "1");

@@ -1,18 +1,18 @@
 // The breakdown dialog. It finds the label values, such as one endpoint, that account for a metric's change.
 import { useEffect, useRef } from "preact/hooks";
-import { RequestError, fetchPrometheus, type RangeResult } from "../../../api";
-import { useRequest } from "../../../request";
-import { formatSeries } from "../../../format";
-import { toColumns } from "../../../graph";
-import { ErrorMessage, Text } from "../../../components";
-import { Table } from "../../../table";
-import { rateLag, breakdownQuery, seriesNameOf, type Metric } from "../../../tile";
-import { formatTime, formatDuration } from "../../../time";
-import { formatValue } from "../../../unit";
-import { navigate, pageURL } from "../../../url";
-import { formatURLTime } from "../query/state";
-import type { TileContext } from "./load";
-import { changeOf, changeFactor, minScore, type Change } from "./change";
+import { RequestError, fetchPrometheus, type RangeResult } from "../api";
+import { useRequest } from "../request";
+import { formatSeries } from "../format";
+import { toColumns } from "../graph";
+import { ErrorMessage, Text } from "../components";
+import { Table } from "../table";
+import { rateLag, breakdownQuery, seriesNameOf, type Metric } from "../tile";
+import { formatTime, formatDuration } from "../time";
+import { formatValue } from "../unit";
+import { navigate, pageURL } from "../url";
+import { formatURLTime } from "./parts/query/state";
+import type { TileContext } from "./parts/metrics/load";
+import { changeOf, changeFactor, minScore, type Change } from "./parts/metrics/change";
 
 interface LabelChange {
   label: string;
@@ -55,7 +55,7 @@ async function fetchBreakdown(
                 step,
                 limit: limits.values,
               },
-              { signal, browsing: true },
+              { signal },
             ),
           signal,
         );
@@ -80,17 +80,7 @@ async function fetchBreakdown(
  * Breakdown lists the label values of a metric that changed. Clicking a row opens the Query page with one
  * line per value of that label.
  */
-export function Breakdown({
-  metric,
-  context,
-  range,
-  onClose,
-}: {
-  metric: Metric;
-  context: TileContext;
-  range: [number, number];
-  onClose: () => void;
-}) {
+export default function Breakdown({ metric, context, range, onClose }: BreakdownProps) {
   const { data, failure, busy } = useRequest(
     signal => fetchBreakdown(metric, context, range, signal),
     [metric.name, ...range],
@@ -103,7 +93,8 @@ export function Breakdown({
   const open = ({ label }: LabelChange) =>
     navigate(
       pageURL("graph", {
-        "g0.expr": breakdownQuery(metric, label, filters),
+        "g0.expr": breakdownQuery(metric, label, filters, span.step),
+        "g0.fit": 1,
         "g0.range_input": formatDuration(span.end - span.start),
         "g0.end_input": formatURLTime(span.end),
       }),
@@ -158,4 +149,11 @@ export function Breakdown({
       </p>
     </dialog>
   );
+}
+
+export interface BreakdownProps {
+  metric: Metric;
+  context: TileContext;
+  range: [number, number];
+  onClose: () => void;
 }
