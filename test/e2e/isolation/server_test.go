@@ -100,33 +100,37 @@ func deploy(t *testing.T, issuer *issuertest.Issuer, zones int, memoryLimit int6
 	return d
 }
 
-// writeConfiguration writes the files of the guide, and adds a label-restricted token and a login for each team.
+// writeConfiguration writes the configuration of the guide, and the credentials and limits that its
+// commands create. It adds a label-restricted token and a login for each team.
 func writeConfiguration(t *testing.T, dir string, issuer *issuertest.Issuer) {
 	t.Helper()
 	guide, err := os.ReadFile("../../../docs/how-to/host-teams.md")
 	require.NoError(t, err)
-	files := regexp.MustCompile(`(?s)cat > (\S+) <<END\n(.*?)END`).FindAllStringSubmatch(string(guide), -1)
-	require.Len(t, files, 3)
-	require.NoError(t, os.MkdirAll(dir, 0o755))
+	config := regexp.MustCompile(`(?s)cat > duramen.yaml <<END\n(.*?)END`).FindStringSubmatch(string(guide))
+	require.NotNil(t, config)
 
-	hash := func(token string) string { return fmt.Sprintf("%x", sha256.Sum256([]byte(token))) }
-	command := regexp.MustCompile(`\$\(duramenctl token -output (\S+)\.token\)`)
-	for _, file := range files {
-		text := command.ReplaceAllStringFunc(file[2], func(s string) string {
-			return hash(command.FindStringSubmatch(s)[1])
-		})
-		if file[1] == "credentials.yaml" {
-			const entry = `  - {name: %s, tenants: [%s], may: [read], only: '{v="1"}', secrets: [token_sha256: %s]}`
-			for _, id := range []string{"shop", "search"} {
-				text += fmt.Sprintf(entry+"\n", id+restricted, id, hash(id+restricted))
-				text += fmt.Sprintf("  - {name: %s-login, tenants: [%[1]s], may: [read], "+
-					"identities: [{issuer: %s, claims: {groups: %[1]s}}]}\n", id, hostileinput.LoginIssuer)
-			}
-			text += fmt.Sprintf("issuers: [%s, {name: %s, url: %q, audiences: [duramen], jwks_url: %q, "+
-				"http_client_file: %q}]\n", issuer.Entry(hostileinput.LoginIssuer), hostileinput.IssuerName,
-				hostileinput.IssuerURL, issuer.URL+"/keys", issuer.ClientFile)
-		}
-		require.NoError(t, os.WriteFile(filepath.Join(dir, file[1]), []byte(text), 0o600))
+	credentials := fmt.Sprintf("issuers: [%s, {name: %s, url: %q, audiences: [duramen], jwks_url: %q, "+
+		"http_client_file: %q}]\ncredentials:\n", issuer.Entry(hostileinput.LoginIssuer), hostileinput.IssuerName,
+		hostileinput.IssuerURL, issuer.URL+"/keys", issuer.ClientFile)
+	add := func(name, tenant, rest string) {
+		credentials += fmt.Sprintf("- {name: %s, tenants: [%q], secrets: [token_sha256: %x], %s}\n",
+			name, tenant, sha256.Sum256([]byte(name)), rest)
+	}
+	add(operatorToken, "*", "may: [read, rules, silence, admin, operate]")
+	for _, id := range []string{"shop", "search"} {
+		add(id+writer, id, "may: [write]")
+		add(id+team, id, "may: [read, rules, silence], "+
+			"identities: [{issuer: "+hostileinput.LoginIssuer+", claims: {groups: "+id+"}}]")
+		add(id+restricted, id, `may: [read], only: '{v="1"}'`)
+	}
+
+	require.NoError(t, os.MkdirAll(dir, 0o755))
+	for name, text := range map[string]string{
+		"duramen.yaml":     config[1],
+		"credentials.yaml": credentials,
+		"overrides.yaml":   "overrides: {shop: {max_global_series_per_user: 500000}}",
+	} {
+		require.NoError(t, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600))
 	}
 }
 
