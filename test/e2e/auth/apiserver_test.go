@@ -72,12 +72,14 @@ func startAPIServer(t *testing.T) *apiServer {
 		Args: []string{
 			"--etcd-servers=" + etcd, "--bind-address=127.0.0.1", "--secure-port=" + port,
 			"--advertise-address=192.0.2.1", "--endpoint-reconciler-type=none",
+			"--watch-cache=false", "--enable-priority-and-fairness=false", // These take time to start.
 			"--service-cluster-ip-range=10.0.0.0/24",
 			"--tls-cert-file=" + cert, "--tls-private-key-file=" + key, "--token-auth-file=tokens.csv",
 			"--authorization-mode=RBAC", "--service-account-issuer=" + clusterIssuer,
 		},
 	}
 	s.startWithNewKey()
+	s.base.Ready = "/openid/v1/jwks" // Only the first start must wait for the default roles.
 	return s
 }
 

@@ -89,6 +89,7 @@ remote_write:
 		poll.Until(t, func() bool { return unchecked(server) > before }, time.Minute, 100*time.Millisecond)
 	}
 
+	poll.Until(t, func() bool { return len(samples(t, prometheus.URL, "", time.Now())) > 0 }, time.Minute, time.Second)
 	requireAllSamples("start")
 	require.Empty(t, samples(t, server.URL, api.token("search", "grafana", "duramen"), time.Now()))
 	for token, want := range map[string]int{
