@@ -64,6 +64,8 @@ func TestFailedTenantCreateChangesNoFile(t *testing.T) {
 	before := snapshot()
 	for line, want := range map[string]string{
 		"shop":                        "already has the credential",
+		"new -login=company:groups=a": "has no issuer",
+		"new -login=groups=a":         "must have the form",
 		"taken":                       "file exists",
 		"s*":                          "must not contain *",
 		"duramen":                     "reserved",

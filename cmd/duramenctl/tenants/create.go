@@ -29,13 +29,20 @@ const (
 
 // credential is a new entry of the credentials file.
 type credential struct {
-	Name    string              `yaml:"name"`
-	Tenants []string            `yaml:"tenants,flow"`
-	May     []string            `yaml:"may,flow"`
-	Expect  string              `yaml:"expect,omitempty"`
-	Secrets []map[string]string `yaml:"secrets"`
+	Name       string              `yaml:"name"`
+	Tenants    []string            `yaml:"tenants,flow"`
+	May        []string            `yaml:"may,flow"`
+	Expect     string              `yaml:"expect,omitempty"`
+	Secrets    []map[string]string `yaml:"secrets"`
+	Identities []identity          `yaml:"identities,omitempty"`
 
 	token string
+}
+
+// identity lets the users with a claim log in with a credential.
+type identity struct {
+	Issuer string            `yaml:"issuer"`
+	Claims map[string]string `yaml:"claims,flow"`
 }
 
 func newCredential(name, tenantID string, may ...string) credential {
@@ -51,6 +58,7 @@ type creator struct {
 	server                                   cli.Server
 	credentialsFile, overridesFile, tokenDir string
 	limits                                   yaml.Node
+	logins                                   []identity
 }
 
 func createCommand() cli.Command {
@@ -68,6 +76,7 @@ in the files, and does not contact a server.`,
 			f.StringVar(&c.overridesFile, "overrides-file", "", "The server's limits.overrides_file.")
 			f.StringVar(&c.tokenDir, "token-dir", ".", "Directory for the new token files.")
 			f.Func("limit", "A `key=value` for the overrides file. Can be repeated.", c.addLimit)
+			f.Func("login", "An `issuer:claim=value` whose users can log in as the team. Can be repeated.", c.addLogin)
 		},
 		Run: c.run,
 	}
@@ -80,6 +89,16 @@ func (c *creator) addLimit(text string) error {
 		return cmp.Or(err, errors.New("must have the form ingestion_rate=20000"))
 	}
 	c.limits.Content = append(c.limits.Content, &yaml.Node{Kind: yaml.ScalarNode, Value: key, Line: 1}, doc.Content[0])
+	return nil
+}
+
+func (c *creator) addLogin(text string) error {
+	issuer, rest, _ := strings.Cut(text, ":")
+	claim, value, _ := strings.Cut(rest, "=")
+	if issuer == "" || claim == "" || value == "" {
+		return errors.New("must have the form company:groups=shop")
+	}
+	c.logins = append(c.logins, identity{issuer, map[string]string{claim: value}})
 	return nil
 }
 
@@ -127,6 +146,7 @@ func (c *creator) run(_ context.Context, env cli.Env, args []string) error {
 	writer := newCredential(id+writerSuffix, id, "write")
 	writer.Expect = "continuous"
 	team := newCredential(id+teamSuffix, id, "read", "rules", "silence")
+	team.Identities = c.logins
 	files, err := c.edit(id, writer, team)
 	if err != nil {
 		return err
@@ -173,8 +193,8 @@ func (c *creator) tokenPath(cred credential) string {
 // edit returns the changed files. The overrides come first, so that the tokens never lack their limits.
 func (c *creator) edit(id string, added ...credential) ([]*yamlFile, error) {
 	var existing struct {
-		Credentials []struct{ Name string }
-		Overrides   map[string]yaml.Node
+		Credentials, Issuers []struct{ Name string }
+		Overrides            map[string]yaml.Node
 	}
 	read := func(path string) (*yamlFile, error) {
 		f, err := readYAMLFile(path)
@@ -190,6 +210,11 @@ func (c *creator) edit(id string, added ...credential) ([]*yamlFile, error) {
 	credentials, err := read(c.credentialsFile)
 	if err != nil {
 		return nil, err
+	}
+	for _, login := range c.logins { // The server would reject the whole file.
+		if !slices.Contains(existing.Issuers, struct{ Name string }{login.Issuer}) {
+			return nil, fmt.Errorf("%s has no issuer %q; add it under issuers first", c.credentialsFile, login.Issuer)
+		}
 	}
 	for _, old := range existing.Credentials {
 		if slices.ContainsFunc(added, func(cred credential) bool { return cred.Name == old.Name }) {

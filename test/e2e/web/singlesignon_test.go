@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net/http"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -38,7 +39,7 @@ func startCompany(t *testing.T, secret, credentials string) company {
 	}
 	t.Parallel()
 	spec, err := process.Duramen(duramenBinary, t.TempDir(), "-auth.credentials-file=credentials.yaml",
-		"-limits.overrides-file=overrides.yaml")
+		"-limits.overrides-file=overrides.yaml", "-ruler.receiver-allowed-networks=127.0.0.1/32")
 	require.NoError(t, err)
 	script, err := process.Tool(".oidc/provider.mjs")
 	require.NoError(t, err)
@@ -174,4 +175,57 @@ func TestSingleSignOnResumesAfterExpiry(t *testing.T) {
 	c.awaitLog(t, "user logged in", 2)
 	p.await("the same page with a new token",
 		fmt.Sprintf(`all("main.activity > *").length && sessionStorage.token !== %q`, first))
+}
+
+// TestSingleSignOnFromEmptyServerToNotification sets up a team with one command, Prometheus and the web UI.
+// Duramen has its default timings.
+func TestSingleSignOnFromEmptyServerToNotification(t *testing.T) {
+	c, hook := startCompany(t, "", "credentials: []\n"), startWebhook(t)
+	ctl, err := process.BuildCommand(t.Context(), "duramenctl", false)
+	require.NoError(t, err)
+
+	begin := time.Now()
+	create := exec.CommandContext(t.Context(), ctl, "tenant", "create", "shop", "-url="+c.node.URL,
+		"-credentials-file=credentials.yaml", "-overrides-file=overrides.yaml",
+		"-limit=max_global_series_per_user=777", "-login=company:groups=shop")
+	create.Dir, create.Stderr = c.node.Dir, t.Output()
+	out, err := create.Output()
+	require.NoError(t, err)
+	c.awaitLog(t, "credentials loaded", 2)
+	remoteWrite, _, _ := strings.Cut(string(out), "---")
+	processtest.Prometheus(t, t.TempDir(), remoteWrite+
+		"scrape_configs: [{job_name: checkout, scrape_interval: 15s, static_configs: [{targets: ['127.0.0.1:1']}]}]")
+
+	p := c.open(t, "/alerts", noConfiguration(c.node.URL))
+	p.logIn("ada+shop")
+	p.awaitUser("ada")
+	p.click("a", "Add receiver")
+	p.click("button", "Webhook")
+	p.fill("Name", "team-chat")
+	p.fill("URL", hook.URL)
+	p.click("button", "Save receiver")
+	p.awaitText("Configuration saved.")
+
+	p.click("nav a", "Query")
+	p.await("the editor", `all(".cm-editor.cm-focused").length`)
+	p.press("up == 0")
+	poll.Until(t, func() bool {
+		p.click("button", "Run")
+		p.settle()
+		return eval[bool](p, `all(".u-over").length > 0`)
+	}, 2*time.Minute, time.Second)
+	p.click("button", "Create alert")
+	p.fill("Name", "TargetDown")
+	p.fill("For", "0s")
+	p.fill("Summary", "{{ $labels.job }} is down.")
+	p.awaitText("Notifies: team-chat")
+	p.click("button", "Save alert")
+	p.await("the rule", `all("button.alert", "TargetDown").length`)
+
+	p.click("nav a", "Tenants")
+	p.awaitText("777")
+	p.screenshot("sso-limit")
+	poll.Until(t, func() bool { return strings.Contains(hook.received(), "checkout is down.") },
+		5*time.Minute-time.Since(begin), 100*time.Millisecond)
+	t.Logf("first notification after %s", time.Since(begin).Round(time.Second))
 }
