@@ -4,6 +4,7 @@ package layout
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -42,6 +43,8 @@ type Kind struct {
 	Copy    CopyMode
 	// Outlives is true if an object remains after a tenant deletion. Its own package removes the tenant's data.
 	Outlives bool
+	// FromReads is true if a query can create the object, even for a misspelled tenant.
+	FromReads bool
 }
 
 // Kinds returns all kinds. Tests fail if the product writes a key that matches none of them.
@@ -59,7 +62,7 @@ func Kinds() []Kind {
 		{Name: "rules", Pattern: "~duramen/rules/<tenant>/", Copy: Dedicated, Outlives: true},
 		{Name: "Alertmanager state", Pattern: "~duramen/alertmanager/<tenant>/"},
 		{Name: "metric metadata", Pattern: "~duramen/metadata/<tenant>/"},
-		{Name: "metric usage", Pattern: "~duramen/queried/<tenant>/"},
+		{Name: "metric usage", Pattern: "~duramen/queried/<tenant>/", FromReads: true},
 		{Name: "Pushgateway marker", Pattern: "~duramen/pushgateway/<tenant>"},
 		{Name: "copy record", Pattern: "~duramen/copies/<tenant>", Copy: Skipped},
 		// A server restores the mark from the manifest.
@@ -138,6 +141,28 @@ func Tenants(ctx context.Context, bkt bucket.Bucket) ([]string, error) {
 		}
 	}
 	return slices.Sorted(maps.Keys(ids)), nil
+}
+
+var errFound = errors.New("object found")
+
+// HasTenant reports whether any directory of a tenant has an object, other than the records of its queries.
+func HasTenant(ctx context.Context, bkt bucket.Bucket, tenantID string) (bool, error) {
+	listed := map[string]bool{}
+	for _, k := range Kinds() {
+		prefix, _, perTenant := strings.Cut(k.Pattern, tenantPart+"/")
+		if !perTenant || k.FromReads || listed[prefix] {
+			continue
+		}
+		listed[prefix] = true
+		err := bkt.List(ctx, prefix+tenantID+"/", true, func(bucket.Object) error { return errFound })
+		if errors.Is(err, errFound) {
+			return true, nil
+		}
+		if err != nil {
+			return false, fmt.Errorf("list %s: %w", prefix+tenantID, errkind.Transient(err))
+		}
+	}
+	return false, nil
 }
 
 // PurgeExternal deletes the objects of a tenant that are outside its directory, unless their kind outlives the

@@ -116,7 +116,7 @@ func New(
 		opts: opts, peers: peers, limits: limits, log: log, tenants: map[string]*Tenant{},
 		bucket: newDevice(), deletions: tenantdeletion.NewMarkCache(bkt),
 		objects: objectset.Set[state.State]{
-			Bucket: bkt, Prefix: ObjectPrefix, Version: state.Version, MaxBytes: maxObjectBytes, Log: log,
+			Bucket: bkt, Prefix: objectPrefix, Version: state.Version, MaxBytes: maxObjectBytes, Log: log,
 		},
 		bucketLog: rate.Sometimes{Interval: logInterval},
 		diskLog:   rate.Sometimes{Interval: logInterval},

@@ -16,8 +16,7 @@ import (
 )
 
 const (
-	// ObjectPrefix is the bucket prefix that has one directory for each tenant's state.
-	ObjectPrefix   = "~duramen/alertmanager/"
+	objectPrefix   = "~duramen/alertmanager/"
 	maxObjectBytes = 1 << 30
 
 	// saveDelay lets one save cover several changes. It is shorter than rankDelay, so that the other side of
@@ -67,8 +66,8 @@ func (m *Manager) listObjects(ctx context.Context) (ids []string, ok bool) {
 	ctx, cancel := context.WithTimeout(ctx, saveTimeout)
 	defer cancel()
 	ids, err := access(ctx, m.bucket, func() (ids []string, _ error) {
-		err := m.objects.Bucket.List(ctx, ObjectPrefix, true, func(o bucket.Object) error {
-			id, _, _ := strings.Cut(strings.TrimPrefix(o.Key, ObjectPrefix), "/")
+		err := m.objects.Bucket.List(ctx, objectPrefix, true, func(o bucket.Object) error {
+			id, _, _ := strings.Cut(strings.TrimPrefix(o.Key, objectPrefix), "/")
 			if tenant.ValidateID(id) == nil && m.peers.Placement(id).IsReplica() {
 				ids = append(ids, id)
 			}

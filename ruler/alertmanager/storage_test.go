@@ -20,7 +20,7 @@ import (
 )
 
 func (w *world) objects() (keys []string) {
-	require.NoError(w.t, w.bucket.List(w.t.Context(), ObjectPrefix, true, func(o bucket.Object) error {
+	require.NoError(w.t, w.bucket.List(w.t.Context(), objectPrefix, true, func(o bucket.Object) error {
 		keys = append(keys, o.Key)
 		return nil
 	}))

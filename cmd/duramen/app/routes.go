@@ -9,7 +9,6 @@ import (
 
 	"github.com/duramendb/duramen/admin"
 	"github.com/duramendb/duramen/chunkstore/reader"
-	"github.com/duramendb/duramen/chunkstore/tenantdeletion"
 	"github.com/duramendb/duramen/distributor/hapair"
 	"github.com/duramendb/duramen/ingester/membership"
 	"github.com/duramendb/duramen/internal/errkind"
@@ -20,9 +19,7 @@ import (
 	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/internal/service"
 	queryapi "github.com/duramendb/duramen/querier/api"
-	"github.com/duramendb/duramen/ruler/alertmanager"
 	"github.com/duramendb/duramen/ruler/alertmanager/amapi"
-	"github.com/duramendb/duramen/ruler/rulestore"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/tenant/auth"
 )
@@ -143,9 +140,7 @@ func (a *App) routes() (table []route) {
 		add(newRoute("POST", "/compactor/run", operate, handlerFunc(a.admin.ServeCompactorRun)))
 	}
 	if d := a.tenantDeletions; d != nil { // Any compactor serves these routes, even if it does not own the tenant.
-		presence := tenantdeletion.Presence{
-			InIngesters: a.admin.IngestersMayHold, Prefixes: []string{rulestore.Prefix, alertmanager.ObjectPrefix},
-		}
+		presence := a.admin.IngestersMayHold
 		for _, prefix := range []string{"/compactor", "/purger"} {
 			add(
 				newRoute("POST", prefix+"/delete_tenant", deletes, d.DeleteHandler(presence)),
