@@ -158,3 +158,12 @@ export function drawHeatmap(cells: Cell[], step: number): (u: uPlot) => void {
     canvas.restore();
   };
 }
+
+/**
+ * isolatedPoints returns the indexes of samples with a gap on both sides. A line alone would not show these
+ * samples.
+ */
+export const isolatedPoints = (line: ArrayLike<number | null | undefined>) =>
+  Array.from({ length: line.length }, (_, i) => i).filter(
+    i => line[i] != null && line[i - 1] == null && line[i + 1] == null,
+  );

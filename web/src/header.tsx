@@ -136,8 +136,8 @@ function TenantSelector({ identity }: { identity: Whoami }) {
         list="tenants"
         title="To query several tenants, join their IDs with |"
         value={selected}
-        placeholder={identity.tenant || "ID"}
-        size={Math.min(24, (selected || identity.tenant || "ID").length + 4)}
+        placeholder={identity.tenant || "Tenant ID"}
+        size={Math.min(24, (selected || identity.tenant || "Tenant ID").length + 4)}
         onFocus={e => e.currentTarget.select()}
         onChange={e => setParams({ tenant: e.currentTarget.value.trim() })}
         spellcheck={false}

@@ -3,7 +3,8 @@ import uPlot from "uplot";
 import { useEffect, useRef } from "preact/hooks";
 import type { RangeResult, Series } from "../../../api";
 import { classicCells, quantiles } from "../../../buckets";
-import { nativeCells, toColumns, toPlotData, drawHeatmap, type Cell, type QueryRange } from "../../../graph";
+import { nativeCells, toColumns, toPlotData, drawHeatmap, isolatedPoints } from "../../../graph";
+import type { Cell, QueryRange } from "../../../graph";
 import { tileQuantile, type Kind } from "../../../tile";
 import type { Palette } from "./palette";
 
@@ -54,7 +55,7 @@ function plotOptions(
   const line = (stroke: string, overrides: Partial<uPlot.Series> = {}): uPlot.Series => ({
     stroke,
     width: 1.5,
-    points: { size: 3 },
+    points: { size: 4, fill: stroke, filter: (u, i, show) => (show ? null : isolatedPoints(u.data[i]!)) },
     ...overrides,
   });
 
@@ -80,7 +81,7 @@ function plotOptions(
     width,
     height,
     legend: { show: false },
-    padding: [3, 0, 1, 0],
+    padding: [3, 2, 1, 0],
     axes: [{ show: false }, { show: false }],
     scales: { x: { time: true, range: () => [span.start, span.end] }, y },
     series: [{}, ...lines],

@@ -54,7 +54,8 @@ export function Tile({ metric, context, inView, note, children }: TileProps) {
   const value = data && last >= 0 ? (data.level[point ?? last] ?? null) : undefined;
   const time = data ? Math.min(data.end, data.span.start + (point ?? last) * data.span.step) : 0;
   const tolerance = context.latest ? 0 : 2 * span.step;
-  const ended = data && last >= 0 && data.end - time > tolerance && `until ${formatClock(time, length)}`;
+  const until = context.latest ? "until about" : "until";
+  const ended = data && last >= 0 && data.end - time > tolerance && `${until} ${formatClock(time, length)}`;
   const meaning = describe(metric, kind, filters);
   const caption = point !== null ? `at ${formatClock(time, length)}` : (note ?? (ended || meaning));
   const title = escapeInvisible(metric.name) + (metric.help && "\n" + escapeInvisible(metric.help));

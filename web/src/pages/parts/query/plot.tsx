@@ -5,6 +5,7 @@ import type { Labels, Series } from "../../../api";
 import { formatSeries, formatCompact, escapeInvisible } from "../../../format";
 import { whoami } from "../../../header";
 import {
+  isolatedPoints,
   makeAxes,
   seriesColor,
   paletteSize,
@@ -87,15 +88,6 @@ function stack(data: uPlot.AlignedData, lines: Line[]): uPlot.AlignedData {
   }
   return [times, ...values];
 }
-
-/**
- * isolatedPoints returns the indexes of samples with a gap on both sides. A line alone would not show these
- * samples.
- */
-const isolatedPoints = (line: ArrayLike<number | null | undefined>) =>
-  Array.from({ length: line.length }, (_, i) => i).filter(
-    i => line[i] != null && line[i - 1] == null && line[i + 1] == null,
-  );
 
 /**
  * dragOptions returns uPlot options that call onSelectRange with the dragged time range and the state of
