@@ -1,4 +1,6 @@
 // Package cluster implements the duramenctl commands that address all members of a cluster, or a single node.
+// HealthCommand reports their health, and FlushCommand uploads their samples. Both send one request to one
+// server, which contacts the other members.
 package cluster
 
 import (

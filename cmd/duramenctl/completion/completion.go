@@ -1,5 +1,6 @@
 // Package completion implements "duramenctl completion", which generates shell completion scripts from the
-// command tree.
+// command tree. Command returns it for the command table. A script contains all command and flag names, so
+// a completion does not run duramenctl.
 package completion
 
 import (

@@ -1,4 +1,6 @@
 // Package series implements "duramenctl series", which manages series deletions through the HTTP API.
+// Command returns the group. A deletion first lists the matching series, and takes effect only if the
+// user confirms the tenant.
 package series
 
 import (

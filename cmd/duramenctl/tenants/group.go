@@ -1,4 +1,6 @@
 // Package tenants implements the duramenctl commands that manage tenants and report on them.
+// GroupCommand returns "duramenctl tenant". UsageCommand and LimitsCommand report on one tenant, and Command
+// lists the tenants of an ingester or a bucket.
 package tenants
 
 import (
