@@ -66,6 +66,7 @@ type parsedFile struct {
 	secrets    secrets
 	issuers    []oidc.Config
 	identities identities
+	expect     map[string]Expectation // has an entry for each credential name
 }
 
 // parseFile parses and validates a credentials file. It returns the errors of all entries.
@@ -85,18 +86,17 @@ func parseFile(data []byte) (*parsedFile, error) {
 		return nil, errors.New(`the top-level key "credentials" is missing or has no list`)
 	}
 
-	all := &parsedFile{secrets{}, file.Issuers, newIdentities(file.Issuers)}
-	names := map[string]bool{}
+	all := &parsedFile{secrets{}, file.Issuers, newIdentities(file.Issuers), map[string]Expectation{}}
 	errs := []error{oidc.Validate(file.Issuers)}
 	for i, entry := range *file.Credentials {
 		err := all.add(entry, i)
-		if err == nil && names[entry.Name] {
+		if _, used := all.expect[entry.Name]; err == nil && used {
 			err = errors.New("name is used by another credential")
 		}
 		if err != nil {
 			errs = append(errs, fmt.Errorf("credential %d (%.100q): %w", i+1, entry.Name, err))
 		}
-		names[entry.Name] = true
+		all.expect[entry.Name] = entry.Expect
 	}
 	return all, errors.Join(errs...)
 }

@@ -83,6 +83,7 @@ type Guard struct {
 	secrets atomic.Pointer[secrets]
 	rollout map[TokenHash]*Credential
 	removed removedTokens
+	expect  atomic.Pointer[map[string]Expectation]
 
 	issuers   *oidc.Manager
 	directory atomic.Pointer[directory]
@@ -144,9 +145,18 @@ func (g *Guard) apply(data []byte) error {
 	g.carryOver(*g.secrets.Load(), parsed.secrets)
 	g.directory.Store(newDirectory(parsed.identities, g.issuers.Configure(parsed.issuers)))
 	g.secrets.Store(&parsed.secrets)
+	g.expect.Store(&parsed.expect)
 	g.log.Info("credentials loaded", "file", g.cfg.CredentialsFile, "tokens", len(parsed.secrets),
 		"issuers", len(parsed.issuers))
 	return nil
+}
+
+// Expectation returns the setting "expect" of a credential, and whether the credential exists.
+func (g *Guard) Expectation(name string) (e Expectation, exists bool) {
+	if all := g.expect.Load(); all != nil {
+		e, exists = (*all)[name]
+	}
+	return e, exists
 }
 
 // Service returns a service that loads the credentials file, and then keeps the file and the keys of
