@@ -158,10 +158,11 @@ func (l *Limits) logRetentionChanges(before, after *limitsState) {
 }
 
 // defaultsOf returns the limits of a tenant before overrides. The volume of the system tenant grows
-// with the number of tenants, so the ingestion limits of a typical tenant do not apply to it.
+// with the number of tenants, so the limits of a typical tenant do not apply to it.
 func defaultsOf(id string, defaults Values) Values {
 	if id == System {
 		defaults.MaxGlobalSeriesPerUser, defaults.MaxSeriesPerMetric, defaults.IngestionRate = 0, 0, 0
+		defaults.MaxAlertsPerRule, defaults.AlertmanagerMaxAlerts = 0, 0
 		defaults.DropSeries = "" // A selector for the series of applications must not disable the built-in alerts.
 	}
 	return defaults

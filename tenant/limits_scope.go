@@ -15,9 +15,12 @@ func (l *limitsByTenant) CheckTenantsPerQuery(scope Scope) error {
 }
 
 // CheckRuleSources returns an error unless the rules of the tenant "owner" may read the tenants in
-// sources, which must be sorted and distinct. Rules may always read their owner. The error is
-// errkind.Forbidden if rule_source_tenants lacks a tenant.
+// sources, which must be sorted and distinct. Rules may always read their owner, and its usage. The
+// error is errkind.Forbidden if rule_source_tenants lacks a tenant.
 func (l *limitsByTenant) CheckRuleSources(owner string, sources []string) error {
+	if l.readsOwnUsage(owner, sources) {
+		return nil
+	}
 	allowed := l.forTenant(owner).ruleSourceTenants
 	for _, id := range sources {
 		if id != owner && !allowed.Match(id) {
@@ -26,4 +29,22 @@ func (l *limitsByTenant) CheckRuleSources(owner string, sources []string) error 
 		}
 	}
 	return l.CheckTenantsPerQuery(Scope{Tenants: sources})
+}
+
+// RuleScope returns the series that a rule of the tenant "owner" reads. CheckRuleSources must have accepted sources.
+func (l *limitsByTenant) RuleScope(owner string, sources []string) Scope {
+	switch {
+	case len(sources) == 0:
+		return Scope{Tenants: []string{owner}}
+	case l.readsOwnUsage(owner, sources):
+		return UsageScope(owner)
+	default:
+		return Scope{Tenants: sources}
+	}
+}
+
+// readsOwnUsage reports whether the only source is the system tenant, and the owner may not read all of it.
+func (l *limitsByTenant) readsOwnUsage(owner string, sources []string) bool {
+	onlySystem := len(sources) == 1 && sources[0] == System
+	return onlySystem && owner != System && !l.forTenant(owner).ruleSourceTenants.Match(System)
 }

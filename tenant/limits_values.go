@@ -96,6 +96,7 @@ type Values struct {
 	MaxRulesPerRuleGroup    int           `yaml:"max_rules_per_rule_group"`
 	MaxAlertsPerRule        int           `yaml:"max_alerts_per_rule"`
 	RulesDisabled           bool          `yaml:"rules_disabled"`
+	HealthAlerts            bool          `yaml:"health_alerts"`
 	RuleQueryOffset         time.Duration `yaml:"rule_query_offset"`
 	RuleSourceTenants       NameList      `yaml:"rule_source_tenants"`
 	AlertmanagerURLs        secret.URLs   `yaml:"alertmanager_urls"`
@@ -204,6 +205,9 @@ func (v *Values) registerRuleFlags(f *flag.FlagSet) {
 	f.BoolVar(&v.RulesDisabled, "limits.rules-disabled", false,
 		"Stop evaluating the tenant's rules. The rules can still be read, changed and deleted. Setting this also "+
 			"clears the record of the tenant's rule groups that are skipped after repeated crashes.")
+	f.BoolVar(&v.HealthAlerts, "limits.health-alerts", true,
+		"Send the built-in alerts about a tenant's clients, limits and rules to the tenant's own receivers too. The "+
+			"operator receives them in either case.")
 	duration.Var(f, &v.RuleQueryOffset, "limits.rule-query-offset", time.Minute,
 		"Offset into the past at which rules are evaluated, so that delayed samples have arrived. Alerts are delayed "+
 			"by the same duration. The query_offset of a rule group overrides this setting.")
@@ -482,6 +486,8 @@ func (l *limitsByTenant) MaxRuleGroupsPerTenant(id string) int {
 func (l *limitsByTenant) MaxRulesPerRuleGroup(id string) int {
 	return l.forTenant(id).MaxRulesPerRuleGroup
 }
+
+func (l *limitsByTenant) HealthAlerts(id string) bool { return l.forTenant(id).HealthAlerts }
 
 func (l *limitsByTenant) MaxAlertsPerRule(id string) int { return l.forTenant(id).MaxAlertsPerRule }
 

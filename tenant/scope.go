@@ -1,6 +1,7 @@
 package tenant
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"strings"
@@ -24,6 +25,19 @@ type Scope struct {
 	// Only holds the matchers that the stored labels of each series must satisfy. If it is empty, the
 	// request may read all series of the tenants.
 	Only []*labels.Matcher
+	// Payer is the tenant that the read is queued under and charged to, if it is not one of Tenants.
+	Payer string
+}
+
+// UsagePrefix starts the names of the series that describe the tenants in the tenant System.
+const UsagePrefix = "duramen_usage_"
+
+// UsageScope returns the scope of a tenant's own usage series.
+func UsageScope(id string) Scope {
+	return Scope{Tenants: []string{System}, Payer: id, Only: []*labels.Matcher{
+		labels.MustNewMatcher(labels.MatchRegexp, labels.MetricName, UsagePrefix+".+"),
+		labels.MustNewMatcher(labels.MatchEqual, "tenant", id),
+	}}
 }
 
 // Several reports whether the scope has more than one tenant.
@@ -43,8 +57,8 @@ func (s Scope) First() string {
 	return s.Tenants[0]
 }
 
-// Name returns the tenant IDs, joined by Separator, for logs and error messages.
-func (s Scope) Name() string { return strings.Join(s.Tenants, Separator) }
+// Name returns the payer, or else the tenant IDs, joined by Separator, for logs and error messages.
+func (s Scope) Name() string { return cmp.Or(s.Payer, strings.Join(s.Tenants, Separator)) }
 
 // SmallestLimit returns the strictest value that a limit has for the tenants, and a tenant with
 // that value. The value 0 means no limit.

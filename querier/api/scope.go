@@ -42,5 +42,5 @@ func queueOf(r *http.Request, scope tenant.Scope) string {
 	if scope.Several() {
 		return auth.TenantKey(r)
 	}
-	return scope.First()
+	return scope.Name()
 }

@@ -48,6 +48,8 @@ type Limits interface {
 	MaxQueryLength(tenantID string) time.Duration
 	// MaxQueuedQueries limits the waiting queries and, separately, the waiting remote reads.
 	MaxQueuedQueries(tenantID string) int
+	// RuleScope returns the series that a rule with the given source tenants reads.
+	RuleScope(owner string, sources []string) tenant.Scope
 	// DropSeries selects the series that are dropped on ingestion. It is nil if there are none.
 	DropSeries(tenantID string) *tenant.DropList
 	// StartTimestamps reports whether PromQL functions such as rate use the start timestamps of samples.

@@ -50,11 +50,9 @@ func newRuleSlotPool(n int, m *metrics) *slotPool {
 func (e *Engine) QueryRule(
 	ctx context.Context, tenantID string, sources []string, expr string, at time.Time,
 ) (_ promql.Vector, gaps []string, _ error) {
-	if len(sources) == 0 {
-		sources = []string{tenantID}
-	}
+	scope := e.limits.RuleScope(tenantID, sources)
 	// The timeout includes the wait for a slot.
-	ctx, cancel := context.WithTimeout(tenant.WithScope(ctx, tenant.Scope{Tenants: sources}), e.cfg.Timeout)
+	ctx, cancel := context.WithTimeout(tenant.WithScope(ctx, scope), e.cfg.Timeout)
 	defer cancel()
 	group := ruleGroup(ctx)
 	ctx, end := e.activity.Begin(ctx, activity.Request{
@@ -67,7 +65,7 @@ func (e *Engine) QueryRule(
 	})
 	defer end()
 
-	state := e.NewQuery(Options{Source: ruleSource(tenantID, group, sources), Rule: true, acceptsGaps: true})
+	state := e.NewQuery(Options{Source: ruleSource(tenantID, group, scope.Tenants), Rule: true, acceptsGaps: true})
 	if err := state.admit(ctx, &e.rules, tenantID); err != nil {
 		return nil, nil, err
 	}
