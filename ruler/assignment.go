@@ -2,7 +2,6 @@ package ruler
 
 import (
 	"context"
-	"maps"
 	"sync"
 	"time"
 
@@ -157,7 +156,12 @@ func (r *Ruler) updateRules(result pollResult) {
 	}
 	if result.complete {
 		r.announced.rulesLoaded = true
-		maps.DeleteFunc(r.rules, func(tenantID string, _ *tenantRules) bool { return result.sets[tenantID] == nil })
+		for tenantID := range r.rules {
+			if result.sets[tenantID] == nil {
+				delete(r.rules, tenantID)
+				r.metrics.failures.DeleteLabelValues(tenantID)
+			}
+		}
 	}
 
 	idle := r.announced.rulesLoaded

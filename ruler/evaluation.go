@@ -109,6 +109,9 @@ func (e *evaluation) run(ctx context.Context) (out outcome) {
 	if err = cmp.Or(err, e.denied); errors.Is(err, memaccount.ErrExhausted) {
 		e.metrics.denied.Inc()
 	}
+	if err != nil && e.task.rule != nil {
+		e.recordFailure(err)
+	}
 	if e.gap != "" && out.succeeded {
 		e.metrics.incomplete.Inc()
 		err = cmp.Or(err, fmt.Errorf("%w: %s", errIncomplete, e.gap))

@@ -10,6 +10,7 @@ type metrics struct {
 	skipped, disabled, deniedGroups          prometheus.Gauge
 	evaluated, missed, retries, resentAlerts prometheus.Counter
 	discarded, incomplete, denied            prometheus.Counter
+	failures                                 *prometheus.CounterVec
 	duration                                 prometheus.Histogram
 }
 
@@ -54,6 +55,10 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		resentAlerts: counter("duramen_ruler_resent_alerts_total",
 			"Total number of firing alerts that were resent while their rules could not be evaluated. Resending "+
 				"keeps Alertmanager from resolving the alerts."),
+		failures: with.NewCounterVec(prometheus.CounterOpts{
+			Name: "duramen_ruler_evaluation_failures_total",
+			Help: "Total number of rule evaluations that failed with an error that is not retried.",
+		}, []string{"tenant"}),
 		duration: with.NewHistogram(prometheus.HistogramOpts{
 			Name:    "duramen_ruler_evaluation_duration_seconds",
 			Help:    "Duration of rule group evaluations in seconds.",

@@ -24,6 +24,7 @@ import (
 	"github.com/prometheus/prometheus/promql/parser"
 	"github.com/prometheus/prometheus/rules"
 	"github.com/prometheus/prometheus/storage"
+	"golang.org/x/time/rate"
 
 	"github.com/duramendb/duramen/internal/admission"
 	"github.com/duramendb/duramen/internal/writestatus"
@@ -144,6 +145,8 @@ type deps struct {
 	outages  *outageTracker
 	crashes  *crashloop.Detector
 
+	failureLog *rate.Limiter
+
 	// evalLimiter limits the number of concurrent rule evaluations, and throttledLimiter does the
 	// same for throttled rules. Both share their capacity fairly between tenants.
 	evalLimiter, throttledLimiter *admission.Semaphore
@@ -200,6 +203,7 @@ func New(
 				exemptTenant: opts.SelfMonitoringTenant, log: log,
 				byTenant: map[string][]outage{},
 			},
+			failureLog:  rate.NewLimiter(rate.Every(10*time.Second), 20),
 			crashes:     crashloop.New(opts.Dir, opts.Process, log),
 			externalURL: sync.OnceValue(opts.externalURL),
 			libraryLog:  slog.New(slog.DiscardHandler), libraryMetrics: newLibraryMetrics(),

@@ -119,7 +119,7 @@ func TestScheduleMatchesPrometheus(t *testing.T) {
 			require.Equal(t, evalTime, s.first(done).Add(time.Duration(skipped)*interval))
 			require.LessOrEqual(t, now.Sub(evalTime), max(catchUpTime, catchUpIntervals*interval))
 			done = evalTime.Add(1)
-			now = timecmp.Later(now, evalTime).Add(time.Duration(random.Int64N(int64(3*interval))))
+			now = timecmp.Later(now, evalTime).Add(time.Duration(random.Int64N(int64(3 * interval))))
 		}
 	}
 }

@@ -41,6 +41,9 @@ func (t *Tenant) PutAlerts(alerts []model.Alert, fromRuler bool) error {
 	var firstErr error
 	rejected, lasting := 0, fromRuler
 	for _, a := range alerts {
+		if fromRuler && t.declinesCopy(a) {
+			continue
+		}
 		a.StartsAt = cmp.Or(a.StartsAt, timecmp.Earlier(cmp.Or(a.EndsAt, now), now))
 		if a.EndsAt.IsZero() {
 			a.EndsAt = now.Add(t.planner().Config().ResolveTimeout)
@@ -66,6 +69,7 @@ func (t *Tenant) PutAlerts(alerts []model.Alert, fromRuler bool) error {
 	err := errkind.New(errkind.Invalid, "%d of %d alerts were rejected, such as %w", rejected, len(alerts), firstErr)
 	if lasting { // A malformed request concerns only its client, which gets the error.
 		t.rejectedAt = time.Now()
+		t.failed.Add(rejected, now)
 		t.setFault(faultRejected, err)
 	}
 	return err

@@ -337,6 +337,9 @@ func (t *Tenant) send(
 		Reason: n.Reason.String(), Firing: len(n.Entry.Firing), Resolved: len(n.Alerts) - len(n.Entry.Firing),
 		Attempts: 1, Member: t.m.opts.Self, Warning: result.Warning,
 	}
+	if result.Err != nil {
+		t.failed.Add(1, row.At)
+	}
 	switch hidden := !t.MaySee(config); {
 	case result.Err != nil && hidden:
 		row.Error = cmp.Or(result.Summary, "delivery failed")

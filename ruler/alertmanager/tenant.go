@@ -11,6 +11,7 @@ import (
 
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/memaccount"
+	"github.com/duramendb/duramen/internal/perminute"
 	"github.com/duramendb/duramen/ruler/alertmanager/amconfig"
 	"github.com/duramendb/duramen/ruler/alertmanager/plan"
 	"github.com/duramendb/duramen/ruler/alertmanager/state"
@@ -33,8 +34,9 @@ type Tenant struct {
 	session      uint64
 	loaded       chan struct{} // closed after the first attempt to load
 	bucket, disk device
-	fileRead     bool          // guarded by disk
-	faults       atomic.Uint32 // set of the faults that have an error in errs
+	fileRead     bool              // guarded by disk
+	faults       atomic.Uint32     // set of the faults that have an error in errs
+	failed       perminute.Counter // failed deliveries and rejected alerts
 
 	// These two fields are guarded by Manager.mu. used is true if the tenant was opened since the last
 	// attempt to unload it.

@@ -13,7 +13,6 @@ import (
 	"log/slog"
 	"net/http"
 	"net/url"
-	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -60,6 +59,7 @@ type Notifier struct {
 	defaults   []*url.URL // parsed form of cfg.URLs
 	builtIn    []*url.URL // key of the built-in Alertmanager in targets; see UseBuiltIn
 	defaultURL func() string
+	wantsCopy  func(tenantID, alertName string) bool // may be nil; see CopyToTenants
 	limits     Limits
 	accounts   *memaccount.Accounts
 	log        *slog.Logger
@@ -78,10 +78,11 @@ type Notifier struct {
 	cancelWork context.CancelFunc
 	stopping   chan struct{}
 
-	mu      sync.Mutex // never held during a request
-	targets map[string]*target
-	queues  map[queueKey]*queue // queues with pending notifications or a request in flight
-	stopped bool
+	mu       sync.Mutex // never held during a request
+	targets  map[string]*target
+	queues   map[queueKey]*queue // queues with pending notifications or a request in flight
+	failures map[string]*tenantFailures
+	stopped  bool
 }
 
 // queueKey identifies the queue of one tenant for one Alertmanager.
@@ -122,6 +123,7 @@ func New(
 		lookup:     lookupHost,
 		stopping:   make(chan struct{}),
 		targets:    map[string]*target{},
+		failures:   map[string]*tenantFailures{},
 		queues:     map[queueKey]*queue{},
 	}
 	n.connect = func(u *url.URL, address string) (*http.Client, error) {
@@ -188,9 +190,7 @@ func origin(u *url.URL) string { return (&url.URL{Scheme: u.Scheme, Host: u.Host
 // isDefault reports whether u is listed in ruler.alertmanager_urls. Only these Alertmanagers receive
 // the credentials of the client file. The whole URL must match, because tenants may control other
 // paths of the same host.
-func (n *Notifier) isDefault(u *url.URL) bool {
-	return slices.ContainsFunc(n.defaults, func(d *url.URL) bool { return d.String() == u.String() })
-}
+func (n *Notifier) isDefault(u *url.URL) bool { return containsURL(n.defaults, u) }
 
 // alertmanagerURLs returns the tenant's own Alertmanager URLs, or the default URLs if it has none.
 func (n *Notifier) alertmanagerURLs(tenantID string) []*url.URL {
@@ -215,7 +215,15 @@ func (n *Notifier) Notify(tenantID, expr string, alerts ...*rules.Alert) {
 		return
 	}
 
-	generatorURL := n.generatorURL(expr, tenantID)
+	n.send(tenantID, urls, n.generatorURL(expr, tenantID), alerts...)
+	if tenantID == tenant.System && n.wantsCopy != nil {
+		for _, a := range alerts {
+			n.copyToTenant(*a, urls)
+		}
+	}
+}
+
+func (n *Notifier) send(tenantID string, urls []*url.URL, generatorURL string, alerts ...*rules.Alert) {
 	// Enqueue in chunks, so that a tenant with many alerts does not block other tenants.
 	var chunk []notification
 	chunkBytes := 0
@@ -281,7 +289,7 @@ func (n *Notifier) enqueue(tenantID string, urls []*url.URL, notifications []not
 		for _, p := range s.endpoints {
 			q := n.queueFor(queueKey{tenantID, p}, s)
 			for _, w := range notifications {
-				n.metrics.drop(p.dropReason(droppedQueueFull), q.put(w))
+				n.drop(queueKey{tenantID, p}, droppedQueueFull, q.put(w))
 			}
 		}
 	}

@@ -105,11 +105,16 @@ func (n *Notifier) sendBatch(ctx context.Context, k queueKey, q *queue) (int, er
 		q.batchSize = len(batch) / 2
 		return len(batch), nil // The alerts stay queued, and are retried without a pause.
 	case errors.Is(err, errRejected), errors.Is(err, errTooLarge):
-		n.metrics.drop(k.endpoint.dropReason(droppedRejected), 1) // At least one alert was rejected.
+		n.drop(k, droppedRejected, 1) // At least one alert was rejected.
 		n.warn(k, err)
 	default:
 		if external {
 			n.metrics.failures.Inc()
+		}
+		if !errors.Is(err, errUnreachable) {
+			n.recordFailure(k, len(batch), "requests fail; the log of the ruler has the response")
+		} else if !n.isDefault(k.endpoint.url) { // The health check reports that once for all tenants.
+			n.recordFailure(k, len(batch), "unreachable")
 		}
 		q.failing = true
 		q.requeue(batch)
@@ -129,7 +134,7 @@ func (n *Notifier) next(k queueKey, q *queue) []*notification {
 		return nil
 	}
 	batch, expired := q.next(time.Now())
-	n.metrics.drop(k.endpoint.dropReason(droppedExpired), expired)
+	n.drop(k, droppedExpired, expired)
 	if len(batch) == 0 {
 		n.removeQueue(k)
 	}
