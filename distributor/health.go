@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/duramendb/duramen/distributor/remotewrite"
@@ -118,6 +119,7 @@ func (d *Distributor) recordWarnings(t *tenantState, warnings []remotewrite.Warn
 		d.metrics.warnings.WithLabelValues(w.Reason).Inc()
 		hits, _ := t.warnings.LoadOrStore(w.Reason, &limitHits{})
 		if _, due := hits.(*limitHits).add(1, d.now()); due {
+			hits.(*limitHits).example.Store(shorten(w.Text, maxKeptExample))
 			d.log.Warn("write accepted with a warning", "tenant", t.id, "reason", w.Reason, "warning", w.Text)
 		}
 	}
@@ -125,6 +127,8 @@ func (d *Distributor) recordWarnings(t *tenantState, warnings []remotewrite.Warn
 
 // limitHits records when a tenant last exceeded one limit, and throttles the log. It is safe for concurrent use.
 type limitHits struct {
+	example atomic.Value // text of the last logged warning
+
 	mu           sync.Mutex
 	last, logged time.Time
 	unlogged     int // samples rejected since the last log line

@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/duramendb/duramen/distributor/clients"
 	"github.com/duramendb/duramen/distributor/remotewrite"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/tenant"
@@ -59,7 +60,7 @@ func (d *Distributor) serve(w http.ResponseWriter, req *http.Request) {
 func (d *Distributor) writeBody(
 	w http.ResponseWriter, req *http.Request, f format, u Upload, decode func(*request) error,
 ) (result WriteResult, err error) {
-	begin := d.now()
+	begin, client := d.now(), clients.WriteOf(req.Context())
 	// The request gets its pooled buffers only after the upload, because a slow client could
 	// otherwise hold buffers that are not charged to it.
 	r := &request{d: d, format: f, memory: d.inflight.AccountFor(req)}
@@ -74,6 +75,9 @@ func (d *Distributor) writeBody(
 			if len(r.Labels) == 0 { // A decoded series shows that the protocol is right.
 				return withEndpointHint(err)
 			}
+			if err == nil {
+				r.describeClient(client)
+			}
 			return err
 		})
 		r.chargeBody(err)
@@ -86,6 +90,7 @@ func (d *Distributor) writeBody(
 
 	r.recordResult(u.Format, &result, err)
 	r.recordWriteStatus(begin, err)
+	describeResult(client, &result, err)
 	return result, err
 }
 

@@ -6,6 +6,7 @@ import (
 
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/writestatus"
+	"github.com/duramendb/duramen/tenant"
 )
 
 // recordWriteStatus records whether a write request succeeded, so that write outages can be
@@ -55,6 +56,18 @@ func (d *Distributor) WriteStatus(withTenants bool) writestatus.Report {
 		report.HasOutage = report.HasOutage || status.OutageEnd != 0
 		if withTenants && status != (writestatus.Tenant{}) {
 			report.Tenants[t.id] = status
+		}
+	}
+	return report
+}
+
+// WriteStatusOf is like WriteStatus, for the selected tenants. It does not set Report.HasOutage.
+func (d *Distributor) WriteStatusOf(selected tenant.Selection) writestatus.Report {
+	now := d.now()
+	report := writestatus.Report{Uptime: d.uptime.At(now), Tenants: map[string]writestatus.Tenant{}}
+	for _, t := range d.tenants.All() {
+		if selected.Has(t.id) {
+			report.Tenants[t.id] = t.writeStatus.Status(now)
 		}
 	}
 	return report

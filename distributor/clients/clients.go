@@ -1,0 +1,203 @@
+// Package clients records the recent writes and rejections of each client on one distributor.
+//
+// A client is a tenant, a credential and a value of the tenant's ha_cluster_label. A Tracker has a
+// short memory. Package admin/datahealth merges the reports of all trackers, and keeps the history.
+package clients
+
+import (
+	"log/slog"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promauto"
+	"golang.org/x/time/rate"
+
+	"github.com/duramendb/duramen/tenant"
+)
+
+const (
+	// MaxPerTenant and MaxPerSlice limit the clients. Each tenant's further clients are merged into one,
+	// whose credential and cluster are Other.
+	MaxPerTenant = 100
+	MaxPerSlice  = 200_000 / tenant.Slices
+	// Other contains a space, so that no credential has this name.
+	Other = "(all others)"
+
+	// maxTenantsPerSlice bounds the memory if clients can invent tenants.
+	maxTenantsPerSlice = 2 * MaxPerSlice
+	// retention is how long an idle client is kept. It covers a change of the ruler that reads the reports.
+	retention = 15 * time.Minute
+)
+
+// Tracker records the clients of one process. It is safe for concurrent use.
+type Tracker struct {
+	now          func() time.Time
+	log          *slog.Logger
+	untracked    prometheus.Counter
+	untrackedLog rate.Sometimes
+	slices       [tenant.Slices]slice
+}
+
+// slice holds the tenants with the same tenant.SliceOf.
+type slice struct {
+	mu                  sync.Mutex
+	tenants             map[string]*tenantState
+	clients, rejections int
+	sweptAt             time.Time
+}
+
+type tenantState struct {
+	clients    []client
+	rejections []rejection
+}
+
+type client struct {
+	credential, cluster string
+	last                int64 // Unix milliseconds
+	// lags holds the lag that is closest to 0, in seconds, for the minute of "last" and the minute before.
+	lags    [2]int32
+	samples minuteCount
+	certain bool // see Client.Certain
+}
+
+// minuteCount counts events in the current and the previous minute.
+type minuteCount struct{ minute, current, previous int32 }
+
+func (c *minuteCount) add(n int, now time.Time) {
+	switch minute := int32(now.Unix() / 60); minute - c.minute {
+	case 0:
+	case 1:
+		*c = minuteCount{minute: minute, previous: c.current}
+	default:
+		*c = minuteCount{minute: minute}
+	}
+	c.current += int32(n)
+}
+
+// lastMinute returns the count of the last full minute.
+func (c *minuteCount) lastMinute(now time.Time) int {
+	c.add(0, now)
+	return int(c.previous)
+}
+
+// New returns an empty Tracker.
+func New(now func() time.Time, log *slog.Logger, reg prometheus.Registerer) *Tracker {
+	return &Tracker{
+		now: now, log: log, untrackedLog: rate.Sometimes{Interval: 10 * time.Minute},
+		untracked: promauto.With(reg).NewCounter(prometheus.CounterOpts{
+			Name: "duramen_distributor_untracked_requests_total",
+			Help: "Total number of write requests that data health ignored, because too many tenants were writing.",
+		}),
+	}
+}
+
+// Record adds an authorized write request.
+func (t *Tracker) Record(tenantID, credential string, w *Write) {
+	t.update(tenantID, func(s *slice, state *tenantState, now time.Time) {
+		for i, cluster := range w.clusters[:w.clusterCount] {
+			if c := s.client(state, credential, cluster, w.clusterCount == 1); c != nil {
+				c.observe(w.Lag, now)
+				if i == 0 {
+					c.samples.add(w.Samples, now)
+				}
+			}
+		}
+		discarded := 0
+		for _, f := range w.Failures {
+			discarded += f.Samples
+			s.reject(state, credential, f, now)
+		}
+		if w.Processed && !ManyDiscarded(discarded, w.Samples) {
+			state.accepted(credential)
+		}
+	})
+}
+
+// update calls change with the locked state of a tenant, unless there is no room for the tenant.
+func (t *Tracker) update(tenantID string, change func(*slice, *tenantState, time.Time)) {
+	s, now := &t.slices[tenant.SliceOf(tenantID)-1], t.now()
+	s.mu.Lock()
+	s.sweep(now)
+	state := s.tenants[tenantID]
+	if state == nil && len(s.tenants) < maxTenantsPerSlice {
+		state = &tenantState{}
+		s.tenants[strings.Clone(tenantID)] = state
+	}
+	if state != nil {
+		change(s, state, now)
+	}
+	s.mu.Unlock()
+
+	if state == nil {
+		t.untracked.Inc()
+		t.untrackedLog.Do(func() { t.log.Warn("too many tenants to track their clients", "tenant", tenantID) })
+	}
+}
+
+// client finds or adds a client. Uncertain clients get only half of the room, and the result can be nil for them.
+func (s *slice) client(state *tenantState, credential, cluster string, certain bool) *client {
+	for i := range state.clients {
+		if c := &state.clients[i]; c.cluster == cluster && c.credential == credential {
+			c.certain = c.certain || certain
+			return c
+		}
+	}
+	switch n := len(state.clients); {
+	case n == 0 || credential == Other:
+	case !certain && (n >= MaxPerTenant/2 || s.clients >= MaxPerSlice):
+		return nil
+	case n >= MaxPerTenant || s.clients >= MaxPerSlice:
+		return s.client(state, Other, Other, true)
+	}
+	s.clients++
+	state.clients = append(state.clients, client{credential: credential, cluster: cluster, certain: certain})
+	return &state.clients[len(state.clients)-1]
+}
+
+func (c *client) observe(lag time.Duration, now time.Time) {
+	const limit = 50 * 365 * 24 * time.Hour
+	seconds := int32(min(max(lag, -limit), limit) / time.Second)
+	switch now.Unix()/60 - c.last/60_000 {
+	case 0:
+		c.lags[0] = SmallerLag(c.lags[0], seconds)
+	case 1:
+		c.lags = [2]int32{seconds, c.lags[0]}
+	default:
+		c.lags = [2]int32{seconds, seconds}
+	}
+	c.last = now.UnixMilli()
+}
+
+// SmallerLag returns the lag that is closer to 0. A client is on time if any of its requests is, because some
+// exporters set their own timestamps.
+func SmallerLag[T int32 | int](a, b T) T {
+	if max(a, -a) <= max(b, -b) {
+		return a
+	}
+	return b
+}
+
+// sweep deletes the expired entries, at most once per minute.
+func (s *slice) sweep(now time.Time) {
+	if now.Sub(s.sweptAt).Abs() < time.Minute {
+		return
+	}
+	if s.tenants == nil {
+		s.tenants = map[string]*tenantState{}
+	}
+	s.sweptAt, s.clients, s.rejections = now, 0, 0
+	for id, state := range s.tenants {
+		state.clients = slices.DeleteFunc(state.clients, func(c client) bool {
+			return now.Sub(time.UnixMilli(c.last)).Abs() > retention
+		})
+		state.rejections = slices.DeleteFunc(state.rejections, func(r rejection) bool { return r.expired(now) })
+		s.clients += len(state.clients)
+		s.rejections += len(state.rejections)
+		if len(state.clients)+len(state.rejections) == 0 {
+			delete(s.tenants, id)
+		}
+	}
+}

@@ -1,0 +1,128 @@
+package clients
+
+import (
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/tenant/auth"
+)
+
+const (
+	// ReasonRateLimited is the reason for status 429.
+	ReasonRateLimited = "rate_limited"
+
+	// Above maxRejectionsPerSlice, a tenant can add only its first rejection, without an example.
+	maxRejectionsPerSlice = 1000
+	maxExampleBytes       = 300
+
+	// Two rejections belong to different runs of a batch job if more than runGap lies between them.
+	runGap = 90 * time.Second
+	// runRetention is how long the failed runs of a job are remembered. It covers a daily job.
+	runRetention = 25 * time.Hour
+)
+
+// Failure is one reason for which a request, or some of its samples, were not stored.
+type Failure struct {
+	Reason string
+	// Samples is the number of discarded samples, or 0 if the request was rejected as a whole.
+	Samples int
+	Example string
+
+	denied bool // see Rejection.Denied
+}
+
+// ManyDiscarded reports whether at least 1% of the sent samples were discarded. Healthy clients lose a few
+// samples, for example after a restart.
+func ManyDiscarded(discarded, sent int) bool { return discarded > 0 && 100*discarded >= sent }
+
+type rejection struct {
+	credential, reason, example string
+	requests, samples           minuteCount
+	last                        time.Time
+	runs                        int // failed runs since the credential's last success
+	sparse, partial, denied     bool
+}
+
+func (r *rejection) expired(now time.Time) bool {
+	age := now.Sub(r.last).Abs()
+	return age > runRetention || age > retention && r.runs == 0
+}
+
+// recurring reports whether a job that writes rarely has failed too often for a single mistake.
+func (r *rejection) recurring() bool { return r.sparse && (r.runs >= 3 || r.runs == 2 && r.denied) }
+
+// RecordDenied adds a write that access control has rejected. A write without a proven tenant is
+// recorded for the system tenant.
+func (t *Tracker) RecordDenied(w auth.RejectedWrite) {
+	if w.Tenant == "" || w.Claimed && !t.knows(w.Tenant, w.Credential) {
+		w.Tenant = tenant.System
+	}
+	t.update(w.Tenant, func(s *slice, state *tenantState, now time.Time) {
+		s.reject(state, w.Credential, Failure{Reason: w.Reason, denied: true}, now)
+	})
+}
+
+// knows reports whether a credential has written to a tenant.
+func (t *Tracker) knows(tenantID, credential string) bool {
+	s := &t.slices[tenant.SliceOf(tenantID)-1]
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	state := s.tenants[tenantID]
+	if state == nil {
+		return false
+	}
+	return slices.ContainsFunc(state.clients, func(c client) bool { return c.credential == credential }) ||
+		slices.ContainsFunc(state.rejections, func(r rejection) bool { return r.credential == credential })
+}
+
+func (s *slice) reject(state *tenantState, credential string, f Failure, now time.Time) {
+	crowded := s.rejections >= maxRejectionsPerSlice
+	i := slices.IndexFunc(state.rejections, func(r rejection) bool {
+		return r.credential == credential && r.reason == f.Reason
+	})
+	if i < 0 {
+		if i = len(state.rejections); i == 0 || i < MaxPerTenant && !crowded {
+			state.rejections = append(state.rejections, rejection{})
+			s.rejections++
+		} else if i = state.idleRejection(now); i < 0 {
+			return // The tenant's other rejections raise the alert.
+		}
+		state.rejections[i] = rejection{credential: credential, reason: f.Reason}
+	}
+
+	r := &state.rejections[i]
+	if now.Sub(r.last) > runGap {
+		r.runs++
+		r.sparse = true
+	} else if r.requests.lastMinute(now) > 0 {
+		r.sparse = false
+	}
+	r.requests.add(1, now)
+	r.samples.add(f.Samples, now)
+	r.last, r.partial, r.denied = now, f.Samples > 0, f.denied
+	if !crowded || r.example != "" {
+		r.example = printable(f.Example, maxExampleBytes)
+	}
+}
+
+// idleRejection returns the index of a rejection that no longer occurs, or -1.
+func (state *tenantState) idleRejection(now time.Time) int {
+	return slices.IndexFunc(state.rejections, func(r rejection) bool { return now.Sub(r.last) > runGap })
+}
+
+// accepted ends the failed runs of a credential.
+func (state *tenantState) accepted(credential string) {
+	for i := range state.rejections {
+		if r := &state.rejections[i]; r.credential == credential {
+			r.runs = 0
+		}
+	}
+}
+
+// printable returns a copy of the start of a client's text. The copy is valid UTF-8 without control characters.
+func printable(text string, maxBytes int) string {
+	text = strings.ToValidUTF8(text[:min(len(text), maxBytes)], "")
+	return strings.Clone(strings.TrimSpace(strings.Map(func(r rune) rune { return max(r, ' ') }, text)))
+}

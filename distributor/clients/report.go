@@ -1,0 +1,86 @@
+package clients
+
+import (
+	"time"
+
+	"github.com/duramendb/duramen/tenant"
+)
+
+// Tenant holds the clients and rejections of one tenant. Its ages are in seconds, so clock skew between
+// members has no effect on them.
+type Tenant struct {
+	Clients    []Client    `json:"clients,omitempty"`
+	Rejections []Rejection `json:"rejections,omitempty"`
+}
+
+// Client describes the recent requests of one client.
+type Client struct {
+	Credential string `json:"credential,omitempty"`
+	Cluster    string `json:"cluster,omitempty"`
+	// Certain is false if the cluster has occurred only beside other clusters in a request. It may then be
+	// the label of one exporter instead of an external label.
+	Certain bool `json:"certain,omitempty"`
+	Age     int  `json:"age,omitempty"`
+	// Lag is the age of the newest samples on arrival. It is negative for samples from the future.
+	Lag int `json:"lag,omitempty"`
+	// Samples is the number of samples that were sent in the last full minute.
+	Samples int `json:"samples,omitempty"`
+}
+
+// Rejection describes the requests of one credential that have failed for one reason.
+type Rejection struct {
+	Credential string `json:"credential"`
+	Reason     string `json:"reason"`
+	// Requests and Samples cover the last full minute. Samples is known only if Partial is true.
+	Requests int `json:"requests_per_minute"`
+	Samples  int `json:"samples_per_minute,omitempty"`
+	Age      int `json:"age_seconds"`
+	// Partial is true if the reason discards single samples. Denied is true if it comes from access control.
+	Partial bool `json:"partial,omitempty"`
+	Denied  bool `json:"denied,omitempty"`
+	// Recurring is true if the credential writes rarely, and has failed several times without a success.
+	Recurring bool   `json:"recurring,omitempty"`
+	Example   string `json:"example,omitempty"`
+}
+
+// Report returns the state of one tenant, or of one slice without examples.
+func (t *Tracker) Report(selected tenant.Selection) map[string]Tenant {
+	if selected.Tenant != "" {
+		selected.Slice = tenant.SliceOf(selected.Tenant)
+	}
+	s, now := &t.slices[selected.Slice-1], t.now()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.sweep(now)
+
+	report := map[string]Tenant{}
+	if selected.Tenant == "" {
+		for id, state := range s.tenants {
+			report[id] = state.report(now, false)
+		}
+	} else if state := s.tenants[selected.Tenant]; state != nil {
+		report[selected.Tenant] = state.report(now, true)
+	}
+	return report
+}
+
+func (state *tenantState) report(now time.Time, withExamples bool) (t Tenant) {
+	age := func(at time.Time) int { return max(0, int(now.Sub(at)/time.Second)) }
+	for _, c := range state.clients {
+		t.Clients = append(t.Clients, Client{
+			Credential: c.credential, Cluster: c.cluster, Certain: c.certain, Age: age(time.UnixMilli(c.last)),
+			Lag: int(SmallerLag(c.lags[0], c.lags[1])), Samples: c.samples.lastMinute(now),
+		})
+	}
+	for _, r := range state.rejections {
+		if !withExamples {
+			r.example = ""
+		}
+		t.Rejections = append(t.Rejections, Rejection{
+			Credential: r.credential, Reason: r.reason, Age: age(r.last), Example: r.example,
+			Requests: r.requests.lastMinute(now), Samples: r.samples.lastMinute(now),
+			Partial: r.partial, Denied: r.denied, Recurring: r.recurring(),
+		})
+	}
+	return t
+}

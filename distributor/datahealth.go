@@ -1,0 +1,83 @@
+package distributor
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/duramendb/duramen/distributor/clients"
+	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/tenant"
+)
+
+// describeClient records the sender and the lag of a decoded request in w, which may be nil. It must
+// run before validation, which removes samples. For a current request, it takes constant time.
+func (r *request) describeClient(w *clients.Write) {
+	floats := r.Batch.Floats
+	if w == nil || len(floats)+len(r.Batch.Histograms) == 0 {
+		return
+	}
+
+	now := r.d.now()
+	if len(floats) == 0 || now.Sub(time.UnixMilli(floats[len(floats)-1].T)).Abs() > time.Minute {
+		w.Lag = now.Sub(time.UnixMilli(r.newestTimestamp()))
+	} else {
+		w.Lag = now.Sub(time.UnixMilli(floats[len(floats)-1].T))
+	}
+
+	// Some exporters have their own label "cluster". Several series distinguish it from an external label.
+	name, _ := r.d.limits.HALabels(r.tenant.id)
+	for _, i := range [...]int{0, len(r.Labels) / 2, len(r.Labels) - 1} {
+		ls, err := r.parseLabels(r.Labels[i])
+		if err != nil {
+			continue // Validation reports the error.
+		}
+		cluster := ""
+		for _, l := range ls {
+			if l.Name == name {
+				cluster = l.Value
+			}
+		}
+		w.AddCluster(cluster)
+	}
+}
+
+// describeResult records the outcome of a request in w, which may be nil.
+func describeResult(w *clients.Write, result *WriteResult, err error) {
+	if w == nil || err != nil {
+		return
+	}
+	w.Processed = true
+	w.Samples = result.Sent.Samples() - result.Deduplicated.Samples() - result.Dropped.Samples()
+	for _, f := range result.Rejected {
+		if f.Samples > 0 {
+			failure := clients.Failure{Reason: string(f.Reason), Samples: f.Samples, Example: f.Example}
+			w.Failures = append(w.Failures, failure)
+		}
+	}
+}
+
+// Problems reports the selected tenants whose distinct series are merged or deduplicated.
+func (d *Distributor) Problems(selected tenant.Selection) (problems []tenant.Problem) {
+	for _, t := range d.tenants.All() {
+		if !selected.Has(t.id) {
+			continue
+		}
+		add := func(reason string, n int, example string) {
+			problems = append(problems, tenant.Problem{
+				Tenant: t.id, Kind: tenant.SeriesConflicts, Reason: reason, Value: float64(n), Example: example,
+			})
+		}
+		hits, ok := t.warnings.Load(ingesterapi.WarningMergedStreams)
+		if ok && hits.(*limitHits).recent(d.now(), mergeWindow) {
+			example, _ := hits.(*limitHits).example.Load().(string)
+			add(ingesterapi.WarningMergedStreams, 1, example)
+		}
+		if d.opts.HAAuditor != nil {
+			for _, l := range d.opts.HAAuditor.Losses(t.id) {
+				add("ha_pair", l.Missing,
+					fmt.Sprintf("only replica %q of %q sends %s", l.Replica, l.Cluster, l.Example))
+			}
+		}
+	}
+	return problems
+}
