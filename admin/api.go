@@ -15,6 +15,7 @@ import (
 
 	"golang.org/x/time/rate"
 
+	"github.com/duramendb/duramen/admin/datahealth"
 	"github.com/duramendb/duramen/chunkstore/bucket/identity"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/compactor"
@@ -28,6 +29,7 @@ import (
 	"github.com/duramendb/duramen/ring/memberrpc"
 	"github.com/duramendb/duramen/ring/peersync"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/tenant/auth"
 )
 
 // Process describes the running Duramen process to the status API: its instance ID and the
@@ -51,11 +53,19 @@ type Process struct {
 	// FiringAlerts returns the names of the self-monitoring alerts that are firing.
 	FiringAlerts func() []string
 
-	Members  *memberrpc.Node
-	Monitor  *health.Monitor
-	Limits   *tenant.Limits
-	Accounts *memaccount.Accounts
-	Cluster  compactor.Cluster
+	// DataHealth returns the report of this process about one tenant or slice.
+	DataHealth func(tenant.Selection) datahealth.Report
+	// Now is the wall clock. CheckClock returns an error if it may be wrong.
+	Now        func() time.Time
+	CheckClock func(time.Time) error
+
+	Guard     *auth.Guard
+	TokenUses *auth.UseFile // nil without a credentials file
+	Members   *memberrpc.Node
+	Monitor   *health.Monitor
+	Limits    *tenant.Limits
+	Accounts  *memaccount.Accounts
+	Cluster   compactor.Cluster
 	// Gossip and Peers are nil on a single node.
 	Gossip *gossip.Node
 	Peers  *peersync.Syncer
@@ -87,6 +97,8 @@ func New(p Process) *API {
 	a := &API{proc: p, evictionCalls: rate.NewLimiter(rate.Every(time.Second), 1)}
 	memberrpc.Handle(p.Members, healthMethod, a.reportHealth)
 	memberrpc.Handle(p.Members, tenantUsageMethod, a.reportTenantUsage)
+	memberrpc.Handle(p.Members, dataHealthMethod, a.reportDataHealth)
+	memberrpc.Handle(p.Members, tokensMethod, a.reportTokens)
 	if p.Ingester != nil {
 		memberrpc.Handle(p.Members, unshippedMethod, a.reportUnshipped)
 		memberrpc.Handle(p.Members, levelMethod, a.reportLevel)

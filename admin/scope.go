@@ -1,9 +1,12 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"net/http"
+	"net/url"
+	"strconv"
 
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/tenant"
@@ -36,4 +39,17 @@ func optionalTenant(ctx context.Context) (string, error) {
 		return "", nil
 	}
 	return id, err
+}
+
+// selectionParams returns the parameters with which a request to another member selects tenants.
+func selectionParams(s tenant.Selection) url.Values {
+	return url.Values{"tenant": {s.Tenant}, "slice": {strconv.Itoa(s.Slice)}}
+}
+
+func parseSelection(params url.Values) (tenant.Selection, error) {
+	slice, err := strconv.Atoi(cmp.Or(params.Get("slice"), "0"))
+	if err != nil || slice < 0 || slice > tenant.Slices {
+		return tenant.Selection{}, errkind.New(errkind.Invalid, "slice %.20q does not exist", params.Get("slice"))
+	}
+	return tenant.Selection{Tenant: params.Get("tenant"), Slice: slice}, nil
 }

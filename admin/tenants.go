@@ -3,6 +3,7 @@ package admin
 import (
 	"cmp"
 	"context"
+	"maps"
 	"net/http"
 	"net/url"
 	"slices"
@@ -15,24 +16,35 @@ import (
 	"github.com/duramendb/duramen/distributor"
 	"github.com/duramendb/duramen/ingester"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/settings/duration"
+	"github.com/duramendb/duramen/querier/activity"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/ring/memberrpc"
+	"github.com/duramendb/duramen/tenant"
 )
 
 // tenantUsageMethod is the RPC method that fetches the per-tenant resource usage from an instance.
 // Its "since" parameter is the duration over which the growth of active series is measured.
 const tenantUsageMethod memberrpc.Method[usage.Report] = "tenant-use"
 
-func (a *API) reportTenantUsage(_ context.Context, params url.Values) (usage.Report, error) {
+func (a *API) reportTenantUsage(ctx context.Context, params url.Values) (usage.Report, error) {
 	lookback, err := sinceParameter(params)
+	if err != nil {
+		return usage.Report{}, err
+	}
+
+	selected, err := parseSelection(params)
 	if err != nil {
 		return usage.Report{}, err
 	}
 
 	var report usage.Report
 	if a.proc.Ingester != nil {
-		since, written := a.proc.Ingester.Usage(lookback)
+		since, written, err := a.proc.Ingester.Usage(ctx, selected, lookback, params.Get("label"))
+		if err != nil {
+			return report, err
+		}
 		report.Since, report.Written = since.UnixMilli(), written
 		report.Deleting = a.proc.Ingester.DeletingTenants()
 	}
@@ -46,15 +58,14 @@ func (a *API) reportTenantUsage(_ context.Context, params url.Values) (usage.Rep
 		report.Queries = a.proc.Queries.Tenants(params.Get("tenant"))
 	}
 
-	if tenantID := params.Get("tenant"); tenantID != "" {
-		report.Written = slices.DeleteFunc(report.Written,
-			func(u ingester.TenantUsage) bool { return u.Tenant != tenantID })
-		report.Rejected = slices.DeleteFunc(report.Rejected,
-			func(r distributor.TenantRejections) bool { return r.Tenant != tenantID })
-		report.Stored = slices.DeleteFunc(report.Stored,
-			func(s compactor.TenantSize) bool { return s.Tenant != tenantID })
+	report.Rejected = slices.DeleteFunc(report.Rejected,
+		func(r distributor.TenantRejections) bool { return !selected.Has(r.Tenant) })
+	report.Stored = slices.DeleteFunc(report.Stored,
+		func(s compactor.TenantSize) bool { return !selected.Has(s.Tenant) })
+	maps.DeleteFunc(report.Queries, func(id string, _ activity.TenantUse) bool { return !selected.Has(id) })
+	if selected.Slice == 0 {
+		report.Memory = a.memoryAccounts(selected.Tenant, report.Written)
 	}
-	report.Memory = a.memoryAccounts(params.Get("tenant"), report.Written)
 	return report, nil
 }
 
@@ -129,7 +140,7 @@ func (a *API) Tenants(ctx context.Context, r *http.Request, tenantID string) (an
 		return nil, err
 	}
 
-	all, since, missing := a.collectUsage(ctx, tenantID, r.FormValue("since"))
+	all, since, missing := a.collectUsage(ctx, url.Values{"tenant": {tenantID}, "since": {r.FormValue("since")}})
 	found := usage.Find(all, r.FormValue("find"))
 	usage.Sort(found, order)
 	return TenantList{
@@ -141,23 +152,39 @@ func (a *API) Tenants(ctx context.Context, r *http.Request, tenantID string) (an
 	}, nil
 }
 
-// CompleteUsage returns the cluster-wide usage of all tenants. It returns an errkind.Unavailable
-// error if an instance does not respond.
-func (a *API) CompleteUsage(ctx context.Context) ([]*usage.Tenant, error) {
-	all, _, missing := a.collectUsage(ctx, "", "")
-	if len(missing) > 0 {
-		return nil, errkind.New(errkind.Unavailable, "usage is incomplete, because %s is unreachable: %s",
-			missing[0].Member, missing[0].Reason)
-	}
-	return all, nil
+// SliceUsage returns the cluster-wide usage of one slice of the tenants. If an instance does not respond,
+// it returns the usage that the other instances report, and an errkind.Unavailable error.
+func (a *API) SliceUsage(ctx context.Context, slice int) ([]*usage.Tenant, error) {
+	all, _, missing := a.collectUsage(ctx, selectionParams(tenant.Selection{Slice: slice}))
+	// Version 0.2.0 reports all tenants.
+	all = slices.DeleteFunc(all, func(t *usage.Tenant) bool { return tenant.SliceOf(t.Tenant) != slice })
+	return all, checkComplete(missing)
 }
 
-// collectUsage requests the usage of one tenant, or of all tenants if tenantID is empty, from all
-// instances. lookback is the parameter "since". See usage.Aggregate for the first two results.
+// ActiveSeriesByLabel counts a tenant's active series in total, and for the largest values of a label.
+func (a *API) ActiveSeriesByLabel(ctx context.Context, tenantID, label string) (ingesterapi.Cardinality, error) {
+	all, _, missing := a.collectUsage(ctx, url.Values{"tenant": {tenantID}, "label": {label}})
+	counts := ingesterapi.LabelCardinality{Name: label}
+	for value, n := range all[0].ByValue {
+		counts.Values = append(counts.Values, ingesterapi.Count{Name: value, Value: uint64(n + 0.5)})
+	}
+	return ingesterapi.Cardinality{Series: all[0].ActiveSeries, Labels: []ingesterapi.LabelCardinality{counts}},
+		checkComplete(missing)
+}
+
+func checkComplete(missing []memberrpc.Unreachable) error {
+	if len(missing) == 0 {
+		return nil
+	}
+	return errkind.New(errkind.Unavailable, "usage is incomplete, because %s is unreachable: %s",
+		missing[0].Member, missing[0].Reason)
+}
+
+// collectUsage requests the usage from all instances. See usage.Aggregate for the first two results. If
+// params selects a tenant, that tenant is the first entry.
 func (a *API) collectUsage(
-	ctx context.Context, tenantID, lookback string,
+	ctx context.Context, params url.Values,
 ) (all []*usage.Tenant, since int64, missing []memberrpc.Unreachable) {
-	params := url.Values{"since": {lookback}, "tenant": {tenantID}}
 	roles := []ring.Role{ring.RoleIngester, ring.RoleDistributor, ring.RoleCompactor, ring.RoleQuerier, ring.RoleRuler}
 	responses, missing := memberrpc.CallAll(ctx, a.proc.Members, tenantUsageMethod, params, roles...)
 	reports := map[string]usage.Report{}
@@ -170,7 +197,7 @@ func (a *API) collectUsage(
 		snapshot = a.proc.Gossip.Ring()
 	}
 	var named []string
-	if tenantID != "" {
+	if tenantID := params.Get("tenant"); tenantID != "" {
 		named = []string{tenantID}
 	}
 	all, since = usage.Aggregate(snapshot, reports, a.proc.Limits, named...)

@@ -242,6 +242,7 @@ func (inst *tsdbInstance) append(ctx context.Context, b *ingesterapi.Batch, r *i
 	p.checkOrigins()
 	if err == nil {
 		inst.writers.observe(b, r)
+		inst.active.Observe(b, r, inst.tenant.ing.now())
 		// A sender repeats a deferred request and sends nothing newer, so the head never becomes full. The
 		// tenant must become idle instead, because only a head compaction frees its series.
 		if inst.maxTime.Load() > newest || !slices.ContainsFunc(r.Rejected, isDeferred) {

@@ -7,6 +7,8 @@ import (
 
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/tenant"
 )
 
 // TestSeriesHistory checks that the history returns the counts from the requested time or the
@@ -60,7 +62,8 @@ func TestUsageReportsGrowthAfterRestart(t *testing.T) {
 	grow(0, 10)
 	f.restart()
 	grow(10, 20)
-	since, all := f.Usage(time.Hour)
+	since, all, err := f.Usage(t.Context(), tenant.Selection{}, time.Hour, "")
+	require.NoError(t, err)
 	require.Equal(t, f.clock.now(), since)
 	require.Len(t, all, 1)
 	require.EqualValues(t, 20, all[0].Series)

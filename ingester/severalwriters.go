@@ -13,20 +13,22 @@ import (
 	"github.com/duramendb/duramen/ingester/writers"
 	"github.com/duramendb/duramen/internal/health"
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/tenant"
 )
 
 // writersLogInterval is the minimum time between two log lines about a tenant's series with several writers.
 const writersLogInterval = 5 * time.Minute
 
 // writerWatch connects a TSDB to its writers.Detector, and reports the results. All methods except count
-// require appendMu.
+// and readLabels require appendMu.
 type writerWatch struct {
 	inst     *tsdbInstance
 	detector *writers.Detector
 	builder  labels.ScratchBuilder
 	loggedAt time.Time
-	series   atomic.Int64 // result of the last push
-	expiry   atomic.Int64 // Unix time at which that result is outdated
+	series   atomic.Int64  // result of the last push
+	expiry   atomic.Int64  // Unix time at which that result is outdated
+	example  atomic.Uint64 // reference of an affected series
 }
 
 func newWriterWatch(inst *tsdbInstance) *writerWatch {
@@ -46,6 +48,7 @@ func (w *writerWatch) observe(b *ingesterapi.Batch, r *ingesterapi.PushResult) {
 	w.detector.Observe(b, r.Refs, now)
 	series, example := w.detector.Found()
 	w.series.Store(int64(series))
+	w.example.Store(example)
 	w.expiry.Store(w.detector.Expiry().Unix())
 	if series > 0 && now.Sub(w.loggedAt).Abs() >= writersLogInterval {
 		w.loggedAt = now
@@ -73,13 +76,15 @@ func (w *writerWatch) MinTime() int64 { return w.inst.db.Head().MinTime() }
 func (w *writerWatch) MetricName(ref uint64) string { return w.Labels(ref).Get(model.MetricNameLabel) }
 
 // Labels returns the labels of a series. They are empty if the series has left the head.
-func (w *writerWatch) Labels(ref uint64) labels.Labels {
+func (w *writerWatch) Labels(ref uint64) labels.Labels { return w.readLabels(ref, &w.builder) }
+
+func (w *writerWatch) readLabels(ref uint64, builder *labels.ScratchBuilder) labels.Labels {
 	index, err := w.inst.db.Head().Index()
 	if err == nil {
-		err = errors.Join(index.Series(storage.SeriesRef(ref), &w.builder, nil), index.Close())
+		err = errors.Join(index.Series(storage.SeriesRef(ref), builder, nil), index.Close())
 	}
 	if err == nil {
-		return w.builder.Labels()
+		return builder.Labels()
 	}
 	if t := w.inst.tenant; !errors.Is(err, storage.ErrNotFound) {
 		t.ing.log.Error("reading the labels of a series failed", "tenant", t.id, "err", err)
@@ -101,4 +106,17 @@ func (i *Ingester) CheckWriters() error {
 	}
 	return health.AsWarning(fmt.Errorf("series have several writers, so their rates are wrong (affected tenants: %d); "+
 		"see the log for examples", tenants))
+}
+
+// Problems reports the selected tenants that have series with several writers.
+func (i *Ingester) Problems(selected tenant.Selection) (problems []tenant.Problem) {
+	for inst := range i.tenants.openInstances() {
+		if w := inst.writers; selected.Has(inst.tenant.id) && w.count() > 0 {
+			problems = append(problems, tenant.Problem{
+				Tenant: inst.tenant.id, Kind: tenant.SeriesConflicts, Reason: "several_writers",
+				Value: float64(w.count()), Example: w.readLabels(w.example.Load(), &labels.ScratchBuilder{}).String(),
+			})
+		}
+	}
+	return problems
 }

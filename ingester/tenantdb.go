@@ -13,6 +13,7 @@ import (
 	"github.com/prometheus/prometheus/tsdb"
 	"golang.org/x/time/rate"
 
+	"github.com/duramendb/duramen/ingester/activeseries"
 	"github.com/duramendb/duramen/ingester/metadata"
 	"github.com/duramendb/duramen/ingester/origins"
 	"github.com/duramendb/duramen/ingester/recovery"
@@ -100,8 +101,9 @@ type tsdbInstance struct {
 	reads     openReads
 	blocks    *shipper.LocalBlocks
 	report    recovery.Report
-	// lateWrites has its own lock.
+	// lateWrites and active have their own locks.
 	lateWrites lateWrites
+	active     activeseries.Tracker
 	// blocksAtOpen holds the blocks that the inventory (the list of expected files) contained when
 	// the TSDB was opened. It shows which blocks were already uploaded, until the manifest has been
 	// read.

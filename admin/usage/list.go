@@ -11,6 +11,7 @@ import (
 // tenants.
 type Totals struct {
 	Tenants            int     `json:"tenants"`
+	ActiveSeries       uint64  `json:"active_series"`
 	Series             uint64  `json:"series"`
 	SamplesPerSecond   float64 `json:"samples_per_second"`
 	DiscardedPerMinute int     `json:"discarded_per_minute"`
@@ -21,6 +22,7 @@ type Totals struct {
 func Sum(all []*Tenant) (sum Totals) {
 	sum.Tenants = len(all)
 	for _, t := range all {
+		sum.ActiveSeries += t.ActiveSeries
 		sum.Series += t.Series
 		sum.SamplesPerSecond += t.SamplesPerSecond
 		sum.DiscardedPerMinute += t.DiscardedPerMinute
@@ -36,6 +38,7 @@ var orders = map[string]func(t *Tenant) float64{
 	"series_used": func(t *Tenant) float64 {
 		return float64(t.Series) / float64(max(1, t.MaxSeries)) * float64(min(1, t.MaxSeries))
 	},
+	"active_series":        func(t *Tenant) float64 { return float64(t.ActiveSeries) },
 	"growth":               func(t *Tenant) float64 { return t.Growth },
 	"samples_per_second":   func(t *Tenant) float64 { return t.SamplesPerSecond },
 	"discarded_per_minute": func(t *Tenant) float64 { return float64(t.DiscardedPerMinute + t.LimitedPerMinute) },

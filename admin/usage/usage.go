@@ -52,12 +52,16 @@ func (m *Memory) fullerThan(other *Memory) bool {
 // Tenant is the cluster-wide usage of one tenant. A limit of 0 means unlimited.
 type Tenant struct {
 	Tenant string `json:"tenant"`
-	// Series is the current number of active series. SeriesBefore is the number at the start of the
-	// compared period.
+	// ActiveSeries is the number of series with a sample in the last 20 minutes.
+	ActiveSeries uint64 `json:"active_series"`
+	// ByValue holds the active series for the largest values of the label that the reports have counted.
+	ByValue map[string]float64 `json:"-"`
+	// Series is the number of series in memory, which MaxSeries limits. SeriesBefore is the number at
+	// the start of the compared period.
 	Series       uint64 `json:"series"`
 	SeriesBefore uint64 `json:"series_before"`
 	MaxSeries    int    `json:"max_series"`
-	// Growth is the increase of active series relative to SeriesBefore, so 1 means that they
+	// Growth is the increase of Series relative to SeriesBefore, so 1 means that they
 	// doubled. The divisor is at least 100.
 	Growth float64 `json:"growth"`
 	// SamplesPerSecond is the ingestion rate during the last full minute.
@@ -123,11 +127,18 @@ func Aggregate(
 		}
 	}
 
-	series, before := map[*Tenant]float64{}, map[*Tenant]float64{}
+	series, active, before := map[*Tenant]float64{}, map[*Tenant]float64{}, map[*Tenant]float64{}
 	current, earlier := selectZones(r, reports)
 	current.each(func(u ingester.TenantUsage, weight float64) {
 		t := entry(u.Tenant)
 		series[t] += float64(u.Series) * weight
+		active[t] += float64(u.Series-u.IdleSeries) * weight
+		for _, v := range u.ByValue {
+			if t.ByValue == nil {
+				t.ByValue = map[string]float64{}
+			}
+			t.ByValue[v.Name] += float64(v.Value) * weight
+		}
 		t.SamplesPerSecond += u.SamplesPerSecond * weight
 		t.LastWrite = max(t.LastWrite, u.LastWrite)
 	})
@@ -157,6 +168,7 @@ func Aggregate(
 
 	for _, t := range all {
 		t.Series, t.SeriesBefore = uint64(series[t]+0.5), uint64(before[t]+0.5)
+		t.ActiveSeries = uint64(active[t] + 0.5)
 		t.Growth = (float64(t.Series) - float64(t.SeriesBefore)) / max(minGrowthBase, float64(t.SeriesBefore))
 		v := limits.Values(t.Tenant)
 		t.MaxSeries, t.IngestionRate = v.MaxGlobalSeriesPerUser, v.IngestionRate

@@ -1,12 +1,11 @@
-// Package usageseries stores the usage of all tenants as time series in the system tenant, once per
-// minute. Bills, usage history and alerts before a limit is reached are then PromQL queries.
+// Package usageseries stores the usage and the data health of all tenants as time series in the system
+// tenant, once per minute. Bills, usage history and alerts about a tenant's data are then PromQL queries.
 //
-// Every ruler runs a Recorder, and the ring selects the one that writes. Samples are stamped on the
-// minute, so a minute counts once even if two rulers write it.
+// Every ruler runs a Recorder, and the ring selects the owner of each slice of the tenants. Samples are
+// stamped on the minute, so a minute counts once even if two rulers write it.
 package usageseries
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -24,9 +23,12 @@ import (
 	"github.com/prometheus/prometheus/storage"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/duramendb/duramen/admin/datahealth"
 	"github.com/duramendb/duramen/admin/usage"
+	"github.com/duramendb/duramen/chunkstore/tenantdeletion"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/service"
+	"github.com/duramendb/duramen/tenant"
 )
 
 const (
@@ -38,9 +40,6 @@ const (
 
 	// maxValues is the number of values of a tenant's usage label that get their own series.
 	maxValues = 100
-	// fetchedValues is the number of values that each ingester returns. It exceeds maxValues, because
-	// the largest values of a tenant need not be the largest on every ingester.
-	fetchedValues = 10 * maxValues
 	// concurrentTenants limits the number of concurrent cardinality requests.
 	concurrentTenants = 4
 	// batchSize is the maximum number of samples in one write.
@@ -49,18 +48,21 @@ const (
 
 // Sources holds the components that a Recorder reads from and writes to.
 type Sources struct {
-	// IsOwner reports whether this process must record the usage.
-	IsOwner func() bool
-	// Usage returns the usage of all tenants. It must return an error if the result is incomplete.
-	Usage func(ctx context.Context) ([]*usage.Tenant, error)
+	// IsOwner reports whether this process must record a slice of the tenants.
+	IsOwner func(slice int) bool
+	// Usage returns the usage of a slice. If the result is incomplete, it must also return an error.
+	Usage func(ctx context.Context, slice int) ([]*usage.Tenant, error)
+	// Health returns the reports about a slice.
+	Health func(ctx context.Context, slice int) datahealth.Observation
+	// Deletions returns the marks of the deleted tenants. Calls are never concurrent.
+	Deletions func(ctx context.Context) (map[string]tenantdeletion.Mark, error)
 	// UsageLabel returns the label by which a tenant's series are attributed, or "".
 	UsageLabel func(tenantID string) string
-	// Cardinality counts the active series of a tenant by the values of labels.
-	Cardinality func(
-		ctx context.Context, tenantID string, names []string, limit int, matchers ...*labels.Matcher,
-	) (ingesterapi.Cardinality, error)
-	// Storage writes to the system tenant.
+	// CountByLabel counts the active series of a tenant by the values of a label.
+	CountByLabel func(ctx context.Context, tenantID, label string) (ingesterapi.Cardinality, error)
+	// Storage writes to the system tenant, and Stored reads from it.
 	Storage storage.Appendable
+	Stored  storage.Queryable
 }
 
 // Recorder writes the usage series.
@@ -72,13 +74,15 @@ type Recorder struct {
 	mu sync.Mutex
 	// attributed holds the samples that recordByLabel has last written for each tenant.
 	attributed map[string][]sample
+	// health holds the owned slices whose history has been restored.
+	health map[int]*sliceHealth
 }
 
 // New returns a Recorder. It records nothing until Run is called.
 func New(src Sources, log *slog.Logger, reg prometheus.Registerer) *Recorder {
 	f := promauto.With(reg)
 	return &Recorder{
-		src: src, log: log, attributed: map[string][]sample{},
+		src: src, log: log, attributed: map[string][]sample{}, health: map[int]*sliceHealth{},
 		minutes: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_usage_recordings_total",
 			Help: "Total number of minutes for which this instance tried to record the usage of the tenants.",
@@ -98,11 +102,6 @@ func (r *Recorder) Run(ctx context.Context) error {
 		if err := service.Wait(ctx, time.Until(next)); err != nil {
 			return err
 		}
-		if !r.src.IsOwner() {
-			continue
-		}
-
-		r.minutes.Inc()
 		if err := r.Record(ctx, time.Now().Truncate(time.Minute)); err != nil && ctx.Err() == nil {
 			r.failures.Inc()
 			r.log.Warn("usage recording failed", "err", err)
@@ -110,39 +109,40 @@ func (r *Recorder) Run(ctx context.Context) error {
 	}
 }
 
-// Record writes the usage series of one minute.
+// Record writes the series of the owned slices for one minute. Calls must not be concurrent.
 func (r *Recorder) Record(ctx context.Context, minute time.Time) error {
-	ctx, cancel := context.WithTimeout(ctx, collectTimeout)
-	defer cancel()
-	tenants, err := r.src.Usage(ctx)
-	if err != nil {
-		return err
-	}
-
-	var totals []sample
-	for _, t := range tenants {
-		totals = appendTotals(totals, t)
-	}
-	if err := r.write(ctx, minute, totals); err != nil {
-		return err
-	}
-
-	// The failure of one tenant does not cancel the others.
-	var group errgroup.Group
-	group.SetLimit(concurrentTenants)
-	r.mu.Lock()
-	ended := maps.Clone(r.attributed)
-	r.mu.Unlock()
-	for _, t := range tenants {
-		if label := r.src.UsageLabel(t.Tenant); label != "" && t.Series > 0 {
-			delete(ended, t.Tenant)
-			group.Go(func() error { return r.recordByLabel(ctx, minute, t.Tenant, label) })
+	var owned []int
+	for slice := 1; slice <= tenant.Slices; slice++ {
+		if r.src.IsOwner(slice) {
+			owned = append(owned, slice)
 		}
 	}
-	for id := range ended {
-		group.Go(func() error { return r.replaceAttributed(ctx, minute, id, nil) })
+	r.mu.Lock()
+	maps.DeleteFunc(r.health, func(slice int, _ *sliceHealth) bool { return !slices.Contains(owned, slice) })
+	maps.DeleteFunc(r.attributed, func(id string, _ []sample) bool {
+		return !slices.Contains(owned, tenant.SliceOf(id))
+	})
+	r.mu.Unlock()
+	if len(owned) == 0 {
+		return nil
 	}
-	return group.Wait()
+
+	r.minutes.Inc()
+	ctx, cancel := context.WithTimeout(ctx, collectTimeout)
+	defer cancel()
+	deletions := sync.OnceValue(func() map[string]tenantdeletion.Mark { return r.readDeletions(ctx) })
+
+	// The slices run concurrently, because an unreachable member delays each of them. A failure cancels no other work.
+	var work, attribution errgroup.Group
+	attribution.SetLimit(concurrentTenants)
+	for _, slice := range owned {
+		work.Go(func() error { return r.recordUsage(ctx, minute, slice, &attribution) })
+	}
+	err := r.restore(ctx, minute, owned)
+	for _, slice := range owned {
+		work.Go(func() error { return r.recordHealth(ctx, minute, slice, deletions) })
+	}
+	return errors.Join(err, work.Wait(), attribution.Wait())
 }
 
 // sample is the value of one series in one minute.
@@ -151,84 +151,24 @@ type sample struct {
 	value  float64
 }
 
-// appendTotals appends the samples that describe a tenant as a whole.
-func appendTotals(to []sample, t *usage.Tenant) []sample {
-	add := func(name string, value float64, extra ...string) {
-		to = append(to, sample{labels.FromStrings(append(extra, "__name__", name, "tenant", t.Tenant)...), value})
-	}
-	add("duramen_usage_active_series", float64(t.Series))
-	add("duramen_usage_ingested_samples_per_second", t.SamplesPerSecond)
-	add("duramen_usage_rate_limited_requests_per_minute", float64(t.LimitedPerMinute))
-	add("duramen_usage_queries_per_hour", float64(t.Queries))
-	add("duramen_usage_query_cpu_seconds_per_hour", t.QueryCPUSeconds)
-	if t.Blocks > 0 { // After a compactor restarts, the size is unknown until its first scan.
-		add("duramen_usage_stored_bytes", float64(t.SizeBytes))
-	}
-	for _, r := range t.Rejections {
-		add("duramen_usage_discarded_samples_per_minute", float64(r.PerMinute), "reason", string(r.Reason))
-	}
-
-	// An unlimited tenant has no limit series, so that a ratio of usage to limit is empty.
-	if t.MaxSeries > 0 {
-		add("duramen_usage_active_series_limit", float64(t.MaxSeries))
-	}
-	if t.IngestionRate > 0 {
-		add("duramen_usage_ingestion_rate_limit", t.IngestionRate)
-	}
-	return to
+// newSample returns a sample of a tenant's usage series. pairs holds label names and values.
+func newSample(name, tenantID string, value float64, pairs ...string) sample {
+	pairs = append(pairs, labels.MetricName, tenant.UsagePrefix+name, "tenant", tenantID)
+	return sample{labels.FromStrings(pairs...).WithoutEmpty(), value}
 }
 
-// recordByLabel writes the number of a tenant's active series for each of the largest values of a
-// label. One more series has the remainder, so that the series add up to the tenant's total.
-func (r *Recorder) recordByLabel(ctx context.Context, minute time.Time, tenantID, label string) error {
-	c, err := r.src.Cardinality(ctx, tenantID, []string{label}, fetchedValues)
-	if err != nil {
-		return fmt.Errorf("count the series of tenant %s by %s: %w", tenantID, label, err)
+// staleMarkers returns the markers for the series of previous that are not in current.
+func staleMarkers(previous, current []sample) (markers []sample) {
+	present := make(map[uint64]bool, len(current))
+	for _, s := range current {
+		present[s.labels.Hash()] = true
 	}
-	var values []ingesterapi.Count
-	for _, l := range c.Labels {
-		values = append(values, l.Values...)
-	}
-	slices.SortFunc(values, func(a, b ingesterapi.Count) int {
-		return cmp.Or(cmp.Compare(b.Value, a.Value), cmp.Compare(a.Name, b.Name))
-	})
-
-	b := labels.NewBuilder(labels.FromStrings(
-		"__name__", "duramen_usage_attributed_series", "tenant", tenantID, "label", label))
-	remainder := sample{b.Labels(), float64(c.Series)}
-	var samples []sample
-	for _, v := range values[:min(len(values), maxValues)] {
-		samples = append(samples, sample{b.Set("value", v.Name).Labels(), float64(v.Value)})
-		remainder.value = max(0, remainder.value-float64(v.Value))
-	}
-	return r.replaceAttributed(ctx, minute, tenantID, append(samples, remainder))
-}
-
-// replaceAttributed writes the attributed series of a tenant, and marks its other attributed series as
-// stale. Otherwise a value that has moved into the remainder would count twice during the lookback period.
-func (r *Recorder) replaceAttributed(ctx context.Context, minute time.Time, tenantID string, samples []sample) error {
-	r.mu.Lock()
-	previous := r.attributed[tenantID]
-	r.mu.Unlock()
-
-	var markers []sample
 	for _, old := range previous {
-		if !slices.ContainsFunc(samples, func(s sample) bool { return labels.Equal(s.labels, old.labels) }) {
+		if !present[old.labels.Hash()] {
 			markers = append(markers, sample{old.labels, math.Float64frombits(value.StaleNaN)})
 		}
 	}
-	if err := r.write(ctx, minute, append(markers, samples...)); err != nil {
-		return err
-	}
-
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if len(samples) == 0 {
-		delete(r.attributed, tenantID)
-	} else {
-		r.attributed[tenantID] = samples
-	}
-	return nil
+	return markers
 }
 
 // write stores samples with the timestamp of a minute.

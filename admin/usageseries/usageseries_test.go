@@ -19,12 +19,14 @@ import (
 	"github.com/prometheus/prometheus/tsdb/chunkenc"
 	"github.com/stretchr/testify/require"
 
+	"github.com/duramendb/duramen/admin/datahealth"
 	"github.com/duramendb/duramen/admin/usage"
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/faketime"
 )
 
-func newHead(t *testing.T) *tsdb.Head {
+func newHead(t testing.TB) *tsdb.Head {
 	t.Helper()
 	opts := tsdb.DefaultHeadOptions()
 	opts.ChunkDirRoot = t.TempDir()
@@ -32,6 +34,21 @@ func newHead(t *testing.T) *tsdb.Head {
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, head.Close()) })
 	return head
+}
+
+// newRecorder connects src to the head. By default, it owns the slice of the tenant "a", and has no clients.
+func newRecorder(head *tsdb.Head, src Sources) *Recorder {
+	src.Storage = head
+	src.Stored = storage.QueryableFunc(func(mint, maxt int64) (storage.Querier, error) {
+		return tsdb.NewBlockQuerier(tsdb.NewRangeHead(head, mint, maxt), mint, maxt)
+	})
+	if src.IsOwner == nil {
+		src.IsOwner = func(slice int) bool { return slice == tenant.SliceOf("a") }
+	}
+	if src.Health == nil {
+		src.Health = func(context.Context, int) datahealth.Observation { return datahealth.Observation{} }
+	}
+	return New(src, slog.New(slog.DiscardHandler), nil)
 }
 
 // stored returns the samples of one metric, by label set and timestamp.
@@ -61,17 +78,20 @@ func TestMinutesAreRecordedOnceOrSkipped(t *testing.T) {
 		head, start := newHead(t), time.Now()
 		var incomplete, owner atomic.Bool
 		src := Sources{
-			IsOwner: owner.Load, Storage: head, UsageLabel: func(string) string { return "" },
-			Usage: func(context.Context) ([]*usage.Tenant, error) {
+			IsOwner:    func(slice int) bool { return owner.Load() && slice == 1 },
+			UsageLabel: func(string) string { return "" },
+			Usage: func(context.Context, int) ([]*usage.Tenant, error) {
 				if incomplete.Load() {
-					return nil, errors.New("a member is unreachable")
+					return []*usage.Tenant{{Tenant: "a", ActiveSeries: 1}}, errors.New("a member is unreachable")
 				}
-				return []*usage.Tenant{{Tenant: "a", Series: 7, MaxSeries: 10}, {Tenant: "b", Series: 3}}, nil
+				return []*usage.Tenant{
+					{Tenant: "a", ActiveSeries: 7, MaxSeries: 10}, {Tenant: "b", ActiveSeries: 3},
+				}, nil
 			},
 		}
 		var r *Recorder
 		for range 2 {
-			r = New(src, slog.New(slog.DiscardHandler), nil)
+			r = newRecorder(head, src)
 			go r.Run(t.Context())
 		}
 		for minute := range 4 {
@@ -100,20 +120,18 @@ func TestAttributedSeriesAddUpToTotal(t *testing.T) {
 		teams.Labels[0].Values = append(teams.Labels[0].Values, count)
 		teams.Series += i + 1
 	}
-	err := New(Sources{
-		Storage: head, UsageLabel: func(string) string { return "team" },
-		Usage: func(context.Context) ([]*usage.Tenant, error) {
-			return []*usage.Tenant{{Tenant: "broken", Series: 1}, {Tenant: "a", Series: teams.Series}}, nil
+	err := newRecorder(head, Sources{
+		UsageLabel: func(string) string { return "team" },
+		Usage: func(context.Context, int) ([]*usage.Tenant, error) {
+			return []*usage.Tenant{{Tenant: "broken", ActiveSeries: 1}, {Tenant: "a", ActiveSeries: teams.Series}}, nil
 		},
-		Cardinality: func(_ context.Context, id string, _ []string, _ int, _ ...*labels.Matcher) (
-			ingesterapi.Cardinality, error,
-		) {
+		CountByLabel: func(_ context.Context, id, _ string) (ingesterapi.Cardinality, error) {
 			if id == "broken" {
 				return ingesterapi.Cardinality{}, errors.New("corrupt")
 			}
 			return teams, nil
 		},
-	}, slog.New(slog.DiscardHandler), nil).Record(t.Context(), minute)
+	}).Record(t.Context(), minute)
 	require.ErrorContains(t, err, "tenant broken")
 
 	got := stored(t, head, "duramen_usage_attributed_series")
@@ -125,17 +143,19 @@ func TestAttributedSeriesAddUpToTotal(t *testing.T) {
 func TestAttributedSeriesThatDisappearAreMarkedStale(t *testing.T) {
 	head := newHead(t)
 	var label, team string
-	r := New(Sources{
-		Storage: head, UsageLabel: func(string) string { return label },
-		Usage: func(context.Context) ([]*usage.Tenant, error) { return []*usage.Tenant{{Tenant: "a", Series: 5}}, nil },
-		Cardinality: func(context.Context, string, []string, int, ...*labels.Matcher) (ingesterapi.Cardinality, error) {
+	r := newRecorder(head, Sources{
+		UsageLabel: func(string) string { return label },
+		Usage: func(context.Context, int) ([]*usage.Tenant, error) {
+			return []*usage.Tenant{{Tenant: "a", ActiveSeries: 5}}, nil
+		},
+		CountByLabel: func(context.Context, string, string) (ingesterapi.Cardinality, error) {
 			if team == "" {
 				return ingesterapi.Cardinality{}, errors.New("unreachable")
 			}
 			values := []ingesterapi.Count{{Name: team, Value: 5}}
 			return ingesterapi.Cardinality{Series: 5, Labels: []ingesterapi.LabelCardinality{{Values: values}}}, nil
 		},
-	}, slog.New(slog.DiscardHandler), nil)
+	})
 	for i, minute := range [][2]string{{"team", "x"}, {"team", ""}, {"team", "y"}, {"", "y"}, {"", "y"}} {
 		label, team = minute[0], minute[1]
 		err := r.Record(t.Context(), time.UnixMilli(int64(i)))

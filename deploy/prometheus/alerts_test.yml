@@ -730,11 +730,11 @@ tests:
   - name: usage above 80% of a limit fires an alert, but usage without a limit does not
     interval: 1m
     input_series:
-      - {series: 'duramen_usage_active_series{tenant="x"}', values: 80x10 81x10}
+      - {series: 'duramen_usage_in_memory_series{tenant="x"}', values: 80x10 81x10}
       - {series: 'duramen_usage_active_series_limit{tenant="x"}', values: 100x20}
       - {series: 'duramen_usage_ingested_samples_per_second{tenant="x"}', values: 80x10 81x10}
       - {series: 'duramen_usage_ingestion_rate_limit{tenant="x"}', values: 100x20}
-      - {series: 'duramen_usage_active_series{tenant="y"}', values: 1000x20}
+      - {series: 'duramen_usage_in_memory_series{tenant="y"}', values: 1000x20}
       - {series: 'duramen_usage_ingested_samples_per_second{tenant="y"}', values: 1000x20}
     alert_rule_test:
       - {eval_time: 10m, alertname: DuramenTenantNearSeriesLimit}
@@ -745,6 +745,69 @@ tests:
         exp_samples:
           - {labels: '{alertname="DuramenTenantNearSeriesLimit", tenant="x"}', value: 1}
           - {labels: '{alertname="DuramenTenantNearRateLimit", tenant="x"}', value: 1}
+
+  - name: lasting problems of a tenant fire alerts
+    interval: 1m
+    input_series:
+      - {series: 'duramen_usage_client_overdue_seconds{tenant="x"}', values: 300+60x20}
+      - {series: 'duramen_usage_client_lag_seconds{tenant="x"}', values: 1200x20}
+      - {series: 'duramen_usage_client_lag_seconds{tenant="y"}', values: -200x20}
+      - {series: 'duramen_usage_rejected_requests_per_minute{tenant="x"}', values: 4x3 _ 4x15}
+      - {series: 'duramen_usage_rejected_requests_per_minute{tenant="duramen"}', values: 4x20}
+      - {series: 'duramen_usage_write_outage_seconds{tenant="x"}', values: 0+60x20}
+      - {series: 'duramen_usage_series_conflicts{tenant="x"}', values: 1x20}
+      - {series: 'duramen_usage_token_expiry_seconds{tenant="x"}', values: 9000-60x20}
+      - {series: 'duramen_usage_failing_rules{tenant="x"}', values: 1x20}
+      - {series: 'duramen_usage_rule_lag_seconds{tenant="x"}', values: 130x20}
+      - {series: 'duramen_usage_failed_notifications_per_minute{tenant="x"}', values: 0x20}
+      - {series: 'duramen_usage_alerts_without_receiver{tenant="x"}', values: 1x20}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 12m
+        exp_samples:
+          - {labels: '{alertname="DuramenClientSilent"}', value: 1}
+          - {labels: '{alertname="DuramenClientLagging"}', value: 1}
+          - {labels: '{alertname="DuramenClientClockAhead"}', value: 1}
+          - {labels: '{alertname="DuramenTenantWritesRejected"}', value: 1}
+          - {labels: '{alertname="DuramenUnattributedWritesRejected"}', value: 1}
+          - {labels: '{alertname="DuramenTenantWritesFailing"}', value: 1}
+          - {labels: '{alertname="DuramenTenantSeriesConflict"}', value: 1}
+          - {labels: '{alertname="DuramenTokenExpiring"}', value: 1}
+          - {labels: '{alertname="DuramenTenantRulesFailing"}', value: 1}
+          - {labels: '{alertname="DuramenTenantRulesLate"}', value: 1}
+          - {labels: '{alertname="DuramenNotificationsFailing"}', value: 1}
+          - {labels: '{alertname="DuramenAlertsWithoutReceiver"}', value: 1}
+
+  - name: short problems and a shrinking lag fire no alert
+    interval: 1m
+    input_series:
+      - {series: 'duramen_usage_client_overdue_seconds{tenant="x"}', values: 300+60x4 stale}
+      - {series: 'duramen_usage_client_lag_seconds{tenant="x"}', values: 1800-60x20}
+      - {series: 'duramen_usage_client_lag_seconds{tenant="y"}', values: -200x3 stale}
+      - {series: 'duramen_usage_rejected_requests_per_minute{tenant="x"}', values: 4x4}
+      - {series: 'duramen_usage_rejected_requests_per_minute{tenant="duramen"}', values: 4x6}
+      - {series: 'duramen_usage_write_outage_seconds{tenant="x"}', values: 0+60x8}
+      - {series: 'duramen_usage_series_conflicts{tenant="x"}', values: 1x8}
+      - {series: 'duramen_usage_token_expiry_seconds{tenant="x"}', values: 9000-60x3}
+      - {series: 'duramen_usage_failing_rules{tenant="x"}', values: 1x7}
+      - {series: 'duramen_usage_rule_lag_seconds{tenant="x"}', values: 130x7}
+      - {series: 'duramen_usage_failed_notifications_per_minute{tenant="x"}', values: 1x3}
+      - {series: 'duramen_usage_alerts_without_receiver{tenant="x"}', values: 1x7}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 12m
+
+  - name: the silence of most tenants fires one alert
+    interval: 1m
+    input_series:
+      - {series: 'duramen_usage_client_overdue_seconds{tenant="x", credential="c"}', values: 300+60x20}
+      - {series: 'duramen_usage_silent_tenants{tenant="duramen", slice="1"}', values: 11x20}
+      - {series: 'duramen_usage_continuous_tenants{tenant="duramen", slice="1"}', values: 20x20}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 12m
+        exp_samples:
+          - {labels: '{alertname="DuramenManyClientsSilent"}', value: 1}
 
   - name: a head that spans more than 6 hours fires an alert
     interval: 1m

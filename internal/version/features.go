@@ -29,12 +29,16 @@ type Feature string
 // AlertmanagerFeature means that a ruler can be a replica of the built-in Alertmanager.
 const AlertmanagerFeature Feature = "alertmanager"
 
+// DataHealthFeature means that a member reports data health and recently written series, and that a
+// ruler records the usage in slices.
+const DataHealthFeature Feature = "data-health"
+
 // FormatFeature returns the feature of a member that supports the given format level.
 func FormatFeature(level int) Feature { return Feature("format-" + strconv.Itoa(level)) }
 
 // Features returns the features that a member with this build advertises in the ring.
 func (b Info) Features() []Feature {
-	features := []Feature{AlertmanagerFeature}
+	features := []Feature{AlertmanagerFeature, DataHealthFeature}
 	for level := 2; level <= b.FormatLevel; level++ {
 		features = append(features, FormatFeature(level))
 	}

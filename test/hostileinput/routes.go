@@ -145,6 +145,7 @@ func queryRoutes() []Route {
 	return []Route{
 		route("query", "POST ~/api/v1/query", parsed, evaluated, parameter("query", matrix),
 			parameters("time timeout limit lookback_delta stats")).with("?query=e"),
+		route("usage-query", "POST /usage/api/v1/", parsed).with("query?query=e"),
 		route("query-range", "POST ~/api/v1/query_range", parsed, evaluated, []Input{steps},
 			parameters("start end step")).with(span),
 		route("exemplars", "POST ~/api/v1/query_exemplars", parsed).with("?query=e"),
@@ -190,6 +191,7 @@ func statusRoutes() []Route {
 		route("metric-usage", "GET /api/v1/metric_usage", parameters("limit find since sort")),
 		route("running-queries", "GET /api/v1/queries", parameters("id")),
 		route("top-queries", "GET /api/v1/queries/heavy", parameters("sort limit")),
+		route("data-health", "GET /api/v1/data_health", parameters("tenant")),
 		route("stop-query", "DELETE /api/v1/queries/{id}"),
 		route("tenant-status", `GET /api/v1/user_stats /api/v1/user_limits /api/v1/ha_pairs /api/v1/tenants
 			/api/v1/blocks /api/v1/whoami /compactor /compactor/delete_tenant_status /purger/delete_tenant_status
@@ -210,6 +212,7 @@ func operatorRoutes() []Route {
 		route("deletions", `POST ~/api/v1/admin/tsdb/clean_tombstones ~/api/v1/admin/tsdb/deletions/*
 			/ruler/delete_tenant_config /compactor/delete_tenant /purger/delete_tenant /compactor/undelete_tenant`),
 		route("flush", "POST /ingester/flush /api/v1/flush", parameters("tenant wait")),
+		route("tokens", "GET /api/v1/tokens", parameters("tenant")),
 		route("deletion-preview", "GET /compactor/delete_tenant_preview"),
 		route("compact", "POST /compactor/run", parameters("tenant wait")),
 		route("finalize", "POST /api/v1/upgrade/finalize", parameters("level")),

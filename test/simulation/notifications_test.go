@@ -34,6 +34,9 @@ const (
 
 // alerting records what the receiver and the clients have observed.
 type alerting struct {
+	// receiver replaces the checks of this file, unless it is nil.
+	receiver func(delivery.Message) delivery.Result
+
 	mu       sync.Mutex
 	notified map[string]int // by alert name
 	silences []string       // acknowledged IDs
@@ -43,6 +46,9 @@ type alerting struct {
 func (c *cluster) receive(p *process, m delivery.Message) delivery.Result {
 	if p.isolated.Load() {
 		return delivery.Result{Err: errors.New("the process was killed"), Retry: true}
+	}
+	if c.alerting.receiver != nil {
+		return c.alerting.receiver(m)
 	}
 	c.alerting.mu.Lock()
 	defer c.alerting.mu.Unlock()

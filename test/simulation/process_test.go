@@ -59,6 +59,9 @@ func (p *process) call(method, path string, body []byte, headers ...string) ([]b
 		return nil, err
 	}
 	r.Header.Set("X-Scope-OrgID", tenantID)
+	if p.world.token != "" {
+		r.Header.Set("Authorization", "Bearer "+p.world.token)
+	}
 	for i := 0; i < len(headers); i += 2 {
 		r.Header.Set(headers[i], headers[i+1])
 	}

@@ -39,6 +39,8 @@ func TestMain(m *testing.M) {
 
 // world is the environment of one scenario. Only note, violate and request may be called concurrently.
 type world struct {
+	token string // sent with each request, unless it is empty
+
 	t        *testing.T
 	dir      string
 	network  *simnet.Network

@@ -23,6 +23,7 @@ import (
 
 	"github.com/duramendb/duramen/admin"
 	"github.com/duramendb/duramen/admin/selfmonitoring"
+	"github.com/duramendb/duramen/admin/usageseries"
 	"github.com/duramendb/duramen/chunkstore/backup"
 	"github.com/duramendb/duramen/chunkstore/bucket/backend"
 	"github.com/duramendb/duramen/chunkstore/bucket/identity"
@@ -33,6 +34,7 @@ import (
 	"github.com/duramendb/duramen/compactor"
 	"github.com/duramendb/duramen/compactor/reconcile"
 	"github.com/duramendb/duramen/distributor"
+	"github.com/duramendb/duramen/distributor/clients"
 	"github.com/duramendb/duramen/distributor/haaudit"
 	"github.com/duramendb/duramen/distributor/pushgateway"
 	"github.com/duramendb/duramen/distributor/replication"
@@ -91,6 +93,8 @@ type App struct {
 	dataDir            *datadir.Dir
 	clock              *wallclock.Clock
 	tracing            *tracing.Provider
+	clients            *clients.Tracker
+	tokenUses          *auth.UseFile
 	guard              *auth.Guard
 	http               *httpserver.Server
 	inflight           *inflight.Limiter
@@ -125,6 +129,8 @@ type App struct {
 	rulerCluster       *rulercluster.Cluster
 	pushgateway        *pushgateway.Gateway
 	recentMetrics      *selfmonitoring.Recent
+	usageRecorder      *usageseries.Recorder
+	tenantAlerts       map[string]bool // names of the built-in alerts that a tenant may see
 	reconciler         *reconcile.Reconciler
 	storeGatewayClient *storegateway.Client
 	storeGatewayServer *storegateway.Server

@@ -39,6 +39,10 @@ const (
 	// drillStep is the time between writes and between observations.
 	drillStep = 15 * time.Second
 
+	// writesRejected keeps firing for keepFiring after the repair.
+	writesRejected = "DuramenTenantWritesRejected"
+	keepFiring     = 15 * time.Minute
+
 	drillToken     = "drill"
 	validOverrides = "overrides: {}"
 	validRules     = "groups: [{name: g, rules: [{record: r, expr: vector(1)}]}]"
@@ -108,14 +112,14 @@ func TestFaultDrill(t *testing.T) {
 			inject:  overrides("overrides: {team-0: {ingestion_rate: 0.02, ingestion_burst_size: 1}}"),
 			check:   "tenant limits",
 			logged:  `msg="samples rejected by the rate limit"`,
-			alerts:  []string{"DuramenTenantRateLimited", "DuramenTenantNearRateLimit"},
+			alerts:  []string{"DuramenTenantRateLimited", "DuramenTenantNearRateLimit", writesRejected},
 			healthz: http.StatusOK,
 			level:   ring.LevelWarn,
 		},
 		{
 			name: "series limit", inject: overrides("overrides: {team-0: {max_global_series_per_user: 1}}"),
 			check: "tenant limits", logged: `msg="samples discarded by the series limit"`,
-			alerts:  []string{"DuramenTenantSeriesLimit", "DuramenTenantNearSeriesLimit"},
+			alerts:  []string{"DuramenTenantSeriesLimit", "DuramenTenantNearSeriesLimit", writesRejected},
 			healthz: http.StatusOK, level: ring.LevelWarn,
 		},
 		{
@@ -198,6 +202,10 @@ func (d *drill) run(f fault) {
 	if f.atStart {
 		repair = f.inject(d)
 	}
+	keepsFiring := slices.Contains(f.alerts, writesRejected)
+	if keepsFiring { // The drill outlasts the signatures of S3.
+		d.cfg.Bucket = testConfig(d.cfg.DataDir).Bucket
+	}
 	d.start()
 	if !f.atStart {
 		for range 4 {
@@ -222,6 +230,9 @@ func (d *drill) run(f fault) {
 	d.requireSymptoms(f)
 
 	repair()
+	for began := time.Now(); keepsFiring && time.Since(began) < keepFiring; {
+		d.step()
+	}
 	cleared := d.await(d.recovered)
 	require.Regexp(d.t, `msg="health check recovered".* check="?`+f.check+`"?\n`, d.log.String())
 	d.t.Logf("alert after %s, cleared after %s", detected, cleared)

@@ -23,7 +23,7 @@ var rolePaths = []struct {
 	{roleIngester, regexp.MustCompile(`^/ingester/`)},
 	{roleCompactor, regexp.MustCompile(`^/(compactor|purger)`)},
 	{roleQuerier, regexp.MustCompile(
-		`^(/prometheus|/api/prom)?/(api/v1/|federate|rules|config/v1/|ruler/)|^/alertmanager/`)},
+		`^(/prometheus|/api/prom)?/(api/v1/|federate|rules|config/v1/|ruler/)|^/(alertmanager|usage)/`)},
 }
 
 // abbreviate returns the start of a long path. A client without a token can send a path of 1 MiB, which is too

@@ -105,7 +105,7 @@ func (a *App) routes() (table []route) {
 	}
 	if a.pushgateway != nil {
 		for _, path := range []string{"/metrics/job/", "/metrics/job@base64/"} {
-			add(newRoute("PUT POST DELETE", path, a.needs(auth.Write), a.pushgateway).WithBodyLimit(inflight.Streamed))
+			add(newRoute("PUT POST DELETE", path, a.writeAccess, a.pushgateway).WithBodyLimit(inflight.Streamed))
 		}
 	}
 	if queries {
@@ -231,6 +231,9 @@ func (a *App) queryRoutes() []route {
 		newRoute("GET", "/api/v1/metric_usage", read, handlerFunc(a.querier.ServeMetricUsage)),
 		newRoute("GET", "/api/v1/estimate", read, handlerFunc(a.serveEstimate)),
 		a.backtestRoute(),
+		a.usageRoute(),
+		newRoute("GET", "/api/v1/data_health", list, admin.ScopedHandler(a.admin.DataHealth)),
+		newRoute("GET", "/api/v1/tokens", a.needs(auth.Operate), handlerFunc(a.admin.ServeTokens)),
 		newRoute("GET", "/api/v1/tenants", list, admin.ScopedHandler(a.admin.Tenants)),
 		newRoute("GET", "/api/v1/queries", list, admin.ScopedHandler(a.admin.RunningQueries)),
 		newRoute("GET", "/api/v1/queries/heavy", list, admin.ScopedHandler(a.admin.TopQueries)),

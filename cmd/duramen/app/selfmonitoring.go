@@ -11,13 +11,9 @@ import (
 	"github.com/prometheus/prometheus/rules"
 
 	"github.com/duramendb/duramen/admin/selfmonitoring"
-	"github.com/duramendb/duramen/admin/usage"
-	"github.com/duramendb/duramen/admin/usageseries"
 	alerts "github.com/duramendb/duramen/deploy/prometheus"
-	"github.com/duramendb/duramen/distributor/ruleresults"
 	"github.com/duramendb/duramen/internal/health"
 	"github.com/duramendb/duramen/internal/service"
-	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -68,29 +64,6 @@ func (a *App) builtInAlerts() ([]rulefmt.RuleGroup, error) {
 	}
 	groups, err := alerts.SelfMonitoringAlerts()
 	return append(groups, onUsage...), err
-}
-
-func buildUsageRecorder(a *App) (*service.Service, error) {
-	recorder := usageseries.New(a.usageSources(), a.logger("usage"), a.reg)
-	return service.NewService("usage series", service.Phases{Running: recorder.Run}), nil
-}
-
-// usageSources connects the recorder of the usage series. In a cluster, one ruler records them.
-func (a *App) usageSources() usageseries.Sources {
-	src := usageseries.Sources{
-		IsOwner:     func() bool { return true },
-		Usage:       func(ctx context.Context) ([]*usage.Tenant, error) { return a.admin.CompleteUsage(ctx) },
-		UsageLabel:  a.limits.UsageLabel,
-		Cardinality: a.recentData().Cardinality,
-		Storage:     ruleresults.New(a.distributor).Appendable(tenant.System),
-	}
-	if a.ring != nil {
-		src.IsOwner = func() bool {
-			owner, ok := a.ring.Ring().Owner(ring.RoleRuler, "usage series")
-			return ok && owner.ID == a.instanceID
-		}
-	}
-	return src
 }
 
 // buildRecentMetrics builds the in-memory store from which the built-in alerts read their input

@@ -58,10 +58,11 @@ func TestClusterRecordsUsageOnceAndSkipsIncompleteMinutes(t *testing.T) {
 	poll.Until(t, func() bool {
 		owners := 0
 		for _, member := range c.nodes {
-			if member.usageSources().IsOwner() {
+			if member.usageSources().IsOwner(tenant.SliceOf("team")) {
 				owners++
 			}
-			if _, usage := member.ingester.Usage(time.Hour); len(usage) != 1 || usage[0].Series != 5 {
+			_, usage, err := member.ingester.Usage(t.Context(), tenant.Selection{}, time.Hour, "")
+			if err != nil || len(usage) != 1 || usage[0].Series != 5 {
 				return false
 			}
 		}
@@ -69,7 +70,9 @@ func TestClusterRecordsUsageOnceAndSkipsIncompleteMinutes(t *testing.T) {
 	}, time.Minute, 10*time.Millisecond)
 
 	record := func(member *node, minute time.Time) error {
-		return usageseries.New(member.usageSources(), slog.New(slog.DiscardHandler), nil).Record(t.Context(), minute)
+		src := member.usageSources()
+		src.IsOwner = func(int) bool { return true }
+		return usageseries.New(src, slog.New(slog.DiscardHandler), nil).Record(t.Context(), minute)
 	}
 	minute := time.Now().Truncate(time.Minute)
 	require.NoError(t, errors.Join(record(n, minute), record(c.nodes["b-0"], minute)))

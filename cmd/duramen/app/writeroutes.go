@@ -16,7 +16,7 @@ import (
 func (a *App) writeRoutes() (table []route) {
 	add := func(methods string, handler http.Handler, writeError httpserver.ErrorWriter, paths ...string) {
 		for _, path := range paths {
-			r := newRoute(methods, path, a.needs(auth.Write), handler).WithBodyLimit(inflight.Streamed)
+			r := newRoute(methods, path, a.writeAccess, handler).WithBodyLimit(inflight.Streamed)
 			r.WriteError = writeError
 			table = append(table, r)
 		}
@@ -32,7 +32,12 @@ func (a *App) writeRoutes() (table []route) {
 	add("POST", receiver, otlp.WriteHTTPError, "/v1/metrics", "/otlp/v1/metrics", "/opentelemetry/v1/metrics",
 		"/api/v1/otlp/v1/metrics", apiPrefix+"/api/v1/otlp/v1/metrics")
 	add("POST", handlerFunc(receiver.ServeGRPC), otlp.WriteGRPCError, otlp.GRPCPath)
-	return append(table, influx.Routes(a.distributor, a.limits, a.needs(auth.Write), a.reg)...)
+	return append(table, influx.Routes(a.distributor, a.limits, a.writeAccess, a.reg)...)
+}
+
+// writeAccess is the access check of all routes that receive samples. It records each request for data health.
+func (a *App) writeAccess(next http.Handler) http.Handler {
+	return a.needs(auth.Write)(a.clients.Observe(next))
 }
 
 // acceptProbes wraps the push handler so that GET requests receive status 200. Some remote-write

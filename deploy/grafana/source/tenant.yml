@@ -41,11 +41,13 @@ rows:
     usage: true
     panels:
       - title: Active series
-        description: Active series without replicas, and max_global_series_per_user if it is set.
+        description: Series with a sample in the last 20 minutes, series in memory, and the limit of the latter.
         unit: short
         queries:
-          - legend: series
+          - legend: active
             expr: duramen_usage_active_series
+          - legend: in memory
+            expr: duramen_usage_in_memory_series
           - legend: limit
             expr: duramen_usage_active_series_limit
       - title: Ingestion rate

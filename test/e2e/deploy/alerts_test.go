@@ -110,7 +110,7 @@ func TestEachAlertHasARunbook(t *testing.T) {
 		alerts = append(alerts, rule.Alert)
 		require.Equal(t, runbooksURL+"#"+strings.ToLower(rule.Alert), rule.Annotations["runbook_url"], rule.Alert)
 	}
-	alerts = slices.Compact(alerts) // Adjacent rules can be variants of one alert with different severities.
+	alerts = slices.Compact(slices.Sorted(slices.Values(alerts))) // Several rules can be variants of one alert.
 	require.ElementsMatch(t, alerts, documented, "list A has the alerts, and list B the sections of "+runbooksPage)
 
 	known := documentedMetrics(t)

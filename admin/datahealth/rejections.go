@@ -1,0 +1,77 @@
+package datahealth
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/duramendb/duramen/distributor/clients"
+	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/tenant"
+)
+
+// recurringSeconds is how long the failed run of a batch job counts. It is long enough to raise the alert.
+const recurringSeconds = 8 * 60
+
+// limitReasons discard whole series or HA pairs, so a small fraction of the samples is a fault too.
+var limitReasons = []ingesterapi.Reason{
+	ingesterapi.ReasonSeriesLimit, ingesterapi.ReasonPerMetricSeriesLimit, ingesterapi.ReasonTooManyHAClusters,
+}
+
+// Rejection is the cluster-wide sum of the failures of one credential for one reason.
+type Rejection struct {
+	clients.Rejection
+
+	// Fault is true if the rejections count toward an alert.
+	Fault bool `json:"fault"`
+}
+
+func (t *Tenant) assessRejections(tenantID string) {
+	if len(t.reported.Rejections) == 0 {
+		return
+	}
+	slices.SortFunc(t.reported.Rejections, func(a, b clients.Rejection) int {
+		return cmp.Or(cmp.Compare(a.Credential, b.Credential), cmp.Compare(a.Reason, b.Reason), a.Age-b.Age)
+	})
+	sent, discarded := map[string]int{}, map[string]int{}
+	for _, c := range t.reported.Clients {
+		sent[c.Credential] += c.Samples
+	}
+	var sum *Rejection
+	for _, r := range t.reported.Rejections {
+		discarded[r.Credential] += r.Samples
+		if sum != nil && sum.Credential == r.Credential && sum.Reason == r.Reason {
+			sum.Requests += r.Requests
+			sum.Samples += r.Samples
+			continue
+		}
+		t.Rejections = append(t.Rejections, Rejection{Rejection: r})
+		sum = &t.Rejections[len(t.Rejections)-1]
+	}
+
+	for i := range t.Rejections {
+		r := &t.Rejections[i]
+		anonymous := tenantID == tenant.System && r.Credential == ""
+		switch {
+		case r.Reason == clients.ReasonRateLimited && (t.Paused || t.catchesUp(r.Credential)):
+		case r.Recurring && r.Age <= recurringSeconds && !anonymous:
+			r.Fault = true
+		case r.Requests == 0:
+		case r.Partial && !slices.Contains(limitReasons, ingesterapi.Reason(r.Reason)):
+			r.Fault = clients.ManyDiscarded(discarded[r.Credential], cmp.Or(sent[r.Credential], sent[clients.Other]))
+		default:
+			r.Fault = true
+		}
+	}
+}
+
+// catchesUp reports whether a credential sends only a backfill or a shrinking backlog. The rate limit is meant
+// to slow such clients down.
+func (t *Tenant) catchesUp(credential string) bool {
+	behind := slices.ContainsFunc(t.reported.Clients, func(r clients.Client) bool {
+		return r.Credential == credential && r.Age <= recentSeconds && r.Lag > offTimeSeconds
+	})
+	return behind && !slices.ContainsFunc(t.Clients, func(c Client) bool {
+		shrinks := c.LagSeconds > offTimeSeconds && (c.LagSeconds < c.previousLag || c.State != Lagging)
+		return c.Credential == credential && c.SilentSeconds <= recentSeconds && !shrinks
+	})
+}
