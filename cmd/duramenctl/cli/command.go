@@ -40,6 +40,8 @@ type Command struct {
 	Run func(ctx context.Context, env Env, args []string) error
 
 	Commands []Command
+	// Default is the name of the command that a group runs if the arguments name none. It may be empty.
+	Default string
 }
 
 // Env holds the output streams of a command and their terminal properties.
@@ -115,11 +117,15 @@ func run(ctx context.Context, c Command, path string, args []string, env Env) (s
 		return path, c.Run(ctx, env, rest)
 	}
 
+	wantsHelp := len(args) > 0 && slices.Contains([]string{"help", "-h", "--h", "-help", "--help"}, args[0])
+	if c.Default != "" && !wantsHelp && (len(args) == 0 || strings.HasPrefix(args[0], "-")) {
+		args = append([]string{c.Default}, args...)
+	}
 	if len(args) == 0 {
 		writeHelp(env.Stderr, c, path, f)
 		return path, errHelpShown
 	}
-	if slices.Contains([]string{"help", "-h", "--h", "-help", "--help"}, args[0]) {
+	if wantsHelp {
 		if len(args) == 1 {
 			writeHelp(env.Stdout, c, path, f)
 			return path, nil

@@ -10,9 +10,10 @@ import (
 // GroupCommand returns the "tenant" command group.
 func GroupCommand() cli.Command {
 	return cli.Command{
-		Name: "tenant", Summary: "create, list and delete tenants", Example: "duramenctl tenant list",
+		Name: "tenant", Summary: "create, list, check and delete tenants", Example: "duramenctl tenant list",
 		Commands: []cli.Command{
 			listCommand(),
+			healthCommand(),
 			createCommand(),
 			deleteCommand(),
 			undeleteCommand(),

@@ -46,10 +46,10 @@ func listCommand() cli.Command {
 				return err
 			}
 			return out.Write(env, list, func(w cli.Text) {
-				w.Row("TENANT", "STATE", "ACTIVE SERIES", "SERIES LIMIT", "GROWTH/H", "SAMPLES/S", "DISCARDED/MIN",
-					"STORED", "LAST WRITE")
+				w.Row("TENANT", "STATE", "ACTIVE SERIES", "IN MEMORY", "SERIES LIMIT", "GROWTH/H", "SAMPLES/S",
+					"DISCARDED/MIN", "STORED", "LAST WRITE")
 				for _, t := range list.Tenants {
-					w.Row(t.Tenant, state(t), t.Series, formatLimit(float64(t.MaxSeries)),
+					w.Row(t.Tenant, state(t), t.ActiveSeries, t.Series, formatLimit(float64(t.MaxSeries)),
 						fmt.Sprintf("%+.0f%%", 100*t.Growth), fmt.Sprintf("%.1f", t.SamplesPerSecond),
 						t.DiscardedPerMinute, unitfmt.Bytes(t.SizeBytes), lastWrite(t))
 				}
@@ -102,7 +102,8 @@ func showUsage(ctx context.Context, env cli.Env, server *cli.Server, out target.
 	return out.Write(env, t, func(w cli.Text) {
 		w.Linef("tenant %s: %s, last write: %s\n", t.Tenant, state(t), lastWrite(t))
 		w.Row("RESOURCE", "USAGE", "LIMIT")
-		w.Row("active series", t.Series, formatLimit(float64(t.MaxSeries)))
+		w.Row("active series", t.ActiveSeries, "–")
+		w.Row("series in memory", t.Series, formatLimit(float64(t.MaxSeries)))
 		w.Row("samples per second", fmt.Sprintf("%.1f", t.SamplesPerSecond), formatLimit(t.IngestionRate))
 		if m := t.Memory; m != nil {
 			w.Row("memory account", unitfmt.Bytes(m.Bytes), unitfmt.Bytes(m.LimitBytes))
@@ -164,7 +165,7 @@ func state(t *usage.Tenant) string {
 	switch {
 	case t.Deleting:
 		return "deleting"
-	case t.Series > 0:
+	case t.ActiveSeries > 0:
 		return "active"
 	default:
 		return "idle"

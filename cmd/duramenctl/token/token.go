@@ -1,5 +1,5 @@
-// Package token implements "duramenctl token", which creates a token for the credentials file.
-// The command works offline. Command returns it for the command table.
+// Package token implements "duramenctl token", which creates and lists the tokens of the credentials file.
+// Command returns it for the command table.
 package token
 
 import (
@@ -13,15 +13,24 @@ import (
 	"github.com/duramendb/duramen/tenant/auth"
 )
 
-// Command returns the token command.
+// Command returns the token command group.
 func Command() cli.Command {
+	return cli.Command{
+		Name: "token", Summary: "create a token, or list the tokens with their last use", Default: "create",
+		Long:     "The default command is create.",
+		Example:  "duramenctl token -output team-a.token\nduramenctl token list",
+		Commands: []cli.Command{createCommand(), listCommand()},
+	}
+}
+
+func createCommand() cli.Command {
 	var output string
 	return cli.Command{
-		Name:    "token",
+		Name:    "create",
 		Summary: "create a token and print its hash for the credentials file",
 		Long: `Give the token to the client, and add the hash to auth.credentials_file as
 token_sha256. The command does not contact a server.`,
-		Example: "duramenctl token -output team-a.token",
+		Example: "duramenctl token create -output team-a.token",
 		Flags: func(f *flag.FlagSet) {
 			f.StringVar(&output, "output", "",
 				"New file to write the token to. Only the hash is printed. If empty, both are printed.")
