@@ -39,9 +39,10 @@ func TestAssetSizeAndLatencyBudgets(t *testing.T) {
 	t.Logf("all pages: %d bytes, budget 255,000", all)
 	require.Less(t, all, 255_000)
 
-	onDemand := eval[int](p, `(await Promise.all(["newalert", "notifications", "receivers"]`+
+	onDemand := eval[int](p, `(await Promise.all(["newalert", "notifications", "receivers", `+
+		`"datahealth", "tokens"]`+
 		`.map(name => import("/assets/" + name + ".js"))), `+scripts+`)`) - all
-	t.Logf("alerting views: %d bytes, budget 55,000", onDemand)
+	t.Logf("views on demand: %d bytes, budget 55,000", onDemand)
 	require.Positive(t, onDemand)
 	require.Less(t, onDemand, 55_000)
 

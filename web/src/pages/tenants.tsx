@@ -2,7 +2,8 @@
 import { fetchJSON } from "../api";
 import { useRequest } from "../request";
 import { formatBytes, formatCount, formatPercent, formatCompact } from "../format";
-import { UsageBar, ButtonGroup, ErrorMessage, SearchField, PartialResultWarning, Text } from "../components";
+import { UsageBar, ButtonGroup, ErrorMessage, LazyView, SearchField, PartialResultWarning, Text } from "../components";
+import { usePermission } from "../header";
 import { Table, type Column } from "../table";
 import { formatRoughDuration, formatAgo } from "../time";
 import { getParam, setParams, useURL } from "../url";
@@ -29,6 +30,7 @@ const maxTenants = 500;
 /** sortParams maps column names to values of the sort parameter of api/v1/tenants. */
 const sortParams: Record<string, string> = {
   tenant: "tenant",
+  "active series": "active_series",
   series: "series",
   "of its limit": "series_used",
   growth: "growth",
@@ -51,8 +53,15 @@ const columns: Column<TenantUsage>[] = [
     ),
   },
   {
+    name: "active series",
+    value: t => t.active_series,
+    render: t => formatCompact(t.active_series),
+    tooltip: "Series with a sample in the last 20 minutes",
+    wideOnly: true,
+  },
+  {
     name: "series",
-    heading: "Active series",
+    heading: "In memory",
     value: t => t.series,
     render: t => formatCompact(t.series),
     tooltip: "Series in memory, not counting replicas",
@@ -60,7 +69,7 @@ const columns: Column<TenantUsage>[] = [
   {
     name: "of its limit",
     heading: "Limit usage",
-    tooltip: "Active series relative to limits.max_global_series_per_user",
+    tooltip: "Series in memory relative to limits.max_global_series_per_user",
     value: t => (t.max_series ? t.series / t.max_series : 0),
     wideOnly: true,
     render: t =>
@@ -74,7 +83,7 @@ const columns: Column<TenantUsage>[] = [
     name: "growth",
     value: t => t.growth,
     render: t => <Growth usage={t} />,
-    tooltip: "Change in active series over the selected period. A starting value below 100 counts as 100.",
+    tooltip: "Change in the series in memory over the selected period. A starting value below 100 counts as 100.",
   },
   {
     name: "samples/s",
@@ -157,7 +166,38 @@ function Rejected({
   );
 }
 
+function ViewSelector() {
+  const operates = usePermission("operate");
+  return (
+    <>
+      <span class="grow" />
+      <ButtonGroup<string>
+        choices={{ "": "Usage", health: "Data health", ...(operates && { tokens: "Tokens" }) }}
+        value={getParam("view")}
+        onSelect={view => setParams({ view })}
+        label="View"
+      />
+    </>
+  );
+}
+
 export default function Tenants() {
+  useURL();
+  const view = getParam("view");
+  if (view !== "health" && view !== "tokens") return <Usage />;
+  const tenant = getParam("tenant");
+  return (
+    <>
+      <div class="row headline">
+        <h1>Tenants</h1>
+        <ViewSelector />
+      </div>
+      <LazyView key={view + tenant} bundle={view === "health" ? "datahealth" : view} props={{ tenant }} />
+    </>
+  );
+}
+
+function Usage() {
   useURL();
   const text = getParam("find");
   const since = getParam("since") === "24h" ? "24h" : "1h";
@@ -183,6 +223,7 @@ export default function Tenants() {
             {formatCompact(data.total.samples_per_second)} samples/s · {formatBytes(data.total.size_bytes)}
           </span>
         )}
+        <ViewSelector />
       </div>
       <div class="row">
         <SearchField value={text} onInput={find => setParams({ find }, "replace")} placeholder="Search tenants" />

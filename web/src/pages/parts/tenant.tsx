@@ -12,6 +12,7 @@ import { pageURL } from "../../url";
 /** TenantUsage is one tenant in the response of api/v1/tenants. */
 export interface TenantUsage {
   tenant: string;
+  active_series: number;
   series: number;
   series_before: number;
   max_series: number;
@@ -120,6 +121,7 @@ export function TenantDetails({ usage: t }: { usage: TenantUsage }) {
           }}
         />
         <p>
+          <a href={pageURL("tenants", { tenant: t.tenant, view: "health" })}>Data health</a> ·{" "}
           <a href={pageURL("", { tenant: t.tenant })}>Metrics</a> ·{" "}
           <a href={pageURL("storage", { tenant: t.tenant })}>Blocks</a>
           {" · "}
