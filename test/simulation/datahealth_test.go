@@ -2,16 +2,16 @@ package simulation
 
 import (
 	"encoding/json"
-	"strconv"
+	"fmt"
+	"net/http"
 	"strings"
 	"testing"
 	"time"
 
-	"github.com/prometheus/common/model"
-	"github.com/prometheus/prometheus/prompb"
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/admin"
+	"github.com/duramendb/duramen/internal/fsutil"
 	"github.com/duramendb/duramen/test/tenantdrill"
 )
 
@@ -26,7 +26,7 @@ func TestFaultDrillTenants(t *testing.T) {
 				cl.alerting.receiver = d.Receive
 				cl.start(cl.addPerZone()...)
 				cl.awaitComplete()
-				cl.sendTo(nil, nil)
+				cl.sparse.Store(true)
 				d.Do = func(method, path string, body []byte, headers ...string) ([]byte, error) {
 					up := processes(cl.members, "distributor")
 					return up[int(time.Now().Unix()/30)%len(up)].call(method, path, body, headers...)
@@ -46,32 +46,34 @@ func TestMovedSeriesCountOnce(t *testing.T) {
 		cl := w.newCluster()
 		cl.start(append(cl.addPerZone(), cl.addPerZone()...)...)
 		cl.awaitComplete()
-		cl.sendTo(nil, nil)
-		time.Sleep(time.Minute)
+		cl.sparse.Store(true)
 		p := cl.members[0].running()
 
 		const series = 300
-		var first uint64
-		for _, size := range []string{"3", "6", "3"} {
-			cl.setLimits("ingestion_tenant_shard_size: " + size)
-			time.Sleep(time.Minute)
-			var batch []prompb.TimeSeries
-			for i := range series {
-				batch = append(batch, sample("billed", model.Now(), 1, "i", strconv.Itoa(i)))
-			}
-			require.NoError(w.t, p.push(batch...))
+		var text []byte
+		for i := range series {
+			text = fmt.Appendf(text, "m%d 1\n", i)
+		}
+		for _, size := range []int{3, 6, 3} {
+			overrides := fmt.Appendf(nil, "overrides: {billed: {ingestion_tenant_shard_size: %d}}", size)
+			require.NoError(w.t, fsutil.WriteFile(cl.overrides, overrides))
+			time.Sleep(30 * time.Second)
+			_, err := p.call(http.MethodPost, "/api/v1/import/prometheus", text, "X-Scope-OrgID", "billed")
+			require.NoError(w.t, err)
 			time.Sleep(time.Second)
 
-			body, err := p.get("/api/v1/tenants?tenant=" + tenantID)
+			body, err := p.get("/api/v1/tenants?tenant=billed")
 			require.NoError(w.t, err)
 			var list admin.TenantList
 			require.NoError(w.t, json.Unmarshal(body, &list))
-			if first == 0 { // The count includes the series of the earlier traffic, which are not written again.
-				first = list.Total.Series
-			}
-			for _, n := range []uint64{list.Total.Series, list.Total.ActiveSeries} {
-				require.True(w.t, series <= n && n <= first, "%d series at shard size %s, %d at first", n, size, first)
-			}
+			require.EqualValues(w.t, series, list.Total.Series, "shard size %d", size)
+			require.EqualValues(w.t, series, list.Total.ActiveSeries, "shard size %d", size)
 		}
+
+		body, err := p.call(http.MethodGet, "/api/v1/user_stats", nil, "X-Scope-OrgID", "billed")
+		require.NoError(w.t, err)
+		var heads struct{ NumSeries int }
+		require.NoError(w.t, json.Unmarshal(body, &heads))
+		require.Greater(w.t, heads.NumSeries, series, "no series has moved")
 	})
 }
