@@ -52,7 +52,7 @@ func (g *Guard) authenticateJWT(r *http.Request, text string, hash TokenHash) (*
 		return &v.Principal, g.checkLifetime(v)
 	}
 
-	token, err := d.verifier.Verify(r.Context(), text, r.RemoteAddr)
+	token, err := d.verifier.Verify(r, text)
 	if err != nil {
 		if errkind.Of(err) == errkind.Unavailable {
 			return nil, rejection{err, reasonUncheckedJWT}

@@ -4,7 +4,6 @@ import (
 	"crypto/rand"
 	"crypto/rsa"
 	"crypto/x509"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -82,7 +81,6 @@ func TestJWTVerification(t *testing.T) {
 			return i.Sign(issuertest.Key{ID: id, Method: method, Private: key}, groups("own-b"))
 		}
 		with := func(name string, value any) string { return i.Token(claims{"groups": "own-b", name: value}) }
-		deep := json.RawMessage(strings.Repeat(`["\"]",`, 40) + "1" + strings.Repeat("]", 40))
 		for status, tokens := range map[int]map[string]string{
 			200: {
 				"RS256":         signed("rsa", jwt.SigningMethodRS256, private),
@@ -109,7 +107,7 @@ func TestJWTVerification(t *testing.T) {
 				"exp is text":           with("exp", "never"),
 				"future":                with("nbf", now+1800),
 				"too large":             with("x", strings.Repeat("a", 13_000)),
-				"too deep":              with("x", deep),
+				"custom claim AUD":      i.Token(claims{"groups": "own-b", "aud": nil, "AUD": issuertest.Audience}),
 			},
 			403: {"claims of another issuer": other.Token(groups("own-b"))},
 			503: {"clock is behind": with("nbf", now+120)},
@@ -212,7 +210,7 @@ func TestFloodOfForgedJWTsAdmitsValidClients(t *testing.T) {
 	)
 	defer flood.Wait()
 	defer done.Store(true)
-	for range 200 {
+	for range 100 {
 		forged := i.Sign(forger, groups("own-b"))
 		flood.Go(func() {
 			for ; !done.Load(); sent.Add(1) {

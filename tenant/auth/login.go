@@ -50,8 +50,8 @@ func (g *Guard) exchange(r *http.Request) (idToken string, _ error) {
 	if err != nil { // The error can quote the code.
 		return "", errkind.New(errkind.Invalid, "header %s must be form-encoded", LoginHeader)
 	}
-	return g.directory.Load().verifier.Exchange(r.Context(), oidc.Grant{
+	return g.directory.Load().verifier.Exchange(r, oidc.Grant{
 		Issuer: form.Get("issuer"), Code: form.Get("code"), CodeVerifier: form.Get("code_verifier"),
 		RedirectURI: form.Get("redirect_uri"), Nonce: form.Get("nonce"),
-	}, r.RemoteAddr)
+	})
 }

@@ -39,10 +39,13 @@ func forgedJWTs() []shape {
 	const (
 		size    = maxHeader / 2
 		header  = `{"alg":"ES256","kid":"` + IssuerKeyID + `"`
-		payload = `{"iss":"` + IssuerURL + `","exp":9999999999,"aud":"duramen"`
+		payload = `{"iss":"` + IssuerURL + `","exp":9999999999`
 	)
 	encode := func(text string) string { return base64.RawURLEncoding.EncodeToString([]byte(text)) }
 	token := func(moreHeader, morePayload string) string {
+		if !strings.HasPrefix(morePayload, `,"aud"`) {
+			morePayload += `,"aud":"duramen"`
+		}
 		return encode(header+moreHeader+"}") + "." + encode(payload+morePayload+"}") + "." +
 			encode(strings.Repeat("s", 64))
 	}
@@ -56,7 +59,7 @@ func forgedJWTs() []shape {
 		shapes = append(shapes, grow("header-"+s.name, s.limit, func(n int) string { return token(s.text(n), "") }))
 	}
 	for _, s := range append(members,
-		repeat("audiences", size, `,"aud":[`, "1,", `"duramen"]`), repeat("expiry", size, `,"exp":`, "9", "")) {
+		repeat("audiences", size, `,"aud":[`, `"",`, `"duramen"]`), repeat("expiry", size, `,"exp":`, "9", "")) {
 		shapes = append(shapes, grow(s.name, s.limit, func(n int) string { return token("", s.text(n)) }))
 	}
 	for i := range shapes {

@@ -81,6 +81,7 @@ var repeatableSuites = []suite{
 		targets: []string{"build", "tools", "issuers"},
 		commands: []string{
 			goTest + "-run TestServiceAccount ./test/e2e/auth -args -auth.kubernetes",
+			goTest + "-run TestFlood ./test/e2e/auth -args -auth.flood=1000",
 			goTest + "-run TestSingleSignOn ./test/e2e/web -args -web.provider",
 		},
 	},

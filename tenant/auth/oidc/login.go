@@ -46,25 +46,25 @@ func (v *Verifier) LoginOptions() []LoginOption {
 	return options
 }
 
-// Exchange redeems the grant of the client at a host:port address, and returns the ID token. An
+// Exchange redeems the grant of a request, and returns the ID token. An
 // errkind.Unavailable error can contain internal addresses and paths.
-func (v *Verifier) Exchange(ctx context.Context, g Grant, address string) (string, error) {
+func (v *Verifier) Exchange(r *http.Request, g Grant) (string, error) {
 	at := slices.IndexFunc(v.issuers, func(i issuer) bool { return i.Name == g.Issuer && i.Login != nil })
 	switch {
 	case at < 0:
 		return "", errkind.New(errkind.Invalid, "issuer %.100q offers no login", g.Issuer)
 	case slices.Contains([]string{g.Code, g.CodeVerifier, g.RedirectURI, g.Nonce}, ""):
 		return "", errkind.New(errkind.Invalid, "code, code_verifier, redirect_uri and nonce are required")
-	case !v.throttle.allowLogin(address):
+	case !v.throttle.allowLogin(r.RemoteAddr):
 		return "", &errkind.Error{Kind: errkind.Limited, RetryAfter: time.Second, Err: errors.New("too many logins")}
 	}
 
 	i := v.issuers[at]
-	text, err := i.redeem(ctx, g)
+	text, err := i.redeem(r.Context(), g)
 	if err != nil {
 		return "", errkind.Transient(err)
 	}
-	switch token, err := v.Verify(ctx, text, address); {
+	switch token, err := v.Verify(r, text); {
 	case err != nil:
 		return "", err
 	case token.Issuer != i.Name || !slices.Contains(token.Claims.Values("aud"), i.Login.ClientID):

@@ -1,11 +1,9 @@
 package oidc
 
 import (
-	"context"
-	"encoding/base64"
 	"errors"
 	"fmt"
-	"slices"
+	"net/http"
 	"strings"
 	"time"
 
@@ -14,17 +12,8 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-const (
-	// Leeway is the tolerated difference between the clocks of an issuer and of this process.
-	Leeway = time.Minute
-
-	maxTokenBytes = 16 << 10
-	// maxDepth limits the nesting of JSON. The decoder is recursive, and the goroutine of a connection
-	// keeps its grown stack.
-	maxDepth = 32
-)
-
-var algorithms = []string{"RS256", "PS256", "ES256"}
+// Leeway is the tolerated difference between the clocks of an issuer and of this process.
+const Leeway = time.Minute
 
 // Verifier checks tokens against a fixed list of issuers. It is safe for concurrent use.
 type Verifier struct {
@@ -64,24 +53,21 @@ func (e *unknownKeyError) Error() string {
 	return fmt.Sprintf("the signing key is not among the known keys of issuer %q", e.source.name)
 }
 
-// IsJWT reports whether a token has the three parts of a JWT, and starts with a JSON object.
-func IsJWT(token string) bool { return strings.HasPrefix(token, "e") && strings.Count(token, ".") == 2 }
-
-// Verify checks a token that the client at a host:port address has sent.
+// Verify checks a token on behalf of a request.
 //
 // The error is errkind.Unauthenticated only if the token is certainly invalid, because Prometheus
 // drops its samples after a 401. If the issuer may have a key that this process does not know yet,
 // the error is errkind.Unavailable.
-func (v *Verifier) Verify(ctx context.Context, text, address string) (Token, error) {
-	token, err := v.verifyThrottled(ctx, text, address)
+func (v *Verifier) Verify(r *http.Request, text string) (Token, error) {
+	token, err := v.verifyThrottled(r, text)
 	var unknown *unknownKeyError
 	if !errors.As(err, &unknown) {
 		return token, err
 	}
 
-	fetched, started := unknown.source.refresh(ctx)
+	fetched, started := v.throttle.awaitKeys(r, unknown.source)
 	if fetched || unknown.source.state.Load() != unknown.state {
-		if token, err = v.verifyThrottled(ctx, text, address); !errors.As(err, &unknown) {
+		if token, err = v.verifyThrottled(r, text); !errors.As(err, &unknown) {
 			return token, err
 		}
 	}
@@ -96,13 +82,10 @@ func (v *Verifier) Verify(ctx context.Context, text, address string) (Token, err
 	return Token{}, errkind.New(errkind.Unavailable, "cannot check the JWT until the next fetch of keys: %w", unknown)
 }
 
-func (v *Verifier) verifyThrottled(ctx context.Context, text, address string) (Token, error) {
-	if err := v.throttle.acquire(ctx, address); err != nil {
-		return Token{}, errkind.New(errkind.Unavailable, "wait for the check of the JWT: %w", err)
+func (v *Verifier) verifyThrottled(r *http.Request, text string) (token Token, err error) {
+	if !v.throttle.check(r, func() { token, err = v.verify(text) }) {
+		return Token{}, errkind.New(errkind.Unavailable, "too many new JWTs are waiting for their check; retry")
 	}
-	defer v.throttle.release(address)
-
-	token, err := v.verify(text)
 	if err != nil {
 		return Token{}, errkind.New(errkind.Unauthenticated, "invalid JWT: %w", err)
 	}
@@ -111,40 +94,51 @@ func (v *Verifier) verifyThrottled(ctx context.Context, text, address string) (T
 
 // verify uses only the known keys. It ignores keys and URLs in the header of the token.
 func (v *Verifier) verify(text string) (Token, error) {
-	claims := jwt.MapClaims{}
-	parsed, err := parse(text, claims)
+	u, err := parseUnverified(text)
 	if err != nil {
 		return Token{}, err
 	}
-	expiry, expiryErr := claims.GetExpirationTime()
-	notBefore, notBeforeErr := claims.GetNotBefore()
-	issuedAt, issuedAtErr := claims.GetIssuedAt()
-	if expiry == nil || errors.Join(expiryErr, notBeforeErr, issuedAtErr) != nil {
-		return Token{}, errors.New("the claim exp is required, and exp, nbf and iat must be numbers")
-	}
-	source, err := v.selectKeys(Claims(claims))
+	source, err := v.selectKeys(u.claims.Issuer, u.claims.Audiences)
 	if err != nil {
 		return Token{}, err
 	}
 
-	keyID, _ := parsed.Header["kid"].(string)
-	state, signed := source.state.Load(), text[:strings.LastIndexByte(text, '.')]
-	keys := state.keys.byID[keyID]
+	state := source.state.Load()
+	keys := state.keys.byID[u.header.KeyID]
 	for _, key := range keys {
-		suitable := key.Algorithm == "" || key.Algorithm == parsed.Method.Alg()
-		if suitable && parsed.Method.Verify(signed, parsed.Signature, key.Key) == nil {
-			return Token{Validity{timeOf(notBefore), expiry.Time, source, state.keys}, source.name, Claims(claims)}, nil
+		if u.signedBy(key) {
+			return v.decodeClaims(text, Validity{source: source, keys: state.keys})
 		}
 	}
-	if keyID == "" || len(keys) == 0 {
-		return Token{}, &unknownKeyError{source, state, timeOf(issuedAt)}
+	if u.header.KeyID == "" || len(keys) == 0 {
+		return Token{}, &unknownKeyError{source, state, timeOf(u.claims.IssuedAt)}
 	}
 	return Token{}, errors.New("wrong signature")
 }
 
+// decodeClaims decodes a token whose signature is correct, and adds its times to validity.
+func (v *Verifier) decodeClaims(text string, validity Validity) (Token, error) {
+	claims := Claims{}
+	standard := jwt.MapClaims(claims)
+	if _, _, err := jwt.NewParser(jwt.WithJSONNumber()).ParseUnverified(text, standard); err != nil {
+		return Token{}, jwt.ErrTokenMalformed // The details can quote the token.
+	}
+	// parseUnverified ignores the case of names, so a custom claim "AUD" could have selected the keys.
+	if source, err := v.selectKeys(claims.Text("iss"), claims.Values("aud")); err != nil || source != validity.source {
+		return Token{}, errors.New("the claims iss and aud are ambiguous")
+	}
+
+	expiry, expiryErr := standard.GetExpirationTime()
+	notBefore, notBeforeErr := standard.GetNotBefore()
+	if expiry == nil || expiryErr != nil || notBeforeErr != nil {
+		return Token{}, errors.New("the claim exp is required, and exp and nbf must be numbers")
+	}
+	validity.NotBefore, validity.Expiry = timeOf(notBefore), expiry.Time
+	return Token{validity, validity.source.name, claims}, nil
+}
+
 // selectKeys returns the keys of the first issuer that accepts the claims iss and aud.
-func (v *Verifier) selectKeys(claims Claims) (*keySource, error) {
-	url, audiences := claims.Text("iss"), claims.Values("aud")
+func (v *Verifier) selectKeys(url string, audiences []string) (*keySource, error) {
 	known := false
 	for _, i := range v.issuers {
 		if i.URL == url {
@@ -157,49 +151,6 @@ func (v *Verifier) selectKeys(claims Claims) (*keySource, error) {
 		return nil, fmt.Errorf("the claim aud is %.200q, which is not in audiences", strings.Join(audiences, ", "))
 	}
 	return nil, fmt.Errorf("the claim iss is %.200q, which is not the url of an issuer", url)
-}
-
-// parse decodes a token without checking its signature.
-func parse(text string, claims jwt.MapClaims) (*jwt.Token, error) {
-	if len(text) > maxTokenBytes {
-		return nil, fmt.Errorf("the token has %d bytes; the limit is %d", len(text), maxTokenBytes)
-	}
-	// The Base64 decoder skips line breaks, which would give one token many spellings and cache entries.
-	parts := strings.SplitN(text, ".", 3)
-	if len(parts) < 3 || strings.ContainsAny(text, "\r\n") || !isShallow(parts[0]) || !isShallow(parts[1]) {
-		return nil, jwt.ErrTokenMalformed
-	}
-
-	token, _, err := jwt.NewParser(jwt.WithJSONNumber(), jwt.WithStrictDecoding()).ParseUnverified(text, claims)
-	switch {
-	case errors.Is(err, jwt.ErrTokenMalformed):
-		return nil, jwt.ErrTokenMalformed // The details can quote the token.
-	case err != nil || !slices.Contains(algorithms, token.Method.Alg()):
-		return nil, fmt.Errorf("the algorithm must be one of %s", strings.Join(algorithms, ", "))
-	case token.Header["crit"] != nil:
-		return nil, errors.New("the header crit is not supported")
-	}
-	return token, nil
-}
-
-// isShallow reports whether a part of a token is valid Base64, and its JSON stays within maxDepth.
-func isShallow(part string) bool {
-	data, err := base64.RawURLEncoding.DecodeString(part)
-	depth, quoted := 0, false
-	for i := 0; i < len(data) && depth <= maxDepth; i++ {
-		switch c := data[i]; {
-		case c == '\\':
-			i++
-		case c == '"':
-			quoted = !quoted
-		case quoted:
-		case c == '[' || c == '{':
-			depth++
-		case c == ']' || c == '}':
-			depth--
-		}
-	}
-	return err == nil && depth <= maxDepth
 }
 
 func timeOf(date *jwt.NumericDate) time.Time {

@@ -4,8 +4,10 @@ import (
 	"crypto"
 	"fmt"
 	"log/slog"
+	"net/http"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -37,10 +39,10 @@ func TestAudienceSelectsAmongIssuersWithOneURL(t *testing.T) {
 		require.NoError(t, m.CheckFiles(t.Context()))
 		go m.Run(t.Context())
 
-		token, err := v.Verify(t.Context(), i.Sign(keys["us"], Claims{"aud": "us"}), "")
+		token, err := v.Verify(&http.Request{}, i.Sign(keys["us"], Claims{"aud": "us"}))
 		require.NoError(t, err)
 		require.Equal(t, "us", token.Issuer)
-		_, err = v.Verify(t.Context(), i.Sign(keys["us"], Claims{"aud": "eu"}), "")
+		_, err = v.Verify(&http.Request{}, i.Sign(keys["us"], Claims{"aud": "eu"}))
 		require.Error(t, err)
 	})
 }
@@ -48,27 +50,27 @@ func TestAudienceSelectsAmongIssuersWithOneURL(t *testing.T) {
 func TestFloodDelaysAnotherAddressByOneCheck(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
 		th := newThrottle()
+		var rejected atomic.Int64
 		var flood sync.WaitGroup
 		defer flood.Wait()
 		for n := range 1000 {
 			address := fmt.Sprintf("[2001:db8::%d]:%[1]d", n)
 			th.allowLogin(address)
 			flood.Go(func() {
-				if th.acquire(t.Context(), address) == nil {
-					time.Sleep(time.Millisecond)
-					th.release(address)
+				if !th.check(&http.Request{RemoteAddr: address}, func() { time.Sleep(time.Millisecond) }) {
+					rejected.Add(1)
 				}
 			})
 		}
 		synctest.Wait()
+		require.EqualValues(t, 1000-256, rejected.Load())
 
 		other := "192.0.2.0:1"
 		for n := 1; n < 10 && th.lane(other) == th.lane("[2001:db8::]:1"); n++ {
 			other = fmt.Sprintf("192.0.2.%d:1", n)
 		}
 		began := time.Now()
-		require.NoError(t, th.acquire(t.Context(), other))
-		th.release(other)
+		require.True(t, th.check(&http.Request{RemoteAddr: other}, func() {}))
 		require.LessOrEqual(t, time.Since(began), time.Millisecond)
 		require.True(t, th.allowLogin(other))
 	})
