@@ -41,4 +41,5 @@ provider.use(async (ctx, next) => {
   ctx.redirect(await provider.interactionResult(ctx.req, ctx.res, result));
 });
 
-createServer({ cert: readFileSync(certFile), key: readFileSync(keyFile) }, provider.callback()).listen(port, "127.0.0.1");
+const tls = { cert: readFileSync(certFile), key: readFileSync(keyFile) };
+createServer(tls, provider.callback()).listen(port, "127.0.0.1");
