@@ -81,7 +81,11 @@ type DataHealth struct {
 // DataHealth handles GET /api/v1/data_health.
 func (a *API) DataHealth(ctx context.Context, r *http.Request, tenantID string) (any, error) {
 	if tenantID == "" { // The client may see all tenants, and has omitted the parameter.
-		tenantID = cmp.Or(r.Header.Get(tenant.HeaderName), a.proc.Guard.DefaultTenant(auth.FromContext(ctx)))
+		own := a.proc.Guard.DefaultTenant(auth.FromContext(ctx))
+		if p := auth.PrincipalFromContext(ctx); p != nil {
+			own = p.DefaultTenant(auth.Read)
+		}
+		tenantID = cmp.Or(r.Header.Get(tenant.HeaderName), own)
 		if tenant.ValidateID(tenantID) != nil {
 			return nil, errkind.New(errkind.Invalid, "missing tenant ID: set the parameter tenant to one valid ID")
 		}

@@ -117,7 +117,12 @@ func TestIdentitiesWorkAtEveryEntryPoint(t *testing.T) {
 	basic.SetBasicAuth("b", token)
 	n.expect(204, "POST", "/api/v1/import/prometheus", "m_text 1", "Authorization", basic.Header.Get("Authorization"))
 	res := n.expect(200, "GET", "/api/v1/whoami", "", "Authorization", "Bearer opaque", "X-ID-Token", token)
-	require.Regexp(t, `"tenant_required":true.*"subject":"ada","user":"Ada","credentials":.*owner-b.*both.*write`, res.body)
+	require.Regexp(t, `"tenant_required":true.*"subject":"ada","user":"Ada","credentials":.*owner-b.*both.*write`,
+		res.body)
+
+	monitor := i.Token(issuertest.Claims{"groups": []string{"monitor", "owner-b"}})
+	res = n.expect(200, "GET", "/api/v1/data_health", "", "Authorization", "Bearer "+monitor)
+	require.Contains(t, res.body, `"tenant":"b"`, "the default tenant must be that of queries")
 
 	silence := fmt.Sprintf(`{"matchers": [{"name": "a", "value": "b", "isRegex": false}], "createdBy": "a", `+
 		`"comment": "c", "startsAt": %q, "endsAt": %q}`,
