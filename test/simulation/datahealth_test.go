@@ -26,7 +26,7 @@ func TestFaultDrillTenants(t *testing.T) {
 				cl.alerting.receiver = d.Receive
 				cl.start(cl.addPerZone()...)
 				cl.awaitComplete()
-				cl.sparse.Store(true)
+				cl.sendTo(nil, nil)
 				d.Do = func(method, path string, body []byte, headers ...string) ([]byte, error) {
 					up := processes(cl.members, "distributor")
 					return up[int(time.Now().Unix()/30)%len(up)].call(method, path, body, headers...)
@@ -46,7 +46,7 @@ func TestMovedSeriesCountOnce(t *testing.T) {
 		cl := w.newCluster()
 		cl.start(append(cl.addPerZone(), cl.addPerZone()...)...)
 		cl.awaitComplete()
-		cl.sparse.Store(true)
+		cl.sendTo(nil, nil)
 		p := cl.members[0].running()
 
 		const series = 300
