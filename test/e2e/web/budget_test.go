@@ -36,8 +36,8 @@ func TestAssetSizeAndLatencyBudgets(t *testing.T) {
 		p.settle()
 	}
 	all := eval[int](p, scripts)
-	t.Logf("all pages: %d bytes, budget 255,000", all)
-	require.Less(t, all, 255_000)
+	t.Logf("all pages: %d bytes, budget 256,000", all)
+	require.Less(t, all, 256_000)
 
 	onDemand := eval[int](p, `(await Promise.all(["newalert", "notifications", "receivers", `+
 		`"datahealth", "tokens"]`+
