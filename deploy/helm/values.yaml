@@ -44,7 +44,7 @@ auth:
   #   test-token        a token that may read and write the tenant "helm-test", for "helm test"
   existingSecret: ""
   # The two lists of the credentials file, as an alternative to existingSecret. See docs/how-to/single-sign-on.md.
-  credentials: []
+  credentials: null
   issuers: []
   # Adds the issuer "kubernetes", which accepts service-account tokens with the audience "duramen". Set it to
   # the "issuer" in the output of: kubectl get --raw /.well-known/openid-configuration
@@ -53,7 +53,8 @@ auth:
   # Secret whose entries become files in /etc/duramen/auth-files, such as the client secret of an issuer.
   # Without existingSecret, it also holds monitor-token and test-token.
   filesSecret: ""
-  # Allows ingress and httpRoute without tokens. Set it only if a proxy authenticates all clients.
+  # Allows ingress and httpRoute without tokens. Also allows the removal of all credentials.
+  # Set it only if a proxy authenticates all clients.
   exposeWithoutTokens: false
 
 clusterKey:

@@ -67,6 +67,13 @@
   {{- if and (or .issuers .serviceAccountIssuer .filesSecret) (not (include "duramen.authEnabled" $)) }}
     {{- fail "auth.credentials is empty, so every client could read and write all data" }}
   {{- end }}
+  {{- if not (or (include "duramen.authEnabled" $) .exposeWithoutTokens) }}
+    {{- $name := (include "duramen.metadata" (list $ "credentials") | fromYaml).name }}
+    {{- if or (kindIs "slice" .credentials) (lookup "v1" "ConfigMap" $.Release.Namespace $name) }}
+      {{- $advice := "keep one credential, or set auth.exposeWithoutTokens" }}
+      {{- fail (print "auth.credentials is empty, so every client could read and write all data: " $advice) }}
+    {{- end }}
+  {{- end }}
   {{- if regexMatch `dmn_[a-z2-7]{52}|"client_secret":` (toJson .) }}
     {{- fail "auth contains a secret, and must not be in the values: use token_sha256 and client_secret_file" }}
   {{- end }}

@@ -108,3 +108,14 @@ func TestChartRejectsUnsafeSingleSignOn(t *testing.T) {
 	require.Contains(t, string(out), `{name: "f", key: monitor-token}`)
 	require.NotContains(t, string(out), "serviceAccountToken:")
 }
+
+func TestChartRejectsRemovalOfLastCredential(t *testing.T) {
+	renderEmpty := func(values string) error {
+		_, err := output(t, helmPath(t), "template", "duramen", repoPath(t, "deploy/helm"),
+			"--set-json", "auth.credentials=[]", "--set", values)
+		return err
+	}
+	require.ErrorContains(t, renderEmpty("auth.exposeWithoutTokens=false"), "keep one credential")
+	require.NoError(t, renderEmpty("auth.exposeWithoutTokens=true"))
+	require.NoError(t, renderEmpty("auth.existingSecret=x"))
+}
