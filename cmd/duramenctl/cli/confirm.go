@@ -5,7 +5,7 @@ import (
 )
 
 // Confirmation is the flag -confirm of a command that deletes data. Its value must repeat the tenant ID, so
-// that neither a typo nor the wrong context alone causes a deletion.
+// that neither a typo nor a saved tenant alone causes a deletion. It does not detect a wrong server.
 type Confirmation string
 
 // Register registers the flag on f.

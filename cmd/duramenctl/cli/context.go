@@ -165,22 +165,53 @@ func applyContext(f *flag.FlagSet, env Env) error {
 
 	s, given := selected.server, map[string]bool{}
 	f.Visit(func(f *flag.Flag) { given[f.Name] = true })
+	if given["context"] {
+		env.Variables = nil
+	}
+	envURL := env.Getenv("DURAMENCTL_URL")
 	switch {
 	case given["url"]:
 	case given["context"]:
 		s.URL = saved.URL
-	case s.URL != "" && !s.NoDefaultContext:
-		s.URL = cmp.Or(env.Getenv("DURAMENCTL_URL"), saved.URL, s.URL)
-	case env.Getenv("DURAMENCTL_URL") != "":
-		return nil // DURAMENCTL_TOKEN belongs to a server that this command does not use.
+	case s.URL == "" || s.NoDefaultContext:
+	case isBlank(env, "DURAMENCTL_URL"):
+		return Usagef("DURAMENCTL_URL is empty; set it to a URL, or unset it")
+	default:
+		s.URL = cmp.Or(envURL, saved.URL, s.URL)
 	}
-	if !given["context"] {
+
+	// Secrets go only to their own URL.
+	url := strings.TrimRight(s.URL, "/")
+	if envURL == "" || url == strings.TrimRight(envURL, "/") {
 		s.token = strings.TrimSpace(env.Getenv("DURAMENCTL_TOKEN"))
 	}
-	if strings.TrimRight(s.URL, "/") == saved.URL { // Saved secrets go only to their own URL.
+	ownSecret := s.TokenFile != "" || s.PasswordFile != ""
+	if url == saved.URL {
 		s.inherit(saved, given["tenant"])
 	}
+	if ownSecret || s.token == "" && s.PasswordFile == "" {
+		return nil
+	}
+	return rejectEmptySecret(given, env)
+}
+
+// rejectEmptySecret keeps an unset variable in a script from selecting a default secret.
+func rejectEmptySecret(given map[string]bool, env Env) error {
+	for _, name := range []string{"token-file", "basic-auth.password-file"} {
+		if given[name] {
+			return Usagef("-%s is empty; set it to a path, or omit it", name)
+		}
+	}
+	if isBlank(env, "DURAMENCTL_TOKEN") {
+		return Usagef("DURAMENCTL_TOKEN is empty; set it to a token, or unset it")
+	}
 	return nil
+}
+
+// isBlank reports whether an environment variable is set, but has no content.
+func isBlank(env Env, name string) bool {
+	value := env.Getenv(name)
+	return strings.TrimSpace(value) == "" && slices.Contains(env.Variables, name+"="+value)
 }
 
 // inherit copies the settings that s lacks from a context.

@@ -44,7 +44,7 @@ const maxSteps = 10_000
 
 func backfillCommand() cli.Command {
 	var bucket target.Flags
-	var server cli.Server
+	server := cli.Server{NoDefaultContext: true} // The current context may belong to another bucket.
 	var from, to string
 	var wait time.Duration
 	return cli.Command{

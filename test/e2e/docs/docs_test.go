@@ -193,8 +193,9 @@ func (w *environment) run(t *testing.T, at, text string) string {
 	work := filepath.Join(w.dir, "work")
 	require.NoError(t, os.MkdirAll(work, 0o755))
 	cmd.Dir = work
-	cmd.Env = append(os.Environ(), "PATH="+filepath.Join(w.dir, "bin")+":"+os.Getenv("PATH"), "HOME="+work,
-		"XDG_CONFIG_HOME=", "DURAMENCTL_URL=", "DURAMENCTL_TOKEN=")
+	cmd.Env = slices.DeleteFunc(os.Environ(), func(v string) bool { return strings.HasPrefix(v, "DURAMENCTL_") })
+	cmd.Env = append(cmd.Env, "PATH="+filepath.Join(w.dir, "bin")+":"+os.Getenv("PATH"), "HOME="+work,
+		"XDG_CONFIG_HOME=")
 	var out, errs strings.Builder
 	cmd.Stdout, cmd.Stderr = &out, &errs
 	require.NoError(t, cmd.Run(), "%s\n%s\n%s%s", at, text, out.String(), errs.String())
