@@ -90,3 +90,20 @@ func TestConcurrentTenantCreateKeepsAllTenants(t *testing.T) {
 	runs.Wait()
 	require.Equal(t, 16, strings.Count(fileText(t, "c.yaml"), "token_sha256"))
 }
+
+func TestTenantCreateDetectsExistingTenant(t *testing.T) {
+	t.Chdir(t.TempDir())
+	const file = `credentials:
+- {name: agent, tenants: [shop], may: [write]}
+- {name: teams, tenants: [team-*], may: [write]}
+- {name: pods, tenant_from: namespace, may: [write]}
+`
+	require.NoError(t, os.WriteFile("c.yaml", []byte(file), 0o600))
+	_, _, errs := createTenant(t, "shop")
+	require.Contains(t, errs, "agent already lists tenant shop")
+	require.Equal(t, file, fileText(t, "c.yaml"))
+	code, _, errs := createTenant(t, "shop", "-existing")
+	require.Zero(t, code, errs)
+	_, _, errs = createTenant(t, "team-a")
+	require.Regexp(t, "(?s)credential teams.*credential pods.*Added tenant", errs)
+}

@@ -59,6 +59,7 @@ type creator struct {
 	credentialsFile, overridesFile, tokenDir string
 	limits                                   yaml.Node
 	logins                                   []identity
+	existing                                 bool
 }
 
 func createCommand() cli.Command {
@@ -75,6 +76,7 @@ in the files, and does not contact a server.`,
 			f.StringVar(&c.credentialsFile, "credentials-file", "", "The server's auth.credentials_file. Required.")
 			f.StringVar(&c.overridesFile, "overrides-file", "", "The server's limits.overrides_file.")
 			f.StringVar(&c.tokenDir, "token-dir", ".", "Directory for the new token files.")
+			f.BoolVar(&c.existing, "existing", false, "Accept a tenant that other credentials already list.")
 			f.Func("limit", "A `key=value` for the overrides file. Can be repeated.", c.addLimit)
 			f.Func("login", "An `issuer:claim=value` whose users can log in as the team. Can be repeated.", c.addLogin)
 		},
@@ -147,7 +149,7 @@ func (c *creator) run(_ context.Context, env cli.Env, args []string) error {
 	writer.Expect = "continuous"
 	team := newCredential(id+teamSuffix, id, "read", "rules", "silence")
 	team.Identities = c.logins
-	files, err := c.edit(id, writer, team)
+	files, err := c.edit(env, id, writer, team)
 	if err != nil {
 		return err
 	}
@@ -191,10 +193,11 @@ func (c *creator) tokenPath(cred credential) string {
 }
 
 // edit returns the changed files. The overrides come first, so that the tokens never lack their limits.
-func (c *creator) edit(id string, added ...credential) ([]*yamlFile, error) {
+func (c *creator) edit(env cli.Env, id string, added ...credential) ([]*yamlFile, error) {
 	var existing struct {
-		Credentials, Issuers []struct{ Name string }
-		Overrides            map[string]yaml.Node
+		Credentials []oldCredential
+		Issuers     []struct{ Name string }
+		Overrides   map[string]yaml.Node
 	}
 	read := func(path string) (*yamlFile, error) {
 		f, err := readYAMLFile(path)
@@ -221,6 +224,9 @@ func (c *creator) edit(id string, added ...credential) ([]*yamlFile, error) {
 			return nil, fmt.Errorf("%s already has the credential %s", c.credentialsFile, old.Name)
 		}
 	}
+	if err := c.checkUnused(env, id, existing.Credentials); err != nil {
+		return nil, err
+	}
 	if err := credentials.extend("credentials", added); err != nil || c.overridesFile == "" {
 		return []*yamlFile{credentials}, err
 	}
@@ -233,6 +239,31 @@ func (c *creator) edit(id string, added ...credential) ([]*yamlFile, error) {
 		return nil, fmt.Errorf("%s already has limits for tenant %s; omit -overrides-file", c.overridesFile, id)
 	}
 	return []*yamlFile{overrides, credentials}, overrides.extend("overrides", map[string]*yaml.Node{id: &c.limits})
+}
+
+// oldCredential is an existing entry of the credentials file.
+type oldCredential struct {
+	Name         string
+	Tenants, May []string
+	TenantFrom   string `yaml:"tenant_from"`
+}
+
+// checkUnused keeps a new team from getting the data of another team with the same tenant ID.
+func (c *creator) checkUnused(env cli.Env, id string, credentials []oldCredential) error {
+	if c.existing {
+		return nil
+	}
+	for _, old := range credentials {
+		if slices.Contains(old.Tenants, id) {
+			return fmt.Errorf("the credential %s already lists tenant %s; choose another ID, or set -existing to "+
+				"apply the new tokens and limits to its data", old.Name, id)
+		}
+		covers := tenant.Patterns(old.Tenants).Match(id) || old.TenantFrom != "" && len(old.Tenants) == 0
+		if covers && slices.Contains(old.May, "write") {
+			fmt.Fprintf(env.Stderr, "Warning: tenant %s may already have data from the credential %s.\n", id, old.Name)
+		}
+	}
+	return nil
 }
 
 // save writes the tokens and the files. After an error, it undoes its changes, so that the command can be repeated.
