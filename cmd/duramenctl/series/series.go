@@ -43,7 +43,7 @@ func deleteCommand() cli.Command {
 	form, now := url.Values{}, time.Now()
 	timeFlag := func(f *flag.FlagSet, name, usage string) {
 		f.Func(name, usage, func(text string) error {
-			t, err := cli.ParseTime(text, now)
+			t, err := parseTime(text, now)
 			form.Set(name, t.UTC().Format(time.RFC3339Nano))
 			return err
 		})
@@ -82,6 +82,17 @@ func deleteCommand() cli.Command {
 	}
 }
 
+// parseTime rejects implausible Unix timestamps. As a timestamp, a mistake such as 20260730 or -7 would
+// extend the deletion to all samples.
+func parseTime(text string, now time.Time) (time.Time, error) {
+	const minSeconds = 1e9 // in the year 2001
+	seconds, err := strconv.ParseFloat(text, 64)
+	if err == nil && seconds != 0 && (seconds < minSeconds || seconds > float64(now.AddDate(0, 0, 1).Unix())) {
+		return time.Time{}, fmt.Errorf("%s is not a recent Unix timestamp; use a form such as 2026-07-30 or -7d", text)
+	}
+	return cli.ParseTime(text, now)
+}
+
 // preview prints the series that a selector matches. It returns an error if there are none.
 func preview(ctx context.Context, env cli.Env, server *cli.Server, times url.Values, selector string) error {
 	form := url.Values{"match[]": {selector}, "limit": {strconv.Itoa(maxCounted)}}
@@ -92,8 +103,9 @@ func preview(ctx context.Context, env cli.Env, server *cli.Server, times url.Val
 	}
 	var response struct{ Data []model.Metric }
 	switch {
-	case res.Status == http.StatusUnprocessableEntity:
-		// Series that exceed a query limit are a common reason for a deletion.
+	case res.Status == http.StatusUnprocessableEntity, res.Status == http.StatusForbidden:
+		// Series that exceed a query limit are a common reason for a deletion. The permission admin
+		// does not include read.
 		_, err = fmt.Fprintf(env.Stdout, "%s: the series cannot be listed: %v\n", selector, res.Error())
 		return err
 	case res.Status != http.StatusOK || json.Unmarshal(res.Body, &response) != nil:

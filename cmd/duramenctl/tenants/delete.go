@@ -2,8 +2,10 @@ package tenants
 
 import (
 	"context"
+	"encoding/json"
 	"flag"
 	"fmt"
+	"net/http"
 	"net/url"
 
 	"github.com/duramendb/duramen/chunkstore/tenantdeletion"
@@ -87,8 +89,15 @@ func printTarget(ctx context.Context, env cli.Env, server *cli.Server, s tenantd
 		Unshipped []struct{ Series uint64 }
 		Missing   []struct{ Member string }
 	}
-	if err := server.RequestJSON(ctx, "/api/v1/blocks", nil, &data); err != nil {
+	switch res, err := server.Request(ctx, "/api/v1/blocks", nil); {
+	case err != nil:
 		return err
+	case res.Status == http.StatusForbidden: // The permission admin does not include read.
+		_, err = fmt.Fprintf(env.Stdout, "tenant %s on %s\n  its data cannot be listed: %v\n",
+			server.Tenant, server.URL, res.Error())
+		return err
+	case res.Status != http.StatusOK || json.Unmarshal(res.Body, &data) != nil:
+		return res.Error()
 	}
 	var series uint64
 	for _, u := range data.Unshipped {
