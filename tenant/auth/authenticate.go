@@ -55,7 +55,7 @@ func (g *Guard) authenticate(r *http.Request, p Policy) (client, error) {
 		// Grafana's access token can be opaque, or have another audience.
 		principal, err = g.authenticateJWT(r, idToken, HashToken(idToken))
 	}
-	if err != nil && p.Needs == Write && reasonOf(err) == reasonExpiredJWT {
+	if err != nil && p.Needs == Write && reasonOf(err) == reasonExpiredJWT && principal.mayWrite() {
 		err = rejection{err, reasonExpiredToken}
 	}
 	return client{user: user, principal: principal}, err

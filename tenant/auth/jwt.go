@@ -61,7 +61,7 @@ func (g *Guard) authenticateJWT(r *http.Request, text string, hash TokenHash) (*
 	}
 	claim := func(name string) string { return fmt.Sprintf("%.255s", token.Claims.Text(name)) }
 	v := &verifiedJWT{Principal{
-		Issuer: token.Issuer, Subject: claim("sub"), Credentials: d.matchToken(token),
+		Issuer: token.Issuer, Subject: claim("sub"), Credentials: d.matchToken(token), expiry: token.Expiry,
 		DisplayName: cmp.Or(claim("email"), claim("preferred_username"), claim("name"), claim("sub")),
 	}, token.Validity}
 

@@ -77,8 +77,9 @@ func TestJWTVerification(t *testing.T) {
 
 	faketime.Test(t, func(t *testing.T) {
 		g, now := startGuard(t, t.TempDir(), i, other), time.Now().Unix()
+		old := claims{"groups": "own-b", "iat": now - 601}
 		signed := func(id string, method jwt.SigningMethod, key any) string {
-			return i.Sign(issuertest.Key{ID: id, Method: method, Private: key}, groups("own-b"))
+			return i.Sign(issuertest.Key{ID: id, Method: method, Private: key}, old)
 		}
 		with := func(name string, value any) string { return i.Token(claims{"groups": "own-b", name: value}) }
 		for status, tokens := range map[int]map[string]string{
@@ -95,7 +96,7 @@ func TestJWTVerification(t *testing.T) {
 				"none":                  signed("rsa", jwt.SigningMethodNone, jwt.UnsafeAllowNoneSignatureType),
 				"HS256":                 signed("rsa", jwt.SigningMethodHS256, public),
 				"RS512":                 signed("rsa", jwt.SigningMethodRS512, private),
-				"key of another issuer": i.Sign(other.Key, groups("own-b")),
+				"key of another issuer": i.Sign(other.Key, old),
 				"wrong signature":       signed(i.Key.ID, i.Key.Method, other.Key.Private),
 				"other audience":        with("aud", "x"),
 				"no audience":           with("aud", nil),
@@ -146,6 +147,8 @@ func TestCachedJWTFollowsCredentialsAndKeys(t *testing.T) {
 
 		i.Publish(issuertest.NewKey(t))
 		advance(5 * time.Minute)
+		require.Equal(t, 503, g.write(token), "the response of the issuer may be stale")
+		advance(6 * time.Minute)
 		require.Equal(t, 401, g.write(token))
 		require.Equal(t, 401, g.write(token), "the token is older than the keys")
 	})
@@ -177,6 +180,33 @@ func TestExpiredJWTIsAttributedOnlyIfSigned(t *testing.T) {
 			{Reason: "invalid_jwt"},
 		}, got)
 	})
+}
+
+func TestExpiredJWTOfReaderOrOfYesterdayIsNotAttributed(t *testing.T) {
+	i := issuertest.Start(t)
+	g := startGuard(t, t.TempDir(), i)
+	var got []RejectedWrite
+	g.opts.OnRejectedWrite = func(w RejectedWrite) { got = append(got, w) }
+	g.write(i.Token(claims{"groups": "read-a", "exp": time.Now().Add(-time.Hour).Unix()}))
+	g.write(i.Token(claims{"groups": "own-b", "exp": time.Now().Add(-25 * time.Hour).Unix()}))
+	require.Equal(t, []RejectedWrite{{Reason: "expired_jwt"}, {Reason: "expired_token"}}, got)
+}
+
+func TestLatePublicationOfKeyCausesNoLoss(t *testing.T) {
+	i := issuertest.Start(t)
+	for _, id := range []string{i.Key.ID, "new"} {
+		faketime.Test(t, func(t *testing.T) {
+			g, next := startGuard(t, t.TempDir(), i), issuertest.NewKey(t)
+			next.ID = id
+			token := i.Sign(next, groups("own-b"))
+			for range 9 {
+				require.Equal(t, 503, g.write(token), id)
+				advance(time.Minute)
+			}
+			i.Publish(next)
+			require.Equal(t, 200, g.write(token), id)
+		})
+	}
 }
 
 func TestUnknownKeyIDsCauseOneFetchAndNoLoss(t *testing.T) {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 	"strings"
+	"time"
 )
 
 // Principal is the holder of a JWT or of a client certificate. A Principal must not be modified.
@@ -17,6 +18,8 @@ type Principal struct {
 	// Credentials has the unrestricted credentials first, and otherwise the order of the file. One of them
 	// alone must authorize a request.
 	Credentials []*Credential
+
+	expiry time.Time // of the JWT
 }
 
 type principalKey struct{}

@@ -3,6 +3,8 @@ package auth
 import (
 	"cmp"
 	"net/http"
+	"slices"
+	"time"
 
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/tenant"
@@ -11,6 +13,10 @@ import (
 // reasonRemovedToken replaces reasonUnknownToken in a RejectedWrite if the token was valid earlier.
 // The client does not learn the difference.
 const reasonRemovedToken = "removed_token"
+
+// maxExpiredJWTAge is how long after its expiry a JWT that may write is attributed to its tenant. A single
+// JWT cannot be revoked, so its holder could otherwise raise the tenant's alerts forever.
+const maxExpiredJWTAge = 24 * time.Hour
 
 // RejectedWrite describes a write request that access control has rejected.
 type RejectedWrite struct {
@@ -35,8 +41,12 @@ func (g *Guard) reportRejectedWrite(r *http.Request, sender client, err error) {
 
 	token, user := requestToken(r)
 	c, claimed := sender.Credential, cmp.Or(r.Header.Get(tenant.HeaderName), user)
-	if sender.principal != nil {
-		c = sender.principal.likelyWriter(claimed)
+	if p := sender.principal; p != nil {
+		c = p.likelyWriter(claimed)
+		tooOld := w.Reason == reasonExpiredToken && g.opts.Now().Sub(p.expiry) > maxExpiredJWTAge
+		if tooOld || w.Reason == reasonExpiredJWT {
+			c = nil
+		}
 	} else if c == nil {
 		if c = g.removed.find(HashToken(token)); c != nil {
 			w.Reason = reasonRemovedToken
@@ -49,6 +59,10 @@ func (g *Guard) reportRejectedWrite(r *http.Request, sender client, err error) {
 		}
 	}
 	g.opts.OnRejectedWrite(w)
+}
+
+func (p *Principal) mayWrite() bool {
+	return slices.ContainsFunc(p.Credentials, func(c *Credential) bool { return c.May.Has(Write) })
 }
 
 // likelyWriter returns the credential that comes closest to permitting a write to a tenant, or nil.

@@ -23,7 +23,7 @@ const (
 	reasonNoCredential = "no_credential"
 	reasonLogin        = "login"
 	// reasonExpiredJWT raises no alert, because every session of the web UI ends with it. A write with
-	// an expired JWT loses samples, and counts as reasonExpiredToken.
+	// an expired JWT that may write loses samples, and counts as reasonExpiredToken.
 	reasonExpiredJWT = "expired_jwt"
 )
 

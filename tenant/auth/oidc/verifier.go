@@ -15,6 +15,9 @@ import (
 // Leeway is the tolerated difference between the clocks of an issuer and of this process.
 const Leeway = time.Minute
 
+// maxPublicationDelay is how long caches and replicas of an issuer may omit a key that is already in use.
+const maxPublicationDelay = 10 * time.Minute
+
 // Verifier checks tokens against a fixed list of issuers. It is safe for concurrent use.
 type Verifier struct {
 	issuers  []issuer
@@ -47,9 +50,23 @@ type unknownKeyError struct {
 	source   *keySource
 	state    *keyState
 	issuedAt time.Time
+	// knownID is true if another key has the ID. Some issuers keep the ID when they replace a key.
+	knownID bool
+}
+
+// certain reports whether the last fetch proves that the key does not exist. fresh is true if that
+// fetch began during the request.
+func (e *unknownKeyError) certain(fresh bool) bool {
+	if e.issuedAt.IsZero() {
+		return e.knownID || fresh && !e.state.confirmed.IsZero()
+	}
+	return e.issuedAt.Add(maxPublicationDelay).Before(e.state.confirmed)
 }
 
 func (e *unknownKeyError) Error() string {
+	if e.knownID {
+		return "wrong signature"
+	}
 	return fmt.Sprintf("the signing key is not among the known keys of issuer %q", e.source.name)
 }
 
@@ -72,11 +89,7 @@ func (v *Verifier) Verify(r *http.Request, text string) (Token, error) {
 		}
 	}
 
-	// Only a fetch after the creation of the token proves that its key does not exist. Forged tokens
-	// can use up the fetches just before a key rotation.
-	confirmed := unknown.state.confirmed
-	olderThanKeys := !unknown.issuedAt.IsZero() && unknown.issuedAt.Add(Leeway).Before(confirmed)
-	if !confirmed.IsZero() && (started || olderThanKeys) {
+	if unknown.certain(started) {
 		return Token{}, err
 	}
 	return Token{}, errkind.New(errkind.Unavailable, "cannot check the JWT until the next fetch of keys: %w", unknown)
@@ -110,10 +123,8 @@ func (v *Verifier) verify(text string) (Token, error) {
 			return v.decodeClaims(text, Validity{source: source, keys: state.keys})
 		}
 	}
-	if u.header.KeyID == "" || len(keys) == 0 {
-		return Token{}, &unknownKeyError{source, state, timeOf(u.claims.IssuedAt)}
-	}
-	return Token{}, errors.New("wrong signature")
+	knownID := u.header.KeyID != "" && len(keys) > 0
+	return Token{}, &unknownKeyError{source, state, timeOf(u.claims.IssuedAt), knownID}
 }
 
 // decodeClaims decodes a token whose signature is correct, and adds its times to validity.
