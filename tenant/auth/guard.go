@@ -176,6 +176,9 @@ func (g *Guard) Service() *service.Service {
 // CheckKeys is the health check of the keys of all issuers.
 func (g *Guard) CheckKeys() error { return g.issuers.Check() }
 
+// CheckLogins is the health check of single sign-on.
+func (g *Guard) CheckLogins() error { return g.issuers.CheckLogins() }
+
 // CheckIssuerFiles loads the files that the issuers refer to. A reload does not depend on these files,
 // because a missing file must not block the revocation of a token.
 func (g *Guard) CheckIssuerFiles(ctx context.Context) error { return g.issuers.CheckFiles(ctx) }

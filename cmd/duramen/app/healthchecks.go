@@ -53,6 +53,7 @@ func (a *App) healthChecks() []health.Check {
 		case "credentials":
 			if a.cfg.Auth.Enabled() {
 				add("issuer keys", a.guard.CheckKeys)
+				add("logins", a.guard.CheckLogins)
 			}
 		case "compactor":
 			add("block repairs", a.compactor.CheckRepairs)

@@ -23,6 +23,9 @@ type LoginOption struct {
 	Endpoint string `json:"authorization_endpoint"`
 	ClientID string `json:"client_id"`
 	Scope    string `json:"scope"`
+	// Redirect is the redirect URI, relative to the web UI. It differs between issuers, so the browser
+	// knows which issuer has sent a code (RFC 9700, section 4.4.2.2).
+	Redirect string `json:"redirect"`
 }
 
 // Grant holds the authorization code that a browser has received, and the values with which it
@@ -41,6 +44,10 @@ func (v *Verifier) LoginOptions() []LoginOption {
 		if endpoint := i.source.state.Load().keys.Endpoints.Authorization; isHTTPS(endpoint) {
 			option.Endpoint = endpoint
 		}
+		option.Redirect = "login"
+		if len(options) > 0 {
+			option.Redirect += "?issuer=" + url.QueryEscape(i.Name)
+		}
 		options = append(options, option)
 	}
 	return options
@@ -56,11 +63,19 @@ func (v *Verifier) Exchange(r *http.Request, g Grant) (string, error) {
 	case slices.Contains([]string{g.Code, g.CodeVerifier, g.RedirectURI, g.Nonce}, ""):
 		return "", errkind.New(errkind.Invalid, "code, code_verifier, redirect_uri and nonce are required")
 	case !v.throttle.allowLogin(r.RemoteAddr):
+		v.issuers[at].logins.recordThrottling()
 		return "", &errkind.Error{Kind: errkind.Limited, RetryAfter: time.Second, Err: errors.New("too many logins")}
 	}
 
 	i := v.issuers[at]
 	text, err := i.redeem(r.Context(), g)
+	switch {
+	case r.Context().Err() != nil: // The client has left, which is no fault of the issuer.
+	case err == nil, errkind.Of(err) == errkind.Unauthenticated: // Any client can send a wrong code.
+		i.logins.record(nil)
+	default:
+		i.logins.record(err)
+	}
 	if err != nil {
 		return "", errkind.Transient(err)
 	}
@@ -91,6 +106,9 @@ func (i issuer) redeem(ctx context.Context, g Grant) (idToken string, _ error) {
 		Error   string `json:"error"`
 	}
 	if json.Unmarshal(body, &response) == nil && status < http.StatusInternalServerError {
+		if response.Error == "invalid_client" || response.Error == "unauthorized_client" {
+			return "", fmt.Errorf("the issuer rejected the client ID or the client secret: %s", response.Error)
+		}
 		if response.Error != "" {
 			return "", errkind.New(errkind.Unauthenticated, "the issuer rejected the login: %.100q", response.Error)
 		}

@@ -54,6 +54,7 @@ type issuer struct {
 	Config
 
 	source *keySource
+	logins *loginHealth
 }
 
 // NewManager returns a Manager without issuers.
@@ -76,9 +77,7 @@ func NewManager(opts Options, log *slog.Logger, reg prometheus.Registerer) *Mana
 func (m *Manager) Configure(configs []Config) *Verifier {
 	v := &Verifier{throttle: m.throttle}
 	for _, c := range configs {
-		c = c.relativeTo(m.opts.ConfigDir)
-		source := m.source(origin{c.Name, c.URL, c.JWKSURL, c.JWKSFile, c.HTTPClientFile})
-		v.issuers = append(v.issuers, issuer{c, source})
+		v.issuers = append(v.issuers, m.newIssuer(c.relativeTo(m.opts.ConfigDir)))
 	}
 	m.current.Store(v)
 	select {
@@ -88,11 +87,12 @@ func (m *Manager) Configure(configs []Config) *Verifier {
 	return v
 }
 
-// source returns the existing keySource of an origin, or a new keySource.
-func (m *Manager) source(o origin) *keySource {
+// newIssuer keeps the state of the current issuer with the same origin, if there is one.
+func (m *Manager) newIssuer(c Config) issuer {
+	o := origin{c.Name, c.URL, c.JWKSURL, c.JWKSFile, c.HTTPClientFile}
 	for _, i := range m.current.Load().issuers {
 		if i.source.origin == o {
-			return i.source
+			return issuer{c, i.source, i.logins}
 		}
 	}
 	s := &keySource{
@@ -104,7 +104,7 @@ func (m *Manager) source(o origin) *keySource {
 		s.file = filepath.Join(m.opts.KeysDir, fmt.Sprintf("%x.json", sha256.Sum256([]byte(o.name+"\n"+o.url))))
 	}
 	s.restore()
-	return s
+	return issuer{c, s, &loginHealth{}}
 }
 
 // Run fetches keys until ctx is done. Each issuer has a goroutine, so a slow issuer delays no other.

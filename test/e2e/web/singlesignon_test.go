@@ -132,6 +132,7 @@ func TestSingleSignOn(t *testing.T) {
 		"wrong state":    {`a.state = "x"`, "the state of another login"},
 		"wrong nonce":    {`a.nonce = "x"`, "the nonce of another login"},
 		"wrong verifier": {`a.verifier = a.nonce`, "invalid_grant"},
+		"wrong redirect": {`a.issuer.redirect += "?issuer=x"`, "from another issuer"},
 		"wrong issuer":   {`a.issuer.url += "x"`, "from another issuer"},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -1,6 +1,6 @@
 // The OpenID Connect authorization code flow with PKCE. The server redeems the code, so the page sends no
 // request to another origin.
-import { fetchJSON } from "../../api";
+import { fetchJSON, RequestError } from "../../api";
 import { storedToken, storeToken } from "../../token";
 import { getParam } from "../../url";
 
@@ -12,6 +12,8 @@ export interface Issuer {
   authorization_endpoint: string;
   client_id: string;
   scope: string;
+  /** redirect is the relative redirect URI. Each issuer has its own. */
+  redirect: string;
 }
 
 /** Attempt is stored in the tab while the browser visits the issuer. */
@@ -34,8 +36,9 @@ const sessionKey = "session";
 const returnKey = "return";
 /** minSessionMillis prevents a redirect loop if the server rejects a token that it has just returned. */
 const minSessionMillis = 30_000;
+const maxRedeemAttempts = 20;
 
-const redirectURI = () => new URL("login", location.href).href;
+const redirectURL = (issuer: Issuer) => new URL(issuer.redirect, location.href);
 
 const base64URL = (bytes: Uint8Array) =>
   btoa(String.fromCharCode(...bytes))
@@ -68,7 +71,7 @@ export async function beginLogin(issuer: Issuer) {
     response_type: "code",
     client_id: issuer.client_id,
     scope: issuer.scope,
-    redirect_uri: redirectURI(),
+    redirect_uri: redirectURL(issuer).href,
     state: attempt.state,
     nonce: attempt.nonce,
     code_challenge: base64URL(new Uint8Array(challenge)),
@@ -93,20 +96,36 @@ export async function completeLogin() {
   if (!attempt || response.get("state") !== attempt.state) {
     throw new Error("the response has the state of another login.");
   }
-  // One issuer must not receive the code of another (RFC 9207).
-  if ((response.get("iss") ?? attempt.issuer.url) !== attempt.issuer.url) {
+  // One issuer must not receive the code of another. Many issuers omit iss (RFC 9207).
+  const redirect = redirectURL(attempt.issuer);
+  if (
+    response.get("issuer") !== redirect.searchParams.get("issuer") ||
+    (response.get("iss") ?? attempt.issuer.url) !== attempt.issuer.url
+  ) {
     throw new Error("the response is from another issuer.");
   }
   const code = response.get("code");
   if (!code) throw new Error(response.get("error_description") ?? response.get("error") ?? "");
 
   const issuer = attempt.issuer.name;
-  const grant = { issuer, code, code_verifier: attempt.verifier, nonce: attempt.nonce, redirect_uri: redirectURI() };
-  const headers = { "X-Duramen-Login": new URLSearchParams(grant).toString() };
-  const { id_token: token } = await fetchJSON<{ id_token: string }>("api/v1/login", {}, { method: "POST", headers });
+  const grant = { issuer, code, code_verifier: attempt.verifier, nonce: attempt.nonce, redirect_uri: redirect.href };
+  const token = await redeem(grant);
   storeToken(token, false);
   put<Session>(sessionKey, { issuer, tokenEnd: token.slice(-8), time: Date.now() });
   leaveLogin();
+}
+
+/** redeem returns the ID token. After status 429, the code is still unused. */
+async function redeem(grant: Record<string, string>): Promise<string> {
+  const headers = { "X-Duramen-Login": new URLSearchParams(grant).toString() };
+  for (let attempt = 1; ; attempt++) {
+    try {
+      return (await fetchJSON<{ id_token: string }>("api/v1/login", {}, { method: "POST", headers })).id_token;
+    } catch (err) {
+      if (!(err instanceof RequestError && err.status === 429) || attempt === maxRedeemAttempts) throw err;
+      await new Promise(resolve => setTimeout(resolve, 1000));
+    }
+  }
 }
 
 /** leaveLogin loads the page that has required the login. */
