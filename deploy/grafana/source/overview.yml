@@ -15,7 +15,7 @@ rows:
         red: 1
         queries:
           - expr: sum(duramen_health_check_status > bool 0)
-      - title: Active series
+      - title: Series in memory
         description: >-
           Series in the memory of the ingesters, without replicas. The value is too high for up to 3 hours after
           scaling, while series that have moved are still on their old ingester.
@@ -107,7 +107,7 @@ rows:
       - title: Write latency
         description: Time to process a write after its body has arrived.
         latency: {of: duramen_distributor_push_duration_seconds}
-      - title: Active series over time
+      - title: Series in memory over time
         description: >-
           Series in the memory of the ingesters, without replicas. The value is too high for up to 3 hours after
           scaling, while series that have moved are still on their old ingester.
@@ -191,3 +191,32 @@ rows:
         queries:
           - legend: "{{instance}}"
             expr: time() - process_start_time_seconds
+      - title: Crashes
+        description: Starts in the last hour after the process had ended without a shutdown.
+        unit: none
+        queries:
+          - legend: "{{instance}}"
+            expr: duramen_recent_crashes
+
+  - title: Authentication and TLS
+    panels:
+      - title: Denied requests
+        description: Requests that are rejected because of their token, permissions or tenant.
+        unit: reqps
+        queries:
+          - legend: "{{reason}}"
+            expr: sum by (reason) (rate(duramen_auth_rejected_requests_total[]))
+      - title: Signing key fetches
+        description: Attempts per minute to fetch the keys of JWT issuers.
+        unit: opm
+        empty: Single sign-on only
+        queries:
+          - legend: "{{result}}"
+            expr: 60 * sum by (result) (rate(duramen_auth_key_fetches_total[]))
+      - title: Certificate lifetime
+        description: Time until the certificate of each setting expires, on the instance where it expires first.
+        unit: s
+        empty: TLS only
+        queries:
+          - legend: "{{setting}}"
+            expr: clamp_min(min by (setting) (duramen_tls_certificate_expiry_timestamp_seconds) - time(), 0)

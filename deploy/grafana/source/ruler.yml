@@ -61,6 +61,13 @@ rows:
             expr: 60 * sum(rate(duramen_ruler_missed_evaluations_total[]))
           - legend: results discarded
             expr: 60 * sum(rate(duramen_ruler_discarded_writes_total[]))
+      - title: Rule errors
+        description: Failed evaluations per minute of the 10 tenants with the most. The Alerts page shows the errors.
+        unit: opm
+        none: {legend: No rule errors, if: duramen_ruler_groups}
+        queries:
+          - legend: "{{tenant}}"
+            expr: topk(10, 60 * sum by (tenant) (rate(duramen_ruler_evaluation_failures_total[])) > 0)
       - title: Rule queries
         description: Rule queries that run or wait for a slot. If queries keep waiting, add rulers.
         unit: none

@@ -103,6 +103,12 @@ rows:
         queries:
           - legend: "{{instance}}"
             expr: duramen_compactor_pending_jobs
+      - title: Failing jobs
+        description: Planned jobs that have failed at least twice. The Storage page of the web UI shows their errors.
+        unit: none
+        queries:
+          - legend: "{{instance}}"
+            expr: duramen_compactor_failing_jobs
       - title: Finished jobs
         description: Compaction jobs per minute. Jobs that became obsolete, moved or were stopped are not shown.
         unit: opm

@@ -37,6 +37,73 @@ rows:
           - legend: drop_series
             expr: sum(rate(duramen_distributor_dropped_samples_total[]))
 
+  - title: Data health, from the usage data source
+    usage: true
+    panels:
+      - title: Client silence
+        description: Time since the last request of each client. A continuous client raises an alert after 10 minutes.
+        unit: s
+        empty: Either no client writes, or data health is not recorded
+        queries:
+          - legend: "{{credential}} {{client_cluster}}"
+            expr: duramen_usage_client_silent_seconds
+      - title: Client lag
+        description: Distance between the newest samples of a client and real time, if it is above 2 minutes.
+        unit: s
+        empty: These series exist only during a problem
+        queries:
+          - legend: "{{credential}} {{client_cluster}}"
+            expr: abs(duramen_usage_client_lag_seconds)
+      - title: Rejected writes
+        description: Writes per minute that are rejected in whole or in part.
+        unit: opm
+        empty: These series exist only during a problem
+        queries:
+          - legend: "{{credential}} {{reason}}"
+            expr: duramen_usage_rejected_requests_per_minute
+      - title: Expiring tokens
+        description: Time until a token that is in use expires, if it is at most 7 days.
+        unit: s
+        empty: These series exist only during a problem
+        queries:
+          - legend: "{{credential}}"
+            expr: duramen_usage_token_expiry_seconds
+
+  - usage: true
+    panels:
+      - title: Failing rules
+        description: Rules whose last evaluation failed, had incomplete data or was skipped.
+        unit: none
+        empty: These series exist only during a problem
+        queries:
+          - legend: "{{reason}}"
+            expr: duramen_usage_failing_rules
+      - title: Delays
+        description: Lag of the slowest rule group, and the duration of a current write outage.
+        unit: s
+        empty: These series exist only during a problem
+        queries:
+          - legend: rule lag
+            expr: duramen_usage_rule_lag_seconds
+          - legend: write outage
+            expr: duramen_usage_write_outage_seconds
+      - title: Notification problems
+        description: Failed deliveries per minute, and firing alerts that have no receiver.
+        unit: none
+        empty: These series exist only during a problem
+        queries:
+          - legend: "{{reason}}"
+            expr: duramen_usage_failed_notifications_per_minute
+          - legend: alerts without a receiver
+            expr: duramen_usage_alerts_without_receiver
+      - title: Series conflicts
+        description: Known conflicts between distinct series.
+        unit: none
+        empty: These series exist only during a problem
+        queries:
+          - legend: "{{reason}}"
+            expr: duramen_usage_series_conflicts
+
   - title: Usage, from the usage data source
     usage: true
     panels:

@@ -53,6 +53,12 @@ rows:
             expr: sum(rate(duramen_http_rejected_requests_total[]))
           - legend: access control
             expr: sum(rate(duramen_auth_rejected_requests_total[]))
+      - title: Writes without data health
+        description: Writes that data health ignores, because too many tenants write. Their clients raise no alerts.
+        unit: reqps
+        queries:
+          - legend: untracked
+            expr: sum(rate(duramen_distributor_untracked_requests_total[]))
       - title: Series cache hit ratio
         description: Fraction of written series that are found in the cache. Misses cost several times as much CPU.
         unit: percentunit

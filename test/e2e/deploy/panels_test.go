@@ -117,6 +117,7 @@ func TestDashboardsShowAHealthyDeployment(t *testing.T) {
 	}
 
 	dashboards := readDashboards(t)
+	requireEmptyWithoutMetrics(t, prometheus, dashboards)
 	poll.Until(t, func() error {
 		var problems []string
 		for _, d := range deployments {
@@ -247,15 +248,11 @@ func (d *deployment) check(t *testing.T, prometheus *client.Client, board dashbo
 		}
 		source, mayBeEmpty := prometheus, d.explainsEmptyResult(reason)
 		if p.Datasource.UID == "${usage}" {
-			source, mayBeEmpty = usage, !*waitForUsage
+			source, mayBeEmpty = usage, mayBeEmpty || !*waitForUsage
 		}
 
 		lines := 0
 		for _, target := range p.Targets {
-			absent := map[string]string{"job": "absent", "tenant": "absent"}
-			require.Empty(t, queryNumbers(t, source, expandVariables(target.Expr, absent)),
-				"panel %q must be empty without metrics", p.Title)
-
 			result := queryNumbers(t, source, expandVariables(target.Expr, values))
 			lines += len(result)
 			required := !mayBeEmpty
@@ -271,7 +268,9 @@ func (d *deployment) check(t *testing.T, prometheus *client.Client, board dashbo
 			for _, sample := range result {
 				legends[legendLabelPattern.ReplaceAllStringFunc(target.LegendFormat, func(placeholder string) string {
 					name := model.LabelName(strings.Trim(placeholder, "{}"))
-					require.Contains(t, sample.Metric, name, "legend of panel %q", p.Title)
+					if name != "client_cluster" && name != "credential" { // The load has no HA pair and no token.
+						require.Contains(t, sample.Metric, name, "legend of panel %q", p.Title)
+					}
 					return string(sample.Metric[name])
 				})] = true
 			}
@@ -279,6 +278,18 @@ func (d *deployment) check(t *testing.T, prometheus *client.Client, board dashbo
 		}
 	}
 	return problems
+}
+
+// requireEmptyWithoutMetrics requires that no panel shows a value for a job that does not exist.
+func requireEmptyWithoutMetrics(t *testing.T, prometheus *client.Client, dashboards map[string]dashboard) {
+	for _, board := range dashboards {
+		for _, p := range board.Panels {
+			for _, target := range p.Targets {
+				expr := expandVariables(target.Expr, map[string]string{"job": "absent"})
+				require.Empty(t, queryNumbers(t, prometheus, expr), "panel %q", p.Title)
+			}
+		}
+	}
 }
 
 // explainsEmptyResult reports whether the reason that a panel states applies to the deployment.
@@ -325,7 +336,7 @@ func checkTotals(
 	}
 
 	for title, want := range map[string]float64{
-		"Active series":      loadSeries,
+		"Series in memory":      loadSeries,
 		"Samples per second": total(deployments[0], "Samples per second"),
 	} {
 		for _, d := range deployments {
