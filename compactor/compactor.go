@@ -308,7 +308,7 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	f.IntVar(&c.Concurrency, "compactor.concurrency", 2,
 		"Maximum number of concurrent compaction jobs, at least 2. Each job uses one CPU core. Memory usage per job "+
 			"grows with the number of series.")
-	duration.Var(f, &c.Interval, "compactor.interval", 5*time.Minute,
+	duration.Var(f, &c.Interval, "compactor.interval", defaultInterval,
 		"Interval at which the compactor checks each tenant for blocks to compact, rewrite or delete. If 0, the "+
 			"compactor runs only on POST /compactor/run. Use 0 while a Cortex, Mimir or Thanos compactor works on "+
 			"the same bucket.")

@@ -122,6 +122,11 @@ func (c *Compactor) registerGauges(reg prometheus.Registerer) {
 			"or 0 if there is no backlog.",
 	}, func() float64 { return c.lag().Seconds() })
 
+	gaugefunc.Register(reg, prometheus.GaugeOpts{
+		Name: "duramen_compactor_interval_seconds",
+		Help: "Value of compactor.interval. 0 means that the compactor runs only on request.",
+	}, c.cfg.Interval.Seconds)
+
 	// sum registers a gauge that sums a value over the tenants of this process.
 	sum := func(name, help string, labels prometheus.Labels, value func(t *tenantState) int) {
 		gaugefunc.Register(reg, prometheus.GaugeOpts{Name: name, Help: help, ConstLabels: labels}, func() float64 {
@@ -141,6 +146,15 @@ func (c *Compactor) registerGauges(reg prometheus.Registerer) {
 				return 0
 			}
 			return 1
+		})
+	sum("duramen_compactor_failing_jobs", "Number of planned compaction jobs whose last attempt failed.",
+		nil, func(t *tenantState) (n int) {
+			for i := range t.jobs {
+				if f := t.failures[failureKey{job: t.jobs[i].ID}]; f != nil && f.count > 0 {
+					n++
+				}
+			}
+			return n
 		})
 	sum("duramen_compactor_pending_jobs", "Number of planned compaction jobs, including running jobs and jobs "+
 		"waiting for a retry.", nil, func(t *tenantState) int { return len(t.jobs) })

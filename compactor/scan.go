@@ -1,6 +1,7 @@
 package compactor
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -22,6 +23,8 @@ import (
 )
 
 const (
+	defaultInterval = 5 * time.Minute
+
 	// firstScan is the approximate maximum delay after startup before the compactor first checks
 	// the tenants' blocks for work. The delay keeps that check from slowing down the startup.
 	firstScan = 10 * time.Second
@@ -90,11 +93,7 @@ func (c *Compactor) tenant(id string) *tenantState {
 
 // scanLoop periodically scans each tenant's blocks in the bucket, until ctx is done.
 func (c *Compactor) scanLoop(ctx context.Context) error {
-	if c.cfg.Interval == 0 {
-		<-ctx.Done()
-		return ctx.Err()
-	}
-	pause := jitter(min(c.cfg.Interval, firstScan))
+	pause := jitter(min(c.scanInterval(), firstScan))
 	for {
 		if err := service.WaitOrWake(ctx, pause, c.scanWakeup); err != nil {
 			return err
@@ -107,6 +106,8 @@ func (c *Compactor) scanLoop(ctx context.Context) error {
 	}
 }
 
+func (c *Compactor) scanInterval() time.Duration { return cmp.Or(c.cfg.Interval, defaultInterval) }
+
 // jitter returns a random duration between 80% and 120% of d.
 func jitter(d time.Duration) time.Duration {
 	return d*4/5 + time.Duration(rand.Int64N(int64(d)*2/5+1))
@@ -117,7 +118,7 @@ func (c *Compactor) scanDue(ctx context.Context) {
 	if !now.Before(c.listAt) {
 		pause := listEvery
 		if err := c.listTenants(ctx); err != nil {
-			pause = min(c.cfg.Interval, time.Minute)
+			pause = min(c.scanInterval(), time.Minute)
 			if ctx.Err() == nil {
 				c.log.Warn("failed to list tenants in the bucket, retrying", "err", err)
 			}
@@ -125,10 +126,14 @@ func (c *Compactor) scanDue(ctx context.Context) {
 		c.listAt = now.Add(jitter(pause))
 	}
 
+	scan := c.scan
+	if c.cfg.Interval == 0 {
+		scan = c.observe
+	}
 	var g errgroup.Group
 	g.SetLimit(scansAtOnce)
 	for _, t := range c.due(now) {
-		g.Go(func() error { c.scan(ctx, t); return nil })
+		g.Go(func() error { scan(ctx, t); return nil })
 	}
 	_ = g.Wait() // Failures are recorded in each tenant's state.
 }
@@ -201,6 +206,50 @@ func (c *Compactor) scan(ctx context.Context, t *tenantState) {
 	}
 }
 
+// observe is like scan, but only updates the tenant's statistics. It lets a disabled compactor report the real lag.
+func (c *Compactor) observe(ctx context.Context, t *tenantState) {
+	select {
+	case t.scanLock <- struct{}{}:
+	case <-ctx.Done():
+		return
+	}
+	defer func() { <-t.scanLock }()
+
+	s, err := c.summarizeTenant(ctx, t)
+	if ctx.Err() != nil {
+		return
+	}
+	now := c.now()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if err == nil {
+		t.sum = s
+	}
+	c.endScan(t, now, err)
+}
+
+func (c *Compactor) summarizeTenant(ctx context.Context, t *tenantState) (_ summary, err error) {
+	defer c.recoverPanic("scan panicked", t.id, &err)
+	limits := c.planLimits(t)
+	m, err := c.latest(ctx, t.id)
+	if err != nil {
+		return summary{}, err
+	}
+	return summarize(m, c.plan(m, c.now(), limits)), nil
+}
+
+// latest returns the tenant's current manifest. With an error, it returns the last known manifest, or nil.
+func (c *Compactor) latest(ctx context.Context, tenantID string) (*manifest.Manifest, error) {
+	m, err := c.manifests.Poll(ctx, tenantID)
+	if err == nil && m == nil {
+		m, err = c.manifests.Current(ctx, tenantID)
+	}
+	if err != nil && errkind.Of(err) != errkind.Corrupt {
+		m = c.manifests.Known(tenantID) // A stale manifest suffices for planning, because a swap detects conflicts.
+	}
+	return m, err
+}
+
 // planTenant runs a tenant's maintenance steps, such as retention, and plans its compaction jobs. It
 // returns the tenant's latest manifest and the plan. The manifest is nil if none is known, and the plan
 // is nil if there is nothing to plan. If a step fails, the remaining steps still run, and all errors
@@ -208,13 +257,7 @@ func (c *Compactor) scan(ctx context.Context, t *tenantState) {
 func (c *Compactor) planTenant(ctx context.Context, t *tenantState) (_ *manifest.Manifest, _ *plan.Plan, err error) {
 	defer c.recoverPanic("scan panicked", t.id, &err)
 	limits := c.planLimits(t)
-	m, failed := c.manifests.Poll(ctx, t.id)
-	if failed == nil && m == nil {
-		m, failed = c.manifests.Current(ctx, t.id)
-	}
-	if failed != nil && errkind.Of(failed) != errkind.Corrupt {
-		m = c.manifests.Known(t.id) // A stale manifest is good enough for planning, because a swap detects conflicts.
-	}
+	m, failed := c.latest(ctx, t.id)
 	if _, here := c.cluster.Owner(t.id); !here || m == nil {
 		return m, nil, failed
 	}
@@ -326,7 +369,7 @@ func (c *Compactor) planLimits(t *tenantState) plan.Limits {
 // recordScan stores the outcome of checking a tenant for compaction work: the planned jobs or the
 // error. It then wakes the workers that run the jobs.
 func (c *Compactor) recordScan(t *tenantState, m *manifest.Manifest, p *plan.Plan, err error) {
-	now, level := c.now(), slog.LevelDebug
+	now := c.now()
 	var s summary
 	if m != nil {
 		s = summarize(m, p)
@@ -335,11 +378,6 @@ func (c *Compactor) recordScan(t *tenantState, m *manifest.Manifest, p *plan.Pla
 
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	t.lastScan = now
-	if c.cfg.Interval > 0 {
-		t.nextScan = now.Add(jitter(c.cfg.Interval))
-	}
-
 	if m != nil {
 		if s.skipped[plan.SkipNotFinalized] > 0 && t.sum.skipped[plan.SkipNotFinalized] == 0 {
 			c.log.Warn("retention_by_selector erases no series until the upgrade is finalized; before a rollback, "+
@@ -363,11 +401,17 @@ func (c *Compactor) recordScan(t *tenantState, m *manifest.Manifest, p *plan.Pla
 		maps.DeleteFunc(t.failures, func(_ failureKey, f *failure) bool { return now.Sub(f.retryAt) > exclusionTime })
 	}
 	c.notifyWorkers()
+	c.endScan(t, now, err)
+}
 
+// endScan schedules the tenant's next scan, and records the error of this one. The caller must hold c.mu.
+func (c *Compactor) endScan(t *tenantState, now time.Time, err error) {
+	t.lastScan, t.nextScan = now, now.Add(jitter(c.scanInterval()))
 	if err == nil {
 		t.failedAt, t.scanErr = time.Time{}, ""
 		return
 	}
+	level := slog.LevelDebug
 	if t.scanErr == "" { // Warn only on the first failure, or a bucket outage would flood the log.
 		level = slog.LevelWarn
 	}
