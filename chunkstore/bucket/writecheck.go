@@ -19,6 +19,8 @@ type WriteCheck struct {
 	bucket Bucket
 	key    string // constant, so that failing deletes leave at most one object behind
 	passed time.Time
+	// deleteOnly is true if the put left too little time for the delete. A slow bucket is still writable.
+	deleteOnly bool
 }
 
 // NewWriteCheck returns a WriteCheck, which periodically tests whether the bucket b accepts writes.
@@ -34,13 +36,19 @@ func (c *WriteCheck) Run(ctx context.Context) error {
 	if time.Since(c.passed) < CheckInterval {
 		return nil
 	}
-	const content = "health check\n"
-	if err := c.bucket.Put(ctx, c.key, strings.NewReader(content), int64(len(content))); err != nil {
-		return fmt.Errorf("failed to write a test object to %s: %w", c.bucket.Name(), err)
+	if !c.deleteOnly {
+		const content = "health check\n"
+		began := time.Now()
+		if err := c.bucket.Put(ctx, c.key, strings.NewReader(content), int64(len(content))); err != nil {
+			return fmt.Errorf("failed to write a test object to %s: %w", c.bucket.Name(), err)
+		}
+		if c.deleteOnly = time.Since(began) >= slowRequest; c.deleteOnly {
+			return nil
+		}
 	}
 	if err := c.bucket.Delete(ctx, c.key); err != nil {
 		return fmt.Errorf("failed to delete a test object from %s: %w", c.bucket.Name(), err)
 	}
-	c.passed = time.Now()
+	c.passed, c.deleteOnly = time.Now(), false
 	return nil
 }

@@ -17,11 +17,14 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/cespare/xxhash/v2"
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
+	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/test/faultrule"
 )
 
@@ -99,6 +102,7 @@ type Plan func(Op) Fault
 
 // Bucket wraps a bucket.Bucket and injects the faults that its Plan selects.
 type Bucket struct {
+	delay *atomic.Int64 // in nanoseconds; may be nil
 	bkt   bucket.Bucket
 	rules *faultrule.Set
 
@@ -289,6 +293,9 @@ func (b *Bucket) begin(method, key string) (Op, Fault) {
 
 // do runs an operation that has no response body, and injects the planned fault.
 func (b *Bucket) do(ctx context.Context, method, key string, fn func(Fault) error) error {
+	if err := b.wait(ctx); err != nil {
+		return err
+	}
 	op, fault := b.begin(method, key)
 	switch {
 	case fault == Before, fault == Stall, fault == Missing && method == "Stat":
@@ -301,10 +308,26 @@ func (b *Bucket) do(ctx context.Context, method, key string, fn func(Fault) erro
 	return err
 }
 
+// WithDelay delays each operation by the current value of nanoseconds. It must be called before the first operation.
+func (b *Bucket) WithDelay(nanoseconds *atomic.Int64) *Bucket {
+	b.delay = nanoseconds
+	return b
+}
+
+func (b *Bucket) wait(ctx context.Context) error {
+	if b.delay == nil || b.delay.Load() == 0 {
+		return nil
+	}
+	return service.Wait(ctx, time.Duration(b.delay.Load()))
+}
+
 // open runs an operation that returns a body, and injects the planned fault.
 func (b *Bucket) open(
 	ctx context.Context, method, key string, fn func() (io.ReadCloser, error),
 ) (io.ReadCloser, error) {
+	if err := b.wait(ctx); err != nil {
+		return nil, err
+	}
 	op, fault := b.begin(method, key)
 	switch fault {
 	case None, Truncate, BreakOff, Flip:
