@@ -4,9 +4,12 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 
 	"github.com/prometheus/exporter-toolkit/web"
 	"go.yaml.in/yaml/v3"
+
+	"github.com/duramendb/duramen/internal/settings/tlsfiles"
 )
 
 // CheckWebConfig validates a web configuration file and the certificates that it refers to. An
@@ -25,15 +28,36 @@ func CheckWebConfig(path string, tokens bool) error {
 	return nil
 }
 
-func rejectUsers(path string) error {
+// webConfig holds the parts of a web configuration file that Duramen inspects.
+type webConfig struct {
+	TLS   web.TLSConfig     `yaml:"tls_server_config"`
+	Users map[string]string `yaml:"basic_auth_users"`
+}
+
+func readWebConfig(path string) (file webConfig, _ error) {
 	data, err := os.ReadFile(path)
+	if err == nil {
+		err = yaml.Unmarshal(data, &file)
+	}
+	file.TLS.SetDirectory(filepath.Dir(path))
+	return file, err
+}
+
+// CertificateSources returns the certificate settings in a web configuration file. An empty path has none.
+func CertificateSources(path string) ([]tlsfiles.Source, error) {
+	if path == "" {
+		return nil, nil
+	}
+	file, err := readWebConfig(path)
+	return []tlsfiles.Source{
+		{Setting: "tls_server_config.cert_file", Path: file.TLS.TLSCertPath, Text: file.TLS.TLSCert},
+		{Setting: "tls_server_config.client_ca_file", Path: file.TLS.ClientCAs, Text: file.TLS.ClientCAsText, CA: true},
+	}, err
+}
+
+func rejectUsers(path string) error {
+	file, err := readWebConfig(path)
 	if err != nil {
-		return err
-	}
-	var file struct {
-		Users map[string]string `yaml:"basic_auth_users"`
-	}
-	if err := yaml.Unmarshal(data, &file); err != nil {
 		return err
 	}
 	if len(file.Users) > 0 {
