@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"maps"
 	"math"
 	"slices"
 	"sync"
@@ -31,6 +32,8 @@ const (
 	// gatherTimeout is how long a self-monitoring scrape waits for all metric collectors. After the
 	// timeout, it gathers only the fallback metrics, whose collectors never block.
 	gatherTimeout = interval / 2
+	// recentInterval is the time between two scrapes. The shortest range of a built-in alert holds four of them.
+	recentInterval = 30 * time.Second
 	// maxQuerySamples limits the samples that one query may load into memory. It equals Prometheus'
 	// default.
 	maxQuerySamples = 50_000_000
@@ -42,8 +45,8 @@ const (
 // for concurrent use.
 type Recent struct {
 	engine      *promql.Engine
-	expressions map[string]bool // as printed by the parser
-	names       map[string]bool // names of the metrics that the expressions select
+	expressions map[string]*inputs // as printed by the parser
+	names       map[string]bool    // names of the metrics that the expressions select
 
 	mu     sync.Mutex
 	series map[string]*promql.Series // by labels; points are only appended, so readers can share them
@@ -55,48 +58,53 @@ func NewRecent(groups []rulefmt.RuleGroup) (*Recent, error) {
 	p := parser.NewParser(parser.Options{})
 	r := &Recent{
 		engine:      promql.NewEngine(promql.EngineOpts{MaxSamples: maxQuerySamples, Timeout: time.Minute, Parser: p}),
-		expressions: map[string]bool{},
+		expressions: map[string]*inputs{},
 		names:       map[string]bool{},
 		series:      map[string]*promql.Series{},
 	}
 	for _, group := range groups {
 		for _, rule := range group.Rules {
+			in := &inputs{names: map[string]bool{}}
 			expr, err := p.ParseExpr(rule.Expr)
 			if err == nil {
-				err = parser.Walk(selectorCollector(r.names), expr, nil)
+				err = parser.Walk(in, expr, nil)
 			}
 			if err != nil {
 				return nil, fmt.Errorf("built-in alert %s has an invalid expression: %w", rule.Alert, err)
 			}
-			r.expressions[expr.String()] = true
+			r.expressions[expr.String()] = in
+			maps.Copy(r.names, in.names)
 		}
 	}
 	return r, nil
 }
 
-// selectorCollector is a parser.Visitor that collects the metric names used in a PromQL expression.
-// The visit fails if the in-memory store of self-monitoring samples ([Recent]) does not support the
-// expression.
-type selectorCollector map[string]bool
+// inputs is a parser.Visitor that records what an expression selects. The visit fails if Recent does not support
+// the expression.
+type inputs struct {
+	names    map[string]bool
+	hasRange bool
+}
 
-func (names selectorCollector) Visit(node parser.Node, _ []parser.Node) (parser.Visitor, error) {
+func (in *inputs) Visit(node parser.Node, _ []parser.Node) (parser.Visitor, error) {
 	switch n := node.(type) {
 	case *parser.VectorSelector:
 		if n.Name == "" || n.OriginalOffset != 0 {
 			return nil, fmt.Errorf("selector %s must have a metric name and no offset", n)
 		}
-		names[n.Name] = true
+		in.names[n.Name] = true
 	case *parser.MatrixSelector:
+		in.hasRange = true
 		if n.Range > maxRange {
 			return nil, fmt.Errorf("range selector %s must not be longer than %s", n, maxRange)
 		}
 	case *parser.SubqueryExpr:
 		return nil, fmt.Errorf("subquery %s is not supported in built-in alerts", n)
 	}
-	return names, nil
+	return in, nil
 }
 
-// Service returns a service that collects this process's own metrics every 15 seconds and stores
+// Service returns a service that collects this process's own metrics every 30 seconds and stores
 // them in r. The instance function returns the value of their "instance" label.
 //
 // The service normally uses the first Gatherer. While that one hangs, for example in a deadlock,
@@ -110,7 +118,7 @@ func (r *Recent) Service(all, fallback prometheus.Gatherer, instance func() stri
 		// At most one Gather runs at a time. Its partial results are valid, and the writer logs its errors.
 		gathered := make(chan []*dto.MetricFamily, 1)
 		hanging := false
-		for range service.Ticks(ctx, service.Schedule{Interval: interval, AtStart: true}) {
+		for range service.Ticks(ctx, service.Schedule{Interval: recentInterval, AtStart: true}) {
 			if !hanging {
 				gathering.Go(func() {
 					families, _ := all.Gather()
@@ -188,7 +196,7 @@ func (r *Recent) append(lset labels.Labels, p promql.FPoint) {
 // Covers reports whether Recent.Query can evaluate expr at the given time. This is true if expr is
 // the expression of a built-in alert and the time is at most maxLag in the past.
 func (r *Recent) Covers(expr string, at time.Time) bool {
-	return r.expressions[expr] && time.Since(at) <= maxLag
+	return r.expressions[expr] != nil && time.Since(at) <= maxLag
 }
 
 // Query evaluates an instant query over the samples in memory.

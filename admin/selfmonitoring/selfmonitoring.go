@@ -1,10 +1,10 @@
-// Package selfmonitoring implements self-monitoring for a single node. It gathers the metrics of the
+// Package selfmonitoring implements self-monitoring. On a single node, it gathers the metrics of the
 // local process, converts them to the series that a Prometheus scrape would produce, and writes
-// them to a dedicated tenant through the distributor. It does not scrape other processes, and its
-// failures do not stop the process.
+// them to a dedicated tenant through the distributor. Its failures do not stop the process.
 //
 // New creates the service that writes the metrics. Recent keeps a short history in memory for the
-// built-in alerts. CommitGate keeps a stalled write path from blocking these alerts.
+// built-in alerts, and Cluster combines the histories of all members.
+// CommitGate keeps a stalled write path from blocking these alerts.
 package selfmonitoring
 
 import (

@@ -22,10 +22,20 @@ var usageAlerts []byte
 // self-monitoring metrics (see package admin/selfmonitoring). It omits DuramenDown, because a
 // process that is down cannot raise an alert.
 func SelfMonitoringAlerts() ([]rulefmt.RuleGroup, error) {
+	return alertsWithout("DuramenDown")
+}
+
+// ClusterAlerts is like SelfMonitoringAlerts, for a cluster. It also omits DuramenTenantRateLimited, for which each
+// distributor would keep a history of every tenant. DuramenTenantWritesRejected reports the same fault.
+func ClusterAlerts() ([]rulefmt.RuleGroup, error) {
+	return alertsWithout("DuramenDown", "DuramenTenantRateLimited")
+}
+
+func alertsWithout(names ...string) ([]rulefmt.RuleGroup, error) {
 	groups, err := parse(alerts)
 	for i := range groups {
 		g := &groups[i]
-		g.Rules = slices.DeleteFunc(g.Rules, func(rule rulefmt.Rule) bool { return rule.Alert == "DuramenDown" })
+		g.Rules = slices.DeleteFunc(g.Rules, func(rule rulefmt.Rule) bool { return slices.Contains(names, rule.Alert) })
 	}
 	return groups, err
 }

@@ -6,8 +6,9 @@
 #
 # Each alert needs a section in docs/operations/runbooks.md, and a firing and a non-firing case in alerts_test.yml.
 #
-# A single node embeds this file and evaluates every alert except DuramenDown on its self-monitoring metrics. It keeps
-# only recent samples in memory, so expressions must not use offsets, subqueries or ranges longer than 15 minutes.
+# Duramen embeds this file and also evaluates it itself; see alerts.go. It keeps only recent samples in memory, so
+# expressions must not use offsets, subqueries or ranges longer than 15 minutes. In a cluster, each member evaluates the
+# expressions that have a range, so these must not compare instances.
 groups:
   - name: duramen
     rules:
@@ -47,6 +48,51 @@ groups:
           description: >-
             Free space is below ingester.min_free_bytes plus 5% of the volume size. Below ingester.min_free_bytes,
             writes fail with HTTP 503. Enlarge the volume, and check that blocks are being uploaded.
+
+      - alert: DuramenCertificateExpiring
+        expr: duramen_health_check_status{check="certificates"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          runbook_url: >-
+            https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramencertificateexpiring
+          summary: A TLS certificate on {{ $labels.instance }} expires soon.
+          description: >-
+            Connections fail after the expiry. Check /healthz for the setting and the time.
+
+      - alert: DuramenCertificateInvalid
+        expr: duramen_health_check_status{check="certificates"} == 2
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          runbook_url: >-
+            https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramencertificateinvalid
+          summary: A TLS certificate on {{ $labels.instance }} has expired or cannot be loaded.
+          description: >-
+            New connections can fail. Search the log for "check=certificates" to find the setting.
+
+      - alert: DuramenCrashingRepeatedly
+        expr: duramen_recent_crashes >= 3
+        labels: {severity: critical}
+        annotations:
+          runbook_url: >-
+            https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramencrashingrepeatedly
+          summary: Duramen on {{ $labels.instance }} crashes repeatedly.
+          description: >-
+            The process has ended without a shutdown at least 3 times in an hour. Read its previous log.
+
+      - alert: DuramenHealthCheckFlapping
+        expr: >-
+          changes(duramen_health_check_status{
+            check=~"writes|ingester writes|ingester|disk space|file descriptors|memory pressure"
+          }[15m]) >= 6
+        labels: {severity: warning}
+        annotations:
+          runbook_url: >-
+            https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramenhealthcheckflapping
+          summary: The health check "{{ $labels.check }}" on {{ $labels.instance }} fails intermittently.
+          description: >-
+            Each failure is too short for the alert of the check. The log has the causes.
 
       - alert: DuramenMemoryNearLimit
         expr: duramen_health_check_status{check="memory pressure"} > 0
@@ -110,6 +156,31 @@ groups:
             Reads from object storage are failing. Queries for older samples fail, and new blocks stay on the local
             disk. Check /healthz for the error, then verify the endpoint and the credentials.
 
+      - alert: DuramenBucketSlow
+        expr: duramen_health_check_status{check="bucket latency"} > 0
+        for: 3m
+        labels: {severity: warning}
+        annotations:
+          runbook_url: >-
+            https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramenbucketslow
+          summary: The bucket responds slowly to {{ $labels.instance }}.
+          description: >-
+            Small requests take more than 2 seconds. Queries of old samples are slow or time out.
+
+      - alert: DuramenBucketRequestsFailing
+        expr: >-
+          sum without (operation, kind) (rate(duramen_bucket_operation_failures_total[5m]))
+          / sum without (operation, kind) (rate(duramen_bucket_operations_total[5m])) > 0.1
+          unless ignoring (check) min_over_time(duramen_health_check_status{check=~"bucket.*"}[2m]) > 0
+        for: 9m
+        labels: {severity: warning}
+        annotations:
+          runbook_url: >-
+            https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramenbucketrequestsfailing
+          summary: More than 10% of the bucket requests of {{ $labels.instance }} fail.
+          description: >-
+            The bucket fails intermittently, or denies access to some objects. The log has the errors.
+
       - alert: DuramenBucketNotWritable
         expr: >-
           duramen_health_check_status{check="bucket writes"} > 0
@@ -135,6 +206,19 @@ groups:
           description: >-
             At least one zone has an unreachable ingester or no ingesters. Writes and queries fail if too many zones are
             down. Do not restart another zone. Restore the ingesters that the Cluster page lists as unreachable.
+
+      - alert: DuramenRoleMissing
+        expr: >-
+          max by (cluster, namespace, job, role)
+          (duramen_ring_members{role=~"distributor|querier|compactor", state=~"ACTIVE|READ_ONLY"}) == 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          runbook_url: >-
+            https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramenrolemissing
+          summary: The cluster has no running {{ $labels.role }}.
+          description: >-
+            Start an instance with this role.
 
       - alert: DuramenMixedVersions
         expr: count by (cluster, namespace, job) (group by (cluster, namespace, job, version) (duramen_build_info)) > 1
@@ -175,6 +259,21 @@ groups:
           description: >-
             A member is down or cut off from the network, so it may not be doing its work. Find the member on the
             Cluster page, then check its process and its network connection.
+
+      - alert: DuramenFilesDiffer
+        expr: >-
+          max by (cluster, namespace, job) (duramen_auth_credentials_hash != 0)
+          != min by (cluster, namespace, job) (duramen_auth_credentials_hash != 0)
+          or max by (cluster, namespace, job) (duramen_limits_overrides_hash != 0)
+          != min by (cluster, namespace, job) (duramen_limits_overrides_hash != 0)
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          runbook_url: >-
+            https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramenfilesdiffer
+          summary: Instances use different credentials files or overrides files.
+          description: >-
+            The result of a request depends on the instance that receives it.
 
       - alert: DuramenOverridesNotLoaded
         expr: duramen_health_check_status{check="limits"} > 0
@@ -255,7 +354,8 @@ groups:
           duramen_health_check_status{
             check!~"writes|ingester writes|disk space|file descriptors|bucket|bucket writes",
             check!~"memory pressure|tenant memory|ha pairs|series writers|merged streams|block repairs|backup",
-            check!~"zones|peers|credentials|issuer keys|limits|tenant limits|rules|rule groups|alertmanager"
+            check!~"zones|peers|credentials|limits|tenant limits|rules|rule groups|alertmanager",
+            check!~"certificates|bucket latency|issuer keys"
           } > 0
           unless (
             duramen_health_check_status{check="metric metadata"}
@@ -425,6 +525,17 @@ groups:
             Remote-write clients do not retry discarded samples, so the samples are lost. Check the log of the client
             for the error response, which includes an example series.
 
+      - alert: DuramenDiskCacheFailing
+        expr: sum without (operation) (rate(duramen_cache_disk_failures_total[5m])) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          runbook_url: >-
+            https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramendiskcachefailing
+          summary: The disk cache of {{ $labels.instance }} fails.
+          description: >-
+            Queries read from the bucket instead, which is slower and costs more. The log has the error.
+
       - alert: DuramenQueriesFailing
         expr: >-
           sum by (cluster, namespace, job, instance, kind)
@@ -458,6 +569,17 @@ groups:
           description: >-
             The pieces are retried on other queriers, so large queries are slower. The log of this instance names the
             failing querier and the error.
+
+      - alert: DuramenTracesNotExported
+        expr: rate(duramen_tracing_dropped_spans_total{reason="export_failed"}[5m]) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          runbook_url: >-
+            https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramentracesnotexported
+          summary: Duramen on {{ $labels.instance }} cannot export traces.
+          description: >-
+            The collector is unreachable or rejects spans. Samples and queries are not affected.
 
       - alert: DuramenHTTPHandlerPanicked
         expr: increase(duramen_http_panics_total[15m]) > 0
@@ -697,6 +819,33 @@ groups:
           description: >-
             Expired series are hidden from queries, but are still in the bucket. Check /compactor for the
             affected tenants and the last error.
+
+      - alert: DuramenCompactionDisabled
+        expr: >-
+          duramen_compactor_oldest_uncompacted_range_age_seconds > 0 and duramen_compactor_interval_seconds == 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          runbook_url: >-
+            https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramencompactiondisabled
+          summary: Blocks are due for compaction, but the compactor on {{ $labels.instance }} is disabled.
+          description: >-
+            Queries become slower, and retention is not applied. Check whether a migration has ended.
+
+      # After a bucket outage, a failed job waits up to 10 minutes for its retry.
+      - alert: DuramenCompactionFailing
+        expr: >-
+          duramen_compactor_failing_jobs
+          + duramen_compactor_failing_tenants * (increase(duramen_compactor_scan_failures_total[8m]) > bool 1.5) > 0
+          unless ignoring (check) max_over_time(duramen_health_check_status{check=~"bucket|bucket writes"}[12m]) > 0
+        for: 3m
+        labels: {severity: warning}
+        annotations:
+          runbook_url: >-
+            https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramencompactionfailing
+          summary: Compaction on {{ $labels.instance }} fails repeatedly.
+          description: >-
+            Query results stay correct. Check /compactor for the tenants and the last error.
 
       - alert: DuramenCompactionBehind
         expr: duramen_compactor_oldest_uncompacted_range_age_seconds > 12 * 3600

@@ -23,6 +23,232 @@ tests:
               summary: Duramen on b:9009 requires no token, but other instances do.
               description: Any client that reaches this instance can access all tenants. Set auth.credentials_file on it.
 
+  - name: DuramenCertificateExpiring fires only after its fault has lasted
+    interval: 1m
+    input_series:
+      - series: duramen_health_check_status{check="certificates", instance="a"}
+        values: 0x4 1x20
+    alert_rule_test:
+      - {eval_time: 9m, alertname: DuramenCertificateExpiring}
+      - eval_time: 18m
+        alertname: DuramenCertificateExpiring
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a, check: certificates}
+            exp_annotations:
+              runbook_url: >-
+                https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramencertificateexpiring
+              summary: A TLS certificate on a expires soon.
+              description: >-
+                Connections fail after the expiry. Check /healthz for the setting and the time.
+
+  - name: DuramenCertificateInvalid fires only after its fault has lasted
+    interval: 1m
+    input_series:
+      - series: duramen_health_check_status{check="certificates", instance="a"}
+        values: 1x4 2x20
+    alert_rule_test:
+      - {eval_time: 6m, alertname: DuramenCertificateInvalid}
+      - eval_time: 18m
+        alertname: DuramenCertificateInvalid
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: a, check: certificates}
+            exp_annotations:
+              runbook_url: >-
+                https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramencertificateinvalid
+              summary: A TLS certificate on a has expired or cannot be loaded.
+              description: >-
+                New connections can fail. Search the log for "check=certificates" to find the setting.
+
+  - name: DuramenCrashingRepeatedly fires only after its fault has lasted
+    interval: 1m
+    input_series:
+      - series: duramen_recent_crashes{instance="a"}
+        values: 2x4 3x20
+    alert_rule_test:
+      - {eval_time: 4m, alertname: DuramenCrashingRepeatedly}
+      - eval_time: 18m
+        alertname: DuramenCrashingRepeatedly
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: a}
+            exp_annotations:
+              runbook_url: >-
+                https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramencrashingrepeatedly
+              summary: Duramen on a crashes repeatedly.
+              description: >-
+                The process has ended without a shutdown at least 3 times in an hour. Read its previous log.
+
+  - name: DuramenHealthCheckFlapping fires only after its fault has lasted
+    interval: 1m
+    input_series:
+      - series: duramen_health_check_status{check="writes", instance="a"}
+        values: 0 2 0 0 0 2 0 2 0 2 0 2 0 2 0 2 0 2 0
+    alert_rule_test:
+      - {eval_time: 4m, alertname: DuramenHealthCheckFlapping}
+      - eval_time: 18m
+        alertname: DuramenHealthCheckFlapping
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a, check: writes}
+            exp_annotations:
+              runbook_url: >-
+                https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramenhealthcheckflapping
+              summary: The health check "writes" on a fails intermittently.
+              description: >-
+                Each failure is too short for the alert of the check. The log has the causes.
+
+  - name: DuramenRoleMissing fires only after its fault has lasted
+    interval: 1m
+    input_series:
+      - series: duramen_ring_members{role="compactor", state="ACTIVE"}
+        values: 1x4 0x20
+    alert_rule_test:
+      - {eval_time: 14m, alertname: DuramenRoleMissing}
+      - eval_time: 18m
+        alertname: DuramenRoleMissing
+        exp_alerts:
+          - exp_labels: {severity: warning, role: compactor}
+            exp_annotations:
+              runbook_url: >-
+                https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramenrolemissing
+              summary: The cluster has no running compactor.
+              description: >-
+                Start an instance with this role.
+
+  - name: DuramenFilesDiffer fires only after its fault has lasted
+    interval: 1m
+    input_series:
+      - series: duramen_limits_overrides_hash{job="d", instance="a"}
+        values: 1x25
+      - series: duramen_limits_overrides_hash{job="d", instance="b"}
+        values: 1x4 2x20
+    alert_rule_test:
+      - {eval_time: 14m, alertname: DuramenFilesDiffer}
+      - eval_time: 18m
+        alertname: DuramenFilesDiffer
+        exp_alerts:
+          - exp_labels: {severity: warning, job: d}
+            exp_annotations:
+              runbook_url: >-
+                https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramenfilesdiffer
+              summary: Instances use different credentials files or overrides files.
+              description: >-
+                The result of a request depends on the instance that receives it.
+
+  - name: DuramenBucketSlow fires only after its fault has lasted
+    interval: 1m
+    input_series:
+      - series: duramen_health_check_status{check="bucket latency", instance="a"}
+        values: 0x4 1x20
+    alert_rule_test:
+      - {eval_time: 7m, alertname: DuramenBucketSlow}
+      - eval_time: 18m
+        alertname: DuramenBucketSlow
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a, check: bucket latency}
+            exp_annotations:
+              runbook_url: >-
+                https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramenbucketslow
+              summary: The bucket responds slowly to a.
+              description: >-
+                Small requests take more than 2 seconds. Queries of old samples are slow or time out.
+
+  - name: DuramenBucketRequestsFailing fires only after its fault has lasted
+    interval: 1m
+    input_series:
+      - series: duramen_bucket_operation_failures_total{instance="a"}
+        values: 0x4 5+5x20
+      - series: duramen_bucket_operations_total{instance="a"}
+        values: 0+10x25
+    alert_rule_test:
+      - {eval_time: 13m, alertname: DuramenBucketRequestsFailing}
+      - eval_time: 18m
+        alertname: DuramenBucketRequestsFailing
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a}
+            exp_annotations:
+              runbook_url: >-
+                https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramenbucketrequestsfailing
+              summary: More than 10% of the bucket requests of a fail.
+              description: >-
+                The bucket fails intermittently, or denies access to some objects. The log has the errors.
+
+  - name: DuramenDiskCacheFailing fires only after its fault has lasted
+    interval: 1m
+    input_series:
+      - series: duramen_cache_disk_failures_total{instance="a"}
+        values: 0x4 5+5x20
+    alert_rule_test:
+      - {eval_time: 14m, alertname: DuramenDiskCacheFailing}
+      - eval_time: 18m
+        alertname: DuramenDiskCacheFailing
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a}
+            exp_annotations:
+              runbook_url: >-
+                https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramendiskcachefailing
+              summary: The disk cache of a fails.
+              description: >-
+                Queries read from the bucket instead, which is slower and costs more. The log has the error.
+
+  - name: DuramenCompactionDisabled fires only after its fault has lasted
+    interval: 1m
+    input_series:
+      - series: duramen_compactor_oldest_uncompacted_range_age_seconds{instance="a"}
+        values: 0x4 5+60x20
+      - series: duramen_compactor_interval_seconds{instance="a"}
+        values: 0x25
+    alert_rule_test:
+      - {eval_time: 6m, alertname: DuramenCompactionDisabled}
+      - eval_time: 18m
+        alertname: DuramenCompactionDisabled
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a}
+            exp_annotations:
+              runbook_url: >-
+                https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramencompactiondisabled
+              summary: Blocks are due for compaction, but the compactor on a is disabled.
+              description: >-
+                Queries become slower, and retention is not applied. Check whether a migration has ended.
+
+  - name: DuramenCompactionFailing fires only after its fault has lasted
+    interval: 1m
+    input_series:
+      - series: duramen_compactor_failing_jobs{instance="a"}
+        values: 0x4 1x20
+      - series: duramen_compactor_failing_tenants{instance="a"}
+        values: 1x25
+      - series: duramen_compactor_scan_failures_total{instance="a"} # One failed scan does not count.
+        values: 0 1x24
+    alert_rule_test:
+      - {eval_time: 7m, alertname: DuramenCompactionFailing}
+      - eval_time: 18m
+        alertname: DuramenCompactionFailing
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a}
+            exp_annotations:
+              runbook_url: >-
+                https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramencompactionfailing
+              summary: Compaction on a fails repeatedly.
+              description: >-
+                Query results stay correct. Check /compactor for the tenants and the last error.
+
+  - name: DuramenTracesNotExported fires only after its fault has lasted
+    interval: 1m
+    input_series:
+      - series: duramen_tracing_dropped_spans_total{reason="export_failed", instance="a"}
+        values: 0x4 5+5x20
+    alert_rule_test:
+      - {eval_time: 14m, alertname: DuramenTracesNotExported}
+      - eval_time: 18m
+        alertname: DuramenTracesNotExported
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a, reason: export_failed}
+            exp_annotations:
+              runbook_url: >-
+                https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramentracesnotexported
+              summary: Duramen on a cannot export traces.
+              description: >-
+                The collector is unreachable or rejects spans. Samples and queries are not affected.
+
   - name: an instance that stays down fires an alert
     interval: 1m
     input_series:

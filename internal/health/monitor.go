@@ -71,16 +71,6 @@ func NewMonitor(checks []Check, log *slog.Logger) *Monitor {
 // checks, so a slow check cannot delay a scrape.
 func (m *Monitor) Collector() prometheus.Collector { return m.status }
 
-// Latest returns the last result of each check that has had one other than Pending. It runs no checks.
-func (m *Monitor) Latest() (results []Result) {
-	for _, c := range m.checkers {
-		if r := c.lastResult(); r.State != "" {
-			results = append(results, r)
-		}
-	}
-	return results
-}
-
 // Run runs the checks in the background until ctx is done.
 func (m *Monitor) Run(ctx context.Context) error {
 	var loops sync.WaitGroup

@@ -53,20 +53,23 @@ const highPercent, criticalPercent = 72, 80
 // The live memory is known only after a garbage collection, and it can double until the next one. Code that
 // allocates much lasting memory therefore reports it with Add.
 type Gauge struct {
+	// Usage is ReadUsage by default. A simulation may replace it before the first use.
+	Usage func() Usage
+
 	limit       Limit
 	collections atomic.Uint64 // at the latest reading
 	added       atomic.Int64  // since that collection
 }
 
 // NewGauge returns a Gauge for the given limit.
-func NewGauge(limit Limit) *Gauge { return &Gauge{limit: limit} }
+func NewGauge(limit Limit) *Gauge { return &Gauge{Usage: ReadUsage, limit: limit} }
 
 // Add counts bytes as live until the next garbage collection.
 func (g *Gauge) Add(bytes int64) { g.added.Add(bytes) }
 
 // Pressure returns the current pressure. It ignores garbage, which fills the memory of every busy
 // process. It returns NoPressure if the limit is only assumed.
-func (g *Gauge) Pressure() Pressure { return g.pressureOf(ReadUsage()) }
+func (g *Gauge) Pressure() Pressure { return g.pressureOf(g.Usage()) }
 
 func (g *Gauge) pressureOf(u Usage) Pressure {
 	if g.collections.Swap(u.Collections) != u.Collections {

@@ -41,6 +41,7 @@ type cluster struct {
 
 	bucket      bucket.Bucket
 	bucketDown  atomic.Bool
+	bucketDelay atomic.Int64 // in nanoseconds
 	uploadsDown atomic.Bool
 	// lostResponses makes each put of the membership record fail after it has taken effect.
 	lostResponses atomic.Bool

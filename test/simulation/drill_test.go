@@ -26,8 +26,8 @@ import (
 	"github.com/duramendb/duramen/ring"
 )
 
-// TestFaultDrillLostZone is the case of the application's fault drill that needs a cluster. A cluster does
-// not monitor itself, so the bundled alerts are evaluated outside.
+// TestFaultDrillLostZone is the case of the application's fault drill that needs a cluster. The bundled
+// alerts are evaluated outside, as Prometheus does.
 func TestFaultDrillLostZone(t *testing.T) {
 	const alertLimit = 10 * time.Minute
 	simulate(t, func(w *world) {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/duramendb/duramen/cmd/duramen/app"
 	"github.com/duramendb/duramen/ingester/membership/recordstore"
+	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/ruler/alertmanager/delivery"
 	"github.com/duramendb/duramen/test/faultbucket"
 )
@@ -26,8 +27,10 @@ type member struct {
 	boots    int
 	// standalone runs the member as a single node.
 	standalone bool
+	extraFlags []string
 
 	bucketDown atomic.Bool             // for this member only
+	liveBytes  atomic.Int64            // of the memory
 	skew       atomic.Int64            // of the wall clock, in nanoseconds
 	process    atomic.Pointer[process] // nil while the member is down
 }
@@ -53,7 +56,7 @@ func (m *member) flags() []string {
 		flags = append(flags, "-ring.instance-id="+m.id, "-ring.instance-zone="+m.zone,
 			"-memberlist.join="+m.cluster.name, "-memberlist.advertise-address="+m.ip, "-ring.marker-dir="+m.tmp)
 	}
-	return slices.Concat(flags, m.cluster.flags)
+	return slices.Concat(flags, m.cluster.flags, m.extraFlags)
 }
 
 // launch starts a process, and does not wait for it. It returns the error of a refused start.
@@ -105,7 +108,8 @@ func (m *member) host(p *process) app.Host {
 		Dial:        p.network.Dial,
 		Gossip:      p.network.Gossip(gossipPort),
 		LookupIP:    c.network.LookupIP,
-		Bucket:      faultbucket.New(c.t, c.bucket, outages).AllowUnusedPlans(),
+		Bucket:      faultbucket.New(c.t, c.bucket, outages).AllowUnusedPlans().WithDelay(&c.bucketDelay),
+		MemoryUsage: func() memory.Usage { return memory.Usage{Held: m.liveBytes.Load(), Live: m.liveBytes.Load()} },
 		VolumeSpace: func(string) (free, size int64, err error) { return 50 << 30, 100 << 30, nil },
 		SyncVolume:  p.volume.sync,
 		Notify: func(_ context.Context, n delivery.Message, _ delivery.Firewall, _ func(int64) error) delivery.Result {

@@ -22,9 +22,9 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/duramendb/duramen/admin"
-	"github.com/duramendb/duramen/admin/selfmonitoring"
 	"github.com/duramendb/duramen/admin/usageseries"
 	"github.com/duramendb/duramen/chunkstore/backup"
+	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/bucket/backend"
 	"github.com/duramendb/duramen/chunkstore/bucket/identity"
 	"github.com/duramendb/duramen/chunkstore/bucketstore"
@@ -128,9 +128,10 @@ type App struct {
 	ruler              *ruler.Ruler
 	rulerCluster       *rulercluster.Cluster
 	pushgateway        *pushgateway.Gateway
-	recentMetrics      *selfmonitoring.Recent
 	usageRecorder      *usageseries.Recorder
 	tenantAlerts       map[string]bool // names of the built-in alerts that a tenant may see
+	recentMetrics      alertInputs
+	bucketLatency      bucket.LatencyCheck
 	reconciler         *reconcile.Reconciler
 	storeGatewayClient *storegateway.Client
 	storeGatewayServer *storegateway.Server
@@ -139,6 +140,7 @@ type App struct {
 	members       *memberrpc.Node // standalone until buildPeers replaces it
 	admin         *admin.API
 	monitor       *health.Monitor
+	crashes       atomic.Pointer[datadir.Crashes]
 	healthMetrics *prometheus.Registry // holds only the metrics of monitor, so gathering it cannot block
 
 	// These fields are set only in a cluster, except that peers also connects to static
@@ -235,7 +237,9 @@ func (a *App) Run(ctx context.Context) error {
 	err := a.start(ctx)
 	switch {
 	case err == nil:
-		err = a.wait(ctx)
+		if err = a.wait(ctx); err == nil {
+			a.dataDir.MarkShutdown(a.log)
+		}
 	case ctx.Err() != nil:
 		a.log.Info("shutdown requested during startup", "reason", context.Cause(ctx))
 		err = nil
@@ -252,6 +256,7 @@ func (a *App) start(ctx context.Context) error {
 		}
 		a.log.Debug("component started", "component_name", c.name, "duration", time.Since(began))
 	}
+	a.crashes.Store(new(a.dataDir.MarkRunning(a.now(), a.log)))
 	a.started.Store(true)
 	a.log.Info("ready", "address", a.http.Address(), "duration", time.Since(a.startTime))
 	return nil

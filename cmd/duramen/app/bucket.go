@@ -92,11 +92,15 @@ func (a *App) checkBucket(ctx context.Context) error {
 // expected ID. If this process updates the tenants' block lists (manifests), it also tests that the
 // bucket supports conditional writes.
 func (a *App) verifyBucket(ctx context.Context) error {
-	err := a.guardedBucket.Verify(ctx)
-	if err == nil && a.writesManifests() {
-		err = a.bucket.Probe(ctx)
+	began := time.Now()
+	if err := a.guardedBucket.Verify(ctx); err != nil {
+		return err
 	}
-	return err
+	a.bucketLatency.Observe(time.Since(began))
+	if !a.writesManifests() {
+		return nil
+	}
+	return a.bucket.Probe(ctx)
 }
 
 // bucketIdentity returns the configuration of the check that detects a wrong or replaced bucket by

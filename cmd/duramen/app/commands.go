@@ -8,8 +8,10 @@ import (
 	"log/slog"
 	"runtime"
 	"strings"
+	"time"
 
 	"github.com/duramendb/duramen/chunkstore/bucket/backend"
+	"github.com/duramendb/duramen/internal/health"
 	"github.com/duramendb/duramen/internal/httpserver"
 	"github.com/duramendb/duramen/internal/settings"
 	"github.com/duramendb/duramen/internal/version"
@@ -50,6 +52,12 @@ func checkConfig(cfg Config, stdout io.Writer) error {
 	notifyFiles := settings.InSection("ruler",
 		errors.Join(cfg.Ruler.Notify.CheckFiles(), cfg.Ruler.Alertmanager.CheckFiles()))
 	if err := errors.Join(cfg.checkFiles(), ruleFiles, notifyFiles); err != nil {
+		return err
+	}
+
+	if _, err := cfg.checkCertificates(time.Now()); health.StateOf(err) == health.Warning {
+		log.Warn("a TLS certificate expires soon", "err", err)
+	} else if err != nil {
 		return err
 	}
 

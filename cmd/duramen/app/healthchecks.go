@@ -29,6 +29,7 @@ func (a *App) healthChecks() []health.Check {
 		{Name: "startup", Run: a.checkStartup},
 		{Name: "file descriptors", Run: checkDescriptors},
 		{Name: "memory pressure", Run: a.checkMemoryPressure},
+		a.certificateCheck(),
 	}
 	for _, c := range a.components {
 		add := func(name string, check func() error) {
@@ -46,6 +47,7 @@ func (a *App) healthChecks() []health.Check {
 
 		switch c.name {
 		case "bucket":
+			checks = append(checks, health.Check{Name: "bucket latency", Run: c.whileRunning(a.checkBucketLatency)})
 			if a.writesManifests() {
 				run := bucket.NewWriteCheck(a.guardedBucket).Run
 				checks = append(checks, health.Check{Name: "bucket writes", Run: c.whileRunning(run)})
@@ -136,3 +138,7 @@ func (a *App) checkLimits(ctx context.Context) error { return a.limits.Check(ctx
 func (a *App) checkIngester(ctx context.Context) error { return a.ingester.Check(ctx) }
 
 func (a *App) checkMetricUsage(context.Context) error { return a.usage.Check() }
+
+func (a *App) checkBucketLatency(ctx context.Context) error {
+	return health.AsWarning(a.bucketLatency.Run(ctx, a.bucket))
+}

@@ -10,6 +10,7 @@ import (
 	"github.com/hashicorp/memberlist"
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
+	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/ruler/alertmanager"
 )
 
@@ -20,6 +21,8 @@ type Host struct {
 	Now func() time.Time
 	// BootID identifies the current boot of the machine.
 	BootID string
+	// MemoryUsage reports the memory of the process.
+	MemoryUsage func() memory.Usage
 
 	// Listen opens the HTTP and gRPC ports, and Dial connects to the gRPC ports of other members.
 	Listen func(ctx context.Context, network, address string) (net.Listener, error)

@@ -66,6 +66,9 @@ func (c *Config) validateFormerMemoryLimit() error {
 func buildMemoryPlan(a *App) (*service.Service, error) {
 	a.memory = a.cfg.memoryPlan()
 	a.pressure = memory.NewGauge(a.memory.Limit)
+	if a.host.MemoryUsage != nil {
+		a.pressure.Usage = a.host.MemoryUsage
+	}
 	a.memory.Log(a.logger("memory"))
 	return nil, nil
 }
@@ -81,7 +84,7 @@ func (a *App) checkMemoryPressure(context.Context) error {
 		return nil
 	}
 	return health.AsWarning(fmt.Errorf("%s of the memory limit of %s (%s) are in use, so new series and large "+
-		"queries are rejected; add memory, or lower the series limits", unitfmt.Bytes(memory.ReadUsage().Live),
+		"queries are rejected; add memory, or lower the series limits", unitfmt.Bytes(a.pressure.Usage().Live),
 		unitfmt.Bytes(limit.Bytes), limit.Source))
 }
 

@@ -67,7 +67,7 @@ type rulerStore struct {
 	*querier.Querier
 	*ruleresults.Writer
 
-	recent     *selfmonitoring.Recent // nil without self-monitoring
+	recent     alertInputs // nil without self-monitoring
 	ownCommits *selfmonitoring.CommitGate
 }
 

@@ -8,11 +8,11 @@ import (
 	"time"
 
 	"github.com/prometheus/prometheus/model/rulefmt"
+	"github.com/prometheus/prometheus/promql"
 	"github.com/prometheus/prometheus/rules"
 
 	"github.com/duramendb/duramen/admin/selfmonitoring"
 	alerts "github.com/duramendb/duramen/deploy/prometheus"
-	"github.com/duramendb/duramen/internal/health"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/tenant"
 )
@@ -20,14 +20,18 @@ import (
 // selfMonitoringConfig configures how Duramen stores the metrics about itself. It is the
 // own_metrics section of the configuration file.
 type selfMonitoringConfig struct {
-	Enabled bool `yaml:"enabled"`
+	Enabled       bool `yaml:"enabled"`
+	ClusterAlerts bool `yaml:"cluster_alerts"`
 }
 
 func (c *selfMonitoringConfig) RegisterFlags(f *flag.FlagSet) {
 	f.BoolVar(&c.Enabled, "own-metrics.enabled", true,
 		"Enable self-monitoring in the tenant "+tenant.System+". Duramen records the usage of all tenants every "+
 			"minute, and evaluates its built-in alerts. A single node also stores its own metrics every 15 seconds. "+
-			"In a cluster, each ruler alerts on its own health checks. Also scrape the instances with Prometheus.")
+			"Also scrape the instances with Prometheus, which can report a complete outage.")
+	f.BoolVar(&c.ClusterAlerts, "own-metrics.cluster-alerts", true,
+		"In a cluster, evaluate the bundled alerts on the metrics of all members. Disable it on all members if "+
+			"your Prometheus evaluates the same alerts, and you get each notification twice.")
 }
 
 func (c *selfMonitoringConfig) Validate() error { return nil }
@@ -42,41 +46,54 @@ func buildSelfMonitoring(a *App) (*service.Service, error) {
 	return selfmonitoring.New(a.reg, a.distributor, a.instanceLabel, a.logger("own metrics"), a.reg), nil
 }
 
-// buildHealthAlerts builds the service with which a ruler in a cluster alerts on its own health checks. It sends
-// nothing to external Alertmanagers, whose users evaluate the bundled alerts in their own Prometheus.
-func buildHealthAlerts(a *App) (*service.Service, error) {
-	return service.NewService("health alerts", service.Phases{Running: func(ctx context.Context) error {
-		var state selfmonitoring.HealthAlerts
-		for range service.Ticks(ctx, service.Schedule{Interval: health.Period}) {
-			if len(a.alertmanagers(tenant.System)) == 0 {
-				a.notifier.Notify(tenant.System, "", state.Update(a.instanceID, a.monitor.Latest(), a.now())...)
-			}
-		}
-		return ctx.Err()
-	}}), nil
+// evaluatesBundledAlerts reports whether this process keeps the metrics for the alerts in alerts.yml.
+func (c *Config) evaluatesBundledAlerts() bool {
+	if c.clustered() {
+		return c.OwnMetrics.Enabled && c.OwnMetrics.ClusterAlerts
+	}
+	return c.selfMonitoring()
+}
+
+func (c *Config) bundledAlerts() ([]rulefmt.RuleGroup, error) {
+	if c.clustered() {
+		return alerts.ClusterAlerts()
+	}
+	return alerts.SelfMonitoringAlerts()
+}
+
+// alertInputs evaluates the expressions of the bundled alerts from memory.
+type alertInputs interface {
+	Covers(expr string, at time.Time) bool
+	Query(ctx context.Context, expr string, at time.Time) (promql.Vector, error)
 }
 
 // builtInAlerts returns the rule groups of the system tenant.
 func (a *App) builtInAlerts() ([]rulefmt.RuleGroup, error) {
 	onUsage, err := alerts.UsageAlerts()
-	if err != nil || !a.cfg.selfMonitoring() {
+	if err != nil || !a.cfg.evaluatesBundledAlerts() {
 		return onUsage, err
 	}
-	groups, err := alerts.SelfMonitoringAlerts()
+	groups, err := a.cfg.bundledAlerts()
 	return append(groups, onUsage...), err
 }
 
 // buildRecentMetrics builds the in-memory store from which the built-in alerts read their input
 // series.
 func buildRecentMetrics(a *App) (*service.Service, error) {
-	groups, err := alerts.SelfMonitoringAlerts()
+	groups, err := a.cfg.bundledAlerts()
 	if err != nil {
 		return nil, err
 	}
-	if a.recentMetrics, err = selfmonitoring.NewRecent(groups); err != nil {
+	recent, err := selfmonitoring.NewRecent(groups)
+	if err != nil {
 		return nil, err
 	}
-	return a.recentMetrics.Service(a.reg, a.healthMetrics, a.instanceLabel, a.logger("own metrics")), nil
+	a.recentMetrics = recent
+	if a.cfg.clustered() {
+		recent.Serve(a.members)
+		a.recentMetrics = selfmonitoring.NewCluster(recent, a.members, a.now)
+	}
+	return recent.Service(a.reg, a.healthMetrics, a.instanceLabel, a.logger("own metrics")), nil
 }
 
 // firingBuiltInAlerts returns the names of the self-monitoring alerts that are firing. It omits
@@ -100,8 +117,11 @@ func (a *App) firingBuiltInAlerts() (names []string) {
 
 // instanceLabel returns the host:port of the HTTP server, which Prometheus would use as the
 // instance label of this process. A wildcard host is replaced with the host name, so that the
-// metrics of different nodes stay distinct if they are combined later.
+// metrics of different nodes stay distinct if they are combined later. A cluster member uses its instance ID.
 func (a *App) instanceLabel() string {
+	if a.cfg.clustered() {
+		return a.instanceID
+	}
 	host, port, _ := net.SplitHostPort(a.http.Address()) // The server is already listening.
 	if name, err := os.Hostname(); err == nil && net.ParseIP(host).IsUnspecified() {
 		host = name

@@ -102,7 +102,7 @@ func TestComponentOrderOfEachTarget(t *testing.T) {
 	require.Equal(t,
 		"bucket, manifests, disk, ring, peers, shared bucket, reconciler, ingester, ha voter, "+
 			"compactor, store, fan-out, metric usage, querier, replicator, ha pairs, "+
-			"distributor, rules, built-in alertmanager, notifier, health alerts, "+
+			"distributor, rules, built-in alertmanager, notifier, recent metrics, "+
 			"ruler, pushgateway, store gateway, grpc server, membership, ingester membership, "+
 			"notification drain, peer manifests, usage series",
 		names("-memberlist.join=a:1", "-own-metrics.enabled"))

@@ -25,6 +25,7 @@ import (
 	"github.com/duramendb/duramen/ingester"
 	"github.com/duramendb/duramen/ingester/membership"
 	"github.com/duramendb/duramen/internal/datadir"
+	"github.com/duramendb/duramen/internal/gaugefunc"
 	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/internal/tracing"
@@ -109,8 +110,7 @@ func wiring(cfg Config) []component {
 		{"rules", queries, buildRules, (*App).checkRules},
 		{"built-in alertmanager", rules, buildAlertmanager, (*App).checkAlertmanager},
 		{"notifier", queries, buildNotifier, nil},
-		{"recent metrics", rules && cfg.selfMonitoring(), buildRecentMetrics, nil},
-		{"health alerts", rules && clustered && cfg.OwnMetrics.Enabled, buildHealthAlerts, nil},
+		{"recent metrics", (rules || clustered) && cfg.evaluatesBundledAlerts(), buildRecentMetrics, nil},
 		{"ruler", rules, buildRuler, nil},
 		{"pushgateway", rules, buildPushgateway, nil},
 		{"store gateway", gateway, buildStoreGatewayServer, nil},
@@ -130,6 +130,12 @@ func buildDataDir(a *App) (_ *service.Service, err error) {
 		return nil, err
 	}
 	a.onClose(a.dataDir.Close)
+
+	a.crashes.Store(new(datadir.Crashes))
+	gaugefunc.Register(a.reg, prometheus.GaugeOpts{
+		Name: "duramen_recent_crashes",
+		Help: "Number of times in the last hour that this instance started after it had ended without a shutdown.",
+	}, func() float64 { return float64(len(a.crashes.Load().Recent(a.now()))) })
 	return nil, nil
 }
 

@@ -117,7 +117,7 @@ func TestSelfMonitoringNotifiesWithoutStorage(t *testing.T) {
 		members     []cluster.Member
 	}{
 		{"single node", "DuramenBucketUnavailable", threeZones()[:1]},
-		{"cluster", "DuramenHealthCheckFailing", threeZones()},
+		{"cluster", "DuramenBucketUnavailable", threeZones()},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
