@@ -24,8 +24,8 @@ func (c *Config) certificateSources() ([]tlsfiles.Source, error) {
 			c.GRPCClient.TLS.Sources("grpc_client.tls."))
 	}
 	if s3 := c.Bucket.S3; c.Bucket.Backend == backend.S3 && !s3.Insecure {
-		client := tlsfiles.ClientConfig{CertFile: s3.TLSCertFile, CAFile: s3.TLSCAFile}
-		sources = append(sources, client.Sources("bucket.s3.tls_")...)
+		// tls_ca_file only adds to the system's CAs, so its expiry proves no fault.
+		sources = append(sources, tlsfiles.Source{Setting: "bucket.s3.tls_cert_file", Path: s3.TLSCertFile})
 	}
 	return sources, err
 }
