@@ -234,15 +234,19 @@ func (a *App) onClose(fn func() error) { a.closers = append(a.closers, fn) }
 // Run starts all components, waits until ctx is done or a component fails, and then stops them. It
 // returns nil after a clean shutdown, even if ctx was canceled during startup.
 func (a *App) Run(ctx context.Context) error {
+	a.crashes.Store(new(a.dataDir.MarkRunning(a.now(), a.log)))
 	err := a.start(ctx)
+	crashed := false // A refused start reports its own error.
 	switch {
 	case err == nil:
-		if err = a.wait(ctx); err == nil {
-			a.dataDir.MarkShutdown(a.log)
-		}
+		err = a.wait(ctx)
+		crashed = err != nil
 	case ctx.Err() != nil:
 		a.log.Info("shutdown requested during startup", "reason", context.Cause(ctx))
 		err = nil
+	}
+	if !crashed {
+		a.dataDir.MarkShutdown(a.log)
 	}
 	return errors.Join(err, a.stop(err))
 }
@@ -256,7 +260,6 @@ func (a *App) start(ctx context.Context) error {
 		}
 		a.log.Debug("component started", "component_name", c.name, "duration", time.Since(began))
 	}
-	a.crashes.Store(new(a.dataDir.MarkRunning(a.now(), a.log)))
 	a.started.Store(true)
 	a.log.Info("ready", "address", a.http.Address(), "duration", time.Since(a.startTime))
 	return nil
