@@ -147,14 +147,13 @@ func (c *Compactor) registerGauges(reg prometheus.Registerer) {
 			}
 			return 1
 		})
-	sum("duramen_compactor_failing_jobs", "Number of planned compaction jobs whose last attempt failed.",
-		nil, func(t *tenantState) (n int) {
-			for i := range t.jobs {
-				if f := t.failures[failureKey{job: t.jobs[i].ID}]; f != nil && f.count > 0 {
-					n++
-				}
+	sum("duramen_compactor_stuck_tenants", "Number of tenants with a failing compaction job, or whose last two "+
+		"scans failed. Rollup jobs do not count.",
+		nil, func(t *tenantState) int {
+			if t.stuck() {
+				return 1
 			}
-			return n
+			return 0
 		})
 	sum("duramen_compactor_pending_jobs", "Number of planned compaction jobs, including running jobs and jobs "+
 		"waiting for a retry.", nil, func(t *tenantState) int { return len(t.jobs) })
@@ -205,4 +204,15 @@ func (t *tenantState) lag(now time.Time) (lag time.Duration) {
 		lag = max(lag, now.Sub(t.failedAt))
 	}
 	return lag
+}
+
+// stuck reports whether the tenant's compaction keeps failing. The caller must hold Compactor.mu.
+func (t *tenantState) stuck() bool {
+	for i := range t.jobs {
+		f := t.failures[failureKey{job: t.jobs[i].ID}]
+		if f != nil && f.count > 0 && t.jobs[i].Kind != plan.KindRollup {
+			return true
+		}
+	}
+	return t.sum.skipped[plan.SkipFailed] > 0 || !t.failedAt.IsZero() && t.lastScan.After(t.failedAt)
 }

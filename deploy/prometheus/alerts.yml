@@ -835,8 +835,7 @@ groups:
       # After a bucket outage, a failed job waits up to 10 minutes for its retry.
       - alert: DuramenCompactionFailing
         expr: >-
-          duramen_compactor_failing_jobs
-          + duramen_compactor_failing_tenants * (increase(duramen_compactor_scan_failures_total[8m]) > bool 1.5) > 0
+          duramen_compactor_stuck_tenants > 0
           unless ignoring (check) max_over_time(duramen_health_check_status{check=~"bucket|bucket writes"}[12m]) > 0
         for: 3m
         labels: {severity: warning}

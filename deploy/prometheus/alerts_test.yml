@@ -212,12 +212,8 @@ tests:
   - name: DuramenCompactionFailing fires only after its fault has lasted
     interval: 1m
     input_series:
-      - series: duramen_compactor_failing_jobs{instance="a"}
+      - series: duramen_compactor_stuck_tenants{instance="a"}
         values: 0x4 1x20
-      - series: duramen_compactor_failing_tenants{instance="a"}
-        values: 1x25
-      - series: duramen_compactor_scan_failures_total{instance="a"} # One failed scan does not count.
-        values: 0 1x24
     alert_rule_test:
       - {eval_time: 7m, alertname: DuramenCompactionFailing}
       - eval_time: 18m
