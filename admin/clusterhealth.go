@@ -90,7 +90,14 @@ func (a *API) ServeCluster(w http.ResponseWriter, r *http.Request) {
 
 	cluster.addFailingChecks()
 	cluster.addUnprotectedMembers()
-	cluster.addFiringAlerts(a.proc.FiringAlerts())
+	var firing []string
+	for _, m := range cluster.Members {
+		if m.Health != nil {
+			firing = append(firing, m.Health.FiringAlerts...)
+		}
+	}
+	slices.Sort(firing)
+	cluster.addFiringAlerts(slices.Compact(firing))
 	errkind.WriteJSON(w, http.StatusOK, cluster)
 }
 

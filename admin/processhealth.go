@@ -53,6 +53,8 @@ type ProcessHealth struct {
 	RejectsWrites string `json:"rejects_writes,omitempty"`
 	// RequiresTokens is true if the instance has a credentials file.
 	RequiresTokens bool `json:"requires_tokens,omitempty"`
+	// FiringAlerts holds the names of the bundled alerts that fire, if this instance evaluates them.
+	FiringAlerts []string `json:"firing_alerts,omitempty"`
 	// RingVersion identifies the instance's membership record and placement.
 	RingVersion string `json:"ring_version,omitempty"`
 }
@@ -73,6 +75,7 @@ func (a *API) reportHealth(ctx context.Context, params url.Values) (ProcessHealt
 	used := memory.ReadUsage()
 	h.MemoryLive, h.MemoryHeld, h.MemoryLimit = used.Live, used.Held, a.proc.MemoryLimit
 	h.Checks = a.checks.get(ctx, a.proc.Monitor.CheckAll)
+	h.FiringAlerts = a.proc.FiringAlerts()
 
 	// On a single node, the writes check covers the ingester.
 	localWrites := CheckWrites

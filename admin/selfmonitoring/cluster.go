@@ -21,8 +21,11 @@ const (
 	// time relative to the member's clock, so that a wrong clock cannot hide the member's faults.
 	queryMethod memberrpc.Method[report] = "own metrics"
 	// maxReportAge is how long the last report stands for a member that does not respond. Otherwise one failed call
-	// would resolve the member's alerts. The health check "peers" reports a longer absence.
+	// would resolve the member's alerts.
 	maxReportAge = 90 * time.Second
+	// maxSilence is how long a member may send heartbeats without responding, as during a WAL replay. The health
+	// check "peers" reports members without heartbeats.
+	maxSilence = 6 * time.Minute
 )
 
 // report holds the results of one member, by query.
@@ -137,9 +140,24 @@ func (c *Cluster) collect(ctx context.Context, at time.Time) {
 		reports[r.Member] = datedReport{r.Value, at}
 	}
 	for _, m := range missing {
-		if last, ok := c.reports[m.Member]; ok && at.Sub(last.at).Abs() <= maxReportAge {
-			reports[m.Member] = last
+		if m.Unsupported() {
+			continue
 		}
+		last, known := c.reports[m.Member]
+		r := c.members.Ring()
+		member, _ := r.Get(m.Member)
+		switch age := at.Sub(last.at).Abs(); {
+		case known && age <= maxReportAge:
+		case !known || !r.Alive(member, c.now()):
+			last = datedReport{at: at}
+		case age < maxSilence:
+			last.report = nil
+		default:
+			last.report = report{c.queries[0]: {{Value: 2, Labels: labels.FromStrings(
+				model.MetricNameLabel, "duramen_health_check_status", "check", "responds",
+				model.JobLabel, Tenant, model.InstanceLabel, m.Member)}}}
+		}
+		reports[m.Member] = last
 	}
 	c.reports = reports
 }

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"net/url"
+	"strings"
 	"sync"
 	"time"
 
@@ -36,6 +37,9 @@ type Unreachable struct {
 	Zone   string `json:"zone,omitempty"`
 	Reason string `json:"reason"`
 }
+
+// Unsupported reports whether the member responded, but has no handler for the method.
+func (u Unreachable) Unsupported() bool { return strings.HasPrefix(u.Reason, unsupportedPrefix) }
 
 // CallAll calls method concurrently on the ring members that have one of the given roles (see
 // ring.Ring.Recipients), including this instance. Without a ring, it calls only this instance. It waits

@@ -28,6 +28,9 @@ const (
 	grpcService = "duramen.Questions"
 	grpcName    = "Ask"
 
+	// unsupportedPrefix starts the error for an unknown method. Members of all releases send this text.
+	unsupportedPrefix = "this instance does not serve "
+
 	// MaxResponseBytes is far above the size of a response about 10,000 tenants.
 	MaxResponseBytes = 16 << 20
 )
@@ -112,7 +115,7 @@ func (n *Node) serveRemote(ctx context.Context, body []byte) ([]byte, error) {
 func (n *Node) serve(ctx context.Context, method string, params url.Values) ([]byte, error) {
 	handler, ok := n.handlers[method]
 	if !ok {
-		return nil, fmt.Errorf("this instance does not serve %s requests", method)
+		return nil, fmt.Errorf(unsupportedPrefix+"%s requests", method)
 	}
 	value, err := handler(ctx, params)
 	if err != nil {

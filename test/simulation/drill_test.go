@@ -59,6 +59,7 @@ func TestFaultDrillLostZone(t *testing.T) {
 
 		cl.start(c)
 		require.Empty(t, monitor.advance(time.Minute))
+		time.Sleep(2 * time.Minute) // The page also shows the cluster's own alert until its next evaluation.
 		requireHealth(ring.LevelOK, "ok")
 	})
 }

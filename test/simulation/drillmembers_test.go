@@ -161,6 +161,13 @@ func TestFaultDrillMembers(t *testing.T) {
 			d.restartVictim("-limits.overrides-file=" + path)
 			return func() { certtest.Replace(d.t, d.overrides, path) }
 		}},
+		{"DuramenHealthCheckFailing", true, func(d *memberDrill) func() {
+			m := d.members[2]
+			m.stop()
+			m.stuck.Store(true)
+			d.launch(m)
+			return func() { m.stuck.Store(false) }
+		}},
 		{"DuramenZoneDown", true, func(d *memberDrill) func() {
 			d.members[2].kill()
 			return func() { d.start(d.members[2]) }
@@ -175,6 +182,9 @@ func TestFaultDrillMembers(t *testing.T) {
 					d := startMemberDrill(w, single)
 					repair := f.inject(d)
 					detected := d.within15Minutes(func() bool { return slices.Contains(d.notified(), f.alert) })
+					page, err := d.members[0].running().clusterPage()
+					require.NoError(w.t, err)
+					require.Contains(w.t, strings.Join(page.Reasons, "\n"), f.alert)
 					repair()
 					cleared := d.within15Minutes(func() bool { return len(d.active()) == 0 })
 					require.Equal(w.t, []string{f.alert}, d.notified())

@@ -3,6 +3,7 @@ package simulation
 import (
 	"context"
 	"fmt"
+	"net"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -30,6 +31,7 @@ type member struct {
 	extraFlags []string
 
 	bucketDown atomic.Bool             // for this member only
+	stuck      atomic.Bool             // startup waits before it opens the gRPC port
 	liveBytes  atomic.Int64            // of the memory
 	skew       atomic.Int64            // of the wall clock, in nanoseconds
 	process    atomic.Pointer[process] // nil while the member is down
@@ -101,10 +103,16 @@ func (m *member) host(p *process) app.Host {
 		}
 		return faultbucket.None
 	}
+	listen := func(ctx context.Context, network, address string) (net.Listener, error) {
+		for m.stuck.Load() && strings.HasSuffix(address, grpcPort) && !p.isolated.Load() {
+			time.Sleep(time.Second)
+		}
+		return p.network.Listen(ctx, network, address)
+	}
 	return app.Host{
 		Now:         func() time.Time { return time.Now().Add(time.Duration(m.skew.Load())) },
 		BootID:      fmt.Sprint("boot-", m.boots),
-		Listen:      p.network.Listen,
+		Listen:      listen,
 		Dial:        p.network.Dial,
 		Gossip:      p.network.Gossip(gossipPort),
 		LookupIP:    c.network.LookupIP,

@@ -99,13 +99,13 @@ func buildRecentMetrics(a *App) (*service.Service, error) {
 // firingBuiltInAlerts returns the names of the self-monitoring alerts that are firing. It omits
 // their labels, which may contain tenant IDs.
 func (a *App) firingBuiltInAlerts() (names []string) {
-	if a.ruler == nil || !a.cfg.selfMonitoring() {
+	if a.ruler == nil || a.recentMetrics == nil {
 		return nil
 	}
 	for _, group := range a.ruler.Groups(selfmonitoring.Tenant) {
 		for _, rule := range group.Rules {
 			for _, alert := range rule.Alerts {
-				if a.recentMetrics.Covers(rule.Query, time.Now()) && alert.State == rules.StateFiring.String() {
+				if a.recentMetrics.Covers(rule.Query, a.now()) && alert.State == rules.StateFiring.String() {
 					names = append(names, rule.Name)
 					break
 				}

@@ -148,7 +148,7 @@ func TestSelfMonitoringNotifiesWithoutStorage(t *testing.T) {
 					}
 				}
 				return nil
-			}, 7*time.Minute, time.Second)
+			}, 10*time.Minute, time.Second)
 			t.Logf("the alerts arrived after %s", time.Since(began))
 		})
 	}
