@@ -137,11 +137,12 @@ type App struct {
 	storeGatewayServer *storegateway.Server
 	grpc               *grpcserver.Server
 
-	members       *memberrpc.Node // standalone until buildPeers replaces it
-	admin         *admin.API
-	monitor       *health.Monitor
-	crashes       atomic.Pointer[datadir.Crashes]
-	healthMetrics *prometheus.Registry // holds only the metrics of monitor, so gathering it cannot block
+	members           *memberrpc.Node // standalone until buildPeers replaces it
+	admin             *admin.API
+	monitor           *health.Monitor
+	certificateExpiry *prometheus.GaugeVec
+	crashes           atomic.Pointer[datadir.Crashes]
+	healthMetrics     *prometheus.Registry // holds only the metrics of monitor, so gathering it cannot block
 
 	// These fields are set only in a cluster, except that peers also connects to static
 	// store-gateways.
@@ -199,6 +200,7 @@ func newApp(cfg Config, logOutput io.Writer, env environment) (*App, error) {
 	a := &App{environment: env, cfg: cfg, log: log, level: level, startTime: time.Now()}
 	a.reg.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	registerBuildInfo(a.reg, a.build)
+	a.certificateExpiry = newCertificateExpiry(a.reg)
 	a.healthMetrics = prometheus.NewRegistry()
 
 	a.members = memberrpc.NewStandalone()

@@ -64,18 +64,21 @@ func (c *Config) checkCertificates(now time.Time) (map[string]time.Time, error) 
 // certificateCheck returns the health check of the TLS files. It also loads them, because an incomplete rotation
 // would otherwise stay hidden until the next start fails.
 func (a *App) certificateCheck() health.Check {
-	gauge := promauto.With(a.reg).NewGaugeVec(prometheus.GaugeOpts{
-		Name: "duramen_tls_certificate_expiry_timestamp_seconds",
-		Help: "Unix time at which the certificate of a setting expires. For a set of CAs, this is the latest expiry.",
-	}, []string{"setting"})
 	return health.Check{Name: "certificates", Interval: time.Minute, Run: func(context.Context) error {
 		if err := a.cfg.checkFiles(); err != nil {
 			return err
 		}
 		expiries, err := a.cfg.checkCertificates(a.now())
 		for setting, at := range expiries {
-			gauge.WithLabelValues(setting).Set(float64(at.Unix()))
+			a.certificateExpiry.WithLabelValues(setting).Set(float64(at.Unix()))
 		}
 		return err
 	}}
+}
+
+func newCertificateExpiry(reg prometheus.Registerer) *prometheus.GaugeVec {
+	return promauto.With(reg).NewGaugeVec(prometheus.GaugeOpts{
+		Name: "duramen_tls_certificate_expiry_timestamp_seconds",
+		Help: "Unix time at which the certificate of a setting expires. For a set of CAs, this is the latest expiry.",
+	}, []string{"setting"})
 }
