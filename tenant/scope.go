@@ -60,10 +60,18 @@ func (s Scope) First() string {
 // Name returns the payer, or else the tenant IDs, joined by Separator, for logs and error messages.
 func (s Scope) Name() string { return cmp.Or(s.Payer, strings.Join(s.Tenants, Separator)) }
 
-// SmallestLimit returns the strictest value that a limit has for the tenants, and a tenant with
+// LimitedBy returns the tenants whose query limits apply. The result must not be modified.
+func (s Scope) LimitedBy() []string {
+	if s.Payer == "" {
+		return s.Tenants
+	}
+	return append([]string{s.Payer}, s.Tenants...)
+}
+
+// SmallestLimit returns the strictest value that a limit has for LimitedBy, and a tenant with
 // that value. The value 0 means no limit.
 func (s Scope) SmallestLimit(limitOf func(tenantID string) int) (limit int, tenantID string) {
-	for _, id := range s.Tenants {
+	for _, id := range s.LimitedBy() {
 		if n := limitOf(id); limit == 0 || n > 0 && n < limit {
 			limit, tenantID = n, id
 		}

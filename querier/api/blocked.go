@@ -20,7 +20,7 @@ func (a *API) checkBlockedRequest(r *http.Request, route string) error {
 	if err != nil || !selectingRoutes[route] && route != "query_exemplars" {
 		return nil //nolint:nilerr // The handler reports a missing tenant.
 	}
-	return a.checkBlocked(scope.Tenants, append([]string{r.Form.Get("query")}, r.Form["match[]"]...)...)
+	return a.checkBlocked(scope.LimitedBy(), append([]string{r.Form.Get("query")}, r.Form["match[]"]...)...)
 }
 
 // checkBlocked returns an errkind.Unprocessable error if the blocked_queries of any of the tenants

@@ -75,7 +75,7 @@ func (a *API) federate(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return errkind.Wrap(errkind.Invalid, err)
 	}
-	if err := a.checkBlocked(scope.Tenants, r.Form["match[]"]...); err != nil {
+	if err := a.checkBlocked(scope.LimitedBy(), r.Form["match[]"]...); err != nil {
 		return err
 	}
 	for _, selector := range selectors {

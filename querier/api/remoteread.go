@@ -109,7 +109,7 @@ func (a *API) serveRead(out *readResponse, r *http.Request) error {
 		return err
 	}
 	for i := range req.Queries {
-		if err := a.checkBlocked(scope.Tenants, formatSelectors(req.Queries[i:i+1])); err != nil {
+		if err := a.checkBlocked(scope.LimitedBy(), formatSelectors(req.Queries[i:i+1])); err != nil {
 			return err
 		}
 	}

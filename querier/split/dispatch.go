@@ -84,7 +84,7 @@ func (q *Query) evaluatePieces(ctx context.Context, l *leaf.Leaf, source leaf.So
 func (q *Query) newRequest(l *leaf.Leaf, layouts []tiered.Layout) Request {
 	r := Request{
 		Statement: q.Statement, Tenants: q.Scope.Tenants, Only: ingesterapi.Matchers(q.Scope.Only),
-		Leaf: l.ID(), Pins: map[string]tiered.Pin{}, Restarts: q.restarts,
+		Payer: q.Scope.Payer, Leaf: l.ID(), Pins: map[string]tiered.Pin{}, Restarts: q.restarts,
 	}
 	for i := range layouts {
 		r.Pins[layouts[i].Tenant] = layouts[i].Pin

@@ -41,9 +41,10 @@ type Statement struct {
 type Request struct {
 	Statement
 
-	// Tenants and Only are the tenant.Scope of the query.
+	// Tenants, Only and Payer are the tenant.Scope of the query.
 	Tenants []string              `json:"tenants"`
 	Only    []ingesterapi.Matcher `json:"only,omitempty"`
+	Payer   string                `json:"payer,omitempty"`
 	Pins    map[string]tiered.Pin `json:"pins"`
 	// Leaf is a leaf.Leaf.ID.
 	Leaf  string     `json:"leaf"`
@@ -58,13 +59,14 @@ func (r *Request) Scope() (tenant.Scope, error) {
 	if len(r.Tenants) == 0 || !slices.IsSorted(r.Tenants) {
 		err = errors.New("a piece needs a sorted list of tenants")
 	}
-	for _, id := range r.Tenants {
+	scope := tenant.Scope{Tenants: r.Tenants, Only: only, Payer: r.Payer}
+	for _, id := range scope.LimitedBy() {
 		err = errors.Join(err, tenant.ValidateID(id))
 	}
 	if err != nil {
 		return tenant.Scope{}, errkind.Wrap(errkind.Invalid, err)
 	}
-	return tenant.Scope{Tenants: r.Tenants, Only: only}, nil
+	return scope, nil
 }
 
 // Response is the result of one piece. It is sent with encoding/gob.
