@@ -6,6 +6,7 @@ import (
 
 	"github.com/prometheus/common/model"
 
+	"github.com/duramendb/duramen/ruler/alertmanager/delivery"
 	"github.com/duramendb/duramen/ruler/alertmanager/state"
 	"github.com/duramendb/duramen/tenant"
 )
@@ -75,7 +76,7 @@ func (t *Tenant) deliveryWarning() (err error) {
 		since = c.UpdatedAt
 	}
 	for _, d := range last {
-		if d.Warning != "" && d.At.After(since) {
+		if d.Warning != "" && d.Warning != delivery.ThreadWarning && d.At.After(since) {
 			since, err = d.At, fmt.Errorf("receiver %.100q: %s", d.Receiver, d.Warning)
 		}
 	}

@@ -45,18 +45,25 @@ func containsURL(urls []*url.URL, u *url.URL) bool {
 	return slices.ContainsFunc(urls, func(other *url.URL) bool { return other.String() == u.String() })
 }
 
-// tenantFailures holds the recent failures of one tenant.
+// failureKey separates dropped alerts from failed requests, which a successful retry repairs.
+type failureKey struct {
+	queueKey
+
+	dropped bool
+}
+
+// tenantFailures holds the recent failures of one tenant at one Alertmanager.
 type tenantFailures struct {
 	count   perminute.Counter
 	example string
 }
 
 // recordFailure counts alerts that were dropped or not accepted. The caller must hold n.mu.
-func (n *Notifier) recordFailure(k queueKey, alerts int, cause string) {
-	f := n.failures[k.tenant]
+func (n *Notifier) recordFailure(k failureKey, alerts int, cause string) {
+	f := n.failures[k]
 	if f == nil {
 		f = &tenantFailures{}
-		n.failures[k.tenant] = f
+		n.failures[k] = f
 	}
 	f.count.Add(alerts, time.Now())
 	f.example = origin(k.endpoint.url) + ": " + cause
@@ -69,7 +76,7 @@ func (n *Notifier) drop(k queueKey, reason string, alerts int) {
 	}
 	n.metrics.drop(k.endpoint.dropReason(reason), alerts)
 	if reason != droppedExpired { // An expiry follows failed requests.
-		n.recordFailure(k, alerts, "alerts were dropped with reason "+reason)
+		n.recordFailure(failureKey{queueKey: k, dropped: true}, alerts, "alerts were dropped with reason "+reason)
 	}
 }
 
@@ -78,12 +85,12 @@ func (n *Notifier) Problems(selected tenant.Selection) (problems []tenant.Proble
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	now := time.Now()
-	maps.DeleteFunc(n.failures, func(_ string, f *tenantFailures) bool {
+	maps.DeleteFunc(n.failures, func(_ failureKey, f *tenantFailures) bool {
 		_, last := f.count.Minute(now)
 		return now.Sub(last) > failurePeriod
 	})
-	for id, f := range n.failures {
-		if selected.Has(id) && id != tenant.System {
+	for k, f := range n.failures {
+		if id := k.tenant; selected.Has(id) && id != tenant.System {
 			count, _ := f.count.Minute(now)
 			problems = append(problems, tenant.Problem{
 				Tenant: id, Kind: tenant.FailedNotifications, Reason: "alertmanager", Value: float64(count),

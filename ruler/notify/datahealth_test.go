@@ -7,6 +7,7 @@ import (
 	"net/http/httptest"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -66,4 +67,26 @@ func TestBuiltInAlertsAreCopiedToOwnAlertmanagers(t *testing.T) {
 	problems := n.Problems(tenant.Selection{})
 	require.Len(t, problems, 1)
 	require.Equal(t, "broken", problems[0].Tenant)
+}
+
+func TestSuccessfulRetryEndsTheProblem(t *testing.T) {
+	var up atomic.Bool
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		if !up.Load() {
+			w.WriteHeader(http.StatusServiceUnavailable)
+		}
+	}))
+	defer server.Close()
+	n, err := New(Config{Timeout: time.Minute}, func() string { return "" }, tenantURLs{"a": secret.URLs(server.URL)},
+		nil, slog.New(slog.DiscardHandler), nil)
+	require.NoError(t, err)
+	s := n.Service()
+	require.NoError(t, s.Start(t.Context()))
+
+	n.Notify("a", "", &rules.Alert{Labels: labels.FromStrings("a", "b"), ValidUntil: time.Now().Add(time.Hour)})
+	require.Eventually(t, func() bool { return len(n.Problems(tenant.Selection{})) > 0 }, time.Minute, time.Millisecond)
+	up.Store(true)
+	require.Eventually(t, func() bool { return n.queued() == 0 }, time.Minute, time.Millisecond)
+	require.Empty(t, n.Problems(tenant.Selection{}))
+	require.NoError(t, s.Stop())
 }

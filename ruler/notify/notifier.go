@@ -81,7 +81,7 @@ type Notifier struct {
 	mu       sync.Mutex // never held during a request
 	targets  map[string]*target
 	queues   map[queueKey]*queue // queues with pending notifications or a request in flight
-	failures map[string]*tenantFailures
+	failures map[failureKey]*tenantFailures
 	stopped  bool
 }
 
@@ -123,7 +123,7 @@ func New(
 		lookup:     lookupHost,
 		stopping:   make(chan struct{}),
 		targets:    map[string]*target{},
-		failures:   map[string]*tenantFailures{},
+		failures:   map[failureKey]*tenantFailures{},
 		queues:     map[queueKey]*queue{},
 	}
 	n.connect = func(u *url.URL, address string) (*http.Client, error) {

@@ -112,15 +112,16 @@ func (n *Notifier) sendBatch(ctx context.Context, k queueKey, q *queue) (int, er
 			n.metrics.failures.Inc()
 		}
 		if !errors.Is(err, errUnreachable) {
-			n.recordFailure(k, len(batch), "requests fail; the log of the ruler has the response")
+			n.recordFailure(failureKey{queueKey: k}, len(batch), "requests fail; the log of the ruler has the response")
 		} else if !n.isDefault(k.endpoint.url) { // The health check reports that once for all tenants.
-			n.recordFailure(k, len(batch), "unreachable")
+			n.recordFailure(failureKey{queueKey: k}, len(batch), "unreachable")
 		}
 		q.failing = true
 		q.requeue(batch)
 		return 0, err
 	}
 	q.failing = false
+	delete(n.failures, failureKey{queueKey: k})
 	q.ack(batch)
 	return len(batch), nil
 }

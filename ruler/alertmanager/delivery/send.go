@@ -57,6 +57,9 @@ type Message struct {
 	ReceiverData []byte // from the previous Result for the same group and integration
 }
 
+// ThreadWarning is the only Result.Warning after which the receiver is known to have the whole message.
+const ThreadWarning = "the thread is not continued, because the thread ID is invalid or too long"
+
 // Result is the outcome of one attempt. Its texts are redacted, are valid UTF-8, and have at most 300 characters.
 type Result struct {
 	Err        error // nil if the notification was delivered
@@ -82,6 +85,8 @@ type attempt struct {
 	measured  time.Duration // spent on templates and errors
 	signing   time.Duration // estimate for each connection
 	redirects redirectWatch
+
+	lostThread bool
 }
 
 // Send makes one attempt to deliver m. It closes its connections before it returns. The firewall does not
@@ -129,7 +134,9 @@ func send(
 	result.ReceiverData = a.saveStore(store)
 	if a.warning != "" {
 		result.Warning = a.secrets.redact(a.warning)
-		result.Summary = "the notification was sent, but a template or a thread failed, or the response was unusual"
+		result.Summary = "the notification was sent, but a template failed, or the response was unusual"
+	} else if a.lostThread {
+		result.Warning, result.Summary = ThreadWarning, ThreadWarning
 	}
 	return result
 }
@@ -267,7 +274,7 @@ func (a *attempt) loadStore() *nflog.Store {
 	}
 	var values map[string]string
 	if len(a.ReceiverData) > MaxReceiverDataBytes || json.Unmarshal(a.ReceiverData, &values) != nil {
-		a.warn("started a new thread, because the stored thread ID is invalid")
+		a.lostThread = true
 		return store
 	}
 	for key, value := range values {
@@ -288,7 +295,7 @@ func (a *attempt) saveStore(store *nflog.Store) []byte {
 	}
 	data, err := json.Marshal(values)
 	if err != nil || len(data) > MaxReceiverDataBytes {
-		a.warn("the receiver's thread ID exceeds the limit of %d bytes", MaxReceiverDataBytes)
+		a.lostThread = true
 		return nil
 	}
 	return data

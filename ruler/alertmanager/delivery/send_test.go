@@ -232,7 +232,7 @@ func TestSlackThreads(t *testing.T) {
 	})
 	result := s.send(t, s.message(t, "slack", settings))
 	require.Empty(t, result.ReceiverData)
-	require.Contains(t, result.Warning, "thread ID")
+	require.Equal(t, ThreadWarning, result.Warning)
 }
 
 func TestRateLimitIsRetried(t *testing.T) {
