@@ -45,12 +45,11 @@ func (a *API) ObserveDataHealth(
 		o.Reports = append(o.Reports, response.Value)
 	}
 	if r := a.proc.Members.Ring(); r != nil {
-		// Rulers serve the Pushgateway API.
-		for _, m := range slices.Concat(r.Members(ring.RoleDistributor), r.Members(ring.RoleRuler)) {
-			if slices.ContainsFunc(missing, func(u memberrpc.Unreachable) bool { return u.Member == m.ID }) {
-				o.Complete = false
-			}
+		isMissing := func(m ring.Member) bool {
+			return slices.ContainsFunc(missing, func(u memberrpc.Unreachable) bool { return u.Member == m.ID })
 		}
+		o.Complete = o.Complete && !slices.ContainsFunc(r.Members(ring.RoleDistributor), isMissing)
+		o.RulerMissing = slices.ContainsFunc(r.Members(ring.RoleRuler), isMissing)
 	}
 	return o, missing
 }
@@ -102,6 +101,9 @@ func (a *API) DataHealth(ctx context.Context, r *http.Request, tenantID string) 
 	for _, report := range o.Reports { // While the ownership moves, two rulers can report.
 		if len(report.History) > len(history) {
 			history = report.History
+		}
+		if len(report.FailedRuns) > 0 {
+			o.FailedRuns = map[string]map[string]datahealth.FailedRuns{tenantID: report.FailedRuns}
 		}
 		h.Alerts = append(h.Alerts, report.Alerts...)
 	}

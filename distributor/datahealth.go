@@ -48,6 +48,7 @@ func describeResult(w *clients.Write, result *WriteResult, err error) {
 	}
 	w.Processed = true
 	w.Samples = result.Sent.Samples() - result.Deduplicated.Samples() - result.Dropped.Samples()
+	w.Dropped = result.Dropped.Samples() == result.Sent.Samples()
 	for _, f := range result.Rejected {
 		if f.Samples > 0 {
 			failure := clients.Failure{Reason: string(f.Reason), Samples: f.Samples, Example: f.Example}

@@ -23,6 +23,10 @@ const (
 	overdueSeconds  = 5 * 60
 	offTimeSeconds  = 2 * 60
 	backfillSeconds = 3600
+	// wrongClockSeconds exceeds the offset of each time zone.
+	wrongClockSeconds = 15 * 3600
+	// droppedSeconds is how long all samples must be dropped. A single request often has only one metric.
+	droppedSeconds = 2 * 60
 )
 
 // mixedCluster is the cluster of a credential whose requests all have several clusters.
@@ -57,7 +61,28 @@ type Client struct {
 
 	isNew       bool
 	previousLag int
+	discarded   int  // part of SamplesPerMinute
+	dropped     bool // see reasonDropped
 }
+
+// Proven reports whether the client is continuous, and has written for 24 hours.
+func (c Client) Proven() bool { return c.Continuous && c.ContinuousSeconds >= continuousSeconds }
+
+// neverCurrent reports whether the client is a backfill, or has had a wrong clock from the start.
+func (c Client) neverCurrent() bool {
+	return c.ContinuousSeconds == 0 && c.LagSeconds > backfillSeconds
+}
+
+func (c Client) matches(r clients.Client) bool {
+	return r.Credential == c.Credential && (r.Cluster == c.Cluster || c.Cluster == mixedCluster)
+}
+
+// requestMix is the sum of clients.Client.Pure and Mixed over all reports.
+type requestMix struct{ pure, mixed int }
+
+// The gap between these two conditions keeps a cluster from being added and removed in turn.
+func (m requestMix) isSender() bool   { return 10*m.pure > m.mixed }
+func (m requestMix) isExporter() bool { return 20*m.pure < m.mixed && m.mixed >= 100 }
 
 func (t *Tenant) hasClient(credential, cluster string) bool {
 	return slices.ContainsFunc(t.Clients, func(c Client) bool {
@@ -65,27 +90,35 @@ func (t *Tenant) hasClient(credential, cluster string) bool {
 	})
 }
 
-// addClients adds the reported clients that have no history, and returns their number. It ignores backfills.
-func (t *Tenant) addClients(room int) (added int) {
+// addClients adds the reported clients that have no history, and returns their number. It ignores backfills, and
+// removes the clients whose cluster has turned out to be the label of an exporter.
+func (t *Tenant) addClients(o Observation, room int) (added int) {
+	mixes := map[[2]string]requestMix{}
+	for _, r := range t.reported.Clients {
+		key := [2]string{r.Credential, r.Cluster}
+		mixes[key] = requestMix{mixes[key].pure + r.Pure, mixes[key].mixed + r.Mixed}
+	}
+	t.Clients = slices.DeleteFunc(t.Clients, func(c Client) bool {
+		return c.SilentSeconds <= recentSeconds && mixes[[2]string{c.Credential, c.Cluster}].isExporter()
+	})
+
 	isLive := func(r clients.Client) bool { return r.Lag <= backfillSeconds && r.Age < overdueSeconds }
-	add := func(credential, cluster string) {
-		if n := len(t.Clients); n >= clients.MaxPerTenant || n > 0 && added >= room {
-			credential, cluster = clients.Other, clients.Other
-		}
-		if !t.hasClient(credential, cluster) {
-			t.Clients = append(t.Clients, Client{Credential: credential, Cluster: cluster, isNew: true})
-			added++
+	isSender := func(r clients.Client) bool { return mixes[[2]string{r.Credential, r.Cluster}].isSender() }
+	for _, r := range t.reported.Clients {
+		if isSender(r) && isLive(r) && !t.hasClient(r.Credential, r.Cluster) {
+			added += t.addClient(r.Credential, r.Cluster, room-added)
 		}
 	}
 	for _, r := range t.reported.Clients {
-		if r.Certain && isLive(r) && !t.hasClient(r.Credential, r.Cluster) {
-			add(r.Credential, r.Cluster)
+		if slices.ContainsFunc(t.Clients, func(c Client) bool { return c.Credential == r.Credential }) {
+			continue
 		}
-	}
-	for _, r := range t.reported.Clients {
-		sameCredential := func(c Client) bool { return c.Credential == r.Credential }
-		if isLive(r) && !slices.ContainsFunc(t.Clients, sameCredential) {
-			add(r.Credential, mixedCluster)
+		if !isSender(r) {
+			r.Cluster = mixedCluster
+		}
+		expect, _ := o.Expect(r.Credential)
+		if isLive(r) || expect == auth.Continuous && r.Lag <= wrongClockSeconds && r.Age < overdueSeconds {
+			added += t.addClient(r.Credential, r.Cluster, room-added)
 		}
 	}
 	slices.SortFunc(t.Clients, func(a, b Client) int {
@@ -94,8 +127,24 @@ func (t *Tenant) addClients(room int) (added int) {
 	return added
 }
 
-// advanceClients updates the counters of all clients.
-func (t *Tenant) advanceClients(step int) {
+// addClient adds a client, or merges it into clients.Other. It returns the change in the number of clients.
+func (t *Tenant) addClient(credential, cluster string, room int) int {
+	n := len(t.Clients)
+	if n >= clients.MaxPerTenant || n > 0 && room <= 0 {
+		credential, cluster = clients.Other, clients.Other
+	} else { // The client may have been the last merged one, which must not look like silence.
+		t.Clients = slices.DeleteFunc(t.Clients, func(c Client) bool {
+			return c.Credential == clients.Other && c.SilentSeconds < overdueSeconds
+		})
+	}
+	if !t.hasClient(credential, cluster) {
+		t.Clients = append(t.Clients, Client{Credential: credential, Cluster: cluster, isNew: true})
+	}
+	return len(t.Clients) - n
+}
+
+// advanceClients updates the counters of all clients. Only the silence of covered clients grows.
+func (t *Tenant) advanceClients(step int, covered func(*Client) bool) {
 	if t.Paused {
 		step = 0
 	}
@@ -105,11 +154,11 @@ func (t *Tenant) advanceClients(step int) {
 		case c.isNew:
 			c.SilentSeconds, c.isNew = age, false
 		case age <= recentSeconds || age < c.SilentSeconds:
-			if step > 0 && c.SilentSeconds < gapSeconds {
+			if step > 0 && c.SilentSeconds < gapSeconds && !c.neverCurrent() {
 				c.ContinuousSeconds += max(0, c.SilentSeconds+step-age)
 			}
 			c.SilentSeconds = age
-		default:
+		case covered(c):
 			c.SilentSeconds += step
 		}
 		if c.SilentSeconds >= gapSeconds && c.ContinuousSeconds < continuousSeconds {
@@ -121,11 +170,11 @@ func (t *Tenant) advanceClients(step int) {
 // observe sets the lag and the rate of c from the reports, and returns the age of its last request.
 func (t *Tenant) observe(c *Client) (age int) {
 	age = forgetSeconds
-	c.previousLag, c.SamplesPerMinute = c.LagSeconds, 0
+	keptAge := forgetSeconds
+	c.previousLag, c.SamplesPerMinute, c.discarded = c.LagSeconds, 0, 0
 	for _, r := range t.reported.Clients {
-		// The merged clients change over time, so these two kinds match broadly.
-		same := r.Credential == c.Credential && (r.Cluster == c.Cluster || c.Cluster == mixedCluster)
-		if !same && c.Credential != clients.Other {
+		tracks := func(other Client) bool { return other.matches(r) }
+		if !c.matches(r) && (c.Credential != clients.Other || slices.ContainsFunc(t.Clients, tracks)) {
 			continue
 		}
 		if r.Age <= recentSeconds && age <= recentSeconds {
@@ -134,10 +183,11 @@ func (t *Tenant) observe(c *Client) (age int) {
 			c.LagSeconds = r.Lag
 		}
 		age = min(age, r.Age)
-		if same {
-			c.SamplesPerMinute += r.Samples
-		}
+		keptAge = min(keptAge, r.Age+r.DroppedFor)
+		c.SamplesPerMinute += r.Samples
+		c.discarded += r.Discarded
 	}
+	c.dropped = age <= recentSeconds && keptAge > droppedSeconds
 
 	// The cluster of an undecoded request is unknown. A request without a valid token proves no client.
 	for _, r := range t.reported.Rejections {
@@ -163,14 +213,15 @@ func (t *Tenant) classifyClients(o Observation) {
 	kept := make([]Client, 0, len(t.Clients))
 	for _, c := range t.Clients {
 		expect, exists := o.Expect(c.Credential)
-		if c.SilentSeconds >= forgetSeconds || t.replaced(c, exists) {
+		wasBackfill := c.neverCurrent() && (c.SilentSeconds >= overdueSeconds || !t.onlyClientOf(c.Credential))
+		if c.SilentSeconds >= forgetSeconds || wasBackfill || t.replaced(c, exists) {
 			continue
 		}
 		switch expect {
 		case auth.Continuous:
 			c.Continuous = c.ContinuousSeconds >= establishedSeconds || t.wroteLast(c)
 		case auth.Intermittent:
-			c.Continuous = false
+			c.Continuous, c.dropped = false, false
 		default:
 			c.Continuous = c.ContinuousSeconds >= continuousSeconds
 		}
@@ -207,14 +258,16 @@ func (t *Tenant) wroteLast(c Client) bool {
 }
 
 // replaced reports whether a silent client continues with another credential, or has gained a cluster label.
-// The successor must have started when the client stopped, and must have written steadily since.
+// The successor must have started when the client stopped, and must have written steadily since. If the
+// credential was deleted, a younger client with the same cluster label can have started earlier.
 func (t *Tenant) replaced(c Client, credentialExists bool) bool {
 	return c.SilentSeconds >= overdueSeconds && slices.ContainsFunc(t.Clients, func(next Client) bool {
 		newCredential := next.Cluster == c.Cluster && (c.Cluster != "" || !credentialExists)
 		newLabel := next.Credential == c.Credential && c.Cluster == ""
 		overlap := next.ContinuousSeconds + next.SilentSeconds - c.SilentSeconds
 		steady := next.SilentSeconds <= recentSeconds && next.ContinuousSeconds > establishedSeconds
-		return (newCredential || newLabel) && steady && max(overlap, -overlap) <= overdueSeconds &&
+		migrated := !credentialExists && c.Cluster != "" && c.Cluster != mixedCluster
+		return (newCredential || newLabel) && steady && (migrated || max(overlap, -overlap) <= overdueSeconds) &&
 			overlap < c.ContinuousSeconds-recentSeconds
 	})
 }

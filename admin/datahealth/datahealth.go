@@ -19,6 +19,10 @@ import (
 // maxExampleRunes shortens the example of a problem.
 const maxExampleRunes = 600
 
+// minPausingOutage is the shortest write outage that could raise an alert about a client. If longer outages
+// repeat, DuramenTenantWritesFailing fires.
+const minPausingOutage = 2 * time.Minute
+
 // Report is the state of some tenants in one process.
 type Report struct {
 	Clients map[string]clients.Tenant `json:"clients,omitempty"`
@@ -28,9 +32,10 @@ type Report struct {
 	// Tokens holds the result of ExpiringTokens.
 	Tokens []Token `json:"tokens,omitempty"`
 
-	// History and Alerts are set only by rulers, in a report about one tenant.
-	History []Client `json:"history,omitempty"`
-	Alerts  []Alert  `json:"alerts,omitempty"`
+	// History, FailedRuns and Alerts are set only by rulers, in a report about one tenant.
+	History    []Client              `json:"history,omitempty"`
+	FailedRuns map[string]FailedRuns `json:"failed_runs,omitempty"`
+	Alerts     []Alert               `json:"alerts,omitempty"`
 }
 
 // Alert is a pending or firing built-in alert about a tenant.
@@ -49,8 +54,12 @@ type Alert struct {
 type Observation struct {
 	Now     time.Time
 	Reports []Report
-	// Complete is true if all live members that accept writes have reported, and the clock is trusted.
+	// Complete is true if all live distributors have reported, and the clock is trusted.
 	Complete bool
+	// RulerMissing is true if a live ruler has not reported. Rulers serve the Pushgateway API.
+	RulerMissing bool
+	// FailedRuns holds Tenant.FailedRuns of an earlier result, by tenant.
+	FailedRuns map[string]map[string]FailedRuns
 	// Expect returns the setting of a credential, and whether the credential exists.
 	Expect func(credential string) (_ auth.Expectation, exists bool)
 }
@@ -64,6 +73,8 @@ type Tenant struct {
 	ExpiringTokens []Expiry `json:"expiring_tokens"`
 	// Paused is true while silence, lag and status 429 do not count, because Duramen may be their cause.
 	Paused bool `json:"paused"`
+	// FailedRuns is keyed by credential.
+	FailedRuns map[string]FailedRuns `json:"-"`
 
 	reported clients.Tenant // concatenation of all reports
 }
@@ -115,13 +126,22 @@ func Assess(o Observation, history map[string][]Client, step time.Duration) map[
 	}
 
 	for id, t := range tenants {
-		t.Paused = !o.Complete || !ready || outages[id].OutageEnd != 0
-		room -= t.addClients(room)
-		t.advanceClients(int(step / time.Second))
+		outage := time.Duration(outages[id].OutageEnd-outages[id].OutageStart) * time.Millisecond
+		t.Paused = !o.Complete || !ready || outage >= minPausingOutage
+		room -= t.addClients(o, room)
+		t.advanceClients(int(step/time.Second), func(c *Client) bool { return o.covers(id, c) })
 		t.classifyClients(o)
-		t.assessRejections(id)
+		t.assessRejections(id, o)
 	}
 	return tenants
+}
+
+// covers reports whether the reports would show a request of c. While a ruler is missing, that is known only for
+// the clients of distributors.
+func (o Observation) covers(tenantID string, c *Client) bool {
+	return !o.RulerMissing || slices.ContainsFunc(o.Reports, func(r Report) bool {
+		return r.Writes.Uptime > 0 && slices.ContainsFunc(r.Clients[tenantID].Clients, c.matches)
+	})
 }
 
 // MergeProblems returns one problem for each tenant, kind and reason, in this order.

@@ -2,6 +2,7 @@ package datahealth
 
 import (
 	"cmp"
+	"fmt"
 	"slices"
 
 	"github.com/duramendb/duramen/distributor/clients"
@@ -12,6 +13,9 @@ import (
 // recurringSeconds is how long the failed run of a batch job counts. It is long enough to raise the alert.
 const recurringSeconds = 8 * 60
 
+// reasonDropped means that the limit drop_series matches all samples of a client.
+const reasonDropped = "drop_series"
+
 // limitReasons discard whole series or HA pairs, so a small fraction of the samples is a fault too.
 var limitReasons = []ingesterapi.Reason{
 	ingesterapi.ReasonSeriesLimit, ingesterapi.ReasonPerMetricSeriesLimit, ingesterapi.ReasonTooManyHAClusters,
@@ -21,14 +25,25 @@ var limitReasons = []ingesterapi.Reason{
 type Rejection struct {
 	clients.Rejection
 
+	// Recurring is true if several runs of a batch job have failed without a success.
+	Recurring bool `json:"recurring,omitempty"`
 	// Fault is true if the rejections count toward an alert.
 	Fault bool `json:"fault"`
 }
 
-func (t *Tenant) assessRejections(tenantID string) {
+func (t *Tenant) assessRejections(tenantID string, o Observation) {
+	for _, c := range t.Clients {
+		if c.dropped {
+			t.reported.Rejections = append(t.reported.Rejections, clients.Rejection{
+				Credential: c.Credential, Reason: reasonDropped, Age: c.SilentSeconds,
+				Example: fmt.Sprintf("drop_series matches all samples of the client with cluster %q", c.Cluster),
+			})
+		}
+	}
 	if len(t.reported.Rejections) == 0 {
 		return
 	}
+	t.countFailedRuns(o.FailedRuns[tenantID], o.Now)
 	slices.SortFunc(t.reported.Rejections, func(a, b clients.Rejection) int {
 		return cmp.Or(cmp.Compare(a.Credential, b.Credential), cmp.Compare(a.Reason, b.Reason), a.Age-b.Age)
 	})
@@ -51,17 +66,26 @@ func (t *Tenant) assessRejections(tenantID string) {
 	for i := range t.Rejections {
 		r := &t.Rejections[i]
 		anonymous := tenantID == tenant.System && r.Credential == ""
+		r.Recurring = r.Unresolved && t.FailedRuns[r.Credential].recurring(r.Denied)
 		switch {
 		case r.Reason == clients.ReasonRateLimited && (t.Paused || t.catchesUp(r.Credential)):
-		case r.Recurring && r.Age <= recurringSeconds && !anonymous:
+		case r.Recurring && r.Age <= recurringSeconds && !anonymous, r.Reason == reasonDropped:
 			r.Fault = true
 		case r.Requests == 0:
 		case r.Partial && !slices.Contains(limitReasons, ingesterapi.Reason(r.Reason)):
-			r.Fault = clients.ManyDiscarded(discarded[r.Credential], cmp.Or(sent[r.Credential], sent[clients.Other]))
+			r.Fault = t.hasLossyClient(r.Credential) ||
+				clients.ManyDiscarded(discarded[r.Credential], cmp.Or(sent[r.Credential], sent[clients.Other]))
 		default:
 			r.Fault = true
 		}
 	}
+}
+
+// hasLossyClient reports whether one client of a credential loses many samples. The credential's total can hide that.
+func (t *Tenant) hasLossyClient(credential string) bool {
+	return slices.ContainsFunc(t.Clients, func(c Client) bool {
+		return c.Credential == credential && clients.ManyDiscarded(c.discarded, c.SamplesPerMinute)
+	})
 }
 
 // catchesUp reports whether a credential sends only a backfill or a shrinking backlog. The rate limit is meant

@@ -25,6 +25,8 @@ func (r *Recorder) recordUsage(ctx context.Context, minute time.Time, slice int,
 	for _, t := range tenants {
 		if samples = appendLimits(samples, t); incomplete == nil {
 			samples = appendTotals(samples, t)
+		} else if t.IngestionRate > 0 && t.SamplesPerSecond > t.IngestionRate/2 {
+			samples = append(samples, newSample("partial_samples_per_second", t.Tenant, t.SamplesPerSecond))
 		}
 	}
 	if err := errors.Join(incomplete, r.write(ctx, minute, samples)); err != nil {

@@ -26,6 +26,8 @@ const readTimeout = 10 * time.Second
 // sliceHealth is the result of the last minute for one slice. It is immutable.
 type sliceHealth struct {
 	history map[string][]datahealth.Client
+	// failedRuns is not stored, so a new owner counts from 0.
+	failedRuns map[string]map[string]datahealth.FailedRuns
 	// transient holds the series that need a stale marker when they end.
 	transient []sample
 }
@@ -34,6 +36,14 @@ type sliceHealth struct {
 func (r *Recorder) History(tenantID string) []datahealth.Client {
 	if h := r.healthOf(tenant.SliceOf(tenantID)); h != nil {
 		return h.history[tenantID]
+	}
+	return nil
+}
+
+// FailedRuns is like History, for the failing batch jobs of a tenant.
+func (r *Recorder) FailedRuns(tenantID string) map[string]datahealth.FailedRuns {
+	if h := r.healthOf(tenant.SliceOf(tenantID)); h != nil {
+		return h.failedRuns[tenantID]
 	}
 	return nil
 }
@@ -65,7 +75,7 @@ func (r *Recorder) recordHealth(
 	}
 
 	var counters []sample
-	var continuous, silent float64
+	observation.FailedRuns, next.failedRuns = last.failedRuns, map[string]map[string]datahealth.FailedRuns{}
 	for id, t := range datahealth.Assess(observation, last.history, time.Minute) {
 		t.Clients = slices.DeleteFunc(t.Clients, func(c datahealth.Client) bool {
 			return c.State == datahealth.Silent && endedByDeletion(c, deletions()[id], minute)
@@ -74,29 +84,53 @@ func (r *Recorder) recordHealth(
 		if len(t.Clients) > 0 {
 			next.history[id] = t.Clients
 		}
-
-		expected, writing := false, false
+		if len(t.FailedRuns) > 0 {
+			next.failedRuns[id] = t.FailedRuns
+		}
 		for _, c := range t.Clients {
 			counters = append(counters, clientSample(silentSeries, id, c, c.SilentSeconds),
 				clientSample(continuousSeries, id, c, c.ContinuousSeconds))
-			expected = expected || c.Continuous
-			writing = writing || c.Continuous && c.State != datahealth.Silent
-		}
-		if expected {
-			continuous++
-		}
-		if expected && !writing {
-			silent++
 		}
 	}
 	if len(next.history) > 0 {
-		next.transient = append(next.transient,
-			newSample("silent_tenants", tenant.System, silent, "slice", strconv.Itoa(slice)),
-			newSample(sliceSeries, tenant.System, continuous, "slice", strconv.Itoa(slice)))
+		next.transient = appendSliceTotals(next.transient, slice, next.history)
 	}
 
 	r.setHealth(slice, next)
 	return r.write(ctx, minute, slices.Concat(counters, staleMarkers(last.transient, next.transient), next.transient))
+}
+
+// appendSliceTotals appends the series that show whether most tenants fell silent together. Only proven clients
+// count, because short-lived tenants must not suppress the alerts of others.
+func appendSliceTotals(to []sample, slice int, history map[string][]datahealth.Client) []sample {
+	var continuous int
+	var silences []int
+	for _, known := range history {
+		var latest *datahealth.Client
+		for i, c := range known {
+			if c.Proven() && (latest == nil || c.SilentSeconds < latest.SilentSeconds) {
+				latest = &known[i]
+			}
+		}
+		if latest == nil {
+			continue
+		}
+		continuous++
+		if latest.State == datahealth.Silent {
+			silences = append(silences, latest.SilentSeconds)
+		}
+	}
+
+	add := func(name string, value int) {
+		to = append(to, newSample(name, tenant.System, float64(value), "slice", strconv.Itoa(slice)))
+	}
+	if 2*len(silences) > continuous {
+		slices.Sort(silences)
+		add("common_silence_seconds", silences[(len(silences)-1)/2])
+	}
+	add("silent_tenants", len(silences))
+	add(sliceSeries, continuous)
+	return to
 }
 
 // appendProblems appends the series that exist only during a problem. Alerts read only these series, so their

@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus/testutil"
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/promql"
 	"github.com/prometheus/prometheus/promql/parser"
@@ -49,6 +50,7 @@ type site struct {
 
 	stopped, unready, unreachable bool
 	deleted                       map[string]tenantdeletion.Mark
+	alter                         func(*datahealth.Observation)
 	fired                         map[string]bool
 }
 
@@ -89,7 +91,7 @@ func (s *site) restart() {
 // observe treats the name of a credential as its setting "expect".
 func (s *site) observe(_ context.Context, slice int) datahealth.Observation {
 	o := datahealth.Observation{Now: s.now, Complete: !s.unreachable}
-	o.Expect = func(name string) (auth.Expectation, bool) { return auth.Expectation(name), true }
+	o.Expect = func(name string) (auth.Expectation, bool) { return auth.Expectation(name), name != "deleted" }
 	for _, tracker := range s.trackers {
 		var r datahealth.Report
 		if !s.unready {
@@ -99,6 +101,9 @@ func (s *site) observe(_ context.Context, slice int) datahealth.Observation {
 			r.Clients = tracker.Report(tenant.Selection{Slice: slice})
 		}
 		o.Reports = append(o.Reports, r)
+	}
+	if s.alter != nil {
+		s.alter(&o)
 	}
 	return o
 }
@@ -205,6 +210,7 @@ func TestWeekWithoutFaultsRaisesNoClientAlert(t *testing.T) {
 	s.now = s.now.Add(time.Minute)
 	s.write("steady/token/", 0)
 	require.Error(t, s.recorder.Record(t.Context(), s.now.Truncate(time.Minute)))
+	require.InDelta(t, 1, testutil.ToFloat64(s.recorder.healthFailures), 0)
 	s.recorder.src.Stored = stored
 
 	require.ElementsMatch(t, []string{
@@ -224,11 +230,17 @@ func TestSilenceOfMostTenantsRaisesOneAlert(t *testing.T) {
 			}
 		}
 	}
-	s.run(5, first(20))
+	s.run(day+5, first(20))
 	s.run(20, first(9))
 	s.run(2, first(15))
 	require.Equal(t, []string{"DuramenManyClientsSilent /"}, s.run(2, first(20)))
 	require.Len(t, s.run(12, first(10)), 11)
+
+	// A client that stops later has another cause.
+	s.run(2, first(20))
+	s.run(20, first(1))
+	clear(s.fired)
+	require.ElementsMatch(t, []string{"DuramenManyClientsSilent /", "DuramenClientSilent 0/"}, s.run(12, first(0)))
 }
 
 func TestPartialFailuresRaiseAlerts(t *testing.T) {

@@ -70,6 +70,7 @@ type Recorder struct {
 	src               Sources
 	log               *slog.Logger
 	minutes, failures prometheus.Counter
+	healthFailures    prometheus.Counter
 
 	mu sync.Mutex
 	// attributed holds the samples that recordByLabel has last written for each tenant.
@@ -86,6 +87,10 @@ func New(src Sources, log *slog.Logger, reg prometheus.Registerer) *Recorder {
 		minutes: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_usage_recordings_total",
 			Help: "Total number of minutes for which this instance tried to record the usage of the tenants.",
+		}),
+		healthFailures: f.NewCounter(prometheus.CounterOpts{
+			Name: "duramen_usage_health_recording_failures_total",
+			Help: "Total number of minutes for which the data health of some tenants was not recorded.",
 		}),
 		failures: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_usage_recording_failures_total",
@@ -133,14 +138,17 @@ func (r *Recorder) Record(ctx context.Context, minute time.Time) error {
 	deletions := sync.OnceValue(func() map[string]tenantdeletion.Mark { return r.readDeletions(ctx) })
 
 	// The slices run concurrently, because an unreachable member delays each of them. A failure cancels no other work.
-	var work, attribution errgroup.Group
+	var work, health, attribution errgroup.Group
 	attribution.SetLimit(concurrentTenants)
 	for _, slice := range owned {
 		work.Go(func() error { return r.recordUsage(ctx, minute, slice, &attribution) })
 	}
 	err := r.restore(ctx, minute, owned)
 	for _, slice := range owned {
-		work.Go(func() error { return r.recordHealth(ctx, minute, slice, deletions) })
+		health.Go(func() error { return r.recordHealth(ctx, minute, slice, deletions) })
+	}
+	if err = errors.Join(err, health.Wait()); err != nil {
+		r.healthFailures.Inc()
 	}
 	return errors.Join(err, work.Wait(), attribution.Wait())
 }

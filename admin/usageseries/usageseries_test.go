@@ -82,7 +82,8 @@ func TestMinutesAreRecordedOnceOrSkipped(t *testing.T) {
 			UsageLabel: func(string) string { return "" },
 			Usage: func(context.Context, int) ([]*usage.Tenant, error) {
 				if incomplete.Load() {
-					return []*usage.Tenant{{Tenant: "a", ActiveSeries: 1}}, errors.New("a member is unreachable")
+					partial := usage.Tenant{Tenant: "a", ActiveSeries: 1, SamplesPerSecond: 9, IngestionRate: 10}
+					return []*usage.Tenant{&partial}, errors.New("a member is unreachable")
 				}
 				return []*usage.Tenant{
 					{Tenant: "a", ActiveSeries: 7, MaxSeries: 10}, {Tenant: "b", ActiveSeries: 3},
@@ -107,6 +108,8 @@ func TestMinutesAreRecordedOnceOrSkipped(t *testing.T) {
 		}, stored(t, head, "duramen_usage_active_series"))
 		require.Len(t, stored(t, head, "duramen_usage_active_series_limit"), 1)
 		require.Empty(t, stored(t, head, "duramen_usage_stored_bytes"))
+		require.Len(t, stored(t, head, "duramen_usage_partial_samples_per_second"), 1)
+		require.Zero(t, testutil.ToFloat64(r.healthFailures))
 		require.InDelta(t, 3, testutil.ToFloat64(r.minutes), 0)
 		require.InDelta(t, 1, testutil.ToFloat64(r.failures), 0)
 	})

@@ -437,6 +437,16 @@ groups:
             At the limit, writes for new tenants fail with HTTP 503. Delete unwanted tenants, or raise
             ingester.max_tenants.
 
+      - alert: DuramenDataHealthNotRecorded
+        expr: rate(duramen_usage_health_recording_failures_total[5m]) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          runbook_url: >-
+            https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramendatahealthnotrecorded
+          summary: The ruler on {{ $labels.instance }} cannot record the data health of the tenants.
+          description: Alerts about silent and rejected clients may not fire. Check the log for the error.
+
       - alert: DuramenUsageNotRecorded
         expr: rate(duramen_usage_recording_failures_total[5m]) > 0
         for: 30m
@@ -446,8 +456,8 @@ groups:
             https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramenusagenotrecorded
           summary: The ruler on {{ $labels.instance }} cannot record the usage of the tenants.
           description: >-
-            The usage series have a gap, so bills may be too low and alerts on usage do not fire. The usual cause is an
-            unreachable cluster member. Check the log for the error.
+            The usage series have a gap, so bills may be too low. The usual cause is an unreachable cluster member.
+            Check the log for the error.
 
       - alert: DuramenBucketIdentityMismatch
         expr: duramen_bucket_identity_mismatch == 1

@@ -968,6 +968,25 @@ tests:
           - {labels: '{alertname="DuramenTenantNearSeriesLimit", tenant="x"}', value: 1}
           - {labels: '{alertname="DuramenTenantNearRateLimit", tenant="x"}', value: 1}
 
+  - name: incomplete recordings and repeated outages fire alerts
+    interval: 1m
+    input_series:
+      - {series: 'duramen_usage_health_recording_failures_total{instance="a"}', values: 0+1x20}
+      - {series: 'duramen_usage_health_recording_failures_total{instance="b"}', values: 0+1x3 3x17}
+      - {series: 'duramen_usage_active_series{tenant="x"}', values: 81x20}
+      - {series: 'duramen_usage_active_series_limit{tenant="x"}', values: 100x20}
+      - {series: 'duramen_usage_partial_samples_per_second{tenant="x"}', values: 81x20}
+      - {series: 'duramen_usage_ingestion_rate_limit{tenant="x"}', values: 100x20}
+      - {series: 'duramen_usage_write_outage_seconds{tenant="x"}', values: 30 90 130 stale _ _ 30 90 130 stale}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 12m
+        exp_samples:
+          - {labels: '{alertname="DuramenDataHealthNotRecorded"}', value: 1}
+          - {labels: '{alertname="DuramenTenantNearSeriesLimit"}', value: 1}
+          - {labels: '{alertname="DuramenTenantNearRateLimit"}', value: 1}
+          - {labels: '{alertname="DuramenTenantWritesFailing"}', value: 1}
+
   - name: lasting problems of a tenant fire alerts
     interval: 1m
     input_series:
@@ -1023,6 +1042,7 @@ tests:
     interval: 1m
     input_series:
       - {series: 'duramen_usage_client_overdue_seconds{tenant="x", credential="c"}', values: 300+60x20}
+      - {series: 'duramen_usage_common_silence_seconds{tenant="duramen", slice="1"}', values: 300+60x20}
       - {series: 'duramen_usage_silent_tenants{tenant="duramen", slice="1"}', values: 11x20}
       - {series: 'duramen_usage_continuous_tenants{tenant="duramen", slice="1"}', values: 20x20}
     promql_expr_test:

@@ -6,7 +6,8 @@ groups:
     interval: 1m
     rules:
       - alert: DuramenTenantNearSeriesLimit
-        expr: duramen_usage_in_memory_series / duramen_usage_active_series_limit > 0.8
+        # A ruler of version 0.2.0 records only the active series.
+        expr: (duramen_usage_in_memory_series or duramen_usage_active_series) / duramen_usage_active_series_limit > 0.8
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -18,7 +19,9 @@ groups:
             Cardinality page, or raise max_global_series_per_user for the tenant.
 
       - alert: DuramenTenantNearRateLimit
-        expr: duramen_usage_ingested_samples_per_second / duramen_usage_ingestion_rate_limit > 0.8
+        expr: >-
+          (duramen_usage_ingested_samples_per_second or duramen_usage_partial_samples_per_second)
+          / duramen_usage_ingestion_rate_limit > 0.8
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -37,9 +40,13 @@ groups:
       - alert: DuramenClientSilent
         expr: >-
           duramen_usage_client_overdue_seconds >= 600
-          unless ignoring (tenant, credential, client_cluster)
-          sum without (tenant, slice) (max_over_time(duramen_usage_silent_tenants[5m]))
-          / (sum without (tenant, slice) (duramen_usage_continuous_tenants) >= 20) > 0.5
+          unless abs(
+            duramen_usage_client_overdue_seconds - ignoring (tenant, credential, client_cluster) group_left () (
+              quantile without (tenant, slice) (0.5, last_over_time(duramen_usage_common_silence_seconds[5m]))
+              and sum without (tenant, slice) (max_over_time(duramen_usage_silent_tenants[5m]))
+              / (sum without (tenant, slice) (duramen_usage_continuous_tenants) >= 20) > 0.5
+            )
+          ) <= 600
         keep_firing_for: 15m
         labels: {severity: critical}
         annotations:
@@ -135,7 +142,11 @@ groups:
             its address.
 
       - alert: DuramenTenantWritesFailing
-        expr: duramen_usage_write_outage_seconds >= 600
+        expr: >-
+          duramen_usage_write_outage_seconds >= 600
+          or duramen_usage_write_outage_seconds >= 120
+          and resets(duramen_usage_write_outage_seconds[15m]) > 0
+          and count_over_time(duramen_usage_write_outage_seconds[15m]) >= 6
         keep_firing_for: 15m
         labels: {severity: critical}
         annotations:

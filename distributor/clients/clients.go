@@ -58,9 +58,11 @@ type client struct {
 	credential, cluster string
 	last                int64 // Unix milliseconds
 	// lags holds the lag that is closest to 0, in seconds, for the minute of "last" and the minute before.
-	lags    [2]int32
-	samples minuteCount
-	certain bool // see Client.Certain
+	lags               [2]int32
+	samples, discarded minuteCount
+	// accepted is the last success, and kept the last request that was not Write.Dropped, in Unix milliseconds.
+	accepted, kept int64
+	pure, mixed    uint16 // see Client.Pure
 }
 
 // minuteCount counts events in the current and the previous minute.
@@ -97,20 +99,25 @@ func New(now func() time.Time, log *slog.Logger, reg prometheus.Registerer) *Tra
 // Record adds an authorized write request.
 func (t *Tracker) Record(tenantID, credential string, w *Write) {
 	t.update(tenantID, func(s *slice, state *tenantState, now time.Time) {
-		for i, cluster := range w.clusters[:w.clusterCount] {
-			if c := s.client(state, credential, cluster, w.clusterCount == 1); c != nil {
-				c.observe(w.Lag, now)
-				if i == 0 {
-					c.samples.add(w.Samples, now)
-				}
-			}
-		}
 		discarded := 0
 		for _, f := range w.Failures {
 			discarded += f.Samples
 			s.reject(state, credential, f, now)
 		}
-		if w.Processed && !ManyDiscarded(discarded, w.Samples) {
+		accepted := w.Processed && !ManyDiscarded(discarded, w.Samples)
+		for i, cluster := range w.clusters[:w.clusterCount] {
+			c := s.client(state, credential, cluster, w.clusterCount == 1)
+			if c == nil {
+				continue
+			}
+			c.observe(w.Lag, now)
+			c.countRequest(w, accepted)
+			if i == 0 {
+				c.samples.add(w.Samples, now)
+				c.discarded.add(discarded, now)
+			}
+		}
+		if accepted {
 			state.accepted(credential)
 		}
 	})
@@ -141,7 +148,6 @@ func (t *Tracker) update(tenantID string, change func(*slice, *tenantState, time
 func (s *slice) client(state *tenantState, credential, cluster string, certain bool) *client {
 	for i := range state.clients {
 		if c := &state.clients[i]; c.cluster == cluster && c.credential == credential {
-			c.certain = c.certain || certain
 			return c
 		}
 	}
@@ -153,7 +159,7 @@ func (s *slice) client(state *tenantState, credential, cluster string, certain b
 		return s.client(state, Other, Other, true)
 	}
 	s.clients++
-	state.clients = append(state.clients, client{credential: credential, cluster: cluster, certain: certain})
+	state.clients = append(state.clients, client{credential: credential, cluster: cluster})
 	return &state.clients[len(state.clients)-1]
 }
 
@@ -169,6 +175,25 @@ func (c *client) observe(lag time.Duration, now time.Time) {
 		c.lags = [2]int32{seconds, seconds}
 	}
 	c.last = now.UnixMilli()
+}
+
+// countRequest records the kind and the outcome of the request at c.last.
+func (c *client) countRequest(w *Write, accepted bool) {
+	const maxRequests = 1000
+	if accepted {
+		c.accepted = c.last
+	}
+	if !w.Dropped {
+		c.kept = c.last
+	}
+	if c.pure+c.mixed >= maxRequests {
+		c.pure, c.mixed = c.pure/2, c.mixed/2
+	}
+	if w.clusterCount == 1 || c.credential == Other {
+		c.pure++
+	} else {
+		c.mixed++
+	}
 }
 
 // SmallerLag returns the lag that is closer to 0. A client is on time if any of its requests is, because some

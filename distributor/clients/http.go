@@ -32,6 +32,8 @@ type Write struct {
 	// Processed is true if each sample was either stored or is listed in Failures.
 	Processed bool
 	Failures  []Failure
+	// Dropped is true if the limit drop_series matches all samples.
+	Dropped bool
 
 	clusters     [3]string
 	clusterCount int

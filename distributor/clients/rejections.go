@@ -17,8 +17,8 @@ const (
 	maxRejectionsPerSlice = 1000
 	maxExampleBytes       = 300
 
-	// Two rejections belong to different runs of a batch job if more than runGap lies between them.
-	runGap = 90 * time.Second
+	// RunGap is the longest pause between two rejections in the same run of a batch job.
+	RunGap = 90 * time.Second
 	// runRetention is how long the failed runs of a job are remembered. It covers a daily job.
 	runRetention = 25 * time.Hour
 )
@@ -41,17 +41,13 @@ type rejection struct {
 	credential, reason, example string
 	requests, samples           minuteCount
 	last                        time.Time
-	runs                        int // failed runs since the credential's last success
-	sparse, partial, denied     bool
+	unresolved, partial, denied bool
 }
 
 func (r *rejection) expired(now time.Time) bool {
 	age := now.Sub(r.last).Abs()
-	return age > runRetention || age > retention && r.runs == 0
+	return age > runRetention || age > retention && !r.unresolved
 }
-
-// recurring reports whether a job that writes rarely has failed too often for a single mistake.
-func (r *rejection) recurring() bool { return r.sparse && (r.runs >= 3 || r.runs == 2 && r.denied) }
 
 // RecordDenied adds a write that access control has rejected. A write without a proven tenant is
 // recorded for the system tenant.
@@ -93,12 +89,7 @@ func (s *slice) reject(state *tenantState, credential string, f Failure, now tim
 	}
 
 	r := &state.rejections[i]
-	if now.Sub(r.last) > runGap {
-		r.runs++
-		r.sparse = true
-	} else if r.requests.lastMinute(now) > 0 {
-		r.sparse = false
-	}
+	r.unresolved = true
 	r.requests.add(1, now)
 	r.samples.add(f.Samples, now)
 	r.last, r.partial, r.denied = now, f.Samples > 0, f.denied
@@ -109,14 +100,14 @@ func (s *slice) reject(state *tenantState, credential string, f Failure, now tim
 
 // idleRejection returns the index of a rejection that no longer occurs, or -1.
 func (state *tenantState) idleRejection(now time.Time) int {
-	return slices.IndexFunc(state.rejections, func(r rejection) bool { return now.Sub(r.last) > runGap })
+	return slices.IndexFunc(state.rejections, func(r rejection) bool { return now.Sub(r.last) > RunGap })
 }
 
 // accepted ends the failed runs of a credential.
 func (state *tenantState) accepted(credential string) {
 	for i := range state.rejections {
 		if r := &state.rejections[i]; r.credential == credential {
-			r.runs = 0
+			r.unresolved = false
 		}
 	}
 }

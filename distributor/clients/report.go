@@ -17,14 +17,21 @@ type Tenant struct {
 type Client struct {
 	Credential string `json:"credential,omitempty"`
 	Cluster    string `json:"cluster,omitempty"`
-	// Certain is false if the cluster has occurred only beside other clusters in a request. It may then be
-	// the label of one exporter instead of an external label.
-	Certain bool `json:"certain,omitempty"`
-	Age     int  `json:"age,omitempty"`
+	// Pure and Mixed count the recent requests without and with other clusters. A cluster that occurs mostly
+	// beside others may be the label of one exporter instead of an external label.
+	Pure  int `json:"pure,omitempty"`
+	Mixed int `json:"mixed,omitempty"`
+	Age   int `json:"age,omitempty"`
+	// FailingFor is the time from the last success to the last request. DroppedFor is the same for the last
+	// request that was not Write.Dropped.
+	FailingFor int `json:"failing_for,omitempty"`
+	DroppedFor int `json:"dropped_for,omitempty"`
 	// Lag is the age of the newest samples on arrival. It is negative for samples from the future.
 	Lag int `json:"lag,omitempty"`
 	// Samples is the number of samples that were sent in the last full minute.
 	Samples int `json:"samples,omitempty"`
+	// Discarded is the part of Samples that was rejected.
+	Discarded int `json:"discarded,omitempty"`
 }
 
 // Rejection describes the requests of one credential that have failed for one reason.
@@ -38,9 +45,9 @@ type Rejection struct {
 	// Partial is true if the reason discards single samples. Denied is true if it comes from access control.
 	Partial bool `json:"partial,omitempty"`
 	Denied  bool `json:"denied,omitempty"`
-	// Recurring is true if the credential writes rarely, and has failed several times without a success.
-	Recurring bool   `json:"recurring,omitempty"`
-	Example   string `json:"example,omitempty"`
+	// Unresolved is true if the process has accepted no later request of the credential.
+	Unresolved bool   `json:"unresolved,omitempty"`
+	Example    string `json:"example,omitempty"`
 }
 
 // Report returns the state of one tenant, or of one slice without examples.
@@ -68,8 +75,10 @@ func (state *tenantState) report(now time.Time, withExamples bool) (t Tenant) {
 	age := func(at time.Time) int { return max(0, int(now.Sub(at)/time.Second)) }
 	for _, c := range state.clients {
 		t.Clients = append(t.Clients, Client{
-			Credential: c.credential, Cluster: c.cluster, Certain: c.certain, Age: age(time.UnixMilli(c.last)),
+			Credential: c.credential, Cluster: c.cluster, Age: age(time.UnixMilli(c.last)),
 			Lag: int(SmallerLag(c.lags[0], c.lags[1])), Samples: c.samples.lastMinute(now),
+			Discarded: c.discarded.lastMinute(now), Pure: int(c.pure), Mixed: int(c.mixed),
+			FailingFor: int((c.last - c.accepted) / 1000), DroppedFor: int((c.last - c.kept) / 1000),
 		})
 	}
 	for _, r := range state.rejections {
@@ -79,7 +88,7 @@ func (state *tenantState) report(now time.Time, withExamples bool) (t Tenant) {
 		t.Rejections = append(t.Rejections, Rejection{
 			Credential: r.credential, Reason: r.reason, Age: age(r.last), Example: r.example,
 			Requests: r.requests.lastMinute(now), Samples: r.samples.lastMinute(now),
-			Partial: r.partial, Denied: r.denied, Recurring: r.recurring(),
+			Partial: r.partial, Denied: r.denied, Unresolved: r.unresolved,
 		})
 	}
 	return t

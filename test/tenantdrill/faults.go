@@ -54,6 +54,7 @@ func sendTo(path string) func(*write) { return func(w *write) { w.path = path } 
 var faults = map[string]fault{
 	"healthy":      {expect: auth.Continuous, rule: firingRule, shown: `"writing"`},
 	"finished-job": {write: body(""), shown: `"idle"`},
+	"pusher":       {expect: auth.Continuous, write: sendTo("/metrics/job/a"), shown: `"writing"`},
 	"forged":       {write: func(w *write) { w.token = "guess" }},
 
 	"removed-token":  {removeToken: true, alerts: []string{rejected}, shown: "removed_token"},
@@ -101,7 +102,7 @@ var faults = map[string]fault{
 		alerts: []string{rulesFailing}, shown: "too_many_labels",
 	},
 	"dropped-input": {
-		rule: firingRule, limits: "drop_series: [up]", alerts: []string{rulesFailing}, shown: `"incomplete"`,
+		rule: firingRule, limits: "drop_series: [up]", alerts: []string{rulesFailing, rejected}, shown: `"incomplete"`,
 	},
 	"disabled-rules": {
 		rule: firingRule, limits: "rules_disabled: true", alerts: []string{rulesFailing}, shown: "rules_disabled",
@@ -109,6 +110,7 @@ var faults = map[string]fault{
 
 	"receiver-down":  {rule: firingRule, receiver: "down", alerts: []string{notifications}, shown: `"delivery"`},
 	"receiver-moved": {rule: firingRule, receiver: "moved", alerts: []string{notifications}, shown: "redirect"},
+	"new-thread":     {rule: firingRule, receiver: "threadless"},
 	"no-receiver": {
 		rule: firingRule, receiver: noReceiver, alerts: []string{"DuramenAlertsWithoutReceiver"}, operatorOnly: true,
 	},

@@ -71,6 +71,8 @@ func (d *Drill) Receive(m delivery.Message) delivery.Result {
 	switch m.Integration.Receiver {
 	case "down":
 		return delivery.Result{Err: errors.New("connection refused"), Retry: true}
+	case "threadless":
+		return delivery.Result{Warning: delivery.ThreadWarning}
 	case "moved":
 		return delivery.Result{Warning: "the receiver sent a redirect"}
 	}

@@ -103,6 +103,7 @@ func (a *App) reportDataHealth(selected tenant.Selection) datahealth.Report {
 	}
 
 	report.History = a.usageRecorder.History(selected.Tenant)
+	report.FailedRuns = a.usageRecorder.FailedRuns(selected.Tenant)
 	for _, alert := range a.ruler.AlertsAbout(selected.Tenant) {
 		if name := alert.Labels.Get(labels.AlertName); a.tenantAlerts[name] {
 			report.Alerts = append(report.Alerts, datahealth.Alert{
