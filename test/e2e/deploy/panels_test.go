@@ -336,7 +336,7 @@ func checkTotals(
 	}
 
 	for title, want := range map[string]float64{
-		"Series in memory":      loadSeries,
+		"Series in memory":   loadSeries,
 		"Samples per second": total(deployments[0], "Samples per second"),
 	} {
 		for _, d := range deployments {
