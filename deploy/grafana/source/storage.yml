@@ -103,12 +103,12 @@ rows:
         queries:
           - legend: "{{instance}}"
             expr: duramen_compactor_pending_jobs
-      - title: Failing jobs
-        description: Planned jobs that have failed at least twice. The Storage page of the web UI shows their errors.
+      - title: Stuck tenants
+        description: Tenants whose jobs or scans keep failing. The Storage page of the web UI shows their errors.
         unit: none
         queries:
           - legend: "{{instance}}"
-            expr: duramen_compactor_failing_jobs
+            expr: duramen_compactor_stuck_tenants
       - title: Finished jobs
         description: Compaction jobs per minute. Jobs that became obsolete, moved or were stopped are not shown.
         unit: opm
