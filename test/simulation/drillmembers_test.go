@@ -129,6 +129,8 @@ func TestFaultDrillMembers(t *testing.T) {
 			return d.installCertificate(-time.Minute)
 		}},
 		{"DuramenBucketSlow", false, func(d *memberDrill) func() {
+			// Until then, rules reach back to before the first start. They would read the bucket, and be late too.
+			time.Sleep(15 * time.Minute)
 			d.bucketDelay.Store(int64(8 * time.Second))
 			return func() { d.bucketDelay.Store(0) }
 		}},
@@ -206,6 +208,18 @@ func TestFaultDrillWithoutQuorumAndBucket(t *testing.T) {
 			time.Sleep(15 * time.Minute)
 			require.Subset(w.t, d.notified(),
 				[]string{"DuramenZoneDown", "DuramenWritesFailing", "DuramenBucketUnavailable"})
+		})
+	}
+}
+
+// Rules that wait for the bucket must not delay the alert about it.
+func TestFaultDrillHangingBucket(t *testing.T) {
+	for _, single := range []bool{true, false} {
+		simulate(t, func(w *world) {
+			d := startMemberDrill(w, single)
+			d.bucketDelay.Store(int64(time.Hour))
+			defer d.bucketDelay.Store(0)
+			d.within15Minutes(func() bool { return slices.Contains(d.notified(), "DuramenBucketUnavailable") })
 		})
 	}
 }
