@@ -54,7 +54,8 @@ func TestLargeRequestsAreNotRetained(t *testing.T) {
 		line := strings.Repeat("x", 1<<20)
 		part := line[:16]
 		_, end := q.Begin(t.Context(), Request{
-			ID: part, Tenant: part, Kind: part, Query: fmt.Sprint(i) + line, Source: Source{part, part, part, part},
+			ID: part, Tenant: part, Kind: part, Query: fmt.Sprint(i) + line,
+			Source: Source{part, part, part, part, false},
 		})
 		end()
 	}
