@@ -117,11 +117,17 @@ func (im *importer) run(ctx context.Context, env cli.Env, args []string) error {
 	})
 }
 
+// serverIdentity identifies the data of an import. The format must not change, or an import could not be resumed.
+// A proxy such as vmauth selects the data by the credentials. The identity has only the paths of the secrets, because
+// its hash is visible in the bucket.
+func serverIdentity(s cli.Server, match string) string {
+	return fmt.Sprintf("{%q %q %q %q %q %q %q %q %q %q} %q", s.URLFlag, s.URL, s.Tenant, s.IfMatch, s.TokenFile,
+		s.Username, s.PasswordFile, s.CAFile, s.CertFile, s.KeyFile, match)
+}
+
 // importServer imports from a VictoriaMetrics server, with one request per day.
 func (im *importer) importServer(ctx context.Context, all period) error {
-	// A proxy such as vmauth selects the data by the credentials. The identity has only the paths of
-	// the secrets, because its hash is visible in the bucket.
-	im.identity = fmt.Sprintf("%q %q", im.source, im.match)
+	im.identity = serverIdentity(im.source, im.match)
 
 	im.progress = cli.NewProgress(im.bucket.Env, "import", int64(len(all.days())), "days")
 	defer im.progress.Done()

@@ -367,3 +367,8 @@ func TestImportReportsConflicts(t *testing.T) {
 	require.Contains(t, out, "2025-03-01: warning: the tenant may have samples")
 	require.NotContains(t, out, "2025-03-02: warning")
 }
+
+func TestServerIdentityIsStable(t *testing.T) {
+	require.Equal(t, `{"source" "http://vm" "" "" "token" "" "" "" "" ""} "up"`,
+		serverIdentity(cli.Server{URLFlag: "source", URL: "http://vm", TokenFile: "token"}, "up"))
+}
