@@ -19,10 +19,11 @@ import (
 )
 
 const (
-	// MaxPerTenant and MaxPerSlice limit the clients. Each tenant's further clients are merged into one,
+	// MaxPerTenant limits the clients. Each tenant's further clients are merged into one,
 	// whose credential and cluster are Other.
 	MaxPerTenant = 100
-	MaxPerSlice  = 200_000 / tenant.Slices
+	// MaxPerSlice is like MaxPerTenant, for all tenants of a slice together.
+	MaxPerSlice = 200_000 / tenant.Slices
 	// Other contains a space, so that no credential has this name.
 	Other = "(all others)"
 

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"slices"
 	"strings"
 	"time"
 
@@ -118,10 +119,8 @@ func (v *Verifier) verify(text string) (Token, error) {
 
 	state := source.state.Load()
 	keys := state.keys.byID[u.header.KeyID]
-	for _, key := range keys {
-		if u.signedBy(key) {
-			return v.decodeClaims(text, Validity{source: source, keys: state.keys})
-		}
+	if slices.ContainsFunc(keys, u.signedBy) {
+		return v.decodeClaims(text, Validity{source: source, keys: state.keys})
 	}
 	knownID := u.header.KeyID != "" && len(keys) > 0
 	return Token{}, &unknownKeyError{source, state, timeOf(u.claims.IssuedAt), knownID}
