@@ -52,6 +52,8 @@ IN_PROCESS = $(GO) list ./cmd/duramen/app ./querier ./ingester ./ring/gossip ./.
 
 # SMOKE lists the end-to-end packages that run a test with -short. Linking the others would waste time.
 SMOKE := ./test/e2e ./test/e2e/cluster ./test/e2e/rules ./test/e2e/docs
+# `make test` runs these tests completely. With the race detector, each would take several minutes.
+LONG_DRILLS := TestFaultDrillTenants|TestWeekWithoutFaults|TestSilenceOfMostTenants
 
 # SERIAL matches the packages that are tested without the race detector, which would make them ten
 # times slower. They are either single-threaded, or the tests of their callers run their goroutines
@@ -63,7 +65,7 @@ test: build ## run the short tests, and a smoke test with real processes
 
 check: build tools lint ## run the linters, the full tests with the race detector, and the end-to-end tests
 	$(GOTEST) $$($(IN_PROCESS) | grep -E '$(SERIAL)')
-	CGO_ENABLED=1 $(GOTEST) -race $$($(IN_PROCESS) | grep -v -E '$(SERIAL)')
+	CGO_ENABLED=1 $(GOTEST) -race -skip '$(LONG_DRILLS)' $$($(IN_PROCESS) | grep -v -E '$(SERIAL)')
 	$(GOTEST) -count=1 -p 2 ./test/e2e/...
 
 SUITES = $(GO) run ./test/suites -only='$(ONLY)' -results='$(RESULTS)' $(if $(SEED),-seed=$(SEED))
