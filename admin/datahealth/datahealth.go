@@ -75,6 +75,8 @@ type Tenant struct {
 	Paused bool `json:"paused"`
 	// FailedRuns is keyed by credential.
 	FailedRuns map[string]FailedRuns `json:"-"`
+	// Untracked is true if Clients is empty because of the clients.Quota.
+	Untracked bool `json:"-"`
 
 	reported clients.Tenant // concatenation of all reports
 }
@@ -89,10 +91,14 @@ func Assess(o Observation, history map[string][]Client, step time.Duration) map[
 		}
 		return tenants[id]
 	}
+	var quota clients.Quota
 	room := clients.MaxPerSlice
 	for id, known := range history {
 		entry(id).Clients = slices.Clone(known)
 		room -= len(known)
+		if len(known) > 0 {
+			quota.Add(known[0].Credential)
+		}
 	}
 
 	var writes []writestatus.Report
@@ -128,7 +134,11 @@ func Assess(o Observation, history map[string][]Client, step time.Duration) map[
 	for id, t := range tenants {
 		outage := time.Duration(outages[id].OutageEnd-outages[id].OutageStart) * time.Millisecond
 		t.Paused = !o.Complete || !ready || outage >= minPausingOutage
-		room -= t.addClients(o, room)
+		added := t.addClients(o, room)
+		if added > 0 && len(history[id]) == 0 && !quota.Admit(t.Clients[0].Credential) {
+			t.Clients, t.Untracked, added = nil, true, 0
+		}
+		room -= added
 		t.advanceClients(int(step/time.Second), func(c *Client) bool { return o.covers(id, c) })
 		t.classifyClients(o)
 		t.assessRejections(id, o)

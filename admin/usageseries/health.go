@@ -2,6 +2,8 @@ package usageseries
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"slices"
 	"strconv"
 	"time"
@@ -75,6 +77,7 @@ func (r *Recorder) recordHealth(
 	}
 
 	var counters []sample
+	var untracked error
 	observation.FailedRuns, next.failedRuns = last.failedRuns, map[string]map[string]datahealth.FailedRuns{}
 	for id, t := range datahealth.Assess(observation, last.history, time.Minute) {
 		t.Clients = slices.DeleteFunc(t.Clients, func(c datahealth.Client) bool {
@@ -83,6 +86,9 @@ func (r *Recorder) recordHealth(
 		next.transient = appendProblems(next.transient, id, t)
 		if len(t.Clients) > 0 {
 			next.history[id] = t.Clients
+		}
+		if t.Untracked && untracked == nil {
+			untracked = fmt.Errorf("too many tenants to track their clients, such as %s", id)
 		}
 		if len(t.FailedRuns) > 0 {
 			next.failedRuns[id] = t.FailedRuns
@@ -97,7 +103,8 @@ func (r *Recorder) recordHealth(
 	}
 
 	r.setHealth(slice, next)
-	return r.write(ctx, minute, slices.Concat(counters, staleMarkers(last.transient, next.transient), next.transient))
+	samples := slices.Concat(counters, staleMarkers(last.transient, next.transient), next.transient)
+	return errors.Join(r.write(ctx, minute, samples), untracked)
 }
 
 // appendSliceTotals appends the series that show whether most tenants fell silent together. Only proven clients

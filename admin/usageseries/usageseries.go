@@ -26,6 +26,7 @@ import (
 	"github.com/duramendb/duramen/admin/datahealth"
 	"github.com/duramendb/duramen/admin/usage"
 	"github.com/duramendb/duramen/chunkstore/tenantdeletion"
+	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/tenant"
@@ -179,8 +180,8 @@ func staleMarkers(previous, current []sample) (markers []sample) {
 	return markers
 }
 
-// write stores samples with the timestamp of a minute.
-func (r *Recorder) write(ctx context.Context, minute time.Time, samples []sample) error {
+// write stores samples with the timestamp of a minute. An invalid series of one tenant does not stop the others.
+func (r *Recorder) write(ctx context.Context, minute time.Time, samples []sample) (failure error) {
 	for batch := range slices.Chunk(samples, batchSize) {
 		app := r.src.Storage.Appender(ctx)
 		for _, s := range batch {
@@ -190,8 +191,11 @@ func (r *Recorder) write(ctx context.Context, minute time.Time, samples []sample
 		}
 		// A conflict means that another ruler has recorded this minute.
 		if err := app.Commit(); err != nil && !errors.Is(err, storage.ErrOutOfOrderSample) {
-			return fmt.Errorf("write usage series: %w", err)
+			failure = fmt.Errorf("write usage series: %w", err)
+			if errkind.Of(err).Retry() {
+				break
+			}
 		}
 	}
-	return nil
+	return failure
 }

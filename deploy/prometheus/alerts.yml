@@ -438,13 +438,15 @@ groups:
             ingester.max_tenants.
 
       - alert: DuramenDataHealthNotRecorded
-        expr: rate(duramen_usage_health_recording_failures_total[5m]) > 0
+        expr: >-
+          rate(duramen_usage_health_recording_failures_total[5m]) > 0
+          or rate(duramen_distributor_untracked_requests_total[5m]) > 0
         for: 10m
         labels: {severity: warning}
         annotations:
           runbook_url: >-
             https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramendatahealthnotrecorded
-          summary: The ruler on {{ $labels.instance }} cannot record the data health of the tenants.
+          summary: Duramen on {{ $labels.instance }} cannot record the data health of the tenants.
           description: Alerts about silent and rejected clients may not fire. Check the log for the error.
 
       - alert: DuramenUsageNotRecorded

@@ -27,8 +27,6 @@ const (
 	// Other contains a space, so that no credential has this name.
 	Other = "(all others)"
 
-	// maxTenantsPerSlice bounds the memory if clients can invent tenants.
-	maxTenantsPerSlice = 2 * MaxPerSlice
 	// retention is how long an idle client is kept. It covers a change of the ruler that reads the reports.
 	retention = 15 * time.Minute
 )
@@ -47,10 +45,12 @@ type slice struct {
 	mu                  sync.Mutex
 	tenants             map[string]*tenantState
 	clients, rejections int
+	quota               Quota
 	sweptAt             time.Time
 }
 
 type tenantState struct {
+	addedBy    string // a credential
 	clients    []client
 	rejections []rejection
 }
@@ -99,7 +99,7 @@ func New(now func() time.Time, log *slog.Logger, reg prometheus.Registerer) *Tra
 
 // Record adds an authorized write request.
 func (t *Tracker) Record(tenantID, credential string, w *Write) {
-	t.update(tenantID, func(s *slice, state *tenantState, now time.Time) {
+	t.update(tenantID, credential, func(s *slice, state *tenantState, now time.Time) {
 		discarded := 0
 		for _, f := range w.Failures {
 			discarded += f.Samples
@@ -125,13 +125,13 @@ func (t *Tracker) Record(tenantID, credential string, w *Write) {
 }
 
 // update calls change with the locked state of a tenant, unless there is no room for the tenant.
-func (t *Tracker) update(tenantID string, change func(*slice, *tenantState, time.Time)) {
+func (t *Tracker) update(tenantID, credential string, change func(*slice, *tenantState, time.Time)) {
 	s, now := &t.slices[tenant.SliceOf(tenantID)-1], t.now()
 	s.mu.Lock()
 	s.sweep(now)
 	state := s.tenants[tenantID]
-	if state == nil && len(s.tenants) < maxTenantsPerSlice {
-		state = &tenantState{}
+	if state == nil && (tenantID == tenant.System || s.quota.Admit(credential)) {
+		state = &tenantState{addedBy: credential}
 		s.tenants[strings.Clone(tenantID)] = state
 	}
 	if state != nil {
@@ -141,7 +141,9 @@ func (t *Tracker) update(tenantID string, change func(*slice, *tenantState, time
 
 	if state == nil {
 		t.untracked.Inc()
-		t.untrackedLog.Do(func() { t.log.Warn("too many tenants to track their clients", "tenant", tenantID) })
+		t.untrackedLog.Do(func() {
+			t.log.Warn("too many tenants to track their clients", "tenant", tenantID, "credential", credential)
+		})
 	}
 }
 
@@ -214,7 +216,7 @@ func (s *slice) sweep(now time.Time) {
 	if s.tenants == nil {
 		s.tenants = map[string]*tenantState{}
 	}
-	s.sweptAt, s.clients, s.rejections = now, 0, 0
+	s.sweptAt, s.clients, s.rejections, s.quota = now, 0, 0, Quota{}
 	for id, state := range s.tenants {
 		state.clients = slices.DeleteFunc(state.clients, func(c client) bool {
 			return now.Sub(time.UnixMilli(c.last)).Abs() > retention
@@ -224,6 +226,8 @@ func (s *slice) sweep(now time.Time) {
 		s.rejections += len(state.rejections)
 		if len(state.clients)+len(state.rejections) == 0 {
 			delete(s.tenants, id)
+		} else {
+			s.quota.Add(state.addedBy)
 		}
 	}
 }

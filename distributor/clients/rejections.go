@@ -55,7 +55,7 @@ func (t *Tracker) RecordDenied(w auth.RejectedWrite) {
 	if w.Tenant == "" || w.Claimed && !t.knows(w.Tenant, w.Credential) {
 		w.Tenant = tenant.System
 	}
-	t.update(w.Tenant, func(s *slice, state *tenantState, now time.Time) {
+	t.update(w.Tenant, w.Credential, func(s *slice, state *tenantState, now time.Time) {
 		s.reject(state, w.Credential, Failure{Reason: w.Reason, denied: true}, now)
 	})
 }

@@ -8,6 +8,7 @@
 package memberrpc
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -125,7 +126,11 @@ func (n *Node) serve(ctx context.Context, method string, params url.Values) ([]b
 }
 
 func encodeResponse(method string, value any) ([]byte, error) {
-	body, err := json.Marshal(value)
+	var buf bytes.Buffer
+	encoder := json.NewEncoder(&buf)
+	encoder.SetEscapeHTML(false) // Otherwise a tenant's text could grow to six times its size.
+	err := encoder.Encode(value)
+	body := bytes.TrimSuffix(buf.Bytes(), []byte("\n"))
 	if err == nil && len(body) > MaxResponseBytes {
 		err = fmt.Errorf("response to the %s request is too large: %d bytes, which is above the limit of %d",
 			method, len(body), MaxResponseBytes)

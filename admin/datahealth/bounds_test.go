@@ -1,0 +1,51 @@
+package datahealth
+
+import (
+	"log/slog"
+	"strconv"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/distributor/clients"
+	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/tenant/auth"
+)
+
+func TestInventedTenantsDoNotDisplaceOthers(t *testing.T) {
+	tracker := clients.New(time.Now, slog.New(slog.DiscardHandler), nil)
+	slice := tenant.SliceOf("victim")
+	rejected := &clients.Write{Failures: []clients.Failure{{Reason: "invalid"}}}
+	for i := range 500_000 {
+		if id := strconv.Itoa(i); tenant.SliceOf(id) == slice {
+			tracker.Record(id, "hostile", rejected)
+		}
+	}
+	tracker.Record("victim", "other", rejected)
+	require.NotEmpty(t, tracker.Report(tenant.Selection{Slice: slice})["victim"].Rejections)
+}
+
+func TestHistoryOfInventedTenantsIsBounded(t *testing.T) {
+	history := map[string][]Client{}
+	for round := range 3 {
+		reported := map[string]clients.Tenant{}
+		for i := range 5000 {
+			id := strconv.Itoa(5000*round + i)
+			reported[id] = clients.Tenant{Clients: []clients.Client{{Credential: "hostile", Pure: 1}}}
+		}
+		victim := "victim" + strconv.Itoa(round)
+		reported[victim] = clients.Tenant{Clients: []clients.Client{{Credential: "other", Pure: 1}}}
+		o := Observation{
+			Reports: []Report{{Clients: reported}},
+			Expect:  func(string) (auth.Expectation, bool) { return auth.Continuous, true },
+		}
+		for id, assessed := range Assess(o, history, time.Minute) {
+			if len(assessed.Clients) > 0 {
+				history[id] = assessed.Clients
+			}
+		}
+		require.NotEmpty(t, history[victim])
+	}
+	require.Less(t, len(history), 8100)
+}
