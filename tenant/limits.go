@@ -164,6 +164,13 @@ func defaultsOf(id string, defaults Values) Values {
 		defaults.MaxGlobalSeriesPerUser, defaults.MaxSeriesPerMetric, defaults.IngestionRate = 0, 0, 0
 		defaults.MaxAlertsPerRule, defaults.AlertmanagerMaxAlerts = 0, 0
 		defaults.DropSeries = "" // A selector for the series of applications must not disable the built-in alerts.
+
+		// The operator cannot shorten the labels that Duramen itself writes.
+		builtIn := DefaultValues()
+		defaults.MaxLabelNamesPerSeries = max(defaults.MaxLabelNamesPerSeries, builtIn.MaxLabelNamesPerSeries)
+		defaults.MaxLabelNameLength = max(defaults.MaxLabelNameLength, builtIn.MaxLabelNameLength)
+		defaults.MaxLabelValueLength = max(defaults.MaxLabelValueLength, builtIn.MaxLabelValueLength)
+		defaults.MaxLabelBytesPerSeries = 0
 	}
 	return defaults
 }

@@ -61,12 +61,20 @@ func TestReloadLogsChangedRetention(t *testing.T) {
 func TestSystemTenantIsExemptFromDefaultIngestionLimits(t *testing.T) {
 	cfg := LimitsConfig{Values: DefaultValues(), ReloadPeriod: 10 * time.Second}
 	cfg.MaxGlobalSeriesPerUser, cfg.MaxSeriesPerMetric, cfg.IngestionRate = 10, 10, 10
+	cfg.MaxLabelNamesPerSeries, cfg.MaxLabelNameLength, cfg.MaxLabelValueLength = 3, 10, 10
+	cfg.MaxLabelBytesPerSeries = 100
 	l, err := NewLimits(cfg, discard(), prometheus.NewRegistry())
 	require.NoError(t, err)
 	require.Equal(t, 10, l.MaxSeriesPerMetric("a"))
 	require.Zero(t, l.MaxSeries(System))
 	require.Zero(t, l.MaxSeriesPerMetric(System), "each usage metric has a series per tenant")
 	require.Zero(t, l.IngestionRate(System))
+
+	require.Equal(t, 10, l.MaxLabelValueLength("a"))
+	require.Equal(t, []int{100, 1024, 4096, 0}, []int{
+		l.MaxLabelNamesPerSeries(System), l.MaxLabelNameLength(System), l.MaxLabelValueLength(System),
+		l.MaxLabelBytesPerSeries(System),
+	})
 }
 
 func TestEpochChangesWithTheTenantsLimitsOnly(t *testing.T) {
