@@ -194,17 +194,21 @@ func TestExpiredJWTOfReaderOrOfYesterdayIsNotAttributed(t *testing.T) {
 
 func TestLatePublicationOfKeyCausesNoLoss(t *testing.T) {
 	i := issuertest.Start(t)
-	for _, id := range []string{i.Key.ID, "new"} {
+	withoutIAT := claims{"groups": "own-b", "iat": nil}
+	for _, c := range []struct {
+		id     string
+		claims claims
+	}{{i.Key.ID, groups("own-b")}, {i.Key.ID, withoutIAT}, {"new", groups("own-b")}, {"newer", withoutIAT}} {
 		faketime.Test(t, func(t *testing.T) {
 			g, next := startGuard(t, t.TempDir(), i), issuertest.NewKey(t)
-			next.ID = id
-			token := i.Sign(next, groups("own-b"))
+			next.ID = c.id
+			token := i.Sign(next, c.claims)
 			for range 9 {
-				require.Equal(t, 503, g.write(token), id)
+				require.Equal(t, 503, g.write(token), c)
 				advance(time.Minute)
 			}
 			i.Publish(next)
-			require.Equal(t, 200, g.write(token), id)
+			require.Equal(t, 200, g.write(token), c)
 		})
 	}
 }

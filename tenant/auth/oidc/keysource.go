@@ -146,10 +146,10 @@ func (s *keySource) save(keys *keySet) error {
 }
 
 // refresh waits for the running fetch, or starts a fetch if the rate allows it. fetched is true if a
-// fetch has ended, and started is true if that fetch has also begun during the call.
-func (s *keySource) refresh(ctx context.Context) (fetched, started bool) {
+// fetch has ended.
+func (s *keySource) refresh(ctx context.Context) (fetched bool) {
 	s.mu.Lock()
-	if started = s.pending == nil && time.Since(s.lastDemand) >= retryInterval; started {
+	if s.pending == nil && time.Since(s.lastDemand) >= retryInterval {
 		s.pending = make(chan struct{})
 		s.lastDemand = time.Now()
 		s.wake <- struct{}{} // The buffer is empty while pending is nil.
@@ -160,10 +160,10 @@ func (s *keySource) refresh(ctx context.Context) (fetched, started bool) {
 	if pending != nil {
 		select {
 		case <-pending:
-			return true, started
+			return true
 		case <-time.After(maxFetchWait):
 		case <-ctx.Done():
 		}
 	}
-	return false, false
+	return false
 }

@@ -90,10 +90,10 @@ func (t *throttle) check(r *http.Request, verify func()) bool {
 }
 
 // awaitKeys calls keySource.refresh unless too many requests are waiting for keys.
-func (t *throttle) awaitKeys(r *http.Request, s *keySource) (fetched, started bool) {
+func (t *throttle) awaitKeys(r *http.Request, s *keySource) (fetched bool) {
 	size := headerBytes(r)
 	if !t.fetchQueue.TryAcquire(size) {
-		return false, false
+		return false
 	}
 	defer t.fetchQueue.Release(size)
 	return s.refresh(r.Context())

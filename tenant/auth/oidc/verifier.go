@@ -55,13 +55,10 @@ type unknownKeyError struct {
 	knownID bool
 }
 
-// certain reports whether the last fetch proves that the key does not exist. fresh is true if that
-// fetch began during the request.
-func (e *unknownKeyError) certain(fresh bool) bool {
-	if e.issuedAt.IsZero() {
-		return e.knownID || fresh && !e.state.confirmed.IsZero()
-	}
-	return e.issuedAt.Add(maxPublicationDelay).Before(e.state.confirmed)
+// certain reports whether the last fetch proves that the key does not exist. No fetch proves that
+// for a token without the claim iat, because its key can be of any age.
+func (e *unknownKeyError) certain() bool {
+	return !e.issuedAt.IsZero() && e.issuedAt.Add(maxPublicationDelay).Before(e.state.confirmed)
 }
 
 func (e *unknownKeyError) Error() string {
@@ -83,14 +80,13 @@ func (v *Verifier) Verify(r *http.Request, text string) (Token, error) {
 		return token, err
 	}
 
-	fetched, started := v.throttle.awaitKeys(r, unknown.source)
-	if fetched || unknown.source.state.Load() != unknown.state {
+	if v.throttle.awaitKeys(r, unknown.source) || unknown.source.state.Load() != unknown.state {
 		if token, err = v.verifyThrottled(r, text); !errors.As(err, &unknown) {
 			return token, err
 		}
 	}
 
-	if unknown.certain(started) {
+	if unknown.certain() {
 		return Token{}, err
 	}
 	return Token{}, errkind.New(errkind.Unavailable, "cannot check the JWT until the next fetch of keys: %w", unknown)
