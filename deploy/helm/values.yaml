@@ -191,6 +191,8 @@ httpRoute:
 podMonitor:
   enabled: false
   labels: {}
+# Duramen evaluates the same alerts. If a cluster and Prometheus notify the same receivers, set
+# settings.own_metrics.cluster_alerts to false.
 prometheusRule:
   enabled: false
   labels: {}

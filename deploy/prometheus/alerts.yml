@@ -986,7 +986,8 @@ groups:
             are not notified of firing alerts. Check the log for the error from each Alertmanager. Meanwhile, watch the
             Alerts page.
 
-      # This variant is a warning, because any tenant can cause it with a broken receiver.
+      # This variant is a warning, because any tenant can cause it with a broken receiver. The alert of the same
+      # name in usage-alerts.yml names the tenant, but it needs working writes and omits the operator's own alerts.
       - alert: DuramenNotificationsFailing
         expr: >-
           duramen_alertmanager_failing_tenants{reason=~"delivery|routing|rejected"} > 0
