@@ -72,6 +72,10 @@ func TestKubernetes(t *testing.T) {
 			roles.testUpgrade(t, plannedOutage)
 			roles.testScaling(t, "ingester")
 			roles.testFailedUpgrade(t)
+			roles.step(t, "reject the removal of tokens", 0, func(t *testing.T) {
+				roles.requireRejected(t, "would disable authentication", "auth.existingSecret=",
+					"ingress.enabled=false", "httpRoute.enabled=false")
+			})
 		},
 		"manifests": plain.testChangeManifests,
 	}))

@@ -51,6 +51,7 @@ type statefulSet struct {
 	Metadata metadata
 	Spec     struct {
 		Replicas             int
+		Template             struct{ Spec podSpec }
 		VolumeClaimTemplates []claim
 	}
 	Status struct {
@@ -59,8 +60,13 @@ type statefulSet struct {
 	}
 }
 
+type podSpec struct{ Containers []container }
+
+type container struct{ Args []string }
+
 type pod struct {
 	Metadata metadata
+	Spec     podSpec
 	Status   struct {
 		Phase, PodIP      string
 		Conditions        []condition
@@ -92,6 +98,17 @@ func (m *metadata) splitOrdinal() (prefix string, ordinal int) {
 
 func (s *statefulSet) podName(ordinal int) string {
 	return s.Metadata.Name + "-" + strconv.Itoa(ordinal)
+}
+
+func (s podSpec) requiresTokens() bool {
+	for _, c := range s.Containers {
+		for _, arg := range c.Args {
+			if strings.HasPrefix(arg, "-auth.credentials-file=") {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 func (p *pod) ready() bool {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -50,7 +51,7 @@ func (r *rollout) prepare(ctx context.Context, env cli.Env, args []string) error
 	if err != nil {
 		return err
 	}
-	if err := errors.Join(checkWanted(in, wanted), r.checkRelease(ctx, in)); err != nil {
+	if err := errors.Join(checkWanted(in, wanted), r.checkRelease(ctx, in), r.checkTokens(in)); err != nil {
 		return cli.CheckFailed(err)
 	}
 	keys, err := r.readKeys(ctx)
@@ -96,6 +97,19 @@ func (r *rollout) checkRelease(ctx context.Context, in *installation) error {
 				"and Deployments of the installation, keep their volumes, and try again. See docs/how-to/upgrade.md",
 				p.Metadata.Name)
 		}
+	}
+	return nil
+}
+
+// checkTokens returns an error if the new manifests would disable authentication. The chart cannot
+// check this while it renders, because "helm template" does not see the installation.
+func (r *rollout) checkTokens(in *installation) error {
+	// A StatefulSet can have no pods, and pods have no StatefulSet during a resize.
+	required := slices.ContainsFunc(in.pods, func(p pod) bool { return p.Spec.requiresTokens() }) ||
+		slices.ContainsFunc(in.sets, func(s statefulSet) bool { return s.Spec.Template.Spec.requiresTokens() })
+	if required && r.withoutTokens {
+		return errors.New("the change would disable authentication, so every client could read and write all data; " +
+			"restore auth.credentials or auth.existingSecret, or upgrade with auth.exposeWithoutTokens")
 	}
 	return nil
 }

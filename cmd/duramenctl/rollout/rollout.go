@@ -33,6 +33,7 @@ const (
 type rollout struct {
 	proxyURL, namespace, release, keySecrets string
 	timeout                                  time.Duration
+	withoutTokens                            bool
 
 	api     cli.Server
 	members http.RoundTripper
@@ -59,8 +60,12 @@ they must list every StatefulSet with ingesters.
 If SIZE differs from the claim template, the command grows the claims and deletes the StatefulSet,
 but not its pods. The manifest that you apply next must then set the number of replicas.`,
 			Example: "duramenctl rollout prepare -kubernetes.url=http://127.0.0.1:8001",
-			Flags:   r.registerFlags,
-			Run:     r.prepare,
+			Flags: func(f *flag.FlagSet) {
+				r.registerFlags(f)
+				f.BoolVar(&r.withoutTokens, "expect-no-tokens", false,
+					"Fail if the installation requires tokens. Set it if the new manifests do not.")
+			},
+			Run: r.prepare,
 		}, {
 			Name:    "restart",
 			Args:    "[flags]",

@@ -396,3 +396,22 @@ func TestPrepareRejectsFirstRelease(t *testing.T) {
 	require.ErrorContains(t, f.connect(t).prepare(t.Context(), cli.Env{Stdout: io.Discard}, nil), "needs a full stop")
 	require.Empty(t, f.changes)
 }
+
+func TestPrepareKeepsAuthentication(t *testing.T) {
+	spec := podSpec{Containers: []container{{}, {Args: []string{"-target=all", "-auth.credentials-file=f"}}}}
+	for name, requireTokens := range map[string]func(*fixture){
+		"pod":         func(f *fixture) { f.pods[1].Spec = spec },
+		"StatefulSet": func(f *fixture) { f.sets[1].Spec.Template.Spec = spec },
+	} {
+		prepare := func(f *fixture, withoutTokens bool) error {
+			r := f.connect(t)
+			r.withoutTokens = withoutTokens
+			return r.prepare(t.Context(), cli.Env{Stdout: io.Discard}, nil)
+		}
+		require.NoError(t, prepare(newFixture(), true))
+		f := newFixture()
+		requireTokens(f)
+		require.NoError(t, prepare(f, false), name)
+		require.ErrorContains(t, prepare(f, true), "would disable authentication", name)
+	}
+}

@@ -75,6 +75,9 @@ metadata:
   {{- include "duramen.hookMetadata" (list . "prepare" 2 "pre") | nindent 2 }}
 spec:
   {{- $args := list "prepare" }}
+  {{- if not (or (include "duramen.authEnabled" .) .Values.auth.exposeWithoutTokens) }}
+    {{- $args = append $args "-expect-no-tokens" }}
+  {{- end }}
   {{- range $workloads }}
     {{- if .storage }}{{ $args = append $args (printf "%s=%d,%s" .name (int .replicas) .storage) }}{{ end }}
   {{- end }}

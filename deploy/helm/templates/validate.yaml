@@ -68,8 +68,7 @@
     {{- fail "auth.credentials is empty, so every client could read and write all data" }}
   {{- end }}
   {{- if not (or (include "duramen.authEnabled" $) .exposeWithoutTokens) }}
-    {{- $name := (include "duramen.metadata" (list $ "credentials") | fromYaml).name }}
-    {{- if or (kindIs "slice" .credentials) (lookup "v1" "ConfigMap" $.Release.Namespace $name) }}
+    {{- if kindIs "slice" .credentials }}
       {{- $advice := "keep one credential, or set auth.exposeWithoutTokens" }}
       {{- fail (print "auth.credentials is empty, so every client could read and write all data: " $advice) }}
     {{- end }}

@@ -118,4 +118,12 @@ func TestChartRejectsRemovalOfLastCredential(t *testing.T) {
 	require.ErrorContains(t, renderEmpty("auth.exposeWithoutTokens=false"), "keep one credential")
 	require.NoError(t, renderEmpty("auth.exposeWithoutTokens=true"))
 	require.NoError(t, renderEmpty("auth.existingSecret=x"))
+
+	for values, guarded := range map[string]bool{
+		"auth.credentials=null": true, "auth.exposeWithoutTokens=true": false, "auth.existingSecret=x": false,
+	} {
+		out, err := template(t, values)
+		require.NoError(t, err)
+		require.Equal(t, guarded, strings.Contains(string(out), "-expect-no-tokens"), values)
+	}
 }
