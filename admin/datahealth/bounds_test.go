@@ -49,3 +49,19 @@ func TestHistoryOfInventedTenantsIsBounded(t *testing.T) {
 	}
 	require.Less(t, len(history), 8100)
 }
+
+func TestMergedClientsDoNotEvadeQuota(t *testing.T) {
+	merged := Client{Credential: clients.Other, Cluster: clients.Other}
+	for _, known := range [][]Client{{merged, {Credential: "hostile"}}, {merged}} {
+		history := map[string][]Client{}
+		for i := range 2 * clients.MaxPerSlice {
+			history[strconv.Itoa(i)] = known
+		}
+		victim := clients.Tenant{Clients: []clients.Client{{Credential: "other", Pure: 1}}}
+		o := Observation{
+			Reports: []Report{{Clients: map[string]clients.Tenant{"victim": victim}}},
+			Expect:  func(string) (auth.Expectation, bool) { return auth.Continuous, true },
+		}
+		require.NotEmpty(t, Assess(o, history, time.Minute)["victim"].Clients)
+	}
+}

@@ -90,9 +90,9 @@ func (t *Tenant) hasClient(credential, cluster string) bool {
 	})
 }
 
-// addClients adds the reported clients that have no history, and returns their number. It ignores backfills, and
+// addClients adds the reported clients that have no history. It ignores backfills, and
 // removes the clients whose cluster has turned out to be the label of an exporter.
-func (t *Tenant) addClients(o Observation, room int) (added int) {
+func (t *Tenant) addClients(o Observation, quota *clients.Quota) {
 	mixes := map[[2]string]requestMix{}
 	for _, r := range t.reported.Clients {
 		key := [2]string{r.Credential, r.Cluster}
@@ -106,7 +106,7 @@ func (t *Tenant) addClients(o Observation, room int) (added int) {
 	isSender := func(r clients.Client) bool { return mixes[[2]string{r.Credential, r.Cluster}].isSender() }
 	for _, r := range t.reported.Clients {
 		if isSender(r) && isLive(r) && !t.hasClient(r.Credential, r.Cluster) {
-			added += t.addClient(r.Credential, r.Cluster, room-added)
+			t.addClient(r.Credential, r.Cluster, quota)
 		}
 	}
 	for _, r := range t.reported.Clients {
@@ -118,19 +118,48 @@ func (t *Tenant) addClients(o Observation, room int) (added int) {
 		}
 		expect, _ := o.Expect(r.Credential)
 		if isLive(r) || expect == auth.Continuous && r.Lag <= wrongClockSeconds && r.Age < overdueSeconds {
-			added += t.addClient(r.Credential, r.Cluster, room-added)
+			t.addClient(r.Credential, r.Cluster, quota)
 		}
 	}
 	slices.SortFunc(t.Clients, func(a, b Client) int {
 		return cmp.Or(cmp.Compare(a.Credential, b.Credential), cmp.Compare(a.Cluster, b.Cluster))
 	})
-	return added
+	if !t.admitted {
+		t.admit(quota)
+	}
 }
 
-// addClient adds a client, or merges it into clients.Other. It returns the change in the number of clients.
-func (t *Tenant) addClient(credential, cluster string, room int) int {
+// admit charges the tenant and its clients to quota. It removes the clients if the tenant does not fit.
+func (t *Tenant) admit(quota *clients.Quota) {
+	if len(t.Clients) == 0 {
+		return
+	}
+	payer := max(0, slices.IndexFunc(t.Clients, func(c Client) bool { return c.Credential != clients.Other }))
+	t.admitted = quota.AdmitTenant(t.Clients[payer].Credential)
+	if t.Untracked = !t.admitted; t.Untracked {
+		t.Clients = nil
+	}
+	for _, c := range t.Clients {
+		quota.AddClient(c.Credential)
+	}
+}
+
+// removeMergedClients removes the clients that the distributors now count as clients.Other, as after a restart. They
+// would look silent. A client that has really stopped stays in the reports until after it is overdue.
+func (t *Tenant) removeMergedClients() {
+	merging := slices.ContainsFunc(t.reported.Clients, func(r clients.Client) bool {
+		return r.Credential == clients.Other && r.Age <= recentSeconds
+	})
+	t.Clients = slices.DeleteFunc(t.Clients, func(c Client) bool {
+		justStopped := c.SilentSeconds > recentSeconds && c.SilentSeconds < overdueSeconds
+		return merging && justStopped && !slices.ContainsFunc(t.reported.Clients, c.matches)
+	})
+}
+
+// addClient adds a client, or merges it into clients.Other.
+func (t *Tenant) addClient(credential, cluster string, quota *clients.Quota) {
 	n := len(t.Clients)
-	if n >= clients.MaxPerTenant || n > 0 && room <= 0 {
+	if n >= clients.MaxPerTenant || n > 0 && !quota.FitsClient(credential) {
 		credential, cluster = clients.Other, clients.Other
 	} else { // The client may have been the last merged one, which must not look like silence.
 		t.Clients = slices.DeleteFunc(t.Clients, func(c Client) bool {
@@ -140,7 +169,9 @@ func (t *Tenant) addClient(credential, cluster string, room int) int {
 	if !t.hasClient(credential, cluster) {
 		t.Clients = append(t.Clients, Client{Credential: credential, Cluster: cluster, isNew: true})
 	}
-	return len(t.Clients) - n
+	if t.admitted && len(t.Clients) > n {
+		quota.AddClient(credential)
+	}
 }
 
 // advanceClients updates the counters of all clients. Only the silence of covered clients grows.

@@ -79,6 +79,7 @@ type Tenant struct {
 	Untracked bool `json:"-"`
 
 	reported clients.Tenant // concatenation of all reports
+	admitted bool           // true if the clients.Quota counts the tenant
 }
 
 // Assess returns the health of the tenants that have a history or occur in a report. history holds the
@@ -92,13 +93,10 @@ func Assess(o Observation, history map[string][]Client, step time.Duration) map[
 		return tenants[id]
 	}
 	var quota clients.Quota
-	room := clients.MaxPerSlice
 	for id, known := range history {
-		entry(id).Clients = slices.Clone(known)
-		room -= len(known)
-		if len(known) > 0 {
-			quota.Add(known[0].Credential)
-		}
+		t := entry(id)
+		t.Clients = slices.Clone(known)
+		t.admit(&quota)
 	}
 
 	var writes []writestatus.Report
@@ -134,11 +132,10 @@ func Assess(o Observation, history map[string][]Client, step time.Duration) map[
 	for id, t := range tenants {
 		outage := time.Duration(outages[id].OutageEnd-outages[id].OutageStart) * time.Millisecond
 		t.Paused = !o.Complete || !ready || outage >= minPausingOutage
-		added := t.addClients(o, room)
-		if added > 0 && len(history[id]) == 0 && !quota.Admit(t.Clients[0].Credential) {
-			t.Clients, t.Untracked, added = nil, true, 0
+		if !t.Paused && !o.RulerMissing {
+			t.removeMergedClients()
 		}
-		room -= added
+		t.addClients(o, &quota)
 		t.advanceClients(int(step/time.Second), func(c *Client) bool { return o.covers(id, c) })
 		t.classifyClients(o)
 		t.assessRejections(id, o)

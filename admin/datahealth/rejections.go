@@ -6,7 +6,6 @@ import (
 	"slices"
 
 	"github.com/duramendb/duramen/distributor/clients"
-	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -15,11 +14,6 @@ const recurringSeconds = 8 * 60
 
 // reasonDropped means that the limit drop_series matches all samples of a client.
 const reasonDropped = "drop_series"
-
-// limitReasons discard whole series or HA pairs, so a small fraction of the samples is a fault too.
-var limitReasons = []ingesterapi.Reason{
-	ingesterapi.ReasonSeriesLimit, ingesterapi.ReasonPerMetricSeriesLimit, ingesterapi.ReasonTooManyHAClusters,
-}
 
 // Rejection is the cluster-wide sum of the failures of one credential for one reason.
 type Rejection struct {
@@ -72,7 +66,7 @@ func (t *Tenant) assessRejections(tenantID string, o Observation) {
 		case r.Recurring && r.Age <= recurringSeconds && !anonymous, r.Reason == reasonDropped:
 			r.Fault = true
 		case r.Requests == 0:
-		case r.Partial && !slices.Contains(limitReasons, ingesterapi.Reason(r.Reason)):
+		case clients.Tolerable(r.Reason, r.Partial):
 			r.Fault = t.hasLossyClient(r.Credential) ||
 				clients.ManyDiscarded(discarded[r.Credential], cmp.Or(sent[r.Credential], sent[clients.Other]))
 		default:

@@ -22,7 +22,7 @@ const (
 	// MaxPerTenant limits the clients. Each tenant's further clients are merged into one,
 	// whose credential and cluster are Other.
 	MaxPerTenant = 100
-	// MaxPerSlice is like MaxPerTenant, for all tenants of a slice together.
+	// MaxPerSlice is like MaxPerTenant, for all tenants of a slice together. See Quota for the exceptions.
 	MaxPerSlice = 200_000 / tenant.Slices
 	// Other contains a space, so that no credential has this name.
 	Other = "(all others)"
@@ -42,15 +42,14 @@ type Tracker struct {
 
 // slice holds the tenants with the same tenant.SliceOf.
 type slice struct {
-	mu                  sync.Mutex
-	tenants             map[string]*tenantState
-	clients, rejections int
-	quota               Quota
-	sweptAt             time.Time
+	mu      sync.Mutex
+	tenants map[string]*tenantState
+	quota   Quota
+	sweptAt time.Time
 }
 
 type tenantState struct {
-	addedBy    string // a credential
+	addedBy    string // the credential whose quota the tenant uses
 	clients    []client
 	rejections []rejection
 }
@@ -130,7 +129,7 @@ func (t *Tracker) update(tenantID, credential string, change func(*slice, *tenan
 	s.mu.Lock()
 	s.sweep(now)
 	state := s.tenants[tenantID]
-	if state == nil && (tenantID == tenant.System || s.quota.Admit(credential)) {
+	if state == nil && (tenantID == tenant.System || s.quota.AdmitTenant(credential)) {
 		state = &tenantState{addedBy: credential}
 		s.tenants[strings.Clone(tenantID)] = state
 	}
@@ -147,7 +146,8 @@ func (t *Tracker) update(tenantID, credential string, change func(*slice, *tenan
 	}
 }
 
-// client finds or adds a client. Uncertain clients get only half of the room, and the result can be nil for them.
+// client finds or adds a client. certain is false if the request has several clusters, which may be labels of
+// exporters. Such clients get only half of a tenant's room, and the result is nil if they do not fit.
 func (s *slice) client(state *tenantState, credential, cluster string, certain bool) *client {
 	for i := range state.clients {
 		if c := &state.clients[i]; c.cluster == cluster && c.credential == credential {
@@ -156,12 +156,12 @@ func (s *slice) client(state *tenantState, credential, cluster string, certain b
 	}
 	switch n := len(state.clients); {
 	case n == 0 || credential == Other:
-	case !certain && (n >= MaxPerTenant/2 || s.clients >= MaxPerSlice):
+	case !certain && (n >= MaxPerTenant/2 || !s.quota.FitsClient(credential)):
 		return nil
-	case n >= MaxPerTenant || s.clients >= MaxPerSlice:
+	case n >= MaxPerTenant || !s.quota.FitsClient(credential):
 		return s.client(state, Other, Other, true)
 	}
-	s.clients++
+	s.quota.AddClient(credential)
 	state.clients = append(state.clients, client{credential: credential, cluster: cluster})
 	return &state.clients[len(state.clients)-1]
 }
@@ -216,18 +216,23 @@ func (s *slice) sweep(now time.Time) {
 	if s.tenants == nil {
 		s.tenants = map[string]*tenantState{}
 	}
-	s.sweptAt, s.clients, s.rejections, s.quota = now, 0, 0, Quota{}
+	s.sweptAt, s.quota = now, Quota{}
 	for id, state := range s.tenants {
 		state.clients = slices.DeleteFunc(state.clients, func(c client) bool {
 			return now.Sub(time.UnixMilli(c.last)).Abs() > retention
 		})
 		state.rejections = slices.DeleteFunc(state.rejections, func(r rejection) bool { return r.expired(now) })
-		s.clients += len(state.clients)
-		s.rejections += len(state.rejections)
 		if len(state.clients)+len(state.rejections) == 0 {
 			delete(s.tenants, id)
-		} else {
-			s.quota.Add(state.addedBy)
+			continue
+		}
+
+		s.quota.add(tenantEntries, state.addedBy)
+		for i := range state.clients {
+			s.quota.AddClient(state.clients[i].credential)
+		}
+		for i := range state.rejections {
+			s.quota.add(rejectionEntries, state.rejections[i].credential)
 		}
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/tenant/auth"
 )
@@ -13,9 +14,7 @@ const (
 	// ReasonRateLimited is the reason for status 429.
 	ReasonRateLimited = "rate_limited"
 
-	// Above maxRejectionsPerSlice, a tenant can add only its first rejection, without an example.
-	maxRejectionsPerSlice = 1000
-	maxExampleBytes       = 300
+	maxExampleBytes = 300
 
 	// RunGap is the longest pause between two rejections in the same run of a batch job.
 	RunGap = 90 * time.Second
@@ -36,6 +35,16 @@ type Failure struct {
 // ManyDiscarded reports whether at least 1% of the sent samples were discarded. Healthy clients lose a few
 // samples, for example after a restart.
 func ManyDiscarded(discarded, sent int) bool { return discarded > 0 && 100*discarded >= sent }
+
+// limitReasons discard whole series or HA pairs, so a small fraction of the samples is a fault too.
+var limitReasons = []ingesterapi.Reason{
+	ingesterapi.ReasonSeriesLimit, ingesterapi.ReasonPerMetricSeriesLimit, ingesterapi.ReasonTooManyHAClusters,
+}
+
+// Tolerable reports whether a rejection is a fault only if ManyDiscarded is true. See Rejection for the arguments.
+func Tolerable(reason string, partial bool) bool {
+	return partial && !slices.Contains(limitReasons, ingesterapi.Reason(reason))
+}
 
 type rejection struct {
 	credential, reason, example string
@@ -73,16 +82,17 @@ func (t *Tracker) knows(tenantID, credential string) bool {
 		slices.ContainsFunc(state.rejections, func(r rejection) bool { return r.credential == credential })
 }
 
+// reject records a failure. Above the Quota, a tenant can add only its first rejection, without an example.
 func (s *slice) reject(state *tenantState, credential string, f Failure, now time.Time) {
-	crowded := s.rejections >= maxRejectionsPerSlice
+	crowded := !s.quota.fits(rejectionEntries, credential, maxRejectionsPerSlice)
 	i := slices.IndexFunc(state.rejections, func(r rejection) bool {
 		return r.credential == credential && r.reason == f.Reason
 	})
 	if i < 0 {
 		if i = len(state.rejections); i == 0 || i < MaxPerTenant && !crowded {
 			state.rejections = append(state.rejections, rejection{})
-			s.rejections++
-		} else if i = state.idleRejection(now); i < 0 {
+			s.quota.add(rejectionEntries, credential)
+		} else if i = state.replaceableBy(f, now); i < 0 {
 			return // The tenant's other rejections raise the alert.
 		}
 		state.rejections[i] = rejection{credential: credential, reason: f.Reason}
@@ -98,9 +108,13 @@ func (s *slice) reject(state *tenantState, credential string, f Failure, now tim
 	}
 }
 
-// idleRejection returns the index of a rejection that no longer occurs, or -1.
-func (state *tenantState) idleRejection(now time.Time) int {
-	return slices.IndexFunc(state.rejections, func(r rejection) bool { return now.Sub(r.last) > RunGap })
+// replaceableBy returns the index of a rejection that no longer occurs or is less serious than f, or -1.
+func (state *tenantState) replaceableBy(f Failure, now time.Time) int {
+	idle := slices.IndexFunc(state.rejections, func(r rejection) bool { return now.Sub(r.last) > RunGap })
+	if idle >= 0 || Tolerable(f.Reason, f.Samples > 0) {
+		return idle
+	}
+	return slices.IndexFunc(state.rejections, func(r rejection) bool { return Tolerable(r.reason, r.partial) })
 }
 
 // accepted ends the failed runs of a credential.
