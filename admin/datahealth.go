@@ -26,10 +26,8 @@ func (a *API) reportDataHealth(_ context.Context, params url.Values) (datahealth
 	report := a.proc.DataHealth(selected)
 	report.Tokens = datahealth.ExpiringTokens(a.proc.Guard, selected, a.proc.Now())
 	report.Problems = datahealth.MergeProblems(report.Problems)
-	if selected.Tenant == "" { // The examples of a whole slice could exceed the size of a response.
-		for i := range report.Problems {
-			report.Problems[i].Example = ""
-		}
+	if selected.Tenant == "" {
+		report.Shrink()
 	}
 	return report, nil
 }

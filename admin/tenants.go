@@ -25,7 +25,7 @@ import (
 )
 
 // tenantUsageMethod is the RPC method that fetches the per-tenant resource usage from an instance.
-// Its "since" parameter is the duration over which the growth of active series is measured.
+// Its "since" parameter is the duration over which the growth of in-memory series is measured.
 const tenantUsageMethod memberrpc.Method[usage.Report] = "tenant-use"
 
 func (a *API) reportTenantUsage(ctx context.Context, params url.Values) (usage.Report, error) {

@@ -1,14 +1,18 @@
 package datahealth
 
 import (
+	"encoding/json"
 	"log/slog"
 	"strconv"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/distributor/clients"
+	"github.com/duramendb/duramen/internal/writestatus"
+	"github.com/duramendb/duramen/ring/memberrpc"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/tenant/auth"
 )
@@ -64,4 +68,35 @@ func TestMergedClientsDoNotEvadeQuota(t *testing.T) {
 		}
 		require.NotEmpty(t, Assess(o, history, time.Minute)["victim"].Clients)
 	}
+}
+
+func TestReportWithInventedTenantsFitsIntoResponse(t *testing.T) {
+	tracker := clients.New(time.Now, slog.New(slog.DiscardHandler), nil)
+	slice, now := tenant.SliceOf("victim"), time.Now().UnixMilli()
+	writes := map[string]writestatus.Tenant{}
+	write := func(id, credential, cluster string) {
+		w := clients.Write{Failures: []clients.Failure{{Reason: "bad_request"}}}
+		w.AddCluster(cluster)
+		tracker.Record(id, credential, &w)
+		writes[id] = writestatus.Tenant{AcceptingSince: now, LastAccepted: now}
+	}
+	prefix, quotes := strings.Repeat("x", 140), strings.Repeat(`"`, 99)
+	for i := 0; len(writes) < 50_000; i++ {
+		if id := prefix + strconv.Itoa(i); tenant.SliceOf(id) == slice {
+			write(id, "hostile", quotes+"a")
+			write(id, "hostile", quotes+"b")
+		}
+	}
+	write("victim", "other", "")
+
+	r := Report{Clients: tracker.Report(tenant.Selection{Slice: slice}), Writes: writestatus.Report{Tenants: writes}}
+	size := func() int {
+		data, err := json.Marshal(r)
+		require.NoError(t, err)
+		return len(data)
+	}
+	require.Greater(t, size(), memberrpc.MaxResponseBytes)
+	r.Shrink()
+	require.Less(t, size(), memberrpc.MaxResponseBytes*3/4)
+	require.NotZero(t, r.Writes.Tenants["victim"])
 }

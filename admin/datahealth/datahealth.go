@@ -23,6 +23,10 @@ const maxExampleRunes = 600
 // repeat, DuramenTenantWritesFailing fires.
 const minPausingOutage = 2 * time.Minute
 
+// maxUntrackedWrites limits the tenants that have a write status, but no entry in Report.Clients. A distributor has
+// the status of at most 50,000 tenants, so only IDs that were chosen for their slice reach this limit.
+const maxUntrackedWrites = 4000
+
 // Report is the state of some tenants in one process.
 type Report struct {
 	Clients map[string]clients.Tenant `json:"clients,omitempty"`
@@ -36,6 +40,23 @@ type Report struct {
 	History    []Client              `json:"history,omitempty"`
 	FailedRuns map[string]FailedRuns `json:"failed_runs,omitempty"`
 	Alerts     []Alert               `json:"alerts,omitempty"`
+}
+
+// Shrink makes the report about a slice fit into a response between members. An oversized response would pause the
+// measurements for all tenants of the slice.
+func (r *Report) Shrink() {
+	for i := range r.Problems {
+		r.Problems[i].Example = ""
+	}
+	untracked := 0
+	for id := range r.Writes.Tenants {
+		if _, tracked := r.Clients[id]; tracked {
+			continue
+		}
+		if untracked++; untracked > maxUntrackedWrites {
+			delete(r.Writes.Tenants, id)
+		}
+	}
 }
 
 // Alert is a pending or firing built-in alert about a tenant.
