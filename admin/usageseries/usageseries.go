@@ -109,7 +109,6 @@ func (r *Recorder) Run(ctx context.Context) error {
 			return err
 		}
 		if err := r.Record(ctx, time.Now().Truncate(time.Minute)); err != nil && ctx.Err() == nil {
-			r.failures.Inc()
 			r.log.Warn("usage recording failed", "err", err)
 		}
 	}
@@ -139,10 +138,10 @@ func (r *Recorder) Record(ctx context.Context, minute time.Time) error {
 	deletions := sync.OnceValue(func() map[string]tenantdeletion.Mark { return r.readDeletions(ctx) })
 
 	// The slices run concurrently, because an unreachable member delays each of them. A failure cancels no other work.
-	var work, health, attribution errgroup.Group
+	var billing, health, attribution errgroup.Group
 	attribution.SetLimit(concurrentTenants)
 	for _, slice := range owned {
-		work.Go(func() error { return r.recordUsage(ctx, minute, slice, &attribution) })
+		billing.Go(func() error { return r.recordUsage(ctx, minute, slice, &attribution) })
 	}
 	err := r.restore(ctx, minute, owned)
 	for _, slice := range owned {
@@ -151,7 +150,11 @@ func (r *Recorder) Record(ctx context.Context, minute time.Time) error {
 	if err = errors.Join(err, health.Wait()); err != nil {
 		r.healthFailures.Inc()
 	}
-	return errors.Join(err, work.Wait(), attribution.Wait())
+	billingErr := errors.Join(billing.Wait(), attribution.Wait())
+	if billingErr != nil {
+		r.failures.Inc()
+	}
+	return errors.Join(err, billingErr)
 }
 
 // sample is the value of one series in one minute.

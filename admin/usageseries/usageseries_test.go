@@ -178,3 +178,19 @@ func TestAttributedSeriesThatDisappearAreMarkedStale(t *testing.T) {
 		`{label="team", tenant="a"}`:            "map[0:0 2:0 3:NaN]",
 	}, got)
 }
+
+func TestHealthFailureIsNotCountedAsBillingGap(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		r := newRecorder(newHead(t), Sources{
+			Usage: func(context.Context, int) ([]*usage.Tenant, error) { return nil, nil },
+		})
+		r.src.Stored = storage.QueryableFunc(func(int64, int64) (storage.Querier, error) {
+			return nil, errors.New("unavailable")
+		})
+		go r.Run(t.Context())
+		time.Sleep(time.Minute)
+		synctest.Wait()
+		require.InDelta(t, 1, testutil.ToFloat64(r.healthFailures), 0)
+		require.Zero(t, testutil.ToFloat64(r.failures))
+	})
+}
