@@ -81,10 +81,8 @@ func versionCommand() cli.Command {
 	return cli.Command{
 		Name: "version", Summary: "print the version", Example: "duramenctl version",
 		Aliases: []string{"-version", "--version"},
-		Run: func(_ context.Context, env cli.Env, args []string) error {
-			if len(args) > 0 {
-				return cli.Usagef("this command takes no arguments")
-			}
+		NoArgs:  true,
+		Run: func(_ context.Context, env cli.Env, _ []string) error {
 			_, err := fmt.Fprintln(env.Stdout, version.Read().Line("duramenctl"))
 			return err
 		},

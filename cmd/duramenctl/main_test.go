@@ -112,3 +112,11 @@ func TestNoCommandWritesIntoReservedTenant(t *testing.T) {
 	}
 	walk(root(), nil)
 }
+
+// An unset variable in a script must not select the default tenant, or all tenants.
+func TestEmptyTenantArgumentIsRejected(t *testing.T) {
+	for _, args := range [][]string{{"tenant", "health", ""}, {"token", "list", ""}, {"flush", ""}} {
+		code, _, errs := runProcess(t, append(args, "-url=http://127.0.0.1:1")...)
+		require.Equal(t, cli.ExitUsage, code, errs)
+	}
+}

@@ -41,7 +41,7 @@ func Command() cli.Command {
 	return cli.Command{
 		Name: "alertmanager", Summary: "configure and test the built-in Alertmanager", Example: example,
 		Commands: []cli.Command{loadCommand(), testCommand(), {
-			Name: "import", Args: "-from.url=URL [flags]",
+			Name: "import", Args: "-from.url=URL [flags]", NoArgs: true,
 			Summary: "copy the configuration and silences from Alertmanager, Cortex or Mimir",
 			Long: `Copies the unexpired silences of one tenant, then its configuration, and verifies both. The old
 server is not modified, and the command is safe to repeat. Prometheus Alertmanager hides secrets
@@ -68,10 +68,8 @@ func (i *importer) registerFlags(f *flag.FlagSet) {
 	f.BoolVar(&i.dryRun, "dry-run", false, "Print the changes without applying them.")
 }
 
-func (i *importer) validate(args []string) error {
+func (i *importer) validate() error {
 	switch {
-	case len(args) > 0:
-		return cli.Usagef("this command takes no arguments")
 	case i.from.URL == "":
 		return cli.Usagef("-from.url is required")
 	case i.templateDir != "" && i.configFile == "":
@@ -83,8 +81,8 @@ func (i *importer) validate(args []string) error {
 	return i.to.Validate()
 }
 
-func (i *importer) run(ctx context.Context, env cli.Env, args []string) error {
-	if err := i.validate(args); err != nil {
+func (i *importer) run(ctx context.Context, env cli.Env, _ []string) error {
+	if err := i.validate(); err != nil {
 		return err
 	}
 	i.env = env

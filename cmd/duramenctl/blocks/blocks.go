@@ -48,10 +48,7 @@ Queries read only the blocks in the manifest. The STATE column is one of:
 duramenctl blocks list -config=duramen.yaml -format=json team-a`,
 		Flags: s.RegisterFlags,
 		Run: func(ctx context.Context, env cli.Env, args []string) error {
-			if len(args) > 1 {
-				return cli.Usagef("expected at most one tenant ID as argument")
-			}
-			tenantID, _, err := target.ParseBlockArgs(args)
+			tenantID, err := target.ParseOptionalTenantArg(args)
 			if err != nil {
 				return err
 			}

@@ -32,6 +32,7 @@ type Command struct {
 	Example string // at least one complete command line
 
 	Aliases []string // other spellings of Name, which the help omits
+	NoArgs  bool     // true if positional arguments are a usage error
 
 	// Flags registers the command's flags and their defaults on a new flag set.
 	Flags func(f *flag.FlagSet)
@@ -110,6 +111,8 @@ func run(ctx context.Context, c Command, path string, args []string, env Env) (s
 			return path, nil
 		case err != nil:
 			return path, markedError{err, ErrUsage}
+		case c.NoArgs && len(rest) > 0:
+			return path, Usagef("this command takes no arguments")
 		}
 		if err := applyContext(f, env); err != nil {
 			return path, err

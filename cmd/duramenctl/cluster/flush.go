@@ -29,12 +29,12 @@ if any ingester fails or is unreachable.`,
 			f.BoolVar(&local, "local", false, "Flush only the ingester at -url.")
 		},
 		Run: func(ctx context.Context, env cli.Env, args []string) error {
+			id, err := target.ParseOptionalTenantArg(args)
+			if err != nil {
+				return err
+			}
 			params := url.Values{}
-			if len(args) > 0 {
-				id, err := target.ParseTenantArg(args)
-				if err != nil {
-					return err
-				}
+			if id != "" {
 				params.Set("tenant", id)
 			}
 			if !local {
@@ -45,7 +45,7 @@ if any ingester fails or is unreachable.`,
 			if err := server.RequestJSON(ctx, "/ingester/flush?"+params.Encode(), url.Values{}, &flushed); err != nil {
 				return err
 			}
-			_, err := fmt.Fprintf(env.Stdout, "flushed %d tenants on %s\n", len(flushed.Results), server.URL)
+			_, err = fmt.Fprintf(env.Stdout, "flushed %d tenants on %s\n", len(flushed.Results), server.URL)
 			return err
 		},
 	}

@@ -22,32 +22,27 @@ import (
 
 // HealthCommand returns the "health" command.
 func HealthCommand() cli.Command {
-	var server cli.Server
-	var out target.Output
+	var server target.Server
 	var local bool
 	return cli.Command{
 		Name: "health", Args: "[flags]", Summary: "show the health of all members",
 		Long:    "Lists the members and each problem. The exit code is 3 if there is a warning or a failure.",
 		Example: "duramenctl health\nduramenctl health -local -url=http://ingester-a-0:9009",
 		Flags: func(f *flag.FlagSet) {
-			server.RegisterDefaultURL(f)
-			out.RegisterFormat(f)
+			server.RegisterWithoutTenant(f)
 			f.BoolVar(&local, "local", false, "List all health checks of the process at -url instead.")
 		},
-		Run: func(ctx context.Context, env cli.Env, args []string) error {
-			switch {
-			case len(args) > 0:
-				return cli.Usagef("this command takes no arguments")
-			case local:
-				return showChecks(ctx, env, &server, out)
-			default:
-				return showMembers(ctx, env, &server, out)
+		NoArgs: true,
+		Run: func(ctx context.Context, env cli.Env, _ []string) error {
+			if local {
+				return showChecks(ctx, env, &server)
 			}
+			return showMembers(ctx, env, &server)
 		},
 	}
 }
 
-func showMembers(ctx context.Context, env cli.Env, server *cli.Server, out target.Output) error {
+func showMembers(ctx context.Context, env cli.Env, server *target.Server) error {
 	var c admin.ClusterHealth
 	if err := server.RequestJSON(ctx, "/api/v1/cluster", nil, &c); err != nil {
 		return err
@@ -59,7 +54,7 @@ func showMembers(ctx context.Context, env cli.Env, server *cli.Server, out targe
 	if c.Level != ring.LevelOK {
 		problem = fmt.Errorf("the health level is %s", c.Level)
 	}
-	return out.Write(env, c, func(w cli.Text) {
+	return server.Write(env, c, func(w cli.Text) {
 		w.Linef("%s: %s", c.Level, c.Summary)
 		for _, reason := range c.Reasons {
 			w.Linef("- %s", cli.Printable(reason))
@@ -81,7 +76,7 @@ func showMembers(ctx context.Context, env cli.Env, server *cli.Server, out targe
 	}, problem)
 }
 
-func showChecks(ctx context.Context, env cli.Env, server *cli.Server, out target.Output) error {
+func showChecks(ctx context.Context, env cli.Env, server *target.Server) error {
 	res, err := server.Request(ctx, "/healthz", nil)
 	if err != nil {
 		return err
@@ -97,7 +92,7 @@ func showChecks(ctx context.Context, env cli.Env, server *cli.Server, out target
 	if report.Status != "ok" {
 		problem = fmt.Errorf("the status is %s", report.Status)
 	}
-	return out.Write(env, report, func(w cli.Text) {
+	return server.Write(env, report, func(w cli.Text) {
 		w.Row("CHECK", "STATE", "ERROR")
 		for _, c := range report.Checks {
 			w.Row(c.Name, c.State, cmp.Or(cli.Printable(c.Error), "–"))

@@ -26,7 +26,7 @@ the saved URL. The contexts are stored in ~/.config/duramenctl/contexts.yaml.`,
 				Name: "use", Args: "NAME", Summary: "select the current context",
 				Example: "duramenctl context use production", Run: update(use),
 			},
-			{Name: "list", Summary: "list the contexts", Example: "duramenctl context list", Run: list},
+			{Name: "list", Summary: "list the contexts", Example: "duramenctl context list", NoArgs: true, Run: list},
 			{
 				Name: "delete", Args: "NAME", Summary: "delete a context and its saved token",
 				Example: "duramenctl context delete staging", Run: update(remove),
@@ -88,10 +88,7 @@ func update(change func(all *cli.Contexts, name string) error) func(context.Cont
 	}
 }
 
-func list(_ context.Context, env cli.Env, args []string) error {
-	if len(args) > 0 {
-		return cli.Usagef("this command takes no arguments")
-	}
+func list(_ context.Context, env cli.Env, _ []string) error {
 	all, err := cli.ReadContexts(env)
 	if err != nil {
 		return err

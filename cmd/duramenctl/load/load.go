@@ -85,11 +85,9 @@ Exit code 3 means that some samples were rejected, or were dropped after -attemp
 		Example: `duramenctl load -series=100000 -from=-2h -ledger=run.ledger -pid=$(pidof duramen)
 duramenctl load -resume -ledger=run.ledger
 duramenctl load -from=now -to=+1h -series=50000            # send samples in real time`,
-		Flags: s.registerFlags,
-		Run: func(ctx context.Context, env cli.Env, args []string) error {
-			if len(args) > 0 {
-				return cli.Usagef("this command takes no arguments")
-			}
+		Flags:  s.registerFlags,
+		NoArgs: true,
+		Run: func(ctx context.Context, env cli.Env, _ []string) error {
 			return s.execute(ctx, env, time.Now())
 		},
 	}

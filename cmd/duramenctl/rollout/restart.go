@@ -13,10 +13,7 @@ import (
 )
 
 // restart implements "rollout restart".
-func (r *rollout) restart(ctx context.Context, env cli.Env, args []string) error {
-	if len(args) > 0 {
-		return cli.Usagef("this command takes no arguments")
-	}
+func (r *rollout) restart(ctx context.Context, env cli.Env, _ []string) error {
 	in, err := r.connect(ctx, env)
 	if err != nil {
 		return err

@@ -69,6 +69,7 @@ but not its pods. The manifest that you apply next must then set the number of r
 		}, {
 			Name:    "restart",
 			Args:    "[flags]",
+			NoArgs:  true,
 			Summary: "replace outdated pods, one zone at a time",
 			Long: `Run it after you apply changed manifests. It restarts a zone only while the other zones can
 serve all writes and queries. It returns when all pods are up to date and serve requests.`,

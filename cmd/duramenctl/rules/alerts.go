@@ -26,8 +26,7 @@ type activeAlert struct {
 
 // AlertsCommand returns the "alerts" command.
 func AlertsCommand() cli.Command {
-	var server cli.Server
-	var out target.Output
+	var server target.Server
 	var failFiring bool
 	return cli.Command{
 		Name: "alerts", Args: "[flags]", Summary: "list the firing and pending alerts of a tenant",
@@ -35,13 +34,10 @@ func AlertsCommand() cli.Command {
 		Example: "duramenctl alerts -tenant=duramen",
 		Flags: func(f *flag.FlagSet) {
 			server.RegisterFlags(f)
-			out.RegisterFormat(f)
 			f.BoolVar(&failFiring, "fail-firing", false, "Exit with code 3 if an alert is firing.")
 		},
-		Run: func(ctx context.Context, env cli.Env, args []string) error {
-			if len(args) > 0 {
-				return cli.Usagef("this command takes no arguments")
-			}
+		NoArgs: true,
+		Run: func(ctx context.Context, env cli.Env, _ []string) error {
 			var response struct {
 				Data     struct{ Alerts []activeAlert }
 				Warnings []string
@@ -60,7 +56,7 @@ func AlertsCommand() cli.Command {
 			if failFiring && slices.ContainsFunc(alerts, func(a activeAlert) bool { return a.State == "firing" }) {
 				problems = append(problems, errors.New("alerts are firing"))
 			}
-			return out.Write(env, map[string]any{"alerts": alerts}, func(w cli.Text) { printAlerts(w, alerts) },
+			return server.Write(env, map[string]any{"alerts": alerts}, func(w cli.Text) { printAlerts(w, alerts) },
 				problems...)
 		},
 	}

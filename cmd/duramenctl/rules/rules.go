@@ -36,10 +36,8 @@ func listCommand() cli.Command {
 		Summary: "list the rule groups of a tenant",
 		Example: "duramenctl rules list -tenant=team-a",
 		Flags:   server.RegisterFlags,
-		Run: func(ctx context.Context, env cli.Env, args []string) error {
-			if len(args) > 0 {
-				return cli.Usagef("this command takes no arguments")
-			}
+		NoArgs:  true,
+		Run: func(ctx context.Context, env cli.Env, _ []string) error {
 			all, err := fetchGroups(ctx, &server)
 			if err != nil {
 				return err

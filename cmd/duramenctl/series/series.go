@@ -134,10 +134,8 @@ func deletionsCommand() cli.Command {
 	return cli.Command{
 		Name: "deletions", Args: "[flags]", Summary: "list the series deletions of a tenant",
 		Example: "duramenctl series deletions -tenant=team-a", Flags: server.RegisterFlags,
-		Run: func(ctx context.Context, env cli.Env, args []string) error {
-			if len(args) > 0 {
-				return cli.Usagef("this command takes no arguments")
-			}
+		NoArgs: true,
+		Run: func(ctx context.Context, env cli.Env, _ []string) error {
 			return list(ctx, env, &server)
 		},
 	}

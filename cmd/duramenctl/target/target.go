@@ -1,4 +1,4 @@
-// Package target provides the flags and helpers that duramenctl commands use to work on a bucket.
+// Package target provides the flags and helpers that duramenctl commands use to work on a bucket or a Server.
 // Flags.WithBucket opens the bucket given by -bucket or -config, Output prints results as a table
 // or as JSON, and ParseBlockArgs and ParseTenantArg parse positional arguments.
 //
@@ -44,11 +44,11 @@ type Flags struct {
 // RegisterFlags registers -bucket, -config and -format on f.
 func (s *Flags) RegisterFlags(f *flag.FlagSet) {
 	s.RegisterBucket(f)
-	s.RegisterFormat(f)
+	s.registerFormat(f)
 }
 
-// RegisterFormat registers -format on f.
-func (o *Output) RegisterFormat(f *flag.FlagSet) {
+// registerFormat registers -format on f.
+func (o *Output) registerFormat(f *flag.FlagSet) {
 	f.Func("format", "Output `format`: table (default) or json.", func(text string) error {
 		if text != "table" && text != "json" {
 			return fmt.Errorf("unknown format %q: must be table or json", text)
@@ -275,6 +275,15 @@ func CheckWritableTenant(id string) error {
 func ParseTenantArg(args []string) (string, error) {
 	if len(args) != 1 {
 		return "", cli.Usagef("expected exactly one tenant ID as argument")
+	}
+	id, _, err := ParseBlockArgs(args)
+	return id, err
+}
+
+// ParseOptionalTenantArg is like ParseTenantArg, but returns "" if there are no arguments.
+func ParseOptionalTenantArg(args []string) (string, error) {
+	if len(args) > 1 {
+		return "", cli.Usagef("expected at most one tenant ID as argument")
 	}
 	id, _, err := ParseBlockArgs(args)
 	return id, err

@@ -3,7 +3,6 @@ package tenants
 import (
 	"cmp"
 	"context"
-	"flag"
 	"fmt"
 	"net/url"
 	"time"
@@ -15,27 +14,23 @@ import (
 )
 
 func healthCommand() cli.Command {
-	var server cli.Server
-	var out target.Output
+	var server target.Server
 	return cli.Command{
 		Name: "health", Args: "[flags] [TENANT]", Summary: "show whether a tenant's data arrives and its rules work",
 		Long:    "The exit code is 3 if the tenant has a current problem, or if the report may be incomplete.",
 		Example: "duramenctl tenant health team-a",
-		Flags: func(f *flag.FlagSet) {
-			server.RegisterFlags(f)
-			out.RegisterFormat(f)
-		},
+		Flags:   server.RegisterFlags,
 		Run: func(ctx context.Context, env cli.Env, args []string) error {
-			if len(args) > 1 {
-				return cli.Usagef("this command takes at most one tenant")
-			} else if len(args) == 1 {
-				server.Tenant = args[0]
+			id, err := target.ParseOptionalTenantArg(args)
+			if err != nil {
+				return err
 			}
+			server.Tenant = cmp.Or(id, server.Tenant)
 			if err := server.ResolveTenant(ctx); err != nil {
 				return err
 			}
 			var h admin.DataHealth
-			err := server.RequestJSON(ctx, "/api/v1/data_health?tenant="+url.QueryEscape(server.Tenant), nil, &h)
+			err = server.RequestJSON(ctx, "/api/v1/data_health?tenant="+url.QueryEscape(server.Tenant), nil, &h)
 			if err != nil {
 				return err
 			}
@@ -47,7 +42,7 @@ func healthCommand() cli.Command {
 			for _, m := range h.Missing {
 				problems = append(problems, fmt.Errorf("the report lacks %s: %s", m.Member, m.Reason))
 			}
-			return out.Write(env, h, func(w cli.Text) { writeHealth(w, &h) }, problems...)
+			return server.Write(env, h, func(w cli.Text) { writeHealth(w, &h) }, problems...)
 		},
 	}
 }

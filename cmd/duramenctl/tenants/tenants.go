@@ -28,16 +28,13 @@ duramenctl tenants -bucket=./data/bucket -format=json`,
 			server.RegisterDefaultURL(f)
 			bucket.RegisterFlags(f)
 		},
-		Run: func(ctx context.Context, env cli.Env, args []string) error {
-			switch {
-			case len(args) > 0:
-				return cli.Usagef("this command takes no arguments")
-			case bucket.HasBucket():
+		NoArgs: true,
+		Run: func(ctx context.Context, env cli.Env, _ []string) error {
+			if bucket.HasBucket() {
 				return bucket.WithBucket(ctx, env,
 					func(b *target.Bucket) error { return manifest.PrintOverview(ctx, b) })
-			default:
-				return listServerTenants(ctx, env, server, bucket.Output)
 			}
+			return listServerTenants(ctx, env, server, bucket.Output)
 		},
 	}
 }

@@ -23,29 +23,25 @@ import (
 )
 
 func listCommand() cli.Command {
-	var server cli.Server
-	var out target.Output
+	var server target.Server
 	var order, find string
 	return cli.Command{
 		Name: "list", Args: "[flags]", Summary: "list the tenants of the cluster with their usage",
 		Long:    "A tenant appears after its first write. The exit code is 3 if the list may be incomplete.",
 		Example: "duramenctl tenant list -sort=growth",
 		Flags: func(f *flag.FlagSet) {
-			server.RegisterDefaultURL(f)
-			out.RegisterFormat(f)
+			server.RegisterWithoutTenant(f)
 			f.StringVar(&order, "sort", "tenant", "Sort order: "+strings.Join(usage.Orders(), ", ")+".")
 			f.StringVar(&find, "find", "", "List only the tenants whose ID contains this `text`.")
 		},
-		Run: func(ctx context.Context, env cli.Env, args []string) error {
-			if len(args) > 0 {
-				return cli.Usagef("this command takes no arguments")
-			}
+		NoArgs: true,
+		Run: func(ctx context.Context, env cli.Env, _ []string) error {
 			var list admin.TenantList
 			params := url.Values{"sort": {order}, "find": {find}, "limit": {"10000"}}
 			if err := server.RequestJSON(ctx, "/api/v1/tenants?"+params.Encode(), nil, &list); err != nil {
 				return err
 			}
-			return out.Write(env, list, func(w cli.Text) {
+			return server.Write(env, list, func(w cli.Text) {
 				w.Row("TENANT", "STATE", "ACTIVE SERIES", "IN MEMORY", "SERIES LIMIT", "GROWTH/H", "SAMPLES/S",
 					"DISCARDED/MIN", "STORED", "LAST WRITE")
 				for _, t := range list.Tenants {
@@ -70,16 +66,12 @@ func LimitsCommand() cli.Command {
 
 // reportCommand returns a command that prints a report on the tenant of the connection.
 func reportCommand(
-	name, summary string, show func(context.Context, cli.Env, *cli.Server, target.Output) error,
+	name, summary string, show func(context.Context, cli.Env, *target.Server) error,
 ) cli.Command {
-	var server cli.Server
-	var out target.Output
+	var server target.Server
 	return cli.Command{
 		Name: name, Args: "[flags]", Summary: summary, Example: "duramenctl " + name + " -tenant=team-a",
-		Flags: func(f *flag.FlagSet) {
-			server.RegisterFlags(f)
-			out.RegisterFormat(f)
-		},
+		Flags: server.RegisterFlags,
 		Run: func(ctx context.Context, env cli.Env, args []string) error {
 			if len(args) > 0 {
 				return cli.Usagef("this command takes no arguments; select a tenant with -tenant")
@@ -87,19 +79,19 @@ func reportCommand(
 			if err := server.ResolveTenant(ctx); err != nil {
 				return err
 			}
-			return show(ctx, env, &server, out)
+			return show(ctx, env, &server)
 		},
 	}
 }
 
-func showUsage(ctx context.Context, env cli.Env, server *cli.Server, out target.Output) error {
+func showUsage(ctx context.Context, env cli.Env, server *target.Server) error {
 	var list admin.TenantList
 	err := server.RequestJSON(ctx, "/api/v1/tenants?tenant="+url.QueryEscape(server.Tenant), nil, &list)
 	if err != nil || len(list.Tenants) != 1 {
 		return cmp.Or(err, errors.New("the response does not contain the tenant; check -url"))
 	}
 	t := list.Tenants[0]
-	return out.Write(env, t, func(w cli.Text) {
+	return server.Write(env, t, func(w cli.Text) {
 		w.Linef("tenant %s: %s, last write: %s\n", t.Tenant, state(t), lastWrite(t))
 		w.Row("RESOURCE", "USAGE", "LIMIT")
 		w.Row("active series", t.ActiveSeries, "–")
@@ -128,7 +120,7 @@ var settingNames = map[string]string{
 	"ruler_max_rules_per_rule_group":    "max_rules_per_rule_group",
 }
 
-func showLimits(ctx context.Context, env cli.Env, server *cli.Server, out target.Output) error {
+func showLimits(ctx context.Context, env cli.Env, server *target.Server) error {
 	var response map[string]json.Number
 	if err := server.RequestJSON(ctx, "/api/v1/user_limits", nil, &response); err != nil {
 		return err
@@ -142,7 +134,7 @@ func showLimits(ctx context.Context, env cli.Env, server *cli.Server, out target
 			limits[key] = duration.Text(time.Duration(seconds) * time.Second)
 		}
 	}
-	return out.Write(env, limits, func(w cli.Text) {
+	return server.Write(env, limits, func(w cli.Text) {
 		w.Row("LIMIT", "VALUE")
 		for _, key := range slices.Sorted(maps.Keys(limits)) {
 			w.Row(key, limits[key])

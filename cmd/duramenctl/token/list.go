@@ -3,7 +3,6 @@ package token
 import (
 	"context"
 	"errors"
-	"flag"
 	"fmt"
 	"net/url"
 	"strings"
@@ -16,22 +15,19 @@ import (
 )
 
 func listCommand() cli.Command {
-	var server cli.Server
-	var out target.Output
+	var server target.Server
 	return cli.Command{
 		Name: "list", Args: "[flags] [TENANT]", Summary: "list the tokens with their last use on any instance",
 		Long:    "The command needs the permission operate. The exit code is 3 if the list may be incomplete.",
 		Example: "duramenctl token list team-a",
-		Flags: func(f *flag.FlagSet) {
-			server.RegisterDefaultURL(f)
-			out.RegisterFormat(f)
-		},
+		Flags:   server.RegisterWithoutTenant,
 		Run: func(ctx context.Context, env cli.Env, args []string) error {
-			if len(args) > 1 {
-				return cli.Usagef("this command takes at most one tenant")
+			id, err := target.ParseOptionalTenantArg(args)
+			if err != nil {
+				return err
 			}
 			var list admin.TokenList
-			params := url.Values{"tenant": args}
+			params := url.Values{"tenant": {id}}
 			if err := server.RequestJSON(ctx, "/api/v1/tokens?"+params.Encode(), nil, &list); err != nil {
 				return err
 			}
@@ -43,7 +39,7 @@ func listCommand() cli.Command {
 			if list.Truncated {
 				problems = append(problems, errors.New("the list is truncated; name a tenant"))
 			}
-			return out.Write(env, list, func(w cli.Text) { writeList(w, list) }, problems...)
+			return server.Write(env, list, func(w cli.Text) { writeList(w, list) }, problems...)
 		},
 	}
 }

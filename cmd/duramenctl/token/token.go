@@ -35,10 +35,8 @@ token_sha256. The command does not contact a server.`,
 			f.StringVar(&output, "output", "",
 				"New file to write the token to. Only the hash is printed. If empty, both are printed.")
 		},
-		Run: func(_ context.Context, env cli.Env, args []string) error {
-			if len(args) > 0 {
-				return cli.Usagef("this command takes no arguments")
-			}
+		NoArgs: true,
+		Run: func(_ context.Context, env cli.Env, _ []string) error {
 			token := auth.NewToken()
 			if output == "" {
 				_, err := fmt.Fprintf(env.Stdout, "token: %s\ntoken_sha256: %s\n", token, auth.HashToken(token))

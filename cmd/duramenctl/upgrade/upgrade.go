@@ -26,8 +26,9 @@ func Command() cli.Command {
 	status := cli.Command{
 		Name: "status", Args: "[flags]", Summary: "show the versions of the instances and the format level",
 		Example: "duramenctl upgrade status", Flags: registerServer,
-		Run: func(ctx context.Context, env cli.Env, args []string) error {
-			return request(ctx, env, args, &server, "/api/v1/upgrade", nil)
+		NoArgs: true,
+		Run: func(ctx context.Context, env cli.Env, _ []string) error {
+			return request(ctx, env, &server, "/api/v1/upgrade", nil)
 		},
 	}
 	finalize := cli.Command{
@@ -37,11 +38,12 @@ func Command() cli.Command {
 			registerServer(f)
 			f.StringVar(&level, "confirm-level", "", `Supported format level, as shown by "duramenctl upgrade status".`)
 		},
-		Run: func(ctx context.Context, env cli.Env, args []string) error {
+		NoArgs: true,
+		Run: func(ctx context.Context, env cli.Env, _ []string) error {
 			if level == "" {
 				return cli.Usagef("-confirm-level is required, because a finalized upgrade cannot be rolled back")
 			}
-			return request(ctx, env, args, &server, "/api/v1/upgrade/finalize", url.Values{"level": {level}})
+			return request(ctx, env, &server, "/api/v1/upgrade/finalize", url.Values{"level": {level}})
 		},
 	}
 	return cli.Command{
@@ -51,10 +53,7 @@ func Command() cli.Command {
 }
 
 // request sends a request to an endpoint that returns the upgrade status, and prints that status.
-func request(ctx context.Context, env cli.Env, args []string, server *cli.Server, path string, form url.Values) error {
-	if len(args) > 0 {
-		return cli.Usagef("this command takes no arguments")
-	}
+func request(ctx context.Context, env cli.Env, server *cli.Server, path string, form url.Values) error {
 	var s admin.UpgradeStatus
 	if err := server.RequestJSON(ctx, path, form, &s); err != nil {
 		return err
