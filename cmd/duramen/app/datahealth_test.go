@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
-	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -15,7 +14,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/ruler/alertmanager/delivery"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/faketime"
@@ -25,24 +23,12 @@ import (
 // startInFakeTime starts a single node without a listener.
 func startInFakeTime(t *testing.T, cfg Config, host Host) (_ *node, stop func()) {
 	time.Sleep(time.Until(time.Date(2100, 1, 1, 0, 10, 0, 0, time.UTC))) // later than the times of files
-	n := &node{t: t, log: &logBuffer{}, url: "http://localhost"}
+	ready := time.Now().Add(5 * time.Second)
 	host.VolumeSpace = func(string) (free, size int64, err error) { return 50 << 30, 100 << 30, nil }
-	var err error
-	n.App, err = NewOnHost(cfg, n.log, host)
-	require.NoError(t, err)
-	listener := slices.IndexFunc(n.components, func(p builtComponent) bool { return p.name == "http server" })
-	n.components[listener].service = service.NewService("http server", service.Phases{})
-	n.client = &http.Client{Transport: handlerTransport{n.http.Handler}}
-
-	ctx, cancel := context.WithCancel(t.Context())
-	ended := make(chan error)
-	go func() { ended <- n.Run(ctx) }()
-	stop = sync.OnceFunc(func() {
-		cancel()
-		require.NoError(t, <-ended)
-	})
+	n, stop := startWithoutListener(t, cfg, host)
+	stop = sync.OnceFunc(stop)
 	t.Cleanup(stop)
-	time.Sleep(5 * time.Second)
+	time.Sleep(time.Until(ready))
 	require.NoError(t, n.notRunning())
 	return n, stop
 }

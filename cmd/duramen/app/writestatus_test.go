@@ -19,12 +19,10 @@ import (
 )
 
 // startWithoutListener starts a node that can run in a synctest bubble, and returns its stop function.
-func startWithoutListener(t *testing.T, cfg Config, volumeSpace func(string) (int64, int64, error)) (*node, func()) {
-	env := defaultEnvironment()
-	env.host.VolumeSpace = volumeSpace
+func startWithoutListener(t *testing.T, cfg Config, host Host) (*node, func()) {
 	n := &node{t: t, log: &logBuffer{}, url: "http://localhost"}
 	var err error
-	n.App, err = newApp(cfg, n.log, env)
+	n.App, err = NewOnHost(cfg, n.log, host)
 	require.NoError(t, err)
 	listener := slices.IndexFunc(n.components, func(p builtComponent) bool { return p.name == "http server" })
 	n.components[listener].service = service.NewService("http server", service.Phases{})
@@ -58,7 +56,7 @@ func TestRulesWaitForTheBacklog(t *testing.T) {
 			}
 
 			faketime.Test(t, func(t *testing.T) {
-				n, stop := startWithoutListener(t, cfg, volumeSpace)
+				n, stop := startWithoutListener(t, cfg, Host{VolumeSpace: volumeSpace})
 				defer func() { stop() }()
 				next := time.Now()
 				// send acts as a remote-write client for the duration d. It retries failed writes
@@ -76,7 +74,7 @@ func TestRulesWaitForTheBacklog(t *testing.T) {
 				if outage == "restart" {
 					stop()
 					time.Sleep(8 * time.Minute)
-					n, stop = startWithoutListener(t, cfg, volumeSpace)
+					n, stop = startWithoutListener(t, cfg, Host{VolumeSpace: volumeSpace})
 				} else {
 					diskFull.Store(true)
 					send(8 * time.Minute)
