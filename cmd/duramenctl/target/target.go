@@ -1,4 +1,4 @@
-// Package target provides the flags and helpers that duramenctl commands use to work on a bucket or a Server.
+// Package target provides the flags and helpers that duramenctl commands use to work on a bucket or a server.
 // Flags.WithBucket opens the bucket given by -bucket or -config, Output prints results as a table
 // or as JSON, and ParseBlockArgs and ParseTenantArg parse positional arguments.
 //
