@@ -157,24 +157,6 @@ func (l *Limits) logRetentionChanges(before, after *limitsState) {
 	}
 }
 
-// defaultsOf returns the limits of a tenant before overrides. The volume of the system tenant grows
-// with the number of tenants, so the limits of a typical tenant do not apply to it.
-func defaultsOf(id string, defaults Values) Values {
-	if id == System {
-		defaults.MaxGlobalSeriesPerUser, defaults.MaxSeriesPerMetric, defaults.IngestionRate = 0, 0, 0
-		defaults.MaxAlertsPerRule, defaults.AlertmanagerMaxAlerts = 0, 0
-		defaults.DropSeries = "" // A selector for the series of applications must not disable the built-in alerts.
-
-		// The operator cannot shorten the labels that Duramen itself writes.
-		builtIn := DefaultValues()
-		defaults.MaxLabelNamesPerSeries = max(defaults.MaxLabelNamesPerSeries, builtIn.MaxLabelNamesPerSeries)
-		defaults.MaxLabelNameLength = max(defaults.MaxLabelNameLength, builtIn.MaxLabelNameLength)
-		defaults.MaxLabelValueLength = max(defaults.MaxLabelValueLength, builtIn.MaxLabelValueLength)
-		defaults.MaxLabelBytesPerSeries = 0
-	}
-	return defaults
-}
-
 // overridesFile is the YAML structure of the file with per-tenant limits.
 type overridesFile struct {
 	Overrides map[string]yaml.Node `yaml:"overrides"`
@@ -207,7 +189,7 @@ func parseOverrides(data []byte, defaults Values) (map[string]Values, error) {
 			err = settings.Apply(flags, "limits", &node, "overrides."+id)
 		}
 		if err == nil {
-			if err = v.Validate(); err != nil {
+			if err = errors.Join(v.Validate(), checkSystemOverride(id, &v)); err != nil {
 				err = fmt.Errorf("line %d: overrides.%s: %w", node.Line, id, err)
 			}
 		}

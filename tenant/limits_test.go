@@ -311,3 +311,22 @@ func TestGettersDoNotAllocate(t *testing.T) {
 	require.NoError(t, l.Reload())
 	require.Zero(t, testing.AllocsPerRun(100, func() { _ = l.MaxSeries("a") + l.MaxLabelNamesPerSeries("b") }))
 }
+
+func TestSystemTenantKeepsResourcesOfBuiltInAlerts(t *testing.T) {
+	strict := DefaultValues()
+	strict.MaxFetchedSeriesPerQuery, strict.MaxFetchedChunkBytesPerQuery, strict.MaxQueuedQueries = 1, 1, 1
+	strict.MaxMemoryBytes, strict.MaxNativeHistogramBuckets, strict.RuleQueryOffset = 16<<20, 1, time.Hour
+	require.Equal(t, defaultsOf(System, DefaultValues()), defaultsOf(System, strict))
+
+	generous := DefaultValues()
+	generous.MaxFetchedSeriesPerQuery, generous.RetentionPeriod = 0, 48*time.Hour
+	require.Zero(t, defaultsOf(System, generous).MaxFetchedSeriesPerQuery)
+	require.Equal(t, 48*time.Hour, defaultsOf(System, generous).RetentionPeriod)
+}
+
+func TestOverrideCannotDelayBuiltInAlerts(t *testing.T) {
+	_, err := parseOverrides([]byte("overrides: {a: {rule_query_offset: 20m}}"), DefaultValues())
+	require.NoError(t, err)
+	_, err = parseOverrides([]byte("overrides: {duramen: {rule_query_offset: 20m}}"), DefaultValues())
+	require.ErrorContains(t, err, "overrides.duramen: rule_query_offset is 20m")
+}

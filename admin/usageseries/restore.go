@@ -19,7 +19,7 @@ import (
 
 // restoreWindows are the periods in which restore searches for the last recorded minute. The first one
 // usually needs no bucket.
-var restoreWindows = [...]time.Duration{15 * time.Minute, 24 * time.Hour}
+var restoreWindows = [...]time.Duration{15 * time.Minute, tenant.SystemHistory}
 
 // restore loads the history of the owned slices that have none.
 func (r *Recorder) restore(ctx context.Context, minute time.Time, owned []int) error {
