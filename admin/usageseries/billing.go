@@ -93,6 +93,7 @@ func (r *Recorder) recordByLabel(ctx context.Context, minute time.Time, tenantID
 	for _, l := range c.Labels {
 		values = append(values, l.Values...)
 	}
+	values = slices.DeleteFunc(values, func(v ingesterapi.Count) bool { return len(v.Name) > maxValueBytes })
 	slices.SortFunc(values, func(a, b ingesterapi.Count) int {
 		return cmp.Or(cmp.Compare(b.Value, a.Value), cmp.Compare(a.Name, b.Name))
 	})

@@ -41,6 +41,8 @@ const (
 
 	// maxValues is the number of values of a tenant's usage label that get their own series.
 	maxValues = 100
+	// maxValueBytes bounds the labels that a tenant can store in the system tenant, whose limits can be lower.
+	maxValueBytes = 256
 	// concurrentTenants limits the number of concurrent cardinality requests.
 	concurrentTenants = 4
 	// batchSize is the maximum number of samples in one write.

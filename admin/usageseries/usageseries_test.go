@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"math"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -193,4 +194,23 @@ func TestHealthFailureIsNotCountedAsBillingGap(t *testing.T) {
 		require.InDelta(t, 1, testutil.ToFloat64(r.healthFailures), 0)
 		require.Zero(t, testutil.ToFloat64(r.failures))
 	})
+}
+
+func TestLongUsageLabelValuesCountInRemainder(t *testing.T) {
+	head, longest := newHead(t), strings.Repeat("x", 256)
+	require.NoError(t, newRecorder(head, Sources{
+		UsageLabel: func(string) string { return "team" },
+		Usage: func(context.Context, int) ([]*usage.Tenant, error) {
+			return []*usage.Tenant{{Tenant: "a", ActiveSeries: 5}}, nil
+		},
+		CountByLabel: func(context.Context, string, string) (ingesterapi.Cardinality, error) {
+			values := []ingesterapi.Count{{Name: longest, Value: 2}, {Name: longest + "x", Value: 3}}
+			return ingesterapi.Cardinality{Series: 5, Labels: []ingesterapi.LabelCardinality{{Values: values}}}, nil
+		},
+	}).Record(t.Context(), time.UnixMilli(0)))
+
+	require.Equal(t, map[string]map[int64]float64{
+		`{label="team", tenant="a", value="` + longest + `"}`: {0: 2},
+		`{label="team", tenant="a"}`:                          {0: 3},
+	}, stored(t, head, "duramen_usage_attributed_series"))
 }
