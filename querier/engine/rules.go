@@ -75,7 +75,7 @@ func (e *Engine) QueryRule(
 	if err := state.AdmitExpressions(ctx, expr); err != nil {
 		return nil, nil, err
 	}
-	query, err := state.NewInstantQuery(ctx, nil, expr, at)
+	query, err := state.NewInstantQuery(ctx, e.ruleOptions(tenantID), expr, at)
 	if err != nil {
 		return nil, nil, errkind.Wrap(errkind.Invalid, err)
 	}
@@ -101,6 +101,16 @@ func (e *Engine) QueryRule(
 	}
 	vector, err := result.Vector()
 	return vector, gaps, err
+}
+
+// ruleOptions extends a short lookback for the system tenant. Its usage series have one sample per minute, and can
+// lack single minutes, so the built-in alerts would not see them.
+func (e *Engine) ruleOptions(tenantID string) promql.QueryOpts {
+	const minSystemLookback = 5 * time.Minute
+	if tenantID != tenant.System {
+		return nil
+	}
+	return promql.NewPrometheusQueryOpts(false, max(e.cfg.LookbackDelta, minSystemLookback))
 }
 
 func checkRuleType(query promql.Query) error {
