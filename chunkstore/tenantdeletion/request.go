@@ -62,6 +62,11 @@ const (
 // idempotent. If it fails with a storage error, the request may be only partly recorded, and the
 // caller must retry.
 func (r *Requests) Delete(ctx context.Context, tenantID string) (Status, error) {
+	if tenantID == tenant.System {
+		return Status{}, errkind.New(errkind.Unprocessable, "tenant %s cannot be deleted, because all built-in "+
+			"alerts would stop; delete its series, or lower its retention_period", tenantID)
+	}
+
 	// Update the manifest before the mark. The reconciler treats a Duramen mark without a manifest
 	// record as left over from a cancellation.
 	if _, err := r.owner.Refresh(ctx, tenantID); err != nil {
@@ -127,8 +132,8 @@ func (r *Requests) Status(ctx context.Context, tenantID string) (Status, error) 
 // body is a Status. An unknown tenant gets 404.
 func (r *Requests) DeleteHandler(p Presence) http.Handler { return handler(r.ifKnown(p, r.Delete)) }
 
-// PreviewHandler serves GET /compactor/delete_tenant_preview. It is like StatusHandler, but rejects the same
-// tenants as DeleteHandler.
+// PreviewHandler serves GET /compactor/delete_tenant_preview. It is like StatusHandler, but an unknown tenant
+// gets 404.
 func (r *Requests) PreviewHandler(p Presence) http.Handler { return handler(r.ifKnown(p, r.Status)) }
 
 // UndeleteHandler serves POST /compactor/undelete_tenant, which cancels the pending deletion of a
