@@ -65,7 +65,8 @@ type joinedSet struct {
 }
 
 // Join returns a Source that merges the rules of all sources. If two rule groups have the same
-// namespace and name, the group from the earlier source is used.
+// namespace and name, the group from the earlier source is used. A built-in group moves to another
+// namespace instead, because an accidental match must not remove its alerts.
 func Join(sources ...Source) *Joined {
 	return &Joined{sources: sources, cache: map[string]*joinedSet{}}
 }
@@ -129,6 +130,9 @@ func (j *Joined) join(tenantID string, parts []*Set) *Set {
 		set.Version += part.Version
 		earlier := set.Groups
 		for _, g := range part.Groups {
+			for g.BuiltIn && find(earlier, g.Namespace, g.Name) >= 0 {
+				g.Namespace += "-built-in"
+			}
 			if find(earlier, g.Namespace, g.Name) < 0 {
 				set.Groups = append(set.Groups, g)
 			}
