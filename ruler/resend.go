@@ -25,6 +25,9 @@ const (
 
 	// lateAlertName is the name of the alert that reports a tenant's overdue rule groups.
 	lateAlertName = "DuramenRulesNotEvaluated"
+	// lateAlertRunbook covers the same delay.
+	lateAlertRunbook = "https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md" +
+		"#duramentenantruleslate"
 )
 
 // lateGroups summarizes the rule groups of one tenant that have been overdue for at least
@@ -68,7 +71,7 @@ func (r *Ruler) handleLateGroups(now time.Time) {
 		r.notifier.Notify(tenantID, "", &rules.Alert{
 			State: rules.StateFiring, ActiveAt: l.since, FiredAt: now, ValidUntil: now.Add(3 * resendDelay),
 			Labels: labels.FromStrings(labels.AlertName, lateAlertName, "tenant", tenantID),
-			Annotations: labels.FromStrings("summary", "Rules cannot be evaluated",
+			Annotations: labels.FromStrings("summary", "Rules cannot be evaluated", "runbook_url", lateAlertRunbook,
 				"description", fmt.Sprintf("%d rule groups are late, such as %s", l.n, l.reason)),
 		})
 	}

@@ -99,6 +99,7 @@ func TestOneLateAlertCoversAllGroups(t *testing.T) {
 		for _, s := range w.sent {
 			if s.Labels.Get(labels.AlertName) == lateAlertName {
 				lateAlerts[s.Labels.String()]++
+				require.Contains(t, s.Annotations.Get("runbook_url"), "runbooks.md#")
 				require.Regexp(t, `^\d+ rule groups are late, such as "g\d+" in "ns": .*no quorum`,
 					s.Annotations.Get("description"))
 			}
