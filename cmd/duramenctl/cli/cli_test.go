@@ -325,3 +325,12 @@ func TestText(t *testing.T) {
 	require.NoError(t, text.Flush())
 	require.Equal(t, "NAME  SIZE  NOTE\nä     5     x\na line of its own\nlong name  12345  y\n", b.String())
 }
+
+func TestResponseErrorNamesTheMissingFlag(t *testing.T) {
+	for body, flagName := range map[string]string{
+		"missing token: send it in the header":            "-token-file",
+		"missing tenant ID: set the header X-Scope-OrgID": "-tenant",
+	} {
+		require.ErrorContains(t, Response{Status: http.StatusUnauthorized, Body: []byte(body)}.Error(), flagName)
+	}
+}

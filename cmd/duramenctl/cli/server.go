@@ -271,5 +271,11 @@ const maxErrorBodyBytes = 500
 // body.
 func (r Response) Error() error {
 	text := strings.TrimSpace(strings.ToValidUTF8(string(r.Body[:min(len(r.Body), maxErrorBodyBytes)]), ""))
+	switch { // The server describes headers, which users of the command cannot set.
+	case strings.HasPrefix(text, "missing token"):
+		text = "missing token: set -token-file; a context applies only to its own URL"
+	case strings.HasPrefix(text, "missing tenant ID"):
+		text += " (flag -tenant)"
+	}
 	return fmt.Errorf("server returned HTTP status %d %s: %s", r.Status, http.StatusText(r.Status), text)
 }
