@@ -7,10 +7,13 @@ import (
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
 	"encoding/json"
 	"encoding/pem"
 	"fmt"
 	"maps"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -54,6 +57,8 @@ type Issuer struct {
 	Key Key
 	// Fetches counts the responses with keys.
 	Fetches atomic.Int64
+	// RejectClient makes the token endpoint respond as it does to an expired client secret.
+	RejectClient atomic.Bool
 
 	t         testing.TB
 	keys      atomic.Pointer[jose.JSONWebKeySet]
@@ -68,12 +73,26 @@ func Start(t testing.TB) *Issuer {
 	i.Intercept(nil)
 	server := httptest.NewUnstartedServer(http.HandlerFunc(i.serve))
 	i.URL = "https://" + server.Listener.Addr().String()
+	server.TLS = &tls.Config{Certificates: []tls.Certificate{newCertificate(t)}}
 	server.StartTLS()
 	t.Cleanup(server.Close)
 
 	ca := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw})
 	require.NoError(t, os.WriteFile(i.ClientFile, fmt.Appendf(nil, "tls_config: {ca: %q}", ca), 0o600))
 	return i
+}
+
+// newCertificate returns a certificate that is valid at each fake time. The default of httptest expires in 2084.
+func newCertificate(t testing.TB) tls.Certificate {
+	t.Helper()
+	key := NewKey(t).Private.(crypto.Signer)
+	template := &x509.Certificate{
+		NotBefore: time.Unix(0, 0), NotAfter: time.Date(2200, 1, 1, 0, 0, 0, 0, time.UTC),
+		IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1), net.IPv6loopback},
+	}
+	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
+	require.NoError(t, err)
+	return tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}
 }
 
 // Entry returns the entry of the issuer for a credentials file, as one line of YAML.
@@ -123,6 +142,10 @@ func (i *Issuer) serve(w http.ResponseWriter, r *http.Request) {
 		response = i.keys.Load()
 	case "/token":
 		response = map[string]string{"id_token": r.PostFormValue("code")}
+		if i.RejectClient.Load() {
+			w.WriteHeader(http.StatusUnauthorized)
+			response = map[string]string{"error": "invalid_client"}
+		}
 	default:
 		response = map[string]string{
 			"issuer": i.URL, "jwks_uri": i.URL + "/keys",

@@ -12,16 +12,18 @@ import (
 
 	"github.com/duramendb/duramen/admin"
 	"github.com/duramendb/duramen/internal/fsutil"
+	"github.com/duramendb/duramen/test/issuertest"
 	"github.com/duramendb/duramen/test/tenantdrill"
 )
 
 // TestFaultDrillTenants loses each zone in turn, so that each slice and the group of the alerts change their owner.
 func TestFaultDrillTenants(t *testing.T) {
+	issuer := issuertest.Start(t)
 	for lost, name := range []string{"zone a", "zone b", "zone c", "no zone"} {
 		t.Run(name+" is lost", func(t *testing.T) {
 			simulate(t, func(w *world) {
 				w.token = tenantdrill.OperatorToken
-				d := tenantdrill.New(w.t, w.newDir())
+				d := tenantdrill.New(w.t, w.newDir(), issuer)
 				cl := w.newCluster(append(d.Flags(), "-memberlist.encryption-keys="+strings.Repeat("A", 32))...)
 				cl.alerting.receiver = d.Receive
 				cl.start(cl.addPerZone()...)

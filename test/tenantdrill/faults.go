@@ -13,6 +13,7 @@ const (
 	firingRule = "{alert: Down, expr: up == 0}"
 
 	rejected      = "DuramenTenantWritesRejected"
+	unattributed  = "DuramenUnattributedWritesRejected"
 	rulesFailing  = "DuramenTenantRulesFailing"
 	notifications = "DuramenNotificationsFailing"
 )
@@ -28,6 +29,9 @@ type write struct{ path, token, tenant, body string }
 
 type fault struct {
 	expect auth.Expectation
+	// jwt makes the client send a new JWT with each request. removeToken then removes its identity, and
+	// tokenLifetime ends the renewals.
+	jwt bool
 
 	// These fields apply during the fault.
 	write         func(*write)
@@ -64,6 +68,12 @@ var faults = map[string]fault{
 		removeToken: true, limits: "health_alerts: false", alerts: []string{rejected}, operatorOnly: true,
 	},
 	"wrong-header": {write: func(w *write) { w.tenant = "healthy" }, alerts: []string{rejected}},
+
+	"renewed-jwt": {jwt: true, expect: auth.Continuous, shown: `"writing"`},
+	"expired-jwt": {jwt: true, tokenLifetime: time.Second, alerts: []string{rejected}, shown: "expired_token"},
+	"removed-identity": {
+		jwt: true, expect: auth.Continuous, removeToken: true, alerts: []string{"DuramenClientSilent"},
+	},
 
 	"silent": {expect: auth.Continuous, write: body(""), alerts: []string{"DuramenClientSilent"}},
 	"late": {

@@ -21,6 +21,7 @@ import (
 	"github.com/duramendb/duramen/ruler/alertmanager/delivery"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/tenant/auth"
+	"github.com/duramendb/duramen/test/issuertest"
 )
 
 const (
@@ -40,18 +41,20 @@ type Drill struct {
 
 	t      *testing.T
 	dir    string
+	issuer *issuertest.Issuer
 	broken bool
 	began  time.Time
 
 	mu sync.Mutex
-	// firing and first are keyed by the recipient, the affected tenant and the alert name.
+	// firing and first are keyed by the recipient, the affected tenant and the alert name. For unattributed writes,
+	// the reason replaces the affected tenant.
 	firing map[[3]string]bool
 	first  map[[3]string]time.Time
 }
 
 // New writes the files of a healthy server to dir.
-func New(t *testing.T, dir string) *Drill {
-	d := &Drill{t: t, dir: dir, firing: map[[3]string]bool{}, first: map[[3]string]time.Time{}}
+func New(t *testing.T, dir string, issuer *issuertest.Issuer) *Drill {
+	d := &Drill{t: t, dir: dir, issuer: issuer, firing: map[[3]string]bool{}, first: map[[3]string]time.Time{}}
 	d.writeFiles()
 	return d
 }
@@ -81,6 +84,9 @@ func (d *Drill) Receive(m delivery.Message) delivery.Result {
 		if about := a.Labels["exported_tenant"]; about != "" {
 			key[1] = string(about)
 		}
+		if a.Name() == unattributed {
+			key[1] = string(a.Labels["reason"])
+		}
 		if d.firing[key] = !a.Resolved(); d.first[key].IsZero() {
 			d.first[key] = time.Now()
 		}
@@ -104,7 +110,7 @@ func (d *Drill) Run(disturb func()) {
 	d.mu.Lock()
 	first := maps.Clone(d.first)
 	d.mu.Unlock()
-	want := [][3]string{{tenant.System, tenant.System, "DuramenUnattributedWritesRejected"}}
+	want := [][3]string{{tenant.System, "unknown_token", unattributed}, {tenant.System, "no_credential", unattributed}}
 	for id, f := range faults {
 		for _, name := range f.alerts {
 			want = append(want, [3]string{tenant.System, id, name})
@@ -137,7 +143,7 @@ func (d *Drill) firingAlerts(onlyCurrent bool) (keys [][3]string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for key, firing := range d.firing {
-		aboutProcess := key[1] == tenant.System && key[2] != "DuramenUnattributedWritesRejected"
+		aboutProcess := key[1] == tenant.System
 		fromMetrics := key[0] == tenant.System && slices.Contains(metricAlerts, key[2])
 		if strings.HasPrefix(key[2], "Duramen") && !aboutProcess && !fromMetrics && (firing || !onlyCurrent) {
 			keys = append(keys, key)
@@ -171,7 +177,7 @@ func (d *Drill) advance(period time.Duration) {
 	for end := time.Now().Add(period); time.Now().Before(end); {
 		var writes sync.WaitGroup
 		for id, f := range faults {
-			w := write{path: "/api/v1/import/prometheus", token: id, tenant: id, body: "up 0\n"}
+			w := write{path: "/api/v1/import/prometheus", token: d.token(id), tenant: id, body: "up 0\n"}
 			if d.broken && f.write != nil {
 				f.write(&w)
 			}
@@ -185,6 +191,19 @@ func (d *Drill) advance(period time.Duration) {
 		time.Sleep(min(step, time.Until(end)))
 		writes.Wait()
 	}
+}
+
+// token returns the token that the client of a tenant currently sends.
+func (d *Drill) token(tenantID string) string {
+	f := faults[tenantID]
+	if !f.jwt {
+		return tenantID
+	}
+	claims := issuertest.Claims{"sub": tenantID}
+	if d.broken && f.tokenLifetime != 0 {
+		claims["iat"], claims["exp"] = d.began.Unix(), d.began.Add(f.tokenLifetime).Unix()
+	}
+	return d.issuer.Token(claims)
 }
 
 func (d *Drill) must(tenantID, method, path, body string) []byte {
@@ -227,20 +246,25 @@ func (d *Drill) writeFiles() {
 		"may: [write, read, rules, operate], secrets: [{token_sha256: %s}]}\n", auth.HashToken(OperatorToken))
 	overrides := []byte("overrides:\n")
 	for id, f := range faults {
-		hash, until, limits := auth.HashToken(id), "", ""
+		accepted, until, limits := id, "", ""
 		if d.broken {
 			limits = f.limits
 			if f.removeToken {
-				hash = auth.HashToken("new " + id)
+				accepted = "new " + id
 			}
 			if f.tokenLifetime != 0 {
 				until = d.began.Add(f.tokenLifetime).Format(time.RFC3339)
 			}
 		}
-		credentials = fmt.Appendf(credentials, "- {name: %s, tenants: [%[1]s], may: [write], expect: %q, "+
-			"secrets: [{token_sha256: %s, until: %q}]}\n", id, f.expect, hash, until)
+		proof := fmt.Sprintf("secrets: [{token_sha256: %s, until: %q}]", auth.HashToken(accepted), until)
+		if f.jwt {
+			proof = fmt.Sprintf("identities: [{issuer: i, claims: {sub: %s}}]", accepted)
+		}
+		credentials = fmt.Appendf(credentials, "- {name: %s, tenants: [%[1]s], may: [write], expect: %q, %s}\n",
+			id, f.expect, proof)
 		overrides = fmt.Appendf(overrides, "  %s: {%s}\n", id, limits)
 	}
+	credentials = fmt.Appendf(credentials, "issuers: [%s]\n", d.issuer.Entry("i"))
 	require.NoError(d.t, fsutil.WriteFile(filepath.Join(d.dir, "credentials.yaml"), credentials))
 	require.NoError(d.t, fsutil.WriteFile(filepath.Join(d.dir, "overrides.yaml"), overrides))
 }

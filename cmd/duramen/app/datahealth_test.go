@@ -17,6 +17,7 @@ import (
 	"github.com/duramendb/duramen/ruler/alertmanager/delivery"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/faketime"
+	"github.com/duramendb/duramen/test/issuertest"
 	"github.com/duramendb/duramen/test/tenantdrill"
 )
 
@@ -37,8 +38,9 @@ func startInFakeTime(t *testing.T, cfg Config, host Host) (_ *node, stop func())
 // the credentials file that the process has read.
 func TestFaultDrillTenants(t *testing.T) {
 	files, data := t.TempDir(), t.TempDir()
+	issuer := issuertest.Start(t)
 	faketime.Test(t, func(t *testing.T) {
-		d := tenantdrill.New(t, files)
+		d := tenantdrill.New(t, files, issuer)
 		cfg := testConfig(data, append(d.Flags(), "-own-metrics.enabled", "-log.level=info")...)
 		var host Host
 		host.Notify = func(
