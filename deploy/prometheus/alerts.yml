@@ -538,7 +538,10 @@ groups:
             for the error response, which includes an example series.
 
       - alert: DuramenDiskCacheFailing
-        expr: sum without (operation) (rate(duramen_cache_disk_failures_total[5m])) > 0
+        # A hanging disk returns no errors, but disables the cache.
+        expr: >-
+          sum without (operation) (rate(duramen_cache_disk_failures_total[5m])) > 0
+          or max_over_time(duramen_cache_disk_disabled[2m]) > 0
         for: 10m
         labels: {severity: warning}
         annotations:

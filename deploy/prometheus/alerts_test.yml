@@ -189,6 +189,17 @@ tests:
               description: >-
                 Queries read from the bucket instead, which is slower and costs more. The log has the error.
 
+  - name: DuramenDiskCacheFailing fires for a hanging disk, but not for a short stall
+    interval: 1m
+    input_series:
+      - {series: 'duramen_cache_disk_disabled{instance="hanging"}', values: 0 1x15}
+      - {series: 'duramen_cache_disk_disabled{instance="stalled"}', values: 0 1x2 0x12}
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="DuramenDiskCacheFailing", alertstate="firing"})
+        eval_time: 12m
+        exp_samples:
+          - {labels: '{instance="hanging"}', value: 1}
+
   - name: DuramenCompactionDisabled fires only after its fault has lasted
     interval: 1m
     input_series:
