@@ -73,7 +73,14 @@ func (g *group) problems(now time.Time) (problems []tenant.Problem) {
 			add(tenant.FailingRules, "error", 1, t.rule.Name(), err)
 		}
 	}
-	if lag := now.Sub(g.schedule.first(g.done)); lag > lateAlertDelay && !waiting {
+
+	// A slow group with a short interval never reaches lateAlertDelay, because it skips evaluations instead.
+	skips := len(g.missed) > 0 && now.Sub(g.skippedUpTo) < lateAlertDelay
+	switch lag := now.Sub(g.schedule.first(g.done)); {
+	case waiting:
+	case skips && lag > g.schedule.interval:
+		add(tenant.RuleLag, "", lag.Round(time.Second).Seconds(), "", g.missed[len(g.missed)-1].Reason)
+	case lag > lateAlertDelay:
 		add(tenant.RuleLag, "", lag.Round(time.Second).Seconds(), "", cmp.Or(g.reason, reasonNotRun))
 	}
 	return problems
