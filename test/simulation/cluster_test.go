@@ -16,6 +16,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/internal/fsutil"
 	"github.com/duramendb/duramen/ring"
+	"github.com/duramendb/duramen/test/faultbucket"
 )
 
 var zones = []string{"a", "b", "c"}
@@ -43,6 +44,7 @@ type cluster struct {
 	bucketDown  atomic.Bool
 	bucketDelay atomic.Int64 // in nanoseconds
 	uploadsDown atomic.Bool
+	bucketPlan  atomic.Pointer[faultbucket.Plan] // selects further faults, unless it is nil
 	// lostResponses makes each put of the membership record fail after it has taken effect.
 	lostResponses atomic.Bool
 }

@@ -27,11 +27,12 @@ type memberDrill struct {
 	cert, key string // of the victim
 }
 
-func startMemberDrill(w *world, single bool) *memberDrill {
+func startMemberDrill(w *world, single bool, flags ...string) *memberDrill {
 	config := filepath.Join(w.newDir(), "alertmanager.yaml")
 	require.NoError(w.t, os.WriteFile(config, []byte(strings.SplitN(notificationConfig, "\n", 2)[1]), 0o600))
 	d := &memberDrill{authority: certtest.New(w.t), cluster: w.newCluster("-ruler.alertmanager-config-file="+config,
 		"-memberlist.encryption-keys="+strings.Repeat("A", 32))}
+	d.flags = append(d.flags, flags...)
 	d.sparse.Store(true)
 	if single {
 		d.victim = d.add("a")

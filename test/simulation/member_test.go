@@ -32,6 +32,7 @@ type member struct {
 
 	bucketDown atomic.Bool             // for this member only
 	stuck      atomic.Bool             // startup waits before it opens the gRPC port
+	diskFull   atomic.Bool             // the ingester finds no free space
 	liveBytes  atomic.Int64            // of the memory
 	skew       atomic.Int64            // of the wall clock, in nanoseconds
 	process    atomic.Pointer[process] // nil while the member is down
@@ -101,6 +102,9 @@ func (m *member) host(p *process) app.Host {
 		if op.Method == "PutIfAbsent" && strings.HasPrefix(op.Key, recordstore.Prefix) && c.lostResponses.Load() {
 			return faultbucket.After
 		}
+		if plan := c.bucketPlan.Load(); plan != nil {
+			return (*plan)(op)
+		}
 		return faultbucket.None
 	}
 	listen := func(ctx context.Context, network, address string) (net.Listener, error) {
@@ -118,12 +122,19 @@ func (m *member) host(p *process) app.Host {
 		LookupIP:    c.network.LookupIP,
 		Bucket:      faultbucket.New(c.t, c.bucket, outages).AllowUnusedPlans().WithDelay(&c.bucketDelay),
 		MemoryUsage: func() memory.Usage { return memory.Usage{Held: m.liveBytes.Load(), Live: m.liveBytes.Load()} },
-		VolumeSpace: func(string) (free, size int64, err error) { return 50 << 30, 100 << 30, nil },
+		VolumeSpace: m.volumeSpace,
 		SyncVolume:  p.volume.sync,
 		Notify: func(_ context.Context, n delivery.Message, _ delivery.Firewall, _ func(int64) error) delivery.Result {
 			return c.receive(p, n)
 		},
 	}
+}
+
+func (m *member) volumeSpace(string) (free, size int64, err error) {
+	if m.diskFull.Load() {
+		return 0, 100 << 30, nil
+	}
+	return 50 << 30, 100 << 30, nil
 }
 
 // stop shuts the member down as SIGTERM does, unless it is down.
