@@ -55,3 +55,20 @@ func TestHealthCheckReportsLoginOutages(t *testing.T) {
 		require.ErrorContains(t, g.CheckLogins(), "no such file")
 	})
 }
+
+func TestHealthCheckReportsUnusableIDTokens(t *testing.T) {
+	i := issuertest.Start(t)
+	g := startGuard(t, t.TempDir(), i)
+	require.Equal(t, 200, g.write(i.Token(groups("own-b"))))
+	checkAfter := func(c claims) error {
+		i.Intercept(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintf(w, `{"id_token": %q}`, i.Token(c)) })
+		for range 3 {
+			r := httptest.NewRequest("POST", "/", nil)
+			r.Header.Set(LoginHeader, "issuer=i&code=c&nonce=n&code_verifier=v&redirect_uri=r")
+			g.ServeLogin(httptest.NewRecorder(), r)
+		}
+		return g.CheckLogins()
+	}
+	require.ErrorContains(t, checkAfter(claims{"iss": "https://moved.example"}), "the claim iss")
+	require.NoError(t, checkAfter(claims{"nonce": "other"}), "any user can send a wrong nonce")
+}

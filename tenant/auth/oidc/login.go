@@ -69,9 +69,14 @@ func (v *Verifier) Exchange(r *http.Request, g Grant) (string, error) {
 
 	i := v.issuers[at]
 	text, err := i.redeem(r.Context(), g)
+	wrongCode := err != nil && errkind.Of(err) == errkind.Unauthenticated
+	var token Token
+	if err == nil {
+		token, err = v.verifyIDToken(r, i, text)
+	}
 	switch {
 	case r.Context().Err() != nil: // The client has left, which is no fault of the issuer.
-	case err == nil, errkind.Of(err) == errkind.Unauthenticated: // Any client can send a wrong code.
+	case wrongCode: // Any client can send a wrong code.
 		i.logins.record(nil)
 	default:
 		i.logins.record(err)
@@ -79,15 +84,19 @@ func (v *Verifier) Exchange(r *http.Request, g Grant) (string, error) {
 	if err != nil {
 		return "", errkind.Transient(err)
 	}
-	switch token, err := v.Verify(r, text); {
-	case err != nil:
-		return "", err
-	case token.Issuer != i.Name || !slices.Contains(token.Claims.Values("aud"), i.Login.ClientID):
-		return "", errkind.New(errkind.Unauthenticated, "the ID token is for another issuer or client")
-	case token.Claims.Text("nonce") != g.Nonce:
+	if token.Claims.Text("nonce") != g.Nonce {
 		return "", errkind.New(errkind.Unauthenticated, "the ID token has the nonce of another login")
 	}
 	return text, nil
+}
+
+// verifyIDToken is like Verify, but also requires that i has issued the token to its login client.
+func (v *Verifier) verifyIDToken(r *http.Request, i issuer, text string) (Token, error) {
+	token, err := v.Verify(r, text)
+	if err == nil && (token.Issuer != i.Name || !slices.Contains(token.Claims.Values("aud"), i.Login.ClientID)) {
+		return Token{}, errkind.New(errkind.Unauthenticated, "the ID token is for another issuer or client")
+	}
+	return token, err
 }
 
 // redeem calls the token endpoint. It discards access tokens and refresh tokens.

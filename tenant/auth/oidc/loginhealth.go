@@ -25,7 +25,7 @@ type loginHealth struct {
 	failedAt, throttledAt time.Time
 }
 
-// record notes the result of a request to the token endpoint.
+// record notes whether the token endpoint has returned a usable response.
 func (h *loginHealth) record(err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
