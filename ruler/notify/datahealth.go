@@ -60,6 +60,9 @@ type tenantFailures struct {
 
 // recordFailure counts alerts that were dropped or not accepted. The caller must hold n.mu.
 func (n *Notifier) recordFailure(k failureKey, alerts int, cause string) {
+	if time.Since(n.prunedAt) > failurePeriod { // Without self-monitoring, nothing may call Problems.
+		n.pruneFailures(time.Now())
+	}
 	f := n.failures[k]
 	if f == nil {
 		f = &tenantFailures{}
@@ -67,6 +70,15 @@ func (n *Notifier) recordFailure(k failureKey, alerts int, cause string) {
 	}
 	f.count.Add(alerts, time.Now())
 	f.example = origin(k.endpoint.url) + ": " + cause
+}
+
+// pruneFailures removes the failures that are no longer reported. The caller must hold n.mu.
+func (n *Notifier) pruneFailures(now time.Time) {
+	n.prunedAt = now
+	maps.DeleteFunc(n.failures, func(_ failureKey, f *tenantFailures) bool {
+		_, last := f.count.Minute(now)
+		return now.Sub(last) > failurePeriod
+	})
 }
 
 // drop counts alerts that will not be sent. The caller must hold n.mu.
@@ -85,10 +97,7 @@ func (n *Notifier) Problems(selected tenant.Selection) (problems []tenant.Proble
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	now := time.Now()
-	maps.DeleteFunc(n.failures, func(_ failureKey, f *tenantFailures) bool {
-		_, last := f.count.Minute(now)
-		return now.Sub(last) > failurePeriod
-	})
+	n.pruneFailures(now)
 	for k, f := range n.failures {
 		if id := k.tenant; selected.Has(id) && id != tenant.System {
 			count, _ := f.count.Minute(now)

@@ -82,6 +82,7 @@ type Notifier struct {
 	targets  map[string]*target
 	queues   map[queueKey]*queue // queues with pending notifications or a request in flight
 	failures map[failureKey]*tenantFailures
+	prunedAt time.Time // of failures
 	stopped  bool
 }
 

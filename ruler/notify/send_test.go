@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
+	"net/url"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -18,6 +19,7 @@ import (
 
 	"github.com/duramendb/duramen/internal/settings/secret"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/test/faketime"
 )
 
 // notifyThrough sends alerts to an HTTP server and stops the notifier, which flushes its queues.
@@ -153,4 +155,15 @@ func TestExternalLabelsAndRelabeling(t *testing.T) {
 	require.Equal(t, "south", got.Get("region"), "the alert's own label wins")
 	_, keep = n.OutgoingLabels("a", labels.FromStrings("region", "test"))
 	require.False(t, keep)
+}
+
+func TestFailuresExpireWithoutReports(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		n, e := &Notifier{failures: map[failureKey]*tenantFailures{}}, &endpoint{url: &url.URL{}}
+		for _, id := range []string{"a", "b"} {
+			n.recordFailure(failureKey{queueKey: queueKey{id, e}}, 1, "cause")
+			require.Len(t, n.failures, 1)
+			time.Sleep(2 * failurePeriod)
+		}
+	})
 }
