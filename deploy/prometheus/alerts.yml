@@ -993,14 +993,16 @@ groups:
       # name in usage-alerts.yml names the tenant, but it needs working writes and omits the operator's own alerts.
       - alert: DuramenNotificationsFailing
         expr: >-
-          duramen_alertmanager_failing_tenants{reason=~"delivery|routing|rejected"} > 0
-          or increase(duramen_ruler_notifications_dropped_total{reason="built_in"}[10m]) > 0
+          max by (cluster, namespace, job, reason) (
+            duramen_alertmanager_failing_tenants{reason=~"delivery|routing|rejected"} > 0
+            or increase(duramen_ruler_notifications_dropped_total{reason="built_in"}[10m]) > 0
+          )
         for: 5m
         labels: {severity: warning}
         annotations:
           runbook_url: >-
             https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramennotificationsfailing
-          summary: The built-in Alertmanager on {{ $labels.instance }} cannot deliver a tenant's notifications.
+          summary: The built-in Alertmanager cannot deliver a tenant's notifications.
           description: >-
             The tenant is not notified of some firing alerts. Search the log for "tenant may miss notifications" to
             find the tenant and the cause.

@@ -833,12 +833,13 @@ tests:
     interval: 1m
     input_series:
       - {series: 'duramen_alertmanager_failing_tenants{instance="a:9009", reason="delivery"}', values: 1x10}
-      - {series: 'duramen_alertmanager_failing_tenants{instance="b:9009", reason="delivery"}', values: 0x4 1x5}
+      - {series: 'duramen_alertmanager_failing_tenants{instance="b:9009", reason="delivery"}', values: 1x10}
+      - {series: 'duramen_alertmanager_failing_tenants{instance="b:9009", reason="routing"}', values: 0x4 1x5}
     promql_expr_test:
-      - expr: count by (instance) (ALERTS{alertname="DuramenNotificationsFailing", alertstate="firing"})
+      - expr: count by (reason) (ALERTS{alertname="DuramenNotificationsFailing", alertstate="firing"})
         eval_time: 7m
         exp_samples:
-          - {labels: '{instance="a:9009"}', value: 1}
+          - {labels: '{reason="delivery"}', value: 1}
 
   - name: a health check with a dedicated alert fires only that alert, and only after it stops passing
     interval: 1m
