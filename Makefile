@@ -44,29 +44,43 @@ bin/duramen-race:
 	CGO_ENABLED=1 $(GO) build -race -o $@ ./cmd/duramen
 
 # The linters run go vet.
-GOTEST = $(GO) test -vet=off -timeout 20m $(TESTFLAGS)
+GOTEST = $(GO) test -vet=off -timeout 20m -skip '$(DRILLS)' $(TESTFLAGS)
 
 # IN_PROCESS lists the packages whose tests start no Duramen process. The slowest packages come first,
 # so that no CPU is idle while they finish.
-IN_PROCESS = $(GO) list ./cmd/duramen/app ./querier ./ingester ./ring/gossip ./... | grep -v /duramen/test/e2e
+IN_PROCESS = $(GO) list ./test/simulation ./cmd/duramen/app ./querier ./ingester ./ring/gossip ./... | grep -v /duramen/test/e2e
 
 # SMOKE lists the end-to-end packages that run a test with -short. Linking the others would waste time.
 SMOKE := ./test/e2e ./test/e2e/cluster ./test/e2e/rules ./test/e2e/docs
-# `make test` runs these tests completely. With the race detector, each would take several minutes.
-LONG_DRILLS := TestFaultDrillTenants|TestWeekWithoutFaults|TestSilenceOfMostTenants
+
+# DRILLS matches the tests that simulate hours of monitoring. The suite drills runs them.
+DRILLS := TestFaultDrill|TestRoutineOperationsNotifyNobody|TestWeekWithoutFaults|TestSilenceOfMostTenants
 
 # SERIAL matches the packages that are tested without the race detector, which would make them ten
 # times slower. They are either single-threaded, or the tests of their callers run their goroutines
 # under the race detector. The suite membership runs the simulation with the race detector.
-SERIAL := /duramen/(test/(bench|integration|protocolmodel|simulation)|deploy|internal/ingesterapi|distributor/(remotewrite|exposition|influx|otlp|protocost)|internal/(regexcost|samplemerge)|chunkstore/(block|blockcheck|rollup|seriesindex|oracle|tombstone)|compactor/(merge|oracle|plan|repair)|querier/eval|ruler/templates|cmd/duramenctl/(backfill|blocks|compaction|downsampled|manifest|query|repair|target|tenants|vmimport)|internal/loadtest/(loadledger|loadplan|procstat|seriesgen|writeclient))(/|$$)
+SERIAL := /duramen/(test/(bench|integration|protocolmodel|simulation)|deploy|internal/ingesterapi|distributor/(remotewrite|exposition|influx|otlp|protocost)|internal/(regexcost|samplemerge|structure)|chunkstore/(block|blockcheck|rollup|seriesindex|oracle|tombstone)|compactor/(merge|oracle|plan|repair)|querier/eval|ruler/templates|cmd/duramenctl/(backfill|blocks|compaction|downsampled|manifest|query|repair|target|tenants|vmimport)|internal/loadtest/(loadledger|loadplan|procstat|seriesgen|writeclient))(/|$$)
+
+# LARGE matches the concurrent packages whose tests need minutes with the race detector. The suite race
+# runs them with it. `make check` does so only for RACE_SMOKE, which starts all components together.
+LARGE      := /duramen/(cmd/duramen/app|querier|querier/engine|ruler|ruler/alertmanager)$$
+RACE_SMOKE := TestThreeNodeCluster|TestOneProcessPerRole|TestDedicatedRuler|TestScrapesDoNotBlockOtherWork
 
 test: build ## run the short tests, and a smoke test with real processes
 	packages=$$($(IN_PROCESS)); $(GOTEST) -count=1 -short $(SMOKE) $$packages
 
 check: build tools lint ## run the linters, the full tests with the race detector, and the end-to-end tests
-	$(GOTEST) $$($(IN_PROCESS) | grep -E '$(SERIAL)')
-	CGO_ENABLED=1 $(GOTEST) -race -skip '$(LONG_DRILLS)' $$($(IN_PROCESS) | grep -v -E '$(SERIAL)')
+	$(GOTEST) $$($(IN_PROCESS) | grep -E '$(SERIAL)|$(LARGE)')
+	CGO_ENABLED=1 $(GOTEST) -race $$($(IN_PROCESS) | grep -v -E '$(SERIAL)|$(LARGE)')
+	CGO_ENABLED=1 $(GOTEST) -race -run '$(RACE_SMOKE)' ./cmd/duramen/app
 	$(GOTEST) -count=1 -p 2 ./test/e2e/...
+
+# The suites of the same names run these targets, which hold the tests that `make check` omits.
+.PHONY: drills race
+drills:
+	$(GOTEST) -skip= -timeout=0 -count=1 -v -run '$(DRILLS)' ./test/simulation ./cmd/duramen/app ./admin/usageseries
+race:
+	CGO_ENABLED=1 $(GOTEST) -timeout=0 -count=1 -race $$($(IN_PROCESS) | grep -E '$(LARGE)')
 
 SUITES = $(GO) run ./test/suites -only='$(ONLY)' -results='$(RESULTS)' $(if $(SEED),-seed=$(SEED))
 

@@ -32,6 +32,8 @@ func table(explore bool) []suite {
 
 // repeatableSuites do a fixed amount of work, and derive all random choices from the seed.
 var repeatableSuites = []suite{
+	{name: "drills", timeout: 45 * time.Minute, commands: []string{"make drills"}},
+	{name: "race", timeout: 45 * time.Minute, programs: []string{"cc"}, commands: []string{"make race"}},
 	{
 		name: "dashboards", timeout: 10 * time.Minute, targets: []string{"build", "tools"},
 		commands: []string{goTest + "-run TestDashboards ./test/e2e/deploy -args -dashboards.usage"},
@@ -131,7 +133,8 @@ var repeatableSuites = []suite{
 	{
 		name: "thorough", timeout: 45 * time.Minute, programs: []string{"cc"}, targets: []string{"tools"},
 		commands: []string{
-			"TEST_ROUNDS=10 " + goTestQuiet + "$(go list ./... | grep -v -E '/test/(e2e|integration)' | " +
+			"TEST_ROUNDS=10 " + goTestQuiet + "-skip TestFaultDrill " +
+				"$(go list ./... | grep -v -E '/test/(e2e|integration)' | " +
 				"grep -v -x -F -f <(go list " + fuzzPackages + " ))",
 			withCgo + goTestQuiet + "-race ./chunkstore/oracle ./compactor/oracle ./compactor/merge",
 		},
@@ -170,8 +173,9 @@ var repeatableSuites = []suite{
 	{
 		name: "membership", timeout: 45 * time.Minute, programs: []string{"cc"},
 		commands: []string{
-			// The suite mutations runs TestRuleIsNecessary.
-			"TEST_ROUNDS=10 " + goTest + "-skip TestRuleIsNecessary ./test/simulation -args -simulation.seeds=100",
+			// The suite mutations runs TestRuleIsNecessary, and the suite drills runs TestFaultDrill*.
+			"TEST_ROUNDS=10 " + goTest + "-skip 'TestRuleIsNecessary|TestFaultDrill' " +
+				"./test/simulation -args -simulation.seeds=100",
 			withCgo + goTest + "-race -run TestRandomFaults ./test/simulation -args -simulation.seeds=2",
 		},
 	},
