@@ -69,7 +69,10 @@ func newTestCluster(t *testing.T, remoteServes bool) *testCluster {
 // recentWithLevel returns a store with samples for the next 20 minutes.
 func recentWithLevel(t *testing.T, instance string, level float64) *Recent {
 	r, err := NewRecent([]rulefmt.RuleGroup{{Rules: []rulefmt.Rule{
-		{Expr: sumOfMembers}, {Expr: peakOfMember}, {Expr: peakOfCluster}, {Expr: notResponding},
+		{Expr: sumOfMembers},
+		{Expr: peakOfMember},
+		{Expr: peakOfCluster},
+		{Expr: notResponding},
 		{Expr: ambiguousMatch},
 	}}})
 	require.NoError(t, err)
