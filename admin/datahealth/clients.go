@@ -145,7 +145,8 @@ func (t *Tenant) admit(quota *clients.Quota) {
 }
 
 // removeMergedClients removes the clients that the distributors now count as clients.Other, as after a restart. They
-// would look silent. A client that has really stopped stays in the reports until after it is overdue.
+// would look silent. A client that stops at another time stays in the reports until after it is overdue. One that
+// stops during a restart or a long pause cannot be told from a merged client.
 func (t *Tenant) removeMergedClients() {
 	merging := slices.ContainsFunc(t.reported.Clients, func(r clients.Client) bool {
 		return r.Credential == clients.Other && r.Age <= recentSeconds
