@@ -213,6 +213,15 @@ func TestLatePublicationOfKeyCausesNoLoss(t *testing.T) {
 	}
 }
 
+func TestWriteWithUnknownKeyIsReported(t *testing.T) {
+	i := issuertest.Start(t)
+	g := startGuard(t, t.TempDir(), i)
+	var got []RejectedWrite
+	g.opts.OnRejectedWrite = func(w RejectedWrite) { got = append(got, w) }
+	require.Equal(t, 503, g.write(i.Sign(issuertest.NewKey(t), claims{"groups": "own-b", "iat": nil})))
+	require.Equal(t, []RejectedWrite{{Reason: "unchecked_jwt"}}, got)
+}
+
 func TestUnknownKeyIDsCauseOneFetchAndNoLoss(t *testing.T) {
 	i := issuertest.Start(t)
 	faketime.Test(t, func(t *testing.T) {

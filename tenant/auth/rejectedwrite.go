@@ -34,7 +34,12 @@ type RejectedWrite struct {
 // reportRejectedWrite calls Options.OnRejectedWrite.
 // The tenant header alone never attributes a request, because any client could then raise a tenant's alerts.
 func (g *Guard) reportRejectedWrite(r *http.Request, sender client, err error) {
-	if g.opts.OnRejectedWrite == nil || r.Method == http.MethodGet || errkind.Of(err) == errkind.Unavailable {
+	if g.opts.OnRejectedWrite == nil || r.Method == http.MethodGet {
+		return
+	}
+	// Clients retry after a 503. An unknown key can stay unknown, however, and no health check reports that.
+	unverified := sender.principal == nil && reasonOf(err) == reasonUncheckedJWT
+	if errkind.Of(err) == errkind.Unavailable && !unverified {
 		return
 	}
 	w := RejectedWrite{Reason: cmp.Or(reasonOf(err), reasonTenant)} // A malformed tenant ID has no reason.
