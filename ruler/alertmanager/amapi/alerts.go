@@ -51,8 +51,9 @@ func toLabelSet(lset map[string]string) model.LabelSet {
 // withTenantLabel returns the labels that a posted alert gets. It drops empty labels.
 func (c *call) withTenantLabel(lset map[string]string) model.LabelSet {
 	maps.DeleteFunc(lset, func(_, value string) bool { return value == "" })
-	if len(lset) == 0 {
-		return model.LabelSet{}
+	// The caller rejects these sets, and sorting a huge one would only waste CPU time.
+	if set := toLabelSet(lset); len(set) == 0 || alertmanager.CheckLabels(set) != nil {
+		return set
 	}
 	return toLabelSet(c.notifier.WithTenantLabel(c.Tenant, labels.FromMap(lset)).Map())
 }
