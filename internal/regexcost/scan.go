@@ -181,7 +181,7 @@ func (s *scanner) class() {
 		s.addRanges(1)
 		if s.foldsCase {
 			n := foldable(lo, hi)
-			s.work += 2 * n * foldWork
+			s.work += 6 * n * foldWork // Each of the three parses finds the other cases, and appends them.
 			s.addRanges(min(n, unicodeRanges))
 		}
 	}
