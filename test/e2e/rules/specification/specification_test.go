@@ -69,7 +69,8 @@ func TestRulersDie(t *testing.T) {
 	binary, err := process.Build(t.Context(), false)
 	require.NoError(t, err)
 	am := startAlertmanager(t)
-	cfg := cluster.Config{Binary: binary, Dir: t.TempDir(), Args: settings(am)}
+	// Self-monitoring would report the crashes to the same Alertmanager.
+	cfg := cluster.Config{Binary: binary, Dir: t.TempDir(), Args: append(settings(am), "-own-metrics.enabled=false")}
 	for _, zone := range []string{"a", "b", "c"} {
 		cfg.Members = append(cfg.Members, cluster.Member{Name: "node-" + zone + "-0", Target: "all", Zone: zone})
 	}
