@@ -32,8 +32,11 @@ func table(explore bool) []suite {
 
 // repeatableSuites do a fixed amount of work, and derive all random choices from the seed.
 var repeatableSuites = []suite{
-	{name: "drills", timeout: 45 * time.Minute, commands: []string{"make drills"}},
-	{name: "race", timeout: 45 * time.Minute, programs: []string{"cc"}, commands: []string{"make race"}},
+	{name: "drills", timeout: 45 * time.Minute, targets: []string{"tools"}, commands: []string{"make drills"}},
+	{
+		name: "race", timeout: 45 * time.Minute, programs: []string{"cc"}, targets: []string{"tools"},
+		commands: []string{"make race"},
+	},
 	{
 		name: "dashboards", timeout: 10 * time.Minute, targets: []string{"build", "tools"},
 		commands: []string{goTest + "-run TestDashboards ./test/e2e/deploy -args -dashboards.usage"},
