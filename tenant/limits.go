@@ -125,6 +125,9 @@ func newLimits(cfg LimitsConfig, log *slog.Logger, reg prometheus.Registerer) *L
 		Path: cfg.OverridesFile, Setting: "limits.overrides_file", Period: cfg.ReloadPeriod, Empty: "{}",
 		Apply: l.apply, Failures: l.metrics.reloadFailures, Hash: l.metrics.hash,
 	}, log)
+	if cfg.OverridesFile == "" {
+		l.warnAboutSystemLimits()
+	}
 	return l
 }
 
@@ -140,6 +143,7 @@ func (l *Limits) apply(data []byte) error {
 	if before.loaded {
 		l.logRetentionChanges(before, after)
 	}
+	l.warnAboutSystemLimits()
 	l.log.Info("per-tenant limits loaded", "file", l.cfg.OverridesFile, "tenants", len(overrides))
 	return nil
 }

@@ -2,7 +2,11 @@ package tenant
 
 import (
 	"fmt"
+	"reflect"
+	"slices"
 	"time"
+
+	"github.com/prometheus/prometheus/model/relabel"
 
 	"github.com/duramendb/duramen/internal/settings/duration"
 )
@@ -61,4 +65,27 @@ func checkSystemOverride(id string, v *Values) error {
 	return fmt.Errorf("rule_query_offset is %s; must be at most %s, because it delays the built-in alerts; set "+
 		"query_offset in your rule groups instead",
 		duration.Text(v.RuleQueryOffset), duration.Text(maxSystemQueryOffset))
+}
+
+// warnAboutSystemLimits logs the settings that can stop the built-in alerts. An operator may have chosen them
+// deliberately, so they are not rejected.
+func (l *Limits) warnAboutSystemLimits() {
+	system := l.state.Load().forTenant(System)
+	set, safe := reflect.ValueOf(system.Values), reflect.ValueOf(defaultsOf(System, system.Values))
+	var keys []string
+	for i := range set.NumField() {
+		// checkSystemOverride has limited the offset to a safe value.
+		key := set.Type().Field(i).Tag.Get("yaml")
+		if !set.Field(i).Equal(safe.Field(i)) && key != "rule_query_offset" {
+			keys = append(keys, key)
+		}
+	}
+	filters := []relabel.Action{relabel.Keep, relabel.KeepEqual, relabel.Drop, relabel.DropEqual}
+	isFilter := func(c *relabel.Config) bool { return slices.Contains(filters, c.Action) }
+	if slices.ContainsFunc(system.alertRelabeling, isFilter) {
+		keys = append(keys, "alert_relabel_configs")
+	}
+	if len(keys) > 0 {
+		l.log.Warn("limits can stop the built-in alerts", "tenant", System, "limits", keys)
+	}
 }

@@ -330,3 +330,28 @@ func TestOverrideCannotDelayBuiltInAlerts(t *testing.T) {
 	_, err = parseOverrides([]byte("overrides: {duramen: {rule_query_offset: 20m}}"), DefaultValues())
 	require.ErrorContains(t, err, "overrides.duramen: rule_query_offset is 20m")
 }
+
+func TestWarningAboutLimitsThatCanStopBuiltInAlerts(t *testing.T) {
+	const allowList = "[{action: keep, source_labels: [team], regex: .+}]"
+	for _, c := range []struct{ relabeling, overrides, want string }{
+		{"", "", ""},
+		{"", "{a: {max_series_per_metric: 1}, duramen: {retention_period: 400d, rule_query_offset: 2m}}", ""},
+		{"", "{duramen: {max_series_per_metric: 1, max_query_length: 1h}}", "[max_series_per_metric max_query_length]"},
+		{"[{action: labeldrop, regex: replica}]", "", ""},
+		{allowList, "", "[alert_relabel_configs]"},
+		{allowList, "{duramen: {alert_relabel_configs: []}}", ""},
+	} {
+		cfg := LimitsConfig{Values: DefaultValues(), ReloadPeriod: time.Minute}
+		cfg.AlertRelabelConfigs = RelabelConfigs(c.relabeling)
+		if c.overrides != "" {
+			cfg.OverridesFile = filepath.Join(t.TempDir(), "overrides.yaml")
+			require.NoError(t, os.WriteFile(cfg.OverridesFile, []byte("overrides: "+c.overrides), 0o600))
+		}
+		var log strings.Builder
+		l, err := NewLimits(cfg, slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelWarn})), nil)
+		require.NoError(t, err)
+		require.NoError(t, l.Reload())
+		require.Equal(t, c.want == "", log.Len() == 0, "%+v: %s", c, &log)
+		require.Contains(t, log.String(), c.want)
+	}
+}

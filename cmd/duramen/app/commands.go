@@ -61,7 +61,7 @@ func checkConfig(cfg Config, stdout io.Writer) error {
 		return err
 	}
 
-	limits, err := tenant.NewLimits(cfg.Limits, slog.New(slog.DiscardHandler), nil)
+	limits, err := tenant.NewLimits(cfg.Limits, log, nil)
 	if err != nil {
 		return err
 	}
