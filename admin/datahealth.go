@@ -56,7 +56,7 @@ func (a *API) ObserveDataHealth(
 const (
 	StatusOK       = "ok"
 	StatusProblems = "problems"
-	// StatusUnknown means that no problem is visible, but reports are missing or measurements are paused.
+	// StatusUnknown means that no problem is visible, but the report is incomplete.
 	StatusUnknown = "unknown"
 	// StatusIdle means that no client is writing, and none is expected to.
 	StatusIdle = "idle"
@@ -132,7 +132,7 @@ func (h *DataHealth) status() string {
 	switch {
 	case faulty || slices.ContainsFunc(h.Alerts, func(a datahealth.Alert) bool { return !a.Recovering }):
 		return StatusProblems
-	case h.Paused || len(h.Missing) > 0:
+	case h.Paused || h.Merged || len(h.Missing) > 0:
 		return StatusUnknown
 	case !writing:
 		return StatusIdle

@@ -94,6 +94,8 @@ type Tenant struct {
 	ExpiringTokens []Expiry `json:"expiring_tokens"`
 	// Paused is true while silence, lag and status 429 do not count, because Duramen may be their cause.
 	Paused bool `json:"paused"`
+	// Merged is true while several active clients count as one, so that the silence of one is not detected.
+	Merged bool `json:"merged"`
 	// FailedRuns is keyed by credential.
 	FailedRuns map[string]FailedRuns `json:"-"`
 	// Untracked is true if Clients is empty because of the clients.Quota.
@@ -159,6 +161,9 @@ func Assess(o Observation, history map[string][]Client, step time.Duration) map[
 		t.addClients(o, &quota)
 		t.advanceClients(int(step/time.Second), func(c *Client) bool { return o.covers(id, c) })
 		t.classifyClients(o)
+		t.Merged = slices.ContainsFunc(t.Clients, func(c Client) bool {
+			return c.Credential == clients.Other && c.SilentSeconds < overdueSeconds
+		})
 		t.assessRejections(id, o)
 	}
 	return tenants

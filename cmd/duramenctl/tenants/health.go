@@ -3,6 +3,7 @@ package tenants
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"net/url"
 	"time"
@@ -39,6 +40,14 @@ func healthCommand() cli.Command {
 			if h.Status == admin.StatusProblems {
 				problems = append(problems, fmt.Errorf("tenant %s has problems", h.ID))
 			}
+			if h.Paused {
+				problems = append(problems,
+					errors.New("silence and lag are not measured, because Duramen has or recently had a fault"))
+			}
+			if h.Merged {
+				problems = append(problems, errors.New("the tenant has too many clients, so the silence of a single "+
+					"one may raise no alert; monitor them with absent()"))
+			}
 			for _, m := range h.Missing {
 				problems = append(problems, fmt.Errorf("the report lacks %s: %s", m.Member, m.Reason))
 			}
@@ -57,9 +66,6 @@ func writeHealth(w cli.Text, h *admin.DataHealth) {
 		}
 	}
 	w.Linef("tenant %s: %s", h.ID, h.Status)
-	if h.Paused {
-		w.Linef("Silence and lag are not measured, because Duramen has or recently had a fault.")
-	}
 	for _, a := range h.Alerts {
 		if a.Recovering {
 			a.State = "recovering"

@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/duramendb/duramen/distributor/clients"
 	"github.com/duramendb/duramen/tenant/auth"
 )
 
@@ -28,16 +29,20 @@ func TestTenantHealthAndTokenList(t *testing.T) {
 		require.Equal(t, code, s.code, "%s: %s%s", line, s.out, s.stderr)
 		require.Regexp(t, pattern, s.out, line)
 	}
-	write := func(token string) {
+	write := func(token, cluster string) {
 		url := strings.Replace(n.URL, "//", "//shop:"+token+"@", 1) + "/api/v1/import/prometheus"
-		res, err := http.Post(url, "text/plain", strings.NewReader("up{cluster=\"prod\"} 1\n"))
+		res, err := http.Post(url, "text/plain", strings.NewReader(`up{cluster="`+cluster+`"} 1`))
 		require.NoError(t, err)
 		require.NoError(t, res.Body.Close())
 	}
 
-	write("new")
+	write("new", "prod")
 	expect("tenant health shop", 0, `agent +prod +writing`)
-	write("old")
+	for i := range clients.MaxPerTenant {
+		write("new", fmt.Sprint("edge-", i))
+	}
+	expect("tenant health shop", 3, `shop: unknown`)
+	write("old", "prod")
 	expect("tenant health shop", 3, `expired_token +agent`)
 	expect("token list", 0, auth.HashToken("new").String()[:8]+` .* never .* ago`)
 	expect("token list shop", 0, auth.HashToken("old").String()[:8]+` .* 2020.* none in the last`)

@@ -37,6 +37,7 @@ interface Health {
   expiring_tokens: { credential: string; seconds: number }[];
   usage: TenantUsage;
   paused: boolean;
+  merged: boolean;
   health_alerts: boolean;
   missing?: { member: string; zone?: string; reason: string }[];
 }
@@ -45,7 +46,7 @@ interface Health {
 const statuses = {
   ok: ["success", "Samples arrive, and no problem is known."],
   problems: ["error", "Some data or alerts are at risk. See the details below."],
-  unknown: ["warning", "The health is unknown, because Duramen has or recently had a fault."],
+  unknown: ["warning", "The health is unknown."],
   idle: ["warning", "No client is writing."],
 };
 
@@ -132,7 +133,8 @@ function Report({ health: h }: { health: Health }) {
   return (
     <>
       <p class={level} role="status">
-        <b>{h.tenant}:</b> {summary} {h.paused && "Silence and lag are currently not measured."}
+        <b>{h.tenant}:</b> {summary} {h.paused && "After a fault in Duramen, silence and lag are not measured. "}
+        {h.merged && "There are too many clients to detect the silence of each. Use absent()."}
       </p>
       <PartialResultWarning members={h.missing} />
       {h.alerts.length > 0 && <h2>Alerts</h2>}
