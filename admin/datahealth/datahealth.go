@@ -96,7 +96,7 @@ type Tenant struct {
 	Paused bool `json:"paused"`
 	// Merged is true while several active clients count as one, so that the silence of one is not detected.
 	Merged bool `json:"merged"`
-	// FailedRuns is keyed by credential.
+	// FailedRuns is keyed by the result of jobOf.
 	FailedRuns map[string]FailedRuns `json:"-"`
 	// Untracked is true if Clients is empty because of the clients.Quota.
 	Untracked bool `json:"-"`

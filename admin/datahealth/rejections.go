@@ -60,7 +60,7 @@ func (t *Tenant) assessRejections(tenantID string, o Observation) {
 	for i := range t.Rejections {
 		r := &t.Rejections[i]
 		anonymous := tenantID == tenant.System && r.Credential == ""
-		r.Recurring = r.Unresolved && t.FailedRuns[r.Credential].recurring(r.Denied)
+		r.Recurring = r.Unresolved && t.FailedRuns[jobOf(r.Rejection)].recurring(r.Denied)
 		switch {
 		case r.Reason == clients.ReasonRateLimited && (t.Paused || t.catchesUp(r.Credential)):
 		case r.Recurring && r.Age <= recurringSeconds && !anonymous, r.Reason == reasonDropped:

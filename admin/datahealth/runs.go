@@ -1,9 +1,11 @@
 package datahealth
 
 import (
+	"strings"
 	"time"
 
 	"github.com/duramendb/duramen/distributor/clients"
+	"github.com/duramendb/duramen/tenant/auth"
 )
 
 // FailedRuns counts the consecutive failed runs of a batch job. A distributor cannot count them, because each
@@ -18,6 +20,18 @@ type FailedRuns struct {
 // recurring reports whether the job has failed too often for a single mistake.
 func (f FailedRuns) recurring(denied bool) bool { return f.Count >= 3 || f.Count == 2 && denied }
 
+// oldTokenSuffix contains a space, so that no credential has such a name.
+const oldTokenSuffix = " with an old token"
+
+// jobOf returns the key of a rejection in Tenant.FailedRuns. Old tokens count separately, because the successes of
+// the credential come from clients that have the new token.
+func jobOf(r clients.Rejection) string {
+	if auth.IsOldToken(r.Reason) {
+		return r.Credential + oldTokenSuffix
+	}
+	return r.Credential
+}
+
 // countFailedRuns sets t.FailedRuns. It keeps only credentials with a reported rejection, which bounds the memory.
 func (t *Tenant) countFailedRuns(previous map[string]FailedRuns, now time.Time) {
 	failed, accepted := map[string]time.Time{}, map[string]time.Time{}
@@ -28,7 +42,7 @@ func (t *Tenant) countFailedRuns(previous map[string]FailedRuns, now time.Time) 
 	}
 	for _, r := range t.reported.Rejections {
 		if r.Unresolved {
-			keepLatest(failed, r.Credential, r.Age)
+			keepLatest(failed, jobOf(r), r.Age)
 		}
 	}
 	for _, c := range t.reported.Clients {
@@ -36,12 +50,12 @@ func (t *Tenant) countFailedRuns(previous map[string]FailedRuns, now time.Time) 
 	}
 
 	t.FailedRuns = map[string]FailedRuns{}
-	for credential, at := range failed {
-		success, tracked := accepted[credential]
-		if !tracked {
+	for job, at := range failed {
+		success, tracked := accepted[job]
+		if !tracked && !strings.HasSuffix(job, oldTokenSuffix) {
 			success = accepted[clients.Other]
 		}
-		runs := previous[credential]
+		runs := previous[job]
 		if !success.Before(runs.Last) {
 			runs = FailedRuns{Ended: true}
 		}
@@ -54,7 +68,7 @@ func (t *Tenant) countFailedRuns(previous map[string]FailedRuns, now time.Time) 
 		}
 		if runs.Count > 0 {
 			runs.Ended = now.Sub(runs.Last) >= time.Minute
-			t.FailedRuns[credential] = runs
+			t.FailedRuns[job] = runs
 		}
 	}
 }

@@ -117,10 +117,10 @@ func (state *tenantState) replaceableBy(f Failure, now time.Time) int {
 	return slices.IndexFunc(state.rejections, func(r rejection) bool { return Tolerable(r.reason, r.partial) })
 }
 
-// accepted ends the failed runs of a credential.
+// accepted ends the failed runs of a credential. A job with an old token keeps failing while others succeed.
 func (state *tenantState) accepted(credential string) {
 	for i := range state.rejections {
-		if r := &state.rejections[i]; r.credential == credential {
+		if r := &state.rejections[i]; r.credential == credential && !auth.IsOldToken(r.reason) {
 			r.unresolved = false
 		}
 	}

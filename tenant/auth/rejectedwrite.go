@@ -31,6 +31,11 @@ type RejectedWrite struct {
 	Reason string
 }
 
+// IsOldToken reports whether the reason of a RejectedWrite concerns only one token of the credential.
+func IsOldToken(reason string) bool {
+	return reason == reasonRemovedToken || reason == reasonExpiredToken
+}
+
 // reportRejectedWrite calls Options.OnRejectedWrite.
 // The tenant header alone never attributes a request, because any client could then raise a tenant's alerts.
 func (g *Guard) reportRejectedWrite(r *http.Request, sender client, err error) {
