@@ -63,9 +63,14 @@ func (t *Tenant) assessRejections(tenantID string, o Observation) {
 		r.Recurring = r.Unresolved && t.FailedRuns[jobOf(r.Rejection)].recurring(r.Denied)
 		switch {
 		case r.Reason == clients.ReasonRateLimited && (t.Paused || t.catchesUp(r.Credential)):
+		case r.Reason == clients.ReasonServerError && t.Paused: // Other alerts report an outage of the whole tenant.
 		case r.Recurring && r.Age <= recurringSeconds && !anonymous, r.Reason == reasonDropped:
 			r.Fault = true
 		case r.Requests == 0:
+		case r.Reason == clients.ReasonServerError:
+			r.Fault = slices.ContainsFunc(t.Clients, func(c Client) bool {
+				return c.Credential == r.Credential && c.failing
+			})
 		case clients.Tolerable(r.Reason, r.Partial):
 			r.Fault = t.hasLossyClient(r.Credential) ||
 				clients.ManyDiscarded(discarded[r.Credential], cmp.Or(sent[r.Credential], sent[clients.Other]))
@@ -73,6 +78,10 @@ func (t *Tenant) assessRejections(tenantID string, o Observation) {
 			r.Fault = true
 		}
 	}
+	// Occasional server errors are routine, because clients retry.
+	t.Rejections = slices.DeleteFunc(t.Rejections, func(r Rejection) bool {
+		return r.Reason == clients.ReasonServerError && !r.Fault
+	})
 }
 
 // hasLossyClient reports whether one client of a credential loses many samples. The credential's total can hide that.

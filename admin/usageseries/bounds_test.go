@@ -46,7 +46,12 @@ func TestToleratedRejectionHidesNoFaultInFullSlice(t *testing.T) {
 	for _, id := range neighbors(1000) {
 		s.write(id+"/"+id+"/", 0, tolerated)
 	}
-	require.Equal(t, []string{"DuramenTenantWritesRejected victim/"}, s.run(10, func(int) {
+	backfill := neighbors(1001)[1000]
+	require.ElementsMatch(t, []string{
+		"DuramenTenantWritesRejected victim/", "DuramenTenantWritesRejected " + backfill + "/",
+	}, s.run(10, func(int) {
+		s.write(backfill+"/token/", day, clients.Failure{Reason: "too_old", Samples: 500})
+		s.write(backfill+"/token/", day, clients.Failure{Reason: clients.ReasonRateLimited})
 		s.write("victim/token/", 0, tolerated, clients.Failure{Reason: "series_limit", Samples: 1})
 	}))
 }

@@ -138,3 +138,19 @@ func TestJobThatMissedARotationRaisesAlert(t *testing.T) {
 		}
 	}))
 }
+
+func TestServerErrorsOfOneClientRaiseAlert(t *testing.T) {
+	s := newSite(t, 2)
+	s.alter = func(o *datahealth.Observation) {
+		o.Reports[0].Writes.Tenants = map[string]writestatus.Tenant{
+			"outage": {OutageStart: s.now.Add(-time.Hour).UnixMilli(), OutageEnd: s.now.UnixMilli()},
+		}
+	}
+	require.Equal(t, []string{"DuramenTenantWritesRejected slow/"}, s.run(12, func(int) {
+		s.write("slow/continuous/healthy", 0)
+		for _, id := range []string{"slow", "retrying", "outage"} {
+			s.writeTo(0, id, clients.Write{})
+		}
+		s.writeTo(1, "retrying", clients.Write{Processed: true})
+	}))
+}

@@ -104,6 +104,9 @@ func (t *Tracker) Record(tenantID, credential string, w *Write) {
 			discarded += f.Samples
 			s.reject(state, credential, f, now)
 		}
+		if !w.Processed && len(w.Failures) == 0 {
+			s.reject(state, credential, Failure{Reason: ReasonServerError}, now)
+		}
 		accepted := w.Processed && !ManyDiscarded(discarded, w.Samples)
 		for i, cluster := range w.clusters[:w.clusterCount] {
 			c := s.client(state, credential, cluster, w.clusterCount == 1)

@@ -13,7 +13,7 @@ import (
 // maxClusterBytes limits the part of a label value that identifies a client.
 const maxClusterBytes = 100
 
-// statusReasons lists the responses that the client has caused. Package writestatus covers server errors.
+// statusReasons lists the responses that the client has caused.
 var statusReasons = map[int]string{
 	http.StatusBadRequest:            "bad_request",
 	http.StatusRequestTimeout:        "upload_timeout",

@@ -13,6 +13,8 @@ import (
 const (
 	// ReasonRateLimited is the reason for status 429.
 	ReasonRateLimited = "rate_limited"
+	// ReasonServerError is the reason for a decoded request that ends with a 5xx status or a timeout.
+	ReasonServerError = "server_error"
 
 	maxExampleBytes = 300
 
@@ -111,10 +113,24 @@ func (s *slice) reject(state *tenantState, credential string, f Failure, now tim
 // replaceableBy returns the index of a rejection that no longer occurs or is less serious than f, or -1.
 func (state *tenantState) replaceableBy(f Failure, now time.Time) int {
 	idle := slices.IndexFunc(state.rejections, func(r rejection) bool { return now.Sub(r.last) > RunGap })
-	if idle >= 0 || Tolerable(f.Reason, f.Samples > 0) {
+	if idle >= 0 {
 		return idle
 	}
-	return slices.IndexFunc(state.rejections, func(r rejection) bool { return Tolerable(r.reason, r.partial) })
+	return slices.IndexFunc(state.rejections, func(r rejection) bool {
+		return severity(r.reason, r.partial) < severity(f.Reason, f.Samples > 0)
+	})
+}
+
+// severity orders rejections by the loss that they prove. Clients usually retry after status 5xx or 429.
+func severity(reason string, partial bool) int {
+	switch {
+	case reason == ReasonServerError:
+		return 0
+	case reason == ReasonRateLimited, Tolerable(reason, partial):
+		return 1
+	default:
+		return 2
+	}
 }
 
 // accepted ends the failed runs of a credential. A job with an old token keeps failing while others succeed.
