@@ -85,6 +85,42 @@ type requestMix struct{ pure, mixed int }
 func (m requestMix) isSender() bool   { return 10*m.pure > m.mixed }
 func (m requestMix) isExporter() bool { return 20*m.pure < m.mixed && m.mixed >= 100 }
 
+// mayBeTargetOf reports whether a cluster looks like the label of a scrape target that fills whole requests of sender.
+func (m requestMix) mayBeTargetOf(sender requestMix) bool {
+	return 10*m.mixed > m.pure && sender.mixed > 0 && sender.pure*m.mixed > m.pure*sender.mixed
+}
+
+// requestMixes returns the mix of each credential and cluster.
+func (t *Tenant) requestMixes() map[[2]string]requestMix {
+	mixes := map[[2]string]requestMix{}
+	for _, r := range t.reported.Clients {
+		key := [2]string{r.Credential, r.Cluster}
+		mixes[key] = requestMix{mixes[key].pure + r.Pure, mixes[key].mixed + r.Mixed}
+	}
+	return mixes
+}
+
+// excuseRemovedTargets ends the continuity of silent clients that were probably scrape targets of an active client.
+// A gateway that loses one of its clusters looks the same, so clients that have written for 24 hours are not excused.
+func (t *Tenant) excuseRemovedTargets() {
+	var mixes map[[2]string]requestMix
+	for i, c := range t.Clients {
+		if c.SilentSeconds < overdueSeconds || c.ContinuousSeconds == 0 || c.ContinuousSeconds >= continuousSeconds {
+			continue
+		}
+		if mixes == nil {
+			mixes = t.requestMixes()
+		}
+		mix := mixes[[2]string{c.Credential, c.Cluster}]
+		if slices.ContainsFunc(t.Clients, func(sender Client) bool {
+			return sender.Credential == c.Credential && sender.SilentSeconds <= recentSeconds &&
+				mix.mayBeTargetOf(mixes[[2]string{sender.Credential, sender.Cluster}])
+		}) {
+			t.Clients[i].ContinuousSeconds = 0
+		}
+	}
+}
+
 func (t *Tenant) hasClient(credential, cluster string) bool {
 	return slices.ContainsFunc(t.Clients, func(c Client) bool {
 		return c.Credential == credential && c.Cluster == cluster
@@ -94,11 +130,7 @@ func (t *Tenant) hasClient(credential, cluster string) bool {
 // addClients adds the reported clients that have no history. It ignores backfills, and
 // removes the clients whose cluster has turned out to be the label of an exporter.
 func (t *Tenant) addClients(o Observation, quota *clients.Quota) {
-	mixes := map[[2]string]requestMix{}
-	for _, r := range t.reported.Clients {
-		key := [2]string{r.Credential, r.Cluster}
-		mixes[key] = requestMix{mixes[key].pure + r.Pure, mixes[key].mixed + r.Mixed}
-	}
+	mixes := t.requestMixes()
 	t.Clients = slices.DeleteFunc(t.Clients, func(c Client) bool {
 		return c.SilentSeconds <= recentSeconds && mixes[[2]string{c.Credential, c.Cluster}].isExporter()
 	})

@@ -160,6 +160,7 @@ func Assess(o Observation, history map[string][]Client, step time.Duration) map[
 		}
 		t.addClients(o, &quota)
 		t.advanceClients(int(step/time.Second), func(c *Client) bool { return o.covers(id, c) })
+		t.excuseRemovedTargets()
 		t.classifyClients(o)
 		t.Merged = slices.ContainsFunc(t.Clients, func(c Client) bool {
 			return c.Credential == clients.Other && c.SilentSeconds < overdueSeconds

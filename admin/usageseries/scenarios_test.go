@@ -154,3 +154,20 @@ func TestServerErrorsOfOneClientRaiseAlert(t *testing.T) {
 		s.writeTo(1, "retrying", clients.Write{Processed: true})
 	}))
 }
+
+func TestRemovalOfALargeTargetRaisesNoAlert(t *testing.T) {
+	s := newSite(t, 1)
+	require.ElementsMatch(t, []string{
+		"DuramenClientSilent stopped/prod", "DuramenClientSilent stopped/database",
+	}, s.run(40, func(m int) {
+		s.write("stopped/continuous/staging", 0)
+		s.write("removed/continuous/prod", 0)
+		if m >= 10 {
+			return
+		}
+		for _, clusters := range []string{"prod", "prod/database", "database", "database/prod", "prod"} {
+			s.write("removed/continuous/"+clusters, 0)
+			s.write("stopped/continuous/"+clusters, 0)
+		}
+	}))
+}
