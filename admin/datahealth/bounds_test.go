@@ -100,3 +100,15 @@ func TestReportWithInventedTenantsFitsIntoResponse(t *testing.T) {
 	require.Less(t, size(), memberrpc.MaxResponseBytes*3/4)
 	require.NotZero(t, r.Writes.Tenants["victim"])
 }
+
+func TestExhaustedCredentialDoesNotDisplaceSharedTenants(t *testing.T) {
+	history := map[string][]Client{}
+	for i := range clients.MaxPerSlice {
+		history[strconv.Itoa(i)] = []Client{{Credential: "hostile"}}
+		history["victim"+strconv.Itoa(i%100)] = []Client{{Credential: "hostile"}, {Credential: "other"}}
+	}
+	o := Observation{Expect: func(string) (auth.Expectation, bool) { return auth.Continuous, true }}
+	for id, assessed := range Assess(o, history, time.Minute) {
+		require.False(t, assessed.Untracked && strings.HasPrefix(id, "victim"), id)
+	}
+}

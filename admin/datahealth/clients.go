@@ -167,8 +167,11 @@ func (t *Tenant) admit(quota *clients.Quota) {
 	if len(t.Clients) == 0 {
 		return
 	}
-	payer := max(0, slices.IndexFunc(t.Clients, func(c Client) bool { return c.Credential != clients.Other }))
-	t.admitted = quota.AdmitTenant(t.Clients[payer].Credential)
+	for _, c := range t.Clients { // A credential that has used up its quota must not displace the other clients.
+		if !t.admitted && (c.Credential != clients.Other || len(t.Clients) == 1) {
+			t.admitted = quota.AdmitTenant(c.Credential)
+		}
+	}
 	if t.Untracked = !t.admitted; t.Untracked {
 		t.Clients = nil
 	}
