@@ -62,7 +62,11 @@ func (g *Guard) reportRejectedWrite(r *http.Request, sender client, err error) {
 			w.Reason = reasonRemovedToken
 		}
 	}
-	if c != nil && c.Name != "" {
+	switch {
+	case c == nil || c.Name == "":
+	case c.Only != "", w.Reason == reasonRemovedToken && !c.May.Has(Write):
+		w.Credential = c.Name // Neither a customer nor a former reader may raise the tenant's alerts.
+	default:
 		w.Credential, w.Tenant = c.Name, g.DefaultTenant(c)
 		if w.Tenant == "" && tenant.ValidateID(claimed) == nil && c.Covers(claimed) {
 			w.Tenant, w.Claimed = claimed, true

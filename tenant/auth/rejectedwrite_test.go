@@ -11,7 +11,9 @@ import (
 
 func TestRejectedWritesAreAttributedOnlyByKnownHash(t *testing.T) {
 	kept := testFile + strings.Replace(entry("old", "[a]", "[write]"), "}]", ", until: '2029-01-01T00:00:00Z'}]", 1)
-	g := newTestGuard(t, kept+entry("gone", "[a]", "[write]")+entry("wide", "[team-*]", "[write]"))
+	kept += entry("guest", "[a]", "[read], only: up")
+	g := newTestGuard(t, kept+entry("gone", "[a]", "[write]")+entry("viewer", "[a]", "[read]")+
+		entry("wide", "[team-*]", "[write]"))
 	require.NoError(t, g.load(kept))
 	var got []RejectedWrite
 	g.opts.OnRejectedWrite = func(w RejectedWrite) { got = append(got, w) }
@@ -23,6 +25,8 @@ func TestRejectedWritesAreAttributedOnlyByKnownHash(t *testing.T) {
 		{"guess", "a", RejectedWrite{"", "", false, "unknown_token"}},
 		{"", "a", RejectedWrite{"", "", false, "no_token"}},
 		{"gone", "b", RejectedWrite{"gone", "a", false, "removed_token"}},
+		{"viewer", "a", RejectedWrite{"viewer", "", false, "removed_token"}},
+		{"guest", "a", RejectedWrite{"guest", "", false, "permission"}},
 		{"old", "b", RejectedWrite{"old", "a", false, "expired_token"}},
 		{"one", "b", RejectedWrite{"one", "a", false, "tenant"}},
 		{"one", "../", RejectedWrite{"one", "a", false, "tenant"}},

@@ -40,6 +40,7 @@ type storedUse struct {
 	Hash       []byte          `json:"hash"`
 	Credential string          `json:"credential"`
 	Tenants    tenant.Patterns `json:"tenants"`
+	NoWrite    bool            `json:"no_write,omitempty"`
 	LastUse    int64           `json:"last_use"`
 }
 
@@ -84,6 +85,9 @@ func (f *UseFile) load() error {
 	for i, s := range stored.Tokens {
 		uses[i] = TokenUse{Credential: &Credential{Name: s.Credential, Tenants: s.Tenants}, LastUse: s.LastUse}
 		copy(uses[i].Hash[:], s.Hash)
+		if !s.NoWrite {
+			uses[i].Credential.May = Write
+		}
 	}
 	f.guard.RestoreTokens(uses)
 	f.since.Store(stored.Since)
@@ -102,8 +106,9 @@ func (f *UseFile) save() error {
 		return nil
 	}
 	for _, u := range uses {
+		c := u.Credential
 		stored.Tokens = append(stored.Tokens,
-			storedUse{slices.Clone(u.Hash[:]), u.Credential.Name, u.Credential.Tenants, u.LastUse})
+			storedUse{slices.Clone(u.Hash[:]), c.Name, c.Tenants, !c.May.Has(Write), u.LastUse})
 	}
 
 	data, err := json.Marshal(stored)
