@@ -26,7 +26,7 @@ func TestDeletionNeedsConfirmationButNoReadPermission(t *testing.T) {
 	var deleted atomic.Bool
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch path.Base(r.URL.Path) {
-		case "series", "blocks":
+		case "series", "blocks", "deletions":
 			w.WriteHeader(http.StatusForbidden)
 		case "delete_series":
 			deleted.Store(true)

@@ -191,5 +191,8 @@ func change(ctx context.Context, env cli.Env, server *cli.Server, path string, f
 		return res.Error()
 	}
 	fmt.Fprintln(env.Stdout, message)
-	return list(ctx, env, server)
+	if err := list(ctx, env, server); err != nil { // After a failure, a script would delete again, up to a later time.
+		fmt.Fprintf(env.Stderr, "warning: %v\n", err)
+	}
+	return nil
 }
