@@ -75,10 +75,11 @@ func (g *group) problems(now time.Time) (problems []tenant.Problem) {
 	}
 
 	// A slow group with a short interval never reaches lateAlertDelay, because it skips evaluations instead.
-	skips := len(g.missed) > 0 && now.Sub(g.skippedUpTo) < lateAlertDelay
+	// If it is only slightly too slow, its skips are far apart.
+	skips := len(g.missed) > 0 && now.Sub(g.skippedUpTo) < time.Hour
 	switch lag := now.Sub(g.schedule.first(g.done)); {
 	case waiting:
-	case skips && lag > g.schedule.interval:
+	case skips && max(lag, g.lastTook) > g.schedule.interval:
 		add(tenant.RuleLag, "", lag.Round(time.Second).Seconds(), "", g.missed[len(g.missed)-1].Reason)
 	case lag > lateAlertDelay:
 		add(tenant.RuleLag, "", lag.Round(time.Second).Seconds(), "", cmp.Or(g.reason, reasonNotRun))
