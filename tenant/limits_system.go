@@ -32,9 +32,9 @@ func defaultsOf(id string, v Values) Values {
 
 	// The operator cannot change the series that Duramen itself writes.
 	v.DropSeries = ""
-	v.MaxLabelBytesPerSeries = 0
 	v.HAClusterLabel, v.HAReplicaLabel = builtIn.HAClusterLabel, builtIn.HAReplicaLabel
 	raise(&v.MaxLabelNamesPerSeries, builtIn.MaxLabelNamesPerSeries)
+	raise(&v.MaxLabelBytesPerSeries, builtIn.MaxLabelBytesPerSeries)
 	raise(&v.MaxLabelNameLength, builtIn.MaxLabelNameLength)
 	raise(&v.MaxLabelValueLength, builtIn.MaxLabelValueLength)
 	raise(&v.MaxNativeHistogramBuckets, builtIn.MaxNativeHistogramBuckets)
