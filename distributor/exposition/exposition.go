@@ -173,6 +173,9 @@ func parseProtobuf(body []byte, r *remotewrite.Request, visit func(*Sample) erro
 		if err := checkFamily(family); err != nil {
 			return err
 		}
+		if err := r.Canceled(); err != nil { // Neither of the two decoders can be interrupted.
+			return err
+		}
 
 		const keepClassicBuckets = true
 		p := textparse.NewProtobufParser(body[:n], false, keepClassicBuckets, false, false, symbols)

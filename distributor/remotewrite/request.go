@@ -145,6 +145,12 @@ func (r *Request) requestMemory() error {
 	return nil
 }
 
+// Canceled returns an error if the request is canceled. Charge notices that only when it needs a new grant.
+func (r *Request) Canceled() error {
+	_, err := r.memory.Grant(0)
+	return err
+}
+
 // countField checks for cancellation at intervals. Charge is not enough, because a body can have millions of
 // fields that need no memory. After a cancellation, all calls fail, so a second attempt to parse labels fails too.
 func (r *Request) countField() error {
@@ -152,7 +158,7 @@ func (r *Request) countField() error {
 	if r.fields++; r.fields < fieldsPerCheck {
 		return nil
 	}
-	_, err := r.memory.Grant(0)
+	err := r.Canceled()
 	if err == nil {
 		r.fields = 0
 	}
