@@ -46,12 +46,15 @@ func TestToleratedRejectionHidesNoFaultInFullSlice(t *testing.T) {
 	for _, id := range neighbors(1000) {
 		s.write(id+"/"+id+"/", 0, tolerated)
 	}
-	backfill := neighbors(1001)[1000]
+	backfill, limited := neighbors(1001)[1000], neighbors(1002)[1001]
 	require.ElementsMatch(t, []string{
 		"DuramenTenantWritesRejected victim/", "DuramenTenantWritesRejected " + backfill + "/",
+		"DuramenTenantWritesRejected " + limited + "/",
 	}, s.run(10, func(int) {
 		s.write(backfill+"/token/", day, clients.Failure{Reason: "too_old", Samples: 500})
 		s.write(backfill+"/token/", day, clients.Failure{Reason: clients.ReasonRateLimited})
+		s.write(limited+"/token/", 0, tolerated)
+		s.write(limited+"/token/", 0, clients.Failure{Reason: clients.ReasonRateLimited})
 		s.write("victim/token/", 0, tolerated, clients.Failure{Reason: "series_limit", Samples: 1})
 	}))
 }

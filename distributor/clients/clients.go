@@ -102,6 +102,7 @@ func (t *Tracker) Record(tenantID, credential string, w *Write) {
 		discarded := 0
 		for _, f := range w.Failures {
 			discarded += f.Samples
+			f.many = ManyDiscarded(f.Samples, w.Samples)
 			s.reject(state, credential, f, now)
 		}
 		if !w.Processed && len(w.Failures) == 0 {

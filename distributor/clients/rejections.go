@@ -32,6 +32,7 @@ type Failure struct {
 	Example string
 
 	denied bool // see Rejection.Denied
+	many   bool // result of ManyDiscarded for the request
 }
 
 // ManyDiscarded reports whether at least 1% of the sent samples were discarded. Healthy clients lose a few
@@ -53,6 +54,7 @@ type rejection struct {
 	requests, samples           minuteCount
 	last                        time.Time
 	unresolved, partial, denied bool
+	severity                    int8
 }
 
 func (r *rejection) expired(now time.Time) bool {
@@ -101,7 +103,7 @@ func (s *slice) reject(state *tenantState, credential string, f Failure, now tim
 	}
 
 	r := &state.rejections[i]
-	r.unresolved = true
+	r.unresolved, r.severity = true, f.severity()
 	r.requests.add(1, now)
 	r.samples.add(f.Samples, now)
 	r.last, r.partial, r.denied = now, f.Samples > 0, f.denied
@@ -116,20 +118,20 @@ func (state *tenantState) replaceableBy(f Failure, now time.Time) int {
 	if idle >= 0 {
 		return idle
 	}
-	return slices.IndexFunc(state.rejections, func(r rejection) bool {
-		return severity(r.reason, r.partial) < severity(f.Reason, f.Samples > 0)
-	})
+	return slices.IndexFunc(state.rejections, func(r rejection) bool { return r.severity < f.severity() })
 }
 
 // severity orders rejections by the loss that they prove. Clients usually retry after status 5xx or 429.
-func severity(reason string, partial bool) int {
-	switch {
-	case reason == ReasonServerError:
+func (f Failure) severity() int8 {
+	switch tolerable := Tolerable(f.Reason, f.Samples > 0); {
+	case f.Reason == ReasonServerError, tolerable && !f.many:
 		return 0
-	case reason == ReasonRateLimited, Tolerable(reason, partial):
+	case f.Reason == ReasonRateLimited:
 		return 1
-	default:
+	case tolerable:
 		return 2
+	default:
+		return 3
 	}
 }
 
