@@ -63,7 +63,7 @@ type Client struct {
 	previousLag int
 	discarded   int  // part of SamplesPerMinute
 	dropped     bool // see reasonDropped
-	failing     bool // true if no request has succeeded for droppedSeconds
+	failing     bool // see reasonServerError
 }
 
 // Proven reports whether the client is continuous, and has written for 24 hours.
@@ -238,7 +238,7 @@ func (t *Tenant) advanceClients(step int, covered func(*Client) bool) {
 // observe sets the lag and the rate of c from the reports, and returns the age of its last request.
 func (t *Tenant) observe(c *Client) (age int) {
 	age = forgetSeconds
-	keptAge, acceptedAge := forgetSeconds, forgetSeconds
+	keptAge, answeredAge := forgetSeconds, forgetSeconds
 	c.previousLag, c.SamplesPerMinute, c.discarded = c.LagSeconds, 0, 0
 	for _, r := range t.reported.Clients {
 		tracks := func(other Client) bool { return other.matches(r) }
@@ -252,12 +252,12 @@ func (t *Tenant) observe(c *Client) (age int) {
 		}
 		age = min(age, r.Age)
 		keptAge = min(keptAge, r.Age+r.DroppedFor)
-		acceptedAge = min(acceptedAge, r.Age+r.FailingFor)
+		answeredAge = min(answeredAge, r.Age+r.ServerErrorsFor)
 		c.SamplesPerMinute += r.Samples
 		c.discarded += r.Discarded
 	}
 	c.dropped = age <= recentSeconds && keptAge > droppedSeconds
-	c.failing = age <= recentSeconds && acceptedAge > droppedSeconds
+	c.failing = age <= recentSeconds && answeredAge > droppedSeconds
 
 	// The cluster of an undecoded request is unknown. A request without a valid token proves no client.
 	for _, r := range t.reported.Rejections {

@@ -15,6 +15,9 @@ const recurringSeconds = 8 * 60
 // reasonDropped means that the limit drop_series matches all samples of a client.
 const reasonDropped = "drop_series"
 
+// reasonServerError means that all requests of a client end with a server error or a timeout.
+const reasonServerError = "server_error"
+
 // Rejection is the cluster-wide sum of the failures of one credential for one reason.
 type Rejection struct {
 	clients.Rejection
@@ -27,6 +30,12 @@ type Rejection struct {
 
 func (t *Tenant) assessRejections(tenantID string, o Observation) {
 	for _, c := range t.Clients {
+		if c.failing && !t.Paused { // Other alerts report an outage of the whole tenant.
+			t.reported.Rejections = append(t.reported.Rejections, clients.Rejection{
+				Credential: c.Credential, Reason: reasonServerError, Age: c.SilentSeconds,
+				Example: fmt.Sprintf("all requests of the client with cluster %q fail or time out", c.Cluster),
+			})
+		}
 		if c.dropped {
 			t.reported.Rejections = append(t.reported.Rejections, clients.Rejection{
 				Credential: c.Credential, Reason: reasonDropped, Age: c.SilentSeconds,
@@ -63,14 +72,10 @@ func (t *Tenant) assessRejections(tenantID string, o Observation) {
 		r.Recurring = r.Unresolved && t.FailedRuns[jobOf(r.Rejection)].recurring(r.Denied)
 		switch {
 		case r.Reason == clients.ReasonRateLimited && (t.Paused || t.catchesUp(r.Credential)):
-		case r.Reason == clients.ReasonServerError && t.Paused: // Other alerts report an outage of the whole tenant.
-		case r.Recurring && r.Age <= recurringSeconds && !anonymous, r.Reason == reasonDropped:
+		case r.Recurring && r.Age <= recurringSeconds && !anonymous,
+			r.Reason == reasonDropped, r.Reason == reasonServerError:
 			r.Fault = true
 		case r.Requests == 0:
-		case r.Reason == clients.ReasonServerError:
-			r.Fault = slices.ContainsFunc(t.Clients, func(c Client) bool {
-				return c.Credential == r.Credential && c.failing
-			})
 		case clients.Tolerable(r.Reason, r.Partial):
 			r.Fault = t.hasLossyClient(r.Credential) ||
 				clients.ManyDiscarded(discarded[r.Credential], cmp.Or(sent[r.Credential], sent[clients.Other]))
@@ -78,10 +83,6 @@ func (t *Tenant) assessRejections(tenantID string, o Observation) {
 			r.Fault = true
 		}
 	}
-	// Occasional server errors are routine, because clients retry.
-	t.Rejections = slices.DeleteFunc(t.Rejections, func(r Rejection) bool {
-		return r.Reason == clients.ReasonServerError && !r.Fault
-	})
 }
 
 // hasLossyClient reports whether one client of a credential loses many samples. The credential's total can hide that.

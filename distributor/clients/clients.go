@@ -61,8 +61,9 @@ type client struct {
 	lags               [2]int32
 	samples, discarded minuteCount
 	// accepted is the last success, and kept the last request that was not Write.Dropped, in Unix milliseconds.
-	accepted, kept int64
-	pure, mixed    uint16 // see Client.Pure
+	// answered is the last request that ended neither with a server error nor with a timeout.
+	accepted, kept, answered int64
+	pure, mixed              uint16 // see Client.Pure
 }
 
 // minuteCount counts events in the current and the previous minute.
@@ -104,9 +105,6 @@ func (t *Tracker) Record(tenantID, credential string, w *Write) {
 			discarded += f.Samples
 			f.many = ManyDiscarded(f.Samples, w.Samples)
 			s.reject(state, credential, f, now)
-		}
-		if !w.Processed && len(w.Failures) == 0 {
-			s.reject(state, credential, Failure{Reason: ReasonServerError}, now)
 		}
 		accepted := w.Processed && !ManyDiscarded(discarded, w.Samples)
 		for i, cluster := range w.clusters[:w.clusterCount] {
@@ -189,6 +187,9 @@ func (c *client) countRequest(w *Write, accepted bool) {
 	const maxRequests = 1000
 	if accepted {
 		c.accepted = c.last
+	}
+	if w.Processed || len(w.Failures) > 0 {
+		c.answered = c.last
 	}
 	if !w.Dropped {
 		c.kept = c.last

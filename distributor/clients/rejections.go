@@ -13,8 +13,6 @@ import (
 const (
 	// ReasonRateLimited is the reason for status 429.
 	ReasonRateLimited = "rate_limited"
-	// ReasonServerError is the reason for a decoded request that ends with a 5xx status or a timeout.
-	ReasonServerError = "server_error"
 
 	maxExampleBytes = 300
 
@@ -121,10 +119,10 @@ func (state *tenantState) replaceableBy(f Failure, now time.Time) int {
 	return slices.IndexFunc(state.rejections, func(r rejection) bool { return r.severity < f.severity() })
 }
 
-// severity orders rejections by the loss that they prove. Clients usually retry after status 5xx or 429.
+// severity orders rejections by the loss that they prove. Clients usually retry after status 429.
 func (f Failure) severity() int8 {
 	switch tolerable := Tolerable(f.Reason, f.Samples > 0); {
-	case f.Reason == ReasonServerError, tolerable && !f.many:
+	case tolerable && !f.many:
 		return 0
 	case f.Reason == ReasonRateLimited:
 		return 1

@@ -26,6 +26,8 @@ type Client struct {
 	// request that was not Write.Dropped.
 	FailingFor int `json:"failing_for,omitempty"`
 	DroppedFor int `json:"dropped_for,omitempty"`
+	// ServerErrorsFor is how long all requests have ended with a server error or a timeout.
+	ServerErrorsFor int `json:"server_errors_for,omitempty"`
 	// Lag is the age of the newest samples on arrival. It is negative for samples from the future.
 	Lag int `json:"lag,omitempty"`
 	// Samples is the number of samples that were sent in the last full minute.
@@ -79,6 +81,7 @@ func (state *tenantState) report(now time.Time, withExamples bool) (t Tenant) {
 			Lag: int(SmallerLag(c.lags[0], c.lags[1])), Samples: c.samples.lastMinute(now),
 			Discarded: c.discarded.lastMinute(now), Pure: int(c.pure), Mixed: int(c.mixed),
 			FailingFor: int((c.last - c.accepted) / 1000), DroppedFor: int((c.last - c.kept) / 1000),
+			ServerErrorsFor: int((c.last - c.answered) / 1000),
 		})
 	}
 	for _, r := range state.rejections {
