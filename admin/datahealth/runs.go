@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"github.com/duramendb/duramen/distributor/clients"
-	"github.com/duramendb/duramen/tenant/auth"
 )
 
 // FailedRuns counts the consecutive failed runs of a batch job. A distributor cannot count them, because each
@@ -26,7 +25,7 @@ const oldTokenSuffix = " with an old token"
 // jobOf returns the key of a rejection in Tenant.FailedRuns. Old tokens count separately, because the successes of
 // the credential come from clients that have the new token.
 func jobOf(r clients.Rejection) string {
-	if auth.IsOldToken(r.Reason) {
+	if r.OldToken {
 		return r.Credential + oldTokenSuffix
 	}
 	return r.Credential

@@ -62,7 +62,7 @@ func TestShortLivedTenantsSuppressNoAlert(t *testing.T) {
 func TestFailedRunsAreCountedAcrossDistributors(t *testing.T) {
 	s := newSite(t, 3)
 	deny := func(distributor int, id string) {
-		s.trackers[distributor].RecordDenied(auth.RejectedWrite{Tenant: id, Credential: "c", Reason: "permission"})
+		s.trackers[distributor].RecordDenied(auth.RejectedWrite{Tenant: id, Credential: "c", Reason: "expired_token"})
 	}
 	require.ElementsMatch(t, []string{
 		"DuramenTenantWritesRejected retrying/", "DuramenTenantWritesRejected moving/",
@@ -132,7 +132,9 @@ func TestJobThatMissedARotationRaisesAlert(t *testing.T) {
 	require.Equal(t, []string{"DuramenTenantWritesRejected hourly/"}, s.run(75, func(m int) {
 		for id, runs := range map[string]bool{"hourly": m%60 == 0, "once": m == 0} {
 			if runs {
-				s.trackers[0].RecordDenied(auth.RejectedWrite{Tenant: id, Credential: "c", Reason: "removed_token"})
+				s.trackers[0].RecordDenied(auth.RejectedWrite{
+					Tenant: id, Credential: "c", Reason: "removed_token", OldToken: true,
+				})
 			}
 			s.write(id+"/c/", 0)
 		}

@@ -29,8 +29,8 @@ type Failure struct {
 	Samples int
 	Example string
 
-	denied bool // see Rejection.Denied
-	many   bool // result of ManyDiscarded for the request
+	denied, oldToken bool // see Rejection
+	many             bool // result of ManyDiscarded for the request
 }
 
 // ManyDiscarded reports whether at least 1% of the sent samples were discarded. Healthy clients lose a few
@@ -52,6 +52,7 @@ type rejection struct {
 	requests, samples           minuteCount
 	last                        time.Time
 	unresolved, partial, denied bool
+	oldToken                    bool
 	severity                    int8
 }
 
@@ -67,7 +68,7 @@ func (t *Tracker) RecordDenied(w auth.RejectedWrite) {
 		w.Tenant = tenant.System
 	}
 	t.update(w.Tenant, w.Credential, func(s *slice, state *tenantState, now time.Time) {
-		s.reject(state, w.Credential, Failure{Reason: w.Reason, denied: true}, now)
+		s.reject(state, w.Credential, Failure{Reason: w.Reason, denied: true, oldToken: w.OldToken}, now)
 	})
 }
 
@@ -104,7 +105,7 @@ func (s *slice) reject(state *tenantState, credential string, f Failure, now tim
 	r.unresolved, r.severity = true, f.severity()
 	r.requests.add(1, now)
 	r.samples.add(f.Samples, now)
-	r.last, r.partial, r.denied = now, f.Samples > 0, f.denied
+	r.last, r.partial, r.denied, r.oldToken = now, f.Samples > 0, f.denied, f.oldToken
 	if !crowded || r.example != "" {
 		r.example = printable(f.Example, maxExampleBytes)
 	}
@@ -136,7 +137,7 @@ func (f Failure) severity() int8 {
 // accepted ends the failed runs of a credential. A job with an old token keeps failing while others succeed.
 func (state *tenantState) accepted(credential string) {
 	for i := range state.rejections {
-		if r := &state.rejections[i]; r.credential == credential && !auth.IsOldToken(r.reason) {
+		if r := &state.rejections[i]; r.credential == credential && !r.oldToken {
 			r.unresolved = false
 		}
 	}

@@ -47,7 +47,9 @@ type Rejection struct {
 	// Partial is true if the reason discards single samples. Denied is true if it comes from access control.
 	Partial bool `json:"partial,omitempty"`
 	Denied  bool `json:"denied,omitempty"`
-	// Unresolved is true if the process has accepted no later request of the credential.
+	// OldToken is auth.RejectedWrite.OldToken.
+	OldToken bool `json:"old_token,omitempty"`
+	// Unresolved is true for an old token, or if the process has accepted no later request of the credential.
 	Unresolved bool   `json:"unresolved,omitempty"`
 	Example    string `json:"example,omitempty"`
 }
@@ -91,7 +93,7 @@ func (state *tenantState) report(now time.Time, withExamples bool) (t Tenant) {
 		t.Rejections = append(t.Rejections, Rejection{
 			Credential: r.credential, Reason: r.reason, Age: age(r.last), Example: r.example,
 			Requests: r.requests.lastMinute(now), Samples: r.samples.lastMinute(now),
-			Partial: r.partial, Denied: r.denied, Unresolved: r.unresolved,
+			Partial: r.partial, Denied: r.denied, OldToken: r.oldToken, Unresolved: r.unresolved,
 		})
 	}
 	return t

@@ -29,11 +29,8 @@ type RejectedWrite struct {
 	Claimed bool
 	// Reason is one of a few constants, such as "expired_token".
 	Reason string
-}
-
-// IsOldToken reports whether the reason of a RejectedWrite concerns only one token of the credential.
-func IsOldToken(reason string) bool {
-	return reason == reasonRemovedToken || reason == reasonExpiredToken
+	// OldToken is true for a removed or expired static token. Unlike a JWT, it is not renewed automatically.
+	OldToken bool
 }
 
 // reportRejectedWrite calls Options.OnRejectedWrite.
@@ -62,6 +59,7 @@ func (g *Guard) reportRejectedWrite(r *http.Request, sender client, err error) {
 			w.Reason = reasonRemovedToken
 		}
 	}
+	w.OldToken = sender.principal == nil && (w.Reason == reasonRemovedToken || w.Reason == reasonExpiredToken)
 	switch {
 	case c == nil || c.Name == "":
 	case c.Only != "", w.Reason == reasonRemovedToken && !c.May.Has(Write):

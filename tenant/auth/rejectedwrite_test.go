@@ -22,17 +22,17 @@ func TestRejectedWritesAreAttributedOnlyByKnownHash(t *testing.T) {
 		token, header string
 		want          RejectedWrite
 	}{
-		{"guess", "a", RejectedWrite{"", "", false, "unknown_token"}},
-		{"", "a", RejectedWrite{"", "", false, "no_token"}},
-		{"gone", "b", RejectedWrite{"gone", "a", false, "removed_token"}},
-		{"viewer", "a", RejectedWrite{"viewer", "", false, "removed_token"}},
-		{"guest", "a", RejectedWrite{"guest", "", false, "permission"}},
-		{"old", "b", RejectedWrite{"old", "a", false, "expired_token"}},
-		{"one", "b", RejectedWrite{"one", "a", false, "tenant"}},
-		{"one", "../", RejectedWrite{"one", "a", false, "tenant"}},
-		{"two", "b", RejectedWrite{"two", "b", true, "permission"}},
-		{"wide", "team-x", RejectedWrite{"wide", "team-x", true, "removed_token"}},
-		{"wide", "b", RejectedWrite{"wide", "", false, "removed_token"}},
+		{"guess", "a", RejectedWrite{"", "", false, "unknown_token", false}},
+		{"", "a", RejectedWrite{"", "", false, "no_token", false}},
+		{"gone", "b", RejectedWrite{"gone", "a", false, "removed_token", true}},
+		{"viewer", "a", RejectedWrite{"viewer", "", false, "removed_token", true}},
+		{"guest", "a", RejectedWrite{"guest", "", false, "permission", false}},
+		{"old", "b", RejectedWrite{"old", "a", false, "expired_token", true}},
+		{"one", "b", RejectedWrite{"one", "a", false, "tenant", false}},
+		{"one", "../", RejectedWrite{"one", "a", false, "tenant", false}},
+		{"two", "b", RejectedWrite{"two", "b", true, "permission", false}},
+		{"wide", "team-x", RejectedWrite{"wide", "team-x", true, "removed_token", true}},
+		{"wide", "b", RejectedWrite{"wide", "", false, "removed_token", true}},
 	} {
 		got = nil
 		w := g.serve(Policy{Needs: Write}, bearer(http.MethodPost, "/", tc.token, tc.header))
