@@ -87,7 +87,7 @@ func (m requestMix) isExporter() bool { return 20*m.pure < m.mixed && m.mixed >=
 
 // mayBeTargetOf reports whether a cluster looks like the label of a scrape target that fills whole requests of sender.
 func (m requestMix) mayBeTargetOf(sender requestMix) bool {
-	return 10*m.mixed > m.pure && sender.mixed > 0 && sender.pure*m.mixed > m.pure*sender.mixed
+	return 10*m.mixed > m.pure && sender.pure*m.mixed > m.pure*sender.mixed
 }
 
 // requestMixes returns the mix of each credential and cluster.
@@ -112,8 +112,15 @@ func (t *Tenant) excuseRemovedTargets() {
 			mixes = t.requestMixes()
 		}
 		mix := mixes[[2]string{c.Credential, c.Cluster}]
+		companions := map[uint32]bool{}
+		for _, r := range t.reported.Clients {
+			if c.matches(r) {
+				companions[r.Companion] = true
+			}
+		}
 		if slices.ContainsFunc(t.Clients, func(sender Client) bool {
 			return sender.Credential == c.Credential && sender.SilentSeconds <= recentSeconds &&
+				companions[clients.HashCluster(sender.Cluster)] &&
 				mix.mayBeTargetOf(mixes[[2]string{sender.Credential, sender.Cluster}])
 		}) {
 			t.Clients[i].ContinuousSeconds = 0

@@ -163,6 +163,9 @@ func TestRemovalOfALargeTargetRaisesNoAlert(t *testing.T) {
 		"DuramenClientSilent stopped/prod", "DuramenClientSilent stopped/database",
 	}, s.run(40, func(m int) {
 		s.write("stopped/continuous/staging", 0)
+		if m == 5 {
+			s.write("stopped/continuous/staging/cache", 0)
+		}
 		s.write("removed/continuous/prod", 0)
 		if m >= 10 {
 			return

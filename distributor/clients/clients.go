@@ -64,6 +64,7 @@ type client struct {
 	// answered is the last request that ended neither with a server error nor with a timeout.
 	accepted, kept, answered int64
 	pure, mixed              uint16 // see Client.Pure
+	companion                uint32 // see Client.Companion
 }
 
 // minuteCount counts events in the current and the previous minute.
@@ -114,6 +115,9 @@ func (t *Tracker) Record(tenantID, credential string, w *Write) {
 			}
 			c.observe(w.Lag, now)
 			c.countRequest(w, accepted)
+			if w.clusterCount > 1 {
+				c.companion = HashCluster(w.clusters[(i+1)%w.clusterCount])
+			}
 			if i == 0 {
 				c.samples.add(w.Samples, now)
 				c.discarded.add(discarded, now)

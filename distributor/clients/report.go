@@ -3,6 +3,8 @@ package clients
 import (
 	"time"
 
+	"github.com/cespare/xxhash/v2"
+
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -21,7 +23,9 @@ type Client struct {
 	// beside others may be the label of one exporter instead of an external label.
 	Pure  int `json:"pure,omitempty"`
 	Mixed int `json:"mixed,omitempty"`
-	Age   int `json:"age,omitempty"`
+	// Companion is the HashCluster of another cluster in the last mixed request.
+	Companion uint32 `json:"companion,omitempty"`
+	Age       int    `json:"age,omitempty"`
 	// FailingFor is the time from the last success to the last request. DroppedFor is the same for the last
 	// request that was not Write.Dropped.
 	FailingFor int `json:"failing_for,omitempty"`
@@ -35,6 +39,9 @@ type Client struct {
 	// Discarded is the part of Samples that was rejected.
 	Discarded int `json:"discarded,omitempty"`
 }
+
+// HashCluster returns a short form of a cluster label, which keeps reports small.
+func HashCluster(value string) uint32 { return uint32(xxhash.Sum64String(value) >> 32) }
 
 // Rejection describes the requests of one credential that have failed for one reason.
 type Rejection struct {
@@ -83,7 +90,7 @@ func (state *tenantState) report(now time.Time, withExamples bool) (t Tenant) {
 			Lag: int(SmallerLag(c.lags[0], c.lags[1])), Samples: c.samples.lastMinute(now),
 			Discarded: c.discarded.lastMinute(now), Pure: int(c.pure), Mixed: int(c.mixed),
 			FailingFor: int((c.last - c.accepted) / 1000), DroppedFor: int((c.last - c.kept) / 1000),
-			ServerErrorsFor: int((c.last - c.answered) / 1000),
+			ServerErrorsFor: int((c.last - c.answered) / 1000), Companion: c.companion,
 		})
 	}
 	for _, r := range state.rejections {
