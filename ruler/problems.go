@@ -79,7 +79,7 @@ func (g *group) problems(now time.Time) (problems []tenant.Problem) {
 	skips := len(g.missed) > 0 && now.Sub(g.skippedUpTo) < time.Hour
 	switch lag := now.Sub(g.schedule.first(g.done)); {
 	case waiting:
-	case skips && max(lag, g.lastTook) > g.schedule.interval:
+	case skips && lag > 0 && max(lag, g.evaluatedAt.Sub(g.lastStarted)) > g.schedule.interval:
 		add(tenant.RuleLag, "", lag.Round(time.Second).Seconds(), "", g.missed[len(g.missed)-1].Reason)
 	case lag > lateAlertDelay:
 		add(tenant.RuleLag, "", lag.Round(time.Second).Seconds(), "", cmp.Or(g.reason, reasonNotRun))

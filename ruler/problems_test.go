@@ -11,11 +11,12 @@ import (
 	"github.com/prometheus/prometheus/promql/parser"
 	"github.com/stretchr/testify/require"
 
+	"github.com/duramendb/duramen/ruler/rulestore"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/faketime"
 )
 
-// slowStore needs 66 seconds for each query until it has recovered.
+// slowStore needs 10.3 seconds for each query until it has recovered.
 type slowStore struct {
 	*stubBackend
 
@@ -24,14 +25,15 @@ type slowStore struct {
 
 func (s *slowStore) QueryRule(context.Context, string, []string, string, time.Time) (promql.Vector, []string, error) {
 	if !s.recovered.Load() {
-		time.Sleep(66 * time.Second)
+		time.Sleep(10300 * time.Millisecond)
 	}
 	return nil, nil, nil
 }
 
 func TestSlightlySlowGroupIsReportedBetweenItsSkips(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
-		w := &slowStore{stubBackend: newStubBackend(t, 1)}
+		w := &slowStore{stubBackend: newStubBackend(t, 0)}
+		w.sets["slow"] = &rulestore.Set{Groups: []rulestore.Group{singleRuleGroup("a", "up")}}
 		r, err := New(Config{EvaluationInterval: time.Minute}, Options{Parser: parser.NewParser(parser.Options{})},
 			w, w, w, w, w, time.Now, slog.New(slog.DiscardHandler), nil)
 		require.NoError(t, err)
