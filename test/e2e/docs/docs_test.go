@@ -25,6 +25,7 @@ import (
 	"github.com/duramendb/duramen/test/e2e/client"
 	"github.com/duramendb/duramen/test/e2e/process"
 	"github.com/duramendb/duramen/test/e2e/processtest"
+	"github.com/duramendb/duramen/test/poll"
 	"github.com/duramendb/duramen/test/repo"
 )
 
@@ -132,6 +133,12 @@ func (w *environment) start(t *testing.T, p *page) {
 		return
 	}
 	w.duramen = processtest.Duramen(t, duramenBinary, filepath.Join(w.dir, "duramen"), "-ingester.min-free-bytes=1")
+	if slices.ContainsFunc(p.blocks, func(b block) bool { return strings.Contains(b.text, "tenant health") }) {
+		// Data health is unknown until the distributor has observed its readiness, which takes up to a second.
+		poll.Until(t, func() error {
+			return exec.CommandContext(t.Context(), ctlBinary, "tenant", "health", "-url="+w.duramen.URL, "a").Run()
+		}, 30*time.Second, 100*time.Millisecond)
+	}
 	if slices.ContainsFunc(p.blocks, func(b block) bool {
 		return b.language == "sh" && strings.Contains(b.text, documentedPrometheusAddr)
 	}) {
