@@ -125,8 +125,10 @@ func TestStopExpensiveQuery(t *testing.T) {
 // TestClusterPageShowsZoneRestartSafety checks the summary of the Cluster page with all zones up
 // and with one zone down.
 func TestClusterPageShowsZoneRestartSafety(t *testing.T) {
+	// With the default timeout, the refresh that shows the member as down can come just after waitTimeout.
+	args := []string{"-log.level=warn", "-ring.heartbeat-timeout=20s"}
 	c, err := cluster.New(cluster.Config{
-		Binary: duramenBinary, Dir: t.TempDir(), Args: []string{"-log.level=warn"}, Members: []cluster.Member{
+		Binary: duramenBinary, Dir: t.TempDir(), Args: args, Members: []cluster.Member{
 			{Name: "node-a-0", Target: "all", Zone: "a"},
 			{Name: "node-b-0", Target: "all", Zone: "b"},
 			{Name: "node-c-0", Target: "all", Zone: "c"},
