@@ -120,6 +120,8 @@ func (s *Store) serveGet(w http.ResponseWriter, r *http.Request, tenantID string
 	switch {
 	case len(found) > 0:
 		return s.respond(w, r, tenantID, found, func(out *yamlStream) { out.namespaces(found, "") })
+	case len(names) == 0: // Grafana Alloy stores no rules if its first list fails.
+		return s.respond(w, r, tenantID, nil, func(out *yamlStream) { out.write("{}\n", "") })
 	case len(names) > 1:
 		return errNoGroup
 	default:

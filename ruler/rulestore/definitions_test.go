@@ -88,7 +88,7 @@ rules:
 func TestDefinitions(t *testing.T) {
 	a := newAPI(t, newStore(bucket.NewInMemory()))
 	for _, prefix := range prefixes {
-		a.requireError("GET", prefix, "", 404, "no rule groups found")
+		a.requireYAML(prefix, "{}")
 		a.requireError("GET", prefix+"/n", "", 404, "no rule groups found")
 		a.requireError("GET", prefix+"/n/down", "", 404, "group does not exist")
 		a.requireError("DELETE", prefix+"/n/down", "", 404, "group does not exist")
@@ -120,6 +120,21 @@ func TestDefinitions(t *testing.T) {
 	a.requireAccepted("POST", prefixes[0]+"/n", alerting)
 	a.requireYAML("/ruler/rule_groups", "t: {n: [{name: down, interval: 1m, rules: [{alert: Down, expr: up == 0, "+
 		"for: 5m, labels: {severity: page}, annotations: {summary: '{{ $labels.instance }} is down'}}]}]}")
+}
+
+// The component mimir.rules.kubernetes of Grafana Alloy sends these requests, without a Content-Type. It treats
+// a 404 as a permanent error, and stores a group again if the listed group differs.
+func TestRequestsOfGrafanaAlloy(t *testing.T) {
+	const namespace = "alloy/shop/web/0b0e6f3c-6a53-4c0e-9d55-3f1d2a7c9e10"
+	a := newAPI(t, newStore(bucket.NewInMemory()))
+	for _, prefix := range prefixes[:2] { // The second prefix is for use_legacy_routes.
+		path := prefix + "/" + strings.ReplaceAll(namespace, "/", "%2F")
+		a.requireYAML(prefix, "{}")
+		a.requireAccepted("POST", path, alerting)
+		a.requireYAML(prefix, namespace+":\n"+item(alerting))
+		a.requireAccepted("DELETE", path+"/down", "")
+		a.requireYAML(prefix, "{}")
+	}
 }
 
 // item formats a YAML document as an element of a YAML list.
