@@ -1,11 +1,9 @@
 package rulestore
 
 import (
-	"bytes"
 	"cmp"
 	"errors"
 	"fmt"
-	"io"
 	"iter"
 	"log/slog"
 	"slices"
@@ -184,7 +182,7 @@ func invalidYAML(err error) error {
 	} else {
 		found.addf("%v", err)
 	}
-	return errkind.New(errkind.Invalid, "%s", strings.NewReplacer(" in type rulestore.postedGroups", " in a rule file",
+	return errkind.New(errkind.Invalid, "%s", strings.NewReplacer(" in type rulestore.fileFields", " in a rule group",
 		" in type rulestore.postedGroup", " in a rule group", " in type rulefmt.Rule",
 		" in a rule").Replace(errors.Join(found...).Error()))
 }
@@ -333,43 +331,4 @@ func ParseFile(content []byte, expressions parser.Parser, log *slog.Logger) ([]r
 		return nil, errkind.Wrap(errkind.Invalid, err)
 	}
 	return groups.Groups, nil
-}
-
-// postedGroups is one YAML document of a rule file. Only files for mimirtool set the namespace.
-type postedGroups struct {
-	Namespace string        `yaml:"namespace"`
-	Groups    []postedGroup `yaml:"groups"`
-}
-
-// ParseNamespaces parses and validates a rule file in the format of Prometheus or mimirtool. In
-// mimirtool's format, each YAML document names the namespace of its rule groups. Groups in
-// Prometheus' format get an empty namespace.
-//
-// Validation is the same as in the rule configuration API. If it fails, the errkind.Invalid error
-// lists the problems with their positions in the file. The content must be trusted.
-func ParseNamespaces(content []byte, expressions parser.Parser) (found []Group, _ error) {
-	strict, located := yaml.NewDecoder(bytes.NewReader(content)), yaml.NewDecoder(bytes.NewReader(content))
-	strict.KnownFields(true)
-	var errs []error
-	for {
-		var posted postedGroups
-		var nodes struct {
-			Groups []ruleNodes `yaml:"groups"`
-		}
-		err := strict.Decode(&posted)
-		if errors.Is(err, io.EOF) {
-			return found, errors.Join(errs...)
-		}
-		if err = cmp.Or(err, located.Decode(&nodes)); err != nil {
-			return nil, errors.Join(append(errs, invalidYAML(err))...)
-		}
-		for i := range posted.Groups {
-			g := &posted.Groups[i]
-			found = append(found, g.In(posted.Namespace))
-			rules := slices.DeleteFunc(nodes.Groups[i].Rules, func(n *ruleNode) bool { return n == nil })
-			if err := g.validate(rules, expressions); err != nil {
-				errs = append(errs, errkind.Wrap(errkind.Invalid, err))
-			}
-		}
-	}
 }

@@ -45,8 +45,9 @@ type Command struct {
 	Default string
 }
 
-// Env holds the output streams of a command and their terminal properties.
+// Env holds the standard streams of a command and their terminal properties.
 type Env struct {
+	Stdin          io.Reader
 	Stdout, Stderr io.Writer
 	Terminal       bool // true if Stderr is a terminal
 	Width          int  // width of Stdout in columns, or 0 if it is not a terminal
@@ -67,7 +68,7 @@ func (e Env) Getenv(name string) string {
 // ProcessEnv returns an Env with the standard output, standard error and terminal properties of the
 // current process.
 func ProcessEnv() Env {
-	env := Env{Stdout: os.Stdout, Stderr: os.Stderr, Variables: os.Environ()}
+	env := Env{Stdin: os.Stdin, Stdout: os.Stdout, Stderr: os.Stderr, Variables: os.Environ()}
 	if size, err := unix.IoctlGetWinsize(int(os.Stdout.Fd()), unix.TIOCGWINSZ); err == nil {
 		env.Width = int(size.Col)
 	}

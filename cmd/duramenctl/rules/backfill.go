@@ -26,6 +26,7 @@ import (
 
 	"github.com/duramendb/duramen/cmd/duramenctl/backfill"
 	"github.com/duramendb/duramen/cmd/duramenctl/cli"
+	"github.com/duramendb/duramen/cmd/duramenctl/rulefile"
 	"github.com/duramendb/duramen/cmd/duramenctl/target"
 	"github.com/duramendb/duramen/internal/incomplete"
 	"github.com/duramendb/duramen/internal/settings/duration"
@@ -195,7 +196,7 @@ func (p *backfiller) load(ctx context.Context, namespace, name string) error {
 		if r.Alert != "" || len(p.only) > 0 && !slices.Contains(p.only, r.Record) {
 			continue
 		}
-		expr, err := newParser().ParseExpr(r.Expr)
+		expr, err := rulefile.NewParser().ParseExpr(r.Expr)
 		if err != nil {
 			return fmt.Errorf("%s: %w", r.Record, err)
 		}

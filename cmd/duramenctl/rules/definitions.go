@@ -30,7 +30,7 @@ func fetchGroups(ctx context.Context, server *cli.Server) (all []rulestore.Group
 	case err != nil:
 		return nil, err
 	case res.Status == http.StatusNotFound && strings.Contains(string(res.Body), "no rule groups found"):
-		return nil, nil
+		return nil, nil // Release 0.2.0 and Cortex respond like this.
 	case res.Status != http.StatusOK:
 		return nil, res.Error()
 	}
@@ -91,18 +91,16 @@ func groupYAML(g *rulestore.Group) string {
 }
 
 // planChanges returns the changes that turn the server's rule groups (have) into the desired rule
-// groups (want). Creations and updates come before deletions. If prune is set, groups that are not
-// desired are deleted, but only in namespaces that have a desired group. If pruneAll is set, they
-// are deleted in all namespaces.
-func planChanges(have, want []rulestore.Group, prune, pruneAll bool) (changes []change) {
+// groups (want). Creations and updates come before deletions. Groups that are not desired are deleted
+// if prune returns true for their namespace.
+func planChanges(have, want []rulestore.Group, prune func(namespace string) bool) (changes []change) {
 	for i := range want {
 		if old := findGroup(have, &want[i]); old == nil || groupYAML(old) != groupYAML(&want[i]) {
 			changes = append(changes, change{old, &want[i]})
 		}
 	}
 	for i := range have {
-		named := slices.ContainsFunc(want, func(g rulestore.Group) bool { return g.Namespace == have[i].Namespace })
-		if (pruneAll || prune && named) && findGroup(want, &have[i]) == nil {
+		if findGroup(want, &have[i]) == nil && prune(have[i].Namespace) {
 			changes = append(changes, change{&have[i], nil})
 		}
 	}
@@ -155,7 +153,7 @@ func printUnique(w io.Writer, mark string, g, other *rulestore.Group) {
 const maxConcurrentChanges = 50
 
 // apply sends changes to the server and prints a summary. If the server rejects a change, apply
-// continues with the remaining changes.
+// continues with the remaining uploads, but deletes no groups.
 func apply(ctx context.Context, w io.Writer, server *cli.Server, changes []change) error {
 	stored := 0
 	for stored < len(changes) && changes[stored].new != nil {
@@ -166,6 +164,11 @@ func apply(ctx context.Context, w io.Writer, server *cli.Server, changes []chang
 	var problems []error
 	// Delete groups only after their replacements have been stored.
 	for _, part := range [][]change{changes[:stored], changes[stored:]} {
+		if len(problems) > 0 && len(part) > 0 {
+			fmt.Fprintf(w, "%d groups were not deleted, because a rejected group may replace them\n", len(part))
+			changes = changes[:stored]
+			break
+		}
 		g, ctx := errgroup.WithContext(ctx)
 		g.SetLimit(maxConcurrentChanges)
 		for _, c := range part {

@@ -7,56 +7,23 @@ import (
 	"flag"
 	"fmt"
 	"maps"
-	"os"
-	"path/filepath"
 	"slices"
-	"strings"
 
-	"github.com/prometheus/prometheus/promql/parser"
 	"github.com/prometheus/prometheus/rules"
 
 	"github.com/duramendb/duramen/cmd/duramenctl/cli"
+	"github.com/duramendb/duramen/cmd/duramenctl/rulefile"
 	"github.com/duramendb/duramen/cmd/duramenctl/target"
 	"github.com/duramendb/duramen/ruler/rulestore"
 )
 
-// newParser returns a PromQL parser with all optional features enabled. The server itself rejects
-// the features that its configuration does not allow.
-func newParser() parser.Parser {
-	return parser.NewParser(parser.Options{
-		EnableExperimentalFunctions:  true,
-		EnableExtendedRangeSelectors: true,
-		EnableBinopFillModifiers:     true,
-		ExperimentalDurationExpr:     true,
-	})
-}
-
-// readRuleFiles parses rule files and returns their groups. It joins all validation errors into one
-// error that matches cli.ErrCheckFailed.
-func readRuleFiles(names []string) (all []rulestore.Group, _ error) {
-	if len(names) == 0 {
-		return nil, cli.Usagef("expected at least one rule file as argument")
+// readGroups returns the rule groups in the named files.
+func readGroups(env cli.Env, names []string) ([]rulestore.Group, error) {
+	files, err := rulefile.Reader{}.Read(env.Stdin, names)
+	if err != nil {
+		return nil, err
 	}
-	var problems []error
-	for _, name := range names {
-		content, err := os.ReadFile(name)
-		if err != nil {
-			return nil, err
-		}
-		groups, err := rulestore.ParseNamespaces(content, newParser())
-		if err != nil { // Prefix each line of the error with the file name.
-			problems = append(problems, errors.New(name+":"+strings.ReplaceAll(err.Error(), "\n", "\n"+name+":")))
-		}
-		for _, g := range groups {
-			g.Namespace = cmp.Or(g.Namespace, strings.TrimSuffix(filepath.Base(name), filepath.Ext(name)))
-			if findGroup(all, &g) != nil {
-				problems = append(problems,
-					fmt.Errorf("%s: group %q in namespace %q is defined more than once", name, g.Name, g.Namespace))
-			}
-			all = append(all, g)
-		}
-	}
-	return all, cli.CheckFailed(errors.Join(problems...))
+	return files.Groups(), cli.CheckFailed(files.CheckFound(false))
 }
 
 func checkCommand() cli.Command {
@@ -67,7 +34,7 @@ Also reports duplicate rules with the same name and labels, which would overwrit
 series. All files are treated as belonging to one tenant.`,
 		Example: "duramenctl rules check rules/*.yml",
 		Run: func(_ context.Context, env cli.Env, names []string) error {
-			all, err := readRuleFiles(names)
+			all, err := readGroups(env, names)
 			if err != nil {
 				return err
 			}
@@ -135,7 +102,7 @@ use unsupported features are reported and skipped. The bucket is not modified.`,
 				}
 				fmt.Fprintf(env.Stdout, "tenant %s:\n", id)
 				l.server.Tenant = id
-				if err = l.sync(ctx, env, found[id]); errors.Is(err, cli.ErrCheckFailed) {
+				if err = l.sync(ctx, env, rulefile.Files{{Groups: found[id]}}); errors.Is(err, cli.ErrCheckFailed) {
 					problems, err = append(problems, fmt.Errorf("tenant %s: %w", id, err)), nil
 				}
 			}

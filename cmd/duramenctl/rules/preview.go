@@ -63,7 +63,7 @@ func (p *previewer) run(ctx context.Context, env cli.Env, names []string) error 
 		}
 		span.Set(name, t.Format(time.RFC3339Nano))
 	}
-	groups, err := readRuleFiles(names)
+	groups, err := readGroups(env, names)
 	if err != nil {
 		return err
 	}

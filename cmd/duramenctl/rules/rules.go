@@ -1,10 +1,11 @@
 // Package rules implements the "duramenctl rules" command group, which Command returns. The
 // commands validate rule files, manage the rule groups on a server, import rule groups from Cortex
 // and Mimir, backfill recording rules, and backtest alerting rules. They change rule groups only
-// through the server's API. Package ruler/rulestore defines the accepted format.
+// through the server's API. Package rulefile defines the accepted formats.
 package rules
 
 import (
+	"cmp"
 	"context"
 	"flag"
 	"fmt"
@@ -12,6 +13,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/duramendb/duramen/cmd/duramenctl/cli"
+	"github.com/duramendb/duramen/cmd/duramenctl/rulefile"
 	"github.com/duramendb/duramen/internal/settings/yamltext"
 	"github.com/duramendb/duramen/ruler/rulestore"
 )
@@ -126,8 +128,10 @@ func deleteCommand() cli.Command {
 // loader holds the flags shared by "rules load", "rules diff" and "rules import". If dryRun is set,
 // it only prints the changes.
 type loader struct {
-	server                  cli.Server
-	prune, pruneAll, dryRun bool
+	server                           cli.Server
+	reader                           rulefile.Reader
+	prune, pruneKubernetes, pruneAll bool
+	allowEmpty, dryRun               bool
 }
 
 func (l *loader) registerFlags(f *flag.FlagSet) {
@@ -136,6 +140,12 @@ func (l *loader) registerFlags(f *flag.FlagSet) {
 		"Delete rule groups on the server that are not in the given files. Only namespaces that appear in the files "+
 			"are affected.")
 	f.BoolVar(&l.pruneAll, "prune-all", false, "Delete the groups that are not in the files, in all namespaces.")
+	f.BoolVar(&l.pruneKubernetes, "prune-kubernetes", false,
+		"Delete the groups that are not in the files, in the namespaces of -kubernetes.prefix. "+
+			"This removes the rules of deleted PrometheusRule objects.")
+	f.BoolVar(&l.allowEmpty, "allow-empty", false,
+		"Accept Kubernetes input without PrometheusRule objects. kubectl also prints an empty list after an error.")
+	l.reader.RegisterFlags(f)
 }
 
 func loadCommand() cli.Command {
@@ -144,7 +154,10 @@ func loadCommand() cli.Command {
 		Name: "load", Args: "[flags] FILE...", Summary: "upload rule files, replacing groups with the same name",
 		Long: `Accepts Prometheus rule files and mimirtool files with a "namespace" field. If a file does not set
 a namespace, its name without directory and extension is used. If any file is invalid, no rules
-are uploaded.`,
+are uploaded.
+
+Also accepts PrometheusRule objects and lists of them, in YAML or JSON. Other Kubernetes objects
+are skipped. The file "-" is standard input.`,
 		Example: `duramenctl rules load -tenant=team-a -prune rules/*.yml`,
 		Flags: func(f *flag.FlagSet) {
 			l.registerFlags(f)
@@ -167,21 +180,32 @@ func diffCommand() cli.Command {
 }
 
 func (l *loader) run(ctx context.Context, env cli.Env, names []string) error {
-	want, err := readRuleFiles(names)
+	want, err := l.reader.Read(env.Stdin, names)
 	if err != nil {
 		return err
+	}
+	if l.pruneAll || l.pruneKubernetes {
+		err = want.CheckComplete(l.allowEmpty)
+	}
+	if !l.allowEmpty {
+		err = cmp.Or(err, want.CheckFound(l.pruneKubernetes))
+	}
+	if err != nil {
+		return cli.CheckFailed(err)
 	}
 	return l.sync(ctx, env, want)
 }
 
 // sync updates the tenant's rule groups on the server to match the given groups. In a dry run, it
 // only prints the changes.
-func (l *loader) sync(ctx context.Context, env cli.Env, want []rulestore.Group) error {
+func (l *loader) sync(ctx context.Context, env cli.Env, want rulefile.Files) error {
 	have, err := fetchGroups(ctx, &l.server)
 	if err != nil {
 		return err
 	}
-	changes := planChanges(have, want, l.prune, l.pruneAll)
+	changes := planChanges(have, want.Groups(), func(namespace string) bool {
+		return l.pruneAll || l.pruneKubernetes && l.reader.Owns(namespace) || l.prune && want.Defines(namespace)
+	})
 	if l.dryRun {
 		return printChanges(env.Stdout, changes)
 	}

@@ -1,0 +1,109 @@
+package rulefile
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"regexp"
+	"strings"
+
+	"go.yaml.in/yaml/v3"
+
+	"github.com/duramendb/duramen/ruler/rulestore"
+)
+
+const (
+	ruleKind         = "PrometheusRule"
+	defaultPrefix    = "kubernetes"
+	defaultNamespace = "default"
+
+	// sourceTenantsAnnotation is Grafana Alloy's substitute for source_tenants, which a PrometheusRule lacks.
+	sourceTenantsAnnotation = "monitoring.grafana.com/source_tenants"
+)
+
+// objectNamespace matches PREFIX/NAMESPACE/NAME. No part contains a slash, so two objects cannot collide. The
+// rule namespaces of Grafana Alloy have four parts.
+var objectNamespace = regexp.MustCompile(`^[^/]+/[^/]+/[^/]+$`)
+
+// otherFields, if inlined, makes a strict decoder accept unknown fields.
+type otherFields map[string]yaml.Node
+
+// object is a Kubernetes object or list. Other kinds than PrometheusRule have only the field Kind.
+type object struct {
+	Kind     string
+	Metadata struct {
+		Name, Namespace, Continue string
+
+		Annotations map[string]string
+		Other       otherFields `yaml:",inline"`
+	}
+	Spec  *ruleSpec
+	Items []object
+	Other otherFields `yaml:",inline"`
+}
+
+type ruleSpec struct{ Groups []rulestore.FileGroup }
+
+func (o *object) isList() bool { return o.Kind == "List" || o.Kind == ruleKind+"List" }
+
+// UnmarshalYAML decodes the fields that the kind needs.
+func (o *object) UnmarshalYAML(decode func(any) error) error {
+	var head struct {
+		Kind  string
+		Other otherFields `yaml:",inline"`
+	}
+	if err := decode(&head); err != nil {
+		return err
+	}
+	o.Kind = head.Kind
+	switch {
+	case o.Kind == ruleKind || o.isList():
+		type fields object
+		return decode((*fields)(o))
+	case strings.HasPrefix("List", o.Kind) || strings.HasPrefix(ruleKind+"List", o.Kind):
+		// kubectl prints the kind after the items, so a complete kind proves that no item is missing.
+		return errors.New(" the kind of a Kubernetes object is missing or incomplete; the input may be truncated")
+	case strings.EqualFold(strings.TrimSuffix(o.Kind, "s"), ruleKind):
+		return fmt.Errorf(" unknown kind %q; did you mean %q?", o.Kind, ruleKind)
+	}
+	return nil
+}
+
+// Owns reports whether a PrometheusRule could have produced a rule namespace.
+func (r Reader) Owns(namespace string) bool {
+	return objectNamespace.MatchString(namespace) && strings.HasPrefix(namespace, cmp.Or(r.prefix, defaultPrefix)+"/")
+}
+
+// addObject adds the rule groups of an object, or of all items of a list.
+func (r Reader) addObject(file *File, o *object) error {
+	if o.isList() {
+		if o.Metadata.Continue != "" {
+			return errors.New(" the list is incomplete, because metadata.continue is set")
+		}
+		file.emptyList = file.emptyList || len(o.Items) == 0
+		var problems []error
+		for i := range o.Items {
+			problems = append(problems, r.addObject(file, &o.Items[i]))
+		}
+		return errors.Join(problems...)
+	}
+	if o.Kind != ruleKind {
+		return nil
+	}
+
+	id := cmp.Or(o.Metadata.Namespace, r.namespace, defaultNamespace) + "/" + o.Metadata.Name
+	namespace := cmp.Or(r.prefix, defaultPrefix) + "/" + id
+	if !r.Owns(namespace) {
+		return fmt.Errorf(" invalid rule namespace %q: a PrometheusRule needs metadata.name, and its name, its "+
+			"namespace and -kubernetes.prefix must not contain a slash", namespace)
+	}
+	if o.Spec == nil {
+		return fmt.Errorf(" PrometheusRule %s has no spec", id)
+	}
+	file.Objects = append(file.Objects, namespace)
+	sources := strings.Fields(strings.ReplaceAll(o.Metadata.Annotations[sourceTenantsAnnotation], ",", " "))
+	if err := file.addGroups(namespace, o.Spec.Groups, sources); err != nil {
+		return fmt.Errorf("%w (in PrometheusRule %s)", err, id)
+	}
+	return nil
+}
