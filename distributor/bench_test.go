@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/golang/snappy"
+	"github.com/prometheus/prometheus/model/relabel"
 	"github.com/prometheus/prometheus/prompb"
 	writev2 "github.com/prometheus/prometheus/prompb/io/prometheus/write/v2"
 	"github.com/stretchr/testify/require"
@@ -123,8 +124,10 @@ func acceptWithoutAlloc(_ context.Context, _ string, b *ingesterapi.Batch, r *in
 	return nil
 }
 
-func benchmarkPush(b *testing.B, f format, series int) {
-	d, _ := newTestDistributor(b, pusherFunc(acceptWithoutAlloc), permissiveLimits())
+func benchmarkPush(b *testing.B, f format, series int, rules ...*relabel.Config) {
+	l := permissiveLimits()
+	l.relabeling = rules
+	d, _ := newTestDistributor(b, pusherFunc(acceptWithoutAlloc), l)
 	var bodies [][]byte
 	for from := 0; from < series; from += perRequest {
 		w := scrape(perRequest, from)
@@ -201,9 +204,24 @@ func benchmarkPushHA(b *testing.B, f format, mode string) {
 	reportPerSample(b, begin)
 }
 
+// BenchmarkRelabel measures the cost of relabeling rules that change every series.
+func BenchmarkRelabel(b *testing.B) {
+	four := parseRelabeling(b, `[{action: drop, source_labels: [__name__], regex: "go_.*|.*_created"},
+		{source_labels: [instance], regex: "(.*):.*", target_label: host}, {action: labeldrop, regex: "image|uid"},
+		{action: labelmap, regex: "k8s_(.+)"}]`)
+	for _, rules := range [][]*relabel.Config{nil, slices.Repeat(four, 5)} {
+		name := fmt.Sprintf("rules=%d/series=", len(rules))
+		b.Run(name+"cached", func(b *testing.B) { benchmarkPush(b, format1, perRequest, rules...) })
+		b.Run(name+"new", func(b *testing.B) { benchmarkPushNew(b, rules) })
+	}
+}
+
 // BenchmarkPush1New measures the slow path, on which no series is cached.
-func BenchmarkPush1New(b *testing.B) {
+func BenchmarkPush1New(b *testing.B) { benchmarkPushNew(b, nil) }
+
+func benchmarkPushNew(b *testing.B, rules []*relabel.Config) {
 	l := permissiveLimits()
+	l.relabeling = rules
 	d, _ := newTestDistributor(b, pusherFunc(acceptWithoutAlloc), l)
 	body := snappy.Encode(nil, marshal1(b, scrape(perRequest, 0)))
 	b.ReportAllocs()

@@ -22,7 +22,7 @@ const (
 	// treat a marked entry as a miss until it is overwritten or expires. The series of a standby HA
 	// replica have the same mark, because they have never had a reference.
 	tagStale = ^uint32(0)
-	// tagDropped marks the entry of a series that matches the limit drop_series.
+	// tagDropped marks the entry of a series that drop_series or metric_relabel_configs drops.
 	tagDropped = tagStale - 1
 )
 
@@ -45,22 +45,28 @@ type entry struct {
 	// tag is the hash of the metadata that was last pushed for the series, or 0 if there was none.
 	// For a rejected series, tag is the index of the reason in labelReasons.
 	tag uint32
-	// seen holds the minute of the last lookup in its lower 16 bits. The upper 16 bits hold the number
-	// of the series' HA replica in cache.sources, or 0 if the series has no HA labels.
+	// seen holds the minute of the last lookup in its lower 15 bits, followed by seenDisplaced. The upper 16 bits
+	// hold the number of the series' HA replica in cache.sources, or 0 if the series has no HA labels.
 	seen atomic.Uint32
 }
 
-// sourceShift is the position of the replica's number in entry.seen.
-const sourceShift = 16
+// These constants describe the bits of entry.seen.
+const (
+	seenMinute = 1<<15 - 1
+	// seenDisplaced marks a series that another has replaced as the owner of its stored series.
+	seenDisplaced = 1 << 15
+	// sourceShift is the position of the replica's number.
+	sourceShift = 16
+)
 
 func packSeen(minute uint32, source uint16) uint32 {
-	return uint32(source)<<sourceShift | minute&0xffff
+	return uint32(source)<<sourceShift | minute&seenMinute
 }
 
 // expired reports whether the entry was last used more than maxAge minutes before the given minute.
-// The 16 bits of the last use repeat after 45 days, which at worst delays an eviction.
+// The 15 bits of the last use repeat after 22 days, which at worst delays an eviction.
 func (e *entry) expired(minute uint32, maxAge int32) bool {
-	age := int16(minute - e.seen.Load())
+	age := int16(minute-e.seen.Load()) << 1 >> 1
 	return tenantcache.Expired(minute-uint32(age), minute, maxAge)
 }
 
@@ -76,6 +82,7 @@ type cache struct {
 	bytes                  *tenantcache.Account
 	shards                 [cacheShards]shard
 	sources                sourceTable
+	owners                 [cacheShards]ownerTable
 }
 
 // shard is one part of the distributor's cache of series IDs. It is a hash table with its own lock.
@@ -111,7 +118,7 @@ func (c *cache) prefetch(k key) uint64 {
 }
 
 // find looks up the series with key k in the series cache, and returns nil if it is not cached. The
-// caller must have locked the cache with rlock. The result is valid until the cache is unlocked.
+// caller must hold the read lock of the shard of k. The result is valid until that is released.
 func (c *cache) find(k key) *entry {
 	s := &c.shards[k.shard()]
 	if len(s.entries) == 0 {
@@ -218,6 +225,7 @@ func (c *cache) evict(minute uint32) (dropped int) {
 		}
 		s.mu.Unlock()
 	}
+	c.evictOwners(minute)
 	return dropped
 }
 
@@ -248,6 +256,7 @@ func (c *cache) close() {
 		c.clearShard(s)
 		s.closed = true
 		s.mu.Unlock()
+		c.owners[i].close(c.bytes)
 	}
 	c.sources.close(c.bytes)
 }

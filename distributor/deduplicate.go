@@ -109,28 +109,31 @@ func (r *request) batchOf(i int) *hapair.Batch {
 	return &s.batches[s.lastBatch]
 }
 
-// checkSeries validates the labels of a series like checkLabels. If the series has both HA labels,
-// it also removes the replica label and returns the source. The names point into the request body.
-func (r *request) checkSeries(ls []labels.Label, limits labelLimits) ([]labels.Label, hapair.Source, *violation) {
-	ls, p := checkLabels(ls, limits)
-	replica := slices.IndexFunc(ls, func(l labels.Label) bool { return l.Name == r.ha.replicaLabel })
-	if replica < 0 {
-		return ls, hapair.Source{}, p
+// sourceOf returns the HA replica that has sent a series, or the zero Source unless the series has both HA labels.
+// The names point into the request body.
+func (s *haState) sourceOf(ls []labels.Label) hapair.Source {
+	if replica := labelValue(ls, s.replicaLabel); replica != "" {
+		if cluster := labelValue(ls, s.clusterLabel); cluster != "" {
+			return hapair.Source{Cluster: cluster, Replica: replica}
+		}
 	}
-	cluster := slices.IndexFunc(ls, func(l labels.Label) bool { return l.Name == r.ha.clusterLabel })
-	if cluster < 0 {
-		return ls, hapair.Source{}, nil
-	}
+	return hapair.Source{}
+}
 
-	for _, l := range []labels.Label{ls[cluster], ls[replica]} {
+// checkSource validates the HA labels. Relabeling may have removed them from the labels that checkLabels sees.
+func (s *haState) checkSource(source hapair.Source) *violation {
+	ls := []labels.Label{{Name: s.clusterLabel, Value: source.Cluster}, {Name: s.replicaLabel, Value: source.Replica}}
+	for _, l := range ls {
 		if len(l.Value) > hapair.MaxNameBytes {
-			return nil, hapair.Source{}, newViolation(ingesterapi.ReasonLabelValueTooLong,
+			return newViolation(ingesterapi.ReasonLabelValueTooLong,
 				"value %s of label %s has %d bytes, the limit for the labels of an HA pair is %d",
 				quote(l.Value), quote(l.Name), len(l.Value), hapair.MaxNameBytes)
 		}
+		if p := checkLabel(l); p != nil {
+			return p
+		}
 	}
-	source := hapair.Source{Cluster: ls[cluster].Value, Replica: ls[replica].Value}
-	return slices.Delete(ls, replica, replica+1), source, nil
+	return nil
 }
 
 // noteParsedSource records the source that was found in the labels of series i.
@@ -200,7 +203,7 @@ func (r *request) deduplicate(ctx context.Context) error {
 		}
 	}
 	r.d.metrics.hits.Add(float64(len(r.ha.deferred) - len(r.uncached[cached:])))
-	return r.buildSeries(r.uncached[cached:], nil)
+	return r.buildSeries(r.uncached[cached:])
 }
 
 // measureBatches sets the time range of each batch. It is on the hot path, and handles each run of

@@ -98,9 +98,9 @@ type CachingPusher interface {
 // Limits provides the per-tenant limits of the distributor. Limits can change at runtime, so they
 // must be read when needed and not copied. A value of 0 means no limit, unless noted otherwise.
 type Limits interface {
-	// Epoch returns a number that changes whenever one of the tenant's limits changes. The results
-	// of label validation are cached until the epoch changes.
-	Epoch(tenantID string) uint64
+	// SeriesRules returns the rules that relabel or drop series. Their results and those of label validation
+	// are cached until the epoch of the rules changes, which happens whenever one of the tenant's limits changes.
+	SeriesRules(tenantID string) tenant.SeriesRules
 	// IngestionRate is the rate limit in samples per second. IngestionBurstSize is the burst size in
 	// samples.
 	IngestionRate(tenantID string) float64
@@ -121,8 +121,6 @@ type Limits interface {
 	// if deduplication is disabled.
 	HALabels(tenantID string) (cluster, replica string)
 	MaxHAClusters(tenantID string) int
-	// DropSeries selects the series that are acknowledged without being stored. It is nil if there are none.
-	DropSeries(tenantID string) *tenant.DropList
 }
 
 // Distributor validates write requests, applies per-tenant limits, and pushes the accepted samples

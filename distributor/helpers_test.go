@@ -12,6 +12,7 @@ import (
 
 	"github.com/golang/snappy"
 	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/prometheus/model/relabel"
 	"github.com/prometheus/prometheus/prompb"
 	writev2 "github.com/prometheus/prometheus/prompb/io/prometheus/write/v2"
 	"github.com/stretchr/testify/require"
@@ -37,9 +38,13 @@ type testLimits struct {
 	replicaLabel                   string
 	haClusters                     int
 	drop                           *tenant.DropList
+	relabeling                     []*relabel.Config
 }
 
-func (l *testLimits) Epoch(string) uint64                      { return l.epoch }
+func (l *testLimits) SeriesRules(string) tenant.SeriesRules {
+	return tenant.SeriesRules{Epoch: l.epoch, Relabeling: l.relabeling, Drop: l.drop}
+}
+
 func (l *testLimits) IngestionRate(string) float64             { return l.rate }
 func (l *testLimits) IngestionBurstSize(string) int            { return l.burst }
 func (l *testLimits) MaxLabelNamesPerSeries(string) int        { return l.names }
@@ -51,7 +56,6 @@ func (l *testLimits) MaxNativeHistogramBuckets(string) int     { return l.bucket
 func (l *testLimits) MaxExemplars(string) int                  { return l.exemplars }
 func (l *testLimits) CreationGracePeriod(string) time.Duration { return l.future }
 func (l *testLimits) HALabels(string) (string, string)         { return "cluster", l.replicaLabel }
-func (l *testLimits) DropSeries(string) *tenant.DropList       { return l.drop }
 func (l *testLimits) MaxHAClusters(string) int                 { return l.haClusters }
 func (l *testLimits) HAFailoverTimeout(string) time.Duration   { return 20 * time.Second }
 

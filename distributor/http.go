@@ -161,7 +161,7 @@ func negotiate(h http.Header) (format, error) {
 
 // respond writes the HTTP response to a remote-write request. Every 2.0 response, including an
 // error, has headers with the number of samples written. Only samples that are known to be stored,
-// were deduplicated or match drop_series count as written.
+// were deduplicated or were dropped on purpose count as written.
 func respond(w http.ResponseWriter, f format, result *WriteResult, err error) {
 	if f == format2 {
 		// Prometheus treats a successful response without written samples as a failure.

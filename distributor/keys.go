@@ -52,11 +52,16 @@ func (h *hasher) labelKeys(dst []key, r *remotewrite.Request) []key {
 	return dst
 }
 
-// separateRuleKeys changes the keys of rule results so that they differ from the keys of equal labels
-// in other writes. Rule results keep their HA replica label, so the two are different series.
-func separateRuleKeys(keys []key) {
+// Equal labels can name different series, depending on the kind of write. These masks keep their keys apart.
+const (
+	ruleKeyMask      = 1 << 63 // Rule results are not relabeled, and keep their HA replica label.
+	keepLabelKeyMask = 1 << 62 // See Upload.KeepLabel.
+)
+
+// separateKeys changes the keys so that they differ from those of writes with another mask.
+func separateKeys(keys []key, mask uint64) {
 	for i, k := range keys {
-		keys[i] = key{k.hi, ^k.lo}.notEmpty()
+		keys[i] = key{k.hi, k.lo ^ mask}.notEmpty()
 	}
 }
 

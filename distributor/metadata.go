@@ -1,10 +1,12 @@
 package distributor
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 
 	"github.com/prometheus/common/model"
+	"github.com/prometheus/prometheus/model/labels"
 
 	"github.com/duramendb/duramen/distributor/remotewrite"
 	"github.com/duramendb/duramen/internal/ingesterapi"
@@ -41,7 +43,7 @@ func (r *request) addMetadata() error {
 	}
 	for i, disposition := range r.dispositions {
 		if disposition == byLabels || disposition == byRefNewMetadata {
-			if err := r.addSeriesMetadata(&r.Batch, i); err != nil {
+			if err := r.addSeriesMetadata(&r.Batch, i, r.Batch.Series[i].Labels); err != nil {
 				return err
 			}
 		}
@@ -50,23 +52,27 @@ func (r *request) addMetadata() error {
 }
 
 // addSeriesMetadata adds the metadata of series i in a remote write 2.0 request to b, if the series
-// has any.
-func (r *request) addSeriesMetadata(b *ingesterapi.Batch, i int) error {
+// has any. lset holds the stored labels of the series, or is empty if they were not built.
+func (r *request) addSeriesMetadata(b *ingesterapi.Batch, i int, lset labels.Labels) error {
 	if r.metadataHashes[i] == 0 {
 		return nil
 	}
-	m := r.SeriesMetadata[i]
-	ls, err := r.parseLabels(r.Labels[i])
-	if err != nil {
-		return nil //nolint:nilerr // Label validation rejects the series for the same error.
-	}
-	for _, l := range ls {
-		if l.Name == model.MetricNameLabel {
-			help, unit := remotewrite.Symbol(&r.Request, m.Help), remotewrite.Symbol(&r.Request, m.Unit)
-			return r.appendMetadata(b, m.Type, familyOf(l.Value, m.Type), help, unit)
+	name := lset.Get(model.MetricNameLabel)
+	if name == "" {
+		ls, err := r.parseLabels(r.Labels[i])
+		if err != nil {
+			return r.decodeError(err)
 		}
+		s, err := r.relabel(ls, r.labelLimits())
+		if err := cmp.Or(err, r.canceled()); err != nil {
+			return err
+		}
+		name = labelValue(s.labels, model.MetricNameLabel)
 	}
-	return nil
+
+	m := r.SeriesMetadata[i]
+	help, unit := remotewrite.Symbol(&r.Request, m.Help), remotewrite.Symbol(&r.Request, m.Unit)
+	return r.appendMetadata(b, m.Type, familyOf(name, m.Type), help, unit)
 }
 
 // appendMetadata adds a metadata entry to b. It copies the strings, because ingesters retain them,

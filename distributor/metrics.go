@@ -81,7 +81,8 @@ func newMetrics(reg prometheus.Registerer, d *Distributor) *metrics {
 			"Total number of samples that were dropped because they come from the standby replica of an HA pair.",
 			"tenant"),
 		listed: vec("dropped_samples_total",
-			"Total number of samples that were acknowledged but not stored because they match limits.drop_series.",
+			"Total number of samples that were acknowledged but not stored because of limits.drop_series or "+
+				"limits.metric_relabel_configs.",
 			"tenant"),
 		dropped: vec("dropped_total",
 			"Total number of invalid exemplars and metadata entries that were dropped. The request does not fail "+

@@ -26,7 +26,7 @@ func (r *request) process(ctx context.Context, now time.Time) error {
 	if r.timeUnit != "" {
 		r.minT = oldestUploadTimestamp
 	}
-	r.cache = r.tenant.cache(r.d.limits.Epoch(r.tenant.id))
+	r.cache = r.tenant.cache(r.rules.Epoch)
 	if r.d.opts.HATracker != nil && !r.fromRules {
 		r.ha.clusterLabel, r.ha.replicaLabel = r.d.limits.HALabels(r.tenant.id)
 	}
@@ -120,7 +120,9 @@ func (r *request) makeKeys() {
 	if r.format == format1 {
 		r.keys = r.d.hasher.labelKeys(r.keys[:0], &r.Request)
 		if r.fromRules {
-			separateRuleKeys(r.keys)
+			separateKeys(r.keys, ruleKeyMask)
+		} else if r.relabeling.keepLabel != "" {
+			separateKeys(r.keys, keepLabelKeyMask)
 		}
 		return
 	}
@@ -148,7 +150,7 @@ func (r *request) lookup() {
 	r.cache.rlock()
 	defer r.cache.runlock()
 	r.dispositions = slices.Grow(r.dispositions[:0], len(r.keys))[:len(r.keys)]
-	r.uncached = r.uncached[:0]
+	r.uncached, r.displaced = r.uncached[:0], r.displaced[:0]
 	for from := 0; from < len(r.keys); from += prefetchBlock {
 		to := min(from+prefetchBlock, len(r.keys))
 		for _, k := range r.keys[from:to] {
@@ -171,8 +173,11 @@ func (r *request) lookupOne(i int) disposition {
 	}
 	seen := e.seen.Load()
 	source := uint16(seen >> sourceShift)
-	if uint16(seen) != uint16(r.minute) {
-		e.seen.Store(packSeen(r.minute, source))
+	if uint16(seen) != uint16(r.minute&seenMinute) {
+		e.seen.CompareAndSwap(seen, packSeen(r.minute, source)|seen&seenDisplaced)
+		if seen&seenDisplaced != 0 {
+			r.displaced = append(r.displaced, int32(i))
+		}
 	}
 	if source != 0 {
 		r.ha.setSource(i, len(r.keys), uint32(source))
@@ -214,12 +219,11 @@ func (r *request) buildMissing() error {
 	if r.cacheHits > 0 {
 		r.Batch.TSDBEpoch = r.cache.tsdbEpoch
 	}
-	return r.buildSeries(r.uncached, r.dropList())
+	return r.buildSeries(r.uncached)
 }
 
-// buildSeries parses and validates the labels of the series with the given indexes. It drops the
-// series that match drop, which may be nil.
-func (r *request) buildSeries(indexes []int32, drop *tenant.DropList) error {
+// buildSeries builds the labels of the series with the given indexes, or drops or rejects these series.
+func (r *request) buildSeries(indexes []int32) error {
 	if len(indexes) == 0 {
 		return nil
 	}
@@ -231,21 +235,20 @@ func (r *request) buildSeries(indexes []int32, drop *tenant.DropList) error {
 		if err := r.canceled(); err != nil {
 			return err
 		}
-		if drop != nil && r.dropIfListed(int(i), drop) {
-			continue
-		}
 		lset, p, err := r.buildLabels(int(i), limits)
-		if err != nil {
+		switch {
+		case err != nil:
 			return err
-		}
-		if p == nil {
+		case p != nil:
+			r.rejectSeries(int(i), p.reason)
+			r.dispositions[i] = dropped
+			if reason := slices.Index(labelReasons, p.reason); reason >= 0 && r.keys[i] != (key{}) {
+				r.cache.put(r.keys[i], 0, uint32(reason), r.minute)
+			}
+		case lset.IsEmpty():
+			r.dropSeries(int(i))
+		default:
 			r.Batch.Series[i].Labels = lset
-			continue
-		}
-		r.rejectSeries(int(i), p.reason)
-		r.dispositions[i] = dropped
-		if reason := slices.Index(labelReasons, p.reason); reason >= 0 && r.keys[i] != (key{}) {
-			r.cache.put(r.keys[i], 0, uint32(reason), r.minute)
 		}
 	}
 	return nil
@@ -354,7 +357,7 @@ func (r *request) warnAbout(i int, reason string) {
 // request.
 func (r *request) cacheRefs(b *ingesterapi.Batch, res *ingesterapi.PushResult, series func(int) int) {
 	r.tenant.restarts.Store(res.Restarts)
-	if len(r.uncached)+r.newMetadata == 0 && b == &r.Batch {
+	if len(r.uncached)+len(r.displaced)+r.newMetadata == 0 && b == &r.Batch {
 		return
 	}
 
@@ -383,6 +386,7 @@ func (r *request) cacheRefs(b *ingesterapi.Batch, res *ingesterapi.PushResult, s
 			r.cacheSeries(c, i, 0, tagStale)
 		}
 	}
+	r.findMerges(c, b, series)
 }
 
 // buildRetryBatch fills r.retryBatch with the series that must be resent with their labels, because
@@ -410,7 +414,7 @@ func (r *request) buildRetryBatch() error {
 		retry.Previous.Refs = append(retry.Previous.Refs, s.Ref)
 		r.retryOrigin = append(r.retryOrigin, int32(j))
 		if r.format == format2 {
-			if err := r.addSeriesMetadata(retry, i); err != nil {
+			if err := r.addSeriesMetadata(retry, i, lset); err != nil {
 				return err
 			}
 		}

@@ -8,6 +8,7 @@ import (
 	"github.com/duramendb/duramen/distributor/remotewrite"
 	"github.com/duramendb/duramen/internal/inflight"
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/tenant"
 )
 
 // format is a version of the remote-write protocol.
@@ -56,6 +57,10 @@ type request struct {
 	uploadFailed     bool   // the body could not be read from the client
 	cache            *cache
 
+	// rules are read once. A cached reference and the labels that are resent for it then name the same series.
+	rules      tenant.SeriesRules
+	relabeling relabelState
+
 	memory     inflight.Account
 	compressed []byte // owned by memory
 	grants     int    // bytes granted to the decoder
@@ -79,7 +84,7 @@ type request struct {
 	sent         Counts
 	stored       Counts
 	deduplicated Counts // dropped because they come from a standby HA replica
-	listed       Counts // dropped because they match the limit drop_series
+	listed       Counts // dropped by the limit drop_series or metric_relabel_configs
 
 	buffers
 }
@@ -99,6 +104,7 @@ type buffers struct {
 	metadataHashes []uint32 // hashes of the series' metadata, 2.0 only
 	dispositions   []disposition
 	uncached       []int32 // indexes of the series that are not in the cache
+	displaced      []int32 // sorted indexes of the cached series that have the mark seenDisplaced
 	origin         []int32 // index in the body of each series of the batch; only set if filtered
 	labels         []labels.Label
 	builder        labels.ScratchBuilder

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -11,6 +12,7 @@ import (
 	"github.com/prometheus/common/model"
 	"github.com/prometheus/prometheus/model/labels"
 
+	"github.com/duramendb/duramen/distributor/hapair"
 	"github.com/duramendb/duramen/distributor/remotewrite"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
@@ -31,32 +33,80 @@ func (r *request) parseLabels(s remotewrite.Span) (ls []labels.Label, err error)
 	return ls, err
 }
 
-// buildLabels parses and validates the labels of series i of the request, and returns them as lset.
-// If the labels are invalid, p describes the problem, and only this series is rejected. A non-nil
-// err means that the whole request is malformed or needs too much memory.
-func (r *request) buildLabels(i int, limits labelLimits) (lset labels.Labels, p *violation, err error) {
+// labelValue returns the value of a label in a list that need not be sorted, or "".
+func labelValue(ls []labels.Label, name string) string {
+	if i := slices.IndexFunc(ls, func(l labels.Label) bool { return l.Name == name }); i >= 0 {
+		return ls[i].Value
+	}
+	return ""
+}
+
+// preparedSeries is the result of applying a tenant's limits to the labels of a series.
+type preparedSeries struct {
+	// labels is valid until the next call of parseLabels. It is nil if the series is dropped or invalid.
+	labels  []labels.Label
+	source  hapair.Source
+	dropped bool
+	invalid *violation
+}
+
+// prepareSeries parses the labels of series i, and passes them to prepareLabels.
+func (r *request) prepareSeries(i int, limits labelLimits) (preparedSeries, error) {
 	ls, err := r.parseLabels(r.Labels[i])
-	if err != nil {
-		if errors.Is(err, remotewrite.ErrTooManyLabels) {
-			return lset, &violation{ingesterapi.ReasonTooManyLabels, err.Error()}, nil
-		}
-		var badRef *remotewrite.BadRefError
-		if errors.As(err, &badRef) {
-			return lset, &violation{reasonBadReference, err.Error()}, nil
-		}
-		return lset, nil, r.decodeError(err)
+	if err == nil {
+		return r.prepareLabels(ls, limits)
+	}
+	if errors.Is(err, remotewrite.ErrTooManyLabels) {
+		return preparedSeries{invalid: &violation{ingesterapi.ReasonTooManyLabels, err.Error()}}, nil
+	}
+	if _, ok := errors.AsType[*remotewrite.BadRefError](err); ok {
+		return preparedSeries{invalid: &violation{reasonBadReference, err.Error()}}, nil
+	}
+	return preparedSeries{}, r.decodeError(err)
+}
+
+// prepareLabels turns the received labels of a series into its stored labels. It overwrites ls.
+//
+// The HA labels are read first, so that relabeling cannot disable deduplication. Validation runs late, so that a
+// dropped series or label causes no rejection. A dropped series takes no part in the election of a leader.
+func (r *request) prepareLabels(ls []labels.Label, limits labelLimits) (preparedSeries, error) {
+	source := r.ha.sourceOf(ls)
+	s, err := r.relabel(ls, limits)
+	if err != nil || s.dropped || s.invalid != nil {
+		return s, err
+	}
+	if r.rules.Drop != nil && r.rules.Drop.DropsSeries(s.labels) {
+		return preparedSeries{dropped: true}, nil
 	}
 
-	ls, source, p := r.checkSeries(ls, limits)
-	if p != nil {
-		return lset, p, nil
+	ls, p := checkLabels(s.labels, limits)
+	if p != nil && len(r.rules.Relabeling) > 0 {
+		p.text = "after metric_relabel_configs: " + p.text
 	}
-	if source.Replica != "" {
-		if err := r.noteParsedSource(i, source); err != nil {
+	if p == nil && source.Replica != "" {
+		p = r.ha.checkSource(source)
+		ls = slices.DeleteFunc(ls, func(l labels.Label) bool { return l.Name == r.ha.replicaLabel })
+	}
+	if p != nil {
+		return preparedSeries{invalid: p}, nil
+	}
+	return preparedSeries{labels: ls, source: source}, nil
+}
+
+// buildLabels returns the stored labels of series i of the request. They are empty if the series is dropped.
+// If the labels are invalid, p describes the problem, and only this series is rejected. A non-nil
+// err means that the whole request is malformed or too large.
+func (r *request) buildLabels(i int, limits labelLimits) (lset labels.Labels, p *violation, err error) {
+	s, err := r.prepareSeries(i, limits)
+	if err != nil || s.dropped || s.invalid != nil {
+		return lset, s.invalid, err
+	}
+	if s.source.Replica != "" {
+		if err := r.noteParsedSource(i, s.source); err != nil {
 			return lset, nil, err
 		}
 	}
-	lset, err = r.build(ls)
+	lset, err = r.build(s.labels)
 	return lset, nil, err
 }
 
@@ -128,11 +178,10 @@ func (r *request) rejectSeries(i int, reason ingesterapi.Reason) {
 	s := &r.Batch.Series[i]
 	r.reject(reason, s.FloatsEnd-floats+s.HistogramsEnd-histograms, i, func() string {
 		detail := "the labels were rejected by a tenant limit that has since changed"
-		ls, err := r.parseLabels(r.Labels[i])
-		if err != nil {
+		if s, err := r.prepareSeries(i, r.labelLimits()); err != nil {
 			detail = err.Error()
-		} else if _, _, p := r.checkSeries(ls, r.labelLimits()); p != nil {
-			detail = p.text
+		} else if s.invalid != nil {
+			detail = s.invalid.text
 		}
 		return r.describe(i) + ": " + detail
 	})

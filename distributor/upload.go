@@ -17,7 +17,6 @@ import (
 	"github.com/duramendb/duramen/distributor/remotewrite"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/inflight"
-	"github.com/duramendb/duramen/tenant"
 )
 
 const (
@@ -40,6 +39,8 @@ type Upload struct {
 	TimeUnit string
 	// ListRejected requests WriteResult.RejectedSeries.
 	ListRejected bool
+	// KeepLabel is a label that relabeling cannot change or remove. All callers that set it must use one name.
+	KeepLabel string
 	// Memory may be nil. It is the caller's own account for the request, which counts toward the size of the request.
 	Memory *inflight.Account
 	// Unframe extracts the message from the body, and returns its content encoding. If Unframe is nil,
@@ -60,8 +61,8 @@ type Input struct {
 	Now time.Time
 	// MaxTime is the latest timestamp that the distributor accepts, in milliseconds since the Unix epoch.
 	MaxTime int64
-	// Dropped selects the series that the distributor drops on purpose. It may be nil.
-	Dropped *tenant.DropList
+
+	request *request // nil if no limits apply
 }
 
 // WriteHTTP reads, decompresses and converts the body of req, and stores the result like Write. The
@@ -87,8 +88,9 @@ func (d *Distributor) WriteHTTP(w http.ResponseWriter, req *http.Request, u Uplo
 		now := d.now()
 		r.timeUnit = u.TimeUnit
 		r.listRejected = u.ListRejected
+		r.relabeling.keepLabel = u.KeepLabel
 		r.Request.Reset(r.converted[:0], 0, r)
-		in := Input{Body: body, Tenant: r.tenant.id, Now: now, MaxTime: r.maxTime(now), Dropped: r.dropList()}
+		in := Input{Body: body, Tenant: r.tenant.id, Now: now, MaxTime: r.maxTime(now), request: r}
 		err = u.Convert(in, &r.Request)
 		r.converted = r.Buf
 		return err

@@ -64,6 +64,17 @@ func checkLabels(ls []labels.Label, limits labelLimits) ([]labels.Label, *violat
 // checkPairs sorts and validates labels like checkLabels, but does not require a metric name or
 // limit the number of labels. Exemplar labels get only this check.
 func checkPairs(ls []labels.Label, limits labelLimits) ([]labels.Label, *violation) {
+	ls, p := sortPairs(ls, limits)
+	for _, l := range ls {
+		if p := checkLabel(l); p != nil {
+			return nil, p
+		}
+	}
+	return slices.DeleteFunc(ls, func(l labels.Label) bool { return l.Value == "" }), p
+}
+
+// sortPairs sorts ls in place, and checks that labels.Labels can hold it. It does not check the encoding.
+func sortPairs(ls []labels.Label, limits labelLimits) ([]labels.Label, *violation) {
 	if p := checkSizes(ls, limits); p != nil {
 		return nil, p
 	}
@@ -72,14 +83,14 @@ func checkPairs(ls []labels.Label, limits labelLimits) ([]labels.Label, *violati
 		slices.SortStableFunc(ls, byName)
 	}
 	for i, l := range ls {
+		if l.Name == "" {
+			return nil, checkLabel(l)
+		}
 		if i > 0 && l.Name == ls[i-1].Name {
 			return nil, newViolation(ingesterapi.ReasonDuplicateLabel, "duplicate label %s", quote(l.Name))
 		}
-		if p := checkLabel(l); p != nil {
-			return nil, p
-		}
 	}
-	return slices.DeleteFunc(ls, func(l labels.Label) bool { return l.Value == "" }), nil
+	return ls, nil
 }
 
 // checkSizes applies the limits on the bytes of each label and of all labels. It must run before any

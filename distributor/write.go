@@ -32,7 +32,7 @@ type WriteResult struct {
 	// Deduplicated counts the part that was dropped because it comes from the standby replica of an HA
 	// pair. The client must treat it as written.
 	Deduplicated Counts
-	// Dropped counts the part that matches the limit drop_series. The client must treat it as written.
+	// Dropped counts the part that drop_series or metric_relabel_configs drops. The client must treat it as written.
 	Dropped Counts
 	// Rejected lists the permanently rejected samples, with one entry per reason.
 	Rejected []Rejection
@@ -164,6 +164,11 @@ func (r *request) write(ctx context.Context, decode func() error) (WriteResult, 
 	ctx, span := tracing.Start(ctx, "distributor.push")
 	r.ctx = ctx
 	now := r.d.now()
+	r.rules = r.d.limits.SeriesRules(r.tenant.id)
+	if r.fromRules {
+		// Rule results derive from relabeled series. Dropping {env="dev"} would also remove the state of alerts.
+		r.rules.Relabeling, r.rules.Drop = nil, nil
+	}
 	err := decode()
 	if err == nil {
 		write := r.d.writes.Begin()

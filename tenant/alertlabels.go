@@ -8,15 +8,12 @@ import (
 	"github.com/prometheus/common/model"
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/model/relabel"
-	"go.yaml.in/yaml/v3"
 
 	"github.com/duramendb/duramen/internal/settings"
 )
 
-// The settings in this file are stored as YAML text, so that Values stays comparable.
-
 // LabelSet is a setting that holds labels. It accepts a YAML mapping, or name=value pairs that are
-// separated by commas.
+// separated by commas. It is stored as text, so that Values stays comparable.
 type LabelSet string
 
 // Set implements flag.Value.
@@ -63,47 +60,6 @@ func (s LabelSet) parse() (labels.Labels, error) {
 		}
 	}
 	return labels.FromMap(pairs), nil
-}
-
-// RelabelConfigs is a setting that holds a YAML list of Prometheus relabeling rules.
-type RelabelConfigs string
-
-// Set implements flag.Value.
-func (c *RelabelConfigs) Set(text string) error {
-	*c = RelabelConfigs(text)
-	return nil
-}
-
-// String implements flag.Value.
-func (c *RelabelConfigs) String() string { return string(*c) }
-
-// Expected describes the accepted syntax, for error messages and the configuration reference.
-func (*RelabelConfigs) Expected() string { return "a YAML list" }
-
-// AcceptsYAML implements settings.Structured.
-func (*RelabelConfigs) AcceptsYAML() {}
-
-// MarshalYAML implements yaml.Marshaler.
-func (c RelabelConfigs) MarshalYAML() (any, error) {
-	list := []any{}
-	err := yaml.Unmarshal([]byte(c), &list)
-	return list, err
-}
-
-func (c RelabelConfigs) parse() ([]*relabel.Config, error) {
-	var configs []*relabel.Config
-	if err := settings.Decode([]byte(c), &configs); err != nil {
-		return nil, err
-	}
-	for i, config := range configs {
-		if config == nil {
-			return nil, fmt.Errorf("relabeling rule %d is empty", i+1)
-		}
-		if err := config.Validate(model.UTF8Validation); err != nil {
-			return nil, fmt.Errorf("invalid relabeling rule %d: %w", i+1, err)
-		}
-	}
-	return configs, nil
 }
 
 // ExternalLabels returns the labels that are added to the tenant's alert notifications.

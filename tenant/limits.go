@@ -83,6 +83,7 @@ type tenantLimits struct {
 	dropSeries      *DropList
 	retention       *RetentionRules
 
+	metricRelabeling  []*relabel.Config
 	ruleSourceTenants Patterns
 	otlp              OTLPSettings
 }
@@ -96,6 +97,7 @@ func newTenantLimits(v Values, epoch uint64) *tenantLimits {
 	t.externalLabels, _ = v.ExternalLabels.parse()
 	t.alertRelabeling, _ = v.AlertRelabelConfigs.parse()
 	t.blockedQueries, _ = v.BlockedQueries.parse()
+	t.metricRelabeling, _ = v.MetricRelabelConfigs.parseForSeries()
 	t.dropSeries, _ = v.DropSeries.parse()
 	t.retention, _ = v.RetentionBySelector.Parse(v.RetentionPeriod)
 	return t

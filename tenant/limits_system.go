@@ -6,8 +6,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/prometheus/prometheus/model/relabel"
-
 	"github.com/duramendb/duramen/internal/settings/duration"
 )
 
@@ -31,7 +29,7 @@ func defaultsOf(id string, v Values) Values {
 	v.MaxAlertsPerRule, v.AlertmanagerMaxAlerts, v.MaxMemoryBytes = 0, 0, 0
 
 	// The operator cannot change the series that Duramen itself writes.
-	v.DropSeries = ""
+	v.DropSeries, v.MetricRelabelConfigs = "", ""
 	v.HAClusterLabel, v.HAReplicaLabel = builtIn.HAClusterLabel, builtIn.HAReplicaLabel
 	raise(&v.MaxLabelNamesPerSeries, builtIn.MaxLabelNamesPerSeries)
 	raise(&v.MaxLabelBytesPerSeries, builtIn.MaxLabelBytesPerSeries)
@@ -80,9 +78,7 @@ func (l *Limits) warnAboutSystemLimits() {
 			keys = append(keys, key)
 		}
 	}
-	filters := []relabel.Action{relabel.Keep, relabel.KeepEqual, relabel.Drop, relabel.DropEqual}
-	isFilter := func(c *relabel.Config) bool { return slices.Contains(filters, c.Action) }
-	if slices.ContainsFunc(system.alertRelabeling, isFilter) {
+	if slices.ContainsFunc(system.alertRelabeling, IsFilter) {
 		keys = append(keys, "alert_relabel_configs")
 	}
 	if len(keys) > 0 {

@@ -235,6 +235,7 @@ func TestValidateChecksEveryField(t *testing.T) {
 		MaxMemoryBytes:                512,
 		MaxSeriesPerMetric:            -1,
 		DropSeries:                    "[{}]",
+		MetricRelabelConfigs:          "[{action: keep, regex: up}]",
 		OTLPIgnoreResourceAttributes:  "[{}]",
 		OTLPDropResourceAttributes:    "[{}]",
 		OTLPPromoteResourceAttributes: "[{}]",

@@ -55,7 +55,8 @@ type Values struct {
 
 	UsageLabel string `yaml:"usage_label"`
 
-	DropSeries SelectorList `yaml:"drop_series"`
+	MetricRelabelConfigs RelabelConfigs `yaml:"metric_relabel_configs"`
+	DropSeries           SelectorList   `yaml:"drop_series"`
 
 	OTLPTranslationStrategy                  string   `yaml:"otlp_translation_strategy"`
 	OTLPPromoteResourceAttributes            NameList `yaml:"otlp_promote_resource_attributes"`
@@ -128,6 +129,10 @@ func (v *Values) RegisterFlags(f *flag.FlagSet) {
 		"Maximum number of active series per metric name and tenant, before replication. 0 means no limit. Samples of "+
 			"additional series are rejected with 400 and reason per_metric_series_limit. Existing series are not "+
 			"affected. In a cluster, the limit is divided among the ingesters.")
+	f.Var(&v.MetricRelabelConfigs, "limits.metric-relabel-configs",
+		"Relabeling rules for written series, like Prometheus' metric_relabel_configs. They run before "+
+			"limits.drop_series and validation. Rule results are not relabeled. Flag syntax: [{action: labeldrop, "+
+			"regex: pod_template_hash}].")
 	f.Var(&v.DropSeries, "limits.drop-series",
 		"Selectors of series to drop on ingestion. Their samples are acknowledged as written, but are not stored. "+
 			"Rule results are not dropped. Flag syntax: [unused_metric, '{job=\"test\"}'].")
@@ -346,6 +351,9 @@ func (v *Values) Validate() error {
 	}
 	if _, err := v.AlertmanagerURLs.Parse(); err != nil {
 		errs = append(errs, fmt.Errorf("alertmanager_urls is %s, which is invalid: %w", v.AlertmanagerURLs, err))
+	}
+	if _, err := v.MetricRelabelConfigs.parseForSeries(); err != nil {
+		errs = append(errs, fmt.Errorf("metric_relabel_configs is invalid: %w", err))
 	}
 	if _, err := v.DropSeries.parse(); err != nil {
 		errs = append(errs, fmt.Errorf("drop_series is invalid: %w", err))

@@ -12,7 +12,7 @@ import (
 // recurringSeconds is how long the failed run of a batch job counts. It is long enough to raise the alert.
 const recurringSeconds = 8 * 60
 
-// reasonDropped means that the limit drop_series matches all samples of a client.
+// reasonDropped means that drop_series or metric_relabel_configs drops all samples of a client.
 const reasonDropped = "drop_series"
 
 // reasonServerError means that all requests of a client end with a server error or a timeout.
@@ -39,7 +39,8 @@ func (t *Tenant) assessRejections(tenantID string, o Observation) {
 		if c.dropped {
 			t.reported.Rejections = append(t.reported.Rejections, clients.Rejection{
 				Credential: c.Credential, Reason: reasonDropped, Age: c.SilentSeconds,
-				Example: fmt.Sprintf("drop_series matches all samples of the client with cluster %q", c.Cluster),
+				Example: fmt.Sprintf("drop_series or metric_relabel_configs drops all samples of the client with "+
+					"cluster %q", c.Cluster),
 			})
 		}
 	}

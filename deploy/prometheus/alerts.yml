@@ -756,7 +756,7 @@ groups:
         labels: {severity: warning}
         annotations:
           runbook_url: https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramenstreamsmerged
-          summary: Different streams of OTLP, Influx or text writes become one series.
+          summary: Relabeling or the conversion of a write protocol merges different series.
           description: >-
             Their samples interleave. Search the distributors' logs for "merged_streams" to find the tenant, the series
             and the fix.

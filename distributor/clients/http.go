@@ -32,7 +32,7 @@ type Write struct {
 	// Processed is true if each sample was either stored or is listed in Failures.
 	Processed bool
 	Failures  []Failure
-	// Dropped is true if the limit drop_series matches all samples.
+	// Dropped is true if drop_series or metric_relabel_configs drops all samples.
 	Dropped bool
 
 	clusters     [3]string

@@ -15,7 +15,6 @@ import (
 	"github.com/duramendb/duramen/distributor"
 	"github.com/duramendb/duramen/distributor/remotewrite"
 	"github.com/duramendb/duramen/internal/ingesterapi"
-	"github.com/duramendb/duramen/tenant"
 )
 
 const (
@@ -56,11 +55,10 @@ type sampleKey struct {
 }
 
 // Checker finds the collisions of one request. It charges its memory to that request, and returns only the
-// errors of these charges. It is not safe for concurrent use.
+// errors of its limits. It is not safe for concurrent use.
 type Checker struct {
 	request *remotewrite.Request
-	maxTime int64
-	dropped *tenant.DropList
+	input   distributor.Input
 
 	reserved int                    // number of entries of series that are already charged
 	series   map[uint64]firstSample // by the hash of the labels
@@ -74,7 +72,7 @@ func NewChecker(in distributor.Input, r *remotewrite.Request, series int) (*Chec
 		return nil, err
 	}
 	return &Checker{
-		request: r, maxTime: in.MaxTime, dropped: in.Dropped,
+		request: r, input: in,
 		reserved: series, series: make(map[uint64]firstSample, series), samples: map[sampleKey]uint32{},
 	}, nil
 }
@@ -84,7 +82,7 @@ func NewChecker(in distributor.Input, r *remotewrite.Request, series int) (*Chec
 //
 // Streams that collide only cause a warning, because one stream may be the successor of the other.
 func (c *Checker) Check(lset labels.Labels, p Point) (taken bool, _ error) {
-	if p.T > c.maxTime { // The distributor rejects the sample, so it collides with nothing.
+	if p.T > c.input.MaxTime { // The distributor rejects the sample, so it collides with nothing.
 		return false, nil
 	}
 
@@ -99,17 +97,29 @@ func (c *Checker) Check(lset labels.Labels, p Point) (taken bool, _ error) {
 		return false, c.request.Charge(entryBytes)
 	}
 
-	if s.stream != first.stream && c.isStored(lset) {
+	other, occupied := first.point, s.t == first.t
+	if !occupied {
+		other, occupied = c.samples[sampleKey{series, s.t}]
+	}
+	if !occupied {
+		c.samples[sampleKey{series, s.t}] = s.point
+		if err := c.request.Charge(entryBytes); err != nil {
+			return false, err
+		}
+	}
+	taken, merged := occupied && s.point != other, s.stream != first.stream
+	if !taken && !merged {
+		return false, nil
+	}
+
+	// The collisions of a dropped series lose no data.
+	if _, stored, err := c.input.Stored(lset); err != nil || !stored {
+		return false, err
+	}
+	if merged {
 		c.request.WarnMerged(lset.String)
 	}
-	if s.t == first.t {
-		return s.point != first.point && c.isStored(lset), nil
-	}
-	if other, ok := c.samples[sampleKey{series, s.t}]; ok {
-		return s.point != other && c.isStored(lset), nil
-	}
-	c.samples[sampleKey{series, s.t}] = s.point
-	return false, c.request.Charge(entryBytes)
+	return taken, nil
 }
 
 // Reject reports a sample of the series lset as rejected. The labels are charged although they are not kept,
@@ -120,14 +130,4 @@ func (c *Checker) Reject(lset labels.Labels) error {
 	}
 	c.request.Reject(ingesterapi.ReasonDuplicate, 1, c.example)
 	return c.request.Charge(rejectionBytes + int(lset.ByteSize()))
-}
-
-// isStored reports whether the tenant keeps the series. The collisions of other series lose no data.
-func (c *Checker) isStored(lset labels.Labels) bool {
-	if c.dropped == nil {
-		return true
-	}
-	list := make([]labels.Label, 0, lset.Len())
-	lset.Range(func(l labels.Label) { list = append(list, l) })
-	return !c.dropped.DropsSeries(list)
 }

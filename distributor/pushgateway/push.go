@@ -39,6 +39,7 @@ type push struct {
 	t      int64    // timestamp of all samples of the push
 
 	pushed   map[string]bool // the series of the body, keyed by labels.Labels.Bytes
+	written  map[string]bool // like pushed, but after relabeling and without the dropped series
 	replaced map[string]bool // the metric names that a POST replaces
 	// replacedBuckets is like replaced, but only for series with the label le. A gauge can have the same name.
 	replacedBuckets map[string]bool
@@ -62,7 +63,8 @@ func (g *Gateway) serve(w http.ResponseWriter, req *http.Request) (err error) {
 	ctx := req.Context()
 	p := &push{
 		Gateway: g, method: req.Method, memory: g.inflight.AccountFor(req),
-		pushed: map[string]bool{}, replaced: map[string]bool{}, replacedBuckets: map[string]bool{},
+		pushed: map[string]bool{}, written: map[string]bool{},
+		replaced: map[string]bool{}, replacedBuckets: map[string]bool{},
 	}
 	defer p.memory.Close()
 	if p.tenantID, err = tenant.FromContext(ctx); err != nil {
@@ -79,9 +81,9 @@ func (g *Gateway) serve(w http.ResponseWriter, req *http.Request) (err error) {
 	}
 
 	result, err := g.distributor.WriteHTTP(w, req, distributor.Upload{
-		Format: "pushgateway", Memory: &p.memory,
+		Format: "pushgateway", Memory: &p.memory, KeepLabel: groupLabel,
 		Convert: func(in distributor.Input, r *remotewrite.Request) error {
-			return p.convert(in.Body, req.Header.Get("Content-Type"), r)
+			return p.convert(in, req.Header.Get("Content-Type"), r)
 		},
 	})
 	if err != nil {
@@ -125,7 +127,7 @@ func (p *push) add(s sample) error {
 }
 
 // convert adds the samples of the body to r.
-func (p *push) convert(body []byte, contentType string, r *remotewrite.Request) error {
+func (p *push) convert(in distributor.Input, contentType string, r *remotewrite.Request) error {
 	addLabels := p.group.labeler()
 	haCluster, haReplica := p.limits.HALabels(p.tenantID)
 	add := func(s *exposition.Sample) error {
@@ -155,11 +157,14 @@ func (p *push) convert(body []byte, contentType string, r *remotewrite.Request) 
 		if err := p.memory.Charge(seriesBytes + 2*int64(len(key))); err != nil {
 			return err
 		}
+		if err := p.recordWritten(in, s.Labels, key); err != nil {
+			return err
+		}
 		return r.AddSample(&s.Sample)
 	}
 
 	seen := distributions{}
-	err := exposition.Parse(body, contentType, r, func(s *exposition.Sample) error {
+	err := exposition.Parse(in.Body, contentType, r, func(s *exposition.Sample) error {
 		s.Labels = addLabels(s.Labels)
 		return cmp.Or(add(s), seen.observe(s, r))
 	})
@@ -174,6 +179,27 @@ func (p *push) convert(body []byte, contentType string, r *remotewrite.Request) 
 	})
 }
 
+// recordWritten records the labels that a pushed series gets from relabeling. The group consists of stored series,
+// so these labels decide which of them the push replaces. key is the key of the series in p.pushed.
+func (p *push) recordWritten(in distributor.Input, pushed labels.Labels, key string) error {
+	lset, stored, err := in.Stored(pushed)
+	if err != nil || !stored {
+		return err
+	}
+	name := lset.Get(labels.MetricName)
+	if !labels.Equal(lset, pushed) {
+		key = string(lset.Bytes(nil))
+		if err := p.memory.Charge(2 * int64(len(key))); err != nil {
+			return err
+		}
+	}
+	if p.written[key] || name == pushTimeMetric {
+		return errkind.New(errkind.Invalid, "metric_relabel_configs merges several series into %.500s", lset)
+	}
+	p.written[key], p.replaced[name] = true, true
+	return nil
+}
+
 // staleMarkers returns the markers that end the series that the push removes from the group.
 //
 // A series that has ended recently gets another marker. Its first marker may come from a failed
@@ -181,7 +207,7 @@ func (p *push) convert(body []byte, contentType string, r *remotewrite.Request) 
 func (p *push) staleMarkers() (markers []sample) {
 	for _, s := range p.stored {
 		name := nameOf(s)
-		rewritten := p.pushed[string(s.Labels.Bytes(nil))] || name == pushTimeMetric && p.method != http.MethodDelete
+		rewritten := p.written[string(s.Labels.Bytes(nil))] || name == pushTimeMetric && p.method != http.MethodDelete
 		replaced := p.replaced[name] || p.replacedBuckets[name] && s.Labels.Has(labels.BucketLabel)
 		if !rewritten && (p.method != http.MethodPost || replaced) {
 			markers = append(markers, staleMarker(s))

@@ -107,8 +107,8 @@ type Limits interface {
 	MaxDeletions(tenantID string) int
 	// BlockedQueries lists the queries that the tenant may not run.
 	BlockedQueries(tenantID string) []tenant.BlockedQuery
-	// DropSeries selects the series that are dropped on ingestion. It is nil if there are none.
-	DropSeries(tenantID string) *tenant.DropList
+	// SeriesRules returns the rules that relabel or drop series on ingestion.
+	SeriesRules(tenantID string) tenant.SeriesRules
 }
 
 // Options describe the process that serves the API. All fields are optional.

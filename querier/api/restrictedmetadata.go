@@ -46,7 +46,8 @@ func (a *API) restrictMetadata(
 	if err != nil {
 		return nil, err
 	}
-	mayLackSeries := len(stored.Deletions) > 0 || a.limits.DropSeries(tenantID) != nil || len(a.query(ctx).Gaps()) > 0
+	rules := a.limits.SeriesRules(tenantID)
+	mayLackSeries := rules.Drop != nil || len(rules.Relabeling)+len(stored.Deletions)+len(a.query(ctx).Gaps()) > 0
 
 	versions := make(map[string]int, len(all))
 	for _, m := range all {

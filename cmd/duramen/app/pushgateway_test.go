@@ -571,3 +571,20 @@ func TestPushgatewayMarkerIsDeletedWithTenant(t *testing.T) {
 	}, 30*time.Second, 50*time.Millisecond)
 	require.Empty(t, n.pushingTenants())
 }
+
+func TestPushedSeriesAreRelabeledOnce(t *testing.T) {
+	withPushNode(t, func(t *testing.T, n *pushNode) {
+		n.send(http.MethodPut, "job/a", "x 1\ny 2\njunk 3\n")
+		n.send(http.MethodPut, "job/a", "x{job=\"b\",kind=\"old\"} 4\ny 5\n")
+		n.requireLasting("new_x/a=4", "new_y/a=5")
+		n.send(http.MethodPost, "job/a", "x{kind=\"new\"} 6\n")
+		n.requireValues("new_x/a=6", "new_y/a=5")
+
+		res := n.do(http.MethodPut, "/metrics/job/a", strings.NewReader("x{pod=\"1\"} 1\nx{pod=\"2\"} 2\n"))
+		require.Equal(t, http.StatusBadRequest, res.status, res.body)
+		n.send(http.MethodDelete, "job/a", "")
+		n.requireValues()
+	}, `-limits.metric-relabel-configs=[{action: drop, source_labels: [__name__], regex: junk},
+		{action: labelkeep, regex: "__name__|job|kind"},
+		{source_labels: [__name__], target_label: __name__, replacement: "new_$1"}]`)
+}

@@ -28,7 +28,7 @@ rows:
             expr: sum(rate(duramen_distributor_rate_limited_samples_total[]))
       - title: Intentionally dropped samples
         description: >-
-          Samples per second from the standby replica of an HA pair, and samples that match limits.drop_series.
+          Samples per second from the standby replica of an HA pair, and samples that the tenant's limits drop.
         unit: short
         none: {legend: No dropped samples, if: duramen_distributor_received_samples_total}
         queries:

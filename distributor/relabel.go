@@ -1,0 +1,134 @@
+package distributor
+
+import (
+	"fmt"
+
+	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/model/relabel"
+
+	"github.com/duramendb/duramen/internal/ingesterapi"
+)
+
+// tenantLabel holds the tenant ID while the relabeling rules run, as in Mimir.
+const tenantLabel = "__meta_tenant_id"
+
+// Rules may remove the labels that exceed the tenant's limits, so their input has more generous limits.
+const (
+	maxRelabelInputNames = 256
+	maxRelabelInputBytes = 1 << 20
+)
+
+// The operator chooses the number of rules, but the client chooses the length of their input. A request is
+// therefore charged for the bytes that a rule reads beyond those of an ordinary series.
+const (
+	freeSourceBytes = 128     // of the values that a rule reads
+	freeNameBytes   = 2 << 10 // of a rule that reads all label names
+)
+
+// relabelState holds the state of metric_relabel_configs for one request.
+type relabelState struct {
+	keepLabel string // see Upload.KeepLabel
+	builder   *labels.Builder
+	readBytes int
+}
+
+// relabel applies the rules to the labels of a series. It overwrites ls. The result is neither sorted nor
+// validated. An error means that the request is too expensive.
+func (r *request) relabel(ls []labels.Label, limits labelLimits) (preparedSeries, error) {
+	s := &r.relabeling
+	if len(r.rules.Relabeling) == 0 {
+		return preparedSeries{labels: ls}, nil
+	}
+	bytes := 0
+	for _, l := range ls {
+		bytes += len(l.Name) + len(l.Value)
+	}
+	if p := checkRelabelInput(len(ls), bytes, limits); p != nil {
+		return preparedSeries{invalid: p}, nil
+	}
+	if err := r.chargeRelabeling(bytes); err != nil {
+		return preparedSeries{}, err
+	}
+	ls, p := sortPairs(ls, labelLimits{})
+	if p != nil {
+		return preparedSeries{invalid: p}, nil
+	}
+
+	received := labels.New(ls...)
+	if s.builder == nil {
+		s.builder = labels.NewBuilder(received)
+	}
+	b := s.builder
+	b.Reset(received)
+	b.Set(tenantLabel, r.tenant.id)
+	for _, rule := range r.rules.Relabeling {
+		if err := r.chargeRelabeling(excessInputBytes(rule, b)); err != nil {
+			return preparedSeries{}, err
+		}
+		if !relabel.ProcessBuilder(b, rule) {
+			return preparedSeries{dropped: true}, nil
+		}
+	}
+	b.Del(tenantLabel)
+	if s.keepLabel != "" {
+		b.Set(s.keepLabel, received.Get(s.keepLabel))
+	}
+
+	// Builder.Labels would panic if a rule has produced a value above maxStringBytes.
+	ls = ls[:0]
+	b.Range(func(l labels.Label) { ls = append(ls, l) })
+	return preparedSeries{labels: ls}, nil
+}
+
+// checkRelabelInput limits the number of labels and their total bytes before relabeling.
+func checkRelabelInput(names, bytes int, limits labelLimits) *violation {
+	if limit := max(limits.names, maxRelabelInputNames); names > limit {
+		return newViolation(ingesterapi.ReasonTooManyLabels,
+			"series has %d labels before relabeling, the limit is %d", names, limit)
+	}
+	if limit := max(limits.bytes, maxRelabelInputBytes); bytes > limit {
+		return newViolation(ingesterapi.ReasonLabelsTooLarge,
+			"labels have %d bytes before relabeling, the limit is %d", bytes, limit)
+	}
+	return nil
+}
+
+// excessInputBytes returns the chargeable bytes that a rule will read from b.
+func excessInputBytes(rule *relabel.Config, b *labels.Builder) int {
+	bytes := 0
+	if rule.Action == relabel.LabelDrop || rule.Action == relabel.LabelKeep || rule.Action == relabel.LabelMap {
+		names := 0
+		b.Range(func(l labels.Label) { names, bytes = names+1, bytes+len(l.Name) })
+		return max(0, bytes+names*names/8-freeNameBytes) // Each change of a Builder scans the earlier changes.
+	}
+	for _, name := range rule.SourceLabels {
+		bytes += len(b.Get(string(name)))
+	}
+	return max(0, bytes-freeSourceBytes)
+}
+
+// chargeRelabeling counts n bytes toward the size of the request, and thereby toward the rate limit.
+func (r *request) chargeRelabeling(n int) error {
+	if r.relabeling.readBytes += n; r.relabeling.readBytes > r.maxBytes {
+		return r.tooLarge(fmt.Sprintf("relabeling reads at least %d bytes", r.relabeling.readBytes))
+	}
+	return nil
+}
+
+// Stored returns the labels of a series after relabeling, and false if the tenant's limits drop the series on
+// purpose. It returns lset for a series that is dropped or invalid. It must not be called after Convert returns.
+func (in Input) Stored(lset labels.Labels) (_ labels.Labels, stored bool, _ error) {
+	r := in.request
+	if r == nil || len(r.rules.Relabeling) == 0 && r.rules.Drop == nil {
+		return lset, true, nil
+	}
+	ls := r.labels[:0]
+	lset.Range(func(l labels.Label) { ls = append(ls, l) })
+	r.labels = ls[:0]
+
+	s, err := r.prepareLabels(ls, r.labelLimits())
+	if err != nil || s.dropped || s.invalid != nil {
+		return lset, !s.dropped, err
+	}
+	return labels.New(s.labels...), true, r.canceled()
+}

@@ -1,0 +1,90 @@
+package tenant
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/prometheus/common/model"
+	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/model/relabel"
+	"go.yaml.in/yaml/v3"
+
+	"github.com/duramendb/duramen/internal/settings"
+)
+
+// RelabelConfigs is a setting that holds a YAML list of Prometheus relabeling rules. It is stored as text, so
+// that Values stays comparable.
+type RelabelConfigs string
+
+// Set implements flag.Value.
+func (c *RelabelConfigs) Set(text string) error {
+	*c = RelabelConfigs(text)
+	return nil
+}
+
+// String implements flag.Value.
+func (c *RelabelConfigs) String() string { return string(*c) }
+
+// Expected describes the accepted syntax, for error messages and the configuration reference.
+func (*RelabelConfigs) Expected() string { return "a YAML list" }
+
+// AcceptsYAML implements settings.Structured.
+func (*RelabelConfigs) AcceptsYAML() {}
+
+// MarshalYAML implements yaml.Marshaler.
+func (c RelabelConfigs) MarshalYAML() (any, error) {
+	list := []any{}
+	err := yaml.Unmarshal([]byte(c), &list)
+	return list, err
+}
+
+func (c RelabelConfigs) parse() ([]*relabel.Config, error) {
+	var configs []*relabel.Config
+	if err := settings.Decode([]byte(c), &configs); err != nil {
+		return nil, err
+	}
+	for i, config := range configs {
+		if config == nil {
+			return nil, fmt.Errorf("relabeling rule %d is empty", i+1)
+		}
+		if err := config.Validate(model.UTF8Validation); err != nil {
+			return nil, fmt.Errorf("invalid relabeling rule %d: %w", i+1, err)
+		}
+	}
+	return configs, nil
+}
+
+// parseForSeries is like parse. It also rejects a rule that would drop all data of a tenant because it lacks
+// source_labels.
+func (c RelabelConfigs) parseForSeries() ([]*relabel.Config, error) {
+	rules, err := c.parse()
+	for i, rule := range rules {
+		isConstant := len(rule.SourceLabels) == 0 && (rule.Action == relabel.Keep || rule.Action == relabel.Drop)
+		if isConstant && !relabel.ProcessBuilder(labels.NewBuilder(labels.EmptyLabels()), rule) {
+			return nil, fmt.Errorf("relabeling rule %d drops every series, because it has no source_labels", i+1)
+		}
+	}
+	return rules, err
+}
+
+// IsFilter reports whether a relabeling rule keeps or drops its input, instead of changing labels.
+func IsFilter(rule *relabel.Config) bool {
+	filters := []relabel.Action{relabel.Keep, relabel.KeepEqual, relabel.Drop, relabel.DropEqual}
+	return slices.Contains(filters, rule.Action)
+}
+
+// SeriesRules holds the limits that change or drop the series of a tenant's writes. The caller must not modify them.
+type SeriesRules struct {
+	// Epoch is the result of Limits.Epoch for the version of the limits that has these rules.
+	Epoch uint64
+	// Relabeling holds metric_relabel_configs.
+	Relabeling []*relabel.Config
+	// Drop holds drop_series, which applies after relabeling. It may be nil.
+	Drop *DropList
+}
+
+// SeriesRules returns the tenant's rules. All fields come from one version of the limits.
+func (l *limitsByTenant) SeriesRules(id string) SeriesRules {
+	t := l.forTenant(id)
+	return SeriesRules{Epoch: t.epoch, Relabeling: t.metricRelabeling, Drop: t.dropSeries}
+}
