@@ -102,7 +102,7 @@ func (r Reader) addObject(file *File, o *object) error {
 	}
 	file.Objects = append(file.Objects, namespace)
 	sources := strings.Fields(strings.ReplaceAll(o.Metadata.Annotations[sourceTenantsAnnotation], ",", " "))
-	if err := file.addGroups(namespace, o.Spec.Groups, sources); err != nil {
+	if err := r.addGroups(file, namespace, o.Spec.Groups, sources); err != nil {
 		return fmt.Errorf("%w (in PrometheusRule %s)", err, id)
 	}
 	return nil

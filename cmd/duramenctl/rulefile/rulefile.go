@@ -54,6 +54,9 @@ type File struct {
 
 // Reader reads rule files. The zero value uses the defaults of the flags.
 type Reader struct {
+	// Foreign accepts the rules of another system. Unknown fields are ignored, and groups are not validated.
+	Foreign bool
+
 	prefix, namespace string
 }
 
@@ -118,7 +121,7 @@ func readInput(in io.Reader, name string) (content []byte, piped bool, _ error) 
 func (r Reader) Parse(name string, content []byte) (File, error) {
 	file := File{Name: name}
 	decoder := yaml.NewDecoder(bytes.NewReader(content))
-	decoder.KnownFields(true)
+	decoder.KnownFields(!r.Foreign)
 	var problems []error
 	for {
 		var d *document
@@ -140,7 +143,7 @@ func (r Reader) Parse(name string, content []byte) (File, error) {
 		}
 		file.plain = true
 		namespace := cmp.Or(d.plain.Namespace, strings.TrimSuffix(filepath.Base(name), filepath.Ext(name)))
-		problems = append(problems, file.addGroups(namespace, d.plain.Groups, nil))
+		problems = append(problems, r.addGroups(&file, namespace, d.plain.Groups, nil))
 	}
 	if err := errors.Join(problems...); err != nil {
 		return file, errors.New(name + ":" + strings.ReplaceAll(err.Error(), "\n", "\n"+name+":"))
@@ -149,7 +152,7 @@ func (r Reader) Parse(name string, content []byte) (File, error) {
 }
 
 // addGroups adds and validates groups. The source tenants apply to the groups that have none.
-func (f *File) addGroups(namespace string, groups []rulestore.FileGroup, sourceTenants []string) error {
+func (r Reader) addGroups(f *File, namespace string, groups []rulestore.FileGroup, sourceTenants []string) error {
 	var problems []error
 	for _, g := range groups {
 		spec := g.Spec()
@@ -157,7 +160,9 @@ func (f *File) addGroups(namespace string, groups []rulestore.FileGroup, sourceT
 			spec.SourceTenants = sourceTenants
 		}
 		f.Groups = append(f.Groups, spec.In(namespace))
-		problems = append(problems, g.Validate(NewParser()))
+		if !r.Foreign {
+			problems = append(problems, g.Validate(NewParser()))
+		}
 	}
 	return errors.Join(problems...)
 }
