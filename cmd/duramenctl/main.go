@@ -16,6 +16,7 @@ import (
 	"github.com/duramendb/duramen/cmd/duramenctl/cli"
 	"github.com/duramendb/duramen/cmd/duramenctl/cluster"
 	"github.com/duramendb/duramen/cmd/duramenctl/compaction"
+	"github.com/duramendb/duramen/cmd/duramenctl/compare"
 	"github.com/duramendb/duramen/cmd/duramenctl/completion"
 	"github.com/duramendb/duramen/cmd/duramenctl/contexts"
 	"github.com/duramendb/duramen/cmd/duramenctl/load"
@@ -58,6 +59,7 @@ func root() cli.Command {
 			token.Command(),
 			blocks.Command(),
 			vmimport.Command(),
+			compare.Command(),
 			manifest.Command(),
 			repair.Command(),
 			repair.QuarantineCommand(),

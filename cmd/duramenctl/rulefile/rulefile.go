@@ -141,6 +141,9 @@ func (r Reader) Parse(name string, content []byte) (File, error) {
 			problems = append(problems, r.addObject(&file, d.object))
 			continue
 		}
+		if r.Foreign && d.plain.Groups == nil {
+			problems = append(problems, errors.New(` not a rule file: the list "groups" is missing`))
+		}
 		file.plain = true
 		namespace := cmp.Or(d.plain.Namespace, strings.TrimSuffix(filepath.Base(name), filepath.Ext(name)))
 		problems = append(problems, r.addGroups(&file, namespace, d.plain.Groups, nil))

@@ -15,11 +15,11 @@ type Server struct {
 // RegisterFlags registers the connection flags, -tenant and -format on f.
 func (s *Server) RegisterFlags(f *flag.FlagSet) {
 	s.Server.RegisterFlags(f)
-	s.registerFormat(f)
+	s.RegisterFormat(f)
 }
 
 // RegisterWithoutTenant is like RegisterFlags, but omits -tenant.
 func (s *Server) RegisterWithoutTenant(f *flag.FlagSet) {
 	s.RegisterDefaultURL(f)
-	s.registerFormat(f)
+	s.RegisterFormat(f)
 }

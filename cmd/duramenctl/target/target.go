@@ -44,11 +44,11 @@ type Flags struct {
 // RegisterFlags registers -bucket, -config and -format on f.
 func (s *Flags) RegisterFlags(f *flag.FlagSet) {
 	s.RegisterBucket(f)
-	s.registerFormat(f)
+	s.RegisterFormat(f)
 }
 
-// registerFormat registers -format on f.
-func (o *Output) registerFormat(f *flag.FlagSet) {
+// RegisterFormat registers -format on f.
+func (o *Output) RegisterFormat(f *flag.FlagSet) {
 	f.Func("format", "Output `format`: table (default) or json.", func(text string) error {
 		if text != "table" && text != "json" {
 			return fmt.Errorf("unknown format %q: must be table or json", text)
