@@ -41,6 +41,8 @@ type metadata struct {
 type claim struct {
 	Metadata metadata
 	Spec     struct {
+		StorageClassName string
+
 		Resources struct {
 			Requests struct{ Storage resource.Quantity }
 		}
@@ -68,17 +70,18 @@ type pod struct {
 	Metadata metadata
 	Spec     podSpec
 	Status   struct {
-		Phase, PodIP      string
-		Conditions        []condition
-		ContainerStatuses []containerStatus
+		Phase, PodIP string
+		Conditions   []condition
+
+		ContainerStatuses, InitContainerStatuses []containerStatus
 	}
 }
 
 type condition struct{ Type, Status string }
 
 type containerStatus struct {
-	Name    string
-	Started bool
+	Name           string
+	Started, Ready bool
 }
 
 // object is the JSON form of a request body.
@@ -111,14 +114,31 @@ func (s podSpec) requiresTokens() bool {
 	return false
 }
 
+// ready reports whether the server passes its readiness probe.
 func (p *pod) ready() bool {
-	return slices.Contains(p.Status.Conditions, condition{"Ready", "True"})
+	return slices.Contains(p.Status.Conditions, condition{"Ready", "True"}) || p.unreadySidecar() != ""
+}
+
+// unreadySidecar returns the name of a container that is not ready although the server is, or "".
+func (p *pod) unreadySidecar() string {
+	all := slices.Concat(p.Status.ContainerStatuses, p.Status.InitContainerStatuses)
+	if at := slices.IndexFunc(all, func(c containerStatus) bool { return !c.Ready }); at >= 0 && p.server().Ready {
+		return all[at].Name
+	}
+	return ""
+}
+
+func (p *pod) server() containerStatus {
+	for _, c := range p.Status.ContainerStatuses {
+		if c.Name == "duramen" {
+			return c
+		}
+	}
+	return containerStatus{}
 }
 
 // running reports whether the server process runs.
-func (p *pod) running() bool {
-	return slices.Contains(p.Status.ContainerStatuses, containerStatus{"duramen", true})
-}
+func (p *pod) running() bool { return p.server().Started }
 
 // installation holds the StatefulSets and the server pods of a release, sorted by name. It omits pods
 // that are terminating or have ended.
@@ -155,10 +175,19 @@ func (r *rollout) installation(ctx context.Context) (*installation, error) {
 	if err != nil {
 		return nil, err
 	}
+	sets = slices.DeleteFunc(sets, func(s statefulSet) bool { return !r.owns(s.Metadata) })
 	pods, err := list[pod](ctx, r, "pods")
+	pods = slices.DeleteFunc(pods, func(p pod) bool { return !r.owns(p.Metadata) })
 	return &installation{sets, slices.DeleteFunc(pods, func(p pod) bool {
 		return p.Metadata.DeletionTimestamp != "" || p.Status.Phase == "Failed" || p.Status.Phase == "Succeeded"
 	})}, err
+}
+
+// owns returns false for an object of another alias of the chart in the same release. The objects of
+// release 0.2.0 lack the label.
+func (r *rollout) owns(m metadata) bool {
+	chart, ok := m.Labels["duramen/chart"]
+	return !ok || chart == r.chart
 }
 
 // list returns the objects of one kind that belong to the servers of the release.

@@ -51,7 +51,8 @@ func (r *rollout) prepare(ctx context.Context, env cli.Env, args []string) error
 	if err != nil {
 		return err
 	}
-	if err := errors.Join(checkWanted(in, wanted), r.checkRelease(ctx, in), r.checkTokens(in)); err != nil {
+	err = errors.Join(checkWanted(in, wanted), r.checkImmutable(in), r.checkRelease(ctx, in), r.checkTokens(in))
+	if err != nil {
 		return cli.CheckFailed(err)
 	}
 	keys, err := r.readKeys(ctx)
@@ -114,6 +115,24 @@ func (r *rollout) checkTokens(in *installation) error {
 	return nil
 }
 
+// checkImmutable returns an error if the new manifests change a selector or a storage class. Kubernetes
+// would reject the StatefulSets only after the Services have changed, which could leave them without pods.
+func (r *rollout) checkImmutable(in *installation) error {
+	for _, set := range in.sets {
+		if name := set.Metadata.Labels["app.kubernetes.io/name"]; r.name != "" && name != r.name {
+			return fmt.Errorf("the selector of StatefulSet %s cannot change; set nameOverride to %q",
+				set.Metadata.Name, name)
+		}
+		for _, c := range set.Spec.VolumeClaimTemplates {
+			if r.storageClass != nil && c.Spec.StorageClassName != *r.storageClass {
+				return fmt.Errorf("the storage class of StatefulSet %s cannot change from %q to %q; check "+
+					"storageClass and global.storageClass", set.Metadata.Name, c.Spec.StorageClassName, *r.storageClass)
+			}
+		}
+	}
+	return nil
+}
+
 // checkWanted returns an error if the wanted state removes ingesters that scaleDown cannot remove.
 func checkWanted(in *installation, wanted map[string]wantedSet) error {
 	if len(wanted) == 0 {
@@ -124,7 +143,7 @@ func checkWanted(in *installation, wanted map[string]wantedSet) error {
 		exists[set.Metadata.Name] = true
 		if _, ok := wanted[set.Metadata.Name]; !ok && set.Metadata.hasIngester() {
 			return fmt.Errorf("the change would delete StatefulSet %s, whose ingesters may hold samples that are "+
-				"not in the bucket; the shape and the zone names of an installation cannot change; "+
+				"not in the bucket; the shape, the name and the zone names of an installation cannot change; "+
 				"if none of its pods has ever been ready, delete the StatefulSet and try again", set.Metadata.Name)
 		}
 	}

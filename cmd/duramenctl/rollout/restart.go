@@ -78,6 +78,8 @@ func (r *rollout) nextBatch(ctx context.Context) ([]*pod, error) {
 				down = append(down, p)
 			case err != nil:
 				pending = err
+			case !outdated && p.unreadySidecar() != "": // The Services do not route to this pod.
+				pending = fmt.Errorf("container %s of pod %s is not ready", p.unreadySidecar(), p.Metadata.Name)
 			case outdated && set.Metadata.hasIngester() && (zone == "" || zone == set.Metadata.Name):
 				zone, batch = set.Metadata.Name, append(batch, p)
 			case outdated && !set.Metadata.hasIngester() && len(batch) == first:

@@ -34,6 +34,8 @@ type rollout struct {
 	proxyURL, namespace, release, keySecrets string
 	timeout                                  time.Duration
 	withoutTokens                            bool
+	chart, name                              string
+	storageClass                             *string // nil if the class is not checked
 
 	api     cli.Server
 	members http.RoundTripper
@@ -64,6 +66,13 @@ but not its pods. The manifest that you apply next must then set the number of r
 				r.registerFlags(f)
 				f.BoolVar(&r.withoutTokens, "expect-no-tokens", false,
 					"Fail if the installation requires tokens. Set it if the new manifests do not.")
+				f.StringVar(&r.name, "expect-name", "",
+					"Fail if the installation has another value of the label app.kubernetes.io/name.")
+				f.Func("expect-storage-class", "Fail if a claim template has another storage `class`.",
+					func(class string) error {
+						r.storageClass = &class
+						return nil
+					})
 			},
 			Run: r.prepare,
 		}, {
@@ -85,6 +94,7 @@ func (r *rollout) registerFlags(f *flag.FlagSet) {
 		"URL of \"kubectl proxy\". If empty, the command must run in a pod, and uses its service account.")
 	f.StringVar(&r.namespace, "namespace", "duramen", "Namespace of the installation.")
 	f.StringVar(&r.release, "release", "duramen", "Value of the label app.kubernetes.io/instance.")
+	f.StringVar(&r.chart, "chart", "duramen", "Value of the label duramen/chart, which is the alias of a subchart.")
 	f.StringVar(&r.keySecrets, "key-secrets", "duramen-key",
 		"Comma-separated names of the Secrets with the cluster keys, in the order in which the pods\nuse them. "+
 			"Empty for a single node.")

@@ -59,7 +59,7 @@ func newFixture() *fixture {
 				ingesterLabel: set.Metadata.Labels[ingesterLabel], "controller-revision-hash": "old",
 			}}}
 			p.Status.Conditions = []condition{{"Ready", "True"}}
-			p.Status.ContainerStatuses = []containerStatus{{"duramen", true}}
+			p.Status.ContainerStatuses = []containerStatus{{Name: "duramen", Started: true}}
 			f.pods = append(f.pods, p)
 			f.health.Members = append(f.health.Members, member{Member: p.Metadata.Name, State: ring.Active})
 		}
@@ -81,6 +81,11 @@ func (f *fixture) unready(name string) { f.pod(name).Status.Conditions = nil }
 func (f *fixture) crash(name string) {
 	f.unready(name)
 	f.pod(name).Status.ContainerStatuses = nil
+}
+
+func (f *fixture) crashSidecar(name string) {
+	f.unready(name)
+	f.pod(name).Status.ContainerStatuses = []containerStatus{{"duramen", true, true}, {Name: "proxy"}}
 }
 
 func (f *fixture) leave(name string) {
@@ -153,6 +158,25 @@ func TestNextBatch(t *testing.T) {
 		{
 			name: "interrupted run", batch: []string{"b-1", "ruler-1"},
 			state: func(f *fixture) { f.update("a", "b-0", "ruler-0") },
+		},
+		{
+			name: "a change may repair a sidecar", batch: []string{"a-0", "a-1", "ruler-0"},
+			state: func(f *fixture) { f.crashSidecar("b-0") },
+		},
+		{
+			name: "a failing sidecar does not spread", waits: "container proxy of pod a-0",
+			state: func(f *fixture) {
+				f.update("a")
+				f.crashSidecar("a-0")
+			},
+		},
+		{
+			name: "another alias", batch: []string{"b-0", "b-1", "ruler-0"},
+			state: func(f *fixture) {
+				f.sets[0].Metadata.Labels["duramen/chart"] = "other"
+				f.pod("a-0").Metadata.Labels["duramen/chart"] = "other"
+				f.leave("a-0")
+			},
 		},
 		{name: "complete", state: func(f *fixture) { f.update("") }},
 		{name: "no spare zone", state: func(f *fixture) { f.health.SpareZones = 0 }, waits: "summary"},
@@ -414,4 +438,19 @@ func TestPrepareKeepsAuthentication(t *testing.T) {
 		require.NoError(t, prepare(f, false), name)
 		require.ErrorContains(t, prepare(f, true), "would disable authentication", name)
 	}
+}
+
+func TestPrepareRejectsChangeOfImmutableFields(t *testing.T) {
+	f := newFixture()
+	f.sets = f.sets[:1]
+	f.sets[0].Metadata.Labels["app.kubernetes.io/name"] = "duramen"
+	f.sets[0].Spec.VolumeClaimTemplates = []claim{{}}
+	prepare := func(name, class string) error {
+		r := f.connect(t)
+		r.name, r.storageClass = name, &class
+		return r.prepare(t.Context(), cli.Env{Stdout: io.Discard}, nil)
+	}
+	require.NoError(t, prepare("duramen", ""))
+	require.ErrorContains(t, prepare("metrics", ""), `set nameOverride to "duramen"`)
+	require.ErrorContains(t, prepare("duramen", "fast"), `cannot change from "" to "fast"`)
 }
