@@ -4,13 +4,37 @@
 # The shape of an installation cannot change.
 shape: single
 
+# These three values cannot change after the installation.
+# Replaces "duramen", or the alias of a subchart, in object names and in the label app.kubernetes.io/name.
+nameOverride: ""
+# Replaces the whole prefix of the object names.
+fullnameOverride: ""
+# An existing namespace for the objects. Defaults to the namespace of the release.
+namespaceOverride: ""
+
+# Added to all objects and pods, but not to selectors and volume claims. A change restarts the pods.
+commonLabels: {}
+commonAnnotations: {}
+
+# Values that a parent chart shares with its subcharts. Other keys are ignored.
+#   imageRegistry     replaces image.registry
+#   imagePullSecrets  is added to imagePullSecrets
+#   storageClass      applies if storageClass is empty, and so does defaultStorageClass
+global: {}
+
 image:
+  # If set, it replaces a registry at the start of "repository".
+  registry: ""
   repository: duramen
   # Defaults to the version of the chart.
   tag: ""
+  # Such as sha256:…. It takes precedence over the tag.
+  digest: ""
   pullPolicy: IfNotPresent
-  # Names of Secrets.
+  # The same as imagePullSecrets.
   pullSecrets: []
+# Names of Secrets, or objects with a name.
+imagePullSecrets: []
 
 # The "bucket" section of the configuration file, such as:
 #   backend: s3
@@ -53,7 +77,7 @@ auth:
   # Secret whose entries become files in /etc/duramen/auth-files, such as the client secret of an issuer.
   # Without existingSecret, it also holds monitor-token and test-token.
   filesSecret: ""
-  # Allows ingress and httpRoute without tokens. Also allows the removal of all credentials.
+  # Allows ingress, httpRoute and external Services without tokens. Also allows the removal of all credentials.
   # Set it only if a proxy authenticates all clients.
   exposeWithoutTokens: false
 
@@ -83,7 +107,8 @@ server:
     requests: {cpu: 250m, memory: 1Gi}
     limits: {memory: 2Gi}
 
-# The pods of the shape "roles". Each section, and "server", also accepts nodeSelector and tolerations.
+# The pods of the shape "roles". Each section, and "server", also accepts podLabels, podAnnotations,
+# nodeSelector, tolerations, affinity, topologySpreadConstraints, priorityClassName, initContainers and extraContainers.
 distributor:
   replicas: 2
   autoscaling: {enabled: false, maxReplicas: 10, cpuUtilization: 70}
@@ -125,18 +150,58 @@ ruler:
 # Storage class of all volumes. It cannot change. If empty, the default class is used.
 storageClass: ""
 
+# The service account of the server, backup and test pods. It needs no RBAC permissions.
 serviceAccount:
+  # Set it to false to use an existing service account.
+  create: true
+  # Defaults to the prefix of the object names, or to "default" if create is false.
+  name: ""
+  labels: {}
   # For workload identity, such as eks.amazonaws.com/role-arn.
   annotations: {}
+  # Mounts the Kubernetes API token, for example for a sidecar.
+  automount: false
+
+rbac:
+  # Creates the Role and the RoleBinding of the hooks. If false, set rollout.existingServiceAccount.
+  create: true
+
+# The four Services for clients. The section also accepts loadBalancerClass, loadBalancerSourceRanges,
+# externalTrafficPolicy, internalTrafficPolicy, trafficDistribution, sessionAffinity, ipFamilyPolicy and ipFamilies.
+service:
+  # NodePort and LoadBalancer require tokens.
+  type: ClusterIP
+  port: 9009
+  labels: {}
+  annotations: {}
+  # Settings of one Service: all of the above except for port, and also nodePort, clusterIP and loadBalancerIP.
+  write: {}
+  read: {}
+  ruler: {}
+  compactor: {}
+
+# These values apply to all pods, including hooks, tests and backups.
+nodeSelector: {}
+tolerations: []
+priorityClassName: ""
+# podAffinity and podAntiAffinity apply only to server pods. Ingesters of different zones never share a node.
+affinity: {}
+# User and group ID of the pods. Set it to false on OpenShift, which assigns the IDs.
+runAsUser: 65532
+# Each field replaces the chart's default for that field. The defaults meet the "restricted" Pod Security Standard.
+podSecurityContext: {}
+# Applies to the chart's own containers. The name securityContext is also accepted.
+containerSecurityContext: {}
 
 # These values apply to all server pods.
 podLabels: {}
 podAnnotations: {}
-nodeSelector: {}
-tolerations: []
-priorityClassName: ""
-# User and group ID of the pods. Set it to null on OpenShift, which assigns the IDs.
-runAsUser: 65532
+# A constraint without labelSelector selects the pods of the same role. By default, pods without an ingester prefer
+# different zones and nodes. To place ingesters in availability zones, use "zones" instead.
+topologySpreadConstraints: []
+# These containers are added unchanged, so they need their own securityContext.
+initContainers: []
+extraContainers: []
 extraEnv: []
 extraVolumes: []
 extraVolumeMounts: []
@@ -144,8 +209,18 @@ extraVolumeMounts: []
 rollout:
   # Maximum time that the hooks wait for each step, such as the restart of one zone.
   timeout: 30m
-  # Annotations of the hook and test pods, for example to disable a service mesh sidecar.
+  # Labels and annotations of the hook, test and backup pods, for example to disable a service mesh sidecar.
+  podLabels: {}
   podAnnotations: {}
+  # Resources of each hook and test container.
+  resources:
+    requests: {cpu: 10m, memory: 64Mi}
+    limits: {memory: 256Mi}
+  # Service account of the hooks. If empty, the chart creates one for the duration of each change.
+  existingServiceAccount: ""
+  # Validates the configuration before any object changes. Disable it if the configuration needs a Secret that the
+  # same change creates, or a file that an init container writes.
+  checkConfig: true
 
 # A CronJob that copies the bucket. See docs/how-to/backup-and-restore.md.
 backup:
@@ -176,6 +251,7 @@ networkPolicy:
 ingress:
   enabled: false
   className: ""
+  labels: {}
   annotations: {}
   host: ""
   # Secret with the TLS certificate.
@@ -184,6 +260,8 @@ ingress:
 # The equivalent of the Ingress for the Gateway API. It also routes OTLP over gRPC.
 httpRoute:
   enabled: false
+  labels: {}
+  annotations: {}
   parentRefs: []
   hostnames: []
 

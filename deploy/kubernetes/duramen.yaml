@@ -6,12 +6,14 @@ metadata:
   name: duramen
   namespace: "duramen"
   labels:
+    app.kubernetes.io/instance: duramen
     app.kubernetes.io/name: duramen
-    app.kubernetes.io/instance: "duramen"
+    app.kubernetes.io/version: 0.3.0-dev
+    duramen/chart: duramen
 spec:
   podSelector:
     matchLabels:
-      app.kubernetes.io/name: duramen
+      app.kubernetes.io/name: "duramen"
       app.kubernetes.io/instance: "duramen"
       duramen/server: "true"
   policyTypes: [Ingress]
@@ -19,7 +21,7 @@ spec:
     - from:
         - podSelector:
             matchLabels:
-              app.kubernetes.io/name: duramen
+              app.kubernetes.io/name: "duramen"
               app.kubernetes.io/instance: "duramen"
     - ports: [{port: 9009}]
 ---
@@ -29,13 +31,15 @@ metadata:
   name: duramen-distributor
   namespace: "duramen"
   labels:
+    app.kubernetes.io/instance: duramen
     app.kubernetes.io/name: duramen
-    app.kubernetes.io/instance: "duramen"
+    app.kubernetes.io/version: 0.3.0-dev
+    duramen/chart: duramen
 spec:
   maxUnavailable: 1
   selector:
     matchLabels:
-      app.kubernetes.io/name: duramen
+      app.kubernetes.io/name: "duramen"
       app.kubernetes.io/instance: "duramen"
       duramen/server: "true"
       app.kubernetes.io/component: distributor
@@ -46,13 +50,15 @@ metadata:
   name: duramen-ingester
   namespace: "duramen"
   labels:
+    app.kubernetes.io/instance: duramen
     app.kubernetes.io/name: duramen
-    app.kubernetes.io/instance: "duramen"
+    app.kubernetes.io/version: 0.3.0-dev
+    duramen/chart: duramen
 spec:
   maxUnavailable: 1
   selector:
     matchLabels:
-      app.kubernetes.io/name: duramen
+      app.kubernetes.io/name: "duramen"
       app.kubernetes.io/instance: "duramen"
       duramen/server: "true"
       app.kubernetes.io/component: ingester
@@ -63,13 +69,15 @@ metadata:
   name: duramen-querier
   namespace: "duramen"
   labels:
+    app.kubernetes.io/instance: duramen
     app.kubernetes.io/name: duramen
-    app.kubernetes.io/instance: "duramen"
+    app.kubernetes.io/version: 0.3.0-dev
+    duramen/chart: duramen
 spec:
   maxUnavailable: 1
   selector:
     matchLabels:
-      app.kubernetes.io/name: duramen
+      app.kubernetes.io/name: "duramen"
       app.kubernetes.io/instance: "duramen"
       duramen/server: "true"
       app.kubernetes.io/component: querier
@@ -80,13 +88,15 @@ metadata:
   name: duramen-store-gateway
   namespace: "duramen"
   labels:
+    app.kubernetes.io/instance: duramen
     app.kubernetes.io/name: duramen
-    app.kubernetes.io/instance: "duramen"
+    app.kubernetes.io/version: 0.3.0-dev
+    duramen/chart: duramen
 spec:
   maxUnavailable: 1
   selector:
     matchLabels:
-      app.kubernetes.io/name: duramen
+      app.kubernetes.io/name: "duramen"
       app.kubernetes.io/instance: "duramen"
       duramen/server: "true"
       app.kubernetes.io/component: store-gateway
@@ -97,13 +107,15 @@ metadata:
   name: duramen-ruler
   namespace: "duramen"
   labels:
+    app.kubernetes.io/instance: duramen
     app.kubernetes.io/name: duramen
-    app.kubernetes.io/instance: "duramen"
+    app.kubernetes.io/version: 0.3.0-dev
+    duramen/chart: duramen
 spec:
   maxUnavailable: 1
   selector:
     matchLabels:
-      app.kubernetes.io/name: duramen
+      app.kubernetes.io/name: "duramen"
       app.kubernetes.io/instance: "duramen"
       duramen/server: "true"
       app.kubernetes.io/component: ruler
@@ -114,8 +126,10 @@ metadata:
   name: duramen
   namespace: "duramen"
   labels:
+    app.kubernetes.io/instance: duramen
     app.kubernetes.io/name: duramen
-    app.kubernetes.io/instance: "duramen"
+    app.kubernetes.io/version: 0.3.0-dev
+    duramen/chart: duramen
 automountServiceAccountToken: false
 ---
 apiVersion: v1
@@ -124,8 +138,10 @@ metadata:
   name: duramen-overrides
   namespace: "duramen"
   labels:
+    app.kubernetes.io/instance: duramen
     app.kubernetes.io/name: duramen
-    app.kubernetes.io/instance: "duramen"
+    app.kubernetes.io/version: 0.3.0-dev
+    duramen/chart: duramen
 data:
   overrides.yaml: |
     overrides: {}
@@ -136,16 +152,21 @@ metadata:
   name: duramen-compactor
   namespace: "duramen"
   labels:
+    app.kubernetes.io/instance: duramen
     app.kubernetes.io/name: duramen
-    app.kubernetes.io/instance: "duramen"
+    app.kubernetes.io/version: 0.3.0-dev
+    duramen/chart: duramen
 spec:
+  type: ClusterIP
   selector:
-    app.kubernetes.io/name: duramen
+    app.kubernetes.io/name: "duramen"
     app.kubernetes.io/instance: "duramen"
     duramen/server: "true"
     app.kubernetes.io/component: compactor
   ports:
-    - {name: http, port: 9009, targetPort: http}
+    - name: http
+      port: 9009
+      targetPort: http
 ---
 apiVersion: v1
 kind: Service
@@ -153,16 +174,21 @@ metadata:
   name: duramen-read
   namespace: "duramen"
   labels:
+    app.kubernetes.io/instance: duramen
     app.kubernetes.io/name: duramen
-    app.kubernetes.io/instance: "duramen"
+    app.kubernetes.io/version: 0.3.0-dev
+    duramen/chart: duramen
 spec:
+  type: ClusterIP
   selector:
-    app.kubernetes.io/name: duramen
+    app.kubernetes.io/name: "duramen"
     app.kubernetes.io/instance: "duramen"
     duramen/server: "true"
     app.kubernetes.io/component: querier
   ports:
-    - {name: http, port: 9009, targetPort: http}
+    - name: http
+      port: 9009
+      targetPort: http
 ---
 apiVersion: v1
 kind: Service
@@ -170,16 +196,21 @@ metadata:
   name: duramen-ruler
   namespace: "duramen"
   labels:
+    app.kubernetes.io/instance: duramen
     app.kubernetes.io/name: duramen
-    app.kubernetes.io/instance: "duramen"
+    app.kubernetes.io/version: 0.3.0-dev
+    duramen/chart: duramen
 spec:
+  type: ClusterIP
   selector:
-    app.kubernetes.io/name: duramen
+    app.kubernetes.io/name: "duramen"
     app.kubernetes.io/instance: "duramen"
     duramen/server: "true"
     app.kubernetes.io/component: ruler
   ports:
-    - {name: http, port: 9009, targetPort: http}
+    - name: http
+      port: 9009
+      targetPort: http
 ---
 apiVersion: v1
 kind: Service
@@ -187,16 +218,21 @@ metadata:
   name: duramen-write
   namespace: "duramen"
   labels:
+    app.kubernetes.io/instance: duramen
     app.kubernetes.io/name: duramen
-    app.kubernetes.io/instance: "duramen"
+    app.kubernetes.io/version: 0.3.0-dev
+    duramen/chart: duramen
 spec:
+  type: ClusterIP
   selector:
-    app.kubernetes.io/name: duramen
+    app.kubernetes.io/name: "duramen"
     app.kubernetes.io/instance: "duramen"
     duramen/server: "true"
     app.kubernetes.io/component: distributor
   ports:
-    - {name: http, port: 9009, targetPort: http}
+    - name: http
+      port: 9009
+      targetPort: http
     # The HTTP port also serves gRPC. Proxies need a separate port to choose the protocol.
     - {name: grpc-otlp, port: 4317, targetPort: http, appProtocol: kubernetes.io/h2c}
 ---
@@ -208,13 +244,15 @@ metadata:
   name: duramen-members
   namespace: "duramen"
   labels:
+    app.kubernetes.io/instance: duramen
     app.kubernetes.io/name: duramen
-    app.kubernetes.io/instance: "duramen"
+    app.kubernetes.io/version: 0.3.0-dev
+    duramen/chart: duramen
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
   selector:
-    app.kubernetes.io/name: duramen
+    app.kubernetes.io/name: "duramen"
     app.kubernetes.io/instance: "duramen"
     duramen/server: "true"
   ports:
@@ -228,15 +266,17 @@ metadata:
   name: duramen-distributor
   namespace: "duramen"
   labels:
-    app.kubernetes.io/name: duramen
-    app.kubernetes.io/instance: "duramen"
-    duramen/server: "true"
     app.kubernetes.io/component: distributor
+    app.kubernetes.io/instance: duramen
+    app.kubernetes.io/name: duramen
+    app.kubernetes.io/version: 0.3.0-dev
+    duramen/chart: duramen
+    duramen/server: "true"
 spec:
   replicas: 2
   selector:
     matchLabels:
-      app.kubernetes.io/name: duramen
+      app.kubernetes.io/name: "duramen"
       app.kubernetes.io/instance: "duramen"
       duramen/server: "true"
       app.kubernetes.io/component: distributor
@@ -245,42 +285,48 @@ spec:
   template:
     metadata:
       labels:
-        app.kubernetes.io/name: duramen
-        app.kubernetes.io/instance: "duramen"
-        duramen/server: "true"
         app.kubernetes.io/component: distributor
+        app.kubernetes.io/instance: duramen
+        app.kubernetes.io/name: duramen
+        duramen/chart: duramen
+        duramen/server: "true"
       annotations:
         duramen/config: |
           bucket:
             backend: s3
           server:
             shutdown_delay: 5s
+        kubectl.kubernetes.io/default-container: duramen
     spec:
-      serviceAccountName: duramen
+      serviceAccountName: "duramen"
+      automountServiceAccountToken: false
       enableServiceLinks: false # The injected DURAMEN_* variables would be read as settings.
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 65532
-        runAsGroup: 65532
         fsGroup: 65532
         fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: {type: RuntimeDefault}
+        runAsGroup: 65532
+        runAsNonRoot: true
+        runAsUser: 65532
+        seccompProfile:
+          type: RuntimeDefault
       terminationGracePeriodSeconds: 150
       topologySpreadConstraints:
-        - topologyKey: topology.kubernetes.io/zone
-          maxSkew: 1
-          whenUnsatisfiable: ScheduleAnyway
-          labelSelector:
+        - labelSelector:
             matchLabels:
-              app.kubernetes.io/instance: "duramen"
               app.kubernetes.io/component: distributor
-        - topologyKey: kubernetes.io/hostname
+              app.kubernetes.io/instance: duramen
+              app.kubernetes.io/name: duramen
           maxSkew: 1
+          topologyKey: topology.kubernetes.io/zone
           whenUnsatisfiable: ScheduleAnyway
-          labelSelector:
+        - labelSelector:
             matchLabels:
-              app.kubernetes.io/instance: "duramen"
               app.kubernetes.io/component: distributor
+              app.kubernetes.io/instance: duramen
+              app.kubernetes.io/name: duramen
+          maxSkew: 1
+          topologyKey: kubernetes.io/hostname
+          whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: duramen
           image: "duramen:0.3.0-dev"
@@ -288,8 +334,10 @@ spec:
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
             allowPrivilegeEscalation: false
+            capabilities:
+              drop:
+              - ALL
             readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
           args:
             - -target=distributor
             - -config.file=/etc/duramen/config/duramen.yaml
@@ -349,16 +397,18 @@ metadata:
   name: duramen-querier-a
   namespace: "duramen"
   labels:
-    app.kubernetes.io/name: duramen
-    app.kubernetes.io/instance: "duramen"
-    duramen/server: "true"
     app.kubernetes.io/component: querier
-    duramen/zone: "a"
+    app.kubernetes.io/instance: duramen
+    app.kubernetes.io/name: duramen
+    app.kubernetes.io/version: 0.3.0-dev
+    duramen/chart: duramen
+    duramen/server: "true"
+    duramen/zone: a
 spec:
   replicas: 1
   selector:
     matchLabels:
-      app.kubernetes.io/name: duramen
+      app.kubernetes.io/name: "duramen"
       app.kubernetes.io/instance: "duramen"
       duramen/server: "true"
       app.kubernetes.io/component: querier
@@ -368,43 +418,49 @@ spec:
   template:
     metadata:
       labels:
-        app.kubernetes.io/name: duramen
-        app.kubernetes.io/instance: "duramen"
-        duramen/server: "true"
         app.kubernetes.io/component: querier
-        duramen/zone: "a"
+        app.kubernetes.io/instance: duramen
+        app.kubernetes.io/name: duramen
+        duramen/chart: duramen
+        duramen/server: "true"
+        duramen/zone: a
       annotations:
         duramen/config: |
           bucket:
             backend: s3
           server:
             shutdown_delay: 5s
+        kubectl.kubernetes.io/default-container: duramen
     spec:
-      serviceAccountName: duramen
+      serviceAccountName: "duramen"
+      automountServiceAccountToken: false
       enableServiceLinks: false # The injected DURAMEN_* variables would be read as settings.
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 65532
-        runAsGroup: 65532
         fsGroup: 65532
         fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: {type: RuntimeDefault}
+        runAsGroup: 65532
+        runAsNonRoot: true
+        runAsUser: 65532
+        seccompProfile:
+          type: RuntimeDefault
       terminationGracePeriodSeconds: 150
       topologySpreadConstraints:
-        - topologyKey: topology.kubernetes.io/zone
-          maxSkew: 1
-          whenUnsatisfiable: ScheduleAnyway
-          labelSelector:
+        - labelSelector:
             matchLabels:
-              app.kubernetes.io/instance: "duramen"
               app.kubernetes.io/component: querier
-        - topologyKey: kubernetes.io/hostname
+              app.kubernetes.io/instance: duramen
+              app.kubernetes.io/name: duramen
           maxSkew: 1
+          topologyKey: topology.kubernetes.io/zone
           whenUnsatisfiable: ScheduleAnyway
-          labelSelector:
+        - labelSelector:
             matchLabels:
-              app.kubernetes.io/instance: "duramen"
               app.kubernetes.io/component: querier
+              app.kubernetes.io/instance: duramen
+              app.kubernetes.io/name: duramen
+          maxSkew: 1
+          topologyKey: kubernetes.io/hostname
+          whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: duramen
           image: "duramen:0.3.0-dev"
@@ -412,8 +468,10 @@ spec:
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
             allowPrivilegeEscalation: false
+            capabilities:
+              drop:
+              - ALL
             readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
           args:
             - -target=querier
             - -config.file=/etc/duramen/config/duramen.yaml
@@ -474,16 +532,18 @@ metadata:
   name: duramen-querier-b
   namespace: "duramen"
   labels:
-    app.kubernetes.io/name: duramen
-    app.kubernetes.io/instance: "duramen"
-    duramen/server: "true"
     app.kubernetes.io/component: querier
-    duramen/zone: "b"
+    app.kubernetes.io/instance: duramen
+    app.kubernetes.io/name: duramen
+    app.kubernetes.io/version: 0.3.0-dev
+    duramen/chart: duramen
+    duramen/server: "true"
+    duramen/zone: b
 spec:
   replicas: 1
   selector:
     matchLabels:
-      app.kubernetes.io/name: duramen
+      app.kubernetes.io/name: "duramen"
       app.kubernetes.io/instance: "duramen"
       duramen/server: "true"
       app.kubernetes.io/component: querier
@@ -493,43 +553,49 @@ spec:
   template:
     metadata:
       labels:
-        app.kubernetes.io/name: duramen
-        app.kubernetes.io/instance: "duramen"
-        duramen/server: "true"
         app.kubernetes.io/component: querier
-        duramen/zone: "b"
+        app.kubernetes.io/instance: duramen
+        app.kubernetes.io/name: duramen
+        duramen/chart: duramen
+        duramen/server: "true"
+        duramen/zone: b
       annotations:
         duramen/config: |
           bucket:
             backend: s3
           server:
             shutdown_delay: 5s
+        kubectl.kubernetes.io/default-container: duramen
     spec:
-      serviceAccountName: duramen
+      serviceAccountName: "duramen"
+      automountServiceAccountToken: false
       enableServiceLinks: false # The injected DURAMEN_* variables would be read as settings.
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 65532
-        runAsGroup: 65532
         fsGroup: 65532
         fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: {type: RuntimeDefault}
+        runAsGroup: 65532
+        runAsNonRoot: true
+        runAsUser: 65532
+        seccompProfile:
+          type: RuntimeDefault
       terminationGracePeriodSeconds: 150
       topologySpreadConstraints:
-        - topologyKey: topology.kubernetes.io/zone
-          maxSkew: 1
-          whenUnsatisfiable: ScheduleAnyway
-          labelSelector:
+        - labelSelector:
             matchLabels:
-              app.kubernetes.io/instance: "duramen"
               app.kubernetes.io/component: querier
-        - topologyKey: kubernetes.io/hostname
+              app.kubernetes.io/instance: duramen
+              app.kubernetes.io/name: duramen
           maxSkew: 1
+          topologyKey: topology.kubernetes.io/zone
           whenUnsatisfiable: ScheduleAnyway
-          labelSelector:
+        - labelSelector:
             matchLabels:
-              app.kubernetes.io/instance: "duramen"
               app.kubernetes.io/component: querier
+              app.kubernetes.io/instance: duramen
+              app.kubernetes.io/name: duramen
+          maxSkew: 1
+          topologyKey: kubernetes.io/hostname
+          whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: duramen
           image: "duramen:0.3.0-dev"
@@ -537,8 +603,10 @@ spec:
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
             allowPrivilegeEscalation: false
+            capabilities:
+              drop:
+              - ALL
             readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
           args:
             - -target=querier
             - -config.file=/etc/duramen/config/duramen.yaml
@@ -599,16 +667,18 @@ metadata:
   name: duramen-querier-c
   namespace: "duramen"
   labels:
-    app.kubernetes.io/name: duramen
-    app.kubernetes.io/instance: "duramen"
-    duramen/server: "true"
     app.kubernetes.io/component: querier
-    duramen/zone: "c"
+    app.kubernetes.io/instance: duramen
+    app.kubernetes.io/name: duramen
+    app.kubernetes.io/version: 0.3.0-dev
+    duramen/chart: duramen
+    duramen/server: "true"
+    duramen/zone: c
 spec:
   replicas: 1
   selector:
     matchLabels:
-      app.kubernetes.io/name: duramen
+      app.kubernetes.io/name: "duramen"
       app.kubernetes.io/instance: "duramen"
       duramen/server: "true"
       app.kubernetes.io/component: querier
@@ -618,43 +688,49 @@ spec:
   template:
     metadata:
       labels:
-        app.kubernetes.io/name: duramen
-        app.kubernetes.io/instance: "duramen"
-        duramen/server: "true"
         app.kubernetes.io/component: querier
-        duramen/zone: "c"
+        app.kubernetes.io/instance: duramen
+        app.kubernetes.io/name: duramen
+        duramen/chart: duramen
+        duramen/server: "true"
+        duramen/zone: c
       annotations:
         duramen/config: |
           bucket:
             backend: s3
           server:
             shutdown_delay: 5s
+        kubectl.kubernetes.io/default-container: duramen
     spec:
-      serviceAccountName: duramen
+      serviceAccountName: "duramen"
+      automountServiceAccountToken: false
       enableServiceLinks: false # The injected DURAMEN_* variables would be read as settings.
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 65532
-        runAsGroup: 65532
         fsGroup: 65532
         fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: {type: RuntimeDefault}
+        runAsGroup: 65532
+        runAsNonRoot: true
+        runAsUser: 65532
+        seccompProfile:
+          type: RuntimeDefault
       terminationGracePeriodSeconds: 150
       topologySpreadConstraints:
-        - topologyKey: topology.kubernetes.io/zone
-          maxSkew: 1
-          whenUnsatisfiable: ScheduleAnyway
-          labelSelector:
+        - labelSelector:
             matchLabels:
-              app.kubernetes.io/instance: "duramen"
               app.kubernetes.io/component: querier
-        - topologyKey: kubernetes.io/hostname
+              app.kubernetes.io/instance: duramen
+              app.kubernetes.io/name: duramen
           maxSkew: 1
+          topologyKey: topology.kubernetes.io/zone
           whenUnsatisfiable: ScheduleAnyway
-          labelSelector:
+        - labelSelector:
             matchLabels:
-              app.kubernetes.io/instance: "duramen"
               app.kubernetes.io/component: querier
+              app.kubernetes.io/instance: duramen
+              app.kubernetes.io/name: duramen
+          maxSkew: 1
+          topologyKey: kubernetes.io/hostname
+          whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: duramen
           image: "duramen:0.3.0-dev"
@@ -662,8 +738,10 @@ spec:
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
             allowPrivilegeEscalation: false
+            capabilities:
+              drop:
+              - ALL
             readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
           args:
             - -target=querier
             - -config.file=/etc/duramen/config/duramen.yaml
@@ -724,15 +802,17 @@ metadata:
   name: duramen-compactor
   namespace: "duramen"
   labels:
-    app.kubernetes.io/name: duramen
-    app.kubernetes.io/instance: "duramen"
-    duramen/server: "true"
     app.kubernetes.io/component: compactor
+    app.kubernetes.io/instance: duramen
+    app.kubernetes.io/name: duramen
+    app.kubernetes.io/version: 0.3.0-dev
+    duramen/chart: duramen
+    duramen/server: "true"
 spec:
   replicas: 1
   selector:
     matchLabels:
-      app.kubernetes.io/name: duramen
+      app.kubernetes.io/name: "duramen"
       app.kubernetes.io/instance: "duramen"
       duramen/server: "true"
       app.kubernetes.io/component: compactor
@@ -749,42 +829,48 @@ spec:
   template:
     metadata:
       labels:
-        app.kubernetes.io/name: duramen
-        app.kubernetes.io/instance: "duramen"
-        duramen/server: "true"
         app.kubernetes.io/component: compactor
+        app.kubernetes.io/instance: duramen
+        app.kubernetes.io/name: duramen
+        duramen/chart: duramen
+        duramen/server: "true"
       annotations:
         duramen/config: |
           bucket:
             backend: s3
           server:
             shutdown_delay: 5s
+        kubectl.kubernetes.io/default-container: duramen
     spec:
-      serviceAccountName: duramen
+      serviceAccountName: "duramen"
+      automountServiceAccountToken: false
       enableServiceLinks: false # The injected DURAMEN_* variables would be read as settings.
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 65532
-        runAsGroup: 65532
         fsGroup: 65532
         fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: {type: RuntimeDefault}
+        runAsGroup: 65532
+        runAsNonRoot: true
+        runAsUser: 65532
+        seccompProfile:
+          type: RuntimeDefault
       terminationGracePeriodSeconds: 150
       topologySpreadConstraints:
-        - topologyKey: topology.kubernetes.io/zone
-          maxSkew: 1
-          whenUnsatisfiable: ScheduleAnyway
-          labelSelector:
+        - labelSelector:
             matchLabels:
-              app.kubernetes.io/instance: "duramen"
               app.kubernetes.io/component: compactor
-        - topologyKey: kubernetes.io/hostname
+              app.kubernetes.io/instance: duramen
+              app.kubernetes.io/name: duramen
           maxSkew: 1
+          topologyKey: topology.kubernetes.io/zone
           whenUnsatisfiable: ScheduleAnyway
-          labelSelector:
+        - labelSelector:
             matchLabels:
-              app.kubernetes.io/instance: "duramen"
               app.kubernetes.io/component: compactor
+              app.kubernetes.io/instance: duramen
+              app.kubernetes.io/name: duramen
+          maxSkew: 1
+          topologyKey: kubernetes.io/hostname
+          whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: duramen
           image: "duramen:0.3.0-dev"
@@ -792,8 +878,10 @@ spec:
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
             allowPrivilegeEscalation: false
+            capabilities:
+              drop:
+              - ALL
             readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
           args:
             - -target=compactor
             - -config.file=/etc/duramen/config/duramen.yaml
@@ -852,15 +940,17 @@ metadata:
   name: duramen-ruler
   namespace: "duramen"
   labels:
-    app.kubernetes.io/name: duramen
-    app.kubernetes.io/instance: "duramen"
-    duramen/server: "true"
     app.kubernetes.io/component: ruler
+    app.kubernetes.io/instance: duramen
+    app.kubernetes.io/name: duramen
+    app.kubernetes.io/version: 0.3.0-dev
+    duramen/chart: duramen
+    duramen/server: "true"
 spec:
   replicas: 2
   selector:
     matchLabels:
-      app.kubernetes.io/name: duramen
+      app.kubernetes.io/name: "duramen"
       app.kubernetes.io/instance: "duramen"
       duramen/server: "true"
       app.kubernetes.io/component: ruler
@@ -877,42 +967,48 @@ spec:
   template:
     metadata:
       labels:
-        app.kubernetes.io/name: duramen
-        app.kubernetes.io/instance: "duramen"
-        duramen/server: "true"
         app.kubernetes.io/component: ruler
+        app.kubernetes.io/instance: duramen
+        app.kubernetes.io/name: duramen
+        duramen/chart: duramen
+        duramen/server: "true"
       annotations:
         duramen/config: |
           bucket:
             backend: s3
           server:
             shutdown_delay: 5s
+        kubectl.kubernetes.io/default-container: duramen
     spec:
-      serviceAccountName: duramen
+      serviceAccountName: "duramen"
+      automountServiceAccountToken: false
       enableServiceLinks: false # The injected DURAMEN_* variables would be read as settings.
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 65532
-        runAsGroup: 65532
         fsGroup: 65532
         fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: {type: RuntimeDefault}
+        runAsGroup: 65532
+        runAsNonRoot: true
+        runAsUser: 65532
+        seccompProfile:
+          type: RuntimeDefault
       terminationGracePeriodSeconds: 150
       topologySpreadConstraints:
-        - topologyKey: topology.kubernetes.io/zone
-          maxSkew: 1
-          whenUnsatisfiable: ScheduleAnyway
-          labelSelector:
+        - labelSelector:
             matchLabels:
-              app.kubernetes.io/instance: "duramen"
               app.kubernetes.io/component: ruler
-        - topologyKey: kubernetes.io/hostname
+              app.kubernetes.io/instance: duramen
+              app.kubernetes.io/name: duramen
           maxSkew: 1
+          topologyKey: topology.kubernetes.io/zone
           whenUnsatisfiable: ScheduleAnyway
-          labelSelector:
+        - labelSelector:
             matchLabels:
-              app.kubernetes.io/instance: "duramen"
               app.kubernetes.io/component: ruler
+              app.kubernetes.io/instance: duramen
+              app.kubernetes.io/name: duramen
+          maxSkew: 1
+          topologyKey: kubernetes.io/hostname
+          whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: duramen
           image: "duramen:0.3.0-dev"
@@ -920,8 +1016,10 @@ spec:
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
             allowPrivilegeEscalation: false
+            capabilities:
+              drop:
+              - ALL
             readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
           args:
             - -target=ruler
             - -config.file=/etc/duramen/config/duramen.yaml
@@ -980,15 +1078,17 @@ metadata:
   name: duramen-store-gateway
   namespace: "duramen"
   labels:
-    app.kubernetes.io/name: duramen
-    app.kubernetes.io/instance: "duramen"
-    duramen/server: "true"
     app.kubernetes.io/component: store-gateway
+    app.kubernetes.io/instance: duramen
+    app.kubernetes.io/name: duramen
+    app.kubernetes.io/version: 0.3.0-dev
+    duramen/chart: duramen
+    duramen/server: "true"
 spec:
   replicas: 2
   selector:
     matchLabels:
-      app.kubernetes.io/name: duramen
+      app.kubernetes.io/name: "duramen"
       app.kubernetes.io/instance: "duramen"
       duramen/server: "true"
       app.kubernetes.io/component: store-gateway
@@ -1005,42 +1105,48 @@ spec:
   template:
     metadata:
       labels:
-        app.kubernetes.io/name: duramen
-        app.kubernetes.io/instance: "duramen"
-        duramen/server: "true"
         app.kubernetes.io/component: store-gateway
+        app.kubernetes.io/instance: duramen
+        app.kubernetes.io/name: duramen
+        duramen/chart: duramen
+        duramen/server: "true"
       annotations:
         duramen/config: |
           bucket:
             backend: s3
           server:
             shutdown_delay: 5s
+        kubectl.kubernetes.io/default-container: duramen
     spec:
-      serviceAccountName: duramen
+      serviceAccountName: "duramen"
+      automountServiceAccountToken: false
       enableServiceLinks: false # The injected DURAMEN_* variables would be read as settings.
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 65532
-        runAsGroup: 65532
         fsGroup: 65532
         fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: {type: RuntimeDefault}
+        runAsGroup: 65532
+        runAsNonRoot: true
+        runAsUser: 65532
+        seccompProfile:
+          type: RuntimeDefault
       terminationGracePeriodSeconds: 150
       topologySpreadConstraints:
-        - topologyKey: topology.kubernetes.io/zone
-          maxSkew: 1
-          whenUnsatisfiable: ScheduleAnyway
-          labelSelector:
+        - labelSelector:
             matchLabels:
-              app.kubernetes.io/instance: "duramen"
               app.kubernetes.io/component: store-gateway
-        - topologyKey: kubernetes.io/hostname
+              app.kubernetes.io/instance: duramen
+              app.kubernetes.io/name: duramen
           maxSkew: 1
+          topologyKey: topology.kubernetes.io/zone
           whenUnsatisfiable: ScheduleAnyway
-          labelSelector:
+        - labelSelector:
             matchLabels:
-              app.kubernetes.io/instance: "duramen"
               app.kubernetes.io/component: store-gateway
+              app.kubernetes.io/instance: duramen
+              app.kubernetes.io/name: duramen
+          maxSkew: 1
+          topologyKey: kubernetes.io/hostname
+          whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: duramen
           image: "duramen:0.3.0-dev"
@@ -1048,8 +1154,10 @@ spec:
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
             allowPrivilegeEscalation: false
+            capabilities:
+              drop:
+              - ALL
             readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
           args:
             - -target=store-gateway
             - -config.file=/etc/duramen/config/duramen.yaml
@@ -1108,16 +1216,18 @@ metadata:
   name: duramen-ingester-a
   namespace: "duramen"
   labels:
-    app.kubernetes.io/name: duramen
-    app.kubernetes.io/instance: "duramen"
-    duramen/server: "true"
     app.kubernetes.io/component: ingester
+    app.kubernetes.io/instance: duramen
+    app.kubernetes.io/name: duramen
+    app.kubernetes.io/version: 0.3.0-dev
+    duramen/chart: duramen
     duramen/ingester: "true"
-    duramen/zone: "a"
+    duramen/server: "true"
+    duramen/zone: a
 spec:
   selector:
     matchLabels:
-      app.kubernetes.io/name: duramen
+      app.kubernetes.io/name: "duramen"
       app.kubernetes.io/instance: "duramen"
       duramen/server: "true"
       app.kubernetes.io/component: ingester
@@ -1136,36 +1246,48 @@ spec:
   template:
     metadata:
       labels:
-        app.kubernetes.io/name: duramen
-        app.kubernetes.io/instance: "duramen"
-        duramen/server: "true"
         app.kubernetes.io/component: ingester
+        app.kubernetes.io/instance: duramen
+        app.kubernetes.io/name: duramen
+        duramen/chart: duramen
         duramen/ingester: "true"
-        duramen/zone: "a"
+        duramen/server: "true"
+        duramen/zone: a
       annotations:
         duramen/config: |
           bucket:
             backend: s3
           server:
             shutdown_delay: 5s
+        kubectl.kubernetes.io/default-container: duramen
     spec:
-      serviceAccountName: duramen
+      serviceAccountName: "duramen"
+      automountServiceAccountToken: false
       enableServiceLinks: false # The injected DURAMEN_* variables would be read as settings.
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 65532
-        runAsGroup: 65532
         fsGroup: 65532
         fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: {type: RuntimeDefault}
-      terminationGracePeriodSeconds: 1200
+        runAsGroup: 65532
+        runAsNonRoot: true
+        runAsUser: 65532
+        seccompProfile:
+          type: RuntimeDefault
       affinity:
-        podAntiAffinity: # The failure of a node must affect only one zone.
+        podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
-            - topologyKey: kubernetes.io/hostname
-              labelSelector:
-                matchLabels: {app.kubernetes.io/instance: "duramen", duramen/ingester: "true"}
-                matchExpressions: [{key: duramen/zone, operator: NotIn, values: ["a"]}]
+          - labelSelector:
+              matchExpressions:
+              - key: duramen/zone
+                operator: NotIn
+                values:
+                - a
+              matchLabels:
+                app.kubernetes.io/instance: duramen
+                app.kubernetes.io/name: duramen
+                duramen/ingester: "true"
+                duramen/server: "true"
+            topologyKey: kubernetes.io/hostname
+      terminationGracePeriodSeconds: 1200
       containers:
         - name: duramen
           image: "duramen:0.3.0-dev"
@@ -1173,8 +1295,10 @@ spec:
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
             allowPrivilegeEscalation: false
+            capabilities:
+              drop:
+              - ALL
             readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
           args:
             - -target=ingester
             - -config.file=/etc/duramen/config/duramen.yaml
@@ -1234,16 +1358,18 @@ metadata:
   name: duramen-ingester-b
   namespace: "duramen"
   labels:
-    app.kubernetes.io/name: duramen
-    app.kubernetes.io/instance: "duramen"
-    duramen/server: "true"
     app.kubernetes.io/component: ingester
+    app.kubernetes.io/instance: duramen
+    app.kubernetes.io/name: duramen
+    app.kubernetes.io/version: 0.3.0-dev
+    duramen/chart: duramen
     duramen/ingester: "true"
-    duramen/zone: "b"
+    duramen/server: "true"
+    duramen/zone: b
 spec:
   selector:
     matchLabels:
-      app.kubernetes.io/name: duramen
+      app.kubernetes.io/name: "duramen"
       app.kubernetes.io/instance: "duramen"
       duramen/server: "true"
       app.kubernetes.io/component: ingester
@@ -1262,36 +1388,48 @@ spec:
   template:
     metadata:
       labels:
-        app.kubernetes.io/name: duramen
-        app.kubernetes.io/instance: "duramen"
-        duramen/server: "true"
         app.kubernetes.io/component: ingester
+        app.kubernetes.io/instance: duramen
+        app.kubernetes.io/name: duramen
+        duramen/chart: duramen
         duramen/ingester: "true"
-        duramen/zone: "b"
+        duramen/server: "true"
+        duramen/zone: b
       annotations:
         duramen/config: |
           bucket:
             backend: s3
           server:
             shutdown_delay: 5s
+        kubectl.kubernetes.io/default-container: duramen
     spec:
-      serviceAccountName: duramen
+      serviceAccountName: "duramen"
+      automountServiceAccountToken: false
       enableServiceLinks: false # The injected DURAMEN_* variables would be read as settings.
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 65532
-        runAsGroup: 65532
         fsGroup: 65532
         fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: {type: RuntimeDefault}
-      terminationGracePeriodSeconds: 1200
+        runAsGroup: 65532
+        runAsNonRoot: true
+        runAsUser: 65532
+        seccompProfile:
+          type: RuntimeDefault
       affinity:
-        podAntiAffinity: # The failure of a node must affect only one zone.
+        podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
-            - topologyKey: kubernetes.io/hostname
-              labelSelector:
-                matchLabels: {app.kubernetes.io/instance: "duramen", duramen/ingester: "true"}
-                matchExpressions: [{key: duramen/zone, operator: NotIn, values: ["b"]}]
+          - labelSelector:
+              matchExpressions:
+              - key: duramen/zone
+                operator: NotIn
+                values:
+                - b
+              matchLabels:
+                app.kubernetes.io/instance: duramen
+                app.kubernetes.io/name: duramen
+                duramen/ingester: "true"
+                duramen/server: "true"
+            topologyKey: kubernetes.io/hostname
+      terminationGracePeriodSeconds: 1200
       containers:
         - name: duramen
           image: "duramen:0.3.0-dev"
@@ -1299,8 +1437,10 @@ spec:
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
             allowPrivilegeEscalation: false
+            capabilities:
+              drop:
+              - ALL
             readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
           args:
             - -target=ingester
             - -config.file=/etc/duramen/config/duramen.yaml
@@ -1360,16 +1500,18 @@ metadata:
   name: duramen-ingester-c
   namespace: "duramen"
   labels:
-    app.kubernetes.io/name: duramen
-    app.kubernetes.io/instance: "duramen"
-    duramen/server: "true"
     app.kubernetes.io/component: ingester
+    app.kubernetes.io/instance: duramen
+    app.kubernetes.io/name: duramen
+    app.kubernetes.io/version: 0.3.0-dev
+    duramen/chart: duramen
     duramen/ingester: "true"
-    duramen/zone: "c"
+    duramen/server: "true"
+    duramen/zone: c
 spec:
   selector:
     matchLabels:
-      app.kubernetes.io/name: duramen
+      app.kubernetes.io/name: "duramen"
       app.kubernetes.io/instance: "duramen"
       duramen/server: "true"
       app.kubernetes.io/component: ingester
@@ -1388,36 +1530,48 @@ spec:
   template:
     metadata:
       labels:
-        app.kubernetes.io/name: duramen
-        app.kubernetes.io/instance: "duramen"
-        duramen/server: "true"
         app.kubernetes.io/component: ingester
+        app.kubernetes.io/instance: duramen
+        app.kubernetes.io/name: duramen
+        duramen/chart: duramen
         duramen/ingester: "true"
-        duramen/zone: "c"
+        duramen/server: "true"
+        duramen/zone: c
       annotations:
         duramen/config: |
           bucket:
             backend: s3
           server:
             shutdown_delay: 5s
+        kubectl.kubernetes.io/default-container: duramen
     spec:
-      serviceAccountName: duramen
+      serviceAccountName: "duramen"
+      automountServiceAccountToken: false
       enableServiceLinks: false # The injected DURAMEN_* variables would be read as settings.
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 65532
-        runAsGroup: 65532
         fsGroup: 65532
         fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: {type: RuntimeDefault}
-      terminationGracePeriodSeconds: 1200
+        runAsGroup: 65532
+        runAsNonRoot: true
+        runAsUser: 65532
+        seccompProfile:
+          type: RuntimeDefault
       affinity:
-        podAntiAffinity: # The failure of a node must affect only one zone.
+        podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
-            - topologyKey: kubernetes.io/hostname
-              labelSelector:
-                matchLabels: {app.kubernetes.io/instance: "duramen", duramen/ingester: "true"}
-                matchExpressions: [{key: duramen/zone, operator: NotIn, values: ["c"]}]
+          - labelSelector:
+              matchExpressions:
+              - key: duramen/zone
+                operator: NotIn
+                values:
+                - c
+              matchLabels:
+                app.kubernetes.io/instance: duramen
+                app.kubernetes.io/name: duramen
+                duramen/ingester: "true"
+                duramen/server: "true"
+            topologyKey: kubernetes.io/hostname
+      terminationGracePeriodSeconds: 1200
       containers:
         - name: duramen
           image: "duramen:0.3.0-dev"
@@ -1425,8 +1579,10 @@ spec:
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
             allowPrivilegeEscalation: false
+            capabilities:
+              drop:
+              - ALL
             readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
           args:
             - -target=ingester
             - -config.file=/etc/duramen/config/duramen.yaml

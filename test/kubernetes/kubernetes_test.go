@@ -32,9 +32,7 @@ const (
 // TestKubernetes installs each shape and the generated manifests, and changes them under load. The
 // releases run side by side, so that each failure of a node tests all of them.
 func TestKubernetes(t *testing.T) {
-	if os.Getenv("KUBECONFIG") != file("state/kubeconfig") {
-		t.Skip(`run "make suites ONLY=kubernetes"`)
-	}
+	requireCluster(t)
 
 	// This release is installed first and alone, because the time until its first graph is measured.
 	single := newRelease(t, "single")

@@ -33,6 +33,13 @@ type release struct {
 	load      *load
 }
 
+// requireCluster skips a test outside the temporary cluster.
+func requireCluster(t *testing.T) {
+	if os.Getenv("KUBECONFIG") != file("state/kubeconfig") {
+		t.Skip(`run "make suites ONLY=kubernetes"`)
+	}
+}
+
 // try runs a program and returns its output, including its error output.
 func try(t *testing.T, args ...string) (string, error) {
 	t.Helper()
@@ -98,6 +105,13 @@ func (r *release) requireTokens(t *testing.T) {
 func (r *release) kubectl(t *testing.T, args ...string) string {
 	t.Helper()
 	return run(t, append([]string{"kubectl", "--namespace", r.namespace}, args...)...)
+}
+
+func (r *release) apply(t *testing.T, manifests string) {
+	t.Helper()
+	name := filepath.Join(t.TempDir(), "manifests.yaml")
+	require.NoError(t, os.WriteFile(name, []byte(manifests), 0o600))
+	r.kubectl(t, "apply", "--filename", name)
 }
 
 func (r *release) helm(args ...string) []string {

@@ -3,6 +3,14 @@
 {{- if or .Values.auth.existingSecret .Values.auth.credentials }}true{{ end }}
 {{- end }}
 
+{{/* Fails if clients need no token. The arguments are the root context and the object that exposes the servers. */}}
+{{- define "duramen.requireTokens" -}}
+{{- if not (or (include "duramen.authEnabled" (first .)) (first .).Values.auth.exposeWithoutTokens) }}
+  {{- $advice := "set auth.existingSecret, or set auth.exposeWithoutTokens if a proxy authenticates the clients" }}
+  {{- fail (print (last .) " would let every client read and write all data: " $advice) }}
+{{- end }}
+{{- end }}
+
 {{/* The Secret with monitor-token and test-token, if any. */}}
 {{- define "duramen.tokenSecret" -}}
 {{ .Values.auth.existingSecret | default .Values.auth.filesSecret | default "" }}

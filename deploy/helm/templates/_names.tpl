@@ -1,11 +1,46 @@
+{{/* The name of the application. In a subchart, .Chart.Name is the alias. */}}
+{{- define "duramen.appName" -}}
+{{ .Values.nameOverride | default (.Chart.Name | lower | replace "_" "-") }}
+{{- end }}
+
 {{/* Prefix of all object names. */}}
 {{- define "duramen.name" -}}
-{{ .Release.Name }}{{ if not (contains "duramen" .Release.Name) }}-duramen{{ end }}
+{{- $app := include "duramen.appName" . }}
+{{- $suffix := contains $app .Release.Name | ternary "" (print "-" $app) }}
+{{- .Values.fullnameOverride | default (print .Release.Name $suffix) }}
+{{- end }}
+
+{{- define "duramen.namespace" -}}
+{{ .Values.namespaceOverride | default .Release.Namespace }}
+{{- end }}
+
+{{/* Is empty if a section of the values has "create: false". With --reuse-values, newer defaults are missing. */}}
+{{- define "duramen.creates" -}}
+{{ if dig "create" true (. | default dict) }}true{{ end }}
+{{- end }}
+
+{{- define "duramen.serviceAccount" -}}
+{{- $default := "default" }}
+{{- if include "duramen.creates" .Values.serviceAccount }}{{ $default = include "duramen.name" . }}{{ end }}
+{{- (.Values.serviceAccount).name | default $default }}
+{{- end }}
+
+{{- define "duramen.hookServiceAccount" -}}
+{{ .Values.rollout.existingServiceAccount | default (print (include "duramen.name" .) "-rollout") }}
+{{- end }}
+
+{{- define "duramen.storageClass" -}}
+{{ coalesce .Values.storageClass (.Values.global).storageClass (.Values.global).defaultStorageClass | default "" }}
+{{- end }}
+
+{{/* The HTTP port of the Services for clients. */}}
+{{- define "duramen.port" -}}
+{{ (.Values.service).port | default 9009 }}
 {{- end }}
 
 {{/* Labels of all objects. They appear in selectors, so they must never change. */}}
 {{- define "duramen.labels" -}}
-app.kubernetes.io/name: duramen
+app.kubernetes.io/name: {{ include "duramen.appName" . | quote }}
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end }}
 
@@ -13,20 +48,6 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- define "duramen.serverLabels" -}}
 {{ include "duramen.labels" . }}
 duramen/server: "true"
-{{- end }}
-
-{{/* Name, namespace and labels of an object. The arguments are the root context and a name suffix. */}}
-{{- define "duramen.metadata" -}}
-{{- $ := first . -}}
-name: {{ include "duramen.name" $ }}{{ with last . }}-{{ . }}{{ end }}
-namespace: {{ $.Release.Namespace | quote }}
-labels:
-  {{- include "duramen.labels" $ | nindent 2 }}
-{{- end }}
-
-{{- define "duramen.image" -}}
-image: {{ printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
-imagePullPolicy: {{ .Values.image.pullPolicy }}
 {{- end }}
 
 {{/* Comma-separated names of the Secrets with the cluster keys. A single node has no key. */}}

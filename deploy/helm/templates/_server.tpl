@@ -44,8 +44,8 @@ thus makes the pods outdated, and a container that restarts during a rollout kee
 - -server.grpc-listen-address=:9095
 - -memberlist.bind-address=:7946
 - -memberlist.advertise-address=$(POD_IP)
-- -memberlist.join={{ include "duramen.name" $ }}-members.{{ $.Release.Namespace }}.svc:7946
-- -memberlist.cluster-label={{ include "duramen.name" $ }}.{{ $.Release.Namespace }}
+- -memberlist.join={{ include "duramen.name" $ }}-members.{{ include "duramen.namespace" $ }}.svc:7946
+- -memberlist.cluster-label={{ include "duramen.name" $ }}.{{ include "duramen.namespace" $ }}
 - -ring.instance-id=$(POD_NAME)
 - -ring.instance-addr=$(POD_IP)
 {{- with $w.zone }}
@@ -114,47 +114,29 @@ env:
 {{- end }}
 {{- end }}
 
-{{/* The fields that all pod specs share. The arguments are the root context and the workload, if any. */}}
-{{- define "duramen.podSpec" -}}
-{{- $v := (first .).Values }}
-{{- $w := last . -}}
-enableServiceLinks: false # The injected DURAMEN_* variables would be read as settings.
-securityContext:
-  runAsNonRoot: true
-  {{- with $v.runAsUser }}
-  runAsUser: {{ int64 . }}
-  runAsGroup: {{ int64 . }}
-  fsGroup: {{ int64 . }}
-  {{- end }}
-  fsGroupChangePolicy: OnRootMismatch
-  seccompProfile: {type: RuntimeDefault}
-{{- with $v.image.pullSecrets }}
-imagePullSecrets:
-  {{- range . }}
-  - name: {{ . | quote }}
-  {{- end }}
-{{- end }}
-{{- with $v.priorityClassName }}
-priorityClassName: {{ . | quote }}
-{{- end }}
-{{- with merge (dict) (dig "zone" "nodeSelector" dict $w) ($w.nodeSelector | default dict) $v.nodeSelector }}
-nodeSelector:
-  {{- toYaml . | nindent 2 }}
-{{- end }}
-{{- with concat ($w.tolerations | default list) $v.tolerations }}
-tolerations:
-  {{- toYaml . | nindent 2 }}
+{{/* The chart's annotations of a server pod. The arguments are the root context and the workload. */}}
+{{- define "duramen.serverAnnotations" -}}
+{{- $ := first . -}}
+duramen/config: |
+  {{- include "duramen.config" $ | nindent 2 }}
+{{- /*
+A pod reads the Secret only at its start, so a changed Secret must make the pods outdated. The UID is a salt.
+"helm template" has no access to the cluster, and omits the annotation.
+*/}}
+{{- with $.Values.bucket.existingSecret }}
+{{- with lookup "v1" "Secret" (include "duramen.namespace" $) . }}
+duramen/bucket-secret-checksum: {{ list .metadata.uid .data | toJson | sha256sum | quote }}
 {{- end }}
 {{- end }}
-
-{{/* The fields that all containers share. */}}
-{{- define "duramen.container" -}}
-{{ include "duramen.image" . }}
-terminationMessagePolicy: FallbackToLogsOnError
-securityContext:
-  allowPrivilegeEscalation: false
-  readOnlyRootFilesystem: true
-  capabilities: {drop: [ALL]}
+{{- with include "duramen.alertmanagerSecret" . }}
+{{- with lookup "v1" "Secret" (include "duramen.namespace" $) . }}
+duramen/alertmanager-secret-checksum: {{ list .metadata.uid .data | toJson | sha256sum | quote }}
+{{- end }}
+{{- end }}
+{{- if $.Values.auth.serviceAccountIssuer }}
+{{- include "duramen.kubernetesClient" $ | nindent 0 }}
+{{- end }}
+kubectl.kubernetes.io/default-container: duramen
 {{- end }}
 
 {{/* The pod template of a workload. The arguments are the root context and the workload. */}}
@@ -162,58 +144,23 @@ securityContext:
 {{- $ := first . }}
 {{- $w := last . -}}
 metadata:
-  labels:
-    {{- include "duramen.workloadLabels" . | nindent 4 }}
-    {{- with $.Values.podLabels }}
-    {{- toYaml . | nindent 4 }}
-    {{- end }}
-  annotations:
-    duramen/config: |
-      {{- include "duramen.config" $ | nindent 6 }}
-    {{- /*
-    A pod reads the Secret only at its start, so a changed Secret must make the pods outdated. The UID is a salt.
-    "helm template" has no access to the cluster, and omits the annotation.
-    */}}
-    {{- with $.Values.bucket.existingSecret }}
-    {{- with lookup "v1" "Secret" $.Release.Namespace . }}
-    duramen/bucket-secret-checksum: {{ list .metadata.uid .data | toJson | sha256sum | quote }}
-    {{- end }}
-    {{- end }}
-    {{- with include "duramen.alertmanagerSecret" . }}
-    {{- with lookup "v1" "Secret" $.Release.Namespace . }}
-    duramen/alertmanager-secret-checksum: {{ list .metadata.uid .data | toJson | sha256sum | quote }}
-    {{- end }}
-    {{- end }}
-    {{- if $.Values.auth.serviceAccountIssuer }}
-    {{- include "duramen.kubernetesClient" $ | nindent 4 }}
-    {{- end }}
-    {{- with $.Values.podAnnotations }}
-    {{- toYaml . | nindent 4 }}
-    {{- end }}
+  {{- $own := dict "labels" (include "duramen.workloadLabels" . | fromYaml) }}
+  {{- $own = set $own "annotations" (include "duramen.serverAnnotations" . | fromYaml) }}
+  {{- $shared := dict "labels" $.Values.podLabels "annotations" $.Values.podAnnotations }}
+  {{- $role := dict "labels" $w.podLabels "annotations" $w.podAnnotations }}
+  {{- include "duramen.labelsAndAnnotations" (list $ $own $shared $role) | nindent 2 }}
 spec:
-  serviceAccountName: {{ include "duramen.name" $ }}
+  {{- include "duramen.podAccount" $ | nindent 2 }}
   {{- include "duramen.podSpec" . | nindent 2 }}
   {{- /* An ingester that leaves the ring uploads for up to 10 minutes. A query runs for up to 2 minutes. */}}
   terminationGracePeriodSeconds: {{ if $w.ingester }}1200{{ else }}150{{ end }}
-  {{- if and $w.ingester $w.zone }}
-  affinity:
-    podAntiAffinity: # The failure of a node must affect only one zone.
-      requiredDuringSchedulingIgnoredDuringExecution:
-        - topologyKey: kubernetes.io/hostname
-          labelSelector:
-            matchLabels: {app.kubernetes.io/instance: {{ $.Release.Name | quote }}, duramen/ingester: "true"}
-            matchExpressions: [{key: duramen/zone, operator: NotIn, values: [{{ $w.zone.name | quote }}]}]
-  {{- else if not $w.ingester }}
+  {{- with include "duramen.topologySpread" . | fromYamlArray }}
   topologySpreadConstraints:
-    {{- range list "topology.kubernetes.io/zone" "kubernetes.io/hostname" }}
-    - topologyKey: {{ . }}
-      maxSkew: 1
-      whenUnsatisfiable: ScheduleAnyway
-      labelSelector:
-        matchLabels:
-          app.kubernetes.io/instance: {{ $.Release.Name | quote }}
-          app.kubernetes.io/component: {{ $w.component }}
-    {{- end }}
+    {{- toYaml . | nindent 4 }}
+  {{- end }}
+  {{- with concat ($.Values.initContainers | default list) ($w.initContainers | default list) }}
+  initContainers:
+    {{- toYaml . | nindent 4 }}
   {{- end }}
   containers:
     - name: duramen
@@ -249,6 +196,9 @@ spec:
         {{- if include "duramen.alertmanagerSecret" . }}
         - {name: alertmanager, mountPath: /etc/duramen/alertmanager, readOnly: true}
         {{- end }}
+    {{- with concat ($.Values.extraContainers | default list) ($w.extraContainers | default list) }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
   volumes:
     {{- with include "duramen.alertmanagerSecret" . }}
     - {name: alertmanager, secret: {secretName: {{ . | quote }}}}

@@ -15,6 +15,8 @@ spec:
   schedule: {{ $backup.schedule | quote }}
   concurrencyPolicy: Forbid
   jobTemplate:
+    metadata:
+      {{- include "duramen.labelsAndAnnotations" (list .) | nindent 6 }}
     spec:
       activeDeadlineSeconds: {{ $backup.activeDeadlineSeconds | int64 }}
       backoffLimit: 2
@@ -23,31 +25,14 @@ spec:
           - {action: FailJob, onExitCodes: {operator: In, values: [2, 3]}}
       template:
         metadata:
-          labels:
-            {{- include "duramen.labels" . | nindent 12 }}
-            app.kubernetes.io/component: backup
-            {{- with .Values.podLabels }}
-            {{- toYaml . | nindent 12 }}
-            {{- end }}
-          annotations:
-            duramen/config: |
-              {{- set (pick $config "bucket") "data_dir" "/data" | toYaml | nindent 14 }}
-            {{- with .Values.rollout.podAnnotations }}
-            {{- toYaml . | nindent 12 }}
-            {{- end }}
+          {{- $labels := merge (dict "app.kubernetes.io/component" "backup") (.Values.podLabels | default dict) }}
+          {{- $files := dict "duramen/config" (set (pick $config "bucket") "data_dir" "/data" | toYaml) }}
+          {{- include "duramen.jobPodMetadata" (list . (dict "labels" $labels "annotations" $files)) | nindent 10 }}
         spec:
           restartPolicy: Never
-          serviceAccountName: {{ $name }}
-          {{- include "duramen.podSpec" (list . (ternary .Values.server dict $local)) | nindent 10 }}
-          {{- if $local }}
-          affinity:
-            podAffinity:
-              requiredDuringSchedulingIgnoredDuringExecution:
-                - topologyKey: kubernetes.io/hostname
-                  labelSelector:
-                    matchLabels:
-                      {{- include "duramen.serverLabels" . | nindent 22 }}
-          {{- end }}
+          {{- include "duramen.podAccount" . | nindent 10 }}
+          {{- $placement := ternary (merge (dict "besideServer" true) .Values.server) dict $local }}
+          {{- include "duramen.podSpec" (list . $placement) | nindent 10 }}
           containers:
             - name: backup
               {{- include "duramen.container" . | nindent 14 }}

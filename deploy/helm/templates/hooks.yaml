@@ -1,5 +1,6 @@
 {{- $workloads := include "duramen.workloads" . | fromYamlArray }}
-{{- $access := list . "rollout" 0 "pre" "post" -}}
+{{- $access := list . "rollout" 0 "pre" "post" }}
+{{- if dig "checkConfig" true .Values.rollout }}
 # Step 1 validates the configuration with the new image, before anything changes.
 apiVersion: batch/v1
 kind: Job
@@ -11,20 +12,18 @@ spec:
   {{- include "duramen.hookJob" . | nindent 2 }}
   template:
     metadata:
-      {{- include "duramen.hookPodMetadata" . | nindent 6 }}
-        duramen/config: |
-          {{- include "duramen.config" . | nindent 10 }}
-        duramen/overrides: |
-          {{- include "duramen.overrides" . | nindent 10 }}
-        {{- if .Values.auth.credentials }}
-        duramen/credentials: |
-          {{- include "duramen.credentials" . | nindent 10 }}
-        {{- end }}
-        {{- if .Values.auth.serviceAccountIssuer }}
-        {{- include "duramen.kubernetesClient" . | nindent 8 }}
-        {{- end }}
+      {{- $files := dict "duramen/config" (include "duramen.config" . | printf "%s\n") }}
+      {{- $files = set $files "duramen/overrides" (include "duramen.overrides" . | printf "%s\n") }}
+      {{- if .Values.auth.credentials }}
+        {{- $files = set $files "duramen/credentials" (include "duramen.credentials" . | printf "%s\n") }}
+      {{- end }}
+      {{- if .Values.auth.serviceAccountIssuer }}
+        {{- $files = merge $files (include "duramen.kubernetesClient" . | fromYaml) }}
+      {{- end }}
+      {{- include "duramen.jobPodMetadata" (list . (dict "annotations" $files)) | nindent 6 }}
     spec:
       restartPolicy: Never
+      serviceAccountName: {{ include "duramen.hookServiceAccount" . | quote }}
       automountServiceAccountToken: false
       {{- include "duramen.podSpec" (list . dict) | nindent 6 }}
       containers:
@@ -67,6 +66,7 @@ spec:
         - {name: alertmanager, secret: {secretName: {{ . | quote }}}}
         {{- end }}
         {{- include "duramen.volumes" . | nindent 8 }}
+{{- end }}
 ---
 # Step 2 creates or checks the cluster key, removes ingesters and grows volumes.
 apiVersion: batch/v1
@@ -74,7 +74,8 @@ kind: Job
 metadata:
   {{- include "duramen.hookMetadata" (list . "prepare" 2 "pre") | nindent 2 }}
 spec:
-  {{- $args := list "prepare" }}
+  {{- $args := list "prepare" (print "-expect-name=" (include "duramen.appName" .)) }}
+  {{- $args = append $args (print "-expect-storage-class=" (include "duramen.storageClass" .)) }}
   {{- if not (or (include "duramen.authEnabled" .) .Values.auth.exposeWithoutTokens) }}
     {{- $args = append $args "-expect-no-tokens" }}
   {{- end }}
@@ -92,11 +93,14 @@ metadata:
 spec:
   {{- include "duramen.rolloutJob" (list . (list "restart")) | nindent 2 }}
 {{- end }}
+{{- if not .Values.rollout.existingServiceAccount }}
 ---
 apiVersion: v1
 kind: ServiceAccount
 metadata:
   {{- include "duramen.hookMetadata" $access | nindent 2 }}
+{{- end }}
+{{- if include "duramen.creates" .Values.rbac }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
@@ -123,4 +127,7 @@ metadata:
   {{- include "duramen.hookMetadata" $access | nindent 2 }}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ include "duramen.name" . }}-rollout}
 subjects:
-  - {kind: ServiceAccount, name: {{ include "duramen.name" . }}-rollout, namespace: {{ .Release.Namespace | quote }}}
+  - kind: ServiceAccount
+    name: {{ include "duramen.hookServiceAccount" . | quote }}
+    namespace: {{ include "duramen.namespace" . | quote }}
+{{- end }}

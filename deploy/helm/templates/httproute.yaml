@@ -4,7 +4,7 @@
 apiVersion: gateway.networking.k8s.io/v1
 kind: HTTPRoute
 metadata:
-  {{- include "duramen.metadata" (list $ "") | nindent 2 }}
+  {{- include "duramen.metadata" (list $ "" .) | nindent 2 }}
 spec:
   parentRefs:
     {{- toYaml .parentRefs | nindent 4 }}
@@ -18,7 +18,7 @@ spec:
     {{- range $service, $paths := set (include "duramen.paths" $ | fromYaml) "read" (list "/") }}
     {{- /* Older versions of the Gateway API allow only 8 matches in a rule. */}}
     {{- range chunk 8 $paths }}
-    - backendRefs: [{name: {{ include "duramen.name" $ }}-{{ $service }}, port: 9009}]
+    - backendRefs: [{name: {{ include "duramen.name" $ }}-{{ $service }}, port: {{ include "duramen.port" $ }}}]
       matches:
         {{- range . }}
         - path: {type: PathPrefix, value: {{ . }}}

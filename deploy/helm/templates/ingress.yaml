@@ -3,11 +3,7 @@
 apiVersion: networking.k8s.io/v1
 kind: Ingress
 metadata:
-  {{- include "duramen.metadata" (list $ "") | nindent 2 }}
-  {{- with .annotations }}
-  annotations:
-    {{- toYaml . | nindent 4 }}
-  {{- end }}
+  {{- include "duramen.metadata" (list $ "" .) | nindent 2 }}
 spec:
   {{- with .className }}
   ingressClassName: {{ . | quote }}

@@ -3,10 +3,7 @@
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
-  {{- include "duramen.metadata" (list . "") | nindent 2 }}
-    {{- with .Values.podMonitor.labels }}
-    {{- toYaml . | nindent 4 }}
-    {{- end }}
+  {{- include "duramen.metadata" (list . "" .Values.podMonitor) | nindent 2 }}
 spec:
   selector:
     matchLabels:
@@ -28,10 +25,7 @@ spec:
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
-  {{- include "duramen.metadata" (list . "") | nindent 2 }}
-    {{- with .Values.prometheusRule.labels }}
-    {{- toYaml . | nindent 4 }}
-    {{- end }}
+  {{- include "duramen.metadata" (list . "" .Values.prometheusRule) | nindent 2 }}
 spec:
   {{- .Files.Get "files/alerts.yml" | fromYaml | toYaml | nindent 2 }}
 {{- end }}
@@ -43,10 +37,7 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   {{- $suffix := base $path | trimPrefix "duramen-" | trimSuffix ".json" | print "dashboard-" }}
-  {{- include "duramen.metadata" (list $ $suffix) | nindent 2 }}
-    {{- with $.Values.dashboards.labels }}
-    {{- toYaml . | nindent 4 }}
-    {{- end }}
+  {{- include "duramen.metadata" (list $ $suffix $.Values.dashboards) | nindent 2 }}
 data:
   {{ base $path }}: {{ $.Files.Get $path | toJson }}
 {{- end }}

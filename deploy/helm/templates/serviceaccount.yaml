@@ -1,9 +1,7 @@
+{{- if include "duramen.creates" .Values.serviceAccount -}}
 apiVersion: v1
 kind: ServiceAccount
 metadata:
-  {{- include "duramen.metadata" (list . "") | nindent 2 }}
-  {{- with .Values.serviceAccount.annotations }}
-  annotations:
-    {{- toYaml . | nindent 4 }}
-  {{- end }}
-automountServiceAccountToken: false
+  {{- include "duramen.metadata" (list . "" .Values.serviceAccount) | nindent 2 }}
+automountServiceAccountToken: {{ (.Values.serviceAccount).automount | default false }}
+{{- end }}

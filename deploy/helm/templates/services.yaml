@@ -1,15 +1,32 @@
 {{- range $name, $role := dict "write" "distributor" "read" "querier" "ruler" "ruler" "compactor" "compactor" }}
+{{- $shared := omit ($.Values.service | default dict) "write" "read" "ruler" "compactor" }}
+{{- $own := get ($.Values.service | default dict) $name | default dict }}
+{{- $service := include "duramen.overlay" (list $shared $own) | fromYaml }}
+{{- $type := $service.type | default "ClusterIP" }}
+{{- if ne $type "ClusterIP" }}
+  {{- include "duramen.requireTokens" (list $ (print "a Service of the type " $type)) }}
+{{- end }}
+{{- /* Kubernetes rejects the shared fields that do not apply to the type of this Service. */}}
+{{- $spec := omit $service "labels" "annotations" "port" "nodePort" }}
+{{- if ne $type "LoadBalancer" }}{{ $spec = omit $spec "loadBalancerClass" "loadBalancerSourceRanges" }}{{ end }}
+{{- if eq $type "ClusterIP" }}{{ $spec = omit $spec "externalTrafficPolicy" }}{{ end }}
 ---
 apiVersion: v1
 kind: Service
 metadata:
-  {{- include "duramen.metadata" (list $ $name) | nindent 2 }}
+  {{- include "duramen.metadata" (list $ $name $shared $own) | nindent 2 }}
 spec:
+  {{- set $spec "type" $type | toYaml | nindent 2 }}
   selector:
     {{- include "duramen.serverLabels" $ | nindent 4 }}
     app.kubernetes.io/component: {{ include "duramen.componentOf" (list $ $role) }}
   ports:
-    - {name: http, port: 9009, targetPort: http}
+    - name: http
+      port: {{ include "duramen.port" $ }}
+      targetPort: http
+      {{- with $service.nodePort }}
+      nodePort: {{ . }}
+      {{- end }}
     {{- if eq $name "write" }}
     # The HTTP port also serves gRPC. Proxies need a separate port to choose the protocol.
     - {name: grpc-otlp, port: 4317, targetPort: http, appProtocol: kubernetes.io/h2c}

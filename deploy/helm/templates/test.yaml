@@ -2,13 +2,11 @@
 apiVersion: v1
 kind: Pod
 metadata:
-  name: {{ include "duramen.name" . }}-test
-  namespace: {{ .Release.Namespace | quote }}
-  {{- include "duramen.hookPodMetadata" . | nindent 2 }}
-    helm.sh/hook: test
+  {{- $hook := dict "annotations" (dict "helm.sh/hook" "test") }}
+  {{- include "duramen.metadata" (list . "test" (include "duramen.jobPodExtras" . | fromYaml) $hook) | nindent 2 }}
 spec:
   restartPolicy: Never
-  automountServiceAccountToken: false
+  {{- include "duramen.podAccount" . | nindent 2 }}
   {{- include "duramen.podSpec" (list . dict) | nindent 2 }}
   {{- range $field, $service := dict "initContainers" "write" "containers" "read" }}
   {{ $field }}:
@@ -21,7 +19,7 @@ spec:
       command: [/bin/duramenctl, verify]
       {{- end }}
       args:
-        - -url=http://{{ include "duramen.name" $ }}-{{ $service }}.{{ $.Release.Namespace }}.svc:9009
+        - -url=http://{{ include "duramen.name" $ }}-{{ $service }}:{{ include "duramen.port" $ }}
         - -ledger=/data/ledger
         {{- if include "duramen.tokenSecret" $ }}
         - -token-file=/etc/duramen/auth/test-token

@@ -7,14 +7,17 @@
 {{- end }}
 
 {{- /* Helm accepts release names that are not valid in the name of a Service. */}}
-{{- if not (regexMatch "^[a-z][-a-z0-9]*$" .Release.Name) }}
-  {{- fail (printf "the release name %q must start with a letter and must not contain a dot" .Release.Name) }}
+{{- if not (regexMatch "^[a-z][-a-z0-9]*$" (include "duramen.name" .)) }}
+  {{- fail "the release name or fullnameOverride must start with a letter and must not contain a dot" }}
 {{- end }}
 
-{{- /* A pod label that replaces a selector label makes the workloads invalid. */}}
-{{- range list "app.kubernetes.io/name" "app.kubernetes.io/instance" "app.kubernetes.io/component" }}
-  {{- if hasKey ($.Values.podLabels | default dict) . }}
-    {{- fail (printf "podLabels: %s is set by the chart" .) }}
+{{- /* Selectors, hooks and the configuration file depend on these labels and annotations. */}}
+{{- $reserved := `^(duramen/|helm\.sh/hook|argocd\.argoproj\.io/hook|app\.kubernetes\.io/(name|instance|component)$)` }}
+{{- range $section := concat (list .Values .Values.rollout) (include "duramen.workloads" . | fromYamlArray) }}
+  {{- range $field := list "commonLabels" "commonAnnotations" "podLabels" "podAnnotations" }}
+    {{- range $key, $_ := index $section $field }}
+      {{- if regexMatch $reserved $key }}{{ fail (printf "%s: %s is set by the chart" $field $key) }}{{ end }}
+    {{- end }}
   {{- end }}
 {{- end }}
 
@@ -84,7 +87,11 @@
 {{- $ingress := .Values.ingress | default dict }}
 {{- $route := .Values.httpRoute | default dict }}
 {{- $exposed := or (and $ingress.enabled $ingress.host) (and $route.enabled $route.parentRefs) }}
-{{- if and $exposed (not (include "duramen.authEnabled" .)) (not .Values.auth.exposeWithoutTokens) }}
-  {{- $advice := "set auth.existingSecret, or set auth.exposeWithoutTokens if a proxy authenticates the clients" }}
-  {{- fail (print "ingress or httpRoute would let every client read and write all data: " $advice) }}
+{{- if $exposed }}{{ include "duramen.requireTokens" (list . "ingress or httpRoute") }}{{ end }}
+
+{{- if eq (include "duramen.serviceAccount" .) (include "duramen.hookServiceAccount" .) }}
+  {{- fail "serviceAccount.name must differ from the service account of the hooks, which may delete volumes" }}
+{{- end }}
+{{- if not (or (include "duramen.creates" .Values.rbac) .Values.rollout.existingServiceAccount) }}
+  {{- fail "rbac.create is false, so the hooks need rollout.existingServiceAccount" }}
 {{- end }}

@@ -4,10 +4,8 @@
 apiVersion: apps/v1
 kind: {{ if $w.storage }}StatefulSet{{ else }}Deployment{{ end }}
 metadata:
-  name: {{ $w.name }}
-  namespace: {{ $.Release.Namespace | quote }}
-  labels:
-    {{- include "duramen.workloadLabels" (list $ $w) | nindent 4 }}
+  {{- $labels := include "duramen.workloadLabels" (list $ $w) | fromYaml }}
+  {{- include "duramen.metadata" (list $ "" (dict "name" $w.name "labels" $labels)) | nindent 2 }}
 spec:
   {{- if not $scaled }}
   replicas: {{ $w.replicas }}{{ if $w.ingester }} # Only "duramenctl rollout prepare" may lower it.{{ end }}
@@ -24,10 +22,11 @@ spec:
   volumeClaimTemplates:
     - apiVersion: v1
       kind: PersistentVolumeClaim
+      {{- /* The template is immutable, so it must not have the common labels. */}}
       metadata: {name: data}
       spec:
         accessModes: [ReadWriteOnce]
-        {{- with $.Values.storageClass }}
+        {{- with include "duramen.storageClass" $ }}
         storageClassName: {{ . | quote }}
         {{- end }}
         resources: {requests: {storage: {{ $w.storage }}}}
@@ -42,10 +41,7 @@ spec:
 apiVersion: autoscaling/v2
 kind: HorizontalPodAutoscaler
 metadata:
-  name: {{ $w.name }}
-  namespace: {{ $.Release.Namespace | quote }}
-  labels:
-    {{- include "duramen.labels" $ | nindent 4 }}
+  {{- include "duramen.metadata" (list $ "" (pick $w "name")) | nindent 2 }}
 spec:
   scaleTargetRef: {apiVersion: apps/v1, kind: Deployment, name: {{ $w.name }}}
   minReplicas: {{ $w.replicas }}

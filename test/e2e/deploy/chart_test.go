@@ -191,6 +191,14 @@ func TestChartRejectsInvalidValues(t *testing.T) {
 
 		cluster + "zones[0].name=a,zones[1].name=a,zones[2].name=b": `"a" is used twice`,
 		`podLabels.app\.kubernetes\.io/name=a`:                      "is set by the chart",
+
+		"commonLabels.duramen/server=x":          "is set by the chart",
+		"server.podAnnotations.duramen/config=x": "is set by the chart",
+		"service.write.type=NodePort":            "auth.existingSecret",
+		"serviceAccount.name=duramen-rollout":    "must differ",
+		"rbac.create=false":                      "rollout.existingServiceAccount",
+		"image.digest=latest":                    "digest",
+		"runAsUser=true":                         "runAsUser",
 	} {
 		_, err := template(t, values)
 		require.ErrorContains(t, err, message, values)
