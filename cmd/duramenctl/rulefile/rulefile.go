@@ -1,4 +1,6 @@
 // Package rulefile reads rule groups from Prometheus rule files, mimirtool files and PrometheusRule objects.
+// Reader.Read reads the arguments of a command, and Reader.Parse reads one input. Package ruler/rulestore
+// validates the groups.
 package rulefile
 
 import (
