@@ -414,7 +414,7 @@ func TestRejectionReportsReasonSeriesAndLimit(t *testing.T) {
 			PositiveSpans: []prompb.BucketSpan{{Offset: 1, Length: 2}}, PositiveDeltas: []int64{1, 0},
 		}), nil},
 		{histogram(prompb.Histogram{
-			Count:         &prompb.Histogram_CountInt{CountInt: 3},
+			Schema: -4, Count: &prompb.Histogram_CountInt{CountInt: 3},
 			PositiveSpans: []prompb.BucketSpan{{Length: 3}}, PositiveDeltas: []int64{1, 0, 0},
 		}), []string{"histogram_too_many_buckets", "3 buckets", "max_native_histogram_buckets is 2"}},
 	} {

@@ -145,8 +145,8 @@ func quote(s string) string {
 }
 
 // checkHistogram validates a native histogram like Prometheus' remote-write receiver, and applies
-// the bucket limit. If the schema is above the highest supported schema, checkHistogram reduces the
-// resolution of h in place. A maxBuckets of 0 means no limit.
+// the bucket limit. If the schema is above the highest supported schema, or h has too many buckets,
+// checkHistogram reduces the resolution of h in place, as Mimir does. A maxBuckets of 0 means no limit.
 func checkHistogram(h *ingesterapi.Histogram, maxBuckets int) *violation {
 	var err error
 	var buckets, spans int
@@ -155,6 +155,9 @@ func checkHistogram(h *ingesterapi.Histogram, maxBuckets int) *violation {
 			err = h.H.ReduceResolution(histogram.ExponentialSchemaMax)
 		}
 		err = cmp.Or(err, h.H.Validate())
+		for err == nil && mustReduce(h.H.Schema, len(h.H.PositiveBuckets)+len(h.H.NegativeBuckets), maxBuckets) {
+			err = h.H.ReduceResolution(h.H.Schema - 1)
+		}
 		buckets = max(trim(&h.H.PositiveBuckets)+trim(&h.H.NegativeBuckets), trim(&h.H.CustomValues))
 		spans = trim(&h.H.PositiveSpans) + trim(&h.H.NegativeSpans)
 	} else {
@@ -162,6 +165,9 @@ func checkHistogram(h *ingesterapi.Histogram, maxBuckets int) *violation {
 			err = h.FH.ReduceResolution(histogram.ExponentialSchemaMax)
 		}
 		err = cmp.Or(err, h.FH.Validate())
+		for err == nil && mustReduce(h.FH.Schema, len(h.FH.PositiveBuckets)+len(h.FH.NegativeBuckets), maxBuckets) {
+			err = h.FH.ReduceResolution(h.FH.Schema - 1)
+		}
 		buckets = max(trim(&h.FH.PositiveBuckets)+trim(&h.FH.NegativeBuckets), trim(&h.FH.CustomValues))
 		spans = trim(&h.FH.PositiveSpans) + trim(&h.FH.NegativeSpans)
 	}
@@ -188,6 +194,11 @@ func trim[E any](s *[]E) int {
 		*s = append([]E(nil), *s...)
 	}
 	return len(*s)
+}
+
+// mustReduce reports whether a histogram has too many buckets, and a lower resolution exists.
+func mustReduce(schema int32, buckets, maxBuckets int) bool {
+	return maxBuckets > 0 && buckets > maxBuckets && schema > histogram.ExponentialSchemaMin
 }
 
 func exceedsMaxResolution(schema int32) bool {

@@ -83,3 +83,17 @@ func TestAcceptedHistogramHasNoLargeSlice(t *testing.T) {
 		}
 	}
 }
+
+func TestBucketLimitReducesResolution(t *testing.T) {
+	h := &histogram.Histogram{
+		Schema: 3, Count: 8, PositiveSpans: []histogram.Span{{Offset: 1, Length: 8}},
+		PositiveBuckets: []int64{1, 0, 0, 0, 0, 0, 0, 0},
+	}
+	fh := h.ToFloat(nil)
+	require.Nil(t, checkHistogram(&ingesterapi.Histogram{H: h}, 2))
+	require.Nil(t, checkHistogram(&ingesterapi.Histogram{FH: fh}, 2))
+	for _, got := range []*histogram.FloatHistogram{h.ToFloat(nil), fh} {
+		require.EqualValues(t, 1, got.Schema)
+		require.Equal(t, []float64{4, 4}, got.PositiveBuckets)
+	}
+}
