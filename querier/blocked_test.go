@@ -15,8 +15,8 @@ import (
 
 func newBlockingQuerier(t *testing.T) (*stack, http.Handler) {
 	return newLimitedQuerier(t, tenant.Values{BlockedQueries: `[
-		{pattern: '^big\{a="1",b="2"\}$', reason: use small instead},
-		{pattern: 'rate\(m\[1d\]\)'}]`})
+		{pattern: 'big{b="2", a="1"}', regex: false, reason: use small instead},
+		{pattern: '.*rate\(m\[1d\]\).*', regex: true}]`})
 }
 
 func TestBlockedQueryMatchesAnySpelling(t *testing.T) {

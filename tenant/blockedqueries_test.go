@@ -11,7 +11,7 @@ func TestBlockedQueriesAreReloaded(t *testing.T) {
 overrides:
   a:
     blocked_queries:
-      - pattern: '\[\d+y\]'
+      - pattern: '(?:)\[\d+y\]'
         reason: Use a recording rule.
 `)
 	require.NoError(t, l.Reload())
@@ -25,11 +25,32 @@ overrides:
 	} {
 		write("overrides: {a: {blocked_queries: " + setting + "}}")
 		require.ErrorContains(t, l.Reload(), want)
-		require.Equal(t, `\[\d+y\]`, l.BlockedQueries("a")[0].Pattern.String())
+		require.Equal(t, `(?:)\[\d+y\]`, l.BlockedQueries("a")[0].Pattern)
 		require.Equal(t, "Use a recording rule.", l.BlockedQueries("a")[0].Reason)
 	}
 
 	write("overrides: {a: {blocked_queries: []}}")
 	require.NoError(t, l.Reload())
 	require.Empty(t, l.BlockedQueries("a"))
+}
+
+func TestBlockedQueriesHaveTheMeaningOfMimir(t *testing.T) {
+	for _, tc := range []struct{ entry, blocked, allowed string }{
+		{`pattern: 'sum(rate(m{a="1"}[1m]))'`, `sum( rate(m{a="1"}[60s]) )`, `sum(rate(m{a="1"}[1m])) > 1`},
+		{`pattern: " up\n", regex: false`, "up", "sum(up)"},
+		{`pattern: 'a|b.*', regex: true`, "b\n+ 1", "ab"},
+		{`pattern: 'sum(up)', regex: true`, "sum(up)", "up"},
+		{`pattern: '(?:)a|b'`, "sum(b)", "sum(c)"},
+	} {
+		list, err := BlockedQueries("[{" + tc.entry + "}]").parse()
+		require.NoError(t, err)
+		require.True(t, list[0].Matches(tc.blocked, CanonicalQuery(tc.blocked)), tc.entry)
+		require.False(t, list[0].Matches(tc.allowed, CanonicalQuery(tc.allowed)), tc.entry)
+	}
+
+	// These patterns block other queries in release 0.2.0 than in Mimir.
+	for _, pattern := range []string{"slow", ".*", `rate\(m`, `m{a=~".*"}`, "node[12]", "(slow)", "^m$"} {
+		_, err := BlockedQueries("[{pattern: '" + pattern + "'}]").parse()
+		require.ErrorContains(t, err, "add regex: false", pattern)
+	}
 }

@@ -5,16 +5,13 @@ import (
 	"flag"
 	"fmt"
 	"log/slog"
-	"strings"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/model/relabel"
-	"go.yaml.in/yaml/v3"
 
-	"github.com/duramendb/duramen/internal/settings"
 	"github.com/duramendb/duramen/internal/settings/duration"
 	"github.com/duramendb/duramen/internal/settings/livefile"
 )
@@ -63,7 +60,7 @@ type Limits struct {
 
 // limitsState is an immutable snapshot of the limits of all tenants. Each tenant's limits have a
 // version number (epoch), so that callers can detect changes. A tenant that has never been in the
-// overrides file has the default limits, at version 1.
+// overrides file has the default limits and their version.
 type limitsState struct {
 	defaults *tenantLimits
 	tenants  map[string]*tenantLimits
@@ -135,7 +132,7 @@ func newLimits(cfg LimitsConfig, log *slog.Logger, reg prometheus.Registerer) *L
 
 // apply puts a new version of the overrides file into effect.
 func (l *Limits) apply(data []byte) error {
-	overrides, err := parseOverrides(data, l.cfg.Values)
+	overrides, err := ParseOverrides(data, l.cfg.Values)
 	if err != nil {
 		return err
 	}
@@ -146,72 +143,36 @@ func (l *Limits) apply(data []byte) error {
 		l.logRetentionChanges(before, after)
 	}
 	l.warnAboutSystemLimits()
-	l.log.Info("per-tenant limits loaded", "file", l.cfg.OverridesFile, "tenants", len(overrides))
+	l.log.Info("per-tenant limits loaded", "file", l.cfg.OverridesFile, "tenants", len(overrides.Tenants))
 	return nil
 }
 
 // logRetentionChanges logs each tenant whose retention differs between two snapshots. The change is easy to
 // miss if a tenant is no longer in the file, and it deletes data.
 func (l *Limits) logRetentionChanges(before, after *limitsState) {
-	for id, now := range after.tenants {
-		was := before.forTenant(id)
+	logChange := func(id string, was, now *tenantLimits) {
 		rulesChanged := was.RetentionBySelector != now.RetentionBySelector
 		if rulesChanged || was.RetentionPeriod != now.RetentionPeriod {
 			l.log.Warn("retention of tenant changed", "tenant", id, "from", duration.Text(was.RetentionPeriod),
 				"to", duration.Text(now.RetentionPeriod), "rules_changed", rulesChanged)
 		}
 	}
-}
-
-// overridesFile is the YAML structure of the file with per-tenant limits.
-type overridesFile struct {
-	Overrides map[string]yaml.Node `yaml:"overrides"`
-}
-
-// parseOverrides parses an overrides file and returns the complete limits of each tenant in it.
-// Settings that the file omits are taken from defaults.
-func parseOverrides(data []byte, defaults Values) (map[string]Values, error) {
-	var file overridesFile
-	if err := settings.Decode(data, &file); err != nil {
-		if errors.As(err, new(*yaml.TypeError)) {
-			err = fmt.Errorf(`%w; tenants must be listed under the top-level key "overrides:"`, err)
-		}
-		return nil, err
+	logChange("(defaults)", before.defaults, after.defaults)
+	for id, now := range after.tenants {
+		logChange(id, before.forTenant(id), now)
 	}
-
-	var v Values
-	flags := flag.NewFlagSet("limits", flag.ContinueOnError)
-	v.RegisterFlags(flags)
-	var errs []error
-	overrides := make(map[string]Values, len(file.Overrides))
-	for id, node := range file.Overrides {
-		v = defaultsOf(id, defaults)
-		err := ValidateID(id)
-		if strings.HasSuffix(id, "*") { // Other settings accept such a prefix, so it is a likely mistake.
-			err = fmt.Errorf("line %d: overrides.%s: prefixes are not supported; list each tenant by its exact ID",
-				node.Line, id)
-		}
-		if err == nil {
-			err = settings.Apply(flags, "limits", &node, "overrides."+id)
-		}
-		if err == nil {
-			if err = errors.Join(v.Validate(), checkSystemOverride(id, &v)); err != nil {
-				err = fmt.Errorf("line %d: overrides.%s: %w", node.Line, id, err)
-			}
-		}
-		if err != nil {
-			errs = append(errs, err)
-		}
-		overrides[id] = v
-	}
-	return overrides, errors.Join(errs...)
 }
 
 // The with method returns a new snapshot of all tenants' limits that uses the given per-tenant
 // overrides. If a tenant's limits change, they get a new version number (epoch).
-func (s *limitsState) with(overrides map[string]Values) *limitsState {
+func (s *limitsState) with(overrides Overrides) *limitsState {
 	next := &limitsState{
-		defaults: s.defaults, tenants: make(map[string]*tenantLimits, len(overrides)), epoch: s.epoch, loaded: true,
+		defaults: s.defaults, tenants: make(map[string]*tenantLimits, len(overrides.Tenants)),
+		epoch: s.epoch, loaded: true,
+	}
+	if overrides.Defaults != s.defaults.Values {
+		next.epoch++
+		next.defaults = newTenantLimits(overrides.Defaults, next.epoch)
 	}
 	put := func(id string, v Values) {
 		current := s.forTenant(id)
@@ -225,11 +186,11 @@ func (s *limitsState) with(overrides map[string]Values) *limitsState {
 	// A tenant that was removed from the file stays in the map, with the default limits and a new
 	// epoch. An epoch therefore never identifies two different sets of limits.
 	for id := range s.tenants {
-		if _, ok := overrides[id]; !ok {
-			put(id, defaultsOf(id, s.defaults.Values))
+		if _, ok := overrides.Tenants[id]; !ok {
+			put(id, defaultsOf(id, overrides.Defaults))
 		}
 	}
-	for id, v := range overrides {
+	for id, v := range overrides.Tenants {
 		put(id, v)
 	}
 	return next

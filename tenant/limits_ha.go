@@ -11,11 +11,12 @@ import (
 	"github.com/duramendb/duramen/internal/settings/duration"
 )
 
+// The range of ha_failover_timeout.
 const (
-	// minHAFailoverTimeout is longer than a lease and the gap after it. A shorter timeout could not
+	// MinHAFailoverTimeout is longer than a lease and the gap after it. A shorter timeout could not
 	// speed up a failover.
-	minHAFailoverTimeout = 20 * time.Second
-	maxHAFailoverTimeout = 10 * time.Minute
+	MinHAFailoverTimeout = 20 * time.Second
+	MaxHAFailoverTimeout = 10 * time.Minute
 )
 
 func (v *Values) registerHAFlags(f *flag.FlagSet) {
@@ -25,7 +26,7 @@ func (v *Values) registerHAFlags(f *flag.FlagSet) {
 	f.StringVar(&v.HAReplicaLabel, "limits.ha-replica-label", "__replica__",
 		"Label that identifies a replica within a Prometheus HA pair. Only the samples of the leader are stored, "+
 			"without this label. An empty value disables deduplication.")
-	duration.Var(f, &v.HAFailoverTimeout, "limits.ha-failover-timeout", minHAFailoverTimeout,
+	duration.Var(f, &v.HAFailoverTimeout, "limits.ha-failover-timeout", MinHAFailoverTimeout,
 		"Time without new samples from the leader of an HA pair after which another replica becomes the leader. It "+
 			"should be longer than the longest pause between the pair's writes. Must be between 20s and 10m.")
 	f.IntVar(&v.MaxHAClusters, "limits.max-ha-clusters", 1000,
@@ -42,7 +43,7 @@ func (v *Values) validateHA() error {
 		errs = append(errs, fmt.Errorf("ha_replica_label is %q; must differ from ha_cluster_label and from %s",
 			v.HAReplicaLabel, model.MetricNameLabel))
 	}
-	if v.HAFailoverTimeout < minHAFailoverTimeout || v.HAFailoverTimeout > maxHAFailoverTimeout {
+	if v.HAFailoverTimeout < MinHAFailoverTimeout || v.HAFailoverTimeout > MaxHAFailoverTimeout {
 		errs = append(errs, fmt.Errorf("ha_failover_timeout is %s; must be between 20s and 10m",
 			duration.Text(v.HAFailoverTimeout)))
 	}

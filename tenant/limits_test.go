@@ -326,9 +326,9 @@ func TestSystemTenantKeepsResourcesOfBuiltInAlerts(t *testing.T) {
 }
 
 func TestOverrideCannotDelayBuiltInAlerts(t *testing.T) {
-	_, err := parseOverrides([]byte("overrides: {a: {rule_query_offset: 20m}}"), DefaultValues())
+	_, err := ParseOverrides([]byte("overrides: {a: {rule_query_offset: 20m}}"), DefaultValues())
 	require.NoError(t, err)
-	_, err = parseOverrides([]byte("overrides: {duramen: {rule_query_offset: 20m}}"), DefaultValues())
+	_, err = ParseOverrides([]byte("overrides: {duramen: {rule_query_offset: 20m}}"), DefaultValues())
 	require.ErrorContains(t, err, "overrides.duramen: rule_query_offset is 20m")
 }
 

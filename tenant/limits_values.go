@@ -150,7 +150,8 @@ func (v *Values) RegisterFlags(f *flag.FlagSet) {
 			"rejected with 400 and reason labels_too_large.")
 	f.IntVar(&v.MaxNativeHistogramBuckets, "limits.max-native-histogram-buckets", 1000,
 		"Maximum number of buckets per native histogram, counting negative, positive and custom buckets. 0 means no "+
-			"limit. Larger histograms are rejected with 400 and reason histogram_too_many_buckets.")
+			"limit. The resolution of a larger histogram is reduced until it fits. If that is impossible, the sample "+
+			"is rejected with 400 and reason histogram_too_many_buckets.")
 	duration.Var(f, &v.OutOfOrderTimeWindow, "limits.out-of-order-time-window", 3*time.Hour,
 		"Maximum age of an out-of-order sample, relative to the tenant's newest sample. 0 disables out-of-order "+
 			"ingestion. Older samples are rejected with 400 and reason too_old.")
@@ -253,9 +254,9 @@ func (v *Values) registerQueryFlags(f *flag.FlagSet) {
 		"Let remote read and federation return the available samples if others may be missing, for example after "+
 			"data loss. These APIs cannot return a warning, so by default they fail with 503.")
 	f.Var(&v.BlockedQueries, "limits.blocked-queries",
-		"Queries and selectors to reject with 422. Each entry has a regular expression that matches any part of the "+
-			"query, and a reason for the user. Rules are not blocked. Flag syntax: [{pattern: slow_metric, reason: "+
-			"Use the recording rule.}].")
+		"Queries and selectors to reject with 422. Each entry has a pattern and a reason for the user. The pattern is "+
+			"a query, or with regex: true a regular expression for the whole query. Rules are not blocked. Flag "+
+			"syntax: [{pattern: '.*slow_metric.*', regex: true, reason: Use the recording rule.}].")
 	duration.RetentionVar(f, &v.RetentionPeriod, "limits.retention-period", 0,
 		"How long to keep samples. 0 means forever. Queries do not return expired samples. The compactor deletes a "+
 			"fully expired block after limits.retention_grace_period. Until then, increasing the retention period "+

@@ -31,6 +31,11 @@ func TestTenantCreateKeepsComments(t *testing.T) {
 		"overrides: {x: {}} # a\n":      "overrides: {x: {}, shop: {ingestion_rate: 5}} # a\n",
 		"overrides:\n\n  x: {}   # a":   "overrides:\n\n  x: {}   # a\n" + shop,
 		"overrides:\n x: {}\n\n# end\n": "overrides:\n x: {}\n shop:\n   ingestion_rate: 5\n\n# end\n",
+
+		"defaults: {}\n": "defaults: {}\noverrides:\n" + shop,
+		"x-a: &a {}\noverrides:\n  x: {<<: *a}\n":  "x-a: &a {}\noverrides:\n  x: {<<: *a}\n" + shop,
+		"x-a: &a\n  x: {}\noverrides: *a\n":        "x-a: &a\n  x: {}\n" + shop + "overrides: *a\n",
+		"overrides: &o\n  x: &a {}\n  z: {<<: *a}": "overrides: &o\n  x: &a {}\n  z: {<<: *a}\n" + shop,
 	} {
 		t.Chdir(t.TempDir())
 		const head, tail = "credentials:\n\n- name: x   # a\n", "\n# b\nissuers: []\n"
@@ -69,6 +74,9 @@ func TestFailedTenantCreateChangesNoFile(t *testing.T) {
 		"taken":                       "file exists",
 		"s*":                          "must not contain *",
 		"duramen":                     "reserved",
+		"a -limit ingestion_rate=0":   "rejects writes in Mimir",
+		"a -tokendir=x":               "did you mean -token-dir?",
+		"a -address=x":                "did you mean -url?",
 		"a -limit ingestion_rat=1":    "did you mean ingestion_rate?",
 		"a -limit ingestion_rate=-1":  "ingestion_rate",
 		"a -overrides-file=no/o.yaml": "no such file",

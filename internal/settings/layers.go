@@ -10,9 +10,10 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"unicode"
 
 	"go.yaml.in/yaml/v3"
+
+	"github.com/duramendb/duramen/internal/settings/compat"
 )
 
 const envPrefix = "DURAMEN_"
@@ -35,6 +36,8 @@ type Layers struct {
 	Commands *flag.FlagSet
 	// Removed maps the flag name of a former setting to advice for its users. Using the setting is an error.
 	Removed map[string]string
+	// Variables expands the configuration file.
+	Variables Variables
 }
 
 // ApplyFile reads the named YAML configuration file and applies its values to the settings. It does
@@ -47,14 +50,24 @@ func (l *Layers) ApplyFile(name string) error {
 	if err != nil {
 		return fmt.Errorf("config.file: %w", err)
 	}
-	var doc yaml.Node
-	if err = Decode(data, &doc); err == nil {
-		err = cmp.Or(l.findRemoved(&doc, ""), Apply(l.Settings, "", &doc, ""))
-	}
-	if err != nil {
+	if err := l.applyYAML(data); err != nil {
 		return fmt.Errorf("config.file %s: %w", name, err)
 	}
 	return nil
+}
+
+func (l *Layers) applyYAML(data []byte) error {
+	root, err := Parse(data)
+	if err != nil {
+		return err
+	}
+	if err := cmp.Or(l.Variables.Expand(root), l.findRemoved(root, "")); err != nil {
+		return err
+	}
+	if limits := Lookup(root, "limits"); !hasOwnLimit(limits) {
+		err = CheckAmbiguousLimits(l.Settings, limits, "limits")
+	}
+	return errors.Join(err, Apply(l.Settings, "", root, ""))
 }
 
 // serviceLink matches the variables that Kubernetes injects into pods for a Service named duramen
@@ -65,21 +78,22 @@ var serviceLink = regexp.MustCompile(`^DURAMEN_(.+_)?(SERVICE_(HOST|PORT)|PORT)(
 // ignores empty variables and rejects unknown ones.
 func (l *Layers) ApplyEnvironment(environ []string) error {
 	l.nextLayer()
-	known := map[string]string{EnvName(ConfigFileFlag): ConfigFileFlag}
+	known := map[string]string{EnvName(ConfigFileFlag): ConfigFileFlag, EnvName(ExpandEnvFlag): ExpandEnvFlag}
 	l.Settings.VisitAll(func(f *flag.Flag) { known[EnvName(f.Name)] = f.Name })
 	var errs []error
 	for _, variable := range environ {
 		name, value, _ := strings.Cut(variable, "=")
 		flagName, ok := known[name]
 		switch {
-		case !strings.HasPrefix(name, envPrefix) || value == "" || flagName == ConfigFileFlag:
+		case !strings.HasPrefix(name, envPrefix) || value == "":
+		case flagName == ConfigFileFlag || flagName == ExpandEnvFlag:
 		case ok:
 			errs = append(errs, Set(l.Settings, flagName, value, name))
 		case l.checkRemoved(name, name) != nil:
 			errs = append(errs, l.checkRemoved(name, name))
-		case !serviceLink.MatchString(name):
+		case !serviceLink.MatchString(name) && l.Variables.used[name] == "":
 			errs = append(errs, fmt.Errorf("%s: unknown environment variable%s", name,
-				suggestSetting(name, slices.Sorted(maps.Keys(known)))))
+				cmp.Or(Suggest(name, slices.Sorted(maps.Keys(known))), helpHint)))
 		}
 	}
 	return errors.Join(errs...)
@@ -109,7 +123,8 @@ func (l *Layers) ApplyArgs(args []string) error {
 			add := func(f *flag.Flag) { names = append(names, "-"+f.Name) }
 			l.Settings.VisitAll(add)
 			l.Commands.VisitAll(add)
-			unknown := fmt.Errorf("-%s: unknown flag%s", name, suggestSetting("-"+name, names))
+			unknown := fmt.Errorf("-%s: unknown flag%s", name,
+				cmp.Or(compat.FlagHint(name), Suggest("-"+name, names), suggestOtherSection("-"+name, names), helpHint))
 			errs = append(errs, cmp.Or(l.checkRemoved(EnvName(name), "-"+name), unknown))
 			if !hasValue && len(args) > 0 && !strings.HasPrefix(args[0], "-") {
 				args = args[1:] // Skip the argument, which is probably the value of the unknown flag.
@@ -139,25 +154,6 @@ func (l *Layers) nextLayer() {
 	})
 }
 
-// maxSuggestions limits the names in a hint.
-const maxSuggestions = 4
-
-// suggestSetting returns a hint to append to the error for an unknown setting. The hint suggests the shortest
-// names that contain the unknown name, or else a similar name, or else running "duramen -h".
-func suggestSetting(wrong string, names []string) string {
-	words := func(name string) string {
-		name = strings.ToLower(strings.TrimPrefix(name, envPrefix))
-		return " " + strings.Join(strings.FieldsFunc(name, unicode.IsPunct), " ") + " "
-	}
-	longer := slices.DeleteFunc(slices.Clone(names),
-		func(name string) bool { return !strings.Contains(words(name), words(wrong)) })
-	if len(longer) == 0 {
-		return cmp.Or(DidYouMean(wrong, names), "; duramen -h lists all settings")
-	}
-	slices.SortStableFunc(longer, func(a, b string) int { return len(a) - len(b) })
-	return "; did you mean " + strings.Join(longer[:min(len(longer), maxSuggestions)], " or ") + "?"
-}
-
 func isBool(f *flag.Flag) bool {
 	b, ok := f.Value.(interface{ IsBoolFlag() bool })
 	return ok && b.IsBoolFlag()
@@ -165,12 +161,8 @@ func isBool(f *flag.Flag) bool {
 
 // EnvValue returns the value of the environment variable that corresponds to a flag, or "".
 func EnvValue(environ []string, flagName string) string {
-	for _, variable := range environ {
-		if value, ok := strings.CutPrefix(variable, EnvName(flagName)+"="); ok {
-			return value
-		}
-	}
-	return ""
+	value, _ := lookupEnv(environ, EnvName(flagName))
+	return value
 }
 
 // checkRemoved returns an error if the setting with the given environment variable is in l.Removed. source is the
@@ -186,9 +178,6 @@ func (l *Layers) checkRemoved(envName, source string) error {
 
 // findRemoved returns an error if a YAML node contains a removed setting. prefix is the path of the node.
 func (l *Layers) findRemoved(node *yaml.Node, prefix string) error {
-	if node.Kind == yaml.DocumentNode {
-		node = node.Content[0]
-	}
 	for i := 0; node.Kind == yaml.MappingNode && i+1 < len(node.Content); i += 2 {
 		path := prefix + node.Content[i].Value
 		source := fmt.Sprintf("line %d: %s", node.Content[i].Line, path)

@@ -13,11 +13,13 @@ import (
 	"flag"
 	"fmt"
 	"io"
+	"math"
+	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
-	"github.com/prometheus/prometheus/util/strutil"
 	"go.yaml.in/yaml/v3"
 
 	"github.com/duramendb/duramen/internal/settings/duration"
@@ -40,8 +42,8 @@ func Set(f *flag.FlagSet, name, value, source string) error {
 // Expected describes the values that a flag accepts, for error messages and the configuration
 // reference.
 func Expected(f *flag.Flag) string {
-	if r, ok := f.Value.(*duration.Retention); ok {
-		return r.Expected()
+	if e, ok := f.Value.(interface{ Expected() string }); ok {
+		return e.Expected()
 	}
 	if getter, ok := f.Value.(flag.Getter); ok {
 		switch getter.Get().(type) {
@@ -59,9 +61,6 @@ func Expected(f *flag.Flag) string {
 			return "a list"
 		}
 	}
-	if e, ok := f.Value.(interface{ Expected() string }); ok {
-		return e.Expected()
-	}
 	return "a string"
 }
 
@@ -71,7 +70,7 @@ func Decode(data []byte, into any) error {
 	decoder := yaml.NewDecoder(bytes.NewReader(data))
 	decoder.KnownFields(true)
 	if err := decoder.Decode(into); err != nil && !errors.Is(err, io.EOF) {
-		return fmt.Errorf("parse YAML: %w", err)
+		return fmt.Errorf("parse YAML: %w", suggestFields(err, into))
 	}
 	var second yaml.Node
 	switch err := decoder.Decode(&second); {
@@ -87,34 +86,25 @@ func Decode(data []byte, into any) error {
 // "server" sets -server.http-listen-address. Pass "" as the section for top-level keys.
 //
 // Apply returns all errors joined, each with its line number. The path argument names the position
-// of node in the document, for error messages.
+// of node in the document, for error messages. The node must come from Parse, and may be nil.
 func Apply(f *flag.FlagSet, section string, node *yaml.Node, path string) error {
-	switch {
-	case node.Kind == yaml.DocumentNode:
-		return Apply(f, section, node.Content[0], path)
-	case node.Kind == yaml.AliasNode:
-		return Apply(f, section, node.Alias, path)
-	case node.IsZero() || node.Tag == "!!null": // an empty section, such as "server:", keeps the defaults
-		return nil
-	case node.Kind != yaml.MappingNode:
-		return fmt.Errorf("line %d: %s must be a mapping; write its settings below it as \"key: value\"",
-			node.Line, path)
+	if err := CheckMapping(node, cmp.Or(path, "the file")); err != nil {
+		return err
 	}
 
 	keys := keysOf(f, section)
 	seen := map[string]bool{}
 	var errs []error
-	for i := 0; i+1 < len(node.Content); i += 2 {
-		key, value := node.Content[i], node.Content[i+1]
+	for key, value := range Pairs(node) {
 		at := strings.TrimPrefix(path+"."+key.Value, ".")
 		name := strings.TrimPrefix(section+"."+flagName(key.Value), ".")
 		var err error
 		switch {
+		case section == "" && IsExtension(key.Value):
 		case seen[key.Value]:
 			err = fmt.Errorf("line %d: %s is set more than once", key.Line, at)
 		case !slices.Contains(keys, key.Value):
-			err = fmt.Errorf("line %d: %s: unknown setting%s", key.Line, at,
-				cmp.Or(DidYouMean(key.Value, keys), "; valid keys: "+strings.Join(keys, ", ")))
+			err = fmt.Errorf("line %d: %s: unknown setting%s", key.Line, at, suggestKey(f, section, key.Value, keys))
 		case f.Lookup(name) == nil:
 			err = Apply(f, name, value, at)
 		default:
@@ -148,9 +138,6 @@ func keysOf(f *flag.FlagSet, section string) (keys []string) {
 }
 
 func setNode(f *flag.Flag, node *yaml.Node, path string) error {
-	if node.Kind == yaml.AliasNode {
-		node = node.Alias
-	}
 	_, isList := f.Value.(*List)
 	_, isStructured := f.Value.(Structured)
 	_, isIrreversible := f.Value.(Irreversible)
@@ -168,9 +155,6 @@ func setNode(f *flag.Flag, node *yaml.Node, path string) error {
 	case node.Kind == yaml.SequenceNode && isList:
 		parts := make([]string, len(node.Content))
 		for i, part := range node.Content {
-			if part.Kind == yaml.AliasNode {
-				part = part.Alias
-			}
 			if part.Kind != yaml.ScalarNode || part.Tag == "!!null" || strings.TrimSpace(part.Value) == "" {
 				return fmt.Errorf("line %d: %s has an element that is empty, a list or a mapping; must be %s",
 					node.Content[i].Line, path, Expected(f))
@@ -180,12 +164,50 @@ func setNode(f *flag.Flag, node *yaml.Node, path string) error {
 		value = strings.Join(parts, ",")
 	case node.Kind != yaml.ScalarNode:
 		return fmt.Errorf("line %d: %s is a list or a mapping; must be %s", node.Line, path, Expected(f))
+	case isNumeric(f) && leadingZero.MatchString(value):
+		return fmt.Errorf("line %d: %s is %q; remove the leading zero, which means octal in YAML",
+			node.Line, path, value)
+	case isNumeric(f):
+		value, _ = numberText(node)
 	}
 
 	if err := f.Value.Set(value); err != nil {
 		return fmt.Errorf("line %d: %s is %q; must be %s", node.Line, path, value, Expected(f))
 	}
 	return nil
+}
+
+var leadingZero = regexp.MustCompile(`^[-+]?0[0-9_]+$`)
+
+func isNumeric(f *flag.Flag) bool {
+	if getter, ok := f.Value.(flag.Getter); ok {
+		switch getter.Get().(type) {
+		case int, int64, uint, uint64, float64:
+			return true
+		}
+	}
+	return false
+}
+
+// numberText returns a YAML number, such as 1e6 or 1_000, in decimal notation. For any other node, it returns
+// the unchanged text and false.
+func numberText(node *yaml.Node) (string, bool) {
+	var number any
+	if node.Kind != yaml.ScalarNode || node.Decode(&number) != nil {
+		return node.Value, false
+	}
+	switch n := number.(type) {
+	case int, int64, uint64:
+		return fmt.Sprint(n), true
+	case float64:
+		if n == 0 { // This includes -0.0.
+			return "0", true
+		}
+		if !math.IsInf(n, 0) && !math.IsNaN(n) {
+			return strconv.FormatFloat(n, 'f', -1, 64), true
+		}
+	}
+	return node.Value, false
 }
 
 // Irreversible is a flag.Value that decides when data is deleted. Its key in a file must have a value,
@@ -208,56 +230,8 @@ func flowText(node *yaml.Node) (string, error) {
 	if len(node.Content) == 0 {
 		return "", nil
 	}
-	// Decoding first rejects cyclic and excessive aliases.
-	if err := node.Decode(new(any)); err != nil {
-		return "", err
-	}
-	var resolve func(n *yaml.Node) *yaml.Node
-	resolve = func(n *yaml.Node) *yaml.Node {
-		if n.Kind == yaml.AliasNode {
-			return resolve(n.Alias)
-		}
-		plain := &yaml.Node{Kind: n.Kind, Tag: n.Tag, Value: n.Value, Style: yaml.FlowStyle}
-		if n.Tag == "!!str" {
-			plain.Style = yaml.DoubleQuotedStyle
-		}
-		for _, child := range n.Content {
-			plain.Content = append(plain.Content, resolve(child))
-		}
-		return plain
-	}
-	text, err := yaml.Marshal(resolve(node))
+	text, err := yaml.Marshal(Flow(node))
 	return strings.TrimSpace(string(text)), err
-}
-
-// minSimilarity is the Jaro-Winkler similarity above which a known name is suggested for an unknown
-// name.
-const minSimilarity = .84
-
-// DidYouMean suggests a correction for the misspelled name in the "wrong" argument. It returns ";
-// did you mean x?", where x is the most similar element of names, or "" if none is similar enough.
-// The comparison ignores case and treats "-" and "_" as equal.
-func DidYouMean(wrong string, names []string) string {
-	fold := func(s string) string { return strings.ToLower(strings.ReplaceAll(s, "-", "_")) }
-	best, similarity := "", minSimilarity
-	for _, name := range names {
-		// Skip the leading words that both names share. Otherwise, all settings in the same
-		// configuration section would be similar.
-		a, b, from := fold(wrong), fold(name), 0
-		for i := 0; i < min(len(a), len(b)) && a[i] == b[i]; i++ {
-			if a[i] == '.' || a[i] == '_' {
-				from = i + 1
-			}
-		}
-		if l := strutil.NewJaroWinklerMatcher(a[from:]).Score(b[from:]); l > similarity {
-			best, similarity = name, l
-		}
-	}
-
-	if best == "" {
-		return ""
-	}
-	return "; did you mean " + best + "?"
 }
 
 // List is a flag.Value for a comma-separated list of strings. If the flag is repeated on a command

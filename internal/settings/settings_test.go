@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-	"go.yaml.in/yaml/v3"
 
 	"github.com/duramendb/duramen/internal/settings/duration"
 )
@@ -31,11 +30,11 @@ func flagsOf(v *values) *flag.FlagSet {
 
 // apply sets flags from the YAML document in text.
 func apply(f *flag.FlagSet, text string) error {
-	var doc yaml.Node
-	if err := Decode([]byte(text), &doc); err != nil {
+	root, err := Parse([]byte(text))
+	if err != nil {
 		return err
 	}
-	return Apply(f, "", &doc, "")
+	return Apply(f, "", root, "")
 }
 
 func TestApplyChangesOnlyListedSettings(t *testing.T) {
@@ -76,7 +75,7 @@ func TestApplyErrorsDescribeValidValues(t *testing.T) {
 		"twice":                        {"rate: 1\nrate: 2", "line 2: rate is set more than once"},
 		"no mapping at all":            {"just words", "must be a mapping"},
 		"broken":                       {"inner: {", "parse YAML: "},
-		"a section that holds itself":  {"inner: &x {window: *x}", "inner.window is a list or a mapping"},
+		"a section that holds itself":  {"inner: &x {window: *x}", "line 1: the anchor x contains itself"},
 		"a second document":            {"rate: 1\n---\nrate: 2\n", "line 2: unexpected second YAML document"},
 		"a second document, and wrong": {"rate: 1\n---\nrate: [\n", "parse YAML"},
 	} {

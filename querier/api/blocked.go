@@ -5,10 +5,6 @@ import (
 	"net/http"
 	"slices"
 
-	"github.com/prometheus/common/model"
-	"github.com/prometheus/prometheus/model/labels"
-	"github.com/prometheus/prometheus/promql/parser"
-
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/tenant"
 )
@@ -42,7 +38,7 @@ func (a *API) checkBlocked(tenants []string, expressions ...string) error {
 		if text == "" {
 			continue
 		}
-		canonical := a.canonicalForm(text)
+		canonical := tenant.CanonicalQuery(text)
 		for _, id := range tenants {
 			if err := a.checkBlockedFor(id, text, canonical); err != nil {
 				return err
@@ -55,36 +51,14 @@ func (a *API) checkBlocked(tenants []string, expressions ...string) error {
 // checkBlockedFor returns an error if the tenant's blocked_queries match either form of an expression.
 func (a *API) checkBlockedFor(tenantID, text, canonical string) error {
 	for _, b := range a.limits.BlockedQueries(tenantID) {
-		if !b.Pattern.MatchString(text) && !b.Pattern.MatchString(canonical) {
+		if !b.Matches(text, canonical) {
 			continue
 		}
 		a.metrics.blocked.Inc()
-		a.log.Debug("query blocked", "tenant", tenantID, "pattern", b.Pattern.String())
+		a.log.Debug("query blocked", "tenant", tenantID, "pattern", b.Pattern)
 		return errkind.New(errkind.Unprocessable,
 			"query blocked: %s (it matches the pattern %#q in blocked_queries; the operator can remove this block)",
-			cmp.Or(b.Reason, "no reason given"), b.Pattern.String())
+			cmp.Or(b.Reason, "no reason given"), b.Pattern)
 	}
 	return nil
-}
-
-// canonicalForm returns a PromQL expression on one line, without comments, and with standard
-// spacing and quotes. Matchers are sorted, and metric names precede the braces. An invalid
-// expression is returned unchanged.
-func (a *API) canonicalForm(text string) string {
-	expr, err := a.parser.ParseExpr(text)
-	if err != nil {
-		return text
-	}
-	parser.Inspect(expr, func(node parser.Node, _ []parser.Node) error {
-		if selector, ok := node.(*parser.VectorSelector); ok && selector.Name == "" {
-			for _, m := range selector.LabelMatchers {
-				isName := m.Name == model.MetricNameLabel && m.Type == labels.MatchEqual
-				if isName && model.LegacyValidation.IsValidMetricName(m.Value) {
-					selector.Name = m.Value
-				}
-			}
-		}
-		return nil
-	})
-	return expr.String()
 }

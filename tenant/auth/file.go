@@ -1,9 +1,12 @@
 package auth
 
 import (
+	"bytes"
+	"cmp"
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -29,6 +32,8 @@ var unquotedStar = regexp.MustCompile(`[\[\s,]\*[\]\s,]`)
 type credentialsFile struct {
 	Issuers     []oidc.Config      `yaml:"issuers"`
 	Credentials *[]credentialEntry `yaml:"credentials"`
+	// Other holds the remaining keys, which may only define anchors.
+	Other map[string]yaml.Node `yaml:",inline"`
 }
 
 type credentialEntry struct {
@@ -81,6 +86,18 @@ func parseFile(data []byte) (*parsedFile, error) {
 			err = fmt.Errorf("%w; a single * must be quoted, as in tenants: ['*']", err)
 		}
 		return nil, err
+	}
+	for _, key := range slices.Sorted(maps.Keys(file.Other)) {
+		if !settings.IsExtension(key) {
+			return nil, fmt.Errorf("top-level field %s not found%s", key, cmp.Or(
+				settings.DidYouMean(key, []string{"credentials", "issuers"}), "; valid keys: credentials, issuers"))
+		}
+	}
+	if bytes.Contains(data, []byte("${")) {
+		root, err := settings.Parse(data)
+		if err := cmp.Or(err, settings.RejectVariables(root)); err != nil {
+			return nil, err
+		}
 	}
 	if file.Credentials == nil {
 		return nil, errors.New(`the top-level key "credentials" is missing or has no list`)

@@ -133,7 +133,7 @@ func TestBacktestEqualsRuler(t *testing.T) {
 func TestBacktestObeysTenantLimits(t *testing.T) {
 	n := startNode(t, testConfig(t.TempDir(), "-limits.overrides-file="+writeFile(t, `overrides:
   retention: {retention_period: 20m30s}
-  blocked: {blocked_queries: [{pattern: 'absent', reason: too slow}]}
+  blocked: {blocked_queries: [{pattern: '.*absent.*', regex: true, reason: too slow}]}
   length: {max_query_length: 10m}`)))
 	for id, want := range map[string]string{
 		"other":     `"firings":1,`,

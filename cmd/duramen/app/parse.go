@@ -34,6 +34,7 @@ type layers struct {
 
 	cfg        Config
 	configFile string
+	expandEnv  settings.AutoBool
 }
 
 func newLayers() *layers {
@@ -48,6 +49,8 @@ func newLayers() *layers {
 	f := l.Commands
 	f.StringVar(&l.configFile, settings.ConfigFileFlag, "",
 		"Path of the YAML configuration file. Environment variables and flags override it.")
+	f.Var(&l.expandEnv, settings.ExpandEnvFlag,
+		"Replace ${NAME} and ${NAME:default} in the configuration file with environment variables.")
 	f.Bool(string(Check), false, "Validate the configuration and the files that it refers to, then exit.")
 	f.Bool(string(Print), false, "Print the effective configuration as YAML, then exit.")
 	f.Bool(string(Version), false, "Print the version, then exit.")
@@ -60,9 +63,11 @@ func newLayers() *layers {
 // of these layers overrides the previous one. args excludes the program name, and environ has the
 // format of os.Environ.
 //
-// Parse returns all errors of the first layer that has any, or else all validation errors.
-func Parse(args, environ []string) (*Command, error) {
+// Parse summarizes the errors of the first layer that has any, or else the validation errors.
+func Parse(args, environ []string) (_ *Command, err error) {
 	l := newLayers()
+	defer func() { err = settings.Summarize(l.Variables.Redact(err)) }()
+
 	// The arguments name the configuration file but also override it, so they are applied twice.
 	if err := l.ApplyArgs(args); err != nil {
 		return nil, err
@@ -73,7 +78,12 @@ func Parse(args, environ []string) (*Command, error) {
 	}
 
 	file := cmp.Or(l.configFile, settings.EnvValue(environ, settings.ConfigFileFlag))
+	variables, err := settings.NewVariables(l.expandEnv, environ)
+	if err != nil {
+		return nil, err
+	}
 	l = newLayers()
+	l.Variables = variables
 	if err := l.ApplyFile(file); err != nil {
 		return nil, err
 	}

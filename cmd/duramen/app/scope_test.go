@@ -108,7 +108,7 @@ func (n *node) writeMinutes(tenantID string, minutes int, end time.Time) {
 func TestSeveralTenantsKeepTheirLimits(t *testing.T) {
 	n := startNode(t, testConfig(t.TempDir(), "-limits.overrides-file="+writeFile(t, `overrides:
   retention: {retention_period: 10m30s}
-  blocked: {blocked_queries: [{pattern: '^m$', reason: too slow}]}
+  blocked: {blocked_queries: [{pattern: m, regex: false, reason: too slow}]}
   length: {max_query_length: 5m}
   series: {max_fetched_series_per_query: 2}
   single: {max_tenants_per_query: 1}`)))

@@ -19,7 +19,7 @@ func TestBuiltInAlertsSurviveStrictSettings(t *testing.T) {
 			"-limits.max-fetched-series-per-query=1", "-limits.max-query-length=1m", "-limits.max-request-bytes=1024",
 			"-limits.retention-period=120s", "-limits.rule-query-offset=30m", "-limits.rules-disabled",
 			"-limits.ha-cluster-label=job", "-limits.ha-replica-label=instance",
-			`-limits.blocked-queries=[{pattern: ".*count_over_time.*"}]`,
+			`-limits.blocked-queries=[{pattern: ".*count_over_time.*", regex: true}]`,
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

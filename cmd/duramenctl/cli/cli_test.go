@@ -117,7 +117,10 @@ func TestInvalidCommandLineRunsNothing(t *testing.T) {
 		{[]string{"wall", "lost"}, `tool wall: unknown command "lost"; did you mean list?`},
 		{[]string{"help", "pain"}, `unknown command "pain"; did you mean paint?`},
 		{[]string{"-colour=red", "paint"}, "flag -colour=red must come after the command name"},
-		{[]string{"paint", "-color=red"}, "flag provided but not defined: -color\nRun \"tool paint -h\" for help."},
+		{
+			[]string{"paint", "-color=red"},
+			"flag provided but not defined: -color; did you mean -colour?\nRun \"tool paint -h\" for help.",
+		},
 	} {
 		var c calls
 		code, out, errs := invoke(t, &c, tt.args...)

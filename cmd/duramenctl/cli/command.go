@@ -157,7 +157,7 @@ func run(ctx context.Context, c Command, path string, args []string, env Env) (s
 func parse(f *flag.FlagSet, args []string) (rest []string, err error) {
 	for {
 		if err := f.Parse(args); err != nil {
-			return nil, err
+			return nil, suggestFlag(f, err)
 		}
 		left := f.Args()
 		if ended := len(left) < len(args) && args[len(args)-len(left)-1] == "--"; ended || len(left) == 0 {
@@ -165,6 +165,25 @@ func parse(f *flag.FlagSet, args []string) (rest []string, err error) {
 		}
 		rest, args = append(rest, left[0]), left[1:]
 	}
+}
+
+// suggestFlag adds a hint to the error for an unknown flag. It returns other errors unchanged.
+func suggestFlag(f *flag.FlagSet, err error) error {
+	wrong, unknown := strings.CutPrefix(err.Error(), "flag provided but not defined: ")
+	if !unknown {
+		return err
+	}
+	if name := mimirtoolFlags[wrong]; f.Lookup(name) != nil {
+		return fmt.Errorf("%w; did you mean -%s?", err, name)
+	}
+	var names []string
+	f.VisitAll(func(f *flag.Flag) { names = append(names, "-"+f.Name) })
+	return fmt.Errorf("%w%s", err, settings.Suggest(wrong, names))
+}
+
+// mimirtoolFlags maps flags of mimirtool and cortextool to their equivalents.
+var mimirtoolFlags = map[string]string{
+	"-address": "url", "-id": "tenant", "-key": "token-file", "-auth-token": "token-file", "-config.file": "config",
 }
 
 // writeHelp prints the help text of c to w. The flags of c must already be registered on f.

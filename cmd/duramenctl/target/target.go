@@ -23,7 +23,6 @@ import (
 	"time"
 
 	"github.com/oklog/ulid/v2"
-	"go.yaml.in/yaml/v3"
 
 	"github.com/duramendb/duramen/chunkstore/bucket/backend"
 	"github.com/duramendb/duramen/chunkstore/bucket/identity"
@@ -39,6 +38,7 @@ type Flags struct {
 	Output
 
 	Bucket, Config string
+	expandEnv      settings.AutoBool
 }
 
 // RegisterFlags registers -bucket, -config and -format on f.
@@ -67,6 +67,7 @@ func (s *Flags) RegisterBucket(f *flag.FlagSet) {
 		"For Google Cloud use gs://NAME/[PREFIX], and for Azure azure://CONTAINER/[PREFIX]?account_name=NAME.")
 	f.StringVar(&s.Config, "config", "",
 		"Duramen configuration `file` to read the bucket settings from. Alternative to -bucket.")
+	f.Var(&s.expandEnv, settings.ExpandEnvFlag, "Expand environment variables in the file of -config.")
 }
 
 // HasBucket reports whether -bucket or -config is set.
@@ -122,7 +123,11 @@ func (s *Flags) open(ctx context.Context, env cli.Env) (*backend.Store, error) {
 	case s.Bucket != "" && s.Config != "":
 		return nil, cli.Usagef("-bucket and -config are mutually exclusive")
 	case s.Config != "":
-		cfg, dir, err := readConfig(s.Config, nil)
+		variables, err := settings.NewVariables(s.expandEnv, env.Variables)
+		if err != nil {
+			return nil, err
+		}
+		cfg, dir, err := readConfig(s.Config, variables, nil)
 		if err != nil {
 			return nil, fmt.Errorf("-config %s: %w", s.Config, err)
 		}
@@ -150,7 +155,11 @@ func OpenBucket(ctx context.Context, env cli.Env, location string, create bool) 
 func OpenServerBucket(
 	ctx context.Context, env cli.Env, file string, environ []string,
 ) (_ *backend.Store, dir string, _ error) {
-	cfg, defaultDir, err := readConfig(file, environ)
+	variables, err := settings.NewVariables(settings.Auto, environ)
+	if err != nil {
+		return nil, "", err
+	}
+	cfg, defaultDir, err := readConfig(file, variables, environ)
 	if err != nil {
 		return nil, "", fmt.Errorf("read %s: %w", file, err)
 	}
@@ -184,7 +193,7 @@ func open(
 
 // readConfig reads the bucket section of a server configuration file. It also returns the directory
 // that the server uses if the section does not set one. The other sections are not validated.
-func readConfig(name string, environ []string) (cfg backend.Config, defaultDir string, err error) {
+func readConfig(name string, variables settings.Variables, environ []string) (cfg backend.Config, _ string, _ error) {
 	data, err := os.ReadFile(name)
 	if err != nil {
 		return cfg, "", err
@@ -192,12 +201,16 @@ func readConfig(name string, environ []string) (cfg backend.Config, defaultDir s
 
 	flags := flag.NewFlagSet("", flag.ContinueOnError)
 	cfg.RegisterFlags(flags)
-	file := struct {
-		DataDir string    `yaml:"data_dir"`
-		Bucket  yaml.Node `yaml:"bucket"`
-	}{DataDir: "./data"}
-	if err = yaml.Unmarshal(data, &file); err == nil {
-		err = settings.Apply(flags, "bucket", &file.Bucket, "bucket")
+	root, err := settings.Parse(data)
+	if err != nil {
+		return cfg, "", err
+	}
+	section, dirNode := settings.Lookup(root, "bucket"), settings.Lookup(root, "data_dir")
+	err = cmp.Or(settings.CheckMapping(root, "the file"), variables.Expand(section), variables.Expand(dirNode),
+		settings.Apply(flags, "bucket", section, "bucket"))
+	dataDir := "./data"
+	if err == nil && dirNode != nil {
+		err = dirNode.Decode(&dataDir)
 	}
 	flags.VisitAll(func(f *flag.Flag) {
 		if value := settings.EnvValue(environ, f.Name); value != "" && err == nil {
@@ -207,7 +220,7 @@ func readConfig(name string, environ []string) (cfg backend.Config, defaultDir s
 	if err == nil {
 		err = cfg.Validate()
 	}
-	return cfg, filepath.Join(file.DataDir, "bucket"), err
+	return cfg, filepath.Join(dataDir, "bucket"), settings.Summarize(variables.Redact(err))
 }
 
 // Tenants returns the IDs of all tenants in the bucket. If a tenant ID is given, Tenants returns

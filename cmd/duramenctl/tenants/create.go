@@ -86,11 +86,11 @@ in the files, and does not contact a server.`,
 
 func (c *creator) addLimit(text string) error {
 	key, value, _ := strings.Cut(text, "=")
-	var doc yaml.Node
-	if err := yaml.Unmarshal([]byte(value), &doc); err != nil || len(doc.Content) == 0 {
+	node, err := settings.Parse([]byte(value))
+	if err != nil || settings.IsNull(node) {
 		return cmp.Or(err, errors.New("must have the form ingestion_rate=20000"))
 	}
-	c.limits.Content = append(c.limits.Content, &yaml.Node{Kind: yaml.ScalarNode, Value: key, Line: 1}, doc.Content[0])
+	c.limits.Content = append(c.limits.Content, &yaml.Node{Kind: yaml.ScalarNode, Value: key, Line: 1}, node)
 	return nil
 }
 
@@ -122,7 +122,9 @@ func (c *creator) validate(id string) error {
 	var values tenant.Values
 	var flags flag.FlagSet
 	values.RegisterFlags(&flags)
-	if err := cmp.Or(settings.Apply(&flags, "limits", &c.limits, "limits"), values.Validate()); err != nil {
+	err := cmp.Or(settings.RejectVariables(&c.limits), settings.CheckAmbiguousLimits(&flags, &c.limits, "limits"),
+		settings.Apply(&flags, "limits", &c.limits, "limits"), values.Validate())
+	if err != nil {
 		return cli.Usagef("-limit: %s", strings.ReplaceAll(err.Error(), "line 1: ", ""))
 	}
 	return cmp.Or(target.CheckWritableTenant(id), c.server.Validate())
@@ -197,14 +199,17 @@ func (c *creator) edit(env cli.Env, id string, added ...credential) ([]*yamlFile
 	var existing struct {
 		Credentials []oldCredential
 		Issuers     []struct{ Name string }
-		Overrides   map[string]yaml.Node
 	}
+	var root *yaml.Node // of the file that was read last
 	read := func(path string) (*yamlFile, error) {
 		f, err := readYAMLFile(path)
 		if err != nil {
 			return nil, err
 		}
-		if err := yaml.Unmarshal(f.old, &existing); err != nil {
+		if root, err = settings.Parse(f.old); err == nil {
+			err = root.Decode(&existing)
+		}
+		if err != nil {
 			return nil, fmt.Errorf("%s: %w", path, err)
 		}
 		return f, nil
@@ -235,8 +240,10 @@ func (c *creator) edit(env cli.Env, id string, added ...credential) ([]*yamlFile
 	if err != nil {
 		return nil, err
 	}
-	if _, ok := existing.Overrides[id]; ok {
-		return nil, fmt.Errorf("%s already has limits for tenant %s; omit -overrides-file", c.overridesFile, id)
+	for key := range settings.Pairs(settings.Lookup(root, "overrides")) {
+		if key.Value == id {
+			return nil, fmt.Errorf("%s already has limits for tenant %s; omit -overrides-file", c.overridesFile, id)
+		}
 	}
 	return []*yamlFile{overrides, credentials}, overrides.extend("overrides", map[string]*yaml.Node{id: &c.limits})
 }

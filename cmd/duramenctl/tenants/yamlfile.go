@@ -7,13 +7,13 @@ import (
 	"io"
 	"io/fs"
 	"os"
-	"reflect"
 	"slices"
 	"strings"
 
 	"go.yaml.in/yaml/v3"
 
 	"github.com/duramendb/duramen/cmd/duramenctl/cli"
+	"github.com/duramendb/duramen/internal/settings"
 )
 
 // yamlFile is a configuration file that is edited in memory, and then saved.
@@ -71,15 +71,22 @@ func (f *yamlFile) extend(key string, entries any) error {
 	if root.Kind != yaml.MappingNode || !errors.Is(decoder.Decode(new(yaml.Node)), io.EOF) {
 		return fmt.Errorf("%s must contain one YAML mapping", f.path)
 	}
-	if len(root.Content) == 0 {
-		root.Style, root.Content = 0, []*yaml.Node{{Kind: yaml.ScalarNode, Value: key}, {Kind: added.Kind}}
+	at := 0
+	for at < len(root.Content) && root.Content[at].Value != key {
+		at += 2
 	}
-	at := slices.IndexFunc(root.Content, func(n *yaml.Node) bool { return n.Value == key })
-	if at%2 != 0 {
-		return fmt.Errorf("%s has no top-level key %q", f.path, key)
+	if at == len(root.Content) {
+		for other := range settings.Pairs(root) {
+			if isSibling := key == "overrides" && other.Value == "defaults"; !isSibling &&
+				!settings.IsExtension(other.Value) {
+				return fmt.Errorf("%s has no top-level key %q", f.path, key)
+			}
+		}
+		root.Style = 0
+		root.Content = append(root.Content, &yaml.Node{Kind: yaml.ScalarNode, Value: key}, &yaml.Node{Kind: added.Kind})
 	}
 
-	name, section := root.Content[at], root.Content[at+1]
+	name, section := root.Content[at], cmp.Or(root.Content[at+1].Alias, root.Content[at+1])
 	indent := section.Column - 1
 	switch {
 	case section.Kind != added.Kind && section.Tag != "!!null":
@@ -87,9 +94,13 @@ func (f *yamlFile) extend(key string, entries any) error {
 	case len(section.Content) == 0:
 		indent = 2
 		name.LineComment = cmp.Or(name.LineComment, section.LineComment)
-		*section = yaml.Node{Kind: added.Kind, HeadComment: section.HeadComment, FootComment: section.FootComment}
+		*section = yaml.Node{
+			Kind: added.Kind, Anchor: section.Anchor,
+			HeadComment: section.HeadComment, FootComment: section.FootComment,
+		}
 	}
 	section.Content = append(section.Content, added.Content...)
+	untagMergeKeys(root)
 	encoded, err := encodeYAML(&doc)
 	if err != nil {
 		return err
@@ -103,14 +114,30 @@ func (f *yamlFile) extend(key string, entries any) error {
 	if at+2 < len(root.Content) {
 		end = min(end, root.Content[at+2].Line-1)
 	}
+	if err := settings.Resolve(root, len(encoded)); err != nil {
+		return fmt.Errorf("%s: %w", f.path, err)
+	}
 	for _, candidate := range []string{insertLines(text, end, indent, addition), encoded} {
-		var want, got any
-		if doc.Decode(&want) == nil && yaml.Unmarshal([]byte(candidate), &got) == nil && reflect.DeepEqual(want, got) {
+		if got, err := settings.Parse([]byte(candidate)); err == nil && equalNodes(root, got) {
 			f.edited = []byte(candidate)
 			return nil
 		}
 	}
 	return fmt.Errorf("cannot extend %s without changing its other entries", f.path)
+}
+
+func equalNodes(a, b *yaml.Node) bool {
+	return a.ShortTag() == b.ShortTag() && a.Value == b.Value && slices.EqualFunc(a.Content, b.Content, equalNodes)
+}
+
+// untagMergeKeys stops the encoder from writing merge keys as "!!merge <<".
+func untagMergeKeys(n *yaml.Node) {
+	if n.Tag == "!!merge" {
+		n.Tag = ""
+	}
+	for _, child := range n.Content {
+		untagMergeKeys(child)
+	}
 }
 
 // insertLines inserts indented lines after line number end, but before blank lines and top-level comments.

@@ -49,6 +49,9 @@ func (v value[T]) String() string {
 	return fmt.Sprint(*v.p)
 }
 
+// Get implements flag.Getter.
+func (v value[T]) Get() any { return *v.p }
+
 // Set implements flag.Value.
 func (v value[T]) Set(s string) error {
 	n, err := Parse(s)

@@ -17,6 +17,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/duramendb/duramen/internal/service"
+	"github.com/duramendb/duramen/internal/settings"
 )
 
 // Options describes a file and its owner.
@@ -91,7 +92,7 @@ func (f *File) Reload() error {
 	err := f.load()
 	if err != nil {
 		f.opts.Failures.Inc()
-		err = fmt.Errorf("%s %s: %w", f.opts.Setting, f.opts.Path, err)
+		err = fmt.Errorf("%s %s: %w", f.opts.Setting, f.opts.Path, settings.Summarize(err))
 	}
 	f.lastErr.Store(&err)
 	return err

@@ -1,0 +1,29 @@
+package settings
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestExpandVariables(t *testing.T) {
+	const hostile = "x\", b: *c # ${A}\nd: e"
+	for text, want := range map[string]string{
+		"v: ${A}-$A":                                 "a-a",
+		"{v: ${HOSTILE}}":                            hostile,
+		"w: &w ${HOSTILE}\nv: *w":                    hostile,
+		"v: ${UNSET:http://h:1} # ${UNSET}":          "http://h:1",
+		"v: ${EMPTY:d}${EMPTY}${UNSET:}${A:d}":       "da",
+		"v: $${A} ${1} $2 x$":                        "${A} ${1} $2 x$",
+		"{v: '${group}${A}', regex: '(?P<group>.)'}": "${group}a",
+		"v: ${NULL}":                                 "null",
+	} {
+		root, err := Parse([]byte(text))
+		require.NoError(t, err, text)
+		v := Variables{Enabled: true, Environ: []string{"A=a\n", "EMPTY=", "NULL=null", "HOSTILE=" + hostile}}
+		require.NoError(t, v.Expand(root), text)
+		var got string
+		require.NoError(t, Lookup(root, "v").Decode(&got))
+		require.Equal(t, want, got, text)
+	}
+}
