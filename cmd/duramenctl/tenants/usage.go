@@ -17,7 +17,9 @@ import (
 	"github.com/duramendb/duramen/admin"
 	"github.com/duramendb/duramen/admin/usage"
 	"github.com/duramendb/duramen/cmd/duramenctl/cli"
+	"github.com/duramendb/duramen/cmd/duramenctl/convert"
 	"github.com/duramendb/duramen/cmd/duramenctl/target"
+	"github.com/duramendb/duramen/internal/settings/compat"
 	"github.com/duramendb/duramen/internal/settings/duration"
 	"github.com/duramendb/duramen/internal/unitfmt"
 )
@@ -59,9 +61,15 @@ func UsageCommand() cli.Command {
 	return reportCommand("usage", "show the usage of a tenant next to its limits", showUsage)
 }
 
-// LimitsCommand returns the "limits" command.
+// LimitsCommand returns the "limits" command group.
 func LimitsCommand() cli.Command {
-	return reportCommand("limits", "show the limits that are in effect for a tenant", showLimits)
+	show := reportCommand("limits show", "show the limits that are in effect for a tenant", showLimits)
+	show.Name = "show"
+	return cli.Command{
+		Name: "limits", Summary: "show a tenant's limits, or convert those of Mimir or Cortex",
+		Example:  "duramenctl limits -tenant=team-a",
+		Commands: []cli.Command{show, convert.Command()}, Default: show.Name,
+	}
 }
 
 // reportCommand returns a command that prints a report on the tenant of the connection.
@@ -112,14 +120,6 @@ func showUsage(ctx context.Context, env cli.Env, server *target.Server) error {
 	}, omissions(list)...)
 }
 
-// settingNames maps the keys that /api/v1/user_limits shares with Mimir to the keys of the overrides file.
-var settingNames = map[string]string{
-	"compactor_blocks_retention_period": "retention_period",
-	"max_global_exemplars_per_user":     "max_exemplars_per_user",
-	"ruler_max_rule_groups_per_tenant":  "max_rule_groups_per_tenant",
-	"ruler_max_rules_per_rule_group":    "max_rules_per_rule_group",
-}
-
 func showLimits(ctx context.Context, env cli.Env, server *target.Server) error {
 	var response map[string]json.Number
 	if err := server.RequestJSON(ctx, "/api/v1/user_limits", nil, &response); err != nil {
@@ -128,7 +128,8 @@ func showLimits(ctx context.Context, env cli.Env, server *target.Server) error {
 	limits := map[string]any{}
 	for key, value := range response {
 		key, isDuration := strings.CutSuffix(key, "_seconds")
-		key = cmp.Or(settingNames[key], key)
+		shared, _ := compat.LookupLimit(key) // The endpoint uses Mimir's names.
+		key = cmp.Or(shared.Target, key)
 		limits[key] = value
 		if seconds, err := value.Int64(); err == nil && isDuration {
 			limits[key] = duration.Text(time.Duration(seconds) * time.Second)

@@ -1,0 +1,104 @@
+package convert
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"go.yaml.in/yaml/v3"
+
+	"github.com/duramendb/duramen/cmd/duramenctl/cli"
+	"github.com/duramendb/duramen/internal/settings/compat"
+	"github.com/duramendb/duramen/tenant"
+)
+
+func run(t *testing.T, from, config, runtime string) (code int, stdout, stderr string) {
+	dir := t.TempDir()
+	write := func(name, text string) string {
+		require.NoError(t, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600))
+		return filepath.Join(dir, name)
+	}
+	args := []string{"-from=" + from, write("runtime.yaml", runtime)}
+	if config != "" {
+		args = append(args, "-config="+write("config.yaml", config))
+	}
+	var out, errs strings.Builder
+	code = cli.Main(t.Context(), Command(), args, cli.Env{Stdout: &out, Stderr: &errs})
+	return code, out.String(), errs.String()
+}
+
+func TestConvertKeepsMeaning(t *testing.T) {
+	data, err := os.ReadFile("testdata/cases.yaml")
+	require.NoError(t, err)
+	var cases map[string]struct {
+		From, Config, Tenant string
+		Exit                 int
+		Want                 map[string]any
+	}
+	require.NoError(t, yaml.Unmarshal(data, &cases))
+	for name, tc := range cases {
+		t.Run(name, func(t *testing.T) {
+			code, out, errs := run(t, tc.From, tc.Config, "overrides: {a: {"+tc.Tenant+"}}")
+			require.Equal(t, tc.Exit, code, errs)
+			require.Equal(t, code == cli.ExitFailed, out == "")
+			var file struct{ Overrides map[string]map[string]any }
+			require.NoError(t, yaml.Unmarshal([]byte(out), &file))
+			for key, want := range tc.Want {
+				require.Equal(t, want, file.Overrides["a"][key], "%s in:\n%s", key, out)
+			}
+		})
+	}
+}
+
+func TestUnlistedTenantsKeepTheOldDefaults(t *testing.T) {
+	code, out, errs := run(t, "mimir", "common: ${SECRET}\nlimits: {ingestion_rate: 5}", "")
+	require.Zero(t, code, errs)
+	server := tenant.DefaultValues()
+	server.RetentionPeriod = tenant.SystemHistory
+	got, err := tenant.ParseOverrides([]byte(out), server)
+	require.NoError(t, err)
+	require.EqualValues(t, 5, got.Defaults.IngestionRate)
+	require.Zero(t, got.Defaults.RetentionPeriod)
+}
+
+func TestReportHasOneLinePerFinding(t *testing.T) {
+	code, _, errs := run(t, "mimir", "", `
+multi_kv_config: {primary: consul}
+ingester_limits: {max_series: 5}
+overrides:
+  a: &a {ingestion_rate: 1, max_total_query_length: 1d, request_rat: 1}
+  b: *a
+  duramen: {}`)
+	require.Equal(t, cli.ExitCheckFailed, code)
+	require.Regexp(t, `^STATUS.*
+kept +ingestion_rate +a and 1 more +same meaning
+renamed +max_total_query_length .* now max_query_length
+unnecessary +multi_kv_config .*
+unsupported +ingester_limits .*
+unsupported +overrides.duramen .*
+unsupported +request_rat .* did you mean request_rate\?
+
+Warning: without -config`, errs)
+}
+
+// A key either has the wrong type, or yields a file that the server accepts.
+func TestEveryLimitConvertsToAValidFile(t *testing.T) {
+	for _, k := range compat.Limits() {
+		for _, value := range []string{"null", "0", "-1", "1", "1e30", "true", "1s", "1y"} {
+			if k.Name == "otel_translation_strategy" && value != "null" {
+				value = "NoTranslation"
+			}
+			c := newConverter(true)
+			limits := &yaml.Node{Kind: yaml.MappingNode, Content: []*yaml.Node{scalar(k.Name), scalar(value)}}
+			if err := c.addTenant("a", limits); err != nil {
+				require.NotEqual(t, "null", value, err)
+				continue
+			}
+			_, err := c.encode()
+			require.NoError(t, err, "%s: %s", k.Name, value)
+			require.Len(t, c.report, 1)
+		}
+	}
+}

@@ -1,0 +1,127 @@
+package convert
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/grafana/regexp"
+	"go.yaml.in/yaml/v3"
+
+	"github.com/duramendb/duramen/internal/settings"
+)
+
+// relabelRule keeps the text of a relabeling rule, and omits the keys that the rule does not set.
+type relabelRule struct {
+	SourceLabels []string `yaml:"source_labels,omitempty"`
+	Separator    *string  `yaml:"separator,omitempty"`
+	Regex        *string  `yaml:"regex,omitempty"`
+	Modulus      uint64   `yaml:"modulus,omitempty"`
+	TargetLabel  string   `yaml:"target_label,omitempty"`
+	Replacement  *string  `yaml:"replacement,omitempty"`
+	Action       string   `yaml:"action,omitempty"`
+}
+
+// relabelRules combines the relabeling rules with drop_labels, which the old systems apply afterwards.
+func (s *section) relabelRules() []relabelRule {
+	const key = "metric_relabel_configs"
+	if s.isFalse("metric_relabeling_enabled") { // Mimir then skips drop_labels too.
+		for _, name := range []string{key, "drop_labels"} {
+			s.explain(name, "it is omitted, because metric_relabeling_enabled is false")
+		}
+		return nil
+	}
+
+	var rules []relabelRule
+	for i, node := range get[[]yaml.Node](s, key, "a list") {
+		var rule relabelRule
+		text, err := yaml.Marshal(settings.Flow(&node))
+		if err != nil || settings.Decode(text, &rule) != nil {
+			s.invalid(key, fmt.Sprintf("a list of relabeling rules; check the keys of rule %d", i+1))
+		}
+		// Cortex reads null as an empty string, and Mimir as the default.
+		for name, field := range map[string]**string{"separator": &rule.Separator, "replacement": &rule.Replacement} {
+			if s.cortex && *field == nil && settings.Lookup(&node, name) != nil {
+				*field = new("")
+			}
+		}
+		rules = append(rules, rule)
+	}
+
+	names := s.names("drop_labels")
+	for i, name := range names {
+		names[i] = regexp.QuoteMeta(name)
+	}
+	if len(names) > 0 {
+		rules = append(rules, relabelRule{Action: "labeldrop", Regex: new(strings.Join(names, "|"))})
+	}
+	return rules
+}
+
+type blockedQuery struct {
+	Pattern string `yaml:"pattern"`
+	Regex   bool   `yaml:"regex"`
+	Reason  string `yaml:"reason,omitempty"`
+}
+
+// blockedQueries converts Mimir's blocked_queries.
+func (s *section) blockedQueries() (blocked []blockedQuery) {
+	const key = "blocked_queries"
+	for i, node := range get[[]yaml.Node](s, key, "a list") {
+		var entry blockedQuery
+		if node.Decode(&entry) != nil {
+			s.invalid(key, "a list of mappings with pattern, regex and reason")
+		}
+		if s.hasCondition(key, i, &node, "pattern", "regex", "reason") || entry.Pattern == "" {
+			continue
+		}
+		if _, err := regexp.Compile(entry.Pattern); err != nil { // Mimir then compares only the text.
+			entry.Regex = false
+		}
+		blocked = append(blocked, entry)
+	}
+	return blocked
+}
+
+// rejectedQueries converts Cortex's query_rejection, whose expressions match any part of a query.
+func (s *section) rejectedQueries() (blocked []blockedQuery) {
+	const key = "query_rejection"
+	rejection := get[struct {
+		Enabled    bool        `yaml:"enabled"`
+		Attributes []yaml.Node `yaml:"query_attributes"`
+	}](s, key, "a mapping with enabled and query_attributes")
+	if !rejection.Enabled {
+		s.explain(key, "it is not enabled, so blocked_queries is empty")
+		return nil
+	}
+	for i, node := range rejection.Attributes {
+		regex := settings.Lookup(&node, "regex")
+		if !s.hasCondition(key, i, &node, "regex") && !settings.IsNull(regex) && regex.Value != "" {
+			blocked = append(blocked, blockedQuery{Pattern: ".*(?-s:" + regex.Value + ").*", Regex: true})
+		}
+	}
+	return blocked
+}
+
+// hasCondition reports an entry of a list as unsupported if it sets other keys than the supported keys. Without
+// its condition, the entry would block more queries.
+func (s *section) hasCondition(key string, index int, entry *yaml.Node, supported ...string) bool {
+	for name, value := range settings.Pairs(entry) {
+		if !slices.Contains(supported, name.Value) && !isZero(value) {
+			s.unsupported(key, fmt.Sprintf("entry %d is omitted, because it has %s", index+1, name.Value))
+			return true
+		}
+	}
+	return false
+}
+
+// inheritFields returns a mapping with the keys of own, and the remaining keys of inherited.
+func inheritFields(inherited, own *yaml.Node) *yaml.Node {
+	merged := *own
+	for key, value := range settings.Pairs(inherited) {
+		if own.Kind == yaml.MappingNode && settings.Lookup(own, key.Value) == nil {
+			merged.Content = append(slices.Clip(merged.Content), key, value)
+		}
+	}
+	return &merged
+}
