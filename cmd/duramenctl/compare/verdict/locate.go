@@ -3,7 +3,7 @@ package verdict
 import (
 	"cmp"
 	"context"
-	"errors"
+	"fmt"
 	"math"
 	"slices"
 	"time"
@@ -16,11 +16,29 @@ import (
 // MaxSteps is the largest number of steps that Prometheus accepts in a range query.
 const MaxSteps = 11_000
 
-var errUnexplained = errors.New("the difference has no known cause")
+// unexplainedError holds the operation that returns different results for equal operands, without a known cause.
+type unexplainedError struct{ expr parser.Expr }
+
+func (e *unexplainedError) Error() string { return "unexplained difference in " + e.expr.String() }
+
+// advice names the operation, and the settings that affect it.
+func (e *unexplainedError) advice() string {
+	check := "Check the Prometheus version of the old engine."
+	isSubquery := func(node parser.Node) bool {
+		s, ok := node.(*parser.SubqueryExpr)
+		return ok && s.Step == 0
+	}
+	if _, ok := e.expr.(*parser.VectorSelector); ok {
+		check = "Check the lookback delta and stale markers."
+	} else if isSubquery(e.expr) || slices.ContainsFunc(parser.Children(e.expr), isSubquery) {
+		check = "Check the default subquery step."
+	}
+	return fmt.Sprintf("The evaluation differs in %.300s. %s", e.expr, check)
+}
 
 // locate evaluates the operands of expr on both systems, to find the operations at which the results diverge. p
 // holds the results of expr. If each such operation may diverge by design, locate returns one of the causes. If the
-// results are equal and reproducible, it returns no cause. Otherwise, it returns errUnexplained.
+// results are equal and reproducible, it returns no cause. Otherwise, it returns an unexplainedError.
 func (c *Checker) locate(ctx context.Context, q promapi.Query, expr parser.Expr, p pair) (Cause, error) {
 	equal := p.diff(c.tolerance()) == nil
 	// Equal results of an arbitrary selection can be a coincidence of this request.
@@ -62,7 +80,7 @@ func (c *Checker) locate(ctx context.Context, q promapi.Query, expr parser.Expr,
 	case isRounding(expr, p, inputs, c.Tolerance):
 		return Rounding, nil
 	}
-	return "", errUnexplained
+	return "", &unexplainedError{expr}
 }
 
 // operandQuery returns the query that evaluates an operand at the steps that its parent reads.

@@ -164,30 +164,32 @@ func (c *Checker) diagnose(ctx context.Context, q promapi.Query, expr parser.Exp
 	}
 
 	const same = "The stored samples are equal. "
+	var cause Cause
+	var reason string
 	if samples == nil {
-		cause, reason, err := c.explain(ctx, q, expr, p)
-		if cause != "" || err != nil {
+		if cause, reason, err = c.explain(ctx, q, expr, p); cause != "" || err != nil {
 			return Verdict{Status: Expected, Cause: cause, Message: same + reason}, err
 		}
 	}
 	if oldVaries {
 		return Verdict{Status: Skipped, Message: "The result of the old system varies between requests."}, nil
 	}
-	reason := "The evaluation differs. Check the lookback delta, the default subquery step and stale markers."
 	if (pair{p.new, again.new}).diff(c.tolerance()) != nil {
 		reason = "The result of Duramen varies between requests. If samples still arrive, use an earlier -end."
 	}
 	return Verdict{Status: Different, Cause: Evaluation, Message: same + reason}, nil
 }
 
-// explain returns the reason why the engines compute different results from the same samples, if it is known.
+// explain describes why the engines compute different results from the same samples. It returns a cause only if
+// the difference is expected.
 func (c *Checker) explain(ctx context.Context, q promapi.Query, expr parser.Expr, p pair) (Cause, string, error) {
 	if c.MetricsQL {
 		return MetricsQL, explainMetricsQL(expr, p, c.tolerance()), nil
 	}
 	cause, err := c.locate(ctx, q, expr, p)
-	if errors.Is(err, errUnexplained) {
-		return "", "", nil
+	var unexplained *unexplainedError
+	if errors.As(err, &unexplained) {
+		return "", unexplained.advice(), nil
 	}
 	return cause, map[Cause]string{
 		Ties:        "The query selects arbitrarily among equivalent series.",
