@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"slices"
 	"strings"
 	"time"
 
@@ -54,8 +55,46 @@ func (d *Dashboard) Queries(ctx context.Context, opts Options) ([]Query, error) 
 		return nil, fmt.Errorf("the dashboard has more than %d variables", maxVariables)
 	}
 	r := &resolver{Dashboard: d, Options: opts, resolved: map[string]resolution{}}
-	for _, t := range d.targets {
-		if plugin := d.foreignType(t.Datasource); plugin != "" {
+	if len(d.targets) > 0 {
+		r.addViews(ctx, d.variables, "")
+	}
+	return r.queries, r.fatal
+}
+
+// addViews adds all targets. If Options.Values has several values for a variable that supports only one, it adds
+// the targets once per value. suffix describes the values that are already chosen.
+func (r *resolver) addViews(ctx context.Context, remaining []variable, suffix string) {
+	i := slices.IndexFunc(remaining, func(v variable) bool {
+		several := len(r.Values[v.Name]) > 1 || slices.Contains(r.Values[v.Name], allValues)
+		return several && (!bool(v.Multi || v.IncludeAll) || r.needsSingleValue(v.Name))
+	})
+	if i < 0 {
+		r.addView(ctx, suffix)
+		return
+	}
+
+	name, outer := remaining[i].Name, r.Values
+	v, err := r.lookup(ctx, name)
+	if err != nil { // The targets that use the variable report the error.
+		r.addViews(ctx, remaining[i+1:], suffix)
+		return
+	}
+	r.Values = maps.Clone(outer)
+	for _, o := range v.selected {
+		if r.fatal != nil {
+			break
+		}
+		r.Values[name] = []string{o.value}
+		clear(r.resolved)
+		r.addViews(ctx, remaining[i+1:], fmt.Sprintf("%s [%s=%s]", suffix, name, o.text))
+	}
+	r.Values = outer
+}
+
+func (r *resolver) addView(ctx context.Context, suffix string) {
+	for _, t := range r.targets {
+		t.name += suffix
+		if plugin := r.foreignType(t.Datasource); plugin != "" {
 			t.skip = fmt.Sprintf("the data source has the type %.100q", plugin)
 		} else if strings.TrimSpace(string(t.Expr)) == "" {
 			t.skip = cmp.Or(t.skip, "the query has no PromQL expression")
@@ -65,11 +104,10 @@ func (d *Dashboard) Queries(ctx context.Context, opts Options) ([]Query, error) 
 		} else {
 			r.addRepeated(ctx, t, map[string]value{})
 		}
-		if err := cmp.Or(r.fatal, ctx.Err()); err != nil {
-			return nil, err
+		if r.fatal = cmp.Or(r.fatal, ctx.Err()); r.fatal != nil {
+			return
 		}
 	}
-	return r.queries, nil
 }
 
 func (r *resolver) add(q Query) {
