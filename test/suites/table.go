@@ -95,8 +95,8 @@ var repeatableSuites = []suite{
 		commands: []string{goTest + "-run TestMakeDemoBuildsPrometheus ./test/e2e/demo -args -demo.build"},
 	},
 	{
-		name: "migration", timeout: 30 * time.Minute, targets: []string{"build", "tools", "peers"},
-		commands: []string{goTest + "./test/e2e/migration -args -e2e.peers"},
+		name: "migration", timeout: 30 * time.Minute, targets: []string{"build", "tools", "peers", "victoriametrics"},
+		commands: []string{goTest + "./test/e2e/migration ./test/e2e/compare -args -e2e.peers"},
 	},
 	{
 		name: "protocols", timeout: 30 * time.Minute,
