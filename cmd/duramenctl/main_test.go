@@ -120,3 +120,8 @@ func TestEmptyTenantArgumentIsRejected(t *testing.T) {
 		require.Equal(t, cli.ExitUsage, code, errs)
 	}
 }
+
+func TestCompletionOffersFlagsOfDefaultCommand(t *testing.T) {
+	_, out, _ := command("completion")(t, "bash")
+	require.Regexp(t, `show convert .*-tenant`, out)
+}

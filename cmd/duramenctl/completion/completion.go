@@ -109,6 +109,9 @@ func (s script) cases(c cli.Command, path string) string {
 	for _, next := range c.Commands {
 		words = append(words, next.Name)
 		below.WriteString(s.cases(next, path+" "+next.Name))
+		if next.Name == c.Default {
+			c.Flags = next.Flags
+		}
 	}
 	if c.Flags != nil {
 		var f flag.FlagSet
