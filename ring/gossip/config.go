@@ -75,6 +75,9 @@ func (c *Config) Validate() error {
 		if host, _, err := splitAddress(address); err != nil || host == "" {
 			errs = append(errs, fmt.Errorf("join has invalid address %q; use host:port, such as duramen-0:%s",
 				address, defaultPort))
+		} else if prefix, _, ok := strings.Cut(host, "+"); ok { // Mimir's syntax would never resolve.
+			errs = append(errs, fmt.Errorf("join has invalid address %q; remove %s+, and use a name with A or AAAA "+
+				"records", address, prefix))
 		}
 	}
 	if host, _, err := splitAddress(c.BindAddress); err != nil || host != "" && net.ParseIP(host) == nil {

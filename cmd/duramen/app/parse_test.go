@@ -17,6 +17,7 @@ func TestErrorsSuggestTheEquivalentSetting(t *testing.T) {
 		{"-blocks-storage.s3.endpoint=x", "did you mean -bucket.s3.endpoint?"},
 		{"-querier.max-query-parallelism=1", "remove it"},
 		{"-ruler.lookback-delta=1m", "did you mean -querier.lookback-delta?"},
+		{"{bucket: {filesystem: {directory: b}}, memberlist: {join: dns+a:7946}}", "remove dns+"},
 		{"blocks_storage: {}", "use bucket"},
 		{"s3: {}", "did you mean bucket.s3?"},
 		{"log.level: info", "nested key"},
