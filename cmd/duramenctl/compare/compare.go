@@ -97,6 +97,14 @@ func (c *command) registerFlags(f *flag.FlagSet) {
 			c.values[name] = append(c.values[name], value)
 			return nil
 		})
+	f.Func("ignore-label", "Remove the label with this `name` from both results. Repeat the flag for several labels.",
+		func(name string) error {
+			if name == "" || strings.ContainsAny(name, ",=") {
+				return errors.New("must be one label name; repeat the flag for several labels")
+			}
+			c.checker.IgnoredLabels = append(c.checker.IgnoredLabels, name)
+			return nil
+		})
 	f.StringVar(&c.htmlFile, "html", "", "Write a report with graphs of the differences to this `file`.")
 	c.output.RegisterFormat(f)
 }
@@ -174,6 +182,7 @@ func (c *command) compare(ctx context.Context, paths []string) error {
 	defer c.checker.New.Close()
 	c.report.Start, c.report.End = time.UnixMilli(c.start).UTC(), time.UnixMilli(c.end).UTC()
 	c.report.StepSeconds, c.report.Tolerance = c.step.Seconds(), c.checker.Tolerance
+	c.report.Ignored = c.checker.IgnoredLabels
 
 	inputs, err := c.readInputs(ctx, paths)
 	if err != nil {

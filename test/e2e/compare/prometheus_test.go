@@ -30,6 +30,7 @@ func TestPrometheus(t *testing.T) {
 		"ClosedRanges": testClosedRanges, "OneSidedErrors": testOneSidedErrors, "Varying": testVarying,
 		"Reports": testReports, "Inputs": testInputs, "Variables": testVariables,
 		"Errors": testErrors, "Interrupt": testInterrupt, "Credentials": testCredentials,
+		"IgnoreLabel": testIgnoreLabel,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -64,6 +65,22 @@ func testDataLoss(t *testing.T, s systems) {
 		requireVerdicts(t, 3, map[string]string{"up": "different data"}, "-tenant=lossy")
 	s.rewriting(t, "up[", "invalid(").
 		requireVerdicts(t, 3, map[string]string{"up": "different unknown"}, "-tenant=lossy")
+}
+
+func testIgnoreLabel(t *testing.T, s systems) {
+	const ignore = "-ignore-label=site"
+	s.new = proxy(t, s.new, func(_ *http.Request, forward func() (int, string)) (int, string) {
+		code, body := forward()
+		return code, strings.ReplaceAll(body, `"job":`, `"site":"eu","job":`)
+	})
+	require.Contains(t, s.run(t, "-format=table", ruleFile(t, "up")).stdout, "use "+ignore+".")
+	s.rewriting(t, "[5m]", "[5m2ms]", "[1m:", "[1m2ms:").requireVerdicts(t, 0,
+		map[string]string{"up": "equal", "count_over_time(gap[5m])": "expected prometheus-2"}, ignore)
+	require.Equal(t, 2, s.run(t, ignore+",pod", "testdata").code)
+
+	// All pods have the same values, so merged series would be equal.
+	s.requireVerdicts(t, 3, map[string]string{"up": "different data", "gap": "different data", "precise": "equal"},
+		ignore, "-ignore-label=pod", "-tenant=lossy")
 }
 
 func testTies(t *testing.T, s systems) {

@@ -24,6 +24,7 @@ type Report struct {
 	End         time.Time `json:"end"`
 	StepSeconds float64   `json:"step_seconds"`
 	Tolerance   float64   `json:"tolerance"`
+	Ignored     []string  `json:"ignored_labels,omitempty"`
 	Total       Counts    `json:"total"`
 	Sources     []Counts  `json:"sources"`
 	Queries     []Query   `json:"queries"` // The queries of one source are adjacent.

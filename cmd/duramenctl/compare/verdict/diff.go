@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"iter"
-	"maps"
 	"math"
 	"slices"
 	"strings"
@@ -110,7 +109,7 @@ func diffSeries(before, after []promapi.Series, t tolerance) *Diff {
 		return nil
 	}
 	if d.MissingSeries > 0 && d.ExtraSeries > 0 {
-		d.hint = exclusiveLabels("the old system", before, after) + exclusiveLabels("Duramen", after, before)
+		d.hint = labelHint(before, after)
 	}
 	return &d
 }
@@ -131,23 +130,6 @@ func (d *Diff) String() string {
 	add(d.ExtraSamples, "sample is only in Duramen", "samples are only in Duramen")
 	add(d.DifferentValues, "value differs", "values differ")
 	return strings.Join(parts, ", ") + "." + d.hint
-}
-
-// exclusiveLabels names the labels that only one system returns, such as the external labels of Thanos.
-func exclusiveLabels(system string, own, other []promapi.Series) string {
-	names := promapi.Labels{}
-	for _, s := range own {
-		maps.Copy(names, s.Labels)
-	}
-	for _, s := range other {
-		for name := range s.Labels {
-			delete(names, name)
-		}
-	}
-	if len(names) == 0 {
-		return ""
-	}
-	return fmt.Sprintf(" Labels only in %s: %.200s.", system, strings.Join(slices.Sorted(maps.Keys(names)), ", "))
 }
 
 // align pairs the elements of two sorted slices by key. An element without a partner is paired with nil.

@@ -141,7 +141,7 @@ func (c *Checker) matchesClosedRange(ctx context.Context, q promapi.Query, expr 
 	if len(calls(expr, "rate", "increase", "delta")) > 0 { // The added millisecond also changes the extrapolation.
 		t.relative += min(1e-3, 50*float64(time.Millisecond)/float64(shortest))
 	}
-	if (pair{p.old, widened}).diff(t) != nil {
+	if (pair{p.old, c.relabel(widened)}).diff(t) != nil {
 		return false, nil
 	}
 	// A subquery has 2 steps in a closed range, and 1 step in a left-open range.

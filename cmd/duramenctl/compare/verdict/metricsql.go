@@ -1,8 +1,6 @@
 package verdict
 
 import (
-	"cmp"
-	"maps"
 	"math"
 	"slices"
 	"strings"
@@ -25,7 +23,9 @@ func explainMetricsQL(expr parser.Expr, p pair, t tolerance) string {
 			reasons = append(reasons, reason)
 		}
 	}
-	try("keeps metric names in other cases than PromQL", withoutNames)
+	try("keeps metric names in other cases than PromQL", func(all []promapi.Series) []promapi.Series {
+		return withoutLabels(all, model.MetricNameLabel)
+	})
 	try("drops NaN values", func(all []promapi.Series) []promapi.Series {
 		return withoutPoints(all, func(p promapi.Point) bool { return math.IsNaN(p.V) })
 	})
@@ -45,17 +45,6 @@ func explainMetricsQL(expr parser.Expr, p pair, t tolerance) string {
 		reasons = append(reasons, "has its own rules for lookback, ties, rounding and some functions")
 	}
 	return "MetricsQL " + strings.Join(reasons, ", and ") + "."
-}
-
-func withoutNames(all []promapi.Series) (renamed []promapi.Series) {
-	for _, s := range all {
-		s.Labels = maps.Clone(s.Labels)
-		delete(s.Labels, model.MetricNameLabel)
-		s.Name = s.Labels.String()
-		renamed = append(renamed, s)
-	}
-	slices.SortStableFunc(renamed, func(a, b promapi.Series) int { return cmp.Compare(a.Name, b.Name) })
-	return renamed
 }
 
 // calls returns the given functions that occur in expr.

@@ -62,6 +62,8 @@ type Checker struct {
 	Parser    parser.Parser
 	Tolerance float64 // relative
 	MetricsQL bool    // true if Old is VictoriaMetrics
+	// IgnoredLabels are removed from the results and the raw samples of both systems.
+	IgnoredLabels []string
 
 	proved  bool
 	samples map[selection]*SampleDiff
@@ -95,6 +97,7 @@ func (c *Checker) check(ctx context.Context, q promapi.Query) (v Verdict, err er
 	if p.new, newErr = c.New.Query(ctx, q); newErr != nil && !promapi.IsRejected(newErr) {
 		return v, newErr
 	}
+	p = pair{c.relabel(p.old), c.relabel(p.new)}
 	diff := p.diff(c.tolerance())
 
 	switch {
@@ -202,7 +205,14 @@ func (c *Checker) queryBoth(ctx context.Context, q promapi.Query) (p pair, err e
 	if p.old, err = c.Old.Complete(ctx, q); err == nil {
 		p.new, err = c.New.Complete(ctx, q)
 	}
-	return p, err
+	return pair{c.relabel(p.old), c.relabel(p.new)}, err
+}
+
+func (c *Checker) relabel(r promapi.Result) promapi.Result {
+	if r.Type != "string" {
+		r.Series = withoutLabels(r.Series, c.IgnoredLabels...)
+	}
+	return r
 }
 
 func (c *Checker) tolerance() tolerance { return tolerance{relative: c.Tolerance} }

@@ -53,6 +53,6 @@ func TestDiffNamesExclusiveLabels(t *testing.T) {
 		return []promapi.Series{{Name: l.String(), Labels: l, Points: make([]promapi.Point, 1)}}
 	}
 	d := diffSeries(series(promapi.Labels{"a": "1", "replica": "0"}), series(promapi.Labels{"a": "1"}), tolerance{})
-	require.Equal(t, "1 series is missing, 1 series is only in Duramen. Labels only in the old system: replica.",
-		d.String())
+	require.Equal(t, "1 series is missing, 1 series is only in Duramen. Labels only in the old system: replica."+
+		" If this is intended, use -ignore-label=replica.", d.String())
 }
