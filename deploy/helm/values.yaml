@@ -147,7 +147,7 @@ ruler:
     requests: {cpu: 100m, memory: 1Gi}
     limits: {memory: 1Gi}
 
-# Storage class of all volumes. It cannot change. If empty, the default class is used.
+# Storage class of all volumes. It cannot change. If empty, the default class is used. "-" means no class.
 storageClass: ""
 
 # The service account of the server, backup and test pods. It needs no RBAC permissions.
@@ -159,7 +159,7 @@ serviceAccount:
   labels: {}
   # For workload identity, such as eks.amazonaws.com/role-arn.
   annotations: {}
-  # Mounts the Kubernetes API token, for example for a sidecar.
+  # Mounts the Kubernetes API token, for example for a sidecar. The name automountServiceAccountToken is also accepted.
   automount: false
 
 rbac:
@@ -189,6 +189,7 @@ affinity: {}
 # User and group ID of the pods. Set it to false on OpenShift, which assigns the IDs.
 runAsUser: 65532
 # Each field replaces the chart's default for that field. The defaults meet the "restricted" Pod Security Standard.
+# A field with the value null is removed, and "enabled: false" removes all fields.
 podSecurityContext: {}
 # Applies to the chart's own containers. The name securityContext is also accepted.
 containerSecurityContext: {}
@@ -203,6 +204,7 @@ topologySpreadConstraints: []
 initContainers: []
 extraContainers: []
 extraEnv: []
+extraEnvFrom: []
 extraVolumes: []
 extraVolumeMounts: []
 

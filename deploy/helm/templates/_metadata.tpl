@@ -1,7 +1,8 @@
-{{/* Merges a list of maps, which may be nil. A later entry replaces an earlier one, even if it is false or empty. */}}
+{{/* Merges a list of maps, which may be nil. A later entry replaces an earlier one, and null removes it. */}}
 {{- define "duramen.overlay" -}}
 {{- $all := dict }}
 {{- range . }}{{ range $key, $value := . }}{{ $all = set $all $key $value }}{{ end }}{{ end }}
+{{- range $key, $value := $all }}{{ if kindIs "invalid" $value }}{{ $all = unset $all $key }}{{ end }}{{ end }}
 {{- toYaml $all }}
 {{- end }}
 
@@ -38,7 +39,7 @@ duramen.labelsAndAnnotations. Their entries "name" and "namespace" replace the d
 {{- $labels := dict "app.kubernetes.io/managed-by" $.Release.Service "app.kubernetes.io/version" $.Chart.AppVersion }}
 {{- $labels = set $labels "helm.sh/chart" (print "duramen-" $.Chart.Version | replace "+" "_") }}
 {{- range $key, $_ := $.Values.commonLabels }}{{ $labels = unset $labels $key }}{{ end -}}
-name: {{ $given.name | default (list (include "duramen.name" $) (index . 1) | compact | join "-") }}
+name: {{ $given.name | default (list (include "duramen.name" $) (index . 1) | compact | join "-") | toYaml }}
 namespace: {{ $given.namespace | default (include "duramen.namespace" $) | quote }}
 {{ include "duramen.labelsAndAnnotations" (concat (list $ (dict "labels" $labels)) $extras) }}
 {{- end }}

@@ -7,7 +7,7 @@
 {{- with $v.runAsUser }}{{ $security = merge $security (dict "runAsUser" . "runAsGroup" . "fsGroup" .) }}{{ end -}}
 enableServiceLinks: false # The injected DURAMEN_* variables would be read as settings.
 securityContext:
-  {{- include "duramen.overlay" (list $security $v.podSecurityContext) | nindent 2 }}
+  {{- include "duramen.securityContext" (list $security $v.podSecurityContext) | nindent 2 }}
 {{- $secrets := list }}
 {{- range list ($v.global).imagePullSecrets $v.imagePullSecrets $v.image.pullSecrets }}
   {{- range . }}{{ $secrets = append $secrets (kindIs "string" . | ternary (dict "name" .) .) }}{{ end }}
@@ -84,7 +84,11 @@ The workload's field "besideServer" places the pod on the node of the server.
 {{/* The service account of the pods that use the bucket or the Services. */}}
 {{- define "duramen.podAccount" -}}
 serviceAccountName: {{ include "duramen.serviceAccount" . | quote }}
-automountServiceAccountToken: {{ (.Values.serviceAccount).automount | default false }}
+automountServiceAccountToken: {{ include "duramen.automount" . }}
+{{- end }}
+
+{{- define "duramen.automount" -}}
+{{ or (.Values.serviceAccount).automount (.Values.serviceAccount).automountServiceAccountToken false }}
 {{- end }}
 
 {{- define "duramen.image" -}}
@@ -104,5 +108,12 @@ image: {{ include "duramen.image" . | quote }}
 imagePullPolicy: {{ .Values.image.pullPolicy }}
 terminationMessagePolicy: FallbackToLogsOnError
 securityContext:
-  {{- include "duramen.overlay" (list $security .Values.securityContext .Values.containerSecurityContext) | nindent 2 }}
+  {{- $contexts := list $security .Values.securityContext .Values.containerSecurityContext }}
+  {{- include "duramen.securityContext" $contexts | nindent 2 }}
+{{- end }}
+
+{{/* Merges a list of security contexts. As in Bitnami's charts, "enabled: false" removes all fields. */}}
+{{- define "duramen.securityContext" -}}
+{{- $all := include "duramen.overlay" . | fromYaml }}
+{{- dig "enabled" true $all | ternary (omit $all "enabled") dict | toYaml }}
 {{- end }}

@@ -56,9 +56,14 @@ thus makes the pods outdated, and a container that restarts during a rollout kee
 
 {{/* The environment of a server, except for the cluster keys. It ends inside the list "env". */}}
 {{- define "duramen.env" -}}
-{{- with .Values.bucket.existingSecret -}}
+{{- if or .Values.extraEnvFrom .Values.bucket.existingSecret -}}
 envFrom:
+  {{- with .Values.extraEnvFrom }}
+  {{- toYaml . | nindent 2 }}
+  {{- end }}
+  {{- with .Values.bucket.existingSecret }}
   - secretRef: {name: {{ . | quote }}}
+  {{- end }}
 {{ end -}}
 env:
   - name: POD_NAME

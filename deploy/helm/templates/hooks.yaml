@@ -75,7 +75,7 @@ metadata:
   {{- include "duramen.hookMetadata" (list . "prepare" 2 "pre") | nindent 2 }}
 spec:
   {{- $args := list "prepare" (print "-expect-name=" (include "duramen.appName" .)) }}
-  {{- $args = append $args (print "-expect-storage-class=" (include "duramen.storageClass" .)) }}
+  {{- $args = append $args (print "-expect-storage-class=" (include "duramen.storageClass" . | trimPrefix "-")) }}
   {{- if not (or (include "duramen.authEnabled" .) .Values.auth.exposeWithoutTokens) }}
     {{- $args = append $args "-expect-no-tokens" }}
   {{- end }}

@@ -3,5 +3,5 @@ apiVersion: v1
 kind: ServiceAccount
 metadata:
   {{- include "duramen.metadata" (list . "" .Values.serviceAccount) | nindent 2 }}
-automountServiceAccountToken: {{ (.Values.serviceAccount).automount | default false }}
+automountServiceAccountToken: {{ include "duramen.automount" . }}
 {{- end }}

@@ -24,7 +24,7 @@ spec:
     - name: http
       port: {{ include "duramen.port" $ }}
       targetPort: http
-      {{- with $service.nodePort }}
+      {{- with and (ne $type "ClusterIP") $service.nodePort }}
       nodePort: {{ . }}
       {{- end }}
     {{- if eq $name "write" }}

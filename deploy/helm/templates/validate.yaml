@@ -95,3 +95,10 @@
 {{- if not (or (include "duramen.creates" .Values.rbac) .Values.rollout.existingServiceAccount) }}
   {{- fail "rbac.create is false, so the hooks need rollout.existingServiceAccount" }}
 {{- end }}
+
+{{- /* Some charts apply securityContext to the pod. Kubernetes would reject or drop these fields of a container. */}}
+{{- range $section, $fields := pick .Values "securityContext" "containerSecurityContext" }}
+  {{- range $key, $_ := pick $fields "fsGroup" "fsGroupChangePolicy" "supplementalGroups" "sysctls" }}
+    {{- fail (printf "%s applies to containers: move %s to podSecurityContext" $section $key) }}
+  {{- end }}
+{{- end }}

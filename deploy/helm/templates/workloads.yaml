@@ -27,7 +27,7 @@ spec:
       spec:
         accessModes: [ReadWriteOnce]
         {{- with include "duramen.storageClass" $ }}
-        storageClassName: {{ . | quote }}
+        storageClassName: {{ trimPrefix "-" . | quote }}
         {{- end }}
         resources: {requests: {storage: {{ $w.storage }}}}
   {{- else }}

@@ -198,6 +198,8 @@ func TestChartRejectsInvalidValues(t *testing.T) {
 		"serviceAccount.name=duramen-rollout":    "must differ",
 		"rbac.create=false":                      "rollout.existingServiceAccount",
 		"image.digest=latest":                    "digest",
+		"securityContext.fsGroup=2000":           "move fsGroup to podSecurityContext",
+		"rollout=null":                           "missing property 'rollout'",
 		"runAsUser=true":                         "runAsUser",
 	} {
 		_, err := template(t, values)

@@ -281,3 +281,27 @@ func TestNoHookWaitsForReadyPodsInArgoCD(t *testing.T) {
 	_, upgraded := renderChart(t, repoPath(t, "deploy/helm"), values, "--is-upgrade")
 	require.Equal(t, installed, upgraded, "Argo CD renders every change as an installation")
 }
+
+func TestChartAcceptsIdiomsOfOtherCharts(t *testing.T) {
+	objects, text := renderChart(t, repoPath(t, "deploy/helm"), `
+global: {storageClass: "-"}
+podSecurityContext: {enabled: false, fsGroup: 1001}
+containerSecurityContext: {enabled: true, capabilities: null}
+serviceAccount: {name: "123", automountServiceAccountToken: true}
+service: {read: {nodePort: 30000}}
+nodeSelector: {pool: a, disk: ssd}
+server: {nodeSelector: {pool: null}, podLabels: null}
+extraEnvFrom: [{configMapRef: {name: proxy}}]`)
+	set := objects["StatefulSet/r-duramen"]
+	pod := field(set, "spec", "template", "spec")
+	server := items(pod, "containers")[0]
+	requireField(t, "{}", pod, "securityContext")
+	requireField(t, "{disk: ssd}", pod, "nodeSelector")
+	requireField(t, "true", pod, "automountServiceAccountToken")
+	requireField(t, "{allowPrivilegeEscalation: false, readOnlyRootFilesystem: true}", server, "securityContext")
+	requireField(t, "[{configMapRef: {name: proxy}}]", server, "envFrom")
+	requireField(t, `""`, items(set, "spec", "volumeClaimTemplates")[0], "spec", "storageClassName")
+	requireField(t, `"123"`, objects["ServiceAccount/123"], "metadata", "name")
+	require.Contains(t, text, "-expect-storage-class=\n")
+	require.NotContains(t, text, "nodePort")
+}
