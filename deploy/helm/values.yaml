@@ -223,6 +223,8 @@ rollout:
   # Validates the configuration before any object changes. Disable it if the configuration needs a Secret that the
   # same change creates, or a file that an init container writes.
   checkConfig: true
+  # To add an alias of this chart to an installed release, list the aliases that the release already has.
+  otherAliases: []
 
 # A CronJob that copies the bucket. See docs/how-to/backup-and-restore.md.
 backup:

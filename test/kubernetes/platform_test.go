@@ -64,6 +64,8 @@ one: {<<: *shared, fullnameOverride: duramen, service: {}}`,
 		"one.fullnameOverride=other": "would delete StatefulSet duramen",
 		"one.namespaceOverride=":     "namespaceOverride cannot change",
 		"global.storageClass=other":  `cannot change from "zonal"`,
+
+		"one.namespaceOverride=,one.fullnameOverride=other": "namespaceOverride cannot change",
 	} {
 		const faster = "--set=one.rollout.checkConfig=false,two.rollout.checkConfig=false"
 		out, err := try(t, append(upgrade, faster, "--set="+value)...)

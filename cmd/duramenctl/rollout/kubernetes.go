@@ -21,6 +21,9 @@ import (
 // ingesterLabel marks the pods and StatefulSets that run an ingester.
 const ingesterLabel = "duramen/ingester"
 
+// chartLabel holds the name of the chart, or its alias.
+const chartLabel = "duramen/chart"
+
 // errNotFound is returned if a Kubernetes object does not exist.
 var errNotFound = errors.New("not found")
 
@@ -145,6 +148,8 @@ func (p *pod) running() bool { return p.server().Started }
 type installation struct {
 	sets []statefulSet
 	pods []pod
+	// others lists the StatefulSets and pods of the release's other aliases.
+	others []metadata
 }
 
 // pod returns the pod with the given name, or nil.
@@ -175,18 +180,29 @@ func (r *rollout) installation(ctx context.Context) (*installation, error) {
 	if err != nil {
 		return nil, err
 	}
-	sets = slices.DeleteFunc(sets, func(s statefulSet) bool { return !r.owns(s.Metadata) })
 	pods, err := list[pod](ctx, r, "pods")
-	pods = slices.DeleteFunc(pods, func(p pod) bool { return !r.owns(p.Metadata) })
-	return &installation{sets, slices.DeleteFunc(pods, func(p pod) bool {
-		return p.Metadata.DeletionTimestamp != "" || p.Status.Phase == "Failed" || p.Status.Phase == "Succeeded"
-	})}, err
+	in := &installation{}
+	for _, set := range sets {
+		if r.owns(set.Metadata) {
+			in.sets = append(in.sets, set)
+		} else {
+			in.others = append(in.others, set.Metadata)
+		}
+	}
+	for _, p := range pods {
+		if !r.owns(p.Metadata) {
+			in.others = append(in.others, p.Metadata)
+		} else if p.Metadata.DeletionTimestamp == "" && p.Status.Phase != "Failed" && p.Status.Phase != "Succeeded" {
+			in.pods = append(in.pods, p)
+		}
+	}
+	return in, err
 }
 
 // owns returns false for an object of another alias of the chart in the same release. The objects of
 // release 0.2.0 lack the label.
 func (r *rollout) owns(m metadata) bool {
-	chart, ok := m.Labels["duramen/chart"]
+	chart, ok := m.Labels[chartLabel]
 	return !ok || chart == r.chart
 }
 

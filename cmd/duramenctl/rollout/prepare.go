@@ -51,7 +51,8 @@ func (r *rollout) prepare(ctx context.Context, env cli.Env, args []string) error
 	if err != nil {
 		return err
 	}
-	err = errors.Join(checkWanted(in, wanted), r.checkImmutable(in), r.checkRelease(ctx, in), r.checkTokens(in))
+	err = errors.Join(checkWanted(in, wanted), r.checkAlias(in, wanted), r.checkImmutable(in),
+		r.checkRelease(ctx, in), r.checkTokens(in))
 	if err != nil {
 		return cli.CheckFailed(err)
 	}
@@ -111,6 +112,23 @@ func (r *rollout) checkTokens(in *installation) error {
 	if required && r.withoutTokens {
 		return errors.New("the change would disable authentication, so every client could read and write all data; " +
 			"restore auth.credentials or auth.existingSecret, or upgrade with auth.exposeWithoutTokens")
+	}
+	return nil
+}
+
+// checkAlias returns an error if the change may rename an alias. A subchart cannot see which other aliases
+// remain in the release, so a new installation must list them.
+func (r *rollout) checkAlias(in *installation, wanted map[string]wantedSet) error {
+	isNew := len(in.sets) == 0 && len(in.pods) == 0
+	for _, m := range in.others {
+		alias := m.Labels[chartLabel]
+		if _, ok := wanted[m.Name]; ok {
+			return fmt.Errorf("the alias %q cannot change, and it already uses the name %s", alias, m.Name)
+		}
+		if isNew && !slices.Contains(strings.Split(r.otherCharts, ","), alias) {
+			return fmt.Errorf("the alias %q cannot change, because its volumes would be left unused; "+
+				"to add %q beside it, list %q in rollout.otherAliases", alias, r.chart, alias)
+		}
 	}
 	return nil
 }

@@ -34,7 +34,7 @@ type rollout struct {
 	proxyURL, namespace, release, keySecrets string
 	timeout                                  time.Duration
 	withoutTokens                            bool
-	chart, name                              string
+	chart, otherCharts, name                 string
 	storageClass                             *string // nil if the class is not checked
 
 	api     cli.Server
@@ -68,6 +68,8 @@ but not its pods. The manifest that you apply next must then set the number of r
 					"Fail if the installation requires tokens. Set it if the new manifests do not.")
 				f.StringVar(&r.name, "expect-name", "",
 					"Fail if the installation has another value of the label app.kubernetes.io/name.")
+				f.StringVar(&r.otherCharts, "other-charts", "",
+					"Comma-separated aliases that the release keeps. Required if -chart adds an alias to a release.")
 				f.Func("expect-storage-class", "Fail if a claim template has another storage `class`.",
 					func(class string) error {
 						r.storageClass = &class

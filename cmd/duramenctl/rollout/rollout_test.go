@@ -454,3 +454,25 @@ func TestPrepareRejectsChangeOfImmutableFields(t *testing.T) {
 	require.ErrorContains(t, prepare("metrics", ""), `set nameOverride to "duramen"`)
 	require.ErrorContains(t, prepare("duramen", "fast"), `cannot change from "" to "fast"`)
 }
+
+func TestPrepareRejectsRenamedAlias(t *testing.T) {
+	f := newFixture()
+	f.sets, f.pods = f.sets[:1], f.pods[:1]
+	f.sets[0].Metadata.Labels[chartLabel], f.pods[0].Metadata.Labels[chartLabel] = "old", "old"
+	prepare := func(others, wanted string) error {
+		r := f.connect(t)
+		r.chart, r.otherCharts = "new", others
+		return r.prepare(t.Context(), cli.Env{Stdout: io.Discard}, []string{wanted})
+	}
+	require.ErrorContains(t, prepare("", "b=1"), `the alias "old" cannot change`)
+	require.ErrorContains(t, prepare("older", "b=1"), `the alias "old" cannot change`)
+	require.ErrorContains(t, prepare("old", "a=1"), "already uses the name a")
+	require.NoError(t, prepare("older,old", "b=1"))
+
+	f.sets = nil // A resize was interrupted.
+	require.ErrorContains(t, prepare("", "b=1"), `the alias "old" cannot change`)
+
+	f.pods = append(f.pods, pod{Metadata: metadata{Name: "b-0", Labels: map[string]string{chartLabel: "new"}}})
+	require.NoError(t, prepare("", "b=1"), "an installed alias needs no list")
+	require.Empty(t, f.changes)
+}

@@ -76,6 +76,7 @@ metadata:
 spec:
   {{- $args := list "prepare" (print "-expect-name=" (include "duramen.appName" .)) }}
   {{- $args = append $args (print "-expect-storage-class=" (include "duramen.storageClass" . | trimPrefix "-")) }}
+  {{- with .Values.rollout.otherAliases }}{{ $args = append $args (print "-other-charts=" (join "," .)) }}{{ end }}
   {{- if not (or (include "duramen.authEnabled" .) .Values.auth.exposeWithoutTokens) }}
     {{- $args = append $args "-expect-no-tokens" }}
   {{- end }}

@@ -2,14 +2,13 @@
 A changed namespaceOverride would leave the volumes behind, and the hooks see only the new namespace. A ConfigMap in
 the namespace of the release therefore records the value. "helm template" can neither read nor create this record.
 */}}
-{{- $name := include "duramen.name" . }}
 {{- $namespace := include "duramen.namespace" . }}
-{{- $installed := ((lookup "v1" "ConfigMap" .Release.Namespace (print $name "-namespace")).data).namespace }}
-{{- if lookup "v1" "Service" .Release.Namespace (print $name "-members") }}
-  {{- $installed = .Release.Namespace }}
-{{- end }}
-{{- if and .Release.IsUpgrade $installed (ne (toString $installed) $namespace) }}
-  {{- fail (printf "namespaceOverride cannot change, because the volumes are in the namespace %q" $installed) }}
+{{- if .Release.IsUpgrade }}
+  {{- $objects := list }}
+  {{- range list "Service" "ConfigMap" }}
+    {{- $objects = concat $objects ((lookup "v1" . $.Release.Namespace "").items | default list) }}
+  {{- end }}
+  {{- include "duramen.checkInstalled" (list . $objects) }}
 {{- end }}
 {{- if and (ne $namespace .Release.Namespace) (lookup "v1" "ServiceAccount" $namespace "default") }}
 apiVersion: v1

@@ -102,3 +102,5 @@
     {{- fail (printf "%s applies to containers: move %s to podSecurityContext" $section $key) }}
   {{- end }}
 {{- end }}
+
+{{- include "duramen.checkDistinct" . }}

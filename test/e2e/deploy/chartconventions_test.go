@@ -238,7 +238,9 @@ service:
 	}
 }
 
-func TestChartWorksAsSubchart(t *testing.T) {
+// parentChart writes a chart with the subcharts duramen, longTerm and unused, and returns its directory.
+func parentChart(t *testing.T) string {
+	t.Helper()
 	parent := t.TempDir()
 	require.NoError(t, os.Mkdir(filepath.Join(parent, "charts"), 0o700))
 	require.NoError(t, os.Symlink(repoPath(t, "deploy/helm"), filepath.Join(parent, "charts", "duramen")))
@@ -250,7 +252,11 @@ dependencies:
   - {name: duramen, version: ">=0.0.0-0", condition: duramen.enabled}
   - {name: duramen, version: ">=0.0.0-0", alias: longTerm}
   - {name: duramen, version: ">=0.0.0-0", alias: unused, condition: unused.enabled}`), 0o600))
-	objects, text := renderChart(t, parent, `
+	return parent
+}
+
+func TestChartWorksAsSubchart(t *testing.T) {
+	objects, text := renderChart(t, parentChart(t), `
 global: {imageRegistry: mirror.example.net, domain: example.net}
 duramen: {enabled: true, runAsUser: false}
 longTerm: {runAsUser: false}
