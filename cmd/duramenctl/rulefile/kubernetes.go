@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"path"
 	"regexp"
 	"strings"
 
@@ -59,12 +60,42 @@ func (o *object) UnmarshalYAML(decode func(any) error) error {
 	switch {
 	case o.Kind == ruleKind || o.isList():
 		type fields object
-		return decode((*fields)(o))
+		err := errors.Join(unsetEmptyDurations(head.Other["spec"]), decode((*fields)(o)))
+		if err != nil && o.Kind == ruleKind && o.Metadata.Name != "" {
+			return fmt.Errorf("%w (in PrometheusRule %s)", err, path.Join(o.Metadata.Namespace, o.Metadata.Name))
+		}
+		return err
 	case strings.HasPrefix("List", o.Kind) || strings.HasPrefix(ruleKind+"List", o.Kind):
 		// kubectl prints the kind after the items, so a complete kind proves that no item is missing.
 		return errors.New(" the kind of a Kubernetes object is missing or incomplete; the input may be truncated")
 	case strings.EqualFold(strings.TrimSuffix(o.Kind, "s"), ruleKind):
 		return fmt.Errorf(" unknown kind %q; did you mean %q?", o.Kind, ruleKind)
+	}
+	return nil
+}
+
+// unsetEmptyDurations replaces empty durations with null. The Prometheus Operator accepts them, unlike Prometheus.
+func unsetEmptyDurations(spec yaml.Node) error {
+	var durations struct {
+		Groups []struct {
+			Interval    emptyAsNull
+			QueryOffset emptyAsNull `yaml:"query_offset"`
+			Rules       []struct{ For emptyAsNull }
+		}
+	}
+	err := spec.Decode(&durations)
+	if errors.As(err, new(*yaml.TypeError)) {
+		return nil // The caller decodes the same nodes, and reports the error with better names.
+	}
+	return err
+}
+
+type emptyAsNull struct{}
+
+// UnmarshalYAML changes the node itself.
+func (*emptyAsNull) UnmarshalYAML(node *yaml.Node) error {
+	if node.Kind == yaml.ScalarNode && node.Value == "" {
+		node.Tag, node.Style = "!!null", 0
 	}
 	return nil
 }

@@ -92,7 +92,10 @@ func TestReadsMixedStream(t *testing.T) {
 func TestRejectsInvalidInput(t *testing.T) {
 	for _, c := range [][2]string{
 		{strings.Replace(list, "up < 1", "up <", 1), `stdin:28:15: group "g".*in PrometheusRule a/b-c`},
-		{strings.Replace(list, "record:", "recrod:", 1), "line 16: field recrod not found in a rule$"},
+		{
+			strings.Replace(list, "record:", "recrod:", 1),
+			`line 16: field recrod not found in a rule \(in PrometheusRule a-b/c\)$`,
+		},
 		{strings.Replace(list, "rules:", "rulez:", 1), "field rulez not found in a rule group"},
 		{strings.Replace(list, "groups:", "group:", 1), "field group not found in the spec"},
 		{strings.Replace(list, "spec:", "specs:", 1), "a-b/c has no spec"},
@@ -120,4 +123,19 @@ func FuzzParse(f *testing.F) {
 			require.True(t, Reader{}.Owns(namespace))
 		}
 	})
+}
+
+func TestEmptyDurationsOfAnObjectAreUnset(t *testing.T) {
+	const fields = `name: g, interval: "", query_offset: "", rules: [{alert: A, expr: up, for: "", labels: {for: ""}}]`
+	got, err := read(strings.Replace(single, "name: g", fields, 1))
+	require.NoError(t, err)
+	want, err := read(strings.Replace(single, "name: g",
+		`name: g, rules: [{alert: A, expr: up, labels: {for: ""}}]`, 1))
+	require.NoError(t, err)
+	require.Equal(t, want, got)
+}
+
+func TestDecodingErrorNamesTheObject(t *testing.T) {
+	_, err := read(strings.Replace(list, "expr: up < 1", "for: 999y", 1))
+	require.ErrorContains(t, err, "(in PrometheusRule a/b-c)")
 }
