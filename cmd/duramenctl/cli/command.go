@@ -83,7 +83,10 @@ func Main(ctx context.Context, root Command, args []string, env Env) int {
 	path, err := run(ctx, root, root.Name, args, env)
 	code := exitCode(err)
 	if err != nil && !errors.Is(err, errHelpShown) {
-		fmt.Fprintf(env.Stderr, "%s: %v\n", path, err)
+		// Errors quote files and responses, which can contain terminal escape sequences.
+		for line := range strings.SplitSeq(path+": "+err.Error(), "\n") {
+			fmt.Fprintln(env.Stderr, Printable(line))
+		}
 		if code == ExitUsage {
 			fmt.Fprintf(env.Stderr, "Run %q for help.\n", path+" -h")
 		}

@@ -83,9 +83,10 @@ func (s *Server) Validate() error {
 	if err == nil && u.Scheme != "http" && u.Scheme != "https" || err == nil && u.Host == "" {
 		err = fmt.Errorf("%q must be an http:// or https:// URL", s.URL)
 	}
-	if err == nil && u.User != nil {
+	// A password with special characters makes the URL invalid, and the errors above quote the URL.
+	if err == nil && u.User != nil || err != nil && strings.Contains(s.URL, "@") {
 		err = fmt.Errorf("%q must not contain credentials, because command lines are visible to other users; use "+
-			"-token-file, or -basic-auth.username and -basic-auth.password-file", u.Redacted())
+			"-token-file, or -basic-auth.username and -basic-auth.password-file", redactURL(s.URL))
 	}
 	if err != nil {
 		return Usagef("-%s: %w", cmp.Or(s.URLFlag, "url"), err)
@@ -108,6 +109,16 @@ func (s *Server) Validate() error {
 		return Usagef("-tenant: %w", err)
 	}
 	return nil
+}
+
+// redactURL hides the secret in a URL that contains "@" and may be invalid. A username alone can be a token.
+func redactURL(address string) string {
+	if u, err := url.Parse(address); err == nil {
+		if password, _ := u.User.Password(); password != "" {
+			return u.Redacted()
+		}
+	}
+	return "xxxxx" + address[strings.LastIndex(address, "@"):]
 }
 
 // Transport loads the TLS, token and password files and returns a RoundTripper that uses them. A
