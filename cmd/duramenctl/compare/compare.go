@@ -198,6 +198,7 @@ func (c *command) compare(ctx context.Context, paths []string) error {
 	if err := c.checkAll(ctx, queries); err != nil {
 		return err
 	}
+	c.warnAboutBlankDashboards(inputs)
 	return c.checkTenants(ctx)
 }
 
@@ -228,19 +229,6 @@ func (c *command) checkAll(ctx context.Context, queries []report.Query) (err err
 			return fmt.Errorf("%d consecutive queries failed; the last error was: %s", failures, q.Message)
 		}
 		progress.Add(1)
-	}
-	return nil
-}
-
-// checkConclusive returns an error if a finished run supports no statement about the systems.
-func (c *command) checkConclusive() error {
-	switch total, n := report.Count(c.report.Queries), len(c.report.Queries); {
-	case total.Failed > 0:
-		return fmt.Errorf("the comparison is incomplete: %d of %d queries failed", total.Failed, n)
-	case total.Skipped == n:
-		return errors.New("no query was compared, because all queries were skipped")
-	case total.Different == 0 && !c.checker.Proved():
-		return errors.New("no query returned stored data; check -old.tenant, -tenant, -end and -var")
 	}
 	return nil
 }

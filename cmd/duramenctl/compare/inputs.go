@@ -82,7 +82,7 @@ func (c *command) readInputs(ctx context.Context, paths []string) (inputs []*inp
 			inputs = append(inputs, in)
 			problems = append(problems, c.read(ctx, in))
 		default:
-			fmt.Fprintf(c.env.Stderr, "warning: ignoring %q; pass it as an argument to read it\n", path)
+			c.warnf("%s: the file was ignored; pass it as an argument to read it", path)
 		}
 	}
 	for _, path := range paths {
@@ -215,15 +215,24 @@ func (c *command) resolve(ctx context.Context, inputs []*input) (all []report.Qu
 		progress.Add(1)
 	}
 	if found == 0 {
-		return nil, errors.New("no queries found in the given paths")
+		return nil, fmt.Errorf("no queries found in the given paths; in a directory, file names must end in one of %s",
+			strings.Join(inputExtensions, ", "))
 	}
 	return all, nil
 }
 
 func (c *command) resolveDashboard(ctx context.Context, in *input) error {
+	partial := map[string]string{}
 	queries, err := in.dashboard.Queries(ctx, dashboard.Options{
 		Server: c.checker.Old, Parser: c.checker.Parser, Start: c.start, End: c.end, Step: c.step, Values: c.values,
+		OnPartial: func(name string, selected, available int) {
+			partial[name] = fmt.Sprintf("%d of %d values of $%.100s", selected, available, name)
+		},
 	})
+	if len(partial) > 0 {
+		c.warnf("%s: the panels cover only %s; -var 'NAME=$__all' selects all values",
+			in.path, strings.Join(slices.Sorted(maps.Values(partial)), ", "))
+	}
 	for _, q := range queries {
 		var v verdict.Verdict
 		if q.Err != nil {
@@ -233,6 +242,7 @@ func (c *command) resolveDashboard(ctx context.Context, in *input) error {
 			v.Status = verdict.Failed
 		}
 		in.add(q.Name, q.Expr, q.Instant, v)
+		in.queries[len(in.queries)-1].Auxiliary = q.Auxiliary
 	}
 	return err
 }

@@ -44,8 +44,10 @@ func (c *command) probe(ctx context.Context) (err error) {
 	switch {
 	case (sameProcess || sameURL) && a.Tenant == b.Tenant, sameProcess && !b.Duramen:
 		return errors.New("-old.url and -url refer to the same server and tenant")
+	case !b.Duramen:
+		c.warnf("the server at -url does not identify itself as Duramen; check that it is not the old system")
 	case a.Duramen && a.Tenant == b.Tenant:
-		fmt.Fprintln(c.env.Stderr, "warning: the old system is also Duramen; check that it is a different cluster")
+		c.warnf("the old system is also Duramen; check that it is a different cluster")
 	}
 
 	c.checker.MetricsQL = c.oldType == "victoriametrics"

@@ -2,8 +2,12 @@ package compare
 
 import (
 	"context"
+	"encoding/pem"
 	"fmt"
 	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
 	"strings"
 	"sync"
 	"testing"
@@ -43,10 +47,10 @@ func testErrors(t *testing.T, s systems) {
 	fails("same process", "same server and tenant", rules, "-tenant=", "-old.tenant=anonymous",
 		"-old.url="+strings.Replace(s.new, "127.0.0.1", "localhost", 1))
 
-	for flag, url := range map[string]string{"-old.url": s.old, "-url": s.new} {
+	for flag, address := range map[string]string{"-old.url": s.old, "-url": s.new} {
 		// Each fault starts after the first query was equal. %s stands for the fields of the real response.
 		fault := func(name, message string, status int, body string) {
-			faulty := proxy(t, url, func(r *http.Request, forward func() (int, string)) (int, string) {
+			faulty := proxy(t, address, func(r *http.Request, forward func() (int, string)) (int, string) {
 				code, original := forward()
 				if !strings.HasPrefix(r.Form.Get("query"), "up") {
 					return code, original
@@ -121,4 +125,44 @@ func testCredentials(t *testing.T, s systems) {
 		"[1] [false] [0s]": true,
 	}, seen)
 	require.NotContains(t, o.stdout+o.stderr+readFile(t, page), "s3cret")
+}
+
+func testErrorText(t *testing.T, s systems) {
+	for _, arg := range []string{
+		"-old.url=https://user:s3cret%@host", "-old.url=user:s3cret@host", "-old.url=https://s3cret@host",
+		"-url=https://user:s3cret/@host", file(t, "\x1b[2J.json", "{"),
+	} {
+		t.Run("", func(t *testing.T) {
+			page := file(t, "report.html", "")
+			o := s.run(t, "-html="+page, "testdata", arg)
+			require.NotZero(t, o.code)
+			require.NotContains(t, o.stderr+readFile(t, page), "s3cret")
+			require.NotContains(t, o.stderr, "\x1b")
+		})
+	}
+}
+
+func testTLS(t *testing.T, s systems) {
+	for prefix, address := range map[string]string{"-old.": s.old, "-": s.new} {
+		to, err := url.Parse(address)
+		require.NoError(t, err)
+		server := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if user, password, _ := r.BasicAuth(); user != "u" || password != "valid" {
+				http.Error(w, fmt.Sprint(password, r.Header["Authorization"]), http.StatusUnauthorized)
+				return
+			}
+			r.Header.Del("Authorization")
+			httputil.NewSingleHostReverseProxy(to).ServeHTTP(w, r)
+		}))
+		t.Cleanup(server.Close)
+		block := &pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw}
+		ca := file(t, "ca", string(pem.EncodeToMemory(block)))
+		run := func(ca, password string) outcome {
+			return s.run(t, ruleFile(t, "up"), prefix+"url="+server.URL, prefix+"tls.ca-file="+ca,
+				prefix+"basic-auth.username=u", prefix+"basic-auth.password-file="+file(t, "password", password))
+		}
+		require.Equal(t, 0, run(ca, "valid\n").code)
+		require.Contains(t, run(ca, "wrong").stderr, "<secret>[Basic <secret>]")
+		require.Contains(t, run("", "valid").stderr, "certificate")
+	}
 }

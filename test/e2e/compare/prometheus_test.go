@@ -30,7 +30,8 @@ func TestPrometheus(t *testing.T) {
 		"ClosedRanges": testClosedRanges, "OneSidedErrors": testOneSidedErrors, "Varying": testVarying,
 		"Reports": testReports, "Inputs": testInputs, "Variables": testVariables,
 		"Errors": testErrors, "Interrupt": testInterrupt, "Credentials": testCredentials,
-		"IgnoreLabel": testIgnoreLabel,
+		"IgnoreLabel": testIgnoreLabel, "FilteredLoss": testFilteredLoss, "MostlySkipped": testMostlySkipped,
+		"Warnings": testWarnings, "Order": testOrder, "ErrorText": testErrorText, "TLS": testTLS,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -100,6 +101,10 @@ func testRounding(t *testing.T, s systems) {
 	})
 	s.requireVerdicts(t, 3, map[string]string{"sum(precise)": "different evaluation"}, "-tolerance=0")
 	s.requireVerdicts(t, 0, map[string]string{"avg(precise)": "equal"}, "-tolerance=1e-5")
+
+	// A large value in one group does not excuse an error in another group.
+	const groups = `sum by (job) (large_total or up)`
+	s.rewriting(t, groups, groups+" + 1").requireVerdicts(t, 3, map[string]string{groups: "different evaluation"})
 }
 
 func testClosedRanges(t *testing.T, s systems) {
@@ -120,8 +125,8 @@ func testOneSidedErrors(t *testing.T, s systems) {
 func testVarying(t *testing.T, s systems) {
 	var n atomic.Int64
 	vary := func(r *http.Request, forward func() (int, string)) (int, string) {
-		if r.Form.Get("query") == "sum(up)" && n.Add(1)%2 == 1 {
-			r.Form.Set("query", "sum(up) + 1")
+		if q := r.Form.Get("query"); strings.HasPrefix(q, "sum(") && n.Add(1)%2 == 1 {
+			r.Form.Set("query", q+" * 2")
 		}
 		return forward()
 	}
@@ -130,6 +135,14 @@ func testVarying(t *testing.T, s systems) {
 	s.requireVerdicts(t, 1, map[string]string{"sum(up)": "skipped", "none": "empty"}, old)
 	s.requireVerdicts(t, 3, map[string]string{"sum(up)": "different data"}, old, "-tenant=lossy")
 	s.requireVerdicts(t, 3, map[string]string{"sum(up)": "different evaluation"}, "-url="+proxy(t, s.new, vary))
+	s.requireVerdicts(t, 3, map[string]string{"sum(large_total)": "different data"}, old, "-tenant=lossy")
+
+	// A system that alternates between replicas also has varying samples.
+	s.old = proxy(t, s.old, func(_ *http.Request, forward func() (int, string)) (int, string) {
+		code, body := forward()
+		return code, strings.ReplaceAll(body, `"1"]`, fmt.Sprintf(`"%d"]`, n.Add(1)))
+	})
+	s.requireVerdicts(t, 0, map[string]string{"up": "skipped", "precise": "equal"})
 }
 
 func testReports(t *testing.T, s systems) {

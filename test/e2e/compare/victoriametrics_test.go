@@ -46,6 +46,14 @@ func TestVictoriaMetrics(t *testing.T) {
 	}, "-tenant=lossy")
 	s.requireVerdicts(t, 3, map[string]string{rate: "different evaluation"}, "-old.type=prometheus")
 
+	// MetricsQL does not change the values of a selector, or the result of a plain aggregation.
+	s.rewriting(t, "sum(up)", "(sum(up) + 1)", "offset 1m", "offset 2m").requireVerdicts(t, 3, map[string]string{
+		"2 * sum(up)": "different evaluation", "precise offset 1m": "different evaluation",
+		"sum(special)": "expected metricsql", "count(special)": "equal",
+	})
+	blank := s.requireVerdicts(t, 0, map[string]string{"rate(requests_total[30s])": "expected metricsql"})
+	require.Contains(t, blank.Queries[0].Message, "The result is empty in Duramen")
+
 	o := s.run(t, "testdata")
 	require.Equal(t, 0, o.code, o.stdout+o.stderr)
 	testVariables(t, s)

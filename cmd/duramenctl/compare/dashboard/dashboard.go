@@ -18,6 +18,8 @@ type Dashboard struct {
 	title, uid string
 	targets    []placedTarget
 	variables  []variable
+	// sections are the rows and tabs that define variables. Each lists its own variables before the inherited ones.
+	sections []*Dashboard
 }
 
 // placedTarget is a target with the settings that it inherits from its panel and row.
@@ -67,6 +69,9 @@ type document struct {
 
 // Parse parses the JSON of a dashboard.
 func Parse(data []byte) (*Dashboard, error) {
+	if bytes.Count(data, []byte(",")) > maxJSONValues {
+		return nil, fmt.Errorf("the file has more than %d JSON values", maxJSONValues)
+	}
 	doc := &document{}
 	if err := json.Unmarshal(data, doc); err != nil {
 		return nil, describeJSONError(data, err)
@@ -90,6 +95,9 @@ func Parse(data []byte) (*Dashboard, error) {
 
 // HasVariable reports whether the dashboard defines or uses a variable.
 func (d *Dashboard) HasVariable(name string) bool {
+	if slices.ContainsFunc(d.sections, func(s *Dashboard) bool { return s.HasVariable(name) }) {
+		return true
+	}
 	return d.variable(name) != nil || slices.ContainsFunc(d.expressions(), func(expr string) bool {
 		return slices.ContainsFunc(findReferences(expr), func(r reference) bool { return r.name == name })
 	})

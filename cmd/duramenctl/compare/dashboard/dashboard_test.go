@@ -18,6 +18,7 @@ const staticVariables = `
 	{"name": "c", "type": "constant", "query": "$i"},
 	{"name": "i", "type": "interval", "query": "1m,5m", "current": {"value": "5m"}},
 	{"name": "auto", "type": "interval", "query": "1m", "current": {"value": "$__auto_interval_auto"}},
+	{"name": "j", "type": "custom", "valuesFormat": "json", "query": "[{\"text\": \"A\", \"value\": \"a\"}]"},
 	{"name": "s", "type": "switch", "current": "1"},
 	{"name": "sql", "type": "query", "datasource": {"type": "mysql"}, "current": {"value": 7}},
 	{"name": "loop", "type": "constant", "query": "$loop"}`
@@ -50,6 +51,7 @@ func TestInterpolation(t *testing.T) {
 		{`x[[[c]]] $auto $s $sql`, `x[5m] 120s 1 7`},
 		{`$__interval $__interval_ms $__rate_interval ${__range_s}s ${__to:date:seconds}`, `1m 60000 4m 3600s 3600`},
 		{`"$1 ${2} $g", "(?P<g>.)$" # $note`, `"$1 ${2} $g", "(?P<g>.)$" # $note`},
+		{`$j ${j:text}`, `a A`},
 		{`$other`, `variable $other is not defined; set it with -var`},
 		{`$loop`, `variable $loop: circular definition`},
 		{`${m:lucene}`, `the variable format "lucene" is not supported`},
@@ -71,6 +73,26 @@ func TestExpansionIsBounded(t *testing.T) {
 	opts.Values = map[string][]string{"a": make([]string, 1000), "b": make([]string, 1000)}
 	_, err = d.Queries(t.Context(), opts)
 	require.ErrorContains(t, err, "exceeds 20000 queries")
+}
+
+func TestSchemaV2ScopesVariables(t *testing.T) {
+	const (
+		element  = `{"spec": {"data": {"spec": {"queries": [{"spec": {"query": {"spec": {"expr": "$v"}}}}]}}}}`
+		constant = `{"kind": "ConstantVariable", "spec": {"name": "v", "query": "%s"}}`
+	)
+	d, err := Parse(fmt.Appendf(nil, `{"elements": {"a": %s, "b": %[1]s}, "variables": [`+constant+`,
+{"kind": "AdhocVariable", "group": "loki", "spec": {"filters": [{"key": "k", "operator": "=", "value": "x"}]}}],
+"layout": {"spec": {"rows": [{"spec": {"variables": [`+constant+`],
+"layout": {"spec": {"items": [{"spec": {"element": {"name": "b"}}}]}}}}]}}}`, element, "outer", "inner"))
+	require.NoError(t, err)
+	queries, err := d.Queries(t.Context(), testOptions)
+	require.NoError(t, err)
+	require.Equal(t, []Query{{Name: "untitled panel", Expr: "outer"}, {Name: "untitled panel", Expr: "inner"}}, queries)
+}
+
+func TestParseRejectsTooManyValues(t *testing.T) {
+	_, err := Parse([]byte(`{"panels": [` + strings.Repeat("{},", 1_000_001) + `{}]}`))
+	require.ErrorContains(t, err, "JSON values")
 }
 
 func FuzzParse(f *testing.F) {

@@ -21,7 +21,11 @@ const (
 	maxQueries    = 20_000
 	maxQueryBytes = 64 << 20
 	maxVariables  = 500
+	// maxJSONValues bounds the decoded size, because an empty panel has only 3 bytes of JSON.
+	maxJSONValues = 1_000_000
 )
+
+var errTooManyVariables = fmt.Errorf("the dashboard has more than %d variables", maxVariables)
 
 // Options holds the state that Grafana takes from the browser.
 type Options struct {
@@ -30,12 +34,16 @@ type Options struct {
 	Start, End int64 // milliseconds since the Unix epoch
 	Step       time.Duration
 	Values     map[string][]string // overrides variables by name
+	// OnPartial, if set, is called when a variable selects only some of its values by default.
+	OnPartial func(name string, selected, available int)
 }
 
 // Query is a query of a panel, an annotation or a variable.
 type Query struct {
 	Name, Expr string
 	Instant    bool
+	// Auxiliary marks the query of a variable, and a target that Grafana does not send to the compared systems.
+	Auxiliary bool
 	// Err is the reason why the query cannot be sent. If the server could not resolve a variable, Err wraps an
 	// error of package promapi.
 	Err error
@@ -52,11 +60,14 @@ type filter struct {
 // A variable keeps its saved values if they still exist. Otherwise, it selects "All" or its first value.
 func (d *Dashboard) Queries(ctx context.Context, opts Options) ([]Query, error) {
 	if len(d.variables) > maxVariables {
-		return nil, fmt.Errorf("the dashboard has more than %d variables", maxVariables)
+		return nil, errTooManyVariables
 	}
-	r := &resolver{Dashboard: d, Options: opts, resolved: map[string]resolution{}}
-	if len(d.targets) > 0 {
-		r.addViews(ctx, d.variables, "")
+	r := &resolver{Options: opts}
+	for _, section := range append([]*Dashboard{d}, d.sections...) {
+		if len(section.targets) > 0 && r.fatal == nil {
+			r.Dashboard, r.resolved = section, map[string]resolution{}
+			r.addViews(ctx, section.variables, "")
+		}
 	}
 	return r.queries, r.fatal
 }
@@ -100,7 +111,7 @@ func (r *resolver) addView(ctx context.Context, suffix string) {
 			t.skip = cmp.Or(t.skip, "the query has no PromQL expression")
 		}
 		if t.skip != "" {
-			r.add(Query{Name: t.name, Expr: string(t.Expr), Err: errors.New(t.skip)})
+			r.add(Query{Name: t.name, Expr: string(t.Expr), Auxiliary: true, Err: errors.New(t.skip)})
 		} else {
 			r.addRepeated(ctx, t, map[string]value{})
 		}
@@ -122,7 +133,7 @@ func (r *resolver) add(q Query) {
 func (r *resolver) addRepeated(ctx context.Context, t placedTarget, scope map[string]value) {
 	if len(t.repeats) == 0 {
 		expr, err := r.expandTarget(ctx, t.target, scope)
-		r.add(Query{t.name, cmp.Or(expr, string(t.Expr)), bool(t.Instant && !t.Range), err})
+		r.add(Query{Name: t.name, Expr: cmp.Or(expr, string(t.Expr)), Instant: bool(t.Instant && !t.Range), Err: err})
 		return
 	}
 

@@ -61,7 +61,7 @@ func (r *resolver) fetch(ctx context.Context, name, query string) (lines []strin
 		lines, err = r.Server.LabelValues(ctx, strings.Trim(label, `"`), selector, r.Start, r.End)
 		if selector != "" && err == nil {
 			expr := fmt.Sprintf("group by (%s) (last_over_time(%s[%ds]))", label, selector, (r.End-r.Start)/1000)
-			r.add(Query{Name: name, Expr: expr, Instant: true})
+			r.add(Query{Name: name, Expr: expr, Instant: true, Auxiliary: true})
 		}
 	case "metrics":
 		pattern, invalid := regexp.Compile(argument)
@@ -76,7 +76,7 @@ func (r *resolver) fetch(ctx context.Context, name, query string) (lines []strin
 		for _, s := range result.Series {
 			lines = append(lines, fmt.Sprintf("%s %s %d", s.Name, s.Points[0], s.Points[0].T))
 		}
-		r.add(Query{Name: name, Expr: argument, Instant: true})
+		r.add(Query{Name: name, Expr: argument, Instant: true, Auxiliary: true})
 	default:
 		var series []promapi.Labels
 		series, err = r.Server.Series(ctx, argument, r.Start, r.End)

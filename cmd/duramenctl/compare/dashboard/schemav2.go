@@ -11,8 +11,8 @@ import (
 
 // kind is the envelope of each object in schema v2.
 type kind[T any] struct {
-	Kind string
-	Spec T
+	Kind, Group string
+	Spec        T
 }
 
 type panelV2 struct {
@@ -53,31 +53,56 @@ type layout struct {
 		Repeat                      struct{ Value text }
 		Element                     struct{ Name string }
 		Layout                      *layout
+		Variables                   []kind[variable]
 		Items, Rows, Tabs, Elements []layout
 	}
 }
 
-// collectRepeats records the variables that repeat each element.
-func (l *layout) collectRepeats(outer []string, byElement map[string][]string) {
-	repeats := withRepeat(outer, l.Spec.Repeat.Value)
-	byElement[l.Spec.Element.Name] = repeats
+// placement is the context of an element in the layout.
+type placement struct {
+	section *Dashboard
+	repeats []string
+}
+
+// place records the placement of each element below l, and creates the sections.
+func (d *Dashboard) place(l *layout, at placement, byElement map[string]placement) error {
+	at.repeats = withRepeat(at.repeats, l.Spec.Repeat.Value)
+	if len(l.Spec.Variables) > 0 {
+		variables := append(variablesV2(l.Spec.Variables), at.section.variables...)
+		if max(len(variables), len(d.sections)) > maxVariables {
+			return errTooManyVariables
+		}
+		at.section = &Dashboard{title: d.title, uid: d.uid, variables: variables}
+		d.sections = append(d.sections, at.section)
+	}
+	byElement[l.Spec.Element.Name] = at
+	children := slices.Concat(l.Spec.Items, l.Spec.Rows, l.Spec.Tabs, l.Spec.Elements)
 	if l.Spec.Layout != nil {
-		l.Spec.Layout.collectRepeats(repeats, byElement)
+		children = append(children, *l.Spec.Layout)
 	}
-	for _, child := range slices.Concat(l.Spec.Items, l.Spec.Rows, l.Spec.Tabs, l.Spec.Elements) {
-		child.collectRepeats(repeats, byElement)
+	for i := range children {
+		if err := d.place(&children[i], at, byElement); err != nil {
+			return err
+		}
 	}
+	return nil
+}
+
+func variablesV2(list []kind[variable]) (all []variable) {
+	for _, v := range list {
+		v.Spec.Type = strings.ToLower(strings.TrimSuffix(v.Kind, "Variable"))
+		v.Spec.Datasource.Type = cmp.Or(v.Spec.Query.plugin, v.Group, v.Spec.Datasource.Type)
+		all = append(all, v.Spec)
+	}
+	return all
 }
 
 func (d *Dashboard) addV2(doc *document) error {
-	for _, v := range doc.Variables {
-		v.Spec.Type = strings.ToLower(strings.TrimSuffix(v.Kind, "Variable"))
-		v.Spec.Datasource.Type = cmp.Or(v.Spec.Query.plugin, v.Spec.Datasource.Type)
-		d.variables = append(d.variables, v.Spec)
+	d.variables = variablesV2(doc.Variables)
+	placements := map[string]placement{}
+	if err := d.place(&doc.Layout, placement{section: d}, placements); err != nil {
+		return err
 	}
-
-	repeats := map[string][]string{}
-	doc.Layout.collectRepeats(nil, repeats)
 	for _, name := range slices.Sorted(maps.Keys(doc.Elements)) {
 		p := doc.Elements[name].Spec
 		p.Interval = p.Data.Spec.QueryOptions.Interval
@@ -86,7 +111,8 @@ func (d *Dashboard) addV2(doc *document) error {
 			t.RefID, t.Hide = q.Spec.RefID, q.Spec.Hidden
 			p.Targets = append(p.Targets, t)
 		}
-		d.addPanels([]panel{p.panel}, repeats[name], nil)
+		at := placements[name]
+		cmp.Or(at.section, d).addPanels([]panel{p.panel}, at.repeats, nil)
 	}
 
 	var annotations []kind[struct {

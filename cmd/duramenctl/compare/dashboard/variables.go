@@ -3,6 +3,7 @@ package dashboard
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"regexp"
@@ -31,7 +32,7 @@ var (
 func isUndefined(err error) bool { return errors.Is(err, errUndefined) }
 
 type variable struct {
-	Name, Type                      string
+	Name, Type, ValuesFormat        string
 	Query                           variableQuery
 	Datasource                      datasource
 	Regex, AllValue, Sort, PluginID text
@@ -132,6 +133,9 @@ func (r *resolver) resolve(ctx context.Context, v *variable) (value, error) {
 	case len(result.selected) == 0 && len(options) > 0:
 		result.selected = options[:1]
 	}
+	if r.OnPartial != nil && v.Type != "interval" && len(result.selected) < len(options) {
+		r.OnPartial(v.Name, len(result.selected), len(options))
+	}
 	if len(result.selected) == 0 { // As in Grafana, cluster="$cluster" then matches series without that label.
 		result.selected = []option{{}}
 	}
@@ -166,6 +170,9 @@ func (r *resolver) options(ctx context.Context, v *variable) (options []option, 
 		return options, err
 	case "custom", "interval":
 		list, err := r.expand(ctx, v.Query.text, "raw", nil)
+		if err == nil && v.ValuesFormat == "json" {
+			return jsonOptions(list)
+		}
 		for _, item := range customOption.FindAllString(list, -1) {
 			label, content, ok := strings.Cut(strings.ReplaceAll(item, `\,`, ","), " : ")
 			if !ok {
@@ -204,4 +211,15 @@ func plainOptions(values []string) (options []option) {
 		options = append(options, option{v, v})
 	}
 	return options
+}
+
+func jsonOptions(list string) (options []option, _ error) {
+	var items []struct{ Text, Value text }
+	if err := json.Unmarshal([]byte(list), &items); err != nil {
+		return nil, fmt.Errorf("%w: %w", errNoOptions, err)
+	}
+	for _, item := range items {
+		options = append(options, option{string(cmp.Or(item.Text, item.Value)), string(item.Value)})
+	}
+	return options, nil
 }

@@ -3,6 +3,8 @@ package promapi
 import (
 	"net/http"
 	"net/http/httptest"
+	"runtime"
+	"strings"
 	"testing"
 	"time"
 
@@ -35,6 +37,16 @@ func TestStalledResponseTimesOut(t *testing.T) {
 		r.ParseForm()
 		<-r.Context().Done()
 	}), ErrNoResult)
+}
+
+func TestEmptySeriesDoNotAmplifyMemory(t *testing.T) {
+	data := []byte(`{"resultType":"matrix","result":[` + strings.Repeat("{},", 100_000) + `{}]}`)
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
+	_, err := decodeResult(data)
+	runtime.ReadMemStats(&after)
+	require.NoError(t, err)
+	require.Less(t, int(after.TotalAlloc-before.TotalAlloc)/len(data), 50)
 }
 
 func FuzzDecodeResult(f *testing.F) {

@@ -27,9 +27,10 @@ type Result struct {
 
 // Series is one series of a Result.
 type Series struct {
-	Name   string // Labels.String()
-	Labels Labels
-	Points []Point // sorted by time
+	Name     string // Labels.String()
+	Labels   Labels
+	Points   []Point // sorted by time
+	Position int     // index in the response
 }
 
 // Labels is a label set.
@@ -120,7 +121,7 @@ func decodeResult(data []byte) (Result, error) {
 	add := func(l Labels, points ...Point) {
 		if len(points) > 0 {
 			slices.SortStableFunc(points, func(a, b Point) int { return cmp.Compare(a.T, b.T) })
-			result.Series = append(result.Series, Series{l.String(), l, points})
+			result.Series = append(result.Series, Series{l.String(), l, points, len(result.Series)})
 		}
 	}
 
@@ -138,23 +139,35 @@ func decodeResult(data []byte) (Result, error) {
 		}
 		add(Labels{"string": s.Value}, Point{T: int64(s.Timestamp)})
 	case "vector", "matrix":
-		var all []struct {
-			Metric             Labels
-			Value, Histogram   *Point
-			Values, Histograms []Point
-		}
-		if err := json.Unmarshal(body.Result, &all); err != nil {
+		if err := decodeSeries(body.Result, add); err != nil {
 			return Result{}, err
-		}
-		for _, s := range all {
-			if p := cmp.Or(s.Histogram, s.Value); p != nil {
-				s.Values = append(s.Values, *p)
-			}
-			add(s.Metric, append(s.Values, s.Histograms...)...)
 		}
 	default:
 		return Result{}, errors.New("unknown result type")
 	}
 	slices.SortStableFunc(result.Series, func(a, b Series) int { return cmp.Compare(a.Name, b.Name) })
 	return result, nil
+}
+
+// decodeSeries decodes one series at a time, so that a long list of empty objects occupies no memory.
+func decodeSeries(data []byte, add func(Labels, ...Point)) error {
+	d := json.NewDecoder(bytes.NewReader(data))
+	if first, err := d.Token(); err != nil || first != nil && first != json.Delim('[') {
+		return errors.New("the result is not a list")
+	}
+	for d.More() {
+		var s struct {
+			Metric             Labels
+			Value, Histogram   *Point
+			Values, Histograms []Point
+		}
+		if err := d.Decode(&s); err != nil {
+			return err
+		}
+		if p := cmp.Or(s.Histogram, s.Value); p != nil {
+			s.Values = append(s.Values, *p)
+		}
+		add(s.Metric, append(s.Values, s.Histograms...)...)
+	}
+	return nil
 }

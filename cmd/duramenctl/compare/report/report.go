@@ -18,6 +18,7 @@ import (
 type Report struct {
 	Result      string    `json:"result"` // "match", "different" or "error"
 	Error       string    `json:"error,omitempty"`
+	Warnings    []string  `json:"warnings,omitempty"`
 	Old         Server    `json:"old"`
 	New         Server    `json:"new"`
 	Start       time.Time `json:"start"`
@@ -43,6 +44,8 @@ type Query struct {
 	Name    string `json:"name"`
 	Expr    string `json:"expr"`
 	Instant bool   `json:"instant"`
+	// Auxiliary excludes a query from the checks of coverage. See dashboard.Query.
+	Auxiliary bool `json:"-"`
 
 	verdict.Verdict
 }
@@ -148,9 +151,18 @@ func (r *Report) WriteText(w cli.Text) {
 			writeLine(w, "           %s", q.Samples.Examples[0])
 		}
 	}
+	if len(r.Warnings) > 0 {
+		w.Linef("\nWarnings:")
+	}
+	for _, warning := range r.Warnings {
+		writeLine(w, "  %s", warning)
+	}
 	if r.Result == "match" {
 		w.Linef("\nNo unexpected differences between %s and %s.",
 			r.Start.Format(time.RFC3339), r.End.Format(time.RFC3339))
+		if r.Total.Skipped+r.Total.Empty > 0 {
+			w.Linef("Of %d queries, %d were skipped and %d were empty.", len(r.Queries), r.Total.Skipped, r.Total.Empty)
+		}
 	}
 }
 

@@ -132,6 +132,11 @@ func (d *Diff) String() string {
 	return strings.Join(parts, ", ") + "." + d.hint
 }
 
+// step returns a step of q at which the results differ.
+func (d *Diff) step(q promapi.Query) int64 {
+	return min(max(d.Examples[0].Time.UnixMilli(), q.Start), q.End)
+}
+
 // align pairs the elements of two sorted slices by key. An element without a partner is paired with nil.
 func align[T any, K cmp.Ordered](a, b []T, key func(*T) K) iter.Seq2[*T, *T] {
 	return func(yield func(*T, *T) bool) {

@@ -185,17 +185,21 @@ type groupStep struct {
 	t     int64
 }
 
+func groupOf(a *parser.AggregateExpr, series promapi.Labels) string {
+	group := promapi.Labels{}
+	for name, value := range series {
+		if listed := slices.Contains(a.Grouping, name) || a.Without && name == "__name__"; listed != a.Without {
+			group[name] = value
+		}
+	}
+	return group.String()
+}
+
 // rank returns the values of each group and step in the order of preference of a.
 func rank(a *parser.AggregateExpr, result promapi.Result) map[groupStep][]float64 {
 	ranked := map[groupStep][]float64{}
 	for _, s := range result.Series {
-		group := promapi.Labels{}
-		for name, value := range s.Labels {
-			if listed := slices.Contains(a.Grouping, name) || a.Without && name == "__name__"; listed != a.Without {
-				group[name] = value
-			}
-		}
-		at := groupStep{group: group.String()}
+		at := groupStep{group: groupOf(a, s.Labels)}
 		for _, p := range s.Points {
 			switch at.t = p.T; a.Op {
 			case parser.BOTTOMK:
@@ -235,7 +239,7 @@ func isRounding(expr parser.Expr, p pair, inputs []pair, relative float64) bool 
 	switch n := expr.(type) {
 	case *parser.AggregateExpr:
 		sums := n.Op == parser.SUM || n.Op == parser.AVG || n.Op == parser.STDDEV || n.Op == parser.STDVAR
-		return sums && cancels || n.Op == parser.COUNT_VALUES && inexact
+		return sums && cancels && cancelsInGroups(n, p, inputs, relative) || n.Op == parser.COUNT_VALUES && inexact
 	case *parser.BinaryExpr:
 		sums := n.Op == parser.ADD || n.Op == parser.SUB
 		return sums && cancels || inexact && (n.Op.IsComparisonOperator() || n.Op == parser.MOD)
@@ -244,6 +248,29 @@ func isRounding(expr parser.Expr, p pair, inputs []pair, relative float64) bool 
 		return inexact && (cancels || !histograms && slices.Contains(steps, n.Func.Name))
 	}
 	return false
+}
+
+// cancelsInGroups reports whether each error of an aggregation is small relative to the terms of its own group and
+// step. Both results must have the same series and steps.
+func cancelsInGroups(a *parser.AggregateExpr, p pair, inputs []pair, relative float64) bool {
+	for _, input := range inputs {
+		terms := rank(a, input.old)
+		for i, s := range p.old.Series {
+			group := groupOf(a, s.Labels)
+			for j, point := range s.Points {
+				t := tolerance{relative: relative}
+				for _, v := range terms[groupStep{group, point.T}] {
+					if isFinite(v) {
+						t.absolute = max(t.absolute, relative*math.Abs(v))
+					}
+				}
+				if !t.points(point, p.new.Series[i].Points[j]) {
+					return false
+				}
+			}
+		}
+	}
+	return true
 }
 
 func withoutParentheses(expr parser.Expr) parser.Expr {

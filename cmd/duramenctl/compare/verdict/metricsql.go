@@ -1,9 +1,11 @@
 package verdict
 
 import (
+	"context"
 	"math"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/prometheus/common/model"
 	"github.com/prometheus/prometheus/promql/parser"
@@ -26,9 +28,7 @@ func explainMetricsQL(expr parser.Expr, p pair, t tolerance) string {
 	try("keeps metric names in other cases than PromQL", func(all []promapi.Series) []promapi.Series {
 		return withoutLabels(all, model.MetricNameLabel)
 	})
-	try("drops NaN values", func(all []promapi.Series) []promapi.Series {
-		return withoutPoints(all, func(p promapi.Point) bool { return math.IsNaN(p.V) })
-	})
+	try("drops NaN values", withoutNaN)
 
 	extrapolating := calls(expr, "rate", "increase", "delta")
 	preceding := calls(expr, "irate", "idelta", "changes", "resets")
@@ -44,7 +44,56 @@ func explainMetricsQL(expr parser.Expr, p pair, t tolerance) string {
 	default:
 		reasons = append(reasons, "has its own rules for lookback, ties, rounding and some functions")
 	}
-	return "MetricsQL " + strings.Join(reasons, ", and ") + "."
+	message := "MetricsQL " + strings.Join(reasons, ", and ") + "."
+	if len(p.old.Series) > 0 && len(p.new.Series) == 0 {
+		message += " The result is empty in Duramen, so review the query before the cutover."
+	}
+	return message
+}
+
+// checkSharedOperations evaluates, at one step, the selectors and aggregations that have the same values in
+// MetricsQL and PromQL. It returns an unexplainedError if one of them differs for equal input.
+func (c *Checker) checkSharedOperations(ctx context.Context, node parser.Node, at int64) error {
+	// VictoriaMetrics evaluates the latest steps at an earlier time (-search.latencyOffset).
+	if time.Since(time.UnixMilli(at)) < time.Minute {
+		return nil
+	}
+	var err error
+	switch n := node.(type) {
+	case *parser.MatrixSelector, *parser.SubqueryExpr:
+		return nil
+	case *parser.VectorSelector:
+		err = c.checkSharedOperation(ctx, n, nil, at)
+	case *parser.AggregateExpr:
+		if slices.Contains([]parser.ItemType{parser.SUM, parser.AVG, parser.MIN, parser.MAX, parser.COUNT}, n.Op) {
+			err = c.checkSharedOperation(ctx, n, n.Expr, at)
+		}
+	}
+	for _, child := range parser.Children(node) {
+		if err == nil {
+			err = c.checkSharedOperations(ctx, child, at)
+		}
+	}
+	return err
+}
+
+func (c *Checker) checkSharedOperation(ctx context.Context, expr, operand parser.Expr, at int64) error {
+	t := tolerance{relative: max(c.Tolerance, victoriaPrecision)}
+	p, err := c.queryBoth(ctx, promapi.Instant(expr.String(), at))
+	if d := diffSeries(p.old.Series, withoutNaN(p.new.Series), t); err != nil || d == nil || d.DifferentValues == 0 {
+		return err
+	}
+	if operand != nil {
+		input, err := c.queryBoth(ctx, promapi.Instant(operand.String(), at))
+		if err != nil || input.diff(t) != nil || isRounding(expr, p, []pair{input}, t.relative) {
+			return err
+		}
+	}
+	return &unexplainedError{expr}
+}
+
+func withoutNaN(all []promapi.Series) []promapi.Series {
+	return withoutPoints(all, func(p promapi.Point) bool { return math.IsNaN(p.V) })
 }
 
 // calls returns the given functions that occur in expr.

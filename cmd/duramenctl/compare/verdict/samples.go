@@ -183,6 +183,18 @@ func (c *Checker) diffSlice(ctx context.Context, s selection) (d *SampleDiff, _ 
 	return d, nil
 }
 
+// oldSamplesVary reports whether two requests to the old system return different samples for the selector of d.
+func (c *Checker) oldSamplesVary(ctx context.Context, d *SampleDiff) (bool, error) {
+	s := selection{d.Selector, d.From.UnixMilli(), d.To.UnixMilli()}
+	q := promapi.Instant(s.matrix(), s.to)
+	first, err := c.Old.Complete(ctx, q)
+	if err != nil {
+		return false, err
+	}
+	second, err := c.Old.Complete(ctx, q)
+	return pair{first, second}.diff(tolerance{}) != nil, err
+}
+
 // normalize removes the samples outside s, and the samples that only one of the systems can store.
 func (c *Checker) normalize(all []promapi.Series, s selection) []promapi.Series {
 	all = withoutPoints(all, func(p promapi.Point) bool {
@@ -207,11 +219,11 @@ func (c *Checker) seekProof(ctx context.Context, q promapi.Query, expr parser.Ex
 			c.proved = true
 			break
 		}
-		p, err := c.queryBoth(ctx, promapi.Instant("count(last_over_time("+s.matrix()+"))", s.to))
+		n, err := c.countSeries(ctx, s)
 		if err != nil {
 			return err
 		}
-		c.proved = len(p.old.Series) > 0 && len(p.new.Series) > 0
+		c.proved = n.old > 0 && n.new > 0
 	}
 	return nil
 }

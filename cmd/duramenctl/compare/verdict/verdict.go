@@ -67,6 +67,7 @@ type Checker struct {
 
 	proved  bool
 	samples map[selection]*SampleDiff
+	counts  map[selection]seriesCount
 }
 
 // Proved reports whether the systems have agreed on any stored data. Equal results alone are no proof, because
@@ -116,10 +117,8 @@ func (c *Checker) check(ctx context.Context, q promapi.Query) (v Verdict, err er
 		v.Result = diff
 	case p.new.Warning != nil:
 		err = p.new.Warning
-	case len(p.old.Series) == 0:
-		v.Status = Empty
 	default:
-		v.Status = Equal
+		v, err = c.checkAgreement(ctx, q, expr, p)
 	}
 	if err == nil && (v.Status == Equal || v.Status == Expected) {
 		err = c.seekProof(ctx, q, expr, p.new)
@@ -157,13 +156,19 @@ func (c *Checker) diagnose(ctx context.Context, q promapi.Query, expr parser.Exp
 	oldVaries := pair{p.old, again.old}.diff(c.tolerance()) != nil
 
 	// The samples behind one differing step are cheap to read, and usually contain the cause.
-	at := min(max(d.Examples[0].Time.UnixMilli(), q.Start), q.End)
+	at := d.step(q)
 	samples, err := c.diffSamples(ctx, append(selections(expr, at, at), selections(expr, q.Start, q.End)...))
 	if err != nil {
 		return Verdict{}, err
 	}
-	if samples != nil && (!oldVaries || samples.MissingSeries+samples.MissingSamples > 0) {
-		return dataVerdict(samples), nil
+	if samples != nil {
+		if !oldVaries || samples.MissingSeries+samples.MissingSamples > 0 {
+			return dataVerdict(samples), nil
+		}
+		// Ties also make a result vary. They do not excuse wrong samples.
+		if varies, err := c.oldSamplesVary(ctx, samples); !varies || err != nil {
+			return dataVerdict(samples), err
+		}
 	}
 
 	const same = "The stored samples are equal. "
@@ -186,10 +191,13 @@ func (c *Checker) diagnose(ctx context.Context, q promapi.Query, expr parser.Exp
 // explain describes why the engines compute different results from the same samples. It returns a cause only if
 // the difference is expected.
 func (c *Checker) explain(ctx context.Context, q promapi.Query, expr parser.Expr, p pair) (Cause, string, error) {
-	if c.MetricsQL {
+	var cause Cause
+	var err error
+	if !c.MetricsQL {
+		cause, err = c.locate(ctx, q, expr, p)
+	} else if err = c.checkSharedOperations(ctx, expr, p.diff(c.tolerance()).step(q)); err == nil {
 		return MetricsQL, explainMetricsQL(expr, p, c.tolerance()), nil
 	}
-	cause, err := c.locate(ctx, q, expr, p)
 	var unexplained *unexplainedError
 	if errors.As(err, &unexplained) {
 		return "", unexplained.advice(), nil

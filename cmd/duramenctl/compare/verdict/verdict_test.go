@@ -56,3 +56,16 @@ func TestDiffNamesExclusiveLabels(t *testing.T) {
 	require.Equal(t, "1 series is missing, 1 series is only in Duramen. Labels only in the old system: replica."+
 		" If this is intended, use -ignore-label=replica.", d.String())
 }
+
+func TestIgnoredLabelKeepsCollidingSeriesApart(t *testing.T) {
+	replicas := func(names ...string) (all []promapi.Series) {
+		for _, name := range names {
+			l := promapi.Labels{"replica": name}
+			all = append(all, promapi.Series{Name: l.String(), Labels: l, Points: make([]promapi.Point, 1)})
+		}
+		return withoutLabels(all, "replica")
+	}
+	require.Nil(t, diffSeries(replicas(""), replicas("a"), tolerance{}))
+	require.NotNil(t, diffSeries(replicas(""), replicas("a", "b"), tolerance{}))
+	require.NotNil(t, diffSeries(replicas("a", "b"), replicas("a", "c"), tolerance{}))
+}
