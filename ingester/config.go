@@ -71,6 +71,7 @@ type Config struct {
 	IdleTimeout          time.Duration `yaml:"idle_timeout"`
 	LocalRetentionPeriod time.Duration `yaml:"local_retention_period"`
 	ShipInterval         time.Duration `yaml:"ship_interval"`
+	CortexTenantLabel    bool          `yaml:"cortex_tenant_label"`
 }
 
 // Options holds the values and dependencies that the application provides to an Ingester.
@@ -130,6 +131,9 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 			"recent data from ingesters. Blocks also stay on disk for at least 1h after they are uploaded.")
 	duration.Var(f, &c.ShipInterval, "ingester.ship-interval", time.Minute,
 		"Interval between checks for local blocks to upload.")
+	f.BoolVar(&c.CortexTenantLabel, "ingester.cortex-tenant-label", false,
+		"Add the label __org_id__ to the meta.json of uploaded blocks. Set this while a Cortex compactor works on "+
+			"the same bucket, because it fails on blocks without the label. Thanos would show it as a series label.")
 }
 
 // Validate returns an error that lists every invalid setting and its valid values.

@@ -60,7 +60,7 @@ func (i *Ingester) shipIfDue(ctx context.Context, t *tenantDB) {
 	}
 }
 
-// upload calls block.Upload once an upload slot is free.
+// upload uploads a block once an upload slot is free.
 func (i *Ingester) upload(ctx context.Context, bkt bucket.Bucket, tenant, dir, writer string) (manifest.Block, error) {
 	select {
 	case i.uploadSlots <- struct{}{}:
@@ -69,5 +69,6 @@ func (i *Ingester) upload(ctx context.Context, bkt bucket.Bucket, tenant, dir, w
 		return manifest.Block{}, ctx.Err()
 	}
 	defer i.gc.begin()()
-	return block.Upload(ctx, bkt, tenant, dir, writer)
+	return block.UploadWithOptions(ctx, bkt, tenant, dir,
+		block.Options{Writer: writer, TenantLabel: i.cfg.CortexTenantLabel})
 }

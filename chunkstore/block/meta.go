@@ -355,9 +355,12 @@ func (m *Meta) setShard(shard string) error {
 // as 1_of_4.
 const shardLabel = "__compactor_shard_id__"
 
+// tenantLabel holds the tenant ID in the blocks of Cortex.
+const tenantLabel = "__org_id__"
+
 // internalLabels are labels that Cortex and Mimir store in thanos.labels for their own use. They
 // are not external labels and are not added to series.
-var internalLabels = []string{"__org_id__", "__ingester_id__", "__shard_id__", shardLabel}
+var internalLabels = []string{tenantLabel, "__ingester_id__", "__shard_id__", shardLabel}
 
 // externalLabels returns the labels to add to each series of the block, or nil if there are none.
 func (m *Meta) externalLabels() map[string]string {
@@ -380,7 +383,7 @@ func (m *Meta) TenantLabel() string {
 	if m.Thanos == nil {
 		return ""
 	}
-	return m.Thanos.Labels["__org_id__"]
+	return m.Thanos.Labels[tenantLabel]
 }
 
 // shard returns the ID of the subset of series that the block holds, if a compactor split the

@@ -51,6 +51,8 @@ type Options struct {
 	// Labels are the block's external labels. They apply to every series and are stored in
 	// meta.json.
 	Labels map[string]string
+	// TenantLabel adds the internal label __org_id__, without which Cortex cannot compact the block.
+	TenantLabel bool
 	// OnSent, if not nil, is called repeatedly with the number of additional chunk and index bytes
 	// uploaded.
 	OnSent func(n int64)
@@ -126,6 +128,10 @@ func newUpload(bkt bucket.Bucket, tenantID, dir string, o Options) (*upload, err
 	// A hash shard becomes a foreign shard, because the other shards may never be uploaded.
 	label := strings.TrimPrefix(meta.shard(), manifest.HashShardPrefix)
 	meta.setSections(o.Writer, o.Labels, files)
+	if o.TenantLabel {
+		meta.Thanos.Labels = map[string]string{tenantLabel: tenantID}
+		maps.Copy(meta.Thanos.Labels, o.Labels)
+	}
 	meta.Duramen.DeletedThrough = o.DeletedThrough
 	if !o.Rename.IsZero() {
 		meta = meta.Renamed(o.Rename)
@@ -246,12 +252,22 @@ func (u *upload) compare(remote *Meta) error {
 		!u.meta.sameContent(remote) {
 		return errkind.Wrap(errkind.Corrupt, ErrDiffers)
 	}
-	if !maps.Equal(remote.Thanos.Labels, u.meta.Thanos.Labels) { // Thanos is not nil, because the file lists matched.
+	// Options.TenantLabel may have changed since an earlier attempt. Thanos is not nil, because the file lists matched.
+	if !maps.Equal(u.comparedLabels(remote), u.comparedLabels(u.meta)) {
 		return errkind.New(errkind.Invalid,
 			"%w: the block in the bucket has external labels %v, which differ from the local block's",
 			ErrDiffers, remote.Thanos.Labels)
 	}
 	return nil
+}
+
+// comparedLabels returns the labels of m, without a label that names the upload's own tenant.
+func (u *upload) comparedLabels(m *Meta) map[string]string {
+	compared := maps.Clone(m.Thanos.Labels)
+	if m.TenantLabel() == u.tenant {
+		delete(compared, tenantLabel)
+	}
+	return compared
 }
 
 // sendFiles uploads each file that is missing from the bucket or has the wrong size there. Blocks

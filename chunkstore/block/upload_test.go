@@ -182,6 +182,21 @@ func TestUploadKeepsTheShardLabel(t *testing.T) {
 	}
 }
 
+func TestTenantLabelIsInternalAndMayChangeBetweenAttempts(t *testing.T) {
+	dir := createBlock(t)
+	for _, first := range []bool{false, true} {
+		bkt := bucket.NewInMemory()
+		for _, label := range []bool{first, !first} {
+			b, err := UploadWithOptions(t.Context(), bkt, "t", dir, Options{Writer: testWriter, TenantLabel: label})
+			require.NoError(t, err)
+			require.Empty(t, b.Labels)
+			meta, err := FetchMeta(t.Context(), bkt, "t", b.ULID)
+			require.NoError(t, err)
+			require.Equal(t, first, meta.TenantLabel() == "t")
+		}
+	}
+}
+
 func TestUploadWithExternalLabels(t *testing.T) {
 	dir, bkt := createBlock(t), bucket.NewInMemory()
 	labels, sent := map[string]string{"cluster": "eu", "replica": "0"}, int64(0)
