@@ -15,7 +15,11 @@ import (
 	"github.com/duramendb/duramen/test/repo"
 )
 
-const migrationPage = "docs/how-to/migrate.md"
+const (
+	migrationPage = "docs/how-to/migrate.md"
+	cortexPage    = "docs/how-to/migrate-from-cortex.md"
+	thanosPage    = "docs/how-to/migrate-from-thanos.md"
+)
 
 // copyFixtureBucket copies the named test bucket, which Cortex or Thanos wrote, to a path under the
 // working directory.
@@ -31,7 +35,7 @@ func (s *procedure) copyFixtureBucket(name, to string) {
 // query returns n series for the tenant.
 func (s *procedure) startAndAwaitSeries(tenant string, n int) {
 	s.t.Helper()
-	s.startNode(s.config() + "manifest:\n  reconcile_interval: 1s\n")
+	s.startNode(s.config(), "-manifest.reconcile-interval=1s")
 	c := client.Duramen(s.duramen.URL, tenant)
 	defer c.CloseIdle()
 	have := 0
@@ -48,18 +52,20 @@ func (s *procedure) startAndAwaitSeries(tenant string, n int) {
 }
 
 func TestMigrateFromCortex(t *testing.T) {
-	s := newProcedure(t, migrationPage, "from Cortex")
+	s := newProcedure(t, cortexPage, "from Cortex")
 	s.copyFixtureBucket("cortex", "cortex-bucket/team-a")
+	require.NoError(t, os.WriteFile(filepath.Join(s.work, "overrides.yaml"), []byte("overrides: {}\n"), 0o644))
 	s.startAndAwaitSeries("team-a", 8)
 	output := s.step()
 	require.Equal(t, 2, strings.Count(output, "another program"), "blocks")
 	require.Contains(t, output, "2 blocks in the manifest, 0 incomplete, 2 in the bucket but not in the manifest")
 	require.Contains(t, s.step(), " 0 faults in 0 blocks")
-	require.Contains(t, s.step(), "  240\n")
+	const count = `duramenctl query -tenant=team-a -time=2024-01-08T04:00:00Z 'count_over_time({__name__=~".+"}[4h])'`
+	require.Contains(t, s.run(t, cortexPage, count), "  240\n")
 }
 
 func TestMigrateFromThanos(t *testing.T) {
-	s := newProcedure(t, migrationPage, "from Thanos")
+	s := newProcedure(t, thanosPage, "from Thanos")
 	s.copyFixtureBucket("thanos-sidecar", "thanos-bucket")
 	s.startAndAwaitSeries("anonymous", 16)
 	require.Equal(t, 4, strings.Count(s.step(), `{cluster="eu-1", replica=`), "external labels of blocks")

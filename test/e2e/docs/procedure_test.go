@@ -43,7 +43,11 @@ func proceduresOf(page string) []string {
 	case storageTroubleshootingPage:
 		return []string{"corrupt WAL"}
 	case migrationPage:
-		return []string{"from Cortex", "from Thanos", "to Prometheus"}
+		return []string{"to Prometheus"}
+	case cortexPage:
+		return []string{"from Cortex"}
+	case thanosPage:
+		return []string{"from Thanos"}
 	case hostingPage:
 		return []string{"host teams"}
 	case alertingPage:
@@ -101,13 +105,13 @@ func newProcedure(t *testing.T, page, name string) *procedure {
 }
 
 // startNode starts Duramen in the working directory with the given configuration file content.
-func (s *procedure) startNode(config string) {
+func (s *procedure) startNode(config string, args ...string) {
 	s.t.Helper()
 	file := filepath.Join(s.dir, "duramen.yaml")
 	require.NoError(s.t, os.WriteFile(file, []byte(config), 0o644))
 	spec, err := process.Duramen(duramenBinary, s.work, "-config.file="+file, "-ingester.min-free-bytes=1")
 	require.NoError(s.t, err)
-	spec.Args = spec.Args[1:] // Drop -data-dir, so that the configuration file decides.
+	spec.Args = append(spec.Args[1:], args...) // Drop -data-dir, so that the configuration file decides.
 	s.duramen, _, err = process.StartReady(s.t.Context(), spec)
 	require.NoError(s.t, err)
 }

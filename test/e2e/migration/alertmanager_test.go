@@ -24,12 +24,18 @@ alertmanager_config: |
     slack_configs: [{api_url: 'https://hooks.example/secret', text: '{{ template "team" . }}'}]
 `
 
-func TestImportAlertmanagerFromCortex(t *testing.T) {
-	const configPath, silencesPath = "/api/v1/alerts", "/alertmanager/api/v2/silences"
-	cortex := cli.Server{Tenant: "a", URL: startCortex(t, t.TempDir(), t.TempDir(), "-target=alertmanager",
+func cortexAlertmanagerArgs(t *testing.T) []string {
+	return []string{
 		"-experimental.alertmanager.enable-api", "-alertmanager.web.external-url=http://localhost/alertmanager",
 		"-alertmanager.cluster.listen-address=", "-alertmanager.configs.poll-interval=1s",
-		"-alertmanager-storage.backend=filesystem", "-alertmanager-storage.filesystem.dir="+t.TempDir()).URL}
+		"-alertmanager-storage.backend=filesystem", "-alertmanager-storage.filesystem.dir=" + t.TempDir(),
+	}
+}
+
+func TestImportAlertmanagerFromCortex(t *testing.T) {
+	const configPath, silencesPath = "/api/v1/alerts", "/alertmanager/api/v2/silences"
+	args := append(cortexAlertmanagerArgs(t), "-target=alertmanager")
+	cortex := cli.Server{Tenant: "a", URL: startCortex(t, t.TempDir(), t.TempDir(), args...).URL}
 	duramen := cli.Server{Tenant: "a", URL: startDuramen(t, t.TempDir(), t.TempDir()).URL}
 	send := func(server cli.Server, method, path, body string) cli.Response {
 		res, err := server.Send(t.Context(), method, path, "application/json", []byte(body))

@@ -79,16 +79,22 @@ func sources() (all []seriesSource) {
 // pushAll writes all test samples in time order.
 func pushAll(t *testing.T, c *client.Client) {
 	t.Helper()
+	push(t, c, begin, sources())
+}
+
+// push writes the samples of the series in time order. They cover span, starting at the given timestamp.
+func push(t *testing.T, c *client.Client, start int64, series []seriesSource) {
+	t.Helper()
 	const steps = 30
 	for from := 0; from < span/interval; from += steps {
 		var w prompb.WriteRequest
-		for _, s := range sources() {
+		for _, s := range series {
 			ts := prompb.TimeSeries{}
 			for _, name := range slices.Sorted(maps.Keys(s.labels)) {
 				ts.Labels = append(ts.Labels, prompb.Label{Name: name, Value: s.labels[name]})
 			}
 			for n := from; n < from+steps; n++ {
-				at := begin + int64(n)*interval
+				at := start + int64(n)*interval
 				if s.histogram != nil {
 					ts.Histograms = append(ts.Histograms, prompb.FromIntHistogram(at, s.histogram(n)))
 				} else if v, ok := s.float(n); ok {

@@ -41,13 +41,20 @@ func startThanos(t *testing.T, dir, component string, args ...string) (p *proces
 	}), grpc
 }
 
-// startThanosReader starts Thanos Store and Thanos Query on a bucket, and waits until they return
-// series. It returns a client for Thanos Query.
-func startThanosReader(t *testing.T, dir, bucket, prefix string, queryArgs ...string) *client.Client {
+// startThanosQuery starts Thanos Store and Thanos Query on a bucket, and returns the latter.
+func startThanosQuery(t *testing.T, dir, bucket, prefix string, queryArgs ...string) *process.Process {
 	t.Helper()
 	_, grpc := startThanos(t, filepath.Join(dir, "store"), "store", objstoreFlag(t, bucket, prefix),
 		"--data-dir="+filepath.Join(dir, "store", "data"))
 	p, _ := startThanos(t, filepath.Join(dir, "query"), "query", append(queryArgs, "--endpoint="+grpc)...)
+	return p
+}
+
+// startThanosReader starts Thanos Store and Thanos Query on a bucket, and waits until they return
+// series. It returns a client for Thanos Query.
+func startThanosReader(t *testing.T, dir, bucket, prefix string, queryArgs ...string) *client.Client {
+	t.Helper()
+	p := startThanosQuery(t, dir, bucket, prefix, queryArgs...)
 	c := newClient(t, p.URL, "")
 	poll.Until(t, func() error {
 		var got []client.Series

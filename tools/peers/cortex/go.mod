@@ -26,7 +26,10 @@ exclude github.com/envoyproxy/go-control-plane/envoy v1.32.3
 
 replace github.com/prometheus/otlptranslator => github.com/prometheus/otlptranslator v1.0.0
 
-tool github.com/cortexproject/cortex/cmd/cortex
+tool (
+	github.com/cortexproject/cortex/cmd/cortex
+	github.com/cortexproject/cortex/cmd/thanosconvert
+)
 
 require (
 	cel.dev/expr v0.24.0 // indirect
