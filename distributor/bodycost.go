@@ -62,9 +62,10 @@ func (r *request) chargeDropped(now time.Time, samples int) {
 // result of the request. A failed request is charged too, because it has caused the same work.
 func (r *request) chargeBody(err error) {
 	// Converters and remote write 2.0 can expand a body. A series or exemplar can take only two bytes.
-	bytes := max(r.decodedBytes, len(r.Buf), r.builtBytes, r.relabeling.readBytes,
-		bytesPerToken*max(len(r.Labels), len(r.Exemplars)))
+	bytes := max(r.decodedBytes, len(r.Buf), r.builtBytes, bytesPerToken*max(len(r.Labels), len(r.Exemplars)))
 	excess := bytes - freeSampleBytes*r.sent.Samples()
+	// Relabeling runs once per series, so further samples do not account for its work.
+	excess = max(excess, r.relabeling.readBytes-freeSampleBytes*len(r.Labels))
 	// inflated is positive only for a body that is compressed unusually well.
 	inflated := r.decodedBytes - maxSnappyRatio*len(r.compressed)
 	kind := errkind.Of(err)

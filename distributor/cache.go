@@ -289,6 +289,11 @@ func newTenantCache(bytes *tenantcache.Account) *tenantCache {
 func (t *tenantCache) cache(limitsEpoch uint64) *cache {
 	for {
 		c := t.current.Load()
+		if limitsEpoch < c.limitsEpoch { // The request has read the limits before they changed.
+			c = &cache{limitsEpoch: limitsEpoch, bytes: t.bytes}
+			c.close()
+			return c
+		}
 		usable := c.limitsEpoch == limitsEpoch && !c.sources.exhausted.Load()
 		if usable || !t.replace(c, limitsEpoch, c.tsdbEpoch) {
 			return c

@@ -99,7 +99,7 @@ type CachingPusher interface {
 // must be read when needed and not copied. A value of 0 means no limit, unless noted otherwise.
 type Limits interface {
 	// SeriesRules returns the rules that relabel or drop series. Their results and those of label validation
-	// are cached until the epoch of the rules changes, which happens whenever one of the tenant's limits changes.
+	// are cached until the epoch of the rules grows, which happens whenever one of the tenant's limits changes.
 	SeriesRules(tenantID string) tenant.SeriesRules
 	// IngestionRate is the rate limit in samples per second. IngestionBurstSize is the burst size in
 	// samples.

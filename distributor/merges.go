@@ -64,12 +64,15 @@ func (c *cache) claim(stored uint64, next owner, minute uint32) (merged bool) {
 		c.bytes.Add(ownerBytes)
 	case former.received == next.received:
 		next.from, next.to = min(next.from, former.from), max(next.to, former.to)
+		next.contested = former.contested
 	case next.to < former.from: // The last samples of a predecessor can arrive late.
 		c.setDisplaced(next.key, true)
 		return false
 	default:
 		merged = next.from <= former.to || next.contested && former.contested
 		next.contested = next.contested || merged
+	}
+	if known { // Another HA replica of the same series must also claim it again when it returns.
 		c.setDisplaced(former.key, true)
 	}
 	c.setDisplaced(next.key, false)

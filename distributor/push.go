@@ -33,6 +33,9 @@ func (r *request) process(ctx context.Context, now time.Time) error {
 
 	r.makeKeys()
 	r.lookup()
+	for _, c := range r.invalid { // Describing a rejection relabels the series, so the cache must not be locked.
+		r.rejectSeries(int(c.series), labelReasons[c.tag])
+	}
 	err := r.buildMissing()
 	if n := r.listed.Samples(); n > 0 { // Refund before the push, so that concurrent requests are not rejected.
 		r.rate().refund(n)
@@ -150,7 +153,7 @@ func (r *request) lookup() {
 	r.cache.rlock()
 	defer r.cache.runlock()
 	r.dispositions = slices.Grow(r.dispositions[:0], len(r.keys))[:len(r.keys)]
-	r.uncached, r.displaced = r.uncached[:0], r.displaced[:0]
+	r.uncached, r.displaced, r.invalid = r.uncached[:0], r.displaced[:0], r.invalid[:0]
 	for from := 0; from < len(r.keys); from += prefetchBlock {
 		to := min(from+prefetchBlock, len(r.keys))
 		for _, k := range r.keys[from:to] {
@@ -202,7 +205,7 @@ func (r *request) lookupWithoutRef(i int, tag uint32, source uint16) disposition
 		r.countListed(i)
 		return dropped
 	case tag != tagStale:
-		r.rejectSeries(i, labelReasons[tag])
+		r.invalid = append(r.invalid, cachedRejection{int32(i), tag})
 		return dropped
 	case source != 0:
 		r.ha.deferred = append(r.ha.deferred, int32(i))

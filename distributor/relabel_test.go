@@ -6,6 +6,7 @@ import (
 	"math"
 	"math/rand/v2"
 	"net/http"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -48,7 +49,8 @@ func TestRelabelingEqualsPrometheus(t *testing.T) {
 		`{action: keepequal, source_labels: [b], target_label: c}`, `{action: labelkeep, regex: "__name__|b"}`,
 		`{action: labelmap, regex: "([ab])", replacement: "A_$1"}`, `{target_label: a, replacement: z}`,
 		`{action: uppercase, source_labels: [c], target_label: b}`, `{source_labels: [c], target_label: a}`,
-		`{action: hashmod, source_labels: [a], target_label: c, modulus: 3}`, `{action: labeldrop, regex: __name__}`,
+		`{action: hashmod, source_labels: [a], target_label: c, modulus: 3}`,
+		`{source_labels: [a], regex: x, target_label: __name__, replacement: ""}`,
 		`{source_labels: [b], target_label: __name__, replacement: "m_$1"}`,
 	}
 	runHA(t, func(t *testing.T, f *haFixture) {
@@ -199,5 +201,38 @@ func TestOwnersLeaveWithTheirSeries(t *testing.T) {
 			free(f.tenants.All()[0])
 			require.Zero(t, f.budget.Used())
 		}
+	})
+}
+
+func TestMergeIsReportedAfterHAFailback(t *testing.T) {
+	runHA(t, func(t *testing.T, f *haFixture) {
+		f.relabel(`{action: labeldrop, regex: pod}`)
+		for _, s := range strings.Fields("Aa Ba Aa Ab Aa Ab") { // A word is a replica and a pod.
+			require.Zero(t, f.merges())
+			f.send(currentSeries("__name__", "m", "cluster", "prod", "__replica__", s[:1], "pod", s[1:]))
+			time.Sleep(time.Minute)
+		}
+		require.Equal(t, 1, f.merges())
+	})
+}
+
+func TestDroppedSamplesDoNotPayForRelabeling(t *testing.T) {
+	runHA(t, func(t *testing.T, f *haFixture) {
+		f.limits.rate, f.limits.burst = 1, 100
+		f.relabel(strings.Repeat(`{action: lowercase, source_labels: [a], target_label: b},`, 20) +
+			`{action: drop, source_labels: [__name__], regex: m}`)
+		s := currentSeries("__name__", "m", "a", strings.Repeat("x", 50_000))
+		s.Samples = slices.Repeat(s.Samples, 1000)
+		require.Less(t, f.send(s).Code, 300)
+		require.Equal(t, http.StatusTooManyRequests, f.send(s).Code)
+	})
+}
+
+func TestRequestFromBeforeAReloadKeepsTheCache(t *testing.T) {
+	runHA(t, func(t *testing.T, f *haFixture) {
+		for _, f.limits.epoch = range []uint64{2, 1, 2} {
+			f.requireStored([]string{`{__name__="m"} 1`}, currentSeries("__name__", "m"))
+		}
+		require.Equal(t, 1.0, testutil.ToFloat64(f.metrics.hits))
 	})
 }

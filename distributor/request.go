@@ -106,6 +106,7 @@ type buffers struct {
 	uncached       []int32 // indexes of the series that are not in the cache
 	displaced      []int32 // sorted indexes of the cached series that have the mark seenDisplaced
 	origin         []int32 // index in the body of each series of the batch; only set if filtered
+	invalid        []cachedRejection
 	labels         []labels.Label
 	builder        labels.ScratchBuilder
 	ha             haState
@@ -115,6 +116,12 @@ type buffers struct {
 	retryOrigin []int32           // index in Batch of each series of retryBatch
 	retryResult ingesterapi.PushResult
 	rejected    rejections
+}
+
+// cachedRejection is a series of a request whose labels are known to be invalid.
+type cachedRejection struct {
+	series int32
+	tag    uint32 // see entry.tag
 }
 
 // maxPooledBytes is the size above which a request is not returned to the pool. This keeps a single

@@ -3,9 +3,9 @@ package tenant
 import (
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/prometheus/common/model"
-	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/model/relabel"
 	"go.yaml.in/yaml/v3"
 
@@ -54,17 +54,37 @@ func (c RelabelConfigs) parse() ([]*relabel.Config, error) {
 	return configs, nil
 }
 
-// parseForSeries is like parse. It also rejects a rule that would drop all data of a tenant because it lacks
-// source_labels.
+// parseForSeries is like parse. It also rejects the common mistakes that would lose all data of a tenant.
 func (c RelabelConfigs) parseForSeries() ([]*relabel.Config, error) {
 	rules, err := c.parse()
 	for i, rule := range rules {
-		isConstant := len(rule.SourceLabels) == 0 && (rule.Action == relabel.Keep || rule.Action == relabel.Drop)
-		if isConstant && !relabel.ProcessBuilder(labels.NewBuilder(labels.EmptyLabels()), rule) {
-			return nil, fmt.Errorf("relabeling rule %d drops every series, because it has no source_labels", i+1)
+		switch {
+		case dropsEverySeries(rule):
+			return nil, fmt.Errorf("relabeling rule %d drops every series; check its source_labels and regex", i+1)
+		case removesName(rule) && !slices.ContainsFunc(rules[i+1:], maySetName):
+			return nil, fmt.Errorf("relabeling rule %d removes __name__, so every series would be rejected", i+1)
 		}
 	}
 	return rules, err
+}
+
+func dropsEverySeries(rule *relabel.Config) bool {
+	if len(rule.SourceLabels) == 0 && (rule.Action == relabel.Keep || rule.Action == relabel.Drop) {
+		return rule.Regex.MatchString("") == (rule.Action == relabel.Drop)
+	}
+	pattern := strings.Trim(rule.Regex.String(), "^()$")
+	neverEmpty := slices.Contains(rule.SourceLabels, model.MetricNameLabel)
+	return rule.Action == relabel.Drop && (pattern == ".*" || pattern == ".+" && neverEmpty)
+}
+
+func removesName(rule *relabel.Config) bool {
+	matches := rule.Regex.MatchString(model.MetricNameLabel)
+	return rule.Action == relabel.LabelDrop && matches || rule.Action == relabel.LabelKeep && !matches
+}
+
+func maySetName(rule *relabel.Config) bool {
+	return rule.TargetLabel == model.MetricNameLabel || strings.Contains(rule.TargetLabel, "$") ||
+		rule.Action == relabel.LabelMap
 }
 
 // IsFilter reports whether a relabeling rule keeps or drops its input, instead of changing labels.

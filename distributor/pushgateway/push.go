@@ -179,24 +179,24 @@ func (p *push) convert(in distributor.Input, contentType string, r *remotewrite.
 	})
 }
 
-// recordWritten records the labels that a pushed series gets from relabeling. The group consists of stored series,
-// so these labels decide which of them the push replaces. key is the key of the series in p.pushed.
+// recordWritten records the labels that a pushed series gets from relabeling. key is its key in p.pushed.
+//
+// A POST does not replace the metric of a new name, because rules can give several pushed metrics the same name.
 func (p *push) recordWritten(in distributor.Input, pushed labels.Labels, key string) error {
 	lset, stored, err := in.Stored(pushed)
 	if err != nil || !stored {
 		return err
 	}
-	name := lset.Get(labels.MetricName)
 	if !labels.Equal(lset, pushed) {
 		key = string(lset.Bytes(nil))
 		if err := p.memory.Charge(2 * int64(len(key))); err != nil {
 			return err
 		}
 	}
-	if p.written[key] || name == pushTimeMetric {
+	if p.written[key] || lset.Get(labels.MetricName) == pushTimeMetric {
 		return errkind.New(errkind.Invalid, "metric_relabel_configs merges several series into %.500s", lset)
 	}
-	p.written[key], p.replaced[name] = true, true
+	p.written[key] = true
 	return nil
 }
 

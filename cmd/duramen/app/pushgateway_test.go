@@ -578,7 +578,7 @@ func TestPushedSeriesAreRelabeledOnce(t *testing.T) {
 		n.send(http.MethodPut, "job/a", "x{job=\"b\",kind=\"old\"} 4\ny 5\n")
 		n.requireLasting("new_x/a=4", "new_y/a=5")
 		n.send(http.MethodPost, "job/a", "x{kind=\"new\"} 6\n")
-		n.requireValues("new_x/a=6", "new_y/a=5")
+		n.requireValues("new_x/a=4", "new_x/a=6", "new_y/a=5")
 
 		res := n.do(http.MethodPut, "/metrics/job/a", strings.NewReader("x{pod=\"1\"} 1\nx{pod=\"2\"} 2\n"))
 		require.Equal(t, http.StatusBadRequest, res.status, res.body)

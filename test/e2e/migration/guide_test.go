@@ -107,7 +107,7 @@ func (g *guide) shell(script string, code int) string {
 	cmd := exec.CommandContext(g.t.Context(), "bash", "-euo", "pipefail", "-c", script)
 	cmd.Dir, cmd.Env = g.dir, env
 	out, err := cmd.CombinedOutput()
-	g.t.Logf("%s%s", script, out)
+	g.t.Logf("%s\n%s", script, out)
 	require.Equal(g.t, code, cmd.ProcessState.ExitCode(), err)
 	return string(out)
 }

@@ -1,0 +1,28 @@
+package tenant
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestRelabelingMustNotLoseEverySeries(t *testing.T) {
+	for rules, valid := range map[RelabelConfigs]bool{
+		`{action: keep, regex: up}`:                                                  false,
+		`{action: drop}`:                                                             false,
+		`{action: drop, source_labels: [debug]}`:                                     false,
+		`{action: drop, source_labels: [a, b], regex: ".*"}`:                         false,
+		`{action: drop, source_labels: [__name__], regex: .+}`:                       false,
+		`{action: labeldrop}`:                                                        false,
+		`{action: labelkeep, regex: job|instance}`:                                   false,
+		`{action: drop, source_labels: [debug], regex: .+}`:                          true,
+		`{action: drop, source_labels: [team], regex: ""}`:                           true,
+		`{action: keep, source_labels: [__name__], regex: up}`:                       true,
+		`{action: labeldrop, regex: __.*}, {target_label: __name__, replacement: m}`: true,
+	} {
+		v := DefaultValues()
+		v.MetricRelabelConfigs = "[" + rules + "]"
+		require.Equal(t, valid, v.Validate() == nil, rules)
+		require.Empty(t, defaultsOf(System, v).MetricRelabelConfigs)
+	}
+}
