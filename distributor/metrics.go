@@ -107,6 +107,7 @@ func newMetrics(reg prometheus.Registerer, d *Distributor) *metrics {
 	// Initialize the series that can mean a loss, so that the first warning shows as an increase.
 	m.warnings.WithLabelValues(ingesterapi.WarningMergedStreams)
 	m.warnings.WithLabelValues(ingesterapi.WarningUnverifiedRetry)
+	m.warnings.WithLabelValues(warningReducedResolution)
 	return m
 }
 

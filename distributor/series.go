@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/prometheus/common/model"
+	"github.com/prometheus/prometheus/model/histogram"
 	"github.com/prometheus/prometheus/model/labels"
 
 	"github.com/duramendb/duramen/distributor/hapair"
@@ -335,12 +336,18 @@ func (r *request) originOf(j int) int {
 }
 
 // rejectHistogram reports whether the histogram h is invalid or has too many buckets. If so, it
-// records one rejected sample of series i.
+// records one rejected sample of series i. It records a warning if h fits only at a lower resolution.
 func (r *request) rejectHistogram(i int, h *ingesterapi.Histogram, maxBuckets int) bool {
+	sent := schemaOf(h)
 	p := checkHistogram(h, maxBuckets)
 	if p != nil {
 		r.reject(p.reason, 1, i, func() string {
 			return r.describe(i) + " at " + formatTimestamp(h.T) + ": " + p.text
+		})
+	} else if stored := schemaOf(h); stored < min(sent, histogram.ExponentialSchemaMax) {
+		r.Warn(warningReducedResolution, func() string {
+			return fmt.Sprintf("%s is stored with schema %d instead of %d, limit max_native_histogram_buckets is %d",
+				r.describe(i), stored, sent, maxBuckets)
 		})
 	}
 	return p != nil

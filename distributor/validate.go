@@ -3,6 +3,7 @@ package distributor
 import (
 	"cmp"
 	"fmt"
+	"math"
 	"slices"
 	"strings"
 	"unicode/utf8"
@@ -152,21 +153,23 @@ func checkHistogram(h *ingesterapi.Histogram, maxBuckets int) *violation {
 	var buckets, spans int
 	if h.H != nil {
 		if exceedsMaxResolution(h.H.Schema) {
-			err = h.H.ReduceResolution(histogram.ExponentialSchemaMax)
+			err = cmp.Or(checkIndexes(h.H.PositiveSpans, h.H.NegativeSpans),
+				h.H.ReduceResolution(histogram.ExponentialSchemaMax))
 		}
 		err = cmp.Or(err, h.H.Validate())
 		for err == nil && mustReduce(h.H.Schema, len(h.H.PositiveBuckets)+len(h.H.NegativeBuckets), maxBuckets) {
-			err = h.H.ReduceResolution(h.H.Schema - 1)
+			err = cmp.Or(checkIndexes(h.H.PositiveSpans, h.H.NegativeSpans), h.H.ReduceResolution(h.H.Schema-1))
 		}
 		buckets = max(trim(&h.H.PositiveBuckets)+trim(&h.H.NegativeBuckets), trim(&h.H.CustomValues))
 		spans = trim(&h.H.PositiveSpans) + trim(&h.H.NegativeSpans)
 	} else {
 		if exceedsMaxResolution(h.FH.Schema) {
-			err = h.FH.ReduceResolution(histogram.ExponentialSchemaMax)
+			err = cmp.Or(checkIndexes(h.FH.PositiveSpans, h.FH.NegativeSpans),
+				h.FH.ReduceResolution(histogram.ExponentialSchemaMax))
 		}
 		err = cmp.Or(err, h.FH.Validate())
 		for err == nil && mustReduce(h.FH.Schema, len(h.FH.PositiveBuckets)+len(h.FH.NegativeBuckets), maxBuckets) {
-			err = h.FH.ReduceResolution(h.FH.Schema - 1)
+			err = cmp.Or(checkIndexes(h.FH.PositiveSpans, h.FH.NegativeSpans), h.FH.ReduceResolution(h.FH.Schema-1))
 		}
 		buckets = max(trim(&h.FH.PositiveBuckets)+trim(&h.FH.NegativeBuckets), trim(&h.FH.CustomValues))
 		spans = trim(&h.FH.PositiveSpans) + trim(&h.FH.NegativeSpans)
@@ -196,7 +199,29 @@ func trim[E any](s *[]E) int {
 	return len(*s)
 }
 
-// mustReduce reports whether a histogram has too many buckets, and a lower resolution exists.
+// checkIndexes rejects spans whose bucket indexes overflow. ReduceResolution would silently drop such buckets.
+func checkIndexes(positive, negative []histogram.Span) error {
+	for _, spans := range [][]histogram.Span{positive, negative} {
+		var end int64
+		for _, span := range spans {
+			start := end + int64(span.Offset)
+			if end = start + int64(span.Length); start <= math.MinInt32 || end-1 > math.MaxInt32 {
+				return fmt.Errorf("bucket indexes %d to %d are out of range", start, end-1)
+			}
+		}
+	}
+	return nil
+}
+
+func schemaOf(h *ingesterapi.Histogram) int32 {
+	if h.H != nil {
+		return h.H.Schema
+	}
+	return h.FH.Schema
+}
+
+// mustReduce reports whether a histogram has too many buckets, and a lower resolution exists. That holds for at
+// most 12 schemas, and never for custom buckets.
 func mustReduce(schema int32, buckets, maxBuckets int) bool {
 	return maxBuckets > 0 && buckets > maxBuckets && schema > histogram.ExponentialSchemaMin
 }
@@ -204,6 +229,9 @@ func mustReduce(schema int32, buckets, maxBuckets int) bool {
 func exceedsMaxResolution(schema int32) bool {
 	return histogram.IsExponentialSchemaReserved(schema) && schema > histogram.ExponentialSchemaMax
 }
+
+// warningReducedResolution is the reason of the warning for a histogram that the bucket limit has changed.
+const warningReducedResolution = "histogram_resolution_reduced"
 
 // reasonBadReference is the rejection reason for a remote write 2.0 series whose label references
 // are outside the symbol table or odd in number.

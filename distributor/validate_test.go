@@ -2,10 +2,13 @@ package distributor
 
 import (
 	"fmt"
+	"log/slog"
+	"math"
 	"reflect"
 	"strings"
 	"testing"
 
+	"github.com/prometheus/client_golang/prometheus/testutil"
 	"github.com/prometheus/prometheus/model/histogram"
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/prompb"
@@ -95,5 +98,53 @@ func TestBucketLimitReducesResolution(t *testing.T) {
 	for _, got := range []*histogram.FloatHistogram{h.ToFloat(nil), fh} {
 		require.EqualValues(t, 1, got.Schema)
 		require.Equal(t, []float64{4, 4}, got.PositiveBuckets)
+	}
+}
+
+func TestReducedResolutionIsReported(t *testing.T) {
+	dense := []histogram.Span{{Offset: 1, Length: 4}}
+	for name, tc := range map[string]struct {
+		schema   int32
+		spans    []histogram.Span
+		bounds   []float64
+		warnings int
+		rejected string
+	}{
+		"above the limit":    {schema: 3, spans: dense, warnings: 1},
+		"unsupported schema": {schema: 9, spans: dense},
+		"custom buckets": {
+			schema: histogram.CustomBucketsSchema, spans: dense, bounds: []float64{1, 2, 3, 4}, rejected: "4 buckets",
+		},
+		"too sparse": {
+			schema: 8, spans: []histogram.Span{{Length: 2}, {Offset: 50_000, Length: 2}}, rejected: "too_many_buckets",
+		},
+		"index overflow": {
+			schema: 3, spans: []histogram.Span{{Offset: math.MaxInt32, Length: 4}}, rejected: "invalid_histogram",
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			h := &histogram.Histogram{
+				Schema: tc.schema, Count: 4, CustomValues: tc.bounds,
+				PositiveSpans: tc.spans, PositiveBuckets: []int64{1, 0, 0, 0},
+			}
+			for _, sample := range []prompb.Histogram{
+				prompb.FromIntHistogram(1, h), prompb.FromFloatHistogram(1, h.ToFloat(nil)),
+			} {
+				limits := permissiveLimits()
+				limits.buckets = 2
+				d, _ := newTestDistributor(t, pusherFunc(acceptAll), limits)
+				var log strings.Builder
+				d.log = slog.New(slog.NewTextHandler(&log, nil))
+				response := post(t, d, &prompb.WriteRequest{Timeseries: []prompb.TimeSeries{
+					{Labels: lset("__name__", "latency"), Histograms: []prompb.Histogram{sample}},
+				}})
+
+				require.Equal(t, tc.rejected == "", response.Code < 300, response.Body)
+				require.Contains(t, response.Body.String(), tc.rejected)
+				counter := d.metrics.warnings.WithLabelValues("histogram_resolution_reduced")
+				require.EqualValues(t, tc.warnings, testutil.ToFloat64(counter))
+				require.Equal(t, tc.warnings, strings.Count(log.String(), "schema 2 instead of 3"))
+			}
+		})
 	}
 }
