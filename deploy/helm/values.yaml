@@ -52,6 +52,9 @@ settings: {}
 
 # Limits by tenant, such as {team-a: {max_global_series_per_user: 2000000}}. A change needs no restart.
 overrides: {}
+# Limits of all tenants, as in the section "defaults" of an overrides file. They take precedence over
+# settings.limits. A change needs no restart. Release 0.2.0 rejects them, so set them after the upgrade.
+defaults: {}
 # Secret with a complete overrides file in its entry "overrides.yaml". Use it instead of "overrides" if
 # an Alertmanager URL contains a password or a token.
 overridesSecret: ""

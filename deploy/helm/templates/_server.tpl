@@ -17,7 +17,9 @@ thus makes the pods outdated, and a container that restarts during a rollout kee
 {{- end }}
 
 {{- define "duramen.overrides" -}}
-{{ dict "overrides" .Values.overrides | toYaml }}
+{{- $file := dict "overrides" .Values.overrides }}
+{{- with .Values.defaults }}{{ $_ := set $file "defaults" . }}{{ end }}
+{{- toYaml $file }}
 {{- end }}
 
 {{/* The Secret with alertmanager.yml, if a workload needs it. The arguments are the root context and the workload. */}}

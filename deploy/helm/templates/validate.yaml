@@ -53,11 +53,14 @@
 {{- $text := `"(secret.access.key|session.token|account.key|otlp.headers|encryption.keys)":\[?("[^"]|[-0-9])` }}
 {{- $urls := `"alertmanager.urls":(\[("[^"]*",)*)?"[^"]*[@?]` }}
 {{- $useEnv := "pass it as an environment variable, with bucket.existingSecret or a secretKeyRef in extraEnv" }}
-{{- range $advice, $values := dict $useEnv $config "use overridesSecret" .Values.overrides }}
+{{- range $advice, $values := dict $useEnv $config "use overridesSecret" (list .Values.overrides .Values.defaults) }}
   {{- $withoutLabels := regexReplaceAll `"external_labels":\{[^}]*\}` (toJson $values) "" }}
   {{- with regexFind (print $text "|" $urls) $withoutLabels }}
     {{- fail (printf "%s contains a secret, and must not be in the values: %s" (index (splitList `"` .) 1) $advice) }}
   {{- end }}
+{{- end }}
+{{- if and .Values.defaults .Values.overridesSecret }}
+  {{- fail "set only one of defaults and overridesSecret" }}
 {{- end }}
 {{- if and .Values.overrides .Values.overridesSecret }}
   {{- fail "set only one of overrides and overridesSecret" }}

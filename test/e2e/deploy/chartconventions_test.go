@@ -311,3 +311,19 @@ extraEnvFrom: [{configMapRef: {name: proxy}}]`)
 	require.Contains(t, text, "-expect-storage-class=\n")
 	require.NotContains(t, text, "nodePort")
 }
+
+func TestChartPassesDefaultsToTheOverridesFile(t *testing.T) {
+	files := map[string]string{}
+	for _, o := range ofKind(render(t, "defaults.retention_period=1y"), "ConfigMap") {
+		files[o.Metadata.Name] = o.Data["overrides.yaml"]
+	}
+	require.YAMLEq(t, "{defaults: {retention_period: 1y}, overrides: {}}", files["duramen-overrides"])
+
+	for values, want := range map[string]string{
+		"defaults.retention_period=1y,overridesSecret=s":     "set only one of",
+		"defaults.alertmanager_urls=https://a:b@example.net": "contains a secret",
+	} {
+		_, err := template(t, values)
+		require.ErrorContains(t, err, want)
+	}
+}
