@@ -101,6 +101,8 @@ func Apply(f *flag.FlagSet, section string, node *yaml.Node, path string) error 
 		var err error
 		switch {
 		case section == "" && IsExtension(key.Value):
+		case strings.ContainsAny(key.Value, ":="): // The rest of the key is a value, which may be a secret.
+			err = fmt.Errorf(`line %d: %s must have the form "key: value"`, key.Line, at[:strings.IndexAny(at, ":=")])
 		case seen[key.Value]:
 			err = fmt.Errorf("line %d: %s is set more than once", key.Line, at)
 		case !slices.Contains(keys, key.Value):

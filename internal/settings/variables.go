@@ -105,6 +105,8 @@ func (v *Variables) valueOf(text, regex string) (string, error) {
 	value = strings.TrimRight(value, "\r\n") // A value from a file often ends with a line break.
 	v.used[name] = value
 	switch {
+	case value == "" && strings.HasPrefix(fallback, ":-"): // Mimir keeps the hyphen, and a shell removes it.
+		return "", fmt.Errorf("a default must not start with a hyphen; write ${%s:default}, or set the variable", name)
 	case value == "" && fallback != "":
 		return fallback[1:], nil
 	case isSet:
@@ -163,6 +165,9 @@ func rejectReferences(n *yaml.Node, advice string) error {
 		return nil
 	}
 	if m := unexpanded.FindStringSubmatch(n.Value); m != nil {
+		if m[1] != strings.ToUpper(m[1]) && m[0] != n.Value { // The name could be a part of a password.
+			m[1] = "..."
+		}
 		return fmt.Errorf("line %d: ${%.100s} is not expanded; %s", n.Line, m[1], advice)
 	}
 	for i, child := range n.Content {

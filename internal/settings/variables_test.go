@@ -1,6 +1,7 @@
 package settings
 
 import (
+	"flag"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -25,5 +26,25 @@ func TestExpandVariables(t *testing.T) {
 		var got string
 		require.NoError(t, Lookup(root, "v").Decode(&got))
 		require.Equal(t, want, got, text)
+	}
+}
+
+func TestMistakesAroundSecretsAreExplainedWithoutThem(t *testing.T) {
+	for _, tc := range []struct {
+		text, want string
+		expand     bool
+	}{
+		{text: "password: 'a${hunter}b'", want: "is not expanded"},
+		{text: "{password:hunter}", want: `"key: value"`},
+		{text: "{password=hunter}", want: `"key: value"`},
+		{text: "password: ${P:-hunter}", want: "${P:default}", expand: true},
+	} {
+		t.Run(tc.text, func(t *testing.T) {
+			l := Layers{Settings: &flag.FlagSet{}, Variables: Variables{Enabled: tc.expand}}
+			l.Settings.String("password", "", "")
+			err := l.applyYAML([]byte(tc.text))
+			require.ErrorContains(t, err, tc.want)
+			require.NotContains(t, err.Error(), "hunter")
+		})
 	}
 }

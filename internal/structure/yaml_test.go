@@ -8,7 +8,7 @@ import (
 
 // The YAML library has a quadratic cost for some inputs, so it must not receive a request body directly.
 func TestOnlyReviewedCodeDecodesYAML(t *testing.T) {
-	decodes := regexp.MustCompile(`\b(yaml\.(Unmarshal|NewDecoder)|settings\.Decode|rulefmt\.Parse)\w*\(`)
+	decodes := regexp.MustCompile(`\b(yaml\.(Unmarshal|NewDecoder)|settings\.(Decode|Parse)|rulefmt\.Parse)\w*\(`)
 	// Except for yamlcost.go, this code reads only the files and flags of an operator.
 	reviewed := regexp.MustCompile(`^(cmd/duramenctl/|deploy/|test/|tools/|tenant/|internal/settings/|` +
 		`internal/yamlcost/|internal/httpserver/webconfig\.go|ruler/rulestore/(parse|yamlcost)\.go)`)
