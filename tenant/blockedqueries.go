@@ -41,11 +41,8 @@ func (b *BlockedQuery) Matches(text, canonical string) bool {
 func (b *BlockedQuery) compile(isRegex *bool) (err error) {
 	b.canonical = CanonicalQuery(b.Pattern)
 	switch {
-	case isRegex == nil && strings.HasPrefix(b.Pattern, substringPrefix):
+	case isRegex == nil && !isClearlyLiteral(b.Pattern): // See CheckAmbiguous.
 		b.regex, err = regexp.Compile(b.Pattern)
-	case isRegex == nil && !isClearlyLiteral(b.Pattern):
-		err = errors.New("add regex: false to block exactly this query, or regex: true for a regular expression " +
-			"that matches the whole query; to match any part as in release 0.2.0, start it with " + substringPrefix)
 	case isRegex != nil && *isRegex:
 		if _, err = regexp.Compile(b.Pattern); err == nil { // The group could hide unbalanced parentheses.
 			b.regex, err = regexp.Compile("^(?s:" + b.Pattern + ")$")
@@ -163,4 +160,20 @@ func (q BlockedQueries) parse() ([]BlockedQuery, error) {
 // not modify them.
 func (l *limitsByTenant) BlockedQueries(id string) []BlockedQuery {
 	return l.forTenant(id).blockedQueries
+}
+
+// CheckAmbiguous implements settings.Ambiguous. Without the key regex, Mimir compares a pattern literally.
+func (*BlockedQueries) CheckAmbiguous(list *yaml.Node) error {
+	for i, entry := range list.Content {
+		pattern := settings.Lookup(entry, "pattern")
+		if settings.IsNull(pattern) || !settings.IsNull(settings.Lookup(entry, "regex")) {
+			continue
+		}
+		if !strings.HasPrefix(pattern.Value, substringPrefix) && !isClearlyLiteral(pattern.Value) {
+			return fmt.Errorf("pattern of entry %d: add regex: false to block exactly this query, or regex: true for "+
+				"a regular expression that matches the whole query; to match any part as in release 0.2.0, start it "+
+				"with %s", i+1, substringPrefix)
+		}
+	}
+	return nil
 }

@@ -50,7 +50,8 @@ func TestBlockedQueriesHaveTheMeaningOfMimir(t *testing.T) {
 
 	// These patterns block other queries in release 0.2.0 than in Mimir.
 	for _, pattern := range []string{"slow", ".*", `rate\(m`, `m{a=~".*"}`, "node[12]", "(slow)", "^m$"} {
-		_, err := BlockedQueries("[{pattern: '" + pattern + "'}]").parse()
+		file := "overrides: {a: {blocked_queries: [{pattern: '" + pattern + "'}]}}"
+		_, err := ParseOverrides([]byte(file), DefaultValues())
 		require.ErrorContains(t, err, "add regex: false", pattern)
 	}
 }

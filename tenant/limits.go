@@ -5,6 +5,9 @@ import (
 	"flag"
 	"fmt"
 	"log/slog"
+	"reflect"
+	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -12,6 +15,7 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/model/relabel"
 
+	"github.com/duramendb/duramen/internal/settings"
 	"github.com/duramendb/duramen/internal/settings/duration"
 	"github.com/duramendb/duramen/internal/settings/livefile"
 )
@@ -56,6 +60,8 @@ type Limits struct {
 	cfg     LimitsConfig
 	log     *slog.Logger
 	metrics *limitsMetrics
+
+	expectSeriesLimit atomic.Bool
 }
 
 // limitsState is an immutable snapshot of the limits of all tenants. Each tenant's limits have a
@@ -142,9 +148,53 @@ func (l *Limits) apply(data []byte) error {
 	if before.loaded {
 		l.logRetentionChanges(before, after)
 	}
+	if err := settings.Summarize(errors.Join(overrides.Warnings...)); err != nil {
+		l.log.Warn("overrides file has ambiguous entries", "file", l.cfg.OverridesFile, "err", err)
+	}
+	if !before.loaded || before.defaults != after.defaults {
+		l.warnAboutDefaults()
+	}
 	l.warnAboutSystemLimits()
-	l.log.Info("per-tenant limits loaded", "file", l.cfg.OverridesFile, "tenants", len(overrides.Tenants))
+	l.log.Info("per-tenant limits loaded", "file", l.cfg.OverridesFile, "tenants", len(overrides.Tenants),
+		"default_retention", duration.Text(overrides.Defaults.RetentionPeriod))
 	return nil
+}
+
+// ExpectSeriesLimit makes l log a warning if the defaults have no series limit. Call it before the first reload.
+func (l *Limits) ExpectSeriesLimit() {
+	l.expectSeriesLimit.Store(true)
+	if l.cfg.OverridesFile == "" {
+		l.warnAboutDefaults()
+	}
+}
+
+// warnAboutDefaults logs a missing series limit, and the configured limits that the overrides file replaces. An
+// operator who raises the retention with a flag would otherwise not notice that samples still expire.
+func (l *Limits) warnAboutDefaults() {
+	defaults := l.state.Load().defaults.Values
+	if l.expectSeriesLimit.Load() && defaults.MaxGlobalSeriesPerUser == 0 {
+		l.log.Warn("no default series limit, one tenant can exhaust the memory of an ingester",
+			"setting", "limits.max_global_series_per_user")
+	}
+
+	configured := differingKeys(l.cfg.Values, DefaultValues())
+	replaced := slices.DeleteFunc(differingKeys(l.cfg.Values, defaults),
+		func(key string) bool { return !slices.Contains(configured, key) })
+	if len(replaced) > 0 {
+		l.log.Warn("defaults of the overrides file replace configured limits", "file", l.cfg.OverridesFile,
+			"limits", replaced)
+	}
+}
+
+// differingKeys returns the YAML keys of the limits that differ between a and b.
+func differingKeys(a, b Values) (keys []string) {
+	first, second := reflect.ValueOf(a), reflect.ValueOf(b)
+	for i := range first.NumField() {
+		if !first.Field(i).Equal(second.Field(i)) {
+			keys = append(keys, first.Type().Field(i).Tag.Get("yaml"))
+		}
+	}
+	return keys
 }
 
 // logRetentionChanges logs each tenant whose retention differs between two snapshots. The change is easy to

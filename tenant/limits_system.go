@@ -2,7 +2,6 @@ package tenant
 
 import (
 	"fmt"
-	"reflect"
 	"slices"
 	"time"
 
@@ -69,15 +68,9 @@ func checkSystemOverride(id string, v *Values) error {
 // deliberately, so they are not rejected.
 func (l *Limits) warnAboutSystemLimits() {
 	system := l.state.Load().forTenant(System)
-	set, safe := reflect.ValueOf(system.Values), reflect.ValueOf(defaultsOf(System, system.Values))
-	var keys []string
-	for i := range set.NumField() {
-		// checkSystemOverride has limited the offset to a safe value.
-		key := set.Type().Field(i).Tag.Get("yaml")
-		if !set.Field(i).Equal(safe.Field(i)) && key != "rule_query_offset" {
-			keys = append(keys, key)
-		}
-	}
+	// checkSystemOverride has limited the offset to a safe value.
+	keys := slices.DeleteFunc(differingKeys(system.Values, defaultsOf(System, system.Values)),
+		func(key string) bool { return key == "rule_query_offset" })
 	if slices.ContainsFunc(system.alertRelabeling, IsFilter) {
 		keys = append(keys, "alert_relabel_configs")
 	}

@@ -18,6 +18,8 @@ type Overrides struct {
 	// Defaults applies to the tenants that the file does not list.
 	Defaults Values
 	Tenants  map[string]Values
+	// Warnings describes the valid entries that are likely to be mistakes.
+	Warnings []error
 }
 
 // ParseOverrides parses and validates an overrides file. A tenant's limits override the file's section
@@ -34,8 +36,14 @@ func ParseOverrides(data []byte, base Values) (Overrides, error) {
 	var v Values
 	flags := flag.NewFlagSet("limits", flag.ContinueOnError)
 	v.RegisterFlags(flags)
+	var warnings []error
+	lenient := isFromPreviousRelease(flags, root)
 	apply := func(node *yaml.Node, path, id string) error {
 		ambiguous := settings.CheckAmbiguousLimits(flags, node, path)
+		if ambiguous != nil && lenient {
+			warnings = append(warnings, ambiguous)
+			ambiguous = nil
+		}
 		if err := errors.Join(ambiguous, settings.Apply(flags, "limits", node, path)); err != nil || node == nil {
 			return err
 		}
@@ -59,11 +67,27 @@ func ParseOverrides(data []byte, base Values) (Overrides, error) {
 			errs = append(errs, fmt.Errorf("line %d: overrides.%s: %w", key.Line, id, err))
 			continue
 		}
+		if id == "defaults" {
+			warnings = append(warnings, fmt.Errorf("line %d: overrides.defaults is a tenant; to set the limits of "+
+				"all tenants, move it to the top level", key.Line))
+		}
 		v = defaultsOf(id, result.Defaults)
 		errs = append(errs, apply(node, "overrides."+id, id))
 		result.Tenants[id] = v
 	}
+	result.Warnings = warnings
 	return result, errors.Join(errs...)
+}
+
+// isFromPreviousRelease reports whether an overrides file can come from release 0.2.0, but not from Mimir or
+// Cortex. Such a file must keep loading. A converted file has the section "defaults", which 0.2.0 rejects.
+func isFromPreviousRelease(flags *flag.FlagSet, root *yaml.Node) bool {
+	for _, limits := range settings.Pairs(settings.Lookup(root, "overrides")) {
+		if settings.HasOwnSetting(flags, "limits", limits) {
+			return settings.Lookup(root, "defaults") == nil
+		}
+	}
+	return false
 }
 
 // ValidateOverrideID returns an error if an overrides file cannot list a tenant with this ID.

@@ -2,6 +2,7 @@ package tenant
 
 import (
 	"fmt"
+	"log/slog"
 	"reflect"
 	"strings"
 	"testing"
@@ -85,4 +86,55 @@ func TestRepeatedMistakesAreReportedOnce(t *testing.T) {
 
 	write("overrides:\n  long: {max_deletions: " + strings.Repeat("x", 9999) + "}\n" + distinct.String())
 	require.Less(t, len(l.Reload().Error()), 2500)
+}
+
+func TestSurprisingOverridesAreLogged(t *testing.T) {
+	l, write := newTestLimits(t, "")
+	var log strings.Builder
+	l.log = slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelWarn}))
+	l.cfg.RetentionPeriod = 400 * SystemHistory
+	for _, tc := range [][2]string{
+		{"defaults: {retention_period: 30d, ingestion_rate: 5}", `replace configured limits.*=\[retention_period\]`},
+		{"{}", `^[^\n]*retention of tenant changed.*\(defaults\) from=30d to=400d`},
+		{"defaults: {retention_period: 400d}", `^$`},
+		{"overrides: {defaults: {ingestion_rate: 5}}", `overrides.defaults is a tenant`},
+		{"overrides: {a: {ingestion_rate: 0}, b: {max_deletions: 1}}", `overrides.a.ingestion_rate is 0`},
+	} {
+		log.Reset()
+		write(tc[0])
+		require.NoError(t, l.Reload())
+		require.Regexp(t, tc[1], log.String())
+	}
+}
+
+func TestFileOfPreviousReleaseKeepsItsMeaning(t *testing.T) {
+	base := DefaultValues()
+	base.IngestionRate = 5
+	_, err := ParseOverrides([]byte("overrides: {a: {ingestion_tenant_shard_size: -1}}"), base)
+	require.NoError(t, err)
+
+	const shared = "overrides:\n  a: {ingestion_rate: 0, blocked_queries: [{pattern: slow}]}\n"
+	got, err := ParseOverrides([]byte(shared+"  b: {retention_period: 1y}"), base)
+	require.NoError(t, err)
+	require.Zero(t, got.Tenants["a"].IngestionRate)
+	require.True(t, newTenantLimits(got.Tenants["a"], 1).blockedQueries[0].Matches("sum(slow)", "sum(slow)"))
+
+	for _, rest := range []string{"", "  b: {typo: 1}", "  b: {retention_period: 1y}\ndefaults: {}"} {
+		_, err = ParseOverrides([]byte(shared+rest), base)
+		require.ErrorContains(t, err, "rejects writes", rest)
+		require.ErrorContains(t, err, "add regex: false", rest)
+	}
+}
+
+func TestSeriesLimitWarningSeesFileDefaults(t *testing.T) {
+	l, write := newTestLimits(t, "defaults: {max_global_series_per_user: 7}")
+	var log strings.Builder
+	l.log = slog.New(slog.NewTextHandler(&log, nil))
+	l.ExpectSeriesLimit()
+	require.NoError(t, l.Reload())
+	require.NotContains(t, log.String(), "no default series limit")
+
+	write("{}")
+	require.NoError(t, l.Reload())
+	require.Contains(t, log.String(), "no default series limit")
 }

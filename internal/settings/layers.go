@@ -64,8 +64,8 @@ func (l *Layers) applyYAML(data []byte) error {
 	if err := cmp.Or(l.Variables.Expand(root), l.findRemoved(root, "")); err != nil {
 		return err
 	}
-	if limits := Lookup(root, "limits"); !hasOwnLimit(limits) {
-		err = CheckAmbiguousLimits(l.Settings, limits, "limits")
+	if !HasOwnSetting(l.Settings, "", root) {
+		err = CheckAmbiguousLimits(l.Settings, Lookup(root, "limits"), "limits")
 	}
 	return errors.Join(err, Apply(l.Settings, "", root, ""))
 }

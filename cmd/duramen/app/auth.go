@@ -11,10 +11,6 @@ import (
 // buildGuard builds the access control of the HTTP routes.
 func buildGuard(a *App) (*service.Service, error) {
 	log := a.logger("auth")
-	if a.cfg.Auth.Enabled() && a.cfg.hasRole(roleIngester) && a.cfg.Limits.MaxGlobalSeriesPerUser == 0 {
-		log.Warn("no default series limit, one tenant can exhaust the memory of an ingester",
-			"setting", "limits.max_global_series_per_user")
-	}
 	keys, err := a.cfg.Memberlist.Keys()
 	if err != nil {
 		return nil, err

@@ -67,3 +67,21 @@ func TestExpandEnv(t *testing.T) {
 		require.NotContains(t, err.Error(), "hunter")
 	}
 }
+
+func TestSettingsThatMimirCannotLoadAreNotAmbiguous(t *testing.T) {
+	const limits = "limits: {ingestion_rate: 0, blocked_queries: [{pattern: slow}]}\n"
+	for rest, valid := range map[string]bool{
+		"data_dir: data": true, "log: {level: info}": true, "memberlist: {bind_address: '127.0.0.1:1'}": true,
+		"": false, "target: all": false, "querier: {timeout: 1m}": false,
+	} {
+		_, err := Parse([]string{"-config.file=" + writeFile(t, limits+rest)}, nil)
+		if valid {
+			require.NoError(t, err, rest)
+		} else {
+			require.ErrorContains(t, err, "rejects writes", rest)
+			require.ErrorContains(t, err, "add regex: false", rest)
+		}
+	}
+	_, err := Parse([]string{"-limits.blocked-queries=[{pattern: slow}]"}, nil)
+	require.NoError(t, err)
+}

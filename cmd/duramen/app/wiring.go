@@ -188,6 +188,9 @@ func buildLimits(a *App) (_ *service.Service, err error) {
 	if a.limits, err = tenant.NewLimits(a.cfg.Limits, a.logger("limits"), a.reg); err != nil {
 		return nil, err
 	}
+	if a.cfg.Auth.Enabled() && a.cfg.hasRole(roleIngester) {
+		a.limits.ExpectSeriesLimit()
+	}
 	return a.limits.Service(), nil
 }
 

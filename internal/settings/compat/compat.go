@@ -58,6 +58,21 @@ func LookupLimit(name string) (Key, bool) {
 	return k, ok
 }
 
+// IsOwnSetting reports whether Mimir and Cortex are known to lack the Duramen setting with the given path.
+func IsOwnSetting(path string) bool {
+	switch section, key, _ := strings.Cut(path, "."); section {
+	case "limits":
+		_, shared := LookupLimit(key)
+		return !shared
+	case "target", "server", "tracing", "store_gateway":
+		return false
+	case "distributor", "ingester", "querier", "compactor", "ruler", "memberlist":
+		return slices.ContainsFunc(mainSettings, func(s setting) bool { return s.target == path })
+	default:
+		return true
+	}
+}
+
 // LookupRuntimeKey returns a top-level key of a runtime configuration, other than "overrides".
 func LookupRuntimeKey(name string) (Key, bool) {
 	keys := runtimeKeys()

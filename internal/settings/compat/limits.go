@@ -18,10 +18,7 @@ func sharedLimits() []Key {
 	keys := []Key{
 		{Name: "ingestion_rate", Conflict: Conflict{"0", rejectsWrites, "no limit"}},
 		{Name: "ingestion_burst_size", Conflict: Conflict{"0", rejectsWrites, "10 seconds of the rate"}},
-		{
-			Name:     "ingestion_tenant_shard_size",
-			Conflict: Conflict{"-1", "means all ingesters in Mimir and Cortex", "an automatic size"},
-		},
+		{Name: "ingestion_tenant_shard_size", Note: "0 means all ingesters, and Duramen adds -1 for an automatic size"},
 		{Name: "max_global_series_per_user"},
 		{Name: "max_label_name_length"},
 		{Name: "max_label_value_length"},
