@@ -74,7 +74,6 @@ func TestFailedTenantCreateChangesNoFile(t *testing.T) {
 		"taken":                       "file exists",
 		"s*":                          "must not contain *",
 		"duramen":                     "reserved",
-		"a -limit ingestion_rate=0":   "rejects writes in Mimir",
 		"a -tokendir=x":               "did you mean -token-dir?",
 		"a -address=x":                "did you mean -url?",
 		"a -limit ingestion_rat=1":    "did you mean ingestion_rate?",
@@ -114,4 +113,20 @@ func TestTenantCreateDetectsExistingTenant(t *testing.T) {
 	require.Zero(t, code, errs)
 	_, _, errs = createTenant(t, "team-a")
 	require.Regexp(t, "(?s)credential teams.*credential pods.*Added tenant", errs)
+}
+
+func TestTenantCreateWritesLimitsThatTheServerAccepts(t *testing.T) {
+	t.Chdir(t.TempDir())
+	require.NoError(t, os.WriteFile("o.yaml", []byte("defaults: {ha_cluster_label: site}\n"), 0o600))
+	for limit, want := range map[string]string{
+		"ha_replica_label=site":             "must differ",
+		"blocked_queries=[{pattern: slow}]": "add regex: false",
+	} {
+		_, _, errs := createTenant(t, "a", "-limit", limit)
+		require.Contains(t, errs, want)
+	}
+
+	code, _, errs := createTenant(t, "a", "-limit=ha_replica_label=cluster", "-limit=ingestion_rate=0")
+	require.Zero(t, code, errs)
+	require.Contains(t, fileText(t, "o.yaml"), `ingestion_rate: "0"`)
 }

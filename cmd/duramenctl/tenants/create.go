@@ -90,6 +90,9 @@ func (c *creator) addLimit(text string) error {
 	if err != nil || settings.IsNull(node) {
 		return cmp.Or(err, errors.New("must have the form ingestion_rate=20000"))
 	}
+	if settings.NeedsQuotes(key, node) { // The flag has Duramen's meaning, like the server's flags.
+		node.Tag, node.Style = "!!str", yaml.DoubleQuotedStyle
+	}
 	c.limits.Content = append(c.limits.Content, &yaml.Node{Kind: yaml.ScalarNode, Value: key, Line: 1}, node)
 	return nil
 }
@@ -117,17 +120,24 @@ func (c *creator) validate(id string) error {
 	case filepath.Clean(c.credentialsFile) == filepath.Clean(c.overridesFile):
 		return cli.Usagef("-credentials-file and -overrides-file must differ")
 	}
+	return cmp.Or(target.CheckWritableTenant(id), c.server.Validate())
+}
 
-	// One invalid limit would make the server reject the overrides of all tenants.
+// validateLimits checks the new limits together with the defaults of the overrides file. One invalid limit would
+// make the server reject the overrides of all tenants.
+func (c *creator) validateLimits(defaults *yaml.Node) error {
 	var values tenant.Values
 	var flags flag.FlagSet
 	values.RegisterFlags(&flags)
+	if err := settings.Apply(&flags, "limits", defaults, "defaults"); err != nil {
+		return fmt.Errorf("%s: %w", c.overridesFile, err)
+	}
 	err := cmp.Or(settings.RejectVariables(&c.limits), settings.CheckAmbiguousLimits(&flags, &c.limits, "limits"),
 		settings.Apply(&flags, "limits", &c.limits, "limits"), values.Validate())
 	if err != nil {
 		return cli.Usagef("-limit: %s", strings.ReplaceAll(err.Error(), "line 1: ", ""))
 	}
-	return cmp.Or(target.CheckWritableTenant(id), c.server.Validate())
+	return nil
 }
 
 func (c *creator) run(_ context.Context, env cli.Env, args []string) error {
@@ -238,6 +248,9 @@ func (c *creator) edit(env cli.Env, id string, added ...credential) ([]*yamlFile
 
 	overrides, err := read(c.overridesFile)
 	if err != nil {
+		return nil, err
+	}
+	if err := c.validateLimits(settings.Lookup(root, "defaults")); err != nil {
 		return nil, err
 	}
 	for key := range settings.Pairs(settings.Lookup(root, "overrides")) {
