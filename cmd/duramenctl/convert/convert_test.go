@@ -102,3 +102,33 @@ func TestEveryLimitConvertsToAValidFile(t *testing.T) {
 		}
 	}
 }
+
+// The rules have the form in which Cortex 1.21 serves an empty replacement and an empty separator.
+func TestServedRulesKeepTheirEmptyFields(t *testing.T) {
+	const file = `limits:
+  metric_relabel_configs:
+  - {separator: ;, source_labels: [a], target_label: a, action: replace}
+  - {source_labels: [a, b], target_label: c, replacement: $1, action: replace}
+`
+	page := []string{file}
+	for _, k := range compat.Limits() {
+		if k.Status == compat.Unnecessary {
+			page = append(page, "  "+k.Name+": 0\n")
+		}
+	}
+	code, out, errs := run(t, "cortex", strings.Join(page, ""), "overrides: {a: {drop_labels: [x]}}")
+	require.Equal(t, 2, strings.Count(out, `replacement: ""`), out)
+	require.Equal(t, 2, strings.Count(out, `separator: ""`), out)
+	require.Equal(t, cli.ExitCheckFailed, code)
+	require.Contains(t, errs, "rule 2 has no separator")
+
+	code, out, _ = run(t, "cortex", file, "")
+	require.Zero(t, code)
+	require.NotRegexp(t, `(replacement|separator): ""`, out)
+}
+
+func TestReportNamesRemovedDefaultLimits(t *testing.T) {
+	_, _, errs := run(t, "cortex", "limits: {max_native_histogram_buckets: 0, max_global_series_per_metric: 0}", "")
+	require.Regexp(t, "max_native_histogram_buckets .*0 replaces Duramen's default of 1000", errs)
+	require.Equal(t, 1, strings.Count(errs, "0 replaces"))
+}

@@ -62,6 +62,9 @@ func (c *converter) addConfig(root *yaml.Node, variables *settings.Variables) er
 			return fmt.Errorf("unexpected key %s; -config must be the main configuration, as served at /config", key)
 		}
 	}
+	if !isMainConfig(root) {
+		return errors.New("the file has no known section; -config must be the main configuration, or {} for none")
+	}
 	limits := settings.Lookup(root, "limits")
 	if err := cmp.Or(settings.CheckMapping(limits, "limits"), variables.Expand(limits)); err != nil {
 		return err
@@ -89,6 +92,16 @@ func (c *converter) addConfig(root *yaml.Node, variables *settings.Variables) er
 		}
 	}
 	return c.defaults.err
+}
+
+// isMainConfig reports whether root is {}, or has a section of Mimir or Cortex. A failed download has neither form.
+func isMainConfig(root *yaml.Node) bool {
+	for key := range settings.Pairs(root) {
+		if key.Value == "limits" || !compat.IsOwnSetting(key.Value) || compat.KeyHint("", key.Value) != "" {
+			return true
+		}
+	}
+	return root.Kind == yaml.MappingNode && len(root.Content) == 0
 }
 
 // addRuntime converts a runtime configuration.
@@ -195,6 +208,9 @@ func (c *converter) convert(path string, inherited, own map[string]*yaml.Node) *
 		if k.Target != "" {
 			sources[k.Target] = name
 		}
+	}
+	if len(own) >= minServedLimits {
+		s.restoreEmptyFields(own["metric_relabel_configs"])
 	}
 	for _, target := range slices.Sorted(maps.Keys(sources)) {
 		f := c.flags.Lookup("limits." + strings.ReplaceAll(target, "_", "-"))

@@ -58,6 +58,31 @@ func (s *section) relabelRules() []relabelRule {
 	return rules
 }
 
+// minServedLimits separates the pages /config and /runtime_config, which list all limits, from written files.
+const minServedLimits = 60
+
+// restoreEmptyFields completes the relabeling rules of a served page. A page has the action, separator and
+// replacement of each rule, except for empty values. In a file, an omitted key selects the default instead.
+// A file can be an edited page, so each change is reported.
+func (s *section) restoreEmptyFields(rules *yaml.Node) {
+	lacksAction := func(rule *yaml.Node) bool { return settings.Lookup(rule, "action") == nil }
+	if rules == nil || slices.ContainsFunc(rules.Content, lacksAction) {
+		return
+	}
+	for i, rule := range rules.Content {
+		restore := func(field string, hasEffect bool) {
+			if hasEffect && settings.Lookup(rule, field) == nil {
+				rule.Content = append(rule.Content, scalar(field), &yaml.Node{Kind: yaml.ScalarNode, Tag: "!!str"})
+				s.unsupported("metric_relabel_configs", fmt.Sprintf("rule %d has no %s, which is read as empty, "+
+					"as on a served page; set it in the input to confirm", i+1, field))
+			}
+		}
+		sources := settings.Lookup(rule, "source_labels")
+		restore("separator", sources != nil && len(sources.Content) > 1)
+		restore("replacement", settings.Lookup(rule, "action").Value == "replace")
+	}
+}
+
 type blockedQuery struct {
 	Pattern string `yaml:"pattern"`
 	Regex   bool   `yaml:"regex"`
@@ -96,7 +121,8 @@ func (s *section) rejectedQueries() (blocked []blockedQuery) {
 	}
 	for i, node := range rejection.Attributes {
 		regex := settings.Lookup(&node, "regex")
-		if !s.hasCondition(key, i, &node, "regex") && !settings.IsNull(regex) && regex.Value != "" {
+		// The pages /config and /runtime_config repeat the expression as compiledregex.
+		if !s.hasCondition(key, i, &node, "regex", "compiledregex") && !settings.IsNull(regex) && regex.Value != "" {
 			blocked = append(blocked, blockedQuery{Pattern: ".*(?-s:" + regex.Value + ").*", Regex: true})
 		}
 	}

@@ -108,6 +108,9 @@ func (s *section) copyValue(key string, f *flag.Flag) any {
 		case time.Duration:
 			return duration.Text(s.duration(key))
 		case int, int64:
+			if s.count(key) == 0 && f.DefValue != "0" { // A served page has such zeros, which no operator chose.
+				s.explain(key, s.findings[key].reason+"; 0 replaces Duramen's default of "+f.DefValue)
+			}
 			return s.count(key)
 		}
 	}

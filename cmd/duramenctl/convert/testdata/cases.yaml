@@ -63,3 +63,11 @@ rejected queries:
 invalid rule: {from: mimir, tenant: "metric_relabel_configs: [{action: drop, regexp: a}]", exit: 1}
 swapped files: {from: mimir, config: "overrides: {}", exit: 1}
 rule that the server rejects: {from: mimir, tenant: "metric_relabel_configs: [{action: drop}]", exit: 1}
+rejected queries as served at /runtime_config:
+  from: cortex
+  tenant: "query_rejection: {enabled: true, query_attributes: [{api_type: '', regex: a, compiledregex: a}]}"
+  want: {blocked_queries: [{pattern: ".*(?-s:a).*", regex: true}]}
+failed download: {from: mimir, config: "\n", exit: 1}
+error response: {from: mimir, config: '{"status": "error"}', exit: 1}
+part of Helm values: {from: mimir, config: "structuredConfig: {limits: {ingestion_rate: 1}}", exit: 1}
+configuration without limits: {from: mimir, config: "multitenancy_enabled: false", want: {retention_period: 0s}}
