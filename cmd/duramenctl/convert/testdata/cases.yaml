@@ -14,13 +14,13 @@ tenant enables HA:
   want: {ha_replica_label: pod}
 inherited drop_labels runs last:
   from: mimir
-  config: "limits: {drop_labels: [a.b, c], metric_relabel_configs: [{action: drop, source_labels: [a]}]}"
+  config: "limits: {drop_labels: [a.b, c], metric_relabel_configs: [{action: drop, source_labels: [a], regex: b}]}"
   tenant: "metric_relabel_configs: [{target_label: x, replacement: '${1}', regex: ''}]"
   want:
     metric_relabel_configs: [{target_label: x, replacement: "${1}", regex: ""}, {action: labeldrop, regex: 'a\.b|c'}]
 relabeling disabled:
   from: mimir
-  config: "limits: {drop_labels: [a], metric_relabel_configs: [{action: drop, source_labels: [a]}]}"
+  config: "limits: {drop_labels: [a], metric_relabel_configs: [{action: drop, source_labels: [a], regex: b}]}"
   tenant: "metric_relabeling_enabled: false"
   want: {metric_relabel_configs: []}
 null in Mimir:
