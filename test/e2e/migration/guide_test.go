@@ -113,13 +113,13 @@ func (g *guide) shell(script string, code int) string {
 }
 
 // start starts or restarts Duramen with a configuration file, and returns a client for the tenant.
-func (g *guide) start(config, tenant string, args ...string) *client.Client {
+func (g *guide) start(config, tenant string) *client.Client {
 	g.t.Helper()
 	if g.duramen != nil {
 		require.NoError(g.t, g.duramen.Terminate(time.Minute))
 	}
-	g.duramen = processtest.Duramen(g.t, duramenBinary, g.dir, append(args, "-ingester.min-free-bytes=1",
-		"-config.file="+g.writeFile("duramen.yaml", config), "-manifest.reconcile-interval=1s")...)
+	g.duramen = processtest.Duramen(g.t, duramenBinary, g.dir, "-ingester.min-free-bytes=1",
+		"-config.file="+g.writeFile("duramen.yaml", config), "-manifest.reconcile-interval=1s")
 	c := client.Duramen(g.duramen.URL, tenant)
 	g.t.Cleanup(c.CloseIdle)
 	return c
@@ -127,7 +127,7 @@ func (g *guide) start(config, tenant string, args ...string) *client.Client {
 
 // afterCutover removes the temporary settings from a documented configuration.
 func afterCutover(config string) string {
-	return regexp.MustCompile(`\w+:\n.*# until the cutover\n`).ReplaceAllString(config, "")
+	return regexp.MustCompile(`.*# until the cutover\n`).ReplaceAllString(config, "")
 }
 
 // awaitSpans waits until c returns all samples of a counter, for each span that starts at one of the timestamps.

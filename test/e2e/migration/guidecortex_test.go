@@ -56,8 +56,8 @@ func TestCortexGuide(t *testing.T) {
 	notified := configureCortexAlerts(t, api)
 
 	g.step("limits convert")
-	config := g.next("cortex-bucket")
-	duramen := g.start(config, "team-a", "-ruler.receiver-allowed-networks=127.0.0.0/8")
+	config := strings.Replace(g.next("cortex-bucket"), "10.1.0.0/16", "127.0.0.0/8", 1)
+	duramen := g.start(config, "team-a")
 	awaitSpans(t, duramen, g.history)
 	require.Regexp(t, `retention_period\W+(400d|1y35d)`, g.shell("duramenctl limits -tenant=team-a", 0))
 	g.step("manifest diff")

@@ -32,11 +32,11 @@ func TestThanosGuide(t *testing.T) {
 	g.replacements = []string{"http://thanos-query:10902", query.URL}
 	awaitSpans(t, newClient(t, query.URL, ""), g.history, g.live)
 
+	selector := g.writeFile("selector.yaml", g.next("action: keep"))
 	config := g.next("root_tenant")
 	duramen := g.start(config, "anonymous")
 	awaitSpans(t, duramen, g.history)
 	g.step("manifest show")
-	selector := g.writeFile("selector.yaml", g.next("action: keep"))
 	push(t, duramen, g.live, withLabel("region", "eu"))
 	g.step("rules load")
 	comparison := g.step("compare")
