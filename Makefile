@@ -59,7 +59,7 @@ DRILLS := TestFaultDrill|TestRoutineOperationsNotifyNobody|TestWeekWithoutFaults
 # SERIAL matches the packages that are tested without the race detector, which would make them ten
 # times slower. They are either single-threaded, or the tests of their callers run their goroutines
 # under the race detector. The suite membership runs the simulation with the race detector.
-SERIAL := /duramen/(test/(bench|integration|protocolmodel|simulation)|deploy|internal/ingesterapi|distributor/(remotewrite|exposition|influx|otlp|protocost)|internal/(regexcost|samplemerge|structure)|chunkstore/(block|blockcheck|rollup|seriesindex|oracle|tombstone)|compactor/(merge|oracle|plan|repair)|querier/eval|ruler/templates|cmd/duramenctl/(backfill|blocks|compaction|downsampled|manifest|query|repair|target|tenants|vmimport)|internal/loadtest/(loadledger|loadplan|procstat|seriesgen|writeclient))(/|$$)
+SERIAL := /duramen/(test/(bench|integration|protocolmodel|simulation)|deploy|internal/ingesterapi|distributor/(remotewrite|exposition|influx|otlp|protocost)|internal/(regexcost|samplemerge|structure)|chunkstore/(block|blockcheck|rollup|seriesindex|oracle|tombstone)|compactor/(merge|oracle|plan|repair)|querier/eval|ruler/templates|cmd/duramenctl/(backfill|blocks|compaction|compare|convert|downsampled|manifest|query|repair|rulefile|target|tenants|vmimport)|internal/loadtest/(loadledger|loadplan|procstat|seriesgen|writeclient))(/|$$)
 
 # LARGE matches the concurrent packages whose tests need minutes with the race detector. The suite race
 # runs them with it. `make check` does so only for RACE_SMOKE, which starts all components together.

@@ -207,7 +207,7 @@ func TestOwnersLeaveWithTheirSeries(t *testing.T) {
 func TestMergeIsReportedAfterHAFailback(t *testing.T) {
 	runHA(t, func(t *testing.T, f *haFixture) {
 		f.relabel(`{action: labeldrop, regex: pod}`)
-		for _, s := range strings.Fields("Aa Ba Aa Ab Aa Ab") { // A word is a replica and a pod.
+		for s := range strings.FieldsSeq("Aa Ba Aa Ab Aa Ab") { // A word is a replica and a pod.
 			require.Zero(t, f.merges())
 			f.send(currentSeries("__name__", "m", "cluster", "prod", "__replica__", s[:1], "pod", s[1:]))
 			time.Sleep(time.Minute)
