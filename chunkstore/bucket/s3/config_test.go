@@ -67,9 +67,9 @@ func TestConfigFromFlagsAndYAML(t *testing.T) {
 	require.NoError(t, f.Parse([]string{
 		"-bucket.s3.bucket-name=b", "-bucket.s3.secret-access-key=s1", "-bucket.s3.part-size-bytes=6000000",
 	}))
-	var file yaml.Node
-	require.NoError(t, yaml.Unmarshal([]byte("session_token: s2\nstall_timeout: 5s\n"), &file))
-	require.NoError(t, settings.Apply(f, "bucket.s3", &file, ""))
+	file, err := settings.Parse([]byte("session_token: s2\nstall_timeout: 5s\n"))
+	require.NoError(t, err)
+	require.NoError(t, settings.Apply(f, "bucket.s3", file, ""))
 	require.Equal(t, "s1 s2", string(cfg.SecretAccessKey)+" "+string(cfg.SessionToken))
 	require.Equal(t, "b 6000000 5s", fmt.Sprint(cfg.BucketName, " ", cfg.PartSizeBytes, " ", cfg.StallTimeout))
 }
