@@ -34,6 +34,8 @@ func newHead(t testing.TB) *tsdb.Head {
 	head, err := tsdb.NewHead(nil, nil, nil, nil, opts, nil)
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, head.Close()) })
+	// Without Init, concurrent appends leave the postings unsorted, and matchers select the wrong series.
+	require.NoError(t, head.Init(math.MinInt64))
 	return head
 }
 

@@ -21,6 +21,7 @@ func TestCountsMatchModel(t *testing.T) {
 	opts.ChunkDirRoot = t.TempDir()
 	head, err := tsdb.NewHead(nil, nil, nil, nil, opts, nil)
 	require.NoError(t, err)
+	require.NoError(t, head.Init(0))
 	defer head.Close()
 
 	random, now := rand.New(rand.NewPCG(1, 2)), time.Unix(1_900_000_000, 0)

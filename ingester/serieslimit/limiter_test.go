@@ -18,6 +18,7 @@ func start(t testing.TB, limits Limits, now func() time.Time) *Limiter {
 	options.ChunkDirRoot = t.TempDir()
 	head, err := tsdb.NewHead(nil, nil, nil, nil, options, nil)
 	require.NoError(t, err)
+	require.NoError(t, head.Init(0))
 	l := New("t", limits, now)
 	require.NoError(t, l.Start(t.Context(), head))
 	require.NoError(t, head.Close())

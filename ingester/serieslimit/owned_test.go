@@ -37,6 +37,7 @@ func newTestZone(t *testing.T) *testZone {
 		options.ChunkDirRoot, options.SeriesCallback, options.StripeSize = t.TempDir(), l, 64
 		head, err := tsdb.NewHead(nil, nil, nil, nil, options, nil)
 		require.NoError(t, err)
+		require.NoError(t, head.Init(0))
 		t.Cleanup(func() { require.NoError(t, head.Close()) })
 		require.NoError(t, l.Start(t.Context(), head))
 		z.limits, z.heads = append(z.limits, limits), append(z.heads, head)
