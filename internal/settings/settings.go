@@ -70,16 +70,33 @@ func Decode(data []byte, into any) error {
 	decoder := yaml.NewDecoder(bytes.NewReader(data))
 	decoder.KnownFields(true)
 	if err := decoder.Decode(into); err != nil && !errors.Is(err, io.EOF) {
-		return fmt.Errorf("parse YAML: %w", suggestFields(err, into))
+		return fmt.Errorf("parse YAML: %w", suggestFields(hideAnchor(err, data), into))
 	}
 	var second yaml.Node
 	switch err := decoder.Decode(&second); {
 	case err == nil:
 		return fmt.Errorf("line %d: unexpected second YAML document; the file must contain only one", second.Line)
 	case !errors.Is(err, io.EOF):
-		return fmt.Errorf("parse YAML: %w", err)
+		return fmt.Errorf("parse YAML: %w", hideAnchor(err, data))
 	}
 	return nil
+}
+
+// hideAnchor replaces the name of an unknown anchor in err by its line. The name may be the rest of an unquoted
+// secret that starts with an asterisk.
+func hideAnchor(err error, data []byte) error {
+	rest, ok := strings.CutPrefix(err.Error(), "yaml: unknown anchor '")
+	if !ok {
+		return err
+	}
+	name, _, _ := strings.Cut(rest, "'")
+	const advice = `unknown anchor; define it earlier, or quote the value that starts with "*"`
+	for _, at := range regexp.MustCompile(`\*[\w-]+`).FindAllIndex(data, -1) {
+		if string(data[at[0]+1:at[1]]) == name {
+			return fmt.Errorf("line %d: %s", 1+bytes.Count(data[:at[0]], []byte("\n")), advice)
+		}
+	}
+	return errors.New(advice)
 }
 
 // Apply sets flags from a YAML mapping. For example, the key http_listen_address in the section

@@ -30,3 +30,15 @@ func TestParseRejectsUnsafeAliases(t *testing.T) {
 		require.ErrorContains(t, err, want, text)
 	}
 }
+
+// An unquoted secret can start with any character that has a meaning in YAML.
+func TestSyntaxErrorsDoNotQuoteValues(t *testing.T) {
+	for c := '!'; c <= '~'; c++ {
+		for _, before := range []string{"", "a: 1\n---\n"} {
+			_, err := Parse(fmt.Appendf(nil, "%spassword: %chunter2\n", before, c))
+			require.NotContains(t, fmt.Sprint(err), "hunter2")
+		}
+	}
+	_, err := Parse([]byte("a: &base 1\nb: *base\nc: *bas\n"))
+	require.ErrorContains(t, err, "line 3: unknown anchor")
+}
