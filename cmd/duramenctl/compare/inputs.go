@@ -38,6 +38,8 @@ var (
 	// inputExtensions selects the files in a directory.
 	inputExtensions = []string{".json", ".yaml", ".yml", ".rules", ".log", ".jsonl"}
 	ruleFileKey     = regexp.MustCompile(`(?m)^(groups|kind|apiVersion):`)
+	// embeddedQuery matches the key of a query in a ConfigMap, a GrafanaDashboard or a VMRule.
+	embeddedQuery = regexp.MustCompile(`\bexpr\\?"?\s*:`)
 )
 
 // input is a parsed file. The queries of a dashboard are unknown until its variables are resolved.
@@ -49,6 +51,12 @@ type input struct {
 
 func (in *input) add(name, expr string, instant bool, v verdict.Verdict) {
 	in.queries = append(in.queries, report.Query{Source: in.path, Name: name, Expr: expr, Instant: instant, Verdict: v})
+}
+
+// addNote records a part of the file that needs no comparison in this run.
+func (in *input) addNote(name, expr string, v verdict.Verdict) {
+	in.add(name, expr, false, v)
+	in.queries[len(in.queries)-1].Auxiliary = true
 }
 
 func skipped(format string, args ...any) verdict.Verdict {
@@ -156,6 +164,10 @@ func (c *command) readRules(in *input, content []byte) error {
 	if err != nil {
 		return err
 	}
+	if len(file.Groups) == 0 && embeddedQuery.Match(content) {
+		return fmt.Errorf("%s: the queries are inside an unsupported Kubernetes object; extract the JSON of the "+
+			"dashboard, or the groups of the rules", in.path)
+	}
 	tenants := slices.Sorted(strings.SplitSeq(c.old.Server.Tenant, "|"))
 	for _, g := range file.Groups {
 		var v verdict.Verdict
@@ -163,14 +175,18 @@ func (c *command) readRules(in *input, content []byte) error {
 			v = skipped("the group has source_tenants; compare it with -tenant='%s'", strings.Join(sources, "|"))
 		}
 		if len(g.Rules) == 0 {
-			in.add(g.Name, "", false, skipped("the group has no rules"))
+			in.addNote(g.Name, "", skipped("the group has no rules"))
 		}
 		for _, r := range g.Rules {
 			name := g.Name + "/" + cmp.Or(r.Record, r.Alert)
 			if r.Expr == "" {
 				return fmt.Errorf("%s: rule %q has no expression", in.path, name)
 			}
-			in.add(name, strings.TrimSpace(r.Expr), false, v)
+			if expr := strings.TrimSpace(r.Expr); v.Status == verdict.Skipped {
+				in.addNote(name, expr, v)
+			} else {
+				in.add(name, expr, false, v)
+			}
 		}
 	}
 	return nil
@@ -189,10 +205,10 @@ func (c *command) readLog(in *input, r io.Reader) error {
 		in.add(fmt.Sprintf("line %d", q.Line), q.Expr, q.Instant, verdict.Verdict{})
 	}
 	if log.OtherTenants > 0 {
-		in.add("other tenants", "", false, skipped("lines of other tenants: %d", log.OtherTenants))
+		in.addNote("other tenants", "", skipped("lines of other tenants: %d", log.OtherTenants))
 	}
 	if log.Malformed > 0 {
-		in.add("malformed lines", "", false, skipped("truncated or invalid lines: %d", log.Malformed))
+		in.addNote("malformed lines", "", skipped("truncated or invalid lines: %d", log.Malformed))
 	}
 	return nil
 }
@@ -209,7 +225,7 @@ func (c *command) resolve(ctx context.Context, inputs []*input) (all []report.Qu
 			}
 		}
 		if found += len(in.queries); len(in.queries) == 0 {
-			in.add("file", "", false, skipped("the file has no panel queries or rules"))
+			in.addNote("file", "", skipped("the file has no panel queries or rules"))
 		}
 		all = append(all, in.queries...)
 		progress.Add(1)

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -45,7 +46,8 @@ func (c *command) probe(ctx context.Context) (err error) {
 	case (sameProcess || sameURL) && a.Tenant == b.Tenant, sameProcess && !b.Duramen:
 		return errors.New("-old.url and -url refer to the same server and tenant")
 	case !b.Duramen:
-		c.warnf("the server at -url does not identify itself as Duramen; check that it is not the old system")
+		return errors.New("the server at -url does not identify itself as Duramen in /api/v1/status/buildinfo; " +
+			"check that -url does not reach the old system, and that no proxy blocks this path")
 	case a.Duramen && a.Tenant == b.Tenant:
 		c.warnf("the old system is also Duramen; check that it is a different cluster")
 	}
@@ -66,7 +68,7 @@ func (c *command) probe(ctx context.Context) (err error) {
 // checkTenants returns an error if the systems agree on no data because a tenant is empty. A list of differences
 // would hide that cause.
 func (c *command) checkTenants(ctx context.Context) error {
-	if c.checker.Proved() {
+	if slices.ContainsFunc(c.report.Queries, func(q report.Query) bool { return q.ReadData }) {
 		return nil
 	}
 	var errs []error

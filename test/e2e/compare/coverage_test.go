@@ -10,10 +10,19 @@ import (
 
 func testFilteredLoss(t *testing.T, s systems) {
 	const fallback = "count(rate(requests_total[5m]) < 0) or vector(0)"
+	const severalNames = `{job="api"} < 0` // count_over_time fails for this selector.
 	s.requireVerdicts(t, 3, map[string]string{
 		"up == 0": "different data", fallback: "different data", "precise < 0": "empty", "precise": "equal",
+		"gap < 0": "different data", severalNames: "different data",
 	}, "-tenant=lossy")
-	s.requireVerdicts(t, 0, map[string]string{"up == 0": "empty", fallback: "equal"})
+	s.requireVerdicts(t, 0, map[string]string{"up == 0": "empty", fallback: "equal", severalNames: "empty"})
+
+	// Duramen has as many series as the old system, but one of them has other labels.
+	s.new = proxy(t, s.new, func(_ *http.Request, forward func() (int, string)) (int, string) {
+		code, body := forward()
+		return code, strings.ReplaceAll(body, `"a.1"`, `"renamed"`)
+	})
+	s.requireVerdicts(t, 3, map[string]string{"up == 0": "different data", "precise": "equal"})
 }
 
 func testMostlySkipped(t *testing.T, s systems) {
@@ -42,13 +51,9 @@ func testWarnings(t *testing.T, s systems) {
 	}
 	warns("1 of 4 values of $pod")
 	warns("no panel returned data", "-var=job=typo")
-	warns("does not identify itself as Duramen", "-url="+proxy(t, s.old,
-		func(r *http.Request, forward func() (int, string)) (int, string) {
-			if !strings.Contains(r.URL.Path, "runtimeinfo") { // Cortex and Mimir lack this endpoint.
-				r.URL.Path = strings.TrimPrefix(r.URL.Path, "/prometheus")
-			}
-			return forward()
-		}))
+	o := s.run(t, board, "-var=job=typo")
+	require.Equal(t, 1, o.code, "the query of a variable is no proof")
+	require.Contains(t, o.stderr, "no query returned stored data")
 	require.NotContains(t, s.run(t, board, "-var=pod=$__all").stdout, "warnings")
 }
 

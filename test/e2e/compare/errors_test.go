@@ -39,6 +39,14 @@ func testErrors(t *testing.T, s systems) {
 	fails("log without queries", "no queries found", rules, file(t, "a.log", "level=info msg=started"))
 	fails("empty directory", "no queries found", t.TempDir())
 	fails("all skipped", "all queries were skipped", ruleFile(t, "sum("))
+	fails("invalid panel", "all PromQL queries were skipped in", rules,
+		file(t, "a.json", `{"panels": [{"targets": [{"expr": "sum("}]}]}`))
+	fails("only library panels", "all PromQL queries were skipped in", rules,
+		file(t, "a.json", `{"panels": [{"libraryPanel": {"uid": "absent"}}]}`))
+	fails("dashboard in a ConfigMap", "unsupported Kubernetes object", rules,
+		file(t, "a.yaml", `{kind: ConfigMap, data: {a.json: "{\"panels\": [{\"targets\": [{\"expr\": \"up\"}]}]}"}}`))
+	fails("VMRule", "unsupported Kubernetes object", rules,
+		file(t, "a.yaml", "{kind: VMRule, spec: {groups: [{name: g, rules: [{alert: A, expr: up}]}]}}"))
 	fails("no data", "no query returned stored data", ruleFile(t, "none", "absent(none)", "none or vector(0)", "1"))
 	fails("wrong tenant", "Duramen: the tenant has no series", rules, "-tenant=other")
 	fails("wrong old tenant", "check -old.tenant", rules, "-old.url="+s.new, "-old.tenant=other")
@@ -46,6 +54,13 @@ func testErrors(t *testing.T, s systems) {
 	fails("same URL", "same server and tenant", rules, "-old.url="+s.new+"/prometheus/")
 	fails("same process", "same server and tenant", rules, "-tenant=", "-old.tenant=anonymous",
 		"-old.url="+strings.Replace(s.new, "127.0.0.1", "localhost", 1))
+	fails("old system at both URLs", "does not identify itself as Duramen", rules, "-url="+proxy(t, s.old,
+		func(r *http.Request, forward func() (int, string)) (int, string) {
+			if !strings.Contains(r.URL.Path, "runtimeinfo") { // Cortex and Mimir lack this endpoint.
+				r.URL.Path = strings.TrimPrefix(r.URL.Path, "/prometheus")
+			}
+			return forward()
+		}))
 
 	for flag, address := range map[string]string{"-old.url": s.old, "-url": s.new} {
 		// Each fault starts after the first query was equal. %s stands for the fields of the real response.

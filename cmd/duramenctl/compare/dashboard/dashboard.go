@@ -29,6 +29,7 @@ type placedTarget struct {
 	name    string
 	repeats []string // variables that repeat the panel
 	skip    string   // reason why Grafana does not send the target
+	missing bool     // true for a library panel whose queries are not in the file
 }
 
 type target struct {
@@ -142,10 +143,7 @@ func (d *Dashboard) addPanels(panels []panel, outer []string, models library) {
 		if ref := p.LibraryPanel; ref != nil && len(p.Targets) == 0 {
 			model, ok := models[ref.UID]
 			if !ok {
-				d.targets = append(d.targets, placedTarget{
-					name: cmp.Or(string(p.Title), ref.Name),
-					skip: "the library panel is not in the file; export the dashboard for another Grafana instance",
-				})
+				d.targets = append(d.targets, placedTarget{name: cmp.Or(string(p.Title), ref.Name), missing: true})
 				continue
 			}
 			p = model.Model

@@ -25,7 +25,11 @@ const (
 	maxJSONValues = 1_000_000
 )
 
-var errTooManyVariables = fmt.Errorf("the dashboard has more than %d variables", maxVariables)
+var (
+	errTooManyVariables = fmt.Errorf("the dashboard has more than %d variables", maxVariables)
+	errMissingPanel     = errors.New(
+		"the library panel is not in the file; export the dashboard for another Grafana instance")
+)
 
 // Options holds the state that Grafana takes from the browser.
 type Options struct {
@@ -110,9 +114,12 @@ func (r *resolver) addView(ctx context.Context, suffix string) {
 		} else if strings.TrimSpace(string(t.Expr)) == "" {
 			t.skip = cmp.Or(t.skip, "the query has no PromQL expression")
 		}
-		if t.skip != "" {
+		switch {
+		case t.missing:
+			r.add(Query{Name: t.name, Err: errMissingPanel})
+		case t.skip != "":
 			r.add(Query{Name: t.name, Expr: string(t.Expr), Auxiliary: true, Err: errors.New(t.skip)})
-		} else {
+		default:
 			r.addRepeated(ctx, t, map[string]value{})
 		}
 		if r.fatal = cmp.Or(r.fatal, ctx.Err()); r.fatal != nil {

@@ -44,7 +44,8 @@ type Query struct {
 	Name    string `json:"name"`
 	Expr    string `json:"expr"`
 	Instant bool   `json:"instant"`
-	// Auxiliary excludes a query from the checks of coverage. See dashboard.Query.
+	// Auxiliary excludes a query from the checks of coverage. It marks the query of a variable, and an entry that
+	// belongs to another data source or tenant.
 	Auxiliary bool `json:"-"`
 
 	verdict.Verdict

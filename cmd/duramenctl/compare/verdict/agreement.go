@@ -2,8 +2,10 @@ package verdict
 
 import (
 	"context"
+	"errors"
 	"slices"
 
+	"github.com/prometheus/common/model"
 	"github.com/prometheus/prometheus/promql/parser"
 
 	"github.com/duramendb/duramen/cmd/duramenctl/compare/promapi"
@@ -22,23 +24,22 @@ func (c *Checker) checkAgreement(ctx context.Context, q promapi.Query, expr pars
 		return v, nil
 	}
 
-	// An alert that does not fire is also empty if Duramen lacks its input. The last step reveals a writer that
-	// has stopped during the range.
-	for _, s := range append(selections(expr, q.End, q.End), selections(expr, q.Start, q.End)...) {
-		n, err := c.countSeries(ctx, s)
+	// An alert that does not fire is also empty if Duramen lacks its input.
+	for _, s := range selections(expr, q.Start, q.End) {
+		n, err := c.countSamples(ctx, s)
 		if err != nil {
 			return v, err
 		}
-		if n.new >= n.old {
+		if n.complete {
 			continue
 		}
-		// The engines can disagree about a series at the edge of the range, so the samples decide.
+		// The engines can disagree about a sample at the edge of the range, so the raw samples decide.
 		if v.Samples, err = c.diffSamples(ctx, []selection{s}); err != nil {
 			return v, err
 		}
 		if v.Samples != nil {
 			v.Status, v.Cause = Different, Data
-			v.Message = "The results are equal, but Duramen lacks input series. The stored samples differ."
+			v.Message = "The results are equal, but their input is not. The stored samples differ."
 			break
 		}
 	}
@@ -52,25 +53,35 @@ func hasFilter(node parser.Node) bool {
 		slices.ContainsFunc(parser.Children(node), hasFilter)
 }
 
-type seriesCount struct{ old, new float64 }
+// sampleCounts is the result of counting the samples of each selected series in both systems.
+type sampleCounts struct {
+	bothHaveData bool
+	complete     bool // true if Duramen has each old series, with at least as many samples
+}
 
-func (c *Checker) countSeries(ctx context.Context, s selection) (seriesCount, error) {
+// countSamples is much cheaper than diffSamples. It returns the zero value if a system cannot count the samples,
+// for example because two series differ only in their metric name.
+func (c *Checker) countSamples(ctx context.Context, s selection) (sampleCounts, error) {
 	n, ok := c.counts[s]
 	if ok {
 		return n, nil
 	}
-	p, err := c.queryBoth(ctx, promapi.Instant("count(last_over_time("+s.matrix()+"))", s.to))
-	if err != nil {
+	p, err := c.queryBoth(ctx, promapi.Instant("count_over_time("+s.matrix()+")", s.to))
+	if err != nil && !promapi.IsRejected(err) && !errors.Is(err, promapi.ErrTooLarge) {
 		return n, err
 	}
-	if len(p.old.Series) > 0 {
-		n.old = p.old.Series[0].Points[0].V
-	}
-	if len(p.new.Series) > 0 {
-		n.new = p.new.Series[0].Points[0].V
+	if err == nil {
+		n = sampleCounts{bothHaveData: len(p.old.Series) > 0 && len(p.new.Series) > 0, complete: true}
+		// MetricsQL can keep the metric name.
+		before := withoutLabels(p.old.Series, model.MetricNameLabel)
+		for a, b := range align(before, p.new.Series, func(s *promapi.Series) string { return s.Name }) {
+			if a != nil && (b == nil || b.Points[0].V < a.Points[0].V) {
+				n.complete = false
+			}
+		}
 	}
 	if c.counts == nil {
-		c.counts = map[selection]seriesCount{}
+		c.counts = map[selection]sampleCounts{}
 	}
 	c.counts[s] = n
 	return n, nil

@@ -211,21 +211,20 @@ func (c *Checker) normalize(all []promapi.Series, s selection) []promapi.Series 
 	return all
 }
 
-// seekProof records whether an equal or expected query has read stored samples. result is from Duramen.
-func (c *Checker) seekProof(ctx context.Context, q promapi.Query, expr parser.Expr, result promapi.Result) error {
+// readsData reports whether an equal or expected query has read stored samples. result is from Duramen.
+func (c *Checker) readsData(
+	ctx context.Context, q promapi.Query, expr parser.Expr, result promapi.Result,
+) (bool, error) {
 	for _, s := range selections(expr, q.Start, q.End) {
 		// Only these functions return a value without an input series.
-		if c.proved || len(result.Series) > 0 && calls(expr, "absent", "absent_over_time", "vector", "scalar") == nil {
-			c.proved = true
-			break
+		if len(result.Series) > 0 && calls(expr, "absent", "absent_over_time", "vector", "scalar") == nil {
+			return true, nil
 		}
-		n, err := c.countSeries(ctx, s)
-		if err != nil {
-			return err
+		if n, err := c.countSamples(ctx, s); err != nil || n.bothHaveData {
+			return n.bothHaveData, err
 		}
-		c.proved = n.old > 0 && n.new > 0
 	}
-	return nil
+	return false, nil
 }
 
 // withoutPoints returns a copy of the series without the matching points.

@@ -52,6 +52,9 @@ type Verdict struct {
 	Result  *Diff       `json:"result_diff,omitempty"`
 	Samples *SampleDiff `json:"sample_diff,omitempty"`
 
+	// ReadData is true if the systems agree, and the query has read stored samples. Equal results alone are no
+	// proof, because absent(up) is also equal for two wrong tenants.
+	ReadData bool `json:"-"`
 	// The latencies of the first requests, or 0 unless both succeeded.
 	OldLatency, NewLatency time.Duration `json:"-"`
 }
@@ -65,14 +68,9 @@ type Checker struct {
 	// IgnoredLabels are removed from the results and the raw samples of both systems.
 	IgnoredLabels []string
 
-	proved  bool
 	samples map[selection]*SampleDiff
-	counts  map[selection]seriesCount
+	counts  map[selection]sampleCounts
 }
-
-// Proved reports whether the systems have agreed on any stored data. Equal results alone are no proof, because
-// absent(up) is also equal for two wrong tenants.
-func (c *Checker) Proved() bool { return c.proved }
 
 // pair holds the results of one query.
 type pair struct{ old, new promapi.Result }
@@ -121,7 +119,7 @@ func (c *Checker) check(ctx context.Context, q promapi.Query) (v Verdict, err er
 		v, err = c.checkAgreement(ctx, q, expr, p)
 	}
 	if err == nil && (v.Status == Equal || v.Status == Expected) {
-		err = c.seekProof(ctx, q, expr, p.new)
+		v.ReadData, err = c.readsData(ctx, q, expr, p.new)
 	}
 	v.OldLatency, v.NewLatency = p.old.Latency, p.new.Latency
 	return v, err
