@@ -103,6 +103,32 @@ func TestEveryLimitConvertsToAValidFile(t *testing.T) {
 	}
 }
 
+// restOfPage returns the lines that make a mapping of limits as long as on a served page.
+func restOfPage(indent string) string {
+	var b strings.Builder
+	for _, k := range compat.Limits() {
+		if k.Status == compat.Unnecessary {
+			b.WriteString(indent + k.Name + ": 0\n")
+		}
+	}
+	return b.String()
+}
+
+func TestServedPageKeepsEmptyRegexAndEmptyLists(t *testing.T) {
+	const config = `limits:
+  blocked_queries: [{pattern: up}]
+  metric_relabel_configs: [{action: drop, source_labels: [team], regex: null}]
+`
+	code, out, errs := run(t, "mimir", config+restOfPage("  "), "overrides:\n  a:\n"+restOfPage("    "))
+	require.Equal(t, cli.ExitCheckFailed, code, errs)
+	got, err := tenant.ParseOverrides([]byte(out), tenant.DefaultValues())
+	require.NoError(t, err)
+	require.Contains(t, got.Defaults.MetricRelabelConfigs, `"regex": ""`)
+	require.NotEmpty(t, got.Defaults.BlockedQueries)
+	require.Empty(t, got.Tenants["a"].MetricRelabelConfigs)
+	require.Empty(t, got.Tenants["a"].BlockedQueries)
+}
+
 // The rules have the form in which Cortex 1.21 serves an empty replacement and an empty separator.
 func TestServedRulesKeepTheirEmptyFields(t *testing.T) {
 	const file = `limits:
@@ -110,13 +136,7 @@ func TestServedRulesKeepTheirEmptyFields(t *testing.T) {
   - {separator: ;, source_labels: [a], target_label: a, action: replace}
   - {source_labels: [a, b], target_label: c, replacement: $1, action: replace}
 `
-	page := []string{file}
-	for _, k := range compat.Limits() {
-		if k.Status == compat.Unnecessary {
-			page = append(page, "  "+k.Name+": 0\n")
-		}
-	}
-	code, out, errs := run(t, "cortex", strings.Join(page, ""), "overrides: {a: {drop_labels: [x]}}")
+	code, out, errs := run(t, "cortex", file+restOfPage("  "), "overrides: {a: {drop_labels: [x]}}")
 	require.Equal(t, 2, strings.Count(out, `replacement: ""`), out)
 	require.Equal(t, 2, strings.Count(out, `separator: ""`), out)
 	require.Equal(t, cli.ExitCheckFailed, code)

@@ -211,6 +211,7 @@ func (c *converter) convert(path string, inherited, own map[string]*yaml.Node) *
 	}
 	if len(own) >= minServedLimits {
 		s.restoreEmptyFields(own["metric_relabel_configs"])
+		s.restoreEmptyLists(own)
 	}
 	for _, target := range slices.Sorted(maps.Keys(sources)) {
 		f := c.flags.Lookup("limits." + strings.ReplaceAll(target, "_", "-"))

@@ -40,10 +40,20 @@ func (s *section) relabelRules() []relabelRule {
 			s.invalid(key, fmt.Sprintf("a list of relabeling rules; check the keys of rule %d", i+1))
 		}
 		// Cortex reads null as an empty string, and Mimir as the default.
-		for name, field := range map[string]**string{"separator": &rule.Separator, "replacement": &rule.Replacement} {
-			if s.cortex && *field == nil && settings.Lookup(&node, name) != nil {
-				*field = new("")
+		fields := map[string]**string{
+			"regex": &rule.Regex, "separator": &rule.Separator, "replacement": &rule.Replacement,
+		}
+		for name, field := range fields {
+			if value := settings.Lookup(&node, name); value != nil && settings.IsNull(value) {
+				if *field = nil; s.cortex {
+					*field = new("")
+				}
 			}
+		}
+		// Mimir removes the replica label first, so the rule has never seen its value.
+		if label := s.replicaLabel(); !s.cortex && label != "" && slices.Contains(rule.SourceLabels, label) {
+			s.unsupported(key, fmt.Sprintf("rule %d reads the HA replica label, which Duramen removes only after "+
+				"relabeling; check the rule", i+1))
 		}
 		rules = append(rules, rule)
 	}
@@ -77,9 +87,27 @@ func (s *section) restoreEmptyFields(rules *yaml.Node) {
 					"as on a served page; set it in the input to confirm", i+1, field))
 			}
 		}
+		// A page has null for an empty regex. A written file of Mimir would select the default with it.
+		if regex := settings.Lookup(rule, "regex"); regex != nil && settings.IsNull(regex) && !s.cortex {
+			rule.Content[slices.Index(rule.Content, regex)] = &yaml.Node{Kind: yaml.ScalarNode, Tag: "!!str"}
+			s.unsupported("metric_relabel_configs", fmt.Sprintf("the regex of rule %d is null, which is read as "+
+				"empty, as on a served page; set it in the input to confirm", i+1))
+		}
 		sources := settings.Lookup(rule, "source_labels")
 		restore("separator", sources != nil && len(sources.Content) > 1)
 		restore("replacement", settings.Lookup(rule, "action").Value == "replace")
+	}
+}
+
+// restoreEmptyLists keeps a tenant on a served page from inheriting lists. The page repeats an inherited list, but
+// omits an empty list. A file can be an edited page, so each change is reported.
+func (s *section) restoreEmptyLists(own map[string]*yaml.Node) {
+	for _, key := range []string{"metric_relabel_configs", "blocked_queries"} {
+		if own[key] == nil && !isZero(s.old[key]) {
+			s.old[key] = &yaml.Node{Kind: yaml.SequenceNode}
+			s.unsupported(key, "the tenant lacks the default list, which is read as an empty list, as on a served "+
+				"page; set it in the input to confirm")
+		}
 	}
 }
 

@@ -136,7 +136,7 @@ func (s *section) between(key string, low, high time.Duration) string {
 func (s *section) ingestionRate() any {
 	const key = "ingestion_rate"
 	if s.cortex && s.text("ingestion_rate_strategy") != "global" {
-		s.explain(key, "now global; with Cortex's default strategy, multiply it by the number of distributors")
+		s.unsupported(key, "now global; with Cortex's default strategy, multiply it by the number of distributors")
 	}
 	switch rate := s.number(key); {
 	case rate <= 0:

@@ -28,7 +28,7 @@ func sharedLimits() []Key {
 		{Name: "creation_grace_period"},
 		{Name: "ha_cluster_label"},
 		{Name: "ha_replica_label"},
-		{Name: "metric_relabel_configs"},
+		{Name: "metric_relabel_configs", Note: "it does not apply to the results of rules"},
 		{Name: "max_fetched_series_per_query"},
 		{Name: "max_fetched_chunk_bytes_per_query", Note: "it counts the chunks from object storage"},
 		{Name: "max_query_length", Note: "the range of a selector counts toward the length"},

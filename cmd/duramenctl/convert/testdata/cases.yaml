@@ -71,3 +71,17 @@ failed download: {from: mimir, config: "\n", exit: 1}
 error response: {from: mimir, config: '{"status": "error"}', exit: 1}
 part of Helm values: {from: mimir, config: "structuredConfig: {limits: {ingestion_rate: 1}}", exit: 1}
 configuration without limits: {from: mimir, config: "multitenancy_enabled: false", want: {retention_period: 0s}}
+regex without a value in Cortex:
+  from: cortex
+  tenant: "metric_relabel_configs: [{source_labels: [env], regex: null, target_label: env, replacement: none}]"
+  want: {metric_relabel_configs: [{source_labels: [env], regex: "", target_label: env, replacement: none}]}
+fields without a value in Mimir:
+  from: mimir
+  tenant: "metric_relabel_configs: [{source_labels: [a], regex: , target_label: b, replacement: null}]"
+  want: {metric_relabel_configs: [{source_labels: [a], target_label: b}]}
+rule that reads the replica label:
+  from: mimir
+  tenant: "accept_ha_samples: true, metric_relabel_configs: [{action: drop, source_labels: [__replica__], regex: .+}]"
+  exit: 3
+rate per distributor: {from: cortex, tenant: "ingestion_rate: 5", exit: 3, want: {ingestion_rate: 5}}
+global rate: {from: cortex, config: "limits: {ingestion_rate_strategy: global}", tenant: "ingestion_rate: 5"}
