@@ -37,7 +37,11 @@ func ParseOverrides(data []byte, base Values) (Overrides, error) {
 	flags := flag.NewFlagSet("limits", flag.ContinueOnError)
 	v.RegisterFlags(flags)
 	var warnings []error
-	lenient := isFromPreviousRelease(flags, root)
+	var sections []*yaml.Node
+	for _, limits := range settings.Pairs(settings.Lookup(root, "overrides")) {
+		sections = append(sections, limits)
+	}
+	lenient := settings.IsFromPreviousRelease(flags, root, sections...)
 	apply := func(node *yaml.Node, path, id string) error {
 		ambiguous := settings.CheckAmbiguousLimits(flags, node, path)
 		if ambiguous != nil && lenient {
@@ -77,17 +81,6 @@ func ParseOverrides(data []byte, base Values) (Overrides, error) {
 	}
 	result.Warnings = warnings
 	return result, errors.Join(errs...)
-}
-
-// isFromPreviousRelease reports whether an overrides file can come from release 0.2.0, but not from Mimir or
-// Cortex. Such a file must keep loading. A converted file has the section "defaults", which 0.2.0 rejects.
-func isFromPreviousRelease(flags *flag.FlagSet, root *yaml.Node) bool {
-	for _, limits := range settings.Pairs(settings.Lookup(root, "overrides")) {
-		if settings.HasOwnSetting(flags, "limits", limits) {
-			return settings.Lookup(root, "defaults") == nil
-		}
-	}
-	return false
 }
 
 // ValidateOverrideID returns an error if an overrides file cannot list a tenant with this ID.

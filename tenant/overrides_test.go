@@ -119,7 +119,11 @@ func TestFileOfPreviousReleaseKeepsItsMeaning(t *testing.T) {
 	require.Zero(t, got.Tenants["a"].IngestionRate)
 	require.True(t, newTenantLimits(got.Tenants["a"], 1).blockedQueries[0].Matches("sum(slow)", "sum(slow)"))
 
-	for _, rest := range []string{"", "  b: {typo: 1}", "  b: {retention_period: 1y}\ndefaults: {}"} {
+	for _, rest := range []string{
+		"", "  b: {typo: 1}", "  b: {retention_period: 1y}\ndefaults: {}", "  b: {retention_period: 1y}\nx-a: {}",
+		"  b: {retention_period: 1y, metric_relabel_configs: []}",
+		"  b: {retention_period: 1y, blocked_queries: [{pattern: a, regex: true}]}",
+	} {
 		_, err = ParseOverrides([]byte(shared+rest), base)
 		require.ErrorContains(t, err, "rejects writes", rest)
 		require.ErrorContains(t, err, "add regex: false", rest)

@@ -38,6 +38,20 @@ func (c RelabelConfigs) MarshalYAML() (any, error) {
 	return list, err
 }
 
+// CheckAmbiguous implements settings.Ambiguous. Mimir reads null as the default of a field, and Cortex as an empty
+// string.
+func (*RelabelConfigs) CheckAmbiguous(list *yaml.Node) error {
+	for i, rule := range list.Content {
+		for _, field := range []string{"regex", "separator", "replacement"} {
+			if value := settings.Lookup(rule, field); value != nil && settings.IsNull(value) {
+				return fmt.Errorf(`%s of rule %d has no value; write "" for an empty string, or remove the key to `+
+					"use the default", field, i+1)
+			}
+		}
+	}
+	return nil
+}
+
 func (c RelabelConfigs) parse() ([]*relabel.Config, error) {
 	var configs []*relabel.Config
 	if err := settings.Decode([]byte(c), &configs); err != nil {

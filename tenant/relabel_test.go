@@ -1,6 +1,7 @@
 package tenant
 
 import (
+	"fmt"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -24,5 +25,25 @@ func TestRelabelingMustNotLoseEverySeries(t *testing.T) {
 		v.MetricRelabelConfigs = "[" + rules + "]"
 		require.Equal(t, valid, v.Validate() == nil, rules)
 		require.Empty(t, defaultsOf(System, v).MetricRelabelConfigs)
+	}
+}
+
+func TestRelabelingFieldWithoutValue(t *testing.T) {
+	const rule = `
+overrides:
+  a:
+    %s:
+    - action: drop
+      source_labels: [team]
+      %s:
+`
+	// The default regex would drop every alert.
+	l, _ := newTestLimits(t, fmt.Sprintf(rule, "alert_relabel_configs", "regex"))
+	require.NoError(t, l.Reload())
+	require.Empty(t, l.AlertRelabelConfigs("a")[0].Regex.String())
+
+	for _, field := range []string{"regex", "separator", "replacement"} {
+		_, err := ParseOverrides(fmt.Appendf(nil, rule, "metric_relabel_configs", field), DefaultValues())
+		require.ErrorContains(t, err, field+" of rule 1 has no value")
 	}
 }

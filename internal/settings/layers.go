@@ -38,6 +38,8 @@ type Layers struct {
 	Removed map[string]string
 	// Variables expands the configuration file.
 	Variables Variables
+	// Ambiguous is set by ApplyFile. It describes the accepted values that have another meaning in Mimir or Cortex.
+	Ambiguous error
 }
 
 // ApplyFile reads the named YAML configuration file and applies its values to the settings. It does
@@ -64,8 +66,10 @@ func (l *Layers) applyYAML(data []byte) error {
 	if err := cmp.Or(l.Variables.Expand(root), l.findRemoved(root, "")); err != nil {
 		return err
 	}
-	if !HasOwnSetting(l.Settings, "", root) {
-		err = CheckAmbiguousLimits(l.Settings, Lookup(root, "limits"), "limits")
+	limits := Lookup(root, "limits")
+	err = CheckAmbiguousLimits(l.Settings, limits, "limits")
+	if IsFromPreviousRelease(l.Settings, root, limits) {
+		l.Ambiguous, err = err, nil
 	}
 	return errors.Join(err, Apply(l.Settings, "", root, ""))
 }

@@ -197,14 +197,12 @@ func CheckMapping(n *yaml.Node, path string) error {
 // IsExtension reports whether a top-level key only holds anchors, as in Docker Compose.
 func IsExtension(key string) bool { return strings.HasPrefix(key, "x-") }
 
-// Flow returns a copy of a resolved tree in flow style, without anchors and comments.
+// Flow returns a copy of a resolved tree in flow style, without anchors and comments. A nested key without a value
+// is encoded as an empty string. Prometheus reads the fields of a relabeling rule in the same way.
 func Flow(n *yaml.Node) *yaml.Node {
 	plain := &yaml.Node{Kind: n.Kind, Tag: n.Tag, Value: n.Value, Style: yaml.FlowStyle}
 	if n.Tag == "!!str" {
 		plain.Style = yaml.DoubleQuotedStyle
-	}
-	if IsNull(n) {
-		plain.Value = "null" // The encoder would write an empty value as a string.
 	}
 	for _, child := range n.Content {
 		plain.Content = append(plain.Content, Flow(child))

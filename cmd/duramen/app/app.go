@@ -196,6 +196,7 @@ func newApp(cfg Config, logOutput io.Writer, env environment) (*App, error) {
 	if err != nil {
 		return nil, err
 	}
+	cfg.warnAboutAmbiguousValues(log)
 
 	a := &App{environment: env, cfg: cfg, log: log, level: level, startTime: time.Now()}
 	a.reg.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
