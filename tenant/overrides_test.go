@@ -121,7 +121,7 @@ func TestFileOfPreviousReleaseKeepsItsMeaning(t *testing.T) {
 
 	for _, rest := range []string{
 		"", "  b: {typo: 1}", "  b: {retention_period: 1y}\ndefaults: {}", "  b: {retention_period: 1y}\nx-a: {}",
-		"  b: {retention_period: 1y, metric_relabel_configs: []}",
+		"  b: {retention_period: 1y, metric_relabel_configs: [{action: labeldrop, regex: a}]}",
 		"  b: {retention_period: 1y, blocked_queries: [{pattern: a, regex: true}]}",
 	} {
 		_, err = ParseOverrides([]byte(shared+rest), base)

@@ -68,12 +68,12 @@ func IsFromPreviousRelease(flags *flag.FlagSet, root *yaml.Node, limits ...*yaml
 	return isOwn && !slices.ContainsFunc(limits, hasSyntaxOfMimir)
 }
 
-// hasSyntaxOfMimir reports whether a mapping of limits has a key that Mimir accepts, but release 0.2.0 rejects.
+// hasSyntaxOfMimir reports whether a mapping of limits has an entry that Mimir accepts, but release 0.2.0 rejects.
+// An empty list does not count, because a printed configuration has all keys.
 func hasSyntaxOfMimir(limits *yaml.Node) bool {
 	hasRegex := func(entry *yaml.Node) bool { return Lookup(entry, "regex") != nil }
-	blocked := Lookup(limits, "blocked_queries")
-	return Lookup(limits, "metric_relabel_configs") != nil ||
-		blocked != nil && slices.ContainsFunc(blocked.Content, hasRegex)
+	rules, blocked := Lookup(limits, "metric_relabel_configs"), Lookup(limits, "blocked_queries")
+	return rules != nil && len(rules.Content) > 0 || blocked != nil && slices.ContainsFunc(blocked.Content, hasRegex)
 }
 
 // hasOwnSetting reports whether a section has a valid key that Mimir and Cortex would reject. Pass "" as the

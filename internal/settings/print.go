@@ -23,7 +23,10 @@ func WriteYAML(w io.Writer, flags *flag.FlagSet, cfg any) error {
 	if err != nil {
 		return fmt.Errorf("encode configuration: %w", err)
 	}
-	Walk(flags, doc, "", func(_ string, f *flag.Flag, value *yaml.Node) {
+	Walk(flags, doc, "", func(path string, f *flag.Flag, value *yaml.Node) {
+		if key, isLimit := strings.CutPrefix(path, "limits."); isLimit && NeedsQuotes(key, value) {
+			value.SetString(value.Value)
+		}
 		d, _ := time.ParseDuration(value.Value) // The YAML encoder writes durations in Go's format.
 		switch f.Value.(type) {
 		case *duration.Value:
