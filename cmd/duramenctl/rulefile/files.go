@@ -50,12 +50,16 @@ func (files Files) CheckComplete(allowEmptyList bool) error {
 		switch {
 		case f.documents == 0:
 			return f.emptyError()
+		case f.noGroups:
+			return fmt.Errorf(`%s: the list "groups" is missing; for a file without rules, write "groups: []"`, f.Name)
 		case f.emptyList && !allowEmptyList:
-			return fmt.Errorf("%s: the list is empty, which kubectl also prints after an error; "+
-				"if all objects were deleted, set -allow-empty", f.Name)
+			return fmt.Errorf("%s: the list is empty or has only other kinds, which kubectl also prints after an "+
+				"error; if all objects were deleted, set -allow-empty", f.Name)
 		case f.piped && f.unlisted:
 			return fmt.Errorf("%s: separate objects in a pipe may be truncated; "+
 				"pass the list that kubectl get prints, or a regular file", f.Name)
+		case f.piped && f.blank:
+			return fmt.Errorf("%s: a YAML document in the pipe is empty; check the commands that wrote it", f.Name)
 		}
 	}
 	return nil

@@ -65,6 +65,8 @@ func (o *object) UnmarshalYAML(decode func(any) error) error {
 			return fmt.Errorf("%w (in PrometheusRule %s)", err, path.Join(o.Metadata.Namespace, o.Metadata.Name))
 		}
 		return err
+	case o.Kind == "Status":
+		return errors.New(" the input is an error response of the Kubernetes API")
 	case strings.HasPrefix("List", o.Kind) || strings.HasPrefix(ruleKind+"List", o.Kind):
 		// kubectl prints the kind after the items, so a complete kind proves that no item is missing.
 		return errors.New(" the kind of a Kubernetes object is missing or incomplete; the input may be truncated")
@@ -102,8 +104,11 @@ func (*emptyAsNull) UnmarshalYAML(node *yaml.Node) error {
 
 // Owns reports whether a PrometheusRule could have produced a rule namespace.
 func (r Reader) Owns(namespace string) bool {
-	return objectNamespace.MatchString(namespace) && strings.HasPrefix(namespace, cmp.Or(r.prefix, defaultPrefix)+"/")
+	return objectNamespace.MatchString(namespace) && strings.HasPrefix(namespace, r.root())
 }
+
+// root returns the start of the rule namespaces of all objects.
+func (r Reader) root() string { return string(cmp.Or(r.prefix, defaultPrefix)) + "/" }
 
 // addObject adds the rule groups of an object, or of all items of a list.
 func (r Reader) addObject(file *File, o *object) error {
@@ -111,25 +116,29 @@ func (r Reader) addObject(file *File, o *object) error {
 		if o.Metadata.Continue != "" {
 			return errors.New(" the list is incomplete, because metadata.continue is set")
 		}
-		file.emptyList = file.emptyList || len(o.Items) == 0
+		before := len(file.Objects)
 		var problems []error
 		for i := range o.Items {
 			problems = append(problems, r.addObject(file, &o.Items[i]))
 		}
+		file.emptyList = file.emptyList || len(file.Objects) == before
 		return errors.Join(problems...)
 	}
 	if o.Kind != ruleKind {
 		return nil
 	}
 
-	id := cmp.Or(o.Metadata.Namespace, r.namespace, defaultNamespace) + "/" + o.Metadata.Name
-	namespace := cmp.Or(r.prefix, defaultPrefix) + "/" + id
+	id := cmp.Or(o.Metadata.Namespace, string(r.namespace), defaultNamespace) + "/" + o.Metadata.Name
+	namespace := r.root() + id
 	if !r.Owns(namespace) {
 		return fmt.Errorf(" invalid rule namespace %q: a PrometheusRule needs metadata.name, and its name, its "+
 			"namespace and -kubernetes.prefix must not contain a slash", namespace)
 	}
 	if o.Spec == nil {
 		return fmt.Errorf(" PrometheusRule %s has no spec", id)
+	}
+	if o.Other["groups"].Kind != 0 || o.Other["rules"].Kind != 0 {
+		return fmt.Errorf(" PrometheusRule %s has groups or rules outside its spec; check the indentation", id)
 	}
 	file.Objects = append(file.Objects, namespace)
 	sources := strings.Fields(strings.ReplaceAll(o.Metadata.Annotations[sourceTenantsAnnotation], ",", " "))

@@ -49,7 +49,9 @@ type File struct {
 
 	documents int  // YAML documents that are not empty
 	plain     bool // true if a document has the format of Prometheus or mimirtool
-	emptyList bool // true if a Kubernetes list has no items
+	emptyList bool // true if a Kubernetes list has no PrometheusRule
+	blank     bool // true if a YAML document is empty
+	noGroups  bool // true if a plain document lacks the key "groups"
 	unlisted  bool // true if a PrometheusRule is outside a list
 	piped     bool // true if the input is not a regular file
 }
@@ -59,15 +61,30 @@ type Reader struct {
 	// Foreign accepts the rules of another system. Unknown fields are ignored, and groups are not validated.
 	Foreign bool
 
-	prefix, namespace string
+	prefix, namespace nonEmpty
+}
+
+// nonEmpty is a flag.Value that rejects an empty value. An unset shell variable would otherwise select the
+// default, and the command would replace the rules of another cluster.
+type nonEmpty string
+
+func (s *nonEmpty) String() string { return string(*s) }
+
+func (s *nonEmpty) Set(value string) error {
+	if value == "" {
+		return errors.New("must not be empty")
+	}
+	*s = nonEmpty(value)
+	return nil
 }
 
 // RegisterFlags registers the flags that map PrometheusRule objects to rule namespaces.
 func (r *Reader) RegisterFlags(f *flag.FlagSet) {
-	f.StringVar(&r.prefix, "kubernetes.prefix", defaultPrefix,
+	r.prefix, r.namespace = defaultPrefix, defaultNamespace
+	f.Var(&r.prefix, "kubernetes.prefix",
 		"A PrometheusRule becomes the rule namespace `PREFIX`/NAMESPACE/NAME. Use one prefix per cluster.")
-	f.StringVar(&r.namespace, "kubernetes.namespace", defaultNamespace,
-		"Kubernetes namespace of PrometheusRule objects without metadata.namespace.")
+	f.Var(&r.namespace, "kubernetes.namespace",
+		"Kubernetes `namespace` of PrometheusRule objects without metadata.namespace.")
 }
 
 // Read parses the named files, where "-" means stdin. It joins all validation errors into one error that
@@ -134,6 +151,7 @@ func (r Reader) Parse(name string, content []byte) (File, error) {
 			break
 		}
 		if d == nil {
+			file.blank = true
 			continue
 		}
 
@@ -147,6 +165,7 @@ func (r Reader) Parse(name string, content []byte) (File, error) {
 			problems = append(problems, errors.New(` not a rule file: the list "groups" is missing`))
 		}
 		file.plain = true
+		file.noGroups = file.noGroups || d.plain.Groups == nil
 		namespace := cmp.Or(d.plain.Namespace, strings.TrimSuffix(filepath.Base(name), filepath.Ext(name)))
 		problems = append(problems, r.addGroups(&file, namespace, d.plain.Groups, nil))
 	}

@@ -2,6 +2,7 @@ package rulefile
 
 import (
 	"encoding/json"
+	"flag"
 	"strings"
 	"testing"
 
@@ -80,6 +81,23 @@ func TestTruncatedListIsRejected(t *testing.T) {
 	}
 }
 
+func TestOutputOfOneFailedCommandIsIncomplete(t *testing.T) {
+	for _, second := range []string{"", "{}", "{kind: List, items: [{kind: ServiceMonitor}]}"} {
+		files, err := read(list + "---\n" + second)
+		require.NoError(t, err)
+		require.Error(t, files.CheckComplete(false), second)
+	}
+	files, err := read("---\n" + list + "---\ngroups: []")
+	require.NoError(t, err)
+	require.NoError(t, files.CheckComplete(false))
+}
+
+func TestEmptyFlagDoesNotSelectTheDefault(t *testing.T) {
+	var flags flag.FlagSet
+	new(Reader).RegisterFlags(&flags)
+	flags.VisitAll(func(f *flag.Flag) { require.Error(t, f.Value.Set(""), f.Name) })
+}
+
 func TestReadsMixedStream(t *testing.T) {
 	file, err := Reader{prefix: "eu", namespace: "shop"}.Parse("dir/plain.yml", []byte(
 		"---\n# empty\n---\nkind: Service\nspec: {ports: []}\n---\n"+single+"---\ngroups: [null, {name: g}]"))
@@ -106,6 +124,8 @@ func TestRejectsInvalidInput(t *testing.T) {
 		{single + "---\n" + single, "PrometheusRule kubernetes/default/a is defined more than once"},
 		{"kind: PrometheusRule\nspec: {}", "needs metadata.name"},
 		{"&a {kind: List, items: [*a]}", "contains itself"},
+		{`{"kind": "Status", "apiVersion": "v1", "code": 403}`, "error response of the Kubernetes API"},
+		{"kind: PrometheusRule\nmetadata: {name: a}\nspec: {}\ngroups: [{name: g}]", "outside its spec"},
 		{"error: no access", "stdin:line 1: field error not found in a rule file"},
 	} {
 		_, err := read(c[0])
