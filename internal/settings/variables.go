@@ -23,8 +23,12 @@ var (
 	unexpanded = regexp.MustCompile(`\$\{([A-Za-z_]\w*)[:}]`)
 )
 
-// freeTextKeys lists the keys in whose values ${name} can be literal text or a capture group.
-var freeTextKeys = []string{"replacement", "target_label", "regex", "pattern", "reason", "match", "only", "drop_series"}
+var (
+	// freeTextKeys lists the keys in whose values ${name} can be literal text.
+	freeTextKeys = []string{"pattern", "reason", "match", "only", "drop_series"}
+	// templateKeys lists the keys of a relabeling rule in which ${name} can be a group of the rule's regex.
+	templateKeys = []string{"replacement", "target_label"}
+)
 
 // Variables expands environment variables in the values of a parsed file. A variable therefore cannot change
 // the structure of the file.
@@ -97,7 +101,7 @@ func (v *Variables) valueOf(text, regex string) (string, error) {
 		return "$", nil
 	case name == "":
 		return "", errors.New("a variable must have the form ${NAME} or ${NAME:default}; write $$ for a literal $")
-	case name[0] <= '9' || strings.Contains(regex, "<"+name+">"):
+	case name[0] <= '9' || hasGroup(regex, name):
 		return text, nil
 	}
 
@@ -160,28 +164,53 @@ func RejectVariables(root *yaml.Node) error {
 	return rejectReferences(root, "-"+ExpandEnvFlag+" applies only to -"+ConfigFileFlag)
 }
 
-func rejectReferences(n *yaml.Node, advice string) error {
+// rejectReferences skips the top-level extension keys. Their values are checked where an alias uses them.
+func rejectReferences(root *yaml.Node, advice string) error {
+	if root == nil || root.Kind != yaml.MappingNode {
+		return rejectReferencesIn(root, "", advice)
+	}
+	rest := &yaml.Node{Kind: yaml.MappingNode}
+	for key, value := range Pairs(root) {
+		if !IsExtension(key.Value) {
+			rest.Content = append(rest.Content, key, value)
+		}
+	}
+	return rejectReferencesIn(rest, "", advice)
+}
+
+// rejectReferencesIn checks n, which can refer to the named groups of the given relabeling regex.
+func rejectReferencesIn(n *yaml.Node, regex, advice string) error {
 	if n == nil {
 		return nil
 	}
-	if m := unexpanded.FindStringSubmatch(n.Value); m != nil {
+	for _, m := range unexpanded.FindAllStringSubmatch(n.Value, -1) {
+		if hasGroup(regex, m[1]) {
+			continue
+		}
 		if m[1] != strings.ToUpper(m[1]) && m[0] != n.Value { // The name could be a part of a password.
 			m[1] = "..."
 		}
 		return fmt.Errorf("line %d: ${%.100s} is not expanded; %s", n.Line, m[1], advice)
 	}
 	for i, child := range n.Content {
+		var key, childRegex string
 		if n.Kind == yaml.MappingNode && i%2 == 1 {
-			if key := n.Content[i-1].Value; slices.Contains(freeTextKeys, key) || IsExtension(key) {
-				continue
-			}
+			key = n.Content[i-1].Value
 		}
-		if err := rejectReferences(child, advice); err != nil {
+		if slices.Contains(freeTextKeys, key) {
+			continue
+		}
+		if slices.Contains(templateKeys, key) {
+			childRegex = cmp.Or(Lookup(n, "regex"), &yaml.Node{}).Value
+		}
+		if err := rejectReferencesIn(child, childRegex, advice); err != nil {
 			return err
 		}
 	}
 	return nil
 }
+
+func hasGroup(regex, name string) bool { return strings.Contains(regex, "<"+name+">") }
 
 func lookupEnv(environ []string, name string) (string, bool) {
 	for _, variable := range environ {

@@ -29,6 +29,22 @@ func TestExpandVariables(t *testing.T) {
 	}
 }
 
+func TestUnexpandedVariablesAreRejected(t *testing.T) {
+	for text, valid := range map[string]bool{
+		`{action: keep, regex: "${KEEP}"}`:                                   false,
+		`{target_label: env, replacement: "${CLUSTER}"}`:                     false,
+		`{regex: "(?P<a>.)", replacement: "${a}${B}"}`:                       false,
+		`{overrides: {x-team: {external_labels: {a: "${A}"}}}}`:              false,
+		`{x-a: &a "${A}", b: *a}`:                                            false,
+		`{x-a: "${A}", pattern: "${A}"}`:                                     true,
+		`{regex: "(?P<a>.)", replacement: "${1}${a}", target_label: "${a}"}`: true,
+	} {
+		root, err := Parse([]byte(text))
+		require.NoError(t, err)
+		require.Equal(t, valid, RejectVariables(root) == nil, text)
+	}
+}
+
 func TestMistakesAroundSecretsAreExplainedWithoutThem(t *testing.T) {
 	for _, tc := range []struct {
 		text, want string
