@@ -87,7 +87,8 @@ func dropsEverySeries(rule *relabel.Config) bool {
 		return rule.Regex.MatchString("") == (rule.Action == relabel.Drop)
 	}
 	pattern := strings.Trim(rule.Regex.String(), "^()$")
-	neverEmpty := slices.Contains(rule.SourceLabels, model.MetricNameLabel)
+	hasSeparator := len(rule.SourceLabels) > 1 && rule.Separator != ""
+	neverEmpty := hasSeparator || slices.Contains(rule.SourceLabels, model.MetricNameLabel)
 	return rule.Action == relabel.Drop && (pattern == ".*" || pattern == ".+" && neverEmpty)
 }
 

@@ -14,6 +14,7 @@ func TestRelabelingMustNotLoseEverySeries(t *testing.T) {
 		`{action: drop, source_labels: [debug]}`:                                     false,
 		`{action: drop, source_labels: [a, b], regex: ".*"}`:                         false,
 		`{action: drop, source_labels: [__name__], regex: .+}`:                       false,
+		`{action: drop, source_labels: [a, b], regex: .+}`:                           false,
 		`{action: labeldrop}`:                                                        false,
 		`{action: labelkeep, regex: job|instance}`:                                   false,
 		`{action: drop, source_labels: [debug], regex: .+}`:                          true,
