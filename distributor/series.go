@@ -346,8 +346,8 @@ func (r *request) rejectHistogram(i int, h *ingesterapi.Histogram, maxBuckets in
 		})
 	} else if stored := schemaOf(h); stored < min(sent, histogram.ExponentialSchemaMax) {
 		r.Warn(warningReducedResolution, func() string {
-			return fmt.Sprintf("%s is stored with schema %d instead of %d, limit max_native_histogram_buckets is %d",
-				r.describe(i), stored, sent, maxBuckets)
+			return fmt.Sprintf("%s is stored with schema %d instead of %d, limit max_native_histogram_buckets is %d; "+
+				"PromQL reads a return to a higher schema as a counter reset", r.describe(i), stored, sent, maxBuckets)
 		})
 	}
 	return p != nil
