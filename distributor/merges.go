@@ -7,12 +7,10 @@ import (
 	"sync"
 
 	"github.com/prometheus/prometheus/model/labels"
-	"github.com/prometheus/prometheus/model/relabel"
 	"github.com/prometheus/prometheus/model/value"
 
 	"github.com/duramendb/duramen/distributor/tenantcache"
 	"github.com/duramendb/duramen/internal/ingesterapi"
-	"github.com/duramendb/duramen/tenant"
 )
 
 // This file finds the received series that relabeling merges into one stored series. The received series that
@@ -132,7 +130,7 @@ func (c *cache) setDisplaced(k key, displaced bool) {
 // findMerges warns if a new or displaced series of the pushed batch b shares its stored series with another. The
 // series must already be in c. The "series" callback maps an index in b.Series to an index in the request.
 func (r *request) findMerges(c *cache, b *ingesterapi.Batch, series func(int) int) {
-	if !slices.ContainsFunc(r.rules.Relabeling, func(rule *relabel.Config) bool { return !tenant.IsFilter(rule) }) {
+	if !r.changesLabels() {
 		return
 	}
 	limits := r.labelLimits()

@@ -2,11 +2,14 @@ package distributor
 
 import (
 	"fmt"
+	"slices"
 
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/model/relabel"
 
+	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/tenant"
 )
 
 // tenantLabel holds the tenant ID while the relabeling rules run, as in Mimir.
@@ -23,6 +26,13 @@ const (
 const (
 	freeSourceBytes = 128     // of the values that a rule reads
 	freeNameBytes   = 2 << 10 // of a rule that reads all label names
+)
+
+// A regular expression costs about a hundred times as much per byte as decoding, and remote write 2.0 can repeat
+// one long symbol in every series. The charged bytes must therefore stay in proportion to the body.
+const (
+	baseReadBytes    = 4 << 20
+	readsPerBodyByte = 2
 )
 
 // relabelState holds the state of metric_relabel_configs for one request.
@@ -69,6 +79,9 @@ func (r *request) relabel(ls []labels.Label, limits labelLimits) (preparedSeries
 			return preparedSeries{dropped: true}, nil
 		}
 	}
+	if !r.changesLabels() { // findMerges would not notice the removal of a received tenantLabel.
+		return preparedSeries{labels: ls}, nil
+	}
 	b.Del(tenantLabel)
 	if s.keepLabel != "" {
 		b.Set(s.keepLabel, received.Get(s.keepLabel))
@@ -78,6 +91,11 @@ func (r *request) relabel(ls []labels.Label, limits labelLimits) (preparedSeries
 	ls = ls[:0]
 	b.Range(func(l labels.Label) { ls = append(ls, l) })
 	return preparedSeries{labels: ls}, nil
+}
+
+// changesLabels reports whether a relabeling rule does more than keep or drop series.
+func (r *request) changesLabels() bool {
+	return slices.ContainsFunc(r.rules.Relabeling, func(rule *relabel.Config) bool { return !tenant.IsFilter(rule) })
 }
 
 // checkRelabelInput limits the number of labels and their total bytes before relabeling.
@@ -111,6 +129,10 @@ func excessInputBytes(rule *relabel.Config, b *labels.Builder) int {
 func (r *request) chargeRelabeling(n int) error {
 	if r.relabeling.readBytes += n; r.relabeling.readBytes > r.maxBytes {
 		return r.tooLarge(fmt.Sprintf("relabeling reads at least %d bytes", r.relabeling.readBytes))
+	}
+	if limit := baseReadBytes + readsPerBodyByte*max(r.decodedBytes, len(r.Buf)); r.relabeling.readBytes > limit {
+		return errkind.New(errkind.TooLarge, "request too large: relabeling reads more than %d bytes of long labels; "+
+			"send fewer series per request, or shorten the labels that metric_relabel_configs reads", limit)
 	}
 	return nil
 }

@@ -236,3 +236,29 @@ func TestRequestFromBeforeAReloadKeepsTheCache(t *testing.T) {
 		require.Equal(t, 1.0, testutil.ToFloat64(f.metrics.hits))
 	})
 }
+
+func TestFiltersChangeNoLabel(t *testing.T) {
+	runHA(t, func(_ *testing.T, f *haFixture) {
+		f.relabel(`{action: drop, source_labels: [a], regex: x}`)
+		f.requireStored([]string{`{__meta_tenant_id="b", __name__="m"} 1`},
+			currentSeries("__name__", "m", tenantLabel, "b"))
+	})
+}
+
+func TestRepeatedSymbolDoesNotMultiplyRelabeling(t *testing.T) {
+	runHA(t, func(t *testing.T, f *haFixture) {
+		f.limits.requestBytes = 100 << 20
+		f.relabel(`{action: drop, source_labels: [a], regex: "x.*"}`)
+		var series []prompb.TimeSeries
+		for i := range 100 {
+			series = append(series, currentSeries("__name__", fmt.Sprint("m", i), "a", strings.Repeat("x", 64<<10)))
+		}
+		response := f.send(series...)
+		if f.format == format1 { // The body holds every copy.
+			require.Equal(t, http.StatusOK, response.Code)
+			return
+		}
+		require.Equal(t, http.StatusRequestEntityTooLarge, response.Code)
+		require.Contains(t, response.Body.String(), "long labels")
+	})
+}
