@@ -51,6 +51,7 @@ bucket:
 settings: {}
 
 # Limits by tenant, such as {team-a: {max_global_series_per_user: 2000000}}. A change needs no restart.
+# Quote a tenant ID that looks like a number or a boolean, because Helm would change it.
 overrides: {}
 # Limits of all tenants, as in the section "defaults" of an overrides file. They take precedence over
 # settings.limits. A change needs no restart. Release 0.2.0 rejects them, so set them after the upgrade.
