@@ -55,7 +55,8 @@ func TestCortexGuide(t *testing.T) {
 	postUntilAccepted(t, api, "/ingester/flush?wait=true", "")
 	notified := configureCortexAlerts(t, api)
 
-	g.step("limits convert")
+	// Cortex applies its default rate limit per distributor, so the operator must review this key.
+	require.Regexp(t, `(?s)unsupported +ingestion_rate .*unsupported keys: 1;`, g.shell(g.next("limits convert"), 3))
 	config := strings.Replace(g.next("cortex-bucket"), "10.1.0.0/16", "127.0.0.0/8", 1)
 	duramen := g.start(config, "team-a")
 	awaitSpans(t, duramen, g.history)
