@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/keepalive"
 
 	"github.com/duramendb/duramen/internal/rpc/rpcframe"
+	"github.com/duramendb/duramen/internal/rpc/streamreuse"
 )
 
 const (
@@ -54,6 +55,7 @@ type connection struct {
 	address string
 	client  *grpc.ClientConn
 	cancel  context.CancelFunc
+	reuse   streamreuse.Client
 
 	users int // guarded by pool.mu
 
@@ -75,7 +77,7 @@ func (c *connection) dialOptions(creds credentials.TransportCredentials) []grpc.
 	retry := backoff.Config{BaseDelay: 100 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: reconnectAfter}
 	return []grpc.DialOption{
 		grpc.WithTransportCredentials(creds),
-		grpc.WithChainStreamInterceptor(c.pool.sendCluster, c.countMessages),
+		grpc.WithChainStreamInterceptor(c.pool.sendCluster, c.countMessages, c.reuse.Intercept),
 		grpc.WithContextDialer(c.dial),
 		grpc.WithConnectParams(grpc.ConnectParams{Backoff: retry, MinConnectTimeout: connectTimeout}),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: keepaliveTime, Timeout: keepaliveTimeout}),
@@ -100,6 +102,7 @@ func (c *connection) dial(ctx context.Context, address string) (net.Conn, error)
 	if err != nil {
 		return nil, err
 	}
+	c.reuse.Reset()
 	m, zone := c.pool.metrics, c.pool.peerZone(address)
 	m.connects.Inc()
 	counted := &countingConn{conn, c, m.sent.WithLabelValues(zone), m.received.WithLabelValues(zone)}
@@ -158,6 +161,7 @@ func (c *connection) watch(ctx context.Context) {
 		}
 		last = now
 		c.applyState(state)
+		c.reuse.CloseIdle(now)
 		if state == connectivity.Ready {
 			c.checkSilence(ctx, now)
 		}

@@ -19,6 +19,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/duramendb/duramen/internal/rpc/grpcpool"
+	"github.com/duramendb/duramen/internal/rpc/streamreuse"
 	"github.com/duramendb/duramen/internal/servermetrics"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/internal/settings/tlsfiles"
@@ -49,6 +50,7 @@ type Server struct {
 	cfg      Config
 	log      *slog.Logger
 	server   *grpc.Server
+	reuse    *streamreuse.Server
 	listener atomic.Pointer[net.Listener] // nil until the service starts
 	drains   []func()
 	waits    []func()
@@ -61,11 +63,20 @@ func New(cfg Config, log *slog.Logger, reg prometheus.Registerer) (*Server, erro
 		return nil, err
 	}
 	observe := observeStream(servermetrics.New(reg, "grpc", "method"), cfg.LongLivedMethods, log)
-	options := append(grpcpool.ServerOptions(guardHandshakes(creds, log, reg)),
+	interceptors := append([]grpc.StreamServerInterceptor{observe}, cfg.Interceptors...)
+	server := grpc.NewServer(append(grpcpool.ServerOptions(guardHandshakes(creds, log, reg)),
 		grpc.ConnectionTimeout(handshakeTimeout), grpc.MaxConcurrentStreams(maxStreams),
-		grpc.ChainStreamInterceptor(observe), grpc.ChainStreamInterceptor(cfg.Interceptors...))
-	return &Server{cfg: cfg, log: log, server: grpc.NewServer(options...)}, nil
+		grpc.StreamInterceptor(streamreuse.SkipCarriers(interceptors...)))...)
+
+	s := &Server{cfg: cfg, log: log, server: server, reuse: streamreuse.NewServer(server, interceptors...)}
+	s.OnDrain(s.reuse.Drain)
+	s.OnStopped(s.reuse.Wait)
+	return s, nil
 }
+
+// Reusable is like GRPC, but the services also accept calls on reused streams. Their handlers must
+// follow the rules of streamreuse.Server.
+func (s *Server) Reusable() grpc.ServiceRegistrar { return s.reuse }
 
 // GRPC returns the underlying gRPC server. gRPC services must be registered with it before s is
 // started.
