@@ -100,7 +100,9 @@ func startRelay(t *testing.T, r *relay) *Reader {
 		grpc.WaitForHandlers(true))
 	var served sync.WaitGroup
 	served.Go(func() { _ = server.Serve(l) })
-	_, _, reader := dialWire(t, l.Addr().String(), 20*time.Second, nil)
+	_, client, _ := dialWire(t, l.Addr().String(), 20*time.Second, nil)
+	reader := client.Reader(l.Addr().String(), wireStorage) // The relay does not forward reused streams.
+	reader.binary = true
 	t.Cleanup(func() {
 		server.Stop()
 		served.Wait()

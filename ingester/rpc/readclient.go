@@ -3,7 +3,6 @@ package rpc
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"strings"
 
@@ -13,11 +12,12 @@ import (
 	"github.com/prometheus/prometheus/storage"
 	"google.golang.org/grpc/metadata"
 
+	"github.com/duramendb/duramen/internal/chunkdigest"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/readcost"
 	"github.com/duramendb/duramen/internal/rpc/grpcpool"
 	"github.com/duramendb/duramen/internal/rpc/seriesrpc"
-	"github.com/duramendb/duramen/internal/sampledigest"
+	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -33,12 +33,13 @@ func readService() seriesrpc.Service {
 const seriesHintFunc = "series"
 
 // ReadClient queries ingesters in other processes over gRPC. It is safe for concurrent use.
-type ReadClient struct{ rpc *seriesrpc.Client }
+type ReadClient struct{ plain, reusing *seriesrpc.Client }
 
 // NewReadClient returns a ReadClient that uses the connections in conns. It starts no goroutines
 // and does not need to be closed.
 func NewReadClient(conns *grpcpool.Pool, reg prometheus.Registerer) *ReadClient {
-	return &ReadClient{seriesrpc.NewClient(readService(), conns, "duramen_ingester_client_read_", reg)}
+	plain := seriesrpc.NewClient(readService(), conns, "duramen_ingester_client_read_", reg)
+	return &ReadClient{plain: plain, reusing: plain.ReusingStreams()}
 }
 
 // Reader returns a client for querying the ingester at address. The client connects on first use.
@@ -46,8 +47,13 @@ func NewReadClient(conns *grpcpool.Pool, reg prometheus.Registerer) *ReadClient 
 // The identity argument names the expected ingester and its disk (see ring.Member.Identity), or is
 // "" to accept any ingester. An ingester that does not match is treated as unreachable. Otherwise,
 // an ingester that has just restarted with an empty disk could return incomplete results.
-func (c *ReadClient) Reader(address, identity string) *Reader {
-	return &Reader{c.rpc, address, identity}
+//
+// features are the features that the ingester advertises in the ring.
+func (c *ReadClient) Reader(address, identity string, features ...version.Feature) *Reader {
+	if slices.Contains(features, version.ReadStreamsFeature) {
+		return &Reader{rpc: c.reusing, address: address, identity: identity, binary: true}
+	}
+	return &Reader{rpc: c.plain, address: address, identity: identity}
 }
 
 // Reader queries one ingester in another process. LocalReader is its in-process counterpart. Reader
@@ -60,6 +66,15 @@ type Reader struct {
 	rpc      *seriesrpc.Client
 	address  string
 	identity string
+	binary   bool // true if the ingester accepts binary requests
+}
+
+// encode returns a request of Plan or Select in the cheapest form that the ingester accepts.
+func (r *Reader) encode(request *readRequest) any {
+	if r.binary {
+		return request.binary()
+	}
+	return request
 }
 
 // outgoing adds the tenant ID to the outgoing gRPC metadata. It also adds which ingester the call
@@ -89,7 +104,8 @@ func fetch[T any](ctx context.Context, r *Reader, method, tenantID string, reque
 func (r *Reader) Plan(ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64) (
 	ingesterapi.Coverage, error,
 ) {
-	call, err := r.rpc.Open(r.outgoing(ctx, tenantID), r.address, methodPlan, newReadRequest(pinned, mint, maxt))
+	request := r.encode(newReadRequest(pinned, mint, maxt))
+	call, err := r.rpc.Open(r.outgoing(ctx, tenantID), r.address, methodPlan, request)
 	if err == nil {
 		err = call.ReadValue(nil)
 	}
@@ -113,8 +129,8 @@ func (r *Reader) Select(
 	return r.SelectWithDigest(ctx, tenantID, pinned, mint, maxt, ingesterapi.DigestRequest{}, hints, matchers...)
 }
 
-// SelectWithDigest is like Select, but also requests a digest of the selected samples. An ingester
-// without version.DigestFeature returns the series and no digest.
+// SelectWithDigest is like Select, but also sends a DigestRequest. An ingester without
+// version.ReadStreamsFeature returns all series and no digest.
 func (r *Reader) SelectWithDigest(
 	ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64,
 	digest ingesterapi.DigestRequest, hints *storage.SelectHints, matchers ...*labels.Matcher,
@@ -127,7 +143,7 @@ func (r *Reader) SelectWithDigest(
 	}
 
 	selection, ctx := seriesrpc.NewSelect(r.outgoing(ctx, tenantID), 1, chunks)
-	opened, err := selection.Open(ctx, r.rpc, r.address, methodSelect, request, []int{0}, nil)
+	opened, err := selection.Open(ctx, r.rpc, r.address, methodSelect, r.encode(request), []int{0}, nil)
 	if err != nil {
 		selection.Close()
 		return ingesterapi.Selection{}, err
@@ -253,9 +269,7 @@ func (l *LocalReader) Select(
 }
 
 // SelectWithDigest is like Reader.SelectWithDigest, but queries the local ingester.
-//
-// It selects the series twice, so that no process has to buffer them until the digest is known. Both
-// passes use one querier, so the second pass returns every sample of the first.
+// The digest and the series come from one querier, so the series have every sample of the digest.
 func (l *LocalReader) SelectWithDigest(
 	ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64,
 	digest ingesterapi.DigestRequest, hints *storage.SelectHints, matchers ...*labels.Matcher,
@@ -271,25 +285,15 @@ func (l *LocalReader) SelectWithDigest(
 	}
 	held.Stored = nil                // Only Plan returns commit counts.
 	untrimmed.DisableTrimming = true // Trimming would re-encode up to two chunks per series.
-	found := ingesterapi.Selection{
-		Held: held, Series: storage.EmptyChunkSeriesSet(), Close: func() { _ = q.Close() }, Local: true,
+	series, sum, err := chunkdigest.Select(ctx, digest, func(sorted bool) storage.ChunkSeriesSet {
+		return q.Select(ctx, sorted, new(untrimmed), slices.Clone(matchers)...)
+	})
+	if err != nil {
+		return ingesterapi.Selection{Held: held}, errors.Join(err, q.Close())
 	}
-
-	if digest.Key != 0 {
-		set := q.Select(ctx, false, new(untrimmed), slices.Clone(matchers)...)
-		sum, err := sampledigest.Compute(ctx, set, digest.Key, untrimmed.Start, untrimmed.End)
-		switch {
-		case errors.Is(err, sampledigest.ErrTooLarge): // The caller reads the series under the tenant's limits.
-		case err != nil:
-			return ingesterapi.Selection{Held: held}, errors.Join(fmt.Errorf("compute digest: %w", err), q.Close())
-		case len(set.Warnings()) == 0: // Only a series stream can deliver warnings.
-			found.Digest = &sum
-		}
-	}
-	if !digest.Only {
-		found.Series = q.Select(ctx, true, &untrimmed, slices.Clone(matchers)...)
-	}
-	return found, nil
+	return ingesterapi.Selection{
+		Held: held, Series: series, Digest: sum, Close: func() { _ = q.Close() }, Local: true,
+	}, nil
 }
 
 // LabelValues is like Reader.LabelValues, but queries the local ingester.

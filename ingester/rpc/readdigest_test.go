@@ -3,52 +3,80 @@ package rpc
 import (
 	"math"
 	"testing"
-	"time"
 
-	"github.com/prometheus/prometheus/storage"
+	"github.com/prometheus/prometheus/model/labels"
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
-func TestDigestCoversTheSamplesOfTheSelection(t *testing.T) {
+// readWithDigest returns the digest and the sample timestamps of a response with all series of the ingester.
+func readWithDigest(t *testing.T, r *Reader, request ingesterapi.DigestRequest) (*ingesterapi.Digest, map[string][]int64) {
+	t.Helper()
+	s, err := r.SelectWithDigest(t.Context(), "a", everything, 0, math.MaxInt64, request, nil, anyName())
+	require.NoError(t, err)
+	defer s.Close()
+	return s.Digest, timesOf(t, s.Series)
+}
+
+func TestDigestRevealsThePartitionOfANewSample(t *testing.T) {
 	i := newIngester(t, true)
 	fill(t, i, seeded(t), 15, true)
 	w := startWire(t, i, nil)
-	end := testStart.UnixMilli()
-	hints := &storage.SelectHints{
-		Start: end - (3 * time.Hour).Milliseconds(), End: end - (18 * time.Minute).Milliseconds(),
-	}
-	read := func(request ingesterapi.DigestRequest) (_ *ingesterapi.Digest, samples uint64) {
-		s, err := w.SelectWithDigest(t.Context(), "a", everything, 0, end, request, hints, anyName())
-		require.NoError(t, err)
-		defer s.Close()
-		for _, times := range timesOf(t, s.Series) {
-			for _, at := range times {
-				if hints.Start <= at && at <= hints.End {
-					samples++
-				}
-			}
-		}
-		return s.Digest, samples
-	}
+	const key = math.MaxUint64
 
-	none, want := read(ingesterapi.DigestRequest{})
+	none, want := readWithDigest(t, w.Reader, ingesterapi.DigestRequest{})
 	require.Nil(t, none)
-	require.Positive(t, want)
+	require.NotEmpty(t, want)
+	before, got := readWithDigest(t, w.Reader, ingesterapi.DigestRequest{Key: key})
+	require.Equal(t, want, got)
+	only, got := readWithDigest(t, w.Reader, ingesterapi.DigestRequest{Key: key, Only: true})
+	require.Equal(t, before, only)
+	require.Empty(t, got)
+	otherKey, _ := readWithDigest(t, w.Reader, ingesterapi.DigestRequest{Key: 1, Only: true})
+	require.NotEqual(t, before, otherKey)
 
-	digest, samples := read(ingesterapi.DigestRequest{Key: math.MaxUint64})
-	require.NotNil(t, digest)
-	require.Equal(t, want, samples)
-	require.Equal(t, want, digest.Samples)
+	added := labels.FromStrings("__name__", "added")
+	push(t, i, new(batch).floats(added, 1, testStart.UnixMilli()))
+	after, _ := readWithDigest(t, w.Reader, ingesterapi.DigestRequest{Key: key, Only: true})
+	_, got = readWithDigest(t, w.Reader, ingesterapi.DigestRequest{Key: key, Partitions: before.Differing(after)})
+	require.Contains(t, got, added.String())
+	require.Less(t, len(got), len(want))
+}
 
-	only, samples := read(ingesterapi.DigestRequest{Key: math.MaxUint64, Only: true})
-	require.Equal(t, digest, only)
-	require.Zero(t, samples)
+func TestIngesterWithoutTheFeatureSendsSeriesInsteadOfADigest(t *testing.T) {
+	i := newIngester(t, false)
+	fill(t, i, seeded(t), 5, false)
+	w := startWire(t, i, nil)
+	_, want := readWithDigest(t, w.Reader, ingesterapi.DigestRequest{})
+	digest, got := readWithDigest(t, w.client.Reader(w.address, wireStorage), ingesterapi.DigestRequest{Key: 1, Only: true})
+	require.Nil(t, digest)
+	require.Equal(t, want, got)
+}
 
-	otherKey, _ := read(ingesterapi.DigestRequest{Key: 1, Only: true})
-	require.NotEqual(t, digest.Sum, otherKey.Sum)
+func TestCompleteReadsShareOneStream(t *testing.T) {
+	i := newIngester(t, false)
+	fill(t, i, seeded(t), 15, false)
+	w := startWire(t, i, smallFrames)
+	for range 3 {
+		_, err := w.Plan(t.Context(), "a", everything, 0, 1)
+		require.NoError(t, err)
+		readWithDigest(t, w.Reader, ingesterapi.DigestRequest{})
+		readWithDigest(t, w.Reader, ingesterapi.DigestRequest{Key: 1, Only: true})
+		names, _, err := w.LabelNames(t.Context(), "b", everything, 0, math.MaxInt64, nil)
+		require.NoError(t, err)
+		require.Empty(t, names, "the other tenant has no series")
+	}
+	require.LessOrEqual(t, w.streams.Load(), int64(2), "the stream that opens the connection may not be reused")
+
+	// The rest of an abandoned response must not reach the next call.
+	abandoned, err := w.Select(t.Context(), "a", everything, 0, math.MaxInt64, nil, anyName())
+	require.NoError(t, err)
+	require.True(t, abandoned.Series.Next())
+	abandoned.Close()
+	_, err = w.Plan(t.Context(), "a", everything, 0, 1)
+	require.NoError(t, err)
 }
 
 func TestReadErrorFailsTheDigest(t *testing.T) {

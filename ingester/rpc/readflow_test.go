@@ -274,7 +274,8 @@ func TestSeriesWithoutChunks(t *testing.T) {
 func TestSelectOpensNoQuerierBeforeFirstCommand(t *testing.T) {
 	counted := &countedIngester{Ingester: newIngester(t, false)}
 	w := startWire(t, counted, nil)
-	_, err := w.rpc.Open(w.outgoing(t.Context(), "a"), w.address, methodSelect, newReadRequest(everything, 0, 1))
+	// Only a stream of its own can end the server's wait with CloseSend.
+	_, err := w.client.plain.Open(w.outgoing(t.Context(), "a"), w.address, methodSelect, newReadRequest(everything, 0, 1))
 	require.ErrorContains(t, err, "receive from the client")
 
 	counted.mu.Lock()

@@ -35,8 +35,8 @@ type readRequest struct {
 	Matchers    [][]ingesterapi.Matcher `json:"matchers,omitempty"`
 	SelectHints *storage.SelectHints    `json:"select_hints,omitempty"`
 	LabelHints  *storage.LabelHints     `json:"label_hints,omitempty"`
-	// Digest applies only to Select.
-	Digest ingesterapi.DigestRequest `json:"digest,omitzero"`
+	// Digest applies only to Select, and only the binary encoding has it.
+	Digest ingesterapi.DigestRequest `json:"-"`
 	// Name is the label name for LabelValues, or the metric family for Metadata.
 	Name []byte `json:"name,omitempty"`
 	// Names are the label names for Cardinality.

@@ -8,6 +8,7 @@ import (
 	"math/rand/v2"
 	"net"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -26,7 +27,9 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/rpc/grpcpool"
 	"github.com/duramendb/duramen/internal/rpc/rpcframe"
+	"github.com/duramendb/duramen/internal/rpc/streamreuse"
 	"github.com/duramendb/duramen/internal/samplemerge"
+	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/samples"
 	"github.com/duramendb/duramen/test/testseed"
@@ -42,6 +45,7 @@ type wire struct {
 	grpc    *grpc.Server
 	address string
 	metrics *prometheus.Registry // shared by client and server
+	streams atomic.Int64         // number of gRPC streams that the server has accepted
 }
 
 // wireStorage is the identity of the storage that tests read from.
@@ -65,10 +69,11 @@ func startWireAs(t testing.TB, self Self, i Readable, change func(s *ReadServer)
 	require.NoError(t, err)
 	w.address = l.Addr().String()
 	w.grpc = grpc.NewServer(
-		grpc.ForceServerCodecV2(rpcframe.Codec{}), grpc.StreamInterceptor(requireTenantInterceptor),
-		grpc.WaitForHandlers(true),
+		grpc.ForceServerCodecV2(rpcframe.Codec{}), grpc.WaitForHandlers(true),
+		grpc.ChainStreamInterceptor(w.countStreams, streamreuse.SkipCarriers(requireTenantInterceptor)),
 	)
-	w.server.Register(w.grpc)
+	reuse := streamreuse.NewServer(w.grpc, requireTenantInterceptor)
+	w.server.Register(reuse)
 	RegisterMembers(w.grpc, member(wireStorage))
 	var served sync.WaitGroup
 	served.Go(func() { _ = w.grpc.Serve(l) })
@@ -76,9 +81,15 @@ func startWireAs(t testing.TB, self Self, i Readable, change func(s *ReadServer)
 	t.Cleanup(func() {
 		w.grpc.Stop()
 		served.Wait()
+		reuse.Wait()
 		w.server.Wait()
 	})
 	return w
+}
+
+func (w *wire) countStreams(srv any, s grpc.ServerStream, _ *grpc.StreamServerInfo, next grpc.StreamHandler) error {
+	w.streams.Add(1)
+	return next(srv, s)
 }
 
 // counterSum returns the sum of a counter over all of its label values.
@@ -116,7 +127,7 @@ func dialWire(t testing.TB, address string, silence time.Duration, reg prometheu
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, pool.Close()) })
 	c := NewReadClient(pool, reg)
-	return pool, c, c.Reader(address, wireStorage)
+	return pool, c, c.Reader(address, wireStorage, version.ReadStreamsFeature)
 }
 
 func seeded(t testing.TB) *rand.Rand {

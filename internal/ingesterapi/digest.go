@@ -1,25 +1,50 @@
 package ingesterapi
 
-// DigestRequest makes an ingester return a Digest with the response to a Select. The zero value
-// requests no digest.
+import "math"
+
+// DigestRequest changes the response to a Select, so that a querier can compare replicas without
+// transferring them. The zero value requests all series and no digest.
 type DigestRequest struct {
-	// Key seeds the hash. It must not be 0. A new random key for each Select prevents that the same
-	// two sets of samples collide repeatedly.
-	Key uint64 `json:"key"`
-	// Only omits the series from the response.
-	Only bool `json:"only,omitempty"`
+	// Key seeds the hashes. It must not be 0. A new random key for each comparison prevents repeated
+	// collisions between the same two sets of chunks.
+	Key uint64
+	// Only omits the series from a response that has a digest.
+	Only bool
+	// Partitions requests the series of these partitions instead of a digest, unless it is empty. The
+	// response may include other series too.
+	Partitions Partitions
 }
 
-// Digest summarizes a set of samples. Digests with the same key can be added, so the total of a zone
-// does not depend on how the samples are divided among ingesters and chunks.
-type Digest struct {
-	// Samples is the number of samples. It always reveals a replica that only lacks samples.
-	Samples uint64 `json:"samples"`
-	// Sum is the sum of the samples' hashes, modulo 2^64.
-	Sum uint64 `json:"sum"`
+// Partitions is a set of partitions, with one bit for each. A hash of the labels and DigestRequest.Key
+// assigns each series to one partition.
+type Partitions uint64
+
+// AllPartitions contains every partition.
+const AllPartitions Partitions = math.MaxUint64
+
+// Has reports whether p contains the partition, which is an index of a Digest.
+func (p Partitions) Has(partition int) bool { return p>>partition&1 == 1 }
+
+// Digest summarizes a set of chunks. Each element is the sum of the hashes of one partition's chunks,
+// modulo 2^64. The zero value is the digest of no chunks.
+//
+// Digests with the same key can be added, so the total of a zone does not depend on how the chunks are
+// divided among ingesters.
+type Digest [64]uint64
+
+// Add adds the chunks of other to d.
+func (d *Digest) Add(other *Digest) {
+	for i, sum := range other {
+		d[i] += sum
+	}
 }
 
-// Plus returns the digest of the samples of both d and other.
-func (d Digest) Plus(other Digest) Digest {
-	return Digest{Samples: d.Samples + other.Samples, Sum: d.Sum + other.Sum}
+// Differing returns the partitions in which the chunks of d and other differ.
+func (d *Digest) Differing(other *Digest) (p Partitions) {
+	for i, sum := range other {
+		if d[i] != sum {
+			p |= 1 << i
+		}
+	}
+	return p
 }

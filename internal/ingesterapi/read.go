@@ -112,9 +112,9 @@ type Selection struct {
 	// complete.
 	Series storage.ChunkSeriesSet
 	Close  func()
-	// Digest covers the selected samples in the requested time range. Unless the request omitted the
-	// series, Series has at least these samples. Digest is nil if it was not requested, or if the
-	// ingester cannot provide it.
+	// Digest covers the selected chunks. Unless the request omitted the series, Series has at least the
+	// samples of these chunks. Digest is nil if it was not requested, or if the ingester cannot provide
+	// it. The series are then never omitted.
 	Digest *Digest
 	// Local is true if the ingester runs in this process.
 	Local bool

@@ -36,15 +36,16 @@ const AlertmanagerFeature Feature = "alertmanager"
 // ruler records the usage in slices.
 const DataHealthFeature Feature = "data-health"
 
-// DigestFeature means that an ingester can return a digest of the selected samples.
-const DigestFeature Feature = "digest"
+// ReadStreamsFeature means that an ingester serves reads on reused streams (see package streamreuse), and
+// accepts binary requests, which can ask for a digest.
+const ReadStreamsFeature Feature = "read-streams"
 
 // FormatFeature returns the feature of a member that supports the given format level.
 func FormatFeature(level int) Feature { return Feature("format-" + strconv.Itoa(level)) }
 
 // Features returns the features that a member with this build advertises in the ring.
 func (b Info) Features() []Feature {
-	features := []Feature{AlertmanagerFeature, DataHealthFeature, DigestFeature}
+	features := []Feature{AlertmanagerFeature, DataHealthFeature, ReadStreamsFeature}
 	for level := 2; level <= b.FormatLevel; level++ {
 		features = append(features, FormatFeature(level))
 	}

@@ -31,6 +31,8 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/rpc/grpcpool"
 	"github.com/duramendb/duramen/internal/rpc/rpcframe"
+	"github.com/duramendb/duramen/internal/rpc/streamreuse"
+	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/querier/storage/fanout"
 	"github.com/duramendb/duramen/querier/storage/tiered"
 	"github.com/duramendb/duramen/ring"
@@ -97,7 +99,7 @@ func (r *replicas) Exchange(context.Context, ring.Member) error { return nil }
 
 func (r *replicas) Member(m ring.Member) fanout.Member {
 	r.calls.Add(1) // The fan-out requests a client for each call.
-	return r.client.Reader(m.Address, m.Identity())
+	return r.client.Reader(m.Address, m.Identity(), version.ReadStreamsFeature)
 }
 
 func (r *replicas) Failing(ring.Member) bool { return false }
@@ -115,9 +117,10 @@ func newReplicasPerZone(t testing.TB, clock func() time.Time, each int) *replica
 	for n := range 3 * each {
 		i := replicaIngester(t, clock)
 		reads := rpc.NewReadServer(i, nil, 256<<20, log, nil)
-		g := grpc.NewServer(grpc.ForceServerCodecV2(rpcframe.Codec{}), grpc.StreamInterceptor(tenant.StreamInterceptor),
-			grpc.WaitForHandlers(true))
-		reads.Register(g)
+		g := grpc.NewServer(grpc.ForceServerCodecV2(rpcframe.Codec{}), grpc.WaitForHandlers(true),
+			grpc.StreamInterceptor(streamreuse.SkipCarriers(tenant.StreamInterceptor)))
+		reuse := streamreuse.NewServer(g, tenant.StreamInterceptor)
+		reads.Register(reuse)
 		l, err := net.Listen("tcp", "127.0.0.1:0")
 		require.NoError(t, err)
 		var served sync.WaitGroup
@@ -125,6 +128,7 @@ func newReplicasPerZone(t testing.TB, clock func() time.Time, each int) *replica
 		t.Cleanup(func() {
 			g.Stop()
 			served.Wait()
+			reuse.Wait()
 			reads.Wait()
 		})
 		entries = append(entries, ring.MemberEntry(ring.Member{

@@ -63,7 +63,7 @@ func buildGRPC(a *App) (*service.Service, error) {
 			a.logger("push"), a.reg)
 		read := rpc.NewReadServer(a.ingester, self, a.memory.Bytes(memory.ReadStreams), a.logger("read"), a.reg)
 		push.Register(s.GRPC())
-		read.Register(s.GRPC())
+		read.Register(s.Reusable())
 		rpc.RegisterMembers(s.GRPC(), a.ring)
 		s.OnDrain(push.Drain)
 		s.OnStopped(push.Wait)

@@ -19,6 +19,7 @@ import (
 	"github.com/duramendb/duramen/internal/readcost"
 	"github.com/duramendb/duramen/internal/rpc/grpcpool"
 	"github.com/duramendb/duramen/internal/rpc/rpcframe"
+	"github.com/duramendb/duramen/internal/rpc/streamreuse"
 	"github.com/duramendb/duramen/internal/tracing"
 )
 
@@ -28,15 +29,24 @@ var errTruncated = errors.New("response ended unexpectedly")
 
 // Client sends requests to the servers of one Service. It is safe for concurrent use.
 type Client struct {
-	service Service
-	conns   *grpcpool.Pool
-	metrics *clientMetrics
+	service       Service
+	conns         *grpcpool.Pool
+	metrics       *clientMetrics
+	reusesStreams bool
 }
 
 // NewClient returns a Client that sends requests over the connection pool conns. The caller remains
 // responsible for closing the pool. The names of the client's metrics start with the given prefix.
 func NewClient(service Service, conns *grpcpool.Pool, prefix string, reg prometheus.Registerer) *Client {
 	return &Client{service: service, conns: conns, metrics: newClientMetrics(prefix, reg)}
+}
+
+// ReusingStreams returns a client that shares the metrics of c, and runs its calls on reused streams. The
+// servers must support package streamreuse.
+func (c *Client) ReusingStreams() *Client {
+	reusing := *c
+	reusing.reusesStreams = true
+	return &reusing
 }
 
 // Call is the client side of an RPC whose response header has been received. It is not safe for
@@ -47,13 +57,15 @@ type Call struct {
 	client      *Client
 	conn        *grpcpool.Conn
 	stream      grpc.ClientStream
-	caller, ctx context.Context //nolint:containedctx // The caller's context and its child for this call.
+	reuse       *streamreuse.Option // nil if the call has a stream of its own
+	caller, ctx context.Context     //nolint:containedctx // The caller's context and its child for this call.
 	cancel      context.CancelFunc
 }
 
-// Open starts a gRPC call to the server at address, sends the given messages as JSON, and waits for
-// the response header. The first message must be the request. The outgoing gRPC metadata of ctx
-// must identify the tenant. The caller must finish the call with Call.ReadValue.
+// Open starts a gRPC call to the server at address, sends the given messages, and waits for
+// the response header. The first message must be the request. Every message except a BinaryRequest is
+// sent as JSON. The outgoing gRPC metadata of ctx must identify the tenant. The caller must finish the
+// call with Call.ReadValue.
 //
 // For a transport or protocol error, errors.Is(err, Service.Unreachable) is true. Other errors come
 // from the server or from ctx.
@@ -61,7 +73,9 @@ func (c *Client) Open(ctx context.Context, address, method string, messages ...a
 	data := make([][]byte, len(messages))
 	for i, m := range messages {
 		var err error
-		if data[i], err = json.Marshal(m); err != nil {
+		if request, ok := m.(BinaryRequest); ok {
+			data[i] = append([]byte{binaryMark}, request...)
+		} else if data[i], err = json.Marshal(m); err != nil {
 			return nil, fmt.Errorf("encode request: %w", err)
 		}
 	}
@@ -86,7 +100,12 @@ func (c *Client) Open(ctx context.Context, address, method string, messages ...a
 func (c *Call) open(method string, messages [][]byte) (err error) {
 	out := tracing.Outgoing(c.ctx)
 	desc := &grpc.StreamDesc{ServerStreams: true, ClientStreams: true}
-	if c.stream, err = c.conn.NewStream(out, desc, "/"+c.client.service.Name+"/"+method); err != nil {
+	var options []grpc.CallOption
+	if c.client.reusesStreams {
+		c.reuse = &streamreuse.Option{}
+		options = append(options, c.reuse)
+	}
+	if c.stream, err = c.conn.NewStream(out, desc, "/"+c.client.service.Name+"/"+method, options...); err != nil {
 		return c.fail(err)
 	}
 
@@ -108,11 +127,14 @@ func (c *Call) open(method string, messages [][]byte) (err error) {
 	frame, err := c.receive()
 	switch {
 	case err != nil:
-		return c.fail(err)
-	case frame[0] != frameOpened:
-		return c.fail(unexpectedFrame(frame[0]))
+	case frame[0] == frameOpenedBinary:
+		c.Opened, err = decodeOpened(frame[1:])
+	case frame[0] == frameOpened:
+		err = json.Unmarshal(frame[1:], &c.Opened)
+	default:
+		err = unexpectedFrame(frame[0])
 	}
-	if err := json.Unmarshal(frame[1:], &c.Opened); err != nil {
+	if err != nil {
 		return c.fail(err)
 	}
 	return nil
@@ -236,6 +258,10 @@ func (c *Call) ReadValue(v any) error {
 		}
 	}
 
+	if c.reuse != nil {
+		c.reuse.Finish()
+		return nil
+	}
 	// Read to the end of the stream, so that the server does not see a canceled call.
 	switch frame, err := c.receive(); {
 	case err == nil:

@@ -288,7 +288,17 @@ func (f *feed) step() error {
 	if err := f.readItem(); err != nil {
 		return f.fail(err)
 	}
+	if f.call.reuse != nil && f.complete() {
+		f.call.reuse.Finish()
+	}
 	return nil
+}
+
+// complete reports whether the whole response has been read. In ChunksLater mode, the client can always
+// request further chunks.
+func (f *feed) complete() bool {
+	open := func(s *Set) bool { return !s.ended }
+	return !f.frame.More() && f.sel.chunks != ChunksLater && !slices.ContainsFunc(f.sets, open)
 }
 
 // fail closes the failed gRPC call and tries to continue reading series from another server. If

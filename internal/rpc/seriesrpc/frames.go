@@ -19,7 +19,6 @@ import (
 	"github.com/prometheus/prometheus/tsdb/chunks"
 
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/readcost"
 	"github.com/duramendb/duramen/internal/rpc/rpcframe"
 )
@@ -42,13 +41,16 @@ type Service struct {
 }
 
 // Types of the frames (messages) that the server sends. The type is the first byte of each frame.
-// Frames from the client are plain JSON without a type byte: first a request, then commands.
+// Frames from the client are plain JSON without a type byte: first a request, then commands. The
+// request can also be a BinaryRequest.
 const (
 	frameOpened    = 1 // An Opened header as JSON.
 	frameSeries    = 2 // A sequence of items, as listed below.
 	frameValue     = 3 // Part of a gob-encoded value. The final part has type frameLastValue.
 	frameLastValue = 4
 	frameError     = 5 // A wireError as JSON. It is always the last frame.
+
+	frameOpenedBinary = 6 // Replaces frameOpened in the response to a BinaryRequest.
 )
 
 // A response that streams series (frameSeries) is encoded as a sequence of items, such as label
@@ -76,18 +78,12 @@ const (
 // sample.
 const chunkHeader = 3
 
-// Opened is the header that a server sends at the start of every response.
-type Opened struct {
-	// Sets is the number of series sets in the response.
-	Sets int `json:"sets,omitempty"`
-	// Reading is true if the server accepted command.ReadAhead. The chunks of all series then follow
-	// the last series, without a seek command.
-	Reading bool `json:"reading,omitempty"`
-	// Held describes the data that an ingester holds. Only ingesters set it.
-	Held ingesterapi.Coverage `json:"held"`
-	// Digest is ingesterapi.Selection.Digest.
-	Digest *ingesterapi.Digest `json:"digest,omitempty"`
-}
+// BinaryRequest is a request in an encoding that its service defines. The server decodes it with
+// encoding.BinaryUnmarshaler, and responds with frameOpenedBinary.
+type BinaryRequest []byte
+
+// binaryMark precedes a BinaryRequest in its frame. JSON never starts with this byte.
+const binaryMark = 0
 
 // ChunkMode specifies whether and when a server sends the chunks of the selected series.
 type ChunkMode int

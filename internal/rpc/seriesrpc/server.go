@@ -3,6 +3,7 @@ package seriesrpc
 import (
 	"bytes"
 	"context"
+	"encoding"
 	"encoding/gob"
 	"encoding/json"
 	"fmt"
@@ -100,12 +101,28 @@ type ServerCall struct {
 	first   *command // set by AwaitStart
 }
 
-// DecodeRequest decodes the JSON request into v.
-func (a *ServerCall) DecodeRequest(v any) error {
-	if err := json.Unmarshal(a.request, v); err != nil {
+// DecodeRequest decodes the request into v. A BinaryRequest is valid only if v implements
+// encoding.BinaryUnmarshaler.
+func (a *ServerCall) DecodeRequest(v any) (err error) {
+	if target, ok := v.(encoding.BinaryUnmarshaler); ok && a.isBinary() {
+		err = target.UnmarshalBinary(a.request[1:])
+	} else {
+		err = json.Unmarshal(a.request, v)
+	}
+	if err != nil {
 		return errkind.New(errkind.Invalid, "decode request: %w", err)
 	}
 	return nil
+}
+
+func (a *ServerCall) isBinary() bool { return len(a.request) > 0 && a.request[0] == binaryMark }
+
+// sendOpened sends the header of the response, in the encoding of the request.
+func (a *ServerCall) sendOpened(opened Opened) error {
+	if a.isBinary() {
+		return a.send(opened.appendBinary(append(make([]byte, 0, 128), frameOpenedBinary)))
+	}
+	return a.sendJSON(frameOpened, opened)
 }
 
 func (a *ServerCall) send(frame []byte) error {
@@ -131,7 +148,7 @@ func (a *ServerCall) sendJSON(kind byte, v any) error {
 // SendValue sends the response to an RPC that returns a single value. It first sends the opened
 // argument as a header, and then v in gob encoding. If v is nil, it sends only the header.
 func (a *ServerCall) SendValue(opened Opened, v any) error {
-	if err := a.sendJSON(frameOpened, opened); err != nil || v == nil {
+	if err := a.sendOpened(opened); err != nil || v == nil {
 		return err
 	}
 

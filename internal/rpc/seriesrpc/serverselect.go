@@ -78,7 +78,7 @@ func (a *ServerCall) SendSeries(
 	// unless the client reads them soon.
 	chunksFit := source == nil || source.ChunkBytes() <= int64(grpcpool.StreamWindow-len(*frame))
 	opened.Sets, opened.Reading = len(sets), first.ReadAhead && done && chunksFit
-	if err := a.sendJSON(frameOpened, opened); err != nil {
+	if err := a.sendOpened(opened); err != nil {
 		return err
 	}
 	// This call cannot block, because gRPC accepts a message as long as its send buffer is not full.

@@ -26,10 +26,9 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
+	"github.com/duramendb/duramen/internal/chunkdigest"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
-	"github.com/duramendb/duramen/internal/sampledigest"
-	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/querier"
 	"github.com/duramendb/duramen/querier/storage/tiered"
 	"github.com/duramendb/duramen/ring"
@@ -128,7 +127,8 @@ type node struct {
 	// listLength is the number of entries in the tenant list, and listedEmpty is the state in the last one.
 	listLength  uint64
 	listedEmpty *ingesterapi.Coverage
-	streams     int  // number of Select calls that requested series
+	streams     int  // number of responses that did not omit their series
+	sentSeries  int  // number of series in these responses
 	rolledBack  bool // the node ignores requests for digests
 }
 
@@ -214,7 +214,6 @@ func newCluster(t testing.TB, seed uint64, rf, zones, each int) *cluster {
 					Ordinal:   o,
 					State:     ring.Active,
 					Roles:     []ring.Role{ring.RoleIngester},
-					Features:  []version.Feature{version.DigestFeature},
 					Epoch:     1,
 					Address:   fmt.Sprintf("%c%d:1", 'a'+z, o),
 				},
@@ -521,23 +520,51 @@ func (n *node) SelectWithDigest(
 	if n.rolledBack {
 		digest = ingesterapi.DigestRequest{}
 	}
-	found, digested := n.openSeries(ctx, view, mint, maxt, hints, matchers), storage.EmptyChunkSeriesSet()
-	if digest.Key != 0 {
-		digested = n.openSeries(ctx, view, mint, maxt, hints, matchers).Series
-	}
-	if digest.Only {
-		found.Series = storage.EmptyChunkSeriesSet()
-	} else {
-		n.streams++
+	// A TSDB querier has the same samples for both passes.
+	found := n.openSeries(ctx, view, mint, maxt, hints, matchers)
+	passes := []storage.ChunkSeriesSet{found.Series, n.openSeries(ctx, view, mint, maxt, hints, matchers).Series}
+	// A stream that fails does so after its digest, unless the response has only the digest.
+	failsLate := !digest.Only && (n.fault == breaks || n.fault == stalls || n.chunkErr != nil)
+	if failsLate {
+		passes[1].(*nodeSet).intact = true
 	}
 	n.w.mu.Unlock()
 
-	if digest.Key == 0 {
-		return found, nil
+	var err error
+	found.Series, found.Digest, err = chunkdigest.Select(ctx, digest, func(sorted bool) storage.ChunkSeriesSet {
+		if sorted {
+			return passes[0]
+		}
+		return passes[1]
+	})
+	if err != nil || digest.Only && found.Digest != nil {
+		return found, err
 	}
-	sum, err := sampledigest.Compute(ctx, digested, digest.Key, mint, maxt)
-	found.Digest = &sum
-	return found, err
+	if failsLate && digest.Partitions == 0 {
+		found.Series = passes[0]
+	}
+
+	n.w.mu.Lock()
+	defer n.w.mu.Unlock()
+	n.streams++
+	found.Series = &countedSet{found.Series, n}
+	return found, nil
+}
+
+// countedSet counts the series that a node sends.
+type countedSet struct {
+	storage.ChunkSeriesSet
+	n *node
+}
+
+func (s *countedSet) Next() bool {
+	if !s.ChunkSeriesSet.Next() {
+		return false
+	}
+	s.n.w.mu.Lock()
+	defer s.n.w.mu.Unlock()
+	s.n.sentSeries++
+	return true
 }
 
 // openSeries returns the matching series, without a digest. The caller must hold the cluster's lock.
@@ -602,6 +629,7 @@ type nodeSet struct {
 	got      int
 	err      error
 	closed   bool
+	intact   bool // the set ignores breakAt and node.chunkErr
 }
 
 func (s *nodeSet) Next() bool {
@@ -614,7 +642,7 @@ func (s *nodeSet) Next() bool {
 		s.n.w.mu.Lock()
 		current, gone := s.n.fault, s.n.gone
 		s.n.w.mu.Unlock()
-		if s.got++; s.got == s.breakAt || current == refuses || gone {
+		if s.got++; s.got == s.breakAt && !s.intact || current == refuses || gone {
 			if current == stalls {
 				select {
 				case <-s.ctx.Done():
@@ -640,7 +668,7 @@ func (s *nodeSet) Next() bool {
 }
 
 func (s *nodeSet) At() storage.ChunkSeries {
-	if s.n.chunkErr == nil {
+	if s.n.chunkErr == nil || s.intact {
 		return s.at
 	}
 	return &storage.ChunkSeriesEntry{Lset: s.at.Labels(), ChunkIteratorFn: func(chunks.Iterator) chunks.Iterator {

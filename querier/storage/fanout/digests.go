@@ -3,19 +3,19 @@ package fanout
 import (
 	"context"
 	"math/rand/v2"
+	"slices"
 
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/storage"
 
 	"github.com/duramendb/duramen/internal/ingesterapi"
-	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/querier/storage/tiered"
-	"github.com/duramendb/duramen/ring"
 )
 
-// A rule reads the series from one zone, and only digests from the other zones of the quorum. If all
-// zones have the same digest, the other zones would add no sample to the result. The responses pass the
-// same checks as those with series. See decision 0097.
+// A Select reads the series from the best zone, and only digests from the other zones of the quorum. In a
+// partition where all zones have the same digest, the other zones would add no sample to the result. A
+// second round reads the series of the remaining partitions from a quorum. The responses of both rounds
+// pass the same checks. See decision 0097.
 
 // These constants are the values of the "outcome" label of duramen_fanout_digest_reads_total.
 const (
@@ -24,87 +24,74 @@ const (
 	digestUnavailable = "unavailable"
 )
 
-// openVerified returns streams that together have all selected samples of a quorum of zones.
-func (s *session) openVerified(
+// openQuorum adds streams to sel that together have all selected samples of a quorum of zones. The caller
+// must close sel after an error.
+func (s *session) openQuorum(
 	ctx context.Context, sel *selection, hints *storage.SelectHints, matchers []*labels.Matcher,
-) (gathered[*stream], error) {
-	if !s.usesDigests(hints) {
-		return s.openStreams(ctx, sel, 0, hints, matchers)
+) error {
+	var digest ingesterapi.DigestRequest
+	if s.usesDigests(hints) {
+		digest.Key = rand.Uint64() | 1 //nolint:gosec // The generator is unpredictable, and the key is not a secret.
+	}
+	got, err := s.openStreams(ctx, sel, hints, matchers, func(m member) (ingesterapi.DigestRequest, bool) {
+		return ingesterapi.DigestRequest{Key: digest.Key, Only: digest.Key != 0 && !m.inBestZone}, true
+	})
+	if err != nil || digest.Key == 0 {
+		return err
 	}
 
-	key := rand.Uint64() | 1 //nolint:gosec // The generator is unpredictable, and the key is not a secret.
-	got, err := s.openStreams(ctx, sel, key, hints, matchers)
-	if err != nil {
-		return got, err
-	}
-	outcome := compareDigests(got)
+	differing, outcome := compareDigests(got)
 	s.f.metrics.digests.WithLabelValues(outcome).Inc()
-	if outcome == digestMatch {
-		return got, nil
+	if differing == 0 {
+		return nil
 	}
 
-	for _, st := range got.responses {
-		closeStream(st)
-	}
-	got.end()
-	return s.openStreams(ctx, sel, 0, hints, matchers)
+	// Each series needs one quorum, but not all series need the same. The second round can therefore
+	// replace a zone that has failed in the meantime.
+	complete := slices.Clone(sel.streams)
+	second := ingesterapi.DigestRequest{Key: digest.Key, Partitions: differing}
+	_, err = s.openStreams(ctx, sel, hints, matchers, func(m member) (ingesterapi.DigestRequest, bool) {
+		return second, !slices.ContainsFunc(complete, func(st *stream) bool { return st.member == m.entry.ID })
+	})
+	return err
 }
 
 // usesDigests reports whether a Select should try digests first.
 func (s *session) usesDigests(hints *storage.SelectHints) bool {
-	// Other queries include the newest samples, which have often reached only some of the replicas.
-	if !s.caller.Rule || s.degraded {
-		return false
-	}
-	// A digest covers neither series without samples nor the choice of series under a limit.
-	if tiered.ListsSeries(hints) || hints != nil && hints.Limit > 0 {
+	// A digest covers neither series without chunks nor the choice of series under a limit.
+	if s.degraded || tiered.ListsSeries(hints) || hints != nil && hints.Limit > 0 {
 		return false
 	}
 
 	// With more zones than replicas, the zones hold different series.
 	_, quorum := s.ring.ReadQuorum()
-	zonesAreReplicas := quorum > 1 && len(s.ring.ReadZones()) == s.ring.RF()
-	return zonesAreReplicas && s.f.ingestersSupportDigests()
+	return quorum > 1 && len(s.ring.ReadZones()) == s.ring.RF()
 }
 
-// digestSupport records whether all ingesters of a ring advertise version.DigestFeature.
-type digestSupport struct {
-	ring      *ring.Ring
-	supported bool
-}
-
-// ingestersSupportDigests checks each ring only once, because Lacking copies all members.
-func (f *Fanout) ingestersSupportDigests() bool {
-	r, known := f.rings.Ring(), f.digestSupport.Load()
-	if known == nil || known.ring != r {
-		known = &digestSupport{r, len(r.Lacking(version.DigestFeature, ring.RoleIngester)) == 0}
-		f.digestSupport.Store(known)
-	}
-	return known.supported
-}
-
-// compareDigests returns digestMatch if the best zone has sent its series, and all zones have the same
-// digest. A zone without streams has the digest of no samples.
-func compareDigests(got gathered[*stream]) (outcome string) {
-	if !got.hasBestZone {
-		return digestUnavailable
+// compareDigests returns the partitions in which another zone may have chunks that the best zone has not
+// sent. A zone without streams has the digest of no chunks.
+func compareDigests(got gathered[*stream]) (differing ingesterapi.Partitions, outcome string) {
+	lacksDigest := func(st *stream) bool { return st != nil && st.Digest == nil }
+	if !got.hasBestZone || slices.ContainsFunc(got.responses, lacksDigest) {
+		return ingesterapi.AllPartitions, digestUnavailable
 	}
 
-	byZone := map[string]ingesterapi.Digest{}
-	for _, st := range got.responses {
-		if st == nil {
-			continue
+	total := func(zone string) (sum ingesterapi.Digest) {
+		for _, st := range got.responses {
+			if st != nil && st.zone == zone {
+				sum.Add(st.Digest)
+			}
 		}
-		if st.Digest == nil { // For example, the ingester was rolled back, and the ring does not show it yet.
-			return digestUnavailable
-		}
-		byZone[st.zone] = byZone[st.zone].Plus(*st.Digest)
+		return sum
+	}
+	best := total(got.zones[0])
+	for _, zone := range got.zones[1:] {
+		other := total(zone)
+		differing |= best.Differing(&other)
 	}
 
-	for _, zone := range got.zones {
-		if byZone[zone] != byZone[got.zones[0]] {
-			return digestMismatch
-		}
+	if differing != 0 {
+		return differing, digestMismatch
 	}
-	return digestMatch
+	return 0, digestMatch
 }

@@ -1,6 +1,7 @@
 package fanout
 
 import (
+	"context"
 	"fmt"
 	"maps"
 	"math"
@@ -9,11 +10,12 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus/testutil"
+	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/storage"
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/internal/ingesterapi"
-	"github.com/duramendb/duramen/querier/storage/tiered"
+	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/test/faketime"
 	"github.com/duramendb/duramen/test/testseed"
 )
@@ -81,10 +83,9 @@ func TestRulesReadSeriesOnlyFromTheirOwnZone(t *testing.T) {
 	for _, zone := range []string{"zone-a", "zone-b", "zone-c"} {
 		withReplicas(t, func(t *testing.T, w *cluster) {
 			w.fanout.zone = zone
-			// A series has moved between the ingesters of one zone.
-			moved := key{0, time.Now().UnixMilli()}
-			w.member("b1").data[moved] = w.member("b0").data[moved]
-			delete(w.member("b0").data, moved)
+			// The zones divide the series differently among their ingesters.
+			maps.Copy(w.member("b1").data, w.member("b0").data)
+			clear(w.member("b0").data)
 
 			for range 4 { // Some of the rules send Plan calls.
 				w.requireExactRule()
@@ -92,6 +93,74 @@ func TestRulesReadSeriesOnlyFromTheirOwnZone(t *testing.T) {
 			}
 			require.Equal(t, map[string]int{zone: 4 * 2}, w.streamsByZone())
 			require.Equal(t, 4, w.digestReads(digestMatch))
+		})
+	}
+}
+
+func TestDashboardReadsOnlyDifferingSeriesFromTheSecondZone(t *testing.T) {
+	withReplicas(t, func(t *testing.T, w *cluster) {
+		sentByOtherZones := func() (sum int) {
+			for _, n := range w.nodes[2:] {
+				sum += n.sentSeries
+			}
+			return sum
+		}
+		w.writeSeries(256)
+		w.requireRecentSamples()
+		require.Zero(t, sentByOtherZones())
+
+		// The sample has a quorum, but has not reached the querier's zone.
+		w.write(key{7, time.Now().UnixMilli() - 100}, 2, func(n *node) bool { return n.m.Zone == "zone-a" })
+		w.requireRecentSamples()
+		require.Equal(t, 1, w.digestReads(digestMismatch))
+		require.Less(t, sentByOtherZones(), 256/8)
+		require.Equal(t, 2*2, w.streamsByZone()["zone-a"], "the own zone is read once per query")
+	})
+}
+
+// afterDigest is a Members whose ingesters call a function after they have computed a digest.
+type afterDigest struct {
+	*cluster
+	then func(n *node)
+}
+
+func (a afterDigest) Member(m ring.Member) Member { return afterDigestNode{a.member(m.ID), a.then} }
+
+type afterDigestNode struct {
+	*node
+	then func(n *node)
+}
+
+func (n afterDigestNode) SelectWithDigest(
+	ctx context.Context, id string, view ingesterapi.PinnedManifest, mint, maxt int64,
+	digest ingesterapi.DigestRequest, hints *storage.SelectHints, matchers ...*labels.Matcher,
+) (ingesterapi.Selection, error) {
+	found, err := n.node.SelectWithDigest(ctx, id, view, mint, maxt, digest, hints, matchers...)
+	if digest.Only {
+		n.then(n.node)
+	}
+	return found, err
+}
+
+func TestSecondRoundNeedsAQuorumToo(t *testing.T) {
+	for _, failing := range []int{1, 2} {
+		withReplicas(t, func(t *testing.T, w *cluster) {
+			w.write(key{1, time.Now().UnixMilli() - 100}, 2, func(n *node) bool { return n.m.Zone == "zone-a" })
+			w.fanout.members = afterDigest{w, func(n *node) {
+				if failing == 1 {
+					w.inject(refuses, n)
+				} else {
+					w.inject(refuses, w.nodes[2:]...)
+				}
+			}}
+
+			if failing == 1 {
+				w.requireExactRule()
+				require.Equal(t, 1, w.digestReads(digestMismatch))
+				return
+			}
+			_, _, err := w.countByRule(time.Now())
+			require.ErrorAs(t, err, new(*quorumError))
 		})
 	}
 }
@@ -149,7 +218,9 @@ func TestRuleReadsOtherZonesIfItsOwnZoneFails(t *testing.T) {
 			w.requireExactRule() // The next rule sends no Plan calls.
 			w.inject(f, w.member("a1"))
 			w.requireExactRule()
-			require.Equal(t, 1, w.digestReads(digestUnavailable), f)
+			if f != breaks { // A stream that breaks after its digest makes the query restart.
+				require.Equal(t, 1, w.digestReads(digestUnavailable), f)
+			}
 		})
 	}
 }
@@ -163,37 +234,39 @@ func TestRuleFailsWithoutASecondZone(t *testing.T) {
 	})
 }
 
-func TestRuleFallsBackIfIngestersCannotSendDigests(t *testing.T) {
-	withReplicas(t, func(t *testing.T, w *cluster) {
-		w.member("a0").rolledBack = true
-		w.requireExactRule()
-		require.Equal(t, 1, w.digestReads(digestUnavailable))
-
-		w.member("a0").m.Features = nil
-		w.gossip()
-		w.requireExactRule()
-		require.Equal(t, 1, w.digestReads(digestUnavailable), "the ring now shows the rollback")
-	})
+func TestSeriesReplaceAMissingDigest(t *testing.T) {
+	for _, ids := range [][]string{{"a0"}, {"b0", "c0"}, {"a0", "a1", "b0", "b1", "c0", "c1"}} {
+		withReplicas(t, func(t *testing.T, w *cluster) {
+			for i := range 4 {
+				w.write(key{i, time.Now().UnixMilli() - 100}, 2, func(n *node) bool { return n.m.Zone == "zone-a" })
+			}
+			for _, id := range ids {
+				w.member(id).rolledBack = true
+			}
+			w.requireExactRule()
+			require.Equal(t, 1, w.digestReads(digestUnavailable))
+			for _, n := range w.nodes {
+				require.LessOrEqual(t, n.streams, 1, "%s must not send its series twice", n.m.ID)
+			}
+		})
+	}
 }
 
 func TestReadsThatUseNoDigests(t *testing.T) {
 	for name, c := range map[string]struct {
 		zones int
-		rule  bool
 		hints *storage.SelectHints
 	}{
-		"dashboard":                {3, false, nil},
-		"more zones than replicas": {4, true, nil},
-		"series list":              {3, true, &storage.SelectHints{Func: "series"}},
-		"limit":                    {3, true, &storage.SelectHints{Limit: 1}},
+		"more zones than replicas": {4, nil},
+		"series list":              {3, &storage.SelectHints{Func: "series"}},
+		"limit":                    {3, &storage.SelectHints{Limit: 1}},
 	} {
 		faketime.Test(t, func(t *testing.T) {
 			w := newCluster(t, 1, 3, c.zones, 1)
 			defer w.end()
 			w.writeSeries(4)
 			now := time.Now().UnixMilli()
-			choice := tiered.ReplicaChoice{Caller: tiered.Caller{Rule: c.rule}}
-			q, _, err := w.fanout.ReplicaQuerier(t.Context(), choice, tenantID, ingesterapi.PinnedManifest{}, now, now)
+			q, _, err := w.fanout.ChunkQuerier(t.Context(), tenantID, ingesterapi.PinnedManifest{}, now, now)
 			require.NoError(t, err)
 			defer q.Close()
 			require.NoError(t, q.Select(t.Context(), true, c.hints).Err())

@@ -128,8 +128,6 @@ type Fanout struct {
 	// most ingesters have the same ring.
 	exchanging chan struct{}
 
-	digestSupport atomic.Pointer[digestSupport]
-
 	mu           sync.Mutex
 	avoidedSince map[string]time.Time // by ingester ID, the time of the last interrupted or hedged response
 	lists        map[listKey]*tenantList
@@ -413,9 +411,9 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	m := &metrics{
 		digests: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_fanout_digest_reads_total",
-			Help: `Total number of rule selectors that requested series from one zone and digests from the others. ` +
-				`The outcome is "match", "mismatch" (the replicas differ) or "unavailable" (the series or a digest ` +
-				`did not arrive). Without a match, the series are read from a quorum of zones.`,
+			Help: `Total number of selectors that requested series from one zone and digests from the others. ` +
+				`The outcome is "match", "mismatch" (some series differ, and were read from a quorum of zones) or ` +
+				`"unavailable" (the first zone or a digest was missing, so all series were read from a quorum).`,
 		}, []string{"outcome"}),
 		openSeconds: f.NewHistogram(prometheus.HistogramOpts{
 			// 0.5 ms to 33 s.

@@ -32,7 +32,9 @@ func TestRecentPlanReplacesPlanCalls(t *testing.T) {
 		recent := func() { w.requireExact(began) }
 		require.Equal(t, 4, w.callsDuring(recent))
 		w.write(key{7, began + 5000}, 1, func(n *node) bool { return n.m.ID == "a0" })
-		require.Equal(t, 2, w.callsDuring(recent), "the query must read the new sample without a Plan call")
+		// Zone a lacks the sample, so the Select needs a second round with one call.
+		require.Equal(t, 3, w.callsDuring(recent), "the query must read the new sample without a Plan call")
+		w.write(key{7, began + 5000}, 1, func(*node) bool { return false })
 		require.Equal(t, 4, w.callsDuring(func() {
 			_, err := w.query(began-24*time.Hour.Milliseconds(), began, false)
 			require.NoError(t, err)
@@ -180,6 +182,7 @@ func TestSelectIsSkippedIfNoIngesterHasSamples(t *testing.T) {
 		require.Equal(t, 2, w.callsDuring(query), "only the Plan calls are needed")
 
 		w.write(key{7, began + 5000}, 1, func(n *node) bool { return n.m.ID == "a0" })
-		require.Equal(t, 4, w.callsDuring(query), "one ingester of the quorum has a new sample")
+		// The fifth call reads the partition in which the digests differ.
+		require.Equal(t, 5, w.callsDuring(query), "one ingester of the quorum has a new sample")
 	})
 }

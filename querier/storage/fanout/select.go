@@ -198,6 +198,8 @@ type stream struct {
 	parent *selection // fails if this stream fails
 	begun  bool
 	first  bool // the response has at least one series
+	// omitted is true if the response has a digest instead of its series.
+	omitted bool
 }
 
 func (s *stream) Next() bool {
@@ -228,7 +230,7 @@ type selection struct {
 	f        *Fanout
 	ctx      context.Context //nolint:containedctx // The series set outlives the call of Select.
 	streams  []*stream
-	end      func()
+	ends     []func() // cancel the contexts of the streams
 	warnings annotations.Annotations
 	lister   samplemerge.Lister
 	at       storage.ChunkSeries
@@ -256,17 +258,11 @@ func (s *session) start(
 	ctx context.Context, hints *storage.SelectHints, matchers []*labels.Matcher,
 ) (*selection, error) {
 	sel := &selection{f: s.f, ctx: ctx}
-	got, err := s.openVerified(ctx, sel, hints, matchers)
-	if err != nil {
+	if err := s.openQuorum(ctx, sel, hints, matchers); err != nil {
+		sel.close()
 		return nil, err
 	}
 
-	if slices.ContainsFunc(got.zones, func(zone string) bool { return !slices.Contains(s.zones, zone) }) {
-		s.uncacheable = true // The plan has no write counts for this zone.
-	}
-
-	sel.streams = slices.DeleteFunc(got.responses, func(st *stream) bool { return st == nil })
-	sel.end, sel.warnings = got.end, got.warnings(s.mint, s.maxt)
 	sets := make([]storage.ChunkSeriesSet, len(sel.streams))
 	for i, st := range sel.streams {
 		sets[i] = st
@@ -276,21 +272,29 @@ func (s *session) start(
 	return sel, nil
 }
 
-// openStreams sends a Select to the ingesters in a quorum of zones. If digestKey is not 0, it requests
-// digests from all of them, and series only from the best zone.
+// openStreams sends a Select to the ingesters in a quorum of zones, and adds the responses that can have
+// series to sel. requestFor returns the DigestRequest for an ingester, or false if sel already has all series
+// of that ingester. Several goroutines call it, also after openStreams has returned.
 func (s *session) openStreams(
-	ctx context.Context, sel *selection, digestKey uint64, hints *storage.SelectHints, matchers []*labels.Matcher,
+	ctx context.Context, sel *selection, hints *storage.SelectHints, matchers []*labels.Matcher,
+	requestFor func(member) (ingesterapi.DigestRequest, bool),
 ) (gathered[*stream], error) {
-	return gatherInSession(ctx, s, request[*stream]{
+	got, err := gatherInSession(ctx, s, request[*stream]{
 		op:   "select",
 		drop: closeStream,
-		call: func(ctx context.Context, m member) (*stream, error) {
-			digest := ingesterapi.DigestRequest{Key: digestKey, Only: digestKey != 0 && !m.inBestZone}
+		call: func(ctx context.Context, m member) (st *stream, _ error) {
+			digest, needed := requestFor(m)
+			if !needed {
+				return st, nil
+			}
 			found, err := m.SelectWithDigest(ctx, s.tenantID, s.view, s.mint, s.maxt, digest, hints, matchers...)
 			if err != nil {
 				return nil, err
 			}
-			st := &stream{Selection: found, member: m.entry.ID, zone: m.zone, parent: sel, first: found.Series.Next()}
+			st = &stream{
+				Selection: found, member: m.entry.ID, zone: m.zone, parent: sel,
+				first: found.Series.Next(), omitted: digest.Only && found.Digest != nil,
+			}
 			if err := cmp.Or(found.Series.Err(), s.check(m, found.Held)); err != nil {
 				st.Close()
 				return nil, err
@@ -298,6 +302,23 @@ func (s *session) openStreams(
 			return st, nil
 		},
 	})
+	if err != nil {
+		return got, err
+	}
+
+	if slices.ContainsFunc(got.zones, func(zone string) bool { return !slices.Contains(s.zones, zone) }) {
+		s.uncacheable = true // The plan has no write counts for this zone.
+	}
+	sel.ends = append(sel.ends, got.end)
+	sel.warnings.Merge(got.warnings(s.mint, s.maxt))
+	for _, st := range got.responses {
+		if st == nil || st.omitted {
+			closeStream(st)
+		} else {
+			sel.streams = append(sel.streams, st)
+		}
+	}
+	return got, nil
 }
 
 func closeStream(st *stream) {
@@ -310,7 +331,9 @@ func (sel *selection) close() {
 	for _, st := range sel.streams {
 		st.Close()
 	}
-	sel.end()
+	for _, end := range sel.ends {
+		end()
+	}
 }
 
 // fail records the error that ended an ingester's stream. It does nothing if err is nil.

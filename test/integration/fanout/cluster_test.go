@@ -27,6 +27,8 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/rpc/grpcpool"
 	"github.com/duramendb/duramen/internal/rpc/rpcframe"
+	"github.com/duramendb/duramen/internal/rpc/streamreuse"
+	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/querier/storage/fanout"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/tenant"
@@ -139,6 +141,7 @@ type node struct {
 	address       string
 	reads         *rpc.ReadServer
 	server        *grpc.Server
+	reuse         *streamreuse.Server
 	served        sync.WaitGroup
 }
 
@@ -164,10 +167,11 @@ func (n *node) serve(t *testing.T) {
 	require.NoError(t, err)
 	n.address = l.Addr().String()
 	server := grpc.NewServer(
-		grpc.ForceServerCodecV2(rpcframe.Codec{}), grpc.StreamInterceptor(tenant.StreamInterceptor),
-		grpc.WaitForHandlers(true),
+		grpc.ForceServerCodecV2(rpcframe.Codec{}), grpc.WaitForHandlers(true),
+		grpc.StreamInterceptor(streamreuse.SkipCarriers(tenant.StreamInterceptor)),
 	)
-	n.reads.Register(server)
+	n.reuse = streamreuse.NewServer(server, tenant.StreamInterceptor)
+	n.reads.Register(n.reuse)
 	n.server = server
 	n.served.Go(func() { _ = server.Serve(l) })
 }
@@ -176,6 +180,7 @@ func (n *node) serve(t *testing.T) {
 func (n *node) stop() {
 	n.server.Stop()
 	n.served.Wait()
+	n.reuse.Wait()
 }
 
 // cluster is a set of ingesters and a Fanout that reads from them. The oracle is an additional
@@ -222,7 +227,7 @@ func (c *cluster) Ring() *ring.Ring { return c.ring }
 
 // Member implements fanout.Members.
 func (c *cluster) Member(m ring.Member) fanout.Member {
-	return c.client.Reader(m.Address, m.Identity())
+	return c.client.Reader(m.Address, m.Identity(), version.ReadStreamsFeature)
 }
 
 // Failing implements fanout.Members.
