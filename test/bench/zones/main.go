@@ -10,6 +10,7 @@ import (
 	"os/signal"
 	"time"
 
+	"github.com/duramendb/duramen/internal/loadtest/seriesgen"
 	"github.com/duramendb/duramen/test/e2e/client"
 	"github.com/duramendb/duramen/test/e2e/cluster"
 	"github.com/duramendb/duramen/test/e2e/process"
@@ -21,8 +22,10 @@ type benchmark struct {
 	binary string
 	series int
 
-	clients []*client.Client // one per member
-	end     time.Time        // time of the last scrape
+	clients     []*client.Client // one per member
+	end         time.Time        // time of the last scrape
+	samples     *seriesgen.Generator
+	extraWrites int // number of requests that followed the last scrape
 }
 
 func main() {

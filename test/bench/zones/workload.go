@@ -7,6 +7,8 @@ import (
 	"strconv"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"github.com/duramendb/duramen/internal/loadtest/seriesgen"
 	"github.com/duramendb/duramen/test/e2e/client"
 )
@@ -33,9 +35,9 @@ func expressions() []string {
 }
 
 // measureWrites sends an hour of samples. It omits the first scrape, which sends the labels to the ingesters.
-func (b *benchmark) measureWrites(ctx context.Context) error {
+func (b *benchmark) measureWrites(ctx context.Context) (err error) {
 	b.end = time.Now().Add(-scrapeInterval)
-	g, err := seriesgen.New(seriesgen.Config{
+	b.samples, err = seriesgen.New(seriesgen.Config{
 		Seed: 1, Series: b.series, Interval: scrapeInterval,
 		Start: b.end.Add(-(scrapes - 1) * scrapeInterval).UnixMilli(),
 	})
@@ -45,8 +47,7 @@ func (b *benchmark) measureWrites(ctx context.Context) error {
 	write := func(from, to int) error {
 		for scrape := from; scrape < to; scrape++ {
 			for first := 0; first < b.series; first += seriesPerRequest {
-				body := g.AppendRequest1(nil, scrape, first, min(first+seriesPerRequest, b.series))
-				if err := accepted(b.clients[0].Push(ctx, client.V1, body)); err != nil {
+				if err := b.write(ctx, scrape, first); err != nil {
 					return err
 				}
 			}
@@ -62,28 +63,58 @@ func (b *benchmark) measureWrites(ctx context.Context) error {
 	})
 }
 
-// measureQueries sends the expressions as the range queries of a dashboard, and as instant queries.
+// write sends one request with samples of a scrape, starting at the series with index first.
+func (b *benchmark) write(ctx context.Context, scrape, first int) error {
+	body := b.samples.AppendRequest1(nil, scrape, first, min(first+seriesPerRequest, b.series))
+	return accepted(b.clients[0].Push(ctx, client.V1, body))
+}
+
+// writeExtra sends the next request after the last scrape. It must not be called concurrently.
+func (b *benchmark) writeExtra(ctx context.Context) error {
+	perScrape := (b.series + seriesPerRequest - 1) / seriesPerRequest
+	n := b.extraWrites
+	b.extraWrites++
+	return b.write(ctx, scrapes+n/perScrape, n%perScrape*seriesPerRequest)
+}
+
+// query sends an expression to the member with the given index, and fails if the result is empty.
+func (b *benchmark) query(ctx context.Context, member int, path string, form url.Values) error {
+	var got struct{ Result []any }
+	if err := b.clients[member].GetAPI(ctx, "/api/v1/"+path+"?"+form.Encode(), &got); err != nil {
+		return err
+	}
+	if len(got.Result) == 0 {
+		return fmt.Errorf("query %s returned no series", form.Get("query"))
+	}
+	return nil
+}
+
+// measureQueries sends the expressions as the range queries of a dashboard, and as instant queries. It also
+// starts a write together with each range query, so that the replicas can differ.
 func (b *benchmark) measureQueries(ctx context.Context) error {
 	unix := func(ago time.Duration) []string { return []string{strconv.FormatInt(b.end.Add(-ago).Unix(), 10)} }
+	lastHour := url.Values{"start": unix(time.Hour), "end": unix(0)}
 	for _, q := range []struct {
 		name, path string
 		form       url.Values
+		writes     bool
 	}{
-		{"dashboard query over 1 hour", "query_range", url.Values{"start": unix(time.Hour), "end": unix(0)}},
-		{"instant query", "query", url.Values{"time": unix(0)}},
+		{"dashboard query over 1 hour", "query_range", lastHour, false},
+		{"instant query", "query", url.Values{"time": unix(0)}, false},
+		{"dashboard query and a concurrent write of 2,000 samples", "query_range", lastHour, true},
 	} {
 		q.form.Set("step", "30")
 		err := b.measure(ctx, q.name, func() (count float64, _ error) {
 			for round := range rounds {
 				for _, expr := range expressions() {
 					q.form.Set("query", expr)
-					var got struct{ Result []any }
-					err := b.clients[round%len(b.clients)].GetAPI(ctx, "/api/v1/"+q.path+"?"+q.form.Encode(), &got)
-					if err != nil {
-						return 0, err
+					var g errgroup.Group
+					if q.writes {
+						g.Go(func() error { return b.writeExtra(ctx) })
 					}
-					if len(got.Result) == 0 {
-						return 0, fmt.Errorf("query %s returned no series", expr)
+					g.Go(func() error { return b.query(ctx, round%len(b.clients), q.path, q.form) })
+					if err := g.Wait(); err != nil {
+						return 0, err
 					}
 					count++
 				}
