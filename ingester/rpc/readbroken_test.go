@@ -25,6 +25,7 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/rpc/rpcframe"
+	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/test/poll"
 )
 
@@ -91,8 +92,9 @@ func (r *relay) handle(_ any, in grpc.ServerStream) error {
 	}
 }
 
-// startRelay starts the relay and returns a Reader that connects through it.
-func startRelay(t *testing.T, r *relay) *Reader {
+// startRelay starts the relay and returns a Reader that connects through it. With reused streams, the index
+// of a frame counts all messages of its stream.
+func startRelay(t *testing.T, r *relay, features ...version.Feature) *Reader {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
@@ -101,7 +103,7 @@ func startRelay(t *testing.T, r *relay) *Reader {
 	var served sync.WaitGroup
 	served.Go(func() { _ = server.Serve(l) })
 	_, client, _ := dialWire(t, l.Addr().String(), 20*time.Second, nil)
-	reader := client.Reader(l.Addr().String(), wireStorage) // The relay does not forward reused streams.
+	reader := client.Reader(l.Addr().String(), wireStorage, features...)
 	reader.binary = true
 	t.Cleanup(func() {
 		server.Stop()
@@ -300,6 +302,54 @@ func TestTruncatedResponseIsAnError(t *testing.T) {
 				require.Equal(t, errkind.Unavailable, errkind.Of(err))
 			}
 		}
+	}
+}
+
+// A response on a reused stream has no trailer, so only its own frames show that it is complete.
+func TestTruncatedResponseOnAReusedStreamIsAnError(t *testing.T) {
+	i := newIngester(t, false)
+	fill(t, i, seeded(t), 5, false)
+	fillExtras(t, i)
+	w := startWire(t, i, smallFrames)
+	var fault atomic.Pointer[frameFault]
+	faulty := startRelay(t, &relay{to: w, frame: func(_ context.Context, n int, frame []byte) ([][]byte, error) {
+		return fault.Load().frame(n, frame)
+	}}, version.ReadStreamsFeature)
+	var frames atomic.Int64
+	counted := startRelay(t, &relay{to: w, frame: func(_ context.Context, _ int, frame []byte) ([][]byte, error) {
+		frames.Add(1)
+		return [][]byte{frame}, nil
+	}}, version.ReadStreamsFeature)
+
+	for _, q := range readMethods() {
+		_, err := q.call(t.Context(), counted)
+		require.NoError(t, err, q.name)
+		whole := int(frames.Swap(0))
+		for at := 0; at < whole; at += max(1, min(at, whole/10, whole-1-at)) {
+			for _, how := range []string{"success", "status"} {
+				fault.Store(&frameFault{at, how})
+				_, err := q.call(t.Context(), faulty)
+				require.ErrorIs(t, err, ingesterapi.ErrUnreachable, "%s, frame %d of %d: %s", q.name, at, whole, how)
+			}
+		}
+	}
+}
+
+// A proxy can end a stream between two calls, and the client notices that only during the next call.
+func TestCallIsRepeatedIfItsReusedStreamHasEnded(t *testing.T) {
+	w := startWire(t, newIngester(t, false), nil)
+	const framesOfPlan = 2 // the number of the call, and the response header
+	for _, how := range []string{"success", "status", "half of it"} {
+		fault := &frameFault{framesOfPlan, how}
+		reader := startRelay(t, &relay{to: w, frame: func(_ context.Context, n int, frame []byte) ([][]byte, error) {
+			return fault.frame(n, frame)
+		}}, version.ReadStreamsFeature)
+		before := w.streams.Load()
+		for range 3 {
+			_, err := reader.Plan(t.Context(), "a", everything, 0, 1)
+			require.NoError(t, err, how)
+		}
+		require.EqualValues(t, 3, w.streams.Load()-before, how)
 	}
 }
 

@@ -80,24 +80,26 @@ func (c *Client) Open(ctx context.Context, address, method string, messages ...a
 		}
 	}
 
-	call := &Call{client: c, caller: ctx}
-	call.ctx, call.cancel = context.WithCancel(ctx)
-	var err error
-	if call.conn, err = c.conns.Get(address); err == nil {
-		err = call.open(method, data)
-	} else {
-		err = call.fail(err)
-	}
-	if err != nil {
+	for first := true; ; first = false {
+		call := &Call{client: c, caller: ctx}
+		call.ctx, call.cancel = context.WithCancel(ctx)
+		err := call.open(address, method, data)
+		if err == nil {
+			c.metrics.calls.WithLabelValues(outcomeOpened).Inc()
+			return call, nil
+		}
 		call.close()
-		return nil, err
+		if !first || call.reuse == nil || !call.reuse.Stale() { // All calls are reads, so a retry is safe.
+			return nil, call.fail(err)
+		}
 	}
-
-	c.metrics.calls.WithLabelValues(outcomeOpened).Inc()
-	return call, nil
 }
 
-func (c *Call) open(method string, messages [][]byte) (err error) {
+// open sends the messages and receives the response header. The caller must pass any error to Call.fail.
+func (c *Call) open(address, method string, messages [][]byte) (err error) {
+	if c.conn, err = c.client.conns.Get(address); err != nil {
+		return err
+	}
 	out := tracing.Outgoing(c.ctx)
 	desc := &grpc.StreamDesc{ServerStreams: true, ClientStreams: true}
 	var options []grpc.CallOption
@@ -106,13 +108,13 @@ func (c *Call) open(method string, messages [][]byte) (err error) {
 		options = append(options, c.reuse)
 	}
 	if c.stream, err = c.conn.NewStream(out, desc, "/"+c.client.service.Name+"/"+method, options...); err != nil {
-		return c.fail(err)
+		return err
 	}
 
 	for _, m := range messages {
 		// After io.EOF, the next receive returns the actual error.
 		if err := c.send(m); err != nil && !errors.Is(err, io.EOF) {
-			return c.fail(err)
+			return err
 		}
 	}
 
@@ -120,7 +122,7 @@ func (c *Call) open(method string, messages [][]byte) (err error) {
 	// the stream at its end, which costs another packet.
 	if len(messages) == 1 {
 		if err := c.stream.CloseSend(); err != nil {
-			return c.fail(err)
+			return err
 		}
 	}
 
@@ -134,10 +136,7 @@ func (c *Call) open(method string, messages [][]byte) (err error) {
 	default:
 		err = unexpectedFrame(frame[0])
 	}
-	if err != nil {
-		return c.fail(err)
-	}
-	return nil
+	return err
 }
 
 func (c *Call) send(data []byte) error {

@@ -7,6 +7,7 @@ import (
 	"io"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
@@ -34,13 +35,18 @@ type Option struct {
 }
 
 // Finish ends a successful call, and lets a later call use its carrier. The caller must have received the
-// whole response, and must not use the stream afterwards. Without Finish, the carrier ends with the context
-// of the call. Finish is idempotent.
+// whole response. The stream of the call returns only errors afterwards. Without Finish, the carrier ends
+// with the context of the call. Finish is idempotent.
 func (o *Option) Finish() {
 	if c := o.call; c != nil && c.stopWatch() {
+		c.finished.Store(true)
 		c.client.release(c.carrier)
 	}
 }
+
+// Stale reports whether the call has failed on a used carrier before any response. The carrier may have ended
+// while it was idle. The caller should repeat an idempotent call, which then gets a newer carrier.
+func (o *Option) Stale() bool { return o.call != nil && o.call.stale }
 
 // Client holds the carriers of one grpc.ClientConn. They end when that connection is closed. The zero
 // value is ready to use, and is safe for concurrent use.
@@ -177,24 +183,49 @@ type clientCall struct {
 	// stopWatch detaches the carrier from ctx. It returns false if ctx has canceled the carrier.
 	stopWatch func() bool
 	answered  bool // true after the server has repeated the number of the call
+	stale     bool // see Option.Stale
+	// finished is true once the carrier can belong to another call.
+	finished atomic.Bool
 }
+
+var errFinished = errors.New("the call has finished")
 
 func (c *clientCall) Context() context.Context { return c.ctx }
 
 // CloseSend does nothing, because later calls need the sending side.
 func (*clientCall) CloseSend() error { return nil }
 
+func (c *clientCall) SendMsg(m any) error {
+	if c.finished.Load() {
+		return errFinished
+	}
+	return c.carrier.SendMsg(m)
+}
+
 func (c *clientCall) RecvMsg(m any) error {
+	if c.finished.Load() {
+		return errFinished
+	}
 	if !c.answered {
-		var number rpcframe.Frame
-		if err := c.carrier.RecvMsg(&number); err != nil {
+		if err := c.receiveNumber(); err != nil {
+			if c.stale = c.calls > 1 && c.ctx.Err() == nil; c.stale {
+				c.client.Reset() // A proxy that has ended this carrier has probably ended the others too.
+			}
 			return err
-		}
-		if !bytes.Equal(number, encodeNumber(c.calls)) {
-			c.cancel()
-			return status.Error(codes.Internal, "received a message of an earlier call")
 		}
 		c.answered = true
 	}
 	return c.carrier.RecvMsg(m)
+}
+
+func (c *clientCall) receiveNumber() error {
+	var number rpcframe.Frame
+	if err := c.carrier.RecvMsg(&number); err != nil {
+		return err
+	}
+	if !bytes.Equal(number, encodeNumber(c.calls)) {
+		c.cancel()
+		return status.Error(codes.Internal, "received a message of an earlier call")
+	}
+	return nil
 }

@@ -166,6 +166,19 @@ func TestCallNeverReceivesAMessageOfAnEarlierCall(t *testing.T) {
 	r.requireCall(t, "b")
 }
 
+func TestFinishedCallCannotUseItsCarrier(t *testing.T) {
+	r := newRig(t)
+	var reuse Option
+	desc := &grpc.StreamDesc{ServerStreams: true, ClientStreams: true}
+	stream, err := r.conn.NewStream(t.Context(), desc, testMethod, &reuse)
+	require.NoError(t, err)
+	require.NoError(t, stream.SendMsg(new(rpcframe.Frame("twice"))))
+	require.NoError(t, stream.RecvMsg(new(rpcframe.Frame)))
+	reuse.Finish()
+	require.ErrorIs(t, stream.RecvMsg(new(rpcframe.Frame)), errFinished)
+	require.ErrorIs(t, stream.SendMsg(new(rpcframe.Frame)), errFinished)
+}
+
 func TestFailedCallKeepsItsStatusAndEndsItsCarrier(t *testing.T) {
 	r := newRig(t)
 	r.requireCall(t, "a")
