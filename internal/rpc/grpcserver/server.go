@@ -69,7 +69,6 @@ func New(cfg Config, log *slog.Logger, reg prometheus.Registerer) (*Server, erro
 		grpc.StreamInterceptor(streamreuse.SkipCarriers(interceptors...)))...)
 
 	s := &Server{cfg: cfg, log: log, server: server, reuse: streamreuse.NewServer(server, interceptors...)}
-	s.OnDrain(s.reuse.Drain)
 	s.OnStopped(s.reuse.Wait)
 	return s, nil
 }
@@ -141,6 +140,7 @@ func (s *Server) running(ctx context.Context) error {
 		for _, drain := range s.drains {
 			drain()
 		}
+		s.reuse.Drain() // It comes last, because clients keep sending calls until GracefulStop.
 		s.server.GracefulStop()
 		close(drained)
 	}()
