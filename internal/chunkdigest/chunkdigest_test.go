@@ -7,6 +7,7 @@ import (
 	"math/bits"
 	"slices"
 	"strconv"
+	"strings"
 	"testing"
 
 	"github.com/prometheus/prometheus/model/labels"
@@ -173,6 +174,16 @@ func TestOnlyALargeSelectionIsReadTwice(t *testing.T) {
 		}
 		require.False(t, set.Next())
 	}
+}
+
+func TestLargeLabelsAreNotRetained(t *testing.T) {
+	passes := 0
+	_, _, err := Select(t.Context(), ingesterapi.DigestRequest{Key: 1}, func(bool) storage.ChunkSeriesSet {
+		passes++
+		return setOf(seriesOf("a", strings.Repeat("x", maxRetainedBytes), floatChunk(t, sample{0, 1, 2})))
+	})
+	require.NoError(t, err)
+	require.Equal(t, 2, passes)
 }
 
 func TestSeriesAreOmittedOnlyWithADigest(t *testing.T) {

@@ -37,7 +37,7 @@ type retainedSeries struct {
 }
 
 func (s *retainedSet) addSeries(lset labels.Labels) {
-	if s.reserve(seriesBytes) { // The labels of a TSDB head belong to the head.
+	if s.reserve(seriesBytes + int(lset.ByteSize())) { //nolint:gosec // Labels are far smaller than 2 GiB.
 		s.series = append(s.series, retainedSeries{s, lset, len(s.chunks), len(s.chunks)})
 	}
 }
