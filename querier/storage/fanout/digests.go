@@ -2,6 +2,7 @@ package fanout
 
 import (
 	"context"
+	"errors"
 	"math/rand/v2"
 	"slices"
 
@@ -29,6 +30,7 @@ const (
 func (s *session) openQuorum(
 	ctx context.Context, sel *selection, hints *storage.SelectHints, matchers []*labels.Matcher,
 ) error {
+	unplanned := s.zones == nil
 	var digest ingesterapi.DigestRequest
 	if s.usesDigests(hints) {
 		digest.Key = rand.Uint64() | 1 //nolint:gosec // The generator is unpredictable, and the key is not a secret.
@@ -53,6 +55,20 @@ func (s *session) openQuorum(
 	_, err = s.openStreams(ctx, sel, hints, matchers, func(m member) (ingesterapi.DigestRequest, bool) {
 		return second, !slices.ContainsFunc(complete, func(st *stream) bool { return st.member == m.entry.ID })
 	})
+	if !unplanned || !errors.As(err, new(*quorumError)) {
+		return err
+	}
+
+	// Only the Plan calls wait for a quorum; see gatherInSession. They can change the ring, which
+	// invalidates the first round.
+	sel.close()
+	sel.streams, sel.ends, sel.warnings = nil, nil, nil
+	if err := s.planLate(ctx); err != nil {
+		return err
+	}
+	_, err = s.openStreams(ctx, sel, hints, matchers, func(member) (ingesterapi.DigestRequest, bool) {
+		return ingesterapi.DigestRequest{}, true
+	})
 	return err
 }
 
@@ -72,7 +88,7 @@ func (s *session) usesDigests(hints *storage.SelectHints) bool {
 // sent. A zone without streams has the digest of no chunks.
 func compareDigests(got gathered[*stream]) (differing ingesterapi.Partitions, outcome string) {
 	lacksDigest := func(st *stream) bool { return st != nil && st.Digest == nil }
-	if !got.hasBestZone || slices.ContainsFunc(got.responses, lacksDigest) {
+	if got.bestZone < 0 || slices.ContainsFunc(got.responses, lacksDigest) {
 		return ingesterapi.AllPartitions, digestUnavailable
 	}
 
@@ -84,8 +100,8 @@ func compareDigests(got gathered[*stream]) (differing ingesterapi.Partitions, ou
 		}
 		return sum
 	}
-	best := total(got.zones[0])
-	for _, zone := range got.zones[1:] {
+	best := total(got.zones[got.bestZone])
+	for _, zone := range got.zones {
 		other := total(zone)
 		differing |= best.Differing(&other)
 	}

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"math"
 	"strconv"
+	"sync"
 	"testing"
 	"time"
 
@@ -165,6 +166,22 @@ func TestSecondRoundNeedsAQuorumToo(t *testing.T) {
 	}
 }
 
+// A streamed remote read cannot restart, so the Select itself must wait for a quorum.
+func TestSecondRoundWithoutPlanWaitsForAQuorum(t *testing.T) {
+	withCluster(t, 3, 3, 1, func(t *testing.T, w *cluster, began int64) {
+		w.requireExact(began)
+		w.write(key{7, began + 5000}, 1, func(n *node) bool { return n.m.ID == "a0" })
+		interrupt := sync.OnceFunc(func() {
+			w.setFault("b0", refuses)
+			w.setFault("c0", refuses)
+			time.AfterFunc(w.fanout.QuorumWait/2, func() { w.setFault("b0", healthy) })
+		})
+		w.fanout.members = afterDigest{w, func(*node) { interrupt() }}
+		w.requireExactWithoutRetry(began)
+		require.Equal(t, 1, w.unplannedSessions)
+	})
+}
+
 func TestRulesOfAProcessWithoutZoneReadAllZonesInTurn(t *testing.T) {
 	withReplicas(t, func(t *testing.T, w *cluster) {
 		w.fanout.zone = ""
@@ -218,8 +235,12 @@ func TestRuleReadsOtherZonesIfItsOwnZoneFails(t *testing.T) {
 			w.requireExactRule() // The next rule sends no Plan calls.
 			w.inject(f, w.member("a1"))
 			w.requireExactRule()
-			if f != breaks { // A stream that breaks after its digest makes the query restart.
-				require.Equal(t, 1, w.digestReads(digestUnavailable), f)
+			switch f {
+			case hangs: // The hedged request asks only for a digest.
+				require.Equal(t, 1, w.digestReads(digestUnavailable))
+			case refuses, corrupt: // The zone that replaces the own zone sends the series.
+				require.Equal(t, 2, w.digestReads(digestMatch), f)
+			default: // A stream that breaks after its digest makes the query restart.
 			}
 		})
 	}

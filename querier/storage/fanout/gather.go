@@ -33,7 +33,8 @@ type member struct {
 	entry ring.Member
 	// maxEpoch is the newest epoch of the membership record with which a response counts.
 	maxEpoch uint64
-	// zone is the name of the ingester's zone, and inBestZone is true if that zone was called first.
+	// zone is the name of the ingester's zone, and inBestZone is true if that zone was called first, or
+	// replaces a failed best zone.
 	zone       string
 	inBestZone bool
 }
@@ -84,8 +85,8 @@ type gathered[T any] struct {
 	unverified bool // copied from the request
 	responses  []T
 	end        func() // cancels the contexts of the responses
-	// hasBestZone is true if zones includes the zone that was called first.
-	hasBestZone bool
+	// bestZone is the index in zones of the zone whose members had inBestZone, or -1.
+	bestZone int
 }
 
 // gatherWithRetry sends a request to the ingesters of a quorum of zones. If too few zones respond,
@@ -152,6 +153,7 @@ type gathering[T any] struct {
 	c           candidates
 	shard       map[string]bool // see ring.Ring.Shard
 	called      []*zoneCall[T]  // the zones called so far, in the order of c.zones
+	best        *zoneCall[T]    // see member.inBestZone
 	responses   chan response[T]
 	done        chan struct{} // closed once no more responses are received
 	hedge       *time.Timer
@@ -261,7 +263,10 @@ func (g *gathering[T]) callNextZone() bool {
 	if slices.Contains(g.confirmed, from.Name) {
 		maxEpoch = math.MaxUint64
 	}
-	best := len(g.called) == 1
+	best := g.best == nil || g.best.failed
+	if best {
+		g.best = z
+	}
 	for _, m := range from.Members {
 		z.waiting[m.ID] = true
 		g.f.calls.Go(func() {
@@ -368,7 +373,7 @@ func (g *gathering[T]) handleResponse(resp response[T]) error {
 // only if all of its ingesters have responded. The requests to the other zones are abandoned.
 func (g *gathering[T]) finish() gathered[T] {
 	var ends []context.CancelFunc
-	got := gathered[T]{degraded: g.degraded, unverified: g.unverified, end: func() {
+	got := gathered[T]{degraded: g.degraded, unverified: g.unverified, bestZone: -1, end: func() {
 		for _, end := range ends {
 			end()
 		}
@@ -379,7 +384,9 @@ func (g *gathering[T]) finish() gathered[T] {
 			g.abandon(z)
 			continue
 		}
-		got.hasBestZone = got.hasBestZone || z == g.called[0]
+		if z == g.best {
+			got.bestZone = len(got.zones)
+		}
 		got.zones = append(got.zones, z.name)
 		got.responses = append(got.responses, z.responses...)
 		ends = append(ends, z.end)

@@ -62,8 +62,8 @@ func (f *Fanout) orderZones(r *ring.Ring, degraded bool, preferred []string, rot
 			rest = append(rest, z)
 		}
 	}
-	// Rules read the series from the first zone, which should be the local zone. A process without a zone
-	// keeps the order of its plan, which rotates.
+	// A Select reads the series from the first zone, which should be the local zone. A process without a
+	// zone keeps the order of its plan, which rotates.
 	rank := func(z ring.Zone) int {
 		if z.Name == f.zone {
 			return -1
