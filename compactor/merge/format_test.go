@@ -133,6 +133,14 @@ func TestPackingSharesTimestampsAndEstimatesTheUnpackedSize(t *testing.T) {
 	require.Equal(t, want, dumpUnpacked(t, cfg, bkt, unshared))
 }
 
+func TestPackedOutputLeavesMemoryForItsLists(t *testing.T) {
+	w, cfg := scraped(t, 20, 30, 1000), Config{Scratch: t.TempDir(), SegmentBytes: 8 << 10}
+	bkt := w.put(t)
+	packed := convert(t, cfg, bkt, w.blocks[0].Entry, manifest.FormatPacked)
+	segment := readObject(t, bkt, block.Key(tenantID, packed.ULID, block.SegmentName(timelist.Files+1)))
+	require.LessOrEqual(t, int64(len(segment)), cfg.SegmentBytes/2)
+}
+
 func TestDeletionDropsUnusedTimestamps(t *testing.T) {
 	w, cfg := scraped(t, 1, 3, 100), Config{Scratch: t.TempDir()}
 	w.series[0] = append(w.series[0], blockgen.Series{

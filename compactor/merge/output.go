@@ -83,13 +83,15 @@ func (j *run) newOutput(dir, prefix string) *output {
 	}
 }
 
-// listsPerSegment relates the size limits of a chunk file and a list file. The lists then take at most as much
-// memory as one more chunk file.
+// listsPerSegment relates Config.SegmentBytes to the size limit of a list file. The lists then take at most
+// SegmentBytes of memory.
 const listsPerSegment = 4
 
 // shareTimestamps makes the output store equal timestamps once. It must precede all chunks.
 func (o *output) shareTimestamps() {
 	o.lists = timelist.NewTable(o.cfg.SegmentBytes / listsPerSegment)
+	// The lists and two segments together must fit into the memory of two plain segments.
+	o.cfg.SegmentBytes /= 2
 	o.uploaded = make([]uploadedObject, timelist.Files) // finishLists fills in these entries.
 }
 
