@@ -2,6 +2,7 @@ package plan
 
 import (
 	"math"
+	"slices"
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/internal/settings/duration"
@@ -59,6 +60,18 @@ func (p *planner) noteUnmerged(groups []*group) {
 // nothing else depends on it.
 func (j *Job) Optional() bool {
 	return j.Kind == KindRollup || j.FormatOnly && j.Format == manifest.FormatPacked
+}
+
+// packLast moves the jobs that only pack a block to the end. Packing a year of blocks takes days, during which
+// queries would otherwise get no rollup of the latest week.
+func (p *planner) packLast() {
+	rank := func(j Job) int {
+		if j.Optional() && j.Kind != KindRollup {
+			return 1
+		}
+		return 0
+	}
+	slices.SortStableFunc(p.plan.Jobs, func(a, b Job) int { return rank(a) - rank(b) })
 }
 
 // packsRollups reports whether new rollups are packed. Other programs ignore rollups, so they need not wait

@@ -51,6 +51,10 @@ func TestPackingSchedule(t *testing.T) {
 		"cancelable deletion":  {func() { deleteDay(0, now) }, ""},
 		"deletion packs":       {func() { deleteDay(0, now-dayLength) }, "rewrite packed,"},
 		"deletion comes first": {func() { add(1, 1); deleteDay(1, now-dayLength) }, "rewrite ,rewrite packed,"},
+		"rollup comes first": {
+			func() { add(7, 1); add(13, 1); l.RollupInterval, now = time.Hour, now+3*dayLength },
+			"rollup packed,rewrite packed,",
+		},
 	} {
 		m, now = &manifest.Manifest{}, start+15*dayLength
 		l = Limits{PackAfter: 14 * 24 * time.Hour, RewriteDelay: time.Hour}

@@ -42,6 +42,7 @@ func Make(m *manifest.Manifest, now time.Time, l Limits) *Plan {
 	}
 	p.finish()
 	p.planRollups()
+	p.packLast()
 	return p.plan
 }
 
