@@ -215,8 +215,12 @@ func (t *tenantState) lag(now time.Time) (lag time.Duration) {
 // stuck reports whether the tenant's compaction keeps failing. The caller must hold Compactor.mu.
 func (t *tenantState) stuck() bool {
 	for i := range t.jobs {
-		f := t.failures[failureKey{job: t.jobs[i].ID}]
-		if f != nil && f.count > 0 && t.jobs[i].Kind != plan.KindRollup {
+		job, f := &t.jobs[i], t.failures[failureKey{job: t.jobs[i].ID}]
+		if f == nil || job.Kind == plan.KindRollup {
+			continue
+		}
+		// The retry of an optional job can wait for hours, because all other jobs have priority.
+		if f.count > 1 || f.count == 1 && !job.Optional() {
 			return true
 		}
 	}

@@ -148,6 +148,23 @@ func TestFailingFormatJobMarksTenantAsStuck(t *testing.T) {
 	}
 }
 
+func TestOneFailureOfPackingDoesNotMarkTenantAsStuck(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		w := newBacklogFixture(t, 2)
+		var attempts atomic.Int64
+		w.merger.setFault(func(ctx context.Context, _ string, _ merge.Job) error {
+			if attempts.Add(1) == 1 {
+				return errkind.New(errkind.Unavailable, "timeout")
+			}
+			return simulateWork(ctx, 24*time.Hour)
+		})
+		w.start()
+		w.advance(3 * time.Hour)
+		require.Greater(t, attempts.Load(), int64(1))
+		require.Zero(t, w.total("stuck_tenants"))
+	})
+}
+
 func TestPackingBeforeFinalizationIsReportedWithoutAlert(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
 		w := newBacklogFixture(t, 2)
