@@ -45,6 +45,30 @@ func TestDigestRevealsThePartitionOfANewSample(t *testing.T) {
 	require.Less(t, len(got), len(want))
 }
 
+// Package chunkdigest bounds its work by this property of the TSDB.
+func TestOnlyMergedChunksLackAReference(t *testing.T) {
+	i := newIngester(t, false)
+	lset, end := labels.FromStrings("__name__", "m"), testStart.UnixMilli()
+	merged := func() (all []bool) {
+		s, err := NewLocalReader(i).Select(t.Context(), "a", everything, 0, math.MaxInt64, nil, anyName())
+		require.NoError(t, err)
+		defer s.Close()
+		require.True(t, s.Series.Next())
+		for metas := s.Series.At().Iterator(nil); metas.Next(); {
+			all = append(all, metas.At().Ref == 0)
+		}
+		return all
+	}
+
+	push(t, i, new(batch).floats(lset, 1, end-9000, end-7000))
+	_, err := i.Flush(t.Context(), "a", true)
+	require.NoError(t, err)
+	push(t, i, new(batch).floats(lset, 1, end-3000, end-1000))
+	require.Equal(t, []bool{false, false}, merged(), "one chunk is in a block, and one is in the head")
+	push(t, i, new(batch).floats(lset, 1, end-8000, end-2000))
+	require.NotContains(t, merged(), false)
+}
+
 func TestIngesterWithoutTheFeatureSendsSeriesInsteadOfADigest(t *testing.T) {
 	i := newIngester(t, false)
 	fill(t, i, seeded(t), 5, false)

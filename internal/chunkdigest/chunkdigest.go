@@ -19,16 +19,19 @@ import (
 	"github.com/prometheus/prometheus/tsdb/chunks"
 
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/internal/packchunk"
 	"github.com/duramendb/duramen/internal/rpc/rpcframe"
 )
 
 const (
 	// maxWork bounds the CPU time of a digest, because the limits of a query apply only to streamed series.
-	// Each hashed byte counts as 1. So does each sample, because a TSDB encodes chunks again if they
-	// overlap out-of-order samples.
+	// Each hashed byte counts as 1.
 	maxWork = 1 << 26
 	// seriesWork is the work of selecting one series.
 	seriesWork = 256
+	// sampleWork and histogramByteWork are the work of encoding a chunk again. One byte of a histogram chunk
+	// can hold 8 buckets.
+	sampleWork, histogramByteWork = 16, 64
 )
 
 // Select returns the series and the digest with which an ingester responds to request. The series are
@@ -119,8 +122,21 @@ func (h *hasher) hashChunk(seed uint64, m chunks.Meta) uint64 {
 	h.buffer = append(h.buffer[:0], byte(m.Chunk.Encoding()))
 	h.buffer = binary.LittleEndian.AppendUint64(h.buffer, uint64(m.MinTime))
 	h.buffer = binary.LittleEndian.AppendUint64(h.buffer, uint64(m.MaxTime))
-	h.work += m.Chunk.NumSamples()
+	h.work += encodingWork(m)
 	return h.hash(seed, m.Chunk.Bytes())
+}
+
+// encodingWork returns the work that the TSDB has spent on producing a chunk. A chunk without a reference is
+// not stored, but was merged from chunks that overlap, such as those of out-of-order samples.
+func encodingWork(m chunks.Meta) int {
+	switch {
+	case m.Ref != 0:
+		return 0
+	case packchunk.HoldsFloats(m.Chunk.Encoding()):
+		return m.Chunk.NumSamples() * sampleWork
+	default:
+		return m.Chunk.NumSamples()*sampleWork + len(m.Chunk.Bytes())*histogramByteWork
+	}
 }
 
 // hash returns the hash of h.buffer followed by data.

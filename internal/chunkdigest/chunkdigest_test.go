@@ -210,10 +210,20 @@ func TestSeriesAreOmittedOnlyWithADigest(t *testing.T) {
 	require.NotEmpty(t, set.Warnings())
 }
 
+func TestOnlyMergedHistogramsCountAsEncodingWork(t *testing.T) {
+	c, err := chunkenc.FromData(chunkenc.EncHistogram, make([]byte, maxWork/histogramByteWork))
+	require.NoError(t, err)
+	for ref, want := range map[chunks.ChunkRef]bool{0: false, 1: true} {
+		series := seriesOf("a", "b", chunks.Meta{Ref: ref, Chunk: c})
+		_, digest := respond(t, ingesterapi.DigestRequest{Key: 1, Only: true}, series)
+		require.Equal(t, want, digest != nil, "reference %d", ref)
+	}
+}
+
 // claimedChunk reports more samples than it has, which saves the time to create them.
 type claimedChunk struct{ chunkenc.Chunk }
 
-func (claimedChunk) NumSamples() int { return maxWork / 2 }
+func (claimedChunk) NumSamples() int { return maxWork / sampleWork / 2 }
 
 type warningSet struct{ storage.ChunkSeriesSet }
 

@@ -25,6 +25,11 @@ const (
 	digestUnavailable = "unavailable"
 )
 
+// maxDigestSelects is the number of Selects of a session that may use digests. The limits of a query count
+// neither the CPU time of a digest nor the series that it retains, and an engine may open thousands of
+// selectors before it reads a series.
+const maxDigestSelects = 16
+
 // openQuorum adds streams to sel that together have all selected samples of a quorum of zones. The caller
 // must close sel after an error.
 func (s *session) openQuorum(
@@ -32,7 +37,8 @@ func (s *session) openQuorum(
 ) error {
 	unplanned := s.zones == nil
 	var digest ingesterapi.DigestRequest
-	if s.usesDigests(hints) {
+	if s.digestSelects < maxDigestSelects && s.usesDigests(hints) {
+		s.digestSelects++
 		digest.Key = rand.Uint64() | 1 //nolint:gosec // The generator is unpredictable, and the key is not a secret.
 	}
 	got, err := s.openStreams(ctx, sel, hints, matchers, func(m member) (ingesterapi.DigestRequest, bool) {

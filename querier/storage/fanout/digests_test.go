@@ -296,6 +296,19 @@ func TestReadsThatUseNoDigests(t *testing.T) {
 	}
 }
 
+func TestDigestsOfASessionAreBounded(t *testing.T) {
+	withReplicas(t, func(t *testing.T, w *cluster) {
+		now := time.Now().UnixMilli()
+		q, _, err := w.fanout.ChunkQuerier(t.Context(), tenantID, ingesterapi.PinnedManifest{}, now-60_000, now)
+		require.NoError(t, err)
+		defer q.Close()
+		for range 2 * maxDigestSelects {
+			require.True(t, q.Select(t.Context(), true, nil).Next())
+		}
+		require.Equal(t, maxDigestSelects, w.digestReads(digestMatch))
+	})
+}
+
 // The test injects random faults, and compares each rule result with the acknowledged samples.
 func TestRulesAreExactOrFail(t *testing.T) {
 	matches, mismatches := 0, 0

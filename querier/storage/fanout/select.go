@@ -42,9 +42,10 @@ type session struct {
 	// Select sends no requests. This is the normal case for a time range that ends before the cut.
 	empty bool
 
-	open        []*selection
-	closed      bool
-	uncacheable bool
+	open          []*selection
+	closed        bool
+	uncacheable   bool
+	digestSelects int // see maxDigestSelects
 }
 
 // Cacheable implements tiered.StableQuerier. It reports whether the query's result may be cached.
