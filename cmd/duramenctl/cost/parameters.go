@@ -59,7 +59,7 @@ func (in *inputs) parameters() (all []parameter) {
 		"Fraction of the memory that holds active series. A process with all roles reserves a quarter.")
 	add(&a.memoryPerCore, "assume.memory-per-core", 8, "Maximum GiB of memory that a machine offers per core.")
 	add(&a.seriesPerNode, "assume.series-per-node", million, "Maximum number of active series on one node.")
-	add(&a.clusterQueryFactor, "assume.cluster-query-factor", 4,
+	add(&a.clusterQueryFactor, "assume.cluster-query-factor", 2.5,
 		"CPU time of a query in a cluster, relative to a single node.")
 	add(&a.readsPerQuery, "assume.bucket-reads-per-query", 9,
 		"Mean GET requests per dashboard query. With 9, every tenth query reads 30 days with empty caches.")
@@ -105,8 +105,9 @@ func (in *inputs) parameters() (all []parameter) {
 	// docs/evaluate/benchmarks.md, "Traffic between zones".
 	source = "make bench NAME=zones"
 	add(&m.crossZoneSample, "measured.cross-zone-sample-bytes", 10.6, "Bytes between zones per sample.")
-	add(&m.crossZoneRule, "measured.cross-zone-rule-bytes", 2_045, "Bytes between zones per rule evaluation.")
-	add(&m.crossZoneQuery, "measured.cross-zone-query-bytes", 382_798, "Bytes between zones per dashboard query.")
+	add(&m.crossZoneRule, "measured.cross-zone-rule-bytes", 2_038, "Bytes between zones per rule evaluation.")
+	add(&m.crossZoneQuery, "measured.cross-zone-query-bytes", 65_112,
+		"Bytes between zones per dashboard query. The default includes a concurrent write.")
 	return all
 }
 
