@@ -3,6 +3,7 @@ package fanout
 import (
 	"context"
 	"errors"
+	"math/bits"
 	"math/rand/v2"
 	"slices"
 
@@ -23,6 +24,7 @@ const (
 	digestMatch       = "match"
 	digestMismatch    = "mismatch"
 	digestUnavailable = "unavailable"
+	digestSkipped     = "skipped"
 )
 
 // maxDigestSelects is the number of Selects of a session that may use digests. The limits of a query count
@@ -36,20 +38,17 @@ func (s *session) openQuorum(
 	ctx context.Context, sel *selection, hints *storage.SelectHints, matchers []*labels.Matcher,
 ) error {
 	unplanned := s.zones == nil
-	var digest ingesterapi.DigestRequest
-	if s.digestSelects < maxDigestSelects && s.usesDigests(hints) {
-		s.digestSelects++
-		digest.Key = rand.Uint64() | 1 //nolint:gosec // The generator is unpredictable, and the key is not a secret.
-	}
+	key, selector := s.digestKey(hints, matchers)
 	got, err := s.openStreams(ctx, sel, hints, matchers, func(m member) (ingesterapi.DigestRequest, bool) {
-		return ingesterapi.DigestRequest{Key: digest.Key, Only: digest.Key != 0 && !m.inBestZone}, true
+		return ingesterapi.DigestRequest{Key: key, Only: key != 0 && !m.inBestZone}, true
 	})
-	if err != nil || digest.Key == 0 {
+	if err != nil || key == 0 {
 		return err
 	}
 
-	differing, outcome := compareDigests(got)
+	differing, occupied, outcome := compareDigests(got)
 	s.f.metrics.digests.WithLabelValues(outcome).Inc()
+	s.f.mismatches.record(selector, 2*bits.OnesCount64(uint64(differing)) <= bits.OnesCount64(uint64(occupied)))
 	if differing == 0 {
 		return nil
 	}
@@ -57,7 +56,7 @@ func (s *session) openQuorum(
 	// Each series needs one quorum, but not all series need the same. The second round can therefore
 	// replace a zone that has failed in the meantime.
 	complete := slices.Clone(sel.streams)
-	second := ingesterapi.DigestRequest{Key: digest.Key, Partitions: differing}
+	second := ingesterapi.DigestRequest{Key: key, Partitions: differing}
 	_, err = s.openStreams(ctx, sel, hints, matchers, func(m member) (ingesterapi.DigestRequest, bool) {
 		return second, !slices.ContainsFunc(complete, func(st *stream) bool { return st.member == m.entry.ID })
 	})
@@ -78,8 +77,27 @@ func (s *session) openQuorum(
 	return err
 }
 
-// usesDigests reports whether a Select should try digests first.
-func (s *session) usesDigests(hints *storage.SelectHints) bool {
+// digestKey returns a new key for the digests of a Select, or 0 if the Select should not use digests. With a key,
+// it also returns the result of selectorHash.
+func (s *session) digestKey(hints *storage.SelectHints, matchers []*labels.Matcher) (key, selector uint64) {
+	if !s.allowsDigests(hints) {
+		return 0, 0
+	}
+	mint, maxt := s.mint, s.maxt
+	if hints != nil {
+		mint, maxt = hints.Start, hints.End
+	}
+	selector = selectorHash(s.tenantID, mint, maxt, matchers)
+	if s.digestSelects == maxDigestSelects || s.f.mismatches.paused(selector) {
+		s.f.metrics.digests.WithLabelValues(digestSkipped).Inc()
+		return 0, 0
+	}
+	s.digestSelects++
+	return rand.Uint64() | 1, selector //nolint:gosec // The generator is unpredictable, and the key is not a secret.
+}
+
+// allowsDigests reports whether digests can show that a Select has all samples.
+func (s *session) allowsDigests(hints *storage.SelectHints) bool {
 	// A digest covers neither series without chunks nor the choice of series under a limit.
 	if s.degraded || tiered.ListsSeries(hints) || hints != nil && hints.Limit > 0 {
 		return false
@@ -91,11 +109,11 @@ func (s *session) usesDigests(hints *storage.SelectHints) bool {
 }
 
 // compareDigests returns the partitions in which another zone may have chunks that the best zone has not
-// sent. A zone without streams has the digest of no chunks.
-func compareDigests(got gathered[*stream]) (differing ingesterapi.Partitions, outcome string) {
+// sent, and the partitions in which any zone may have chunks. A zone without streams has the digest of no chunks.
+func compareDigests(got gathered[*stream]) (differing, occupied ingesterapi.Partitions, outcome string) {
 	lacksDigest := func(st *stream) bool { return st != nil && st.Digest == nil }
 	if got.bestZone < 0 || slices.ContainsFunc(got.responses, lacksDigest) {
-		return ingesterapi.AllPartitions, digestUnavailable
+		return ingesterapi.AllPartitions, ingesterapi.AllPartitions, digestUnavailable
 	}
 
 	total := func(zone string) (sum ingesterapi.Digest) {
@@ -112,8 +130,9 @@ func compareDigests(got gathered[*stream]) (differing ingesterapi.Partitions, ou
 		differing |= best.Differing(&other)
 	}
 
+	occupied = differing | best.Differing(&ingesterapi.Digest{})
 	if differing != 0 {
-		return differing, digestMismatch
+		return differing, occupied, digestMismatch
 	}
-	return 0, digestMatch
+	return 0, occupied, digestMatch
 }

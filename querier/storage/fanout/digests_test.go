@@ -119,6 +119,57 @@ func TestDashboardReadsOnlyDifferingSeriesFromTheSecondZone(t *testing.T) {
 	})
 }
 
+func TestSelectorPausesDigestsWhileMostSeriesDiffer(t *testing.T) {
+	withReplicas(t, func(t *testing.T, w *cluster) {
+		at := time.Now().UnixMilli() - 100
+		writeAll := func(skippedZone string) {
+			for i := range 4 {
+				w.write(key{i, at}, 2, func(n *node) bool { return n.m.Zone == skippedZone })
+			}
+		}
+		evaluate := func(rules, matches, mismatches, skips int) {
+			t.Helper()
+			for range rules {
+				w.requireExactRule()
+			}
+			require.Equal(t, []int{matches, mismatches, skips},
+				[]int{w.digestReads(digestMatch), w.digestReads(digestMismatch), w.digestReads(digestSkipped)})
+		}
+
+		writeAll("zone-a")
+		evaluate(5, 0, 2, 3)
+		time.Sleep(digestPause)
+		evaluate(2, 0, 3, 4)
+
+		writeAll("")
+		time.Sleep(digestPause)
+		evaluate(2, 2, 3, 4)
+
+		at--
+		writeAll("zone-a")
+		evaluate(1, 2, 4, 4)
+		writeAll("")
+		evaluate(1, 3, 4, 4) // One write in flight causes no pause.
+	})
+}
+
+func TestPauseAffectsOnlyItsSelector(t *testing.T) {
+	named := func(name string) []*labels.Matcher {
+		return []*labels.Matcher{labels.MustNewMatcher(labels.MatchEqual, labels.MetricName, name)}
+	}
+	const hour = 3_600_000
+	var r recentMismatches
+	selector := selectorHash("a", 0, hour, named("m"))
+	r.record(selector, false)
+	r.record(selector, false)
+
+	require.True(t, r.paused(selectorHash("a", 60_000, hour+60_000, named("m"))), "a refresh moves the range")
+	require.False(t, r.paused(selectorHash("b", 0, hour, named("m"))))
+	require.False(t, r.paused(selectorHash("a", 0, hour/12, named("m"))))
+	require.False(t, r.paused(selectorHash("a", 0, hour, named("other"))))
+	require.False(t, r.paused(selector+uint64(len(r.slots))), "the selectors share a slot")
+}
+
 // afterDigest is a Members whose ingesters call a function after they have computed a digest.
 type afterDigest struct {
 	*cluster

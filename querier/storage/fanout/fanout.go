@@ -114,16 +114,17 @@ type Fanout struct {
 	stop          context.CancelFunc
 	unverifiedLog rate.Sometimes // throttles the log of gatherUnverified
 
-	rings    Rings
-	members  Members
-	zone     string // zone of this process, which is queried first; may be empty
-	now      func() time.Time
-	log      *slog.Logger
-	metrics  *metrics
-	rotation atomic.Uint64 // rotates the zones that are queried in addition to the local zone
-	calls    sync.WaitGroup
-	plans    recentPlans
-	rounds   ruleRounds
+	rings      Rings
+	members    Members
+	zone       string // zone of this process, which is queried first; may be empty
+	now        func() time.Time
+	log        *slog.Logger
+	metrics    *metrics
+	rotation   atomic.Uint64 // rotates the zones that are queried in addition to the local zone
+	calls      sync.WaitGroup
+	plans      recentPlans
+	rounds     ruleRounds
+	mismatches recentMismatches
 	// exchanging allows one ring state exchange at a time. One exchange is usually enough, because
 	// most ingesters have the same ring.
 	exchanging chan struct{}
@@ -411,9 +412,10 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	m := &metrics{
 		digests: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_fanout_digest_reads_total",
-			Help: `Total number of selectors that requested series from one zone and digests from the others. ` +
-				`The outcome is "match", "mismatch" (some series differ, and were read from a quorum of zones) or ` +
-				`"unavailable" (the first zone or a digest was missing, so all series were read from a quorum).`,
+			Help: `Total number of selectors that could read series from one zone and digests from the others. ` +
+				`The outcome is "match", "mismatch" (some series differ, and were read from a quorum of zones), ` +
+				`"unavailable" (the first zone or a digest was missing, so all series were read from a quorum) or ` +
+				`"skipped" (the selector had repeated mismatches, or its query has too many selectors).`,
 		}, []string{"outcome"}),
 		openSeconds: f.NewHistogram(prometheus.HistogramOpts{
 			// 0.5 ms to 33 s.
