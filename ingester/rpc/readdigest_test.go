@@ -12,7 +12,9 @@ import (
 )
 
 // readWithDigest returns the digest and the sample timestamps of a response with all series of the ingester.
-func readWithDigest(t *testing.T, r *Reader, request ingesterapi.DigestRequest) (*ingesterapi.Digest, map[string][]int64) {
+func readWithDigest(
+	t *testing.T, r *Reader, request ingesterapi.DigestRequest,
+) (*ingesterapi.Digest, map[string][]int64) {
 	t.Helper()
 	s, err := r.SelectWithDigest(t.Context(), "a", everything, 0, math.MaxInt64, request, nil, anyName())
 	require.NoError(t, err)
@@ -74,7 +76,8 @@ func TestIngesterWithoutTheFeatureSendsSeriesInsteadOfADigest(t *testing.T) {
 	fill(t, i, seeded(t), 5, false)
 	w := startWire(t, i, nil)
 	_, want := readWithDigest(t, w.Reader, ingesterapi.DigestRequest{})
-	digest, got := readWithDigest(t, w.client.Reader(w.address, wireStorage), ingesterapi.DigestRequest{Key: 1, Only: true})
+	plain := w.client.Reader(w.address, wireStorage)
+	digest, got := readWithDigest(t, plain, ingesterapi.DigestRequest{Key: 1, Only: true})
 	require.Nil(t, digest)
 	require.Equal(t, want, got)
 }
