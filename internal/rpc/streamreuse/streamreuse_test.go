@@ -10,7 +10,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 	"google.golang.org/grpc"
@@ -43,7 +42,9 @@ func newRig(t *testing.T) *rig {
 	t.Helper()
 	r := &rig{waiting: make(chan context.Context), proceed: make(chan struct{})}
 	count := func(srv any, s grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
-		assert.Equal(t, testMethod, info.FullMethod)
+		if info.FullMethod != testMethod {
+			t.Errorf("intercepted method %s", info.FullMethod)
+		}
 		r.intercepted.Add(1)
 		return next(srv, s)
 	}
@@ -216,9 +217,9 @@ func TestConcurrentCallsWithCancellationsGetTheirOwnResponses(t *testing.T) {
 				if i%2 == 1 {
 					time.AfterFunc(time.Duration(i)*5*time.Microsecond, cancel)
 				}
-				if got, err := r.call(ctx, tenant, ""); err == nil || ctx.Err() == nil {
-					assert.NoError(t, err)
-					assert.Equal(t, tenant, got)
+				got, err := r.call(ctx, tenant, "")
+				if err == nil && got != tenant || err != nil && ctx.Err() == nil {
+					t.Errorf("tenant %s received %q and error %v", tenant, got, err)
 				}
 				cancel()
 			}
