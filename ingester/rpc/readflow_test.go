@@ -275,7 +275,8 @@ func TestSelectOpensNoQuerierBeforeFirstCommand(t *testing.T) {
 	counted := &countedIngester{Ingester: newIngester(t, false)}
 	w := startWire(t, counted, nil)
 	// Only a stream of its own can end the server's wait with CloseSend.
-	_, err := w.client.plain.Open(w.outgoing(t.Context(), "a"), w.address, methodSelect, newReadRequest(everything, 0, 1))
+	request := newReadRequest(everything, 0, 1)
+	_, err := w.client.plain.Open(w.outgoing(t.Context(), "a"), w.address, methodSelect, request)
 	require.ErrorContains(t, err, "receive from the client")
 
 	counted.mu.Lock()

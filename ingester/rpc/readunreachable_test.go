@@ -43,7 +43,8 @@ func TestDifferentStorageIsUnreachable(t *testing.T) {
 	fillExtras(t, i)
 	w := startWire(t, i, nil)
 	for _, q := range readMethods() {
-		_, err := q.call(t.Context(), w.client.Reader(w.address, "01M7Z9759AK7JYD4D4ER2V57AK", version.ReadStreamsFeature))
+		reader := w.client.Reader(w.address, "01M7Z9759AK7JYD4D4ER2V57AK", version.ReadStreamsFeature)
+		_, err := q.call(t.Context(), reader)
 		requireUnreachable(t, err)
 		_, err = q.call(t.Context(), w.client.Reader(w.address, ""))
 		require.NoError(t, err, "an empty identity must match any ingester")
