@@ -38,6 +38,8 @@ const (
 	day    = 24 * hour
 
 	waitTimeout = time.Minute
+	// retryTimeout must cover one compaction. With tiny shards, it can have hundreds of jobs.
+	retryTimeout = 5 * time.Minute
 )
 
 // world is a server, its bucket and its ledger. It implements require.TestingT, so that a failure ends
@@ -157,7 +159,7 @@ func (w *world) retry(send func() (client.Response, error)) {
 
 // until polls until check succeeds. Package poll would fail the whole test.
 func (w *world) until(check func() error) {
-	ctx, cancel := context.WithTimeout(w.t.Context(), waitTimeout)
+	ctx, cancel := context.WithTimeout(w.t.Context(), retryTimeout)
 	defer cancel()
 	for err := check(); err != nil; err = check() {
 		require.NoError(w, service.Wait(ctx, 100*time.Millisecond), "last result: %v", err)
