@@ -59,7 +59,7 @@ func (in *inputs) parameters() (all []parameter) {
 		"Fraction of the memory that holds active series. A process with all roles reserves a quarter.")
 	add(&a.memoryPerCore, "assume.memory-per-core", 8, "Maximum GiB of memory that a machine offers per core.")
 	add(&a.seriesPerNode, "assume.series-per-node", million, "Maximum number of active series on one node.")
-	add(&a.clusterQueryFactor, "assume.cluster-query-factor", 2.5,
+	add(&a.clusterQueryFactor, "assume.cluster-query-factor", 3,
 		"CPU time of a query in a cluster, relative to a single node.")
 	add(&a.readsPerQuery, "assume.bucket-reads-per-query", 9,
 		"Mean GET requests per dashboard query. With 9, every tenth query reads 30 days with empty caches.")
