@@ -3,6 +3,7 @@ package auth
 import (
 	"context"
 	"flag"
+	"fmt"
 	"io"
 	"net/http"
 	"os"
@@ -38,8 +39,11 @@ func TestFloodOfForgedJWTs(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	// write returns 0 if the server has closed the connection. Prometheus retries in that case.
+	var writes atomic.Int64
 	write := func(transport *http.Transport, token string) int {
-		req, _ := http.NewRequestWithContext(ctx, http.MethodPost, server.URL+"/write", strings.NewReader("m value=1"))
+		// Each write has its own series, because a second point in the same millisecond is rejected.
+		line := fmt.Sprintf("m,write=%d value=1", writes.Add(1))
+		req, _ := http.NewRequestWithContext(ctx, http.MethodPost, server.URL+"/write", strings.NewReader(line))
 		req.Header.Set("Authorization", "Bearer "+token)
 		res, err := transport.RoundTrip(req)
 		if err != nil {
