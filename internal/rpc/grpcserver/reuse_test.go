@@ -102,3 +102,26 @@ func TestIdleStreamsNeitherDelayAStopNorFailCallsAfterARestart(t *testing.T) {
 		require.Eventually(t, func() bool { return pool.State(address) == "idle" }, time.Minute, time.Millisecond)
 	}
 }
+
+func TestCallsSucceedWhileOtherStreamsAreDrained(t *testing.T) {
+	s, stop := startReusable(t, "127.0.0.1:0", "")
+	pool := newPool(t)
+	draining, proceed, stopped := make(chan struct{}), make(chan struct{}), make(chan struct{})
+	s.OnDrain(func() {
+		close(draining)
+		<-proceed
+	})
+	go func() {
+		defer close(stopped)
+		stop()
+	}()
+	defer func() {
+		close(proceed)
+		<-stopped
+	}()
+
+	<-draining
+	for range 200 {
+		require.NoError(t, callOnCarrier(t, pool, s.Address(), ""))
+	}
+}
