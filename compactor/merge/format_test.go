@@ -141,6 +141,28 @@ func TestPackedOutputLeavesMemoryForItsLists(t *testing.T) {
 	require.LessOrEqual(t, int64(len(segment)), cfg.SegmentBytes/2)
 }
 
+func TestListsOfPackedInputsCountAsMemory(t *testing.T) {
+	w, cfg := scraped(t, 2, 90, 100), Config{Scratch: t.TempDir()}
+	bkt := w.put(t)
+	packed := convert(t, cfg, bkt, w.blocks[0].Entry, manifest.FormatPacked)
+	lists := int64(len(readObject(t, bkt, block.Key(tenantID, packed.ULID, block.SegmentName(1)))))
+	exceed := func(limit int64) (large *TooLarge) {
+		cfg.MaxSymbolBytes = limit
+		job := Job{ULID: blockgen.ULID(3, 3), Inputs: []manifest.Block{packed}}
+		_, err := Run(t.Context(), cfg, bkt, tenantID, job, nil)
+		require.ErrorAs(t, err, &large)
+		return large
+	}
+
+	large := exceed(2*lists - 2)
+	require.Contains(t, large.Subject, "shared timestamps")
+	require.Equal(t, lists, large.Bytes)
+
+	large = exceed(3 * lists)
+	require.Contains(t, large.Subject, "label names and values")
+	require.Equal(t, 2*lists, large.Max)
+}
+
 func TestDeletionDropsUnusedTimestamps(t *testing.T) {
 	w, cfg := scraped(t, 1, 3, 100), Config{Scratch: t.TempDir()}
 	w.series[0] = append(w.series[0], blockgen.Series{

@@ -175,7 +175,7 @@ type Config struct {
 	SegmentBytes, ReadBytes int64
 	// MaxSymbolBytes is the approximate memory limit for label names and values, which stay in
 	// memory during the merge. A job that exceeds it fails with TooLarge before it reads any
-	// series.
+	// series. The time lists of packed inputs count toward the limit, and may take half of it.
 	MaxSymbolBytes int64
 	// MaxIndexBytes is the maximum size of the output's index. A job that exceeds it fails with
 	// TooLarge. 0 means the limit of the index format.

@@ -76,9 +76,6 @@ func (j *rollupRun) build(dir string) (err error) {
 	if err := j.open(dir); err != nil {
 		return err
 	}
-	if err := j.checkListBytes(); err != nil {
-		return err
-	}
 	j.out = j.newOutput(dir, block.RollupPrefix(j.tenant, j.entry.ULID))
 	if j.entry.Packed {
 		j.out.shareTimestamps()
@@ -120,20 +117,6 @@ func (j *rollupRun) build(dir string) (err error) {
 		return &OutputMismatch{Reasons: []string{err.Error()}}
 	}
 	return err
-}
-
-// checkListBytes returns a *TooLarge error if the time lists of the packed inputs do not fit into memory.
-func (j *rollupRun) checkListBytes() error {
-	size := int64(0)
-	for _, in := range j.inputs {
-		if in.Packed && len(in.chunks.Files) > 0 {
-			size += in.chunks.Files[0].Size
-		}
-	}
-	if limit := j.cfg.MaxSymbolBytes / 2; size > limit {
-		return &TooLarge{"the list of shared timestamps of the week", size, limit}
-	}
-	return nil
 }
 
 // addSeries merges the copies of one series as a query does, and writes their summary.

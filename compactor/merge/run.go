@@ -21,6 +21,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/block"
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/manifest"
+	"github.com/duramendb/duramen/chunkstore/timelist"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/fsutil"
 	"github.com/duramendb/duramen/tenant"
@@ -144,8 +145,8 @@ func (j *run) runIn(dir string) (*Result, error) {
 	return &m.result, err
 }
 
-// open opens the input blocks of the compaction, and checks that the local disk has enough space
-// for the output.
+// open opens the input blocks of the compaction. It checks that their time lists fit into memory, and
+// that the local disk has enough space for the output.
 func (j *run) open(dir string) error {
 	// Each stream holds two windows: one is read while the next is fetched.
 	perInput := j.cfg.ReadBytes / int64(len(j.job.Inputs)) / 2
@@ -170,11 +171,31 @@ func (j *run) open(dir string) error {
 		}
 	}
 
+	if err := j.reserveLists(); err != nil {
+		return err
+	}
+
 	j.progress.update(func(s *Snapshot) { s.BytesTotal = total })
 	// The inputs share most series, so the output's index is about the largest input index plus the
 	// chunk references of the other inputs.
 	need := largest + (indexTotal-largest)/4
 	return fsutil.RequireSpace(dir, need*11/5, j.cfg.MinFreeBytes)
+}
+
+// reserveLists subtracts the time lists of the packed inputs from the memory for symbols, because both
+// stay in memory during the job. It returns a *TooLarge error if the lists need more than half.
+func (j *run) reserveLists() error {
+	size := int64(0)
+	for _, in := range j.inputs {
+		if in.Packed && in.chunks != nil && len(in.chunks.Files) > 0 {
+			size += min(in.chunks.Files[0].Size, timelist.MaxFileBytes)
+		}
+	}
+	if limit := j.cfg.MaxSymbolBytes / 2; size > limit {
+		return &TooLarge{"the in-memory table of shared timestamps (see compactor.memory_fraction)", size, limit}
+	}
+	j.cfg.MaxSymbolBytes -= size
+	return nil
 }
 
 func (j *run) merge(dir string) (*merger, error) {
