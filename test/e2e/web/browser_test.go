@@ -220,20 +220,6 @@ func (p *tab) settle() {
 		`await new Promise(done => requestAnimationFrame(() => requestAnimationFrame(() => done(true))))`)
 }
 
-// click clicks the first element that matches a CSS selector and contains text.
-func (p *tab) click(css, text string) {
-	p.t.Helper()
-	element := fmt.Sprintf("all(%q, %q)[0]", css, text)
-	p.await(fmt.Sprintf("%s with %q to click on", css, text), element)
-	at := eval[[]float64](p, fmt.Sprintf(`(() => {
-		const e = %s;
-		e.scrollIntoView({ block: "center", behavior: "instant" });
-		const r = e.getBoundingClientRect();
-		return [r.x + r.width / 2, r.y + r.height / 2];
-	})()`, element))
-	require.NoError(p.t, chromedp.Do(p.ctx, chromedp.MouseClickXY(at[0], at[1])))
-}
-
 // press sends key events. keys may contain text and the constants of package kb.
 func (p *tab) press(keys string, options ...chromedp.KeyOption) {
 	p.t.Helper()
