@@ -39,7 +39,10 @@ const aim = `(element => {
 func (p *tab) click(css, text string) {
 	p.t.Helper()
 	poll.Until(p.t, func() error {
-		at := eval[[]float64](p, fmt.Sprintf(`all(%q, %q).slice(0, 1).flatMap(%s)`, css, text, aim))
+		at, err := try[[]float64](p, fmt.Sprintf(`all(%q, %q).slice(0, 1).flatMap(%s)`, css, text, aim))
+		if err != nil {
+			return err // The browser may be loading the page that has the element.
+		}
 		if len(at) == 0 {
 			return errors.New("no such element")
 		}
@@ -70,4 +73,16 @@ func TestClickFollowsElementThatMoves(t *testing.T) {
 	})()`)
 	p.click("button", "Target")
 	require.Equal(t, []string{"Target"}, eval[[]string](p, `clicked`))
+}
+
+func TestClickRepeatsFailedSearch(t *testing.T) {
+	p := open(t, server.URL, "/graph", desktop)
+	p.settle()
+	// An evaluation fails if the browser leaves the page. The exception causes one such failure.
+	eval[bool](p, `!!(Element.prototype.matches = (matches => () => {
+		Element.prototype.matches = matches;
+		throw new Error("the page is gone");
+	})(Element.prototype.matches))`)
+	p.click("button", "Add query")
+	p.await("a second query", `all("section.query").length === 2`)
 }
