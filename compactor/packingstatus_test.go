@@ -130,11 +130,17 @@ func TestFailingFormatJobMarksTenantAsStuck(t *testing.T) {
 			t.Run(name+"/"+direction, func(t *testing.T) {
 				faketime.Test(t, func(t *testing.T) {
 					w := newBacklogFixture(t, 2)
+					// Workers run jobs as soon as the compactor starts, so the fault must be set before.
+					w.merger.setFault(func(_ context.Context, _ string, job merge.Job) error {
+						if direction == "unpack" && job.Format == manifest.FormatPacked {
+							return nil
+						}
+						return fault
+					})
 					w.start()
 					if direction == "unpack" {
 						w.advance(6 * time.Hour)
 					}
-					w.merger.setFault(func(context.Context, string, merge.Job) error { return fault })
 					w.limits.unpack.Store(direction == "unpack")
 					for range 6 {
 						w.advance(3 * time.Hour)
