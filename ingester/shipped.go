@@ -3,11 +3,7 @@ package ingester
 import (
 	"context"
 	"errors"
-	"fmt"
-	"io/fs"
 	"math"
-	"os"
-	"path/filepath"
 	"slices"
 )
 
@@ -78,19 +74,6 @@ func (inst *tsdbInstance) oldestInMemory() int64 {
 		oldest = min(oldest, mint)
 	}
 	return oldest
-}
-
-// UnshippedOnDisk returns the tenants in an ingester's directory whose samples may not all be in
-// the bucket. It works without a running Ingester. A missing directory has no such tenants.
-func UnshippedOnDisk(dir string) ([]string, error) {
-	entries, err := os.ReadDir(dir)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil, nil
-	}
-	if err != nil {
-		return nil, fmt.Errorf("list tenants: %w", err)
-	}
-	return slices.DeleteFunc(tenantDirs(entries), func(id string) bool { return isIdle(filepath.Join(dir, id)) }), nil
 }
 
 // SetReadOnly makes the ingester reject or accept new writes. Rejected writes fail with an

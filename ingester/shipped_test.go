@@ -86,9 +86,8 @@ func TestShippedUpToOverRestarts(t *testing.T) {
 	f.restart()
 	require.Equal(t, ms(testStart), f.ShippedUpTo(), "the sample was replayed from the WAL")
 	require.NoError(t, f.FlushAll(t.Context()))
-	unshipped, err := UnshippedOnDisk(f.dir)
-	require.NoError(t, err)
-	require.Equal(t, []string{"a"}, unshipped, "only the manifest shows that the blocks are uploaded")
+	dir := f.tenants.all()[0].dir
+	require.False(t, isIdle(dir), "only the manifest shows that the blocks are uploaded")
 	f.restart()
 	require.LessOrEqual(t, f.ShippedUpTo(), ms(testStart)+1)
 	require.NoError(t, f.FlushAll(t.Context()))
@@ -100,16 +99,10 @@ func TestShippedUpToOverRestarts(t *testing.T) {
 		return f.tenants.all()[0].currentState() == tenantClosed
 	}, 20*time.Second, time.Millisecond)
 	require.Equal(t, ms(f.clock.now()), f.ShippedUpTo())
-	unshipped, err = UnshippedOnDisk(f.dir)
-	require.NoError(t, err)
-	require.Empty(t, unshipped)
+	require.True(t, isIdle(dir))
 	f.restart()
 	require.Equal(t, ms(f.clock.now()), f.ShippedUpTo())
 	require.Equal(t, tenantClosed, f.tenants.all()[0].currentState(), "ShippedUpTo must not open the tenant")
-
-	unshipped, err = UnshippedOnDisk(f.dir + "-none")
-	require.NoError(t, err)
-	require.Empty(t, unshipped)
 }
 
 // TestShippedUpToIsZeroIfTenantCannotBeOpened checks that the samples of an unreadable tenant count
