@@ -115,22 +115,14 @@ func (r *Reader) Plan(ctx context.Context, tenantID string, pinned ingesterapi.P
 	return call.Held, nil
 }
 
-// Select reads the matching series from a remote ingester. The "pinned" argument describes the data
-// that the caller reads from the bucket, which the ingester may omit. The ingester delays the
+// SelectWithDigest reads the matching series from a remote ingester. The "pinned" argument describes
+// the data that the caller reads from the bucket, which the ingester may omit. The ingester delays the
 // tenant's head compactions until it has sent the series.
 //
 // The optional hints can narrow the time range. If hints.Func is "series", only labels are
 // returned. Labels are copied, but chunks share memory with the received gRPC messages.
-func (r *Reader) Select(
-	ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64,
-	hints *storage.SelectHints,
-	matchers ...*labels.Matcher,
-) (ingesterapi.Selection, error) {
-	return r.SelectWithDigest(ctx, tenantID, pinned, mint, maxt, ingesterapi.DigestRequest{}, hints, matchers...)
-}
-
-// SelectWithDigest is like Select, but also sends a DigestRequest. An ingester without
-// version.ReadStreamsFeature returns all series and no digest.
+//
+// An ingester without version.ReadStreamsFeature ignores the DigestRequest, and returns all series.
 func (r *Reader) SelectWithDigest(
 	ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64,
 	digest ingesterapi.DigestRequest, hints *storage.SelectHints, matchers ...*labels.Matcher,
@@ -257,18 +249,8 @@ type LocalReader struct{ Readable }
 // NewLocalReader returns a LocalReader that reads directly from an ingester in the same process.
 func NewLocalReader(ingester Readable) *LocalReader { return &LocalReader{ingester} }
 
-// Select returns the tenant's matching series from the ingester in this process, like Reader.Select
-// does for a remote ingester. The caller must close the result, because the tenant's head
-// compactions are delayed while it is open.
-func (l *LocalReader) Select(
-	ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64,
-	hints *storage.SelectHints,
-	matchers ...*labels.Matcher,
-) (ingesterapi.Selection, error) {
-	return l.SelectWithDigest(ctx, tenantID, pinned, mint, maxt, ingesterapi.DigestRequest{}, hints, matchers...)
-}
-
-// SelectWithDigest is like Reader.SelectWithDigest, but queries the local ingester.
+// SelectWithDigest is like Reader.SelectWithDigest, but queries the local ingester. The caller must
+// close the result, because the tenant's head compactions are delayed while it is open.
 // The digest and the series come from one querier, so the series have every sample of the digest.
 func (l *LocalReader) SelectWithDigest(
 	ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64,

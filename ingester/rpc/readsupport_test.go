@@ -153,3 +153,21 @@ func timesOf(t testing.TB, set storage.ChunkSeriesSet) map[string][]int64 {
 	require.NoError(t, set.Err())
 	return out
 }
+
+// Select calls SelectWithDigest without requesting a digest.
+func (r *Reader) Select(
+	ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64,
+	hints *storage.SelectHints,
+	matchers ...*labels.Matcher,
+) (ingesterapi.Selection, error) {
+	return r.SelectWithDigest(ctx, tenantID, pinned, mint, maxt, ingesterapi.DigestRequest{}, hints, matchers...)
+}
+
+// Select calls SelectWithDigest without requesting a digest.
+func (l *LocalReader) Select(
+	ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64,
+	hints *storage.SelectHints,
+	matchers ...*labels.Matcher,
+) (ingesterapi.Selection, error) {
+	return l.SelectWithDigest(ctx, tenantID, pinned, mint, maxt, ingesterapi.DigestRequest{}, hints, matchers...)
+}
