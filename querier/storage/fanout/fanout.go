@@ -19,7 +19,6 @@ import (
 	"maps"
 	"math"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -355,36 +354,6 @@ func (f *Fanout) penalty(r *ring.Ring, m ring.Member) int {
 		return 2
 	}
 	return 0
-}
-
-// Check returns an error if a query would currently find no quorum of ingesters. It uses the ring
-// and the connection states, and sends no requests. The error lists the unavailable ingesters.
-func (f *Fanout) Check(context.Context) error {
-	r := f.rings.Ring()
-	var problems []string
-	missing := map[string]bool{}
-	for _, z := range r.ReadZones() {
-		for i := range z.Members {
-			m := &z.Members[i]
-			switch {
-			case !r.Alive(*m, f.now()):
-				problems = append(problems, fmt.Sprintf("ingester %s in zone %s has no recent heartbeat", m.ID, z.Name))
-			case f.members.Failing(*m):
-				problems = append(problems, fmt.Sprintf("ingester %s in zone %s is unreachable", m.ID, z.Name))
-			default:
-				continue
-			}
-			missing[z.Name] = true
-		}
-	}
-
-	if len(missing) <= r.MaxUnavailableZones() {
-		return nil
-	}
-	if len(problems) == 0 {
-		problems = []string{fmt.Sprintf("the ring has ingesters in only %d of %d zones", len(r.ReadZones()), r.RF())}
-	}
-	return errkind.New(errkind.Unavailable, "no quorum of ingesters for queries: %s", strings.Join(problems, "; "))
 }
 
 // These constants are the reasons why a zone's ingesters can be missing from a query. They are the

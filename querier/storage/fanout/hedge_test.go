@@ -58,7 +58,6 @@ func TestHungMemberCostsAtMostTheHedge(t *testing.T) {
 			require.LessOrEqual(t, w.requireExact(began), 10*time.Millisecond, "the hanging ingester must be avoided")
 			time.Sleep(100 * time.Millisecond)
 		}
-		require.NoError(t, w.fanout.Check(t.Context()))
 
 		w.setFault("a0", healthy)
 		time.Sleep(avoidDuration)
@@ -203,7 +202,6 @@ func TestAllIngestersMustRespondWithoutReplication(t *testing.T) {
 		_, err := w.query(began, began+10_000, false)
 		require.ErrorContains(t, err,
 			"no quorum of ingesters: 1 of 2 zones is missing (none allowed); zone zone-b: ingester b1")
-		require.Error(t, w.fanout.Check(t.Context()))
 	})
 }
 
@@ -219,7 +217,6 @@ func TestNewIngestersAloneAreNoQuorum(t *testing.T) {
 		_, err := w.query(began, began+10_000, false)
 		require.ErrorContains(t, err, "no quorum of ingesters: "+w.seen.Record().CheckOpen().Error())
 		require.Equal(t, errkind.Unavailable, errkind.Of(err))
-		require.ErrorContains(t, w.fanout.Check(t.Context()), "the ring has ingesters in only 0 of 3 zones")
 	})
 }
 
