@@ -127,7 +127,6 @@ type Limits interface {
 // to ingesters. It is safe for concurrent use. It starts no goroutines and does not need to be
 // closed.
 type Distributor struct {
-	cfg    Config
 	opts   Options
 	pusher Pusher
 	limits Limits
@@ -162,7 +161,6 @@ func New(
 		opts.Now = time.Now
 	}
 	d := &Distributor{
-		cfg:    cfg,
 		opts:   opts,
 		pusher: push,
 		limits: limits,

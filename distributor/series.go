@@ -167,7 +167,7 @@ func (r *request) describe(i int) string {
 
 // reject records that samples of series i are rejected. See rejections.add.
 func (r *request) reject(reason ingesterapi.Reason, samples, i int, example func() string) {
-	r.rejected.add(reason, samples, i, example)
+	r.rejected.add(reason, samples, example)
 	if r.listRejected && samples > 0 {
 		r.rejectedSeries = append(r.rejectedSeries, int32(i))
 	}

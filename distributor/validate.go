@@ -255,7 +255,7 @@ type rejections []Rejection
 
 // add counts samples of one series as rejected for the given reason. The "example" function
 // supplies an error message, and is called only for the first rejection with each reason.
-func (r *rejections) add(reason ingesterapi.Reason, samples, series int, example func() string) {
+func (r *rejections) add(reason ingesterapi.Reason, samples int, example func() string) {
 	if samples == 0 {
 		return
 	}
@@ -263,7 +263,7 @@ func (r *rejections) add(reason ingesterapi.Reason, samples, series int, example
 		(*r)[i].Samples += samples
 		return
 	}
-	*r = append(*r, Rejection{reason, samples, shorten(example(), maxExample), series})
+	*r = append(*r, Rejection{reason, samples, shorten(example(), maxExample)})
 }
 
 func (r rejections) samples() (n int) {

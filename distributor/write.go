@@ -52,9 +52,6 @@ type Rejection struct {
 	Samples int
 	// Example describes one affected series and why it was rejected.
 	Example string
-	// Series is the index of the example's series in the request, or -1 if a converter rejected the
-	// samples (see remotewrite.Request.Reject).
-	Series int
 }
 
 // Superseded reports whether the samples were rejected as duplicate or out of order, that is,
@@ -199,7 +196,7 @@ func (r *request) push(ctx context.Context, now time.Time) error {
 	r.sent = Counts{len(r.Batch.Floats), len(r.Batch.Histograms), len(r.Exemplars)}
 	for _, s := range r.Skipped {
 		r.sent.Floats += s.Samples
-		r.rejected.add(s.Reason, s.Samples, -1, func() string { return s.Example })
+		r.rejected.add(s.Reason, s.Samples, func() string { return s.Example })
 		r.hasFutureSamples = r.hasFutureSamples || s.Reason == ingesterapi.ReasonTooFarInFuture
 	}
 	r.tenant.received.Add(float64(r.sent.Samples()))

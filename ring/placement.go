@@ -202,10 +202,6 @@ func (l *layout) placement(tenant string, shardSize int) *Placement {
 	return p
 }
 
-// Seed returns the tenant's seed for hashing series to ingesters. Each tenant has its own seed, so
-// that identical series of different tenants do not all go to the same ingesters.
-func (p *Placement) Seed() uint64 { return p.seed }
-
 // Version returns the version of the ring from which this assignment of series to ingesters was
 // computed. See Ring.Version.
 func (p *Placement) Version() uint64 { return p.layout.version }

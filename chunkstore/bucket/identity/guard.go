@@ -116,7 +116,6 @@ type checkFailure struct {
 // process expects.
 type checkResult struct {
 	id    string    // The bucket's identity, or "" if it has none.
-	known string    // The expected identity after the check.
 	began time.Time // Start time of the check.
 	err   error     // Why the bucket is rejected, or nil if it is accepted.
 }
@@ -173,7 +172,7 @@ func (g *Guard) Verify(ctx context.Context) error {
 	}
 
 	g.failed.Store(nil)
-	g.setState(&checkResult{id: id, known: g.known, began: began, err: mismatch})
+	g.setState(&checkResult{id: id, began: began, err: mismatch})
 	return mismatch
 }
 
