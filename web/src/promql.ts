@@ -53,9 +53,6 @@ const unquote = (text: string): string => {
 const applyEdits = (text: string, edits: Edit[]) =>
   edits.sort((a, b) => b.from - a.from).reduce((t, e) => t.slice(0, e.from) + e.insert + t.slice(e.to), text);
 
-/** isValid reports whether text is a non-empty query without syntax errors. */
-export const isValid = (text: string) => text.trim() !== "" && !findAll(parse(text), "⚠").length;
-
 /** selectors returns all vector selectors of a query. */
 export function selectors(text: string): Selector[] {
   const slice = (n: SyntaxNode | null) => (n ? text.slice(n.from, n.to) : "");

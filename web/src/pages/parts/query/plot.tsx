@@ -58,7 +58,7 @@ export interface PlotProps {
 }
 
 /** useThemeKey returns a string that changes with the theme. A canvas must be redrawn when the key changes. */
-export function useThemeKey(): string {
+function useThemeKey(): string {
   const [themeKey, setThemeKey] = useState("");
   useEffect(() => {
     const dark = matchMedia("(prefers-color-scheme: dark)");

@@ -88,7 +88,7 @@ export interface QueryResult {
  * alignRange aligns start and end to multiples of the step, so that a refresh evaluates the same
  * timestamps. It throws if the range has too many points.
  */
-export function alignRange({ range, end = now(), step }: TimeSettings, width: number): QueryRange {
+function alignRange({ range, end = now(), step }: TimeSettings, width: number): QueryRange {
   const alignedStep = step ?? stepFor(range, width);
   if (range / alignedStep > maxPoints) {
     const minStep =
