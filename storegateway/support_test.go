@@ -65,7 +65,7 @@ func (m *memorySource) Session(id string, blocks []manifest.Block, mint, maxt in
 		m.tenants = map[string]int{}
 	}
 	m.tenants[id]++
-	return &memorySession{m: m, tenant: id, blocks: blocks, mint: mint, maxt: maxt}
+	return &memorySession{m: m, blocks: blocks, mint: mint, maxt: maxt}
 }
 
 func (m *memorySource) count(series, chunks, bytes int) {
@@ -97,7 +97,6 @@ type memorySession struct {
 	reader.Session // A server does not call WithBlocks.
 
 	m          *memorySource
-	tenant     string
 	blocks     []manifest.Block
 	mint, maxt int64
 	chunkBytes int64
@@ -335,7 +334,6 @@ func evenBlocks(blocks, series, chunksEach, size int) map[ulid.ULID][]memorySeri
 // testMember is a store-gateway server on a loopback port.
 type testMember struct {
 	Member
-	source *memorySource
 	server *Server
 	grpc   *grpc.Server
 	served sync.WaitGroup
@@ -344,7 +342,7 @@ type testMember struct {
 func startMember(t *testing.T, id string, source *memorySource) *testMember {
 	t.Helper()
 	m := &testMember{
-		Member: Member{ID: id}, source: source, server: NewServer(source, time.Now, slog.New(slog.DiscardHandler), nil),
+		Member: Member{ID: id}, server: NewServer(source, time.Now, slog.New(slog.DiscardHandler), nil),
 	}
 	m.listen(t, "127.0.0.1:0")
 	t.Cleanup(m.stop)

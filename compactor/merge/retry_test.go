@@ -20,8 +20,8 @@ import (
 type outage struct {
 	*faultbucket.Bucket
 
-	mu           sync.Mutex
-	begins, ends time.Time
+	mu   sync.Mutex
+	ends time.Time
 }
 
 // newOutage returns a bucket that fails for d, starting at the upload with the given number.
@@ -35,7 +35,7 @@ func newOutage(t testing.TB, inner bucket.Bucket, put int, d time.Duration) *out
 		defer o.mu.Unlock()
 		if op.Method == "Put" {
 			if puts++; puts == put {
-				o.begins, o.ends = time.Now(), time.Now().Add(d)
+				o.ends = time.Now().Add(d)
 			}
 		}
 		if time.Now().Before(o.ends) {

@@ -17,8 +17,6 @@ type simulation struct {
 	rng *rand.Rand
 	now int64
 	n   uint16
-	// written is the total number of samples in all blocks ever added.
-	written uint64
 }
 
 // id returns a new ULID with the current simulated time.
@@ -39,7 +37,6 @@ func (s *simulation) ship(b manifest.Block) {
 	}
 	s.m.Blocks = append(s.m.Blocks, b)
 	s.m.Version++
-	s.written += b.Samples
 }
 
 // must fails the test if ok is false. Unlike an assertion, it is nearly free if ok is true.

@@ -269,11 +269,11 @@ func TestDecode1JoinsNonContiguousLabels(t *testing.T) {
 	require.Equal(t, append(append([]byte(nil), a...), b...), r.Buf[r.Labels[0].From:r.Labels[0].To])
 }
 
-type exhaustedMemory1 struct{ requested int }
+type exhaustedMemory1 struct{}
 
 var errNoMemory1 = errors.New("no more memory")
 
-func (s *exhaustedMemory1) Grant(n int) (int, error) { s.requested += n; return 0, errNoMemory1 }
+func (*exhaustedMemory1) Grant(int) (int, error) { return 0, errNoMemory1 }
 
 func TestDecode1EnforcesMemoryLimit(t *testing.T) {
 	bodies := map[string][]byte{

@@ -40,7 +40,6 @@ type store struct {
 	metadata    map[string]bool
 	wrong       []string // samples that were received for the wrong series
 	byReference int
-	exemplars   int
 
 	rejects func(series string, t int64) bool
 }
@@ -127,7 +126,6 @@ func (s *store) push(b *ingesterapi.Batch) (*ingesterapi.PushResult, error) {
 		}
 	}
 	r.Exemplars = len(b.Exemplars)
-	s.exemplars += len(b.Exemplars)
 	for _, m := range b.Metadata {
 		s.metadata[m.Family] = true
 	}

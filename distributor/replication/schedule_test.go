@@ -55,7 +55,6 @@ type simulation struct {
 	t      *testing.T
 	rnd    *rand.Rand // guarded by mu
 	r      *Replicator
-	began  time.Time
 	quorum int
 
 	mu          sync.Mutex
@@ -119,7 +118,6 @@ func newSimulation(t *testing.T, seed uint64, sum *summary) *simulation {
 		t:       t,
 		rnd:     rnd,
 		r:       newTestReplicator(t, c, testConfig()),
-		began:   time.Now(),
 		quorum:  rf/2 + 1,
 		modes:   map[string]mode{},
 		names:   map[issuedRef]string{},

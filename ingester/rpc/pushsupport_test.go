@@ -103,7 +103,6 @@ func (g *pushGate) counts() (pushes, inside int) {
 
 // pushFixture is a running push server with a pushGate in front of its Pusher.
 type pushFixture struct {
-	t       testing.TB
 	gate    *pushGate
 	server  *Server
 	grpc    *grpc.Server
@@ -129,7 +128,7 @@ func serveWithKeys(
 	t.Helper()
 	creds, err := grpcpool.ServerCredentials(tlsfiles.ServerConfig{}, keys, nil)
 	require.NoError(t, err)
-	p := &pushFixture{t: t, gate: &pushGate{Pusher: pusher}}
+	p := &pushFixture{gate: &pushGate{Pusher: pusher}}
 	p.server = NewServer(p.gate, self, 64<<20, traces, slog.New(slog.DiscardHandler), nil)
 	if buffer > 0 {
 		p.server.buffer, p.server.bufferLimit = semaphore.NewWeighted(buffer), buffer

@@ -33,8 +33,6 @@ type goPackage struct {
 	Dir          string
 	Name         string
 	GoFiles      []string
-	TestGoFiles  []string
-	XTestGoFiles []string
 	Imports      []string
 	TestImports  []string
 	XTestImports []string

@@ -34,8 +34,6 @@ type Grid struct {
 	SamplesPerChunk int
 	// SegmentBytes is the maximum size of a chunk segment file. See Options.SegmentBytes.
 	SegmentBytes int64
-	// NoSeriesIndex omits the series index object, duramen.idx, from the blocks.
-	NoSeriesIndex bool
 }
 
 // Metric returns the name of the metric with the given number.
@@ -122,7 +120,7 @@ func (g Grid) Days(days int, fn func(day int, b *Block) error) error {
 			MinTime:      mint,
 			MaxTime:      maxt,
 			Level:        3,
-			SeriesIndex:  !g.NoSeriesIndex,
+			SeriesIndex:  true,
 			SegmentBytes: g.SegmentBytes,
 		}, series)
 		if err != nil {

@@ -162,7 +162,6 @@ func (p *Proxy) record(r *http.Request, op Operation) (fault Fault) {
 		N:         p.next,
 		Operation: op,
 		Key:       keyOf(r),
-		Query:     r.URL.RawQuery,
 		Range:     r.Header.Get("Range"),
 		Header:    r.Header.Clone(),
 	}
@@ -192,8 +191,6 @@ type Request struct {
 	Operation Operation
 	// Key is the object key of a path-style request. It is empty for listings and batch deletes.
 	Key string
-	// Query is the raw query, such as list-type=2&prefix=tenant%2F.
-	Query string
 	// Range is the value of the Range header, such as bytes=0-99.
 	Range string
 	// Header is the request header. Callers must not modify it.

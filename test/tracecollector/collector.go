@@ -12,7 +12,6 @@ import (
 	"net"
 	"strings"
 	"sync"
-	"time"
 
 	collectorpb "go.opentelemetry.io/proto/otlp/collector/trace/v1"
 	commonpb "go.opentelemetry.io/proto/otlp/common/v1"
@@ -28,7 +27,6 @@ type Span struct {
 	TraceID, ID, Parent string
 	Name                string
 	Kind                string // for example "server"
-	Begin, End          time.Time
 	Failed              bool
 	Message             string // status message
 	Attributes          map[string]string
@@ -168,8 +166,7 @@ func decode(s *tracepb.Span, resource map[string]string) Span {
 	return Span{
 		TraceID: hex.EncodeToString(s.GetTraceId()), ID: hex.EncodeToString(s.GetSpanId()),
 		Parent: hex.EncodeToString(s.GetParentSpanId()), Name: s.GetName(),
-		Kind:  strings.ToLower(strings.TrimPrefix(s.GetKind().String(), "SPAN_KIND_")),
-		Begin: time.Unix(0, int64(s.GetStartTimeUnixNano())), End: time.Unix(0, int64(s.GetEndTimeUnixNano())),
+		Kind:    strings.ToLower(strings.TrimPrefix(s.GetKind().String(), "SPAN_KIND_")),
 		Failed:  s.GetStatus().GetCode() == tracepb.Status_STATUS_CODE_ERROR,
 		Message: s.GetStatus().GetMessage(), Attributes: attributeStrings(s.GetAttributes()), Resource: resource,
 	}

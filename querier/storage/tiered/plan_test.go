@@ -170,7 +170,6 @@ func TestStoreIsReadOnlyBeforeCut(t *testing.T) {
 type blockLifecycle struct {
 	querytest.NoDeletions
 
-	t     *testing.T
 	r     *rand.Rand
 	local map[ulid.ULID][]querytest.Point // blocks on the ingester's disk
 	head  []querytest.Point
@@ -264,7 +263,6 @@ func TestQueriesSeeAllSamplesWhileBlocksMove(t *testing.T) {
 	for seed := range testseed.Each(t, 80) {
 		r := rand.New(rand.NewPCG(seed, 1))
 		l := &blockLifecycle{
-			t:        t,
 			r:        r,
 			local:    map[ulid.ULID][]querytest.Point{},
 			store:    &querytest.Store{TB: t, Blocks: map[ulid.ULID][]querytest.Point{}},

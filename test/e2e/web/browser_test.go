@@ -75,7 +75,6 @@ type tab struct {
 	problems []string
 	open     map[network.RequestID]bool // requests in flight
 	last     time.Time                  // when a request last started or finished
-	bytes    float64                    // total size of all responses on the wire
 }
 
 // open opens origin+path in a new tab. origin has the form http://host:port. Console messages that
@@ -139,7 +138,6 @@ func (p *tab) handleEvent(event any) {
 		}
 		p.open[e.RequestID], p.last = true, time.Now()
 	case *network.EventLoadingFinished:
-		p.bytes += e.EncodedDataLength
 		delete(p.open, e.RequestID)
 		p.last = time.Now()
 	case *network.EventLoadingFailed:

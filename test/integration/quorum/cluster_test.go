@@ -244,7 +244,6 @@ func (c *cluster) metricSum(name string) (sum float64) {
 // tcpProxy is a TCP proxy that simulates network faults. It can drop all connections, or it can
 // hang and stop forwarding data.
 type tcpProxy struct {
-	t        testing.TB
 	listener net.Listener
 	working  sync.WaitGroup
 
@@ -257,7 +256,7 @@ type tcpProxy struct {
 func newTCPProxy(t testing.TB) *tcpProxy {
 	l, err := (&net.ListenConfig{}).Listen(t.Context(), "tcp", "127.0.0.1:0")
 	require.NoError(t, err)
-	c := &tcpProxy{t: t, listener: l, conns: map[net.Conn]bool{}}
+	c := &tcpProxy{listener: l, conns: map[net.Conn]bool{}}
 	c.working.Go(func() {
 		for {
 			conn, err := l.Accept()
