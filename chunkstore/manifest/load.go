@@ -58,7 +58,7 @@ func (o *Owner) load(ctx context.Context, c *tenantState) (*Manifest, error) {
 
 	if m == c.current.Load() { // The listing confirmed the cached version.
 		o.markNewest(c, m, began)
-		return m, nil
+		return o.confirmCached(ctx, c, m, found)
 	}
 
 	m, err = o.follow(ctx, c, m, began)
@@ -103,7 +103,7 @@ func (o *Owner) findNewest(ctx context.Context, c *tenantState) (*Manifest, erro
 
 	announced := c.announced.Load()
 	m, err := o.follow(ctx, c, c.current.Load(), o.now())
-	if err != nil || c.probes.Add(1) < maxProbes && m.Version >= announced {
+	if err != nil || c.probes.Add(1) < maxProbes && m.Version >= announced && c.lost.Load() == nil {
 		return m, err
 	}
 	return o.checkHistory(ctx, c, m, announced)
@@ -112,8 +112,8 @@ func (o *Owner) findNewest(ctx context.Context, c *tenantState) (*Manifest, erro
 // checkHistory returns m, the result of a probe, unless a listing shows a higher version. If all versions were
 // lost, a rebuilt manifest does not continue their numbers, so no probe finds it.
 //
-// It never returns a lower version than m. The listing may be outdated, or m may be the last copy of the
-// tenant's deletions and lost ranges.
+// It returns a lower version only if m is lost and empty. The listing may be outdated, or m may be the last copy
+// of the tenant's deletions and lost ranges.
 func (o *Owner) checkHistory(ctx context.Context, c *tenantState, m *Manifest, announced uint64) (*Manifest, error) {
 	began := o.now()
 	c.probes.Store(0)
@@ -126,20 +126,16 @@ func (o *Owner) checkHistory(ctx context.Context, c *tenantState, m *Manifest, a
 		return m, nil
 	}
 
-	var newest uint64
+	var newest Version
 	if len(entries) > 0 {
-		newest = entries[len(entries)-1].Number
+		newest = entries[len(entries)-1]
 	}
-	if newest < m.Version {
-		o.log.WarnContext(ctx, "cached manifest version is missing from the bucket listing", "tenant", c.tenant,
-			"cached", m.Version, "listed", newest)
-	}
-	if newest <= m.Version {
-		return m, nil
+	if newest.Number <= m.Version {
+		return o.confirmCached(ctx, c, m, newest)
 	}
 
 	c.confirmed = time.Time{} // If the read fails, a probe must not confirm m again.
-	if m, err = o.read(ctx, c.tenant, newest); err != nil {
+	if m, err = o.read(ctx, c.tenant, newest.Number); err != nil {
 		return nil, errkind.Transient(o.invalidateIfCorrupt(c, err))
 	}
 	return o.follow(ctx, c, m, began)
@@ -166,7 +162,9 @@ func (o *Owner) canProbe(c *tenantState) bool {
 // The "began" argument must be the start time of the lookup. The cached manifest's age is measured
 // from that time.
 func (o *Owner) follow(ctx context.Context, c *tenantState, m *Manifest, began time.Time) (*Manifest, error) {
-	c.current.Store(m)
+	if err := o.accept(ctx, c, m); err != nil {
+		return nil, err
+	}
 	for followed := 1; ; followed++ {
 		next, err := o.read(ctx, c.tenant, m.Version+1)
 		if errors.Is(err, errAbsent) {
@@ -177,7 +175,9 @@ func (o *Owner) follow(ctx context.Context, c *tenantState, m *Manifest, began t
 			return nil, o.invalidateIfCorrupt(c, err)
 		}
 		m = next
-		c.current.Store(m)
+		if err := o.accept(ctx, c, m); err != nil {
+			return nil, err
+		}
 
 		if followed%maxFollowed == 0 {
 			if next, _, err = o.newestListed(ctx, c); err != nil {
@@ -185,7 +185,9 @@ func (o *Owner) follow(ctx context.Context, c *tenantState, m *Manifest, began t
 			}
 			if next.Version > m.Version { // A listing may be outdated.
 				m = next
-				c.current.Store(m)
+			}
+			if err := o.accept(ctx, c, m); err != nil {
+				return nil, err
 			}
 		}
 	}

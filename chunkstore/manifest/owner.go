@@ -128,6 +128,8 @@ type tenantState struct {
 	// listed is the bucket metadata of the object from which the cached manifest was read, or the
 	// zero value if unknown. It is guarded by the tenant lock.
 	listed Version
+	// lost is set while the bucket lacks the history that this process has read. Writes require the tenant lock.
+	lost atomic.Pointer[lostHistory]
 	// announced is the highest version that other processes reported since the last refresh.
 	announced atomic.Uint64
 	// probes counts the lookups of the newest version since the last lookup that used a listing.
@@ -284,12 +286,12 @@ func (o *Owner) Tenants(ctx context.Context) ([]string, error) {
 
 // Check is a health check that fails if the last two attempts to list the tenants in the bucket
 // have failed. While tenants cannot be listed, no blocks are compacted, expired or imported. Check
-// itself does not access the bucket.
+// also fails after a manifest was lost (see HistoryLost). It does not access the bucket.
 func (o *Owner) Check() error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.listFailures < 2 {
-		return nil
+		return o.checkLostHistories()
 	}
 	return o.listErr
 }

@@ -195,8 +195,7 @@ func (o *Owner) create(ctx context.Context, c *tenantState, next *Manifest) (won
 		return true, nil
 	}
 	o.metrics.swaps.WithLabelValues(swapConflict).Inc()
-	c.current.Store(stored)
-	return false, nil
+	return false, o.accept(ctx, c, stored)
 }
 
 // verifyHistory checks that a write to the tenant's manifest took effect. Each write creates a numbered

@@ -65,6 +65,9 @@ func (f *Manifests) NewestVersion(string) uint64 { return 0 }
 // NoteVersion implements querier.Manifests.
 func (f *Manifests) NoteVersion(string, uint64) {}
 
+// HistoryLost implements querier.Manifests.
+func (f *Manifests) HistoryLost(string) bool { return false }
+
 // Delete implements querier.Manifests.
 func (f *Manifests) Delete(_ context.Context, _ string, d manifest.Deletion) (manifest.Deletion, error) {
 	d.ID = max(1, f.known().NextDeletion)
@@ -115,6 +118,9 @@ func (NoDeletions) NewestVersion(string) uint64 { return 0 }
 
 // NoteVersion implements querier.Manifests.
 func (NoDeletions) NoteVersion(string, uint64) {}
+
+// HistoryLost implements querier.Manifests.
+func (NoDeletions) HistoryLost(string) bool { return false }
 
 // CancelDeletion implements querier.Manifests.
 func (NoDeletions) CancelDeletion(context.Context, string, uint64) error { return ErrBroken }

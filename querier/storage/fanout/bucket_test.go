@@ -36,6 +36,7 @@ func (*cluster) Delete(context.Context, string, manifest.Deletion) (manifest.Del
 }
 func (*cluster) NewestVersion(string) uint64                                  { return 0 }
 func (*cluster) NoteVersion(string, uint64)                                   {}
+func (*cluster) HistoryLost(string) bool                                      { return false }
 func (*cluster) CancelDeletion(context.Context, string, uint64) error         { return nil }
 func (*cluster) MarkDeletionsUrgent(context.Context, string, ...uint64) error { return nil }
 

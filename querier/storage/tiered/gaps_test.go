@@ -98,3 +98,28 @@ func TestUnknownDeletionsCountAsRejectedRead(t *testing.T) {
 	require.Equal(t, errkind.Unavailable, errkind.Of(err))
 	require.InDelta(t, 1, testutil.ToFloat64(s.metrics.incomplete.WithLabelValues(gapRejected)), 0)
 }
+
+func TestReadReportsLostManifest(t *testing.T) {
+	b, old := bucket.NewInMemory(), manifest.LostRange{MinTime: 1, MaxTime: 2, Reason: "an unrelated loss"}
+	source := manifest.NewOwner(b, clock, nopLog, nil)
+	require.NoError(t, source.RecordLostRange(t.Context(), tenantID, old))
+	require.NoError(t, b.Delete(t.Context(), manifest.Key(tenantID, 1)))
+	require.NoError(t, manifest.NewOwner(b, clock, nopLog, nil).RecordLostRange(t.Context(), tenantID, old))
+	for range 30 {
+		_, err := source.Refresh(t.Context(), tenantID)
+		require.NoError(t, err)
+	}
+
+	recent := &querytest.Recent{
+		TB: t,
+		Respond: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+			return &querytest.ListQuerier{}, ingesterapi.Coverage{}, nil
+		},
+	}
+	s := newStorage(t, recent, querytest.BrokenStore{}, source)
+	for _, mint := range []int64{defaultCut, defaultCut - hour} {
+		require.ErrorContains(t, selectError(t, s, mint, now.UnixMilli()), "may be missing")
+	}
+	_, err := s.Deletions(t.Context(), tenantID, 0, 0)
+	require.Equal(t, errkind.Unavailable, errkind.Of(err))
+}

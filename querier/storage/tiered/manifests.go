@@ -60,6 +60,9 @@ var (
 	errLossUnknown = incomplete.Warning("samples", "that list also records data loss")
 )
 
+// errManifestLost is added to a query while Manifests.HistoryLost is true.
+var errManifestLost = incomplete.Warning("samples", "the bucket has lost the tenant's manifest (block list)")
+
 // manifestTracker keeps the manifests of queried tenants up to date. A background loop refreshes each
 // manifest every pollInterval, and when another process reports a newer version. If that loop is not
 // running, a query refreshes an outdated manifest itself. The tracker is safe for concurrent use.
@@ -315,6 +318,14 @@ func (v *manifestTracker) behindWarning(tenantID string, m *manifest.Manifest, a
 	// A successful refresh lowers NewestVersion if the announced version does not exist in the bucket.
 	if m.Version < min(announced, v.source.NewestVersion(tenantID)) {
 		return errManifestBehind
+	}
+	return nil
+}
+
+// lostWarning returns errManifestLost if the bucket has lost the tenant's manifest. Otherwise it returns nil.
+func (v *manifestTracker) lostWarning(tenantID string) error {
+	if v.source.HistoryLost(tenantID) {
+		return errManifestLost
 	}
 	return nil
 }

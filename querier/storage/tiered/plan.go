@@ -253,6 +253,7 @@ func (s *Storage) plan(
 	}
 
 	p.addGaps(m.LostIn(mint, maxt), warning)
+	p.addGaps(nil, s.manifests.lostWarning(tenantID))
 	err = s.addBucketGap(ctx, &p, mint < cut)
 	return p, err
 }

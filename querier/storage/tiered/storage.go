@@ -19,6 +19,7 @@
 package tiered
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"time"
@@ -110,6 +111,8 @@ type Manifests interface {
 	NewestVersion(tenant string) uint64
 	// NoteVersion records that another process has written a version.
 	NoteVersion(tenant string, version uint64)
+	// HistoryLost reports whether the bucket has lost the versions that this process has read. It performs no I/O.
+	HistoryLost(tenant string) bool
 }
 
 // Limits provides per-tenant limits. Zero means no limit. Limits may change at run time.
@@ -200,7 +203,7 @@ func (s *Storage) NeedsBucket(tenantID string, mint int64) bool {
 func (s *Storage) Deletions(ctx context.Context, tenantID string, mint, maxt int64) (*tombstone.Set, error) {
 	s.manifests.awaitNewest(ctx, tenantID)
 	m, warning := s.manifests.peek(ctx, tenantID)
-	if warning != nil {
+	if warning = cmp.Or(s.manifests.lostWarning(tenantID), warning); warning != nil {
 		s.reportGap(ctx, tenantID, gapRejected, warning)
 		return nil, errkind.New(errkind.Unavailable, "tenant %s: cannot read the list of deletions from the bucket",
 			tenantID)
