@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/oklog/ulid/v2"
 	"github.com/prometheus/prometheus/model/labels"
@@ -28,6 +29,8 @@ type RebuildOptions struct {
 	AcceptLostTombstones bool
 	// Force rebuilds the manifest even if its newest version is readable.
 	Force bool
+	// Now is the current time. If it is zero, no upload is assumed to be in progress.
+	Now time.Time
 }
 
 // RebuildResult describes the outcome of Rebuild, which recreates a tenant's manifest from the contents
@@ -60,7 +63,8 @@ type ExcludedBlock struct {
 	ULID   ulid.ULID `json:"ulid"`
 	Reason string    `json:"reason"`
 	// Missing is true if samples of the block are lost unless a backup exists. The block is incomplete
-	// and has no replacement, has a corrupt meta.json, or is a source of an incomplete set of hash shards.
+	// and has no replacement, has a corrupt meta.json, or is a source of an incomplete set of hash shards. It is
+	// also true if only meta.json is missing, although that can be the result of a failed upload.
 	Missing bool `json:"missing"`
 }
 
@@ -131,6 +135,7 @@ func rebuild(
 	next.Blocks = r.selectBlocks(l, candidates)
 	r.keepDamaged(l, candidates)
 	r.recordLosses(l, candidates)
+	r.reportMissingMetas(l, candidates, o.Now)
 	r.recoverRepairs(reports)
 	next.Lost = withReportedLosses(withoutGaps(next.Lost, reports), reports, next.Blocks)
 	slices.SortFunc(r.Excluded, func(a, b ExcludedBlock) int { return a.ULID.Compare(b.ULID) })

@@ -3,9 +3,11 @@ package reconcile
 import (
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/oklog/ulid/v2"
 
+	"github.com/duramendb/duramen/chunkstore/block"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/compactor/repair"
 )
@@ -97,6 +99,42 @@ func (r *RebuildResult) recordLosses(l *listing, candidates map[ulid.ULID]*candi
 				done = true
 			}
 			checked[source] = true
+		}
+	}
+}
+
+// reportMissingMetas reports each directory that may be a block that has lost its meta.json. It records no lost
+// range, because the time range is unknown, and an upload that failed at its last object looks the same.
+func (r *RebuildResult) reportMissingMetas(l *listing, candidates map[ulid.ULID]*candidate, now time.Time) {
+	live := newCoverage(nil, r.Manifest.Blocks...)
+	for i := range r.Manifest.Blocks {
+		if b := &r.Manifest.Blocks[i]; candidates[b.ULID] != nil {
+			live.Add(&manifest.Block{Sources: candidates[b.ULID].inputs, Shard: b.Shard})
+		}
+	}
+
+	for i := range r.Excluded {
+		x := &r.Excluded[i]
+		f := l.dirs[x.ULID]
+		if f == nil || f.files[block.MetaName].Key != "" || !f.markedAt.IsZero() || r.Readable.Knows(x.ULID) {
+			continue
+		}
+		// An upload writes the chunks, the index and meta.json in this order. A deletion uses the reverse order.
+		segments, _ := f.segments()
+		_, repaired := l.reports[x.ULID]
+		// The objects of a restored copy are new too, so the block ID must also be recent.
+		uploading := !now.IsZero() && now.Sub(f.newest) < settleTime && now.Sub(x.ULID.Timestamp()) < orphanAge
+		switch {
+		case repaired || live.HoldsPart(x.ULID, ""):
+			x.Reason += "; the block was replaced"
+		case segments == 0 || f.files[block.IndexName].Key == "":
+			x.Reason += "; the other files are incomplete too, as after an unfinished upload or deletion"
+		case uploading:
+			x.Reason += "; the upload may be in progress"
+		default:
+			x.Missing = true
+			x.Reason += "; unless this is a failed upload, restore the file before you write the manifest, " +
+				"because the next bucket scan can delete the index and the chunks"
 		}
 	}
 }

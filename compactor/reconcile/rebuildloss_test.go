@@ -46,7 +46,11 @@ func TestRebuildOfDamagedBucket(t *testing.T) {
 		"incomplete but compacted": {change: func() { f.put(output); removeFile(1, block.IndexName) }},
 		"incomplete but dropped":   {change: func() { drop(1); removeFile(1, block.IndexName) }},
 		"incomplete output":        {change: func() { f.put(output); removeFile(10, block.IndexName) }},
-		"upload in progress":       {change: func() { f.put(spec{n: 2}); removeFile(2, block.MetaName) }},
+		"upload in progress": {change: func() {
+			f.put(spec{n: 2})
+			removeFile(2, block.MetaName)
+			removeFile(2, block.IndexName)
+		}},
 		"missing shard":            {change: func() { f.put(shard(10, "hash_1_of_2", 2)) }, lost: []int{2}},
 		"shard of a dropped block": {change: func() { f.put(shard(10, "hash_1_of_2", 0, 1)); drop(0) }},
 		"expired shard": {change: func() {
@@ -141,5 +145,39 @@ func TestRebuildOmitsCompactedBlockWithUnknownSources(t *testing.T) {
 		}
 		r.keepDamaged(&listing{}, map[ulid.ULID]*candidate{id(11): {block: output, inputs: ids(10, 2)}})
 		require.Len(t, r.Damaged, damaged, shard)
+	}
+}
+
+func TestRebuildReportsUnlistedBlockWithoutMeta(t *testing.T) {
+	created := id(1).Timestamp()
+	for name, tt := range map[string]struct {
+		written, now time.Time
+		change       func(*fixture)
+		missing      bool
+	}{
+		"old":                {written: created, now: start, missing: true},
+		"just restored":      {written: start, now: start, missing: true},
+		"upload in progress": {written: created, now: created.Add(time.Minute)},
+		"abandoned upload": {
+			written: created, now: start, change: func(f *fixture) { f.removeFile(1, block.IndexName) },
+		},
+		"deletion": {written: created, now: start, change: func(f *fixture) { markGlobally(f.t, f.bkt, 1) }},
+		"compacted": {
+			written: created, now: start, change: func(f *fixture) { f.put(spec{n: 10, sources: []int{0, 1}}) },
+		},
+	} {
+		f := newFixture(t)
+		f.clock.t = tt.written
+		f.put(spec{n: 1, writer: ingester})
+		f.removeFile(1, block.MetaName)
+		if tt.change != nil {
+			tt.change(f)
+		}
+
+		r, err := Rebuild(t.Context(), f.bkt, f.o, testTenant, RebuildOptions{Now: tt.now})
+		require.NoError(t, err, name)
+		require.Len(t, r.Excluded, 1, name)
+		require.Equal(t, tt.missing, r.Excluded[0].Missing, name)
+		require.Empty(t, r.Manifest.Lost, "the time range is unknown")
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"time"
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/cmd/duramenctl/cli"
@@ -64,6 +65,7 @@ func rebuild(ctx context.Context, b *target.Bucket, tenantID string, o reconcile
 	if _, err := b.Tenants(ctx, tenantID); err != nil {
 		return err
 	}
+	o.Now = time.Now()
 	r, err := reconcile.Rebuild(ctx, b, b.Manifests, tenantID, o)
 	if errors.Is(err, manifest.ErrReadable) {
 		return fmt.Errorf("%w: there is nothing to rebuild (use -force to rebuild anyway)", err)
