@@ -107,6 +107,33 @@ func shardsCover(shards []string, wanted string) bool {
 	return true
 }
 
+// ForeignShardCount returns N for a value of Block.Shard in Mimir's format "I_of_N". Otherwise it returns 0.
+func ForeignShardCount(text string) int {
+	first, second, _ := strings.Cut(text, "_of_")
+	number, numberErr := strconv.Atoi(first)
+	count, countErr := strconv.Atoi(second)
+	if numberErr != nil || countErr != nil || number < 1 || number > count {
+		return 0
+	}
+	return count
+}
+
+// CoversAllSeries reports whether the given values of Block.Shard include an unsharded block or a complete set of
+// shards of any product. A result of false does not prove a loss, because other products omit empty shards.
+func CoversAllSeries(shards []string) bool {
+	present := map[int]int{} // The number of distinct shards, by shard count.
+	shards = slices.Compact(slices.Sorted(slices.Values(shards)))
+	for i, text := range shards {
+		if count := ForeignShardCount(text); count > 0 {
+			if present[count]++; present[count] == count {
+				return true
+			}
+			shards[i] = HashShardPrefix + text // Another product may have compacted some of the hash shards.
+		}
+	}
+	return shardsCover(shards, "")
+}
+
 func isForeignShard(text string) bool {
 	_, ok := ParseShard(text)
 	return !ok

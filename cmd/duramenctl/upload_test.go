@@ -515,16 +515,21 @@ func TestUploadCompactedBlockAfterItsParents(t *testing.T) {
 
 // A copy of a bucket can contain the first outputs of an interrupted split.
 func TestUploadSkipsAParentOnlyForAllOfItsShards(t *testing.T) {
-	for shards, wantParent := range map[int]bool{1: true, 2: false} {
+	for _, tt := range []struct {
+		shards             int
+		hashed, wantParent bool
+	}{{1, true, true}, {2, true, false}, {1, false, true}, {2, false, false}} {
 		w := newUploadFixture(t)
 		_, parent := w.add(longAgo, time.Minute)
-		for _, shard := range []string{"1_of_2", "2_of_2"}[:shards] {
+		for _, shard := range []string{"1_of_2", "2_of_2"}[:tt.shards] {
 			dir, _ := w.add(longAgo, time.Minute)
 			meta, err := block.ReadMeta(dir)
 			require.NoError(t, err)
 			meta.Compaction.Sources, meta.Compaction.Parents = []ulid.ULID{parent}, []tsdb.BlockDesc{{ULID: parent}}
 			meta.Compaction.Level = 2
-			meta.Duramen = &block.Duramen{Version: 1, HashShard: true}
+			if tt.hashed {
+				meta.Duramen = &block.Duramen{Version: 1, HashShard: true}
+			}
 			meta.Thanos = &block.Thanos{Labels: map[string]string{"__compactor_shard_id__": shard}}
 			data, err := meta.Marshal()
 			require.NoError(t, err)
@@ -534,7 +539,7 @@ func TestUploadSkipsAParentOnlyForAllOfItsShards(t *testing.T) {
 		code, _, errs := runUpload(t, w.bucketFlag, "-tenant=team-a", w.local)
 		require.Equal(t, cli.ExitOK, code, errs)
 		_, listed := w.manifest().Find(parent)
-		require.Equal(t, wantParent, listed, "%d shards", shards)
+		require.Equal(t, tt.wantParent, listed, "%+v", tt)
 	}
 }
 

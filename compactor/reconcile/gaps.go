@@ -22,6 +22,7 @@ import (
 const (
 	unlistedBlockReason = "a block in the bucket is incomplete or is not in the manifest"
 	repairReportReason  = "a repair report in the bucket lists lost samples"
+	missingShardReason  = "a shard of an imported split block is missing"
 )
 
 // reportedLoss holds the lost ranges of one repair report.
@@ -100,6 +101,11 @@ func (p *plan) planGaps(live coverage) {
 		}
 	}
 
+	staying := slices.DeleteFunc(slices.Concat(m.Blocks, p.change.Add), func(b manifest.Block) bool {
+		return slices.Contains(p.change.Replace, b.ULID) || slices.Contains(p.change.Unlist, b.ULID)
+	})
+	lost = withMissingShards(lost, m.Lost, staying, p.candidates)
+
 	// A manifest without blocks would make a running "duramenctl bucket copy" fail. Without a manifest,
 	// queries fail if the tenant has blocks.
 	if m.Version == 0 && len(p.change.Add) == 0 {
@@ -176,7 +182,7 @@ func withoutGaps(lost []manifest.LostRange, reports map[ulid.ULID]reportedLoss) 
 }
 
 func isGap(l manifest.LostRange) bool {
-	return l.Reason == unlistedBlockReason || l.Reason == repairReportReason
+	return l.Reason == unlistedBlockReason || l.Reason == repairReportReason || l.Reason == missingShardReason
 }
 
 func contains(outer, inner manifest.LostRange) bool {

@@ -182,10 +182,12 @@ type coverage struct {
 	manifest.Coverage
 
 	dropped map[ulid.ULID]struct{} // The blocks that were removed together with their samples.
+	// foreignShards holds the shards of other products, by source.
+	foreignShards map[ulid.ULID][]*manifest.Block
 }
 
 func newCoverage(removed []manifest.RemovedBlock, blocks ...manifest.Block) coverage {
-	c := coverage{manifest.Coverage{}, map[ulid.ULID]struct{}{}}
+	c := coverage{manifest.Coverage{}, map[ulid.ULID]struct{}{}, map[ulid.ULID][]*manifest.Block{}}
 	for _, r := range removed {
 		if r.Dropped {
 			c.dropped[r.ULID] = struct{}{}
@@ -195,6 +197,16 @@ func newCoverage(removed []manifest.RemovedBlock, blocks ...manifest.Block) cove
 		c.Add(&blocks[i])
 	}
 	return c
+}
+
+// Add records that block b contains the samples of its sources. It can retain b.
+func (c coverage) Add(b *manifest.Block) {
+	c.Coverage.Add(b)
+	if manifest.ForeignShardCount(b.Shard) > 0 {
+		for _, source := range b.Sources {
+			c.foreignShards[source] = append(c.foreignShards[source], b)
+		}
+	}
 }
 
 // covers reports whether block b is redundant, given the set of blocks that c describes. A block is
@@ -208,8 +220,10 @@ func (c coverage) covers(b *manifest.Block) bool {
 
 // replaced reports whether block b is no longer needed, because the data of all its source blocks
 // is also in the set of blocks c. An uncompacted block is its own source. If the data was split
-// into shards by another product, c need not contain every shard.
-func (c coverage) replaced(b *manifest.Block) bool { return len(b.Sources) > 0 && c.HoldsAll(b) }
+// into shards by another product, c may lack the shards that can be empty.
+func (c coverage) replaced(b *manifest.Block) bool {
+	return len(b.Sources) > 0 && c.HoldsAll(b) && !c.lacksShardOf(b)
+}
 
 // adopt decides which blocks to add to the tenant's manifest. It sorts the given slice in place and
 // splits it into two results:
@@ -280,6 +294,7 @@ func (p *plan) planManifestChange() {
 		// listed.
 		case b.Writer != "":
 			p.recordForeignDeletion(b.ULID)
+		case covered.lacksShardOf(b): // The block was split, not expired. It has the only copy of some series.
 		case p.markedFor(b.ULID, unreplacedWait):
 			p.change.Unlist = append(p.change.Unlist, b.ULID)
 		}

@@ -10,7 +10,7 @@ import (
 )
 
 // loadSources loads the archived sources that a plan needs. These are in the time ranges of the
-// unlisted blocks, and of the listed blocks that may be leaving.
+// unlisted blocks, of the listed blocks that may be leaving, and of the shards that may be missing.
 //
 // An unreadable list must not fail the scan, because the scan reports the block for repair. Instead,
 // the unlisted blocks in its time range are neither adopted nor deleted.
@@ -25,6 +25,12 @@ func (s *scan) loadSources(ctx context.Context, in *planInput) (err error) {
 		b := &in.manifest.Blocks[i]
 		if f := in.listing.dirs[b.ULID]; f.lacksObjects(b) || !f.markedAt.IsZero() {
 			touched = append(touched, b)
+		}
+	}
+	touched = append(touched, loneShards(in.manifest.Blocks)...)
+	for _, l := range in.manifest.Lost {
+		if l.Reason == missingShardReason {
+			touched = append(touched, &manifest.Block{MinTime: l.MinTime, MaxTime: l.MaxTime})
 		}
 	}
 

@@ -224,7 +224,7 @@ func findBlocks(dirs []string) (f localBlocks, _ error) {
 	f.dropCopies()
 
 	// replaced holds the parents of the blocks found. Prometheus deletes such blocks shortly after
-	// compacting them. A parent of hash shards is obsolete only if all shards are present.
+	// compacting them. A parent of shards is obsolete only if all shards are present.
 	replaced := manifest.Coverage{}
 	for _, l := range f.blocks {
 		for _, parent := range l.Compaction.Parents {
@@ -235,7 +235,9 @@ func findBlocks(dirs []string) (f localBlocks, _ error) {
 		return cmp.Or(cmp.Compare(a.MinTime, b.MinTime), a.ULID.Compare(b.ULID))
 	})
 	f.blocks = slices.DeleteFunc(f.blocks, func(b localBlock) bool {
-		obsolete := replaced.HoldsPart(b.ULID, b.ManifestBlock(0).Shard) || b.Compaction.Deletable
+		shard := b.ManifestBlock(0).Shard
+		obsolete := b.Compaction.Deletable || manifest.CoversAllSeries(replaced[b.ULID]) ||
+			shard != "" && replaced.HoldsPart(b.ULID, shard)
 		if d := time.Duration(b.MaxTime-b.MinTime) * time.Millisecond; obsolete {
 			note("skipping block %s: it was compacted into another block", b.ULID)
 		} else if d > longBlockRange {
