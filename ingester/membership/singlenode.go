@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -25,6 +26,9 @@ const singleNode = "single-node"
 
 // reserveInterval is the time between the attempts of a Reservation.
 const reserveInterval = 30 * time.Second
+
+// firstCheckWait is how long queries of recent samples wait for the first attempt. They must work without the bucket.
+const firstCheckWait = time.Second
 
 var errClusterUsesBucket = errors.New("a cluster uses this bucket, so neither this single node nor the cluster " +
 	"returns the recent samples of the other; see docs/how-to/change-replication.md")
@@ -49,6 +53,10 @@ type Reservation struct {
 	conflict  atomic.Pointer[error] // result of the last complete check, which can be a nil error
 	failure   atomic.Pointer[error] // why a query could not check the bucket; ignored after a complete check
 	reserved  bool                  // only Run uses it
+
+	attempted chan struct{} // closed after the first attempt of Run, or after firstCheckWait
+	endWait   func()        // closes attempted once
+	startWait sync.Once
 }
 
 // NewReservation prepares a data directory for a single node. It returns an error if the directory holds
@@ -75,6 +83,8 @@ func NewReservation(dir *datadir.Dir, bkt *identity.Guard, log *slog.Logger) (*R
 			"and then use an empty directory with the same bucket. See docs/how-to/change-replication.md", dir.Path())
 	}
 	r := &Reservation{storageID: dir.StorageID(), bucket: bkt, receipts: newReceipts(dir, bkt), log: log}
+	r.attempted = make(chan struct{})
+	r.endWait = sync.OnceFunc(func() { close(r.attempted) })
 	return r, dir.RemoveRingState()
 }
 
@@ -86,10 +96,11 @@ func (r *Reservation) Run(ctx context.Context) error {
 		switch {
 		case r.bucket.FormatLevel() >= version.RecordLevel:
 			err = r.advance(attempt)
-		case r.Check() != nil:
+		case r.conflict.Load() == nil || r.Check() != nil: // The level is also 1 before the first request.
 			err = r.findConflict(attempt)
 		default: // The level itself keeps new clusters out.
 			cancel()
+			r.endWait()
 			continue
 		}
 		cancel()
@@ -99,6 +110,7 @@ func (r *Reservation) Run(ctx context.Context) error {
 		} else if ctx.Err() == nil {
 			r.log.Warn("recording this single node in the bucket failed, retrying", "err", err)
 		}
+		r.endWait()
 	}
 	finishReceipts(r.receipts, func(context.Context) error { return nil }, r.log) //nolint:contextcheck // ctx is done.
 	return ctx.Err()
@@ -151,8 +163,16 @@ func (r *Reservation) Check() error {
 }
 
 // Gap returns the warning for a query while Check fails, or nil. If readsBlocks is true, it needs the bucket
-// until the first check has completed.
+// until the first check has completed. Otherwise it waits only briefly for that check.
 func (r *Reservation) Gap(ctx context.Context, readsBlocks bool) (warning, err error) {
+	if !readsBlocks && r.conflict.Load() == nil {
+		r.startWait.Do(func() { time.AfterFunc(firstCheckWait, r.endWait) }) // All queries share one wait.
+		select {
+		case <-r.attempted:
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+	}
 	if readsBlocks && r.conflict.Load() == nil {
 		attempt, cancel := context.WithTimeout(ctx, bucketTimeout)
 		defer cancel()

@@ -152,3 +152,26 @@ func TestNewDiskDetectsEarlierCopyAfterCrash(t *testing.T) {
 	r.receipts.Bucket = identity.New(identity.Config{FormatLevel: version.RecordLevel}, copied, time.Now, discard, nil)
 	require.ErrorIs(t, r.findConflict(ctx), errOutdatedBucket)
 }
+
+func TestFirstRecentQueryOfSingleNodeWaitsForCheck(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		r := newReservation(t, version.RecordLevel)
+		require.NoError(t, r.receipts.Advance(t.Context(), r.storageID, nil))
+		require.NoError(t, r.receipts.Finish(t.Context()))
+		key := versions.Key(receipt.Prefix+"sequence/"+r.storageID+"/", r.receipts.Number())
+		require.NoError(t, r.bucket.Delete(t.Context(), key))
+		r.receipts = &receipt.Sequence{Bucket: r.bucket, Path: r.receipts.Path} // The node restarts.
+
+		ctx, cancel := context.WithCancel(t.Context())
+		done := make(chan error)
+		go func() {
+			time.Sleep(100 * time.Millisecond)
+			done <- r.Run(ctx)
+		}()
+		warning, err := r.Gap(ctx, false)
+		cancel()
+		<-done
+		require.NoError(t, err)
+		require.ErrorContains(t, warning, "outdated copy")
+	})
+}
