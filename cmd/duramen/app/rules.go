@@ -68,7 +68,7 @@ func (a *App) checkRules(context.Context) error {
 }
 
 func buildNotifier(a *App) (_ *service.Service, err error) {
-	ownURL := func() string { return "http://" + a.instanceLabel() }
+	ownURL := func() string { return "http://" + a.httpHostPort() }
 	cfg := a.cfg.Ruler.Notify
 	if a.cfg.Auth.Enabled() {
 		// Without the label, one tenant could resolve an equal alert of another tenant.

@@ -62,6 +62,13 @@ func TestDedicatedRuler(t *testing.T) {
 		"rule queries appear among the top queries")
 }
 
+func TestDefaultExternalURLOfClusterMemberIsItsHTTPAddress(t *testing.T) {
+	c := newCluster(t)
+	c.start("ruler-0", "", roleRuler)
+	n := c.nodes["ruler-0"]
+	require.Equal(t, "http://"+n.http.Address(), n.notifier.ExternalURL())
+}
+
 func TestRulesAndTheirResponsesAreChargedAndReleased(t *testing.T) {
 	n := startNode(t, testConfig(t.TempDir()))
 	require.Equal(t, http.StatusAccepted, n.do("POST", "/api/v1/rules/ns", strings.NewReader(ruleGroup)).status)

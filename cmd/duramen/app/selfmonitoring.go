@@ -115,13 +115,18 @@ func (a *App) firingBuiltInAlerts() (names []string) {
 	return names
 }
 
-// instanceLabel returns the host:port of the HTTP server, which Prometheus would use as the
-// instance label of this process. A wildcard host is replaced with the host name, so that the
-// metrics of different nodes stay distinct if they are combined later. A cluster member uses its instance ID.
+// instanceLabel returns the instance label of the own metrics. A single node uses its HTTP address,
+// as Prometheus would. A cluster member uses its instance ID.
 func (a *App) instanceLabel() string {
 	if a.cfg.clustered() {
 		return a.instanceID
 	}
+	return a.httpHostPort()
+}
+
+// httpHostPort returns the host:port of the HTTP server. A wildcard host is replaced with the host
+// name, so that the result identifies this machine.
+func (a *App) httpHostPort() string {
 	host, port, _ := net.SplitHostPort(a.http.Address()) // The server is already listening.
 	if name, err := os.Hostname(); err == nil && net.ParseIP(host).IsUnspecified() {
 		host = name
