@@ -49,6 +49,18 @@ func TestFailedQueryClearsPreviousResult(t *testing.T) {
 	require.Empty(t, eval[[]string](p, `all(".cost, .legend").map(e => e.innerText)`))
 }
 
+// TestZoomWithPointerOnGraph zooms into a range that has fewer steps than the index under the pointer.
+// The tab fails the test if the page throws an exception.
+func TestZoomWithPointerOnGraph(t *testing.T) {
+	p := open(t, server.URL, "/graph?tenant=shop&g0.expr=carts&g0.range_input=5m", desktop)
+	p.await("the graph", `all(".u-over").length`)
+	p.settle()
+
+	p.drag(0.6, 0.9)
+	p.await("a zoom", `new URLSearchParams(location.search).get("g0.end_input")`)
+	p.settle()
+}
+
 func TestJSONTab(t *testing.T) {
 	expr := url.QueryEscape(`label_replace(vector(1.5), "text", "<b>\u202e", "", "")`)
 	p := open(t, server.URL, "/graph?tenant=shop&g0.expr="+expr, desktop)

@@ -312,7 +312,8 @@ export function Plot({
 
   return (
     <div class="plot" ref={host}>
-      {hover && (
+      {/* A new result can have fewer steps than the one in which the index was selected. */}
+      {hover && hover.index < data[0].length && (
         <Tooltip format={format} hover={hover} lines={lines} data={data} width={host.current?.clientWidth ?? 0} />
       )}
     </div>
