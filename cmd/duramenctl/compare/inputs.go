@@ -164,9 +164,8 @@ func (c *command) readRules(in *input, content []byte) error {
 	if err != nil {
 		return err
 	}
-	if len(file.Groups) == 0 && embeddedQuery.Match(content) {
-		return fmt.Errorf("%s: the queries are inside an unsupported Kubernetes object; extract the JSON of the "+
-			"dashboard, or the groups of the rules", in.path)
+	if err := c.reportSkippedObjects(in.path, file.Skipped); err != nil {
+		return err
 	}
 	tenants := slices.Sorted(strings.SplitSeq(c.old.Server.Tenant, "|"))
 	for _, g := range file.Groups {
@@ -188,6 +187,28 @@ func (c *command) readRules(in *input, content []byte) error {
 				in.add(name, expr, false, v)
 			}
 		}
+	}
+	return nil
+}
+
+// reportSkippedObjects returns an error if an object has queries. It warns about the other objects, because
+// they can hold a compressed dashboard or refer to a dashboard by URL.
+func (c *command) reportSkippedObjects(path string, objects []rulefile.Skipped) error {
+	var withQueries, kinds []string
+	for _, o := range objects {
+		if embeddedQuery.Match(o.YAML) {
+			withQueries = append(withQueries, strings.TrimSpace(o.Kind+" "+o.Name))
+		}
+		kinds = append(kinds, o.Kind)
+	}
+	if len(withQueries) > 0 {
+		return fmt.Errorf("%s: queries are inside an unsupported Kubernetes object (%.1000s); extract the JSON of the "+
+			"dashboard, or the groups of the rules, and remove the object", path, strings.Join(withQueries, ", "))
+	}
+	if len(kinds) > 0 {
+		slices.Sort(kinds)
+		c.warnf("%s: Kubernetes objects of these kinds were ignored: %.1000s",
+			path, strings.Join(slices.Compact(kinds), ", "))
 	}
 	return nil
 }

@@ -29,7 +29,7 @@ var objectNamespace = regexp.MustCompile(`^[^/]+/[^/]+/[^/]+$`)
 // otherFields, if inlined, makes a strict decoder accept unknown fields.
 type otherFields map[string]yaml.Node
 
-// object is a Kubernetes object or list. Other kinds than PrometheusRule have only the field Kind.
+// object is a Kubernetes object or list. Other kinds than PrometheusRule have only Kind and Other.
 type object struct {
 	Kind     string
 	Metadata struct {
@@ -73,7 +73,23 @@ func (o *object) UnmarshalYAML(decode func(any) error) error {
 	case strings.EqualFold(strings.TrimSuffix(o.Kind, "s"), ruleKind):
 		return fmt.Errorf(" unknown kind %q; did you mean %q?", o.Kind, ruleKind)
 	}
+	o.Other = head.Other
 	return nil
+}
+
+// Skipped is a Kubernetes object that is not a PrometheusRule.
+type Skipped struct {
+	Kind, Name string
+	YAML       []byte // all fields except the kind
+}
+
+func (f *File) addSkipped(o *object) error {
+	var metadata struct{ Name string }
+	node := o.Other["metadata"]
+	_ = node.Decode(&metadata) // The name is only for messages.
+	text, err := yaml.Marshal(o.Other)
+	f.Skipped = append(f.Skipped, Skipped{Kind: o.Kind, Name: metadata.Name, YAML: text})
+	return err
 }
 
 // unsetEmptyDurations replaces empty durations with null. The Prometheus Operator accepts them, unlike Prometheus.
@@ -125,6 +141,9 @@ func (r Reader) addObject(file *File, o *object) error {
 		return errors.Join(problems...)
 	}
 	if o.Kind != ruleKind {
+		if r.Foreign {
+			return file.addSkipped(o)
+		}
 		return nil
 	}
 

@@ -46,6 +46,8 @@ type File struct {
 	Groups []rulestore.Group
 	// Objects holds the rule namespace of each PrometheusRule, even if the object has no groups.
 	Objects []string
+	// Skipped holds the Kubernetes objects of other kinds. It is empty unless Reader.Foreign is set.
+	Skipped []Skipped
 
 	documents int  // YAML documents that are not empty
 	plain     bool // true if a document has the format of Prometheus or mimirtool
