@@ -57,28 +57,42 @@ func describeResult(w *clients.Write, result *WriteResult, err error) {
 	}
 }
 
-// Problems reports the selected tenants whose distinct series are merged or deduplicated.
+// Problems reports the selected tenants whose distinct series are merged or deduplicated, or whose
+// recent writes were accepted with a warning.
 func (d *Distributor) Problems(selected tenant.Selection) (problems []tenant.Problem) {
 	for _, t := range d.tenants.All() {
 		if !selected.Has(t.id) {
 			continue
 		}
-		add := func(reason string, n int, example string) {
+		add := func(kind tenant.ProblemKind, reason string, n int, example string) {
 			problems = append(problems, tenant.Problem{
-				Tenant: t.id, Kind: tenant.SeriesConflicts, Reason: reason, Value: float64(n), Example: example,
+				Tenant: t.id, Kind: kind, Reason: reason, Value: float64(n), Example: example,
 			})
 		}
-		hits, ok := t.warnings.Load(ingesterapi.WarningMergedStreams)
-		if ok && hits.(*limitHits).recent(d.now(), mergeWindow) {
-			example, _ := hits.(*limitHits).example.Load().(string)
-			add(ingesterapi.WarningMergedStreams, 1, example)
+		for key, value := range t.warnings.Range {
+			reason, hits := key.(string), value.(*limitHits)
+			if kind, window := classifyWarning(reason); hits.recent(d.now(), window) {
+				example, _ := hits.example.Load().(string)
+				add(kind, reason, 1, example)
+			}
 		}
 		if d.opts.HAAuditor != nil {
 			for _, l := range d.opts.HAAuditor.Losses(t.id) {
-				add("ha_pair", l.Missing,
+				add(tenant.SeriesConflicts, "ha_pair", l.Missing,
 					fmt.Sprintf("only replica %q of %q sends %s", l.Replica, l.Cluster, l.Example))
 			}
 		}
 	}
 	return problems
+}
+
+// classifyWarning returns the problem that a warning about a write causes, and how long the problem lasts.
+func classifyWarning(reason string) (tenant.ProblemKind, time.Duration) {
+	switch reason {
+	case ingesterapi.WarningMergedStreams:
+		return tenant.SeriesConflicts, mergeWindow
+	case ingesterapi.WarningUnverifiedRetry:
+		return tenant.WriteWarnings, retryWindow
+	}
+	return tenant.WriteWarnings, warningWindow
 }

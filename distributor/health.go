@@ -21,6 +21,9 @@ const (
 	retryWindow = 2 * time.Minute
 	// mergeWindow is how long CheckStreams keeps warning. It is long enough to fire an alert.
 	mergeWindow = 5 * time.Minute
+	// warningWindow is how long Problems reports any other warning. One request must be enough to fire an
+	// alert, because one histogram with a reduced resolution already causes a false counter reset.
+	warningWindow = 15 * time.Minute
 	// limitLogInterval is the minimum time between log lines for one tenant and limit.
 	limitLogInterval = time.Minute
 )

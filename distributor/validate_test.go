@@ -7,6 +7,7 @@ import (
 	"reflect"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/prometheus/client_golang/prometheus/testutil"
 	"github.com/prometheus/prometheus/model/histogram"
@@ -144,6 +145,18 @@ func TestReducedResolutionIsReported(t *testing.T) {
 				counter := d.metrics.warnings.WithLabelValues("histogram_resolution_reduced")
 				require.EqualValues(t, tc.warnings, testutil.ToFloat64(counter))
 				require.Equal(t, tc.warnings, strings.Count(log.String(), "schema 2 instead of 3"))
+
+				// One request must be reported for long enough to fire an alert.
+				sent := time.Now()
+				for after, want := range map[time.Duration]int{12 * time.Minute: tc.warnings, time.Hour: 0} {
+					d.now = func() time.Time { return sent.Add(after) }
+					problems := d.Problems(tenant.Selection{})
+					require.Len(t, problems, want)
+					for _, p := range problems {
+						require.Equal(t, "histogram_resolution_reduced", p.Reason)
+						require.Contains(t, p.Example, "latency")
+					}
+				}
 			}
 		})
 	}

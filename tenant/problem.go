@@ -11,6 +11,7 @@ const (
 	AlertsWithoutReceiver ProblemKind = "alerts_without_receiver"
 	SeriesConflicts       ProblemKind = "series_conflicts"
 	WriteOutage           ProblemKind = "write_outage_seconds"
+	WriteWarnings         ProblemKind = "write_warnings"
 )
 
 // HealthCopyAnnotation marks the tenant's copy of a built-in alert on its way to the built-in Alertmanager.

@@ -1009,6 +1009,7 @@ tests:
       - {series: 'duramen_usage_rejected_requests_per_minute{tenant="duramen"}', values: 4x20}
       - {series: 'duramen_usage_write_outage_seconds{tenant="x"}', values: 0+60x20}
       - {series: 'duramen_usage_series_conflicts{tenant="x"}', values: 1x20}
+      - {series: 'duramen_usage_write_warnings{tenant="x"}', values: 1x20}
       - {series: 'duramen_usage_token_expiry_seconds{tenant="x"}', values: 9000-60x20}
       - {series: 'duramen_usage_failing_rules{tenant="x"}', values: 1x20}
       - {series: 'duramen_usage_rule_lag_seconds{tenant="x"}', values: 130x20}
@@ -1025,6 +1026,7 @@ tests:
           - {labels: '{alertname="DuramenUnattributedWritesRejected"}', value: 1}
           - {labels: '{alertname="DuramenTenantWritesFailing"}', value: 1}
           - {labels: '{alertname="DuramenTenantSeriesConflict"}', value: 1}
+          - {labels: '{alertname="DuramenTenantWriteWarnings"}', value: 1}
           - {labels: '{alertname="DuramenTokenExpiring"}', value: 1}
           - {labels: '{alertname="DuramenTenantRulesFailing"}', value: 1}
           - {labels: '{alertname="DuramenTenantRulesLate"}', value: 1}
@@ -1041,6 +1043,7 @@ tests:
       - {series: 'duramen_usage_rejected_requests_per_minute{tenant="duramen"}', values: 4x6}
       - {series: 'duramen_usage_write_outage_seconds{tenant="x"}', values: 0+60x8}
       - {series: 'duramen_usage_series_conflicts{tenant="x"}', values: 1x8}
+      - {series: 'duramen_usage_write_warnings{tenant="x"}', values: 1x8}
       - {series: 'duramen_usage_token_expiry_seconds{tenant="x"}', values: 9000-60x3}
       - {series: 'duramen_usage_failing_rules{tenant="x"}', values: 1x7}
       - {series: 'duramen_usage_rule_lag_seconds{tenant="x"}', values: 130x7}

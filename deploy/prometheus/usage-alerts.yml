@@ -168,6 +168,17 @@ groups:
           summary: Distinct series of tenant {{ $labels.tenant }} are stored as one, with reason {{ $labels.reason }}.
           description: Queries on these series return wrong results. The Data health page has an example.
 
+      - alert: DuramenTenantWriteWarnings
+        expr: >-
+          duramen_usage_write_warnings
+          and count_over_time(duramen_usage_write_warnings[15m]) >= 11
+        labels: {severity: warning}
+        annotations:
+          runbook_url: >-
+            https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramentenantwritewarnings
+          summary: Writes of tenant {{ $labels.tenant }} were accepted with the warning {{ $labels.reason }}.
+          description: Some data was changed or may be missing. The Data health page has an example.
+
       - alert: DuramenTokenExpiring
         expr: >-
           duramen_usage_token_expiry_seconds

@@ -25,7 +25,7 @@ var metricAlerts = []string{
 }
 
 // write is one request of a client. An empty body is not sent.
-type write struct{ path, token, tenant, body string }
+type write struct{ path, token, tenant, contentType, body string }
 
 type fault struct {
 	expect auth.Expectation
@@ -100,6 +100,12 @@ var faults = map[string]fault{
 			w.path, w.body = "/write", fmt.Sprintf("a.b f=1 %d\na-b f=1", time.Now().Add(-time.Second).UnixNano())
 		},
 		alerts: []string{"DuramenTenantSeriesConflict"}, shown: "a_b_f",
+	},
+	"ignored-points": {
+		write: func(w *write) {
+			w.path, w.contentType, w.body = "/otlp/v1/metrics", "application/json", `{"typo":{"timeUnixNano":"1"}}`
+		},
+		alerts: []string{"DuramenTenantWriteWarnings"}, shown: "unknown_fields",
 	},
 
 	"failing-rule": {

@@ -182,10 +182,11 @@ func (d *Drill) advance(period time.Duration) {
 				f.write(&w)
 			}
 			if w.body != "" {
-				writes.Go(func() { // Faults fail the write.
-					_, _ = d.Do("POST", w.path, []byte(w.body),
-						"Authorization", "Bearer "+w.token, tenant.HeaderName, w.tenant)
-				})
+				headers := []string{"Authorization", "Bearer " + w.token, tenant.HeaderName, w.tenant}
+				if w.contentType != "" {
+					headers = append(headers, "Content-Type", w.contentType)
+				}
+				writes.Go(func() { _, _ = d.Do("POST", w.path, []byte(w.body), headers...) }) // Faults fail the write.
 			}
 		}
 		time.Sleep(min(step, time.Until(end)))

@@ -96,13 +96,15 @@ rows:
             expr: duramen_usage_failed_notifications_per_minute
           - legend: alerts without a receiver
             expr: duramen_usage_alerts_without_receiver
-      - title: Series conflicts
-        description: Known conflicts between distinct series.
+      - title: Conflicts and write warnings
+        description: Known conflicts between distinct series, and writes that were accepted with a warning.
         unit: none
         empty: These series exist only during a problem
         queries:
           - legend: "{{reason}}"
             expr: duramen_usage_series_conflicts
+          - legend: "{{reason}}"
+            expr: duramen_usage_write_warnings
 
   - title: Usage, from the usage data source
     usage: true

@@ -58,6 +58,7 @@ const problemTitles: Record<string, (value: number) => string> = {
   failed_notifications_per_minute: () => "Notifications may be lost",
   alerts_without_receiver: n => `${formatCount(n, "firing alert")} without a receiver`,
   series_conflicts: () => "Distinct series are stored as one",
+  write_warnings: () => "Writes were accepted with a warning",
   write_outage_seconds: n => `Writes have failed with server errors for ${formatRoughDuration(n)}`,
 };
 
