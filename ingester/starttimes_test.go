@@ -277,3 +277,35 @@ func TestRequiredStartTimestampsAreNeverDropped(t *testing.T) {
 	stored, _ := f.readStarts()
 	require.Len(t, stored, 1)
 }
+
+func TestDisablingStartTimestampsIsReported(t *testing.T) {
+	for name, apply := range map[string]func(*fixture){
+		"without a write": func(f *fixture) { f.limits.startTimestamps.Store(false) },
+		"with a restart": func(f *fixture) {
+			f.stop()
+			f.limits.startTimestamps.Store(false)
+			f.start()
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := newStoppedFixture(t)
+			f.limits.startTimestamps.Store(true)
+			f.start()
+			b, _ := batchWithStartTimestamps(ms(testStart.Add(-time.Minute)))
+			f.push(b)
+			require.NoError(t, f.CheckStartTimestamps())
+
+			apply(f)
+			require.ErrorContains(t, f.CheckStartTimestamps(), "start_timestamps was disabled")
+			f.limits.startTimestamps.Store(true)
+			require.NoError(t, f.CheckStartTimestamps(), "the limit is enabled again")
+			f.limits.startTimestamps.Store(false)
+			require.Error(t, f.CheckStartTimestamps())
+
+			f.clock.advance(time.Hour + time.Second)
+			require.NoError(t, f.CheckStartTimestamps())
+			f.kill()
+			require.NoError(t, f.CheckStartTimestamps(), "a change is reported only once")
+		})
+	}
+}

@@ -78,6 +78,8 @@ type tenantDB struct {
 	// switchingST is set while the TSDB is reopened to apply the limit start_timestamps, until the
 	// first attempt has ended.
 	switchingST atomic.Bool
+	// disabledSTAt is when trackStartTimestamps last found that the limit was disabled, in milliseconds.
+	disabledSTAt atomic.Int64
 	// empty is the tenant's coverage while the ingester has none of its samples, and nil otherwise. It
 	// is set when the idle TSDB closes, and cleared by the next write. A read that reopens the TSDB does
 	// not clear it. Only tenantSet.setEmpty may change it.
@@ -416,6 +418,7 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 	}
 
 	inst.openOrigins()
+	t.trackStartTimestamps(storesST)
 	ing.oldBlocks.recount(inst)
 	ing.metrics.openTenants.Inc()
 	if inst.report.HasCorruption() {
