@@ -6,11 +6,13 @@ import (
 	"io"
 	"net/http"
 	"runtime"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/prometheus/common/model"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/test/cputime"
@@ -47,7 +49,7 @@ func TestRedactionIsCharged(t *testing.T) {
 
 func TestSMTPMechanismsAreBoundedAndCharged(t *testing.T) {
 	s := newServers(t, nil)
-	for mechanisms, want := range map[int]string{10_000: "auth mechanism", 40_000: "exceed the limit"} {
+	for mechanisms, want := range map[int]string{10_000: "auth mechanism", 17_000: "exceed the limit"} {
 		t.Run(want, func(t *testing.T) {
 			server := listen(t)
 			go func() {
@@ -75,11 +77,15 @@ func TestTimeInLibrariesIsCharged(t *testing.T) {
 	}
 	s := newServers(t, func(w http.ResponseWriter, r *http.Request) {
 		if strings.HasPrefix(r.URL.Path, "/redirect") {
-			w.Header().Set("Location", "http://"+host.String())
+			location := "http://" + host.String()
+			if r.URL.Path == "/redirect/token" {
+				location = strings.ToValidUTF8(location[:maxLocationBytes], "")
+			}
+			w.Header().Set("Location", location)
 			w.WriteHeader(http.StatusFound)
 		}
 	})
-	const oauth = "url: $URL, http_config: {oauth2: {client_id: a, token_url: $URL/redirect}}"
+	const oauth = "url: $URL, http_config: {oauth2: {client_id: a, token_url: $URL/redirect/token}}"
 	annotated := s.message(t, "webhook", "url: $URL")
 	annotated.Alerts = newAlerts(2000)
 	for i := range 5000 {
@@ -105,4 +111,21 @@ func TestWaitingIsNotCharged(t *testing.T) {
 	defer cancel()
 	result := send(ctx, s.message(t, "webhook", "url: $URL"), onlyTestServers, unlimited, s.resolver)
 	require.Less(t, result.Work, 1500*time.Millisecond)
+}
+
+func TestLongRedirectIsNotFollowed(t *testing.T) {
+	s := newServers(t, func(w http.ResponseWriter, r *http.Request) {
+		if length, err := strconv.Atoi(r.URL.Path[1:]); err == nil {
+			w.Header().Set("Location", "/final?"+strings.Repeat("a", length))
+			w.WriteHeader(http.StatusTemporaryRedirect)
+			return
+		}
+		accept(w, r)
+	})
+	const oauth = "url: $URL/final, http_config: {oauth2: {client_id: a, token_url: $URL/%d}}"
+	require.NoError(t, s.send(t, s.message(t, "webhook", "url: $URL/8000")).Err)
+	require.NoError(t, s.send(t, s.message(t, "webhook", fmt.Sprintf(oauth, 2000))).Err)
+	for _, settings := range []string{"url: $URL/33000", fmt.Sprintf(oauth, 9000)} {
+		assert.ErrorContains(t, s.send(t, s.message(t, "webhook", settings)).Err, "exceeds the limit", settings)
+	}
 }

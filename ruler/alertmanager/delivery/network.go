@@ -19,13 +19,17 @@ import (
 const (
 	maxConnections = 16 // of an attempt
 	// maxResponseBytes limits a connection. The HTTP client needs quadratic time for the host name in a redirect,
-	// and cannot be canceled meanwhile.
-	maxResponseBytes = 64 << 10
-	// maxTrustedBytes applies instead to the operator's receivers, and to Slack's API, which repeats the message.
-	maxTrustedBytes = 1 << 20
-	slackAPI        = "slack.com:443"
-	// maxSMTPBytes is lower, because the SMTP client needs quadratic time for a list of authentication mechanisms.
+	// and cannot be canceled meanwhile. It takes 2.4 s at this limit, and 9.6 s at twice the limit.
+	maxResponseBytes = 32 << 10
+	// maxTrustedBytes applies instead to the operator's receivers, and to the APIs that repeat the message.
+	maxTrustedBytes       = 1 << 20
+	slackAPI, telegramAPI = "slack.com:443", "api.telegram.org:443"
+
 	maxSMTPBytes = 32 << 10
+	// maxSMTPAuthBytes applies instead if a tenant's receiver authenticates. The SMTP client then needs quadratic
+	// time for the list of mechanisms, which is 3 s at this limit. It fits a TLS handshake of 8 KiB and the
+	// replies for about 70 recipients.
+	maxSMTPAuthBytes = 16 << 10
 )
 
 var (
@@ -33,7 +37,6 @@ var (
 	errBlocked = errors.New("the receiver has an internal address; " +
 		"an operator can allow it with ruler.receiver_allowed_networks")
 	errLongResponse = errors.New("response exceeds the limit")
-	errLongSMTP     = fmt.Errorf("the responses of the SMTP server exceed the limit of %d bytes", maxSMTPBytes)
 	errConnections  = fmt.Errorf("notification exceeds the limit of %d connections", maxConnections)
 )
 
@@ -127,7 +130,7 @@ func (n *network) dial(_ context.Context, protocol, address string) (_ net.Conn,
 		return nil, err
 	}
 	limited := &limitedConn{Conn: conn, network: n, limit: maxResponseBytes}
-	if n.trusted || address == slackAPI {
+	if n.trusted || address == slackAPI || address == telegramAPI {
 		limited.limit = maxTrustedBytes
 	}
 	return limited, nil
@@ -188,6 +191,10 @@ func (n *network) relay(c *email.EmailConfig) error {
 	if err := n.own(listener); err != nil {
 		return err
 	}
+	limit := int64(maxSMTPBytes)
+	if c.AuthUsername != "" && !n.trusted {
+		limit = maxSMTPAuthBytes
+	}
 	n.running.Go(func() {
 		local, err := listener.Accept()
 		if err == nil {
@@ -200,8 +207,8 @@ func (n *network) relay(c *email.EmailConfig) error {
 		defer func() { _ = local.Close() }()
 		// The SMTP client reports a broken connection.
 		n.running.Go(func() { _, _ = io.Copy(remote, local) })
-		if _, err := io.CopyN(local, remote, maxSMTPBytes); err == nil {
-			n.abort(errLongSMTP)
+		if _, err := io.CopyN(local, remote, limit); err == nil {
+			n.abort(fmt.Errorf("the responses of the SMTP server exceed the limit of %d bytes", limit))
 		}
 	})
 

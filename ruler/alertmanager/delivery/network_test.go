@@ -221,5 +221,6 @@ func TestRelayKeepsTheSecurityOfSMTP(t *testing.T) {
 			conn.Close()
 		}
 	}()
-	require.EqualError(t, try("$SMTP", flooding.Addr().String()), errLongSMTP.Error())
+	require.EqualError(t, try("$SMTP", flooding.Addr().String()),
+		"the responses of the SMTP server exceed the limit of 16384 bytes")
 }

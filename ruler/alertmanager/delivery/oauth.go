@@ -3,6 +3,8 @@ package delivery
 import (
 	"cmp"
 	"context"
+	"fmt"
+	"net/http"
 	"net/url"
 
 	"github.com/golang-jwt/jwt/v5"
@@ -16,6 +18,23 @@ import (
 
 const jwtGrant = "urn:ietf:params:oauth:grant-type:jwt-bearer"
 
+// maxLocationBytes limits the redirect of a token request. The OAuth2 client repeats a failed request, which
+// would double the cost that maxResponseBytes allows.
+const maxLocationBytes = 4 << 10
+
+// shortRedirects rejects a long redirect before the HTTP client processes its host name.
+type shortRedirects struct{ next http.RoundTripper }
+
+// RoundTrip implements http.RoundTripper.
+func (s shortRedirects) RoundTrip(r *http.Request) (*http.Response, error) {
+	response, err := s.next.RoundTrip(r)
+	if err == nil && len(response.Header.Get("Location")) > maxLocationBytes {
+		response.Body.Close()
+		return nil, fmt.Errorf("the URL of a redirect exceeds the limit of %d bytes", maxLocationBytes)
+	}
+	return response, err
+}
+
 // fetchToken replaces a tenant's OAuth2 settings with an access token. Alertmanager's own OAuth2 client accepts
 // compressed responses, which avoid the limit and the charge for received bytes. c may be nil.
 func (a *attempt) fetchToken(c *commonconfig.HTTPClientConfig) error {
@@ -28,6 +47,7 @@ func (a *attempt) fetchToken(c *commonconfig.HTTPClientConfig) error {
 	if err != nil {
 		return err
 	}
+	client.Transport = shortRedirects{client.Transport}
 	token, err := tokenSource(context.WithValue(a.network.ctx, oauth2.HTTPClient, client), c.OAuth2).Token()
 	if err != nil {
 		return err
