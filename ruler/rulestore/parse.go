@@ -316,6 +316,9 @@ func groupStrings(g *rulefmt.RuleGroup) iter.Seq[string] {
 // ParseFile parses a Prometheus rule file. Like Prometheus, it reads only the first YAML document
 // and logs a warning if there are more. If the file is invalid, the error lists every problem with
 // its position and is classified as errkind.Invalid. The content must be trusted.
+//
+// Unlike the API, ParseFile accepts a rule with too many labels or annotations, because an error would
+// discard all rules of the file. Each evaluation of such a rule reports the dropped labels.
 func ParseFile(content []byte, expressions parser.Parser, log *slog.Logger) ([]rulefmt.RuleGroup, error) {
 	groups, errs := rulefmt.Parse(content, false, model.UTF8Validation, expressions, log)
 	// Prometheus parses the content twice, so a YAML syntax error is reported twice.
