@@ -18,6 +18,8 @@ x-duramen: &duramen
     DURAMEN_MEMBERLIST_JOIN: duramen-a:7946,duramen-b:7946,duramen-c:7946
     DURAMEN_MEMBERLIST_CLUSTER_LABEL: compose
     DURAMEN_RULER_ALERTMANAGER_URLS: http://alertmanager:9093
+    # Prometheus evaluates the bundled alerts and sends them to the same Alertmanager.
+    DURAMEN_OWN_METRICS_CLUSTER_ALERTS: "false"
     DURAMEN_BUCKET_BACKEND: s3
     DURAMEN_BUCKET_S3_ENDPOINT: s3:7070
     DURAMEN_BUCKET_S3_INSECURE: "true"

@@ -79,6 +79,8 @@ func TestComposeLoadsAlertsAndDashboards(t *testing.T) {
 	readYAML(t, "deploy/compose/prometheus.yml", &prometheus)
 	require.Len(t, prometheus.RuleFiles, 1)
 	require.Contains(t, file.Services["prometheus"].Volumes, "../prometheus/alerts.yml:"+prometheus.RuleFiles[0]+":ro")
+	require.Equal(t, "false", file.Services["duramen-a"].Environment["DURAMEN_OWN_METRICS_CLUSTER_ALERTS"],
+		"Prometheus and the cluster must not both send the bundled alerts")
 	promtool(t, "check", "config", "--syntax-only", "../compose/prometheus.yml")
 
 	var grafana struct {
