@@ -92,7 +92,7 @@ func copyCommand() cli.Command {
 		Long: `Copies each tenant's blocks first and its manifest (the list of its blocks) last, so the
 destination never references missing data. The source may receive writes during the copy.
 Run the command again to resume after an interruption or to copy new data.
-The copy includes rules, metric metadata and quarantined blocks.
+The copy includes rules, the Alertmanager state, metric metadata and quarantined blocks.
 Rollups are not copied. A server that uses the destination rebuilds them.
 
 Each bucket stores a unique ID. If all tenants are copied and the destination has no ID yet, it gets

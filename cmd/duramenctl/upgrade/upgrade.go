@@ -9,11 +9,13 @@ import (
 	"maps"
 	"net/url"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/duramendb/duramen/admin"
 	"github.com/duramendb/duramen/cmd/duramenctl/cli"
 	"github.com/duramendb/duramen/cmd/duramenctl/target"
+	"github.com/duramendb/duramen/internal/version"
 )
 
 // Command returns the "upgrade" command.
@@ -33,7 +35,7 @@ func Command() cli.Command {
 	}
 	finalize := cli.Command{
 		Name: "finalize", Args: "-confirm-level=LEVEL [flags]", Summary: "enable new formats and rule out a rollback",
-		Example: "duramenctl upgrade finalize -confirm-level=2",
+		Example: "duramenctl upgrade finalize -confirm-level=" + strconv.Itoa(version.FormatLevel),
 		Flags: func(f *flag.FlagSet) {
 			registerServer(f)
 			f.StringVar(&level, "confirm-level", "", `Supported format level, as shown by "duramenctl upgrade status".`)
