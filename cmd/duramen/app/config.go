@@ -155,7 +155,8 @@ func (c *Config) validateSharedBucket() error {
 	if c.clustered() && c.usesBucket() && c.Bucket.Backend == backend.Filesystem &&
 		c.Bucket.Filesystem.Directory == "" {
 		return errors.New(`bucket.filesystem.directory is empty, so each cluster member would use a separate bucket ` +
-			`in its data directory; set a directory that all members share, or use object storage (bucket.backend)`)
+			`in its data directory; use object storage (bucket.backend), or, if all members run on one machine, ` +
+			`set a local directory that all members share`)
 	}
 	return nil
 }
