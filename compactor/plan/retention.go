@@ -42,7 +42,7 @@ func (p *planner) skipNotFinalized() {
 	}
 	detail := "retention_by_selector erases no series until you run duramenctl upgrade finalize; before a " +
 		"rollback, set retention_period to " + duration.Text(p.limits.Retention) +
-		", because the previous release applies it to all series"
+		", because release 0.1.0 applies it to all series"
 	for _, b := range p.blocks() {
 		if p.limits.RetentionRules.StageAt(b.MaxTime-1, p.now) != nil {
 			p.skip(SkipNotFinalized, detail, true, b)

@@ -820,7 +820,7 @@ groups:
             https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramenretentionrulesnotfinalized
           summary: Retention by selector is configured, but the upgrade is not finalized.
           description: >-
-            Expired series are not erased, and the previous release would ignore the rules. Run duramenctl
+            Expired series are not erased, and release 0.1.0 would ignore the rules. Run duramenctl
             upgrade finalize. Before a rollback, set retention_period to the longest keep.
 
       - alert: DuramenRetentionRewritesBehind
@@ -906,7 +906,7 @@ groups:
           summary: Queries on {{ $labels.instance }} keep finding missing or corrupt rollups.
           description: >-
             Query results stay correct, but long queries are slower. Check whether another program changes the objects
-            under TENANT/rollups/ in the bucket.
+            under TENANT/duramen/rollups/ in the bucket.
 
       - alert: DuramenRuleEvaluationLagging
         expr: duramen_ruler_evaluation_lag_seconds > 120
@@ -917,8 +917,9 @@ groups:
             https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramenruleevaluationlagging
           summary: Rule evaluation on {{ $labels.instance }} is {{ $value | humanizeDuration }} behind.
           description: >-
-            Alerts are delayed. Evaluations that are more than 10 minutes late are skipped, which leaves gaps in
-            recorded series. Check the Alerts page and the log for the affected rule groups and the cause.
+            Alerts are delayed. Evaluations are skipped after 10 minutes or 10 intervals, whichever is longer, or
+            after 2 intervals if the group cannot keep up. That leaves gaps in recorded series. Check the Alerts page
+            and the log for the affected rule groups and the cause.
 
       - alert: DuramenRuleEvaluationPaused
         expr: duramen_ruler_waiting_groups > 0

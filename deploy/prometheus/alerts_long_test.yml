@@ -59,7 +59,7 @@ tests:
                 https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramenretentionrulesnotfinalized
               summary: Retention by selector is configured, but the upgrade is not finalized.
               description: >-
-                Expired series are not erased, and the previous release would ignore the rules. Run duramenctl
+                Expired series are not erased, and release 0.1.0 would ignore the rules. Run duramenctl
                 upgrade finalize. Before a rollback, set retention_period to the longest keep.
 
   - name: overdue retention rewrites fire an alert
