@@ -90,7 +90,7 @@ func (a *API) memoryAccounts(tenantID string, written []ingester.TenantUsage) ma
 	return accounts
 }
 
-// sinceParameter parses the URL parameter "since", the duration over which the growth of active
+// sinceParameter parses the URL parameter "since", the duration over which the growth of in-memory
 // series is measured. The default is one hour.
 func sinceParameter(params url.Values) (time.Duration, error) {
 	lookback, err := duration.Parse(cmp.Or(params.Get("since"), "1h"))

@@ -94,9 +94,10 @@ type Plan struct {
 	// Blocks is the number of blocks in the manifest.
 	Blocks int `json:"blocks"`
 	// Jobs are the jobs to run. They share no inputs, so they may run concurrently and in any
-	// order. Merges are listed before rewrites, each oldest first. Rewrites come last because there
-	// can be many of them and queries do not depend on them. Those that only pack or unpack follow the others.
-	// Rollup jobs follow all other jobs, newest first. They may share inputs with each other.
+	// order. Merges are listed before rewrites, each oldest first. Rewrites come later because there
+	// can be many of them and queries do not depend on them. Rewrites that only unpack follow the others.
+	// Rollup jobs come next, newest first. They may share inputs with each other. Rewrites that only pack
+	// are at the end.
 	Jobs []Job `json:"jobs"`
 	// Ranges are the two-hour ranges that contain compactable blocks, sorted by time. Once a day
 	// has ended, one entry for the day replaces its ranges.
