@@ -32,7 +32,7 @@ func (c coverage) lacksShardOf(b *manifest.Block) bool {
 	)
 	for _, part := range parts {
 		// A series deletion or a retention rule can have emptied the other shards.
-		rewritten := part.FromCompactor() || part.DeletedThrough > 0 || part.SeriesExpiry != manifest.SeriesExpiry{}
+		rewritten := part.DeletedThrough > 0 || part.SeriesExpiry != manifest.SeriesExpiry{}
 		if rewritten || part.Samples == 0 {
 			return false
 		}
@@ -85,28 +85,33 @@ func loneShards(blocks []manifest.Block) (lone []*manifest.Block) {
 }
 
 // withMissingShards adds a gap to lost for each time range in which the given blocks lack a shard of another
-// product. The "before" argument holds the lost ranges of the previous manifest version.
+// product. The "before" argument is the previous manifest version.
 func withMissingShards(
-	lost, before []manifest.LostRange, blocks []manifest.Block, candidates map[ulid.ULID]*candidate,
+	lost []manifest.LostRange, before *manifest.Manifest, blocks []manifest.Block, candidates map[ulid.ULID]*candidate,
 ) []manifest.LostRange {
 	if !slices.ContainsFunc(blocks, func(b manifest.Block) bool { return manifest.ForeignShardCount(b.Shard) > 0 }) {
 		return lost
 	}
 
 	live := newCoverage(nil, blocks...)
+	report := func(b *manifest.Block) {
+		if !mayHaveEmptiedShard(b, before) {
+			lost = withGap(lost, missingShardGap(b))
+		}
+	}
 	for _, b := range loneShards(blocks) {
 		if !live.holdsEveryShard(b) { // The sources of an unfinished split are still listed.
-			lost = withGap(lost, missingShardGap(b))
+			report(b)
 		}
 	}
 	for _, c := range candidates { // The source of a split stays in the bucket for some hours.
 		if c.verdict == verdictComplete && live.lacksShardOf(&c.block) {
-			lost = withGap(lost, missingShardGap(&c.block))
+			report(&c.block)
 		}
 	}
 
 	// A compaction merges the blocks before and after a missing shard, and thereby removes the evidence.
-	for _, gap := range before {
+	for _, gap := range before.Lost {
 		if gap.Reason != missingShardReason {
 			continue
 		}
@@ -122,6 +127,14 @@ func withMissingShards(
 		}
 	}
 	return lost
+}
+
+// mayHaveEmptiedShard reports whether a series deletion or a retention rule can explain that the time range of b
+// has lost a shard since version m. The compactor rewrites one shard at a time, and drops a shard that becomes empty.
+func mayHaveEmptiedShard(b *manifest.Block, m *manifest.Manifest) bool {
+	known := slices.ContainsFunc(m.LostIn(b.MinTime, b.MaxTime-1),
+		func(gap manifest.LostRange) bool { return gap.Reason == missingShardReason })
+	return !known && (b.SeriesExpiry != manifest.SeriesExpiry{} || len(m.DeletionsIn(b.MinTime, b.MaxTime)) > 0)
 }
 
 func missingShardGap(b *manifest.Block) manifest.LostRange {

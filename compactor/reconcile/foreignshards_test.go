@@ -109,3 +109,36 @@ func TestCompactionDoesNotHideMissingForeignShard(t *testing.T) {
 	f.put(sized(13, "2_of_2", 1000, 1))
 	require.Empty(t, f.scan().Lost)
 }
+
+func TestSourceStaysListedAfterCompactionOfOtherShard(t *testing.T) {
+	f := newFixture(t)
+	f.add(sized(0, "", 1000))
+	f.put(sized(10, "1_of_2", 500, 0))
+	f.put(sized(12, "1_of_2", 500, 1))
+	f.put(sized(13, "2_of_2", 500, 1))
+	mark(t, f.bkt, 0)
+	f.advance(2 * unreplacedWait)
+	f.requireListed(0, 10, 12, 13)
+
+	merged := sized(20, "1_of_2", 500, 0, 1)
+	merged.writer = compactor
+	_, err := f.o.Swap(t.Context(), testTenant,
+		manifest.Change{Add: []manifest.Block{putBlock(t, f.bkt, merged)}, Replace: ids(10, 12)})
+	require.NoError(t, err)
+	f.advance(2 * unreplacedWait)
+	require.Contains(t, listed(f.scan()), id(0))
+}
+
+func TestSeriesDeletionNeitherCausesNorEndsGapOfForeignShard(t *testing.T) {
+	f := newFixture(t)
+	f.put(sized(10, "1_of_2", 1000, 0))
+	f.put(sized(11, "2_of_2", 1000, 0))
+	f.put(sized(12, "1_of_2", 1000, 2))
+	require.Equal(t, []int64{4, 6}, lostHours(f.scan()))
+
+	// The deletion has emptied one shard, and the job for the other shard has not run yet.
+	deletion := f.deleteSeries()
+	_, err := f.o.Swap(t.Context(), testTenant, manifest.Change{Drop: ids(11), Applied: []uint64{deletion}})
+	require.NoError(t, err)
+	require.Equal(t, []int64{4, 6}, lostHours(f.scan()))
+}

@@ -104,7 +104,7 @@ func (p *plan) planGaps(live coverage) {
 	staying := slices.DeleteFunc(slices.Concat(m.Blocks, p.change.Add), func(b manifest.Block) bool {
 		return slices.Contains(p.change.Replace, b.ULID) || slices.Contains(p.change.Unlist, b.ULID)
 	})
-	lost = withMissingShards(lost, m.Lost, staying, p.candidates)
+	lost = withMissingShards(lost, m, staying, p.candidates)
 
 	// A manifest without blocks would make a running "duramenctl bucket copy" fail. Without a manifest,
 	// queries fail if the tenant has blocks.

@@ -138,7 +138,7 @@ func rebuild(
 	r.reportMissingMetas(l, candidates, o.Now)
 	r.recoverRepairs(reports)
 	next.Lost = withReportedLosses(withoutGaps(next.Lost, reports), reports, next.Blocks)
-	next.Lost = withMissingShards(next.Lost, last.Lost, next.Blocks, candidates)
+	next.Lost = withMissingShards(next.Lost, last, next.Blocks, candidates)
 	slices.SortFunc(r.Excluded, func(a, b ExcludedBlock) int { return a.ULID.Compare(b.ULID) })
 	if o.AcceptLostTombstones {
 		r.Manifest, err = owner.Restore(ctx, tenantID, next, o.Force)
