@@ -85,9 +85,9 @@ func (o *Owner) trackHistory(ctx context.Context, c *tenantState, newest *Manife
 
 // isLost reports whether the bucket has lost version m. It reads the object, because a listing can be outdated.
 func (o *Owner) isLost(ctx context.Context, m *Manifest, newest uint64) (bool, error) {
-	stored, err := o.read(ctx, m.Tenant, m.Version)
+	stored, err := o.download(ctx, m.Tenant, m.Version)
 	switch {
-	case stored != nil: // Its sources are not needed.
+	case err == nil:
 		return stored.SwapID != m.SwapID, nil
 	case errors.Is(err, errAbsent): // Pruning, a tenant deletion and a rebuild all leave a higher version.
 		return newest <= m.Version, nil

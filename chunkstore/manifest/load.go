@@ -236,6 +236,20 @@ func (o *Owner) read(ctx context.Context, tenantID string, version uint64) (*Man
 // refer to an earlier version for the Block.Sources fields. If these fields cannot be loaded, readOnce
 // returns both the incomplete manifest and the error.
 func (o *Owner) readOnce(ctx context.Context, tenantID string, version uint64) (*Manifest, error) {
+	m, err := o.download(ctx, tenantID, version)
+	if err != nil {
+		return nil, err
+	}
+	if err := m.AddSources(func(sourcesIn uint64) (*Manifest, error) {
+		return o.readSources(ctx, m, sourcesIn)
+	}); err != nil {
+		return m, fmt.Errorf("read %s: %w", Key(tenantID, version), err) // Only NewestReadable uses the incomplete m.
+	}
+	return m, nil
+}
+
+// download reads and decodes one object, without the sources that an earlier version stores.
+func (o *Owner) download(ctx context.Context, tenantID string, version uint64) (*Manifest, error) {
 	key := Key(tenantID, version)
 	body, err := o.bkt.Get(ctx, key)
 	if errors.Is(err, bucket.ErrNotFound) {
@@ -258,12 +272,6 @@ func (o *Owner) readOnce(ctx context.Context, tenantID string, version uint64) (
 	if err != nil {
 		// Rule out a faulty download before reporting the object as corrupt.
 		return nil, fmt.Errorf("read %s: %w", key, o.confirmCorrupt(ctx, key, data, err))
-	}
-
-	if err := m.AddSources(func(sourcesIn uint64) (*Manifest, error) {
-		return o.readSources(ctx, m, sourcesIn)
-	}); err != nil {
-		return m, fmt.Errorf("read %s: %w", key, err) // Only NewestReadable uses the incomplete m.
 	}
 	return m, nil
 }
