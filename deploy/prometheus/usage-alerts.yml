@@ -168,9 +168,10 @@ groups:
           summary: Distinct series of tenant {{ $labels.tenant }} are stored as one, with reason {{ $labels.reason }}.
           description: Queries on these series return wrong results. The Data health page has an example.
 
+      # Long resource attributes are normal for Java clients, and shortening them loses no sample.
       - alert: DuramenTenantWriteWarnings
         expr: >-
-          duramen_usage_write_warnings
+          duramen_usage_write_warnings{reason!="resource_too_large"}
           and count_over_time(duramen_usage_write_warnings[15m]) >= 11
         labels: {severity: warning}
         annotations:
