@@ -55,6 +55,18 @@ func CertificateSources(path string) ([]tlsfiles.Source, error) {
 	}, err
 }
 
+// Scheme returns "https" if a web configuration file enables TLS, and "http" otherwise. An empty path is valid.
+func Scheme(path string) (string, error) {
+	if path == "" {
+		return "http", nil
+	}
+	file, err := readWebConfig(path)
+	if file.TLS.TLSCertPath == "" && file.TLS.TLSCert == "" {
+		return "http", err
+	}
+	return "https", err
+}
+
 func rejectUsers(path string) error {
 	file, err := readWebConfig(path)
 	if err != nil {

@@ -3,12 +3,14 @@ package app
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"net/http"
 	"path/filepath"
 
 	v1 "github.com/prometheus/prometheus/web/api/v1"
 
 	"github.com/duramendb/duramen/admin/selfmonitoring"
+	"github.com/duramendb/duramen/internal/httpserver"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/ruler/notify"
 	"github.com/duramendb/duramen/ruler/rulercluster"
@@ -68,7 +70,11 @@ func (a *App) checkRules(context.Context) error {
 }
 
 func buildNotifier(a *App) (_ *service.Service, err error) {
-	ownURL := func() string { return "http://" + a.httpHostPort() }
+	scheme, err := httpserver.Scheme(a.cfg.Server.WebConfigFile)
+	if err != nil {
+		return nil, fmt.Errorf("server.web_config_file: %w", err)
+	}
+	ownURL := func() string { return scheme + "://" + a.httpHostPort() }
 	cfg := a.cfg.Ruler.Notify
 	if a.cfg.Auth.Enabled() {
 		// Without the label, one tenant could resolve an equal alert of another tenant.

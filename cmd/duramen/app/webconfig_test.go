@@ -58,6 +58,7 @@ func TestWebConfigFileProtectsEveryPath(t *testing.T) {
 	}
 	status, _ := get("/prometheus/api/v1/query?query=1", "prom", "secret")
 	require.Equal(t, http.StatusOK, status)
+	require.Equal(t, "https://"+a.http.Address(), a.notifier.ExternalURL(), "links in notifications")
 
 	require.NoError(t, os.WriteFile(file,
 		[]byte("tls_server_config: {cert_file: "+cert+", key_file: "+key+"}\nbasic_auth_users: {other: "+
