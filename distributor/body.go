@@ -120,8 +120,8 @@ func (r *request) rateLimited(rate float64, wait time.Duration) error {
 		share = ", which is this distributor's share"
 	}
 	return &errkind.Error{Kind: errkind.Limited, RetryAfter: wait, Err: fmt.Errorf(
-		"ingestion rate limit exceeded (ingestion_rate of %g samples per second%s): the tenant is %.0f samples over "+
-			"its ingestion_burst_size of %d; no samples of this request were stored; %s",
+		"ingestion rate limit exceeded (ingestion_rate of %.8g samples per second%s): the tenant is %.0f samples "+
+			"over its ingestion_burst_size of %d; no samples of this request were stored; %s",
 		rate, share, wait.Seconds()*rate, r.d.limits.IngestionBurstSize(r.tenant.id), tenant.RaiseHint)}
 }
 

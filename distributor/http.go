@@ -231,7 +231,7 @@ func (d *Distributor) observeClientClock(r *request, req *http.Request) {
 
 	localHost, _, _ := net.SplitHostPort(local.String())
 	if remoteHost, _, err := net.SplitHostPort(req.RemoteAddr); err == nil && remoteHost != localHost {
-		d.opts.Clock.Observe("senders", time.UnixMilli(r.Batch.Floats[len(r.Batch.Floats)-1].T), now, true)
+		d.opts.Clock.Observe("a client", time.UnixMilli(r.Batch.Floats[len(r.Batch.Floats)-1].T), now, true)
 	}
 }
 
