@@ -9,7 +9,6 @@
 package cluster
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -39,9 +38,6 @@ type Member struct {
 	// Host is the simulated host on which the process runs. It must not be shared with another
 	// running process. If Host is nil, the process runs on loopback.
 	Host *Host
-	// Dir is the member's directory, relative to Config.Dir. It defaults to Name. Set it to let a
-	// member reuse the disk of another member, or to run two members with the same name.
-	Dir string
 }
 
 // Node is a process in a cluster. It can be restarted any number of times, and keeps its addresses
@@ -65,6 +61,11 @@ func (n *Node) Dir() string { return n.spec.Dir }
 
 // Data returns the node's data directory.
 func (n *Node) Data() string { return filepath.Join(n.spec.Dir, "data") }
+
+// SetBinary selects the executable for the next start of a node on loopback, and adds the given flags.
+func (n *Node) SetBinary(path string, flags ...string) {
+	n.spec.Binary, n.spec.Args = path, slices.Concat(n.spec.Args, flags)
+}
 
 // Running reports whether the node has been started and has not exited.
 func (n *Node) Running() bool {
@@ -125,7 +126,7 @@ func (c *Cluster) Add(m Member) (*Node, error) {
 	if len(c.join) < 2 {
 		c.join = append(c.join, n.gossip)
 	}
-	dir := filepath.Join(c.cfg.Dir, cmp.Or(m.Dir, m.Name))
+	dir := filepath.Join(c.cfg.Dir, m.Name)
 	n.spec = process.Spec{
 		Name: m.Name, Binary: c.cfg.Binary, Dir: dir, URL: "http://" + n.http, Ready: "/ready",
 		Args: slices.Concat([]string{

@@ -11,6 +11,7 @@ import (
 
 	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/test/repo"
+	"github.com/duramendb/duramen/test/revision"
 )
 
 var fullStop = flag.Bool("e2e.fullstop", false, "Run the upgrade from release 0.1.0, which needs the Git history.")
@@ -22,7 +23,7 @@ func TestFullStopFromFirstRelease(t *testing.T) {
 	}
 	root, err := repo.Root()
 	require.NoError(t, err)
-	previous := buildRevision(t, releaseBefore(t, root, "0.2.0"))
+	previous := buildRevision(t, revision.ReleaseBefore(t, root, "0.2.0"))
 	u := startUpgrade(t, previous)
 	a, b, c := u.Node("ingester-a-0"), u.Node("ingester-b-0"), u.Node("ingester-c-0")
 

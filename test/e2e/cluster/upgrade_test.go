@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"cmp"
 	"encoding/json"
 	"flag"
 	"fmt"
@@ -9,7 +8,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -24,16 +22,11 @@ import (
 	"github.com/duramendb/duramen/test/e2e/client"
 	"github.com/duramendb/duramen/test/e2e/process"
 	"github.com/duramendb/duramen/test/repo"
+	"github.com/duramendb/duramen/test/revision"
 )
 
 var upgradeFrom = flag.String("e2e.from", "",
 	`Git revision from which TestUpgrade upgrades, or "previous" for the previous release. Empty skips the test.`)
-
-// versionFile is the path of the file that holds the version, relative to the repository root.
-const versionFile = "internal/version/VERSION"
-
-// releaseVersion matches the version or the tag of a release, but not of a development build.
-var releaseVersion = regexp.MustCompile(`^v?\d+\.\d+\.\d+$`)
 
 // output runs a command in dir and returns its trimmed output.
 func output(t *testing.T, dir, name string, args ...string) string {
@@ -45,67 +38,13 @@ func output(t *testing.T, dir, name string, args ...string) string {
 	return strings.TrimSpace(string(out))
 }
 
-// releaseBefore returns the tag of the newest release in the history of HEAD that is older than the given
-// version. If that release has no tag, it returns its last commit.
-func releaseBefore(t *testing.T, root, limit string) string {
-	t.Helper()
-	numbers := func(release string) []int {
-		n := make([]int, 3)
-		_, err := fmt.Sscanf(release, "v%d.%d.%d", &n[0], &n[1], &n[2])
-		require.NoError(t, err)
-		return n
-	}
-	// The last commit with a given version is HEAD or the parent of a commit that changes the file.
-	changes := output(t, root, "git", "log", "--first-parent", "--diff-filter=M", "--format=%H^", "--", versionFile)
-	for _, revision := range append([]string{"HEAD"}, strings.Fields(changes)...) {
-		release := "v" + output(t, root, "git", "show", revision+":"+versionFile)
-		if releaseVersion.MatchString(release) && slices.Compare(numbers(release), numbers("v"+limit)) < 0 {
-			return cmp.Or(output(t, root, "git", "tag", "--list", release), revision)
-		}
-	}
-	require.FailNow(t, "the Git history has no release; fetch the full history, or set FROM")
-	return ""
-}
-
-func TestPreviousRelease(t *testing.T) {
-	dir := t.TempDir()
-	git := func(args ...string) string {
-		author := []string{"-c", "user.name=test", "-c", "user.email=test@example.com"}
-		return output(t, dir, "git", append(author, args...)...)
-	}
-	commit := func(version string) string {
-		output(t, dir, "sh", "-c", `mkdir -p "$(dirname "$1")" && echo "$2" >"$1"`, "sh", versionFile, version)
-		git("add", ".")
-		git("commit", "--allow-empty", "--no-gpg-sign", "-m", version)
-		return git("rev-parse", "HEAD")
-	}
-	previous := func(limit string) string { return git("rev-parse", releaseBefore(t, dir, limit)) }
-
-	git("init")
-	first, last := commit("0.1.0"), commit("0.1.0")
-	require.Equal(t, last, previous("0.2.0"))
-	commit("0.2.0-dev")
-	commit("0.2.0-rc.1")
-	git("tag", "v0.2.0-rc.1")
-	require.Equal(t, last, previous("0.2.0"))
-	git("tag", "v0.1.0", first)
-	require.Equal(t, first, previous("0.2.0"))
-	release := commit("0.2.0")
-	require.Equal(t, first, previous("0.2.0"), "a release must not be compared with itself")
-	require.Equal(t, release, previous("0.3.0-dev"))
-}
-
 // buildRevision builds the server at a Git revision, with the same flags as process.Build.
-func buildRevision(t *testing.T, revision string) (binary string) {
+func buildRevision(t *testing.T, from string) (binary string) {
 	t.Helper()
 	root, err := repo.Root()
 	require.NoError(t, err)
-	t.Logf("upgrading from %s", output(t, root, "git", "log", "-1", "--oneline", revision))
-
-	dir := t.TempDir()
-	archive, binary := filepath.Join(dir, "source.tar"), filepath.Join(dir, "duramen")
-	output(t, root, "git", "archive", "--output", archive, revision)
-	output(t, dir, "tar", "-xf", archive)
+	dir := revision.Extract(t, root, from)
+	binary = filepath.Join(dir, "duramen")
 	output(t, dir, "go", "build", "-o", binary, "./cmd/duramen")
 	return binary
 }
@@ -119,15 +58,15 @@ func TestUpgrade(t *testing.T) {
 	}
 	root, err := repo.Root()
 	require.NoError(t, err)
-	revision := *upgradeFrom
-	if revision == "previous" {
-		revision = releaseBefore(t, root, version.Read().Version)
+	from := *upgradeFrom
+	if from == "previous" {
+		from = revision.ReleaseBefore(t, root, version.Read().Version)
 	}
-	if output(t, root, "git", "show", revision+":"+versionFile) == "0.1.0" {
+	if revision.Version(t, root, from) == "0.1.0" {
 		t.Log("release 0.1.0 needs a full stop (TestFullStopFromFirstRelease), so this run only restarts the zones")
-		revision = "HEAD"
+		from = "HEAD"
 	}
-	previous := buildRevision(t, revision)
+	previous := buildRevision(t, from)
 	u := startUpgrade(t, previous, levelTwoFlags...)
 
 	for _, step := range []struct{ name, binary string }{
@@ -214,7 +153,7 @@ const packFlag = "-limits.pack-blocks-after=7d"
 
 // setRelease selects the binary for the next start of n, with the flags that this binary supports.
 func (n *Node) setRelease(binary string) {
-	n.spec.Binary = binary
+	n.SetBinary(binary)
 	n.spec.Args = slices.DeleteFunc(n.spec.Args, func(arg string) bool { return arg == packFlag })
 	if binary == duramenBinary {
 		n.spec.Args = append(n.spec.Args, packFlag)
