@@ -50,10 +50,10 @@ func run(ctx context.Context, args []string) error {
 		"Workload to run. dashboards: queries over six hours. refresh: repeated refreshes of a dashboard over one "+
 			"day. everything: counts and listings of one million series. years: queries over one year.")
 	serverList := f.String("servers", "",
-		"Comma-separated servers to query, in order. Valid values: duramen, three-queriers, prometheus, "+
-			"victoria-metrics. An entry may specify a binary and arguments, as in 'duramen=/path/to/binary "+
-			"-some.flag=1'. The years workload accepts only the names duramen, raw (Duramen without rollups), "+
-			"prometheus and victoria-metrics.")
+		"Comma-separated servers to query, in order. Valid values: duramen, three-queriers, three-zones, "+
+			"prometheus, victoria-metrics. An entry may specify a binary and arguments, as in "+
+			"'duramen=/path/to/binary -some.flag=1'. The years workload accepts only the names duramen, raw "+
+			"(Duramen without rollups), prometheus and victoria-metrics.")
 	rounds := f.Int("rounds", 3, "Number of times that each query is measured.")
 	native := f.Bool("native-histograms", false, "Use native histograms in the dashboards workload.")
 	series := f.Int("series", 0, "Number of active series. If 0, the default of the workload is used. "+
@@ -128,8 +128,8 @@ func run(ctx context.Context, args []string) error {
 		if kindCount[kind]++; kindCount[kind] > 1 {
 			name += fmt.Sprintf("-%d", kindCount[kind])
 		}
-		if byClass && kind == "duramen" {
-			if err := backdateTenant(filepath.Join(top, name)); err != nil {
+		if byClass {
+			if err := backdateTenants(kind, filepath.Join(top, name)); err != nil {
 				return err
 			}
 		}

@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -47,17 +48,25 @@ type server struct {
 	exact     bool             // Results must equal the results of Prometheus.
 }
 
-// threeQueriers is a cluster topology with one ingester and three queriers.
-var threeQueriers = []cluster.Member{
-	{Name: "ingester-0", Target: "distributor,ingester,compactor"},
-	{Name: "querier-0", Target: "querier,store-gateway"},
-	{Name: "querier-1", Target: "querier,store-gateway"},
-	{Name: "querier-2", Target: "querier,store-gateway"},
+// clusters maps a server kind to its members and flags. The first member receives the writes.
+var clusters = map[string]cluster.Config{
+	"three-queriers": {Args: []string{"-ring.replication-factor=1"}, Members: []cluster.Member{
+		{Name: "ingester-0", Target: "distributor,ingester,compactor"},
+		{Name: "querier-0", Target: "querier,store-gateway"},
+		{Name: "querier-1", Target: "querier,store-gateway"},
+		{Name: "querier-2", Target: "querier,store-gateway"},
+	}},
+	"three-zones": {Args: []string{"-own-metrics.enabled=false"}, Members: []cluster.Member{
+		{Name: "node-a-0", Target: "all", Zone: "a"},
+		{Name: "node-b-0", Target: "all", Zone: "b"},
+		{Name: "node-c-0", Target: "all", Zone: "c"},
+	}},
 }
 
 // noCacheFlags maps a server kind to the flag that disables its result cache.
 var noCacheFlags = map[string]string{
-	"duramen": "-querier.result-cache-share=0", "victoria-metrics": "-search.disableCache",
+	"duramen": "-querier.result-cache-share=0", "three-zones": "-querier.result-cache-share=0",
+	"victoria-metrics": "-search.disableCache",
 }
 
 // start starts a server of the given kind with its data in dir, and names the server after the last
@@ -70,7 +79,7 @@ func start(ctx context.Context, kind, binary, dir string, cached bool, args ...s
 	}
 	switch {
 	case binary != "":
-	case kind == "duramen" || kind == "three-queriers":
+	case kind == "duramen" || clusters[kind].Members != nil:
 		binary, err = process.Build(ctx, false)
 	case kind == "prometheus" || kind == "victoria-metrics":
 		binary, err = process.Tool(kind)
@@ -85,11 +94,11 @@ func start(ctx context.Context, kind, binary, dir string, cached bool, args ...s
 	case "duramen":
 		specs[0], err = process.Duramen(binary, dir, append([]string{"-log.level=warn"}, args...)...)
 		s.writer = client.Duramen(specs[0].URL, tenantID)
-	case "three-queriers":
+	case "three-queriers", "three-zones":
 		var c *cluster.Cluster
 		if c, err = cluster.New(cluster.Config{
-			Binary: binary, Dir: dir, Members: threeQueriers,
-			Args: append([]string{"-log.level=warn", "-ring.replication-factor=1"}, args...),
+			Binary: binary, Dir: dir, Members: clusters[kind].Members,
+			Args: slices.Concat([]string{"-log.level=warn"}, clusters[kind].Args, args),
 		}); err != nil {
 			break
 		}
@@ -109,7 +118,7 @@ func start(ctx context.Context, kind, binary, dir string, cached bool, args ...s
 		specs[0], err = process.VictoriaMetrics(binary, dir, args...)
 		s.writer, s.version, s.exact = client.Prometheus(specs[0].URL), client.V1, false
 	default:
-		err = fmt.Errorf("unknown server %q: must be duramen, three-queriers, prometheus or victoria-metrics", kind)
+		err = fmt.Errorf("unknown server %q: see the help of -servers", kind)
 	}
 	if err != nil {
 		return nil, err
@@ -137,7 +146,20 @@ func start(ctx context.Context, kind, binary, dir string, cached bool, args ...s
 	return s, nil
 }
 
-// backdateTenant prepares the directory of a single Duramen node as if the tenant had existed for a
+// backdateTenants calls backdateTenant for each ingester of a server whose data is in dir.
+func backdateTenants(kind, dir string) (err error) {
+	if kind == "duramen" {
+		return backdateTenant(dir)
+	}
+	for _, m := range clusters[kind].Members {
+		if m.Target == "all" {
+			err = errors.Join(err, backdateTenant(filepath.Join(dir, m.Name)))
+		}
+	}
+	return err
+}
+
+// backdateTenant prepares the directory of a Duramen node as if the tenant had existed for a
 // day. The node then reads recent blocks through its ingester, as it does in production. A new node
 // would read all samples from before its start from the bucket. An existing tenant is not changed.
 func backdateTenant(dir string) error {
