@@ -184,8 +184,10 @@ func (d *floatDecoder) decodeRecord() error {
 		return ErrCorrupt
 	}
 
+	// Intervals without samples have no record, but a window can start or end in them.
+	wasRising := d.rising && min(d.start, d.nextEnd) >= d.points[first].T
 	d.nextInterval()
-	needsTail, wasRising := d.start < d.t || d.windows.Need == NeedLastTwo, d.rising
+	needsTail := d.start < d.t || d.windows.Need == NeedLastTwo
 	// A decrease among more than two values would need a third key sample.
 	rises := flags&(flagPlain|flagOmitsDecreases) == flagPlain && d.count > 2 && !needsTail
 	d.rising = rises && min(d.start, d.nextEnd) > d.end

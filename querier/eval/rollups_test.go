@@ -179,7 +179,7 @@ func appendDays(t *testing.T, head *tsdb.DB, r *rand.Rand, start int64) (names [
 			}
 		}
 		every := oneOf[int64](r, 2*scrape, minute, minute, 2*minute, 2*minute, 7*minute, hour)
-		rare := oneOf(r, 10, 200, 3000)
+		rare, rareGaps := oneOf(r, 10, 200, 3000), oneOf(r, 100, 300, 2000, 30000)
 		for at := start + oneOf(r, 0, r.Int64N(every)); at < start+rollupDays*rollup.Day; at += every {
 			if s.value += float64(r.IntN(1000) * r.IntN(2)); r.IntN(rare) == 0 {
 				s.value = 0
@@ -200,7 +200,7 @@ func appendDays(t *testing.T, head *tsdb.DB, r *rand.Rand, start int64) (names [
 			late := oneOf(r, 1, every-1, r.Int64N(every)) * int64(r.IntN(30)/29)
 			_, err := app.Append(0, s.labels, 0, at+late, f, h, fh, storage.AOptions{})
 			require.NoError(t, err)
-			if s.n > 1 && r.IntN(10*rare) == 0 {
+			if s.n > 1 && r.IntN(rareGaps) == 0 {
 				at += every * r.Int64N(1+oneOf(r, 10*minute, 3*hour, rollup.Day)/every)
 			}
 		}
