@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"github.com/prometheus/common/model"
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/test/cputime"
@@ -126,6 +125,6 @@ func TestLongRedirectIsNotFollowed(t *testing.T) {
 	require.NoError(t, s.send(t, s.message(t, "webhook", "url: $URL/8000")).Err)
 	require.NoError(t, s.send(t, s.message(t, "webhook", fmt.Sprintf(oauth, 2000))).Err)
 	for _, settings := range []string{"url: $URL/33000", fmt.Sprintf(oauth, 9000)} {
-		assert.ErrorContains(t, s.send(t, s.message(t, "webhook", settings)).Err, "exceeds the limit", settings)
+		require.ErrorContains(t, s.send(t, s.message(t, "webhook", settings)).Err, "exceeds the limit", settings)
 	}
 }
