@@ -95,11 +95,12 @@ var repeatableSuites = []suite{
 		commands: []string{goTest + "-run TestMakeDemoBuildsPrometheus ./test/e2e/demo -args -demo.build"},
 	},
 	{
-		name: "migration", timeout: 30 * time.Minute, targets: []string{"build", "tools", "peers", "victoriametrics"},
+		name: "migration", timeout: 30 * time.Minute, programs: []string{"cc"},
+		targets:  []string{"build", "tools", "peers", "victoriametrics"},
 		commands: []string{goTest + "./test/e2e/migration ./test/e2e/compare -args -e2e.peers"},
 	},
 	{
-		name: "protocols", timeout: 30 * time.Minute,
+		name: "protocols", timeout: 30 * time.Minute, programs: []string{"cc"},
 		targets: []string{"build", "tools", "collector", "victoriametrics"},
 		commands: []string{
 			goTest + "./test/e2e/protocols -args -protocols.full",
@@ -194,6 +195,10 @@ var repeatableSuites = []suite{
 	{
 		name: "soak", timeout: 45 * time.Minute,
 		commands: []string{goTest + "./test/e2e/soak -args -soak.days=3 -soak.speed=170"},
+	},
+	{
+		name: "month", timeout: 45 * time.Minute, targets: []string{"build"},
+		commands: []string{goTest + "./test/e2e/month -args -month.run"},
 	},
 	{
 		name: "alerts", timeout: 40 * time.Minute, mostlyIdle: true, targets: []string{"build"},
