@@ -54,8 +54,10 @@ $(PEERS):
 	@rm -f $(BIN)/.peers-*
 	@touch $@
 
+# VictoriaMetrics needs cgo for the zstd library of its releases. Without it, ingestion takes more CPU time.
 victoriametrics:
-	GOBIN=$(BIN) $(GO) install -ldflags '-s -w' github.com/VictoriaMetrics/VictoriaMetrics/app/victoria-metrics@v1.151.0
+	CGO_ENABLED=1 GOBIN=$(BIN) $(GO) install -ldflags '-s -w' \
+		github.com/VictoriaMetrics/VictoriaMetrics/app/victoria-metrics@v1.151.0
 
 collector:
 	cd tools/collector && $(GO) build -ldflags '-s -w' -o $(BIN)/ .
