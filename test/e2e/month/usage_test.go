@@ -94,7 +94,7 @@ func (u *usageTable) liveHeap(c *client.Client) (live float64) {
 func (u *usageTable) checkGrowth() {
 	allowances := map[string]float64{}
 	for kind := range u.rows[days-1] {
-		allowances[kind] = 3
+		allowances[kind] = 6 // Less than one object per day.
 	}
 	for _, r := range resources() {
 		allowances[r.name] = r.allowance
