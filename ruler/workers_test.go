@@ -3,7 +3,6 @@ package ruler
 import (
 	"fmt"
 	"log/slog"
-	"runtime"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -24,7 +23,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 func TestWaitingGroupsHaveNoGoroutine(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
 		const groups = 100
-		before, w := runtime.NumGoroutine(), newStubBackend(t, groups)
+		before, w := faketime.Goroutines(), newStubBackend(t, groups)
 		r, err := New(Config{EvaluationInterval: time.Hour}, Options{}, w, w, w, w, w, time.Now,
 			slog.New(slog.DiscardHandler), nil)
 		require.NoError(t, err)
@@ -33,7 +32,7 @@ func TestWaitingGroupsHaveNoGoroutine(t *testing.T) {
 		time.Sleep(2 * time.Hour)
 		synctest.Wait()
 		require.Len(t, r.Groups(""), groups)
-		require.Less(t, runtime.NumGoroutine()-before, 20)
+		require.Less(t, faketime.Goroutines()-before, 20)
 		stopped := time.Now()
 		require.NoError(t, s.Stop())
 		require.Zero(t, time.Since(stopped))

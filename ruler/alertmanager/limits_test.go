@@ -15,6 +15,7 @@ import (
 	"github.com/duramendb/duramen/ruler/alertmanager/amconfig"
 	"github.com/duramendb/duramen/ruler/alertmanager/state"
 	"github.com/duramendb/duramen/test/countbucket"
+	"github.com/duramendb/duramen/test/faketime"
 	"github.com/duramendb/duramen/test/cputime"
 	"github.com/duramendb/duramen/test/testseed"
 )
@@ -113,7 +114,7 @@ func TestCostOfIdleTenants(t *testing.T) {
 	}
 	var requests *countbucket.Bucket
 	simulate(t, 1, func(w *world) {
-		goroutines := runtime.NumGoroutine()
+		goroutines := faketime.Goroutines()
 		for i := range tenants {
 			require.NoError(w.t, w.useTenant(0, fmt.Sprint("idle", i), func(t *Tenant) error {
 				d := amconfig.Definition{Text: fmt.Sprintf(typicalConfig, i)}
@@ -124,7 +125,7 @@ func TestCostOfIdleTenants(t *testing.T) {
 		w.expect(90 * time.Second)
 		requests.Reset()
 		w.expect(10 * time.Minute)
-		require.LessOrEqual(w.t, runtime.NumGoroutine(), goroutines)
+		require.LessOrEqual(w.t, faketime.Goroutines(), goroutines)
 		require.Len(w.t, requests.Ops(), 10, "one listing of the deletion marks per minute")
 
 		m, loaded := w.nodes[0], liveHeap()

@@ -26,3 +26,29 @@ func TestTimersExpireInSeveralGoroutines(t *testing.T) {
 	})
 	require.Equal(t, before, runtime.GOMAXPROCS(0))
 }
+
+func TestGoroutinesCountsOnlyTheBubble(t *testing.T) {
+	start, started, stop := make(chan struct{}), make(chan struct{}), make(chan struct{})
+	defer close(stop)
+	go func() {
+		<-start
+		go func() { <-stop }()
+		close(started)
+		<-stop
+	}()
+
+	Test(t, func(t *testing.T) {
+		before := Goroutines()
+		close(start)
+		<-started
+		require.Equal(t, before, Goroutines())
+
+		const sleepers = 1000 // Their traces exceed the first buffer.
+		for range sleepers {
+			go time.Sleep(time.Second)
+		}
+		require.Equal(t, before+sleepers, Goroutines())
+		time.Sleep(time.Second)
+		require.Equal(t, before, Goroutines())
+	})
+}
