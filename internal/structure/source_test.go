@@ -173,6 +173,17 @@ func TestNoLazyMetrics(t *testing.T) {
 	})
 }
 
+// TestNoInexactGoroutineCounts forbids a count that makes tests fail at random. The comment of
+// faketime.Goroutines explains why.
+func TestNoInexactGoroutineCounts(t *testing.T) {
+	inexact := regexp.MustCompile(`runtime\.NumGoroutine\(`)
+	forEachFile(t, func(path string, data []byte) {
+		if strings.HasSuffix(path, "_test.go") && inexact.Match(data) {
+			t.Errorf("%s: replace runtime.NumGoroutine with faketime.Goroutines or goleak", path)
+		}
+	})
+}
+
 // imports reports whether name is an imported package in the file rather than a variable of that name.
 func imports(file *ast.File, name string) bool {
 	return slices.ContainsFunc(file.Imports, func(s *ast.ImportSpec) bool {
