@@ -1,6 +1,6 @@
 // Query statistics: a summary line and a popover with timings, bytes read and the use of rollups.
 import { useRef } from "preact/hooks";
-import { formatBytes, formatCount, formatExact, formatCompact } from "../../../format";
+import { formatBytes, formatCount, formatExact } from "../../../format";
 import { PropertyList } from "../../../components";
 import { formatRoughDuration, formatDuration } from "../../../time";
 import type { DayRange, QueryResult } from "./run";
@@ -54,7 +54,7 @@ export function QueryCost({ result }: { result: QueryResult }) {
   const parts = [
     resultSize,
     span.end > span.start && `step ${formatDuration(span.step)}`,
-    stats && `${formatCompact(stats.samples)} samples`,
+    stats && formatCount(stats.samples, "sample"),
     stats && stats.blocks > 0 && `${formatCount(stats.blocks, "block")}, ${formatBytes(stats.bytes_read)}`,
     rollupDays > 0 && `${Math.floor((100 * rollupDays) / countDays(days))}% of days from rollups`,
     formatRoughDuration(elapsedMs / 1000),

@@ -3,7 +3,7 @@ import { useEffect, useState } from "preact/hooks";
 import { fetchJSON } from "../../../api";
 import { readsWholeTenant } from "../../../header";
 import { useRequest } from "../../../request";
-import { formatBytes, formatCompact } from "../../../format";
+import { formatBytes, formatCount } from "../../../format";
 import { formatRoughDuration } from "../../../time";
 
 /** RunningQuery holds the progress fields of a query in the api/v1/queries response. */
@@ -56,7 +56,7 @@ function QueryState({ id }: { id: string }) {
       {[
         stateLabels[q.state] ?? q.state,
         q.blocks > 0 && `block ${q.blocks_read} of ${q.blocks}`,
-        q.samples > 0 && `${formatCompact(q.samples)} samples`,
+        q.samples > 0 && formatCount(q.samples, "sample"),
         q.bytes_read > 0 && formatBytes(q.bytes_read),
       ]
         .filter(Boolean)
