@@ -15,8 +15,8 @@ import (
 	"github.com/duramendb/duramen/ruler/alertmanager/amconfig"
 	"github.com/duramendb/duramen/ruler/alertmanager/state"
 	"github.com/duramendb/duramen/test/countbucket"
-	"github.com/duramendb/duramen/test/faketime"
 	"github.com/duramendb/duramen/test/cputime"
+	"github.com/duramendb/duramen/test/faketime"
 	"github.com/duramendb/duramen/test/testseed"
 )
 
