@@ -57,6 +57,10 @@ func describeResult(w *clients.Write, result *WriteResult, err error) {
 	}
 }
 
+// WarningResourceTooLarge is the reason of the warning for an OTLP resource whose attributes were shortened or
+// omitted. Problems does not report it, because no sample is lost and Java clients cause it with every request.
+const WarningResourceTooLarge = "resource_too_large"
+
 // Problems reports the selected tenants whose distinct series are merged or deduplicated, or whose
 // recent writes were accepted with a warning.
 func (d *Distributor) Problems(selected tenant.Selection) (problems []tenant.Problem) {
@@ -71,7 +75,8 @@ func (d *Distributor) Problems(selected tenant.Selection) (problems []tenant.Pro
 		}
 		for key, value := range t.warnings.Range {
 			reason, hits := key.(string), value.(*limitHits)
-			if kind, window := classifyWarning(reason); hits.recent(d.now(), window) {
+			kind, window := classifyWarning(reason)
+			if reason != WarningResourceTooLarge && hits.recent(d.now(), window) {
 				example, _ := hits.example.Load().(string)
 				add(kind, reason, 1, example)
 			}

@@ -11,9 +11,20 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/distributor/clients"
+	"github.com/duramendb/duramen/distributor/remotewrite"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/cputime"
 )
+
+func TestShortenedResourceIsNoProblem(t *testing.T) {
+	d, _ := newTestDistributor(t, pusherFunc(acceptAll), permissiveLimits())
+	d.recordWarnings(d.tenants.Get("t", 0), []remotewrite.Warning{
+		{Reason: WarningResourceTooLarge}, {Reason: warningReducedResolution},
+	})
+	require.Equal(t, []tenant.Problem{
+		{Tenant: "t", Kind: tenant.WriteWarnings, Reason: warningReducedResolution, Value: 1},
+	}, d.Problems(tenant.Selection{}))
+}
 
 // BenchmarkClientTracking measures only the work that data health adds to a request. The samples are old, which
 // is the slower case.

@@ -1010,7 +1010,6 @@ tests:
       - {series: 'duramen_usage_write_outage_seconds{tenant="x"}', values: 0+60x20}
       - {series: 'duramen_usage_series_conflicts{tenant="x"}', values: 1x20}
       - {series: 'duramen_usage_write_warnings{tenant="x"}', values: 1x20}
-      - {series: 'duramen_usage_write_warnings{tenant="x", reason="resource_too_large"}', values: 1x20}
       - {series: 'duramen_usage_token_expiry_seconds{tenant="x"}', values: 9000-60x20}
       - {series: 'duramen_usage_failing_rules{tenant="x"}', values: 1x20}
       - {series: 'duramen_usage_rule_lag_seconds{tenant="x"}', values: 130x20}

@@ -168,10 +168,9 @@ groups:
           summary: Distinct series of tenant {{ $labels.tenant }} are stored as one, with reason {{ $labels.reason }}.
           description: Queries on these series return wrong results. The Data health page has an example.
 
-      # Long resource attributes are normal for Java clients, and shortening them loses no sample.
       - alert: DuramenTenantWriteWarnings
         expr: >-
-          duramen_usage_write_warnings{reason!="resource_too_large"}
+          duramen_usage_write_warnings
           and count_over_time(duramen_usage_write_warnings[15m]) >= 11
         labels: {severity: warning}
         annotations:

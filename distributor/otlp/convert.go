@@ -19,11 +19,8 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// These are the reasons of warnings.
-const (
-	warningResource      = "resource_too_large"
-	warningUnknownFields = "unknown_fields"
-)
+// warningUnknownFields is the reason of the warning for a request with data points in unknown fields.
+const warningUnknownFields = "unknown_fields"
 
 const collisionAdvice = "give each sender its own " + instanceAttribute + ", or keep the difference with " +
 	"otlp_promote_resource_attributes, otlp_promote_scope_metadata or otlp_translation_strategy"

@@ -10,6 +10,8 @@ import (
 	"github.com/prometheus/common/model"
 	"github.com/prometheus/prometheus/model/labels"
 	"go.opentelemetry.io/collector/pdata/pcommon"
+
+	"github.com/duramendb/duramen/distributor"
 )
 
 const (
@@ -48,7 +50,7 @@ func (c *conversion) trimResource(attributes pcommon.Map) error {
 		}
 		digest := sha256.Sum256([]byte(text))
 		value.SetStr(fmt.Sprintf("%s...%x", strings.ToValidUTF8(text[:limit-digestSuffixBytes], ""), digest[:8]))
-		c.request.Warn(warningResource, func() string {
+		c.request.Warn(distributor.WarningResourceTooLarge, func() string {
 			return fmt.Sprintf("resource attribute %.128q has %d bytes and was shortened, limit "+
 				"max_label_value_length is %d; to omit it, set otlp_drop_resource_attributes", key, len(text), limit)
 		})
@@ -75,7 +77,7 @@ func (c *conversion) fitTargetInfo(lset labels.Labels) labels.Labels {
 	remove := func(l labels.Label) {
 		builder.Del(l.Name)
 		count, bytes = count-1, bytes-size(l)
-		c.request.Warn(warningResource, func() string {
+		c.request.Warn(distributor.WarningResourceTooLarge, func() string {
 			return fmt.Sprintf("target_info lacks the label %.128q, which is not valid UTF-8 or exceeds a max_label_ "+
 				"limit; to choose the omitted attributes, set otlp_drop_resource_attributes", l.Name)
 		})
