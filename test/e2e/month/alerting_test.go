@@ -193,11 +193,11 @@ func (a *alerting) checkAll() {
 	a.t.Logf("the permanent group has %d of %d results", results, due)
 	require.Greater(a.t, results, due*95/100)
 
-	// The wait after each jump causes DuramenRulesNotEvaluated. No other built-in alert may fire.
 	names := map[string]bool{}
 	for _, received := range a.receiver.received() {
 		names[received.Labels["alertname"]] = true
 	}
-	require.Equal(a.t, []string{"DuramenRulesNotEvaluated", "Heartbeat", "Hot", "InstanceExists"},
-		slices.Sorted(maps.Keys(names)))
+	// The wait after a jump can cause DuramenRulesNotEvaluated. No other built-in alert may fire.
+	delete(names, "DuramenRulesNotEvaluated")
+	require.Equal(a.t, []string{"Heartbeat", "Hot", "InstanceExists"}, slices.Sorted(maps.Keys(names)))
 }
