@@ -94,6 +94,7 @@ func checkHint(prev, h *histogram.FloatHistogram) error {
 // appendSample appends a bit-exact dump of the current sample. If hint is true, it includes a
 // CounterReset hint. It never includes NotCounterReset, because readers differ in when they set it.
 func appendSample(b []byte, it chunkenc.Iterator, typ chunkenc.ValueType, hint bool) []byte {
+	b = appendNumbers(b, it.AtST())
 	switch typ {
 	case chunkenc.ValHistogram:
 		t, h := it.AtHistogram(nil)

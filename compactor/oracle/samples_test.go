@@ -18,19 +18,20 @@ import (
 // everything is a matcher that matches all series.
 var everything = labels.MustNewMatcher(labels.MatchRegexp, "no label has this name", ".*")
 
-// value returns an exact string form of the current sample's value. It omits the parts that merging
-// chunks may change: the counter reset hint and the layout of empty buckets.
+// value returns an exact string form of the current sample's start timestamp and value. It omits the
+// parts that merging chunks may change: the counter reset hint and the layout of empty buckets.
 func value(it chunkenc.Iterator, typ chunkenc.ValueType) string {
+	start := strconv.FormatInt(it.AtST(), 10) + " "
 	switch typ {
 	case chunkenc.ValHistogram:
 		_, h := it.AtHistogram(nil)
-		return "h " + distribution(h.ToFloat(nil))
+		return start + "h " + distribution(h.ToFloat(nil))
 	case chunkenc.ValFloatHistogram:
 		_, h := it.AtFloatHistogram(nil)
-		return "fh " + distribution(h.Copy())
+		return start + "fh " + distribution(h.Copy())
 	default:
 		_, v := it.At()
-		return strconv.FormatUint(math.Float64bits(v), 16)
+		return start + strconv.FormatUint(math.Float64bits(v), 16)
 	}
 }
 

@@ -139,12 +139,10 @@ func TestRandomBlocks(t *testing.T) {
 			require.NoError(t, err)
 			tb := openBlock(t, dir+"/"+b.Entry.ULID.String())
 			require.Equal(t, b.Entry.Series, tb.Meta().Stats.NumSeries)
-			if seed < 15 {
-				requireSeriesIndex(t, b, kinds)
-			}
+			requireSeriesIndex(t, b, kinds)
 		}
 	}
-	require.Len(t, kinds, 3, "want chunks of floats, integer histograms and float histograms")
+	require.Len(t, kinds, 6, "want floats, integer histograms and float histograms, with and without start timestamps")
 }
 
 // requireSeriesIndex checks that the block's series index equals a series index built from the

@@ -164,7 +164,7 @@ func (o Options) meta(series []Series) *block.Meta {
 		m.Stats.NumChunks += uint64(len(s.Chunks))
 		for _, c := range s.Chunks {
 			m.Stats.NumSamples += uint64(c.Samples)
-			if c.Encoding == chunkenc.EncXOR {
+			if c.Encoding == chunkenc.EncXOR || c.Encoding == chunkenc.EncXOR2 {
 				m.Stats.NumFloatSamples += uint64(c.Samples)
 			} else {
 				m.Stats.NumHistogramSamples += uint64(c.Samples)

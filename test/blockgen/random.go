@@ -21,6 +21,8 @@ import (
 // format allows. They can contain:
 //   - floats, all kinds of native histograms, and series that switch between these types
 //   - stale markers and chunks with a single sample
+//   - start timestamps on all samples of a series, or only on some
+//   - counter resets, and changes of the schema with and without a reset
 //   - series without a metric name, labels that sort before __name__, and rare labels
 //   - overlaps like those of replicas and out-of-order blocks, with equal or conflicting samples.
 type Random struct {
@@ -206,7 +208,10 @@ func (x randomSeries) sample(t, n int64, seed uint64) sample {
 	if kind == kindMixed {
 		kind = int(mix(uint64(t/1000), uint64(x.id), 1) % (kindCustomBuckets + 1))
 	}
-	s := sample{t: t}
+	s := sample{t: t, st: x.startTimestamp(t)}
+	if x.occurs(2, t) {
+		n %= 5 // The counter is reset.
+	}
 	switch kind {
 	case kindHistogram:
 		s.h = tsdbutil.GenerateTestHistogram(n)
@@ -225,7 +230,12 @@ func (x randomSeries) sample(t, n int64, seed uint64) sample {
 			s.f = math.Inf(-1)
 		case 3:
 			s.f = math.Copysign(0, -1)
+		case 4:
+			s.f = math.Inf(1)
 		}
+	}
+	if x.occurs(3, t) && kind != kindCustomBuckets {
+		s.reduceResolution()
 	}
 	switch {
 	case !stale:
@@ -237,6 +247,24 @@ func (x randomSeries) sample(t, n int64, seed uint64) sample {
 		s.f = math.Float64frombits(value.StaleNaN)
 	}
 	return s
+}
+
+// occurs reports whether the series has the irregularity with the given number at t. Each irregularity affects a
+// different third of the series, so it occurs both alone and together with the others. All blocks make the same choice.
+func (x randomSeries) occurs(irregularity uint64, t int64) bool {
+	series := mix(uint64(x.id), irregularity, 11)
+	return series%3 == 0 && mix(uint64(t/(4*randomStep)), series, 13)%3 == 0
+}
+
+// startTimestamp returns the start timestamp of the sample at t, or 0 if it has none.
+func (x randomSeries) startTimestamp(t int64) int64 {
+	switch kind := mix(uint64(x.id), 0, 11) % 8; {
+	case kind > 1 || x.occurs(1, t):
+		return 0
+	case kind == 0:
+		return t - randomStep // a delta
+	}
+	return t - mod(t, 1000) - 1
 }
 
 // chunks encodes samples as chunks of random sizes.
@@ -258,14 +286,24 @@ func (x randomSeries) chunks(r *rand.Rand, samples []chunks.Sample) (out []Chunk
 
 // sample implements chunks.Sample.
 type sample struct {
-	t  int64
-	f  float64
-	h  *histogram.Histogram
-	fh *histogram.FloatHistogram
+	t, st int64
+	f     float64
+	h     *histogram.Histogram
+	fh    *histogram.FloatHistogram
+}
+
+// reduceResolution lowers the schema of an exponential histogram by one. It does not change a float.
+func (s sample) reduceResolution() {
+	// The methods fail only for custom buckets and invalid schemas.
+	if s.h != nil {
+		_ = s.h.ReduceResolution(s.h.Schema - 1)
+	} else if s.fh != nil {
+		_ = s.fh.ReduceResolution(s.fh.Schema - 1)
+	}
 }
 
 func (s sample) T() int64                      { return s.t }
-func (sample) ST() int64                       { return 0 }
+func (s sample) ST() int64                     { return s.st }
 func (s sample) F() float64                    { return s.f }
 func (s sample) H() *histogram.Histogram       { return s.h }
 func (s sample) FH() *histogram.FloatHistogram { return s.fh }
