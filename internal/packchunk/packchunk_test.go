@@ -11,6 +11,8 @@ import (
 	"github.com/prometheus/prometheus/promql"
 	"github.com/prometheus/prometheus/tsdb/chunkenc"
 	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/test/testseed"
 )
 
 var specialBits = []uint64{
@@ -18,11 +20,15 @@ var specialBits = []uint64{
 	0x7fefffffffffffff, 0x43e0000000000000, 0xc3e0000000000000, 0x4340000000000001,
 }
 
-// randomPoints returns a series whose length, jitter, kind of values and rate of special values are random.
+// randomPoints returns a series with a random length, jitter, kind of values, rate of gaps and rate of special values.
 func randomPoints(r *rand.Rand) []promql.FPoint {
 	points := make([]promql.FPoint, 1+r.IntN(1<<r.IntN(15)))
 	t := []int64{math.MinInt64, -1e5, 1.7e12, 1 << 62}[r.IntN(4)]
 	jitter, shape, rare, v := int64(1)<<r.IntN(45), r.IntN(8), 1+r.IntN(1<<r.IntN(12)), 0.0
+	rareGaps := 1 + r.IntN(1<<r.IntN(16))
+	if r.IntN(4) == 0 {
+		rare = math.MaxInt
+	}
 	for i := range points {
 		switch shape {
 		case 0:
@@ -44,7 +50,7 @@ func randomPoints(r *rand.Rand) []promql.FPoint {
 		if r.IntN(rare) == 0 {
 			points[i].F = math.Float64frombits(specialBits[r.IntN(len(specialBits))])
 		}
-		if t += 15000; r.IntN(rare) == 0 {
+		if t += 15000; r.IntN(rareGaps) == 0 {
 			t += r.Int64N(jitter)
 		}
 	}
@@ -65,11 +71,19 @@ func requireSameBits(t testing.TB, want, got []promql.FPoint) {
 }
 
 func TestEveryBitSurvivesForEveryTimeRange(t *testing.T) {
-	r := rand.New(rand.NewPCG(1, 2))
+	r := rand.New(rand.NewPCG(testseed.New(t), 2))
 	var e Encoder
 	var d Decoder
-	for range 3000 {
+	var previous []promql.FPoint
+	for range testseed.Rounds(3000) {
 		points := randomPoints(r)
+		if len(previous) > 0 && r.IntN(4) == 0 { // The encoder and the decoder reuse equal timestamps.
+			points = points[:min(len(points), len(previous))]
+			for i := range points {
+				points[i].T = previous[i].T
+			}
+		}
+		previous = points
 		chunk, err := e.Append(nil, points)
 		require.NoError(t, err)
 		n, first, err := Header(chunk)
@@ -82,6 +96,13 @@ func TestEveryBitSurvivesForEveryTimeRange(t *testing.T) {
 			got, err := d.Append(make([]promql.FPoint, 1), chunk, want[0].T, want[len(want)-1].T)
 			require.NoError(t, err)
 			requireSameBits(t, want, got[1:])
+		}
+
+		// The bounds lie between samples, and the range may be empty.
+		if last := from + r.IntN(min(len(points)-from, 1<<r.IntN(15))); last > from {
+			got, err := d.Append(nil, chunk, points[from].T+1, points[last].T-1)
+			require.NoError(t, err)
+			requireSameBits(t, points[from+1:last], got)
 		}
 		require.Less(t, d.Bytes(), 3<<20)
 	}
