@@ -2,6 +2,7 @@ package resultcache
 
 import (
 	"fmt"
+	"math"
 	"math/rand/v2"
 	"slices"
 	"testing"
@@ -18,12 +19,17 @@ import (
 func TestEncodePointsWithReuseMatchesFreshEncoding(t *testing.T) {
 	for seed := range testseed.Each(t, 300) {
 		rnd := rand.New(rand.NewPCG(seed, 0))
+		value := rnd.NormFloat64
+		if rnd.IntN(2) == 0 { // The operator == does not compare these values as their text does.
+			value = func() float64 { return []float64{0, math.Copysign(0, -1), math.NaN()}[rnd.IntN(3)] }
+		}
+		start := []int64{0, -50_000, 9_950_000, 1_700_000_000_000}[rnd.IntN(4)]
 		grid := make(promql.Matrix, 6)
 		for i := range grid {
 			grid[i].Metric = labels.FromStrings("i", fmt.Sprint(i))
 			for at := range int64(200) {
 				if rnd.IntN(10) > 0 {
-					grid[i].Floats = append(grid[i].Floats, promql.FPoint{T: at * 500, F: rnd.NormFloat64()})
+					grid[i].Floats = append(grid[i].Floats, promql.FPoint{T: start + at*500, F: value()})
 				}
 			}
 		}
@@ -37,7 +43,7 @@ func TestEncodePointsWithReuseMatchesFreshEncoding(t *testing.T) {
 				}
 				s.Floats = slices.Clone(s.Floats[from:to])
 				if rnd.IntN(2) == 0 {
-					s.Floats[rnd.IntN(len(s.Floats))].F = rnd.Float64()
+					s.Floats[rnd.IntN(len(s.Floats))].F = value()
 				}
 				m = append(m, s)
 			}
