@@ -20,6 +20,8 @@ import (
 	tsdbindex "github.com/prometheus/prometheus/tsdb/index"
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
+
+	"github.com/duramendb/duramen/test/testseed"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -232,6 +234,14 @@ func randomMatchers(r *rand.Rand) []*labels.Matcher {
 		labels.MustNewMatcher(labels.MatchRegexp, "i", ".*7"),
 		labels.MustNewMatcher(labels.MatchEqual, "Zone", "1"),
 		labels.MustNewMatcher(labels.MatchNotEqual, "const", "2"),
+		labels.MustNewMatcher(labels.MatchEqual, "const", ""),
+		labels.MustNewMatcher(labels.MatchEqual, "rare0", ""),
+		labels.MustNewMatcher(labels.MatchRegexp, "rare3", "x|"),
+		labels.MustNewMatcher(labels.MatchRegexp, "pod", "(?i)POD-1|POD-2"),
+		labels.MustNewMatcher(labels.MatchNotRegexp, "pod", "pod-1|"),
+		labels.MustNewMatcher(labels.MatchRegexp, labels.MetricName, "m1|"),
+		labels.MustNewMatcher(labels.MatchNotRegexp, labels.MetricName, "m[0-5]"),
+		labels.MustNewMatcher(labels.MatchEqual, "i", fmt.Sprint(r.IntN(3000))),
 	}
 	r.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
 	return all[:1+r.IntN(3)]
@@ -240,7 +250,7 @@ func randomMatchers(r *rand.Rand) []*labels.Matcher {
 func TestSeriesIndexMatchesTSDBIndex(t *testing.T) {
 	for _, style := range []string{"plain", "upper", "nameless"} {
 		t.Run(style, func(t *testing.T) {
-			r := rand.New(rand.NewPCG(1, uint64(len(style))))
+			r := rand.New(rand.NewPCG(testseed.New(t), uint64(len(style))))
 			series, queries := 3000, 60
 			if raceDetector { // This test has no concurrency, so a smaller run loses nothing.
 				series, queries = 1800, 20
