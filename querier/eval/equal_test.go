@@ -120,7 +120,12 @@ func (q testQuery) runSplit(
 	source.plan, source.open = o.plan, func() (storage.Querier, error) { return from.Querier(mint, maxt) }
 	arrays := sourceOf(chunks, &budget{}, &o.reads)
 	defer arrays.Arena.Release()
+	selectAll := arrays.Select
 	arrays.Split = split
+	arrays.Select = func(w *rollup.Windows, ms []*labels.Matcher) (storage.ChunkSeriesSet, int64) {
+		set, _ := selectAll(w, ms)
+		return set, from.retentionStart()
+	}
 
 	r := &promql.Result{}
 	switch m, err := o.plan.Evaluate(context.Background(), arrays, math.MaxInt); {
@@ -203,7 +208,20 @@ type db struct{ storage.ChunkQueryable }
 
 func (d db) Querier(mint, maxt int64) (storage.Querier, error) {
 	q, err := d.ChunkQuerier(mint, maxt)
-	return samples.Of(q, mint, maxt), err
+	return samples.Of(q, max(mint, d.retentionStart()), maxt), err
+}
+
+// expiring is a queryable whose samples before the time from have expired, but are still in its chunks.
+type expiring struct {
+	storage.ChunkQueryable
+	from int64
+}
+
+func (d db) retentionStart() int64 {
+	if e, ok := d.ChunkQueryable.(expiring); ok {
+		return e.from
+	}
+	return math.MinInt64
 }
 
 // withPlaceholders is a queryable that serves the placeholders of a plan, and other

@@ -109,12 +109,38 @@ func randomPieces(r *rand.Rand, l *leaf.Leaf, maxShards int) (pieces []leaf.Piec
 	return pieces
 }
 
+// compare requires that q has the same result in random pieces as without them. It returns the number of leaves
+// that it tried to shard, and the number of those whose data could not be sharded.
+func (r pieceRunner) compare(rnd *rand.Rand, q testQuery) (sharded, unordered int) {
+	split := func(_ context.Context, l *leaf.Leaf, source leaf.Source) error {
+		if l.Sharding() == leaf.ShardingExact {
+			mark := source.Arena.Mark()
+			err := r.join(q, l, source.Arena, randomPieces(rnd, l, 4))
+			if sharded++; !errors.Is(err, array.ErrNeedsOrder) {
+				return err
+			}
+			unordered++
+			source.Arena.ReleaseSince(mark)
+		}
+		return r.join(q, l, source.Arena, randomPieces(rnd, l, 1))
+	}
+
+	whole := shardOf(r.from, leaf.Piece{})
+	want, got := q.runOverArrays(r.engine, whole, nil), q.runSplit(r.engine, whole, nil, split)
+	require.Equal(r.t, want.fallback == "", got.fallback == "", "%+v\n%s\n%s", q, want.text, got.text)
+	if want.fallback == "" && got.text != want.text {
+		require.True(r.t, varies(q, r.engine, whole, q.run(r.engine, whole)),
+			"%+v\n%s", q, difference(want.text, got.text))
+	}
+	return sharded, unordered
+}
+
 // TestPiecesMatchWholeEvaluation checks values, the order of series, annotations and fallbacks.
 func TestPiecesMatchWholeEvaluation(t *testing.T) {
 	for seed := range testseed.Each(t, 1) {
 		r := rand.New(rand.NewPCG(seed, 0))
 		runner := pieceRunner{t, newPrometheusEngine(), randomDB(t, r)}
-		whole, sharded, unordered := shardOf(runner.from, leaf.Piece{}), 0, 0
+		sharded, unordered := 0, 0
 		for i := range *queriesFlag / 2 {
 			q := testQuery{text: exprGenerator{r, r.IntN(4) == 0}.vector(r.IntN(4)), start: begin + r.Int64N(span)}
 			if q.end = q.start; i%3 > 0 {
@@ -124,25 +150,8 @@ func TestPiecesMatchWholeEvaluation(t *testing.T) {
 				q.start, q.end, q.step = q.start-10*hour, q.end+15*hour, q.step+5*minute
 			}
 
-			split := func(_ context.Context, l *leaf.Leaf, source leaf.Source) error {
-				if l.Sharding() == leaf.ShardingExact {
-					mark := source.Arena.Mark()
-					err := runner.join(q, l, source.Arena, randomPieces(r, l, 4))
-					if sharded++; !errors.Is(err, array.ErrNeedsOrder) {
-						return err
-					}
-					unordered++
-					source.Arena.ReleaseSince(mark)
-				}
-				return runner.join(q, l, source.Arena, randomPieces(r, l, 1))
-			}
-
-			want, got := q.runOverArrays(runner.engine, whole, nil), q.runSplit(runner.engine, whole, nil, split)
-			require.Equal(t, want.fallback == "", got.fallback == "", "%+v\n%s\n%s", q, want.text, got.text)
-			if want.fallback == "" && got.text != want.text {
-				require.True(t, varies(q, runner.engine, whole, q.run(runner.engine, whole)),
-					"%+v\n%s", q, difference(want.text, got.text))
-			}
+			tried, failed := runner.compare(r, q)
+			sharded, unordered = sharded+tried, unordered+failed
 		}
 		require.Positive(t, unordered)
 		require.Greater(t, sharded, 2*unordered)

@@ -16,6 +16,7 @@ import (
 	"github.com/prometheus/prometheus/promql/parser"
 	"github.com/prometheus/prometheus/storage"
 	"github.com/prometheus/prometheus/tsdb"
+	"github.com/prometheus/prometheus/tsdb/chunkenc"
 	"github.com/prometheus/prometheus/tsdb/chunks"
 	"github.com/prometheus/prometheus/tsdb/tsdbutil"
 	"github.com/stretchr/testify/require"
@@ -42,23 +43,13 @@ func TestRollupsMatchPrometheus(t *testing.T) {
 			series := newRolledUp(t, head, name, interval, oneOf(r, rollup.NewEncoder, rollup.NewPackedEncoder))
 			for _, function := range slices.Repeat(rollupFunctions(), 3) {
 				q := rollupQuery(r, function, name, start, interval)
-				got, days := series.evaluate(t, r, q, stock, head)
-				if got.Err != nil {
-					require.ErrorIs(t, got.Err, rollup.ErrNeedsSamples, "%+v", q)
+				read, err := series.compare(t, r, q, stock, head)
+				if err != nil {
 					isRate := strings.Contains(function, "rate(") || strings.HasPrefix(function, "increase")
 					isSum := strings.HasPrefix(function, "sum") || strings.HasPrefix(function, "avg")
 					require.True(t, isRate && !rollup.IsCounterName(name) || isSum && name != "integers", "%+v", q)
-					continue
 				}
-
-				query, err := q.prepare(stock, db{head})
-				require.NoError(t, err)
-				want, text := q.format(withoutHints(query.Exec(t.Context()))), q.format(withoutHints(got))
-				query.Close()
-				if text != want {
-					t.Fatalf("%+v\n%s", q, difference(want, text))
-				}
-				if days > 0 && strings.HasPrefix(text, "{") {
+				if read {
 					covered[function]++
 					covered[name]++
 				}
@@ -68,6 +59,35 @@ func TestRollupsMatchPrometheus(t *testing.T) {
 	t.Logf("queries with a result from rollups: %v", covered)
 	for _, key := range append(rollupFunctions(), "native_total", "native_gauge", "mixed_total", "odd_total") {
 		require.Positive(t, covered[key], key)
+	}
+}
+
+// TestIrregularRollupsMatchPrometheus is like TestRollupsMatchPrometheus, but for series in which each kind of
+// irregularity occurs alone and in combination with the others.
+func TestIrregularRollupsMatchPrometheus(t *testing.T) {
+	stock := newPrometheusEngine()
+	for seed := range testseed.Each(t, 4) {
+		r, compared := rand.New(rand.NewPCG(seed, 1)), 0
+		for range 25 {
+			start, interval := oneOf(r, 20_000*rollup.Day, -rollup.Day), oneOf[int64](r, hour, hour/2)
+			every := oneOf[int64](r, 2*minute, rollup.Tail, rollup.Tail, 10*minute, 25*minute, hour, 5*hour)
+			typ := oneOf(r, chunkenc.ValFloat, chunkenc.ValFloat, chunkenc.ValHistogram, chunkenc.ValFloatHistogram)
+			points := irregularSamples(r, irregularTimes(r, start, start+2*rollup.Day, every), typ, r.IntN(5) == 0)
+			if len(points) == 0 {
+				continue
+			}
+
+			name := oneOf(r, "x_total", "x")
+			lset := labels.FromStrings(labels.MetricName, name)
+			head := seriesList{encodeSeries(t, lset, points, 120, chunkenc.EncXOR)}
+			series := newRolledUp(t, head, name, interval, oneOf(r, rollup.NewEncoder, rollup.NewPackedEncoder))
+			for _, function := range append(rollupFunctions(), "rate(%s)", "increase(%s)") {
+				if read, _ := series.compare(t, r, rollupQuery(r, function, name, start, interval), stock, head); read {
+					compared++
+				}
+			}
+		}
+		require.Greater(t, compared, 30)
 	}
 }
 
@@ -216,7 +236,8 @@ type rolledUp struct {
 }
 
 func newRolledUp(
-	t *testing.T, head *tsdb.DB, name string, interval int64, newEncoder func(time.Duration) *rollup.Encoder,
+	t *testing.T, head storage.ChunkQueryable, name string, interval int64,
+	newEncoder func(time.Duration) *rollup.Encoder,
 ) rolledUp {
 	q, err := db{head}.Querier(math.MinInt64, math.MaxInt64)
 	require.NoError(t, err)
@@ -234,9 +255,30 @@ func newRolledUp(
 	return rolledUp{interval, days}
 }
 
+// compare requires that q has the same result over rollup chunks as in Prometheus' engine over the samples in head.
+// read is true if the query read a rollup chunk and returned series. The only error is rollup.ErrNeedsSamples.
+func (s rolledUp) compare(
+	t *testing.T, r *rand.Rand, q testQuery, e *promql.Engine, head storage.ChunkQueryable,
+) (read bool, _ error) {
+	got, days := s.evaluate(t, r, q, e, head)
+	if got.Err != nil {
+		require.ErrorIs(t, got.Err, rollup.ErrNeedsSamples, "%+v", q)
+		return false, got.Err
+	}
+
+	query, err := q.prepare(e, db{head})
+	require.NoError(t, err)
+	defer query.Close()
+	want, text := q.format(withoutHints(query.Exec(t.Context()))), q.format(withoutHints(got))
+	if text != want {
+		t.Fatalf("%+v\n%s", q, difference(want, text))
+	}
+	return days > 0 && strings.HasPrefix(text, "{"), nil
+}
+
 // evaluate evaluates q over arrays. It also returns the number of days that it read from rollup chunks.
 func (s rolledUp) evaluate(
-	t *testing.T, r *rand.Rand, q testQuery, e *promql.Engine, head *tsdb.DB,
+	t *testing.T, r *rand.Rand, q testQuery, e *promql.Engine, head storage.ChunkQueryable,
 ) (_ *promql.Result, days int) {
 	placeholders := &withPlaceholders{open: func() (storage.Querier, error) { return storage.NoopQuerier(), nil }}
 	query, err := q.prepare(e, placeholders)

@@ -195,7 +195,9 @@ func (e *evaluator) applyMixed(
 	if runs, err = w.expandRollups(runs, e.window.from); err != nil {
 		return 0, nil, err
 	}
-	w.reset(runs, e.window.from)
+	// Prometheus' engine selects no sample before the first window. With noBuckets, such a sample would
+	// change the counter reset hint of its successor.
+	w.reset(runs, max(e.window.from, e.window.mint))
 	e.in[0].Metric = lset
 
 	at := e.start
