@@ -139,3 +139,28 @@ func TestIntactHistoryIsNotReportedAsLost(t *testing.T) {
 		})
 	}
 }
+
+// A reader confirms its version after every maxProbes refreshes, and a manifest can have megabytes.
+func TestUnchangedVersionIsDownloadedOnceForConfirmation(t *testing.T) {
+	for name, last := range map[string]Change{"with blocks": {Add: []Block{testBlock(1)}}, "empty": {Drop: ids(0)}} {
+		t.Run(name, func(t *testing.T) {
+			bkt := faultbucket.New(t, bucket.NewInMemory(), nil)
+			reader := newTestOwner(bkt, time.Now)
+			addElsewhere(t, reader, 0, 1)
+			refreshTimes(t, reader, 1)
+			_, err := newTestOwner(bkt, time.Now).Swap(t.Context(), "acme", last)
+			require.NoError(t, err)
+			require.EqualValues(t, 2, refreshTimes(t, reader, 1).Version) // The probe returns no object metadata.
+
+			before := len(bkt.Ops())
+			refreshTimes(t, reader, 4*maxProbes)
+			downloads := 0
+			for _, op := range bkt.Ops()[before:] {
+				if op.Method == "Get" && op.Key == Key("acme", 2) {
+					downloads++
+				}
+			}
+			require.Equal(t, 1, downloads)
+		})
+	}
+}
