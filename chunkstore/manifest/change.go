@@ -57,6 +57,9 @@ type Change struct {
 	KeepUntil map[ulid.ULID]int64
 	// RemoveLost lists entries to delete from Manifest.Lost. The ranges in AddLost are added afterwards.
 	RemoveLost, AddLost []LostRange
+	// FromScan means that a scan has planned the change for a tenant without a manifest. The blocks in the
+	// bucket that it omits then cause no lost range besides AddLost.
+	FromScan bool
 }
 
 // Swap atomically adds and removes blocks in the tenant's manifest, for example after a compaction. It
@@ -225,6 +228,7 @@ func (e *changeEdit) apply(d *draft) error {
 	}
 	e.write(d, out)
 	e.writeLost(d)
+	d.scanned = d.scanned || e.FromScan
 	return nil
 }
 

@@ -32,6 +32,8 @@ type draft struct {
 	base, next *Manifest
 	at         int64 // Creation time in milliseconds since the Unix epoch.
 	changed    bool
+	// scanned is true if the draft includes the result of a bucket scan. See Change.FromScan.
+	scanned bool
 
 	added, replaced, dropped int // Block counts for the metrics.
 }

@@ -352,6 +352,18 @@ func (o *Owner) FindUnlistedBlock(ctx context.Context, tenantID string) (ulid.UL
 		return ulid.ULID{}, nil
 	}
 
+	found, err := o.findBlock(ctx, tenantID, func(ulid.ULID, string) (bool, error) { return false, nil })
+	if c := o.loaded(tenantID); c != nil && !found.IsZero() {
+		c.probes.Store(maxProbes) // Queries now fail, so the next refresh must find a rebuilt manifest.
+	}
+	return found, err
+}
+
+// findBlock returns a block in the bucket whose upload ended at least maxAddDelay ago, or the zero ULID. It omits
+// the blocks for which skip returns true. It is meant for a tenant without a manifest.
+func (o *Owner) findBlock(
+	ctx context.Context, tenantID string, skip func(id ulid.ULID, metaKey string) (bool, error),
+) (ulid.ULID, error) {
 	var found ulid.ULID
 	err := o.bkt.List(ctx, tenantID+"/", false, func(e bucket.Object) error {
 		folder, isFolder := strings.CutSuffix(strings.TrimPrefix(e.Key, tenantID+"/"), "/")
@@ -368,15 +380,15 @@ func (o *Owner) FindUnlistedBlock(ctx context.Context, tenantID string) (ulid.UL
 			// The block was just uploaded and may be about to be added to the manifest.
 			return nil
 		}
+		if skipped, err := skip(id, e.Key+"meta.json"); skipped || err != nil {
+			return err
+		}
 		found = id
 		return errFound
 	})
 	if err != nil && !errors.Is(err, errFound) {
 		return ulid.ULID{}, fmt.Errorf("tenant %s has no manifest yet, and listing its blocks in the bucket failed: %w",
 			tenantID, errkind.Transient(err))
-	}
-	if c := o.loaded(tenantID); c != nil && !found.IsZero() {
-		c.probes.Store(maxProbes) // Queries now fail, so the next refresh must find a rebuilt manifest.
 	}
 	return found, nil
 }
@@ -478,6 +490,9 @@ func (o *Owner) recordPoll(tenantID string, m *Manifest, at time.Time) {
 	}
 	if !s.polledAt.IsZero() && m.Version != s.version {
 		s.changedAt = at
+	}
+	if m.Version < s.version { // The manifest that the last scan has compared is lost.
+		s.compared = false
 	}
 	s.polledAt, s.version = at, m.Version
 }

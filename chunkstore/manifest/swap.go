@@ -141,6 +141,12 @@ func (o *Owner) swap(ctx context.Context, c *tenantState, edits []edit) ([]error
 			continue
 		}
 
+		if base.Version == 0 && !d.scanned {
+			if err := o.recordUnlistedBlocks(ctx, d); err != nil {
+				return nil, nil, err
+			}
+		}
+
 		won, err := o.create(ctx, c, d.finish())
 		if err != nil {
 			o.metrics.swaps.WithLabelValues(swapFailed).Inc()

@@ -1,6 +1,7 @@
 package manifest
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -9,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
+	"github.com/duramendb/duramen/chunkstore/bucket/buckettest"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/test/faultbucket"
 )
@@ -46,4 +48,71 @@ func unlistedBlock(t *testing.T, o *Owner, tenantID string) ulid.ULID {
 	id, err := o.FindUnlistedBlock(t.Context(), tenantID)
 	require.NoError(t, err)
 	return id
+}
+
+func TestFirstVersionReportsUnlistedBlocks(t *testing.T) {
+	now := time.UnixMilli(1_700_000_000_000)
+	meta := func(writer string, age time.Duration) string {
+		return fmt.Sprintf(`{"minTime":%d,"duramen":{"writer":%q}}`, now.Add(-age).UnixMilli(), writer)
+	}
+	for name, c := range map[string]struct {
+		block int
+		meta  string
+		gap   bool
+	}{
+		"old block of an ingester":    {2, meta(IngesterWriter+"b", 11*time.Hour), true},
+		"block of a compactor":        {2, meta(CompactorWriter+"b", time.Hour), true},
+		"foreign block":               {2, `{"minTime":1}`, true},
+		"corrupt meta.json":           {2, "{", true},
+		"recent block of an ingester": {2, meta(IngesterWriter+"b", 3*time.Hour), false},
+		"retry of the added block":    {1, `{"minTime":1}`, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			clock := &testClock{now.Add(-time.Hour)}
+			o := newTestOwner(bucket.NewInMemoryWithClock(clock.now), clock.now)
+			buckettest.Put(t, o.bkt, "acme/"+testBlock(c.block).ULID.String()+"/meta.json", c.meta)
+			clock.t = now
+			o.MarkCompared("acme") // The scan can be older than the loss of the manifest.
+
+			_, err := o.Add(t.Context(), "acme", testBlock(1))
+			require.NoError(t, err)
+			m := current(t, newTestOwner(o.bkt, o.now))
+			require.EqualValues(t, 1, m.Version)
+			require.Equal(t, c.gap, len(m.LostIn(0, now.UnixMilli())) > 0)
+		})
+	}
+}
+
+func TestOnlyFirstVersionNeedsListingOfBlocks(t *testing.T) {
+	failListing := func(op faultbucket.Op) faultbucket.Fault {
+		if op.Method == "List" && op.Key == "acme/" {
+			return faultbucket.Before
+		}
+		return faultbucket.None
+	}
+	bkt := faultbucket.New(t, bucket.NewInMemory(), failListing).AllowUnusedPlans()
+	o := newTestOwner(bkt, time.Now)
+	_, err := o.Add(t.Context(), "acme", testBlock(1))
+	require.ErrorIs(t, err, faultbucket.ErrInjected)
+	require.Empty(t, buckettest.Keys(t, bkt, Prefix("acme"), true))
+
+	bkt.SetPlan(nil)
+	addElsewhere(t, o, 1, 1)
+	bkt.SetPlan(failListing)
+	addElsewhere(t, o, 2, 1)
+}
+
+// The record of a scan outlives the cached manifest, which would otherwise reveal the loss.
+func TestFindUnlistedBlockIgnoresScanBeforeLoss(t *testing.T) {
+	o := newTestOwner(bucket.NewInMemory(), func() time.Time { return time.Now().Add(time.Hour) })
+	o.maxWeight = 0 // Each call evicts the manifest.
+	buckettest.Put(t, o.bkt, "acme/"+testBlock(1).ULID.String()+"/meta.json", "{}")
+	addElsewhere(t, o, 1, 1)
+	_, err := o.Poll(t.Context(), "acme")
+	require.NoError(t, err)
+	o.MarkCompared("acme")
+
+	deleteVersions(t, o.bkt)
+	require.Zero(t, refreshTimes(t, o, 1).Version)
+	require.Equal(t, testBlock(1).ULID, unlistedBlock(t, o, "acme"))
 }

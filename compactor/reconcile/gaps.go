@@ -20,7 +20,7 @@ import (
 //
 // These reasons identify the gaps in stored manifests. They must never change.
 const (
-	unlistedBlockReason = "a block in the bucket is incomplete or is not in the manifest"
+	unlistedBlockReason = manifest.UnlistedBlockReason
 	repairReportReason  = "a repair report in the bucket lists lost samples"
 	missingShardReason  = "a shard of an imported split block is missing"
 )

@@ -176,3 +176,36 @@ func TestLostAfterReplacing(t *testing.T) {
 	require.Equal(t,
 		[]manifest.LostRange{unlistedGap(&kept), unlistedGap(&keptEarlier)}, LostAfterReplacing(m, diverged))
 }
+
+// After all versions are lost, the next writer creates a manifest without the old blocks.
+func TestFirstVersionHasGapUntilScan(t *testing.T) {
+	for name, write := range map[string]func(*fixture){
+		"upload": func(f *fixture) { f.add(spec{n: 2, writer: manifest.IngesterWriter + "a"}) },
+		"lost range": func(f *fixture) {
+			lost := manifest.LostRange{MinTime: 10 * hour, MaxTime: 11 * hour, Reason: "corrupt WAL"}
+			require.NoError(f.t, f.o.RecordLostRange(f.t.Context(), testTenant, lost))
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := newFixture(t)
+			f.put(spec{n: 0, writer: manifest.IngesterWriter + "a"})
+			f.advance(settleTime)
+			write(f)
+			require.NotEmpty(t, newest(t, f.bkt, f.clock).LostIn(0, hour))
+
+			m := f.scan()
+			require.Contains(t, listed(m), id(0))
+			require.Empty(t, m.LostIn(0, hour))
+		})
+	}
+}
+
+func TestScanCreatesFirstVersionWithoutGapForExcludedBlocks(t *testing.T) {
+	f := newFixture(t)
+	f.put(spec{n: 0})
+	f.put(spec{n: 10, sources: []int{0, 1}})
+	f.advance(settleTime)
+	m := f.scan()
+	require.Equal(t, ids(10), listed(m))
+	require.Empty(t, m.Lost)
+}

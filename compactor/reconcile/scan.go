@@ -75,6 +75,8 @@ func (s *scan) updateManifest(ctx context.Context) (*plan, error) {
 		if err := s.confirmGone(ctx, &p.change); err != nil {
 			return nil, err
 		}
+		// A plan for an existing manifest omits its blocks, so it is incomplete if that manifest was just lost.
+		p.change.FromScan = in.manifest.Version == 0
 		_, err = s.owner.Swap(ctx, s.tenant, p.change)
 		if errors.Is(err, manifest.ErrConflict) && attempt < planAttempts {
 			continue

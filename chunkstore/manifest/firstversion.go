@@ -1,0 +1,68 @@
+package manifest
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"io"
+	"strings"
+	"time"
+
+	"github.com/oklog/ulid/v2"
+
+	"github.com/duramendb/duramen/chunkstore/bucket"
+)
+
+// UnlistedBlockReason identifies the lost ranges of blocks that are in the bucket, but not in the manifest. Each
+// bucket scan replaces these ranges with its own findings. The text is stored in manifests, so it must never change.
+const UnlistedBlockReason = "a block in the bucket is incomplete or is not in the manifest"
+
+// servedByIngesters is an age below which queries read samples from ingesters. The actual boundary is an hour
+// earlier, which leaves time for a bucket scan.
+const servedByIngesters = 10 * time.Hour
+
+// recordUnlistedBlocks adds a lost range to d, the draft of version 1, if the bucket has a block that d lacks.
+// Either all earlier versions were lost, or no scan has adopted the blocks of another product yet.
+//
+// Queries of a tenant without a manifest fail in that case (see FindUnlistedBlock). Without the range, they would
+// succeed with partial results from version 1 on. The range covers the whole past, because a precise range would
+// need the meta.json of every block.
+func (o *Owner) recordUnlistedBlocks(ctx context.Context, d *draft) error {
+	id, err := o.findBlock(ctx, d.next.Tenant, func(id ulid.ULID, metaKey string) (bool, error) {
+		if d.next.Knows(id) {
+			return true, nil
+		}
+		// The ingesters of a new tenant upload their first blocks concurrently, and any of them can be delayed.
+		return o.isRecentIngesterBlock(ctx, metaKey)
+	})
+	if err == nil && !id.IsZero() {
+		d.next.Lost = MergeLostRange(d.next.Lost, LostRange{MaxTime: d.at, Reason: UnlistedBlockReason})
+	}
+	return err
+}
+
+// isRecentIngesterBlock reports whether queries read the samples of a block from ingesters. It returns false if
+// the block's meta.json is invalid.
+func (o *Owner) isRecentIngesterBlock(ctx context.Context, metaKey string) (bool, error) {
+	body, err := o.bkt.Get(ctx, metaKey)
+	if errors.Is(err, bucket.ErrNotFound) || errors.Is(err, bucket.ErrChecksum) {
+		return false, nil
+	}
+	if err != nil {
+		return false, err
+	}
+	data, err := io.ReadAll(io.LimitReader(body, maxObjectBytes))
+	if err = errors.Join(err, body.Close()); err != nil && !errors.Is(err, bucket.ErrChecksum) {
+		return false, err
+	}
+
+	var meta struct { // Package block, which defines the file, imports this package.
+		MinTime int64 `json:"minTime"`
+		Duramen struct {
+			Writer string `json:"writer"`
+		} `json:"duramen"`
+	}
+	valid := err == nil && json.Unmarshal(data, &meta) == nil
+	recent := meta.MinTime > o.now().Add(-servedByIngesters).UnixMilli()
+	return valid && recent && strings.HasPrefix(meta.Duramen.Writer, IngesterWriter), nil
+}
