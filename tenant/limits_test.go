@@ -130,6 +130,10 @@ func TestInvalidOverridesKeepPreviousLimits(t *testing.T) {
 			"future", "overrides: {a: {creation_grace_period: 2h}}",
 			"creation_grace_period is 2h; must be between 0s and 30m",
 		},
+		{
+			"exemplars exceed any memory", "overrides: {a: {max_exemplars_per_user: 2147483647}}",
+			"max_exemplars_per_user is 2147483647; must be at most 10000000",
+		},
 		{"not a tenant", "overrides: {../a: {max_global_series_per_user: 1}}", "tenant ID"},
 		{
 			"one bad among good",

@@ -24,6 +24,10 @@ const AutoShardSize = -1
 // too old. Other packages rely on this constant to bound the timestamps that an ingester can hold.
 const MaxFutureTolerance = 30 * time.Minute
 
+// MaxExemplarCapacity is the highest allowed value of Values.MaxExemplarsPerUser. An ingester allocates the whole
+// buffer at the tenant's first exemplar, so a huge value that is meant as "no limit" would crash the process.
+const MaxExemplarCapacity = 10_000_000
+
 // RaiseHint ends the message of every rejection by a per-tenant limit. The client cannot change
 // limits, so it needs to know who can.
 const RaiseHint = "the operator can raise this limit for the tenant"
@@ -166,7 +170,8 @@ func (v *Values) RegisterFlags(f *flag.FlagSet) {
 			"dropped if there are none. Samples are not affected.")
 	f.IntVar(&v.MaxExemplarsPerUser, "limits.max-exemplars-per-user", 500,
 		"Maximum number of exemplars per tenant that are kept in memory, at about 100 bytes each. 0 disables "+
-			"exemplar storage. At the limit, new exemplars replace the oldest and are not rejected.")
+			"exemplar storage. At the limit, new exemplars replace the oldest and are not rejected. Each ingester "+
+			"allocates the whole buffer at the tenant's first exemplar. Must be at most 10,000,000.")
 	f.BoolVar(&v.StartTimestamps, "limits.start-timestamps", false,
 		"Store the start timestamps of samples and use them in PromQL functions such as rate, like the Prometheus "+
 			"features st-storage and use-start-timestamps. Deltas require this setting. The tenant's queries become "+
@@ -322,6 +327,8 @@ func (v *Values) Validate() error {
 		"must be positive, or 0 to disable metadata storage")
 	rejectIf(v.MaxExemplarsPerUser < 0, "max_exemplars_per_user", v.MaxExemplarsPerUser,
 		"must be positive, or 0 to disable exemplar storage")
+	rejectIf(v.MaxExemplarsPerUser > MaxExemplarCapacity, "max_exemplars_per_user", v.MaxExemplarsPerUser,
+		fmt.Sprintf("must be at most %d, because each ingester allocates this memory at once", MaxExemplarCapacity))
 	rejectIf(v.IngestionTenantShardSize < AutoShardSize, "ingestion_tenant_shard_size", v.IngestionTenantShardSize,
 		"must be positive, 0 for all ingesters, or -1 for automatic")
 	rejectIf(v.MaxFetchedSeriesPerQuery < 0, "max_fetched_series_per_query", v.MaxFetchedSeriesPerQuery,

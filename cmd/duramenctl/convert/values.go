@@ -53,9 +53,9 @@ func (s *section) translate(target, key string, f *flag.Flag) any {
 		return cmp.Or(s.count(key), unlimited)
 	case "max_exemplars_per_user":
 		if s.number(key) == 0 {
-			return s.count("blocks_storage.tsdb.max_exemplars")
+			return s.atMost("blocks_storage.tsdb.max_exemplars", tenant.MaxExemplarCapacity)
 		}
-		return s.count(key)
+		return s.atMost(key, tenant.MaxExemplarCapacity)
 	case "creation_grace_period":
 		return s.between(key, 0, tenant.MaxFutureTolerance)
 	case "ha_failover_timeout":
@@ -122,6 +122,13 @@ func (s *section) atLeast(key string, low int64) int64 {
 		s.unsupported(key, fmt.Sprintf("the value is raised to the minimum of %d", low))
 	}
 	return max(s.count(key), low)
+}
+
+func (s *section) atMost(key string, high int64) int64 {
+	if s.count(key) > high {
+		s.unsupported(key, fmt.Sprintf("the value is lowered to the maximum of %d", high))
+	}
+	return min(s.count(key), high)
 }
 
 func (s *section) between(key string, low, high time.Duration) string {

@@ -47,6 +47,8 @@ numbers:
   tenant: "ingestion_rate: 010, max_global_metadata_per_user: 0, ingestion_tenant_shard_size: -1"
   want: {ingestion_rate: 8, ingestion_burst_size: 16, max_metadata_per_user: 1000000, ingestion_tenant_shard_size: 0}
 out of range: {from: mimir, tenant: "creation_grace_period: 2h", exit: 3, want: {creation_grace_period: 30m}}
+too many exemplars:
+  {from: mimir, tenant: "max_global_exemplars_per_user: 2e7", exit: 3, want: {max_exemplars_per_user: 10000000}}
 limit per ingester: {from: cortex, tenant: "max_series_per_metric: 7", exit: 3, want: {max_series_per_metric: null}}
 disabled features: {from: mimir, tenant: "request_rate: 0, max_fetched_chunks_per_query: 2e6, max_query_lookback: 0d"}
 one kind of rules: {from: mimir, tenant: "ruler_alerting_rules_evaluation_enabled: false", exit: 3}
