@@ -142,6 +142,7 @@ func TestInvalidOverridesKeepPreviousLimits(t *testing.T) {
 		{"blank retention", "overrides: {a: {retention_period: }}", "retention_period has no value"},
 		{"blank retention rules", "overrides: {a: {retention_by_selector: }}", "retention_by_selector has no value"},
 		{"emptied", "", "file is empty"},
+		{"only whitespace", " \n", "file is empty"},
 		{"not YAML", "overrides: {", "parse YAML"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {

@@ -114,8 +114,9 @@ func (f *File) load() error {
 	if f.loaded != nil && bytes.Equal(data, f.loaded) {
 		return nil
 	}
-	// A file is empty while a program rewrites it, and on some file systems after a power failure.
-	if len(data) == 0 && len(f.loaded) > 0 {
+	// A file is empty while a program rewrites it, and on some file systems after a power failure. A script
+	// that prints an unset variable leaves only a line break.
+	if len(bytes.TrimSpace(data)) == 0 && len(bytes.TrimSpace(f.loaded)) > 0 {
 		return errors.New("file is empty; to remove all entries, write " + f.opts.Empty + " to it")
 	}
 
