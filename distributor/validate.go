@@ -2,6 +2,7 @@ package distributor
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"math"
 	"slices"
@@ -11,6 +12,7 @@ import (
 	"github.com/prometheus/common/model"
 	"github.com/prometheus/prometheus/model/histogram"
 	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/model/value"
 
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/tenant"
@@ -23,6 +25,10 @@ const maxStringBytes = 1<<24 - 1
 // maxQuotedBytes is the maximum number of bytes of a label name or value that an error message
 // quotes.
 const maxQuotedBytes = 128
+
+// maxBucketIndex bounds the bucket indexes of a stored histogram. A chunk merges the spans of its histograms, and
+// is corrupt if the distance between two buckets overflows. Indexes up to 275,000 cover all float values.
+const maxBucketIndex = 1 << 29
 
 // labelLimits holds a tenant's limits on the number and length of labels, so that they are not read
 // again for each series. 0 means no limit.
@@ -153,24 +159,30 @@ func checkHistogram(h *ingesterapi.Histogram, maxBuckets int) *violation {
 	var buckets, spans int
 	if h.H != nil {
 		if exceedsMaxResolution(h.H.Schema) {
-			err = cmp.Or(checkIndexes(h.H.PositiveSpans, h.H.NegativeSpans),
+			err = cmp.Or(checkIndexes(math.MaxInt32, h.H.PositiveSpans, h.H.NegativeSpans),
 				h.H.ReduceResolution(histogram.ExponentialSchemaMax))
 		}
 		err = cmp.Or(err, h.H.Validate())
 		for err == nil && mustReduce(h.H.Schema, len(h.H.PositiveBuckets)+len(h.H.NegativeBuckets), maxBuckets) {
-			err = cmp.Or(checkIndexes(h.H.PositiveSpans, h.H.NegativeSpans), h.H.ReduceResolution(h.H.Schema-1))
+			err = cmp.Or(checkIndexes(math.MaxInt32, h.H.PositiveSpans, h.H.NegativeSpans),
+				h.H.ReduceResolution(h.H.Schema-1))
 		}
+		err = cmp.Or(err, checkLayout(h.H.ZeroThreshold, h.H.PositiveSpans, h.H.NegativeSpans))
+		resetStaleHint(h.H.Sum, &h.H.CounterResetHint)
 		buckets = max(trim(&h.H.PositiveBuckets)+trim(&h.H.NegativeBuckets), trim(&h.H.CustomValues))
 		spans = trim(&h.H.PositiveSpans) + trim(&h.H.NegativeSpans)
 	} else {
 		if exceedsMaxResolution(h.FH.Schema) {
-			err = cmp.Or(checkIndexes(h.FH.PositiveSpans, h.FH.NegativeSpans),
+			err = cmp.Or(checkIndexes(math.MaxInt32, h.FH.PositiveSpans, h.FH.NegativeSpans),
 				h.FH.ReduceResolution(histogram.ExponentialSchemaMax))
 		}
 		err = cmp.Or(err, h.FH.Validate())
 		for err == nil && mustReduce(h.FH.Schema, len(h.FH.PositiveBuckets)+len(h.FH.NegativeBuckets), maxBuckets) {
-			err = cmp.Or(checkIndexes(h.FH.PositiveSpans, h.FH.NegativeSpans), h.FH.ReduceResolution(h.FH.Schema-1))
+			err = cmp.Or(checkIndexes(math.MaxInt32, h.FH.PositiveSpans, h.FH.NegativeSpans),
+				h.FH.ReduceResolution(h.FH.Schema-1))
 		}
+		err = cmp.Or(err, checkLayout(h.FH.ZeroThreshold, h.FH.PositiveSpans, h.FH.NegativeSpans))
+		resetStaleHint(h.FH.Sum, &h.FH.CounterResetHint)
 		buckets = max(trim(&h.FH.PositiveBuckets)+trim(&h.FH.NegativeBuckets), trim(&h.FH.CustomValues))
 		spans = trim(&h.FH.PositiveSpans) + trim(&h.FH.NegativeSpans)
 	}
@@ -199,13 +211,31 @@ func trim[E any](s *[]E) int {
 	return len(*s)
 }
 
-// checkIndexes rejects spans whose bucket indexes overflow. ReduceResolution would silently drop such buckets.
-func checkIndexes(positive, negative []histogram.Span) error {
+// checkLayout rejects histograms that Prometheus considers valid, but cannot process.
+func checkLayout(zeroThreshold float64, positive, negative []histogram.Span) error {
+	if math.IsNaN(zeroThreshold) { // Adding such histograms is an endless loop, which a query cannot cancel.
+		return errors.New("the zero threshold is NaN")
+	}
+	return checkIndexes(maxBucketIndex, positive, negative)
+}
+
+// resetStaleHint removes the hint of a stale marker, so that the marker is never stored in a chunk of gauge
+// histograms. A decoded marker has no hint. The TSDB could therefore not re-encode such a chunk, and each
+// head compaction of the tenant would fail.
+func resetStaleHint(sum float64, hint *histogram.CounterResetHint) {
+	if value.IsStaleNaN(sum) {
+		*hint = histogram.UnknownCounterReset
+	}
+}
+
+// checkIndexes rejects spans with a bucket index outside [-limit, limit]. ReduceResolution would silently drop the
+// buckets whose indexes overflow.
+func checkIndexes(limit int64, positive, negative []histogram.Span) error {
 	for _, spans := range [][]histogram.Span{positive, negative} {
 		var end int64
 		for _, span := range spans {
 			start := end + int64(span.Offset)
-			if end = start + int64(span.Length); start <= math.MinInt32 || end-1 > math.MaxInt32 {
+			if end = start + int64(span.Length); start < -limit || end-1 > limit {
 				return fmt.Errorf("bucket indexes %d to %d are out of range", start, end-1)
 			}
 		}
