@@ -205,7 +205,7 @@ func decodeChunk(enc chunkenc.Encoding, data []byte) (found Samples, err error) 
 			continue
 		}
 		_, h = it.AtFloatHistogram(h)
-		if err := h.Validate(); err != nil {
+		if err := h.Validate(); err != nil && !isValidIntegerHistogram(it, kind) {
 			return found, fmt.Errorf("invalid histogram at timestamp %d: %w", t, err)
 		}
 		found.Histograms++
@@ -219,6 +219,16 @@ func decodeChunk(enc chunkenc.Encoding, data []byte) (found Samples, err error) 
 			n, found.Count())
 	}
 	return found, nil
+}
+
+// isValidIntegerHistogram reports whether the current sample is a valid integer histogram. Its float form can
+// still be invalid: the conversion rounds bucket deltas above 2^53, which can make a later count negative.
+func isValidIntegerHistogram(it chunkenc.Iterator, kind chunkenc.ValueType) bool {
+	if kind != chunkenc.ValHistogram {
+		return false
+	}
+	_, h := it.AtHistogram(nil)
+	return h.Validate() == nil
 }
 
 // scanXOR summarizes an XOR chunk by decoding only its timestamps. Values are skipped because any
