@@ -17,6 +17,8 @@ const (
 	// startTimestampsFile exists in a tenant's directory while the limit start_timestamps is enabled. It
 	// reveals a change of the limit across a restart.
 	startTimestampsFile = "start_timestamps"
+	// disabledSTFile replaces startTimestampsFile after a change to false, until the head is flushed.
+	disabledSTFile = "start_timestamps.disabled"
 	// disabledSTWarning is how long CheckStartTimestamps warns after a change.
 	disabledSTWarning = time.Hour
 )
@@ -41,8 +43,7 @@ func (t *tenantDB) applyStartTimestamps(ctx context.Context) {
 
 	closeOld := func(context.Context) error { return inst.closeClean() }
 	if !enabled {
-		// A WAL replay would now drop the start timestamps of acknowledged samples. Blocks keep them.
-		closeOld = inst.flushAndClose
+		closeOld = inst.flushStartTimestamps
 	}
 	if !t.restart(inst, closeOld) {
 		return
@@ -55,6 +56,27 @@ func (t *tenantDB) applyStartTimestamps(ctx context.Context) {
 	_ = t.await(ctx, func() bool { return t.state != tenantReopening }) // The next acquire reports any error.
 }
 
+// flushStartTimestamps closes the TSDB so that it can be opened without start timestamps. A WAL replay would then
+// drop those of acknowledged samples, but blocks keep them. After a failure, the next write repeats the attempt.
+func (inst *tsdbInstance) flushStartTimestamps(ctx context.Context) error {
+	t := inst.tenant
+	t.trackStartTimestamps(false)
+	if err := inst.flushAndClose(ctx); err != nil {
+		return err
+	}
+	if err := os.Remove(filepath.Join(t.dir, disabledSTFile)); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return nil
+}
+
+// needsStartTimestamps reports whether the TSDB must be opened with start timestamps. That is the case if the
+// limit is enabled, or if the WAL may still contain samples from that time.
+func (t *tenantDB) needsStartTimestamps() bool {
+	return t.ing.limits.StartTimestamps(t.id) || fsutil.Exists(filepath.Join(t.dir, startTimestampsFile)) ||
+		fsutil.Exists(filepath.Join(t.dir, disabledSTFile))
+}
+
 // trackStartTimestamps records the value of the limit start_timestamps. It reports each change to false once.
 func (t *tenantDB) trackStartTimestamps(enabled bool) {
 	name := filepath.Join(t.dir, startTimestampsFile)
@@ -63,9 +85,9 @@ func (t *tenantDB) trackStartTimestamps(enabled bool) {
 		if !fsutil.Exists(name) {
 			err = fsutil.WriteFile(name, nil)
 		}
-	} else if err = os.Remove(name); err == nil {
+	} else if err = os.Rename(name, filepath.Join(t.dir, disabledSTFile)); err == nil {
 		t.disabledSTAt.Store(t.ing.now().UnixMilli())
-		t.ing.log.Warn("limit start_timestamps was disabled, so rate and increase over stored deltas are wrong",
+		t.ing.log.Warn("limit start_timestamps was disabled, so new samples lose their start timestamps",
 			"tenant", t.id)
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -76,7 +98,7 @@ func (t *tenantDB) trackStartTimestamps(enabled bool) {
 // CheckStartTimestamps is the health check that warns after the limit start_timestamps was disabled for a
 // tenant. It does not name the tenants, because every tenant can see the result.
 func (i *Ingester) CheckStartTimestamps() error {
-	// Only a write reopens the TSDB after a change, but queries are affected at once.
+	// Only a write reopens the TSDB after a change, and an idle tenant has none.
 	for inst := range i.tenants.openInstances() {
 		if inst.storesST {
 			inst.tenant.trackStartTimestamps(i.limits.StartTimestamps(inst.tenant.id))
@@ -93,6 +115,6 @@ func (i *Ingester) CheckStartTimestamps() error {
 	if affected == 0 {
 		return nil
 	}
-	return health.AsWarning(fmt.Errorf("the limit start_timestamps was disabled, so rate and increase over stored "+
-		"deltas are wrong (affected tenants: %d); search the log for start_timestamps", affected))
+	return health.AsWarning(fmt.Errorf("the limit start_timestamps was disabled, so rate and increase over new "+
+		"deltas from remote write are wrong (affected tenants: %d); search the log for start_timestamps", affected))
 }

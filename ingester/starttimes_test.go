@@ -177,42 +177,57 @@ func TestStartTimestampsAreDroppedByDefault(t *testing.T) {
 	requireNoStarts("in local blocks")
 }
 
-// TestTogglingStartTimestampsLosesNoSamples changes the setting between restarts. While it is
-// disabled, the samples in the head have no start timestamps.
+// TestTogglingStartTimestampsLosesNoSamples changes the setting between restarts. Every acknowledged
+// sample must keep the start timestamp with which it was stored.
 func TestTogglingStartTimestampsLosesNoSamples(t *testing.T) {
-	f := newStoppedFixture(t)
-	f.limits.startTimestamps.Store(true)
-	f.start()
-	t0 := ms(testStart.Add(-time.Hour))
-	count := func() (samples, withStart int) {
-		read, _ := f.readStarts()
-		for _, of := range read {
-			for _, st := range of {
-				samples++
-				if st != 0 {
-					withStart++
-				}
+	f := newFixture(t)
+	want := map[string]map[int64]int64{}
+	for i, enabled := range []bool{true, false, true} {
+		f.limits.startTimestamps.Store(enabled)
+		f.restart()
+		_ = f.CheckStartTimestamps() // It records the change before the TSDB is flushed.
+		f.kill()
+		if i > 0 {
+			f.requireStarts(want, fmt.Sprint("before write ", i))
+		}
+
+		b, starts := batchWithStartTimestamps(ms(testStart.Add(time.Duration(i-30) * time.Minute)))
+		f.pushAfterChange(b)
+		addStarts(want, starts, enabled)
+		f.kill()
+		f.requireStarts(want, fmt.Sprint("after write ", i))
+
+		tenant, err := f.tenants.getOrCreate("a")
+		require.NoError(t, err)
+		require.Equal(t, enabled, tenant.needsStartTimestamps(), "the flush must end the use of the encodings")
+	}
+}
+
+// pushAfterChange pushes a batch of batchWithStartTimestamps, which may reopen the TSDB.
+func (f *fixture) pushAfterChange(b *batch) {
+	f.t.Helper()
+	var r ingesterapi.PushResult
+	err := f.Push(f.t.Context(), "a", &b.Batch, &r)
+	for errors.Is(err, errSwitchingST) { // The machine is too slow for the wait in Push.
+		tenant, _ := f.tenants.getOrCreate("a")
+		tenant.waitReopened(f.t.Context())
+		err = f.Push(f.t.Context(), "a", &b.Batch, &r)
+	}
+	require.NoError(f.t, err)
+	require.Equal(f.t, 33, r.Floats+r.Histograms)
+}
+
+// addStarts adds the start timestamps of a batch to want. It adds zeros unless they were stored.
+func addStarts(want, starts map[string]map[int64]int64, stored bool) {
+	for series, byTime := range starts {
+		if !stored {
+			for at := range byTime {
+				byTime[at] = 0
 			}
 		}
-		return samples, withStart
+		maps.Copy(byTime, want[series])
+		want[series] = byTime
 	}
-	for i, starts := range []bool{true, false, true} {
-		f.limits.startTimestamps.Store(starts)
-		f.restart()
-		b, _ := batchWithStartTimestamps(t0 + int64(i)*60_000)
-		require.Empty(t, f.push(b).Rejected)
-		f.kill()
-		samples, withStart := count()
-		require.Equal(t, 33*(i+1), samples)
-		if !starts {
-			require.Zero(t, withStart)
-		}
-	}
-	_, err := f.Flush(context.Background(), "a", false)
-	require.NoError(t, err)
-	samples, withStart := count()
-	require.Equal(t, 99, samples)
-	require.GreaterOrEqual(t, withStart, 30, "samples written after enabling the setting must have start timestamps")
 }
 
 // TestChangingStartTimestampsReopensTSDB changes the limit while the ingester runs. Every
@@ -230,25 +245,8 @@ func TestChangingStartTimestampsReopensTSDB(t *testing.T) {
 		f.limits.startTimestamps.Store(enabled)
 		b, starts := batchWithStartTimestamps(ms(testStart.Add(time.Duration(i-30) * time.Minute)))
 		b.RequiresStartTimestamps = enabled
-		var r ingesterapi.PushResult
-		err := f.Push(t.Context(), "a", &b.Batch, &r)
-		for errors.Is(err, errSwitchingST) { // The machine is too slow for the wait in Push.
-			tenant, _ := f.tenants.getOrCreate("a")
-			tenant.waitReopened(t.Context())
-			err = f.Push(t.Context(), "a", &b.Batch, &r)
-		}
-		require.NoError(t, err)
-		require.Equal(t, 33, r.Floats+r.Histograms)
-
-		for series, byTime := range starts {
-			if !enabled {
-				for at := range byTime {
-					byTime[at] = 0
-				}
-			}
-			maps.Copy(byTime, want[series])
-			want[series] = byTime
-		}
+		f.pushAfterChange(b)
+		addStarts(want, starts, enabled)
 		retry(i + 1)
 		f.requireStarts(want, fmt.Sprint("after change ", i))
 	}

@@ -116,7 +116,7 @@ type tsdbInstance struct {
 	// read.
 	blocksAtOpen []inventoryBlock
 	logID        string // see inventoryRecord.LogID
-	storesST     bool   // value of the limit start_timestamps when the TSDB was opened
+	storesST     bool   // result of needsStartTimestamps when the TSDB was opened
 
 	// closing is canceled by beginClose when the TSDB must close. That aborts uploads, so that they
 	// release their handles and writes can resume.
@@ -346,7 +346,7 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 
 	epoch, exemplars := limits.Epoch(t.id), limits.MaxExemplars(t.id)
 	queriers := &tsdbquery.Opener{}
-	storesST := limits.StartTimestamps(t.id)
+	storesST := t.needsStartTimestamps()
 	progress := &compactionProgress{}
 	gate := &seriesGate{SeriesLifecycleCallback: limiter}
 	onGC := &gcCallback{SeriesLifecycleCallback: gate, progress: progress}
@@ -418,7 +418,7 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 	}
 
 	inst.openOrigins()
-	t.trackStartTimestamps(storesST)
+	t.trackStartTimestamps(storesST && limits.StartTimestamps(t.id))
 	ing.oldBlocks.recount(inst)
 	ing.metrics.openTenants.Inc()
 	if inst.report.HasCorruption() {

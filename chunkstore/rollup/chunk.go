@@ -48,7 +48,8 @@ var (
 const (
 	kindFloats     = iota // see floatEncoder
 	kindHistograms        // see histogramEncoder
-	// kindTooLarge marks a day that exceeds maxSamples or maxBytes. Only its number of samples follows.
+	// kindTooLarge marks a day that exceeds maxSamples or maxBytes, or has start timestamps. Only its number of
+	// samples follows.
 	kindTooLarge
 	// kindPackedFloats has a schedule, with its size, before the number of stored samples. See floatEncoder.
 	kindPackedFloats

@@ -31,8 +31,9 @@ func NewPackedEncoder(interval time.Duration) *Encoder {
 }
 
 // Encode reads all samples of a series and returns one chunk for each UTC day that has samples. The
-// caller owns the chunks. count is the number of samples, including staleness markers. Start
-// timestamps are not stored. Encode fails if the iterator fails or if timestamps do not increase.
+// caller owns the chunks. count is the number of samples, including staleness markers. The format has no
+// start timestamps, so a day with any gets a chunk that makes queries read the raw samples. Encode fails if the
+// iterator fails or if timestamps do not increase.
 func (e *Encoder) Encode(metricName string, samples chunkenc.Iterator) (days []chunks.Meta, count int, err error) {
 	e.floats.counter = IsCounterName(metricName)
 	for typ := samples.Next(); typ != chunkenc.ValNone; {
@@ -80,6 +81,7 @@ type day struct {
 	chunks.Meta
 
 	count      int
+	hasStarts  bool              // true if a sample has a start timestamp
 	histograms *histogramEncoder // nil while the day has only floats
 }
 
@@ -101,6 +103,7 @@ func (e *Encoder) readDay(d *day, it chunkenc.Iterator, typ chunkenc.ValueType) 
 			return typ, orderError(d.MaxTime, p.T)
 		}
 		d.MaxTime = p.T
+		d.hasStarts = d.hasStarts || it.AtST() != 0
 
 		switch d.count++; {
 		case d.count > maxSamples:
@@ -128,7 +131,7 @@ func (e *Encoder) encodeDay(d *day, points []promql.FPoint) (data []byte, err er
 		kind = kindHistograms
 		body, stored, err = d.histograms.finish()
 	}
-	if d.count > maxSamples || len(schedule)+len(body) > maxBytes {
+	if d.hasStarts || d.count > maxSamples || len(schedule)+len(body) > maxBytes {
 		kind, stored, body = kindTooLarge, 0, binary.AppendUvarint(nil, uint64(d.count))
 	}
 	if data = []byte{kind}; kind == kindPackedFloats {

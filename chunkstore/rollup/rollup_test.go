@@ -116,6 +116,28 @@ func TestChunkRefusesWhatItCannotProvide(t *testing.T) {
 	}
 }
 
+// A query must read the raw samples of such a day to find their start timestamps.
+func TestDayWithStartTimestampsIsNotSummarized(t *testing.T) {
+	raw := chunkenc.NewXOR2Chunk()
+	app, err := raw.Appender()
+	require.NoError(t, err)
+	app.Append(0, today+minute, 1)
+	app.Append(today+minute, today+2*minute, 1)
+	app.Append(0, today+Day, 1)
+	days, _, err := NewEncoder(time.Hour).Encode("x_total", raw.Iterator(nil))
+	require.NoError(t, err)
+
+	count, err := Verify(days[0].Chunk.Bytes())
+	require.NoError(t, err)
+	require.Equal(t, 2, count)
+	_, _, err = Decode(nil, nil, days[0].Chunk.Bytes(), hourly(hour, NeedResets))
+	require.ErrorIs(t, err, ErrNeedsSamples)
+	_, _, err = Expand(nil, days[0].Chunk.Bytes(), hourly(hour, NeedResets))
+	require.ErrorIs(t, err, ErrNeedsSamples)
+	_, _, err = Decode(nil, nil, days[1].Chunk.Bytes(), hourly(hour, NeedResets))
+	require.NoError(t, err)
+}
+
 func TestHistogramsKeepTheFirstSampleAndTheTail(t *testing.T) {
 	parts, holes, err := Expand(nil, encode(t, "x", histograms(120))[0].Chunk.Bytes(), hourly(hour, NeedResets))
 	require.NoError(t, err)

@@ -30,6 +30,8 @@ type Run struct {
 	// follows is true if the previous Run also directly precedes this Run in one of its sources.
 	// Only then is the counter reset hint of the first sample valid.
 	follows bool
+	// startFields is true if mayHaveStartTimestamps is true for one of the source chunks.
+	startFields bool
 }
 
 // ChunkBytes returns the total size in bytes of the encoded chunks in r. A Run holds either one
@@ -141,6 +143,8 @@ func (l *runSeries) Cost() (sources, held int) {
 // ready to use.
 type Lister struct {
 	Cost *readcost.Cost // Receives the number of samples read. May be nil.
+	// RejectStartTimestamps makes Append return ErrStartTimestamps if a sample has a start timestamp.
+	RejectStartTimestamps bool
 
 	sources merger // Sources of the current series.
 	runs    []Run  // Backing storage for the runs of all sources.
@@ -159,6 +163,13 @@ func (l *Lister) Append(dst []Run, s storage.ChunkSeries) ([]Run, error) {
 			samples += dst[from+i].samplesRead()
 		}
 		l.Cost.Add(readcost.Samples, int64(samples))
+	}
+	if l.RejectStartTimestamps && err == nil {
+		for i := from; i < len(dst); i++ {
+			if dst[i].hasStartTimestamps() {
+				return dst, ErrStartTimestamps
+			}
+		}
 	}
 	return dst, err
 }
@@ -301,6 +312,7 @@ func (m merger) run() Run {
 		for _, t := range taken {
 			r.MinTime, r.MaxTime, r.bytes = min(r.MinTime, t.MinTime), max(r.MaxTime, t.MaxTime), r.bytes+t.ChunkBytes()
 			r.samples += t.samplesRead()
+			r.startFields = r.startFields || t.mayHaveStartTimestamps()
 		}
 		r.sources = appendDecoders(r.sources, taken)
 	}
@@ -401,6 +413,8 @@ func (r Run) trim(mint, maxt int64) Run {
 		sources: []storage.Series{&trimmedRun{r, mint, maxt}},
 		bytes:   r.ChunkBytes(),
 		samples: r.samplesRead(),
+
+		startFields: r.mayHaveStartTimestamps(),
 	}
 }
 

@@ -13,29 +13,39 @@ import (
 // series. If the "cost" argument is not nil, the number of samples in each chunk that is read is
 // added to it.
 func SampleSet(set storage.ChunkSeriesSet, mint, maxt int64, cost *readcost.Cost) storage.SeriesSet {
-	return &sampleSet{set, mint, maxt, cost}
+	return &sampleSet{set, mint, maxt, cost, false}
+}
+
+// SampleSetWithoutStartTimestamps is like SampleSet, but the iterator of a series with start timestamps fails
+// with ErrStartTimestamps.
+func SampleSetWithoutStartTimestamps(
+	set storage.ChunkSeriesSet, mint, maxt int64, cost *readcost.Cost,
+) storage.SeriesSet {
+	return &sampleSet{set, mint, maxt, cost, true}
 }
 
 type sampleSet struct {
 	storage.ChunkSeriesSet
 	mint, maxt int64
 	cost       *readcost.Cost
+	rejectST   bool
 }
 
 func (s *sampleSet) At() storage.Series {
-	return &chunkSamples{s.ChunkSeriesSet.At(), s.mint, s.maxt, s.cost}
+	return &chunkSamples{s.ChunkSeriesSet.At(), s.mint, s.maxt, s.cost, s.rejectST}
 }
 
 // Samples returns a series with the samples of the chunk series s that lie in [mint, maxt]. The
 // chunks are read when an iterator is created.
 func Samples(s storage.ChunkSeries, mint, maxt int64) storage.Series {
-	return &chunkSamples{s, mint, maxt, nil}
+	return &chunkSamples{s, mint, maxt, nil, false}
 }
 
 type chunkSamples struct {
 	chunks     storage.ChunkSeries
 	mint, maxt int64
 	cost       *readcost.Cost
+	rejectST   bool // see Lister.RejectStartTimestamps
 }
 
 func (s *chunkSamples) Labels() labels.Labels { return s.chunks.Labels() }
@@ -43,7 +53,7 @@ func (s *chunkSamples) Labels() labels.Labels { return s.chunks.Labels() }
 // Iterator implements storage.Series.
 func (s *chunkSamples) Iterator(reuse chunkenc.Iterator) chunkenc.Iterator {
 	it := newRunIterator(reuse, s.mint, s.maxt)
-	it.lister.Cost = s.cost
+	it.lister.Cost, it.lister.RejectStartTimestamps = s.cost, s.rejectST
 	it.runs, it.err = it.lister.Append(it.runs, s.chunks)
 	return it
 }

@@ -43,6 +43,40 @@ func TestStartTimestampConflictResolution(t *testing.T) {
 	}
 }
 
+func TestListerRejectsOnlyStoredStartTimestamps(t *testing.T) {
+	series := func(s sample, times ...int64) storage.ChunkSeries {
+		var samples []sample
+		for _, s.t = range times {
+			samples = append(samples, s)
+		}
+		return chunkSeries(t, samples, 10)
+	}
+	check := func(s storage.ChunkSeries) error {
+		_, err := (&Lister{RejectStartTimestamps: true}).Append(nil, s)
+		return err
+	}
+	for _, s := range []sample{
+		{f: 1}, {h: tsdbutil.GenerateTestHistogram(1)}, {fh: tsdbutil.GenerateTestFloatHistogram(1)},
+	} {
+		without := series(s, 15, 25)
+		s.st = 5
+		with := series(s, 10, 20, 30)
+		require.NoError(t, check(Trim(ChunkSeries(without, without), 20, 30)))
+		require.ErrorIs(t, check(with), ErrStartTimestamps)
+		require.ErrorIs(t, check(Trim(with, 20, 30)), ErrStartTimestamps)
+		require.ErrorIs(t, check(ChunkSeries(with, without)), ErrStartTimestamps)
+	}
+
+	// A long XOR2 chunk has the fields for start timestamps even if they are all 0.
+	long := chunkenc.NewXOR2Chunk()
+	app, err := long.Appender()
+	require.NoError(t, err)
+	for at := range int64(200) {
+		app.Append(0, at, 1)
+	}
+	require.NoError(t, check(&runSeries{runs: []Run{{Meta: chunks.Meta{MaxTime: 199, Chunk: long}}}}))
+}
+
 // The start timestamp of a source with a losing value belongs to that value and must be ignored.
 func TestStartTimestampOfLosingValueIsIgnored(t *testing.T) {
 	got := drain(t, merged([][]sample{{{t: 1, f: 2, st: 9}}, {{t: 1, f: 1, st: 3}}, {{t: 1, f: 1}}}).Iterator(nil))

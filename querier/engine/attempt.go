@@ -3,6 +3,8 @@ package engine
 import (
 	"errors"
 
+	"github.com/duramendb/duramen/internal/samplemerge"
+	"github.com/duramendb/duramen/querier/eval/array"
 	"github.com/duramendb/duramen/querier/storage/tiered"
 )
 
@@ -12,6 +14,7 @@ type attempt struct {
 
 	large bool // true if the attempt runs in a large slot
 	// fallback is the reason why the attempt must not use arrays after an earlier attempt did, or empty.
+	// With array.ReasonStartTimestamps, the Prometheus engine uses start timestamps even without the limit.
 	fallback string
 	// usedArrays is set by an attempt that the Prometheus engine could repeat without arrays.
 	usedArrays bool
@@ -57,6 +60,8 @@ func nextAttempt(a *attempt, f failure) (*attempt, restartReason, error) {
 		reason = restartRollupUnreadable
 	case rawReason != "":
 		reason = restartRollupValues
+	case a.IgnoresStartTimestamps && errors.Is(cause, samplemerge.ErrStartTimestamps):
+		reason, next.fallback = restartWithoutArrays, array.ReasonStartTimestamps
 	case a.usedArrays && engineCanHelp:
 		reason, next.fallback = restartWithoutArrays, fallback
 	case f.memoryLimited && !a.large && isTooLarge(f.err):

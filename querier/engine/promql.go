@@ -13,6 +13,7 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/tracing"
 	"github.com/duramendb/duramen/querier/eval"
+	"github.com/duramendb/duramen/querier/eval/array"
 	"github.com/duramendb/duramen/querier/resultcache"
 	"github.com/duramendb/duramen/tenant"
 )
@@ -79,7 +80,7 @@ func (q *Query) reasonAgainstArrays() string {
 	case !cfg.EnableArrayEvaluation || cfg.EnablePromQLDelayedNameRemoval:
 		return "disabled"
 	case q.startTimestamps: // They make a value depend on more than the samples in its window.
-		return "start timestamps"
+		return array.ReasonStartTimestamps
 	case q.opts.EngineStats:
 		return "engine statistics"
 	}
@@ -147,6 +148,12 @@ func (r *retryingQuery) Exec(ctx context.Context) *promql.Result {
 		if err := estimate.checkMemory(p.memoryLimit()); err != nil {
 			return err
 		}
+		a := r.state.attempt
+		a.IgnoresStartTimestamps = !r.state.startTimestamps && a.fallback != array.ReasonStartTimestamps
+		if cache := r.state.cache; cache != nil && !a.IgnoresStartTimestamps {
+			cache.incomplete = true // See withCache.
+		}
+
 		// Prepare the query again. A promql.Query keeps the series of its first execution and the
 		// limits of its engine.
 		if result != nil || p.large {
@@ -154,14 +161,13 @@ func (r *retryingQuery) Exec(ctx context.Context) *promql.Result {
 			if p.large {
 				promQL = p.lane.large
 			}
-			next, err := r.prepare(promQL[r.state.startTimestamps])
+			next, err := r.prepare(promQL[!a.IgnoresStartTimestamps])
 			if err != nil {
 				return err
 			}
 			r.Close()
 			r.Query = next
 		}
-		a := r.state.attempt
 		if a.fallback != "" {
 			r.withoutArrays(a.fallback)
 		}

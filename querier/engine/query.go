@@ -46,8 +46,8 @@ type Query struct {
 	engine *Engine
 	opts   Options
 	began  time.Time
-	// startTimestamps is true if PromQL uses start timestamps. The limit is read only once, so that
-	// all parts and attempts of the query agree with each other and with the result cache.
+	// startTimestamps is true if PromQL uses start timestamps from the first attempt on. The limit is read
+	// only once, so that all parts of the query agree with each other and with the result cache.
 	startTimestamps bool
 
 	slot       *slot        // nil until the query is admitted

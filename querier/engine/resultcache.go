@@ -45,7 +45,7 @@ func (q *Query) withCache(whole promql.Query, part func(start, end time.Time) (p
 	e := q.engine
 	s, ok := whole.Statement().(*parser.EvalStmt)
 	// The cache does not notice if a block lacks start timestamps that the ingesters had. It
-	// therefore holds only results that ignore them, and these stay valid when the limit changes.
+	// therefore holds only results that do not depend on them. These stay valid when the limit changes.
 	if e.results == nil || q.startTimestamps || !ok || s.Interval < time.Millisecond {
 		return whole
 	}

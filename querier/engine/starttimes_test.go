@@ -1,11 +1,14 @@
 package engine
 
 import (
-	"sync/atomic"
+	"slices"
+	"strconv"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus/testutil"
+	"github.com/prometheus/prometheus/model/histogram"
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/promql"
 	"github.com/prometheus/prometheus/storage"
@@ -14,7 +17,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
-	"github.com/duramendb/duramen/internal/admission"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/querytest"
 )
@@ -27,49 +29,94 @@ type startTimestampsFor struct {
 
 func (l startTimestampsFor) StartTimestamps(id string) bool { return id == l.tenantID }
 
-// Queries and rules must use start timestamps only if a queried tenant has the limit. All other
-// queries must use leaves.
-func TestStartTimestampsDependOnQueriedTenants(t *testing.T) {
+// openDeltas returns a TSDB with the hour before now. Its series increase by 1 per second. The metrics
+// "m_total" and "h" have deltas, and the counter "plain_total" has no start timestamps.
+func openDeltas(t *testing.T, series int) *tsdb.DB {
 	options := tsdb.DefaultOptions()
-	options.EnableSTStorage, options.FloatChunkEncoding = true, chunkenc.EncXOR2
+	options.EnableSTStorage, options.EnableHistogramSTEncoding = true, true
+	options.FloatChunkEncoding, options.EnableSharding = chunkenc.EncXOR2, true
 	db, err := tsdb.Open(t.TempDir(), nil, nil, options, nil)
 	require.NoError(t, err)
-	defer db.Close()
+	t.Cleanup(func() { require.NoError(t, db.Close()) })
+
 	app := db.AppenderV2(t.Context())
-	for at := now.Add(-10 * time.Minute); !at.After(now); at = at.Add(time.Minute) {
-		_, err := app.Append(0, labels.FromStrings("__name__", "m"), at.Add(-time.Minute).UnixMilli(), at.UnixMilli(),
-			60, nil, nil, storage.AOptions{})
-		require.NoError(t, err)
+	for at := now.Add(-time.Hour).UnixMilli(); at <= now.UnixMilli(); at += 60_000 {
+		for i := range series {
+			add := func(name string, start int64, f float64, h *histogram.Histogram) {
+				lset := labels.FromStrings("__name__", name, "i", strconv.Itoa(i))
+				_, err := app.Append(0, lset, start, at, f, h, nil, storage.AOptions{})
+				require.NoError(t, err)
+			}
+			add("m_total", at-60_000, 60, nil)
+			add("h", at-60_000, 0, &histogram.Histogram{Count: 60, ZeroCount: 60})
+			add("plain_total", 0, float64(at/1000), nil)
+		}
 	}
 	require.NoError(t, app.Commit())
+	return db
+}
 
-	e := newEngine(t, &querytest.TSDBRecent{DB: db}, querytest.BrokenStore{},
+// Queries and rules must use stored start timestamps, also after the limit was disabled. They must use
+// leaves unless a queried tenant has the limit.
+func TestStoredStartTimestampsAreUsedWithAndWithoutLimit(t *testing.T) {
+	e := newEngine(t, &querytest.TSDBRecent{DB: openDeltas(t, 1)}, querytest.BrokenStore{},
 		querytest.FixedManifest{Manifest: &manifest.Manifest{Version: 1}})
 	e.limits = startTimestampsFor{noLimits, "deltas"}
-	var leaves atomic.Int64 // Only leaves request a core.
-	e.cores = admission.New(admission.Config{Capacity: 1, MaxWaiting: func(string) int {
-		leaves.Add(1)
-		return 0
-	}})
 
-	const expr = "max(rate(m[5m]))"
-	for _, c := range []struct {
-		tenants []string
-		rate    float64
-	}{{[]string{"deltas"}, 1}, {[]string{"a", "deltas"}, 1}, {[]string{"a"}, 0}, {[]string{"a", "b"}, 0}} {
-		ctx := tenant.WithScope(t.Context(), tenant.Scope{Tenants: c.tenants})
-		query, err := e.NewQuery(Options{}).NewInstantQuery(ctx, nil, expr, now)
-		require.NoError(t, err)
-		got, err := query.Exec(ctx).Vector()
-		require.NoError(t, err)
-		require.InDelta(t, c.rate, got[0].F, 1e-9, c.tenants)
-		query.Close()
-		require.Equal(t, c.rate == 0, leaves.Swap(0) > 0, "use of leaves by a query of %v", c.tenants)
+	for expr, want := range map[string]float64{
+		"max(rate(m_total[5m]))":                          1,
+		"max(increase(m_total[5m]))":                      300,
+		"max(irate(m_total[5m]))":                         1,
+		"max(resets(m_total[5m]))":                        4,
+		"max(histogram_count(rate(h[5m])))":               1,
+		"max(max_over_time(rate(m_total[5m])[9m:1m]))":    1,
+		"max(rate(m_total[5m]) + timestamp(m_total) * 0)": 1,
+		"max(rate(plain_total[5m]))":                      1,
+		"max(sum_over_time(m_total[5m]))":                 300,
+	} {
+		needsEngine := !strings.Contains(expr, "plain") && !strings.Contains(expr, "sum_over_time")
+		for _, tenants := range [][]string{{"deltas"}, {"a", "deltas"}, {"a"}, {"a", "b"}} {
+			ctx := tenant.WithScope(t.Context(), tenant.Scope{Tenants: tenants})
+			for _, opts := range []Options{{}, {EngineStats: true}} {
+				state := e.NewQuery(opts)
+				query, err := state.NewInstantQuery(ctx, nil, expr, now)
+				require.NoError(t, err)
+				got, err := query.Exec(ctx).Vector()
+				require.NoError(t, err)
+				require.InDelta(t, want, got[0].F, 1e-9, "%s over %v", expr, tenants)
+				query.Close()
 
-		got, _, err = e.QueryRule(t.Context(), "owner", c.tenants, expr, now)
-		require.NoError(t, err)
-		require.InDelta(t, c.rate, got[0].F, 1e-9, c.tenants)
-		require.Equal(t, c.rate == 0, leaves.Swap(0) > 0, "use of leaves by a rule over %v", c.tenants)
+				overArrays := !needsEngine && !opts.EngineStats && !slices.Contains(tenants, "deltas")
+				require.Equal(t, overArrays, len(state.Evaluation().Arrays) > 0, "%s over %v", expr, tenants)
+			}
+
+			got, _, err := e.QueryRule(t.Context(), "owner", tenants, expr, now)
+			require.NoError(t, err)
+			require.InDelta(t, want, got[0].F, 1e-9, "rule %s over %v", expr, tenants)
+		}
+	}
+}
+
+// Pieces and the result cache cannot use start timestamps, so they must not serve a query that needs them.
+func TestStoredStartTimestampsBypassPiecesAndResultCache(t *testing.T) {
+	cfg := testConfig()
+	cfg.ResultCacheBytes = 8 << 20
+	for _, series := range []int{30, 60} { // The fixture splits the second query.
+		f := newSplitFixture(t, cfg)
+		f.recent.DB = openDeltas(t, series)
+		for _, metric := range []string{"m_total", "m_total", "plain_total", "plain_total"} {
+			require.Zero(t, testutil.ToFloat64(f.metrics.steps.WithLabelValues(stepCached)))
+			result := queryRange(t, f.Engine, "max(rate("+metric+"[5m]))", now.Add(-30*time.Minute), now)
+			if metric == "m_total" && series > 40 {
+				require.ErrorContains(t, result.Err, "max_fetched_series_per_query")
+				continue
+			}
+			require.NoError(t, result.Err)
+			for _, p := range result.Value.(promql.Matrix)[0].Floats {
+				require.InDelta(t, 1, p.F, 1e-9, metric)
+			}
+		}
+		require.Positive(t, testutil.ToFloat64(f.metrics.steps.WithLabelValues(stepCached)))
 	}
 }
 

@@ -180,8 +180,7 @@ func testDeltas(t *testing.T, send deltaSender) {
 		return c.cachedSteps() > 0
 	}, 20*time.Second, 50*time.Millisecond, "the other tenant must use the result cache")
 
-	// Compaction must keep start timestamps while the limit is disabled. The wrong results of that
-	// time are cached, and must not be returned afterwards.
+	// Compaction must keep start timestamps while the limit is disabled, and queries must still use them.
 	c.setLimit(false)
 	poll.Until(t, func() bool {
 		var status struct{ Blocks int }
@@ -189,11 +188,7 @@ func testDeltas(t *testing.T, send deltaSender) {
 		require.NoError(t, json.Unmarshal([]byte(body), &status))
 		return status.Blocks == 1
 	}, 20*time.Second, 100*time.Millisecond, "the blocks must be compacted")
-	before := c.cachedSteps()
-	poll.Until(t, func() bool {
-		require.NotEqual(t, deltaRange(t, prom, resets, begin), deltaRange(t, c.deltas[0], resets, begin))
-		return c.cachedSteps() > before
-	}, 20*time.Second, 50*time.Millisecond, "the tenant must use the result cache without the limit")
+	requireSameResults("without the limit")
 	c.setLimit(true)
 	requireSameResults("after the compaction")
 }

@@ -31,6 +31,9 @@ func FallbackReason(err error) (reason string, ok bool) {
 // ReasonPanic is the reason of the errors that Recover returns.
 const ReasonPanic = "panic"
 
+// ReasonStartTimestamps is the reason if the result depends on start timestamps, which arrays do not hold.
+const ReasonStartTimestamps = "start timestamps"
+
 // Recover recovers from a panic and stores it in *err as a FallbackError. Prometheus' functions
 // report some errors by panicking, and the engine then reports the failure itself. Recover must be
 // called directly by a defer statement.

@@ -2,6 +2,7 @@ package leaf
 
 import (
 	"context"
+	"errors"
 	"runtime"
 
 	"github.com/prometheus/prometheus/model/labels"
@@ -157,12 +158,15 @@ func (e *evaluation) run(ctx context.Context, set storage.ChunkSeriesSet) error 
 			}
 		}
 	}()
-	lister := samplemerge.Lister{Cost: e.cost}
+	lister := samplemerge.Lister{Cost: e.cost, RejectStartTimestamps: samplemerge.DependsOnStartTimestamps(e.leaf.name)}
 	b := e.buffers.getBatch()
 	for set.Next() {
 		s, first := set.At(), len(b.runs)
 		var err error
 		if b.runs, err = lister.Append(b.runs, s); err != nil {
+			if errors.Is(err, samplemerge.ErrStartTimestamps) {
+				return array.FallbackError{Reason: array.ReasonStartTimestamps}
+			}
 			return err
 		}
 		b.labels, b.ends = append(b.labels, s.Labels()), append(b.ends, len(b.runs))

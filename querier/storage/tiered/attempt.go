@@ -76,7 +76,10 @@ type Attempt struct {
 	FreshManifest bool
 	// Interrupted is true if the previous attempt failed with ErrRetry.
 	Interrupted bool
-	Rollups     RollupUse
+	// IgnoresStartTimestamps is true for a PromQL evaluation without start timestamps. If a function depends on
+	// them, a series from Select that has any then fails with samplemerge.ErrStartTimestamps.
+	IgnoresStartTimestamps bool
+	Rollups                RollupUse
 	// Gaps collects the warnings about samples that may be missing from the reads of the attempt.
 	Gaps annotations.Annotations
 }

@@ -418,7 +418,11 @@ func (q *Querier) selectSamples(
 	}
 	mint, maxt := max(q.mint, whole.Start), min(q.maxt, whole.End)
 	set := q.selectBoth(ctx, sorted, &whole, nil, matchers, q.accountant.HoldSeries)
-	return samplemerge.SampleSet(set, max(mint, q.tiers.retentionStart), maxt, readcost.Of(ctx))
+	mint = max(mint, q.tiers.retentionStart)
+	if a := q.attempt; a != nil && a.IgnoresStartTimestamps && samplemerge.DependsOnStartTimestamps(whole.Func) {
+		return samplemerge.SampleSetWithoutStartTimestamps(set, mint, maxt, readcost.Of(ctx))
+	}
+	return samplemerge.SampleSet(set, mint, maxt, readcost.Of(ctx))
 }
 
 // SelectChunks is like the Select method of a storage.ChunkQuerier. The caller must be done with
