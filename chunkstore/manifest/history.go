@@ -13,8 +13,9 @@ import (
 )
 
 // lossReportedFor is how long the health check reports a lost history after its last confirmation. A process that
-// no longer uses the tenant does not notice the repair, so the report must expire.
-const lossReportedFor = 30 * time.Minute
+// no longer uses the tenant does not notice the repair, so the report must expire. It must not expire between
+// two polls of an idle tenant.
+const lossReportedFor = pollIdle + 30*time.Minute
 
 // lostHistory records that the bucket no longer has a version that this process has read. If all versions are
 // lost, a writer starts a new history at version 1, and version numbers no longer identify a manifest.
@@ -115,9 +116,17 @@ func (m *Manifest) supersedes(old *Manifest) bool {
 	for _, r := range m.Removed {
 		known[r.ULID] = true
 	}
-	return m.NextDeletion >= old.NextDeletion &&
+	return !slices.ContainsFunc(old.Deletions, func(d Deletion) bool { return !m.repeats(&d) }) &&
 		!slices.ContainsFunc(old.Blocks, func(b Block) bool { return !known[b.ULID] }) &&
 		!slices.ContainsFunc(old.Lost, func(l LostRange) bool { return !slices.Contains(m.Lost, l) })
+}
+
+// repeats reports whether m has a deletion with the selectors of d that covers the time range of d. It ignores the
+// IDs, because a new history assigns them again.
+func (m *Manifest) repeats(d *Deletion) bool {
+	return slices.ContainsFunc(m.Deletions, func(e Deletion) bool {
+		return e.MinTime <= d.MinTime && e.MaxTime >= d.MaxTime && slices.Equal(e.Selectors, d.Selectors)
+	})
 }
 
 // confirmCached checks that m, the cached manifest, is still in the bucket. The listing has shown no higher

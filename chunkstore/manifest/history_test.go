@@ -77,10 +77,30 @@ func TestLostHistoryEndsWhenNewHistoryIsComplete(t *testing.T) {
 	}
 }
 
+func TestUnrelatedDeletionDoesNotEndLostHistory(t *testing.T) {
+	deleteSeries := func(o *Owner, selector string) {
+		_, err := o.Delete(t.Context(), "acme", Deletion{Selectors: []string{selector}, MaxTime: 1})
+		require.NoError(t, err)
+	}
+	o, _ := ownerWith(t, testBlock(0))
+	deleteSeries(o, "secret")
+	deleteVersions(t, o.bkt)
+
+	addElsewhere(t, o, 0, 3)
+	deleteSeries(newTestOwner(o.bkt, o.now), "other")
+	refreshTimes(t, o, 1)
+	require.True(t, o.HistoryLost("acme"))
+
+	deleteSeries(newTestOwner(o.bkt, o.now), "secret")
+	refreshTimes(t, o, 1)
+	require.False(t, o.HistoryLost("acme"), "the operator has repeated the deletion")
+}
+
 func TestLostHistoryOfUnusedTenantStopsFailingHealthCheck(t *testing.T) {
 	o := loseVersions(t)
 	refreshTimes(t, o, maxProbes)
-	require.Error(t, o.Check())
+	o.now = func() time.Time { return time.Now().Add(pollIdle) }
+	require.Error(t, o.Check(), "the report must last until a compactor polls an idle tenant again")
 	o.now = func() time.Time { return time.Now().Add(lossReportedFor) }
 	require.NoError(t, o.Check())
 }
