@@ -100,6 +100,7 @@ func TestUnknownManifestIsGap(t *testing.T) {
 		http.MethodGet, "query_exemplars", querytest.Form("query=m"))
 	require.Equal(t, http.StatusServiceUnavailable, w.Code, "the exemplars of deleted series would be shown")
 	require.Contains(t, w.Body.String(), "cannot read the list of deletions")
+	require.Contains(t, w.Body.String(), "no copy is in memory", "the error must name the cause")
 }
 
 // A query that reads only from ingesters must still report the lost ranges in the known manifest.

@@ -205,8 +205,8 @@ func (s *Storage) Deletions(ctx context.Context, tenantID string, mint, maxt int
 	m, warning := s.manifests.peek(ctx, tenantID)
 	if warning = cmp.Or(s.manifests.lostWarning(tenantID), warning); warning != nil {
 		s.reportGap(ctx, tenantID, gapRejected, warning)
-		return nil, errkind.New(errkind.Unavailable, "tenant %s: cannot read the list of deletions from the bucket",
-			tenantID)
+		return nil, errkind.New(errkind.Unavailable, "tenant %s: cannot read the list of deletions: %s", tenantID,
+			warning.Error())
 	}
 	return s.hidden(tenantID, m, s.retentionTime(tenantID), mint, maxt)
 }
