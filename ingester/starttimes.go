@@ -96,7 +96,8 @@ func (t *tenantDB) trackStartTimestamps(enabled bool) {
 }
 
 // CheckStartTimestamps is the health check that warns after the limit start_timestamps was disabled for a
-// tenant. It does not name the tenants, because every tenant can see the result.
+// tenant. It records such a change in the tenant's directory. It does not name the tenants, because every tenant
+// can see the result.
 func (i *Ingester) CheckStartTimestamps() error {
 	// Only a write reopens the TSDB after a change, and an idle tenant has none.
 	for inst := range i.tenants.openInstances() {
