@@ -240,6 +240,7 @@ func TestCacheChecksNestedAggregations(t *testing.T) {
 		{"topk(1, max by (i) (m))", []float64{1, 1, 2}, true},
 		{"topk(1, max by (i) (m))", []float64{1, 2, 2}, false},
 		{"topk(1, max by (i) (m))", []float64{1, 2, math.NaN()}, false},
+		{"min(max by (i) (m))", []float64{0, 0, 1}, true},
 		{"avg(max by (i) (m))", []float64{1, 2, 3}, false},
 		{"topk(scalar(count(m)), max by (i) (m))", []float64{1, 2, 3}, false}, // The engine does not check.
 		{"sort_desc(sum(max by (i) (m)))", []float64{1, 2, 3}, true},
@@ -269,6 +270,32 @@ func TestCacheChecksNestedAggregations(t *testing.T) {
 			require.Equal(t, wantWarnings, gotWarnings, c)
 		}
 		require.Equal(t, c.cached, testutil.ToFloat64(q.metrics.steps.WithLabelValues(stepCached)) > 0, c)
+	}
+}
+
+// The first of 0 and -0 is both the minimum and the maximum, and the order of the inner groups depends on the range.
+func TestCachedMinAndMaxKeepSignOfZero(t *testing.T) {
+	for _, query := range []string{"min(max by (j) (%s))", "max(min by (j) (%s))"} {
+		query = fmt.Sprintf(query, `label_replace(m, "j", "even", "i", "0|2")`)
+		recent := newCountingRecent(t)
+		store := func(series, minute int, value float64) {
+			recent.store(series, now.Add(time.Duration(minute)*time.Minute))
+			recent.points[len(recent.points)-1].Value = value
+		}
+		store(0, 0, 1) // While this sample is in the range, the group "even" is the first group.
+		for minute := range 100 {
+			store(1, minute, 0)
+			store(2, minute, math.Copysign(0, -1))
+		}
+
+		q, uncached := newCachingEngine(t, recent, noLimits), newCachingEngine(t, recent, noLimits)
+		uncached.results = nil
+		for _, start := range []time.Time{now, now.Add(10 * time.Minute)} {
+			end := start.Add(80 * time.Minute)
+			got, want := queryRange(t, q, query, start, end), queryRange(t, uncached, query, start, end)
+			require.NoError(t, got.Err)
+			require.Equal(t, want.Value.String(), got.Value.String(), query)
+		}
 	}
 }
 

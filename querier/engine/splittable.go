@@ -69,13 +69,12 @@ func isOrderSensitive(e *parser.AggregateExpr) bool {
 	return slices.Contains(orderSensitiveAggregations, e.Op) && orderDependsOnRange(e.Expr)
 }
 
-// orderSensitive returns the set of aggregations in e for which isOrderSensitive is true, or nil.
-func orderSensitive(e parser.Expr) (found map[*parser.AggregateExpr]bool) {
+// orderSensitive returns the set of aggregations in e for which isOrderSensitive is true. The result is
+// never nil, because the evaluation may add to it.
+func orderSensitive(e parser.Expr) map[*parser.AggregateExpr]bool {
+	found := map[*parser.AggregateExpr]bool{}
 	parser.Inspect(e, func(node parser.Node, _ []parser.Node) error {
 		if n, ok := node.(*parser.AggregateExpr); ok && isOrderSensitive(n) {
-			if found == nil {
-				found = map[*parser.AggregateExpr]bool{}
-			}
 			found[n] = true
 		}
 		return nil

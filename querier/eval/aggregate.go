@@ -28,6 +28,11 @@ func aggregate(expr *parser.AggregateExpr) operator {
 				delete(e.OrderSensitive, expr)
 			}
 		}
+		if isExtremum := expr.Op == parser.MIN || expr.Op == parser.MAX; isExtremum && e.OrderSensitive != nil {
+			if err := e.checkZeros(expr, m.Rows); err != nil {
+				return nil, err
+			}
+		}
 
 		a := array.NewAggregation(expr, m.Grid, e.arena)
 		for _, row := range m.Rows {
@@ -41,6 +46,27 @@ func aggregate(expr *parser.AggregateExpr) operator {
 		m.Rows = m.Rows[:0]
 		return m, a.Finish(m)
 	}
+}
+
+// checkZeros adds a min or max to e.OrderSensitive if its rows have both 0 and -0. These values are equal, so
+// the result has the sign of the first row.
+func (e *evaluation) checkZeros(expr *parser.AggregateExpr, rows []array.Row) error {
+	var positive, negative bool
+	for _, row := range rows {
+		if err := e.pace(len(row.Values)); err != nil {
+			return err
+		}
+		for _, f := range row.Values {
+			if f == 0 {
+				positive = positive || !math.Signbit(f)
+				negative = negative || math.Signbit(f)
+			}
+		}
+	}
+	if positive && negative {
+		e.OrderSensitive[expr] = true
+	}
+	return nil
 }
 
 // groupRows splits rows into the groups of an aggregation. Groups have the order of their first rows.

@@ -50,6 +50,7 @@ type operator func(e *evaluation, in []*array.Matrix) (*array.Matrix, error)
 type Plan struct {
 	// OrderSensitive may be set before Evaluate. Evaluate deletes each aggregation from it whose result
 	// was certainly the same for every order of the input series. It checks sum, topk and bottomk.
+	// If the map is not nil, Evaluate adds each min and max outside a leaf whose input has both 0 and -0.
 	OrderSensitive map[*parser.AggregateExpr]bool
 	// MaxPadding may be set before Evaluate. It limits the bytes that are spent on padding sparse rows.
 	// Prometheus' engine evaluates an operator that would exceed it. Zero means no limit.
