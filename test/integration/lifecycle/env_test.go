@@ -38,6 +38,7 @@ type testEnv struct {
 	store   store
 	state   storeState
 	hooks   *hooks
+	limits  *tenant.Limits // A change takes effect when the node restarts.
 	model   *model
 	node    *node
 	dir     string
@@ -50,9 +51,9 @@ type testEnv struct {
 func newTestEnv(t testing.TB, seed uint64, s store) *testEnv {
 	w := &testEnv{
 		t: t, rnd: rand.New(rand.NewPCG(seed, 0)), clock: newClock(), hooks: &hooks{}, model: newModel(),
-		store: s, dir: filepath.Join(t.TempDir(), "0"),
+		store: s, dir: filepath.Join(t.TempDir(), "0"), limits: tenant.StaticLimits(tenant.DefaultValues()),
 	}
-	w.node = startNode(t, w.dir, w.store.bucket, w.clock, w.hooks)
+	w.node = startNode(t, w.dir, w.store.bucket, w.clock, w.hooks, w.limits)
 	t.Cleanup(func() {
 		w.node.stop(t)
 		if t.Failed() {
@@ -212,7 +213,7 @@ func (w *testEnv) deleteLocally() {
 func (w *testEnv) restart() {
 	w.logStep("restart")
 	w.node.stop(w.t)
-	w.node = startNode(w.t, w.dir, w.store.bucket, w.clock, w.hooks)
+	w.node = startNode(w.t, w.dir, w.store.bucket, w.clock, w.hooks, w.limits)
 }
 
 // crash simulates a crash. It restarts the node from a snapshot of the data directory that was
@@ -225,7 +226,7 @@ func (w *testEnv) crash() {
 	w.node.stop(w.t)
 	require.NoError(w.t, os.RemoveAll(w.dir))
 	w.dir = next
-	w.node = startNode(w.t, w.dir, w.store.bucket, w.clock, w.hooks)
+	w.node = startNode(w.t, w.dir, w.store.bucket, w.clock, w.hooks, w.limits)
 }
 
 // loseDisk restarts the node with an empty data directory and the same bucket.
@@ -233,7 +234,7 @@ func (w *testEnv) loseDisk() {
 	w.logStep("lose disk")
 	w.node.stop(w.t)
 	require.NoError(w.t, os.RemoveAll(w.dir))
-	w.node = startNode(w.t, w.dir, w.store.bucket, w.clock, w.hooks)
+	w.node = startNode(w.t, w.dir, w.store.bucket, w.clock, w.hooks, w.limits)
 }
 
 // coverage returns the time range for which the ingester has all samples.

@@ -108,14 +108,13 @@ func (r hookedRecent) ChunkQuerier(ctx context.Context, id string, v ingesterapi
 	return q, coverage, err
 }
 
-func startNode(t testing.TB, dir string, bkt bucket.Bucket, c *clock, h *hooks) *node {
+func startNode(t testing.TB, dir string, bkt bucket.Bucket, c *clock, h *hooks, limits *tenant.Limits) *node {
 	t.Helper()
 	log := slog.New(slog.DiscardHandler)
 	n := &node{owner: manifest.NewOwner(bkt, c.now, log, nil)}
-	limits := tenant.StaticLimits(tenant.DefaultValues())
 	var icfg ingester.Config
 	setDefaults(&icfg)
-	opts := ingester.Options{Dir: dir, InventoryDir: dir + "-inventory", Writer: "lifecycle"}
+	opts := ingester.Options{Dir: dir, InventoryDir: dir + "-inventory", Writer: manifest.IngesterWriter + "lifecycle"}
 	icfg.MinFreeBytes = 1
 	icfg.ShipInterval = time.Hour // Blocks are only uploaded on a flush or after a head compaction.
 	var err error

@@ -21,6 +21,7 @@ import (
 	"github.com/duramendb/duramen/compactor"
 	"github.com/duramendb/duramen/compactor/plan"
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/querier"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/testseed"
@@ -39,6 +40,9 @@ type cacheEnv struct {
 	compactor    *compactor.Compactor
 	retention    time.Duration
 	rules        *tenant.RetentionRules
+	rollups      time.Duration // The rollup interval, or 0.
+	packAfter    time.Duration
+	unpack       bool
 	deletions    []uint64
 	pushes       bool // If true, samples are pushed just before and after the ingester's querier is opened.
 }
@@ -66,15 +70,16 @@ func (s nodeStore) ChunkQuerier(
 func (d *cacheEnv) RetentionRules(string) *tenant.RetentionRules { return d.rules }
 
 func (d *cacheEnv) RetentionPeriod(string) time.Duration      { return d.retention }
-func (d *cacheEnv) PackBlocksAfter(string) time.Duration      { return 0 }
-func (d *cacheEnv) UnpackBlocks(string) bool                  { return false }
-func (d *cacheEnv) RollupInterval(string) time.Duration       { return 0 }
+func (d *cacheEnv) PackBlocksAfter(string) time.Duration      { return d.packAfter }
+func (d *cacheEnv) UnpackBlocks(string) bool                  { return d.unpack }
+func (d *cacheEnv) RollupInterval(string) time.Duration       { return d.rollups }
 func (d *cacheEnv) RetentionGracePeriod(string) time.Duration { return time.Hour }
 func (d *cacheEnv) Owner(string) (string, bool)               { return "", true }
 func (d *cacheEnv) ShippedUpTo() int64                        { return d.w.nowMs() }
 func (d *cacheEnv) Replicas() int                             { return 1 }
 
-func newCacheEnv(t *testing.T, w *testEnv) *cacheEnv {
+// newCacheEnv returns a new cacheEnv. shardSeries and rewriteDelay are the compactor's settings of these names.
+func newCacheEnv(t *testing.T, w *testEnv, shardSeries int, rewriteDelay time.Duration) *cacheEnv {
 	log := slog.New(slog.DiscardHandler)
 	d := &cacheEnv{
 		Limits: tenant.StaticLimits(tenant.DefaultValues()),
@@ -98,9 +103,12 @@ func newCacheEnv(t *testing.T, w *testEnv) *cacheEnv {
 	d.compactor, err = compactor.New(compactor.Config{
 		Concurrency:   2,
 		MaxIndexBytes: plan.DefaultMaxIndexBytes,
+		ShardSeries:   shardSeries,
 	}, compactor.Options{
-		Dir:    t.TempDir(),
-		Writer: manifest.CompactorWriter + "life",
+		Dir:          t.TempDir(),
+		Writer:       manifest.CompactorWriter + "life",
+		FormatLevel:  func() int { return version.FormatLevel },
+		RewriteDelay: rewriteDelay,
 	}, w.store.bucket, d.owner, d, d, w.clock.now, log, nil)
 	require.NoError(t, err)
 	s := d.compactor.Service()
@@ -154,9 +162,14 @@ func (d *cacheEnv) check() {
 	}
 }
 
+// get runs a query and returns the status code and the body. It runs an instant query if form has no step.
 func get(api http.Handler, form url.Values, control string) string {
+	path := "/api/v1/query?"
+	if form.Has("step") {
+		path = "/api/v1/query_range?"
+	}
 	r := httptest.NewRequestWithContext(tenant.WithID(context.Background(), tenantID), http.MethodGet,
-		"/api/v1/query_range?"+form.Encode(), nil)
+		path+form.Encode(), nil)
 	r.Header.Set("Cache-Control", control)
 	w := httptest.NewRecorder()
 	api.ServeHTTP(w, r)
@@ -218,6 +231,21 @@ func (d *cacheEnv) changeRetention() {
 	d.w.logStep("retention %s, %s", d.retention, list)
 }
 
+// counters returns the values of a counter of the querier, by the value of its first label.
+func (d *cacheEnv) counters(name string) map[string]float64 {
+	found, err := d.reg.Gather()
+	require.NoError(d.w.t, err)
+	values := map[string]float64{}
+	for _, f := range found {
+		if f.GetName() == name {
+			for _, m := range f.GetMetric() {
+				values[m.GetLabel()[0].GetValue()] = m.GetCounter().GetValue()
+			}
+		}
+	}
+	return values
+}
+
 // TestResultsCacheConsistency performs random steps. After each step, range queries must return the
 // same results with the results cache, without it, and with the plain Prometheus engine.
 func TestResultsCacheConsistency(t *testing.T) {
@@ -229,7 +257,10 @@ func TestResultsCacheConsistency(t *testing.T) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			t.Parallel()
 			w := newTestEnv(t, 2000+seed, newMemoryStore(t, seed))
-			d := newCacheEnv(t, w)
+			d := newCacheEnv(t, w, 0, 0)
+			if seed%2 == 1 {
+				d.rollups, d.packAfter = time.Hour, time.Hour
+			}
 			steps := []step{
 				{30, (*testEnv).pushNew},
 				{10, (*testEnv).pushLate},
@@ -249,16 +280,7 @@ func TestResultsCacheConsistency(t *testing.T) {
 				w.randomStepFrom(steps)
 				d.check()
 			}
-			found, err := d.reg.Gather()
-			require.NoError(t, err)
-			from := map[string]float64{}
-			for _, f := range found {
-				if f.GetName() == "duramen_querier_range_steps_total" {
-					for _, m := range f.GetMetric() {
-						from[m.GetLabel()[0].GetValue()] = m.GetCounter().GetValue()
-					}
-				}
-			}
+			from := d.counters("duramen_querier_range_steps_total")
 			t.Log(from)
 			require.Greater(t, from["cache"], from["engine"]/4,
 				"the cache must serve enough steps for the test to be meaningful")
