@@ -167,6 +167,13 @@ func (f *inventoryFile) read() (r inventoryRecord, err error) {
 	return r, nil
 }
 
+// showsAllShipped reports whether the record on disk lists neither a WAL nor a block that awaits its upload.
+func (f *inventoryFile) showsAllShipped() bool {
+	r, err := f.read()
+	unshipped := slices.ContainsFunc(r.Blocks, func(b inventoryBlock) bool { return !b.Shipped })
+	return err == nil && len(r.Logs) == 0 && !unshipped
+}
+
 // store durably writes r, the list of files that the tenant's directory must contain. It also
 // enables periodic updates of that list from the given open TSDB.
 func (f *inventoryFile) store(inst *tsdbInstance, r *inventoryRecord) error {

@@ -2,6 +2,7 @@ package ingester
 
 import (
 	"fmt"
+	"path/filepath"
 
 	"github.com/duramendb/duramen/internal/fsutil"
 )
@@ -24,6 +25,10 @@ func (i *Ingester) checkInventoryCount(found int) error {
 	if found < expected {
 		reason := fmt.Sprintf("%d of %d files in %s are missing", expected-found, expected, i.opts.InventoryDir)
 		if err := i.reportUnverifiedDisk(reason); err != nil {
+			return err
+		}
+		// A tenant may have lost its directory too. A new time of first use makes queries read its uploaded blocks.
+		if err := fsutil.Remove(filepath.Join(i.opts.Dir, firstUseFileName)); err != nil {
 			return err
 		}
 	}

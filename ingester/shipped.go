@@ -97,6 +97,17 @@ func (i *Ingester) Unshipped() (tenants []string, pushes int) {
 	return tenants, pushes
 }
 
+// UnshippedAtStop returns the tenants that had samples to upload when the service stopped. The result is valid
+// only if StoppedCleanly is true.
+func (i *Ingester) UnshippedAtStop() (tenants []string) {
+	for _, t := range i.tenants.all() {
+		if !t.inventory.showsAllShipped() {
+			tenants = append(tenants, t.id)
+		}
+	}
+	return tenants
+}
+
 // FlushAll writes the in-memory samples of all tenants to blocks and uploads them to the bucket. If
 // one tenant fails, FlushAll continues with the next, and returns all errors joined.
 //

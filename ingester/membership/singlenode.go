@@ -33,8 +33,8 @@ const firstCheckWait = time.Second
 var errClusterUsesBucket = errors.New("a cluster uses this bucket, so neither this single node nor the cluster " +
 	"returns the recent samples of the other; see docs/how-to/change-replication.md")
 
-var errLostRange = errors.New("the cluster that used this bucket has lost samples; to accept this, delete " +
-	recordstore.Prefix + " in the bucket")
+var errLostRange = errors.New("a single node or cluster that used this bucket has lost samples, or cannot prove " +
+	"that it has not; to accept this, delete " + recordstore.Prefix + " in the bucket")
 
 var errOutdatedBucket = errors.New("the bucket is an outdated copy, so it can lack samples and deletions; see " +
 	"docs/how-to/backup-and-restore.md")
@@ -44,8 +44,11 @@ func isConflict(err error) bool {
 }
 
 // Reservation records in the background that a single node uses the bucket. No cluster can then start
-// without the samples of that node. It is safe for concurrent use.
+// without the samples of that node, and a later single node detects their loss. It is safe for concurrent use.
 type Reservation struct {
+	// Ingester must be set before Run. If it is nil, a later node cannot detect the loss of this node's disk.
+	Ingester SingleIngester
+
 	storageID string
 	bucket    *identity.Guard
 	receipts  *receipt.Sequence
@@ -53,6 +56,10 @@ type Reservation struct {
 	conflict  atomic.Pointer[error] // result of the last complete check, which can be a nil error
 	failure   atomic.Pointer[error] // why a query could not check the bucket; ignored after a complete check
 	reserved  bool                  // only Run uses it
+	mayMark   atomic.Bool           // true once no call of lacksSamples can affect the result of a check
+
+	// These fields describe the data directory before the ingester has started.
+	startedEmpty, lostInventory bool
 
 	attempted chan struct{} // closed after the first attempt of Run, or after firstCheckWait
 	endWait   func()        // closes attempted once
@@ -83,6 +90,7 @@ func NewReservation(dir *datadir.Dir, bkt *identity.Guard, log *slog.Logger) (*R
 			"and then use an empty directory with the same bucket. See docs/how-to/change-replication.md", dir.Path())
 	}
 	r := &Reservation{storageID: dir.StorageID(), bucket: bkt, receipts: newReceipts(dir, bkt), log: log}
+	r.startedEmpty, r.lostInventory = !dir.HoldsSamples(), dir.LacksInventoryRecords()
 	r.attempted = make(chan struct{})
 	r.endWait = sync.OnceFunc(func() { close(r.attempted) })
 	return r, dir.RemoveRingState()
@@ -90,6 +98,8 @@ func NewReservation(dir *datadir.Dir, bkt *identity.Guard, log *slog.Logger) (*R
 
 // Run writes the record once, and then checks the receipts in the bucket until ctx is done.
 func (r *Reservation) Run(ctx context.Context) error {
+	var marking sync.WaitGroup
+	marking.Go(func() { r.markUnflushed(ctx) })
 	for range service.Ticks(ctx, service.Schedule{Interval: reserveInterval, AtStart: true}) {
 		attempt, cancel := context.WithTimeout(ctx, bucketTimeout)
 		var err error
@@ -107,18 +117,22 @@ func (r *Reservation) Run(ctx context.Context) error {
 
 		if err == nil || isConflict(err) {
 			r.conflict.Store(&err)
+			r.mayMark.Store(r.reserved)
 		} else if ctx.Err() == nil {
 			r.log.Warn("recording this single node in the bucket failed, retrying", "err", err)
 		}
 		r.endWait()
 	}
-	finishReceipts(r.receipts, func(context.Context) error { return nil }, r.log) //nolint:contextcheck // ctx is done.
+	marking.Wait()
+	finishReceipts(r.receipts, r.markStop, r.log) //nolint:contextcheck // ctx is done.
 	return ctx.Err()
 }
 
 func (r *Reservation) advance(ctx context.Context) error {
 	if !r.reserved {
-		rec, err := recordstore.Update(ctx, r.bucket, nil, r.reserve)
+		rec, err := recordstore.Update(ctx, r.bucket, nil, func(next *record.Record) error {
+			return r.reserve(ctx, next)
+		})
 		if err == nil {
 			err = r.checkRecord(rec) // Update itself can add a lost range.
 		}
@@ -130,14 +144,18 @@ func (r *Reservation) advance(ctx context.Context) error {
 	return r.receipts.Advance(ctx, r.storageID, func() error { return errOutdatedBucket })
 }
 
-func (r *Reservation) reserve(next *record.Record) error {
+func (r *Reservation) reserve(ctx context.Context, next *record.Record) error {
 	if err := r.checkRecord(next); err != nil {
 		return err
 	}
-	if next.Phase == record.Reserved && next.Find(r.storageID) != nil {
+	lost, err := r.recordLostDisk(ctx, next)
+	if err != nil {
+		return err
+	}
+	if !lost && next.Phase == record.Reserved && next.Find(r.storageID) != nil {
 		return recordstore.ErrUnchanged
 	}
-	err := prepareRecord(next, r.bucket)
+	err = prepareRecord(next, r.bucket)
 	next.Reserve(r.storageID, singleNode)
 	return err
 }
@@ -153,7 +171,7 @@ func (r *Reservation) checkRecord(rec *record.Record) error {
 	return nil
 }
 
-// Check is a health check that fails if the record lists the ingesters or the losses of a cluster, or if the
+// Check is a health check that fails if the record lists the ingesters of a cluster or a lost range, or if the
 // bucket is an outdated copy. It also fails while queries warn because the first check of the bucket has failed.
 func (r *Reservation) Check() error {
 	if err := cmp.Or(r.conflict.Load(), r.failure.Load()); err != nil {
@@ -218,8 +236,14 @@ func (r *Reservation) findConflict(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if !complete {
+	lost, err := r.lacksSamples(ctx, rec)
+	switch {
+	case err != nil:
+		return err
+	case !complete:
 		err = errOutdatedBucket
+	case lost:
+		err = errLostRange
 	}
 	return r.preferOutdated(ctx, cmp.Or(r.checkRecord(rec), err))
 }

@@ -35,7 +35,7 @@ func TestFirstQueryOfSingleNodeChecksBucket(t *testing.T) {
 		},
 		"has lost samples": func(r *Reservation) error {
 			_, err := recordstore.Update(ctx, r.bucket, nil, func(next *record.Record) error {
-				err := r.reserve(next)
+				err := r.reserve(ctx, next)
 				next.LoseBefore(1)
 				return err
 			})
@@ -71,7 +71,7 @@ func TestLostRangeDoesNotHideOutdatedCopy(t *testing.T) {
 	require.NoError(t, r.receipts.Advance(ctx, r.storageID, nil))
 	require.NoError(t, r.receipts.Finish(ctx))
 	_, err := recordstore.Update(ctx, r.bucket, nil, func(next *record.Record) error {
-		err := r.reserve(next)
+		err := r.reserve(ctx, next)
 		next.LoseBefore(1)
 		return err
 	})
@@ -86,7 +86,7 @@ func TestLostRangeDoesNotHideOutdatedCopy(t *testing.T) {
 func TestSingleNodeReportsMissingUploadsOfCluster(t *testing.T) {
 	ctx, r := t.Context(), newReservation(t, version.RecordLevel)
 	_, err := recordstore.Update(ctx, r.bucket, nil, func(next *record.Record) error {
-		err := r.reserve(next)
+		err := r.reserve(ctx, next)
 		next.Floor, next.FloorEpoch = 1, next.Epoch
 		return err
 	})

@@ -92,6 +92,9 @@ func (d *Dir) Path() string { return d.path }
 // IngesterDir returns the directory that contains the ingester's TSDBs, one per tenant.
 func (d *Dir) IngesterDir() string { return filepath.Join(d.path, "ingester") }
 
+// InventoryDir returns the directory that contains the ingester's inventory, with one record per tenant.
+func (d *Dir) InventoryDir() string { return filepath.Join(d.path, "inventory") }
+
 // RingDir returns the directory that contains the state of a ring member.
 func (d *Dir) RingDir() string { return filepath.Join(d.path, "ring") }
 

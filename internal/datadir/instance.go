@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"io/fs"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -90,6 +91,13 @@ func (d *Dir) update(subject string, change func(*instance)) error {
 
 // InventoryRecords implements ingester.InventoryCounter.
 func (d *Dir) InventoryRecords() int { return d.current().InventoryRecords }
+
+// LacksInventoryRecords reports whether records were removed from InventoryDir. Call it before the ingester starts,
+// because the ingester corrects the count.
+func (d *Dir) LacksInventoryRecords() bool {
+	records, _ := fs.Glob(os.DirFS(d.InventoryDir()), "*.json") // The pattern is valid.
+	return len(records) < d.InventoryRecords()
+}
 
 // AddInventoryRecords implements ingester.InventoryCounter.
 func (d *Dir) AddInventoryRecords(delta int) error {

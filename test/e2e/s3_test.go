@@ -189,7 +189,7 @@ func TestS3ServerKilledDuringUpload(t *testing.T) {
 	meta := findFiles(t, server.BucketDir(bucket), "meta.json")
 	require.Len(t, meta, 1, "expected exactly one block")
 	data.verify(t, c)
-	n.Kill()
+	require.NoError(t, n.Terminate(startTimeout)) // After a crash, a node with an empty disk would warn.
 
 	fresh := startNode(t, t.TempDir(), s3Args(server.Address(), bucket)...)
 	c2 := client.Duramen(fresh.URL, "noisy")
@@ -283,6 +283,7 @@ func TestS3UnavailableAtStartup(t *testing.T) {
 	}, startTimeout, 20*time.Millisecond, "the node is healthy")
 	c.OnWarning = nil
 	requirePoints(c, 24*time.Hour.Milliseconds(), first, first+1)
+	require.NoError(t, n.Terminate(startTimeout))
 	fresh := startNode(t, t.TempDir(), s3Args(server.Address(), bucket)...)
 	c2 := client.Duramen(fresh.URL, "early")
 	defer c2.CloseIdle()

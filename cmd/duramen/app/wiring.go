@@ -197,7 +197,7 @@ func buildLimits(a *App) (_ *service.Service, err error) {
 func buildIngester(a *App) (_ *service.Service, err error) {
 	opts := ingester.Options{
 		Dir:              a.dataDir.IngesterDir(),
-		InventoryDir:     filepath.Join(a.dataDir.Path(), "inventory"),
+		InventoryDir:     a.dataDir.InventoryDir(),
 		InventoryCounter: a.dataDir,
 		Writer:           "ingester/" + a.dataDir.StorageID(),
 		Tracing:          a.tracing,
@@ -219,6 +219,9 @@ func buildIngester(a *App) (_ *service.Service, err error) {
 		a.logger("ingester"), a.reg)
 	if err != nil {
 		return nil, err
+	}
+	if a.reservation != nil {
+		a.reservation.Ingester = a.ingester
 	}
 	return a.ingester.Service(), nil
 }

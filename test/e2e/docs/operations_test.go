@@ -27,7 +27,10 @@ func TestMoveBucket(t *testing.T) {
 		require.NoError(t, os.RemoveAll(filepath.Join(s.work, "data", name)))
 	}
 	s.startNode(s.config())
+	warning := ""
+	s.onWarning = func(text string) { warning = text }
 	s.requireAll(20)
+	require.Contains(t, warning, "has lost samples", "the last 5 samples were not flushed")
 	s.write(1)
 	s.flush()
 	require.NoDirExists(t, filepath.Join(s.work, "data", "bucket"))
