@@ -38,8 +38,8 @@ type pollState struct {
 }
 
 // EnableLocalCache makes the Store keep a copy of the latest rules in the directory dir. If the
-// bucket is unavailable after a restart, [Store.Sets] returns that copy. EnableLocalCache must be
-// called before any other method.
+// bucket is unavailable after a restart, [Store.Sets] returns that copy. It does the same for a tenant
+// whose rules the bucket has lost. EnableLocalCache must be called before any other method.
 func (s *Store) EnableLocalCache(dir string) { s.polls.cachePath = filepath.Join(dir, "rules.zst") }
 
 // Sets returns the latest rule groups of each tenant, keyed by tenant ID. It implements
@@ -85,6 +85,11 @@ func (s *Store) Sets(ctx context.Context) (map[string]*Set, error) {
 // keep their previous rules in the map, and the error names them.
 func (s *Store) poll(ctx context.Context) (map[string]*Set, error) {
 	newest := s.announcedTenants()
+	for id, previous := range s.polls.last {
+		if len(previous.Groups) > 0 {
+			newest[id] = 0 // The listing replaces this placeholder, unless the bucket has lost the rules.
+		}
+	}
 	err := s.bkt.List(ctx, Prefix, true, func(o bucket.Object) error {
 		id, _, _ := strings.Cut(strings.TrimPrefix(o.Key, Prefix), "/")
 		if version, ok := versions.ParseKey(tenantPrefix(id), o.Key); ok && tenant.ValidateID(id) == nil {
@@ -106,6 +111,7 @@ func (s *Store) poll(ctx context.Context) (map[string]*Set, error) {
 
 	var mu sync.Mutex
 	var errs []error
+	var lost []string
 	sets := make(map[string]*Set, len(newest))
 	var g errgroup.Group
 	g.SetLimit(readConcurrency)
@@ -130,6 +136,9 @@ func (s *Store) poll(ctx context.Context) (map[string]*Set, error) {
 			if err != nil {
 				errs = append(errs, fmt.Errorf("tenant %s: %w", id, err))
 				set = previous
+			} else if set.Version == 0 && s.polls.isLost(previous, marks[id]) {
+				lost = append(lost, id)
+				set = previous
 			}
 			if set != nil && set.Version > 0 {
 				sets[id] = set
@@ -138,6 +147,7 @@ func (s *Store) poll(ctx context.Context) (map[string]*Set, error) {
 		})
 	}
 	_ = g.Wait() // The errors are collected in errs.
+	s.noteLost(lost)
 	return sets, errors.Join(errs...)
 }
 

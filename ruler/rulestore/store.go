@@ -66,6 +66,8 @@ type Store struct {
 	charges map[string]memaccount.Charge
 	// queues holds the pending Update calls of this process, by tenant.
 	queues map[string]*queue
+	// lost holds the sorted IDs of the tenants whose rules the bucket has lost. It is replaced, never modified.
+	lost []string
 
 	polls pollState
 }

@@ -83,6 +83,7 @@ func (a *App) healthChecks() []health.Check {
 		case "ruler":
 			add("rule groups", a.ruler.CheckGroups)
 			add("stopped rules", a.ruler.CheckStoppedRules)
+			add("stored rules", a.ruleStore.CheckLost)
 			checks = append(checks, health.Check{Name: "alertmanager", Run: c.whileRunning(a.notifier.HealthCheck())})
 		}
 	}

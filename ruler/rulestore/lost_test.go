@@ -1,0 +1,65 @@
+package rulestore
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/chunkstore/bucket"
+	"github.com/duramendb/duramen/chunkstore/bucket/buckettest"
+	"github.com/duramendb/duramen/chunkstore/tenantdeletion"
+)
+
+func TestSetsKeepsAndReportsLostRules(t *testing.T) {
+	removeAll := func(t *testing.T, s *Store) {
+		require.NoError(t, s.bkt.Delete(t.Context(), buckettest.Keys(t, s.bkt, Prefix, true)...))
+	}
+	deleteGroups := func(t *testing.T, s *Store) { require.NoError(t, s.DeleteTenant(t.Context(), "a")) }
+	purge := func(t *testing.T, s *Store) { require.NoError(t, s.Purge(t.Context(), "a")) }
+	markDeleted := func(after time.Duration) func(*testing.T, *Store) {
+		return func(t *testing.T, s *Store) {
+			mark := tenantdeletion.Mark{DeletionTime: 1, FinishedTime: time.Now().Add(after).Unix()}
+			require.NoError(t, tenantdeletion.WriteMark(t.Context(), s.bkt, "a", mark))
+		}
+	}
+	type steps []func(*testing.T, *Store)
+	for name, tt := range map[string]struct {
+		steps steps
+		lost  bool
+	}{
+		"objects removed":                   {steps{removeAll}, true},
+		"objects of a reused ID removed":    {steps{markDeleted(-time.Hour), removeAll}, true},
+		"groups deleted":                    {steps{deleteGroups}, false},
+		"tenant deleted":                    {steps{purge, markDeleted(time.Hour)}, false},
+		"objects of deleted tenant removed": {steps{markDeleted(time.Hour), removeAll}, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			bkt, dir := bucket.NewInMemory(), t.TempDir()
+			start := func() *Store {
+				s := newStore(bkt)
+				s.EnableLocalCache(dir)
+				return s
+			}
+			requireRules := func(s *Store, exist, lost bool) {
+				t.Helper()
+				sets, err := s.Sets(t.Context())
+				require.NoError(t, err)
+				require.Equal(t, exist, sets["a"] != nil && len(sets["a"].Groups) > 0)
+				require.Equal(t, lost, s.CheckLost() != nil)
+			}
+			store(t, newStore(bkt), "a", group("n", "g", "up"))
+			running := start()
+			requireRules(running, true, false)
+			for _, step := range tt.steps {
+				step(t, newStore(bkt))
+			}
+
+			for _, s := range []*Store{start(), start(), running, running} {
+				requireRules(s, tt.lost, tt.lost)
+			}
+			store(t, newStore(bkt), "a", group("n", "new", "up"))
+			requireRules(running, true, false)
+		})
+	}
+}
