@@ -77,6 +77,7 @@ func newRunIterator(reuse chunkenc.Iterator, mint, maxt int64) *runIterator {
 	it.mint, it.maxt = mint, maxt
 	it.runs, it.next = it.runs[:0], 0
 	it.at, it.typ, it.err = nil, chunkenc.ValNone, nil
+	it.checked = nil
 	return it
 }
 
@@ -92,6 +93,8 @@ type runIterator struct {
 	err        error
 
 	single, merged chunkenc.Iterator // Reused iterators for runs with and without a chunk.
+
+	checked storage.Labels // The series, if RejectNaNThresholds applies to it.
 }
 
 var _ chunkenc.Iterator = (*runIterator)(nil)
@@ -177,6 +180,7 @@ func (it *runIterator) At() (int64, float64) { return it.at.At() }
 // AtHistogram returns the current integer histogram.
 func (it *runIterator) AtHistogram(reuse *histogram.Histogram) (int64, *histogram.Histogram) {
 	t, h := it.at.AtHistogram(reuse)
+	it.checkThreshold(t, h.ZeroThreshold)
 	if it.hintUnreliable(t, h.CounterResetHint) {
 		h = owned(h, reuse)
 		h.CounterResetHint = histogram.UnknownCounterReset
@@ -188,6 +192,7 @@ func (it *runIterator) AtHistogram(reuse *histogram.Histogram) (int64, *histogra
 // histograms.
 func (it *runIterator) AtFloatHistogram(reuse *histogram.FloatHistogram) (int64, *histogram.FloatHistogram) {
 	t, fh := it.at.AtFloatHistogram(reuse)
+	it.checkThreshold(t, fh.ZeroThreshold)
 	if it.hintUnreliable(t, fh.CounterResetHint) {
 		fh = owned(fh, reuse)
 		fh.CounterResetHint = histogram.UnknownCounterReset

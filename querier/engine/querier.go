@@ -11,6 +11,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/reader"
 	"github.com/duramendb/duramen/chunkstore/rollup"
 	"github.com/duramendb/duramen/internal/readcost"
+	"github.com/duramendb/duramen/internal/samplemerge"
 	"github.com/duramendb/duramen/querier/resultcache"
 	"github.com/duramendb/duramen/querier/storage/scoped"
 	"github.com/duramendb/duramen/querier/storage/tiered"
@@ -180,6 +181,9 @@ func (q *Querier) Select(
 			return storage.ErrSeriesSet(err)
 		}
 		set = q.tiers.Select(ctx, sorted, hints, matchers...)
+		if e != nil && e.remainder != nil {
+			set = samplemerge.RejectNaNThresholds(set)
+		}
 	}
 	if e == nil || e.remainder == nil || len(matchers) == 0 {
 		return set

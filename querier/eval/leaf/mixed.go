@@ -92,7 +92,9 @@ func (w *mixedWindow) move(after, to int64) error {
 	}
 	for visits := 0; w.typ != chunkenc.ValNone && w.samples.AtT() <= to; w.typ = w.samples.Next() {
 		if w.typ != chunkenc.ValFloat {
-			w.addHistogram()
+			if err := w.addHistogram(); err != nil {
+				return err
+			}
 		} else if t, f := w.samples.At(); w.keepStale || !array.IsNoValue(f) {
 			w.floats = append(w.floats, promql.FPoint{T: t, F: f})
 		}
@@ -114,19 +116,22 @@ func (w *mixedWindow) move(after, to int64) error {
 }
 
 // addHistogram appends the iterator's current histogram to the window.
-func (w *mixedWindow) addHistogram() {
+func (w *mixedWindow) addHistogram() error {
 	if len(w.unused) == 0 {
 		w.unused = append(w.unused, &histogram.FloatHistogram{})
 	}
 	last := len(w.unused) - 1
 	h := w.unused[last]
 	t, read := w.samples.AtFloatHistogram(h)
+	if math.IsNaN(read.ZeroThreshold) { // See samplemerge.RejectNaNThresholds.
+		return array.FallbackError{Reason: "invalid histogram"}
+	}
 	if read != h { // read is owned by the chunk
 		read.CopyTo(h)
 	}
 	w.largest = max(w.largest, h.Size())
 	if !w.keepStale && array.IsNoValue(h.Sum) {
-		return
+		return nil
 	}
 	w.unused = w.unused[:last]
 	if n := len(w.histograms); w.counter && n > 0 && !continuesCounter(h, w.histograms[n-1].H) {
@@ -136,6 +141,7 @@ func (w *mixedWindow) addHistogram() {
 	if w.counter && len(w.histograms) > foldAbove {
 		w.fold()
 	}
+	return nil
 }
 
 // foldAbove is the number of histograms above which a window saves memory by folding.
