@@ -246,6 +246,10 @@ func toMetric(s *promql.Sample) *dto.Metric {
 			PositiveSpan: toBucketSpans(s.H.PositiveSpans), PositiveCount: s.H.PositiveBuckets,
 			NegativeSpan: toBucketSpans(s.H.NegativeSpans), NegativeCount: s.H.NegativeBuckets,
 		}
+		// Without a span or a zero threshold, a scraper would read the histogram as a classic one.
+		if len(s.H.PositiveSpans)+len(s.H.NegativeSpans) == 0 && s.H.ZeroThreshold <= 0 {
+			m.Histogram.PositiveSpan = toBucketSpans([]histogram.Span{{}})
+		}
 	}
 	return m
 }
