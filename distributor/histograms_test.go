@@ -53,6 +53,35 @@ func TestUnusableHistogramsAreRejected(t *testing.T) {
 	}
 }
 
+func TestSumOfHistogramsWithEmptySpans(t *testing.T) {
+	for name, tc := range map[string]struct {
+		h    histogram.Histogram
+		want string
+	}{
+		"no buckets": {histogram.Histogram{PositiveSpans: []histogram.Span{{}}}, "{count:1, sum:0, (0.5,1]:1}"},
+		"later bucket": {
+			histogram.Histogram{
+				Count: 5, PositiveSpans: []histogram.Span{{}, {Offset: 1}, {Offset: 2, Length: 1}},
+				PositiveBuckets: []int64{5},
+			},
+			"{count:6, sum:0, (0.5,1]:1, (4,8]:5}",
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			integer, float := tc.h.Copy(), tc.h.ToFloat(nil)
+			require.Nil(t, checkHistogram(&ingesterapi.Histogram{H: integer}, 0))
+			require.Nil(t, checkHistogram(&ingesterapi.Histogram{FH: float}, 0))
+			for _, h := range []*histogram.FloatHistogram{float, integer.ToFloat(nil)} {
+				sum, _, _, err := h.Add(&histogram.FloatHistogram{
+					Count: 1, PositiveSpans: []histogram.Span{{Length: 1}}, PositiveBuckets: []float64{1},
+				})
+				require.NoError(t, err)
+				require.Equal(t, tc.want, sum.String())
+			}
+		})
+	}
+}
+
 // A head compaction copies a chunk sample by sample, and fails if the copy needs a second chunk.
 func TestChunkWithStaleGaugeHistogramCanBeCopied(t *testing.T) {
 	for _, typ := range []chunkenc.ValueType{chunkenc.ValHistogram, chunkenc.ValFloatHistogram} {

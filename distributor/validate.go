@@ -199,7 +199,32 @@ func checkHistogram(h *ingesterapi.Histogram, maxBuckets int) *violation {
 		return newLimitViolation(ingesterapi.ReasonHistogramTooLarge,
 			"histogram has %d spans, limit max_native_histogram_buckets is %d", spans, maxBuckets)
 	}
+
+	if h.H != nil {
+		removeEmptySpans(&h.H.PositiveSpans, &h.H.NegativeSpans)
+	} else {
+		removeEmptySpans(&h.FH.PositiveSpans, &h.FH.NegativeSpans)
+	}
 	return nil
+}
+
+// removeEmptySpans removes the spans without buckets, as a scrape by Prometheus does. All buckets keep their indexes.
+// If PromQL adds to a histogram that begins with an empty span, it can panic or add to the wrong bucket.
+func removeEmptySpans(sides ...*[]histogram.Span) {
+	for _, spans := range sides {
+		if !slices.ContainsFunc(*spans, func(s histogram.Span) bool { return s.Length == 0 }) {
+			continue
+		}
+		var kept []histogram.Span
+		var offset int32
+		for _, span := range *spans {
+			if offset += span.Offset; span.Length > 0 {
+				kept = append(kept, histogram.Span{Offset: offset, Length: span.Length})
+				offset = 0
+			}
+		}
+		*spans = kept
+	}
 }
 
 // trim frees the unused capacity of *s if it is large, and returns the length. The TSDB keeps the slices
