@@ -63,3 +63,23 @@ func TestSetsKeepsAndReportsLostRules(t *testing.T) {
 		})
 	}
 }
+
+func TestDeleteTenantRemovesLostRules(t *testing.T) {
+	ctx, bkt := t.Context(), bucket.NewInMemory()
+	store(t, newStore(bkt), "a", group("n", "g", "up"))
+	ruler := newStore(bkt)
+	ruler.EnableLocalCache(t.TempDir())
+	groups := func() []Group {
+		sets, err := ruler.Sets(ctx)
+		require.NoError(t, err)
+		return sets["a"].Groups
+	}
+	require.Len(t, groups(), 1)
+	require.NoError(t, bkt.Delete(ctx, buckettest.Keys(t, bkt, Prefix, true)...))
+	require.Len(t, groups(), 1)
+	require.Error(t, ruler.CheckLost())
+
+	require.NoError(t, newStore(bkt).DeleteTenant(ctx, "a"))
+	require.Empty(t, groups())
+	require.NoError(t, ruler.CheckLost())
+}

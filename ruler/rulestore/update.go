@@ -29,11 +29,16 @@ import (
 // the tenant is being deleted. After an errkind.Unavailable error, or if ctx was canceled, the
 // change may or may not have been applied.
 func (s *Store) Update(ctx context.Context, tenantID string, change func([]Group) ([]Group, error)) (*Set, error) {
+	return s.submit(ctx, tenantID, &request{change: change})
+}
+
+// submit implements Update.
+func (s *Store) submit(ctx context.Context, tenantID string, r *request) (*Set, error) {
 	if err := tenant.ValidateID(tenantID); err != nil {
 		return nil, err
 	}
 
-	r := &request{change: change, done: make(chan error, 1)}
+	r.done = make(chan error, 1)
 	q, leave := s.enqueue(tenantID, r)
 	defer leave()
 	select {
@@ -89,7 +94,9 @@ func (s *Store) applyBatch(ctx context.Context, tenantID string, batch []*reques
 		}
 
 		next := old
-		if !slices.EqualFunc(groups, old.Groups, func(a, b Group) bool { return reflect.DeepEqual(a, b) }) {
+		unchanged := slices.EqualFunc(groups, old.Groups, func(a, b Group) bool { return reflect.DeepEqual(a, b) })
+		needsVersion := old.Version == 0 && slices.ContainsFunc(batch, func(r *request) bool { return r.needsVersion })
+		if !unchanged || needsVersion {
 			if err := s.admitTenant(ctx, old); err != nil {
 				return err
 			}
@@ -153,16 +160,18 @@ func (s *Store) admitTenant(ctx context.Context, set *Set) error {
 	if tenants >= s.maxTenants {
 		s.log.Warn("rules of a new tenant rejected, too many tenants have rules", "tenant", set.Tenant)
 		return errkind.New(errkind.Unprocessable, "tenant %s cannot store rules, because the fixed limit of %d "+
-			"tenants with rules is reached; the operator must remove unused tenants from %s in the bucket",
-			set.Tenant, s.maxTenants, Prefix)
+			"tenants with rules is reached; the operator must delete the rules of unused tenants through the API, "+
+			"and then remove their directories from %s in the bucket", set.Tenant, s.maxTenants, Prefix)
 	}
 	return nil
 }
 
 // DeleteTenant removes all rule groups of a tenant. The tenant can store new groups immediately
-// afterwards.
+// afterwards. DeleteTenant always leaves a version, because rulers keep their local copy of rules
+// that have none.
 func (s *Store) DeleteTenant(ctx context.Context, tenantID string) error {
-	_, err := s.Update(ctx, tenantID, func([]Group) ([]Group, error) { return nil, nil })
+	removeAll := func([]Group) ([]Group, error) { return nil, nil }
+	_, err := s.submit(ctx, tenantID, &request{change: removeAll, needsVersion: true})
 	return err
 }
 
@@ -332,7 +341,10 @@ func (s *Store) Purge(ctx context.Context, tenantID string) error {
 // request is one pending call to Update.
 type request struct {
 	change func([]Group) ([]Group, error)
-	done   chan error // receives the result; capacity 1
+	// needsVersion requests a first version of the tenant's rules even if it has no groups.
+	needsVersion bool
+
+	done chan error // receives the result; capacity 1
 	// set and err are the outcome of the change. They are written by the caller that applies the
 	// batch.
 	set *Set
