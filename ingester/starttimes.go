@@ -21,6 +21,9 @@ const (
 	disabledSTFile = "start_timestamps.disabled"
 	// disabledSTWarning is how long CheckStartTimestamps warns after a change.
 	disabledSTWarning = time.Hour
+	// disableSTRetry is the delay after a failure of flushStartTimestamps. Each attempt interrupts writes and reads,
+	// whereas storing start timestamps for longer does no harm.
+	disableSTRetry = 10 * time.Minute
 )
 
 var (
@@ -43,6 +46,9 @@ func (t *tenantDB) applyStartTimestamps(ctx context.Context) {
 
 	closeOld := func(context.Context) error { return inst.closeClean() }
 	if !enabled {
+		if t.ing.now().Sub(time.UnixMilli(t.disableSTFailedAt.Load())).Abs() < disableSTRetry {
+			return
+		}
 		closeOld = inst.flushStartTimestamps
 	}
 	if !t.restart(inst, closeOld) {
@@ -57,9 +63,14 @@ func (t *tenantDB) applyStartTimestamps(ctx context.Context) {
 }
 
 // flushStartTimestamps closes the TSDB so that it can be opened without start timestamps. A WAL replay would then
-// drop those of acknowledged samples, but blocks keep them. After a failure, the next write repeats the attempt.
-func (inst *tsdbInstance) flushStartTimestamps(ctx context.Context) error {
+// drop those of acknowledged samples, but blocks keep them. After a failure, a later write repeats the attempt.
+func (inst *tsdbInstance) flushStartTimestamps(ctx context.Context) (err error) {
 	t := inst.tenant
+	defer func() {
+		if err != nil {
+			t.disableSTFailedAt.Store(t.ing.now().UnixMilli())
+		}
+	}()
 	t.trackStartTimestamps(false)
 	if err := inst.flushAndClose(ctx); err != nil {
 		return err

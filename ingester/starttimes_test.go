@@ -203,6 +203,31 @@ func TestTogglingStartTimestampsLosesNoSamples(t *testing.T) {
 	}
 }
 
+// If each write repeated a failed change, the tenant's TSDB would do nothing but reopen.
+func TestFailedDisablingOfStartTimestampsIsRetriedLater(t *testing.T) {
+	f := newFixture(t)
+	push := func() *tsdbInstance {
+		f.clock.advance(time.Minute)
+		b, _ := batchWithStartTimestamps(ms(f.clock.now().Add(-30 * time.Minute)))
+		f.pushAfterChange(b)
+		return f.openInstance()
+	}
+	f.limits.startTimestamps.Store(true)
+	push()
+
+	// The change cannot remove this file if it is a directory with content.
+	obstacle := filepath.Join(f.tenantDir(), disabledSTFile)
+	require.NoError(t, os.MkdirAll(filepath.Join(obstacle, "content"), 0o777))
+	f.limits.startTimestamps.Store(false)
+	afterFailure := push()
+	require.True(t, afterFailure.storesST)
+	require.True(t, afterFailure == push(), "a write must not reopen the TSDB again")
+
+	require.NoError(t, os.RemoveAll(obstacle))
+	f.clock.advance(disableSTRetry)
+	require.False(t, push().storesST)
+}
+
 // pushAfterChange pushes a batch of batchWithStartTimestamps, which may reopen the TSDB.
 func (f *fixture) pushAfterChange(b *batch) {
 	f.t.Helper()

@@ -80,6 +80,8 @@ type tenantDB struct {
 	switchingST atomic.Bool
 	// disabledSTAt is when trackStartTimestamps last found that the limit was disabled, in milliseconds.
 	disabledSTAt atomic.Int64
+	// disableSTFailedAt is when flushStartTimestamps last failed, in milliseconds.
+	disableSTFailedAt atomic.Int64
 	// empty is the tenant's coverage while the ingester has none of its samples, and nil otherwise. It
 	// is set when the idle TSDB closes, and cleared by the next write. A read that reopens the TSDB does
 	// not clear it. Only tenantSet.setEmpty may change it.
