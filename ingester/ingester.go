@@ -89,6 +89,8 @@ type Ingester struct {
 	stoppedCleanly atomic.Bool
 	reportedBlocks sync.Map // by ULID; see reportQuarantine
 
+	uncountedRecords atomic.Int64 // the change that countInventoryRecords has failed to save
+
 	readOnly atomic.Bool
 	pushing  atomic.Int64 // number of running pushes
 	writes   health.WriteTracker

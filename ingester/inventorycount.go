@@ -46,12 +46,15 @@ func (i *Ingester) reportUnverifiedDisk(reason string) error {
 }
 
 // countInventoryRecords only logs a failure, because a full disk must prevent neither a start nor the
-// deletion of a tenant. The next start corrects the count, and reports a loss if it is too high.
+// deletion of a tenant. The next call repeats the failed change, so a delta of 0 is a retry. The next start
+// corrects the count, and reports a loss if it is too high.
 func (i *Ingester) countInventoryRecords(delta int) {
 	if i.opts.InventoryCounter == nil {
 		return
 	}
+	delta += int(i.uncountedRecords.Swap(0))
 	if err := i.opts.InventoryCounter.AddInventoryRecords(delta); err != nil {
+		i.uncountedRecords.Add(int64(delta))
 		i.log.Warn("failed to update the count that is used to detect removed files", "err", err)
 	}
 }

@@ -162,6 +162,7 @@ type fixture struct {
 	lossReports atomic.Int64
 	pressure    atomic.Int64 // result of Options.Pressure
 	accounts    *memaccount.Accounts
+	counter     InventoryCounter // Options.InventoryCounter for the next start
 	log         slog.Handler
 	stop        func()
 }
@@ -212,7 +213,7 @@ func (f *fixture) start() {
 	opts := testOptions(f.dir)
 	opts.ClockCheck = f.clockCheck
 	opts.Pressure = func() memory.Pressure { return memory.Pressure(f.pressure.Load()) }
-	opts.Accounts = f.accounts
+	opts.Accounts, opts.InventoryCounter = f.accounts, f.counter
 	f.lossReports.Store(0)
 	replicated := f.replicated
 	opts.Replicated = func() bool { return replicated }

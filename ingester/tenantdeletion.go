@@ -305,7 +305,9 @@ func (s *tenantSet) remove(t *tenantDB) error {
 	delete(s.byID, t.id)
 	s.listed, s.generation = nil, 0
 	s.mu.Unlock()
-	return os.RemoveAll(to)
+	err = os.RemoveAll(to)
+	s.ing.countInventoryRecords(0) // A full disk may have room now.
+	return err
 }
 
 // createDir creates the tenant's data directory and records its creation time. It does nothing if

@@ -241,37 +241,6 @@ func (s *tenantSet) stop() error {
 	closing.Wait()
 
 	s.work.Wait()
+	s.ing.countInventoryRecords(0)
 	return errors.Join(errs...)
-}
-
-// firstUseFileName is the file in the ingester's directory that records when the directory was
-// first used.
-const firstUseFileName = "born.json"
-
-// readFirstUse returns the time at which the ingester's data directory was first used, in Unix
-// milliseconds. For every tenant, queries must read older samples from the bucket, because the
-// ingester may have stored them on a previous disk.
-//
-// The time is kept in a file. A missing or corrupt file is rewritten with the current time, which
-// only causes extra bucket reads.
-func (s *tenantSet) readFirstUse() (int64, error) {
-	var state struct {
-		BornMs int64 `json:"born_ms"`
-	}
-	path := filepath.Join(s.ing.opts.Dir, firstUseFileName)
-	err := fsutil.ReadJSON(path, &state)
-	switch {
-	case err == nil && state.BornMs != 0:
-		return state.BornMs, nil
-	case err != nil && !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, fsutil.ErrCorrupt):
-		return 0, fmt.Errorf("failed to read the file with the ingester's first start time: %w", err)
-	case !errors.Is(err, fs.ErrNotExist):
-		s.ing.log.Warn(
-			"file with the ingester's first start time is corrupt, resetting the time to now; this only causes extra "+
-				"bucket reads",
-			"file", path, "err", err)
-	}
-
-	state.BornMs = s.ing.now().UnixMilli()
-	return state.BornMs, fsutil.WriteJSON(path, state)
 }
