@@ -73,6 +73,7 @@ type Ingester struct {
 	tenants         *tenantSet
 	wal             *wal.Syncer
 	free            *freeSpaceGuard
+	firstUse        *firstUse
 	shipper         *shipper.Shipper
 	compactionSlots chan struct{}
 	compactions     sync.WaitGroup // started by housekeepingLoop
@@ -122,6 +123,7 @@ func New(
 		baseSampleBytes:   baseSampleBytes,
 		maxReadOverlap:    maxReadOverlap,
 		free:              newFreeSpaceGuard(opts.Dir, cfg.MinFreeBytes, now),
+		firstUse:          &firstUse{dir: opts.Dir, startedAt: now().UnixMilli()},
 		shipper:           shipper.New(bkt, catalog, opts.Writer, opts.Tracing, now, log, reg),
 		compactionSlots:   make(chan struct{}, compactionConcurrency()),
 		uploadSlots:       make(chan struct{}, uploadConcurrency),

@@ -2,7 +2,6 @@ package ingester
 
 import (
 	"fmt"
-	"path/filepath"
 
 	"github.com/duramendb/duramen/internal/fsutil"
 )
@@ -28,7 +27,7 @@ func (i *Ingester) checkInventoryCount(found int) error {
 			return err
 		}
 		// A tenant may have lost its directory too. A new time of first use makes queries read its uploaded blocks.
-		if err := fsutil.Remove(filepath.Join(i.opts.Dir, firstUseFileName)); err != nil {
+		if err := i.firstUse.reset(); err != nil {
 			return err
 		}
 	}

@@ -113,7 +113,7 @@ func (i *Ingester) planRead(ctx context.Context, tenantID string, pinned ingeste
 		return nil, 0, held, err
 	}
 
-	held.Floor, held.Stored = i.tenants.firstUse, []ingesterapi.CommitCounts{}
+	held.Floor, held.Stored = i.firstUse.time.Load(), []ingesterapi.CommitCounts{}
 	if inst, err = i.acquireForRead(ctx, tenantID); err != nil || inst == nil {
 		return nil, 0, held, err
 	}
@@ -162,10 +162,10 @@ func (inst *tsdbInstance) lowestUnlisted(version uint64) int64 {
 // The result also has version numbers of the tenant's manifest. A querier uses them to check that its
 // own copy of the manifest is recent enough to list the locally deleted blocks.
 func (inst *tsdbInstance) localState() ingesterapi.Coverage {
-	deleted := inst.blocks.Deleted()
+	ing, deleted := inst.tenant.ing, inst.blocks.Deleted()
 	return ingesterapi.Coverage{
-		Floor: deleted.Floor, DeletedVersion: deleted.DeletedVersion,
-		NewestVersion: inst.tenant.ing.catalog.NewestVersion(inst.tenant.id),
+		Floor: max(deleted.Floor, ing.firstUse.time.Load()), DeletedVersion: deleted.DeletedVersion,
+		NewestVersion: ing.catalog.NewestVersion(inst.tenant.id),
 	}
 }
 

@@ -26,7 +26,7 @@ func (i *Ingester) Tenants(_ context.Context, since ingesterapi.TenantListVersio
 	if err := i.checkServing(); err != nil {
 		return ingesterapi.TenantList{}, ingesterapi.Coverage{}, err
 	}
-	unlisted := ingesterapi.Coverage{Floor: i.tenants.firstUse, Stored: []ingesterapi.CommitCounts{}}
+	unlisted := ingesterapi.Coverage{Floor: i.firstUse.time.Load(), Stored: []ingesterapi.CommitCounts{}}
 	return i.tenants.listSince(since), unlisted, nil
 }
 

@@ -18,7 +18,6 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/duramendb/duramen/ingester/metadata"
-	"github.com/duramendb/duramen/internal/fsutil"
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -40,8 +39,6 @@ type tenantSet struct {
 	// replays is a semaphore that limits concurrent reopens. A failed sync reopens all writing
 	// tenants at once.
 	replays chan struct{}
-
-	firstUse int64 // result of readFirstUse; set by start
 
 	rejectionLog rate.Sometimes // throttles the log of recordRejected
 
@@ -179,7 +176,7 @@ func (s *tenantSet) start(ctx context.Context) error {
 		return err
 	}
 	ids := slices.Compact(slices.Sorted(slices.Values(append(tenantDirs(entries), recorded...))))
-	if s.firstUse, err = s.readFirstUse(); err != nil {
+	if err := s.ing.firstUse.load(s.ing.log); err != nil {
 		return err
 	}
 

@@ -29,6 +29,9 @@ type Sequence struct {
 	Bucket *identity.Guard
 	// Path is the name of the local file.
 	Path string
+	// Behind is called if the bucket has a higher number than the local file, and may be nil. The file is updated
+	// only if Behind succeeds.
+	Behind func() error
 
 	owner   string
 	checked time.Time
@@ -113,6 +116,11 @@ func (s *Sequence) advance(ctx context.Context, report func() error, force bool)
 		found.Number = stored[len(stored)-1].Number
 	}
 
+	if found.Number > known.Number && s.Behind != nil {
+		if err := s.Behind(); err != nil {
+			return err
+		}
+	}
 	unconfirmed := found.Number < known.Number || known.Number > 0 && known.Owner != s.owner
 	if unconfirmed {
 		reached, err := Reached(ctx, s.Bucket, known.Owner, known.Number) // The listing may be outdated.

@@ -61,6 +61,8 @@ type Reservation struct {
 	// These fields describe the data directory before the ingester has started.
 	startedEmpty, lostInventory bool
 
+	firstUseIsReset atomic.Bool // see readUploadsOfOthers
+
 	attempted chan struct{} // closed after the first attempt of Run, or after firstCheckWait
 	endWait   func()        // closes attempted once
 	startWait sync.Once
@@ -91,6 +93,7 @@ func NewReservation(dir *datadir.Dir, bkt *identity.Guard, log *slog.Logger) (*R
 	}
 	r := &Reservation{storageID: dir.StorageID(), bucket: bkt, receipts: newReceipts(dir, bkt), log: log}
 	r.startedEmpty, r.lostInventory = !dir.HoldsSamples(), dir.LacksInventoryRecords()
+	r.receipts.Behind = r.readUploadsOfOthers // The disk was restored from a backup.
 	r.attempted = make(chan struct{})
 	r.endWait = sync.OnceFunc(func() { close(r.attempted) })
 	return r, dir.RemoveRingState()
@@ -145,7 +148,7 @@ func (r *Reservation) advance(ctx context.Context) error {
 }
 
 func (r *Reservation) reserve(ctx context.Context, next *record.Record) error {
-	if err := r.checkRecord(next); err != nil {
+	if err := cmp.Or(r.noteOtherDisk(next), r.checkRecord(next)); err != nil {
 		return err
 	}
 	lost, err := r.recordLostDisk(ctx, next)
@@ -229,6 +232,9 @@ func (r *Reservation) Verify(ctx context.Context) error {
 // findConflict makes the checks of Run without writing to the bucket.
 func (r *Reservation) findConflict(ctx context.Context) error {
 	rec, err := recordstore.Latest(ctx, r.bucket, nil)
+	if err == nil {
+		err = r.noteOtherDisk(rec)
+	}
 	if err != nil {
 		return err
 	}

@@ -4,6 +4,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -88,4 +89,56 @@ func TestRunningSingleNodeMarksUnflushedSamples(t *testing.T) {
 	require.Never(t, marked, 1500*time.Millisecond, 10*time.Millisecond)
 	require.Less(t, n.push("/api/v1/push", "a", "m", 1, time.Now()).status, 300)
 	poll.Until(t, marked, 10*time.Second, 10*time.Millisecond)
+}
+
+// A disk that returns lacks the samples that were uploaded in the meantime. Queries must read them from the bucket.
+func TestSingleNodeReadsUploadsOfOtherDisk(t *testing.T) {
+	for name, tt := range map[string]struct{ flushFirst, restored, acceptEarly bool }{
+		"planned move and return":        {flushFirst: true},
+		"unmounted volume":               {},
+		"loss accepted before the start": {acceptEarly: true},
+		"restored backup":                {restored: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			first, second, bucketDir := t.TempDir(), t.TempDir(), t.TempDir()
+			start := func(dir string) *node {
+				return startNode(t, testConfig(dir, "-bucket.filesystem.directory="+bucketDir))
+			}
+			n := start(first)
+			poll.Until(t, func() bool { return fsutil.Exists(filepath.Join(first, "receipt.json")) },
+				10*time.Second, time.Millisecond, "the node has reserved the record")
+			require.Less(t, n.push("/api/v1/push", "a", "m", 1, time.Now()).status, 300)
+			if tt.flushFirst {
+				n.expect(http.StatusOK, "POST", "/ingester/flush?wait=true", "")
+			}
+			n.stop()
+
+			if tt.restored {
+				require.NoError(t, os.CopyFS(second, os.DirFS(first)))
+				removeFrom(t, second, "receipt.json")
+			}
+			n = start(second)
+			poll.Until(t, func() bool {
+				epochs, _ := filepath.Glob(filepath.Join(bucketDir, "~duramen", "ring", "*"))
+				return len(epochs) == 2 || fsutil.Exists(filepath.Join(second, "receipt.json"))
+			}, 10*time.Second, time.Millisecond, "the second disk has checked the bucket")
+			for _, tenant := range []string{"a", "new"} {
+				require.Less(t, n.push("/api/v1/push", tenant, "m", 2, time.Now()).status, 300)
+			}
+			n.expect(http.StatusOK, "POST", "/ingester/flush?wait=true", "")
+			n.stop()
+
+			if tt.acceptEarly {
+				removeFrom(t, bucketDir, "~duramen/ring")
+			}
+			for range 2 {
+				n = start(first)
+				poll.Until(t, func() bool { // A query waits only briefly for the first check of the bucket.
+					return strings.Contains(n.getAs("a", "/prometheus/api/v1/query?query=sum_over_time(m[1h])"), `"3"]`)
+				}, 10*time.Second, 10*time.Millisecond, "the result includes the samples of both disks")
+				require.Contains(t, n.getAs("new", "/prometheus/api/v1/query?query=m"), `"2"]`)
+				n.stop()
+			}
+		})
+	}
 }
