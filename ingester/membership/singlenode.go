@@ -127,8 +127,22 @@ func (r *Reservation) Run(ctx context.Context) error {
 		r.endWait()
 	}
 	marking.Wait()
-	finishReceipts(r.receipts, r.markStop, r.log) //nolint:contextcheck // ctx is done.
+	r.finish() //nolint:contextcheck // ctx is done.
 	return ctx.Err()
+}
+
+// finish updates the receipts at a stop. Each detects another fault, so neither must depend on the other.
+func (r *Reservation) finish() {
+	var marking sync.WaitGroup
+	marking.Go(func() {
+		ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
+		defer cancel()
+		if err := r.markStop(ctx); err != nil {
+			r.log.Warn("recording whether this single node has samples to upload failed", "err", err)
+		}
+	})
+	finishReceipts(r.receipts, func(context.Context) error { return nil }, r.log)
+	marking.Wait()
 }
 
 func (r *Reservation) advance(ctx context.Context) error {

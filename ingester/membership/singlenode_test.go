@@ -4,6 +4,7 @@ import (
 	"context"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -16,6 +17,7 @@ import (
 	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/ring/record"
 	"github.com/duramendb/duramen/test/faketime"
+	"github.com/duramendb/duramen/test/faultbucket"
 )
 
 func newReservation(t *testing.T, level int) *Reservation {
@@ -173,5 +175,35 @@ func TestFirstRecentQueryOfSingleNodeWaitsForCheck(t *testing.T) {
 		<-done
 		require.NoError(t, err)
 		require.ErrorContains(t, warning, "outdated copy")
+	})
+}
+
+// flushedIngester is a SingleIngester that has uploaded all samples and stopped.
+type flushedIngester struct{}
+
+func (flushedIngester) Unshipped() ([]string, int) { return nil, 0 }
+func (flushedIngester) StoppedCleanly() bool       { return true }
+func (flushedIngester) UnshippedAtStop() []string  { return nil }
+func (flushedIngester) ResetFirstUse() error       { return nil }
+
+func TestLastReceiptIsWrittenIfMarkCannotBeDeleted(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		cfg := identity.Config{Create: true, FormatLevel: version.RecordLevel}
+		faulty := faultbucket.New(t, bucket.NewInMemory(), nil)
+		bkt := identity.New(cfg, faulty, time.Now, discard, nil)
+		require.NoError(t, bkt.Verify(t.Context()))
+		r, err := NewReservation(openDir(t), bkt, discard)
+		require.NoError(t, err)
+		r.Ingester = flushedIngester{}
+
+		ctx, stop := context.WithCancel(t.Context())
+		stopped := make(chan error)
+		go func() { stopped <- r.Run(ctx) }()
+		synctest.Wait()
+		running := r.receipts.Number()
+		faulty.SetPlan(faultbucket.On("Delete", faultbucket.Before))
+		stop()
+		require.ErrorIs(t, <-stopped, context.Canceled)
+		require.Equal(t, running+1, r.receipts.Number())
 	})
 }
