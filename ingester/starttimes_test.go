@@ -221,7 +221,7 @@ func TestFailedDisablingOfStartTimestampsIsRetriedLater(t *testing.T) {
 	f.limits.startTimestamps.Store(false)
 	afterFailure := push()
 	require.True(t, afterFailure.storesST)
-	require.True(t, afterFailure == push(), "a write must not reopen the TSDB again")
+	require.Same(t, afterFailure, push(), "a write must not reopen the TSDB again")
 
 	require.NoError(t, os.RemoveAll(obstacle))
 	f.clock.advance(disableSTRetry)
