@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -182,11 +183,12 @@ func withFault(t *testing.T, shards, n int, f faultbucket.Fault) (operations []f
 	defer w.close()
 	w.shardSeries = 3 * (shards - 1)
 	o := &watcher{t: t, w: w, changed: true}
+	var recovering atomic.Bool
 	fb := faultbucket.New(t, w.bkt, func(op faultbucket.Op) faultbucket.Fault {
 		o.before(op)
 		switch {
 		// A store that silently truncates uploads is out of scope.
-		case op.N != n, f == faultbucket.Truncate && op.Method == "Put":
+		case op.N != n, recovering.Load(), f == faultbucket.Truncate && op.Method == "Put":
 			return faultbucket.None
 		}
 		desc += " " + op.Method + " " + op.Key
@@ -198,6 +200,8 @@ func withFault(t *testing.T, shards, n int, f faultbucket.Fault) (operations []f
 		require.NoError(t, err)
 	}
 	operations = fb.Ops()
+	// The number of operations varies between runs, so operation n may not have happened yet.
+	recovering.Store(true)
 	require.NoError(t, o.end(), desc)
 	require.Greater(t, o.reads, 5)
 	w.clock.advance(24 * time.Hour)
