@@ -31,6 +31,7 @@ func TestSetsKeepsAndReportsLostRules(t *testing.T) {
 		"objects removed":                   {steps{removeAll}, true},
 		"objects of a reused ID removed":    {steps{markDeleted(-time.Hour), removeAll}, true},
 		"groups deleted":                    {steps{deleteGroups}, false},
+		"lost groups deleted":               {steps{removeAll, deleteGroups}, false},
 		"tenant deleted":                    {steps{purge, markDeleted(time.Hour)}, false},
 		"objects of deleted tenant removed": {steps{markDeleted(time.Hour), removeAll}, false},
 	} {
@@ -82,4 +83,23 @@ func TestDeleteTenantRemovesLostRules(t *testing.T) {
 	require.NoError(t, newStore(bkt).DeleteTenant(ctx, "a"))
 	require.Empty(t, groups())
 	require.NoError(t, ruler.CheckLost())
+}
+
+// The new object has the version number of the lost one.
+func TestRulesThatReplaceLostRulesAreRead(t *testing.T) {
+	ctx, bkt := t.Context(), bucket.NewInMemory()
+	writer, ruler := newStore(bkt), newStore(bkt)
+	store(t, writer, "a", group("n", "old", "up"))
+	_, err := ruler.Sets(ctx)
+	require.NoError(t, err)
+
+	require.NoError(t, bkt.Delete(ctx, buckettest.Keys(t, bkt, Prefix, true)...))
+	store(t, newStore(bkt), "a", group("n", "new", "up"))
+
+	sets, err := ruler.Sets(ctx)
+	require.NoError(t, err)
+	require.Equal(t, "new", sets["a"].Groups[0].Name)
+	set, err := writer.Get(ctx, "a")
+	require.NoError(t, err)
+	require.Equal(t, "new", set.Groups[0].Name)
 }

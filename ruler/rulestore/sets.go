@@ -87,13 +87,14 @@ func (s *Store) poll(ctx context.Context) (map[string]*Set, error) {
 	newest := s.announcedTenants()
 	for id, previous := range s.polls.last {
 		if len(previous.Groups) > 0 {
-			newest[id] = 0 // The listing replaces this placeholder, unless the bucket has lost the rules.
+			newest[id] = versions.Version{} // The listing replaces this, unless the bucket has lost the rules.
 		}
 	}
 	err := s.bkt.List(ctx, Prefix, true, func(o bucket.Object) error {
 		id, _, _ := strings.Cut(strings.TrimPrefix(o.Key, Prefix), "/")
 		if version, ok := versions.ParseKey(tenantPrefix(id), o.Key); ok && tenant.ValidateID(id) == nil {
-			newest[id] = version // Keys are listed in ascending order.
+			// Keys are listed in ascending order.
+			newest[id] = versions.Version{Number: version, Written: o.LastModified, Bytes: o.Size}
 		}
 		return nil
 	})
@@ -119,7 +120,7 @@ func (s *Store) poll(ctx context.Context) (map[string]*Set, error) {
 		previous := s.polls.last[id]
 		if mark, marked := marks[id]; marked && !mark.Finished() {
 			if previous == nil || len(previous.Groups) > 0 {
-				previous = &Set{Tenant: id, Version: listed}
+				previous = &Set{Tenant: id, Version: listed.Number}
 			}
 			mu.Lock()
 			sets[id] = previous
@@ -152,14 +153,14 @@ func (s *Store) poll(ctx context.Context) (map[string]*Set, error) {
 }
 
 // announcedTenants returns the tenants for which another process has reported a rule change. The
-// result maps each tenant ID to 0, a placeholder that the caller replaces with the latest version
-// number of the tenant's rules.
-func (s *Store) announcedTenants() map[string]uint64 {
+// result maps each tenant ID to a placeholder, which the caller replaces with the latest version of
+// the tenant's rules.
+func (s *Store) announcedTenants() map[string]versions.Version {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	newest := make(map[string]uint64, len(s.announced))
+	newest := make(map[string]versions.Version, len(s.announced))
 	for id := range s.announced {
-		newest[id] = 0
+		newest[id] = versions.Version{}
 	}
 	return newest
 }

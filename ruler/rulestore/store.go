@@ -60,6 +60,9 @@ type Store struct {
 	// NoteVersion.
 	known     map[string]*Set
 	announced map[string]uint64
+	// listed holds the listing entry of the object from which a known version was read. The number alone does
+	// not identify the object, because the numbers start again if the bucket loses a tenant's rules.
+	listed map[string]versions.Version
 	// cached holds the rules that were loaded from the local cache file, until the bucket is read.
 	cached map[string]*Set
 	// charges covers known and cached.
@@ -91,6 +94,7 @@ func New(
 		charges:     map[string]memaccount.Charge{},
 		known:       map[string]*Set{},
 		announced:   map[string]uint64{},
+		listed:      map[string]versions.Version{},
 		cached:      map[string]*Set{},
 		queues:      map[string]*queue{},
 		polls:       pollState{marks: tenantdeletion.NewMarkCache(bkt), lock: make(chan struct{}, 1)},
@@ -139,9 +143,9 @@ func (s *Store) newest(ctx context.Context, tenantID string) (*Set, error) {
 		if err != nil {
 			return nil, err
 		}
-		listed := uint64(0)
+		var listed versions.Version
 		if len(list) > 0 {
-			listed = list[len(list)-1].Number
+			listed = list[len(list)-1]
 		}
 		if set, err := s.newestOf(ctx, tenantID, listed); !errors.Is(err, bucket.ErrNotFound) {
 			return set, err
@@ -153,21 +157,21 @@ func (s *Store) newest(ctx context.Context, tenantID string) (*Set, error) {
 }
 
 // newestOf returns the latest version of a tenant's rules, from memory if possible and otherwise
-// from the bucket. The "listed" argument is the highest version number that the caller saw when it
-// listed the bucket, or 0 if it saw none. If that version is needed but has since been deleted, the
+// from the bucket. The "listed" argument is the highest version that the caller saw when it listed
+// the bucket, or zero if it saw none. If that version is needed but has since been deleted, the
 // error wraps bucket.ErrNotFound.
-func (s *Store) newestOf(ctx context.Context, tenantID string, listed uint64) (*Set, error) {
+func (s *Store) newestOf(ctx context.Context, tenantID string, listed versions.Version) (*Set, error) {
 	s.mu.Lock()
-	known, newest := s.known[tenantID], s.announced[tenantID]
+	known, newest, unchanged := s.known[tenantID], s.announced[tenantID], s.listed[tenantID] == listed
 	s.mu.Unlock()
 	if known != nil {
 		newest = max(newest, known.Version)
 	}
 
-	if known != nil && known.Version == newest && newest == listed && !s.canComplete(known) {
+	if known != nil && known.Version == newest && newest == listed.Number && unchanged && !s.canComplete(known) {
 		return known, nil
 	}
-	if newest > listed { // The listing is stale, or the bucket was restored to an earlier state.
+	if newest > listed.Number { // The listing is stale, or the bucket was restored to an earlier state.
 		set, err := s.read(ctx, tenantID, newest)
 		if !errors.Is(err, bucket.ErrNotFound) {
 			return set, err
@@ -175,10 +179,23 @@ func (s *Store) newestOf(ctx context.Context, tenantID string, listed uint64) (*
 		s.forget(tenantID, newest)
 		return s.newestOf(ctx, tenantID, listed)
 	}
-	if listed == 0 {
+	if listed.Number == 0 {
 		return &Set{Tenant: tenantID}, nil
 	}
-	return s.read(ctx, tenantID, listed)
+	set, err := s.read(ctx, tenantID, listed.Number)
+	if err == nil {
+		s.noteListed(set, listed)
+	}
+	return set, err
+}
+
+// noteListed records that the listing entry describes the object of set, unless their numbers differ.
+func (s *Store) noteListed(set *Set, entry versions.Version) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.known[set.Tenant] == set && set.Version == entry.Number {
+		s.listed[set.Tenant] = entry
+	}
 }
 
 func (s *Store) newestKnown(tenantID string) *Set {
@@ -215,6 +232,7 @@ func (s *Store) forget(tenantID string, version uint64) {
 	defer s.mu.Unlock()
 	if known := s.known[tenantID]; known != nil && known.Version == version {
 		delete(s.known, tenantID)
+		delete(s.listed, tenantID)
 		s.setCharge(tenantID, 0)
 	}
 	if s.announced[tenantID] == version {

@@ -248,6 +248,9 @@ func (s *Store) write(ctx context.Context, old *Set, groups []Group, reserved *m
 
 	s.metrics.writes.WithLabelValues(outcomeSuccess).Inc()
 	s.remember(next, reserved)
+	if len(list) > 0 {
+		s.noteListed(next, list[len(list)-1])
+	}
 	for _, fn := range s.onChange {
 		fn(next.Tenant, next.Version)
 	}
