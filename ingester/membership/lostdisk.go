@@ -8,7 +8,6 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/receipt"
 	"github.com/duramendb/duramen/internal/service"
-	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/ring/record"
 	"github.com/duramendb/duramen/tenant"
 )
@@ -46,26 +45,6 @@ func (r *Reservation) recordLostDisk(ctx context.Context, next *record.Record) (
 		next.LoseBefore(time.Now().UnixMilli())
 	}
 	return lost, err
-}
-
-// noteOtherDisk calls readUploadsOfOthers unless rec shows that this disk was the last to use the bucket. A
-// missing record does not show that, because an operator deletes the record to accept a loss.
-func (r *Reservation) noteOtherDisk(rec *record.Record) error {
-	if rec.Find(r.storageID) != nil || r.bucket.FormatLevel() < version.RecordLevel {
-		return nil
-	}
-	return r.readUploadsOfOthers()
-}
-
-// readUploadsOfOthers makes queries read the blocks that were uploaded while this disk was not in use. Queries
-// otherwise expect all recent samples on the disk.
-func (r *Reservation) readUploadsOfOthers() error {
-	if r.Ingester == nil || r.firstUseIsReset.Load() {
-		return nil
-	}
-	err := r.Ingester.ResetFirstUse()
-	r.firstUseIsReset.Store(err == nil)
-	return err
 }
 
 // markUnflushed writes unflushedReceipt as soon as the ingester has samples to upload. A node that has only served

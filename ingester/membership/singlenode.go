@@ -11,6 +11,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/sync/semaphore"
+
 	"github.com/duramendb/duramen/chunkstore/bucket/identity"
 	"github.com/duramendb/duramen/chunkstore/receipt"
 	"github.com/duramendb/duramen/ingester/membership/recordstore"
@@ -27,8 +29,8 @@ const singleNode = "single-node"
 // reserveInterval is the time between the attempts of a Reservation.
 const reserveInterval = 30 * time.Second
 
-// firstCheckWait is how long queries of recent samples wait for the first attempt. They must work without the bucket.
-const firstCheckWait = time.Second
+// recentCheckTimeout limits the check of the bucket by a query of recent samples, which must work without the bucket.
+const recentCheckTimeout = 5 * time.Second
 
 var errClusterUsesBucket = errors.New("a cluster uses this bucket, so neither this single node nor the cluster " +
 	"returns the recent samples of the other; see docs/how-to/change-replication.md")
@@ -61,11 +63,11 @@ type Reservation struct {
 	// These fields describe the data directory before the ingester has started.
 	startedEmpty, lostInventory bool
 
-	firstUseIsReset atomic.Bool // see readUploadsOfOthers
+	otherDiskNoted atomic.Bool // true after noteOtherDisk has succeeded
 
-	attempted chan struct{} // closed after the first attempt of Run, or after firstCheckWait
-	endWait   func()        // closes attempted once
-	startWait sync.Once
+	receiptWriter  *semaphore.Weighted // see withReceipts
+	appendsStarted atomic.Uint64       // attempts to write a receipt before an upload
+	lastAppend     uint64              // the last of these attempts that succeeded; guarded by receiptWriter
 }
 
 // NewReservation prepares a data directory for a single node. It returns an error if the directory holds
@@ -93,9 +95,7 @@ func NewReservation(dir *datadir.Dir, bkt *identity.Guard, log *slog.Logger) (*R
 	}
 	r := &Reservation{storageID: dir.StorageID(), bucket: bkt, receipts: newReceipts(dir, bkt), log: log}
 	r.startedEmpty, r.lostInventory = !dir.HoldsSamples(), dir.LacksInventoryRecords()
-	r.receipts.Behind = r.readUploadsOfOthers // The disk was restored from a backup.
-	r.attempted = make(chan struct{})
-	r.endWait = sync.OnceFunc(func() { close(r.attempted) })
+	r.receiptWriter = semaphore.NewWeighted(1)
 	return r, dir.RemoveRingState()
 }
 
@@ -113,7 +113,6 @@ func (r *Reservation) Run(ctx context.Context) error {
 			err = r.findConflict(attempt)
 		default: // The level itself keeps new clusters out.
 			cancel()
-			r.endWait()
 			continue
 		}
 		cancel()
@@ -123,8 +122,10 @@ func (r *Reservation) Run(ctx context.Context) error {
 			r.mayMark.Store(r.reserved)
 		} else if ctx.Err() == nil {
 			r.log.Warn("recording this single node in the bucket failed, retrying", "err", err)
+			if r.failure.Load() != nil { // Queries of recent samples do not retry, and the check needs no writes.
+				r.checkOnce(ctx, bucketTimeout)
+			}
 		}
-		r.endWait()
 	}
 	marking.Wait()
 	r.finish() //nolint:contextcheck // ctx is done.
@@ -158,11 +159,13 @@ func (r *Reservation) advance(ctx context.Context) error {
 		}
 		r.reserved = true
 	}
-	return r.receipts.Advance(ctx, r.storageID, func() error { return errOutdatedBucket })
+	return r.withReceipts(ctx, func() error {
+		return r.receipts.Advance(ctx, r.storageID, func() error { return errOutdatedBucket })
+	})
 }
 
 func (r *Reservation) reserve(ctx context.Context, next *record.Record) error {
-	if err := cmp.Or(r.noteOtherDisk(next), r.checkRecord(next)); err != nil {
+	if err := cmp.Or(r.noteOtherDisk(ctx, next), r.checkRecord(next)); err != nil {
 		return err
 	}
 	lost, err := r.recordLostDisk(ctx, next)
@@ -197,38 +200,37 @@ func (r *Reservation) Check() error {
 	return nil
 }
 
-// Gap returns the warning for a query while Check fails, or nil. If readsBlocks is true, it needs the bucket
-// until the first check has completed. Otherwise it waits only briefly for that check.
+// Gap returns the warning for a query while Check fails, or nil. Until the first check of the bucket has completed,
+// Gap makes that check itself. If readsBlocks is false, it waits only briefly, and does not repeat a failed check.
 func (r *Reservation) Gap(ctx context.Context, readsBlocks bool) (warning, err error) {
-	if !readsBlocks && r.conflict.Load() == nil {
-		r.startWait.Do(func() { time.AfterFunc(firstCheckWait, r.endWait) }) // All queries share one wait.
-		select {
-		case <-r.attempted:
-		case <-ctx.Done():
-			return nil, ctx.Err()
-		}
+	switch {
+	case readsBlocks:
+		r.checkOnce(ctx, bucketTimeout)
+	case r.failure.Load() == nil:
+		r.checkOnce(ctx, recentCheckTimeout)
 	}
-	if readsBlocks && r.conflict.Load() == nil {
-		attempt, cancel := context.WithTimeout(ctx, bucketTimeout)
-		defer cancel()
-		found := r.findConflict(attempt)
-		switch {
-		case found == nil || isConflict(found):
-			r.conflict.CompareAndSwap(nil, &found)
-		case ctx.Err() != nil:
-			return nil, ctx.Err()
-		default: // A corrupt record must not make all blocks unreadable.
-			r.failure.Store(new(fmt.Errorf("the check of the bucket failed: %w", found)))
-		}
+	if r.conflict.Load() == nil && ctx.Err() != nil {
+		return nil, ctx.Err()
 	}
-	// Recent samples are on the node's own disk. But a cluster can receive some of them, and a copy can lack
-	// their deletion.
-	conflict := r.Check()
-	affectsRecent := errors.Is(conflict, errClusterUsesBucket) || errors.Is(conflict, errOutdatedBucket)
-	if conflict != nil && (readsBlocks || affectsRecent) {
-		warning = incomplete.Warning("samples", conflict.Error())
+	// The loss of an earlier disk does not affect the samples on this one.
+	if problem := r.Check(); problem != nil && (readsBlocks || !errors.Is(problem, errLostRange)) {
+		warning = incomplete.Warning("samples", problem.Error())
 	}
 	return warning, nil
+}
+
+// checkOnce stores the result of findConflict, unless a check has already completed or ctx ends first.
+func (r *Reservation) checkOnce(ctx context.Context, timeout time.Duration) {
+	if r.conflict.Load() != nil {
+		return
+	}
+	attempt, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	if found := r.findConflict(attempt); found == nil || isConflict(found) {
+		r.conflict.CompareAndSwap(nil, &found)
+	} else if ctx.Err() == nil { // This is only a warning, so that a corrupt record does not fail all queries.
+		r.failure.Store(new(fmt.Errorf("the check of the bucket failed: %w", found)))
+	}
 }
 
 // Verify returns an error if the bucket is an outdated copy, is used by a cluster, or cannot be checked. It does
@@ -247,7 +249,7 @@ func (r *Reservation) Verify(ctx context.Context) error {
 func (r *Reservation) findConflict(ctx context.Context) error {
 	rec, err := recordstore.Latest(ctx, r.bucket, nil)
 	if err == nil {
-		err = r.noteOtherDisk(rec)
+		err = r.noteOtherDisk(ctx, rec)
 	}
 	if err != nil {
 		return err

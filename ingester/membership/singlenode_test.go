@@ -2,7 +2,10 @@ package membership
 
 import (
 	"context"
+	"errors"
+	"os"
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -59,7 +62,7 @@ func TestFirstQueryOfSingleNodeChecksBucket(t *testing.T) {
 			require.ErrorContains(t, r.Check(), want, "the operator must learn of each warning")
 			warning, err = r.Gap(ctx, false)
 			require.NoError(t, err)
-			require.Equal(t, want == "outdated copy", warning != nil, "recent queries need only the deletions")
+			require.Equal(t, want == "has lost samples", warning == nil, "the disk has the recent samples")
 
 			r.conflict.Store(nil)
 			r.failure.Store(nil)
@@ -155,27 +158,99 @@ func TestNewDiskDetectsEarlierCopyAfterCrash(t *testing.T) {
 	require.ErrorIs(t, r.findConflict(ctx), errOutdatedBucket)
 }
 
-func TestFirstRecentQueryOfSingleNodeWaitsForCheck(t *testing.T) {
+func TestRecentQueriesWarnUntilBucketIsChecked(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
-		r := newReservation(t, version.RecordLevel)
-		require.NoError(t, r.receipts.Advance(t.Context(), r.storageID, nil))
-		require.NoError(t, r.receipts.Finish(t.Context()))
-		key := versions.Key(receipt.Prefix+"sequence/"+r.storageID+"/", r.receipts.Number())
-		require.NoError(t, r.bucket.Delete(t.Context(), key))
-		r.receipts = &receipt.Sequence{Bucket: r.bucket, Path: r.receipts.Path} // The node restarts.
+		r, faulty := newFaultyReservation(t)
+		faulty.SetPlan(faultbucket.On("List", faultbucket.Stall))
+		start := time.Now()
+		for range 3 {
+			warning, err := r.Gap(t.Context(), false)
+			require.NoError(t, err)
+			require.ErrorContains(t, warning, "check of the bucket failed")
+		}
+		require.Equal(t, recentCheckTimeout, time.Since(start), "only the first query waits")
 
-		ctx, cancel := context.WithCancel(t.Context())
-		done := make(chan error)
-		go func() {
-			time.Sleep(100 * time.Millisecond)
-			done <- r.Run(ctx)
-		}()
-		warning, err := r.Gap(ctx, false)
-		cancel()
-		<-done
+		faulty.SetPlan(faultbucket.On("PutIfAbsent", faultbucket.Before))
+		ctx, cancel := context.WithTimeout(t.Context(), reserveInterval)
+		defer cancel()
+		require.ErrorIs(t, r.Run(ctx), context.DeadlineExceeded)
+		warning, err := r.Gap(t.Context(), false)
 		require.NoError(t, err)
-		require.ErrorContains(t, warning, "outdated copy")
+		require.NoError(t, warning, "the check needs no writes")
 	})
+}
+
+func TestFirstRecentQueryDetectsRestoredBackup(t *testing.T) {
+	ctx, r := t.Context(), newReservation(t, version.RecordLevel)
+	require.NoError(t, r.advance(ctx))
+	restart := func() *countingIngester {
+		ingester := &countingIngester{}
+		restarted := &Reservation{
+			Ingester: ingester, storageID: r.storageID, bucket: r.bucket, log: discard,
+			receipts: &receipt.Sequence{Bucket: r.bucket, Path: r.receipts.Path},
+		}
+		warning, err := restarted.Gap(ctx, false)
+		require.NoError(t, errors.Join(warning, err))
+		return ingester
+	}
+	backup, err := os.ReadFile(r.receipts.Path)
+	require.NoError(t, err)
+
+	r.BeforeUpload(ctx)
+	require.Zero(t, restart().resets, "a crash must not make recent queries depend on the bucket")
+	require.NoError(t, os.WriteFile(r.receipts.Path, backup, 0o600))
+	require.Equal(t, 1, restart().resets)
+}
+
+func TestUploadDoesNotHideOutdatedCopy(t *testing.T) {
+	ctx, r := t.Context(), newReservation(t, version.RecordLevel)
+	require.NoError(t, r.advance(ctx))
+	r.BeforeUpload(ctx)
+	key := versions.Key(receipt.Prefix+"sequence/"+r.storageID+"/", r.receipts.Number())
+	require.NoError(t, r.bucket.Delete(ctx, key))
+
+	r.BeforeUpload(ctx)
+	require.ErrorIs(t, r.findConflict(ctx), errOutdatedBucket)
+}
+
+func TestWaitingUploadsShareOneReceipt(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		ctx, r := t.Context(), newReservation(t, version.RecordLevel)
+		require.NoError(t, r.advance(ctx))
+		before := r.receipts.Number()
+		require.NoError(t, r.receiptWriter.Acquire(ctx, 1))
+		var uploads sync.WaitGroup
+		for range 10 {
+			uploads.Go(func() { r.BeforeUpload(ctx) })
+		}
+		synctest.Wait()
+		r.receiptWriter.Release(1)
+		uploads.Wait()
+		require.Equal(t, before+1, r.receipts.Number())
+	})
+}
+
+func newFaultyReservation(t *testing.T) (*Reservation, *faultbucket.Bucket) {
+	t.Helper()
+	cfg := identity.Config{Create: true, FormatLevel: version.RecordLevel}
+	faulty := faultbucket.New(t, bucket.NewInMemory(), nil)
+	bkt := identity.New(cfg, faulty, time.Now, discard, nil)
+	require.NoError(t, bkt.Verify(t.Context()))
+	r, err := NewReservation(openDir(t), bkt, discard)
+	require.NoError(t, err)
+	return r, faulty
+}
+
+// countingIngester counts the calls of ResetFirstUse.
+type countingIngester struct {
+	flushedIngester
+
+	resets int
+}
+
+func (i *countingIngester) ResetFirstUse() error {
+	i.resets++
+	return nil
 }
 
 // flushedIngester is a SingleIngester that has uploaded all samples and stopped.
@@ -188,12 +263,7 @@ func (flushedIngester) ResetFirstUse() error       { return nil }
 
 func TestLastReceiptIsWrittenIfMarkCannotBeDeleted(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
-		cfg := identity.Config{Create: true, FormatLevel: version.RecordLevel}
-		faulty := faultbucket.New(t, bucket.NewInMemory(), nil)
-		bkt := identity.New(cfg, faulty, time.Now, discard, nil)
-		require.NoError(t, bkt.Verify(t.Context()))
-		r, err := NewReservation(openDir(t), bkt, discard)
-		require.NoError(t, err)
+		r, faulty := newFaultyReservation(t)
 		r.Ingester = flushedIngester{}
 
 		ctx, stop := context.WithCancel(t.Context())

@@ -4,7 +4,6 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
-	"strings"
 	"testing"
 	"time"
 
@@ -133,12 +132,36 @@ func TestSingleNodeReadsUploadsOfOtherDisk(t *testing.T) {
 			}
 			for range 2 {
 				n = start(first)
-				poll.Until(t, func() bool { // A query waits only briefly for the first check of the bucket.
-					return strings.Contains(n.getAs("a", "/prometheus/api/v1/query?query=sum_over_time(m[1h])"), `"3"]`)
-				}, 10*time.Second, 10*time.Millisecond, "the result includes the samples of both disks")
+				require.Contains(t, n.getAs("a", "/prometheus/api/v1/query?query=sum_over_time(m[1h])"), `"3"]`,
+					"the result includes the samples of both disks")
 				require.Contains(t, n.getAs("new", "/prometheus/api/v1/query?query=m"), `"2"]`)
 				n.stop()
 			}
 		})
 	}
+}
+
+// The test removes the receipt of the last stop, because a crash writes none.
+func TestRestoredBackupReadsUploadsBeforeCrash(t *testing.T) {
+	dir, backup, bucketDir, afterCrash := t.TempDir(), t.TempDir(), t.TempDir(), t.TempDir()
+	start := func(dir, bucketDir string) *node {
+		return startNode(t, testConfig(dir, "-bucket.filesystem.directory="+bucketDir))
+	}
+	n := start(dir, bucketDir)
+	poll.Until(t, func() bool { return fsutil.Exists(filepath.Join(dir, "receipt.json")) },
+		10*time.Second, time.Millisecond, "the node has reserved the record")
+	require.Less(t, n.push("/api/v1/push", "a", "m", 1, time.Now()).status, 300)
+	n.stop()
+	require.NoError(t, os.CopyFS(backup, os.DirFS(dir)))
+
+	n = start(dir, bucketDir)
+	require.Less(t, n.push("/api/v1/push", "a", "m", 2, time.Now()).status, 300)
+	n.expect(http.StatusOK, "POST", "/ingester/flush?wait=true", "")
+	require.NoError(t, os.CopyFS(afterCrash, os.DirFS(filepath.Join(bucketDir, "~duramen", "receipts", "sequence"))))
+	n.stop()
+	removeFrom(t, bucketDir, "~duramen/receipts/sequence")
+	require.NoError(t, os.CopyFS(filepath.Join(bucketDir, "~duramen", "receipts", "sequence"), os.DirFS(afterCrash)))
+
+	n = start(backup, bucketDir)
+	require.Contains(t, n.getAs("a", "/prometheus/api/v1/query?query=sum_over_time(m[1h])"), `"3"]`)
 }

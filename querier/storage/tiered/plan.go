@@ -254,6 +254,9 @@ func (s *Storage) plan(
 
 	p.addGaps(m.LostIn(mint, maxt), warning)
 	p.addGaps(nil, s.manifests.lostWarning(tenantID))
+	if errors.Is(warning, errManifestUnknown) { // The result has a gap already, so do not wait for the bucket again.
+		return p, nil
+	}
 	err = s.addBucketGap(ctx, &p, mint < cut)
 	return p, err
 }

@@ -136,8 +136,8 @@ type Options struct {
 	// ClockCheck detects a wrong system clock. Queries hide samples beyond the retention period
 	// only while it reports the clock as trustworthy.
 	ClockCheck wallclock.Check
-	// BucketGap returns a warning if the bucket may lack blocks or deletions. It may perform I/O only if
-	// readsBlocks is true.
+	// BucketGap returns a warning if the bucket may lack blocks or deletions. If readsBlocks is false, it must
+	// wait only briefly for the bucket.
 	BucketGap func(ctx context.Context, readsBlocks bool) (warning, err error)
 	// VerifyBucket returns an error if the bucket may be a copy. It may perform I/O.
 	VerifyBucket func(context.Context) error
