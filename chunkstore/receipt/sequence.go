@@ -61,17 +61,17 @@ func (s *Sequence) Finish(ctx context.Context) error {
 	return s.advance(ctx, func() error { return errors.New("the previous receipt is missing") }, true)
 }
 
-// Append writes the owner's next receipt without a listing. It does nothing unless the bucket has the receipt of
-// the local file, because a higher number would make an outdated copy look current.
+// Append writes the owner's next receipt without a listing. It does nothing if the bucket is an outdated copy,
+// because a higher number would make that copy look current.
 func (s *Sequence) Append(ctx context.Context, owner string) error {
+	if outdated, err := s.IsOutdated(ctx); err != nil || outdated {
+		return err
+	}
 	known, err := s.known()
-	if err != nil || known.Owner != owner {
+	if err != nil {
 		return err
 	}
-	if reached, err := Reached(ctx, s.Bucket, owner, known.Number); err != nil || !reached {
-		return err
-	}
-	known.Number++
+	known.Owner, known.Number = owner, known.Number+1
 	if err := Put(ctx, s.Bucket, versions.Key(sequenceName(owner), known.Number)); err != nil {
 		return err
 	}

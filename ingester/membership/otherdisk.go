@@ -53,6 +53,9 @@ func (r *Reservation) appendReceipt(ctx context.Context) error {
 	if r.checkOnce(ctx, bucketTimeout); r.conflict.Load() == nil {
 		return cmp.Or(ctx.Err(), r.Check())
 	}
+	if !r.otherDiskNoted.Load() { // The format level of the bucket has no receipts.
+		return nil
+	}
 
 	started := r.appendsStarted.Load()
 	return r.withReceipts(ctx, func() error {

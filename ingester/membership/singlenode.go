@@ -41,6 +41,8 @@ var errLostRange = errors.New("a single node or cluster that used this bucket ha
 var errOutdatedBucket = errors.New("the bucket is an outdated copy, so it can lack samples and deletions; see " +
 	"docs/how-to/backup-and-restore.md")
 
+var errUnchecked = errors.New("the first check of the bucket has not finished")
+
 func isConflict(err error) bool {
 	return slices.Contains([]error{errClusterUsesBucket, errLostRange, errOutdatedBucket}, err)
 }
@@ -56,7 +58,7 @@ type Reservation struct {
 	receipts  *receipt.Sequence
 	log       *slog.Logger
 	conflict  atomic.Pointer[error] // result of the last complete check, which can be a nil error
-	failure   atomic.Pointer[error] // why a query could not check the bucket; ignored after a complete check
+	failure   atomic.Pointer[error] // why checkOnce could not check the bucket; ignored after a complete check
 	reserved  bool                  // only Run uses it
 	mayMark   atomic.Bool           // true once no call of lacksSamples can affect the result of a check
 
@@ -206,17 +208,32 @@ func (r *Reservation) Gap(ctx context.Context, readsBlocks bool) (warning, err e
 	switch {
 	case readsBlocks:
 		r.checkOnce(ctx, bucketTimeout)
-	case r.failure.Load() == nil:
-		r.checkOnce(ctx, recentCheckTimeout)
+	case r.conflict.Load() == nil && r.failure.Load() == nil:
+		r.checkBriefly(ctx)
 	}
-	if r.conflict.Load() == nil && ctx.Err() != nil {
-		return nil, ctx.Err()
+	checked := r.conflict.Load() != nil
+	problem := r.Check()
+	if !checked {
+		if err := ctx.Err(); err != nil {
+			return nil, err
+		}
+		problem = cmp.Or(problem, errUnchecked)
 	}
 	// The loss of an earlier disk does not affect the samples on this one.
-	if problem := r.Check(); problem != nil && (readsBlocks || !errors.Is(problem, errLostRange)) {
+	if problem != nil && (readsBlocks || !errors.Is(problem, errLostRange)) {
 		warning = incomplete.Warning("samples", problem.Error())
 	}
 	return warning, nil
+}
+
+// checkBriefly calls checkOnce, and leaves the query at least half of its time.
+func (r *Reservation) checkBriefly(ctx context.Context) {
+	if deadline, ok := ctx.Deadline(); ok {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, time.Until(deadline)/2)
+		defer cancel()
+	}
+	r.checkOnce(ctx, recentCheckTimeout)
 }
 
 // checkOnce stores the result of findConflict, unless a check has already completed or ctx ends first.

@@ -28,6 +28,7 @@ func newReservation(t *testing.T, level int) *Reservation {
 	cfg := identity.Config{Create: true, FormatLevel: level}
 	r, err := NewReservation(openDir(t), identity.New(cfg, bucket.NewInMemory(), time.Now, discard, nil), discard)
 	require.NoError(t, err)
+	r.Ingester = flushedIngester{}
 	return r
 }
 
@@ -162,6 +163,13 @@ func TestRecentQueriesWarnUntilBucketIsChecked(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
 		r, faulty := newFaultyReservation(t)
 		faulty.SetPlan(faultbucket.On("List", faultbucket.Stall))
+		hurried, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		warning, err := r.Gap(hurried, false)
+		require.NoError(t, err)
+		require.ErrorContains(t, warning, "has not finished")
+		require.NoError(t, r.Check(), "a client must not be able to fail the health check")
+
 		start := time.Now()
 		for range 3 {
 			warning, err := r.Gap(t.Context(), false)
@@ -174,7 +182,7 @@ func TestRecentQueriesWarnUntilBucketIsChecked(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), reserveInterval)
 		defer cancel()
 		require.ErrorIs(t, r.Run(ctx), context.DeadlineExceeded)
-		warning, err := r.Gap(t.Context(), false)
+		warning, err = r.Gap(t.Context(), false)
 		require.NoError(t, err)
 		require.NoError(t, warning, "the check needs no writes")
 	})
@@ -200,6 +208,23 @@ func TestFirstRecentQueryDetectsRestoredBackup(t *testing.T) {
 	require.Zero(t, restart().resets, "a crash must not make recent queries depend on the bucket")
 	require.NoError(t, os.WriteFile(r.receipts.Path, backup, 0o600))
 	require.Equal(t, 1, restart().resets)
+}
+
+// A node with a lost range does not reach the regular receipts, but it still uploads blocks.
+func TestUploadHasReceiptDespiteLostRange(t *testing.T) {
+	ctx, r := t.Context(), newReservation(t, version.RecordLevel)
+	_, err := recordstore.Update(ctx, r.bucket, nil, func(next *record.Record) error {
+		err := r.reserve(ctx, next)
+		next.LoseBefore(1)
+		return err
+	})
+	require.NoError(t, err)
+	require.ErrorIs(t, r.advance(ctx), errLostRange)
+
+	for want := range uint64(2) {
+		r.BeforeUpload(ctx)
+		require.Equal(t, want+1, r.receipts.Number())
+	}
 }
 
 func TestUploadDoesNotHideOutdatedCopy(t *testing.T) {
