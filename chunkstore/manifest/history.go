@@ -132,7 +132,7 @@ func (m *Manifest) repeats(d *Deletion) bool {
 // confirmCached checks that m, the cached manifest, is still in the bucket. The listing has shown no higher
 // version than m. It returns the manifest to use. The caller must hold the tenant's lock.
 func (o *Owner) confirmCached(ctx context.Context, c *tenantState, m *Manifest, listed Version) (*Manifest, error) {
-	if c.lost.Load() == nil && (m.Version == 0 || listed.Number == m.Version && listed == c.listed) {
+	if c.lost.Load() == nil && (m.Version == 0 || listed.Number == m.Version && listed.Equal(c.listed)) {
 		return m, nil
 	}
 

@@ -81,7 +81,7 @@ func (o *Owner) newestListed(ctx context.Context, c *tenantState) (*Manifest, Ve
 			return &Manifest{Tenant: c.tenant}, Version{}, nil
 		}
 		newest := entries[len(entries)-1]
-		if m := c.current.Load(); m != nil && m.Version == newest.Number && c.listed == newest {
+		if m := c.current.Load(); m != nil && m.Version == newest.Number && c.listed.Equal(newest) {
 			return m, newest, nil
 		}
 		m, err := o.read(ctx, c.tenant, newest.Number)

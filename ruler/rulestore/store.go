@@ -162,7 +162,7 @@ func (s *Store) newest(ctx context.Context, tenantID string) (*Set, error) {
 // error wraps bucket.ErrNotFound.
 func (s *Store) newestOf(ctx context.Context, tenantID string, listed versions.Version) (*Set, error) {
 	s.mu.Lock()
-	known, newest, unchanged := s.known[tenantID], s.announced[tenantID], s.listed[tenantID] == listed
+	known, newest, unchanged := s.known[tenantID], s.announced[tenantID], s.listed[tenantID].Equal(listed)
 	s.mu.Unlock()
 	if known != nil {
 		newest = max(newest, known.Version)

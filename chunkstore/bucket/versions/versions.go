@@ -29,6 +29,12 @@ type Version struct {
 	Bytes   int64     `json:"bytes"`
 }
 
+// Equal reports whether v and other describe the same object. Unlike ==, it ignores the time zone, which some clients
+// allocate for each listing.
+func (v Version) Equal(other Version) bool {
+	return v.Number == other.Number && v.Bytes == other.Bytes && v.Written.Equal(other.Written)
+}
+
 // Key returns the object storage key for one version of a versioned object. The key is the prefix
 // followed by the zero-padded version number. The prefix must end in a slash.
 func Key(prefix string, number uint64) string { return fmt.Sprintf("%s%0*d", prefix, digits, number) }

@@ -62,3 +62,12 @@ func TestReplaced(t *testing.T) {
 	require.Equal(t, []int{0, 1, 2}, replaced, "the successor of list[3] is only an hour old")
 	require.False(t, Replaced(list, 2, 4), "the four newest versions must be kept")
 }
+
+func TestEqualIgnoresTimeZone(t *testing.T) {
+	at := func(seconds int64) time.Time { return time.Unix(seconds, 0).In(time.FixedZone("GMT", 0)) }
+	v := Version{Number: 1, Written: at(1), Bytes: 1}
+	require.True(t, v.Equal(Version{1, at(1), 1}))
+	for _, other := range []Version{{2, at(1), 1}, {1, at(2), 1}, {1, at(1), 2}} {
+		require.False(t, v.Equal(other))
+	}
+}
