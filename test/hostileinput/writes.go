@@ -74,6 +74,7 @@ func Write(name string, n, valueBytes int, at time.Time) Request {
 
 // StoredData returns the writes of the data that the queries and rules of this package read.
 func StoredData() []Request {
+	const maxDistance = 1<<29 - 1 // The distributor rejects a histogram with a higher bucket index.
 	now := nowMillis()
 	exemplars := join(500, func(i int) string {
 		return message(3, label("id", strings.Repeat("<", 100)), integer(3, now-500+i))
@@ -81,7 +82,8 @@ func StoredData() []Request {
 	return []Request{
 		push(series("m", 1000, 0, now)),
 		push(series("long", 1000, 4000, now)),
-		push(message(1, metricName("h"), histogram(now, 1<<30)) + message(1, metricName("e"), sample(now), exemplars)),
+		push(message(1, metricName("h"), histogram(now, maxDistance)) +
+			message(1, metricName("e"), sample(now), exemplars)),
 		push(join(1000, func(i int) string {
 			return message(1, metricName("names"), label(strings.Repeat("n", 1000)+strconv.Itoa(i), "<"), sample(now))
 		})),

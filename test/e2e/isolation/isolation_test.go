@@ -36,6 +36,14 @@ const (
 	victimTimeout = 30 * time.Second
 )
 
+// The other tests of this package run only with flags, and all need this data.
+func TestStoredDataIsAccepted(t *testing.T) {
+	build(t)
+	d := deploy(t, startIssuer(t), 1, containerBytes)
+	defer d.stop(t)
+	as(d.Nodes[0], measuredTenant, writer).mustSend(t, hostileinput.StoredData()...)
+}
+
 func TestIsolationOnOneNode(t *testing.T) { testIsolation(t, 1) }
 
 func TestIsolationInThreeZones(t *testing.T) { testIsolation(t, 3) }
