@@ -1,7 +1,6 @@
 package ingester
 
 import (
-	"context"
 	"errors"
 	"flag"
 	"fmt"
@@ -91,8 +90,6 @@ type Options struct {
 	// time range of any lost samples is recorded in the tenant's manifest, so that queries over that
 	// range return a warning. It must be set together with ReportLoss.
 	Replicated func() bool
-	// BeforeUpload is called before each attempt to upload a block. It may be nil.
-	BeforeUpload func(context.Context)
 	// Writer identifies this ingester in the meta.json of its blocks.
 	Writer string
 	// Tracing starts the traces of head compactions and uploads. It may be nil.

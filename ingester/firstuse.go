@@ -7,7 +7,6 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
-	"sync"
 	"sync/atomic"
 
 	"github.com/duramendb/duramen/internal/fsutil"
@@ -16,17 +15,15 @@ import (
 // firstUseFileName is the file in the ingester's directory that stores the time of first use.
 const firstUseFileName = "born.json"
 
-// firstUse is the time since which the ingester has used its data directory without an interruption by another
-// disk. For every tenant, queries must read older samples from the bucket, because the other disk may have
-// uploaded them. A time that is too late only causes extra bucket reads. It is safe for concurrent use.
+// firstUse is the time since which the ingester has used its data directory. For every tenant, queries must read
+// older samples from the bucket, because an earlier disk may have uploaded them. A time that is too late only causes
+// extra bucket reads. Only the start of the ingester may call load and reset.
 //
 // All times are in milliseconds since the Unix epoch.
 type firstUse struct {
 	dir       string
 	startedAt int64 // when the Ingester was created
-
-	mu   sync.Mutex // serializes load and reset
-	time atomic.Int64
+	time      atomic.Int64
 }
 
 type firstUseFile struct {
@@ -49,8 +46,6 @@ func (u *firstUse) load(log *slog.Logger) error {
 }
 
 func (u *firstUse) read() error {
-	u.mu.Lock()
-	defer u.mu.Unlock()
 	var stored firstUseFile
 	if err := fsutil.ReadJSON(filepath.Join(u.dir, firstUseFileName), &stored); err != nil {
 		return err
@@ -58,26 +53,19 @@ func (u *firstUse) read() error {
 	if stored.BornMs == 0 {
 		return fmt.Errorf("%w: %s has no time", fsutil.ErrCorrupt, firstUseFileName)
 	}
-	u.time.Store(max(u.time.Load(), stored.BornMs))
+	u.time.Store(stored.BornMs)
 	return nil
 }
 
-// reset moves the time to the start of this process. The new time applies even if it cannot be stored.
+// reset moves the time to the start of this process.
 func (u *firstUse) reset() error {
-	u.mu.Lock()
-	defer u.mu.Unlock()
-	u.time.Store(max(u.time.Load(), u.startedAt))
+	u.time.Store(u.startedAt)
 	err := os.MkdirAll(u.dir, 0o777)
 	if err == nil {
-		err = fsutil.WriteJSON(filepath.Join(u.dir, firstUseFileName), firstUseFile{u.time.Load()})
+		err = fsutil.WriteJSON(filepath.Join(u.dir, firstUseFileName), firstUseFile{u.startedAt})
 	}
 	if err != nil {
 		return fmt.Errorf("failed to store the ingester's first start time: %w", err)
 	}
 	return nil
 }
-
-// ResetFirstUse makes queries read all samples from before the start of this process from the bucket, in
-// addition to the local samples that are not uploaded. Call it if the bucket may have recent blocks from another
-// disk. It may be called before the service has started. After an error, the change lasts only until a restart.
-func (i *Ingester) ResetFirstUse() error { return i.firstUse.reset() }

@@ -62,9 +62,6 @@ func (i *Ingester) shipIfDue(ctx context.Context, t *tenantDB) {
 
 // upload uploads a block once an upload slot is free.
 func (i *Ingester) upload(ctx context.Context, bkt bucket.Bucket, tenant, dir, writer string) (manifest.Block, error) {
-	if i.opts.BeforeUpload != nil {
-		i.opts.BeforeUpload(ctx)
-	}
 	select {
 	case i.uploadSlots <- struct{}{}:
 		defer func() { <-i.uploadSlots }()

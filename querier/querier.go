@@ -19,6 +19,7 @@ import (
 	v1 "github.com/prometheus/prometheus/web/api/v1"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/internal/wallclock"
 	"github.com/duramendb/duramen/querier/api"
@@ -41,6 +42,8 @@ type Options struct {
 	BucketGap func(ctx context.Context, readsBlocks bool) (warning, err error)
 	// VerifyBucket is the value of tiered.Options.VerifyBucket.
 	VerifyBucket func(context.Context) error
+	// LocalFloor is the value of tiered.Options.LocalFloor.
+	LocalFloor func(context.Context, *manifest.Manifest) (int64, error)
 }
 
 // BuildInfo is the response of /api/v1/status/buildinfo. Clients such as Grafana use Version to
@@ -82,7 +85,7 @@ func New(
 	}
 	storageOpts := tiered.Options{
 		LookbackDelta: cfg.LookbackDelta, ClockCheck: opts.ClockCheck,
-		BucketGap: opts.BucketGap, VerifyBucket: opts.VerifyBucket,
+		BucketGap: opts.BucketGap, VerifyBucket: opts.VerifyBucket, LocalFloor: opts.LocalFloor,
 	}
 	s := tiered.New(storageOpts, recent, store, manifests, limits, now, log, reg)
 	e := engine.New(cfg, opts.Resources, s, limits, now, log, reg)

@@ -2,8 +2,6 @@
 //
 // A receipt is an empty object that is written after a set of uploads. A copy of the bucket lists the receipts
 // before it reads any tenant, and writes them last. A bucket that has a receipt therefore also has the uploads.
-//
-// Numbered receipts also detect a disk that was restored from a backup. See Sequence.IsAhead.
 package receipt
 
 import (

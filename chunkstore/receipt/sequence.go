@@ -21,8 +21,7 @@ const sequenceInterval = 25 * time.Minute
 func sequenceName(owner string) string { return "sequence/" + owner + "/" }
 
 // Sequence writes numbered receipts at regular intervals, and keeps the latest number on the local disk. A bucket
-// with a lower number is an outdated copy. Only Number, IsAhead and IsOutdated may be called
-// concurrently.
+// with a lower number is an outdated copy. Only Number and IsOutdated may be called concurrently.
 //
 // The numbers belong to an owner, which is the ID of a cluster or of a single node's disk. A trial run with empty
 // disks has another owner, so it cannot make a copy look current.
@@ -61,24 +60,6 @@ func (s *Sequence) Finish(ctx context.Context) error {
 	return s.advance(ctx, func() error { return errors.New("the previous receipt is missing") }, true)
 }
 
-// Append writes the owner's next receipt without a listing. It does nothing if the bucket is an outdated copy,
-// because a higher number would make that copy look current.
-func (s *Sequence) Append(ctx context.Context, owner string) error {
-	if outdated, err := s.IsOutdated(ctx); err != nil || outdated {
-		return err
-	}
-	known, err := s.known()
-	if err != nil {
-		return err
-	}
-	known.Owner, known.Number = owner, known.Number+1
-	if err := Put(ctx, s.Bucket, versions.Key(sequenceName(owner), known.Number)); err != nil {
-		return err
-	}
-	s.number.Store(known.Number)
-	return fsutil.WriteJSON(s.Path, known)
-}
-
 // Number returns the number of the latest receipt that this Sequence has found or written, or 0.
 func (s *Sequence) Number() uint64 { return s.number.Load() }
 
@@ -103,17 +84,6 @@ func (s *Sequence) IsOutdated(ctx context.Context) (bool, error) {
 	}
 	reached, err := Reached(ctx, s.Bucket, known.Owner, known.Number)
 	return !reached && err == nil, err
-}
-
-// IsAhead reports whether the bucket has a later receipt of the owner than the local file. The disk may then have
-// been restored from a backup. IsAhead writes nothing.
-func (s *Sequence) IsAhead(ctx context.Context, owner string) (bool, error) {
-	stored, err := versions.List(ctx, s.Bucket, Prefix+sequenceName(owner))
-	if err != nil || len(stored) == 0 {
-		return false, err
-	}
-	known, err := s.known()
-	return err == nil && stored[len(stored)-1].Number > known.Number, err
 }
 
 // known returns the local position in the current bucket. An earlier request must have verified the bucket.

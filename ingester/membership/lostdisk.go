@@ -23,7 +23,6 @@ type SingleIngester interface {
 	Unshipped() (tenants []string, pushes int)
 	StoppedCleanly() bool
 	UnshippedAtStop() (tenants []string)
-	ResetFirstUse() error
 }
 
 // lacksSamples reports whether the single node in rec may have had samples that are neither in the bucket nor in

@@ -11,8 +11,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"golang.org/x/sync/semaphore"
-
 	"github.com/duramendb/duramen/chunkstore/bucket/identity"
 	"github.com/duramendb/duramen/chunkstore/receipt"
 	"github.com/duramendb/duramen/ingester/membership/recordstore"
@@ -64,12 +62,6 @@ type Reservation struct {
 
 	// These fields describe the data directory before the ingester has started.
 	startedEmpty, lostInventory bool
-
-	otherDiskNoted atomic.Bool // true after noteOtherDisk has succeeded
-
-	receiptWriter  *semaphore.Weighted // see withReceipts
-	appendsStarted atomic.Uint64       // attempts to write a receipt before an upload
-	lastAppend     uint64              // the last of these attempts that succeeded; guarded by receiptWriter
 }
 
 // NewReservation prepares a data directory for a single node. It returns an error if the directory holds
@@ -97,7 +89,6 @@ func NewReservation(dir *datadir.Dir, bkt *identity.Guard, log *slog.Logger) (*R
 	}
 	r := &Reservation{storageID: dir.StorageID(), bucket: bkt, receipts: newReceipts(dir, bkt), log: log}
 	r.startedEmpty, r.lostInventory = !dir.HoldsSamples(), dir.LacksInventoryRecords()
-	r.receiptWriter = semaphore.NewWeighted(1)
 	return r, dir.RemoveRingState()
 }
 
@@ -161,13 +152,11 @@ func (r *Reservation) advance(ctx context.Context) error {
 		}
 		r.reserved = true
 	}
-	return r.withReceipts(ctx, func() error {
-		return r.receipts.Advance(ctx, r.storageID, func() error { return errOutdatedBucket })
-	})
+	return r.receipts.Advance(ctx, r.storageID, func() error { return errOutdatedBucket })
 }
 
 func (r *Reservation) reserve(ctx context.Context, next *record.Record) error {
-	if err := cmp.Or(r.noteOtherDisk(ctx, next), r.checkRecord(next)); err != nil {
+	if err := r.checkRecord(next); err != nil {
 		return err
 	}
 	lost, err := r.recordLostDisk(ctx, next)
@@ -265,9 +254,6 @@ func (r *Reservation) Verify(ctx context.Context) error {
 // findConflict makes the checks of Run without writing to the bucket.
 func (r *Reservation) findConflict(ctx context.Context) error {
 	rec, err := recordstore.Latest(ctx, r.bucket, nil)
-	if err == nil {
-		err = r.noteOtherDisk(ctx, rec)
-	}
 	if err != nil {
 		return err
 	}

@@ -2,10 +2,7 @@ package membership
 
 import (
 	"context"
-	"errors"
-	"os"
 	"strings"
-	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -188,73 +185,6 @@ func TestRecentQueriesWarnUntilBucketIsChecked(t *testing.T) {
 	})
 }
 
-func TestFirstRecentQueryDetectsRestoredBackup(t *testing.T) {
-	ctx, r := t.Context(), newReservation(t, version.RecordLevel)
-	require.NoError(t, r.advance(ctx))
-	restart := func() *countingIngester {
-		ingester := &countingIngester{}
-		restarted := &Reservation{
-			Ingester: ingester, storageID: r.storageID, bucket: r.bucket, log: discard,
-			receipts: &receipt.Sequence{Bucket: r.bucket, Path: r.receipts.Path},
-		}
-		warning, err := restarted.Gap(ctx, false)
-		require.NoError(t, errors.Join(warning, err))
-		return ingester
-	}
-	backup, err := os.ReadFile(r.receipts.Path)
-	require.NoError(t, err)
-
-	r.BeforeUpload(ctx)
-	require.Zero(t, restart().resets, "a crash must not make recent queries depend on the bucket")
-	require.NoError(t, os.WriteFile(r.receipts.Path, backup, 0o600))
-	require.Equal(t, 1, restart().resets)
-}
-
-// A node with a lost range does not reach the regular receipts, but it still uploads blocks.
-func TestUploadHasReceiptDespiteLostRange(t *testing.T) {
-	ctx, r := t.Context(), newReservation(t, version.RecordLevel)
-	_, err := recordstore.Update(ctx, r.bucket, nil, func(next *record.Record) error {
-		err := r.reserve(ctx, next)
-		next.LoseBefore(1)
-		return err
-	})
-	require.NoError(t, err)
-	require.ErrorIs(t, r.advance(ctx), errLostRange)
-
-	for want := range uint64(2) {
-		r.BeforeUpload(ctx)
-		require.Equal(t, want+1, r.receipts.Number())
-	}
-}
-
-func TestUploadDoesNotHideOutdatedCopy(t *testing.T) {
-	ctx, r := t.Context(), newReservation(t, version.RecordLevel)
-	require.NoError(t, r.advance(ctx))
-	r.BeforeUpload(ctx)
-	key := versions.Key(receipt.Prefix+"sequence/"+r.storageID+"/", r.receipts.Number())
-	require.NoError(t, r.bucket.Delete(ctx, key))
-
-	r.BeforeUpload(ctx)
-	require.ErrorIs(t, r.findConflict(ctx), errOutdatedBucket)
-}
-
-func TestWaitingUploadsShareOneReceipt(t *testing.T) {
-	faketime.Test(t, func(t *testing.T) {
-		ctx, r := t.Context(), newReservation(t, version.RecordLevel)
-		require.NoError(t, r.advance(ctx))
-		before := r.receipts.Number()
-		require.NoError(t, r.receiptWriter.Acquire(ctx, 1))
-		var uploads sync.WaitGroup
-		for range 10 {
-			uploads.Go(func() { r.BeforeUpload(ctx) })
-		}
-		synctest.Wait()
-		r.receiptWriter.Release(1)
-		uploads.Wait()
-		require.Equal(t, before+1, r.receipts.Number())
-	})
-}
-
 func newFaultyReservation(t *testing.T) (*Reservation, *faultbucket.Bucket) {
 	t.Helper()
 	cfg := identity.Config{Create: true, FormatLevel: version.RecordLevel}
@@ -266,25 +196,12 @@ func newFaultyReservation(t *testing.T) (*Reservation, *faultbucket.Bucket) {
 	return r, faulty
 }
 
-// countingIngester counts the calls of ResetFirstUse.
-type countingIngester struct {
-	flushedIngester
-
-	resets int
-}
-
-func (i *countingIngester) ResetFirstUse() error {
-	i.resets++
-	return nil
-}
-
 // flushedIngester is a SingleIngester that has uploaded all samples and stopped.
 type flushedIngester struct{}
 
 func (flushedIngester) Unshipped() ([]string, int) { return nil, 0 }
 func (flushedIngester) StoppedCleanly() bool       { return true }
 func (flushedIngester) UnshippedAtStop() []string  { return nil }
-func (flushedIngester) ResetFirstUse() error       { return nil }
 
 func TestLastReceiptIsWrittenIfMarkCannotBeDeleted(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {

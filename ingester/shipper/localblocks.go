@@ -30,7 +30,8 @@ const (
 	minListedDuration = time.Hour
 
 	// maxReleased is how many IDs of blocks deleted by retention are remembered, in addition to the
-	// blocks of the most recent deletion. The IDs distinguish these deletions from data loss.
+	// blocks of the most recent deletion. The IDs distinguish these deletions from data loss, and from
+	// blocks that the disk has never held.
 	maxReleased = 64
 )
 
@@ -74,6 +75,14 @@ type State struct {
 	DeletedVersion uint64 `json:"deleted_version"`
 }
 
+// stateFile is the content of the file StateFileName.
+type stateFile struct {
+	State
+
+	// Released lists recently deleted blocks, which all end at or before Floor.
+	Released []ulid.ULID `json:"released,omitempty"`
+}
+
 // listing records when an uploaded block was first seen in the tenant's manifest, and in which version
 // of the manifest.
 type listing struct {
@@ -98,8 +107,10 @@ func OpenLocalBlocks(
 		listed:    map[ulid.ULID]listing{},
 	}
 
-	err := fsutil.ReadJSON(l.path, &l.state)
+	var stored stateFile
+	err := fsutil.ReadJSON(l.path, &stored)
 	if err == nil {
+		l.state, l.released = stored.State, stored.Released
 		return l, nil
 	}
 
@@ -151,12 +162,12 @@ func (l *LocalBlocks) Deletable(blocks []*tsdb.Block) map[ulid.ULID]struct{} {
 	}
 
 	// A crash between this write and the actual deletion only causes unnecessary bucket reads.
-	if next != l.state || l.writeErr != nil {
-		if l.writeErr = l.write(next); l.writeErr != nil {
-			return nil
-		}
+	earlier := l.released
+	l.released = slices.AppendSeq(earlier[max(0, len(earlier)-maxReleased):], maps.Keys(out))
+	if l.writeErr = l.write(next); l.writeErr != nil {
+		l.released = earlier
+		return nil
 	}
-	l.released = slices.AppendSeq(l.released[max(0, len(l.released)-maxReleased):], maps.Keys(out))
 	return out
 }
 
@@ -183,7 +194,7 @@ func (g listing) oldEnough(now time.Time) bool {
 // only makes queries read more data from the bucket instead of from this ingester.
 func (l *LocalBlocks) write(next State) error {
 	l.state = next
-	return fsutil.WriteJSON(l.path, next)
+	return fsutil.WriteJSON(l.path, stateFile{next, l.released})
 }
 
 // RaiseFloor records on disk that queries must read samples older than the given timestamp from the

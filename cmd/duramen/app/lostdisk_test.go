@@ -141,27 +141,31 @@ func TestSingleNodeReadsUploadsOfOtherDisk(t *testing.T) {
 	}
 }
 
-// The test removes the receipt of the last stop, because a crash writes none.
-func TestRestoredBackupReadsUploadsBeforeCrash(t *testing.T) {
-	dir, backup, bucketDir, afterCrash := t.TempDir(), t.TempDir(), t.TempDir(), t.TempDir()
-	start := func(dir, bucketDir string) *node {
+// A disk can upload blocks and leave no trace in the record or the receipts, for example if it crashes or if
+// these writes fail. The test reverts both, so that only the manifest shows the uploads.
+func TestSingleNodeReadsUploadsThatOnlyManifestShows(t *testing.T) {
+	dir, backup, bucketDir, earlier := t.TempDir(), t.TempDir(), t.TempDir(), t.TempDir()
+	start := func(dir string) *node {
 		return startNode(t, testConfig(dir, "-bucket.filesystem.directory="+bucketDir))
 	}
-	n := start(dir, bucketDir)
+	n := start(dir)
 	poll.Until(t, func() bool { return fsutil.Exists(filepath.Join(dir, "receipt.json")) },
 		10*time.Second, time.Millisecond, "the node has reserved the record")
 	require.Less(t, n.push("/api/v1/push", "a", "m", 1, time.Now()).status, 300)
 	n.stop()
 	require.NoError(t, os.CopyFS(backup, os.DirFS(dir)))
+	require.NoError(t, os.CopyFS(earlier, os.DirFS(filepath.Join(bucketDir, "~duramen"))))
 
-	n = start(dir, bucketDir)
-	require.Less(t, n.push("/api/v1/push", "a", "m", 2, time.Now()).status, 300)
+	n = start(dir)
+	for _, tenant := range []string{"a", "new"} {
+		require.Less(t, n.push("/api/v1/push", tenant, "m", 2, time.Now()).status, 300)
+	}
 	n.expect(http.StatusOK, "POST", "/ingester/flush?wait=true", "")
-	require.NoError(t, os.CopyFS(afterCrash, os.DirFS(filepath.Join(bucketDir, "~duramen", "receipts", "sequence"))))
 	n.stop()
-	removeFrom(t, bucketDir, "~duramen/receipts/sequence")
-	require.NoError(t, os.CopyFS(filepath.Join(bucketDir, "~duramen", "receipts", "sequence"), os.DirFS(afterCrash)))
+	removeFrom(t, bucketDir, "~duramen")
+	require.NoError(t, os.CopyFS(filepath.Join(bucketDir, "~duramen"), os.DirFS(earlier)))
 
-	n = start(backup, bucketDir)
+	n = start(backup)
 	require.Contains(t, n.getAs("a", "/prometheus/api/v1/query?query=sum_over_time(m[1h])"), `"3"]`)
+	require.Contains(t, n.getAs("new", "/prometheus/api/v1/query?query=m"), `"2"]`)
 }

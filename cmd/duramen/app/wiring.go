@@ -214,9 +214,6 @@ func buildIngester(a *App) (_ *service.Service, err error) {
 		opts.ReportLoss = a.disk.ReportLoss
 		opts.Replicated = func() bool { return !a.disk.Migrating() && a.ring.Ring().Record().GuaranteedReplicas() > 1 }
 	}
-	if a.reservation != nil {
-		opts.BeforeUpload = a.reservation.BeforeUpload
-	}
 
 	a.ingester, err = ingester.New(a.cfg.Ingester, opts, a.guardedBucket, a.manifests, limits, a.now,
 		a.logger("ingester"), a.reg)
@@ -325,6 +322,7 @@ func buildQuerier(a *App) (_ *service.Service, err error) {
 		opts.BucketGap, opts.VerifyBucket = a.sharedBucket.Gap, allReports.Verify
 	} else {
 		opts.BucketGap, opts.VerifyBucket = a.reservation.Gap, a.reservation.Verify
+		opts.LocalFloor = a.ingester.LocalFloor
 	}
 
 	recent := a.recentData()

@@ -144,7 +144,7 @@ func (q *Querier) open(ctx context.Context, tenantID string, fresh bool) (_ tier
 	// Contact the ingesters first, because they report whether they still hold the expected
 	// samples.
 	var coverage ingesterapi.Coverage
-	if out.recent, coverage, err = q.openRecent(ctx, tenantID, out.view, mint, maxt); err != nil {
+	if out.recent, coverage, err = q.openRecent(ctx, tenantID, out.plan, mint, maxt); err != nil {
 		return out, fmt.Errorf("failed to query ingesters for tenant %s: %w", tenantID, err)
 	}
 	s.manifests.source.NoteVersion(tenantID, coverage.NewestVersion)
@@ -202,17 +202,17 @@ func (q *Querier) awaitManifest(ctx context.Context, tenantID string) {
 
 // openRecent opens the querier that reads recent samples from ingesters.
 func (q *Querier) openRecent(
-	ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64,
+	ctx context.Context, tenantID string, p plan, mint, maxt int64,
 ) (storage.ChunkQuerier, ingesterapi.Coverage, error) {
 	replicated, ok := q.storage.recent.(ReplicatedRecent)
 	if !ok {
-		return q.storage.recent.ChunkQuerier(ctx, tenantID, view, mint, maxt)
+		return q.storage.openLocal(ctx, tenantID, p, mint, maxt)
 	}
 	choice := ReplicaChoice{Caller: q.attempt.Caller, Stable: q.cacheable}
 	if q.pin != nil {
 		choice.Zones = q.pin.Zones
 	}
-	recent, coverage, err := replicated.ReplicaQuerier(ctx, choice, tenantID, view, mint, maxt)
+	recent, coverage, err := replicated.ReplicaQuerier(ctx, choice, tenantID, p.view, mint, maxt)
 	if err != nil {
 		return nil, coverage, err
 	}
@@ -220,6 +220,20 @@ func (q *Querier) openRecent(
 		q.stable = append(q.stable, recent)
 	}
 	return recent, coverage, nil
+}
+
+// openLocal opens the querier of a single node's ingester. The floor of the coverage includes the blocks that
+// other disks have uploaded.
+func (s *Storage) openLocal(
+	ctx context.Context, tenantID string, p plan, mint, maxt int64,
+) (storage.ChunkQuerier, ingesterapi.Coverage, error) {
+	floor, err := s.opts.LocalFloor(ctx, p.manifest)
+	if err != nil {
+		return nil, ingesterapi.Coverage{}, err
+	}
+	recent, coverage, err := s.recent.ChunkQuerier(ctx, tenantID, p.view, mint, maxt)
+	coverage.Floor = max(coverage.Floor, floor)
+	return recent, coverage, err
 }
 
 // plan decides which blocks a query over [mint, maxt] reads. Samples older than the "cut" timestamp

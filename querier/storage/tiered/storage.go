@@ -22,6 +22,7 @@ import (
 	"cmp"
 	"context"
 	"log/slog"
+	"math"
 	"time"
 
 	"github.com/oklog/ulid/v2"
@@ -141,6 +142,9 @@ type Options struct {
 	BucketGap func(ctx context.Context, readsBlocks bool) (warning, err error)
 	// VerifyBucket returns an error if the bucket may be a copy. It may perform I/O.
 	VerifyBucket func(context.Context) error
+	// LocalFloor returns the time from which the only ingester holds all samples of the manifest's blocks, in
+	// milliseconds. It must be nil in a cluster.
+	LocalFloor func(context.Context, *manifest.Manifest) (int64, error)
 }
 
 // Storage creates queriers that merge samples from ingesters and from blocks in the bucket. It also
@@ -167,6 +171,9 @@ func New(
 	}
 	if opts.VerifyBucket == nil {
 		opts.VerifyBucket = func(context.Context) error { return nil }
+	}
+	if opts.LocalFloor == nil {
+		opts.LocalFloor = func(context.Context, *manifest.Manifest) (int64, error) { return math.MinInt64, nil }
 	}
 	m := newMetrics(reg)
 	return &Storage{
