@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
+	"github.com/duramendb/duramen/tenant"
 )
 
 func (f *fixture) localFloor(tenantID string, blocks ...manifest.Block) int64 {
@@ -27,7 +28,7 @@ func (f *fixture) uploadSample(after time.Duration) ulid.ULID {
 
 func TestLocalFloorCoversBlocksOfOtherDisks(t *testing.T) {
 	f := newFixture(t)
-	own, foreign, created := f.uploadSample(0), ulid.Make(), ms(testStart)
+	own, foreign, created := f.uploadSample(0), ulid.MustNewDefault(testStart), ms(testStart)
 	block := func(end int64, sources ...ulid.ULID) manifest.Block {
 		return manifest.Block{ULID: ulid.Make(), MaxTime: created + end, Sources: sources}
 	}
@@ -38,6 +39,18 @@ func TestLocalFloorCoversBlocksOfOtherDisks(t *testing.T) {
 	require.Equal(t, created+9, f.localFloor("a", block(9)), "the sources are archived")
 	require.Equal(t, created+9, f.localFloor("unknown", block(9, foreign)))
 	require.EqualValues(t, math.MinInt64, f.localFloor("unknown"))
+}
+
+// A compacted block or a block of out-of-order samples can end long after the samples of the other disk. Queries of
+// the later samples must still work without the bucket.
+func TestLocalFloorEndsWithSamplesOfOtherDisk(t *testing.T) {
+	f := newFixture(t)
+	own, created := f.uploadSample(0), testStart.Add(time.Hour)
+	day := manifest.Block{
+		MaxTime: ms(testStart.Add(12 * time.Hour)),
+		Sources: []ulid.ULID{ulid.MustNewDefault(created), ulid.MustNewDefault(testStart), own},
+	}
+	require.Equal(t, ms(created.Add(tenant.MaxFutureTolerance))+1, f.localFloor("a", day))
 }
 
 // A compacted block can have sources that the ingester has deleted. Queries of its recent samples must still

@@ -470,7 +470,7 @@ func TestRecentSamplesAreNotPolled(t *testing.T) {
 	s := newQueryServer(t, func(int) (int, string) { return 200, emptyMatrix })
 	code, out, errs := runUpload(t, w.bucketFlag, "-tenant=team-a", "-url="+s.URL, w.local)
 	require.Equal(t, cli.ExitOK, code, errs)
-	require.Contains(t, out, "1 blocks become queryable once their samples are 11 hours old")
+	require.Contains(t, out, "1 blocks may not be queryable until their samples are 11 hours old")
 	require.Zero(t, s.requests)
 }
 

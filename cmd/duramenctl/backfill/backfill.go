@@ -98,8 +98,8 @@ again to resume after an interruption or to upload new blocks.
 A running Prometheus has not yet written its last 2 to 3 hours to a block. To include them, upload
 a snapshot (POST /api/v1/admin/tsdb/snapshot).
 
-Uploaded samples become queryable once they are 11 hours old, because queries read more recent
-data only from ingesters.
+Uploaded samples may not be queryable until they are 11 hours old, because queries expect more
+recent data on the ingesters.
 
 A series deletion does not cover later uploads. But samples that were deleted from a block stay
 deleted if you upload that block again, unless you add -as-new. The command warns in both cases.

@@ -350,7 +350,7 @@ func (u *uploader) awaitQueryable(ctx context.Context) error {
 
 	suffix := ""
 	if recent > 0 {
-		suffix = fmt.Sprintf("; %d blocks become queryable once their samples are 11 hours old", recent)
+		suffix = fmt.Sprintf("; %d blocks may not be queryable until their samples are 11 hours old", recent)
 	}
 	_, err := fmt.Fprintf(u.Env.Stdout, "queryable now: %s returned a sample from each of %d blocks%s\n",
 		u.server.URL, len(u.listed)-recent, suffix)
