@@ -27,9 +27,11 @@ func TestQuerierReadsBlocksThroughStoreGateway(t *testing.T) {
 	require.Empty(t, n.query("team-b", "up", old))
 	require.Equal(t, http.StatusOK, n.do("GET", "/healthz", nil).status)
 
+	poll.Until(t, func() bool { // The querier can respond before the store-gateway's handler has returned.
+		return strings.Contains(gateway.do("GET", "/metrics", nil).body, `duramen_grpc_requests_total{code="`)
+	}, 10*time.Second, 10*time.Millisecond, "the store-gateway has counted the call")
 	metrics := gateway.do("GET", "/metrics", nil).body
 	require.Contains(t, metrics, `duramen_storegateway_sent_series_total 1`)
-	require.Contains(t, metrics, `duramen_grpc_requests_total{code="`)
 	require.Contains(t, metrics, "duramen_chunk_pool_")
 	require.NotContains(t, n.do("GET", "/metrics", nil).body, "duramen_chunk_pool_",
 		"the querier must not read blocks itself")
