@@ -3,11 +3,11 @@ package ingester
 import (
 	"context"
 	"math"
+	"slices"
 
 	"github.com/oklog/ulid/v2"
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
-	"github.com/duramendb/duramen/tenant"
 )
 
 // LocalFloor returns the time, in Unix milliseconds, from which this ingester holds all samples of the blocks in m.
@@ -41,28 +41,14 @@ func (i *Ingester) LocalFloor(ctx context.Context, m *manifest.Manifest) (int64,
 	return raiseFloor(inst.blocks.Deleted().Floor, m.Blocks, isForeign), nil
 }
 
-// raiseFloor raises floor above the samples of each foreign source of the blocks. Archived sources count as foreign,
+// raiseFloor raises floor to the end of each block that has a foreign source. Archived sources count as foreign,
 // because a floor that is too high cannot make a result incomplete.
 func raiseFloor(floor int64, blocks []manifest.Block, isForeign func(source ulid.ULID) bool) int64 {
 	for n := range blocks {
 		b := &blocks[n]
-		if b.MaxTime <= floor {
-			continue
-		}
-		if len(b.Sources) == 0 {
+		if b.MaxTime > floor && (len(b.Sources) == 0 || slices.ContainsFunc(b.Sources, isForeign)) {
 			floor = b.MaxTime
-		}
-		for _, source := range b.Sources {
-			if isForeign(source) {
-				floor = max(floor, min(b.MaxTime, latestEnd(source)))
-			}
 		}
 	}
 	return floor
-}
-
-// latestEnd returns an exclusive upper bound for the timestamps in a block that an ingester has created. The ID
-// contains the time of that creation.
-func latestEnd(id ulid.ULID) int64 {
-	return id.Timestamp().Add(tenant.MaxFutureTolerance).UnixMilli() + 1
 }

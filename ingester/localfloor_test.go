@@ -9,7 +9,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
-	"github.com/duramendb/duramen/tenant"
 )
 
 func (f *fixture) localFloor(tenantID string, blocks ...manifest.Block) int64 {
@@ -28,7 +27,7 @@ func (f *fixture) uploadSample(after time.Duration) ulid.ULID {
 
 func TestLocalFloorCoversBlocksOfOtherDisks(t *testing.T) {
 	f := newFixture(t)
-	own, foreign, created := f.uploadSample(0), ulid.MustNewDefault(testStart), ms(testStart)
+	own, foreign, created := f.uploadSample(0), ulid.Make(), ms(testStart)
 	block := func(end int64, sources ...ulid.ULID) manifest.Block {
 		return manifest.Block{ULID: ulid.Make(), MaxTime: created + end, Sources: sources}
 	}
@@ -41,16 +40,13 @@ func TestLocalFloorCoversBlocksOfOtherDisks(t *testing.T) {
 	require.EqualValues(t, math.MinInt64, f.localFloor("unknown"))
 }
 
-// A compacted block or a block of out-of-order samples can end long after the samples of the other disk. Queries of
-// the later samples must still work without the bucket.
-func TestLocalFloorEndsWithSamplesOfOtherDisk(t *testing.T) {
+// After its clock was set back, an ingester flushes samples that are hours later than the time in the block's ID.
+func TestLocalFloorCoversSamplesAfterCreationOfBlock(t *testing.T) {
 	f := newFixture(t)
-	own, created := f.uploadSample(0), testStart.Add(time.Hour)
-	day := manifest.Block{
-		MaxTime: ms(testStart.Add(12 * time.Hour)),
-		Sources: []ulid.ULID{ulid.MustNewDefault(created), ulid.MustNewDefault(testStart), own},
-	}
-	require.Equal(t, ms(created.Add(tenant.MaxFutureTolerance))+1, f.localFloor("a", day))
+	f.uploadSample(0)
+	id := ulid.MustNewDefault(testStart)
+	flushed := manifest.Block{ULID: id, MaxTime: ms(testStart.Add(3 * time.Hour)), Sources: []ulid.ULID{id}}
+	require.Equal(t, flushed.MaxTime, f.localFloor("a", flushed))
 }
 
 // A compacted block can have sources that the ingester has deleted. Queries of its recent samples must still
