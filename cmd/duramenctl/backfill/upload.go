@@ -308,7 +308,7 @@ func (u *uploader) finish(ctx context.Context) error {
 }
 
 const (
-	// ingesterWindow is the recent period for which queriers read only from ingesters. It includes
+	// ingesterWindow is the recent period for which queriers may read only from ingesters. It includes
 	// one extra minute for clock skew.
 	ingesterWindow = 11*time.Hour + time.Minute
 	// pollInterval is the delay between two queries for a block that is not queryable yet.

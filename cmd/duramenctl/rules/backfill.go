@@ -59,7 +59,7 @@ Existing samples are kept, so it is safe to run the command again after an inter
 recompute a series, delete it first.
 
 The following cannot be backfilled:
-  - The last 11 hours. Queries read this period only from ingesters, not from the bucket.
+  - The last 11 hours. Queries expect this period on the ingesters, not in the bucket.
   - Rules that produce native histograms.
   - Rules that depend on their own results from the previous evaluation.`,
 		Example: `duramenctl rules backfill -bucket=./data/bucket -tenant=team-a -from=-30d node up
