@@ -180,6 +180,7 @@ func (b *classBenchmark) checkRounding(ctx context.Context, reference *server, q
 }
 
 // measure prints the mean cost of a round for each class. CPU times are relative to the last server.
+// It prints nothing and returns an error if a single node has read from the bucket.
 func (b *classBenchmark) measure(ctx context.Context, servers []*server, rounds int) error {
 	columns := make([]*column, len(servers))
 	for i, s := range slices.Backward(servers) {
@@ -196,6 +197,12 @@ func (b *classBenchmark) measure(ctx context.Context, servers []*server, rounds 
 		}
 		for j, c := range columns {
 			c.costs = append(c.costs, costs[j:j+1])
+		}
+	}
+
+	for _, s := range servers {
+		if err := s.checkNoBucketReads(ctx); err != nil {
+			return err
 		}
 	}
 	report(names, columns)

@@ -128,8 +128,8 @@ func run(ctx context.Context, args []string) error {
 		if kindCount[kind]++; kindCount[kind] > 1 {
 			name += fmt.Sprintf("-%d", kindCount[kind])
 		}
-		if byClass {
-			if err := backdateTenants(kind, filepath.Join(top, name)); err != nil {
+		if byClass && kind == "duramen" {
+			if err := backdateNode(filepath.Join(top, name)); err != nil {
 				return err
 			}
 		}

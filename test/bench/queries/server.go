@@ -13,7 +13,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/duramendb/duramen/ingester/shipper"
 	"github.com/duramendb/duramen/internal/loadtest/loadgen"
 	"github.com/duramendb/duramen/internal/loadtest/loadplan"
 	"github.com/duramendb/duramen/internal/loadtest/procstat"
@@ -40,6 +39,7 @@ const (
 
 // server is a system under test, which consists of one or more processes.
 type server struct {
+	kind      string // a value of the -servers flag, without binary and arguments
 	name, dir string
 	processes []*process.Process
 	writer    *client.Client
@@ -84,7 +84,7 @@ func start(ctx context.Context, kind, binary, dir string, cached bool, args ...s
 	case kind == "prometheus" || kind == "victoria-metrics":
 		binary, err = process.Tool(kind)
 	}
-	s := &server{name: filepath.Base(dir), dir: dir, version: client.V2, exact: true}
+	s := &server{kind: kind, name: filepath.Base(dir), dir: dir, version: client.V2, exact: true}
 	if err != nil {
 		return nil, err
 	}
@@ -144,31 +144,6 @@ func start(ctx context.Context, kind, binary, dir string, cached bool, args ...s
 		}
 	}
 	return s, nil
-}
-
-// backdateTenants calls backdateTenant for each ingester of a server whose data is in dir.
-func backdateTenants(kind, dir string) (err error) {
-	if kind == "duramen" {
-		return backdateTenant(dir)
-	}
-	for _, m := range clusters[kind].Members {
-		if m.Target == "all" {
-			err = errors.Join(err, backdateTenant(filepath.Join(dir, m.Name)))
-		}
-	}
-	return err
-}
-
-// backdateTenant prepares the directory of a Duramen node as if the tenant had existed for a
-// day. The node then reads recent blocks through its ingester, as it does in production. A new node
-// would read all samples from before its start from the bucket. An existing tenant is not changed.
-func backdateTenant(dir string) error {
-	dir = filepath.Join(dir, "data", "ingester", tenantID)
-	if err := os.MkdirAll(dir, 0o755); err != nil {
-		return err
-	}
-	_, err := shipper.OpenLocalBlocks(dir, func() time.Time { return time.Now().Add(-24 * time.Hour) }, nil, 0)
-	return err
 }
 
 // stop kills the server's processes and closes idle client connections.
