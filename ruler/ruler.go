@@ -253,6 +253,7 @@ func (r *Ruler) Groups(tenantID string) []GroupState {
 	states := make([]GroupState, 0, len(groups))
 	for _, g := range groups {
 		if state, ok := g.state(r.now()); ok {
+			state.RulesLost = r.opts.RulesLost != nil && r.opts.RulesLost(g.tenant)
 			states = append(states, state)
 		}
 	}

@@ -454,9 +454,29 @@ func TestDefinitionsUnavailable(t *testing.T) {
 	require.Equal(t, http.StatusServiceUnavailable, status, body)
 }
 
+// A group that only a ruler knows has either been deleted a moment ago, or been lost by the bucket.
+func TestLostRulesAreListedWithWarning(t *testing.T) {
+	const warning = "the bucket has lost"
+	fromFiles := &rulestore.Set{Tenant: "a", Version: 1, Groups: testSet().Groups[:1]}
+	for _, set := range []*rulestore.Set{{Tenant: "a"}, fromFiles} {
+		for _, lost := range []bool{false, true} {
+			states := evaluated(t, testSet()).states(t, 7)
+			for i := range states {
+				states[i].RulesLost = lost
+			}
+			for _, path := range []string{"rules", "alerts"} {
+				status, body := get(t, newAPI(&definitions{set: set}, states), path, nil)
+				require.Equal(t, http.StatusOK, status)
+				require.Equal(t, lost, strings.Contains(body, `"alertname":"Always"`), body)
+				require.Equal(t, lost, strings.Contains(body, warning), body)
+			}
+		}
+	}
+}
+
 func TestNoRules(t *testing.T) {
-	// The rulers must not be contacted.
-	a := New(&definitions{}, nil, func(string) []string { return nil }, defaultInterval,
+	noStates := func(context.Context, string) ([]ruler.GroupState, []string) { return nil, nil }
+	a := New(&definitions{}, noStates, func(string) []string { return nil }, defaultInterval,
 		parser.NewParser(parser.Options{}), nil)
 	for path, want := range map[string]string{
 		"rules":         `{"groups":[]}`,

@@ -46,10 +46,7 @@ type rule struct {
 // error only if neither is available. Partial failures become warnings.
 func (a *API) view(ctx context.Context, tenantID string) (v view, err error) {
 	set, err := a.definitions.Get(ctx, tenantID)
-	if err == nil && (set == nil || len(set.Groups) == 0) {
-		return v, nil
-	}
-
+	// The rulers are asked even if there are no definitions, because only they know of lost rules.
 	states, unreachable := a.fetchStates(ctx, tenantID)
 	v.unreachable = unreachable
 	switch {
@@ -62,7 +59,12 @@ func (a *API) view(ctx context.Context, tenantID string) (v view, err error) {
 		v.warnings = append(v.warnings, "rules may be missing or outdated: "+err.Error())
 	}
 
-	v.groups = join(set, states, err != nil)
+	lost := slices.ContainsFunc(states, func(s ruler.GroupState) bool { return s.RulesLost })
+	v.groups = join(set, states, err != nil || lost)
+	if lost && slices.ContainsFunc(v.groups, func(g group) bool { return g.definition == nil && g.omitted == nil }) {
+		v.warnings = append(v.warnings, "rules and alerts may be missing because the bucket has lost the stored "+
+			"rules; rulers evaluate a local copy until the next upload, which must include all rule groups")
+	}
 	for _, g := range v.groups {
 		if g.omitted != nil {
 			v.warnings = append(v.warnings, "rules may be missing: "+g.omitted.Error())

@@ -34,6 +34,14 @@ func (s *Store) noteLost(tenantIDs []string) {
 	}
 }
 
+// IsLost reports whether [Store.Sets] returns rules of the tenant that the bucket has lost.
+func (s *Store) IsLost(tenantID string) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	_, lost := slices.BinarySearch(s.lost, tenantID)
+	return lost
+}
+
 // CheckLost is a health check that fails while [Store.Sets] returns rules that the bucket has lost.
 func (s *Store) CheckLost() error {
 	s.mu.Lock()

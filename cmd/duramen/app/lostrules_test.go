@@ -29,7 +29,18 @@ func TestRulerOutlivesLossOfStoredState(t *testing.T) {
 	poll.Until(t, evaluates, 10*time.Second, 10*time.Millisecond)
 	require.Contains(t, n.expect(http.StatusServiceUnavailable, "GET", "/healthz", "").body, "lost stored rules")
 	require.Contains(t, n.expect(http.StatusOK, "GET", "/ruler/rule_groups", "").body, "Kept")
+	const warning = "the bucket has lost"
+	get := func(path, tenantID string) string {
+		return n.expect(http.StatusOK, "GET", "/prometheus/api/v1/"+path, "", tenant.HeaderName, tenantID).body
+	}
+	require.Contains(t, get("rules", "a"), "Kept")
+	for _, path := range []string{"rules", "alerts"} {
+		require.Contains(t, get(path, "a"), warning)
+		require.NotContains(t, get(path, "b"), warning)
+	}
+
 	n.expect(http.StatusAccepted, "POST", rulesPath, group, tenant.HeaderName, "a")
+	require.NotContains(t, get("rules", "a"), warning)
 	poll.Until(t, func() bool { return n.do("GET", "/healthz", nil).status == http.StatusOK },
 		10*time.Second, 50*time.Millisecond)
 

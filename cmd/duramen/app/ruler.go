@@ -29,6 +29,7 @@ func buildRuler(a *App) (_ *service.Service, err error) {
 		SelfMonitoringTenant: selfmonitoring.Tenant,
 		Parser:               a.querier.Parser(),
 		ExternalURL:          a.notifier.ExternalURL,
+		RulesLost:            a.ruleStore.IsLost,
 		Process: crashloop.Process{
 			SetCrashOutput: func(f *os.File) error { return debug.SetCrashOutput(f, debug.CrashOptions{}) },
 			LowMemory:      a.memory.Limit.NearKill,
