@@ -82,7 +82,7 @@ func (in *inputs) parameters() (all []parameter) {
 
 	// docs/evaluate/benchmarks.md, "Ingestion with replication factor 3", row "all".
 	source = "make bench NAME=cluster"
-	add(&m.clusterWriteNs, "measured.cluster-write-ns", 6030, "CPU nanoseconds to ingest a sample with 3 replicas.")
+	add(&m.clusterWriteNs, "measured.cluster-write-ns", 6421, "CPU nanoseconds to ingest a sample with 3 replicas.")
 
 	// docs/evaluate/benchmarks.md, "Compaction": 4.9 s for 50,000 series of 1,440 samples.
 	source = "make bench NAME=compact"
@@ -92,11 +92,11 @@ func (in *inputs) parameters() (all []parameter) {
 	source = "make bench NAME=years"
 	add(&m.rollupNs, "measured.rollup-ns", 46, "CPU nanoseconds per sample to build a rollup.")
 
-	// docs/evaluate/benchmarks.md, "Dashboard queries": 485 ms for 382 instant queries, and 1,220 ms for the 238
+	// docs/evaluate/benchmarks.md, "Dashboard queries": 449 ms for 382 instant queries, and 990 ms for the 238
 	// range queries that are not limited to one node.
 	source = "make bench NAME=queries"
-	add(&m.ruleMs, "measured.rule-ms", 1.3, "CPU milliseconds per rule evaluation on a single node.")
-	add(&m.queryMs, "measured.query-ms", 5.1, "CPU milliseconds per dashboard query on a single node.")
+	add(&m.ruleMs, "measured.rule-ms", 1.2, "CPU milliseconds per rule evaluation on a single node.")
+	add(&m.queryMs, "measured.query-ms", 4.2, "CPU milliseconds per dashboard query on a single node.")
 
 	// docs/evaluate/benchmarks.md, "Soak test": the highest rate of the table.
 	source = "make suites ONLY=soak"
@@ -105,8 +105,8 @@ func (in *inputs) parameters() (all []parameter) {
 	// docs/evaluate/benchmarks.md, "Traffic between zones".
 	source = "make bench NAME=zones"
 	add(&m.crossZoneSample, "measured.cross-zone-sample-bytes", 10.6, "Bytes between zones per sample.")
-	add(&m.crossZoneRule, "measured.cross-zone-rule-bytes", 2_038, "Bytes between zones per rule evaluation.")
-	add(&m.crossZoneQuery, "measured.cross-zone-query-bytes", 65_112,
+	add(&m.crossZoneRule, "measured.cross-zone-rule-bytes", 2_082, "Bytes between zones per rule evaluation.")
+	add(&m.crossZoneQuery, "measured.cross-zone-query-bytes", 135_951,
 		"Bytes between zones per dashboard query. The default includes a concurrent write.")
 	return all
 }
