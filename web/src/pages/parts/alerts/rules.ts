@@ -110,7 +110,8 @@ export async function fetchRules(signal: AbortSignal): Promise<RulesOverview> {
 
   const late = (progress ?? []).flatMap(p => {
     const group = data.groups.find(g => g.name === p.name && g.file === p.namespace);
-    const behind = (p.behind_seconds ?? 0) > (group?.interval ?? 60);
+    // The interval is 0 if the server cannot read the group's definition.
+    const behind = (p.behind_seconds ?? 0) > (group?.interval || 60);
     const missed = p.missed?.filter(m => Date.parse(m.to) > Date.now() - 86400_000) ?? [];
     const error = p.waiting ?? group?.rules.find(r => r.lastError)?.lastError ?? "";
     return behind || missed.length ? { ...p, missed, behind, error } : [];
