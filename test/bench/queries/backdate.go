@@ -30,6 +30,7 @@ func backdateNode(dir string) error {
 	if _, err := shipper.OpenLocalBlocks(tenantDir, func() time.Time { return since }, nil, 0); err != nil {
 		return err
 	}
+	// ingester/firstuse.go defines the format of this file.
 	return fsutil.WriteJSON(filepath.Join(dir, "born.json"), map[string]int64{"born_ms": since.UnixMilli()})
 }
 
