@@ -37,8 +37,6 @@ type Options struct {
 	// ExternalURL returns the URL of the web UI, which templates read as $externalURL. It is called
 	// only after the service has started. If it is nil, the URL is empty.
 	ExternalURL func() string
-	// RulesLost reports whether the bucket has lost the stored rules of a tenant. It may be nil.
-	RulesLost func(tenantID string) bool
 }
 
 // externalURL returns the parsed result of ExternalURL, or an empty URL if it is unset or invalid.

@@ -241,19 +241,17 @@ func (r *Ruler) Progress() map[string]time.Time {
 // empty, it returns the groups of all tenants. The result is sorted by tenant, namespace and name.
 func (r *Ruler) Groups(tenantID string) []GroupState {
 	r.mu.Lock()
-	keys := slices.Sorted(maps.Keys(r.groups))
-	groups := make([]*group, 0, len(keys))
-	for _, key := range keys {
-		if g := r.groups[key]; tenantID == "" || g.tenant == tenantID {
-			groups = append(groups, g)
+	groups := map[string]*group{}
+	for key, g := range r.groups {
+		if tenantID == "" || g.tenant == tenantID {
+			groups[key] = g
 		}
 	}
 	r.mu.Unlock()
 
 	states := make([]GroupState, 0, len(groups))
-	for _, g := range groups {
-		if state, ok := g.state(r.now()); ok {
-			state.RulesLost = r.opts.RulesLost != nil && r.opts.RulesLost(g.tenant)
+	for _, key := range slices.Sorted(maps.Keys(groups)) {
+		if state, ok := groups[key].state(r.now()); ok {
 			states = append(states, state)
 		}
 	}

@@ -13,6 +13,16 @@ import (
 	"github.com/duramendb/duramen/ruler/rulememory"
 )
 
+// TenantState is the evaluation state of a tenant's rules on all rulers.
+type TenantState struct {
+	Groups []GroupState // with GroupState.Ruler set
+	// RulesLost is true if a ruler has a local copy of rules that the bucket has lost. That ruler need not own any
+	// of the groups. After an upload, the field stays true until the rulers have polled the bucket.
+	RulesLost bool
+	// Unreachable has the sorted IDs of the rulers that did not respond and may still own groups.
+	Unreachable []string
+}
+
 // GroupState is the evaluation state of a rule group, as reported by the ruler that owns the group.
 // It is sent between processes as JSON.
 type GroupState struct {
@@ -35,8 +45,6 @@ type GroupState struct {
 	// LoadError is the reason why the newest version is not loaded. Rules is then empty or describes an
 	// older version.
 	LoadError string `json:"load_error,omitempty"`
-	// RulesLost is true if the bucket has lost the tenant's stored rules, so the ruler evaluates its local copy.
-	RulesLost bool `json:"rules_lost,omitempty"`
 	// AlertsOmitted is true if some rules lack their alerts, because the response would be too large.
 	AlertsOmitted bool `json:"alerts_omitted,omitempty"`
 	// Missed lists the most recent ranges of skipped evaluations, oldest first.
@@ -73,7 +81,7 @@ type RuleState struct {
 }
 
 // These are the sizes of JSON objects in bytes, without their texts.
-const groupJSONBytes, ruleJSONBytes, alertJSONBytes = 370, 170, 190
+const groupJSONBytes, ruleJSONBytes, alertJSONBytes = 350, 170, 190
 
 // JSONBytes estimates the size of the state as JSON, without its rules.
 func (s *GroupState) JSONBytes() int64 {

@@ -4,7 +4,9 @@ import (
 	"context"
 	"encoding/json"
 	"net/url"
+	"slices"
 	"strconv"
+	"sync"
 	"time"
 
 	"github.com/duramendb/duramen/ring"
@@ -20,6 +22,9 @@ const (
 	// ruleGroupsMethod requests the state of the rule groups that a ruler evaluates, for one tenant
 	// or for all tenants.
 	ruleGroupsMethod memberrpc.Method[[]ruler.GroupState] = "rule groups"
+	// rulesLostMethod requests whether a ruler has a local copy of a tenant's rules that the bucket has lost.
+	// Release 0.2.0 does not have this method.
+	rulesLostMethod memberrpc.Method[bool] = "rules lost"
 )
 
 // BroadcastRulesChanged notifies all rulers and queriers, in the background, that a new version of
@@ -32,18 +37,29 @@ func (c *Cluster) BroadcastRulesChanged(tenantID string, version uint64) {
 	})
 }
 
-// Groups returns the state of a tenant's rule groups from all rulers. It also returns the IDs of
-// the rulers that did not respond and may still own groups.
-func (c *Cluster) Groups(ctx context.Context, tenantID string) (states []ruler.GroupState, unreachable []string) {
-	responses, missing := memberrpc.CallAll(ctx, c.members, ruleGroupsMethod,
-		url.Values{"tenant": {tenantID}}, ring.RoleRuler)
+// State returns the state of a tenant's rules from all rulers.
+func (c *Cluster) State(ctx context.Context, tenantID string) (state ruler.TenantState) {
+	var (
+		params        = url.Values{"tenant": {tenantID}}
+		losses        []memberrpc.Response[bool]
+		missingLosses []memberrpc.Unreachable
+		wg            sync.WaitGroup
+	)
+	wg.Go(func() {
+		losses, missingLosses = memberrpc.CallAll(ctx, c.members, rulesLostMethod, params, ring.RoleRuler)
+	})
+	responses, missing := memberrpc.CallAll(ctx, c.members, ruleGroupsMethod, params, ring.RoleRuler)
+	wg.Wait()
+
+	state.RulesLost = slices.ContainsFunc(losses, func(r memberrpc.Response[bool]) bool { return r.Value })
 	for _, response := range responses {
 		for i := range response.Value {
 			response.Value[i].Ruler = response.Member
 		}
-		states = append(states, response.Value...)
+		state.Groups = append(state.Groups, response.Value...)
 	}
 
+	missing = append(missing, slices.DeleteFunc(missingLosses, memberrpc.Unreachable.Unsupported)...)
 	for _, m := range missing {
 		if c.node != nil {
 			member, _ := c.node.Ring().Get(m.Member)
@@ -51,9 +67,11 @@ func (c *Cluster) Groups(ctx context.Context, tenantID string) (states []ruler.G
 				continue // Other rulers have taken over its groups.
 			}
 		}
-		unreachable = append(unreachable, m.Member)
+		state.Unreachable = append(state.Unreachable, m.Member)
 	}
-	return states, unreachable
+	slices.Sort(state.Unreachable)
+	state.Unreachable = slices.Compact(state.Unreachable)
+	return state
 }
 
 // HandleRulesChanged registers a callback for notifications that a tenant's rules have changed. The
@@ -69,8 +87,12 @@ func HandleRulesChanged(members *memberrpc.Node, changed func(tenantID string, v
 }
 
 // HandleRuler registers the RPC handlers through which other instances query the local ruler. They
-// return the state of its rule groups and the time up to which the groups have been evaluated.
-func HandleRuler(members *memberrpc.Node, r *ruler.Ruler) {
+// return the state of its rule groups and the time up to which the groups have been evaluated. rulesLost
+// reports whether the bucket has lost the rules of a tenant.
+func HandleRuler(members *memberrpc.Node, r *ruler.Ruler, rulesLost func(tenantID string) bool) {
+	memberrpc.Handle(members, rulesLostMethod, func(_ context.Context, params url.Values) (bool, error) {
+		return rulesLost(params.Get("tenant")), nil
+	})
 	encoded := memberrpc.Method[json.RawMessage](ruleGroupsMethod)
 	memberrpc.Handle(members, encoded, func(ctx context.Context, params url.Values) (json.RawMessage, error) {
 		return r.EncodeGroups(ctx, params.Get("tenant"), memberrpc.MaxResponseBytes)

@@ -51,10 +51,10 @@ func TestConcurrentRequestsShareAFetch(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
 		a := newAPI(&definitions{set: testSet()}, nil)
 		var fetches atomic.Int64
-		a.fetchStates = func(context.Context, string) ([]ruler.GroupState, []string) {
+		a.fetchStates = func(context.Context, string) ruler.TenantState {
 			fetches.Add(1)
 			time.Sleep(time.Second)
-			return nil, nil
+			return ruler.TenantState{}
 		}
 		var requests sync.WaitGroup
 		for range 20 {

@@ -32,9 +32,8 @@ type Definitions interface {
 	Get(ctx context.Context, tenantID string) (*rulestore.Set, error)
 }
 
-// StateFetcher requests the state of a tenant's rule groups from all rulers. It returns the states,
-// with GroupState.Ruler set, and the names of the rulers that did not respond in time.
-type StateFetcher func(ctx context.Context, tenantID string) (states []ruler.GroupState, unreachable []string)
+// StateFetcher requests the state of a tenant's rules from all rulers.
+type StateFetcher func(ctx context.Context, tenantID string) ruler.TenantState
 
 // API serves the read-only rules endpoints for all tenants. It is safe for concurrent use.
 type API struct {

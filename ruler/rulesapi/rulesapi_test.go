@@ -237,7 +237,11 @@ func prometheus(groups retriever) http.Handler {
 }
 
 func newAPI(d *definitions, states []ruler.GroupState, unreachable ...string) *API {
-	return New(d, func(context.Context, string) ([]ruler.GroupState, []string) { return states, unreachable },
+	return newAPIWithState(d, ruler.TenantState{Groups: states, Unreachable: unreachable})
+}
+
+func newAPIWithState(d *definitions, state ruler.TenantState) *API {
+	return New(d, func(context.Context, string) ruler.TenantState { return state },
 		func(string) []string { return []string{"http://alertmanager:9093/api/v2/alerts"} }, defaultInterval,
 		parser.NewParser(parser.Options{}), nil)
 }
@@ -454,29 +458,61 @@ func TestDefinitionsUnavailable(t *testing.T) {
 	require.Equal(t, http.StatusServiceUnavailable, status, body)
 }
 
-// A group that only a ruler knows has either been deleted a moment ago, or been lost by the bucket.
-func TestLostRulesAreListedWithWarning(t *testing.T) {
-	const warning = "the bucket has lost"
-	fromFiles := &rulestore.Set{Tenant: "a", Version: 1, Groups: testSet().Groups[:1]}
-	for _, set := range []*rulestore.Set{{Tenant: "a"}, fromFiles} {
-		for _, lost := range []bool{false, true} {
-			states := evaluated(t, testSet()).states(t, 7)
-			for i := range states {
-				states[i].RulesLost = lost
-			}
+// A group that only a ruler has was either deleted a moment ago, or lost by the bucket.
+func TestLostRules(t *testing.T) {
+	const lost, undefined, unreachable = "has lost stored rules", "is missing from the bucket", "respond: ruler-2"
+	var (
+		groups    = evaluated(t, testSet()).states(t, 7)
+		down      = []string{"ruler-2"}
+		empty     = &rulestore.Set{Tenant: "a"}
+		onlyFiles = &rulestore.Set{Tenant: "a", Version: 1, Groups: testSet().Groups[:1]}
+		deleted   = &rulestore.Set{Tenant: "a", Version: 8}
+	)
+	for name, tt := range map[string]struct {
+		set      *rulestore.Set
+		state    ruler.TenantState
+		listed   bool
+		warnings []string
+	}{
+		"deleted":              {deleted, ruler.TenantState{Groups: groups}, false, nil},
+		"never stored":         {empty, ruler.TenantState{}, false, nil},
+		"before the poll":      {empty, ruler.TenantState{Groups: groups}, true, []string{undefined}},
+		"beside files":         {onlyFiles, ruler.TenantState{Groups: groups}, true, []string{undefined}},
+		"after the poll":       {empty, ruler.TenantState{Groups: groups, RulesLost: true}, true, []string{lost}},
+		"owner has no copy":    {empty, ruler.TenantState{RulesLost: true}, false, []string{lost}},
+		"only ruler is down":   {empty, ruler.TenantState{Unreachable: down}, false, []string{unreachable}},
+		"complete, ruler down": {testSet(), ruler.TenantState{Groups: groups, Unreachable: down}, true, nil},
+		"before the poll, ruler down": {
+			empty, ruler.TenantState{Groups: groups, Unreachable: down}, true, []string{undefined, unreachable},
+		},
+		"owner is down": {
+			onlyFiles,
+			ruler.TenantState{Groups: groups[:1], RulesLost: true, Unreachable: down},
+			false,
+			[]string{lost, unreachable},
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			a := newAPIWithState(&definitions{set: tt.set}, tt.state)
 			for _, path := range []string{"rules", "alerts"} {
-				status, body := get(t, newAPI(&definitions{set: set}, states), path, nil)
+				status, body := get(t, a, path, nil)
 				require.Equal(t, http.StatusOK, status)
-				require.Equal(t, lost, strings.Contains(body, `"alertname":"Always"`), body)
-				require.Equal(t, lost, strings.Contains(body, warning), body)
+				require.Equal(t, tt.listed, strings.Contains(body, `"alertname":"Always"`), body)
+
+				var response struct{ Warnings []string }
+				require.NoError(t, json.Unmarshal([]byte(body), &response))
+				require.Len(t, response.Warnings, len(tt.warnings))
+				for i, want := range tt.warnings {
+					require.Contains(t, response.Warnings[i], want)
+				}
 			}
-		}
+		})
 	}
 }
 
 func TestNoRules(t *testing.T) {
-	noStates := func(context.Context, string) ([]ruler.GroupState, []string) { return nil, nil }
-	a := New(&definitions{}, noStates, func(string) []string { return nil }, defaultInterval,
+	noState := func(context.Context, string) ruler.TenantState { return ruler.TenantState{} }
+	a := New(&definitions{}, noState, func(string) []string { return nil }, defaultInterval,
 		parser.NewParser(parser.Options{}), nil)
 	for path, want := range map[string]string{
 		"rules":         `{"groups":[]}`,

@@ -45,12 +45,12 @@ type rule struct {
 // view fetches the tenant's rule definitions and evaluation states, and joins them. It returns an
 // error only if neither is available. Partial failures become warnings.
 func (a *API) view(ctx context.Context, tenantID string) (v view, err error) {
+	// Fetch the state first, so that the definitions are not older than the state, unless they are lost.
+	state := a.fetchStates(ctx, tenantID)
 	set, err := a.definitions.Get(ctx, tenantID)
-	// The rulers are asked even if there are no definitions, because only they know of lost rules.
-	states, unreachable := a.fetchStates(ctx, tenantID)
-	v.unreachable = unreachable
+	v.unreachable = state.Unreachable
 	switch {
-	case err != nil && set == nil && len(states) == 0:
+	case err != nil && set == nil && len(state.Groups) == 0:
 		return v, errkind.Transient(fmt.Errorf("read rules of tenant %s: %w", tenantID, err))
 	case err != nil && set == nil:
 		v.warnings = append(v.warnings,
@@ -59,11 +59,17 @@ func (a *API) view(ctx context.Context, tenantID string) (v view, err error) {
 		v.warnings = append(v.warnings, "rules may be missing or outdated: "+err.Error())
 	}
 
-	lost := slices.ContainsFunc(states, func(s ruler.GroupState) bool { return s.RulesLost })
-	v.groups = join(set, states, err != nil || lost)
-	if lost && slices.ContainsFunc(v.groups, func(g group) bool { return g.definition == nil && g.omitted == nil }) {
-		v.warnings = append(v.warnings, "rules and alerts may be missing because the bucket has lost the stored "+
-			"rules; rulers evaluate a local copy until the next upload, which must include all rule groups")
+	v.groups = join(set, state.Groups, err != nil || state.RulesLost)
+	const impact = ", so rules and alerts may be missing, and listed rules may lack their labels, annotations and " +
+		"durations; see docs/operations/troubleshooting-storage.md#lost-rules"
+	undefined := slices.IndexFunc(v.groups, func(g group) bool { return g.definition == nil && g.omitted == nil })
+	if state.RulesLost {
+		v.warnings = append(v.warnings, "the bucket has lost stored rules"+impact)
+	} else if err == nil && undefined >= 0 {
+		// Rulers detect a loss only at their next poll of the bucket.
+		v.warnings = append(v.warnings, fmt.Sprintf(
+			"a ruler evaluates the rule group %q in %q, which is missing from the bucket and from the rule files of "+
+				"this process%s", v.groups[undefined].name, v.groups[undefined].namespace, impact))
 	}
 	for _, g := range v.groups {
 		if g.omitted != nil {
@@ -71,15 +77,19 @@ func (a *API) view(ctx context.Context, tenantID string) (v view, err error) {
 			break
 		}
 	}
-	if slices.ContainsFunc(states, func(s ruler.GroupState) bool { return s.AlertsOmitted }) {
+	if slices.ContainsFunc(state.Groups, func(s ruler.GroupState) bool { return s.AlertsOmitted }) {
 		v.warnings = append(v.warnings, "some alerts are missing because they are too large to list; query ALERTS")
 	}
+
+	// An unreachable ruler is harmless only if the definitions list all groups and other rulers have reported them.
+	// A tenant without definitions may have lost rules, of which that ruler has the only copy.
+	allReported := len(v.groups) > 0 && undefined < 0 && !state.RulesLost &&
+		!slices.ContainsFunc(v.groups, func(g group) bool { return g.state == nil })
 	switch unowned := unevaluated(v.groups); {
-	case len(unreachable) > 0 && slices.ContainsFunc(v.groups,
-		func(g group) bool { return set == nil || g.state == nil }):
+	case len(v.unreachable) > 0 && !allReported:
 		v.warnings = append(v.warnings,
 			"the state and alerts of some rules may be missing because these rulers did not respond: "+
-				strings.Join(unreachable, ", "))
+				strings.Join(v.unreachable, ", "))
 	case len(unowned) > 0:
 		v.warnings = append(v.warnings,
 			fmt.Sprintf("no ruler evaluates %d of %d rule groups, such as %q in %q, so alerts may be missing; if a "+
@@ -107,9 +117,11 @@ func unevaluated(groups []group) (unowned []group) {
 }
 
 // join pairs each rule group definition in the "set" argument with the evaluation state that the
-// rulers have reported for it. If outdated is true, set may be nil, and the result also has the
-// groups that only the rulers know. The result is sorted by namespace and name.
-func join(set *rulestore.Set, states []ruler.GroupState, outdated bool) []group {
+// rulers have reported for it. The result is sorted by namespace and name.
+//
+// The result also has the groups that set lacks, unless set is a later version and has therefore deleted them. If
+// unreliable is true, the version of set is ignored. set may be nil.
+func join(set *rulestore.Set, states []ruler.GroupState, unreliable bool) []group {
 	type key struct{ namespace, name string }
 	newest := make(map[key]*ruler.GroupState, len(states))
 	for i := range states {
@@ -132,8 +144,8 @@ func join(set *rulestore.Set, states []ruler.GroupState, outdated bool) []group 
 			delete(newest, key{g.Namespace, g.Name})
 		}
 	}
-	if outdated {
-		for _, s := range newest {
+	for _, s := range newest {
+		if unreliable || set == nil || s.Version >= set.Version {
 			groups = append(groups, group{namespace: s.Namespace, name: s.Name, state: s})
 		}
 	}

@@ -48,6 +48,8 @@ func TestSetsKeepsAndReportsLostRules(t *testing.T) {
 				require.NoError(t, err)
 				require.Equal(t, exist, sets["a"] != nil && len(sets["a"].Groups) > 0)
 				require.Equal(t, lost, s.CheckLost() != nil)
+				require.Equal(t, lost, s.IsLost("a"))
+				require.False(t, s.IsLost("b"))
 			}
 			store(t, newStore(bkt), "a", group("n", "g", "up"))
 			running := start()

@@ -29,7 +29,6 @@ func buildRuler(a *App) (_ *service.Service, err error) {
 		SelfMonitoringTenant: selfmonitoring.Tenant,
 		Parser:               a.querier.Parser(),
 		ExternalURL:          a.notifier.ExternalURL,
-		RulesLost:            a.ruleStore.IsLost,
 		Process: crashloop.Process{
 			SetCrashOutput: func(f *os.File) error { return debug.SetCrashOutput(f, debug.CrashOptions{}) },
 			LowMemory:      a.memory.Limit.NearKill,
@@ -51,7 +50,7 @@ func buildRuler(a *App) (_ *service.Service, err error) {
 	if err != nil {
 		return nil, err
 	}
-	rulercluster.HandleRuler(a.members, a.ruler)
+	rulercluster.HandleRuler(a.members, a.ruler, a.ruleStore.IsLost)
 	return a.ruler.Service(), nil
 }
 

@@ -60,7 +60,7 @@ func buildRules(a *App) (*service.Service, error) {
 	}
 
 	a.rules = rulestore.Join(sources...)
-	a.rulesAPI = rulesapi.New(a.rules, a.rulerCluster.Groups, a.alertmanagers,
+	a.rulesAPI = rulesapi.New(a.rules, a.rulerCluster.State, a.alertmanagers,
 		a.cfg.Ruler.Evaluation.EvaluationInterval, parser, a.accounts)
 	return fileWatcher, nil
 }
