@@ -121,7 +121,9 @@ func (w *runner) checkObservations(g *group, r *rule, history []state, b toleran
 				}
 				break
 			}
-			old = old || texts[s.view][i] == s.text
+			// If the first repeated evaluation fails, the ruler has no alerts yet, like a restarted Prometheus.
+			unrestored := history[i].failed && s.text == state{failed: true}.describe(s.view, g, r, w.tick)
+			old = old || texts[s.view][i] == s.text || unrestored && strings.Contains(s.lastError, "same labelset")
 		}
 		if !explained && old && b.takeovers {
 			w.stale = append(w.stale, s)
@@ -133,9 +135,9 @@ func (w *runner) checkObservations(g *group, r *rule, history []state, b toleran
 				now++
 			}
 			return count,
-				fmt.Errorf("%s returned at %d (tick %.2f), last evaluation %d:\n%s\nwant the state of evaluation "+
-					"%d:\n%s\nor of the previous evaluation:\n%s", s.view, s.requestedAt,
-					float64(s.requestedAt-w.begin)/float64(w.tick.Milliseconds()), s.evaluated, s.text,
+				fmt.Errorf("%s returned at %d (tick %.2f), last evaluation %d, error %q:\n%s\nwant the state of "+
+					"evaluation %d:\n%s\nor of the previous evaluation:\n%s", s.view, s.requestedAt,
+					float64(s.requestedAt-w.begin)/float64(w.tick.Milliseconds()), s.evaluated, s.lastError, s.text,
 					history[now].evalTime, texts[s.view][now], texts[s.view][max(0, now-1)])
 		}
 	}

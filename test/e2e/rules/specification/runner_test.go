@@ -70,6 +70,8 @@ type observation struct {
 	text                     string
 	// evaluated is the rule's last evaluation time according to the response.
 	evaluated int64
+	// lastError is the rule's error. It is not part of text, because the model does not predict its wording.
+	lastError string
 }
 
 // runner executes a scenario against a server and records the observations.
@@ -242,6 +244,7 @@ func (w *runner) observeRules(ctx context.Context, c *client.Client) error {
 				continue
 			}
 			s.text, s.evaluated = describeRule(g.Name, g.Interval, r), r.LastEvaluation.UnixMilli()
+			s.lastError = r.LastError
 			w.record(r.Name, s)
 		}
 	}
