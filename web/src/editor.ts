@@ -4,8 +4,10 @@ import {
   autocompletion,
   closeBrackets,
   closeBracketsKeymap,
+  closeCompletion,
   completionStatus,
   selectedCompletion,
+  selectedCompletionIndex,
   startCompletion,
   type CompletionContext,
   type CompletionResult,
@@ -139,6 +141,16 @@ function isCompletionTyped(view: EditorView): boolean {
 }
 
 /**
+ * isCompletionUnwanted reports whether the selected suggestion would extend a query that may be complete. That is so
+ * if the query ends at the cursor with a closing bracket or a number, and the user has not moved the selection. In
+ * that case Enter runs the query.
+ */
+function isCompletionUnwanted({ state }: EditorView): boolean {
+  if (state.selection.main.head !== state.doc.length || selectedCompletionIndex(state)) return false;
+  return /([)\]}]|(^|[^\w:])\d[\w.]*)$/.test(state.doc.toString());
+}
+
+/**
  * mount creates an editor in the shadow root of host. In a shadow root CodeMirror needs no <style> element,
  * which the Content Security Policy would block.
  */
@@ -171,7 +183,9 @@ export function mount(host: HTMLElement, doc: string, { names, run, stop }: Edit
   // Create the source once. CodeMirror would treat a new function as a new source on every keystroke.
   const historyCompletion = [{ autocomplete: recentQueries(names.recent) }];
   const execute = (view: EditorView) => {
-    if (completionStatus(view.state) === "active" && !isCompletionTyped(view) && acceptCompletion(view)) return true;
+    const accept = completionStatus(view.state) === "active" && !isCompletionTyped(view) && !isCompletionUnwanted(view);
+    if (accept && acceptCompletion(view)) return true;
+    closeCompletion(view);
     run(view.state.doc.toString(), false);
     return true;
   };
