@@ -14,6 +14,7 @@ import (
 	"go.uber.org/goleak"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
@@ -75,6 +76,11 @@ func newRig(t *testing.T) *rig {
 		served.Wait()
 		r.server.Wait()
 	})
+
+	// gRPC can complete a call before it reports the state Ready. The next call would then not reuse the carrier.
+	r.conn.Connect()
+	require.Eventually(t, func() bool { return r.conn.GetState() == connectivity.Ready },
+		20*time.Second, time.Millisecond)
 	return r
 }
 
