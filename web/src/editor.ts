@@ -129,25 +129,16 @@ function recentQueries(recent: () => string[]) {
   };
 }
 
-/**
- * isCompletionTyped reports whether the selected suggestion is already typed in full. In that case Enter
- * runs the query.
- */
-function isCompletionTyped(view: EditorView): boolean {
-  const selected = selectedCompletion(view.state);
-  const cursor = view.state.selection.main.head;
-  if (!selected || (selected.type !== "constant" && selected.type !== "text")) return false;
-  return view.state.sliceDoc(Math.max(0, cursor - selected.label.length), cursor) === selected.label;
-}
+/** wantsCompletion reports whether Enter accepts the selected suggestion. Otherwise Enter runs the query. */
+function wantsCompletion(state: EditorState): boolean {
+  const selected = selectedCompletion(state);
+  if (!selected || completionStatus(state) !== "active") return false;
+  const before = state.sliceDoc(0, state.selection.main.head);
+  if ((selected.type === "constant" || selected.type === "text") && before.endsWith(selected.label)) return false;
 
-/**
- * isCompletionUnwanted reports whether the selected suggestion would extend a query that may be complete. That is so
- * if the query ends at the cursor with a closing bracket or a number, and the user has not moved the selection. In
- * that case Enter runs the query.
- */
-function isCompletionUnwanted({ state }: EditorView): boolean {
-  if (state.selection.main.head !== state.doc.length || selectedCompletionIndex(state)) return false;
-  return /([)\]}]|(^|[^\w:])\d[\w.]*)$/.test(state.doc.toString());
+  // A query that ends with a closing bracket or a number may be complete, so the user must choose a suggestion.
+  const mayBeComplete = before.length === state.doc.length && /([)\]}]|\b\d\w*)$/.test(before);
+  return !mayBeComplete || !!selectedCompletionIndex(state);
 }
 
 /**
@@ -183,8 +174,7 @@ export function mount(host: HTMLElement, doc: string, { names, run, stop }: Edit
   // Create the source once. CodeMirror would treat a new function as a new source on every keystroke.
   const historyCompletion = [{ autocomplete: recentQueries(names.recent) }];
   const execute = (view: EditorView) => {
-    const accept = completionStatus(view.state) === "active" && !isCompletionTyped(view) && !isCompletionUnwanted(view);
-    if (accept && acceptCompletion(view)) return true;
+    if (wantsCompletion(view.state) && acceptCompletion(view)) return true;
     closeCompletion(view);
     run(view.state.doc.toString(), false);
     return true;
