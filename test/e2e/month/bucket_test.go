@@ -4,7 +4,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -61,12 +60,9 @@ func (m *month) checkFormats() {
 	}
 }
 
-// variablePart matches the parts of an object's key that differ among objects of one kind.
-var variablePart = regexp.MustCompile(`[0-9A-Z]{26}|[0-9a-f-]{16,}|\d+`)
-
-// unlistedObjects counts the objects by kind, except those of the blocks and rollups that the manifests list.
+// unlistedObjects returns the keys of all objects, except those of the blocks and rollups that the manifests list.
 // It also returns the number of these blocks and rollups.
-func (s *site) unlistedObjects() (kinds map[string]float64, listed int) {
+func (s *site) unlistedObjects() (keys map[string]bool, listed int) {
 	ids := map[ulid.ULID]bool{}
 	for _, tenant := range []string{appsTenant, minutesTenant, operator} {
 		m := s.manifest(tenant)
@@ -78,16 +74,16 @@ func (s *site) unlistedObjects() (kinds map[string]float64, listed int) {
 		}
 	}
 
-	kinds = map[string]float64{}
+	keys = map[string]bool{}
 	walk(s.Bucket(), func(key string, _ fs.FileInfo) {
 		if !slices.ContainsFunc(strings.Split(key, "/"), func(name string) bool {
 			id, err := ulid.ParseStrict(name)
 			return err == nil && ids[id]
 		}) {
-			kinds[variablePart.ReplaceAllString(key, "*")]++
+			keys[key] = true
 		}
 	})
-	return kinds, len(ids)
+	return keys, len(ids)
 }
 
 // walk calls visit for each file in dir. It skips the files that disappear meanwhile.

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"io/fs"
 	"maps"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -30,24 +31,33 @@ func resources() []resource {
 		{"disk MiB", 6},
 		{"local files", 15},
 		{"requests", 0},
-		{"unlisted", 15},
+		{"lasting objects", 15},
 	}
 }
 
-// usageTable holds one row per day. A row maps the name of a resource or of a kind of objects to its value.
+// usageTable holds one row per day. A row maps the name of a resource or of a kind of lasting objects to its value.
 type usageTable struct {
 	*site
 	rows     []map[string]float64
 	counters map[int]float64 // last value of the bucket request counter, by process ID
+	unlisted map[string]bool // keys of the unlisted objects in the last row
 }
 
+// variablePart matches the parts of an object's key that differ among objects of one kind.
+var variablePart = regexp.MustCompile(`[0-9A-Z]{26}|[0-9a-f-]{16,}|\d+`)
+
 func (u *usageTable) addRow() {
-	row, listed := u.unlistedObjects()
-	var unlisted float64
-	for _, n := range row {
-		unlisted += n
+	// The inputs of a compaction stay in the bucket for some hours, so the number of unlisted objects depends on the
+	// moment of the measurement. Only a lasting object, which was also unlisted a day earlier, can be a leak.
+	row := map[string]float64{}
+	unlisted, listed := u.unlistedObjects()
+	for key := range unlisted {
+		if u.unlisted[key] {
+			row[variablePart.ReplaceAllString(key, "*")]++
+			row["lasting objects"]++
+		}
 	}
-	row["unlisted"] = unlisted
+	u.unlisted = unlisted
 
 	counters := map[int]float64{}
 	for _, n := range u.Nodes {
@@ -74,7 +84,7 @@ func (u *usageTable) addRow() {
 	for _, r := range resources() {
 		line += fmt.Sprintf(" %s %.0f,", r.name, row[r.name])
 	}
-	u.t.Logf("%s blocks and rollups %d, retries %d", line, listed, u.retries)
+	u.t.Logf("%s blocks and rollups %d, other objects %d, retries %d", line, listed, len(unlisted), u.retries)
 }
 
 // liveHeap returns the bytes that remain after a garbage collection. It collects twice, which empties the pools.
