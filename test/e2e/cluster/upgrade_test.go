@@ -134,6 +134,7 @@ func (u *upgrade) phase(name string, change func()) {
 		u.checkArchives()
 		u.checkHistory()
 		u.checkRulesAndMetadata(began)
+		u.checkRuleGroups()
 	}, 40, 20)
 }
 
@@ -217,6 +218,24 @@ func (u *upgrade) checkRulesAndMetadata(since int64) {
 			var metadata struct{ Data json.RawMessage }
 			u.getJSON(n, "/prometheus/api/v1/metadata", &metadata)
 			return strings.Count(string(metadata.Data), "Help of phase") == u.phases
+		})
+	}
+}
+
+// checkRuleGroups waits until every querier returns the state of all rule groups. A ruler of another release must
+// not count as unreachable, even if it lacks a method that the querier calls.
+func (u *upgrade) checkRuleGroups() {
+	type group struct{ Ruler string }
+	for _, n := range u.With("querier") {
+		u.waitFor(n.Name+" returns the state of all rule groups without a warning", func() bool {
+			var state struct {
+				Groups      []group  `json:"groups"`
+				Unreachable []string `json:"unreachable_rulers"`
+				Warnings    []string `json:"warnings"`
+			}
+			u.getJSON(n, "/api/v1/rule_groups", &state)
+			allReported := len(state.Groups) == u.phases && !slices.Contains(state.Groups, group{})
+			return allReported && len(state.Unreachable) == 0 && len(state.Warnings) == 0
 		})
 	}
 }
