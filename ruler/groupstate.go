@@ -9,6 +9,7 @@ import (
 	v1 "github.com/prometheus/prometheus/web/api/v1"
 
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/timecmp"
 )
 
 // state returns a snapshot of the group's state for the API. The boolean is false if the group has
@@ -38,8 +39,20 @@ func (g *group) state(now time.Time) (GroupState, bool) {
 		case t.rule != nil:
 			state.Rules = append(state.Rules, ruleState(t.rule))
 		}
+		state.Outdated = state.Outdated || g.hasOutdatedAlerts(t, now)
 	}
 	return state, !g.definition.deleted
+}
+
+// hasOutdatedAlerts reports whether t is an alerting rule whose next evaluation was due before this ruler
+// took over the group. It returns false before the rule's first evaluation, because the state is then unknown. The
+// caller must hold g.mu.
+func (g *group) hasOutdatedAlerts(t *task, now time.Time) bool {
+	if _, alerting := t.rule.(*rules.AlertingRule); !alerting || t.evaluated.IsZero() {
+		return false
+	}
+	// The takeover is in the future if the clock was set back.
+	return g.schedule.first(t.evaluated.Add(1)).Before(timecmp.Earlier(g.created, now))
 }
 
 // ruleState returns a snapshot of a rule's health and, for an alerting rule, of its active alerts.

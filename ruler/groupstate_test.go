@@ -1,6 +1,7 @@
 package ruler
 
 import (
+	"fmt"
 	"testing"
 	"time"
 
@@ -74,4 +75,40 @@ func TestStateIsUnknownUntilAlertsAreRestored(t *testing.T) {
 			})
 		})
 	}
+}
+
+// A new owner repeats old evaluations, in which a resolved alert fires again.
+func TestStateIsOutdatedDuringReplay(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		w := newTestEnv(t)
+		group := alwaysGroup(w)
+		group.Rules[0].Expr = fmt.Sprintf("vector(time()) < %d and on() load", w.start.Add(5*time.Minute).Unix())
+		w.define(group)
+		// observe checks the state of the group every millisecond.
+		observe := func(d time.Duration, check func(GroupState)) {
+			for range d.Milliseconds() {
+				w.sleep(time.Millisecond)
+				for _, state := range w.member("a").ruler.Groups(testTenant) {
+					check(state)
+				}
+			}
+		}
+		requireCurrent := func(state GroupState) { require.False(t, state.Outdated) }
+
+		w.startMember("a", w.dir())
+		observe(2*time.Minute, requireCurrent)
+		w.sleep(6 * time.Minute)
+		w.member("a").kill()
+
+		w.startMember("a", w.dir()) // Without saved progress, the ruler starts ten minutes in the past.
+		var firedAgain bool
+		observe(10*time.Second, func(state GroupState) {
+			if len(state.Rules) > 0 && len(state.Rules[0].Alerts) > 0 {
+				firedAgain = true
+				require.True(t, state.Outdated)
+			}
+		})
+		require.True(t, firedAgain)
+		observe(2*time.Minute, requireCurrent)
+	})
 }

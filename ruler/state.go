@@ -45,6 +45,9 @@ type GroupState struct {
 	// LoadError is the reason why the newest version is not loaded. Rules is then empty or describes an
 	// older version.
 	LoadError string `json:"load_error,omitempty"`
+	// Outdated is true after a restart or a takeover, while an alerting rule has the state of an evaluation that is
+	// older than the last one that the previous owner may have run.
+	Outdated bool `json:"outdated,omitempty"`
 	// AlertsOmitted is true if some rules lack their alerts, because the response would be too large.
 	AlertsOmitted bool `json:"alerts_omitted,omitempty"`
 	// Missed lists the most recent ranges of skipped evaluations, oldest first.
@@ -81,7 +84,7 @@ type RuleState struct {
 }
 
 // These are the sizes of JSON objects in bytes, without their texts.
-const groupJSONBytes, ruleJSONBytes, alertJSONBytes = 350, 170, 190
+const groupJSONBytes, ruleJSONBytes, alertJSONBytes = 370, 170, 190
 
 // JSONBytes estimates the size of the state as JSON, without its rules.
 func (s *GroupState) JSONBytes() int64 {

@@ -556,6 +556,24 @@ func TestGroups(t *testing.T) {
 	require.Equal(t, http.StatusUnauthorized, w.Code)
 }
 
+func TestWarnsAboutOutdatedAlerts(t *testing.T) {
+	set := testSet()
+	current := evaluated(t, set).states(t, set.Version)
+	outdated := current[1]
+	outdated.Ruler, outdated.Outdated, outdated.EvaluatedUpTo = "ruler-2", true, evalTime.Add(-time.Minute)
+	warning := fmt.Sprintf(`the alerts of the rule group \"%s\" in \"%s\" may be outdated`,
+		outdated.Name, outdated.Namespace)
+	moved := slices.Replace(slices.Clone(current), 1, 2, outdated)
+
+	for _, path := range []string{"rules", "alerts"} {
+		_, body := get(t, newAPI(&definitions{set: set}, moved), path, nil)
+		require.Contains(t, body, warning)
+
+		_, body = get(t, newAPI(&definitions{set: set}, append(slices.Clone(current), outdated)), path, nil)
+		require.NotContains(t, body, "warnings", "the previous owner still reports the current state")
+	}
+}
+
 // A ruler that has left the ring is not contacted. Its groups cause a warning until another ruler
 // takes them over.
 func TestWarnsAboutUnownedGroups(t *testing.T) {

@@ -80,10 +80,15 @@ func (a *API) view(ctx context.Context, tenantID string) (v view, err error) {
 	if slices.ContainsFunc(state.Groups, func(s ruler.GroupState) bool { return s.AlertsOmitted }) {
 		v.warnings = append(v.warnings, "some alerts are missing because they are too large to list; query ALERTS")
 	}
+	if i := slices.IndexFunc(v.groups, func(g group) bool { return g.state != nil && g.state.Outdated }); i >= 0 {
+		v.warnings = append(v.warnings, fmt.Sprintf(
+			"the alerts of the rule group %q in %q may be outdated, because its ruler is catching up after a restart "+
+				"or a takeover; other groups can be affected too", v.groups[i].name, v.groups[i].namespace))
+	}
 
 	// An unreachable ruler is harmless only if the definitions list all groups and other rulers have reported them.
-	// A tenant without definitions may have lost rules, of which that ruler has the only copy.
-	allReported := len(v.groups) > 0 && undefined < 0 && !state.RulesLost &&
+	// A tenant without any version of its rules may have lost them, and that ruler may have the only copy.
+	allReported := set != nil && set.Version > 0 && undefined < 0 && !state.RulesLost &&
 		!slices.ContainsFunc(v.groups, func(g group) bool { return g.state == nil })
 	switch unowned := unevaluated(v.groups); {
 	case len(v.unreachable) > 0 && !allReported:

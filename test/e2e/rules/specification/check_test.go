@@ -93,8 +93,7 @@ func (w *runner) checkSamples(ctx context.Context, g *group, r *rule, history []
 
 // checkObservations compares the API responses for a rule with the model, and returns the number of
 // checked responses. Each response must match a recent evaluation that is not older than the
-// evaluation of the previous response. After a takeover, a ruler reports old evaluations while it
-// repeats them. Such responses are collected in w.stale.
+// evaluation of the previous response. Responses with a warning are not checked.
 func (w *runner) checkObservations(g *group, r *rule, history []state, b tolerances) (count int, err error) {
 	texts := map[string][]string{}
 	reached := map[string]int{}
@@ -109,25 +108,20 @@ func (w *runner) checkObservations(g *group, r *rule, history []state, b toleran
 				texts[s.view] = append(texts[s.view], state.describe(s.view, g, r, w.tick))
 			}
 		}
-		explained, old := false, false
+		explained := false
 		for i := reached[s.view]; i < len(history) && history[i].evalTime <= s.respondedAt; i++ {
 			overdue := b.late > 0 && i+1 < len(history) && history[i+1].evalTime+b.late.Milliseconds() < s.requestedAt
 			// An alert becomes visible shortly before the rule's last evaluation time is updated.
 			timely := s.evaluated == 0 || s.evaluated >= history[max(0, i-1)].evalTime && s.evaluated <= s.respondedAt
 			if texts[s.view][i] == s.text && !overdue && timely {
 				explained = true
-				if !b.takeovers {
-					reached[s.view] = i
+				if b.takeovers {
+					// While a group moves, the old owner can finish an evaluation shortly before the new owner.
+					i = max(reached[s.view], i-1)
 				}
+				reached[s.view] = i
 				break
 			}
-			// If the first repeated evaluation fails, the ruler has no alerts yet, like a restarted Prometheus.
-			unrestored := history[i].failed && s.text == state{failed: true}.describe(s.view, g, r, w.tick)
-			old = old || texts[s.view][i] == s.text || unrestored && strings.Contains(s.lastError, "same labelset")
-		}
-		if !explained && old && b.takeovers {
-			w.stale = append(w.stale, s)
-			continue
 		}
 		if !explained {
 			now := 0

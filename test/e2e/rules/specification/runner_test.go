@@ -87,7 +87,6 @@ type runner struct {
 
 	observations map[string][]observation // by rule name
 	unknown      []observation            // responses that lacked the state of some rules
-	stale        []observation            // responses with an old evaluation, from a ruler that had just taken over
 }
 
 // write writes the samples of the ticks from next up to ticks, as they become due. The rules are

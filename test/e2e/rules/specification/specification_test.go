@@ -199,8 +199,7 @@ func (w *runner) run(t *testing.T, am *alertmanager, tick time.Duration, ticks i
 		10*time.Second, 100*time.Millisecond)
 	t.Logf("%d alerts fired, and the Alertmanager received %d notifications", len(expected), len(am.messages()))
 	t.Logf("%d responses lacked the state of some rules, for up to %s", len(w.unknown), w.longest(w.unknown))
-	t.Logf("%d responses were stale, for up to %s", len(w.stale), w.longest(w.stale))
-	require.LessOrEqual(t, w.longest(w.stale), takeoverTimeout)
+	require.LessOrEqual(t, w.longest(w.unknown), 2*takeoverTimeout)
 }
 
 // longest returns the duration of the longest run of the given observations without a gap of more
