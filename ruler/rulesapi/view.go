@@ -68,8 +68,8 @@ func (a *API) view(ctx context.Context, tenantID string) (v view, err error) {
 	} else if err == nil && undefined >= 0 {
 		// Rulers detect a loss only at their next poll of the bucket.
 		v.warnings = append(v.warnings, fmt.Sprintf(
-			"a ruler evaluates the rule group %q in %q, which is missing from the bucket and from the rule files of "+
-				"this process%s", v.groups[undefined].name, v.groups[undefined].namespace, impact))
+			"a ruler evaluates the rule group %q in %q, which is missing from the bucket and from the configuration "+
+				"of this process%s", v.groups[undefined].name, v.groups[undefined].namespace, impact))
 	}
 	for _, g := range v.groups {
 		if g.omitted != nil {
