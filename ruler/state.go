@@ -19,7 +19,8 @@ type TenantState struct {
 	// RulesLost is true if a ruler has a local copy of rules that the bucket has lost. That ruler need not own any
 	// of the groups. After an upload, the field stays true until the rulers have polled the bucket.
 	RulesLost bool
-	// Unreachable has the sorted IDs of the rulers that did not respond and may still own groups.
+	// Unreachable has the sorted IDs of the rulers that did not respond. It omits dead rulers if another ruler has
+	// responded, because that ruler takes over their groups and normally has its own copy of the rules.
 	Unreachable []string
 }
 

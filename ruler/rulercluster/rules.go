@@ -61,7 +61,7 @@ func (c *Cluster) State(ctx context.Context, tenantID string) (state ruler.Tenan
 
 	missing = append(missing, slices.DeleteFunc(missingLosses, memberrpc.Unreachable.Unsupported)...)
 	for _, m := range missing {
-		if c.node != nil {
+		if c.node != nil && len(responses) > 0 {
 			member, _ := c.node.Ring().Get(m.Member)
 			if !c.node.Ring().Alive(member, time.Now()) {
 				continue // Other rulers have taken over its groups.

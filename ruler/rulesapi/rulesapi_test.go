@@ -475,6 +475,7 @@ func TestLostRules(t *testing.T) {
 		warnings []string
 	}{
 		"deleted":              {deleted, ruler.TenantState{Groups: groups}, false, nil},
+		"deleted, ruler down":  {deleted, ruler.TenantState{Unreachable: down}, false, nil},
 		"never stored":         {empty, ruler.TenantState{}, false, nil},
 		"before the poll":      {empty, ruler.TenantState{Groups: groups}, true, []string{undefined}},
 		"beside files":         {onlyFiles, ruler.TenantState{Groups: groups}, true, []string{undefined}},

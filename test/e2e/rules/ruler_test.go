@@ -12,6 +12,7 @@ import (
 
 	"github.com/duramendb/duramen/test/e2e/client"
 	"github.com/duramendb/duramen/test/e2e/cluster"
+	"github.com/duramendb/duramen/test/e2e/clustertest"
 	"github.com/duramendb/duramen/test/e2e/process"
 	"github.com/duramendb/duramen/test/e2e/processtest"
 	"github.com/duramendb/duramen/test/poll"
@@ -170,4 +171,36 @@ func TestTakeoverAfterRulerIsKilled(t *testing.T) {
 			}
 		}
 	}
+}
+
+// A dead ruler may have the only copy of rules that the bucket has lost. If no other ruler responds, the API must
+// therefore keep warning after the heartbeat timeout.
+func TestAPIWarnsWhileAllRulersAreDead(t *testing.T) {
+	t.Parallel()
+	binary, err := process.Build(t.Context(), false)
+	require.NoError(t, err)
+	all := clustertest.Start(t, cluster.Config{
+		Binary: binary, Dir: t.TempDir(), Args: []string{"-ring.replication-factor=1"},
+		Members: []cluster.Member{
+			{Name: "node-0", Target: "distributor,ingester,querier,store-gateway"}, {Name: "ruler-0", Target: "ruler"},
+		},
+	})
+	c := client.Duramen(all.Nodes[0].URL(), "team-a")
+	defer c.CloseIdle()
+	awaitRuler := func(state string) {
+		poll.Until(t, func() bool {
+			count, err := c.Metric(t.Context(), "duramen_ring_members", `role="ruler"`, `state="`+state+`"`)
+			return err == nil && count == 1
+		}, 2*time.Minute, 100*time.Millisecond, "the ruler is %s", state)
+	}
+	complete := func() bool {
+		_, complete := firing(t, c)
+		return complete
+	}
+	awaitRuler("ACTIVE")
+	poll.Until(t, complete, time.Minute, 50*time.Millisecond)
+
+	all.Nodes[1].Kill()
+	awaitRuler("DEAD")
+	require.False(t, complete())
 }
