@@ -83,6 +83,7 @@ type progress struct {
 	avgDuration time.Duration // estimated duration of one evaluation of the whole group
 	reason      string        // the last error that caused a retry
 	hold        hold          // why a rule is waiting after an outage
+	catchingUp  bool          // true from the takeover until no evaluation is overdue; see group.caughtUp
 
 	// Start time and duration of the current evaluation of the group, and of the last complete
 	// evaluation.
@@ -123,7 +124,7 @@ func newGroup(d *deps, tenantID string, def definition, done, notBefore time.Tim
 		g.recordSkipped(first.Add(-time.Duration(skipped)*g.schedule.interval), first, reasonNotRun)
 	}
 
-	g.done = first
+	g.done, g.catchingUp = first, first.Before(now)
 	for _, t := range g.tasks {
 		t.done, t.outdatedAt = first, now
 	}
@@ -317,6 +318,7 @@ func (g *group) summarize() {
 	if !failing {
 		g.reason = ""
 	}
+	g.catchingUp = g.catchingUp && !g.caughtUp()
 
 	if g.started.IsZero() || evaluated.IsZero() || evaluated.Equal(g.evaluated) {
 		return
@@ -326,6 +328,18 @@ func (g *group) summarize() {
 	g.metrics.duration.Observe(g.took.Seconds())
 	g.lastStarted, g.lastTook = g.started, g.took
 	g.started, g.took = time.Time{}, 0
+}
+
+// caughtUp reports whether the group has run all evaluations that are due. A slow group never achieves that, so it
+// only has to reach the time of the takeover. The caller must hold g.mu.
+func (g *group) caughtUp() bool {
+	next := g.schedule.first(g.done)
+	return next.After(g.now()) || next.After(g.created) && slices.ContainsFunc(g.tasks, g.isSlow)
+}
+
+// isSlow reports whether the rule t or its group needs about a whole interval, or longer, for one evaluation.
+func (g *group) isSlow(t *task) bool {
+	return max(t.avgDuration, g.avgDuration) > g.schedule.interval*9/10
 }
 
 // recordSkipped records that at least one rule skipped the evaluations in [from, to). The caller

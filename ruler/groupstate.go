@@ -9,7 +9,6 @@ import (
 	v1 "github.com/prometheus/prometheus/web/api/v1"
 
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/timecmp"
 )
 
 // state returns a snapshot of the group's state for the API. The boolean is false if the group has
@@ -44,15 +43,13 @@ func (g *group) state(now time.Time) (GroupState, bool) {
 	return state, !g.definition.deleted
 }
 
-// hasOutdatedAlerts reports whether t is an alerting rule whose next evaluation was due before this ruler
-// took over the group. It returns false before the rule's first evaluation, because the state is then unknown. The
-// caller must hold g.mu.
+// hasOutdatedAlerts reports whether t is an alerting rule that has not caught up since this ruler took over the
+// group. It returns false before the rule's first evaluation and for a broken rule, because the rule's health then
+// shows the problem. The caller must hold g.mu.
 func (g *group) hasOutdatedAlerts(t *task, now time.Time) bool {
-	if _, alerting := t.rule.(*rules.AlertingRule); !alerting || t.evaluated.IsZero() {
-		return false
-	}
-	// The takeover is in the future if the clock was set back.
-	return g.schedule.first(t.evaluated.Add(1)).Before(timecmp.Earlier(g.created, now))
+	_, alerting := t.rule.(*rules.AlertingRule)
+	hasState := alerting && !t.evaluated.IsZero() && !t.broken()
+	return g.catchingUp && hasState && !g.schedule.first(t.done).After(now)
 }
 
 // ruleState returns a snapshot of a rule's health and, for an alerting rule, of its active alerts.

@@ -2,13 +2,16 @@ package ruler
 
 import (
 	"fmt"
+	"slices"
 	"testing"
 	"time"
 
+	"github.com/prometheus/common/model"
 	"github.com/prometheus/prometheus/model/rulefmt"
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/test/faketime"
+	"github.com/duramendb/duramen/test/poll"
 )
 
 // startFiringRule starts a ruler with one alerting rule that always fires. It returns a function that
@@ -111,4 +114,63 @@ func TestStateIsOutdatedDuringReplay(t *testing.T) {
 		require.True(t, firedAgain)
 		observe(2*time.Minute, requireCurrent)
 	})
+}
+
+// Evaluations become due while a new owner catches up, so the state stays old beyond the time of the takeover.
+func TestStateIsOutdatedUntilCaughtUp(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		w := newTestEnv(t)
+		group := alwaysGroup(w)
+		group.Interval = model.Duration(time.Second)
+		w.define(group)
+		w.sleep(catchUpTime)
+
+		m, takenOver := w.startMember("a", w.dir()), time.Now()
+		var oldAfterTakeover bool
+		for ; time.Since(takenOver) < 5*time.Minute; w.sleep(10 * time.Millisecond) {
+			for _, s := range m.ruler.Groups(testTenant) {
+				if s.BehindSeconds > 0.5 && len(s.Rules) > 0 && len(s.Rules[0].Alerts) > 0 {
+					require.True(t, s.Outdated, "%+v", s)
+					oldAfterTakeover = oldAfterTakeover || s.EvaluatedUpTo.After(takenOver)
+				}
+			}
+		}
+		require.True(t, oldAfterTakeover)
+		require.False(t, m.ruler.Groups(testTenant)[0].Outdated)
+	})
+}
+
+// A group can also be behind because its rules are slow or failing. That is not a result of the takeover.
+func TestOutdatedStateEndsIfGroupCannotCatchUp(t *testing.T) {
+	for name, tt := range map[string]struct {
+		rules   int // Each rule needs 40 ms for its query and its write.
+		failing bool
+	}{"slow": {rules: 30}, "failing": {rules: 1, failing: true}} {
+		t.Run(name, func(t *testing.T) {
+			faketime.Test(t, func(t *testing.T) {
+				w := newTestEnv(t)
+				group := alwaysGroup(w)
+				group.Interval, group.Rules = model.Duration(time.Second), nil
+				for i := range tt.rules {
+					group.Rules = append(group.Rules, rulefmt.Rule{Alert: fmt.Sprint("A", i), Expr: "vector(1)"})
+				}
+				w.define(group)
+				w.sleep(catchUpTime)
+
+				m := w.startMember("a", w.dir())
+				outdated := func() bool {
+					states := m.ruler.Groups(testTenant)
+					return slices.ContainsFunc(states, func(s GroupState) bool { return s.Outdated })
+				}
+				poll.Until(t, outdated, time.Minute, 10*time.Millisecond)
+				w.setStoreDown(tt.failing)
+				poll.Until(t, func() bool { return !outdated() }, catchUpTime, time.Second)
+				for range 100 {
+					w.sleep(100 * time.Millisecond)
+					require.False(t, outdated())
+				}
+				require.Positive(t, m.ruler.Groups(testTenant)[0].BehindSeconds)
+			})
+		})
+	}
 }

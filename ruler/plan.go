@@ -203,7 +203,7 @@ func (g *group) nextEvalTime(t *task, s *scan) (evalTime, due time.Time) {
 	}
 
 	oldest, reason := g.schedule.oldest(s.horizon, false), cmp.Or(g.reason, g.hold.reason)
-	if slow := max(t.avgDuration, g.avgDuration) > g.schedule.interval*9/10; slow {
+	if g.isSlow(t) {
 		oldest, reason = g.schedule.oldest(s.now,
 			true), "evaluations take about as long as the group's interval, or longer"
 	}
