@@ -7,6 +7,7 @@ import {
   closeCompletion,
   completionStatus,
   selectedCompletion,
+  selectedCompletionIndex,
   startCompletion,
   type CompletionContext,
   type CompletionResult,
@@ -128,19 +129,16 @@ function recentQueries(recent: () => string[]) {
   };
 }
 
-/**
- * wantsCompletion reports whether Enter accepts the selected suggestion. Otherwise Enter runs the query. chosen is true
- * if the user has moved through the suggestions since the last edit.
- */
-function wantsCompletion(state: EditorState, chosen: boolean): boolean {
+/** wantsCompletion reports whether Enter accepts the selected suggestion. Otherwise Enter runs the query. */
+function wantsCompletion(state: EditorState): boolean {
   const selected = selectedCompletion(state);
   if (!selected || completionStatus(state) !== "active") return false;
   const before = state.sliceDoc(0, state.selection.main.head);
   const isNameOrValue = selected.type === "constant" || selected.type === "text";
   if (isNameOrValue && before.endsWith(selected.label)) return false;
-  if (chosen) return true;
+  if (selectedCompletionIndex(state)) return true; // The user has moved through the list.
 
-  // A label value or a duration can end with any character while its closing quote or bracket follows.
+  // An unfinished label value can end with any character while its closing quote follows.
   if (isNameOrValue && before.length < state.doc.length) return true;
   // After a closing bracket, a space or a number, the query may be complete.
   return !/([)\]}\s]|(?<![\w:])\d\w*)$/.test(before);
@@ -154,7 +152,6 @@ export function mount(host: HTMLElement, doc: string, { names, run, stop }: Edit
   const root = host.shadowRoot ?? host.attachShadow({ mode: "open" });
   root.replaceChildren();
   let serverErrors: Diagnostic[] = [];
-  let chosen = false;
   const linter = newLintStrategy();
 
   const promql = new PromQLExtension()
@@ -180,7 +177,7 @@ export function mount(host: HTMLElement, doc: string, { names, run, stop }: Edit
   // Create the source once. CodeMirror would treat a new function as a new source on every keystroke.
   const historyCompletion = [{ autocomplete: recentQueries(names.recent) }];
   const execute = (view: EditorView) => {
-    if (wantsCompletion(view.state, chosen) && acceptCompletion(view)) return true;
+    if (wantsCompletion(view.state) && acceptCompletion(view)) return true;
     closeCompletion(view);
     run(view.state.doc.toString(), false);
     return true;
@@ -224,15 +221,8 @@ export function mount(host: HTMLElement, doc: string, { names, run, stop }: Edit
           ...historyKeymap,
         ]),
         EditorView.contentAttributes.of({ "aria-label": "Query", autocapitalize: "off", spellcheck: "false" }),
-        EditorView.domEventObservers({
-          keydown(event, { state }) {
-            chosen ||= /^(Arrow|Page)(Up|Down)$/.test(event.key) && completionStatus(state) === "active";
-          },
-        }),
         EditorView.updateListener.of(u => {
-          if (!u.docChanged) return;
-          serverErrors = [];
-          chosen = false;
+          if (u.docChanged) serverErrors = [];
         }),
       ],
     }),

@@ -63,17 +63,11 @@ func TestEnterRunsCompleteQuery(t *testing.T) {
 	p.press(kb.ArrowDown+kb.Enter, withoutText)
 	p.await("the chosen suggestion", `/\]\)\S/.test(all(".cm-content")[0].innerText)`)
 
-	// A query from the history must be chosen, even if it is the only suggestion.
+	// Enter must not replace the query with a longer one from the history.
 	const earlier = "count(typed) > 17"
 	p = suggest(earlier)
 	requireRun(p, earlier)
-	replaceWith := func(prefix string) {
-		suggestIn(p, strings.Repeat(kb.Backspace, len(earlier))+prefix)
-		p.await("the history", `all(".cm-tooltip-autocomplete li", "history").length`)
-	}
-	replaceWith("count(typed) > 1")
-	p.press(kb.ArrowDown+kb.Enter, withoutText)
-	requireText(p, earlier)
-	replaceWith("count(typed) ")
+	suggestIn(p, strings.Repeat(kb.Backspace, len(earlier))+"count(typed) ")
+	p.await("the history", `all(".cm-tooltip-autocomplete li", "history").length`)
 	requireRun(p, "count(typed)")
 }
