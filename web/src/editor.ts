@@ -77,9 +77,7 @@ const theme = EditorView.theme({
   ".cm-scroller": { fontFamily: "var(--mono)", lineHeight: "1.5", maxHeight: "40vh" },
   ".cm-content": { padding: "9px 8px", caretColor: "var(--accent)" },
   ".cm-placeholder": { color: "var(--dim)", fontFamily: "system-ui, sans-serif" },
-  "&.cm-focused .cm-selectionBackground, .cm-selectionBackground, ::selection": {
-    background: "color-mix(in srgb, var(--accent) 26%, transparent) !important",
-  },
+  "::selection": { background: "color-mix(in srgb, var(--accent) 26%, transparent) !important" },
   "&.cm-focused .cm-matchingBracket": { background: "var(--soft)", outline: "1px solid var(--line)" },
   ".cm-tooltip": {
     background: "var(--panel)",
@@ -191,7 +189,6 @@ export function mount(host: HTMLElement, doc: string, { names, run, stop }: Edit
 
   const view = new EditorView({
     parent: root,
-    root: root as ShadowRoot,
     state: EditorState.create({
       doc,
       extensions: [
