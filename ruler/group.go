@@ -83,7 +83,9 @@ type progress struct {
 	avgDuration time.Duration // estimated duration of one evaluation of the whole group
 	reason      string        // the last error that caused a retry
 	hold        hold          // why a rule is waiting after an outage
-	catchingUp  bool          // true from the takeover until no evaluation is overdue; see group.caughtUp
+	// delayedAt is the time of the takeover, or the last time at which a rule waited because of a write outage or a
+	// failing input. It is zero once the group has caught up.
+	delayedAt time.Time
 
 	// Start time and duration of the current evaluation of the group, and of the last complete
 	// evaluation.
@@ -124,7 +126,9 @@ func newGroup(d *deps, tenantID string, def definition, done, notBefore time.Tim
 		g.recordSkipped(first.Add(-time.Duration(skipped)*g.schedule.interval), first, reasonNotRun)
 	}
 
-	g.done, g.catchingUp = first, first.Before(now)
+	if g.done = first; first.Before(now) {
+		g.delayedAt = now
+	}
 	for _, t := range g.tasks {
 		t.done, t.outdatedAt = first, now
 	}
@@ -318,7 +322,9 @@ func (g *group) summarize() {
 	if !failing {
 		g.reason = ""
 	}
-	g.catchingUp = g.catchingUp && !g.caughtUp()
+	if !g.delayedAt.IsZero() && g.caughtUp() {
+		g.delayedAt = time.Time{}
+	}
 
 	if g.started.IsZero() || evaluated.IsZero() || evaluated.Equal(g.evaluated) {
 		return
@@ -331,10 +337,10 @@ func (g *group) summarize() {
 }
 
 // caughtUp reports whether the group has run all evaluations that are due. A slow group never achieves that, so it
-// only has to reach the time of the takeover. The caller must hold g.mu.
+// only has to reach g.delayedAt. The caller must hold g.mu.
 func (g *group) caughtUp() bool {
 	next := g.schedule.first(g.done)
-	return next.After(g.now()) || next.After(g.created) && slices.ContainsFunc(g.tasks, g.isSlow)
+	return next.After(g.now()) || next.After(g.delayedAt) && slices.ContainsFunc(g.tasks, g.isSlow)
 }
 
 // isSlow reports whether the rule t or its group needs about a whole interval, or longer, for one evaluation.

@@ -43,13 +43,13 @@ func (g *group) state(now time.Time) (GroupState, bool) {
 	return state, !g.definition.deleted
 }
 
-// hasOutdatedAlerts reports whether t is an alerting rule that has not caught up since this ruler took over the
-// group. It returns false before the rule's first evaluation and for a broken rule, because the rule's health then
-// shows the problem. The caller must hold g.mu.
+// hasOutdatedAlerts reports whether t is an alerting rule that has not caught up since g.delayedAt. It returns
+// false before the rule's first evaluation and for a broken rule, because the rule's health then shows the problem.
+// The caller must hold g.mu.
 func (g *group) hasOutdatedAlerts(t *task, now time.Time) bool {
 	_, alerting := t.rule.(*rules.AlertingRule)
 	hasState := alerting && !t.evaluated.IsZero() && !t.broken()
-	return g.catchingUp && hasState && !g.schedule.first(t.done).After(now)
+	return !g.delayedAt.IsZero() && hasState && !g.schedule.first(t.done).After(now)
 }
 
 // ruleState returns a snapshot of a rule's health and, for an alerting rule, of its active alerts.

@@ -3,6 +3,7 @@ package ruler
 import (
 	"fmt"
 	"slices"
+	"strconv"
 	"testing"
 	"time"
 
@@ -10,6 +11,7 @@ import (
 	"github.com/prometheus/prometheus/model/rulefmt"
 	"github.com/stretchr/testify/require"
 
+	"github.com/duramendb/duramen/internal/writestatus"
 	"github.com/duramendb/duramen/test/faketime"
 	"github.com/duramendb/duramen/test/poll"
 )
@@ -173,4 +175,93 @@ func TestOutdatedStateEndsIfGroupCannotCatchUp(t *testing.T) {
 			})
 		})
 	}
+}
+
+// Rules wait during a write outage, so their alerts keep the state from before the outage.
+func TestStateIsOutdatedDuringWriteOutage(t *testing.T) {
+	for name, begin := range outageKinds() {
+		t.Run(name, func(t *testing.T) {
+			faketime.Test(t, func(t *testing.T) {
+				w := newTestEnv(t)
+				w.startClient("slow", time.Second, time.Hour)
+				// The value of each alert is the time of its evaluation.
+				groups := outageGroups(w)
+				groups[0].Rules = []rulefmt.Rule{
+					{Alert: "Independent", Expr: "vector(time())"},
+					{Record: "client:level", Expr: "last_over_time(level[30s])"},
+					{Record: "clock", Expr: "vector(time())"},
+					{Alert: "Dependent", Expr: "clock"},
+				}
+				groups[2].Rules[0].Expr = "time() + 0 * total:level"
+				w.define(groups...)
+				w.startMember("a", w.dir())
+				w.startMember("b", w.dir())
+				observe := func(d time.Duration, check func(GroupState)) {
+					for end := time.Now().Add(d); time.Now().Before(end); w.sleep(50 * time.Millisecond) {
+						for _, m := range w.members {
+							if !m.died.IsZero() {
+								continue
+							}
+							for _, state := range m.ruler.Groups(testTenant) {
+								check(state)
+							}
+						}
+					}
+				}
+				requireCurrent := func(s GroupState) { require.False(t, s.Outdated, "%+v", s) }
+				var seenOld bool
+				requireMarkedIfOld := func(s GroupState) {
+					for _, r := range s.Rules {
+						if r.Health != "ok" || len(r.Alerts) == 0 {
+							continue
+						}
+						seconds, err := strconv.ParseFloat(r.Alerts[0].Value, 64)
+						require.NoError(t, err)
+						next := time.Unix(int64(seconds), 0).Add(queryOffset + time.Duration(groups[0].Interval))
+						if late := time.Since(next); late > 2*time.Second {
+							seenOld = true
+							require.True(t, s.Outdated, "%s is %s late: %+v", r.Name, late, s)
+						}
+					}
+					if s.Name == "derived" { // This group has no alerting rule.
+						requireCurrent(s)
+					}
+				}
+
+				w.sleep(time.Minute)
+				observe(outageStart-time.Minute, requireCurrent)
+				restore := begin(w)
+				observe(3*time.Minute, requireMarkedIfOld)
+				restore()
+				observe(writestatus.MaxWait, requireMarkedIfOld)
+				require.True(t, seenOld)
+				observe(time.Minute, requireCurrent)
+			})
+		})
+	}
+}
+
+// A healthy alerting rule waits for a rule whose results it reads, until that rule recovers or counts as broken.
+func TestStateIsOutdatedWhileInputFails(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		w := newTestEnv(t)
+		group := alwaysGroup(w)
+		group.Interval = model.Duration(15 * time.Second)
+		group.Rules = []rulefmt.Rule{{Record: "input", Expr: "vector(1)"}, {Alert: "A", Expr: "input"}}
+		w.define(group)
+		m := w.startMember("a", w.dir())
+		outdatedAfter := func(d time.Duration) bool {
+			w.sleep(d)
+			return m.ruler.Groups(testTenant)[0].Outdated
+		}
+
+		require.False(t, outdatedAfter(time.Minute))
+		w.setWritesFail(true)
+		require.True(t, outdatedAfter(time.Minute))
+		w.setWritesFail(false)
+		require.False(t, outdatedAfter(time.Minute))
+
+		w.setWritesFail(true)
+		require.False(t, outdatedAfter(maxFailingTime+2*time.Minute))
+	})
 }

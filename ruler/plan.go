@@ -27,6 +27,8 @@ type scan struct {
 	wake time.Time
 	// unfinished is true if a task still has to run an evaluation before changeAt.
 	unfinished bool
+	// inputFails is true if a task waits for a rule that is failing.
+	inputFails bool
 	hold       hold
 }
 
@@ -70,7 +72,9 @@ func (g *group) plan() (*evaluation, preparation, time.Time) {
 
 	g.cursor = 0
 	g.summarize()
-	g.hold = s.hold
+	if g.hold = s.hold; g.hold.reason != "" || s.inputFails {
+		g.delayedAt = now
+	}
 	if g.waitsForBacklog() {
 		g.suppressUntil = time.Time{}
 	} else if g.hold.reason != "" && now.Before(g.suppressUntil) {
@@ -137,7 +141,7 @@ func (g *group) runnableEvalTime(i int, s *scan) (evalTime time.Time, ok bool) {
 		}
 	}
 
-	blocked, retryNow := g.checkInputs(i, evalTime)
+	blocked, retryNow := g.checkInputs(i, evalTime, s)
 	if blocked {
 		return evalTime, false
 	}
@@ -224,7 +228,7 @@ func (g *group) nextEvalTime(t *task, s *scan) (evalTime, due time.Time) {
 //   - blocked: the rule must wait for an input.
 //   - retryNow: the rule is failing and should be retried now, because an input that is also
 //     failing has just been retried.
-func (g *group) checkInputs(i int, evalTime time.Time) (blocked, retryNow bool) {
+func (g *group) checkInputs(i int, evalTime time.Time, s *scan) (blocked, retryNow bool) {
 	t := g.tasks[i]
 	n := len(t.inputs)
 	if t.readsAll {
@@ -244,6 +248,7 @@ func (g *group) checkInputs(i int, evalTime time.Time) (blocked, retryNow bool) 
 		switch {
 		case j == i, next.After(evalTime), j > i && next.Equal(evalTime):
 		case !input.broken():
+			s.inputFails = s.inputFails || input.retry.failures > 0 || input.writeRetry.failures > 0
 			return true, false
 		// A healthy rule does not wait for an input that keeps failing.
 		case t.retry.failures == 0:

@@ -46,8 +46,8 @@ type GroupState struct {
 	// LoadError is the reason why the newest version is not loaded. Rules is then empty or describes an
 	// older version.
 	LoadError string `json:"load_error,omitempty"`
-	// Outdated is true after a restart or a takeover, while an alerting rule has the state of an old evaluation
-	// because the ruler is catching up.
+	// Outdated is true while an alerting rule has the state of an old evaluation, because a write outage, a failing
+	// input, a restart or a takeover has delayed the group.
 	Outdated bool `json:"outdated,omitempty"`
 	// AlertsOmitted is true if some rules lack their alerts, because the response would be too large.
 	AlertsOmitted bool `json:"alerts_omitted,omitempty"`

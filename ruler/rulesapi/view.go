@@ -82,8 +82,9 @@ func (a *API) view(ctx context.Context, tenantID string) (v view, err error) {
 	}
 	if i := slices.IndexFunc(v.groups, func(g group) bool { return g.state != nil && g.state.Outdated }); i >= 0 {
 		v.warnings = append(v.warnings, fmt.Sprintf(
-			"the alerts of the rule group %q in %q may be outdated, because its ruler is catching up after a restart "+
-				"or a takeover; other groups can be affected too", v.groups[i].name, v.groups[i].namespace))
+			"the alerts of the rule group %q in %q may be outdated, because a write outage, a failing rule, a "+
+				"restart or a takeover has delayed it; other groups can be affected too; see /api/v1/rule_groups",
+			v.groups[i].name, v.groups[i].namespace))
 	}
 
 	// An unreachable ruler is harmless only if the definitions list all groups and other rulers have reported them.
