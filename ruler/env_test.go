@@ -47,6 +47,9 @@ const (
 	queryOffset           = 10 * time.Second
 	// hangingExpr is an expression whose query blocks until it times out.
 	hangingExpr = "vector(-1)"
+	// slowSuffix ends an expression whose query takes slowQueryTime.
+	slowSuffix    = " * 1"
+	slowQueryTime = 6 * time.Second
 	// failingExpr is an expression whose query always fails with a retryable error.
 	failingExpr = "vector(-2)"
 	// crashingExpr is like hangingExpr, but also sets testEnv.lowMemory.
@@ -335,6 +338,11 @@ func (m *member) QueryRule(
 ) (promql.Vector, []string, error) {
 	if err := m.storeError(ctx); err != nil {
 		return nil, nil, err
+	}
+	if strings.HasSuffix(expr, slowSuffix) {
+		if err := service.Wait(ctx, slowQueryTime); err != nil {
+			return nil, nil, err
+		}
 	}
 	if expr == crashingExpr {
 		m.lowMemory.Store(true)

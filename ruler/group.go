@@ -83,8 +83,8 @@ type progress struct {
 	avgDuration time.Duration // estimated duration of one evaluation of the whole group
 	reason      string        // the last error that caused a retry
 	hold        hold          // why a rule is waiting after an outage
-	// delayedAt is the time of the takeover, or the last time at which a rule waited because of a write outage or a
-	// failing input. It is zero once the group has caught up.
+	// delayedAt is the time of the takeover, or the last time at which a rule recovered from a failure, or waited
+	// because of a write outage or a failing input. It is zero once the group has caught up.
 	delayedAt time.Time
 
 	// Start time and duration of the current evaluation of the group, and of the last complete
@@ -126,7 +126,8 @@ func newGroup(d *deps, tenantID string, def definition, done, notBefore time.Tim
 		g.recordSkipped(first.Add(-time.Duration(skipped)*g.schedule.interval), first, reasonNotRun)
 	}
 
-	if g.done = first; first.Before(now) {
+	g.done = first
+	if first.Before(now) {
 		g.delayedAt = now
 	}
 	for _, t := range g.tasks {
@@ -336,17 +337,25 @@ func (g *group) summarize() {
 	g.started, g.took = time.Time{}, 0
 }
 
-// caughtUp reports whether the group has run all evaluations that are due. A slow group never achieves that, so it
-// only has to reach g.delayedAt. The caller must hold g.mu.
+// caughtUp reports whether the group has run all evaluations that are due. If the rules together need about a whole
+// interval or longer, an evaluation is always due, so the group only has to reach g.delayedAt. The caller must hold
+// g.mu.
 func (g *group) caughtUp() bool {
+	var total time.Duration
+	for _, t := range g.tasks {
+		total += t.avgDuration
+	}
 	next := g.schedule.first(g.done)
-	return next.After(g.now()) || next.After(g.delayedAt) && slices.ContainsFunc(g.tasks, g.isSlow)
+	return next.After(g.now()) || next.After(g.delayedAt) && g.fillsInterval(total)
 }
 
 // isSlow reports whether the rule t or its group needs about a whole interval, or longer, for one evaluation.
 func (g *group) isSlow(t *task) bool {
-	return max(t.avgDuration, g.avgDuration) > g.schedule.interval*9/10
+	return g.fillsInterval(max(t.avgDuration, g.avgDuration))
 }
+
+// fillsInterval reports whether d is about as long as the group's interval, or longer.
+func (g *group) fillsInterval(d time.Duration) bool { return d > g.schedule.interval*9/10 }
 
 // recordSkipped records that at least one rule skipped the evaluations in [from, to). The caller
 // must hold g.mu.

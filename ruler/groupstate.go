@@ -43,7 +43,7 @@ func (g *group) state(now time.Time) (GroupState, bool) {
 	return state, !g.definition.deleted
 }
 
-// hasOutdatedAlerts reports whether t is an alerting rule that has not caught up since g.delayedAt. It returns
+// hasOutdatedAlerts reports whether t is an alerting rule whose evaluation is due in a delayed group. It returns
 // false before the rule's first evaluation and for a broken rule, because the rule's health then shows the problem.
 // The caller must hold g.mu.
 func (g *group) hasOutdatedAlerts(t *task, now time.Time) bool {

@@ -265,3 +265,53 @@ func TestStateIsOutdatedWhileInputFails(t *testing.T) {
 		require.False(t, outdatedAfter(maxFailingTime+2*time.Minute))
 	})
 }
+
+// A rule that recovers from failed queries repeats the missed evaluations, and is healthy meanwhile.
+func TestStateIsOutdatedAfterRuleRecovers(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		w := newTestEnv(t)
+		group := alwaysGroup(w)
+		group.Interval = model.Duration(15 * time.Second)
+		w.define(group)
+		m := w.startMember("a", w.dir())
+		w.sleep(time.Minute)
+		w.setStoreDown(true)
+		w.sleep(5 * time.Minute)
+		w.setStoreDown(false)
+
+		var seenOld bool
+		for end := time.Now().Add(time.Minute); time.Now().Before(end); w.sleep(10 * time.Millisecond) {
+			if s := m.ruler.Groups(testTenant)[0]; s.Rules[0].Health == "ok" && s.BehindSeconds > 30 {
+				seenOld = true
+				require.True(t, s.Outdated, "%+v", s)
+			}
+		}
+		require.True(t, seenOld)
+		require.False(t, m.ruler.Groups(testTenant)[0].Outdated)
+	})
+}
+
+// Rules that run on different workers can keep up although one evaluation of the group is always in progress.
+func TestOutdatedStateEndsIfEvaluationsOverlap(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		w := newTestEnv(t)
+		group := alwaysGroup(w)
+		group.Interval = model.Duration(slowQueryTime * 5 / 3)
+		group.Rules = []rulefmt.Rule{
+			{Record: "first", Expr: "vector(1)" + slowSuffix},
+			{Record: "second", Expr: "first" + slowSuffix},
+			{Alert: "A", Expr: "second"},
+		}
+		w.define(group)
+		w.sleep(time.Minute)
+
+		m := w.startMember("a", w.dir())
+		w.sleep(catchUpTime)
+		for range 100 {
+			w.sleep(time.Second)
+			s := m.ruler.Groups(testTenant)[0]
+			require.Less(t, s.BehindSeconds, 3*slowQueryTime.Seconds())
+			require.False(t, s.Outdated, "%+v", s)
+		}
+	})
+}

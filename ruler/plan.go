@@ -72,7 +72,8 @@ func (g *group) plan() (*evaluation, preparation, time.Time) {
 
 	g.cursor = 0
 	g.summarize()
-	if g.hold = s.hold; g.hold.reason != "" || s.inputFails {
+	g.hold = s.hold
+	if g.hold.reason != "" || s.inputFails {
 		g.delayedAt = now
 	}
 	if g.waitsForBacklog() {
@@ -248,7 +249,7 @@ func (g *group) checkInputs(i int, evalTime time.Time, s *scan) (blocked, retryN
 		switch {
 		case j == i, next.After(evalTime), j > i && next.Equal(evalTime):
 		case !input.broken():
-			s.inputFails = s.inputFails || input.retry.failures > 0 || input.writeRetry.failures > 0
+			s.inputFails = s.inputFails || input.retry.failures > 0 || input.written().Before(input.done)
 			return true, false
 		// A healthy rule does not wait for an input that keeps failing.
 		case t.retry.failures == 0:
@@ -329,6 +330,9 @@ func (g *group) finish(e *evaluation, out outcome) {
 		t.results.series = nil
 		g.stopped = g.stopped || len(g.changes) == 0
 	default:
+		if t.retry.failures > 0 {
+			g.delayedAt = now
+		}
 		t.retry, t.timeouts, t.throttled = backoff{}, 0, false
 		t.done, t.evaluated = e.evalTime.Add(1), e.evalTime
 		t.avgDuration += (min(out.took, 2*g.schedule.interval) - t.avgDuration) / 8

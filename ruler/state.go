@@ -47,7 +47,7 @@ type GroupState struct {
 	// older version.
 	LoadError string `json:"load_error,omitempty"`
 	// Outdated is true while an alerting rule has the state of an old evaluation, because a write outage, a failing
-	// input, a restart or a takeover has delayed the group.
+	// rule, a restart or a takeover has delayed the group.
 	Outdated bool `json:"outdated,omitempty"`
 	// AlertsOmitted is true if some rules lack their alerts, because the response would be too large.
 	AlertsOmitted bool `json:"alerts_omitted,omitempty"`
