@@ -39,7 +39,8 @@ const (
 	scansAtOnce = 4
 
 	// listEvery is the interval between bucket listings that discover new tenants. Tenants whose
-	// manifest this process changes are discovered without a listing.
+	// manifest this process changes are discovered without a listing. The interval has no jitter,
+	// because an alert about a new tenant's compaction must be sent within 15 minutes.
 	listEvery = 10 * time.Minute
 )
 
@@ -118,12 +119,12 @@ func (c *Compactor) scanDue(ctx context.Context) {
 	if !now.Before(c.listAt) {
 		pause := listEvery
 		if err := c.listTenants(ctx); err != nil {
-			pause = min(c.scanInterval(), time.Minute)
+			pause = jitter(min(c.scanInterval(), time.Minute))
 			if ctx.Err() == nil {
 				c.log.Warn("failed to list tenants in the bucket, retrying", "err", err)
 			}
 		}
-		c.listAt = now.Add(jitter(pause))
+		c.listAt = now.Add(pause)
 	}
 
 	scan := c.scan
