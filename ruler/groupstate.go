@@ -27,6 +27,7 @@ func (g *group) state(now time.Time) (GroupState, bool) {
 		LastEvaluation: g.lastStarted,
 		EvaluationTime: g.lastTook.Seconds(),
 		Waiting:        g.hold.reason,
+		Restoring:      g.resumed && g.evaluated.IsZero(),
 	}
 	if g.denied != nil {
 		state.LoadError = g.denied.err.Error()

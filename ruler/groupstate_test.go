@@ -82,6 +82,51 @@ func TestStateIsUnknownUntilAlertsAreRestored(t *testing.T) {
 	}
 }
 
+// A ruler does not evaluate a definition for times before its edit. After a restart, the alerts can therefore be
+// unknown for a whole interval.
+func TestStateIsRestoringUntilAlertsReturn(t *testing.T) {
+	for name, edit := range map[string]bool{"edited": true, "unchanged": false} {
+		t.Run(name, func(t *testing.T) {
+			faketime.Test(t, func(t *testing.T) {
+				w := newTestEnv(t)
+				dir := w.dir()
+				m := w.startMember("a", dir)
+				group := alwaysGroup(w)
+				group.Interval, group.FirstVersion = model.Duration(time.Minute), true
+				group.Rules[0].Expr += slowSuffix
+				w.define(group)
+				// untilFiring checks each state in which the alert is missing, and returns the number of these states.
+				untilFiring := func(restoring bool) (missing int) {
+					poll.Until(t, func() bool {
+						for _, s := range m.ruler.Groups(testTenant) {
+							if len(s.Rules) > 0 && len(s.Rules[0].Alerts) > 0 {
+								return true
+							}
+							missing++
+							require.Equal(t, restoring, s.Restoring, "%+v", s)
+						}
+						return false
+					}, 2*time.Minute, 10*time.Millisecond)
+					return missing
+				}
+				require.Positive(t, untilFiring(false))
+
+				if edit {
+					group.ChangedAt, group.FirstVersion = time.Now().UnixMilli(), false
+					group.Limit = 10
+					w.define(group)
+				}
+				w.sleep(time.Second)
+				m.kill()
+				m = w.startMember("a", dir)
+				require.Positive(t, untilFiring(true))
+				w.sleep(time.Second)
+				require.False(t, m.ruler.Groups(testTenant)[0].Restoring)
+			})
+		})
+	}
+}
+
 // A new owner repeats old evaluations, in which a resolved alert fires again.
 func TestStateIsOutdatedDuringReplay(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {

@@ -49,6 +49,9 @@ type GroupState struct {
 	// Outdated is true while an alerting rule has the state of an old evaluation, because a write outage, a failing
 	// rule, a restart or a takeover has delayed the group.
 	Outdated bool `json:"outdated,omitempty"`
+	// Restoring is true until the first evaluation after a restart or a takeover, unless the group is too new to
+	// have alerts.
+	Restoring bool `json:"restoring,omitempty"`
 	// AlertsOmitted is true if some rules lack their alerts, because the response would be too large.
 	AlertsOmitted bool `json:"alerts_omitted,omitempty"`
 	// Missed lists the most recent ranges of skipped evaluations, oldest first.

@@ -586,6 +586,11 @@ func TestWarnsAboutUnownedGroups(t *testing.T) {
 		set.Groups[i].ChangedAt = time.Now().UnixMilli()
 	}
 	_, warnings = discovered(t, newAPI(&definitions{set: set}, nil))
+	require.Len(t, warnings, 1, "edited groups can have alerts")
+	for i := range set.Groups {
+		set.Groups[i].FirstVersion = true
+	}
+	_, warnings = discovered(t, newAPI(&definitions{set: set}, nil))
 	require.Empty(t, warnings, "new groups must not cause a warning")
 }
 
@@ -593,13 +598,15 @@ func TestOmittedAlertsCauseWarning(t *testing.T) {
 	for name, c := range map[string]struct {
 		health, state string        // empty if no ruler evaluates the group
 		age           time.Duration // of the definition
+		restoring     bool
 		warns         bool
 	}{
-		"failed restore":  {"err", "unknown", 0, true},
-		"pending restore": {"unknown", "unknown", 24 * time.Hour, true},
-		"no ruler":        {"", "", 24 * time.Hour, true},
-		"new rule":        {"unknown", "unknown", 0, false},
-		"evaluated rule":  {"ok", "inactive", 24 * time.Hour, false},
+		"failed restore":        {"err", "unknown", 0, false, true},
+		"pending restore":       {"unknown", "unknown", 24 * time.Hour, false, true},
+		"restart after an edit": {"unknown", "unknown", 0, true, true},
+		"no ruler":              {"", "", 24 * time.Hour, false, true},
+		"new rule":              {"unknown", "unknown", 0, false, false},
+		"evaluated rule":        {"ok", "inactive", 24 * time.Hour, true, false},
 	} {
 		set := testSet()
 		set.Groups = set.Groups[:1]
@@ -608,7 +615,7 @@ func TestOmittedAlertsCauseWarning(t *testing.T) {
 		g.Rules[0].Record, g.Rules[0].Alert = "", "A"
 		g.ChangedAt = time.Now().Add(-c.age).UnixMilli()
 		states := []ruler.GroupState{{
-			Namespace: g.Namespace, Name: g.Name, Version: set.Version,
+			Namespace: g.Namespace, Name: g.Name, Version: set.Version, Restoring: c.restoring,
 			Rules: []ruler.RuleState{{Name: "A", Health: c.health, State: c.state}},
 		}}
 		if c.health == "" {

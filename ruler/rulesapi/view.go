@@ -106,15 +106,16 @@ func (a *API) view(ctx context.Context, tenantID string) (v view, err error) {
 	return v, nil
 }
 
-// startGracePeriod is how long the API waits for a ruler to pick up a new or changed rule group.
+// startGracePeriod is how long the API waits for a ruler to pick up a new rule group.
 // After that, the API warns that no ruler is evaluating the group.
 const startGracePeriod = 15 * time.Second
 
-// unevaluated returns the rule groups that no ruler claims to be evaluating. It omits groups that
-// changed within the last startGracePeriod, because a ruler may not have started them yet.
+// unevaluated returns the rule groups that no ruler claims to be evaluating. It omits groups that were
+// created within the last startGracePeriod, because a ruler may not have started them yet.
 func unevaluated(groups []group) (unowned []group) {
 	for _, g := range groups {
-		recent := g.definition != nil && time.Since(time.UnixMilli(g.definition.ChangedAt)) <= startGracePeriod
+		recent := g.definition != nil && g.definition.FirstVersion &&
+			time.Since(time.UnixMilli(g.definition.ChangedAt)) <= startGracePeriod
 		if g.state == nil && !recent {
 			unowned = append(unowned, g)
 		}
@@ -231,7 +232,7 @@ func (g *group) unrestored(r rule, interval time.Duration) bool {
 	if !loading && (r.state == nil || r.state.State != rules.StateUnknown.String()) {
 		return false
 	}
-	if r.stateOrUnknown().Health == string(rules.HealthBad) || g.definition == nil {
+	if r.stateOrUnknown().Health == string(rules.HealthBad) || g.definition == nil || g.state.Restoring {
 		return true
 	}
 	// A new rule also has an unknown state until its first evaluation, but it has no alerts to restore.

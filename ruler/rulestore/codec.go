@@ -19,8 +19,8 @@ import (
 
 const (
 	// formatVersion is the newest version of the format in which rules are stored in the bucket. It
-	// must be incremented for every new field, because a release that does not know the field would
-	// drop it when it writes the next version. Format 2 adds source tenants.
+	// must be incremented for every new field whose loss is unsafe, because a release that does not know
+	// the field drops it when it writes the next version. Format 2 adds source tenants.
 	formatVersion = 2
 
 	// maxSetBytes limits the size of a tenant's rules as uncompressed JSON. It is enough for about

@@ -33,13 +33,15 @@ type Group struct {
 	// ChangedAt is when this definition was stored, in milliseconds since the Unix epoch, or 0 if
 	// that is unknown. The definition is not evaluated for earlier times.
 	ChangedAt int64 `json:"changed_at,omitempty"`
+	// FirstVersion is true if the group is known not to have existed before ChangedAt. It then has no earlier alerts.
+	FirstVersion bool `json:"first_version,omitempty"`
 	// SourceTenants lists the tenants that the rules read, as the client has sent them. If it is empty,
 	// the rules read their own tenant.
 	SourceTenants []string `json:"source_tenants,omitempty"`
 	// BuiltIn is true for a group that is part of the program. It is not charged to a memory account.
 	BuiltIn bool `json:"-"`
 	// OmittedBytes is the size of a stored group that does not fit into the tenant's memory account, and
-	// otherwise 0. Such a Group has only its names and ChangedAt.
+	// otherwise 0. Such a Group has only its names, ChangedAt and FirstVersion.
 	OmittedBytes int64 `json:"-"`
 
 	rulefmt.RuleGroup
@@ -85,6 +87,7 @@ func (s Spec) In(namespace string) Group {
 type storedGroup struct {
 	Namespace     string   `json:"namespace"`
 	ChangedAt     int64    `json:"changed_at,omitempty"`
+	FirstVersion  bool     `json:"first_version,omitempty"`  // Release 0.2.0 drops it, which can only add a warning.
 	SourceTenants []string `json:"source_tenants,omitempty"` // since format 2
 	groupFields
 	Rules []storedRule `json:"rules"`
@@ -118,7 +121,7 @@ func (g Group) MarshalJSON() ([]byte, error) {
 		return nil, err
 	}
 	s := storedGroup{
-		Namespace: g.Namespace, ChangedAt: g.ChangedAt, SourceTenants: g.SourceTenants,
+		Namespace: g.Namespace, ChangedAt: g.ChangedAt, FirstVersion: g.FirstVersion, SourceTenants: g.SourceTenants,
 		groupFields: groupFields(g.RuleGroup), Rules: []storedRule{},
 	}
 	for _, r := range g.RuleGroup.Rules {
@@ -134,7 +137,7 @@ func (g *Group) UnmarshalJSON(data []byte) error {
 		return err
 	}
 	*g = Group{
-		Namespace: s.Namespace, ChangedAt: s.ChangedAt, SourceTenants: s.SourceTenants,
+		Namespace: s.Namespace, ChangedAt: s.ChangedAt, FirstVersion: s.FirstVersion, SourceTenants: s.SourceTenants,
 		RuleGroup: rulefmt.RuleGroup(s.groupFields),
 	}
 	// Stays nil if there are no rules, as in the original group.
@@ -170,9 +173,10 @@ func revise(old, next []Group, changedAt int64) []Group {
 		g := &next[i]
 		if previous := before[g.id()]; previous != nil &&
 			reflect.DeepEqual(previous.Spec(), g.Spec()) {
-			g.ChangedAt = previous.ChangedAt
+			g.ChangedAt, g.FirstVersion = previous.ChangedAt, previous.FirstVersion
 		} else {
-			g.ChangedAt = changedAt
+			// A group that already has a modification time is a copy from another bucket.
+			g.ChangedAt, g.FirstVersion = changedAt, previous == nil && g.ChangedAt == 0
 		}
 	}
 	slices.SortStableFunc(next, func(a, b Group) int { return cmp.Compare(a.Namespace, b.Namespace) })
