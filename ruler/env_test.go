@@ -82,6 +82,7 @@ type testEnv struct {
 	storeDown       bool // all queries and writes fail
 	writesFail      bool // only writes of rule results fail
 	unavailableExpr string
+	blockedExpr     string
 	rulesUnreadable bool
 	distributor     testDistributor
 	externalLabels  labels.Labels
@@ -187,6 +188,13 @@ func (w *testEnv) setUnavailableExpr(expr string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.unavailableExpr = expr
+}
+
+// setBlockedExpr makes the new queries of one expression block until they time out.
+func (w *testEnv) setBlockedExpr(expr string) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.blockedExpr = expr
 }
 
 // member is a simulated ruler process. It implements the Ruler's dependencies on top of the shared
@@ -347,13 +355,14 @@ func (m *member) QueryRule(
 	if expr == crashingExpr {
 		m.lowMemory.Store(true)
 	}
-	if expr == hangingExpr || expr == crashingExpr {
+	m.mu.Lock()
+	blocked := expr == hangingExpr || expr == crashingExpr || expr == m.blockedExpr
+	unavailable := expr == failingExpr || expr == m.unavailableExpr
+	m.mu.Unlock()
+	if blocked {
 		<-ctx.Done()
 		return nil, nil, ctx.Err()
 	}
-	m.mu.Lock()
-	unavailable := expr == failingExpr || expr == m.unavailableExpr
-	m.mu.Unlock()
 	if unavailable {
 		return nil, nil, errkind.New(errkind.Unavailable, "no bucket")
 	}

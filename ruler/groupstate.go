@@ -11,6 +11,9 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
+// toleratedLateness prevents warnings about outdated alerts after brief delays of groups with short intervals.
+const toleratedLateness = 15 * time.Second
+
 // state returns a snapshot of the group's state for the API. The boolean is false if the group has
 // been deleted.
 func (g *group) state(now time.Time) (GroupState, bool) {
@@ -44,13 +47,15 @@ func (g *group) state(now time.Time) (GroupState, bool) {
 	return state, !g.definition.deleted
 }
 
-// hasOutdatedAlerts reports whether t is an alerting rule whose evaluation is due in a delayed group. It returns
-// false before the rule's first evaluation and for a broken rule, because the rule's health then shows the problem.
-// The caller must hold g.mu.
+// hasOutdatedAlerts reports whether t is an alerting rule whose evaluation is late. Any lateness counts in a delayed
+// group. Otherwise the evaluation may simply be running, so it must be late by more than the interval and
+// toleratedLateness. A rule has no alerts before its first evaluation. The caller must hold g.mu.
 func (g *group) hasOutdatedAlerts(t *task, now time.Time) bool {
-	_, alerting := t.rule.(*rules.AlertingRule)
-	hasState := alerting && !t.evaluated.IsZero() && !t.broken()
-	return !g.delayedAt.IsZero() && hasState && !g.schedule.first(t.done).After(now)
+	if _, alerting := t.rule.(*rules.AlertingRule); !alerting || t.evaluated.IsZero() {
+		return false
+	}
+	late := now.Sub(g.schedule.first(t.done))
+	return late > max(g.schedule.interval, toleratedLateness) || late >= 0 && !g.delayedAt.IsZero()
 }
 
 // ruleState returns a snapshot of a rule's health and, for an alerting rule, of its active alerts.

@@ -187,39 +187,55 @@ func TestStateIsOutdatedUntilCaughtUp(t *testing.T) {
 	})
 }
 
-// A group can also be behind because its rules are slow or failing. That is not a result of the takeover.
+// A group can also be slightly behind because its rules are slow. That is not a result of the takeover.
 func TestOutdatedStateEndsIfGroupCannotCatchUp(t *testing.T) {
-	for name, tt := range map[string]struct {
-		rules   int // Each rule needs 40 ms for its query and its write.
-		failing bool
-	}{"slow": {rules: 30}, "failing": {rules: 1, failing: true}} {
-		t.Run(name, func(t *testing.T) {
-			faketime.Test(t, func(t *testing.T) {
-				w := newTestEnv(t)
-				group := alwaysGroup(w)
-				group.Interval, group.Rules = model.Duration(time.Second), nil
-				for i := range tt.rules {
-					group.Rules = append(group.Rules, rulefmt.Rule{Alert: fmt.Sprint("A", i), Expr: "vector(1)"})
-				}
-				w.define(group)
-				w.sleep(catchUpTime)
+	faketime.Test(t, func(t *testing.T) {
+		w := newTestEnv(t)
+		group := alwaysGroup(w)
+		group.Interval, group.Rules = model.Duration(time.Second), nil
+		for i := range 30 { // Each rule needs 40 ms for its query and its write.
+			group.Rules = append(group.Rules, rulefmt.Rule{Alert: fmt.Sprint("A", i), Expr: "vector(1)"})
+		}
+		w.define(group)
+		w.sleep(catchUpTime)
 
-				m := w.startMember("a", w.dir())
-				outdated := func() bool {
-					states := m.ruler.Groups(testTenant)
-					return slices.ContainsFunc(states, func(s GroupState) bool { return s.Outdated })
-				}
-				poll.Until(t, outdated, time.Minute, 10*time.Millisecond)
-				w.setStoreDown(tt.failing)
-				poll.Until(t, func() bool { return !outdated() }, catchUpTime, time.Second)
-				for range 100 {
-					w.sleep(100 * time.Millisecond)
-					require.False(t, outdated())
-				}
-				require.Positive(t, m.ruler.Groups(testTenant)[0].BehindSeconds)
-			})
-		})
-	}
+		m := w.startMember("a", w.dir())
+		outdated := func() bool {
+			return slices.ContainsFunc(m.ruler.Groups(testTenant), func(s GroupState) bool { return s.Outdated })
+		}
+		poll.Until(t, outdated, time.Minute, 10*time.Millisecond)
+		poll.Until(t, func() bool { return !outdated() }, catchUpTime, time.Second)
+		for range 100 {
+			w.sleep(100 * time.Millisecond)
+			require.False(t, outdated())
+		}
+		require.Positive(t, m.ruler.Groups(testTenant)[0].BehindSeconds)
+	})
+}
+
+// A rule keeps its alerts while its queries fail. The alerts API does not show the rule's health.
+func TestStateIsOutdatedWhileRuleFails(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		w := newTestEnv(t)
+		group := alwaysGroup(w)
+		group.Interval = model.Duration(15 * time.Second)
+		w.define(group)
+		m := w.startMember("a", w.dir())
+		w.sleep(time.Minute)
+
+		w.setUnavailableExpr(group.Rules[0].Expr)
+		w.sleep(30 * time.Second)
+		for end := time.Now().Add(3 * catchUpTime); time.Now().Before(end); {
+			w.sleep(time.Second)
+			s := m.ruler.Groups(testTenant)[0]
+			require.Len(t, s.Rules[0].Alerts, 1)
+			require.True(t, s.Outdated, "%+v", s)
+		}
+
+		w.setUnavailableExpr("")
+		w.sleep(time.Minute)
+		require.False(t, m.ruler.Groups(testTenant)[0].Outdated)
+	})
 }
 
 // Rules wait during a write outage, so their alerts keep the state from before the outage.
@@ -309,6 +325,36 @@ func TestStateIsOutdatedWhileInputFails(t *testing.T) {
 		w.setWritesFail(true)
 		require.False(t, outdatedAfter(maxFailingTime+2*time.Minute))
 	})
+}
+
+// A query that hangs causes no error until its timeout, which can be many intervals later.
+func TestStateIsOutdatedWhileQueryHangs(t *testing.T) {
+	for name, hanging := range map[string]string{"own query": "input", "input": "vector(1)"} {
+		t.Run(name, func(t *testing.T) {
+			faketime.Test(t, func(t *testing.T) {
+				w := newTestEnv(t)
+				group := alwaysGroup(w)
+				group.Interval = model.Duration(5 * time.Second)
+				group.Rules = []rulefmt.Rule{{Record: "input", Expr: "vector(1)"}, {Alert: "A", Expr: "input"}}
+				w.define(group)
+				m := w.startMember("a", w.dir())
+				stateAfter := func(d time.Duration) GroupState {
+					w.sleep(d)
+					return m.ruler.Groups(testTenant)[0]
+				}
+				require.False(t, stateAfter(time.Minute).Outdated)
+
+				w.setBlockedExpr(hanging)
+				require.False(t, stateAfter(10*time.Second).Outdated)
+				s := stateAfter(15 * time.Second)
+				require.Equal(t, []string{"ok", "ok"}, []string{s.Rules[0].Health, s.Rules[1].Health})
+				require.True(t, s.Outdated, "%+v", s)
+
+				w.setBlockedExpr("")
+				require.False(t, stateAfter(2*time.Minute).Outdated)
+			})
+		})
+	}
 }
 
 // A rule that recovers from failed queries repeats the missed evaluations, and is healthy meanwhile.

@@ -46,8 +46,8 @@ type GroupState struct {
 	// LoadError is the reason why the newest version is not loaded. Rules is then empty or describes an
 	// older version.
 	LoadError string `json:"load_error,omitempty"`
-	// Outdated is true while an alerting rule has the state of an old evaluation, because a write outage, a failing
-	// rule, a restart or a takeover has delayed the group.
+	// Outdated is true while an alerting rule has the state of an old evaluation, because a write outage, a slow or
+	// failing rule, a restart or a takeover has delayed the group.
 	Outdated bool `json:"outdated,omitempty"`
 	// Restoring is true until the first evaluation after a restart or a takeover, unless the group is too new to
 	// have alerts.

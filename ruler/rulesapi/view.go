@@ -82,8 +82,9 @@ func (a *API) view(ctx context.Context, tenantID string) (v view, err error) {
 	}
 	if i := slices.IndexFunc(v.groups, func(g group) bool { return g.state != nil && g.state.Outdated }); i >= 0 {
 		v.warnings = append(v.warnings, fmt.Sprintf(
-			"the alerts of the rule group %q in %q may be outdated, because a write outage, a failing rule, a "+
-				"restart or a takeover has delayed it; other groups can be affected too; see /api/v1/rule_groups",
+			"the alerts of the rule group %q in %q may be outdated, because a write outage, a slow or failing "+
+				"rule, a restart or a takeover has delayed it; other groups can be affected too; see "+
+				"/api/v1/rule_groups",
 			v.groups[i].name, v.groups[i].namespace))
 	}
 
