@@ -3,6 +3,7 @@ package compactor
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"net/http"
 	"net/http/httptest"
@@ -309,6 +310,23 @@ func TestIdleTenantsCostNothing(t *testing.T) {
 		ops := len(bkt.Ops())
 		t.Logf("%d operations a day for %d tenants", ops, tenants)
 		require.Less(t, ops, tenants*20+180)
+	})
+}
+
+// An alert about the compaction of a new tenant must be sent within 15 minutes, which leaves no time for jitter.
+func TestTenantOfAnotherProcessIsDiscoveredInTime(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		bkt := bucket.NewInMemory()
+		w, other := newFixture(t, bkt), newFixture(t, bkt)
+		w.start()
+		for i := range 30 {
+			synctest.Wait() // The compactor has just listed the bucket.
+			id := fmt.Sprint("tenant-", i)
+			other.add(id, 1, midnight(), midnight().Add(2*time.Hour))
+			time.Sleep(10 * time.Minute)
+			synctest.Wait()
+			w.status(id)
+		}
 	})
 }
 
