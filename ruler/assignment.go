@@ -103,15 +103,16 @@ func (r *Ruler) assign(ctx context.Context, results <-chan pollResult) error {
 	tick := time.NewTicker(syncInterval)
 	defer tick.Stop()
 	for {
+		var added map[string]bool
 		select {
 		case result := <-results:
-			r.updateRules(result)
+			added = r.updateRules(result)
 		case <-tick.C:
 		case <-ctx.Done():
 			return ctx.Err()
 		}
 		r.forgetCrashesOfDisabledTenants()
-		r.syncGroups(ctx)
+		r.syncGroups(ctx, added)
 		r.reportSkippedGroups()
 		r.announce()
 	}
@@ -147,11 +148,23 @@ func groupKey(tenantID string, group *rulestore.Group) string {
 }
 
 // updateRules updates the ruler's in-memory rule groups after a poll of the rule store. A tenant
-// that is missing from the result is removed, unless the poll was incomplete.
-func (r *Ruler) updateRules(result pollResult) {
+// that is missing from the result is removed, unless the poll was incomplete. The result is true for the key of
+// each group that the previous poll did not have, if an earlier poll was complete.
+func (r *Ruler) updateRules(result pollResult) (added map[string]bool) {
+	added = map[string]bool{}
 	for tenantID, set := range result.sets {
-		if known := r.rules[tenantID]; known == nil || known.set != set {
-			r.rules[tenantID] = newTenantRules(tenantID, set)
+		known := r.rules[tenantID]
+		if known != nil && known.set == set {
+			continue
+		}
+		r.rules[tenantID] = newTenantRules(tenantID, set)
+		for _, key := range r.rules[tenantID].keys {
+			added[key] = r.announced.rulesLoaded
+		}
+		if known != nil {
+			for _, key := range known.keys {
+				delete(added, key)
+			}
 		}
 	}
 	if result.complete {
@@ -169,12 +182,13 @@ func (r *Ruler) updateRules(result pollResult) {
 		idle = idle && (len(known.keys) == 0 || tenantID == r.opts.SelfMonitoringTenant)
 	}
 	r.outages.setIdle(idle)
+	return added
 }
 
 // syncGroups makes the running rule groups match the groups that are assigned to this ruler. It
 // starts new groups and updates changed groups. It stops groups that were deleted or have moved to
-// another ruler.
-func (r *Ruler) syncGroups(ctx context.Context) {
+// another ruler. The "added" argument is the result of updateRules, or nil if there was no poll.
+func (r *Ruler) syncGroups(ctx context.Context, added map[string]bool) {
 	r.outages.assumeConfirmed(r.progressBeforeStart())
 	created := r.cluster.CreatedAt()
 	if created.After(r.now()) {
@@ -199,6 +213,8 @@ func (r *Ruler) syncGroups(ctx context.Context) {
 			}
 			if def := newDefinition(known, i, r.now()); g == nil || !g.change(def) {
 				g = newGroup(r.deps, tenantID, def, done, created, peersUpTo.IsZero())
+				// No ruler has evaluated a group that was just created, even if an evaluation is already due.
+				g.resumed = !def.FirstVersion || !added[key] && !g.delayedAt.IsZero()
 				r.groups[key] = g
 				r.wg.Add(1)
 				g.start(ctx, r.wg.Done)

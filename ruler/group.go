@@ -39,7 +39,7 @@ type group struct {
 
 	tenant  string
 	created time.Time      // when this process took over the group
-	resumed bool           // true if another process may have evaluated the group before created
+	resumed bool           // true if the group may have alerts from before this process took it over
 	set     *rulestore.Set // rule set that contains the newest definition; guarded by Ruler.mu
 
 	mu         sync.Mutex
@@ -127,7 +127,7 @@ func newGroup(d *deps, tenantID string, def definition, done, notBefore time.Tim
 		g.recordSkipped(first.Add(-time.Duration(skipped)*g.schedule.interval), first, reasonNotRun)
 	}
 
-	g.done, g.resumed = first, first.Before(now) || !def.FirstVersion
+	g.done = first
 	if first.Before(now) {
 		g.delayedAt = now
 	}

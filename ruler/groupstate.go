@@ -47,15 +47,17 @@ func (g *group) state(now time.Time) (GroupState, bool) {
 	return state, !g.definition.deleted
 }
 
-// hasOutdatedAlerts reports whether t is an alerting rule whose evaluation is late. Any lateness counts in a delayed
-// group. Otherwise the evaluation may simply be running, so it must be late by more than the interval and
-// toleratedLateness. A rule has no alerts before its first evaluation. The caller must hold g.mu.
+// hasOutdatedAlerts reports whether t is an alerting rule whose evaluation is late. In a delayed group, any due
+// evaluation counts as late. In other groups the evaluation may be running normally, so it must be late by more than
+// the interval and toleratedLateness. It returns false before the rule's first evaluation. The caller must hold g.mu.
 func (g *group) hasOutdatedAlerts(t *task, now time.Time) bool {
-	if _, alerting := t.rule.(*rules.AlertingRule); !alerting || t.evaluated.IsZero() {
+	_, alerting := t.rule.(*rules.AlertingRule)
+	if due := !g.schedule.first(t.done).After(now); !alerting || !due || t.evaluated.IsZero() {
 		return false
 	}
-	late := now.Sub(g.schedule.first(t.done))
-	return late > max(g.schedule.interval, toleratedLateness) || late >= 0 && !g.delayedAt.IsZero()
+	// Skipped evaluations advance t.done, but do not update the alerts.
+	lateness := now.Sub(g.schedule.first(t.evaluated.Add(1)))
+	return !g.delayedAt.IsZero() || lateness > max(g.schedule.interval, toleratedLateness)
 }
 
 // ruleState returns a snapshot of a rule's health and, for an alerting rule, of its active alerts.

@@ -127,6 +127,26 @@ func TestStateIsRestoringUntilAlertsReturn(t *testing.T) {
 	}
 }
 
+// The first evaluation of a new group can become due before the ruler reads the group.
+func TestNewGroupIsNotRestoring(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		w := newTestEnv(t)
+		m := w.startMember("a", w.dir())
+		w.sleep(time.Minute)
+		w.define() // This change delays the next poll by minPollInterval.
+		w.sleep(100 * time.Millisecond)
+
+		group := alwaysGroup(w)
+		group.Interval, group.FirstVersion, group.ChangedAt = model.Duration(time.Second), true, time.Now().UnixMilli()
+		w.define(group)
+		poll.Until(t, func() bool { return len(m.ruler.Groups(testTenant)) > 0 }, time.Minute, time.Millisecond)
+		s := m.ruler.Groups(testTenant)[0]
+		require.Positive(t, s.BehindSeconds)
+		require.Zero(t, s.EvaluatedUpTo)
+		require.False(t, s.Restoring)
+	})
+}
+
 // A new owner repeats old evaluations, in which a resolved alert fires again.
 func TestStateIsOutdatedDuringReplay(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
@@ -215,27 +235,34 @@ func TestOutdatedStateEndsIfGroupCannotCatchUp(t *testing.T) {
 
 // A rule keeps its alerts while its queries fail. The alerts API does not show the rule's health.
 func TestStateIsOutdatedWhileRuleFails(t *testing.T) {
-	faketime.Test(t, func(t *testing.T) {
-		w := newTestEnv(t)
-		group := alwaysGroup(w)
-		group.Interval = model.Duration(15 * time.Second)
-		w.define(group)
-		m := w.startMember("a", w.dir())
-		w.sleep(time.Minute)
+	// A slow group skips old evaluations, including those of the failing rule.
+	for name, otherRules := range map[string]int{"fast group": 0, "slow group": 30} {
+		t.Run(name, func(t *testing.T) {
+			faketime.Test(t, func(t *testing.T) {
+				w := newTestEnv(t)
+				group := alwaysGroup(w)
+				group.Interval = model.Duration(time.Second)
+				for i := range otherRules {
+					group.Rules = append(group.Rules, rulefmt.Rule{Record: fmt.Sprint("r", i), Expr: "vector(2)"})
+				}
+				w.define(group)
+				m := w.startMember("a", w.dir())
+				w.sleep(time.Minute)
 
-		w.setUnavailableExpr(group.Rules[0].Expr)
-		w.sleep(30 * time.Second)
-		for end := time.Now().Add(3 * catchUpTime); time.Now().Before(end); {
-			w.sleep(time.Second)
-			s := m.ruler.Groups(testTenant)[0]
-			require.Len(t, s.Rules[0].Alerts, 1)
-			require.True(t, s.Outdated, "%+v", s)
-		}
+				w.setUnavailableExpr(group.Rules[0].Expr)
+				w.sleep(20 * time.Second)
+				for end := time.Now().Add(catchUpTime + time.Minute); time.Now().Before(end); w.sleep(time.Second) {
+					s := m.ruler.Groups(testTenant)[0]
+					require.Len(t, s.Rules[0].Alerts, 1)
+					require.True(t, s.Outdated, "%+v", s)
+				}
 
-		w.setUnavailableExpr("")
-		w.sleep(time.Minute)
-		require.False(t, m.ruler.Groups(testTenant)[0].Outdated)
-	})
+				w.setUnavailableExpr("")
+				w.sleep(2 * time.Minute)
+				require.False(t, m.ruler.Groups(testTenant)[0].Outdated)
+			})
+		})
+	}
 }
 
 // Rules wait during a write outage, so their alerts keep the state from before the outage.
@@ -329,12 +356,19 @@ func TestStateIsOutdatedWhileInputFails(t *testing.T) {
 
 // A query that hangs causes no error until its timeout, which can be many intervals later.
 func TestStateIsOutdatedWhileQueryHangs(t *testing.T) {
-	for name, hanging := range map[string]string{"own query": "input", "input": "vector(1)"} {
+	for name, tt := range map[string]struct {
+		hanging             string
+		interval, tolerated time.Duration
+	}{
+		"own query":     {"input", 5 * time.Second, 15 * time.Second},
+		"input":         {"vector(1)", 5 * time.Second, 15 * time.Second},
+		"long interval": {"vector(1)", 40 * time.Second, 40 * time.Second},
+	} {
 		t.Run(name, func(t *testing.T) {
 			faketime.Test(t, func(t *testing.T) {
 				w := newTestEnv(t)
 				group := alwaysGroup(w)
-				group.Interval = model.Duration(5 * time.Second)
+				group.Interval = model.Duration(tt.interval)
 				group.Rules = []rulefmt.Rule{{Record: "input", Expr: "vector(1)"}, {Alert: "A", Expr: "input"}}
 				w.define(group)
 				m := w.startMember("a", w.dir())
@@ -344,9 +378,10 @@ func TestStateIsOutdatedWhileQueryHangs(t *testing.T) {
 				}
 				require.False(t, stateAfter(time.Minute).Outdated)
 
-				w.setBlockedExpr(hanging)
-				require.False(t, stateAfter(10*time.Second).Outdated)
-				s := stateAfter(15 * time.Second)
+				w.setBlockedExpr(tt.hanging)
+				poll.Until(t, func() bool { return stateAfter(0).BehindSeconds > 0 }, time.Minute, time.Second)
+				require.False(t, stateAfter(tt.tolerated-2*time.Second).Outdated)
+				s := stateAfter(3 * time.Second)
 				require.Equal(t, []string{"ok", "ok"}, []string{s.Rules[0].Health, s.Rules[1].Health})
 				require.True(t, s.Outdated, "%+v", s)
 

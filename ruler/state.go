@@ -49,8 +49,8 @@ type GroupState struct {
 	// Outdated is true while an alerting rule has the state of an old evaluation, because a write outage, a slow or
 	// failing rule, a restart or a takeover has delayed the group.
 	Outdated bool `json:"outdated,omitempty"`
-	// Restoring is true until the first evaluation after a restart or a takeover, unless the group is too new to
-	// have alerts.
+	// Restoring is true after a restart or a takeover, until each rule has completed an evaluation or keeps failing.
+	// It is false for a group that is too new to have alerts.
 	Restoring bool `json:"restoring,omitempty"`
 	// AlertsOmitted is true if some rules lack their alerts, because the response would be too large.
 	AlertsOmitted bool `json:"alerts_omitted,omitempty"`

@@ -604,6 +604,8 @@ func TestOmittedAlertsCauseWarning(t *testing.T) {
 		"failed restore":        {"err", "unknown", 0, false, true},
 		"pending restore":       {"unknown", "unknown", 24 * time.Hour, false, true},
 		"restart after an edit": {"unknown", "unknown", 0, true, true},
+		"pending edit":          {"unreported", "", time.Hour, false, true},
+		"recent edit":           {"unreported", "", 0, false, false},
 		"no ruler":              {"", "", 24 * time.Hour, false, true},
 		"new rule":              {"unknown", "unknown", 0, false, false},
 		"evaluated rule":        {"ok", "inactive", 24 * time.Hour, true, false},
@@ -618,8 +620,11 @@ func TestOmittedAlertsCauseWarning(t *testing.T) {
 			Namespace: g.Namespace, Name: g.Name, Version: set.Version, Restoring: c.restoring,
 			Rules: []ruler.RuleState{{Name: "A", Health: c.health, State: c.state}},
 		}}
-		if c.health == "" {
+		switch c.health {
+		case "":
 			states = nil
+		case "unreported": // The ruler still evaluates a version without the rule.
+			states[0].Version, states[0].Rules = set.Version-1, []ruler.RuleState{{Name: "r", Health: "ok"}}
 		}
 
 		status, body := get(t, newAPI(&definitions{set: set}, states), "alerts", nil)

@@ -229,7 +229,7 @@ func (r rule) stateOrUnknown() *ruler.RuleState {
 // unrestored reports whether the ruler omits the alerts of r because their restore has failed or is pending. The
 // "interval" argument is used if the group sets no evaluation interval.
 func (g *group) unrestored(r rule, interval time.Duration) bool {
-	loading := g.state != nil && len(g.state.Rules) == 0 && r.alerting()
+	loading := g.state != nil && r.state == nil && r.alerting()
 	if !loading && (r.state == nil || r.state.State != rules.StateUnknown.String()) {
 		return false
 	}

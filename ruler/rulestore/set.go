@@ -161,7 +161,7 @@ func find(groups []Group, namespace, name string) int {
 
 // revise prepares an updated list of rule groups ("next") to replace the previous list ("old"). It
 // returns a copy of the updated list, sorted by namespace. New and modified groups get changedAt as
-// their modification time, and unchanged groups keep their previous time.
+// their modification time, and unchanged groups keep their previous time. It also sets FirstVersion.
 func revise(old, next []Group, changedAt int64) []Group {
 	before := make(map[groupID]*Group, len(old))
 	for i := range old {
@@ -175,7 +175,7 @@ func revise(old, next []Group, changedAt int64) []Group {
 			reflect.DeepEqual(previous.Spec(), g.Spec()) {
 			g.ChangedAt, g.FirstVersion = previous.ChangedAt, previous.FirstVersion
 		} else {
-			// A group that already has a modification time is a copy from another bucket.
+			// A group that already has a modification time is a copy from another bucket, and may have alerts.
 			g.ChangedAt, g.FirstVersion = changedAt, previous == nil && g.ChangedAt == 0
 		}
 	}

@@ -190,6 +190,17 @@ func TestCopyIncludesRules(t *testing.T) {
 	}
 }
 
+// Equal rules have not diverged, although each bucket has its own history of them.
+func TestCopyAcceptsEqualRules(t *testing.T) {
+	src, dst := newTestBucket(t), newTestBucket(t)
+	setRules(t, src, "g")
+	require.NoError(t, copyWith(t, src, dst, options{}))
+
+	same := newTestBucket(t)
+	setRules(t, same, "g")
+	require.NoError(t, copyWith(t, dst, same, options{}))
+}
+
 // TestCopiedVersionsAreSelfContained covers a source manifest that stores its block sources in an
 // older version, which is not copied.
 func TestCopiedVersionsAreSelfContained(t *testing.T) {
