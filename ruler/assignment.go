@@ -213,8 +213,8 @@ func (r *Ruler) syncGroups(ctx context.Context, added map[string]bool) {
 			}
 			if def := newDefinition(known, i, r.now()); g == nil || !g.change(def) {
 				g = newGroup(r.deps, tenantID, def, done, created, peersUpTo.IsZero())
-				// No ruler has evaluated a group that was just created, even if an evaluation is already due.
-				g.resumed = !def.FirstVersion || !added[key] && !g.delayedAt.IsZero()
+				// A first version alone proves nothing: another ruler may have evaluated it, or missed a deletion.
+				g.resumed = !def.FirstVersion || !added[key]
 				r.groups[key] = g
 				r.wg.Add(1)
 				g.start(ctx, r.wg.Done)

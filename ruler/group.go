@@ -151,6 +151,9 @@ func (g *group) requireRestore() {
 // stale markers at the next evaluation. The caller must hold g.mu, and no rule evaluation may be
 // running.
 func (g *group) apply(def definition, l loadedRules) {
+	for _, t := range g.tasks {
+		t.lateAtEdit = g.hasOutdatedAlerts(t, g.now()) // The new definition can postpone the next evaluation.
+	}
 	oldRules, oldTasks, oldSchedule := g.rules, g.tasks, g.schedule
 	wasOutline := g.unloaded != nil || g.blank
 	g.definition, g.loadedRules = def, l

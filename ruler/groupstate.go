@@ -51,13 +51,14 @@ func (g *group) state(now time.Time) (GroupState, bool) {
 // evaluation counts as late. In other groups the evaluation may be running normally, so it must be late by more than
 // the interval and toleratedLateness. It returns false before the rule's first evaluation. The caller must hold g.mu.
 func (g *group) hasOutdatedAlerts(t *task, now time.Time) bool {
-	_, alerting := t.rule.(*rules.AlertingRule)
-	if due := !g.schedule.first(t.done).After(now); !alerting || !due || t.evaluated.IsZero() {
+	if _, alerting := t.rule.(*rules.AlertingRule); !alerting || t.evaluated.IsZero() {
 		return false
 	}
 	// Skipped evaluations advance t.done, but do not update the alerts.
 	lateness := now.Sub(g.schedule.first(t.evaluated.Add(1)))
-	return !g.delayedAt.IsZero() || lateness > max(g.schedule.interval, toleratedLateness)
+	late := !g.delayedAt.IsZero() || lateness > max(g.schedule.interval, toleratedLateness)
+	due := !g.schedule.first(t.done).After(now)
+	return due && late || t.lateAtEdit
 }
 
 // ruleState returns a snapshot of a rule's health and, for an alerting rule, of its active alerts.

@@ -85,12 +85,13 @@ func TestStateIsUnknownUntilAlertsAreRestored(t *testing.T) {
 // A ruler does not evaluate a definition for times before its edit. After a restart, the alerts can therefore be
 // unknown for a whole interval.
 func TestStateIsRestoringUntilAlertsReturn(t *testing.T) {
-	for name, edit := range map[string]bool{"edited": true, "unchanged": false} {
-		t.Run(name, func(t *testing.T) {
+	for _, change := range []string{"none", "edited", "deleted and created"} {
+		t.Run(change, func(t *testing.T) {
 			faketime.Test(t, func(t *testing.T) {
 				w := newTestEnv(t)
 				dir := w.dir()
 				m := w.startMember("a", dir)
+				w.sleep(time.Second)
 				group := alwaysGroup(w)
 				group.Interval, group.FirstVersion = model.Duration(time.Minute), true
 				group.Rules[0].Expr += slowSuffix
@@ -111,8 +112,8 @@ func TestStateIsRestoringUntilAlertsReturn(t *testing.T) {
 				}
 				require.Positive(t, untilFiring(false))
 
-				if edit {
-					group.ChangedAt, group.FirstVersion = time.Now().UnixMilli(), false
+				if change != "none" {
+					group.ChangedAt, group.FirstVersion = time.Now().UnixMilli(), change != "edited"
 					group.Limit = 10
 					w.define(group)
 				}
@@ -351,6 +352,34 @@ func TestStateIsOutdatedWhileInputFails(t *testing.T) {
 
 		w.setWritesFail(true)
 		require.False(t, outdatedAfter(maxFailingTime+2*time.Minute))
+	})
+}
+
+// An edit moves the next evaluation of a rule, but the rule keeps its alerts.
+func TestStateStaysOutdatedAfterEdit(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		w := newTestEnv(t)
+		group := alwaysGroup(w)
+		group.Interval = model.Duration(5 * time.Second)
+		w.define(group)
+		m := w.startMember("a", w.dir())
+		w.sleep(time.Minute)
+		w.setStoreDown(true)
+		w.sleep(time.Minute)
+
+		group.ChangedAt, group.Interval = time.Now().UnixMilli(), model.Duration(2*time.Minute)
+		group.Rules = []rulefmt.Rule{{Alert: "Always", Expr: "vector(2)"}}
+		w.define(group)
+		for range 300 {
+			w.sleep(time.Second)
+			s := m.ruler.Groups(testTenant)[0]
+			require.Len(t, s.Rules[0].Alerts, 1)
+			require.True(t, s.Outdated, "%+v", s)
+		}
+
+		w.setStoreDown(false)
+		w.sleep(time.Minute)
+		require.False(t, m.ruler.Groups(testTenant)[0].Outdated)
 	})
 }
 

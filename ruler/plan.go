@@ -334,7 +334,7 @@ func (g *group) finish(e *evaluation, out outcome) {
 			g.delayedAt = now
 		}
 		t.retry, t.timeouts, t.throttled = backoff{}, 0, false
-		t.done, t.evaluated = e.evalTime.Add(1), e.evalTime
+		t.done, t.evaluated, t.lateAtEdit = e.evalTime.Add(1), e.evalTime, false
 		t.avgDuration += (min(out.took, 2*g.schedule.interval) - t.avgDuration) / 8
 		if out.succeeded {
 			t.outdatedAt = timecmp.Later(now, e.evalTime.Add(g.schedule.interval))

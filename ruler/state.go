@@ -50,7 +50,7 @@ type GroupState struct {
 	// failing rule, a restart or a takeover has delayed the group.
 	Outdated bool `json:"outdated,omitempty"`
 	// Restoring is true after a restart or a takeover, until each rule has completed an evaluation or keeps failing.
-	// It is false for a group that is too new to have alerts.
+	// It is false for a group whose creation the ruler has just observed.
 	Restoring bool `json:"restoring,omitempty"`
 	// AlertsOmitted is true if some rules lack their alerts, because the response would be too large.
 	AlertsOmitted bool `json:"alerts_omitted,omitempty"`
