@@ -43,8 +43,6 @@ type Process struct {
 	DataDir   string
 	// MemoryLimit is the memory limit of the process, in bytes.
 	MemoryLimit int64
-	// FormatLevel is the newest format level that this build supports.
-	FormatLevel int
 	// RequiresTokens is true if the process has a credentials file.
 	RequiresTokens bool
 	// DeletionDelay is how long a block stays in the bucket after its removal from the manifest.
@@ -107,7 +105,6 @@ func New(p Process) *API {
 	memberrpc.Handle(p.Members, tokensMethod, a.reportTokens)
 	if p.Ingester != nil {
 		memberrpc.Handle(p.Members, unshippedMethod, a.reportUnshipped)
-		memberrpc.Handle(p.Members, levelMethod, a.reportLevel)
 		memberrpc.Handle(p.Members, flushMethod,
 			memberrpc.HTTPHandler(http.MethodPost, p.Ingester.FlushHandler().ServeHTTP))
 	}

@@ -12,7 +12,6 @@ import (
 	"github.com/duramendb/duramen/compactor/plan"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
-	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/ring/memberrpc"
 	"github.com/duramendb/duramen/ring/record"
@@ -106,17 +105,9 @@ func (a *API) collectBlockState(ctx context.Context, id string) (compactor.Inven
 		RewriteDelay:         plan.DefaultRewriteDelay,
 		Unpack:               a.proc.Limits.UnpackBlocks(id),
 	}}
-	if a.proc.Bucket.FormatLevel() >= version.ShardsLevel {
-		known.Limits.ShardSeries = plan.DefaultShardSeries
-	}
-	if a.proc.Bucket.FormatLevel() >= version.LongRangesLevel {
-		known.Limits.RollupInterval = a.proc.Limits.RollupInterval(id)
-	}
-	if a.proc.Bucket.FormatLevel() >= version.PackingLevel {
-		known.Limits.PackAfter = a.proc.Limits.PackBlocksAfter(id)
-	} else {
-		known.Limits.PackingNotFinalized = a.proc.Limits.PackBlocksAfter(id) > 0
-	}
+	known.Limits.ShardSeries = plan.DefaultShardSeries
+	known.Limits.RollupInterval = a.proc.Limits.RollupInterval(id)
+	known.Limits.PackAfter = a.proc.Limits.PackBlocksAfter(id)
 
 	unshipped, missing := memberrpc.CallAll(ctx, a.proc.Members, unshippedMethod, params, ring.RoleIngester)
 	for _, h := range unshipped {

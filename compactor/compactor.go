@@ -123,9 +123,6 @@ func New(
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
-	if opts.FormatLevel == nil {
-		opts.FormatLevel = func() int { return 1 }
-	}
 	c := &Compactor{
 		cfg: cfg, opts: opts,
 		bkt: bkt, manifests: manifests, limits: limits, cluster: cluster, now: now, log: log,
@@ -285,9 +282,6 @@ type Options struct {
 	// ClockCheck detects clock skew. It is consulted before any block or deletion is removed
 	// because of its age.
 	ClockCheck wallclock.Check
-	// FormatLevel returns the finalized format level of the bucket. If it is
-	// nil, the level is 1.
-	FormatLevel func() int
 	// Ordinals returns plan.Limits.Ordinals. It may be nil.
 	Ordinals func() map[string]int
 	// MemoryBytes is the budget of all jobs together. If it is 0, the defaults of package merge apply.

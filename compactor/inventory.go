@@ -56,7 +56,7 @@ type Inventory struct {
 	Blocks  []ListedBlock `json:"blocks"`
 	Omitted *Totals       `json:"omitted,omitempty"`
 	// Weeks describes the rollups of all weeks, newest first, regardless of the requested time range. It
-	// is empty if rollups are disabled or the upgrade is not finalized.
+	// is empty if rollups are disabled.
 	Weeks []plan.Week `json:"weeks,omitempty"`
 	// Running lists the running jobs that overlap the range. Jobs lists the first waiting jobs, and
 	// JobsTotal counts all waiting jobs.

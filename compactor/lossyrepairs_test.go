@@ -16,7 +16,6 @@ import (
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/compactor/reconcile"
 	"github.com/duramendb/duramen/compactor/repair"
-	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/test/blockgen"
 	"github.com/duramendb/duramen/test/faultbucket"
 )
@@ -27,7 +26,6 @@ func runOnce(t *testing.T, bkt bucket.Bucket, ahead time.Duration, shardSeries i
 	w := newFixture(t, bkt)
 	w.merge, w.repair = w.mergeBlocks, w.repairBlock
 	w.cfg.Interval, w.cfg.CorruptBlockRetention, w.cfg.ShardSeries = 0, repair.DefaultKeep, shardSeries
-	w.opts.FormatLevel = func() int { return version.ShardsLevel }
 	w.opts.RewriteDelay = 0
 	w.clockSkew.Store(int64(ahead))
 	s := w.Service()

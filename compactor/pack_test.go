@@ -4,7 +4,6 @@ import (
 	"encoding/json"
 	"maps"
 	"slices"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -15,29 +14,24 @@ import (
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/compactor/plan"
-	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/test/faketime"
 )
 
 func TestPackingLifecycle(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
 		w := newRollupFixture(t, bucket.NewInMemory())
-		var level atomic.Int64
-		level.Store(version.PackingLevel - 1)
-		w.opts.FormatLevel = func() int { return int(level.Load()) }
 		afterScan := func() *manifest.Manifest {
 			time.Sleep(7 * time.Minute)
 			return w.manifest("acme")
 		}
 		w.ship("acme", 3, 5, weeksAgo(2))
 		w.ship("acme", 3, 5, weeksAgo(5))
-		w.limits.packAfter.Store(int64(4 * 7 * 24 * time.Hour))
 		w.start()
 		m := afterScan()
 		require.Len(t, m.Rollups, 2)
-		require.False(t, m.HasPackedData(), "the upgrade is not finalized")
+		require.False(t, m.HasPackedData())
 
-		level.Store(version.PackingLevel)
+		w.limits.packAfter.Store(int64(4 * 7 * 24 * time.Hour))
 		m = afterScan()
 		require.Equal(t, []bool{true, false}, []bool{m.Blocks[0].Packed, m.Blocks[1].Packed})
 		require.Equal(t, []bool{true, true}, []bool{m.Rollups[0].Packed, m.Rollups[1].Packed})
@@ -71,7 +65,6 @@ func TestPackingLifecycle(t *testing.T) {
 func TestFailingPackingChangesNoBlock(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
 		w := newRealFixture(t, bucket.NewInMemory())
-		w.opts.FormatLevel = func() int { return version.PackingLevel }
 		w.limits.packAfter.Store(1)
 		corrupt := w.ship("acme", 1, 5, weeksAgo(2))[0]
 		flip(t, w.bkt, block.Key("acme", corrupt.ULID, "chunks/000001"))
@@ -99,7 +92,6 @@ func TestFormatChangesDoNotFillTheBucket(t *testing.T) {
 
 	faketime.Test(t, func(t *testing.T) {
 		w := newRealFixture(t, bucket.NewInMemory())
-		w.opts.FormatLevel = func() int { return version.PackingLevel }
 		w.opts.BucketDir, w.opts.BucketMinFreeBytes = t.TempDir(), 1<<60
 		w.limits.packAfter.Store(1)
 		w.ship("acme", 1, 5, weeksAgo(2))
@@ -114,7 +106,6 @@ func TestFormatChangesDoNotFillTheBucket(t *testing.T) {
 func TestDeletionRewriteIsNotOptional(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
 		w := newRealFixture(t, bucket.NewInMemory())
-		w.opts.FormatLevel = func() int { return version.PackingLevel }
 		w.limits.packAfter.Store(1)
 		corrupt := w.ship("acme", 1, 5, weeksAgo(2))[0]
 		flip(t, w.bkt, block.Key("acme", corrupt.ULID, "chunks/000001"))

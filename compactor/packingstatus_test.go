@@ -17,21 +17,16 @@ import (
 	"github.com/duramendb/duramen/compactor/merge"
 	"github.com/duramendb/duramen/compactor/plan"
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/test/faketime"
 )
 
 // backlogFixture has one plain block per day. All blocks are old enough to be packed.
 type backlogFixture struct {
 	*fixture
-
-	level atomic.Int64
 }
 
 func newBacklogFixture(t *testing.T, days int) *backlogFixture {
 	w := &backlogFixture{fixture: newFixture(t, bucket.NewInMemory())}
-	w.level.Store(version.PackingLevel)
-	w.opts.FormatLevel = func() int { return int(w.level.Load()) }
 	w.limits.packAfter.Store(int64(24 * time.Hour))
 	w.merge = func(ctx context.Context, id string, job merge.Job, p *merge.Progress) (*merge.Result, error) {
 		res, err := w.merger.Merge(ctx, id, job, p)
@@ -171,24 +166,16 @@ func TestOneFailureOfPackingDoesNotMarkTenantAsStuck(t *testing.T) {
 	})
 }
 
-func TestPackingBeforeFinalizationIsReportedWithoutAlert(t *testing.T) {
+func TestInventoryShowsPackedBlocks(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
 		w := newBacklogFixture(t, 2)
-		w.level.Store(version.PackingLevel - 1)
 		w.start()
 		inventory := func() *Inventory {
 			in := InventoryInput{Manifest: w.manifest("acme"), Now: time.Now(), View: w.View("acme")}
 			return NewInventory(in, math.MinInt64, math.MaxInt64)
 		}
 
-		w.advance(24 * time.Hour)
-		w.requireNoAlert()
-		require.Equal(t, plan.PackingStatus{NotFinalized: true}, w.status("acme").Packing)
-		require.True(t, inventory().Packing.NotFinalized)
-
-		w.level.Store(version.PackingLevel)
 		w.advance(time.Hour)
-		require.False(t, inventory().Packing.NotFinalized)
 		require.True(t, inventory().Blocks[0].Packed)
 		require.EqualValues(t, 10_000, inventory().Blocks[0].UnpackedBytes)
 	})

@@ -11,7 +11,6 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/internal/fsutil"
-	"github.com/duramendb/duramen/internal/version"
 )
 
 // expirySteps is how many times per grace period the compactor saves the expiry timers of blocks. A
@@ -87,10 +86,8 @@ func (c *Compactor) markExpired(
 	t.expiryCheckedAt = now
 
 	notes, due := expiry(m, retained, t.expiryElapsed, grace)
-	if c.opts.FormatLevel() >= version.LongRangesLevel {
-		seriesNotes, seriesDue := seriesExpiry(m, c.limits.RetentionRules(t.id), now, t.expiryElapsed, grace)
-		notes, due = append(notes, seriesNotes...), due || seriesDue
-	}
+	seriesNotes, seriesDue := seriesExpiry(m, c.limits.RetentionRules(t.id), now, t.expiryElapsed, grace)
+	notes, due = append(notes, seriesNotes...), due || seriesDue
 	if len(notes) > 0 && !due {
 		return m, nil
 	}

@@ -8,16 +8,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/compactor/merge"
 	"github.com/duramendb/duramen/compactor/plan"
-	"github.com/duramendb/duramen/internal/version"
 )
-
-// rollupInterval returns the interval of a tenant's new rollups, or 0 if none may be written.
-func (c *Compactor) rollupInterval(tenantID string) time.Duration {
-	if c.opts.FormatLevel() < version.LongRangesLevel {
-		return 0
-	}
-	return c.limits.RollupInterval(tenantID)
-}
 
 // buildRollup runs a rollup job and lists the verified rollup in the manifest.
 func (c *Compactor) buildRollup(ctx context.Context, a *jobRun, job *plan.Job, interval time.Duration) error {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"io"
 	"strings"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -15,13 +14,11 @@ import (
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/chunkstore/rollup"
-	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/test/faketime"
 )
 
 func newRollupFixture(t *testing.T, bkt bucket.Bucket) *fixture {
 	w := newRealFixture(t, bkt)
-	w.opts.FormatLevel = func() int { return version.LongRangesLevel }
 	w.limits.rollups.Store(int64(time.Hour))
 	return w
 }
@@ -43,8 +40,6 @@ func (w *fixture) failingRollups() int {
 func TestRollupLifecycle(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
 		w := newRollupFixture(t, bucket.NewInMemory())
-		var upgrades atomic.Int64
-		w.opts.FormatLevel = func() int { return 1 + int(upgrades.Load()) }
 		afterScan := func() []manifest.Rollup {
 			time.Sleep(7 * time.Minute)
 			return w.manifest("acme").Rollups
@@ -53,9 +48,6 @@ func TestRollupLifecycle(t *testing.T) {
 			w.ship("acme", 3, 5, weeksAgo(2+n))
 		}
 		w.start()
-		require.Empty(t, afterScan(), "the upgrade is not finalized")
-
-		upgrades.Add(1)
 		first := afterScan()
 		require.Len(t, first, 4)
 		require.EqualValues(t, 5*120, first[0].Samples)

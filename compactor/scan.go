@@ -19,7 +19,6 @@ import (
 	"github.com/duramendb/duramen/compactor/repair"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/service"
-	"github.com/duramendb/duramen/internal/version"
 )
 
 const (
@@ -328,18 +327,12 @@ func (c *Compactor) planLimits(t *tenantState) plan.Limits {
 		Replicas:             c.cluster.Replicas(),
 		MaxIndexBytes:        c.cfg.MaxIndexBytes,
 		RewriteDelay:         c.opts.RewriteDelay,
-		RollupInterval:       c.rollupInterval(t.id),
+		RollupInterval:       c.limits.RollupInterval(t.id),
 		Failed:               map[string]string{},
 		Excluded:             map[ulid.ULID]string{},
 	}
-	if c.opts.FormatLevel() >= version.ShardsLevel {
-		l.ShardSeries = c.cfg.ShardSeries
-	}
-	if c.opts.FormatLevel() >= version.PackingLevel {
-		l.PackAfter, l.Unpack = c.limits.PackBlocksAfter(t.id), c.limits.UnpackBlocks(t.id)
-	} else {
-		l.PackingNotFinalized = c.limits.PackBlocksAfter(t.id) > 0
-	}
+	l.ShardSeries = c.cfg.ShardSeries
+	l.PackAfter, l.Unpack = c.limits.PackBlocksAfter(t.id), c.limits.UnpackBlocks(t.id)
 	if c.opts.Ordinals != nil {
 		l.Ordinals = c.opts.Ordinals()
 	}
@@ -350,7 +343,6 @@ func (c *Compactor) planLimits(t *tenantState) plan.Limits {
 	now := c.now()
 	if rules := c.limits.RetentionRules(t.id); rules != nil && c.opts.ClockCheck.Trusts(now) {
 		l.RetentionRules = rules
-		l.NotFinalized = c.opts.FormatLevel() < version.LongRangesLevel
 	}
 	if l.PackAfter > 0 && !c.opts.ClockCheck.Trusts(now) {
 		l.PackAfter = 0
@@ -388,10 +380,6 @@ func (c *Compactor) recordScan(t *tenantState, m *manifest.Manifest, p *plan.Pla
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if m != nil {
-		if s.skipped[plan.SkipNotFinalized] > 0 && t.sum.skipped[plan.SkipNotFinalized] == 0 {
-			c.log.Warn("retention_by_selector erases no series until the upgrade is finalized; before a rollback, "+
-				"set retention_period to the longest keep", "tenant", t.id)
-		}
 		t.sum, t.jobs = s, nil
 		t.forgetWithheldRepairs(m)
 		if s.Deleting {

@@ -13,8 +13,6 @@ import (
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/compactor/merge"
-	"github.com/duramendb/duramen/compactor/plan"
-	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/faketime"
 )
@@ -28,15 +26,12 @@ const (
 type rulesFixture struct {
 	*fixture
 
-	level        atomic.Int64
 	skewDetected atomic.Bool
 }
 
 func testRules(t *testing.T, test func(t *testing.T, w *rulesFixture)) {
 	faketime.Test(t, func(t *testing.T) {
 		w := &rulesFixture{fixture: newRealFixture(t, bucket.NewInMemory())}
-		w.level.Store(version.LongRangesLevel)
-		w.opts.FormatLevel = func() int { return int(w.level.Load()) }
 		w.opts.ClockCheck = func(time.Time) error {
 			if w.skewDetected.Load() {
 				return errors.New("clock skew")
@@ -61,12 +56,6 @@ func (w *rulesFixture) setRules(list string, period time.Duration) {
 func (w *rulesFixture) seriesAfter(hours int) int {
 	time.Sleep(time.Duration(hours) * time.Hour)
 	return int(w.check("acme") / 120)
-}
-
-func (w *rulesFixture) manifestHeader() string {
-	data, err := manifest.Encode(w.manifest("acme"))
-	require.NoError(w.t, err)
-	return string(data[:len("duramen-manifest 5")])
 }
 
 func TestRetentionRulesRewriteOncePerPeriod(t *testing.T) {
@@ -186,25 +175,6 @@ func TestLateBlockGetsItsOwnGracePeriod(t *testing.T) {
 		require.Equal(t, 9, w.seriesAfter(11))
 		require.Len(t, w.manifest("acme").Blocks, 1)
 		require.Equal(t, 8, w.seriesAfter(3))
-	})
-}
-
-func TestRetentionRulesWaitForFinalization(t *testing.T) {
-	testRules(t, func(t *testing.T, w *rulesFixture) {
-		w.level.Store(1)
-		w.setRules(`{match: '{instance="host-001"}', keep: 1y}`, 24*time.Hour)
-		w.start()
-		require.Equal(t, 5, w.seriesAfter(48))
-		require.Equal(t, "duramen-manifest 5", w.manifestHeader())
-		require.Zero(t, w.marked("acme"), "the previous release must start with a whole grace period")
-		skip := w.status("acme").Skips[0]
-		require.Equal(t, plan.SkipNotFinalized, skip.Reason)
-		require.Contains(t, skip.Detail, "before a rollback, set retention_period to")
-
-		w.level.Store(version.LongRangesLevel)
-		require.Equal(t, 5, w.seriesAfter(11))
-		require.Equal(t, "duramen-manifest 6", w.manifestHeader())
-		require.Equal(t, 1, w.seriesAfter(3))
 	})
 }
 

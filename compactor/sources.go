@@ -9,13 +9,12 @@ import (
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/compactor/merge"
 	"github.com/duramendb/duramen/compactor/plan"
-	"github.com/duramendb/duramen/internal/version"
 )
 
 // archiveSources removes the long source lists of old blocks from the manifest. It returns the latest
 // known manifest, even on error.
 func (c *Compactor) archiveSources(ctx context.Context, m *manifest.Manifest) (*manifest.Manifest, error) {
-	if m.Deleting() || c.opts.FormatLevel() < version.LongRangesLevel {
+	if m.Deleting() {
 		return m, nil
 	}
 	mismatched, err := c.manifests.ArchiveSources(ctx, m)

@@ -1,7 +1,6 @@
 package compactor
 
 import (
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -16,8 +15,6 @@ import (
 func TestBlockWithArchivedSourcesIsRewritten(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
 		w := newRealFixture(t, bucket.NewInMemory())
-		var finalized atomic.Int64
-		w.opts.FormatLevel = func() int { return 1 + int(finalized.Load()) }
 		w.cfg.Interval = time.Hour
 		w.ship("acme", 200, 3, midnight().AddDate(0, 0, -10))
 		w.start()
@@ -32,10 +29,9 @@ func TestBlockWithArchivedSourcesIsRewritten(t *testing.T) {
 			require.NoError(t, err)
 		}
 
-		sources := after(72 * time.Hour).Sources
-		require.Len(t, sources, 200, "format level 1 has no archived sources")
-		finalized.Store(1)
-		require.True(t, after(2*time.Hour).SourcesUnloaded())
+		sources := after(10 * time.Minute).Sources
+		require.Len(t, sources, 200)
+		require.True(t, after(74*time.Hour).SourcesUnloaded())
 
 		deleteSeries(`{instance="host-000"}`)
 		require.Equal(t, sources, after(time.Hour).Sources)

@@ -3,7 +3,6 @@ package compactor
 import (
 	"math"
 	"slices"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -26,8 +25,6 @@ func newSplitFixture(t *testing.T) *fixture {
 func TestShardLifecycle(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
 		w, day := newSplitFixture(t), weeksAgo(3)
-		var upgrades atomic.Int64
-		w.opts.FormatLevel = func() int { return 1 + int(upgrades.Load()) }
 		expect := func(blocks, rollups int, seriesRanges uint64) {
 			t.Helper()
 			time.Sleep(3 * time.Hour)
@@ -39,29 +36,27 @@ func TestShardLifecycle(t *testing.T) {
 			for _, r := range m.Rollups {
 				summarized += r.Samples
 			}
-			require.Equal(t, 120*seriesRanges*uint64(upgrades.Load()), summarized)
+			require.Equal(t, 120*seriesRanges, summarized)
 		}
 
 		w.ship("acme", 3, 30, day.Add(24*time.Hour))
 		w.start()
-		expect(1, 0, 30) // The upgrade is not finalized.
-		upgrades.Add(1)
-		expect(1, 1, 30) // A compacted day stays unchanged.
+		expect(2, 2, 30)
 
 		first := w.ship("acme", 3, 30, day)[0]
 		w.ship("acme", 3, 30, day.Add(2*time.Hour))
-		expect(1+2, 2, 90)
+		expect(2+2, 2, 90)
 		_, compacted := w.manifest("acme").CompactedIn(first.ULID)
 		require.True(t, compacted)
 
 		w.ship("acme", 1, 60, day.Add(4*time.Hour))
-		expect(1+4, 4, 150)
+		expect(2+4, 4, 150)
 
 		_, err := w.owner.Delete(t.Context(), "acme", manifest.Deletion{
 			Selectors: []string{`up{instance!="host-001"}`}, MinTime: math.MinInt64, MaxTime: math.MaxInt64,
 		})
 		require.NoError(t, err)
-		expect(1+4, 4, 4) // Three shards are empty.
+		expect(2+4, 4, 4) // Four shards are empty.
 
 		w.limits.setRetention("acme", time.Hour)
 		expect(0, 0, 0)

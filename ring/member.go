@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/ring/record"
 )
 
@@ -75,10 +74,8 @@ type Member struct {
 	// LeasedUntil is a timestamp after which this instance has leased no sample time to a replica of
 	// an HA pair. It is 0 if the instance has never voted. See Ring.Voters.
 	LeasedUntil int64 `json:"leased_until,omitempty"`
-	// Version is the member's release. It is only displayed: decisions must use Features, which lists
-	// the calls and formats that the member supports. It can include names that this build does not know.
-	Version  string            `json:"version,omitempty"`
-	Features []version.Feature `json:"features,omitempty"`
+	// Version is the member's release. It is only displayed.
+	Version string `json:"version,omitempty"`
 
 	// Seen is the local time at which this process last received a newer entry of the member. For
 	// the first entry of a member, it is the entry's Heartbeat, capped at the current time. It is

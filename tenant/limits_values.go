@@ -283,7 +283,7 @@ func (v *Values) registerQueryFlags(f *flag.FlagSet) {
 	duration.Var(f, &v.PackBlocksAfter, "limits.pack-blocks-after", 0,
 		"Age at which the compactor packs blocks, such as 14d. Packed blocks keep every bit of their samples and are "+
 			"several times smaller, but only Duramen can read them. 0 packs no further blocks, and packed blocks stay "+
-			"packed. Requires a finalized upgrade.")
+			"packed.")
 	f.BoolVar(&v.UnpackBlocks, "limits.unpack-blocks", false,
 		"Rewrite packed blocks as plain TSDB blocks, which Prometheus, Thanos, Cortex and Mimir can read. The blocks "+
 			"grow to their original size. Overrides limits.pack_blocks_after.")

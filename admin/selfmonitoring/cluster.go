@@ -140,7 +140,7 @@ func (c *Cluster) collect(ctx context.Context, at time.Time) {
 		reports[r.Member] = datedReport{r.Value, at}
 	}
 	for _, m := range missing {
-		if m.Unsupported() {
+		if m.Unsupported() { // The member has disabled self-monitoring.
 			continue
 		}
 		last, known := c.reports[m.Member]

@@ -167,7 +167,7 @@ func fetchSources(ctx context.Context, bkt bucket.Bucket, tenantID string, id ul
 
 // ArchiveSources removes the long source lists of the old blocks of m from the tenant's manifest.
 // It first compares each list with the block's meta.json. It returns the blocks that keep their
-// list because the file differs. The caller must check that format level 2 is finalized.
+// list because the file differs.
 func (o *Owner) ArchiveSources(ctx context.Context, m *Manifest) (mismatched []ulid.ULID, _ error) {
 	ended, added := o.now().Add(-archiveAfter).UnixMilli(), o.now().Add(-archiveListedFor).UnixMilli()
 	var annotations []Annotation

@@ -113,17 +113,16 @@ func TestDeletionAffectsForeignBlockWithArchivedSources(t *testing.T) {
 	foreign := inShard(largeShards()[0], "")
 	foreign.Writer = ""
 	m := current(t, ownerWithArchive(t, foreign))
-	require.Equal(t, level2Format, m.format())
 	require.True(t, (&Deletion{ID: 1, CreatedAt: 1}).Affects(&m.Blocks[0]))
 	require.False(t, (&Deletion{ID: 1, CreatedAt: 0}).Affects(&m.Blocks[0]))
 }
 
-func TestShardsShareSourcesOnlyInFormat6(t *testing.T) {
-	for prefix, copies := range map[string]int{HashShardPrefix: 1, "": 2} {
+func TestShardsShareSources(t *testing.T) {
+	for _, prefix := range []string{HashShardPrefix, ""} {
 		shards := largeShards()
 		o, _ := ownerWith(t, inShard(shards[0], prefix+"1_of_2"), inShard(shards[1], prefix+"2_of_2"))
 		data := encode(t, current(t, o))
-		require.Equal(t, copies, bytes.Count(data, []byte(testBlock(7).ULID.String())))
+		require.Equal(t, 1, bytes.Count(data, []byte(testBlock(7).ULID.String())))
 		decoded, err := Decode(data)
 		require.NoError(t, err)
 		require.Equal(t, current(t, o), decoded)

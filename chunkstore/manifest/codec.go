@@ -9,7 +9,6 @@ import (
 	"hash/crc32"
 	"io"
 	"slices"
-	"strings"
 
 	"github.com/klauspost/compress/zstd"
 	"github.com/oklog/ulid/v2"
@@ -17,32 +16,14 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// These constants identify the file formats of the manifest. Decode reads all formats from oldestFormat
-// to formatVersion. Increase formatVersion for every new field. Otherwise, an older release would
-// silently drop the field when it updates the manifest. Set a new field only after the upgrade is
-// finalized: see docs/development/compatibility.md.
+// These constants identify the file formats of the manifest. Encode writes formatVersion, and Decode reads all
+// formats from oldestFormat on. Increase formatVersion for every new field. Otherwise, an older release would
+// silently drop the field when it updates the manifest. See docs/development/compatibility.md.
 const (
-	formatVersion = 7
-	// level1Format and level2Format are the newest formats of the format levels 1 and 2.
-	level1Format = 5
-	level2Format = 6
-	oldestFormat = 1
+	formatVersion = 8
+	packedFormat  = 7 // It was written only for manifests with packed data.
+	oldestFormat  = 1
 )
-
-// format returns the format in which Encode stores m. The previous release can read a manifest for
-// as long as it has no new fields.
-func (m *Manifest) format() int {
-	if m.HasPackedData() {
-		return formatVersion
-	}
-	needsLevel2 := func(b Block) bool {
-		return b.SeriesExpiry != SeriesExpiry{} || strings.HasPrefix(b.Shard, HashShardPrefix) || b.Archived.Count > 0
-	}
-	if len(m.Rollups) > 0 || slices.ContainsFunc(m.Blocks, needsLevel2) {
-		return level2Format
-	}
-	return level1Format
-}
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
@@ -62,11 +43,8 @@ const (
 // Encode serializes m for object storage. The result is a header line with the format version,
 // checksum and payload length, followed by JSON. Large JSON payloads are compressed with zstd.
 func Encode(m *Manifest) ([]byte, error) {
-	format, stored := m.format(), m.withoutSources()
-	if format > level1Format { // Another field proves that the format level is finalized.
-		stored = stored.cloneBlocks()
-		stored.shareSources()
-	}
+	stored := m.withoutSources().cloneBlocks()
+	stored.shareSources()
 	payload, err := json.Marshal(stored)
 	if err == nil && len(payload) >= compressionThreshold {
 		window, level := compressionWindow, zstd.SpeedFastest
@@ -82,7 +60,7 @@ func Encode(m *Manifest) ([]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("encode version %d of the block manifest of tenant %s: %w", m.Version, m.Tenant, err)
 	}
-	return append(header(format, payload), payload...), nil
+	return append(header(formatVersion, payload), payload...), nil
 }
 
 func header(format int, payload []byte) []byte {
@@ -142,7 +120,8 @@ func decode(data []byte) (*Manifest, error) {
 		return nil, fmt.Errorf("invalid manifest (block list): a series deletion request has fields that format "+
 			"version %d does not support", format)
 	}
-	if (format > level2Format) != m.HasPackedData() { // The checksum does not cover the format.
+	// The checksum does not cover the format.
+	if format <= packedFormat && (format == packedFormat) != m.HasPackedData() {
 		return nil, fmt.Errorf("format %d does not match the format of the blocks and rollups", format)
 	}
 	return m.withoutSources(), m.validate()

@@ -16,6 +16,7 @@ func testManifest() *Manifest {
 	m, _ := (&Manifest{Tenant: "acme"}).withBlocks([]Block{testBlock(1), testBlock(2)}, 1_700_000_000_000,
 		"0123456789abcdef")
 	m.Removed = []RemovedBlock{{ULID: testBlock(3).ULID, RemovedAt: 1_700_000_000_001}}
+	m.ImportedUntil = 0 // Format 1 lacks the field.
 	return m
 }
 
@@ -109,12 +110,19 @@ func TestFormat(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, format4Manifest(), m)
 
-	want, err := os.ReadFile("testdata/format5")
+	old, err = os.ReadFile("testdata/format5")
 	require.NoError(t, err)
-	require.Equal(t, string(want), string(encode(t, fullManifest())))
-	m, err = Decode(want)
+	m, err = Decode(old)
 	require.NoError(t, err)
 	require.Equal(t, fullManifest(), m)
+
+	m.ImportedUntil = 7
+	want, err := os.ReadFile("testdata/format8")
+	require.NoError(t, err)
+	require.Equal(t, string(want), string(encode(t, m)))
+	decoded, err := Decode(want)
+	require.NoError(t, err)
+	require.Equal(t, m, decoded)
 }
 
 // TestDraftPreservesAllFields compares whole manifests, so that it fails if draft omits a newly
@@ -130,7 +138,7 @@ func TestDraftPreservesAllFields(t *testing.T) {
 func TestDecodeNormalizesEmptyFields(t *testing.T) {
 	payload := `{"tenant":"acme","version":1,"swap_id":"x","removed":[],"lost":[],"deletions":[],"blocks":[{"ulid":` +
 		`"00000000040000000000000001","min_time":0,"max_time":1,"level":1,"sources":[],"labels":{}}]}`
-	m, err := Decode(append(header(level2Format, []byte(payload)), payload...))
+	m, err := Decode(append(header(formatVersion, []byte(payload)), payload...))
 	require.NoError(t, err)
 	require.Nil(t, m.Removed)
 	require.Nil(t, m.Lost)
@@ -167,12 +175,12 @@ func TestDecodeRejectsWrongLength(t *testing.T) {
 
 func TestDecodeErrorMessages(t *testing.T) {
 	data := string(encode(t, testManifest()))
-	with := func(payload string) string { return string(header(level2Format, []byte(payload))) + payload }
+	with := func(payload string) string { return string(header(formatVersion, []byte(payload))) + payload }
 	for want, object := range map[string]string{
 		"invalid header": "",
-		"unsupported format 8, must be between 1 and 7": strings.Replace(data, "manifest 5 ", "manifest 8 ", 1),
-		"format 7 does not match":                       strings.Replace(data, "manifest 5 ", "manifest 7 ", 1),
-		"unsupported format 0,":                         strings.Replace(data, "manifest 5 ", "manifest 0 ", 1),
+		"unsupported format 9, must be between 1 and 8": strings.Replace(data, "manifest 8 ", "manifest 9 ", 1),
+		"format 7 does not match":                       strings.Replace(data, "manifest 8 ", "manifest 7 ", 1),
+		"unsupported format 0,":                         strings.Replace(data, "manifest 8 ", "manifest 0 ", 1),
 		"payload has":                                   data[:len(data)-1],
 		"checksum does not match":                       strings.Replace(data, "acme", "acne", 1),
 		"unknown field": with(strings.Replace(data[strings.IndexByte(data, '\n')+1:],
@@ -263,14 +271,14 @@ func FuzzDecode(f *testing.F) {
 		f.Add(old)
 	}
 	f.Add([]byte("duramen-manifest 1 crc32c=00000000 bytes=0\n"))
-	f.Add(append(header(level2Format, []byte(`{}`)), `{}`...))
+	f.Add(append(header(formatVersion, []byte(`{}`)), `{}`...))
 	f.Fuzz(func(t *testing.T, data []byte) {
 		m, err := Decode(data)
 		if err != nil {
 			require.Equal(t, errkind.Corrupt, errkind.Of(err))
 			// Retry the payload with a valid header, so that the fuzzer gets past the checksum.
 			payload := data[bytes.IndexByte(data, '\n')+1:]
-			if m, err = Decode(append(header(level2Format, payload), payload...)); err != nil {
+			if m, err = Decode(append(header(formatVersion, payload), payload...)); err != nil {
 				require.Equal(t, errkind.Corrupt, errkind.Of(err))
 				return
 			}

@@ -67,7 +67,17 @@ func (d *draft) finish() *Manifest {
 	}
 	slices.SortFunc(d.next.Blocks, compareBlocks)
 	d.dropRollupsOfRemovedBlocks()
+	d.next.trackImports()
 	return d.next
+}
+
+// trackImports raises ImportedUntil to the end of the listed imports.
+func (m *Manifest) trackImports() {
+	for i := range m.Blocks {
+		if b := &m.Blocks[i]; !b.FromIngester() && !b.FromCompactor() {
+			m.ImportedUntil = max(m.ImportedUntil, b.MaxTime)
+		}
+	}
 }
 
 // version returns the version number that the manifest will have after the edits made so far. If the

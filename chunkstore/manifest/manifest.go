@@ -228,6 +228,10 @@ type Manifest struct {
 	// NextDeletion is the ID of the next series deletion. It is 0 before the first deletion, which
 	// gets ID 1.
 	NextDeletion uint64 `json:"next_deletion,omitempty"`
+	// ImportedUntil is the highest MaxTime of all blocks that were ever listed without having passed through an
+	// ingester. Queries must read the bucket up to this time. It is a field because compaction erases the origin
+	// of a block.
+	ImportedUntil int64 `json:"imported_until,omitempty"`
 	// TenantDeletion is set when the deletion of the tenant is requested. It stays set after the
 	// deletion has finished.
 	TenantDeletion *TenantDeletion `json:"tenant_deletion,omitempty"`

@@ -5,7 +5,7 @@ package manifest
 type Format string
 
 const (
-	// FormatPacked selects packed chunks. The caller must check that the finalized format level allows them.
+	// FormatPacked selects packed chunks.
 	FormatPacked Format = "packed"
 	// FormatPlain selects the chunks of Prometheus.
 	FormatPlain Format = "plain"

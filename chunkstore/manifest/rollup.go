@@ -67,7 +67,6 @@ const weekMillis = 7 * 24 * 60 * 60 * 1000
 
 // AddRollup lists a fully uploaded rollup and sets its AddedAt field. It replaces the rollups of the
 // same week that have the same shard, another shard count or another interval.
-// The caller must check that the finalized format level allows rollups.
 //
 // AddRollup is idempotent. It returns ErrConflict if a block in r.Blocks is no longer listed. See
 // Add for the other errors.

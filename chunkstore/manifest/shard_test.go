@@ -59,7 +59,6 @@ func TestSplitEntersInOneSwap(t *testing.T) {
 	halves := []Block{inShard(testOutput(10, 1), "hash_1_of_2"), inShard(testOutput(11, 1), "hash_2_of_2")}
 	require.ErrorIs(t, swap(Change{Add: halves[:1], Replace: ids(1)}), ErrConflict)
 	require.NoError(t, swap(Change{Add: halves, Replace: ids(1)}))
-	require.Equal(t, level2Format, d.next.format())
 
 	sourceDropped := func(r RemovedBlock) bool { return r.ULID == testBlock(1).ULID && r.Dropped }
 	require.NoError(t, swap(Change{Drop: ids(10)}))

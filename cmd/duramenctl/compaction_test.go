@@ -16,7 +16,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
-	"github.com/duramendb/duramen/chunkstore/bucket/identity"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/cmd/duramenctl/cli"
 	"github.com/duramendb/duramen/compactor"
@@ -103,19 +102,11 @@ func TestPlanMatchesReference(t *testing.T) {
 	require.Equal(t, planDay.UnixMilli(), p.OldestUncompacted)
 }
 
-func TestPlanUsesShardSeriesAtFormatLevel2(t *testing.T) {
-	for level, want := range map[int]bool{1: false, 2: true} {
-		dir, _ := bucketToCompact(t)
-		bkt, err := bucket.NewFilesystem(dir)
-		require.NoError(t, err)
-		_, err = identity.Create(t.Context(), bkt, level, planDay)
-		require.NoError(t, err)
-		require.NoError(t, bkt.Close())
-
-		code, out, errs := runPlan(t, "-bucket="+dir, atFlag, "-shard-series=300", "team-a")
-		require.Equal(t, cli.ExitOK, code, errs)
-		require.Equal(t, want, strings.Contains(out, "split into 4 shards"), out)
-	}
+func TestPlanUsesShardSeries(t *testing.T) {
+	dir, _ := bucketToCompact(t)
+	code, out, errs := runPlan(t, "-bucket="+dir, atFlag, "-shard-series=300", "team-a")
+	require.Equal(t, cli.ExitOK, code, errs)
+	require.Contains(t, out, "split into 4 shards")
 }
 
 func TestStatus(t *testing.T) {

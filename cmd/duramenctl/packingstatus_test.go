@@ -8,10 +8,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
-	"github.com/duramendb/duramen/chunkstore/bucket/identity"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/cmd/duramenctl/cli"
-	"github.com/duramendb/duramen/internal/version"
 )
 
 func TestStatusAndListShowPackedBlocks(t *testing.T) {
@@ -35,18 +33,9 @@ func TestStatusAndListShowPackedBlocks(t *testing.T) {
 	require.Regexp(t, `KiB +plain .*\n.*`+b.ULID.String()+`.* MiB +packed `, out, errs)
 }
 
-func TestStatusReportsThatPackingNeedsFinalization(t *testing.T) {
+func TestStatusCountsBlocksToPack(t *testing.T) {
 	dir, _ := bucketOfTenants(t, 1, "a")
 	code, out, errs := runStatus(t, "-bucket="+dir, "-pack-blocks-after=14d", "-at=+1d", "a")
 	require.Equal(t, cli.ExitOK, code, errs)
-	require.Contains(t, out, "no blocks are packed until you run duramenctl upgrade finalize")
-
-	bkt, err := bucket.NewFilesystem(dir)
-	require.NoError(t, err)
-	defer bkt.Close()
-	_, err = identity.Create(t.Context(), bkt, version.PackingLevel, time.Now())
-	require.NoError(t, err)
-	_, out, errs = runStatus(t, "-bucket="+dir, "-pack-blocks-after=14d", "-at=+1d", "a")
-	require.NotContains(t, out, "finalize")
 	require.Contains(t, out, "blocks waiting to be packed: 1\n", errs)
 }

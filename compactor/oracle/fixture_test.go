@@ -29,7 +29,6 @@ import (
 	"github.com/duramendb/duramen/compactor/reconcile"
 	"github.com/duramendb/duramen/internal/memory"
 	"github.com/duramendb/duramen/internal/service"
-	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/blockgen"
 	"github.com/duramendb/duramen/test/samples"
@@ -178,9 +177,8 @@ func (w *fixture) start(t testing.TB, bkt bucket.Bucket, name string) *process {
 		ShardSeries:   w.shardSeries,
 	}
 	opts := compactor.Options{
-		Dir:         tempDir(t),
-		Writer:      manifest.CompactorWriter + name,
-		FormatLevel: func() int { return version.FormatLevel },
+		Dir:    tempDir(t),
+		Writer: manifest.CompactorWriter + name,
 	}
 	c, err := compactor.New(cfg, opts, bkt, owner, limits{w: w}, singleProcess{w.clock}, w.clock.now, nopLog, nil)
 	require.NoError(t, err)

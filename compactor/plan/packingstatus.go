@@ -16,8 +16,6 @@ type PackingStatus struct {
 	// ToPack and ToUnpack count the blocks whose job only changes the format, and is planned or has failed.
 	ToPack   int `json:"blocks_to_pack"`
 	ToUnpack int `json:"blocks_to_unpack"`
-	// NotFinalized is true if limits.pack_blocks_after has no effect until the upgrade is finalized.
-	NotFinalized bool `json:"not_finalized,omitempty"`
 }
 
 // countJob counts the input of j if j only changes its format.
@@ -42,9 +40,5 @@ func (s *PackingStatus) Text(b *strings.Builder) {
 	}
 	if s.ToUnpack > 0 {
 		fmt.Fprintf(b, "blocks waiting to be unpacked: %d\n", s.ToUnpack)
-	}
-	if s.NotFinalized {
-		b.WriteString("limits.pack_blocks_after is set, but no blocks are packed until you run " +
-			"duramenctl upgrade finalize\n")
 	}
 }

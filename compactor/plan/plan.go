@@ -63,9 +63,6 @@ const (
 	// SkipFailed means that the job for the blocks is in Limits.Failed, because it failed
 	// permanently.
 	SkipFailed Reason = "failed"
-	// SkipNotFinalized means that retention by selector cannot erase series from the blocks, because the
-	// upgrade is not finalized.
-	SkipNotFinalized Reason = "not_finalized"
 	// SkipNoCompact means that the blocks have a no-compact mark.
 	SkipNoCompact Reason = "no_compact"
 	// SkipSpansDays means that the blocks span more than one day. Only other systems write such
@@ -79,7 +76,7 @@ const (
 // least severe.
 func Reasons() []Reason {
 	return []Reason{
-		SkipTenantDeletion, SkipForeignCompactor, SkipOversized, SkipExcluded, SkipFailed, SkipNotFinalized,
+		SkipTenantDeletion, SkipForeignCompactor, SkipOversized, SkipExcluded, SkipFailed,
 		SkipNoCompact, SkipSpansDays, SkipExpiring,
 	}
 }
@@ -258,8 +255,6 @@ type Limits struct {
 	RetentionGracePeriod time.Duration
 	// RetentionRules give some series a shorter retention than Retention. They may be nil.
 	RetentionRules *tenant.RetentionRules `json:"-"`
-	// NotFinalized is true if the bucket's format level does not support RetentionRules yet.
-	NotFinalized bool
 	// Replicas is the replication factor, at least 1. It is used to estimate the size of output
 	// blocks.
 	Replicas int
@@ -281,10 +276,8 @@ type Limits struct {
 	// RollupInterval is the interval of new rollups. If it is 0, no rollups are planned.
 	RollupInterval time.Duration
 	// PackAfter is the age at which blocks are packed. If it is 0, no plain block is packed, and packed blocks
-	// stay packed. It must be 0 unless the bucket's format level supports packed blocks.
+	// stay packed.
 	PackAfter time.Duration
-	// PackingNotFinalized is true if PackAfter is 0 only because of the bucket's format level.
-	PackingNotFinalized bool
 	// Unpack makes all packed blocks plain again. It overrides PackAfter.
 	Unpack bool
 	// DontWait makes the planner compact late data immediately instead of waiting for more. It is

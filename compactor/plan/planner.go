@@ -24,7 +24,7 @@ func Make(m *manifest.Manifest, now time.Time, l Limits) *Plan {
 		plan: &Plan{
 			Tenant: m.Tenant, Version: m.Version, Now: now.UnixMilli(), Blocks: len(m.Blocks),
 			Jobs: []Job{}, Ranges: []Range{}, Skips: []Skip{},
-			Packing: PackingStatus{Packing: m.Packing(), NotFinalized: l.PackingNotFinalized && !l.Unpack},
+			Packing: PackingStatus{Packing: m.Packing()},
 		},
 	}
 
@@ -37,7 +37,6 @@ func Make(m *manifest.Manifest, now time.Time, l Limits) *Plan {
 		p.noteUnmerged(groups)
 		p.planFamilies(groups)
 		p.planRewrites()
-		p.skipNotFinalized()
 		p.yieldToForeign()
 	}
 	p.finish()

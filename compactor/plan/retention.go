@@ -2,7 +2,6 @@ package plan
 
 import (
 	"github.com/duramendb/duramen/chunkstore/manifest"
-	"github.com/duramendb/duramen/internal/settings/duration"
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -26,26 +25,11 @@ func NextStage(b *manifest.Block, rules *tenant.RetentionRules, now int64) *tena
 // and the current time must confirm the stage for which compactors have observed the grace period.
 func (p *planner) dueStage(b *manifest.Block) *tenant.RetentionStage {
 	stage, mark := NextStage(b, p.limits.RetentionRules, p.now), b.SeriesExpiry
-	if stage == nil || mark.Stage != stage.ID || mark.Erased || p.limits.NotFinalized {
+	if stage == nil || mark.Stage != stage.ID || mark.Erased {
 		return nil
 	}
 	if mark.ExpiredFor < max(1, p.limits.RetentionGracePeriod.Milliseconds()) {
 		return nil
 	}
 	return stage
-}
-
-// skipNotFinalized reports the blocks whose expired series cannot be erased before the upgrade is finalized.
-func (p *planner) skipNotFinalized() {
-	if !p.limits.NotFinalized || p.limits.RetentionRules == nil {
-		return
-	}
-	detail := "retention_by_selector erases no series until you run duramenctl upgrade finalize; before a " +
-		"rollback, set retention_period to " + duration.Text(p.limits.Retention) +
-		", because release 0.1.0 applies it to all series"
-	for _, b := range p.blocks() {
-		if p.limits.RetentionRules.StageAt(b.MaxTime-1, p.now) != nil {
-			p.skip(SkipNotFinalized, detail, true, b)
-		}
-	}
 }

@@ -8,7 +8,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: duramen
     app.kubernetes.io/name: duramen
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0-dev
     duramen/chart: duramen
 spec:
   podSelector:
@@ -33,7 +33,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: duramen
     app.kubernetes.io/name: duramen
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0-dev
     duramen/chart: duramen
 spec:
   maxUnavailable: 1
@@ -52,7 +52,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: duramen
     app.kubernetes.io/name: duramen
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0-dev
     duramen/chart: duramen
 spec:
   maxUnavailable: 1
@@ -71,7 +71,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: duramen
     app.kubernetes.io/name: duramen
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0-dev
     duramen/chart: duramen
 spec:
   maxUnavailable: 1
@@ -90,7 +90,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: duramen
     app.kubernetes.io/name: duramen
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0-dev
     duramen/chart: duramen
 spec:
   maxUnavailable: 1
@@ -109,7 +109,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: duramen
     app.kubernetes.io/name: duramen
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0-dev
     duramen/chart: duramen
 spec:
   maxUnavailable: 1
@@ -128,7 +128,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: duramen
     app.kubernetes.io/name: duramen
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0-dev
     duramen/chart: duramen
 automountServiceAccountToken: false
 ---
@@ -140,7 +140,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: duramen
     app.kubernetes.io/name: duramen
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0-dev
     duramen/chart: duramen
 data:
   overrides.yaml: |
@@ -154,7 +154,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: duramen
     app.kubernetes.io/name: duramen
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0-dev
     duramen/chart: duramen
 spec:
   type: ClusterIP
@@ -176,7 +176,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: duramen
     app.kubernetes.io/name: duramen
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0-dev
     duramen/chart: duramen
   annotations:
     service.kubernetes.io/topology-mode: Auto
@@ -200,7 +200,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: duramen
     app.kubernetes.io/name: duramen
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0-dev
     duramen/chart: duramen
 spec:
   type: ClusterIP
@@ -222,7 +222,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: duramen
     app.kubernetes.io/name: duramen
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0-dev
     duramen/chart: duramen
   annotations:
     service.kubernetes.io/topology-mode: Auto
@@ -250,7 +250,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: duramen
     app.kubernetes.io/name: duramen
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0-dev
     duramen/chart: duramen
 spec:
   clusterIP: None
@@ -273,7 +273,7 @@ metadata:
     app.kubernetes.io/component: distributor
     app.kubernetes.io/instance: duramen
     app.kubernetes.io/name: duramen
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0-dev
     duramen/chart: duramen
     duramen/server: "true"
 spec:
@@ -333,7 +333,7 @@ spec:
           whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: duramen
-          image: "duramen:0.3.0"
+          image: "duramen:0.4.0-dev"
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
@@ -404,7 +404,7 @@ metadata:
     app.kubernetes.io/component: querier
     app.kubernetes.io/instance: duramen
     app.kubernetes.io/name: duramen
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0-dev
     duramen/chart: duramen
     duramen/server: "true"
     duramen/zone: a
@@ -467,7 +467,7 @@ spec:
           whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: duramen
-          image: "duramen:0.3.0"
+          image: "duramen:0.4.0-dev"
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
@@ -539,7 +539,7 @@ metadata:
     app.kubernetes.io/component: querier
     app.kubernetes.io/instance: duramen
     app.kubernetes.io/name: duramen
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0-dev
     duramen/chart: duramen
     duramen/server: "true"
     duramen/zone: b
@@ -602,7 +602,7 @@ spec:
           whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: duramen
-          image: "duramen:0.3.0"
+          image: "duramen:0.4.0-dev"
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
@@ -674,7 +674,7 @@ metadata:
     app.kubernetes.io/component: querier
     app.kubernetes.io/instance: duramen
     app.kubernetes.io/name: duramen
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0-dev
     duramen/chart: duramen
     duramen/server: "true"
     duramen/zone: c
@@ -737,7 +737,7 @@ spec:
           whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: duramen
-          image: "duramen:0.3.0"
+          image: "duramen:0.4.0-dev"
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
@@ -809,7 +809,7 @@ metadata:
     app.kubernetes.io/component: compactor
     app.kubernetes.io/instance: duramen
     app.kubernetes.io/name: duramen
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0-dev
     duramen/chart: duramen
     duramen/server: "true"
 spec:
@@ -877,7 +877,7 @@ spec:
           whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: duramen
-          image: "duramen:0.3.0"
+          image: "duramen:0.4.0-dev"
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
@@ -947,7 +947,7 @@ metadata:
     app.kubernetes.io/component: ruler
     app.kubernetes.io/instance: duramen
     app.kubernetes.io/name: duramen
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0-dev
     duramen/chart: duramen
     duramen/server: "true"
 spec:
@@ -1015,7 +1015,7 @@ spec:
           whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: duramen
-          image: "duramen:0.3.0"
+          image: "duramen:0.4.0-dev"
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
@@ -1085,7 +1085,7 @@ metadata:
     app.kubernetes.io/component: store-gateway
     app.kubernetes.io/instance: duramen
     app.kubernetes.io/name: duramen
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0-dev
     duramen/chart: duramen
     duramen/server: "true"
 spec:
@@ -1153,7 +1153,7 @@ spec:
           whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: duramen
-          image: "duramen:0.3.0"
+          image: "duramen:0.4.0-dev"
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
@@ -1223,7 +1223,7 @@ metadata:
     app.kubernetes.io/component: ingester
     app.kubernetes.io/instance: duramen
     app.kubernetes.io/name: duramen
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0-dev
     duramen/chart: duramen
     duramen/ingester: "true"
     duramen/server: "true"
@@ -1294,7 +1294,7 @@ spec:
       terminationGracePeriodSeconds: 1200
       containers:
         - name: duramen
-          image: "duramen:0.3.0"
+          image: "duramen:0.4.0-dev"
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
@@ -1365,7 +1365,7 @@ metadata:
     app.kubernetes.io/component: ingester
     app.kubernetes.io/instance: duramen
     app.kubernetes.io/name: duramen
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0-dev
     duramen/chart: duramen
     duramen/ingester: "true"
     duramen/server: "true"
@@ -1436,7 +1436,7 @@ spec:
       terminationGracePeriodSeconds: 1200
       containers:
         - name: duramen
-          image: "duramen:0.3.0"
+          image: "duramen:0.4.0-dev"
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
@@ -1507,7 +1507,7 @@ metadata:
     app.kubernetes.io/component: ingester
     app.kubernetes.io/instance: duramen
     app.kubernetes.io/name: duramen
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0-dev
     duramen/chart: duramen
     duramen/ingester: "true"
     duramen/server: "true"
@@ -1578,7 +1578,7 @@ spec:
       terminationGracePeriodSeconds: 1200
       containers:
         - name: duramen
-          image: "duramen:0.3.0"
+          image: "duramen:0.4.0-dev"
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:

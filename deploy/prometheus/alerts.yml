@@ -232,18 +232,6 @@ groups:
             An upgrade or a rollback has not finished. Run duramenctl upgrade status to list the instances of each
             version, and replace the remaining ones.
 
-      - alert: DuramenUpgradeNotFinalized
-        expr: max by (cluster, namespace, job) (duramen_bucket_pending_format_levels) > 0
-        for: 7d
-        labels: {severity: warning}
-        annotations:
-          runbook_url: >-
-            https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramenupgradenotfinalized
-          summary: An upgrade of Duramen has not been finalized for 7 days.
-          description: >-
-            Duramen still writes the formats of the previous release, so features that need new formats are
-            unavailable. If you no longer need to roll back, run duramenctl upgrade finalize.
-
       - alert: DuramenMembersUnreachable
         expr: >-
           count by (cluster, namespace, job) (
@@ -810,18 +798,6 @@ groups:
           description: >-
             Search the compactor's log for "old samples expired suddenly" to find the tenant. If its retention is
             wrong, correct it before limits.retention_grace_period ends.
-
-      - alert: DuramenRetentionRulesNotFinalized
-        expr: duramen_compactor_skipped_blocks{reason="not_finalized"} > 0
-        for: 15m
-        labels: {severity: warning}
-        annotations:
-          runbook_url: >-
-            https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramenretentionrulesnotfinalized
-          summary: Retention by selector is configured, but the upgrade is not finalized.
-          description: >-
-            Expired series are not erased, and release 0.1.0 would ignore the rules. Run duramenctl
-            upgrade finalize. Before a rollback, set retention_period to the longest keep.
 
       - alert: DuramenRetentionRewritesBehind
         expr: duramen_compactor_retention_due_blocks > 0

@@ -64,16 +64,15 @@ func parseClaim(params url.Values) (c claim, err error) {
 
 // NewVoterService returns the service that runs an ingester's Voter, and registers its RPC handlers
 // with members. The voter keeps its state in dir. node is nil on a single node. isDeleting reports
-// whether a tenant is marked for deletion. useFormat reports whether dir may receive files of a format
-// level. It is called for each claim.
+// whether a tenant is marked for deletion.
 //
 // The service must be running before members serves requests.
 func NewVoterService(
 	dir string, members *memberrpc.Node, node *gossip.Node, isDeleting func(tenantID string) bool,
-	useFormat func(level int) (bool, error), limits Limits, accounts *memaccount.Accounts, now func() time.Time,
+	limits Limits, accounts *memaccount.Accounts, now func() time.Time,
 	log *slog.Logger, reg prometheus.Registerer,
 ) *service.Service {
-	v := newVoter(ringHost{node, isDeleting}, dirStore{dir, useFormat, log}, limits, now, log, reg)
+	v := newVoter(ringHost{node, isDeleting}, dirStore{dir, log}, limits, now, log, reg)
 	v.accounts = accounts
 	memberrpc.Handle(members, claimMethod, func(_ context.Context, params url.Values) (vote, error) {
 		c, err := parseClaim(params)

@@ -67,8 +67,6 @@ func (s *memoryStore) saveTenant(id string, r tenantRecord) error {
 	return s.err
 }
 
-func (s *memoryStore) allowsAppend() (bool, error) { return true, nil }
-
 func (s *memoryStore) appendPairs(id string, r tenantRecord) error {
 	if s.err == nil {
 		maps.Copy(s.tenants[id].Pairs, r.Pairs)

@@ -11,7 +11,6 @@ import (
 	"strings"
 
 	"github.com/duramendb/duramen/internal/fsutil"
-	"github.com/duramendb/duramen/internal/version"
 )
 
 // store keeps the state of a Voter across restarts. A write is durable when it returns.
@@ -19,8 +18,6 @@ type store interface {
 	load() (savedState, error)
 	saveTenure(t tenure) error
 	saveTenant(id string, r tenantRecord) error
-	// allowsAppend reports whether the format level permits appendPairs.
-	allowsAppend() (bool, error)
 	// appendPairs adds or replaces the pairs of r in a tenant's record. The previous write for the tenant
 	// must have succeeded in this process.
 	appendPairs(id string, r tenantRecord) error
@@ -43,12 +40,9 @@ const (
 
 // dirStore is a store with one JSON file for the tenure and one per tenant. Each line of a tenant's
 // file is a tenantRecord, whose pairs replace the same pairs of earlier lines.
-//
-// Release 0.1.0 treats a file with several lines as corrupt, so they need version.AppendedLeasesLevel.
 type dirStore struct {
-	dir       string
-	useFormat func(level int) (bool, error)
-	log       *slog.Logger
+	dir string
+	log *slog.Logger
 }
 
 func (s dirStore) load() (savedState, error) {
@@ -111,8 +105,6 @@ func (s dirStore) saveTenure(t tenure) error {
 func (s dirStore) saveTenant(id string, r tenantRecord) error {
 	return fsutil.WriteJSON(filepath.Join(s.dir, tenantPrefix+id), r)
 }
-
-func (s dirStore) allowsAppend() (bool, error) { return s.useFormat(version.AppendedLeasesLevel) }
 
 func (s dirStore) appendPairs(id string, r tenantRecord) (err error) {
 	f, err := os.OpenFile(filepath.Join(s.dir, tenantPrefix+id), os.O_WRONLY|os.O_APPEND, 0)

@@ -8,8 +8,6 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
-
-	"github.com/duramendb/duramen/internal/fsutil"
 )
 
 func TestDiskWritesOfClaimDoNotGrowWithPairs(t *testing.T) {
@@ -58,25 +56,6 @@ func TestVoterSurvivesInterruptedAppend(t *testing.T) {
 	v.claimAfter(0, "second", "a")
 	v.restart()
 	require.Len(t, v.status(simTenant), 2)
-}
-
-func TestVoterWritesOldFormatUntilFinalized(t *testing.T) {
-	s, finalized := newDirStore(t), 1
-	s.useFormat = func(level int) (bool, error) { return level <= finalized, nil }
-	v := newTestVoter(t, s)
-	v.claimAfter(0, "first", "a")
-	v.claimAfter(0, "second", "a")
-	var r tenantRecord
-	name := filepath.Join(s.dir, tenantPrefix+simTenant)
-	require.NoError(t, fsutil.ReadJSON(name, &r), "release 0.1.0 must read the file after a crash")
-	require.Len(t, r.Pairs, 2)
-
-	finalized = 2
-	v.claimAfter(simTimeout, "second", "b")
-	r, err := readTenant(name)
-	require.NoError(t, err)
-	require.True(t, r.fragmented)
-	require.Equal(t, "b", r.Pairs["second"].last().Replica)
 }
 
 func TestVoterKeepsFewerTermsOfLongNames(t *testing.T) {

@@ -155,11 +155,6 @@ func (v *Voter) claim(c claim) (vote, error) {
 		return vote{TenantDeleted: true}, nil
 	}
 	timeout, maxClusters := v.limits.HAFailoverTimeout(c.Tenant), v.limits.MaxHAClusters(c.Tenant)
-	mayAppend, err := v.store.allowsAppend()
-	if err != nil {
-		v.saveFailures.Inc()
-		return vote{}, err
-	}
 
 	t, err := v.lockTenant(c.Tenant)
 	if err != nil {
@@ -190,7 +185,7 @@ func (v *Voter) claim(c claim) (vote, error) {
 	case known && after.From == before.From && !old.Idle:
 		t.Pairs[c.Cluster] = h
 	default:
-		if err := v.savePair(c.Tenant, t, c.Cluster, h, mayAppend); err != nil {
+		if err := v.savePair(c.Tenant, t, c.Cluster, h); err != nil {
 			return vote{}, err
 		}
 	}
@@ -269,8 +264,8 @@ func (t *voterTenant) chargeRecord() {
 
 // savePair saves the history of one pair and then stores it in t. It normally writes only that pair,
 // because a single request can change all pairs of a tenant. The caller must hold t.mu.
-func (v *Voter) savePair(id string, t *voterTenant, cluster string, h history, mayAppend bool) error {
-	if !mayAppend || !t.appendable {
+func (v *Voter) savePair(id string, t *voterTenant, cluster string, h history) error {
+	if !t.appendable {
 		next := tenantRecord{Pairs: maps.Clone(t.Pairs), Floor: t.Floor}
 		next.Pairs[cluster] = h
 		return v.saveTenant(id, t, next)

@@ -34,7 +34,7 @@ func newTestVoter(t *testing.T, s store) *testVoter {
 }
 
 func newDirStore(t *testing.T) dirStore {
-	return dirStore{t.TempDir(), func(int) (bool, error) { return true, nil }, slog.New(slog.DiscardHandler)}
+	return dirStore{t.TempDir(), slog.New(slog.DiscardHandler)}
 }
 
 func (v *testVoter) restart() {

@@ -9,10 +9,12 @@ import (
 	"github.com/duramendb/duramen/chunkstore/bucket/identity"
 	"github.com/duramendb/duramen/ingester/membership/recordstore"
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/ring/record"
 	"github.com/duramendb/duramen/tenant"
 )
+
+// recordLevel is the format level from which a bucket has a membership record.
+const recordLevel = 2
 
 // previousRelease is the instance ID that stands for an unknown deployment of release 0.1.0.
 const previousRelease = "release-0.1.0"
@@ -88,7 +90,7 @@ func prepareRecord(next *record.Record, bkt *identity.Guard) (err error) {
 	}
 	if next.Epoch == 1 {
 		next.Cluster, next.Phase, next.Factor = record.NewClusterID(next.Bucket, rand.Text()[:10]), record.Open, 1
-		if bkt.FormatLevel() < version.RecordLevel {
+		if bkt.FormatLevel() < recordLevel {
 			next.Reserve(previousRelease, previousRelease)
 		}
 	}

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/duramendb/duramen/ingester/membership/recordstore"
-	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/ring/gossip"
 	"github.com/duramendb/duramen/ring/record"
@@ -103,11 +102,11 @@ func (m *Membership) completeChanges(ctx context.Context, dead []string) error {
 		return err
 	}
 
-	// The level keeps release 0.1.0 from starting again.
-	if rec.Phase == record.Open && m.opts.Bucket.FormatLevel() < version.RecordLevel {
-		finalize, cancel := context.WithTimeout(ctx, bucketTimeout)
+	// The level keeps earlier releases from starting again. Until the record opens, prepareRecord needs the old level.
+	if rec.Phase == record.Open {
+		raise, cancel := context.WithTimeout(ctx, bucketTimeout)
 		defer cancel()
-		err = m.opts.Bucket.Finalize(finalize, version.RecordLevel)
+		err = m.opts.Bucket.RaiseLevel(raise)
 	}
 	if len(changes) == 0 {
 		return errors.Join(err, m.adopt(rec))

@@ -20,7 +20,6 @@ import (
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/bucket/identity"
 	"github.com/duramendb/duramen/internal/datadir"
-	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/ring/gossip"
 	"github.com/duramendb/duramen/ring/memberrpc"
@@ -100,9 +99,9 @@ func newFixture(t *testing.T) *fixture {
 
 func newBucket(t *testing.T) *identity.Guard {
 	bkt := bucket.NewInMemory()
-	_, err := identity.Create(t.Context(), bkt, version.RecordLevel, time.Now())
+	_, err := identity.Create(t.Context(), bkt, recordLevel, time.Now())
 	require.NoError(t, err)
-	guard := identity.New(identity.Config{FormatLevel: version.RecordLevel}, bkt, time.Now, discard, nil)
+	guard := identity.New(identity.Config{FormatLevel: recordLevel}, bkt, time.Now, discard, nil)
 	require.NoError(t, guard.Verify(t.Context()))
 	return guard
 }

@@ -17,7 +17,6 @@ import (
 	"github.com/duramendb/duramen/internal/datadir"
 	"github.com/duramendb/duramen/internal/incomplete"
 	"github.com/duramendb/duramen/internal/service"
-	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/ring/record"
 )
 
@@ -98,16 +97,7 @@ func (r *Reservation) Run(ctx context.Context) error {
 	marking.Go(func() { r.markUnflushed(ctx) })
 	for range service.Ticks(ctx, service.Schedule{Interval: reserveInterval, AtStart: true}) {
 		attempt, cancel := context.WithTimeout(ctx, bucketTimeout)
-		var err error
-		switch {
-		case r.bucket.FormatLevel() >= version.RecordLevel:
-			err = r.advance(attempt)
-		case r.conflict.Load() == nil || r.Check() != nil: // The level is also 1 before the first request.
-			err = r.findConflict(attempt)
-		default: // The level itself keeps new clusters out.
-			cancel()
-			continue
-		}
+		err := r.raiseLevelAndAdvance(attempt)
 		cancel()
 
 		if err == nil || isConflict(err) {
@@ -137,6 +127,22 @@ func (r *Reservation) finish() {
 	})
 	finishReceipts(r.receipts, func(context.Context) error { return nil }, r.log)
 	marking.Wait()
+}
+
+// raiseLevelAndAdvance keeps the format level of a bucket that a cluster uses, because a higher level would
+// lock out that cluster.
+func (r *Reservation) raiseLevelAndAdvance(ctx context.Context) error {
+	if r.bucket.FormatLevel() < r.bucket.SupportedLevel() {
+		err := r.findConflict(ctx)
+		id, _ := r.bucket.State()
+		if id == "" || errors.Is(err, errClusterUsesBucket) || err != nil && !isConflict(err) {
+			return err
+		}
+		if err := r.bucket.RaiseLevel(ctx); err != nil {
+			return err
+		}
+	}
+	return r.advance(ctx)
 }
 
 func (r *Reservation) advance(ctx context.Context) error {

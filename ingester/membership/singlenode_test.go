@@ -14,7 +14,6 @@ import (
 	"github.com/duramendb/duramen/chunkstore/bucket/versions"
 	"github.com/duramendb/duramen/chunkstore/receipt"
 	"github.com/duramendb/duramen/ingester/membership/recordstore"
-	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/ring/record"
 	"github.com/duramendb/duramen/test/faketime"
 	"github.com/duramendb/duramen/test/faultbucket"
@@ -49,7 +48,7 @@ func TestFirstQueryOfSingleNodeChecksBucket(t *testing.T) {
 		},
 	} {
 		t.Run(want, func(t *testing.T) {
-			r := newReservation(t, version.RecordLevel)
+			r := newReservation(t, recordLevel)
 			require.NoError(t, r.receipts.Advance(ctx, r.storageID, nil))
 			require.NoError(t, r.receipts.Finish(ctx))
 			require.NoError(t, damage(r))
@@ -70,7 +69,7 @@ func TestFirstQueryOfSingleNodeChecksBucket(t *testing.T) {
 }
 
 func TestLostRangeDoesNotHideOutdatedCopy(t *testing.T) {
-	ctx, r := t.Context(), newReservation(t, version.RecordLevel)
+	ctx, r := t.Context(), newReservation(t, recordLevel)
 	require.NoError(t, r.receipts.Advance(ctx, r.storageID, nil))
 	require.NoError(t, r.receipts.Finish(ctx))
 	_, err := recordstore.Update(ctx, r.bucket, nil, func(next *record.Record) error {
@@ -87,7 +86,7 @@ func TestLostRangeDoesNotHideOutdatedCopy(t *testing.T) {
 }
 
 func TestSingleNodeReportsMissingUploadsOfCluster(t *testing.T) {
-	ctx, r := t.Context(), newReservation(t, version.RecordLevel)
+	ctx, r := t.Context(), newReservation(t, recordLevel)
 	_, err := recordstore.Update(ctx, r.bucket, nil, func(next *record.Record) error {
 		err := r.reserve(ctx, next)
 		next.Floor, next.FloorEpoch = 1, next.Epoch
@@ -104,7 +103,7 @@ func TestSingleNodeReportsMissingUploadsOfCluster(t *testing.T) {
 }
 
 func TestFailedCheckOfBucketIsRepeated(t *testing.T) {
-	for _, level := range []int{1, version.RecordLevel} {
+	for _, level := range []int{1, recordLevel} {
 		faketime.Test(t, func(t *testing.T) {
 			r, key := newReservation(t, level), versions.Key(recordstore.Prefix, 1)
 			require.NoError(t, r.bucket.Put(t.Context(), key, strings.NewReader("{"), 1))
@@ -129,14 +128,14 @@ func TestFailedCheckOfBucketIsRepeated(t *testing.T) {
 }
 
 func TestTrialRunDoesNotHideOutdatedCopy(t *testing.T) {
-	ctx, original := t.Context(), newReservation(t, version.RecordLevel)
+	ctx, original := t.Context(), newReservation(t, recordLevel)
 	require.NoError(t, original.advance(ctx))
 	copied := bucket.NewInMemory()
 	_, _, err := identity.Copy(ctx, original.bucket, copied)
 	require.NoError(t, err)
 	require.NoError(t, original.receipts.Finish(ctx))
 
-	guard := identity.New(identity.Config{FormatLevel: version.RecordLevel}, copied, time.Now, discard, nil)
+	guard := identity.New(identity.Config{FormatLevel: recordLevel}, copied, time.Now, discard, nil)
 	trial, err := NewReservation(openDir(t), guard, discard)
 	require.NoError(t, err)
 	require.NoError(t, trial.advance(ctx))
@@ -147,12 +146,12 @@ func TestTrialRunDoesNotHideOutdatedCopy(t *testing.T) {
 }
 
 func TestNewDiskDetectsEarlierCopyAfterCrash(t *testing.T) {
-	ctx, r, copied := t.Context(), newReservation(t, version.RecordLevel), bucket.NewInMemory()
+	ctx, r, copied := t.Context(), newReservation(t, recordLevel), bucket.NewInMemory()
 	require.NoError(t, r.advance(ctx))
 	_, _, err := identity.Copy(ctx, r.bucket, copied)
 	require.NoError(t, err)
 
-	r.receipts.Bucket = identity.New(identity.Config{FormatLevel: version.RecordLevel}, copied, time.Now, discard, nil)
+	r.receipts.Bucket = identity.New(identity.Config{FormatLevel: recordLevel}, copied, time.Now, discard, nil)
 	require.ErrorIs(t, r.findConflict(ctx), errOutdatedBucket)
 }
 
@@ -187,7 +186,7 @@ func TestRecentQueriesWarnUntilBucketIsChecked(t *testing.T) {
 
 func newFaultyReservation(t *testing.T) (*Reservation, *faultbucket.Bucket) {
 	t.Helper()
-	cfg := identity.Config{Create: true, FormatLevel: version.RecordLevel}
+	cfg := identity.Config{Create: true, FormatLevel: recordLevel}
 	faulty := faultbucket.New(t, bucket.NewInMemory(), nil)
 	bkt := identity.New(cfg, faulty, time.Now, discard, nil)
 	require.NoError(t, bkt.Verify(t.Context()))

@@ -25,7 +25,7 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/rpc/rpcframe"
-	"github.com/duramendb/duramen/internal/version"
+	"github.com/duramendb/duramen/internal/rpc/seriesrpc"
 	"github.com/duramendb/duramen/test/poll"
 )
 
@@ -92,9 +92,11 @@ func (r *relay) handle(_ any, in grpc.ServerStream) error {
 	}
 }
 
+func reuseStreams(s *seriesrpc.Service) { s.ReusesStreams = true }
+
 // startRelay starts the relay and returns a Reader that connects through it. With reused streams, the index
 // of a frame counts all messages of its stream.
-func startRelay(t *testing.T, r *relay, features ...version.Feature) *Reader {
+func startRelay(t *testing.T, r *relay, options ...func(*seriesrpc.Service)) *Reader {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
@@ -102,9 +104,13 @@ func startRelay(t *testing.T, r *relay, features ...version.Feature) *Reader {
 		grpc.WaitForHandlers(true))
 	var served sync.WaitGroup
 	served.Go(func() { _ = server.Serve(l) })
-	_, client, _ := dialWire(t, l.Addr().String(), 20*time.Second, nil)
-	reader := client.Reader(l.Addr().String(), wireStorage, features...)
-	reader.binary = true
+	pool, _, reader := dialWire(t, l.Addr().String(), 20*time.Second, nil)
+	service := readService()
+	service.ReusesStreams = false
+	for _, option := range options {
+		option(&service)
+	}
+	reader.rpc = seriesrpc.NewClient(service, pool, "relay_", nil)
 	t.Cleanup(func() {
 		server.Stop()
 		served.Wait()
@@ -314,12 +320,12 @@ func TestTruncatedResponseOnAReusedStreamIsAnError(t *testing.T) {
 	var fault atomic.Pointer[frameFault]
 	faulty := startRelay(t, &relay{to: w, frame: func(_ context.Context, n int, frame []byte) ([][]byte, error) {
 		return fault.Load().frame(n, frame)
-	}}, version.ReadStreamsFeature)
+	}}, reuseStreams)
 	var frames atomic.Int64
 	counted := startRelay(t, &relay{to: w, frame: func(_ context.Context, _ int, frame []byte) ([][]byte, error) {
 		frames.Add(1)
 		return [][]byte{frame}, nil
-	}}, version.ReadStreamsFeature)
+	}}, reuseStreams)
 
 	for _, q := range readMethods() {
 		_, err := q.call(t.Context(), counted)
@@ -343,7 +349,7 @@ func TestCallIsRepeatedIfItsReusedStreamHasEnded(t *testing.T) {
 		fault := &frameFault{framesOfPlan, how}
 		reader := startRelay(t, &relay{to: w, frame: func(_ context.Context, n int, frame []byte) ([][]byte, error) {
 			return fault.frame(n, frame)
-		}}, version.ReadStreamsFeature)
+		}}, reuseStreams)
 		before := w.streams.Load()
 		for range 3 {
 			_, err := reader.Plan(t.Context(), "a", everything, 0, 1)

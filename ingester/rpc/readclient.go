@@ -17,7 +17,6 @@ import (
 	"github.com/duramendb/duramen/internal/readcost"
 	"github.com/duramendb/duramen/internal/rpc/grpcpool"
 	"github.com/duramendb/duramen/internal/rpc/seriesrpc"
-	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -25,6 +24,7 @@ import (
 func readService() seriesrpc.Service {
 	return seriesrpc.Service{
 		Name: "duramen.v4.IngesterRead", Unreachable: ingesterapi.ErrUnreachable, Tier: readcost.Ingesters,
+		ReusesStreams: true,
 	}
 }
 
@@ -33,13 +33,12 @@ func readService() seriesrpc.Service {
 const seriesHintFunc = "series"
 
 // ReadClient queries ingesters in other processes over gRPC. It is safe for concurrent use.
-type ReadClient struct{ plain, reusing *seriesrpc.Client }
+type ReadClient struct{ rpc *seriesrpc.Client }
 
 // NewReadClient returns a ReadClient that uses the connections in conns. It starts no goroutines
 // and does not need to be closed.
 func NewReadClient(conns *grpcpool.Pool, reg prometheus.Registerer) *ReadClient {
-	plain := seriesrpc.NewClient(readService(), conns, "duramen_ingester_client_read_", reg)
-	return &ReadClient{plain: plain, reusing: plain.ReusingStreams()}
+	return &ReadClient{seriesrpc.NewClient(readService(), conns, "duramen_ingester_client_read_", reg)}
 }
 
 // Reader returns a client for querying the ingester at address. The client connects on first use.
@@ -47,13 +46,8 @@ func NewReadClient(conns *grpcpool.Pool, reg prometheus.Registerer) *ReadClient 
 // The identity argument names the expected ingester and its disk (see ring.Member.Identity), or is
 // "" to accept any ingester. An ingester that does not match is treated as unreachable. Otherwise,
 // an ingester that has just restarted with an empty disk could return incomplete results.
-//
-// features are the features that the ingester advertises in the ring.
-func (c *ReadClient) Reader(address, identity string, features ...version.Feature) *Reader {
-	if slices.Contains(features, version.ReadStreamsFeature) {
-		return &Reader{rpc: c.reusing, address: address, identity: identity, binary: true}
-	}
-	return &Reader{rpc: c.plain, address: address, identity: identity}
+func (c *ReadClient) Reader(address, identity string) *Reader {
+	return &Reader{rpc: c.rpc, address: address, identity: identity}
 }
 
 // Reader queries one ingester in another process. LocalReader is its in-process counterpart. Reader
@@ -66,15 +60,6 @@ type Reader struct {
 	rpc      *seriesrpc.Client
 	address  string
 	identity string
-	binary   bool // true if the ingester accepts binary requests
-}
-
-// encode returns a request of Plan or Select in the cheapest form that the ingester accepts.
-func (r *Reader) encode(request *readRequest) any {
-	if r.binary {
-		return request.binary()
-	}
-	return request
 }
 
 // outgoing adds the tenant ID to the outgoing gRPC metadata. It also adds which ingester the call
@@ -104,7 +89,7 @@ func fetch[T any](ctx context.Context, r *Reader, method, tenantID string, reque
 func (r *Reader) Plan(ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64) (
 	ingesterapi.Coverage, error,
 ) {
-	request := r.encode(newReadRequest(pinned, mint, maxt))
+	request := newReadRequest(pinned, mint, maxt).binary()
 	call, err := r.rpc.Open(r.outgoing(ctx, tenantID), r.address, methodPlan, request)
 	if err == nil {
 		err = call.ReadValue(nil)
@@ -121,8 +106,6 @@ func (r *Reader) Plan(ctx context.Context, tenantID string, pinned ingesterapi.P
 //
 // The optional hints can narrow the time range. If hints.Func is "series", only labels are
 // returned. Labels are copied, but chunks share memory with the received gRPC messages.
-//
-// An ingester without version.ReadStreamsFeature ignores the DigestRequest, and returns all series.
 func (r *Reader) SelectWithDigest(
 	ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64,
 	digest ingesterapi.DigestRequest, hints *storage.SelectHints, matchers ...*labels.Matcher,
@@ -135,7 +118,7 @@ func (r *Reader) SelectWithDigest(
 	}
 
 	selection, ctx := seriesrpc.NewSelect(r.outgoing(ctx, tenantID), 1, chunks)
-	opened, err := selection.Open(ctx, r.rpc, r.address, methodSelect, r.encode(request), []int{0}, nil)
+	opened, err := selection.Open(ctx, r.rpc, r.address, methodSelect, request.binary(), []int{0}, nil)
 	if err != nil {
 		selection.Close()
 		return ingesterapi.Selection{}, err

@@ -71,17 +71,6 @@ func TestOnlyMergedChunksLackAReference(t *testing.T) {
 	require.NotContains(t, merged(), false)
 }
 
-func TestIngesterWithoutTheFeatureSendsSeriesInsteadOfADigest(t *testing.T) {
-	i := newIngester(t, false)
-	fill(t, i, seeded(t), 5, false)
-	w := startWire(t, i, nil)
-	_, want := readWithDigest(t, w.Reader, ingesterapi.DigestRequest{})
-	plain := w.client.Reader(w.address, wireStorage)
-	digest, got := readWithDigest(t, plain, ingesterapi.DigestRequest{Key: 1, Only: true})
-	require.Nil(t, digest)
-	require.Equal(t, want, got)
-}
-
 func TestCompleteReadsShareOneStream(t *testing.T) {
 	i := newIngester(t, false)
 	fill(t, i, seeded(t), 15, false)

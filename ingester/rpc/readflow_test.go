@@ -276,7 +276,7 @@ func TestSelectOpensNoQuerierBeforeFirstCommand(t *testing.T) {
 	w := startWire(t, counted, nil)
 	// Only a stream of its own can end the server's wait with CloseSend.
 	request := newReadRequest(everything, 0, 1)
-	_, err := w.client.plain.Open(w.outgoing(t.Context(), "a"), w.address, methodSelect, request)
+	_, err := w.client.rpc.Open(w.outgoing(t.Context(), "a"), w.address, methodSelect, request)
 	require.ErrorContains(t, err, "receive from the client")
 
 	counted.mu.Lock()

@@ -10,7 +10,6 @@ import (
 
 	"github.com/duramendb/duramen/ingester"
 	"github.com/duramendb/duramen/internal/ingesterapi"
-	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/test/faketime"
 	"github.com/duramendb/duramen/test/faultproxy"
 	"github.com/duramendb/duramen/test/poll"
@@ -43,7 +42,7 @@ func TestDifferentStorageIsUnreachable(t *testing.T) {
 	fillExtras(t, i)
 	w := startWire(t, i, nil)
 	for _, q := range readMethods() {
-		reader := w.client.Reader(w.address, "01M7Z9759AK7JYD4D4ER2V57AK", version.ReadStreamsFeature)
+		reader := w.client.Reader(w.address, "01M7Z9759AK7JYD4D4ER2V57AK")
 		_, err := q.call(t.Context(), reader)
 		requireUnreachable(t, err)
 		_, err = q.call(t.Context(), w.client.Reader(w.address, ""))

@@ -29,7 +29,6 @@ import (
 	"github.com/duramendb/duramen/internal/rpc/rpcframe"
 	"github.com/duramendb/duramen/internal/rpc/streamreuse"
 	"github.com/duramendb/duramen/internal/samplemerge"
-	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/samples"
 	"github.com/duramendb/duramen/test/testseed"
@@ -127,7 +126,7 @@ func dialWire(t testing.TB, address string, silence time.Duration, reg prometheu
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, pool.Close()) })
 	c := NewReadClient(pool, reg)
-	return pool, c, c.Reader(address, wireStorage, version.ReadStreamsFeature)
+	return pool, c, c.Reader(address, wireStorage)
 }
 
 func seeded(t testing.TB) *rand.Rand {

@@ -104,13 +104,12 @@ func (d *Dir) AddInventoryRecords(delta int) error {
 	return d.update("the number of inventory records", func(i *instance) { i.InventoryRecords += delta })
 }
 
-// UseFormat reports whether files of the given format level may be written, if the bucket is at the level
-// finalized. Before it returns true, it saves the level, so that older releases reject the directory.
-func (d *Dir) UseFormat(level, finalized int) (bool, error) {
-	if finalized < level {
-		return false, nil
-	}
-	err := d.update("the format level of the data directory",
+// FormatLevel returns the newest format level that files in the directory may have.
+func (d *Dir) FormatLevel() int { return d.current().FormatLevel }
+
+// RaiseFormatLevel makes the releases of lower levels reject the directory. It must precede the first
+// write in a new format.
+func (d *Dir) RaiseFormatLevel(level int) error {
+	return d.update("the format level of the data directory",
 		func(i *instance) { i.FormatLevel = max(i.FormatLevel, level) })
-	return err == nil, err
 }

@@ -40,7 +40,7 @@ func TestOpenRejectsNewerFormat(t *testing.T) {
 	require.ErrorContains(t, err, "has format level 1000")
 }
 
-func TestUseFormatSavesOnlyFinalizedLevel(t *testing.T) {
+func TestFormatLevelIsSavedAndNeverFalls(t *testing.T) {
 	d, err := Open(t.TempDir(), slog.New(slog.DiscardHandler))
 	require.NoError(t, err)
 	defer func() { require.NoError(t, d.Close()) }()
@@ -50,13 +50,11 @@ func TestUseFormatSavesOnlyFinalizedLevel(t *testing.T) {
 		return max(1, i.FormatLevel)
 	}
 
-	for _, finalized := range []int{1, 2} {
-		allowed, err := d.UseFormat(2, finalized)
-		require.NoError(t, err)
-		require.Equal(t, finalized == 2, allowed)
-		require.Equal(t, finalized, savedLevel())
+	for _, level := range []int{2, 1} {
+		require.NoError(t, d.RaiseFormatLevel(level))
+		require.Equal(t, 2, savedLevel())
 		require.NoError(t, d.LeaveRing())
-		require.Equal(t, finalized, savedLevel())
+		require.Equal(t, 2, savedLevel())
 	}
 }
 

@@ -1,7 +1,7 @@
 // Package version reports the version, the revision and the embedded Prometheus release of the
 // running binary. Read takes the version from the embedded file VERSION, and the other values from
 // the Go toolchain. The package uses no linker flags, so every way of building reports the version.
-// FormatLevel and Info.Features describe which other releases the binary is compatible with.
+// FormatLevel and Protocol describe which other releases the binary is compatible with.
 package version
 
 import (
@@ -21,7 +21,8 @@ type Info struct {
 	Version        string // semantic version without a "v", such as 0.1.0
 	Revision, Date string // Git commit and its time, or "unknown" if the toolchain did not record them
 	Prometheus     string // embedded Prometheus release, such as 3.15.0
-	FormatLevel    int    // the constant FormatLevel; tests set a higher level to simulate a later release
+	// FormatLevel and Protocol are the constants with the same names. Tests change them to simulate another release.
+	FormatLevel, Protocol int
 }
 
 const prometheusModule = "github.com/prometheus/prometheus"
@@ -29,7 +30,7 @@ const prometheusModule = "github.com/prometheus/prometheus"
 // Read returns the build information of the running binary.
 func Read() Info {
 	b := Info{Version: strings.TrimSpace(versionFile), Revision: "unknown", Date: "unknown", Prometheus: release("")}
-	b.FormatLevel = FormatLevel
+	b.FormatLevel, b.Protocol = FormatLevel, Protocol
 	info, ok := debug.ReadBuildInfo()
 	if !ok {
 		return b

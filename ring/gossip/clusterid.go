@@ -1,6 +1,7 @@
 package gossip
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"strings"
@@ -8,6 +9,7 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
+	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/ring/record"
 )
@@ -15,7 +17,8 @@ import (
 // Each cluster has a cluster ID. Ingesters take it from the membership record, and every other
 // member takes it from the members in its join list. memberlist carries the ID as node metadata,
 // and each gossip message starts with a hash of it. Two clusters therefore stay separate even if
-// they have the same label and an IP address moves from one to the other.
+// they have the same label and an IP address moves from one to the other. The protocol version
+// travels with the ID. See protocol.go.
 
 const (
 	// updateTimeout limits how long the member waits for a new cluster ID to be broadcast.
@@ -28,25 +31,33 @@ const (
 // Cluster returns the cluster ID, or "" if this member does not know it yet.
 func (n *Node) Cluster() string { return *n.clusterID.Load() }
 
-// NodeMeta implements memberlist.Delegate. It returns the cluster ID.
-func (d *delegate) NodeMeta(int) []byte { return []byte(d.n.Cluster()) }
+// ClusterTag returns the cluster ID with the protocol version.
+func (n *Node) ClusterTag() string { return version.ClusterTag(n.instance.Protocol, n.Cluster()) }
 
-// NotifyAlive implements memberlist.AliveDelegate. It rejects nodes of other clusters.
+// NodeMeta implements memberlist.Delegate.
+func (d *delegate) NodeMeta(int) []byte { return []byte(d.n.ClusterTag()) }
+
+// NotifyAlive implements memberlist.AliveDelegate. It rejects nodes of other clusters and protocol versions.
 func (d *delegate) NotifyAlive(peer *memberlist.Node) error {
 	if peer.Name == d.n.name {
 		return nil
 	}
-	return d.n.checkSameCluster(string(peer.Meta))
+	protocol, cluster := version.ParseClusterTag(string(peer.Meta))
+	return cmp.Or(d.n.checkProtocol(protocol, cluster), d.n.checkSameCluster(cluster))
 }
 
-// NotifyMerge implements memberlist.MergeDelegate. It rejects a state exchange with a member of
-// another cluster. peers lists all nodes that the remote member knows, including itself.
+// NotifyMerge implements memberlist.MergeDelegate. It rejects a state exchange with a member of another
+// cluster or protocol version. peers lists all nodes that the remote member knows, including itself.
 func (d *delegate) NotifyMerge(peers []*memberlist.Node) error {
-	other := ""
+	protocol, other := d.n.instance.Protocol, ""
 	for _, peer := range peers {
-		if id := string(peer.Meta); id != "" && (peer.State == memberlist.StateAlive || other == "") {
-			other = id
+		p, id := version.ParseClusterTag(string(peer.Meta))
+		if other == "" || id != "" && peer.State == memberlist.StateAlive {
+			protocol, other = p, id
 		}
+	}
+	if err := d.n.checkProtocol(protocol, other); err != nil {
+		return err
 	}
 	if _, valid := record.FirstBucket(other); valid && d.n.Cluster() == "" {
 		d.n.mtx.Lock()
@@ -80,9 +91,6 @@ func clusterFromJoinError(err error) (cluster string, ok bool) {
 	return strings.TrimSpace(strings.SplitN(id, "\n", 2)[0]), ok
 }
 
-const previousReleaseProblem = "-memberlist.join leads to a member of release 0.1.0, which cannot share a cluster " +
-	"with this release; stop all members of 0.1.0, and then start them with this release. See docs/how-to/upgrade.md"
-
 // otherCluster returns the most frequent cluster ID in the responses, apart from own. confirmed is true if
 // at least half of the addresses lead to it. Fewer are not enough, because addresses can be reassigned.
 func (r *joinResult) otherCluster(own string) (id string, confirmed bool) {
@@ -96,16 +104,6 @@ func (r *joinResult) otherCluster(own string) (id string, confirmed bool) {
 		confirmed = confirmed && (other == id || other == "" || count < r.byCluster[id])
 	}
 	return id, confirmed
-}
-
-// foundPreviousRelease reports whether a member responded with the cluster ID of release 0.1.0.
-func (r *joinResult) foundPreviousRelease() bool {
-	for id := range r.byCluster {
-		if _, valid := record.FirstBucket(id); !valid && id != "" {
-			return true
-		}
-	}
-	return false
 }
 
 // chooseCluster compares the cluster ID with the responses of the join list. A member without an ingester
@@ -126,8 +124,8 @@ func (n *Node) chooseCluster(result *joinResult) bool {
 	defer n.mtx.Unlock()
 	problem := ""
 	switch {
-	case result.foundPreviousRelease() && id == "":
-		problem = previousReleaseProblem
+	case result.otherProtocol != "":
+		problem = result.protocolProblem().Error()
 	case n.Cluster() != own || id == "":
 	case adopts && confirmed:
 		n.setCluster(id)
@@ -189,17 +187,13 @@ func (n *Node) announceCluster() {
 	}
 }
 
-// ListedCluster returns the ID of another cluster to which the join list leads, or "". It returns an
-// error before the first attempt to reach that list, and while the list has a member of release 0.1.0.
+// ListedCluster returns the ID of another cluster to which the join list leads, or "". It returns the
+// same errors as CheckProtocols.
 func (n *Node) ListedCluster() (string, error) {
-	result := n.lastJoin.Load()
-	switch {
-	case result == nil:
-		return "", errors.New("waiting for the first attempt to reach the addresses in -memberlist.join")
-	case result.foundPreviousRelease():
-		return "", errors.New(previousReleaseProblem)
+	if err := n.CheckProtocols(); err != nil {
+		return "", err
 	}
-	if id, confirmed := result.otherCluster(n.Cluster()); confirmed {
+	if id, confirmed := n.lastJoin.Load().otherCluster(n.Cluster()); confirmed {
 		return id, nil
 	}
 	return "", nil

@@ -159,21 +159,39 @@ func TestRecordSpreads(t *testing.T) {
 	})
 }
 
-func TestMemberOfPreviousReleaseIsRejected(t *testing.T) {
+func TestMemberWithOtherProtocolIsRejected(t *testing.T) {
 	for _, role := range []ring.Role{ring.RoleIngester, ring.RoleQuerier} {
-		faketime.Test(t, func(t *testing.T) {
-			w := newTestNetwork(t, "old", "new")
-			w.at("old").start(func(_ *Config, s *Instance) { s.Record.Cluster = "bucket-without-suffix" })
-			h := w.at("new").start(withBucket("", "127.0.0.1:1"),
-				func(_ *Config, s *Instance) { s.Roles = []ring.Role{role} })
-			w.advance(time.Minute)
+		for _, knowsCluster := range []bool{false, true} {
+			faketime.Test(t, func(t *testing.T) {
+				w := newTestNetwork(t, "old", "new")
+				old := w.at("old").start()
+				bucket := ""
+				if knowsCluster {
+					bucket, _ = record.FirstBucket(old.Cluster())
+				}
+				h := w.at("new").start(withBucket(bucket, "127.0.0.1:1"),
+					func(_ *Config, s *Instance) { s.Roles, s.Protocol = []ring.Role{role}, 1 })
+				w.advance(time.Minute)
 
-			require.Empty(t, h.Cluster())
-			require.Equal(t, []string{"new"}, w.knownIDs("new"))
-			require.Equal(t, []string{"old"}, w.knownIDs("old"))
-			require.Contains(t, h.Problems(), previousReleaseProblem)
-			_, err := h.ListedCluster()
-			require.EqualError(t, err, previousReleaseProblem)
-		})
+				require.Equal(t, knowsCluster, h.Cluster() == old.Cluster())
+				require.Equal(t, []string{"new"}, w.knownIDs("new"))
+				require.Equal(t, []string{"old"}, w.knownIDs("old"))
+				_, err := h.ListedCluster()
+				require.ErrorContains(t, err, "127.0.0.1:1 runs a release with another protocol version")
+				require.Contains(t, h.Problems(), err.Error())
+			})
+		}
 	}
+}
+
+func TestOtherClusterWithOtherProtocolBlocksNoUpgrade(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		w := newTestNetwork(t, "foreign", "new")
+		w.at("foreign").start()
+		h := w.at("new").start(withBucket("other", "127.0.0.1:1"), func(_ *Config, s *Instance) { s.Protocol = 1 })
+		w.advance(time.Minute)
+
+		require.NoError(t, h.CheckProtocols())
+		require.Equal(t, []string{"new"}, w.knownIDs("new"))
+	})
 }

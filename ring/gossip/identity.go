@@ -111,7 +111,6 @@ func (n *Node) load() error {
 		RunID:      strings.TrimPrefix(n.name, n.instance.ID+runSeparator),
 		Registered: id.Registered,
 		Version:    n.instance.Version,
-		Features:   n.instance.Features,
 	}
 	previous, _ := n.table.Get(n.instance.ID)
 	n.learnProgress(&previous.Member)

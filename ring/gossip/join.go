@@ -95,6 +95,8 @@ type joinResult struct {
 	total     int            // number of addresses plus names that failed to resolve
 	byCluster map[string]int // number of addresses per cluster ID
 	missing   []string       // addresses and names that did not respond
+	// otherProtocol is the highest address of a member with another protocol version, or "".
+	otherProtocol string
 }
 
 // joinMissing connects to peers that are not yet in this member's gossip cluster. It tries the
@@ -134,6 +136,8 @@ func (n *Node) joinMissing(ctx context.Context, all bool, joined func()) *joinRe
 			joined()
 		}
 		switch {
+		case isOtherProtocol(err):
+			result.otherProtocol = max(result.otherProtocol, address)
 		case !slices.Contains(listed, address):
 		case responded:
 			result.byCluster[cluster]++

@@ -51,9 +51,9 @@ func (r *receivedEntry) UnmarshalJSON(data []byte) error {
 	return nil
 }
 
-// clusterTag returns the hash with which every gossip message starts. Members drop messages with a
-// different value, which keeps clusters separate. The prefix also excludes members of release 0.1.0.
-func (n *Node) clusterTag() uint64 { return xxhash.Sum64String("record:" + n.Cluster()) }
+// messagePrefix returns the hash with which every gossip message starts. Members drop messages with a
+// different value, which keeps clusters and protocol versions separate.
+func (n *Node) messagePrefix() uint64 { return xxhash.Sum64String(n.ClusterTag()) }
 
 func (n *Node) encode(m message) []byte {
 	data, err := json.Marshal(m)
@@ -61,14 +61,14 @@ func (n *Node) encode(m message) []byte {
 		n.log.Error("encoding a gossip message failed", "err", err)
 		return nil
 	}
-	return append(binary.BigEndian.AppendUint64(make([]byte, 0, tagBytes+len(data)), n.clusterTag()), data...)
+	return append(binary.BigEndian.AppendUint64(make([]byte, 0, tagBytes+len(data)), n.messagePrefix()), data...)
 }
 
 // decode parses a gossip message. If the message is malformed or from another cluster, decode
 // counts it as dropped and returns false.
 func (n *Node) decode(msg []byte) (m message, ok bool) {
 	reason := reasonCluster
-	if len(msg) >= tagBytes && binary.BigEndian.Uint64(msg) == n.clusterTag() {
+	if len(msg) >= tagBytes && binary.BigEndian.Uint64(msg) == n.messagePrefix() {
 		if json.Unmarshal(msg[tagBytes:], &m) == nil {
 			return m, true
 		}

@@ -28,7 +28,6 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/duramendb/duramen/internal/service"
-	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/ring/record"
 )
@@ -63,9 +62,9 @@ type Instance struct {
 	// Address and HTTPAddress are the gRPC and HTTP listen addresses. An empty or unspecified host
 	// is replaced by the advertised gossip host.
 	Address, HTTPAddress string
-	// Version and Features are announced as the fields of ring.Member with the same names.
+	// Version is the release, which is only displayed. The node rejects members with another Protocol.
 	Version  string
-	Features []version.Feature
+	Protocol int
 
 	// Clock detects clock skew from the heartbeat times of other members. It may be nil.
 	Clock Clock

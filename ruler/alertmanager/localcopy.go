@@ -21,7 +21,6 @@ func (m *Manager) listFiles(ctx context.Context) (ids []string) {
 	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
 	files, err := access(ctx, newDevice(), func() ([]fs.DirEntry, error) { return os.ReadDir(m.opts.Dir) })
-	m.foundFiles.Store(err == nil)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		m.diskFailed("", err)
 	}
@@ -81,7 +80,7 @@ func (t *Tenant) readFile() error {
 // writeFile updates the local copy. It removes the file if the state is not worth saving.
 func (t *Tenant) writeFile() error {
 	// The file may hold the only copy of a change.
-	if err := t.readFile(); err != nil || !t.m.mayStore() {
+	if err := t.readFile(); err != nil {
 		return err
 	}
 	t.mu.Lock()
@@ -113,9 +112,6 @@ func (t *Tenant) removeFile() error {
 func (m *Manager) prepareDir() error {
 	if fsutil.Exists(m.opts.Dir) {
 		return nil
-	}
-	if err := m.opts.PrepareDisk(); err != nil {
-		return err
 	}
 	if err := os.MkdirAll(m.opts.Dir, 0o700); err != nil { // Configurations contain secrets.
 		return fmt.Errorf("create directory: %w", err)

@@ -60,10 +60,6 @@ type Options struct {
 	Self string
 	// Dir holds the local copies of the states.
 	Dir string
-	// Finalized reports whether the format level of the bucket allows storing states. PrepareDisk is
-	// called before Dir is written.
-	Finalized   func() bool
-	PrepareDisk func() error
 	// LocalOnly is true if only the server's own machine can reach the API. Otherwise,
 	// state.Config.Private has no effect.
 	LocalOnly   bool
@@ -93,9 +89,7 @@ type Manager struct {
 	metrics   *metrics
 
 	bucketLog, diskLog, peerLog rate.Sometimes
-	// foundFiles is true if Dir existed at startup. That proves the format level during a bucket outage.
-	foundFiles atomic.Bool
-	draining   atomic.Bool
+	draining                    atomic.Bool
 
 	ctx    context.Context //nolint:containedctx // Timers start the background work.
 	cancel context.CancelFunc

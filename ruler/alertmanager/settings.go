@@ -153,10 +153,6 @@ func (t *Tenant) reserveSetting(growth int64) error {
 func (t *Tenant) commit(
 	ctx context.Context, validate func() error, edit func(now time.Time) (state.State, error),
 ) (warning string, _ error) {
-	if !t.m.mayStore() {
-		return "", errkind.New(errkind.Unavailable, "the built-in Alertmanager cannot store changes until the "+
-			"bucket is reachable and the upgrade is finalized; the operator must run duramenctl upgrade finalize")
-	}
 	if err := t.Compute(ctx, Changes, validate); err != nil {
 		return "", err
 	}

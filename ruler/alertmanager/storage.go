@@ -59,8 +59,6 @@ type storage struct {
 	seenCopy time.Time
 }
 
-func (m *Manager) mayStore() bool { return m.foundFiles.Load() || m.opts.Finalized() }
-
 // listObjects returns the tenants in the bucket of which this ruler is a replica, and whether it succeeded.
 func (m *Manager) listObjects(ctx context.Context) (ids []string, ok bool) {
 	ctx, cancel := context.WithTimeout(ctx, saveTimeout)
@@ -259,10 +257,9 @@ func (t *Tenant) replaceObjects(ctx context.Context) error {
 		return err
 	}
 
-	mayStore := t.m.mayStore()
 	t.mu.Lock()
 	corrupt, snapshot, size := t.corrupt, t.snapshot(), t.store.Bytes()
-	needed := mayStore && t.worthSaving() && (t.unsaved || t.store.HasNewerSettings(&stored.store))
+	needed := t.worthSaving() && (t.unsaved || t.store.HasNewerSettings(&stored.store))
 	t.unsaved, t.verifyAt = false, time.Time{}
 	t.mu.Unlock()
 	switch {

@@ -242,17 +242,6 @@ func TestInvalidConfigurationKeepsThePreviousOne(t *testing.T) {
 	})
 }
 
-func TestNothingIsStoredBeforeFinalization(t *testing.T) {
-	simulate(t, 1, func(w *world) {
-		_, err := w.tryConfigure(0, basicConfig)
-		require.ErrorContains(w.t, err, "duramenctl upgrade finalize")
-		w.post(newAlert("A", "a", day))
-		w.expect(10*time.Minute, "[a] []")
-		require.Empty(w.t, w.objects())
-		require.NoDirExists(w.t, w.disks[0])
-	}, withDisks, withOperatorFile, func(w *world) { w.notFinalized = true })
-}
-
 func TestConcurrentEditsConflict(t *testing.T) {
 	simulate(t, Replicas, func(w *world) {
 		results := make(chan error)

@@ -61,7 +61,6 @@ type world struct {
 	changed                  time.Time // of the last crash or partition
 	isolated, noEgress       int       // index of a node, or none
 	receiverDown, bucketDown bool
-	notFinalized             bool
 	latency                  time.Duration
 	maxAlerts, maxSilences   int
 	respond                  func(delivery.Message) delivery.Result // optional
@@ -157,9 +156,7 @@ func (w *world) AlertmanagerMaxSilences(string) int { return get(w, &w.maxSilenc
 func (w *world) start(i int) {
 	n := &node{w: w, index: i}
 	opts := Options{
-		Self: strconv.Itoa(i), Dir: "/nonexistent/alertmanager", Send: n.send, Accounts: w.accounts,
-		Finalized:   func() bool { return !get(w, &w.notFinalized) },
-		PrepareDisk: func() error { return os.ErrPermission },
+		Self: strconv.Itoa(i), Dir: "/proc/unwritable/alertmanager", Send: n.send, Accounts: w.accounts,
 		ExternalURL: func() string { return "http://duramen.example" },
 		Now:         func() time.Time { return time.Now().Add(get(w, &n.skew)) },
 		ClockCheck: func(now time.Time) error {
@@ -170,7 +167,7 @@ func (w *world) start(i int) {
 		},
 	}
 	if w.disks != nil {
-		opts.Dir, opts.PrepareDisk = w.disks[i], func() error { return nil }
+		opts.Dir = w.disks[i]
 	}
 	bkt := faultbucket.New(w.t, w.bucket, func(faultbucket.Op) faultbucket.Fault {
 		if get(w, &n.dead) || get(w, &w.bucketDown) {

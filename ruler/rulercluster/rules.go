@@ -23,7 +23,6 @@ const (
 	// or for all tenants.
 	ruleGroupsMethod memberrpc.Method[[]ruler.GroupState] = "rule groups"
 	// rulesLostMethod requests whether a ruler has a local copy of a tenant's rules that the bucket has lost.
-	// Release 0.2.0 does not have this method.
 	rulesLostMethod memberrpc.Method[bool] = "rules lost"
 )
 
@@ -59,7 +58,7 @@ func (c *Cluster) State(ctx context.Context, tenantID string) (state ruler.Tenan
 		state.Groups = append(state.Groups, response.Value...)
 	}
 
-	missing = append(missing, slices.DeleteFunc(missingLosses, memberrpc.Unreachable.Unsupported)...)
+	missing = append(missing, missingLosses...)
 	for _, m := range missing {
 		if c.node != nil && len(responses) > 0 {
 			member, _ := c.node.Ring().Get(m.Member)

@@ -70,7 +70,7 @@ var repeatableSuites = []suite{
 	},
 	{
 		name: "upgrade", timeout: 30 * time.Minute, targets: []string{"build"},
-		commands: []string{goTest + "-run TestUpgrade ./test/e2e/cluster -args -e2e.from=previous"},
+		commands: []string{goTest + "-run TestUpgrade ./test/e2e/cluster -args -e2e.from=HEAD"},
 	},
 	{
 		name: "fullstop", timeout: 30 * time.Minute, targets: []string{"build"},

@@ -10,7 +10,7 @@
 // invariant is that a process that knows an identity does not use a bucket that has a different
 // identity or none, unless an operator accepts the change.
 //
-// The same object records the finalized format level of the bucket. A process does not use a bucket
+// The same object records the format level of the bucket. A process does not use a bucket
 // whose level is higher than its own. See docs/development/compatibility.md.
 //
 // Guard wraps a bucket and enforces both rules. Its Config connects it to the local disk and to
@@ -32,7 +32,6 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/gaugefunc"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/tenant"
 )
@@ -132,10 +131,6 @@ func New(cfg Config, b bucket.Bucket, now func() time.Time, log *slog.Logger, re
 		checking: semaphore.NewWeighted(1), known: cfg.Known, fresh: cfg.Known == "", saved: cfg.Known != "",
 	}
 	g.Bucket = bucket.Guard(b, g.admit)
-	gaugefunc.Register(reg, prometheus.GaugeOpts{
-		Name: "duramen_bucket_pending_format_levels",
-		Help: "Newest format level of this instance minus that of the bucket. Positive until an upgrade is finalized.",
-	}, func() float64 { return float64(cfg.FormatLevel - g.FormatLevel()) })
 	return g
 }
 
@@ -307,7 +302,8 @@ func (g *Guard) check(ctx context.Context) (id string, mismatch, err error) {
 	}
 
 	g.remember(id)
-	return id, g.acceptLevel(stored.FormatLevel), nil
+	g.level.Store(int64(stored.FormatLevel))
+	return id, checkLevel(stored.FormatLevel, g.cfg.FormatLevel), nil
 }
 
 func (g *Guard) clusterID() (id, by string) {

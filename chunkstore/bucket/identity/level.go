@@ -10,42 +10,28 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// ErrNewerFormat indicates that a newer release has finalized the bucket, which may therefore hold
+// ErrNewerFormat indicates that a newer release has used the bucket, which may therefore hold
 // data that this build cannot read. The rejected operation had no effect.
 var ErrNewerFormat = errors.New("bucket format is too new")
 
-// FormatLevel returns the finalized format level of the bucket as of the last check. Writers must
-// not use a format of a higher level. The result is 1 until a check has found the level.
+// FormatLevel returns the format level of the bucket as of the last check. The result is 1 until a check
+// has found the level.
 func (g *Guard) FormatLevel() int { return max(1, int(g.level.Load())) }
 
-// acceptLevel records the format level that a check has found. It returns an error if this build
-// does not support that level.
-func (g *Guard) acceptLevel(level int) error {
-	changed := g.level.Swap(int64(level)) != int64(level)
-	if changed && level < g.cfg.FormatLevel {
-		g.log.Info("upgrade is not finalized, writing the formats of the previous release; run duramenctl upgrade "+
-			"finalize if no rollback is needed", "finalized_level", level, "supported_level", g.cfg.FormatLevel)
-	}
-	return checkLevel(level, g.cfg.FormatLevel)
-}
+// SupportedLevel returns the format level of this build.
+func (g *Guard) SupportedLevel() int { return g.cfg.FormatLevel }
 
 // checkLevel returns an error that wraps ErrNewerFormat if level is above supported.
 func checkLevel(level, supported int) error {
 	if level <= supported {
 		return nil
 	}
-	return errkind.New(errkind.Unavailable, "%w: the bucket is finalized at format level %d, but this release of "+
-		"Duramen supports only level %d; run a newer release, because a finalized upgrade cannot be rolled back",
+	return errkind.New(errkind.Unavailable, "%w: the bucket has format level %d, but this release of "+
+		"Duramen supports only level %d; run a newer release, or restore a backup from before the upgrade",
 		ErrNewerFormat, level, supported)
 }
 
-// FindLevel returns the finalized format level of bkt. It is for tools that use a bucket without a Guard.
-func FindLevel(ctx context.Context, bkt bucket.Bucket) (int, error) {
-	o, err := find(ctx, bkt)
-	return max(1, o.FormatLevel), err
-}
-
-// CheckLevel returns an error that wraps ErrNewerFormat if bkt is finalized above the supported
+// CheckLevel returns an error that wraps ErrNewerFormat if bkt has a level above the supported
 // level. It is for tools that use a bucket without a Guard.
 func CheckLevel(ctx context.Context, bkt bucket.Bucket, supported int) error {
 	o, err := find(ctx, bkt)
@@ -55,23 +41,28 @@ func CheckLevel(ctx context.Context, bkt bucket.Bucket, supported int) error {
 	return checkLevel(o.FormatLevel, supported)
 }
 
-// Finalize irreversibly raises the format level of the bucket. The caller must
-// have verified that all users of the bucket support that level.
-func (g *Guard) Finalize(ctx context.Context, level int) error {
+// RaiseLevel irreversibly raises the format level of the bucket to SupportedLevel, which locks out earlier
+// releases. The caller must have verified that the bucket belongs to this installation.
+func (g *Guard) RaiseLevel(ctx context.Context) error {
+	level := g.cfg.FormatLevel
+	if g.FormatLevel() >= level {
+		return nil
+	}
 	if err := g.Verify(ctx); err != nil {
 		return err
 	}
 	if err := raiseLevel(ctx, g.inner, level); err != nil {
-		return fmt.Errorf("finalize format level %d: %w", level, err)
+		return fmt.Errorf("raise the format level to %d: %w", level, err)
 	}
-	g.log.Info("upgrade finalized", "format_level", level)
-	return g.Verify(ctx)
+	g.level.Store(int64(level))
+	g.log.Info("format level of the bucket raised", "format_level", level)
+	return nil
 }
 
 // raiseLevel stores level in the identity object, unless that has the same or a higher level.
 //
-// The put needs no condition. Concurrent writers store the same level, because a level is finalized
-// only after all members that support less have been replaced.
+// The put needs no condition. Concurrent writers store the same level, because all members of a
+// cluster have the same level.
 func raiseLevel(ctx context.Context, bkt bucket.Bucket, level int) error {
 	o, err := find(ctx, bkt)
 	if err != nil || o.FormatLevel >= level {

@@ -19,9 +19,9 @@ func guardAt(level int, b bucket.Bucket) *Guard {
 	return p.guard(b, time.Now)
 }
 
-func TestNewBucketStartsFinalized(t *testing.T) {
+func TestNewBucketHasSupportedLevel(t *testing.T) {
 	g := guardAt(3, bucket.NewInMemory())
-	require.Equal(t, 1, g.FormatLevel(), "the oldest formats are safe while the level is unknown")
+	require.Equal(t, 1, g.FormatLevel())
 	require.NoError(t, g.Verify(t.Context()))
 	require.Equal(t, 3, g.FormatLevel())
 }
@@ -34,9 +34,9 @@ func TestObjectWithoutLevelHasLevelOne(t *testing.T) {
 	require.Equal(t, 1, g.FormatLevel())
 }
 
-// TestFinalizingFencesOlderProcess checks that a running older process cannot update a manifest
-// after the upgrade was finalized, and that it keeps running.
-func TestFinalizingFencesOlderProcess(t *testing.T) {
+// TestRaisedLevelFencesOlderProcess checks that a running older process cannot update a manifest
+// after the upgrade, and that it keeps running.
+func TestRaisedLevelFencesOlderProcess(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
 		b := bucket.NewInMemory()
 		older, newer := guardAt(1, b), guardAt(2, b)
@@ -47,7 +47,7 @@ func TestFinalizingFencesOlderProcess(t *testing.T) {
 
 		require.NoError(t, newer.Verify(t.Context()))
 		require.Equal(t, 1, newer.FormatLevel())
-		require.NoError(t, newer.Finalize(t.Context(), 2))
+		require.NoError(t, newer.RaiseLevel(t.Context()))
 		require.Equal(t, 2, newer.FormatLevel())
 		after, _ := newer.State()
 		require.Equal(t, id, after)
@@ -58,7 +58,7 @@ func TestFinalizingFencesOlderProcess(t *testing.T) {
 			require.ErrorIs(t, err, ErrNewerFormat)
 			require.NotErrorIs(t, err, ErrMismatch)
 		}
-		require.ErrorIs(t, older.Finalize(t.Context(), 1), ErrNewerFormat, "the level must never decrease")
+		require.NoError(t, older.RaiseLevel(t.Context())) // The level must not decrease.
 		require.ErrorIs(t, CheckLevel(t.Context(), b, 1), ErrNewerFormat)
 		time.Sleep(time.Minute)
 		require.Empty(t, exited)
@@ -67,11 +67,11 @@ func TestFinalizingFencesOlderProcess(t *testing.T) {
 	})
 }
 
-func TestFailedFinalizeKeepsLevel(t *testing.T) {
+func TestFailedUpgradeKeepsLevel(t *testing.T) {
 	b := bucket.NewInMemory()
 	require.NoError(t, guardAt(1, b).Verify(t.Context()))
 	g := guardAt(2, faultbucket.New(t, b, faultbucket.On("Put", faultbucket.Before)))
-	require.ErrorIs(t, g.Finalize(t.Context(), 2), faultbucket.ErrInjected)
+	require.ErrorIs(t, g.RaiseLevel(t.Context()), faultbucket.ErrInjected)
 	require.Equal(t, 1, g.FormatLevel())
 }
 
@@ -82,7 +82,7 @@ func TestCopyRaisesLevelOfBackupOnly(t *testing.T) {
 	_, _, err := Copy(t.Context(), src, backup)
 	require.NoError(t, err)
 
-	require.NoError(t, guardAt(2, src).Finalize(t.Context(), 2))
+	require.NoError(t, guardAt(2, src).RaiseLevel(t.Context()))
 	for _, dst := range []bucket.Bucket{backup, unrelated} {
 		_, _, err = Copy(t.Context(), src, dst)
 		require.NoError(t, err)

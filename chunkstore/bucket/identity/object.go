@@ -29,7 +29,7 @@ type object struct {
 	ID string `json:"id"`
 	// CreatedAt is in milliseconds since the Unix epoch. It is informational only.
 	CreatedAt int64 `json:"created_at"`
-	// FormatLevel is the finalized format level. It is 1 if the stored object lacks the field.
+	// FormatLevel is the format level of the bucket. It is 1 if the stored object lacks the field.
 	FormatLevel int `json:"format_level"`
 }
 

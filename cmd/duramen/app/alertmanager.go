@@ -9,7 +9,6 @@ import (
 
 	"github.com/duramendb/duramen/internal/httpserver"
 	"github.com/duramendb/duramen/internal/service"
-	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/ruler/alertmanager"
 	"github.com/duramendb/duramen/ruler/alertmanager/amapi"
 	"github.com/duramendb/duramen/ruler/alertmanager/amcluster"
@@ -20,13 +19,8 @@ import (
 // buildAlertmanager builds the built-in Alertmanager. It stops after the notifier, which passes alerts to it.
 func buildAlertmanager(a *App) (_ *service.Service, err error) {
 	opts := alertmanager.Options{
-		Self:      a.members.Self(),
-		Dir:       filepath.Join(a.dataDir.Path(), "alertmanager"),
-		Finalized: func() bool { return a.guardedBucket.FormatLevel() >= version.AlertmanagerLevel },
-		PrepareDisk: func() error {
-			_, err := a.dataDir.UseFormat(version.AlertmanagerLevel, a.guardedBucket.FormatLevel())
-			return err
-		},
+		Self:        a.members.Self(),
+		Dir:         filepath.Join(a.dataDir.Path(), "alertmanager"),
 		LocalOnly:   a.cfg.localOnly(),
 		ExternalURL: func() string { return a.notifier.ExternalURL() },
 		Now:         a.now,

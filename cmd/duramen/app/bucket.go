@@ -17,7 +17,7 @@ import (
 // buildBucket opens the object storage bucket. An ingester or compactor refuses to start if the
 // bucket:
 //   - is not the one that was used before,
-//   - was finalized by a newer release, or
+//   - was upgraded by a newer release, or
 //   - does not support conditional writes, unless bucket.single_writer is set. Updates of a
 //     tenant's manifest depend on such writes.
 //

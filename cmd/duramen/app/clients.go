@@ -76,7 +76,7 @@ func (r readMembers) Member(m ring.Member) fanout.Member {
 	if r.local != nil && m.Identity() == r.self {
 		return r.local
 	}
-	return r.client.Reader(m.Address, m.Identity(), m.Features...)
+	return r.client.Reader(m.Address, m.Identity())
 }
 
 // Failing implements fanout.Members.

@@ -46,7 +46,7 @@ func buildRing(a *App) (*service.Service, error) {
 		StorageID: a.dataDir.StorageID(),
 		Record:    stored,
 		Version:   a.build.Version,
-		Features:  a.build.Features(),
+		Protocol:  a.build.Protocol,
 		Clock:     a.clock,
 		Transport: a.host.Gossip,
 		LookupIP:  a.host.LookupIP,

@@ -31,7 +31,6 @@ func buildCompactor(a *App) (_ *service.Service, err error) {
 		ObjectDeleteDelay: a.cfg.Manifest.DeletionDelay + time.Hour,
 		RewriteDelay:      plan.DefaultRewriteDelay,
 		ClockCheck:        a.clock.Check,
-		FormatLevel:       a.guardedBucket.FormatLevel,
 		Problems:          a.reconciler,
 	}
 	if a.ring != nil {

@@ -15,7 +15,6 @@ import (
 	"github.com/duramendb/duramen/distributor/ruleresults"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/service"
-	"github.com/duramendb/duramen/internal/version"
 	queryapi "github.com/duramendb/duramen/querier/api"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/tenant"
@@ -65,20 +64,11 @@ func (a *App) ownsUsageSlice(slice int) bool {
 	if a.ring == nil {
 		return true
 	}
-	r, key := a.ring.Ring(), "usage series" // In version 0.2.0, the owner of this key records all tenants.
-	if len(r.Lacking(version.DataHealthFeature, ring.RoleRuler)) == 0 {
-		key += " " + strconv.Itoa(slice)
-	}
-	owner, ok := r.Owner(ring.RoleRuler, key)
+	owner, ok := a.ring.Ring().Owner(ring.RoleRuler, "usage series "+strconv.Itoa(slice))
 	return ok && owner.ID == a.instanceID
 }
 
-// countByLabel counts all series in memory until each ingester can count its active series.
 func (a *App) countByLabel(ctx context.Context, tenantID, label string) (ingesterapi.Cardinality, error) {
-	const valuesPerIngester = 1000
-	if a.ring != nil && len(a.ring.Ring().Lacking(version.DataHealthFeature, ring.RoleIngester)) > 0 {
-		return a.recentData().Cardinality(ctx, tenantID, []string{label}, valuesPerIngester)
-	}
 	return a.admin.ActiveSeriesByLabel(ctx, tenantID, label)
 }
 

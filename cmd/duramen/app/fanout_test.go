@@ -32,7 +32,6 @@ import (
 	"github.com/duramendb/duramen/internal/rpc/grpcpool"
 	"github.com/duramendb/duramen/internal/rpc/rpcframe"
 	"github.com/duramendb/duramen/internal/rpc/streamreuse"
-	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/querier/storage/fanout"
 	"github.com/duramendb/duramen/querier/storage/tiered"
 	"github.com/duramendb/duramen/ring"
@@ -99,7 +98,7 @@ func (r *replicas) Exchange(context.Context, ring.Member) error { return nil }
 
 func (r *replicas) Member(m ring.Member) fanout.Member {
 	r.calls.Add(1) // The fan-out requests a client for each call.
-	return r.client.Reader(m.Address, m.Identity(), version.ReadStreamsFeature)
+	return r.client.Reader(m.Address, m.Identity())
 }
 
 func (r *replicas) Failing(ring.Member) bool { return false }

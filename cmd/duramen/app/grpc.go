@@ -38,7 +38,7 @@ func buildGRPC(a *App) (*service.Service, error) {
 		ShutdownTimeout:  a.cfg.Server.ShutdownTimeout,
 		LongLivedMethods: []string{rpc.PushMethod, rpc.PushInOrderMethod, lending.Method},
 		Interceptors: []grpc.StreamServerInterceptor{
-			grpcpool.RejectOtherClusters(a.ring.Cluster), requireStreamTenant, tracedStream(a.tracing),
+			grpcpool.RejectOtherClusters(a.ring.ClusterTag), requireStreamTenant, tracedStream(a.tracing),
 		},
 	}, a.logger("grpc"), a.reg)
 	if err != nil {
@@ -81,7 +81,7 @@ func (a *App) openPeerPool() error {
 	if a.peers, err = grpcpool.New(a.cfg.GRPCClient, keys, a.logger("peers"), a.reg); err != nil {
 		return err
 	}
-	a.peers.Dial, a.peers.Cluster = a.host.Dial, a.ring.Cluster
+	a.peers.Dial, a.peers.Cluster = a.host.Dial, a.ring.ClusterTag
 	a.peers.Zones = a.zonesOf
 	a.onClose(a.peers.Close)
 	return nil

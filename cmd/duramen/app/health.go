@@ -1,6 +1,7 @@
 package app
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -42,6 +43,8 @@ func (a *App) notRunning() error {
 		switch state := c.service.State(); {
 		case strings.HasSuffix(c.name, "membership") && state == service.Starting:
 			return errors.New("joining the cluster: " + a.notActive())
+		case c.name == componentFormat && state == service.Starting && a.ring != nil:
+			return cmp.Or(a.ring.CheckProtocols(), errors.New("starting"))
 		case state != service.Running:
 			return fmt.Errorf("%s is %s", c.name, state)
 		}

@@ -10,6 +10,7 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/httpserver"
 	"github.com/duramendb/duramen/internal/settings"
+	"github.com/duramendb/duramen/querier"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/tenant/auth"
 	"github.com/duramendb/duramen/web"
@@ -77,9 +78,13 @@ func serveBaseURL(w http.ResponseWriter, r *http.Request) {
 }
 
 // serveVersion serves /version. As in Prometheus, it returns the build information without the API
-// envelope.
+// envelope. The additional protocol version lets "duramenctl rollout" detect an upgrade that needs a full stop.
 func (a *App) serveVersion(w http.ResponseWriter, _ *http.Request) {
-	errkind.WriteJSON(w, http.StatusOK, apiBuildInfo(a.build))
+	errkind.WriteJSON(w, http.StatusOK, struct {
+		querier.BuildInfo
+
+		Protocol int `json:"protocol"`
+	}{apiBuildInfo(a.build), a.build.Protocol})
 }
 
 // serveConfig serves /config, the effective configuration as YAML with secrets masked.

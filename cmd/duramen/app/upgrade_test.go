@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"strings"
 	"testing"
 	"time"
 
@@ -18,10 +19,10 @@ import (
 	"github.com/duramendb/duramen/test/poll"
 )
 
-// buildAt returns a build with the given version and format level.
+// buildAt returns a build with the given version and format level, which also serves as its protocol version.
 func buildAt(release string, level int) version.Info {
 	b := version.Read()
-	b.Version, b.FormatLevel = release, level
+	b.Version, b.FormatLevel, b.Protocol = release, level, level
 	return b
 }
 
@@ -43,86 +44,72 @@ func requireRefusesToStart(t *testing.T, cfg Config, build version.Info) {
 	err = a.Run(ctx)
 	require.ErrorIs(t, err, identity.ErrNewerFormat)
 	require.ErrorContains(t, err, fmt.Sprintf(
-		"finalized at format level %d, but this release of Duramen supports only level %d",
+		"has format level %d, but this release of Duramen supports only level %d",
 		build.FormatLevel+1, build.FormatLevel))
 }
 
-func TestSingleNodeRollsBackUntilFinalized(t *testing.T) {
-	cfg, older, newer := testConfig(t.TempDir()), buildAt("1.0.0", 1), buildAt("1.1.0", 2)
+func (n *node) awaitLevel(level int) {
+	n.t.Helper()
+	poll.Until(n.t, func() bool { return n.upgradeStatus().FinalizedLevel == level }, time.Minute, 10*time.Millisecond)
+}
+
+func TestFirstStartRaisesFormatLevel(t *testing.T) {
+	cfg, older, newer := testConfig(t.TempDir()), buildAt("1.0.0", 2), buildAt("1.1.0", 3)
 	startBuild(t, cfg, older).stop()
 	n := startBuild(t, cfg, newer)
+	n.awaitLevel(3)
+	require.Equal(t, 3, n.dataDir.FormatLevel())
 	require.Equal(t, admin.UpgradeStatus{
-		FinalizedLevel: 1, SupportedLevel: 2, Versions: map[string][]string{"1.1.0": {"local"}},
+		FinalizedLevel: 3, SupportedLevel: 3, Versions: map[string][]string{"1.1.0": {"local"}},
 	}, n.upgradeStatus())
-	require.Contains(t, n.do(http.MethodGet, "/metrics", nil).body, "duramen_bucket_pending_format_levels 1")
-	require.Contains(t, n.log.String(), "upgrade is not finalized")
-	for _, unconfirmed := range []string{"", "?level=1", "?level=3"} {
-		res := n.do(http.MethodPost, "/api/v1/upgrade/finalize"+unconfirmed, nil)
-		require.Equal(t, http.StatusBadRequest, res.status, res.body)
+	for query, want := range map[string]int{"": 400, "?level=2": 400, "?level=3": 200, "?level=4": 400} {
+		res := n.do(http.MethodPost, "/api/v1/upgrade/finalize"+query, nil)
+		require.Equal(t, want, res.status, res.body)
 	}
-	n.stop()
-	startBuild(t, cfg, older).stop()
-
-	n = startBuild(t, cfg, newer)
-	for range 2 { // Finalizing is idempotent.
-		res := n.do(http.MethodPost, "/api/v1/upgrade/finalize?level=2", nil)
-		require.Equal(t, http.StatusOK, res.status, res.body)
-		require.Contains(t, res.body, `"finalized_level":2`)
-	}
-	require.Contains(t, n.do(http.MethodGet, "/metrics", nil).body, "duramen_bucket_pending_format_levels 0")
 	n.stop()
 	requireRefusesToStart(t, cfg, older)
 }
 
-func TestFinalizeWaitsForEveryRingMember(t *testing.T) {
+func TestMixedClusterIsRefusedWithoutChanges(t *testing.T) {
 	c, older, newer := newCluster(t), buildAt("1.0.0", 2), buildAt("1.1.0", 3)
-	start := func(zone string, build version.Info) *node {
+	configs := map[string]Config{}
+	for _, zone := range []string{"a", "b", "c"} {
 		name := zone + "-0"
-		if n := c.nodes[name]; n != nil {
-			n.stop()
-		}
-		c.nodes[name] = startBuild(t, c.config(name, zone, roleAll), build)
-		return c.nodes[name]
+		configs[name] = c.config(name, zone, roleAll)
+		c.nodes[name] = startBuild(t, configs[name], older)
 	}
-	start("a", older)
-	b := start("b", newer)
-	start("c", buildAt("1.2.0", 4)) // This member advertises a feature that the others do not know.
 	c.waitActive()
-	require.Equal(t, admin.UpgradeStatus{
-		FinalizedLevel: 2, SupportedLevel: 3, Blockers: []string{"a-0"},
-		Versions: map[string][]string{"1.0.0": {"a-0"}, "1.1.0": {"b-0"}, "1.2.0": {"c-0"}},
-	}, b.upgradeStatus())
+
+	c.nodes["b-0"].stop()
+	early, err := newApp(configs["b-0"], io.Discard, environment{reg: prometheus.NewRegistry(), build: newer})
+	require.NoError(t, err)
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	exited := make(chan error, 1)
+	go func() { exited <- early.Run(ctx) }()
+	poll.Until(t, func() bool {
+		return strings.Contains(fmt.Sprint(early.notRunning()), "another protocol version")
+	}, time.Minute, 10*time.Millisecond)
+	require.Equal(t, 2, early.dataDir.FormatLevel())
+	require.Equal(t, 2, c.nodes["a-0"].upgradeStatus().FinalizedLevel)
 
 	c.nodes["a-0"].stop()
-	res := b.do(http.MethodPost, "/api/v1/upgrade/finalize?level=3", nil)
-	require.Equal(t, http.StatusUnprocessableEntity, res.status, res.body)
-	require.Contains(t, res.body, "do not support format level 3: a-0")
-
-	cfg := c.config("a-0", "a", roleAll, "-memberlist.bind-address="+c.seed)
-	a := startBuild(t, cfg, newer)
-	poll.Until(t, func() bool { return b.upgradeStatus().Blockers == nil }, time.Minute, 10*time.Millisecond)
-	c.nodes["c-0"].stop() // It could have been rolled back without any gossip.
-	res = b.do(http.MethodPost, "/api/v1/upgrade/finalize?level=3", nil)
-	require.Equal(t, http.StatusServiceUnavailable, res.status, res.body)
-
-	startBuild(t, c.config("c-0", "c", roleAll), newer)
-	poll.Until(t, func() bool {
-		return b.do(http.MethodPost, "/api/v1/upgrade/finalize?level=3", nil).status == http.StatusOK
-	}, time.Minute, 10*time.Millisecond)
-	require.Equal(t, 3, a.upgradeStatus().FinalizedLevel)
-
-	requireRefusesToStart(t, c.config("gateway", "a", roleStoreGateway), older)
+	c.nodes["c-0"].stop()
+	poll.Until(t, func() bool { return early.dataDir.FormatLevel() == 3 }, time.Minute, 10*time.Millisecond)
+	cancel()
+	<-exited
 }
 
-// A member that has not found the cluster sees no blocking member.
-func TestFinalizeNeedsContactWithIngesters(t *testing.T) {
+// A single node that is started with a cluster's bucket by mistake must not lock out that cluster.
+func TestSingleNodeKeepsLevelOfClusterBucket(t *testing.T) {
 	c := newCluster(t)
-	startBuild(t, c.config("a-0", "a", roleAll), buildAt("1.0.0", 2))
-	c.seed = freePort(t)
-	alone := startBuild(t, c.config("gateway", "a", roleStoreGateway), buildAt("1.1.0", 3))
+	cfg := c.config("a-0", "a", roleAll)
+	c.nodes["a-0"] = startBuild(t, cfg, buildAt("1.0.0", 2))
+	c.waitActive()
 
-	res := alone.do(http.MethodPost, "/api/v1/upgrade/finalize?level=3", nil)
-	require.Equal(t, http.StatusServiceUnavailable, res.status, res.body)
-	require.Contains(t, res.body, "no contact with the ingesters")
-	require.Equal(t, 2, alone.upgradeStatus().FinalizedLevel)
+	single := testConfig(t.TempDir())
+	single.Bucket = cfg.Bucket
+	n := startBuild(t, single, buildAt("1.1.0", 3))
+	poll.Until(t, func() bool { return n.reservation.Check() != nil }, time.Minute, 10*time.Millisecond)
+	require.Equal(t, 2, n.upgradeStatus().FinalizedLevel)
 }

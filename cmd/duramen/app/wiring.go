@@ -93,6 +93,7 @@ func wiring(cfg Config) []component {
 		{"single node", !clustered, buildReservation, (*App).checkReservation},
 		{"disk", clustered && ingests, buildDisk, nil},
 		{"ring", clustered, buildRing, (*App).checkRing},
+		{componentFormat, true, buildFormatUpgrade, nil},
 		{"peers", clustered, buildPeers, (*App).checkPeers},
 		{"shared bucket", clustered && cfg.usesBucket(), buildSharedBucket, (*App).checkSharedBucket},
 		{"reconciler", compacts, buildReconciler, nil},
@@ -227,10 +228,9 @@ func buildIngester(a *App) (_ *service.Service, err error) {
 }
 
 func buildHAVoter(a *App) (*service.Service, error) {
-	useFormat := func(level int) (bool, error) { return a.dataDir.UseFormat(level, a.guardedBucket.FormatLevel()) }
 	haaudit.HandleProbes(a.members, a.ingester.Probe)
 	return hapair.NewVoterService(filepath.Join(a.dataDir.Path(), "ha"), a.members, a.ring, a.ingester.IsDeleting,
-		useFormat, a.limits, a.accounts, a.now, a.logger("ha"), a.reg), nil
+		a.limits, a.accounts, a.now, a.logger("ha"), a.reg), nil
 }
 
 func buildHAAuditor(a *App) (*service.Service, error) {
@@ -423,7 +423,6 @@ func (a *App) newAdminAPI() *admin.API {
 		Gossip:      a.ring,
 		Peers:       a.peerSync,
 		Bucket:      a.guardedBucket,
-		FormatLevel: a.build.FormatLevel,
 		Manifests:   a.manifests,
 		Ingester:    a.ingester,
 		Distributor: a.distributor,

@@ -6,14 +6,11 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
-	"github.com/duramendb/duramen/chunkstore/bucket/identity"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/compactor/reconcile"
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/version"
 )
 
 // keepVersions is how many recent versions of a tenant's manifest are copied at most. It equals the
@@ -29,10 +26,6 @@ func (c *copier) loadManifests(ctx context.Context, tenantID string, p *plan) (f
 	}
 	if to, err = c.dstManifests.Refresh(ctx, tenantID); err != nil {
 		return from, nil, fmt.Errorf("destination: %w", markCorrupt(err))
-	}
-
-	if err := c.checkFormatLevel(ctx, from); err != nil {
-		return from, nil, err
 	}
 
 	err = c.checkAncestor(ctx, from, to)
@@ -70,30 +63,6 @@ func (c *copier) renumber(from, to *manifest.Manifest) *manifest.Manifest {
 		c.record.Origins[to.SwapID] = previous
 	}
 	return &next
-}
-
-// checkFormatLevel returns an error if m has hash shards or packed data, and the destination belongs to another
-// cluster that may still run a release that cannot read them. A copy with the identity of the source also
-// receives its level.
-func (c *copier) checkFormatLevel(ctx context.Context, m *manifest.Manifest) error {
-	isSplit := func(b manifest.Block) bool { return strings.HasPrefix(b.Shard, manifest.HashShardPrefix) }
-	needed, kind := version.ShardsLevel, "sharded"
-	if m.HasPackedData() {
-		needed, kind = version.PackingLevel, "packed"
-	} else if !slices.ContainsFunc(m.Blocks, isSplit) {
-		return nil
-	}
-	from, fromErr := identity.Find(ctx, c.src)
-	to, toErr := identity.Find(ctx, c.dst)
-	level, levelErr := identity.FindLevel(ctx, c.dst)
-	if err := errors.Join(fromErr, toErr, levelErr); err != nil {
-		return fmt.Errorf("read the bucket identities: %w", err)
-	}
-	if otherCluster := to != "" && to != from; otherCluster && level < needed {
-		return errkind.New(errkind.Unprocessable, "the tenant has %s blocks, but the destination has format "+
-			"level %d: run duramenctl upgrade finalize for the destination", kind, level)
-	}
-	return nil
 }
 
 // markCorrupt wraps err in errCorruptManifest if err reports corruption, and otherwise returns err

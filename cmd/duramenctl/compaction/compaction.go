@@ -17,7 +17,6 @@ import (
 	"github.com/oklog/ulid/v2"
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
-	"github.com/duramendb/duramen/chunkstore/bucket/identity"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/cmd/duramenctl/cli"
 	"github.com/duramendb/duramen/cmd/duramenctl/target"
@@ -28,7 +27,6 @@ import (
 	"github.com/duramendb/duramen/internal/settings/bytesize"
 	"github.com/duramendb/duramen/internal/settings/duration"
 	"github.com/duramendb/duramen/internal/unitfmt"
-	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -112,20 +110,6 @@ func (s *settings) withPlan(
 		case m.Version == 0:
 			return fmt.Errorf("tenant %s has no manifest in %s (the manifest lists the tenant's blocks)",
 				tenantID, b.Name())
-		}
-		level, err := identity.FindLevel(ctx, b)
-		if err != nil {
-			return err
-		}
-		if level < version.LongRangesLevel {
-			s.limits.RollupInterval = 0
-		}
-		if level < version.ShardsLevel {
-			s.limits.ShardSeries = 0
-		}
-		if level < version.PackingLevel {
-			s.limits.PackingNotFinalized = s.limits.PackAfter > 0
-			s.limits.PackAfter = 0
 		}
 		return do(b, m, plan.Make(m, at, s.limits))
 	})

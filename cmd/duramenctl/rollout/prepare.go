@@ -12,6 +12,7 @@ import (
 	"k8s.io/apimachinery/pkg/api/resource"
 
 	"github.com/duramendb/duramen/cmd/duramenctl/cli"
+	"github.com/duramendb/duramen/internal/version"
 )
 
 const shutdownPath = "/ingester/prepare-shutdown"
@@ -89,15 +90,16 @@ func (r *rollout) prepare(ctx context.Context, env cli.Env, args []string) error
 	return nil
 }
 
-// checkRelease returns an error if a pod runs release 0.1.0, which cannot be upgraded zone by zone. It
-// skips pods that do not respond, because the servers also refuse to form a mixed cluster.
+// checkRelease returns an error if a pod has another protocol version, and so cannot be upgraded zone by
+// zone. It skips pods that do not respond, because the servers also refuse to form a mixed cluster.
 func (r *rollout) checkRelease(ctx context.Context, in *installation) error {
 	for _, p := range in.pods {
-		var build struct{ Version string }
-		if p.ready() && r.call(ctx, &p, http.MethodGet, "/version", &build) == nil && build.Version == "0.1.0" {
-			return fmt.Errorf("pod %s runs release 0.1.0, so the upgrade needs a full stop; delete the StatefulSets "+
-				"and Deployments of the installation, keep their volumes, and try again. See docs/how-to/upgrade.md",
-				p.Metadata.Name)
+		var build struct{ Protocol int }
+		responds := p.ready() && r.call(ctx, &p, http.MethodGet, "/version", &build) == nil
+		if responds && build.Protocol != version.Protocol {
+			return fmt.Errorf("pod %s has another protocol version, so the upgrade needs a full stop; delete the "+
+				"StatefulSets and Deployments of the installation, keep their volumes, and try again. "+
+				"See docs/how-to/upgrade.md", p.Metadata.Name)
 		}
 	}
 	return nil

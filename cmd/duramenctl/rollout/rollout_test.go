@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/cmd/duramenctl/cli"
+	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/tenant/auth"
 	"github.com/duramendb/duramen/test/faketime"
@@ -33,7 +34,7 @@ type fixture struct {
 	silent   []string // pods that the API server cannot reach
 	keys     [][]byte // cluster keys of all pods
 	emptied  bool
-	release  string // of all pods
+	outdated bool // true if all pods run a release without a protocol version
 	// leavesOnStop is true if a-1 leaves the ring when its StatefulSet is scaled down.
 	leavesOnStop bool
 	claims       []claim
@@ -125,8 +126,10 @@ func (f *fixture) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, "not ready: starting", http.StatusServiceUnavailable)
 	case podPath == "/api/v1/cluster":
 		respond(f.health)
+	case podPath == "/version" && f.outdated:
+		respond(object{"version": "3.15.0"})
 	case podPath == "/version":
-		respond(object{"version": f.release})
+		respond(object{"version": "3.15.0", "protocol": version.Protocol})
 	case podPath == shutdownPath:
 		respond(object{"emptied": f.emptied})
 	case podPath == "/api/v1/whoami":
@@ -414,9 +417,9 @@ func TestWaitRequiresStableSuccess(t *testing.T) {
 	})
 }
 
-func TestPrepareRejectsFirstRelease(t *testing.T) {
+func TestPrepareRejectsOtherProtocol(t *testing.T) {
 	f := newFixture()
-	f.release = "0.1.0"
+	f.outdated = true
 	require.ErrorContains(t, f.connect(t).prepare(t.Context(), cli.Env{Stdout: io.Discard}, nil), "needs a full stop")
 	require.Empty(t, f.changes)
 }

@@ -170,7 +170,7 @@ func OpenServerBucket(
 	return store, dir, err
 }
 
-// open opens a bucket. It rejects a bucket that a newer release has finalized. This build could report
+// open opens a bucket. It rejects a bucket that a newer release has upgraded. This build could report
 // the data in such a bucket as corrupt, overwrite it, or copy only a part of it.
 func open(
 	ctx context.Context, env cli.Env, cfg backend.Config, defaultDir string, create bool,

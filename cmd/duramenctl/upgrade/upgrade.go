@@ -1,9 +1,8 @@
 // Package upgrade implements the "duramenctl upgrade" commands, which Command returns. They show the
-// progress of an upgrade and finalize it, through the HTTP API of a server.
+// progress of an upgrade, through the HTTP API of a server.
 package upgrade
 
 import (
-	"cmp"
 	"context"
 	"flag"
 	"maps"
@@ -34,7 +33,7 @@ func Command() cli.Command {
 		},
 	}
 	finalize := cli.Command{
-		Name: "finalize", Args: "-confirm-level=LEVEL [flags]", Summary: "enable new formats and rule out a rollback",
+		Name: "finalize", Args: "-confirm-level=LEVEL [flags]", Summary: "check that the bucket has a format level",
 		Example: "duramenctl upgrade finalize -confirm-level=" + strconv.Itoa(version.FormatLevel),
 		Flags: func(f *flag.FlagSet) {
 			registerServer(f)
@@ -43,13 +42,13 @@ func Command() cli.Command {
 		NoArgs: true,
 		Run: func(ctx context.Context, env cli.Env, _ []string) error {
 			if level == "" {
-				return cli.Usagef("-confirm-level is required, because a finalized upgrade cannot be rolled back")
+				return cli.Usagef("-confirm-level is required")
 			}
 			return request(ctx, env, &server, "/api/v1/upgrade/finalize", url.Values{"level": {level}})
 		},
 	}
 	return cli.Command{
-		Name: "upgrade", Summary: "show the progress of an upgrade, and finalize it",
+		Name: "upgrade", Summary: "show the progress of an upgrade",
 		Example: status.Example, Commands: []cli.Command{status, finalize},
 	}
 }
@@ -67,6 +66,5 @@ func request(ctx context.Context, env cli.Env, server *cli.Server, path string, 
 		}
 		w.Row("finalized level", s.FinalizedLevel)
 		w.Row("supported level", s.SupportedLevel)
-		w.Row("blocking members", cmp.Or(strings.Join(s.Blockers, ", "), "none"))
 	})
 }

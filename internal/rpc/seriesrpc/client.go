@@ -29,24 +29,15 @@ var errTruncated = errors.New("response ended unexpectedly")
 
 // Client sends requests to the servers of one Service. It is safe for concurrent use.
 type Client struct {
-	service       Service
-	conns         *grpcpool.Pool
-	metrics       *clientMetrics
-	reusesStreams bool
+	service Service
+	conns   *grpcpool.Pool
+	metrics *clientMetrics
 }
 
 // NewClient returns a Client that sends requests over the connection pool conns. The caller remains
 // responsible for closing the pool. The names of the client's metrics start with the given prefix.
 func NewClient(service Service, conns *grpcpool.Pool, prefix string, reg prometheus.Registerer) *Client {
 	return &Client{service: service, conns: conns, metrics: newClientMetrics(prefix, reg)}
-}
-
-// ReusingStreams returns a client that shares the metrics of c, and runs its calls on reused streams. The
-// servers must support package streamreuse.
-func (c *Client) ReusingStreams() *Client {
-	reusing := *c
-	reusing.reusesStreams = true
-	return &reusing
 }
 
 // Call is the client side of an RPC whose response header has been received. It is not safe for
@@ -103,7 +94,7 @@ func (c *Call) open(address, method string, messages [][]byte) (err error) {
 	out := tracing.Outgoing(c.ctx)
 	desc := &grpc.StreamDesc{ServerStreams: true, ClientStreams: true}
 	var options []grpc.CallOption
-	if c.client.reusesStreams {
+	if c.client.service.ReusesStreams {
 		c.reuse = &streamreuse.Option{}
 		options = append(options, c.reuse)
 	}

@@ -34,6 +34,8 @@ type Service struct {
 	// Sentinel is an optional error that is preserved across the network. If a server error wraps
 	// it, the client error wraps it too.
 	Sentinel error
+	// ReusesStreams makes clients run their calls on reused streams. The servers must use package streamreuse.
+	ReusesStreams bool
 	// Tier is the wait reason that is recorded while a query waits for this service.
 	Tier readcost.WaitReason
 	// NewChunk wraps the data of a received chunk. It defaults to chunkenc.FromData.

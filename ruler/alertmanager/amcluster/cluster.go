@@ -16,7 +16,6 @@ import (
 
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/memaccount"
-	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/ring/memberrpc"
 	"github.com/duramendb/duramen/ruler/alertmanager"
@@ -93,13 +92,6 @@ func call[Out any](
 	return memberrpc.Call(ctx, n, m, method, url.Values{"request": {string(text)}})
 }
 
-// capable removes the rulers of older releases.
-func capable(rulers []ring.Member) []ring.Member {
-	return slices.DeleteFunc(rulers, func(m ring.Member) bool {
-		return !slices.Contains(m.Features, version.AlertmanagerFeature)
-	})
-}
-
 // Placement implements alertmanager.Peers.
 func (c *Cluster) Placement(tenantID string) alertmanager.Placement {
 	r := c.members.Ring()
@@ -107,7 +99,7 @@ func (c *Cluster) Placement(tenantID string) alertmanager.Placement {
 		return alertmanager.Placement{Joined: true}
 	}
 
-	live, all := capable(r.Members(ring.RoleRuler)), len(capable(r.Recipients(ring.RoleRuler)))
+	live, all := r.Members(ring.RoleRuler), len(r.Recipients(ring.RoleRuler))
 	p := alertmanager.Placement{
 		Rank: alertmanager.Replicas, Degraded: len(live) < all, Minority: 2*len(live) <= all,
 		Joined: slices.ContainsFunc(live, func(m ring.Member) bool { return m.ID == c.members.Self() }),
@@ -136,7 +128,7 @@ func (c *Cluster) Exchange(ctx context.Context, id string, r alertmanager.Reques
 func (c *Cluster) Forward(ctx context.Context, r amapi.Request, memory *memaccount.Charge) (amapi.Response, error) {
 	replicas := []ring.Member{{ID: c.members.Self()}}
 	if current := c.members.Ring(); current != nil {
-		replicas = ring.RankedOwners(capable(current.Members(ring.RoleRuler)), r.Tenant, alertmanager.Replicas)
+		replicas = ring.RankedOwners(current.Members(ring.RoleRuler), r.Tenant, alertmanager.Replicas)
 	}
 	if r.Operation == amapi.RuleAlerts { // An isolated ruler must be able to report its own state.
 		replicas = append(replicas, ring.Member{ID: c.members.Self()})

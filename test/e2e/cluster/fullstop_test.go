@@ -2,8 +2,6 @@ package cluster
 
 import (
 	"flag"
-	"os"
-	"slices"
 	"strings"
 	"testing"
 
@@ -14,54 +12,47 @@ import (
 	"github.com/duramendb/duramen/test/revision"
 )
 
-var fullStop = flag.Bool("e2e.fullstop", false, "Run the upgrade from release 0.1.0, which needs the Git history.")
+var fullStop = flag.Bool("e2e.fullstop", false, "Upgrade from the previous release, which needs the Git history.")
 
-// TestFullStopFromFirstRelease follows docs/how-to/upgrade.md, after an attempt to upgrade zone by zone.
-func TestFullStopFromFirstRelease(t *testing.T) {
+// TestFullStop follows docs/how-to/upgrade.md, after an attempt to upgrade zone by zone.
+func TestFullStop(t *testing.T) {
 	if !*fullStop {
 		t.Skip("run `make suites ONLY=fullstop`")
 	}
 	root, err := repo.Root()
 	require.NoError(t, err)
-	previous := buildRevision(t, revision.ReleaseBefore(t, root, "0.2.0"))
+	previous := buildRevision(t, revision.ReleaseBefore(t, root, version.Read().Version))
 	u := startUpgrade(t, previous)
 	a, b, c := u.Node("ingester-a-0"), u.Node("ingester-b-0"), u.Node("ingester-c-0")
+	previousLevel := u.finalizedLevel(a)
+	require.Less(t, previousLevel, version.FormatLevel)
 
 	u.strictPhase("a mixed cluster is refused", func() {
 		require.NoError(t, b.Terminate(startTimeout))
 		b.spec.Binary = duramenBinary
-		u.launchAndAwaitReason("release 0.1.0, which cannot share a cluster", b)
+		u.launchAndAwaitReason("another protocol version", b)
 		u.awaitRequests("zone b misses samples", 40, 20)
 		u.replaceZone(b.Zone, previous)
-		require.Equal(t, 1, u.finalizedLevel(a))
+		require.Equal(t, previousLevel, u.finalizedLevel(a))
 	}, 40, 20)
 
-	oldFlags := slices.Clone(a.spec.Args)
 	u.lenientPhase("full stop", func() {
 		u.kill(c)
 		for _, n := range u.Nodes {
 			if n != c {
 				require.NoError(t, n.Terminate(startTimeout), n.Name)
 			}
-			n.spec.Binary, n.spec.Args = duramenBinary, slices.Concat(n.spec.Args, levelTwoFlags)
+			n.spec.Binary = duramenBinary
 		}
-
-		require.NoError(t, os.Rename(a.Data(), a.Data()+".unmounted"))
-		u.launchAndAwaitReason("waiting for release-0.1.0", a)
-		require.NoError(t, a.Terminate(startTimeout))
-		u.wipe(a)
-		require.NoError(t, os.Rename(a.Data()+".unmounted", a.Data()))
-
-		u.launchAndAwaitReason("waiting for "+c.Name, a, b)
-		u.start(slices.DeleteFunc(slices.Clone(u.Nodes), (*Node).Running)...)
+		u.start(u.Nodes...)
 		u.awaitSpareZone()
 		for _, n := range u.Nodes {
-			require.Equal(t, version.RecordLevel, u.finalizedLevel(n), n.Name)
+			require.Equal(t, version.FormatLevel, u.finalizedLevel(n), n.Name)
 		}
 	}, 40, 20)
 	u.phase("new release", func() {})
 
-	a.spec.Args = oldFlags
+	u.checkAlertmanager()
 	u.requireNoRollback(previous)
 	u.stopAndVerify()
 }

@@ -9,7 +9,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -18,15 +17,13 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/chunkstore/rollup"
-	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/test/e2e/client"
-	"github.com/duramendb/duramen/test/e2e/process"
 	"github.com/duramendb/duramen/test/repo"
 	"github.com/duramendb/duramen/test/revision"
 )
 
 var upgradeFrom = flag.String("e2e.from", "",
-	`Git revision from which TestUpgrade upgrades, or "previous" for the previous release. Empty skips the test.`)
+	"Git revision from which TestUpgrade upgrades. It must have the same protocol version. Empty skips the test.")
 
 // output runs a command in dir and returns its trimmed output.
 func output(t *testing.T, dir, name string, args ...string) string {
@@ -49,57 +46,37 @@ func buildRevision(t *testing.T, from string) (binary string) {
 	return binary
 }
 
-// TestUpgrade upgrades a cluster from an earlier release to the working tree, rolls it back, upgrades
-// it again and finalizes the upgrade. No write or query may fail. Each zone has one process for each
-// side of the gRPC protocols, so that both releases call each other.
+// TestUpgrade upgrades a cluster zone by zone from another build to the working tree, and rolls it back. No
+// write or query may fail. Each zone has one process for each side of the gRPC protocols, so that both
+// builds call each other.
 func TestUpgrade(t *testing.T) {
 	if *upgradeFrom == "" {
 		t.Skip("run `make suites ONLY=upgrade`")
 	}
-	root, err := repo.Root()
-	require.NoError(t, err)
-	from := *upgradeFrom
-	if from == "previous" {
-		from = revision.ReleaseBefore(t, root, version.Read().Version)
-	}
-	if revision.Version(t, root, from) == "0.1.0" {
-		t.Log("release 0.1.0 needs a full stop (TestFullStopFromFirstRelease), so this run only restarts the zones")
-		from = "HEAD"
-	}
-	previous := buildRevision(t, from)
-	u := startUpgrade(t, previous, levelTwoFlags...)
+	previous := buildRevision(t, *upgradeFrom)
+	u := startUpgrade(t, previous)
 
-	for _, step := range []struct{ name, binary string }{
-		{"upgrade", duramenBinary}, {"rollback", previous}, {"second upgrade", duramenBinary},
-	} {
+	for _, step := range []struct{ name, binary string }{{"upgrade", duramenBinary}, {"rollback", previous}} {
 		for _, zone := range zones {
 			u.phase(step.name+" of zone "+zone, func() { u.replaceZone(zone, step.binary) })
 		}
-		if step.binary == duramenBinary {
-			u.checkAlertmanager()
-		}
 	}
-
-	var raised bool
-	u.phase("finalize", func() { raised = u.finalize() })
 	u.checkAlertmanager()
 	u.stopAndVerify()
-	if raised {
-		u.requireNoRollback(previous)
-	}
 }
 
 // startUpgrade starts a cluster of the previous release, and stores data of every kind.
-func startUpgrade(t *testing.T, previous string, flags ...string) *upgrade {
+func startUpgrade(t *testing.T, previous string) *upgrade {
 	members := append(ingesters(1), frontends(len(zones))...)
 	for _, zone := range zones {
 		members = append(members, Member{Name: "back-" + zone, Target: "store-gateway,compactor,ruler", Zone: zone})
 	}
 	args := []string{
 		"-limits.rule-query-offset=1s", // Each phase waits for new rule results.
-		"-limits.retention-grace-period=0s",
+		"-limits.retention-grace-period=0s", "-limits.retention-by-selector=[{match: expired, keep: 7d}]",
+		"-limits.pack-blocks-after=7d", "-compactor.shard-series=75",
 	}
-	u := &upgrade{scenario: newScenarioWith(t, previous, append(args, flags...), members...)}
+	u := &upgrade{scenario: newScenarioWith(t, previous, args, members...)}
 	u.archiveStart = time.Now().Add(-30 * time.Hour)
 	// Queries read up to the whole history, so defaultLoad would become too expensive for this long test.
 	u.startLoad(LoadConfig{
@@ -143,26 +120,11 @@ func (u *upgrade) replaceZone(zone, binary string) {
 	nodes := slices.DeleteFunc(slices.Clone(u.Nodes), func(n *Node) bool { return n.Zone != zone })
 	for _, n := range nodes {
 		require.NoError(u.t, n.Terminate(startTimeout), n.Name)
-		n.setRelease(binary)
+		n.SetBinary(binary)
 	}
 	u.start(nodes...)
 	u.awaitSpareZone()
 }
-
-// packFlag packs the blocks of historyTenant at format level 3. Release 0.2.0 rejects it.
-const packFlag = "-limits.pack-blocks-after=7d"
-
-// setRelease selects the binary for the next start of n, with the flags that this binary supports.
-func (n *Node) setRelease(binary string) {
-	n.SetBinary(binary)
-	n.spec.Args = slices.DeleteFunc(n.spec.Args, func(arg string) bool { return arg == packFlag })
-	if binary == duramenBinary {
-		n.spec.Args = append(n.spec.Args, packFlag)
-	}
-}
-
-// levelTwoFlags enable features of format level 2. Release 0.1.0 rejects them.
-var levelTwoFlags = []string{"-limits.retention-by-selector=[{match: expired, keep: 7d}]", "-compactor.shard-series=75"}
 
 // awaitSpareZone waits until every querier reports that a zone can be restarted.
 func (u *upgrade) awaitSpareZone() {
@@ -222,8 +184,7 @@ func (u *upgrade) checkRulesAndMetadata(since int64) {
 	}
 }
 
-// checkRuleGroups waits until every querier returns the state of all rule groups. A ruler of another release must
-// not count as unreachable, even if it lacks a method that the querier calls.
+// checkRuleGroups waits until every querier returns the state of all rule groups.
 func (u *upgrade) checkRuleGroups() {
 	type group struct{ Ruler string }
 	for _, n := range u.With("querier") {
@@ -257,7 +218,7 @@ func (u *upgrade) addArchive() {
 }
 
 // flushAndCompact uploads the samples of all ingesters, and waits until the replicas of the archives
-// are compacted. The archives must be split into shards only after the upgrade is finalized.
+// are compacted into shards.
 func (u *upgrade) flushAndCompact() {
 	for _, n := range u.With("ingester") {
 		u.post(n, "", "/ingester/flush?wait=true")
@@ -268,25 +229,18 @@ func (u *upgrade) flushAndCompact() {
 		var status struct{ Version uint64 }
 		body := u.post(compactor, "", "/compactor/run?wait=true&tenant="+archiveTenant)
 		require.NoError(u.t, json.Unmarshal([]byte(body), &status))
-		m, format5 := u.readManifest(archiveTenant, status.Version)
+		m := u.readManifest(archiveTenant, status.Version)
 		sharded := slices.ContainsFunc(m.Blocks, func(b manifest.Block) bool { return b.Shard != "" })
-		if u.finalizedLevel(compactor) >= version.ShardsLevel {
-			return sharded && !slices.ContainsFunc(m.Blocks, func(b manifest.Block) bool { return b.FromIngester() })
-		}
-		require.False(u.t, sharded)
-		require.True(u.t, format5)
-		// The archives can span the boundary between two block ranges.
-		return len(m.Blocks) == 1 || len(m.Blocks) == 2
+		return sharded && !slices.ContainsFunc(m.Blocks, func(b manifest.Block) bool { return b.FromIngester() })
 	})
 }
 
-// readManifest returns a manifest version, and whether it is stored in the format of release 0.1.0.
-func (u *upgrade) readManifest(tenant string, manifestVersion uint64) (_ *manifest.Manifest, format5 bool) {
+func (u *upgrade) readManifest(tenant string, manifestVersion uint64) *manifest.Manifest {
 	data, err := os.ReadFile(filepath.Join(u.Bucket(), manifest.Key(tenant, manifestVersion)))
 	require.NoError(u.t, err)
 	m, err := manifest.Decode(data)
 	require.NoError(u.t, err)
-	return m, strings.HasPrefix(string(data), "duramen-manifest 5")
+	return m
 }
 
 // checkArchives checks the archives of all phases against their ledgers, through every querier.
@@ -318,25 +272,21 @@ func (u *upgrade) addHistory() {
 		fmt.Sprintf("old 1 %[1]d\nexpired 1 %[1]d\n", at))
 }
 
-// checkHistory checks that a rollup is built and read if and only if the format level allows it. It checks
-// the same for packed blocks.
+// checkHistory checks that the history is packed, has lost its expired series, and is read from a rollup.
 func (u *upgrade) checkHistory() {
 	var status struct {
-		Level   int    `json:"finalized_level"`
 		Rollups int    `json:"rollups"`
 		Version uint64 `json:"version"`
 	}
 	front := u.With("querier")[0]
-	u.getJSON(front, "/api/v1/upgrade", &status)
 	body := u.post(u.With("compactor")[0], "", "/compactor/run?wait=true&tenant="+historyTenant)
 	require.NoError(u.t, json.Unmarshal([]byte(body), &status))
-	enabled := status.Level >= version.LongRangesLevel
-	require.Equal(u.t, enabled, status.Rollups > 0, body)
-	u.checkRetention(status.Version, enabled)
-	m, _ := u.readManifest(historyTenant, status.Version)
-	packs := status.Level >= version.PackingLevel && slices.Contains(u.With("compactor")[0].spec.Args, packFlag)
-	require.Equal(u.t, packs, m.HasPackedData(), body)
-	require.Equal(u.t, packs, m.Packing().Blocks > 0, body)
+	require.Positive(u.t, status.Rollups, body)
+	m := u.readManifest(historyTenant, status.Version)
+	require.Positive(u.t, m.Packing().Blocks, body)
+	for _, b := range m.Blocks {
+		require.EqualValues(u.t, 1, b.Series, "block %s", b.ULID)
+	}
 
 	c := client.Duramen(front.URL(), historyTenant)
 	defer c.CloseIdle()
@@ -345,23 +295,9 @@ func (u *upgrade) checkHistory() {
 		require.NoError(u.t, c.Query(u.t.Context(), "sum_over_time(old[7d])", u.historyStart()+rollup.Week, &vector))
 		require.Len(u.t, vector, 1)
 		require.EqualValues(u.t, u.phases, vector[0].Value.V)
-		if !enabled {
-			return true
-		}
 		days, err := c.Metric(u.t.Context(), "duramen_querier_day_reads_total", `source="rollup"`)
 		return err == nil && days > 0
 	})
-}
-
-// checkRetention checks a manifest version of historyTenant. Until the format level enables retention
-// rules, the manifest must keep its format, and the blocks must keep the expired series.
-func (u *upgrade) checkRetention(manifestVersion uint64, enabled bool) {
-	m, format5 := u.readManifest(historyTenant, manifestVersion)
-	require.Equal(u.t, !enabled, format5)
-	require.NotEmpty(u.t, m.Blocks)
-	for _, b := range m.Blocks {
-		require.Equal(u.t, enabled, b.Series == 1, "block %s has %d series", b.ULID, b.Series)
-	}
 }
 
 func (u *upgrade) finalizedLevel(n *Node) int {
@@ -381,35 +317,12 @@ func (u *upgrade) seriesFromBucket() (total float64) {
 	return total
 }
 
-// finalize finalizes the upgrade with duramenctl, and reports whether that raised the format level.
-func (u *upgrade) finalize() (raised bool) {
-	var status struct {
-		Finalized int `json:"finalized_level"`
-		Supported int `json:"supported_level"`
-	}
-	front := u.With("querier")[0]
-	u.getJSON(front, "/api/v1/upgrade", &status)
-	raised = status.Finalized < status.Supported
-
-	ctl, err := process.BuildCommand(u.t.Context(), "duramenctl", false)
-	require.NoError(u.t, err)
-	u.t.Log("\n" + output(u.t, "", ctl, "upgrade", "finalize", "-url="+front.URL(),
-		"-confirm-level="+strconv.Itoa(status.Supported)))
-
-	// The request makes each process read the new level, which it would otherwise do within minutes.
-	for _, n := range u.Nodes {
-		u.getJSON(n, "/api/v1/upgrade", &status)
-		require.Equal(u.t, status.Supported, status.Finalized, n.Name)
-	}
-	return raised
-}
-
-// requireNoRollback checks that the previous release refuses to start on the finalized bucket.
+// requireNoRollback checks that the previous release refuses to start on the upgraded data.
 func (u *upgrade) requireNoRollback(previous string) {
 	n := u.With("ingester")[0]
 	require.NoError(u.t, n.Terminate(startTimeout))
-	n.setRelease(previous)
+	n.SetBinary(previous)
 	require.NoError(u.t, u.Launch(n))
 	u.waitFor("the previous release exits", func() bool { return !n.Running() })
-	require.Contains(u.t, n.LogTail(3000), "bucket format is too new")
+	require.Contains(u.t, n.LogTail(3000), "supports only level")
 }

@@ -8,12 +8,9 @@ import (
 	"sync/atomic"
 
 	"github.com/stretchr/testify/require"
-
-	"github.com/duramendb/duramen/internal/version"
 )
 
-// checkAlertmanager checks that the built-in Alertmanager stores changes if and only if the format level allows it.
-// All nodes must run the new release.
+// checkAlertmanager checks that the built-in Alertmanager stores changes and sends notifications.
 func (u *upgrade) checkAlertmanager() {
 	var called atomic.Bool
 	webhook := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { called.Store(true) }))
@@ -25,22 +22,6 @@ func (u *upgrade) checkAlertmanager() {
 			"createdBy": "d", "startsAt": "2020-01-01T00:00:00Z", "endsAt": "2200-01-01T00:00:00Z"}`,
 	}
 	front, tenant := u.With("querier")[0], u.load.cfg.Tenant
-	c := u.client(front)
-
-	if u.finalizedLevel(front) < version.AlertmanagerLevel {
-		for path, body := range changes {
-			res, err := c.Post(u.t.Context(), path, body)
-			require.NoError(u.t, err)
-			require.Equal(u.t, http.StatusServiceUnavailable, res.Status, res.Body)
-			require.Contains(u.t, res.Body, "duramenctl upgrade finalize")
-		}
-		require.NoDirExists(u.t, filepath.Join(u.Bucket(), "~duramen", "alertmanager"))
-		for _, n := range u.With("ruler") {
-			require.NoDirExists(u.t, filepath.Join(n.Data(), "alertmanager"))
-		}
-		return
-	}
-
 	for path, body := range changes {
 		u.post(front, tenant, path, body)
 	}

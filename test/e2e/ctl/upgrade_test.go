@@ -9,14 +9,13 @@ import (
 	"github.com/duramendb/duramen/internal/version"
 )
 
-// Finalizing cannot be undone, so the command must send the level that the operator confirmed.
 func TestUpgradeFinalizeNeedsSupportedLevel(t *testing.T) {
 	url := "-url=" + startNode(t, t.TempDir(), "-server.enable-admin-api").URL
 	level := strconv.Itoa(version.FormatLevel)
 
 	status := ctl(t, nil, "upgrade", "status", url)
 	require.Zero(t, status.code, status.stderr)
-	require.Regexp(t, `supported level\s+`+level+`\nblocking members\s+none`, status.out)
+	require.Regexp(t, `supported level\s+`+level+`\n`, status.out)
 
 	unconfirmed := ctl(t, nil, "upgrade", "finalize", url)
 	require.NotZero(t, unconfirmed.code)

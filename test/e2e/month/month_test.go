@@ -25,7 +25,7 @@ const (
 	// longJump is less than the hour after which an ingester flushes an idle tenant.
 	longJump = 30 * time.Minute
 
-	// upgradeDay is the day on which the zones are upgraded. The upgrade is finalized on the next day.
+	// upgradeDay is the day on which the cluster is upgraded. New features are enabled on the next day.
 	upgradeDay = 15
 	// stretchEvery is the number of days between stretches.
 	stretchEvery = 5
@@ -56,13 +56,9 @@ func TestMonth(t *testing.T) {
 	for n := 1; n <= days; n++ {
 		switch n {
 		case upgradeDay:
-			for _, node := range m.Nodes {
-				m.upgrade(node)
-				m.advance(m.clock.Now().Add(6 * time.Hour))
-				m.alerting.stretch()
-			}
+			m.upgrade()
+			m.alerting.stretch()
 		case upgradeDay + 1:
-			m.finalize()
 			m.setOverrides(overrides(receiver, true))
 			m.alerting.useBuiltInAlertmanager()
 		}

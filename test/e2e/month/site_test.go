@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"net/http"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"testing"
@@ -22,7 +21,6 @@ import (
 	"github.com/duramendb/duramen/test/e2e/client"
 	"github.com/duramendb/duramen/test/e2e/cluster"
 	"github.com/duramendb/duramen/test/e2e/clustertest"
-	"github.com/duramendb/duramen/test/e2e/process"
 	"github.com/duramendb/duramen/test/e2e/processtest"
 	"github.com/duramendb/duramen/test/jumpclock"
 	"github.com/duramendb/duramen/test/poll"
@@ -116,11 +114,11 @@ func credentials() string {
 	return text
 }
 
-// overrides returns the limits of all tenants. After the upgrade is finalized, blocks are packed, and
+// overrides returns the limits of all tenants. After the upgrade, blocks are packed, and
 // appsTenant uses the built-in Alertmanager.
-func overrides(r *receiver, finalized bool) string {
+func overrides(r *receiver, upgraded bool) string {
 	apps, both := "alertmanager_urls: "+r.URL, ""
-	if finalized {
+	if upgraded {
 		apps, both = "pack_blocks_after: "+packAfter.String(), ", pack_blocks_after: "+packAfter.String()
 	}
 	return fmt.Sprintf("overrides:\n  %s: {alertmanager_urls: %s}\n  %s: {%s}\n  %s: {%s%s}\n",
@@ -163,12 +161,15 @@ func (s *site) busy(n *cluster.Node) bool {
 	})
 }
 
-// upgrade restarts a node with the binary of the working tree.
-func (s *site) upgrade(n *cluster.Node) {
+// upgrade stops all nodes, and starts them with the binary of the working tree.
+func (s *site) upgrade() {
 	ctx, cancel := context.WithTimeout(s.t.Context(), processtest.StartTimeout)
 	defer cancel()
-	n.SetBinary(s.current, "-ruler.receiver-allowed-networks=127.0.0.1/32")
-	require.NoError(s.t, s.Restart(ctx, n, processtest.StartTimeout))
+	for _, n := range s.Nodes {
+		require.NoError(s.t, n.Terminate(processtest.StartTimeout))
+		n.SetBinary(s.current, "-ruler.receiver-allowed-networks=127.0.0.1/32")
+	}
+	require.NoError(s.t, s.Start(ctx, s.Nodes...))
 	s.awaitSpareZone()
 }
 
@@ -184,18 +185,4 @@ func (s *site) awaitSpareZone() {
 			return health.SpareZones > 0 && len(health.Missing) == 0
 		}, timeout, 100*time.Millisecond, "%s reports a spare zone", n.Name)
 	}
-}
-
-// finalize finalizes the upgrade with duramenctl.
-func (s *site) finalize() {
-	var status struct {
-		Supported int `json:"supported_level"`
-	}
-	s.getJSON(s.Nodes[0], "/api/v1/upgrade", &status)
-	ctl, err := process.BuildCommand(s.t.Context(), "duramenctl", false)
-	require.NoError(s.t, err)
-	out, err := exec.CommandContext(s.t.Context(), ctl, "upgrade", "finalize", "-url="+s.Nodes[0].URL(),
-		"-token-file="+s.writeFile("token", token(operator)), fmt.Sprint("-confirm-level=", status.Supported),
-	).CombinedOutput()
-	require.NoError(s.t, err, "%s", out)
 }

@@ -78,12 +78,11 @@ func TestStoragePageShowsPackedBlocks(t *testing.T) {
 	p.awaitText("No blocks are packed")
 	editResponses(p, "/api/v1/blocks", `Response.json({
 		...real,
-		packing: {blocks: 7, bytes: 2e6, unpacked_bytes: 9e6, blocks_to_pack: 3, not_finalized: true},
+		packing: {blocks: 7, bytes: 2e6, unpacked_bytes: 9e6, blocks_to_pack: 3},
 		blocks: real.blocks.map(b => ({...b, packed: true})),
 	})`)
 	p.click("button", "7 d")
 
-	p.awaitText("no blocks are packed until you run duramenctl upgrade finalize")
 	text := eval[string](p, `words()`)
 	require.Regexp(t, `7.packed blocks: 2\S*.MB, about 9\S*.MB if unpacked\. Waiting to be packed: 3.blocks`, text)
 	require.NotContains(t, text, "Estimate saving")

@@ -28,7 +28,6 @@ import (
 	"github.com/duramendb/duramen/internal/rpc/grpcpool"
 	"github.com/duramendb/duramen/internal/rpc/rpcframe"
 	"github.com/duramendb/duramen/internal/rpc/streamreuse"
-	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/querier/storage/fanout"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/tenant"
@@ -227,7 +226,7 @@ func (c *cluster) Ring() *ring.Ring { return c.ring }
 
 // Member implements fanout.Members.
 func (c *cluster) Member(m ring.Member) fanout.Member {
-	return c.client.Reader(m.Address, m.Identity(), version.ReadStreamsFeature)
+	return c.client.Reader(m.Address, m.Identity())
 }
 
 // Failing implements fanout.Members.

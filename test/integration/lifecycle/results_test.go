@@ -21,7 +21,6 @@ import (
 	"github.com/duramendb/duramen/compactor"
 	"github.com/duramendb/duramen/compactor/plan"
 	"github.com/duramendb/duramen/internal/ingesterapi"
-	"github.com/duramendb/duramen/internal/version"
 	"github.com/duramendb/duramen/querier"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/testseed"
@@ -107,7 +106,6 @@ func newCacheEnv(t *testing.T, w *testEnv, shardSeries int, rewriteDelay time.Du
 	}, compactor.Options{
 		Dir:          t.TempDir(),
 		Writer:       manifest.CompactorWriter + "life",
-		FormatLevel:  func() int { return version.FormatLevel },
 		RewriteDelay: rewriteDelay,
 	}, w.store.bucket, d.owner, d, d, w.clock.now, log, nil)
 	require.NoError(t, err)

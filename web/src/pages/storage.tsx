@@ -204,7 +204,7 @@ function Rollups({ inventory: { weeks = [], all } }: { inventory: Inventory }) {
         {weeks.length
           ? `They cover ${weeks.filter(w => w.bytes).length} of ${formatCount(weeks.length, "week")}` +
             (bytes ? ` and take ${formatBytes(bytes)} (${formatPercent(bytes / all.bytes)} of the block size).` : ".")
-          : "They require a finalized upgrade and a limits.rollup_interval above 0."}
+          : "They require a limits.rollup_interval above 0."}
       </p>
       <ul class="block-states">
         {groups.map(g => (

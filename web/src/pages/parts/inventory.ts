@@ -74,7 +74,6 @@ export interface Inventory {
     unpacked_bytes: number;
     blocks_to_pack: number;
     blocks_to_unpack: number;
-    not_finalized?: boolean;
   };
   lost: (Range & { reason: string })[];
   warnings: string[];

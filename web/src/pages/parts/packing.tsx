@@ -10,12 +10,6 @@ export function Packing({ inventory: { packing, all } }: { inventory: Inventory 
   return (
     <>
       <h2>Packing</h2>
-      {packing?.not_finalized && (
-        <p class="warning">
-          limits.pack_blocks_after is set, but no blocks are packed until you run{" "}
-          <code>duramenctl upgrade finalize</code>.
-        </p>
-      )}
       <p>
         {packing?.blocks
           ? `${formatCount(packing.blocks, "packed block")}: ${formatBytes(packing.bytes)}, ` +

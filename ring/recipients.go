@@ -1,10 +1,6 @@
 package ring
 
-import (
-	"slices"
-
-	"github.com/duramendb/duramen/internal/version"
-)
+import "slices"
 
 // Recipients returns the members that could receive a request for one of the roles, or for any role
 // if roles is empty. The result includes unreachable members, because they can return at any time.
@@ -20,11 +16,4 @@ func (r *Ring) Recipients(roles ...Role) []Member {
 		}
 	}
 	return members
-}
-
-// Lacking returns the Recipients that do not advertise a feature. A caller may use the feature only
-// if the result is empty. It must check again with each new Ring, because a member can be rolled
-// back to the previous release.
-func (r *Ring) Lacking(f version.Feature, roles ...Role) []Member {
-	return slices.DeleteFunc(r.Recipients(roles...), func(m Member) bool { return slices.Contains(m.Features, f) })
 }
