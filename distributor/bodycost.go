@@ -82,7 +82,7 @@ func (r *request) chargeBody(err error) {
 	case err == nil:
 	case kind == errkind.Limited: // The samples were not charged.
 		excess = max(excess, inflated)
-	case kind.Retry() && r.sent == (Counts{}): // The samples are unknown, and an ordinary retry must not get 429.
+	case kind.Retry() && r.sent == (Counts{}): // The samples are unknown, and an ordinary retry must not be limited.
 		excess = inflated
 	}
 	tokens := (excess - freeRequestBytes) / bytesPerToken

@@ -99,7 +99,7 @@ func TestOrdinaryRequestCostsOnlyItsSamples(t *testing.T) {
 		d, _ := newRateLimited(t)
 		require.Less(t, post(t, d, message).Code, 300)
 		require.Equal(t, http.StatusOK, post(t, d, scrape(1, 0)).Code)
-		require.Equal(t, http.StatusTooManyRequests, post(t, d, scrape(1, 0)).Code)
+		require.Equal(t, http.StatusServiceUnavailable, post(t, d, scrape(1, 0)).Code)
 	}
 }
 
@@ -120,7 +120,7 @@ func runRefunded(t *testing.T, limited bool, send func(*haFixture, prompb.TimeSe
 				f.limits.rate, f.limits.burst, f.limits.requestBytes = 1, 2, 4<<20
 				prepare(f)
 				send(f, haSeries("prod", "b", 1))
-				require.Equal(t, limited, f.send(currentSeries("__name__", "n")).Code == http.StatusTooManyRequests)
+				require.Equal(t, limited, f.send(currentSeries("__name__", "n")).Code == http.StatusServiceUnavailable)
 			})
 		})
 	}

@@ -323,7 +323,7 @@ func TestHADuplicatesDoNotCountAgainstRateLimit(t *testing.T) {
 			f.requireStored(nil, haSeries("prod", "b", 2))
 		}
 		f.requireStored([]string{prodSeries + " 1"}, haSeries("prod", "a", 1))
-		require.Equal(t, http.StatusTooManyRequests, f.send(haSeries("prod", "a", 1)).Code)
+		require.Equal(t, http.StatusServiceUnavailable, f.send(haSeries("prod", "a", 1)).Code)
 	})
 }
 

@@ -31,6 +31,6 @@ func TestDeferredSamplesFailTheRequest(t *testing.T) {
 		}
 		require.Empty(t, d.Rejections())
 		require.NoError(t, d.CheckWrites())
-		require.Equal(t, http.StatusTooManyRequests, post(t, d, scrape(5, 0)).Code, "stored samples must count")
+		require.Equal(t, http.StatusServiceUnavailable, post(t, d, scrape(5, 0)).Code, "stored samples must count")
 	})
 }

@@ -261,8 +261,7 @@ func (b *rateBucket) take(now time.Time, rate, burst float64, n int) (wait time.
 }
 
 // refund returns n tokens to the rate limiter after a request of n samples has failed with a
-// retryable error. Without the refund, the retry could be rejected with HTTP 429, and clients drop
-// such requests by default.
+// retryable error. Without the refund, the retry would count twice.
 func (b *rateBucket) refund(n int) {
 	b.mu.Lock()
 	b.tokens += float64(n)

@@ -64,7 +64,7 @@ func TestDroppedSeriesAreNeitherRejectedNorRateLimited(t *testing.T) {
 
 		kept := currentSeries("__name__", "kept")
 		require.Less(t, f.send(kept, kept).Code, 300)
-		require.Equal(t, http.StatusTooManyRequests, f.send(kept).Code, "dropped samples must not add tokens")
+		require.Equal(t, http.StatusServiceUnavailable, f.send(kept).Code, "dropped samples must not add tokens")
 	})
 }
 
@@ -98,7 +98,7 @@ func TestFloodOfDroppedSamplesIsRateLimited(t *testing.T) {
 			const left = 200
 			f.tenants.All()[0].droppedRate.take(time.Now(), 1, minDroppedBurst, minDroppedBurst-left)
 			accepted := 0
-			for accepted < 1000 && f.send(haSeries("prod", "b", 1)).Code != http.StatusTooManyRequests {
+			for accepted < 1000 && f.send(haSeries("prod", "b", 1)).Code != http.StatusServiceUnavailable {
 				accepted++
 			}
 			require.InDelta(t, left, accepted, 2*parsedSeriesCost)

@@ -16,7 +16,7 @@ func TestSamplesRejectedDuringPauseAreCounted(t *testing.T) {
 		post(t, d, scrape(before, 0))
 		post(t, d, oneSample("__name__", strings.Repeat("m", 2<<20)))
 
-		require.Equal(t, http.StatusTooManyRequests, post(t, d, scrape(500, 0)).Code)
+		require.Equal(t, http.StatusServiceUnavailable, post(t, d, scrape(500, 0)).Code)
 		require.InDelta(t, 625, testutil.ToFloat64(d.metrics.rateLimited), 375, "within a factor of 2")
 	}
 }

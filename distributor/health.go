@@ -83,7 +83,7 @@ func (d *Distributor) checkWarnings(reason string, window time.Duration, problem
 	return health.AsWarning(fmt.Errorf("%s (affected tenants: %d); search the log for %s", problem, affected, reason))
 }
 
-// recordRateLimited counts and logs a request that was rejected with 429.
+// recordRateLimited counts and logs a request that the rate limit has rejected.
 func (d *Distributor) recordRateLimited(t *tenantState, samples int) {
 	now := d.now()
 	t.rejections.limited.Add(1, now)

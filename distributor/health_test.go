@@ -76,7 +76,7 @@ func TestRateLimitedSamplesAreCountedAndLogged(t *testing.T) {
 
 		for range 5 {
 			time.Sleep(15 * time.Second)
-			require.Equal(t, http.StatusTooManyRequests, post(t, d, scrape(7, 0)).Code)
+			require.Equal(t, http.StatusServiceUnavailable, post(t, d, scrape(7, 0)).Code)
 		}
 		require.Equal(t, 35.0, testutil.ToFloat64(d.metrics.rateLimited.WithLabelValues("t")))
 		require.Equal(t, 45.0, testutil.ToFloat64(d.metrics.received.WithLabelValues("t")))
@@ -102,10 +102,10 @@ func TestFloodIsRejectedUnread(t *testing.T) {
 
 		decoded := countedBytesPerSecond/len(body) + 1
 		for range decoded {
-			require.Equal(t, http.StatusTooManyRequests, postRaw(t, d, "", body).Code)
+			require.Equal(t, http.StatusServiceUnavailable, postRaw(t, d, "", body).Code)
 		}
 		garbage := bytes.Repeat([]byte{0xff}, len(body))
-		require.Equal(t, http.StatusTooManyRequests, postRaw(t, d, "", garbage).Code)
+		require.Equal(t, http.StatusServiceUnavailable, postRaw(t, d, "", garbage).Code)
 		require.InDelta(t, 2000*(decoded+1), testutil.ToFloat64(d.metrics.rateLimited), 0)
 		require.InDelta(t, 2000*(decoded+2), testutil.ToFloat64(d.metrics.received), 0)
 

@@ -23,7 +23,10 @@ const (
 	headerRetryAfter = "Retry-After"
 )
 
-const mediaType = "application/x-protobuf"
+const (
+	mediaType     = "application/x-protobuf"
+	acceptedTypes = mediaType + ";proto=" + remotewrite.Message2 + ", " + mediaType + ";proto=" + remotewrite.Message1
+)
 
 // Handler returns the HTTP handler for remote-write requests. The request context must carry the
 // tenant ID (see tenant.WithID).
@@ -36,7 +39,7 @@ func (d *Distributor) serve(w http.ResponseWriter, req *http.Request) {
 		return
 	}
 
-	f, err := negotiate(req.Header)
+	f, err := negotiate(req.Header, w.Header())
 	if err != nil {
 		d.metrics.requests.WithLabelValues("unknown", errkind.Of(err).String()).Inc()
 		d.logError(req.Context(), "unknown", err)
@@ -52,7 +55,19 @@ func (d *Distributor) serve(w http.ResponseWriter, req *http.Request) {
 		return err
 	})
 	d.logError(req.Context(), f.String(), err)
+	if errkind.Of(err) == errkind.Limited {
+		err = retryableByPrometheus(req.Context(), err)
+	}
 	respond(w, f, &result, err)
+}
+
+// retryableByPrometheus turns the error of a rate limit into an error with status 503. Prometheus drops a
+// request after status 429, unless retry_on_http_429 is set.
+func retryableByPrometheus(ctx context.Context, err error) error {
+	if client := clients.WriteOf(ctx); client != nil { // The new status does not reveal the cause.
+		client.Failures = append(client.Failures, clients.Failure{Reason: clients.ReasonRateLimited, Example: err.Error()})
+	}
+	return &errkind.Error{Kind: errkind.Unavailable, RetryAfter: errkind.RetryAfter(err), Err: err}
 }
 
 // writeBody reads the body of req into r.compressed, calls decode to fill the request in the layout
@@ -131,9 +146,10 @@ func (r *request) begin(id string, now time.Time) {
 
 // negotiate determines the remote-write version from the Content-Type and Content-Encoding headers.
 // As in Prometheus' receiver, a missing content type means version 1.0 and a missing encoding means
-// snappy.
-func negotiate(h http.Header) (format, error) {
+// snappy. With an error, it lists the supported values in the response headers (RFC 7694).
+func negotiate(h, response http.Header) (format, error) {
 	if enc := h.Get("Content-Encoding"); enc != "" && enc != "snappy" {
+		response.Set("Accept-Encoding", "snappy")
 		return 0, errkind.New(errkind.UnsupportedMedia,
 			"Content-Encoding %q is not supported; use snappy (block format)", enc)
 	}
@@ -143,6 +159,7 @@ func negotiate(h http.Header) (format, error) {
 	}
 	media, params, err := mime.ParseMediaType(contentType)
 	if err != nil || media != mediaType {
+		response.Set("Accept", acceptedTypes)
 		return 0, errkind.New(errkind.UnsupportedMedia, "Content-Type %q is not supported; use %s",
 			contentType, mediaType)
 	}
@@ -153,6 +170,7 @@ func negotiate(h http.Header) (format, error) {
 	case remotewrite.Message2:
 		return format2, nil
 	default:
+		response.Set("Accept", acceptedTypes)
 		return 0, errkind.New(errkind.UnsupportedMedia,
 			"protobuf message %q in Content-Type is not supported; use %s or %s",
 			message, remotewrite.Message1, remotewrite.Message2)
@@ -176,6 +194,8 @@ func respond(w http.ResponseWriter, f format, result *WriteResult, err error) {
 		RespondError(w, err)
 	case len(result.Rejected) > 0:
 		http.Error(w, result.Explain(), errkind.Invalid.HTTPStatus())
+	case result.BadReference != "":
+		http.Error(w, result.BadReference+"; all samples were stored", errkind.Invalid.HTTPStatus())
 	case f == format2 && result.DroppedExemplars: // Remote write 2.0 forbids a 2xx if data was not written.
 		http.Error(w, "some exemplars were not stored: their series has no recent sample, or they are out of order; "+
 			"all samples were stored", errkind.Invalid.HTTPStatus())

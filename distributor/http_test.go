@@ -330,7 +330,7 @@ func TestRateLimit(t *testing.T) {
 	require.Equal(t, http.StatusOK, post(t, d, scrape(900, 0)).Code)
 	require.Equal(t, http.StatusOK, post(t, d, scrape(900, 0)).Code, "100 left")
 	w := post(t, d, toFormat2(scrape(10, 0)))
-	require.Equal(t, http.StatusTooManyRequests, w.Code)
+	require.Equal(t, http.StatusServiceUnavailable, w.Code)
 	require.Contains(t, w.Body.String(), "ingestion_rate of 100")
 	require.Contains(t, w.Body.String(), "800 samples over its ingestion_burst_size of 1000")
 	require.Contains(t, w.Body.String(), tenant.RaiseHint)
@@ -338,7 +338,7 @@ func TestRateLimit(t *testing.T) {
 	require.NoError(t, err)
 	require.InDelta(t, 12, after, 5, "800 excess samples at 100 per second, plus jitter")
 
-	require.Equal(t, http.StatusTooManyRequests, post(t, d, scrape(7, 0)).Code)
+	require.Equal(t, http.StatusServiceUnavailable, post(t, d, scrape(7, 0)).Code)
 	require.Equal(t, []TenantRejections{{Tenant: "t", LimitedPerMinute: 2}}, d.Rejections())
 	at = at.Add(9 * time.Second)
 	require.Equal(t, http.StatusOK, post(t, d, scrape(10, 0)).Code)
@@ -461,4 +461,36 @@ func TestInvalidSymbolReferenceRejectsOnlyItsSeries(t *testing.T) {
 	require.Contains(t, response.Body.String(), "reference 7 is outside the table of 3 symbols")
 	require.Equal(t, "3", response.Header().Get(headerSamples))
 	require.Equal(t, "0", response.Header().Get(headerExemplars))
+}
+
+func TestInvalidReferenceOutsideOfLabelsFailsTheRequest(t *testing.T) {
+	for name, s := range map[string]writev2.TimeSeries{
+		"help":         {Metadata: writev2.Metadata{HelpRef: 99}},
+		"unit":         {Metadata: writev2.Metadata{UnitRef: 3}},
+		"exemplar":     {Exemplars: []writev2.Exemplar{{LabelsRefs: []uint32{1, 50}}}},
+		"odd exemplar": {Exemplars: []writev2.Exemplar{{LabelsRefs: []uint32{1}}}},
+	} {
+		s.LabelsRefs, s.Samples = []uint32{1, 2}, []writev2.Sample{{Timestamp: time.Now().UnixMilli()}}
+		w := &writev2.Request{Symbols: []string{"", "__name__", "up"}, Timeseries: []writev2.TimeSeries{s}}
+		d, _ := newTestDistributor(t, pusherFunc(acceptAll), permissiveLimits())
+		for range 2 { // The second request finds the series in the cache.
+			response := post(t, d, w)
+			require.Equal(t, http.StatusBadRequest, response.Code, name)
+			require.Contains(t, response.Body.String(), "reference", name)
+			require.Equal(t, "1", response.Header().Get(headerSamples), name)
+		}
+	}
+}
+
+// RFC 7694 forbids Accept-Encoding if the encoding is not the cause.
+func TestUnsupportedMediaNamesTheAlternatives(t *testing.T) {
+	d, _ := newTestDistributor(t, pusherFunc(acceptAll), permissiveLimits())
+	for sent, want := range map[string]string{"Content-Type": "Accept", "Content-Encoding": "Accept-Encoding"} {
+		req, w := httptest.NewRequestWithContext(t.Context(), http.MethodPost, "/", nil), httptest.NewRecorder()
+		req.Header.Set(sent, "other")
+		d.Handler().ServeHTTP(w, req)
+		require.Equal(t, http.StatusUnsupportedMediaType, w.Code)
+		require.NotEmpty(t, w.Header().Get(want))
+		require.Empty(t, w.Header().Get(map[string]string{"Content-Type": "Accept-Encoding"}[sent]))
+	}
 }

@@ -75,8 +75,7 @@ func newMetrics(reg prometheus.Registerer, d *Distributor) *metrics {
 			"Total number of samples discarded, by reason. Clients do not retry these samples, so they are lost.",
 			"tenant", "reason"),
 		rateLimited: vec("rate_limited_samples_total",
-			"Total number of samples rejected with 429 because of limits.ingestion_rate. They are lost unless the "+
-				"client retries them.", "tenant"),
+			"Total number of samples rejected because of limits.ingestion_rate. Clients retry them.", "tenant"),
 		deduplicated: vec("deduplicated_samples_total",
 			"Total number of samples that were dropped because they come from the standby replica of an HA pair.",
 			"tenant"),

@@ -2,6 +2,7 @@ package distributor
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"time"
 
@@ -141,6 +142,9 @@ func (r *request) makeKeys() {
 			// once per day so that the metadata does not expire. The hash spreads the time of day.
 			day := (r.minute + hash%minutesPerDay) / minutesPerDay
 			hash ^= (restarts + day) << 1 // keeps the lowest bit, which marks that metadata is present
+		} else if m != (remotewrite.SeriesMetadata{}) && r.badReference == "" {
+			r.badReference = fmt.Sprintf("metadata was skipped: reference %d is outside the table of %d symbols",
+				max(m.Help, m.Unit), len(r.symbols))
 		}
 		r.metadataHashes = append(r.metadataHashes, hash)
 	}

@@ -15,7 +15,7 @@ const maxKeptExample = 300
 // TenantRejections summarizes the recently rejected requests and samples of one tenant.
 type TenantRejections struct {
 	Tenant string `json:"tenant"`
-	// LimitedPerMinute is the number of requests that were rejected with 429 in the last full
+	// LimitedPerMinute is the number of requests that the rate limit rejected in the last full
 	// minute.
 	LimitedPerMinute int `json:"limited_per_minute,omitempty"`
 	// Reasons has one entry for each reason for which samples were discarded since the tenant

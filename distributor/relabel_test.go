@@ -224,7 +224,7 @@ func TestDroppedSamplesDoNotPayForRelabeling(t *testing.T) {
 		s := currentSeries("__name__", "m", "a", strings.Repeat("x", 50_000))
 		s.Samples = slices.Repeat(s.Samples, 1000)
 		require.Less(t, f.send(s).Code, 300)
-		require.Equal(t, http.StatusTooManyRequests, f.send(s).Code)
+		require.Equal(t, http.StatusServiceUnavailable, f.send(s).Code)
 	})
 }
 

@@ -77,6 +77,7 @@ type request struct {
 	// bareExemplars is set if a series of the batch has exemplars and no samples.
 	bareExemplars        bool
 	unconfirmedExemplars int
+	badReference         string // see WriteResult.BadReference
 
 	listRejected   bool // see Upload.ListRejected
 	rejectedSeries []int32

@@ -378,6 +378,9 @@ func (r *request) exemplarLabels(s remotewrite.Span, limits labelLimits) (lset l
 	case err != nil && r.format == format1 && !errors.Is(err, remotewrite.ErrTooManyLabels):
 		return lset, false, r.decodeError(err)
 	case err != nil: // A reference is outside the symbol table, or there are too many labels.
+		if r.badReference == "" && !errors.Is(err, remotewrite.ErrTooManyLabels) {
+			r.badReference = "an exemplar was skipped: " + err.Error()
+		}
 		return lset, false, nil
 	}
 	ls, p := checkPairs(ls, limits)

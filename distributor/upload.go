@@ -81,6 +81,9 @@ func (d *Distributor) WriteHTTP(w http.ResponseWriter, req *http.Request, u Uplo
 			}
 		}
 		body, err := r.decodeContent(strings.ToLower(encoding))
+		if errkind.Of(err) == errkind.UnsupportedMedia {
+			w.Header().Set("Accept-Encoding", "gzip, zstd, snappy")
+		}
 		if err != nil {
 			return err
 		}

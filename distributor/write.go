@@ -44,6 +44,9 @@ type WriteResult struct {
 	// DroppedExemplars means that the ingesters did not store some valid exemplars. It is set only if the
 	// request has exemplars without samples and exemplar storage is enabled.
 	DroppedExemplars bool
+	// BadReference describes an exemplar or metadata of remote write 2.0 that was skipped because of an invalid
+	// symbol reference. It is empty if there is none.
+	BadReference string
 }
 
 // Rejection counts the samples of a request that were permanently rejected for one reason.
@@ -182,6 +185,7 @@ func (r *request) write(ctx context.Context, decode func() error) (WriteResult, 
 	v := WriteResult{
 		Sent: r.sent, Stored: r.stored, Deduplicated: r.deduplicated, Dropped: r.listed,
 		Rejected: slices.Clone(r.rejected), RejectedSeries: r.rejectedSeries, Warnings: r.Warnings,
+		BadReference: r.badReference,
 	}
 	if err == nil && r.bareExemplars && r.d.limits.MaxExemplars(r.tenant.id) > 0 {
 		v.DroppedExemplars = r.stored.Exemplars+r.unconfirmedExemplars < len(r.Batch.Exemplars)

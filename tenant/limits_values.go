@@ -118,8 +118,8 @@ type Values struct {
 func (v *Values) RegisterFlags(f *flag.FlagSet) {
 	f.Float64Var(&v.IngestionRate, "limits.ingestion-rate", 0,
 		"Ingestion rate limit per tenant, in samples per second. 0 means no limit. Requests above the limit are "+
-			"rejected with 429 and Retry-After. The limit is divided equally among the distributors. Rule results "+
-			"have a separate limit of the same size.")
+			"rejected with Retry-After, and with 503 in remote write and InfluxDB 1 or 429 in other protocols. The "+
+			"limit is divided equally among the distributors. Rule results have a separate limit of the same size.")
 	f.IntVar(&v.IngestionBurstSize, "limits.ingestion-burst-size", 0,
 		"Ingestion burst size per tenant, in samples. 0 means 10 seconds' worth of the ingestion rate limit. If a "+
 			"request exceeds the burst, later requests are rejected until the average rate is back within the limit.")

@@ -92,7 +92,7 @@ type Tenant struct {
 	Problems   []tenant.Problem `json:"problems"`
 	// ExpiringTokens has the next expiry of each credential.
 	ExpiringTokens []Expiry `json:"expiring_tokens"`
-	// Paused is true while silence, lag and status 429 do not count, because Duramen may be their cause.
+	// Paused is true while silence, lag and rate limiting do not count, because Duramen may be their cause.
 	Paused bool `json:"paused"`
 	// Merged is true while several active clients count as one, so that the silence of one is not detected.
 	Merged bool `json:"merged"`

@@ -68,7 +68,7 @@ type Tenant struct {
 	SamplesPerSecond float64 `json:"samples_per_second"`
 	IngestionRate    float64 `json:"ingestion_rate"`
 	// DiscardedPerMinute counts discarded samples. LimitedPerMinute counts requests that were
-	// rejected with status 429.
+	// rejected by the rate limit.
 	DiscardedPerMinute int                            `json:"discarded_per_minute"`
 	LimitedPerMinute   int                            `json:"limited_per_minute"`
 	Rejections         []distributor.RejectionSummary `json:"rejections,omitempty"`

@@ -15,8 +15,6 @@ remote_write:
     protobuf_message: io.prometheus.write.v2.Request
     send_exemplars: true
     send_native_histograms: true
-    queue_config:
-      retry_on_http_429: true
   # Prometheus 3 sends metric metadata (types and help texts) only with remote write 1.0.
   # This entry sends the metadata and drops all samples.
   - name: metadata

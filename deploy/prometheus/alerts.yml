@@ -370,8 +370,8 @@ groups:
           summary: >-
             The rate limit rejects {{ $value | humanizePercentage }} of the samples of tenant {{ $labels.tenant }}.
           description: >-
-            The tenant exceeds its ingestion rate limit, so writes fail with HTTP 429. The samples are lost unless the
-            client retries on 429. Raise ingestion_rate for the tenant, or send fewer samples.
+            The tenant exceeds its ingestion rate limit, so its clients retry and fall behind. They drop samples when
+            their buffers are full. Raise ingestion_rate for the tenant, or send fewer samples.
 
       - alert: DuramenTenantSeriesLimit
         expr: >-

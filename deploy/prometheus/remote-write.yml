@@ -23,8 +23,6 @@ remote_write:
     headers:
       X-Scope-OrgID: anonymous
     queue_config:
-      # Retry rate-limited requests after the delay that Duramen returns, instead of dropping them.
-      retry_on_http_429: true
       # Each shard sends one request at a time, so this limits the number of concurrent requests.
       # Prometheus starts with one shard and adds more if it falls behind.
       max_shards: 10

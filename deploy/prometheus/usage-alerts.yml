@@ -29,7 +29,7 @@ groups:
             https://github.com/duramendb/duramen/blob/main/docs/operations/runbooks.md#duramentenantnearratelimit
           summary: Tenant {{ $labels.tenant }} uses {{ $value | humanizePercentage }} of its ingestion rate limit.
           description: >-
-            Above the limit, writes fail with HTTP 429. Send fewer samples, or raise ingestion_rate for the tenant.
+            Above the limit, clients fall behind. Send fewer samples, or raise ingestion_rate for the tenant.
 
   # These series exist only during a problem. The rules count their samples instead of using "for", so that a minute
   # that was not recorded neither restarts the wait nor prolongs a short problem.

@@ -11,7 +11,7 @@ import (
 )
 
 const (
-	// ReasonRateLimited is the reason for status 429.
+	// ReasonRateLimited is the reason for a write above the rate limit.
 	ReasonRateLimited = "rate_limited"
 
 	maxExampleBytes = 300
@@ -120,7 +120,7 @@ func (state *tenantState) replaceableBy(f Failure, now time.Time) int {
 	return slices.IndexFunc(state.rejections, func(r rejection) bool { return r.severity < f.severity() })
 }
 
-// severity orders rejections by the loss that they prove. Clients usually retry after status 429.
+// severity orders rejections by the loss that they prove. Clients usually retry a rate-limited write.
 func (f Failure) severity() int8 {
 	switch tolerable := Tolerable(f.Reason, f.Samples > 0); {
 	case tolerable && !f.many:

@@ -46,6 +46,7 @@ func NewReceiver(d *distributor.Distributor, limits Limits) *Receiver {
 func (rc *Receiver) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 	media := mediaType(req)
 	if media != protobufType && media != jsonType {
+		w.Header().Set("Accept", protobufType+", "+jsonType)
 		distributor.RespondError(w, errkind.New(errkind.UnsupportedMedia,
 			"Content-Type %.100q is not supported; use %s or %s; %s", media, protobufType, jsonType,
 			distributor.EndpointHint))

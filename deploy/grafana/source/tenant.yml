@@ -20,7 +20,7 @@ rows:
           - legend: "{{reason}}"
             expr: sum by (reason) (rate(duramen_distributor_discarded_samples_total[]))
       - title: Rate-limited samples
-        description: Samples per second that are rejected with 429. They are lost unless the client retries.
+        description: Samples per second that the rate limit rejects. Clients retry them, and fall behind.
         unit: short
         none: {legend: No rate-limited samples, if: duramen_distributor_received_samples_total}
         queries:

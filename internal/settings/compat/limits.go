@@ -179,7 +179,7 @@ func unsupportedLimits() []Key {
 		unsupported("every series needs a metric name", "enforce_metric_name", "true"),
 		unsupported("series with longer values are rejected", "label_value_length_over_limit_strategy", "0", "error"),
 		unsupported("out_of_order_time_window bounds the age of samples", "reject_old_samples past_grace_period"),
-		unsupported("rate limits return 429", "service_overload_status_code_on_rate_limit_enabled"),
+		unsupported("rate limits return a status that the clients of the protocol retry", "service_overload_status_code_on_rate_limit_enabled"),
 		unsupported("type and unit are stored as metadata",
 			"enable_type_and_unit_labels distributor.otlp.enable_type_and_unit_labels"),
 		unsupported("add target_info to drop_series", "distributor.otlp.disable_target_info"),
